@@ -68,6 +68,7 @@ type Broker struct {
 	Server *server.Server
 
 	clock    clock
+	leasing  *leasing
 	refusals refusals
 	wire     wire
 	disk     disk
@@ -82,7 +83,7 @@ var running atomic.Int32
 // SIGTERM stops it, and the test fails when it cannot, or when goroutines of it are left.
 func Start(t testing.TB, o ...Options) *Broker {
 	t.Helper()
-	b := &Broker{t: t, addr: "127.0.0.1:0"}
+	b := &Broker{t: t, addr: "127.0.0.1:0", leasing: newLeasing()}
 	if len(o) > 0 {
 		b.options = o[0]
 	}
@@ -124,7 +125,7 @@ func (b *Broker) open() {
 	if b.options.Broker != nil {
 		b.options.Broker(&bo)
 	}
-	so := server.Options{Log: log, Meters: bo.Meters, Refuse: b.refusals.refuse}
+	so := server.Options{Log: log, Meters: bo.Meters, Refuse: b.refusals.refuse, Leasing: b.leasing}
 	if b.options.Server != nil {
 		b.options.Server(&so)
 	}

@@ -85,6 +85,32 @@ func TestLeasesAndRetriesAreOverInTheirOrder(t *testing.T) {
 	})
 }
 
+// A worker cannot act while time passes, so what it was handed meanwhile would be taken from it unseen.
+func TestNothingIsLeasedWhileTimePasses(t *testing.T) {
+	everywhere(t, func(t *testing.T, b *brokertest.Broker) {
+		c := b.Client()
+		ctx := within(t)
+		p := producer(t, c)
+		const jobs = 200
+		for i := range jobs {
+			require.NoError(t, p.Async(client.Message{Topic: "t", Value: []byte("v"), Delay: time.Duration(i) * time.Hour}, nil))
+		}
+		require.NoError(t, p.Flush(ctx))
+		q, err := c.Queue("t", "g", client.Visibility(10*time.Minute), client.AutoExtend(0), client.Prefetch(jobs))
+		require.NoError(t, err)
+		for d, err := range q.Deliveries(ctx) {
+			require.NoError(t, err)
+			require.Equal(t, 1, d.Attempt)
+			require.NoError(t, d.Ack(ctx))
+			if d.Offset == 0 {
+				b.Advance(jobs * time.Hour)
+			} else if d.Offset == jobs-1 {
+				break
+			}
+		}
+	})
+}
+
 func TestRetentionHasTakenWhatIsTooOld(t *testing.T) {
 	everywhere(t, func(t *testing.T, b *brokertest.Broker) {
 		c := b.Client()

@@ -25,6 +25,9 @@ func (b *Broker) Now() time.Time { return time.Unix(0, b.clock.now()) }
 // have been. The clients' own timers, and the broker's for connections, do not move: nobody is
 // disconnected for having been silent.
 //
+// Nothing is leased on the way: what becomes ready is handed to workers at the end, with all of its
+// visibility timeout ahead. So one Advance costs a message one attempt at most.
+//
 // Bounds: behind 10,000 moments it goes to the end at once. A time of 0 does what is due now.
 func (b *Broker) Advance(d time.Duration) {
 	b.t.Helper()
@@ -33,6 +36,8 @@ func (b *Broker) Advance(d time.Duration) {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
+	b.leasing.pause()
+	defer b.leasing.resume()
 	left := int64(d)
 	for range maxSteps {
 		b.due(ctx)

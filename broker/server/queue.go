@@ -195,6 +195,10 @@ func (s *subscription) lease() bool {
 	if credit <= 0 {
 		return false
 	}
+	if l := s.conn.server.options.Leasing; l != nil {
+		l.Lock()
+		defer l.Unlock()
+	}
 	list := spares.grantList()
 	grants, wait, err := q.consumer.Lease(int(min(credit, maxLease)), list)
 	if err != nil {

@@ -52,6 +52,10 @@ type Options struct {
 	// error refuses it. It is for tests, and called from the connections' readers. nil = nobody is asked.
 	Refuse func(verb string) error
 
+	// Leasing is held while messages are leased, by several connections at a time. It is for tests that move
+	// the broker's clock. nil = nothing is held.
+	Leasing sync.Locker
+
 	Handshake time.Duration // from connect to HELLO; default 5 s
 	Ping      time.Duration // a peer that was silent so long is pinged, and cut after 2.5 times that; default 10 s
 	Write     time.Duration // a write that makes no progress for so long ends the connection; default 30 s
