@@ -24,10 +24,13 @@ func TestConnectionsThatWaitHoldSmallStacks(t *testing.T) {
 	}
 	const n = 400
 	crew := make([]*peer, 0, n)
-	for range 20 { // what the first ones take once
+	for range 200 { // what the first ones take once
 		crew = append(crew, connect(t, b))
 	}
 	defer debug.SetGCPercent(debug.SetGCPercent(-1))
+	// New goroutines begin with the average stack that the last collection saw: let that be the stack of
+	// connections that wait, not that of the test before.
+	runtime.GC()
 	before := stacks()
 	for range n {
 		crew = append(crew, connect(t, b))
