@@ -59,6 +59,7 @@ var rooms = map[string]room{
 	"protocol/wiretest": {floor: floorTop, only: []string{"protocol"}},
 	"storage/vfs":       {floor: 0},
 	"storage/index":     {floor: 0, only: []string{"protocol", "storage/vfs"}},
+	"storage/ahead":     {floor: 0, only: []string{"storage/vfs"}},
 	"storage/window":    {floor: 0, only: []string{"protocol"}},
 	"storage/scan":      {floor: 0, only: []string{"protocol", "storage/vfs", "storage/index", "storage/window"}},
 	"storage":           {floor: 1},

@@ -363,7 +363,7 @@ func (l *Log) unclean() bool {
 // clean end into the manifest, so that the next start need not scan.
 func (l *Log) sealCleanly() error {
 	end := l.writtenMark()
-	err := l.active.zero.cut(end.pos, true, func() error {
+	err := l.active.space.Cut(end.pos, true, func() error {
 		if err := l.active.file.Truncate(end.pos); err != nil {
 			return err
 		}

@@ -429,7 +429,7 @@ func (r *recovery) tail() error {
 		s.firstTS = c.FirstTS
 		l.written = mark{End: End{c.Offset, c.Index}, seg: s, pos: c.Size, ts: c.LastTS}
 		l.synced = l.written
-		s.zero.end = c.Size
+		s.space.Found(c.Size)
 		r.report.Clean = true
 		return nil
 	}
@@ -527,7 +527,7 @@ func (r *recovery) settle(s *segment, keep mark) (err error) {
 	if err != nil {
 		return err
 	}
-	s.zero.end = size
+	s.space.Found(size)
 	l.manifest.Closed = nil
 	r.dirty = true
 	return nil

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/millrace-mq/millrace/storage/ahead"
 	"github.com/millrace-mq/millrace/storage/index"
 	"github.com/millrace-mq/millrace/storage/scan"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -69,7 +70,7 @@ type segment struct {
 	archived bool // its range is or was in the archive, in a fuller version
 
 	moved atomic.Bool // its files are in the archive's directory
-	zero  zeroed
+	space ahead.Space
 }
 
 // segmentOf is what a list says of a segment.

@@ -1,11 +1,14 @@
 package storage
 
 import (
+	"math/rand/v2"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/storage/ahead"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -31,6 +34,44 @@ func TestDamagedNodeFileIsReplacedByTheOneBefore(t *testing.T) {
 	require.NoError(t, s.Close())
 }
 
+// Logs of the other tests of crashes are flushed before they are busy enough to be padded.
+func TestPaddedAppendsSurvivePowerCuts(t *testing.T) {
+	c, m := newClock(), vfs.NewMem()
+	var padded atomic.Int32
+	s, err := OpenStore(vfs.Fault(m, func(op vfs.Op) error {
+		if op.Kind == vfs.OpWritev && (op.Pos+op.Size)%ahead.Folio == 0 {
+			padded.Add(1)
+		}
+		return nil
+	}), StoreOptions{Now: c.now, WriteBehindInterval: time.Hour})
+	require.NoError(t, err)
+	defer stop(s)
+	l, _, err := s.OpenLog(testDir, LogOptions{SegmentBytes: 2 << 20})
+	require.NoError(t, err)
+	rng := rand.New(rand.NewPCG(1, 1))
+	for i := range 40 {
+		appendRun(t, l, runOf(t, 1, 3, 10_000, uint64(i)))
+		require.NoError(t, l.prepare())
+		if i%15 == 14 {
+			require.NoError(t, l.Sync(t.Context()))
+		}
+		want := readAll(t, l, 0, 1<<20)
+		require.Len(t, want, 3*(i+1))
+		for image, least := range map[*vfs.Mem]int{m.CrashClean(): len(want), m.Crash(rng): int(l.Durable().Offset)} {
+			again := openStore(t, image, c)
+			found, _, err := again.OpenLog(testDir, LogOptions{})
+			require.NoError(t, err)
+			got := readAll(t, found, 0, 1<<20)
+			require.GreaterOrEqual(t, len(got), least)
+			for offset := range uint64(len(got)) {
+				require.True(t, want[offset] == got[offset], "offset %d behind append %d", offset, i)
+			}
+			stop(again)
+		}
+	}
+	require.GreaterOrEqual(t, padded.Load(), int32(4))
+}
+
 func TestPreparingSpaceLeavesTheReserveAlone(t *testing.T) {
 	c := newClock()
 	m := vfs.NewMem()
@@ -53,10 +94,9 @@ func TestPreparingSpaceLeavesTheReserveAlone(t *testing.T) {
 	}
 	end := l.writtenMark()
 	require.NoError(t, l.prepare())
-	z := &end.seg.zero
-	z.mu.Lock()
-	require.LessOrEqual(t, z.end-end.pos, int64(2<<20), "steps are an eighth of what is spare")
-	z.mu.Unlock()
+	size, err := end.seg.file.Size()
+	require.NoError(t, err)
+	require.LessOrEqual(t, size-end.pos, int64(2<<20), "steps are an eighth of what is spare")
 	m.SetSpace(1<<20, 1<<30)
 	s.checkSpace()
 	require.Zero(t, s.spare())

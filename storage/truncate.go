@@ -133,7 +133,7 @@ func (l *Log) cutTo(list []*segment, n int, m mark) error {
 	if err := l.open(); err != nil {
 		return l.fail(err)
 	}
-	err := again.zero.cut(m.pos, false, func() error {
+	err := again.space.Cut(m.pos, false, func() error {
 		if err := again.file.Truncate(m.pos); err != nil {
 			return err
 		}

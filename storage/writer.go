@@ -233,7 +233,7 @@ func (l *Log) roll() error {
 		return err
 	}
 	s, end := l.active, l.writtenMark()
-	err := s.zero.cut(end.pos, true, func() error { return s.file.Truncate(end.pos) })
+	err := s.space.Cut(end.pos, true, func() error { return s.file.Truncate(end.pos) })
 	if err == nil {
 		err = s.index.Sync()
 	}
@@ -302,12 +302,18 @@ func (l *Log) flagBlock(flags uint32) {
 // write puts the bytes of the append behind end. A failed or short write leaves no trace: the
 // file is cut back, durably, so that frames which were refused cannot appear after a crash.
 func (l *Log) write(end mark, size int64) error {
-	defer clear(l.bufs)
+	defer func() { clear(l.bufs) }()
 	s := l.active
 	if err := s.index.Reserve(len(l.pending)); err != nil {
 		return l.refused(err)
 	}
-	due := s.zero.reserve(end.pos + size)
+	l.endMu.Lock()
+	unflushed := l.unsynced + size
+	l.endMu.Unlock()
+	pad, due := s.space.Reserve(end.pos+size, unflushed)
+	if len(pad) > 0 {
+		l.bufs = append(l.bufs, pad)
+	}
 	_, err := s.file.WritevAt(l.bufs, end.pos)
 	if err == nil {
 		if due {
@@ -315,7 +321,7 @@ func (l *Log) write(end mark, size int64) error {
 		}
 		return nil
 	}
-	cut := s.zero.cut(end.pos, false, func() error {
+	cut := s.space.Cut(end.pos, false, func() error {
 		if err := s.file.Truncate(end.pos); err != nil {
 			return err
 		}

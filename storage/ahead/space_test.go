@@ -1,0 +1,66 @@
+package ahead
+
+import (
+	"bytes"
+	"math/rand/v2"
+	"sync"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/storage/vfs"
+)
+
+func TestABusyFileIsPaddedOnceForEachFolioAndWithinItsSize(t *testing.T) {
+	var s Space
+	s.Found(3*Folio + 100)
+	for _, c := range []struct {
+		end, unflushed, pad int64
+		why                 string
+	}{
+		{10, 2*Folio - 1, 0, "too little waits for the flush"},
+		{20, 2 * Folio, Folio - 20, "to the end of the folio"},
+		{30, 2 * Folio, 0, "it is filled"},
+		{2 * Folio, 2 * Folio, 0, "no folio is begun"},
+		{3*Folio + 1, 2 * Folio, 99, "to the end of the file"},
+		{4*Folio + 1, 2 * Folio, 0, "beyond what is prepared"},
+	} {
+		pad, _ := s.Reserve(c.end, c.unflushed)
+		require.EqualValues(t, c.pad, len(pad), c.why)
+	}
+	require.NoError(t, s.Cut(5, false, func() error { return nil }))
+	pad, _ := s.Reserve(10, 2*Folio)
+	require.Empty(t, pad, "what was prepared is cut off")
+}
+
+func TestZerosNeverLandOnWhatWasAppended(t *testing.T) {
+	const limit = 8 << 20
+	f, err := vfs.NewMem().Create("f")
+	require.NoError(t, err)
+	var s Space
+	var stepper sync.WaitGroup
+	steps := make(chan Appends)
+	stepper.Go(func() {
+		for a := range steps {
+			_, err := s.Step(f, a)
+			assert.NoError(t, err)
+		}
+	})
+	r, ones, pos := rand.New(rand.NewPCG(1, 2)), bytes.Repeat([]byte{1}, 40_000), int64(0)
+	for pos < limit/2 {
+		b := ones[r.IntN(len(ones)):]
+		pad, due := s.Reserve(pos+int64(len(b)), pos)
+		_, err := f.WritevAt([][]byte{b, pad}, pos)
+		require.NoError(t, err)
+		if pos += int64(len(b)); due {
+			steps <- Appends{Limit: limit, Spare: 300_000, Durable: r.IntN(2) == 0}
+		}
+	}
+	close(steps)
+	stepper.Wait()
+	all := make([]byte, pos)
+	_, err = f.ReadAt(all, 0)
+	require.NoError(t, err)
+	require.Equal(t, -1, bytes.IndexByte(all, 0))
+}
