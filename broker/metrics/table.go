@@ -120,6 +120,7 @@ var (
 
 	Users          = gauge("millrace_users", "Users that may be let in.").of("users")
 	Strangers      = gauge("millrace_connections_strangers", "Connections that have not said HELLO, or who they are where that is asked for.").of("connections_strangers")
+	Wide           = gauge("millrace_connections_wide", "Connections that read so fast that the kernel holds 4 MiB for each instead of 256 KiB; 32 at most.").of("connections_wide")
 	AuthOK         = counter("millrace_auth_accepted_total", "Connections that were let in.").of("audit_auth")
 	AuthFailed     = counter("millrace_auth_failures_total", "Attempts to authenticate that failed.").of("audit_auth_failed")
 	AuthThrottled  = counter("millrace_auth_throttled_total", "Attempts to authenticate that were put off because others from the address had failed.").of("audit_auth_throttled")

@@ -88,7 +88,7 @@ func newConn(s *Server, nc net.Conn, id uint64) *conn {
 		c.gate = gate.New(s.options.Guard, c, &s.counts.authHashes)
 	}
 	c.out.init(&s.spares)
-	c.sock.Init(nc, socket.Options{Input: c, Clock: &s.tick, Out: &s.counts.bytesOut, Sendfile: &s.counts.sendfileBytes, Log: c.log})
+	c.sock.Init(nc, socket.Options{Input: c, Clock: &s.tick, Out: &s.counts.bytesOut, Sendfile: &s.counts.sendfileBytes, Wide: &s.counts.wide, Log: c.log})
 	c.pumpFunc = c.pump
 	return c
 }

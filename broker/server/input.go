@@ -8,7 +8,7 @@ import (
 )
 
 const (
-	readBuffer    = 64 << 10        // bytes; what a readable connection starts with
+	readBuffer    = 64 << 10        // bytes; what a connection gets that has filled a small one
 	maxReadBuffer = 1 << 20         // bytes; how far a busy connection's buffer grows by itself
 	starveTime    = 5 * time.Second // how long a connection waits for memory
 	shrinkAfter   = 16              // short reads in a row
@@ -16,7 +16,7 @@ const (
 
 // input is what was read and not yet processed: buf[pos:end].
 //
-// Bounds: it starts at 64 KiB (4 KiB before HELLO), grows while reads fill it up to 1 MiB, and
+// Bounds: it starts at 4 KiB, grows behind HELLO while reads fill it up to 1 MiB, and
 // beyond that class by class as the bytes of one large frame arrive. While the reader waits it
 // holds no buffer, or a small one with what is left of a frame.
 type input struct {
@@ -34,7 +34,7 @@ func (c *conn) target() int {
 	if !c.greeted.Load() {
 		return buffer.Small
 	}
-	return max(c.in.want, readBuffer)
+	return max(c.in.want, buffer.Small)
 }
 
 // Space is where the socket puts what it reads.

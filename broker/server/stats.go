@@ -21,6 +21,7 @@ type counts struct {
 	delivers                                   atomic.Uint64
 	queueDelivers, queueMessages               atomic.Uint64
 	slices                                     atomic.Uint64 // frames made of a part of a stored one
+	wide                                       atomic.Int64  // sockets with a wide backlog, now
 	subscriptions, queueSubscriptions, handles atomic.Int64  // now; the first counts both kinds
 }
 
@@ -39,6 +40,7 @@ func (s *Server) Stats() []protocol.Stat {
 		protocol.Stat{Name: "connections_cut_silent", Value: c.cutSilent.Load()},
 		protocol.Stat{Name: "connections_cut_stalled", Value: c.cutStalled.Load()},
 		protocol.Stat{Name: "connections_strangers", Value: uint64(max(0, s.strangers.Load()))},
+		protocol.Stat{Name: "connections_wide", Value: uint64(c.wide.Load())},
 		protocol.Stat{Name: "tls_handshake_errors", Value: c.handshakeErrors.Load()},
 		protocol.Stat{Name: "auth_hashes", Value: c.authHashes.Load()},
 		protocol.Stat{Name: "accept_errors", Value: c.acceptErrors.Load()},

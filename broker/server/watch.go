@@ -70,6 +70,7 @@ func (s *Server) snapshot(list []*conn) []*conn {
 // look judges one connection.
 func (c *conn) look(now int64) {
 	o := &c.server.options
+	c.sock.Look()
 	if since := c.sock.Stalled(); since != 0 && now-since > int64(o.Write) {
 		c.server.counts.cutStalled.Add(1)
 		c.endsAs(metrics.ClosedSlow)

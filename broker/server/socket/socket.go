@@ -28,6 +28,7 @@ type Options struct {
 	Clock    *atomic.Int64  // the time in ns, as of the owner's last look; never 0
 	Out      *atomic.Uint64 // counts bytes that were sent
 	Sendfile *atomic.Uint64 // counts those of them that never were in this process
+	Wide     *atomic.Int64  // counts sockets that have a wide backlog
 	Log      func() *slog.Logger
 }
 
@@ -42,6 +43,8 @@ type Socket struct {
 	clock *atomic.Int64
 	out   *atomic.Uint64
 	file  *atomic.Uint64
+
+	backlog backlog
 
 	// atomic, published by the one that writes
 	stalled atomic.Int64 // time since when a write has made no progress; 0 = none is under way
@@ -70,6 +73,7 @@ type Socket struct {
 // Init makes s the socket of a connection. It is not copied afterwards.
 func (s *Socket) Init(nc net.Conn, o Options) {
 	s.net, s.input, s.clock, s.out, s.file = nc, o.Input, o.Clock, o.Out, o.Sendfile
+	s.backlog.places = o.Wide
 	s.tune(o.Log)
 }
 
@@ -93,7 +97,10 @@ type Kernel struct {
 }
 
 // Close ends reads and writes that are under way. It does not wait, so a peer behind TLS is not told.
-func (s *Socket) Close() error { return s.Under().Close() }
+func (s *Socket) Close() error {
+	s.backlog.close()
+	return s.Under().Close()
+}
 
 // CloseWrite tells the peer that nothing follows.
 func (s *Socket) CloseWrite() error {

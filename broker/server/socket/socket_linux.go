@@ -33,12 +33,16 @@ func (s *Socket) tune(log func() *slog.Logger) {
 	s.readFunc, s.moreFunc, s.nowFunc, s.fileFunc = s.tryRead, s.tryMore, s.tryNow, s.trySendfile
 }
 
-// backlog is how many bytes that cannot be sent yet the kernel takes for one connection.
-const backlog = 256 << 10
+// setBacklog bounds the bytes that are unsent; what is on its way does not count. Only where Direct is true.
+func (s *Socket) setBacklog(bytes int) error {
+	var refused error
+	err := s.raw.Control(func(fd uintptr) {
+		refused = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, bytes)
+	})
+	return errors.Join(err, refused)
+}
 
-// set keeps what the kernel holds for a peer that reads nothing small. Its own bound is
-// 4 MiB for each, so that some hundred such peers use up the memory for all connections, and
-// nobody is answered any more. What is on its way is not bounded by it.
+// set gives a socket the narrow backlog.
 //
 // For a peer on this machine it takes the plainest congestion control. Hosts whose
 // default paces (bbr) arm a timer for every burst, which on loopback, where nothing is
@@ -50,7 +54,7 @@ func set(raw interface{ Control(func(uintptr)) error }, local bool) error {
 		if local {
 			calm = unix.SetsockoptString(int(fd), unix.IPPROTO_TCP, unix.TCP_CONGESTION, "reno")
 		}
-		bound = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, backlog)
+		bound = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, narrowBacklog)
 	})
 	return errors.Join(err, calm, bound)
 }
@@ -212,6 +216,7 @@ func (s *Socket) SendFile(file uintptr, pos, size int64) error {
 	if err == nil {
 		err = s.writeErr
 	}
+	s.sentFile(size - s.fileLeft)
 	s.file.Add(uint64(size - s.fileLeft))
 	s.out.Add(uint64(size - s.fileLeft))
 	return err
