@@ -1,6 +1,7 @@
 package client
 
 import (
+	"bytes"
 	"fmt"
 	"time"
 
@@ -95,6 +96,9 @@ type Batch struct {
 //
 // Errors: those of protocol.Batch.Add, and the batch is unchanged.
 func (b *Batch) Add(key, value []byte, headers ...Header) error {
+	if len(headers) == 0 && b.frame.Len() > 0 {
+		return b.frame.Add(key, value, nil)
+	}
 	var err error
 	if b.headers, err = appendHeaders(b.headers[:0], headers); err != nil {
 		return err
@@ -306,20 +310,12 @@ func (r *run) reset() {
 // clone copies a message and its bytes.
 func (m *Message) clone() Message {
 	c := *m
-	c.Key, c.Value = cloneBytes(m.Key), cloneBytes(m.Value)
+	c.Key, c.Value = bytes.Clone(m.Key), bytes.Clone(m.Value)
 	if len(m.Headers) > 0 {
 		c.Headers = make([]Header, len(m.Headers))
 		for i, h := range m.Headers {
-			c.Headers[i] = Header{h.Name, cloneBytes(h.Value)}
+			c.Headers[i] = Header{h.Name, bytes.Clone(h.Value)}
 		}
 	}
 	return c
-}
-
-// cloneBytes copies b and keeps the difference between nil and empty.
-func cloneBytes(b []byte) []byte {
-	if b == nil {
-		return nil
-	}
-	return append(make([]byte, 0, len(b)), b...)
 }

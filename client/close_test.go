@@ -272,6 +272,24 @@ func TestAsyncBatchAllocatesNothingPerRecord(t *testing.T) {
 	require.Less(t, testing.AllocsPerRun(5, round), float64(batches*records)/100)
 }
 
+func TestPartitionsThatTakeTurnsShareTheMemoryOfBatches(t *testing.T) {
+	const partitions, size = 200, 40 << 10
+	_, c := memory(t, clienttest.MemoryOptions{Discard: true, Partitions: partitions})
+	p := producer(t, c)
+	held := func(value []byte) int64 {
+		for n := range uint32(partitions) {
+			_, err := p.Send(within(t), client.Message{Topic: "t", Partition: client.Partition(n), Value: value})
+			require.NoError(t, err)
+		}
+		var m runtime.MemStats
+		runtime.GC()
+		runtime.ReadMemStats(&m)
+		return int64(m.HeapAlloc)
+	}
+	before := held([]byte("v"))
+	require.Less(t, held(make([]byte, size))-before, int64(partitions*size/4))
+}
+
 // TestWaitsThatAreGivenUpLeaveNothing: neither goroutines nor places in the buffer.
 func TestWaitsThatAreGivenUpLeaveNothing(t *testing.T) {
 	_, c := memory(t, clienttest.MemoryOptions{})

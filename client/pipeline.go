@@ -9,12 +9,13 @@ import (
 )
 
 const (
-	eagerBytes = 64 << 10 // bytes that are worth a run although others are in flight
-	maxFrames  = 512      // frames of a run
-	spareBusy  = 16 << 20 // bytes of batches kept for reuse while there is much to do
-	idleAfter  = 1e9      // ns; then memory is given back down to spareIdle
-	spareIdle  = 1 << 20  // likewise when nothing is left to do
-	batchCost  = 512      // bytes that a batch takes beside its frame
+	eagerBytes  = 64 << 10 // bytes that are worth a run although others are in flight
+	maxFrames   = 512      // frames of a run
+	spareBusy   = 16 << 20 // bytes of batches kept for reuse while there is much to do
+	idleAfter   = 1e9      // ns; then memory is given back down to spareIdle
+	spareIdle   = 1 << 20  // likewise when nothing is left to do
+	spareShared = 64 << 10 // bytes of a batch that other pipelines may get, whose messages may be tiny
+	batchCost   = 512      // bytes that a batch takes beside its frame
 )
 
 // pipeline carries the messages of one producer to one partition, in order.
@@ -176,7 +177,11 @@ func (l *pipeline) addBatch(from *Batch, sealed protocol.Frame, e entry, bytes i
 func (l *pipeline) begin(epoch uint32) *batch {
 	b := l.fetchSpare()
 	if b == nil {
-		b = new(batch)
+		select {
+		case b = <-l.p.batches:
+		default:
+			b = new(batch)
+		}
 	}
 	b.born = l.p.now()
 	b.epoch = epoch
@@ -185,19 +190,6 @@ func (l *pipeline) begin(epoch uint32) *batch {
 	if l.p.cfg.linger > 0 {
 		l.p.alarm.At(b.born + int64(l.p.cfg.linger))
 	}
-	return b
-}
-
-// fetchSpare takes a batch from the spare ones; nil when there is none. With mu.
-func (l *pipeline) fetchSpare() *batch {
-	n := len(l.spare)
-	if n == 0 {
-		return nil
-	}
-	b := l.spare[n-1]
-	l.spare[n-1] = nil
-	l.spare = l.spare[:n-1]
-	l.spareBytes -= b.kept
 	return b
 }
 
@@ -282,6 +274,13 @@ func (l *pipeline) wake() (*wire.Conn, deed) {
 func (l *pipeline) leave() {
 	if l.held && l.flight.Len() == 0 {
 		l.p.alarm.At(l.resume)
+	}
+	if len(l.spare) == 1 && l.idle() && l.spare[0].frame.Cap() <= spareShared {
+		select {
+		case l.p.batches <- l.spare[0]:
+			l.spare[0], l.spare, l.spareBytes = nil, l.spare[:0], 0
+		default:
+		}
 	}
 	if l.spareBytes > spareIdle && l.idle() {
 		l.p.alarm.At(l.p.now() + idleAfter)
@@ -475,16 +474,6 @@ func (b *batch) ack(l *pipeline, i int) Ack {
 	}
 	a.Duplicate = b.duplicate
 	return a
-}
-
-// recycle keeps the memory of a batch that nobody uses any more. With mu.
-func (l *pipeline) recycle(b *batch) {
-	if kept := b.frame.Size() + batchCost; l.spareBytes+kept <= spareBusy {
-		b.reset()
-		b.kept = kept
-		l.spare = append(l.spare, b)
-		l.spareBytes += kept
-	}
 }
 
 // Refused is of wire.Line.

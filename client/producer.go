@@ -66,6 +66,7 @@ type Producer struct {
 	closing  chan struct{} // closed when Close begins
 	waiters  atomic.Int32  // those who wait for room
 	senders  sync.Pool     // *waiter
+	batches  chan *batch   // spare ones of pipelines that have nothing to do: memory follows the load, not the partitions
 
 	topicsMu sync.RWMutex
 	topics   map[string]*topic // guarded by topicsMu
@@ -100,6 +101,7 @@ func (c *Client) NewProducer(opts ...ProducerOption) (*Producer, error) {
 		topics: make(map[string]*topic),
 	}
 	p.senders.New = func() any { return &waiter{result: make(chan outcome, 1)} }
+	p.batches = make(chan *batch, spareIdle/spareShared)
 	p.alarm.Start()
 	p.teller.start()
 	if err := c.adopt(p); err != nil {

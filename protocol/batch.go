@@ -1,6 +1,9 @@
 package protocol
 
-import "fmt"
+import (
+	"encoding/binary"
+	"fmt"
+)
 
 // Batch builds one DATA frame of messages. The zero value is ready; Reset keeps the memory.
 //
@@ -27,6 +30,9 @@ func (b *Batch) Size() int {
 	return len(b.buf) - b.lead + TailSize
 }
 
+// Cap is the memory that the batch holds, in bytes.
+func (b *Batch) Cap() int { return cap(b.buf) }
+
 // Grow makes room for n more bytes of records.
 func (b *Batch) Grow(n int) {
 	if need := max(len(b.buf), HeaderSize+preludeSize(b.Prelude.Flags)) + n + TailSize; cap(b.buf) < need {
@@ -44,6 +50,24 @@ func RecordSize(key, value []byte, headers Headers) int {
 // Errors: TooLarge (key, headers, record count, frame size) and BadFrame (headers that were not
 // made by Headers.Append), and the batch is unchanged.
 func (b *Batch) Add(key, value []byte, headers Headers) error {
+	at := len(b.buf)
+	end := at + recordPrefix + len(key) + len(value)
+	if b.count == 0 || b.count == MaxRecords || len(headers) > 0 || len(key) > MaxKey || uint(end) > uint(min(cap(b.buf), MaxDataFrame-TailSize)) {
+		return b.addChecked(key, value, headers)
+	}
+	b.buf = b.buf[:end]
+	b.count++
+	record := b.buf[at:]
+	binary.BigEndian.PutUint64(record, recordLengths(key, value, nil))
+	if len(key) > 0 {
+		copy(record[recordPrefix:], key)
+	}
+	copy(record[recordPrefix+len(key):], value)
+	return nil
+}
+
+// addChecked is Add for a record that is the first, has headers, needs memory or may be beyond a limit.
+func (b *Batch) addChecked(key, value []byte, headers Headers) error {
 	switch {
 	case len(key) > MaxKey:
 		return &Error{Code: TooLarge, Detail: "key", Actual: uint64(len(key)), Limit: MaxKey, Setting: "key"}

@@ -103,8 +103,8 @@ func (h Headers) valid() bool {
 	return true
 }
 
-// appendRecord appends a plain record; the caller checked the bounds.
-func appendRecord(dst, key, value []byte, headers Headers) []byte {
+// recordLengths is the prefix of a plain record as one number; the caller checked the bounds.
+func recordLengths(key, value []byte, headers Headers) uint64 {
 	k, v := uint16(NoKeyLen), uint32(TombstoneLen)
 	if key != nil {
 		k = uint16(len(key))
@@ -112,9 +112,12 @@ func appendRecord(dst, key, value []byte, headers Headers) []byte {
 	if value != nil {
 		v = uint32(len(value))
 	}
-	dst = binary.BigEndian.AppendUint16(dst, k)
-	dst = binary.BigEndian.AppendUint16(dst, uint16(len(headers)))
-	dst = binary.BigEndian.AppendUint32(dst, v)
+	return uint64(k)<<48 | uint64(uint16(len(headers)))<<32 | uint64(v)
+}
+
+// appendRecord appends a plain record; the caller checked the bounds.
+func appendRecord(dst, key, value []byte, headers Headers) []byte {
+	dst = binary.BigEndian.AppendUint64(dst, recordLengths(key, value, headers))
 	dst = append(dst, key...)
 	dst = append(dst, headers...)
 	return append(dst, value...)
@@ -200,25 +203,29 @@ func Records(f Frame) RecordIter {
 }
 
 // Next moves to the next record; false at the end.
-func (it *RecordIter) Next() bool {
+func (it *RecordIter) Next() bool { return it.NextInto(&it.Record) }
+
+// NextInto is Next for who has a place for the record: it sets all of r instead of it.Record. Copying a record
+// that was just written costs more than decoding it.
+func (it *RecordIter) NextInto(r *Record) bool {
 	if it.left == 0 || it.bad {
 		it.bad = it.bad || it.layout == LayoutPlain && len(it.b) != 0
 		return false
 	}
-	r := &it.Record
+	r.Timestamp = it.Record.Timestamp
 	switch it.layout {
 	case LayoutPlain:
 		r.Offset = it.base + uint64(it.count-it.left)
 		it.left--
 	case LayoutOpaque:
-		r.Offset, r.Key, r.Value, r.Span, it.left = it.base, it.key, it.b, it.count, 0
+		r.Offset, r.Key, r.Value, r.Headers, r.Span, it.left = it.base, it.key, it.b, nil, it.count, 0
 		return true
 	case LayoutSparse:
 		if len(it.b) == 0 { // fewer records than the span
 			it.left = 0
 			return false
 		}
-		if !it.sparseOffset() {
+		if !it.sparseOffset(r) {
 			it.bad = true
 			return false
 		}
@@ -251,7 +258,7 @@ func (it *RecordIter) Next() bool {
 
 // sparseOffset reads the relOffset in front of a sparse record. They ascend and stay below the
 // frame's span, or the frame would claim offsets of its neighbours.
-func (it *RecordIter) sparseOffset() bool {
+func (it *RecordIter) sparseOffset(r *Record) bool {
 	if len(it.b) < 4 {
 		return false
 	}
@@ -259,7 +266,7 @@ func (it *RecordIter) sparseOffset() bool {
 	if rel < it.least || rel >= it.count {
 		return false
 	}
-	it.Record.Offset = it.base + uint64(rel)
+	r.Offset = it.base + uint64(rel)
 	it.least = rel + 1
 	it.b = it.b[4:]
 	return true

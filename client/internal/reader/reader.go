@@ -66,14 +66,13 @@ func (r *reader) records(p *part, f protocol.Frame, rec *wire.Record, yield func
 	from, stop := p.next, p.stop
 	p.next = min(end, stop)
 	it := protocol.Records(f)
-	for it.Next() {
-		if it.Record.Offset+uint64(it.Record.Span) <= from {
+	for it.NextInto(&rec.Record) {
+		if rec.Offset+uint64(rec.Span) <= from {
 			continue
 		}
-		if it.Record.Offset >= stop {
+		if rec.Offset >= stop {
 			break
 		}
-		rec.Record = it.Record
 		if !yield(rec, nil) {
 			return io.EOF
 		}
@@ -137,8 +136,9 @@ type reader struct {
 
 	conn  *wire.Conn // nil = not connected
 	inbox *wire.Inbox
-	parts []*part // nil = not known yet
-	read  uint64  // records
+	parts []*part          // nil = not known yet
+	subs  map[uint32]*part // by their subscription on the present connection
+	read  uint64           // records
 	pause wire.Backoff
 
 	growth wire.Growth
@@ -169,7 +169,7 @@ func (r *reader) next() (*part, protocol.Frame, error) {
 			continue
 		}
 		pc := &r.pieces[r.at]
-		p := r.partOf(pc.Sub)
+		p := r.subs[pc.Sub]
 		if p == nil || p.done { // of a subscription that is over
 			r.finish(pc, p)
 			continue
@@ -269,14 +269,4 @@ func (r *reader) giveCredit(p *part, n uint32) {
 	var h protocol.Header
 	h.PutCredit(p.sub, n)
 	r.conn.Post(h[:])
-}
-
-// partOf finds the partition of a subscription on the present connection.
-func (r *reader) partOf(sub uint32) *part {
-	for _, p := range r.parts {
-		if p.sub == sub {
-			return p
-		}
-	}
-	return nil
 }

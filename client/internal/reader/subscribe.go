@@ -138,6 +138,7 @@ func (r *reader) lost(err error) {
 // connect makes the reader's connection.
 func (r *reader) connect() error {
 	r.inbox = wire.NewInbox(r.cfg.Credit + 2*protocol.MaxDeliver)
+	r.subs = make(map[uint32]*part)
 	r.growth = wire.NewGrowth(r.peer.Now())
 	if r.follows() && r.look == nil {
 		r.look = time.Tick(wire.LookEvery)
@@ -231,6 +232,7 @@ func (r *reader) startOpen(partition uint32) *wire.Call {
 func (r *reader) startSubscribe(p *part, sharers int) *wire.Call {
 	r.lastSub++
 	p.sub, p.owed = r.lastSub, 0
+	r.subs[p.sub] = p
 	p.window = max(uint64(r.cfg.Credit/sharers), MinCredit)
 	m := protocol.Subscribe{Subscription: p.sub, From: p.from, HasTo: r.cfg.Bounded, To: r.cfg.To}
 	if sharers == 1 {

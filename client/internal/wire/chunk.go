@@ -11,10 +11,10 @@ import (
 )
 
 const (
-	chunkMin = 64 << 10  // bytes; first read buffer of a connection
+	chunkMin = 8 << 10   // bytes; first read buffer of a connection
 	chunkMax = 512 << 10 // bytes; what a steady stream grows it to; one frame may need more
 	chunkLow = 4 << 10   // bytes; with less room a read is not worth its system call
-	maxSpare = 4         // chunks kept for reuse
+	maxSpare = 12        // chunks kept for reuse: more than the default credit fills, or a fast reader makes garbage
 )
 
 // chunk is a buffer that a connection was read into. Frames stay where they were read, so that

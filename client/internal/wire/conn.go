@@ -113,7 +113,7 @@ func (p *Peer) Connect(ctx context.Context, in *Inbox) (*Conn, error) {
 	if c.Hello.MaxControl > 0 {
 		c.cut.bounds.Control = uint64(c.Hello.MaxControl)
 	}
-	c.out.start(nc)
+	c.out.nc = nc
 	c.tcp = overTCP(nc)
 	c.wg.Add(3)
 	go c.read()

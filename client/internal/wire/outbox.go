@@ -30,11 +30,6 @@ type outbox struct {
 	none    []*Run // of level none: done when they are written
 }
 
-func (o *outbox) start(nc net.Conn) {
-	o.nc = nc
-	o.vec = make([][]byte, 0, maxVec)
-}
-
 // add appends b to what is to be written.
 func (o *outbox) add(b []byte) error {
 	if len(o.vec) >= maxVec-2 || len(b) <= smallFrame && len(o.scratch)+len(b) > scratchSize {
@@ -44,10 +39,7 @@ func (o *outbox) add(b []byte) error {
 	}
 	o.size += len(b)
 	if len(b) <= smallFrame {
-		if o.scratch == nil {
-			o.scratch = make([]byte, 0, scratchSize)
-		}
-		o.scratch = append(o.scratch, b...)
+		o.scratch = append(o.scratch, b...) // where it grows, vec keeps the bytes that it has
 		return nil
 	}
 	o.closeScratch()
