@@ -5,18 +5,28 @@ import (
 	"io"
 	"io/fs"
 	"path"
+	"strings"
 )
 
 // Folder returns the tree below a directory, without the descriptor that FS.Sub would hold: a store
 // has one for each of thousands of partitions. Its Close does nothing.
-func Folder(fsys FS, dir string) FS { return folder{fsys, dir} }
+func Folder(fsys FS, dir string) FS { return folder{fsys, path.Clean(dir)} }
 
 type folder struct {
 	FS
-	dir string
+	dir string // clean
 }
 
-func (f folder) at(name string) string { return path.Join(f.dir, name) }
+// at is path.Join, which need not clean the directory again for a plain name in it.
+func (f folder) at(name string) string {
+	switch {
+	case name == "." || name == "":
+		return f.dir
+	case name == ".." || f.dir == "." || f.dir == "/" || strings.Contains(name, "/"):
+		return path.Join(f.dir, name)
+	}
+	return f.dir + "/" + name
+}
 
 func (f folder) Open(name string) (File, error)          { return f.FS.Open(f.at(name)) }
 func (f folder) OpenWrite(name string) (File, error)     { return f.FS.OpenWrite(f.at(name)) }

@@ -109,8 +109,16 @@ type memTree struct {
 	closed bool
 }
 
+// path returns the path below the root of a name that enter has let pass.
+func (t *memTree) path(name string) string {
+	if t.name == "" {
+		return name
+	}
+	return path.Join(t.name, name)
+}
+
 func (t *memTree) err(op, name string, err error) error {
-	return pathError(op, path.Join(t.name, name), err)
+	return pathError(op, t.path(name), err)
 }
 
 // enter begins an operation; t.disk.mu.Unlock ends it if the result is nil.
@@ -160,11 +168,15 @@ func (t *memTree) parent(name string) (*memNode, string, error) {
 	if name == "." {
 		return nil, "", fs.ErrInvalid
 	}
-	dir, err := t.findDir(path.Dir(name))
+	above, last := ".", name
+	if i := strings.LastIndexByte(name, '/'); i >= 0 {
+		above, last = name[:i], name[i+1:]
+	}
+	dir, err := t.findDir(above)
 	if err == nil && dir.removed {
 		err = fs.ErrNotExist
 	}
-	return dir, path.Base(name), err
+	return dir, last, err
 }
 
 func (t *memTree) Open(name string) (File, error) { return t.open(name, false) }
@@ -183,7 +195,7 @@ func (t *memTree) open(name string, writable bool) (File, error) {
 	if err != nil {
 		return nil, t.err("open", name, err)
 	}
-	return &memFile{disk: t.disk, node: n, path: path.Join(t.name, name), writable: writable}, nil
+	return &memFile{disk: t.disk, node: n, path: t.path(name), writable: writable}, nil
 }
 
 func (t *memTree) Create(name string) (File, error) {
@@ -195,7 +207,7 @@ func (t *memTree) Create(name string) (File, error) {
 	if err != nil {
 		return nil, t.err("create", name, err)
 	}
-	return &memFile{disk: t.disk, node: n, path: path.Join(t.name, name), writable: true}, nil
+	return &memFile{disk: t.disk, node: n, path: t.path(name), writable: true}, nil
 }
 
 func (t *memTree) create(name string) (*memNode, error) {
@@ -244,7 +256,7 @@ func (t *memTree) Rename(from, to string) error {
 		return err
 	}
 	defer t.disk.mu.Unlock()
-	return renameError(path.Join(t.name, from), path.Join(t.name, to), t.rename(from, to))
+	return renameError(t.path(from), t.path(to), t.rename(from, to))
 }
 
 func (t *memTree) rename(from, to string) error {
@@ -348,7 +360,7 @@ func (t *memTree) SyncDir(name string) error {
 	if err != nil {
 		return t.err("syncdir", name, err)
 	}
-	t.disk.synced("SyncDir", path.Join(t.name, name))
+	t.disk.synced("SyncDir", t.path(name))
 	return nil
 }
 
@@ -358,7 +370,7 @@ func (t *memTree) SyncAll() error {
 	}
 	t.disk.commitAll()
 	t.disk.mu.Unlock()
-	t.disk.synced("SyncAll", path.Join(t.name, "."))
+	t.disk.synced("SyncAll", t.path("."))
 	return nil
 }
 
@@ -386,7 +398,7 @@ func (t *memTree) Sub(name string) (FS, error) {
 	if err != nil {
 		return nil, t.err("sub", name, err)
 	}
-	return &memTree{disk: t.disk, base: dir, name: path.Join(t.name, name)}, nil
+	return &memTree{disk: t.disk, base: dir, name: t.path(name)}, nil
 }
 
 func (t *memTree) Close() error {
@@ -417,12 +429,12 @@ func (t *memTree) Lock(name, holder string) (io.Closer, error) {
 		return nil, t.err("lock", name, err)
 	}
 	if t.disk.locks[n] {
-		return nil, locked(path.Join(t.name, name), string(n.data[:min(len(n.data), maxHolder)]))
+		return nil, locked(t.path(name), string(n.data[:min(len(n.data), maxHolder)]))
 	}
 	t.disk.locks[n] = true
 	n.resize(0)
 	n.write([]byte(holder), 0)
-	return &memLock{disk: t.disk, node: n, path: path.Join(t.name, name)}, nil
+	return &memLock{disk: t.disk, node: n, path: t.path(name)}, nil
 }
 
 // memLock is a lock held on a file.
