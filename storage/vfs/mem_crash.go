@@ -130,11 +130,14 @@ func (c *crash) node(n *memNode) *memNode {
 	c.image[n] = made
 	if !n.dir {
 		made.data = c.content(n)
-		made.synced, made.twin = made.data, true
+		made.synced, made.dataFrozen, made.syncedFrozen = made.data, true, true
 		made.low, made.high = len(made.data), len(made.data)
 		return made
 	}
-	names := c.dir(n)
+	names := c.names[n]
+	if names == nil {
+		names = n.durable
+	}
 	made.names = make(map[string]*memNode, len(names))
 	for _, name := range slices.Sorted(maps.Keys(names)) {
 		made.names[name] = c.node(names[name])
@@ -143,7 +146,7 @@ func (c *crash) node(n *memNode) *memNode {
 	return made
 }
 
-// content decides what a file holds.
+// content decides what a file holds. The result is frozen.
 func (c *crash) content(n *memNode) []byte {
 	n.absorb()
 	size := len(n.data)
@@ -156,9 +159,11 @@ func (c *crash) content(n *memNode) []byte {
 			size = n.low + c.rng.IntN(n.high-n.low+1)
 		}
 	}
-	data := make([]byte, size)
-	copy(data, n.synced)
 	chance := c.chance()
+	if size <= len(n.synced) && n.mapped == 0 && n.dirty.empty() {
+		return n.freeze(size)
+	}
+	data := copyOf(n.synced, size)
 	for pos := 0; pos < size; pos += sectorSize {
 		if !n.unsynced(pos) {
 			continue
@@ -218,9 +223,12 @@ func (c *clone) node(n *memNode) *memNode {
 		return made
 	}
 	n.absorb()
-	made.data = make([]byte, len(n.data))
-	n.copyBytes(made.data, n.data)
-	made.synced = slices.Clone(n.synced)
+	made.data, made.dataFrozen = n.data, n.dataFrozen
+	if !n.dataFrozen {
+		made.data = make([]byte, len(n.data))
+		n.copyBytes(made.data, n.data)
+	}
+	made.synced, made.syncedFrozen = n.freeze(len(n.synced)), true
 	made.dirty, made.lost = slices.Clone(n.dirty), slices.Clone(n.lost)
 	made.low, made.high, made.mapped = n.low, n.high, n.mapped
 	return made

@@ -181,13 +181,11 @@ func (f *memFile) Map(size int64, writable bool) (Mapping, error) {
 	if size == 0 || size > int64(len(n.data)) {
 		return nil, f.err("map", fs.ErrInvalid)
 	}
-	n.shared = true
-	if writable {
-		n.part()
-	}
 	if want := min(4*size, size+4<<20); len(n.maps) == 0 && int64(cap(n.data)) < want {
 		n.move(int(want)) // room to grow before the mapping is left behind
 	}
+	n.thaw()
+	n.shared = true
 	m := &memMapping{disk: f.disk, node: n, mem: n.data[:size:size], writable: writable}
 	n.maps = append(n.maps, m)
 	if writable {

@@ -17,6 +17,10 @@ const sectorSize = 512
 //	                                        are dirty or below mapped
 //	directory  durable ──SyncDir── names    the two differ only by the pending
 //	                                        changes of the disk
+//
+// An image has arrays in common with the disk it was taken of, as most files
+// are never written again. Such an array is frozen: nobody stores to it ever
+// after, it is not mapped, and who wants to change it takes a copy.
 type memNode struct {
 	// immutable
 	dir bool
@@ -30,7 +34,6 @@ type memNode struct {
 	// of a file
 	data   []byte // as read now; zeros from its length to its capacity
 	synced []byte // as of the last Sync
-	twin   bool   // synced is the array of data, until one of them changes: see part
 	dirty  sectorSet
 	lost   sectorSet // dirty sectors that Sync passes over: see forget
 	low    int       // the least size since the last Sync
@@ -38,6 +41,9 @@ type memNode struct {
 	mapped int       // bytes a writable mapping has ever covered
 	shared bool      // a mapping of any kind was made
 	maps   []*memMapping
+
+	dataFrozen   bool // then data has no capacity beyond its length: see thaw
+	syncedFrozen bool // see freeze
 }
 
 func newMemDir() *memNode {
@@ -56,11 +62,16 @@ func (n *memNode) walk(visit func(*memNode)) {
 	}
 }
 
-// part gives synced an array of its own, before data changes. Most files of an
-// image are never written again.
-func (n *memNode) part() {
-	if n.twin {
-		n.synced, n.twin = bytes.Clone(n.synced), false
+// freeze returns the first size bytes of synced for an image to keep.
+func (n *memNode) freeze(size int) []byte {
+	n.syncedFrozen = true
+	return n.synced[:size:size]
+}
+
+// thaw gives data an array of its own, before it is stored to or mapped.
+func (n *memNode) thaw() {
+	if n.dataFrozen {
+		n.move(len(n.data))
 	}
 }
 
@@ -69,11 +80,11 @@ func (n *memNode) write(p []byte, pos int) {
 		return
 	}
 	n.absorb()
-	n.part()
 	end := pos + len(p)
 	if end > len(n.data) {
 		n.resize(end)
 	}
+	n.thaw()
 	n.copyBytes(n.data[pos:end], p)
 	n.dirty.set(pos, end)
 	n.lost.unset(pos, end)
@@ -82,10 +93,16 @@ func (n *memNode) write(p []byte, pos int) {
 // resize sets the size; new bytes are zeros.
 func (n *memNode) resize(size int) {
 	n.absorb()
-	n.part()
 	old := len(n.data)
 	if size < old {
-		n.copyBytes(n.data[size:], make([]byte, old-size))
+		switch {
+		case n.dataFrozen:
+			n.data = n.data[:size:size]
+		case n.shared:
+			copyUnseen(n.data[size:], make([]byte, old-size))
+		default:
+			clear(n.data[size:])
+		}
 		n.dirty.set(size, old)
 		n.lost.unset(size, old)
 	}
@@ -106,7 +123,7 @@ func (n *memNode) move(capacity int) {
 			m.base = bytes.Clone(data[:len(m.mem)])
 		}
 	}
-	n.data = data
+	n.data, n.dataFrozen = data, false
 }
 
 // absorb takes over what was stored to mappings of arrays the file outgrew.
@@ -132,11 +149,22 @@ func (n *memNode) absorb() {
 // sync makes the content durable.
 func (n *memNode) sync() {
 	n.absorb()
-	n.synced = resized(n.synced, len(n.data))
+	if len(n.data) > len(n.synced) {
+		n.synced, n.syncedFrozen = copyOf(n.synced, len(n.data)), false
+	}
+	n.synced = n.synced[:len(n.data)]
 	for pos := 0; pos < len(n.data); pos += sectorSize {
-		if end := min(pos+sectorSize, len(n.data)); n.unsynced(pos) && !n.lost.has(pos) {
-			n.copyBytes(n.synced[pos:end], n.data[pos:end])
+		if !n.unsynced(pos) || n.lost.has(pos) {
+			continue
 		}
+		end := min(pos+sectorSize, len(n.data))
+		if n.syncedFrozen {
+			if !n.shared && bytes.Equal(n.synced[pos:end], n.data[pos:end]) {
+				continue // as the last sector of a file that was only cut
+			}
+			n.synced, n.syncedFrozen = bytes.Clone(n.synced), false
+		}
+		n.copyBytes(n.synced[pos:end], n.data[pos:end])
 	}
 	n.dirty = slices.Clone(n.lost)
 	n.low, n.high = len(n.data), len(n.data)
@@ -154,6 +182,7 @@ func (n *memNode) dropLost() {
 		if !n.lost.has(pos) {
 			continue
 		}
+		n.thaw()
 		var disk [sectorSize]byte
 		if pos < len(n.synced) {
 			copy(disk[:], n.synced[pos:min(pos+sectorSize, len(n.synced))])
@@ -167,14 +196,11 @@ func (n *memNode) dropLost() {
 // unsynced tells whether the sector at pos may differ from its synced bytes.
 func (n *memNode) unsynced(pos int) bool { return pos < n.mapped || n.dirty.has(pos) }
 
-// resized returns b with another size; new bytes are zeros.
-func resized(b []byte, size int) []byte {
-	if size <= len(b) {
-		return b[:size:size]
-	}
-	grown := make([]byte, size)
-	copy(grown, b)
-	return grown
+// copyOf returns a copy of b with another size; new bytes are zeros.
+func copyOf(b []byte, size int) []byte {
+	made := make([]byte, size)
+	copy(made, b)
+	return made
 }
 
 // copyBytes copies content. Where a mapping was made, its holder may load and
@@ -222,6 +248,10 @@ func (s sectorSet) unset(pos, end int) {
 	for i := pos / sectorSize; i <= (end-1)/sectorSize && i/64 < len(s); i++ {
 		s[i/64] &^= 1 << (i % 64)
 	}
+}
+
+func (s sectorSet) empty() bool {
+	return !slices.ContainsFunc(s, func(bits uint64) bool { return bits != 0 })
 }
 
 func (s sectorSet) has(pos int) bool {
