@@ -39,6 +39,7 @@ func (l *Log) replay(from uint64, marks uint32, f func(protocol.Frame) error) er
 		} else if err == nil {
 			r := replay{seg: s, from: from, marks: marks, f: f, w: window.New(s.file, 0)}
 			err = r.run(s.limit(end))
+			r.w.Release()
 			s.release()
 			if err != nil {
 				return err

@@ -88,6 +88,7 @@ func (s *Scan) FrameAt(pos int64) (f protocol.Frame, why, err error) { return s.
 
 // Run walks the file. It ends without a hole when zeros follow the last frame up to the end of the file.
 func (s *Scan) Run() error {
+	defer s.w.Release()
 	for s.Pos < s.w.Size {
 		f, why, err := s.w.FrameAt(s.Pos)
 		if err != nil {
@@ -248,7 +249,7 @@ func (s *Scan) search(pos int64) (chains []link, data int64, err error) {
 		if err != nil {
 			return nil, data, err
 		}
-		t := bytes.TrimRight(b, "\x00")
+		t := window.TrimZeros(b)
 		if len(t) == 0 {
 			at += int64(len(b))
 			continue
@@ -311,6 +312,7 @@ func (s *Scan) chain(at int64) (l link, err error) {
 		return link{}, err
 	}
 	t := Scan{w: window.New(s.file, s.w.Size), file: s.file, Pos: at, Last: s.Last, term: s.term, gaps: s.gaps}
+	defer t.w.Release()
 	for t.Pos < t.w.Size {
 		b, err := t.w.Bytes(t.Pos, protocol.HeaderSize)
 		if err != nil {

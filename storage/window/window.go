@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"sync"
 
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -23,6 +24,26 @@ type Window struct {
 	file io.ReaderAt
 	at   int64 // file position of buf[0]
 	buf  []byte
+}
+
+// spare is the memory of windows that were released, each a *[]byte of at most Step: a start reads
+// one file after the other.
+var spare sync.Pool
+
+// Release leaves the window's memory to other windows. It can be used again, and need not be released.
+func (w *Window) Release() {
+	if buf := w.buf[:0]; cap(buf) > 0 && cap(buf) <= Step {
+		spare.Put(&buf)
+	}
+	w.buf = nil
+}
+
+// memory returns room for size bytes, with anything in it.
+func memory(size int) []byte {
+	if buf, ok := spare.Get().(*[]byte); ok && cap(*buf) >= size {
+		return *buf
+	}
+	return make([]byte, 0, size)
 }
 
 // New returns the window of a file of size bytes.
@@ -44,7 +65,7 @@ func (w *Window) Bytes(pos int64, n int) ([]byte, error) {
 	}
 	want := int(min(int64(max(n, Step)), w.Size-pos))
 	if cap(w.buf) < want {
-		w.buf = make([]byte, 0, want)
+		w.buf = memory(want)
 	}
 	w.buf = w.buf[:want]
 	w.at = pos
@@ -87,6 +108,17 @@ func (w *Window) FrameAt(pos int64) (f protocol.Frame, why, err error) {
 	return protocol.Frame(b), nil, nil
 }
 
+// zeros is how much TrimZeros compares at a time.
+var zeros [256]byte
+
+// TrimZeros returns b without the zeros at its end, of which prepared space has megabytes.
+func TrimZeros(b []byte) []byte {
+	for bytes.HasSuffix(b, zeros[:]) {
+		b = b[:len(b)-len(zeros)]
+	}
+	return bytes.TrimRight(b, "\x00")
+}
+
 // Zeros tells whether nothing but zeros follows from pos to the end of the file.
 func (w *Window) Zeros(pos int64) (bool, error) {
 	for pos < w.Size {
@@ -94,7 +126,7 @@ func (w *Window) Zeros(pos int64) (bool, error) {
 		if err != nil {
 			return false, err
 		}
-		if len(bytes.TrimRight(b, "\x00")) > 0 {
+		if len(TrimZeros(b)) > 0 {
 			return false, nil
 		}
 		pos += int64(len(b))
