@@ -313,15 +313,15 @@ func (r *FrameReader) bytes(n int, limit int64) ([]byte, error) {
 		}
 		return r.big[:n:n], r.readAt(r.big[:n])
 	}
-	if r.buf == nil {
-		r.buf = make([]byte, 0, frameWindow)
-	}
 	want := hopBytes
 	if r.pos >= r.at && r.pos <= r.at+int64(len(r.buf))+index.BlockBytes && len(r.buf) > 0 { // it goes forward
 		want = frameWindow
 	}
-	r.buf = r.buf[:min(int64(max(n, want)), limit-r.pos)]
-	r.at = r.pos
+	size := int(min(int64(max(n, want)), limit-r.pos))
+	if cap(r.buf) < size { // many readers are made for one small frame
+		r.buf = make([]byte, min(max(size, 2*cap(r.buf)), frameWindow))
+	}
+	r.buf, r.at = r.buf[:size], r.pos
 	if err := r.readAt(r.buf); err != nil {
 		r.buf = r.buf[:0]
 		return nil, err

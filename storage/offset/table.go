@@ -37,17 +37,13 @@ type Table struct {
 // shard is the entries whose keys have one low byte of the hash.
 type shard struct {
 	mu      sync.Mutex
-	entries map[string]*Entry // guarded by mu
+	entries map[string]*Entry // guarded by mu; nil before the first
 	_       [40]byte          // a cache line of its own
 }
 
 // NewTable returns an empty table.
 func NewTable() *Table {
-	t := &Table{names: make(map[string]int)}
-	for i := range t.shards {
-		t.shards[i].entries = make(map[string]*Entry)
-	}
-	return t
+	return &Table{names: make(map[string]int)}
 }
 
 // State is what is known of a group in a partition.
@@ -175,6 +171,9 @@ func (p *Partition) Obtain(group string, limit int) *Entry {
 	p.first = e
 	p.n++
 	e.shard.mu.Lock()
+	if e.shard.entries == nil {
+		e.shard.entries = make(map[string]*Entry)
+	}
 	e.shard.entries[key] = e
 	e.shard.mu.Unlock()
 	p.table.count(e.Group(), 1)

@@ -35,8 +35,11 @@ func Name(index uint64) string { return fmt.Sprintf("%020d%s", index, Suffix) }
 // Index reads the index back from a name; ok tells that it is the name of a checkpoint.
 func Index(name string) (index uint64, ok bool) {
 	s, ok := strings.CutSuffix(name, Suffix)
+	if !ok || len(s) != 20 {
+		return 0, false
+	}
 	index, err := strconv.ParseUint(s, 10, 64)
-	return index, ok && err == nil && Name(index) == name
+	return index, err == nil
 }
 
 // List lists the indexes of the checkpoints in a log's directory, newest first.
