@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"regexp"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -18,6 +19,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
+	"github.com/millrace-mq/millrace/storage/window"
 )
 
 // audit compares what a broker finds on an image with what was known when it was taken.
@@ -31,9 +33,28 @@ type audit struct {
 	b     *broker.Broker
 	start map[string]uint64 // greatest first offsets that retention may have left
 	lives []*broker.Broker  // to be closed
+	room  *room
 
 	failed bool // an operation of the disk was made to fail
 }
+
+// room is memory to read into, which one audit leaves to the next.
+type room struct{ buf []byte }
+
+// take returns size bytes with anything in them, which are valid until free.
+func (r *room) take(size int) []byte {
+	at := len(r.buf)
+	r.buf = slices.Grow(r.buf, size)[:at+size]
+	return r.buf[at:]
+}
+
+func (r *room) free() { r.buf = r.buf[:0] }
+
+// brisk is a test that does not look up its callers for each assertion that holds. One that fails
+// prints them all the same.
+type brisk struct{ testing.TB }
+
+func (brisk) Helper() {}
 
 // record is a message as it was read.
 type record struct {
@@ -54,7 +75,8 @@ func (a *audit) read(p *broker.Partition, history bool) (list []record) {
 		if section.Size == 0 {
 			return list
 		}
-		b := make([]byte, section.Size)
+		a.room.free()
+		b := a.room.take(int(section.Size))
 		n, err := section.File().ReadAt(b, section.Pos())
 		require.Equal(a.t, len(b), n, err)
 		section.Release()
@@ -65,7 +87,7 @@ func (a *audit) read(p *broker.Partition, history bool) (list []record) {
 			}
 			for it := protocol.Records(protocol.Frame(b[:n])); it.Next(); {
 				r := it.Record
-				list = append(list, record{r.Offset, string(r.Key), string(r.Value), r.Value == nil})
+				list = append(list, record{r.Offset, string(r.Key), a.known.text(r.Value), r.Value == nil})
 			}
 			b = b[n:]
 		}
@@ -79,9 +101,10 @@ func (a *audit) open() {
 	switch a.rng.IntN(4) {
 	case 0:
 		left := a.disk.CrashClean()
-		before := tree(a.t, left)
+		a.room.free()
+		before := tree(a.t, left, a.room)
 		a.life(left)
-		sameTree(a.t, before, tree(a.t, left), a.note)
+		sameTree(a.t, before, tree(a.t, left, a.room), a.note)
 	case 1:
 		left := a.disk.Crash(a.rng)
 		a.disk, a.note = left, a.note+", and again when it was open"
@@ -104,7 +127,7 @@ var epochs = regexp.MustCompile(`"epoch": \d+,`)
 
 // tree returns every file of a disk but those that count the lives of brokers, and but for what each
 // start may count up in a manifest: the epoch, as nobody can know what was only written.
-func tree(t testing.TB, disk *vfs.Mem) map[string][]byte {
+func tree(t testing.TB, disk *vfs.Mem, room *room) map[string][]byte {
 	files := map[string][]byte{}
 	var walk func(dir string)
 	walk = func(dir string) {
@@ -122,7 +145,7 @@ func tree(t testing.TB, disk *vfs.Mem) map[string][]byte {
 			}
 			f, err := disk.Open(name)
 			require.NoError(t, err)
-			b := make([]byte, e.Size)
+			b := room.take(int(e.Size))
 			if len(b) > 0 {
 				_, err = f.ReadAt(b, 0)
 				require.NoError(t, err)
@@ -133,7 +156,7 @@ func tree(t testing.TB, disk *vfs.Mem) map[string][]byte {
 				_, b, _ = bytes.Cut(b, []byte{'\n'})
 				b = epochs.ReplaceAll(b, nil)
 			case strings.HasSuffix(name, ".idx"): // the room behind the entries of one that is written
-				b = bytes.TrimRight(b, "\x00")
+				b = window.TrimZeros(b)
 			}
 			files[name] = b
 		}
@@ -230,7 +253,7 @@ func (a *audit) topics() {
 
 // once: everything in a list is there once and was sent, and nothing of it was refused.
 func (a *audit) once(topic string, list []record) {
-	seen := map[string]bool{}
+	seen := make(map[string]bool, len(list))
 	sent := a.known.sent[topic]
 	if topic == grave {
 		sent = a.known.sent[jobs]
@@ -239,7 +262,7 @@ func (a *audit) once(topic string, list []record) {
 		if r.tombstone {
 			continue
 		}
-		switch { // not with require, which asks for its callers each time: half of an audit would be that
+		switch { // not with require, whose arguments would be allocated for each record
 		case !sent[r.value]:
 			a.t.Fatalf("%s: %s/%d holds %.40q, which was not sent", a.note, topic, r.offset, r.value)
 		case a.known.refused[r.value]:

@@ -88,6 +88,7 @@ type version struct {
 type known struct {
 	facts     int
 	sent      map[string]map[string]bool // values by topic
+	values    map[string]string          // all that were sent, each by itself: see text
 	refused   map[string]bool
 	written   map[string][]string // values by topic and offset
 	durable   map[string]uint64   // the durable end, by topic
@@ -105,7 +106,7 @@ type known struct {
 func newKnown() *known {
 	return &known{sent: map[string]map[string]bool{}, refused: map[string]bool{}, written: map[string][]string{}, durable: map[string]uint64{},
 		at: map[string]map[uint64]string{}, delays: map[string]*delay{}, settling: map[uint64]bool{}, acked: map[uint64]bool{}, dead: map[uint64]bool{},
-		committed: map[string]uint64{}, topics: map[string]kind{}, latest: map[string]version{}}
+		committed: map[string]uint64{}, topics: map[string]kind{}, latest: map[string]version{}, values: map[string]string{}}
 }
 
 // advance digests the facts up to cut.
@@ -126,6 +127,7 @@ func (k *known) learn(f fact) {
 			k.sent[f.topic] = map[string]bool{}
 		}
 		k.sent[f.topic][f.value] = true
+		k.values[f.value] = f.value
 		if f.due > 0 && k.delays[f.value] == nil {
 			k.delays[f.value] = &delay{due: f.due, calling: true} // until it is answered it may be there or not
 		}
@@ -165,6 +167,14 @@ func (k *known) place(f fact) {
 		k.at[f.topic] = map[uint64]string{}
 	}
 	k.at[f.topic][f.offset] = f.value
+}
+
+// text is string(b), without a copy where that was sent.
+func (k *known) text(b []byte) string {
+	if s, ok := k.values[string(b)]; ok {
+		return s
+	}
+	return string(b)
 }
 
 // offsets lists the offsets of a topic whose values are known, in order.

@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"runtime"
+	"runtime/debug"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -73,6 +74,7 @@ func number(t testing.TB, variable string, otherwise int) int {
 // durable, while a whole broker runs, and audits what a broker finds on each image that is left.
 func TestNoPowerCutBreaksAWholeBroker(t *testing.T) {
 	want, seed := number(t, imagesVariable, imagesByDefault), number(t, seedVariable, 1)
+	defer debug.SetGCPercent(debug.SetGCPercent(400)) // the heap is small, and each image leaves a broker to collect
 	var images atomic.Int64
 	var next atomic.Uint64
 	next.Store(uint64(seed))
@@ -122,6 +124,7 @@ type camera struct {
 	w     *world
 	rng   *rand.Rand // guarded by the journal's lock
 	known *known
+	room  room
 }
 
 // before is called before an operation: an image is taken where the last one would not do.
@@ -154,7 +157,7 @@ func (c *camera) develop(life string, step int) int {
 	for i, im := range list {
 		c.known.advance(c.w.j, im.cut)
 		note := fmt.Sprintf("%s, step %d (%s), image %d %s", life, step, c.w.step, i, im.note)
-		a := audit{t: c.w.t, note: note, known: c.known, rng: rand.New(rand.NewPCG(uint64(im.cut), uint64(step*1000+i))), disk: im.disk, start: c.w.start, failed: c.w.failed}
+		a := audit{t: brisk{c.w.t}, room: &c.room, note: note, known: c.known, rng: rand.New(rand.NewPCG(uint64(im.cut), uint64(step*1000+i))), disk: im.disk, start: c.w.start, failed: c.w.failed}
 		a.clock.Store(im.now)
 		a.run()
 	}
