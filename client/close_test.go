@@ -286,6 +286,10 @@ func TestPartitionsThatTakeTurnsShareTheMemoryOfBatches(t *testing.T) {
 		runtime.ReadMemStats(&m)
 		return int64(m.HeapAlloc)
 	}
+	for n := range uint32(partitions) { // all at once, so that each is left with a small batch of its own
+		require.NoError(t, p.Async(client.Message{Topic: "t", Partition: client.Partition(n), Value: []byte("v")}, nil))
+	}
+	require.NoError(t, p.Flush(within(t)))
 	before := held([]byte("v"))
 	require.Less(t, held(make([]byte, size))-before, int64(partitions*size/4))
 }

@@ -261,9 +261,9 @@ func BatchRecords(n int) ProducerOption {
 func MaxBuffered(records, bytes int) ProducerOption {
 	return func(c *producerConfig) error {
 		c.maxRecords, c.maxBytes = records, bytes
-		if records > budgetRecords || uint64(bytes) > budgetBytes {
+		if records > wire.BudgetRecords || uint64(bytes) > wire.BudgetBytes {
 			return &protocol.Error{Code: protocol.TooLarge, Detail: fmt.Sprintf("MaxBuffered(%d, %d)", records, bytes),
-				Actual: uint64(records), Limit: budgetRecords, Setting: "MaxBuffered"}
+				Actual: uint64(records), Limit: wire.BudgetRecords, Setting: "MaxBuffered"}
 		}
 		return errors.Join(positive("MaxBuffered records", records), positive("MaxBuffered bytes", bytes))
 	}

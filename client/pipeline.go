@@ -175,14 +175,7 @@ func (l *pipeline) addBatch(from *Batch, sealed protocol.Frame, e entry, bytes i
 
 // begin returns an empty batch that counts for an epoch. With mu.
 func (l *pipeline) begin(epoch uint32) *batch {
-	b := l.fetchSpare()
-	if b == nil {
-		select {
-		case b = <-l.p.batches:
-		default:
-			b = new(batch)
-		}
-	}
+	b := l.emptyBatch()
 	b.born = l.p.now()
 	b.epoch = epoch
 	l.p.enter(epoch)
@@ -275,13 +268,7 @@ func (l *pipeline) leave() {
 	if l.held && l.flight.Len() == 0 {
 		l.p.alarm.At(l.resume)
 	}
-	if len(l.spare) == 1 && l.idle() && l.spare[0].frame.Cap() <= spareShared {
-		select {
-		case l.p.batches <- l.spare[0]:
-			l.spare[0], l.spare, l.spareBytes = nil, l.spare[:0], 0
-		default:
-		}
-	}
+	l.shareSpare()
 	if l.spareBytes > spareIdle && l.idle() {
 		l.p.alarm.At(l.p.now() + idleAfter)
 	}

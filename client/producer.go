@@ -12,14 +12,6 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// The buffer budget is one number: records in the high bits, bytes in the low ones, so that one
-// atomic operation takes or returns both.
-const (
-	budgetShift   = 40
-	budgetRecords = 1<<(63-budgetShift) - 1
-	budgetBytes   = 1 << (budgetShift - 1)
-)
-
 // Producer sends messages.
 //
 // Delivery: once. Batches are numbered in each partition, and what was sent when its connection
@@ -52,7 +44,7 @@ type Producer struct {
 	teller teller
 	alarm  wire.Alarm
 	last   atomic.Pointer[topic] // the topic used last, mostly the right one
-	budget atomic.Uint64
+	budget wire.Budget
 	fenced atomic.Pointer[error] // why nothing is taken any more; nil = it is
 
 	// atomic: batches and waiting messages of the even and the odd epoch. A Flush begins an
@@ -95,6 +87,7 @@ func (c *Client) NewProducer(opts ...ProducerOption) (*Producer, error) {
 	}
 	p := &Producer{
 		c: c, cfg: cfg, now: c.peer.Now, began: birth(),
+		budget:   wire.Budget{MaxRecords: cfg.maxRecords, MaxBytes: cfg.maxBytes},
 		eager:    min(cfg.batchBytes, eagerBytes),
 		flushing: make(chan struct{}, 1), idle: make(chan struct{}, 1),
 		closing: make(chan struct{}), over: make(chan struct{}), room: make(chan struct{}),
@@ -300,10 +293,7 @@ func (p *Producer) isClosing() bool {
 
 // Buffered returns how many messages, and how many bytes of them, were given and are not yet
 // resolved.
-func (p *Producer) Buffered() (records, bytes int) {
-	v := p.budget.Load()
-	return int(v >> budgetShift), int(v & (1<<budgetShift - 1))
-}
+func (p *Producer) Buffered() (records, bytes int) { return p.budget.Held() }
 
 // Flush sends what is buffered without lingering and waits until everything given before is
 // resolved and its callbacks returned.
@@ -424,7 +414,7 @@ func (p *Producer) reserve(ctx context.Context, limit time.Duration, n, bytes in
 	if n > p.cfg.maxRecords {
 		return &protocol.Error{Code: protocol.TooLarge, Detail: "records of a batch", Actual: uint64(n), Limit: uint64(p.cfg.maxRecords), Setting: "MaxBuffered"}
 	}
-	if p.tryReserve(n, bytes) {
+	if p.budget.Take(n, bytes) {
 		return nil
 	}
 	if p.isClosing() {
@@ -441,21 +431,6 @@ func (p *Producer) reserve(ctx context.Context, limit time.Duration, n, bytes in
 	return p.awaitRoom(ctx, n, bytes)
 }
 
-// tryReserve takes from the budget if less than its bytes are held: what comes last may go beyond, so
-// that a large message needs no gap of its size, for which it could wait for ever.
-func (p *Producer) tryReserve(n, bytes int) bool {
-	for {
-		v := p.budget.Load()
-		next := v + uint64(n)<<budgetShift + uint64(bytes)
-		if next>>budgetShift > uint64(p.cfg.maxRecords) || v&(1<<budgetShift-1) >= uint64(p.cfg.maxBytes) {
-			return false
-		}
-		if p.budget.CompareAndSwap(v, next) {
-			return true
-		}
-	}
-}
-
 func (p *Producer) awaitRoom(ctx context.Context, n, bytes int) error {
 	p.waiters.Add(1)
 	defer p.waiters.Add(-1)
@@ -463,7 +438,7 @@ func (p *Producer) awaitRoom(ctx context.Context, n, bytes int) error {
 		p.mu.Lock()
 		room := p.room
 		p.mu.Unlock()
-		if p.tryReserve(n, bytes) {
+		if p.budget.Take(n, bytes) {
 			return nil
 		}
 		select {
@@ -481,7 +456,7 @@ func (p *Producer) awaitRoom(ctx context.Context, n, bytes int) error {
 
 // release returns what reserve took.
 func (p *Producer) release(n, bytes int) {
-	p.budget.Add(-(uint64(n)<<budgetShift + uint64(bytes)))
+	p.budget.Give(n, bytes)
 	if p.waiters.Load() == 0 {
 		return
 	}
