@@ -21,6 +21,9 @@ const (
 	firstStep   = 64 << 10 // bytes
 	largestStep = 64 << 20 // bytes
 
+	// largestZeros bounds a step of zeros, in bytes: the next flush waits until the disk has them all.
+	largestZeros = 4 << 20
+
 	// zeroRate is how fast, in bytes a second, appends may come for zeros to be worth writing.
 	// Above it flushes are so large that their metadata does not matter and the zeros are one
 	// more copy (measured, flushes waited for: 10 producers in lockstep 2.5 M msg/s with zeros
@@ -99,10 +102,14 @@ type Appends struct {
 // Errors: those of f; the next step goes on behind what was prepared.
 func (s *Space) Step(f vfs.File, a Appends) (zeroed int64, err error) {
 	s.mu.Lock()
+	allocate, largest := s.fast(a.Pos, a.Now) || !a.Durable, int64(largestZeros)
+	if allocate {
+		largest = largestStep
+	}
 	from := s.end
-	to := min(from+min(max(s.step, firstStep), largestStep, a.Spare), a.Limit)
+	to := min(from+min(max(s.step, firstStep), largest, a.Spare), a.Limit)
 	s.step = max(firstStep, to-from) * 2
-	if (s.fast(a.Pos, a.Now) || !a.Durable) && !s.sealed && to > from {
+	if allocate && !s.sealed && to > from {
 		if err = f.Allocate(from, to-from); err == nil {
 			s.end = to
 		}

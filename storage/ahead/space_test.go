@@ -34,6 +34,17 @@ func TestABusyFileIsPaddedOnceForEachFolioAndWithinItsSize(t *testing.T) {
 	require.Empty(t, pad, "what was prepared is cut off")
 }
 
+func TestStepsOfZerosDoubleUpToTheirBound(t *testing.T) {
+	f, err := vfs.NewMem().Create("f")
+	require.NoError(t, err)
+	var s Space
+	for i := range 9 {
+		zeroed, err := s.Step(f, Appends{Limit: 1 << 30, Spare: 1 << 30, Durable: true})
+		require.NoError(t, err)
+		require.EqualValues(t, min(firstStep<<i, largestZeros), zeroed)
+	}
+}
+
 func TestZerosNeverLandOnWhatWasAppended(t *testing.T) {
 	const limit = 8 << 20
 	f, err := vfs.NewMem().Create("f")
