@@ -99,6 +99,7 @@ figures: build ## Take every figure of docs/benchmarks.md (some minutes, a quiet
 # bench/peers is a module of its own: the clients of other brokers are no dependencies of this one.
 peers: build ## Do the same work on other brokers that are installed here, report it in docs (half an hour, a quiet machine)
 	cd bench/peers && $(GO) build -o ../../bin/ . tool
+	rm -f bench/receipts/peers.jsonl
 	PEERS_BIN=$(CURDIR)/bin bin/peers run -repeat $(REPEAT) -out bench/receipts/peers.jsonl
 	bin/peers report -docs docs/benchmarks.md -html docs/peers.html bench/receipts/peers.jsonl
 

@@ -84,6 +84,7 @@ func (r *report) markdown(w io.Writer) {
 	m := r.sitting.Machine
 	fmt.Fprintf(w, "Taken on %s: %s, %d processors, %s; the middle of the repeats, in parentheses their range. How many times better is the middle of what each repeat says by itself, so that what else the machine did counts for both.\n\n", r.sitting.Began.Format("2006-01-02"), m.CPUModel, m.Cores, m.Kernel)
 	r.claims(w)
+	r.bounds(w)
 	r.levels(w)
 	for i := range sections {
 		r.section(w, &sections[i])
@@ -95,22 +96,61 @@ func (r *report) markdown(w io.Writer) {
 func (r *report) claims(w io.Writer) {
 	fmt.Fprint(w, "| millrace against | in | times better | to reach | at least | |\n|---|---|---|---|---|---|\n")
 	for _, c := range claims {
-		s := &sections[c.section]
-		ours, theirs := r.of(s, "millrace"), r.of(s, c.against)
-		if ours == nil || theirs == nil {
-			continue
+		r.claim(w, c, "millrace")
+		if c.against == "null" {
+			c.text += ", both unflushed"
+			r.claim(w, c, peer.Unflushed)
 		}
-		ratio := ours.against(theirs, c.of)
-		if c.less {
-			ratio = 1 / ratio
+	}
+	fmt.Fprintln(w)
+}
+
+// claim is one row, where both were measured.
+func (r *report) claim(w io.Writer, c claim, name string) {
+	s := &sections[c.section]
+	ours, theirs := r.of(s, name), r.of(s, c.against)
+	if ours == nil || theirs == nil {
+		return
+	}
+	ratio := ours.against(theirs, c.of)
+	if c.less {
+		ratio = 1 / ratio
+	}
+	fmt.Fprintf(w, "| %s | %s | **%s** | %s | %s | %s |\n", c.against, c.text, figure(ratio), figure(c.goal), figure(c.floor), verdict(ratio >= c.goal, ratio >= c.floor))
+}
+
+func verdict(goal, floor bool) string {
+	switch {
+	case goal:
+		return "reached"
+	case floor:
+		return "at least"
+	}
+	return "**missed**"
+}
+
+// bounds are the figures that millrace is to stay below, whatever others do.
+var bounds = []struct {
+	text        string
+	section     int // of sections
+	of          measure
+	goal, floor float64
+}{
+	{"F lateness, p99, ms", 9, func(r *Result) float64 { return p99(r) / 1000 }, 12, 25},
+	{"G broker CPU s / million, lockstep", 0, cpu, 0.3, 0.4},
+	{"G the same, without waiting", 1, cpu, 0.06, 0.1},
+	{"G the same, consumed", 4, cpu, 0.03, 0.05},
+	{"G peak MiB, without waiting", 1, peak, 32, 64},
+	{"H 16 consumers, broker CPU s / GB", 11, cpuByte, 0.15, 0.25},
+}
+
+func (r *report) bounds(w io.Writer) {
+	fmt.Fprint(w, "| millrace by itself | measured | to reach | at most | |\n|---|---|---|---|---|\n")
+	for _, b := range bounds {
+		if g := r.of(&sections[b.section], "millrace"); g != nil {
+			v := g.middle(b.of)
+			fmt.Fprintf(w, "| %s | **%.3g** | %g | %g | %s |\n", b.text, v, b.goal, b.floor, verdict(v <= b.goal, v <= b.floor))
 		}
-		verdict := "reached"
-		if ratio < c.floor {
-			verdict = "**missed**"
-		} else if ratio < c.goal {
-			verdict = "at least"
-		}
-		fmt.Fprintf(w, "| %s | %s | **%s** | %s | %s | %s |\n", c.against, c.text, figure(ratio), figure(c.goal), figure(c.floor), verdict)
 	}
 	fmt.Fprintln(w)
 }

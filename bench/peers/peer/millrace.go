@@ -17,14 +17,30 @@ import (
 )
 
 var millrace = Maker{Name: "millrace", Binary: "millrace", New: func() Peer { return Grown("", 0) },
-	Levels: map[Level]string{Default: "written to the page cache", Strongest: "on the disk (fdatasync, shared by all that wait)"},
+	Levels: map[Level]string{Default: "written to the page cache, a sync each 25 ms or 8 MiB", Strongest: "on the disk (fdatasync, shared by all that wait)"},
 	Notes:  map[string]string{"E": "each message is acked by itself; the client sends what gathers while a request is out together"},
+}
+
+// Unflushed is the name of millrace with the promise of null: no run is long or large enough for a flush.
+const Unflushed = "millrace unflushed"
+
+var unflushed = Maker{Name: Unflushed, Binary: "millrace",
+	New: func() Peer {
+		p := Grown("", 0).(*millracePeer)
+		p.env = []string{"MILLRACE_STORAGE_WRITE_BEHIND=1GiB", "MILLRACE_STORAGE_WRITE_BEHIND_INTERVAL=1m"}
+		return struct { // publishing is all that it differs in
+			Peer
+			Batcher
+		}{p, p}
+	},
+	Levels: map[Level]string{Default: "written to the page cache, a sync each minute or GiB (storage.write_behind, not its default)"},
 }
 
 const millraceTopic = "bench"
 
 type millracePeer struct {
 	// immutable
+	env        []string // settings that are not the default
 	partitions int
 	grow       func(*millracePeer) error // makes what is to be there before the load
 
@@ -43,7 +59,7 @@ func (p *millracePeer) Start(level Level, dir string) (*Process, error) {
 		p.level = protocol.LevelDurable
 	}
 	ports := filepath.Join(dir, "ports.json")
-	proc, err := launch(dir, nil, "millrace", "server", "--data-dir", filepath.Join(dir, "data"), "--listen", "127.0.0.1:0", "--listen.http", "127.0.0.1:0", "--port-file", ports)
+	proc, err := launch(dir, p.env, "millrace", "server", "--data-dir", filepath.Join(dir, "data"), "--listen", "127.0.0.1:0", "--listen.http", "127.0.0.1:0", "--port-file", ports)
 	if err != nil {
 		return nil, err
 	}

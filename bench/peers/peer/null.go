@@ -19,7 +19,7 @@ const NullArg = "null-broker"
 const nullAddr = "127.0.0.1:19191"
 
 var nullBroker = Maker{Name: "null", New: func() Peer { return &nullPeer{} },
-	Levels: map[Level]string{Default: "written to the page cache", Strongest: "on the disk (shared fdatasync, in a file written before)"},
+	Levels: map[Level]string{Default: "written to the page cache, never synced", Strongest: "on the disk (shared fdatasync, in a file written before)"},
 }
 
 type nullPeer struct{ connections }

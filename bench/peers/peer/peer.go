@@ -90,7 +90,7 @@ type Maker struct {
 }
 
 // All are the peers, in the order of reports.
-var All = []Maker{millrace, nullBroker, hermit, natsServer, redisStreams, rabbitStream, rabbitQuorum, rabbitClassic, nsqd, beanstalkd}
+var All = []Maker{millrace, unflushed, nullBroker, hermit, natsServer, redisStreams, rabbitStream, rabbitQuorum, rabbitClassic, nsqd, beanstalkd}
 
 // Missing tells whether a program that a peer needs is not there.
 func (m *Maker) Missing() bool {
