@@ -281,10 +281,7 @@ func TestPartitionsThatTakeTurnsShareTheMemoryOfBatches(t *testing.T) {
 			_, err := p.Send(within(t), client.Message{Topic: "t", Partition: client.Partition(n), Value: value})
 			require.NoError(t, err)
 		}
-		var m runtime.MemStats
-		runtime.GC()
-		runtime.ReadMemStats(&m)
-		return int64(m.HeapAlloc)
+		return liveHeap()
 	}
 	for n := range uint32(partitions) { // all at once, so that each is left with a small batch of its own
 		require.NoError(t, p.Async(client.Message{Topic: "t", Partition: client.Partition(n), Value: []byte("v")}, nil))
@@ -292,6 +289,30 @@ func TestPartitionsThatTakeTurnsShareTheMemoryOfBatches(t *testing.T) {
 	require.NoError(t, p.Flush(within(t)))
 	before := held([]byte("v"))
 	require.Less(t, held(make([]byte, size))-before, int64(partitions*size/4))
+}
+
+func TestPartitionsThatFinishLastHoardNoBatches(t *testing.T) {
+	const slow, rounds, size = 16, 400, 40 << 10
+	_, c := memory(t, clienttest.MemoryOptions{Discard: true, Partitions: slow + 1})
+	p := producer(t, c, client.Linger(time.Second), client.BatchBytes(32<<10))
+	ctx, value, before := within(t), make([]byte, size), liveHeap()
+	for range rounds {
+		for n := range uint32(slow) {
+			require.NoError(t, p.Async(client.Message{Topic: "t", Partition: client.Partition(n), Value: value[:1]}, nil))
+		}
+		_, err := p.Send(ctx, client.Message{Topic: "t", Partition: client.Partition(slow), Value: value})
+		require.NoError(t, err)
+		require.NoError(t, p.Flush(ctx))
+	}
+	require.Less(t, liveHeap()-before, int64(rounds*size/2))
+}
+
+// liveHeap is the bytes that a collection leaves.
+func liveHeap() int64 {
+	var m runtime.MemStats
+	runtime.GC()
+	runtime.ReadMemStats(&m)
+	return int64(m.HeapAlloc)
 }
 
 // TestWaitsThatAreGivenUpLeaveNothing: neither goroutines nor places in the buffer.

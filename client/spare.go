@@ -29,7 +29,9 @@ func (l *pipeline) shareSpare() {
 	select {
 	case l.p.batches <- b:
 	default:
-		l.spare, l.spareBytes = append(l.spare, b), l.spareBytes+b.kept
+		if len(l.spare) == 0 { // else whoever is the last to finish would gain one each time
+			l.spare, l.spareBytes = append(l.spare, b), b.kept
+		}
 	}
 }
 
@@ -45,7 +47,7 @@ func (l *pipeline) fetchSpare() *batch {
 
 // recycle keeps the memory of a batch that nobody uses any more. With mu.
 func (l *pipeline) recycle(b *batch) {
-	if kept := b.frame.Size() + batchCost; l.spareBytes+kept <= spareBusy {
+	if kept := b.frame.Cap() + batchCost; l.spareBytes+kept <= spareBusy {
 		b.reset()
 		b.kept = kept
 		l.spare = append(l.spare, b)
