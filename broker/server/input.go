@@ -152,7 +152,7 @@ func (c *conn) noteRead(n int) {
 		in.want = buffer.Rounded(in.want)
 	case n < len(in.buf)/8:
 		if in.short++; in.short >= shrinkAfter {
-			in.want, in.short = max(in.want/4, readBuffer), 0
+			in.want, in.short = in.want/4, 0
 		}
 	default:
 		in.short = 0

@@ -17,10 +17,10 @@ func TestConnectionsThatWaitHoldSmallStacks(t *testing.T) {
 		t.Skip("the race detector's frames are larger")
 	}
 	b := brokertest.Start(t)
-	stacks := func() uint64 {
+	stacks := func() int64 {
 		var m runtime.MemStats
 		runtime.ReadMemStats(&m)
-		return m.StackInuse
+		return int64(m.StackInuse)
 	}
 	const n = 400
 	crew := make([]*peer, 0, n)
@@ -36,5 +36,5 @@ func TestConnectionsThatWaitHoldSmallStacks(t *testing.T) {
 		crew = append(crew, connect(t, b))
 	}
 	crew[len(crew)-1].quiet()
-	require.Less(t, (stacks()-before)/n, uint64(3<<10), "bytes of stack for each connection")
+	require.Less(t, (stacks()-before)/n, int64(3<<10), "bytes of stack for each connection")
 }

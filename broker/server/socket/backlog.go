@@ -1,6 +1,7 @@
 package socket
 
 import (
+	"net"
 	"sync"
 	"sync/atomic"
 )
@@ -68,12 +69,35 @@ func (s *Socket) Look() {
 	}
 }
 
-// close gives the place up for good.
-func (b *backlog) close() {
+// endBacklog waits, as a write would, until what is unsent fits the narrow backlog: then Close loses none of it.
+func (s *Socket) endBacklog() error {
+	b := &s.backlog
+	b.mu.Lock()
+	placed := b.placed
+	b.mu.Unlock()
+	if !placed {
+		return nil
+	}
+	if err := s.setBacklog(narrowBacklog); err != nil {
+		return err
+	}
+	return s.WhenWritable(writable)
+}
+
+// dropBacklog gives the place up for good. The kernel would keep what is unsent behind Close, where nobody
+// counts it, so a connection that has more than a narrow one can have is reset.
+func (s *Socket) dropBacklog() error {
+	b := &s.backlog
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.placed {
-		b.places.Add(-1)
+	b.closed = true
+	if !b.placed {
+		return nil
 	}
-	b.placed, b.closed = false, true
+	b.placed = false
+	b.places.Add(-1)
+	if tcp, ok := s.net.(*net.TCPConn); ok && s.Kernel().Unsent > 2*narrowBacklog {
+		return tcp.SetLinger(0)
+	}
+	return nil
 }

@@ -1,6 +1,7 @@
 package socket
 
 import (
+	"errors"
 	"io"
 	"log/slog"
 	"net"
@@ -47,6 +48,18 @@ func (p *pair) carry(n int64) {
 	require.NoError(p.t, <-sent)
 }
 
+// stall earns the wide backlog and fills it with n bytes that the peer does not read.
+func (p *pair) stall() (n int64) {
+	require.NoError(p.t, p.peer.(*net.TCPConn).SetReadBuffer(128<<10))
+	p.carry(earnWide)
+	written, err := p.WriteNow(make([]byte, 2*wideBacklog))
+	require.NoError(p.t, err)
+	if unsent := p.Kernel().Unsent; unsent <= 4*narrowBacklog {
+		p.t.Skipf("this kernel's send buffer takes only %d bytes", unsent)
+	}
+	return int64(written)
+}
+
 // bound is the backlog as the kernel has it.
 func (p *pair) bound() (bytes int) {
 	var err error
@@ -90,16 +103,32 @@ func TestWideBacklogsAreFew(t *testing.T) {
 func TestAPeerThatStopsKeepsItsPlaceWhileTheKernelHoldsItsBytes(t *testing.T) {
 	var places atomic.Int64
 	p := newPair(t, &places)
-	require.NoError(t, p.peer.(*net.TCPConn).SetReadBuffer(128<<10))
-	p.carry(earnWide)
-	n, err := p.WriteNow(make([]byte, 2*wideBacklog))
-	require.NoError(t, err)
+	n := p.stall()
 	p.Look()
 	p.Look()
 	require.Equal(t, narrowBacklog, p.bound())
 	require.EqualValues(t, 1, places.Load(), "%d bytes are unsent", p.Kernel().Unsent)
-	_, err = io.CopyN(io.Discard, p.peer, int64(n))
+	_, err := io.CopyN(io.Discard, p.peer, n)
 	require.NoError(t, err)
 	p.Look()
 	require.Zero(t, places.Load())
+}
+
+func TestAPeerThatIsCutLeavesNoWideBacklogBehind(t *testing.T) {
+	p := newPair(t, new(atomic.Int64))
+	p.stall()
+	require.NoError(t, p.Close())
+	_, err := io.Copy(io.Discard, p.peer)
+	require.ErrorIs(t, err, unix.ECONNRESET)
+}
+
+func TestAnOrderlyEndDeliversAWideBacklog(t *testing.T) {
+	p := newPair(t, new(atomic.Int64))
+	n := p.stall()
+	ended := make(chan error, 1)
+	go func() { ended <- errors.Join(p.CloseWrite(), p.Close()) }()
+	got, err := io.Copy(io.Discard, p.peer)
+	require.NoError(t, err)
+	require.Equal(t, n, got)
+	require.NoError(t, <-ended)
 }

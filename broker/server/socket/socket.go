@@ -4,6 +4,7 @@
 package socket
 
 import (
+	"errors"
 	"io"
 	"log/slog"
 	"net"
@@ -97,13 +98,13 @@ type Kernel struct {
 }
 
 // Close ends reads and writes that are under way. It does not wait, so a peer behind TLS is not told.
-func (s *Socket) Close() error {
-	s.backlog.close()
-	return s.Under().Close()
-}
+func (s *Socket) Close() error { return errors.Join(s.dropBacklog(), s.Under().Close()) }
 
-// CloseWrite tells the peer that nothing follows.
+// CloseWrite tells the peer that nothing follows. It is a write, and may wait like one.
 func (s *Socket) CloseWrite() error {
+	if err := s.endBacklog(); err != nil {
+		return err
+	}
 	if half, ok := s.net.(interface{ CloseWrite() error }); ok {
 		return half.CloseWrite()
 	}

@@ -42,6 +42,15 @@ func (s *Socket) setBacklog(bytes int) error {
 	return errors.Join(err, refused)
 }
 
+// writable tells whether a write would not wait. Asking has the kernel report it when that changes.
+func writable(fd uintptr) bool {
+	for {
+		if n, err := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLOUT}}, 0); err != unix.EINTR {
+			return n != 0
+		}
+	}
+}
+
 // set gives a socket the narrow backlog.
 //
 // For a peer on this machine it takes the plainest congestion control. Hosts whose

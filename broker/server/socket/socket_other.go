@@ -36,3 +36,5 @@ func (s *Socket) WhenWritable(f func(fd uintptr) bool) error {
 func (s *Socket) SendFile(uintptr, int64, int64) error { return errors.ErrUnsupported }
 
 func (s *Socket) setBacklog(int) error { return errors.ErrUnsupported }
+
+func writable(uintptr) bool { return true }
