@@ -50,7 +50,7 @@ func (r *Report) String() string {
 		p = append(p, fmt.Sprintf("torn tail: cut %s with %s that nothing showed to be durable (kept in %s)", count(r.TornBytes, "byte"), count(r.TornFrames, "whole frame"), QuarantineDir))
 	}
 	if r.LostSuffix {
-		p = append(p, fmt.Sprintf("a suffix that was never durable may be lost: epoch %d", r.Epoch))
+		p = append(p, fmt.Sprintf("if the machine went down or its disk failed, a suffix that was never durable may be lost: epoch %d", r.Epoch))
 	}
 	for _, d := range r.Damage {
 		p = append(p, fmt.Sprintf("DAMAGE in segment %d at %d: offsets [%d, %d): %s", d.Segment, d.Pos, d.From, d.To, d.Kind))

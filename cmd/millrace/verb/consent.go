@@ -36,7 +36,7 @@ func (a *Consent) Ask(c *cli.Call, name, what string) (ok bool, err error) {
 		return false, err
 	}
 	if line = strings.TrimSpace(line); line != name {
-		return false, fmt.Errorf("%q is not the name; nothing was done", line)
+		return false, fmt.Errorf("%q is not the name; nothing was done (--yes does not ask)", line)
 	}
 	return true, nil
 }
