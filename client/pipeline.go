@@ -272,7 +272,7 @@ func (l *pipeline) leave() {
 	if l.spareBytes > spareIdle && l.idle() {
 		l.p.alarm.At(l.p.now() + idleAfter)
 	}
-	c, todo := l.wake()
+	c, next := l.wake()
 	handle, known := l.handle, l.num.epoch
 	now := l.level != protocol.LevelNone // its answer tells whether the peer is stuck; else only the write goroutine waits for the socket
 	tell := len(l.done) > 0 && !l.telling
@@ -281,7 +281,7 @@ func (l *pipeline) leave() {
 	l.freed = debt{}
 	l.mu.Unlock()
 	l.p.free(&freed)
-	switch todo {
+	switch next {
 	case deedOpen:
 		l.askHandle(c)
 	case deedBegin:

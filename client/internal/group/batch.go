@@ -77,15 +77,16 @@ func (b *Batch) Records() iter.Seq[*wire.Record] {
 			prelude := f.Prelude()
 			rec.Lane = wire.LaneOf(prelude.EffectiveLane())
 			it := protocol.Records(f)
-			for it.NextInto(&rec.Record) {
-				if rec.Offset+uint64(rec.Span) <= b.first || rec.Offset >= b.end.Load() {
+			for it.Next() {
+				if it.Record.Offset+uint64(it.Record.Span) <= b.first || it.Record.Offset >= b.end.Load() {
 					continue
 				}
 				b.claim.m.steps.Add(1)
 				if b.claim.quit.Load() {
-					b.end.Store(max(rec.Offset, b.first))
+					b.end.Store(max(it.Record.Offset, b.first))
 					return
 				}
+				rec.Record = it.Record
 				if !yield(rec) {
 					return
 				}
