@@ -26,7 +26,7 @@ func (t *TextTable) String() string {
 				widths, right = append(widths, 0), append(right, len(t.rows) > 1)
 			}
 			widths[i] = max(widths[i], utf8.RuneCountInString(cell))
-			right[i] = right[i] && (r == 0 || numberCell.MatchString(cell))
+			right[i] = right[i] && (r == 0 || numberCell.MatchString(cell) && !idCell.MatchString(cell))
 		}
 	}
 	var b strings.Builder
@@ -46,3 +46,6 @@ func (t *TextTable) String() string {
 
 // numberCell is a number with a unit at most, or a dash for none.
 var numberCell = regexp.MustCompile(`^(\d+(\.\d+)?( ?[a-zA-Zµ/%]{1,5})?|-)$`)
+
+// idCell is the id of a member, topic or node. Ids are random, and one in 800 looks like a number with a unit.
+var idCell = regexp.MustCompile(`^[0-9a-f]{16}$`)
