@@ -305,7 +305,9 @@ func (x *Index) Add(e Entry) {
 func (x *Index) OrFlags(flags uint32) {
 	b := *x.view.Load()
 	p := b[HeaderSize+(int(x.count.Load())-1)*EntrySize:][:EntrySize]
-	storeFlags(p[20:], loadFlags(p[20:])|flags)
+	if had := loadFlags(p[20:]); had|flags != had { // a store dirties the page even when it changes nothing
+		storeFlags(p[20:], had|flags)
+	}
 	x.noteFlags(flags)
 }
 
