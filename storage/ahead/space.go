@@ -21,6 +21,11 @@ const (
 	firstStep   = 64 << 10 // bytes
 	largestStep = 64 << 20 // bytes
 
+	// largestFast bounds the step of a file that gets more than largestStep in a second, in bytes. Appends stand
+	// still while blocks are allocated, and when the file system has to read a bitmap for that, it waits behind
+	// the flush that keeps the disk busy (measured: 15 times 26 ms in a GiB, a third of the time).
+	largestFast = 256 << 20
+
 	// largestZeros bounds a step of zeros, in bytes: the next flush waits until the disk has them all.
 	largestZeros = 4 << 20
 
@@ -102,9 +107,10 @@ type Appends struct {
 // Errors: those of f; the next step goes on behind what was prepared.
 func (s *Space) Step(f vfs.File, a Appends) (zeroed int64, err error) {
 	s.mu.Lock()
-	allocate, largest := s.fast(a.Pos, a.Now) || !a.Durable, int64(largestZeros)
+	rate := s.rate(a.Pos, a.Now)
+	allocate, largest := rate > zeroRate || !a.Durable, int64(largestZeros)
 	if allocate {
-		largest = largestStep
+		largest = max(largestStep, int64(min(rate, largestFast))&^(Folio-1))
 	}
 	from := s.end
 	to := min(from+min(max(s.step, firstStep), largest, a.Spare), a.Limit)
@@ -126,12 +132,15 @@ func (s *Space) Step(f vfs.File, a Appends) (zeroed int64, err error) {
 	}
 }
 
-// fast tells whether appends come faster than zeroRate since the step before.
-func (s *Space) fast(pos, now int64) bool {
+// rate tells how fast appends came since the step before, in bytes a second; 0 when that is not known.
+func (s *Space) rate(pos, now int64) float64 {
 	moved, took := pos-s.seenPos, now-s.seenTime
 	first := s.seenTime == 0
 	s.seenPos, s.seenTime = pos, now
-	return !first && took >= 0 && float64(moved)*1e9 > float64(zeroRate)*float64(took)
+	if first || took < 0 || moved < 0 {
+		return 0
+	}
+	return float64(moved) * 1e9 / float64(max(took, 1))
 }
 
 // zero writes zeros to the end of the next folio, below to; 0 bytes when there is nothing to do, or it failed.

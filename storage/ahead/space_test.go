@@ -45,6 +45,37 @@ func TestStepsOfZerosDoubleUpToTheirBound(t *testing.T) {
 	}
 }
 
+// lastAllocation is a file that takes no space.
+type lastAllocation struct {
+	vfs.File
+	size int64
+}
+
+func (f *lastAllocation) Allocate(_, size int64) error {
+	f.size = size
+	return nil
+}
+
+func TestOnlyAFastFileIsAllocatedFarAhead(t *testing.T) {
+	var s Space
+	var f lastAllocation
+	a := Appends{Limit: 1 << 40}
+	for _, c := range []struct{ rate, spare, step int64 }{
+		{1 << 20, 1 << 30, largestStep},
+		{100<<20 + 1, 1 << 30, 100 << 20},
+		{1 << 30, 1 << 30, largestFast},
+		{1 << 30, 1 << 20, 1 << 20},
+		{-1 << 20, 1 << 30, largestStep}, // it was cut
+	} {
+		for range 12 {
+			a.Pos, a.Now, a.Spare = a.Pos+c.rate, a.Now+1e9, c.spare
+			_, err := s.Step(&f, a)
+			require.NoError(t, err)
+		}
+		require.Equal(t, c.step, f.size, "%d bytes a second", c.rate)
+	}
+}
+
 func TestZerosNeverLandOnWhatWasAppended(t *testing.T) {
 	const limit = 8 << 20
 	f, err := vfs.NewMem().Create("f")
