@@ -97,10 +97,12 @@ figures: build ## Take every figure of docs/benchmarks.md (some minutes, a quiet
 	bench/figures.sh
 
 # bench/peers is a module of its own: the clients of other brokers are no dependencies of this one.
-peers: build ## Do the same work on other brokers that are installed here, report it in docs (half an hour, a quiet machine)
+# Those that are nearer to each other than the noise of a machine get three times the repeats.
+peers: build ## Do the same work on other brokers that are installed here, report it in docs (40 minutes, a quiet machine)
 	cd bench/peers && $(GO) build -o ../../bin/ . tool
 	rm -f bench/receipts/peers.jsonl
 	PEERS_BIN=$(CURDIR)/bin bin/peers run -repeat $(REPEAT) -out bench/receipts/peers.jsonl
+	PEERS_BIN=$(CURDIR)/bin bin/peers run -repeat $$((2 * $(REPEAT))) -out bench/receipts/peers.jsonl -items publish,crowd -peers 'millrace,millrace unflushed,null,hermitmq'
 	bin/peers report -docs docs/benchmarks.md -html docs/peers.html bench/receipts/peers.jsonl
 
 peers-test: build ## Do all of that in small, on millrace alone

@@ -61,7 +61,7 @@ func TestEveryItemRuns(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, want := range []string{"before\n", "| null | A lockstep", "rate, both unflushed |", "| H 16 consumers, broker CPU s / GB |", "### J. ", "1000 partitions", tablesEnd + "after\n"} {
+	for _, want := range []string{"before\n", "| null | A lockstep", "rate, both unflushed |", "| H 16 consumers, broker CPU s / GB |", "### J. ", "1000 partitions", "| J read, 100 GiB |", tablesEnd + "after\n"} {
 		if !strings.Contains(string(text), want) {
 			t.Errorf("%q is missing in\n%s", want, text)
 		}

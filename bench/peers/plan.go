@@ -50,7 +50,7 @@ var plan = []task{
 	{item: Work, level: peer.Default, size: 100, n: 100_000},
 	{item: Delay, level: peer.Default, size: 100, n: 50_000},
 	{item: Crowd, level: peer.Default, size: 100, n: 100_000, only: logs},
-	{item: Growth, level: peer.Default, size: 100, n: 1_000_000, only: []string{"millrace"}},
+	{item: Growth, level: peer.Default, size: 100, n: 3_000_000, only: []string{"millrace"}},
 }
 
 // takes tells whether the peer can do a task, and the plan wants it to.

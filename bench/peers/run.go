@@ -317,7 +317,7 @@ func (s *session) grow(t *task, repeat int) error {
 	n := int(float64(t.n) * s.scale)
 	for _, g := range peer.Growths {
 		for _, amount := range g.Amounts {
-			p := peer.Grown(g.Of, amount)
+			p := peer.Grown(g.Of, amount, s.dir, s.scale)
 			base := Result{Item: Growth, Peer: "millrace", Level: t.level, Size: t.size, Repeat: repeat, Of: g.Of, Amount: amount}
 			err := s.with(p, t, func(b *broker) error {
 				done, err := b.measure(base, func(r *Result) error { return publish(p.(peer.Batcher), r, load{producers: 10, batch: 100, n: n}) })

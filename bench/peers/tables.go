@@ -102,7 +102,21 @@ func (r *report) claims(w io.Writer) {
 			r.claim(w, c, peer.Unflushed)
 		}
 	}
+	r.flatness(w, Growth, "publish")
+	r.flatness(w, GrowthRead, "read")
 	fmt.Fprintln(w)
+}
+
+// flatness is a row for each thing that grows: the rate with most of it against that with least.
+func (r *report) flatness(w io.Writer, item Item, verb string) {
+	const goal, floor = 0.8, 0.5
+	for _, g := range peer.Growths {
+		least, most := g.Amounts[0], g.Amounts[len(g.Amounts)-1]
+		if small, large := r.grown(item, g.Of, least), r.grown(item, g.Of, most); small != nil && large != nil {
+			ratio := large.against(small, rate)
+			fmt.Fprintf(w, "| itself with %d | J %s, %d %s | **%s** | %s | %s | %s |\n", least, verb, most, g.Of, figure(ratio), figure(goal), figure(floor), verdict(ratio >= goal, ratio >= floor))
+		}
+	}
 }
 
 // claim is one row, where both were measured.
@@ -225,25 +239,27 @@ func compare(a, b float64) int {
 	return 1
 }
 
+// grown returns the repeats with so much of something, nil where there are none that ended well.
+func (r *report) grown(item Item, of string, amount int) group {
+	i := slices.IndexFunc(r.groups, func(g group) bool { return g[0].Item == item && g[0].Of == of && g[0].Amount == amount })
+	if i < 0 || r.groups[i][0].Error != "" {
+		return nil
+	}
+	return r.groups[i]
+}
+
 // growth shows what more and more of something costs millrace.
 func (r *report) growth(w io.Writer) {
 	said := false
 	for _, of := range peer.Growths {
 		for _, amount := range of.Amounts {
-			find := func(item Item) group {
-				i := slices.IndexFunc(r.groups, func(g group) bool { return g[0].Item == item && g[0].Of == of.Of && g[0].Amount == amount })
-				if i < 0 || r.groups[i][0].Error != "" {
-					return nil
-				}
-				return r.groups[i]
-			}
-			published, read := find(Growth), find(GrowthRead)
+			published, read := r.grown(Growth, of.Of, amount), r.grown(GrowthRead, of.Of, amount)
 			if published == nil || read == nil {
 				continue
 			}
 			if !said {
 				said = true
-				fmt.Fprint(w, "### J. What it costs as it grows\n\nOne million messages, published as in the first table and read by one consumer. Every partition had been written to before.\n\n| with | publish | broker CPU s / million | read | broker CPU s / million | peak MiB |\n|---|---|---|---|---|---|\n")
+				fmt.Fprint(w, "### J. What it costs as it grows\n\nThree million messages, published as in the first table and read by one consumer. Every partition had been written to before.\n\n| with | publish | broker CPU s / million | read | broker CPU s / million | peak MiB |\n|---|---|---|---|---|---|\n")
 			}
 			fmt.Fprintf(w, "| %d %s | %s | %s | %s | %s | %.0f |\n", amount, of.Of, published.text(rate, figure), figure(published.middle(cpu)), read.text(rate, figure), figure(read.middle(cpu)), read.middle(peak))
 		}

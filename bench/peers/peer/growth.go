@@ -2,7 +2,10 @@ package peer
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
@@ -14,15 +17,22 @@ var Growths = []struct {
 	Amounts []int
 }{
 	{"partitions", []int{1, 10, 100, 1000}},
-	{"segments", []int{1, 10, 100, 1000}}, // of 1 GiB each they were a topic of up to a terabyte
+	{"partitions, unflushed", []int{1, 1000}},
+	{"GiB", []int{1, 100}},
+	{"segments", []int{1, 1000}},
 	{"groups", []int{1, 100, 10_000}},
 }
 
 // Grown makes a millrace that has so much of something once it is prepared. Messages go to all
 // partitions by turns; Read gives those that were published after it was prepared.
-func Grown(of string, amount int) Peer {
-	p := &millracePeer{partitions: 1, grow: func(*millracePeer) error { return nil }}
+//
+// What takes minutes to make is kept below dir for the next call, and is smaller by the factor scale.
+func Grown(of string, amount int, dir string, scale float64) Peer {
+	p := newMillrace()
 	switch of {
+	case "partitions, unflushed":
+		p.env = noFlushes
+		fallthrough
 	case "partitions":
 		p.partitions = amount
 		p.grow = func(p *millracePeer) error {
@@ -32,6 +42,9 @@ func Grown(of string, amount int) Peer {
 			}
 			return p.touch(producer)
 		}
+	case "GiB":
+		p.data = filepath.Join(dir, fmt.Sprintf("%d-GiB", amount))
+		p.grow = func(p *millracePeer) error { return p.growBytes(amount, max(smallSegment, int(min(scale, 1)*(1<<30)))) }
 	case "segments":
 		p.grow = func(p *millracePeer) error { return p.growSegments(amount) }
 	case "groups":
@@ -41,7 +54,7 @@ func Grown(of string, amount int) Peer {
 }
 
 // touch sends a message to each partition, so that their files, and the producer's way to them, are there before the
-// clock runs: a million messages are only ten batches for each of a thousand.
+// clock runs: three million messages are only thirty batches for each of a thousand.
 func (p *millracePeer) touch(producer *client.Producer) error {
 	for i := range uint32(p.partitions) {
 		if err := producer.Async(client.Message{Topic: millraceTopic, Partition: client.Partition(i), Value: []byte("hello")}, nil); err != nil {
@@ -84,6 +97,57 @@ func (p *millracePeer) growSegments(n int) error {
 	usual := protocol.SettingSegmentBytes.Spec().Default
 	_, err = c.AlterTopic(ctx, millraceTopic, protocol.TopicSettings{{ID: protocol.SettingSegmentBytes, Value: usual}})
 	return err
+}
+
+// growBytes publishes until the topic has n times segment bytes, in frames that get an index entry each. The broker
+// makes all of it; the disk holds the indexes and the last segments.
+func (p *millracePeer) growBytes(n, segment int) error {
+	c, err := p.open()
+	if err != nil {
+		return err
+	}
+	send, flush, err := p.Stream(0)
+	if err != nil {
+		return err
+	}
+	ctx, frame := context.Background(), [][]byte{make([]byte, 16<<10)}
+	info, err := c.AlterTopic(ctx, millraceTopic, protocol.TopicSettings{{ID: protocol.SettingSegmentBytes, Value: uint64(segment)}})
+	if err != nil {
+		return err
+	}
+	for range n + 1 {
+		if info, err = c.DescribeTopic(ctx, millraceTopic); err != nil {
+			return err
+		}
+		if p.first = info.Partitions[0].End; info.Partitions[0].Bytes >= uint64(n)*uint64(segment) {
+			return nil
+		}
+		for left := segment; left > 0 && err == nil; left -= len(frame[0]) {
+			err = send(frame)
+		}
+		if err := errors.Join(err, flush(), punchHoles(p.data)); err != nil {
+			return err
+		}
+	}
+	return fmt.Errorf("the topic keeps %d bytes of %d times %d", info.Partitions[0].Bytes, n, segment)
+}
+
+// punchHoles makes the segments of the topic sparse, but for the last two. A broker that read one would find damage.
+func punchHoles(data string) error {
+	names, err := filepath.Glob(filepath.Join(data, "topics", "*", "*", "*.wal"))
+	if len(names) == 0 {
+		return errors.Join(err, fmt.Errorf("no segments in %s", data))
+	}
+	for _, name := range names[:max(0, len(names)-2)] {
+		info, err := os.Stat(name)
+		if err != nil {
+			return err
+		}
+		if err := errors.Join(os.Truncate(name, 0), os.Truncate(name, info.Size())); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // growGroups commits a position in the topic for each of n groups.

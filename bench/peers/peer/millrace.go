@@ -1,6 +1,7 @@
 package peer
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -16,7 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-var millrace = Maker{Name: "millrace", Binary: "millrace", New: func() Peer { return Grown("", 0) },
+var millrace = Maker{Name: "millrace", Binary: "millrace", New: func() Peer { return newMillrace() },
 	Levels: map[Level]string{Default: "written to the page cache, a sync each 25 ms or 8 MiB", Strongest: "on the disk (fdatasync, shared by all that wait)"},
 	Notes:  map[string]string{"E": "each message is acked by itself; the client sends what gathers while a request is out together"},
 }
@@ -24,10 +25,12 @@ var millrace = Maker{Name: "millrace", Binary: "millrace", New: func() Peer { re
 // Unflushed is the name of millrace with the promise of null: no run is long or large enough for a flush.
 const Unflushed = "millrace unflushed"
 
+var noFlushes = []string{"MILLRACE_STORAGE_WRITE_BEHIND=1GiB", "MILLRACE_STORAGE_WRITE_BEHIND_INTERVAL=1m"}
+
 var unflushed = Maker{Name: Unflushed, Binary: "millrace",
 	New: func() Peer {
-		p := Grown("", 0).(*millracePeer)
-		p.env = []string{"MILLRACE_STORAGE_WRITE_BEHIND=1GiB", "MILLRACE_STORAGE_WRITE_BEHIND_INTERVAL=1m"}
+		p := newMillrace()
+		p.env = noFlushes
 		return struct { // publishing is all that it differs in
 			Peer
 			Batcher
@@ -41,6 +44,7 @@ const millraceTopic = "bench"
 type millracePeer struct {
 	// immutable
 	env        []string // settings that are not the default
+	data       string   // directory that outlives a run; empty = a fresh one
 	partitions int
 	grow       func(*millracePeer) error // makes what is to be there before the load
 
@@ -53,13 +57,17 @@ type millracePeer struct {
 	clients []*client.Client
 }
 
+func newMillrace() *millracePeer {
+	return &millracePeer{partitions: 1, grow: func(*millracePeer) error { return nil }}
+}
+
 func (p *millracePeer) Start(level Level, dir string) (*Process, error) {
 	p.level = protocol.LevelWritten
 	if level == Strongest {
 		p.level = protocol.LevelDurable
 	}
 	ports := filepath.Join(dir, "ports.json")
-	proc, err := launch(dir, p.env, "millrace", "server", "--data-dir", filepath.Join(dir, "data"), "--listen", "127.0.0.1:0", "--listen.http", "127.0.0.1:0", "--port-file", ports)
+	proc, err := launch(dir, p.env, "millrace", "server", "--data-dir", cmp.Or(p.data, filepath.Join(dir, "data")), "--listen", "127.0.0.1:0", "--listen.http", "127.0.0.1:0", "--port-file", ports)
 	if err != nil {
 		return nil, err
 	}
@@ -94,7 +102,7 @@ func (p *millracePeer) Prepare(Use) error {
 	}
 	_, err = c.CreateTopic(context.Background(), millraceTopic, protocol.TopicSettings{
 		{ID: protocol.SettingDurability, Value: uint64(p.level)}, {ID: protocol.SettingPartitions, Value: uint64(p.partitions)},
-	}, false)
+	}, p.data != "")
 	if err != nil {
 		return err
 	}
