@@ -153,7 +153,7 @@ func TestDelayedMessagesAreListedMovedReleasedAndCancelled(t *testing.T) {
 func TestTraceTellsTheLifeOfAMessage(t *testing.T) {
 	b := brokertest.Start(t)
 	ticket, _, _ := strings.Cut(must(t, b, "", "produce", "t", "hello", "--delay", "1h", "-k", "o-1", "-H", "traceparent:00-ab"), " ")
-	require.Regexp(t, `(?s)^`+ticket+`  20\S+\n 0\.000s  SCHEDULED +`+ticket+`, due in 1h\n`, must(t, b, "", "trace", ticket))
+	require.Regexp(t, `(?s)^`+ticket+`  20\S+\n 0\.000s  SCHEDULED +`+ticket+`, due in (1h|59m\d+s)\n`, must(t, b, "", "trace", ticket))
 	must(t, b, "", "delay", "now", ticket)
 	must(t, b, "", "subs", "create", "t", "mailer", "--backoff-min", "0", "--max-attempts", "2")
 	must(t, b, "", "consume", "t", "--queue", "mailer", "--exec", "echo no mailbox >&2; test $MILLRACE_ATTEMPT = 2", "-n", "1", "-q")

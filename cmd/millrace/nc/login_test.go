@@ -124,9 +124,10 @@ func TestASessionHoldsNothingWithWhichSomebodyCouldLogIn(t *testing.T) {
 	require.Equal(t, cli.ExitOK, decoded.code, decoded.stdout)
 	hash := access.HashToken(token)
 	for _, text := range []string{string(bytes), shown.String(), decoded.stdout} {
-		for _, secret := range []string{token, token[:20], "p=", string(hash[:])} { // p= is the proof of SCRAM
+		for _, secret := range []string{token, token[:20], string(hash[:])} {
 			require.NotContains(t, text, secret)
 		}
+		require.NotRegexp(t, `p=[A-Za-z0-9+/]{16}`, text, "the proof of SCRAM; p= alone occurs in checksums")
 		require.Contains(t, text, "****")
 	}
 	require.Contains(t, decoded.stdout, "TOKEN_PUT")
