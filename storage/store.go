@@ -77,9 +77,8 @@ type Store struct {
 	stop   chan struct{}
 
 	count  counters
-	failed atomic.Bool   // a log stopped: the end of this life is not clean
-	full   atomic.Bool   // the disk has less than Reserve bytes free
-	free   atomic.Uint64 // bytes, when last looked at
+	failed atomic.Bool // a log stopped: the end of this life is not clean
+	full   atomic.Bool // the disk has less than Reserve bytes free
 
 	mu     sync.Mutex // the set of open logs
 	logs   map[*Log]struct{}
@@ -280,7 +279,6 @@ func (s *Store) checkSpace() {
 		s.noteError(err)
 		return
 	}
-	s.free.Store(free)
 	full := free < uint64(s.opts.Reserve)
 	if s.full.Swap(full) != full && s.opts.OnSpace != nil {
 		s.opts.OnSpace(full, free)
@@ -288,10 +286,14 @@ func (s *Store) checkSpace() {
 }
 
 // spare is how many bytes may be taken ahead of appends: a part of what is free beyond twice the
-// reserve, so that preparing never makes a disk full.
+// reserve, so that preparing never makes a disk full. The disk is asked each time, for the step before took some.
 func (s *Store) spare() int64 {
-	free := int64(min(s.free.Load(), math.MaxInt64))
-	return max(0, free-2*s.opts.Reserve) / 8
+	free, _, err := s.fs.Space()
+	if err != nil {
+		s.noteError(err)
+		return 0
+	}
+	return max(0, int64(min(free, math.MaxInt64))-2*s.opts.Reserve) / 8
 }
 
 // maxClockJump is how far the clock may run ahead of the time that passed before retention by

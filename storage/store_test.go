@@ -104,3 +104,12 @@ func TestPreparingSpaceLeavesTheReserveAlone(t *testing.T) {
 	s.checkSpace()
 	require.Equal(t, [2]int32{1, 1}, [2]int32{on.Load(), off.Load()})
 }
+
+func TestSpareSpaceIsThatOfNowAndNotOfTheLastTick(t *testing.T) {
+	m := vfs.NewMem()
+	s, _, _ := testLog(t, m, newClock(), LogOptions{})
+	for _, beyond := range []int64{8 << 20, 1 << 20, 0} {
+		m.SetSpace(uint64(2*s.opts.Reserve+beyond), 1<<40)
+		require.Equal(t, beyond/8, s.spare())
+	}
+}

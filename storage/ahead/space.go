@@ -78,7 +78,7 @@ func (s *Space) Reserve(end, unflushed int64) (pad []byte, due bool) {
 		}
 		s.filled = end + int64(len(pad))
 	}
-	return pad, s.end-end < s.step/4 || s.step == 0
+	return pad, s.end-end < min(s.step/4, largestStep/2) || s.step == 0
 }
 
 // Cut forgets what lay behind pos; truncate cuts the file there, and no zeros go beside it. With

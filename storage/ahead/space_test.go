@@ -73,6 +73,8 @@ func TestOnlyAFastFileIsAllocatedFarAhead(t *testing.T) {
 			require.NoError(t, err)
 		}
 		require.Equal(t, c.step, f.size, "%d bytes a second", c.rate)
+		_, due := s.Reserve(s.end-largestStep/2, 0)
+		require.False(t, due, "a large step is not followed earlier by the next")
 	}
 }
 
