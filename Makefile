@@ -19,10 +19,10 @@ REVISION    ?= $(shell git rev-parse --short=12 HEAD 2>/dev/null)
 LDFLAGS     := -X main.version=$(VERSION) -X main.revision=$(REVISION)
 
 .DEFAULT_GOAL := help
-.PHONY: deb corpus crowds models torture powercuts peers peers-test help build run test race fmt vet lint fuzz house bench figures check generate clean
+.PHONY: deb corpus crowds models torture powercuts peers peers-build peers-test help build run test race fmt vet lint fuzz house bench figures check generate clean
 
 help: ## Show this list
-	@awk -F ':.*## ' '/^[a-z][a-z-]*:.*## / { printf "  %-10s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z][a-z-]*:.*## / { printf "  %-11s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 build: ## Build bin/millrace (static, reproducible)
 	CGO_ENABLED=0 $(GO) build -trimpath -ldflags '$(LDFLAGS)' -o bin/millrace ./cmd/millrace
@@ -97,12 +97,14 @@ figures: build ## Take every figure of docs/benchmarks.md (some minutes, a quiet
 	bench/figures.sh
 
 # bench/peers is a module of its own: the clients of other brokers are no dependencies of this one.
-# Those that are nearer to each other than the noise of a machine get three times the repeats.
-peers: build ## Do the same work on other brokers that are installed here, report it in docs (40 minutes, a quiet machine)
+peers-build: build ## Build bin/peers, which compares brokers, and nats-server and nsqd beside it
 	cd bench/peers && $(GO) build -o ../../bin/ . tool
+
+# Those that are nearer to each other than the noise of a machine get three times the repeats.
+peers: peers-build ## Do the same work on other brokers that are installed here, report it in docs (40 minutes, a quiet machine)
 	rm -f bench/receipts/peers.jsonl
-	PEERS_BIN=$(CURDIR)/bin bin/peers run -repeat $(REPEAT) -out bench/receipts/peers.jsonl
-	PEERS_BIN=$(CURDIR)/bin bin/peers run -repeat $$((2 * $(REPEAT))) -out bench/receipts/peers.jsonl -items publish,crowd -peers 'millrace,millrace unflushed,null,hermitmq'
+	bin/peers run -repeat $(REPEAT) -out bench/receipts/peers.jsonl
+	bin/peers run -repeat $$((2 * $(REPEAT))) -out bench/receipts/peers.jsonl -items publish,crowd -peers 'millrace,millrace unflushed,null,hermitmq'
 	bin/peers report -docs docs/benchmarks.md -html docs/peers.html bench/receipts/peers.jsonl
 
 peers-test: build ## Do all of that in small, on millrace alone

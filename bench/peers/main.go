@@ -23,7 +23,7 @@ import (
 )
 
 func main() {
-	if err := command(os.Args[1:], os.Stdout); err != nil {
+	if err := command(os.Args[1:], os.Stdout); err != nil && !errors.Is(err, flag.ErrHelp) {
 		fmt.Fprintln(os.Stderr, "peers:", err)
 		os.Exit(1)
 	}

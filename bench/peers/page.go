@@ -85,8 +85,8 @@ text{font:13px system-ui,sans-serif;fill:currentColor}rect{fill:#a9b8c6}rect.our
 </style>
 <h1>millrace beside other brokers</h1>
 <p>Each broker is a process of its own on loopback; the load generator, by the official client of each, runs on the same {{.Sitting.Machine.Cores}} processors ({{.Sitting.Machine.CPUModel}}), so rates are those of both ends together.
-Logs are in the page cache when they are read. Bars are the middle of the repeats, thin lines their range. Levels are those of the table unless a title says otherwise.</p>
-<table><tr><th><th>an answer means, by default<th>at the strongest level</tr>
+Logs are in the page cache when they are read. Bars are the middle of the repeats, thin lines their range. Levels are those of the table unless a title says otherwise: the default of each peer, and <code>written</code> for millrace, whose topics are durable by default.</p>
+<table><tr><th><th>an answer means, at the usual level<th>at the strongest level</tr>
 {{range .Peers}}<tr><td>{{.Name}}<td>{{level . "default"}}<td>{{level . "strongest"}}</tr>
 {{end}}</table>
 {{range .Charts}}<h2>{{.Title}}</h2><small>{{.Unit}}</small>

@@ -23,11 +23,7 @@ func TestMain(m *testing.M) {
 // TestEveryItemRuns does everything in small on millrace and the null broker, and reports it. It needs
 // bin/millrace, which make peers-test builds.
 func TestEveryItemRuns(t *testing.T) {
-	bin, err := filepath.Abs("../../bin")
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Setenv("PEERS_BIN", bin)
+	t.Setenv("PEERS_BIN", "../../bin")
 	dir := t.TempDir()
 	receipt, docs, page := filepath.Join(dir, "r.jsonl"), filepath.Join(dir, "d.md"), filepath.Join(dir, "p.html")
 	var out bytes.Buffer
@@ -38,11 +34,14 @@ func TestEveryItemRuns(t *testing.T) {
 	if err := r.read(receipt); err != nil {
 		t.Fatal(err)
 	}
+	if len(r.failed) > 0 {
+		t.Errorf("%+v", r.failed)
+	}
 	done := map[Item]bool{}
 	for _, g := range r.groups {
 		one := g[0]
 		done[one.Item] = true
-		if one.Error != "" || one.Lost > 0 || one.Early > 0 || one.Messages == 0 {
+		if one.Lost > 0 || one.Early > 0 || one.Messages == 0 {
 			t.Errorf("%+v", one)
 		}
 	}
@@ -61,7 +60,7 @@ func TestEveryItemRuns(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, want := range []string{"before\n", "| null | A lockstep", "rate, both unflushed |", "| H 16 consumers, broker CPU s / GB |", "### J. ", "1000 partitions", "| J read, 100 GiB |", tablesEnd + "after\n"} {
+	for _, want := range []string{"before\n", "| null | A lockstep", "rate, both unflushed |", "| H 16 consumers, broker CPU s / GB |", "### J. ", "not judged", "1000 partitions", "| J read, 100 GiB |", tablesEnd + "after\n"} {
 		if !strings.Contains(string(text), want) {
 			t.Errorf("%q is missing in\n%s", want, text)
 		}
@@ -90,12 +89,32 @@ func TestRatiosAreThoseOfEachRepeat(t *testing.T) {
 	if got := runs(10, 10, 10, 30).against(runs(10, 10, 10, 10), rate); got != 1 { // two sittings
 		t.Fatal(got)
 	}
-	failed := runs(1, 1, 1)
-	failed[1].Error = "not done"
+	failed := slices.Delete(runs(1, 1, 1), 1, 2)
 	if got := failed.against(runs(2, 200, 2), rate); got != 0.5 {
 		t.Fatal(got)
 	}
 	if got := runs(1).against(nil, rate); got != 0 {
 		t.Fatal(got)
+	}
+}
+
+func TestAFailedRepeatIsToldAndInNoFigure(t *testing.T) {
+	var r report
+	one := Result{Item: Publish, Peer: "millrace", Level: peer.Default, Size: 100, Repeat: 1, Error: "not done"}
+	r.add(one)
+	one.Repeat, one.Rate, one.Error = 2, 500, ""
+	r.add(one)
+	var out bytes.Buffer
+	r.markdown(&out)
+	if text := out.String(); !strings.Contains(text, "not done") || !strings.Contains(text, "| millrace | **500** |") {
+		t.Fatal(text)
+	}
+}
+
+func TestAnUnknownNameIsRefused(t *testing.T) {
+	for _, list := range []string{"-items=publish,A", "-peers=null,A"} {
+		if err := command([]string{"run", list}, os.Stdout); err == nil || !strings.Contains(err.Error(), `"A" is none of`) {
+			t.Error(list, err)
+		}
 	}
 }

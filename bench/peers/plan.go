@@ -1,7 +1,9 @@
 package main
 
 import (
+	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/millrace-mq/millrace/bench/peers/peer"
 )
@@ -51,6 +53,30 @@ var plan = []task{
 	{item: Delay, level: peer.Default, size: 100, n: 50_000},
 	{item: Crowd, level: peer.Default, size: 100, n: 100_000, only: logs},
 	{item: Growth, level: peer.Default, size: 100, n: 3_000_000, only: []string{"millrace"}},
+}
+
+func itemNames() (names []string) {
+	for _, t := range plan {
+		names = append(names, string(t.item))
+	}
+	return slices.Compact(names)
+}
+
+func peerNames() (names []string) {
+	for _, m := range peer.All {
+		names = append(names, m.Name)
+	}
+	return names
+}
+
+// among refuses a list, separated by commas, that has a name which is not known.
+func among(list string, known []string) error {
+	for name := range strings.SplitSeq(list, ",") {
+		if list != "" && !slices.Contains(known, name) {
+			return fmt.Errorf("%q is none of %s", name, strings.Join(known, ", "))
+		}
+	}
+	return nil
 }
 
 // takes tells whether the peer can do a task, and the plan wants it to.

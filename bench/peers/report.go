@@ -26,7 +26,9 @@ type group []Result
 // report is what one or more receipts say.
 type report struct {
 	sitting Sitting // the last one
-	groups  []group
+	groups  []group // what ended well
+	failed  []Result
+	small   bool // a sitting was scaled down
 }
 
 func reportAll(args []string, out io.Writer) error {
@@ -42,7 +44,7 @@ func reportAll(args []string, out io.Writer) error {
 			return fmt.Errorf("%s: %w", name, err)
 		}
 	}
-	if len(r.groups) == 0 {
+	if len(r.groups)+len(r.failed) == 0 {
 		return errors.New("no results: name the files that peers run wrote")
 	}
 	var text bytes.Buffer
@@ -86,7 +88,7 @@ func (r *report) read(name string) error {
 			return err
 		}
 		if head.Schema != 0 {
-			r.sitting = head
+			r.sitting, r.small = head, r.small || head.Scale > 0 && head.Scale < 1
 			continue
 		}
 		var one Result
@@ -99,6 +101,10 @@ func (r *report) read(name string) error {
 }
 
 func (r *report) add(one Result) {
+	if one.Error != "" {
+		r.failed = append(r.failed, one)
+		return
+	}
 	i := slices.IndexFunc(r.groups, func(g group) bool { return g[0].condition() == one.condition() })
 	if i < 0 {
 		r.groups = append(r.groups, nil)
@@ -115,7 +121,7 @@ func (r Result) condition() string {
 // find returns the repeats of a peer, nil where there are none that ended well.
 func (r *report) find(item Item, level peer.Level, size, consumers int, name string) group {
 	for _, g := range r.groups {
-		if f := g[0]; f.Item == item && f.Level == level && f.Size == size && f.Consumers == consumers && f.Peer == name && f.Error == "" {
+		if f := g[0]; f.Item == item && f.Level == level && f.Size == size && f.Consumers == consumers && f.Peer == name {
 			return g
 		}
 	}
@@ -128,8 +134,8 @@ func (g group) against(o group, of measure) float64 {
 	var list []float64
 	left := slices.Clone(o)
 	for i := range g {
-		k := slices.IndexFunc(left, func(r Result) bool { return r.Repeat == g[i].Repeat && r.Error == "" })
-		if k < 0 || g[i].Error != "" {
+		k := slices.IndexFunc(left, func(r Result) bool { return r.Repeat == g[i].Repeat })
+		if k < 0 {
 			continue
 		}
 		list = append(list, of(&g[i])/of(&left[k]))
@@ -184,7 +190,7 @@ func (g group) text(m measure, form func(float64) string) string {
 	if len(g) == 1 {
 		return "**" + form(middle) + "**"
 	}
-	return fmt.Sprintf("**%s** (%s–%s)", form(middle), form(low), form(high))
+	return fmt.Sprintf("**%s** (%s–%s of %d)", form(middle), form(low), form(high), len(g))
 }
 
 // figure writes three digits.

@@ -49,6 +49,7 @@ type Sitting struct {
 	Build   gauge.Build   `json:"build"`
 	Machine gauge.Machine `json:"machine"`
 	Disk    gauge.Disk    `json:"disk"`
+	Scale   float64       `json:"scale"` // factor of the numbers of messages; 0 = not noted
 	Args    []string      `json:"args"`
 }
 
@@ -63,12 +64,15 @@ type session struct {
 func runAll(args []string, out io.Writer) (err error) {
 	fs := flags("run")
 	file := fs.String("out", "peers.jsonl", "append the results to `FILE`, a JSON object a line")
-	items := fs.String("items", "", "`LIST` of items, separated by commas; default all")
-	names := fs.String("peers", "", "`LIST` of peers, separated by commas; default all whose program is there")
+	items := fs.String("items", "", "`LIST` of items, separated by commas: "+strings.Join(itemNames(), ",")+"; publish goes on with reading; default all")
+	names := fs.String("peers", "", "`LIST` of peers, separated by commas: "+strings.Join(peerNames(), ",")+"; default all whose program is in PEERS_BIN, beside this one or on PATH")
 	repeat := fs.Int("repeat", 3, "measure everything `N` times")
 	scale := fs.Float64("scale", 1, "`FACTOR` of the numbers of messages")
 	parent := fs.String("dir", "", "`DIR` for the data, removed after each run; the disk matters (default that of temporary files)")
 	if err := fs.Parse(args); err != nil {
+		return err
+	}
+	if err := errors.Join(among(*items, itemNames()), among(*names, peerNames())); err != nil {
 		return err
 	}
 	makers, err := choose(*names, out)
@@ -115,7 +119,7 @@ func choose(names string, out io.Writer) (list []peer.Maker, err error) {
 			continue
 		}
 		if m.Missing() {
-			fmt.Fprintf(out, "%s is left out: no program %s on PATH or in PEERS_BIN\n", m.Name, m.Binary)
+			fmt.Fprintf(out, "%s is left out: no program %s in PEERS_BIN, beside this one or on PATH\n", m.Name, m.Binary)
 			continue
 		}
 		list = append(list, m)
@@ -127,7 +131,7 @@ func choose(names string, out io.Writer) (list []peer.Maker, err error) {
 }
 
 func (s *session) begin(args []string) error {
-	head := Sitting{Schema: 1, Began: time.Now().UTC().Truncate(time.Second), Args: args}
+	head := Sitting{Schema: 1, Began: time.Now().UTC().Truncate(time.Second), Scale: s.scale, Args: args}
 	var errs [3]error
 	head.Build, errs[0] = gauge.ReadBuild()
 	head.Machine, errs[1] = gauge.ReadMachine()
@@ -317,6 +321,12 @@ func (s *session) grow(t *task, repeat int) error {
 	n := int(float64(t.n) * s.scale)
 	for _, g := range peer.Growths {
 		for _, amount := range g.Amounts {
+			if g.Of == peer.Large && repeat == 1 { // every repeat finds it made
+				fmt.Fprintf(s.out, "publishing a topic of %g GiB\n", float64(amount)*min(s.scale, 1))
+				if err := s.with(peer.Grown(g.Of, amount, s.dir, s.scale), t, func(*broker) error { return nil }); err != nil {
+					return err
+				}
+			}
 			p := peer.Grown(g.Of, amount, s.dir, s.scale)
 			base := Result{Item: Growth, Peer: "millrace", Level: t.level, Size: t.size, Repeat: repeat, Of: g.Of, Amount: amount}
 			err := s.with(p, t, func(b *broker) error {

@@ -82,7 +82,10 @@ func (r *report) of(s *section, name string) group {
 
 func (r *report) markdown(w io.Writer) {
 	m := r.sitting.Machine
-	fmt.Fprintf(w, "Taken on %s: %s, %d processors, %s; the middle of the repeats, in parentheses their range. How many times better is the middle of what each repeat says by itself, so that what else the machine did counts for both.\n\n", r.sitting.Began.Format("2006-01-02"), m.CPUModel, m.Cores, m.Kernel)
+	fmt.Fprintf(w, "Taken on %s: %s, %d processors, %s; the middle of the repeats, in parentheses their range and number. How many times better is the middle of what each repeat that has both says by itself, so that what else the machine did counts for both.\n\n", r.sitting.Began.Format("2006-01-02"), m.CPUModel, m.Cores, m.Kernel)
+	for _, one := range r.failed {
+		fmt.Fprintf(w, "**Failed**, and in no figure below: `%s`\n\n", one.line())
+	}
 	r.claims(w)
 	r.bounds(w)
 	r.levels(w)
@@ -114,7 +117,7 @@ func (r *report) flatness(w io.Writer, item Item, verb string) {
 		least, most := g.Amounts[0], g.Amounts[len(g.Amounts)-1]
 		if small, large := r.grown(item, g.Of, least), r.grown(item, g.Of, most); small != nil && large != nil {
 			ratio := large.against(small, rate)
-			fmt.Fprintf(w, "| itself with %d | J %s, %d %s | **%s** | %s | %s | %s |\n", least, verb, most, g.Of, figure(ratio), figure(goal), figure(floor), verdict(ratio >= goal, ratio >= floor))
+			fmt.Fprintf(w, "| itself with %d | J %s, %d %s | **%s** | %s | %s | %s |\n", least, verb, most, g.Of, figure(ratio), figure(goal), figure(floor), r.verdict(ratio >= goal, ratio >= floor))
 		}
 	}
 }
@@ -130,11 +133,13 @@ func (r *report) claim(w io.Writer, c claim, name string) {
 	if c.less {
 		ratio = 1 / ratio
 	}
-	fmt.Fprintf(w, "| %s | %s | **%s** | %s | %s | %s |\n", c.against, c.text, figure(ratio), figure(c.goal), figure(c.floor), verdict(ratio >= c.goal, ratio >= c.floor))
+	fmt.Fprintf(w, "| %s | %s | **%s** | %s | %s | %s |\n", c.against, c.text, figure(ratio), figure(c.goal), figure(c.floor), r.verdict(ratio >= c.goal, ratio >= c.floor))
 }
 
-func verdict(goal, floor bool) string {
+func (r *report) verdict(goal, floor bool) string {
 	switch {
+	case r.small:
+		return "scaled down: not judged"
 	case goal:
 		return "reached"
 	case floor:
@@ -163,14 +168,14 @@ func (r *report) bounds(w io.Writer) {
 	for _, b := range bounds {
 		if g := r.of(&sections[b.section], "millrace"); g != nil {
 			v := g.middle(b.of)
-			fmt.Fprintf(w, "| %s | **%.3g** | %g | %g | %s |\n", b.text, v, b.goal, b.floor, verdict(v <= b.goal, v <= b.floor))
+			fmt.Fprintf(w, "| %s | **%.3g** | %g | %g | %s |\n", b.text, v, b.goal, b.floor, r.verdict(v <= b.goal, v <= b.floor))
 		}
 	}
 	fmt.Fprintln(w)
 }
 
 func (r *report) levels(w io.Writer) {
-	fmt.Fprint(w, "What an answer means, by default and at the strongest level:\n\n| | by default | strongest |\n|---|---|---|\n")
+	fmt.Fprint(w, "What an answer means, at the usual level and at the strongest. The usual one is the default of each peer, and `written` for millrace, whose topics are durable by default:\n\n| | usual | strongest |\n|---|---|---|\n")
 	for _, m := range peer.All {
 		if slices.ContainsFunc(r.groups, func(g group) bool { return g[0].Peer == m.Name }) {
 			fmt.Fprintf(w, "| %s | %s | %s |\n", m.Name, m.Levels[peer.Default], m.Levels[peer.Strongest])
@@ -242,7 +247,7 @@ func compare(a, b float64) int {
 // grown returns the repeats with so much of something, nil where there are none that ended well.
 func (r *report) grown(item Item, of string, amount int) group {
 	i := slices.IndexFunc(r.groups, func(g group) bool { return g[0].Item == item && g[0].Of == of && g[0].Amount == amount })
-	if i < 0 || r.groups[i][0].Error != "" {
+	if i < 0 {
 		return nil
 	}
 	return r.groups[i]
@@ -259,7 +264,7 @@ func (r *report) growth(w io.Writer) {
 			}
 			if !said {
 				said = true
-				fmt.Fprint(w, "### J. What it costs as it grows\n\nThree million messages, published as in the first table and read by one consumer. Every partition had been written to before.\n\n| with | publish | broker CPU s / million | read | broker CPU s / million | peak MiB |\n|---|---|---|---|---|---|\n")
+				fmt.Fprintf(w, "### J. What it costs as it grows\n\n%s messages are published as in the first table, and one consumer reads these, from the page cache. Every partition had been written to before. The broker wrote the GiB itself, each repeat adds its messages, and all segments but the last two were made sparse: old data is not read.\n\n| with | publish | broker CPU s / million | read | broker CPU s / million | peak MiB |\n|---|---|---|---|---|---|\n", figure(float64(published[0].Messages)))
 			}
 			fmt.Fprintf(w, "| %d %s | %s | %s | %s | %s | %.0f |\n", amount, of.Of, published.text(rate, figure), figure(published.middle(cpu)), read.text(rate, figure), figure(read.middle(cpu)), read.middle(peak))
 		}

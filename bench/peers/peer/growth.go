@@ -11,6 +11,9 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
+// Large is the growth whose data outlive a run.
+const Large = "GiB"
+
 // Growths are what a broker may have more and more of, and how much.
 var Growths = []struct {
 	Of      string
@@ -18,7 +21,7 @@ var Growths = []struct {
 }{
 	{"partitions", []int{1, 10, 100, 1000}},
 	{"partitions, unflushed", []int{1, 1000}},
-	{"GiB", []int{1, 100}},
+	{Large, []int{1, 100}},
 	{"segments", []int{1, 1000}},
 	{"groups", []int{1, 100, 10_000}},
 }
@@ -42,7 +45,7 @@ func Grown(of string, amount int, dir string, scale float64) Peer {
 			}
 			return p.touch(producer)
 		}
-	case "GiB":
+	case Large:
 		p.data = filepath.Join(dir, fmt.Sprintf("%d-GiB", amount))
 		p.grow = func(p *millracePeer) error { return p.growBytes(amount, max(smallSegment, int(min(scale, 1)*(1<<30)))) }
 	case "segments":

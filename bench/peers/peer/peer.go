@@ -98,9 +98,17 @@ func (m *Maker) Missing() bool {
 	return m.Binary != "" && err != nil
 }
 
-// program finds a broker's binary: in the directory PEERS_BIN, else on PATH.
+// program finds a broker's binary: in the directory PEERS_BIN, beside this program, else on PATH.
 func program(name string) string {
-	if own := filepath.Join(os.Getenv("PEERS_BIN"), name); !filepath.IsAbs(name) && os.Getenv("PEERS_BIN") != "" {
+	dirs := filepath.SplitList(os.Getenv("PEERS_BIN"))
+	if self, err := os.Executable(); err == nil {
+		dirs = append(dirs, filepath.Dir(self))
+	}
+	for _, dir := range dirs {
+		own, err := filepath.Abs(filepath.Join(dir, name)) // brokers run in another directory
+		if err != nil || filepath.IsAbs(name) {
+			continue
+		}
 		if _, err := os.Stat(own); err == nil {
 			return own
 		}
