@@ -4,6 +4,7 @@ import (
 	"context"
 	"sync"
 
+	"github.com/millrace-mq/millrace/broker/server/buffer"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -167,6 +168,7 @@ func (c *conn) pump() {
 		err := c.sock.Write(buf)
 		o.spares.keepFrames(buf)
 		if err == nil && s != nil {
+			buffer.GrowStack()
 			err = c.deliver(s)
 		}
 		if err == nil && finish {
