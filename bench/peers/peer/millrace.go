@@ -31,10 +31,11 @@ var unflushed = Maker{Name: Unflushed, Binary: "millrace",
 	New: func() Peer {
 		p := newMillrace()
 		p.env = noFlushes
-		return struct { // publishing is all that it differs in
+		return struct { // it differs only while messages are published
 			Peer
 			Batcher
-		}{p, p}
+			Follower
+		}{p, p, p}
 	},
 	Levels: map[Level]string{Default: "written to the page cache, a sync each minute or GiB (storage.write_behind, not its default)"},
 }
