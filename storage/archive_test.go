@@ -522,7 +522,7 @@ func TestReaderOfAnArchivedSegmentThatGoesReadsOnInTheLog(t *testing.T) {
 
 func TestArchivedSegmentsHoldNoFilesOpen(t *testing.T) {
 	c := newClock()
-	s, err := OpenStore(vfs.NewMem(), StoreOptions{Now: c.now, OpenFiles: 2})
+	s, err := tryStore(t, vfs.NewMem(), StoreOptions{Now: c.now, OpenFiles: 2})
 	require.NoError(t, err)
 	l, _, err := s.OpenLog(testDir, LogOptions{SegmentBytes: 12 << 10, Archive: true})
 	require.NoError(t, err)

@@ -136,7 +136,7 @@ func (j *journal) refuse(values []string) {
 func (j *journal) scenario(t testing.TB, fsys vfs.FS, c *clock, o LogOptions, seed uint64, steps int) {
 	t.Helper()
 	rng := rand.New(rand.NewPCG(seed, 77))
-	s, err := OpenStore(fsys, StoreOptions{Now: c.now, WriteBehindInterval: time.Hour})
+	s, err := tryStore(t, fsys, StoreOptions{Now: c.now, WriteBehindInterval: time.Hour})
 	if err != nil {
 		return
 	}

@@ -17,7 +17,7 @@ func TestFlushesAreToldWithTheFramesThatTheyMadeDurable(t *testing.T) {
 	var mu sync.Mutex
 	var frames []uint64
 	var now atomic.Int64
-	s, err := OpenStore(vfs.NewMem(), StoreOptions{Now: func() int64 { return now.Add(1000) }, WriteBehindInterval: time.Hour,
+	s, err := tryStore(t, vfs.NewMem(), StoreOptions{Now: func() int64 { return now.Add(1000) }, WriteBehindInterval: time.Hour,
 		OnFlush: func(n uint64, took int64) {
 			mu.Lock()
 			defer mu.Unlock()
@@ -78,7 +78,7 @@ func TestFlushThatDoesNotEndIsTold(t *testing.T) {
 	disk := &stuckDisk{Mem: vfs.NewMem(), begun: make(chan struct{}), free: make(chan struct{})}
 	var now atomic.Int64
 	now.Store(1)
-	s, err := OpenStore(disk, StoreOptions{Now: now.Load, WriteBehindInterval: time.Hour})
+	s, err := tryStore(t, disk, StoreOptions{Now: now.Load, WriteBehindInterval: time.Hour})
 	require.NoError(t, err)
 	l, _, err := s.OpenLog(testDir, LogOptions{})
 	require.NoError(t, err)

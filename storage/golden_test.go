@@ -163,7 +163,7 @@ func TestRecoveryThatFailsAtAnyOperationCanBeRepeated(t *testing.T) {
 				}
 				return fail(op)
 			})
-			if s, err := OpenStore(faulty, StoreOptions{Now: c.now}); err == nil {
+			if s, err := tryStore(t, faulty, StoreOptions{Now: c.now}); err == nil {
 				if l, _, err := s.OpenLog(testDir, o); err == nil {
 					readSome(l)
 				}

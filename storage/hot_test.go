@@ -1,6 +1,8 @@
 package storage
 
 import (
+	"runtime/pprof"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -16,7 +18,7 @@ func osLogAt(t testing.TB, now func() int64, o LogOptions) *Log {
 	t.Helper()
 	fsys, err := vfs.OS(t.TempDir())
 	require.NoError(t, err)
-	s, err := OpenStore(fsys, StoreOptions{Now: now, Holder: "test"})
+	s, err := tryStore(t, fsys, StoreOptions{Now: now, Holder: "test"})
 	require.NoError(t, err)
 	l, _, err := s.OpenLog(testDir, o)
 	require.NoError(t, err)
@@ -38,6 +40,9 @@ func leastAllocs(f func()) float64 {
 }
 
 func TestAppendAndReadAllocateNothing(t *testing.T) {
+	var running strings.Builder
+	require.NoError(t, pprof.Lookup("goroutine").WriteTo(&running, 1))
+	require.NotContains(t, running.String(), "(*Store).tick", "a test before left a store open, whose allocations would count")
 	l := osLog(t, LogOptions{})
 	e := []Entry{{Run: runOf(t, 100, 1, 100, 1)}, {Run: runOf(t, 10, 100, 100, 2)}}
 	for range 10 {

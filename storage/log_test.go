@@ -26,10 +26,18 @@ func (c *clock) now() int64 { return c.ns.Add(1000) }
 
 func openStore(t testing.TB, fsys vfs.FS, c *clock) *Store {
 	t.Helper()
-	s, err := OpenStore(fsys, StoreOptions{Now: c.now, Holder: "test"})
+	s, err := tryStore(t, fsys, StoreOptions{Now: c.now, Holder: "test"})
 	require.NoError(t, err)
-	t.Cleanup(func() { stop(s) })
 	return s
+}
+
+// tryStore is OpenStore for a store that ends with its test at the latest.
+func tryStore(t testing.TB, fsys vfs.FS, o StoreOptions) (*Store, error) {
+	s, err := OpenStore(fsys, o)
+	if err == nil {
+		t.Cleanup(func() { stop(s) })
+	}
+	return s, err
 }
 
 // stop ends the goroutines of a store that was "killed", or is closed already: thousands of them, each with a clock,

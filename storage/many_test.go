@@ -13,7 +13,7 @@ import (
 func TestLogOfVeryManySegmentsMakesLargerOnesAndSaysSo(t *testing.T) {
 	c := newClock()
 	var said []string
-	s, err := OpenStore(vfs.NewMem(), StoreOptions{Now: c.now, OnError: func(err error) { said = append(said, err.Error()) }})
+	s, err := tryStore(t, vfs.NewMem(), StoreOptions{Now: c.now, OnError: func(err error) { said = append(said, err.Error()) }})
 	require.NoError(t, err)
 	l, _, err := s.OpenLog(testDir, LogOptions{SegmentBytes: 4 << 10, SegmentAge: time.Hour})
 	require.NoError(t, err)

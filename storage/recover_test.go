@@ -406,7 +406,7 @@ func TestSecondStoreIsRefusedAndNamesTheHolder(t *testing.T) {
 	m := vfs.NewMem()
 	c := newClock()
 	s := openStore(t, m, c)
-	_, err := OpenStore(m, StoreOptions{Now: c.now, Holder: "other"})
+	_, err := tryStore(t, m, StoreOptions{Now: c.now, Holder: "other"})
 	require.ErrorIs(t, err, vfs.ErrLocked)
 	require.Contains(t, err.Error(), "test")
 	require.NoError(t, s.Close())

@@ -20,7 +20,7 @@ func aged(t *testing.T, m *vfs.Mem, o LogOptions) (l *Log, now, passed *atomic.I
 	t.Helper()
 	now, passed = new(atomic.Int64), new(atomic.Int64)
 	now.Store(1_800_000_000_000_000_000)
-	s, err := OpenStore(m, StoreOptions{Now: now.Load, Elapsed: passed.Load})
+	s, err := tryStore(t, m, StoreOptions{Now: now.Load, Elapsed: passed.Load})
 	require.NoError(t, err)
 	l, _, err = s.OpenLog(testDir, o)
 	require.NoError(t, err)

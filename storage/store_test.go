@@ -20,7 +20,7 @@ func TestDamagedNodeFileIsReplacedByTheOneBefore(t *testing.T) {
 	require.NoError(t, s.Close())
 	flip(t, m, nodeName, 50, 1)
 	var told atomic.Int32
-	s, err := OpenStore(m, StoreOptions{Now: c.now, OnError: func(error) { told.Add(1) }})
+	s, err := tryStore(t, m, StoreOptions{Now: c.now, OnError: func(error) { told.Add(1) }})
 	require.NoError(t, err)
 	require.Equal(t, id, s.NodeID())
 	require.False(t, s.WasClean())
@@ -28,7 +28,7 @@ func TestDamagedNodeFileIsReplacedByTheOneBefore(t *testing.T) {
 	require.NoError(t, s.Close())
 	require.NoError(t, m.Remove(nodeName+".prev"))
 	flip(t, m, nodeName, 50, 1)
-	_, err = OpenStore(m, StoreOptions{Now: c.now})
+	_, err = tryStore(t, m, StoreOptions{Now: c.now})
 	require.ErrorContains(t, err, "remove NODE")
 	s = openStore(t, func() vfs.FS { require.NoError(t, m.Remove(nodeName)); return m }(), c)
 	require.NoError(t, s.Close())
@@ -38,7 +38,7 @@ func TestDamagedNodeFileIsReplacedByTheOneBefore(t *testing.T) {
 func TestPaddedAppendsSurvivePowerCuts(t *testing.T) {
 	c, m := newClock(), vfs.NewMem()
 	var padded atomic.Int32
-	s, err := OpenStore(vfs.Fault(m, func(op vfs.Op) error {
+	s, err := tryStore(t, vfs.Fault(m, func(op vfs.Op) error {
 		if op.Kind == vfs.OpWritev && (op.Pos+op.Size)%ahead.Folio == 0 {
 			padded.Add(1)
 		}
@@ -76,7 +76,7 @@ func TestPreparingSpaceLeavesTheReserveAlone(t *testing.T) {
 	c := newClock()
 	m := vfs.NewMem()
 	var on, off atomic.Int32
-	s, err := OpenStore(m, StoreOptions{Now: c.now, OnSpace: func(full bool, _ uint64) {
+	s, err := tryStore(t, m, StoreOptions{Now: c.now, OnSpace: func(full bool, _ uint64) {
 		if full {
 			on.Add(1)
 		} else {
