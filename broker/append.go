@@ -193,13 +193,15 @@ func (p *Partition) appendFailed(err error) {
 	}
 }
 
-// appendWorked says when the disk is not full any more, and wakes who waits for what was appended.
+// appendWorked says when the disk is not full any more, and serves who waits for what was appended. No lock is held.
 func (p *Partition) appendWorked() {
 	b := p.topic.broker
 	if b.noSpace.Load() && b.noSpace.CompareAndSwap(true, false) {
 		b.log.Info("appends work again", "topic", p.topic.name, "partition", p.number)
 	}
-	p.wakeTail()
+	if !p.hidden.Load() {
+		p.tail.Serve()
+	}
 }
 
 // appended counts what was appended and wakes who waits for it.

@@ -9,12 +9,18 @@ import (
 	"net/netip"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/millrace-mq/millrace/broker/metrics"
 	"github.com/millrace-mq/millrace/broker/server/buffer"
 	"github.com/millrace-mq/millrace/broker/server/gate"
 	"github.com/millrace-mq/millrace/broker/server/socket"
 	"github.com/millrace-mq/millrace/protocol"
+)
+
+const (
+	maxReadBuffer = 1 << 20         // bytes; how far a busy connection's buffer grows by itself
+	starveTime    = 5 * time.Second // how long a connection waits for memory
 )
 
 // conn is one client connection.
@@ -28,12 +34,12 @@ type conn struct {
 	born   int64 // tick, ns
 
 	sock socket.Socket
-	in   input // owned by the reader
+	in   buffer.Input // owned by the reader
 	out  outbox
 
 	gate *gate.Gate // who it is; nil where nobody has to say
 
-	pumps    sync.WaitGroup // the pump, at most one at a time
+	pumps    sync.WaitGroup // the pump, and an appender that serves a subscription
 	pumpFunc func()         // kept: a new closure for each start would allocate
 
 	// owned by the reader
@@ -52,6 +58,7 @@ type conn struct {
 
 	// owned by the owner of the write side
 	sendHead protocol.Header // of the run that is being sent
+	sending  streamRun
 
 	// atomic, published by the reader
 	greeted atomic.Bool            // HELLO was answered, AUTH too where it is asked for, or the connection is a legacy one
@@ -87,8 +94,9 @@ func newConn(s *Server, nc net.Conn, id uint64) *conn {
 	if s.options.Auth {
 		c.gate = gate.New(s.options.Guard, c, &s.counts.authHashes)
 	}
+	c.in.Init(s.buffers)
 	c.out.init(&s.spares)
-	c.sock.Init(nc, socket.Options{Input: c, Clock: &s.tick, Out: &s.counts.bytesOut, Sendfile: &s.counts.sendfileBytes, Wide: &s.counts.wide, Log: c.log})
+	c.sock.Init(nc, socket.Options{Input: &c.in, Clock: &s.tick, Out: &s.counts.bytesOut, Sendfile: &s.counts.sendfileBytes, Wide: &s.counts.wide, Log: c.log})
 	c.pumpFunc = c.pump
 	return c
 }
@@ -145,7 +153,7 @@ func (c *conn) serve() error {
 	if err := c.fill(); err != nil {
 		return err
 	}
-	switch first := c.in.bytes()[0]; {
+	switch first := c.in.Bytes()[0]; {
 	case protocol.Magic(first) == protocol.MagicRequest:
 		c.native.Store(true)
 		return c.serveNative()
@@ -179,11 +187,9 @@ func (c *conn) goAway(e *protocol.Error) {
 // the kernel drop the answer that is on its way. The watch ends it after lingerTime.
 func (c *conn) linger() {
 	c.lingers.Store(c.server.tick.Load())
+	c.in.Allow(buffer.Small)
 	for {
-		c.in.pos, c.in.end = 0, 0
-		if c.in.buf == nil {
-			c.in.buf = c.server.buffers.Force(buffer.Small)
-		}
+		c.in.Reset()
 		if _, err := c.sock.Read(); err != nil {
 			return
 		}
@@ -253,7 +259,7 @@ func (c *conn) end() {
 		c.legacy.part.LeaveDurable(&c.legacy.waiter)
 		c.legacy.drop()
 	}
-	c.dropInput()
+	c.in.Drop()
 	if c.gate != nil {
 		c.gate.Close()
 	}
@@ -290,6 +296,26 @@ func (c *conn) serveNative() error {
 	}
 }
 
+// fill reads once.
+//
+// Errors: io.EOF, those of the socket, protocol.Throttled when there is no memory in time.
+func (c *conn) fill() error {
+	for !c.in.Room() {
+		if !c.server.buffers.Await(c.in.Larger(), time.Now().Add(starveTime), c.over) {
+			return &protocol.Error{Code: protocol.Throttled, Detail: "no memory for reading (a part of the budget is for delivering)", Actual: uint64(c.server.buffers.Used()),
+				Limit: uint64(c.server.buffers.Limit()), Setting: "limits.inflight_bytes"}
+		}
+	}
+	n, err := c.sock.Read()
+	if err == nil {
+		c.in.Filled(n)
+		c.heard.Store(c.server.tick.Load())
+		c.server.counts.reads.Add(1)
+		c.server.counts.bytesIn.Add(uint64(n))
+	}
+	return err
+}
+
 // afterFinish is how a reader ends whose write side was shut by the drain, or that was cut.
 func (c *conn) afterFinish() error {
 	c.out.mu.Lock()
@@ -308,11 +334,11 @@ func (c *conn) process() error {
 	in := &c.in
 	for {
 		if c.skip > 0 {
-			n := min(c.skip, uint64(in.end-in.pos))
-			in.pos += int(n)
+			n := min(c.skip, uint64(len(in.Bytes())))
+			in.Discard(int(n))
 			c.skip -= n
 		}
-		b := in.bytes()
+		b := in.Bytes()
 		n, err := c.bounds().Size(b)
 		if err != nil {
 			return err
@@ -326,10 +352,10 @@ func (c *conn) process() error {
 			if err != nil || used == 0 {
 				return err
 			}
-			in.pos += used
+			in.Discard(used)
 			continue
 		}
-		in.pos += n
+		in.Discard(n)
 		if err := c.frame(h, b[:n]); err != nil {
 			return err
 		}

@@ -5,6 +5,7 @@ import (
 	"net"
 	"strconv"
 
+	"github.com/millrace-mq/millrace/broker/server/buffer"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -21,7 +22,8 @@ const copyBuffer = 16 << 10
 const minShare = 4 * legacyWindow
 
 // deliver sends at most one run of s; the owner of the write side calls it. Afterwards s is
-// ready again, parked, dry or gone.
+// ready again, parked, dry or gone, or sendRest has to follow. For a native subscription to a stream it never waits
+// for the peer.
 //
 // Errors: those of the socket; the stream is broken then.
 func (c *conn) deliver(s *subscription) error {
@@ -122,7 +124,16 @@ func (c *conn) sendEmpty(s *subscription, atStop bool) error {
 	return nil
 }
 
-// sendRun sends one section, which begins at offset from, as a DELIVER run and takes its size from the credit.
+// streamRun is a DELIVER run of a stream that the socket has not taken whole. Nothing else is written meanwhile.
+type streamRun struct {
+	sub     *subscription // nil = there is none
+	section storage.Section
+	sent    int  // bytes, from the first of the header on
+	removed bool // sub ended with it, and is to be released
+}
+
+// sendRun makes a DELIVER run of one section, which begins at offset from, and sends it when it is short and the
+// socket takes it at once.
 func (c *conn) sendRun(s *subscription, section *storage.Section, from uint64, last bool) error {
 	size, end := section.Size, s.part.Visible().Offset
 	var flags protocol.DeliverFlags
@@ -140,11 +151,31 @@ func (c *conn) sendRun(s *subscription, section *storage.Section, from uint64, l
 	s.part.Sending(from, s.cursor.Offset, s.cursor.Offset-from, size)
 	o := &c.out
 	o.mu.Lock()
-	first := last && s.remove() // the client may use the number again as soon as it reads the end
+	removed := last && s.remove() // the client may use the number again as soon as it reads the end
 	o.mu.Unlock()
-	err := c.sendSection(c.sendHead[:], section, 0, size)
-	section.Release()
-	if first {
+	sent, err := c.copyNow(c.sendHead[:], section, 0, size)
+	c.sending = streamRun{sub: s, section: *section, sent: sent, removed: removed}
+	if err == nil && int64(sent) < protocol.HeaderSize+size {
+		return nil
+	}
+	return c.endRun(err)
+}
+
+// sendRest sends what sendRun left, if anything; it waits for the peer.
+func (c *conn) sendRest() error {
+	r := &c.sending
+	if r.sub == nil {
+		return nil
+	}
+	return c.endRun(c.sendFrom(r.sent, c.sendHead[:], &r.section, 0, r.section.Size))
+}
+
+// endRun gives up what the run holds and, unless sending it failed with err, takes its size from the credit.
+func (c *conn) endRun(err error) error {
+	o, s, size, removed := &c.out, c.sending.sub, c.sending.section.Size, c.sending.removed
+	c.sending.section.Release()
+	c.sending = streamRun{}
+	if removed {
 		s.release()
 	}
 	if err != nil {
@@ -166,16 +197,18 @@ func (c *conn) sendRun(s *subscription, section *storage.Section, from uint64, l
 // Ownership: the section stays the caller's. Errors: those of socket and disk; head or a part of
 // the bytes may have gone out, so the connection must not carry anything else.
 func (c *conn) sendSection(head []byte, section *storage.Section, skip, size int64) error {
+	sent, err := c.copyNow(head, section, skip, size)
+	if err != nil || sent == len(head)+int(size) {
+		return err
+	}
+	return c.sendFrom(sent, head, section, skip, size)
+}
+
+// sendFrom is sendSection behind the bytes that copyNow sent.
+func (c *conn) sendFrom(sent int, head []byte, section *storage.Section, skip, size int64) error {
 	fd, ok := section.File().Fd()
 	if !ok || !c.sock.Direct() {
 		return c.copySection(head, section, skip, size)
-	}
-	sent := 0
-	if size < copyBelow && int64(len(head))+size <= copyBuffer {
-		var err error
-		if sent, err = c.copyNow(head, section, skip, size); err != nil || sent == len(head)+int(size) {
-			return err
-		}
 	}
 	if sent < len(head) {
 		if err := c.sock.WriteMore(head[sent:]); err != nil {
@@ -188,8 +221,11 @@ func (c *conn) sendSection(head []byte, section *storage.Section, skip, size int
 }
 
 // copyNow sends what the socket takes at once of head and size bytes of the section, and tells
-// how much that was: 0 also when there is no buffer. The rest can come from the file.
+// how much that was: 0 also when they are many, there is no buffer, or the rest could not come from the file.
 func (c *conn) copyNow(head []byte, section *storage.Section, skip, size int64) (sent int, err error) {
+	if _, file := section.File().Fd(); !file || !c.sock.Direct() || size >= copyBelow || int64(len(head))+size > copyBuffer {
+		return 0, nil
+	}
 	buf := c.server.buffers.TakeOut(copyBuffer)
 	if buf == nil {
 		return 0, nil
@@ -209,7 +245,7 @@ func (c *conn) copyNow(head []byte, section *storage.Section, skip, size int64) 
 func (c *conn) copySection(head []byte, section *storage.Section, skip, size int64) error {
 	want := copyBuffer
 	if int64(len(head))+size > copyBuffer {
-		want = readBuffer
+		want = buffer.Busy
 	}
 	buf := c.server.buffers.TakeOut(want)
 	for ; buf == nil; buf = c.server.buffers.TakeOut(want) {

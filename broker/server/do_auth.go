@@ -30,6 +30,7 @@ func doAuth(c *conn, r *request) (message, error) {
 // welcome ends the time of being a stranger.
 func (c *conn) welcome() {
 	c.greeted.Store(true)
+	c.in.Allow(c.server.maxRead)
 	c.server.strangers.Add(-1)
 }
 

@@ -93,6 +93,9 @@ func (c *conn) stream(r *request, m *protocol.Subscribe) (*subscription, *protoc
 		s.cursor.Offset = stop // nothing is wanted, not even the batch around it
 	}
 	s.waiter.Wake = s.wake
+	if c.sock.Direct() {
+		s.waiter.Serve = s.serve
+	}
 	return s, &protocol.SubscribeReply{Start: start, Stop: stop, End: d.part.Visible().Offset, Epoch: d.part.Epoch()}, nil
 }
 

@@ -4,7 +4,8 @@
 //
 // A connection is one goroutine that reads. Runs are verified where they lie in the read
 // buffer, appended with one call per partition and read, and answered with one write. The write
-// side has one owner at a time: the reader for a moment, when nobody else writes, or a pump, a
+// side has one owner at a time: the reader for a moment, when nobody else writes; whoever appends
+// to a partition that only this connection waits for, as far as the socket takes it at once; or a pump, a
 // goroutine that is started when there is something to write and ends when there is not. An
 // idle connection is one parked goroutine without a buffer.
 //

@@ -66,9 +66,9 @@ func (c *conn) legacySession() error {
 // legacyHello reads the handshake.
 func (c *conn) legacyHello() (protocol.LegacyHello, error) {
 	for {
-		h, n, err := protocol.ParseLegacyHello(c.in.bytes())
+		h, n, err := protocol.ParseLegacyHello(c.in.Bytes())
 		if err != nil || n > 0 {
-			c.in.pos += n
+			c.in.Discard(n)
 			return h, err
 		}
 		if err := c.fill(); err != nil {
@@ -116,7 +116,7 @@ func (l *legacyProducer) take() error {
 	in := &l.conn.in
 	limit := l.part.Topic().Settings().MaxMessageBytes
 	for {
-		b := in.bytes()
+		b := in.Bytes()
 		n, err := protocol.LegacySize(b, limit)
 		if err != nil || n == 0 || n > len(b) {
 			l.append()
@@ -136,7 +136,7 @@ func (l *legacyProducer) take() error {
 			return err
 		}
 		l.counts = append(l.counts, count)
-		in.pos += n
+		in.Discard(n)
 	}
 }
 
@@ -243,7 +243,7 @@ func (c *conn) legacyConsume(p *broker.Partition, group string) error {
 	s.start(0)
 	c.kick()
 	for {
-		c.in.pos, c.in.end = 0, 0
+		c.in.Reset()
 		if err := c.fill(); err != nil {
 			return err
 		}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"sync"
 
-	"github.com/millrace-mq/millrace/broker/server/buffer"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -104,12 +103,20 @@ func (c *conn) kick() {
 
 // startPump is kick under mu.
 func (c *conn) startPump() {
-	if c.out.owned || !c.out.work() {
+	if c.out.owned || !c.out.work() && c.sending.sub == nil {
 		return
 	}
 	c.out.owned = true
 	c.pumps.Add(1)
+	c.server.counts.pumps.Add(1)
 	go c.pumpFunc()
+}
+
+// disown gives the write side up, to a pump when there is more to write; mu is held.
+func (c *conn) disown() {
+	c.out.owned = false
+	c.out.room.Signal()
+	c.startPump()
 }
 
 // flush writes what is pending on the caller's goroutine when nobody owns the write side and
@@ -134,25 +141,25 @@ func (c *conn) flush() {
 	o.spares.keepFrames(buf)
 
 	o.mu.Lock()
-	o.owned = false
-	o.room.Signal()
-	c.startPump()
+	c.disown()
 	o.mu.Unlock()
 	if err != nil {
 		c.abort(err)
 	}
 }
 
-// pump owns the write side until there is nothing to write: pending control frames first, then
+// pump owns the write side until there is nothing to write: the rest of a run, pending control frames, then
 // one run of the subscription whose turn it is, and again.
 func (c *conn) pump() {
 	defer c.pumps.Done()
 	o := &c.out
 	for {
+		if err := c.sendRest(); err != nil {
+			c.abort(err)
+		}
 		o.mu.Lock()
 		if !o.work() {
-			o.owned = false
-			o.room.Signal()
+			c.disown()
 			o.mu.Unlock()
 			return
 		}
@@ -168,7 +175,6 @@ func (c *conn) pump() {
 		err := c.sock.Write(buf)
 		o.spares.keepFrames(buf)
 		if err == nil && s != nil {
-			buffer.GrowStack()
 			err = c.deliver(s)
 		}
 		if err == nil && finish {

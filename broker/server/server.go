@@ -136,7 +136,7 @@ func New(b *broker.Broker, o Options) *Server {
 	s := &Server{broker: b, groups: coordinator.New(b, o.Log), options: o, log: o.Log, buffers: buffer.New(o.InflightBytes, minShare), start: time.Now(),
 		conns: make(map[uint64]*conn), listeners: make(map[net.Listener]struct{}), empty: make(chan struct{}), hurry: make(chan struct{}, 1)}
 	s.Reconfigure(Limits{Connections: o.Connections, Handles: o.Handles, Subscriptions: o.Subscriptions})
-	s.maxRead = max(readBuffer, buffer.LargestWithin(min(maxReadBuffer, o.ConnInflightBytes)))
+	s.maxRead = max(buffer.Busy, buffer.LargestWithin(min(maxReadBuffer, o.ConnInflightBytes)))
 	s.life, s.cancel = context.WithCancel(context.Background())
 	s.setTick()
 	s.joined.Add(1)

@@ -18,7 +18,7 @@ type counts struct {
 	sendfileBytes, copyBytes                   atomic.Uint64 // of delivered runs
 	runs, refusedRuns                          atomic.Uint64
 	requests, refusedRequests                  atomic.Uint64
-	delivers                                   atomic.Uint64
+	delivers, pumps                            atomic.Uint64
 	queueDelivers, queueMessages               atomic.Uint64
 	slices                                     atomic.Uint64 // frames made of a part of a stored one
 	wide                                       atomic.Int64  // sockets with a wide backlog, now
@@ -55,6 +55,7 @@ func (s *Server) Stats() []protocol.Stat {
 		protocol.Stat{Name: "requests", Value: c.requests.Load()},
 		protocol.Stat{Name: "requests_refused", Value: c.refusedRequests.Load()},
 		protocol.Stat{Name: "delivers", Value: c.delivers.Load()},
+		protocol.Stat{Name: "pumps_started", Value: c.pumps.Load()},
 		protocol.Stat{Name: "subscriptions", Value: uint64(max(0, c.subscriptions.Load()))},
 		protocol.Stat{Name: "queue_deliveries", Value: c.queueDelivers.Load()},
 		protocol.Stat{Name: "queue_messages_delivered", Value: c.queueMessages.Load()},

@@ -116,6 +116,36 @@ func (s *subscription) wake() {
 	o.mu.Unlock()
 }
 
+// serve is the waiter's Serve: on an idle connection the appender owns the write side for one run and for parking s
+// again. What would make it wait, and whatever comes meanwhile, is left to a pump.
+func (s *subscription) serve() {
+	c, o := s.conn, &s.conn.out
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.enqueue(s)
+	if o.owned || !c.hasTurn(s) {
+		c.startPump()
+		return
+	}
+	o.owned = true
+	c.pumps.Add(1)
+	defer c.pumps.Done()
+	for turn := 0; turn < 2 && c.hasTurn(s); turn++ {
+		o.dequeue()
+		o.mu.Unlock()
+		if err := c.deliver(s); err != nil {
+			c.abort(err)
+		}
+		o.mu.Lock()
+	}
+	c.disown()
+}
+
+// hasTurn tells that nothing has to be written before a run of s; mu is held, and nobody else owns the write side.
+func (c *conn) hasTurn(s *subscription) bool {
+	return !c.out.closed && c.out.ready == s && len(c.out.pending) == 0 && c.sending.sub == nil
+}
+
 // remove takes s out of the connection, once; mu is held. The caller then calls release.
 func (s *subscription) remove() bool {
 	if s.gone {

@@ -19,6 +19,10 @@ type Waiter struct {
 	// may be called once after Leave when the two cross. Immutable.
 	Wake func()
 
+	// Serve is called by List.Serve in place of Wake. It may do a little work, but waits for no peer.
+	// Immutable; nil = it is always woken.
+	Serve func()
+
 	index uint64 // guarded by the list's mu: what it waits for; 0 = any move
 	place int    // guarded by the list's mu: position in the list + 1; 0 = not in it
 }
@@ -85,7 +89,13 @@ func (l *List) drop(i int) {
 
 // Wake wakes those that wait for index or less; those that wait for any move always. No lock is
 // held meanwhile.
-func (l *List) Wake(index uint64) {
+func (l *List) Wake(index uint64) { l.wake(index, false) }
+
+// Serve wakes everybody, but one that waits alone is served on the caller's goroutine, which saves waking a
+// thread. The caller holds no lock of the partition or its log.
+func (l *List) Serve() { l.wake(^uint64(0), true) }
+
+func (l *List) wake(index uint64, serve bool) {
 	if l.parked.Load() == 0 {
 		return
 	}
@@ -101,6 +111,13 @@ func (l *List) Wake(index uint64) {
 		i++
 	}
 	l.parked.Store(int32(len(l.list)))
+	if serve && len(woken) == 1 && woken[0].Serve != nil {
+		w := woken[0]
+		woken[0], l.spare = nil, woken[:0]
+		l.mu.Unlock()
+		w.Serve()
+		return
+	}
 	l.mu.Unlock()
 	for i, w := range woken {
 		w.Wake()

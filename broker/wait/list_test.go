@@ -55,3 +55,29 @@ func TestParkedWaitersAreBounded(t *testing.T) {
 	require.ErrorIs(t, err, protocol.Quota)
 	require.Equal(t, Most, l.Len())
 }
+
+func TestOnlyWhoWaitsAloneIsServed(t *testing.T) {
+	var l List
+	var calls string
+	wake, serve := func() { calls += "w" }, func() { calls += "s" }
+	both := Waiter{Wake: wake, Serve: serve}
+	for _, c := range []struct {
+		waiters []Waiter
+		move    func()
+		want    string
+	}{
+		{[]Waiter{both}, l.Serve, "s"},
+		{[]Waiter{both, both}, l.Serve, "ww"},
+		{[]Waiter{{Wake: wake}}, l.Serve, "w"},
+		{[]Waiter{both}, l.End, "w"},
+	} {
+		calls = ""
+		for i := range c.waiters {
+			_, err := l.Park(&c.waiters[i], 0)
+			require.NoError(t, err)
+		}
+		c.move()
+		require.Equal(t, c.want, calls)
+		require.Zero(t, l.Len())
+	}
+}

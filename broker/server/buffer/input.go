@@ -1,0 +1,142 @@
+package buffer
+
+const (
+	Busy        = 64 << 10 // bytes; what a connection gets that has filled a small buffer
+	shrinkAfter = 16       // short reads in a row
+)
+
+// Input is what a connection has read and not yet processed: buf[pos:end].
+//
+// Ownership: the goroutine that reads; Init comes first, Drop last.
+// Bounds: it starts with Small, grows while reads fill it as far as Allow says, and
+// beyond that class by class as the bytes of one large frame arrive. While the reader waits it
+// holds no buffer, or a small one with what is left of a frame.
+type Input struct {
+	pool     *Pool
+	buf      []byte
+	pos, end int
+	most     int // bytes; how far it grows by itself
+	want     int // bytes; size of the next buffer
+	short    int // reads in a row that left most of the buffer free
+}
+
+// Init says whose memory it takes.
+func (in *Input) Init(pool *Pool) { in.pool = pool }
+
+// Allow lets it grow by itself up to most bytes, the size of a class.
+func (in *Input) Allow(most int) { in.most = most }
+
+// Bytes is what is there to be processed, valid until the next read is prepared.
+func (in *Input) Bytes() []byte { return in.buf[in.pos:in.end] }
+
+// Discard says that the first n of Bytes are processed.
+func (in *Input) Discard(n int) { in.pos += n }
+
+// Reset throws all of Bytes away, which leaves Space without a call of Room.
+func (in *Input) Reset() { in.pos, in.end = 0, 0 }
+
+// target is the size of the next buffer.
+func (in *Input) target() int { return max(min(in.want, in.most), Small) }
+
+// Space is where the socket puts what it reads.
+func (in *Input) Space() []byte {
+	if in.buf == nil {
+		in.buf = in.pool.TakeOrSmall(in.target())
+	}
+	return in.buf[in.end:]
+}
+
+// Rest gives an empty buffer back. It is false when there is something in it.
+func (in *Input) Rest() bool {
+	if in.pos < in.end {
+		return false
+	}
+	in.Drop()
+	return true
+}
+
+// Idle is called when there is nothing to read: what is left of a frame moves to the smallest
+// buffer that does not have to be copied again soon, and an empty buffer goes back.
+func (in *Input) Idle() {
+	left := in.end - in.pos
+	if left == 0 {
+		in.Drop()
+		in.short = 0
+		return
+	}
+	if size := Rounded(2 * left); len(in.buf) >= 16*left && size < len(in.buf) {
+		if small := in.pool.Take(size); small != nil {
+			copy(small, in.Bytes())
+			in.pool.Give(in.buf)
+			in.buf, in.pos, in.end = small, 0, left
+		}
+	}
+}
+
+// Larger is the size in bytes of the buffer that Room is about to take.
+func (in *Input) Larger() int {
+	if in.buf == nil || len(in.buf) < in.target() {
+		return in.target()
+	}
+	if len(in.buf) < Largest() {
+		return Rounded(len(in.buf) + 1)
+	}
+	return 2 * len(in.buf)
+}
+
+// Room makes free space in the input: at the front, in a larger buffer when all of it is one
+// unfinished frame, or in the next size when reads have been filling this one. It is false when
+// there is no memory for that now.
+func (in *Input) Room() bool {
+	if in.buf == nil {
+		return true // read takes one when there is something to read
+	}
+	left := in.end - in.pos
+	if left == 0 && len(in.buf) != in.target() {
+		in.Drop()
+		in.short = 0
+		return true
+	}
+	free := len(in.buf) - in.end
+	if in.pos > 0 && (left == 0 || free < len(in.buf)/2) {
+		copy(in.buf, in.Bytes())
+		in.pos, in.end = 0, left
+	}
+	if in.end < len(in.buf) && len(in.buf) >= in.target() {
+		return true
+	}
+	bigger := in.pool.Take(in.Larger())
+	if bigger == nil {
+		return in.end < len(in.buf)
+	}
+	copy(bigger, in.Bytes())
+	in.pool.Give(in.buf)
+	in.buf, in.pos, in.end = bigger, 0, left
+	return true
+}
+
+// Filled takes the n bytes that a read put into Space and adapts the size of the next buffer.
+func (in *Input) Filled(n int) {
+	free := len(in.buf) - in.end
+	in.end += n
+	switch {
+	case n == 1: // as a socket that cannot wait without a buffer reads first: it says only that there is more
+	case n == free && n >= len(in.buf)/2:
+		in.want, in.short = min(max(2*len(in.buf), Busy), in.most), 0
+		in.want = Rounded(in.want)
+	case n < len(in.buf)/8:
+		if in.short++; in.short >= shrinkAfter {
+			in.want, in.short = in.want/4, 0
+		}
+	default:
+		in.short = 0
+	}
+}
+
+// Drop gives the buffer back.
+func (in *Input) Drop() {
+	if in.buf != nil {
+		in.pool.Give(in.buf)
+		in.buf, in.pos, in.end = nil, 0, 0
+	}
+}

@@ -1,0 +1,62 @@
+//go:build linux
+
+package server_test
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/broker/brokertest"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// followed is a written topic with one producer and one follower that waits at its end.
+func followed(t *testing.T, m protocol.Subscribe) (b *brokertest.Broker, publish func(string), follower *peer) {
+	b = brokertest.Start(t)
+	p, c := connect(t, b), connect(t, b)
+	p.create("t", floor(protocol.LevelWritten))
+	handle := p.open("t", 0).Handle
+	c.subscribe(c.open("t", 0).Handle, 1, m)
+	require.Eventually(t, func() bool { return partition(t, b, "t", 0).Waiters() == 1 }, patience, tick)
+	return b, func(value string) { p.publish(handle, protocol.LevelTopic, value) }, c
+}
+
+func TestALoneFollowerIsServedByTheAppender(t *testing.T) {
+	b, publish, c := followed(t, protocol.Subscribe{From: protocol.Start, Credit: 1 << 40})
+	pumps := stat(b, "pumps_started")
+	for i := range uint64(200) {
+		publish(fmt.Sprint(i))
+		got, _ := c.collect(i, 1)
+		require.Len(t, got, 1)
+	}
+	require.Less(t, stat(b, "pumps_started")-pumps, uint64(10), "but for a PING, perhaps")
+}
+
+// The socket fills up amid a run that the appender began, or the run is too long for him from the start.
+func TestAFollowerThatTakesNothingHoldsUpNoProducer(t *testing.T) {
+	for _, size := range []int{11_111, 100_000} {
+		b, publish, c := followed(t, protocol.Subscribe{From: protocol.Start, Credit: 1 << 40})
+		n, filling := 32<<20/size, strings.Repeat("x", size)
+		for i := range n {
+			publish(fmt.Sprint(filling, i))
+		}
+		require.Less(t, stat(b, "bytes_out"), uint64(n*size), "the socket is full")
+		got, _ := c.collect(0, n)
+		for i, record := range got {
+			require.True(t, strings.HasSuffix(record, fmt.Sprint(filling, i)), "record %d", i)
+		}
+	}
+}
+
+func TestTheLastRunEndsItsSubscriptionWhoeverSendsIt(t *testing.T) {
+	for _, size := range []int{10, 100_000} {
+		b, publish, c := followed(t, protocol.Subscribe{From: protocol.Start, HasTo: true, To: protocol.At(1), Credit: 1 << 40})
+		publish(strings.Repeat("x", size))
+		c.collect(0, 1)
+		require.Eventually(t, func() bool { return stat(b, "subscriptions") == 0 }, patience, tick)
+		require.Zero(t, partition(t, b, "t", 0).Waiters())
+	}
+}
