@@ -41,7 +41,7 @@ func command(args []string, out io.Writer) error {
 	case verb == "report":
 		return reportAll(args, out)
 	case verb == peer.NullArg && len(args) == 3:
-		return null.Serve(args[0], args[1], args[2] == string(peer.Strongest))
+		return null.Serve(args[0], args[1], null.Mode(args[2]))
 	}
 	return errUsage
 }

@@ -27,7 +27,7 @@ func TestEveryItemRuns(t *testing.T) {
 	dir := t.TempDir()
 	receipt, docs, page := filepath.Join(dir, "r.jsonl"), filepath.Join(dir, "d.md"), filepath.Join(dir, "p.html")
 	var out bytes.Buffer
-	if err := command([]string{"run", "-out", receipt, "-peers", "millrace,millrace unflushed,null", "-repeat", "1", "-scale", "0.002", "-dir", dir}, &out); err != nil {
+	if err := command([]string{"run", "-out", receipt, "-peers", "millrace,millrace unflushed,null,null flushed", "-repeat", "1", "-scale", "0.002", "-dir", dir}, &out); err != nil {
 		t.Fatal(err, out.String())
 	}
 	var r report
@@ -60,7 +60,7 @@ func TestEveryItemRuns(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, want := range []string{"before\n", "| null | A lockstep", "rate, both unflushed |", "| H 16 consumers, broker CPU s / GB |", "### J. ", "not judged", "1000 partitions", "| J read, 100 GiB |", tablesEnd + "after\n"} {
+	for _, want := range []string{"before\n", "| null | A lockstep", "rate, both unflushed |", "D p99, both flushed |", "| H 16 consumers, broker CPU s / GB |", "### J. ", "not judged", "1000 partitions", "| J read, 100 GiB |", tablesEnd + "after\n"} {
 		if !strings.Contains(string(text), want) {
 			t.Errorf("%q is missing in\n%s", want, text)
 		}

@@ -39,7 +39,7 @@ type task struct {
 var fanOut = []int{1, 4, 16}
 
 // logs are the peers that keep a log which many read.
-var logs = []string{"millrace", peer.Unflushed, "null", "hermitmq", "nats", "redis"}
+var logs = []string{"millrace", peer.Unflushed, "null", peer.Flushed, "hermitmq", "nats", "redis"}
 
 // plan is everything, in the order of the report.
 var plan = []task{

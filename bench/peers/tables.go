@@ -101,8 +101,11 @@ func (r *report) claims(w io.Writer) {
 	for _, c := range claims {
 		r.claim(w, c, "millrace")
 		if c.against == "null" {
-			c.text += ", both unflushed"
+			text := c.text
+			c.text = text + ", both unflushed"
 			r.claim(w, c, peer.Unflushed)
+			c.text, c.against = text+", both flushed", peer.Flushed
+			r.claim(w, c, "millrace")
 		}
 	}
 	r.flatness(w, Growth, "publish")

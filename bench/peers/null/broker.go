@@ -15,6 +15,7 @@ import (
 	"net"
 	"os"
 	"sync"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -38,30 +39,46 @@ const maxBody = 64 << 20
 // syncs need no metadata.
 const prepared = 1 << 30
 
+// Mode is when the file is synced.
+type Mode string
+
+// The modes.
+const (
+	Never  Mode = "never"
+	Behind Mode = "behind" // as millrace does at its level written; no answer waits for it
+	Group  Mode = "group"  // an answer means that fdatasync returned, once for all that waited
+)
+
+// Behind begins a sync after so long or so many bytes.
+const (
+	behindTime  = 25 * time.Millisecond
+	behindBytes = 8 << 20
+)
+
 // broker is one file and who waits for it.
 type broker struct {
-	file  *os.File // written at explicit positions
-	group bool     // answers wait for a sync that they share
+	file *os.File // written at explicit positions
+	mode Mode
 
 	// guarded by mu
 	mu     sync.Mutex
 	moved  *sync.Cond
 	end    int64 // written
+	begun  int64 // of the last sync that began
 	synced int64
 	failed error // of a sync, for good
 	dirty  chan struct{}
 }
 
-// Serve listens on addr and keeps everything in the file at path until the process is killed. With
-// group set an answer means that fdatasync returned, once for all that waited.
-func Serve(addr, path string, group bool) error {
+// Serve listens on addr and keeps everything in the file at path until the process is killed.
+func Serve(addr, path string, mode Mode) error {
 	f, err := os.Create(path)
 	if err != nil {
 		return err
 	}
-	b := &broker{file: f, group: group, dirty: make(chan struct{}, 1)}
+	b := &broker{file: f, mode: mode, dirty: make(chan struct{}, 1)}
 	b.moved = sync.NewCond(&b.mu)
-	if group {
+	if mode == Group {
 		zeros := make([]byte, 1<<20)
 		for pos := int64(0); pos < prepared; pos += int64(len(zeros)) {
 			if _, err := f.WriteAt(zeros, pos); err != nil {
@@ -71,8 +88,8 @@ func Serve(addr, path string, group bool) error {
 		if err := f.Sync(); err != nil {
 			return err
 		}
-		go b.sync()
 	}
+	go b.sync()
 	l, err := net.Listen("tcp", addr)
 	if err != nil {
 		return err
@@ -88,14 +105,28 @@ func Serve(addr, path string, group bool) error {
 
 // sync flushes what was written while the flush before ran.
 func (b *broker) sync() {
-	for range b.dirty {
+	var tick <-chan time.Time
+	if b.mode == Behind {
+		tick = time.Tick(behindTime)
+	}
+	for {
+		select {
+		case <-b.dirty:
+		case <-tick:
+		}
 		b.mu.Lock()
-		end := b.end
+		end, idle := b.end, b.end == b.begun
+		b.begun = end
 		b.mu.Unlock()
+		if idle {
+			continue
+		}
 		err := unix.Fdatasync(int(b.file.Fd()))
 		b.mu.Lock()
 		b.synced, b.failed = end, errors.Join(b.failed, err)
-		b.moved.Broadcast()
+		if b.mode == Group {
+			b.moved.Broadcast()
+		}
 		b.mu.Unlock()
 	}
 }
@@ -151,14 +182,14 @@ func (b *broker) append(frame []byte) error {
 	b.end += int64(len(frame))
 	end := b.end
 	b.moved.Broadcast()
-	if !b.group {
-		return nil
+	if b.mode == Never || b.mode == Behind && end-b.begun < behindBytes {
+		return b.failed
 	}
 	select {
 	case b.dirty <- struct{}{}:
 	default:
 	}
-	for b.synced < end && b.failed == nil {
+	for b.mode == Group && b.synced < end && b.failed == nil {
 		b.moved.Wait()
 	}
 	return b.failed

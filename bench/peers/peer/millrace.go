@@ -31,11 +31,7 @@ var unflushed = Maker{Name: Unflushed, Binary: "millrace",
 	New: func() Peer {
 		p := newMillrace()
 		p.env = noFlushes
-		return struct { // it differs only while messages are published
-			Peer
-			Batcher
-			Follower
-		}{p, p, p}
+		return onlyPublishing(p)
 	},
 	Levels: map[Level]string{Default: "written to the page cache, a sync each minute or GiB (storage.write_behind, not its default)"},
 }

@@ -13,16 +13,26 @@ import (
 	"github.com/millrace-mq/millrace/bench/peers/null"
 )
 
-// NullArg is the first argument by which this program is the null broker: NullArg ADDR FILE LEVEL.
+// NullArg is the first argument by which this program is the null broker: NullArg ADDR FILE MODE.
 const NullArg = "null-broker"
 
 const nullAddr = "127.0.0.1:19191"
 
-var nullBroker = Maker{Name: "null", New: func() Peer { return &nullPeer{} },
+var nullBroker = Maker{Name: "null", New: func() Peer { return &nullPeer{mode: null.Never} },
 	Levels: map[Level]string{Default: "written to the page cache, never synced", Strongest: "on the disk (shared fdatasync, in a file written before)"},
 }
 
-type nullPeer struct{ connections }
+// Flushed is the name of null with the promise of millrace.
+const Flushed = "null flushed"
+
+var flushed = Maker{Name: Flushed, New: func() Peer { return onlyPublishing(&nullPeer{mode: null.Behind}) },
+	Levels: map[Level]string{Default: millrace.Levels[Default]},
+}
+
+type nullPeer struct {
+	connections
+	mode null.Mode
+}
 
 // connections are closed with their peer.
 type connections struct {
@@ -61,7 +71,10 @@ func (p *nullPeer) Start(level Level, dir string) (*Process, error) {
 	if err != nil {
 		return nil, err
 	}
-	proc, err := launch(dir, nil, self, NullArg, nullAddr, filepath.Join(dir, "log"), string(level))
+	if level == Strongest {
+		p.mode = null.Group
+	}
+	proc, err := launch(dir, nil, self, NullArg, nullAddr, filepath.Join(dir, "log"), string(p.mode))
 	if err != nil {
 		return nil, err
 	}

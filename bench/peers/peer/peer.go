@@ -80,6 +80,16 @@ type Scheduler interface {
 	Schedule() (put func([]byte, time.Time) error, flush func() error, err error)
 }
 
+// publishing is the part of a peer that its flushes matter for.
+type publishing interface {
+	Peer
+	Batcher
+	Follower
+}
+
+// onlyPublishing hides what else p can do.
+func onlyPublishing(p publishing) Peer { return struct{ publishing }{p} }
+
 // Maker says how a peer is made and what is to be known about it.
 type Maker struct {
 	Name   string
@@ -90,7 +100,7 @@ type Maker struct {
 }
 
 // All are the peers, in the order of reports.
-var All = []Maker{millrace, unflushed, nullBroker, hermit, natsServer, redisStreams, rabbitStream, rabbitQuorum, rabbitClassic, nsqd, beanstalkd}
+var All = []Maker{millrace, unflushed, nullBroker, flushed, hermit, natsServer, redisStreams, rabbitStream, rabbitQuorum, rabbitClassic, nsqd, beanstalkd}
 
 // Missing tells whether a program that a peer needs is not there.
 func (m *Maker) Missing() bool {
