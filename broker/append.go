@@ -16,6 +16,7 @@ import (
 // stamped in place and not kept. Bounds: no allocation. Errors: those of the log, with the
 // place; nothing was appended then.
 func (p *Partition) Append(entries []storage.Entry, sync bool) (storage.End, error) {
+	defer p.WakeTail(false)
 	if flagsOf(entries)&protocol.FlagProducer != 0 {
 		for _, r := range p.AppendOnce(entries, sync, nil) {
 			if r.Err != nil {
@@ -40,7 +41,7 @@ type Receipt struct {
 // AppendOnce appends verified runs but for the batches of idempotent producers that were appended
 // before, and appends one receipt for each run to receipts. What can be appended is appended with one
 // write, all of it or nothing; a run that its producer's sequence forbids is refused, the others are
-// not. A batch takes its sequence only when it is appended.
+// not. A batch takes its sequence only when it is appended. Nobody is woken: the caller calls WakeTail.
 //
 // Durability: as Append's; of what was there already likewise. Ownership: as Append's. Bounds: no
 // allocation but for runs that are refused or were there in part. Errors in the receipts: those of
@@ -48,7 +49,10 @@ type Receipt struct {
 func (p *Partition) AppendOnce(entries []storage.Entry, sync bool, receipts []Receipt) []Receipt {
 	flags := flagsOf(entries)
 	if flags&protocol.FlagProducer == 0 {
-		end, err := p.Append(entries, sync)
+		end, err := storage.End{}, p.destination()
+		if err == nil {
+			end, err = p.appendRuns(entries, sync)
+		}
 		for range entries {
 			receipts = append(receipts, Receipt{Index: end.Index, Err: err})
 		}
@@ -155,7 +159,7 @@ func (p *Partition) destination() error {
 	return nil
 }
 
-// appendRuns is Append for the broker's own messages, too.
+// appendRuns is Append for the broker's own messages, too, and wakes nobody.
 func (p *Partition) appendRuns(entries []storage.Entry, sync bool) (storage.End, error) {
 	log, err := p.ready()
 	if err != nil {
@@ -193,26 +197,20 @@ func (p *Partition) appendFailed(err error) {
 	}
 }
 
-// appendWorked says when the disk is not full any more, and serves who waits for what was appended. No lock is held.
+// appendWorked says when the disk is not full any more.
 func (p *Partition) appendWorked() {
 	b := p.topic.broker
 	if b.noSpace.Load() && b.noSpace.CompareAndSwap(true, false) {
 		b.log.Info("appends work again", "topic", p.topic.name, "partition", p.number)
 	}
-	if !p.hidden.Load() {
+}
+
+// WakeTail wakes who waits for the end of a partition whose records are visible when written. With serve, which
+// is for a caller that holds no lock, one that waits alone is served on the caller's goroutine.
+func (p *Partition) WakeTail(serve bool) {
+	if visible := !p.hidden.Load(); visible && serve {
 		p.tail.Serve()
-	}
-}
-
-// appended counts what was appended and wakes who waits for it.
-func (p *Partition) appended(entries ...storage.Entry) {
-	p.count(entries...)
-	p.wakeTail()
-}
-
-// wakeTail wakes who waits for the end of a partition whose records are visible when written.
-func (p *Partition) wakeTail() {
-	if !p.hidden.Load() {
+	} else if visible {
 		p.tail.Wake(^uint64(0))
 	}
 }

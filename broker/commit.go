@@ -29,7 +29,7 @@ func (l *groupLog) Append(records []byte) (uint64, error) {
 	if err != nil {
 		return 0, l.at(err)
 	}
-	l.wakeTail()
+	l.WakeTail(false)
 	return end.Index, nil
 }
 

@@ -241,6 +241,7 @@ func (p *Partition) appendDead(log *storage.Log, to *Partition, q *queueView, dy
 	if err != nil {
 		return 0, 0, err
 	}
+	to.WakeTail(false)
 	p.topic.broker.counts.deadLetters.Add(uint64(batch.Len()))
 	return end.Index, n, nil
 }

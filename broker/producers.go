@@ -141,7 +141,7 @@ func (p *Partition) InitProducer(ctx context.Context, m protocol.ProducerInit) (
 	if err != nil {
 		return 0, p.at(err)
 	}
-	p.wakeTail()
+	p.WakeTail(false)
 	return epoch, p.waitDurable(ctx, index)
 }
 

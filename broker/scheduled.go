@@ -212,7 +212,8 @@ func (p *Partition) fire(now int64) (more bool, err error) {
 	}
 	p.unlockAllViews()
 	if err == nil {
-		p.appended(storage.Entry{Run: protocol.Run{Bytes: p.firing, Frames: uint32(len(fired)), Records: records}})
+		p.count(storage.Entry{Run: protocol.Run{Bytes: p.firing, Frames: uint32(len(fired)), Records: records}})
+		p.WakeTail(false)
 		p.topic.broker.counts.fired.Add(uint64(len(fired)))
 	}
 	return err == nil, err

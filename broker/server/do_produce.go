@@ -203,6 +203,7 @@ func (d *handle) appendStretch(b *batch) {
 	}
 	if n > 0 {
 		b.outcomes = d.part.AppendOnce(rest[:n], b.sync, b.outcomes)
+		d.part.WakeTail(len(d.conn.touched) == 1 && n == len(b.entries)) // no other append waits behind a delivery
 	} else {
 		b.outcomes = append(b.outcomes, d.part.ScheduleOnce(&rest[0], b.sync))
 	}

@@ -4,7 +4,9 @@ package server_test
 
 import (
 	"fmt"
+	"net"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -59,4 +61,52 @@ func TestTheLastRunEndsItsSubscriptionWhoeverSendsIt(t *testing.T) {
 		require.Eventually(t, func() bool { return stat(b, "subscriptions") == 0 }, patience, tick)
 		require.Zero(t, partition(t, b, "t", 0).Waiters())
 	}
+}
+
+func TestAReadForSeveralPartitionsLeavesDeliveriesToPumps(t *testing.T) {
+	b, _, c := followed(t, protocol.Subscribe{From: protocol.Start, Credit: 1 << 40})
+	p := connect(t, b)
+	p.create("u", floor(protocol.LevelWritten))
+	first, second := p.open("t", 0).Handle, p.open("u", 0).Handle
+	pumps := stat(b, "pumps_started")
+	for i := range uint64(200) {
+		p.write(append(run(protocol.LevelTopic, first, 0, batch("a")), run(protocol.LevelTopic, second, 0, batch("b"))...))
+		p.ack(first)
+		p.ack(second)
+		c.collect(i, 1)
+		require.Eventually(t, func() bool { return partition(t, b, "t", 0).Waiters() == 1 }, patience, tick)
+	}
+	require.Greater(t, stat(b, "pumps_started")-pumps, uint64(10))
+}
+
+func TestFollowersLeaveWhileSeveralProducersServeThem(t *testing.T) {
+	b := brokertest.Start(t)
+	producers := []*peer{connect(t, b), connect(t, b), connect(t, b)}
+	producers[0].create("t", floor(protocol.LevelWritten))
+	var handles []uint32
+	for _, p := range producers {
+		handles = append(handles, p.open("t", 0).Handle)
+	}
+	sizes := []int{5, 5, 500, 11_111, 5, 14_000, 5}
+	each := len(producers) * len(sizes)
+	for round := range 100 {
+		c, from := connect(t, b), uint64(round*each)
+		c.subscribe(c.open("t", 0).Handle, 1, protocol.Subscribe{From: protocol.At(from), Credit: 1 << 40})
+		var publishing sync.WaitGroup
+		for i, p := range producers {
+			publishing.Go(func() {
+				for _, size := range sizes {
+					p.publish(handles[i], protocol.LevelTopic, strings.Repeat("x", size))
+				}
+			})
+		}
+		got, _ := c.collect(from, 1+round%each)
+		require.NoError(t, c.nc.(*net.TCPConn).SetLinger(round%2-1)) // every other one resets
+		require.NoError(t, c.nc.Close())
+		publishing.Wait()
+		for i, record := range got {
+			require.True(t, strings.HasPrefix(record, fmt.Sprint(from+uint64(i), ":")), "record %d of round %d", i, round)
+		}
+	}
+	require.Eventually(t, func() bool { return stat(b, "subscriptions") == 0 && partition(t, b, "t", 0).Waiters() == 0 }, patience, tick)
 }
