@@ -35,7 +35,7 @@ func (r *report) page(name string) error {
 		}
 	}
 	var out bytes.Buffer
-	if err := pageTemplate.Execute(&out, map[string]any{"Sitting": r.sitting, "Charts": charts, "Peers": peer.All}); err != nil {
+	if err := pageTemplate.Execute(&out, map[string]any{"Sitting": r.sitting, "Charts": charts, "Peers": r.peers(), "Small": r.small}); err != nil {
 		return err
 	}
 	return os.WriteFile(name, out.Bytes(), 0o644)
@@ -83,7 +83,7 @@ table{border-collapse:collapse}td,th{padding:.2rem .8rem .2rem 0;text-align:left
 text{font:13px system-ui,sans-serif;fill:currentColor}rect{fill:#a9b8c6}rect.ours{fill:#1f7a8c}line{stroke:#1d2733;stroke-opacity:.45}
 @media(prefers-color-scheme:dark){body{background:#12181f;color:#dbe4ec}td,th{border-color:#2c3843}rect{fill:#4d5f70}rect.ours{fill:#35a7bf}line{stroke:#dbe4ec}small{color:#93a4b4}}
 </style>
-<h1>millrace beside other brokers</h1>
+<h1>millrace beside other brokers</h1>{{if .Small}}<p><b>Scaled down to {{.Sitting.Scale}} of the messages: a first look, no verdict.</b></p>{{end}}
 <p>Each broker is a process of its own on loopback; the load generator, by the official client of each, runs on the same {{.Sitting.Machine.Cores}} processors ({{.Sitting.Machine.CPUModel}}), so rates are those of both ends together.
 Logs are in the page cache when they are read. Bars are the middle of the repeats, thin lines their range. Levels are those of the table unless a title says otherwise: the default of each peer, and <code>written</code> for millrace, whose topics are durable by default.</p>
 <table><tr><th><th>an answer means, at the usual level<th>at the strongest level</tr>

@@ -6,6 +6,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
+	"syscall"
 	"testing"
 
 	"github.com/millrace-mq/millrace/bench/peers/peer"
@@ -116,5 +118,35 @@ func TestAnUnknownNameIsRefused(t *testing.T) {
 		if err := command([]string{"run", list}, os.Stdout); err == nil || !strings.Contains(err.Error(), `"A" is none of`) {
 			t.Error(list, err)
 		}
+	}
+}
+
+func TestRunsOfDifferentScalesAreNotMixed(t *testing.T) {
+	name := filepath.Join(t.TempDir(), "receipt")
+	if err := os.WriteFile(name, []byte(`{"schema":1,"scale":0.1}`+"\n"+`{"schema":1,"scale":1}`), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	if err := new(report).read(name); err == nil || !strings.Contains(err.Error(), "scale 0.1 and 1") {
+		t.Fatal(err)
+	}
+}
+
+// interrupter sends this process a signal at the first result.
+type interrupter struct{ once sync.Once }
+
+func (w *interrupter) Write(b []byte) (n int, err error) {
+	w.once.Do(func() { err = syscall.Kill(os.Getpid(), syscall.SIGINT) })
+	return len(b), err
+}
+
+func TestAnInterruptedRunLeavesOnlyItsReceipt(t *testing.T) {
+	t.Chdir(t.TempDir())
+	const dir = "."
+	err := command([]string{"run", "-out", "receipt", "-peers", "null", "-items", "latency", "-repeat", "100", "-scale", "0.002", "-dir", dir}, new(interrupter))
+	if err == nil || !strings.Contains(err.Error(), "interrupt") {
+		t.Errorf("ended with %v", err)
+	}
+	if left, err := os.ReadDir(dir); err != nil || len(left) != 1 {
+		t.Errorf("left %v: %v", left, err)
 	}
 }

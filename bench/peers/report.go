@@ -88,7 +88,10 @@ func (r *report) read(name string) error {
 			return err
 		}
 		if head.Schema != 0 {
-			r.sitting, r.small = head, r.small || head.Scale > 0 && head.Scale < 1
+			if r.sitting.Schema != 0 && r.sitting.Scale != head.Scale {
+				return fmt.Errorf("runs of scale %g and %g are not comparable: give each its own -out", r.sitting.Scale, head.Scale)
+			}
+			r.sitting, r.small = head, head.Scale > 0 && head.Scale < 1
 			continue
 		}
 		var one Result
@@ -111,6 +114,13 @@ func (r *report) add(one Result) {
 		i = len(r.groups) - 1
 	}
 	r.groups[i] = append(r.groups[i], one)
+}
+
+// peers are those that have results.
+func (r *report) peers() []peer.Maker {
+	return slices.DeleteFunc(slices.Clone(peer.All), func(m peer.Maker) bool {
+		return !slices.ContainsFunc(r.groups, func(g group) bool { return g[0].Peer == m.Name })
+	})
 }
 
 // condition is what the repeats of a measurement have in common.

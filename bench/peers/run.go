@@ -1,15 +1,19 @@
 package main
 
 import (
+	"cmp"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"os"
+	"os/signal"
 	"path/filepath"
 	"runtime"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/millrace-mq/millrace/bench/gauge"
@@ -57,8 +61,9 @@ type Sitting struct {
 type session struct {
 	dir   string
 	scale float64
-	out   io.Writer     // people
-	lines *json.Encoder // receipt
+	out   io.Writer       // people
+	lines *json.Encoder   // receipt
+	ctx   context.Context // ends with a signal
 }
 
 func runAll(args []string, out io.Writer) (err error) {
@@ -79,8 +84,15 @@ func runAll(args []string, out io.Writer) (err error) {
 	if err != nil {
 		return err
 	}
-	s := &session{scale: *scale, out: out}
-	if s.dir, err = os.MkdirTemp(*parent, "millrace-peers-"); err != nil {
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+	context.AfterFunc(ctx, stop) // a second signal does not wait for the tidying up
+	s := &session{scale: *scale, out: out, ctx: ctx}
+	below, err := filepath.Abs(cmp.Or(*parent, os.TempDir())) // brokers have another working directory
+	if err != nil {
+		return err
+	}
+	if s.dir, err = os.MkdirTemp(below, "millrace-peers-"); err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(s.dir)) }()
@@ -179,7 +191,14 @@ func (s *session) with(p peer.Peer, t *task, f func(*broker) error) (err error) 
 	if use == "" {
 		use = peer.ForLog
 	}
-	if err := p.Prepare(use); err != nil {
+	prepared := make(chan error, 1)
+	go func() { prepared <- p.Prepare(use) }()
+	select {
+	case err = <-prepared:
+	case <-s.ctx.Done():
+		err = context.Cause(s.ctx)
+	}
+	if err != nil {
 		return err
 	}
 	return f(&broker{s, t, process})
@@ -282,6 +301,8 @@ func (b *broker) measure(base Result, f func(*Result) error) (Result, error) {
 		if r = o.result; o.err != nil {
 			r.Error = o.err.Error()
 		}
+	case <-b.ctx.Done():
+		return r, context.Cause(b.ctx)
 	case <-time.After(patience):
 		r.Error = fmt.Sprintf("not done after %v", patience)
 	}
@@ -348,7 +369,7 @@ func (s *session) grow(t *task, repeat int) error {
 
 // line is a result for people who watch.
 func (r *Result) line() string {
-	text := fmt.Sprintf("%d  %-11s %-17s %-9s %5d B", r.Repeat, r.Item, r.Peer, r.Level, r.Size)
+	text := fmt.Sprintf("%d  %-11s %-18s %-9s %5d B", r.Repeat, r.Item, r.Peer, r.Level, r.Size)
 	if r.Consumers > 0 {
 		text += fmt.Sprintf("  %2d consumers", r.Consumers)
 	}

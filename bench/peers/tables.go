@@ -179,10 +179,8 @@ func (r *report) bounds(w io.Writer) {
 
 func (r *report) levels(w io.Writer) {
 	fmt.Fprint(w, "What an answer means, at the usual level and at the strongest. The usual one is the default of each peer, and `written` for millrace, whose topics are durable by default:\n\n| | usual | strongest |\n|---|---|---|\n")
-	for _, m := range peer.All {
-		if slices.ContainsFunc(r.groups, func(g group) bool { return g[0].Peer == m.Name }) {
-			fmt.Fprintf(w, "| %s | %s | %s |\n", m.Name, m.Levels[peer.Default], m.Levels[peer.Strongest])
-		}
+	for _, m := range r.peers() {
+		fmt.Fprintf(w, "| %s | %s | %s |\n", m.Name, m.Levels[peer.Default], m.Levels[peer.Strongest])
 	}
 	fmt.Fprintln(w)
 }

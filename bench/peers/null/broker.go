@@ -36,7 +36,7 @@ const (
 const maxBody = 64 << 20
 
 // prepared is how much of the file is written before a group-committing broker starts, so that its
-// syncs need no metadata.
+// syncs need no metadata, or allocated for Behind.
 const prepared = 1 << 30
 
 // Mode is when the file is synced.
@@ -86,6 +86,11 @@ func Serve(addr, path string, mode Mode) error {
 			}
 		}
 		if err := f.Sync(); err != nil {
+			return err
+		}
+	}
+	if mode == Behind { // as millrace does; a fifth faster with 1 KiB than a file that grows
+		if err := unix.Fallocate(int(f.Fd()), 0, 0, prepared); err != nil {
 			return err
 		}
 	}

@@ -260,6 +260,8 @@ func (p *millracePeer) Schedule() (func([]byte, time.Time) error, func() error, 
 }
 
 func (p *millracePeer) Close() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
 	for _, c := range p.clients {
 		c.Close()
 	}
