@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"go/ast"
 	"go/token"
+	"go/types"
 	"maps"
 	"path"
 	"regexp"
@@ -36,6 +37,7 @@ var rules = []rule{
 	{"clock at the edges", checkClock},
 	{"names", checkNames},
 	{"ignored errors", checkIgnored},
+	{"published variables", checkPublished},
 	{"doc comments", checkDocs},
 }
 
@@ -438,6 +440,35 @@ func calledMethod(e ast.Expr) string {
 		}
 	}
 	return ""
+}
+
+// checkPublished: a variable whose address went into an atomic pointer is read by others without a lock, and is
+// not assigned to further down. The race detector sees that only in the few runs in which somebody looks just then.
+func checkPublished(tree []*source) []string {
+	var findings []string
+	for _, s := range tree {
+		published := make(map[string]bool)
+		ast.Inspect(s.file, func(n ast.Node) bool {
+			switch n := n.(type) {
+			case *ast.FuncDecl:
+				clear(published)
+			case *ast.CallExpr:
+				if slices.Contains([]string{"Store", "Swap", "CompareAndSwap"}, calledMethod(n)) && len(n.Args) > 0 {
+					if address, ok := n.Args[len(n.Args)-1].(*ast.UnaryExpr); ok && address.Op == token.AND {
+						published[types.ExprString(address.X)] = true
+					}
+				}
+			case *ast.AssignStmt:
+				for _, left := range n.Lhs {
+					if name := types.ExprString(left); n.Tok != token.DEFINE && published[name] {
+						findings = append(findings, fmt.Sprintf("%s: %s is assigned to after its address was published", s.at(n.Pos()), name))
+					}
+				}
+			}
+			return true
+		})
+	}
+	return findings
 }
 
 // selfExplained are methods whose interface says what they do.

@@ -117,6 +117,12 @@ var snippets = []snippet{
 			"storage/a_test.go": "package storage\nfunc f() {\n_ = g()\n}\n",
 		}, nil},
 
+	{"published variables", "assigned to afterwards",
+		map[string]string{"client/a.go": "package client\nfunc f(err error) {\np.CompareAndSwap(nil, &err)\nerr = *p.Load()\n}\n"},
+		[]string{"client/a.go:4"}},
+	{"published variables", "assigned to before, or in another function",
+		map[string]string{"client/a.go": "package client\nfunc f(err error) {\nerr = g(err)\np.Store(&err)\n}\nfunc g(err error) {\nerr = nil\n}\n"}, nil},
+
 	{"doc comments", "each sort of name",
 		map[string]string{"client/a.go": "package client\nfunc F() {}\ntype T struct{}\nfunc (t *T) M() {}\nvar V, w int\nconst (\nC = 1\n// D is.\nD = 2\n\nE = 3\n)\n"},
 		[]string{"exported F", "exported T", "exported M", "exported V", "exported C", "exported E"}},

@@ -353,9 +353,9 @@ func (l *pipeline) initialised(c *wire.Conn, k *wire.Call) {
 }
 
 // fence ends a producer: another one has begun under its name.
-func (p *Producer) fence(err error) {
-	p.fenced.CompareAndSwap(nil, &err)
-	err = *p.fenced.Load()
+func (p *Producer) fence(why error) {
+	p.fenced.CompareAndSwap(nil, &why)
+	err := *p.fenced.Load() // the first reason stays
 	for _, t := range p.allTopics() {
 		for _, l := range t.all() {
 			l.refuse(err)
