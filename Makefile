@@ -104,7 +104,7 @@ peers-build: build ## Build bin/peers, which compares brokers, and nats-server a
 peers: peers-build ## Do the same work on other brokers that are installed here, report it in docs (40 minutes, a quiet machine)
 	rm -f bench/receipts/peers.jsonl
 	bin/peers run -repeat $(REPEAT) -out bench/receipts/peers.jsonl
-	bin/peers run -repeat $$((2 * $(REPEAT))) -out bench/receipts/peers.jsonl -items publish,latency,crowd -peers 'millrace,millrace unflushed,null,null flushed,hermitmq'
+	bin/peers run -repeat $$((2 * $(REPEAT))) -out bench/receipts/peers.jsonl -items publish,stream,latency,crowd -peers 'millrace,millrace unflushed,null,null flushed,hermitmq'
 	bin/peers report -docs docs/benchmarks.md -html docs/peers.html bench/receipts/peers.jsonl
 
 peers-test: build ## Do all of that in small, on millrace alone

@@ -16,6 +16,8 @@ import (
 	"syscall"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/millrace-mq/millrace/bench/gauge"
 	"github.com/millrace-mq/millrace/bench/peers/peer"
 )
@@ -174,9 +176,6 @@ func (s *session) with(p peer.Peer, t *task, f func(*broker) error) (err error) 
 		return err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
-	if err := s.warm(int64(float64(t.n*t.size) * s.scale)); err != nil {
-		return err
-	}
 	runtime.LockOSThread() // the broker dies with the thread that started it
 	defer runtime.UnlockOSThread()
 	process, err := p.Start(t.level, dir)
@@ -201,12 +200,15 @@ func (s *session) with(p peer.Peer, t *task, f func(*broker) error) (err error) 
 	if err != nil {
 		return err
 	}
+	if err := s.warm(int64(float64(t.n*t.size) * s.scale)); err != nil {
+		return err
+	}
 	return f(&broker{s, t, process})
 }
 
 // warm has the machine hold the memory that the files of a run will take. A virtual one gives free memory back
 // to its host after a while, and whoever writes first then waits for each page: publishing 1 KiB messages took
-// twice as long behind a pause of 12 s.
+// twice as long behind a pause of 12 s. It lasts two seconds at most, so it comes last before the clock runs.
 func (s *session) warm(size int64) (err error) {
 	name := filepath.Join(s.dir, "warm")
 	f, err := os.Create(name)
@@ -218,6 +220,16 @@ func (s *session) warm(size int64) (err error) {
 		_, err = f.Write(chunk)
 	}
 	return errors.Join(err, f.Close(), os.Remove(name))
+}
+
+// settle waits until the disk of dir has what was written so far. Else a reader shares the machine with the writing
+// back of what was published, the more of it the faster that was. The page cache keeps it.
+func settle(dir string) error {
+	f, err := os.Open(dir)
+	if err != nil {
+		return err
+	}
+	return errors.Join(unix.Syncfs(int(f.Fd())), f.Close())
 }
 
 // do does the task, and the items that go on with what it left.
@@ -280,6 +292,9 @@ func (b *broker) read(p peer.Peer, base Result, n int) error {
 // measure runs f, accounts what broker, client and others used meanwhile, and writes the result down.
 // f sets what it found in the result.
 func (b *broker) measure(base Result, f func(*Result) error) (Result, error) {
+	if err := settle(b.dir); err != nil {
+		return base, err
+	}
 	runtime.GC()
 	before, err := b.usage()
 	if err != nil {
