@@ -185,6 +185,8 @@ type entry struct {
 // waiter is a Send that waits.
 type waiter struct{ result chan outcome } // capacity 1
 
+const spareWaiters = 4096 // of a producer; more Sends at once allocate
+
 type outcome struct {
 	ack Ack
 	err error
@@ -198,15 +200,16 @@ type outcome struct {
 // goroutine while the batch is in flight.
 type batch struct {
 	frame   protocol.Batch
-	attr    attributes       // of all records
-	sealed  protocol.Frame   // nil = not yet sealed
-	entries []entry          // by record; those behind its end have nobody to tell
+	attr    attributes     // of all records
+	sealed  protocol.Frame // nil = not yet sealed
+	entries []entry        // by record; those behind its end have nobody to tell
+	entry   wire.Slot[entry]
 	whole   func(Ack, error) // of AsyncBatch: one call for all records
 	asks    bool             // a callback is among entries and whole
 	single  bool             // of SendBatch: the one entry stands for all records
 	records int
 	bytes   int    // of the buffer budget
-	born    int64  // ns of the client's clock
+	born    int64  // ns of the producer's clock
 	epoch   uint32 // of Flush
 	unknown bool   // it was sent and may be in the log: its connection ended before the answer
 	bad     bool   // it was refused for its check once
@@ -238,9 +241,9 @@ func (b *batch) put(m *Message, headers protocol.Headers, e entry, bytes int) er
 	}
 	if e.fn != nil || e.w != nil {
 		for len(b.entries) < b.records { // those before have nobody to tell
-			b.entries = append(b.entries, entry{})
+			b.entries = b.entry.Append(b.entries, entry{})
 		}
-		b.entries = append(b.entries, e)
+		b.entries = b.entry.Append(b.entries, e)
 		b.asks = b.asks || e.fn != nil
 	}
 	b.records++
@@ -295,6 +298,7 @@ func (b *batch) reset() {
 type run struct {
 	wire.Run
 	batches []*batch // whose frames it has
+	batch   wire.Slot[*batch]
 }
 
 // scheduled tells that the run's messages wait until they are due.

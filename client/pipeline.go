@@ -63,7 +63,7 @@ type pipeline struct {
 	// guarded by mu: pace
 	backoff wire.Backoff
 	held    bool  // nothing is sent before resume, and while failed waits for flight
-	resume  int64 // ns of the client's clock
+	resume  int64 // ns of the producer's clock
 	ripe    bool  // lingered long enough
 	last    error // what went wrong last
 	closed  bool  // takes nothing new, delivers what it has
@@ -72,10 +72,10 @@ type pipeline struct {
 
 	// guarded by mu: memory
 	headers    protocol.Headers
-	spare      []*batch
+	spare      wire.Stack[*batch]
 	spareBytes int
 	usual      int // bytes of the last batch that was filled: the next will be alike
-	runs       []*run
+	runs       wire.Stack[*run]
 }
 
 // add appends a message that was checked and paid for.
@@ -163,7 +163,7 @@ func (l *pipeline) addBatch(from *Batch, sealed protocol.Frame, e entry, bytes i
 	b.frame, from.frame = from.frame, b.frame
 	b.sealed, b.whole, b.asks, b.records, b.bytes = sealed, e.fn, e.fn != nil, b.frame.Len(), bytes
 	if e.w != nil {
-		b.entries, b.single = append(b.entries, e), true
+		b.entries, b.single = b.entry.Append(b.entries, e), true
 	}
 	b.foreseen = sealed != nil && l.p.cfg.numbered
 	l.enqueue(b)
@@ -306,10 +306,8 @@ func (l *pipeline) Take(c *wire.Conn, draining bool) (*wire.Run, bool) {
 		l.mu.Unlock()
 		return nil, false
 	}
-	var r *run
-	if n := len(l.runs); n > 0 {
-		r, l.runs = l.runs[n-1], l.runs[:n-1]
-	} else {
+	r := l.runs.Pop()
+	if r == nil {
 		r = new(run)
 	}
 	r.Line, r.Handle, r.Level = l, l.handle, l.level
@@ -321,7 +319,7 @@ func (l *pipeline) Take(c *wire.Conn, draining bool) (*wire.Run, bool) {
 		b := l.queue.Pop()
 		l.queued -= b.bytes
 		l.number(b)
-		r.batches = append(r.batches, b)
+		r.batches = r.batch.Append(r.batches, b)
 		r.Size += b.size()
 		r.Records += b.records
 	}
@@ -336,8 +334,7 @@ func (l *pipeline) Take(c *wire.Conn, draining bool) (*wire.Run, bool) {
 	r.Size = 0 // up to here the most that it can be
 	for _, b := range r.batches {
 		b.seal() // outside mu: hashing takes as long as a hundred messages
-		r.Frames = append(r.Frames, b.sealed)
-		r.Size += len(b.sealed)
+		r.Add(b.sealed)
 	}
 	return &r.Run, more
 }
@@ -404,7 +401,7 @@ func (l *pipeline) answered(answered *wire.Run) *run {
 // settle ends an event that took r out of flight, and releases mu.
 func (l *pipeline) settle(r *run) {
 	r.reset()
-	l.runs = append(l.runs, r)
+	l.runs.Push(r)
 	if l.flight.Len() == 0 && (len(l.failed) > 0 || l.num.gap || l.num.anew) {
 		l.requeue()
 	}

@@ -38,8 +38,8 @@ type Producer struct {
 	// immutable
 	c     *Client
 	cfg   producerConfig
-	now   func() int64 // ns of the client's clock
-	eager int          // bytes that are sent although runs are in flight
+	start time.Time
+	eager int // bytes that are sent although runs are in flight
 
 	teller teller
 	alarm  wire.Alarm
@@ -57,8 +57,9 @@ type Producer struct {
 	idle     chan struct{} // capacity 1: pending reached 0
 	closing  chan struct{} // closed when Close begins
 	waiters  atomic.Int32  // those who wait for room
-	senders  sync.Pool     // *waiter
-	batches  chan *batch   // spare ones of pipelines that have nothing to do: memory follows the load, not the partitions
+
+	senders wire.Spares[*waiter]
+	batches wire.Spares[*batch] // spare ones of pipelines that have nothing to do: memory follows the load, not the partitions
 
 	topicsMu sync.RWMutex
 	topics   map[string]*topic // guarded by topicsMu
@@ -86,15 +87,13 @@ func (c *Client) NewProducer(opts ...ProducerOption) (*Producer, error) {
 		return nil, err
 	}
 	p := &Producer{
-		c: c, cfg: cfg, now: c.peer.Now, began: birth(),
+		c: c, cfg: cfg, start: time.Now(), began: birth(),
 		budget:   wire.Budget{MaxRecords: cfg.maxRecords, MaxBytes: cfg.maxBytes},
 		eager:    min(cfg.batchBytes, eagerBytes),
 		flushing: make(chan struct{}, 1), idle: make(chan struct{}, 1),
 		closing: make(chan struct{}), over: make(chan struct{}), room: make(chan struct{}),
 		topics: make(map[string]*topic),
 	}
-	p.senders.New = func() any { return &waiter{result: make(chan outcome, 1)} }
-	p.batches = make(chan *batch, spareIdle/spareShared)
 	p.alarm.Start()
 	p.teller.start()
 	if err := c.adopt(p); err != nil {
@@ -126,19 +125,30 @@ func (p *Producer) Send(ctx context.Context, m Message) (Ack, error) {
 	if err := ctx.Err(); err != nil {
 		return Ack{}, err
 	}
-	w := p.senders.Get().(*waiter)
+	w := p.waiter()
 	if err := p.give(ctx, 0, &m, entry{w: w}); err != nil {
-		p.senders.Put(w)
+		p.senders.Keep(w, spareWaiters)
 		return Ack{}, err
 	}
 	return p.await(ctx, w, m.Topic, max(m.Partition.n, 1)-1)
+}
+
+// now is the producer's clock in ns; it never jumps.
+func (p *Producer) now() int64 { return int64(time.Since(p.start)) }
+
+// waiter returns a spare one or a new one.
+func (p *Producer) waiter() *waiter {
+	if w := p.senders.Take(); w != nil {
+		return w
+	}
+	return &waiter{result: make(chan outcome, 1)}
 }
 
 // await waits for the answer to what w was given with, or withdraws that when ctx ends first.
 func (p *Producer) await(ctx context.Context, w *waiter, topic string, partition uint32) (Ack, error) {
 	select {
 	case o := <-w.result:
-		p.senders.Put(w)
+		p.senders.Keep(w, spareWaiters)
 		return o.ack, o.err
 	case <-ctx.Done():
 	}
@@ -173,9 +183,9 @@ func (p *Producer) SendBatch(ctx context.Context, topic string, partition uint32
 	if err := ctx.Err(); err != nil {
 		return Ack{}, err
 	}
-	w := p.senders.Get().(*waiter)
+	w := p.waiter()
 	if err := p.giveBatch(ctx, 0, topic, partition, b, entry{w: w}); err != nil {
-		p.senders.Put(w)
+		p.senders.Keep(w, spareWaiters)
 		return Ack{}, err
 	}
 	return p.await(ctx, w, topic, partition)
@@ -214,13 +224,9 @@ func (p *Producer) giveBatch(ctx context.Context, limit time.Duration, topic str
 // give checks, pays for and routes a message. It waits for room until ctx ends, and no longer
 // than limit where that is not 0.
 func (p *Producer) give(ctx context.Context, limit time.Duration, m *Message, e entry) error {
-	t := p.last.Load()
-	if t == nil || t.name != m.Topic {
-		var err error
-		if t, err = p.topic(m.Topic); err != nil {
-			return err
-		}
-		p.last.Store(t)
+	t, err := p.topic(m.Topic)
+	if err != nil {
+		return err
 	}
 	if err := m.check(); err != nil {
 		return err
@@ -231,7 +237,6 @@ func (p *Producer) give(ctx context.Context, limit time.Duration, m *Message, e 
 	}
 	var a attributes
 	if !m.plain() {
-		var err error
 		if a, err = m.attributes(time.Now()); err != nil {
 			return err
 		}
@@ -252,10 +257,14 @@ func (p *Producer) give(ctx context.Context, limit time.Duration, m *Message, e 
 
 // topic returns what is known of a topic, making it when it is new.
 func (p *Producer) topic(name string) (*topic, error) {
+	if t := p.last.Load(); t != nil && t.name == name {
+		return t, nil
+	}
 	p.topicsMu.RLock()
 	t := p.topics[name]
 	p.topicsMu.RUnlock()
 	if t != nil {
+		p.last.Store(t)
 		return t, nil
 	}
 	if err := protocol.ValidClientTopic(name); err != nil {

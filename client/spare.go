@@ -2,19 +2,17 @@ package client
 
 // shares tells that l uses the producer's spare batches before its own. With mu.
 func (l *pipeline) shares() bool {
-	return l.idle() && (len(l.spare) == 0 || l.spare[len(l.spare)-1].frame.Cap() <= spareShared)
+	return l.idle() && (l.spare.Len() == 0 || l.spare.Top().frame.Cap() <= spareShared)
 }
 
 // emptyBatch returns a spare batch or a new one. With mu.
 func (l *pipeline) emptyBatch() *batch {
-	if len(l.spare) == 0 || l.shares() {
-		select {
-		case b := <-l.p.batches:
+	if l.spare.Len() == 0 || l.shares() {
+		if b := l.p.batches.Take(); b != nil {
 			return b
-		default:
 		}
 	}
-	if len(l.spare) == 0 {
+	if l.spare.Len() == 0 {
 		return new(batch)
 	}
 	return l.fetchSpare()
@@ -22,25 +20,19 @@ func (l *pipeline) emptyBatch() *batch {
 
 // shareSpare leaves the batch that was used last to other partitions. With mu.
 func (l *pipeline) shareSpare() {
-	if len(l.spare) == 0 || !l.shares() {
+	if l.spare.Len() == 0 || !l.shares() {
 		return
 	}
-	b := l.fetchSpare()
-	select {
-	case l.p.batches <- b:
-	default:
-		if len(l.spare) == 0 { // else whoever is the last to finish would gain one each time
-			l.spare, l.spareBytes = append(l.spare, b), b.kept
-		}
+	// Where there is no room it keeps one at most, else whoever is the last to finish would gain one each time.
+	if b := l.fetchSpare(); !l.p.batches.Keep(b, spareIdle/spareShared) && l.spare.Len() == 0 {
+		l.spare.Push(b)
+		l.spareBytes = b.kept
 	}
 }
 
 // fetchSpare takes a batch from the spare ones; there is one. With mu.
 func (l *pipeline) fetchSpare() *batch {
-	n := len(l.spare)
-	b := l.spare[n-1]
-	l.spare[n-1] = nil
-	l.spare = l.spare[:n-1]
+	b := l.spare.Pop()
 	l.spareBytes -= b.kept
 	return b
 }
@@ -50,7 +42,7 @@ func (l *pipeline) recycle(b *batch) {
 	if kept := b.frame.Cap() + batchCost; l.spareBytes+kept <= spareBusy {
 		b.reset()
 		b.kept = kept
-		l.spare = append(l.spare, b)
+		l.spare.Push(b)
 		l.spareBytes += kept
 	}
 }

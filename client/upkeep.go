@@ -47,7 +47,7 @@ func (l *pipeline) Lost(c *wire.Conn, err error) {
 			l.sendAgain(r)
 		}
 		r.reset()
-		l.runs = append(l.runs, r)
+		l.runs.Push(r)
 	}
 	l.requeue()
 	l.leave()

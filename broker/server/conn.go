@@ -47,6 +47,7 @@ type conn struct {
 	hello       bool            // HELLO was answered
 	legacy      *legacyProducer // set when the first byte said so, and it produces
 	handles     map[uint32]*handle
+	producing   *handle // of the last run, mostly that of the next; nil = none
 	nextHandle  uint32
 	touched     []*handle                // with runs of this read that are not appended yet
 	settling    []*subscription          // with SETTLEs of this read that are not applied yet

@@ -49,7 +49,10 @@ func (c *conn) produce(h *protocol.Header, b []byte) (used int, err error) {
 		return 0, &protocol.Error{Code: protocol.BadFrame, Detail: "PRODUCE header with key or payload"}
 	}
 	size := h.RunBytes()
-	d := c.handles[h.Handle()]
+	if c.producing == nil || c.producing.id != h.Handle() {
+		c.producing = c.handles[h.Handle()]
+	}
+	d := c.producing
 	r := run{sequence: h.Offset(), level: h.Level()}
 	if d == nil {
 		r.refused = &protocol.Error{Code: protocol.UnknownHandle, Detail: fmt.Sprintf("handle %d", h.Handle())}

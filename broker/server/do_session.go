@@ -111,6 +111,7 @@ func doClose(c *conn, r *request) (message, error) {
 	c.dropMatching(func(s *subscription) bool { return s.handle == d })
 	c.endResting(func(s *subscription) bool { return s.handle == d })
 	delete(c.handles, d.id)
+	c.producing = nil
 	c.opened.Add(-1)
 	c.server.counts.handles.Add(-1)
 	return nil, nil

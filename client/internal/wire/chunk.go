@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"sync"
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/protocol"
@@ -35,35 +34,24 @@ func (k *chunk) release() {
 // chunks keeps a few buffers of one connection for reuse.
 //
 // Bounds: maxSpare buffers; what is held by readers is bounded by their credit.
-type chunks struct {
-	mu    sync.Mutex
-	spare []*chunk // guarded by mu
-}
+type chunks struct{ spare Spares[*chunk] }
 
 // get returns a chunk of at least size bytes with one hold.
 func (s *chunks) get(size int) *chunk {
-	s.mu.Lock()
-	for n := len(s.spare); n > 0; n = len(s.spare) {
-		k := s.spare[n-1]
-		s.spare[n-1] = nil
-		s.spare = s.spare[:n-1]
-		if len(k.buf) >= size { // smaller ones date from before the stream grew
-			s.mu.Unlock()
-			k.refs.Store(1)
-			return k
-		}
+	k := s.spare.Take()
+	for k != nil && len(k.buf) < size { // smaller ones date from before the stream grew
+		k = s.spare.Take()
 	}
-	s.mu.Unlock()
-	k := &chunk{buf: make([]byte, size), home: s}
+	if k == nil {
+		k = &chunk{buf: make([]byte, size), home: s}
+	}
 	k.refs.Store(1)
 	return k
 }
 
 func (s *chunks) put(k *chunk) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if len(s.spare) < maxSpare && len(k.buf) <= chunkMax {
-		s.spare = append(s.spare, k)
+	if len(k.buf) <= chunkMax {
+		s.spare.Keep(k, maxSpare)
 	}
 }
 
@@ -85,8 +73,6 @@ type cutter struct {
 	size int // of the next chunk
 	full bool
 }
-
-func newCutter(r io.Reader) *cutter { return &cutter{r: r, size: chunkMin} }
 
 // cut returns the next frame that was read whole, nil when more must be read first. run is what is left of a run
 // of frames, 0 outside of one: a frame that claims to reach over its end is damaged, and what was read of it is

@@ -42,7 +42,7 @@ type Conn struct {
 	wg    sync.WaitGroup // the goroutines, and whoever writes at once
 
 	// owned by read
-	cut     *cutter
+	cut     cutter
 	piece   Piece
 	run     protocol.Header // of the DELIVER whose frames come in
 	runLeft uint32          // bytes
@@ -62,8 +62,8 @@ type Conn struct {
 	ready    []Line
 	writing  bool // somebody owns out: the write goroutine, or whoever writes at once
 	calls    map[uint64]*Call
-	sent     map[uint32]*Fifo[*Run] // unanswered runs by handle, oldest first
-	unacked  int                    // runs in sent
+	sent     flights
+	unacked  int // runs in sent
 	lastCall uint64
 	lastRun  uint64
 	draining bool
@@ -92,8 +92,8 @@ func (p *Peer) Connect(ctx context.Context, in *Inbox) (*Conn, error) {
 	c := &Conn{
 		nc: nc, peer: p, inbox: in,
 		wake: make(chan struct{}, 1), gone: make(chan struct{}), drain: make(chan time.Duration, 1),
-		cut:   newCutter(nc),
-		calls: make(map[uint64]*Call), sent: make(map[uint32]*Fifo[*Run]),
+		cut:   cutter{r: nc, size: chunkMin},
+		calls: make(map[uint64]*Call),
 	}
 	stop := context.AfterFunc(ctx, func() { nc.SetDeadline(time.Unix(1, 0)) })
 	what := "HELLO"
@@ -113,7 +113,7 @@ func (p *Peer) Connect(ctx context.Context, in *Inbox) (*Conn, error) {
 	if c.Hello.MaxControl > 0 {
 		c.cut.bounds.Control = uint64(c.Hello.MaxControl)
 	}
-	c.out.nc = nc
+	c.ready = c.out.init(nc)
 	c.tcp = overTCP(nc)
 	c.wg.Add(3)
 	go c.read()

@@ -1,9 +1,12 @@
 package wire
 
 // Fifo is a queue in one slice that is used again.
+//
+// Ownership: not to be copied once it was used.
 type Fifo[T any] struct {
 	items []T
 	head  int
+	first Slot[T]
 }
 
 // Len is how many are queued.
@@ -16,7 +19,7 @@ func (q *Fifo[T]) Push(v T) {
 		clear(q.items[n:])
 		q.items, q.head = q.items[:n], 0
 	}
-	q.items = append(q.items, v)
+	q.items = q.first.Append(q.items, v)
 }
 
 // Pop removes the oldest; the queue must not be empty.
@@ -39,7 +42,7 @@ func (q *Fifo[T]) Prepend(items []T) {
 		return
 	}
 	q.items = append(append(make([]T, 0, len(items)+q.Len()), items...), q.All()...)
-	q.head = 0
+	q.head, q.first = 0, Slot[T]{}
 }
 
 // Remove takes out the item at index i of All.

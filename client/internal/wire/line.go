@@ -57,6 +57,15 @@ type Run struct {
 	header  protocol.Header
 	placed  int   // frames that Parts and refused ones stand for
 	refused error // why a part of it was not appended; nil = none so far
+
+	frame Slot[protocol.Frame]
+	part  Slot[Part]
+}
+
+// Add appends a frame.
+func (r *Run) Add(f protocol.Frame) {
+	r.Frames = r.frame.Append(r.Frames, f)
+	r.Size += len(f)
 }
 
 // Reset makes the run ready to be filled again.
@@ -88,6 +97,6 @@ func (r *Run) answer(h *protocol.Header, refused error) error {
 	if p.Ticket && (!r.Scheduled || p.Base == 0 || p.Base+uint64(p.Frames) < p.Base) {
 		return &protocol.Error{Code: protocol.BadFrame, Detail: fmt.Sprintf("ACK with ticket %d for a run of %d frames", p.Base, len(r.Frames))}
 	}
-	r.Parts = append(r.Parts, p)
+	r.Parts = r.part.Append(r.Parts, p)
 	return nil
 }

@@ -28,6 +28,18 @@ type outbox struct {
 	control []byte // the buffer that conn.control was swapped with
 	ready   []Line // likewise
 	none    []*Run // of level none: done when they are written
+
+	first struct { // where the slices begin, for the reason of Slot
+		ready   [2][1]Line
+		vec     [1][]byte
+		scratch [256]byte
+	}
+}
+
+// init makes o the outbox of nc, and returns the buffer that ready is swapped with.
+func (o *outbox) init(nc net.Conn) []Line {
+	o.nc, o.scratch, o.vec, o.ready = nc, o.first.scratch[:0], o.first.vec[:0], o.first.ready[0][:0]
+	return o.first.ready[1][:0]
 }
 
 // add appends b to what is to be written.
@@ -179,12 +191,7 @@ func (c *Conn) send(r *Run) error {
 	c.mu.Lock()
 	c.lastRun++
 	if r.Level != protocol.LevelNone {
-		q := c.sent[r.Handle]
-		if q == nil {
-			q = new(Fifo[*Run])
-			c.sent[r.Handle] = q
-		}
-		q.Push(r)
+		c.sent.add(r)
 		c.unacked++
 	}
 	r.header.PutProduce(r.Level, r.Handle, c.lastRun, uint32(r.Size))

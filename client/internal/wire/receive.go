@@ -98,7 +98,7 @@ func (c *Conn) response(h *protocol.Header, payload []byte) error {
 func (c *Conn) ack(h *protocol.Header, payload []byte) error {
 	more := h.AckFlags()&protocol.AckMore != 0
 	c.mu.Lock()
-	q := c.sent[h.Handle()]
+	q := c.sent.find(h.Handle())
 	if q == nil || q.Len() == 0 {
 		c.mu.Unlock()
 		return nil // for a run of level none, which waits for nothing

@@ -1,0 +1,38 @@
+package wire
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestAListLeavesItsSlotEmptyWhenItGrows(t *testing.T) {
+	var s Slot[string]
+	list := s.Append(nil, "a")
+	list = s.Append(list[:0], "b")
+	require.Same(t, &s[0], &list[0])
+	list = s.Append(list, "c")
+	require.Equal(t, []string{"b", "c"}, list)
+	require.Zero(t, s)
+	require.Zero(t, testing.AllocsPerRun(10, func() { list = s.Append(s.Append(list[:0], "d"), "e") }))
+}
+
+func TestSparesAreBoundedAndTheNewestComesFirst(t *testing.T) {
+	var s Spares[int]
+	for i := 1; i <= 4; i++ {
+		require.Equal(t, i <= 3, s.Keep(i, 3))
+	}
+	require.Equal(t, []int{3, 2, 1, 0}, []int{s.Take(), s.Take(), s.Take(), s.Take()})
+}
+
+func TestFlightsKeepHandlesApart(t *testing.T) {
+	var f flights
+	runs := []*Run{{Handle: 7}, {Handle: 2}, {Handle: 7}, {Handle: 2}}
+	for _, r := range runs {
+		f.add(r)
+	}
+	require.Nil(t, f.find(3))
+	for _, i := range []int{1, 0, 2, 3} {
+		require.Same(t, runs[i], f.find(runs[i].Handle).Pop())
+	}
+}
