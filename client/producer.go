@@ -133,8 +133,8 @@ func (p *Producer) Send(ctx context.Context, m Message) (Ack, error) {
 	return p.await(ctx, w, m.Topic, max(m.Partition.n, 1)-1)
 }
 
-// now is the producer's clock in ns; it never jumps.
-func (p *Producer) now() int64 { return int64(time.Since(p.start)) }
+// now is the producer's clock in ns; it never jumps, and is not 0, which means "never".
+func (p *Producer) now() int64 { return 1 + int64(time.Since(p.start)) }
 
 // waiter returns a spare one or a new one.
 func (p *Producer) waiter() *waiter {

@@ -2,6 +2,7 @@ package client
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/millrace-mq/millrace/client/internal/wire"
 	"github.com/millrace-mq/millrace/protocol"
@@ -255,7 +256,8 @@ func (l *pipeline) abandon(b *batch, reason error) {
 	if b.gone {
 		return
 	}
-	told := &batch{entries: b.entries, whole: b.whole, asks: b.asks, single: b.single, records: b.records, bytes: b.bytes, epoch: b.epoch, unknown: true, aborted: b.aborted}
+	told := &batch{entries: slices.Clone(b.entries), whole: b.whole, asks: b.asks, single: b.single, records: b.records, bytes: b.bytes, epoch: b.epoch, unknown: true, aborted: b.aborted}
+	clear(b.entries) // they may lie in b's slot
 	b.gone, b.entries, b.whole, b.asks = true, nil, nil, false
 	l.resolve(told, wire.Part{}, l.undelivered(told, reason))
 }

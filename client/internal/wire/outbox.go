@@ -31,14 +31,14 @@ type outbox struct {
 
 	first struct { // where the slices begin, for the reason of Slot
 		ready   [2][1]Line
-		vec     [1][]byte
+		vec     Slot[[]byte]
 		scratch [256]byte
 	}
 }
 
 // init makes o the outbox of nc, and returns the buffer that ready is swapped with.
 func (o *outbox) init(nc net.Conn) []Line {
-	o.nc, o.scratch, o.vec, o.ready = nc, o.first.scratch[:0], o.first.vec[:0], o.first.ready[0][:0]
+	o.nc, o.scratch, o.ready = nc, o.first.scratch[:0], o.first.ready[0][:0]
 	return o.first.ready[1][:0]
 }
 
@@ -55,14 +55,14 @@ func (o *outbox) add(b []byte) error {
 		return nil
 	}
 	o.closeScratch()
-	o.vec = append(o.vec, b)
+	o.vec = o.first.vec.Append(o.vec, b)
 	return nil
 }
 
 // closeScratch makes a buffer of the scratch bytes added since the last one.
 func (o *outbox) closeScratch() {
 	if len(o.scratch) > o.tail {
-		o.vec = append(o.vec, o.scratch[o.tail:])
+		o.vec = o.first.vec.Append(o.vec, o.scratch[o.tail:])
 		o.tail = len(o.scratch)
 	}
 }
@@ -90,7 +90,10 @@ func (o *outbox) flush() error {
 // saves the way over another goroutine.
 func (c *Conn) Enqueue(l Line, now bool) {
 	c.mu.Lock()
-	c.ready = append(c.ready, l)
+	before := c.ready
+	if c.ready = append(before, l); len(before) == cap(before) {
+		clear(before) // it may lie in the outbox, and would keep its line alive
+	}
 	now = now && c.tcp && !c.writing && c.unacked == 0 && len(c.ready) == 1 && len(c.control) == 0 && c.err == nil
 	if now {
 		c.writing = true

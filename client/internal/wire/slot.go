@@ -3,7 +3,8 @@ package wire
 // Slot is room for a slice of one element inside the struct that owns the slice. A connection that sends a message
 // now and then finds nothing of its own in the caches, and pays for each object that it touches (decision 0033).
 //
-// Ownership: it serves one slice, and its struct is not copied to another place once it was used.
+// Ownership: it serves one slice, which is never handed to another owner (clone it), and its struct is not copied
+// to another place once it was used.
 type Slot[T any] [1]T
 
 // Append is append for a list that lies in s until it has two elements.
