@@ -210,6 +210,9 @@ func (s *session) with(p peer.Peer, t *task, f func(*broker) error) (err error) 
 // to its host after a while, and whoever writes first then waits for each page: publishing 1 KiB messages took
 // twice as long behind a pause of 12 s. It lasts two seconds at most, so it comes last before the clock runs.
 func (s *session) warm(size int64) (err error) {
+	if err := settle(s.dir); err != nil { // now, so that the measurement's own has nothing to wait for
+		return err
+	}
 	name := filepath.Join(s.dir, "warm")
 	f, err := os.Create(name)
 	if err != nil {

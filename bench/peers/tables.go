@@ -21,8 +21,8 @@ type section struct {
 var sections = []section{
 	{Publish, peer.Default, 100, 0, "A. Publish, 10 producers, a batch of 100 messages of 100 bytes, the next one after its answer", false},
 	{Stream, peer.Default, 100, 0, "A. The same without waiting, each broker in its fastest way", false},
-	{Publish, peer.Default, 1024, 0, "K. Publish as in the first table, 1 KiB", false},
-	{Publish, peer.Strongest, 100, 0, "B. Publish as in the first table, each broker at its strongest level", false},
+	{Publish, peer.Default, 1024, 0, "K. Publish as in table A, in lockstep, 1 KiB", false},
+	{Publish, peer.Strongest, 100, 0, "B. Publish as in table A, in lockstep, each broker at its strongest level", false},
 	{Read, peer.Default, 100, 0, "C. One consumer reads everything from the start and hashes each message, 100 bytes", false},
 	{Read, peer.Default, 1024, 0, "C. The same, 1 KiB", false},
 	{Latency, peer.Default, 100, 0, "D. From when a message was due to be sent to its consumer, 5,000 a second, one at a time", true},
@@ -82,7 +82,7 @@ func (r *report) of(s *section, name string) group {
 
 func (r *report) markdown(w io.Writer) {
 	m := r.sitting.Machine
-	fmt.Fprintf(w, "Taken on %s: %s, %d processors, %s; the middle of the repeats, in parentheses their range and number. How many times better is the middle of what each repeat that has both says by itself, so that what else the machine did counts for both.\n\n", r.sitting.Began.Format("2006-01-02"), m.CPUModel, m.Cores, m.Kernel)
+	fmt.Fprintf(w, "Taken on %s: %s, %d processors, %s; the middle of the repeats, in parentheses their range and number. A ratio is taken within each repeat, so that what else the machine did counts for both, and the middle one is shown. \"To reach\" and \"at least\" are the goal and the floor that millrace set itself; null is the least broker that can be written in Go.\n\n", r.sitting.Began.Format("2006-01-02"), m.CPUModel, m.Cores, m.Kernel)
 	for _, one := range r.failed {
 		fmt.Fprintf(w, "**Failed**, and in no figure below: `%s`\n\n", one.line())
 	}
@@ -265,7 +265,7 @@ func (r *report) growth(w io.Writer) {
 			}
 			if !said {
 				said = true
-				fmt.Fprintf(w, "### J. What it costs as it grows\n\n%s messages are published as in the first table, and one consumer reads these, from the page cache. Every partition had been written to before. The broker wrote the GiB itself, each repeat adds its messages, and all segments but the last two were made sparse: old data is not read.\n\n| with | publish | broker CPU s / million | read | broker CPU s / million | peak MiB |\n|---|---|---|---|---|---|\n", figure(float64(published[0].Messages)))
+				fmt.Fprintf(w, "### J. What it costs as it grows\n\n%s messages are published as in table A, in lockstep, and one consumer reads these, from the page cache. Every partition had been written to before. The broker wrote the GiB itself, each repeat adds its messages, and all segments but the last two were made sparse: old data is not read.\n\n| with | publish | broker CPU s / million | read | broker CPU s / million | peak MiB |\n|---|---|---|---|---|---|\n", figure(float64(published[0].Messages)))
 			}
 			fmt.Fprintf(w, "| %d %s | %s | %s | %s | %s | %.0f |\n", amount, of.Of, published.text(rate, figure), figure(published.middle(cpu)), read.text(rate, figure), figure(read.middle(cpu)), read.middle(peak))
 		}
