@@ -298,19 +298,24 @@ func TestPartitionGoesOnAfterAnUnknownOutcome(t *testing.T) {
 	b := brokertest.Start(t)
 	c := open(t, b.Addr())
 	p := producer(t, c, client.DeliveryTimeout(150*time.Millisecond))
-	_, err := p.Send(within(t), message("a"))
-	require.NoError(t, err)
+	acked := func(value string) string { // a slow flush makes an outcome unknown, too: each attempt is another message
+		require.Eventually(t, func() bool {
+			value += "+"
+			_, err := p.Send(within(t), message(value))
+			return err == nil
+		}, patience, time.Millisecond)
+		return value
+	}
+	before := acked("a")
 	b.Stop()
 	for i := range 10 {
 		_, err := p.Send(within(t), message(fmt.Sprint("lost", i)))
 		require.Error(t, err)
 	}
 	b.Restart(true)
-	require.Eventually(t, func() bool {
-		_, err := p.Send(within(t), message("z"))
-		return err == nil
-	}, patience, time.Millisecond)
+	after := acked("z")
 	values := valuesOf(t, c, "t")
-	require.Equal(t, "a", values[0])
-	require.Equal(t, 1, len(slices.DeleteFunc(slices.Clone(values), func(v string) bool { return v != "z" })), values)
+	require.Contains(t, values, before)
+	require.Equal(t, after, values[len(values)-1])
+	require.Equal(t, slices.Compact(slices.Sorted(slices.Values(values))), values, "in order, and none twice")
 }

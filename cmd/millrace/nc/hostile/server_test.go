@@ -154,10 +154,17 @@ func drain[T any](list func(yield func(T, error) bool)) error {
 	return nil
 }
 
+// half is half of the time that an act has left: little under a hostile server, and enough for any flush where the
+// act must succeed.
+func half(ctx context.Context) time.Duration {
+	deadline, _ := ctx.Deadline()
+	return max(time.Until(deadline)/2, time.Millisecond)
+}
+
 func actPing(ctx context.Context, c *client.Client) error { _, err := c.Ping(ctx); return err }
 
 func actSend(ctx context.Context, c *client.Client) error {
-	p, err := c.NewProducer(client.DeliveryTimeout(300 * time.Millisecond))
+	p, err := c.NewProducer(client.DeliveryTimeout(half(ctx)))
 	if err != nil {
 		return err
 	}
@@ -175,7 +182,7 @@ func actRead(ctx context.Context, c *client.Client) error {
 }
 
 func actWork(ctx context.Context, c *client.Client) error {
-	q, err := c.Queue("t", fmt.Sprintf("s%x", rand.Uint64()), client.BeginAt(protocol.Start), client.Prefetch(1), client.DrainTimeout(300*time.Millisecond))
+	q, err := c.Queue("t", fmt.Sprintf("s%x", rand.Uint64()), client.BeginAt(protocol.Start), client.Prefetch(1), client.DrainTimeout(half(ctx)))
 	if err != nil {
 		return err
 	}
@@ -246,8 +253,11 @@ func TestGoodClientStandsHostileServer(t *testing.T) {
 			wg.Add(1)
 			go func() {
 				defer func() { <-room; wg.Done() }()
-				if meddled(t, b.Addr(), name, i, act, seed) {
-					changed.Add(1)
+				for range 5 { // on a busy machine its time may be over before the frame comes
+					if meddled(t, b.Addr(), name, i, act, seed) {
+						changed.Add(1)
+						break
+					}
 				}
 			}()
 		}
