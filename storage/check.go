@@ -169,6 +169,9 @@ func (c *checker) segment(e *segmentEntry) (err error) {
 	c.r.Records += sc.Records
 	c.holes(e, name, sc)
 	c.end(e, name, size, sc)
+	if !e.Sealed && c.m.Closed == nil { // its index lacks the last entries, and the next start makes it anew
+		return nil
+	}
 	return c.index(e, b)
 }
 

@@ -1,12 +1,17 @@
 package storage
 
 import (
+	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"syscall"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/storage/index"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -47,4 +52,43 @@ func TestIndexThatIsCutWhileItIsMappedIsReplaced(t *testing.T) {
 	require.Len(t, readAll(t, l, 0, 100<<10), len(want)+50*30)
 	require.NoError(t, l.Close())
 	require.NoError(t, s.Close())
+}
+
+// The flag of the last block is all that the file lacks, and no start could see that.
+func TestIndexThatCannotBeWrittenIsNotBelieved(t *testing.T) {
+	m, c, rng := vfs.NewMem(), newClock(), rand.New(rand.NewPCG(1, 34))
+	disk, refuse := refusingIndexWrites(m)
+	s, l, _ := testLog(t, disk, c, LogOptions{})
+	fill(t, l, rng, many(plain, 3))
+	require.NoError(t, l.syncIndex(l.writtenMark().pos))
+	all := fill(t, l, rng, []kind{scheduled})
+	refuse.Store(true)
+	require.NoError(t, l.Close())
+	require.NoError(t, s.Close())
+	_, l, rep := testLog(t, m.Crash(rng), c, LogOptions{})
+	require.True(t, rep.Clean)
+	requireReplayed(t, all, 0, replayed(t, l, 0))
+}
+
+func TestAppendsGoOnWhenAPageOfTheIndexCannotBeWritten(t *testing.T) {
+	disk, refuse := refusingIndexWrites(vfs.NewMem())
+	s, l, _ := testLog(t, disk, newClock(), LogOptions{})
+	appendRun(t, l, runOf(t, 1, 1, index.BlockBytes, 0))
+	refuse.Store(true)
+	for i := range uint64(399) {
+		appendRun(t, l, runOf(t, 1, 1, index.BlockBytes, i))
+	}
+	require.EqualValues(t, 1, s.Stats().IndexRebuilds)
+	require.Len(t, readAll(t, l, 0, 100<<10), 400)
+}
+
+// refusingIndexWrites is a disk that fails every write to an index while refuse is set.
+func refusingIndexWrites(m *vfs.Mem) (disk vfs.FS, refuse *atomic.Bool) {
+	refuse = new(atomic.Bool)
+	return vfs.Fault(m, func(op vfs.Op) error {
+		if refuse.Load() && op.Kind == vfs.OpWrite && strings.HasSuffix(op.Name, idxSuffix) {
+			return syscall.EIO
+		}
+		return nil
+	}), refuse
 }

@@ -370,7 +370,7 @@ func (l *Log) sealCleanly() error {
 		return l.active.file.Sync()
 	})
 	if err == nil { // the next start takes its flags as they are
-		err = l.active.index.Sync()
+		err = l.syncIndex(end.pos)
 	}
 	if err != nil {
 		return err

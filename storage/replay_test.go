@@ -335,7 +335,7 @@ func TestFlagsOfALogThatWasClosedSurviveAPowerCut(t *testing.T) {
 		s, l, _ := testLog(t, m, c, LogOptions{Durable: true})
 		rng := rand.New(rand.NewPCG(seed, 5))
 		fill(t, l, rng, many(plain, 3))
-		require.NoError(t, l.active.index.Sync()) // as the kernel does when it likes
+		require.NoError(t, l.syncIndex(l.writtenMark().pos)) // the entry is on the disk without the flag
 		all := fill(t, l, rng, []kind{scheduled})
 		require.NoError(t, l.Close())
 		require.NoError(t, s.Close())

@@ -235,7 +235,7 @@ func (l *Log) roll() error {
 	s, end := l.active, l.writtenMark()
 	err := s.space.Cut(end.pos, true, func() error { return s.file.Truncate(end.pos) })
 	if err == nil {
-		err = s.index.Sync()
+		err = l.syncIndex(end.pos)
 	}
 	if err != nil {
 		return l.fail(fmt.Errorf("seal %s: %w", s.path(), err))
@@ -351,10 +351,25 @@ func (l *Log) addEntries(size int64) error {
 		s.lastEntry = l.pending[n-1].Pos
 	}
 	if err == nil {
+		err = s.index.WritePages()
+	}
+	if err == nil {
 		return nil
 	}
 	if err = l.reindexLocked(s, size, err); err != nil {
 		return l.fail(fmt.Errorf("index of %s: %w", s.path(), err))
 	}
 	return nil
+}
+
+// syncIndex makes the index of the active segment, which ends at size, durable. One that cannot be written is
+// replaced as in addEntries.
+func (l *Log) syncIndex(size int64) error {
+	s := l.active
+	if err := s.index.Write(); err != nil {
+		if err := l.reindexLocked(s, size, err); err != nil {
+			return err
+		}
+	}
+	return s.index.Sync()
 }

@@ -36,6 +36,7 @@ const (
 	magic      = 0x4D524958
 	version    = 1
 	startSize  = 4 << 10 // bytes; first size of a growing index
+	pageSize   = 4 << 10 // bytes; what a growing index writes at a time
 
 	// Marked: the block holds a control record, or messages with one of protocol.FlagsMarked.
 	// A block without it is passed over when views of the log are rebuilt.
@@ -105,7 +106,11 @@ var ErrFault = errors.New("mapped page cannot be accessed")
 
 // Index is the mapped index of one segment.
 //
-// Ownership: Add and OrFlags belong to the log's append lock; lookups run anywhere while the
+// What appends store stays in this process until a page of it is complete, or Write is called: a page that the
+// kernel knows as dirty would go to the disk with every flush of the whole disk, and fault again at the next
+// entry. So the file of a growing index lacks its last entries, as it may after a power cut.
+//
+// Ownership: Add, OrFlags and the writes belong to the log's append lock; lookups run anywhere while the
 // segment is held. Entries below count never change but for the flags of the last one.
 // Errors: a mapped page that cannot be read or written (disk failure, a file cut short by
 // somebody else) is an error of the call, not a fault of the process.
@@ -123,6 +128,9 @@ type Index struct {
 	file vfs.File      // nil = in memory only
 	maps []vfs.Mapping // all views ever mapped: readers may still be inside an old one
 	heap bool          // the view is in memory because the file's pages cannot be accessed
+
+	// owned by the append lock: the bytes of the view that the file does not have; both 0 = none
+	dirtyFrom, dirtyTo int64
 }
 
 // Size is the size of an index of n entries.
@@ -148,13 +156,11 @@ func (p Place) Create() (*Index, error) {
 		return nil, err
 	}
 	x := &Index{base: p.Base, first: p.First, writable: true, file: f}
-	if err := x.grow(startSize); err != nil {
-		return nil, errors.Join(err, x.Close(), p.FS.Remove(p.Name))
+	var header [HeaderSize]byte
+	p.putHeader(header[:])
+	if _, err = f.WriteAt(header[:], 0); err == nil {
+		err = x.grow(startSize)
 	}
-	b := *x.view.Load()
-	err = Guard(func() {
-		p.putHeader(b)
-	})
 	if err != nil {
 		return nil, errors.Join(err, x.Close(), p.FS.Remove(p.Name))
 	}
@@ -246,11 +252,16 @@ func (x *Index) mapSize(n int64) error {
 	}
 	x.maps = append(x.maps, m)
 	b := m.Bytes()
+	if x.dirtyTo > 0 {
+		if err := Guard(func() { copy(b[x.dirtyFrom:], (*x.view.Load())[x.dirtyFrom:x.dirtyTo]) }); err != nil {
+			return err
+		}
+	}
 	x.view.Store(&b)
 	return nil
 }
 
-// grow takes real blocks for n bytes, so that a store into the mapping cannot meet a full disk,
+// grow takes real blocks for n bytes, so that writing them does not meet a full disk,
 // and maps them. The old mapping stays for readers that are inside it.
 func (x *Index) grow(n int64) error {
 	if x.file == nil || x.heap {
@@ -298,15 +309,18 @@ func (x *Index) Add(e Entry) {
 	binary.BigEndian.PutUint32(p[16:], uint32(e.Index-x.first))
 	storeFlags(p[20:], e.Flags)
 	x.noteFlags(e.Flags)
+	x.dirty(i, i+1)
 	x.count.Store(uint32(i) + 1)
 }
 
 // OrFlags adds flags to the last entry.
 func (x *Index) OrFlags(flags uint32) {
 	b := *x.view.Load()
-	p := b[HeaderSize+(int(x.count.Load())-1)*EntrySize:][:EntrySize]
-	if had := loadFlags(p[20:]); had|flags != had { // a store dirties the page even when it changes nothing
+	i := x.Len() - 1
+	p := b[HeaderSize+i*EntrySize:][:EntrySize]
+	if had := loadFlags(p[20:]); had|flags != had { // a store copies the page even when it changes nothing
 		storeFlags(p[20:], had|flags)
+		x.dirty(i, i+1)
 	}
 	x.noteFlags(flags)
 }
@@ -443,6 +457,7 @@ func (x *Index) Cut(n int) error {
 	old := int(x.count.Load())
 	x.count.Store(uint32(n))
 	b := *x.view.Load()
+	x.dirty(n, old)
 	return Guard(func() { clear(b[Size(n):Size(old)]) })
 }
 
@@ -464,31 +479,6 @@ func (x *Index) Replace(x2 *Index) {
 	x.view.Store(x2.view.Load())
 	x.count.Store(x2.count.Load())
 	x.flags.Store(x2.flags.Load())
-}
-
-// Sync makes the file durable; one that is only in memory is built again when it is needed.
-func (x *Index) Sync() error {
-	if x.file == nil || x.heap {
-		return nil
-	}
-	return x.file.Sync()
-}
-
-// Close unmaps and closes. A writable index is cut to the entries that it has, so that the
-// file is the same as one built from scratch.
-func (x *Index) Close() error {
-	var err error
-	for _, m := range x.maps {
-		err = errors.Join(err, m.Close())
-	}
-	x.maps = nil
-	if x.file == nil {
-		return err
-	}
-	if x.writable && !x.heap && x.view.Load() != nil {
-		err = errors.Join(err, x.file.Truncate(Size(int(x.count.Load()))))
-	}
-	return errors.Join(err, x.file.Close())
 }
 
 // Guard runs f, which touches mapped memory, and turns a fault into an ErrFault.

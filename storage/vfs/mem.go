@@ -31,8 +31,6 @@ import (
 //     may still be there too. A directory whose own creation is lost takes all
 //     below it along, whatever was synced there, except what was durable
 //     elsewhere and moved into it: that stays where it was.
-//   - every sector of a file that a writable mapping has ever covered counts as
-//     written.
 //
 // What was synced is never lost, and the image is itself fully durable. A Sync
 // that Fault made fail loses what it should have synced for good: it stays
@@ -42,8 +40,7 @@ import (
 //
 // Not covered: intermediate versions of a sector written more than once between
 // two syncs; bytes that are neither the old nor the new ones; decay of synced
-// sectors; a drive that lies about a sync; a failed sync of mapped memory, which
-// the next one makes good.
+// sectors; a drive that lies about a sync.
 //
 // CrashClean returns what the end of the process alone leaves: everything
 // written, with what was synced and what not as it was.

@@ -148,7 +148,6 @@ func (c *crash) node(n *memNode) *memNode {
 
 // content decides what a file holds. The result is frozen.
 func (c *crash) content(n *memNode) []byte {
-	n.absorb()
 	size := len(n.data)
 	if n.low != n.high {
 		switch c.rng.IntN(4) {
@@ -160,18 +159,18 @@ func (c *crash) content(n *memNode) []byte {
 		}
 	}
 	chance := c.chance()
-	if size <= len(n.synced) && n.mapped == 0 && n.dirty.empty() {
+	if size <= len(n.synced) && n.dirty.empty() {
 		return n.freeze(size)
 	}
 	data := copyOf(n.synced, size)
 	for pos := 0; pos < size; pos += sectorSize {
-		if !n.unsynced(pos) {
+		if !n.dirty.has(pos) {
 			continue
 		}
 		sector := data[pos:min(pos+sectorSize, size)]
 		var written [sectorSize]byte
 		if pos < len(n.data) {
-			n.copyBytes(written[:], n.data[pos:min(pos+sectorSize, len(n.data))])
+			copy(written[:], n.data[pos:min(pos+sectorSize, len(n.data))])
 		}
 		switch keep := c.rng.Float64() < chance; {
 		case c.rng.IntN(16) == 0:
@@ -222,15 +221,14 @@ func (c *clone) node(n *memNode) *memNode {
 		}
 		return made
 	}
-	n.absorb()
 	made.data, made.dataFrozen = n.data, n.dataFrozen
 	if !n.dataFrozen {
 		made.data = make([]byte, len(n.data))
-		n.copyBytes(made.data, n.data)
+		copy(made.data, n.data)
 	}
 	made.synced, made.syncedFrozen = n.freeze(len(n.synced)), true
 	made.dirty, made.lost = slices.Clone(n.dirty), slices.Clone(n.lost)
-	made.low, made.high, made.mapped = n.low, n.high, n.mapped
+	made.low, made.high = n.low, n.high
 	return made
 }
 

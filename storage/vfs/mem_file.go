@@ -1,10 +1,10 @@
 package vfs
 
 import (
+	"bytes"
 	"io"
 	"io/fs"
 	"math"
-	"slices"
 	"syscall"
 )
 
@@ -61,7 +61,6 @@ func (f *memFile) ReadAt(p []byte, pos int64) (int, error) {
 	}
 	defer f.disk.mu.Unlock()
 	n := f.node
-	n.absorb()
 	if pos >= int64(len(n.data)) {
 		if len(p) == 0 {
 			return 0, nil
@@ -69,7 +68,7 @@ func (f *memFile) ReadAt(p []byte, pos int64) (int, error) {
 		return 0, io.EOF
 	}
 	got := min(len(p), len(n.data)-int(pos))
-	n.copyBytes(p[:got], n.data[pos:])
+	copy(p[:got], n.data[pos:])
 	if got < len(p) {
 		return got, io.EOF
 	}
@@ -171,42 +170,27 @@ func (f *memFile) ReadAhead(pos, n int64) error { return f.hint("readahead", pos
 
 func (f *memFile) Fd() (fd uintptr, ok bool) { return 0, false }
 
-func (f *memFile) Map(size int64, writable bool) (Mapping, error) {
-	if err := f.enter("map", 0, size, writable); err != nil {
+func (f *memFile) Map(size int64, _ bool) (Mapping, error) {
+	if err := f.enter("map", 0, size, false); err != nil {
 		return nil, err
 	}
 	defer f.disk.mu.Unlock()
-	n := f.node
-	n.absorb()
-	if size == 0 || size > int64(len(n.data)) {
+	if size == 0 || size > int64(len(f.node.data)) {
 		return nil, f.err("map", fs.ErrInvalid)
 	}
-	if want := min(4*size, size+4<<20); len(n.maps) == 0 && int64(cap(n.data)) < want {
-		n.move(int(want)) // room to grow before the mapping is left behind
-	}
-	n.thaw()
-	n.shared = true
-	m := &memMapping{disk: f.disk, node: n, mem: n.data[:size:size], writable: writable}
-	n.maps = append(n.maps, m)
-	if writable {
-		n.mapped = max(n.mapped, int(size))
-	}
-	return m, nil
+	return &memMapping{disk: f.disk, node: f.node, mem: bytes.Clone(f.node.data[:size])}, nil
 }
 
-// memMapping is a mapping of a file: a part of the array of its content. When
-// the file outgrows the array, what is stored to the mapping still reaches the
-// file, at its next operation; what is written to the file afterwards is not
-// seen in the mapping any more.
+// memPage is the size of a page of a Mem, in bytes.
+const memPage = 4 << 10
+
+// memMapping is a mapping of a file: a copy of its content.
 type memMapping struct {
 	// immutable
-	disk     *memDisk
-	node     *memNode
-	writable bool
+	disk *memDisk
+	node *memNode
 
-	// guarded by disk.mu
-	mem  []byte // nil once closed
-	base []byte // what the file has taken over; nil while the array is the file's
+	mem []byte // guarded by disk.mu, but not its bytes; nil once closed
 }
 
 func (m *memMapping) Bytes() []byte {
@@ -215,14 +199,23 @@ func (m *memMapping) Bytes() []byte {
 	return m.mem
 }
 
+// Forget shows the file again, so that bytes which were not written to it are lost. The holder may load at the
+// same time; the race detector is not to blame it for what the tree does in the place of the kernel.
+//
+//go:norace
+func (m *memMapping) Forget(from, to int64) error {
+	m.disk.mu.Lock()
+	defer m.disk.mu.Unlock()
+	from, to = wholePages(from, to, int64(len(m.mem)), memPage)
+	for i := from; i < min(to, int64(len(m.node.data))); i++ { // the detector watches the built-in copy all the same
+		m.mem[i] = m.node.data[i]
+	}
+	return nil
+}
+
 func (m *memMapping) Close() error {
 	m.disk.mu.Lock()
 	defer m.disk.mu.Unlock()
-	if m.mem == nil {
-		return nil
-	}
-	m.node.absorb()
-	m.node.maps = slices.DeleteFunc(m.node.maps, func(o *memMapping) bool { return o == m })
 	m.mem = nil
 	return nil
 }

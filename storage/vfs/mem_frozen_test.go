@@ -14,7 +14,7 @@ func alter(t *testing.T, m *Mem, seed uint64) *Mem {
 	f, err := m.OpenWrite("f")
 	require.NoError(t, err)
 	pos, b := rng.Int64N(6*sectorSize), byte(rng.IntN(256))
-	switch rng.IntN(12) {
+	switch rng.IntN(11) {
 	case 0, 1:
 		return m.Crash(rng)
 	case 2:
@@ -27,13 +27,8 @@ func alter(t *testing.T, m *Mem, seed uint64) *Mem {
 		err = f.Sync()
 	case 9:
 		f.(*memFile).failSync()
-	case 10:
-		err = f.DropCache()
 	default:
-		if mapping, err := f.Map(pos+1, true); err == nil { // else the file is shorter
-			mapping.Bytes()[pos] = b
-			require.NoError(t, mapping.Close())
-		}
+		err = f.DropCache()
 	}
 	require.NoError(t, err)
 	return nil

@@ -10,17 +10,16 @@ import (
 const sectorSize = 512
 
 // memNode is a file or a directory of a Mem. Everything of it is guarded by
-// the mutex of its memDisk, except that mapped memory is stored to by whoever
-// holds the mapping: see copyBytes.
+// the mutex of its memDisk.
 //
 //	file       synced  ──Sync── data        the two differ only in sectors that
-//	                                        are dirty or below mapped
+//	                                        are dirty
 //	directory  durable ──SyncDir── names    the two differ only by the pending
 //	                                        changes of the disk
 //
 // An image has arrays in common with the disk it was taken of, as most files
 // are never written again. Such an array is frozen: nobody stores to it ever
-// after, it is not mapped, and who wants to change it takes a copy.
+// after, and who wants to change it takes a copy.
 type memNode struct {
 	// immutable
 	dir bool
@@ -38,9 +37,6 @@ type memNode struct {
 	lost   sectorSet // dirty sectors that Sync passes over: see forget
 	low    int       // the least size since the last Sync
 	high   int       // the greatest size since the last Sync
-	mapped int       // bytes a writable mapping has ever covered
-	shared bool      // a mapping of any kind was made
-	maps   []*memMapping
 
 	dataFrozen   bool // then data has no capacity beyond its length: see thaw
 	syncedFrozen bool // see freeze
@@ -68,7 +64,7 @@ func (n *memNode) freeze(size int) []byte {
 	return n.synced[:size:size]
 }
 
-// thaw gives data an array of its own, before it is stored to or mapped.
+// thaw gives data an array of its own, before it is stored to.
 func (n *memNode) thaw() {
 	if n.dataFrozen {
 		n.move(len(n.data))
@@ -79,28 +75,23 @@ func (n *memNode) write(p []byte, pos int) {
 	if len(p) == 0 {
 		return
 	}
-	n.absorb()
 	end := pos + len(p)
 	if end > len(n.data) {
 		n.resize(end)
 	}
 	n.thaw()
-	n.copyBytes(n.data[pos:end], p)
+	copy(n.data[pos:end], p)
 	n.dirty.set(pos, end)
 	n.lost.unset(pos, end)
 }
 
 // resize sets the size; new bytes are zeros.
 func (n *memNode) resize(size int) {
-	n.absorb()
 	old := len(n.data)
 	if size < old {
-		switch {
-		case n.dataFrozen:
+		if n.dataFrozen {
 			n.data = n.data[:size:size]
-		case n.shared:
-			copyUnseen(n.data[size:], make([]byte, old-size))
-		default:
+		} else {
 			clear(n.data[size:])
 		}
 		n.dirty.set(size, old)
@@ -113,58 +104,29 @@ func (n *memNode) resize(size int) {
 	n.low, n.high = min(n.low, size), max(n.high, size)
 }
 
-// move gives the content an array of another capacity. Mappings stay with the
-// old one; absorb brings in what is stored to them.
+// move gives the content an array of another capacity.
 func (n *memNode) move(capacity int) {
-	data := make([]byte, len(n.data), capacity)
-	n.copyBytes(data, n.data)
-	for _, m := range n.maps {
-		if m.base == nil {
-			m.base = bytes.Clone(data[:len(m.mem)])
-		}
-	}
-	n.data, n.dataFrozen = data, false
-}
-
-// absorb takes over what was stored to mappings of arrays the file outgrew.
-func (n *memNode) absorb() {
-	for _, m := range n.maps {
-		if m.base == nil || !m.writable {
-			continue
-		}
-		now := make([]byte, len(m.mem))
-		n.copyBytes(now, m.mem)
-		if bytes.Equal(now, m.base) {
-			continue
-		}
-		for i, b := range now[:min(len(now), len(n.data))] {
-			if b != m.base[i] {
-				n.copyBytes(n.data[i:i+1], now[i:i+1])
-			}
-		}
-		m.base = now
-	}
+	n.data, n.dataFrozen = append(make([]byte, 0, capacity), n.data...), false
 }
 
 // sync makes the content durable.
 func (n *memNode) sync() {
-	n.absorb()
 	if len(n.data) > len(n.synced) {
 		n.synced, n.syncedFrozen = copyOf(n.synced, len(n.data)), false
 	}
 	n.synced = n.synced[:len(n.data)]
 	for pos := 0; pos < len(n.data); pos += sectorSize {
-		if !n.unsynced(pos) || n.lost.has(pos) {
+		if !n.dirty.has(pos) || n.lost.has(pos) {
 			continue
 		}
 		end := min(pos+sectorSize, len(n.data))
 		if n.syncedFrozen {
-			if !n.shared && bytes.Equal(n.synced[pos:end], n.data[pos:end]) {
+			if bytes.Equal(n.synced[pos:end], n.data[pos:end]) {
 				continue // as the last sector of a file that was only cut
 			}
 			n.synced, n.syncedFrozen = bytes.Clone(n.synced), false
 		}
-		n.copyBytes(n.synced[pos:end], n.data[pos:end])
+		copy(n.synced[pos:end], n.data[pos:end])
 	}
 	n.dirty = slices.Clone(n.lost)
 	n.low, n.high = len(n.data), len(n.data)
@@ -177,7 +139,6 @@ func (n *memNode) forget() { n.lost = slices.Clone(n.dirty) }
 // dropLost takes the bytes that were synced for those that a failed sync has lost: their pages count as
 // clean, and a cache may drop them.
 func (n *memNode) dropLost() {
-	n.absorb()
 	for pos := 0; pos < len(n.data); pos += sectorSize {
 		if !n.lost.has(pos) {
 			continue
@@ -187,40 +148,17 @@ func (n *memNode) dropLost() {
 		if pos < len(n.synced) {
 			copy(disk[:], n.synced[pos:min(pos+sectorSize, len(n.synced))])
 		}
-		n.copyBytes(n.data[pos:min(pos+sectorSize, len(n.data))], disk[:min(sectorSize, len(n.data)-pos)])
+		copy(n.data[pos:min(pos+sectorSize, len(n.data))], disk[:min(sectorSize, len(n.data)-pos)])
 		n.lost.unset(pos, pos+1)
 		n.dirty.unset(pos, pos+1)
 	}
 }
-
-// unsynced tells whether the sector at pos may differ from its synced bytes.
-func (n *memNode) unsynced(pos int) bool { return pos < n.mapped || n.dirty.has(pos) }
 
 // copyOf returns a copy of b with another size; new bytes are zeros.
 func copyOf(b []byte, size int) []byte {
 	made := make([]byte, size)
 	copy(made, b)
 	return made
-}
-
-// copyBytes copies content. Where a mapping was made, its holder may load and
-// store at the same time, as with a real disk; the race detector is not to
-// blame it for what the tree does in the place of the kernel.
-func (n *memNode) copyBytes(dst, src []byte) {
-	if n.shared {
-		copyUnseen(dst, src)
-		return
-	}
-	copy(dst, src)
-}
-
-// copyUnseen is a loop because the detector also watches the built-in copy.
-//
-//go:norace
-func copyUnseen(dst, src []byte) {
-	for i := range min(len(dst), len(src)) {
-		dst[i] = src[i]
-	}
 }
 
 // sectorSet is a set of sectors, one bit each, addressed by positions.

@@ -134,29 +134,6 @@ func TestTruncatedBytesDoNotComeBackAfterSync(t *testing.T) {
 	})
 }
 
-func TestMappedSectorsCountAsWritten(t *testing.T) {
-	m := NewMem()
-	f := create(t, m, "f", "")
-	require.NoError(t, f.Allocate(0, 4096))
-	require.NoError(t, m.SyncAll())
-	w, err := f.Map(4096, true)
-	require.NoError(t, err)
-	copy(w.Bytes(), bytes.Repeat([]byte("+"), 4096))
-	plus := func(image *Mem) string {
-		return fmt.Sprint(strings.Count(content(t, image, "f"), "+") / sectorSize)
-	}
-	seen := outcomes(m, plus)
-	require.NotZero(t, seen["0"])
-	require.NotZero(t, seen["3"])
-	require.NotZero(t, seen["8"])
-	require.NoError(t, f.Sync())
-	require.Equal(t, map[string]int{"8": seeds}, outcomes(m, plus))
-	copy(w.Bytes(), bytes.Repeat([]byte("-"), 4096))
-	require.NoError(t, w.Close())
-	require.NotZero(t, outcomes(m, plus)["0"], "also after the mapping was closed")
-	require.Equal(t, strings.Repeat("-", 4096), content(t, m.CrashClean(), "f"))
-}
-
 func TestCrashIsTheSameForTheSameSeed(t *testing.T) {
 	build := func() *Mem {
 		m := NewMem()
@@ -349,43 +326,6 @@ func TestMemRefusesAFileThatWouldNotFit(t *testing.T) {
 	require.ErrorIs(t, err, syscall.EFBIG)
 	require.ErrorIs(t, f.Truncate(1<<50), syscall.EFBIG)
 	require.ErrorIs(t, f.Allocate(0, 1<<50), syscall.EFBIG)
-}
-
-// TestMappingIsStoredToWhileTheTreeIsUsed is for the race detector.
-func TestMappingIsStoredToWhileTheTreeIsUsed(t *testing.T) {
-	m := NewMem()
-	f := create(t, m, "f", "")
-	require.NoError(t, f.Allocate(0, 4096))
-	w, err := f.Map(4096, true)
-	require.NoError(t, err)
-	stop := make(chan struct{})
-	var wg sync.WaitGroup
-	wg.Go(func() {
-		b := w.Bytes()
-		for i := 0; ; i++ {
-			select {
-			case <-stop:
-				return
-			default:
-				b[i%4096]++
-			}
-		}
-	})
-	wg.Go(func() {
-		defer close(stop)
-		rng := rand.New(rand.NewPCG(1, 1))
-		p := make([]byte, 8192)
-		for i := range 100 {
-			f.WriteAt(p[:1], int64(i))
-			f.ReadAt(p, 0)
-			f.Allocate(0, int64(4096+i*1000)) // outgrows the mapping on the way
-			f.Sync()
-			m.Crash(rng)
-			m.CrashClean()
-		}
-	})
-	wg.Wait()
-	require.NoError(t, w.Close())
 }
 
 func TestMemIsUsedByManyAtOnce(t *testing.T) {

@@ -208,7 +208,7 @@ func (f *osFile) Map(size int64, writable bool) (Mapping, error) {
 	}
 	prot := mmap.RDONLY
 	if writable {
-		prot = mmap.RDWR
+		prot = mmap.COPY
 	}
 	m, err := mmap.MapRegion(f.f, int(size), prot, 0, 0)
 	if err != nil {
@@ -226,6 +226,14 @@ type osMapping struct {
 }
 
 func (m *osMapping) Bytes() []byte { return m.m }
+
+func (m *osMapping) Forget(from, to int64) error {
+	from, to = wholePages(from, to, int64(len(m.m)), int64(os.Getpagesize()))
+	if from >= to {
+		return nil
+	}
+	return pathError("forget", m.path, unix.Madvise(m.m[from:to], unix.MADV_DONTNEED))
+}
 
 func (m *osMapping) Close() error {
 	if m.m == nil {

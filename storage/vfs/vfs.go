@@ -163,11 +163,29 @@ type File interface {
 
 // Mapping is a part of a file mapped into memory.
 type Mapping interface {
-	// Bytes returns the memory. Stores to it reach the file if the mapping is
-	// writable and fault otherwise. *Durability*: none before File.Sync.
+	// Bytes returns the memory. A store faults unless the mapping is writable,
+	// and never reaches the file: its page becomes a copy, the mapping's own.
+	// Whether later writes to the file show in other pages is not defined.
 	Bytes() []byte
+
+	// Forget gives up the copies of the pages from that of byte from on, up to
+	// and without that of byte to; all of them where to is the size or more. The
+	// caller has written their bytes to the file, so who reads meanwhile sees no
+	// change. It is a hint: a system may keep them.
+	Forget(from, to int64) error
 
 	// Close unmaps. The memory must not be touched afterwards. A second Close
 	// does nothing.
 	Close() error
+}
+
+// wholePages is the range that Mapping.Forget means, of a mapping of size bytes.
+func wholePages(from, to, size, page int64) (int64, int64) {
+	if from >= size {
+		return 0, 0
+	}
+	if to >= size {
+		return from - from%page, size
+	}
+	return from - from%page, to - to%page
 }

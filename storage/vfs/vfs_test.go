@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"runtime"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -79,7 +80,7 @@ func TestConformance(t *testing.T) {
 		"RemoveAll":                testRemoveAll,
 		"NamesStayInside":          testNamesStayInside,
 		"SubIsATree":               testSubIsATree,
-		"MappingSharesTheFile":     testMappingSharesTheFile,
+		"MappingKeepsItsStores":    testMappingKeepsItsStores,
 		"MappingBounds":            testMappingBounds,
 		"LockExcludes":             testLockExcludes,
 		"SyncsAndHintsSucceed":     testSyncsAndHintsSucceed,
@@ -146,8 +147,6 @@ func testReadOnlyIsReadOnly(t *testing.T, fsys FS) {
 	require.Error(t, err)
 	require.Error(t, f.Truncate(0))
 	require.Error(t, f.Allocate(0, 100))
-	_, err = f.Map(3, true)
-	require.Error(t, err)
 	require.NoError(t, f.Sync())
 	require.Equal(t, "one", content(t, fsys, "f"))
 
@@ -351,37 +350,35 @@ func testSubIsATree(t *testing.T, fsys FS) {
 	require.Equal(t, "x", content(t, fsys, "moved/b/f"))
 }
 
-func testMappingSharesTheFile(t *testing.T, fsys FS) {
-	f := create(t, fsys, "f", "")
-	require.NoError(t, f.Allocate(0, 8192))
-	m, err := f.Map(4096, true)
+func testMappingKeepsItsStores(t *testing.T, fsys FS) {
+	const page = 64 << 10 // a multiple of every system's
+	f := create(t, fsys, "f", "before")
+	require.NoError(t, f.Allocate(0, 3*page+10))
+	m, err := f.Map(3*page+10, true)
 	require.NoError(t, err)
-	require.Len(t, m.Bytes(), 4096)
-	ro, err := f.Map(8192, false)
-	require.NoError(t, err)
-	copy(m.Bytes()[10:], "stored")
-	require.Equal(t, "stored", string(read(t, f, 10, 6)))
-	require.Equal(t, "stored", string(ro.Bytes()[10:16]))
-	_, err = f.WriteAt([]byte("written"), 100)
-	require.NoError(t, err)
-	require.Equal(t, "written", string(m.Bytes()[100:107]))
-
-	require.NoError(t, f.Allocate(8192, 1<<20)) // beyond what any map could have foreseen
-	big, err := f.Map(1<<20, true)
-	require.NoError(t, err)
-	require.Equal(t, "stored", string(big.Bytes()[10:16]))
-	copy(m.Bytes()[20:], "late")
-	require.Equal(t, "late", string(read(t, f, 20, 4)), "the first mapping is still the file")
-	require.Equal(t, "late", string(big.Bytes()[20:24]))
-	require.NoError(t, m.Close())
-	require.NoError(t, m.Close())
-	require.NoError(t, ro.Close())
-	require.NoError(t, f.Sync())
+	b := m.Bytes()
+	require.Len(t, b, 3*page+10)
+	require.Equal(t, "before", string(b[:6]))
+	for pos := int64(7); pos < int64(len(b)); pos += page {
+		b[pos] = 'm'
+		require.Zero(t, read(t, f, pos, 1)[0], "a store does not reach the file")
+		_, err = f.WriteAt([]byte("f"), pos) // against the rule, to see which of the two is shown
+		require.NoError(t, err)
+	}
+	shown := func() string { return string([]byte{b[7], b[page+7], b[2*page+7], b[3*page+7]}) }
+	require.Equal(t, "mmmm", shown())
+	if runtime.GOOS == "linux" {
+		require.NoError(t, m.Forget(page+100, 2*page+100))
+		require.Equal(t, "mfmm", shown())
+		require.NoError(t, m.Forget(3*page+10, 9*page))
+		require.Equal(t, "mfmm", shown(), "the range lies behind the mapping")
+		require.NoError(t, m.Forget(3*page, 9*page))
+		require.Equal(t, "mfmf", shown())
+	}
 	require.NoError(t, f.Close())
-	copy(big.Bytes()[30:], "outlives")
-	require.Equal(t, "stored", content(t, fsys, "f")[10:16])
-	require.Equal(t, "outlives", content(t, fsys, "f")[30:38])
-	require.NoError(t, big.Close())
+	require.Equal(t, "before", string(b[:6]), "it outlives the file")
+	require.NoError(t, m.Close())
+	require.NoError(t, m.Close())
 }
 
 func testMappingBounds(t *testing.T, fsys FS) {
