@@ -338,7 +338,7 @@ func ShareTickets() ProducerOption {
 type ReadOption func(*reader.Config) error
 
 func newReadConfig(topic string, opts []ReadOption) (*reader.Config, error) {
-	c := &reader.Config{Topic: topic, From: protocol.Start, Credit: 4 << 20}
+	c := &reader.Config{Topic: topic, From: protocol.Start, Credit: 8 << 20}
 	var errs []error
 	for _, o := range opts {
 		errs = append(errs, o(c))
@@ -378,7 +378,7 @@ func OfPartition(n uint32) ReadOption {
 }
 
 // CreditBytes is how much the broker may send ahead of the loop, in bytes, shared by the
-// partitions of the read; default 4 MiB, at least 64 KiB, at most 1 GiB. Each partition's share
+// partitions of the read; default 8 MiB, at least 64 KiB, at most 1 GiB. Each partition's share
 // is at least 64 KiB. One larger frame is delivered nevertheless.
 func CreditBytes(n int) ReadOption {
 	return func(c *reader.Config) error {

@@ -13,7 +13,7 @@ const (
 	chunkMin = 8 << 10   // bytes; first read buffer of a connection
 	chunkMax = 512 << 10 // bytes; what a steady stream grows it to; one frame may need more
 	chunkLow = 4 << 10   // bytes; with less room a read is not worth its system call
-	maxSpare = 12        // chunks kept for reuse: more than the default credit fills, or a fast reader makes garbage
+	maxSpare = 24        // chunks kept for reuse: more than the default credit fills, or a fast reader makes garbage
 )
 
 // chunk is a buffer that a connection was read into. Frames stay where they were read, so that

@@ -83,6 +83,11 @@ func (p *Peer) Connect(ctx context.Context, in *Inbox) (*Conn, error) {
 	if err != nil {
 		return nil, fmt.Errorf("client: connect to %s: %w", p.Addr, err)
 	}
+	if in != nil {
+		if err := widenWindow(nc, in.limit); err != nil {
+			return nil, fmt.Errorf("client: receive window for %s: %w", p.Addr, errors.Join(err, nc.Close()))
+		}
+	}
 	if nc, err = p.encrypt(ctx, nc); err != nil {
 		if _, plain := errors.AsType[tls.RecordHeaderError](err); plain {
 			err = fmt.Errorf("%w (does the broker speak plain text?)", err)
