@@ -13,13 +13,14 @@ TIMES       ?= 5
 SEED        ?= 1
 BENCHTIME   ?= 1s
 REPEAT      ?= 3
+TOOLS       ?= pprof perf strace
 TIMEOUT     ?= 40m
 VERSION     ?= 0.1.0-dev
 REVISION    ?= $(shell git rev-parse --short=12 HEAD 2>/dev/null)
 LDFLAGS     := -X main.version=$(VERSION) -X main.revision=$(REVISION)
 
 .DEFAULT_GOAL := help
-.PHONY: deb corpus crowds models torture powercuts peers peers-build peers-test help build run test race fmt vet lint fuzz house bench figures check generate clean
+.PHONY: deb corpus crowds models torture powercuts peers profiles peers-build peers-test help build run test race fmt vet lint fuzz house bench figures check generate clean
 
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z][a-z-]*:.*## / { printf "  %-11s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -106,6 +107,13 @@ peers: peers-build ## Do the same work on other brokers that are installed here,
 	bin/peers run -repeat $(REPEAT) -out bench/receipts/peers.jsonl
 	bin/peers run -repeat $$((2 * $(REPEAT))) -out bench/receipts/peers.jsonl -items publish,stream,latency,crowd -peers 'millrace,millrace unflushed,null,null flushed,hermitmq'
 	bin/peers report -docs docs/benchmarks.md -html docs/peers.html bench/receipts/peers.jsonl
+
+profiles: peers-build ## Profile millrace under each item of that into bench/receipts (8 minutes; needs curl, perf and strace)
+	for tool in $(TOOLS); do \
+	  rm -f bench/receipts/profiles-$$tool.*; \
+	  bin/peers run -peers millrace -growths partitions -repeat 1 -out bench/receipts/profiles-$$tool.jsonl \
+	    -beside "exec bench/peers/profile.sh $$tool bench/receipts/profiles-$$tool.txt"; \
+	done
 
 peers-test: build ## Do all of that in small, on millrace alone
 	cd bench/peers && $(GO) vet ./... && $(GO) test ./...

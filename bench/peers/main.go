@@ -1,7 +1,7 @@
 // Command peers does the same work on millrace and on the brokers that its users would otherwise take,
 // in one sitting, and reports what each of them took for it.
 //
-//	peers run -out FILE [-items LIST] [-peers LIST] [-repeat N] [-scale F]
+//	peers run -out FILE [-items LIST] [-peers LIST] [-growths LIST] [-repeat N] [-scale F] [-beside COMMAND]
 //	peers report [-docs FILE] [-html FILE] FILE...
 //
 // Each broker is a process of its own on loopback, with fresh data for each run; this program is the

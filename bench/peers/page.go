@@ -2,9 +2,11 @@ package main
 
 import (
 	"bytes"
+	"fmt"
 	"html/template"
 	"os"
 	"slices"
+	"strings"
 
 	"github.com/millrace-mq/millrace/bench/peers/peer"
 )
@@ -34,8 +36,9 @@ func (r *report) page(name string) error {
 			charts = append(charts, c)
 		}
 	}
+	charts = append(charts, r.growthCharts()...)
 	var out bytes.Buffer
-	if err := pageTemplate.Execute(&out, map[string]any{"Sitting": r.sitting, "Charts": charts, "Peers": r.peers(), "Small": r.small}); err != nil {
+	if err := pageTemplate.Execute(&out, map[string]any{"Sitting": r.sitting, "Charts": charts, "Peers": r.peers(), "Small": r.small, "Versions": strings.Join(r.versions, ", ")}); err != nil {
 		return err
 	}
 	return os.WriteFile(name, out.Bytes(), 0o644)
@@ -47,13 +50,10 @@ func (r *report) chart(s *section) chart {
 	if s.late {
 		c.Unit, m, form = "99 of 100 came within (shorter is better)", p99, micros
 	}
-	longest := 0.0
 	var rows []group
 	for _, maker := range peer.All {
 		if g := r.of(s, maker.Name); g != nil {
 			rows = append(rows, g)
-			_, _, high := g.spread(m)
-			longest = max(longest, high)
 		}
 	}
 	slices.SortStableFunc(rows, func(a, b group) int {
@@ -62,12 +62,45 @@ func (r *report) chart(s *section) chart {
 		}
 		return compare(b.middle(m), a.middle(m))
 	})
+	c.Bars = bars(rows, m, form)
+	return c
+}
+
+// growthCharts are those of item J, which is of millrace alone.
+func (r *report) growthCharts() (charts []chart) {
+	for _, part := range []struct {
+		item Item
+		verb string
+	}{{Growth, "Publish as in table A"}, {GrowthRead, "Read that"}} {
+		var rows []group
+		for _, g := range r.groups {
+			if g[0].Item == part.item {
+				rows = append(rows, g)
+			}
+		}
+		if len(rows) > 0 {
+			charts = append(charts, chart{"J. " + part.verb + ", while millrace has more and more of something", "messages a second", bars(rows, rate, figure)})
+		}
+	}
+	return charts
+}
+
+// bars makes one for each of rows.
+func bars(rows []group, m measure, form func(float64) string) (list []bar) {
+	longest := 0.0
+	for _, g := range rows {
+		_, _, high := g.spread(m)
+		longest = max(longest, high)
+	}
 	for i, g := range rows {
 		low, middle, high := g.spread(m)
-		scale := barWidth / longest
-		c.Bars = append(c.Bars, bar{g[0].Peer, form(middle), middle * scale, float64(i * barHeight), low * scale, high * scale, g[0].Peer == "millrace"})
+		scale, name := barWidth/longest, g[0].Peer
+		if g[0].Of != "" {
+			name = fmt.Sprint(g[0].Amount, " ", g[0].Of)
+		}
+		list = append(list, bar{name, form(middle), middle * scale, float64(i * barHeight), low * scale, high * scale, g[0].Peer == "millrace"})
 	}
-	return c
+	return list
 }
 
 var pageTemplate = template.Must(template.New("page").Funcs(template.FuncMap{
@@ -86,12 +119,13 @@ text{font:13px system-ui,sans-serif;fill:currentColor}rect{fill:#a9b8c6}rect.our
 <h1>millrace beside other brokers</h1>{{if .Small}}<p><b>Scaled down to {{.Sitting.Scale}} of the messages: a first look, no verdict.</b></p>{{end}}
 <p>Each broker is a process of its own on loopback; the load generator, by the official client of each, runs on the same {{.Sitting.Machine.Cores}} processors ({{.Sitting.Machine.CPUModel}}), so rates are those of both ends together.
 Logs are in the page cache when they are read. Bars are the middle of the repeats, thin lines their range. Levels are those of the table unless a title says otherwise: the default of each peer, and <code>written</code> for millrace, whose topics are durable by default.</p>
+<p><i>null</i> is no product: it writes a frame, answers, and serves by <code>sendfile</code>, without topics, index or checks. HermitMQ has no checksum and never looks at single messages. Both are driven by bare sockets.{{with .Versions}} Versions: {{.}}.{{end}}</p>
 <table><tr><th><th>an answer means, at the usual level<th>at the strongest level</tr>
 {{range .Peers}}<tr><td>{{.Name}}<td>{{level . "default"}}<td>{{level . "strongest"}}</tr>
 {{end}}</table>
 {{range .Charts}}<h2>{{.Title}}</h2><small>{{.Unit}}</small>
-<svg viewBox="0 0 900 {{height .}}" role="img" aria-label="{{.Title}}">
-{{range .Bars}}<text x="0" y="{{add .Y 17}}">{{.Name}}</text><rect x="130" y="{{add .Y 4}}" width="{{.Width}}" height="16"{{if .Ours}} class="ours"{{end}}><title>{{.Name}}: {{.Text}}</title></rect><line x1="{{add .Low 130}}" x2="{{add .High 130}}" y1="{{add .Y 12}}" y2="{{add .Y 12}}"/><text x="{{add .High 138}}" y="{{add .Y 17}}">{{.Text}}</text>
+<svg viewBox="0 0 920 {{height .}}" role="img" aria-label="{{.Title}}">
+{{range .Bars}}<text x="0" y="{{add .Y 17}}">{{.Name}}</text><rect x="180" y="{{add .Y 4}}" width="{{.Width}}" height="16"{{if .Ours}} class="ours"{{end}}><title>{{.Name}}: {{.Text}}</title></rect><line x1="{{add .Low 180}}" x2="{{add .High 180}}" y1="{{add .Y 12}}" y2="{{add .Y 12}}"/><text x="{{add .High 188}}" y="{{add .Y 17}}">{{.Text}}</text>
 {{end}}</svg>
 {{end}}<p><small>Measured {{.Sitting.Began.Format "2006-01-02 15:04"}} UTC, commit {{.Sitting.Build.Commit}}, {{.Sitting.Machine.Kernel}}.</small></p></html>
 `))

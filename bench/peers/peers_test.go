@@ -2,7 +2,10 @@ package main
 
 import (
 	"bytes"
+	"errors"
+	"io"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -10,6 +13,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/millrace-mq/millrace/bench/gauge"
 	"github.com/millrace-mq/millrace/bench/peers/peer"
 )
 
@@ -62,7 +66,7 @@ func TestEveryItemRuns(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, want := range []string{"before\n", "| null | A lockstep", "rate, both unflushed |", "D p99, both flushed |", "| H 16 consumers, broker CPU s / GB |", "### J. ", "not judged", "1000 partitions", "| J read, 100 GiB |", tablesEnd + "after\n"} {
+	for _, want := range []string{"before\n", "| null | A lockstep", "rate, both unflushed |", "D p99, both flushed |", "| H 16 consumers, broker CPU s / GB |", "### J. ", "not judged", "Versions: millrace 0.", "| F lateness, p50, ms |", "1000 partitions", "| J read, 100 GiB |", tablesEnd + "after\n"} {
 		if !strings.Contains(string(text), want) {
 			t.Errorf("%q is missing in\n%s", want, text)
 		}
@@ -70,7 +74,7 @@ func TestEveryItemRuns(t *testing.T) {
 	if strings.Contains(string(text), "old\n") {
 		t.Error("the tables before are still there")
 	}
-	if shown, err := os.ReadFile(page); err != nil || bytes.Count(shown, []byte("<svg")) < 8 {
+	if shown, err := os.ReadFile(page); err != nil || bytes.Count(shown, []byte("<svg")) < 8 || !bytes.Contains(shown, []byte(">10000 groups<")) {
 		t.Errorf("%v, charts: %d", err, bytes.Count(shown, []byte("<svg")))
 	}
 }
@@ -114,7 +118,7 @@ func TestAFailedRepeatIsToldAndInNoFigure(t *testing.T) {
 }
 
 func TestAnUnknownNameIsRefused(t *testing.T) {
-	for _, list := range []string{"-items=publish,A", "-peers=null,A"} {
+	for _, list := range []string{"-items=publish,A", "-peers=null,A", "-growths=groups,A"} {
 		if err := command([]string{"run", list}, os.Stdout); err == nil || !strings.Contains(err.Error(), `"A" is none of`) {
 			t.Error(list, err)
 		}
@@ -148,5 +152,48 @@ func TestAnInterruptedRunLeavesOnlyItsReceipt(t *testing.T) {
 	}
 	if left, err := os.ReadDir(dir); err != nil || len(left) != 1 {
 		t.Errorf("left %v: %v", left, err)
+	}
+}
+
+func TestDurableLatencyIsHeldAgainstTheDefaultOfNATS(t *testing.T) {
+	var r report
+	r.add(Result{Item: Latency, Peer: "millrace", Level: peer.Strongest, Size: 100, LatencyUS: &gauge.Latency{P99: 800}})
+	r.add(Result{Item: Latency, Peer: "millrace", Level: peer.Default, Size: 100, LatencyUS: &gauge.Latency{P99: 100}})
+	r.add(Result{Item: Latency, Peer: "nats", Level: peer.Default, Size: 100, LatencyUS: &gauge.Latency{P99: 400}})
+	var out bytes.Buffer
+	r.claims(&out)
+	if !strings.Contains(out.String(), "| nats | D durable p99, against its default | **0.50** | 1.00 | 1.00 | **missed** |") {
+		t.Fatal(&out)
+	}
+}
+
+// runBeside does the least that has two measurements with a command beside them, and returns what that wrote to $OUT.
+func runBeside(t *testing.T, beside string) (string, error) {
+	t.Setenv("PEERS_BIN", "../../bin")
+	dir := t.TempDir()
+	t.Setenv("OUT", filepath.Join(dir, "out"))
+	err := command([]string{"run", "-out", filepath.Join(dir, "r"), "-peers", "millrace", "-items", "stream,work", "-repeat", "1", "-scale", "0.1", "-dir", dir, "-beside", beside}, io.Discard)
+	text, unread := os.ReadFile(os.Getenv("OUT"))
+	return string(text), errors.Join(err, unread)
+}
+
+func TestACommandBesideAMeasurementSeesTheBrokerAndIsInterrupted(t *testing.T) {
+	text, err := runBeside(t, `echo "$NAME: $(cat /proc/$PID/comm) ${HTTP%:*}" >> $OUT; exec sleep 1000`)
+	if want := "stream millrace default 100 B: millrace 127.0.0.1\nwork millrace default 100 B: millrace 127.0.0.1\n"; err != nil || text != want {
+		t.Fatalf("%v: %q", err, text)
+	}
+	if _, err := runBeside(t, "exit 3"); err == nil || !strings.Contains(err.Error(), "exit status 3") {
+		t.Fatal(err)
+	}
+}
+
+// The other tools of the script need programs and rights that not every machine has.
+func TestProfilesNameWhereTheTimeGoes(t *testing.T) {
+	if _, err := exec.LookPath("curl"); err != nil {
+		t.Skip("the script fetches profiles with curl")
+	}
+	text, err := runBeside(t, "exec ./profile.sh pprof $OUT")
+	if err != nil || strings.Count(text, "== ") != 2 || !strings.Contains(text, " broker/server.(*conn).serveNative") {
+		t.Fatalf("%v: %s", err, text)
 	}
 }

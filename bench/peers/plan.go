@@ -69,6 +69,24 @@ func peerNames() (names []string) {
 	return names
 }
 
+// growthName is what grows, whatever the settings.
+func growthName(of string) string {
+	name, _, _ := strings.Cut(of, ",")
+	return name
+}
+
+func growthNames() (names []string) {
+	for _, g := range peer.Growths {
+		names = append(names, growthName(g.Of))
+	}
+	return slices.Compact(names)
+}
+
+// chosen tells whether a list, separated by commas, has a name; an empty one has all.
+func chosen(list, name string) bool {
+	return list == "" || slices.Contains(strings.Split(list, ","), name)
+}
+
 // among refuses a list, separated by commas, that has a name which is not known.
 func among(list string, known []string) error {
 	for name := range strings.SplitSeq(list, ",") {

@@ -25,10 +25,11 @@ type group []Result
 
 // report is what one or more receipts say.
 type report struct {
-	sitting Sitting // the last one
-	groups  []group // what ended well
-	failed  []Result
-	small   bool // a sitting was scaled down
+	sitting  Sitting // the last one
+	groups   []group // what ended well
+	failed   []Result
+	versions []string // of all sittings
+	small    bool     // a sitting was scaled down
 }
 
 func reportAll(args []string, out io.Writer) error {
@@ -92,6 +93,7 @@ func (r *report) read(name string) error {
 				return fmt.Errorf("runs of scale %g and %g are not comparable: give each its own -out", r.sitting.Scale, head.Scale)
 			}
 			r.sitting, r.small = head, head.Scale > 0 && head.Scale < 1
+			r.versions = slices.Compact(slices.Sorted(slices.Values(append(r.versions, head.Versions...))))
 			continue
 		}
 		var one Result

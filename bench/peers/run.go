@@ -57,15 +57,19 @@ type Sitting struct {
 	Disk    gauge.Disk    `json:"disk"`
 	Scale   float64       `json:"scale"` // factor of the numbers of messages; 0 = not noted
 	Args    []string      `json:"args"`
+
+	Versions []string `json:"versions,omitempty"` // as the programs of the brokers say them
 }
 
 // session is one call of run.
 type session struct {
-	dir   string
-	scale float64
-	out   io.Writer       // people
-	lines *json.Encoder   // receipt
-	ctx   context.Context // ends with a signal
+	dir     string
+	scale   float64
+	beside  string          // a command of the shell; empty = none
+	growths string          // as the flag says
+	out     io.Writer       // people
+	lines   *json.Encoder   // receipt
+	ctx     context.Context // ends with a signal
 }
 
 func runAll(args []string, out io.Writer) (err error) {
@@ -76,10 +80,13 @@ func runAll(args []string, out io.Writer) (err error) {
 	repeat := fs.Int("repeat", 3, "measure everything `N` times")
 	scale := fs.Float64("scale", 1, "`FACTOR` of the numbers of messages")
 	parent := fs.String("dir", "", "`DIR` for the data, removed after each run; the disk matters (default that of temporary files)")
+	s := &session{out: out}
+	fs.StringVar(&s.growths, "growths", "", "`LIST` of what the item growth has more of, separated by commas: "+strings.Join(growthNames(), ",")+"; default all, of which GiB writes 100 GiB")
+	fs.StringVar(&s.beside, "beside", "", "run the shell's `COMMAND` during each measurement and interrupt it then, with PID of the broker, HTTP (the address of millrace) and NAME of the measurement in its environment")
 	if err := fs.Parse(args); err != nil {
 		return err
 	}
-	if err := errors.Join(among(*items, itemNames()), among(*names, peerNames())); err != nil {
+	if err := errors.Join(among(*items, itemNames()), among(*names, peerNames()), among(s.growths, growthNames())); err != nil {
 		return err
 	}
 	makers, err := choose(*names, out)
@@ -89,7 +96,7 @@ func runAll(args []string, out io.Writer) (err error) {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	context.AfterFunc(ctx, stop) // a second signal does not wait for the tidying up
-	s := &session{scale: *scale, out: out, ctx: ctx}
+	s.scale, s.ctx = *scale, ctx
 	below, err := filepath.Abs(cmp.Or(*parent, os.TempDir())) // brokers have another working directory
 	if err != nil {
 		return err
@@ -104,12 +111,12 @@ func runAll(args []string, out io.Writer) (err error) {
 	}
 	defer func() { err = errors.Join(err, receipt.Close()) }()
 	s.lines = json.NewEncoder(receipt)
-	if err := s.begin(args); err != nil {
+	if err := s.begin(args, makers); err != nil {
 		return err
 	}
 	for r := 1; r <= *repeat; r++ {
 		for _, t := range plan {
-			if *items != "" && !slices.Contains(strings.Split(*items, ","), string(t.item)) {
+			if !chosen(*items, string(t.item)) {
 				continue
 			}
 			for i := range makers {
@@ -127,9 +134,8 @@ func runAll(args []string, out io.Writer) (err error) {
 
 // choose picks the peers by name, and leaves out those that are not installed.
 func choose(names string, out io.Writer) (list []peer.Maker, err error) {
-	want := strings.Split(names, ",")
 	for _, m := range peer.All {
-		if names != "" && !slices.Contains(want, m.Name) {
+		if !chosen(names, m.Name) {
 			continue
 		}
 		if m.Missing() {
@@ -144,8 +150,13 @@ func choose(names string, out io.Writer) (list []peer.Maker, err error) {
 	return list, nil
 }
 
-func (s *session) begin(args []string) error {
+func (s *session) begin(args []string, makers []peer.Maker) error {
 	head := Sitting{Schema: 1, Began: time.Now().UTC().Truncate(time.Second), Scale: s.scale, Args: args}
+	for _, m := range makers {
+		if v := m.Version(); v != "" && !slices.Contains(head.Versions, v) {
+			head.Versions = append(head.Versions, v)
+		}
+	}
 	var errs [3]error
 	head.Build, errs[0] = gauge.ReadBuild()
 	head.Machine, errs[1] = gauge.ReadMachine()
@@ -294,11 +305,16 @@ func (b *broker) read(p peer.Peer, base Result, n int) error {
 
 // measure runs f, accounts what broker, client and others used meanwhile, and writes the result down.
 // f sets what it found in the result.
-func (b *broker) measure(base Result, f func(*Result) error) (Result, error) {
+func (b *broker) measure(base Result, f func(*Result) error) (_ Result, err error) {
 	if err := settle(b.dir); err != nil {
 		return base, err
 	}
 	runtime.GC()
+	stop, err := b.startBeside(&base)
+	if err != nil {
+		return base, err
+	}
+	defer func() { err = errors.Join(err, stop()) }()
 	before, err := b.usage()
 	if err != nil {
 		return base, err
@@ -359,6 +375,9 @@ func (b *broker) usage() (u usage, err error) {
 func (s *session) grow(t *task, repeat int) error {
 	n := int(float64(t.n) * s.scale)
 	for _, g := range peer.Growths {
+		if !chosen(s.growths, growthName(g.Of)) {
+			continue
+		}
 		for _, amount := range g.Amounts {
 			if g.Of == peer.Large && repeat == 1 { // every repeat finds it made
 				fmt.Fprintf(s.out, "publishing a topic of %g GiB\n", float64(amount)*min(s.scale, 1))
@@ -385,15 +404,24 @@ func (s *session) grow(t *task, repeat int) error {
 	return nil
 }
 
-// line is a result for people who watch.
-func (r *Result) line() string {
-	text := fmt.Sprintf("%d  %-11s %-18s %-9s %5d B", r.Repeat, r.Item, r.Peer, r.Level, r.Size)
+// columns says what was measured.
+func (r *Result) columns() string {
+	text := fmt.Sprintf("%-11s %-18s %-9s %5d B", r.Item, r.Peer, r.Level, r.Size)
 	if r.Consumers > 0 {
 		text += fmt.Sprintf("  %2d consumers", r.Consumers)
 	}
 	if r.Of != "" {
 		text += fmt.Sprintf("  %5d %s", r.Amount, r.Of)
 	}
+	return text
+}
+
+// name is columns without the padding.
+func (r *Result) name() string { return strings.Join(strings.Fields(r.columns()), " ") }
+
+// line is a result for people who watch.
+func (r *Result) line() string {
+	text := fmt.Sprintf("%d  %s", r.Repeat, r.columns())
 	if r.Rate > 0 {
 		text += fmt.Sprintf("  %10.0f/s", r.Rate)
 	}

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"strings"
 
 	"github.com/millrace-mq/millrace/bench/peers/peer"
 )
@@ -44,6 +45,9 @@ type claim struct {
 	goal, floor float64
 }
 
+// durableLatency is the section whose claim is against the section before it.
+const durableLatency = 7
+
 var claims = []claim{
 	{"A lockstep, rate", 0, "hermitmq", rate, false, 1.0, 0.85},
 	{"A lockstep, rate", 0, "redis", rate, false, 7, 6},
@@ -70,6 +74,7 @@ var claims = []claim{
 	{"D p50", 6, "null", p50, true, 0.95, 0.83},
 	{"D p99", 6, "null", p99, true, 0.95, 0.83},
 	{"D p99.9", 6, "null", p999, true, 0.95, 0.83},
+	{"D durable p99, against its default", durableLatency, "nats", p99, true, 1, 1},
 	{"E acked one by one, rate", 8, "redis", rate, false, 4, 2},
 	{"E acked one by one, rate", 8, "nsq", rate, false, 6, 3},
 	{"F lateness, p99", 9, "nsq", p99, true, 9, 4},
@@ -83,6 +88,9 @@ func (r *report) of(s *section, name string) group {
 func (r *report) markdown(w io.Writer) {
 	m := r.sitting.Machine
 	fmt.Fprintf(w, "Taken on %s: %s, %d processors, %s; the middle of the repeats, in parentheses their range and number. A ratio is taken within each repeat, so that what else the machine did counts for both, and the middle one is shown. \"To reach\" and \"at least\" are the goal and the floor that millrace set itself; null is the least broker that can be written in Go.\n\n", r.sitting.Began.Format("2006-01-02"), m.CPUModel, m.Cores, m.Kernel)
+	if len(r.versions) > 0 {
+		fmt.Fprintf(w, "Versions: %s.\n\n", strings.Join(r.versions, ", "))
+	}
 	for _, one := range r.failed {
 		fmt.Fprintf(w, "**Failed**, and in no figure below: `%s`\n\n", one.line())
 	}
@@ -129,6 +137,9 @@ func (r *report) flatness(w io.Writer, item Item, verb string) {
 func (r *report) claim(w io.Writer, c claim, name string) {
 	s := &sections[c.section]
 	ours, theirs := r.of(s, name), r.of(s, c.against)
+	if c.section == durableLatency {
+		theirs = r.of(&sections[c.section-1], c.against)
+	}
 	if ours == nil || theirs == nil {
 		return
 	}
@@ -158,6 +169,7 @@ var bounds = []struct {
 	of          measure
 	goal, floor float64
 }{
+	{"F lateness, p50, ms", 9, func(r *Result) float64 { return p50(r) / 1000 }, 5, 25},
 	{"F lateness, p99, ms", 9, func(r *Result) float64 { return p99(r) / 1000 }, 12, 25},
 	{"G broker CPU s / million, lockstep", 0, cpu, 0.3, 0.4},
 	{"G the same, without waiting", 1, cpu, 0.06, 0.1},

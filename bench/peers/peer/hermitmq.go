@@ -15,6 +15,7 @@ import (
 // number in the header, as here. The broker never looks at single messages.
 var hermit = Maker{Name: "hermitmq", Binary: "hermitmq", New: func() Peer { return &hermitPeer{} },
 	Levels: map[Level]string{Default: "written to the page cache, a sync each 500 ms"},
+	Notes:  map[string]string{"I": "by a bare socket, as null; the others by their client libraries"},
 }
 
 const (

@@ -17,7 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-var millrace = Maker{Name: "millrace", Binary: "millrace", New: func() Peer { return newMillrace() },
+var millrace = Maker{Name: "millrace", Binary: "millrace", Ask: []string{"millrace", "version"}, New: func() Peer { return newMillrace() },
 	Levels: map[Level]string{Default: "written to the page cache, a sync each 25 ms or 8 MiB", Strongest: "on the disk (fdatasync, shared by all that wait)"},
 	Notes:  map[string]string{"E": "each message is acked by itself; the client sends what gathers while a request is out together"},
 }
@@ -71,9 +71,9 @@ func (p *millracePeer) Start(level Level, dir string) (*Process, error) {
 	for end := time.Now().Add(10 * time.Second); ; time.Sleep(2 * time.Millisecond) {
 		text, err := os.ReadFile(ports)
 		if err == nil {
-			var m struct{ Client string }
+			var m struct{ Client, HTTP string }
 			err = json.Unmarshal(text, &m)
-			p.addr = m.Client
+			p.addr, proc.HTTP = m.Client, m.HTTP
 			return proc, err
 		}
 		if !errors.Is(err, fs.ErrNotExist) || time.Now().After(end) {

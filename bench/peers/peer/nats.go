@@ -14,7 +14,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 )
 
-var natsServer = Maker{Name: "nats", Binary: "nats-server", New: func() Peer { return &natsPeer{} },
+var natsServer = Maker{Name: "nats", Binary: "nats-server", Ask: []string{"nats-server", "--version"}, New: func() Peer { return &natsPeer{} },
 	Levels: map[Level]string{Default: "written to the page cache, a sync each 2 min", Strongest: "on the disk, a sync for each write (sync_interval always)"},
 	Notes:  map[string]string{"F": "one schedule for each subject, as the server wants it"},
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/nsqio/go-nsq"
 )
 
-var nsqd = Maker{Name: "nsq", Binary: "nsqd", New: func() Peer { return &nsqPeer{} },
+var nsqd = Maker{Name: "nsq", Binary: "nsqd", Ask: []string{"nsqd", "--version"}, New: func() Peer { return &nsqPeer{} },
 	Levels: map[Level]string{Default: "in memory, the disk takes what is beyond 10,000 messages", Strongest: "given to its disk queue, which syncs after each message"},
 	Notes:  map[string]string{"C": "a queue: reading acks each message"},
 }

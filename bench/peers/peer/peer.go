@@ -6,6 +6,8 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
+	"strings"
 	"time"
 )
 
@@ -95,6 +97,7 @@ type Maker struct {
 	Name   string
 	New    func() Peer
 	Binary string            // program without which it is left out
+	Ask    []string          // program and arguments that tell its version; nil = none does
 	Levels map[Level]string  // what an answer means
 	Notes  map[string]string // by item: how this broker is driven differently
 }
@@ -107,6 +110,22 @@ func (m *Maker) Missing() bool {
 	_, err := exec.LookPath(program(m.Binary))
 	return m.Binary != "" && err != nil
 }
+
+// Version is the name of the broker with the first number that its program tells; empty where it tells none.
+func (m *Maker) Version() string {
+	if m.Ask == nil {
+		return ""
+	}
+	text, err := exec.Command(program(m.Ask[0]), m.Ask[1:]...).Output()
+	number := versionNumber.Find(text)
+	if err != nil || number == nil {
+		return ""
+	}
+	name, _, _ := strings.Cut(m.Name, " ")
+	return name + " " + string(number)
+}
+
+var versionNumber = regexp.MustCompile(`\d+(\.\d+)+(-\w+)?`)
 
 // program finds a broker's binary: in the directory PEERS_BIN, beside this program, else on PATH.
 func program(name string) string {

@@ -17,6 +17,8 @@ import (
 
 // Process is a broker, with the processes that it started and those that it needs beside it.
 type Process struct {
+	HTTP string // address of its profiles; empty = it has none
+
 	cmds []*exec.Cmd
 	logs []*os.File
 }
@@ -47,6 +49,9 @@ func (p *Process) add(dir string, env []string, name string, args ...string) err
 	p.cmds, p.logs = append(p.cmds, c), append(p.logs, log)
 	return nil
 }
+
+// PID is that of the program which was started last: the broker, behind what it needs.
+func (p *Process) PID() int { return p.cmds[len(p.cmds)-1].Process.Pid }
 
 // Stop ends the processes, the last one first, each with its process group.
 func (p *Process) Stop() {

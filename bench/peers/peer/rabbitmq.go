@@ -12,13 +12,13 @@ import (
 )
 
 var (
-	rabbitClassic = Maker{Name: "rabbitmq classic", Binary: rabbitScript, New: func() Peer { return &rabbitPeer{kind: "classic"} },
+	rabbitClassic = Maker{Name: "rabbitmq classic", Binary: rabbitScript, Ask: rabbitVersion, New: func() Peer { return &rabbitPeer{kind: "classic"} },
 		Levels: map[Level]string{Strongest: "confirmed after it was written to the disk, by its documentation"},
 		Notes:  map[string]string{"C": "a queue: reading acks, 500 messages at a time"}}
-	rabbitQuorum = Maker{Name: "rabbitmq quorum", Binary: rabbitScript, New: func() Peer { return &rabbitPeer{kind: "quorum"} },
+	rabbitQuorum = Maker{Name: "rabbitmq quorum", Binary: rabbitScript, Ask: rabbitVersion, New: func() Peer { return &rabbitPeer{kind: "quorum"} },
 		Levels: map[Level]string{Strongest: "on the disk (its log is synced before it confirms)"},
 		Notes:  map[string]string{"C": "a queue: reading acks, 500 messages at a time"}}
-	rabbitStream = Maker{Name: "rabbitmq stream", Binary: rabbitScript, New: func() Peer { return &rabbitPeer{kind: "stream"} },
+	rabbitStream = Maker{Name: "rabbitmq stream", Binary: rabbitScript, Ask: rabbitVersion, New: func() Peer { return &rabbitPeer{kind: "stream"} },
 		Levels: map[Level]string{Default: "written to the page cache, no sync of its own"},
 		Notes:  map[string]string{"A": "over AMQP 0-9-1", "C": "over AMQP 0-9-1"}}
 )
@@ -28,6 +28,8 @@ const (
 	rabbitEpmd   = "14369"
 	rabbitScript = "/usr/lib/rabbitmq/bin/rabbitmq-server" // Debian's; it runs as the current user over its own data
 )
+
+var rabbitVersion = []string{filepath.Join(filepath.Dir(rabbitScript), "rabbitmqctl"), "version"}
 
 type rabbitPeer struct {
 	connections

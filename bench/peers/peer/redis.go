@@ -10,7 +10,7 @@ import (
 	"github.com/redis/go-redis/v9"
 )
 
-var redisStreams = Maker{Name: "redis", Binary: "redis-server", New: func() Peer { return &redisPeer{} },
+var redisStreams = Maker{Name: "redis", Binary: "redis-server", Ask: []string{"redis-server", "--version"}, New: func() Peer { return &redisPeer{} },
 	Levels: map[Level]string{Default: "in memory and the append-only file, a sync each second", Strongest: "on the disk (appendfsync always, one for each turn of its event loop)"},
 	Notes:  map[string]string{"E": "an XACK for each message, 100 in a pipeline"},
 }
