@@ -1,9 +1,12 @@
 package storage
 
 import (
+	"errors"
+	"fmt"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -54,24 +57,56 @@ func TestIndexThatIsCutWhileItIsMappedIsReplaced(t *testing.T) {
 	require.NoError(t, s.Close())
 }
 
-// The flag of the last block is all that the file lacks, and no start could see that.
-func TestIndexThatCannotBeWrittenIsNotBelieved(t *testing.T) {
-	m, c, rng := vfs.NewMem(), newClock(), rand.New(rand.NewPCG(1, 34))
-	disk, refuse := refusingIndexWrites(m)
-	s, l, _ := testLog(t, disk, c, LogOptions{})
-	fill(t, l, rng, many(plain, 3))
-	require.NoError(t, l.syncIndex(l.writtenMark().pos))
-	all := fill(t, l, rng, []kind{scheduled})
-	refuse.Store(true)
-	require.NoError(t, l.Close())
-	require.NoError(t, s.Close())
-	_, l, rep := testLog(t, m.Crash(rng), c, LogOptions{})
-	require.True(t, rep.Clean)
-	requireReplayed(t, all, 0, replayed(t, l, 0))
+// The flag of the last block is all that the file of the index lacks, and no start could see that.
+func TestIndexThatLacksAFlagIsNeverBelieved(t *testing.T) {
+	for _, kinds := range [][]vfs.OpKind{{vfs.OpWrite}, {vfs.OpRemove}, {vfs.OpCreate}, {vfs.OpMap}, {vfs.OpWrite, vfs.OpRemove}} {
+		for _, killed := range []bool{false, true} {
+			t.Run(fmt.Sprint(kinds, " killed ", killed), func(t *testing.T) {
+				m, c, rng := vfs.NewMem(), newClock(), rand.New(rand.NewPCG(1, 34))
+				s, l, _ := testLog(t, m, c, LogOptions{})
+				fill(t, l, rng, many(plain, 3))
+				require.NoError(t, errors.Join(l.Close(), s.Close()))
+
+				disk, refuse := refusingIndex(m, kinds...)
+				refuse.Store(!killed)
+				s, l, _ = testLog(t, disk, c, LogOptions{})
+				all := fill(t, l, rng, []kind{scheduled})
+				require.NoError(t, l.Sync(t.Context()))
+				if killed {
+					m = m.CrashClean()
+					disk, refuse = refusingIndex(m, kinds...)
+					refuse.Store(true)
+					s, l, _ = testLog(t, disk, c, LogOptions{})
+				}
+				requireReplayed(t, all, 0, replayed(t, l, 0))
+				err := l.Close()
+				require.NoError(t, s.Close())
+				if !slices.Contains(kinds, vfs.OpRemove) {
+					require.NoError(t, err)
+				}
+
+				_, l, rep := testLog(t, m.Crash(rng), c, LogOptions{})
+				require.Equal(t, err == nil, rep.Clean)
+				requireReplayed(t, all, 0, replayed(t, l, 0))
+			})
+		}
+	}
+}
+
+func TestOnlyTheLastIndexOfAKilledLogLacksEntries(t *testing.T) {
+	m := vfs.NewMem()
+	_, l, _ := testLog(t, m, newClock(), LogOptions{SegmentBytes: 64 << 10})
+	for i := range uint64(10) {
+		appendRun(t, l, runOf(t, 1, 1, index.BlockBytes, i))
+	}
+	report, err := Check(m.CrashClean(), testDir, nil)
+	require.NoError(t, err)
+	require.Equal(t, 4, report.Segments)
+	require.Empty(t, slices.DeleteFunc(report.Notes, func(note string) bool { return !strings.Contains(note, idxSuffix) }))
 }
 
 func TestAppendsGoOnWhenAPageOfTheIndexCannotBeWritten(t *testing.T) {
-	disk, refuse := refusingIndexWrites(vfs.NewMem())
+	disk, refuse := refusingIndex(vfs.NewMem(), vfs.OpWrite)
 	s, l, _ := testLog(t, disk, newClock(), LogOptions{})
 	appendRun(t, l, runOf(t, 1, 1, index.BlockBytes, 0))
 	refuse.Store(true)
@@ -82,11 +117,11 @@ func TestAppendsGoOnWhenAPageOfTheIndexCannotBeWritten(t *testing.T) {
 	require.Len(t, readAll(t, l, 0, 100<<10), 400)
 }
 
-// refusingIndexWrites is a disk that fails every write to an index while refuse is set.
-func refusingIndexWrites(m *vfs.Mem) (disk vfs.FS, refuse *atomic.Bool) {
+// refusingIndex is a disk that fails such operations on an index while refuse is set.
+func refusingIndex(m *vfs.Mem, kinds ...vfs.OpKind) (disk vfs.FS, refuse *atomic.Bool) {
 	refuse = new(atomic.Bool)
 	return vfs.Fault(m, func(op vfs.Op) error {
-		if refuse.Load() && op.Kind == vfs.OpWrite && strings.HasSuffix(op.Name, idxSuffix) {
+		if refuse.Load() && slices.Contains(kinds, op.Kind) && strings.HasSuffix(op.Name, idxSuffix) {
 			return syscall.EIO
 		}
 		return nil

@@ -133,7 +133,7 @@ func (s *segment) flagged(flag uint32, from, to int64) (index.Entry, int64, bool
 	return s.index.Flagged(flag, from, to)
 }
 
-// reindex replaces an index whose mapped pages cannot be accessed by one in memory.
+// reindex replaces, for a reader, an index whose mapped pages cannot be accessed by one in memory.
 func (l *Log) reindex(s *segment, why error) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -387,9 +387,7 @@ func (r *recovery) scanSegment(s *segment) (sc *scan.Scan, err error) {
 	b := index.NewBuilder(s.place())
 	sc.Entries = b.Frame
 	err = sc.Run()
-	if ierr := b.Write(false); ierr != nil { // derived: the first reader builds it, in memory if need be
-		r.log.store.noteError(ierr)
-	}
+	r.writeIndex(s, b)
 	r.report.ScannedBytes += sc.Pos
 	r.report.ScannedFrames += sc.Frames
 	r.report.IndexRebuilt++
@@ -407,8 +405,16 @@ func (r *recovery) reindex(s *segment, size int64) (err error) {
 	if err != nil {
 		return err
 	}
-	r.log.store.noteError(b.Write(false)) // derived, as above
+	r.writeIndex(s, b)
 	return nil
+}
+
+// writeIndex puts what was built in the place of the index of s. It is derived: where that fails the first reader
+// builds it, in memory if need be.
+func (r *recovery) writeIndex(s *segment, b *index.Builder) {
+	err := b.Write(false)
+	s.stale = err != nil
+	r.log.store.noteError(err)
 }
 
 // tail finds the end of the log: in the last segment, or behind the last sealed one.

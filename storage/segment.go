@@ -50,6 +50,7 @@ type segment struct {
 	mu       sync.Mutex // opening, closing and counting users of the files
 	refs     int
 	verified bool // scanned in this life, or written in it
+	stale    bool // the file of its index could not be made anew, and is not believed
 	gone     bool // removed from the log: nobody acquires it any more
 	left     bool // of the archive: only readers of the history acquire it
 	removed  bool // its files are gone
@@ -155,7 +156,10 @@ func (s *segment) open() error {
 			return errors.Join(err, f.Close())
 		}
 	}
-	x, err := s.place().Open(size, end == nil)
+	var x *index.Index
+	if err = index.ErrOdd; !s.stale {
+		x, err = s.place().Open(size, end == nil)
+	}
 	if err == nil {
 		err = checkIndexAgainst(f, x, size, s.damaged())
 		if err == nil && seen != nil && len(s.damaged()) == 0 {
@@ -255,6 +259,7 @@ func (s *segment) closeIfIdle() error {
 // closeFiles closes log and index; mu is held and nobody is inside.
 func (s *segment) closeFiles() error {
 	err := errors.Join(s.index.Close(), s.file.Close())
+	s.stale = s.index.InMemory() || err != nil
 	s.file, s.index = nil, nil
 	return err
 }

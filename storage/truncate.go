@@ -101,7 +101,7 @@ func (l *Log) cutTo(list []*segment, n int, m mark) error {
 	kept := list[: n+1 : n+1]
 	again := &segment{log: l, id: s.id, base: s.base, firstIndex: s.firstIndex, firstTS: s.firstTS}
 	if e := s.sealed.Load(); e != nil {
-		again.firstTS = e.firstTS
+		again.firstTS, again.stale = e.firstTS, true // the index of a sealed one may not have been compared with its frames
 		kept = append(list[:n:n], again)
 	} else {
 		again = s

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"path"
 	"regexp"
 	"slices"
 	"strings"
@@ -165,11 +166,27 @@ func tree(t testing.TB, disk *vfs.Mem, room *room) map[string][]byte {
 	return files
 }
 
+// lastIndex tells whether name is the index of a last segment.
+func lastIndex(files map[string][]byte, name string) bool {
+	if path.Ext(name) != ".idx" {
+		return false
+	}
+	for other := range files {
+		if other > name && path.Ext(other) == ".idx" && path.Dir(other) == path.Dir(name) {
+			return false
+		}
+	}
+	return true
+}
+
 func sameTree(t testing.TB, before, after map[string][]byte, note string) {
 	for name, b := range before {
 		now, ok := after[name]
 		require.True(t, ok, "%s: a second recovery takes %s away", note, name)
 		if !bytes.Equal(b, now) {
+			if len(b) > 0 && lastIndex(before, name) && bytes.HasPrefix(now, b[:len(b)-1]) {
+				continue // it lacked entries, or flags of its last one, which the first had not written yet
+			}
 			i := 0
 			for i < min(len(b), len(now)) && b[i] == now[i] {
 				i++

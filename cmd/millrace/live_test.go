@@ -427,7 +427,7 @@ func TestDumpAndVerifyReadWhatABrokerWrote(t *testing.T) {
 	require.Equal(t, "messages", rows[0].Kind)
 	index := runLine(commands, nil, "dump", strings.TrimSuffix(files[0], ".wal")+".idx", "-o", "csv")
 	require.Equal(t, cli.ExitOK, index.code, index.stderr)
-	require.Contains(t, index.stdout, ",agrees\n")
+	require.Contains(t, index.stderr, "written a page at a time")
 	list := runLine(commands, nil, "dump", b.Dir(), "-o", "csv")
 	require.Equal(t, cli.ExitOK, list.code, list.stderr)
 	for _, want := range []string{"LOCK,lock,", "NODE,sealed,", "/TOPIC,sealed,", "/MANIFEST,sealed,", "-0.wal,log,", "-0.idx,index,"} {
@@ -438,6 +438,9 @@ func TestDumpAndVerifyReadWhatABrokerWrote(t *testing.T) {
 	require.Contains(t, held.stderr, fmt.Sprintf("pid %d", os.Getpid()))
 
 	b.Stop()
+	index = runLine(commands, nil, "dump", strings.TrimSuffix(files[0], ".wal")+".idx", "-o", "csv")
+	require.Equal(t, cli.ExitOK, index.code, index.stderr)
+	require.Contains(t, index.stdout, ",agrees\n")
 	for _, dir := range []string{b.Dir(), filepath.Dir(filepath.Dir(files[0])), filepath.Dir(files[0])} {
 		got := runLine(commands, nil, "verify", "-o", "json", dir)
 		require.Equal(t, cli.ExitOK, got.code, got.stderr)

@@ -6,18 +6,17 @@ import "errors"
 // segment of 4 GiB has an index of 6 MiB. What it makes is the same, byte for byte, as what
 // the appends made.
 type Builder struct {
-	place Place
-	x     *Index
-	last  int64 // pos of the last entry
+	x    *Index
+	last int64 // pos of the last entry
 }
 
 // NewBuilder begins the index that belongs to p.
 func NewBuilder(p Place) *Builder {
-	x := &Index{base: p.Base, first: p.First, writable: true}
+	x := &Index{place: p, writable: true}
 	b := make([]byte, startSize)
 	p.putHeader(b)
 	x.view.Store(&b)
-	return &Builder{place: p, x: x}
+	return &Builder{x: x}
 }
 
 // Frame is told of the next frame; e.Flags are those that it gives to its block. Errors: none but
@@ -39,10 +38,10 @@ func (b *Builder) Frame(e Entry) error {
 //
 // Durability: with sync the content is durable; its name is not.
 func (b *Builder) Write(sync bool) error {
-	if err := b.place.remove(); err != nil {
+	if err := b.x.place.remove(); err != nil {
 		return err
 	}
-	f, err := b.place.FS.Create(b.place.Name)
+	f, err := b.x.place.FS.Create(b.x.place.Name)
 	if err != nil {
 		return err
 	}
@@ -60,7 +59,7 @@ func (b *Builder) Built() *Index { return b.x }
 // take it. size is that of the segment.
 func (b *Builder) Map(size int64, writable bool) *Index {
 	if b.Write(false) == nil {
-		if x, err := b.place.Open(size, writable); err == nil {
+		if x, err := b.x.place.Open(size, writable); err == nil {
 			return x
 		}
 	}

@@ -1,6 +1,9 @@
 package index
 
-import "errors"
+import (
+	"errors"
+	"path"
+)
 
 // How what was stored comes into the file:
 //
@@ -34,7 +37,7 @@ func (x *Index) Write() error { return x.write(x.dirtyTo) }
 // write writes what is dirty below to, and gives up the copies of pages that the file has then.
 func (x *Index) write(to int64) error {
 	from, view := x.dirtyFrom, *x.view.Load()
-	if to = min(to, x.dirtyTo); to <= from || x.file == nil || x.heap {
+	if to = min(to, x.dirtyTo); to <= from || x.InMemory() {
 		return nil
 	}
 	if _, err := x.file.WriteAt(view[from:to], from); err != nil {
@@ -43,32 +46,33 @@ func (x *Index) write(to int64) error {
 	if x.dirtyFrom = to; to == x.dirtyTo {
 		x.dirtyFrom, x.dirtyTo, to = 0, 0, int64(len(view))
 	}
-	var err error
 	for _, m := range x.maps {
-		err = errors.Join(err, m.Forget(from, to))
+		m.Forget(from, to)
 	}
-	return err
+	return nil
 }
 
-// Sync makes what Write wrote durable. The file of an index that was replaced is emptied, for it may lack flags,
-// which nobody would see; it is built again when it is needed. Errors: those of the disk.
+// InMemory tells that the view is not that of the file. A file that is there all the same is not to be believed: it
+// may lack nothing but a flag, which nobody would see.
+func (x *Index) InMemory() bool { return x.file == nil || x.heap }
+
+// Sync makes what Write wrote durable. Of an index in memory it removes the file, durably; that is built again when
+// it is needed. Errors: those of the disk.
 func (x *Index) Sync() error {
-	if x.file == nil {
-		return nil
+	if !x.InMemory() {
+		return x.file.Sync()
 	}
-	if x.heap {
-		if err := x.file.Truncate(0); err != nil {
-			return err
-		}
+	if err := x.place.remove(); err != nil {
+		return err
 	}
-	return x.file.Sync()
+	return x.place.FS.SyncDir(path.Dir(x.place.Name))
 }
 
 // Close unmaps and closes. A writable index is written and cut to the entries that it has, so that the
 // file is the same as one built from scratch. Durability: none. Errors: those of the disk.
 func (x *Index) Close() error {
 	var err error
-	cut := x.file != nil && x.writable && !x.heap && x.view.Load() != nil
+	cut := x.writable && !x.InMemory() && x.view.Load() != nil
 	if cut {
 		err = x.write(Size(x.Len()))
 	}

@@ -3,6 +3,9 @@ package index
 import (
 	"bytes"
 	"math/rand/v2"
+	"os"
+	"runtime"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -90,4 +93,32 @@ func TestIndexAndItsFileAgreeWithOneInMemory(t *testing.T) {
 		}
 		require.NoError(t, x.Close())
 	})
+}
+
+// A copy that the process kept would hide what somebody else writes to the file.
+func TestPagesThatWereWrittenAreTheFilesAgain(t *testing.T) {
+	if runtime.GOOS != "linux" || os.Getpagesize() != pageSize {
+		t.Skip("copies may stay here, or are larger than the pages of an index")
+	}
+	disk, err := vfs.OS(t.TempDir())
+	require.NoError(t, err)
+	defer func() { require.NoError(t, disk.Close()) }()
+	x, err := Place{FS: disk, Name: "x", First: 1}.Create()
+	require.NoError(t, err)
+	defer func() { require.NoError(t, x.Close()) }()
+	for range 1000 {
+		add(t, x, 1)
+		require.NoError(t, x.WritePages())
+	}
+	_, err = x.file.WriteAt(bytes.Repeat([]byte("f"), len(x.Bytes())), 0)
+	require.NoError(t, err)
+	copies := 0
+	for _, m := range x.maps {
+		for page := range slices.Chunk(m.Bytes()[:min(len(m.Bytes()), len(x.Bytes()))], pageSize) {
+			if page[0] != 'f' {
+				copies++
+			}
+		}
+	}
+	require.Equal(t, 1, copies)
 }

@@ -116,8 +116,8 @@ var ErrFault = errors.New("mapped page cannot be accessed")
 // somebody else) is an error of the call, not a fault of the process.
 type Index struct {
 	// immutable
-	base, first uint64
-	writable    bool
+	place    Place
+	writable bool
 
 	// atomic, published by Add
 	view  atomic.Pointer[[]byte] // header and room for entries
@@ -127,7 +127,7 @@ type Index struct {
 	// owned by the append lock
 	file vfs.File      // nil = in memory only
 	maps []vfs.Mapping // all views ever mapped: readers may still be inside an old one
-	heap bool          // the view is in memory because the file's pages cannot be accessed
+	heap bool          // the view is in memory because the file cannot be written, or its pages not be accessed
 
 	// owned by the append lock: the bytes of the view that the file does not have; both 0 = none
 	dirtyFrom, dirtyTo int64
@@ -155,7 +155,7 @@ func (p Place) Create() (*Index, error) {
 	if err != nil {
 		return nil, err
 	}
-	x := &Index{base: p.Base, first: p.First, writable: true, file: f}
+	x := &Index{place: p, writable: true, file: f}
 	var header [HeaderSize]byte
 	p.putHeader(header[:])
 	if _, err = f.WriteAt(header[:], 0); err == nil {
@@ -178,7 +178,7 @@ func (p Place) Open(size int64, writable bool) (*Index, error) {
 	if err != nil {
 		return nil, err
 	}
-	x := &Index{base: p.Base, first: p.First, writable: writable, file: f}
+	x := &Index{place: p, writable: writable, file: f}
 	n, err := f.Size()
 	if err == nil && n < HeaderSize {
 		err = fmt.Errorf("%w: %d bytes", ErrOdd, n)
@@ -187,7 +187,7 @@ func (p Place) Open(size int64, writable bool) (*Index, error) {
 		err = x.mapSize(n)
 	}
 	if err == nil {
-		err = x.validate(p.ID, size)
+		err = x.validate(size)
 	}
 	if err != nil {
 		return nil, errors.Join(err, x.Close())
@@ -212,12 +212,12 @@ func (p Place) putHeader(b []byte) {
 }
 
 // validate checks header and entries and finds the count.
-func (x *Index) validate(id uint64, size int64) (err error) {
+func (x *Index) validate(size int64) (err error) {
 	b := *x.view.Load()
 	gerr := Guard(func() {
 		if binary.BigEndian.Uint32(b) != magic || binary.BigEndian.Uint32(b[4:]) != version ||
-			binary.BigEndian.Uint64(b[8:]) != id || binary.BigEndian.Uint64(b[16:]) != x.base ||
-			binary.BigEndian.Uint64(b[24:]) != x.first {
+			binary.BigEndian.Uint64(b[8:]) != x.place.ID || binary.BigEndian.Uint64(b[16:]) != x.place.Base ||
+			binary.BigEndian.Uint64(b[24:]) != x.place.First {
 			err = fmt.Errorf("%w: foreign header", ErrOdd)
 			return
 		}
@@ -264,7 +264,7 @@ func (x *Index) mapSize(n int64) error {
 // grow takes real blocks for n bytes, so that writing them does not meet a full disk,
 // and maps them. The old mapping stays for readers that are inside it.
 func (x *Index) grow(n int64) error {
-	if x.file == nil || x.heap {
+	if x.InMemory() {
 		b := make([]byte, n)
 		copy(b, *x.view.Load())
 		x.view.Store(&b)
@@ -303,10 +303,10 @@ func (x *Index) Add(e Entry) {
 	b := *x.view.Load()
 	i := int(x.count.Load())
 	p := b[HeaderSize+i*EntrySize:][:EntrySize]
-	binary.BigEndian.PutUint32(p, uint32(e.Offset-x.base))
+	binary.BigEndian.PutUint32(p, uint32(e.Offset-x.place.Base))
 	binary.BigEndian.PutUint32(p[4:], uint32(e.Pos))
 	binary.BigEndian.PutUint64(p[8:], e.TS)
-	binary.BigEndian.PutUint32(p[16:], uint32(e.Index-x.first))
+	binary.BigEndian.PutUint32(p[16:], uint32(e.Index-x.place.First))
 	storeFlags(p[20:], e.Flags)
 	x.noteFlags(e.Flags)
 	x.dirty(i, i+1)
@@ -348,10 +348,10 @@ func loadFlags(p []byte) uint32 {
 func (x *Index) decode(b []byte, i int) Entry {
 	p := b[HeaderSize+i*EntrySize:][:EntrySize]
 	return Entry{
-		Offset: x.base + uint64(binary.BigEndian.Uint32(p)),
+		Offset: x.place.Base + uint64(binary.BigEndian.Uint32(p)),
 		Pos:    int64(binary.BigEndian.Uint32(p[4:])),
 		TS:     binary.BigEndian.Uint64(p[8:]),
-		Index:  x.first + uint64(binary.BigEndian.Uint32(p[16:])),
+		Index:  x.place.First + uint64(binary.BigEndian.Uint32(p[16:])),
 		Flags:  loadFlags(p[20:]),
 	}
 }
@@ -370,13 +370,13 @@ func (x *Index) key(b []byte, i int, c Column) uint64 {
 	p := b[HeaderSize+i*EntrySize:][:EntrySize]
 	switch c {
 	case ByOffset:
-		return x.base + uint64(binary.BigEndian.Uint32(p))
+		return x.place.Base + uint64(binary.BigEndian.Uint32(p))
 	case ByTime:
 		return binary.BigEndian.Uint64(p[8:])
 	case ByPos:
 		return uint64(binary.BigEndian.Uint32(p[4:]))
 	}
-	return x.first + uint64(binary.BigEndian.Uint32(p[16:]))
+	return x.place.First + uint64(binary.BigEndian.Uint32(p[16:]))
 }
 
 // Floor returns the last entry whose Column is at most v, and its ordinal; ordinal −1 when

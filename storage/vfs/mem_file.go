@@ -203,14 +203,13 @@ func (m *memMapping) Bytes() []byte {
 // same time; the race detector is not to blame it for what the tree does in the place of the kernel.
 //
 //go:norace
-func (m *memMapping) Forget(from, to int64) error {
+func (m *memMapping) Forget(from, to int64) {
 	m.disk.mu.Lock()
 	defer m.disk.mu.Unlock()
 	from, to = wholePages(from, to, int64(len(m.mem)), memPage)
 	for i := from; i < min(to, int64(len(m.node.data))); i++ { // the detector watches the built-in copy all the same
 		m.mem[i] = m.node.data[i]
 	}
-	return nil
 }
 
 func (m *memMapping) Close() error {

@@ -227,12 +227,10 @@ type osMapping struct {
 
 func (m *osMapping) Bytes() []byte { return m.m }
 
-func (m *osMapping) Forget(from, to int64) error {
-	from, to = wholePages(from, to, int64(len(m.m)), int64(os.Getpagesize()))
-	if from >= to {
-		return nil
+func (m *osMapping) Forget(from, to int64) {
+	if from, to = wholePages(from, to, int64(len(m.m)), int64(os.Getpagesize())); from < to {
+		_ = unix.Madvise(m.m[from:to], unix.MADV_DONTNEED) // copies that stay have the bytes of the file
 	}
-	return pathError("forget", m.path, unix.Madvise(m.m[from:to], unix.MADV_DONTNEED))
 }
 
 func (m *osMapping) Close() error {

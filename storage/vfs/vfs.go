@@ -171,8 +171,8 @@ type Mapping interface {
 	// Forget gives up the copies of the pages from that of byte from on, up to
 	// and without that of byte to; all of them where to is the size or more. The
 	// caller has written their bytes to the file, so who reads meanwhile sees no
-	// change. It is a hint: a system may keep them.
-	Forget(from, to int64) error
+	// change. It is a hint: a system may keep them, as of memory that is locked.
+	Forget(from, to int64)
 
 	// Close unmaps. The memory must not be touched afterwards. A second Close
 	// does nothing.

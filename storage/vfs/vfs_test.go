@@ -368,11 +368,11 @@ func testMappingKeepsItsStores(t *testing.T, fsys FS) {
 	shown := func() string { return string([]byte{b[7], b[page+7], b[2*page+7], b[3*page+7]}) }
 	require.Equal(t, "mmmm", shown())
 	if runtime.GOOS == "linux" {
-		require.NoError(t, m.Forget(page+100, 2*page+100))
+		m.Forget(page+100, 2*page+100)
 		require.Equal(t, "mfmm", shown())
-		require.NoError(t, m.Forget(3*page+10, 9*page))
+		m.Forget(3*page+10, 9*page)
 		require.Equal(t, "mfmm", shown(), "the range lies behind the mapping")
-		require.NoError(t, m.Forget(3*page, 9*page))
+		m.Forget(3*page, 9*page)
 		require.Equal(t, "mfmf", shown())
 	}
 	require.NoError(t, f.Close())

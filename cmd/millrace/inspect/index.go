@@ -88,7 +88,7 @@ func dumpIndex(ctx context.Context, c *cli.Call, f *os.File, size int64, o Optio
 			break
 		}
 		e := h.entry(b)
-		if e.pos == 0 && (i > 0 || log.empty()) {
+		if e.pos == 0 && (i > 0 || e.timestamp == 0) { // zeros: there is no entry yet
 			break
 		}
 		verdict := log.compare(e, before)
@@ -106,6 +106,9 @@ func dumpIndex(ctx context.Context, c *cli.Call, f *os.File, size int64, o Optio
 		return err
 	}
 	c.Notice("segment %d from offset %d, index %d; version %d; %s shown", h.segment, h.base, h.first, h.version, entries(shown))
+	if before == nil && log.file != nil && !log.empty() {
+		c.Notice("its log has frames: the index of a last segment is written a page at a time, and a start after a crash makes it anew")
+	}
 	if bad > 0 {
 		return cli.WithCode(cli.ExitDamage, fmt.Errorf("%s: %s not as the log has it; a start rebuilds the index", f.Name(), entries(int64(bad))))
 	}
@@ -153,11 +156,8 @@ func openLogOf(index string) (indexedLog, error) {
 	return indexedLog{f, info.Size()}, nil
 }
 
-// empty tells that the log begins with no frame, so that a first entry of zeros is none.
+// empty tells that the log begins with no frame.
 func (l indexedLog) empty() bool {
-	if l.file == nil {
-		return false
-	}
 	first := make([]byte, 1)
 	n, err := l.file.ReadAt(first, 0)
 	return n == 0 || err != nil || first[0] == 0
