@@ -29,7 +29,7 @@ func main() {
 	}
 }
 
-var errUsage = errors.New("usage: peers run|report [flags]; peers run -h and peers report -h tell more")
+var errUsage = errors.New("usage: peers run [flags] | peers report [flags] RECEIPT...; peers run -h and peers report -h tell more")
 
 func command(args []string, out io.Writer) error {
 	if len(args) == 0 {
@@ -38,6 +38,9 @@ func command(args []string, out io.Writer) error {
 	switch verb, args := args[0], args[1:]; {
 	case verb == "run":
 		return runAll(args, out)
+	case verb == "-h", verb == "--help", verb == "help":
+		_, err := fmt.Fprintln(out, errUsage)
+		return err
 	case verb == "report":
 		return reportAll(args, out)
 	case verb == peer.NullArg && len(args) == 3:

@@ -38,7 +38,7 @@ func (r *report) page(name string) error {
 	}
 	charts = append(charts, r.growthCharts()...)
 	var out bytes.Buffer
-	if err := pageTemplate.Execute(&out, map[string]any{"Sitting": r.sitting, "Charts": charts, "Peers": r.peers(), "Small": r.small, "Versions": strings.Join(r.versions, ", ")}); err != nil {
+	if err := pageTemplate.Execute(&out, map[string]any{"Sitting": r.sitting, "Charts": charts, "Peers": r.peers(), "Small": r.small, "Doubts": r.doubts(), "Versions": strings.Join(r.versions, ", ")}); err != nil {
 		return err
 	}
 	return os.WriteFile(name, out.Bytes(), 0o644)
@@ -120,6 +120,7 @@ text{font:13px system-ui,sans-serif;fill:currentColor}rect{fill:#a9b8c6}rect.our
 <p>Each broker is a process of its own on loopback; the load generator, by the official client of each, runs on the same {{.Sitting.Machine.Cores}} processors ({{.Sitting.Machine.CPUModel}}), so rates are those of both ends together.
 Logs are in the page cache when they are read. Bars are the middle of the repeats, thin lines their range. Levels are those of the table unless a title says otherwise: the default of each peer, and <code>written</code> for millrace, whose topics are durable by default.</p>
 <p><i>null</i> is no product: it writes a frame, answers, and serves by <code>sendfile</code>, without topics, index or checks. HermitMQ has no checksum and never looks at single messages. Both are driven by bare sockets.{{with .Versions}} Versions: {{.}}.{{end}}</p>
+{{range .Doubts}}<p><b>{{.}}</b></p>{{end}}
 <table><tr><th><th>an answer means, at the usual level<th>at the strongest level</tr>
 {{range .Peers}}<tr><td>{{.Name}}<td>{{level . "default"}}<td>{{level . "strongest"}}</tr>
 {{end}}</table>
@@ -127,5 +128,5 @@ Logs are in the page cache when they are read. Bars are the middle of the repeat
 <svg viewBox="0 0 920 {{height .}}" role="img" aria-label="{{.Title}}">
 {{range .Bars}}<text x="0" y="{{add .Y 17}}">{{.Name}}</text><rect x="180" y="{{add .Y 4}}" width="{{.Width}}" height="16"{{if .Ours}} class="ours"{{end}}><title>{{.Name}}: {{.Text}}</title></rect><line x1="{{add .Low 180}}" x2="{{add .High 180}}" y1="{{add .Y 12}}" y2="{{add .Y 12}}"/><text x="{{add .High 188}}" y="{{add .Y 17}}">{{.Text}}</text>
 {{end}}</svg>
-{{end}}<p><small>Measured {{.Sitting.Began.Format "2006-01-02 15:04"}} UTC, commit {{.Sitting.Build.Commit}}, {{.Sitting.Machine.Kernel}}.</small></p></html>
+{{end}}<p><small>Measured {{.Sitting.Began.Format "2006-01-02 15:04"}} UTC, {{.Sitting.Machine.Kernel}}.</small></p></html>
 `))

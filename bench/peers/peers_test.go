@@ -135,6 +135,31 @@ func TestRunsOfDifferentScalesAreNotMixed(t *testing.T) {
 	}
 }
 
+func TestARunThatWouldSpoilItsReceiptIsRefusedAtOnce(t *testing.T) {
+	name, text := filepath.Join(t.TempDir(), "receipt"), `{"schema":1,"scale":0.001}`+"\n"
+	if err := os.WriteFile(name, []byte(text), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	for _, flag := range []string{"-scale=0.002", "-beside=true"} {
+		err := command([]string{"run", "-out", name, "-peers=null", "-items=stream", "-scale=0.001", flag}, io.Discard)
+		if now, _ := os.ReadFile(name); err == nil || !strings.Contains(err.Error(), "not comparable") || string(now) != text {
+			t.Errorf("%s: %v: %s", flag, err, now)
+		}
+	}
+}
+
+func TestABusyMachineIsTold(t *testing.T) {
+	var r report
+	r.add(Result{BrokerCPU: 1, ClientCPU: 1, OtherCPU: 1.5})
+	if got := r.doubts(); got != nil {
+		t.Fatal(got)
+	}
+	r.add(Result{BrokerCPU: 1, ClientCPU: 1, OtherCPU: 2.5})
+	if got := r.doubts(); len(got) != 1 || !strings.HasPrefix(got[0], "In 1 of 2 measurements") {
+		t.Fatal(got)
+	}
+}
+
 // interrupter sends this process a signal at the first result.
 type interrupter struct{ once sync.Once }
 

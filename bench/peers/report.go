@@ -89,8 +89,8 @@ func (r *report) read(name string) error {
 			return err
 		}
 		if head.Schema != 0 {
-			if r.sitting.Schema != 0 && r.sitting.Scale != head.Scale {
-				return fmt.Errorf("runs of scale %g and %g are not comparable: give each its own -out", r.sitting.Scale, head.Scale)
+			if err := r.sitting.admits(&head); err != nil {
+				return err
 			}
 			r.sitting, r.small = head, head.Scale > 0 && head.Scale < 1
 			r.versions = slices.Compact(slices.Sorted(slices.Values(append(r.versions, head.Versions...))))
@@ -116,6 +116,25 @@ func (r *report) add(one Result) {
 		i = len(r.groups) - 1
 	}
 	r.groups[i] = append(r.groups[i], one)
+}
+
+// doubts are what a reader has to know before the figures.
+func (r *report) doubts() (list []string) {
+	if r.sitting.Beside != "" {
+		list = append(list, "This ran beside each measurement, and slowed it: "+r.sitting.Beside)
+	}
+	all, disturbed := 0, 0
+	for _, g := range r.groups {
+		for _, one := range g {
+			if all++; one.OtherCPU > max(one.BrokerCPU+one.ClientCPU, 0.05) { // it is counted in steps of 10 ms
+				disturbed++
+			}
+		}
+	}
+	if disturbed > 0 {
+		list = append(list, fmt.Sprintf("In %d of %d measurements the rest of the machine took more processor time than broker and client together.", disturbed, all))
+	}
+	return list
 }
 
 // peers are those that have results.

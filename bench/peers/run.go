@@ -58,7 +58,20 @@ type Sitting struct {
 	Scale   float64       `json:"scale"` // factor of the numbers of messages; 0 = not noted
 	Args    []string      `json:"args"`
 
+	Beside   string   `json:"beside,omitempty"`   // command that ran during each measurement
 	Versions []string `json:"versions,omitempty"` // as the programs of the brokers say them
+}
+
+// admits tells why the results of another sitting do not belong into one report with those of s; nil when they do.
+func (s *Sitting) admits(o *Sitting) error {
+	switch {
+	case s.Schema == 0:
+	case s.Scale != o.Scale:
+		return fmt.Errorf("runs of scale %g and %g are not comparable: give each its own -out", s.Scale, o.Scale)
+	case s.Beside != o.Beside:
+		return fmt.Errorf("runs with -beside %q and %q are not comparable: give each its own -out", s.Beside, o.Beside)
+	}
+	return nil
 }
 
 // session is one call of run.
@@ -82,7 +95,7 @@ func runAll(args []string, out io.Writer) (err error) {
 	parent := fs.String("dir", "", "`DIR` for the data, removed after each run; the disk matters (default that of temporary files)")
 	s := &session{out: out}
 	fs.StringVar(&s.growths, "growths", "", "`LIST` of what the item growth has more of, separated by commas: "+strings.Join(growthNames(), ",")+"; default all, of which GiB writes 100 GiB")
-	fs.StringVar(&s.beside, "beside", "", "run the shell's `COMMAND` during each measurement and interrupt it then, with PID of the broker, HTTP (the address of millrace) and NAME of the measurement in its environment")
+	fs.StringVar(&s.beside, "beside", "", "start the shell's `COMMAND`, a profiler, before each measurement and interrupt it behind; it gets PID of the broker, HTTP (host:port of millrace's profiles) and NAME (of the measurement, with spaces). Example: 'exec bench/peers/profile.sh pprof profiles.txt'")
 	if err := fs.Parse(args); err != nil {
 		return err
 	}
@@ -105,7 +118,7 @@ func runAll(args []string, out io.Writer) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(s.dir)) }()
-	receipt, err := os.OpenFile(*file, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
+	receipt, err := s.openReceipt(*file)
 	if err != nil {
 		return err
 	}
@@ -132,6 +145,22 @@ func runAll(args []string, out io.Writer) (err error) {
 	return nil
 }
 
+// openReceipt opens a file to append to, unless a report of it would be refused then.
+func (s *session) openReceipt(name string) (*os.File, error) {
+	var before report
+	var err error
+	if info, missing := os.Stat(name); missing == nil && info.Mode().IsRegular() {
+		err = before.read(name)
+	}
+	if err == nil {
+		err = before.sitting.admits(&Sitting{Scale: s.scale, Beside: s.beside})
+	}
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", name, err)
+	}
+	return os.OpenFile(name, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
+}
+
 // choose picks the peers by name, and leaves out those that are not installed.
 func choose(names string, out io.Writer) (list []peer.Maker, err error) {
 	for _, m := range peer.All {
@@ -151,7 +180,7 @@ func choose(names string, out io.Writer) (list []peer.Maker, err error) {
 }
 
 func (s *session) begin(args []string, makers []peer.Maker) error {
-	head := Sitting{Schema: 1, Began: time.Now().UTC().Truncate(time.Second), Scale: s.scale, Args: args}
+	head := Sitting{Schema: 1, Began: time.Now().UTC().Truncate(time.Second), Scale: s.scale, Args: args, Beside: s.beside}
 	for _, m := range makers {
 		if v := m.Version(); v != "" && !slices.Contains(head.Versions, v) {
 			head.Versions = append(head.Versions, v)
@@ -428,7 +457,7 @@ func (r *Result) line() string {
 	if r.LatencyUS != nil {
 		text += "  " + r.LatencyUS.Text()
 	}
-	text += fmt.Sprintf("  broker %.2f s, client %.2f s, others %.2f s", r.BrokerCPU, r.ClientCPU, r.OtherCPU)
+	text += fmt.Sprintf("  broker %.2f s, client %.2f s, rest of the machine %.2f s", r.BrokerCPU, r.ClientCPU, r.OtherCPU)
 	if r.Lost+r.Early > 0 {
 		text += fmt.Sprintf("  LOST %d, EARLY %d", r.Lost, r.Early)
 	}

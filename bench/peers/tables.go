@@ -91,6 +91,9 @@ func (r *report) markdown(w io.Writer) {
 	if len(r.versions) > 0 {
 		fmt.Fprintf(w, "Versions: %s.\n\n", strings.Join(r.versions, ", "))
 	}
+	for _, doubt := range r.doubts() {
+		fmt.Fprintf(w, "**%s**\n\n", doubt)
+	}
 	for _, one := range r.failed {
 		fmt.Fprintf(w, "**Failed**, and in no figure below: `%s`\n\n", one.line())
 	}

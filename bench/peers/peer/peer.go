@@ -111,7 +111,8 @@ func (m *Maker) Missing() bool {
 	return m.Binary != "" && err != nil
 }
 
-// Version is the name of the broker with the first number that its program tells; empty where it tells none.
+// Version is the name of the broker with the first number that its program tells, and the commit where one
+// follows; empty where it tells none.
 func (m *Maker) Version() string {
 	if m.Ask == nil {
 		return ""
@@ -122,10 +123,10 @@ func (m *Maker) Version() string {
 		return ""
 	}
 	name, _, _ := strings.Cut(m.Name, " ")
-	return name + " " + string(number)
+	return name + " " + strings.Replace(string(number), "(", "at ", 1)
 }
 
-var versionNumber = regexp.MustCompile(`\d+(\.\d+)+(-\w+)?`)
+var versionNumber = regexp.MustCompile(`\d+(\.\d+)+(-\w+)?( \([0-9a-f]{12})?`)
 
 // program finds a broker's binary: in the directory PEERS_BIN, beside this program, else on PATH.
 func program(name string) string {

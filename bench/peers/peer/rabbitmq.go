@@ -29,7 +29,9 @@ const (
 	rabbitScript = "/usr/lib/rabbitmq/bin/rabbitmq-server" // Debian's; it runs as the current user over its own data
 )
 
-var rabbitVersion = []string{filepath.Join(filepath.Dir(rabbitScript), "rabbitmqctl"), "version"}
+// rabbitVersion shows the directory of the script, which has the version in its name. rabbitmqctl would leave an epmd
+// behind that listens on all addresses.
+var rabbitVersion = []string{"realpath", rabbitScript}
 
 type rabbitPeer struct {
 	connections
