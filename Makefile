@@ -102,7 +102,7 @@ peers-build: build ## Build bin/peers, which compares brokers, and nats-server a
 	cd bench/peers && $(GO) build -o ../../bin/ . tool
 
 # Those that are nearer to each other than the noise of a machine get three times the repeats.
-peers: peers-build ## Do the same work on other brokers that are installed here, report it in docs (40 minutes, a quiet machine)
+peers: peers-build ## Do the same work on other brokers that are installed here, report it in docs (50 minutes, a quiet machine)
 	rm -f bench/receipts/peers.jsonl
 	bin/peers run -repeat $(REPEAT) -out bench/receipts/peers.jsonl
 	bin/peers run -repeat $$((2 * $(REPEAT))) -out bench/receipts/peers.jsonl -items publish,stream,latency,crowd -peers 'millrace,millrace unflushed,null,null flushed,hermitmq'
