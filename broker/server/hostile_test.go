@@ -217,7 +217,7 @@ func TestHalfFramesAppendNothing(t *testing.T) {
 	}
 	require.Eventually(t, func() bool { return stat(b, "connections") == 1 }, patience, tick)
 	require.Zero(t, first.publish(o.Handle, protocol.LevelTopic, "v"))
-	require.Zero(t, stat(b, "bytes_buffered"))
+	require.Eventually(t, func() bool { return stat(b, "bytes_buffered") == 0 }, patience, tick, "the answer leaves before its buffer is given back")
 }
 
 func TestBytesOneAtATimeAreUnderstood(t *testing.T) {
