@@ -531,18 +531,21 @@ func TestArchivedSegmentsHoldNoFilesOpen(t *testing.T) {
 	_, err = l.Retain(0, 1, ^uint64(0))
 	require.NoError(t, err)
 	require.NotEmpty(t, historyFrames(t, l, 0, 5000))
-	open := 0
-	for _, s := range l.inArchive() {
-		if s.file != nil {
-			open++
+	open := func() (n int) {
+		for _, s := range l.inArchive() {
+			s.mu.Lock()
+			if s.file != nil {
+				n++
+			}
+			s.mu.Unlock()
 		}
+		return n
 	}
 	require.Greater(t, len(l.inArchive()), 4)
-	require.LessOrEqual(t, open, 2)
+	// The bound is one of idle segments: who prepares space or flushes may hold one that was sealed meanwhile.
+	require.Eventually(t, func() bool { return open() == 2 }, time.Minute, time.Millisecond, "OpenFiles stay open")
 	require.NoError(t, l.Close())
-	for _, s := range l.inArchive() {
-		require.Nil(t, s.file)
-	}
+	require.Eventually(t, func() bool { return open() == 0 }, time.Minute, time.Millisecond, "none outlives its log")
 	require.NoError(t, s.Close())
 }
 
