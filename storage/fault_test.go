@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/storage/index"
+	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -91,6 +92,32 @@ func TestIndexThatLacksAFlagIsNeverBelieved(t *testing.T) {
 			})
 		}
 	}
+}
+
+// A sealed segment's index is compared with its frames, that of an active one is not.
+func TestTruncationDoesNotReviveAnIndexThatCouldNotBeReplaced(t *testing.T) {
+	m, c, rng := vfs.NewMem(), newClock(), rand.New(rand.NewPCG(1, 34))
+	o := LogOptions{SegmentBytes: 12 << 10}
+	s, l, _ := testLog(t, m, c, o)
+	fill(t, l, rng, many(plain, 3))
+	name := testDir + "/" + l.active.idxName()
+	require.NoError(t, errors.Join(l.Close(), s.Close()))
+	unflagged, err := sealed.ReadFile(m, name)
+	require.NoError(t, err)
+
+	s, l, _ = testLog(t, m, c, o)
+	all := fill(t, l, rng, []kind{scheduled, plain})
+	appendRun(t, l, runOf(t, 1, 1, 12<<10, 0)) // into the next segment
+	require.NoError(t, errors.Join(l.Close(), s.Close(), m.Remove(name), sealed.WriteFile(m, name, unflagged)))
+
+	_, l, _ = testLog(t, vfs.Fault(m, func(op vfs.Op) error {
+		if op.Kind == vfs.OpRemove && op.Name == name {
+			return syscall.EIO
+		}
+		return nil
+	}), c, o)
+	require.NoError(t, l.TruncateFrom(all[1].frame.Index()))
+	requireReplayed(t, all, 0, replayed(t, l, 0))
 }
 
 func TestOnlyTheLastIndexOfAKilledLogLacksEntries(t *testing.T) {
