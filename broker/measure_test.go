@@ -107,12 +107,13 @@ func TestAccountsAndOutcomesAreToldPerMessage(t *testing.T) {
 	c.ns.Add(100 * second)
 	for b.Tick() {
 	}
+	until(t, "c is buried: that was its second attempt", func() bool { return b.counts.dead.Load() >= 2 })
 	s := protocol.Stats{Items: b.Stats()}
 	require.Equal(t, uint64(2), s.Get("messages_acked"))
 	require.Equal(t, uint64(1), s.Get("messages_nacked"))
 	require.Equal(t, uint64(more[0].Records), s.Get("messages_released"))
-	require.Equal(t, uint64(1), s.Get("messages_dead"))
-	require.Positive(t, s.Get("messages_lost"))
+	require.Equal(t, uint64(2), s.Get("messages_dead"))
+	require.Equal(t, uint64(3), s.Get("messages_lost"), "of e, f and later")
 }
 
 func TestLagIsThatOfTheFirstRecordThatIsNotCommitted(t *testing.T) {

@@ -81,12 +81,19 @@ func noOrphans(t testing.TB, fsys vfs.FS, l *Log, note string) {
 			if !strings.HasSuffix(e.Name, walSuffix) && !strings.HasSuffix(e.Name, idxSuffix) || named[dir+e.Name] {
 				continue
 			}
-			require.Eventually(t, func() bool { // with its last user, who may prepare space
-				_, err := fsys.Stat(path.Join(testDir, dir, e.Name))
-				return err != nil
-			}, 2*time.Minute, time.Millisecond, "%s: %s%s is nobody's", note, dir, e.Name)
+			requireGoes(t, fsys, path.Join(testDir, dir, e.Name), note+": it is nobody's")
 		}
 	}
+}
+
+// requireGoes waits until a file of a removed segment is gone. It goes with the segment's last user,
+// and that may be the worker that prepares space or one that flushes.
+func requireGoes(t testing.TB, fsys vfs.FS, name, note string) {
+	t.Helper()
+	require.Eventually(t, func() bool {
+		_, err := fsys.Stat(name)
+		return errors.Is(err, fs.ErrNotExist)
+	}, 2*time.Minute, time.Millisecond, "%s: %s", name, note)
 }
 
 func TestHistoryIsAllThatWasEverPublished(t *testing.T) {
@@ -480,8 +487,7 @@ func TestReaderOfAnArchivedSegmentThatGoesReadsOnInTheLog(t *testing.T) {
 	require.Equal(t, 1, n)
 	behind := l.inArchive()[0].base
 	got = append(got, framesOf(t, held)...) // what is lent stays
-	_, err = l.fs.Stat(name)
-	require.Error(t, err, "and goes with its last reader")
+	requireGoes(t, l.fs, name, "and goes with its last reader")
 	from := c.Offset
 	for {
 		s, err := next()

@@ -3,7 +3,6 @@ package storage
 import (
 	"errors"
 	"path"
-	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -59,16 +58,7 @@ func TestRetentionByAgeTakesWholeOldSegmentsAndQuietOnesToo(t *testing.T) {
 	require.Empty(t, readAll(t, l, l.Start(), 1<<20))
 	next := appendRun(t, l, runOf(t, 1, 1, 10, 1))
 	require.Equal(t, uint64(300), next, "offsets go on")
-	list, err := m.ReadDir(testDir)
-	require.NoError(t, err)
-	wal := 0
-	for _, e := range list {
-		if strings.HasSuffix(e.Name, walSuffix) {
-			wal++
-		}
-	}
-	_, segments := l.Size()
-	require.Equal(t, segments, wal, "removed segments are off the disk")
+	noOrphans(t, m, l, "removed segments are off the disk")
 }
 
 func TestRetentionByBytesKeepsTheNewest(t *testing.T) {
@@ -166,10 +156,7 @@ func TestReaderOutlivesTheRemovalOfItsSegment(t *testing.T) {
 	require.Equal(t, before, after)
 	name := s.seg.walName()
 	s.Release()
-	require.Eventually(t, func() bool { // who writes zeros ahead may hold it, too
-		_, err = m.Stat(testDir + "/" + name)
-		return err != nil
-	}, 2*time.Minute, time.Millisecond, "and goes with its last reader")
+	requireGoes(t, m, testDir+"/"+name, "and goes with its last reader")
 	_, err = l.Next(&c, protocol.NoStop, 1<<20)
 	var r *RangeError
 	require.ErrorAs(t, err, &r, "what was removed is not skipped in silence")

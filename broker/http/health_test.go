@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker"
@@ -110,8 +111,11 @@ func TestHealthSaysThatADiskFailedAndWhere(t *testing.T) {
 	for _, p := range topic.Partitions() {
 		_ = publish(p, true) // the one that failed refuses it
 	}
-	require.Eventually(t, func() bool { return len(s.problems()) == maxNamed+1 }, patient, look)
-	require.Equal(t, "2 more partitions take no messages", s.problems()[maxNamed].Text)
+	require.EventuallyWithT(t, func(c *assert.CollectT) { // they fail one by one
+		problems := s.problems()
+		require.Len(c, problems, maxNamed+1)
+		require.Equal(c, "2 more partitions take no messages", problems[maxNamed].Text)
+	}, patient, look)
 }
 
 func TestHealthSaysThatTheDiskIsFull(t *testing.T) {
