@@ -204,6 +204,8 @@ func TestErrorsEndTheProcessWithTheirCode(t *testing.T) {
 		{fmt.Errorf("x: %w", protocol.Timeout), ExitTimeout},
 		{fmt.Errorf("x: %w", context.DeadlineExceeded), ExitTimeout},
 		{&net.OpError{Op: "dial", Err: context.DeadlineExceeded}, ExitUnreachable},
+		{&net.OpError{Op: "dial", Err: context.Canceled}, ExitRuntime},
+		{errors.Join(context.Canceled, &net.OpError{Op: "dial", Err: io.EOF}), ExitUnreachable},
 		{&net.OpError{Op: "read", Err: io.EOF}, ExitRuntime},
 	} {
 		require.Equal(t, test.code, CodeOf(test.err), "%v", test.err)

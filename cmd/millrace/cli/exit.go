@@ -87,7 +87,7 @@ func CodeOf(err error) ExitCode {
 		return ExitNotFound
 	case errors.Is(err, protocol.Corrupt):
 		return ExitDamage
-	case errors.As(err, &network) && network.Op == "dial":
+	case errors.As(err, &network) && network.Op == "dial" && !errors.Is(network, context.Canceled): // an interrupted one found out nothing
 		return ExitUnreachable
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, protocol.Timeout):
 		return ExitTimeout
