@@ -404,8 +404,13 @@ func TestPowerCutAmidACompactionLosesNothing(t *testing.T) {
 				cuts = append(cuts, cut{image, maps.Clone(k.last), maps.Clone(acked)})
 			}
 		})
-		for range 60 {
+		for round := range 60 {
 			grants := lease(t, x, 40)
+			if round == 3 { // one cut between a lease and its settling, where others fall by chance
+				mu.Lock()
+				cuts = append(cuts, cut{disk.CrashClean(), maps.Clone(k.last), maps.Clone(acked)})
+				mu.Unlock()
+			}
 			var items []protocol.SettleItem
 			for _, g := range grants {
 				items = append(items, protocol.SettleItem{Verb: protocol.SettleAck, Lease: g.Lease, Base: g.Base, Records: g.Records})
@@ -455,6 +460,11 @@ func (x *cut) survived(t *testing.T, c *clock) {
 	t.Helper()
 	b := open(t, at(x.disk, c))
 	p := obtain(t, b, "t")
+	for range 2 { // leases outlive a restart: they run out, and then their pauses
+		c.ns.Add(int64(time.Hour))
+		for b.Tick() {
+		}
+	}
 	list := left(t, p)
 	for key, offset := range x.last {
 		require.True(t, slices.Contains(list, offset) || superseded(t, p, key, offset), "%s at %d", key, offset)
@@ -465,7 +475,7 @@ func (x *cut) survived(t *testing.T, c *clock) {
 	}
 	counts := account(t, p, "x")
 	require.Zero(t, counts.Expired, "no gap above the floor: %+v", counts)
-	require.Equal(t, counts.Accepted, counts.Acked)
+	require.Equal(t, counts.Accepted, counts.Acked, "%+v", counts)
 	compactNow(t, p)
 	require.NoError(t, b.Close())
 }

@@ -185,7 +185,7 @@ func TestDelayedMessageReachesThoseWhoWerePastIt(t *testing.T) {
 	c := open(t, b.Addr())
 	ctx := within(t)
 	p := producer(t, c)
-	_, err := p.Send(ctx, client.Message{Topic: "t", Value: []byte("delayed"), Delay: 300 * time.Millisecond})
+	_, err := p.Send(ctx, client.Message{Topic: "t", Value: []byte("delayed"), Delay: time.Hour})
 	require.NoError(t, err)
 	_, err = p.Send(ctx, client.Message{Topic: "t", Value: []byte("normal")})
 	require.NoError(t, err)
@@ -207,7 +207,7 @@ func TestDelayedMessageReachesThoseWhoWerePastIt(t *testing.T) {
 	for r, err := range c.Read(ctx, "t", client.MaxRecords(2)) {
 		require.NoError(t, err)
 		if got = append(got, string(r.Value)); len(got) == 1 {
-			b.Advance(300 * time.Millisecond)
+			b.Advance(time.Hour)
 		}
 	}
 	require.Equal(t, []string{"normal", "delayed"}, got)

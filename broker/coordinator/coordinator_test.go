@@ -76,6 +76,7 @@ type fakeMember struct {
 
 	mu       sync.Mutex
 	changed  chan struct{}
+	joins    int // what is under way for an earlier one concerns nobody
 	sequence uint64
 	owns     map[string]protocol.GroupStart
 	revoked  []protocol.GroupHeld
@@ -94,12 +95,15 @@ func member(t testing.TB, b *world, group string, id uint64, topics ...string) *
 func (m *fakeMember) join() {
 	m.t.Helper()
 	m.mu.Lock()
+	m.joins++
+	join := m.joins
 	m.sequence, m.ended = 0, nil
 	if m.options.Held == nil {
 		clear(m.owns)
 	}
 	m.mu.Unlock()
-	k, reply, err := m.b.Join(m.group, &m.options, MemberOptions{Push: m.push, End: m.end})
+	k, reply, err := m.b.Join(m.group, &m.options, MemberOptions{
+		Push: func(p *protocol.GroupPush) { m.push(join, p) }, End: func(e *protocol.Error) { m.end(join, e) }})
 	require.NoError(m.t, err)
 	require.Zero(m.t, reply.Sequence)
 	m.k = k
@@ -112,9 +116,12 @@ func (m *fakeMember) ring() {
 	}
 }
 
-func (m *fakeMember) push(p *protocol.GroupPush) {
+func (m *fakeMember) push(join int, p *protocol.GroupPush) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	if join != m.joins {
+		return
+	}
 	defer m.ring()
 	m.sequence++
 	if p.Sequence != m.sequence {
@@ -135,9 +142,11 @@ func (m *fakeMember) push(p *protocol.GroupPush) {
 	}
 }
 
-func (m *fakeMember) end(e *protocol.Error) {
+func (m *fakeMember) end(join int, e *protocol.Error) {
 	m.mu.Lock()
-	m.ended = e
+	if join == m.joins {
+		m.ended = e
+	}
 	m.mu.Unlock()
 	m.ring()
 }

@@ -49,7 +49,7 @@ func TestAFullTableOfFilesDoesNotEndTheAcceptLoopAndPipesAreServed(t *testing.T)
 	l.conns <- far
 	require.Equal(t, uint64(4), stat(b, "accept_errors"))
 
-	p := &peer{t: t, nc: near, r: protocol.NewReader(near)}
+	p := &peer{t: t, nc: near, r: &inbox{Reader: protocol.NewReader(near)}}
 	p.must(p.call(protocol.OpHello, 0, 0, "", &protocol.Hello{MinVersion: 1, MaxVersion: 1}))
 	o := p.open("t", 0)
 	p.publish(o.Handle, protocol.LevelTopic, "a")

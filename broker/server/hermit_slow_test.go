@@ -121,7 +121,7 @@ func TestNativeConsumersThatDoNotReadHoldNoMemory(t *testing.T) {
 	o := p.open("t", 0)
 	for range silent {
 		c := &peer{t: t, nc: narrow(t, b)}
-		c.r = protocol.NewReader(c.nc)
+		c.r = &inbox{Reader: protocol.NewReader(c.nc)}
 		c.must(c.call(protocol.OpHello, 0, 0, "", &protocol.Hello{MinVersion: 1, MaxVersion: 1}))
 		c.subscribe(c.open("t", 0).Handle, 1, protocol.Subscribe{From: protocol.Start, Credit: 1 << 40})
 	}

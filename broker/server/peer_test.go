@@ -25,8 +25,23 @@ const tick = 2 * time.Millisecond
 type peer struct {
 	t    testing.TB
 	nc   net.Conn
-	r    *protocol.Reader
+	r    *inbox
 	next uint64
+}
+
+// inbox is the frames that came for a peer.
+type inbox struct {
+	*protocol.Reader
+	kept [][]byte // were read on the way to an ACK, and come first
+}
+
+func (in *inbox) Next() ([]byte, error) {
+	if len(in.kept) == 0 {
+		return in.Reader.Next()
+	}
+	f := in.kept[0]
+	in.kept = in.kept[1:]
+	return f, nil
 }
 
 func dial(t testing.TB, addr string) *peer {
@@ -35,7 +50,7 @@ func dial(t testing.TB, addr string) *peer {
 	require.NoError(t, err)
 	require.NoError(t, nc.SetDeadline(time.Now().Add(patience)))
 	t.Cleanup(func() { nc.Close() })
-	return &peer{t: t, nc: nc, r: protocol.NewReader(nc)}
+	return &peer{t: t, nc: nc, r: &inbox{Reader: protocol.NewReader(nc)}}
 }
 
 // connect dials and says HELLO.
@@ -194,10 +209,19 @@ func run(level protocol.Level, handle uint32, sequence uint64, frames ...[]byte)
 	return append(h[:], body...)
 }
 
-// ack reads the next frame, which must be an ACK of that handle.
+// ack reads the next answer, which must be an ACK of that handle. A message may be delivered before
+// it is acknowledged: such runs are kept for whoever reads next.
 func (p *peer) ack(handle uint32) (*protocol.Header, *protocol.Error) {
 	p.t.Helper()
+	var early [][]byte
 	h, b := p.frame()
+	for ; h.Magic() == protocol.MagicDeliver; h, b = p.frame() {
+		early = append(early, append(h[:], b...))
+		for _, f := range p.runOf(h).frames {
+			early = append(early, f)
+		}
+	}
+	p.r.kept = append(early, p.r.kept...)
 	require.Equal(p.t, protocol.MagicAck, h.Magic())
 	require.Equal(p.t, handle, h.Handle())
 	if h.AckStatus() == protocol.OK {

@@ -63,7 +63,7 @@ func tiny(t *testing.T, b *brokertest.Broker) *peer {
 	require.NoError(t, err)
 	t.Cleanup(func() { nc.Close() })
 	require.NoError(t, nc.SetDeadline(time.Now().Add(patience)))
-	p := &peer{t: t, nc: nc, r: protocol.NewReader(nc)}
+	p := &peer{t: t, nc: nc, r: &inbox{Reader: protocol.NewReader(nc)}}
 	p.must(p.call(protocol.OpHello, 0, 0, "", &protocol.Hello{MinVersion: 1, MaxVersion: 1}))
 	return p
 }

@@ -86,7 +86,7 @@ func dialTLS(t testing.TB, addr string, cfg *tls.Config) *peer {
 	require.NoError(t, err)
 	require.NoError(t, nc.SetDeadline(time.Now().Add(patience)))
 	t.Cleanup(func() { nc.Close() })
-	return &peer{t: t, nc: nc, r: protocol.NewReader(nc)}
+	return &peer{t: t, nc: nc, r: &inbox{Reader: protocol.NewReader(nc)}}
 }
 
 // withTLS gives a server a certificate of the authority.
@@ -273,7 +273,7 @@ func TestListedProxiesSayWhereTheirClientsAre(t *testing.T) {
 	nc := tls.Client(raw, &tls.Config{RootCAs: a.pool, ServerName: "localhost"})
 	require.NoError(t, nc.SetDeadline(time.Now().Add(patience)))
 	t.Cleanup(func() { nc.Close() })
-	p := &peer{t: t, nc: nc, r: protocol.NewReader(nc)}
+	p := &peer{t: t, nc: nc, r: &inbox{Reader: protocol.NewReader(nc)}}
 	p.must(p.call(protocol.OpHello, 0, 0, "", &protocol.Hello{MinVersion: 1, MaxVersion: 1}))
 	_, refused := p.scram("root", "wrong")
 	require.Equal(t, protocol.Unauthenticated, refused.Code)

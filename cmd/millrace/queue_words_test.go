@@ -3,6 +3,7 @@ package main
 import (
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -53,7 +54,8 @@ func TestEachTicketThatWasNotWaitingIsNamed(t *testing.T) {
 
 func TestFiredMessageSaysInJSONHowLateItWas(t *testing.T) {
 	b := brokertest.Start(t)
-	ticket, _, _ := strings.Cut(must(t, b, "", "produce", "t", "m", "--delay", "1ms"), " ")
+	ticket, _, _ := strings.Cut(must(t, b, "", "produce", "t", "m", "--delay", "1h"), " ")
+	b.Advance(time.Hour + time.Second)
 	must(t, b, "", "consume", "t", "-n", "1")
 	require.Regexp(t, `"kind":"FIRED",.*"reason":"[^"]+ after it was due"`, must(t, b, "", "trace", ticket, "-o", "json"))
 }

@@ -260,24 +260,20 @@ func TestAReplayThatIsInterruptedAgainAndAgainCopiesEachMessageOnce(t *testing.T
 	cl := open(t, b)
 	filled(t, cl, 20_000)
 	made(t, cl, "u", partitions(5))
-	held := uint64(0)
+	copied := func() (sum uint64) {
+		list, err := cl.Offsets(t.Context(), "u", protocol.End)
+		require.NoError(t, err)
+		for _, p := range list {
+			sum += p.End
+		}
+		return sum
+	}
 	for step := 1; step <= 3; step++ { // each is stopped when it has copied something
+		held := copied() // the one before went on until it saw that it was stopped
 		ctx, cancel := context.WithCancel(t.Context())
 		done := make(chan outcome, 1)
-		go func() { done <- talk(ctx, b, "t", "--into", "u", "--resume", "--rate", "20000/s") }()
-		require.Eventually(t, func() bool {
-			list, err := cl.Offsets(t.Context(), "u", protocol.End)
-			require.NoError(t, err)
-			sum := uint64(0)
-			for _, p := range list {
-				sum += p.End
-			}
-			more := sum > held+1000
-			if more {
-				held = sum
-			}
-			return more
-		}, patience, look)
+		go func() { done <- talk(ctx, b, "t", "--into", "u", "--resume", "--rate", "2000/s") }()
+		require.Eventually(t, func() bool { return copied() > held+1000 }, patience, look)
 		cancel()
 		got := <-done
 		require.Equal(t, cli.ExitRuntime, got.code)
