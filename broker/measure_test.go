@@ -50,7 +50,7 @@ func TestLatenessIsThatOfFiringAndOfTheFirstSend(t *testing.T) {
 	waiting, _ := p.EachQueue(anyhow, func(string, protocol.QueueCounts, int64) {})
 	require.Equal(t, 3, waiting)
 	c.ns.Store(now + 3*second)
-	until(t, "fired", func() bool { return len(contents(t, p)) == 3 })
+	until(t, "fired and noted, in either order", func() bool { return len(contents(t, p)) == 3 && p.fired.n.Load() == 3 })
 	n, sum := observed(o.Meters.DelayFire)
 	require.Equal(t, uint64(3), n)
 	require.InDelta(t, 6.0, sum, 0.001, "each 2 s late")

@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -24,9 +25,10 @@ func newClock() *clock {
 
 func (c *clock) now() int64 { return c.ns.Add(1000) }
 
+// openStore opens a store that flushes only what it is asked to: no timer runs against its test.
 func openStore(t testing.TB, fsys vfs.FS, c *clock) *Store {
 	t.Helper()
-	s, err := tryStore(t, fsys, StoreOptions{Now: c.now, Holder: "test"})
+	s, err := tryStore(t, fsys, StoreOptions{Now: c.now, Holder: "test", WriteBehindInterval: time.Hour})
 	require.NoError(t, err)
 	return s
 }
