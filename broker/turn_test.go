@@ -190,7 +190,7 @@ func TestEveryWaitingConsumerIsToldThatTheTopicIsGone(t *testing.T) {
 		}
 		require.NoError(t, b.Delete(name))
 		for k, w := range list {
-			require.Positive(t, rung[k].n.Load())
+			until(t, "woken", func() bool { return rung[k].n.Load() > 0 }) // a flush may have taken it out of the line, and is about to
 			_, _, err := w.Lease(1, nil)
 			require.ErrorIs(t, err, ErrDeleted)
 			w.Close()
