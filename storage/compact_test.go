@@ -212,6 +212,7 @@ func (k *keyedLog) clean(t testing.TB, l *Log, got map[uint64]keyed) {
 // lookups requires that every offset, index and time leads to the frame that is there or the next one.
 func lookups(t testing.TB, l *Log, step int) {
 	t.Helper()
+	require.NoError(t, l.Sync(context.Background())) // readers of a durable log see no more than that
 	frames := rawFrames(t, l)
 	end := l.Written()
 	r := l.FrameReader()

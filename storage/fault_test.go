@@ -120,6 +120,35 @@ func TestTruncationDoesNotReviveAnIndexThatCouldNotBeReplaced(t *testing.T) {
 	requireReplayed(t, all, 0, replayed(t, l, 0))
 }
 
+// To seal a segment whose index is in memory takes a descriptor, for the directory.
+func TestLackOfDescriptorsRefusesARollAndFailsNothing(t *testing.T) {
+	m, c := vfs.NewMem(), newClock()
+	o := LogOptions{SegmentBytes: 12 << 10}
+	s, l, _ := testLog(t, m, c, o)
+	appendRun(t, l, runOf(t, 1, 1, 10, 0))
+	require.NoError(t, errors.Join(l.Close(), s.Close()))
+
+	disk, unmapped := refusingIndex(m, vfs.OpMap)
+	unmapped.Store(true)
+	var lacking atomic.Bool
+	_, l, _ = testLog(t, vfs.Fault(disk, func(op vfs.Op) error {
+		if lacking.Load() && op.Kind == vfs.OpSyncDir {
+			return syscall.EMFILE
+		}
+		return nil
+	}), c, o)
+	appendRun(t, l, runOf(t, 1, 1, 10, 1))
+	require.True(t, l.active.index.InMemory())
+	unmapped.Store(false)
+	lacking.Store(true)
+	_, err := l.Append([]Entry{{Run: runOf(t, 1, 1, 12<<10, 2)}}, false)
+	require.ErrorIs(t, err, ErrRefused)
+	lacking.Store(false)
+	appendRun(t, l, runOf(t, 1, 1, 10, 3))
+	appendRun(t, l, runOf(t, 1, 1, 12<<10, 4))
+	require.Len(t, readAll(t, l, 0, 1<<20), 4)
+}
+
 func TestOnlyTheLastIndexOfAKilledLogLacksEntries(t *testing.T) {
 	m := vfs.NewMem()
 	_, l, _ := testLog(t, m, newClock(), LogOptions{SegmentBytes: 64 << 10})

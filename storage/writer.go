@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io/fs"
 	"math"
+	"syscall"
 	"time"
 
 	"github.com/millrace-mq/millrace/protocol"
@@ -233,9 +234,12 @@ func (l *Log) roll() error {
 		return err
 	}
 	s, end := l.active, l.writtenMark()
-	err := s.space.Cut(end.pos, true, func() error { return s.file.Truncate(end.pos) })
+	err := l.syncIndex(end.pos)
+	if errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE) { // of an open, never of a sync: it may be tried again
+		return err
+	}
 	if err == nil {
-		err = l.syncIndex(end.pos)
+		err = s.space.Cut(end.pos, true, func() error { return s.file.Truncate(end.pos) })
 	}
 	if err != nil {
 		return l.fail(fmt.Errorf("seal %s: %w", s.path(), err))
