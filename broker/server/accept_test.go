@@ -2,15 +2,18 @@ package server_test
 
 import (
 	"errors"
+	"io"
 	"net"
 	"sync"
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/brokertest"
+	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -65,4 +68,37 @@ func TestAFullTableOfFilesDoesNotEndTheAcceptLoopAndPipesAreServed(t *testing.T)
 	require.NoError(t, near.Close())
 	b.Stop()
 	require.True(t, errors.Is(<-served, net.ErrClosed))
+}
+
+// tardy is a connection whose reader hears of its end only when it is let go.
+type tardy struct {
+	net.Conn
+	letGo chan struct{}
+}
+
+func (c *tardy) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	if err != nil {
+		<-c.letGo
+	}
+	return n, err
+}
+
+func TestACutConnectionIsCountedOnceHoweverLongItTakesToGo(t *testing.T) {
+	b := brokertest.Start(t, brokertest.Options{Server: func(o *server.Options) { o.Handshake = 50 * time.Millisecond }})
+	l := &pipes{conns: make(chan net.Conn), closed: make(chan struct{})}
+	served := make(chan error, 1)
+	go func() { served <- b.Server.Serve(l) }()
+	letGo := make(chan struct{})
+	for range 2 { // the first is looked at again until the second is cut
+		near, far := net.Pipe()
+		l.conns <- &tardy{far, letGo}
+		_, err := io.ReadAll(near)
+		require.NoError(t, err)
+	}
+	cut := stat(b, "connections_cut_silent")
+	close(letGo)
+	b.Stop()
+	require.ErrorIs(t, <-served, net.ErrClosed)
+	require.Equal(t, uint64(2), cut)
 }

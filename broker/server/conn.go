@@ -81,6 +81,7 @@ type conn struct {
 
 	// owned by the server's watch
 	pinged    bool
+	wasCut    bool
 	announced bool // GOAWAY was said
 	quiet     int  // looks in a row that found it idle while draining
 

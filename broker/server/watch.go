@@ -3,6 +3,7 @@ package server
 import (
 	"fmt"
 	"runtime"
+	"sync/atomic"
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/metrics"
@@ -67,14 +68,23 @@ func (s *Server) snapshot(list []*conn) []*conn {
 	return list
 }
 
+// cut ends a connection that the watch gave up, and counts it.
+func (c *conn) cut(count *atomic.Uint64, as metrics.Closing, why error) {
+	c.wasCut = true
+	count.Add(1)
+	c.endsAs(as)
+	c.abort(why)
+}
+
 // look judges one connection.
 func (c *conn) look(now int64) {
+	if c.wasCut { // it stays in the table until its reader has noticed
+		return
+	}
 	o := &c.server.options
 	c.sock.Look()
 	if since := c.sock.Stalled(); since != 0 && now-since > int64(o.Write) {
-		c.server.counts.cutStalled.Add(1)
-		c.endsAs(metrics.ClosedSlow)
-		c.abort(fmt.Errorf("server: the peer took nothing for %s", o.Write))
+		c.cut(&c.server.counts.cutStalled, metrics.ClosedSlow, fmt.Errorf("server: the peer took nothing for %s", o.Write))
 		return
 	}
 	if since := c.lingers.Load(); since != 0 {
@@ -89,9 +99,7 @@ func (c *conn) look(now int64) {
 	}
 	if !c.greeted.Load() {
 		if now-c.born > int64(o.Handshake) {
-			c.server.counts.cutSilent.Add(1)
-			c.endsAs(metrics.ClosedIdle)
-			c.abort(fmt.Errorf("server: no HELLO, or no AUTH, within %s", o.Handshake))
+			c.cut(&c.server.counts.cutSilent, metrics.ClosedIdle, fmt.Errorf("server: no HELLO, or no AUTH, within %s", o.Handshake))
 		}
 		return
 	}
@@ -99,9 +107,7 @@ func (c *conn) look(now int64) {
 	switch {
 	case !c.native.Load(): // the legacy protocol has no ping; TCP's keepalive finds dead peers
 	case silent > int64(o.Ping)*5/2 && now-c.sock.Taken() > int64(o.Ping)*5/2: // one that is busy reading lives
-		c.server.counts.cutSilent.Add(1)
-		c.endsAs(metrics.ClosedIdle)
-		c.abort(fmt.Errorf("server: nothing heard for %s", time.Duration(silent)))
+		c.cut(&c.server.counts.cutSilent, metrics.ClosedIdle, fmt.Errorf("server: nothing heard for %s", time.Duration(silent)))
 	case silent <= int64(o.Ping):
 		c.pinged = false
 	case !c.pinged:
