@@ -303,7 +303,7 @@ func TestLagIsCheckedAsMonitoringPluginsDo(t *testing.T) {
 		"check lag g --warn 8 --crit 7":                       {3, `^LAG UNKNOWN - g: --warn is above --crit`},
 		"check lag none --warn 1":                             {3, `^LAG UNKNOWN - none: there is no group "none"`},
 		"check lag g nope --warn 1":                           {3, `^LAG UNKNOWN - g of nope: group g reads nothing of topic "nope"\n$`},
-		"check lag g --warn 1 -a 127.0.0.1:1 --timeout 100ms": {3, `^LAG UNKNOWN - g: `},
+		"check lag g --warn 1 -a 127.0.0.1:1 --timeout 100ms": {3, `^LAG UNKNOWN - g: no broker at 127\.0\.0\.1:1`},
 	} {
 		got := talk(b, "", strings.Fields(line)...)
 		require.Equal(t, want.code, got.code, "%s: %s%s", line, got.stdout, got.stderr)

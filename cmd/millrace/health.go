@@ -44,14 +44,13 @@ type healthFacts struct {
 func health(ctx context.Context, c *cli.Call) error {
 	facts := healthFacts{Addr: c.Addr, Stats: map[string]uint64{}, Problems: []string{}}
 	cl, err := verb.Open(ctx, c)
-	if errors.Is(err, client.ErrAddr) {
+	if err == nil {
+		err = errors.Join(askHealth(ctx, cl, &facts), cl.Close())
+	}
+	if errors.Is(err, client.ErrAddr) || errors.Is(err, context.Canceled) {
 		return err
 	}
 	if err != nil {
-		return cli.WithCode(cli.ExitUnreachable, err)
-	}
-	err = askHealth(ctx, cl, &facts)
-	if err = errors.Join(err, cl.Close()); err != nil {
 		return cli.WithCode(cli.ExitUnreachable, err)
 	}
 	facts.judge()

@@ -23,6 +23,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/inspect"
 	"github.com/millrace-mq/millrace/cmd/millrace/topics"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage/index"
 )
 
 // talk runs a command line against a broker.
@@ -530,4 +531,18 @@ func TestConsumeSkipsDamageOnlyWhereItIsTold(t *testing.T) {
 	require.Equal(t, cli.ExitDamage, got.code, got.stderr)
 	require.Equal(t, "a\nc\n", got.stdout)
 	require.Contains(t, got.stderr, "1 damaged range skipped")
+}
+
+func TestDumpTakesNoLostEntryForTheEndOfAnIndex(t *testing.T) {
+	dir, stem := t.TempDir(), "../../testdata/wal/torn/topics/t.1/0/00000000000000000000-0"
+	for _, suffix := range []string{".wal", ".idx"} {
+		b, err := os.ReadFile(stem + suffix)
+		require.NoError(t, err)
+		if suffix == ".idx" {
+			clear(b[index.HeaderSize:][:index.EntrySize])
+		}
+		require.NoError(t, os.WriteFile(filepath.Join(dir, filepath.Base(stem)+suffix), b, 0o600))
+	}
+	got := runLine(commands, nil, "dump", filepath.Join(dir, filepath.Base(stem)+".idx"))
+	require.Equal(t, cli.ExitDamage, got.code, got.stderr)
 }

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"io"
 	"os"
 	"path/filepath"
@@ -178,5 +179,37 @@ func TestBadNamesAndAddressesAreUsageErrors(t *testing.T) {
 			require.Equal(t, cli.ExitUsage, got.code, "%s: %s", verb, got.stderr)
 			require.Contains(t, got.stderr, "bad address")
 		}
+	}
+}
+
+func TestInterruptedProducerSaysWhatItWaitsFor(t *testing.T) {
+	b := brokertest.Start(t)
+	in, feed, err := os.Pipe()
+	require.NoError(t, err)
+	defer func() { require.NoError(t, errors.Join(in.Close(), feed.Close())) }()
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	r := startLine(ctx, b.Addr(), in, "produce", "t", "-", "--timeout", "2m")
+	_, err = feed.WriteString("a\n")
+	require.NoError(t, err)
+	require.Eventually(t, func() bool { return talk(b, "", "consume", "t").stdout == "a\n" }, patience, look)
+	b.Stop()
+	_, err = feed.WriteString("b\n" + strings.Repeat("half a line ", 50_000)) // more than a pipe holds: b was taken
+	require.NoError(t, err)
+	cancel()
+	require.Eventually(t, func() bool { return strings.Contains(r.stderr.String(), "; Ctrl-C again gives that up") }, patience, look)
+	b.Resume()
+	require.Equal(t, cli.ExitRuntime, <-r.code)
+	require.Equal(t, "a\nb\n", must(t, b, "", "consume", "t"))
+}
+
+func TestCommandsThatAreInterruptedWhileTheyConnectBlameNoBroker(t *testing.T) {
+	b := brokertest.Start(t)
+	ctx, cancel := context.WithCancel(context.Background())
+	cancel()
+	for _, line := range []string{"health", "topics ls", "produce t m"} {
+		r := startLine(ctx, b.Addr(), nil, strings.Fields(line)...)
+		require.Equal(t, cli.ExitRuntime, <-r.code, "%s: %s", line, r.stderr.String())
+		require.Contains(t, r.stderr.String(), "interrupted", line)
 	}
 }

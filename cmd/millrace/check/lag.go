@@ -70,7 +70,7 @@ millrace check lag billing orders --crit 1M # of one topic`,
 				err = verb.WithClient(ctx, &own, func(cl *client.Client) error { return v.look(ctx, cl) })
 			}
 			if err != nil {
-				v.state, v.Problem = stateUnknown, err.Error()
+				v.state, v.Problem = stateUnknown, cli.ErrorText(err)
 			} else {
 				l.judge(&v)
 			}

@@ -283,7 +283,7 @@ func TestErrorTextsSayThingsOnceAndWithoutInnerNames(t *testing.T) {
 		{&client.DeliveryError{Topic: "t", Reason: context.DeadlineExceeded, Last: fmt.Errorf("client: connect to h:1: %w", refused)},
 			"t/0: message not sent: no answer in time (last: connect to h:1: dial tcp: connect: connection refused)"},
 	} {
-		require.Equal(t, test.want, errorText(test.err))
+		require.Equal(t, test.want, ErrorText(test.err))
 	}
 }
 

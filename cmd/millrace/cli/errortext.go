@@ -41,7 +41,7 @@ func (c *Call) printError(err error, asJSON bool) {
 	}
 	var problems config.Problems
 	isConfig := errors.As(err, &problems)
-	facts := errorFacts{Error: errorText(err), Code: codeName(err), Exit: CodeOf(err)}
+	facts := errorFacts{Error: ErrorText(err), Code: codeName(err), Exit: CodeOf(err)}
 	if isConfig {
 		facts.Error = Plural(len(problems), "problem") + " in the configuration"
 	}
@@ -104,11 +104,11 @@ func codeName(err error) string {
 	return "FAILED"
 }
 
-// errorText is the text of an error for people: one line, each thing said once,
+// ErrorText is the text of an error for people: one line, each thing said once,
 // without the names of packages and of requests. Where a wait was ended by its
 // context, the error joins that of the context and that of the read or write
 // which was cut short: two texts for one thing. It becomes one that says why.
-func errorText(err error) string {
+func ErrorText(err error) string {
 	text := err.Error()
 	eachJoin(err, func(joined error, parts []error) {
 		if reason := endOfWait(parts); reason != "" {
@@ -119,7 +119,7 @@ func errorText(err error) string {
 	text = packageNames.ReplaceAllString(text, "$1")
 	text = strings.ReplaceAll(text, "bench: bench: ", "bench: ")
 	text = requestNames.ReplaceAllString(text, "$1")
-	text = strings.NewReplacer("HELLO to ", "", "context deadline exceeded", "no answer in time", "context canceled", "interrupted",
+	text = strings.NewReplacer("HELLO to ", "", "context deadline exceeded", "no answer in time", "context canceled", "interrupted", "operation was canceled", "interrupted",
 		"remote error: tls: certificate required", "the broker asks clients for a certificate: give --tls-cert FILE and --tls-key FILE").Replace(text)
 	if CodeOf(err) == ExitUsage {
 		text = strings.NewReplacer("BAD_REQUEST: ", "", "BAD_NAME: ", "").Replace(text)

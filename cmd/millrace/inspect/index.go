@@ -88,8 +88,14 @@ func dumpIndex(ctx context.Context, c *cli.Call, f *os.File, size int64, o Optio
 			break
 		}
 		e := h.entry(b)
-		if e.pos == 0 && (i > 0 || e.timestamp == 0) { // zeros: there is no entry yet
-			break
+		if e.pos == 0 && (i > 0 || e.timestamp == 0) { // zeros: there is no entry yet, unless one follows
+			next, err := w.bytes(indexHeaderSize+(i+1)*indexEntrySize, indexEntrySize)
+			if err != nil {
+				return err
+			}
+			if len(next) < indexEntrySize || h.entry(next).pos == 0 {
+				break
+			}
 		}
 		verdict := log.compare(e, before)
 		before = &e
