@@ -425,17 +425,14 @@ func TestPowerCutAmidACompactionLosesNothing(t *testing.T) {
 			for _, o := range offsets(grants) {
 				acked[o] = true
 			}
-			mu.Unlock()
-			mu.Lock()
 			compacting = true
 			mu.Unlock()
 			require.NoError(t, k.p.CompactSoon())
 			b.Compact(context.Background())
 			mu.Lock()
 			compacting = false
-			last, text, n := maps.Clone(k.last), maps.Clone(k.text), k.n
+			shadow := &table{p: k.p, rng: k.rng, n: k.n, last: maps.Clone(k.last), text: maps.Clone(k.text)}
 			mu.Unlock()
-			shadow := &table{p: k.p, rng: k.rng, n: n, last: last, text: text}
 			require.NoError(t, shadow.put(t))
 			mu.Lock()
 			k.last, k.text, k.n = shadow.last, shadow.text, shadow.n
@@ -444,7 +441,7 @@ func TestPowerCutAmidACompactionLosesNothing(t *testing.T) {
 		disk.OnSync(nil)
 		k.check(t)
 		require.Positive(t, k.p.Cleanup().Runs)
-		require.NotEmpty(t, cuts)
+		require.Greater(t, len(cuts), 1, "at syncs, too")
 		for _, cut := range cuts {
 			if level < protocol.LevelDurable { // what was only written may be lost, and nothing beside it
 				cut.last, cut.acked = nil, nil
