@@ -371,11 +371,8 @@ func TestScheduledBatchesAreThereOnceAndFireUnjudged(t *testing.T) {
 	require.Equal(t, table, p.table())
 	require.Equal(t, "[#2+3*]", schedule(together(t, one(), two())), "after a restart")
 	c.ns.Add(second)
-	more, err := p.fire(c.now())
-	for more {
-		more, err = p.fire(c.now())
+	for b.Tick() {
 	}
-	require.NoError(t, err)
 	until(t, "fired", func() bool { return p.Visible().Offset == 5 })
 	require.Equal(t, []string{"7.0.0", "7.0.4", "7.0.1", "7.0.2", "7.0.3"}, contents(t, p))
 	require.Equal(t, table, p.table(), "firing is no batch of the producer")

@@ -13,6 +13,12 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
+// requireDrained waits until p holds nothing: room is given back after the sender was told.
+func requireDrained(t *testing.T, p *client.Producer) {
+	t.Helper()
+	require.Eventually(t, func() bool { n, bytes := p.Buffered(); return n+bytes == 0 }, patience, time.Millisecond)
+}
+
 func TestSendBatchWaitsForAllOfItsRecords(t *testing.T) {
 	m, c := memory(t, clienttest.MemoryOptions{})
 	p := producer(t, c)
@@ -27,8 +33,7 @@ func TestSendBatchWaitsForAllOfItsRecords(t *testing.T) {
 		require.Zero(t, b.Len(), "its memory was exchanged")
 	}
 	require.Equal(t, uint64(15), m.Records("t"))
-	records, bytes := p.Buffered()
-	require.Zero(t, records+bytes)
+	requireDrained(t, p)
 }
 
 func TestSendBatchReportsRefusalOnce(t *testing.T) {
@@ -42,8 +47,7 @@ func TestSendBatchReportsRefusalOnce(t *testing.T) {
 	_, err = p.SendBatch(within(t), "t", 7, &b)
 	require.ErrorIs(t, err, protocol.UnknownPartition)
 	require.NoError(t, p.Flush(within(t)), "the caller was told: nobody is left to be")
-	records, bytes := p.Buffered()
-	require.Zero(t, records+bytes)
+	requireDrained(t, p)
 }
 
 func TestCancelledSendBatchIsWithdrawnWhole(t *testing.T) {
@@ -69,6 +73,5 @@ func TestCancelledSendBatchIsWithdrawnWhole(t *testing.T) {
 	require.False(t, d.Sent)
 	require.NoError(t, p.Flush(within(t)))
 	require.Zero(t, m.Records("t"))
-	records, bytes := p.Buffered()
-	require.Zero(t, records+bytes)
+	requireDrained(t, p)
 }

@@ -57,7 +57,7 @@ func TestDeliveryTimeoutSaysWhetherItWasSent(t *testing.T) {
 	conn.Open(1)
 	conn.Ack(conn.Run(), 1)
 	l2.await(t, 1)
-	require.Eventually(t, func() bool { n, bytes := p.Buffered(); return n+bytes == 0 }, patience, time.Millisecond)
+	requireDrained(t, p)
 	require.Empty(t, l.news)
 }
 
@@ -139,8 +139,7 @@ func TestCancelledSendLeavesNoEmptyBatch(t *testing.T) {
 		cancel()
 		require.ErrorIs(t, <-result, context.Canceled)
 	}
-	n, bytes := p.Buffered()
-	require.Zero(t, n+bytes)
+	requireDrained(t, p)
 	flushed := make(chan error, 1)
 	go func() { flushed <- p.Flush(context.Background()) }()
 	conn.Open(1)
