@@ -113,7 +113,9 @@ func TestACommitBehindAMoveIsFenced(t *testing.T) {
 // behind the end of the log, what comes next is delivered at once, and of what was committed nothing comes again.
 func TestAPowerCutNeverLeavesAGroupBehindTheEnd(t *testing.T) {
 	disk := vfs.NewMem()
-	b := brokertest.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.FS = disk }})
+	b := brokertest.Start(t, brokertest.Options{Broker: func(o *broker.Options) {
+		o.FS, o.WriteBehindInterval = disk, time.Hour // no timer saves what the cut is to take
+	}})
 	c := open(t, b.Addr())
 	topicOf(t, c, 1) // acknowledged when written: a power cut may take the newest
 	share(t, c, 1, 10)
@@ -132,13 +134,17 @@ func TestAPowerCutNeverLeavesAGroupBehindTheEnd(t *testing.T) {
 		return first
 	}
 	rng := rand.New(rand.NewPCG(1, 2))
-	lost := false
-	for sure := uint64(10); sure <= 30; sure += 10 {
+	lost := 0
+	for sure := uint64(10); sure <= 30 || lost < 3; sure += 10 {
+		require.Less(t, sure, uint64(1000), "the log never loses its end")
 		require.Equal(t, sure-10, read(c, sure))
+		// Until the record that nobody owns the partition is flushed: it would take the next messages to the disk with it,
+		// and an image without it keeps the partition for the former member for a session.
 		require.Eventually(t, func() bool {
 			info, err := c.DescribeGroup(ctx, "g")
 			require.NoError(t, err)
-			return info.Summary.Phase == protocol.GroupEmpty && len(info.Members) == 0
+			p := info.Partitions[0]
+			return len(info.Members) == 0 && uint64(p.Epoch) >= sure/10*2 && p.Owner == 0 && !p.Moving
 		}, patience, time.Millisecond)
 		share(t, c, 1, 10) // nobody syncs them
 		for range 2 {
@@ -148,7 +154,9 @@ func TestAPowerCutNeverLeavesAGroupBehindTheEnd(t *testing.T) {
 			info, err := c.DescribeTopic(ctx, "t")
 			require.NoError(t, err)
 			end := info.Partitions[0].End
-			lost = lost || end < sure+10
+			if end < sure+10 {
+				lost++
+			}
 			at, err := c.Committed(ctx, "g", "t")
 			require.NoError(t, err)
 			require.Equal(t, sure, at[0].Committed, "what was committed is committed")
@@ -157,7 +165,6 @@ func TestAPowerCutNeverLeavesAGroupBehindTheEnd(t *testing.T) {
 			require.Equal(t, sure, read(c, end+1), "what comes is delivered, and nothing before it")
 		}
 	}
-	require.True(t, lost, "in one of them the log lost its end")
 }
 
 // crowd is members of a group on connections of their own, and what they saw.
