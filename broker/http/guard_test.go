@@ -100,6 +100,7 @@ func TestProfilesAreBounded(t *testing.T) {
 	for path, want := range map[string]int{
 		"/debug/pprof/": 200, "/debug/pprof/goroutine?debug=1": 200, "/debug/pprof/cmdline": 200, "/debug/pprof/heap": 200,
 		"/debug/pprof/profile?seconds=61": 400, "/debug/pprof/trace?seconds=11": 400, "/debug/pprof/profile?seconds=-1": 400, "/debug/pprof/profile?seconds=x": 400,
+		"/debug/pprof/profile?seconds=0": 400, "/debug/pprof/trace?seconds=NaN": 400, "/debug/pprof/heap?seconds=0.1": 200, // rounded up
 		"/debug/pprof/none": 404,
 	} {
 		code, body := f.get(path)

@@ -3,6 +3,7 @@ package http
 import (
 	"fmt"
 	"io"
+	"math"
 	"net"
 	nethttp "net/http"
 	"net/http/pprof"
@@ -120,9 +121,15 @@ func (s *Server) profiles(w nethttp.ResponseWriter, r *nethttp.Request) {
 	}
 	if text := r.URL.Query().Get("seconds"); text != "" {
 		n, err := strconv.ParseFloat(text, 64)
-		if err != nil || n < 0 || n > limit.Seconds() {
-			nethttp.Error(w, fmt.Sprintf("seconds=%q: 0 to %.0f", text, limit.Seconds()), nethttp.StatusBadRequest)
+		if err != nil || !(n > 0 && n <= limit.Seconds()) {
+			nethttp.Error(w, fmt.Sprintf("seconds=%q: more than 0, up to %.0f", text, limit.Seconds()), nethttp.StatusBadRequest)
 			return
+		}
+		if name != "trace" { // the others know whole seconds alone: the CPU's takes 30 for anything else, and says nothing
+			query := r.URL.Query()
+			query.Set("seconds", strconv.Itoa(int(math.Ceil(n))))
+			r = r.Clone(r.Context())
+			r.URL.RawQuery = query.Encode()
 		}
 	}
 	s.writeWithin(w, limit+answerTime)

@@ -40,7 +40,7 @@ func Command(version string) cli.Command {
 			fs.StringVar(&o.http, "http", "", "`ADDR` of the broker's HTTP listener; that of its configuration unless it is given")
 			fs.StringVar(&o.dir, "data-dir", "", "data directory on this machine; that of the broker's configuration unless it is given")
 			interval := fs.String("interval", "10s", "`DURATION` between the two samples, up to 10m")
-			cpu := fs.String("cpu", "5s", "`DURATION` of the CPU profile, up to 60s; 0s = none")
+			cpu := fs.String("cpu", "5s", "`DURATION` of the CPU profile, rounded up to seconds, up to 60s; 0s = none")
 			return func(ctx context.Context, c *cli.Call) (err error) {
 				if o.interval, err = within(*interval, "--interval", 10*time.Minute); err != nil {
 					return err
