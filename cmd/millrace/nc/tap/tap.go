@@ -105,24 +105,30 @@ func (p *proxy) relay(ctx context.Context, id uint32, client net.Conn) {
 		_ = broker.Close() // the same
 	})
 	var both sync.WaitGroup
+	clientEnded := make(chan struct{})
 	both.Add(1)
 	go func() {
 		defer both.Done()
-		p.pump(ctx, id, broker, client, false)
+		p.pump(ctx, id, broker, client, false, func() {
+			if ctx.Err() != nil { // the tap hangs up on both: a replay is not to wait for the broker to do it
+				<-clientEnded
+			}
+			p.tell(session.BrokerClosed, id, nil)
+		})
 	}()
-	p.pump(ctx, id, client, broker, true)
+	p.pump(ctx, id, client, broker, true, func() { p.tell(session.ClientClosed, id, nil) })
+	close(clientEnded)
 	both.Wait()
 	stop()
 	_ = client.Close() // both directions have ended
 	_ = broker.Close() // the same
 }
 
-// pump carries one direction to its end.
-func (p *proxy) pump(ctx context.Context, id uint32, from, to net.Conn, client bool) {
-	kind, closed := session.FromBroker, session.BrokerClosed
-	name := "broker → client"
+// pump carries one direction to its end, which it tells to closed.
+func (p *proxy) pump(ctx context.Context, id uint32, from, to net.Conn, client bool, closed func()) {
+	kind, name := session.FromBroker, "broker → client"
 	if client {
-		kind, closed, name = session.FromClient, session.ClientClosed, "client → broker"
+		kind, name = session.FromClient, "client → broker"
 	}
 	l := newLane(&p.o.Faults, id, client)
 	b := make([]byte, readBytes)
@@ -148,11 +154,11 @@ func (p *proxy) pump(ctx context.Context, id uint32, from, to net.Conn, client b
 		case goesOn:
 			continue
 		case dropped:
-			p.tell(closed, id, nil)
+			closed()
 			abort(from)
 			abort(to)
 		case truncated:
-			p.tell(closed, id, nil)
+			closed()
 			if half, ok := to.(*net.TCPConn); ok {
 				_ = half.CloseWrite() // the other direction goes on; an error ends it as well
 			}

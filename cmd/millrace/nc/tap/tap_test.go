@@ -209,3 +209,37 @@ func TestObserverEndsTheTap(t *testing.T) {
 	require.ErrorIs(t, <-done, full)
 	require.NoError(t, c.Close())
 }
+
+// TestATapThatIsStoppedDoesNotBlameTheBroker: a replay would wait in vain for a broker that hangs up first.
+func TestATapThatIsStoppedDoesNotBlameTheBroker(t *testing.T) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	to, done := echo(t), make(chan error, 1)
+	first := map[uint32]session.Kind{} // the tap's until it is done
+	go func() {
+		done <- Serve(ctx, l, Options{To: to, Observe: func(e Event) error {
+			if _, seen := first[e.Connection]; !seen && (e.Kind == session.ClientClosed || e.Kind == session.BrokerClosed) {
+				first[e.Connection] = e.Kind
+			}
+			return nil
+		}})
+	}()
+	const connections = 100
+	for range connections {
+		c, err := net.Dial("tcp", l.Addr().String())
+		require.NoError(t, err)
+		defer c.Close()
+		_, err = c.Write([]byte("a"))
+		require.NoError(t, err)
+		_, err = c.Read(make([]byte, 1))
+		require.NoError(t, err)
+	}
+	cancel()
+	require.NoError(t, <-done)
+	require.Len(t, first, connections)
+	for connection, kind := range first {
+		require.Equal(t, session.ClientClosed, kind, "connection %d", connection)
+	}
+}
