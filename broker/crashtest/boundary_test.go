@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"sync"
 	"testing"
 	"time"
@@ -193,6 +194,9 @@ func TestDeadLetterArrivesOnceWhereverTheBrokerDies(t *testing.T) {
 				if d.Offset < 2*poison && d.Offset%2 == 0 {
 					return nack(ctx, d)
 				}
+				if d.Offset == 2*poison-3 { // letters that wait together go together: the last one is to be a step of its own
+					eventually(func() bool { counts, err := n.tryAccount(topic, group); return err != nil || counts.Dead > 0 })
+				}
 				return ack(ctx, d)
 			}, client.MaxAttempts(2), client.RetryBackoff(0, 0), client.Visibility(time.Second))
 			n.crashes()
@@ -221,13 +225,22 @@ func TestDeadLetterArrivesOnceWhereverTheBrokerDies(t *testing.T) {
 func TestDelayedMessageFiresOnceWhereverTheBrokerDies(t *testing.T) {
 	t.Parallel()
 	const messages = 20
-	for _, fault := range []string{"fire-read", "fire-read:3", "fire-appended", "fire-appended:3"} {
+	for fault, before := range map[string]int{"fire-read": 0, "fire-read:3": 2, "fire-appended": 0, "fire-appended:3": 2} {
 		t.Run(fault, func(t *testing.T) {
 			t.Parallel()
 			n := startNode(t, fault)
-			dues := n.delay(messages, func(i int) time.Duration { return time.Duration(500+40*(i/2)) * time.Millisecond })
+			dues := map[string]time.Time{}
+			for i := range before { // a broker that is late fires all that is due in one step: these have one each
+				one, flush := n.delayFrom(i, 1, func(int) time.Duration { return 100 * time.Millisecond })
+				flush()
+				maps.Copy(dues, one)
+				require.True(t, eventually(func() bool { return len(n.stream(topic)) > i }))
+			}
+			rest, flush := n.delayFrom(before, messages-before, func(i int) time.Duration { return time.Duration(500+40*(i/2)) * time.Millisecond })
+			maps.Copy(dues, rest)
 			n.crashes()
 			n.live("")
+			flush() // on a slow disk the first ones are due before all are answered
 			var j journal
 			n.consume(&j, ack)
 			n.settles(protocol.QueueCounts{Accepted: messages, Acked: messages})
@@ -245,18 +258,29 @@ func TestDelayedMessageIsCarriedOnceWhereverTheBrokerDies(t *testing.T) {
 	for _, fault := range []string{"carried-appended", "carried", "carried-durable"} {
 		t.Run(fault, func(t *testing.T) {
 			t.Parallel()
-			n := startNode(t, fault)
-			dues := n.delay(messages, func(i int) time.Duration { return 3*time.Second + time.Duration(10*i)*time.Millisecond })
-			n.publish(messages, others)
-			trim := &protocol.TopicTrim{To: protocol.End}
-			_, err := n.ask(protocol.OpTopicTrim, topic, trim.AppendTo(nil))
-			require.Error(t, err)
-			n.crashes()
-			n.live("")
-			payload, err := n.ask(protocol.OpTopicTrim, topic, trim.AppendTo(nil))
-			require.NoError(t, err)
+			var n *node
+			var dues map[string]time.Time
 			var reply protocol.CleanupReply
-			require.NoError(t, reply.Decode(payload))
+			trim := &protocol.TopicTrim{To: protocol.End}
+			for ahead := 3 * time.Second; ; ahead *= 2 { // only what waits is carried: the machine says for how long it has to
+				n = startNode(t, fault)
+				start := time.Now()
+				dues = n.delay(messages, func(i int) time.Duration { return ahead + time.Duration(10*i)*time.Millisecond })
+				n.publish(messages, others)
+				_, err := n.ask(protocol.OpTopicTrim, topic, trim.AppendTo(nil))
+				if time.Since(start) >= ahead && ahead <= slowest {
+					continue
+				}
+				require.Error(t, err)
+				n.crashes()
+				n.live("")
+				payload, err := n.ask(protocol.OpTopicTrim, topic, trim.AppendTo(nil))
+				require.NoError(t, err)
+				require.NoError(t, reply.Decode(payload))
+				if time.Since(start) < ahead || ahead > slowest {
+					break
+				}
+			}
 			require.EqualValues(t, others, reply.Items[0].Start, "everything in front of them is gone")
 			require.True(t, eventually(func() bool { return len(n.stream(topic)) == messages }))
 			n.checkFired(dues)
@@ -267,12 +291,20 @@ func TestDelayedMessageIsCarriedOnceWhereverTheBrokerDies(t *testing.T) {
 // delay sends messages with delays and returns by value when they are due.
 func (n *node) delay(count int, of func(int) time.Duration, o ...client.ProducerOption) map[string]time.Time {
 	n.t.Helper()
+	dues, flush := n.delayFrom(0, count, of, o...)
+	flush()
+	return dues
+}
+
+// delayFrom is delay of the numbers from first on, which leaves it to flush to wait for the answers.
+func (n *node) delayFrom(first, count int, of func(int) time.Duration, o ...client.ProducerOption) (dues map[string]time.Time, flush func()) {
+	n.t.Helper()
 	c := n.open()
 	p, err := c.NewProducer(o...)
 	require.NoError(n.t, err)
-	dues := map[string]time.Time{}
+	dues = map[string]time.Time{}
 	start := time.Now()
-	for i := range count {
+	for i := first; i < first+count; i++ {
 		m := client.Message{Topic: topic, Key: []byte(fmt.Sprint("k", i%7)), Value: []byte(fmt.Sprint(i)), DeliverAt: start.Add(of(i))}
 		dues[string(m.Value)] = m.DeliverAt
 		require.NoError(n.t, p.Async(m, func(_ client.Ack, err error) {
@@ -281,9 +313,10 @@ func (n *node) delay(count int, of func(int) time.Duration, o ...client.Producer
 			}
 		}))
 	}
-	require.NoError(n.t, p.Flush(context.Background()))
-	require.NoError(n.t, c.Close())
-	return dues
+	return dues, func() {
+		require.NoError(n.t, p.Flush(context.Background()))
+		require.NoError(n.t, c.Close())
+	}
 }
 
 // checkFired requires that each delayed message is in the stream once and entered it when it was
@@ -310,14 +343,16 @@ func TestScheduledMessageWhoseAnswerWasLostIsThere(t *testing.T) {
 	c := n.open()
 	p, err := c.NewProducer(client.NoRetry())
 	require.NoError(t, err)
-	at := time.Now().Add(500 * time.Millisecond)
+	const delay = 500 * time.Millisecond // not a time: one that is past when the first answer comes would schedule nothing
 	ctx := context.Background()
-	_, err = p.Send(ctx, client.Message{Topic: topic, Value: []byte("0"), DeliverAt: at})
+	dues := map[string]time.Time{"0": time.Now().Add(delay)}
+	_, err = p.Send(ctx, client.Message{Topic: topic, Value: []byte("0"), Delay: delay})
 	require.NoError(t, err)
-	_, err = p.Send(ctx, client.Message{Topic: topic, Value: []byte("1"), DeliverAt: at})
+	dues["1"] = time.Now().Add(delay)
+	_, err = p.Send(ctx, client.Message{Topic: topic, Value: []byte("1"), Delay: delay})
 	require.True(t, errors.Is(err, protocol.UnknownOutcome), "%v", err)
 	n.crashes()
 	n.live("")
 	require.True(t, eventually(func() bool { return len(n.stream(topic)) == 2 }))
-	n.checkFired(map[string]time.Time{"0": at, "1": at})
+	n.checkFired(dues)
 }

@@ -18,30 +18,47 @@ import (
 // tick is the grain of the broker's timers.
 const tick = 10 * time.Millisecond
 
-// TestStoppedBrokerIsNeverEarlyAndCatchesUp stops the process for three seconds in which delays
-// become due and leases end.
-func TestStoppedBrokerIsNeverEarlyAndCatchesUp(t *testing.T) {
-	t.Parallel()
-	const held, delays = 3, 40
-	n := startNode(t, "")
-	n.publish(delays, held)
-	var j journal
-	var first []*client.Delivery // owned by the consumer until it has acked everything
+// hold starts a consumer that keeps the first deliveries of the first messages, which it returns, and acks all others.
+func (n *node) hold(j *journal, held int, visibility time.Duration) []*client.Delivery {
+	var first []*client.Delivery // owned by the consumer until it has them all
 	took := make(chan struct{})
-	n.consume(&j, func(ctx context.Context, d *client.Delivery) error {
-		if d.Offset >= held || d.Attempt > 1 {
+	n.consume(j, func(ctx context.Context, d *client.Delivery) error {
+		if d.Offset >= uint64(held) || d.Attempt > 1 {
 			return d.Ack(ctx)
 		}
 		if first = append(first, d); len(first) == held {
 			close(took)
 		}
 		return nil
-	}, client.Visibility(2*time.Second), client.RetryBackoff(0, 0), client.Prefetch(held))
+	}, client.Visibility(visibility), client.RetryBackoff(0, 0), client.Prefetch(held))
 	<-took
-	dues := n.delay(delays, func(i int) time.Duration { return time.Duration(500+100*i) * time.Millisecond })
-	require.Equal(t, protocol.QueueCounts{Accepted: held, Leased: held}, n.account(topic, group))
-	n.signal(t, syscall.SIGSTOP)
-	<-time.After(3 * time.Second) // what is tried: nothing waits for it
+	return first
+}
+
+// TestStoppedBrokerIsNeverEarlyAndCatchesUp stops the process for three seconds in which delays
+// become due and leases end.
+func TestStoppedBrokerIsNeverEarlyAndCatchesUp(t *testing.T) {
+	t.Parallel()
+	const held, delays = 3, 40
+	var n *node
+	var j *journal
+	var first []*client.Delivery
+	var dues map[string]time.Time
+	for unit := 100 * time.Millisecond; ; unit *= 2 { // nothing is to be due before it is stopped: the machine says how soon that is
+		n, j = startNode(t, ""), &journal{}
+		n.publish(delays, held)
+		start := time.Now()
+		first = n.hold(j, held, 20*unit)
+		dues = n.delay(delays, func(i int) time.Duration { return time.Duration(5+i) * unit })
+		counts := n.account(topic, group)
+		n.signal(t, syscall.SIGSTOP)
+		if time.Since(start) < 4*unit || 30*unit > slowest {
+			require.Equal(t, protocol.QueueCounts{Accepted: held, Leased: held}, counts)
+			<-time.After(30 * unit) // what is tried: nothing waits for it
+			break
+		}
+		n.signal(t, syscall.SIGCONT)
+	}
 	n.signal(t, syscall.SIGCONT)
 	goes := time.Now()
 

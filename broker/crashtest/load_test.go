@@ -92,28 +92,36 @@ func TestRestartRepeatsExactlyWhatWasDeliveredAndNotAcked(t *testing.T) {
 	for _, s := range []syscall.Signal{syscall.SIGTERM, syscall.SIGKILL} {
 		t.Run(s.String(), func(t *testing.T) {
 			t.Parallel()
-			n := startNode(t, "")
-			n.publish(0, messages)
-			options := []client.QueueOption{client.Prefetch(held), client.Visibility(time.Second), client.RetryBackoff(0, 0)}
-			var j journal
-			full := make(chan struct{})
-			count := 0
-			k := n.consume(&j, func(ctx context.Context, d *client.Delivery) error {
-				if count++; count == held+acked { // acks free places: as many come again
-					close(full)
+			var n *node
+			var j *journal
+			visibility := time.Second
+			for ; ; visibility *= 2 { // no lease is to end before the broker does: the machine says how long the acks take
+				n, j = startNode(t, ""), &journal{}
+				n.publish(0, messages)
+				full := make(chan struct{})
+				count, start := 0, time.Now()
+				k := n.consume(j, func(ctx context.Context, d *client.Delivery) error {
+					if count++; count == held+acked { // acks free places: as many come again
+						close(full)
+					}
+					if count <= acked {
+						return d.Ack(ctx)
+					}
+					return nil
+				}, client.Prefetch(held), client.Visibility(visibility), client.RetryBackoff(0, 0))
+				<-full
+				counts := n.account(topic, group)
+				n.signal(t, s)
+				took := time.Since(start)
+				n.exit(t)
+				k.end()
+				if took < visibility/4 || visibility > slowest { // the rest is for the signal to arrive, and for the workers of the next life
+					require.Equal(t, protocol.QueueCounts{Accepted: messages, Ready: messages - held - acked, Leased: held, Acked: acked}, counts)
+					break
 				}
-				if count <= acked {
-					return d.Ack(ctx)
-				}
-				return nil
-			}, options...)
-			<-full
-			require.Equal(t, protocol.QueueCounts{Accepted: messages, Ready: messages - held - acked, Leased: held, Acked: acked}, n.account(topic, group))
-			n.signal(t, s)
-			n.exit(t)
-			k.end()
+			}
 			n.live("")
-			n.employ(&j, 4, nil, client.Visibility(time.Second), client.RetryBackoff(0, 0))
+			n.employ(j, 4, nil, client.Visibility(visibility), client.RetryBackoff(0, 0))
 			n.settles(protocol.QueueCounts{Accepted: messages, Acked: messages})
 			require.Len(t, j.attempts(), messages)
 			for i := range messages {

@@ -17,8 +17,10 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -35,6 +37,9 @@ const (
 	// patience is how long what must happen may take, and look how often a test looks.
 	patience = 2 * time.Minute
 	look     = 2 * time.Millisecond
+
+	// slowest ends the doubling of a time that the machine did not keep to: from there on a test is judged as it went.
+	slowest = 30 * time.Second
 
 	topic = "jobs"
 	group = "workers"
@@ -141,10 +146,22 @@ type node struct {
 	args []string
 }
 
+// nodes counts those of this process.
+var nodes atomic.Uint32
+
+// ownHost is an address of the loopback that nobody else listens on, where the system has many: between two lives the
+// port is free, and on 127.0.0.1 any test that runs beside this one may be given it.
+func ownHost() string {
+	if runtime.GOOS != "linux" {
+		return "127.0.0.1"
+	}
+	return net.IPv4(127, byte(os.Getpid()>>8), byte(os.Getpid()), byte(2+nodes.Add(1)%250)).String()
+}
+
 // startNode starts a broker that ends at the boundary given; empty = none.
 func startNode(t testing.TB, fault string, args ...string) *node {
 	t.Helper()
-	n := &node{t: t, dir: t.TempDir(), addr: "127.0.0.1:0", args: args}
+	n := &node{t: t, dir: t.TempDir(), addr: ownHost() + ":0", args: args}
 	n.live(fault)
 	t.Cleanup(func() { n.end() }) // registered first: it outlives its clients
 	return n
@@ -170,7 +187,7 @@ func (n *node) live(fault string) {
 			return false
 		}
 	}, patience, look)
-	if ports.Client != "" {
+	if ports.Client != "" && ports.Client != n.addr { // that of the first life stays, and clients may be dialling it
 		n.addr = ports.Client
 	}
 }

@@ -57,6 +57,8 @@ func TestNobodySeesThatABrokerIsDrainedAndStartedAgain(t *testing.T) {
 	takers.Go(func() { l.joins(taking, 1) })
 	takers.Go(func() { l.works(taking, 3) })
 	takers.Go(func() { l.delivers(taking) })
+	// Open tries once, so the first drain waits for these nine, who come behind the one that made the topics.
+	require.Eventually(t, func() bool { return l.opened.Load() == 1+9 }, patience, time.Millisecond)
 	var longest time.Duration
 	for range drains {
 		pause(time.Duration(20+rand.IntN(130)) * time.Millisecond)

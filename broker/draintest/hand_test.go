@@ -3,11 +3,13 @@ package draintest
 import (
 	"context"
 	"fmt"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
@@ -22,6 +24,15 @@ func leaving(t *testing.T, b *brokertest.Broker) (stopped chan struct{}) {
 	go func() { defer close(stopped); b.Stop() }()
 	require.Eventually(t, func() bool { return server.Progress().State == operate.DrainLeaves }, patience, time.Millisecond)
 	return stopped
+}
+
+// clocked starts a broker whose clock can be set ahead while it is stopped, in ns: so a lease can outlast whatever holds
+// the machine up, and not the broker's absence.
+func clocked(t *testing.T) (b *brokertest.Broker, ahead *atomic.Int64) {
+	ahead = new(atomic.Int64)
+	return brokertest.Start(t, brokertest.Options{Broker: func(o *broker.Options) {
+		o.Now = func() int64 { return time.Now().UnixNano() + ahead.Load() }
+	}}), ahead
 }
 
 func publish(t *testing.T, b *brokertest.Broker, topic string, n int) {
@@ -40,8 +51,8 @@ func publish(t *testing.T, b *brokertest.Broker, topic string, n int) {
 // worker has in hand is settled before, and those behind it, which it did not see, are given back: each is
 // delivered once.
 func TestWhatAWorkerHoldsIsSettledBeforeTheBrokerIsGone(t *testing.T) {
-	const messages, visibility = 12, time.Second
-	b := brokertest.Start(t)
+	const messages, visibility = 12, time.Hour
+	b, ahead := clocked(t)
 	publish(t, b, jobTopic, messages)
 	c := (&load{t: t, b: b}).open()
 	q, err := c.Queue(jobTopic, group, client.Prefetch(8), client.Visibility(visibility))
@@ -92,7 +103,7 @@ func TestWhatAWorkerHoldsIsSettledBeforeTheBrokerIsGone(t *testing.T) {
 	}
 	close(settle)
 	<-stopped
-	pause(visibility + 200*time.Millisecond) // leases that are left end, and each of them is an attempt
+	ahead.Store(int64(2 * visibility)) // leases that are left end, and each of them is an attempt
 	b.Resume()
 	select {
 	case <-over:

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -29,6 +30,8 @@ type load struct {
 	t     *testing.T
 	b     *brokertest.Broker
 	began time.Time
+
+	opened atomic.Int32 // clients so far
 
 	mu      sync.Mutex
 	log     history.Log       // guarded by mu
@@ -60,6 +63,7 @@ func (l *load) open() *client.Client {
 	if err != nil {
 		l.t.Fatalf("open: %v", err)
 	}
+	l.opened.Add(1)
 	return c
 }
 

@@ -13,12 +13,25 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
+// committedInAll sums up where the group stands. The broker is asked: the answer to the last commit of a partition may
+// be lost with the member's session, and then its next owner has nothing left to commit.
+func committedInAll(t *testing.T, c *client.Client) (sum uint64) {
+	list, err := c.Committed(within(t), "g", "t")
+	assert.NoError(t, err)
+	for _, p := range list {
+		if p.Committed != protocol.NoStop {
+			sum += p.Committed
+		}
+	}
+	return sum
+}
+
 // Members of a group over a bad network: every message is handled, and what was committed is handled by nobody again.
 func TestMembersOverABadNetworkLeaveNothingOut(t *testing.T) {
 	const partitions = 4
 	b := impatient(t)
 	good := open(t, b.Addr())
-	topic(t, good, partitions)
+	topic(t, b, partitions)
 	net := proxy(t, b.Addr(), dice)
 	l := newLedger()
 	var mu sync.Mutex
@@ -72,12 +85,9 @@ func TestMembersOverABadNetworkLeaveNothingOut(t *testing.T) {
 	n := l.acked(t)
 	heal(net)
 	require.Eventually(t, func() bool {
+		sum := committedInAll(t, good)
 		mu.Lock()
 		defer mu.Unlock()
-		sum := uint64(0)
-		for i := range committed {
-			sum += behind(uint32(i), 1<<32-1)
-		}
 		return len(handled) == n && sum == uint64(n)
 	}, patience, tick)
 	done()

@@ -34,7 +34,10 @@ func proxy(t testing.TB, target string, plan faultnet.Plan) *faultnet.Proxy {
 		assert.NoError(t, p.Close())
 		assert.NoError(t, p.Close())
 		for _, name := range []string{"faultnet.(*pair)", "faultnet.(*Proxy).accept"} {
-			assert.False(t, strings.Contains(stacks(), name), stacks())
+			// A goroutine that has said that it is done has yet to return.
+			if !assert.Eventually(t, func() bool { return !strings.Contains(stacks(), name) }, patience, tick) {
+				t.Log(stacks())
+			}
 		}
 	})
 	return p

@@ -26,7 +26,7 @@ type fate struct {
 func TestWorkersOverABadNetworkSettleEveryJobOnce(t *testing.T) {
 	b := impatient(t)
 	good := open(t, b.Addr())
-	topic(t, good, 2)
+	topic(t, b, 2)
 	net := proxy(t, b.Addr(), dice)
 	l := newLedger()
 	var mu sync.Mutex

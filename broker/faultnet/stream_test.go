@@ -23,7 +23,7 @@ func TestProducersAndReadersOverABadNetworkAgreeWithOneLog(t *testing.T) {
 	t.Run("run", func(t *testing.T) {
 		b := impatient(t)
 		good := open(t, b.Addr())
-		topic(t, good, 2)
+		topic(t, b, 2)
 		net := proxy(t, b.Addr(), dice)
 		l := newLedger()
 		enough := func() bool { return net.Ended() > 40 || t.Failed() }

@@ -68,11 +68,11 @@ func connections(b *brokertest.Broker) int {
 	return int(s.Get("connections"))
 }
 
-// topic makes t, which is written.
-func topic(t testing.TB, c *client.Client, partitions uint64) {
+// topic makes t, which is written. No client does it: on a slow disk its connection would not last for so long.
+func topic(t testing.TB, b *brokertest.Broker, partitions uint64) {
 	t.Helper()
 	s := protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: partitions}, {ID: protocol.SettingDurability, Value: uint64(protocol.LevelWritten)}}
-	_, err := c.CreateTopic(within(t), "t", s, false)
+	_, err := b.Broker.Create("t", s)
 	require.NoError(t, err)
 }
 

@@ -408,9 +408,11 @@ func TestNothingIsLeftAfterClose(t *testing.T) {
 	require.NoError(t, err)
 	require.Eventually(t, func() bool { return strings.Contains(stacks(), "pprof.Profile") }, patient, look)
 	require.NoError(t, s.Close())
-	require.NotContains(t, stacks(), "net/http.(*conn).serve")
-	require.NotContains(t, stacks(), "net/http.(*Server).Serve")
+	require.NotContains(t, stacks(), "pprof.Profile")
+	require.NotContains(t, stacks(), "net/http.(*Server).Serve(")
 	require.Zero(t, s.open.Load())
+	// net/http tells that a connection is closed from its goroutine, which has yet to return.
+	require.Eventually(t, func() bool { return !strings.Contains(stacks(), "net/http.(*conn).serve") }, patient, look)
 	_, err = net.Dial("tcp", s.Addr())
 	require.Error(t, err)
 }

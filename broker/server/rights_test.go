@@ -359,13 +359,14 @@ func TestQuotasOfUsers(t *testing.T) {
 	root.must(root.call(protocol.OpTopicDelete, 0, 0, "t2", nil))
 	p.open("t3", 0)
 
-	texts := make([]string, 20)
+	texts := make([]string, 6000) // those of ten minutes, which no slow flush takes
 	p.publish(o.Handle, protocol.LevelTopic, texts...)
 	p.write(run(protocol.LevelTopic, o.Handle, 2, batch("x")))
 	_, refused := p.ack(o.Handle)
 	require.Equal(t, protocol.Throttled, refused.Code)
 	require.Contains(t, refused.Detail, "user app publishes more than 10 messages a second")
 	require.Contains(t, refused.Hint, "again in ")
+	s.Advance(10 * time.Minute)
 	require.Eventually(t, func() bool { // it comes back with time
 		p.write(run(protocol.LevelTopic, o.Handle, 3, batch("x")))
 		_, refused := p.ack(o.Handle)
@@ -381,7 +382,7 @@ func TestQuotasOfUsers(t *testing.T) {
 	quotas(access.Quotas{Bytes: 100})
 	second := s.as("app")
 	o = second.open("t1", 0)
-	second.publish(o.Handle, protocol.LevelTopic, string(make([]byte, 1000)))
+	second.publish(o.Handle, protocol.LevelTopic, string(make([]byte, 60_000)))
 	second.write(run(protocol.LevelTopic, o.Handle, 2, batch("x")))
 	_, refused = second.ack(o.Handle)
 	require.Equal(t, protocol.Throttled, refused.Code)

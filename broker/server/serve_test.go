@@ -259,7 +259,9 @@ func TestShutdownEndsIdleConnectionsAndCutsTheRestInTime(t *testing.T) {
 	require.Nil(t, refused)
 	slow := tiny(t, b)
 	h := slow.open("t", 0)
-	slow.subscribe(h.Handle, 1, protocol.Subscribe{From: protocol.Start, Credit: 1 << 40}) // and never reads
+	slow.subscribe(h.Handle, 1, protocol.Subscribe{From: protocol.Start, Credit: 1 << 40})
+	head, _ := slow.frame() // and no more: a run that has not begun would hold nobody up
+	require.Equal(t, protocol.MagicDeliver, head.Magic())
 	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Second)
 	defer cancel()
 	require.ErrorIs(t, b.Server.Shutdown(ctx), context.DeadlineExceeded)

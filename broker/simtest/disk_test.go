@@ -105,6 +105,9 @@ func TestProgramSurvivesFailingSystemCalls(t *testing.T) {
 				require.False(t, p.over(), "%s", &p.said)
 				require.Eventually(t, func() bool { return len(p.publish(1, 1000)) == 0 }, patience, look, "it goes on without a restart")
 			}
+			if in.ends { // one that is on its way out cannot be read
+				require.Eventually(t, func() bool { return p.over() || p.takes() }, patience, look, "it ends or goes on")
+			}
 			if !p.over() {
 				p.check()
 			}

@@ -2,8 +2,10 @@ package simtest
 
 import (
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"path"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -113,9 +115,9 @@ func failures(counts map[string]int, most int) (list []failure) {
 	}
 	rng := rand.New(rand.NewPCG(1, 2))
 	for len(list) < most {
-		for kind, n := range counts {
+		for _, kind := range slices.Sorted(maps.Keys(counts)) { // in the order of a map the seed would decide nothing
 			f := faults[rng.IntN(len(faults))]
-			list = append(list, failure{f.what, f.err, 1 + rng.IntN(n), kind})
+			list = append(list, failure{f.what, f.err, 1 + rng.IntN(counts[kind]), kind})
 		}
 	}
 	return list

@@ -185,16 +185,39 @@ func (p *program) client() *client.Client {
 	return c
 }
 
+// whileAlive returns a context that ends with the broker: a send waits for one that is slow, not for one that is gone.
+func (p *program) whileAlive() (ctx context.Context, stop func()) {
+	ctx, cancel := context.WithCancel(context.Background())
+	var watcher sync.WaitGroup
+	watcher.Go(func() {
+		defer cancel()
+		for ctx.Err() == nil && !p.over() {
+			<-time.After(look)
+		}
+	})
+	return ctx, func() { cancel(); watcher.Wait() }
+}
+
 // publish sends messages one by one and notes what became of each. It returns the errors.
-func (p *program) publish(n, size int) (errs []error) {
-	c := p.client()
+func (p *program) publish(n, size int) (errs []error) { return p.publishBy(p.client(), n, size) }
+
+// takes tells whether a message is acknowledged by a broker that may let nobody in any more.
+func (p *program) takes() bool {
+	c, err := client.Open(p.t.Context(), p.addr)
+	return err == nil && len(p.publishBy(c, 1, 1000)) == 0
+}
+
+// publishBy is publish by a client, which it closes.
+func (p *program) publishBy(c *client.Client, n, size int) (errs []error) {
 	defer func() { _ = c.Close() }() // a broker that has ended takes nothing any more
 	producer, err := c.NewProducer(client.NoRetry())
 	require.NoError(p.t, err)
+	alive, stop := p.whileAlive()
+	defer stop()
 	for range n {
 		v := fmt.Sprintf("%d.%s", len(p.sent), strings.Repeat(string(rune('a'+len(p.sent)%26)), size))
 		p.sent[v] = true
-		ctx, done := context.WithTimeout(context.Background(), 3*time.Second)
+		ctx, done := context.WithTimeout(alive, patience)
 		ack, err := producer.Send(ctx, client.Message{Topic: "t", Value: []byte(v)})
 		done()
 		if err == nil {
