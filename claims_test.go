@@ -37,7 +37,9 @@ func TestCatchUpIsServedBySendfile(t *testing.T) {
 	calls, err := gauge.ReadCalls(pidOf(t, dir))
 	require.NoError(t, err)
 	records := 0
-	for rec, err := range c.Read(ctx, "claims", client.Until(protocol.End)) {
+	// The kernel counts each sendfile as a read, too, and a socket that is full takes many of them. With credit for
+	// all of it the client empties the socket, however slow this loop is.
+	for rec, err := range c.Read(ctx, "claims", client.Until(protocol.End), client.CreditBytes(1<<30)) {
 		require.NoError(t, err)
 		require.NotEmpty(t, rec.Value)
 		records++

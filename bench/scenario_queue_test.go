@@ -85,7 +85,11 @@ func TestQueueSeesWhatIsLostDoubledOrAltered(t *testing.T) {
 			p := startTamperer(t, b.Addr(), c.tamper)
 			q := smallQueue()
 			q.Clients, q.Partitions, q.Unnumbered = 1, 1, true // the broker mends some of it by numbers
-			run, err := (&Bench{Addr: p.l.Addr().String(), waits: time.Second}).Queue(t.Context(), q)
+			bench := &Bench{Addr: p.l.Addr().String()}
+			if c.want.Lost > 0 { // only there is it waited out; elsewhere a pause of the machine would look like a loss
+				bench.waits = time.Second
+			}
+			run, err := bench.Queue(t.Context(), q)
 			require.NoError(t, err)
 			require.Equal(t, c.want, run.Verify)
 			require.Equal(t, q.Messages-c.want.Lost+c.want.Duplicated, run.Acked)

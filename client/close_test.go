@@ -328,7 +328,7 @@ func TestWaitsThatAreGivenUpLeaveNothing(t *testing.T) {
 		cancel()
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 	}
-	require.LessOrEqual(t, runtime.NumGoroutine(), before+10)
+	require.Eventually(t, func() bool { return runtime.NumGoroutine() <= before+10 }, patience, time.Millisecond) // those of the timers have yet to return
 	close(block)
 	require.NoError(t, p.Close(within(t)))
 	n, bytes := p.Buffered()

@@ -9,7 +9,7 @@ type Usage struct {
 }
 
 // Calls counts the read- and write-like system calls of a process, those that found
-// nothing to do included. Sockets and files count alike; sendfile counts as neither.
+// nothing to do included. Sockets and files count alike; sendfile counts as both.
 type Calls struct {
 	Reads  int64
 	Writes int64

@@ -217,6 +217,10 @@ func TestProfilesNameWhereTheTimeGoes(t *testing.T) {
 	if _, err := exec.LookPath("curl"); err != nil {
 		t.Skip("the script fetches profiles with curl")
 	}
+	// Go builds pprof when it is first asked for, which is not to count against the minute that the script has to end.
+	if out, err := exec.Command("go", "tool", "-n", "pprof").CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
 	text, err := runBeside(t, "exec ./profile.sh pprof $OUT")
 	if err != nil || strings.Count(text, "== ") != 2 || !strings.Contains(text, " broker/server.(*conn).serveNative") {
 		t.Fatalf("%v: %s", err, text)

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 // suspension is how long processes are stopped: MILLRACE_SUSPEND, 300 ms by default.
@@ -86,10 +88,13 @@ func TestStartWithManySegmentsAndStopUnderLoad(t *testing.T) {
 	go func() {
 		defer close(over)
 		for {
-			if _, err := producer.Send(context.Background(), client.Message{Topic: "t", Value: make([]byte, 1000)}); err != nil {
+			_, err := producer.Send(context.Background(), client.Message{Topic: "t", Value: make([]byte, 1000)})
+			late := errors.Is(err, protocol.Timeout) || errors.Is(err, protocol.UnknownOutcome)
+			if err == nil {
+				acked++
+			} else if !late || p.over() { // a slow flush must not end the load that is waited for
 				return
 			}
-			acked++
 		}
 	}()
 	idle := crowd(t, p.ports.Client, crowdSize()/2)

@@ -184,6 +184,10 @@ func TestBackupUnderLoadIsOneMomentOfTheBroker(t *testing.T) {
 		}
 		return s["segments_removed"] > 5 && s["segments_compacted"] > 2 && c.jobs > 50 && len(c.waiting) > 10
 	}, patience, look)
+	require.Eventually(t, func() bool { // workers go at their own speed, and the first copy is to have acked jobs
+		info, err := cl.DescribeSubscription(t.Context(), "jobs", "workers")
+		return err == nil && info.Counts.Acked > 10
+	}, patience, look)
 	var before []*ledger
 	var dirs []string
 	for n := range 3 {
@@ -273,14 +277,15 @@ func waitingAccounted(t *testing.T, cl *client.Client, before *ledger) {
 	there := map[string]int{}
 	all := func() bool { // what was due in between is fired at the start, and seen when that is durable
 		clear(there)
+		// The stream comes first: else one that is fired between the two looks would be counted in both.
+		for _, value := range values(t, cl, "later") {
+			there[value]++
+		}
 		for item, err := range cl.Scheduled(t.Context(), "later", 0, client.ScheduleFilter{}) {
 			require.NoError(t, err)
 			if value, ok := before.waiting[item.Index]; ok {
 				there[value]++
 			}
-		}
-		for _, value := range values(t, cl, "later") {
-			there[value]++
 		}
 		for _, value := range before.waiting {
 			if there[value] == 0 {

@@ -42,14 +42,19 @@ func TestMain(m *testing.M) {
 }
 
 // killed starts the program and kills it as soon as there is something of the name; it returns what there is.
-func killed(t *testing.T, pattern string, args ...string) []string {
+// Its standard input gives input and does not end.
+func killed(t *testing.T, input []byte, pattern string, args ...string) []string {
 	t.Helper()
 	name, err := program()
 	require.NoError(t, err)
 	cmd := exec.Command(name, args...)
+	stdin, err := cmd.StdinPipe()
+	require.NoError(t, err)
 	require.NoError(t, cmd.Start())
 	ended := make(chan error, 1)
 	go func() { ended <- cmd.Wait() }()
+	_, err = stdin.Write(input)
+	require.NoError(t, err)
 	var found []string
 	require.Eventually(t, func() bool {
 		found, err = filepath.Glob(pattern)
@@ -73,7 +78,7 @@ func TestAKilledBackupOrRestoreLeavesItsTargetAsItWas(t *testing.T) {
 	dir := t.TempDir()
 	file, target := filepath.Join(dir, "a.tar"), filepath.Join(dir, "r")
 	require.NoError(t, os.WriteFile(file, []byte("the one before"), 0o600))
-	left := killed(t, file+".*.unfinished", "backup", "--rate", "1MiB", b.Dir(), file)
+	left := killed(t, nil, file+".*.unfinished", "backup", "--rate", "1MiB", b.Dir(), file)
 	require.Len(t, left, 1)
 	text, err := os.ReadFile(file)
 	require.NoError(t, err)
@@ -83,7 +88,10 @@ func TestAKilledBackupOrRestoreLeavesItsTargetAsItWas(t *testing.T) {
 	require.NoDirExists(t, target)
 
 	must(t, "backup", b.Dir(), file)
-	left = killed(t, filepath.Join(target, "restore-*.unfinished", "topics", "*", "0", "*.wal"), "restore", file, target)
+	whole, err := os.ReadFile(file)
+	require.NoError(t, err)
+	// With half of the archive it cannot end, however late the kill comes.
+	left = killed(t, whole[:len(whole)/2], filepath.Join(target, "restore-*.unfinished", "topics", "*", "0", "*.wal"), "restore", "-", target)
 	entries, err := os.ReadDir(target)
 	require.NoError(t, err)
 	require.Len(t, entries, 1, "nothing but what is unfinished: %v", entries)

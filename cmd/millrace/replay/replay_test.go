@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -35,9 +36,15 @@ type outcome struct {
 }
 
 func talk(ctx context.Context, b *brokertest.Broker, args ...string) outcome {
+	return talkBy(ctx, b, time.Now, args...)
+}
+
+// talkBy is talk by a clock of the test, which --rate follows: while that stands still nothing is caught up, and each
+// message waits longer than the one before.
+func talkBy(ctx context.Context, b *brokertest.Broker, now func() time.Time, args ...string) outcome {
 	var stdout, stderr bytes.Buffer
 	code := cli.Run(ctx, []cli.Command{Replay}, append([]string{"replay"}, args...), cli.World{Env: []string{"MILLRACE_ADDR=" + b.Addr()},
-		Stdin: strings.NewReader(""), Stdout: &stdout, Stderr: &stderr, Now: time.Now})
+		Stdin: strings.NewReader(""), Stdout: &stdout, Stderr: &stderr, Now: now})
 	return outcome{code, stdout.String(), stderr.String()}
 }
 
@@ -291,30 +298,40 @@ func TestAReplayWhoseBrokerDiesGoesOn(t *testing.T) {
 	b := brokertest.Start(t)
 	filled(t, open(t, b), 20_000)
 	done := make(chan outcome, 1)
-	go func() { done <- talk(context.Background(), b, "t", "--into", "u", "--rate", "20000/s") }()
+	var restarted atomic.Bool
+	halt := time.Now().Add(300 * time.Millisecond)
+	now := func() time.Time { // so that it cannot be done before the broker dies, however late that is
+		if at := time.Now(); restarted.Load() || at.Before(halt) {
+			return at
+		}
+		return halt
+	}
+	go func() { done <- talkBy(context.Background(), b, now, "t", "--into", "u", "--rate", "20000/s") }()
 	cl := open(t, b)
 	require.Eventually(t, func() bool {
 		list, err := cl.Offsets(t.Context(), "u", protocol.End)
 		return err == nil && list[0].End > 1000
 	}, patience, look)
 	b.Restart(false)
+	restarted.Store(true)
 	got := <-done
 	require.Equal(t, cli.ExitOK, got.code, got.stderr)
 	require.Contains(t, got.stderr, "lost")
 	exactly(t, cl, "u")
 }
 
-// copied waits until u has more than n records.
-func copied(t *testing.T, cl *client.Client, n uint64) {
+// copied waits until u has more than n records, and tells how many.
+func copied(t *testing.T, cl *client.Client, n uint64) (sum uint64) {
 	t.Helper()
 	require.Eventually(t, func() bool {
 		list, err := cl.Offsets(t.Context(), "u", protocol.End)
-		sum := uint64(0)
+		sum = 0
 		for _, p := range list {
 			sum += p.End
 		}
 		return err == nil && sum > n
 	}, patience, look)
+	return sum
 }
 
 // TestOfTwoReplaysTheLaterOneEndsTheOther before it looks at what is there: what the older one copies meanwhile would
@@ -324,10 +341,11 @@ func TestOfTwoReplaysTheLaterOneEndsTheOther(t *testing.T) {
 	cl := open(t, b)
 	filled(t, cl, 40_000)
 	older := make(chan outcome, 1)
-	go func() { older <- talk(context.Background(), b, "t", "--into", "u", "--rate", "40000/s") }()
-	for step := uint64(1); step <= 3; step++ { // each is ended by the next one while it copies
-		copied(t, cl, 4000*step)
-		newer, rate := make(chan outcome, 1), []string{"--rate", "40000/s"}
+	slow := []string{"--rate", "2000/s"} // 20 s for all of it: the next one needs flushes to end it, which may take long
+	go func() { older <- talk(context.Background(), b, append(slow, "t", "--into", "u")...) }()
+	for step := 1; step <= 3; step++ { // each is ended by the next one while it copies
+		copied(t, cl, copied(t, cl, 0)+400) // by this one, whatever those before it left: it has claimed everything
+		newer, rate := make(chan outcome, 1), slow
 		if step == 3 {
 			rate = nil
 		}
@@ -419,7 +437,8 @@ func TestProgressMovesWithinAFrame(t *testing.T) {
 	_, err = p.SendBatch(t.Context(), "t", 0, &batch)
 	require.NoError(t, err)
 	require.NoError(t, p.Close(t.Context()))
-	got := talk(t.Context(), b, "t", "--into", "u", "--rate", "5", "--progress", "json")
+	began := time.Now() // the clock stands still: the frame takes 2.4 s, however long it took to come to it
+	got := talkBy(t.Context(), b, func() time.Time { return began }, "t", "--into", "u", "--rate", "15", "--progress", "json")
 	require.Equal(t, cli.ExitOK, got.code, got.stderr)
 	require.Regexp(t, `"done": *[1-7],`, got.stderr)
 }
