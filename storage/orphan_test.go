@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -62,12 +63,18 @@ func TestDescriptorsStayTheSameOverRestarts(t *testing.T) {
 	dir := t.TempDir()
 	fsys, err := vfs.OS(dir)
 	require.NoError(t, err)
-	open := func() int {
+	open := func() (n int) { // below dir: the collector closes what other tests left open, whenever it likes
 		list, err := os.ReadDir("/proc/self/fd")
 		if err != nil {
 			t.Skip(err)
 		}
-		return len(list)
+		for _, fd := range list {
+			if to, err := os.Readlink("/proc/self/fd/" + fd.Name()); err == nil && strings.Contains(to, t.Name()) {
+				n++
+			}
+		}
+		require.Positive(t, n, "the directory itself")
+		return n
 	}
 	c := newClock()
 	before := 0
