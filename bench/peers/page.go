@@ -119,7 +119,8 @@ text{font:13px system-ui,sans-serif;fill:currentColor}rect{fill:#a9b8c6}rect.our
 <h1>millrace beside other brokers</h1>{{if .Small}}<p><b>Scaled down to {{.Sitting.Scale}} of the messages: a first look, no verdict.</b></p>{{end}}
 <p>Each broker is a process of its own on loopback; the load generator, by the official client of each, runs on the same {{.Sitting.Machine.Cores}} processors ({{.Sitting.Machine.CPUModel}}), so rates are those of both ends together.
 Logs are in the page cache when they are read. Bars are the middle of the repeats, thin lines their range. Levels are those of the table unless a title says otherwise: the default of each peer, and <code>written</code> for millrace, whose topics are durable by default.</p>
-<p><i>null</i> is no product: it writes a frame, answers, and serves by <code>sendfile</code>, without topics, index or checks. HermitMQ has no checksum and never looks at single messages. Both are driven by bare sockets.{{with .Versions}} Versions: {{.}}.{{end}}</p>
+<p><i>null</i> is no product: it writes a frame, answers, and serves by <code>sendfile</code>, without topics, index or checks. HermitMQ has no checksum and never looks at single messages. Both are driven by bare sockets, and RabbitMQ's streams over AMQP 0-9-1, not over their own, faster protocol.{{with .Versions}} Versions: {{.}}.{{end}}</p>
+<p>Where a range is wide, and in the p99 of a busy host, the machine is measured more than the broker. Which goals millrace misses, and which figures say less than they seem to, is under “What is missed” in docs/benchmarks.md.</p>
 {{range .Doubts}}<p><b>{{.}}</b></p>{{end}}
 <table><tr><th><th>an answer means, at the usual level<th>at the strongest level</tr>
 {{range .Peers}}<tr><td>{{.Name}}<td>{{level . "default"}}<td>{{level . "strongest"}}</tr>

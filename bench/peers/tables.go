@@ -87,7 +87,7 @@ func (r *report) of(s *section, name string) group {
 
 func (r *report) markdown(w io.Writer) {
 	m := r.sitting.Machine
-	fmt.Fprintf(w, "Taken on %s: %s, %d processors, %s; the middle of the repeats, in parentheses their range and number. A ratio is taken within each repeat, so that what else the machine did counts for both, and the middle one is shown. \"To reach\" and \"at least\" are the goal and the floor that millrace set itself; null is the least broker that can be written in Go.\n\n", r.sitting.Began.Format("2006-01-02"), m.CPUModel, m.Cores, m.Kernel)
+	fmt.Fprintf(w, "Taken on %s: %s, %d processors, %s; the middle of the repeats, in parentheses their range and number. A ratio is taken within each repeat, so that what else the machine did counts for both, and the middle one is shown. \"To reach\" and \"at least\" are the goal and the floor that millrace set itself; null is the least broker that can be written in Go. RabbitMQ's streams are driven over AMQP 0-9-1, not over their own, faster protocol.\n\n", r.sitting.Began.Format("2006-01-02"), m.CPUModel, m.Cores, m.Kernel)
 	if len(r.versions) > 0 {
 		fmt.Fprintf(w, "Versions: %s.\n\n", strings.Join(r.versions, ", "))
 	}
@@ -160,7 +160,7 @@ func (r *report) verdict(goal, floor bool) string {
 	case goal:
 		return "reached"
 	case floor:
-		return "at least"
+		return "floor only"
 	}
 	return "**missed**"
 }

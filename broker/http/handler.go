@@ -122,7 +122,7 @@ func (s *Server) profiles(w nethttp.ResponseWriter, r *nethttp.Request) {
 	if text := r.URL.Query().Get("seconds"); text != "" {
 		n, err := strconv.ParseFloat(text, 64)
 		if err != nil || !(n > 0 && n <= limit.Seconds()) {
-			nethttp.Error(w, fmt.Sprintf("seconds=%q: more than 0, up to %.0f", text, limit.Seconds()), nethttp.StatusBadRequest)
+			nethttp.Error(w, fmt.Sprintf("seconds=%q: a number above 0, up to %.0f", text, limit.Seconds()), nethttp.StatusBadRequest)
 			return
 		}
 		if name != "trace" { // the others know whole seconds alone: the CPU's takes 30 for anything else, and says nothing

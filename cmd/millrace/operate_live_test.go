@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"slices"
@@ -183,6 +184,16 @@ func TestBundleIsWrittenWithoutABroker(t *testing.T) {
 	require.Contains(t, parts["data.txt"], `"LOCK"`)
 	require.NotContains(t, parts["data.txt"], "x\n")
 	require.Contains(t, parts, "host.txt")
+}
+
+func TestBundleSaysWhyAPartWasRefused(t *testing.T) {
+	refusing := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		http.Error(w, "cpu profiling already in use", http.StatusInternalServerError)
+	}))
+	defer refusing.Close()
+	got := runLine(commands, []string{"MILLRACE_ADDR=127.0.0.1:1"}, "debug", "bundle", filepath.Join(t.TempDir(), "b.zip"), "--http", refusing.Listener.Addr().String(), "--interval", "0s")
+	require.Equal(t, cli.ExitOK, got.code, got.stderr)
+	require.Contains(t, got.stderr, "without cpu.pprof: HTTP 500 Internal Server Error: cpu profiling already in use\n")
 }
 
 func unzip(t *testing.T, file string) map[string]string {

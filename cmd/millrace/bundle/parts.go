@@ -88,7 +88,7 @@ func (b *bundle) ask(ctx context.Context, path string, most time.Duration) ([]by
 	content, err := io.ReadAll(io.LimitReader(answer.Body, maxPart))
 	err = errors.Join(err, answer.Body.Close())
 	if err == nil && answer.StatusCode != http.StatusOK && answer.StatusCode != http.StatusServiceUnavailable {
-		err = fmt.Errorf("HTTP %s", answer.Status)
+		err = fmt.Errorf("HTTP %s: %.200s", answer.Status, strings.TrimSpace(string(content)))
 	}
 	return content, err
 }

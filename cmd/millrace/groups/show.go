@@ -23,7 +23,7 @@ var Ls = cli.Command{
 	Help: "A group's members share the partitions of topics, and it remembers how far it has come (consume -g). Listed are those that have members or committed " +
 		"something. PATTERN is a name with * ? and [a-z]. Topics and partitions are those that members read now. Queues are listed by subs ls.",
 	Prepare:  `seq 1 9 | millrace produce orders -q; millrace consume orders -g billing -n 3 > seen`,
-	Examples: `millrace groups ls # with members and lag`,
+	Examples: `millrace groups ls # with the number of their members`,
 	Setup: func(*flag.FlagSet) cli.RunFunc {
 		return func(ctx context.Context, c *cli.Call) error {
 			pattern := "*"

@@ -26,7 +26,9 @@ var Replay = cli.Command{
 	Summary: "Send the clients' half of a session to a broker again, and compare the answers",
 	Help: "Each frame of a client is sent when the answers that were recorded before it have come. Handles, leases, tickets and producer ids of this run take the place of the recorded ones, and times are moved by the age of the recording. Where clients of the session said who they are, they are who --user or --token-file say now: no session holds a token or a proof that could be used again. " +
 		"Messages of a subscription are compared one by one, however they were cut into frames and runs.\n" +
-		"With --expect answers that are not as recorded are told, and the exit code is 1. Fields that may differ are in a table: times, ids, what depends on the machine, and offsets and counts unless --strict is given, with which a broker without the session's topics answers alike to the last number.",
+		"With --expect answers that are not as recorded are told, and the exit code is 1. Fields that may differ are in a table: times, ids, what depends on the machine, and offsets and counts unless --strict is given, with which a broker without the session's topics and groups answers alike to the last number.\n" +
+		"What the session published is published again, and a reader gets that too: use a broker that may be written to, best a new one. Epochs of groups are sent as recorded, so a session with a group needs a new one. " +
+		"A request whose answer the recording ended before counts as a difference: stop the clients before the tap.",
 	Prepare:  oneSession,
 	Examples: `millrace nc replay session.mrs --expect # the same answers as when it was recorded?`,
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
