@@ -299,12 +299,12 @@ func TestAReplayWhoseBrokerDiesGoesOn(t *testing.T) {
 	filled(t, open(t, b), 20_000)
 	done := make(chan outcome, 1)
 	var restarted atomic.Bool
-	halt := time.Now().Add(300 * time.Millisecond)
+	halt := sync.OnceValue(func() time.Time { return time.Now().Add(300 * time.Millisecond) })
 	now := func() time.Time { // so that it cannot be done before the broker dies, however late that is
-		if at := time.Now(); restarted.Load() || at.Before(halt) {
+		if at := time.Now(); restarted.Load() || at.Before(halt()) {
 			return at
 		}
-		return halt
+		return halt()
 	}
 	go func() { done <- talkBy(context.Background(), b, now, "t", "--into", "u", "--rate", "20000/s") }()
 	cl := open(t, b)

@@ -95,7 +95,11 @@ func (p *proxy) relay(ctx context.Context, id uint32, client net.Conn) {
 	p.tell(session.Opened, id, nil)
 	broker, err := (&net.Dialer{}).DialContext(ctx, "tcp", p.o.To)
 	if err != nil {
-		p.tell(session.Fault, id, []byte(err.Error()))
+		if ctx.Err() != nil {
+			p.tell(session.ClientClosed, id, nil)
+		} else {
+			p.tell(session.Fault, id, []byte(err.Error()))
+		}
 		p.tell(session.BrokerClosed, id, nil)
 		_ = client.Close() // nothing was promised to it
 		return
@@ -109,14 +113,16 @@ func (p *proxy) relay(ctx context.Context, id uint32, client net.Conn) {
 	both.Add(1)
 	go func() {
 		defer both.Done()
-		p.pump(ctx, id, broker, client, false, func() {
-			if ctx.Err() != nil { // the tap hangs up on both: a replay is not to wait for the broker to do it
+		p.pump(ctx, id, broker, client, false, func(unheard bool) {
+			if unheard || ctx.Err() != nil { // it is not the broker that hangs up: a replay is not to wait for that
+				abort(client)
+				abort(broker)
 				<-clientEnded
 			}
 			p.tell(session.BrokerClosed, id, nil)
 		})
 	}()
-	p.pump(ctx, id, client, broker, true, func() { p.tell(session.ClientClosed, id, nil) })
+	p.pump(ctx, id, client, broker, true, func(bool) { p.tell(session.ClientClosed, id, nil) })
 	close(clientEnded)
 	both.Wait()
 	stop()
@@ -124,8 +130,8 @@ func (p *proxy) relay(ctx context.Context, id uint32, client net.Conn) {
 	_ = broker.Close() // the same
 }
 
-// pump carries one direction to its end, which it tells to closed.
-func (p *proxy) pump(ctx context.Context, id uint32, from, to net.Conn, client bool, closed func()) {
+// pump carries one direction to its end, which it tells to closed, and whether a write failed.
+func (p *proxy) pump(ctx context.Context, id uint32, from, to net.Conn, client bool, closed func(unheard bool)) {
 	kind, name := session.FromBroker, "broker → client"
 	if client {
 		kind, name = session.FromClient, "client → broker"
@@ -138,9 +144,10 @@ func (p *proxy) pump(ctx context.Context, id uint32, from, to net.Conn, client b
 		for _, note := range notes {
 			p.tell(session.Fault, id, fmt.Appendf(nil, "%s: %s", name, note))
 		}
+		unheard := false
 		if part > 0 {
 			p.tell(kind, id, b[:part])
-			if l.write(ctx, to, b[:part]) != nil {
+			if unheard = l.write(ctx, to, b[:part]) != nil; unheard {
 				end = dropped
 			}
 		}
@@ -154,11 +161,11 @@ func (p *proxy) pump(ctx context.Context, id uint32, from, to net.Conn, client b
 		case goesOn:
 			continue
 		case dropped:
-			closed()
+			closed(unheard)
 			abort(from)
 			abort(to)
 		case truncated:
-			closed()
+			closed(unheard)
 			if half, ok := to.(*net.TCPConn); ok {
 				_ = half.CloseWrite() // the other direction goes on; an error ends it as well
 			}

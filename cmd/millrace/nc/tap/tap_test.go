@@ -243,3 +243,30 @@ func TestATapThatIsStoppedDoesNotBlameTheBroker(t *testing.T) {
 		require.Equal(t, session.ClientClosed, kind, "connection %d", connection)
 	}
 }
+
+// TestAClientThatLeavesAmidADeliveryIsTheOneThatClosed, though the tap learns it by a write that fails.
+func TestAClientThatLeavesAmidADeliveryIsTheOneThatClosed(t *testing.T) {
+	client, far := net.Pipe()
+	var order []session.Kind // the tap's until it is done
+	p := &proxy{o: Options{To: echo(t), Observe: func(e Event) error {
+		order = append(order, e.Kind)
+		return nil
+	}}}
+	var wg sync.WaitGroup
+	wg.Go(func() { p.relay(t.Context(), 1, deaf{client}) })
+	_, err := far.Write([]byte("a"))
+	require.NoError(t, err)
+	wg.Wait()
+	require.Equal(t, []session.Kind{session.Opened, session.FromClient, session.FromBroker, session.ClientClosed, session.BrokerClosed}, order)
+
+	order = nil // and one whose broker is not reached yet when the tap is stopped
+	stopped, stop := context.WithCancel(t.Context())
+	stop()
+	p.relay(stopped, 2, client)
+	require.Equal(t, []session.Kind{session.Opened, session.ClientClosed, session.BrokerClosed}, order)
+}
+
+// deaf is a connection that cannot be written to.
+type deaf struct{ net.Conn }
+
+func (deaf) Write([]byte) (int, error) { return 0, io.ErrClosedPipe }
