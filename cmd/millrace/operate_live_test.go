@@ -18,7 +18,10 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/clienttest"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/operate"
 )
 
 // connLines are the connections as programs see them.
@@ -81,6 +84,26 @@ func TestDrainIsWatchedToItsEnd(t *testing.T) {
 	again := launchBroker(t, dir)
 	require.Contains(t, again.stderr.String(), `"clean":true`)
 	require.Equal(t, "a\n", again.ask("consume", "t").stdout)
+}
+
+// TestDrainEndsWellWheneverTheBrokerGoes: right behind its first answer, or over a later question. The end of the
+// connection races its own notice, hence the rounds.
+func TestDrainEndsWellWheneverTheBrokerGoes(t *testing.T) {
+	for round := range 60 {
+		s := clienttest.Listen(t)
+		done := make(chan outcome, 1)
+		go func() { done <- runLine(commands, []string{"MILLRACE_ADDR=" + s.Addr()}, "drain", "-o", "json") }()
+		conn := s.Greet()
+		conn.Reply(conn.Request(protocol.OpDrain), &operate.DrainReply{State: operate.DrainLeaves})
+		if round%2 == 0 {
+			conn.Request(protocol.OpDrain)
+		}
+		s.Stop()
+		conn.Drop()
+		got := <-done
+		require.Equal(t, cli.ExitOK, got.code, "round %d: %s", round, got.stderr)
+		require.Contains(t, got.stdout, `"state":"gone"`)
+	}
 }
 
 func TestGraceServesOnWithoutBeingReady(t *testing.T) {

@@ -122,8 +122,12 @@ func (k *Call) Done() <-chan struct{} { return k.done }
 func (k *Call) Wait(ctx context.Context) ([]byte, time.Duration, error) {
 	select {
 	case <-k.done:
-		return k.Payload, k.Pause, k.Err
 	case <-ctx.Done():
+	}
+	select {
+	case <-k.done: // also where both have happened: an answer that is there is not thrown away
+		return k.Payload, k.Pause, k.Err
+	default:
 		if k.conn != nil {
 			k.conn.answered(k.id)
 			k.conn.maybeDrained()

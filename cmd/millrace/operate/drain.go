@@ -79,7 +79,8 @@ func drain(ctx context.Context, c *cli.Call, cl *client.Client) error {
 		var now operate.DrainReply
 		err := cl.Ask(ctx, protocol.OpDrain, "", &ask, &now)
 		if err != nil {
-			if !ask.Begin && errors.Is(context.Cause(ctx), errGone) {
+			// A question that is under way learns of the end before the hook does.
+			if !ask.Begin && (errors.Is(context.Cause(ctx), errGone) || errors.Is(err, protocol.UnknownOutcome)) {
 				break
 			}
 			return err
