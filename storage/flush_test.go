@@ -47,6 +47,7 @@ func TestFlushesAreToldWithTheFramesThatTheyMadeDurable(t *testing.T) {
 // stuckDisk is a disk whose syncs of logs do not return before they are let go.
 type stuckDisk struct {
 	*vfs.Mem
+	armed       atomic.Bool // the next sync is the one that is stuck
 	begun, free chan struct{}
 }
 
@@ -66,10 +67,9 @@ func (d *stuckDisk) Create(name string) (vfs.File, error)    { return d.wrap(d.M
 func (d *stuckDisk) OpenWrite(name string) (vfs.File, error) { return d.wrap(d.Mem.OpenWrite(name)) }
 
 func (f *stuckFile) Sync() error {
-	select {
-	case f.disk.begun <- struct{}{}:
+	if f.disk.armed.Swap(false) {
+		close(f.disk.begun)
 		<-f.disk.free
-	default:
 	}
 	return f.File.Sync()
 }
@@ -86,6 +86,7 @@ func TestFlushThatDoesNotEndIsTold(t *testing.T) {
 	_, err = l.Append([]Entry{{Run: run}}, false)
 	require.NoError(t, err)
 	done := make(chan error, 1)
+	disk.armed.Store(true)
 	go func() { done <- l.Sync(context.Background()) }()
 	<-disk.begun
 	now.Add(int64(7 * time.Second))

@@ -98,10 +98,15 @@ func values(d delivery) (list []string) {
 }
 
 func TestAPeerThatTakesNothingIsCut(t *testing.T) {
-	b := brokertest.Start(t, brokertest.Options{Server: func(o *server.Options) { o.Write = 100 * time.Millisecond }})
+	var limit time.Duration // not for who loads it: a machine that stands still amid a write looks like such a peer
+	b := brokertest.Start(t, brokertest.Options{Server: func(o *server.Options) { o.Write = limit }})
 	p := connect(t, b)
 	o := p.open("t", 0)
 	p.load(o.Handle, 16<<20)
+	require.NoError(t, p.nc.Close())
+	limit = 500 * time.Millisecond
+	b.Restart(true)
+	connect(t, b) // stays
 	c := tiny(t, b)
 	h := c.open("t", 0)
 	c.subscribe(h.Handle, 1, protocol.Subscribe{From: protocol.Start, Credit: 1 << 40})

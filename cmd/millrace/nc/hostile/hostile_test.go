@@ -123,11 +123,13 @@ func TestSuiteSeesBrokersThatAreCareless(t *testing.T) {
 			}
 			_, _ = io.Copy(io.Discard, c)
 			if name == "silent" {
-				_, _ = c.Read(make([]byte, 1))
-				<-time.After(200 * time.Millisecond)
+				<-t.Context().Done()
 			}
 		})
-		r := &run{o: Options{Addr: addr, Patience: 100 * time.Millisecond}}
+		r := &run{o: Options{Addr: addr, Patience: time.Minute}}
+		if name == "silent" { // only there is it waited out
+			r.o.Patience = time.Second
+		}
 		c := r.try(context.Background(), &b, must)
 		if want == "" {
 			require.Empty(t, c.Failed)
