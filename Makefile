@@ -46,8 +46,11 @@ run: build ## Build, then run a broker ready to use (data in ./data, console at 
 # as cores run at once, because the real-system tests mostly wait. Each package runs on one thread (decision 0091).
 GOTEST = $(GO) test -count=1 -vet=off -cpu $(CPU) -timeout $(TIMEOUT) -p $$((2 * $$(getconf _NPROCESSORS_ONLN)))
 
+# go test starts packages in the order given. The longest go first, so that none of them runs alone at the end.
+LONGEST := . ./cmd/millrace ./storage ./broker/crashtest ./internal/cluster ./broker/server ./broker/simtest ./client ./internal/replica ./broker
+
 test: ## Run the virtual-time and real-system tests
-	$(GOTEST) ./...
+	$(GOTEST) $(LONGEST) ./...
 
 # Left out: state machines, codecs and source checks, which run on one goroutine.
 SERIAL := mq/millrace$$|/broker/(queue|schedule|group|dedupe|trace|config)$$|/protocol|/internal/(compat|parse)$$

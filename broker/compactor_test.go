@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
+	"runtime"
 	"slices"
 	"sync"
 	"testing"
@@ -380,7 +381,9 @@ func TestPowerCutAmidACompactionLosesNothing(t *testing.T) {
 	for seed := range uint64(2) {
 		disk := vfs.NewMem()
 		var c clock
-		b := open(t, at(disk, &c))
+		o := at(disk, &c)
+		o.CompactRate = -1
+		b := open(t, o)
 		level := []protocol.Level{protocol.LevelDurable, protocol.LevelWritten}[seed]
 		k := compacted(t, b, 20+seed, protocol.Setting{ID: protocol.SettingDurability, Value: uint64(level)})
 		x, _ := consume(t, k.p, group("x"), 1)
@@ -512,20 +515,24 @@ func TestRestartAmidACompactionGoesOnWithIt(t *testing.T) {
 // TestEverybodyGoesOnAmidCompactions has a producer, a reader of the stream and a consumer of a queue
 // at work while the topic is compacted again and again.
 func TestEverybodyGoesOnAmidCompactions(t *testing.T) {
-	b := open(t, options(vfs.NewMem()))
+	o := options(vfs.NewMem())
+	o.CompactRate = -1
+	b := open(t, o)
 	k := compacted(t, b, 13)
 	x, _ := consume(t, k.p, group("x"), 1)
 	var all sync.WaitGroup
-	over := make(chan struct{})
+	over, idle := make(chan struct{}), make(chan struct{})
 	all.Go(func() {
 		for {
 			select {
 			case <-over:
 				return
+			case idle <- struct{}{}:
 			default:
-				require.NoError(t, k.p.CompactSoon())
-				b.Compact(context.Background())
 			}
+			require.NoError(t, k.p.CompactSoon())
+			b.Compact(context.Background())
+			runtime.Gosched() // on one thread, a loop that never blocks starves the others
 		}
 	})
 	all.Go(func() { // offsets ascend, whatever goes on under the cursor
@@ -542,6 +549,7 @@ func TestEverybodyGoesOnAmidCompactions(t *testing.T) {
 				case <-over:
 					end = true
 				default:
+					runtime.Gosched()
 				}
 				continue
 			}
@@ -562,10 +570,12 @@ func TestEverybodyGoesOnAmidCompactions(t *testing.T) {
 	var got []uint64
 	for range 40 {
 		k.fill(t, 10)
+		<-idle // a compaction begins while these messages are unsettled
 		got = append(got, drain(t, x)...)
 	}
 	close(over)
 	all.Wait()
+	require.Greater(t, int(k.p.Cleanup().Runs), 10)
 	require.Len(t, got, k.n, "the queue got every message as it was accepted")
 	require.Equal(t, protocol.QueueCounts{Accepted: uint64(k.n), Acked: uint64(k.n)}, account(t, k.p, "x"))
 	compactNow(t, k.p)

@@ -23,13 +23,13 @@ func output(t *testing.T, env []string, name string, args ...string) string {
 	return string(out)
 }
 
-// quick compresses less than a package for people.
-var quick = []string{"DPKG_DEB_COMPRESSOR_TYPE=gzip", "DPKG_DEB_COMPRESSOR_LEVEL=1"}
+// quick leaves the package uncompressed.
+var quick = []string{"DPKG_DEB_COMPRESSOR_TYPE=none"}
 
 // built makes the package of a binary of this tree and returns its path.
 func built(t *testing.T, dir string) string {
 	binary := filepath.Join(dir, "millrace")
-	output(t, []string{"CGO_ENABLED=0"}, "go", "build", "-trimpath", "-ldflags", "-X main.version=1.2.3-dev", "-o", binary, "../../cmd/millrace")
+	output(t, []string{"CGO_ENABLED=0"}, "go", "build", "-trimpath", "-buildvcs=false", "-ldflags", "-s -X main.version=1.2.3-dev", "-o", binary, "../../cmd/millrace")
 	return strings.TrimSpace(output(t, append(quick, "MILLRACE_BINARY="+binary), "./build.sh", dir))
 }
 
