@@ -1,7 +1,7 @@
 //go:build soak && linux
 
-// Package scale_test measures clusters of real processes: catching up, and cost by nodes and partitions. The commands
-// and figures are in docs/benchmarks.md.
+// Package scale_test measures real broker processes: large backlogs, catching up, and cost by nodes and partitions. The
+// commands and figures are in docs/benchmarks.md.
 package scale_test
 
 import (
@@ -46,11 +46,16 @@ type cluster struct {
 	admin    *client.Client // of the first node, which never stops
 }
 
-func startCluster(b *testing.B, nodes int, flags ...string) *cluster {
+func newCluster(b *testing.B, flags ...string) *cluster {
 	c := &cluster{b: b, binary: *binary, flags: flags, maxPause: 50 * time.Millisecond}
 	if c.binary == "" {
 		c.binary = system.Binary(b)
 	}
+	return c
+}
+
+func startCluster(b *testing.B, nodes int, flags ...string) *cluster {
+	c := newCluster(b, append(flags, "--peer", "127.0.0.1:0")...)
 	for i := range nodes {
 		n := &node{dir: b.TempDir()}
 		if c.nodes = append(c.nodes, n); i == 0 {
@@ -69,7 +74,7 @@ func (c *cluster) start(n *node) {
 	ports := filepath.Join(n.dir, "ports.json")
 	require.NoError(c.b, os.RemoveAll(ports))
 	args := []string{"server", "--data-dir", filepath.Join(n.dir, "data"), "--port-file", ports,
-		"--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--peer", "127.0.0.1:0"}
+		"--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"}
 	if n != c.nodes[0] {
 		args = append(args, "--join", c.nodes[0].Peer)
 	}
