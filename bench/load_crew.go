@@ -11,6 +11,7 @@ import (
 
 	"github.com/millrace-mq/millrace/bench/gauge"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/plural"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -201,7 +202,7 @@ func (w *worker) consume(ctx context.Context) error {
 	}
 	for d, err := range w.queue.Deliveries(ctx) {
 		if err != nil {
-			return errors.Join(context.Cause(ctx), fmt.Errorf("after %d deliveries: %w", w.handed, err))
+			return errors.Join(context.Cause(ctx), fmt.Errorf("after %d %s: %w", w.handed, plural.Choose(w.handed, "delivery", "deliveries"), err))
 		}
 		if w.handed == 0 {
 			w.first = time.Now()

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/plural"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -44,7 +45,7 @@ func (r *reader) read(ctx context.Context, b *Bench, name string, opts ...client
 	left := r.ends
 	for rec, err := range c.Read(ctx, r.topic, opts...) {
 		if err != nil {
-			return errors.Join(context.Cause(ctx), fmt.Errorf("after %d records: %w", r.records, err))
+			return errors.Join(context.Cause(ctx), fmt.Errorf("after %s: %w", plural.Count(r.records, "record"), err))
 		}
 		if rec.Key != nil && string(rec.Key) == endKey {
 			if left--; left == 0 {

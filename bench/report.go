@@ -15,6 +15,7 @@ import (
 
 	"github.com/millrace-mq/millrace/bench/gauge"
 	"github.com/millrace-mq/millrace/internal/addrlist"
+	"github.com/millrace-mq/millrace/internal/plural"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -101,11 +102,10 @@ func spreadOf(figures []float64) Spread {
 	return Spread{Min: f[0], Median: f[(len(f)-1)/2], Max: f[len(f)-1]}
 }
 
-// NewReport puts the runs of one scenario and shape together; there must be one. cut is
-// the error that ended the last of them early, nil if all are whole.
+// NewReport combines one or more runs of the same scenario and shape. cut is the error that ended the last run
+// early, or nil if all are complete.
 //
-// Ownership: evidence becomes part of the report and gets the counters and recordings
-// of the run that is reported.
+// Ownership: evidence becomes part of the report, and gets the counters and recordings of the reported run.
 func NewReport(scenario string, shape Shape, runs []*Run, evidence *Evidence, cut error) *Report {
 	if len(runs) == 0 {
 		panic("bench: the report has no runs")
@@ -224,7 +224,7 @@ func reportSpread(repeats []RepeatReport) SpreadReport {
 func Caveats(scenario string, shape Shape, addr string, place Place, cores int) []string {
 	var all []string
 	if near := addrlist.All(addr, loopback); near || place == PlaceHere {
-		shared := fmt.Sprintf("load generator and broker share %s, so both limit the rates", plural(cores, "core"))
+		shared := fmt.Sprintf("load generator and broker share %s, so both limit the rates", plural.Count(cores, "core"))
 		if control := congestionControl(); near && control != "" {
 			shared += " (loopback, " + control + ")"
 		}

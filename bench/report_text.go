@@ -9,6 +9,7 @@ import (
 	"text/tabwriter"
 
 	"github.com/millrace-mq/millrace/bench/gauge"
+	"github.com/millrace-mq/millrace/internal/plural"
 )
 
 // Text writes the report for people.
@@ -54,25 +55,25 @@ func (r *Report) Text(w io.Writer) error {
 // shapeText is the first line: what was done.
 func (r *Report) shapeText() string {
 	if r.Scenario == ScenarioIdle {
-		return fmt.Sprintf("idle  %s", plural(r.Clients, "connection"))
+		return fmt.Sprintf("idle  %s", plural.Count(r.Clients, "connection"))
 	}
 	text := fmt.Sprintf("%s  %s of %s messages, %s each", r.Scenario, gauge.CountText(float64(r.Acked)), gauge.CountText(float64(r.Messages)), gauge.SizeText(int64(r.Size)))
 	if r.Delay != nil {
 		return text + fmt.Sprintf(", %s, due after %s over %s", r.Level, secondsText(r.Delay.DelaySeconds), secondsText(r.Delay.SpreadSeconds))
 	}
 	if r.Queue != nil {
-		text += fmt.Sprintf(", %s, %d in flight each, acks by %s, %s", plural(r.Queue.Workers, "worker"), r.Queue.Prefetch, r.Queue.Ack, r.Level)
+		text += fmt.Sprintf(", %s, %d in flight each, acks by %s, %s", plural.Count(r.Queue.Workers, "worker"), r.Queue.Prefetch, r.Queue.Ack, r.Level)
 		if r.Queue.Live {
 			text += ", while they are published"
 		}
 		return text
 	}
-	text += ", " + plural(r.Clients, "client")
+	text += ", " + plural.Count(r.Clients, "client")
 	if r.Scenario == ScenarioConsume {
 		return text
 	}
 	if r.Conns != r.Clients {
-		text += " on " + plural(r.Conns, "connection")
+		text += " on " + plural.Count(r.Conns, "connection")
 	}
 	text += fmt.Sprintf(", batches of %d, %s", r.Batch, r.Level)
 	switch {
@@ -86,7 +87,7 @@ func (r *Report) shapeText() string {
 		text += fmt.Sprintf(", %s/s requested", gauge.CountText(r.TargetRate))
 	}
 	if r.Partitions > 1 {
-		text += ", " + plural(r.Partitions, "partition")
+		text += ", " + plural.Count(r.Partitions, "partition")
 	}
 	return text
 }
@@ -153,11 +154,4 @@ func (r *RatioReport) Text(w io.Writer) error {
 		fmt.Fprintf(t, "note       %s\n", line)
 	}
 	return t.Flush()
-}
-
-func plural(n int, noun string) string {
-	if n == 1 {
-		return "1 " + noun
-	}
-	return fmt.Sprintf("%d %ss", n, noun)
 }

@@ -78,7 +78,7 @@ func (b *Broker) loadIdle() {
 		err = json.Unmarshal(body, &times)
 	}
 	if err = errors.Join(err, disk.RemoveAll(idleFile+".prev"), disk.RemoveAll(idleFile), disk.SyncDir(".")); err != nil {
-		b.log.Warn("the idle times of subscriptions begin again", "error", err)
+		b.log.Warn("the idle times of subscriptions restart from zero", "error", err)
 		return
 	}
 	b.eachExpiring(func(_ *Topic, s *subscription, key string, frames uint64) {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client/internal/queue"
 	"github.com/millrace-mq/millrace/client/internal/wire"
+	"github.com/millrace-mq/millrace/internal/plural"
 )
 
 // Sentinel errors. Errors from the broker are *protocol.Error and match their protocol.Code, as in
@@ -73,17 +74,18 @@ type SettleError = queue.SettleError
 //	Stack  the stack from the point of the panic
 type PanicError = queue.PanicError
 
-// UnfinishedError lists the deliveries that Work could not settle within DrainTimeout: those whose handler
-// was cancelled and gave up, which were released, and those whose settlement got no response.
+// UnfinishedError lists the deliveries that Work could not settle before DrainTimeout expired or an error, such as
+// the deletion of the topic, ended it: those whose handler was cancelled and gave up, which were released, and those
+// whose settlement got no response.
 type UnfinishedError struct{ Deliveries []*Delivery }
 
 // maxNamed bounds the deliveries that an error's text names.
 const maxNamed = 10
 
-// Error names the first unfinished delivery.
+// Error counts the unfinished deliveries and names the first ten.
 func (e *UnfinishedError) Error() string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "client: %d not finished when the drain time ended:", len(e.Deliveries))
+	fmt.Fprintf(&b, "client: Work ended with %s:", plural.Count(len(e.Deliveries), "unfinished message"))
 	for _, d := range e.Deliveries[:min(len(e.Deliveries), maxNamed)] {
 		b.WriteString(" " + d.String())
 	}

@@ -265,7 +265,7 @@ func TestDrainTimeCancelsHandlersAndReleasesWhatTheyDoNotFinish(t *testing.T) {
 		var left *client.UnfinishedError
 		require.ErrorAs(t, err, &left)
 		require.Len(t, left.Deliveries, 1)
-		require.ErrorContains(t, err, "t/0@0")
+		require.EqualError(t, err, "client: Work ended with 1 unfinished message: t/0@0")
 	})
 }
 

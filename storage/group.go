@@ -130,7 +130,7 @@ func (g *groupFlusher) flush(all []member) []member {
 	g.flushing.Store(0)
 	stalled := errors.Is(err, redo.ErrStalled)
 	if stalled && !g.stalled {
-		s.noteError(fmt.Errorf("storage: every partition is flushed by itself for now: %w", err))
+		s.noteError(fmt.Errorf("storage: each partition is flushed separately for now: %w", err))
 	}
 	if g.stalled = stalled; err != nil {
 		for _, m := range group {

@@ -112,7 +112,7 @@ func (j *sharedJournal) create() bool {
 	}
 	if err != nil {
 		j.refused.Store(true)
-		s.noteError(fmt.Errorf("storage: cannot create the journal, every partition is flushed by itself: %w", err))
+		s.noteError(fmt.Errorf("storage: cannot create the journal, so each partition is flushed separately: %w", err))
 		return false
 	}
 	j.open.Store(made)
@@ -245,7 +245,7 @@ func (j *sharedJournal) admits(dir string) error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if g, ok := j.closed[dir]; ok && j.open.Load().Holds(g) {
-		return fmt.Errorf("%w: %s was not closed in order, and the journal still has records of it", ErrFailed, dir)
+		return fmt.Errorf("%w: %s was not closed cleanly, and the journal still has records of it", ErrFailed, dir)
 	}
 	delete(j.closed, dir)
 	return nil

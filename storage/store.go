@@ -14,6 +14,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/ends"
 	"github.com/millrace-mq/millrace/internal/nodefile"
+	"github.com/millrace-mq/millrace/internal/plural"
 	"github.com/millrace-mq/millrace/internal/redo"
 	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -394,7 +395,7 @@ func (s *Store) Close() error {
 	s.sync.close()
 	switch {
 	case open > 0:
-		err = errors.Join(fmt.Errorf("storage: %d logs still open", open), err)
+		err = errors.Join(fmt.Errorf("storage: %s still open", plural.Count(open, "log")), err)
 	case s.failed.Load():
 	case journaled: // every log was flushed when it was closed
 		if err = errors.Join(err, s.writeNode(true, false)); err == nil {

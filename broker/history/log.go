@@ -283,7 +283,7 @@ func (j *judge) ends() {
 	for _, e := range j.Ends {
 		at := place{e.Partition, e.Offset}
 		if least := before(answered[e.Partition], e.Invoked); e.Offset < least {
-			j.add("ends lie behind what was answered", at, "asked at %d, when %d had been answered", e.Invoked, least-1)
+			j.add("ends cover what was acknowledged", at, "asked at %d, when %d had been answered", e.Invoked, least-1)
 		}
 		if least := before(told[e.Partition], e.Invoked); e.Offset < least {
 			j.add("ends do not go back", at, "asked at %d, when %d had been told", e.Invoked, least)

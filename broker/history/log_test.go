@@ -98,7 +98,7 @@ func TestEveryWrongAnswerIsFound(t *testing.T) {
 		"readers go forward":         func(l *Log) { l.Reads = append(l.Reads, l.Reads[0]) },
 		"readers leave nothing out":  func(l *Log) { i := of(l, "late", acked(l, 12).Value); l.Reads = slices.Delete(l.Reads, i, i+1) },
 		"what was answered is there": func(l *Log) { i := of(l, "all", acked(l, 0).Value); l.Reads = slices.Delete(l.Reads, i, i+1) },
-		"ends lie behind what was answered": func(l *Log) {
+		"ends cover what was acknowledged": func(l *Log) {
 			l.Ends = append(l.Ends, EndQuery{0, 0, 1_000_000, 1_000_001})
 		},
 		"ends do not go back": func(l *Log) {

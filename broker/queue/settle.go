@@ -6,6 +6,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
+	"github.com/millrace-mq/millrace/internal/plural"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -100,8 +101,8 @@ func (q *Queue) held(consumer uint64, it *protocol.SettleItem) (*hold, error) {
 
 // refuse names lease and messages of an item.
 func refuse(code protocol.Code, it *protocol.SettleItem, why string) error {
-	return &protocol.Error{Code: code, Detail: fmt.Sprintf("%s of %d messages from %d of lease %d-%d: %s",
-		it.Verb, it.Records, it.Base, it.Lease>>48, it.Lease&(1<<48-1), why)}
+	return &protocol.Error{Code: code, Detail: fmt.Sprintf("%s of %s from %d of lease %d-%d: %s",
+		it.Verb, plural.Count(it.Records, "message"), it.Base, it.Lease>>48, it.Lease&(1<<48-1), why)}
 }
 
 // fails makes s what becomes of a failed attempt: another one behind the pause, or none.

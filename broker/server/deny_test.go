@@ -369,7 +369,7 @@ func TestHTTPEscapesNamesAndLeavesOutTopicsThatEveryoneIsDenied(t *testing.T) {
 		for _, path := range []string{"/healthz", "/varz"} {
 			text := get(path)
 			require.Contains(t, text, "topic open is not served", path)
-			require.Contains(t, text, "1 more topics are not served", path)
+			require.Contains(t, text, "1 more topic is not served", path)
 			require.NotContains(t, text, "pay.dlq", path)
 		}
 	})

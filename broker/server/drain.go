@@ -7,6 +7,7 @@ import (
 	"math"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/plural"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -52,7 +53,7 @@ func (s *Server) Shutdown(ctx context.Context) error {
 	select {
 	case <-s.empty:
 	case <-ctx.Done():
-		err = fmt.Errorf("server: %d connections were closed forcibly: %w", s.connections(), ctx.Err())
+		err = fmt.Errorf("server: %s closed forcibly: %w", plural.Count(s.connections(), "connection"), ctx.Err())
 	}
 	return errors.Join(err, s.Close())
 }

@@ -69,7 +69,7 @@ func TestHealthNamesOnlyTopicsThatTheUserMayDescribe(t *testing.T) {
 		}
 		require.Len(t, ask("root", "").Topics, 2)
 		require.Len(t, ask("app", "").Problems, 1)
-		require.Equal(t, "1 more topics are not served", ask("monitor", "").Problems[1].Text)
+		require.Equal(t, "1 more topic is not served", ask("monitor", "").Problems[1].Text)
 		require.Empty(t, ask("monitor", "pay"))
 	})
 }

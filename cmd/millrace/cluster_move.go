@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"flag"
 	"fmt"
 	"io"
@@ -74,7 +75,9 @@ func askChange(ctx context.Context, c *cli.Call, cl *client.Client, topic string
 
 func moveReplica(ctx context.Context, c *cli.Call, cl *client.Client, topic string, m *clusterinfo.Change, wait bool) error {
 	reply, err := askChange(ctx, c, cl, topic, m)
-	if err != nil {
+	if errors.Is(err, protocol.UnknownTopic) { // the usual advice, to create the topic, does not help a move
+		return verb.Advised(fmt.Sprintf("UNKNOWN_TOPIC: there is no topic %q; millrace topics ls lists them", topic), err)
+	} else if err != nil {
 		return err
 	}
 	var p clusterinfo.Partition
@@ -82,6 +85,9 @@ func moveReplica(ctx context.Context, c *cli.Call, cl *client.Client, topic stri
 	err = w.run(ctx, func(ctx context.Context) (changeState, error) {
 		var page clusterinfo.Status
 		if err := cl.Ask(ctx, protocol.OpClusterStatus, topic, &clusterinfo.StatusRequest{From: m.Partition}, &page); err != nil {
+			if errors.Is(err, protocol.UnknownTopic) {
+				err = verb.Advised("UNKNOWN_TOPIC: topic "+topic+" was deleted during the move", err)
+			}
 			return changeState{}, err
 		}
 		if len(page.Partitions) == 0 {

@@ -126,7 +126,7 @@ func foundDevCluster(root string, count int) (dirs []string, err error) {
 		}
 	}
 	if had != 0 && had != count {
-		return nil, cli.Usagef("it holds a cluster of %d nodes; use --nodes %[1]d or another directory", had)
+		return nil, cli.Usagef("it holds a cluster of %s; use --nodes %d or another directory", cli.Plural(had, "node"), had)
 	}
 	if _, err := os.Stat(filepath.Join(root, "NODE")); err == nil {
 		return nil, cli.Usagef("it is the directory of one broker; --nodes needs another one")

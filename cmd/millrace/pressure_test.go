@@ -33,7 +33,7 @@ func TestBacklogPauseAndOnlyFailedFromTheCommandLine(t *testing.T) {
 		require.Equal(t, cli.ExitUsage, talk(b, "", "dlq", "redrive", "t", "--only-failed", "--into", "u").code)
 		must(t, b, "", "dlq", "redrive", "t", "--only-failed", "--yes")
 		must(t, b, "", "produce", "t", "y")
-		require.Contains(t, must(t, b, "", "topics", "show", "t"), "backlog: 2 of 2 messages, 2 allowed per partition; 1 of 1 partitions are full")
+		require.Contains(t, must(t, b, "", "topics", "show", "t"), "backlog: 2 of 2 messages, 2 allowed per partition; 1 of 1 partition is full and refuses publishes")
 		must(t, b, "", "subs", "resume", "t", "other")
 		other := parsed(t, must(t, b, "", "subs", "show", "t", "other", "-o", "json"))
 		require.Equal(t, []any{false, 2.0, 1.0}, []any{other["paused"], other["ready"], other["acked"]})

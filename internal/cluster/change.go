@@ -10,6 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/meta"
+	"github.com/millrace-mq/millrace/internal/plural"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -108,7 +109,7 @@ func planChange(s *meta.State, topic string, m *clusterinfo.Change, up func(meta
 	case t == nil:
 		return plan{}, unknownTopic(topic)
 	case int(m.Partition) >= len(t.Partitions):
-		return plan{}, &protocol.Error{Code: protocol.UnknownPartition, Detail: fmt.Sprintf("topic %s has %d partitions", topic, len(t.Partitions))}
+		return plan{}, &protocol.Error{Code: protocol.UnknownPartition, Detail: fmt.Sprintf("topic %s has %s", topic, plural.Count(len(t.Partitions), "partition"))}
 	case m.Action == clusterinfo.CancelMove:
 		return planCancel(s, placed{t, m.Partition})
 	}
@@ -183,7 +184,7 @@ func planCancel(s *meta.State, p placed) (plan, error) {
 	case !placement.Moving():
 		return plan{}, nil
 	case len(before) != len(placement.Replicas):
-		return badChange("change the topic's replicas setting instead", "%s is going from %d to %d replicas", p, len(before), len(placement.Replicas))
+		return badChange("change the topic's replicas setting instead", "%s is going from %d to %s", p, len(before), plural.Count(len(placement.Replicas), "replica"))
 	case slices.Equal(before, placement.Nodes()):
 		if slices.Equal(placement.Before, placement.Replicas) {
 			return plan{}, nil

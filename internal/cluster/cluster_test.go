@@ -246,7 +246,7 @@ func TestNodeWithTheOnlyReplicaIsNotRestartable(t *testing.T) {
 		create(t, c.Client(), "single", 1, setting(protocol.SettingReplicas, 1))
 		c.Settle()
 		only := c.Leader("single", 0)
-		require.ErrorContains(t, only.Member.Restartable(t.Context()), "1 partitions need this node")
+		require.ErrorContains(t, only.Member.Restartable(t.Context()), "1 partition needs this node for its quorum")
 		other := c.Others(only)[0]
 		require.NoError(t, other.Member.Restartable(t.Context()))
 		publish(t, other.Client(), "single", 0, 5)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/meta"
+	"github.com/millrace-mq/millrace/internal/plural"
 	"github.com/millrace-mq/millrace/internal/replica"
 )
 
@@ -154,6 +155,7 @@ func (s *survey) spares(id meta.PartitionID, p *meta.Partition, node meta.NodeID
 		}
 	}
 	damaged := len(s.damaged[id])
+	state := fmt.Sprintf("%d of %d replicas %s damaged", damaged, len(p.Replicas), plural.Choose(damaged, "is", "are"))
 	switch {
 	case healthy > voters/2:
 		return nil
@@ -162,12 +164,12 @@ func (s *survey) spares(id meta.PartitionID, p *meta.Partition, node meta.NodeID
 	case len(p.Replicas)-damaged > len(p.Replicas)/2:
 		return errors.New("too few of the other replicas are in sync: start the nodes that are down, and the rebuild follows")
 	case voters > 0 && healthy < len(p.Replicas)-damaged:
-		return fmt.Errorf("%d of %d replicas are damaged, and the others are not in sync: start the nodes that are down", damaged, len(p.Replicas))
+		return fmt.Errorf("%s, and the others are not in sync: start the nodes that are down", state)
 	case voters > 0:
-		return fmt.Errorf("%d of %d replicas are damaged, and no copy is given up without a healthy majority: "+
-			"rebuild one of them with millrace cluster move, naming its node in both --from and --to", damaged, len(p.Replicas))
+		return fmt.Errorf("%s, and no copy is given up without a healthy majority: "+
+			"rebuild one of them with millrace cluster move, naming its node in both --from and --to", state)
 	}
-	return fmt.Errorf("%d of %d replicas are damaged, so there is no quorum to rebuild from: see millrace cluster recover", damaged, len(p.Replicas))
+	return fmt.Errorf("%s, so there is no quorum to rebuild from: see millrace cluster recover", state)
 }
 
 func (n *Node) logRebuild(id meta.PartitionID, cause error) {
@@ -249,10 +251,11 @@ func (n *Node) rebuildProblems() (list []string) {
 		list = append(list, "no replica on this node takes part until its metadata is rebuilt, because "+d.Why)
 	}
 	if count := n.rebuilding(); count > 0 {
-		list = append(list, fmt.Sprintf("%d replicas on this node are being rebuilt; see millrace cluster status", count))
+		list = append(list, fmt.Sprintf("%s on this node %s being rebuilt; see millrace cluster status",
+			plural.Count(count, "replica"), plural.Choose(count, "is", "are")))
 	}
 	if count := len(n.rebuilds.reasons()); count > 0 {
-		list = append(list, fmt.Sprintf("%d damaged replicas on this node cannot be rebuilt now; millrace cluster status says why", count))
+		list = append(list, fmt.Sprintf("%s on this node cannot be rebuilt now; millrace cluster status says why", plural.Count(count, "damaged replica")))
 	}
 	return list
 }

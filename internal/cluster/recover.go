@@ -13,6 +13,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/meta"
 	"github.com/millrace-mq/millrace/internal/peer"
+	"github.com/millrace-mq/millrace/internal/plural"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -173,7 +174,8 @@ func (r *Recovery) check(allowEmpty bool) error {
 		return fmt.Errorf("member %s is running at %s; stop every member first, and name the directories of other survivors with --from", r.Former[i].ID, r.Former[i].Peer)
 	}
 	if n := r.Empty(); n > 0 && !allowEmpty {
-		return fmt.Errorf("%d of %d partitions have no copy here; name the directories of other survivors with --from, or add --allow-empty to lose their messages", n, len(r.Partitions))
+		return fmt.Errorf("%d of %s %s no copy here; name the directories of other survivors with --from, or add --allow-empty to lose %s messages",
+			n, plural.Count(len(r.Partitions), "partition"), plural.Choose(n, "has", "have"), plural.Choose(n, "its", "their"))
 	}
 	return nil
 }

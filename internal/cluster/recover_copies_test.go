@@ -79,7 +79,7 @@ func TestRecoveryDuringAMove(t *testing.T) {
 		third.Kill()
 
 		_, err := cluster.Recover(t.Context(), recovery(c, to, third))
-		require.ErrorContains(t, err, "have no copy here")
+		require.ErrorContains(t, err, "no copy here")
 		_, err = cluster.Recover(t.Context(), recovery(c, to, from))
 		require.NoError(t, err)
 		to.Start()

@@ -274,7 +274,7 @@ func TestRecoveryTakesTheBestCopyOfEachPartition(t *testing.T) {
 
 		o := recovery(c, first)
 		r, err := cluster.Recover(t.Context(), o)
-		require.ErrorContains(t, err, "1 of 3 partitions have no copy here")
+		require.ErrorContains(t, err, "1 of 3 partitions has no copy here")
 		require.Equal(t, 1, r.Empty())
 		o.AllowEmpty = true
 		_, err = cluster.Recover(t.Context(), o)

@@ -192,7 +192,7 @@ func TestBadChangesAreRefused(t *testing.T) {
 		c.Leader("", 0)
 		for want, m := range map[string]clusterinfo.Change{
 			"unknown action":      {},
-			"has 1 partitions":    {Action: clusterinfo.Move, Partition: 1},
+			"has 1 partition":     {Action: clusterinfo.Move, Partition: 1},
 			"is not a member":     {Action: clusterinfo.Remove, Node: a.Member.Self().String()[:1]},
 			"has no replica on":   {Action: clusterinfo.Move, Node: a.Addr, To: b.Addr},
 			"is down":             {Action: clusterinfo.Move, Node: has.Addr, To: has.Addr},

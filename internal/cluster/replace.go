@@ -10,6 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/meta"
 	"github.com/millrace-mq/millrace/internal/peer"
+	"github.com/millrace-mq/millrace/internal/plural"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -71,8 +72,9 @@ func (n *Node) predecessor(ctx context.Context, request *joinRequest) (meta.Node
 		return !local || s.hasQuorum(p.id())
 	})
 	if len(stranded) > 0 {
-		return wait("%d partitions, such as %s, have no quorum without it. Start the nodes that are down, or put that member's data directory back. "+
-			"If the data is gone, delete those topics, or see millrace cluster recover", len(stranded), stranded[0])
+		subject := plural.Choose(len(stranded), fmt.Sprintf("%s has", stranded[0]), fmt.Sprintf("%d partitions, such as %s, have", len(stranded), stranded[0]))
+		return wait("%s no quorum without it. Start the nodes that are down, or put that member's data directory back. "+
+			"If the data is gone, delete those topics, or see millrace cluster recover", subject)
 	}
 	return old.ID, nil
 }

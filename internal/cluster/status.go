@@ -10,6 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/meta"
+	"github.com/millrace-mq/millrace/internal/plural"
 	"github.com/millrace-mq/millrace/internal/replica"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -294,9 +295,9 @@ func (n *Node) Restartable(ctx context.Context) error {
 	}
 	switch {
 	case !survives(meta.Group, group.Replicas):
-		return fmt.Errorf("the metadata group and %d partitions need this node for their quorum", blocked)
+		return fmt.Errorf("the metadata group and %s need this node for their quorum", plural.Count(blocked, "partition"))
 	case blocked > 0:
-		return fmt.Errorf("%d partitions need this node for their quorum", blocked)
+		return fmt.Errorf("%s %s quorum", plural.Count(blocked, "partition"), plural.Choose(blocked, "needs this node for its", "need this node for their"))
 	}
 	return nil
 }
@@ -409,8 +410,8 @@ func (n *Node) Problems() (list []string) {
 	if leader, _ := n.Leader(meta.Group); leader == 0 {
 		list = append(list, "the metadata group has no leader: topics, subscriptions and users cannot be changed, and groups do not work")
 	}
-	add(l.noQuorum, "%d partitions with a replica on this node have no quorum")
-	add(l.damaged, "%d replicas on this node are damaged")
+	add(l.noQuorum, plural.Choose(l.noQuorum, "%d partition with a replica on this node has no quorum", "%d partitions with a replica on this node have no quorum"))
+	add(l.damaged, plural.Choose(l.damaged, "%d replica on this node is damaged", "%d replicas on this node are damaged"))
 	list = append(list, n.rebuildProblems()...)
 	if n.applier.failure.Load() != nil {
 		list = append(list, "this node cannot carry out a change of the metadata; its log has the error")

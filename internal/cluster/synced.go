@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/meta"
+	"github.com/millrace-mq/millrace/internal/plural"
 )
 
 // Synced implements clusterinfo.Admin. The leaders judge it, because a follower does not know what it lacks.
@@ -35,7 +36,7 @@ func (n *Node) Synced(ctx context.Context) error {
 		}
 	}
 	if count > 0 {
-		return fmt.Errorf("%d replicas on this node are not in sync; see millrace cluster status", count)
+		return fmt.Errorf("%s on this node %s not in sync; see millrace cluster status", plural.Count(count, "replica"), plural.Choose(count, "is", "are"))
 	}
 	return nil
 }

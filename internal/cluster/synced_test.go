@@ -39,7 +39,7 @@ func TestRestartedNodeIsSyncedOnlyOnceItHasCaughtUp(t *testing.T) {
 		full.Store(true)
 		c.Heal()
 		testenv.Sleep(20 * time.Second)
-		require.ErrorContains(t, n.Member.Synced(t.Context()), "1 replicas on this node are not in sync")
+		require.ErrorContains(t, n.Member.Synced(t.Context()), "1 replica on this node is not in sync")
 
 		full.Store(false)
 		c.Await("the node to catch up", func() bool { return n.Member.Synced(t.Context()) == nil })

@@ -10,6 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/meta"
+	"github.com/millrace-mq/millrace/internal/plural"
 	"github.com/millrace-mq/millrace/internal/replica"
 	"github.com/millrace-mq/millrace/internal/seam"
 	"github.com/millrace-mq/millrace/protocol"
@@ -30,7 +31,7 @@ func (n *Node) Transfer(ctx context.Context, topic string, m *clusterinfo.Transf
 			return unknownTopic(topic)
 		}
 		if int(m.Partition) >= len(t.Partitions) {
-			return &protocol.Error{Code: protocol.UnknownPartition, Detail: fmt.Sprintf("topic %s has %d partitions", topic, len(t.Partitions))}
+			return &protocol.Error{Code: protocol.UnknownPartition, Detail: fmt.Sprintf("topic %s has %s", topic, plural.Count(len(t.Partitions), "partition"))}
 		}
 		id = meta.PartitionID{Topic: t.ID, Partition: m.Partition}
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/meta"
 	"github.com/millrace-mq/millrace/internal/peer"
+	"github.com/millrace-mq/millrace/internal/plural"
 	"github.com/millrace-mq/millrace/internal/replica"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -165,7 +166,7 @@ func (n *Node) replicasToCompare(ctx context.Context, topic string, m *clusterin
 		return id, nil, unknownTopic(topic)
 	}
 	if int(m.Partition) >= len(t.Partitions) {
-		return id, nil, &protocol.Error{Code: protocol.UnknownPartition, Detail: fmt.Sprintf("topic %s has %d partitions", topic, len(t.Partitions))}
+		return id, nil, &protocol.Error{Code: protocol.UnknownPartition, Detail: fmt.Sprintf("topic %s has %s", topic, plural.Count(len(t.Partitions), "partition"))}
 	}
 	return meta.PartitionID{Topic: t.ID, Partition: m.Partition}, t.Partitions[m.Partition].Replicas, nil
 }

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"time"
 	"unicode/utf8"
+
+	"github.com/millrace-mq/millrace/internal/plural"
 )
 
 const (
@@ -24,7 +26,7 @@ const (
 	// RepairAdvice ends every message about a state that the repair command clears.
 	RepairAdvice = "stop the broker and run millrace repair on its data directory"
 	// RebuildAdvice takes its place on a member of a cluster, whose directory that command refuses.
-	RebuildAdvice = "it is rebuilt from the other replicas if they are sound; see millrace cluster status"
+	RebuildAdvice = "it is rebuilt from the other replicas if they are undamaged; see millrace cluster status"
 )
 
 // Kind is what is wrong with a topic or a partition, the most serious first.
@@ -42,13 +44,13 @@ const (
 )
 
 // wording is how each kind is shown. The states of partitions are those of TOPIC_DESCRIBE.
-var wording = [kinds]struct{ check, state, one, more, advice string }{
-	Unserved:    {"topic", "unserved", "is not served", "topics are not served", RepairAdvice},
-	Unavailable: {"storage", "failed", "takes no messages and cannot be read", "partitions cannot be read", RepairAdvice},
-	Failed:      {"storage", "failed", "takes no messages", "partitions take no messages", "check the disk, then restart the broker"},
-	ReadOnly:    {"storage", "read-only", "takes no messages", "partitions are read-only", RepairAdvice},
-	Damaged:     {"damage", "damaged", "is damaged", "partitions are damaged", "stop the broker; millrace verify shows the damage, millrace repair accepts the loss"},
-	Undelivered: {"transaction", "stuck", "has stuck transactions", "partitions have stuck transactions", "they complete when the target accepts messages again, or is deleted"},
+var wording = [kinds]struct{ check, state, one, another, more, advice string }{
+	Unserved:    {"topic", "unserved", "is not served", "topic is not served", "topics are not served", RepairAdvice},
+	Unavailable: {"storage", "failed", "takes no messages and cannot be read", "partition cannot be read", "partitions cannot be read", RepairAdvice},
+	Failed:      {"storage", "failed", "takes no messages", "partition takes no messages", "partitions take no messages", "check the disk, then restart the broker"},
+	ReadOnly:    {"storage", "read-only", "takes no messages", "partition is read-only", "partitions are read-only", RepairAdvice},
+	Damaged:     {"damage", "damaged", "is damaged", "partition is damaged", "partitions are damaged", "stop the broker; millrace verify shows the damage, millrace repair accepts the loss"},
+	Undelivered: {"transaction", "stuck", "has stuck transactions", "partition has stuck transactions", "partitions have stuck transactions", "they complete when the target accepts messages again, or is deleted"},
 }
 
 // State names the kind in one word.
@@ -164,7 +166,8 @@ func (r *Report) Problems(named func(topic string) bool) []Problem {
 	}
 	for kind, n := range rest {
 		if n > 0 {
-			list = append(list, Problem{Check: wording[kind].check, Text: fmt.Sprintf("%d more %s", n, wording[kind].more)})
+			w := wording[kind]
+			list = append(list, Problem{Check: w.check, Text: fmt.Sprintf("%d more %s", n, plural.Choose(n, w.another, w.more))})
 		}
 	}
 	return list

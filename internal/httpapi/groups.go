@@ -4,6 +4,7 @@ import (
 	"net/http"
 	"slices"
 
+	"github.com/millrace-mq/millrace/internal/plural"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -151,7 +152,7 @@ func seekGroup(a admin, in *seekInput) (seekResult, error) {
 		return seekResult{}, err
 	}
 	if in.To == nil && len(in.Offsets) != len(partitions) {
-		return seekResult{}, badRequest(`"offsets": has %d items for %d partitions`, len(in.Offsets), len(partitions))
+		return seekResult{}, badRequest(`"offsets": has %s for %s`, plural.Count(len(in.Offsets), "item"), plural.Count(len(partitions), "partition"))
 	}
 	to := make([]protocol.OffsetsItem, len(partitions))
 	for i, n := range partitions {

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/plural"
 	"github.com/millrace-mq/millrace/internal/recordjson"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -399,7 +400,8 @@ func (sh *share) fail(n int, messages []outgoing, results []result) {
 // split assigns the messages to partitions and encodes them.
 func (p *publication) split(x *exchange, facts topicFacts, messages []outgoing) ([]share, error) {
 	if p.partition != nil && *p.partition >= facts.partitions {
-		return nil, refuse(http.StatusNotFound, protocol.UnknownPartition, "topic %s has %d partitions, so none with the number %d", p.topic, facts.partitions, *p.partition)
+		return nil, refuse(http.StatusNotFound, protocol.UnknownPartition, "topic %s has %s, so none with the number %d",
+			p.topic, plural.Count(facts.partitions, "partition"), *p.partition)
 	}
 	keyless := x.rotation.Add(1) % facts.partitions
 	var shares []share

@@ -6,6 +6,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"net/http"
 	"reflect"
 	"slices"
@@ -13,6 +14,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/plural"
 	"github.com/millrace-mq/millrace/internal/recordjson"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -148,7 +150,8 @@ func (r *reader) start(from protocol.Position) error {
 	for i, text := range strings.Split(r.in.Cursor, ".") {
 		offset, err := strconv.ParseUint(text, 10, 64)
 		if err != nil || i >= len(r.parts) {
-			return badRequest("cursor %.100q is not from a read of these %d partitions", r.in.Cursor, len(r.parts))
+			return badRequest("cursor %.100q is not from a read of %s", r.in.Cursor,
+				plural.Choose(len(r.parts), "this partition", fmt.Sprintf("these %d partitions", len(r.parts))))
 		}
 		r.parts[i].next = protocol.At(offset)
 	}

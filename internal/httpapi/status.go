@@ -40,7 +40,7 @@ func getHealth(a admin, _ *struct{}) (health, error) {
 
 type stats struct {
 	Time     instant           `json:"time"`
-	Counters map[string]uint64 `json:"counters" doc:"The counters and gauges of millrace stats, such as records_appended, records_sent, messages_acked and syncs."`
+	Counters map[string]uint64 `json:"counters" doc:"The stats of millrace health -o json, such as records_appended, records_sent, messages_acked and syncs."`
 	Flush    histogram         `json:"flush" doc:"The latency of fsync since the start."`
 	Disk     *diskSpace        `json:"disk,omitzero"`
 }

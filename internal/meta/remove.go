@@ -5,10 +5,11 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/millrace-mq/millrace/internal/plural"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// MaxRemoved is how many removed nodes are remembered. An earlier one is still refused, but only as a stranger.
+// MaxRemoved is how many removed nodes are remembered. An earlier one is still refused, but only as an unknown node.
 const MaxRemoved = 10_000
 
 // RemoveNode starts, repeats or cancels the removal of a node. Its moves must leave no partition a replica there.
@@ -136,7 +137,7 @@ func (s *State) PlanRemoval(node NodeID, shrink bool, up func(NodeID) bool) (*Re
 			if want > len(loads) {
 				if want = odd(len(loads)); !shrink {
 					return nil, &protocol.Error{Code: protocol.BadRequest, Hint: shrinkHint,
-						Detail: fmt.Sprintf("%s has %d replicas, and without node %s the cluster could hold only %d", what, len(p.Replicas), name, want)}
+						Detail: fmt.Sprintf("%s has %s, and without node %s the cluster could hold only %d", what, plural.Count(len(p.Replicas), "replica"), name, want)}
 				}
 			}
 			nodes := slices.DeleteFunc(p.Nodes(), func(id NodeID) bool { return id == node || p.Adds(id) && !up(id) })

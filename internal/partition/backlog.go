@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math"
 
+	"github.com/millrace-mq/millrace/internal/plural"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/offset"
@@ -75,17 +76,18 @@ func (p *Partition) backlogRoom() (room uint64, refusal error) {
 		return b.Share - b.Largest, nil
 	}
 	topic := p.topic.Name()
-	cause, hint := fmt.Sprintf("%d messages are retained and no subscription or group consumes them", b.Largest), "start a consumer"
+	cause, hint := fmt.Sprintf("%s %s", plural.Count(b.Largest, "message"),
+		plural.Choose(b.Largest, "is retained and no subscription or group consumes it", "are retained and no subscription or group consumes them")), "start a consumer"
 	switch {
 	case b.Subscription != "":
-		cause, hint = fmt.Sprintf("subscription %s has %d unsettled messages", b.Subscription, b.Largest), "add workers"
+		cause, hint = fmt.Sprintf("subscription %s has %s", b.Subscription, plural.Count(b.Largest, "unsettled message")), "add workers"
 		for _, q := range p.state.queues {
 			if q.spec.Name == b.Subscription && q.spec.Settings.Paused() {
 				cause, hint = cause+" and is paused", "resume it"
 			}
 		}
 	case b.Group != "":
-		cause, hint = fmt.Sprintf("group %s has %d uncommitted messages", b.Group, b.Largest), "delete the group if it is unused"
+		cause, hint = fmt.Sprintf("group %s has %s", b.Group, plural.Count(b.Largest, "uncommitted message")), "delete the group if it is unused"
 	}
 	return 0, p.at(&protocol.Error{Code: protocol.Throttled, Setting: "max_backlog",
 		Detail: fmt.Sprintf("the backlog of %s/%d is full: %s; max_backlog allows %d per partition", topic, p.number, cause, b.Share),

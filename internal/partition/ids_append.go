@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/idtable"
+	"github.com/millrace-mq/millrace/internal/plural"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -52,7 +53,7 @@ func (p *Partition) appendWithIDs(e *storage.Entry, delayed, sync bool, w when) 
 	s := p.topic.Settings()
 	if routed := r.read(e.Run.Bytes, s.Partitions); routed != s.Partitions && s.IDWindow > 0 {
 		return Receipt{Err: p.at(&protocol.Error{Code: protocol.UnknownPartition, Setting: "partitions", Hint: "nothing was stored; send it again",
-			Detail: fmt.Sprintf("a message with an ID was routed among %d partitions, but the topic has %d", routed, s.Partitions)})}
+			Detail: fmt.Sprintf("a message with an ID was routed for %s, but the topic has %d", plural.Count(routed, "partition"), s.Partitions)})}
 	}
 	if err := p.rt.RaiseFormat(); err != nil { // an older version would forget the IDs
 		return Receipt{Err: p.at(err)}

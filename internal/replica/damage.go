@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/millrace-mq/millrace/internal/plural"
 	"github.com/millrace-mq/millrace/storage"
 )
 
@@ -16,7 +17,7 @@ func (g *Group) checkDamage() {
 	if n := g.log.Damaged(); n == 0 {
 		g.damage = nil
 	} else if g.damage == nil {
-		g.damage = fmt.Errorf("%w: its log is unreadable in %d places", ErrDamaged, n)
+		g.damage = fmt.Errorf("%w: its log is unreadable in %s", ErrDamaged, plural.Count(n, "place"))
 		g.n.report(fmt.Errorf("replica: %s: %w", g.cfg.Dir, g.damage))
 		g.handOver()
 	}

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"strings"
 	"time"
+
+	"github.com/millrace-mq/millrace/internal/plural"
 )
 
 // QuarantineDir is where a log keeps truncated bytes and unusable files.
@@ -43,10 +45,10 @@ func (r *Report) String() string {
 	}
 	var p []string
 	if r.ScannedBytes > 0 {
-		p = append(p, fmt.Sprintf("scanned %s, %s in %v", count(r.ScannedFrames, "frame"), count(r.ScannedBytes, "byte"), r.Elapsed.Round(time.Microsecond)))
+		p = append(p, fmt.Sprintf("scanned %s, %s in %v", plural.Count(r.ScannedFrames, "frame"), plural.Count(r.ScannedBytes, "byte"), r.Elapsed.Round(time.Microsecond)))
 	}
 	if r.TornBytes > 0 {
-		p = append(p, fmt.Sprintf("torn tail: truncated %s with %s not known to be durable (kept in %s)", count(r.TornBytes, "byte"), count(r.TornFrames, "whole frame"), QuarantineDir))
+		p = append(p, fmt.Sprintf("torn tail: truncated %s with %s not known to be durable (kept in %s)", plural.Count(r.TornBytes, "byte"), plural.Count(r.TornFrames, "whole frame"), QuarantineDir))
 	}
 	if r.LostSuffix {
 		p = append(p, fmt.Sprintf("after a power loss or disk failure, a suffix that was not yet durable may be lost: epoch %d", r.Epoch))
@@ -64,12 +66,4 @@ func (r *Report) String() string {
 		return "empty"
 	}
 	return strings.Join(p, "; ")
-}
-
-// count is a number of things in words.
-func count(n int64, thing string) string {
-	if n == 1 {
-		return "1 " + thing
-	}
-	return fmt.Sprintf("%d %ss", n, thing)
 }

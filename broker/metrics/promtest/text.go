@@ -112,7 +112,7 @@ func (r *reader) read(line string) {
 	case strings.HasPrefix(line, "# TYPE "):
 		name, kind, _ := strings.Cut(line[len("# TYPE "):], " ")
 		if r.now == nil || r.now.Name != name || r.now.Kind != "" {
-			r.fail("TYPE of %s is not behind its HELP", name)
+			r.fail("TYPE of %s does not follow its HELP", name)
 			return
 		}
 		if !slices.Contains([]string{"counter", "gauge", "histogram"}, kind) {
@@ -222,7 +222,7 @@ func (s *Sample) readLabels(rest string) (string, error) {
 		case strings.HasPrefix(rest, ","):
 			rest = rest[1:]
 		default:
-			return "", fmt.Errorf("behind label %s stands %q", name, rest)
+			return "", fmt.Errorf("label %s is followed by %q", name, rest)
 		}
 	}
 }

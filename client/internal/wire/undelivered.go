@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/millrace-mq/millrace/internal/plural"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -61,12 +62,8 @@ type UndeliveredError struct {
 
 // Error gives the counts and the first error.
 func (e *UndeliveredError) Error() string {
-	n, s := e.NotSent+e.Unknown+e.Refused, "s"
-	if n == 1 {
-		s = ""
-	}
-	return fmt.Sprintf("client: %d message%s undelivered (%d not sent, %d unknown, %d refused), first: %v",
-		n, s, e.NotSent, e.Unknown, e.Refused, e.First)
+	return fmt.Sprintf("client: %s undelivered (%d not sent, %d unknown, %d refused), first: %v",
+		plural.Count(e.NotSent+e.Unknown+e.Refused, "message"), e.NotSent, e.Unknown, e.Refused, e.First)
 }
 
 // Unwrap returns the first error.

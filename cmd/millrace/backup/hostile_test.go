@@ -132,7 +132,7 @@ var hostile = map[string]struct {
 	"a bad id":                      {"not a topic directory", named("topics/t.1/TOPIC")},
 	"a second directory":            {"appears twice, as", named("topics/t.00000000000000ab/TOPIC")},
 	"a file twice":                  {"appears twice", named(someTopic + "TOPIC")},
-	"a partition that is not":       {"has 1 partitions, but files of partition 7", named(someTopic + "7/MANIFEST")},
+	"a partition that is not":       {"has 1 partition, but files of partition 7", named(someTopic + "7/MANIFEST")},
 	"a symbolic link":               {"is a link to", typed(tar.TypeSymlink)},
 	"a hard link":                   {"is a link to", typed(tar.TypeLink)},
 	"a device":                      {"not a regular file", typed(tar.TypeBlock)},

@@ -19,6 +19,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/guard"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/plural"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/state"
@@ -202,7 +203,7 @@ func (r *restorer) settle(ctx context.Context) error {
 		}
 		for n := range t.parts {
 			if n >= t.known.Settings.Partitions {
-				return refuse("%s has %d partitions, but files of partition %d", t.was.topic, t.known.Settings.Partitions, n)
+				return refuse("%s has %s, but files of partition %d", t.was.topic, plural.Count(t.known.Settings.Partitions, "partition"), n)
 			}
 		}
 	}

@@ -282,6 +282,8 @@ func TestErrorTextsSayThingsOnceAndWithoutInnerNames(t *testing.T) {
 		{errors.Join(errors.New("client: a: b"), errors.New("b"), errors.New("c")), "a: b; c"},
 		{&client.DeliveryError{Topic: "t", Reason: context.DeadlineExceeded, Last: fmt.Errorf("client: connect to h:1: %w", refused)},
 			"t/0: message not sent: no answer in time (last: connect to h:1: dial tcp: connect: connection refused)"},
+		{&client.DeliveryError{Topic: "t", Reason: fmt.Errorf("delivery timeout: %w", context.DeadlineExceeded), Last: &protocol.Error{Code: protocol.Throttled, Detail: "full"}},
+			"t/0: message not sent: timed out while retrying (last: THROTTLED: full)"},
 	} {
 		require.Equal(t, test.want, ErrorText(test.err))
 	}

@@ -121,13 +121,18 @@ func ErrorText(err error) string {
 	text = requestNames.ReplaceAllString(text, "$1")
 	text = strings.NewReplacer("HELLO to ", "", "context deadline exceeded", "no answer in time", "context canceled", "interrupted", "operation was canceled", "interrupted",
 		"remote error: tls: certificate required", "the broker requires a client certificate: give --tls-cert FILE and --tls-key FILE").Replace(text)
+	text = refusedUntilTimeout.ReplaceAllString(text, "$1: timed out while retrying $2")
 	if CodeOf(err) == ExitUsage {
 		text = strings.NewReplacer("BAD_REQUEST: ", "", "BAD_NAME: ", "").Replace(text)
 	}
 	return oneLine(text)
 }
 
-// Names that stand in front of a text or of one of its parts.
+// refusedUntilTimeout matches a publish that timed out after a refusal. The broker did answer, so "no answer in time"
+// would point to the wrong cause.
+var refusedUntilTimeout = regexp.MustCompile(`(message not sent|no message was stored): (?:delivery timeout: |closed: |transaction: )?no answer in time (\(last: [A-Z_]{4,}:)`)
+
+// Names that precede a text or one of its parts.
 var (
 	packageNames = regexp.MustCompile(`(^|: |; |\n|\(last: |first: )(?:(?:client|broker|storage|vfs|protocol|server): )+`)
 	requestNames = regexp.MustCompile(`(^|: |; |\n|\(last: |first: )(?:` + strings.Join(opcodeNames(), "|") + `): `)

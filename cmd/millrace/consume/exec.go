@@ -65,7 +65,7 @@ func (w *worker) execute(parent context.Context, q *client.Queue) error {
 		return x.handle(ctx, hctx, d)
 	})
 	done := x.acked + x.dead
-	w.c.Notice("%s acked, %d dead, %d failed attempts", cli.Plural(int(x.acked), "message"), x.dead, x.retried)
+	w.c.Notice("%s acked, %d dead, %s", cli.Plural(int(x.acked), "message"), x.dead, cli.Plural(int(x.retried), "failed attempt"))
 	if x.rows != nil {
 		err = errors.Join(err, x.rows.Flush())
 	}

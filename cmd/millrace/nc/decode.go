@@ -20,6 +20,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/nc/pcap"
 	"github.com/millrace-mq/millrace/cmd/millrace/nc/session"
 	"github.com/millrace-mq/millrace/cmd/millrace/nc/stream"
+	"github.com/millrace-mq/millrace/internal/plural"
 )
 
 const (
@@ -316,6 +317,7 @@ func (d *decoding) capture(ctx context.Context, r io.Reader, port uint16) error 
 			return err
 		}
 	}
-	d.c.Notice("%d packets, %s, %d without TCP, %d bytes missing", p.Stats.Packets, cli.Plural(p.Stats.Flows, "connection"), p.Stats.Other, p.Stats.Lost)
+	d.c.Notice("%s, %s, %d without TCP, %s missing", plural.Count(p.Stats.Packets, "packet"), plural.Count(p.Stats.Flows, "connection"),
+		p.Stats.Other, plural.Count(p.Stats.Lost, "byte"))
 	return t.rest(ctx)
 }

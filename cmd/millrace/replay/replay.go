@@ -16,6 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/pace"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/internal/plural"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -136,10 +137,10 @@ func (r *replay) print(w io.Writer) {
 	}
 	fmt.Fprintf(w, "%s %s, %s, of %s into %s", word, cli.Plural(int(f.Records), "record"), cli.HumanSize(f.Bytes), f.Topic, f.Into)
 	if r.o.resume {
-		fmt.Fprintf(w, "; %d were already present", f.There)
+		fmt.Fprintf(w, "; %d %s already present", f.There, plural.Choose(f.There, "was", "were"))
 	}
 	if f.Doubled > 0 {
-		fmt.Fprintf(w, ", with %d more copies of the same messages", f.Doubled)
+		fmt.Fprintf(w, ", with %d more %s of the same messages", f.Doubled, plural.Choose(f.Doubled, "copy", "copies"))
 	}
 	if f.Damaged > 0 {
 		fmt.Fprintf(w, "; skipped damage in %s", cli.Plural(f.Damaged, "place"))
@@ -180,7 +181,8 @@ func (r *replay) prepare(ctx context.Context) error {
 		doubled += s.Doubled
 	}
 	if doubled > 0 && err == nil {
-		r.c.Notice("%s already has %d duplicate copies of messages of %s: it was copied more than once; --resume adds none", r.o.into, doubled, r.o.topic)
+		r.c.Notice("%s already has %d duplicate %s of messages of %s: it was copied more than once; --resume adds none",
+			r.o.into, doubled, plural.Choose(doubled, "copy", "copies"), r.o.topic)
 	}
 	return other(r.o.into, err)
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/plural"
 	"github.com/millrace-mq/millrace/internal/safetext"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -34,9 +35,10 @@ func backlogOf(ctx context.Context, cl *client.Client, info *protocol.TopicInfo)
 
 func (b *BacklogFacts) line(info *protocol.TopicInfo) string {
 	limit, _ := info.Settings.Get(protocol.SettingMaxBacklog)
-	line := fmt.Sprintf("backlog: %d of %d messages, %d allowed per partition", b.Messages, limit, b.Share)
+	line := fmt.Sprintf("backlog: %d of %s, %d allowed per partition", b.Messages, plural.Count(limit, "message"), b.Share)
 	if b.Full > 0 {
-		line += fmt.Sprintf("; %d of %d partitions are full and refuse publishes", b.Full, len(info.Partitions))
+		line += fmt.Sprintf("; %d of %s %s publishes", b.Full, plural.Count(len(info.Partitions), "partition"),
+			plural.Choose(b.Full, "is full and refuses", "are full and refuse"))
 	}
 	if b.Largest == 0 {
 		return line

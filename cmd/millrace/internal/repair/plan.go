@@ -117,7 +117,7 @@ func (p *plan) node() error {
 	}
 	f, files := finding{Path: name, Problem: reason(err), Action: "use the previous copy, which has the same node id"}, []string{name}
 	if _, _, err := sealed.Read(p.disk, name+prevSuffix, "node", nodefile.Version); err != nil {
-		f.Action, files = "the node id is lost; the broker draws a new one", []string{name + prevSuffix, name}
+		f.Action, files = "the node id is lost; the broker generates a new one", []string{name + prevSuffix, name}
 	}
 	p.add(f, func() error { return setAside(p.disk, files...) })
 	return nil

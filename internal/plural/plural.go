@@ -1,0 +1,21 @@
+// Package plural makes the words of a message agree with a count.
+package plural
+
+import "fmt"
+
+type integer interface {
+	~int | ~int32 | ~int64 | ~uint32 | ~uint64
+}
+
+// Count returns "1 noun" or "n nouns". The noun must form its plural with s.
+func Count[N integer](n N, noun string) string {
+	return fmt.Sprintf("%d %s", n, Choose(n, noun, noun+"s"))
+}
+
+// Choose returns one if n is 1, and otherwise many. It is for verbs and irregular nouns.
+func Choose[N integer](n N, one, many string) string {
+	if n == 1 {
+		return one
+	}
+	return many
+}
