@@ -36,19 +36,17 @@ type Verify struct {
 // OK reports whether nothing went wrong.
 func (v Verify) OK() bool { return v == Verify{} }
 
-// Accounting compares the messages that were acknowledged with those that were
-// delivered, each message by its producer and its sequence number from 0.
+// Accounting compares the acknowledged messages with the delivered ones. A message is identified by its producer and
+// its sequence number, from 0.
 //
-// A message whose prefix was altered cannot be named. It stands for one missing
-// message, so a single flipped bit is one altered message and not a lost one besides.
+// A message whose prefix was altered cannot be identified. It offsets one missing message, so a single flipped bit
+// counts as one altered message and not also as a lost one.
 //
-// Ownership: one goroutine at a time. Give each producing and each consuming
-// goroutine its own and Merge them when they have stopped; consumers that each
-// receive every message are accounted separately.
+// Ownership: one goroutine at a time. Give each producing and each consuming goroutine its own, and Merge them when
+// they have stopped. Consumers that each receive every message are accounted separately.
 //
-// Bounds: 2^20 producers, 2^22 pairs of producer and partition (8 bytes each), 2^30
-// messages. Two bits per message touched, taken in pieces of 8 KiB, so 100 M messages
-// cost at most 25 MB and an accounting that only sees a part costs a part.
+// Bounds: 2^20 producers, 2^22 pairs of producer and partition (8 bytes each), 2^30 messages. It uses two bits per
+// message, allocated in chunks of 8 KiB as needed, so 100 M messages take at most 25 MB.
 type Accounting struct {
 	// immutable
 	payloads   *Payloads
@@ -89,10 +87,10 @@ func NewAccounting(payloads *Payloads, producers, partitions int, limit uint64) 
 	}, nil
 }
 
-// Acked notes that the n messages of a producer from seq on were acknowledged, or
-// must be delivered for another reason. Noting one twice changes nothing.
+// Acked records that n messages of a producer, starting at seq, were acknowledged or must be delivered for another
+// reason. It is idempotent.
 //
-// Errors: ErrOutOfRange for messages the accounting was not made for.
+// Errors: ErrOutOfRange for messages outside the bounds given to NewAccounting.
 func (a *Accounting) Acked(producer uint32, seq, n uint64) error {
 	if uint64(producer) >= uint64(len(a.acked)) || seq > a.limit || n > a.limit-seq {
 		return fmt.Errorf("%w: acked %d messages from %d of producer %d, want producers below %d and messages below %d",
@@ -102,8 +100,7 @@ func (a *Accounting) Acked(producer uint32, seq, n uint64) error {
 	return nil
 }
 
-// Observe accounts one delivered payload. It allocates only when it meets a part of
-// the sequence for the first time.
+// Observe records one delivered payload. It allocates only for the first message in a chunk of the sequence.
 func (a *Accounting) Observe(partition int, payload []byte) {
 	a.delivered++
 	producer, seq, intact, known := a.payloads.inspect(payload)
@@ -141,11 +138,10 @@ func (a *Accounting) AckedCount() uint64 {
 	return n
 }
 
-// Merge adds what from accounted to a. A message delivered to both is a duplicate.
-// Order is judged within each part only: a partition that moved from one consumer to
-// another starts afresh there.
+// Merge adds the records of from to a. A message delivered to both is a duplicate. Order is checked only within each
+// accounting, so not across the move of a partition to another consumer.
 //
-// Errors: ErrOutOfRange if the two were made for different runs; a is left as it was.
+// Errors: ErrOutOfRange if the two were created for different runs; a is then unchanged.
 func (a *Accounting) Merge(from *Accounting) error {
 	if a.payloads.seed != from.payloads.seed || len(a.acked) != len(from.acked) ||
 		a.partitions != from.partitions || a.limit != from.limit {

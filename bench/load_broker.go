@@ -41,12 +41,11 @@ type BrokerProcess struct {
 	waited error
 }
 
-// StartBroker makes a directory within parent ("" = the system's for temporary files),
-// starts the command that argv makes of a data directory and a port file, and waits
-// until the port file is there: one JSON object whose "client" is the address. The
-// process is killed when ctx ends; call Stop in any case.
+// StartBroker creates a directory in parent ("" = the temporary directory), and starts the command that argv returns
+// for a data directory and a port file. It waits for the port file: one JSON object whose "client" is the address.
+// The process is killed when ctx ends; call Stop in any case.
 //
-// Bounds: waits 30 s. Errors: that the process ended first, with the end of its log.
+// Bounds: waits 30 s. Errors: the process exited first; the error has the last lines of its log.
 func StartBroker(ctx context.Context, parent string, argv func(dataDir, portFile string) []string) (_ *BrokerProcess, err error) {
 	dir, err := os.MkdirTemp(parent, "millrace-bench-")
 	if err != nil {
@@ -86,11 +85,10 @@ func (b *BrokerProcess) launch(ctx context.Context) (err error) {
 	return nil
 }
 
-// Restart ends the broker, by SIGTERM if clean and else as a crash would, and starts it again
-// over the same data, at another address. It returns how long it took to end, and from the
-// start of the new process to its readiness.
+// Restart stops the broker, with SIGTERM if clean and otherwise by killing it, and starts it again on the same data
+// at another address. It returns the time to stop, and the time from the start of the new process until it is ready.
 //
-// Bounds: waits 30 s for each. Errors: as StartBroker's; that it did not end.
+// Bounds: waits 30 s for each. Errors: those of StartBroker; the process did not exit.
 func (b *BrokerProcess) Restart(ctx context.Context, clean bool) (down, up time.Duration, err error) {
 	began, killed := time.Now(), false
 	if clean {
@@ -158,7 +156,7 @@ var errEnded = errors.New("the process has exited")
 // Addr returns where the broker listens for clients.
 func (b *BrokerProcess) Addr() string { return b.addr }
 
-// PID returns the broker's process.
+// PID returns the broker's process ID.
 func (b *BrokerProcess) PID() int { return b.cmd.Process.Pid }
 
 // DataDir returns the broker's data directory.
@@ -181,8 +179,7 @@ func (b *BrokerProcess) LogTail() string {
 	return strings.TrimSpace(string(text))
 }
 
-// Kill ends the broker at once, as a crash would, and waits until it is gone. Its data
-// stay until Stop.
+// Kill kills the broker and waits until it has exited. Its data is kept until Stop.
 func (b *BrokerProcess) Kill() error {
 	err := b.cmd.Process.Kill()
 	<-b.exited

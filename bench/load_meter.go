@@ -136,7 +136,7 @@ func (r *reading) counters(before *reading) map[string]int64 {
 	return moved
 }
 
-// Spent is what a phase cost.
+// Spent is the CPU time and memory that a phase used.
 type Spent struct {
 	Broker  time.Duration // CPU of the broker's process; 0 where unknown
 	Client  time.Duration // CPU of the load generator, its child processes included

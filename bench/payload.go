@@ -70,9 +70,8 @@ func (p *Payloads) Fill(dst []byte, producer uint32, seq uint64) {
 	copy(dst[prefixSize:], p.pool[m>>48:])
 }
 
-// Check says whose payload b is and whether each of its bytes is right. Changes that
-// leave the first 16 bytes intact are always found; others escape with a chance of
-// 2^-32.
+// Check identifies the payload b and verifies every byte. Changes that leave the first 16 bytes intact are always
+// detected; others are missed with a probability of 2^-32.
 func (p *Payloads) Check(b []byte) (producer uint32, seq uint64, ok bool) {
 	producer, seq, intact, known := p.inspect(b)
 	return producer, seq, known && intact

@@ -17,7 +17,7 @@ import (
 // and a payload, copies both into a buffer to write, and issues one write to the log,
 // one to the index and one to the socket; on the way out it reads a header and then
 // copies the frame through a small buffer with a read and a write. PerFrameServe is
-// a broker of that kind, as small as the method allows, and serves as the yardstick
+// a broker of that kind, as small as the method allows, and serves as the baseline
 // for ratios in the same run on the same machine.
 //
 // A connection opens with one byte, 'P' to produce or 'C' to consume. Frames in both

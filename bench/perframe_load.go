@@ -44,7 +44,7 @@ func (s PerFrameShape) check() error {
 	return nil
 }
 
-// PerFrameReport is what a load or a drain of the per-frame broker did.
+// PerFrameReport is the result of a load or a drain of the per-frame broker.
 type PerFrameReport struct {
 	Frames   int64
 	Messages int64
@@ -56,11 +56,11 @@ type PerFrameReport struct {
 // Rate returns messages per second.
 func (r PerFrameReport) Rate() float64 { return float64(r.Messages) / r.Elapsed.Seconds() }
 
-// PerFrameLoad sends frames made beforehand, as many in one write as fit 256 KiB and
-// the window, and returns when all are acknowledged.
+// PerFrameLoad sends prebuilt frames, as many per write as fit in 256 KiB and the window, and returns when all are
+// acknowledged.
 //
-// Errors: ErrOutOfRange for a bad shape, ErrRefused for a refused frame, ErrBadFrame
-// for an ack that cannot be; the error of the context when it ends.
+// Errors: ErrOutOfRange for an invalid shape, ErrRefused for a refused frame, ErrBadFrame for an invalid ack; the
+// context's error.
 func PerFrameLoad(ctx context.Context, addr string, shape PerFrameShape) (PerFrameReport, error) {
 	if err := shape.check(); err != nil {
 		return PerFrameReport{}, err
@@ -243,11 +243,10 @@ func (p *perFrameProducer) readAcks() error {
 	return nil
 }
 
-// PerFrameDrain reads the first frames of the log as one consumer, waiting for those
-// yet to come, and checks that their offsets follow each other.
+// PerFrameDrain reads the first frames of the log as one consumer, waiting for them if necessary, and checks that
+// their offsets are consecutive.
 //
-// Errors: ErrBadFrame for a frame that cannot be or does not follow the one before;
-// the error of the context when it ends.
+// Errors: ErrBadFrame for a frame that is invalid or does not follow the previous one; the context's error.
 func PerFrameDrain(ctx context.Context, addr string, frames int64) (PerFrameReport, error) {
 	began := time.Now()
 	conn, err := dialPerFrame(ctx, addr, perFrameConsume)

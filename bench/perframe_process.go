@@ -43,10 +43,10 @@ func PerFrameMain(dir string, in io.Reader, out io.Writer) error {
 	})
 }
 
-// PerFrame is a per-frame broker that runs as a process of its own, so that its CPU
-// time and memory are told from those of the load.
+// PerFrame is a per-frame broker in a separate process, so that its CPU time and memory can be measured apart from
+// the load generator's.
 //
-// Ownership: one goroutine calls Stop, after the others' calls have returned.
+// Ownership: one goroutine calls Stop, after all other calls have returned.
 type PerFrame struct {
 	// immutable
 	addr string
@@ -100,15 +100,15 @@ func (p *PerFrame) kill() {
 // Addr returns where the broker listens.
 func (p *PerFrame) Addr() string { return p.addr }
 
-// PID returns the process of the broker.
+// PID returns the broker's process ID.
 func (p *PerFrame) PID() int { return p.cmd.Process.Pid }
 
-// Load runs PerFrameLoad and adds what the broker used for it.
+// Load runs PerFrameLoad and adds the broker's resource usage.
 func (p *PerFrame) Load(ctx context.Context, shape PerFrameShape) (PerFrameReport, error) {
 	return p.metered(func() (PerFrameReport, error) { return PerFrameLoad(ctx, p.addr, shape) })
 }
 
-// Drain runs PerFrameDrain and adds what the broker used for it.
+// Drain runs PerFrameDrain and adds the broker's resource usage.
 func (p *PerFrame) Drain(ctx context.Context, frames int64) (PerFrameReport, error) {
 	return p.metered(func() (PerFrameReport, error) { return PerFrameDrain(ctx, p.addr, frames) })
 }
@@ -130,7 +130,7 @@ func (p *PerFrame) metered(run func() (PerFrameReport, error)) (PerFrameReport, 
 	return r, nil
 }
 
-// Stop asks the broker to end, by ending its standard input, and waits for it.
+// Stop closes the broker's standard input, which stops it, and waits for it to exit.
 //
 // Bounds: kills it after 10 s.
 func (p *PerFrame) Stop() error {

@@ -103,9 +103,8 @@ func WriteResult(path string, r *Result) error {
 	return os.WriteFile(path, append(b, '\n'), 0o644)
 }
 
-// AppendReceipt adds a line with r, a *Receipt or a *Result, to the JSON lines file
-// at path and creates the file if need be. A torn last line, left by a writer that
-// died, keeps a line of its own.
+// AppendReceipt appends r, a *Receipt or a *Result, as a line to the JSON lines file at path, which is created if it
+// is missing. A torn last line from a writer that crashed stays a separate line.
 //
 // Durability: the line is on disk when AppendReceipt returns nil.
 func AppendReceipt[R *Receipt | *Result](path string, r R) (err error) {
@@ -147,13 +146,12 @@ func endsTorn(f *os.File) (bool, error) {
 	return last[0] != '\n', nil
 }
 
-// ReadReceipts reads all receipts of the JSON lines file at path, empty lines left
-// out.
+// ReadReceipts reads all receipts of the JSON lines file at path, skipping empty lines.
 //
 // Bounds: a line is at most 16 MiB.
 //
-// Errors: ErrBadReceipt with the line number for a line that is no receipt of this
-// schema; the receipts before it are returned too.
+// Errors: ErrBadReceipt with the line number for a line that is not a receipt of this schema; the receipts before it
+// are returned too.
 func ReadReceipts(path string) ([]Receipt, error) {
 	f, err := os.Open(path)
 	if err != nil {

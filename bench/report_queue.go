@@ -9,17 +9,16 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// QueueReport says what is particular to a queue run.
+// QueueReport has the details of a queue run.
 type QueueReport struct {
 	Workers  int           `json:"workers"`
 	Prefetch int           `json:"prefetch"`          // messages a worker may hold unsettled
-	Ack      string        `json:"ack"`               // one: a request for each message; batch: what gathers meanwhile
+	Ack      string        `json:"ack"`               // one: a request for each message; batch: acks are batched
 	Live     bool          `json:"live"`              // published while workers worked
 	Account  *QueueAccount `json:"account,omitempty"` // the broker's, at the end; missing where the run was cut short
 }
 
-// QueueAccount is the account that a broker gives of a subscription; the names are those of subs
-// show.
+// QueueAccount holds the broker's message counts of a subscription; the names are those of subs show.
 type QueueAccount struct {
 	Accepted uint64 `json:"accepted"`
 	Ready    uint64 `json:"ready"`
@@ -34,7 +33,7 @@ func newQueueAccount(c protocol.QueueCounts) *QueueAccount {
 	return &QueueAccount{Accepted: c.Accepted, Ready: c.Ready, Leased: c.Leased, Retrying: c.Retrying, Acked: c.Acked, Dead: c.Dead, Expired: c.Expired}
 }
 
-// DelayReport says what is particular to a run of delayed messages.
+// DelayReport has the details of a run of delayed messages.
 type DelayReport struct {
 	DelaySeconds    float64 `json:"delay_seconds"`      // from the first schedule to the first due time
 	SpreadSeconds   float64 `json:"spread_seconds"`     // from the first due time to the last

@@ -63,7 +63,7 @@ type Shape struct {
 	Partitions int            // of the topic
 	Level      protocol.Level // floor of the topic and level asked for
 	Linger     time.Duration  // of the producers
-	Unnumbered bool           // their batches have no numbers, and nothing is sent again
+	Unnumbered bool           // batches have no sequence numbers, and are not retried
 	Rate       float64        // messages per second of all producers together; 0 = as fast as they are acknowledged
 	Seed       uint64         // of the payloads
 	Topic      string         // empty = a topic of its own, deleted at the end
@@ -85,8 +85,8 @@ type Bench struct {
 	// Client has the credentials and TLS options that are added to a scenario's own.
 	Client []client.Option
 
-	// Dial and Enter, if not nil, connect and authenticate where a scenario speaks the protocol itself. Enter
-	// is called after HELLO of a broker that asks who its clients are, with the reader of what it answers.
+	// Dial and Enter, if not nil, connect and authenticate in scenarios that use the protocol directly. Enter is called
+	// after HELLO if the broker requires authentication, with the reader of its responses.
 	Dial  func(ctx context.Context) (net.Conn, error)
 	Enter func(conn net.Conn, answers *protocol.Reader) error
 
@@ -97,7 +97,7 @@ type Bench struct {
 	Rest time.Duration
 }
 
-// Validate refuses what no scenario can do.
+// Validate refuses a shape that no scenario can run.
 //
 // Errors: ErrOutOfRange with the field, its value and the limit.
 func (s *Shape) Validate() error {
@@ -125,13 +125,13 @@ func (s *Shape) Validate() error {
 	return nil
 }
 
-// MaxBatch returns how many messages of a size in bytes a frame may hold: as many as a
-// run does, or one that is a run alone.
+// MaxBatch returns how many messages of the given size in bytes fit in a frame: as many as fit in a run, but at
+// least one.
 func MaxBatch(size int) int {
 	return min(max(1, (protocol.MaxRun-frameOverhead)/(recordOverhead+max(size, 0))), protocol.MaxRecords)
 }
 
-// MaxShare returns how many messages the client with the most of them has.
+// MaxShare returns the largest number of messages that any one client gets.
 func (s *Shape) MaxShare() uint64 { return s.share(s.Messages, 0) }
 
 // frameSize bounds the size of a batch on the wire, bytes.

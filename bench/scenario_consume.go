@@ -10,17 +10,15 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// Consume reads a topic from its start to its end as of now, by each of the shape's
-// clients whole, and checks every record. Acked counts the records of all clients. A
-// shape without a topic is given one that is filled with its messages before the
+// Consume has each of the shape's clients read a whole topic, from its start to its current end, and checks every
+// record. Acked counts the records of all clients. If the shape has no topic, one is created and filled before the
 // measurement.
 //
-// With expected, the spans that producers had acknowledged (Run.Spans of a run with the
-// same seed and size), and for a topic of the run's own, records are accounted for
-// exactly; else lost counts gaps between offsets only.
+// Records are accounted for exactly in such a topic, and with expected, the spans that were acknowledged to
+// producers (Run.Spans of a run with the same seed and size). Otherwise lost counts only gaps between offsets.
 //
-// Errors: those of the shape, of connecting and of filling, and protocol.UnknownTopic,
-// without a Run; the first failure of a consumer, beside the Run up to then.
+// Errors: without a Run, those of the shape, of connecting and of filling, and protocol.UnknownTopic; with the
+// partial Run, the first failure of a consumer.
 func (b *Bench) Consume(ctx context.Context, shape Shape, expected []Span) (_ *Run, err error) {
 	payloads, err := NewPayloads(shape.Seed, max(shape.Size, MinPayload))
 	if err != nil {

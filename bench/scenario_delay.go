@@ -52,13 +52,12 @@ func (d *DelayShape) by() string {
 	return "queue"
 }
 
-// Delay gives the broker messages that are due one after the other, evenly over the spread, and
-// receives them: latency is from when each was due to when the consumer has it, by this machine's
-// wall clock, which must also be the broker's. Acked counts the messages that were received.
+// Delay publishes messages whose due times are spread evenly, and receives them. Latency runs from the due time to
+// receipt, by this machine's wall clock, which must also be the broker's. Acked counts the received messages.
 //
-// Verify counts in Early what came before it was due, and what was lost or doubled.
+// Verify counts lost and duplicated messages, and in Early those that arrived before they were due.
 //
-// Errors: as Produce; the first failure of the consumer, beside the Run up to then.
+// Errors: as Produce; with the partial Run, the first failure of the consumer.
 func (b *Bench) Delay(ctx context.Context, d DelayShape) (*Run, error) {
 	return b.delayed(ctx, ScenarioDelay, d, nil)
 }

@@ -9,15 +9,15 @@ import (
 	"github.com/millrace-mq/millrace/client"
 )
 
-// E2E publishes the shape's messages and has a separate consumer process, started as
-// argv (a command that calls ConsumerMain), read all of them back and check each one:
-// after the last is acknowledged, or simultaneously. Latency is that of Produce.
+// E2E publishes the shape's messages. A separate consumer process, started as argv (a command that calls
+// ConsumerMain), reads and checks all of them, after the last is acknowledged or simultaneously. Latency is that of
+// Produce.
 //
-// Verify holds the account of both ends: of what was acknowledged nothing may be
-// missing, and nothing may come twice, out of a producer's order or with a wrong byte.
+// Verify compares both ends: no acknowledged message may be missing, and none may be duplicated, altered or out of
+// its producer's order.
 //
-// Errors: as Produce; those of the consumer process. A broker that dies while messages
-// are published leaves nothing to read back, so Verify stays zero then.
+// Errors: as Produce; those of the consumer process. If the broker dies during publishing, nothing is read back and
+// Verify stays zero.
 func (b *Bench) E2E(ctx context.Context, shape Shape, simultaneous bool, argv ...string) (_ *Run, err error) {
 	payloads, err := NewPayloads(shape.Seed, max(shape.Size, MinPayload))
 	if err != nil {

@@ -25,13 +25,11 @@ const dialers = 32
 // connecting, or a load, took for a moment is given back by then.
 const settleTime = 3 * time.Second
 
-// Idle opens the shape's clients, each of which says HELLO and nothing more, and
-// measures by how much the broker's resident memory grew for each. Acked counts the
-// connections; latency is that of connecting.
+// Idle opens the shape's clients, which send only HELLO, and measures the growth of the broker's resident memory per
+// connection. Acked counts the connections; latency is that of connecting.
 //
-// Errors: those of the shape and of connecting, without a Run; the first connection
-// that was refused or lost, beside the Run up to then; errors.ErrUnsupported for a
-// broker whose process is not on this machine.
+// Errors: without a Run, those of the shape and of connecting; with the partial Run, the first connection that was
+// refused or lost; errors.ErrUnsupported for a broker whose process is not on this machine.
 func (b *Bench) Idle(ctx context.Context, shape Shape) (_ *Run, err error) {
 	shape.Messages = uint64(shape.Clients)
 	s, err := b.set(ctx, ScenarioIdle, shape, false)

@@ -12,14 +12,14 @@ import (
 // counterHeap is the broker's heap with the messages, garbage included, bytes.
 const counterHeap = "broker_heap_after_bytes"
 
-// Pending gives the broker messages that are due far ahead and measures by how much its resident
-// memory grew for each. Then the broker, a child process, is restarted, as after a crash and
-// again after a clean stop: how long each start takes, and that all messages are still held back.
+// Pending publishes messages that are due far in the future, and measures the growth of the broker's resident memory
+// per message. It then restarts the broker, a child process, after a kill and after a clean stop. It times each
+// start and checks that all messages are still waiting.
 //
-// Acked counts the messages that were scheduled; Verify counts as lost, or doubled, what a
-// restarted broker holds less, or more.
+// Acked counts the scheduled messages. If a restarted broker has fewer or more, Verify counts the difference as lost
+// or duplicated.
 //
-// Errors: as Produce; errors.ErrUnsupported without a child, or where its memory cannot be read.
+// Errors: as Produce; errors.ErrUnsupported without a child process, or if its memory cannot be read.
 func (b *Bench) Pending(ctx context.Context, d DelayShape, child *BrokerProcess) (_ *Run, err error) {
 	d.Clients, d.Conns, d.Batch = 1, 0, 1
 	if err := d.Validate(); err != nil {

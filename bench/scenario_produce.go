@@ -7,8 +7,8 @@ import "context"
 // With level none there are no acknowledgements: a message counts as acked when it is written to the socket, and the
 // run lasts until the broker has all of them.
 //
-// Errors: those of the shape, of connecting and of the topic, without a Run; the first failure of the load, beside
-// the Run up to then.
+// Errors: without a Run, those of the shape, of connecting and of the topic; with the partial Run, the first failure
+// of the load.
 func (b *Bench) Produce(ctx context.Context, shape Shape) (_ *Run, err error) {
 	payloads, err := NewPayloads(shape.Seed, max(shape.Size, MinPayload))
 	if err != nil {

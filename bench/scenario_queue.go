@@ -10,23 +10,22 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// MaxPrefetch bounds the messages that a worker may hold unsettled: what a subscription lets one
-// consumer have.
+// MaxPrefetch bounds the messages that a worker may hold unsettled; it is the maximum of a subscription's
+// consumer_in_flight.
 const MaxPrefetch = 100_000
 
-// DefaultPrefetch is what a subscription lets one consumer have unless it is set otherwise.
+// DefaultPrefetch is the default of a subscription's consumer_in_flight.
 const DefaultPrefetch = 1000
 
 // latencyAckPublish is the recording of a queue run that publishes meanwhile.
 const latencyAckPublish = "publish"
 
-// QueueShape says what a queue run sends, and who works on it. The clients of the Shape are the
-// producers.
+// QueueShape describes the messages and the workers of a queue run. The clients of the Shape are the producers.
 type QueueShape struct {
 	Shape
 	Workers  int  // consumers, each with a client and a connection of its own
 	Prefetch int  // messages a worker may hold unsettled
-	Single   bool // one SETTLE request for each message, instead of what gathers while others are out
+	Single   bool // one SETTLE request for each message, instead of batching while requests are in flight
 	Live     bool // publish while the workers work, instead of before
 }
 
@@ -45,15 +44,14 @@ func (q *QueueShape) Validate() error {
 	return q.Shape.Validate()
 }
 
-// Queue publishes the shape's messages and has workers consume and ack each of them: after the
-// last is published, or meanwhile. The time runs from the first delivery to the answer to the
-// last ack, which comes when the ack is as durable as the topic. Acked counts such answers;
-// latency is from the call that acks to its answer.
+// Queue publishes the shape's messages, and has workers consume and ack each of them, after the last is published or
+// simultaneously. The time runs from the first delivery to the response to the last ack, which comes when the ack is
+// as durable as the topic. Acked counts these responses; latency runs from the ack call to its response.
 //
-// Verify holds the account of both ends: every message that was published is delivered once and
-// acked once, and the broker's own account of the subscription says the same.
+// Verify compares both ends: every published message must be delivered once and acked once, and the broker's counts
+// of the subscription must agree.
 //
-// Errors: as Produce; the first failure of a worker or of an ack, beside the Run up to then.
+// Errors: as Produce; with the partial Run, the first failure of a worker or of an ack.
 func (b *Bench) Queue(ctx context.Context, q QueueShape) (_ *Run, err error) {
 	if err := q.Validate(); err != nil {
 		return nil, err

@@ -6,7 +6,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/partition"
 )
 
-// Knows tells whether a group has committed in, or owned, any partition of the topic. Such a group lags in
+// Knows reports whether a group has committed in, or owned, any partition of the topic. Such a group lags in
 // every partition: where it has no position, by all the records that are kept.
 func (t *Topic) Knows(group string) bool {
 	return slices.ContainsFunc(t.Partitions(), func(p *Partition) bool { return p.Knows(group) })

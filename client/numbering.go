@@ -13,23 +13,22 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// numbering is how a pipeline numbers its batches, so that the broker appends none of them twice.
+// numbering assigns sequence numbers to a pipeline's batches, so that the broker appends none of them twice.
 //
 //	answered          sent, not answered                not sent yet
 //	… ────────┬─────────┬─────────┬─────────┬───────── open, queue
 //	          settled                       next
 //
-// A batch gets its number when it is sent for the first time, and keeps it until it is answered.
-// What was sent before its connection ended is sent again under its numbers, in the same runs: the
-// broker remembers the last protocol.RememberedBatches runs of a producer, so no more of them may
-// be without an answer. A refusal says that nothing was appended, and what was sent behind it was
-// refused as well: these numbers are given again, in the same epoch. Where a number stays with
-// somebody whose fate nobody will learn, and where the broker knows other numbers, what follows is
-// numbered from 0 in a new epoch; copies of the old one that are still on some way are fenced by it.
+// A batch gets its number when it is first sent, and keeps it until it is answered. After a lost connection,
+// unanswered batches are sent again with the same numbers and in the same runs. The broker remembers the last
+// protocol.RememberedBatches runs of a producer, so at most that many may be unanswered. A refusal means that
+// nothing was appended and that later runs were refused too; their numbers are reused in the same epoch. If a
+// numbered batch is abandoned with an unknown outcome, or the broker expects other numbers, numbering restarts at 0
+// in a new epoch, which fences batches of the old epoch that are still in transit.
 //
 // With mu of the pipeline.
 type numbering struct {
-	wanted  bool // by the options, and by what the broker of this connection can do
+	wanted  bool // by the options, and supported by the broker of this connection
 	begun   bool // id and epoch are known
 	asking  bool // PRODUCER_INIT is under way
 	id      uint64
@@ -37,14 +36,14 @@ type numbering struct {
 	next    uint32 // sequence of the next batch that gets a number
 	settled uint32 // sequence that the broker expects, by what it has answered
 	tail    uint32 // sequence of the next batch that joins the queue, if nothing comes in between
-	run     uint32 // ordinal of the newest run: what is sent again goes as it went
+	run     uint32 // ordinal of the newest run: a retry keeps the original runs
 
 	// since nothing was in flight
-	gap    bool // a number was refused for good, so what was sent behind it is refused, too
-	anew   bool // the broker expects what nobody has: a new epoch
-	forgot bool // likewise, and it does not know what it appended before
+	gap    bool // a batch was refused permanently, so later ones are refused too
+	anew   bool // no batch has the sequence that the broker expects: start a new epoch
+	forgot bool // likewise, and the broker has forgotten the producer
 
-	doubt bool // the newest number is with a batch that is given up and may be appended
+	doubt bool // the batch with the newest number was abandoned, and may have been appended
 }
 
 // producerID is the id of a producer that has a name; 0 = it has none.
@@ -56,8 +55,8 @@ func producerID(name string) uint64 {
 	return max(1, binary.BigEndian.Uint64(sum[:]))
 }
 
-// mayBeThere reports whether a run that was refused so may be in the log, or come into it by a start
-// of the broker.
+// mayBeThere reports whether a run that was refused with this error may be in the log, now or after the broker
+// restarts.
 func mayBeThere(code protocol.Code) bool {
 	switch code {
 	case protocol.StorageFailed, protocol.Internal, protocol.Timeout, protocol.UnknownOutcome, protocol.NoQuorum:
@@ -104,9 +103,9 @@ func (l *pipeline) enqueue(b *batch) {
 	l.queue.Push(b)
 }
 
-// seal makes a frame ready for the wire while the goroutine that filled it has it in its cache, under
-// the number that it will get if nothing comes in between; nil where that cannot be known. Else it is
-// sealed again when it is sent.
+// seal encodes a frame while it is still in the CPU cache of the goroutine that filled it, with the number that it
+// will get if nothing intervenes; nil if that is unknown. A frame that gets another number is sealed again when it
+// is sent.
 func (l *pipeline) seal(f *protocol.Batch) protocol.Frame {
 	if !l.p.cfg.numbered {
 		return f.SealUnnumbered()
@@ -137,7 +136,7 @@ func (l *pipeline) together(first, b *batch) bool {
 	return run == first.run && (!l.num.wanted || b.attr.deliverAt == 0 || b.records == 1 && first.records == 1)
 }
 
-// unnumber takes the number of a batch back that was not appended.
+// unnumber takes back the number of a batch that was not appended.
 func (b *batch) unnumber() {
 	if b.numbered {
 		b.numbered, b.unknown, b.foreseen, b.sealed = false, false, false, nil
@@ -155,8 +154,8 @@ func (l *pipeline) sent() (n int) {
 	return n
 }
 
-// renumber sees to it that what follows has the numbers that the broker expects. With mu, when
-// nothing is in flight and failed is empty.
+// renumber gives the following batches the numbers that the broker expects. With mu, when nothing is in flight and
+// failed is empty.
 func (l *pipeline) renumber() {
 	n := &l.num
 	if !n.begun {
@@ -173,7 +172,7 @@ func (l *pipeline) renumber() {
 	case n.anew:
 		l.beginAnew()
 		return
-	case sent > 0 && !live && !l.named(): // nobody waits for them any more
+	case sent > 0 && !live && !l.named(): // their callers no longer wait
 		n.doubt, fixed = true, 0
 		l.dropSent()
 		sent = 0
@@ -192,7 +191,7 @@ func (l *pipeline) renumber() {
 	}
 }
 
-// dropSent forgets what has a number. With mu; all of it is gone.
+// dropSent removes the numbered batches, all of which are already gone. With mu.
 func (l *pipeline) dropSent() {
 	for l.queue.Len() > 0 && l.queue.All()[0].numbered {
 		b := l.queue.Pop()
@@ -201,8 +200,8 @@ func (l *pipeline) dropSent() {
 	}
 }
 
-// beginAnew begins an epoch, or another id where there is none left: a producer without a name is
-// the only one of its id and takes the next epoch by itself. With mu, as renumber.
+// beginAnew starts a new epoch, or a new id if no epoch is left. An unnamed producer is the only user of its id, so
+// it raises the epoch itself. With mu, as renumber.
 func (l *pipeline) beginAnew() {
 	n := &l.num
 	for i := 0; i < l.queue.Len() && l.queue.All()[i].numbered; {
@@ -225,15 +224,15 @@ func (l *pipeline) beginAnew() {
 	}
 }
 
-// named reports that somebody else may publish under the same id.
+// named reports whether another producer may publish under the same id.
 func (l *pipeline) named() bool { return l.p.cfg.name != "" }
 
-// outOfSequence is the broker's refusal of a run for its numbers: it tells which batches must be
-// given up, because nobody can say whether they were appended. With mu.
+// outOfSequence handles a run that the broker refused for its sequence numbers. It determines which batches must be
+// abandoned because it is unknown whether they were appended. With mu.
 //
-//	expected < first: those between are missing, refused before or lost with a suffix; so is the run
-//	expected = 0, after others were answered: the producer is not known any more
-//	expected > first: it was appended, and is not remembered
+//	expected < first: the batches in between were refused or lost with a suffix, and the run is missing too
+//	expected = 0, after others were answered: the broker has forgotten the producer
+//	expected > first: the run was appended, but is no longer remembered
 func (l *pipeline) outOfSequence(r *run, e *protocol.Error) (lost bool) {
 	n, expected := &l.num, uint32(e.From)
 	head := r.batches[0].first
@@ -279,8 +278,8 @@ func (l *pipeline) askNumber(c *wire.Conn, handle uint32, known uint16) {
 	c.Start(&wire.Call{Then: func(k *wire.Call) { l.initialised(c, k) }}, protocol.OpProducerInit, handle, "", m.AppendTo(nil))
 }
 
-// claimBy returns the producer's claim to its name: about the broker's time when it began, the same
-// for all its life, with random low bits, so that no two producers have the same.
+// claimBy returns the producer's claim to its name: approximately the broker's time when the producer was created.
+// It never changes, and its low bits are random so that it is unique.
 func (p *Producer) claimBy(c *wire.Conn) uint64 {
 	claim := c.Hello.Clock + uint64(p.began.Sub(c.Greeted))
 	p.claim.CompareAndSwap(0, claim&^(1<<claimRandom-1)|rand.Uint64N(1<<claimRandom-1)+1)
@@ -292,11 +291,11 @@ const claimRandom = 16
 
 // births orders the producers of a process.
 var births struct {
-	mu   sync.Mutex // for a moment
+	mu   sync.Mutex // held briefly
 	last time.Time  // guarded by mu
 }
 
-// birth is the time at which a producer begins: now, and far enough behind the one before for its
+// birth returns the creation time of a producer: now, but far enough after that of the previous producer for its
 // claim to be the later one.
 func birth() time.Time {
 	births.mu.Lock()
@@ -309,7 +308,7 @@ func birth() time.Time {
 	return now
 }
 
-// initialised is the answer to PRODUCER_INIT on c.
+// initialised handles the response to PRODUCER_INIT on c.
 func (l *pipeline) initialised(c *wire.Conn, k *wire.Call) {
 	var reply protocol.ProducerInitReply
 	err := k.Err
@@ -352,7 +351,7 @@ func (l *pipeline) initialised(c *wire.Conn, k *wire.Call) {
 	}
 }
 
-// fence ends a producer: another one has begun under its name.
+// fence stops a producer because a newer one has claimed its name.
 func (p *Producer) fence(why error) {
 	p.fenced.CompareAndSwap(nil, &why)
 	err := *p.fenced.Load() // the first reason stays
@@ -364,7 +363,7 @@ func (p *Producer) fence(why error) {
 	}
 }
 
-// refuse takes nothing new, and gives up what is not in flight.
+// refuse stops accepting messages, and fails those that are not in flight.
 func (l *pipeline) refuse(err error) {
 	l.mu.Lock()
 	l.fenced = err

@@ -78,7 +78,7 @@ var Classes = []ClassSpec{
 	{MagicAck, "ACK", ToClient, 1, fields(
 		FieldSpec{"level", 1, 1, "level reached"},
 		FieldSpec{"status", 2, 2, "0 = success, otherwise the payload is an Error"},
-		FieldSpec{"flags", 4, 1, "1 the run was scheduled, 2 its records were already stored, 4 another ACK of the run follows"},
+		FieldSpec{"flags", 4, 1, "1 the run was scheduled, 2 its records were already stored, 4 another ACK of the run follows, 8 its IDs belong to other messages"},
 		FieldSpec{"handle", 5, 4, "of the run; FIFO per handle: a run's answer ends with the first ACK that has no flag 4"},
 		FieldSpec{"offset", 9, 8, "assigned base offset; for a scheduled run, the ticket of its first frame, with consecutive tickets for the rest; for a refused run, its sequence"},
 		keySizeField, payloadSizeField,

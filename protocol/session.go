@@ -62,7 +62,7 @@ type HelloReply struct {
 	MaxFrame      uint32 // bytes
 	MaxControl    uint32 // bytes
 	MaxRun        uint32 // bytes
-	PingMillis    uint32 // each side pings after sending nothing for this long
+	PingMillis    uint32 // the broker pings after receiving nothing for this long, and a client after sending nothing
 	NodeID        uint64
 	Clock         uint64 // broker's time, ns since 1970
 	Cluster       string // empty on a standalone broker

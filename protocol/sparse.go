@@ -1,25 +1,24 @@
 package protocol
 
-// sparsePrefix is the length of the relOffset in front of a sparse record, in bytes.
+// sparsePrefix is the length of the relOffset that precedes a sparse record, in bytes.
 const sparsePrefix = 4
 
-// AppendSparse appends to dst what is left of the stored frame f after key compaction: the records
-// that keep wants, each behind the distance of its offset from that of the frame.
+// AppendSparse appends to dst the stored frame f after key compaction: the records that keep accepts, each preceded
+// by its offset relative to the frame's.
 //
 //	plain   header | prelude | r0 r1 r2 r3 | tail        recordCount 4
 //	sparse  header | prelude | 1 r1 | 3 r3 | tail        recordCount 4: the span stays
 //
-// Offset, span, time, index, term and the fields of the prelude stay, so that the frame keeps its
-// place in the log and what it says to views. n is the number of records left; a frame without any
-// is valid and has its place alone. An opaque frame is one record under the frame's key: it cannot
-// be left in a sparse one, so keep must refuse it.
+// The offset, span, time, index, term and prelude fields are unchanged, so the frame keeps its position in the log
+// and its effect on the state that is rebuilt from the log. n is the number of remaining records; a frame without
+// any is a valid placeholder. An opaque frame is one record under the frame's key. It has no sparse form, so keep
+// must reject it.
 //
-// Ownership: keep is asked once for each record, in order; what it is given views f.
-// Bounds: the result has at most 4 bytes for each record more than f, before compression: what is left of a
-// Compressed frame is compressed again.
-// Errors: BadFrame for records that do not follow the format, TooLarge when the result would exceed
-// MaxDataFrame, Unsupported for control records, frames with an application's codec, and an opaque
-// frame that is wanted. dst is unchanged then.
+// Ownership: keep is called once for each record, in order; the record aliases f.
+// Bounds: before compression, the result is at most 4 bytes per record longer than f. The remainder of a Compressed
+// frame is compressed again.
+// Errors: BadFrame for malformed records; TooLarge if the result would exceed MaxDataFrame; Unsupported for control
+// records, frames with an application's codec, and an opaque frame that keep accepts. dst is unchanged then.
 func AppendSparse(dst []byte, f Frame, keep func(*Record) bool) (out []byte, n int, err error) {
 	if f.Compressed() {
 		return appendSparseCompressed(dst, f, keep)

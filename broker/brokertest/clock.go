@@ -18,12 +18,11 @@ func (c *clock) now() int64 { return time.Now().UnixNano() + c.ahead.Load() }
 // Now returns the broker's time: the machine's time plus all calls of Advance.
 func (b *Broker) Now() time.Time { return time.Unix(0, b.clock.now()) }
 
-// Advance lets d pass for the broker and returns when what is due by then has happened: delayed
-// and recurring messages are out, leases and retries are over, the dead are buried, retention has taken what is
-// too old, members of groups whose session is over are gone. It stops at each moment at which
-// something is due, in their order, so that a retry that follows a lease is as late as it would
-// have been. The clients' own timers, and the broker's for connections, do not move: nobody is
-// disconnected for having been silent.
+// Advance moves the broker's clock forward by d, and returns when all work that is due by then is done: delayed and
+// recurring messages are published, leases and retry timers have expired, dead messages are dead-lettered, retention
+// has run, and group members whose session has expired are removed. It stops at each due time in order, so a retry
+// after an expired lease is scheduled as it would be in real time. The timers of clients and the broker's connection
+// timers do not move, so no connection is closed for being idle.
 //
 // Nothing is leased until the end, when ready messages are delivered with their full visibility timeout. One Advance
 // therefore costs a message at most one attempt.

@@ -51,7 +51,7 @@ var Messages = append([]MessageSpec{
 		{"maxFrame", "u32", "", "maximum bytes of a DATA frame", nil},
 		{"maxControl", "u32", "", "maximum bytes of any other frame", nil},
 		{"maxRun", "u32", "", "maximum bytes of a run, unless it is a single frame", nil},
-		{"pingMillis", "u32", "", "each side pings after sending nothing for this long", nil},
+		{"pingMillis", "u32", "", "the broker pings after receiving nothing for this long, and a client after sending nothing", nil},
 		{"nodeID", "u64", "", "of the broker; stable for the lifetime of its data directory", nil},
 		{"clock", "u64", "time", "of the broker", nil},
 		{"cluster", "str", "", "empty on a standalone broker", nil},
@@ -530,7 +530,7 @@ var PreludeFields = []DataField{
 	{"deliverAt", 8, protocol.FlagDeliverAt, "time", "not visible before; not 0. In a stored opaque frame without a ticket: the timestamp of a legacy producer"},
 	{"expireAt", 8, protocol.FlagExpireAt, "time", "queues do not deliver it after this time; not 0, and later than deliverAt if both are present"},
 	{"lane", 1, protocol.FlagLane, "lane", "priority, see below; normal if absent"},
-	{"ticket", 8, protocol.FlagTicket, "", "index of the SCHEDULE record that the frame was fired from, or, of a SCHEDULE record, whose place it takes; from 2^63, the number of an occurrence of a recurring schedule; from a client it is refused"},
+	{"ticket", 8, protocol.FlagTicket, "", "index of the SCHEDULE record that the frame was fired from or, in a SCHEDULE record, of the one that it replaces; from 2^63, the number of an occurrence of a recurring schedule; from a client it is refused, except in a redrive run"},
 }
 
 // RecordFields is the table of a record's prefix. key, headers and value follow in this order.

@@ -11,7 +11,7 @@ var cronMessages = []MessageSpec{
 		{"hasKey", "u8", "bool", "", nil},
 		{"messageKey", "str", "", "", nil},
 		{"headers", "str", "", "encoded as in a record", nil},
-		{"hasValue", "u8", "bool", "0 = a tombstone", nil},
+		{"hasValue", "u8", "bool", "the message has a value, and is not a tombstone", nil},
 		{"value", "str", "", "", nil}}},
 	{"CronInfo", "a recurring schedule and its state", []MessageField{
 		{"spec", "cronspec", "", "", nil},
@@ -27,7 +27,7 @@ var cronMessages = []MessageSpec{
 			{"next", "u64", "time", "", nil}}}}},
 	{"CronPutReply", "what CRON_PUT did", []MessageField{
 		{"created", "u8", "bool", "", nil},
-		{"changed", "u8", "bool", "0 = the schedule already had this definition", nil},
+		{"changed", "u8", "bool", "the schedule did not have this definition already", nil},
 		{"info", "croninfo", "", "", nil}}},
 	{"CronList", "asks for one recurring schedule of the topic in the key, or for a page of them", []MessageField{
 		{"name", "str", "", "empty = a page", nil},
@@ -39,7 +39,7 @@ var cronMessages = []MessageSpec{
 			{"info", "croninfo", "", "", nil}}}}},
 	{"CronPause", "pauses or resumes a recurring schedule", []MessageField{
 		{"name", "str", "", "", nil},
-		{"paused", "u8", "bool", "0 resumes it", nil}}},
+		{"paused", "u8", "bool", "pause it, instead of resuming it", nil}}},
 	{"CronDelete", "removes a recurring schedule", []MessageField{
 		{"name", "str", "", "", nil}}},
 	{"CronRecord", "body of a CRON control record", []MessageField{

@@ -79,7 +79,7 @@ var operateMessages = []MessageSpec{
 		{"to", "str", "", "the node that gets the replica", nil}}},
 	{"ClusterChangeReply", "the change is recorded", []MessageField{
 		{"node", "str", "", "id of the node that gets the replica, or that is removed", nil},
-		{"changed", "u8", "bool", "0 if there was nothing to record", nil}}},
+		{"changed", "u8", "bool", "there was a change to record", nil}}},
 	{"ClusterBackup", "makes the nodes hold the files of a backup, as of one moment", []MessageField{
 		{"users", "u8", "bool", "include users, tokens and rules", nil},
 		{"topics", "list", "", "at most 1,000; none = all", []MessageField{{"topic", "str", "", "", nil}}}}},
@@ -100,7 +100,7 @@ var operateMessages = []MessageSpec{
 		{"partition", "u32", "", "", nil},
 		{"from", "u64", "", "first index of the step; 0 = the start of the log", nil},
 		{"to", "u64", "", "last index of the comparison; 0 = the highest commit index among the replicas", nil},
-		{"wait", "u8", "bool", "give replicas that are behind a moment to catch up", nil}}},
+		{"wait", "u8", "bool", "wait briefly for lagging replicas to catch up", nil}}},
 	{"ClusterVerifyReply", "the result of the step", []MessageField{
 		{"json", "str", "", "a partition as millrace cluster verify -o json prints it; if it has next, ask again from there up to its commit", nil}}},
 	{"RoutesReply", "the nodes of the cluster and where the partitions of the key's topic are, as far as the answering node knows; a key needs one of the rights read, write and describe", []MessageField{

@@ -15,16 +15,16 @@ import (
 	"github.com/millrace-mq/millrace/protocol/scram"
 )
 
-// Credentials are how a client shows who it is, and how its bytes travel. Passwords and tokens are asked for with each
-// connection, so that new ones are taken.
+// Credentials configure authentication and encryption. Password and Token are called for each connection, so that
+// changes take effect.
 type Credentials struct {
-	TLS      *tls.Config            // nil = bytes travel as they are
+	TLS      *tls.Config            // nil = plaintext
 	User     string                 // with Password
 	Password func() (string, error) // nil = none
-	Token    func() (string, error) // nil = none; comes before a password
+	Token    func() (string, error) // nil = none; takes precedence over Password
 }
 
-// encrypt speaks TLS over nc where that is asked for. After an error nc is closed.
+// encrypt starts TLS over nc if it is configured. After an error nc is closed.
 func (p *Peer) encrypt(ctx context.Context, nc net.Conn, addr string) (net.Conn, error) {
 	if p.TLS == nil {
 		return nc, nil
@@ -44,7 +44,8 @@ func (p *Peer) encrypt(ctx context.Context, nc net.Conn, addr string) (net.Conn,
 	return encrypted, nil
 }
 
-// overTCP reports whether the kernel takes some bytes although nobody reads.
+// overTCP reports whether nc is a TCP connection, for which the kernel buffers writes even if the peer does not
+// read.
 func overTCP(nc net.Conn) bool {
 	if encrypted, ok := nc.(*tls.Conn); ok {
 		nc = encrypted.NetConn()
@@ -53,8 +54,8 @@ func overTCP(nc net.Conn) bool {
 	return ok
 }
 
-// overheard reports whether somebody on the way may read what is sent: it is neither encrypted nor stays on this
-// machine. A transport that is not TCP is the program's own matter.
+// overheard reports whether traffic can be read in transit: it is unencrypted and leaves this machine. The
+// application is responsible for transports other than TCP.
 func overheard(nc net.Conn) bool {
 	if _, ok := nc.(*tls.Conn); ok {
 		return false
@@ -63,10 +64,10 @@ func overheard(nc net.Conn) bool {
 	return ok && !peer.IP.IsLoopback()
 }
 
-// authenticate shows the broker who the client is.
+// authenticate logs in to the broker.
 //
-// Errors: Unauthenticated when it has nothing to show, or the broker does not believe it; Denied when the broker does not
-// know the password, or a token would travel where others can read it.
+// Errors: Unauthenticated if the client has no credentials or the broker rejects them; Denied if the broker cannot
+// prove that it knows the password, or a token would be sent unencrypted over the network.
 func (c *Conn) authenticate() error {
 	cr := &c.peer.Credentials
 	switch {
@@ -96,8 +97,8 @@ func (c *Conn) showToken(cr *Credentials) error {
 	return err
 }
 
-// tryPasswords proves the password. One that starts with a byte order mark is tried with and without it, the form
-// that the broker accepted last first.
+// tryPasswords authenticates with the password. One that starts with a byte order mark is tried with and without it,
+// starting with the form that the broker last accepted.
 func (c *Conn) tryPasswords(cr *Credentials) error {
 	password, err := cr.Password()
 	if err != nil {
