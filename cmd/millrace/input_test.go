@@ -232,6 +232,44 @@ func TestProduceReplacesASilentlyDroppedConnection(t *testing.T) {
 	}
 }
 
+func TestConsumeReplacesASilentlyDroppedConnection(t *testing.T) {
+	for _, flags := range []string{"", "-g g --from start", "--queue q"} {
+		for _, brokerGone := range []bool{false, true} {
+			testenv.Run(t, func(t *testing.T) {
+				b := testenv.Start(t)
+				must(t, b, "", "topics", "create", "t", "--partitions", "4")
+				must(t, b, "", "produce", "t", "first")
+				var broken, keepsWrites, never atomic.Bool
+				w := worldOf(b, nil, nil, nil)
+				w.Dialer = func(ctx context.Context, network, addr string) (net.Conn, error) {
+					dropped := &broken
+					if broken.Load() && !brokerGone {
+						dropped = &never
+					}
+					conn, err := b.Dial(ctx, network, addr)
+					if err != nil {
+						return nil, err
+					}
+					return droppedConn{conn, dropped, &keepsWrites}, nil
+				}
+				r := startIn(t.Context(), w, append([]string{"consume", "t", "-n", "2"}, strings.Fields(flags)...)...)
+				testenv.Sleep(time.Second)
+				broken.Store(true)
+				if brokerGone {
+					got := r.wait()
+					require.Equal(t, cli.ExitUnreachable, got.code, "%s: %s", flags, got.stderr)
+					return
+				}
+				testenv.Sleep(7 * time.Second)
+				must(t, b, "", "produce", "t", "second")
+				got := r.wait()
+				require.Equal(t, cli.ExitOK, got.code, "%s: %s", flags, got.stderr)
+				require.Equal(t, "first\nsecond\n", got.stdout, flags)
+			})
+		}
+	}
+}
+
 // slowConn writes 256 KiB a second.
 type slowConn struct{ net.Conn }
 

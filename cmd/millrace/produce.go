@@ -293,16 +293,12 @@ func (o *produceOptions) prepareInput(c *cli.Call, lines bool) error {
 	return nil
 }
 
-// minSilence keeps a short --timeout from ending the connection to a broker that is only busy.
-const minSilence = 3 * time.Second
-
-// silenceTimeout makes the client replace a silently dropped connection while half of --timeout is left for sending
-// again. It does not apply at level none, where closing a connection can lose messages.
+// silenceTimeout is verb.ReconnectInTime, except at level none, where closing a connection can lose messages.
 func (o *produceOptions) silenceTimeout(c *cli.Call) []client.Option {
 	if protocol.Level(o.level) == protocol.LevelNone {
 		return nil
 	}
-	return []client.Option{client.SilenceTimeout(max(c.Patience()/2, minSilence))}
+	return []client.Option{verb.ReconnectInTime(c)}
 }
 
 // times reads when messages are due.
