@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"strconv"
+	"strings"
 	"sync"
 	"time"
 
@@ -96,6 +97,12 @@ func connect(ctx context.Context, peer *wire.Peer, patience time.Duration) (*wir
 
 // checkAddr accepts host:port with a numeric port.
 func checkAddr(addr string) error {
+	if strings.Contains(addr, "://") {
+		return fmt.Errorf("%w: %q: an address has no scheme; write host:port, as in %s", ErrAddr, addr, DefaultAddr)
+	}
+	if _, err := strconv.ParseUint(addr, 10, 16); err == nil {
+		return fmt.Errorf("%w: %q: missing host; write host:port, as in 127.0.0.1:%s", ErrAddr, addr, addr)
+	}
 	_, port, err := net.SplitHostPort(addr)
 	if err != nil {
 		var form *net.AddrError

@@ -149,7 +149,7 @@ func TestOpenTakesTheDefaultAddressAndRefusesWhatIsNone(t *testing.T) {
 		require.Equal(t, client.DefaultAddr, dialled)
 		for addr, want := range map[string]string{
 			"127.0.0.1": "missing port", "h:": "not a number", "h:x": "not a number", "h:0": "not a number", "h:65536": "not a number",
-			"::1:7654": "too many colons", "[::1": "missing",
+			"::1:7654": "too many colons", "[::1": "missing", "7654": "missing host", "tcp://h:1": "has no scheme",
 		} {
 			_, err := client.Open(within(t), addr)
 			require.ErrorIs(t, err, client.ErrAddr, addr)

@@ -89,9 +89,11 @@ func readSecret(path string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	line := textfile.FirstLine(b)
-	if line == "" || len(b) > maxSecret {
-		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("%s holds no password or token: %d bytes, the first line has %d", path, len(b), len(line))}
+	if len(b) > maxSecret {
+		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("the password or token file %q has more than %d bytes", path, maxSecret)}
+	}
+	if textfile.FirstLine(b) == "" {
+		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("the password or token file %q has an empty first line", path)}
 	}
 	return b, nil
 }

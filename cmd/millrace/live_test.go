@@ -105,7 +105,7 @@ func TestProduceReadsLines(t *testing.T) {
 		got := talk(b, "k1=a=b\n=c\nplain\n\nlast", "produce", "t", "--split-key", "=", "--partition", "0")
 		require.Equal(t, cli.ExitOK, got.code, got.stderr)
 		require.Empty(t, got.stdout)
-		require.Contains(t, got.stderr, "5 records acknowledged, 0 failed")
+		require.Contains(t, got.stderr, "5 messages acknowledged, 0 failed")
 		require.Equal(t, "k1|a=b\n|c\n|plain\n|\n|last\n", must(t, b, "", "consume", "t", "-f", `%k|%s\n`))
 		require.Equal(t, "2\n0\n-1\n-1\n-1\n", must(t, b, "", "consume", "t", "-f", `%K\n`))
 
@@ -158,7 +158,7 @@ func TestProduceEndsAtTheFirstRefusal(t *testing.T) {
 		got := talk(b, "ok\n"+strings.Repeat("x", 2000)+"\n", "produce", "t", "-")
 		require.Equal(t, cli.ExitRuntime, got.code)
 		require.Contains(t, got.stderr, "TOO_LARGE")
-		require.Contains(t, got.stderr, "1 record acknowledged")
+		require.Contains(t, got.stderr, "1 message acknowledged")
 		require.Equal(t, "ok\n", must(t, b, "", "consume", "t"))
 
 		got = talk(b, "", "produce", "t", "a", "--partition", "7")
@@ -185,7 +185,7 @@ func TestInterruptedProducerSeesThroughWhatItHasTaken(t *testing.T) {
 	cancel()
 	got := <-result
 	require.Equal(t, cli.ExitRuntime, got.code)
-	require.Contains(t, got.stderr, "2 records acknowledged")
+	require.Contains(t, got.stderr, "2 messages acknowledged")
 	require.Contains(t, got.stderr, "interrupted after 2 messages")
 	require.Equal(t, "a\nb\n", must(t, b, "", "consume", "t"))
 }

@@ -125,7 +125,7 @@ func TestConsumeWaitsForItsTopic(t *testing.T) {
 		for _, flags := range []string{"", "--follow", "-n 1"} {
 			got := talk(b, "", append([]string{"consume", "order"}, strings.Fields(flags)...)...)
 			require.Equal(t, cli.ExitNotFound, got.code)
-			require.Contains(t, got.stderr, `UNKNOWN_TOPIC: there is no topic "order"; did you mean orders?; to create it: millrace topics create order, or produce to it first; --wait waits for it`)
+			require.Contains(t, got.stderr, `UNKNOWN_TOPIC: there is no topic "order"; did you mean orders? To create it: millrace topics create order, or produce to it first; --wait waits for it`)
 		}
 		got := talk(b, "", "consume", "order", "--wait", "--timeout", "1s")
 		require.Equal(t, cli.ExitTimeout, got.code)

@@ -21,7 +21,7 @@ func TestProduceWithAnIDCanBeRepeated(t *testing.T) {
 		require.Equal(t, cli.ExitUsage, talk(b, "", "produce", "t", "one", "--id", "").code)
 
 		must(t, b, "", "produce", "t", "x", "x", "--id", "file")
-		require.Contains(t, talk(b, "x\nx\ny\n", "produce", "t", "--id", "file").stderr, "3 records acknowledged (2 duplicates)")
+		require.Contains(t, talk(b, "x\nx\ny\n", "produce", "t", "--id", "file").stderr, "3 messages acknowledged (2 duplicates)")
 		require.Contains(t, must(t, b, `{"id":"a","value":"one"}`+"\n"+`{"id":"b","value":"two"}`, "produce", "t", "--input", "json", "-o", "json"), `"duplicates":1`)
 		require.Equal(t, "one\nx\nx\ny\ntwo\n", must(t, b, "", "consume", "t", "--from", "start", "--to", "end"))
 

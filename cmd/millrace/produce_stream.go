@@ -158,7 +158,7 @@ func (s *stream) report(facts streamFacts) error {
 	if facts.Duplicates > 0 {
 		repeats = " (" + cli.Plural(int(facts.Duplicates), "duplicate") + ")"
 	}
-	s.c.Notice("%s acknowledged%s, %s, %s, %s, %s/s", cli.Plural(int(facts.Records), "record"), repeats, failed,
+	s.c.Notice("%s acknowledged%s, %s, %s, %s, %s/s", cli.Plural(int(facts.Records), "message"), repeats, failed,
 		cli.HumanSize(facts.Bytes), cli.HumanSeconds(facts.Seconds), cli.HumanCount(facts.Rate))
 	return nil
 }

@@ -92,7 +92,7 @@ func TestTopicThatDemandsADestinationSaysHowToMakeOne(t *testing.T) {
 `, must(t, b, "", "topics", "show", "d"))
 		got := talk(b, "", "produce", "d", "a")
 		require.Equal(t, cli.ExitRuntime, got.code)
-		require.Contains(t, got.stderr, "millrace subs create d GROUP")
+		require.Contains(t, got.stderr, "millrace subs create d QUEUE")
 		must(t, b, "", "subs", "create", "d", "g")
 		must(t, b, "", "produce", "d", "a")
 		require.Contains(t, must(t, b, "", "topics", "set", "d", "destination=no"), "yes     no")

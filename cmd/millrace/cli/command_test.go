@@ -284,6 +284,10 @@ func TestErrorTextsSayThingsOnceAndWithoutInnerNames(t *testing.T) {
 			"t/0: message not sent: no answer in time (last: connect to h:1: dial tcp: connect: connection refused)"},
 		{&client.DeliveryError{Topic: "t", Reason: fmt.Errorf("delivery timeout: %w", context.DeadlineExceeded), Last: &protocol.Error{Code: protocol.Throttled, Detail: "full"}},
 			"t/0: message not sent: timed out while retrying (last: THROTTLED: full)"},
+		{protocol.ValidTopic(strings.Repeat("a", 201)), "topic name has 201 bytes; the limit is 200"},
+		{errors.New(`there is no group "a"; did you mean ab?; millrace groups ls lists them`), `there is no group "a"; did you mean ab? millrace groups ls lists them`},
+		{fmt.Errorf("client: AUTH to h:1: %w", &protocol.Error{Code: protocol.BadRequest, Detail: `the password or token file "f" has an empty first line`}),
+			`the password or token file "f" has an empty first line`},
 	} {
 		require.Equal(t, test.want, ErrorText(test.err))
 	}

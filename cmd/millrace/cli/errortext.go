@@ -121,16 +121,29 @@ func ErrorText(err error) string {
 	text = requestNames.ReplaceAllString(text, "$1")
 	text = strings.NewReplacer("HELLO to ", "", "context deadline exceeded", "no answer in time", "context canceled", "interrupted", "operation was canceled", "interrupted",
 		"remote error: tls: certificate required", "the broker requires a client certificate: give --tls-cert FILE and --tls-key FILE").Replace(text)
-	text = refusedUntilTimeout.ReplaceAllString(text, "$1: timed out while retrying $2")
+	for _, r := range rewordings {
+		text = r.pattern.ReplaceAllString(text, r.with)
+	}
 	if CodeOf(err) == ExitUsage {
 		text = strings.NewReplacer("BAD_REQUEST: ", "", "BAD_NAME: ", "").Replace(text)
 	}
 	return oneLine(text)
 }
 
-// refusedUntilTimeout matches a publish that timed out after a refusal. The broker did answer, so "no answer in time"
-// would point to the wrong cause.
-var refusedUntilTimeout = regexp.MustCompile(`(message not sent|no message was stored): (?:delivery timeout: |closed: |transaction: )?no answer in time (\(last: [A-Z_]{4,}:)`)
+// rewordings replace texts that are assembled from several layers and would mislead as they are.
+var rewordings = []struct {
+	pattern *regexp.Regexp
+	with    string
+}{
+	// The broker did answer, with a refusal.
+	{regexp.MustCompile(`(message not sent|no message was stored): (?:delivery timeout: |closed: |transaction: )?no answer in time (\(last: [A-Z_]{4,}:)`),
+		"$1: timed out while retrying $2"},
+	// The file is local, so the broker refused nothing.
+	{regexp.MustCompile(`AUTH to \S+: BAD_REQUEST: (the password or token file)`), "$1"},
+	{regexp.MustCompile(`(name has \d+ bytes) \(\d+ > (\d+), \w+\)`), "$1; the limit is $2"},
+	{regexp.MustCompile(`(did you mean \S+\?); to `), "$1 To "},
+	{regexp.MustCompile(`(did you mean \S+\?); `), "$1 "},
+}
 
 // Names that precede a text or one of its parts.
 var (

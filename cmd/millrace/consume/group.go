@@ -216,7 +216,7 @@ func (m *member) hooks() client.GroupHooks {
 			m.c.Notice("group %s: %s %s", m.o.group.name, what, placesText(topic, partitions))
 		}
 	}
-	return client.GroupHooks{Assigned: tell("got"), Revoking: tell("gives up"), Lost: tell("lost")}
+	return client.GroupHooks{Assigned: tell("assigned"), Revoking: tell("releasing"), Lost: tell("lost")}
 }
 
 // run reads until there is a reason to end.
@@ -434,7 +434,7 @@ func (m *member) reason(ctx, parent context.Context, timeout time.Duration, fail
 	case errors.Is(cause, protocol.UnknownTopic):
 		return cause
 	case errors.Is(cause, errReached):
-		m.c.Notice("group %s: %v; %s here", m.o.group.name, errReached, done)
+		m.c.Notice("group %s: %v; this member consumed %s", m.o.group.name, errReached, done)
 		return nil
 	case m.o.most > 0 && !short:
 		return nil

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"io"
 	"path/filepath"
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
@@ -223,9 +224,13 @@ var Rm = cli.Command{
 				if _, ok := book.Contexts[c.Args[0]]; !ok {
 					return cli.NoContext(book, c.Args[0])
 				}
+				wasCurrent := book.Current == c.Args[0]
 				book.Remove(c.Args[0])
 				c.Notice("removed %s", c.Args[0])
-				return c.Object(f, nil)
+				if wasCurrent {
+					c.Notice("no context is current now")
+				}
+				return c.Object(f, func(io.Writer) {})
 			})
 		}
 	},

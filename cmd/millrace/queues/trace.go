@@ -175,7 +175,7 @@ func attemptsOf(life []protocol.TraceEvent) (texts []string) {
 		if len(names) == 1 {
 			return []string{fmt.Sprintf("attempts %d", most[name])}
 		}
-		texts = append(texts, fmt.Sprintf("attempts of %s %d", cli.Printable(name), most[name]))
+		texts = append(texts, fmt.Sprintf("attempts of %s: %d", cli.Printable(name), most[name]))
 	}
 	return texts
 }

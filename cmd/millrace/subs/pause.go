@@ -14,7 +14,7 @@ import (
 // Pause is the verb subs pause.
 var Pause = cli.Command{
 	Name:    "subs pause",
-	Args:    "TOPIC GROUP",
+	Args:    "TOPIC QUEUE",
 	MinArgs: 2, MaxArgs: 2,
 	Summary: "Stop delivering a subscription's messages",
 	Help: "No message is leased until subs resume, in any partition and also after a restart. Consumers stay connected and can " +
@@ -27,7 +27,7 @@ var Pause = cli.Command{
 // Resume is the verb subs resume.
 var Resume = cli.Command{
 	Name:    "subs resume",
-	Args:    "TOPIC GROUP",
+	Args:    "TOPIC QUEUE",
 	MinArgs: 2, MaxArgs: 2,
 	Summary:  "Deliver a paused subscription's messages again",
 	Help:     "Succeeds also if the subscription is not paused.",

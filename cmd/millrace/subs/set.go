@@ -15,7 +15,7 @@ import (
 // Create is the command subs create.
 var Create = cli.Command{
 	Name:    "subs create",
-	Args:    "TOPIC GROUP [NAME=VALUE ...]",
+	Args:    "TOPIC QUEUE [NAME=VALUE ...]",
 	MinArgs: 2, MaxArgs: -1,
 	Summary: "Create a subscription, which is a queue on a topic",
 	Help: "Settings are given as --NAME VALUE, --set NAME=VALUE or NAME=VALUE: millrace subs create emails mailer --visibility 1m " +
@@ -30,7 +30,7 @@ var Create = cli.Command{
 		o := subscriptionOptions{settings: settings}
 		settings.Texts = map[string]*string{deadLettersName: &o.dead}
 		fs.StringVar(&o.from, "from", "start", "`POSITION` to start at")
-		o.kind = cli.ChoiceVar(fs, "kind", "group", "`KIND`: group (competing workers) or subscriber (one receiver); both behave the same", "subscriber")
+		o.kind = cli.ChoiceVar(fs, "kind", "group", "`KIND`: group (competing workers, not a consumer group) or subscriber (one receiver); both behave the same", "subscriber")
 		fs.StringVar(&o.dead, "dead-letters", "", "`TOPIC` for dead letters; none = only count them (default TOPIC"+protocol.DeadLetterSuffix+")")
 		missing := fs.Bool("if-missing", false, "succeed if it already exists with the given settings")
 		return func(ctx context.Context, c *cli.Call) error {
@@ -94,7 +94,7 @@ func (o *subscriptionOptions) spec(name string, c *cli.Call) (protocol.Subscript
 // Set is the command subs set.
 var Set = cli.Command{
 	Name:    "subs set",
-	Args:    "TOPIC GROUP [NAME=VALUE ...]",
+	Args:    "TOPIC QUEUE [NAME=VALUE ...]",
 	MinArgs: 2, MaxArgs: -1,
 	Summary: "Change settings of a subscription",
 	Help: "Settings are given as NAME=VALUE, --NAME VALUE or --set NAME=VALUE: millrace subs set emails mailer max_attempts=10. Prints " +

@@ -50,7 +50,7 @@ func listSubscriptions(ctx context.Context, c *cli.Call, cl *client.Client) erro
 // Show is the command subs show.
 var Show = cli.Command{
 	Name:    "subs show",
-	Args:    "TOPIC GROUP",
+	Args:    "TOPIC QUEUE",
 	MinArgs: 2, MaxArgs: 2,
 	Summary: "Show a subscription's counters, settings and partitions",
 	Help: "With -o json: {\"accepted\",\"ready\",\"leased\",\"retrying\",\"acked\",\"dead\",\"expired\",\"topic\",\"subscription\",\"kind\",\"generation\"," +
@@ -176,7 +176,7 @@ func placeRows(c *cli.Call, list []subscriptionPlace) error {
 // Rm is the command subs rm.
 var Rm = cli.Command{
 	Name:    "subs rm",
-	Args:    "TOPIC GROUP",
+	Args:    "TOPIC QUEUE",
 	MinArgs: 2, MaxArgs: 2,
 	Summary: "Remove a subscription and its backlog",
 	Help: "The messages stay in the topic and in other subscriptions. Asks for the subscription's name on standard input, unless --yes " +

@@ -49,7 +49,7 @@ func Advise(ctx context.Context, c *cli.Call, cl *client.Client, topic string, e
 		}
 		return Advised(text, wire)
 	case wire.Code == protocol.NoDestination:
-		return Advised(fmt.Sprintf("NO_DESTINATION: %s requires a subscription and has none; to create one: millrace subs create %s GROUP", topic, topic), wire)
+		return Advised(fmt.Sprintf("NO_DESTINATION: %s requires a subscription and has none; to create one: millrace subs create %s QUEUE", topic, topic), wire)
 	case wire.Code == protocol.UnknownPartition && wire.Detail != "":
 		return Advised(fmt.Sprintf("UNKNOWN_PARTITION: %s; millrace topics show %s lists them", wire.Detail, topic), wire)
 	case wire.Code == protocol.OffsetOutOfRange && wire.Detail != "":

@@ -88,7 +88,9 @@ func (l *Link) refused(_ string, _ uint32, err error) {
 		l.refusing.Store(true)
 	}
 	l.mu.Unlock()
-	if tell {
+	if tell && wire.Code == protocol.OutOfSequence { // the broker's hint is for authors of clients
+		l.c.Notice("OUT_OF_SEQUENCE: the broker lost track of this producer, for example because the topic was created again; trying again until --timeout (%s)", l.c.Patience())
+	} else if tell {
 		l.c.Notice("%v; trying again until --timeout (%s)", wire, l.c.Patience())
 	}
 }

@@ -157,6 +157,9 @@ func SettingLine(spec *protocol.SettingSpec, value uint64) string {
 		if text == spec.Zero {
 			return text
 		}
+		if spec.ID == protocol.SettingDestination {
+			return text + " (messages are accepted without a subscription)"
+		}
 		return text + " (" + spec.Zero + ")"
 	}
 	return SettingText(spec, value)
