@@ -61,7 +61,7 @@ race: ## Run the virtual-time tests under the race detector (needs a C compiler)
 compat: ## Check API, names, stored data and clients against release 0.1.0 (needs the git history)
 	$(GOTEST) -tags compat -skip '$(SKIP)' ./internal/compat/...
 
-api-test: ## Check HTTP requests and responses against the OpenAPI document with an outside validator
+api-test: ## Check HTTP requests and responses against the OpenAPI document with an external validator
 	cd internal/httpapi/conformance && $(GOTEST) ./...
 
 console-test: ## Test the web console in a browser (needs Chromium)
@@ -73,7 +73,7 @@ examples-test: ## Test the example modules (the outbox needs PostgreSQL)
 deploy-test: ## Run clusters as the Helm chart, Compose file and systemd drop-in specify (needs root and .ci/tools soak)
 	cd deploy/deploytest && PATH="$(CURDIR)/bin/tools:$$PATH" TEST_REQUIRE_TOOLS=1 $(GOTEST) -parallel 5 ./...
 
-checker-test: ## Test the checks of cluster-proof with planted violations
+checker-test: ## Test the checks of cluster-proof with injected violations
 	cd internal/cluster/prooftest && $(GOTEST) ./check
 
 cluster-proof: ## Inject FAULTS faults into CLUSTERS real clusters at a time, with 10,000 messages each (needs root and .ci/tools soak; SEED=N)
@@ -157,7 +157,7 @@ torture: ## Kill a broker LIVES times under every kind of load and account for a
 powercuts: ## Simulate IMAGES power cuts of a whole broker, and fail each disk operation (default 100000: a few minutes)
 	MILLRACE_POWERCUT_IMAGES=$(IMAGES) MILLRACE_POWERCUT_SEED=$(SEED) MILLRACE_POWERCUT_FAILURES=0 $(GO) test -count=1 -timeout 0 -v -run '^TestNo(PowerCut|FailingOperation)BreaksAWholeBroker$$' ./broker/simtest
 
-crowds: ## Measure a broker with 10,000 idle, slow, stuck and flooding connections, and suspend it (5 minutes, ulimit -n 20000)
+crowds: ## Measure a broker with 10,000 idle, slow, stuck and flooding connections, and while suspended (5 minutes, ulimit -n 20000)
 	MILLRACE_CROWD=10000 MILLRACE_SUSPEND=3s MILLRACE_CROWD_RECEIPTS=$(CURDIR)/bench/receipts/crowds.jsonl $(GO) test -count=1 -timeout 20m -v -run '^Test(Crowds|Suspended|StartWithMany)' ./cmd/millrace
 
 house: ## Check the house rules (layering, names, goroutines)
@@ -192,7 +192,7 @@ profiles: peers-build ## Profile millrace under each of those workloads into ben
 peers-test: build ## Test bin/peers with small workloads on millrace alone
 	cd bench/peers && $(GO) test -vet=off ./...
 
-generate: ## Write the generated documents (docs/protocol.md, cli.md, config.md, metrics.md)
+generate: ## Regenerate the reference docs (docs/protocol.md, cli.md, config.md, metrics.md)
 	$(GO) generate ./...
 
 clean: ## Remove build results (never ./data)

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Takes every figure of docs/benchmarks.md on this machine, each with its receipt:
+# Runs the scenarios of `millrace bench` on this machine and records the results:
 #
 #   bench/figures.sh [RECEIPTS [DIR]]
 #
