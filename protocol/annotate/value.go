@@ -82,6 +82,7 @@ var Values = []ValueSpec{
 	{"subscribe flags", true, uint64(protocol.SubscribeFollower), "follower", "a node of a cluster that follows the partition serves it from its own replica; needs the feature follower"},
 	{"offsets flags", true, uint64(protocol.OffsetsHistory), "history", "positions and start refer to the archive followed by the log"},
 	{"join flags", true, uint64(protocol.GroupPatient), "patient", "partitions move only after the member releases them, or after 5 min"},
+	{"join flags", true, uint64(protocol.GroupReturns), "returns", "the member is rejoining: missing topics are waited for, and a newer process keeps the instance name"},
 	{"seek flags", true, uint64(protocol.SeekPreview), "preview", "report the result without changing anything"},
 	{"group phase", false, uint64(protocol.GroupEmpty), "empty", "no members"},
 	{"group phase", false, uint64(protocol.GroupGathering), "gathering", "a new target assignment is about to be computed"},
