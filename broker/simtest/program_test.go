@@ -19,6 +19,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/testenv/soak"
 	"github.com/millrace-mq/millrace/internal/testenv/system"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -49,9 +50,10 @@ type program struct {
 	no    map[string]bool // refused for certain
 }
 
-// needs skips the test where a tool is missing, or may not be used here.
+// needs skips the test where a tool is missing, or may not be used here. In make soak, which runs as root, it fails.
 func needs(t *testing.T, name string, probe ...string) {
 	if out, err := exec.Command(system.Tool(t, name), probe...).CombinedOutput(); err != nil {
+		require.False(t, soak.Enabled(), "%s cannot be used here: %v %s", name, err, out)
 		t.Skipf("%s cannot be used here: %v %s", name, err, out)
 	}
 }
