@@ -232,39 +232,34 @@ func TestProduceReplacesASilentlyDroppedConnection(t *testing.T) {
 	}
 }
 
-func TestConsumeReplacesASilentlyDroppedConnection(t *testing.T) {
-	for _, flags := range []string{"", "-g g --from start", "--queue q"} {
-		for _, brokerGone := range []bool{false, true} {
+func TestConsumeTellsASilentlyDroppedConnectionFromAnIdleTopic(t *testing.T) {
+	for flags, whenIdle := range map[string]cli.ExitCode{
+		"-n 2":                        cli.ExitTimeout,
+		"-n 2 -g g --from start":      cli.ExitTimeout,
+		"-n 2 --queue q":              cli.ExitTimeout,
+		"--idle 2s -g g --from start": cli.ExitOK,
+		"--idle 2s --queue q":         cli.ExitOK,
+	} {
+		for drop, want := range map[bool]cli.ExitCode{false: whenIdle, true: cli.ExitUnreachable} {
 			testenv.Run(t, func(t *testing.T) {
 				b := testenv.Start(t)
 				must(t, b, "", "topics", "create", "t", "--partitions", "4")
 				must(t, b, "", "produce", "t", "first")
-				var broken, keepsWrites, never atomic.Bool
+				var dropped, keepsWrites atomic.Bool
 				w := worldOf(b, nil, nil, nil)
 				w.Dialer = func(ctx context.Context, network, addr string) (net.Conn, error) {
-					dropped := &broken
-					if broken.Load() && !brokerGone {
-						dropped = &never
-					}
 					conn, err := b.Dial(ctx, network, addr)
 					if err != nil {
 						return nil, err
 					}
-					return droppedConn{conn, dropped, &keepsWrites}, nil
+					return droppedConn{conn, &dropped, &keepsWrites}, nil
 				}
-				r := startIn(t.Context(), w, append([]string{"consume", "t", "-n", "2"}, strings.Fields(flags)...)...)
-				testenv.Sleep(time.Second)
-				broken.Store(true)
-				if brokerGone {
-					got := r.wait()
-					require.Equal(t, cli.ExitUnreachable, got.code, "%s: %s", flags, got.stderr)
-					return
-				}
-				testenv.Sleep(7 * time.Second)
-				must(t, b, "", "produce", "t", "second")
+				r := startIn(t.Context(), w, append([]string{"consume", "t"}, strings.Fields(flags)...)...)
+				testenv.Sleep(1500 * time.Millisecond)
+				dropped.Store(drop)
 				got := r.wait()
-				require.Equal(t, cli.ExitOK, got.code, "%s: %s", flags, got.stderr)
-				require.Equal(t, "first\nsecond\n", got.stdout, flags)
+				require.Equal(t, want, got.code, "%s: %s", flags, got.stderr)
+				require.Equal(t, "first\n", got.stdout, flags)
 			})
 		}
 	}

@@ -293,12 +293,16 @@ func (o *produceOptions) prepareInput(c *cli.Call, lines bool) error {
 	return nil
 }
 
-// silenceTimeout is verb.ReconnectInTime, except at level none, where closing a connection can lose messages.
+// minSilence keeps a short --timeout from ending the connection to a broker that is only busy.
+const minSilence = 3 * time.Second
+
+// silenceTimeout makes the client replace a silently dropped connection while half of --timeout is left for sending
+// again. It does not apply at level none, where closing a connection can lose messages.
 func (o *produceOptions) silenceTimeout(c *cli.Call) []client.Option {
 	if protocol.Level(o.level) == protocol.LevelNone {
 		return nil
 	}
-	return []client.Option{verb.ReconnectInTime(c)}
+	return []client.Option{client.SilenceTimeout(max(c.Patience()/2, minSilence))}
 }
 
 // times reads when messages are due.

@@ -296,7 +296,7 @@ func (r *consumption) read(parent context.Context, cl *client.Client, state *mon
 		return cli.WithCode(cli.ExitDamage, fmt.Errorf("%s skipped", cli.Plural(r.damages, "damaged range")))
 	case failed == nil:
 		return nil
-	case errors.Is(context.Cause(ctx), errSilence) && r.link.Down():
+	case disconnected(ctx, cl, r.link):
 		return cli.WithCode(cli.ExitUnreachable, fmt.Errorf("no broker at %s: the connection was lost and not restored within %s; %s read",
 			r.c.Addr, timeout, cli.Plural(int(r.records), "message")))
 	case errors.Is(context.Cause(ctx), errSilence):

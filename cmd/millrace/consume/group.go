@@ -440,12 +440,12 @@ func (m *member) reason(ctx, parent context.Context, timeout time.Duration, fail
 		return nil
 	case errors.Is(cause, errIdle) && m.link.NoQuorum():
 		return errIdleWithoutQuorum
+	case disconnected(ctx, m.client, m.link):
+		return cli.WithCode(cli.ExitUnreachable, fmt.Errorf("no broker at %s: the connection was lost and not restored within %s; %s before that", m.c.Addr, timeout, done))
 	case errors.Is(cause, errIdle) && short:
 		return cli.WithCode(cli.ExitTimeout, fmt.Errorf("%w: %s after %s of %d", errIdle, timeout, done, m.o.most))
 	case errors.Is(cause, errIdle):
 		return nil
-	case errors.Is(cause, errSilence) && m.link.Down():
-		return cli.WithCode(cli.ExitUnreachable, fmt.Errorf("no broker at %s: the connection was lost and not restored within %s; %s before that", m.c.Addr, timeout, done))
 	case errors.Is(cause, errSilence):
 		return cli.WithCode(cli.ExitTimeout, fmt.Errorf("%w: %s of silence after %s", errSilence, timeout, done))
 	case parent.Err() != nil && m.o.most == 0 && m.o.to == "":

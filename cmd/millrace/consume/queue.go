@@ -288,13 +288,13 @@ func (w *worker) reason(ctx, parent context.Context, timeout time.Duration, fail
 	switch {
 	case errors.Is(cause, errIdle) && w.link.NoQuorum():
 		return errIdleWithoutQuorum
+	case failed != nil && disconnected(ctx, w.client, w.link):
+		return cli.WithCode(cli.ExitUnreachable, fmt.Errorf("no broker at %s: the connection was lost and not restored within %s; %s before that",
+			w.c.Addr, timeout, cli.Plural(int(done), "message")))
 	case errors.Is(cause, errIdle) && errors.Is(failed, context.Canceled) && done < w.o.most:
 		return cli.WithCode(cli.ExitTimeout, fmt.Errorf("%w: %s after %s of %d", errIdle, timeout, cli.Plural(int(done), "message"), w.o.most))
 	case failed == nil, errors.Is(cause, errIdle) && errors.Is(failed, context.Canceled):
 		return nil
-	case errors.Is(cause, errSilence) && w.link.Down():
-		return cli.WithCode(cli.ExitUnreachable, fmt.Errorf("no broker at %s: the connection was lost and not restored within %s; %s before that",
-			w.c.Addr, timeout, cli.Plural(int(done), "message")))
 	case errors.Is(cause, errSilence):
 		return cli.WithCode(cli.ExitTimeout, fmt.Errorf("%w: %s of silence after %s", errSilence, timeout, cli.Plural(int(done), "message")))
 	case parent.Err() != nil && w.o.most == 0:

@@ -6,7 +6,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 )
 
 var (
@@ -15,6 +17,24 @@ var (
 
 	errIdleWithoutQuorum = cli.WithCode(cli.ExitTimeout, errors.New("NO_QUORUM: no message within --idle, but messages may be waiting in partitions without a leader"))
 )
+
+// pingPatience is how long a broker may take to show that the silence was not a dead connection.
+const pingPatience = 3 * time.Second
+
+// disconnected reports whether ctx ended because nothing arrived, and the connection is the cause. The client notices a
+// silently dropped connection only after 25 s, which is later than the default --timeout.
+func disconnected(ctx context.Context, cl *client.Client, link *verb.Link) bool {
+	switch cause := context.Cause(ctx); {
+	case errors.Is(cause, errSilence) && link.Down():
+		return true
+	case !errors.Is(cause, errSilence) && !errors.Is(cause, errIdle):
+		return false
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), pingPatience)
+	defer cancel()
+	_, err := cl.Ping(ctx)
+	return brokerAbsent(err)
+}
 
 // quiet ends a context when nothing happened for so long, with the reason.
 //

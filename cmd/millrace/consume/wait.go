@@ -19,9 +19,6 @@ const lookForBroker = 250 * time.Millisecond
 
 // connect is verb.WithLink, except that with --wait it retries until the broker is up.
 func (o *consumeOptions) connect(ctx context.Context, c *cli.Call, work func(*client.Client, *verb.Link) error, opts ...client.Option) error {
-	if !o.unhurried { // a dead connection must not pass for an idle topic
-		opts = append(opts, verb.ReconnectInTime(c))
-	}
 	began := c.Now()
 	for {
 		connected := false

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"io"
 	"path/filepath"
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
@@ -230,7 +229,7 @@ var Rm = cli.Command{
 				if wasCurrent {
 					c.Notice("no context is current now")
 				}
-				return c.Object(f, func(io.Writer) {})
+				return c.Object(f, nil)
 			})
 		}
 	},

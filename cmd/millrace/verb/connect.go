@@ -3,7 +3,6 @@ package verb
 import (
 	"context"
 	"errors"
-	"time"
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
@@ -41,14 +40,6 @@ func WithClient(ctx context.Context, c *cli.Call, work func(cl *client.Client) e
 		err = suggestSubscription(ctx, c, cl, c.Args[0], c.Args[1], err)
 	}
 	return errors.Join(err, cl.Close())
-}
-
-// minSilence keeps a short --timeout from ending the connection to a broker that is only busy.
-const minSilence = 3 * time.Second
-
-// ReconnectInTime makes the client replace a silently dropped connection while half of --timeout is left.
-func ReconnectInTime(c *cli.Call) client.Option {
-	return client.SilenceTimeout(max(c.Patience()/2, minSilence))
 }
 
 // WithLink is WithClient for commands that outlive a broker. It reports when the connection is lost and restored.
