@@ -6,6 +6,7 @@ import (
 	"crypto/ed25519"
 	"crypto/tls"
 	"crypto/x509"
+	"errors"
 	"math/big"
 	"net"
 	"strconv"
@@ -414,6 +415,67 @@ func TestProducersShareOneConnectionPerLeaderWhileTheyNeedIt(t *testing.T) {
 		require.NoError(t, producers[2].Close(t.Context()))
 		testenv.Sleep(20 * time.Second)
 		require.EqualValues(t, 2, open.Load())
+	})
+}
+
+// freezable is a connection whose writes reach nobody while frozen is set. Each lost request calls waited.
+type freezable struct {
+	net.Conn
+	frozen *atomic.Bool
+	waited func()
+}
+
+func (f freezable) Write(b []byte) (int, error) {
+	if !f.frozen.Load() {
+		return f.Conn.Write(b)
+	}
+	if len(b) > protocol.HeaderSize { // not a ping
+		f.waited()
+	}
+	return len(b), nil
+}
+
+// After a failover, the shared connection can lead to a node that the producers already had a connection to.
+func TestAProducerWaitsForAFrozenLeaderOnOneConnectionOnly(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c := start(t)
+		leader := c.Nodes[1]
+		var frozen atomic.Bool
+		var open, waited atomic.Int32
+		cl := c.Nodes[0].Client(client.Routing(true), client.Dialer(func(ctx context.Context, network, addr string) (net.Conn, error) {
+			if addr == leader.Addr && frozen.Load() {
+				<-ctx.Done()
+				return nil, ctx.Err()
+			}
+			if addr == c.Nodes[2].Addr && !frozen.Load() {
+				return nil, errors.New("unreachable")
+			}
+			nc, err := c.Dial(ctx, network, addr)
+			if err != nil || addr != leader.Addr {
+				return nc, err
+			}
+			open.Add(1)
+			return freezable{nc, &frozen, sync.OnceFunc(func() { waited.Add(1) })}, nil
+		}))
+		p, err := cl.NewProducer()
+		require.NoError(t, err)
+		send := func() {
+			_, err := p.Send(t.Context(), client.Message{Topic: "t", Partition: client.Partition(0)})
+			require.NoError(t, err)
+		}
+		send()
+		testenv.Sleep(time.Second)
+		c.Nodes[0].Kill()
+		testenv.Sleep(time.Second)
+		c.Nodes[0].Start()
+		c.Settle()
+		send()
+		require.EqualValues(t, 2, open.Load())
+
+		frozen.Store(true)
+		leader.Isolate()
+		send()
+		require.EqualValues(t, 1, waited.Load())
 	})
 }
 

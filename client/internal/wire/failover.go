@@ -88,6 +88,25 @@ func (c *Conn) leftNode(err error) {
 	}
 }
 
+// abandon ends the idle connections to the node of c, if c ended because that node was silent. Otherwise the lines of c
+// would move to one of them and wait for the same node again. A busy connection is being probed already.
+func (l *Link) abandon(c *Conn, err error) {
+	if c.node == 0 || !errors.Is(err, errNodeSilent) {
+		return
+	}
+	l.mu.Lock()
+	others := [2]*Conn{l.conn}
+	if d := l.directs[c.node]; d != nil {
+		others[1] = d.conn
+	}
+	l.mu.Unlock()
+	for _, other := range others {
+		if other != nil && other.node == c.node && other.idle() {
+			other.Fail(errNodeSilent)
+		}
+	}
+}
+
 // prober detects a frozen node of a cluster within about a second while an answer is due, and within three otherwise.
 // It waits longer if the handshake was slow: on an overloaded machine, connecting again only makes things worse.
 type prober struct {

@@ -60,6 +60,7 @@ func (l *Link) keepUp(c *Conn) {
 	for {
 		since := l.peer.Now()
 		err := c.Join()
+		l.abandon(c, err)
 		l.detach(c, err)
 		useful := l.peer.BackoffHigh // a connection that lasts so long ends the backoff
 		if c.replaceable() {

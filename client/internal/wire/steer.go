@@ -250,6 +250,7 @@ func (l *Link) keepDirect(ctx context.Context, node uint64, d *direct) {
 
 		err = c.Join()
 		stop()
+		l.abandon(c, err)
 		l.mu.Lock()
 		d.conn = nil
 		lines := l.allLines()
