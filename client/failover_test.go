@@ -1,7 +1,10 @@
 package client_test
 
 import (
+	"context"
+	"net"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -45,6 +48,28 @@ func TestFailoversInARowDoNotRaiseTheBackoff(t *testing.T) {
 			_, err = c.Stats(t.Context())
 			require.NoError(t, err)
 		}
+	})
+}
+
+// slowToClose keeps a failed connection in use for a second.
+type slowToClose struct{ net.Conn }
+
+func (c slowToClose) Close() error {
+	<-time.After(time.Second)
+	return c.Conn.Close()
+}
+
+func TestARequestThatWasNeverSentIsRepeated(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		c := open(t, b.Addr(), client.Dialer(func(ctx context.Context, network, addr string) (net.Conn, error) {
+			nc, err := memnet.Dial(ctx, network, addr)
+			return slowToClose{nc}, err
+		}))
+		b.DropConnections()
+		synctest.Wait()
+		_, err := c.CreateTopic(t.Context(), "orders", nil, false)
+		require.NoError(t, err)
 	})
 }
 

@@ -455,6 +455,7 @@ func TestAProducerWaitsForAFrozenLeaderOnOneConnectionOnly(t *testing.T) {
 				return nc, err
 			}
 			open.Add(1)
+			nc = counted{nc, sync.OnceFunc(func() { open.Add(-1) })}
 			return freezable{nc, &frozen, sync.OnceFunc(func() { waited.Add(1) })}, nil
 		}))
 		p, err := cl.NewProducer()

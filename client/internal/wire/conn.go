@@ -58,6 +58,9 @@ type Conn struct {
 	runLeft uint32          // bytes
 	table   []byte          // its lease table, until it is handed over
 
+	// owned by keep
+	overdue bool // the prober ended the connection while an answer was due
+
 	// owned by whoever set writing
 	out outbox
 

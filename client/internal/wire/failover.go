@@ -88,10 +88,11 @@ func (c *Conn) leftNode(err error) {
 	}
 }
 
-// abandon ends the idle connections to the node of c, if c ended because that node was silent. Otherwise the lines of c
-// would move to one of them and wait for the same node again. A busy connection is being probed already.
-func (l *Link) abandon(c *Conn, err error) {
-	if c.node == 0 || !errors.Is(err, errNodeSilent) {
+// abandon ends the idle connections to the node of c, if c ended because that node was silent while an answer was due.
+// Otherwise the lines of c would move to one of them and wait for the same node again. The silence of an idle
+// connection says less, because a NAT may have dropped it. Call abandon after Join.
+func (l *Link) abandon(c *Conn) {
+	if c.node == 0 || !c.overdue {
 		return
 	}
 	l.mu.Lock()
@@ -127,6 +128,7 @@ func (p *prober) step(c *Conn) {
 	case !c.replaceable():
 		p.pinged = 0
 	case p.pinged >= probeTimeout && time.Duration(p.pinged)*probeStep >= max(c.uploadTime(), 3*c.took):
+		c.overdue = due
 		c.Fail(errNodeSilent)
 	case p.pinged > 0:
 		p.pinged++

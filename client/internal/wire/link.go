@@ -60,7 +60,7 @@ func (l *Link) keepUp(c *Conn) {
 	for {
 		since := l.peer.Now()
 		err := c.Join()
-		l.abandon(c, err)
+		l.abandon(c)
 		l.detach(c, err)
 		useful := l.peer.BackoffHigh // a connection that lasts so long ends the backoff
 		if c.replaceable() {
@@ -209,7 +209,7 @@ func (l *Link) Request(ctx context.Context, op protocol.Opcode, flags uint16, to
 			return reply, nil
 		case ctx.Err() != nil:
 			return nil, fmt.Errorf("client: %v: %w", op, late(ctx, last))
-		case errors.Is(err, ErrDisconnected) && !repeatable(op, flags):
+		case errors.Is(err, ErrDisconnected) && k.Sent() && !repeatable(op, flags):
 			return nil, fmt.Errorf("client: %v: %w: %w", op, protocol.UnknownOutcome, err)
 		case !Retriable(err):
 			return nil, fmt.Errorf("client: %v: %w", op, err)

@@ -250,7 +250,7 @@ func (l *Link) keepDirect(ctx context.Context, node uint64, d *direct) {
 
 		err = c.Join()
 		stop()
-		l.abandon(c, err)
+		l.abandon(c)
 		l.mu.Lock()
 		d.conn = nil
 		lines := l.allLines()
