@@ -29,7 +29,7 @@ var quick = []string{"DPKG_DEB_COMPRESSOR_TYPE=none"}
 // built makes the package of a binary of this tree and returns its path.
 func built(t *testing.T, dir string) string {
 	binary := filepath.Join(dir, "millrace")
-	output(t, []string{"CGO_ENABLED=0"}, "go", "build", "-trimpath", "-buildvcs=false", "-ldflags", "-s -X main.version=1.2.3-dev", "-o", binary, "../../cmd/millrace")
+	output(t, []string{"CGO_ENABLED=0"}, "go", "build", "-trimpath", "-buildvcs=false", "-ldflags", "-s -X main.version=v1.2.3-dev", "-o", binary, "../../cmd/millrace")
 	return strings.TrimSpace(output(t, append(quick, "MILLRACE_BINARY="+binary), "./build.sh", dir))
 }
 
