@@ -82,6 +82,9 @@ func (n *Node) Stored() []meta.PartitionID { return n.state.ids() }
 // open loads the replica's state and log. It sets g.failure if the replica cannot take part.
 func (g *Group) open() error {
 	cfg, store := &g.cfg, g.n.cfg.Store
+	if err := g.n.state.syncGroup(cfg.ID); err != nil {
+		return err
+	}
 	state, known := g.n.state.load(cfg.ID)
 	switch {
 	case cfg.Self == 0:

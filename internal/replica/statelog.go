@@ -47,6 +47,7 @@ type stateLog struct {
 
 	mu      sync.Mutex // held across writes
 	states  map[meta.PartitionID]savedState
+	saved   map[meta.PartitionID]uint64 // index of each state's record; 0 = it was read from the disk
 	records int
 
 	waitMu  sync.Mutex
@@ -83,7 +84,7 @@ func recoverStateLog(store *storage.Store, report func(error)) (*stateLog, error
 }
 
 func openStateLog(store *storage.Store) (*stateLog, error) {
-	s := &stateLog{states: map[meta.PartitionID]savedState{}}
+	s := &stateLog{states: map[meta.PartitionID]savedState{}, saved: map[meta.PartitionID]uint64{}}
 	log, _, err := store.OpenLog(stateDir, storage.LogOptions{SegmentBytes: 64 << 20, Durable: true, OnDurable: s.flushed})
 	if err != nil {
 		return nil, err
@@ -105,7 +106,7 @@ func openStateLog(store *storage.Store) (*stateLog, error) {
 		if err := json.Unmarshal(f.Body(), &state); err != nil {
 			return fmt.Errorf("record %d: %w", last, err)
 		}
-		s.remember(state)
+		s.remember(state, 0)
 		return nil
 	})
 	if err == nil {
@@ -124,13 +125,14 @@ func openStateLog(store *storage.Store) (*stateLog, error) {
 	return s, nil
 }
 
-func (s *stateLog) remember(state savedState) {
+func (s *stateLog) remember(state savedState, index uint64) {
 	s.records++
 	id := meta.PartitionID{Topic: state.Topic, Partition: state.Partition}
 	if state.Self == 0 {
 		delete(s.states, id)
+		delete(s.saved, id)
 	} else {
-		s.states[id] = state
+		s.states[id], s.saved[id] = state, index
 	}
 }
 
@@ -154,7 +156,7 @@ func (s *stateLog) save(state savedState, g *Group) (uint64, error) {
 	if err != nil {
 		return 0, err
 	}
-	s.remember(state)
+	s.remember(state, index)
 	if g != nil {
 		s.waitMu.Lock()
 		s.waiting = append(s.waiting, stateWaiter{index, g})
@@ -201,6 +203,18 @@ func (s *stateLog) rewrite() error {
 }
 
 func (s *stateLog) sync() error { return s.log.Sync(context.Background()) }
+
+// syncGroup makes the state of one group durable. A group that starts takes its vote and its commit index to be so,
+// but Stop does not wait for them.
+func (s *stateLog) syncGroup(id meta.PartitionID) error {
+	s.mu.Lock()
+	index := s.saved[id]
+	s.mu.Unlock()
+	if s.log.Durable().Index >= index {
+		return nil
+	}
+	return s.sync()
+}
 
 // durable returns the index of the last durable record, and an error if there will be no later one.
 func (s *stateLog) durable() (uint64, error) {
