@@ -132,6 +132,9 @@ func (g *Group) advanceLeadership() {
 	if g.lead != l {
 		return
 	}
+	if len(g.state.Members.Voters) == 1 {
+		l.confirmed = l.reads // Raft would wait for the answer of a voter that has been removed since
+	}
 	if b := l.barrier; b != nil && l.confirmed >= b.number && g.log.Visible().Index >= b.index {
 		l.barrier = nil
 		b.finish(nil)

@@ -57,7 +57,7 @@ func (g *Group) ready(frames []byte) {
 			}
 		}
 		if n := len(rd.ReadStates); n > 0 && g.lead != nil {
-			g.lead.confirmed = binary.BigEndian.Uint64(rd.ReadStates[n-1].RequestCtx)
+			g.lead.confirmed = max(g.lead.confirmed, binary.BigEndian.Uint64(rd.ReadStates[n-1].RequestCtx))
 		}
 		g.commit(g.applied)
 	}
