@@ -9,9 +9,10 @@ import (
 )
 
 // outranks reports whether m is a pre-vote that competes with this replica's own on equal terms, and should lose. If
-// both were granted, the vote would split.
+// both were granted, the vote would split. That holds for pre-votes that one event can start on several replicas at
+// once: the loss of the leader, and the pre-vote of a replica with a shorter log.
 func (g *Group) outranks(m *message) bool {
-	return m.kind == kindPreVote && g.role == raft.StatePreCandidate && g.n.now.Load() < g.timing.hurryUntil &&
+	return m.kind == kindPreVote && g.role == raft.StatePreCandidate && g.n.now.Load() < max(g.timing.hurryUntil, g.timing.campaignAt) &&
 		m.term == g.state.Term+1 && m.index == g.last && m.logTerm == g.replica.TermAt(g.last) && g.self < m.from
 }
 

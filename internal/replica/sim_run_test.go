@@ -233,6 +233,67 @@ func TestDirectedCases(t *testing.T) {
 	}
 }
 
+func TestAVoteThatIsRepeatedAfterAStopIsDurable(t *testing.T) {
+	_, broken := simulate(t, 1, 3, 0, func(s *sim) {
+		n := s.nodes[2]
+		for term := uint32(5); term < 25; term++ {
+			ask := func() {
+				g := n.g
+				g.post(func() { g.receive(&message{kind: kindVote, from: 11, to: 13, term: term, node: 1}) })
+				n.run()
+			}
+			ask()
+			n.stopReplica()
+			n.startReplica()
+			ask()
+			s.check(s.votes[[2]uint64{13, uint64(term)}] == 11, 13, "no vote in term %d", term)
+			n.powerCut()
+			n.detect()
+		}
+	})
+	require.Empty(t, broken)
+}
+
+func TestABarrierEndsWhenTheOnlyOtherVoterIsRemoved(t *testing.T) {
+	s, broken := simulate(t, 1, 1, 0, func(s *sim) {
+		s.serving(1, nil)
+		to := s.nodes[1]
+		s.moved, to.replica, s.want.Voters = true, 12, []meta.Replica{{ID: 12, Node: 2}}
+		to.startReplica()
+		for i := 0; to.host.w == nil; i++ {
+			s.check(i < 100, 13, "node 2 does not become the leader")
+			s.pursue()
+			s.pass(1, nil)
+		}
+		to.host.barrier()
+		s.pursue()
+		s.drain(func(_ *packet, m message) bool { return m.kind == kindHeartbeatReply })
+		s.check(s.converged(to), 13, "replica 11 was not removed")
+	})
+	require.Empty(t, broken)
+	require.Equal(t, 1, s.count["barriers"])
+}
+
+func TestAPreVoteWithAShortLogDoesNotSplitTheVote(t *testing.T) {
+	_, broken := simulate(t, 1, 5, 0, func(s *sim) {
+		old := s.serving(1, nil)
+		s.isolate(5)
+		old.publish(10)
+		s.drain(nil)
+		clear(s.cut)
+		s.isolate(1)
+		for _, n := range s.nodes[1:5] {
+			n.g.post(func() { n.g.leaderLost(false) })
+		}
+		s.drain(nil)
+		short := s.nodes[4].g
+		short.post(short.preVote)
+		s.drain(nil)
+		s.check(s.leader() != s.nodes[0], 13, "the first election has no winner")
+	})
+	require.Empty(t, broken)
+}
+
 func TestSimulationFailsWithoutARule(t *testing.T) {
 	for omitted, invariant := range map[rule]int{ruleFlushBeforeAck: 3, ruleDurableVote: 1, ruleQuorumCommit: 3} {
 		var broken violation
