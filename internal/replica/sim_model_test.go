@@ -298,14 +298,24 @@ func (s *sim) checkStart(n *simNode) {
 		"replica %d has CONF records %v and knows of %v", g.self, records, g.changes)
 }
 
+// durableState returns the last state of the node's replica that is certain to survive a power cut.
+func (n *simNode) durableState() (state savedState) {
+	log := n.node.state.log
+	f, err := log.ReadFrame(log.Durable().Index, nil)
+	if !errors.Is(err, storage.ErrNoFrame) {
+		must(err)
+		must(json.Unmarshal(f.Body(), &state))
+	}
+	return state
+}
+
 // checkNode looks at a replica after it ran.
 func (s *sim) checkNode(n *simNode) {
 	g := n.g
 	s.check(g.failure == nil || n.sick && !errors.Is(g.failure, ErrDamaged), 5, "replica %d failed: %v", g.self, g.failure)
 	if l := g.lead; l != nil {
 		s.check(s.leaders[l.term] == 0 || s.leaders[l.term] == g.self, 1, "replicas %d and %d lead term %d", s.leaders[l.term], g.self, l.term)
-		durable, _ := n.node.state.durable()
-		s.check(s.leaders[l.term] != 0 || durable >= g.voteIndex, 1, "replica %d leads term %d before that is durable", g.self, l.term)
+		s.check(s.leaders[l.term] != 0 || n.durableState().Term == l.term, 1, "replica %d leads term %d before that is durable", g.self, l.term)
 		s.leaders[l.term] = g.self
 	} else if g.active() {
 		s.check(g.log.Written().Index == g.last, 4, "follower %d has written %d, Raft has %d", g.self, g.log.Written().Index, g.last)
