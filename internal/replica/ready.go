@@ -80,9 +80,9 @@ func (g *Group) observe(status *raft.BasicStatus) {
 		g.timing.attempts++
 	}
 	if t := &g.timing; status.Lead != 0 {
-		t.hurryUntil, t.votedFor, t.attempts = 0, 0, 0
+		t.campaignAt, t.hurryUntil, t.votedFor, t.attempts = 0, 0, 0, 0
 	} else if vote := status.GetVote(); vote != 0 && (term != g.state.Term || vote != g.state.Vote) {
-		t.hurryUntil, t.votedFor = 0, vote
+		t.campaignAt, t.hurryUntil, t.votedFor = 0, 0, vote
 	}
 	g.role, g.leader = status.RaftState, status.Lead
 	if l := g.lead; l != nil && (!leads || term != l.term) {
