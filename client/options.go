@@ -125,7 +125,8 @@ func RequestTimeout(d time.Duration) Option {
 // SilenceTimeout replaces a connection on which nothing has arrived for d, not even the answer to a ping. This is
 // how a connection that a firewall or NAT dropped silently is detected. The default, which is also the maximum,
 // is 2.5 of the broker's ping intervals: 25 s. Set it to about half of a DeliveryTimeout that is shorter than its
-// default. A large unanswered batch extends d to the time that it takes at 200 KiB/s.
+// default. A large unanswered batch extends d to the time that it takes at 200 KiB/s. A silent node of a
+// cluster is left sooner if another node can take over.
 func SilenceTimeout(d time.Duration) Option {
 	return func(c *config) error {
 		c.SilenceTimeout = d

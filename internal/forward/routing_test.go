@@ -480,6 +480,29 @@ func TestAProducerWaitsForAFrozenLeaderOnOneConnectionOnly(t *testing.T) {
 	})
 }
 
+// The produce command sets a SilenceTimeout.
+func TestASilenceTimeoutDoesNotDelayLeavingAFrozenNode(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c := start(t)
+		leader := c.Nodes[1]
+		var frozen atomic.Bool
+		cl := leader.Client(client.Routing(true), client.SilenceTimeout(20*time.Second),
+			client.Dialer(func(ctx context.Context, network, addr string) (net.Conn, error) {
+				nc, err := c.Dial(ctx, network, addr)
+				if err != nil || addr != leader.Addr {
+					return nc, err
+				}
+				return freezable{nc, &frozen, func() {}}, nil
+			}))
+		p, err := cl.NewProducer(client.DeliveryTimeout(10 * time.Second))
+		require.NoError(t, err)
+		frozen.Store(true)
+		leader.Isolate()
+		_, err = p.Send(t.Context(), client.Message{Topic: "t", Partition: client.Partition(0)})
+		require.NoError(t, err)
+	})
+}
+
 // With one replica each, the partitions of a dead node have no leader until it returns.
 func TestAPartitionWithoutALeaderBlocksNoOther(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {

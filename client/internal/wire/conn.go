@@ -275,7 +275,7 @@ func (c *Conn) keep() {
 	defer tick.Stop()
 	var probe prober
 	var probeTick <-chan time.Time
-	if c.Hello.Cluster != "" && (c.peer.SilenceTimeout == 0 || c.advertised) && (c.node != 0 || c.replaceable()) {
+	if c.Hello.Cluster != "" && (c.node != 0 || c.replaceable()) {
 		t := time.NewTicker(probeStep)
 		defer t.Stop()
 		probeTick = t.C
