@@ -49,18 +49,14 @@ GOTEST = $(GO) test -count=1 -vet=off -cpu $(CPU) -timeout $(TIMEOUT) -p $$((2 *
 # go test starts packages in the order given. The longest go first, so that none of them runs alone at the end.
 LONGEST := . ./cmd/millrace ./storage ./broker/crashtest ./internal/cluster ./broker/server ./broker/simtest ./client ./internal/replica ./broker
 
-# The linker and most tests have small heaps, and spend much of their time collecting them. Programs that tests start
-# keep the default (internal/testenv/system).
-FEWER_GCS := GOGC=400
-
 test: ## Run the virtual-time and real-system tests
-	$(FEWER_GCS) $(GOTEST) $(LONGEST) ./...
+	$(GOTEST) $(LONGEST) ./...
 
 # Left out: state machines, codecs and source checks, which run on one goroutine.
 SERIAL := mq/millrace$$|/broker/(queue|schedule|group|dedupe|trace|config)$$|/protocol|/internal/(compat|parse)$$
 
 race: ## Run the virtual-time tests under the race detector (needs a C compiler)
-	CGO_ENABLED=1 $(FEWER_GCS) $(GOTEST) -race -short $$($(GO) list ./... | grep -v -E '$(SERIAL)')
+	CGO_ENABLED=1 $(GOTEST) -race -short $$($(GO) list ./... | grep -v -E '$(SERIAL)')
 
 compat: ## Check API, names, stored data and clients against release 0.1.0 (needs the git history)
 	$(GOTEST) -tags compat -skip '$(SKIP)' ./internal/compat/...

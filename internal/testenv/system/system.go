@@ -16,14 +16,6 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// `make test` raises GOGC for the test processes. The programs that they start must run with the default, as they do
-// for users. The runtime has read the variable by now.
-func init() {
-	if err := os.Unsetenv("GOGC"); err != nil {
-		panic(err)
-	}
-}
-
 // Test marks a test as part of the real-system tier. Binary, Tool and Isolated call it.
 func Test(t testing.TB) {
 	t.Helper()
