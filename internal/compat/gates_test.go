@@ -30,7 +30,7 @@ func released(t *testing.T, name string) Listing {
 func requireNone(t *testing.T, missing []string) {
 	t.Helper()
 	if len(missing) > 0 {
-		t.Fatalf("true of the release, but not of this tree (see docs/compatibility.md):\n%s", strings.Join(missing, "\n"))
+		t.Fatalf("true of the release, but not of this tree; keep the old name and do not edit the listing (docs/compatibility.md):\n%s", strings.Join(missing, "\n"))
 	}
 }
 
@@ -57,7 +57,13 @@ func TestConfigurationMetricsAndProtocolOfTheReleaseAreKept(t *testing.T) {
 func TestJSONFieldsOfTheReleaseAreKept(t *testing.T) {
 	today, err := Records(os.DirFS(root))
 	require.NoError(t, err)
-	requireNone(t, MissingRecords(released(t, "records.txt"), today))
+	grown, err := os.ReadFile(filepath.Join("testdata", "records-grown.txt"))
+	require.NoError(t, err)
+	missing := MissingRecords(released(t, "records.txt"), Parse(string(grown)), today)
+	if len(missing) > 0 {
+		t.Log("if a record has only gained fields, copy its line to testdata/records-grown.txt")
+	}
+	requireNone(t, missing)
 }
 
 // replace changes a value until the test ends.
@@ -95,7 +101,9 @@ func TestRecordsGateFailsOnARenamedField(t *testing.T) {
 		return l
 	}
 	const source = `type a struct{ X int 'json:"x"'; Y int 'json:"y,omitempty"' }
+type b struct{ X int 'json:"x"'; Y int 'json:"y"'; W int 'json:"w"' }
 func f() { c.Rows("topic", "bytes"); columns := []string{"left", "right"} }`
+	grown := Listing{"x y": true, "bytes topic": true}
 	for _, c := range []struct{ from, to, missing string }{
 		{"type a", "type renamed", ""},
 		{"struct{", `struct{ Z int 'json:"z"';`, ""},
@@ -104,7 +112,8 @@ func f() { c.Rows("topic", "bytes"); columns := []string{"left", "right"} }`
 		{`"x"`, `"-"`, "x y"},
 		{`, "bytes"`, "", "bytes topic"},
 		{`"left"`, `"first"`, "left right"},
+		{`"left", "right"}`, `"first", "right"}; c.Rows("left", "right", "unrelated")`, "left right"},
 	} {
-		require.Equal(t, c.missing, strings.Join(MissingRecords(list(source), list(strings.Replace(source, c.from, c.to, 1))), "\n"), c)
+		require.Equal(t, c.missing, strings.Join(MissingRecords(list(source), grown, list(strings.Replace(source, c.from, c.to, 1))), "\n"), c)
 	}
 }

@@ -91,15 +91,13 @@ func literal(lit *ast.BasicLit) string {
 	return text
 }
 
-// MissingRecords returns the records of the release whose fields are not all in any one record of today.
-func MissingRecords(release, today Listing) []string {
+// MissingRecords returns the records of the release that today lacks. One that is listed in grown may have gained
+// fields: all of its own must be in one new record. Without that list, an unrelated record could hide a renamed field.
+func MissingRecords(release, grown, today Listing) []string {
 	return slices.DeleteFunc(Missing(release, today), func(record string) bool {
-		for candidate := range today {
+		return grown[record] && slices.ContainsFunc(Missing(today, release), func(candidate string) bool {
 			has := strings.Fields(candidate)
-			if !slices.ContainsFunc(strings.Fields(record), func(name string) bool { return !slices.Contains(has, name) }) {
-				return true
-			}
-		}
-		return false
+			return !slices.ContainsFunc(strings.Fields(record), func(name string) bool { return !slices.Contains(has, name) })
+		})
 	})
 }
