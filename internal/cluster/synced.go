@@ -18,8 +18,9 @@ func (n *Node) Synced(ctx context.Context) error {
 	var topics []*meta.Topic
 	var group meta.Partition
 	var voters int
+	var nodes []meta.Node
 	n.read(func(s *meta.State) {
-		topics = s.Topics()
+		topics, nodes = s.Topics(), s.Nodes()
 		group, voters = votersFirst(s)
 	})
 	s := n.survey(ctx, 0)
@@ -38,5 +39,18 @@ func (n *Node) Synced(ctx context.Context) error {
 	if count > 0 {
 		return fmt.Errorf("%s on this node %s not in sync; see millrace cluster status", plural.Count(count, "replica"), plural.Choose(count, "is", "are"))
 	}
+	if old, ok := leavingAtAddressOf(nodes, n.self); ok { // it may still count in a majority
+		return fmt.Errorf("member %s, which this node replaces, is not removed yet; see millrace cluster status", old)
+	}
 	return nil
+}
+
+// leavingAtAddressOf returns a member that is being removed and has the peer address of self.
+func leavingAtAddressOf(nodes []meta.Node, self meta.NodeID) (meta.NodeID, bool) {
+	for _, old := range nodes {
+		if old.Removing && old.ID != self && slices.ContainsFunc(nodes, func(m meta.Node) bool { return m.ID == self && m.Peer == old.Peer }) {
+			return old.ID, true
+		}
+	}
+	return 0, false
 }

@@ -46,3 +46,16 @@ func TestRestartedNodeIsSyncedOnlyOnceItHasCaughtUp(t *testing.T) {
 		require.NoError(t, c.Nodes[0].Member.Restartable(t.Context()))
 	}, clustertest.Options{Fault: fault})
 }
+
+func TestWipedNodeIsSyncedOnlyOnceItsPredecessorIsGone(t *testing.T) {
+	run(t, func(t *testing.T, c *clustertest.Cluster) {
+		create(t, c.Client(), "orders", 3)
+		c.Settle()
+		n := c.Nodes[2]
+		n.Kill()
+		n.Disk = vfs.NewMem()
+		n.Start()
+		c.Await("the new node to be in sync", func() bool { return n.Member.Synced(t.Context()) == nil })
+		require.Len(t, n.Member.Nodes(), len(c.Nodes))
+	})
+}
