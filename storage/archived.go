@@ -122,7 +122,7 @@ func (r *recovery) removing() error {
 	}
 	remove := func(files map[string]int64, dir string, named func(id uint64) bool) error {
 		n := 0
-		for name := range files {
+		for _, name := range slices.Sorted(maps.Keys(files)) { // in a fixed order, so that simulations are repeatable
 			base, id, wal := parseStem(name, walSuffix)
 			idx := false
 			if !wal {

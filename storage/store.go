@@ -27,7 +27,7 @@ type StoreOptions struct {
 	Holder              string        // written into LOCK, so that a second process can name the holder
 	WriteBehind         int64         // maximum bytes of a log that wait for a flush; default 8 MiB
 	WriteBehindInterval time.Duration // maximum time that they wait; default 25 ms
-	ParallelSyncs       int           // concurrent flushes; default 8
+	ParallelSyncs       int           // concurrent flushes; default 8; negative = for simulations: no flushes or preallocation in the background
 	OpenFiles           int           // idle sealed segments whose files stay open; default 1024
 	Reserve             int64         // bytes of the disk reserved for control records; default 16 MiB
 	JournalBytes        int64         // size of the shared journal, 64 KiB to 1 GiB; default 64 MiB; negative = no journal, no write buffers

@@ -29,7 +29,7 @@ func newZeroer(s *Store) *zeroer {
 // want queues l, whose active segment should be prepared further; l.zeroQueued keeps it from
 // standing there twice.
 func (z *zeroer) want(l *Log) {
-	if !l.zeroQueued.CompareAndSwap(false, true) {
+	if z.store.opts.ParallelSyncs < 0 || !l.zeroQueued.CompareAndSwap(false, true) {
 		return
 	}
 	z.mu.Lock()

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"flag"
 	"fmt"
+	"slices"
 	"testing"
 	"testing/cryptotest"
 
@@ -77,6 +78,15 @@ func TestSimulation(t *testing.T) {
 			"membership changes", "file ranges"} {
 			require.Greater(t, total[what], 20, what)
 		}
+	}
+}
+
+func TestASeedRepeatsItsRun(t *testing.T) {
+	for _, seed := range []uint64{2648, 2823, 3143} { // with power cuts during compactions
+		first, _ := simulate(t, seed, sizeOf(seed), 0, randomSteps)
+		second, _ := simulate(t, seed, sizeOf(seed), 0, randomSteps)
+		require.Equal(t, first.count, second.count, "seed %d", seed)
+		require.True(t, slices.Equal(first.changed, second.changed), "seed %d changed other files, or in another order", seed)
 	}
 }
 

@@ -7,8 +7,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
-	"strings"
-	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -25,7 +23,7 @@ type sim struct {
 	omitted rule
 	nodes   []*simNode // node i+1; the last one starts without a replica
 	packets []*packet
-	now     atomic.Int64 // the goroutine that prepares segments reads it, too
+	now     time.Duration
 	inJob   bool
 	calm    bool // no more faults
 	cut     map[[2]meta.NodeID]bool
@@ -35,7 +33,8 @@ type sim struct {
 	moved  bool // the membership was ever changed
 
 	model
-	count map[string]int // what happened, to show that the runs are not trivial
+	count   map[string]int // what happened, to show that the runs are not trivial
+	changed []string       // the file of every write and removal
 }
 
 // simNode is a machine. Everything but its disk is replaced by a power cut.
@@ -132,16 +131,16 @@ func (n *simNode) boot() {
 		}
 	})
 	disk := vfs.Fault(mem, func(op vfs.Op) error {
-		switch {
-		case (op.Kind == vfs.OpAllocate || op.Kind == vfs.OpWrite && strings.HasPrefix(op.Name, stateDir)) && strings.HasSuffix(op.Name, ".wal"):
-			return syscall.ENOSPC // keeps the goroutine that prepares segments from changing files
-		case (op.Kind == vfs.OpWritev || op.Kind == vfs.OpCreate) && life.full:
+		if op.Kind == vfs.OpRemove || op.Kind == vfs.OpWrite || op.Kind == vfs.OpWritev {
+			s.changed = append(s.changed, op.Name)
+		}
+		if (op.Kind == vfs.OpWritev || op.Kind == vfs.OpCreate) && life.full {
 			return syscall.ENOSPC
 		}
 		return nil
 	})
 	var err error
-	life.store, err = storage.OpenStore(disk, storage.StoreOptions{Now: func() int64 { return 1e18 + s.now.Load() + skew },
+	life.store, err = storage.OpenStore(disk, storage.StoreOptions{Now: func() int64 { return 1e18 + int64(s.now) + skew },
 		WriteBehindInterval: time.Hour, ParallelSyncs: -1, JournalBytes: -1})
 	must(err)
 	life.node, err = newNode(Config{Store: life.store, Self: n.id, Transport: &life.host})
@@ -316,7 +315,7 @@ func (s *sim) deliver(i int, keep, lose bool) {
 // step does one thing, chosen by the seed.
 func (s *sim) step() {
 	n := s.nodes[s.rng.IntN(len(s.nodes))]
-	s.now.Add(int64(time.Millisecond))
+	s.now += time.Millisecond
 	switch x := s.rng.IntN(1000); {
 	case n.image != nil:
 	case x < 330:
