@@ -21,7 +21,7 @@ var paths = []struct {
 	{"/livez", "200 unless the process is stuck or exiting", (*Server).livez},
 	{"/readyz", "200 while clients are served", (*Server).readyz},
 	{"/restartz", "200 if this node can be stopped without a partition losing its quorum", (*Server).restartz},
-	{"/syncz", "200 if every replica on this node has caught up", (*Server).syncz},
+	{"/syncz", "200 if every replica on this node has caught up, and any member that it replaces is removed", (*Server).syncz},
 	{"/healthz", "current problems (JSON)", (*Server).healthz},
 	{"/varz", "state and counters (JSON)", (*Server).varz},
 	{"/metrics", "Prometheus metrics; ?detail=topic, ?topic=NAME", (*Server).metrics},

@@ -40,7 +40,8 @@ func (n *Node) Synced(ctx context.Context) error {
 		return fmt.Errorf("%s on this node %s not in sync; see millrace cluster status", plural.Count(count, "replica"), plural.Choose(count, "is", "are"))
 	}
 	if old, ok := leavingAtAddressOf(nodes, n.self); ok { // it may still count in a majority
-		return fmt.Errorf("member %s, which this node replaces, is not removed yet; see millrace cluster status", old)
+		return fmt.Errorf("member %s, which had this node's address, is not removed yet; see millrace cluster status. "+
+			"If a move waits for a node that is down, start that node, or choose other targets with: millrace cluster remove %[1]s", old)
 	}
 	return nil
 }

@@ -9,6 +9,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/internal/clusterinfo"
+	"github.com/millrace-mq/millrace/internal/meta"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -58,4 +60,42 @@ func TestWipedNodeIsSyncedOnlyOnceItsPredecessorIsGone(t *testing.T) {
 		c.Await("the new node to be in sync", func() bool { return n.Member.Synced(t.Context()) == nil })
 		require.Len(t, n.Member.Nodes(), len(c.Nodes))
 	})
+}
+
+func TestAMoveToADeadNodeDelaysAReplacement(t *testing.T) {
+	for _, remedy := range []string{"start", "remove"} {
+		t.Run(remedy, func(t *testing.T) {
+			run(t, func(t *testing.T, c *clustertest.Cluster) {
+				create(t, c.Client(), "orders", 1)
+				publish(t, c.Client(), "orders", 0, 20)
+				c.Settle()
+				var holders, spares []*clustertest.Node
+				for _, n := range c.Nodes {
+					if storesFirst(n, "orders") {
+						holders = append(holders, n)
+					} else {
+						spares = append(spares, n)
+					}
+				}
+				dead, stays, wiped := spares[0], holders[1], holders[2]
+				target, old := idsOf(dead, stays, wiped), wiped.Member.Self().String()
+				dead.Kill()
+				c.Settle()
+				reassign(t, stays, "orders", meta.Move{Nodes: target})
+				wiped.Kill()
+				wiped.Disk = vfs.NewMem()
+				wiped.Start()
+				testenv.Sleep(10 * time.Second)
+				require.ErrorContains(t, wiped.Member.Synced(t.Context()), "millrace cluster remove "+old)
+
+				if remedy == "start" {
+					dead.Start()
+				} else {
+					require.NoError(t, change(t, stays.Client(), "", clusterinfo.Change{Action: clusterinfo.Remove, Node: old}))
+				}
+				c.Await("the new node to be in sync", func() bool { return wiped.Member.Synced(t.Context()) == nil })
+				require.Equal(t, numbers(0, 20), read(t, wiped.Client(), "orders"))
+			}, clustertest.Options{Nodes: 5})
+		})
+	}
 }
