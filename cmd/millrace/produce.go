@@ -37,7 +37,7 @@ var produceCommand = cli.Command{
 		"with a summary on stderr (with -o json as an object on stdout). It stops at the first message that is not " +
 		"acknowledged, and reports its position, the number acknowledged and the errors.\n" +
 		"If the broker does not answer pings for half of --timeout (at least 3 s, longer for a large message), it reconnects " +
-		"and sends again without duplicates.\n" +
+		"and sends again without duplicates. In a cluster, it leaves a silent node after 1 to 3 s.\n" +
 		"Messages with equal keys go to the same partition, and stay in order. --tombstone sends one message with the key " +
 		"and no value: in a compacted topic, that deletes the key.\n" +
 		"With --id a message is stored once, however often the command is repeated within the topic's id_window (10 minutes by " +
@@ -293,7 +293,8 @@ func (o *produceOptions) prepareInput(c *cli.Call, lines bool) error {
 	return nil
 }
 
-// minSilence keeps a short --timeout from ending the connection to a broker that is only busy.
+// minSilence keeps a short --timeout from ending the connection to a broker that is only busy. In a cluster, the
+// client also probes by itself, and leaves a silent node sooner.
 const minSilence = 3 * time.Second
 
 // silenceTimeout makes the client replace a silently dropped connection while half of --timeout is left for sending
