@@ -17,6 +17,7 @@ import (
 // topic, and reports whether it took effect. If the connection ends before the answer, the settlement is
 // sent again under the same lease. The first settlement counts, and a second one returns ErrSettled. A
 // settlement that was refused for a reason other than a lost lease, such as a full disk, can be repeated.
+// Otherwise the message is delivered again when its lease expires; see AutoExtend.
 //
 // A failed settlement returns a *SettleError. It matches protocol.LeaseLost if the lease had ended,
 // protocol.UnknownOutcome if no answer came, the context's error and cause, or ErrClosed after the

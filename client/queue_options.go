@@ -246,6 +246,9 @@ func QueuePartition(n uint32) QueueOption {
 // AutoExtend extends the lease of an unsettled delivery whenever half of the visibility has passed, for up
 // to limit after the handler or loop received it. Prefetched messages are extended as long as any delivery
 // was received within limit. The default is 10 min, and 0 turns it off.
+//
+// After a settlement has failed, the lease is extended only while a handler of Work is still running. The
+// delivery can be settled again until the lease expires, and the message is then delivered again.
 func AutoExtend(limit time.Duration) QueueOption {
 	return func(c *queue.Config) error {
 		c.Extend = limit

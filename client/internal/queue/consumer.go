@@ -130,6 +130,7 @@ type lease struct {
 	deadline  int64 // ns of the client's clock, an estimate
 	all       int   // deliveries that are not freed
 	unseen    int   // of those, the ones that were not handed over
+	abandoned int   // of those, the ones that are not extended automatically any more
 	handed    int64 // when one was handed over last
 	at        int   // index in consumer.leases
 	extending bool
@@ -498,7 +499,17 @@ func (c *consumer) upkeep() {
 // wanted tells whether a lease is to be extended. With mu.
 func (c *consumer) wanted(l *lease, now int64) bool {
 	limit := int64(c.cfg.Extend)
-	return l.unseen > 0 && now-c.progress < limit || l.unseen < l.all && now-l.handed < limit
+	return l.unseen > 0 && now-c.progress < limit || l.unseen+l.abandoned < l.all && now-l.handed < limit
+}
+
+// reopen lets the program settle a delivery again after a settlement failed. Only a running handler is certain to do
+// so. Without one the lease is no longer extended for the delivery, so that the broker delivers it again. With mu.
+func (c *consumer) reopen(d *Delivery) {
+	d.state = seen
+	if d.cancel == nil && !d.freed && !d.abandoned {
+		d.abandoned = true
+		d.lease.abandoned++
+	}
 }
 
 // lose gives up a lease: its deliveries free their places, those that nobody saw are forgotten,
@@ -545,6 +556,9 @@ func (c *consumer) free(d *Delivery) {
 	d.freed, d.cancel = true, nil
 	l := d.lease
 	l.part.unsettled -= int64(d.n)
+	if d.abandoned {
+		l.abandoned--
+	}
 	last := len(c.held) - 1
 	c.held[d.at] = c.held[last]
 	c.held[d.at].at = d.at

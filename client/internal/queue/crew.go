@@ -171,6 +171,16 @@ func (c *consumer) watch(d *Delivery, cancel context.CancelCauseFunc) {
 	}
 }
 
+// unwatch notes the return of a handler that settled its delivery itself. That settlement may still fail, or may have
+// failed just now.
+func (c *consumer) unwatch(d *Delivery) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if d.cancel = nil; d.state == seen {
+		c.reopen(d)
+	}
+}
+
 // conclude settles a delivery by what its handler returned.
 func (w *crew) conclude(d *Delivery, err error) {
 	v := &verdict{verb: protocol.SettleNack, millis: protocol.BackoffMillis, err: err}
@@ -190,6 +200,9 @@ func (w *crew) conclude(d *Delivery, err error) {
 	}
 	w.report(d, v.verb, err)
 	failed := d.submit(v.verb, v.millis, reason, nil, nil)
+	if errors.Is(failed, ErrSettled) {
+		w.c.unwatch(d)
+	}
 	var closed *SettleError
 	if errors.As(failed, &closed) && v.verb != protocol.SettleRelease {
 		w.mu.Lock()

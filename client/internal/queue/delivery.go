@@ -32,7 +32,9 @@ type Delivery struct {
 	state  deliveryState
 	freed  bool                    // takes no place in the window any more
 	at     int                     // index in from.held, while it is not freed
-	cancel context.CancelCauseFunc // of its handler's context
+	cancel context.CancelCauseFunc // of its handler's context; nil = no handler is running
+
+	abandoned bool // guarded by from.mu: counted in lease.abandoned; see reopen
 }
 
 // deliveryState is how far a delivery got.

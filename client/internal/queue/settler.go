@@ -385,7 +385,7 @@ func (c *consumer) settled(s *settle, err error) {
 		c.tells = append(c.tells, telling{d: d, err: err, cancel: d.cancel})
 	}
 	if err != nil && !over && !quiet && s.asked { // it can be tried again
-		d.state = seen
+		c.reopen(d)
 		return
 	}
 	d.state = settled

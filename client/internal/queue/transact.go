@@ -80,7 +80,7 @@ func (c *consumer) endTransaction(list []*Delivery, err error) {
 				c.tells = append(c.tells, telling{d: d, err: err, cancel: d.cancel})
 			}
 		default:
-			d.state = seen
+			c.reopen(d)
 			continue
 		}
 		d.state = settled
