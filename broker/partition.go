@@ -302,7 +302,12 @@ func (p *Partition) Commit(ctx context.Context, group string, offset uint64) err
 // Errors, passed to Committed: protocol.Fenced unless the epoch is the newest (0 without an owner),
 // ErrCommitBeyondEnd, protocol.Quota, those of the log.
 func (p *Partition) StartCommit(g protocol.GroupOffset, to Committer, item int) {
-	p.core.StartCommit(g, to, item)
+	p.core.StartCommit(g, partition.AnyOffset, to, item)
+}
+
+// StartMonotonicCommit is StartCommit, except that an offset below the group's position leaves the position as it is.
+func (p *Partition) StartMonotonicCommit(g protocol.GroupOffset, to Committer, item int) {
+	p.core.StartCommit(g, partition.Monotonic, to, item)
 }
 
 // Claim registers a reader for a group under an owner epoch. fence is called when the owner changes, with no lock

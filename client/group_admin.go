@@ -127,7 +127,8 @@ func (c *Client) Committed(ctx context.Context, name, topic string, partitions .
 // Errors: the *CommitError of the first refused partition, which matches ErrFenced if the group has or had
 // members (use SeekGroup) or protocol.OffsetOutOfRange past the end; protocol.UnknownTopic;
 // protocol.UnknownOutcome if the connection ended or a leader failed before the response, after which it is
-// safe to retry unless another program commits for the same group.
+// safe to retry unless another program commits for the same group. A commit with an unknown outcome can
+// still take effect after later ones.
 func (c *Client) CommitGroup(ctx context.Context, name, topic string, positions map[uint32]uint64) error {
 	if err := checkGroup(name, topic); err != nil {
 		return err

@@ -279,6 +279,13 @@ func (m *GroupSubscribe) Decode(src []byte) error {
 	return c.done("GROUP_SUBSCRIBE")
 }
 
+// FeatureMonotonicCommit in HELLO's reply: the broker accepts CommitMonotonic.
+const FeatureMonotonicCommit uint64 = 1 << 11
+
+// CommitMonotonic is a flag of the header of COMMIT: an item below the group's position succeeds and leaves the
+// position as it is. A COMMIT that was held up on an abandoned connection then cannot undo later ones.
+const CommitMonotonic uint16 = 1 << 0
+
 // Commit stores a group's offsets in partitions of the topic in the key. Each item succeeds or fails independently.
 // It is refused with FENCED unless its epoch is that of the group's newest OWNER record in the partition, or 0 while
 // there is none, and with OFFSET_OUT_OF_RANGE past the visible end.

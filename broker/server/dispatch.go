@@ -67,6 +67,7 @@ var flagsOf = map[protocol.Opcode]uint16{
 	protocol.OpTopicCreate:        protocol.CreateIfMissing,
 	protocol.OpTopicDescribe:      protocol.DescribeIdentity,
 	protocol.OpOffsets:            protocol.OffsetsHistory,
+	protocol.OpCommit:             protocol.CommitMonotonic,
 	protocol.OpTopicTrim:          protocol.CleanupPreview,
 	protocol.OpTopicCompact:       protocol.CleanupPreview,
 	protocol.OpSubscriptionCreate: protocol.SubscriptionIfMissing | protocol.SubscriptionAlter,

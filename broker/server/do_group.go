@@ -211,6 +211,7 @@ type commitCall struct {
 	conn        *conn
 	correlation uint64
 	items       int
+	flags       uint16
 	whole       bool // a missing leader refuses the request instead of an item
 	owned       bool // it has an owner epoch, so no other client commits in its partitions
 
@@ -239,7 +240,7 @@ func doCommit(c *conn, r *request) (message, error) {
 		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "COMMIT without a partition"}
 	}
 	k := commitCalls.Get().(*commitCall)
-	k.conn, k.correlation, k.items = c, r.correlation, len(m.Items)
+	k.conn, k.correlation, k.items, k.flags = c, r.correlation, len(m.Items), r.flags
 	k.left.Store(int64(k.items))
 	c.out.mu.Lock()
 	c.out.unacked += k.items
@@ -253,15 +254,24 @@ func doCommit(c *conn, r *request) (message, error) {
 		return nil, nil
 	}
 	for i := range m.Items {
-		it := &m.Items[i]
-		p, err := t.Partition(it.Partition)
+		p, err := t.Partition(m.Items[i].Partition)
 		if err != nil {
 			k.Committed(i, err)
 			continue
 		}
-		p.StartCommit(protocol.GroupOffset{Group: m.Group, Offset: it.Committed, Epoch: it.Epoch}, k, i)
+		k.start(p, m, i)
 	}
 	return nil, nil
+}
+
+// start commits an item in a partition that this node serves.
+func (k *commitCall) start(p *broker.Partition, m *protocol.Commit, item int) {
+	g := protocol.GroupOffset{Group: m.Group, Offset: m.Items[item].Committed, Epoch: m.Items[item].Epoch}
+	if k.flags&protocol.CommitMonotonic != 0 {
+		p.StartMonotonicCommit(g, k, item)
+	} else {
+		p.StartCommit(g, k, item)
+	}
 }
 
 // Committed notes what became of an item.

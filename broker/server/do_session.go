@@ -63,7 +63,7 @@ func doHello(c *conn, r *request) (message, error) {
 }
 
 // features are what this server serves of what HELLO can name.
-const features = protocol.FeaturePressure | protocol.FeatureProducer | protocol.FeatureDelay | protocol.FeatureExpire | protocol.FeatureLanes | protocol.FeatureQueues | protocol.FeatureGroups | protocol.FeatureLeave | protocol.FeaturePool | protocol.FeatureTransactions | protocol.FeatureIDs
+const features = protocol.FeaturePressure | protocol.FeatureProducer | protocol.FeatureDelay | protocol.FeatureExpire | protocol.FeatureLanes | protocol.FeatureQueues | protocol.FeatureGroups | protocol.FeatureLeave | protocol.FeaturePool | protocol.FeatureTransactions | protocol.FeatureIDs | protocol.FeatureMonotonicCommit
 
 // doOpen gives a handle on a partition and creates the topic where policy allows.
 func doOpen(c *conn, r *request) (message, error) {

@@ -247,7 +247,7 @@ func (c *conn) commitOnMember(t *broker.Topic, m *protocol.Commit, k *commitCall
 			err = c.barrier(p) // it is about to be refused from memory
 		}
 		if err == nil {
-			p.StartCommit(protocol.GroupOffset{Group: m.Group, Offset: it.Committed, Epoch: it.Epoch}, k, i)
+			k.start(p, m, i)
 			continue
 		}
 		switch node := cluster.Leader(t.ID(), it.Partition); {
@@ -266,7 +266,7 @@ func (c *conn) commitOnMember(t *broker.Topic, m *protocol.Commit, k *commitCall
 		for _, i := range items {
 			share.Items = append(share.Items, m.Items[i])
 		}
-		c.member.Commit(node, t.Name(), &share, func(reply *protocol.SettleReply, err error) {
+		c.member.Commit(node, t.Name(), k.flags, &share, func(reply *protocol.SettleReply, err error) {
 			for at, i := range items {
 				outcome := err
 				if err == nil && len(reply.Refused) > 0 && int(reply.Refused[0].Item) == at {

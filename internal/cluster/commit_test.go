@@ -1,6 +1,11 @@
 package cluster_test
 
 import (
+	"bytes"
+	"context"
+	"io"
+	"net"
+	"sync"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -29,4 +34,91 @@ func TestCommitWithoutAnOwnerIsNotRepeatedAfterAnUnknownOutcome(t *testing.T) {
 			})
 		})
 	}
+}
+
+// requestLog keeps a client's first HELLO and first COMMIT.
+type requestLog struct {
+	mu    sync.Mutex
+	first map[protocol.Opcode][]byte
+}
+
+type loggedConn struct {
+	net.Conn
+	log *requestLog
+}
+
+func (c loggedConn) Write(b []byte) (int, error) {
+	c.log.mu.Lock()
+	for rest := b; len(rest) > 0; {
+		h := protocol.HeaderOf(rest)
+		if h.Magic() == protocol.MagicRequest && c.log.first[h.Opcode()] == nil {
+			c.log.first[h.Opcode()] = bytes.Clone(rest[:h.FrameSize()])
+		}
+		rest = rest[h.FrameSize():]
+	}
+	c.log.mu.Unlock()
+	return c.Conn.Write(b)
+}
+
+// repeat sends the first COMMIT again on a new connection, and requires that it succeeds.
+func (l *requestLog) repeat(t *testing.T, c *clustertest.Cluster, n *clustertest.Node) {
+	conn, err := c.Dial(t.Context(), "", n.Addr)
+	require.NoError(t, err)
+	defer conn.Close()
+	var payload []byte
+	for _, op := range []protocol.Opcode{protocol.OpHello, protocol.OpCommit} {
+		l.mu.Lock()
+		request := l.first[op]
+		l.mu.Unlock()
+		_, err := conn.Write(request)
+		require.NoError(t, err)
+		var h protocol.Header
+		_, err = io.ReadFull(conn, h[:])
+		require.NoError(t, err)
+		payload = make([]byte, h.FrameSize()-protocol.HeaderSize)
+		_, err = io.ReadFull(conn, payload)
+		require.NoError(t, err)
+	}
+	var reply protocol.SettleReply
+	require.NoError(t, reply.Decode(payload))
+	require.Empty(t, reply.Refused)
+}
+
+// A node that was frozen or cut off can pass on a COMMIT long after the member has gone on through another node.
+func TestALateCommitOfAMemberDoesNotUndoLaterOnes(t *testing.T) {
+	run(t, func(t *testing.T, c *clustertest.Cluster) {
+		admin := c.Client()
+		create(t, admin, "orders", 1)
+		publish(t, admin, "orders", 0, 10)
+		committed := func() uint64 {
+			positions, err := admin.Committed(t.Context(), "g", "orders")
+			require.NoError(t, err)
+			return positions[0].Committed
+		}
+		requests := &requestLog{first: make(map[protocol.Opcode][]byte)}
+		g, err := c.Client(client.Dialer(func(ctx context.Context, network, addr string) (net.Conn, error) {
+			conn, err := c.Dial(ctx, network, addr)
+			return loggedConn{conn, requests}, err
+		})).JoinGroup("g", []string{"orders"})
+		require.NoError(t, err)
+		for _, err := range g.Batches(t.Context()) {
+			require.NoError(t, err)
+			require.NoError(t, g.Commit(t.Context(), "orders", 0, 3))
+			require.NoError(t, g.Commit(t.Context(), "orders", 0, 8))
+			for _, n := range c.Nodes {
+				requests.repeat(t, c, n)
+				require.EqualValues(t, 8, committed(), "through node %d", n.Index)
+			}
+			leader := c.Leader("orders", 0)
+			c.Transfer("orders", 0, c.Others(leader)[0])
+			c.Settle()
+			requests.repeat(t, c, leader)
+			require.EqualValues(t, 8, committed(), "at the next leader")
+			for _, back := range []uint64{2, 5, 4} {
+				require.NoError(t, g.Commit(t.Context(), "orders", 0, back))
+				require.Equal(t, back, committed(), "the owner can still move back")
+			}
+			break
+		}
+	})
 }

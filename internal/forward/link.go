@@ -74,7 +74,7 @@ func (l *link) flush() {
 
 // start sends a request of the session itself. done is called once, and must not block. start returns the number of
 // flushes that the request follows.
-func (l *link) start(op protocol.Opcode, handle uint32, key string, payload []byte, done func([]byte, error)) (flushes uint64) {
+func (l *link) start(op protocol.Opcode, flags uint16, handle uint32, key string, payload []byte, done func([]byte, error)) (flushes uint64) {
 	s := l.session
 	l.write.Lock()
 	s.mu.Lock()
@@ -90,7 +90,7 @@ func (l *link) start(op protocol.Opcode, handle uint32, key string, payload []by
 		done(nil, l.broken(err))
 		return flushes
 	}
-	_, err = l.nc.Write(appendRequest(nil, op, id, handle, key, payload))
+	_, err = l.nc.Write(appendRequest(nil, op, flags, id, handle, key, payload))
 	l.write.Unlock()
 	if err != nil {
 		l.fail(err)
@@ -103,7 +103,7 @@ func (l *link) start(op protocol.Opcode, handle uint32, key string, payload []by
 func (l *link) call(ctx context.Context, op protocol.Opcode, handle uint32, key string, payload []byte) (reply []byte, flushes uint64, err error) {
 	defer context.AfterFunc(ctx, func() { l.fail(ctx.Err()) })()
 	done := make(chan struct{})
-	flushes = l.start(op, handle, key, payload, func(p []byte, e error) {
+	flushes = l.start(op, 0, handle, key, payload, func(p []byte, e error) {
 		reply, err = p, e
 		close(done)
 	})

@@ -240,13 +240,13 @@ func (s *Session) CloseHandle(h *Handle, frame []byte) {
 }
 
 // Commit sends a COMMIT to a leader. done is called once with the reply, and must not block.
-func (s *Session) Commit(node uint64, topic string, m *protocol.Commit, done func(*protocol.SettleReply, error)) {
+func (s *Session) Commit(node uint64, topic string, flags uint16, m *protocol.Commit, done func(*protocol.SettleReply, error)) {
 	l, err := s.connect(node)
 	if err != nil {
 		done(nil, err)
 		return
 	}
-	l.start(protocol.OpCommit, 0, topic, m.AppendTo(nil), func(payload []byte, err error) {
+	l.start(protocol.OpCommit, flags, 0, topic, m.AppendTo(nil), func(payload []byte, err error) {
 		var reply protocol.SettleReply
 		if _, sent := err.(unanswered); sent {
 			err = &protocol.Error{Code: protocol.UnknownOutcome, Detail: protocol.AsError(err).Detail}

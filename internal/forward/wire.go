@@ -43,7 +43,7 @@ type Origin struct {
 // attach returns the first frame of a link.
 func (o *Origin) attach() ([]byte, error) {
 	payload, err := json.Marshal(o)
-	return appendRequest(nil, OpAttach, 0, 0, "", payload), err
+	return appendRequest(nil, OpAttach, 0, 0, 0, "", payload), err
 }
 
 // Decode reads the payload of OpAttach.
@@ -76,9 +76,9 @@ type Encoded []byte
 // AppendTo appends the payload to dst.
 func (e Encoded) AppendTo(dst []byte) []byte { return append(dst, e...) }
 
-func appendRequest(dst []byte, op protocol.Opcode, correlation uint64, handle uint32, key string, payload []byte) []byte {
+func appendRequest(dst []byte, op protocol.Opcode, flags uint16, correlation uint64, handle uint32, key string, payload []byte) []byte {
 	var h protocol.Header
-	h.PutRequest(op, 0, 0, correlation, handle, len(key), len(payload))
+	h.PutRequest(op, flags, 0, correlation, handle, len(key), len(payload))
 	return append(append(append(dst, h[:]...), key...), payload...)
 }
 

@@ -25,6 +25,14 @@ type Committer interface {
 	Committed(item int, err error)
 }
 
+// CommitMode says what a commit below the group's position does.
+type CommitMode uint8
+
+const (
+	AnyOffset CommitMode = iota // it moves the group back
+	Monotonic                   // it commits that position again
+)
+
 // CommitLog is the log that Commits appends to.
 type CommitLog interface {
 	// Append appends control records and starts a flush. It is called with the lock of the Commits held and must not
@@ -149,8 +157,15 @@ func (b *commitBatch) reset() {
 // Durability: durable when Committed is called with nil. Bounds: no allocation for a known group. Errors, passed to
 // Committed: protocol.Fenced unless the epoch is the newest (0 without an owner), protocol.Quota, those of the log.
 func (c *Commits) Start(g protocol.GroupOffset, to Committer, item int) {
+	c.start(g, AnyOffset, to, item)
+}
+
+func (c *Commits) start(g protocol.GroupOffset, mode CommitMode, to Committer, item int) {
 	c.mu.Lock()
 	e, err := c.enter(g.Group, g.Epoch)
+	if err == nil && mode == Monotonic {
+		g.Offset = max(g.Offset, c.position(e))
+	}
 	if err == nil {
 		err = c.checkFloor(&g)
 	}
@@ -167,6 +182,17 @@ func (c *Commits) Start(g protocol.GroupOffset, to Committer, item int) {
 	} else if drive {
 		c.drive()
 	}
+}
+
+// position returns a group's latest offset, even if that is not appended yet, or 0 if it has none. mu is held.
+func (c *Commits) position(e *offset.Entry) uint64 {
+	if i, gathered := c.next.place[e]; gathered {
+		return c.next.places[i].offset
+	}
+	if at := e.State().Committed; at != offset.None {
+		return at
+	}
+	return 0
 }
 
 // enter returns the entry of a group if epoch is its newest owner epoch. mu is held.

@@ -66,6 +66,26 @@ func (b *bench) start(item int, group string, epoch uint32, at uint64) {
 	b.Start(protocol.GroupOffset{Group: group, Offset: at, Epoch: epoch}, b, item)
 }
 
+func TestAMonotonicCommitNeverMovesAGroupBack(t *testing.T) {
+	b := ready()
+	monotonic := func(item int, at uint64) {
+		b.Commits.start(protocol.GroupOffset{Group: "g", Offset: at}, Monotonic, b, item)
+	}
+	monotonic(0, 5)
+	monotonic(1, 3) // below what is appended
+	require.Empty(t, b.told, "the higher position is not durable yet")
+	b.log.flush()
+	require.EqualValues(t, 5, b.State("g").Committed)
+	monotonic(2, 9)
+	monotonic(3, 7) // below what is gathered
+	b.log.flush()
+	b.log.flush()
+	require.Equal(t, map[int]error{0: nil, 1: nil, 2: nil, 3: nil}, b.told)
+	require.EqualValues(t, 9, b.State("g").Committed)
+	b.start(4, "g", 0, 2)
+	require.EqualValues(t, 2, b.State("g").Committed)
+}
+
 func TestCommitsThatArriveDuringAFlushAreAnsweredByTheNext(t *testing.T) {
 	b := ready()
 	b.start(0, "g", 0, 1)

@@ -48,7 +48,7 @@ func (p *Partition) GroupState(group string) offset.State { return p.commits.Sta
 // Commit is StartCommit for a group without an owner, and waits for the result.
 func (p *Partition) Commit(ctx context.Context, group string, offset uint64) error {
 	w := make(waitingCommit, 1)
-	p.StartCommit(protocol.GroupOffset{Group: group, Offset: offset}, w, 0)
+	p.StartCommit(protocol.GroupOffset{Group: group, Offset: offset}, AnyOffset, w, 0)
 	select {
 	case err := <-w:
 		return err
@@ -61,8 +61,8 @@ type waitingCommit chan error
 
 func (w waitingCommit) Committed(_ int, err error) { w <- err }
 
-// StartCommit validates g and passes it to Commits.Start.
-func (p *Partition) StartCommit(g protocol.GroupOffset, to Committer, item int) {
+// StartCommit validates g and starts its commit; see Commits.Start.
+func (p *Partition) StartCommit(g protocol.GroupOffset, mode CommitMode, to Committer, item int) {
 	log, err := p.ready()
 	if err == nil {
 		err = protocol.ValidGroup(g.Group)
@@ -78,7 +78,7 @@ func (p *Partition) StartCommit(g protocol.GroupOffset, to Committer, item int) 
 		to.Committed(item, err)
 		return
 	}
-	p.commits.Start(g, to, item)
+	p.commits.start(g, mode, to, item)
 }
 
 // Claim is Commits.Claim on a partition that is served.

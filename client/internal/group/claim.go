@@ -62,8 +62,9 @@ type claim struct {
 
 	wants     bool // something was ever to be committed
 	want      uint64
-	queued    bool // in dirty
-	flights   int  // unanswered commits
+	highest   uint64 // no commit that was sent is higher, nor is the position that the claim began at
+	queued    bool   // in dirty
+	flights   int    // unanswered commits
 	committed uint64
 	waits     []chan error // of those who wait for the next commit
 }

@@ -148,9 +148,10 @@ func (m *Member) nextRequest() *commitRequest {
 	}
 	r := m.newRequest()
 	topic := m.dirty.All()[0].topic
+	r.Flags = m.commitFlags(m.dirty.All()[0])
 	for i := 0; i < m.dirty.Len() && len(r.list) < protocol.MaxSettleItems; {
 		c := m.dirty.All()[i]
-		if c.topic != topic {
+		if c.topic != topic || m.commitFlags(c) != r.Flags {
 			i++
 			continue
 		}
@@ -164,6 +165,7 @@ func (m *Member) nextRequest() *commitRequest {
 			c.waits = nil
 		}
 		c.flights++
+		c.highest = max(c.highest, c.want)
 		r.list = append(r.list, c)
 		r.msg.Items = append(r.msg.Items, protocol.GroupStart{Partition: c.partition, Epoch: c.epoch, Committed: c.want})
 	}
@@ -174,6 +176,15 @@ func (m *Member) nextRequest() *commitRequest {
 	r.buf = r.msg.AppendTo(r.buf[:0])
 	m.flights++
 	return r
+}
+
+// commitFlags makes a claim's next commit monotonic, unless the program moves back. A COMMIT that a node forwards
+// long after its connection was lost still has the right epoch, and would otherwise undo later ones. With mu.
+func (m *Member) commitFlags(c *claim) uint16 {
+	if c.want >= c.highest && m.line.Hello.Features&protocol.FeatureMonotonicCommit != 0 {
+		return protocol.CommitMonotonic
+	}
+	return 0
 }
 
 // newRequest takes a request that is used again, or makes one. With mu.

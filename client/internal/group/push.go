@@ -215,7 +215,7 @@ func (m *Member) assign(list []protocol.GroupAssigned) (fresh []*claim) {
 			}
 			c := &claim{m: m, topic: a.Topic, partition: it.Partition, epoch: it.Epoch, from: m.initial(a.Topic), stop: m.cfg.stop(a.Topic, it.Partition), pause: m.peer.NewBackoff()}
 			if it.Committed != protocol.NoStop {
-				c.started, c.next = true, it.Committed
+				c.started, c.next, c.highest = true, it.Committed, it.Committed
 			}
 			m.claims[at] = c
 			m.order = append(m.order, c)
