@@ -84,3 +84,23 @@ func TestABatchIsCommittedBesideItsRecords(t *testing.T) {
 		}
 	})
 }
+
+// Other commits are monotonic, so the member must know where its predecessor stopped.
+func TestFirstCommitOfANewOwnerCanMoveBack(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c := open(t, testenv.Start(t).Addr())
+		topicOf(t, c, 1)
+		share(t, c, 1, 10)
+		for _, offset := range []uint64{8, 2} {
+			g := joinGroup(t, c, client.ManualCommit())
+			for _, err := range g.Batches(t.Context()) {
+				require.NoError(t, err)
+				require.NoError(t, g.Commit(t.Context(), "t", 0, offset))
+				break
+			}
+			positions, err := c.Committed(t.Context(), "g", "t")
+			require.NoError(t, err)
+			require.Equal(t, offset, positions[0].Committed)
+		}
+	})
+}
