@@ -138,10 +138,12 @@ func (d *Delivery) AckAndSend(ctx context.Context, p *Producer, messages ...Mess
 		case err := <-results:
 			errs = append(errs, err)
 		case <-ctx.Done():
+			d.leased.Failed()
 			return errors.Join(append(errs, ctx.Err())...)
 		}
 	}
 	if err := errors.Join(errs...); err != nil {
+		d.leased.Failed()
 		return err
 	}
 	return d.Ack(ctx)

@@ -130,7 +130,8 @@ type lease struct {
 	deadline  int64 // ns of the client's clock, an estimate
 	all       int   // deliveries that are not freed
 	unseen    int   // of those, the ones that were not handed over
-	abandoned int   // of those, the ones that are not extended automatically any more
+	abandoned int   // of all, the ones that nobody is known to settle; see reopen
+	failed    int64 // when a settlement of an abandoned one failed last
 	handed    int64 // when one was handed over last
 	at        int   // index in consumer.leases
 	extending bool
@@ -499,17 +500,30 @@ func (c *consumer) upkeep() {
 // wanted tells whether a lease is to be extended. With mu.
 func (c *consumer) wanted(l *lease, now int64) bool {
 	limit := int64(c.cfg.Extend)
-	return l.unseen > 0 && now-c.progress < limit || l.unseen+l.abandoned < l.all && now-l.handed < limit
+	inUse := l.unseen+l.abandoned < l.all || l.abandoned > 0 && now-l.failed < int64(l.part.visibility)/2
+	return l.unseen > 0 && now-c.progress < limit || inUse && now-l.handed < limit
 }
 
 // reopen lets the program settle a delivery again after a settlement failed. Only a running handler is certain to do
-// so. Without one the lease is no longer extended for the delivery, so that the broker delivers it again. With mu.
+// so. Without one the delivery is abandoned: it keeps its lease only while further attempts follow, and the broker
+// then delivers it again. With mu.
 func (c *consumer) reopen(d *Delivery) {
 	d.state = seen
-	if d.cancel == nil && !d.freed && !d.abandoned {
-		d.abandoned = true
-		d.lease.abandoned++
+	if d.cancel == nil && !d.freed {
+		d.setAbandoned(true)
+		d.lease.failed = c.now()
 	}
+}
+
+// setAbandoned keeps the lease's count. With the consumer's mu.
+func (d *Delivery) setAbandoned(abandoned bool) {
+	switch {
+	case abandoned && !d.abandoned:
+		d.lease.abandoned++
+	case !abandoned && d.abandoned:
+		d.lease.abandoned--
+	}
+	d.abandoned = abandoned
 }
 
 // lose gives up a lease: its deliveries free their places, those that nobody saw are forgotten,
@@ -556,9 +570,7 @@ func (c *consumer) free(d *Delivery) {
 	d.freed, d.cancel = true, nil
 	l := d.lease
 	l.part.unsettled -= int64(d.n)
-	if d.abandoned {
-		l.abandoned--
-	}
+	d.setAbandoned(false)
 	last := len(c.held) - 1
 	c.held[d.at] = c.held[last]
 	c.held[d.at].at = d.at

@@ -96,6 +96,7 @@ func (d *Delivery) Extend(ctx context.Context, millis uint32) error {
 // Errors: *SettleError, ErrSettled, the context's with its cause.
 func (d *Delivery) Settle(ctx context.Context, verb protocol.SettleVerb, millis uint32, reason string) error {
 	if err := ended(ctx); err != nil {
+		d.Failed()
 		return err
 	}
 	w := d.from.waiter()
@@ -104,6 +105,15 @@ func (d *Delivery) Settle(ctx context.Context, verb protocol.SettleVerb, millis 
 		return err
 	}
 	return d.await(ctx, w, verb)
+}
+
+// Failed reports that an attempt to settle the delivery failed before anything was sent.
+func (d *Delivery) Failed() {
+	d.from.mu.Lock()
+	defer d.from.mu.Unlock()
+	if d.state == seen {
+		d.from.reopen(d)
+	}
 }
 
 // await waits for the outcome. A channel that was given up on is not used again.

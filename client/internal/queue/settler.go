@@ -94,6 +94,7 @@ func (c *consumer) enter(d *Delivery) {
 		d.lease.unseen--
 	}
 	d.state = settling
+	d.setAbandoned(false)
 	s := &d.act
 	s.d, s.part, s.lease, s.base, s.records = d, d.lease.part, d.lease.id, d.base, d.n
 	c.enqueue(s)
@@ -379,7 +380,7 @@ func (c *consumer) extended(s *settle, err error) {
 // settled takes the outcome of a settle of a delivery. With mu.
 func (c *consumer) settled(s *settle, err error) {
 	d := s.d
-	over := isOver(err)
+	over := isOver(err) || err != nil && d.lease.lost
 	quiet := s.asked && s.wait == nil && s.then == nil
 	if s.asked && err != nil && (quiet || over) && !(over && d.freed) && !c.closed {
 		c.tells = append(c.tells, telling{d: d, err: err, cancel: d.cancel})

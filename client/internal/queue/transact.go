@@ -14,7 +14,12 @@ import (
 // before each attempt.
 //
 // Errors: *SettleError, ErrSettled, protocol.BadRequest, the context's with its cause.
-func Transact(ctx context.Context, list []*Delivery, send func(in txn.Input, valid func() error) error) error {
+func Transact(ctx context.Context, list []*Delivery, send func(in txn.Input, valid func() error) error) (err error) {
+	defer func() {
+		for i := 0; err != nil && i < len(list); i++ {
+			list[i].Failed()
+		}
+	}()
 	if err := ended(ctx); err != nil {
 		return err
 	}
@@ -31,7 +36,7 @@ func Transact(ctx context.Context, list []*Delivery, send func(in txn.Input, val
 	if err := c.beginTransaction(list); err != nil {
 		return err
 	}
-	err := send(in, func() error {
+	err = send(in, func() error {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		if part.deleted { // its lease ids may name messages of a new topic
@@ -58,6 +63,9 @@ func (c *consumer) beginTransaction(list []*Delivery) error {
 			return err
 		}
 		d.state = settling
+	}
+	for _, d := range list {
+		d.setAbandoned(false)
 	}
 	c.open++
 	c.asked++
