@@ -30,7 +30,7 @@ type result struct {
 }
 
 // Call sends a request and waits for the reply. The handler's context has the deadline of ctx. A call to this node
-// runs the handler directly.
+// runs the handler directly. Before Start, while handlers are still being added, this node is unreachable too.
 //
 // Errors: the handler's, as a *protocol.Error; ErrUnreachable; ErrLost; protocol.Throttled; that of ctx.
 func (n *Net) Call(ctx context.Context, to meta.NodeID, op Op, request []byte) ([]byte, error) {
@@ -41,7 +41,7 @@ func (n *Net) Call(ctx context.Context, to meta.NodeID, op Op, request []byte) (
 		return nil, err
 	}
 	request = bytes.Clone(request) // the call may return while the request is still queued
-	if to == n.options.Self {
+	if to == n.options.Self && n.started.Load() {
 		return n.handle(ctx, to, op, request)
 	}
 	s := n.session(to)

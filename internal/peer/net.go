@@ -99,7 +99,7 @@ type Net struct {
 	refusalLog  atomic.Int64 // Unix time of the last logged refusal
 
 	mu      sync.Mutex
-	started bool
+	started atomic.Bool // set under mu
 }
 
 type counters struct {
@@ -143,7 +143,7 @@ func (n *Net) OnJoin(h Handler) { n.onJoin = h }
 func (n *Net) Start(l net.Listener) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.started = true
+	n.started.Store(true)
 	n.joined.Go(func() { n.accept(l) })
 	n.joined.Go(n.probeSeeds)
 	for _, k := range *n.links.Load() {
@@ -164,7 +164,7 @@ func (n *Net) SetMembers(nodes []meta.Node) {
 		delete(old, node.ID)
 		if k == nil {
 			k = newLink(n, node.ID)
-			if n.started && n.life.Err() == nil {
+			if n.started.Load() && n.life.Err() == nil {
 				n.joined.Go(k.keep)
 			}
 		}

@@ -99,6 +99,23 @@ func TestCallsCarryRepliesAndErrors(t *testing.T) {
 	})
 }
 
+// A partition with one replica has its leader, and relays transactions, before the node has added all handlers.
+func TestNodeCannotCallItselfBeforeStart(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		n := New(Options{Cluster: 7, Self: 1})
+		defer n.Close()
+		_, err := n.Call(t.Context(), 1, opEcho, nil)
+		require.ErrorIs(t, err, ErrUnreachable)
+		n.Handle(opEcho, func(_ context.Context, _ meta.NodeID, request []byte) ([]byte, error) { return request, nil })
+		l, err := memnet.Listen("127.0.0.1:0")
+		require.NoError(t, err)
+		n.Start(l)
+		reply, err := n.Call(t.Context(), 1, opEcho, []byte("self"))
+		require.NoError(t, err)
+		require.Equal(t, "self", string(reply))
+	})
+}
+
 func TestLinkThatWorksInOneDirectionIsDownUntilHealed(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		p := startPair(t, nil)
