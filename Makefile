@@ -97,8 +97,6 @@ soak: ## Run the long tests: whole simulations, real power cuts, models, torture
 	.ci/tools soak
 	PATH="$(CURDIR)/bin/tools:$$PATH" TEST_SOAK=1 TEST_REQUIRE_TOOLS=1 $(GO) test -count=1 -timeout 1h -tags soak ./...
 	TEST_SOAK=1 $(GO) test -count=1 -timeout 1h -tags compat ./internal/compat
-	CGO_ENABLED=1 $(GO) test -count=1 -timeout 1h -race ./...
-	$(MAKE) race CPU=2,4,8 TIMEOUT=1h
 	MILLRACE_DRAINS=100 $(GO) test -count=1 -timeout 1h ./broker/draintest
 	$(MAKE) deploy-test
 	$(MAKE) cluster-trials
@@ -107,6 +105,8 @@ soak: ## Run the long tests: whole simulations, real power cuts, models, torture
 	$(MAKE) powercuts
 	$(MAKE) torture
 	$(MAKE) fuzz
+	CGO_ENABLED=1 $(GO) test -count=1 -timeout 1h -race ./...
+	$(MAKE) race CPU=2,4,8 TIMEOUT=1h
 
 tools: ## Install the programs that some tests need: promtool, PostgreSQL, tshark, lua, nc, xxd and others (Debian)
 	.ci/tools
