@@ -22,7 +22,7 @@ func word(w, from, to int) uint64 {
 		m <<= uint(from - w*64)
 	}
 	if to < w*64+64 {
-		m &= 1<<uint(to-w*64) - 1
+		m &= 1<<uint(max(to-w*64, 0)) - 1
 	}
 	return m
 }

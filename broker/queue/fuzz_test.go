@@ -1,8 +1,11 @@
 package queue
 
 import (
+	"bytes"
 	"math"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -57,4 +60,16 @@ func FuzzRestore(f *testing.F) {
 			t.Fatalf("it does not balance: %+v", counts)
 		}
 	})
+}
+
+// The counts of this snapshot balance, but one of its ready messages lies in a word of the bitmap beyond the end.
+func TestRestoreRefusesAReadyMessageBeyondTheEnd(t *testing.T) {
+	src := every2nd(t, 2048, protocol.SettleNack).AppendSnapshot(nil)
+	ready := bytes.Index(src, bytes.Repeat([]byte{0x55}, 256))
+	require.Positive(t, ready)
+	_, err := Restore(src, plain())
+	require.NoError(t, err)
+	src[ready+255], src[ready+300] = 0x15, 0x01
+	_, err = Restore(src, plain())
+	require.ErrorIs(t, err, ErrSnapshot)
 }
