@@ -123,6 +123,7 @@ func (d *Delivery) Extend(ctx context.Context, t time.Duration) error {
 //
 // Errors: those of Producer.Async and its callbacks, joined, in which case nothing is acked; those of Ack.
 func (d *Delivery) AckAndSend(ctx context.Context, p *Producer, messages ...Message) error {
+	d.leased.Attempting()
 	results := make(chan error, len(messages))
 	var errs []error
 	taken := 0

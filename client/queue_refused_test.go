@@ -2,6 +2,7 @@ package client_test
 
 import (
 	"context"
+	"math"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -134,6 +135,22 @@ func TestLoopKeepsItsLeaseWhileItRepeatsARefusedSettlement(t *testing.T) {
 	})
 }
 
+func TestRepeatedAckAndSendKeepsItsLeaseWhileItPublishes(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b, cl, q := oneJob(t)
+		p := producer(t, cl, client.DeliveryTimeout(time.Hour))
+		for d, err := range q.Deliveries(t.Context()) {
+			require.NoError(t, err)
+			b.Fail("PRODUCE", 1, protocol.Denied)
+			require.ErrorIs(t, d.AckAndSend(t.Context(), p, client.Message{Topic: "out"}), protocol.Denied)
+			b.Fail("PRODUCE", math.MaxInt, protocol.Throttled)
+			time.AfterFunc(2*time.Minute, func() { b.Fail("PRODUCE", 0, protocol.Throttled) })
+			require.NoError(t, d.AckAndSend(t.Context(), p, client.Message{Topic: "out"}))
+			break
+		}
+	})
+}
+
 func TestRefusalAfterTheLeaseWasLostEndsTheDelivery(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		lost := make(chan string, 1)
@@ -147,7 +164,9 @@ func TestRefusalAfterTheLeaseWasLostEndsTheDelivery(t *testing.T) {
 		_, request := conn.AwaitSettle()
 		testenv.Sleep(5 * time.Second)
 		conn.Refuse(request, &protocol.Error{Code: protocol.NoSpace})
-		require.ErrorIs(t, <-acked, protocol.NoSpace)
+		err := <-acked
+		require.ErrorIs(t, err, protocol.NoSpace)
+		require.ErrorIs(t, err, protocol.LeaseLost)
 		require.ErrorIs(t, d.AckAsync(nil), client.ErrSettled)
 		require.Equal(t, "t/0@3", <-lost)
 	})

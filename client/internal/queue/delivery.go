@@ -107,6 +107,13 @@ func (d *Delivery) Settle(ctx context.Context, verb protocol.SettleVerb, millis 
 	return d.await(ctx, w, verb)
 }
 
+// Attempting reports that an attempt to settle the delivery begins with other work. Settle or Failed follows.
+func (d *Delivery) Attempting() {
+	d.from.mu.Lock()
+	defer d.from.mu.Unlock()
+	d.setAbandoned(false)
+}
+
 // Failed reports that an attempt to settle the delivery failed before anything was sent.
 func (d *Delivery) Failed() {
 	d.from.mu.Lock()

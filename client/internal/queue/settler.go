@@ -341,6 +341,7 @@ func (c *consumer) through(outs []settleOutcome, s *settle, err error) []settleO
 	case s.extends != nil:
 		c.extended(s, err)
 	case s.d != nil:
+		err = s.d.lease.explain(err)
 		c.settled(s, err)
 	default:
 		s.part.unsettled -= int64(s.records)
@@ -358,6 +359,14 @@ func (c *consumer) through(outs []settleOutcome, s *settle, err error) []settleO
 // isOver reports whether a refusal means that the lease is over: it alone, or its queue.
 func isOver(err error) bool {
 	return errors.Is(err, protocol.LeaseLost) || errors.Is(err, protocol.UnknownSubscription) || errors.Is(err, protocol.UnknownTopic)
+}
+
+// explain makes the failure of a settlement match protocol.LeaseLost if the lease was lost meanwhile. With mu.
+func (l *lease) explain(err error) error {
+	if err == nil || !l.lost || isOver(err) {
+		return err
+	}
+	return fmt.Errorf("%w; %w", err, protocol.LeaseLost)
 }
 
 // extended takes the outcome of an extend. With mu.
@@ -380,7 +389,7 @@ func (c *consumer) extended(s *settle, err error) {
 // settled takes the outcome of a settle of a delivery. With mu.
 func (c *consumer) settled(s *settle, err error) {
 	d := s.d
-	over := isOver(err) || err != nil && d.lease.lost
+	over := isOver(err)
 	quiet := s.asked && s.wait == nil && s.then == nil
 	if s.asked && err != nil && (quiet || over) && !(over && d.freed) && !c.closed {
 		c.tells = append(c.tells, telling{d: d, err: err, cancel: d.cancel})

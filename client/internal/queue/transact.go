@@ -85,7 +85,7 @@ func (c *consumer) endTransaction(list []*Delivery, err error) {
 		case err == nil:
 		case d.lease.lost, oneLease && errors.Is(err, protocol.LeaseLost):
 			if !d.freed && !c.closed {
-				c.tells = append(c.tells, telling{d: d, err: err, cancel: d.cancel})
+				c.tells = append(c.tells, telling{d: d, err: d.lease.explain(err), cancel: d.cancel})
 			}
 		default:
 			c.reopen(d)
