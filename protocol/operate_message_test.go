@@ -117,7 +117,11 @@ func FuzzClusterChange(f *testing.F)      { fuzzMessage(f, "ClusterChange") }
 func FuzzClusterChangeReply(f *testing.F) { fuzzMessage(f, "ClusterChangeReply") }
 func FuzzClusterTransfer(f *testing.F)    { fuzzMessage(f, "ClusterTransfer") }
 
-func FuzzClusterBackup(f *testing.F)      { fuzzMessage(f, "ClusterBackup") }
+func FuzzClusterBackup(f *testing.F) {
+	f.Add((&clusterinfo.BackupRequest{Topics: make([]string, 520)}).AppendTo(nil)) // append would leave spare capacity
+	fuzzMessage(f, "ClusterBackup")
+}
+
 func FuzzClusterBackupReply(f *testing.F) { fuzzMessage(f, "ClusterBackupReply") }
 func FuzzBackupRead(f *testing.F)         { fuzzMessage(f, "BackupRead") }
 func FuzzBackupReadReply(f *testing.F)    { fuzzMessage(f, "BackupReadReply") }

@@ -39,7 +39,7 @@ func (m *BackupRequest) AppendTo(dst []byte) []byte {
 func (m *BackupRequest) Decode(src []byte) error {
 	c := protocol.FieldsOf(src)
 	*m = BackupRequest{Users: c.U8() != 0}
-	for range c.Count(protocol.MaxListItems, 2) {
+	for range protocol.Room(&m.Topics, c.Count(protocol.MaxListItems, 2)) {
 		m.Topics = append(m.Topics, c.Str())
 	}
 	return c.Done("CLUSTER_BACKUP")
