@@ -19,7 +19,7 @@ CLUSTERS    ?= 5
 RUNS        ?= 20
 TIMEOUT     ?= 10m
 CPU         ?= 1
-VERSION     ?= 0.1.0-dev
+VERSION     ?= 0.3.0-dev
 REVISION    ?= $(shell git rev-parse --short=12 HEAD 2>/dev/null)
 LDFLAGS     := -X main.version=$(VERSION) -X main.revision=$(REVISION)
 

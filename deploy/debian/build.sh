@@ -16,7 +16,7 @@ binary="${MILLRACE_BINARY:-$root/bin/millrace}"
 
 version="$("$binary" version -o json | sed -n 's/.*"version":"\([^"]*\)".*/\1/p')"
 [ -n "$version" ] || { echo "$binary does not tell its version" >&2; exit 1; }
-# A version such as 0.1.0-dev comes before 0.1.0, which Debian writes with a tilde.
+# A version such as 0.3.0-dev comes before 0.3.0, which Debian writes with a tilde.
 version="${version//-/\~}"
 version="${version#v}" # go build and go install take the version from git
 arch="$(dpkg --print-architecture)"
