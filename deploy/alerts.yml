@@ -6,6 +6,9 @@
 # MillraceDown and MillraceAbsent expect the scrape job to be named millrace. Scrape every node of a cluster.
 # Alerts about groups and queues name them if metrics.detail = topic is set, or the scrape has params: {detail: [topic]}.
 #
+# increase() cannot see what a broker counts between its start and the first scrape. A rule that fires on single events
+# therefore also reads the counter itself while the process is younger than the rule's window.
+#
 # The thresholds are starting points. Each rule has a summary of the problem and a suggested action.
 groups:
   - name: millrace
@@ -163,14 +166,14 @@ groups:
           action: "Run millrace subs show to check the workers, and add more if needed."
 
       - alert: MillraceMessagesDie
-        expr: increase(millrace_queue_dead_total[10m]) > 0
+        expr: increase(millrace_queue_dead_total[10m]) > 0 or (millrace_queue_dead_total > 0 and time() - millrace_start_time_seconds < 600)
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: {{ $value | humanize }} messages were dead-lettered in 10 minutes"
           action: "Run millrace dlq ls to see the reasons. After fixing the cause, run millrace dlq redrive."
 
       - alert: MillraceMessagesExpireUnsettled
-        expr: increase(millrace_retention_expired_messages_total[1h]) > 0
+        expr: increase(millrace_retention_expired_messages_total[1h]) > 0 or (millrace_retention_expired_messages_total > 0 and time() - millrace_start_time_seconds < 3600)
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: retention removed {{ $value | humanize }} unacknowledged messages"
@@ -185,14 +188,14 @@ groups:
           action: "Check the disk and CPU for overload."
 
       - alert: MillraceDueRefused
-        expr: increase(millrace_due_errors_total[10m]) > 0
+        expr: increase(millrace_due_errors_total[10m]) > 0 or (millrace_due_errors_total > 0 and time() - millrace_start_time_seconds < 600)
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: due messages and expired leases cannot be written to the log"
           action: "Check the broker log for the error. A full disk is a common cause."
 
       - alert: MillraceSlowConsumers
-        expr: increase(millrace_slow_consumers_total[15m]) > 3
+        expr: increase(millrace_slow_consumers_total[15m]) > 3 or (millrace_slow_consumers_total > 3 and time() - millrace_start_time_seconds < 900)
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: {{ $value | humanize }} connections were closed because the client stopped reading"
@@ -207,7 +210,7 @@ groups:
           action: "Raise metrics.max_series, or set metrics.detail = total."
 
       - alert: MillraceGuessing
-        expr: increase(millrace_auth_failures_total[10m]) + increase(millrace_auth_throttled_total[10m]) > 100
+        expr: increase(millrace_auth_failures_total[10m]) + increase(millrace_auth_throttled_total[10m]) > 100 or (millrace_auth_failures_total + millrace_auth_throttled_total > 100 and time() - millrace_start_time_seconds < 600)
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: {{ $value }} authentication attempts failed in 10 minutes"
@@ -246,7 +249,7 @@ groups:
           action: "Raise the quota with millrace user set, or reduce the publish rate."
 
       - alert: MillraceTLSErrors
-        expr: increase(millrace_tls_handshake_errors_total[10m]) > 20
+        expr: increase(millrace_tls_handshake_errors_total[10m]) > 20 or (millrace_tls_handshake_errors_total > 20 and time() - millrace_start_time_seconds < 600)
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: {{ $value }} TLS handshakes failed in 10 minutes"
@@ -293,9 +296,8 @@ groups:
           summary: "{{ $labels.instance }} has {{ $value }} damaged replicas"
           action: "Run millrace cluster status, which names the damage and says why a rebuild is waiting. Check the node's disk."
 
-      # A rebuild at the start can end before the first scrape, so the counter need not be seen rising.
       - alert: MillraceClusterReplicaRebuilt
-        expr: millrace_cluster_rebuilds_total > 0 unless millrace_cluster_rebuilds_total == millrace_cluster_rebuilds_total offset 1h
+        expr: increase(millrace_cluster_rebuilds_total[1h]) > 0 or (millrace_cluster_rebuilds_total > 0 and time() - millrace_start_time_seconds < 3600)
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has rebuilt replicas in the last hour"
@@ -318,7 +320,7 @@ groups:
           action: "Unless topics are being created or nodes restarted, check for CPU overload and packet loss, or raise cluster.election_timeout."
 
       - alert: MillraceClusterPeerFlapping
-        expr: increase(millrace_cluster_peer_disconnects_total[15m]) > 10
+        expr: increase(millrace_cluster_peer_disconnects_total[15m]) > 10 or (millrace_cluster_peer_disconnects_total > 10 and time() - millrace_start_time_seconds < 900)
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} repeatedly loses its connections to other nodes"
@@ -381,7 +383,7 @@ groups:
           action: "Run millrace cluster status to see their lag. If it falls too slowly, raise cluster.copy_rate."
 
       - alert: MillraceClusterLossyFailover
-        expr: increase(millrace_cluster_lossy_failovers_total[1h]) > 0
+        expr: increase(millrace_cluster_lossy_failovers_total[1h]) > 0 or (millrace_cluster_lossy_failovers_total > 0 and time() - millrace_start_time_seconds < 3600)
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} took over a partition with replica_ack = leader after a failure: acknowledged messages may be lost"

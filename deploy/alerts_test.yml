@@ -1,4 +1,4 @@
-# Unit tests of the cluster alerts: promtool test rules alerts_test.yml
+# Unit tests of the alerts: promtool test rules alerts_test.yml
 # Node a has every problem. Node b is healthy or had only short disturbances.
 rule_files: [alerts.yml]
 tests:
@@ -168,3 +168,61 @@ tests:
             exp_annotations:
               summary: "a took over a partition with replica_ack = leader after a failure: acknowledged messages may be lost"
               action: "The node's log names the partition. Publish the last messages again if the application needs them."
+
+  # Events between a start and the first scrape. Node new is first scraped at 100m. Node again restarts at 100m and
+  # reaches its former counts before the next scrape. Node old counted them long ago, and was not scraped for a while.
+  - interval: 1m
+    input_series:
+      - {series: 'millrace_start_time_seconds{instance="new"}', values: _x100 5990x99}
+      - {series: 'millrace_start_time_seconds{instance="again"}', values: 0x99 5990x99}
+      - {series: 'millrace_start_time_seconds{instance="old"}', values: 0x29 _x70 0x99}
+      - {series: 'millrace_queue_dead_total{instance="new"}', values: _x100 1x99}
+      - {series: 'millrace_queue_dead_total{instance="again"}', values: 1x199}
+      - {series: 'millrace_queue_dead_total{instance="old"}', values: 1x29 _x70 1x99}
+      - {series: 'millrace_retention_expired_messages_total{instance="new"}', values: _x100 1x99}
+      - {series: 'millrace_retention_expired_messages_total{instance="again"}', values: 1x199}
+      - {series: 'millrace_retention_expired_messages_total{instance="old"}', values: 1x29 _x70 1x99}
+      - {series: 'millrace_due_errors_total{instance="new"}', values: _x100 1x99}
+      - {series: 'millrace_due_errors_total{instance="again"}', values: 1x199}
+      - {series: 'millrace_due_errors_total{instance="old"}', values: 1x29 _x70 1x99}
+      - {series: 'millrace_slow_consumers_total{instance="new"}', values: _x100 4x99}
+      - {series: 'millrace_slow_consumers_total{instance="again"}', values: 4x199}
+      - {series: 'millrace_slow_consumers_total{instance="old"}', values: 4x29 _x70 4x99}
+      - {series: 'millrace_auth_failures_total{instance="new"}', values: _x100 101x99}
+      - {series: 'millrace_auth_failures_total{instance="again"}', values: 101x199}
+      - {series: 'millrace_auth_failures_total{instance="old"}', values: 101x29 _x70 101x99}
+      - {series: 'millrace_auth_throttled_total{instance="new"}', values: _x100 101x99}
+      - {series: 'millrace_auth_throttled_total{instance="again"}', values: 101x199}
+      - {series: 'millrace_auth_throttled_total{instance="old"}', values: 101x29 _x70 101x99}
+      - {series: 'millrace_tls_handshake_errors_total{instance="new"}', values: _x100 21x99}
+      - {series: 'millrace_tls_handshake_errors_total{instance="again"}', values: 21x199}
+      - {series: 'millrace_tls_handshake_errors_total{instance="old"}', values: 21x29 _x70 21x99}
+      - {series: 'millrace_cluster_rebuilds_total{instance="new"}', values: _x100 1x99}
+      - {series: 'millrace_cluster_rebuilds_total{instance="again"}', values: 1x199}
+      - {series: 'millrace_cluster_rebuilds_total{instance="old"}', values: 1x29 _x70 1x99}
+      - {series: 'millrace_cluster_peer_disconnects_total{instance="new"}', values: _x100 11x99}
+      - {series: 'millrace_cluster_peer_disconnects_total{instance="again"}', values: 11x199}
+      - {series: 'millrace_cluster_peer_disconnects_total{instance="old"}', values: 11x29 _x70 11x99}
+      - {series: 'millrace_cluster_lossy_failovers_total{instance="new"}', values: _x100 1x99}
+      - {series: 'millrace_cluster_lossy_failovers_total{instance="again"}', values: 1x199}
+      - {series: 'millrace_cluster_lossy_failovers_total{instance="old"}', values: 1x29 _x70 1x99}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{instance="new", alertstate="firing"})
+        eval_time: 102m
+        exp_samples: &counted
+          - {labels: '{alertname="MillraceMessagesDie"}', value: 1}
+          - {labels: '{alertname="MillraceMessagesExpireUnsettled"}', value: 1}
+          - {labels: '{alertname="MillraceDueRefused"}', value: 1}
+          - {labels: '{alertname="MillraceSlowConsumers"}', value: 1}
+          - {labels: '{alertname="MillraceGuessing"}', value: 1}
+          - {labels: '{alertname="MillraceTLSErrors"}', value: 1}
+          - {labels: '{alertname="MillraceClusterReplicaRebuilt"}', value: 1}
+          - {labels: '{alertname="MillraceClusterPeerFlapping"}', value: 1}
+          - {labels: '{alertname="MillraceClusterLossyFailover"}', value: 1}
+      - expr: count by (alertname) (ALERTS{instance="again", alertstate="firing"})
+        eval_time: 102m
+        exp_samples: *counted
+      - expr: ALERTS{instance="old"}
+        eval_time: 102m
+      - expr: ALERTS{instance!=""}
+        eval_time: 165m
