@@ -18,6 +18,9 @@ func (s *Store) freeSpace() (uint64, error) {
 	return free, err
 }
 
+// Full reports whether messages are refused to keep the reserve. Unlike Stats, it does not ask the disk.
+func (s *Store) Full() bool { return s.full.Load() }
+
 // checkSpace compares the free space with the reserve.
 func (s *Store) checkSpace() {
 	free, err := s.freeSpace()

@@ -245,7 +245,7 @@ func (b *balancer) obstacles(c *conditions, otherwise string) string {
 	if len(names) == 0 {
 		return otherwise
 	}
-	return strings.Join(names, ", ") + " (disk full, being removed, or recently failed to take over)"
+	return strings.Join(names, ", ") + " (disk full or failing, clock wrong, being removed, or recently failed to take over)"
 }
 
 func (b *balancer) balanceReplicas(c *conditions, topics []*meta.Topic, now time.Time) (activity string, busy bool) {

@@ -52,7 +52,7 @@ type balanceReply struct {
 	Reaches  []meta.NodeID      `json:"reaches,omitempty"` // sorted, with the node itself
 	Calm     time.Duration      `json:"calm,omitempty"`    // since Reaches changed
 	Draining bool               `json:"draining,omitempty"`
-	Full     bool               `json:"full,omitempty"`
+	Full     bool               `json:"full,omitempty"` // or unfit for another reason: it takes nothing
 	Free     uint64             `json:"free,omitempty"` // bytes of its disk; 0 = unknown
 	Kept     []meta.PartitionID `json:"kept,omitempty"` // leaderships that an operator has placed there
 	Activity string             `json:"activity,omitempty"`
@@ -184,7 +184,7 @@ func (n *Node) reaches() (ids []meta.NodeID) {
 
 func (n *Node) condition() balanceReply {
 	b, disk := &n.balancing, n.host.Store().Stats()
-	r := balanceReply{Reaches: n.reaches(), Full: disk.Full, Free: disk.FreeBytes}
+	r := balanceReply{Reaches: n.reaches(), Full: !n.fit(n.self) || n.raft.GaveWay(), Free: disk.FreeBytes}
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	n.expireKept()
@@ -225,7 +225,7 @@ func (n *Node) take(ctx context.Context, list []leadership) (r balanceReply, err
 		stalled := r.Stalled
 		mu.Unlock()
 		taken := false
-		if g := n.raft.Group(l.ID); g != nil && g.Status().Err == nil && !n.draining() && !stalled {
+		if g := n.raft.Group(l.ID); g != nil && g.Status().Err == nil && !n.draining() && n.fit(n.self) && !stalled {
 			if reply, err := n.askBalance(ctx, l.Node, balanceRequest{Give: &l}); err == nil {
 				taken = !reply.Stalled && n.leaders.awaitThat(ctx, l.ID, func(leader meta.NodeID) bool { return leader == n.self })
 				stalled = !taken

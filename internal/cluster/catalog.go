@@ -256,7 +256,7 @@ func (n *Node) servePropose(ctx context.Context, _ meta.NodeID, request []byte) 
 	repeated := false
 	n.read(func(s *meta.State) {
 		if repeated = s.Applied(c.Request); !repeated {
-			s.Place(&c, n.net.Up)
+			s.Place(&c, n.fit)
 			err = s.Check(&c)
 		}
 	})

@@ -118,6 +118,7 @@ type Node struct {
 	lockedOut sync.Once
 	backups   backups
 	balancing balancing
+	announced announcements
 
 	life   context.Context
 	stop   context.CancelFunc
@@ -149,6 +150,7 @@ func New(o Options) (*Node, error) {
 	n.leaders = newLeaders(self, n.net)
 	n.catalog.init(meta.New(f.Genesis))
 	n.applier.init(n.catalog.state)
+	n.announced.damaged = map[meta.NodeID][]meta.PartitionID{}
 	n.roster.expelled = make(chan struct{})
 	n.learn(news{Nodes: f.Members}, false)
 	_, err = o.Disk.Stat(editedFile)
@@ -164,9 +166,9 @@ func (n *Node) Attach(h seam.Host) { n.host = h }
 func (n *Node) Open() (err error) {
 	n.raft, err = replica.Open(replica.Config{Store: n.host.Store(), Self: n.self, Transport: n.net,
 		ElectionTimeout: n.options.ElectionTimeout, CopyRate: n.options.CopyRate,
-		OnRebuilt: n.rebuilt,
-		NodeName:  func(id meta.NodeID) string { return cmp.Or(n.member(id).Client, id.String()) },
-		OnError:   func(err error) { n.log.Error("replication", "error", err) }})
+		OnRebuilt: n.rebuilt, OnUnfit: n.announceFitness,
+		NodeName: func(id meta.NodeID) string { return cmp.Or(n.member(id).Client, id.String()) },
+		OnError:  func(err error) { n.log.Error("replication", "error", err) }})
 	if err != nil {
 		return fmt.Errorf("raft state: %w", err)
 	}
@@ -188,6 +190,8 @@ func (n *Node) Start(l net.Listener, client string, serve func(net.Conn)) {
 	n.net.Receive(replica.OpRaft, n.raft.Receive)
 	n.net.Handle(replica.OpFiles, n.raft.ServeFiles)
 	n.net.Handle(replica.OpReserve, n.raft.ServeReserve)
+	n.net.Watch(n.watchFitness)
+	n.net.Receive(opFitness, n.receiveFitness)
 	n.net.Watch(n.raft.PeerChanged)
 	n.net.Handle(opPropose, n.servePropose)
 	n.net.Handle(opSync, n.serveSync)

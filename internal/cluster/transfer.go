@@ -88,6 +88,9 @@ func (n *Node) serveTransfer(ctx context.Context, _ meta.NodeID, request []byte)
 	case !n.net.Up(to):
 		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("node %s is down", to), Hint: "see millrace cluster status"}
 	}
+	if err := n.refuseUnfit(to, s.Members); err != nil {
+		return nil, err
+	}
 	return nil, g.Transfer(ctx, to)
 }
 

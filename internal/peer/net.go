@@ -240,6 +240,13 @@ func (n *Net) Send(to meta.NodeID, lane Lane, op Op, m Message) bool {
 	return s.lanes[lane].put(messageHeader(op, len(m.Head), body), m)
 }
 
+// Broadcast sends a one-way message on the control lane to every node that is up. body must not be modified afterwards.
+func (n *Net) Broadcast(op Op, body []byte) {
+	for node := range *n.links.Load() {
+		n.Send(node, Control, op, Message{Body: body})
+	}
+}
+
 // Stream opens an authenticated connection that the other node passes to its OnStream function. The caller owns it;
 // it is not closed when the node goes down.
 //

@@ -105,15 +105,27 @@ func (n *Node) idleTurn() uint64 {
 	}
 }
 
-// rank returns this replica's place among the reachable voters other than old, or -1. After a failure the order
-// depends on the partition, which spreads the new leaders.
+// rank returns this replica's place among the reachable voters other than old, or -1. Those on unfit nodes come last.
+// After a failure the order depends on the partition, which spreads the new leaders.
 func (g *Group) rank(old uint64) int {
 	live := slices.DeleteFunc(slices.Clone(g.state.Members.Voters), func(r meta.Replica) bool { return r.ID == old || !g.n.reachable(r.Node) })
-	i := slices.IndexFunc(live, func(r meta.Replica) bool { return r.ID == g.self })
-	if i < 0 || old == 0 {
-		return i
+	alike, ahead := live[:0], 0
+	unfit := g.n.Unfit(g.n.cfg.Self) != 0
+	for _, r := range live {
+		if (g.n.Unfit(r.Node) != 0) == unfit {
+			alike = append(alike, r)
+		} else if unfit {
+			ahead++
+		}
 	}
-	return (i + int(g.cfg.ID.Partition/uint32(len(live)+1))) % len(live)
+	i := slices.IndexFunc(alike, func(r meta.Replica) bool { return r.ID == g.self })
+	switch {
+	case i < 0:
+		return i
+	case old == 0:
+		return ahead + i
+	}
+	return ahead + (i+int(g.cfg.ID.Partition/uint32(len(live)+1)))%len(alike)
 }
 
 // campaignIfFirst lets the first voter of a group without a leader campaign. If it is unreachable, the next one does,

@@ -52,6 +52,7 @@ type Group struct {
 	first    uint64 // Raft's first index
 	last     uint64 // Raft's last index; on a leader the log can be longer
 	applied  uint64 // commit index that Raft was told is applied
+	durable  uint64 // the log's durable index at the last run
 	gated    []gate // messages that wait for a flush, oldest first
 	resend   bool   // empty appends are needed to find out what a follower lacks
 	stranger meta.Replica
@@ -157,6 +158,10 @@ func (g *Group) handle(in *mail) {
 	for _, node := range in.peers {
 		g.noticePeer(node)
 	}
+	if in.events&eventUnfit != 0 {
+		g.noticeUnfit()
+	}
+	g.noteFlush()
 	g.propose()
 	for i := range in.messages {
 		g.receive(&in.messages[i])
@@ -204,6 +209,7 @@ func (g *Group) halt() {
 func (g *Group) restart(err error) {
 	if err != nil {
 		g.reportOnce(err)
+		g.n.noteRefusal(err)
 	}
 	g.halt()
 	if g.retiring == nil {

@@ -35,6 +35,7 @@ type leadership struct {
 	goal         *goal
 
 	stuckIndex, stuckAt uint64 // a commit index, and the tick from which commits count as stuck at it; 0 = none wait
+	held, waited        uint64 // the index that a majority holds, and for how many ticks later frames have waited
 }
 
 // follower is what a leader knows of a member, including itself.
@@ -92,6 +93,7 @@ func (g *Group) propose() {
 		return
 	}
 	g.wake()
+	g.timing.activeUntil = g.n.now.Load() + activeTicks
 	g.creditLive(l.fresh.size)
 	entries := slices.Repeat([]*pb.Entry{&proposal}, int(l.fresh.last-l.fresh.first+1))
 	if err := g.raft.Step(&pb.Message{Type: pb.MsgProp.Enum(), From: &g.self, Entries: entries}); err != nil {
@@ -114,7 +116,7 @@ func (g *Group) advanceLeadership() {
 	if g.advanceCatchUp(); g.lead != l || !g.established() {
 		return
 	}
-	if !l.lent && g.job == nil {
+	if leaving := g.leaveIfUnfit(); !leaving && !l.lent && g.job == nil {
 		g.lend()
 	}
 	if l.writer.takeFilesChanged() {
@@ -168,7 +170,8 @@ func (g *Group) updateFollowers() {
 	})
 	g.replica.Hold(replicated) // first, so that a compaction which sees the new index is not held back
 	l.writer.replicated.Store(replicated)
-	l.writer.quorum.Store(g.hasQuorum(g.state.Members))
+	l.writer.refusal.Store(g.refusal())
+	l.writer.replaceable.Store(g.hasFitSuccessor() && g.othersCanCommit())
 }
 
 // lend calls Lead.

@@ -19,6 +19,7 @@ type event uint8
 const (
 	eventPoll event = 1 << iota // look at the log, the Writer and the state log
 	eventTick
+	eventUnfit // the reasons of some node changed
 	eventStop
 )
 

@@ -47,6 +47,7 @@ type Config struct {
 	OnError  func(error)              // failures that no caller waits for; must not block
 
 	OnRebuilt func(meta.PartitionID) // a replica that replaced a copy on this node has caught up; must not block
+	OnUnfit   func()                 // this node's Unfit changed; must not block
 }
 
 // Stats are a node's counters.
@@ -72,11 +73,13 @@ type Node struct {
 	leading chan struct{} // slots for calls of Lead
 	turns   atomic.Uint64 // the next place in the order of idle groups that campaign
 	up      atomic.Pointer[map[meta.NodeID]bool]
+	unfit   atomic.Pointer[map[meta.NodeID]Unfit] // replaced under mu
 	queue   runQueue
 	inbox   byteBudget
 	copy    copyLimits
 
 	assigned   [workers]assignment
+	progress   progress
 	troubled   troubled
 	suspended  atomic.Pointer[error]
 	progressed atomic.Bool
@@ -121,6 +124,7 @@ func newNode(cfg Config) (*Node, error) {
 	n := &Node{cfg: cfg, state: state, groups: map[meta.PartitionID]*Group{}, stop: make(chan struct{})}
 	n.spawn = func(job func()) { n.running.Go(job) }
 	n.up.Store(&map[meta.NodeID]bool{cfg.Self: true})
+	n.unfit.Store(&map[meta.NodeID]Unfit{})
 	n.queue.ready.L, n.inbox.freed.L = &n.queue.mu, &n.inbox.mu
 	n.leading = make(chan struct{}, maxLeads)
 	n.copy.mirrors, n.copy.snapshots = make(chan struct{}, maxMirrors), make(chan struct{}, maxSnapshots)
@@ -143,7 +147,7 @@ func (n *Node) runTicker() {
 			return
 		case <-t.C:
 			n.tick()
-			n.abandonStalled()
+			n.watchDisk()
 		}
 	}
 }

@@ -20,7 +20,12 @@ func TestLeadersWhoseWorkersAreBlockedAreReplaced(t *testing.T) {
 			for i := range blocked {
 				old.group(i).post(func() { <-disk })
 			}
-			pass(7 * time.Second)
+			for range 5 {
+				if blocked < workers { // the disk works, so the node keeps its other leaderships
+					publish(t, old.writer(groups-1), 10)
+				}
+				pass(time.Second)
+			}
 			for i := range groups {
 				if i >= blocked && blocked < workers {
 					publish(t, old.writer(i), 10)
@@ -34,7 +39,9 @@ func TestLeadersWhoseWorkersAreBlockedAreReplaced(t *testing.T) {
 			pass(3 * time.Second)
 			for i := range groups {
 				c.leaderAmong(i, 1, 2, 3)
-				c.requireOffset(i, 1)
+				if i < groups-1 {
+					c.requireOffset(i, 1)
+				}
 			}
 		})
 	}

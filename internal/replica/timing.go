@@ -20,9 +20,14 @@ const (
 	graceTicks  = 5
 	activeTicks = 30 // a group counts as in use for so long after an append
 
-	idleTicks    = 3   // without work before a leader offers to go quiet
-	quietTicks   = 100 // between the heartbeats of a quiet group
-	stalledTicks = 50  // a leader whose disk takes so long gives up
+	idleTicks   = 3   // without work before a leader offers to go quiet
+	quietTicks  = 100 // between the heartbeats of a quiet group
+	silentTicks = 50  // a follower that says nothing for so long is not counted on
+
+	// A leader that makes no progress for stalledTicks gives up. That leaves time for an election and for its clients to
+	// follow within five election timeouts.
+	stalledTicks = 35
+	gaveWayTicks = 600 // for so long its node then reports it, and takes no leaders from balancing
 )
 
 // timing holds a group's timers. A quiet group has no Raft ticks and sends nothing but a rare heartbeat.
@@ -45,6 +50,7 @@ type timing struct {
 	preVoteAt              uint64
 
 	handOverAt uint64 // because of damage, not before
+	leaveAt    uint64 // handing over because the node is unfit, not before
 	cleanUpAt  uint64 // removing the copies that were set aside, not before
 	reportAt   uint64
 }
@@ -74,10 +80,13 @@ func (g *Group) reachableVoters(m membership) (n int) {
 
 // responsive reports whether a follower's node is reachable and the replica on it answers.
 func (g *Group) responsive(f *follower) bool {
-	return g.n.reachable(g.nodeOf(f.id)) && (g.timing.quiet || g.n.now.Load() < f.heard+stalledTicks)
+	return g.n.reachable(g.nodeOf(f.id)) && (g.timing.quiet || g.n.now.Load() < f.heard+silentTicks)
 }
 
 func (g *Group) tick() {
+	if g.diskWait() > stalledTicks {
+		g.n.progress.stalled.mark(g.n.now.Load() + heartbeatTicks)
+	}
 	if !g.active() {
 		return
 	}
@@ -135,9 +144,7 @@ func (g *Group) pace() uint64 {
 
 func (g *Group) tickLeader() {
 	l, t, now := g.lead, &g.timing, g.n.now.Load()
-	busy := l.writer.busySince.Load()
-	if len(g.state.Members.Voters) > 1 && (busy != 0 && now > busy+stalledTicks || len(g.gated) > 0 && now > g.gated[0].since+stalledTicks) {
-		g.restart(errStalled)
+	if g.giveWayIfStuck(); g.lead != l {
 		return
 	}
 	if l.serving && l.filesVersion == 0 && now >= l.since+idleTicks {
@@ -156,7 +163,7 @@ func (g *Group) tickLeader() {
 func (g *Group) settled() bool {
 	l := g.lead
 	if !l.serving || l.filesVersion == 0 || l.barrier != nil || l.goal != nil || g.transfer != nil || len(g.gated) > 0 || l.writer.busySince.Load() != 0 ||
-		g.applied != g.last || !g.hasQuorum(g.state.Members) || g.replica.AtBoundary() {
+		g.applied != g.last || !g.hasQuorum(g.state.Members) || g.replica.AtBoundary() || g.shouldLeave() {
 		return false
 	}
 	return !slices.ContainsFunc(l.followers, func(f follower) bool { return g.n.reachable(g.nodeOf(f.id)) && f.match != g.last })

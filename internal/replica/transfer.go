@@ -24,8 +24,8 @@ type transfer struct {
 	result   chan<- error // nil = no caller waits
 }
 
-// Transfer hands leadership to the voter on a node, or with 0 to the reachable voter that is furthest ahead. Everything
-// that the Writer accepted commits first. It returns when the new leader is known.
+// Transfer hands leadership to the voter on a node, or with 0 to the reachable voter that is furthest ahead, if
+// possible on a fit node. Everything that the Writer accepted commits first. It returns when the new leader is known.
 //
 // Errors: protocol.NotLeader; protocol.BadRequest if the node has no voter; protocol.NoQuorum if no target is reachable
 // or it did not take over in time; protocol.Throttled during another transfer.
@@ -57,7 +57,7 @@ func (g *Group) beginTransfer(to meta.NodeID, candidates []meta.Replica, result 
 		if r.ID == g.self || f == nil || to != 0 && r.Node != to {
 			continue
 		}
-		if found = true; g.responsive(f) && (best == nil || f.match > best.match) {
+		if found = true; g.responsive(f) && (best == nil || g.succeedsBetter(f, best)) {
 			best, target = f, r
 		}
 	}
@@ -72,6 +72,13 @@ func (g *Group) beginTransfer(to meta.NodeID, candidates []meta.Replica, result 
 	return nil
 }
 
+func (g *Group) succeedsBetter(a, b *follower) bool {
+	if fit := g.n.Unfit(g.nodeOf(a.id)) == 0; fit != (g.n.Unfit(g.nodeOf(b.id)) == 0) {
+		return fit
+	}
+	return a.match > b.match
+}
+
 func (g *Group) advanceTransfer() {
 	t, l, now := g.transfer, g.lead, g.n.now.Load()
 	if t == nil {
@@ -83,6 +90,7 @@ func (g *Group) advanceTransfer() {
 		}
 	}
 	failed := func(why string) {
+		g.timing.leaveAt = now + transferTicks
 		finish(&protocol.Error{Code: protocol.NoQuorum, Detail: fmt.Sprintf("node %s %s", g.n.cfg.NodeName(t.to.Node), why)})
 	}
 	switch {

@@ -2,6 +2,7 @@ package replica
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -14,7 +15,12 @@ import (
 // maxUncommitted is how many bytes of a partition may wait for their commit before messages are refused.
 const maxUncommitted = 64 << 20
 
-var errNoQuorum = &protocol.Error{Code: protocol.NoQuorum, Detail: "a majority of the partition's replicas is unreachable"}
+// The reasons why a leader takes no messages. They would not commit.
+var (
+	errNoQuorum          error = &protocol.Error{Code: protocol.NoQuorum, Detail: "a majority of the partition's replicas is unreachable"}
+	errNoQuorumWithSpace error = &protocol.Error{Code: protocol.NoQuorum, Detail: "a majority of the partition's replicas is unreachable or on a full disk"}
+	errReplicasFull            = fmt.Errorf("%w: too many of the partition's replicas are on full disks; see millrace cluster status", storage.ErrNoSpace)
+)
 
 // batch is the frames appended since the last proposal.
 type batch struct {
@@ -43,10 +49,11 @@ type writer struct {
 	g    *Group
 	term uint32
 
-	refusing    atomic.Bool   // appends are refused; set for good
-	quorum      atomic.Bool   // a majority is reachable
-	uncommitted atomic.Int64  // bytes
-	busySince   atomic.Uint64 // 1 + the tick at which the append in progress began; 0 = none is
+	refusing    atomic.Bool           // appends are refused; set for good
+	refusal     atomic.Pointer[error] // why messages are refused for now; nil = they are not
+	replaceable atomic.Bool           // a voter on a fit node could take over and commit
+	uncommitted atomic.Int64          // bytes
+	busySince   atomic.Uint64         // 1 + the tick at which the append in progress began; 0 = none is
 	replicated  atomic.Uint64
 
 	appendMu sync.Mutex // held across an append. The group's worker never waits for it
@@ -66,11 +73,11 @@ type writer struct {
 // Append implements seam.Writer.
 func (w *writer) Append(entries []storage.Entry, _ bool) (storage.End, error) {
 	w.g.n.awaitResume()
-	switch waiting := w.uncommitted.Load(); {
+	switch refusal, waiting := w.refusal.Load(), w.uncommitted.Load(); {
 	case w.refusing.Load():
 		return storage.End{}, seam.ErrNotLeader
-	case !w.quorum.Load():
-		return storage.End{}, errNoQuorum
+	case refusal != nil:
+		return storage.End{}, *refusal
 	case waiting >= maxUncommitted:
 		return storage.End{}, &protocol.Error{Code: protocol.Throttled, Detail: "bytes of the partition that wait for replication",
 			Actual: uint64(waiting), Limit: maxUncommitted}
@@ -112,6 +119,9 @@ func (w *writer) put(entries []storage.Entry, mixed bool) (end storage.End, err 
 		end, err = w.g.log.Append(entries, true)
 	}
 	w.busySince.Store(0)
+	if err != nil && w.g.n.noteRefusal(err) && !mixed && w.replaceable.Load() {
+		return end, seam.ErrNotLeader // the client repeats it at the successor
+	}
 	if err != nil || end.Index == w.written {
 		return end, err
 	}

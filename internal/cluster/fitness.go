@@ -1,0 +1,121 @@
+package cluster
+
+import (
+	"encoding/json"
+	"fmt"
+	"slices"
+	"sync"
+
+	"github.com/millrace-mq/millrace/internal/meta"
+	"github.com/millrace-mq/millrace/internal/peer"
+	"github.com/millrace-mq/millrace/internal/replica"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// opFitness is one-way, and carries the sender's fitness. Release 0.2.0 ignores it and sends none, so it counts as fit.
+const opFitness peer.Op = 0xD4
+
+// fitness is what a node tells the others about itself, when they come up and whenever it changes.
+type fitness struct {
+	Unfit   replica.Unfit      `json:"unfit,omitempty"`
+	Damaged []meta.PartitionID `json:"damaged,omitempty"` // its replicas
+}
+
+// announcements holds what the nodes have announced, apart from Unfit, which the replica.Node keeps.
+type announcements struct {
+	mu      sync.Mutex // held while sending, so that the last announcement is the current one
+	logged  replica.Unfit
+	damaged map[meta.NodeID][]meta.PartitionID
+}
+
+// unfitCause is a reason why this node should not lead.
+type unfitCause = replica.Unfit
+
+const wrongClock = replica.WrongClock
+
+// setUnfit hands this node's leaderships over, and shows the cause in cluster status. It may be called after Open.
+func (n *Node) setUnfit(cause unfitCause, on bool) { n.raft.SetUnfit(cause, on) }
+
+// fit reports whether a node is up and has announced no reason against leading.
+func (n *Node) fit(node meta.NodeID) bool { return n.net.Up(node) && n.raft.Unfit(node) == 0 }
+
+// announceFitness tells all nodes. It does not block.
+func (n *Node) announceFitness() {
+	if !n.started.Load() { // no node is up yet
+		return
+	}
+	a := &n.announced
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	f := fitness{Unfit: n.raft.Unfit(n.self)}
+	for _, g := range n.raft.Troubled() {
+		if s := g.Status(); s.Err != nil {
+			f.Damaged = append(f.Damaged, s.ID)
+		}
+	}
+	switch {
+	case f.Unfit == a.logged:
+	case f.Unfit == 0:
+		n.log.Info("this node can lead partitions again")
+	default:
+		n.log.Warn("this node leads only the partitions that no other node can lead", "cause", f.Unfit.String())
+	}
+	a.logged = f.Unfit
+	body, err := json.Marshal(f)
+	if err != nil {
+		panic(err) // numbers only
+	}
+	n.net.Broadcast(opFitness, body)
+}
+
+// watchFitness announces this node's fitness to the nodes that come up.
+func (n *Node) watchFitness(_ meta.NodeID, up bool) {
+	if up {
+		n.announceFitness()
+	}
+}
+
+func (n *Node) receiveFitness(from meta.NodeID, _, body []byte) {
+	var f fitness
+	if json.Unmarshal(body, &f) != nil {
+		return
+	}
+	n.raft.PeerUnfit(from, f.Unfit)
+	a := &n.announced
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.damaged[from] = f.Damaged; len(f.Damaged) == 0 {
+		delete(a.damaged, from)
+	}
+}
+
+// damagedOn returns the damaged replicas that another node has announced.
+func (a *announcements) damagedOn(node meta.NodeID) []meta.PartitionID {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.damaged[node]
+}
+
+// refuseUnfit refuses an operator's choice of a node as a leader, unless no voter is fit. The node would give the
+// leadership away at once.
+func (n *Node) refuseUnfit(to meta.NodeID, members []replica.Member) error {
+	cause := n.raft.Unfit(to)
+	if cause == 0 || !slices.ContainsFunc(members, func(m replica.Member) bool { return !m.Learner && n.fit(m.Node) }) {
+		return nil
+	}
+	return &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("node %s cannot lead: %s", n.member(to).Name(), cause), Hint: "see millrace cluster status"}
+}
+
+// fitnessProblems returns the lines for health that the broker's own checks do not have.
+func (n *Node) fitnessProblems() (list []string) {
+	if !n.started.Load() {
+		return nil
+	}
+	if cause := n.raft.Unfit(n.self) & (replica.StalledDisk | replica.FailingDisk); cause != 0 {
+		list = append(list, fmt.Sprintf("this node leads only the partitions that no other node can lead: %s; check its disk", cause))
+	}
+	if n.raft.GaveWay() {
+		list = append(list, "this node recently gave up leading a partition, because the followers were connected but acknowledged nothing; check the network and their disks")
+	}
+	return list
+}
