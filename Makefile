@@ -58,7 +58,7 @@ SERIAL := mq/millrace$$|/broker/(queue|schedule|group|dedupe|trace|config)$$|/pr
 race: ## Run the virtual-time tests under the race detector (needs a C compiler)
 	CGO_ENABLED=1 $(GOTEST) -race -short $$($(GO) list ./... | grep -v -E '$(SERIAL)')
 
-compat: ## Check API, names, stored data and clients against release 0.1.0 (needs the git history)
+compat: ## Check APIs, stored data, clients and upgrades against releases 0.1.0 and 0.2.0 (needs the git history)
 	$(GOTEST) -tags compat -skip '$(SKIP)' ./internal/compat/...
 
 api-test: ## Check HTTP requests and responses against the OpenAPI document with an external validator

@@ -2,6 +2,7 @@ package compat
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"go/importer"
 	"go/token"
@@ -31,7 +32,7 @@ func LoadPackages(root string) ([]*types.Package, error) {
 		fields := strings.Split(strings.TrimSuffix(line, "\n"), "\t")
 		path, name, export := fields[0], fields[1], fields[2]
 		exports[path] = export
-		if inModule(path) && name != "main" && export != "" && !strings.Contains(path+"/", "/internal/") {
+		if inModule(path) && name != "main" && export != "" && !isInternal(path) {
 			public = append(public, path)
 		}
 	}
@@ -48,25 +49,51 @@ func LoadPackages(root string) ([]*types.Package, error) {
 
 func inModule(path string) bool { return path == Module || strings.HasPrefix(path, Module+"/") }
 
+func isInternal(path string) bool { return strings.Contains(path+"/", "/internal/") }
+
 // API lists the exported API of packages. A type is listed under the name that the release's listing has for it,
 // wherever it is declared now; release is nil when the release itself is listed.
-func API(packages []*types.Package, release Listing) Listing {
-	a := api{facts: Listing{}, names: make(map[*types.TypeName]string), described: make(map[*types.TypeName]bool)}
-	a.nameTypes(packages, release)
+func API(packages []*types.Package, release Listing) Listing { return listAPI(packages, release).facts }
+
+func listAPI(packages []*types.Package, release Listing) *api {
+	a := &api{facts: Listing{}, internal: make(map[string][]*types.TypeName), names: make(map[*types.TypeName]string), found: make(map[*types.TypeName]bool)}
+	a.nameTypes(packages, typeNames(release))
 	for _, p := range packages {
-		a.facts.add("package %s %s", shortPath(p), p.Name())
+		a.add("package %s %s", shortPath(p), p.Name())
 		for _, o := range exported(p) {
 			a.object(o)
 		}
 	}
-	return a.facts
+	for i := 0; i < len(a.reached); i++ { // describing a type may reach further ones
+		a.describe(a.reached[i])
+	}
+	return a
 }
 
 type api struct {
-	facts     Listing
-	names     map[*types.TypeName]string
-	described map[*types.TypeName]bool
-	hidden    map[string]bool // names of the release's types that programs can use but not name
+	facts    Listing
+	internal map[string][]*types.TypeName // by fact: the types that it uses and that an internal package declares
+	used     []*types.TypeName            // the same, of the fact that is being written
+	names    map[*types.TypeName]string
+	reached  []*types.Named // the defined types of this module that the API uses
+	found    map[*types.TypeName]bool
+}
+
+func (a *api) add(format string, args ...any) {
+	fact := fmt.Sprintf(format, args...)
+	a.facts[fact], a.internal[fact], a.used = true, append(a.internal[fact], a.used...), nil
+}
+
+// typeNames returns the names of the types in an API listing.
+func typeNames(l Listing) map[string]bool {
+	names := make(map[string]bool)
+	for fact := range l {
+		if rest, ok := strings.CutPrefix(fact, "type "); ok {
+			name, _, _ := strings.Cut(rest, " ")
+			names[name] = true
+		}
+	}
+	return names
 }
 
 func exported(p *types.Package) (list []types.Object) {
@@ -84,20 +111,11 @@ func qualified(o types.Object) string { return shortPath(o.Pkg()) + "." + o.Name
 
 // nameTypes picks one of the public names of each defined type: the release's, else the declared one, else the
 // first alias.
-func (a *api) nameTypes(packages []*types.Package, release Listing) {
-	released := make(map[string]bool)
-	a.hidden = make(map[string]bool)
-	for fact := range release {
-		if rest, ok := strings.CutPrefix(fact, "type "); ok {
-			name, _, _ := strings.Cut(rest, " ")
-			released[name] = true
-			a.hidden[name] = strings.HasPrefix(name, "~")
-		}
-	}
+func (a *api) nameTypes(packages []*types.Package, released map[string]bool) {
 	for _, eligible := range []func(o *types.TypeName, defined *types.TypeName) bool{
 		func(o, _ *types.TypeName) bool { return released[qualified(o)] },
-		func(o, defined *types.TypeName) bool { return o == defined && !a.hidden["~"+defined.Name()] },
-		func(_, defined *types.TypeName) bool { return !a.hidden["~"+defined.Name()] },
+		func(o, defined *types.TypeName) bool { return o == defined && !released["~"+defined.Name()] },
+		func(_, defined *types.TypeName) bool { return !released["~"+defined.Name()] },
 	} {
 		for _, p := range packages {
 			for _, o := range exported(p) {
@@ -132,19 +150,23 @@ func (a *api) object(o types.Object) {
 	name := qualified(o)
 	switch o := o.(type) {
 	case *types.Const:
-		a.facts.add("const %s %s = %s", name, a.text(o.Type()), o.Val().ExactString())
+		a.add("const %s %s = %s", name, a.text(o.Type()), o.Val().ExactString())
 	case *types.Var:
-		a.facts.add("var %s %s", name, a.text(o.Type()))
+		a.add("var %s %s", name, a.text(o.Type()))
 	case *types.Func:
-		a.facts.add("func %s%s", name, a.signature(o.Signature()))
+		a.add("func %s%s", name, a.signature(o.Signature()))
 	case *types.TypeName:
 		if target := a.text(o.Type()); a.names[definition(o)] != name {
-			a.facts.add("alias %s = %s", name, target)
+			a.add("alias %s = %s", name, target)
 		}
+		a.used = nil // without an alias, the type's own line stands for the name
 	}
 }
 
-// name returns the name of a defined type and lists its members, once. A type without a public name is ~Name.
+// nameOf returns the name of a defined type of this module. A type without a public name is ~Name.
+func (a *api) nameOf(o *types.TypeName) string { return cmp.Or(a.names[o], "~"+o.Name()) }
+
+// name returns the name of a defined type, and notes that the API uses it.
 func (a *api) name(t *types.Named) string {
 	o := t.Obj()
 	switch {
@@ -152,37 +174,37 @@ func (a *api) name(t *types.Named) string {
 		return o.Name()
 	case !inModule(o.Pkg().Path()):
 		return qualified(o)
+	case isInternal(o.Pkg().Path()):
+		a.used = append(a.used, o)
 	}
-	name := a.names[o]
-	if name == "" {
-		name = "~" + o.Name()
+	if !a.found[o] {
+		a.found[o] = true
+		a.reached = append(a.reached, t.Origin())
 	}
-	if !a.described[o] {
-		a.described[o] = true
-		a.describe(name, t.Origin())
-	}
-	return name
+	return a.nameOf(o)
 }
 
-func (a *api) describe(name string, t *types.Named) {
+// describe lists a defined type and its members.
+func (a *api) describe(t *types.Named) {
+	name := a.name(t)
 	parameters := a.typeParameters(t.TypeParams())
 	switch u := t.Underlying().(type) {
 	case *types.Struct:
-		a.facts.add("type %s %sstruct", name, parameters)
+		a.add("type %s %sstruct", name, parameters)
 		a.fields(name, t, u, map[*types.Struct]bool{})
 	case *types.Interface:
-		a.facts.add("type %s %s%s", name, parameters, a.text(u)) // one line, so that an added method changes it
+		a.add("type %s %s%s", name, parameters, a.text(u)) // one line, so that an added method changes it
 		return
 	default:
-		a.facts.add("type %s %s%s", name, parameters, a.text(u))
+		a.add("type %s %s%s", name, parameters, a.text(u))
 	}
 	if types.Comparable(t) {
-		a.facts.add("comparable %s", name)
+		a.add("comparable %s", name)
 	}
 	for receiver, of := range map[string]types.Type{name: t, "*" + name: types.NewPointer(t)} {
 		for m := range types.NewMethodSet(of).Methods() {
 			if f := m.Obj().(*types.Func); f.Exported() {
-				a.facts.add("method (%s) %s%s", receiver, f.Name(), a.signature(f.Signature()))
+				a.add("method (%s) %s%s", receiver, f.Name(), a.signature(f.Signature()))
 			}
 		}
 	}
@@ -200,7 +222,7 @@ func (a *api) fields(name string, t *types.Named, s *types.Struct, seen map[*typ
 			if len(index) > 1 {
 				kind = "promoted"
 			}
-			a.facts.add("%s %s.%s %s", kind, name, f.Name(), a.text(f.Type()))
+			a.add("%s %s.%s %s", kind, name, f.Name(), a.text(f.Type()))
 		}
 		inner := f.Type().Underlying()
 		if p, ok := inner.(*types.Pointer); ok {

@@ -1,6 +1,7 @@
 package compat
 
 import (
+	"fmt"
 	"go/ast"
 	"go/parser"
 	"go/token"
@@ -86,5 +87,35 @@ func TestAPIGateTellsBreakingChangesFromCompatibleOnes(t *testing.T) {
 		require.Contains(t, sampleAPI, c.from, name)
 		today := API(checked(t, strings.Replace(sampleAPI, c.from, c.to, 1), c.moved), release)
 		require.Equal(t, c.missing, strings.Join(Missing(release, today), "\n"), name)
+	}
+}
+
+func TestAPIGateWantsAdditionsListedAndRefusesInternalTypes(t *testing.T) {
+	const (
+		source = "type Message = moved.Message\ntype Options struct{ Hook moved.Hook }\n"
+		moved  = "type Message struct{}\ntype Hook struct{ State State }\ntype State int\ntype Secret struct{}\n"
+	)
+	release := API(checked(t, source, moved), nil)
+	for name, c := range map[string]struct {
+		public, internal string
+		listed           string
+		want             Additions
+	}{
+		"nothing new":              {},
+		"unlisted":                 {public: "func New() {}", want: Additions{Unlisted: []string{"func p.New()"}}},
+		"listed":                   {public: "func New() {}", listed: "func p.New()"},
+		"listed, then removed":     {listed: "func p.New()", want: Additions{Stale: []string{"func p.New()"}}},
+		"released public name":     {public: "func Send(Message) {}", listed: "func p.Send(p.Message)"},
+		"method of a leaked type":  {internal: "func (*Hook) Get() State { return 0 }", want: Additions{Unlisted: []string{"method (*~Hook) Get() (~State)"}}},
+		"public type of same name": {public: "type State bool", listed: "alias p.State = ~State\ntype ~State bool"},
+		"leaked type": {public: "var Default moved.Hook", listed: "var p.Default ~Hook",
+			want: Additions{Exposing: []string{"var p.Default ~Hook (exposes internal/moved.Hook)"}}},
+		"new alias": {public: "type Token = moved.Secret", listed: "type p.Token struct\ncomparable p.Token",
+			want: Additions{Exposing: []string{"type p.Token struct (exposes internal/moved.Secret)"}}},
+		"through a leaked type": {internal: "func (*Hook) Keys() []Secret { return nil }", listed: "comparable ~Secret",
+			want: Additions{Exposing: []string{"method (*~Hook) Keys() ([]~Secret) (exposes internal/moved.Secret)", "type ~Secret struct (exposes internal/moved.Secret)"}}},
+	} {
+		got := CheckAdditions(checked(t, source+c.public, moved+c.internal), release, Parse(c.listed))
+		require.Equal(t, fmt.Sprintf("%+v", c.want), fmt.Sprintf("%+v", got), name)
 	}
 }

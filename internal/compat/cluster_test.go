@@ -46,7 +46,7 @@ func TestDataOfTheReleaseBecomesAClusterOfThree(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := clustertest.New(t, withAuth)
 		login := client.User("admin", "admin-fixture-password")
-		first := nodeFrom(t, c, "killed")
+		first := nodeFrom(t, c, "0.1.0/killed")
 		_, topics, err := cluster.Init(first.Disk, func() int64 { return time.Now().UnixNano() }, 3)
 		require.NoError(t, err)
 		require.Equal(t, 5, topics)

@@ -207,7 +207,7 @@ func TestDataOfTheReleaseOpensWhole(t *testing.T) {
 	for _, kind := range []string{"clean", "killed"} {
 		t.Run(kind, func(t *testing.T) {
 			testenv.Run(t, func(t *testing.T) {
-				ctx, dir := t.Context(), unpack(t, kind)
+				ctx, dir := t.Context(), unpack(t, "0.1.0/"+kind)
 				report, err := inspect.Verify(ctx, &cli.Call{World: cli.World{Stderr: io.Discard, Now: time.Now}, Quiet: true}, filepath.Join(dir, "data"))
 				require.NoError(t, err)
 				require.Empty(t, report.Damage)
@@ -254,7 +254,7 @@ func TestDataOfTheReleaseOpensWhole(t *testing.T) {
 // The last write before the kill is in no checkpoint and no manifest, so only the contents show that it is gone.
 func TestDataGateFailsWhenTheLastMessageIsLost(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
-		dir := unpack(t, "killed")
+		dir := unpack(t, "0.1.0/killed")
 		names, err := filepath.Glob(filepath.Join(dir, "data", "topics", "jobs.????????????????", "0", "*.wal"))
 		require.NoError(t, err)
 		log, err := os.ReadFile(names[0])

@@ -1,10 +1,13 @@
 package compat
 
 import (
+	"fmt"
+	"go/types"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"testing/fstest"
 
@@ -17,32 +20,68 @@ import (
 
 const root = "../.."
 
-// released reads a listing of the release.
-func released(t *testing.T, name string) Listing {
+var oldest, newest = Releases[0], Releases[len(Releases)-1]
+
+// eachRelease runs a subtest for each release.
+func eachRelease(t *testing.T, test func(*testing.T, Release)) {
+	for _, r := range Releases {
+		t.Run(r.Version, func(t *testing.T) { test(t, r) })
+	}
+}
+
+// listed reads a listing in testdata.
+func listed(t *testing.T, name string) Listing {
 	t.Helper()
 	text, err := os.ReadFile(filepath.Join("testdata", name))
 	require.NoError(t, err)
-	l := Parse(string(text))
+	return Parse(string(text))
+}
+
+// released reads a listing of a release.
+func released(t *testing.T, r Release, name string) Listing {
+	t.Helper()
+	l := listed(t, filepath.Join(r.Version, name))
 	require.Greater(t, len(l), 100, "%s is nearly empty", name)
 	return l
 }
 
-func requireNone(t *testing.T, missing []string) {
+// reportAny fails the test if there are lines, and prints them unindented below the advice, ready to be copied.
+func reportAny(t *testing.T, advice string, lines []string) {
 	t.Helper()
-	if len(missing) > 0 {
-		t.Fatalf("true of the release, but not of this tree; keep the old name and do not edit the listing (docs/compatibility.md):\n%s", strings.Join(missing, "\n"))
+	if len(lines) > 0 {
+		fmt.Printf("\n%s: %s\n\n%s\n\n", t.Name(), advice, strings.Join(lines, "\n"))
+		t.Error("see the lines above, and docs/compatibility.md")
 	}
 }
 
-func TestGoAPIOfTheReleaseIsKept(t *testing.T) {
-	packages, err := LoadPackages(root)
-	require.NoError(t, err)
-	release := released(t, "api.txt")
-	missing := Missing(release, API(packages, release))
-	requireNone(t, slices.DeleteFunc(missing, func(fact string) bool { return slices.Contains(internalFacts, fact) }))
+func requireNone(t *testing.T, missing []string) {
+	t.Helper()
+	reportAny(t, "true of the release, but not of this tree. Keep the old name, and do not edit the listing:", missing)
 }
 
-// internalFacts no longer hold, because client.Record is a defined type instead of an alias. They describe the
+var publicPackages = sync.OnceValues(func() ([]*types.Package, error) { return LoadPackages(root) })
+
+func TestGoAPIOfTheReleaseIsKept(t *testing.T) {
+	packages, err := publicPackages()
+	require.NoError(t, err)
+	eachRelease(t, func(t *testing.T, r Release) {
+		release := released(t, r, "api.txt")
+		missing := Missing(release, API(packages, release))
+		requireNone(t, slices.DeleteFunc(missing, func(fact string) bool { return slices.Contains(internalFacts, fact) }))
+	})
+}
+
+func TestAdditionsToTheGoAPIAreListed(t *testing.T) {
+	packages, err := publicPackages()
+	require.NoError(t, err)
+	const file = "internal/compat/testdata/api-added.txt"
+	got := CheckAdditions(packages, released(t, newest, "api.txt"), listed(t, filepath.Base(file)))
+	reportAny(t, "these additions expose an internal type, and cannot be listed. Unexport them, or use a public type:", got.Exposing)
+	reportAny(t, "the Go API has grown. Unexport what programs do not need, and append the other lines to "+file+":", got.Unlisted)
+	reportAny(t, "these are not additions to the Go API. Remove the lines from "+file+":", got.Stale)
+}
+
+// internalFacts of 0.1.0 no longer hold, because client.Record is a defined type instead of an alias. They describe the
 // internal queue.Delivery, which appears only inside the argument of a client.QueueOption. No exported name has or
 // returns a value of that type. The same facts about client.Delivery are checked.
 var internalFacts = []string{
@@ -51,19 +90,16 @@ var internalFacts = []string{
 }
 
 func TestConfigurationMetricsAndProtocolOfTheReleaseAreKept(t *testing.T) {
-	requireNone(t, Missing(released(t, "tables.txt"), Tables()))
+	eachRelease(t, func(t *testing.T, r Release) { requireNone(t, Missing(released(t, r, "tables.txt"), Tables())) })
 }
 
 func TestJSONFieldsOfTheReleaseAreKept(t *testing.T) {
 	today, err := Records(os.DirFS(root))
 	require.NoError(t, err)
-	grown, err := os.ReadFile(filepath.Join("testdata", "records-grown.txt"))
-	require.NoError(t, err)
-	missing := MissingRecords(released(t, "records.txt"), Parse(string(grown)), today)
-	if len(missing) > 0 {
-		t.Log("if a record has only gained fields, copy its line to testdata/records-grown.txt")
-	}
-	requireNone(t, missing)
+	eachRelease(t, func(t *testing.T, r Release) {
+		reportAny(t, "these records of the release have changed. If one has only gained fields, append its line to internal/compat/testdata/records-grown.txt:",
+			MissingRecords(released(t, r, "records.txt"), listed(t, "records-grown.txt"), today))
+	})
 }
 
 // replace changes a value until the test ends.
@@ -74,7 +110,7 @@ func replace[T any](t *testing.T, at *T, with T) {
 }
 
 func TestTablesGateFailsOnAChangedRow(t *testing.T) {
-	release := released(t, "tables.txt")
+	release := released(t, newest, "tables.txt")
 	hello := annotate.MessageByName("Hello")
 	for want, change := range map[string]func(t *testing.T){
 		"metric millrace_ready ":             func(t *testing.T) { replace(t, &metrics.Ready.Name, "millrace_up") },

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -41,10 +42,16 @@ func run(binary, dir string, env []string, stdin string, args ...string) (result
 // adminPassword is the password of the user admin of a server.
 const adminPassword = "compat-admin-password"
 
+// adminEnv makes a command use the broker at addr as admin. It must run in the directory given to addAdmin.
+func adminEnv(addr string) []string {
+	return []string{"MILLRACE_ADDR=" + addr, "MILLRACE_USER=admin", "MILLRACE_PASSWORD_FILE=password"}
+}
+
 // server is a broker process that asks for authentication and listens on free loopback ports.
 type server struct {
 	Client string `json:"client"`
 	HTTP   string `json:"http"`
+	API    string `json:"api"`
 	Peer   string `json:"peer"`
 
 	cmd *exec.Cmd
@@ -52,11 +59,23 @@ type server struct {
 }
 
 // startServer runs a broker on dir/data and returns when it serves clients.
-func startServer(binary, dir string) (*server, error) {
+func startServer(binary, dir string, flags ...string) (*server, error) {
 	if err := addAdmin(binary, dir); err != nil {
 		return nil, err
 	}
-	return launch(binary, dir)
+	return launch(binary, dir, flags...)
+}
+
+// foundCluster makes dir/data the first member of a cluster with the user admin, and returns the flags of a member.
+func foundCluster(binary, dir string) (flags []string, err error) {
+	secret := filepath.Join(dir, "secret")
+	if err := errors.Join(addAdmin(binary, dir), os.WriteFile(secret, []byte("sixteen bytes or more"), 0o600)); err != nil {
+		return nil, err
+	}
+	if got, err := run(binary, dir, nil, "", "cluster", "init", "--data-dir", "data"); err != nil || got.exit != 0 {
+		return nil, errors.Join(fmt.Errorf("cluster init: %s", got.stderr), err)
+	}
+	return []string{"--peer", "127.0.0.1:0", "--cluster.secret_file", secret}, nil
 }
 
 // addAdmin creates dir/data with the user admin, and dir/password.
@@ -71,7 +90,7 @@ func addAdmin(binary, dir string) error {
 	return nil
 }
 
-// launch is startServer without addAdmin, and with further flags.
+// launch is startServer without addAdmin.
 func launch(binary, dir string, flags ...string) (_ *server, err error) {
 	short, err := os.MkdirTemp("", "compat") // the path of a socket is limited to about 100 bytes
 	if err != nil {
@@ -113,6 +132,19 @@ func (s *server) awaitReady(notices net.PacketConn, portFile string) error {
 		return err
 	}
 	return json.Unmarshal(text, s)
+}
+
+// await waits until a route of the monitoring listener, such as /syncz, answers 200.
+func (s *server) await(route string) error {
+	for deadline := time.Now().Add(patience); ; time.Sleep(20 * time.Millisecond) {
+		answer, body, err := fetch(http.MethodGet, s.HTTP, route, "")
+		if err != nil || answer.StatusCode == http.StatusOK {
+			return err
+		}
+		if time.Now().After(deadline) {
+			return fmt.Errorf("%s still answers %s: %s", route, answer.Status, body)
+		}
+	}
 }
 
 // stop ends the broker with SIGTERM. A second call does nothing.

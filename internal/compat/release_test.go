@@ -18,21 +18,18 @@ import (
 	"github.com/millrace-mq/millrace/internal/testenv/system"
 )
 
-// releaseCommit is the commit whose programs must work against today's broker.
-const releaseCommit = "f0bae4d"
-
 func TestCommandsAndFlagsOfTheReleaseAreKept(t *testing.T) {
 	t.Parallel()
 	today, err := Commands(system.Binary(t), t.TempDir())
 	require.NoError(t, err)
-	requireNone(t, Missing(released(t, "commands.txt"), today))
+	eachRelease(t, func(t *testing.T, r Release) { requireNone(t, Missing(released(t, r, "commands.txt"), today)) })
 }
 
 func TestOutputOfTheReleaseIsKept(t *testing.T) {
 	t.Parallel()
-	today, err := Session(system.Binary(t), system.Binary(t), t.TempDir())
+	today, err := Session(newest, system.Binary(t), system.Binary(t), t.TempDir())
 	require.NoError(t, err)
-	requireNone(t, Missing(released(t, "session.txt"), today))
+	eachRelease(t, func(t *testing.T, r Release) { requireNone(t, Missing(released(t, r, "session.txt"), today)) })
 }
 
 // edited returns a program that runs today's binary and passes the output of one command through sed.
@@ -47,27 +44,27 @@ func edited(t *testing.T, command, script string) string {
 func TestCommandGatesFailOnChangedOutput(t *testing.T) {
 	today, err := Commands(edited(t, "produce", `s/"--ttl"/"--expire"/`), t.TempDir())
 	require.NoError(t, err)
-	require.Equal(t, []string{`command produce: flag --ttl takes a value: true, default "0"`}, Missing(released(t, "commands.txt"), today))
+	require.Equal(t, []string{`command produce: flag --ttl takes a value: true, default "0"`}, Missing(released(t, newest, "commands.txt"), today))
 
 	// The pipe also turns every exit code of the command into 0.
-	today, err = Session(system.Binary(t), edited(t, "check lag billing --crit", `s/"worst"/"most"/; s/"lag":6/"lag":"6"/`), t.TempDir())
+	today, err = Session(oldest, system.Binary(t), edited(t, "check lag billing --crit", `s/"worst"/"most"/; s/"lag":6/"lag":"6"/`), t.TempDir())
 	require.NoError(t, err)
 	const line = "check lag billing --crit 6: "
-	require.Equal(t, []string{line + ".lag float64", line + ".worst string", line + "exit 2"}, Missing(released(t, "session.txt"), today))
+	require.Equal(t, []string{line + ".lag float64", line + ".worst string", line + "exit 2"}, Missing(released(t, oldest, "session.txt"), today))
 }
 
-// buildRelease builds the release's CLI and testdata/releaseclient with the release's packages, and returns their directory.
-func buildRelease(t *testing.T) string {
+// buildRelease builds a release's binary, and the programs in testdata with its packages. It returns their directory.
+func buildRelease(t *testing.T, r Release) string {
 	tree, bin := t.TempDir(), t.TempDir()
 	do := func(dir string, args ...string) {
 		t.Helper()
 		cmd := exec.CommandContext(t.Context(), args[0], args[1:]...)
 		cmd.Dir, cmd.Env = dir, append(os.Environ(), "CGO_ENABLED=0", "GOWORK=off")
 		out, err := cmd.CombinedOutput()
-		require.NoError(t, err, "%s: %s\nThis gate needs git, tar and the commit %s; in a shallow clone run git fetch --unshallow.", strings.Join(args, " "), out, releaseCommit)
+		require.NoError(t, err, "%s: %s\nThis gate needs git, tar and the commit %s; in a shallow clone run git fetch --unshallow.", strings.Join(args, " "), out, r.Commit)
 	}
 	archive := filepath.Join(bin, "release.tar")
-	do(root, "git", "archive", "-o", archive, releaseCommit)
+	do(root, "git", "archive", "-o", archive, r.Commit)
 	do(tree, "tar", "-xf", archive)
 	require.NoError(t, os.CopyFS(filepath.Join(tree, "releaseclient"), os.DirFS(filepath.Join("testdata", "releaseclient"))))
 	do(tree, "go", "build", "-trimpath", "-buildvcs=false", "-o", bin+string(filepath.Separator), "./cmd/millrace", "./releaseclient")
@@ -76,11 +73,16 @@ func buildRelease(t *testing.T) string {
 
 func TestProgramsOfTheReleaseWorkAgainstTodaysBroker(t *testing.T) {
 	t.Parallel()
-	bin := buildRelease(t)
+	eachRelease(t, testReleasedPrograms)
+}
+
+func testReleasedPrograms(t *testing.T, r Release) {
+	t.Parallel()
+	bin := buildRelease(t, r)
 	t.Run("CLI", func(t *testing.T) {
-		got, err := Session(system.Binary(t), filepath.Join(bin, "millrace"), t.TempDir())
+		got, err := Session(r, system.Binary(t), filepath.Join(bin, "millrace"), t.TempDir())
 		require.NoError(t, err)
-		requireNone(t, Missing(released(t, "session.txt"), got))
+		requireNone(t, Missing(released(t, r, "session.txt"), got))
 	})
 	t.Run("today's client on the release's broker", func(t *testing.T) { followReleasedBroker(t, filepath.Join(bin, "millrace")) })
 	t.Run("Go client", func(t *testing.T) {
@@ -95,11 +97,11 @@ func TestProgramsOfTheReleaseWorkAgainstTodaysBroker(t *testing.T) {
 			t.Skip("needs TEST_SOAK: on a busy machine, elections between real processes change the output")
 		}
 		dir := t.TempDir()
-		addr := startCluster(t, dir)
-		s := session{facts: Listing{}, dir: dir, env: []string{"MILLRACE_ADDR=" + addr, "MILLRACE_USER=admin", "MILLRACE_PASSWORD_FILE=password"}}
+		s := newSession(dir)
+		s.env = adminEnv(startCluster(t, system.Binary(t), dir)[2].Client)
 		lines := slices.Concat(online, cleanup)
 		require.NoError(t, s.commands(filepath.Join(bin, "millrace"), lines))
-		want := released(t, "session.txt")
+		want := released(t, r, "session.txt")
 		maps.DeleteFunc(want, func(fact string, _ bool) bool {
 			return !slices.ContainsFunc(lines, func(line string) bool { return strings.HasPrefix(fact, strings.TrimSuffix(line, " -o json")+": ") })
 		})
@@ -110,30 +112,43 @@ func TestProgramsOfTheReleaseWorkAgainstTodaysBroker(t *testing.T) {
 		}
 
 		dir = t.TempDir()
-		runReleasedClient(t, bin, dir, startCluster(t, dir))
+		runReleasedClient(t, bin, dir, startCluster(t, system.Binary(t), dir)[2].Client)
 	})
 }
 
-// startCluster runs three nodes until the test ends, and returns the client address of the last one to join.
-func startCluster(t *testing.T, dir string) (addr string) {
-	binary := system.Binary(t)
-	require.NoError(t, addAdmin(binary, dir))
-	got, err := run(binary, dir, nil, "", "cluster", "init", "--data-dir", "data")
+// member is a node of a cluster of processes.
+type member struct {
+	*server
+	dir   string
+	flags []string
+}
+
+// startCluster runs three nodes until the test ends, the first one in dir. Each has its own loopback address, so that
+// no other test takes its ports while it restarts.
+func startCluster(t *testing.T, binary, dir string) (nodes []*member) {
+	flags, err := foundCluster(binary, dir)
 	require.NoError(t, err)
-	require.Zero(t, got.exit, got.stderr)
-	secret := filepath.Join(t.TempDir(), "secret")
-	require.NoError(t, os.WriteFile(secret, []byte("sixteen bytes or more"), 0o600))
-	flags := []string{"--peer", "127.0.0.1:0", "--cluster.secret_file", secret}
 	for i := range 3 {
-		node, err := launch(binary, dir, flags...)
-		require.NoError(t, err)
-		t.Cleanup(func() { require.NoError(t, node.stop()) })
+		n, anyPort := &member{dir: dir, flags: flags}, fmt.Sprintf("127.0.0.%d:0", 2+i)
+		n.start(t, binary, anyPort, anyPort)
 		if i == 0 {
-			flags = append(flags, "--join", node.Peer)
+			flags = append(flags, "--join", n.Peer)
 		}
-		addr, dir = node.Client, t.TempDir()
+		nodes, dir = append(nodes, n), t.TempDir()
 	}
-	return addr
+	return nodes
+}
+
+func (n *member) start(t *testing.T, binary, clientAddr, peerAddr string) {
+	s, err := launch(binary, n.dir, slices.Concat(n.flags, []string{"--listen", clientAddr, "--peer", peerAddr})...)
+	require.NoError(t, err)
+	n.server = s
+	t.Cleanup(func() {
+		require.NoError(t, s.stop())
+		if t.Failed() {
+			t.Logf("log of %s at %s:\n%s", binary, s.Client, &s.log)
+		}
+	})
 }
 
 // runReleasedClient runs testdata/releaseclient against a broker without topics.

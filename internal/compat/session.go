@@ -3,8 +3,6 @@ package compat
 import (
 	"encoding/json"
 	"errors"
-	"fmt"
-	"io"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -96,6 +94,30 @@ var online = []string{
 	"consume prices -n 1 --timeout 300ms -o json",
 }
 
+// onlineSince020 follows online, with what 0.2.0 added.
+var onlineSince020 = []string{
+	"topics create events -p 2 --compress --max-backlog 2 --id-window 1h -o json",
+	"subs create events slow -o json",
+	"subs pause events slow -o json",
+	"produce events once --partition 0 --id a -o json",
+	"produce events once --id a --partition 0 -o json",
+	"produce events other --partition 0 --id a -o json",
+	"produce events full --partition 0 --timeout 300ms -o json",
+	"topics show events -o json",
+	"subs show events slow -o json",
+	"subs resume events slow -o json",
+	"consume events --queue slow -n 1 -f %s",
+	"produce orders a b --atomic -o json",
+	"dlq redrive jobs --only-failed --yes -o json",
+	"cron set events yearly @yearly report -k k -H source:cron --zone Europe/Berlin -o json",
+	"cron ls events -o json",
+	"cron show events yearly -o json",
+	"cron pause events yearly -o json",
+	"cron resume events yearly -o json",
+	"cron rm events yearly -o json",
+	"topics list none -o csv",
+}
+
 // cleanup follows the HTTP requests.
 var cleanup = []string{"groups rm billing --yes -o json", "subs rm jobs workers --yes -o json"}
 
@@ -113,58 +135,136 @@ var offline = []string{
 	"version -o json",
 }
 
-var routes = []string{"/", "/livez", "/readyz", "/healthz", "/varz", "/metrics", "/metrics?detail=topic", "/metrics?topic=jobs", "/debug/pprof/", "/debug/pprof/heap"}
+// offlineSince020 follows offline.
+var offlineSince020 = []string{
+	"cron next @daily -o json",
+	"repair data --dry-run -o json",
+	"cluster init --data-dir restored -o json",
+}
+
+// onMember is run against the only member of a cluster. NODE stands for its client address.
+var onMember = []string{
+	"topics create replicated -p 2 --replica-ack leader -o json",
+	"produce replicated one --partition 0 --no-routing -o json",
+	"consume replicated --to end --from-follower -f %s",
+	"cluster status -o json",
+	"cluster transfer replicated/0 --to NODE -o json",
+	"cluster move replicated/0 --cancel -o json",
+	"cluster remove NODE -o json",
+	"cluster verify -o json",
+	"cluster backup cluster.tar -o json",
+}
+
+var (
+	routes       = []string{"/", "/livez", "/readyz", "/healthz", "/varz", "/metrics", "/metrics?detail=topic", "/metrics?topic=jobs", "/debug/pprof/", "/debug/pprof/heap"}
+	memberRoutes = []string{"/syncz", "/restartz", "/metrics?detail=topic"}
+)
 
 // Session runs the commands of cli against a broker run by brokerBinary, in the empty directory dir, and lists
 // what scripts can observe: exit codes, output, JSON fields with their types, HTTP routes and scraped series.
-func Session(brokerBinary, cli, dir string) (_ Listing, err error) {
-	broker, err := startServer(brokerBinary, dir)
-	if err != nil {
+// It uses the features of release r. The session of a release includes those of the earlier ones.
+func Session(r Release, brokerBinary, cli, dir string) (Listing, error) {
+	s := newSession(dir)
+	if err := s.standalone(r, brokerBinary, cli); err != nil || !r.clustered {
+		return s.facts, err
+	}
+	s.dir = filepath.Join(dir, "member")
+	if err := os.Mkdir(s.dir, 0o700); err != nil {
 		return nil, err
+	}
+	return s.facts, s.member(brokerBinary, cli)
+}
+
+var apiFlags = []string{"--api", "127.0.0.1:0"}
+
+func (s *session) standalone(r Release, brokerBinary, cli string) (err error) {
+	var flags []string
+	if r.clustered {
+		flags = apiFlags
+	}
+	broker, err := startServer(brokerBinary, s.dir, flags...)
+	if err != nil {
+		return err
 	}
 	defer func() { err = errors.Join(err, broker.stop()) }()
-	s := session{facts: Listing{}, dir: dir, env: []string{"MILLRACE_ADDR=" + broker.Client, "MILLRACE_USER=admin", "MILLRACE_PASSWORD_FILE=password"}}
-	ports, err := os.ReadFile(filepath.Join(dir, "ports.json"))
-	if err != nil {
-		return nil, err
+	if err := errors.Join(s.connect(broker), s.commands(cli, online), s.get("GET ", broker.HTTP, routes)); err != nil {
+		return err
 	}
-	s.documents("port file", string(ports))
-	if err := s.commands(cli, online); err != nil {
-		return nil, err
-	}
-	for _, route := range routes {
-		if err := s.get(broker.HTTP, route); err != nil {
-			return nil, err
+	afterwards := offline
+	if r.clustered {
+		afterwards = slices.Concat(offline, offlineSince020)
+		if err := errors.Join(s.commands(cli, onlineSince020), s.requests(broker.API, apiRequests), s.describedAPI(broker.API)); err != nil {
+			return err
 		}
 	}
 	if err := errors.Join(s.commands(cli, cleanup), broker.stop()); err != nil {
-		return nil, err
+		return err
 	}
-	damaged := filepath.Join(dir, "damaged")
+	damaged := filepath.Join(s.dir, "damaged")
 	if err := errors.Join(os.Mkdir(damaged, 0o700), os.WriteFile(filepath.Join(damaged, "NODE"), []byte("garbage"), 0o600)); err != nil {
-		return nil, err
+		return err
 	}
-	return s.facts, s.commands(brokerBinary, offline)
+	return s.commands(brokerBinary, afterwards)
+}
+
+func (s *session) member(brokerBinary, cli string) (err error) {
+	flags, err := foundCluster(brokerBinary, s.dir)
+	if err != nil {
+		return err
+	}
+	node, err := launch(brokerBinary, s.dir, slices.Concat(flags, apiFlags)...)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, node.stop()) }()
+	return errors.Join(node.await("/syncz"), s.connect(node), s.commands(cli, onMember), s.requests(node.API, memberRequests),
+		s.get("member: GET ", node.HTTP, memberRoutes), node.stop(), s.commands(brokerBinary, []string{"cluster recover --data-dir data -o json"}))
 }
 
 type session struct {
 	facts  Listing
 	dir    string
 	env    []string
-	ticket string
+	values map[string]string // of the placeholders in its lines
+}
+
+func newSession(dir string) *session {
+	return &session{facts: Listing{}, dir: dir, values: map[string]string{}}
+}
+
+// connect directs the following commands to a broker that was started in the session's directory.
+func (s *session) connect(broker *server) error {
+	s.env, s.values["NODE"] = adminEnv(broker.Client), broker.Client
+	ports, err := os.ReadFile(filepath.Join(s.dir, "ports.json"))
+	s.documents("port file", string(ports))
+	return err
+}
+
+// expand replaces the placeholders of a line.
+func (s *session) expand(line string) string {
+	var pairs []string
+	for placeholder, value := range s.values {
+		pairs = append(pairs, placeholder, value)
+	}
+	return strings.NewReplacer(pairs...).Replace(line)
+}
+
+// remember sets a placeholder to the group of pattern, if output matches.
+func (s *session) remember(placeholder string, pattern *regexp.Regexp, output string) {
+	if m := pattern.FindStringSubmatch(output); m != nil {
+		s.values[placeholder] = m[1]
+	}
 }
 
 var ticket = regexp.MustCompile(`"ticket":"[^"#]*#(\d+)"`)
 
 func (s *session) commands(binary string, lines []string) error {
 	for _, line := range lines {
-		got, err := run(binary, s.dir, s.env, "", strings.Fields(strings.ReplaceAll(line, "TICKET", s.ticket)+" -q")...)
+		got, err := run(binary, s.dir, s.env, "", strings.Fields(s.expand(line)+" -q")...)
 		if err != nil {
 			return err
 		}
-		if m := ticket.FindStringSubmatch(got.stdout); m != nil {
-			s.ticket = m[1]
-		}
+		s.remember("TICKET", ticket, got.stdout)
 		name, isJSON := strings.CutSuffix(line, " -o json")
 		s.facts.add("%s: exit %d", name, got.exit)
 		if !isJSON {
@@ -210,23 +310,21 @@ func (s *session) fields(source, path string, v any) {
 	}
 }
 
-func (s *session) get(addr, route string) error {
-	client := http.Client{Timeout: patience, Transport: &http.Transport{DisableKeepAlives: true}}
-	answer, err := client.Get("http://" + addr + route)
-	if err != nil {
-		return err
-	}
-	body, err := io.ReadAll(answer.Body)
-	if err := errors.Join(err, answer.Body.Close()); err != nil {
-		return fmt.Errorf("GET %s: %w", route, err)
-	}
-	source, kind := "GET "+route, answer.Header.Get("Content-Type")
-	s.facts.add("%s: %d %s", source, answer.StatusCode, kind)
-	switch {
-	case strings.HasPrefix(kind, "application/json"):
-		s.documents(source, string(body))
-	case route == "/metrics?detail=topic":
-		s.series(source, string(body))
+// get lists the answers of the monitoring listener at addr, each under prefix and its route.
+func (s *session) get(prefix, addr string, routes []string) error {
+	for _, route := range routes {
+		answer, body, err := fetch(http.MethodGet, addr, route, "")
+		if err != nil {
+			return err
+		}
+		source, kind := prefix+route, answer.Header.Get("Content-Type")
+		s.facts.add("%s: %d %s", source, answer.StatusCode, kind)
+		switch {
+		case strings.HasPrefix(kind, "application/json"):
+			s.documents(source, body)
+		case route == "/metrics?detail=topic":
+			s.series(source, body)
+		}
 	}
 	return nil
 }

@@ -1,7 +1,7 @@
 // Command generate writes the listings of the tree that it is compiled in. testdata/make-listings.sh runs it
 // inside the release.
 //
-//	generate TREE BINARY OUTPUT_DIRECTORY
+//	generate COMMIT TREE BINARY TESTDATA
 package main
 
 import (
@@ -9,22 +9,29 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"github.com/millrace-mq/millrace/internal/compat"
 )
 
 func main() {
-	if len(os.Args) != 4 {
-		fmt.Fprintln(os.Stderr, "usage: generate TREE BINARY OUTPUT_DIRECTORY")
+	if len(os.Args) != 5 {
+		fmt.Fprintln(os.Stderr, "usage: generate COMMIT TREE BINARY TESTDATA")
 		os.Exit(2)
 	}
-	if err := generate(os.Args[1], os.Args[2], os.Args[3]); err != nil {
+	if err := generate(os.Args[1], os.Args[2], os.Args[3], os.Args[4]); err != nil {
 		fmt.Fprintln(os.Stderr, "generate:", err)
 		os.Exit(1)
 	}
 }
 
-func generate(tree, binary, out string) (err error) {
+func generate(commit, tree, binary, testdata string) (err error) {
+	i := slices.IndexFunc(compat.Releases, func(r compat.Release) bool { return r.Commit == commit })
+	if i < 0 {
+		return fmt.Errorf("%s is not in compat.Releases", commit)
+	}
+	release := compat.Releases[i]
+	out := filepath.Join(testdata, release.Version)
 	dir, err := os.MkdirTemp("", "compat")
 	if err != nil {
 		return err
@@ -33,8 +40,8 @@ func generate(tree, binary, out string) (err error) {
 	packages, errAPI := compat.LoadPackages(tree)
 	records, errRecords := compat.Records(os.DirFS(tree))
 	commands, errCommands := compat.Commands(binary, dir)
-	session, errSession := compat.Session(binary, binary, dir)
-	if err := errors.Join(errAPI, errRecords, errCommands, errSession); err != nil {
+	session, errSession := compat.Session(release, binary, binary, dir)
+	if err := errors.Join(errAPI, errRecords, errCommands, errSession, os.MkdirAll(out, 0o755)); err != nil {
 		return err
 	}
 	for name, l := range map[string]compat.Listing{

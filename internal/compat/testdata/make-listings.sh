@@ -1,5 +1,5 @@
 #!/bin/bash
-# Writes the listings of a released commit into this directory.
+# Writes the listings of a commit in compat.Releases into the directory of its version.
 #
 #   make-listings.sh COMMIT
 set -euo pipefail
@@ -11,4 +11,4 @@ mkdir -p "$tree/internal"
 cp -r "$here/.." "$tree/internal/compat"
 cd "$tree"
 CGO_ENABLED=0 go build -trimpath -buildvcs=false -o millrace ./cmd/millrace
-go run -trimpath -buildvcs=false ./internal/compat/generate "$tree" "$tree/millrace" "$here"
+go run -trimpath -buildvcs=false ./internal/compat/generate "$1" "$tree" "$tree/millrace" "$here"

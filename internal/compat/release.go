@@ -1,0 +1,15 @@
+package compat
+
+// Release is a published version. Its listings and stored data are in testdata/VERSION.
+type Release struct {
+	Version string
+	Commit  string
+
+	clustered bool // it has clusters, the HTTP API and the other features that came with them in 0.2.0
+}
+
+// Releases lists the releases, oldest first.
+var Releases = []Release{
+	{Version: "0.1.0", Commit: "f0bae4d"},
+	{Version: "0.2.0", Commit: "cf56e3e", clustered: true},
+}

@@ -1,0 +1,146 @@
+package compat
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"regexp"
+	"strings"
+)
+
+// apiRequests uses every route of the HTTP API of a standalone broker. A line is the method, the path below /v1, and
+// a body. RECEIPT and TICKET stand for the last ones that were returned.
+var apiRequests = []string{
+	`POST /topics {"name":"web","settings":{"partitions":2}}`,
+	`PATCH /topics/web {"settings":{"max_backlog":100}}`,
+	`POST /topics/web/queues {"name":"q","settings":{"max_attempts":3}}`,
+	`PATCH /topics/web/queues/q {"settings":{"visibility":"1m"}}`,
+	`POST /topics/web/messages?key=k&partition=0&header=source:web&priority=high one`,
+	`GET /topics/web/messages?from=start`,
+	`GET /topics/web/queues/q/messages`,
+	`GET /topics/web/backlog`,
+	`POST /topics/web/queues/q/pause`,
+	`POST /topics/web/queues/q/resume`,
+	`POST /topics/web/queues/q/receive {"wait":"30s"}`,
+	`POST /topics/web/queues/q/extend {"receipts":["RECEIPT"],"visibility":"2m"}`,
+	`POST /topics/web/queues/q/release {"receipts":["RECEIPT"]}`,
+	`POST /topics/web/queues/q/receive {"wait":"30s"}`,
+	`POST /topics/web/queues/q/nack {"receipts":["RECEIPT"],"delay":"1ms","reason":"again"}`,
+	`POST /topics/web/queues/q/receive {"wait":"30s"}`,
+	`POST /topics/web/queues/q/ack-and-publish {"receipts":["RECEIPT"],"messages":[{"topic":"web","partition":0,"value":"two"}]}`,
+	`POST /topics/web/queues/q/ack-and-publish {"receipts":["RECEIPT"],"messages":[{"topic":"web","value":"repeated"}]}`,
+	`POST /topics/web/queues/q/receive {"wait":"30s"}`,
+	`POST /topics {"name":"web.dlq","settings":{"partitions":2},"if_missing":true}`,
+	`POST /topics/web/queues/q/dead {"receipts":["RECEIPT"],"reason":"bad"}`,
+	`GET /topics/web.dlq/messages?from=start&wait=30s`,
+	`GET /topics/web/dead-letters`,
+	`GET /topics/web/dead-letters/reasons`,
+	`POST /topics/web/dead-letters/drop {"all":true,"preview":true}`,
+	`POST /topics/web/dead-letters/redrive {"all":true}`,
+	`POST /topics/web/queues/q/receive {"wait":"30s"}`,
+	`POST /topics/web/queues/q/ack {"receipts":["RECEIPT"]}`,
+	`GET /topics/web/trace?partition=0&offset=0`,
+	`POST /topics/web/publish {"value":"aGk=","partition":1,"delay":"1h"}`,
+	`GET /topics/web/delayed`,
+	`PATCH /topics/web/delayed/1/TICKET {"delay":"2h"}`,
+	`POST /topics/web/delayed/1/TICKET/deliver`,
+	`POST /topics/web/messages?partition=1&delay=1h never`,
+	`DELETE /topics/web/delayed/1/TICKET`,
+	`POST /transactions {"messages":[{"topic":"web","value":"a"},{"topic":"jobs","value":"b"}]}`,
+	`PUT /topics/web/cron/leap {"cron":"0 9 29 2 *","zone":"Europe/Berlin","key":"k","value":"v"}`,
+	`GET /topics/web/cron`,
+	`GET /topics/web/cron/leap`,
+	`POST /topics/web/cron/leap/pause`,
+	`POST /topics/web/cron/leap/resume`,
+	`DELETE /topics/web/cron/leap`,
+	`GET /queues`,
+	`GET /topics/web/queues`,
+	`GET /topics/web/queues/q`,
+	`DELETE /topics/web/queues/q`,
+	`GET /topics?limit=1`,
+	`GET /topics/web`,
+	`POST /groups/web/seek {"topic":"web","to":"start"}`,
+	`GET /groups`,
+	`GET /groups/web`,
+	`DELETE /groups/web`,
+	`POST /topics/prices/compact {"preview":true}`,
+	`POST /topics/web/trim {"before":"end"}`,
+	`DELETE /topics/web`,
+	`GET /topics/web`,
+	`GET /topics?limit=0`,
+	`GET /settings`,
+	`GET /health`,
+	`GET /stats`,
+	`GET /me?topic=jobs`,
+	`POST /login {"user":"admin","password":"` + adminPassword + `"}`,
+	`POST /login {"user":"admin","password":"wrong"}`,
+	`POST /logout`,
+}
+
+// memberRequests are the routes that need a cluster. NODE stands for the member's client address.
+var memberRequests = []string{`GET /cluster`, `POST /cluster/transfer {"topic":"replicated","partition":0,"to":"NODE"}`}
+
+var (
+	receipt     = regexp.MustCompile(`"receipt":"([^"]+)"`)
+	apiTicket   = regexp.MustCompile(`"ticket":(\d+)`)
+	problemCode = regexp.MustCompile(`"code":"(\w+)"`)
+)
+
+// requests sends the lines to the HTTP API at addr, and lists the status, media type and fields of each response.
+func (s *session) requests(addr string, lines []string) error {
+	for _, line := range lines {
+		method, rest, _ := strings.Cut(s.expand(line), " ")
+		path, content, _ := strings.Cut(rest, " ")
+		answer, text, err := fetch(method, addr, "/v1"+path, content)
+		if err != nil {
+			return err
+		}
+		s.remember("RECEIPT", receipt, text)
+		s.remember("TICKET", apiTicket, text)
+		source := "API " + line
+		s.facts.add("%s: %d %s", source, answer.StatusCode, answer.Header.Get("Content-Type"))
+		if m := problemCode.FindStringSubmatch(text); m != nil {
+			s.facts.add("%s: error code %s", source, m[1])
+		}
+		s.documents(source, text)
+	}
+	return nil
+}
+
+// describedAPI lists the OpenAPI document that the broker serves.
+func (s *session) describedAPI(addr string) error {
+	_, text, err := fetch(http.MethodGet, addr, "/v1/openapi.json", "")
+	if err != nil {
+		return err
+	}
+	described, err := OpenAPI([]byte(text))
+	for fact := range described {
+		s.facts.add("OpenAPI %s", fact)
+	}
+	return err
+}
+
+// fetch makes one HTTP request, and returns the response with its body. It uses the HTTP API as the user admin.
+func fetch(method, addr, path, content string) (*http.Response, string, error) {
+	req, err := http.NewRequest(method, "http://"+addr+path, strings.NewReader(content))
+	if err != nil {
+		return nil, "", err
+	}
+	if strings.HasPrefix(path, "/v1/") {
+		req.SetBasicAuth("admin", adminPassword)
+	}
+	if strings.HasPrefix(content, "{") {
+		req.Header.Set("Content-Type", "application/json")
+	}
+	client := http.Client{Timeout: patience, Transport: &http.Transport{DisableKeepAlives: true}}
+	answer, err := client.Do(req)
+	if err != nil {
+		return nil, "", err
+	}
+	text, err := io.ReadAll(answer.Body)
+	if err := errors.Join(err, answer.Body.Close()); err != nil {
+		return nil, "", fmt.Errorf("%s %s: %w", method, path, err)
+	}
+	return answer, string(text), nil
+}
