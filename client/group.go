@@ -138,7 +138,8 @@ func (g *Group) Commit(ctx context.Context, topic string, partition uint32, offs
 	return owner.Commit(ctx, topic, partition, offset)
 }
 
-// GroupBatch is a range of records of one partition that this member owns.
+// GroupBatch is a range of records of one partition that this member owns. It holds at most 1 MiB after
+// decompression, or one larger record.
 //
 // Its records are valid until the loop asks for the next batch. Commit, CommitAt, End and Held may also be
 // called later, from any goroutine.

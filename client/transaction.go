@@ -71,7 +71,8 @@ func AckAllAndSendAtomic(ctx context.Context, p *Producer, deliveries []*Deliver
 // earlier offset afterwards.
 //
 // A failure is a *CommitError. With ErrFenced the next owner continues from the committed offset. If the outcome is
-// unknown otherwise, Batches ends with the error, and calling it again continues from the committed offset.
+// unknown otherwise, Batches ends with the error, and calling it again continues from the committed offset. After
+// protocol.TooLarge, continue the loop: the records come again in smaller batches, down to one record.
 func (b *GroupBatch) CommitAndSend(ctx context.Context, p *Producer, messages ...Message) error {
 	return b.CommitAtAndSend(ctx, p, b.End(), messages...)
 }

@@ -28,6 +28,9 @@ type Batch struct {
 
 	// owned by the loop
 	data   []byte // whole frames that were verified
+	spare  uint64 // offsets of data that cut left for later batches
+	limit  int    // for cut, in decompressed bytes
+	bytes  int    // what cut counted toward the limit
 	first  uint64 // first offset that is the loop's; never changed
 	handed uint64 // Records has handed out every record before this offset
 	rec    wire.Record
@@ -77,8 +80,10 @@ func (b *Batch) Records() iter.Seq[*wire.Record] {
 		for rest := b.data; len(rest) > 0 && !b.over; {
 			f := protocol.Frame(rest[:protocol.HeaderOf(rest).FrameSize()])
 			rest = rest[len(f):]
-			if _, end := f.Span(); f.Opcode() != 0 || end <= b.first {
+			if base, end := f.Span(); f.Opcode() != 0 || end <= b.first {
 				continue
+			} else if base >= b.end.Load() {
+				break
 			}
 			rec.Lane = wire.LaneIn(f)
 			it := protocol.Records(b.decompressed(f))
@@ -125,8 +130,8 @@ func (b *Batch) decompressed(f protocol.Frame) protocol.Frame {
 
 // remainder returns a batch of the records from offset on. It takes over the bytes of b.
 func (b *Batch) remainder(offset uint64) *Batch {
-	r := &Batch{claim: b.claim, piece: b.piece, size: b.size, data: b.data, first: offset, plain: b.plain}
-	r.end.Store(b.end.Load())
+	r := &Batch{claim: b.claim, piece: b.piece, size: b.size, data: b.data, first: offset, plain: b.plain, limit: b.limit}
+	r.end.Store(b.end.Load() + b.spare)
 	r.rec.Topic, r.rec.Partition = b.rec.Topic, b.rec.Partition
 	for len(r.data) > 0 {
 		f := protocol.Frame(r.data[:protocol.HeaderOf(r.data).FrameSize()])
@@ -179,6 +184,7 @@ func (m *Member) take(ctx context.Context) (*Batch, error) {
 			m.drop()
 			return nil, err
 		case some:
+			b.cut()
 			m.busy.Store(true)
 			return b, nil
 		}
@@ -215,7 +221,7 @@ func (m *Member) pop() (b *Batch, wait time.Duration, err error) {
 		case c.rest != nil:
 			b, c.rest = c.rest, nil
 		case c.pieces.Len() > 0:
-			b = &Batch{claim: c, piece: c.pieces.Pop(), sub: c.sub, first: c.next}
+			b = &Batch{claim: c, piece: c.pieces.Pop(), sub: c.sub, first: c.next, limit: maxBatchBytes}
 			b.size = int64(len(b.piece.Data))
 			b.rec.Topic, b.rec.Partition = c.topic, c.partition
 		default:
@@ -375,7 +381,7 @@ func (m *Member) finish() error {
 		m.advance(c, done)
 	}
 	untouched := false
-	if done < end && c.phase == held {
+	if done < end+b.spare && c.phase == held {
 		c.rest, c.restAt = b.remainder(done), 0
 		if untouched = done == b.first; untouched {
 			c.restAt = m.now() + int64(untouchedPause)

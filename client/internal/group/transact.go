@@ -36,6 +36,8 @@ func (b *Batch) Transact(ctx context.Context, offset uint64, send func(txn.Input
 		m.lose(c, err)
 		m.mu.Unlock()
 		failed.Err = fencedBy(err)
+	case !unknown && errors.Is(err, protocol.TooLarge):
+		b.shrink(offset-from, protocol.AsError(err))
 	case unknown, errors.Is(err, protocol.OutOfSequence): // only a new member learns where the group is
 		m.fail(failed)
 	}

@@ -1,0 +1,58 @@
+package group
+
+import "github.com/millrace-mq/millrace/protocol"
+
+// maxBatchBytes bounds the decompressed size of a batch with more than one record. The broker applies the same limit
+// to a delivery, but counts stored bytes and cannot split a frame.
+const maxBatchBytes = protocol.MaxDeliver
+
+// cut shortens the batch to its limit, but leaves it at least one record. The rest becomes the partition's next batch.
+// A batch ends inside a frame only if that frame alone exceeds the limit.
+func (b *Batch) cut() {
+	whole := b.end.Load()
+	end := min(b.fitting(whole), whole)
+	b.spare = whole - end
+	b.end.Store(end)
+}
+
+// fitting returns the first offset that does not fit the limit, or whole, and counts the bytes before it.
+func (b *Batch) fitting(whole uint64) uint64 {
+	for rest := b.data; len(rest) > 0; {
+		f := protocol.Frame(rest[:protocol.HeaderOf(rest).FrameSize()])
+		rest = rest[len(f):]
+		base, end := f.Span()
+		if f.Opcode() != 0 || end <= b.first {
+			continue
+		}
+		if size := f.DecompressedSize(); b.bytes+size <= b.limit {
+			b.bytes += size
+			continue
+		}
+		if b.bytes > 0 {
+			return base
+		}
+		for it := protocol.Records(b.decompressed(f)); it.Next(); { // Records reports damage
+			r := &it.Record
+			if r.Offset+uint64(r.Span) <= b.first {
+				continue
+			}
+			size := protocol.RecordSize(r.Key, r.Value, r.Headers)
+			if b.bytes > 0 && b.bytes+size > b.limit {
+				return r.Offset
+			}
+			b.bytes += size
+		}
+		b.bytes = max(b.bytes, 1)
+	}
+	return whole
+}
+
+// shrink lowers the limit for the rest of the delivery, after the results of that many offsets were refused as too
+// large. It aims at half of what would have fitted, so a loop that goes on gets a batch that it can commit.
+func (b *Batch) shrink(offsets uint64, refusal *protocol.Error) {
+	share := float64(offsets) / float64(b.end.Load()-b.first) / 2
+	if refusal.Actual > refusal.Limit {
+		share *= float64(refusal.Limit) / float64(refusal.Actual)
+	}
+	b.limit = int(float64(b.bytes) * share)
+}
