@@ -38,7 +38,7 @@ var ErrCheckpointFormat = errors.New("checkpoint: unknown body format")
 
 // CheckpointBody is what a checkpoint holds.
 type CheckpointBody struct {
-	Offsets   []byte   // the body of an OFFSET record
+	Offsets   []byte   // the body of an OFFSET record; the last entry of a group is its position
 	Owners    [][]byte // OWNER records
 	Removed   []uint32 // generations of subscriptions
 	Newest    uint32   // generation

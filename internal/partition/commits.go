@@ -357,6 +357,7 @@ func (c *Commits) RestoreOffset(g protocol.GroupOffset) {
 	if !c.restoring {
 		return
 	}
+	c.dropFloor(g.Group, g.Offset)
 	if g.Offset == offset.None {
 		c.table.Remove(g.Group)
 		c.spent = max(c.spent, g.Epoch)
@@ -368,7 +369,8 @@ func (c *Commits) RestoreOffset(g protocol.GroupOffset) {
 }
 
 // Snapshot returns the table for a checkpoint. An owner without a group name carries the highest epoch of deleted
-// groups. It may include commits after the checkpoint's index; replaying those again is harmless.
+// groups. A group with a floor is listed twice, the floor first; see restoreOffsets. It may include commits after the
+// checkpoint's index; replaying those again is harmless.
 func (c *Commits) Snapshot() (offsets []protocol.GroupOffset, owners []protocol.OwnerRecord) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -378,6 +380,9 @@ func (c *Commits) Snapshot() (offsets []protocol.GroupOffset, owners []protocol.
 	for _, e := range c.table.Entries() {
 		s := e.State()
 		if s.Committed != offset.None {
+			if floor, ok := c.floors[e.Group()]; ok && floor.Epoch == s.Owner.Epoch {
+				offsets = append(offsets, floor)
+			}
 			offsets = append(offsets, protocol.GroupOffset{Group: e.Group(), Offset: s.Committed, Epoch: s.Epoch})
 		}
 		if s.Owner.Epoch != 0 {

@@ -90,7 +90,7 @@ func (p *Partition) restoreCheckpoint(body []byte) (table []byte, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", storage.ErrNewer, err)
 	}
-	if err := protocol.DecodeGroupOffsets(c.Offsets, p.commits.RestoreOffset); err != nil {
+	if err := p.commits.restoreOffsets(c.Offsets); err != nil {
 		return nil, err
 	}
 	for _, b := range c.Owners {

@@ -51,6 +51,27 @@ func (c *Commits) setFloor(g protocol.GroupOffset) {
 	c.floors[g.Group] = g
 }
 
+// dropFloor forgets a group's floor if a seek has moved the group to an offset below it, or if the offset is
+// offset.None because the group was deleted. mu is held, or the table is being restored.
+func (c *Commits) dropFloor(group string, to uint64) {
+	if to == offset.None || to < c.floors[group].Offset {
+		delete(c.floors, group)
+	}
+}
+
+// restoreOffsets restores the offsets of a checkpoint. An entry that is followed by another of the same group is that
+// group's floor. Version 0.2.0 reads the two as consecutive commits, so it still arrives at the right position.
+func (c *Commits) restoreOffsets(body []byte) error {
+	var previous protocol.GroupOffset
+	return protocol.DecodeGroupOffsets(body, func(g protocol.GroupOffset) {
+		if c.restoring && g.Group == previous.Group {
+			c.setFloor(previous)
+		}
+		c.RestoreOffset(g)
+		previous = g
+	})
+}
+
 // checkFloor refuses a commit that would undo a transaction of the same owner. It can be an earlier commit that was
 // delayed on another connection, and the input would then be processed twice. mu is held.
 func (c *Commits) checkFloor(g *protocol.GroupOffset) error {
