@@ -99,7 +99,7 @@ func (r *Replica) fetchListing(ask func([]byte) ([]byte, error)) (*listing, erro
 // verify is removed.
 func (r *Replica) fetch(ask func([]byte) ([]byte, error), kind byte, file uint64, name string, size int64, verify func(vfs.File) error) (err error) {
 	l := r.log
-	if err := vfs.MakeDir(l.fs, incomingDir); err != nil {
+	if err := vfs.MakeDir(l.fs, path.Dir(name)); err != nil {
 		return err
 	}
 	f, err := l.fs.OpenWrite(name)
@@ -172,7 +172,12 @@ func (r *Replica) fetchSegment(ask func([]byte) ([]byte, error), e *manifest.Seg
 	if !e.Sealed {
 		return fmt.Errorf("storage: %s: the file listing has an unsealed segment", r.log.dir)
 	}
-	return r.fetch(ask, requestSegment, e.ID, partName(e), e.Size, func(f vfs.File) error {
+	return r.fetch(ask, requestSegment, e.ID, partName(e), e.Size, r.verifier(e))
+}
+
+// verifier returns the check of a copy of e.
+func (r *Replica) verifier(e *manifest.Segment) func(vfs.File) error {
+	return func(f vfs.File) error {
 		sc := r.log.segmentOf(e).scanner(f, e.Size)
 		if err := sc.Run(); err != nil {
 			return err
@@ -181,7 +186,7 @@ func (r *Replica) fetchSegment(ask func([]byte) ([]byte, error), e *manifest.Seg
 			return errors.New("its frames are damaged or incomplete")
 		}
 		return nil
-	})
+	}
 }
 
 // findIncoming looks for a checkpoint that was copied but not installed before the log was last closed.

@@ -18,6 +18,9 @@ const (
 	requestListing byte = iota + 1
 	requestCheckpoint
 	requestSegment
+	requestArchive       // file is the first index to list
+	requestArchived      // requestSegment for an archived segment
+	requestArchivedCheck // has the source verify an archived segment
 
 	requestSize = 17
 	chunkBytes  = 1 << 20 // of a file, in one reply
@@ -46,9 +49,9 @@ func (f *listing) start() uint64 {
 	return f.End.Index + 1
 }
 
-// Serve answers a request that Mirror or Stage made on another replica of the same log.
+// Serve answers a request that Mirror, Stage or CopyArchive made on another replica of the same log.
 //
-// Bounds: a reply holds the list of compacted segments, or 1 MiB of a file.
+// Bounds: a reply holds the list of compacted segments, that of 4,096 archived ones, or 1 MiB of a file.
 func (r *Replica) Serve(request []byte) ([]byte, error) {
 	l := r.log
 	if len(request) != requestSize || request[9] > 0x7f {
@@ -84,6 +87,12 @@ func (r *Replica) Serve(request []byte) ([]byte, error) {
 		}
 		defer list[i].release()
 		return readChunk(list[i].file, pos, list[i].sealed.Load().size)
+	case requestArchive:
+		return r.listArchive(file)
+	case requestArchived:
+		return l.archivedChunk(file, pos)
+	case requestArchivedCheck:
+		return l.checkArchived(file)
 	}
 	return nil, fmt.Errorf("storage: %s: unknown file request %d", l.dir, request[0])
 }

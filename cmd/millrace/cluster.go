@@ -6,6 +6,7 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -157,7 +158,7 @@ func printClusterStatus(w io.Writer, s *clusterinfo.Status) {
 func printReplicaProblems(w io.Writer, s *clusterinfo.Status) {
 	gap := "\n"
 	for i, p := range append([]clusterinfo.Partition{s.Metadata}, s.Partitions...) {
-		for _, r := range p.Replicas {
+		for _, r := range slices.Concat(p.Replicas, p.Leaving) {
 			name, text := fmt.Sprintf("%s/%d", p.Topic, p.Partition), r.Problem
 			if i == 0 {
 				if name = "metadata"; text == "" && r.State == clusterinfo.Rebuilding {

@@ -137,6 +137,11 @@ func obstacleOf(p *clusterinfo.Partition) string {
 			return fmt.Sprintf("the new replica of %s on %s is %s", name, r.Client, r.State)
 		}
 	}
+	for _, r := range slices.Concat(p.Replicas, p.Leaving) {
+		if p.Moving && r.State == clusterinfo.Leader && r.Problem != "" { // such as an archive that is not copied yet
+			return name + ": " + cli.Printable(r.Problem)
+		}
+	}
 	if p.Moving && p.Leader == "" {
 		return name + " has no leader"
 	}

@@ -312,6 +312,10 @@ func (n *Node) openReplica(p placed, self meta.Replica) error {
 	if !slices.Contains(founders, self) {
 		founders = nil
 	}
-	_, err = n.raft.Start(replica.GroupConfig{ID: p.id(), Dir: p.dir(), Log: options, Self: self.ID, Members: founders, Host: partitionHost{n}})
+	g, err := n.raft.Start(replica.GroupConfig{ID: p.id(), Dir: p.dir(), Log: options, Self: self.ID, Members: founders, Host: partitionHost{n},
+		OnSnapshot: n.archives.compare})
+	if err == nil && g.MayLackArchive() {
+		n.archives.compare(p.id())
+	}
 	return err
 }

@@ -273,7 +273,7 @@ func (b *balancer) balanceReplicas(c *conditions, topics []*meta.Topic, now time
 	case !b.progress.replicasUneven && moving > 0:
 		return "are moving", false
 	case !b.progress.replicasUneven && len(b.unfit) > 0:
-		return "are even, apart from some that have an archive, are damaged, or are too large for the free space", false
+		return "are even, apart from some that are damaged, are too large for the free space, or have an archive that a node is too old to copy", false
 	case !b.progress.replicasUneven:
 		return "are even", false
 	case len(c.up) < len(c.all) || len(b.reaches()) < len(c.all): // the transfers of this round took time
@@ -294,11 +294,12 @@ func (b *balancer) balanceReplicas(c *conditions, topics []*meta.Topic, now time
 	}
 	var moves []meta.Move
 	for _, s := range shifts {
-		if !b.fits(ctx, c, s) {
+		move := placements[s.PartitionID].MoveOf(s)
+		if !b.fits(ctx, c, s) || b.keepsArchives(ctx, &meta.Command{Reassign: []meta.Move{move}}) != nil {
 			b.unfit[s.PartitionID] = now.Add(manualPause)
 			return "are moving", true // the other shifts may depend on this one, so the next round plans again
 		}
-		moves = append(moves, placements[s.PartitionID].MoveOf(s))
+		moves = append(moves, move)
 	}
 	if regroup {
 		moves = append(moves, voters)
@@ -314,11 +315,11 @@ func (b *balancer) balanceReplicas(c *conditions, topics []*meta.Topic, now time
 	return "are moving", true
 }
 
-// fits reports whether a replica can move without losing an archive, and takes at most a quarter of the free space at
+// fits reports whether a replica is undamaged, and takes at most a quarter of the free space at
 // its destination. The other moves in progress may need as much.
 func (b *balancer) fits(ctx context.Context, c *conditions, s meta.Shift) bool {
 	r, err := b.askBalance(ctx, s.From, balanceRequest{Inspect: &s.PartitionID})
-	return err == nil && r.Movable && (c.free[s.To] == 0 || r.Bytes <= c.free[s.To]/automaticMoves)
+	return err == nil && !r.Damaged && (c.free[s.To] == 0 || r.Bytes <= c.free[s.To]/automaticMoves)
 }
 
 // balanceActivity asks the metadata leader what its balancer does. It returns "" if that is unknown.

@@ -159,8 +159,8 @@ func (n *Node) serveBalance(ctx context.Context, from meta.NodeID, request []byt
 			r.Damaged = true
 		} else if g != nil && g.Log() != nil {
 			size, _ := g.Log().Size()
-			_, archived := g.Log().Archived()
-			r.Movable, r.Bytes = archived == 0, uint64(size)
+			archive, archived := g.Log().Archived()
+			r.Movable, r.Bytes = archived == 0, uint64(size+archive)
 		}
 	default:
 		r = n.condition()

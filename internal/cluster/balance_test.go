@@ -165,7 +165,7 @@ func TestReplicasSpreadToANewNodeExceptAnOperatorsChoice(t *testing.T) {
 	}, balancing(cluster.BalanceAll))
 }
 
-func TestAnArchiveKeepsItsReplicaFromMovingToANewZone(t *testing.T) {
+func TestBalancingMovesAReplicaWithItsArchive(t *testing.T) {
 	run(t, func(t *testing.T, c *clustertest.Cluster) {
 		a, cl := c.Nodes[0], c.Nodes[0].Client()
 		create(t, cl, "orders", 1)
@@ -179,10 +179,12 @@ func TestAnArchiveKeepsItsReplicaFromMovingToANewZone(t *testing.T) {
 
 		added := c.NewNode()
 		added.Start()
-		awaitBalancer(t, a, "replicas are even, apart from some that have an archive")
-		for topic, moved := range map[string]bool{"orders": true, "audit": false, "former": false} {
-			require.Equal(t, moved, storesFirst(added, topic), topic)
+		awaitBalancer(t, a, "replicas are even")
+		for _, topic := range []string{"orders", "audit", "former"} {
+			require.True(t, storesFirst(added, topic), topic)
 		}
+		require.NotEmpty(t, archivedOn(added, "former"))
+		require.Equal(t, "abcd", historyOn(t, c, added, "former"))
 	}, clustertest.Options{Cluster: func(n *clustertest.Node, o *cluster.Options) {
 		o.Balance, o.Zone = cluster.BalanceAll, []string{"a", "a", "a", "b"}[n.Index]
 	}})

@@ -264,6 +264,9 @@ func (n *Node) servePropose(ctx context.Context, _ meta.NodeID, request []byte) 
 		err = n.requireLevel(c.Level())
 	}
 	if err == nil && !repeated {
+		err = n.keepsArchives(ctx, &c)
+	}
+	if err == nil && !repeated {
 		index, err = n.commit(ctx, w, &c)
 	}
 	return binary.BigEndian.AppendUint64(nil, index), err

@@ -45,6 +45,9 @@ func (n *Node) Change(ctx context.Context, topic string, m *clusterinfo.Change) 
 				_, err = badChange("see millrace cluster status "+topic, "discarding this replica of %s needs a majority of the others in sync, and one of those undamaged", n.nameOf(id))
 			}
 		}
+		if err == nil {
+			err = n.keepsArchives(ctx, &p.command) // the metadata leader may be too old to check that
+		}
 		if err == nil && p.what != "" {
 			err = n.Propose(ctx, p.command)
 		}

@@ -33,6 +33,7 @@ func (s *survey) describe(id meta.PartitionID, placement *meta.Partition, voters
 			nodes[r.Node] = &clusterinfo.Node{ID: r.Node.String()}
 		}
 		row := clusterinfo.Replica{Node: r.Node.String(), Client: nodes[r.Node].Client, State: r.State, Lag: r.Lag, Voter: r.Voter}
+		row.Problem = s.problems[replicaOn{id, r.Node}]
 		if r.State == clusterinfo.Leader {
 			p.Leader = row.Client
 		}
@@ -40,7 +41,6 @@ func (s *survey) describe(id meta.PartitionID, placement *meta.Partition, voters
 			p.Leaving = append(p.Leaving, row)
 			continue
 		}
-		row.Problem = s.problems[replicaOn{id, r.Node}]
 		// The end of a move that only adds replicas is not recorded while some node runs a version without moves.
 		row.Joining = placement.Moving() && i < voters && !r.Voter
 		p.Moving = p.Moving || row.Joining

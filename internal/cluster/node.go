@@ -111,6 +111,7 @@ type Node struct {
 	roster   roster
 	runs     runs
 	rebuilds rebuilds
+	archives archives
 	tenures  tenures
 	edited   atomic.Bool // the guard has a table that was edited offline, and is left alone until that is proposed
 	started  atomic.Bool // raft is set and its replicas are open
@@ -199,6 +200,7 @@ func (n *Node) Start(l net.Listener, client string, serve func(net.Conn)) {
 	n.net.Handle(opReport, n.serveReport)
 	n.net.Handle(opTransfer, n.serveTransfer)
 	n.net.Handle(opDigest, n.serveDigest)
+	n.net.Handle(opArchive, n.serveArchive)
 	n.prepareBalancing()
 	n.net.Handle(opPartition, n.servePartition)
 	n.net.OnStream(func(_ meta.NodeID, nc net.Conn) { serve(nc) })
@@ -220,6 +222,7 @@ func (n *Node) Start(l net.Listener, client string, serve func(net.Conn)) {
 	n.joined.Go(n.runs.keep)
 	n.joined.Go(n.rebuild)
 	n.joined.Go(n.checkFiles)
+	n.joined.Go(n.copyArchives)
 	stored := n.raft.Groups()
 	n.joined.Go(func() { n.scrub(stored) })
 	n.joined.Go(n.balance)

@@ -177,6 +177,9 @@ func (n *Node) logRebuild(id meta.PartitionID, cause error) {
 }
 
 func (n *Node) rebuilt(id meta.PartitionID) {
+	if id != meta.Group {
+		n.archives.compare(id)
+	}
 	n.rebuilds.done.Add(1)
 	n.log.Info("replica rebuilt", "partition", n.nameOf(id))
 }
@@ -189,6 +192,7 @@ type problem struct {
 
 // reportRebuild adds a replica's part in a rebuild to a report.
 func (n *Node) reportRebuild(r *report, s *replica.Status) {
+	n.reportArchive(r, s)
 	if s.Rebuilding {
 		r.Rebuilding = append(r.Rebuilding, s.ID)
 	}
@@ -257,5 +261,5 @@ func (n *Node) rebuildProblems() (list []string) {
 	if count := len(n.rebuilds.reasons()); count > 0 {
 		list = append(list, fmt.Sprintf("%s on this node cannot be rebuilt now; millrace cluster status says why", plural.Count(count, "damaged replica")))
 	}
-	return list
+	return append(list, n.archiveProblems()...)
 }

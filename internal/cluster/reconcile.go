@@ -309,6 +309,9 @@ func (n *Node) carryOut(ctx context.Context, j *job) error {
 	if n.keepsOnlyDamaged(ctx, j) {
 		return errOnlyDamaged
 	}
+	if err := n.handOverArchives(ctx, j); err != nil {
+		return err
+	}
 	if err := j.group.Reconfigure(ctx, j.voters, j.learners); err != nil {
 		return err
 	}
@@ -321,9 +324,7 @@ var errOnlyDamaged = errors.New("only damaged replicas would remain: start the n
 // A new voter is not damaged, because it verifies what it copies.
 func (n *Node) keepsOnlyDamaged(ctx context.Context, j *job) bool {
 	sound := func(r meta.Replica) bool {
-		ctx, cancel := context.WithTimeout(ctx, n.options.ElectionTimeout)
-		defer cancel()
-		reply, err := n.askBalance(ctx, r.Node, balanceRequest{Inspect: &j.id})
+		reply, err := n.inspect(ctx, j.id, r.Node)
 		return err != nil || !reply.Damaged
 	}
 	members := j.group.Status().Members

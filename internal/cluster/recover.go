@@ -211,7 +211,14 @@ type recoveryPlan struct {
 	survivors []*survivor
 	next      *founding
 	imports   map[string]*survivor // by the directory of a partition whose best copy is another survivor's
+	kept      []keptCopy
 	report    *Recovery
+}
+
+// keptCopy is the best copy of a partition.
+type keptCopy struct {
+	placed placed
+	copy   logCopy
 }
 
 func planRecovery(survivors []*survivor) (*recoveryPlan, error) {
@@ -249,7 +256,7 @@ func planRecovery(survivors []*survivor) (*recoveryPlan, error) {
 		if c.end.Index > 0 {
 			kept.From = c.at.Name
 		}
-		if c.at != self {
+		if p.kept = append(p.kept, keptCopy{part, c}); c.at != self {
 			p.imports[part.dir()] = c.at
 		}
 		ends[part.id()] = meta.LogEnd{Offset: c.end.Offset, Term: c.term}

@@ -51,6 +51,11 @@ func (p *recoveryPlan) carryOut(ctx context.Context, now func() int64) error {
 			return errors.Join(fmt.Errorf("copy %s: %w", path.Join(p.imports[dir].Name, dir), err), disk.RemoveAll(stagingDir))
 		}
 	}
+	for _, k := range p.kept {
+		if err := p.gatherArchives(ctx, k.placed, k.copy); err != nil {
+			return errors.Join(fmt.Errorf("copy the archive of %s: %w", k.placed, err), disk.RemoveAll(stagingDir))
+		}
+	}
 	if err := vfs.MakeDir(disk, p.next.keptDir()); err != nil {
 		return err
 	}
@@ -83,17 +88,29 @@ func copyTree(ctx context.Context, from vfs.FS, dir string, to vfs.FS, target st
 	}
 	for _, e := range entries {
 		name, copied := path.Join(dir, e.Name), path.Join(target, e.Name)
-		var f vfs.File
 		if e.Dir {
 			err = copyTree(ctx, from, name, to, copied)
-		} else if f, err = from.Open(name); err == nil {
-			err = errors.Join(vfs.CopyRange(to, f, 0, e.Size, copied), f.Close())
+		} else {
+			err = copyFile(from, name, to, copied)
 		}
 		if err = errors.Join(err, ctx.Err()); err != nil {
 			return err
 		}
 	}
 	return to.SyncDir(target)
+}
+
+// copyFile copies a file, durably except for its name.
+func copyFile(from vfs.FS, name string, to vfs.FS, target string) error {
+	f, err := from.Open(name)
+	if err != nil {
+		return err
+	}
+	size, err := f.Size()
+	if err == nil {
+		err = vfs.CopyRange(to, f, 0, size, target)
+	}
+	return errors.Join(err, f.Close())
 }
 
 // lockedFS is a directory whose lock the caller holds already.

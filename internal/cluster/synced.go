@@ -43,7 +43,7 @@ func (n *Node) Synced(ctx context.Context) error {
 		return fmt.Errorf("member %s, which had this node's address, is not removed yet; see millrace cluster status. "+
 			"If a move waits for a node that is down, start that node, or choose other targets with: millrace cluster remove %[1]s", old)
 	}
-	return nil
+	return n.archivesComplete()
 }
 
 // leavingAtAddressOf returns a member that is being removed and has the peer address of self.

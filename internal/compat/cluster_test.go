@@ -4,7 +4,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"regexp"
 	"testing"
 	"time"
 
@@ -60,8 +59,7 @@ func TestDataOfTheReleaseBecomesAClusterOfThree(t *testing.T) {
 		first.Kill()
 		c.Settle()
 		cl := c.Nodes[2].Client(login)
-		archived := regexp.MustCompile(`(?m)^audit(:|/0@[0-4]|/0: ).*\n`) // archives are not copied to new replicas
-		require.Equal(t, archived.ReplaceAllString(written().String(), ""), archived.ReplaceAllString(contents(t, cl).String(), ""))
+		require.Equal(t, written().String(), contents(t, cl).String())
 		require.ElementsMatch(t, []string{"urgent#1", "ready#1", "flush#1"}, work(t, cl, 3))
 	})
 }

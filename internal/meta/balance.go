@@ -4,8 +4,6 @@ import (
 	"cmp"
 	"math/bits"
 	"slices"
-
-	"github.com/millrace-mq/millrace/protocol"
 )
 
 // Shift takes a partition's leadership, or one of its replicas, from one node to another.
@@ -26,13 +24,12 @@ type Balance struct {
 }
 
 // spreader counts the units that on returns for each partition. The results are indexed by spreadPartition.item.
-func (b *Balance) spreader(nodes []NodeID, on func(*Topic, PartitionID) (units []NodeID, fixed bool)) (s *spreader, ids []PartitionID, placements []*Partition) {
+func (b *Balance) spreader(nodes []NodeID, on func(*Topic, PartitionID) []NodeID) (s *spreader, ids []PartitionID, placements []*Partition) {
 	s = &spreader{load: make([]int, len(nodes))}
 	for _, t := range b.Topics {
 		for i := 0; i < len(t.Partitions) && !t.Deleting; i++ {
 			id, p := PartitionID{t.ID, uint32(i)}, &t.Partitions[i]
-			units, fixed := on(t, id)
-			s.add(i == 0, len(ids), setOf(nodes, units...), fixed || p.Moving() || b.Held(id))
+			s.add(i == 0, len(ids), setOf(nodes, on(t, id)...), p.Moving() || b.Held(id))
 			ids, placements = append(ids, id), append(placements, p)
 		}
 	}
@@ -58,7 +55,7 @@ func (s *spreader) shifts(nodes []NodeID, ids []PartitionID) (shifts []Shift) {
 // allows. Where it has a choice, a partition returns to its preferred leader.
 func (b *Balance) PlanLeaders(leader func(PartitionID) NodeID) []Shift {
 	nodes := b.nodeIDs()
-	s, ids, placements := b.spreader(nodes, func(_ *Topic, id PartitionID) ([]NodeID, bool) { return []NodeID{leader(id)}, false })
+	s, ids, placements := b.spreader(nodes, func(_ *Topic, id PartitionID) []NodeID { return []NodeID{leader(id)} })
 	candidates, closed := make([]uint64, len(ids)), setOf(nodes, b.Closed...)
 	for i, p := range placements {
 		candidates[i] = setOf(nodes, p.Nodes()...) &^ closed
@@ -75,13 +72,10 @@ func (b *Balance) PlanLeaders(leader func(PartitionID) NodeID) []Shift {
 // PlanReplicas returns moves that first spread each partition over as many zones as possible, and then spread the
 // replicas evenly over the nodes, within each topic and overall. No move concentrates a partition in fewer zones.
 //
-// Topics with an archive stay, because a new replica does not get it. Partitions that an operator has placed move last.
+// Partitions that an operator has placed move last.
 func (b *Balance) PlanReplicas() []Shift {
 	nodes := b.nodeIDs()
-	s, ids, placements := b.spreader(nodes, func(t *Topic, id PartitionID) ([]NodeID, bool) {
-		archive, _ := t.Settings.Get(protocol.SettingArchive)
-		return t.Partitions[id.Partition].Nodes(), archive != 0
-	})
+	s, ids, placements := b.spreader(nodes, func(t *Topic, id PartitionID) []NodeID { return t.Partitions[id.Partition].Nodes() })
 	zones := make([]uint64, len(nodes)) // the nodes in each node's zone
 	for i, a := range b.Nodes {
 		for j, other := range b.Nodes {

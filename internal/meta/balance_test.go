@@ -173,13 +173,12 @@ func TestLeadersSpreadEvenly(t *testing.T) {
 	}
 }
 
-func TestBalancingLeavesHeldArchivedAndMovingPartitionsAndClosedNodes(t *testing.T) {
+func TestBalancingLeavesHeldAndMovingPartitionsAndClosedNodes(t *testing.T) {
 	moves := 0
 	for seed := range uint64(50) {
 		rng := rand.New(rand.NewPCG(seed, 4))
 		m := newBalanceModel(rng, 3, 6, 3)
 		m.Held, m.Closed = func(id PartitionID) bool { return id.Partition%3 == 1 }, []NodeID{2, 6}
-		m.Topics[0].Settings = protocol.TopicSettings{{ID: protocol.SettingArchive, Value: 1}}
 		for _, topic := range m.Topics {
 			topic.Partitions[0].begin()
 		}
@@ -187,7 +186,7 @@ func TestBalancingLeavesHeldArchivedAndMovingPartitionsAndClosedNodes(t *testing
 			require.NotZero(t, s.Partition)
 		}
 		for _, s := range m.balanceReplicas(t) {
-			require.True(t, s.Topic != 1 && s.Partition != 0)
+			require.NotZero(t, s.Partition)
 			moves++
 		}
 	}

@@ -8,8 +8,9 @@ type Level uint32
 
 // The levels. A node that announces none has level 0.
 const (
-	LevelMoves   Level = 1 // moves, removal of nodes, snapshots of the state, and topic settings after compress
-	CurrentLevel       = LevelMoves
+	LevelMoves    Level = 1 // moves, removal of nodes, snapshots of the state, and topic settings after compress
+	LevelArchives Level = 2 // no new command: replicas copy archives, and leaders wait for that before they drop a replica
+	CurrentLevel        = LevelArchives
 )
 
 // Level returns the lowest level that can apply a placed command.

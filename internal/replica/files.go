@@ -81,6 +81,26 @@ func (n *Node) ServeFiles(_ context.Context, _ meta.NodeID, request []byte) ([]b
 	return g.replica.Serve(request[12:])
 }
 
+// askFiles passes a request for storage.Replica.Serve to the replica on a node.
+func (g *Group) askFiles(ctx context.Context, node meta.NodeID, request []byte) ([]byte, error) {
+	ctx, cancel := context.WithTimeout(ctx, fileCallTimeout)
+	defer cancel()
+	head := binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint64(nil, g.cfg.ID.Topic), g.cfg.ID.Partition)
+	return g.n.cfg.Transport.Call(ctx, node, OpFiles, append(head, request...))
+}
+
+// copier returns askFiles at the node's CopyRate.
+func (g *Group) copier(ctx context.Context, node meta.NodeID) func([]byte) ([]byte, error) {
+	return func(request []byte) ([]byte, error) {
+		reply, err := g.askFiles(ctx, node, request)
+		if err != nil {
+			return nil, err
+		}
+		g.n.copied.Add(uint64(len(reply)))
+		return reply, g.n.copy.pace(ctx, len(reply), g.n.cfg.CopyRate)
+	}
+}
+
 // copyFrom starts a job that copies files from a node, when one of slots is free. succeeded runs on the group's worker.
 func (g *Group) copyFrom(node meta.NodeID, slots chan struct{}, work func(ask func([]byte) ([]byte, error)) error, succeeded func()) {
 	n, f := g.n, &g.files
@@ -97,17 +117,7 @@ func (g *Group) copyFrom(node meta.NodeID, slots chan struct{}, work func(ask fu
 		case <-ctx.Done():
 			return ctx.Err()
 		}
-		return work(func(request []byte) ([]byte, error) {
-			callCtx, cancel := context.WithTimeout(ctx, fileCallTimeout)
-			defer cancel()
-			head := binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint64(nil, g.cfg.ID.Topic), g.cfg.ID.Partition)
-			reply, err := n.cfg.Transport.Call(callCtx, node, OpFiles, append(head, request...))
-			if err != nil {
-				return nil, err
-			}
-			n.copied.Add(uint64(len(reply)))
-			return reply, n.copy.pace(ctx, len(reply), n.cfg.CopyRate)
-		})
+		return work(g.copier(ctx, node))
 	}, func(err error) {
 		if err == nil {
 			f.failures = 0
@@ -185,6 +195,9 @@ func (g *Group) restore() error {
 	g.n.snapshots.Add(1)
 	g.first, g.last, g.changes, g.gated = g.replica.First(), g.log.Written().Index, nil, nil
 	g.files.mirrored = filesVersion{} // Mirror installs the checkpoint
+	if g.cfg.OnSnapshot != nil {
+		g.cfg.OnSnapshot(g.cfg.ID)
+	}
 	return nil
 }
 

@@ -32,6 +32,7 @@ type Group struct {
 	next       *Group               // guarded by the run queue
 
 	examining sync.Mutex // held while a check reads the log, and while the log is closed
+	archive   archiveCopy
 	closeOnce sync.Once
 	closeErr  error
 

@@ -117,7 +117,7 @@ func (g *Group) advanceRebuild() {
 	})
 }
 
-// removeAside removes a group's replaced copies except for their archives, which no other replica can give back.
+// removeAside removes a group's replaced copies except for their archives, which are left to AdoptArchives.
 func removeAside(disk vfs.FS, id meta.PartitionID) error {
 	root := AsideDir(id)
 	copies, err := disk.ReadDir(root)

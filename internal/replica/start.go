@@ -48,6 +48,9 @@ type GroupConfig struct {
 
 	// OnCommit, if not nil, is called on every replica when Group.Applicable has advanced. It must not block.
 	OnCommit func(index uint64)
+
+	// OnSnapshot, if not nil, is called after a snapshot has replaced the log. It must not block.
+	OnSnapshot func(meta.PartitionID)
 }
 
 // Start opens or creates a replica and runs it. A log that is missing or has lost frames is not an error: the group
@@ -184,6 +187,7 @@ func (g *Group) Stop() error {
 	g.signal(eventStop)
 	<-g.stopped
 	g.closeOnce.Do(func() {
+		g.archive.end()
 		g.examining.Lock()
 		g.closeErr = g.closeLog()
 		g.examining.Unlock()

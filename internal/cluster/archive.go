@@ -1,0 +1,208 @@
+package cluster
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/meta"
+	"github.com/millrace-mq/millrace/internal/plural"
+	"github.com/millrace-mq/millrace/internal/replica"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// A replica archives what it removes from its own log. It misses what was removed before it got its snapshot, so it
+// compares its archive with those of all other replicas after each start, snapshot and rebuild, and copies the rest.
+
+// maxArchivePause is how many election timeouts separate the attempts to complete an archive.
+const maxArchivePause = 16
+
+// archiveTask is a replica on this node whose archive may be incomplete.
+type archiveTask struct {
+	at      time.Time // of the next attempt
+	pause   int       // election timeouts before the next attempt; 0 = the task was added since the last one began
+	lacks   bool      // it is not compared yet, or lacks what an available replica has
+	failure error     // of the last attempt
+}
+
+// archives is the state of this node's work on archives.
+//
+// Bounds: one entry for each replica on this node.
+type archives struct {
+	added signal
+
+	mu    sync.Mutex
+	tasks map[meta.PartitionID]*archiveTask
+	waits map[meta.PartitionID]archiveWait // of the moves that this node leads
+}
+
+// compare has a replica's archive compared with the others. It does not block.
+func (a *archives) compare(id meta.PartitionID) {
+	a.mu.Lock()
+	if a.tasks == nil {
+		a.tasks = map[meta.PartitionID]*archiveTask{}
+	}
+	next := &archiveTask{lacks: true}
+	if old := a.tasks[id]; old != nil {
+		next.failure = old.failure
+	}
+	a.tasks[id] = next
+	a.mu.Unlock()
+	a.added.notify()
+}
+
+// due returns the tasks whose time has come, and how many others there are.
+func (a *archives) due() (due map[meta.PartitionID]*archiveTask, later int) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	due, now := maps.Clone(a.tasks), time.Now()
+	maps.DeleteFunc(due, func(_ meta.PartitionID, t *archiveTask) bool { return now.Before(t.at) })
+	return due, len(a.tasks) - len(due)
+}
+
+// failure returns why the last attempt to complete a replica's archive failed, or nil.
+func (a *archives) failure(id meta.PartitionID) error {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if t := a.tasks[id]; t != nil {
+		return t.failure
+	}
+	return nil
+}
+
+// copyArchives completes the archives of this node's replicas, one at a time, until the node is closed.
+func (n *Node) copyArchives() {
+	a := &n.archives
+	for n.life.Err() == nil {
+		added := a.added.next()
+		due, later := a.due()
+		for _, id := range slices.SortedFunc(maps.Keys(due), func(a, b meta.PartitionID) int {
+			return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
+		}) {
+			n.attemptArchive(id, due[id])
+		}
+		var retry <-chan time.Time
+		if len(due)+later > 0 {
+			retry = time.After(n.options.ElectionTimeout)
+		}
+		select {
+		case <-added:
+		case <-retry:
+		case <-n.life.Done():
+		}
+	}
+}
+
+// attemptArchive makes one attempt at a task, and schedules the next if one is needed.
+func (n *Node) attemptArchive(id meta.PartitionID, t *archiveTask) {
+	a := &n.archives
+	lacks, again, err := n.completeArchive(id)
+	if errors.Is(err, storage.ErrClosed) || n.life.Err() != nil {
+		err = nil
+	}
+	a.mu.Lock()
+	current := a.tasks[id]
+	news := err != nil && current.failure == nil
+	if current.failure = err; current == t {
+		t.lacks, t.pause = lacks, min(max(1, 2*t.pause), maxArchivePause)
+		if t.at = time.Now().Add(time.Duration(t.pause) * n.options.ElectionTimeout); !lacks && !again {
+			delete(a.tasks, id)
+		}
+	}
+	a.mu.Unlock()
+	if news {
+		n.log.Warn("copying an archive failed and will be retried", "partition", n.nameOf(id), "error", err)
+	}
+}
+
+// completeArchive copies what a replica's archive lacks: from the other replicas, and then from the copies that it has
+// replaced. again means that a source could not be used.
+func (n *Node) completeArchive(id meta.PartitionID) (lacks, again bool, failure error) {
+	g := n.raft.Group(id)
+	if g == nil || g.Status().Stopped || !g.MayLackArchive() {
+		return false, false, nil
+	}
+	p := n.placementOf(id)
+	for _, r := range slices.Concat(p.Replicas, p.Leaving) {
+		if r.Node == n.self {
+			continue
+		}
+		if !n.net.Up(r.Node) || !n.copiesArchives(r.Node) {
+			again = true
+			continue
+		}
+		left, err := g.CopyArchive(n.life, r.Node)
+		switch {
+		case errors.Is(err, protocol.NotLeader), errors.Is(err, protocol.NoQuorum), errors.Is(err, protocol.UnknownOutcome):
+			again = true // its replica is not running, or its node went down
+		case err != nil:
+			lacks, failure = true, fmt.Errorf("from node %s: %w", n.member(r.Node).Name(), err)
+		case left > 0:
+			lacks = true
+		}
+	}
+	if lacks || g.Status().Rebuilding { // the end of the rebuild adds the task again
+		return lacks, again, failure
+	}
+	if lacks, failure = g.AdoptArchives(n.life); failure != nil {
+		return false, true, fmt.Errorf("from %s, which can be deleted to give that archive up: %w", replica.AsideDir(id), failure)
+	}
+	return lacks, again, nil
+}
+
+// copiesArchives reports whether a node runs a version that serves and copies archives.
+func (n *Node) copiesArchives(node meta.NodeID) bool {
+	b, _ := n.net.Build(node)
+	return b.Level >= meta.LevelArchives
+}
+
+// archivesComplete returns an error while a replica on this node may lack archived segments that it can get.
+func (n *Node) archivesComplete() error {
+	a, count := &n.archives, 0
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for _, t := range a.tasks {
+		count += int(bit(t.lacks))
+	}
+	if count == 0 {
+		return nil
+	}
+	return fmt.Errorf("the archives of %s on this node are still being compared or copied", plural.Count(count, "replica"))
+}
+
+// reportArchive adds to a report what holds up a replica's archive, or the move that the replica leads.
+func (n *Node) reportArchive(r *report, s *replica.Status) {
+	n.archives.mu.Lock()
+	text := n.archives.waits[s.ID].text
+	n.archives.mu.Unlock()
+	if text != "" {
+		text = "no replica is dropped yet, because " + text
+	} else if err := n.archives.failure(s.ID); err != nil {
+		text = "cannot copy the archive " + err.Error()
+	}
+	if text != "" && s.Err == nil && len(r.Problems) < maxProblems {
+		r.Problems = append(r.Problems, problem{s.ID, fmt.Sprintf("%.600s", text)})
+	}
+}
+
+// archiveProblems returns the lines that archives add to the health report.
+func (n *Node) archiveProblems() []string {
+	a, count := &n.archives, 0
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for _, t := range a.tasks {
+		count += int(bit(t.failure != nil))
+	}
+	for _, w := range a.waits {
+		count += int(bit(w.blocked))
+	}
+	if count == 0 {
+		return nil
+	}
+	return []string{fmt.Sprintf("%s cannot be copied now; millrace cluster status says why", plural.Count(count, "archive"))}
+}

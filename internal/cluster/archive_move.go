@@ -1,0 +1,241 @@
+package cluster
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"sync/atomic"
+
+	"github.com/millrace-mq/millrace/internal/meta"
+	"github.com/millrace-mq/millrace/internal/peer"
+	"github.com/millrace-mq/millrace/internal/plural"
+	"github.com/millrace-mq/millrace/internal/replica"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// This file keeps a change of replicas from dropping an archive.
+
+// opArchive asks a node what its replica lacks of another node's archive, and has it copy that: an archiveRequest,
+// answered with an archiveReply.
+const opArchive peer.Op = 0xDF
+
+// archivePatience is how many election timeouts a node has for that answer.
+const archivePatience = 30
+
+type archiveRequest struct {
+	ID      meta.PartitionID `json:"id"`
+	Replica uint64           `json:"replica"`
+	From    meta.NodeID      `json:"from"`
+}
+
+type archiveReply struct {
+	Lacks   int64  `json:"lacks,omitempty"`   // bytes
+	Failure string `json:"failure,omitempty"` // of the last attempt to copy them
+}
+
+// archiveWait is why a move does not drop a replica yet. The zero value means that it may.
+type archiveWait struct {
+	text    string
+	blocked bool // it needs an operator
+}
+
+func (n *Node) serveArchive(ctx context.Context, _ meta.NodeID, request []byte) ([]byte, error) {
+	var q archiveRequest
+	if json.Unmarshal(request, &q) != nil {
+		return nil, errMalformed
+	}
+	g := n.raft.Group(q.ID)
+	if g == nil || g.Status().Self != q.Replica {
+		return nil, &protocol.Error{Code: protocol.UnknownPartition, Detail: "its node has not opened it"}
+	}
+	lacks, err := g.ArchiveLack(ctx, q.From)
+	if err != nil {
+		return nil, err
+	}
+	r := archiveReply{Lacks: lacks}
+	if lacks > 0 {
+		n.archives.compare(q.ID)
+		if err := n.archives.failure(q.ID); err != nil {
+			r.Failure = err.Error()
+		}
+	}
+	return json.Marshal(r)
+}
+
+// handOverArchives takes a job's group to where only the removal of voters is left, and returns once the voters that
+// stay have the archives of those that leave.
+//
+// New replicas copy the archives as learners, so that no commit depends on them meanwhile. They are asked again after
+// their promotion, because a snapshot may have left them another gap.
+func (n *Node) handOverArchives(ctx context.Context, j *job) error {
+	var voters []meta.Replica
+	var leaving []meta.NodeID
+	for _, m := range j.group.Status().Members {
+		if m.Learner {
+			continue
+		}
+		if voters = append(voters, m.Replica); !slices.Contains(j.voters, m.Replica) {
+			leaving = append(leaving, m.Node)
+		}
+	}
+	if j.id == meta.Group || j.renewals || len(leaving) == 0 { // a renewed replica adopts the archive of the old one
+		return nil
+	}
+	defer n.archives.setWait(j.id, archiveWait{})
+	joining := slices.DeleteFunc(slices.Clone(j.voters), func(r meta.Replica) bool { return slices.Contains(voters, r) })
+	if err := j.group.Reconfigure(ctx, voters, joining); err != nil {
+		return err
+	}
+	if _, err := n.awaitArchives(ctx, j, leaving); err != nil {
+		return err
+	}
+	if err := j.group.Reconfigure(ctx, slices.Concat(voters, joining), nil); err != nil {
+		return err
+	}
+	absent, err := n.awaitArchives(ctx, j, leaving)
+	if err != nil || !n.archiving(j.id) {
+		return err
+	}
+	for _, node := range absent {
+		n.log.Warn("dropping a replica that is down or damaged; archived segments that only it has are lost", "partition", n.nameOf(j.id), "node", n.member(node).Name())
+	}
+	return nil
+}
+
+// awaitArchives waits until a job's voters have the archives on the leaving nodes. It returns the nodes whose replicas
+// cannot be read: waiting for them would keep a dead node from being removed.
+func (n *Node) awaitArchives(ctx context.Context, j *job, leaving []meta.NodeID) (absent []meta.NodeID, err error) {
+	for {
+		var wait archiveWait
+		absent = nil
+		for _, node := range leaving {
+			r, err := n.inspect(ctx, j.id, node)
+			answers := slices.ContainsFunc(j.group.Status().Members, func(m replica.Member) bool { return m.Node == node && m.Reachable })
+			switch {
+			case !n.net.Up(node), r.Damaged && (!answers || !n.copiesArchives(node)):
+				absent = append(absent, node)
+			case err != nil:
+				wait.text = fmt.Sprintf("node %s has not described its archive: %v", n.member(node).Name(), err)
+			case !r.Movable && wait.text == "":
+				wait = n.archiveCopied(ctx, j, node)
+			}
+		}
+		if wait.text == "" {
+			return absent, ctx.Err()
+		}
+		if before := n.archives.setWait(j.id, wait); wait.blocked && !before.blocked {
+			n.log.Warn("a change of replicas waits", "partition", n.nameOf(j.id), "reason", wait.text)
+		}
+		if !sleep(ctx, n.options.ElectionTimeout) {
+			return nil, ctx.Err()
+		}
+	}
+}
+
+// archiveCopied asks a job's reachable voters whether they have the archive on a node.
+func (n *Node) archiveCopied(ctx context.Context, j *job, from meta.NodeID) archiveWait {
+	up := slices.DeleteFunc(slices.Clone(j.voters), func(r meta.Replica) bool { return !n.net.Up(r.Node) })
+	if len(up) == 0 {
+		return archiveWait{"the nodes that are to get the archive are down", true}
+	}
+	if old, found := n.firstWithoutArchives(append(meta.NodesOf(up), from)); found {
+		return archiveWait{fmt.Sprintf("node %s runs a version that cannot copy archives: upgrade it", old.Name()), true}
+	}
+	ctx, cancel := context.WithTimeout(ctx, archivePatience*n.options.ElectionTimeout)
+	defer cancel()
+	var wait archiveWait
+	for _, to := range up {
+		var r archiveReply
+		b, err := json.Marshal(archiveRequest{j.id, to.ID, from})
+		if err == nil {
+			b, err = n.net.Call(ctx, to.Node, opArchive, b)
+		}
+		if err == nil {
+			err = json.Unmarshal(b, &r)
+		}
+		switch name := n.member(to.Node).Name(); {
+		case wait.blocked:
+		case err != nil:
+			wait.text = fmt.Sprintf("node %s has not compared its archive yet: %v", name, err)
+		case r.Failure != "":
+			wait = archiveWait{fmt.Sprintf("node %s cannot copy the archive %s", name, r.Failure), true}
+		case r.Lacks > 0:
+			wait.text = fmt.Sprintf("node %s has yet to copy %s of the archive", name, plural.Count(r.Lacks, "byte"))
+		}
+	}
+	return wait
+}
+
+// setWait records why a move waits, and returns the previous reason.
+func (a *archives) setWait(id meta.PartitionID, w archiveWait) (before archiveWait) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.waits == nil {
+		a.waits = map[meta.PartitionID]archiveWait{}
+	}
+	if before, a.waits[id] = a.waits[id], w; w.text == "" {
+		delete(a.waits, id)
+	}
+	return before
+}
+
+// inspect asks a node about its replica of a partition.
+func (n *Node) inspect(ctx context.Context, id meta.PartitionID, node meta.NodeID) (balanceReply, error) {
+	ctx, cancel := context.WithTimeout(ctx, n.options.ElectionTimeout)
+	defer cancel()
+	return n.askBalance(ctx, node, balanceRequest{Inspect: &id})
+}
+
+// archiving reports whether a partition's topic has the setting archive.
+func (n *Node) archiving(id meta.PartitionID) (on bool) {
+	n.read(func(s *meta.State) {
+		if t := s.TopicByID(id.Topic); t != nil {
+			value, _ := t.Settings.Get(protocol.SettingArchive)
+			on = value != 0
+		}
+	})
+	return on
+}
+
+// firstWithoutArchives returns one of the nodes that is up and runs a version that does not copy archives.
+func (n *Node) firstWithoutArchives(nodes []meta.NodeID) (meta.Node, bool) {
+	for _, node := range nodes {
+		if n.net.Up(node) && !n.copiesArchives(node) {
+			return n.member(node), true
+		}
+	}
+	return meta.Node{}, false
+}
+
+// keepsArchives refuses a command that drops a replica with an archive while a node of the partition runs a version
+// that does not copy archives. As the leader, that node would not wait for the copy.
+func (n *Node) keepsArchives(ctx context.Context, c *meta.Command) error {
+	moves := c.Reassign
+	if c.RemoveNode != nil && !c.RemoveNode.Cancel {
+		moves = c.RemoveNode.Moves
+	} else if c.AlterTopic != nil {
+		moves = c.AlterTopic.Moves
+	}
+	var refusal atomic.Pointer[protocol.Error]
+	parallel(moves, diskWorkers, func(m meta.Move) {
+		p := n.placementOf(m.PartitionID)
+		old, found := n.firstWithoutArchives(slices.Concat(p.Nodes(), meta.NodesOf(p.Leaving), m.Nodes))
+		if !found || m.PartitionID == meta.Group || len(m.Nodes) == 0 {
+			return
+		}
+		for _, node := range p.Nodes() {
+			if slices.Contains(m.Nodes, node) || p.Adds(node) || !n.net.Up(node) || refusal.Load() != nil {
+				continue
+			}
+			if r, _ := n.inspect(ctx, m.PartitionID, node); !r.Damaged && (!r.Movable || n.archiving(m.PartitionID)) { // no answer counts as an archive
+				refusal.Store(&protocol.Error{Code: protocol.Unsupported, Hint: "upgrade all nodes first; millrace cluster status shows their versions",
+					Detail: fmt.Sprintf("%s could lose its archive, because node %s runs a version that cannot copy archives", n.nameOf(m.PartitionID), old.Name())})
+			}
+		}
+	})
+	if err := refusal.Load(); err != nil {
+		return err
+	}
+	return nil
+}

@@ -1,0 +1,272 @@
+package storage
+
+import (
+	"cmp"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"path"
+	"slices"
+	"sort"
+
+	"github.com/millrace-mq/millrace/storage/manifest"
+	"github.com/millrace-mq/millrace/storage/vfs"
+)
+
+// Copied segments enter the archive in batches, because ARCHIVE is rewritten each time.
+const (
+	archiveBatch      = 256
+	archiveBatchBytes = 256 << 20
+)
+
+// offered is an archived segment of another replica.
+type offered struct {
+	segmentEntry
+	damage []Damage
+}
+
+// part is where its copy waits. Mirror and Stage clear incomingDir, so it is not there.
+func (o *offered) part() string { return path.Join(archiveDir, path.Base(partName(&o.segmentEntry))) }
+
+// betterThan reports whether o is a fuller version of s. Versions with other boundaries are not comparable.
+func (o *offered) betterThan(s *segment) bool {
+	end := s.sealed.Load()
+	switch {
+	case end == nil || s.firstIndex != o.FirstIndex || end.Index != o.EndIndex || len(o.damage) > 0:
+		return false
+	case len(s.damaged()) > 0:
+		return s.gaps || !o.Gaps
+	}
+	return s.gaps && (!o.Gaps || o.Size > end.size)
+}
+
+// ArchiveLack returns the size of the segments that CopyArchive has yet to copy from another replica.
+func (r *Replica) ArchiveLack(ask func(request []byte) (reply []byte, err error)) (bytes int64, err error) {
+	list, err := r.lacking(ask)
+	for i := range list {
+		bytes += list[i].Size
+	}
+	return bytes, err
+}
+
+// CopyArchive copies the segments of another replica's archive that this one lacks, or has in a compacted or damaged
+// version, newest first. ask is as for Mirror. It leaves out what a trim or the archive's limits remove. Every frame
+// is verified; a segment that is damaged at the source is copied as it is, if there is no other version here.
+//
+// It returns the size of the segments that it left because the log is not committed beyond them yet.
+//
+// Ownership: one call at a time, which may overlap with any other method but must end before the log is closed.
+// Durability: a segment enters the archive whole and durably, and a later call continues an interrupted copy.
+func (r *Replica) CopyArchive(ask func(request []byte) (reply []byte, err error)) (left int64, err error) {
+	for again := true; again && err == nil; {
+		var list []offered
+		if list, err = r.lacking(ask); err != nil {
+			break
+		}
+		commit := r.Committed()
+		for left = 0; len(list) > 0 && list[0].EndIndex >= commit; list = list[1:] {
+			left += list[0].Size
+		}
+		for again = false; len(list) > 0 && err == nil && !again; {
+			n, size := 0, int64(0)
+			for ; n < min(len(list), archiveBatch) && size < archiveBatchBytes; n++ {
+				size += list[n].Size
+			}
+			again, err = r.copyBatch(ask, list[:n])
+			list = list[n:]
+		}
+	}
+	return left, err
+}
+
+// fetchArchive gets the list of another replica's archive, and the offset of the last trim that it knows.
+func (r *Replica) fetchArchive(ask func([]byte) ([]byte, error)) (list []offered, trimmed uint64, err error) {
+	for from := uint64(0); len(list) <= 2*maxArchived; {
+		reply, err := ask(fileRequest(requestArchive, from, 0))
+		if err != nil {
+			return nil, 0, err
+		}
+		var page manifest.Archive
+		if len(reply) < 8 || page.Decode(reply[8:]) != nil {
+			break
+		}
+		damage := map[uint64][]Damage{}
+		for _, d := range page.Damage {
+			damage[d.Segment] = append(damage[d.Segment], d)
+		}
+		for _, e := range page.Segments {
+			list, from = append(list, offered{e, damage[e.ID]}), e.EndIndex+1
+		}
+		if len(page.Segments) < archivePage {
+			return list, binary.BigEndian.Uint64(reply), nil
+		}
+	}
+	return nil, 0, fmt.Errorf("storage: %s: the other replica's list of archived segments is malformed", r.log.dir)
+}
+
+// lacking returns the other replica's archived segments that this archive should have, newest first.
+func (r *Replica) lacking(ask func([]byte) ([]byte, error)) ([]offered, error) {
+	l := r.log
+	list, trimmed, err := r.fetchArchive(ask)
+	if err != nil || len(list) == 0 {
+		return nil, err
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	r.noteTrim(trimmed)
+	slices.Reverse(list)
+	limit, own := l.opts.Load().ArchiveBytes, l.inArchive()
+	var wanted []offered
+	total, count := int64(0), 0 // of the archive from the candidate on, as RetainArchive would find it
+	for i := range list {
+		o := &list[i]
+		replaced, ok := r.wants(o)
+		if !ok {
+			continue
+		}
+		for ; len(own) > 0 && own[len(own)-1].firstIndex >= o.FirstIndex; own = own[:len(own)-1] {
+			if s := own[len(own)-1]; s != replaced {
+				total, count = total+s.sealed.Load().size, count+1
+			}
+		}
+		if total, count = total+o.Size, count+1; limit > 0 && total > limit || count > maxArchived {
+			break
+		}
+		wanted = append(wanted, *o)
+	}
+	return wanted, nil
+}
+
+// wants reports whether o adds to the history, and which archived segment it replaces, if any; mu is held.
+func (r *Replica) wants(o *offered) (replaced *segment, ok bool) {
+	l := r.log
+	options := l.opts.Load()
+	if o.EndOffset <= r.trimmed.Load() && r.trimmed.Load() > 0 || l.aged(&sealedEnd{lastTS: o.LastTS}, l.now(), options.ArchiveAge) {
+		return nil, false
+	}
+	list := l.inArchive()
+	if i := sort.Search(len(list), func(i int) bool { return list[i].sealed.Load().Index >= o.FirstIndex }); i < len(list) && list[i].firstIndex <= o.EndIndex {
+		return list[i], list[i].left && o.betterThan(list[i])
+	}
+	s := l.holds(o.FirstIndex)
+	if s == nil || s.firstIndex > o.EndIndex || o.EndIndex >= r.Committed() {
+		return nil, true
+	}
+	if end := s.sealed.Load(); end == nil || s.firstIndex != o.FirstIndex || end.Index != o.EndIndex {
+		return nil, false // a recovery has continued the log without these frames
+	}
+	archivesOwn := options.Archive && !s.archived
+	return nil, o.betterThan(s) || !archivesOwn && len(o.damage) == 0
+}
+
+// copyBatch copies segments and adds them to the archive. If one fails, it adds those before it. relist means that the
+// source has found that one damaged.
+func (r *Replica) copyBatch(ask func([]byte) ([]byte, error), batch []offered) (relist bool, err error) {
+	l := r.log
+	files, err := l.fs.ReadDir(archiveDir)
+	if ignoreMissing(err) != nil {
+		return false, err
+	}
+	for _, f := range files { // left by an interrupted copy that is not continued
+		name := path.Join(archiveDir, f.Name)
+		if path.Ext(name) == ".part" && !slices.ContainsFunc(batch, func(o offered) bool { return o.part() == name }) {
+			if err := l.fs.Remove(name); err != nil {
+				return false, err
+			}
+		}
+	}
+	for i := range batch {
+		o := &batch[i]
+		verify := r.verifier(&o.segmentEntry)
+		if len(o.damage) > 0 {
+			verify = func(vfs.File) error { return nil } // its frames are verified when it is first read
+		}
+		err := r.fetch(ask, requestArchived, o.ID, o.part(), o.Size, verify)
+		if err == nil {
+			continue
+		}
+		if len(o.damage) == 0 && !errors.Is(err, ErrNoSpace) && !vfs.NoSpace(err) {
+			if damaged, _ := ask(fileRequest(requestArchivedCheck, o.ID, 0)); len(damaged) > 0 { // otherwise err stands
+				relist, err = true, nil
+			}
+		}
+		return relist, errors.Join(err, r.addToArchive(batch[:i]))
+	}
+	return false, r.addToArchive(batch)
+}
+
+// addToArchive adds the copies of segments to the archive, and builds their indexes.
+func (r *Replica) addToArchive(batch []offered) error {
+	r.log.mu.Lock()
+	added, err := r.enterArchive(batch)
+	r.log.mu.Unlock()
+	for _, s := range added {
+		if failed := s.acquireFor(true); failed == nil {
+			s.release()
+		} else if !errors.Is(failed, errGone) {
+			err = errors.Join(err, failed)
+		}
+	}
+	return err
+}
+
+// enterArchive gives copied segments ids and names, and has ARCHIVE list them; mu is held. Until it does, MANIFEST lists
+// them as being removed, so that recovery deletes their files.
+func (r *Replica) enterArchive(batch []offered) (added []*segment, err error) {
+	l := r.log
+	if err := l.takes(); err != nil || len(batch) == 0 {
+		return nil, err
+	}
+	var replaced []*segment
+	var parts []string
+	for i := range batch {
+		o := &batch[i]
+		old, ok := r.wants(o)
+		if !ok { // the archive changed during the copy
+			if err := l.fs.Remove(o.part()); err != nil {
+				return nil, err
+			}
+			continue
+		}
+		if old != nil {
+			replaced = append(replaced, old)
+		}
+		e, damage := o.segmentEntry, slices.Clone(o.damage)
+		e.ID = l.manifest.NextSegment
+		l.manifest.NextSegment++
+		for i := range damage {
+			damage[i].Segment = e.ID
+		}
+		s := l.segmentOf(&e)
+		s.left, s.verified = true, len(damage) == 0
+		s.moved.Store(true)
+		s.damage.Store(&damage)
+		added, parts = append(added, s), append(parts, o.part())
+	}
+	l.going = slices.Concat(l.going, added)
+	err = l.writeManifest()
+	for i := 0; err == nil && i < len(added); i++ {
+		err = l.fs.Rename(parts[i], added[i].walName())
+	}
+	if err == nil {
+		err = l.fs.SyncDir(archiveDir)
+	}
+	if err != nil {
+		return nil, err
+	}
+	next := slices.DeleteFunc(slices.Concat(l.inArchive(), added), func(s *segment) bool { return slices.Contains(replaced, s) })
+	slices.SortFunc(next, func(a, b *segment) int { return cmp.Compare(a.firstIndex, b.firstIndex) })
+	before, leaving := l.archived.Swap(&next), l.leaving
+	l.leaving = slices.Concat(leaving, replaced)
+	if err := l.writeArchive(); err != nil { // it may be on disk all the same: the files stay until the next start
+		l.archived.Store(before)
+		l.leaving = leaving
+		return nil, err
+	}
+	l.going = slices.DeleteFunc(l.going, func(s *segment) bool { return slices.Contains(added, s) })
+	l.unmoved = slices.DeleteFunc(l.unmoved, func(s *segment) bool { return slices.Contains(replaced, s) })
+	for _, s := range replaced {
+		l.store.noteError(ignoreMissing(s.drop()))
+	}
+	return added, l.writeManifest()
+}
