@@ -17,7 +17,7 @@ func (p *Partition) Trim(to protocol.Position, look bool) (it protocol.CleanupIt
 		return it, err
 	}
 	before := p.Start()
-	offset, err := p.Resolve(to)
+	offset, err := p.Stretch(to != protocol.Start).Resolve(to) // a position in the archive keeps the rest of it
 	var outside *storage.RangeError
 	if errors.As(err, &outside) && outside.Offset < outside.Start {
 		offset, err = outside.Start, nil
