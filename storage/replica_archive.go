@@ -63,8 +63,8 @@ func (r *Replica) CopyArchive(ask func(request []byte) (reply []byte, err error)
 		if list, err = r.lacking(ask); err != nil {
 			break
 		}
-		commit := r.Committed()
-		for left = 0; len(list) > 0 && list[0].EndIndex >= commit; list = list[1:] {
+		open := r.firstOpen()
+		for left = 0; len(list) > 0 && list[0].EndIndex >= open; list = list[1:] {
 			left += list[0].Size
 		}
 		for again = false; len(list) > 0 && err == nil && !again; {
@@ -78,6 +78,9 @@ func (r *Replica) CopyArchive(ask func(request []byte) (reply []byte, err error)
 	}
 	return left, err
 }
+
+// firstOpen returns the lowest index at which a segment of this log may still end differently than on other replicas.
+func (r *Replica) firstOpen() uint64 { return max(r.Committed(), r.First()) }
 
 // fetchArchive gets the list of another replica's archive, and the offset of the last trim that it knows.
 func (r *Replica) fetchArchive(ask func([]byte) ([]byte, error)) (list []offered, trimmed uint64, err error) {
@@ -149,7 +152,7 @@ func (r *Replica) wants(o *offered) (replaced *segment, ok bool) {
 		return list[i], list[i].left && o.betterThan(list[i])
 	}
 	s := l.holds(o.FirstIndex)
-	if s == nil || s.firstIndex > o.EndIndex || o.EndIndex >= r.Committed() {
+	if s == nil || s.firstIndex > o.EndIndex || o.EndIndex >= r.firstOpen() {
 		return nil, true
 	}
 	if end := s.sealed.Load(); end == nil || s.firstIndex != o.FirstIndex || end.Index != o.EndIndex {

@@ -56,6 +56,9 @@ func TestDataOfTheReleaseBecomesAClusterOfThree(t *testing.T) {
 		c.NewNode().Start()
 		c.NewNode().Start()
 		c.Settle()
+		for _, n := range c.Nodes {
+			c.Await("the archive to be copied", func() bool { return n.Member.Synced(t.Context()) == nil })
+		}
 		first.Kill()
 		c.Settle()
 		cl := c.Nodes[2].Client(login)
