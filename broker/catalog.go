@@ -366,15 +366,19 @@ func (t *Topic) altered(changes protocol.TopicSettings) (Settings, error) {
 // Delete removes a topic and its records. Subscriptions to it end with ErrDeleted.
 //
 // Durability: durable when it returns. Errors: those of Topic and of the disk; after a disk error the topic is
-// unavailable until the broker restarts.
-func (b *Broker) Delete(name string) error {
+// unavailable until the broker restarts. protocol.BadRequest while the topic holds, or may hold, messages of
+// transactions that have not reached other topics.
+func (b *Broker) Delete(name string) error { return b.delete(name, false) }
+
+// delete is Delete. With force it also discards the messages of transactions that have not reached other topics.
+func (b *Broker) delete(name string, force bool) error {
 	if err := protocol.ValidClientTopic(name); err != nil {
 		return err
 	}
 	if b.member != nil {
-		return b.member.delete(name)
+		return b.member.delete(name, force)
 	}
-	if err := b.holdTransactions(name); err != nil {
+	if err := b.holdTransactions(name, force); err != nil {
 		return err
 	}
 	var t *Topic

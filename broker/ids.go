@@ -1,9 +1,15 @@
 package broker
 
-import "github.com/millrace-mq/millrace/protocol"
+import (
+	"errors"
+
+	"github.com/millrace-mq/millrace/internal/seam"
+	"github.com/millrace-mq/millrace/protocol"
+)
 
 // CheckRerouting refuses changes that add partitions while a partition on this node remembers message IDs, because
-// their repeats would be routed elsewhere and stored again. A shorter id_window among the changes counts.
+// their repeats would be routed elsewhere and stored again. A shorter id_window among the changes counts. A partition that
+// could not be opened may remember some.
 //
 // Errors: protocol.BadRequest.
 func (t *Topic) CheckRerouting(changes protocol.TopicSettings) error {
@@ -12,7 +18,9 @@ func (t *Topic) CheckRerouting(changes protocol.TopicSettings) error {
 		return nil // Alter reports invalid changes
 	}
 	for _, p := range t.Partitions() {
-		if p.Unavailable() != nil {
+		if err := p.Unavailable(); errors.Is(err, ErrUnavailable) && min(s.IDWindow, t.Settings().IDWindow) > 0 {
+			return seam.IDsUnknown(t.name, CodeOf(err))
+		} else if err != nil {
 			continue
 		}
 		if err := p.core.CheckRerouting(s.IDWindow); err != nil {

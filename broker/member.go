@@ -226,6 +226,9 @@ func (m *member) propose(ctx context.Context, topic string, c meta.Command) erro
 	err := m.cluster.Propose(ctx, c)
 	switch {
 	case errors.Is(err, protocol.UnknownTopic):
+		if t, _ := m.find(topic); t != nil && t.meta.Load().Deleting {
+			return atTopic(topic, fmt.Errorf("%w: its deletion has begun; if that was interrupted, delete it again", ErrUnknownTopic))
+		}
 		return atTopic(topic, ErrUnknownTopic)
 	case errors.Is(err, protocol.Exists) && c.CreateTopic != nil:
 		return atTopic(topic, ErrTopicExists)
@@ -273,33 +276,4 @@ func (m *member) alter(name string, settings protocol.TopicSettings) (*Topic, er
 	}
 	m.log.Info("topic altered", "topic", name, "partitions", s.Partitions, "durability", s.Floor.String())
 	return t, nil
-}
-
-// ownerEpochMargin covers the owner epochs that leaders give out between their report and the deletion of their topic.
-const ownerEpochMargin = 1024
-
-// delete is Broker.Delete. A later topic's owner epochs must exceed this one's, so it asks the leaders for theirs.
-func (m *member) delete(name string) error {
-	ctx := context.Background()
-	t, err := m.current(ctx, name)
-	if err != nil {
-		return err
-	}
-	replies, err := m.callAll(ctx, t, &leaderRequest{Op: opOwnerEpoch})
-	if err := m.checkRelayed(ctx, t, replies); err != nil {
-		return err
-	}
-	spent := t.epochs
-	if err != nil {
-		spent = catalog.SpentUnread(t.epochs)
-	}
-	for _, r := range replies {
-		spent = max(spent, r.OwnerEpoch+ownerEpochMargin)
-	}
-	if err := m.propose(ctx, name, meta.Command{DeleteTopic: &meta.DeleteTopic{ID: t.id, Spent: spent}}); err != nil {
-		return err
-	}
-	m.counts.deleted.Add(1)
-	m.log.Info("topic deleted", "topic", name, "id", catalog.FormatID(t.id))
-	return nil
 }

@@ -45,6 +45,8 @@ type leaderRequest struct {
 	Generation uint32 `json:"generation,omitempty"`
 	Sync       bool   `json:"sync,omitempty"` // wait for it in any case
 
+	Confirm bool `json:"confirm,omitempty"` // opOwnerEpoch: a former leader must not answer that nothing is pending
+
 	Position protocol.Position     `json:"position,omitzero"`
 	Letters  partition.LetterQuery `json:"letters,omitzero"`
 	Share    protocol.Run          `json:"share,omitzero"`
@@ -91,7 +93,8 @@ func (m *member) call(ctx context.Context, t *Topic, n uint32, r *leaderRequest)
 	}
 }
 
-// callAll sends r to the leaders of all partitions, within clusterTimeout. Partitions that fail have a zero reply.
+// callAll sends r to the leaders of all partitions, within clusterTimeout. After an error, some replies are
+// missing, and their zero values say nothing about their partitions.
 func (m *member) callAll(ctx context.Context, t *Topic, r *leaderRequest) ([]leaderReply, error) {
 	ctx, cancel := context.WithTimeout(ctx, clusterTimeout)
 	defer cancel()
@@ -146,7 +149,9 @@ func (m *member) serve(ctx context.Context, id meta.PartitionID, r *leaderReques
 	case opIdle:
 		reply.Idle = p.idleFor(r.Generation)
 	case opOwnerEpoch:
-		reply.Waiting = p.holdTransactions(ctx)
+		if reply.Waiting = p.holdTransactions(ctx); reply.Waiting == nil && r.Confirm {
+			err = p.Barrier(ctx)
+		}
 		reply.OwnerEpoch = p.core.HighestOwnerEpoch()
 	case opTransact, opAdmit, opReceive, opRelease:
 		err = p.serveTransaction(ctx, r)

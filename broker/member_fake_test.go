@@ -68,6 +68,8 @@ func newScriptedCluster(t *testing.T) *scriptedCluster {
 func (n *scriptedNode) Attach(h seam.Host) { n.host = h }
 func (n *scriptedNode) Coordinates() bool  { return n == n.c.nodes[0] }
 
+func (n *scriptedNode) MarksRelays() bool { return true }
+
 func (n *scriptedNode) HasTopic(uint64) bool { return true } // these tests run no transaction
 
 func (n *scriptedNode) Sync(context.Context) error {

@@ -39,7 +39,7 @@ func (m *member) admitRemote(ctx context.Context, t *Topic, n uint32, run protoc
 	return err
 }
 
-// relay is Broker.relay. Only the committed metadata can tell that a topic is deleted: this node may not have applied
+// relay is Broker.deliver. Only the committed metadata can tell that a topic is deleted: this node may not have applied
 // its creation.
 func (m *member) relay(ctx context.Context, to txn.Target, d *txn.Delivery) error {
 	t := m.topicByID(to.ID)
@@ -82,23 +82,5 @@ func (p *Partition) serveTransaction(ctx context.Context, r *leaderRequest) erro
 		return p.core.Admits(r.Share)
 	}
 	p.core.ReleaseTransactions()
-	return nil
-}
-
-// holdTransactions is HoldTransactions for a leader's reply.
-func (p *Partition) holdTransactions(ctx context.Context) *txn.Target {
-	ctx, cancel := context.WithTimeout(ctx, deletionWait)
-	defer cancel()
-	return p.core.HoldTransactions(ctx)
-}
-
-// checkRelayed refuses the deletion of a topic whose leaders still hold shares for other topics.
-func (m *member) checkRelayed(ctx context.Context, t *Topic, replies []leaderReply) error {
-	for _, r := range replies {
-		if r.Waiting != nil {
-			_, _ = m.callAll(ctx, t, &leaderRequest{Op: opRelease}) // the hold also ends by itself
-			return stillRelaying(t.name, r.Waiting)
-		}
-	}
 	return nil
 }

@@ -15,7 +15,7 @@ import (
 // dead-letter topics. Access control needs them, because a deny on a topic holds for its dead letters. They are
 // saved in the TOPIC file before the first letter is written and stay until the topic is deleted: letters outlive
 // the subscription and the topic that they come from. That T is an origin of T.dlq follows from the name and is
-// not recorded.
+// not recorded. The list also stores relayMark, which is not a topic.
 
 const (
 	maxOrigins = 10_000 // of one topic; more are replaced by anyOrigin
@@ -45,7 +45,7 @@ func (b *Broker) tellOrigins() {
 	}
 	all := make(map[string][]string)
 	for _, t := range b.Topics() {
-		if list := t.originList(); len(list) > 0 {
+		if list := t.originTopics(); len(list) > 0 {
 			all[t.name] = list
 		}
 	}
@@ -70,6 +70,11 @@ func (t *Topic) originList() []string {
 	return nil
 }
 
+// originTopics returns a copy of the origins without relayMark.
+func (t *Topic) originTopics() []string {
+	return slices.DeleteFunc(slices.Clone(t.originList()), func(name string) bool { return name == relayMark })
+}
+
 // setOrigins takes the origins as the TOPIC file has them.
 func (t *Topic) setOrigins(saved string) {
 	list := strings.Fields(saved)
@@ -77,25 +82,30 @@ func (t *Topic) setOrigins(saved string) {
 	t.origins.Store(&list)
 }
 
-// missingOrigins lists the origins that t lacks for the dead letters of source.
-func (t *Topic) missingOrigins(source *Topic) []string {
+// missingOrigins returns those of names that t has yet to record.
+func (t *Topic) missingOrigins(names []string) []string {
 	have := t.originList()
 	if slices.Equal(have, []string{anyOrigin}) {
 		return nil
 	}
-	return slices.DeleteFunc(append([]string{source.name}, source.originList()...), func(name string) bool {
+	return slices.DeleteFunc(slices.Clone(names), func(name string) bool {
 		_, known := slices.BinarySearch(have, name)
 		return known || name == t.name || name+protocol.DeadLetterSuffix == t.name
 	})
 }
 
 // noteOrigin records that t receives dead letters of source, and reports whether that added an origin.
+func (t *Topic) noteOrigin(source *Topic) (added bool, err error) {
+	return t.addOrigins(append(source.originTopics(), source.name))
+}
+
+// addOrigins records origins, and reports whether one was new.
 //
 // Durability: the origins survive a power cut when err is nil. They are in force also after an error.
-func (t *Topic) noteOrigin(source *Topic) (added bool, err error) {
+func (t *Topic) addOrigins(names []string) (added bool, err error) {
 	b := t.broker
 	if b.member != nil {
-		missing := t.missingOrigins(source)
+		missing := t.missingOrigins(names)
 		if len(missing) == 0 {
 			return false, nil
 		}
@@ -103,7 +113,7 @@ func (t *Topic) noteOrigin(source *Topic) (added bool, err error) {
 	}
 	b.origins.mu.Lock()
 	defer b.origins.mu.Unlock()
-	have, missing := t.originList(), t.missingOrigins(source)
+	have, missing := t.originList(), t.missingOrigins(names)
 	if added = len(missing) > 0; added {
 		list := slices.Compact(slices.Sorted(slices.Values(append(missing, have...))))
 		if len(list) > maxOrigins || list[0] == anyOrigin {

@@ -33,6 +33,7 @@ type Topic struct {
 	subs subscriptions
 
 	origins        atomic.Pointer[[]string] // published under originWatch.mu
+	relayMarked    atomic.Bool              // markRelaying has succeeded
 	originsUnsaved bool                     // guarded by it: TOPIC lacks some of them
 
 	made int // guarded by the broker's admin lock: partitions that TOPIC says were made

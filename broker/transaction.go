@@ -3,11 +3,9 @@ package broker
 import (
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"maps"
 	"slices"
-	"time"
 
 	"github.com/millrace-mq/millrace/internal/partition"
 	"github.com/millrace-mq/millrace/internal/seam"
@@ -49,11 +47,15 @@ func (b *Broker) transact(ctx context.Context, topic string, m *txn.Request, enc
 func (p *Partition) transact(ctx context.Context, m *txn.Request) error {
 	var refusal error
 	elsewhere := func(s txn.Share) bool { return s.Target.Topic != p.topic.name }
-	if b := p.topic.broker; b.member != nil && slices.ContainsFunc(m.Shares, elsewhere) {
+	relays := slices.ContainsFunc(m.Shares, elsewhere)
+	if b := p.topic.broker; b.member != nil && relays {
 		refusal = b.member.sync(ctx) // with the id of a topic that was just created again, a share would be dropped
 	}
 	for i := 0; i < len(m.Shares) && refusal == nil; i++ {
 		refusal = p.topic.broker.admitShare(ctx, &m.Shares[i])
+	}
+	if relays && refusal == nil {
+		refusal = p.topic.mayRelay()
 	}
 	return p.core.Transact(ctx, m, refusal)
 }
@@ -84,6 +86,17 @@ func (b *Broker) admitShare(ctx context.Context, s *txn.Share) error {
 
 // relay is the partition.Relay of the broker.
 func (b *Broker) relay(ctx context.Context, to txn.Target, d *txn.Delivery) error {
+	err := b.deliver(ctx, to, d)
+	if err != nil && to.ID != d.Source.Topic && b.member != nil {
+		if source := b.member.topicByID(d.Source.Topic); source != nil {
+			_ = source.markRelaying() // version 0.2.0 may have decided them; the next attempt tries again
+		}
+	}
+	return err
+}
+
+// deliver is one attempt of relay.
+func (b *Broker) deliver(ctx context.Context, to txn.Target, d *txn.Delivery) error {
 	if b.member != nil {
 		return b.member.relay(ctx, to, d)
 	}
@@ -125,35 +138,6 @@ func (b *Broker) deletedTopics(ctx context.Context, ids map[uint64]bool) map[uin
 		return false
 	})
 	return ids
-}
-
-// deletionWait is how long the deletion of a topic waits for its transactions to reach other topics.
-const deletionWait = 3 * time.Second
-
-// holdTransactions prepares the deletion of a standalone broker's topic.
-func (b *Broker) holdTransactions(name string) error {
-	v, ok := b.topics.Load(name)
-	if !ok {
-		return nil
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), deletionWait)
-	defer cancel()
-	parts := v.(*Topic).Partitions()
-	for _, p := range parts {
-		if waiting := p.core.HoldTransactions(ctx); waiting != nil {
-			for _, p := range parts {
-				p.core.ReleaseTransactions()
-			}
-			return stillRelaying(name, waiting)
-		}
-	}
-	return nil
-}
-
-// stillRelaying refuses to delete the only copy of a decided transaction's messages.
-func stillRelaying(topic string, to *txn.Target) error {
-	return &protocol.Error{Code: protocol.BadRequest, Hint: "restore that partition and try again, or delete its topic first",
-		Detail: fmt.Sprintf("topic %s holds messages of decided transactions that have not reached %s/%d", topic, to.Topic, to.Partition)}
 }
 
 // pendingTransactions counts the decided transactions whose messages have not all arrived.

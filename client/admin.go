@@ -83,12 +83,23 @@ func (c *Client) AlterTopic(ctx context.Context, name string, settings protocol.
 	return c.topicInfo(ctx, protocol.OpTopicAlter, name, settings.AppendTo(nil))
 }
 
-// DeleteTopic removes a topic with all of its records.
+// DeleteTopic removes a topic with all of its records. It is refused with protocol.BadRequest while the topic holds, or
+// may hold, messages of transactions that have not reached other topics.
 func (c *Client) DeleteTopic(ctx context.Context, name string) error {
 	if err := protocol.ValidTopic(name); err != nil {
 		return err
 	}
 	return c.Ask(ctx, protocol.OpTopicDelete, name, nil, nil)
+}
+
+// ForceDeleteTopic is DeleteTopic, but discards the messages of transactions that have not reached other topics. Use it
+// for a topic that has lost a partition for good. Brokers up to version 0.2.0 refuse it with protocol.Unsupported.
+func (c *Client) ForceDeleteTopic(ctx context.Context, name string) error {
+	if err := protocol.ValidTopic(name); err != nil {
+		return err
+	}
+	_, err := c.link.Request(ctx, protocol.OpTopicDelete, protocol.DeleteForce, name, nil)
+	return err
 }
 
 // DescribeTopic returns a topic's settings and where its partitions begin and end.

@@ -174,6 +174,11 @@ const (
 	CreateIfMissing uint16 = 1 << iota // an existing topic is not an error and is left unchanged
 )
 
+// Flags of the TOPIC_DELETE request header.
+const (
+	DeleteForce uint16 = 1 << iota // discard messages of transactions that have not reached other topics
+)
+
 // Flags of the TOPIC_DESCRIBE request header.
 const (
 	// DescribeIdentity requests only the name and the id. Any user who may open the topic may request them.

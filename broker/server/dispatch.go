@@ -65,6 +65,7 @@ var handlers = map[protocol.Opcode]handler{
 // A bit that this version does not know changes what is asked for, so it is not passed over.
 var flagsOf = map[protocol.Opcode]uint16{
 	protocol.OpTopicCreate:        protocol.CreateIfMissing,
+	protocol.OpTopicDelete:        protocol.DeleteForce,
 	protocol.OpTopicDescribe:      protocol.DescribeIdentity,
 	protocol.OpOffsets:            protocol.OffsetsHistory,
 	protocol.OpCommit:             protocol.CommitMonotonic,

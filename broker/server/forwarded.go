@@ -209,7 +209,10 @@ func (s *Server) execution(ctx context.Context, e *forward.Execution) (result fo
 		if err := changes.Decode(e.Args); err != nil || len(led) == 0 {
 			return result, err
 		}
-		return result, led[0].Topic().CheckRerouting(changes)
+		if err := led[0].Topic().CheckRerouting(changes); err != nil {
+			return result, err
+		}
+		return result, forward.Concurrently(led, confirm) // a former leader lacks the newest IDs
 	}
 	result, err = encodeResult(s.service.Session(g).Execute(ctx, service.Request{Opcode: e.Opcode, Flags: e.Flags, Key: e.Key, Args: e.Args}))
 	if err != nil {

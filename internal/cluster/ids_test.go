@@ -55,3 +55,26 @@ func TestIDsSurviveFailoverOnlyWithTheirMessages(t *testing.T) {
 		require.Equal(t, client.Ack{Topic: "t", Level: protocol.LevelQuorum, Offset: 1}, ack)
 	})
 }
+
+func TestPartitionThatDoesNotAnswerBlocksNewPartitions(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c := clustertest.Start(t)
+		_, err := c.Client().EnsureTopic(t.Context(), "t", client.TopicReplicas(1))
+		require.NoError(t, err)
+		c.Settle()
+		lone := c.Leader("t", 0)
+		c.Transfer("", 0, c.Others(lone)[0])
+		cl := c.Others(lone)[0].Client()
+		_, err = sendWithID(t, cl, "a", "1", time.Minute)
+		require.NoError(t, err)
+		lone.Kill()
+
+		settings := protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 2}}
+		_, err = cl.AlterTopic(t.Context(), "t", settings)
+		require.ErrorIs(t, err, protocol.BadRequest)
+		require.ErrorContains(t, err, "may remember message IDs")
+		info, err := cl.AlterTopic(t.Context(), "t", append(settings, protocol.Setting{ID: protocol.SettingIDWindow}))
+		require.NoError(t, err)
+		require.Len(t, info.Partitions, 2)
+	})
+}

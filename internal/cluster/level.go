@@ -28,3 +28,6 @@ func (n *Node) allAtLevel(level meta.Level) bool {
 	}
 	return true
 }
+
+// MarksRelays implements seam.RelayMarker.
+func (n *Node) MarksRelays() bool { return n.allAtLevel(meta.LevelRelayMark) }

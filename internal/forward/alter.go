@@ -2,24 +2,24 @@ package forward
 
 import (
 	"context"
-	"errors"
-	"time"
 
+	"github.com/millrace-mq/millrace/internal/seam"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
 // reroutingTimeout bounds the wait for the leaders' answers about message IDs.
-const reroutingTimeout = 2 * time.Second
+const reroutingTimeout = 2 * Patience
 
 // topicAlter is topicChange, but before it adds partitions it asks the leaders whether they remember message IDs.
-// A leader that does not answer does not block the change.
+// A partition that does not answer may remember some, so it blocks the change unless that sets id_window to 0.
 func (q *request) topicAlter() (Result, error) {
 	var changes protocol.TopicSettings
 	if err := changes.Decode(q.Args); err != nil {
 		return Result{}, err
 	}
 	partitions, _ := changes.Get(protocol.SettingPartitions)
-	if t, err := q.topic(); err == nil && partitions > uint64(t.Partitions) {
+	window, setsWindow := changes.Get(protocol.SettingIDWindow)
+	if t, err := q.topic(); err == nil && partitions > uint64(t.Partitions) && (!setsWindow || window != 0) {
 		if err := q.checkRerouting(t); err != nil {
 			return Result{}, err
 		}
@@ -27,19 +27,19 @@ func (q *request) topicAlter() (Result, error) {
 	return q.topicChange()
 }
 
-// checkRerouting returns a leader's refusal to reroute message IDs, if there is one.
+// checkRerouting returns nil if the leader of every partition allows message IDs to be rerouted.
 func (q request) checkRerouting(t Topic) error {
 	ctx, cancel := context.WithTimeout(q.ctx, reroutingTimeout)
 	defer cancel()
 	q.ctx = ctx
-	refusal := func(err error) error {
-		if errors.Is(err, protocol.BadRequest) {
+	err := Retry(ctx, q.cluster, Lost, func() error {
+		return EachLeader(q.cluster, t, t.All(), func(node uint64, led []uint32) error {
+			_, err := q.ask(node, t, led, q.Args)
 			return err
-		}
-		return nil
+		})
+	})
+	if Lost(err) || err != nil && ctx.Err() != nil {
+		return seam.IDsUnknown(t.Name, protocol.AsError(err))
 	}
-	return refusal(EachLeader(q.cluster, t, t.All(), func(node uint64, led []uint32) error {
-		_, err := q.ask(node, t, led, q.Args)
-		return refusal(err)
-	}))
+	return err
 }

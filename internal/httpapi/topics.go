@@ -149,8 +149,16 @@ func alterTopic(a admin, in *alterTopicInput) (topic, error) {
 	return topicOf(a.AlterTopic(a.ctx, in.Topic, list))
 }
 
-func deleteTopic(a admin, in *topicPath) (noContent, error) {
+type deleteTopicInput struct {
+	topicPath
+	Force bool `query:"force" doc:"Discard messages of transactions that have not reached other topics."`
+}
+
+func deleteTopic(a admin, in *deleteTopicInput) (noContent, error) {
 	defer a.topicEpoch.Add(1)
+	if in.Force {
+		return noContent{}, a.ForceDeleteTopic(a.ctx, in.Topic)
+	}
 	return noContent{}, a.DeleteTopic(a.ctx, in.Topic)
 }
 

@@ -67,7 +67,7 @@ type AddNode struct {
 	Replaces NodeID `json:"replaces,omitempty"`
 }
 
-// MarkTopic starts the deletion of a topic: its leaders stop giving out owner epochs.
+// MarkTopic starts the deletion of a topic: it can no longer be changed, and decides no transaction for another topic.
 type MarkTopic struct {
 	ID uint64 `json:"id"`
 }

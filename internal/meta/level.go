@@ -8,9 +8,10 @@ type Level uint32
 
 // The levels. A node that announces none has level 0.
 const (
-	LevelMoves    Level = 1 // moves, removal of nodes, snapshots of the state, and topic settings after compress
-	LevelArchives Level = 2 // no new command: replicas copy archives, and leaders wait for that before they drop a replica
-	CurrentLevel        = LevelArchives
+	LevelMoves     Level = 1 // moves, removal of nodes, snapshots of the state, and topic settings after compress
+	LevelArchives  Level = 2 // no new command: replicas copy archives, and leaders wait for that before they drop a replica
+	LevelRelayMark Level = 2 // no new command: leaders mark the topics that decide transactions for other topics
+	CurrentLevel         = LevelArchives
 )
 
 // Level returns the lowest level that can apply a placed command.

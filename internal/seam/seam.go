@@ -24,6 +24,13 @@ var ErrNotLeader = &protocol.Error{Code: protocol.NotLeader, Detail: "this node 
 // frames, so clients are told UNKNOWN_OUTCOME, never NOT_LEADER.
 var ErrDeposed = &protocol.Error{Code: protocol.UnknownOutcome, Detail: "leadership of the partition ended before the commit"}
 
+// IDsUnknown refuses to add partitions to a topic, because one of its partitions could not be asked for its message IDs.
+func IDsUnknown(topic string, cause *protocol.Error) error {
+	return &protocol.Error{Code: protocol.BadRequest, Setting: "id_window",
+		Detail: "topic " + topic + " cannot gain partitions while one that may remember message IDs does not answer: " + cause.Detail,
+		Hint:   "try again when it is served; or accept duplicates by setting id_window=0 in the same request, and restore it afterwards"}
+}
+
 // Writer is the only way to append to a partition. It is valid for one term and stays closed afterwards, even if
 // the same node is elected again.
 //
@@ -85,6 +92,12 @@ type Cluster interface {
 	Coordinates() bool
 }
 
+// RelayMarker is a Cluster that knows its members' versions.
+type RelayMarker interface {
+	// MarksRelays reports whether every member is known to have meta.LevelRelayMark.
+	MarksRelays() bool
+}
+
 // Host is a member broker, as its cluster sees it.
 type Host interface {
 	// Store is the data directory, for the logs of replicas and of the cluster itself.
@@ -128,3 +141,7 @@ var Describe func(broker io.Closer) (topics []*meta.Topic, spent uint32, err err
 // leads the source. After an error other than protocol.UnknownOutcome the request had no effect. Package broker sets
 // it, as it does Describe.
 var Transact func(ctx context.Context, broker io.Closer, topic string, m *txn.Request, encoded []byte) error
+
+// ForceDelete is Delete of a *broker.Broker that also discards the messages of transactions that have not reached other
+// topics. Package broker sets it, as it does Describe.
+var ForceDelete func(broker io.Closer, topic string) error

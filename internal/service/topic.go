@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/internal/seam"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 )
@@ -48,6 +49,9 @@ func (c *call) topicAlter(m *protocol.TopicSettings) (Reply, error) {
 }
 
 func (c *call) topicDelete() (Reply, error) {
+	if c.flags&protocol.DeleteForce != 0 {
+		return nil, seam.ForceDelete(c.Broker, c.key)
+	}
 	return nil, c.Broker.Delete(c.key)
 }
 

@@ -94,6 +94,7 @@ var Values = []ValueSpec{
 	{"group phase", false, uint64(protocol.GroupWaiting), "waiting", "of a member: partitions are being moved to it"},
 	{"open flags", true, uint64(protocol.OpenNoCreate), "noCreate", "a missing topic is an error, regardless of auto_create"},
 	{"create flags", true, uint64(protocol.CreateIfMissing), "ifMissing", "an existing topic is not an error and is left unchanged"},
+	{"delete flags", true, uint64(protocol.DeleteForce), "force", "discard messages of transactions that have not reached other topics"},
 	{"describe flags", true, uint64(protocol.DescribeIdentity), "identity", "only the name and the id; any of the rights read, write and describe is enough"},
 	{"cleanup flags", true, uint64(protocol.CleanupPreview), "preview", "report the current state or the result without changing anything"},
 	{"cleanup state", false, uint64(protocol.CleanupIdle), "idle", "no compaction is running"},

@@ -258,20 +258,22 @@ var Rm = cli.Command{
 	Args:    "TOPIC",
 	MinArgs: 1, MaxArgs: 1,
 	Summary: "Remove a topic with all of its messages",
-	Help:    "Asks for the topic's name on standard input, unless --yes is given. With --dry-run it says what would be removed.",
+	Help: "Asks for the topic's name on standard input, unless --yes is given. With --dry-run it says what would be removed. " +
+		"It refuses while the topic holds messages of transactions that have not reached other topics, or while a partition that may hold some is not served.",
 	Prepare: `millrace produce orders hi -q`,
 	Examples: "millrace topics rm orders --dry-run # show what would be removed\n" +
 		"millrace topics rm orders --yes # without confirmation",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
 		yes := fs.Bool("yes", false, "do not ask for confirmation")
 		dry := fs.Bool("dry-run", false, "show what would be removed, and do nothing")
+		force := fs.Bool("force", false, "discard messages of transactions that have not reached other topics")
 		return func(ctx context.Context, c *cli.Call) error {
-			return verb.WithClient(ctx, c, func(cl *client.Client) error { return removeTopic(ctx, c, cl, *yes, *dry) })
+			return verb.WithClient(ctx, c, func(cl *client.Client) error { return removeTopic(ctx, c, cl, *yes, *dry, *force) })
 		}
 	},
 }
 
-func removeTopic(ctx context.Context, c *cli.Call, cl *client.Client, yes, dry bool) error {
+func removeTopic(ctx context.Context, c *cli.Call, cl *client.Client, yes, dry, force bool) error {
 	name := c.Args[0]
 	info, err := cl.DescribeTopic(ctx, name)
 	if err != nil {
@@ -294,7 +296,11 @@ func removeTopic(ctx context.Context, c *cli.Call, cl *client.Client, yes, dry b
 		}
 	}
 	if !dry {
-		if err := cl.DeleteTopic(ctx, name); err != nil {
+		remove := cl.DeleteTopic
+		if force {
+			remove = cl.ForceDeleteTopic
+		}
+		if err := remove(ctx, name); err != nil {
 			return err
 		}
 	}

@@ -1,0 +1,197 @@
+package broker
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"time"
+
+	"github.com/millrace-mq/millrace/broker/catalog"
+	"github.com/millrace-mq/millrace/internal/meta"
+	"github.com/millrace-mq/millrace/internal/seam"
+	"github.com/millrace-mq/millrace/internal/txn"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// The source of a decided transaction has the only copy of the messages that have not reached their targets. So a
+// topic that has ever decided a transaction for another topic is deleted only after each of its partitions has
+// reported that nothing is pending. Other topics can be deleted while partitions are out of service.
+
+const (
+	// relayMark among a topic's origins records that it has decided a transaction for another topic. It is not a valid
+	// topic name, and version 0.2.0 stores and replicates it like any origin.
+	relayMark = "+transactions"
+	// deletionWait is how long the deletion of a topic waits for its transactions to reach other topics.
+	deletionWait = 3 * time.Second
+	// releaseTimeout bounds the release of the leaders' holds after a refused deletion. They also end by themselves.
+	releaseTimeout = time.Second
+	// ownerEpochMargin covers the owner epochs that leaders give out between their report and the deletion of their topic.
+	ownerEpochMargin = 1024
+)
+
+func init() {
+	seam.ForceDelete = func(b io.Closer, topic string) error { return b.(*Broker).delete(topic, true) }
+}
+
+// mayRelay returns nil if the topic may decide a transaction for another topic. A member's metadata is current.
+func (t *Topic) mayRelay() error {
+	if mt := t.meta.Load(); mt != nil && mt.Deleting {
+		return &protocol.Error{Code: protocol.Throttled, Detail: "topic " + t.name + " is being deleted"}
+	}
+	err := t.markRelaying()
+	if errors.Is(err, protocol.UnknownOutcome) { // of the mark; the transaction has had no effect
+		return &protocol.Error{Code: protocol.NoQuorum, Detail: CodeOf(err).Detail}
+	}
+	return err
+}
+
+// markRelaying stores relayMark durably.
+func (t *Topic) markRelaying() error {
+	if t.relayMarked.Load() {
+		return nil
+	}
+	_, err := t.addOrigins([]string{relayMark})
+	t.relayMarked.CompareAndSwap(false, err == nil)
+	return err
+}
+
+// mayHaveRelayed reports whether the topic may have decided a transaction for another topic.
+func (t *Topic) mayHaveRelayed() bool {
+	if m := t.broker.member; m != nil {
+		if c, ok := m.cluster.(seam.RelayMarker); !ok || !c.MarksRelays() {
+			return true
+		}
+	}
+	return len(t.missingOrigins([]string{relayMark})) == 0
+}
+
+// holdTransactions is HoldTransactions within deletionWait.
+func (p *Partition) holdTransactions(ctx context.Context) *txn.Target {
+	ctx, cancel := context.WithTimeout(ctx, deletionWait)
+	defer cancel()
+	return p.core.HoldTransactions(ctx)
+}
+
+// holdTransactions prepares the deletion of a standalone broker's topic.
+func (b *Broker) holdTransactions(name string, force bool) error {
+	v, ok := b.topics.Load(name)
+	if !ok {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), deletionWait)
+	defer cancel()
+	t := v.(*Topic)
+	var waiting *txn.Target
+	var silent error
+	for _, p := range t.Partitions() {
+		waiting = cmp.Or(waiting, p.core.HoldTransactions(ctx))
+		if err := p.Unavailable(); silent == nil && errors.Is(err, ErrUnavailable) {
+			silent = err
+		}
+	}
+	err := t.checkRelayed(waiting, silent, force)
+	if err != nil {
+		for _, p := range t.Partitions() {
+			p.core.ReleaseTransactions()
+		}
+	}
+	return err
+}
+
+// checkRelayed refuses to delete the only copy of a decided transaction's messages. waiting is a target that still
+// lacks some, and silent is why a partition could not be asked. With force it only logs what may be lost.
+func (t *Topic) checkRelayed(waiting *txn.Target, silent error, force bool) error {
+	const otherwise = "; millrace topics rm --force discards those messages"
+	refusal := &protocol.Error{Code: protocol.BadRequest}
+	switch {
+	case waiting != nil:
+		refusal.Detail = fmt.Sprintf("topic %s holds messages of decided transactions that have not reached %s/%d", t.name, waiting.Topic, waiting.Partition)
+		refusal.Hint = "restore that partition and try again, or delete its topic first" + otherwise
+	case silent != nil && t.mayHaveRelayed():
+		refusal.Detail = fmt.Sprintf("topic %s may hold messages of decided transactions for other topics, and a partition did not answer: %s", t.name, firstOf(silent).Detail)
+		refusal.Hint = "try again when all its partitions are served" + otherwise
+	default:
+		return nil
+	}
+	if force {
+		t.broker.log.Warn("the deletion of a topic is forced", "topic", t.name, "risk", refusal.Detail)
+		return nil
+	}
+	return refusal
+}
+
+// firstOf returns the first of the errors that each has joined.
+func firstOf(err error) *protocol.Error {
+	if first, ok := errors.AsType[*protocol.Error](err); ok {
+		return first
+	}
+	return CodeOf(err)
+}
+
+// delete is Broker.delete. The leaders are asked twice. The first round can be refused without any effect, but its
+// holds end with a change of leader. The mark in the metadata binds every later leader, and cannot be undone.
+func (m *member) delete(name string, force bool) error {
+	ctx := context.Background()
+	t, err := m.current(ctx, name)
+	if err != nil {
+		return err
+	}
+	spent, err := m.holdLeaders(ctx, t, force)
+	if err != nil {
+		return err
+	}
+	if err := m.propose(ctx, name, meta.Command{MarkTopic: &meta.MarkTopic{ID: t.id}}); err != nil {
+		return err
+	}
+	if !force && t.mayHaveRelayed() {
+		if spent, err = m.holdLeaders(ctx, t, false); err != nil {
+			return m.halfDeleted(t, err)
+		}
+	}
+	if err := m.propose(ctx, name, meta.Command{DeleteTopic: &meta.DeleteTopic{ID: t.id, Spent: spent}}); err != nil {
+		return m.halfDeleted(t, err)
+	}
+	m.counts.deleted.Add(1)
+	m.log.Info("topic deleted", "topic", name, "id", catalog.FormatID(t.id))
+	return nil
+}
+
+// halfDeleted is the error of a deletion that failed after the topic was marked.
+func (m *member) halfDeleted(t *Topic, err error) error {
+	if !m.cluster.HasTopic(t.id) { // through another request
+		return atTopic(t.name, ErrUnknownTopic)
+	}
+	e := *CodeOf(err)
+	e.Detail += "; the deletion has begun and must be repeated"
+	m.log.Warn("a topic is marked for deletion, but not deleted", "topic", t.name, "error", &e)
+	return &e
+}
+
+// holdLeaders has the leaders hold transactions back, and checks that none is pending. It returns the owner epoch
+// that those of a later topic must exceed.
+func (m *member) holdLeaders(ctx context.Context, t *Topic, force bool) (spent uint32, err error) {
+	replies, silent := m.callAll(ctx, t, &leaderRequest{Op: opOwnerEpoch, Confirm: !force && t.mayHaveRelayed()})
+	var waiting *txn.Target
+	if i := slices.IndexFunc(replies, func(r leaderReply) bool { return r.Waiting != nil }); i >= 0 {
+		waiting = replies[i].Waiting
+	}
+	if err := t.checkRelayed(waiting, silent, force); err != nil {
+		if !m.cluster.HasTopic(t.id) {
+			return 0, atTopic(t.name, ErrUnknownTopic)
+		}
+		ctx, cancel := context.WithTimeout(ctx, releaseTimeout)
+		defer cancel()
+		_, _ = m.callAll(ctx, t, &leaderRequest{Op: opRelease}) // see releaseTimeout
+		return 0, err
+	}
+	if spent = t.epochs; silent != nil {
+		spent = catalog.SpentUnread(t.epochs)
+	}
+	for _, r := range replies {
+		spent = max(spent, r.OwnerEpoch+ownerEpochMargin)
+	}
+	return spent, nil
+}
