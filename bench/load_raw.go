@@ -44,7 +44,7 @@ func (s *stage) newRawPublisher(ctx context.Context, messages uint64, payloads *
 	if dial == nil {
 		dial = func(ctx context.Context) (net.Conn, error) {
 			return addrlist.Dial(ctx, s.Addr, func(ctx context.Context, addr string) (net.Conn, error) {
-				return new(net.Dialer).DialContext(ctx, "tcp", addr)
+				return addrlist.Dialer{}.DialContext(ctx, "tcp", addr)
 			})
 		}
 	}

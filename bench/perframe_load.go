@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/bench/gauge"
+	"github.com/millrace-mq/millrace/internal/addrlist"
 )
 
 // PerFrameShape describes a load for the per-frame broker.
@@ -137,7 +138,7 @@ func perFrameRuns(s PerFrameShape) ([][]byte, error) {
 }
 
 func dialPerFrame(ctx context.Context, addr string, kind byte) (net.Conn, error) {
-	conn, err := (&net.Dialer{}).DialContext(ctx, "tcp", addr)
+	conn, err := addrlist.Dialer{}.DialContext(ctx, "tcp", addr)
 	if err != nil {
 		return nil, err
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client/internal/reader"
 	"github.com/millrace-mq/millrace/client/internal/wire"
+	"github.com/millrace-mq/millrace/internal/addrlist"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -49,7 +50,7 @@ type Hooks struct {
 func newConfig(opts []Option) (config, error) {
 	c := config{now: time.Now, Config: wire.Config{
 		Name:           "millrace-go",
-		Dial:           new(net.Dialer).DialContext,
+		Dial:           addrlist.Dialer{}.DialContext,
 		DialTimeout:    5 * time.Second,
 		RequestTimeout: 10 * time.Second,
 		BackoffLow:     20 * time.Millisecond,

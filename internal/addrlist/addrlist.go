@@ -48,8 +48,18 @@ type Race[C any] struct {
 //
 // Errors: a final error alone, otherwise those of all attempts, joined.
 func (r Race[C]) Run(ctx context.Context) (conn C, index int, err error) {
-	if len(r.Addrs) == 1 {
-		conn, err = r.Connect(ctx, r.Addrs[0])
+	nth := func(i int) int { return (r.First + i) % len(r.Addrs) }
+	conn, index, err = race(ctx, len(r.Addrs), Stagger, func(ctx context.Context, i int) (C, error) { return r.Connect(ctx, r.Addrs[nth(i)]) }, r.Discard, r.Final)
+	if len(r.Addrs) > 0 {
+		index = nth(index)
+	}
+	return conn, index, err
+}
+
+// race is Race.Run for n numbered attempts.
+func race[C any](ctx context.Context, n int, stagger time.Duration, attempt func(context.Context, int) (C, error), discard func(C), final func(error) bool) (conn C, index int, err error) {
+	if n == 1 {
+		conn, err = attempt(ctx, 0)
 		return conn, 0, err
 	}
 	type result struct {
@@ -57,7 +67,7 @@ func (r Race[C]) Run(ctx context.Context) (conn C, index int, err error) {
 		index int
 		err   error
 	}
-	results := make(chan result, len(r.Addrs))
+	results := make(chan result, n)
 	started, failures := 0, []error(nil)
 	ctx, cancel := context.WithCancel(ctx)
 	running := 0
@@ -65,27 +75,27 @@ func (r Race[C]) Run(ctx context.Context) (conn C, index int, err error) {
 		cancel()
 		for range running {
 			if late := <-results; late.err == nil {
-				r.Discard(late.conn)
+				discard(late.conn)
 			}
 		}
 	}()
-	next := time.NewTimer(Stagger)
+	next := time.NewTimer(stagger)
 	defer next.Stop()
-	for len(failures) < len(r.Addrs) {
-		if started < len(r.Addrs) {
-			i := (r.First + started) % len(r.Addrs)
+	for len(failures) < n {
+		if started < n {
+			i := started
 			started, running = started+1, running+1
 			go func() {
-				c, err := r.Connect(ctx, r.Addrs[i])
+				c, err := attempt(ctx, i)
 				results <- result{c, i, err}
 			}()
-			next.Reset(Stagger)
+			next.Reset(stagger)
 		}
 		select {
 		case <-next.C:
 		case got := <-results:
 			running--
-			if got.err == nil || r.Final != nil && r.Final(got.err) {
+			if got.err == nil || final != nil && final(got.err) {
 				return got.conn, got.index, got.err
 			}
 			failures = append(failures, got.err)

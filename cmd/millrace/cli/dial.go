@@ -26,7 +26,7 @@ func (c *Call) Dial(ctx context.Context) (net.Conn, error) {
 func (c *Call) dial(ctx context.Context, addr string) (net.Conn, error) {
 	l, dial := &c.login, c.Dialer
 	if dial == nil {
-		dial = new(net.Dialer).DialContext
+		dial = addrlist.Dialer{}.DialContext
 	}
 	if l.ca == "" && l.cert == "" && l.key == "" {
 		return dial(ctx, "tcp", addr)

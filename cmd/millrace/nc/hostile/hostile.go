@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/addrlist"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/annotate"
@@ -366,7 +367,9 @@ func (r *run) send(ctx context.Context, b *base, m annotate.Malformed) (v Verdic
 	defer cancel()
 	dial := r.o.Dial
 	if dial == nil {
-		dial = func(ctx context.Context) (net.Conn, error) { return (&net.Dialer{}).DialContext(ctx, "tcp", r.o.Addr) }
+		dial = func(ctx context.Context) (net.Conn, error) {
+			return addrlist.Dialer{}.DialContext(ctx, "tcp", r.o.Addr)
+		}
 	}
 	conn, err := dial(dialing)
 	if err != nil {

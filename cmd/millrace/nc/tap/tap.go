@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/cmd/millrace/nc/session"
+	"github.com/millrace-mq/millrace/internal/addrlist"
 )
 
 // maxConnections bounds the clients at one time; further ones wait in the kernel.
@@ -93,7 +94,7 @@ func (p *proxy) tell(kind session.Kind, connection uint32, b []byte) {
 // relay serves one client to its end.
 func (p *proxy) relay(ctx context.Context, id uint32, client net.Conn) {
 	p.tell(session.Opened, id, nil)
-	broker, err := (&net.Dialer{}).DialContext(ctx, "tcp", p.o.To)
+	broker, err := addrlist.Dialer{}.DialContext(ctx, "tcp", p.o.To)
 	if err != nil {
 		if ctx.Err() != nil {
 			p.tell(session.ClientClosed, id, nil)
