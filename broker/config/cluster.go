@@ -18,6 +18,8 @@ type Cluster struct {
 	CopyRate        int64         // bytes per second; 0 = no limit
 	ScrubInterval   time.Duration // 0 = never
 
+	SecondSecretFile string // file, or "off"
+
 	Balance string // "on", "leaders" or "off"
 
 	Bootstrap         string // "on" or "off"
@@ -39,7 +41,7 @@ var clusterKeys = []Key{
 		Doc:   "Found a cluster without cluster init. cluster.join must list all nodes, in the same order on each. The first founds the cluster once every other has reported an empty data directory. Members ignore this key, so it can stay on.",
 		field: func(c *Config) any { return &c.Cluster.Bootstrap }},
 	{Name: "cluster.admin_password_file", Kind: KindString, Default: "off",
-		Doc:   "File whose first line becomes the password of the user admin when cluster.bootstrap founds a cluster. It is not read at any other time.",
+		Doc:   "File whose first line becomes the password of the user admin when cluster.bootstrap founds a cluster. It is not used at any other time.",
 		field: func(c *Config) any { return &c.Cluster.AdminPasswordFile }},
 	{Name: "cluster.advertise_client", Kind: KindAddress, Default: "auto", Choices: []string{"auto"},
 		Doc:   "Address at which clients reach this node, as cluster status shows it. auto is listen.client, with the host name in place of a wildcard address.",
@@ -47,11 +49,14 @@ var clusterKeys = []Key{
 	{Name: "cluster.advertise_peer", Kind: KindAddress, Default: "auto", Choices: []string{"auto"},
 		Doc:   "Address at which the other nodes reach this one. auto is listen.peer, with the host name in place of a wildcard address.",
 		field: func(c *Config) any { return &c.Cluster.AdvertisePeer }},
-	{Name: "cluster.secret_file", Kind: KindString, Default: "off",
-		Doc:   "File with a secret of at least 16 bytes that all nodes share. Nodes prove that they know it without sending it. It does not encrypt their traffic.",
+	{Name: "cluster.secret_file", Kind: KindString, Default: "off", Reloadable: true,
+		Doc:   "File with a secret of at least 16 bytes that all nodes share. Nodes prove that they know it without sending it. It does not encrypt their traffic. The file is reloaded when it changes. Only a restart changes the key from or to off.",
 		field: func(c *Config) any { return &c.Cluster.SecretFile }},
+	{Name: "cluster.second_secret_file", Kind: KindString, Default: "off", Reloadable: true,
+		Doc:   "File with a second secret that is accepted from other nodes, so that the secret can be changed one node at a time. An empty file means none. The file is reloaded when it changes.",
+		field: func(c *Config) any { return &c.Cluster.SecondSecretFile }},
 	{Name: "cluster.tls_ca", Kind: KindString, Default: "off",
-		Doc:   "PEM file of the authorities that issue the nodes' certificates. Nodes then use mutual TLS with tls.cert and tls.key. Every server certificate of these authorities is accepted as a node's, so use them for nothing else.",
+		Doc:   "PEM file of the authorities that issue the nodes' certificates. Nodes then use mutual TLS with tls.cert and tls.key. Every server certificate of these authorities is accepted as a node's, so use them for nothing else. The file is reloaded when it changes.",
 		field: func(c *Config) any { return &c.Cluster.TLSCA }},
 	{Name: "cluster.zone", Kind: KindString, Default: "none",
 		Doc:   "Failure domain of this node, such as a rack or an availability zone. The replicas of a partition are placed in different zones where possible.",
@@ -112,6 +117,9 @@ func (c *Config) checkCluster(problems *Problems) {
 	}
 	if k.TLSCA != "off" && !c.Security.TLSOn() {
 		add("cluster.tls_ca", "tls.cert is off: the node has no certificate to present")
+	}
+	if k.SecondSecretFile != "off" && k.SecretFile == "off" {
+		add("cluster.second_secret_file", "cluster.secret_file is off: name the secret that this node presents there")
 	}
 	if len(k.Zone) > maxZone {
 		add("cluster.zone", fmt.Sprintf("longer than %d bytes", maxZone))

@@ -82,6 +82,7 @@ var dependsOn = map[string][]string{
 	"listen.http":                {"listen.client"},
 	"listen.peer":                {"cluster.secret_file", "cluster.tls_ca", "listen.client", "listen.http"},
 	"cluster.tls_ca":             {"tls.cert"},
+	"cluster.second_secret_file": {"cluster.secret_file"},
 	"legacy":                     {"auth"},
 	"tls.cert":                   {"tls.key", "tls.client_ca"},
 	"tls.client_ca":              {"tls.cert"},

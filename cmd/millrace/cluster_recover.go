@@ -6,7 +6,6 @@ import (
 	"flag"
 	"fmt"
 	"io"
-	"log/slog"
 	"os"
 	"strconv"
 	"strings"
@@ -41,7 +40,7 @@ millrace cluster recover --data-dir survivor --accept-loss # make it the only me
 			if err != nil {
 				return err
 			}
-			if o.TLS, err = peerTLS(cfg, slog.New(slog.DiscardHandler)); err != nil {
+			if o.TLS, err = offlinePeerTLS(cfg); err != nil {
 				return cli.WithCode(cli.ExitConfig, fmt.Errorf("cluster.tls_ca: %w", err))
 			}
 			var dirs []cluster.Directory

@@ -1,13 +1,9 @@
 package main
 
 import (
-	"bytes"
 	"context"
-	"crypto/tls"
-	"crypto/x509"
 	"errors"
 	"fmt"
-	"log/slog"
 	"net"
 	"net/netip"
 	"os"
@@ -20,24 +16,20 @@ import (
 	"github.com/millrace-mq/millrace/internal/cluster"
 	"github.com/millrace-mq/millrace/internal/meta"
 	"github.com/millrace-mq/millrace/internal/peer"
-	"github.com/millrace-mq/millrace/internal/pemfile"
 	"github.com/millrace-mq/millrace/protocol"
 )
-
-// minSecret is the shortest shared secret, in bytes.
-const minSecret = 16
 
 // member is what a broker has in addition when it belongs to a cluster.
 type member struct {
 	options  cluster.Options
 	listener net.Listener // listen.peer; owned by node once that is started
 	node     *cluster.Node
-	removed  chan bool // capacity 1: the node is no longer a member; true if it expected that
+	removed  chan error // capacity 3: the node is not a member, and why; nil if it expected that
 }
 
 // prepareMember opens listen.peer, and joins the cluster if the directory is not a member's yet. It returns nil for
 // a standalone broker, and otherwise sets bo.Cluster.
-func prepareMember(ctx context.Context, cfg *config.Config, bo *broker.Options, fail func(error)) (*member, error) {
+func prepareMember(ctx context.Context, cfg *config.Config, files *credentials, bo *broker.Options, fail func(error)) (*member, error) {
 	disk, log := bo.FS, bo.Log
 	enrolled, seeds := cluster.IsMember(disk), cfg.Cluster.Seeds()
 	refuse := func(format string, args ...any) (*member, error) {
@@ -61,19 +53,21 @@ func prepareMember(ctx context.Context, cfg *config.Config, bo *broker.Options, 
 	o.ScrubInterval = cfg.Cluster.ScrubInterval
 	build := readBuild()
 	o.Build = peer.Build{Release: strings.TrimSuffix(build.Version+"+"+build.Revision, "+"), Level: meta.CurrentLevel}
-	m.removed = make(chan bool, 1)
-	o.Removed = func(expected bool) { m.removed <- expected }
+	m.removed = make(chan error, 3)
+	o.Duplicate = func(cause error) { m.removed <- cause }
+	o.Removed = func(expected bool) {
+		if expected {
+			m.removed <- nil
+		} else {
+			m.removed <- cluster.ErrRemoved
+		}
+	}
 	o.Balance = balanceModes[cfg.Cluster.Balance]
 	if cfg.Cluster.Zone != "none" {
 		o.Zone = cfg.Cluster.Zone
 	}
+	o.Secrets, o.TLS = files.secrets, files.peerTLS()
 	var err error
-	if o.Secret, err = readSecret(cfg); err != nil {
-		return refuse("cluster.secret_file: %w", err)
-	}
-	if o.TLS, err = peerTLS(cfg, log); err != nil {
-		return refuse("cluster.tls_ca: %w", err)
-	}
 	if m.listener, err = net.Listen("tcp", cfg.Listen.Peer); err != nil {
 		return nil, fmt.Errorf("listen.peer: cannot listen at %s: %w; name another address with --peer", cfg.Listen.Peer, err)
 	}
@@ -93,7 +87,7 @@ func prepareMember(ctx context.Context, cfg *config.Config, bo *broker.Options, 
 	if err == nil {
 		m.node, err = cluster.New(*o)
 	}
-	if errors.Is(err, cluster.ErrRemoved) {
+	if errors.Is(err, cluster.ErrRemoved) || errors.Is(err, cluster.ErrDuplicate) {
 		err = cli.WithCode(cli.ExitConfig, err)
 	}
 	if err != nil {
@@ -108,7 +102,11 @@ func (m *member) open() error {
 	if m == nil {
 		return nil
 	}
-	return m.node.Open()
+	err := m.node.Open()
+	if errors.Is(err, cluster.ErrDuplicate) {
+		return cli.WithCode(cli.ExitConfig, err)
+	}
+	return err
 }
 
 // advertised returns the address that others should dial. A host name in the configured address is kept, because
@@ -131,49 +129,6 @@ func advertised(setting, configured string, actual net.Addr) string {
 	return net.JoinHostPort(host, port)
 }
 
-// readSecret returns the text of cluster.secret_file without surrounding white space, or nil if there is none.
-func readSecret(cfg *config.Config) ([]byte, error) {
-	if cfg.Cluster.SecretFile == "off" {
-		return nil, nil
-	}
-	text, err := readConfigFile(cfg.Cluster.SecretFile)
-	if err != nil {
-		return nil, err
-	}
-	secret := bytes.TrimSpace([]byte(text))
-	if len(secret) < minSecret {
-		return nil, fmt.Errorf("the secret has %d bytes, at least %d are required; make one with: head -c 32 /dev/urandom | base64", len(secret), minSecret)
-	}
-	return secret, nil
-}
-
-// peerTLS returns the configuration of mutual TLS between nodes, or nil if there is none. The certificate is read
-// again when it changes, the authorities only at the start.
-func peerTLS(cfg *config.Config, log *slog.Logger) (*tls.Config, error) {
-	if cfg.Cluster.TLSCA == "off" {
-		return nil, nil
-	}
-	pem, err := pemfile.Read(cfg.Cluster.TLSCA)
-	if err != nil {
-		return nil, err
-	}
-	authorities := x509.NewCertPool()
-	if !authorities.AppendCertsFromPEM(pem) {
-		return nil, errors.New("the file has no certificate")
-	}
-	listener, err := listenerTLS(cfg, log)
-	if err != nil {
-		return nil, err
-	}
-	return peer.MutualTLS(func() (*tls.Certificate, error) {
-		current, err := listener.GetConfigForClient(nil)
-		if err != nil {
-			return nil, err
-		}
-		return &current.Certificates[0], nil
-	}, authorities), nil
-}
-
 // addr is the address of listen.peer, or empty on a standalone broker.
 func (m *member) addr() string {
 	if m == nil {
@@ -182,8 +137,8 @@ func (m *member) addr() string {
 	return m.listener.Addr().String()
 }
 
-// removal receives when this node has been removed from its cluster.
-func (m *member) removal() <-chan bool {
+// removal receives when this node has been removed from its cluster, or is a copy of a running member.
+func (m *member) removal() <-chan error {
 	if m == nil {
 		return nil
 	}

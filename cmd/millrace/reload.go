@@ -16,22 +16,38 @@ func (r *running) readAgain(again func() (*config.Config, error), log *slog.Logg
 	r.reloading.Lock()
 	defer r.reloading.Unlock()
 	next, err := again()
+	var changes []config.Change
+	if err == nil {
+		changes, err = r.reload(next, log)
+	}
 	r.reloaded(err == nil)
 	if err != nil {
 		log.Error("configuration not reloaded: it has problems", "error", err)
 		return nil, err
 	}
-	return r.reload(next, log), nil
+	return changes, nil
 }
 
 // reload replaces the configuration of a running broker by the next one: keys that can
 // change take effect, the others are named. Both are checked whole before.
-func (r *running) reload(next *config.Config, log *slog.Logger) []config.Change {
+func (r *running) reload(next *config.Config, log *slog.Logger) ([]config.Change, error) {
 	runs := r.config.Load()
-	changes := config.Changes(runs, next)
+	changes, taken := config.Changes(runs, next), runs.Taking(next)
+	// Turning the secret on or off changes who is let in, and was checked against keys that wait for the next start.
+	if (runs.Cluster.SecretFile == "off") != (next.Cluster.SecretFile == "off") {
+		taken.Cluster.SecretFile, taken.Cluster.SecondSecretFile = runs.Cluster.SecretFile, runs.Cluster.SecondSecretFile
+		for i, ch := range changes {
+			changes[i].Reloadable = ch.Reloadable && ch.Key != keySecret && ch.Key != keySecondSecret
+		}
+	}
+	files, err := r.files.reload(taken)
+	if err != nil {
+		return nil, err
+	}
+	changes = append(changes, files...)
 	if len(changes) == 0 {
 		log.Info("configuration reloaded; nothing changed")
-		return nil
+		return nil, nil
 	}
 	var level slog.Level
 	if err := level.UnmarshalText([]byte(next.Log.Level)); err != nil {
@@ -43,7 +59,7 @@ func (r *running) reload(next *config.Config, log *slog.Logger) []config.Change 
 	if r.member != nil {
 		r.member.node.SetBalance(balanceModes[next.Cluster.Balance])
 	}
-	r.config.Store(runs.Taking(next))
+	r.config.Store(taken)
 	var now, later []string
 	for _, ch := range changes {
 		text := fmt.Sprintf("%s: %s → %s", ch.Key, ch.Old, ch.New)
@@ -57,7 +73,7 @@ func (r *running) reload(next *config.Config, log *slog.Logger) []config.Change 
 	if len(later) > 0 {
 		log.Warn("some keys take effect only at the next start", "later", strings.Join(later, "; "))
 	}
-	return changes
+	return changes, nil
 }
 
 // serverLimits are the limits of a server that change while it serves.

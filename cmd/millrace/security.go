@@ -1,7 +1,6 @@
 package main
 
 import (
-	"crypto/tls"
 	"fmt"
 	"log/slog"
 	"net"
@@ -18,7 +17,7 @@ import (
 //
 // Errors: why the broker must not serve: nobody could ever log in, others could do so without being asked, or what is wrong with
 // the files.
-func secure(o *server.Options, c *cli.Call, cfg *config.Config, disk vfs.FS, at net.Listener, log *slog.Logger) error {
+func secure(o *server.Options, c *cli.Call, cfg *config.Config, files *credentials, disk vfs.FS, at net.Listener, log *slog.Logger) error {
 	_, tcp := at.Addr().(*net.TCPAddr)
 	if why := cfg.Exposed(at.Addr().String()); why != "" && tcp { // of a socket that somebody else opened, too
 		return cli.WithCode(cli.ExitConfig, fmt.Errorf("listen.client = %q: %s", at.Addr(), why))
@@ -40,19 +39,8 @@ func secure(o *server.Options, c *cli.Call, cfg *config.Config, disk vfs.FS, at 
 		return nil
 	}
 	o.Strangers = cfg.Limits.Strangers
-	o.TLS, err = listenerTLS(cfg, log)
-	return err
-}
-
-// listenerTLS is the configuration of a listener whose certificate is read again when it changes.
-func listenerTLS(cfg *config.Config, log *slog.Logger) (*tls.Config, error) {
-	cert, err := openCertificate(cfg, func(err error) {
-		log.Error("cannot reload the certificate; keeping the old one", "error", err)
-	})
-	if err != nil {
-		return nil, cli.WithCode(cli.ExitConfig, err)
-	}
-	return cert.Config(), nil
+	o.TLS = files.certificate.Config()
+	return nil
 }
 
 // openCertificate reads the files that tls.* name. failed is told when they cannot be read later.

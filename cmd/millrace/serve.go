@@ -22,7 +22,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/server/operator"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/journal"
-	"github.com/millrace-mq/millrace/internal/cluster"
 	"github.com/millrace-mq/millrace/internal/httpapi"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -90,8 +89,8 @@ func serve(ctx context.Context, c *cli.Call, cfg *config.Config, o serveOptions)
 	r.await(ctx, signals, hangups, o.again, log)
 	svc.stopping(r.config.Load().DrainGrace + r.config.Load().DrainTimeout)
 	err = r.end(signals, log)
-	if r.expelled {
-		err = errors.Join(err, cli.WithCode(cli.ExitConfig, cluster.ErrRemoved))
+	if r.expelled != nil {
+		err = errors.Join(err, cli.WithCode(cli.ExitConfig, r.expelled))
 	}
 	if o.portFile != "" {
 		err = errors.Join(err, os.Remove(o.portFile))
@@ -110,9 +109,10 @@ type running struct {
 	options   server.Options  // of server
 	meters    *metrics.Meters
 	addr      string
-	journal   *journal.Journal              // of the log
-	asked     chan struct{}                 // capacity 1: an operator wants it to end
-	expelled  bool                          // it was removed from its cluster while it was away; set by await
+	journal   *journal.Journal // of the log
+	asked     chan struct{}    // capacity 1: an operator wants it to end
+	files     *credentials
+	expelled  error                         // why it is not a member, if it did not expect that; set by await
 	leaving   atomic.Bool                   // it drains, or will
 	reloading sync.Mutex                    // held while the configuration is read again
 	config    atomic.Pointer[config.Config] // what holds now
@@ -134,6 +134,11 @@ func newRunning(cfg *config.Config, lines *journal.Journal) *running {
 // Errors name the directory and, when it is taken, its holder.
 func (r *running) start(ctx context.Context, c *cli.Call, log *slog.Logger, svc *service, p operator.Process) error {
 	cfg := r.config.Load()
+	files, err := openCredentials(cfg, log)
+	if err != nil {
+		return err
+	}
+	r.files = files
 	dir := cfg.Storage.DataDir
 	disk, err := vfs.OS(dir)
 	if err != nil {
@@ -144,7 +149,7 @@ func (r *running) start(ctx context.Context, c *cli.Call, log *slog.Logger, svc 
 		return errors.Join(err, disk.Close())
 	}
 	bo := brokerOptions(c, cfg, log, r, svc)
-	if r.member, err = prepareMember(ctx, cfg, &bo, r.fail); err != nil {
+	if r.member, err = prepareMember(ctx, cfg, r.files, &bo, r.fail); err != nil {
 		return errors.Join(err, r.closeHTTP(), disk.Close())
 	}
 	r.broker, err = broker.Open(bo)
@@ -177,7 +182,7 @@ func (r *running) start(ctx context.Context, c *cli.Call, log *slog.Logger, svc 
 	if m := r.member; m != nil {
 		options.Guard, options.Cluster = m.options.Guard, m.node.Forwarding()
 	}
-	if err := secure(&options, c, cfg, disk, listener, log); err != nil {
+	if err := secure(&options, c, cfg, r.files, disk, listener, log); err != nil {
 		return errors.Join(err, listener.Close(), r.closeHTTP(), r.member.close(), r.broker.Close(), disk.Close())
 	}
 	r.server, r.options = server.New(r.broker, options), options
@@ -274,8 +279,7 @@ func (r *running) await(ctx context.Context, signals, hangups <-chan os.Signal, 
 			}
 		case <-r.asked:
 			return
-		case expected := <-r.member.removal():
-			r.expelled = !expected
+		case r.expelled = <-r.member.removal():
 			return
 		case <-signals:
 			return

@@ -8,6 +8,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"strings"
 	"syscall"
 
 	"github.com/millrace-mq/millrace/broker/config"
@@ -120,11 +121,12 @@ func checkForServing(cfg *config.Config) config.Problems {
 	if cfg.Security.TLSOn() && cfg.Security.Key != "off" {
 		if _, err := openCertificate(cfg, nil); err != nil {
 			add("tls.cert", err.Error())
+			if _, second := readAuthorities(cfg.Security.ClientCA); second != nil && !strings.Contains(err.Error(), cfg.Security.ClientCA) {
+				add("tls.client_ca", second.Error())
+			}
 		}
 	}
-	if _, err := readSecret(cfg); err != nil {
-		add("cluster.secret_file", err.Error())
-	}
+	problems = append(problems, new(peerCredentials).read(cfg)...)
 	for _, s := range topicDefaults(cfg) {
 		spec := s.ID.Spec()
 		if err := spec.Check(s.Value); err != nil {

@@ -31,6 +31,7 @@ apt() {
 	systemctl restart millrace
 }
 
+install() { : > "${!#}"; }
 runuser() { "${@:4}"; }
 millrace() { "$PROGRAM" "$@"; }
 curl() { command curl --noproxy '*' "${@//localhost/$host}"; }

@@ -30,14 +30,18 @@ type scenario struct {
 	dead    []int // machines that are killed first
 	members []int // at the end
 	kept    int   // how many of the first three nodes are still members then
+
+	credentials func(*site) // sets up those that the runbook changes; nil = none
 }
 
 var scenarios = map[string]scenario{
-	"Add a node":          {members: []int{1, 2, 3, 4}, kept: 3},
-	"Replace a disk":      {dead: []int{3}, members: []int{1, 2, 3}, kept: 2},
-	"Replace a dead node": {dead: []int{3}, members: []int{1, 2, 4}, kept: 2},
-	"Upgrade":             {members: []int{1, 2, 3}, kept: 3},
-	"Lose a majority":     {dead: []int{2, 3}, members: []int{1, 2, 3}, kept: 1},
+	"Add a node":           {members: []int{1, 2, 3, 4}, kept: 3},
+	"Replace a disk":       {dead: []int{3}, members: []int{1, 2, 3}, kept: 2},
+	"Replace a dead node":  {dead: []int{3}, members: []int{1, 2, 4}, kept: 2},
+	"Upgrade":              {members: []int{1, 2, 3}, kept: 3},
+	"Change the secret":    {members: []int{1, 2, 3}, kept: 3, credentials: withSecret},
+	"Change the authority": {members: []int{1, 2, 3}, kept: 3, credentials: withAuthority},
+	"Lose a majority":      {dead: []int{2, 3}, members: []int{1, 2, 3}, kept: 1},
 }
 
 // TestRunbooks founds its clusters with the program in TEST_UPGRADE_FROM, if that is set, and then runs only Upgrade.
@@ -67,10 +71,13 @@ func TestRunbooks(t *testing.T) {
 
 func follow(s *site, script string, want scenario) {
 	t := s.t
+	if want.credentials != nil {
+		want.credentials(s)
+	}
 	s.run(`for node in mq1 mq2 mq3; do ssh $node systemctl start millrace; done
 		for node in mq1 mq2 mq3; do until ssh $node curl -fsS http://localhost:7655/syncz; do sleep; done; done
 		millrace topics create orders --partitions 6 > /dev/null`)
-	c, err := client.Open(t.Context(), s.addrs())
+	c, err := client.Open(t.Context(), s.addrs(), s.options...)
 	require.NoError(t, err)
 	defer c.Close()
 	founders := s.awaitInSync(c, 3).Nodes
@@ -86,6 +93,11 @@ func follow(s *site, script string, want scenario) {
 		s.kill(machine)
 	}
 	s.run(script)
+	if want.credentials != nil { // a node that knows only the new ones must connect to those that reloaded
+		s.run(`until ssh mq3 curl -fsS http://localhost:7655/restartz; do sleep; done
+			ssh mq3 systemctl restart millrace
+			until ssh mq3 curl -fsS http://localhost:7655/syncz; do sleep; done`)
+	}
 	if majority {
 		l.start()
 	}
@@ -113,15 +125,18 @@ type site struct {
 	t            *testing.T
 	dir, program string
 	*strings.Replacer
+
+	environment []string // of the scripts
+	options     []client.Option
 }
 
 func newSite(t *testing.T, number int, program, installed string) *site {
 	pid := os.Getpid()
-	names := []string{":765", ":1765", "/var/lib/millrace", "data"} // a broker on this machine may have the default ports
+	names := []string{":765", ":1765", "/var/lib/millrace", "data", "/etc/millrace", "etc"} // a broker on this machine may have the default ports
 	for machine := 1; machine <= 4; machine++ {
 		names = append(names, fmt.Sprint("mq", machine), fmt.Sprintf("127.%d.%d.%d", 1+pid>>8%254, pid%256, 10*number+machine))
 	}
-	s := &site{t, t.TempDir(), program, strings.NewReplacer(names...)}
+	s := &site{t: t, dir: t.TempDir(), program: program, Replacer: strings.NewReplacer(names...)}
 	for machine := 1; machine <= 4; machine++ {
 		join := "mq1:7656,mq2:7656,mq3:7656"
 		if machine == 4 {
@@ -153,8 +168,8 @@ func (s *site) path(machine int, name string) string {
 
 // run runs a script, which fails the test if any of its commands fails.
 func (s *site) run(script string) {
-	cmd := exec.Command("bash", "-euc", "source machines.bash\n"+s.translate(script))
-	cmd.Env = []string{"MACHINES=" + s.dir, "PROGRAM=" + s.program, "MILLRACE_ADDR=" + s.addrs()}
+	cmd := exec.Command("bash", "-euc", "source machines.bash; cd $MACHINES\n"+s.translate(script))
+	cmd.Env = append([]string{"MACHINES=" + s.dir, "PROGRAM=" + s.program, "MILLRACE_ADDR=" + s.addrs()}, s.environment...)
 	output, err := os.CreateTemp(s.dir, "output") // the brokers would keep a pipe open
 	require.NoError(s.t, err)
 	defer output.Close()

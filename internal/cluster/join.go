@@ -53,11 +53,11 @@ func askSeeds(ctx context.Context, o Options, seeds []string, request joinReques
 	if err != nil {
 		return false, err
 	}
-	for _, seed := range seeds {
-		reply, err := peer.Join(ctx, o.peer(0, request.ID), seed, body)
+	for reply := range peer.Join(ctx, o.peer(0, request.ID), seeds, body) {
+		seed, err := reply.Addr, reply.Err
 		if err == nil {
 			f := new(founding)
-			if err := json.Unmarshal(reply, f); err != nil {
+			if err := json.Unmarshal(reply.Body, f); err != nil {
 				return false, err
 			}
 			o.Log.Info("joined the cluster", "cluster", fmt.Sprintf("%016x", f.Cluster), "node", request.ID.String(), "through", seed)

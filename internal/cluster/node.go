@@ -3,6 +3,7 @@ package cluster
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
 	"crypto/tls"
 	"fmt"
 	"log/slog"
@@ -47,10 +48,10 @@ type Options struct {
 	Seeds []string   // peer addresses of other nodes
 	Build peer.Build // zero = no version text, and the current level
 
-	Secret []byte
-	TLS    *tls.Config
-	Auth   bool                                                     // clients must authenticate; nodes that differ in this refuse each other
-	Dial   func(ctx context.Context, addr string) (net.Conn, error) // nil = TCP
+	Secrets func() peer.Secrets // nil = none
+	TLS     *tls.Config
+	Auth    bool                                                     // clients must authenticate; nodes that differ in this refuse each other
+	Dial    func(ctx context.Context, addr string) (net.Conn, error) // nil = TCP
 
 	ElectionTimeout time.Duration // 0 = 1 s; a node that is silent for 40 % of it is down
 	CopyRate        int64         // bytes per second of file transfers; 0 = no limit
@@ -65,6 +66,10 @@ type Options struct {
 	// Removed is called once the node is no longer a member, and has to stop. expected is false if it did not know
 	// that its removal had begun. It must not block.
 	Removed func(expected bool)
+	// Duplicate is called when the node has to stop because it is a copy of a running member. It must not block.
+	Duplicate func(error)
+
+	process string // see peer.Options.Process
 }
 
 func (o *Options) complete() {
@@ -79,10 +84,14 @@ func (o *Options) complete() {
 	if o.Removed == nil {
 		o.Removed = func(bool) {}
 	}
+	if o.Duplicate == nil {
+		o.Duplicate = func(error) {}
+	}
+	o.process = rand.Text()
 }
 
 func (o *Options) peer(cluster uint64, self meta.NodeID) peer.Options {
-	return peer.Options{Cluster: cluster, Self: self, Addr: o.Peer, Seeds: o.Seeds, Build: o.Build, Secret: o.Secret, TLS: o.TLS, Auth: o.Auth,
+	return peer.Options{Cluster: cluster, Self: self, Addr: o.Peer, Seeds: o.Seeds, Build: o.Build, Process: o.process, Secrets: o.Secrets, TLS: o.TLS, Auth: o.Auth,
 		Timeout: o.ElectionTimeout * 2 / 5, Dial: o.Dial, Log: o.Log}
 }
 
@@ -129,7 +138,7 @@ type Node struct {
 // New reads the identity of a member's data directory. It opens no log and no connection.
 func New(o Options) (*Node, error) {
 	o.complete()
-	if err := refuseRemoved(o.Disk); err != nil {
+	if err := cmp.Or(refuseRemoved(o.Disk), refuseDuplicate(o.Disk)); err != nil {
 		return nil, err
 	}
 	self, f, err := readIdentity(o.Disk)
@@ -144,7 +153,7 @@ func New(o Options) (*Node, error) {
 	}
 	n := &Node{options: o, log: o.Log, self: self, founding: f}
 	network := o.peer(f.peerID(), self)
-	network.Supersedes, network.OnSuperseded = f.superseded(), n.lockOut
+	network.Supersedes, network.OnSuperseded, network.OnCopy = f.superseded(), n.lockOut, n.yield
 	n.runs.n, network.Witness = n, &n.runs
 	n.net = peer.New(network)
 	n.life, n.stop = context.WithCancel(context.Background())

@@ -48,7 +48,9 @@ func (n *Node) recoverMetadata() error {
 			}
 		}
 	}
-	if err != nil {
+	if errors.Is(err, ErrDuplicate) {
+		return err
+	} else if err != nil {
 		return fmt.Errorf("%w; it was not rebuilt, and no data was removed: %w. Start this node again when a majority of the others runs. If they are lost too, see millrace cluster recover", cause, err)
 	}
 	return n.apply()
@@ -111,19 +113,25 @@ func (n *Node) renewMetadata(ctx context.Context, cause error) error {
 	}
 	failure := errors.New("no other node is known; name one with --join")
 	answered := false
-	for i, addr := range addrs {
-		if addr == "" || addr == n.options.Peer || slices.Contains(addrs[:i], addr) {
-			continue
+	var others []string
+	for _, addr := range addrs {
+		if addr != "" && addr != n.options.Peer && !slices.Contains(others, addr) {
+			others = append(others, addr)
 		}
+	}
+	for reply := range peer.Join(ctx, n.options.peer(0, n.self), others, request) {
 		var f founding
-		reply, err := peer.Join(ctx, n.options.peer(0, n.self), addr, request)
+		addr, err := reply.Addr, reply.Err
 		if err == nil {
-			err = json.Unmarshal(reply, &f)
+			err = json.Unmarshal(reply.Body, &f)
 		}
 		if err == nil && f.Cluster == n.ID() && f.Renewed {
 			return n.switchMetadata(&f, cause)
 		} else if err == nil {
 			err = errors.New("that node belongs to another cluster, or its version cannot rebuild")
+		}
+		if duplicate := n.confirmDuplicate(ctx, err); duplicate != nil {
+			return duplicate
 		}
 		refusal, refused := errors.AsType[*protocol.Error](err)
 		if refused && refusal.Code == protocol.Fenced {

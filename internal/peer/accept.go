@@ -51,7 +51,7 @@ func (n *Net) serve(nc net.Conn) {
 	ctx, cancel := context.WithTimeout(n.life, handshakeTimeout)
 	defer cancel()
 	stop := context.AfterFunc(ctx, func() { hangUp(nc) })
-	remote, err := n.admit(nc)
+	remote, err := n.admit(ctx, nc)
 	if err == nil && remote.Purpose == forJoin && n.onJoin != nil {
 		_ = answer(nc, opJoin, func(request []byte) ([]byte, error) { return n.onJoin(ctx, remote.Node, request) }) // the joining node reports it
 	}
@@ -64,7 +64,7 @@ func (n *Net) serve(nc net.Conn) {
 		n.logRefusal("connection to listen.peer refused", nc.RemoteAddr().String(), err)
 	}
 	k := n.link(remote.Node)
-	if !stop() || err != nil || k == nil || remote.Purpose == forJoin || remote.Purpose == forIntroduction {
+	if !stop() || err != nil || k == nil || remote.Purpose == forJoin || remote.Purpose == forIntroduction || remote.Purpose == forProbe {
 		hangUp(nc)
 		return
 	}
@@ -72,6 +72,7 @@ func (n *Net) serve(nc net.Conn) {
 	switch remote.Purpose {
 	case forControl:
 		k.dialNow()
+		nc = heardConn{nc, k}
 		fallthrough
 	case forData, forCalls:
 		k.receive(nc, remote.Purpose)

@@ -1,17 +1,21 @@
 package peer
 
 import (
+	"bytes"
 	"context"
 	"crypto/hmac"
 	"crypto/rand"
 	"crypto/sha256"
 	"crypto/tls"
 	"encoding/json"
+	"errors"
 	"fmt"
+	"iter"
 	"net"
 	"slices"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/addrlist"
 	"github.com/millrace-mq/millrace/internal/meta"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -23,7 +27,7 @@ import (
 // version is the version of the protocol between nodes. Nodes refuse a different one.
 const version = 1
 
-// handshakeTimeout bounds dialing and the handshake.
+// handshakeTimeout bounds connecting to an IP address, and then again the handshake. Resolving a name is not counted.
 const handshakeTimeout = 5 * time.Second
 
 // purpose says what a connection is for.
@@ -52,6 +56,9 @@ type hello struct {
 	Build
 
 	Supersedes []uint64 `json:"supersedes,omitempty"`
+
+	Process string        `json:"process,omitempty"`
+	Tenure  time.Duration `json:"tenure,omitempty"` // see Net.tenure
 }
 
 // Build identifies the program that a node runs. A node that announces none has the zero value.
@@ -65,15 +72,30 @@ func (o *Options) hello(p purpose, to meta.NodeID) []byte {
 	if o.Witness != nil && to != 0 {
 		seen = o.Witness.Seen(to)
 	}
-	b, err := json.Marshal(hello{Version: version, Seen: seen, Cluster: o.Cluster, Node: o.Self, Addr: o.Addr, Auth: o.Auth, Nonce: rand.Text(), Purpose: p, To: to, Supersedes: o.Supersedes, Build: o.Build})
+	b, err := json.Marshal(hello{Version: version, Seen: seen, Cluster: o.Cluster, Node: o.Self, Addr: o.Addr, Auth: o.Auth, Nonce: rand.Text(), Purpose: p, To: to, Supersedes: o.Supersedes, Build: o.Build,
+		Process: o.Process, Tenure: o.tenure()})
 	if err != nil {
 		panic(err) // strings and numbers only
 	}
 	return b
 }
 
-func (o *Options) proof(role string, request, reply []byte) []byte {
-	mac := hmac.New(sha256.New, o.Secret)
+// Secrets are the shared secrets of a node. Both are accepted. The second is presented only to a node that refuses
+// the first.
+type Secrets struct {
+	First  []byte // empty = none
+	Second []byte // empty = only the first
+}
+
+func (s Secrets) all() [][]byte {
+	if len(s.Second) == 0 || bytes.Equal(s.First, s.Second) {
+		return [][]byte{s.First}
+	}
+	return [][]byte{s.First, s.Second}
+}
+
+func prove(secret []byte, role string, request, reply []byte) []byte {
+	mac := hmac.New(sha256.New, secret)
 	fmt.Fprintf(mac, "millrace peer %s %d %s%s", role, len(request), request, reply)
 	return mac.Sum(nil)
 }
@@ -82,21 +104,30 @@ func denied(format string, args ...any) error {
 	return &protocol.Error{Code: protocol.Denied, Detail: fmt.Sprintf(format, args...)}
 }
 
-var errSecret = &protocol.Error{Code: protocol.Unauthenticated, Detail: "the nodes do not have the same secret", Hint: "compare their cluster.secret_file"}
+var errSecret = &protocol.Error{Code: protocol.Unauthenticated, Detail: "the nodes do not have the same secret", Hint: "compare their cluster.secret_file and cluster.second_secret_file"}
 
 // connect dials addr and authenticates. It has read nothing past the handshake when it returns.
-func (o *Options) connect(ctx context.Context, addr string, p purpose, to meta.NodeID) (net.Conn, hello, error) {
-	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
-	defer cancel()
+func (o *Options) connect(ctx context.Context, addr string, p purpose, to meta.NodeID) (nc net.Conn, remote hello, err error) {
+	for _, secret := range o.Secrets().all() {
+		if nc, remote, err = o.connectWith(ctx, secret, addr, p, to); !errors.Is(err, protocol.Unauthenticated) {
+			break
+		}
+	}
+	return nc, remote, err
+}
+
+func (o *Options) connectWith(ctx context.Context, secret []byte, addr string, p purpose, to meta.NodeID) (net.Conn, hello, error) {
 	nc, err := o.Dial(ctx, addr)
 	if err != nil {
 		return nil, hello{}, err
 	}
+	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
+	defer cancel()
 	if o.TLS != nil {
 		nc = tls.Client(nc, o.TLS)
 	}
 	stop := context.AfterFunc(ctx, func() { hangUp(nc) })
-	remote, err := o.greet(nc, p, to)
+	remote, err := o.greet(nc, secret, p, to)
 	if !stop() {
 		err = fmt.Errorf("handshake with %s: %w", addr, ctx.Err())
 	}
@@ -108,7 +139,7 @@ func (o *Options) connect(ctx context.Context, addr string, p purpose, to meta.N
 }
 
 // greet is the dialer's side of the handshake.
-func (o *Options) greet(nc net.Conn, p purpose, to meta.NodeID) (remote hello, err error) {
+func (o *Options) greet(nc net.Conn, secret []byte, p purpose, to meta.NodeID) (remote hello, err error) {
 	request := o.hello(p, to)
 	reply, err := exchange(nc, opHello, request, maxHandshake)
 	if refusal, ok := err.(*protocol.Error); ok && refusal.Code == protocol.Unsupported {
@@ -120,8 +151,8 @@ func (o *Options) greet(nc net.Conn, p purpose, to meta.NodeID) (remote hello, e
 	if err := json.Unmarshal(reply, &remote); err != nil {
 		return remote, err
 	}
-	proof, err := exchange(nc, opProof, o.proof("dialer", request, reply), maxHandshake)
-	if err == nil && !hmac.Equal(proof, o.proof("acceptor", request, reply)) {
+	proof, err := exchange(nc, opProof, prove(secret, "dialer", request, reply), maxHandshake)
+	if err == nil && !hmac.Equal(proof, prove(secret, "acceptor", request, reply)) {
 		err = errSecret
 	}
 	return remote, err
@@ -164,7 +195,7 @@ func answer(nc net.Conn, op Op, f func(request []byte) ([]byte, error)) error {
 }
 
 // admit is the acceptor's side of the handshake.
-func (n *Net) admit(nc net.Conn) (remote hello, err error) {
+func (n *Net) admit(ctx context.Context, nc net.Conn) (remote hello, err error) {
 	o := &n.options
 	var request, reply []byte
 	err = answer(nc, opHello, func(b []byte) ([]byte, error) {
@@ -181,14 +212,37 @@ func (n *Net) admit(nc net.Conn) (remote hello, err error) {
 		return remote, err
 	}
 	return remote, answer(nc, opProof, func(proof []byte) ([]byte, error) {
-		if !hmac.Equal(proof, o.proof("dialer", request, reply)) {
-			return nil, errSecret
+		for _, secret := range o.Secrets().all() {
+			if hmac.Equal(proof, prove(secret, "dialer", request, reply)) {
+				return prove(secret, "acceptor", request, reply), n.believe(ctx, remote)
+			}
 		}
-		if o.Witness != nil && remote.Cluster == o.Cluster && remote.To == o.Self {
-			o.Witness.Presented(remote.Node, remote.Addr, remote.Seen)
-		}
-		return o.proof("acceptor", request, reply), n.checkIdentity(remote)
+		return nil, errSecret
 	})
+}
+
+// believe checks an authenticated node, and passes on what it remembers of this one. A probe changes nothing.
+func (n *Net) believe(ctx context.Context, remote hello) error {
+	o := &n.options
+	err := n.checkIdentity(remote)
+	if remote.Purpose == forProbe {
+		return err
+	}
+	if err == nil && remote.Node == o.Self && remote.process() != o.Process {
+		return duplicate(o.Self, remote.Addr, o.Addr)
+	}
+	if k := n.link(remote.Node); k != nil {
+		if err == nil {
+			err = k.admit(ctx, remote, k.addrs())
+		}
+		if err != nil {
+			return err
+		}
+	}
+	if o.Witness != nil && remote.Cluster == o.Cluster && remote.To == o.Self {
+		o.Witness.Presented(remote.Node, remote.Addr, remote.Seen)
+	}
+	return err
 }
 
 // checkIdentity refuses an authenticated node that must not talk to this one.
@@ -214,18 +268,49 @@ func (n *Net) checkIdentity(remote hello) error {
 	return nil
 }
 
-// Join sends one request to the OnJoin function of the node at addr, on behalf of a node that has no cluster yet.
-func Join(ctx context.Context, o Options, addr string, request []byte) ([]byte, error) {
-	o.complete()
-	return o.askOnce(ctx, addr, forJoin, request)
+// JoinReply is what one address answered to Join.
+type JoinReply struct {
+	Addr string
+	Body []byte
+	Err  error
 }
 
-// askOnce sends one request on a connection of its own.
-func (o *Options) askOnce(ctx context.Context, addr string, p purpose, request []byte) ([]byte, error) {
-	nc, _, err := o.connect(ctx, addr, p, 0)
-	if err != nil {
-		return nil, err
+// Join sends a request to the OnJoin function of the node at each address, one at a time, on behalf of a node that has
+// no cluster yet. An address that is slow to answer is passed over until the others have had their turn.
+func Join(ctx context.Context, o Options, addrs []string, request []byte) iter.Seq[JoinReply] {
+	o.complete()
+	type attempt struct {
+		nc  net.Conn
+		err error
 	}
+	race := addrlist.Race[attempt]{
+		Connect: func(ctx context.Context, addr string) (attempt, error) {
+			nc, _, err := o.connect(ctx, addr, forJoin, 0)
+			return attempt{nc, err}, nil
+		},
+		Discard: func(a attempt) {
+			if a.err == nil {
+				hangUp(a.nc)
+			}
+		},
+	}
+	return func(yield func(JoinReply) bool) {
+		for race.Addrs = slices.Clone(addrs); len(race.Addrs) > 0; {
+			first, i, _ := race.Run(ctx) // a failure is a result too
+			reply := JoinReply{Addr: race.Addrs[i], Err: first.err}
+			if first.err == nil {
+				reply.Body, reply.Err = askOnce(ctx, first.nc, request)
+			}
+			if !yield(reply) {
+				return
+			}
+			race.Addrs = slices.Delete(race.Addrs, i, i+1)
+		}
+	}
+}
+
+// askOnce sends one request, and closes the connection.
+func askOnce(ctx context.Context, nc net.Conn, request []byte) ([]byte, error) {
 	defer hangUp(nc)
 	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	defer cancel()
@@ -233,19 +318,18 @@ func (o *Options) askOnce(ctx context.Context, addr string, p purpose, request [
 	return exchange(nc, opJoin, request, MaxMessage)
 }
 
-// Identify returns the id of the authenticated process at addr, which need not be a member of a cluster. o.Cluster is 0.
+// Identify returns the id of the authenticated process at addr, which need not be a member of a cluster.
 func Identify(ctx context.Context, o Options, addr string) (meta.NodeID, error) {
 	o.complete()
-	nc, remote, err := o.connect(ctx, addr, forJoin, 0)
-	if err != nil {
-		return 0, err
-	}
-	hangUp(nc)
-	return remote.Node, nil
+	remote, err := o.identify(ctx, addr)
+	return remote.Node, err
 }
 
 // hangUp closes a connection without waiting to write a TLS alert.
 func hangUp(nc net.Conn) {
+	if heard, ok := nc.(heardConn); ok {
+		nc = heard.Conn
+	}
 	if encrypted, ok := nc.(*tls.Conn); ok {
 		nc = encrypted.NetConn()
 	}

@@ -11,5 +11,9 @@ func (n *Net) OnIntroduction(h Handler) { n.onIntroduction = h }
 // Introduce sends one small request to the OnIntroduction function of the node at addr, which has proved that it belongs
 // to this cluster before its reply is read. Neither node has to know the other.
 func (n *Net) Introduce(ctx context.Context, addr string, request []byte) ([]byte, error) {
-	return n.options.askOnce(ctx, addr, forIntroduction, request)
+	nc, _, err := n.options.connect(ctx, addr, forIntroduction, 0)
+	if err != nil {
+		return nil, err
+	}
+	return askOnce(ctx, nc, request)
 }

@@ -2,6 +2,7 @@ package peer
 
 import (
 	"context"
+	"crypto/rand"
 	"crypto/tls"
 	"encoding/json"
 	"fmt"
@@ -12,6 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/addrlist"
 	"github.com/millrace-mq/millrace/internal/meta"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -28,13 +30,18 @@ type Options struct {
 	Supersedes   []uint64               // the values that Cluster had before recoveries
 	OnSuperseded func(from meta.NodeID) // called when a node proves that it supersedes Cluster; may be nil
 
-	Secret []byte      // shared secret; empty = none
-	TLS    *tls.Config // for both directions, from MutualTLS; nil = plain text
-	Auth   bool        // the node authenticates its clients; one that does not would let them bypass the others' rules
+	Process string            // differs between all processes; empty = random
+	OnCopy  func(addr string) // called when this process has disconnected for good, because the one at addr is the same node; may be nil
+
+	Secrets func() Secrets // called in each handshake; nil = none
+	TLS     *tls.Config    // for both directions, from MutualTLS; nil = plain text
+	Auth    bool           // the node authenticates its clients; one that does not would let them bypass the others' rules
 
 	Timeout time.Duration                                            // silence after which a node is down; 0 = 400 ms
 	Dial    func(ctx context.Context, addr string) (net.Conn, error) // nil = TCP
 	Log     *slog.Logger                                             // nil = discard
+
+	tenure func() time.Duration
 }
 
 // Witness lets a node learn what another one remembers of it, before any message from that node arrives. Its methods
@@ -43,6 +50,7 @@ type Witness interface {
 	// Seen returns what to present to a node when dialing it, or nil.
 	Seen(node meta.NodeID) json.RawMessage
 	// Presented is called in each handshake that a node of the same cluster dialed, even if it is not a known member.
+	// It is not called for a member that is refused.
 	Presented(from meta.NodeID, addr string, seen json.RawMessage)
 }
 
@@ -50,11 +58,25 @@ func (o *Options) complete() {
 	if o.Timeout == 0 {
 		o.Timeout = 400 * time.Millisecond
 	}
-	if o.Dial == nil {
-		o.Dial = func(ctx context.Context, addr string) (net.Conn, error) {
-			return new(net.Dialer).DialContext(ctx, "tcp", addr)
+	dial := o.Dial
+	o.Dial = func(ctx context.Context, addr string) (net.Conn, error) {
+		if dial == nil {
+			return addrlist.Dialer{Timeout: handshakeTimeout}.DialContext(ctx, "tcp", addr)
 		}
+		ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
+		defer cancel()
+		return dial(ctx, addr)
 	}
+	if o.Process == "" {
+		o.Process = rand.Text()
+	}
+	if o.OnCopy == nil {
+		o.OnCopy = func(string) {}
+	}
+	if o.Secrets == nil {
+		o.Secrets = func() Secrets { return Secrets{} }
+	}
+	o.tenure = func() time.Duration { return 0 }
 	if o.Log == nil {
 		o.Log = slog.New(slog.DiscardHandler)
 	}
@@ -98,8 +120,13 @@ type Net struct {
 	handshaking atomic.Int32
 	refusalLog  atomic.Int64 // Unix time of the last logged refusal
 
-	mu      sync.Mutex
-	started atomic.Bool // set under mu
+	admitted atomic.Pointer[time.Time] // when a member first admitted this process
+	cleared  chan struct{}             // closed once this process has looked for an original; it dials no node before
+	yielded  sync.Once
+
+	mu       sync.Mutex
+	recorded string      // this node's address in the metadata
+	started  atomic.Bool // set under mu
 }
 
 type counters struct {
@@ -120,6 +147,7 @@ func New(o Options) *Net {
 	n := &Net{options: o, handlers: map[Op]Handler{}, receivers: map[Op]Receiver{}}
 	n.life, n.stop = context.WithCancel(context.Background())
 	n.links.Store(&map[meta.NodeID]*link{})
+	n.cleared, n.options.tenure = make(chan struct{}), n.tenure
 	return n
 }
 
@@ -145,19 +173,28 @@ func (n *Net) Start(l net.Listener) {
 	defer n.mu.Unlock()
 	n.started.Store(true)
 	n.joined.Go(func() { n.accept(l) })
-	n.joined.Go(n.probeSeeds)
+	recorded := n.recorded
+	n.joined.Go(func() {
+		if recorded != "" && recorded != n.options.Addr {
+			n.yieldTo(recorded)
+		}
+		close(n.cleared)
+		n.probeSeeds()
+	})
 	for _, k := range *n.links.Load() {
 		n.joined.Go(k.keep)
 	}
 }
 
-// SetMembers replaces the nodes that may connect and are dialed. An entry for this node is ignored.
+// SetMembers replaces the nodes that may connect and are dialed. An entry for this node tells Start where an
+// original would be, if this process is a copy.
 func (n *Net) SetMembers(nodes []meta.Node) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	old, links := maps.Clone(*n.links.Load()), map[meta.NodeID]*link{}
 	for _, node := range nodes {
 		if node.ID == n.options.Self {
+			n.recorded = node.Peer
 			continue
 		}
 		k := old[node.ID]
@@ -252,14 +289,14 @@ func (n *Net) Broadcast(op Op, body []byte) {
 //
 // Errors: ErrUnreachable.
 func (n *Net) Stream(ctx context.Context, to meta.NodeID) (net.Conn, error) {
-	s := n.session(to)
-	if s == nil {
+	k, s := n.link(to), n.session(to)
+	if k == nil || s == nil {
 		return nil, unreachable(to)
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(s.life, cancel)()
-	nc, _, err := n.options.connect(ctx, s.addr, forStream, to)
+	nc, _, err := k.connect(ctx, *k.resolved.Load(), forStream)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %v", unreachable(to), err)
 	}
@@ -280,28 +317,21 @@ func unreachable(node meta.NodeID) error { return fmt.Errorf("node %s: %w", node
 // down. So a seed that belongs to another cluster is reported even if no member is missing.
 func (n *Net) probeSeeds() {
 	var answered atomic.Bool
-	for len(n.options.Seeds) > 0 {
-		missing := !answered.Load()
-		for _, k := range *n.links.Load() {
-			missing = missing || k.session.Load() == nil
-		}
-		if missing {
-			var probes sync.WaitGroup
-			for _, seed := range n.options.Seeds {
-				probes.Go(func() {
-					if n.probe(seed) {
-						answered.Store(true)
-					}
-				})
+	var probes sync.WaitGroup
+	for _, seed := range n.options.Seeds {
+		probes.Go(func() {
+			for running := n.life.Err() == nil; running; running = pause(n.life, n.options.Timeout) {
+				missing := !answered.Load()
+				for _, k := range *n.links.Load() {
+					missing = missing || k.session.Load() == nil
+				}
+				if missing && n.probe(seed) {
+					answered.Store(true)
+				}
 			}
-			probes.Wait()
-		}
-		select {
-		case <-time.After(n.options.Timeout):
-		case <-n.life.Done():
-			return
-		}
+		})
 	}
+	probes.Wait()
 }
 
 // probe reports whether a member, which may be this node, has the address.
@@ -315,6 +345,10 @@ func (n *Net) probe(addr string) bool {
 	}
 	hangUp(nc)
 	if k := n.link(remote.Node); k != nil {
+		if err := k.admit(n.life, remote, k.addrs()); err != nil {
+			n.logRefusal("a node named in cluster.join is refused", addr, err)
+			return false
+		}
 		k.setAddr(&k.probed, addr)
 	}
 	return true

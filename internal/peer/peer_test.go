@@ -40,6 +40,18 @@ type pair struct {
 	notes   chan string // that b received
 }
 
+func secrets(first, second string) func() Secrets {
+	return func() Secrets { return Secrets{[]byte(first), []byte(second)} }
+}
+
+// join returns the first reply to Join.
+func join(t *testing.T, o Options, addrs ...string) ([]byte, error) {
+	for reply := range Join(t.Context(), o, addrs, nil) {
+		return reply.Body, reply.Err
+	}
+	panic("no reply")
+}
+
 func startPair(t *testing.T, edit func(a, b *Options, members []meta.Node)) *pair {
 	p := &pair{notes: make(chan string, 1000)}
 	var options [2]Options
@@ -48,7 +60,7 @@ func startPair(t *testing.T, edit func(a, b *Options, members []meta.Node)) *pai
 		l, err := p.fabric.Listen(i, "127.0.0.1:0")
 		require.NoError(t, err)
 		listeners[i] = l
-		options[i] = Options{Cluster: 7, Self: meta.NodeID(i + 1), Addr: l.Addr().String(), Secret: []byte("secret"),
+		options[i] = Options{Cluster: 7, Self: meta.NodeID(i + 1), Addr: l.Addr().String(), Secrets: secrets("secret", ""),
 			Dial: func(ctx context.Context, addr string) (net.Conn, error) { return p.fabric.Dial(ctx, i, addr) }}
 		p.members = append(p.members, meta.Node{ID: options[i].Self, Peer: options[i].Addr})
 	}
@@ -259,7 +271,7 @@ func TestSeedOfAnotherClusterIsLoggedThoughNoMemberIsMissing(t *testing.T) {
 }
 
 // newTLS returns the configuration of a node with a self-signed certificate.
-func newTLS(t *testing.T) (own func() (*tls.Certificate, error), trust *x509.CertPool) {
+func newTLS(t *testing.T) (own func() (*tls.Certificate, error), trust func() *x509.CertPool) {
 	public, private, err := ed25519.GenerateKey(nil)
 	require.NoError(t, err)
 	template := &x509.Certificate{NotAfter: time.Now().Add(time.Hour)}
@@ -267,11 +279,11 @@ func newTLS(t *testing.T) (own func() (*tls.Certificate, error), trust *x509.Cer
 	require.NoError(t, err)
 	parsed, err := x509.ParseCertificate(der)
 	require.NoError(t, err)
-	trust = x509.NewCertPool()
-	trust.AddCert(parsed)
+	pool := x509.NewCertPool()
+	pool.AddCert(parsed)
 	return func() (*tls.Certificate, error) {
 		return &tls.Certificate{Certificate: [][]byte{der}, PrivateKey: private}, nil
-	}, trust
+	}, func() *x509.CertPool { return pool }
 }
 
 func TestHandshakeRefusals(t *testing.T) {
@@ -279,8 +291,8 @@ func TestHandshakeRefusals(t *testing.T) {
 		edit func(t *testing.T, a, b *Options, members []meta.Node)
 		want string
 	}{
-		"other secret":  {func(_ *testing.T, a, _ *Options, _ []meta.Node) { a.Secret = []byte("other") }, "cluster.secret_file"},
-		"no secret":     {func(_ *testing.T, a, _ *Options, _ []meta.Node) { a.Secret = nil }, "cluster.secret_file"},
+		"other secret":  {func(_ *testing.T, a, _ *Options, _ []meta.Node) { a.Secrets = secrets("other", "") }, "cluster.secret_file"},
+		"no secret":     {func(_ *testing.T, a, _ *Options, _ []meta.Node) { a.Secrets = nil }, "cluster.secret_file"},
 		"other cluster": {func(_ *testing.T, a, _ *Options, _ []meta.Node) { a.Cluster = 8 }, "belongs to cluster 0000000000000008"},
 		"other auth":    {func(_ *testing.T, _, b *Options, _ []meta.Node) { b.Auth = true }, "all nodes need the same"},
 		"not a member":  {func(_ *testing.T, a, _ *Options, _ []meta.Node) { a.Self = 9 }, "not another member"},
@@ -313,8 +325,8 @@ func TestHandshakeRefusals(t *testing.T) {
 func TestMutualTLS(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		p := startPair(t, func(a, b *Options, _ []meta.Node) {
-			a.TLS, a.Secret = MutualTLS(newTLS(t)), nil
-			b.TLS, b.Secret = a.TLS, nil
+			a.TLS, a.Secrets = MutualTLS(newTLS(t)), nil
+			b.TLS, b.Secrets = a.TLS, nil
 		})
 		sendMixed(t, p.a, vfs.NewMem(), p.notes)
 	})
@@ -336,13 +348,13 @@ func TestJoinNeedsTheSecretButNoMembership(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		p := startPair(t, nil)
 		o := Options{Self: 9, Dial: p.a.options.Dial}
-		_, err := Join(t.Context(), o, p.members[1].Peer, nil)
+		_, err := join(t, o, p.members[1].Peer)
 		require.ErrorIs(t, err, protocol.Unauthenticated)
-		o.Secret, o.Auth = p.a.options.Secret, true
-		_, err = Join(t.Context(), o, p.members[1].Peer, nil)
+		o.Secrets, o.Auth = p.a.options.Secrets, true
+		_, err = join(t, o, p.members[1].Peer)
 		require.ErrorContains(t, err, "has auth = on")
 		o.Auth = false
-		reply, err := Join(t.Context(), o, p.members[1].Peer, nil)
+		reply, err := join(t, o, p.members[1].Peer)
 		require.NoError(t, err)
 		require.Equal(t, "0000000000000009", string(reply))
 	})

@@ -7,8 +7,9 @@ import (
 )
 
 // MutualTLS returns the configuration of Options.TLS. Both sides present what certificate returns, and accept any
-// server certificate that authorities issued. Host names are not compared, because a node's address may change.
-func MutualTLS(certificate func() (*tls.Certificate, error), authorities *x509.CertPool) *tls.Config {
+// server certificate that authorities issued. Both functions are called in each handshake.
+// Host names are not compared, because a node's address may change.
+func MutualTLS(certificate func() (*tls.Certificate, error), authorities func() *x509.CertPool) *tls.Config {
 	return &tls.Config{
 		MinVersion:             tls.VersionTLS13,
 		GetCertificate:         func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return certificate() },
@@ -20,7 +21,7 @@ func MutualTLS(certificate func() (*tls.Certificate, error), authorities *x509.C
 			if len(s.PeerCertificates) == 0 {
 				return errors.New("the node presented no certificate")
 			}
-			o := x509.VerifyOptions{Roots: authorities, Intermediates: x509.NewCertPool()}
+			o := x509.VerifyOptions{Roots: authorities(), Intermediates: x509.NewCertPool()}
 			for _, c := range s.PeerCertificates[1:] {
 				o.Intermediates.AddCert(c)
 			}

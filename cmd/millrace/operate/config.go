@@ -23,8 +23,8 @@ var Reload = cli.Command{
 	Name:    "reload",
 	Summary: "Reload a broker's configuration",
 	Help: "Like SIGHUP, it makes the broker read its configuration file again, with the environment and flags that it started with. It " +
-		"prints each change, and whether it applies now or at the next start.\n" +
-		"If the configuration is invalid, it prints every problem, changes nothing and exits 78. Reloads are audited.",
+		"prints each change, and whether it applies now or at the next start. It also reads the certificates, authorities and secrets again, and names the files that have changed.\n" +
+		"If the configuration or one of these files is invalid, it prints every problem, changes nothing and exits 78. Reloads are audited.",
 	Examples: "millrace reload               # apply changes to the file\n",
 	Setup: func(*flag.FlagSet) cli.RunFunc {
 		return func(ctx context.Context, c *cli.Call) error {

@@ -17,6 +17,9 @@ removedDownTo: 0
 # The chart generates no secret, so that none is stored in the release or changes with a new rendering.
 secretName: ""
 
+# Also accept the key second-secret of that Secret from other nodes, to change cluster-secret. It may be empty.
+secondSecret: false
+
 # With false, everyone who reaches the pods can read, write and delete everything. Choose before installing:
 # nodes that differ in this refuse each other, so a rolling update cannot change it.
 auth: true

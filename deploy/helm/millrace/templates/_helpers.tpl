@@ -51,6 +51,9 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
   "drain.grace" (printf "%ds" (int .Values.drain.graceSeconds))
   "drain.timeout" (printf "%ds" (int .Values.drain.timeoutSeconds))
 -}}
+{{- if .Values.secondSecret -}}
+{{- $_ := set $keys "cluster.second_secret_file" "/etc/millrace/secrets/second-secret" -}}
+{{- end -}}
 {{- if .Values.auth -}}
 {{- $_ := set $keys "cluster.admin_password_file" "/etc/millrace/secrets/admin-password" -}}
 {{- end -}}

@@ -1,0 +1,267 @@
+package main
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/millrace-mq/millrace/broker/config"
+	"github.com/millrace-mq/millrace/broker/guard"
+	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/peer"
+	"github.com/millrace-mq/millrace/internal/pemfile"
+)
+
+// The keys that name files.
+const (
+	keySecret        = "cluster.secret_file"
+	keySecondSecret  = "cluster.second_secret_file"
+	keyPeerCA        = "cluster.tls_ca"
+	keyAdminPassword = "cluster.admin_password_file"
+)
+
+var (
+	certificateKeys = []string{"tls.cert", "tls.client_ca", keyPeerCA}
+	fileKeys        = slices.Concat(certificateKeys, []string{"tls.key", keySecret, keySecondSecret, keyAdminPassword})
+)
+
+// minSecret is the shortest shared secret, in bytes.
+const minSecret = 16
+
+// rereadEvery bounds how often handshakes read the files of peerCredentials.
+const rereadEvery = time.Second
+
+// peerCredentials are what a node checks other nodes with.
+type peerCredentials struct {
+	secrets     peer.Secrets
+	authorities *x509.CertPool
+}
+
+// read replaces each credential whose file is valid, and returns the problems of the others.
+func (p *peerCredentials) read(cfg *config.Config) (problems config.Problems) {
+	applies := func(key string, err error) bool {
+		if err != nil {
+			problems = append(problems, problemOf(cfg, key, err))
+		}
+		return err == nil
+	}
+	if secret, err := readSecret(cfg.Cluster.SecretFile, false); applies(keySecret, err) {
+		p.secrets.First = secret
+	}
+	if secret, err := readSecret(cfg.Cluster.SecondSecretFile, true); applies(keySecondSecret, err) {
+		p.secrets.Second = secret
+	}
+	if cfg.Listen.Peer == "off" {
+		return problems
+	}
+	pool, err := readAuthorities(cfg.Cluster.TLSCA)
+	if err == nil && p.authorities != nil {
+		err = checkCertificates(cfg.Cluster.TLSCA)
+	}
+	if applies(keyPeerCA, err) {
+		p.authorities = pool
+	}
+	return problems
+}
+
+func problemOf(cfg *config.Config, key string, err error) config.Problem {
+	return config.Problem{Origin: cfg.Origin(key), Key: key, Value: cfg.Text(key), Message: err.Error()}
+}
+
+// readSecret returns the text of a file without surrounding white space, or nil if the file is off.
+func readSecret(file string, mayBeEmpty bool) ([]byte, error) {
+	if file == "off" {
+		return nil, nil
+	}
+	text, err := readConfigFile(file)
+	if err != nil {
+		return nil, err
+	}
+	secret := bytes.TrimSpace(text)
+	if len(secret) < minSecret && (len(secret) > 0 || !mayBeEmpty) {
+		return nil, fmt.Errorf("the secret has %d bytes, at least %d are required; make one with: head -c 32 /dev/urandom | base64", len(secret), minSecret)
+	}
+	return secret, nil
+}
+
+// readAuthorities returns the certificates of a file, or nil if the file is off.
+func readAuthorities(file string) (*x509.CertPool, error) {
+	if file == "off" {
+		return nil, nil
+	}
+	text, err := pemfile.Read(file)
+	if err != nil {
+		return nil, err
+	}
+	authorities := x509.NewCertPool()
+	if !authorities.AppendCertsFromPEM(text) {
+		return nil, errors.New("the file has no certificate")
+	}
+	return authorities, nil
+}
+
+// checkCertificates reports damaged certificates in a file. Packages tls and x509 skip them silently.
+func checkCertificates(file string) error {
+	text, err := pemfile.Read(file)
+	if err != nil {
+		return err
+	}
+	damaged := bytes.Count(text, []byte("-----BEGIN CERTIFICATE-----"))
+	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
+		if _, err := x509.ParseCertificate(block.Bytes); err == nil && block.Type == "CERTIFICATE" {
+			damaged--
+		}
+	}
+	if damaged > 0 {
+		return fmt.Errorf("%d of the file's certificates cannot be read", damaged)
+	}
+	return nil
+}
+
+// credentials are the files with which a process proves itself and checks others. A handshake notices when they have
+// changed, and keeps the last valid content of a file that has become invalid.
+//
+// Ownership: safe for concurrent use.
+type credentials struct {
+	log         *slog.Logger
+	certificate *guard.Certificate // nil without TLS
+
+	mu      sync.Mutex
+	config  *config.Config // names the files
+	peer    peerCredentials
+	readAt  time.Time
+	failure string                       // the last problems that were logged
+	digests map[string][sha256.Size]byte // by key: the content at the start, or at the last reload that applied it
+}
+
+// openCredentials reads the files.
+func openCredentials(cfg *config.Config, log *slog.Logger) (c *credentials, err error) {
+	c = &credentials{log: log, config: cfg, digests: digestFiles(cfg)}
+	if cfg.Security.TLSOn() {
+		c.certificate, err = openCertificate(cfg, func(err error) {
+			log.Error("cannot reload the certificate; keeping the old one", "error", err)
+		})
+		if err != nil {
+			return nil, cli.WithCode(cli.ExitConfig, err)
+		}
+	}
+	if problems := c.peer.read(cfg); len(problems) > 0 {
+		return nil, cli.WithCode(cli.ExitConfig, problems)
+	}
+	return c, nil
+}
+
+// digestFiles hashes the files that can be read.
+func digestFiles(cfg *config.Config) map[string][sha256.Size]byte {
+	digests := map[string][sha256.Size]byte{}
+	for _, key := range fileKeys {
+		if file := cfg.Text(key); file != "off" && isRegular(file) { // reading a pipe would use it up
+			if content, err := readConfigFile(file); err == nil {
+				digests[key] = sha256.Sum256(content)
+			}
+		}
+	}
+	return digests
+}
+
+func isRegular(file string) bool {
+	info, err := os.Stat(file)
+	return err == nil && info.Mode().IsRegular()
+}
+
+func (c *credentials) current() peerCredentials {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if time.Since(c.readAt) >= rereadEvery {
+		c.readAt = time.Now()
+		var failure string
+		if problems := c.peer.read(c.config); len(problems) > 0 {
+			if failure = problems.Error(); failure != c.failure {
+				c.log.Error("cannot reload a file; keeping its old content", "error", problems)
+			}
+		}
+		c.failure = failure
+	}
+	return c.peer
+}
+
+func (c *credentials) secrets() peer.Secrets { return c.current().secrets }
+
+// peerTLS returns the configuration of mutual TLS between nodes, or nil if there is none.
+func (c *credentials) peerTLS() *tls.Config {
+	if c.current().authorities == nil {
+		return nil
+	}
+	return mutualTLS(c.certificate, func() *x509.CertPool { return c.current().authorities })
+}
+
+// offlinePeerTLS is peerTLS for a command that asks nodes for their ids, which needs no secret.
+func offlinePeerTLS(cfg *config.Config) (*tls.Config, error) {
+	authorities, err := readAuthorities(cfg.Cluster.TLSCA)
+	if authorities == nil {
+		return nil, err
+	}
+	certificate, err := openCertificate(cfg, nil)
+	if err != nil {
+		return nil, err
+	}
+	return mutualTLS(certificate, func() *x509.CertPool { return authorities }), nil
+}
+
+func mutualTLS(certificate *guard.Certificate, authorities func() *x509.CertPool) *tls.Config {
+	listener := certificate.Config()
+	return peer.MutualTLS(func() (*tls.Certificate, error) {
+		current, err := listener.GetConfigForClient(nil)
+		if err != nil {
+			return nil, err
+		}
+		return &current.Certificates[0], nil
+	}, authorities)
+}
+
+// reload applies the files that cfg names, and returns those whose content has changed under the same name.
+//
+// Errors: config.Problems with every file that cannot be applied. Nothing is changed then.
+func (c *credentials) reload(cfg *config.Config) (changes []config.Change, err error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	var next peerCredentials
+	problems, digests := next.read(cfg), digestFiles(cfg)
+	for _, key := range fileKeys {
+		digest, readable := digests[key]
+		file := cfg.Text(key)
+		if !readable || digest == c.digests[key] || file != c.config.Text(key) {
+			continue
+		}
+		change := config.Change{Key: key, Old: file, New: file + " (new content)", Origin: cfg.Origin(key), Reloadable: true}
+		if key == keyAdminPassword {
+			change.New, change.Reloadable = file+" (new content, which only founding a cluster uses; see millrace user passwd)", false
+			digests[key] = c.digests[key]
+		}
+		changes = append(changes, change)
+		if slices.Contains(certificateKeys, key) {
+			if err := checkCertificates(file); err != nil {
+				problems = append(problems, problemOf(cfg, key, err))
+			}
+		}
+	}
+	if len(problems) == 0 && c.certificate != nil {
+		if err := c.certificate.Reload(); err != nil {
+			problems = append(problems, problemOf(cfg, "tls.cert", err))
+		}
+	}
+	if len(problems) > 0 {
+		return nil, problems
+	}
+	c.config, c.peer, c.digests = cfg, next, digests
+	return changes, nil
+}
