@@ -96,6 +96,7 @@ func (c *conn) request(h *protocol.Header, b []byte) error {
 	if err != nil {
 		refused := broker.CodeOf(err)
 		code = refused.Code
+		c.discourage(refused)
 		c.server.counts.refusedRequests.Add(1)
 		c.out.mu.Lock()
 		c.out.putRefusal(r.opcode, r.correlation, refused, waitMillis(r.wait))

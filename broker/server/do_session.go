@@ -31,6 +31,7 @@ func doHello(c *conn, r *request) (message, error) {
 	c.leaves.Store(m.Features&protocol.FeatureLeave != 0)
 	c.decompresses.Store(m.Features&protocol.FeatureCompress != 0)
 	c.hello = true
+	c.yieldHello(r)
 	o := &c.server.options
 	offered := features | m.Features&protocol.FeatureCompress
 	known := c.gate == nil

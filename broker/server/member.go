@@ -232,10 +232,14 @@ func (c *conn) retire(d *handle) {
 }
 
 // clusterWatch is what the server's watch remembers of the cluster.
-type clusterWatch struct{ leaders <-chan struct{} }
+type clusterWatch struct {
+	leaders   <-chan struct{}
+	dismissal dismissal
+}
 
-// look applies changes of leaders.
+// look applies changes of leaders, and of this node's fitness.
 func (w *clusterWatch) look(s *Server, list []*conn, now int64) {
+	w.dismissal.look(s, list, now)
 	changed := true
 	if w.leaders != nil {
 		select {
@@ -253,15 +257,17 @@ func (w *clusterWatch) look(s *Server, list []*conn, now int64) {
 }
 
 // busyPing is how long the reader may be busy before the watch pings the client in its place. Clients with several
-// addresses take a second of silence for a frozen node.
+// addresses, and nodes that forward, take about a second of silence for a failure.
 const busyPing = 200 * time.Millisecond
 
 // lookAtMember is the watch's look at a connection of a member.
 func (c *conn) lookAtMember(now int64, leadersChanged bool) {
-	if c.member.forwarded || !c.greeted.Load() {
+	if !c.greeted.Load() {
 		return
 	}
-	c.member.Review(leadersChanged)
+	if !c.member.forwarded {
+		c.member.Review(c.server.start.Add(time.Duration(now)), leadersChanged)
+	}
 	busy := time.Duration(now - c.heard.Load())
 	if c.native.Load() && c.sock.Busy() && c.sock.Stalled() == 0 && busy > busyPing && busy < maxWait+forward.Patience {
 		var h protocol.Header

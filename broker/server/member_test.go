@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/internal/forward"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
@@ -28,7 +29,12 @@ func joinNode(t *testing.T, n *clustertest.Node) *peer {
 // leads the metadata group.
 func startLed(t *testing.T, leaders ...int) *clustertest.Cluster {
 	t.Helper()
-	c := clustertest.Start(t)
+	return lead(t, clustertest.Start(t), leaders...)
+}
+
+// lead creates the topic of startLed in a running cluster.
+func lead(t *testing.T, c *clustertest.Cluster, leaders ...int) *clustertest.Cluster {
+	t.Helper()
 	p := joinNode(t, c.Nodes[0])
 	p.create("t", partitions(uint64(len(leaders))), floor(protocol.LevelWritten))
 	require.NoError(t, p.nc.Close())
@@ -190,7 +196,8 @@ func TestFormerLeaderDoesNotAnswerFromMemory(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			testenv.Run(t, func(t *testing.T) {
-				cluster := startLed(t, 1)
+				// Without its forward.Monitor the node keeps its clients, as one that loses only this partition's majority does.
+				cluster := lead(t, clustertest.Start(t, clustertest.Options{Server: func(o *server.Options) { o.Cluster = struct{ forward.Cluster }{o.Cluster} }}), 1)
 				p := joinNode(t, cluster.Nodes[1])
 				handle := p.open("t", 0).Handle
 				p.write(run(protocol.LevelTopic, handle, 1, attributed(protocol.Prelude{Flags: protocol.FlagProducer, ProducerID: 9}, "a")))
@@ -208,10 +215,12 @@ func TestFormerLeaderDoesNotAnswerFromMemory(t *testing.T) {
 func TestMemberWithoutQuorumRefusesOpenAndStaysResponsive(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := startLed(t, 1)
-		p := joinNode(t, c.Nodes[0])
+		earlier := joinNode(t, c.Nodes[0])
 		c.Nodes[1].Kill()
 		c.Nodes[2].Kill()
 		testenv.Sleep(5 * time.Second) // node 0 may have won an election in between
+		earlier.eof()
+		p := joinNode(t, c.Nodes[0])
 		open := p.send(protocol.OpOpen, 0, 0, 0, "t", &protocol.Open{})
 		p.must(p.call(protocol.OpStats, 0, 0, "", nil)) // overtakes the OPEN
 		require.Equal(t, protocol.NoQuorum, p.refused(p.response(protocol.OpOpen, open)).Code)

@@ -219,7 +219,7 @@ func (c *conn) execute(r *request) (message, error) {
 	ctx, done := c.waiting(r)
 	defer done()
 	e := forward.Execution{User: c.user(), Opcode: r.opcode, Flags: r.flags, Key: r.key, Args: r.args}
-	result, err := c.server.router.Execute(ctx, e, func() (forward.Result, error) {
+	result, err := c.member.Execute(ctx, e, func() (forward.Result, error) {
 		return encodeResult(c.session().Execute(ctx, r.forService()))
 	})
 	if err != nil {

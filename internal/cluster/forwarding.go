@@ -3,10 +3,12 @@ package cluster
 import (
 	"context"
 	"net"
+	"time"
 
 	"github.com/millrace-mq/millrace/internal/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/forward"
 	"github.com/millrace-mq/millrace/internal/meta"
+	"github.com/millrace-mq/millrace/internal/replica"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -56,3 +58,26 @@ func (f forwarding) Call(ctx context.Context, node uint64, op protocol.Opcode, r
 func (f forwarding) Handle(op protocol.Opcode, handler func(ctx context.Context, request []byte) ([]byte, error)) {
 	f.n.net.Handle(op, func(ctx context.Context, _ meta.NodeID, request []byte) ([]byte, error) { return handler(ctx, request) })
 }
+
+// Fitness implements forward.Monitor.
+func (f forwarding) Fitness() forward.Fitness {
+	n := f.n
+	if n.started.Load() && n.raft.Unfit(n.self)&replica.StalledDisk != 0 {
+		return forward.Stalled
+	}
+	n.roster.mu.Lock()
+	defer n.roster.mu.Unlock()
+	down := 0
+	for _, m := range n.roster.nodes {
+		if !n.net.Up(m.ID) {
+			down++
+		}
+	}
+	if down > len(n.roster.nodes)/2 {
+		return forward.CutOff
+	}
+	return forward.Fit
+}
+
+// ElectionTimeout implements forward.Monitor.
+func (f forwarding) ElectionTimeout() time.Duration { return f.n.options.ElectionTimeout }

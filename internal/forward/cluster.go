@@ -79,6 +79,15 @@ func Lost(err error) bool { return Moved(err) || errors.Is(err, protocol.Unknown
 // Retry calls attempt until it returns an error that again does not accept, for at most Patience. It pauses between
 // attempts until the leader table changes. A NOT_LEADER that outlasts Patience becomes NO_QUORUM.
 func Retry(ctx context.Context, c Cluster, again func(error) bool, attempt func() error) error {
+	return retry(ctx, c, again, attempt, func() bool { return false })
+}
+
+// retry is Retry that obeys Hurry.
+func (s *Session) retry(ctx context.Context, again func(error) bool, attempt func() error) error {
+	return retry(ctx, s.router.cluster, again, attempt, func() bool { return s.hurried.Load() && s.router.Fitness() == CutOff })
+}
+
+func retry(ctx context.Context, c Cluster, again func(error) bool, attempt func() error, futile func() bool) error {
 	deadline := time.Now().Add(Patience)
 	for {
 		changed := c.Changed()
@@ -86,7 +95,7 @@ func Retry(ctx context.Context, c Cluster, again func(error) bool, attempt func(
 		if err == nil || !again(err) {
 			return err
 		}
-		if !time.Now().Before(deadline) || !pause(ctx, changed) {
+		if !time.Now().Before(deadline) || futile() || !pause(ctx, changed) {
 			if errors.Is(err, protocol.NotLeader) {
 				return &protocol.Error{Code: protocol.NoQuorum, Detail: "no leader was found: " + protocol.AsError(err).Detail}
 			}

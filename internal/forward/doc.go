@@ -11,6 +11,6 @@
 // A leader never forwards again. It answers NOT_LEADER, and the forwarding node looks for the new leader for up to
 // Patience before it answers NO_QUORUM.
 //
-// When a link with open handles breaks, the outcome of its unanswered runs is unknown. The Session then closes the
+// When a link with open handles breaks or stalls, the outcome of its unanswered runs is unknown. The Session then closes the
 // client's connection, which clients treat like a restart of the broker.
 package forward

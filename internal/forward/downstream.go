@@ -20,7 +20,12 @@ type downstream struct {
 // read relays until the link ends.
 func (l *link) read() {
 	d := downstream{link: l}
-	err := l.session.router.pipe(l.nc, d.take)
+	err := l.session.router.pipe(l.nc, func(b []byte) (int, error) {
+		l.probe.received()
+		l.probe.relaying.Store(true)
+		defer l.probe.relaying.Store(false)
+		return d.take(b)
+	})
 	if d.holding {
 		l.session.client.Abort(l.broken(err)) // the client has part of a frame
 		l.session.client.Release()
@@ -83,6 +88,8 @@ func (d *downstream) begin(b []byte) (own bool, err error) {
 			return true, nil
 		}
 		l.session.responded(l, h)
+	case protocol.MagicPong: // the client's pings are not relayed, so it answers the probe
+		return true, nil
 	case protocol.MagicGoAway:
 		l.session.mu.Lock()
 		needed := l.needed()
@@ -105,7 +112,9 @@ func (d *downstream) capture(b []byte) {
 	}
 	l, h := d.link, protocol.HeaderOf(d.captured)
 	payload := d.captured[protocol.HeaderSize+int(h.KeySize()):]
-	d.captured = nil
+	if d.captured = nil; h.Magic() == protocol.MagicPong {
+		return
+	}
 	l.session.mu.Lock()
 	done := l.calls[h.Correlation()]
 	delete(l.calls, h.Correlation())

@@ -20,9 +20,11 @@ type link struct {
 	// owned by the client's reader
 	queue   net.Buffers // frames of the current read, in the client's input buffer
 	writing net.Buffers // consumed by WriteTo; a local variable would be allocated
+	queued  int         // bytes in queue
 	dirty   bool        // runs were relayed since the last fence
 
 	write sync.Mutex // held while writing to nc
+	probe probe
 
 	// guarded by the session's mu
 	err      error // why the link ended
@@ -42,6 +44,7 @@ func (l *link) needed() bool {
 
 // relay queues a frame of the client for the next flush.
 func (l *link) relay(frame []byte) {
+	l.queued += len(frame)
 	n := len(l.queue)
 	if n == 0 {
 		l.session.queued = append(l.session.queued, l)
@@ -61,12 +64,13 @@ func (l *link) flush() {
 	err := l.err
 	s.mu.Unlock()
 	if err == nil {
+		l.probe.ahead.Add(int64(l.queued))
 		l.writing = l.queue
 		_, err = l.writing.WriteTo(l.nc)
 	}
 	l.write.Unlock()
 	clear(l.queue)
-	l.queue = l.queue[:0]
+	l.queue, l.queued = l.queue[:0], 0
 	if err != nil {
 		s.client.Abort(l.broken(err))
 	}
@@ -90,6 +94,7 @@ func (l *link) start(op protocol.Opcode, flags uint16, handle uint32, key string
 		done(nil, l.broken(err))
 		return flushes
 	}
+	l.probe.ahead.Add(int64(protocol.HeaderSize + len(key) + len(payload)))
 	_, err = l.nc.Write(appendRequest(nil, op, flags, id, handle, key, payload))
 	l.write.Unlock()
 	if err != nil {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"time"
 )
 
@@ -12,12 +13,13 @@ const retireTimeout = time.Second
 
 var errUnreachable = errors.New("the node is unreachable")
 
-// Review closes the links to unreachable nodes and retires the handles of partitions that have another leader. A
-// former leader ends its handles by itself; this covers one that is frozen, cut off or stuck on its disk. The server
-// calls Review several times a second, with changed set if the leader table has changed since the last call.
-func (s *Session) Review(changed bool) {
+// Review closes the links that are silent or lead to unreachable nodes, and retires the handles of partitions that have
+// another leader. A former leader ends its handles by itself; this covers one that is frozen, cut off or stuck on its
+// disk. The server calls Review several times a second, with changed set if the leader table has changed since the last
+// call.
+func (s *Session) Review(now time.Time, changed bool) {
 	c := s.router.cluster
-	var dead []*link
+	var dead, silent []*link
 	s.mu.Lock()
 	changed, s.recheck = changed || s.recheck, false
 	moved := changed && s.coordinator != nil && c.MetaLeader() != 0 && c.MetaLeader() != s.coordinator.node
@@ -26,6 +28,8 @@ func (s *Session) Review(changed bool) {
 		case l.nc == nil || s.closed:
 		case !c.Reachable(l.node):
 			dead = append(dead, l)
+		case l.silent(now):
+			silent = append(silent, l)
 		case changed && l.retiring:
 			s.recheck = true
 		case changed:
@@ -35,6 +39,10 @@ func (s *Session) Review(changed bool) {
 	s.mu.Unlock()
 	for _, l := range dead {
 		l.fail(errUnreachable)
+	}
+	for _, l := range silent {
+		s.router.options.Log.Warn("a forwarding connection is stalled", "node", fmt.Sprintf("%016x", l.node), "error", errSilent)
+		l.fail(errSilent)
 	}
 	if moved {
 		s.client.Abort(errCoordinatorMoved)

@@ -29,6 +29,7 @@ type Options struct {
 type Router struct {
 	cluster Cluster
 	options Options
+	fitness fitness
 
 	links    atomic.Int64
 	relayed  atomic.Uint64
@@ -36,7 +37,11 @@ type Router struct {
 }
 
 // New returns a router.
-func New(o Options) *Router { return &Router{cluster: o.Cluster, options: o} }
+func New(o Options) *Router {
+	r := &Router{cluster: o.Cluster, options: o}
+	r.fitness.init(o.Cluster)
+	return r
+}
 
 // Links is the number of open links.
 func (r *Router) Links() uint64 { return uint64(r.links.Load()) }

@@ -52,6 +52,7 @@ type Session struct {
 	lagged time.Time     // when a subscription last waited for a follower in vain
 
 	deposed atomic.Bool // a relayed subscription ended because its leader changed
+	hurried atomic.Bool // see Hurry
 
 	running sync.WaitGroup // link readers and background work
 	mu      sync.Mutex
@@ -87,6 +88,9 @@ func (r *Router) NewSession(c Client) *Session {
 	s.life, s.cancel = context.WithCancel(context.Background())
 	return s
 }
+
+// Hurry makes the session's requests stop waiting for a leader while this node is cut off.
+func (s *Session) Hurry() { s.hurried.Store(true) }
 
 // Cancel closes every link and interrupts whatever waits. It does not wait itself.
 func (s *Session) Cancel() { s.cancel() }
@@ -187,7 +191,7 @@ func (s *Session) connected() (list []*link) {
 func (s *Session) Open(ctx context.Context, id uint32, t Topic, partition uint32, local func() error) (h *Handle, reply []byte, err error) {
 	c := s.router.cluster
 	again := func(err error) bool { return Moved(err) && s.router.exists(t) }
-	err = Retry(ctx, c, again, func() error {
+	err = s.retry(ctx, again, func() error {
 		node := c.Leader(t.ID, partition)
 		switch node {
 		case 0:
@@ -263,7 +267,7 @@ func (s *Session) Commit(node uint64, topic string, flags uint16, m *protocol.Co
 func (s *Session) Join(frame []byte) (relayed bool, err error) {
 	c := s.router.cluster
 	var l *link
-	err = Retry(s.life, c, Moved, func() (err error) {
+	err = s.retry(s.life, Moved, func() (err error) {
 		switch node := c.MetaLeader(); node {
 		case 0:
 			err = errNoCoordinator

@@ -16,8 +16,9 @@ type Local func() (Result, error)
 type request struct {
 	*Router
 	Execution
-	ctx   context.Context
-	local Local
+	session *Session
+	ctx     context.Context
+	local   Local
 }
 
 // routes says how each request is executed that needs more than this node. Opcodes that are not listed are executed
@@ -67,8 +68,8 @@ func Routes(op protocol.Opcode) bool { return routes[op] != nil }
 //
 // Errors: the request's own; NO_QUORUM after Patience without a leader; UNKNOWN_OUTCOME if a leader went down during
 // a request that is not safe to repeat.
-func (r *Router) Execute(ctx context.Context, e Execution, local Local) (Result, error) {
-	return routes[e.Opcode](&request{Router: r, Execution: e, ctx: ctx, local: local})
+func (s *Session) Execute(ctx context.Context, e Execution, local Local) (Result, error) {
+	return routes[e.Opcode](&request{Router: s.router, Execution: e, session: s, ctx: ctx, local: local})
 }
 
 // refreshed executes locally with current metadata.
@@ -97,7 +98,7 @@ func (q *request) ask(node uint64, t Topic, partitions []uint32, args []byte) (R
 // askLeader executes the request on the leader of one partition. For a partition that does not exist, this node
 // gives the refusal.
 func (q *request) askLeader(partition uint32, args []byte, again func(error) bool) (result Result, err error) {
-	err = Retry(q.ctx, q.cluster, again, func() error {
+	err = q.session.retry(q.ctx, again, func() error {
 		t, err := q.topic(partition)
 		if err != nil {
 			return err
@@ -140,7 +141,7 @@ func firstPartition(again func(error) bool) func(*request) (Result, error) {
 func coordinated(again func(error) bool) func(*request) (Result, error) {
 	return func(q *request) (result Result, err error) {
 		q.Coordinator = true
-		err = Retry(q.ctx, q.cluster, again, func() (err error) {
+		err = q.session.retry(q.ctx, again, func() (err error) {
 			node := q.cluster.MetaLeader()
 			if node == 0 {
 				return errNoCoordinator
@@ -162,7 +163,7 @@ type share[T any] struct {
 // of leader it starts over, so that no partition is counted twice. Partitions that do not exist are left out. With
 // an error it returns the shares of the last attempt.
 func gather[T any, P decoder[T]](q *request, partitions []uint32, args func(partitions []uint32) []byte) (shares []share[T], err error) {
-	err = Retry(q.ctx, q.cluster, Lost, func() error {
+	err = q.session.retry(q.ctx, Lost, func() error {
 		shares = nil
 		t, err := q.topic(partitions...)
 		if err != nil {
@@ -362,7 +363,7 @@ func (q *request) topicChange() (Result, error) {
 func (q *request) topicList() (Result, error) {
 	Refresh(q.ctx, q.cluster)
 	var page protocol.TopicListReply
-	err := Retry(q.ctx, q.cluster, Lost, func() error {
+	err := q.session.retry(q.ctx, Lost, func() error {
 		own, err := q.local()
 		if err == nil {
 			err = page.Decode(own.Payload)

@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/guard"
@@ -83,6 +84,25 @@ func TestRequestsSurviveTheLossOfALeader(t *testing.T) {
 		testenv.Sleep(10 * time.Second)
 		on[2].do(publish, "no quorum").problem(503, "NO_QUORUM", "")
 		require.Equal(t, 2, strings.Count(on[2].ok("GET /v1/cluster").get("status.nodes.*.up"), "false"))
+	})
+}
+
+func TestANodeThatIsCutOffRefusesPromptly(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *clustertest.Cluster, on []*api) {
+		on[0].fill("t", 6)
+		on[0].ok("POST" + q + "/receive")
+		c.Nodes[0].Isolate()
+		testenv.Sleep(3 * time.Second)
+		for _, request := range [][]string{
+			{"POST /v1/topics/t/messages?partition=0", "x"}, {"POST /v1/topics/t/messages?partition=1", "x"}, {"POST /v1/topics/new/messages", "x"},
+			{"GET /v1/topics/t/messages"}, {"POST" + q + "/receive"}, {"POST" + q + "/receive?wait=1m"}, {"GET" + q}, {"GET /v1/topics"}, {"GET /v1/groups"},
+			{"DELETE /v1/topics/t"},
+		} {
+			began := time.Now()
+			on[0].do(request[0], request[1:]...).problem(503, "NO_QUORUM", "")
+			assert.Less(t, time.Since(began), 3*time.Second, request[0])
+		}
+		on[0].ok("GET /v1/cluster")
 	})
 }
 

@@ -2,6 +2,7 @@ package httpapi
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -182,11 +183,18 @@ type admin struct {
 // withClient adapts an administrative handler to the route table.
 func withClient[In, Out any](serve func(admin, *In) (Out, error)) func(*exchange, *In) (Out, error) {
 	return func(x *exchange, in *In) (out Out, err error) {
-		c, err := x.connect(x.r.Context(), x.origin())
+		ctx, giveUp := context.WithCancelCause(x.r.Context())
+		defer giveUp(nil)
+		from := x.origin()
+		from.GiveUp = giveUp
+		c, err := x.connect(ctx, from)
 		if err != nil {
 			return out, err
 		}
-		out, err = serve(admin{x, c, x.r.Context()}, in)
+		out, err = serve(admin{x, c, ctx}, in)
+		if errors.Is(err, context.Canceled) && !errors.Is(err, protocol.UnknownOutcome) {
+			err = cmp.Or(context.Cause(ctx), err)
+		}
 		return out, errors.Join(err, c.Close())
 	}
 }

@@ -22,6 +22,9 @@ type Origin struct {
 	// Identity is set by the server when the connection authenticates. If it is set beforehand, the connection
 	// starts as that identity and needs no AUTH.
 	Identity atomic.Pointer[gate.Identity]
+
+	// GiveUp, if it is set, is called with a refusal that the caller should not retry on this node.
+	GiveUp func(refusal error)
 }
 
 // Conn is the server's end of a connection.

@@ -17,6 +17,12 @@ const (
 	probeTimeout = 4  // silent steps after the ping
 )
 
+// A busy connection that is left after NO_QUORUM has drainTime to get its answers.
+const (
+	drainTime     = time.Second
+	drainInterval = time.Minute
+)
+
 var errNodeSilent = errors.New("the node did not answer a ping")
 
 // Connect connects to the first node that answers and starts the goroutines of the connection. in takes what comes
@@ -66,18 +72,23 @@ func (c *Conn) launch() {
 // replaceable reports whether another node can take over from this connection's.
 func (c *Conn) replaceable() bool { return c.advertised || c.peer.nodes.alternative(c.node) }
 
-// noQuorum moves on from a node that answered NO_QUORUM, because it may be the one that is cut off. The shared
-// connection stays while it has runs in flight: then the node still reaches other partitions.
+// noQuorum moves on from a node that answered NO_QUORUM, because it may be the one that is cut off. If the shared
+// connection has runs in flight, the node still reaches other partitions. It is then drained first, and not again for
+// drainInterval, because the refused partition may have no leader at all. The read goroutine calls it.
 func (c *Conn) noQuorum(cause error) {
 	if !c.replaceable() {
 		return
 	}
 	c.peer.nodes.avoid(c.addr, c.peer.Now())
 	c.mu.Lock()
-	idle := c.inbox == nil && c.unacked == 0
+	idle := c.unacked == 0
 	c.mu.Unlock()
-	if idle {
+	switch {
+	case c.inbox != nil: // its consumer connects again
+	case idle:
 		c.Fail(cause)
+	case c.peer.nodes.reserveDrain(c.addr, c.peer.Now()):
+		c.leave(cause, drainTime)
 	}
 }
 

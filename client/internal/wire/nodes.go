@@ -2,6 +2,7 @@ package wire
 
 import (
 	"fmt"
+	"maps"
 	"net"
 	"net/netip"
 	"slices"
@@ -35,6 +36,7 @@ type nodes struct {
 	id        uint64 // the node id of the first connection, which all nodes of a cluster share
 	idFrom    string // the given address that reported it; empty = none yet
 	members   []*member
+	drained   map[string]int64 // when an address was last left with runs in flight
 }
 
 // member is a node of the cluster, and the results of connecting to its advertised address.
@@ -203,6 +205,21 @@ func (n *nodes) avoid(addr string, now int64) {
 	if len(addrs) > 1 && addrs[0] == addr {
 		n.preferred = addrs[1]
 	}
+}
+
+// reserveDrain reports whether a busy connection to addr may be left now, and if so records that.
+func (n *nodes) reserveDrain(addr string, now int64) bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	maps.DeleteFunc(n.drained, func(_ string, at int64) bool { return now-at >= int64(drainInterval) })
+	if _, recent := n.drained[addr]; recent {
+		return false
+	}
+	if n.drained == nil {
+		n.drained = make(map[string]int64)
+	}
+	n.drained[addr] = now
+	return true
 }
 
 // checkID refuses a broker that does not share its data with the one reached first. That one itself may change its

@@ -211,11 +211,16 @@ func (c *Conn) goAway(f []byte) {
 	h := protocol.HeaderOf(f)
 	why := goAwayError(f)
 	c.peer.Log.Info("broker is going away", "addr", c.addr, "why", why, "drain_ms", h.DrainMillis())
+	c.leave(why, time.Duration(h.DrainMillis())*time.Millisecond)
+}
+
+// leave drains the connection for at most limit.
+func (c *Conn) leave(why error, limit time.Duration) {
 	c.mu.Lock()
 	c.draining, c.why = true, why
 	c.mu.Unlock()
 	select {
-	case c.drain <- time.Duration(h.DrainMillis()) * time.Millisecond:
+	case c.drain <- limit:
 	default: // said twice
 	}
 	if c.inbox != nil {

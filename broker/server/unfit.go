@@ -1,0 +1,86 @@
+package server
+
+import (
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/addrlist"
+	"github.com/millrace-mq/millrace/internal/forward"
+	"github.com/millrace-mq/millrace/internal/service"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// A member that is cut off, or whose disk hangs, sends its clients to other nodes. It closes their connections once, and
+// answers HELLO so late that a client's attempt at its next address wins. It refuses nobody, because there may be no
+// better node: then clients return, and stay.
+
+const (
+	// lateHello is the delay of the answer to HELLO. It is below the 500 ms that clients wait for an address that they
+	// have not used before.
+	lateHello = addrlist.Stagger + 150*time.Millisecond
+	// stuckTime is how long a reader may be busy on a node whose disk hangs.
+	stuckTime = time.Second
+)
+
+// dismissal is what the server's watch remembers of the node's fitness.
+type dismissal struct {
+	state forward.Fitness
+	since int64 // tick of the last change of state, ns
+}
+
+// look closes the connections that an unfit node should not keep.
+func (d *dismissal) look(s *Server, list []*conn, now int64) {
+	if state := s.router.Assess(s.start.Add(time.Duration(now))); state != d.state {
+		if d.state, d.since = state, now; state != forward.Fit {
+			s.log.Warn("sending clients to other nodes", "reason", protocol.AsError(state.Err()).Detail)
+		}
+	}
+	if d.state == forward.Fit || s.draining.Load() {
+		return
+	}
+	for _, c := range list {
+		if c.native.Load() { // HermitMQ's client never reconnects
+			d.dismiss(c, now)
+		}
+	}
+}
+
+// dismiss closes a connection that is older than the trouble, or stuck in it.
+func (d *dismissal) dismiss(c *conn, now int64) {
+	earlier, busy := c.born < d.since, c.sock.Busy()
+	switch {
+	case d.state == forward.Stalled:
+		if earlier || busy && c.sock.Stalled() == 0 && time.Duration(now-c.heard.Load()) > stuckTime {
+			c.abort(d.state.Err())
+		}
+	case c.origin() != nil: // the HTTP API has no other node to go to, but its callers have
+		c.member.Hurry()
+	case !earlier: // its requests wait as usual, which keeps it from cycling through the nodes
+	case busy && service.Serves(protocol.Opcode(c.asked.Load())) && time.Duration(now-d.since) <= forward.Patience:
+		c.member.Hurry() // closing would leave the outcome of an administrative request unknown
+	default:
+		c.abort(d.state.Err())
+	}
+}
+
+// yieldHello delays the answer to HELLO on an unfit node.
+func (c *conn) yieldHello(r *request) {
+	if !c.relaying() || c.origin() != nil || c.server.router.Fitness() == forward.Fit {
+		return
+	}
+	ctx, done := c.waiting(r)
+	defer done()
+	select {
+	case <-time.After(lateHello):
+	case <-ctx.Done():
+	}
+}
+
+// discourage tells the HTTP API not to repeat a request that an unfit node has refused for want of a leader.
+func (c *conn) discourage(refused *protocol.Error) {
+	if refused.Code != protocol.NoQuorum || !c.relaying() || c.server.router.Fitness() == forward.Fit {
+		return
+	}
+	if o := c.origin(); o != nil && o.GiveUp != nil {
+		o.GiveUp(refused)
+	}
+}

@@ -1,0 +1,81 @@
+package forward
+
+import (
+	"sync/atomic"
+	"time"
+
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Fitness says whether clients would be better served by another node.
+type Fitness uint32
+
+// The states of a node.
+const (
+	Fit     Fitness = iota
+	CutOff          // a majority of the nodes is unreachable. The node cannot know whether they are running
+	Stalled         // its disk hangs
+)
+
+// Err returns the reason why the node is unfit, or nil.
+func (f Fitness) Err() error {
+	switch f {
+	case CutOff:
+		return errCutOff
+	case Stalled:
+		return errStalled
+	}
+	return nil
+}
+
+var (
+	errCutOff  = &protocol.Error{Code: protocol.NoQuorum, Detail: "this node cannot reach a majority of the nodes", Hint: "use another node"}
+	errStalled = &protocol.Error{Code: protocol.NoQuorum, Detail: "this node's disk does not respond", Hint: "use another node"}
+)
+
+// Monitor is the part of a Cluster that observes this node.
+type Monitor interface {
+	// Fitness returns the present state. It waits for no disk.
+	Fitness() Fitness
+	// ElectionTimeout is the unit of the times after which a node or a connection counts as failed.
+	ElectionTimeout() time.Duration
+}
+
+// fitness filters short interruptions out of a Monitor's reports.
+type fitness struct {
+	monitor Monitor // nil = the node is always fit
+	timeout time.Duration
+
+	cutOffAt time.Time // owned by the caller of Assess; zero = the node is not cut off
+	state    atomic.Uint32
+}
+
+func (f *fitness) init(c Cluster) {
+	f.timeout = time.Second
+	if f.monitor, _ = c.(Monitor); f.monitor != nil {
+		f.timeout = f.monitor.ElectionTimeout()
+	}
+}
+
+// Assess updates the node's fitness and returns it. One goroutine calls it several times a second. A node counts as cut
+// off after half an election timeout, which is long enough to replace connections that were merely closed.
+func (r *Router) Assess(now time.Time) Fitness {
+	f := &r.fitness
+	if f.monitor == nil {
+		return Fit
+	}
+	state := f.monitor.Fitness()
+	if state != CutOff {
+		f.cutOffAt = time.Time{}
+	} else if f.cutOffAt.IsZero() {
+		f.cutOffAt = now
+	}
+	if state == CutOff && now.Sub(f.cutOffAt) < f.timeout/2 {
+		state = Fit
+	}
+	f.state.Store(uint32(state))
+	return state
+}
+
+// Fitness returns the result of the last Assess.
+func (r *Router) Fitness() Fitness { return Fitness(r.fitness.state.Load()) }

@@ -1,0 +1,86 @@
+package forward
+
+import (
+	"errors"
+	"sync/atomic"
+	"time"
+
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// A link is a TCP connection of its own, and can stall while the node at its other end answers the failure detector.
+// A silent link is therefore pinged. A leader whose reader is busy sends pings in place of the answer.
+
+const (
+	// maxStep is the most silence that one review counts, so that a suspended process does not blame its links.
+	maxStep = 300 * time.Millisecond
+	// slowLink is the rate, in bytes per second, at which frames ahead of a ping are assumed to reach the leader.
+	slowLink = 4 << 20
+)
+
+var errSilent = errors.New("the node did not answer a ping")
+
+// probe tracks the silence of a link.
+type probe struct {
+	heard    atomic.Bool  // something arrived since the last review
+	relaying atomic.Bool  // the link's reader waits for the client, and reads nothing
+	ahead    atomic.Int64 // bytes of the client that were written since something arrived
+
+	// guarded by the session's mu
+	reviewed time.Time
+	silent   time.Duration // since the last input, or since the ping
+	pinged   bool
+	writing  bool // a ping waits for the link's write side
+}
+
+// received notes input.
+func (p *probe) received() {
+	p.heard.Store(true)
+	p.ahead.Store(0)
+}
+
+// step returns whether to ping the link, or to give it up. timeout is the election timeout.
+func (p *probe) step(now time.Time, timeout time.Duration) (ping, dead bool) {
+	var passed time.Duration
+	if !p.reviewed.IsZero() {
+		passed = min(now.Sub(p.reviewed), maxStep)
+	}
+	p.reviewed = now
+	if p.heard.Swap(false) || p.relaying.Load() {
+		p.silent, p.pinged = 0, false
+		return false, false
+	}
+	p.silent += passed
+	if p.pinged {
+		return false, p.silent >= max(timeout, time.Second)*3/2+time.Duration(p.ahead.Load())*time.Second/slowLink
+	}
+	if p.silent >= timeout*3/2 || p.ahead.Load() > 0 && p.silent >= timeout/4 {
+		p.silent, p.pinged = 0, true
+	}
+	return p.pinged, false
+}
+
+// silent pings the link if that is due, and reports whether a ping has gone unanswered. The session's mu is held.
+func (l *link) silent(now time.Time) bool {
+	s := l.session
+	ping, dead := l.probe.step(now, s.router.fitness.timeout)
+	if ping && !l.probe.writing {
+		l.probe.writing = true
+		s.spawn(l.ping)
+	}
+	return dead
+}
+
+func (l *link) ping() {
+	var h protocol.Header
+	h.PutPing(protocol.MagicPing, 0, 0)
+	l.write.Lock()
+	_, err := l.nc.Write(h[:])
+	l.write.Unlock()
+	if err != nil {
+		l.fail(err)
+	}
+	l.session.mu.Lock()
+	l.probe.writing = false
+	l.session.mu.Unlock()
+}
