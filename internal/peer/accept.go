@@ -88,7 +88,7 @@ func (n *Net) serve(nc net.Conn) {
 // inbound is a connection that another node dialed.
 type inbound struct {
 	end  context.CancelFunc
-	done chan struct{} // closed when its receivers have returned
+	turn chan struct{} // capacity 1, shared with its predecessors: held while a connection's receivers run
 }
 
 // receive serves a connection until it ends. It replaces the node's previous connection of the same purpose, and
@@ -100,15 +100,19 @@ func (k *link) receive(nc net.Conn, p purpose) {
 	defer running.Wait()
 	defer cancel()
 	context.AfterFunc(ctx, func() { hangUp(nc) })
-	in := &inbound{end: cancel, done: make(chan struct{})}
-	defer close(in.done)
+	in := &inbound{end: cancel, turn: make(chan struct{}, 1)}
 	k.mu.Lock()
-	previous := k.inbound[p]
+	if previous := k.inbound[p]; previous != nil {
+		previous.end()
+		in.turn = previous.turn
+	}
 	k.inbound[p] = in
 	k.mu.Unlock()
-	if previous != nil {
-		previous.end()
-		<-previous.done
+	select {
+	case in.turn <- struct{}{}:
+		defer func() { <-in.turn }()
+	case <-ctx.Done(): // replaced while a receiver waits for a stalled disk
+		return
 	}
 
 	out := newSender(nc, &n.counts, n.options.Log)
@@ -121,10 +125,9 @@ func (k *link) receive(nc net.Conn, p purpose) {
 			cancel() // a dropped reply would leave the caller waiting
 		}
 	}
-	var pong protocol.Header
-	pong.PutPing(protocol.MagicPong, 0, 0)
+	pings := &ponger{from: nc, interval: n.options.Timeout / 2, send: func() { k.answers.pong(out, p) }}
 	slots := make(chan struct{}, maxCalls)
-	r := reader{from: nc, limit: MaxMessage}
+	r := reader{from: pings, limit: MaxMessage}
 	for {
 		f, err := r.next()
 		if err != nil {
@@ -132,7 +135,7 @@ func (k *link) receive(nc net.Conn, p purpose) {
 		}
 		switch op := f.Opcode(); f.Magic() {
 		case protocol.MagicPing:
-			out.put(pong, Message{})
+			pings.pong()
 		case protocol.MagicPeer:
 			if receive := n.receivers[op]; receive != nil {
 				receive(k.node, f.key, f.payload)

@@ -29,6 +29,7 @@ type link struct {
 	resolved atomic.Pointer[string] // the IP address and port of the last session
 
 	patience patience
+	answers  answers
 
 	mu sync.Mutex
 	// The addresses that are tried in turn: from the node's last handshake, from a seed, and from the metadata.
@@ -60,10 +61,7 @@ func (k *link) setAddr(field *string, addr string) {
 }
 
 func (k *link) dialNow() {
-	select {
-	case k.retry <- struct{}{}:
-	default:
-	}
+	wake(k.retry)
 }
 
 func (k *link) addrs() []string {

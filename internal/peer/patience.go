@@ -40,6 +40,13 @@ func (p *patience) ping() (unanswered int, down bool) {
 	return p.unanswered - 1, p.unanswered > max(pingsPerTimeout, p.extended)
 }
 
+// limit returns how many pings may be unanswered.
+func (p *patience) limit() int {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return max(pingsPerTimeout, p.extended)
+}
+
 // pong counts an answer.
 func (p *patience) pong() {
 	p.mu.Lock()

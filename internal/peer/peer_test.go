@@ -218,14 +218,15 @@ func TestFileRangesLeaveBySendfile(t *testing.T) {
 	b.Receive(opNote, func(_ meta.NodeID, head, body []byte) { notes <- string(head) + ":" + string(body) })
 	a.Watch(func(_ meta.NodeID, is bool) { up <- is })
 	members := []meta.Node{{ID: 1}, {ID: 2}}
-	for _, n := range []*Net{b, a} {
+	for i, n := range []*Net{a, b} {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
 		require.NoError(t, err)
-		n.SetMembers(members)
 		n.Start(l)
 		defer n.Close()
-		members[n.options.Self-1].Peer = l.Addr().String()
+		members[i].Peer = l.Addr().String()
 	}
+	a.SetMembers(members)
+	b.SetMembers(members)
 	require.True(t, <-up)
 	sendMixed(t, a, disk, notes)
 	if a.session(2).lanes[Data].sock.Direct() {

@@ -101,10 +101,7 @@ func (s *sender) put(h protocol.Header, m Message) bool {
 	if copied {
 		m.done()
 	}
-	select {
-	case s.wake <- struct{}{}:
-	default:
-	}
+	wake(s.wake)
 	return true
 }
 

@@ -2,13 +2,27 @@ package peer
 
 import (
 	"context"
+	"errors"
 	"fmt"
-	"net"
+	"io"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/millrace-mq/millrace/protocol"
 )
+
+const (
+	// stalledTicks is for how many ping intervals the data or the request connection may make no progress. It is
+	// longer than the limit of the control connection, because their receivers may wait for a disk.
+	stalledTicks = 5 * pingsPerTimeout
+
+	// probeSize is the payload of the first ping on those two, in bytes. It exceeds a jumbo frame, so that a path which
+	// drops large packets never counts as working.
+	probeSize = 16 << 10
+)
+
+var errOneWay = errors.New("it answers, but has no working connection to this node; check that it can reach this node's listen.peer")
 
 // session is the three connections that this node dialed to another.
 type session struct {
@@ -17,46 +31,126 @@ type session struct {
 	end   context.CancelCauseFunc
 	lanes [2]*sender
 	calls caller
+
+	silence [3]silence    // of each connection
+	mutual  atomic.Bool   // the last PONG said that the node's own session works
+	changed chan struct{} // capacity 1: a connection has answered for the first time, or mutual has changed
 }
 
-// serve runs a session until a connection fails or the node is silent.
+// silence watches what comes back on a dialed connection. Any bytes count, since a PONG can wait behind a large reply.
+type silence struct {
+	from     io.Reader
+	ticks    atomic.Int32 // since the last bytes arrived
+	answered atomic.Bool
+}
+
+func (w *silence) Read(b []byte) (int, error) {
+	n, err := w.from.Read(b)
+	w.ticks.Store(0)
+	return n, err
+}
+
+func (s *session) senders() [3]*sender {
+	return [3]*sender{s.lanes[Control], s.lanes[Data], s.calls.out}
+}
+
+// works reports whether every connection has answered.
+func (s *session) works() bool {
+	return s.silence[0].answered.Load() && s.silence[1].answered.Load() && s.silence[2].answered.Load()
+}
+
+// serve runs a session until a connection fails or stalls. The node is up while its own session to this node works too.
 func (k *link) serve(s *session) {
 	n := k.net
 	var running sync.WaitGroup
 	k.patience.connected()
-	senders := []*sender{s.lanes[Control], s.lanes[Data], s.calls.out}
-	for _, out := range senders {
+	s.changed = make(chan struct{}, 1)
+	for i, out := range s.senders() {
+		s.silence[i].from = out.nc
 		running.Go(func() { s.end(out.run(s.life)) })
-		running.Go(func() { s.end(s.read(out.nc, &k.patience)) })
+		running.Go(func() { s.end(s.read(i, &k.patience)) })
 	}
-	k.publish(s)
-	n.options.Log.Info("node is up", "node", k.node.String(), "addr", s.addr)
+	k.patience.ping()
+	s.lanes[Control].ping(nil)
+	s.lanes[Data].ping(make([]byte, probeSize))
+	s.calls.out.ping(make([]byte, probeSize))
 
 	ticker := time.NewTicker(n.options.Timeout / pingsPerTimeout)
 	defer ticker.Stop()
-	var ping protocol.Header
-	ping.PutPing(protocol.MagicPing, 0, 0)
 	for s.life.Err() == nil {
-		if unanswered, down := k.patience.ping(); down {
-			s.end(fmt.Errorf("no answer for %s", n.options.Timeout*time.Duration(unanswered)/pingsPerTimeout))
-		}
-		s.lanes[Control].put(ping, Message{})
 		select {
 		case <-ticker.C:
+			if err := k.ping(s); err != nil {
+				s.end(err)
+			}
+		case <-s.changed:
+			k.review(s)
 		case <-s.life.Done():
 		}
 	}
 
-	k.fail(s.addr, context.Cause(s.life))
-	k.publish(nil)
-	if k.life.Err() == nil {
-		n.counts.downs.Add(1)
-		n.options.Log.Warn("node is down", "node", k.node.String(), "addr", s.addr, "error", context.Cause(s.life))
-	}
-	for _, out := range senders {
+	k.answers.setConnected(false)
+	k.down(s, context.Cause(s.life))
+	for _, out := range s.senders() {
 		hangUp(out.nc)
 	}
 	running.Wait()
+}
+
+// ping sends the pings of one tick, and returns why the session has failed, if it has.
+func (k *link) ping(s *session) error {
+	interval := k.net.options.Timeout / pingsPerTimeout
+	if unanswered, down := k.patience.ping(); down {
+		return fmt.Errorf("no answer for %s", interval*time.Duration(unanswered))
+	}
+	limit := max(stalledTicks, k.patience.limit()+1)
+	for i, out := range s.senders() {
+		watch, name := &s.silence[i], [...]purpose{forControl, forData, forCalls}[i]
+		switch silent := int(watch.ticks.Add(1)); {
+		case silent > limit && !watch.answered.Load():
+			return fmt.Errorf("its %s connection opens, but does not carry %d bytes; check the node's disk, and the MTU of the path", name, probeSize)
+		case silent > limit:
+			return fmt.Errorf("its %s connection made no progress for %s", name, interval*time.Duration(limit))
+		case name == forControl || silent%pingsPerTimeout == 0:
+			out.ping(nil)
+		}
+	}
+	return nil
+}
+
+func (s *sender) ping(payload []byte) {
+	var h protocol.Header
+	h.PutPing(protocol.MagicPing, 0, 0)
+	h.SetSizes(0, uint32(len(payload)))
+	s.put(h, Message{Body: payload}) // a full queue has earlier pings
+}
+
+// review publishes whether the node is up.
+func (k *link) review(s *session) {
+	if !s.works() {
+		return
+	}
+	k.answers.setConnected(true)
+	switch {
+	case !s.mutual.Load():
+		k.down(s, errOneWay)
+	case k.session.Load() == nil:
+		k.publish(s)
+		k.net.options.Log.Info("node is up", "node", k.node.String(), "addr", s.addr)
+	}
+}
+
+// down records why the node is down, and publishes that if it was up.
+func (k *link) down(s *session, why error) {
+	k.fail(s.addr, why)
+	if k.session.Load() == nil {
+		return
+	}
+	k.publish(nil)
+	if k.life.Err() == nil {
+		k.net.counts.downs.Add(1)
+		k.net.options.Log.Warn("node is down", "node", k.node.String(), "addr", s.addr, "error", why)
+	}
 }
 
 func (k *link) publish(s *session) {
@@ -67,19 +161,36 @@ func (k *link) publish(s *session) {
 }
 
 // read takes what comes back on a dialed connection: answers to pings and replies to calls.
-func (s *session) read(nc net.Conn, pings *patience) error {
-	r := reader{from: nc, limit: MaxMessage}
+func (s *session) read(connection int, pings *patience) error {
+	watch := &s.silence[connection]
+	r := reader{from: watch, limit: MaxMessage}
 	for {
 		f, err := r.next()
 		switch {
 		case err != nil:
 			return err
 		case f.Magic() == protocol.MagicPong:
-			pings.pong()
+			changed := !watch.answered.Swap(true)
+			if connection == int(Control) {
+				pings.pong()
+				mutual := f.Correlation() != notConnected
+				changed = s.mutual.Swap(mutual) != mutual || changed
+			}
+			if changed {
+				wake(s.changed)
+			}
 		case f.Magic() == protocol.MagicResponse:
 			s.calls.complete(f)
 		default:
 			return fmt.Errorf("unexpected frame of class 0x%02x", uint8(f.Magic()))
 		}
+	}
+}
+
+// wake signals a channel of capacity 1.
+func wake(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
 	}
 }
