@@ -265,6 +265,14 @@ groups:
           summary: "{{ $labels.instance }} cannot reach {{ $value }} of the other nodes"
           action: "Run millrace cluster status for the reason. Do not restart another node until all are back."
 
+      - alert: MillraceClusterNodeUnfit
+        expr: millrace_cluster_unfit_to_lead == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has given its leaderships away: its disk is full, stalled or failing, or its clock is wrong"
+          action: "Run millrace cluster status for the cause. Do not restart another node until this one is fixed."
+
       - alert: MillraceClusterNoMetadataLeader
         expr: millrace_cluster_metadata_has_leader == 0 and millrace_ready == 1
         for: 1m

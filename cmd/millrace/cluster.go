@@ -119,6 +119,8 @@ func printClusterStatus(w io.Writer, s *clusterinfo.Status) {
 		state := "up"
 		if !n.Up {
 			state = "down: " + n.Error
+		} else if n.Unfit != "" {
+			state = "up, unfit to lead: " + n.Unfit
 		}
 		if n.Removing {
 			state = fmt.Sprintf("removing (%s left), %s", cli.Plural(n.Leaving, "replica"), state)

@@ -32,7 +32,7 @@ func (n *Node) Change(ctx context.Context, topic string, m *clusterinfo.Change) 
 			return nil, err
 		}
 		var p plan
-		n.read(func(s *meta.State) { p, err = planChange(s, topic, m, n.net.Up) })
+		n.read(func(s *meta.State) { p, err = planChange(s, topic, m, n.net.Up, n.hasSpace) })
 		for i := range p.command.Reassign {
 			p.command.Reassign[i].Manual = time.Now().UnixNano()
 		}
@@ -99,10 +99,10 @@ func badChange(hint, format string, args ...any) (plan, error) {
 	return plan{}, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf(format, args...), Hint: hint}
 }
 
-func planChange(s *meta.State, topic string, m *clusterinfo.Change, up func(meta.NodeID) bool) (plan, error) {
+func planChange(s *meta.State, topic string, m *clusterinfo.Change, up, hasSpace func(meta.NodeID) bool) (plan, error) {
 	switch m.Action {
 	case clusterinfo.Remove, clusterinfo.Shrink, clusterinfo.CancelRemove:
-		return planRemoval(s, m, up)
+		return planRemoval(s, m, up, hasSpace)
 	case clusterinfo.Move, clusterinfo.CancelMove:
 	default:
 		return badChange("", "unknown action %d", m.Action)
@@ -124,7 +124,7 @@ func planChange(s *meta.State, topic string, m *clusterinfo.Change, up func(meta
 	if err != nil {
 		return plan{}, err
 	}
-	return planMove(placed{t, m.Partition}, from, to, up)
+	return planMove(placed{t, m.Partition}, from, to, up, hasSpace)
 }
 
 // names reports whether a name is a node's address, its id, or the start of its id.
@@ -144,7 +144,7 @@ func memberNamed(s *meta.State, name string) (meta.Node, error) {
 	return meta.Node{}, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("%q names %d nodes", name, len(found)), Hint: "name an id from millrace cluster status"}
 }
 
-func planMove(p placed, from, to meta.Node, up func(meta.NodeID) bool) (plan, error) {
+func planMove(p placed, from, to meta.Node, up, hasSpace func(meta.NodeID) bool) (plan, error) {
 	placement := p.placement()
 	move := meta.Move{PartitionID: p.id(), Version: placement.Version, Nodes: placement.Nodes()}
 	at, arrived := slices.Index(move.Nodes, from.ID), slices.Contains(move.Nodes, to.ID)
@@ -161,6 +161,8 @@ func planMove(p placed, from, to meta.Node, up func(meta.NodeID) bool) (plan, er
 		return badChange("choose another node", "node %s is being removed", to.Name())
 	case !up(to.ID):
 		return badChange("start it, or choose another node", "node %s is down", to.Name())
+	case !hasSpace(to.ID):
+		return badChange("free space on it, or choose another node", "node %s has a full disk", to.Name())
 	}
 	if err := placement.CheckQuorum(p.String(), up); err != nil {
 		return plan{}, err
@@ -198,7 +200,7 @@ func planCancel(s *meta.State, p placed) (plan, error) {
 	return plan{meta.Command{Reassign: []meta.Move{move}}, 0, "move cancelled", []any{"partition", p.String()}, 0}, nil
 }
 
-func planRemoval(s *meta.State, m *clusterinfo.Change, up func(meta.NodeID) bool) (plan, error) {
+func planRemoval(s *meta.State, m *clusterinfo.Change, up, hasSpace func(meta.NodeID) bool) (plan, error) {
 	node, err := memberNamed(s, m.Node)
 	if err != nil {
 		i := slices.IndexFunc(s.Removed(), func(id meta.NodeID) bool { return names(m.Node, meta.Node{ID: id}) })
@@ -214,7 +216,7 @@ func planRemoval(s *meta.State, m *clusterinfo.Change, up func(meta.NodeID) bool
 	what := "removal of a node started"
 	if m.Action != clusterinfo.CancelRemove {
 		// A removal in progress has had its confirmation.
-		c, err = s.PlanRemoval(node.ID, m.Action == clusterinfo.Shrink || node.Removing, up)
+		c, err = s.PlanRemoval(node.ID, m.Action == clusterinfo.Shrink || node.Removing, up, hasSpace)
 	} else if what = "removal of a node cancelled"; node.Removing {
 		c, err = s.PlanStay(node.ID, up)
 	}

@@ -24,6 +24,18 @@ func running(p *meta.Partition) []meta.Replica {
 	return slices.Concat(p.Replicas, p.Leaving)
 }
 
+// underReplicated reports whether a partition that has a leader has too few replicas in sync, or a damaged one. row is
+// its description.
+func (s *survey) underReplicated(id meta.PartitionID, row *clusterinfo.Partition) bool {
+	current := 0
+	for _, r := range slices.Concat(row.Replicas, row.Leaving) {
+		if r.State.Current() {
+			current++
+		}
+	}
+	return current < len(row.Replicas) || len(s.damaged[id]) > 0
+}
+
 // describe returns the status of a group, of whose replicas the first voters should vote. It adds to nodes any that
 // was removed after the placement was read.
 func (s *survey) describe(id meta.PartitionID, placement *meta.Partition, voters int, nodes map[meta.NodeID]*clusterinfo.Node) clusterinfo.Partition {

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"slices"
@@ -25,6 +26,7 @@ type fitness struct {
 type announcements struct {
 	mu      sync.Mutex // held while sending, so that the last announcement is the current one
 	logged  replica.Unfit
+	own     []meta.PartitionID // damaged replicas, sorted
 	damaged map[meta.NodeID][]meta.PartitionID
 }
 
@@ -39,6 +41,9 @@ func (n *Node) setUnfit(cause unfitCause, on bool) { n.raft.SetUnfit(cause, on) 
 // fit reports whether a node is up and has announced no reason against leading.
 func (n *Node) fit(node meta.NodeID) bool { return n.net.Up(node) && n.raft.Unfit(node) == 0 }
 
+// hasSpace reports whether a node is not known to have a full disk.
+func (n *Node) hasSpace(node meta.NodeID) bool { return n.raft.Unfit(node)&replica.FullDisk == 0 }
+
 // announceFitness tells all nodes. It does not block.
 func (n *Node) announceFitness() {
 	if !n.started.Load() { // no node is up yet
@@ -47,12 +52,7 @@ func (n *Node) announceFitness() {
 	a := &n.announced
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	f := fitness{Unfit: n.raft.Unfit(n.self)}
-	for _, g := range n.raft.Troubled() {
-		if s := g.Status(); s.Err != nil {
-			f.Damaged = append(f.Damaged, s.ID)
-		}
-	}
+	f := fitness{Unfit: n.raft.Unfit(n.self), Damaged: a.own}
 	switch {
 	case f.Unfit == a.logged:
 	case f.Unfit == 0:
@@ -66,6 +66,27 @@ func (n *Node) announceFitness() {
 		panic(err) // numbers only
 	}
 	n.net.Broadcast(opFitness, body)
+}
+
+// announceDamage tells all nodes if this node's damaged replicas have changed, so that their leaders can count them.
+func (n *Node) announceDamage() {
+	var damaged []meta.PartitionID
+	for _, g := range n.raft.Troubled() {
+		if s := g.Status(); s.Err != nil {
+			damaged = append(damaged, s.ID)
+		}
+	}
+	slices.SortFunc(damaged, func(a, b meta.PartitionID) int {
+		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
+	})
+	a := &n.announced
+	a.mu.Lock()
+	changed := !slices.Equal(a.own, damaged)
+	a.own = damaged
+	a.mu.Unlock()
+	if changed {
+		n.announceFitness()
+	}
 }
 
 // watchFitness announces this node's fitness to the nodes that come up.

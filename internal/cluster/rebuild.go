@@ -37,6 +37,7 @@ func (r *rebuilds) reasons() map[meta.PartitionID]string {
 // rebuild has this node's damaged replicas replaced under new ids, until the node is closed. The leaders do the rest.
 func (n *Node) rebuild() {
 	for pause := 1; sleep(n.life, time.Duration(pause)*n.options.ElectionTimeout); {
+		n.announceDamage()
 		n.noticeReplacedMetadata()
 		blocked, before := n.renewDamaged(), n.rebuilds.reasons()
 		n.rebuilds.blocked.Store(&blocked)

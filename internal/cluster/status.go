@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sync"
 
 	"github.com/millrace-mq/millrace/internal/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/meta"
@@ -17,160 +16,6 @@ import (
 
 // statusBytes bounds an encoded Status, which has to fit a control frame.
 const statusBytes = protocol.MaxControlFrame - 4<<10
-
-// report is one node's answer to opReport, whose request is a topic id in JSON, or 0 for all topics.
-type report struct {
-	Led     []view             `json:"led"`
-	Damaged []meta.PartitionID `json:"damaged"` // the node's own replicas
-
-	Rebuilding []meta.PartitionID `json:"rebuilding,omitempty"`
-	Problems   []problem          `json:"problems,omitempty"`
-}
-
-// view is a group as its leader sees it.
-type view struct {
-	ID       meta.PartitionID `json:"id"`
-	Term     uint32           `json:"term"`
-	Commit   uint64           `json:"commit"`
-	Replicas []replicaView    `json:"replicas"`
-}
-
-type replicaView struct {
-	ID    uint64            `json:"id,omitempty"` // 0 from a version that cannot replace a replica
-	Node  meta.NodeID       `json:"node"`
-	State clusterinfo.State `json:"state"`
-	Lag   uint64            `json:"lag,omitempty"`
-	Voter bool              `json:"voter,omitempty"`
-}
-
-// serveReport describes the groups that this node leads. Under load a follower is always a little behind, so it
-// counts as in sync if it reaches, within a quarter of the election timeout, what was committed at the start.
-func (n *Node) serveReport(ctx context.Context, _ meta.NodeID, request []byte) ([]byte, error) {
-	var topic uint64
-	if err := json.Unmarshal(request, &topic); err != nil {
-		return nil, errMalformed
-	}
-	var r report
-	for _, g := range n.raft.Groups() {
-		s := g.Status()
-		if topic != 0 && s.ID.Topic != topic && s.ID != meta.Group {
-			continue
-		}
-		if s.Err != nil {
-			r.Damaged = append(r.Damaged, s.ID)
-		}
-		n.reportRebuild(&r, &s)
-		if s.Serving {
-			r.Led = append(r.Led, n.viewOf(s, s.Commit))
-		}
-	}
-	behind := func(v view) bool {
-		return slices.ContainsFunc(v.Replicas, func(r replicaView) bool { return r.State == clusterinfo.Behind })
-	}
-	for range 5 {
-		if !slices.ContainsFunc(r.Led, behind) || !sleep(ctx, n.options.ElectionTimeout/20) {
-			break
-		}
-		for i, v := range r.Led {
-			if g := n.raft.Group(v.ID); behind(v) && g != nil {
-				if s := g.Status(); s.Serving && s.Term == v.Term {
-					r.Led[i] = n.viewOf(s, v.Commit)
-				}
-			}
-		}
-	}
-	return json.Marshal(r)
-}
-
-// viewOf compares the replicas of a group that this node leads with a commit index.
-func (n *Node) viewOf(s replica.Status, commit uint64) view {
-	v := view{ID: s.ID, Term: s.Term, Commit: commit}
-	for _, m := range s.Members {
-		r := replicaView{ID: m.ID, Node: m.Node, State: clusterinfo.InSync, Lag: commit - min(commit, m.Match), Voter: !m.Learner}
-		switch {
-		case m.Node == n.self:
-			r.State, r.Lag = clusterinfo.Leader, 0
-		case !n.net.Up(m.Node):
-			r.State = clusterinfo.Down
-		case m.Copying:
-			r.State = clusterinfo.Copying
-		case r.Lag > 0 || !m.Reachable:
-			r.State = clusterinfo.Behind
-		}
-		v.Replicas = append(v.Replicas, r)
-	}
-	return v
-}
-
-// survey is the reports of all nodes that answered.
-type survey struct {
-	views   map[meta.PartitionID]view // with the highest term
-	damaged map[meta.PartitionID][]meta.NodeID
-	silent  map[meta.NodeID]error
-	rebuildSurvey
-}
-
-// survey asks every node about a topic, or about all topics if it is 0.
-func (n *Node) survey(ctx context.Context, topic uint64) *survey {
-	ctx, cancel := context.WithTimeout(ctx, leaderPatience*n.options.ElectionTimeout)
-	defer cancel()
-	s := &survey{views: map[meta.PartitionID]view{}, damaged: map[meta.PartitionID][]meta.NodeID{}, silent: map[meta.NodeID]error{}}
-	var mu sync.Mutex
-	nodes := n.peers()
-	parallel(nodes, len(nodes), func(node meta.Node) {
-		var r report
-		reply, err := n.net.Call(ctx, node.ID, opReport, fmt.Append(nil, topic))
-		if err == nil {
-			err = json.Unmarshal(reply, &r)
-		} else if why := n.net.Why(node.ID); why != nil {
-			err = why
-		}
-		mu.Lock()
-		defer mu.Unlock()
-		if err != nil {
-			s.silent[node.ID] = err
-			return
-		}
-		for _, v := range r.Led {
-			if v.Term > s.views[v.ID].Term {
-				s.views[v.ID] = v
-			}
-		}
-		s.addRebuilds(node.ID, &r)
-		for _, id := range r.Damaged {
-			s.damaged[id] = append(s.damaged[id], node.ID)
-		}
-	})
-	return s
-}
-
-// replicas returns the state of each replica that the metadata gives a group. The first voters should vote.
-func (s *survey) replicas(id meta.PartitionID, want []meta.Replica, voters int) []replicaView {
-	v, led := s.views[id]
-	list := make([]replicaView, len(want))
-	for i, w := range want {
-		r := replicaView{Node: w.Node, State: clusterinfo.NoLeader}
-		if at := slices.IndexFunc(v.Replicas, func(r replicaView) bool { return r.Node == w.Node && (r.ID == w.ID || r.ID == 0) }); at >= 0 {
-			r = v.Replicas[at]
-		} else if led {
-			r.State, r.Lag = clusterinfo.Joining, v.Commit
-			if s.silent[w.Node] != nil {
-				r.State = clusterinfo.Down
-			}
-		}
-		switch {
-		case slices.Contains(s.damaged[id], w.Node) && r.State != clusterinfo.Leader:
-			r.State = clusterinfo.Damaged
-		case !led && s.silent[w.Node] != nil:
-			r.State = clusterinfo.Down
-		case r.State == clusterinfo.InSync && !r.Voter && i < voters:
-			r.State = clusterinfo.Joining
-		}
-		r.State = s.rebuildState(replicaOn{id, w.Node}, r.State)
-		list[i] = r
-	}
-	return list
-}
 
 // Status implements clusterinfo.Admin.
 func (n *Node) Status(ctx context.Context, topic string, from uint32, visible func(string) bool) (*clusterinfo.Status, error) {
@@ -208,6 +53,8 @@ func (n *Node) Status(ctx context.Context, topic string, from uint32, visible fu
 		}
 		if err := s.silent[m.ID]; err != nil {
 			status.Nodes[i].Error = fmt.Sprintf("%.300s", err)
+		} else {
+			status.Nodes[i].Unfit = n.raft.Unfit(m.ID).String()
 		}
 		nodes[m.ID] = &status.Nodes[i]
 	}
@@ -216,11 +63,7 @@ func (n *Node) Status(ctx context.Context, topic string, from uint32, visible fu
 	size := len(status.AppendTo(nil))
 	for _, p := range partitionsOf(topics...) {
 		row := s.describe(p.id(), p.placement(), len(p.placement().Replicas), nodes)
-		current := 0
 		for i, r := range slices.Concat(row.Replicas, row.Leaving) {
-			if r.State.Current() {
-				current++
-			}
 			node := nodes[running(p.placement())[i].Node]
 			if i < len(row.Replicas) {
 				node.Replicas++
@@ -231,7 +74,7 @@ func (n *Node) Status(ctx context.Context, topic string, from uint32, visible fu
 				node.Leaders++
 			}
 		}
-		healthy := current >= len(row.Replicas) && len(s.damaged[p.id()]) == 0
+		healthy := !s.underReplicated(p.id(), &row)
 		if row.Moving {
 			status.Moving++
 		}
@@ -302,51 +145,41 @@ func (n *Node) Restartable(ctx context.Context) error {
 	return nil
 }
 
-// local is the state of this node's replicas of partitions.
+// local is the part of the status that this node knows without asking: its own replicas, and the partitions that it leads.
 type local struct {
-	replicas, leaders, noQuorum, underReplicated, damaged, lag uint64
-	moving, removing                                           uint64
-	nodes, down                                                uint64
+	report
+	leaders, underReplicated, moving, lag uint64
+	nodes, removing                       uint64
+	down                                  []meta.Node
 }
 
 func (n *Node) local() (l local) {
+	s := newSurvey()
 	for _, m := range n.peers() {
 		l.nodes++
 		l.removing += bit(m.Removing)
 		if !n.net.Up(m.ID) {
-			l.down++
+			l.down = append(l.down, m)
+		} else {
+			s.add(m.ID, &report{Damaged: n.announced.damagedOn(m.ID)})
 		}
 	}
 	if !n.started.Load() {
 		return l
 	}
-	for _, g := range n.raft.Groups() {
-		s := g.Status()
-		if s.ID == meta.Group {
+	l.report = n.report(0)
+	s.add(n.self, &l.report)
+	nodes := map[meta.NodeID]*clusterinfo.Node{}
+	for _, v := range l.Led {
+		if v.ID == meta.Group {
 			continue
 		}
-		l.replicas++
-		switch {
-		case s.Err != nil:
-			l.damaged++
-		case !s.Quorum:
-			l.noQuorum++
-		}
-		if !s.Serving {
-			continue
-		}
+		placement := n.placementOf(v.ID)
+		row := s.describe(v.ID, &placement, len(placement.Replicas), nodes)
 		l.leaders++
-		var placement meta.Partition
-		n.read(func(state *meta.State) { placement, _ = state.Placement(s.ID) })
-		sound := 0
-		for _, m := range s.Members {
-			if m.Node == n.self || m.Reachable && !m.Copying && !m.Learner {
-				sound++
-			}
-		}
-		l.underReplicated += bit(sound < len(placement.Replicas))
-		l.moving += bit(placement.Moving())
-		for _, r := range n.viewOf(s, s.Commit).Replicas {
+		l.underReplicated += bit(s.underReplicated(v.ID, &row))
+		l.moving += bit(row.Moving)
+		for _, r := range v.Replicas {
 			if r.Voter {
 				l.lag = max(l.lag, r.Lag)
 			}
@@ -372,10 +205,11 @@ func (n *Node) Stats() []protocol.Stat {
 	leader, _ := n.Leader(meta.Group)
 	return append(n.balanceStats(), []protocol.Stat{
 		{Name: "cluster_nodes", Value: l.nodes},
-		{Name: "cluster_nodes_down", Value: l.down},
+		{Name: "cluster_nodes_down", Value: uint64(len(l.down))},
 		{Name: "cluster_metadata_has_leader", Value: bit(leader != 0)},
 		{Name: "cluster_metadata_is_leader", Value: bit(leader == n.self)},
 		{Name: "cluster_metadata_applied", Value: n.catalog.applied.Load()},
+		{Name: "cluster_unfit_to_lead", Value: bit(n.started.Load() && !n.fit(n.self))},
 		{Name: "cluster_replicas", Value: l.replicas},
 		{Name: "cluster_replicas_damaged", Value: l.damaged},
 		{Name: "cluster_replicas_rebuilding", Value: n.rebuilding()},
@@ -406,7 +240,10 @@ func (n *Node) Problems() (list []string) {
 		}
 	}
 	l := n.local()
-	add(l.down, "this node cannot reach %d of the other nodes")
+	if len(l.down) > 0 {
+		list = append(list, fmt.Sprintf("this node cannot reach %d of the other nodes (%s: %.300v); see millrace cluster status", len(l.down), l.down[0].Name(), n.net.Why(l.down[0].ID)))
+	}
+	list = append(list, n.fitnessProblems()...)
 	if leader, _ := n.Leader(meta.Group); leader == 0 {
 		list = append(list, "the metadata group has no leader: topics, subscriptions and users cannot be changed, and groups do not work")
 	}

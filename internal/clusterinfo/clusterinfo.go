@@ -104,6 +104,7 @@ type Node struct {
 	Version  string `json:"version,omitempty"` // of its program, when it was last reachable
 	Up       bool   `json:"up"`
 	Error    string `json:"error,omitempty"` // why it is not up
+	Unfit    string `json:"unfit,omitempty"` // why it leads only what no other node can, such as "disk full"
 	Leaders  int    `json:"leaders"`         // among the counted partitions
 	Replicas int    `json:"replicas"`
 

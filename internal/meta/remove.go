@@ -115,14 +115,15 @@ func (d *draft) takeOver(old NodeID) {
 }
 
 // PlanRemoval returns the command that moves a node's replicas to other nodes. For a node that is already being removed,
-// it replaces the targets that have gone down. Without shrink it refuses to leave a partition fewer replicas, or the
+// it replaces the targets that are down or full. Without shrink it refuses to leave a partition fewer replicas, or the
 // metadata group a single voter.
-func (s *State) PlanRemoval(node NodeID, shrink bool, up func(NodeID) bool) (*RemoveNode, error) {
+func (s *State) PlanRemoval(node NodeID, shrink bool, up, hasSpace func(NodeID) bool) (*RemoveNode, error) {
 	members, err := s.mark(node, true)
 	if err != nil {
 		return nil, err
 	}
-	c, loads, name := &RemoveNode{ID: node}, s.placer(members, up), members[s.nodeIndex(node)].Name()
+	usable := func(id NodeID) bool { return up(id) && hasSpace(id) }
+	c, loads, name := &RemoveNode{ID: node}, s.placer(members, usable), members[s.nodeIndex(node)].Name()
 	const shrinkHint = "let another node join first, or add --shrink to go on with fewer copies"
 	for _, t := range s.Topics() {
 		for i, p := range t.Partitions {
@@ -140,11 +141,15 @@ func (s *State) PlanRemoval(node NodeID, shrink bool, up func(NodeID) bool) (*Re
 						Detail: fmt.Sprintf("%s has %s, and without node %s the cluster could hold only %d", what, plural.Count(len(p.Replicas), "replica"), name, want)}
 				}
 			}
-			nodes := slices.DeleteFunc(p.Nodes(), func(id NodeID) bool { return id == node || p.Adds(id) && !up(id) })
+			nodes := slices.DeleteFunc(p.Nodes(), func(id NodeID) bool { return id == node || p.Adds(id) && !usable(id) })
 			nodes = loads.fit(&p, nodes, want)
-			if at := slices.IndexFunc(nodes, func(id NodeID) bool { return !up(id) && (p.Adds(id) || !slices.Contains(p.Nodes(), id)) }); at >= 0 {
-				return nil, &protocol.Error{Code: protocol.BadRequest, Hint: "start that node, or let another node join first",
-					Detail: fmt.Sprintf("the only place for the replica of %s is node %s, which is down", what, members[s.nodeIndex(nodes[at])].Name())}
+			if at := slices.IndexFunc(nodes, func(id NodeID) bool { return !usable(id) && (p.Adds(id) || !slices.Contains(p.Nodes(), id)) }); at >= 0 {
+				state, remedy := "is down", "start that node"
+				if up(nodes[at]) {
+					state, remedy = "has a full disk", "free space on that node"
+				}
+				return nil, &protocol.Error{Code: protocol.BadRequest, Hint: remedy + ", or let another node join first",
+					Detail: fmt.Sprintf("the only place for the replica of %s is node %s, which %s", what, members[s.nodeIndex(nodes[at])].Name(), state)}
 			}
 			if !slices.Equal(nodes, p.Nodes()) {
 				c.Moves = append(c.Moves, Move{PartitionID: PartitionID{t.ID, uint32(i)}, Version: p.Version, Nodes: nodes})

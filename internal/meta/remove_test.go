@@ -30,7 +30,7 @@ func finishAll(t *testing.T, s *State) {
 }
 
 func startRemoval(t *testing.T, s *State, node NodeID, shrink bool, up func(NodeID) bool) {
-	c, err := s.PlanRemoval(node, shrink, up)
+	c, err := s.PlanRemoval(node, shrink, up, allUp)
 	require.NoError(t, err)
 	require.NoError(t, apply(t, s, Command{RemoveNode: c}))
 }
@@ -97,20 +97,20 @@ func TestRemovalKeepsZonesAndAnOddNumberOfVoters(t *testing.T) {
 
 func TestRemovalRefusesToLoseCopies(t *testing.T) {
 	s := clusterOf(t, 4, "", "", "", "")
-	_, err := s.PlanRemoval(1, true, func(id NodeID) bool { return id > 2 })
+	_, err := s.PlanRemoval(1, true, func(id NodeID) bool { return id > 2 }, allUp)
 	require.ErrorContains(t, err, "no majority")
-	_, err = s.PlanRemoval(1, false, func(id NodeID) bool { return id != 4 })
+	_, err = s.PlanRemoval(1, false, func(id NodeID) bool { return id != 4 }, allUp)
 	require.ErrorContains(t, err, "which is down")
 
 	s = clusterOf(t, 4, "", "", "")
-	_, err = s.PlanRemoval(1, false, allUp)
+	_, err = s.PlanRemoval(1, false, allUp, allUp)
 	require.ErrorContains(t, err, "could hold only 1")
-	_, err = threeNodes().PlanRemoval(1, false, allUp)
+	_, err = threeNodes().PlanRemoval(1, false, allUp, allUp)
 	require.ErrorContains(t, err, "one voter")
 	startRemoval(t, s, 1, true, allUp)
 	startRemoval(t, s, 2, true, allUp)
 	require.Equal(t, []NodeID{3}, voterNodes(s))
-	_, err = s.PlanRemoval(3, true, allUp)
+	_, err = s.PlanRemoval(3, true, allUp, allUp)
 	require.ErrorContains(t, err, "the last one")
 }
 

@@ -3,6 +3,7 @@ package partition
 import (
 	"context"
 	"errors"
+	"fmt"
 	"math"
 	"sync/atomic"
 
@@ -151,6 +152,9 @@ func (p *Partition) at(err error) error {
 		if outside, ok := errors.AsType[*storage.RangeError](err); ok { // a replica's own epoch says nothing about the partition
 			outside.Epoch = p.term.epoch
 			outside.Lost = outside.Offset > outside.End && outside.Epoch > 0
+		}
+		if errors.Is(err, storage.ErrFailed) { // the replica stops, and the client asks the next leader
+			err = fmt.Errorf("%w: %w", seam.ErrDeposed, err)
 		}
 	}
 	return &code.PlaceError{Topic: p.topic.Name(), Partition: int(p.number), Err: err}

@@ -221,6 +221,7 @@ func (g *Group) restart(err error) {
 // fail takes the replica out of the group until it is started again.
 func (g *Group) fail(err error) {
 	g.failure = err
+	g.n.noteRefusal(err)
 	g.n.report(fmt.Errorf("replica: %s: %w", g.cfg.Dir, err))
 	g.halt()
 	g.cancelJob()

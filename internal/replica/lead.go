@@ -45,6 +45,7 @@ type follower struct {
 	copying bool   // it needs a snapshot
 	heard   uint64 // tick of its last message
 	offer   uint64 // the last offer to go quiet that it accepted
+	pace    pace
 	catchUp catchUp
 }
 
@@ -116,7 +117,9 @@ func (g *Group) advanceLeadership() {
 	if g.advanceCatchUp(); g.lead != l || !g.established() {
 		return
 	}
-	if leaving := g.leaveIfUnfit(); !leaving && !l.lent && g.job == nil {
+	if leaving := g.leaveIfUnfit(); g.lead != l {
+		return
+	} else if !leaving && !l.lent && g.job == nil {
 		g.lend()
 	}
 	if l.writer.takeFilesChanged() {
@@ -163,6 +166,7 @@ func (g *Group) updateFollowers() {
 			f = &l.followers[len(l.followers)-1]
 		}
 		f.match, f.copying = p.Match, p.Next < g.first
+		f.pace.update(f.match, g.applied, now)
 		f.catchUp.next, f.catchUp.probing = p.Next, p.State != tracker.StateReplicate
 		if id != g.self && g.responsive(f) {
 			replicated = min(replicated, p.Match)

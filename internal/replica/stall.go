@@ -59,7 +59,7 @@ func (n *Node) noteRefusal(err error) bool {
 	switch noSpace := errors.Is(err, storage.ErrNoSpace); {
 	case noSpace && n.cfg.Store.Full():
 		n.SetUnfit(FullDisk, true)
-	case noSpace || errors.Is(err, storage.ErrRefused):
+	case noSpace || errors.Is(err, storage.ErrRefused) || errors.Is(err, storage.ErrFailed):
 		n.progress.failed.mark(n.now.Load() + quietTicks)
 		n.SetUnfit(FailingDisk, true)
 	default:
@@ -81,6 +81,13 @@ func (g *Group) diskWait() uint64 {
 		}
 	}
 	return now - since
+}
+
+// noteStall reports a long wait for the disk. Once the disk counts as stalled, any wait confirms that.
+func (g *Group) noteStall() {
+	if wait := g.diskWait(); wait > stalledTicks || wait > 1 && g.n.Unfit(g.n.cfg.Self)&StalledDisk != 0 {
+		g.n.progress.stalled.mark(g.n.now.Load() + stalledTicks)
+	}
 }
 
 // giveWayIfStuck ends a leadership that makes no progress. It is called at each tick of a leader.

@@ -45,13 +45,14 @@ type Status struct {
 	NextRebuild time.Time // if not zero, it has reached MaxRebuilds and should not be rebuilt before this time
 }
 
-// Member is one replica of a group. Match and Copying are known on the leader only.
+// Member is one replica of a group. Match, Copying and Behind are known on the leader only.
 type Member struct {
 	meta.Replica
 	Learner   bool
 	Reachable bool   // on the leader also that the replica answers
 	Match     uint64 // it holds the leader's frames durably up to here
 	Copying   bool   // it needs a snapshot
+	Behind    bool   // it has lacked committed frames for longer than syncTicks
 }
 
 // Status returns the replica's state after its last run.
@@ -84,7 +85,7 @@ func (g *Group) publish() {
 		m := Member{Replica: r, Learner: i >= len(members.Voters), Reachable: g.n.reachable(r.Node)}
 		if g.lead != nil {
 			if f := g.lead.follower(r.ID); f != nil {
-				m.Match, m.Copying, m.Reachable = f.match, f.copying, r.ID == g.self || g.responsive(f)
+				m.Match, m.Copying, m.Behind, m.Reachable = f.match, f.copying, !f.pace.inSync, r.ID == g.self || g.responsive(f)
 			}
 		}
 		changed = changed || old.Members[i].Replica != r || old.Members[i].Learner != m.Learner

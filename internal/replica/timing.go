@@ -84,9 +84,7 @@ func (g *Group) responsive(f *follower) bool {
 }
 
 func (g *Group) tick() {
-	if g.diskWait() > stalledTicks {
-		g.n.progress.stalled.mark(g.n.now.Load() + heartbeatTicks)
-	}
+	g.noteStall()
 	if !g.active() {
 		return
 	}

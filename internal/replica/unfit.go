@@ -89,15 +89,20 @@ func (g *Group) hasFitSuccessor() bool {
 	})
 }
 
-// leaveIfUnfit starts the transfer that shouldLeave asks for. It reports whether that is in progress.
+// leaveIfUnfit starts the transfer that shouldLeave asks for. A term whose Writer has resigned ends even without one. It
+// reports whether the leadership is ending.
 func (g *Group) leaveIfUnfit() bool {
-	if !g.shouldLeave() {
-		return false
-	}
-	if g.transfer == nil && g.n.now.Load() >= g.timing.leaveAt {
+	resigned, leave := g.lead.writer.refusing.Load(), g.shouldLeave()
+	switch {
+	case g.transfer != nil:
+		return leave
+	case leave && g.n.now.Load() >= g.timing.leaveAt:
 		g.n.report(g.beginTransfer(0, g.state.Members.Voters, nil))
+		return true
+	case resigned:
+		g.restart(nil)
 	}
-	return g.transfer != nil
+	return resigned
 }
 
 // refusal returns why a message could not commit now, or nil.

@@ -2,6 +2,7 @@ package replica
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -119,8 +120,9 @@ func (w *writer) put(entries []storage.Entry, mixed bool) (end storage.End, err 
 		end, err = w.g.log.Append(entries, true)
 	}
 	w.busySince.Store(0)
-	if err != nil && w.g.n.noteRefusal(err) && !mixed && w.replaceable.Load() {
-		return end, seam.ErrNotLeader // the client repeats it at the successor
+	if err != nil && w.g.n.noteRefusal(err) && w.replaceable.Load() && !errors.Is(err, storage.ErrFailed) {
+		w.refusing.Store(true) // the term ends, and the client repeats its request at the successor
+		return end, seam.ErrNotLeader
 	}
 	if err != nil || end.Index == w.written {
 		return end, err

@@ -1,0 +1,189 @@
+package cluster
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"sync"
+
+	"github.com/millrace-mq/millrace/internal/clusterinfo"
+	"github.com/millrace-mq/millrace/internal/meta"
+	"github.com/millrace-mq/millrace/internal/replica"
+)
+
+// report is one node's answer to opReport, whose request is a topic id in JSON, or 0 for all topics.
+type report struct {
+	Led     []view             `json:"led"`
+	Damaged []meta.PartitionID `json:"damaged"` // the node's own replicas
+
+	Rebuilding []meta.PartitionID `json:"rebuilding,omitempty"`
+	Problems   []problem          `json:"problems,omitempty"`
+
+	replicas, damaged, noQuorum uint64 // of partitions; for the node's own metrics and health
+}
+
+// view is a group as its leader sees it.
+type view struct {
+	ID       meta.PartitionID `json:"id"`
+	Term     uint32           `json:"term"`
+	Commit   uint64           `json:"commit"`
+	Replicas []replicaView    `json:"replicas"`
+}
+
+type replicaView struct {
+	ID    uint64            `json:"id,omitempty"` // 0 from a version that cannot replace a replica
+	Node  meta.NodeID       `json:"node"`
+	State clusterinfo.State `json:"state"`
+	Lag   uint64            `json:"lag,omitempty"`
+	Voter bool              `json:"voter,omitempty"`
+}
+
+// report describes this node's replicas of a topic, or of all topics if it is 0, and of the metadata.
+func (n *Node) report(topic uint64) (r report) {
+	for _, g := range n.raft.Groups() {
+		s := g.Status()
+		if topic != 0 && s.ID.Topic != topic && s.ID != meta.Group {
+			continue
+		}
+		if s.Err != nil {
+			r.Damaged = append(r.Damaged, s.ID)
+		}
+		n.reportRebuild(&r, &s)
+		if s.Serving {
+			r.Led = append(r.Led, n.viewOf(s, s.Commit))
+		}
+		if s.ID != meta.Group {
+			r.replicas++
+			r.damaged += bit(s.Err != nil)
+			r.noQuorum += bit(s.Err == nil && !s.Quorum)
+		}
+	}
+	return r
+}
+
+// serveReport answers with this node's report. It waits until each follower either has what was committed at the start,
+// or counts as behind, so that "in sync" covers everything that was acknowledged before the request.
+func (n *Node) serveReport(ctx context.Context, _ meta.NodeID, request []byte) ([]byte, error) {
+	var topic uint64
+	if err := json.Unmarshal(request, &topic); err != nil {
+		return nil, errMalformed
+	}
+	r := n.report(topic)
+	behind := func(v view) bool {
+		return slices.ContainsFunc(v.Replicas, func(r replicaView) bool {
+			return r.State == clusterinfo.Behind || r.State == clusterinfo.InSync && r.Lag > 0
+		})
+	}
+	for range 7 {
+		if !slices.ContainsFunc(r.Led, behind) || !sleep(ctx, n.options.ElectionTimeout/20) {
+			break
+		}
+		for i, v := range r.Led {
+			if g := n.raft.Group(v.ID); behind(v) && g != nil {
+				if s := g.Status(); s.Serving && s.Term == v.Term {
+					r.Led[i] = n.viewOf(s, v.Commit)
+				}
+			}
+		}
+	}
+	return json.Marshal(r)
+}
+
+// viewOf compares the replicas of a group that this node leads with a commit index.
+func (n *Node) viewOf(s replica.Status, commit uint64) view {
+	v := view{ID: s.ID, Term: s.Term, Commit: commit}
+	for _, m := range s.Members {
+		r := replicaView{ID: m.ID, Node: m.Node, State: clusterinfo.InSync, Lag: commit - min(commit, m.Match), Voter: !m.Learner}
+		switch {
+		case m.Node == n.self:
+			r.State, r.Lag = clusterinfo.Leader, 0
+		case !n.net.Up(m.Node):
+			r.State = clusterinfo.Down
+		case m.Copying:
+			r.State = clusterinfo.Copying
+		case m.Behind && r.Lag > 0 || !m.Reachable:
+			r.State = clusterinfo.Behind
+		}
+		v.Replicas = append(v.Replicas, r)
+	}
+	return v
+}
+
+// survey is the reports of all nodes that answered.
+type survey struct {
+	views   map[meta.PartitionID]view // with the highest term
+	damaged map[meta.PartitionID][]meta.NodeID
+	silent  map[meta.NodeID]error
+	rebuildSurvey
+}
+
+func newSurvey() *survey {
+	return &survey{views: map[meta.PartitionID]view{}, damaged: map[meta.PartitionID][]meta.NodeID{}, silent: map[meta.NodeID]error{}}
+}
+
+func (s *survey) add(node meta.NodeID, r *report) {
+	for _, v := range r.Led {
+		if v.Term > s.views[v.ID].Term {
+			s.views[v.ID] = v
+		}
+	}
+	s.addRebuilds(node, r)
+	for _, id := range r.Damaged {
+		s.damaged[id] = append(s.damaged[id], node)
+	}
+}
+
+// survey asks every node about a topic, or about all topics if it is 0.
+func (n *Node) survey(ctx context.Context, topic uint64) *survey {
+	ctx, cancel := context.WithTimeout(ctx, leaderPatience*n.options.ElectionTimeout)
+	defer cancel()
+	s := newSurvey()
+	var mu sync.Mutex
+	nodes := n.peers()
+	parallel(nodes, len(nodes), func(node meta.Node) {
+		var r report
+		reply, err := n.net.Call(ctx, node.ID, opReport, fmt.Append(nil, topic))
+		if err == nil {
+			err = json.Unmarshal(reply, &r)
+		} else if why := n.net.Why(node.ID); why != nil {
+			err = why
+		}
+		mu.Lock()
+		defer mu.Unlock()
+		if err != nil {
+			s.silent[node.ID] = err
+		} else {
+			s.add(node.ID, &r)
+		}
+	})
+	return s
+}
+
+// replicas returns the state of each replica that the metadata gives a group. The first voters should vote.
+func (s *survey) replicas(id meta.PartitionID, want []meta.Replica, voters int) []replicaView {
+	v, led := s.views[id]
+	list := make([]replicaView, len(want))
+	for i, w := range want {
+		r := replicaView{Node: w.Node, State: clusterinfo.NoLeader}
+		if at := slices.IndexFunc(v.Replicas, func(r replicaView) bool { return r.Node == w.Node && (r.ID == w.ID || r.ID == 0) }); at >= 0 {
+			r = v.Replicas[at]
+		} else if led {
+			r.State, r.Lag = clusterinfo.Joining, v.Commit
+			if s.silent[w.Node] != nil {
+				r.State = clusterinfo.Down
+			}
+		}
+		switch {
+		case slices.Contains(s.damaged[id], w.Node) && r.State != clusterinfo.Leader:
+			r.State = clusterinfo.Damaged
+		case !led && s.silent[w.Node] != nil:
+			r.State = clusterinfo.Down
+		case r.State == clusterinfo.InSync && !r.Voter && i < voters:
+			r.State = clusterinfo.Joining
+		}
+		r.State = s.rebuildState(replicaOn{id, w.Node}, r.State)
+		list[i] = r
+	}
+	return list
+}
