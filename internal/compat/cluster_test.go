@@ -4,6 +4,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -12,6 +13,7 @@ import (
 	brokerserver "github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/cluster"
+	"github.com/millrace-mq/millrace/internal/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
@@ -22,11 +24,14 @@ var withAuth = clustertest.Options{Server: func(o *brokerserver.Options) { o.Aut
 
 // nodeFrom adds a node whose disk holds a fixture, and sets the time to one second after the fixture's broker stopped.
 func nodeFrom(t *testing.T, c *clustertest.Cluster, kind string) *clustertest.Node {
-	dir, n := unpack(t, kind), c.NewNode()
-	stopped, err := time.Parse(time.RFC3339Nano, firstLine(t, dir, "stopped"))
-	require.NoError(t, err)
-	testenv.Sleep(time.Until(stopped) + time.Second)
-	data := os.DirFS(filepath.Join(dir, "data"))
+	dir := unpack(t, kind)
+	afterStop(t, dir)
+	return nodeWith(t, c, filepath.Join(dir, "data"))
+}
+
+// nodeWith adds a node whose disk holds a copy of a data directory.
+func nodeWith(t *testing.T, c *clustertest.Cluster, dir string) *clustertest.Node {
+	n, data := c.NewNode(), os.DirFS(dir)
 	require.NoError(t, fs.WalkDir(data, ".", func(name string, e fs.DirEntry, err error) error {
 		if err != nil || name == "." {
 			return err
@@ -44,14 +49,13 @@ func nodeFrom(t *testing.T, c *clustertest.Cluster, kind string) *clustertest.No
 func TestDataOfTheReleaseBecomesAClusterOfThree(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := clustertest.New(t, withAuth)
-		login := client.User("admin", "admin-fixture-password")
-		first := nodeFrom(t, c, "0.1.0/killed")
+		first := nodeFrom(t, c, killed010.name)
 		_, topics, err := cluster.Init(first.Disk, func() int64 { return time.Now().UnixNano() }, 3)
 		require.NoError(t, err)
 		require.Equal(t, 5, topics)
 		first.Start()
 		c.Settle()
-		require.Equal(t, written().String(), contents(t, first.Client(login)).String())
+		killed010.requireWritten(t, first.Client(admin))
 
 		c.NewNode().Start()
 		c.NewNode().Start()
@@ -61,10 +65,42 @@ func TestDataOfTheReleaseBecomesAClusterOfThree(t *testing.T) {
 		}
 		first.Kill()
 		c.Settle()
-		cl := c.Nodes[2].Client(login)
-		require.Equal(t, written().String(), contents(t, cl).String())
+		cl := c.Nodes[2].Client(admin)
+		killed010.requireWritten(t, cl)
 		require.ElementsMatch(t, []string{"urgent#1", "ready#1", "flush#1"}, work(t, cl, 3))
 	})
+}
+
+func TestClustersOfTheReleaseOpenWhole(t *testing.T) {
+	for _, f := range clusterFixtures {
+		t.Run(f.name, func(t *testing.T) {
+			testenv.Run(t, func(t *testing.T) {
+				c, dir := clustertest.New(t, withAuth), unpack(t, f.name)
+				afterStop(t, dir)
+				peers, err := fs.Glob(os.DirFS(dir), "*.peer")
+				require.NoError(t, err)
+				for _, peer := range peers {
+					data := filepath.Join(dir, strings.TrimSuffix(peer, ".peer"))
+					requireSound(t, data, f.format)
+					nodeWith(t, c, data).Peer = firstLine(t, dir, peer)
+				}
+				for _, n := range c.Nodes {
+					n.Start()
+				}
+				c.Settle()
+				cl := c.Client(admin)
+				for _, n := range c.Nodes { // every node's copy is whole
+					for _, p := range append(n.Status("").Partitions, clusterinfo.Partition{}) {
+						c.Transfer(p.Topic, p.Partition, n)
+					}
+					c.Settle()
+					f.requireWritten(t, cl)
+					requireAccess(t, dir, n.Client)
+				}
+				f.requireUsable(t, cl)
+			})
+		})
+	}
 }
 
 func TestMembersDirectoryOpensWhole(t *testing.T) {
@@ -82,11 +118,9 @@ jobs: 2 partitions, compacted false, 0 archived
 jobs/0: ok, ends at 0
 jobs/1: ok, ends at 1
 jobs/1@0 =job []
+queue early: {Accepted:2 Ready:2 Leased:0 Retrying:0 Acked:0 Dead:0 Expired:0}
 queue workers: {Accepted:1 Ready:1 Leased:0 Retrying:0 Acked:0 Dead:0 Expired:0}
 user ann`).String(), contents(t, cl).String())
-		early, err := cl.DescribeSubscription(t.Context(), "imported", "early")
-		require.NoError(t, err)
-		require.EqualValues(t, 2, early.Counts.Ready)
 		workers, err := cl.DescribeSubscription(t.Context(), "jobs", "workers")
 		require.NoError(t, err)
 		require.EqualValues(t, 60_000, workers.Spec.Settings.Get(protocol.SettingVisibility))

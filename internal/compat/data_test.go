@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -22,6 +23,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/guard"
 	brokerserver "github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/cmd/millrace/backup"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/inspect"
 	"github.com/millrace-mq/millrace/internal/testenv"
@@ -29,7 +31,25 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-// unpack extracts an archive of testdata/make-data.sh and returns its directory.
+// fixture is an archive of testdata/make-data.sh.
+type fixture struct {
+	name     string
+	format   int  // of its NODE files
+	killed   bool // otherwise stopped
+	features bool // featureclient ran twice
+}
+
+var (
+	killed010  = fixture{name: "0.1.0/killed", format: 1, killed: true}
+	killed020  = fixture{name: "0.2.0/killed", format: 4, killed: true, features: true}
+	journal020 = fixture{name: "0.2.0/journal", format: 3, killed: true}
+	cluster020 = fixture{name: "0.2.0/cluster", format: 4, killed: true, features: true}
+
+	standaloneFixtures = []fixture{{name: "0.1.0/clean", format: 1}, killed010, {name: "0.2.0/clean", format: 4, features: true}, killed020, journal020}
+	clusterFixtures    = []fixture{{name: "0.2.0/member", format: 2}, cluster020}
+)
+
+// unpack extracts an archive in testdata and returns its directory.
 func unpack(t *testing.T, kind string) string {
 	t.Helper()
 	file, err := os.Open(filepath.Join("testdata", kind+".tar.gz"))
@@ -61,12 +81,27 @@ func firstLine(t *testing.T, dir, name string) string {
 	return strings.TrimSpace(string(text))
 }
 
-// openFixture starts today's broker on an unpacked directory, in virtual time one second after the release stopped.
-func openFixture(t *testing.T, dir string) *brokertest.Broker {
+// afterStop sets the virtual time to one second after the release that wrote an unpacked fixture stopped.
+func afterStop(t *testing.T, dir string) {
 	t.Helper()
 	stopped, err := time.Parse(time.RFC3339Nano, firstLine(t, dir, "stopped"))
 	require.NoError(t, err)
 	testenv.Sleep(time.Until(stopped) + time.Second)
+}
+
+// requireSound checks that a data directory has the format of NODE that it is meant to cover, and passes verify.
+func requireSound(t *testing.T, data string, format int) {
+	t.Helper()
+	require.Regexp(t, fmt.Sprintf("^millrace node %d ", format), firstLine(t, data, "NODE"))
+	report, err := inspect.Verify(t.Context(), &cli.Call{World: cli.World{Stderr: io.Discard, Now: time.Now}, Quiet: true}, data)
+	require.NoError(t, err)
+	require.Empty(t, report.Damage)
+}
+
+// openFixture starts today's broker on the data directory of an unpacked fixture.
+func openFixture(t *testing.T, dir string) *brokertest.Broker {
+	t.Helper()
+	var err error
 	var disk vfs.FS
 	return testenv.Start(t, brokertest.Options{Dir: filepath.Join(dir, "data"), Broker: func(o *broker.Options) { disk = o.FS },
 		Server: func(o *brokerserver.Options) {
@@ -76,9 +111,7 @@ func openFixture(t *testing.T, dir string) *brokertest.Broker {
 		}})
 }
 
-func admin(b *brokertest.Broker) *client.Client {
-	return b.Client(client.User("admin", "admin-fixture-password"))
-}
+var admin = client.User("admin", "admin-fixture-password")
 
 // contents describes everything that the broker holds, without changing it. An error is described too.
 func contents(t *testing.T, c *client.Client) Listing {
@@ -95,9 +128,13 @@ func contents(t *testing.T, c *client.Client) Listing {
 		}
 		for s, err := range c.Subscriptions(t.Context(), topic.Name) {
 			require.NoError(t, err)
-			if topic.Name == "jobs" {
+			if !strings.HasSuffix(topic.Name, ".dlq") {
 				l.add("queue %s: %+v", s.Spec.Name, s.Counts)
 			}
+		}
+		for s, err := range c.Crons(t.Context(), topic.Name) {
+			require.NoError(t, err)
+			l.add("schedule %s/%s: %s in %s, value %s, paused %t", topic.Name, s.Name, s.Expression, s.Zone, s.Value, s.Paused)
 		}
 	}
 	for g, err := range c.Groups(t.Context()) {
@@ -145,7 +182,7 @@ func shorten(value string) string {
 }
 
 // written is what make-data.sh stores.
-func written() Listing {
+func (f fixture) written() Listing {
 	l := Parse(`audit: 1 partitions, compacted false, 5 archived
 audit/0: ok, ends at 6
 group billing: orders/0 at 10, lag 10
@@ -183,17 +220,62 @@ user app`)
 		l.add("audit/0@%d =%d-(40000 zeros) []", n, n)
 		l.add("prices/0@%d %c=%d-(20000 zeros) []", 6+n, 'a'+n%3, 3+n/3) // compaction took the first two rounds
 	}
+	if !strings.HasPrefix(f.name, "0.1.0/") {
+		addSpread(l)
+		// Since 0.2.0, topics compact includes the active segment, so it also took the third round.
+		maps.DeleteFunc(l, func(fact string, _ bool) bool {
+			return strings.HasPrefix(fact, "prices/") && strings.Contains(fact, "=3-")
+		})
+	}
+	if f.features {
+		addFeatures(l)
+	}
 	return l
 }
 
-// work acks the next n messages of the queue and returns each with its attempt.
-func work(t *testing.T, c *client.Client, n int) (got []string) {
+// addSpread adds the messages that make-data.sh sends through the journal.
+func addSpread(l Listing) {
+	var ends [4]int
+	for round := 1; round <= 30; round++ {
+		for k := range 8 {
+			key := fmt.Sprint("k", k)
+			p := protocol.PartitionOf([]byte(key), 4)
+			l.add("spread/%d@%d %s=round %d []", p, ends[p], key, round)
+			ends[p]++
+		}
+	}
+	l.add("spread: 4 partitions, compacted false, 0 archived")
+	for p, end := range ends {
+		l.add("spread/%d: ok, ends at %d", p, end)
+	}
+}
+
+// requireWritten checks that a broker holds what the fixture's script stored, and nothing else.
+func (f fixture) requireWritten(t *testing.T, c *client.Client) {
 	t.Helper()
-	q, err := c.Queue("jobs", "workers", client.NoCreate())
+	want, got := f.written(), contents(t, c)
+	if missing, extra := Missing(want, got), Missing(got, want); len(missing)+len(extra) > 0 {
+		t.Fatalf("missing:\n%s\nunexpected:\n%s", strings.Join(missing, "\n"), strings.Join(extra, "\n"))
+	}
+}
+
+// work acks the next n messages of the queue workers and returns each with its attempt.
+func work(t *testing.T, c *client.Client, n int) []string {
+	t.Helper()
+	return workOn(t, c, "jobs", "workers", n)
+}
+
+// workOn is work for any queue. It returns fewer messages if no more come within 10 s.
+func workOn(t *testing.T, c *client.Client, topic, queue string, n int) (got []string) {
+	t.Helper()
+	q, err := c.Queue(topic, queue, client.NoCreate())
 	require.NoError(t, err)
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
 	for d, err := range q.Deliveries(ctx) {
+		if ctx.Err() != nil {
+			break
+		}
 		require.NoError(t, err)
 		require.NoError(t, d.Ack(ctx))
 		if got = append(got, fmt.Sprintf("%s#%d", d.Value, d.Attempt)); len(got) == n {
@@ -203,49 +285,102 @@ func work(t *testing.T, c *client.Client, n int) (got []string) {
 	return got
 }
 
-func TestDataOfTheReleaseOpensWhole(t *testing.T) {
-	for _, kind := range []string{"clean", "killed"} {
-		t.Run(kind, func(t *testing.T) {
-			testenv.Run(t, func(t *testing.T) {
-				ctx, dir := t.Context(), unpack(t, "0.1.0/"+kind)
-				report, err := inspect.Verify(ctx, &cli.Call{World: cli.World{Stderr: io.Discard, Now: time.Now}, Quiet: true}, filepath.Join(dir, "data"))
-				require.NoError(t, err)
-				require.Empty(t, report.Damage)
+// opener returns a client that is closed when the test ends.
+type opener func(...client.Option) *client.Client
 
+// requireAccess checks the password, the token and the rules of the user app.
+func requireAccess(t *testing.T, dir string, open opener) {
+	for _, login := range []client.Option{client.User("app", "app-fixture-password"), client.Token(firstLine(t, dir, "app.token"))} {
+		app := open(login)
+		for topic, want := range map[string]error{"orders": nil, "prices": protocol.Denied} {
+			var err error
+			for _, err = range app.Read(t.Context(), topic, client.MaxRecords(1)) {
+			}
+			require.ErrorIs(t, err, want, topic)
+		}
+	}
+}
+
+// requireUsable continues where the fixture's broker stopped, without letting much time pass.
+func (f fixture) requireUsable(t *testing.T, c *client.Client) {
+	p, err := c.NewProducer()
+	require.NoError(t, err)
+	ack, err := p.Send(t.Context(), client.Message{Topic: "orders", Partition: client.Partition(1), Value: []byte("new")})
+	require.NoError(t, err)
+	require.EqualValues(t, 20, ack.Offset)
+	require.NoError(t, p.Close(t.Context()))
+
+	ready := work(t, c, 3)
+	require.ElementsMatch(t, []string{"urgent#1", "ready#1", "flush#1"}, ready)
+	require.Less(t, slices.Index(ready, "urgent#1"), slices.Index(ready, "ready#1"), "the priority is kept")
+	if f.features {
+		requireFeaturesUsable(t, c)
+	}
+}
+
+// requireTimers lets the lease end, the delays fall due and the schedule fire, and redrives the dead letter.
+func (f fixture) requireTimers(t *testing.T, b *brokertest.Broker, c *client.Client) {
+	for _, next := range []string{"leased#2", "later#1", "much-later#1"} {
+		b.Advance(time.Hour)
+		require.Equal(t, []string{next}, work(t, c, 1))
+	}
+	moved, err := c.Redrive(t.Context(), "jobs.dlq", client.RedriveOptions{})
+	require.NoError(t, err)
+	require.Equal(t, []string{"poison#1"}, work(t, c, 1), "%+v", moved)
+	if f.features {
+		requireScheduleFires(t, b, c)
+	}
+}
+
+func TestDataOfTheReleaseOpensWhole(t *testing.T) {
+	for _, f := range standaloneFixtures {
+		t.Run(f.name, func(t *testing.T) {
+			testenv.Run(t, func(t *testing.T) {
+				dir := unpack(t, f.name)
+				afterStop(t, dir)
+				requireSound(t, filepath.Join(dir, "data"), f.format)
 				b := openFixture(t, dir)
-				require.Equal(t, kind == "clean", b.Broker.WasClean())
-				c := admin(b)
-				require.Equal(t, written().String(), contents(t, c).String())
+				require.Equal(t, !f.killed, b.Broker.WasClean())
+				c := b.Client(admin)
+				f.requireWritten(t, c)
 				require.Empty(t, b.Broker.Health().Findings)
 				b.Restart(true) // on what today's broker has written
-				require.Equal(t, written().String(), contents(t, c).String())
+				f.requireWritten(t, c)
+				requireAccess(t, dir, b.Client)
+				f.requireUsable(t, c)
+				f.requireTimers(t, b, c)
+			})
+		})
+	}
+}
 
-				for _, login := range []client.Option{client.User("app", "app-fixture-password"), client.Token(firstLine(t, dir, "app.token"))} {
-					app := b.Client(login)
-					for topic, want := range map[string]error{"orders": nil, "prices": protocol.Denied} {
-						for _, err = range app.Read(ctx, topic, client.MaxRecords(1)) {
-						}
-						require.ErrorIs(t, err, want, topic)
-					}
+func TestBackupsOfTheReleaseRestore(t *testing.T) {
+	for f, format := range map[fixture]int{killed020: 2, cluster020: 3} {
+		t.Run(f.name, func(t *testing.T) {
+			testenv.Run(t, func(t *testing.T) {
+				dir := unpack(t, f.name)
+				afterStop(t, dir)
+				archive, data := filepath.Join(dir, "backup.tar"), filepath.Join(dir, "data")
+				head, err := os.ReadFile(archive)
+				require.NoError(t, err)
+				require.Regexp(t, fmt.Sprintf(`"format": ?%d\b`, format), string(head[:2048]))
+				users, err := os.ReadFile(filepath.Join(data, "ACCESS"))
+				require.NoError(t, err)
+				require.NoError(t, os.RemoveAll(data))
+
+				var out strings.Builder
+				exit := cli.Run(t.Context(), []cli.Command{backup.Restore}, []string{"restore", archive, data}, cli.World{Stdout: &out, Stderr: &out, Now: time.Now})
+				require.Zero(t, exit, out.String())
+				requireSound(t, data, 4)
+				if f != cluster020 { // only the backup of a cluster includes the users
+					require.NoError(t, os.WriteFile(filepath.Join(data, "ACCESS"), users, 0o600))
 				}
-
-				p, err := c.NewProducer()
-				require.NoError(t, err)
-				ack, err := p.Send(ctx, client.Message{Topic: "orders", Partition: client.Partition(1), Value: []byte("new")})
-				require.NoError(t, err)
-				require.EqualValues(t, 20, ack.Offset)
-				require.NoError(t, p.Close(ctx))
-
-				ready := work(t, c, 3)
-				require.ElementsMatch(t, []string{"urgent#1", "ready#1", "flush#1"}, ready)
-				require.Less(t, slices.Index(ready, "urgent#1"), slices.Index(ready, "ready#1"), "the priority is kept")
-				for _, next := range []string{"leased#2", "later#1", "much-later#1"} {
-					b.Advance(time.Hour)
-					require.Equal(t, []string{next}, work(t, c, 1))
-				}
-				moved, err := c.Redrive(ctx, "jobs.dlq", client.RedriveOptions{})
-				require.NoError(t, err)
-				require.Equal(t, []string{"poison#1"}, work(t, c, 1), "%+v", moved)
+				b := openFixture(t, dir)
+				c := b.Client(admin)
+				f.requireWritten(t, c)
+				requireAccess(t, dir, b.Client)
+				f.requireUsable(t, c)
+				f.requireTimers(t, b, c)
 			})
 		})
 	}
@@ -254,12 +389,23 @@ func TestDataOfTheReleaseOpensWhole(t *testing.T) {
 // The last write before the kill is in no checkpoint and no manifest, so only the contents show that it is gone.
 func TestDataGateFailsWhenTheLastMessageIsLost(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
-		dir := unpack(t, "0.1.0/killed")
+		dir := unpack(t, killed010.name)
+		afterStop(t, dir)
 		names, err := filepath.Glob(filepath.Join(dir, "data", "topics", "jobs.????????????????", "0", "*.wal"))
 		require.NoError(t, err)
 		log, err := os.ReadFile(names[0])
 		require.NoError(t, err)
 		require.NoError(t, os.Truncate(names[0], int64(strings.LastIndex(string(log), "flush"))))
-		require.Contains(t, Missing(written(), contents(t, admin(openFixture(t, dir)))), "jobs/0@3 =flush []")
+		require.Contains(t, Missing(killed010.written(), contents(t, openFixture(t, dir).Client(admin))), "jobs/0@3 =flush []")
 	})
+}
+
+func TestJournalFixtureHasMessagesThatItsSegmentsLack(t *testing.T) {
+	segments, err := filepath.Glob(filepath.Join(unpack(t, journal020.name), "data", "topics", "spread.*", "*", "*.wal"))
+	require.NoError(t, err)
+	require.True(t, slices.ContainsFunc(segments, func(name string) bool {
+		log, err := os.ReadFile(name)
+		require.NoError(t, err)
+		return !strings.Contains(string(log), "round 30")
+	}))
 }

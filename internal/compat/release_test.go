@@ -55,20 +55,14 @@ func TestCommandGatesFailOnChangedOutput(t *testing.T) {
 
 // buildRelease builds a release's binary, and the programs in testdata with its packages. It returns their directory.
 func buildRelease(t *testing.T, r Release) string {
-	tree, bin := t.TempDir(), t.TempDir()
-	do := func(dir string, args ...string) {
-		t.Helper()
-		cmd := exec.CommandContext(t.Context(), args[0], args[1:]...)
-		cmd.Dir, cmd.Env = dir, append(os.Environ(), "CGO_ENABLED=0", "GOWORK=off")
-		out, err := cmd.CombinedOutput()
-		require.NoError(t, err, "%s: %s\nThis gate needs git, tar and the commit %s; in a shallow clone run git fetch --unshallow.", strings.Join(args, " "), out, r.Commit)
+	tree := t.TempDir()
+	args := []string{r.Commit, tree, "releaseclient"}
+	if r.clustered {
+		args = append(args, "featureclient")
 	}
-	archive := filepath.Join(bin, "release.tar")
-	do(root, "git", "archive", "-o", archive, r.Commit)
-	do(tree, "tar", "-xf", archive)
-	require.NoError(t, os.CopyFS(filepath.Join(tree, "releaseclient"), os.DirFS(filepath.Join("testdata", "releaseclient"))))
-	do(tree, "go", "build", "-trimpath", "-buildvcs=false", "-o", bin+string(filepath.Separator), "./cmd/millrace", "./releaseclient")
-	return bin
+	out, err := exec.CommandContext(t.Context(), filepath.Join("testdata", "build-release.sh"), args...).CombinedOutput()
+	require.NoError(t, err, "%s\nThis gate needs git, tar and the commit %s; in a shallow clone run git fetch --unshallow.", out, r.Commit)
+	return filepath.Join(tree, "bin")
 }
 
 func TestProgramsOfTheReleaseWorkAgainstTodaysBroker(t *testing.T) {
@@ -91,7 +85,13 @@ func testReleasedPrograms(t *testing.T, r Release) {
 		require.NoError(t, err)
 		defer func() { require.NoError(t, broker.stop()) }()
 		runReleasedClient(t, bin, dir, broker.Client)
+		if r.clustered {
+			runFeatureClient(t, bin, dir, broker.Client)
+		}
 	})
+	if r.clustered {
+		t.Run("rolling upgrade", func(t *testing.T) { upgradeOneNodeAtATime(t, filepath.Join(bin, "millrace")) })
+	}
 	t.Run("on a cluster", func(t *testing.T) {
 		if !soak.Enabled() {
 			t.Skip("needs TEST_SOAK: on a busy machine, elections between real processes change the output")
@@ -164,5 +164,20 @@ account {Accepted:4 Ready:0 Leased:0 Retrying:0 Acked:3 Dead:1 Expired:0}
 dead letter poison
 redriven poison#1
 unknown topic true, wrong password true
+`, got.stdout)
+}
+
+// runFeatureClient runs testdata/featureclient against a broker that lacks its topics.
+func runFeatureClient(t *testing.T, bin, dir, addr string) {
+	got, err := run(filepath.Join(bin, "featureclient"), dir, nil, "", addr, adminPassword, "1")
+	require.NoError(t, err)
+	require.Zero(t, got.exit, got.stderr)
+	require.Equal(t, `duplicate false true
+received atomic-1
+group read paid-1
+schedule paused true
+decompressed 5002
+received letter-1
+received letter-1
 `, got.stdout)
 }

@@ -1,10 +1,11 @@
 #!/bin/bash
-# Writes clean.tar.gz and killed.tar.gz: data directories of the given binary with the same contents, one
-# stopped by SIGTERM and one by SIGKILL. data_test.go asserts what this script puts into them.
+# Writes the data directories of a release into the directory VERSION. data_test.go asserts what they hold, and
+# docs/compatibility.md describes each archive.
 #
-#   make-data.sh MILLRACE_BINARY OUTPUT_DIRECTORY
+#   make-data.sh COMMIT VERSION
 set -euo pipefail
-bin=$(realpath "$1") out=$(realpath "$2") work=$(mktemp -d)
+here=$(dirname "$(realpath "$0")") work=$(mktemp -d)
+version=$2 out=$here/$2 bin=$work/bin/millrace
 trap 'kill -9 $(jobs -p) 2>/dev/null || true; rm -rf "$work"' EXIT
 
 m() { "$bin" "$@" -q >/dev/null; }
@@ -16,12 +17,54 @@ await() {
 	return 1
 }
 
+# port NODE LISTENER: the address that the node with that data directory listens on.
+port() { sed "s/.*\"$2\":\"\([^\"]*\)\".*/\1/" "$1.ports"; }
+
+synced() { curl -fs "http://$(port "$1" http)/syncz" >/dev/null; }
+
+# start: runs a broker on each of $dirs. A member keeps its peer address, in DIR.peer.
 start() {
-	rm -f port.json
-	"$bin" server --data-dir data --listen 127.0.0.1:0 --http off --auth on --port-file port.json --drain.timeout 1s 2>>log >/dev/null &
-	broker=$!
-	await test -s port.json
-	MILLRACE_ADDR=$(sed 's/.*"client":"\([^"]*\)".*/\1/' port.json)
+	local dir own
+	brokers=()
+	for dir in $dirs; do
+		own=(--http off)
+		if [ "$members" -gt 0 ]; then
+			own=(--http 127.0.0.1:0 --cluster.secret_file secret --peer "$(cat "$dir.peer" 2>/dev/null || echo 127.0.0.1:0)")
+			[ "$dir" = data ] || own+=(--join "$(port data peer)")
+		fi
+		rm -f "$dir.ports"
+		"$bin" server --data-dir "$dir" --listen 127.0.0.1:0 --auth on --port-file "$dir.ports" --drain.timeout 1s "${own[@]}" "${small[@]}" 2>>log >/dev/null &
+		brokers+=($!)
+		await test -s "$dir.ports"
+		[ "$members" -eq 0 ] || port "$dir" peer >"$dir.peer"
+	done
+	MILLRACE_ADDR=$(port data client)
+	settle
+}
+
+settle() { [ "$members" -eq 0 ] || for dir in $dirs; do await synced "$dir"; done; }
+
+# stop SIGNAL
+stop() {
+	kill "-$1" "${brokers[@]}"
+	for pid in "${brokers[@]}"; do wait "$pid" 2>/dev/null || [ "$1" = KILL ]; done
+}
+
+# features ROUND: uses what 0.2.0 added.
+features() { [ "$features" = no ] || "$work/bin/featureclient" "$MILLRACE_ADDR" admin-fixture-password "$1" >/dev/null; }
+
+# spread: appends to partitions in turn, which starts the journal. At a kill, part of the last round is in no segment.
+spread() {
+	m topics create spread -p 4
+	for round in $(seq 30); do seq -f "k%g=round $round" 0 7 | m produce spread --split-key =; done
+}
+
+# snapshots: grows the metadata log until it has two snapshots, which trims it. Each change stores all users and rules.
+snapshots() {
+	m user add padding --new-password app.password
+	for n in $(seq 30); do m acl add padding read "topic:$(printf %0190d "$n")"; done
+	until [ "$(grep -c 'wrote a snapshot of the metadata' log)" -ge 2 ]; do m user set padding --messages $((++n)); done
+	m user rm padding --yes
 }
 
 shows() { "$bin" "${@:2}" -o json | grep -- "$1" >/dev/null; }
@@ -32,11 +75,17 @@ orders() {
 }
 
 export MILLRACE_ADDR MILLRACE_USER=admin MILLRACE_PASSWORD_FILE=admin.password
-for kind in clean killed; do
-	mkdir "$work/$kind" && cd "$work/$kind"
+
+# store NAME MEMBERS FEATURES SIGNAL [BACKUP_COMMAND...]: writes NAME.tar.gz. With 0 members the broker is standalone.
+store() {
+	local kind=$1 members=$2 features=$3 signal=$4 dirs=data
+	[ "$members" -lt 3 ] || dirs="data data2 data3"
+	mkdir -p "$work/stored/$kind" && cd "$work/stored/$kind"
 	echo admin-fixture-password >admin.password
 	echo app-fixture-password >app.password
 	m user add admin --role admin --new-password admin.password --data-dir data
+	echo sixteen bytes or more >secret
+	[ "$members" -eq 0 ] || m cluster init --data-dir data
 	start
 
 	m user add app --new-password app.password
@@ -61,11 +110,14 @@ for kind in clean killed; do
 	m produce jobs done-0 done-1 --partition 0
 	m consume jobs --queue workers -n 2
 	m produce jobs later --partition 1 --delay 2h
+	features 1
+	[ "$members" -lt 3 ] || snapshots
 
-	# What comes before this restart is in checkpoints. In the killed directory, what follows is only in the logs.
-	kill $broker && wait $broker
+	# What comes before this restart is in checkpoints. In a killed directory, what follows is only in the logs.
+	stop TERM
 	start
 
+	features 2
 	orders 10 19
 	m groups seek billing orders/1 --to 15 --yes
 	m produce jobs poison --partition 1 -k bad -H trace:7
@@ -82,10 +134,34 @@ for kind in clean killed; do
 	m produce jobs flush --partition 0 # durable, and with it the lease before it
 	shows '"accepted":7,"ready":3,"leased":1,"retrying":0,"acked":2,"dead":1' subs show jobs workers
 
-	if [ $kind = clean ]; then kill $broker && wait $broker; else kill -9 $broker && { wait $broker 2>/dev/null || true; }; fi
+	settle
+	[ "$version" = 0.1.0 ] || spread
+	[ $# -eq 4 ] || m "${@:5}" backup.tar
+	stop "$signal"
 	kill -9 $worker && { wait $worker 2>/dev/null || true; }
 	rm started
+	if [ "$kind" = journal ] && [ "$(grep -rl 'round 30' data/topics | wc -l)" -eq 4 ]; then
+		echo "the write buffers were flushed before the kill; run this again" >&2
+		exit 1
+	fi
 	date -u +%Y-%m-%dT%H:%M:%S.%NZ >stopped
-	: >data/LOCK # it names this host
-	tar --sort=name --owner=0 --group=0 --numeric-owner -cf - data stopped app.token | gzip -9n >"$out/$kind.tar.gz"
-done
+	for dir in $dirs; do : >"$dir/LOCK"; done # it names this host
+	rm -f ./*.ports ./*.password secret log
+	tar --sort=name --owner=0 --group=0 --numeric-owner -cf - -- * | gzip -9n >"$out/$kind.tar.gz"
+}
+
+mkdir -p "$out"
+if [ "$version" = 0.1.0 ]; then
+	"$here/build-release.sh" "$1" "$work"
+	small=()
+	store clean 0 no TERM
+	store killed 0 no KILL
+else
+	"$here/build-release.sh" "$1" "$work" featureclient
+	small=(--topic.segment_bytes 64KiB --storage.journal_bytes 1MiB) # killed brokers leave preallocated space
+	store member 1 no TERM
+	store journal 0 no KILL
+	store clean 0 yes TERM
+	store killed 0 yes KILL backup data
+	store cluster 3 yes KILL cluster backup
+fi
