@@ -206,6 +206,18 @@ func (l *Log) Size() (bytes int64, segments int) {
 	return bytes, len(list)
 }
 
+// SizeAround returns the bytes of the segment that holds offset, and those of all later segments. It does no I/O.
+func (l *Log) SizeAround(offset uint64) (segment, later int64) {
+	list := *l.segments.Load()
+	for i := len(list) - 1; i >= 0; i-- {
+		segment, later = l.openEnd(list[i]).size, later+segment
+		if list[i].base <= offset {
+			break
+		}
+	}
+	return segment, later
+}
+
 // Damaged is the number of known damaged ranges.
 func (l *Log) Damaged() (n int) {
 	for _, s := range *l.segments.Load() {

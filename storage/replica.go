@@ -30,6 +30,7 @@ type Replica struct {
 	hold    atomic.Uint64 // compaction stays at or below this index
 	trimmed atomic.Uint64 // highest offset of an explicit trim, here or on a leader
 	reserve atomic.Bool   // Append may use the reserved space for messages
+	needed  atomic.Bool   // Append may use most of it for messages
 	bulk    atomic.Bool   // the last call of Append was large
 
 	// guarded by log.endMu
@@ -219,6 +220,23 @@ func (r *Replica) truncated(m mark, old *segment) {
 // whose messages may free space.
 func (r *Replica) UseReserve() { r.reserve.Store(true) }
 
+// SetNeeded says whether the leader needs this replica for a majority. If so, Append stores messages on a full disk
+// until a quarter of the reserve is left.
+func (r *Replica) SetNeeded(needed bool) { r.needed.Store(needed) }
+
+// admits reports whether Append may store size bytes that include messages.
+func (r *Replica) admits(size int) bool {
+	store := r.log.store
+	if !store.full.Load() || r.reserve.Load() {
+		return true
+	}
+	if !r.needed.Load() {
+		return false
+	}
+	free, err := store.freeSpace()
+	return err == nil && free >= uint64(size)+uint64(store.opts.Reserve)/4
+}
+
 // Append appends frames that a leader stamped. Index, offset, term and time stay, and a segment starts exactly where
 // the leader's does. Each frame is restamped with this log's own durable index, which recovery relies on.
 //
@@ -241,7 +259,7 @@ func (r *Replica) Append(frames []byte, sync bool) error {
 		if err != nil {
 			return err
 		}
-		if records > 0 && l.store.full.Load() && !r.reserve.Load() {
+		if records > 0 && !r.admits(size) {
 			return l.noSpace()
 		}
 		first := frameAt(frames)

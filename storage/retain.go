@@ -30,24 +30,29 @@ func (l *Log) Retain(age time.Duration, bytes int64, keep uint64) (removed int, 
 	if err := l.rollAged(l.now(), age); err != nil {
 		return 0, err
 	}
-	n, _, _ := l.overdue(age, bytes, l.removable(keep))
+	n, _, _ := l.overdue(age, bytes, 0, l.removable(keep))
 	return l.dropFront(n, true)
 }
 
 // Overdue returns the end and the size of what Retain would remove if nothing had to be kept. It does not seal the
 // active segment.
 func (l *Log) Overdue(age time.Duration, bytes int64) (end End, size int64) {
+	return l.OverdueKeeping(age, bytes, 0)
+}
+
+// OverdueKeeping is Overdue, except that the size limit leaves at least the newest least bytes.
+func (l *Log) OverdueKeeping(age time.Duration, bytes, least int64) (end End, size int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.store.clockAhead() {
 		age = 0
 	}
-	_, end, size = l.overdue(age, bytes, ^uint64(0))
+	_, end, size = l.overdue(age, bytes, least, ^uint64(0))
 	return end, size
 }
 
 // overdue counts the segments that the rules take: where they end, and their bytes.
-func (l *Log) overdue(age time.Duration, bytes int64, keep uint64) (n int, last End, size int64) {
+func (l *Log) overdue(age time.Duration, bytes, least int64, keep uint64) (n int, last End, size int64) {
 	list, total, now := *l.segments.Load(), int64(0), l.now()
 	for _, s := range list {
 		total += l.openEnd(s).size
@@ -58,7 +63,7 @@ func (l *Log) overdue(age time.Duration, bytes int64, keep uint64) (n int, last 
 			break
 		}
 		old := age > 0 && end.lastTS > 0 && now > end.lastTS && time.Duration(now-end.lastTS) > age
-		if !old && (bytes <= 0 || total-size <= bytes) {
+		if !old && (bytes <= 0 || total-size <= bytes || total-size-end.size < least) {
 			break
 		}
 		last, size = end.End, size+end.size

@@ -9,17 +9,41 @@ const assumedSpare = 4 << 20
 // file systems do. Such a disk counts as full only when a write fails with ENOSPC.
 const unknownSpace = math.MaxUint64
 
-// freeSpace returns the free bytes of the disk, or unknownSpace.
+// freeSpace returns the free bytes of the disk, including those of the reserve file, or unknownSpace.
 func (s *Store) freeSpace() (uint64, error) {
 	free, total, err := s.fs.Space()
 	if err == nil && total == 0 {
 		return unknownSpace, nil
+	}
+	if s.reserve != nil {
+		free += uint64(s.reserve.held.Load())
 	}
 	return free, err
 }
 
 // Full reports whether messages are refused to keep the reserve. Unlike Stats, it does not ask the disk.
 func (s *Store) Full() bool { return s.full.Load() }
+
+// holdReserve puts a reserveFS between the store and its disk.
+func (s *Store) holdReserve() {
+	s.reserve = &reserveFS{FS: s.fs, size: s.opts.Reserve / 2, onRelease: func(err error) {
+		s.noteError(err)
+		s.checkSpace() // at once, or messages would use up the file
+	}}
+	s.fs = s.reserve
+	s.noteError(s.reserve.load())
+}
+
+// watchSpace is the regular check of the disk.
+func (s *Store) watchSpace() {
+	if s.reserve != nil {
+		s.noteError(s.reserve.refill())
+	}
+	s.checkSpace()
+}
+
+// Exhausted reports whether the reserve is used up too, so that control records may fail. It does not ask the disk.
+func (s *Store) Exhausted() bool { return s.exhausted.Load() }
 
 // checkSpace compares the free space with the reserve.
 func (s *Store) checkSpace() {
@@ -29,6 +53,7 @@ func (s *Store) checkSpace() {
 		return
 	}
 	s.tight.Store(free < uint64(s.opts.Reserve)+2*uint64(max(s.opts.JournalBytes, bufferBudget)))
+	s.exhausted.Store(free < uint64(s.opts.Reserve)/64)
 	full := free < uint64(s.opts.Reserve)
 	if s.full.Swap(full) != full && s.opts.OnSpace != nil {
 		s.opts.OnSpace(full, free)

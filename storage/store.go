@@ -30,6 +30,7 @@ type StoreOptions struct {
 	ParallelSyncs       int           // concurrent flushes; default 8; negative = for simulations: no flushes or preallocation in the background
 	OpenFiles           int           // idle sealed segments whose files stay open; default 1024
 	Reserve             int64         // bytes of the disk reserved for control records; default 16 MiB
+	HoldReserve         bool          // keep half of Reserve allocated in a file, so that other processes cannot take it
 	JournalBytes        int64         // size of the shared journal, 64 KiB to 1 GiB; default 64 MiB; negative = no journal, no write buffers
 	OnError             func(error)   // called for failures that no caller waits for, possibly under a log's lock; must not block; default none
 
@@ -82,6 +83,8 @@ type Store struct {
 	zero   *zeroer
 	files  fileCache
 
+	reserve *reserveFS // the same as fs; nil without HoldReserve
+
 	frameMaps    frameMaps
 	decompressed frameMaps // of compressed frames
 
@@ -101,6 +104,8 @@ type Store struct {
 	failed atomic.Bool // a log stopped: the end of this life is not clean
 	full   atomic.Bool // the disk has less than Reserve bytes free
 	tight  atomic.Bool // it has so few that every append is written at once, and so can be refused
+
+	exhausted atomic.Bool // next to nothing is left of the reserve
 
 	mu     sync.Mutex // the set of open logs
 	logs   map[*Log]struct{}
@@ -175,6 +180,9 @@ func OpenStore(fsys vfs.FS, o StoreOptions) (*Store, error) {
 	if o.Elapsed != nil {
 		s.opened = o.Now() - o.Elapsed()
 	}
+	if o.HoldReserve {
+		s.holdReserve()
+	}
 	if err = s.readNode(); err == nil {
 		err = s.openEnds()
 	}
@@ -184,7 +192,7 @@ func OpenStore(fsys vfs.FS, o StoreOptions) (*Store, error) {
 	if !s.journal.onDisk {
 		s.noteError(redo.Remove(fsys, s.ends))
 	}
-	s.checkSpace()
+	s.watchSpace()
 	s.journal.group = newGroupFlusher(s)
 	s.sync = newSyncer(s)
 	s.zero = newZeroer(s)
@@ -359,7 +367,7 @@ func (s *Store) tick(seconds ...chan<- time.Duration) {
 			}
 		}
 		if n%4 == 0 {
-			s.checkSpace()
+			s.watchSpace()
 			s.renewLock()
 		}
 	}

@@ -105,7 +105,9 @@ func (l *osLock) lockFile() (*os.File, error) {
 		err = f.Truncate(0)
 	}
 	if err == nil {
-		_, err = f.WriteAt([]byte(l.holder), 0)
+		if _, err = f.WriteAt([]byte(l.holder), 0); NoSpace(err) {
+			err = nil // the lock holds without the name, and a full disk must not prevent a start
+		}
 	}
 	if err != nil {
 		return nil, both(l.tree.err("lock", l.name, err), f.Close())

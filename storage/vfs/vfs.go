@@ -80,8 +80,10 @@ type FS interface {
 	// the file system does not report it.
 	Space() (free, total uint64, err error)
 
-	// Lock takes the exclusive lock on the file name, creating it if necessary, and writes holder into it. It never
-	// waits. Closing the result releases the lock, as does any exit of the process; the file stays. *Bounds*: holder has
+	// Lock takes the exclusive lock on the file name, creating it if necessary, and writes holder into it unless the
+	// disk is full. It never waits.
+	//
+	// Closing the result releases the lock, as does any exit of the process; the file stays. *Bounds*: holder has
 	// at most 256 bytes. *Errors*: ErrLocked, with the current holder's text.
 	Lock(name, holder string) (io.Closer, error)
 

@@ -1,0 +1,149 @@
+package storage
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"sync"
+	"sync/atomic"
+
+	"github.com/millrace-mq/millrace/storage/vfs"
+)
+
+const (
+	reserveName = "RESERVE"
+
+	// reserveSteps is the number of parts in which the reserve file is released. Another process that is still writing
+	// takes whatever is left of a part.
+	reserveSteps = 32
+)
+
+// reserveFS keeps part of the reserve allocated in a file, where other processes cannot take it. An operation that
+// fails for lack of space shrinks that file and is repeated.
+//
+// Ownership: safe for concurrent use.
+type reserveFS struct {
+	vfs.FS
+	size      int64       // of the complete file
+	onRelease func(error) // called after each attempt to shrink it
+
+	held atomic.Int64 // its present size; changed under mu
+
+	mu      sync.Mutex // held while the file is resized
+	failing bool       // the last attempt to extend it failed
+}
+
+// load takes over the file that an earlier run left.
+func (r *reserveFS) load() error {
+	info, err := r.FS.Stat(reserveName)
+	r.held.Store(info.Size)
+	return ignoreMissing(err)
+}
+
+// refill completes the file if that leaves half of its size free. It returns only the first error of a series.
+func (r *reserveFS) refill() error {
+	if r.held.Load() >= r.size {
+		return nil
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	free, total, err := r.FS.Space()
+	if err == nil && total > 0 && free >= uint64(r.size-r.held.Load()+r.size/2) {
+		err = r.resize(func(f vfs.File) error { return f.Allocate(0, r.size) })
+	}
+	repeated := r.failing
+	if r.failing = err != nil; repeated || vfs.NoSpace(err) {
+		return nil
+	}
+	return err
+}
+
+// release frees space for a write of need bytes that failed while the file had size seen, and reports whether to
+// repeat the write. No write gets more than half of what is left, unless one step is enough for it.
+func (r *reserveFS) release(need, seen int64) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	held, step := r.held.Load(), r.size/reserveSteps
+	if held < seen {
+		return true
+	}
+	if held == 0 || need > max(step, held/2) {
+		return false
+	}
+	err := r.resize(func(f vfs.File) error { return f.Truncate(max(0, held-need-step)) })
+	r.onRelease(err)
+	return r.held.Load() < held
+}
+
+// resize applies change to the file, durably, and records the resulting size; mu is held.
+func (r *reserveFS) resize(change func(vfs.File) error) error {
+	f, err := r.FS.OpenWrite(reserveName)
+	if errors.Is(err, fs.ErrNotExist) {
+		r.held.Store(0)
+		f, err = r.FS.Create(reserveName)
+	}
+	if err == nil {
+		err = errors.Join(change(f), f.Sync(), f.Close(), r.load())
+	}
+	if err != nil {
+		return fmt.Errorf("storage: resize %s: %w", reserveName, err)
+	}
+	return nil
+}
+
+// retry runs op, which takes need bytes, until it no longer lacks space or no more can be released.
+func (r *reserveFS) retry(need int64, op func() error) error {
+	for {
+		seen := r.held.Load()
+		if err := op(); err == nil || !vfs.NoSpace(err) || !r.release(need, seen) {
+			return err
+		}
+	}
+}
+
+func (r *reserveFS) Create(name string) (f vfs.File, err error) {
+	if err = r.retry(0, func() error { f, err = r.FS.Create(name); return err }); err != nil {
+		return nil, err
+	}
+	return &reserveFile{f, r}, nil
+}
+
+func (r *reserveFS) OpenWrite(name string) (vfs.File, error) {
+	f, err := r.FS.OpenWrite(name)
+	if err != nil {
+		return nil, err
+	}
+	return &reserveFile{f, r}, nil
+}
+
+func (r *reserveFS) MkdirAll(name string) error {
+	return r.retry(0, func() error { return r.FS.MkdirAll(name) })
+}
+
+func (r *reserveFS) Rename(from, to string) error {
+	return r.retry(0, func() error { return r.FS.Rename(from, to) })
+}
+
+// reserveFile is a writable file of a reserveFS. Its writes name their position, so they can be repeated.
+type reserveFile struct {
+	vfs.File
+	fs *reserveFS
+}
+
+func (f *reserveFile) WriteAt(p []byte, pos int64) (n int, err error) {
+	err = f.fs.retry(int64(len(p)), func() error { n, err = f.File.WriteAt(p, pos); return err })
+	return n, err
+}
+
+func (f *reserveFile) WritevAt(bufs [][]byte, pos int64) (n int, err error) {
+	var size int64
+	for _, b := range bufs {
+		size += int64(len(b))
+	}
+	err = f.fs.retry(size, func() error { n, err = f.File.WritevAt(bufs, pos); return err })
+	return n, err
+}
+
+func (f *reserveFile) Allocate(pos, n int64) error {
+	return f.fs.retry(n, func() error { return f.File.Allocate(pos, n) })
+}
