@@ -47,6 +47,8 @@ type follower struct {
 	offer   uint64 // the last offer to go quiet that it accepted
 	pace    pace
 	catchUp catchUp
+
+	exhausted bool // its disk may not even take a vote
 }
 
 func (l *leadership) follower(id uint64) *follower {
@@ -114,6 +116,10 @@ func (g *Group) advanceLeadership() {
 		return
 	}
 	g.updateFollowers()
+	blocked := g.advanceSpace()
+	if g.lead != l {
+		return
+	}
 	if g.advanceCatchUp(); g.lead != l || !g.established() {
 		return
 	}
@@ -144,6 +150,10 @@ func (g *Group) advanceLeadership() {
 		l.barrier = nil
 		b.finish(nil)
 		g.poll() // for the next one
+	} else if b != nil && l.confirmed >= b.number && blocked {
+		l.barrier = nil
+		b.finish(seam.ErrBlocked)
+		g.poll()
 	}
 	g.advanceGoal()
 }

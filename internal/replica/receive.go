@@ -33,6 +33,7 @@ func (g *Group) receive(m *message) {
 		return
 	}
 	g.noticeReaders(m)
+	g.noticeSpace(m)
 	p := m.toRaft()
 	var frames []byte
 	switch m.kind {

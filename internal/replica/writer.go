@@ -56,6 +56,7 @@ type writer struct {
 	uncommitted atomic.Int64          // bytes
 	busySince   atomic.Uint64         // 1 + the tick at which the append in progress began; 0 = none is
 	replicated  atomic.Uint64
+	space       leaderSpace
 
 	appendMu sync.Mutex // held across an append. The group's worker never waits for it
 	written  uint64     // guarded by appendMu

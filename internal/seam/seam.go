@@ -31,6 +31,10 @@ func IDsUnknown(topic string, cause *protocol.Error) error {
 		Hint:   "try again when it is served; or accept duplicates by setting id_window=0 in the same request, and restore it afterwards"}
 }
 
+// ErrBlocked is the error of a Barrier when this node is still the leader, but what was written cannot be committed
+// until a follower has more disk space. It may be committed later.
+var ErrBlocked = &protocol.Error{Code: protocol.Timeout, Detail: "followers with full disks cannot store the end of the partition's log"}
+
 // Writer is the only way to append to a partition. It is valid for one term and stays closed afterwards, even if
 // the same node is elected again.
 //
@@ -73,6 +77,12 @@ type EagerWriter interface {
 	Flushed() uint64
 	// Uncommitted returns how many bytes wait for their commit.
 	Uncommitted() int64
+}
+
+// SpaceWriter is a Writer that knows about the disks of its followers.
+type SpaceWriter interface {
+	// FollowerFull reports whether a follower refuses messages for lack of space.
+	FollowerFull() bool
 }
 
 // Cluster is what a member broker needs from its cluster.
@@ -128,7 +138,7 @@ type Host interface {
 // opens them and after each change of the topic.
 func LogOptions(t *meta.Topic) (storage.LogOptions, error) {
 	s, err := catalog.SettingsOf(t.Settings, nil)
-	return storage.LogOptions{SegmentBytes: s.SegmentBytes, SegmentAge: s.SegmentAge, Durable: true,
+	return storage.LogOptions{SegmentBytes: s.RollBytes(), SegmentAge: s.SegmentAge, Durable: true,
 		Archive: s.Archive, ArchiveAge: s.ArchiveRetention, ArchiveBytes: s.ArchiveBytes}, err
 }
 
