@@ -82,6 +82,24 @@ func TestFullDiskRefusesAndRecoversWithoutRestart(t *testing.T) {
 	})
 }
 
+func TestASettlementAfterAFullDiskEndedItsSubscriptionNamesTheDisk(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b, p, h := queueOn(t)
+		p.publish(h, protocol.LevelTopic, "a")
+		p.publish(h, protocol.LevelTopic, "b")
+		p.queueSubscribe(h, 7, "q", 1)
+		held := p.handout()
+		b.DiskFull(true)
+		p.credit(7, 1)
+		require.ErrorIs(t, p.refused(p.frame()), protocol.NoSpace)
+		for id, want := range map[uint32]protocol.Code{7: protocol.NoSpace, 8: protocol.UnknownSubscription} {
+			settle := &protocol.Settle{Subscription: id, Items: held.items(protocol.SettleAck)}
+			require.ErrorIs(t, p.refused(p.call(protocol.OpSettle, 0, 0, "", settle)), want)
+		}
+		b.DiskFull(false)
+	})
+}
+
 func TestDamageIsToldAndCanBeSkipped(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t, brokertest.Options{Dir: t.TempDir()})

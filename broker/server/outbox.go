@@ -36,7 +36,8 @@ type outbox struct {
 	finishing      bool // what is pending is sent, then the write side is shut
 	closed         bool // nothing is sent any more
 	subs           map[uint32]*subscription
-	cancel         context.CancelFunc // of a request that waits; nil = none does
+	noSpace        map[uint32]*protocol.Error // queue subscriptions that a full disk ended, for their late SETTLEs; at most Limits.Subscriptions
+	cancel         context.CancelFunc         // of a request that waits; nil = none does
 }
 
 func (o *outbox) init(s *spares) { o.spares, o.room.L = s, &o.mu }

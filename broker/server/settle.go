@@ -99,6 +99,11 @@ func (c *conn) refuseSettle(correlation uint64, args []byte) error {
 		if c.member != nil && (c.member.deposed.Load() || c.member.Deposed()) { // it may have crossed the end of its subscription
 			err = errLeaderChanged
 		}
+		c.out.mu.Lock()
+		if cause := c.out.noSpace[m.Subscription]; cause != nil {
+			err = cause
+		}
+		c.out.mu.Unlock()
 	}
 	return c.answerRefused(correlation, err)
 }

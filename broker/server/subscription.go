@@ -245,6 +245,12 @@ func (s *subscription) endWith(err error) {
 	if first {
 		o.putError(s.opcode(), s.correlation, e)
 	}
+	if first && s.queue != nil && e.Code == protocol.NoSpace {
+		if o.noSpace == nil || len(o.noSpace) >= s.conn.server.limits.Load().Subscriptions {
+			o.noSpace = make(map[uint32]*protocol.Error)
+		}
+		o.noSpace[s.id] = e
+	}
 	o.mu.Unlock()
 	if first {
 		s.release()
