@@ -75,7 +75,7 @@ func Start(ctx context.Context, o Options) (_ *Broker, err error) {
 
 	started := time.Now()
 	core, err := broker.Open(broker.Options{
-		FS: disk, Log: log, Holder: fmt.Sprintf("pid %d (embedded)", os.Getpid()),
+		FS: disk, Log: log, Holder: fmt.Sprintf("pid %d (embedded)", os.Getpid()), HoldReserve: true,
 		Now:     func() int64 { return time.Now().UnixNano() },
 		Elapsed: func() int64 { return int64(time.Since(started)) },
 	})

@@ -35,6 +35,7 @@ type Options struct {
 	ParallelSyncs       int           // 0 = storage's default
 	JournalBytes        int64         // size of the shared journal; 0 = storage's default, negative = none is used
 	OpenFiles           int           // sealed segment files kept open; 0 = storage's default
+	HoldReserve         bool          // see storage.StoreOptions
 
 	Topic      protocol.TopicSettings // defaults for new topics; other settings get the protocol's defaults
 	AutoCreate func(name string) bool // topics that a first use may create; nil = all
@@ -121,7 +122,7 @@ func Open(o Options) (*Broker, error) {
 	}
 	store, err := storage.OpenStore(o.FS, storage.StoreOptions{
 		Now: o.Now, Holder: o.Holder, WriteBehind: o.WriteBehind, WriteBehindInterval: o.WriteBehindInterval,
-		ParallelSyncs: o.ParallelSyncs, JournalBytes: o.JournalBytes, OpenFiles: o.OpenFiles, Elapsed: o.Elapsed,
+		ParallelSyncs: o.ParallelSyncs, JournalBytes: o.JournalBytes, OpenFiles: o.OpenFiles, Elapsed: o.Elapsed, HoldReserve: o.HoldReserve,
 		OnError: func(err error) { o.Log.Error("storage", "error", err) },
 		OnFlush: func(frames uint64, took int64) { o.Meters.Flushed(frames, took, o.Now()) },
 		OnSpace: func(full bool, free uint64) {
@@ -137,7 +138,7 @@ func Open(o Options) (*Broker, error) {
 	}
 	b := &Broker{options: o, log: o.Log, store: store, ids: make(map[uint64]bool)}
 	b.rt = partition.NewRuntime(partition.Config{Now: o.Now, Clock: wall.New(o.Now, o.Elapsed), Log: o.Log, Meters: o.Meters,
-		CompactRate: func() int64 { return b.live.Load().CompactRate }, OnFail: b.storageFailed, Held: b.held, RaiseFormat: store.RaiseFormat})
+		CompactRate: func() int64 { return b.live.Load().CompactRate }, OnFail: b.storageFailed, Held: b.held, DiskFull: store.Full, RaiseFormat: store.RaiseFormat})
 	b.Reconfigure(Live{Topic: o.Topic, AutoCreate: o.AutoCreate, Topics: o.Topics, Partitions: o.Partitions, CompactRate: o.CompactRate})
 	if o.Cluster != nil {
 		b.member = &member{Broker: b, cluster: o.Cluster}
@@ -191,6 +192,7 @@ func (b *Broker) Close() error {
 	if first { // its goroutines may be waiting for admin
 		b.stop()
 		b.joined.Wait()
+		b.rt.ReportExpired(true)
 	}
 	b.admin.Lock()
 	defer b.admin.Unlock()

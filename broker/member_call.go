@@ -136,7 +136,7 @@ func (m *member) serve(ctx context.Context, id meta.PartitionID, r *leaderReques
 	}
 	switch r.Op {
 	case opResolve:
-		if err = p.Barrier(ctx); err == nil {
+		if _, err = partition.ReadBarrier(ctx, p.core); err == nil {
 			reply.Offset, err = p.Resolve(r.Position)
 		}
 	case opReconcile:

@@ -23,6 +23,7 @@ func (b *Broker) upkeep(ctx context.Context, every time.Duration, swept chan<- s
 		parts = append(parts, t.Partitions()...)
 	}
 	_ = each(parts, func(p *Partition) error { p.upkeep(ctx, true); return nil }) // failures are logged
+	b.rt.ReportExpired(false)
 	close(swept)
 	tick := time.NewTicker(every)
 	defer tick.Stop()
@@ -55,6 +56,7 @@ func (b *Broker) Tend(ctx context.Context) {
 			turn++
 		}
 	}
+	b.rt.ReportExpired(false)
 }
 
 // upkeep does one partition's part of a round. The directory is checked if the log has grown, or if checkIdle is set.

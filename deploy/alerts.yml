@@ -91,7 +91,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: the disk is full and messages are rejected"
-          action: "Free disk space or lower retention. The broker resumes automatically."
+          action: "Grow the volume, or free space with millrace topics trim, topics rm or a lower retention_bytes; see A full disk in docs/operations.md. The broker resumes automatically."
 
       - alert: MillraceDiskFillsUp
         expr: predict_linear(millrace_storage_free_bytes[6h], 86400) < 0
@@ -172,12 +172,19 @@ groups:
           summary: "{{ $labels.instance }}: {{ $value | humanize }} messages were dead-lettered in 10 minutes"
           action: "Run millrace dlq ls to see the reasons. After fixing the cause, run millrace dlq redrive."
 
+      - alert: MillraceMessagesExpireSoon
+        expr: millrace_queue_retention_used_ratio > 0.5
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: unacknowledged messages in queue {{ $labels.subscription }} of {{ $labels.topic }} have used {{ $value | humanizePercentage }} of the retention {{ $labels.limit }} limit"
+          action: "Add workers, raise the topic's retention or retention_bytes, or set retention_policy = interest. At 100%, retention can remove the messages."
+
       - alert: MillraceMessagesExpireUnsettled
         expr: increase(millrace_retention_expired_messages_total[1h]) > 0 or (millrace_retention_expired_messages_total > 0 and time() - millrace_start_time_seconds < 3600)
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: retention removed {{ $value | humanize }} unacknowledged messages"
-          action: "Raise the topic's retention, or add workers."
+          action: "The broker log names the topic and the queue. Raise the topic's retention or retention_bytes, or add workers."
 
       - alert: MillraceDelaysLate
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(millrace_delay_fire_error_seconds_bucket[5m]))) > 1

@@ -235,3 +235,18 @@ tests:
         eval_time: 102m
       - expr: ALERTS{instance!=""}
         eval_time: 165m
+  # A stalled queue is reported while retention has removed nothing, for either limit. One that keeps up is not.
+  - interval: 1m
+    input_series:
+      - {series: 'millrace_queue_retention_used_ratio{instance="a", topic="t", subscription="old", limit="age"}', values: 0+0.01x100}
+      - {series: 'millrace_queue_retention_used_ratio{instance="a", topic="t", subscription="large", limit="size"}', values: 0x54 0.3 0.7 1.1}
+      - {series: 'millrace_queue_retention_used_ratio{instance="a", topic="t", subscription="fine", limit="size"}', values: 0.3x100}
+      - {series: 'millrace_retention_expired_messages_total{instance="a"}', values: 0x100}
+    promql_expr_test:
+      - expr: ALERTS{instance="a"}
+        eval_time: 45m
+      - expr: count by (alertname, subscription, limit) (ALERTS{instance="a", alertstate="firing"})
+        eval_time: 56m
+        exp_samples:
+          - {labels: '{alertname="MillraceMessagesExpireSoon", subscription="old", limit="age"}', value: 1}
+          - {labels: '{alertname="MillraceMessagesExpireSoon", subscription="large", limit="size"}', value: 1}

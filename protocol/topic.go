@@ -52,7 +52,7 @@ var Settings = []SettingSpec{
 	{SettingPartitions, "partitions", "count", 1, 1, MaxPartitions, "", "partitions; can be raised later, never lowered"},
 	{SettingRetention, "retention", "ms", 7 * 24 * 3600 * 1000, 0, 1 << 53, "keep forever", "sealed segments are removed when their newest record is this old"},
 	{SettingRetentionBytes, "retention_bytes", "bytes", 0, 0, 1 << 60, "no limit", "the oldest sealed segments are removed while a partition is larger than this"},
-	{SettingSegmentBytes, "segment_bytes", "bytes", 1 << 30, 64 << 10, MaxSegmentBytes, "", "a segment is sealed at this size"},
+	{SettingSegmentBytes, "segment_bytes", "bytes", 1 << 30, 64 << 10, MaxSegmentBytes, "", "a segment is sealed at this size, or at a quarter of retention_bytes if that is less"},
 	{SettingSegmentAge, "segment_age", "ms", 7 * 24 * 3600 * 1000, 0, 1 << 53, "never", "a segment is sealed when its first record is this old"},
 	{SettingDurability, "durability", "level", uint64(LevelDurable), uint64(LevelNone), uint64(LevelQuorum), "none", "minimum durability of an acknowledgement; durable and quorum also hide records until they are durable"},
 	{SettingMaxMessageBytes, "max_message_bytes", "bytes", DefaultMessageBytes, 1 << 10, MaxMessageBytes, "", "maximum size of a message's key, headers and value together"},

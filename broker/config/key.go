@@ -171,7 +171,7 @@ var keys = slices.Concat([]Key{
 		Doc:   "Default size limit per partition of new topics: the oldest segments are removed while a partition is larger.",
 		field: func(c *Config) any { return &c.Topic.RetentionBytes }},
 	{Name: "topic.segment_bytes", Kind: KindSize, Default: "1GiB", Min: 64 * kib, Max: protocol.MaxSegmentBytes, Unit: "bytes", Reloadable: true,
-		Doc:   "Default segment size of new topics: a partition starts a new segment file at this size.",
+		Doc:   "Default segment size of new topics: a partition starts a new segment file at this size, or at a quarter of retention_bytes if that is less.",
 		field: func(c *Config) any { return &c.Topic.SegmentBytes }},
 	{Name: "topic.segment_age", Kind: KindDuration, Default: "7d", Min: int64(time.Second), Max: int64(100 * year), Zero: "never by age", Reloadable: true,
 		Doc:   "Default segment age of new topics: a partition starts a new segment file at this age, so that retention can remove the old one.",

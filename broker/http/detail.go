@@ -8,6 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/coordinator"
+	"github.com/millrace-mq/millrace/internal/partition"
 	"github.com/millrace-mq/millrace/internal/safetext"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -47,7 +48,7 @@ func hiddenTopics(c Clients) func(topic string) bool {
 const (
 	seriesOfTopic = 10
 	seriesOfGroup = 2
-	seriesOfQueue = 9
+	seriesOfQueue = 11
 
 	seriesOfBacklog = 4 // of a topic with max_backlog
 )
@@ -74,6 +75,7 @@ type queueRow struct {
 	counts protocol.QueueCounts
 	paused uint64
 	oldest int64 // when its oldest ready message was appended, ns since 1970; 0 = there is none
+	used   partition.RetentionUsed
 }
 
 type memberRow struct {
@@ -210,6 +212,10 @@ func (d *detail) topic(t *topicRow, topic *broker.Topic) {
 			q := t.queue(name(subscription))
 			q.counts.Add(c)
 			q.oldest = earliest(q.oldest, oldest)
+		})
+		partition.EachRetentionUsed(partition.Core(p), d.wait, func(subscription string, used partition.RetentionUsed) {
+			q := t.queue(name(subscription))
+			q.used.Age, q.used.Size = max(q.used.Age, used.Age), max(q.used.Size, used.Size)
 		})
 		t.delayed += uint64(delayed)
 		if !ok {

@@ -133,6 +133,10 @@ var sources = map[*metrics.Family]source{
 	metrics.QueueAccepted: perQueue(func(sc *scrape, t *topicRow, q *queueRow) { sc.w.Uint(q.counts.Accepted, t.name, q.name) }),
 	metrics.QueuePaused:   perQueue(func(sc *scrape, t *topicRow, q *queueRow) { sc.w.Uint(q.paused, t.name, q.name) }),
 	metrics.QueueOldest:   perQueue(func(sc *scrape, t *topicRow, q *queueRow) { sc.w.Float(nanos(q.oldest), t.name, q.name) }),
+	metrics.QueueRetentionUsed: perQueue(func(sc *scrape, t *topicRow, q *queueRow) {
+		sc.w.Float(q.used.Age, t.name, q.name, "age")
+		sc.w.Float(q.used.Size, t.name, q.name, "size")
+	}),
 
 	metrics.GoInfo:        {true, func(sc *scrape) { sc.w.Uint(1, sc.server.options.GoVersion) }},
 	metrics.GoGoroutines:  {true, func(sc *scrape) { sc.w.Uint(sc.process.Runtime(process.Goroutines)) }},

@@ -145,6 +145,8 @@ var (
 	QueuePaused   = gauge("millrace_queue_paused", "1 if the subscription is paused, else 0.", "topic", "subscription").detailed()
 	QueueOldest   = gauge("millrace_queue_oldest_ready_timestamp_seconds", "Append time of the oldest ready message, in Unix time; 0 = none is ready. Excludes dead letters.", "topic", "subscription").detailed()
 
+	QueueRetentionUsed = gauge("millrace_queue_retention_used_ratio", "How much of the topic's retention limit (age or size) the oldest unsettled message has used, in the worst partition. From 1 on, retention can remove it; 0 = the limit cannot remove any.", "topic", "subscription", "limit").detailed()
+
 	QueueDeliveries = counter("millrace_queue_deliveries_total", "Messages delivered to queue consumers, including redeliveries.").of("queue_messages_delivered")
 	QueueAcks       = counter("millrace_queue_acks_total", "Messages acknowledged by consumers.").of("messages_acked")
 	QueueProcessing = histogram("millrace_queue_processing_duration_seconds", "Time from lease to ack, including the wait in the consumer; sampled from the first ack and then one in eight.", handlings)

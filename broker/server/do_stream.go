@@ -8,6 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/server/quota"
 	"github.com/millrace-mq/millrace/internal/partition"
+	"github.com/millrace-mq/millrace/internal/seam"
 	"github.com/millrace-mq/millrace/internal/service"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -79,7 +80,7 @@ func (c *conn) stream(r *request, m *protocol.Subscribe) (*subscription, *protoc
 	if err := c.maySubscribe(m.Subscription); err != nil {
 		return nil, nil, err
 	}
-	reply, err := resolve(d.part, m, func() error { return c.barrier(d.part) })
+	reply, err := resolve(d.part, m, func() (bool, error) { return c.readBarrier(d.part) })
 	if err != nil {
 		return nil, nil, err
 	}
@@ -95,13 +96,17 @@ func (c *conn) stream(r *request, m *protocol.Subscribe) (*subscription, *protoc
 	return s, &reply, nil
 }
 
-// resolve turns the positions of a subscription into offsets. barrier is that of p.
-func resolve(p *broker.Partition, m *protocol.Subscribe, barrier func() error) (reply protocol.SubscribeReply, err error) {
+// resolve turns the positions of a subscription into offsets. barrier is the readBarrier of p.
+func resolve(p *broker.Partition, m *protocol.Subscribe, barrier func() (blocked bool, err error)) (reply protocol.SubscribeReply, err error) {
 	stretch := p.Stretch(m.Flags&protocol.SubscribeHistory != 0)
 	reply.Stop = protocol.NoStop
 	// A former leader would stop too early, and an offset that was acknowledged ahead of its commit is not visible yet.
+	blocked := false
 	if m.HasTo || partition.Core(p).MayBeAhead() {
-		err = barrier()
+		blocked, err = barrier()
+	}
+	if blocked && m.From.Kind == protocol.PositionOffset && m.From.Value > p.Visible().Offset {
+		err = seam.ErrBlocked // the offset may exist, and a refusal would make the client rewind
 	}
 	if err == nil && m.HasTo {
 		reply.Stop, err = stretch.ResolveStop(m.To)

@@ -69,7 +69,7 @@ func (s *Server) serveLogQuery(ctx context.Context, payload []byte) ([]byte, err
 		}
 		state := &states[i]
 		if m := q.Subscribe; m != nil {
-			if state.Reply, err = resolve(p, m, func() error { return barrier(ctx, p) }); err != nil {
+			if state.Reply, err = resolve(p, m, func() (bool, error) { return readBarrier(ctx, p) }); err != nil {
 				continue
 			}
 			log := partition.Core(p).Log()

@@ -192,12 +192,15 @@ func (s *Server) execution(ctx context.Context, e *forward.Execution) (result fo
 		return result, err
 	}
 	confirm := func(p *broker.Partition) error { return barrier(ctx, p) }
+	if e.Opcode == protocol.OpOffsets || e.Opcode == protocol.OpTrace || e.Opcode == protocol.OpPeek {
+		confirm = func(p *broker.Partition) error { _, err := readBarrier(ctx, p); return err }
+	}
 	switch e.Opcode {
 	case protocol.OpOffsets, protocol.OpCommitted:
 		if err := forward.Concurrently(led, confirm); err != nil {
 			return result, err
 		}
-	case protocol.OpTrace, protocol.OpPeek, protocol.OpSeek, protocol.OpTopicTrim: // they may name a message that was just acknowledged
+	case protocol.OpTrace, protocol.OpPeek, protocol.OpSeek: // they may name a message that was just acknowledged
 		ahead := slices.DeleteFunc(slices.Clone(led), func(p *broker.Partition) bool { return !partition.Core(p).MayBeAhead() })
 		if err := forward.Concurrently(ahead, confirm); err != nil {
 			return result, err

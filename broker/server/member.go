@@ -9,6 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/internal/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/forward"
+	"github.com/millrace-mq/millrace/internal/partition"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -99,6 +100,23 @@ func barrier(ctx context.Context, p *broker.Partition) error {
 		return errLeaderChanged
 	}
 	return nil
+}
+
+// readBarrier is barrier for an answer that depends only on the visible log; see partition.ReadBarrier.
+func (c *conn) readBarrier(p *broker.Partition) (blocked bool, err error) {
+	if c.member == nil {
+		return false, nil
+	}
+	ctx, done := c.waiting(&request{})
+	defer done()
+	return readBarrier(ctx, p)
+}
+
+func readBarrier(ctx context.Context, p *broker.Partition) (blocked bool, err error) {
+	if blocked, err = partition.ReadBarrier(ctx, partition.Core(p)); err != nil {
+		err = errLeaderChanged
+	}
+	return blocked, err
 }
 
 // fromMemory reports whether a refusal makes clients rewind or renumber, and so must not come from a former leader.

@@ -40,6 +40,10 @@ func TestFullDiskIsOutlivedByTheProgram(t *testing.T) {
 	p.check()
 	require.NotEmpty(t, p.publish(1, 400<<10), "full still")
 	p.kill()
+	p.do(fmt.Sprintf("rm %s/LOCK %s/RESERVE; head -c 48000000 /dev/zero >> %s/filler", p.data, p.data, small)) // not even a block for the lock
+	p.start("")
+	p.check()
+	p.kill()
 	p.do("mount -o remount,size=128m " + small)
 	p.start("")
 	require.Empty(t, p.publish(10, 400<<10))

@@ -232,8 +232,8 @@ func brokerOptions(c *cli.Call, cfg *config.Config, log *slog.Logger, r *running
 		Elapsed:     func() int64 { return int64(time.Since(began)) },
 		Holder:      fmt.Sprintf("pid %d on %s", os.Getpid(), host),
 		WriteBehind: cfg.Storage.WriteBehind, WriteBehindInterval: cfg.Storage.WriteBehindInterval, ParallelSyncs: cfg.Storage.ParallelSyncs,
-		JournalBytes: cmp.Or(cfg.Storage.JournalBytes, -1),
-		Meters:       r.meters, Progress: svc.progress,
+		JournalBytes: cmp.Or(cfg.Storage.JournalBytes, -1), HoldReserve: true,
+		Meters: r.meters, Progress: svc.progress,
 	}
 	live := liveOptions(cfg)
 	o.Topic, o.AutoCreate, o.Topics, o.Partitions, o.CompactRate = live.Topic, live.AutoCreate, live.Topics, live.Partitions, live.CompactRate

@@ -278,7 +278,7 @@ func (c *Consumer) Undeliverable(grants []protocol.Grant, why error) error {
 		}
 		p.rt.Log.Error("damaged messages are marked as dead in a subscription", "subscription", q.spec.Name, "error", p.at(why))
 	} else {
-		q.machine.Trim(log.Start())
+		q.trimTo(log.Start())
 		for i := range grants { // a gap after the start of the log
 			q.vanish(grants[i].Base, min(grants[i].End(), outside.Start), now)
 		}

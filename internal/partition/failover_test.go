@@ -32,8 +32,13 @@ type site struct {
 
 func onCluster(t *testing.T, topic []client.TopicOption, test func(s *site)) {
 	t.Helper()
+	onClusterWith(t, clustertest.Options{}, topic, test)
+}
+
+func onClusterWith(t *testing.T, o clustertest.Options, topic []client.TopicOption, test func(s *site)) {
+	t.Helper()
 	testenv.Run(t, func(t *testing.T) {
-		s := &site{T: t, Cluster: clustertest.Start(t)}
+		s := &site{T: t, Cluster: clustertest.Start(t, o)}
 		s.cl = s.Client()
 		_, err := s.cl.EnsureTopic(t.Context(), "t", topic...)
 		require.NoError(t, err)

@@ -40,8 +40,14 @@ func (p *Partition) enforceRetention(ctx context.Context, log *storage.Log, s *c
 	if _, err := p.retain(log, age, size, 0); err != nil { // seals an old active segment
 		return err
 	}
+	full := p.diskFull()
+	if full {
+		if err := p.sealOversized(log, size, s.RollBytes()); err != nil {
+			return err
+		}
+	}
 	for stuck, budget := false, expireRound; ; {
-		end, over := log.Overdue(age, size)
+		end, over := overdue(log, age, size, full)
 		if over == 0 {
 			p.hold(nil, 0)
 			return nil
@@ -55,16 +61,21 @@ func (p *Partition) enforceRetention(ctx context.Context, log *storage.Log, s *c
 		if err != nil {
 			return err
 		}
-		limit := min(keep, p.pin(log))
+		limit := min(keep, p.pin(log), end.Index+1)
+		usual, _ := overdue(log, age, size, false)
 		if p.term != nil {
-			if limit, err = p.commitTrim(ctx, end.Offset, min(limit, end.Index+1), false); err != nil {
+			if limit, err = p.commitTrim(ctx, end.Offset, limit, false); err != nil {
 				return err
 			}
 		}
 		removed, err := p.retain(log, age, size, limit)
 		if removed > 0 {
 			p.rt.Log.Info("retention removed segments", "topic", p.topic.Name(), "partition", p.number, "segments", removed)
-			p.trimmed(log, &p.rt.Counts.ExpiredRetention)
+			p.trimmed(log, byRetention)
+		}
+		if removed > 0 && full && log.Start() > usual.Offset && usual.Offset < end.Offset {
+			p.rt.Log.Warn("disk full: retention removed a segment that was too large for retention_bytes, with the newest messages",
+				"topic", p.topic.Name(), "partition", p.number, "retention_bytes", size, "start", log.Start())
 		}
 		switch {
 		case err != nil:
@@ -253,19 +264,29 @@ func (p *Partition) retain(log *storage.Log, age time.Duration, size int64, keep
 	return removed, err
 }
 
-// trim is trimmed for TOPIC_TRIM.
-func (p *Partition) trim(log *storage.Log) { p.trimmed(log, &p.rt.Counts.ExpiredTrim) }
+// removal is the cause for which segments were removed.
+type removal bool
+
+const (
+	byRetention removal = false
+	byTrim      removal = true
+)
 
 // trimmed tells the queues the new start of the log and counts the messages that they lose.
-func (p *Partition) trimmed(log *storage.Log, expired *atomic.Uint64) {
+func (p *Partition) trimmed(log *storage.Log, cause removal) {
 	st, err := p.openState(log)
 	if err != nil {
 		return // the rebuild trims them
 	}
 	for _, q := range st.queues {
-		before := q.machine.Counts().Expired
-		q.machine.Trim(p.Start())
-		expired.Add(q.machine.Counts().Expired - before)
+		q.trimTo(p.Start())
+		if cause == byTrim {
+			p.rt.Counts.ExpiredTrim.Add(q.uncounted)
+		} else if q.uncounted > 0 {
+			p.rt.Counts.ExpiredRetention.Add(q.uncounted)
+			p.rt.expired.add(queueName{p.topic.Name(), q.spec.Name}, q.uncounted)
+		}
+		q.uncounted = 0
 	}
 	p.unlockState()
 	for _, q := range st.list() {

@@ -22,6 +22,7 @@ type Config struct {
 	CompactRate func() int64                      // bytes per second; negative = no limit
 	OnFail      func(error)                       // the disk failed under a log; called with the log's locks held
 	Held        func() (partitions, bytes uint64) // what retention cannot remove, for the log line of a full disk
+	DiskFull    func() bool                       // storage.Store.Full
 	RaiseFormat func() error                      // storage.Store.RaiseFormat; may be called with a partition's locks held
 }
 
@@ -40,6 +41,7 @@ type Runtime struct {
 	compactor   *compactor
 	urgent      *wait.Pool[*Partition]
 	relays      relays
+	expired     expiredWork
 
 	noSpace        atomic.Bool  // an append was refused for lack of space, and none has succeeded since
 	refusedAt      atomic.Int64 // steady time at which the file system last reported a lack of space

@@ -16,6 +16,11 @@ func (p *Partition) Trim(to protocol.Position, look bool) (it protocol.CleanupIt
 	if err != nil {
 		return it, err
 	}
+	if blocked, err := ReadBarrier(context.Background(), p); err != nil { // so that the position covers what was written
+		return it, err
+	} else if blocked {
+		return it, p.at(errTrimBlocked)
+	}
 	before := p.Start()
 	offset, err := p.Stretch(to != protocol.Start).Resolve(to) // a position in the archive keeps the rest of it
 	var outside *storage.RangeError
@@ -28,8 +33,13 @@ func (p *Partition) Trim(to protocol.Position, look bool) (it protocol.CleanupIt
 	if !look {
 		err = p.trimHoles(log, offset)
 	}
-	if !look && err == nil && offset >= log.Written().Offset {
+	if !look && err == nil && (to.Kind == protocol.PositionEnd || offset >= log.Written().Offset) {
 		err = p.seal() // so that the records written for the checkpoints go to a new segment
+	}
+	if !look && err == nil && to.Kind == protocol.PositionEnd { // a message that arrived meanwhile would keep the segment
+		if err = p.flush(context.Background()); err == nil {
+			offset = log.Visible().Offset
+		}
 	}
 	if !look && err == nil {
 		err = p.advanceBoth(log, false, 0)
@@ -57,7 +67,10 @@ func (p *Partition) Trim(to protocol.Position, look bool) (it protocol.CleanupIt
 	}
 	if done.Segments > 0 && !look {
 		p.rt.Log.Info("trimmed", "topic", p.topic.Name(), "partition", p.number, "segments", done.Segments, "start", done.Start)
-		p.trim(log)
+		p.trimmed(log, byTrim)
+	}
+	if err == nil && !look && done.Segments == 0 && offset > p.Start() && p.diskFull() {
+		err = p.trimWithoutEffect(log, offset)
 	}
 	if err != nil {
 		return it, p.at(err)

@@ -77,6 +77,6 @@ func (p *Partition) completeTrim(ctx context.Context) (err error) {
 		removed, err := p.log.Retain(0, 1, keep)
 		return trimmed.Segments+removed > 0, err
 	})
-	p.trimmed(p.log, &p.rt.Counts.ExpiredRetention)
+	p.trimmed(p.log, byRetention)
 	return err
 }

@@ -81,7 +81,7 @@ var Trim = cli.Command{
 	Help: "POSITION is resolved in each partition (millrace help positions). Only whole segments are removed, so earlier messages in " +
 		"the position's own segment may remain. --to end removes everything. Unsettled messages are removed too, and count " +
 		"as expired. Delayed messages are kept: they are copied forward, or if they make up most of the bytes, their " +
-		"segments and all later ones stay.\n" +
+		"segments and all later ones stay. A partition that loses nothing is shown as unchanged; on a full disk that is an error.\n" +
 		"Asks for the topic's name on standard input, unless --yes is given. --dry-run shows what would be removed.\n" +
 		`With -o json, one line per partition: {"partition","start","records","bytes","status"}; start is the first retained offset.`,
 	Prepare: `millrace produce orders hi -q`,
@@ -127,23 +127,29 @@ func trimTopic(ctx context.Context, c *cli.Call, cl *client.Client, partition ui
 	out := c.Rows("partition", "start", "records", "bytes", "status")
 	failed, did := 0, false
 	for _, it := range items {
-		if it.Status != protocol.OK {
+		status := statusText(it.Status)
+		switch {
+		case it.Status != protocol.OK:
 			failed++
-		} else if it.Records > 0 || it.Freed > 0 {
+		case it.Records > 0 || it.Freed > 0:
 			did = true
+		case c.Output != cli.OutputJSON && c.Output != cli.OutputCSV: // programs compare the status with "ok"
+			status = "unchanged"
 		}
-		out.Add(it.Partition, it.Start, it.Records, cli.ByteSize(it.Freed), statusText(it.Status))
+		out.Add(it.Partition, it.Start, it.Records, cli.ByteSize(it.Freed), status)
 	}
 	if err := out.Flush(); err != nil {
 		return err
 	}
 	if did {
 		c.Notice("%s", a.Verb("removed", "would be removed"))
+	} else if nothing := a.Verb("nothing was removed", "nothing would be removed"); failed > 0 {
+		c.Notice("%s", nothing)
 	} else {
-		c.Notice("%s", a.Verb("nothing was removed", "nothing would be removed"))
+		c.Notice("%s: no whole segment lies before the position, or delayed messages hold the first one", nothing)
 	}
 	if failed > 0 {
-		return fmt.Errorf("%s of %s not trimmed", cli.Plural(failed, "partition"), c.Args[0])
+		return fmt.Errorf("%s of %s not trimmed; repeat with --partition N for the reason", cli.Plural(failed, "partition"), c.Args[0])
 	}
 	return nil
 }
