@@ -114,15 +114,21 @@ type Broker struct {
 // Errors: vfs.ErrLocked, *storage.SealedError, those of the disk.
 func Open(o Options) (*Broker, error) {
 	o.complete()
+	clock := openClock(&o)
 	began := o.Now()
+	var reference func() int64 // nil = the clock is trusted
+	if o.Elapsed != nil {
+		reference = clock.Reference
+	}
 	if o.Cluster == nil {
 		if err := nodefile.RefuseMember(o.FS, "a standalone broker would make its logs differ from the other replicas; see docs/cluster.md"); err != nil {
 			return nil, err
 		}
 	}
 	store, err := storage.OpenStore(o.FS, storage.StoreOptions{
-		Now: o.Now, Holder: o.Holder, WriteBehind: o.WriteBehind, WriteBehindInterval: o.WriteBehindInterval,
-		ParallelSyncs: o.ParallelSyncs, JournalBytes: o.JournalBytes, OpenFiles: o.OpenFiles, Elapsed: o.Elapsed, HoldReserve: o.HoldReserve,
+		Now: clock.Latest, Elapsed: reference, Unconfirmed: clock.Unconfirmed,
+		Holder: o.Holder, WriteBehind: o.WriteBehind, WriteBehindInterval: o.WriteBehindInterval,
+		ParallelSyncs: o.ParallelSyncs, JournalBytes: o.JournalBytes, OpenFiles: o.OpenFiles, HoldReserve: o.HoldReserve,
 		OnError: func(err error) { o.Log.Error("storage", "error", err) },
 		OnFlush: func(frames uint64, took int64) { o.Meters.Flushed(frames, took, o.Now()) },
 		OnSpace: func(full bool, free uint64) {
@@ -137,7 +143,7 @@ func Open(o Options) (*Broker, error) {
 		return nil, err
 	}
 	b := &Broker{options: o, log: o.Log, store: store, ids: make(map[uint64]bool)}
-	b.rt = partition.NewRuntime(partition.Config{Now: o.Now, Clock: wall.New(o.Now, o.Elapsed), Log: o.Log, Meters: o.Meters,
+	b.rt = partition.NewRuntime(partition.Config{Now: o.Now, Clock: wall.New(o.Now, o.Elapsed), Time: clock, Log: o.Log, Meters: o.Meters,
 		CompactRate: func() int64 { return b.live.Load().CompactRate }, OnFail: b.storageFailed, Held: b.held, DiskFull: store.Full, RaiseFormat: store.RaiseFormat})
 	b.Reconfigure(Live{Topic: o.Topic, AutoCreate: o.AutoCreate, Topics: o.Topics, Partitions: o.Partitions, CompactRate: o.CompactRate})
 	if o.Cluster != nil {
@@ -251,7 +257,7 @@ func (b *Broker) topicsChanged() {
 	}
 }
 
-// Now is the broker's clock, ns since 1970.
+// Now is the broker's clock, ns since 1970. A member whose own clock is wrong returns the time of the majority.
 func (b *Broker) Now() int64 { return b.options.Now() }
 
 // Steady is a monotonic clock that starts at the value Now had when the broker was opened.
@@ -281,9 +287,6 @@ func (b *Broker) reportRecovery(p *Partition, r *storage.Report) {
 	}
 	b.log.Log(context.Background(), level, "log opened", "topic", p.topic.name, "partition", p.number, "found", r.String())
 }
-
-// clockAhead reports whether the wall clock has jumped ahead of the monotonic clock.
-func (b *Broker) clockAhead() bool { return b.store.Stats().ClockAhead }
 
 // Meters returns Options.Meters.
 func (b *Broker) Meters() *metrics.Meters { return b.options.Meters }

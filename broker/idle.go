@@ -50,11 +50,11 @@ func (b *Broker) eachExpiring(f func(t *Topic, s *subscription, key string, fram
 func (b *Broker) saveIdle() {
 	times := map[string]idleTime{}
 	b.eachExpiring(func(t *Topic, s *subscription, key string, frames uint64) {
-		if idle := b.Now() - s.used.Load(); idle > 0 && t.describe(s, 0).Consumers == 0 {
+		if idle := b.Steady() - s.used.Load(); idle > 0 && t.describe(s, 0).Consumers == 0 {
 			times[key] = idleTime{time.Duration(idle), frames}
 		}
 	})
-	if len(times) == 0 || b.clockAhead() {
+	if len(times) == 0 || b.agePaused() {
 		return
 	}
 	body, err := json.Marshal(times)

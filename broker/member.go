@@ -188,7 +188,7 @@ func (m *member) Lead(id meta.PartitionID, log *storage.Log, w seam.Writer) erro
 	t.subs.mu.Lock()
 	defer t.subs.mu.Unlock()
 	for _, s := range t.subs.byName { // their consumers were connected to another node until now
-		s.used.Store(m.Now())
+		s.used.Store(m.Steady())
 	}
 	_ = p.reconcile(false) // maintenance repeats it after a failure
 	t.replace(p)

@@ -32,12 +32,12 @@ func (t *Topic) applySubscriptions(mt *meta.Topic) {
 		s := t.subscriptionOf(ms.Generation)
 		if s == nil {
 			s = &subscription{generation: ms.Generation, name: ms.Spec.Name, created: ms.Created}
-			s.used.Store(t.broker.Now())
+			s.used.Store(t.broker.Steady())
 			t.subs.add(s)
 		}
 		s.spec = ms.Spec
 		if paused := s.spec.Settings.Paused(); s.paused.Swap(paused) && !paused {
-			s.used.Store(t.broker.Now())
+			s.used.Store(t.broker.Steady())
 		}
 	}
 }
@@ -233,8 +233,8 @@ func (m *member) dropIdle(ctx context.Context, t *Topic) {
 func (p *Partition) idleFor(generation uint32) time.Duration {
 	s := p.topic.subscriptionOf(generation)
 	info, ok := p.core.QueueInfo(generation, map[uint64]int{})
-	if s == nil || !ok || info.Consumers > 0 || p.topic.broker.clockAhead() {
+	if s == nil || !ok || info.Consumers > 0 || p.topic.broker.agePaused() {
 		return 0
 	}
-	return time.Duration(p.topic.broker.Now() - s.used.Load())
+	return time.Duration(p.topic.broker.Steady() - s.used.Load())
 }

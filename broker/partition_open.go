@@ -65,6 +65,6 @@ func (t topicHooks) SubscriptionName(generation uint32) string {
 
 func (t topicHooks) SubscriptionUsed(generation uint32) {
 	if s := t.subscriptionOf(generation); s != nil {
-		s.used.Store(t.broker.Now())
+		s.used.Store(t.broker.Steady())
 	}
 }

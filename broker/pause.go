@@ -50,7 +50,7 @@ func (t *Topic) pauseSubscription(ctx context.Context, name string, paused bool)
 		return err
 	}
 	s.setPaused(paused)
-	s.used.Store(t.broker.Now())
+	s.used.Store(t.broker.Steady())
 	return nil
 }
 

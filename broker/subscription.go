@@ -29,7 +29,7 @@ type subscription struct {
 	// guarded by the table's mu
 	spec protocol.SubscriptionSpec
 
-	used   atomic.Int64 // when a consumer came or left, ns
+	used   atomic.Int64 // when a consumer came or left, by Broker.Steady
 	paused atomic.Bool  // a copy of spec.Settings.Paused(), for metrics
 }
 
@@ -157,7 +157,7 @@ func (t *Topic) createSubscription(ctx context.Context, spec *protocol.Subscript
 		_, _, newest := p.core.Subscriptions()
 		s.generation = max(s.generation, newest+1)
 	}
-	s.used.Store(t.broker.Now())
+	s.used.Store(t.broker.Steady())
 	starts := make(map[*Partition]uint64)
 	for _, p := range t.Partitions() { // all positions before any record
 		if err := p.Unavailable(); err != nil {
@@ -341,10 +341,10 @@ func (t *Topic) dropIdle(ctx context.Context) {
 	defer t.subs.mu.Unlock()
 	for _, s := range t.subs.byName {
 		limit := int64(catalog.Millis(s.spec.Settings.Get(protocol.SettingDisconnectTimeout)))
-		if limit == 0 || s.spec.Settings.Paused() || t.broker.Now()-s.used.Load() < limit || t.describe(s, 0).Consumers > 0 {
+		if limit == 0 || s.spec.Settings.Paused() || t.broker.Steady()-s.used.Load() < limit || t.describe(s, 0).Consumers > 0 {
 			continue
 		}
-		if t.broker.clockAhead() { // less time has passed than the clock says
+		if t.broker.agePaused() {
 			return
 		}
 		if err := t.dropSubscription(ctx, s); err != nil {
@@ -378,7 +378,7 @@ func (t *Topic) loadSubscriptions(ctx context.Context) error {
 			continue
 		}
 		s := &subscription{generation: g, name: r.Spec.Name, created: r.At, spec: r.Spec}
-		s.used.Store(t.broker.Now())
+		s.used.Store(t.broker.Steady())
 		missing := make(map[*Partition]uint64)
 		for p := range parts {
 			if _, ok := has[p][g]; !ok {

@@ -149,6 +149,22 @@ func TestSettingTheClockForwardForgetsNoID(t *testing.T) {
 	})
 }
 
+func TestAClockThatWasSetBackDuringAShutdownForgetsNoID(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		var step atomic.Int64
+		x := newIDTopic(t, testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) {
+			step.Store(0) // every start has the right time
+			o.Now = func() int64 { return time.Now().UnixNano() + step.Load() }
+			o.Elapsed = func() int64 { return time.Now().UnixNano() }
+		}}))
+		require.Equal(t, "t/0@0", x.send("a=1"))
+		step.Store(-int64(time.Hour))
+		x.b.Restart(true)
+		require.Zero(t, step.Load())
+		require.Equal(t, "=t/0@0", x.send("a=1"))
+	})
+}
+
 func TestAFullIDTableRefusesNewIDsAndForgetsNone(t *testing.T) {
 	runIDs(t, func(x *idTopic) {
 		require.Equal(x, "t/0@0", x.send("a=1"))

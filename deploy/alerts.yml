@@ -280,6 +280,22 @@ groups:
           summary: "{{ $labels.instance }} has given its leaderships away: its disk is full, stalled or failing, or its clock is wrong"
           action: "Run millrace cluster status for the cause. Do not restart another node until this one is fixed."
 
+      - alert: MillraceClusterClockWrong
+        expr: millrace_cluster_clock_wrong == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: the clock differs from those of other nodes by more than 5 s"
+          action: "Run millrace cluster status to see the difference, and correct the time synchronization. No restart is needed."
+
+      - alert: MillraceClusterClockUnconfirmed
+        expr: millrace_cluster_clock_unconfirmed == 1 and millrace_cluster_clock_wrong == 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: no majority confirms the clock; age-based retention and TTL expiry are suspended"
+          action: "Start the stopped nodes, or finish the upgrade from 0.2.0."
+
       - alert: MillraceClusterNoMetadataLeader
         expr: millrace_cluster_metadata_has_leader == 0 and millrace_ready == 1
         for: 1m

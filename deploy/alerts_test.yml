@@ -250,3 +250,26 @@ tests:
         exp_samples:
           - {labels: '{alertname="MillraceMessagesExpireSoon", subscription="old", limit="age"}', value: 1}
           - {labels: '{alertname="MillraceMessagesExpireSoon", subscription="large", limit="size"}', value: 1}
+  - interval: 1m
+    input_series:
+      - {series: 'millrace_cluster_clock_wrong{instance="a"}', values: 1x60}
+      - {series: 'millrace_cluster_clock_unconfirmed{instance="a"}', values: 1x60}
+      - {series: 'millrace_cluster_clock_wrong{instance="b"}', values: 0x60}
+      - {series: 'millrace_cluster_clock_unconfirmed{instance="b"}', values: 0x30 1x29}
+      - {series: 'millrace_cluster_clock_wrong{instance="alone"}', values: 0x60}
+      - {series: 'millrace_cluster_clock_unconfirmed{instance="alone"}', values: 1x60}
+    alert_rule_test:
+      - alertname: MillraceClusterClockWrong
+        eval_time: 45m
+        exp_alerts:
+          - exp_labels: {instance: a, severity: warning}
+            exp_annotations:
+              summary: "a: the clock differs from those of other nodes by more than 5 s"
+              action: "Run millrace cluster status to see the difference, and correct the time synchronization. No restart is needed."
+      - alertname: MillraceClusterClockUnconfirmed
+        eval_time: 45m
+        exp_alerts:
+          - exp_labels: {instance: alone, severity: warning}
+            exp_annotations:
+              summary: "alone: no majority confirms the clock; age-based retention and TTL expiry are suspended"
+              action: "Start the stopped nodes, or finish the upgrade from 0.2.0."

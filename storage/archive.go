@@ -132,7 +132,7 @@ func (l *Log) save(list []*segment) (saved []*segment, err error) {
 
 // aged reports whether the newest frame before e is older than age.
 func (l *Log) aged(e *sealedEnd, now uint64, age time.Duration) bool {
-	return age > 0 && e.lastTS > 0 && now > e.lastTS && time.Duration(now-e.lastTS) > age && !l.store.clockAhead()
+	return age > 0 && e.lastTS > 0 && now > e.lastTS && time.Duration(now-e.lastTS) > age && !l.store.agePaused()
 }
 
 // carry moves the files of segments that MANIFEST forgot into the archive, step 3; mu is held. What

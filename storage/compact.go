@@ -96,13 +96,14 @@ func (l *Log) Ripe(now int64, grace time.Duration, pin uint64) bool {
 // ErrReadOnly, ErrFailed, ErrNoSpace, and those of the disk, the context and Wait; completed work is kept. A damaged
 // segment is skipped without an error. Ownership: the caller must cancel ctx before it closes the log.
 func (l *Log) Compact(ctx context.Context, o CompactOptions) (CompactReport, error) {
+	paused := l.store.agePaused() // the time that is read next stays in use after the clock is corrected
 	o.setDefaults(l.store.opts.Now)
 	if !l.compacting.CompareAndSwap(false, true) {
 		return CompactReport{}, ErrBusy
 	}
 	defer l.compacting.Store(false)
 	judge, err := latest.NewJudge(o.Spent)
-	c := compaction{log: l, o: o, judge: judge}
+	c := compaction{log: l, o: o, judge: judge, agePaused: paused}
 	for err == nil {
 		var full bool
 		if full, err = c.round(ctx); !full {
@@ -120,6 +121,8 @@ func (l *Log) Compact(ctx context.Context, o CompactOptions) (CompactReport, err
 
 // compaction is one Compact.
 type compaction struct {
+	agePaused bool // when o.Now was read
+
 	log    *Log
 	o      CompactOptions
 	judge  *latest.Judge
@@ -218,7 +221,7 @@ func (c *compaction) ripe(s *segment) bool { return s.tombstones > 0 && c.graceO
 // looks at.
 func (c *compaction) graceOver(s *segment) bool {
 	return s.cleanSince > 0 && s.sealed.Load().Index < c.o.Pin && uint64(c.o.Now) > s.cleanSince &&
-		time.Duration(uint64(c.o.Now)-s.cleanSince) > c.o.DeleteRetention && !c.log.store.clockAhead()
+		time.Duration(uint64(c.o.Now)-s.cleanSince) > c.o.DeleteRetention && !c.agePaused && !c.log.store.agePaused()
 }
 
 // leave takes an error that concerns one segment only, which is left alone then: it is damaged,

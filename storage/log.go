@@ -458,5 +458,5 @@ func (l *Log) Sealed() uint64 {
 	return 0
 }
 
-// ClockAhead reports whether the clock is ahead of the elapsed time. Nothing may be removed by age then.
-func (l *Log) ClockAhead() bool { return l.store.clockAhead() }
+// ClockAhead reports whether the clock is ahead of the elapsed time, or unconfirmed. Nothing may be removed by age then.
+func (l *Log) ClockAhead() bool { return l.store.agePaused() }

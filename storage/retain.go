@@ -24,7 +24,7 @@ func (l *Log) Retain(age time.Duration, bytes int64, keep uint64) (removed int, 
 	if state, _ := l.State(); state != 0 {
 		return 0, nil
 	}
-	if l.store.clockAhead() {
+	if l.store.agePaused() {
 		age = 0
 	}
 	if err := l.rollAged(l.now(), age); err != nil {
@@ -44,7 +44,7 @@ func (l *Log) Overdue(age time.Duration, bytes int64) (end End, size int64) {
 func (l *Log) OverdueKeeping(age time.Duration, bytes, least int64) (end End, size int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.store.clockAhead() {
+	if l.store.agePaused() {
 		age = 0
 	}
 	_, end, size = l.overdue(age, bytes, least, ^uint64(0))

@@ -34,6 +34,10 @@ type StoreOptions struct {
 	JournalBytes        int64         // size of the shared journal, 64 KiB to 1 GiB; default 64 MiB; negative = no journal, no write buffers
 	OnError             func(error)   // called for failures that no caller waits for, possibly under a log's lock; must not block; default none
 
+	// Unconfirmed reports that Now may be wrong, such as when other nodes disagree. Nothing is removed by age while it
+	// returns true. It may be called under a log's lock, and may be nil.
+	Unconfirmed func() bool
+
 	// OnSpace is called when free space falls below Reserve, so that messages are refused, and when it recovers. It may
 	// be nil.
 	OnSpace func(full bool, free uint64)
@@ -382,6 +386,11 @@ const maxClockJump = time.Hour
 func (s *Store) clockAhead() bool {
 	return s.opts.Elapsed != nil && s.opts.Now()-s.opts.Elapsed()-s.opened > int64(maxClockJump)
 }
+
+func (s *Store) unconfirmed() bool { return s.opts.Unconfirmed != nil && s.opts.Unconfirmed() }
+
+// agePaused reports whether nothing may be removed by age.
+func (s *Store) agePaused() bool { return s.unconfirmed() || s.clockAhead() }
 
 // Close writes the clean-shutdown marker, removes the journal and releases the lock.
 //

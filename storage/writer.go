@@ -66,7 +66,15 @@ func (l *Log) append(entries []Entry, sync, mixed bool) (End, error) {
 	if err := l.makeHeadroom(uint64(records)); err != nil {
 		return End{}, l.refused(err)
 	}
+	if mixed && end.ts > 0 && isNoop(entries) && l.store.unconfirmed() {
+		now = end.ts // a term may begin before clocks are compared, and a time in the future would bind every later frame
+	}
 	return l.put(entries, end, size, stamping{ts: max(now, end.ts), term: l.term.Load(), mixed: mixed}, sync)
+}
+
+// isNoop reports whether entries starts with a NOOP.
+func isNoop(entries []Entry) bool {
+	return len(entries) == 1 && len(entries[0].Run.Bytes) > 0 && protocol.Frame(entries[0].Run.Bytes).Opcode() == protocol.ControlNoop
 }
 
 // stamping says how the frames of one append are stamped.

@@ -54,7 +54,7 @@ func (r *running) startAPI(dev bool, log *slog.Logger) error {
 }
 
 func apiOptions(cfg *config.Config, r *running, from *server.Options) httpapi.Options {
-	o := httpapi.Options{Serve: r.server.Serve, TLS: from.TLS, Version: from.Version, Log: from.Log, Meters: r.meters, Space: r.disk.Space, Console: console.Handler(),
+	o := httpapi.Options{Serve: r.server.Serve, Now: r.broker.Now, TLS: from.TLS, Version: from.Version, Log: from.Log, Meters: r.meters, Space: r.disk.Space, Console: console.Handler(),
 		Connections: from.Connections, InflightBytes: from.InflightBytes, Handles: from.Handles, Subscriptions: from.Subscriptions}
 	if from.Auth {
 		o.Guard = from.Guard

@@ -122,6 +122,11 @@ func printClusterStatus(w io.Writer, s *clusterinfo.Status) {
 		} else if n.Unfit != "" {
 			state = "up, unfit to lead: " + n.Unfit
 		}
+		if clock := clusterinfo.ClockOf(&n); clock.Suspect() {
+			state += fmt.Sprintf(", clock %s (%s)", clock.State, clock.Difference())
+		} else if clock.State == clusterinfo.ClockUnconfirmed {
+			state += ", clock unconfirmed"
+		}
 		if n.Removing {
 			state = fmt.Sprintf("removing (%s left), %s", cli.Plural(n.Leaving, "replica"), state)
 		}

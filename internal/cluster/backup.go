@@ -10,7 +10,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"time"
 
 	"github.com/millrace-mq/millrace/broker/auth"
 	topicdir "github.com/millrace-mq/millrace/broker/catalog"
@@ -79,7 +78,7 @@ func (n *Node) BeginBackup(ctx context.Context, m *clusterinfo.BackupRequest) (_
 	var topics []*meta.Topic
 	var access []byte
 	for _, kind := range []stepKind{stepHold, stepPause, stepCut} {
-		b.Cut = uint64(time.Now().UnixNano())
+		b.Cut = uint64(n.clock.Now())
 		if covered, err = n.stepEverywhere(ctx, nodes, backupStep{id, kind, m.Topics}); err != nil {
 			return nil, err
 		}

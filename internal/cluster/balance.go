@@ -266,7 +266,7 @@ func (b *balancer) balanceReplicas(c *conditions, topics []*meta.Topic, now time
 		return "wait, because a node is being removed", false
 	}
 	plan := meta.Balance{Nodes: c.all, Topics: topics, Limit: 1, Held: func(id meta.PartitionID) bool {
-		return c.kept[id] || now.Before(b.unfit[id]) || now.Sub(time.Unix(0, placements[id].Manual)) < manualHold
+		return c.kept[id] || now.Before(b.unfit[id]) || b.clock.time().Sub(time.Unix(0, placements[id].Manual)) < manualHold
 	}}
 	b.progress.replicasUneven = regroup || len(plan.PlanReplicas()) > 0
 	switch why := b.waiting(c, replicaCalm); {
@@ -280,7 +280,7 @@ func (b *balancer) balanceReplicas(c *conditions, topics []*meta.Topic, now time
 		return "wait, because a node is down", false
 	case why != "":
 		return why, false
-	case now.Sub(manual) < manualPause:
+	case b.clock.time().Sub(manual) < manualPause:
 		return "wait until " + manual.Add(manualPause).UTC().Format(time.RFC3339) + ", because an operator has started or cancelled a move", false
 	case moving >= automaticMoves:
 		return "are moving", true

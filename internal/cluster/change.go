@@ -34,7 +34,7 @@ func (n *Node) Change(ctx context.Context, topic string, m *clusterinfo.Change) 
 		var p plan
 		n.read(func(s *meta.State) { p, err = planChange(s, topic, m, n.net.Up, n.hasSpace) })
 		for i := range p.command.Reassign {
-			p.command.Reassign[i].Manual = time.Now().UnixNano()
+			p.command.Reassign[i].Manual = n.clock.Now()
 		}
 		if err == nil && p.renews != 0 {
 			id := p.command.Reassign[0].PartitionID

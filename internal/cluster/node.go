@@ -122,6 +122,7 @@ type Node struct {
 	rebuilds rebuilds
 	archives archives
 	tenures  tenures
+	clock    clock
 	edited   atomic.Bool // the guard has a table that was edited offline, and is left alone until that is proposed
 	started  atomic.Bool // raft is set and its replicas are open
 
@@ -211,6 +212,7 @@ func (n *Node) Start(l net.Listener, client string, serve func(net.Conn)) {
 	n.net.Handle(opDigest, n.serveDigest)
 	n.net.Handle(opArchive, n.serveArchive)
 	n.prepareBalancing()
+	n.prepareClock()
 	n.net.Handle(opPartition, n.servePartition)
 	n.net.OnStream(func(_ meta.NodeID, nc net.Conn) { serve(nc) })
 	n.net.Receive(opRoster, n.receiveRoster)
@@ -228,6 +230,7 @@ func (n *Node) Start(l net.Listener, client string, serve func(net.Conn)) {
 	n.joined.Go(n.reconcile)
 	n.joined.Go(n.watchStanding)
 	n.joined.Go(n.follow)
+	n.joined.Go(n.compareClocks)
 	n.joined.Go(n.runs.keep)
 	n.joined.Go(n.rebuild)
 	n.joined.Go(n.checkFiles)
@@ -333,6 +336,9 @@ type partitionHost struct{ *Node }
 
 // Lead implements replica.Host.
 func (h partitionHost) Lead(p meta.PartitionID, log *storage.Log, w seam.Writer) error {
+	if err := h.awaitClock(); err != nil {
+		return err
+	}
 	if err := h.host.Lead(p, log, w); err != nil {
 		return err
 	}

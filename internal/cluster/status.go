@@ -48,6 +48,7 @@ func (n *Node) Status(ctx context.Context, topic string, from uint32, visible fu
 	status.Nodes = make([]clusterinfo.Node, len(members))
 	for i, m := range members {
 		status.Nodes[i] = clusterinfo.Node{ID: m.ID.String(), Client: m.Client, Peer: m.Peer, Zone: m.Zone, Removing: m.Removing, Up: s.silent[m.ID] == nil}
+		n.describeClock(m.ID, &status.Nodes[i])
 		if b, ok := n.net.Build(m.ID); ok {
 			status.Nodes[i].Version = b.Release
 		}
@@ -203,7 +204,7 @@ func (n *Node) Stats() []protocol.Stat {
 		raft = n.raft.Stats()
 	}
 	leader, _ := n.Leader(meta.Group)
-	return append(n.balanceStats(), []protocol.Stat{
+	return append(append(n.balanceStats(), n.clockStats()...), []protocol.Stat{
 		{Name: "cluster_nodes", Value: l.nodes},
 		{Name: "cluster_nodes_down", Value: uint64(len(l.down))},
 		{Name: "cluster_metadata_has_leader", Value: bit(leader != 0)},
@@ -250,6 +251,7 @@ func (n *Node) Problems() (list []string) {
 	add(l.noQuorum, plural.Choose(l.noQuorum, "%d partition with a replica on this node has no quorum", "%d partitions with a replica on this node have no quorum"))
 	add(l.damaged, plural.Choose(l.damaged, "%d replica on this node is damaged", "%d replicas on this node are damaged"))
 	list = append(list, n.rebuildProblems()...)
+	list = append(list, n.clockProblems()...)
 	if n.applier.failure.Load() != nil {
 		list = append(list, "this node cannot carry out a change of the metadata; its log has the error")
 	}

@@ -110,6 +110,9 @@ type Node struct {
 
 	Leaving  int  `json:"replicas_leaving,omitempty"` // are moving away; not counted in Replicas
 	Removing bool `json:"removing,omitempty"`
+
+	Clock            string `json:"clock,omitempty"`          // a ClockState
+	ClockAheadMillis int64  `json:"clock_ahead_ms,omitempty"` // see Clock.AheadMillis
 }
 
 // Partition is the state of one Raft group.

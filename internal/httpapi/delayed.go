@@ -1,7 +1,6 @@
 package httpapi
 
 import (
-	"time"
 	"unicode/utf8"
 
 	"github.com/millrace-mq/millrace/client"
@@ -122,7 +121,7 @@ func moveDelayed(a admin, in *moveDelayedInput) (ticketChange, error) {
 	if in.Delay == nil && in.At == nil {
 		return ticketChange{}, badRequest(`give either "delay" or "at"`)
 	}
-	due, err := dueTime(in.Delay, in.At, time.Now())
+	due, err := dueTime(in.Delay, in.At, a.now())
 	if err != nil {
 		return ticketChange{}, err
 	}

@@ -157,7 +157,7 @@ func seekGroup(a admin, in *seekInput) (seekResult, error) {
 	to := make([]protocol.OffsetsItem, len(partitions))
 	for i, n := range partitions {
 		if to[i].Partition = n; in.To != nil {
-			to[i].Position = in.To.Position
+			to[i].Position = in.To.at(a.now())
 		} else {
 			to[i].Position = protocol.At(in.Offsets[i])
 		}

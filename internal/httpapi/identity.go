@@ -33,6 +33,7 @@ const (
 // credential is an identity that the broker has verified. It holds no secret, and stops being valid as soon as the
 // user, password or token changes.
 type credential struct {
+	now      func() int64 // Options.Now
 	identity *gate.Identity
 	expires  time.Time
 	login    bool        // it belongs to a cookie
@@ -53,7 +54,7 @@ func (c *credential) view(t *auth.Table) *auth.View {
 		checked = &checkedView{t, c.identity.View(t)}
 		c.checked.Store(checked)
 	}
-	if now := time.Now(); now.After(c.expires) || c.removed.Load() || c.identity.Expired(t, now.UnixNano()) {
+	if time.Now().After(c.expires) || c.removed.Load() || c.identity.Expired(t, c.now()) {
 		return nil
 	}
 	return checked.view
@@ -227,7 +228,7 @@ func (x *exchange) verify(s secret) (*credential, error) {
 	case err != nil:
 		return nil, unauthenticated("invalid user, password or token")
 	}
-	verified := &credential{identity: from.Identity.Load(), expires: time.Now().Add(credentialAge)}
+	verified := &credential{now: x.options.Now, identity: from.Identity.Load(), expires: time.Now().Add(credentialAge)}
 	x.credentials.put(s, verified)
 	return verified, c.Close()
 }
@@ -260,7 +261,7 @@ func login(x *exchange, in *loginInput) (caller, error) {
 		return caller{}, err
 	}
 	cookie := rand.Text()
-	x.credential = &credential{identity: verified.identity, expires: time.Now().Add(loginAge), login: true}
+	x.credential = &credential{now: x.options.Now, identity: verified.identity, expires: time.Now().Add(loginAge), login: true}
 	x.credentials.put(secret{cookie: cookie}, x.credential)
 	x.setCookie(cookie, int(loginAge/time.Second))
 	return getCaller(x, &callerInput{})

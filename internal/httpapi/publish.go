@@ -91,7 +91,7 @@ type publication struct {
 }
 
 // check validates the parameters.
-func (in *publishInput) check(h http.Header) (*publication, error) {
+func (in *publishInput) check(h http.Header, now time.Time) (*publication, error) {
 	p := &publication{topic: in.Topic, partition: in.Partition, level: protocol.LevelWritten, defaults: outgoing{lane: protocol.LaneNormal}}
 	if in.Durability != "" {
 		p.level, _ = protocol.ParseLevel(in.Durability)
@@ -120,7 +120,6 @@ func (in *publishInput) check(h http.Header) (*publication, error) {
 	if in.Delay == nil && in.At == nil && in.TTL == 0 {
 		return p, nil
 	}
-	now := time.Now()
 	due, err := dueTime(in.Delay, in.At, now)
 	if err != nil {
 		return nil, err
@@ -158,7 +157,7 @@ func isBatch(contentType string) bool {
 }
 
 func publish(x *exchange, s *session, in *publishInput) (published, error) {
-	p, err := in.check(x.r.Header)
+	p, err := in.check(x.r.Header, x.now())
 	if err != nil {
 		return published{}, err
 	}
@@ -268,7 +267,7 @@ type encodedInput struct {
 }
 
 func publishEncoded(x *exchange, s *session, in *encodedInput) (published, error) {
-	p, err := (&publishInput{topicPath: in.topicPath, Key: in.Key, Partition: in.Partition, Delay: in.Delay, At: in.At, Priority: in.Priority, TTL: in.TTL}).check(x.r.Header)
+	p, err := (&publishInput{topicPath: in.topicPath, Key: in.Key, Partition: in.Partition, Delay: in.Delay, At: in.At, Priority: in.Priority, TTL: in.TTL}).check(x.r.Header, x.now())
 	if err != nil {
 		return published{}, err
 	}

@@ -145,7 +145,7 @@ func createQueue(a admin, in *createQueueInput) (queue, error) {
 	if err != nil {
 		return queue{}, err
 	}
-	spec.From = in.From.Position
+	spec.From = in.From.at(a.now())
 	info, err := a.CreateSubscription(a.ctx, in.Topic, spec, in.IfMissing)
 	return queueOf(in.Topic, &info), err
 }

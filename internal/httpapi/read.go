@@ -114,7 +114,7 @@ func read(x *exchange, s *session, in *readInput) (sent, error) {
 		from, in.Cursor = protocol.End, cmp.Or(x.r.Header.Get("Last-Event-ID"), in.Cursor)
 	}
 	if in.From != nil {
-		from = in.From.Position
+		from = in.From.at(x.now())
 	}
 	if in.To != nil && in.Wait != 0 {
 		return sent{}, badRequest(`give either "to" or "wait"`)
@@ -228,7 +228,7 @@ func (r *reader) scan(limit int) error {
 	defer cancel()
 	to := protocol.End
 	if r.in.To != nil {
-		to = r.in.To.Position
+		to = r.in.To.at(r.now())
 	}
 	return repeat(ctx, func() error {
 		subs, err := r.subscribe(func(int) *inbox { return newInbox() }, &to, 0)

@@ -341,11 +341,23 @@ func (m *moment) UnmarshalText(text []byte) (err error) {
 }
 
 // position is a place in a partition: start, end, 45678, -100, -15m or a time.
-type position struct{ protocol.Position }
+type position struct {
+	parsed protocol.Position
+	text   string // empty in the zero value
+}
+
+// at returns the position. One like -15m counts from now.
+func (p *position) at(now time.Time) protocol.Position {
+	if counted, err := protocol.ParsePosition(p.text, now); err == nil {
+		return counted
+	}
+	return p.parsed
+}
 
 // UnmarshalText parses the position.
 func (p *position) UnmarshalText(text []byte) (err error) {
-	if p.Position, err = protocol.ParsePosition(string(text), time.Now()); err != nil {
+	p.text = string(text)
+	if p.parsed, err = protocol.ParsePosition(p.text, time.Now()); err != nil {
 		return errors.New(protocol.AsError(err).Text())
 	}
 	return nil

@@ -50,6 +50,7 @@ type Options struct {
 	Hosts []string                 // names accepted in Host, besides IP addresses and localhost
 
 	Console http.Handler // serves every path outside /v1/; nil = none
+	Now     func() int64 // the broker's clock, for delays, relative positions and the expiry of tokens; default: the machine's
 	Version string
 	Log     *slog.Logger
 	Meters  *metrics.Meters                        // for the flush latency in /v1/stats
@@ -86,9 +87,15 @@ type Server struct {
 	running sync.WaitGroup // the accept loops, the sweeper and the HTTP connections
 }
 
+// now is the broker's time. On a member it may differ from the machine's.
+func (s *Server) now() time.Time { return time.Unix(0, s.options.Now()) }
+
 // Start serves the API on l until Shutdown.
 func Start(l net.Listener, o Options) *Server {
 	o.Log = cmp.Or(o.Log, slog.New(slog.DiscardHandler))
+	if o.Now == nil {
+		o.Now = func() int64 { return time.Now().UnixNano() }
+	}
 	o.Connections = cmp.Or(o.Connections, 10_000)
 	o.InflightBytes = cmp.Or(o.InflightBytes, protocol.MaxInflight)
 	o.Handles = cmp.Or(o.Handles, protocol.MaxHandles)

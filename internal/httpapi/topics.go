@@ -219,7 +219,7 @@ func cleanupOf(items []protocol.CleanupItem, err error) (cleanup, error) {
 }
 
 func trimTopic(a admin, in *trimInput) (cleanup, error) {
-	return cleanupOf(a.TrimTopic(a.ctx, in.Topic, in.orAll(), in.Before.Position, in.Preview))
+	return cleanupOf(a.TrimTopic(a.ctx, in.Topic, in.orAll(), in.Before.at(a.now()), in.Preview))
 }
 
 func compactTopic(a admin, in *compactInput) (cleanup, error) {

@@ -1,6 +1,8 @@
 package httpapi
 
 import (
+	"time"
+
 	"strings"
 
 	"github.com/millrace-mq/millrace/protocol"
@@ -36,8 +38,8 @@ type traceEvent struct {
 }
 
 // request builds the TRACE request from the one selector that the input must have.
-func (in *traceInput) request() (protocol.Trace, error) {
-	m, given := protocol.Trace{From: in.From.Position, To: in.To.Position}, 0
+func (in *traceInput) request(now time.Time) (protocol.Trace, error) {
+	m, given := protocol.Trace{From: in.From.at(now), To: in.To.at(now)}, 0
 	if in.Offset != nil {
 		m.Kind, m.Offset, given = protocol.TraceOffset, *in.Offset, given+1
 	}
@@ -62,7 +64,7 @@ func (in *traceInput) request() (protocol.Trace, error) {
 
 func trace(a admin, in *traceInput) (traceEvents, error) {
 	out := traceEvents{Events: []traceEvent{}}
-	m, err := in.request()
+	m, err := in.request(a.now())
 	if err != nil {
 		return out, err
 	}

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
+	"time"
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/recordjson"
@@ -102,7 +103,7 @@ var (
 	messageFields = append([]string{"key", "key_base64", "value", "value_base64", "headers", "lane", "priority"}, placeFields...)
 )
 
-func parseAddressed(raw json.RawMessage) (a addressed, err error) {
+func parseAddressed(raw json.RawMessage, now time.Time) (a addressed, err error) {
 	var place transactionMessage
 	var fields map[string]json.RawMessage
 	if err := recordjson.CheckObject(raw, messageFields); err != nil {
@@ -125,7 +126,7 @@ func parseAddressed(raw json.RawMessage) (a addressed, err error) {
 		return a, errors.New(`no "topic"`)
 	}
 	in := publishInput{topicPath: topicPath{place.Topic}, Partition: place.Partition, Delay: place.Delay, At: place.At, TTL: place.TTL}
-	if a.publication, err = in.check(nil); err != nil {
+	if a.publication, err = in.check(nil, now); err != nil {
 		return a, errors.New(problemOf(err).Detail)
 	}
 	if content.Lane != client.Normal {
@@ -156,7 +157,7 @@ func (s *session) transact(x *exchange, source string, r txn.Request, raw atomic
 	messages := make([]addressed, len(raw))
 	for i := range raw {
 		var err error
-		if messages[i], err = parseAddressed(raw[i]); err != nil {
+		if messages[i], err = parseAddressed(raw[i], x.now()); err != nil {
 			return badRequest("message %d: %.500v; nothing was stored", i+1, err)
 		}
 	}

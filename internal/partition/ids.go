@@ -34,13 +34,14 @@ func (p *Partition) expireIDs() (now int64) {
 // RememberedIDs is the number of message IDs that the partition holds.
 func (p *Partition) RememberedIDs() int { return int(p.ids.size.Load()) }
 
-// saveIDs appends the checkpoint section, with wall-clock times.
+// saveIDs appends the checkpoint section, with wall-clock times. A clock that was set back does not make the IDs
+// look older to the next reader.
 func (p *Partition) saveIDs(dst []byte) []byte {
 	if p.ids.table.Len() == 0 {
 		return dst
 	}
 	now := p.expireIDs()
-	return p.ids.table.AppendSnapshot(dst, p.rt.Now()-now)
+	return p.ids.table.AppendSnapshot(dst, max(p.rt.Time.Latest(), p.rt.Time.Reference())-now)
 }
 
 // restoreIDs reads the checkpoint section.
@@ -52,8 +53,13 @@ func (p *Partition) restoreIDs(b []byte) error {
 }
 
 // idRecaller returns a function that enters a stored message, given its wall-clock time, unless its window has passed.
+// A forward jump of the clock does not count as age. By an unconfirmed clock the age is unknown, so the window restarts.
 func (p *Partition) idRecaller() func(idtable.Fingerprint, idtable.Position, int64) {
-	wall, steady, window := p.rt.Now(), p.rt.Clock.Steady(), int64(p.topic.Settings().IDWindow)
+	var wall int64
+	if c := p.rt.Time; !c.Unconfirmed() {
+		wall = min(c.Now(), c.Reference())
+	}
+	steady, window := p.rt.Clock.Steady(), int64(p.topic.Settings().IDWindow)
 	return func(f idtable.Fingerprint, position idtable.Position, at int64) {
 		if age := max(0, wall-at); age < window {
 			p.ids.table.Put(f, position, steady-age)

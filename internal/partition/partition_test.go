@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/wall"
+	"github.com/millrace-mq/millrace/internal/seam"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -38,7 +39,7 @@ func openPartitionOn(t *testing.T, disk vfs.FS) *Partition {
 	require.NoError(t, err)
 	s, err := catalog.SettingsOf(nil, nil)
 	require.NoError(t, err)
-	p := New(NewRuntime(Config{Now: now, Clock: wall.New(now, nil), Log: slog.New(slog.DiscardHandler)}), &plainTopic{settings: s}, 0, 0)
+	p := New(NewRuntime(Config{Now: now, Clock: wall.New(now, nil), Time: seam.OwnClock(now, now), Log: slog.New(slog.DiscardHandler)}), &plainTopic{settings: s}, 0, 0)
 	log, _, err := store.OpenLog("p", p.LogOptions(&s))
 	require.NoError(t, err)
 	require.NoError(t, p.Open(log, &s))

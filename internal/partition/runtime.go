@@ -9,6 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/metrics"
 	"github.com/millrace-mq/millrace/broker/wait"
 	"github.com/millrace-mq/millrace/broker/wall"
+	"github.com/millrace-mq/millrace/internal/seam"
 	"github.com/millrace-mq/millrace/storage/offset"
 )
 
@@ -16,6 +17,7 @@ import (
 type Config struct {
 	Now    func() int64 // ns since 1970
 	Clock  *wall.Clock  // detects steps of Now
+	Time   seam.Clock   // the source of Now, and how far it can be trusted
 	Log    *slog.Logger
 	Meters *metrics.Meters
 

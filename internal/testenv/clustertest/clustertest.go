@@ -80,6 +80,7 @@ type Node struct {
 	die       context.CancelFunc // from then on the node dials nothing
 	served    chan error
 	removed   atomic.Bool
+	skew      atomic.Int64 // of the wall clock, ns
 }
 
 // Start founds a cluster and runs it until the test ends. It must be called inside testenv.Run, and returns once
@@ -142,6 +143,9 @@ func (n *Node) Running() bool { return n.Broker != nil }
 // Removed reports whether the node has learned that it was removed from the cluster. The test then stops it.
 func (n *Node) Removed() bool { return n.removed.Load() }
 
+// SkewClock sets the node's wall clock ahead of the test's by d, or behind it. The skew lasts over restarts.
+func (n *Node) SkewClock(d time.Duration) { n.skew.Store(int64(d)) }
+
 // Start starts a node that is not running. It does not wait for a quorum.
 func (n *Node) Start() {
 	n.cluster.t.Helper()
@@ -200,14 +204,16 @@ func (n *Node) TryStart() (err error) {
 			return err
 		}
 	}
-	now := func() int64 { return time.Now().UnixNano() }
+	started := time.Now()
+	now := func() int64 { return time.Now().UnixNano() + n.skew.Load() }
+	elapsed := func() int64 { return int64(time.Since(started)) }
 	if co.Guard, err = guard.Open(disk, now, log); err != nil {
 		return err
 	}
 	if n.Member, err = cluster.New(co); err != nil {
 		return err
 	}
-	bo := broker.Options{FS: disk, Now: now, Log: log, Meters: metrics.NewMeters(), Cluster: n.Member}
+	bo := broker.Options{FS: disk, Now: now, Elapsed: elapsed, Log: log, Meters: metrics.NewMeters(), Cluster: n.Member}
 	if c.options.Broker != nil {
 		c.options.Broker(&bo)
 	}

@@ -1,0 +1,318 @@
+package cluster
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/clusterinfo"
+	"github.com/millrace-mq/millrace/internal/meta"
+	"github.com/millrace-mq/millrace/internal/peer"
+	"github.com/millrace-mq/millrace/internal/seam"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// opClock asks a node for its clockReport. Release 0.2.0 answers UNSUPPORTED.
+const opClock peer.Op = 0xDD
+
+const (
+	// clockInterval is the pause between comparisons.
+	clockInterval = time.Second
+	// clockRoundTrip is the longest round trip of a comparison, and so bounds its error.
+	clockRoundTrip = time.Second
+	// clockSampleLife is how long the last sample counts for a node that is reachable but answers too slowly.
+	clockSampleLife = 10 * time.Second
+	// clockStartWait is how long after its start a node waits for absent nodes before it serves without their clocks.
+	clockStartWait = 2 * time.Second
+	// clockSettling is how long nothing is removed by age after the node's time was set back. Work that read the time
+	// before that has checked Unconfirmed by then.
+	clockSettling = 5 * time.Second
+)
+
+// clockReport is the reply to opClock. Times are ns since 1970.
+type clockReport struct {
+	Wall     int64             `json:"wall"`
+	Kept     int64             `json:"kept"` // the time that the node uses
+	Anchored bool              `json:"anchored,omitempty"`
+	Verdict  clusterinfo.Clock `json:"verdict"`
+}
+
+// peerClock is the result of asking a node that was reachable.
+type peerClock struct {
+	sample  clockSample
+	at      time.Duration     // monotonic time of the sample
+	verdict clusterinfo.Clock // ClockUnknown if there is no sample
+}
+
+// comparison is the result of one round. It is immutable.
+type comparison struct {
+	clockVerdict
+	peers   map[meta.NodeID]peerClock
+	settled time.Duration // monotonic time from which an agreed clock counts as confirmed
+	ready   bool          // every node has been asked, or clockStartWait has passed
+}
+
+// clock implements seam.Clock. Only Node.compareClocks changes it.
+type clock struct {
+	wall, elapsed func() int64 // set by Node.Clock
+
+	last     atomic.Pointer[comparison]
+	compared signal
+	due      chan struct{} // capacity 1: a node went up or down
+}
+
+// Clock implements seam.Timekeeper.
+func (n *Node) Clock(wall, elapsed func() int64) seam.Clock {
+	c := &n.clock
+	if c.wall, c.elapsed = wall, elapsed; elapsed == nil {
+		c.elapsed = wall
+	}
+	c.due = make(chan struct{}, 1)
+	own, _ := c.read()
+	c.last.Store(&comparison{clockVerdict: firstClockVerdict(own)})
+	return c
+}
+
+// read returns the offset of the wall clock, and the monotonic time.
+func (c *clock) read() (own clockOffset, elapsed time.Duration) {
+	wall := time.Duration(c.wall())
+	elapsed = time.Duration(c.elapsed())
+	return wall - elapsed, elapsed
+}
+
+// timeAt returns the wall clock if it is close to the given offset, and otherwise the time at that offset. A jump
+// therefore has no effect until a comparison has accepted it.
+func (c *clock) timeAt(v *comparison, offset clockOffset) int64 {
+	own, elapsed := c.read()
+	if v.alone || v.state != clusterinfo.ClockWrong && (own-offset).Abs() <= clockTolerance {
+		offset = own
+	}
+	return int64(elapsed + offset)
+}
+
+// Now implements seam.Clock.
+func (c *clock) Now() int64 {
+	v := c.last.Load()
+	return c.timeAt(v, v.earliest)
+}
+
+// Latest implements seam.Clock.
+func (c *clock) Latest() int64 {
+	v := c.last.Load()
+	return c.timeAt(v, v.latest)
+}
+
+// Reference implements seam.Clock.
+func (c *clock) Reference() int64 {
+	v := c.last.Load()
+	if !v.confirmed {
+		return c.timeAt(v, v.latest)
+	}
+	return c.elapsed() + int64(v.reference)
+}
+
+// Unconfirmed implements seam.Clock.
+func (c *clock) Unconfirmed() bool {
+	v := c.last.Load()
+	own, elapsed := c.read()
+	return !v.alone && (v.state != clusterinfo.ClockAgreed || (own-v.earliest).Abs() > clockTolerance || elapsed < v.settled)
+}
+
+// time is Now as a time.Time.
+func (c *clock) time() time.Time { return time.Unix(0, c.Now()) }
+
+func (v *clockVerdict) info() clusterinfo.Clock {
+	return clusterinfo.Clock{State: v.state, AheadMillis: v.ahead.Milliseconds()}
+}
+
+// unfit reports that there is evidence against this node's clock in particular.
+func (v *clockVerdict) unfit() bool {
+	return v.state == clusterinfo.ClockWrong || v.state == clusterinfo.ClockJumped
+}
+
+// prepareClock registers what compareClocks needs, before the network starts.
+func (n *Node) prepareClock() {
+	c := &n.clock
+	n.net.Handle(opClock, func(context.Context, meta.NodeID, []byte) ([]byte, error) {
+		v := c.last.Load()
+		return json.Marshal(clockReport{Wall: c.wall(), Kept: c.elapsed() + int64(v.earliest), Anchored: v.anchored, Verdict: v.info()})
+	})
+	n.net.Watch(func(meta.NodeID, bool) {
+		select {
+		case c.due <- struct{}{}:
+		default:
+		}
+	})
+}
+
+// compareClocks judges this node's clock at every clockInterval, and when another node goes up or down.
+func (n *Node) compareClocks() {
+	c, began := &n.clock, time.Now()
+	logged := clusterinfo.ClockAgreed
+	tick := time.NewTicker(clockInterval)
+	defer tick.Stop()
+	for {
+		before, members := c.last.Load(), n.peers()
+		v := &comparison{peers: n.askClocks(members, before.peers), settled: before.settled}
+		if n.life.Err() != nil {
+			return
+		}
+		var samples []clockSample
+		for _, p := range v.peers {
+			if p.verdict.State != clusterinfo.ClockUnknown {
+				samples = append(samples, p.sample)
+			}
+		}
+		size := 1
+		for _, m := range members {
+			size += int(bit(m.ID != n.self))
+		}
+		own, elapsed := c.read()
+		v.clockVerdict = before.next(own, samples, size)
+		v.ready = before.ready || v.anchored || len(v.peers) == size-1 || time.Since(began) >= clockStartWait
+		if before.latest-v.earliest > clockTolerance {
+			v.settled = elapsed + clockSettling
+		}
+		if v.unfit() != before.unfit() {
+			n.setUnfit(wrongClock, v.unfit())
+		}
+		c.last.Store(v)
+		c.compared.notify()
+		if v.state != logged && (v.state != clusterinfo.ClockUnconfirmed || time.Since(began) >= clockStartWait) {
+			logged = v.state
+			n.logClock(v.info())
+		}
+		select {
+		case <-n.life.Done():
+			return
+		case <-c.due:
+		case <-tick.C:
+		}
+	}
+}
+
+// askClocks samples the clocks of the other members. The result has an entry for each one that is reachable.
+func (n *Node) askClocks(members []meta.Node, before map[meta.NodeID]peerClock) map[meta.NodeID]peerClock {
+	ctx, cancel := context.WithTimeout(n.life, clockRoundTrip)
+	defer cancel()
+	var mu sync.Mutex
+	found := make(map[meta.NodeID]peerClock, len(members))
+	parallel(members, len(members), func(m meta.Node) {
+		if m.ID == n.self || !n.net.Up(m.ID) {
+			return
+		}
+		p, err := n.askClock(ctx, m.ID)
+		if err != nil {
+			old, ok := before[m.ID]
+			if p = old; !ok || errors.Is(err, protocol.Unsupported) || time.Duration(n.clock.elapsed())-old.at > clockSampleLife {
+				p = peerClock{verdict: clusterinfo.Clock{State: clusterinfo.ClockUnknown}}
+			}
+		}
+		mu.Lock()
+		defer mu.Unlock()
+		found[m.ID] = p
+	})
+	return found
+}
+
+// askClock samples one clock. The node read it before its reply arrived, so the offsets are lower bounds, and nothing
+// is early by them.
+func (n *Node) askClock(ctx context.Context, node meta.NodeID) (peerClock, error) {
+	_, sent := n.clock.read()
+	reply, err := n.net.Call(ctx, node, opClock, nil)
+	_, at := n.clock.read()
+	if err != nil {
+		return peerClock{}, err
+	}
+	if at-sent > clockRoundTrip { // this process was suspended
+		return peerClock{}, context.DeadlineExceeded
+	}
+	var r clockReport
+	if err := json.Unmarshal(reply, &r); err != nil {
+		return peerClock{}, err
+	}
+	return peerClock{at: at, verdict: r.Verdict,
+		sample: clockSample{wall: time.Duration(r.Wall) - at, kept: time.Duration(r.Kept) - at, roundTrip: at - sent, anchored: r.Anchored}}, nil
+}
+
+// awaitClock returns once this node knows a majority's time, or has asked every node that it can reach. Until then
+// it serves no partition, because it may have started with a wrong clock.
+func (n *Node) awaitClock() error {
+	for {
+		compared := n.clock.compared.next()
+		v := n.clock.last.Load()
+		if v.anchored || v.ready && n.askedAll(v) {
+			return nil
+		}
+		select {
+		case <-compared:
+		case <-n.life.Done():
+			return seam.ErrNotLeader
+		}
+	}
+}
+
+// askedAll reports whether a comparison includes every node that is reachable now.
+func (n *Node) askedAll(v *comparison) bool {
+	for _, m := range n.peers() {
+		if _, asked := v.peers[m.ID]; !asked && m.ID != n.self && n.net.Up(m.ID) {
+			return false
+		}
+	}
+	return true
+}
+
+func (n *Node) logClock(c clusterinfo.Clock) {
+	switch {
+	case c.Suspect():
+		n.log.Error(clockProblem(c))
+	case c.State == clusterinfo.ClockAgreed:
+		n.log.Info("a majority of the nodes agrees with this node's clock: removal by age resumes")
+	default:
+		n.log.Warn("no majority of the nodes confirms this node's clock: nothing is removed by age until one does")
+	}
+}
+
+// clockProblem describes a suspect clock.
+func clockProblem(c clusterinfo.Clock) string {
+	switch c.State {
+	case clusterinfo.ClockWrong:
+		return fmt.Sprintf("this node's clock is %s, compared with the majority of the nodes: it uses their time, removes nothing by age, and leads only if no other node can; correct the clock", c.Difference())
+	case clusterinfo.ClockJumped:
+		return fmt.Sprintf("this node's clock has jumped and is now %s, and no majority confirms it: it removes nothing by age, and leads only if no other node can; correct the clock, or restart the node if the clock is right", c.Difference())
+	}
+	return fmt.Sprintf("this node's clock is %s, compared with another node, and no majority agrees with either: nothing is removed by age, and delays follow the earliest clock; correct the clocks", c.Difference())
+}
+
+// clockProblems is the part of Problems about this node's clock. An unconfirmed clock is not a problem by itself: it
+// is normal during an upgrade from 0.2.0, and unreachable nodes are reported separately.
+func (n *Node) clockProblems() []string {
+	if c := n.clock.last.Load().info(); c.Suspect() {
+		return []string{clockProblem(c)}
+	}
+	return nil
+}
+
+// clockStats is the part of Stats about this node's clock.
+func (n *Node) clockStats() []protocol.Stat {
+	c := n.clock.last.Load().info()
+	return []protocol.Stat{
+		{Name: "cluster_clock_wrong", Value: bit(c.Suspect())},
+		{Name: "cluster_clock_unconfirmed", Value: bit(c.State != clusterinfo.ClockAgreed)},
+	}
+}
+
+// describeClock adds a node's latest verdict on its own clock to its status.
+func (n *Node) describeClock(node meta.NodeID, status *clusterinfo.Node) {
+	v, c := n.clock.last.Load(), clusterinfo.Clock{State: clusterinfo.ClockUnknown}
+	if p, ok := v.peers[node]; ok {
+		c = p.verdict
+	} else if node == n.self {
+		c = v.info()
+	}
+	status.Clock, status.ClockAheadMillis = string(c.State), c.AheadMillis
+}

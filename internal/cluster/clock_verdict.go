@@ -1,0 +1,139 @@
+package cluster
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/clusterinfo"
+)
+
+const (
+	// clockTolerance is how far clocks that agree may be apart.
+	clockTolerance = 5 * time.Second
+	// clockRecovery is how close to the majority a wrong clock must come. The gap to clockTolerance keeps a clock at
+	// the limit from moving leaders back and forth.
+	clockRecovery = 4 * time.Second
+)
+
+// clockOffset is a wall-clock time minus this node's monotonic time at the same moment. It is constant until that
+// clock is set, so a jump of this node's wall clock does not invalidate what it knows of other clocks.
+type clockOffset = time.Duration
+
+// clockSample is one node's clock, as measured by this node.
+type clockSample struct {
+	wall      clockOffset   // a lower bound
+	roundTrip time.Duration // wall is too low by at most this
+	kept      clockOffset   // the time that the node uses, likewise
+	anchored  bool          // kept comes from a majority
+}
+
+// clockVerdict is the result of comparing clocks, and the state from which the next one follows.
+type clockVerdict struct {
+	state clusterinfo.ClockState
+	alone bool          // the cluster has one node, whose clock is always right
+	ahead time.Duration // of this node's wall clock over the time it is compared with; 0 if they agree
+
+	earliest, latest clockOffset // bounds of the right time; equal if anchored
+	anchored         bool        // they come from a majority, now or earlier
+	start            clockOffset // the wall clock when the node started
+
+	confirmed bool        // there has been a majority since the start
+	reference clockOffset // its time at the first verdict
+}
+
+// firstClockVerdict is the state of a node that has just started.
+func firstClockVerdict(own clockOffset) clockVerdict {
+	return clockVerdict{state: clusterinfo.ClockUnconfirmed, earliest: own, latest: own, start: own}
+}
+
+// next judges this node's wall clock against the samples of other nodes. members counts all nodes, including this one
+// and those without a sample.
+func (v clockVerdict) next(own clockOffset, others []clockSample, members int) clockVerdict {
+	v.alone = members <= 1
+	quorum := members/2 + 1
+	others = slices.SortedFunc(slices.Values(others), func(a, b clockSample) int { return cmp.Compare(a.wall, b.wall) })
+	theirs, outvoted := majorityTime(others, quorum)
+	tolerance := clockTolerance
+	if outvoted && v.state == clusterinfo.ClockWrong {
+		tolerance = clockRecovery
+	}
+	switch anchor := slices.IndexFunc(others, func(s clockSample) bool { return s.anchored }); {
+	case inMajority(own, others, quorum, tolerance):
+		return v.anchor(clusterinfo.ClockAgreed, own, own).confirm()
+	case outvoted:
+		return v.anchor(clusterinfo.ClockWrong, own, theirs).confirm()
+	case v.anchored:
+		return v.remember(own, v.earliest)
+	case anchor >= 0:
+		return v.remember(own, others[anchor].kept)
+	}
+	return v.span(own, others)
+}
+
+// anchor adopts the time of a majority.
+func (v clockVerdict) anchor(state clusterinfo.ClockState, own, right clockOffset) clockVerdict {
+	v.state, v.ahead, v.earliest, v.latest, v.anchored = state, own-right, right, right, true
+	return v
+}
+
+// confirm records the time of the first majority.
+func (v clockVerdict) confirm() clockVerdict {
+	if !v.confirmed {
+		v.confirmed, v.reference = true, v.earliest
+	}
+	return v
+}
+
+// remember is the verdict without a majority, when the time of an earlier one is known.
+func (v clockVerdict) remember(own, right clockOffset) clockVerdict {
+	if v = v.anchor(clusterinfo.ClockWrong, own, right); v.ahead.Abs() <= clockTolerance {
+		v.state, v.ahead = clusterinfo.ClockUnconfirmed, 0
+	}
+	return v
+}
+
+// span is the verdict when the time of no majority is known. Any clock may be the right one, including this node's
+// before a jump.
+func (v clockVerdict) span(own clockOffset, others []clockSample) clockVerdict {
+	v.state, v.ahead, v.earliest, v.latest = clusterinfo.ClockUnconfirmed, 0, own, own
+	for _, s := range append(others, clockSample{wall: v.start}) {
+		if s.wall-own <= clockTolerance && own-s.wall-s.roundTrip <= clockTolerance {
+			continue
+		}
+		v.state, v.earliest, v.latest = clusterinfo.ClockDisputed, min(v.earliest, s.wall), max(v.latest, s.wall)
+		if (own - s.wall).Abs() > v.ahead.Abs() {
+			v.ahead = own - s.wall
+		}
+	}
+	if jump := own - v.start; jump.Abs() > clockTolerance {
+		v.state, v.ahead = clusterinfo.ClockJumped, jump
+	}
+	return v
+}
+
+// agreeing returns the samples that may lie between from and from+tolerance.
+func agreeing(samples []clockSample, from clockOffset, tolerance time.Duration) []clockSample {
+	return slices.DeleteFunc(slices.Clone(samples), func(s clockSample) bool {
+		return s.wall+s.roundTrip < from || s.wall-from > tolerance
+	})
+}
+
+// inMajority reports whether own and enough other clocks to make a quorum are all within tolerance of each other.
+func inMajority(own clockOffset, others []clockSample, quorum int, tolerance time.Duration) bool {
+	all := append(slices.Clone(others), clockSample{wall: own})
+	return slices.ContainsFunc(all, func(first clockSample) bool {
+		from := min(first.wall+first.roundTrip, own)
+		return own-from <= tolerance && len(agreeing(all, from, tolerance)) >= quorum
+	})
+}
+
+// majorityTime returns the median of a quorum of sorted samples that agree, if there is one.
+func majorityTime(samples []clockSample, quorum int) (clockOffset, bool) {
+	for _, first := range samples {
+		if set := agreeing(samples, first.wall+first.roundTrip, clockTolerance); len(set) >= quorum {
+			return set[(len(set)-1)/2].wall, true
+		}
+	}
+	return 0, false
+}
