@@ -16,6 +16,9 @@ REPEAT      ?= 3
 TOOLS       ?= pprof perf strace
 FAULTS      ?= 1000
 CLUSTERS    ?= 5
+MESSAGES    ?= 0
+LONG        ?= 20
+ONLY        ?=
 RUNS        ?= 20
 TIMEOUT     ?= 10m
 CPU         ?= 1
@@ -76,8 +79,9 @@ deploy-test: ## Run clusters as the Helm chart, Compose file and systemd drop-in
 checker-test: ## Test the checks of cluster-proof with injected violations
 	cd internal/cluster/prooftest && $(GOTEST) ./check
 
-cluster-proof: ## Inject FAULTS faults into CLUSTERS real clusters at a time, with 10,000 messages each (needs root and .ci/tools soak; SEED=N)
-	cd internal/cluster/prooftest && $(GO) test -vet=off -timeout 3h -v -run '^TestProof$$' -faults $(FAULTS) -clusters $(CLUSTERS) -seed $(SEED)
+cluster-proof: ## Inject FAULTS faults into CLUSTERS real clusters at a time under load (needs root and .ci/tools soak; SEED=N, ONLY=REGEXP, LONG=PERCENT, MESSAGES=N)
+	cd internal/cluster/prooftest && $(GO) test -vet=off -timeout 3h -v -run '^TestProof$$' -faults $(FAULTS) -clusters $(CLUSTERS) -seed $(SEED) \
+		-messages $(MESSAGES) -long $(LONG) -only '$(ONLY)'
 
 cluster-trials: ## Run the directed fault tests on real clusters (needs root and .ci/tools soak)
 	cd internal/cluster/prooftest && $(GO) test -vet=off -timeout 30m -v -skip '^TestProof$$' -parallel $(CLUSTERS)

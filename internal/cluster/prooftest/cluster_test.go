@@ -66,9 +66,10 @@ type node struct {
 	name, ip string
 	disk     disk
 	clock    clock
+	tap      tap
 	log      *os.File
 	member   bool
-	leaving  bool            // it is being removed, and will exit
+	leaving  bool            // it is being removed or is a copy, and may exit
 	process  *system.Process // nil while it is meant to be down
 }
 
@@ -94,6 +95,7 @@ func newCluster(t *testing.T, members, spares int) *cluster {
 		run(t, "sh", "-ec", `ip netns add $1; ip link add $1 up master $2 type veth peer name eth0 netns $1
 			ip -n $1 address add $3/24 dev eth0; ip -n $1 link set eth0 up; ip -n $1 link set lo up`, "sh", n.name, bridge, n.ip)
 		t.Cleanup(func() { run(t, "ip", "netns", "delete", n.name) })
+		n.startTap()
 		n.disk, n.log = newDisk(t, n.name), c.create(n.name+".log")
 		n.clock = newClock(t, filepath.Join(n.disk.dir, "clock"))
 		require.NoError(t, os.WriteFile(n.secret(), []byte("the secret of the cluster on "+bridge), 0o600))
@@ -277,7 +279,7 @@ func (c *cluster) reconnect() {
 
 func (n *node) String() string { return n.name }
 func (n *node) addr() string   { return n.ip + ":7654" }
-func (n *node) peer() string   { return n.ip + ":7656" }
+func (n *node) peer() string   { return fmt.Sprint(n.ip, ":", peerPort) }
 func (n *node) netns() string  { return "--net=/run/netns/" + n.name }
 func (n *node) data() string   { return n.disk.path("data") }
 func (n *node) secret() string { return filepath.Join(n.disk.dir, "secret") }

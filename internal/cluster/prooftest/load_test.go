@@ -37,7 +37,8 @@ var (
 const (
 	tick        = 100 * time.Millisecond
 	payloadSize = 64
-	markCount   = 100_000 // limits the writes to a register, because an offset past the end is refused
+	lifetime    = 24 * time.Hour // the retention, the TTL and the longest delay; only a wrong clock reaches it
+	markCount   = 100_000        // limits the writes to a register, because an offset past the end is refused
 )
 
 // A message's value is a letter for its sender and the time of sending. Its payload repeats the value.
@@ -80,6 +81,7 @@ type load struct {
 	queues    map[string]*check.Queue
 	delays    check.Delays
 	registers [][]check.Access
+	windows   []check.Window // in which the producers must be served
 }
 
 // startLoad publishes about rate messages per second.
@@ -90,7 +92,7 @@ func startLoad(c *cluster, rate int) *load {
 	l.receiving, l.stopReceiving = context.WithCancel(c.t.Context())
 	defer c.t.Cleanup(func() { l.senders.Wait(); l.receivers.Wait() })
 	for _, t := range topics {
-		c.topic(t.name, t.partitions, client.TopicSegmentBytes(t.segment))
+		c.topic(t.name, t.partitions, client.TopicSegmentBytes(t.segment), client.TopicRetention(lifetime), client.TopicTTL(lifetime))
 	}
 	perTick := max(1, rate/int(time.Second/tick))
 	l.commitOffsets()
@@ -102,6 +104,7 @@ func startLoad(c *cluster, rate int) *load {
 	l.follow(events, &l.streams[events].Reads)
 	l.consume()
 	l.delay()
+	l.delayLong()
 	l.follow(later, &l.delays.Reads)
 	l.awaitProgress()
 	c.settle()
@@ -335,6 +338,26 @@ func (l *load) delay() {
 			}
 		}
 	}, flush)
+}
+
+// delayLong keeps a message waiting in each partition until the load ends.
+func (l *load) delayLong() {
+	p, flush := l.producer()
+	defer flush()
+	for partition := range uint32(later.partitions) {
+		now := time.Now()
+		sent := int64(now.Sub(l.began))
+		m := check.Delayed{Value: valueOf('l'+byte(partition), sent), Sent: sent, Due: sent + int64(lifetime), Fate: check.Cancelled}
+		ack, err := p.Send(l.t.Context(), client.Message{Topic: later.name, Partition: client.Partition(partition), Value: []byte(payloadOf(m.Value)), DeliverAt: now.Add(lifetime)})
+		require.NoError(l.t, err)
+		l.locked(func() { l.delays.Sent = append(l.delays.Sent, m) })
+		l.senders.Go(func() {
+			<-l.sending.Done()
+			if cancelled, err := l.admin.CancelScheduled(l.t.Context(), later.name, partition, ack.Ticket); !cancelled && l.t.Context().Err() == nil {
+				l.t.Errorf("the message that was delayed by %v in partition %d is not waiting any more: %v", lifetime, partition, err)
+			}
+		})
+	}
 }
 
 // commitOffsets writes and reads committed offsets with one client per node, which knows only that node's address.

@@ -3,8 +3,13 @@ package prooftest
 import (
 	"fmt"
 	"slices"
+	"strings"
+	"syscall"
+
+	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/clusterinfo"
 )
 
@@ -17,7 +22,7 @@ func (r *round) spare() *node {
 }
 
 func (r *round) possible(f fault) bool {
-	return (f.name != joining || r.spare() != nil) && (f.name != removing || r.spare() == nil)
+	return (f.name != joining && f.name != copying || r.spare() != nil) && (f.name != removing || r.spare() == nil)
 }
 
 // insist repeats a command, which the cluster may refuse while it has no leader or is busy with another change.
@@ -94,4 +99,42 @@ func (r *round) wipe(n *node) func() {
 	n.wipe()
 	n.start()
 	return func() { n.awaitOK("/readyz") }
+}
+
+// startCopy starts a snapshot of a running node's directory on the spare host, whose address the clients know. The
+// cluster must neither take it for the member nor distrust the original.
+func (r *round) startCopy(n *node) func() {
+	twin := r.spare()
+	r.note("on %s", twin)
+	r.settle()
+	before := n.repairs()
+	n.process.Signal(r.t, syscall.SIGSTOP)
+	run(r.t, "cp", "-a", "--sparse=always", n.data(), twin.data())
+	n.process.Signal(r.t, syscall.SIGCONT)
+	twin.leaving = true
+	twin.start()
+	return func() {
+		require.EqualValues(r.t, cli.ExitConfig, twin.process.Wait(r.t), "the exit status of the copy")
+		twin.process = nil
+		twin.leaving = false
+		twin.wipe()
+		for _, m := range r.status("").Nodes {
+			require.NotEqual(r.t, twin.addr(), m.Client, "the copy has replaced member %s", m.ID)
+		}
+		require.Equal(r.t, before, n.repairs(), "the copy has made %s rebuild replicas", n)
+	}
+}
+
+// repairs returns the node's metrics of damaged and rebuilt replicas.
+func (n *node) repairs() (lines []string) {
+	metrics, err := n.get("/metrics")
+	require.NoError(n.c.t, err)
+	for line := range strings.Lines(metrics) {
+		switch name, _, _ := strings.Cut(line, " "); name {
+		case "millrace_cluster_replicas_damaged", "millrace_cluster_replicas_rebuilding", "millrace_cluster_rebuilds_total":
+			lines = append(lines, line)
+		}
+	}
+	require.Len(n.c.t, lines, 3)
+	return lines
 }

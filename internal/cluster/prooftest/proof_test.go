@@ -13,19 +13,25 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/internal/cluster/prooftest/check"
 )
 
 var (
 	faultCount   = flag.Int("faults", 20, "inject at least this many faults")
-	messageCount = flag.Int("messages", 0, "go on until this many messages are acknowledged; default 10,000 per fault")
+	messageCount = flag.Int("messages", 0, "go on until this many messages are acknowledged; default 1,500 per fault")
 	seed         = flag.Uint64("seed", 1, "seed of the first round; each further round takes the next number")
 	sideBySide   = flag.Int("clusters", 1, "clusters that run at the same time")
 	roundFaults  = flag.Int("round", 50, "faults after which a cluster is checked and replaced, which bounds memory")
 	only         = flag.String("only", "", "regular expression for the kinds of fault to inject")
+	longShare    = flag.Int("long", 20, "percentage of the faults that leave a healthy majority which outlast the bound on availability")
 )
 
 // secondsPerFault sets the rate of the load. A fault and the recovery usually take a little longer.
 const secondsPerFault = 3
+
+// longHold is the least duration of a long fault.
+const longHold = check.MaxPause + 2*time.Second
 
 // TestProof injects random faults under load. The seed fixes the faults, but not the timing of the processes.
 func TestProof(t *testing.T) {
@@ -40,7 +46,7 @@ func TestProof(t *testing.T) {
 	require.NotEmpty(t, kinds, "-only matches no fault")
 	require.Positive(t, min(*faultCount, *sideBySide, *roundFaults), "-faults, -clusters and -round")
 	if *messageCount == 0 {
-		*messageCount = 10_000 * *faultCount
+		*messageCount = 1500 * *faultCount
 	}
 	perFault := (*messageCount + *faultCount - 1) / *faultCount
 	sum := &summary{began: time.Now(), kinds: map[string]tally{}}
@@ -85,19 +91,21 @@ func (r *round) step() {
 	kinds := slices.DeleteFunc(slices.Clone(r.kinds), func(f fault) bool { return !r.possible(f) })
 	require.NotEmpty(r.t, kinds, "none of the faults is possible")
 	first, second := pick(r.rng, kinds), pick(r.rng, kinds)
-	overlap := r.rng.IntN(3) == 0 && first.trait != total && second.trait <= disruptive
+	outlast := r.rng.IntN(100) < *longShare && first.trait == masked
+	overlap := r.rng.IntN(2) == 0 && !outlast && first.overlaps != never && second.overlaps == either
 	hold := time.Duration(100+r.rng.IntN(2400)) * time.Millisecond
-	outlast := r.rng.IntN(4) == 0 && first.trait == masked && !overlap
 	if first.trait == membership || outlast {
 		r.settle()
 	}
 	n := pick(r.rng, r.members())
+	window := check.Window{Fault: fmt.Sprintf("fault %d (%s, %s)", r.injected+1, first.name, n), From: r.now()}
 	chosen, heals := []fault{first}, []func(){r.inject(first, n)}
 	if overlap {
 		time.Sleep(hold / 4)
 		chosen, heals = append(chosen, second), append(heals, r.inject(second, pick(r.rng, r.others(n))))
 	}
 	if outlast {
+		time.Sleep(longHold)
 		r.awaitProgress()
 	} else {
 		time.Sleep(hold)
@@ -112,6 +120,9 @@ func (r *round) step() {
 	}
 	for _, n := range r.members() {
 		n.awaitOK("/readyz")
+	}
+	if window.To = r.now(); !overlap && first.trait != disruptive {
+		r.windows = append(r.windows, window)
 	}
 	gap := r.progress.takeGap()
 	if r.note("longest gap between acknowledgements: %v", gap.Round(time.Millisecond)); !overlap {
@@ -134,7 +145,7 @@ func (r *round) inject(f fault, n *node) (heal func()) {
 // tally describes the faults of one kind.
 type tally struct {
 	count     int
-	outlasted int           // were healed only after all activities had resumed
+	outlasted int           // lasted for longHold, and until all activities had resumed
 	gap       time.Duration // the longest between acknowledgements, of faults that no other overlapped
 	recovery  time.Duration // the longest from healing to progress of all activities
 }
@@ -178,7 +189,7 @@ func (s *summary) print() {
 	row := func(name string, t tally) {
 		fmt.Fprintf(w, "%s\t%d\t%d\t%.1f s\t%.1f s\n", name, t.count, t.outlasted, t.gap.Seconds(), t.recovery.Seconds())
 	}
-	fmt.Fprintln(w, "\nfault\tcount\theld until progress\tlongest gap\tlongest recovery")
+	fmt.Fprintln(w, "\nfault\tcount\tlong\tlongest gap\tlongest recovery")
 	var all tally
 	for _, f := range faults {
 		row(f.name, s.kinds[f.name])

@@ -61,7 +61,7 @@ func enterSandbox() (err error) {
 	if err := os.Setenv("PATH", os.Getenv("PATH")+":/usr/sbin:/sbin"); err != nil {
 		return err
 	}
-	for _, program := range []string{"ip", "nft", "nsenter", "mkfs.ext4"} {
+	for _, program := range []string{"ip", "ss", "nft", "nsenter", "mkfs.ext4"} {
 		if _, err := exec.LookPath(program); err != nil {
 			return fmt.Errorf("%w; .ci/tools soak installs it", err)
 		}

@@ -21,6 +21,7 @@ import (
 // finish ends the load on a healed cluster, and checks all histories and all replicas.
 func (l *load) finish() {
 	l.note("draining")
+	l.settle()
 	l.stopSending()
 	l.senders.Wait()
 	l.settle()
@@ -28,6 +29,9 @@ func (l *load) finish() {
 	l.stopReceiving()
 	l.receivers.Wait()
 	l.note("checking")
+	for _, t := range []topic{events, jobs} {
+		l.report("availability of "+t.name, l.streams[t].Availability(l.windows), nil)
+	}
 	final := l.contents(events.name)
 	l.report(events.name, l.streams[events].Check(final), nil)
 	l.report("group", check.Group(l.batches, final), l.batches)

@@ -2,6 +2,7 @@ package check
 
 import (
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -156,5 +157,47 @@ func TestRegister(t *testing.T) {
 		{"lost write", rule, func(a *accesses, _ Contents) { a[3].Value = protocol.NoStop }},
 		{"stale read", rule, func(a *accesses, _ Contents) { a[5].Value = 1 }},
 		{"read before the write", rule, func(a *accesses, _ Contents) { a[0].Value = 2 }},
+	})
+}
+
+func TestAvailability(t *testing.T) {
+	const s, rule = int64(time.Second), "a busy partition acknowledges again in time"
+	type run struct {
+		Stream
+		windows []Window
+	}
+	acks := func(partition uint32, seconds ...int64) (sent []history.Publish) {
+		for _, at := range seconds {
+			sent = append(sent, history.Publish{Partition: partition, Returned: at * s, Outcome: history.Acked})
+		}
+		return sent
+	}
+	correct := func() run {
+		return run{Stream{Sent: [][]history.Publish{
+			append(acks(0, 9, 18, 25, 50), acks(1, 1, 17, 24)...), acks(0, 11, 15, 23),
+		}}, []Window{{"a fault", 10 * s, 30 * s}}}
+	}
+	try(t, correct, func(r *run, _ Contents) Violations { return r.Availability(r.windows) }, []planted[run]{
+		{"late after the fault", rule, func(r *run, _ Contents) { r.Sent[0][1].Returned++ }},
+		{"late in another partition", rule, func(r *run, _ Contents) { r.Sent[0][5].Returned = 19 * s }},
+		{"the fault takes effect later", rule, func(r *run, _ Contents) { r.Sent[1][2].Returned = 24 * s }},
+		{"never again", rule, func(r *run, _ Contents) { r.Sent[1] = r.Sent[1][:2] }},
+		{"only refusals", rule, func(r *run, _ Contents) { r.Sent[1][1].Outcome = history.Refused }},
+		{"a pause in a second window", rule, func(r *run, _ Contents) { r.windows = append(r.windows, Window{"another", 35 * s, 44 * s}) }},
+		{"no healthy majority", "", func(r *run, _ Contents) { r.Sent[1], r.windows = r.Sent[1][:1], nil }},
+	})
+}
+
+func TestReadable(t *testing.T) {
+	const rule = "an acknowledged message is readable"
+	correct := func() Stream {
+		return Stream{Sent: [][]history.Publish{{
+			{Value: "b", Returned: 5, Outcome: history.Acked, Offset: 1}, {Value: "c", Returned: 11, Outcome: history.Acked, Offset: 2}, {Value: "d"},
+		}}}
+	}
+	try(t, correct, func(s *Stream, read Contents) Violations { return s.Readable(read, 10) }, []planted[Stream]{
+		{"acknowledged during the read", "", func(_ *Stream, read Contents) { read[0] = read[0][:2] }},
+		{"missing", rule, func(_ *Stream, read Contents) { read[0] = read[0][:1] }},
+		{"other value", rule, func(_ *Stream, read Contents) { read[0][1] = "x" }},
 	})
 }
