@@ -29,6 +29,7 @@ const chart = "../helm/millrace"
 type object struct {
 	Kind     string
 	Metadata struct{ Name, Namespace string }
+	Data     map[string]string
 	Spec     struct {
 		Replicas            int
 		ServiceName         string `yaml:"serviceName"`
@@ -68,6 +69,7 @@ type pod struct {
 				Field struct {
 					Path string `yaml:"fieldPath"`
 				} `yaml:"fieldRef"`
+				Map struct{ Name, Key string } `yaml:"configMapKeyRef"`
 			} `yaml:"valueFrom"`
 		}
 		Ports []struct {
@@ -120,6 +122,9 @@ func (r release) pods(t *testing.T, secrets map[string]map[string]string) (nodes
 			value := strings.NewReplacer(defined...).Replace(v.Value)
 			if v.From.Field.Path == "metadata.name" {
 				value = name
+			}
+			if from := v.From.Map; from.Name != "" {
+				value = r["ConfigMap/"+from.Name].Data[from.Key]
 			}
 			n.env, defined = append(n.env, v.Name+"="+value), append(defined, "$("+v.Name+")", value)
 		}
@@ -201,7 +206,7 @@ func TestChartScalesUpWithoutAuthentication(t *testing.T) {
 // The tests above imitate Kubernetes, and rely on these settings.
 func TestChartObjectsFitTogether(t *testing.T) {
 	r := render(t, "")
-	require.Len(t, r, 4)
+	require.Len(t, r, 5)
 	set, budget := r["StatefulSet/millrace"].Spec, r["PodDisruptionBudget/millrace"].Spec
 	headless, labels := r["Service/"+set.ServiceName].Spec, set.Template.Metadata.Labels
 	require.Equal(t, "Parallel", set.PodManagementPolicy)
@@ -220,6 +225,16 @@ func TestChartObjectsFitTogether(t *testing.T) {
 
 	impatient := render(t, "{startup: {waitForSync: false}, antiAffinity: preferred}")
 	require.Equal(t, "/readyz", impatient["StatefulSet/millrace"].Spec.Template.Spec.Containers[0].Startup.Get.Path)
+}
+
+func TestChartScalesWithoutChangingThePods(t *testing.T) {
+	template := func(replicas string) string {
+		_, pods, found := strings.Cut(run(t, "helm", "template", "millrace", chart, "-s", "templates/statefulset.yaml", "--set", "replicas="+replicas), "\n  template:\n")
+		require.True(t, found)
+		return pods
+	}
+	require.Equal(t, template("3"), template("5"))
+	require.Len(t, strings.Split(render(t, "replicas: 5")["ConfigMap/millrace-nodes"].Data["join"], ","), 5)
 }
 
 // refusal returns what a helm command that must fail prints.
@@ -251,7 +266,7 @@ func TestChartRefusesToScaleDown(t *testing.T) {
 	pages := map[string]string{
 		"/version":        `{"major":"1","minor":"30","gitVersion":"v1.30.0"}`,
 		"/api":            `{"kind":"APIVersions","versions":["v1"]}`,
-		"/api/v1":         resources("v1", resource("Service")),
+		"/api/v1":         resources("v1", resource("Service"), resource("ConfigMap")),
 		"/apis":           `{"kind":"APIGroupList","groups":[{"name":"apps","versions":[{"groupVersion":"apps/v1","version":"v1"}]},{"name":"policy","versions":[{"groupVersion":"policy/v1","version":"v1"}]}]}`,
 		"/apis/apps/v1":   resources("apps/v1", resource("StatefulSet")),
 		"/apis/policy/v1": resources("policy/v1", resource("PodDisruptionBudget")),

@@ -31,10 +31,6 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- define "millrace.env" -}}
 {{- $name := include "millrace.name" . -}}
 {{- $domain := include "millrace.domain" . -}}
-{{- $nodes := list -}}
-{{- range until (int .Values.replicas) -}}
-{{- $nodes = append $nodes (printf "%s-%d.%s:7656" $name . $domain) -}}
-{{- end -}}
 {{- $keys := dict
   "storage.data_dir" "/data"
   "listen.client" ":7654"
@@ -45,7 +41,6 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
   "auth" (ternary "on" "off" .Values.auth)
   "cluster.advertise_client" (printf "$(POD_NAME).%s:7654" $domain)
   "cluster.advertise_peer" (printf "$(POD_NAME).%s:7656" $domain)
-  "cluster.join" (join "," $nodes)
   "cluster.bootstrap" "on"
   "cluster.secret_file" "/etc/millrace/secrets/cluster-secret"
   "drain.grace" (printf "%ds" (int .Values.drain.graceSeconds))
@@ -73,7 +68,7 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- $_ := set $keys "cluster.tls_ca" "/etc/millrace/tls/ca.crt" -}}
 {{- end -}}
 {{- range $key, $value := .Values.config -}}
-{{- if hasKey $keys $key -}}
+{{- if or (hasKey $keys $key) (eq $key "cluster.join") -}}
 {{- fail (printf "config: the chart sets %s; see values.yaml" $key) -}}
 {{- end -}}
 {{- /* toJson writes a large number without an exponent. */ -}}
@@ -83,6 +78,11 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
   valueFrom:
     fieldRef:
       fieldPath: metadata.name
+- name: MILLRACE_CLUSTER_JOIN
+  valueFrom:
+    configMapKeyRef:
+      name: {{ $name }}-nodes
+      key: join
 {{- range $key, $value := $keys }}
 - name: MILLRACE_{{ $key | replace "." "_" | upper }}
   value: {{ $value | quote }}
