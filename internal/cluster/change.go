@@ -32,7 +32,8 @@ func (n *Node) Change(ctx context.Context, topic string, m *clusterinfo.Change) 
 			return nil, err
 		}
 		var p plan
-		n.read(func(s *meta.State) { p, err = planChange(s, topic, m, n.net.Up, n.hasSpace) })
+		former := n.formerMembers()
+		n.read(func(s *meta.State) { p, err = planChange(s, topic, m, former, n.net.Up, n.hasSpace) })
 		for i := range p.command.Reassign {
 			p.command.Reassign[i].Manual = n.clock.Now()
 		}
@@ -99,10 +100,10 @@ func badChange(hint, format string, args ...any) (plan, error) {
 	return plan{}, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf(format, args...), Hint: hint}
 }
 
-func planChange(s *meta.State, topic string, m *clusterinfo.Change, up, hasSpace func(meta.NodeID) bool) (plan, error) {
+func planChange(s *meta.State, topic string, m *clusterinfo.Change, former []meta.Node, up, hasSpace func(meta.NodeID) bool) (plan, error) {
 	switch m.Action {
 	case clusterinfo.Remove, clusterinfo.Shrink, clusterinfo.CancelRemove:
-		return planRemoval(s, m, up, hasSpace)
+		return planRemoval(s, m, former, up, hasSpace)
 	case clusterinfo.Move, clusterinfo.CancelMove:
 	default:
 		return badChange("", "unknown action %d", m.Action)
@@ -116,12 +117,16 @@ func planChange(s *meta.State, topic string, m *clusterinfo.Change, up, hasSpace
 	case m.Action == clusterinfo.CancelMove:
 		return planCancel(s, placed{t, m.Partition})
 	}
-	from, err := memberNamed(s, m.Node)
+	to, err := memberNamed(s, m.To)
 	if err != nil {
 		return plan{}, err
 	}
-	to, err := memberNamed(s, m.To)
+	from, err := memberNamed(s, m.Node)
 	if err != nil {
+		_, arrived := t.Partitions[m.Partition].On(to.ID)
+		if _, removed := removedNamed(s, m.Node, former); removed && arrived { // a finished move is repeated
+			return plan{node: to.ID}, nil
+		}
 		return plan{}, err
 	}
 	return planMove(placed{t, m.Partition}, from, to, up, hasSpace)
@@ -200,17 +205,17 @@ func planCancel(s *meta.State, p placed) (plan, error) {
 	return plan{meta.Command{Reassign: []meta.Move{move}}, 0, "move cancelled", []any{"partition", p.String()}, 0}, nil
 }
 
-func planRemoval(s *meta.State, m *clusterinfo.Change, up, hasSpace func(meta.NodeID) bool) (plan, error) {
+func planRemoval(s *meta.State, m *clusterinfo.Change, former []meta.Node, up, hasSpace func(meta.NodeID) bool) (plan, error) {
 	node, err := memberNamed(s, m.Node)
 	if err != nil {
-		i := slices.IndexFunc(s.Removed(), func(id meta.NodeID) bool { return names(m.Node, meta.Node{ID: id}) })
-		switch {
-		case i < 0 || slices.ContainsFunc(s.Nodes(), func(node meta.Node) bool { return names(m.Node, node) }):
+		switch id, removed := removedNamed(s, m.Node, former); {
+		case !removed, id == 0 && m.Action == clusterinfo.CancelRemove:
 			return plan{}, err
 		case m.Action == clusterinfo.CancelRemove:
-			return badChange("it can join again with an empty data directory", "node %s has been removed", s.Removed()[i])
+			return badChange("it can join again with an empty data directory", "node %s has been removed", id)
+		default:
+			return plan{node: id}, nil
 		}
-		return plan{node: s.Removed()[i]}, nil
 	}
 	var c *meta.RemoveNode
 	what := "removal of a node started"
