@@ -139,3 +139,19 @@ func TestRightsAndRevocationsHoldOnEveryNode(t *testing.T) {
 		require.Contains(t, stream.next(), "UNAUTHENTICATED")
 	})
 }
+
+func TestForceDeletesASourceThatHasLostAPartition(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *clustertest.Cluster, on []*api) {
+		_, err := c.Client().EnsureTopic(t.Context(), "lone", client.TopicReplicas(1))
+		require.NoError(t, err)
+		lone := c.Leader("lone", 0)
+		a := on[c.Others(lone)[0].Index]
+		a.ok("POST /v1/transactions", `{"messages":[{"topic":"lone","value":"x"},{"topic":"t","value":"y"}]}`)
+		lone.Kill()
+		c.Leader("", 0)
+		testenv.Sleep(5 * time.Second)
+		a.do("DELETE /v1/topics/lone").problem(400, "BAD_REQUEST", "may hold messages of decided transactions")
+		a.ok("DELETE /v1/topics/lone?force=true")
+		a.do("GET /v1/topics/lone").problem(404, "UNKNOWN_TOPIC", "")
+	})
+}
