@@ -1,6 +1,11 @@
 package broker
 
-import "github.com/millrace-mq/millrace/protocol"
+import (
+	"io"
+
+	"github.com/millrace-mq/millrace/internal/seam"
+	"github.com/millrace-mq/millrace/protocol"
+)
 
 // Live are the options that can change while the broker runs. They apply to topics created, and compactions started,
 // afterwards.
@@ -31,4 +36,8 @@ func (l *Live) complete() {
 func (b *Broker) Reconfigure(l Live) {
 	l.complete()
 	b.live.Store(&l)
+}
+
+func init() {
+	seam.AutoCreates = func(b io.Closer, topic string) bool { return b.(*Broker).live.Load().AutoCreate(topic) }
 }

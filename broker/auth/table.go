@@ -305,6 +305,14 @@ func (t *Table) NoteTopic(topic, user string, exists func(topic string) bool) *T
 	return next
 }
 
+// ForgetTopic returns a table without the record of who created a topic.
+func (t *Table) ForgetTopic(topic string) *Table {
+	next := t.copied()
+	next.topics = maps.Clone(t.topics)
+	delete(next.topics, topic)
+	return next
+}
+
 func unknownUser(name string) error {
 	return &protocol.Error{Code: protocol.UnknownUser, Detail: "user " + name}
 }

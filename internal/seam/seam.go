@@ -155,3 +155,7 @@ var Transact func(ctx context.Context, broker io.Closer, topic string, m *txn.Re
 // ForceDelete is Delete of a *broker.Broker that also discards the messages of transactions that have not reached other
 // topics. Package broker sets it, as it does Describe.
 var ForceDelete func(broker io.Closer, topic string) error
+
+// AutoCreates reports whether auto_create of a *broker.Broker matches a topic. Package broker sets it, as it does
+// Describe.
+var AutoCreates func(broker io.Closer, topic string) bool

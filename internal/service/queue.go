@@ -30,7 +30,7 @@ func (c *call) subscriptionCreate(m *protocol.SubscriptionSpec) (Reply, error) {
 	if c.denied(protocol.RightCreate, topic) && !c.TopicExists(topic) {
 		return nil, c.gate.Denied(c.opcode.String(), protocol.RightCreate, access.ResourceTopic, topic)
 	}
-	if _, err := c.createWithinQuota(topic, c.Broker.Obtain); err != nil {
+	if _, err := c.obtainWithinQuota(topic); err != nil {
 		return nil, err
 	}
 	info, err := c.Broker.CreateSubscription(c.ctx, topic, m, c.flags)

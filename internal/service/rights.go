@@ -2,7 +2,6 @@ package service
 
 import (
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/auth"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 )
@@ -35,24 +34,5 @@ func (s Session) Obtain(name string) (*broker.Topic, error) {
 	if !s.may(protocol.RightCreate, access.ResourceTopic, name) {
 		return nil, s.gate.Denied(protocol.OpOpen.String(), protocol.RightCreate, access.ResourceTopic, name)
 	}
-	return s.createWithinQuota(name, s.Broker.Obtain)
-}
-
-// createWithinQuota calls create and counts the new topic against the user's quota.
-func (s Session) createWithinQuota(name string, create func(string) (*broker.Topic, error)) (t *broker.Topic, err error) {
-	if s.gate == nil || s.gate.View().User.Quotas.Topics == 0 || s.TopicExists(name) {
-		return create(name)
-	}
-	user := s.gate.View().User
-	limit := int(user.Quotas.Topics)
-	err = s.Guard.Change(func(table *auth.Table) (*auth.Table, error) {
-		if n := table.Created(user.Name, s.TopicExists); n >= limit {
-			return nil, &protocol.Error{Code: protocol.Quota, Detail: "topics of user " + user.Name, Actual: uint64(n) + 1, Limit: uint64(limit), Setting: "topics of the user"}
-		}
-		if t, err = create(name); err != nil {
-			return nil, err
-		}
-		return table.NoteTopic(name, user.Name, s.TopicExists), nil
-	})
-	return t, err
+	return s.obtainWithinQuota(name)
 }
