@@ -141,7 +141,7 @@ var rooms = map[string]room{
 
 	"cmd/millrace/cli":     {floor: floorSide, only: []string{"protocol", "protocol/access", "protocol/scram", "client", "broker/config", "cmd/millrace/cli/contextfile"}},
 	"cmd/millrace/record":  {floor: floorSide, only: []string{"cmd/millrace/cli", "protocol", "internal/recordjson"}},
-	"cmd/millrace/inspect": {floor: floorSide, only: []string{"cmd/millrace/cli", "cmd/millrace/record", "broker/catalog", "storage", "storage/vfs", "storage/window", "internal/framescan", "internal/nodefile", "internal/redo", "protocol", "protocol/annotate"}},
+	"cmd/millrace/inspect": {floor: floorSide, only: []string{"cmd/millrace/cli", "cmd/millrace/record", "broker/catalog", "storage", "storage/vfs", "storage/window", "internal/framescan", "internal/nodefile", "internal/partition", "internal/redo", "protocol", "protocol/annotate"}},
 
 	"cmd/millrace/nc":         {floor: floorSide, only: []string{"protocol", "protocol/annotate", "cmd/millrace/cli", "cmd/millrace/inspect", "cmd/millrace/nc/session", "cmd/millrace/nc/pcap", "cmd/millrace/nc/stream", "cmd/millrace/nc/tap", "cmd/millrace/nc/replay", "cmd/millrace/nc/hostile"}},
 	"cmd/millrace/nc/session": {floor: floorSide, only: []string{}},

@@ -46,7 +46,7 @@ func (b *Broker) health(s storage.StoreStats) health.Report {
 	})
 	for i, f := range r.Findings {
 		if b.member != nil && (f.Kind == health.Damaged || f.Kind == health.ReadOnly || f.Kind == health.Unavailable) {
-			r.Findings[i].Advice = health.RebuildAdvice
+			r.Findings[i].Advice = cmp.Or(f.Advice, health.RebuildAdvice)
 		}
 	}
 	slices.SortStableFunc(r.Findings, func(x, y health.Finding) int { return cmp.Compare(x.Topic, y.Topic) })
@@ -60,7 +60,10 @@ func (p *Partition) checkDirectory() {
 	if _, err := b.store.FS().Stat(p.dir); !errors.Is(err, fs.ErrNotExist) || p.Unavailable() != nil {
 		return
 	}
-	err := fmt.Errorf("%w: directory %s was removed while the broker was running; %s", ErrUnavailable, p.dir, health.RepairAdvice)
+	err := fmt.Errorf("%w: directory %s was removed while the broker was running", ErrUnavailable, p.dir)
+	if b.member == nil {
+		err = fmt.Errorf("%w; %s", err, health.RepairAdvice)
+	}
 	p.core.Retire(err)
 	b.log.Error("partition is not served", "topic", p.topic.name, "partition", p.number, "error", err)
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/internal/meta"
+	"github.com/millrace-mq/millrace/internal/partition"
 	"github.com/millrace-mq/millrace/internal/seam"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -180,7 +181,9 @@ func (m *member) Lead(id meta.PartitionID, log *storage.Log, w seam.Writer) erro
 		return fmt.Errorf("%w: %s", ErrUnknownPartition, id)
 	}
 	p := t.successor(id.Partition)
-	if err := p.core.Lead(log, w, t.meta.Load().Partitions[id.Partition].Epoch); err != nil {
+	if err := p.core.Lead(log, w, t.meta.Load().Partitions[id.Partition].Epoch); errors.Is(err, partition.ErrFellBack) {
+		return m.Lead(id, log, w)
+	} else if err != nil {
 		m.log.Error("partition is not served", "topic", t.name, "partition", p.number, "error", err)
 		return err
 	}

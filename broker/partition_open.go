@@ -16,7 +16,11 @@ import (
 
 // newPartition returns partition n of t, not yet opened.
 func newPartition(t *Topic, n uint32) *Partition {
-	return &Partition{topic: t, number: n, dir: path.Join(t.dir, strconv.Itoa(int(n))), core: partition.New(t.broker.rt, topicHooks{t}, n, t.epochs)}
+	return &Partition{topic: t, number: n, dir: path.Join(t.dir, strconv.Itoa(int(n))), core: newCore(t, n)}
+}
+
+func newCore(t *Topic, n uint32) *partition.Partition {
+	return partition.New(t.broker.rt, topicHooks{t}, n, t.epochs)
 }
 
 // open opens and recovers the log of a standalone partition, and rebuilds its state.
@@ -26,7 +30,11 @@ func (p *Partition) open(store *storage.Store, s *Settings) error {
 		return err
 	}
 	p.topic.broker.reportRecovery(p, &report)
-	return p.core.Open(log, s)
+	if err = p.core.Open(log, s); errors.Is(err, partition.ErrFellBack) {
+		p.core = newCore(p.topic, p.number)
+		return p.open(store, s)
+	}
+	return err
 }
 
 // reopen opens the log of a partition that the catalog names. One that was made before must

@@ -61,11 +61,15 @@ func (l *Log) checkpoints() ([]uint64, error) {
 // LoadCheckpoint returns the newest readable checkpoint. If there is none, the index is 0 and the state must be
 // rebuilt from the log.
 func (l *Log) LoadCheckpoint() (index uint64, body []byte, err error) {
+	return l.loadCheckpoint(l.Written().Index)
+}
+
+// loadCheckpoint is LoadCheckpoint for the checkpoints up to index end.
+func (l *Log) loadCheckpoint(end uint64) (index uint64, body []byte, err error) {
 	list, err := l.checkpoints()
 	if err != nil {
 		return 0, nil, err
 	}
-	end := l.Written().Index
 	for _, index := range list {
 		body, err := state.Read(l.fs, l.dir, state.Name(index))
 		var damaged *SealedError
@@ -80,6 +84,28 @@ func (l *Log) LoadCheckpoint() (index uint64, body []byte, err error) {
 		return index, body, nil
 	}
 	return 0, nil, nil
+}
+
+// RejectCheckpoint moves the checkpoint at index to quarantine, provided that the log can replace it: every frame that
+// it covers and the next older checkpoint does not must be readable.
+//
+// Errors: ErrNoFrame or *CorruptError for such a frame, and nothing is changed; those of the disk.
+func (l *Log) RejectCheckpoint(index uint64) error {
+	older, _, err := l.loadCheckpoint(index - 1)
+	if err != nil {
+		return err
+	}
+	reader := l.FrameReader()
+	defer reader.Close()
+	for i := older + 1; i <= index; i++ {
+		if _, err := reader.Read(i); err != nil {
+			return err
+		}
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.listed.Store(nil)
+	return (&recovery{log: l}).putAside(state.Name(index))
 }
 
 // newestCheckpoint finds the highest index of a checkpoint that can be used: it was written when all up to

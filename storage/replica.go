@@ -42,8 +42,9 @@ type Replica struct {
 	first atomic.Pointer[firstIndex]
 	keeps uint64 // guarded by log.mu: the last index that a truncation in progress keeps; otherwise the maximum
 
-	incoming atomic.Uint64 // index of a copied checkpoint that is not installed yet; 0 = none
-	staged   *listing      // the snapshot that Stage completed
+	incoming atomic.Uint64                 // index of a copied checkpoint that is not installed yet; 0 = none
+	accepts  func(checkpoint []byte) error // see CheckCheckpoints
+	staged   *listing                      // the snapshot that Stage completed
 }
 
 // firstIndex caches Replica.First for one segment list.

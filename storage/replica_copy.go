@@ -60,6 +60,10 @@ func (r *Replica) Mirror(ask func(request []byte) (reply []byte, err error)) (re
 	return 0, r.log.fs.RemoveAll(incomingDir)
 }
 
+// CheckCheckpoints sets a further check of the checkpoints that Mirror and Stage copy. They fail if it does. It must be
+// called before them.
+func (r *Replica) CheckCheckpoints(check func(body []byte) error) { r.accepts = check }
+
 // fetchListing gets the other replica's listing, and its checkpoint if that is newer than any here.
 func (r *Replica) fetchListing(ask func([]byte) ([]byte, error)) (*listing, error) {
 	l := r.log
@@ -77,7 +81,10 @@ func (r *Replica) fetchListing(ask func([]byte) ([]byte, error)) (*listing, erro
 	}
 	name := path.Join(incomingDir, state.Name(files.Checkpoint))
 	err = r.fetch(ask, requestCheckpoint, files.Checkpoint, name+".part", files.CheckpointSize, func(vfs.File) error {
-		_, err := state.Read(l.fs, l.dir, name+".part")
+		body, err := state.Read(l.fs, l.dir, name+".part")
+		if err == nil && r.accepts != nil {
+			err = r.accepts(body)
+		}
 		return err
 	})
 	if err == nil {

@@ -313,7 +313,7 @@ func (n *Node) openReplica(p placed, self meta.Replica) error {
 		founders = nil
 	}
 	g, err := n.raft.Start(replica.GroupConfig{ID: p.id(), Dir: p.dir(), Log: options, Self: self.ID, Members: founders, Host: partitionHost{n},
-		OnSnapshot: n.archives.compare})
+		OnSnapshot: n.archives.compare, CheckCheckpoint: acceptCheckpoint})
 	if err == nil && g.MayLackArchive() {
 		n.archives.compare(p.id())
 	}

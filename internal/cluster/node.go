@@ -127,6 +127,7 @@ type Node struct {
 	started  atomic.Bool // raft is set and its replicas are open
 
 	lockedOut sync.Once
+	takeovers takeovers
 	backups   backups
 	balancing balancing
 	announced announcements
@@ -339,7 +340,8 @@ func (h partitionHost) Lead(p meta.PartitionID, log *storage.Log, w seam.Writer)
 	if err := h.awaitClock(); err != nil {
 		return err
 	}
-	if err := h.host.Lead(p, log, w); err != nil {
+	err := h.host.Lead(p, log, w)
+	if h.takeovers.note(p, err); err != nil {
 		return err
 	}
 	h.tenures.begin(p, w)

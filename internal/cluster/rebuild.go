@@ -11,6 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/meta"
 	"github.com/millrace-mq/millrace/internal/plural"
 	"github.com/millrace-mq/millrace/internal/replica"
+	"github.com/millrace-mq/millrace/internal/seam"
 )
 
 const (
@@ -83,6 +84,9 @@ func (n *Node) renewDamaged() map[meta.PartitionID]string {
 		err := n.mayRebuild(status)
 		if err == nil {
 			err = s.spares(status.ID, &p, n.self)
+		}
+		if err != nil && errors.Is(status.Err, seam.ErrCheckpoint) && len(s.damaged[status.ID]) >= len(p.Replicas) {
+			err = errNoUsableCheckpoint
 		}
 		if err == nil {
 			err = failed
@@ -262,5 +266,5 @@ func (n *Node) rebuildProblems() (list []string) {
 	if count := len(n.rebuilds.reasons()); count > 0 {
 		list = append(list, fmt.Sprintf("%s on this node cannot be rebuilt now; millrace cluster status says why", plural.Count(count, "damaged replica")))
 	}
-	return append(list, n.archiveProblems()...)
+	return slices.Concat(list, n.archiveProblems(), n.takeoverProblems())
 }

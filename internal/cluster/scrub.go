@@ -25,6 +25,7 @@ func (n *Node) scrub(groups []*replica.Group) {
 	for ; ; groups = n.raft.Groups() {
 		next := time.Now().Add(interval)
 		for _, g := range groups {
+			_ = n.checkCheckpoints(g) // the replica reports it
 			if g.Scrub(n.life, scrubRate); !sleep(n.life, scrubPause) {
 				return
 			}

@@ -89,6 +89,9 @@ func (n *Node) serveDigest(ctx context.Context, _ meta.NodeID, request []byte) (
 			r.Frames = r.Frames.with(f)
 		}
 	} else if q.Checkpoints {
+		if err := n.checkCheckpoints(g); err != nil {
+			return nil, &protocol.Error{Code: protocol.Corrupt, Detail: err.Error()}
+		}
 		r.Checkpoints, err = g.CheckpointSums()
 	}
 	if _, corrupt := errors.AsType[*storage.CorruptError](err); corrupt {

@@ -4,6 +4,8 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+
+	"github.com/millrace-mq/millrace/storage"
 )
 
 // Versions of a checkpoint body. Version 1 is the body of one OFFSET record. Version 2 adds queues and delayed
@@ -32,8 +34,8 @@ const (
 	CheckpointNewest = checkpointSectioned
 )
 
-// ErrCheckpointFormat is wrapped by every error of ReadCheckpoint. The file's checksum was right, so it means a later
-// version or a bug.
+// ErrCheckpointFormat is wrapped by every error of ReadCheckpoint. The file's checksum was right, so it means a bug, or
+// together with storage.ErrNewer a later version. A later format needs a new version or section to be told from a bug.
 var ErrCheckpointFormat = errors.New("checkpoint: unknown body format")
 
 // CheckpointBody is what a checkpoint holds.
@@ -80,7 +82,9 @@ func ReadCheckpoint(b []byte) (body CheckpointBody, err error) {
 	switch {
 	case version == CheckpointOffsets:
 		return CheckpointBody{Offsets: b[1:]}, nil
-	case version < CheckpointViews || version > CheckpointNewest:
+	case version > CheckpointNewest:
+		return body, fmt.Errorf("%w: %w: version %d", storage.ErrNewer, ErrCheckpointFormat, version)
+	case version < CheckpointViews:
 		return body, fmt.Errorf("%w: version %d", ErrCheckpointFormat, version)
 	}
 	c := checkpointReader{b: b[1:]}

@@ -1,6 +1,10 @@
 package partition
 
-import "fmt"
+import (
+	"fmt"
+
+	"github.com/millrace-mq/millrace/storage"
+)
 
 // sectionTag identifies an optional section of a checkpoint. Tags are stored, so they are never reused.
 type sectionTag uint8
@@ -69,7 +73,7 @@ func restoreSections(stored []storedSection, sections []section) error {
 			sections = sections[1:]
 		}
 		if len(sections) == 0 || sections[0].tag != s.tag {
-			return fmt.Errorf("%w: unknown section %d", ErrCheckpointFormat, s.tag)
+			return fmt.Errorf("%w: %w: unknown section %d", storage.ErrNewer, ErrCheckpointFormat, s.tag)
 		}
 		if err := sections[0].restore(s.body); err != nil {
 			return fmt.Errorf("section %d: %w", s.tag, err)

@@ -3,6 +3,8 @@ package partition
 import (
 	"errors"
 	"fmt"
+	"io/fs"
+	"syscall"
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/code"
@@ -21,10 +23,28 @@ func Finding(kind health.Kind, topic string, partition uint32, reason error) hea
 		reason = at.Err
 	}
 	f := health.Finding{Kind: kind, Topic: topic, Partition: partition, Reason: reason}
-	if errors.Is(reason, storage.ErrNewer) {
-		f.Advice = "run the version that wrote the data"
+	if kind == health.Unserved || kind == health.Unavailable || errors.Is(reason, storage.ErrNewer) {
+		f.Advice = Remedy(reason)
 	}
 	return f
+}
+
+// Remedy returns what helps when a topic or partition cannot be opened for a reason that neither a repair nor a rebuild
+// removes; otherwise "".
+func Remedy(reason error) string {
+	_, system := errors.AsType[syscall.Errno](reason)
+	_, corrupt := errors.AsType[*storage.CorruptError](reason)
+	switch {
+	case errors.Is(reason, storage.ErrNewer):
+		return "run the version that wrote the data"
+	case corrupt, errors.Is(reason, fs.ErrNotExist):
+		return ""
+	case system, errors.Is(reason, storage.ErrNoSpace):
+		return "correct that error of the disk, the permissions or the limits, then restart the broker"
+	case errors.Is(reason, errRecord):
+		return "run the version that wrote the record; otherwise delete the topic, and restore it from a backup"
+	}
+	return ""
 }
 
 // AppendFindings appends what is wrong with the partition.

@@ -83,7 +83,7 @@ func (p *Partition) Open(log *storage.Log, s *catalog.Settings) error {
 	p.visibleWhenDurable.Store(s.Durable())
 	p.log, p.writer = log, standalone{log}
 	if err := p.restore(log); err != nil {
-		p.log = nil
+		p.log, p.refused = nil, err
 		p.commits.Drop()
 		return errors.Join(err, log.Close())
 	}

@@ -73,9 +73,9 @@ func TestACheckpointOfAnEarlierVersionIsRead(t *testing.T) {
 	require.ErrorIs(t, err, storage.ErrNewer)
 }
 
-func TestProducersOfACheckpointThatCannotBeReadAreOfANewerVersion(t *testing.T) {
+func TestProducersOfACheckpointThatCannotBeReadAreRefused(t *testing.T) {
 	var d producers
-	require.ErrorIs(t, d.restore([]byte{0xFF, 0xFF, 0xFF, 0xFF}), storage.ErrNewer)
+	require.ErrorContains(t, d.restore([]byte{0xFF, 0xFF, 0xFF, 0xFF}), "invalid producer state")
 }
 
 func TestABatchOfAKnownProducerAllocatesNothing(t *testing.T) {

@@ -168,7 +168,7 @@ func (d *producers) appendSnapshot(dst []byte) []byte { return d.table.AppendSna
 // restore reads what appendSnapshot wrote into an empty table.
 func (d *producers) restore(b []byte) error {
 	if err := d.table.Restore(b); err != nil {
-		return fmt.Errorf("%w: invalid producer state: %w", storage.ErrNewer, err)
+		return fmt.Errorf("invalid producer state: %w", err)
 	}
 	d.publish()
 	d.dirty = false

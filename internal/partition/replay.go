@@ -1,6 +1,7 @@
 package partition
 
 import (
+	"errors"
 	"fmt"
 	"math"
 
@@ -13,6 +14,9 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
+
+// errRecord marks a record whose checksum is valid but that cannot be applied.
+var errRecord = errors.New("cannot apply the record")
 
 // restore builds offsets, producers, queues and delays from the checkpoint and the log after it.
 func (p *Partition) restore(log *storage.Log) error {
@@ -33,12 +37,8 @@ func (p *Partition) restore(log *storage.Log) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if index != 0 {
-		table, err := p.restoreCheckpoint(body)
-		if err == nil && table != nil {
-			err = d.restore(table)
-		}
-		if err != nil {
-			return fmt.Errorf("checkpoint at index %d: %w", index, err)
+		if err := p.restoreWithProducers(body); err != nil {
+			return p.fallBack(log, index, err)
 		}
 	}
 	err = log.ReplayProducers(index, func(f protocol.Frame) error {
@@ -46,13 +46,10 @@ func (p *Partition) restore(log *storage.Log) error {
 			p.grew(uint64(len(f)))
 		}
 		p.replayIDs(f)
-		if err := d.replay(f); err != nil {
-			return err
+		if err := errors.Join(d.replay(f), p.replayTransactions(f), p.replay(log, f)); err != nil {
+			return fmt.Errorf("%w at index %d: %w", errRecord, f.Index(), err)
 		}
-		if err := p.replayTransactions(f); err != nil {
-			return err
-		}
-		return p.replay(log, f)
+		return nil
 	})
 	if err != nil {
 		return err
@@ -84,11 +81,20 @@ func (p *Partition) finishReplay(log *storage.Log) {
 	p.cronChanged()
 }
 
+// restoreWithProducers applies a whole checkpoint body.
+func (p *Partition) restoreWithProducers(body []byte) error {
+	table, err := p.restoreCheckpoint(body)
+	if err != nil || table == nil {
+		return err
+	}
+	return p.producers.restore(table)
+}
+
 // restoreCheckpoint applies a checkpoint body, except for the producer table, which it returns (nil if absent).
 func (p *Partition) restoreCheckpoint(body []byte) (table []byte, err error) {
 	c, err := ReadCheckpoint(body)
 	if err != nil {
-		return nil, fmt.Errorf("%w: %w", storage.ErrNewer, err)
+		return nil, err
 	}
 	if err := p.commits.restoreOffsets(c.Offsets); err != nil {
 		return nil, err
@@ -129,7 +135,7 @@ func (p *Partition) restoreCheckpoint(body []byte) (table []byte, err error) {
 		st.queues[r.Generation] = q
 	}
 	if err := restoreSections(c.sections, p.sections()); err != nil {
-		return nil, fmt.Errorf("%w: %w", storage.ErrNewer, err)
+		return nil, err
 	}
 	if by := st.now - c.At; by < 0 && c.At != 0 { // the clock was set back after the checkpoint
 		st.shift(by)

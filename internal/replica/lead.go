@@ -210,7 +210,11 @@ func (g *Group) lend() {
 			g.post(func() { g.lost(err.Error()) })
 			return err
 		}
-		return g.cfg.Host.Lead(g.cfg.ID, g.log, l.writer)
+		err := g.cfg.Host.Lead(g.cfg.ID, g.log, l.writer)
+		if errors.Is(err, seam.ErrCheckpoint) { // it keeps its vote, because every replica may have that checkpoint
+			g.MarkDamaged(err)
+		}
+		return err
 	}, func(err error) {
 		switch {
 		case g.lead != l:

@@ -49,6 +49,9 @@ type GroupConfig struct {
 	// OnCommit, if not nil, is called on every replica when Group.Applicable has advanced. It must not block.
 	OnCommit func(index uint64)
 
+	// CheckCheckpoint, if not nil, is passed to storage.Replica.CheckCheckpoints.
+	CheckCheckpoint func(body []byte) error
+
 	// OnSnapshot, if not nil, is called after a snapshot has replaced the log. It must not block.
 	OnSnapshot func(meta.PartitionID)
 }
@@ -129,6 +132,7 @@ func (g *Group) open() error {
 		return err
 	}
 	g.replica, g.log = replica, replica.Log()
+	replica.CheckCheckpoints(cfg.CheckCheckpoint)
 	if cfg.Reserve {
 		replica.UseReserve()
 	}

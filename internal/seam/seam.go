@@ -8,6 +8,7 @@ package seam
 
 import (
 	"context"
+	"errors"
 	"io"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
@@ -34,6 +35,10 @@ func IDsUnknown(topic string, cause *protocol.Error) error {
 // ErrBlocked is the error of a Barrier when this node is still the leader, but what was written cannot be committed
 // until a follower has more disk space. It may be committed later.
 var ErrBlocked = &protocol.Error{Code: protocol.Timeout, Detail: "followers with full disks cannot store the end of the partition's log"}
+
+// ErrCheckpoint marks a checkpoint whose checksum is valid but whose content cannot be restored. From Host.Lead it
+// also means that the log cannot replace it.
+var ErrCheckpoint = errors.New("a checkpoint cannot be restored")
 
 // Writer is the only way to append to a partition. It is valid for one term and stays closed afterwards, even if
 // the same node is elected again.

@@ -16,6 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/ends"
 	"github.com/millrace-mq/millrace/internal/health"
 	"github.com/millrace-mq/millrace/internal/nodefile"
+	"github.com/millrace-mq/millrace/internal/partition"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -112,10 +113,26 @@ type logTree struct {
 // check checks the log in dir. dir and the files in the report are relative to the directory that is verified.
 func (t logTree) check(dir string, progress func(int64)) (storage.CheckReport, error) {
 	r, err := storage.Check(t.root, path.Join(t.below, dir), progress)
+	if err == nil {
+		err = checkCheckpoints(t.root, path.Join(t.below, dir), &r)
+	}
 	for i, d := range r.Damage {
 		r.Damage[i].File = strings.TrimPrefix(d.File, t.below+"/")
 	}
 	return r, err
+}
+
+// checkCheckpoints adds the checkpoints that cannot be restored to a report: as damage if the partition cannot be served.
+func checkCheckpoints(disk vfs.FS, dir string, r *storage.CheckReport) error {
+	faults, err := partition.CheckpointFaults(disk, dir)
+	for _, f := range faults {
+		if f.Fatal {
+			r.Damage = append(r.Damage, storage.CheckDamage{File: path.Join(dir, f.File), Kind: fmt.Sprintf("%v; the log cannot replace it", f.Err)})
+		} else {
+			r.Notes = append(r.Notes, fmt.Sprintf("%s: %v", f.File, f.Err))
+		}
+	}
+	return err
 }
 
 // holdDataDir keeps brokers away from a data directory while it is checked. A

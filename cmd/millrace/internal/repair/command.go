@@ -30,10 +30,11 @@ var Command = cli.Command{
 		"before it changes anything. Every intact message stays at its offset. Lost offsets become a gap that readers, " +
 		"groups and queues skip, and are never reused. Damaged files are moved to quarantine/, never deleted. If repair is " +
 		"interrupted, run it again.\n" +
-		"If you have a copy of a missing file, put it back instead: after a repair it is no longer used.\n" +
-		`With -o json: {"ok","repaired","lost","findings":[{"path","topic","partition","problem","from","to","skip_to","action","manual"}]}. ` +
+		"If you have a copy of a missing file, put it back instead: after a repair it is no longer used. " +
+		"On a member of a cluster, repair only removes checkpoints that cannot be restored.\n" +
+		`With -o json: {"ok","repaired","lost","findings":[{"path","topic","partition","problem","from","to","skip_to","state_lost","action","manual"}]}. ` +
 		"The offsets [from, to) are lost, and lost is their sum. skip_to is present where the end of a log is not known: any " +
-		"messages in [to, skip_to) are lost too. ok means that nothing is left to repair.\n" +
+		"messages in [to, skip_to) are lost too. state_lost marks a checkpoint that cannot be restored and that the log cannot replace. ok means that nothing is left to repair.\n" +
 		"Exit code 6 when something is left that repair cannot change (manual); its action says what to do.",
 	Prepare: `millrace produce orders hi -q; rm -rf restored orders.tar; millrace backup data orders.tar --topic orders -q; millrace restore orders.tar restored -q; rm restored/topics/orders.*/0/*.wal`,
 	Examples: `millrace repair restored --dry-run # what is lost
@@ -96,8 +97,10 @@ type report struct {
 }
 
 func run(ctx context.Context, c *cli.Call, disk vfs.FS, only []string, consent *verb.Consent) (err error) {
-	if err := nodefile.RefuseMember(disk, "repair would make its logs differ from the other replicas; start the node, and it rebuilds damaged replicas from them (docs/cluster.md)"); err != nil {
-		return err
+	member := nodefile.RefuseMember(disk, "it has no checkpoint that cannot be restored, and any other repair would make its logs differ from the other replicas; "+
+		"start the node, and it rebuilds damaged replicas from them (docs/cluster.md)")
+	if member != nil && !errors.Is(member, nodefile.ErrMember) {
+		return member
 	}
 	lock, err := disk.Lock("LOCK", fmt.Sprintf("millrace repair, pid %d", os.Getpid()))
 	if errors.Is(err, vfs.ErrLocked) {
@@ -108,12 +111,17 @@ func run(ctx context.Context, c *cli.Call, disk vfs.FS, only []string, consent *
 	}
 	defer func() { err = errors.Join(err, lock.Close()) }()
 	progress := c.StartProgress("repair", "bytes", 0)
-	p, err := newPlan(ctx, disk, only, c.Now(), progress.Add)
+	var p *plan
+	if member == nil {
+		p, err = newPlan(ctx, disk, only, c.Now(), progress.Add)
+	} else if p, err = newMemberPlan(disk, only); err == nil && len(p.findings) == 0 {
+		err = member
+	}
 	progress.Finish()
 	if err != nil {
 		return err
 	}
-	r, manual, unknown := report{Findings: p.findings}, 0, 0
+	r, manual, unknown, stateless := report{Findings: p.findings}, 0, 0, 0
 	for _, f := range p.findings {
 		r.Lost += f.To - f.From
 		if f.Manual {
@@ -122,8 +130,11 @@ func run(ctx context.Context, c *cli.Call, disk vfs.FS, only []string, consent *
 		if f.SkipTo != 0 {
 			unknown++
 		}
+		if f.StateLost {
+			stateless++
+		}
 	}
-	loss := describeLoss(r.Lost, unknown)
+	loss := describeLoss(r.Lost, unknown, stateless)
 	question := "Permanently lost after the repair: " + loss + "."
 	if c.Output == cli.OutputJSON || c.Output == cli.OutputCSV { // the user must see the list before the prompt
 		question = describe(p.findings) + question
@@ -157,14 +168,17 @@ func run(ctx context.Context, c *cli.Call, disk vfs.FS, only []string, consent *
 	return err
 }
 
-// describeLoss sums up so many lost offsets and so many partitions whose end is not known.
-func describeLoss(offsets uint64, unknown int) string {
+// describeLoss sums up the lost offsets, the partitions whose end is not known, and those that lose state.
+func describeLoss(offsets uint64, unknown, stateless int) string {
 	var parts []string
 	if offsets > 0 {
 		parts = append(parts, "the messages at "+cli.Plural(int(offsets), "offset"))
 	}
 	if unknown > 0 {
 		parts = append(parts, "an unknown number of messages at the end of "+cli.Plural(unknown, "partition"))
+	}
+	if stateless > 0 {
+		parts = append(parts, "part of the state of "+cli.Plural(stateless, "partition"))
 	}
 	if parts == nil {
 		return "no offset of a served topic"
@@ -183,6 +197,10 @@ func describe(findings []finding) string {
 		}
 		if f.SkipTo != 0 {
 			out = fmt.Appendf(out, "  lost    topic %s, partition %d: any messages from offset %d on; where the log ended is not known\n", f.Topic, *f.Partition, f.To)
+		}
+		if f.StateLost {
+			out = fmt.Appendf(out, "  lost    topic %s, partition %d: the group offsets, subscriptions, acknowledgements, schedules, pending transactions, "+
+				"producer sequences and message IDs that only this checkpoint holds; messages may be delivered or stored again\n", f.Topic, *f.Partition)
 		}
 		label := "repair"
 		if f.Manual {

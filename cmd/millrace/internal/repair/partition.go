@@ -86,6 +86,11 @@ func (p *plan) partition(ctx context.Context, at finding, made bool) error {
 	if err != nil {
 		return err
 	}
+	if there {
+		if err := p.unrestorable(at, ""); err != nil {
+			return err
+		}
+	}
 	if len(l.findings) == 0 && len(l.manifest.Damage)+len(l.archive.Damage) > 0 {
 		l.archiveChanged = len(l.archive.Damage) > 0
 		l.note(manifest.Name, "records damage that is no longer there", "forget it")

@@ -32,7 +32,8 @@ type finding struct {
 	Problem   string `json:"problem"`
 	From      uint64 `json:"from"` // the messages at offsets [From, To) are lost
 	To        uint64 `json:"to"`
-	SkipTo    uint64 `json:"skip_to,omitempty"` // any in [To, SkipTo) are lost too; how many there were is not known
+	SkipTo    uint64 `json:"skip_to,omitempty"`    // any in [To, SkipTo) are lost too; how many there were is not known
+	StateLost bool   `json:"state_lost,omitempty"` // the state that a checkpoint held is lost
 	Action    string `json:"action"`
 	Manual    bool   `json:"manual,omitempty"` // repair changes nothing here; Action is for the operator
 }

@@ -20,12 +20,25 @@ import (
 
 // topics examines the directories of topics in the order in which a broker loads them.
 func (p *plan) topics(ctx context.Context, only []string) error {
-	entries, err := p.disk.ReadDir(catalog.Root)
-	if ignoreMissing(err) != nil {
+	names, dirs, err := p.topicDirs(only)
+	if err != nil {
 		return err
 	}
-	dirs := map[string][]vfs.Entry{}
-	var names []string
+	for _, name := range names {
+		if err := p.topic(ctx, name, dirs[name]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// topicDirs lists the topics named, or all, and the directories of each.
+func (p *plan) topicDirs(only []string) (names []string, dirs map[string][]vfs.Entry, err error) {
+	entries, err := p.disk.ReadDir(catalog.Root)
+	if ignoreMissing(err) != nil {
+		return nil, nil, err
+	}
+	dirs = map[string][]vfs.Entry{}
 	for _, e := range entries {
 		if name, _, ok := catalog.Split(e.Name); ok && (len(only) == 0 || slices.Contains(only, name)) {
 			if dirs[name] == nil {
@@ -36,15 +49,10 @@ func (p *plan) topics(ctx context.Context, only []string) error {
 	}
 	for _, name := range only {
 		if dirs[name] == nil {
-			return cli.WithCode(cli.ExitNotFound, fmt.Errorf("there is no topic %q in the data directory", name))
+			return nil, nil, cli.WithCode(cli.ExitNotFound, fmt.Errorf("there is no topic %q in the data directory", name))
 		}
 	}
-	for _, name := range names {
-		if err := p.topic(ctx, name, dirs[name]); err != nil {
-			return err
-		}
-	}
-	return nil
+	return names, dirs, nil
 }
 
 // topic examines the directories that have one topic's name. The one that a broker serves stays.

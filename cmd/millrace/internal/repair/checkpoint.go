@@ -1,0 +1,56 @@
+package repair
+
+import (
+	"fmt"
+	"path"
+	"strconv"
+
+	"github.com/millrace-mq/millrace/broker/catalog"
+	states "github.com/millrace-mq/millrace/internal/partition"
+	"github.com/millrace-mq/millrace/storage/vfs"
+)
+
+// unrestorable adds the removal of a log's checkpoints that have a valid checksum but cannot be restored. caveat ends
+// the action of one that costs state.
+func (p *plan) unrestorable(at finding, caveat string) error {
+	faults, err := states.CheckpointFaults(p.disk, at.Path)
+	for _, fault := range faults {
+		f := at
+		f.Path, f.Problem, f.Action = path.Join(at.Path, fault.File), fault.Err.Error(), "move it to quarantine; the state is rebuilt from the remaining checkpoint and log"
+		if f.StateLost = fault.Fatal; fault.Fatal {
+			f.Action += fmt.Sprintf(", which lack records up to offset %d%s", fault.Before, caveat)
+		}
+		p.add(f, func() error { return setAside(vfs.Folder(p.disk, at.Path), fault.File) })
+	}
+	return err
+}
+
+// newMemberPlan is newPlan for a member of a cluster. It changes no log, because that must equal the other replicas,
+// and only removes checkpoints that cannot be restored.
+func newMemberPlan(disk vfs.FS, only []string) (*plan, error) {
+	p := &plan{disk: disk}
+	names, dirs, err := p.topicDirs(only)
+	if err != nil {
+		return nil, err
+	}
+	for _, name := range names {
+		for _, topic := range dirs[name] {
+			dir := path.Join(catalog.Root, topic.Name)
+			entries, err := disk.ReadDir(dir)
+			if err != nil {
+				return nil, err
+			}
+			for _, e := range entries {
+				n, err := strconv.Atoi(e.Name)
+				if err != nil || !e.Dir {
+					continue
+				}
+				at := finding{Path: path.Join(dir, e.Name), Topic: name, Partition: &n}
+				if err := p.unrestorable(at, "; if another replica is undamaged, start this node instead, and it is rebuilt without loss"); err != nil {
+					p.leave(at, err)
+				}
+			}
+		}
+	}
+	return p, nil
+}
