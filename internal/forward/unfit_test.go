@@ -113,6 +113,14 @@ func (f *faults) stall(match func(*peerConn) bool) {
 	}
 }
 
+// block drops the packets of existing and future connections that match.
+func (f *faults) block(match func(from *clustertest.Node, addr string) bool) {
+	f.stall(func(c *peerConn) bool { return match(c.from, c.addr) })
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.blocked = match
+}
+
 // pauses records the longest pause of each activity.
 type pauses struct {
 	mu      sync.Mutex
@@ -245,6 +253,12 @@ func TestClientsLeaveANodeThatCannotServe(t *testing.T) {
 			f.stall(func(c *peerConn) bool { return c.from == n && c.stream.Load() })
 		}},
 		{"disk full", 2500 * time.Millisecond, func(_ *clustertest.Cluster, f *faults, n *clustertest.Node) { f.breakDisk(&f.full, n) }},
+		{"peer port blocked", 3 * time.Second, func(_ *clustertest.Cluster, f *faults, n *clustertest.Node) {
+			f.block(func(_ *clustertest.Node, addr string) bool { return addr == n.Peer })
+		}},
+		{"dials blocked", 3 * time.Second, func(_ *clustertest.Cluster, f *faults, n *clustertest.Node) {
+			f.block(func(from *clustertest.Node, _ string) bool { return from == n })
+		}},
 	} {
 		for node, role := range []string{"follower", "leader"} {
 			for _, routing := range []bool{false, true} {
@@ -380,5 +394,18 @@ func TestBusyProducerLeavesANodeThatCannotReachOneLeader(t *testing.T) {
 		publishFor(4 * time.Second)
 		require.Greater(t, acked[2].Load(), before)
 		require.LessOrEqual(t, count.Load(), int32(3))
+	})
+}
+
+// The node forwards messages, but cannot apply a change of the metadata.
+func TestClientsLeaveAFollowerWhoseDiskHangs(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c, f := startWithFaults(t)
+		cl := opener(t, c, c.Nodes[0])()
+		f.breakDisk(&f.hung, c.Nodes[0])
+		began := time.Now()
+		_, err := cl.AlterTopic(t.Context(), "t", protocol.TopicSettings{{ID: protocol.SettingMaxMessageBytes, Value: 4096}})
+		require.NoError(t, err)
+		require.LessOrEqual(t, time.Since(began), 5*time.Second)
 	})
 }
