@@ -133,7 +133,9 @@ func (n *Node) completeArchive(id meta.PartitionID) (lacks, again bool, failure 
 			continue
 		}
 		if !n.net.Up(r.Node) || !n.copiesArchives(r.Node) {
-			again = true
+			if again = true; failure == nil && n.missesArchiveOf(g, r.Node) {
+				failure = fmt.Errorf("from node %s: %w", n.member(r.Node).Name(), errOldSource)
+			}
 			continue
 		}
 		left, err := g.CopyArchive(n.life, r.Node)
@@ -149,10 +151,25 @@ func (n *Node) completeArchive(id meta.PartitionID) (lacks, again bool, failure 
 	if lacks || g.Status().Rebuilding { // the end of the rebuild adds the task again
 		return lacks, again, failure
 	}
-	if lacks, failure = g.AdoptArchives(n.life); failure != nil {
-		return false, true, fmt.Errorf("from %s, which can be deleted to give that archive up: %w", replica.AsideDir(id), failure)
+	lacks, err := g.AdoptArchives(n.life)
+	if err != nil {
+		return false, true, fmt.Errorf("from %s, which can be deleted to give that archive up: %w", replica.AsideDir(id), err)
 	}
-	return lacks, again, nil
+	return lacks, again, failure
+}
+
+// errOldSource fails no health check, because that would hold up the rolling upgrade which ends it.
+var errOldSource = errors.New("its version cannot send archives: upgrade it with its data directory")
+
+// missesArchiveOf reports whether a replica has no archive although the one on a reachable node has. No more can be
+// learned from a node that does not serve archives.
+func (n *Node) missesArchiveOf(g *replica.Group, node meta.NodeID) bool {
+	id := g.Status().ID
+	if _, own := g.Log().Archived(); own > 0 || !n.archiving(id) || !n.net.Up(node) {
+		return false
+	}
+	r, err := n.inspect(n.life, id, node)
+	return err == nil && !r.Movable && r.Bytes > 0
 }
 
 // copiesArchives reports whether a node runs a version that serves and copies archives.
@@ -196,7 +213,7 @@ func (n *Node) archiveProblems() []string {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for _, t := range a.tasks {
-		count += int(bit(t.failure != nil))
+		count += int(bit(t.failure != nil && !errors.Is(t.failure, errOldSource)))
 	}
 	for _, w := range a.waits {
 		count += int(bit(w.blocked))

@@ -246,3 +246,28 @@ func TestNoArchiveIsDroppedWhileANodeCannotCopyIt(t *testing.T) {
 		}
 	}})
 }
+
+func TestAWipedNodeCopiesTheArchiveOnceItsSourceIsUpgraded(t *testing.T) {
+	var upgraded atomic.Bool
+	run(t, func(t *testing.T, c *clustertest.Cluster) {
+		createAudit(t, c, 3)
+		fillAudit(t, c)
+		wiped, source := c.Nodes[2], c.Nodes[0]
+		wiped.Kill()
+		wiped.Disk = vfs.NewMem()
+		wiped.Start()
+		awaitReplacement(c)
+		awaitProblem(c, wiped, "its version cannot send archives")
+		require.NoError(t, wiped.Member.Synced(t.Context()))
+		require.Empty(t, wiped.Member.Problems())
+		source.Stop()
+		upgraded.Store(true)
+		source.Start()
+		c.Await("the copy", func() bool { return len(archivedOn(wiped, "audit")) > 0 })
+		require.Equal(t, auditKeys, historyOn(t, c, wiped, "audit"))
+	}, clustertest.Options{Cluster: func(n *clustertest.Node, o *cluster.Options) {
+		if n.Index < 2 && !upgraded.Load() {
+			o.Build = peer.Build{Release: "0.2.0", Level: meta.LevelMoves}
+		}
+	}})
+}

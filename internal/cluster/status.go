@@ -85,7 +85,8 @@ func (n *Node) Status(ctx context.Context, topic string, from uint32, visible fu
 		} else if !healthy {
 			status.UnderReplicated++
 		}
-		if status.More || topic != "" && p.number < from || topic == "" && (healthy && !row.Moving || !visible(p.topic.Name)) {
+		plain := healthy && !row.Moving && !slices.ContainsFunc(row.Replicas, func(r clusterinfo.Replica) bool { return r.Problem != "" })
+		if status.More || topic != "" && p.number < from || topic == "" && (plain || !visible(p.topic.Name)) {
 			continue
 		}
 		row.Topic = p.topic.Name
