@@ -6,7 +6,6 @@ import (
 	"net"
 	"os"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -14,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/peer"
+	"github.com/millrace-mq/millrace/internal/testenv"
 )
 
 const oldSecret, newSecret = "the old shared secret", "the new shared secret"
@@ -43,12 +43,12 @@ func memberCredentials(t *testing.T, edit func(*config.Config)) *credentials {
 
 func TestSecretsFollowTheirFiles(t *testing.T) {
 	first, second := writeSecret(t, "first", oldSecret+"\n"), writeSecret(t, "second", "\n")
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
 		c := memberCredentials(t, func(cfg *config.Config) { cfg.Cluster.SecretFile, cfg.Cluster.SecondSecretFile = first, second })
 		require.Empty(t, c.secrets().Second)
 		rewrite(t, second, " ", newSecret, "\r\n")
 		rewrite(t, first) // as an editor leaves it for a moment
-		time.Sleep(rereadEvery)
+		testenv.Sleep(rereadEvery)
 		require.Equal(t, peer.Secrets{First: []byte(oldSecret), Second: []byte(newSecret)}, c.secrets())
 	})
 }

@@ -15,9 +15,6 @@ import (
 // for each silent nameserver and each search domain, which is longer than most callers wait for a connection.
 const resolveStagger = 500 * time.Millisecond
 
-// maxNameservers is how many nameservers of resolv.conf a resolver uses.
-const maxNameservers = 3
-
 // Dialer is net.Dialer, except that a silent nameserver, or a silent IP address of a host that has several, delays it
 // only briefly. The zero value is ready.
 type Dialer struct {
@@ -31,7 +28,8 @@ func (d Dialer) DialContext(ctx context.Context, network, addr string) (net.Conn
 	if _, name := netip.ParseAddr(host); err != nil || name == nil || host == "" || network != "tcp" {
 		return dialer.DialContext(ctx, network, addr)
 	}
-	ips, err := lookup(ctx, net.DefaultResolver.LookupIPAddr, &nameservers{dial: net.DefaultResolver.Dial}, host)
+	servers := nameservers{dial: net.DefaultResolver.Dial}
+	ips, err := lookup(ctx, host, net.DefaultResolver.LookupIPAddr, servers.only(1), servers.only(2), servers.only(0))
 	if err != nil {
 		return nil, &net.OpError{Op: "dial", Net: network, Err: err}
 	}
@@ -48,14 +46,16 @@ func (d Dialer) DialContext(ctx context.Context, network, addr string) (net.Conn
 
 var errSkipped = errors.New("another lookup asks this nameserver")
 
-// lookup resolves a host with the system's resolver. While that takes long, it also asks the nameservers singly, the
-// second one first. Only the system's resolver can make it fail, because a later nameserver may not know private names.
-func lookup(ctx context.Context, system func(context.Context, string) ([]net.IPAddr, error), servers *nameservers, host string) ([]net.IPAddr, error) {
-	ips, _, err := race(ctx, 1+maxNameservers, resolveStagger, func(ctx context.Context, i int) ([]net.IPAddr, error) {
+type resolver func(ctx context.Context, host string) ([]net.IPAddr, error)
+
+// lookup resolves a host with the system's resolver. While that takes long, it also asks the others in turn.
+// Only the system's resolver can make it fail, because a later nameserver may not know private names.
+func lookup(ctx context.Context, host string, system resolver, others ...resolver) ([]net.IPAddr, error) {
+	ips, _, err := race(ctx, 1+len(others), resolveStagger, func(ctx context.Context, i int) ([]net.IPAddr, error) {
 		if i == 0 {
 			return system(ctx, host)
 		}
-		ips, err := servers.only(i%maxNameservers).LookupIPAddr(ctx, host)
+		ips, err := others[i-1](ctx, host)
 		if err != nil {
 			return nil, errSkipped
 		}
@@ -73,9 +73,9 @@ type nameservers struct {
 	addrs []string
 }
 
-// only returns a resolver that uses one nameserver.
-func (s *nameservers) only(index int) *net.Resolver {
-	return &net.Resolver{PreferGo: true, Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
+// only returns a resolver that uses one nameserver. Package net uses at most three.
+func (s *nameservers) only(index int) resolver {
+	r := &net.Resolver{PreferGo: true, Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
 		if s.index(addr) != index {
 			return nil, errSkipped
 		}
@@ -84,6 +84,7 @@ func (s *nameservers) only(index int) *net.Resolver {
 		}
 		return s.dial(ctx, network, addr)
 	}}
+	return r.LookupIPAddr
 }
 
 func (s *nameservers) index(addr string) int {
