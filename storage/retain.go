@@ -219,6 +219,9 @@ func (l *Log) dropFront(n int, save bool) (removed int, err error) {
 		err = errors.Join(err, s.drop())
 	}
 	l.store.count.removed.Add(uint64(n))
+	if l.store.full.Load() {
+		l.store.checkSpace() // so that the next append is not refused
+	}
 	if err != nil {
 		err = fmt.Errorf("storage: remove segments of %s: %w", l.dir, err)
 	}
