@@ -409,3 +409,30 @@ func TestClientsLeaveAFollowerWhoseDiskHangs(t *testing.T) {
 		require.LessOrEqual(t, time.Since(began), 5*time.Second)
 	})
 }
+
+// Nodes 1 and 2 each lead a partition that the other cannot reach. Only node 0 knows all leaders.
+func TestWorkerFindsTheNodeThatReachesEveryLeader(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c := start(t)
+		cl, err := client.Open(t.Context(), c.Nodes[2].Addr+","+c.Nodes[1].Addr+","+c.Nodes[0].Addr, client.Dialer(c.Dial), client.Routing(true))
+		require.NoError(t, err)
+		defer cl.Close()
+		_, err = c.Nodes[0].Client().CreateSubscription(t.Context(), "t", protocol.SubscriptionSpec{Name: "q"}, true)
+		require.NoError(t, err)
+		c.Cut(c.Nodes[1], c.Nodes[2])
+		testenv.Sleep(time.Second)
+		p, err := c.Nodes[0].Client().NewProducer()
+		require.NoError(t, err)
+		for n := range uint32(partitions) {
+			_, err := p.Send(t.Context(), client.Message{Topic: "t", Partition: client.Partition(n)})
+			require.NoError(t, err)
+		}
+		q, err := cl.Queue("t", "q")
+		require.NoError(t, err)
+		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+		defer cancel()
+		var worked atomic.Int32
+		_ = q.Work(ctx, 1, func(context.Context, *client.Delivery) error { worked.Add(1); return nil }) // it ends with the context
+		require.EqualValues(t, partitions, worked.Load())
+	})
+}

@@ -34,6 +34,7 @@ type Fan struct {
 	// shared with the callbacks of Watch
 	watch     atomic.Uint32 // number of the last Watch
 	detours   atomic.Uint32 // checks in a row that found a forwarded partition, also on earlier fans
+	moves     atomic.Uint32 // fans in a row that were given up in search of a node that knows the omitted leaders
 	misrouted atomic.Bool
 }
 
@@ -42,6 +43,7 @@ func (c *Conn) Fan(topic string, previous *Fan) *Fan {
 	f := &Fan{topic: topic, conns: []*Conn{c}}
 	if previous != nil {
 		f.detours.Store(previous.detours.Load())
+		f.moves.Store(previous.moves.Load())
 	}
 	return f
 }
@@ -194,15 +196,29 @@ func (f *Fan) check(partitions []uint32, routes *clusterinfo.Routes) (again bool
 	}
 	if !detour {
 		f.detours.Store(0)
+		f.moves.Store(0)
 		return false
 	}
 	f.detours.Add(1)
-	if !returned && (!better || leaderless) { // subscribing again would wait for the missing leader
+	if !returned && (!better || leaderless) && !f.moveOn(routes) { // subscribing again would wait for the missing leader
 		return true
 	}
 	f.misrouted.Store(true)
 	Signal(first.inbox.Wake)
 	return false
+}
+
+// moveOn reports whether the next fan should start at another node, which may reach the leaders of the omitted
+// partitions. It tries each node once.
+func (f *Fan) moveOn(routes *clusterinfo.Routes) bool {
+	first := f.conns[0]
+	if !f.omits || int(f.moves.Load()) >= len(routes.Nodes)-1 || !first.replaceable() ||
+		!slices.ContainsFunc(routes.Nodes, func(n clusterinfo.RouteNode) bool { return !n.Up }) {
+		return false
+	}
+	f.moves.Add(1)
+	first.peer.nodes.avoid(first.addr, first.peer.Now())
+	return true
 }
 
 // prompt reports whether a node's last handshake was so fast that Spread can expect the next one in time.

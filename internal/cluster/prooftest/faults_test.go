@@ -22,6 +22,7 @@ type trait uint8
 
 const (
 	masked     trait = iota // on its own, it must not stop any activity
+	partial                 // it must not stop producers, but work between the two nodes that it separates may wait
 	disruptive              // clients may have to wait until it is healed
 	membership              // it starts and ends with all replicas in sync, and leaves a healthy majority
 )
@@ -63,7 +64,7 @@ var faults = []fault{
 		}
 		return r.reconnect
 	}},
-	{"one link cut", 2, masked, either, func(r *round, n *node) func() {
+	{"one link cut", 2, partial, either, func(r *round, n *node) func() {
 		r.cut(n, pick(r.rng, r.others(n)))
 		return r.reconnect
 	}},

@@ -91,7 +91,7 @@ func (r *round) step() {
 	kinds := slices.DeleteFunc(slices.Clone(r.kinds), func(f fault) bool { return !r.possible(f) })
 	require.NotEmpty(r.t, kinds, "none of the faults is possible")
 	first, second := pick(r.rng, kinds), pick(r.rng, kinds)
-	outlast := r.rng.IntN(100) < *longShare && first.trait == masked
+	outlast := r.rng.IntN(100) < *longShare && first.trait <= partial
 	overlap := r.rng.IntN(2) == 0 && !outlast && first.overlaps != never && second.overlaps == either
 	hold := time.Duration(100+r.rng.IntN(2400)) * time.Millisecond
 	if first.trait == membership || outlast {
@@ -105,10 +105,10 @@ func (r *round) step() {
 		chosen, heals = append(chosen, second), append(heals, r.inject(second, pick(r.rng, r.others(n))))
 	}
 	if outlast {
-		time.Sleep(longHold)
+		hold = longHold
+	}
+	if time.Sleep(hold); outlast && first.trait == masked {
 		r.awaitProgress()
-	} else {
-		time.Sleep(hold)
 	}
 	r.note("healing")
 	for _, heal := range slices.Backward(heals) {
@@ -145,7 +145,7 @@ func (r *round) inject(f fault, n *node) (heal func()) {
 // tally describes the faults of one kind.
 type tally struct {
 	count     int
-	outlasted int           // lasted for longHold, and until all activities had resumed
+	outlasted int           // lasted for at least longHold
 	gap       time.Duration // the longest between acknowledgements, of faults that no other overlapped
 	recovery  time.Duration // the longest from healing to progress of all activities
 }
