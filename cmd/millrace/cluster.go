@@ -122,8 +122,10 @@ func printClusterStatus(w io.Writer, s *clusterinfo.Status) {
 		} else if n.Unfit != "" {
 			state = "up, unfit to lead: " + n.Unfit
 		}
-		if clock := clusterinfo.ClockOf(&n); clock.Suspect() {
-			state += fmt.Sprintf(", clock %s (%s)", clock.State, clock.Difference())
+		if clock := clusterinfo.ClockOf(&n); clock.State == clusterinfo.ClockDisputed {
+			state += ", clock disputed (" + clock.Difference() + ")"
+		} else if clock.Suspect() { // Unfit has named the clock
+			state += ", " + clock.Difference()
 		} else if clock.State == clusterinfo.ClockUnconfirmed {
 			state += ", clock unconfirmed"
 		}

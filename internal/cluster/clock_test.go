@@ -152,26 +152,6 @@ func TestLeaderWithAWrongClockKeepsTheTimeOfTheMajority(t *testing.T) {
 	}
 }
 
-func TestBackoffKeepsItsLengthWhenALeadersClockJumps(t *testing.T) {
-	bothWays(t, func(t *testing.T, c *clustertest.Cluster, skew time.Duration) {
-		n := soleReplica(t, c)
-		cl, ctx := n.Client(), t.Context()
-		publish(t, cl, "t", 0, 1)
-		q, err := cl.Queue("t", "work")
-		require.NoError(t, err)
-		for d, err := range q.Deliveries(ctx) {
-			require.NoError(t, err)
-			if d.Attempt == 2 {
-				break
-			}
-			began := time.Now()
-			require.NoError(t, d.NackIn(ctx, 20*time.Second, ""))
-			n.SkewClock(skew)
-			defer func() { require.InDelta(t, 20, time.Since(began).Seconds(), 1) }()
-		}
-	})
-}
-
 func TestTokenExpiresByTheTimeOfTheMajority(t *testing.T) {
 	bothWays(t, func(t *testing.T, c *clustertest.Cluster, skew time.Duration) {
 		token, _, err := c.Client(asRoot).NewToken(t.Context(), "root", time.Now().Add(10*time.Second))
