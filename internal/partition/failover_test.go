@@ -59,7 +59,9 @@ func (s *site) send(m client.Message) client.Ack {
 
 func (s *site) values(topic string) (values []string) {
 	s.Helper()
-	for r, err := range s.cl.Read(s.Context(), topic, client.From(protocol.Start), client.Until(protocol.End)) {
+	ctx, cancel := context.WithTimeout(s.Context(), time.Minute)
+	defer cancel()
+	for r, err := range s.cl.Read(ctx, topic, client.From(protocol.Start), client.Until(protocol.End)) {
 		require.NoError(s, err)
 		values = append(values, strings.TrimRight(string(r.Value), "."))
 	}
