@@ -47,7 +47,7 @@ func (t *scratchTopic) Settings() *catalog.Settings { return &t.settings }
 // Errors: storage.ErrNewer; otherwise why no version can restore it.
 func CheckCheckpoint(body []byte) error {
 	now := func() int64 { return 1 }
-	p := New(NewRuntime(Config{Now: now, Clock: wall.New(now, nil), Log: slog.New(slog.DiscardHandler)}), &scratchTopic{}, 0, 0)
+	p := New(NewRuntime(Config{Now: now, Clock: wall.New(now, nil), Time: seam.OwnClock(now, now), Log: slog.New(slog.DiscardHandler)}), &scratchTopic{}, 0, 0)
 	p.commits.BeginRestore(1)
 	st := p.lockState()
 	defer st.mu.Unlock()

@@ -9,6 +9,7 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"strconv"
 	"strings"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
@@ -111,15 +112,22 @@ type logTree struct {
 }
 
 // check checks the log in dir. dir and the files in the report are relative to the directory that is verified.
-func (t logTree) check(dir string, progress func(int64)) (storage.CheckReport, error) {
+func (t logTree) check(dir string, ofTopic bool, progress func(int64)) (storage.CheckReport, error) {
 	r, err := storage.Check(t.root, path.Join(t.below, dir), progress)
-	if err == nil {
+	if err == nil && ofTopic {
 		err = checkCheckpoints(t.root, path.Join(t.below, dir), &r)
 	}
 	for i, d := range r.Damage {
 		r.Damage[i].File = strings.TrimPrefix(d.File, t.below+"/")
 	}
 	return r, err
+}
+
+// isOfTopic tells a partition's log from those of a cluster itself, whose checkpoints have other formats: meta, raft,
+// and the replaced copies in damaged/meta.
+func isOfTopic(dir string) bool {
+	_, err := strconv.Atoi(path.Base(dir))
+	return err == nil && path.Base(path.Dir(dir)) != "meta"
 }
 
 // checkCheckpoints adds the checkpoints that cannot be restored to a report: as damage if the partition cannot be served.
@@ -198,7 +206,7 @@ func verifyTree(ctx context.Context, c *cli.Call, tree vfs.FS, logs logTree, roo
 		if err := ctx.Err(); err != nil {
 			return facts, err
 		}
-		r, err := logs.check(dir, p.Add)
+		r, err := logs.check(dir, isOfTopic(path.Join(root, dir)), p.Add)
 		if errors.Is(err, fs.ErrNotExist) && lacksManifest(tree, dir) {
 			r.Damage, err = []storage.CheckDamage{{File: path.Join(dir, "MANIFEST"), Kind: "file is missing, so the segments cannot be checked"}}, nil
 		}
