@@ -212,7 +212,8 @@ func (s *session) member(brokerBinary, cli string) (err error) {
 	if err != nil {
 		return err
 	}
-	node, err := launch(brokerBinary, s.dir, slices.Concat(flags, apiFlags)...)
+	// A running balancer adds a field to the status at times.
+	node, err := launch(brokerBinary, s.dir, slices.Concat(flags, apiFlags, []string{"--cluster.balance", "off"})...)
 	if err != nil {
 		return err
 	}
