@@ -165,14 +165,14 @@ func busy(t *testing.T, open func() *client.Client) *pauses {
 	require.NoError(t, err)
 	for n := range uint32(partitions) {
 		running.Go(func() {
-			for i := 0; ; i++ {
+			for i, tick := 0, time.Tick(interval); ; i++ {
 				ack, err := producer.Send(ctx, client.Message{Topic: "t", Partition: client.Partition(n), Value: []byte(strconv.Itoa(i))})
 				if ended("producer", err) {
 					return
 				}
 				assert.EqualValues(t, i, ack.Offset)
 				p.note("producer", n)
-				time.Sleep(interval)
+				<-tick
 			}
 		})
 	}
@@ -186,7 +186,7 @@ func busy(t *testing.T, open func() *client.Client) *pauses {
 		}
 	})
 	running.Go(func() {
-		for ; ; time.Sleep(interval) {
+		for range time.Tick(interval) {
 			if _, err := admin.Offsets(ctx, "t", protocol.End); ended("admin", err) {
 				return
 			}
@@ -361,8 +361,9 @@ func TestQuietLinksStay(t *testing.T) {
 type distant struct{ net.Conn }
 
 func (d distant) Read(b []byte) (int, error) {
-	defer time.Sleep(25 * time.Millisecond)
-	return d.Conn.Read(b)
+	n, err := d.Conn.Read(b)
+	<-time.After(25 * time.Millisecond) // virtual time; only the test's own goroutine may call testenv.Sleep
+	return n, err
 }
 
 // The connection is never idle, because the node still forwards the other partitions.
@@ -377,7 +378,7 @@ func TestBusyProducerLeavesANodeThatCannotReachOneLeader(t *testing.T) {
 		require.NoError(t, err)
 		var acked [partitions]atomic.Int32
 		publishFor := func(d time.Duration) {
-			for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
+			for end := time.Now().Add(d); time.Now().Before(end); testenv.Sleep(10 * time.Millisecond) {
 				for n := range uint32(partitions) {
 					require.NoError(t, p.Async(client.Message{Topic: "t", Partition: client.Partition(n), Value: make([]byte, 1024)}, func(_ client.Ack, err error) {
 						if err == nil {
