@@ -3,7 +3,6 @@ package broker
 import (
 	"errors"
 
-	"github.com/millrace-mq/millrace/internal/seam"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -19,7 +18,9 @@ func (t *Topic) CheckRerouting(changes protocol.TopicSettings) error {
 	}
 	for _, p := range t.Partitions() {
 		if err := p.Unavailable(); errors.Is(err, ErrUnavailable) && min(s.IDWindow, t.Settings().IDWindow) > 0 {
-			return seam.IDsUnknown(t.name, CodeOf(err))
+			return &protocol.Error{Code: protocol.BadRequest, Setting: "id_window",
+				Detail: "topic " + t.name + " cannot gain partitions while one that may remember message IDs is not served: " + CodeOf(err).Detail,
+				Hint:   "restore or repair it; or accept duplicates by setting id_window=0 in the same request, and restore the window afterwards"}
 		} else if err != nil {
 			continue
 		}

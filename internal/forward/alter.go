@@ -3,7 +3,6 @@ package forward
 import (
 	"context"
 
-	"github.com/millrace-mq/millrace/internal/seam"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -39,7 +38,9 @@ func (q request) checkRerouting(t Topic) error {
 		})
 	})
 	if Lost(err) || err != nil && ctx.Err() != nil {
-		return seam.IDsUnknown(t.Name, protocol.AsError(err))
+		return &protocol.Error{Code: protocol.BadRequest, Setting: "id_window",
+			Detail: "topic " + t.Name + " cannot gain partitions while one that may remember message IDs does not answer: " + protocol.AsError(err).Detail,
+			Hint:   "try again when it has a leader; or accept duplicates by setting id_window=0 in the same request, and restore it afterwards"}
 	}
 	return err
 }

@@ -25,13 +25,6 @@ var ErrNotLeader = &protocol.Error{Code: protocol.NotLeader, Detail: "this node 
 // frames, so clients are told UNKNOWN_OUTCOME, never NOT_LEADER.
 var ErrDeposed = &protocol.Error{Code: protocol.UnknownOutcome, Detail: "leadership of the partition ended before the commit"}
 
-// IDsUnknown refuses to add partitions to a topic, because one of its partitions could not be asked for its message IDs.
-func IDsUnknown(topic string, cause *protocol.Error) error {
-	return &protocol.Error{Code: protocol.BadRequest, Setting: "id_window",
-		Detail: "topic " + topic + " cannot gain partitions while one that may remember message IDs does not answer: " + cause.Detail,
-		Hint:   "try again when it is served; or accept duplicates by setting id_window=0 in the same request, and restore it afterwards"}
-}
-
 // ErrBlocked is the error of a Barrier when this node is still the leader, but what was written cannot be committed
 // until a follower has more disk space. It may be committed later.
 var ErrBlocked = &protocol.Error{Code: protocol.Timeout, Detail: "followers with full disks cannot store the end of the partition's log"}

@@ -54,8 +54,7 @@ func (s Session) createWithinQuota(name string, create func(string) (*broker.Top
 	if errors.Is(err, protocol.UnknownOutcome) {
 		return nil, err
 	}
-	// If this fails, the reservation goes on counting for the topic, or lapses.
-	_ = s.Guard.Change(func(table *auth.Table) (*auth.Table, error) {
+	_ = s.Guard.Change(func(table *auth.Table) (*auth.Table, error) { // otherwise the reservation counts for the topic, or lapses
 		if err == nil && table.Creator(name) == "" {
 			table = table.NoteTopic(name, user.Name, s.counts)
 		}
