@@ -54,12 +54,13 @@ func (s Session) createWithinQuota(name string, create func(string) (*broker.Top
 	if errors.Is(err, protocol.UnknownOutcome) {
 		return nil, err
 	}
-	_ = s.Guard.Change(func(table *auth.Table) (*auth.Table, error) { // otherwise the reservation counts for the topic, or lapses
+	settle := func(table *auth.Table) (*auth.Table, error) {
 		if err == nil && table.Creator(name) == "" {
 			table = table.NoteTopic(name, user.Name, s.counts)
 		}
 		return table.ForgetTopic(reservation), nil
-	})
+	}
+	_ = s.Guard.Change(settle) // after a failure the reservation goes on counting for the topic, or lapses
 	return t, err
 }
 
