@@ -123,11 +123,12 @@ func strand(t *testing.T, topic []client.TopicOption, free uint64, test func(s *
 		s.send(client.Message{Value: []byte("acked")})
 		s.Settle()
 		leader := s.Leader("t", 0)
+		noticed := make(chan struct{})
 		hold.Store(new(func() {
 			for _, n := range s.Others(leader) {
 				n.Disk.SetSpace(free, 1<<40)
 			}
-			time.Sleep(300 * time.Millisecond)
+			<-noticed
 		}))
 		var sending sync.WaitGroup
 		defer sending.Wait()
@@ -137,7 +138,9 @@ func strand(t *testing.T, topic []client.TopicOption, free uint64, test func(s *
 			_, _ = p.Send(s.Context(), client.Message{Topic: "t", Value: large("stranded")}) // the outcome differs by case
 			_ = p.Close(s.Context())
 		})
-		testenv.Sleep(400 * time.Millisecond)
+		testenv.Sleep(300 * time.Millisecond)
+		close(noticed)
+		testenv.Sleep(100 * time.Millisecond)
 		require.Nil(s, hold.Load())
 		test(s, leader)
 	})
