@@ -20,7 +20,7 @@ const (
 	shareOverhead = 4 << 10
 	// sessionMemory is how long a session is remembered at least.
 	sessionMemory = 2 * MaxRetry
-	// keptSessions are remembered for ever, so that a clock step does not affect a partition with few sessions.
+	// keptSessions are remembered for ever.
 	keptSessions = 256
 )
 
@@ -35,6 +35,7 @@ type Outbox struct {
 	bytes    int64
 	sessions map[uint64]session
 	swept    int64 // when sessions were last forgotten, ns since 1970
+	last     int64 // the time that the ages of the sessions refer to, likewise
 }
 
 // session is the last transaction of a session.
@@ -101,11 +102,29 @@ func (o *Outbox) Admit(m *Request, now int64) (serial uint64, err error) {
 
 // sweep forgets idle sessions, at most once a minute.
 func (o *Outbox) sweep(now int64) {
+	o.followClock(now)
 	if len(o.sessions) <= keptSessions || now >= o.swept && now-o.swept < int64(time.Minute) {
 		return
 	}
 	o.swept = now
 	maps.DeleteFunc(o.sessions, func(_ uint64, s session) bool { return now-s.at > int64(sessionMemory) })
+}
+
+// followClock moves the sessions along with a step of the clock. A pause cannot be told from a step ahead, so it counts
+// as MaxRetry at most, which sessionMemory has to spare.
+func (o *Outbox) followClock(now int64) {
+	step := now - o.last
+	o.last = now
+	if time.Duration(step).Abs() <= MaxRetry {
+		return
+	}
+	if step > 0 {
+		step -= int64(MaxRetry)
+	}
+	for id, s := range o.sessions {
+		s.at += step
+		o.sessions[id] = s
+	}
 }
 
 // Add enters a TXN record that was appended at the given time.
@@ -125,7 +144,7 @@ func (o *Outbox) remember(id uint64, s session) {
 	if o.sessions == nil {
 		o.sessions = make(map[uint64]session)
 	}
-	o.sessions[id] = s
+	o.sessions[id], o.last = s, max(o.last, s.at)
 }
 
 func (o *Outbox) push(to Target, p Parcel) {

@@ -126,6 +126,36 @@ func TestOutboxBounds(t *testing.T) {
 	require.NoError(t, err)
 }
 
+func TestClockStepForgetsNoRecentSession(t *testing.T) {
+	const start, step = int64(1000 * time.Hour), int64(192 * time.Hour)
+	for name, times := range map[string][3]int64{
+		"ahead":                {start, start, start + step},
+		"ahead and corrected":  {start, start + step, start},
+		"behind and corrected": {start, start - step, start},
+	} {
+		t.Run(name, func(t *testing.T) {
+			var before Outbox
+			const sessions = 4 * keptSessions
+			for id := range uint64(sessions) {
+				before.Add(&Record{Serial: 1 + id, Session: 1 + id}, times[2*id/sessions])
+			}
+			restored, _, err := Restore(AppendSnapshot(nil, 1, &before, new(Marks)), 1)
+			require.NoError(t, err)
+			for _, o := range []*Outbox{&before, &restored} {
+				remembered := func(after time.Duration) int {
+					_, err := o.Admit(new(Request), times[2]+int64(after))
+					require.NoError(t, err)
+					return len(o.sessions)
+				}
+				require.Equal(t, sessions, remembered(0))
+				remembered(MaxRetry)
+				remembered(2 * MaxRetry)
+				require.Zero(t, remembered(3*MaxRetry))
+			}
+		})
+	}
+}
+
 func TestMarksOfDeletedTopicsAreForgotten(t *testing.T) {
 	var m Marks
 	m.set(Source{1, 0}, mark{})
