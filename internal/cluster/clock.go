@@ -285,7 +285,7 @@ func clockProblem(c clusterinfo.Clock) string {
 	case clusterinfo.ClockJumped:
 		return fmt.Sprintf("this node's clock has jumped and is now %s, and no majority confirms it: it removes nothing by age, and leads only if no other node can; correct the clock, or restart the node if the clock is right", c.Difference())
 	}
-	return fmt.Sprintf("this node's clock is %s, compared with another node, and no majority agrees with either: nothing is removed by age, and delays follow the earliest clock; correct the clocks", c.Difference())
+	return fmt.Sprintf("this node's clock is %s, compared with another node, and no majority agrees with either: nothing is removed by age; correct the clocks", c.Difference())
 }
 
 // clockProblems is the part of Problems about this node's clock. An unconfirmed clock is not a problem by itself: it

@@ -213,6 +213,23 @@ func TestDisputedClocksFireNothingEarlyAndAgeNothing(t *testing.T) {
 	})
 }
 
+// Each clock stays within the tolerance of the last agreed time, so neither is wrong.
+func TestClocksThatDriftApartAreReported(t *testing.T) {
+	run(t, func(t *testing.T, c *clustertest.Cluster) {
+		for i, skew := range []time.Duration{3 * time.Second, -3 * time.Second} {
+			c.Nodes[i].SkewClock(skew)
+			testenv.Sleep(3 * time.Second)
+		}
+		for _, n := range c.Nodes {
+			require.Contains(t, strings.Join(n.Member.Problems(), "\n"), "no majority agrees with either")
+		}
+		c.Nodes[1].SkewClock(0)
+		for _, n := range c.Nodes {
+			awaitClock(c, n, clusterinfo.ClockAgreed)
+		}
+	}, clustertest.Options{Nodes: 2})
+}
+
 // In a cluster of one node, or when all nodes get the same wrong time, the rules of a standalone broker apply.
 func TestJumpOfAllClocksFiresDelaysAndRemovesNothing(t *testing.T) {
 	for _, nodes := range []int{1, 3} {

@@ -28,6 +28,11 @@ type clockSample struct {
 	anchored  bool          // kept comes from a majority
 }
 
+// agrees reports whether the clock may be within the tolerance of own.
+func (s clockSample) agrees(own clockOffset) bool {
+	return s.wall-own <= clockTolerance && own-s.wall-s.roundTrip <= clockTolerance
+}
+
 // clockVerdict is the result of comparing clocks, and the state from which the next one follows.
 type clockVerdict struct {
 	state clusterinfo.ClockState
@@ -64,9 +69,9 @@ func (v clockVerdict) next(own clockOffset, others []clockSample, members int) c
 	case outvoted:
 		return v.anchor(clusterinfo.ClockWrong, own, theirs).confirm()
 	case v.anchored:
-		return v.remember(own, v.earliest)
+		return v.remember(own, v.earliest, others)
 	case anchor >= 0:
-		return v.remember(own, others[anchor].kept)
+		return v.remember(own, others[anchor].kept, others)
 	}
 	return v.span(own, others)
 }
@@ -85,10 +90,17 @@ func (v clockVerdict) confirm() clockVerdict {
 	return v
 }
 
-// remember is the verdict without a majority, when the time of an earlier one is known.
-func (v clockVerdict) remember(own, right clockOffset) clockVerdict {
-	if v = v.anchor(clusterinfo.ClockWrong, own, right); v.ahead.Abs() <= clockTolerance {
-		v.state, v.ahead = clusterinfo.ClockUnconfirmed, 0
+// remember is the verdict without a majority, when the time of an earlier one is known. Clocks that drift apart
+// each stay close to the time that their node remembers, so neither is wrong, but they are disputed.
+func (v clockVerdict) remember(own, right clockOffset, others []clockSample) clockVerdict {
+	if v = v.anchor(clusterinfo.ClockWrong, own, right); v.ahead.Abs() > clockTolerance {
+		return v
+	}
+	v.state, v.ahead = clusterinfo.ClockUnconfirmed, 0
+	for _, s := range others {
+		if s.anchored && (s.wall-s.kept).Abs() <= clockTolerance && !s.agrees(own) {
+			v.state, v.ahead = clusterinfo.ClockDisputed, own-s.wall
+		}
 	}
 	return v
 }
@@ -98,7 +110,7 @@ func (v clockVerdict) remember(own, right clockOffset) clockVerdict {
 func (v clockVerdict) span(own clockOffset, others []clockSample) clockVerdict {
 	v.state, v.ahead, v.earliest, v.latest = clusterinfo.ClockUnconfirmed, 0, own, own
 	for _, s := range append(others, clockSample{wall: v.start}) {
-		if s.wall-own <= clockTolerance && own-s.wall-s.roundTrip <= clockTolerance {
+		if s.agrees(own) {
 			continue
 		}
 		v.state, v.earliest, v.latest = clusterinfo.ClockDisputed, min(v.earliest, s.wall), max(v.latest, s.wall)

@@ -37,6 +37,8 @@ func TestClockVerdicts(t *testing.T) {
 		"recovery needs a margin":       {wrong.next(5*s, at(0, 0), 3), result{clusterinfo.ClockWrong, 0, 0}},
 		"recovered":                     {wrong.next(4*s, at(0, 0), 3), result{clusterinfo.ClockAgreed, 4 * s, 4 * s}},
 		"a jump while cut off":          {agreed.next(h, nil, 3), result{clusterinfo.ClockWrong, 0, 0}},
+		"two clocks drifted apart":      {agreed.next(0, []clockSample{{wall: h, kept: h, anchored: true}}, 2), result{clusterinfo.ClockDisputed, 0, 0}},
+		"a peer knows that it is wrong": {agreed.next(0, []clockSample{{wall: h, anchored: true}}, 2), result{clusterinfo.ClockUnconfirmed, 0, 0}},
 		"a peer remembers a majority":   {firstClockVerdict(h).next(h, []clockSample{{wall: 2 * h, kept: s, anchored: true}}, 3), result{clusterinfo.ClockWrong, s, s}},
 		"peers do not compare clocks":   {firstClockVerdict(h).next(h, nil, 3), result{clusterinfo.ClockUnconfirmed, h, h}},
 		"a jump that nobody can judge":  {firstClockVerdict(0).next(h, nil, 3), result{clusterinfo.ClockJumped, 0, h}},
