@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"errors"
 	"sync"
 	"testing"
 	"time"
@@ -45,4 +46,26 @@ func TestLeadersWhoseWorkersAreBlockedAreReplaced(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestUnfitLeaderServesIfItsSuccessorCannot(t *testing.T) {
+	withCluster(t, 1, func(t *testing.T, c *testCluster) {
+		fit := c.node(2)
+		fit.mu.Lock()
+		fit.refuse = errors.New("the state cannot be restored")
+		fit.mu.Unlock()
+		for _, n := range c.nodes {
+			n.PeerUnfit(1, WrongClock)
+			n.PeerUnfit(3, WrongClock)
+		}
+		pass(5 * time.Second)
+		publish(t, c.leaderAmong(0, 1, 3).writer(0), 10)
+		require.LessOrEqual(t, fit.Stats().LeaderChanges, uint64(2), "each unfit node has tried once")
+
+		fit.mu.Lock()
+		fit.refuse = nil
+		fit.mu.Unlock()
+		pass(10 * time.Second)
+		c.requireLeader(2)
+	})
 }

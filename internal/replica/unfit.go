@@ -70,6 +70,9 @@ func (n *Node) changeUnfit(node meta.NodeID, mask, to Unfit) bool {
 
 // noticeUnfit reacts to a change of any node's reasons. Idle groups take turns to hand over, as they do to campaign.
 func (g *Group) noticeUnfit() {
+	if g.n.Unfit(g.n.cfg.Self) == 0 {
+		g.timing.leaveAt = 0
+	}
 	if g.lead == nil || !g.shouldLeave() {
 		return
 	}
@@ -97,6 +100,8 @@ func (g *Group) leaveIfUnfit() bool {
 	case g.transfer != nil:
 		return leave
 	case leave && g.n.now.Load() >= g.timing.leaveAt:
+		// If the leadership comes back, it stays for a while: the successor cannot serve, or is to be removed.
+		g.timing.leaveAt = g.n.now.Load() + quietTicks
 		g.n.report(g.beginTransfer(0, g.state.Members.Voters, nil))
 		return true
 	case resigned:
