@@ -108,7 +108,8 @@ func unknownTopic(name string) error {
 }
 
 // Restartable implements clusterinfo.Admin. Every group with a replica on this node must have a leader, and a majority
-// of its voters must be on other nodes and in sync.
+// of its voters must be on other nodes, in sync, and able to store messages. A fault of the disk that this node shares
+// is no obstacle, since the restart may be its remedy.
 func (n *Node) Restartable(ctx context.Context) error {
 	if err := n.Sync(ctx); err != nil {
 		return errors.New("the metadata group has no leader that this node can reach")
@@ -119,6 +120,10 @@ func (n *Node) Restartable(ctx context.Context) error {
 	s := n.survey(ctx, 0)
 	survives := func(id meta.PartitionID, want []meta.Replica) bool {
 		voters, left := 0, 0
+		faults := (replica.FullDisk | replica.StalledDisk) &^ n.raft.Unfit(n.self)
+		if id == meta.Group {
+			faults &^= replica.FullDisk // it uses the reserve
+		}
 		for _, r := range s.replicas(id, want, 0) {
 			if r.Node == n.self && !r.Voter && r.State != clusterinfo.NoLeader {
 				return true
@@ -126,7 +131,7 @@ func (n *Node) Restartable(ctx context.Context) error {
 			if r.Voter {
 				voters++
 			}
-			if r.Voter && r.Node != n.self && r.State.Current() {
+			if r.Voter && r.Node != n.self && r.State.Current() && n.raft.Unfit(r.Node)&faults == 0 {
 				left++
 			}
 		}

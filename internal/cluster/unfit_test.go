@@ -23,3 +23,15 @@ func TestReplicasShrinkToAnUnfitNode(t *testing.T) {
 		require.Equal(t, numbers(0, 10), read(t, c.Client(), "orders"))
 	})
 }
+
+func TestRestartDoesNotRelyOnAFullNode(t *testing.T) {
+	run(t, func(t *testing.T, c *clustertest.Cluster) {
+		createLedBy(t, c, c.Nodes[0])
+		fillDisk(c.Nodes[2])
+		require.ErrorContains(t, c.Nodes[0].Member.Restartable(t.Context()), "3 partitions need this node")
+		require.NoError(t, c.Nodes[2].Member.Restartable(t.Context()))
+		fillDisk(c.Nodes...)
+		c.Settle()
+		require.NoError(t, c.Nodes[0].Member.Restartable(t.Context()), "full nodes can be restarted to enlarge their disks")
+	})
+}
