@@ -2,10 +2,12 @@ package cluster_test
 
 import (
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/internal/meta"
+	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -33,5 +35,18 @@ func TestRestartDoesNotRelyOnAFullNode(t *testing.T) {
 		fillDisk(c.Nodes...)
 		c.Settle()
 		require.NoError(t, c.Nodes[0].Member.Restartable(t.Context()), "full nodes can be restarted to enlarge their disks")
+	})
+}
+
+func TestFullNodeTakesNoLeadershipWhenItStarts(t *testing.T) {
+	run(t, func(t *testing.T, c *clustertest.Cluster) {
+		createLedBy(t, c, c.Nodes[0])
+		fillDisk(c.Nodes[1:]...)
+		fillDisk(c.Nodes[0])
+		c.Nodes[2].Kill()
+		testenv.Sleep(time.Second)
+		c.Nodes[2].Start()
+		testenv.Sleep(3 * time.Second)
+		require.Zero(t, counterOf("cluster_leader_changes", c.Nodes[2]))
 	})
 }

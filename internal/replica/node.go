@@ -102,6 +102,7 @@ func Open(cfg Config) (*Node, error) {
 	if err != nil {
 		return nil, err
 	}
+	n.SetUnfit(FullDisk, cfg.Store.Full()) // before the first announcement
 	for i := range n.assigned {
 		n.running.Go(func() { n.work(&n.assigned[i]) })
 	}
