@@ -87,6 +87,13 @@ func (n *Node) serveReport(ctx context.Context, _ meta.NodeID, request []byte) (
 			}
 		}
 	}
+	for _, v := range r.Led {
+		for i := range v.Replicas {
+			if f := &v.Replicas[i]; f.State == clusterinfo.InSync && f.Lag > 0 {
+				f.State = clusterinfo.Behind
+			}
+		}
+	}
 	return json.Marshal(r)
 }
 

@@ -1,6 +1,7 @@
 package cluster_test
 
 import (
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -10,6 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
 func TestReplicasShrinkToAnUnfitNode(t *testing.T) {
@@ -49,4 +51,31 @@ func TestFullNodeTakesNoLeadershipWhenItStarts(t *testing.T) {
 		testenv.Sleep(3 * time.Second)
 		require.Zero(t, counterOf("cluster_leader_changes", c.Nodes[2]))
 	})
+}
+
+// The follower's first flush ends soon enough for it to keep pace, and its second one hangs.
+func TestFollowerThatLacksAnAcknowledgedMessageIsNotSynced(t *testing.T) {
+	var flush atomic.Pointer[func()]
+	fault := func(n *clustertest.Node, op vfs.Op) error {
+		if wait := flush.Load(); wait != nil && n.Index == 2 && op.Kind == vfs.OpSync {
+			(*wait)()
+		}
+		return nil
+	}
+	run(t, func(t *testing.T, c *clustertest.Cluster) {
+		create(t, c.Client(), "orders", 1)
+		c.Settle()
+		c.Transfer("orders", 0, c.Nodes[0])
+		cl := c.Client()
+		publish(t, cl, "orders", 0, 1)
+		c.Settle()
+		healed := make(chan struct{})
+		defer close(healed)
+		flush.Store(new(func() { <-time.After(190 * time.Millisecond) }))
+		publish(t, cl, "orders", 1, 2)
+		testenv.Sleep(10 * time.Millisecond)
+		flush.Store(new(func() { <-healed }))
+		publish(t, cl, "orders", 2, 3)
+		require.ErrorContains(t, c.Nodes[2].Member.Synced(t.Context()), "1 replica on this node is not in sync")
+	}, clustertest.Options{Fault: fault})
 }
