@@ -115,7 +115,7 @@ func (n *Node) backupContent(ctx context.Context, m *clusterinfo.BackupRequest, 
 			access = s.Access().Table
 		}
 	})
-	topics = slices.DeleteFunc(topics, func(t *meta.Topic) bool { return t.Deleting || len(m.Topics) > 0 && !slices.Contains(m.Topics, t.Name) })
+	topics = slices.DeleteFunc(topics, func(t *meta.Topic) bool { return len(m.Topics) > 0 && !slices.Contains(m.Topics, t.Name) })
 	for _, name := range m.Topics {
 		if !slices.ContainsFunc(topics, func(t *meta.Topic) bool { return t.Name == name }) {
 			return nil, nil, &protocol.Error{Code: protocol.UnknownTopic, Detail: fmt.Sprintf("there is no topic %q", name)}

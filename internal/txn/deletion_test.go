@@ -13,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/cluster"
+	"github.com/millrace-mq/millrace/internal/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/meta"
 	"github.com/millrace-mq/millrace/internal/peer"
 	"github.com/millrace-mq/millrace/internal/testenv"
@@ -106,6 +107,8 @@ func TestNewLeaderDecidesNothingForATopicThatIsBeingDeleted(t *testing.T) {
 		require.ErrorContains(t, p.SendAtomic(t.Context(), to("in", "x"), to("b", "after")), "is being deleted")
 		_, err = cl.AlterTopic(t.Context(), "in", protocol.TopicSettings{{ID: protocol.SettingTTL, Value: 1000}})
 		require.ErrorContains(t, err, "delete it again")
+		_, err = c.Nodes[0].Member.BeginBackup(t.Context(), &clusterinfo.BackupRequest{Topics: []string{"in"}})
+		require.NoError(t, err, "the topic still stores messages, so backups include it")
 		require.NoError(t, cl.DeleteTopic(t.Context(), "in"))
 		require.Equal(t, []string{"before"}, read(t, cl, "b"))
 	})
