@@ -150,7 +150,7 @@ func (m *member) serve(ctx context.Context, id meta.PartitionID, r *leaderReques
 		reply.Idle = p.idleFor(r.Generation)
 	case opOwnerEpoch:
 		if reply.Waiting = p.holdTransactions(ctx); reply.Waiting == nil && r.Confirm {
-			err = p.Barrier(ctx)
+			_, err = partition.ReadBarrier(ctx, p.core) // only the leadership matters, so full followers do not prevent a deletion
 		}
 		reply.OwnerEpoch = p.core.HighestOwnerEpoch()
 	case opTransact, opAdmit, opReceive, opRelease:

@@ -14,6 +14,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/meta"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
@@ -191,6 +192,16 @@ func TestALeaderThatCannotBeReplacedServesReadsAndExplainsATrim(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestASourceOfTransactionsIsDeletedWhileFullFollowersBlockItsCommits(t *testing.T) {
+	strand(t, []client.TopicOption{client.TopicReplicaAck(protocol.ReplicaAckLeader)}, 1<<20, func(s *site, leader *clustertest.Node) {
+		info, err := s.cl.DescribeTopic(s.Context(), "t")
+		require.NoError(s, err)
+		mark := meta.AddOrigins{Topic: info.ID, Origins: []string{"+transactions"}} // as an earlier transaction leaves it
+		require.NoError(s, leader.Member.Propose(s.Context(), meta.Command{AddOrigins: &mark}))
+		require.NoError(s, s.cl.DeleteTopic(s.Context(), "t"))
+	})
 }
 
 func TestAFullFollowerCatchesUpInItsReserveWhenTheLeaderFails(t *testing.T) {
