@@ -108,21 +108,23 @@ func (g *Guard) Replicate(commit func(change func(*auth.Table) (*auth.Table, err
 // OnInstall sets the function that is called after Install has published a table. It is set before the first Install.
 func (g *Guard) OnInstall(f func()) { g.installed = f }
 
-// Install stores and publishes a table that a cluster has committed, given in the form of auth.Table.Encode.
+// Install stores and publishes a table that a cluster has committed, given in the form of auth.Table.Encode. It
+// publishes the table even if it cannot store it, so that a full disk does not keep a removed user valid.
 func (g *Guard) Install(body []byte) error {
 	t, err := auth.Decode(body)
 	if err != nil {
 		return err
 	}
-	err = g.store(func(old *auth.Table) (*auth.Table, error) {
-		for _, was := range old.Users() { // connections recognize an unchanged password by its pointer
-			if u := t.User(was.Name); u != nil && reflect.DeepEqual(u.Verifier, was.Verifier) {
-				u.Verifier = was.Verifier
-			}
+	g.changes.Lock()
+	for _, was := range g.Table().Users() { // connections recognize an unchanged password by its pointer
+		if u := t.User(was.Name); u != nil && reflect.DeepEqual(u.Verifier, was.Verifier) {
+			u.Verifier = was.Verifier
 		}
-		return t.WithOrigins(g.origins), nil
-	})
-	if err == nil && g.installed != nil {
+	}
+	err = g.save(t)
+	g.table.Store(t.WithOrigins(g.origins))
+	g.changes.Unlock()
+	if g.installed != nil {
 		g.installed()
 	}
 	return err
@@ -136,14 +138,22 @@ func (g *Guard) store(change func(*auth.Table) (*auth.Table, error)) error {
 	if err != nil {
 		return err
 	}
-	body, err := next.Encode()
+	if err := g.save(next); err != nil {
+		return err
+	}
+	g.table.Store(next)
+	return nil
+}
+
+// save replaces the file; changes is held.
+func (g *Guard) save(t *auth.Table) error {
+	body, err := t.Encode()
 	if err != nil {
 		return err
 	}
 	if err := storage.WriteSealed(g.disk, File, Kind, auth.Version, body); err != nil {
 		return &protocol.Error{Code: protocol.StorageFailed, Detail: "cannot write users and rules: " + err.Error()}
 	}
-	g.table.Store(next)
 	return nil
 }
 
