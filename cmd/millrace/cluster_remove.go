@@ -23,7 +23,7 @@ var clusterRemoveCommand = cli.Command{
 		"When its replicas have moved, it stops, and its data directory cannot be started again. " +
 		"The command waits for that; --timeout bounds each request, not the wait. The removal goes on if the command is interrupted or a node restarts. " +
 		"Repeating the command waits for it again, and replaces targets that have gone down. After the removal it succeeds. " +
-		"An address that never was a member's is an error, unless the node that is asked has restarted since a removal and cannot tell.\n" +
+		"An unknown address is an error; a node that was removed long ago is known only by its id.\n" +
 		"It refuses if a partition on the node has no majority of its replicas up, or if the other nodes are too few to hold the replicas. " +
 		"To replace one of three nodes, let the new node join first.",
 	Prepare: prepareCluster,
@@ -100,9 +100,6 @@ func removeNode(ctx context.Context, c *cli.Call, m *clusterinfo.Change, wait bo
 	}
 	return c.Object(r, func(w io.Writer) {
 		text := map[string]string{"member": "stays in the cluster", "removed": "was removed from the cluster", "removing": "is being removed, with " + cli.Plural(r.Left, "replica") + " left"}
-		if r.Node == "" {
-			text["removed"] = "is not a member; the cluster no longer has the addresses of all removed nodes"
-		}
 		fmt.Fprintln(w, "node", cli.Printable(m.Node), text[r.State])
 	})
 }

@@ -140,7 +140,11 @@ func (n *Node) readCommands() error {
 			return fmt.Errorf("index %d: %w", a.index+1, err)
 		}
 		n.catalog.mu.Lock()
+		members := n.catalog.state.Nodes()
 		change, err := n.catalog.state.Apply(&c)
+		if change.Nodes != nil {
+			n.catalog.noteFormer(members)
+		}
 		n.catalog.mu.Unlock()
 		if err != nil { // the leader checked it against the same state
 			return fmt.Errorf("index %d: this node refuses a committed command: %w", a.index+1, err)

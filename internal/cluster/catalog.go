@@ -28,8 +28,9 @@ const (
 
 // catalog is this node's copy of the metadata.
 type catalog struct {
-	mu    sync.RWMutex
-	state *meta.State
+	mu     sync.RWMutex
+	state  *meta.State
+	former []meta.Node // removed nodes, of which the state keeps only the ids
 
 	applied  atomic.Uint64 // index up to which the broker has seen the changes
 	progress signal        // applied or the writer changed

@@ -32,8 +32,7 @@ func (n *Node) Change(ctx context.Context, topic string, m *clusterinfo.Change) 
 			return nil, err
 		}
 		var p plan
-		former := n.formerMembers()
-		n.read(func(s *meta.State) { p, err = planChange(s, topic, m, former, n.net.Up, n.hasSpace) })
+		n.read(func(s *meta.State) { p, err = planChange(s, topic, m, n.catalog.former, n.net.Up, n.hasSpace) })
 		for i := range p.command.Reassign {
 			p.command.Reassign[i].Manual = n.clock.Now()
 		}
@@ -209,7 +208,7 @@ func planRemoval(s *meta.State, m *clusterinfo.Change, former []meta.Node, up, h
 	node, err := memberNamed(s, m.Node)
 	if err != nil {
 		switch id, removed := removedNamed(s, m.Node, former); {
-		case !removed, id == 0 && m.Action == clusterinfo.CancelRemove:
+		case !removed:
 			return plan{}, err
 		case m.Action == clusterinfo.CancelRemove:
 			return badChange("it can join again with an empty data directory", "node %s has been removed", id)

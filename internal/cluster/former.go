@@ -1,37 +1,32 @@
 package cluster
 
 import (
-	"net"
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/meta"
 )
 
-// formerMembers returns the records of the removed nodes that this node has seen leave.
-func (n *Node) formerMembers() []meta.Node {
-	n.roster.mu.Lock()
-	defer n.roster.mu.Unlock()
-	return slices.Clip(n.roster.former)
+// noteFormer keeps the records of those among before that are no longer members; mu is held. A start restores them by
+// replaying the log, back to its last snapshot.
+func (c *catalog) noteFormer(before []meta.Node) {
+	for _, node := range before {
+		if slices.Contains(c.state.Removed(), node.ID) {
+			c.former = append(c.former[max(0, len(c.former)+1-meta.MaxRemoved):], node)
+		}
+	}
 }
 
 // removedNamed returns the removed node that a name means, if it means no member. known are the removed nodes whose
-// addresses this node has. If it lacks some, any other address may be a former member's, and the id is 0.
+// addresses this node has. Any other address may be mistyped, and so means none.
 func removedNamed(s *meta.State, name string, known []meta.Node) (id meta.NodeID, removed bool) {
-	if slices.ContainsFunc(s.Nodes(), func(node meta.Node) bool { return names(name, node) }) {
+	named := func(node meta.Node) bool { return names(name, node) }
+	if slices.ContainsFunc(s.Nodes(), named) {
 		return 0, false
 	}
-	records := make(map[meta.NodeID]meta.Node, len(known))
-	for _, node := range known {
-		records[node.ID] = node
-	}
-	complete := true
 	for _, id := range slices.Backward(s.Removed()) {
-		node, ok := records[id]
-		if node.ID = id; names(name, node) {
+		if named(meta.Node{ID: id}) || slices.ContainsFunc(known, func(node meta.Node) bool { return node.ID == id && named(node) }) {
 			return id, true
 		}
-		complete = complete && ok
 	}
-	_, _, err := net.SplitHostPort(name)
-	return 0, !complete && err == nil
+	return 0, false
 }

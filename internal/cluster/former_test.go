@@ -33,8 +33,8 @@ func TestFinishedChangesCanBeRepeated(t *testing.T) {
 			}
 			require.NoError(t, ask(move))
 			require.ErrorContains(t, ask(clusterinfo.Change{Action: clusterinfo.Move, Node: gone.Addr, To: other.Addr}), "is not a member")
-			require.ErrorContains(t, ask(clusterinfo.Change{Action: clusterinfo.Remove, Node: "no-address"}), "is not a member")
-			heir.Stop() // it may forget the addresses
+			require.ErrorContains(t, ask(stranger), "is not a member")
+			heir.Stop()
 			heir.Start()
 			c.Settle()
 		}

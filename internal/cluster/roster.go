@@ -19,7 +19,6 @@ type roster struct {
 	nodes   []meta.Node // never modified
 	removed map[meta.NodeID]bool
 	parting []meta.Node // removed, but still connected: they forward requests until their clients have left
-	former  []meta.Node // removed since this node started; the metadata keeps only their ids
 
 	expelled chan struct{} // closed when this node is among the removed
 }
@@ -76,9 +75,6 @@ func (n *Node) learn(news news, current bool) {
 		close(r.expelled)
 	}
 	for _, node := range before {
-		if r.removed[node.ID] && node.Peer != "" && len(r.former) < meta.MaxRemoved {
-			r.former = append(r.former, node)
-		}
 		if r.removed[node.ID] && node.ID != n.self {
 			r.parting = append(r.parting, node)
 			if n.started.Load() {

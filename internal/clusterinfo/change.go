@@ -45,7 +45,7 @@ func (m *Change) Decode(src []byte) error {
 //
 //	node str | changed u8
 type ChangeReply struct {
-	Node    string // id of the node that is removed, or that gets the replica; empty after CancelMove, and for an address that may be a former member's
+	Node    string // id of the node that is removed, or that gets the replica; empty after CancelMove
 	Changed bool   // false if it was already done or in progress
 }
 
