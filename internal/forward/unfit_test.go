@@ -253,6 +253,7 @@ func TestClientsLeaveANodeThatCannotServe(t *testing.T) {
 			f.stall(func(c *peerConn) bool { return c.from == n && c.stream.Load() })
 		}},
 		{"disk full", 2500 * time.Millisecond, func(_ *clustertest.Cluster, f *faults, n *clustertest.Node) { f.breakDisk(&f.full, n) }},
+		{"disk hung", 5 * time.Second, func(_ *clustertest.Cluster, f *faults, n *clustertest.Node) { f.breakDisk(&f.hung, n) }},
 		{"peer port blocked", 3 * time.Second, func(_ *clustertest.Cluster, f *faults, n *clustertest.Node) {
 			f.block(func(_ *clustertest.Node, addr string) bool { return addr == n.Peer })
 		}},

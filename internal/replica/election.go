@@ -22,7 +22,7 @@ func (g *Group) noticed(m *message) {
 	term := g.replica.TermAt(g.last)
 	longer, equal := term > m.logTerm || term == m.logTerm && g.last > m.index, term == m.logTerm && g.last == m.index
 	if m.kind == kindVote && g.role == raft.StateCandidate && m.term == g.state.Term && (longer || equal && g.self < m.from) &&
-		g.reachableVoters(g.state.Members) == len(g.state.Members.Voters)/2+1 {
+		g.votersThatAnswer() == len(g.state.Members.Voters)/2+1 {
 		g.preVote() // the vote has split, and no other voter can decide it
 	}
 	if m.kind != kindPreVote || g.leader != 0 || m.term <= g.state.Term { // its sender has missed an election
@@ -33,6 +33,16 @@ func (g *Group) noticed(m *message) {
 	} else {
 		g.timing.campaignAt = max(g.timing.campaignAt, g.n.now.Load()+3)
 	}
+}
+
+// votersThatAnswer counts the voters that are reachable and can store a vote.
+func (g *Group) votersThatAnswer() (n int) {
+	for _, r := range g.state.Members.Voters {
+		if g.n.reachable(r.Node) && g.n.Unfit(r.Node)&StalledDisk == 0 {
+			n++
+		}
+	}
+	return n
 }
 
 // noticePeer reacts to a node that went down or came up, or both.
@@ -59,10 +69,10 @@ func (g *Group) noticePeer(node meta.NodeID) {
 	}
 }
 
-// checkLeader gives up on a leader whose node is unreachable. It runs after the messages, since the last ones from
-// that node can arrive after the transport has reported it.
+// checkLeader gives up on a leader that has resigned, or whose node is unreachable. It runs after the messages, since
+// the leader's last ones can arrive after either is known.
 func (g *Group) checkLeader() {
-	if node := g.nodeOf(g.leader); g.active() && node != 0 && !g.n.reachable(node) {
+	if node := g.nodeOf(g.leader); g.active() && node != 0 && (!g.n.reachable(node) || g.state.Term == g.timing.resigned) {
 		g.leaderLost(true)
 	}
 }

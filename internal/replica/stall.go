@@ -108,6 +108,7 @@ func (g *Group) giveWayIfStuck() {
 	switch wait := g.diskWait(); {
 	case wait > patience, wait > 1 && g.n.Unfit(g.n.cfg.Self)&StalledDisk != 0 && g.hasFitSuccessor():
 		g.restart(errStalled)
+		g.timing.passiveUntil = now + 2*electionTicks // it could win a pre-vote, but not store its own vote
 	case l.waited > patience && g.othersCanCommit():
 		g.n.progress.gaveWay.mark(now + gaveWayTicks)
 		g.restart(errNoCommits)

@@ -42,6 +42,7 @@ type timing struct {
 	activeUntil uint64
 
 	votedFor uint64 // in an election that has no winner yet
+	resigned uint32 // the last term whose leader has said that it no longer leads
 	attempts int    // own elections in a row that found no leader
 
 	campaignAt, hurryUntil uint64  // without a leader, campaign every other tick in this period
@@ -198,6 +199,9 @@ func (g *Group) notice(m *message) {
 	case m.term < g.state.Term && m.kind != kindHello:
 	case m.kind == kindHello || m.kind == kindPreVote:
 		if m.from == g.leader && m.term >= g.state.Term {
+			if m.kind == kindHello {
+				t.resigned = g.state.Term
+			}
 			g.leaderLost(m.kind == kindHello)
 		} else if m.kind == kindHello {
 			g.campaignIfFirst()
