@@ -30,21 +30,25 @@ func TestSourceIsNotDeletedDuringAFailover(t *testing.T) {
 			Fault:  func(_ *clustertest.Node, op vfs.Op) error { return blocked.decide(op) },
 		})
 		cl := c.Nodes[0].Client()
+		_, err := cl.EnsureTopic(t.Context(), "b", client.TopicReplicas(1)) // a node whose writes fail gives up its leaderships
+		require.NoError(t, err)
 		prepare(t, cl, 0)
 		c.Settle()
-		c.Transfer("", 0, c.Nodes[0])
-		c.Transfer("b", 0, c.Nodes[0])
-		c.Transfer("in", 0, c.Nodes[1])
+		asked := c.Leader("b", 0) // so the successor is the third node, whose reply comes too late
+		leader := c.Others(asked)[0]
+		c.Transfer("", 0, c.Others(asked)[1])
+		c.Transfer("in", 0, leader)
 		blocked.Store(true)
 		require.NoError(t, producer(t, cl).SendAtomic(t.Context(), to("in", "x"), to("b", "y")))
 
 		deleted := make(chan error, 1)
-		cl = c.Nodes[0].Client() // the connection of a client that has used node 1 ends with that node
+		cl = asked.Client() // the connection of a client that has used the leader ends with that node
 		go func() { deleted <- cl.DeleteTopic(t.Context(), "in") }()
 		testenv.Sleep(2500 * time.Millisecond)
-		c.Nodes[1].Kill()
-		require.ErrorIs(t, <-deleted, protocol.BadRequest)
-		_, err := cl.EnsureTopic(t.Context(), "in", client.TopicRetention(time.Hour))
+		require.Same(t, leader, c.Leader("in", 0))
+		leader.Kill()
+		require.ErrorContains(t, <-deleted, "a partition did not answer")
+		_, err = cl.AlterTopic(t.Context(), "in", protocol.TopicSettings{{ID: protocol.SettingRetention, Value: 3600_000}})
 		require.NoError(t, err, "the refusal left the topic as it was")
 
 		blocked.Store(false)
