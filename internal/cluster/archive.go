@@ -56,6 +56,19 @@ func (a *archives) compare(id meta.PartitionID) {
 	a.added.notify()
 }
 
+// noticePeer repeats the unfinished comparisons when a node comes up, because they may have passed over it.
+func (a *archives) noticePeer(_ meta.NodeID, up bool) {
+	if !up {
+		return
+	}
+	a.mu.Lock()
+	for id, t := range a.tasks {
+		a.tasks[id] = &archiveTask{lacks: true, failure: t.failure}
+	}
+	a.mu.Unlock()
+	a.added.notify()
+}
+
 // due returns the tasks whose time has come, and how many others there are.
 func (a *archives) due() (due map[meta.PartitionID]*archiveTask, later int) {
 	a.mu.Lock()

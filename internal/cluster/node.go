@@ -212,6 +212,7 @@ func (n *Node) Start(l net.Listener, client string, serve func(net.Conn)) {
 	n.net.Handle(opTransfer, n.serveTransfer)
 	n.net.Handle(opDigest, n.serveDigest)
 	n.net.Handle(opArchive, n.serveArchive)
+	n.net.Watch(n.archives.noticePeer)
 	n.prepareBalancing()
 	n.prepareClock()
 	n.net.Handle(opPartition, n.servePartition)
