@@ -203,12 +203,16 @@ func TestAMoveSaysWhyItCannotCopyTheArchive(t *testing.T) {
 		awaitMoved(c, "audit")
 		require.Equal(t, auditKeys, historyOn(t, c, to, "audit"))
 		require.Empty(t, to.Member.Problems())
-	}, clustertest.Options{Fault: func(_ *clustertest.Node, op vfs.Op) error {
+	}, failArchiveCopies(&failing))
+}
+
+func failArchiveCopies(failing *atomic.Bool) clustertest.Options {
+	return clustertest.Options{Fault: func(_ *clustertest.Node, op vfs.Op) error {
 		if failing.Load() && strings.Contains(op.Name, "/archive/") && strings.HasSuffix(op.Name, ".part") {
 			return syscall.EACCES
 		}
 		return nil
-	}})
+	}}
 }
 
 func TestNoArchiveIsDroppedWhileANodeCannotCopyIt(t *testing.T) {
@@ -270,4 +274,42 @@ func TestAWipedNodeCopiesTheArchiveOnceItsSourceIsUpgraded(t *testing.T) {
 			o.Build = peer.Build{Release: "0.2.0", Level: meta.LevelMoves}
 		}
 	}})
+}
+
+// The leader has copied none of the archive when the trim arrives, and then fails.
+func TestTrimOnALeaderThatLacksTheArchive(t *testing.T) {
+	for name, test := range map[string]struct {
+		position func(began time.Time) protocol.Position
+		want     string
+	}{
+		"offset": {func(time.Time) protocol.Position { return protocol.At(2) }, auditKeys[2:]},
+		"last":   {func(time.Time) protocol.Position { return protocol.Last(6) }, auditKeys[2:]},
+		"time":   {protocol.Since, auditKeys},
+	} {
+		t.Run(name, func(t *testing.T) {
+			var failing atomic.Bool
+			run(t, func(t *testing.T, c *clustertest.Cluster) {
+				createAudit(t, c, 3)
+				late, began := c.Others(c.Leader("audit", 0))[0], time.Now()
+				late.Stop()
+				holder := fillAudit(t, c)
+				failing.Store(true)
+				late.Start()
+				awaitProblem(c, late, "cannot copy the archive")
+				c.Settle()
+				c.Transfer("audit", 0, late)
+				testenv.Sleep(30 * time.Second)
+				_, err := late.Client().TrimTopic(t.Context(), "audit", 0, test.position(began), false)
+				require.NoError(t, err)
+				late.Kill()
+				failing.Store(false)
+				testenv.Sleep(30 * time.Second)
+				require.Equal(t, test.want, historyOn(t, c, holder, "audit"))
+				late.Start()
+				require.Equal(t, test.want, historyOn(t, c, late, "audit"))
+				testenv.Sleep(30 * time.Second)
+				require.Equal(t, test.want, historyOn(t, c, holder, "audit"))
+			}, failArchiveCopies(&failing))
+		})
+	}
 }

@@ -1,9 +1,11 @@
 package partition
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"math"
+	"sort"
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -22,11 +24,7 @@ func (p *Partition) Trim(to protocol.Position, look bool) (it protocol.CleanupIt
 		return it, p.at(errTrimBlocked)
 	}
 	before := p.Start()
-	offset, err := p.Stretch(to != protocol.Start).Resolve(to) // a position in the archive keeps the rest of it
-	var outside *storage.RangeError
-	if errors.As(err, &outside) && outside.Offset < outside.Start {
-		offset, err = outside.Start, nil
-	}
+	offset, err := p.trimOffset(log, to)
 	if err != nil {
 		return it, err
 	}
@@ -60,7 +58,7 @@ func (p *Partition) Trim(to protocol.Position, look bool) (it protocol.CleanupIt
 	var done storage.Trimmed
 	err = p.changeFiles(func() (changed bool, err error) {
 		done, err = log.Trim(offset, pin, look)
-		return !look && done.Segments > 0, err
+		return !look, err // a follower may have archived segments that this replica lacks
 	})
 	if !look {
 		p.rt.Meters.Trim(done.Segments, done.Bytes)
@@ -82,6 +80,30 @@ func (p *Partition) Trim(to protocol.Position, look bool) (it protocol.CleanupIt
 		it.Bytes -= min(it.Bytes, it.Freed)
 	}
 	return it, nil
+}
+
+// trimOffset resolves the position of a trim. The result also applies to the archives of the other replicas, so it is
+// never moved forward over segments that this one has yet to copy.
+func (p *Partition) trimOffset(log *storage.Log, to protocol.Position) (uint64, error) {
+	if end := log.Visible().Offset; to.Kind == protocol.PositionLast {
+		return end - min(end, to.Value), nil
+	}
+	offset, err := p.Stretch(to != protocol.Start).Resolve(to) // a position in the archive keeps the rest of it
+	if outside, ok := errors.AsType[*storage.RangeError](err); ok && outside.Offset < outside.Start {
+		return outside.Offset, nil
+	}
+	if err != nil || p.term == nil || to.Kind != protocol.PositionTime || offset > log.Start() {
+		return offset, err
+	}
+	// Only the end of an archived segment that is here is known to precede the time.
+	archivedBefore := func(offset uint64) int {
+		t, failed := log.Trim(offset, 0, true)
+		err = cmp.Or(err, failed)
+		return t.Segments
+	}
+	older := archivedBefore(offset)
+	offset = uint64(sort.Search(int(offset), func(i int) bool { return archivedBefore(uint64(i)) >= older }))
+	return offset, err
 }
 
 // trimHoles makes a read-only log writable if all its missing segments lie before offset. A trim needs

@@ -18,7 +18,7 @@ func (p *Partition) commitTrim(ctx context.Context, offset, keep uint64, explici
 		return 0, err
 	}
 	keep = front.Index + 1
-	if front.Segments == 0 {
+	if front.Segments == 0 && (!explicit || min(offset, p.Start()) == 0) { // otherwise another replica may have archived some
 		return keep, nil
 	}
 	if !explicit && front.Start <= p.Start() {
