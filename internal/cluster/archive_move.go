@@ -112,11 +112,14 @@ func (n *Node) awaitArchives(ctx context.Context, j *job, leaving []meta.NodeID)
 		for _, node := range leaving {
 			r, err := n.inspect(ctx, j.id, node)
 			answers := slices.ContainsFunc(j.group.Status().Members, func(m replica.Member) bool { return m.Node == node && m.Reachable })
+			unopened := err == nil && !r.Damaged && !r.Movable && r.Bytes == 0
 			switch {
-			case !n.net.Up(node), r.Damaged && (!answers || !n.copiesArchives(node)):
+			case !n.net.Up(node), r.Damaged && (!answers || !n.copiesArchives(node)), unopened && !n.archiving(j.id):
 				absent = append(absent, node)
 			case err != nil:
 				wait.text = fmt.Sprintf("node %s has not described its archive: %v", n.member(node).Name(), err)
+			case unopened:
+				wait = archiveWait{fmt.Sprintf("node %s has not opened its replica: correct the error in its log, or stop the node to give up its archive", n.member(node).Name()), true}
 			case !r.Movable && wait.text == "":
 				wait = n.archiveCopied(ctx, j, node)
 			}
