@@ -44,9 +44,7 @@ func (l *leaders) answer(ctx context.Context, c *call) (r reply, err error) {
 		return r, err
 	}
 	switch c.Verb {
-	case verbStates:
-		err = confirm(ctx, parts)
-	case verbLags:
+	case verbStates, verbLags:
 	case verbOwn:
 		r.Codes, err = appendOwners(ctx, c, parts)
 	case verbSeek:
@@ -71,6 +69,9 @@ func (l *leaders) answer(ctx context.Context, c *call) (r reply, err error) {
 			err = errNotLed
 		}
 		r.States = append(r.States, s)
+	}
+	if err == nil && c.Verb == verbStates { // afterwards, because memory also has the commits that are not replicated yet
+		err = confirm(ctx, parts)
 	}
 	return r, err
 }

@@ -196,7 +196,7 @@ func (s *Server) execution(ctx context.Context, e *forward.Execution) (result fo
 		confirm = func(p *broker.Partition) error { _, err := readBarrier(ctx, p); return err }
 	}
 	switch e.Opcode {
-	case protocol.OpOffsets, protocol.OpCommitted:
+	case protocol.OpOffsets:
 		if err := forward.Concurrently(led, confirm); err != nil {
 			return result, err
 		}
@@ -226,6 +226,8 @@ func (s *Server) execution(ctx context.Context, e *forward.Execution) (result fo
 		if forward.Concurrently(led, confirm) != nil {
 			return result, &protocol.Error{Code: protocol.UnknownOutcome, Detail: "the partition's leader changed during the request"}
 		}
+	case protocol.OpCommitted: // afterwards, because memory also has the commits that are not replicated yet
+		return result, forward.Concurrently(led, confirm)
 	case protocol.OpTopicTrim:
 	default:
 		for _, p := range led {

@@ -3,10 +3,12 @@ package cluster_test
 import (
 	"bytes"
 	"context"
+	"errors"
 	"io"
 	"net"
 	"sync"
 	"testing"
+	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 
@@ -121,4 +123,32 @@ func TestALateCommitOfAMemberDoesNotUndoLaterOnes(t *testing.T) {
 			break
 		}
 	})
+}
+
+// A commit that arrives while the leader confirms a read is not committed yet, and a failover could undo it.
+func TestReadOfAGroupsOffsetShowsNoUncommittedOne(t *testing.T) {
+	disks := syncStalls()
+	run(t, func(t *testing.T, c *clustertest.Cluster) {
+		leader := c.Nodes[0]
+		createOn(t, c, leader)
+		reader, writer := leader.Client(), leader.Client()
+		publish(t, writer, "t", 0, 10)
+		require.NoError(t, writer.CommitGroup(t.Context(), "g", "t", map[uint32]uint64{0: 1}))
+		resume := disks.begin(t, c.Others(leader)...)
+		leader.Isolate() // for no time, so that the confirmation waits
+
+		var calls sync.WaitGroup
+		var got []protocol.GroupStart
+		var readErr, commitErr error
+		calls.Go(func() { got, readErr = reader.Committed(t.Context(), "g", "t", 0) })
+		synctest.Wait()
+		calls.Go(func() { commitErr = writer.CommitGroup(t.Context(), "g", "t", map[uint32]uint64{0: 2}) })
+		synctest.Wait()
+		c.Heal()
+		synctest.Wait()
+		resume()
+		calls.Wait()
+		require.NoError(t, errors.Join(readErr, commitErr))
+		require.EqualValues(t, 1, got[0].Committed)
+	}, clustertest.Options{Fault: disks.fault})
 }
