@@ -12,6 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/meta"
 	"github.com/millrace-mq/millrace/internal/peer"
+	"github.com/millrace-mq/millrace/internal/replica"
 	"github.com/millrace-mq/millrace/internal/seam"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -178,7 +179,7 @@ func (n *Node) compareClocks() {
 			v.settled = elapsed + clockSettling
 		}
 		if v.unfit() != before.unfit() {
-			n.setUnfit(wrongClock, v.unfit())
+			n.raft.SetUnfit(replica.WrongClock, v.unfit())
 		}
 		c.last.Store(v)
 		c.compared.notify()

@@ -30,14 +30,6 @@ type announcements struct {
 	damaged map[meta.NodeID][]meta.PartitionID
 }
 
-// unfitCause is a reason why this node should not lead.
-type unfitCause = replica.Unfit
-
-const wrongClock = replica.WrongClock
-
-// setUnfit hands this node's leaderships over, and shows the cause in cluster status. It may be called after Open.
-func (n *Node) setUnfit(cause unfitCause, on bool) { n.raft.SetUnfit(cause, on) }
-
 // fit reports whether a node is up and has announced no reason against leading.
 func (n *Node) fit(node meta.NodeID) bool { return n.net.Up(node) && n.raft.Unfit(node) == 0 }
 
