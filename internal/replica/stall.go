@@ -159,12 +159,11 @@ func (a *assignment) run(g *Group) {
 // is stalled only if no flush completes at all: one that is merely slow keeps its idle leaders.
 func (n *Node) watchDisk() {
 	now, p := n.now.Load(), &n.progress
-	var blocked []*Group
-	busy := 0
+	var busy, blocked []*Group
 	for i := range n.assigned {
 		a := &n.assigned[i]
 		if g, since := a.group.Load(), a.since.Load(); g != nil && now > since+1 {
-			if busy++; now > since+stalledTicks {
+			if busy = append(busy, g); now > since+stalledTicks {
 				blocked = append(blocked, g)
 			}
 		}
@@ -173,7 +172,10 @@ func (n *Node) watchDisk() {
 	n.SetUnfit(StalledDisk, stalled)
 	n.SetUnfit(FailingDisk, p.failed.holds(now))
 	n.SetUnfit(FullDisk, n.cfg.Store.Full())
-	if len(blocked) == workers || stalled && busy == workers {
+	if stalled { // a leader can block while it steps down, behind a lock that its hung append holds
+		blocked = busy
+	}
+	if len(blocked) == workers {
 		blocked = n.Groups()
 	}
 	for _, g := range blocked {

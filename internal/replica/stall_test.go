@@ -69,3 +69,16 @@ func TestUnfitLeaderServesIfItsSuccessorCannot(t *testing.T) {
 		c.requireLeader(2)
 	})
 }
+
+// Stepping down calls the host, which can wait for a lock that a hung append holds.
+func TestWorkerThatBlocksOnAStalledDiskGetsNoFurtherTime(t *testing.T) {
+	withCluster(t, 2, func(t *testing.T, c *testCluster) {
+		old, disk := c.node(1), make(chan struct{})
+		defer close(disk)
+		old.group(0).post(func() { <-disk })
+		pass(3 * time.Second)
+		old.group(1).post(func() { <-disk })
+		pass(2 * time.Second)
+		publish(t, c.leaderAmong(1, 2, 3).writer(1), 10)
+	})
+}
