@@ -308,6 +308,9 @@ func TestMessagesAreRefusedAtOnceWhileAMajorityIsFull(t *testing.T) {
 			defer cancel()
 			_, err := producerOf(t, c.Client()).Send(ctx, client.Message{Topic: "t", Value: []byte("refused")})
 			require.ErrorIs(t, err, protocol.NoSpace)
+			if count == 2 {
+				require.Contains(t, problemsOf(c.Nodes[2]), "3 partitions that this node leads refuse messages")
+			}
 			require.Len(t, read(t, c.Client(), "t"), 3)
 			free()
 			sendToAll(t, p)

@@ -255,6 +255,7 @@ func (n *Node) Problems() (list []string) {
 		list = append(list, "the metadata group has no leader: topics, subscriptions and users cannot be changed, and groups do not work")
 	}
 	add(l.noQuorum, plural.Choose(l.noQuorum, "%d partition with a replica on this node has no quorum", "%d partitions with a replica on this node have no quorum"))
+	add(l.noSpace, plural.Choose(l.noSpace, "%d partition that this node leads refuses", "%d partitions that this node leads refuse")+" messages, because other replicas are on full disks")
 	add(l.damaged, plural.Choose(l.damaged, "%d replica on this node is damaged", "%d replicas on this node are damaged"))
 	list = append(list, n.rebuildProblems()...)
 	list = append(list, n.clockProblems()...)

@@ -20,7 +20,7 @@ type report struct {
 	Rebuilding []meta.PartitionID `json:"rebuilding,omitempty"`
 	Problems   []problem          `json:"problems,omitempty"`
 
-	replicas, damaged, noQuorum uint64 // of partitions; for the node's own metrics and health
+	replicas, damaged, noQuorum, noSpace uint64 // of partitions; for the node's own metrics and health
 }
 
 // view is a group as its leader sees it.
@@ -55,6 +55,7 @@ func (n *Node) report(topic uint64) (r report) {
 		}
 		if s.ID != meta.Group {
 			r.replicas++
+			r.noSpace += bit(s.NoSpace)
 			r.damaged += bit(s.Err != nil)
 			r.noQuorum += bit(s.Err == nil && !s.Quorum)
 		}

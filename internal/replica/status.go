@@ -31,6 +31,7 @@ type Status struct {
 	Leader  meta.NodeID // 0 = none known
 	Serving bool        // Lead has returned and the Writer takes appends
 	Quorum  bool        // a majority of the voters is reachable
+	NoSpace bool        // it leads, and refuses messages because other replicas are on full disks
 	Quiet   bool        // the group is idle and sends almost nothing
 	Commit  uint64
 	Last    uint64
@@ -72,6 +73,8 @@ func (g *Group) publish() {
 	s.Rebuilding, s.NextRebuild = g.state.Rebuilding, g.state.nextRebuild()
 	if l := g.lead; l != nil {
 		s.Role, s.Serving = Leader, l.serving && !l.writer.refusing.Load()
+		refusal := l.writer.refusal.Load()
+		s.NoSpace = refusal == &errReplicasFull || refusal == &errNoQuorumWithSpace
 	} else if g.role == raft.StateCandidate || g.role == raft.StatePreCandidate {
 		s.Role = Candidate
 	}
