@@ -146,6 +146,7 @@ func TestReloadTellsWhatChangedAndWhatIsWrong(t *testing.T) {
 	require.Equal(t, cli.ExitConfig, got.code)
 	require.Contains(t, got.stderr, "limits.connections")
 	require.Contains(t, got.stderr, "nothing")
+	require.Regexp(t, `nothing was changed: \S+:\d`, got.stderr)
 	got = p.ask("reload", "-o", "json")
 	require.Equal(t, cli.ExitConfig, got.code)
 	require.Contains(t, got.stdout, `"now":[],"next_start":[]`)

@@ -189,7 +189,8 @@ func unreachableText(err error, text string) string {
 	return fmt.Sprintf("%sno broker at %s (%s); start one with millrace dev, or name another with --addr or MILLRACE_ADDR", text[:at[0]], text[at[2]:at[3]], reason)
 }
 
-// oneLine joins the lines of a text; one that another one contains is left out.
+// oneLine joins the lines of a text; one that another one contains is left out. A line that ends with a colon
+// introduces the next.
 func oneLine(text string) string {
 	var kept []string
 	for line := range strings.SplitSeq(strings.TrimSpace(text), "\n") {
@@ -198,7 +199,7 @@ func oneLine(text string) string {
 			kept = append(kept, line)
 		}
 	}
-	return strings.Join(kept, "; ")
+	return strings.ReplaceAll(strings.ReplaceAll(strings.Join(kept, "\n"), ":\n", ": "), "\n", "; ")
 }
 
 // eachJoin visits the errors of errors.Join in the tree of err that have several parts.
