@@ -116,7 +116,8 @@ var rooms = map[string]room{
 	"internal/setting":    {floor: 1, only: []string{"protocol", "broker/config"}},
 	"internal/recordjson": {floor: floorSide, only: []string{"protocol", "client", "internal/setting"}},
 	"internal/deadletter": {floor: floorSide, only: []string{"protocol", "client", "internal/recordjson"}},
-	"internal/httpapi":    {floor: floorSide, also: []string{"client", "internal/recordjson", "internal/deadletter"}},
+	"internal/trimreason": {floor: floorSide, only: []string{"protocol", "client"}},
+	"internal/httpapi":    {floor: floorSide, also: []string{"client", "internal/recordjson", "internal/deadletter", "internal/trimreason"}},
 
 	"broker/process":          {floor: 1, only: []string{}},
 	"broker/metrics/promtest": {floor: floorTop, only: []string{}},

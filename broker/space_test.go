@@ -73,12 +73,14 @@ func TestATrimThatFreesNothingOnAFullDiskSaysWhy(t *testing.T) {
 	scheduleOne(t, p, c.now()+3600*second, strings.Repeat("x", 8000))
 	b, _ = reopenFull(t, b, disk, c)
 	p = obtain(t, b, "t")
-	_, err := p.Trim(protocol.At(1), false)
-	require.ErrorContains(t, err, "offset 1 lies in the first one")
-	_, err = p.Trim(protocol.End, false)
-	require.ErrorContains(t, err, "delayed messages")
-	_, err = p.Trim(protocol.Start, false)
-	require.NoError(t, err, "nothing was asked for")
+	for _, look := range []bool{true, false} {
+		_, err := p.Trim(protocol.At(1), look)
+		require.ErrorContains(t, err, "offset 1 lies in the first one")
+		_, err = p.Trim(protocol.End, look)
+		require.ErrorContains(t, err, "delayed messages")
+		_, err = p.Trim(protocol.Start, look)
+		require.NoError(t, err, "nothing was asked for")
+	}
 }
 
 func TestATrimToTheEndRemovesMessagesThatAreNotVisibleYet(t *testing.T) {
@@ -89,9 +91,11 @@ func TestATrimToTheEndRemovesMessagesThatAreNotVisibleYet(t *testing.T) {
 	_, err := p.Append(entry(t, "b"), false)
 	require.NoError(t, err)
 	require.EqualValues(t, 1, p.Visible().Offset)
-	it, err := p.Trim(protocol.End, false)
-	require.NoError(t, err)
-	require.EqualValues(t, 2, it.Records)
+	for _, look := range []bool{true, false} {
+		it, err := p.Trim(protocol.End, look)
+		require.NoError(t, err)
+		require.EqualValues(t, 2, it.Records)
+	}
 }
 
 func TestExpiredWorkIsForeseenAndLoggedOnceAMinute(t *testing.T) {

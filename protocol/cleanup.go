@@ -125,12 +125,12 @@ type CleanupItem struct {
 	Partition uint32
 	Status    Code // OK, or why the operation failed
 	State     CleanupState
-	Start     uint64 // first retained offset
+	Start     uint64 // first retained offset; for a trim, in the log or its archive
 	Bytes     uint64 // of retained log
 	Dirty     uint64 // bytes of sealed segments that were never compacted
 	Sealed    uint64 // bytes of sealed segments
 	Runs      uint32 // compactions finished since the broker started
-	Records   uint64 // removed; for a trim, offsets
+	Records   uint64 // removed; for a trim, offsets, including archived ones
 	Freed     uint64 // bytes
 }
 

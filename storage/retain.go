@@ -79,6 +79,10 @@ type Trimmed struct {
 	Segments int    // removed, also from the archive
 	Bytes    int64  // of those segments
 	Index    uint64 // of the last frame in them
+
+	ArchiveReach    uint64 // how many offsets before Start the remaining archive begins
+	ArchivedOffsets uint64 // removed from the archive, without those that were also removed from the log
+	ArchivedBytes   int64  // the archive's part of Bytes
 }
 
 // Seal seals the active segment, if it is not empty, which makes it durable. Errors: as for Trim.
@@ -108,6 +112,7 @@ func (l *Log) Trim(offset, keep uint64, look bool) (t Trimmed, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	t.Start = l.start.Load()
+	before := t.Start
 	if err = l.takes(); errors.Is(err, ErrReadOnly) && l.holes.before(offset) {
 		if err = nil; !look {
 			err = l.fillHoles()
@@ -115,9 +120,6 @@ func (l *Log) Trim(offset, keep uint64, look bool) (t Trimmed, err error) {
 	}
 	if err != nil {
 		return t, err
-	}
-	if end := l.writtenMark(); look && end.Offset <= offset && end.pos > 0 && end.Index < keep && end.seg.sealed.Load() == nil {
-		defer func() { t.Start, t.Segments, t.Bytes, t.Index = end.Offset, t.Segments+1, t.Bytes+end.pos, end.Index }()
 	}
 	if !look && l.replica != nil {
 		keep = l.removable(keep)
@@ -139,20 +141,34 @@ func (l *Log) Trim(offset, keep uint64, look bool) (t Trimmed, err error) {
 	if !look {
 		t.Segments, err = l.dropFront(t.Segments, false)
 	}
-	archived := 0
-	for _, s := range l.inArchive() {
-		e := s.sealed.Load()
-		if e.Offset > offset {
-			break
-		}
-		archived++
-		t.Bytes += e.size
+	if end := l.writtenMark(); look && end.Offset <= offset && end.pos > 0 && end.Index < keep && end.seg.sealed.Load() == nil {
+		t.Start, t.Segments, t.Bytes, t.Index = end.Offset, t.Segments+1, t.Bytes+end.pos, end.Index
+	}
+	archive, n := l.inArchive(), 0
+	for err == nil && n < len(archive) && archive[n].sealed.Load().Offset <= offset {
+		n++
 	}
 	if !look && err == nil {
-		archived, err = l.dropArchived(archived)
+		n, err = l.dropArchived(n)
 	}
-	t.Segments += archived
+	t.addArchived(archive[:n], before)
+	if n < len(archive) {
+		t.ArchiveReach = t.Start - min(t.Start, archive[n].base)
+	}
 	return t, err
+}
+
+// addArchived counts segments removed from the archive of a log that began at before. After a compaction, the log and
+// the archive hold some of the same offsets.
+func (t *Trimmed) addArchived(removed []*segment, before uint64) {
+	for _, s := range removed {
+		e := s.sealed.Load()
+		from, to := max(s.base, before), min(e.Offset, t.Start)
+		t.ArchivedOffsets += e.Offset - s.base - (to - min(from, to))
+		t.ArchivedBytes += e.size
+	}
+	t.Segments += len(removed)
+	t.Bytes += t.ArchivedBytes
 }
 
 // rollAged seals the active segment when it is old enough.

@@ -92,7 +92,13 @@ func TestTrimTakesTheArchiveWithIt(t *testing.T) {
 	require.Equal(t, look, done)
 	require.GreaterOrEqual(t, done.Segments, len(list)/2)
 	require.Equal(t, middle, l.History().Start())
+	require.Equal(t, middle, done.Start-done.ArchiveReach)
 	_, n := l.Archived()
 	require.Equal(t, len(list)-len(list)/2, n)
+	before := l.Start()
+	rest, err := l.Trim(l.Written().Offset, ^uint64(0), true)
+	require.NoError(t, err)
+	require.Greater(t, list[len(list)-1].sealed.Load().Offset, before, "the archive overlaps the log")
+	require.Equal(t, before-middle, rest.ArchivedOffsets)
 	noOrphans(t, m, l, "")
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/setting"
+	"github.com/millrace-mq/millrace/internal/trimreason"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -201,16 +202,17 @@ type cleanup struct {
 type cleanedPartition struct {
 	Partition uint32 `json:"partition"`
 	Code      string `json:"code,omitzero" doc:"Why it failed in this partition."`
+	Detail    string `json:"detail,omitzero" doc:"The reason for a trim's code, if known; given for at most 16 partitions."`
 	State     string `json:"state" doc:"Of compaction: idle, queued or running."`
-	Start     uint64 `json:"start" doc:"The first offset afterwards."`
-	Messages  uint64 `json:"messages_removed" doc:"By the trim, or by the last compaction that ended."`
+	Start     uint64 `json:"start" doc:"The first offset afterwards; for a trim, in the log or its archive."`
+	Messages  uint64 `json:"messages_removed" doc:"By the trim, including archived messages, or by the last compaction that ended."`
 	Bytes     uint64 `json:"bytes_removed"`
 }
 
 func cleanupOf(items []protocol.CleanupItem, err error) (cleanup, error) {
 	out := cleanup{Partitions: make([]cleanedPartition, len(items))}
 	for i, it := range items {
-		out.Partitions[i] = cleanedPartition{it.Partition, "", it.State.String(), it.Start, it.Records, it.Freed}
+		out.Partitions[i] = cleanedPartition{it.Partition, "", "", it.State.String(), it.Start, it.Records, it.Freed}
 		if it.Status != protocol.OK {
 			out.Partitions[i].Code = it.Status.Name()
 		}
@@ -219,7 +221,16 @@ func cleanupOf(items []protocol.CleanupItem, err error) (cleanup, error) {
 }
 
 func trimTopic(a admin, in *trimInput) (cleanup, error) {
-	return cleanupOf(a.TrimTopic(a.ctx, in.Topic, in.orAll(), in.Before.at(a.now()), in.Preview))
+	to := in.Before.at(a.now())
+	items, err := a.TrimTopic(a.ctx, in.Topic, in.orAll(), to, in.Preview)
+	reasons := trimreason.Find(a.ctx, a.Client, in.Topic, to, items)
+	out, err := cleanupOf(items, err)
+	for i, it := range items {
+		if e := reasons[it.Partition]; e != nil {
+			out.Partitions[i].Detail = e.Text()
+		}
+	}
+	return out, err
 }
 
 func compactTopic(a admin, in *compactInput) (cleanup, error) {

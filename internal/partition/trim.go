@@ -28,6 +28,9 @@ func (p *Partition) Trim(to protocol.Position, look bool) (it protocol.CleanupIt
 	if err != nil {
 		return it, err
 	}
+	if look && to.Kind == protocol.PositionEnd { // the trim itself waits until everything written is visible
+		offset = log.Written().Offset
+	}
 	if !look {
 		err = p.trimHoles(log, offset)
 	}
@@ -67,7 +70,7 @@ func (p *Partition) Trim(to protocol.Position, look bool) (it protocol.CleanupIt
 		p.rt.Log.Info("trimmed", "topic", p.topic.Name(), "partition", p.number, "segments", done.Segments, "start", done.Start)
 		p.trimmed(log, byTrim)
 	}
-	if err == nil && !look && done.Segments == 0 && offset > p.Start() && p.diskFull() {
+	if err == nil && done.Segments == 0 && offset > p.Start() && p.diskFull() {
 		err = p.trimWithoutEffect(log, offset)
 	}
 	if err != nil {
@@ -75,9 +78,9 @@ func (p *Partition) Trim(to protocol.Position, look bool) (it protocol.CleanupIt
 	}
 	it = p.Cleanup()
 	it.Status, it.Runs = protocol.OK, 0
-	it.Start, it.Records, it.Freed = done.Start, done.Start-min(before, done.Start), uint64(done.Bytes)
+	it.Start, it.Records, it.Freed = done.Start-done.ArchiveReach, done.Start-min(before, done.Start)+done.ArchivedOffsets, uint64(done.Bytes)
 	if look {
-		it.Bytes -= min(it.Bytes, it.Freed)
+		it.Bytes -= min(it.Bytes, uint64(done.Bytes-done.ArchivedBytes))
 	}
 	return it, nil
 }

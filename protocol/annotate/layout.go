@@ -117,12 +117,12 @@ var Messages = append([]MessageSpec{
 			{"partition", "u32", "", "", nil},
 			{"status", "u16", "code", "of this partition, or of its last compaction", nil},
 			{"state", "u8", "cleanup state", "", nil},
-			{"start", "u64", "", "first retained offset", nil},
+			{"start", "u64", "", "first retained offset; for a trim, in the log or its archive", nil},
 			{"bytes", "u64", "", "of retained log", nil},
 			{"dirty", "u64", "", "bytes of sealed segments that were never compacted", nil},
 			{"sealed", "u64", "", "bytes of sealed segments", nil},
 			{"runs", "u32", "", "compactions finished since the broker started", nil},
-			{"records", "u64", "", "removed by the last one; for a trim, the offsets before the new start", nil},
+			{"records", "u64", "", "removed by the last one; for a trim, the offsets removed from the log and its archive", nil},
 			{"freed", "u64", "", "bytes", nil}}}}},
 	{"Offsets", "resolves positions in partitions of the topic in the key", []MessageField{
 		{"items", "list", "", "", []MessageField{

@@ -4,10 +4,14 @@ import (
 	"context"
 	"flag"
 	"fmt"
+	"maps"
+	"slices"
+	"strings"
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/internal/trimreason"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -80,10 +84,10 @@ var Trim = cli.Command{
 	Summary: "Remove a topic's messages before a position",
 	Help: "POSITION is resolved in each partition (millrace help positions). Only whole segments are removed, so earlier messages in " +
 		"the position's own segment may remain. --to end removes everything. Unsettled messages are removed too, and count " +
-		"as expired. Delayed messages are kept: they are copied forward, or if they make up most of the bytes, their " +
+		"as expired. Archived messages before the position are removed and counted like the others. Delayed messages are kept: they are copied forward, or if they make up most of the bytes, their " +
 		"segments and all later ones stay. A partition that loses nothing is shown as unchanged; on a full disk that is an error.\n" +
 		"Asks for the topic's name on standard input, unless --yes is given. --dry-run shows what would be removed.\n" +
-		`With -o json, one line per partition: {"partition","start","records","bytes","status"}; start is the first retained offset.`,
+		`With -o json, one line per partition: {"partition","start","records","bytes","status"}; start is the first offset left in the log or its archive.`,
 	Prepare: `millrace produce orders hi -q`,
 	Examples: "millrace topics trim orders --to -7d --dry-run # show what would be removed\n" +
 		"millrace topics trim orders --to end --yes # remove all existing messages",
@@ -115,7 +119,11 @@ func trimTopic(ctx context.Context, c *cli.Call, cl *client.Client, partition ui
 		records += it.Records
 		bytes += it.Freed
 	}
-	ok, err := a.Ask(c, c.Args[0], fmt.Sprintf("This permanently removes %s (%s) of %s.", cli.Plural(int(records), "record"), cli.HumanSize(int64(bytes)), c.Args[0]))
+	archived := ""
+	if reachesArchive(ctx, cl, c.Args[0], items) {
+		archived = ", including archived messages"
+	}
+	ok, err := a.Ask(c, c.Args[0], fmt.Sprintf("This permanently removes %s (%s) of %s%s.", cli.Plural(int(records), "record"), cli.HumanSize(int64(bytes)), c.Args[0], archived))
 	if err != nil {
 		return err
 	}
@@ -142,14 +150,44 @@ func trimTopic(ctx context.Context, c *cli.Call, cl *client.Client, partition ui
 		return err
 	}
 	if did {
-		c.Notice("%s", a.Verb("removed", "would be removed"))
+		c.Notice("%s%s", a.Verb("removed", "would be removed"), archived)
 	} else if nothing := a.Verb("nothing was removed", "nothing would be removed"); failed > 0 {
 		c.Notice("%s", nothing)
 	} else {
 		c.Notice("%s: no whole segment lies before the position, or delayed messages hold the first one", nothing)
 	}
-	if failed > 0 {
-		return fmt.Errorf("%s of %s not trimmed; repeat with --partition N for the reason", cli.Plural(failed, "partition"), c.Args[0])
+	if failed == 0 {
+		return nil
 	}
-	return nil
+	return fmt.Errorf("%s of %s %s: %s", cli.Plural(failed, "partition"), c.Args[0], a.Verb("not trimmed", "would not be trimmed"),
+		reasonsText(trimreason.Find(ctx, cl, c.Args[0], to, items), failed))
+}
+
+// reasonsText gives each distinct reason once, after the partitions that have it.
+func reasonsText(reasons map[uint32]*protocol.Error, failed int) string {
+	var texts []string
+	partitions := map[string][]string{}
+	for _, n := range slices.Sorted(maps.Keys(reasons)) {
+		text := reasons[n].Error()
+		if partitions[text] == nil {
+			texts = append(texts, text)
+		}
+		partitions[text] = append(partitions[text], fmt.Sprint(n))
+	}
+	for i, text := range texts {
+		texts[i] = fmt.Sprintf("partition %s: %s", strings.Join(partitions[text], ", "), text)
+	}
+	if len(reasons) < failed {
+		texts = append(texts, "for a reason that is not given here, repeat with --partition N")
+	}
+	return strings.Join(texts, "; ")
+}
+
+// reachesArchive reports whether a previewed trim removes more offsets than the topic's logs lose. It only adds to a
+// notice, so it is false if the topic cannot be described.
+func reachesArchive(ctx context.Context, cl *client.Client, topic string, items []protocol.CleanupItem) bool {
+	info, err := cl.DescribeTopic(ctx, topic)
+	return err == nil && info.Archived > 0 && slices.ContainsFunc(items, func(it protocol.CleanupItem) bool {
+		return int(it.Partition) < len(info.Partitions) && it.Records > it.Start-min(it.Start, info.Partitions[it.Partition].Start)
+	})
 }

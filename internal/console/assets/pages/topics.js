@@ -44,7 +44,8 @@ async function trimTopic(view, name) {
   const summary = ({ partitions }) => `${plural(sum(partitions, p => p.messages_removed), 'message')} (${bytes(sum(partitions, p => p.bytes_removed))})`;
   const done = await ask({
     title: `Trim ${name}`, confirm: 'Trim', danger: true,
-    body: [note(`This removes ${summary(plan)}, including any that queues and groups have not processed.`, 'warn'),
+    body: [note(`This removes ${summary(plan)}, including archived ones and any that queues and groups have not processed.`, 'warn'),
+      ...plan.partitions.filter(p => p.detail).map(p => note(p.detail, 'warn')),
       table([['Partition', p => p.partition], ['New start', p => p.code ?? count(p.start), 'number'], ['Removed', p => count(p.messages_removed), 'number']], plan.partitions)],
     submit: async () => { // to the offsets that were shown: "end" and "-7d" have moved since the preview
       const partitions = [];
