@@ -28,8 +28,7 @@ type topic struct {
 	sticky atomic.Uint32               // partition of messages without key
 	lines  atomic.Pointer[[]*pipeline] // by partition, nil = not used yet; replaced under mu
 
-	retired         atomic.Bool // the producer has forgotten it
-	probesElsewhere atomic.Bool // partition 0 had no leader, and another was asked since its last refusal
+	retired atomic.Bool // the producer has forgotten it
 
 	// guarded by mu
 	mu      sync.Mutex

@@ -21,7 +21,6 @@ func Routing(on bool) Option {
 
 // Rerouted is of wire.Line.
 func (l *pipeline) Rerouted() {
-	defer l.topic.probeElsewhere()
 	l.mu.Lock()
 	was := l.moving
 	if l.moving = l.better() != nil; !l.moving && !was {
@@ -80,8 +79,6 @@ const shunFor = 10 * time.Second
 func (l *pipeline) shun() {
 	l.shunUntil.Store(l.p.now() + int64(shunFor))
 	l.topic.turn(l.partition)
-	l.topic.probesElsewhere.Store(false)
-	l.topic.probeElsewhere()
 }
 
 // shunned reports whether messages without a key should avoid a partition.
@@ -104,12 +101,14 @@ func (t *topic) nextLed(start, n uint32) uint32 {
 	return start
 }
 
-// probeElsewhere asks another partition for the number of partitions while partition 0 has no leader.
-func (t *topic) probeElsewhere() {
+// probeElsewhere learns the number of partitions from one that c's node can serve, while partition 0 has no leader.
+func (t *topic) probeElsewhere(c *wire.Conn) {
 	if t.known.Load() != 0 || !t.shunned(0) {
 		return
 	}
-	if n, ok := t.p.c.link.Led(t.name); ok && n != 0 && !t.probesElsewhere.Swap(true) {
-		t.probe(n)
-	}
+	c.AskLed(t.name, func(led wire.Led) {
+		if led.First() != 0 && t.known.Load() == 0 {
+			t.probe(led.First())
+		}
+	})
 }

@@ -110,6 +110,7 @@ type txnSession struct{ id, sequence uint64 }
 
 // topicShape is what routing needs to know of a topic.
 type topicShape struct {
+	led        wire.Led
 	id         uint64
 	partitions uint32
 	at         int64 // when it was asked for, by the producer's clock
@@ -219,7 +220,7 @@ func (p *Producer) encode(ctx context.Context, t *transaction, s txnSession) (re
 				return nil, err
 			}
 		}
-		to := txn.Target{Topic: m.Topic, Partition: turn % shape.partitions}
+		to := txn.Target{Topic: m.Topic, Partition: shape.led.InTurn(turn, shape.partitions)}
 		if m.Partition.n != 0 {
 			to.Partition = m.Partition.n - 1
 		} else if m.Key != nil {
@@ -253,12 +254,11 @@ func (p *Producer) shapeOf(ctx context.Context, topic string) (shape topicShape,
 	}
 	shape.at = p.now()
 	_, err = p.persist(ctx, func(c *wire.Conn) (*wire.Call, error) {
-		opened, err := c.Open(wire.NewCall(), topic, protocol.Open{}).AwaitOpened(ctx)
+		opened, led, err := c.Inspect(ctx, topic)
 		if err != nil {
 			return nil, err
 		}
-		c.Release(opened.Handle)
-		shape.partitions = opened.Partitions
+		shape.partitions, shape.led = opened.Partitions, led
 		k := wire.NewCall()
 		k.Flags = protocol.DescribeIdentity
 		var info protocol.TopicInfo

@@ -60,6 +60,9 @@ func (l *pipeline) requeue() {
 func (l *pipeline) askHandle(c *wire.Conn) {
 	m := protocol.Open{Partition: l.partition}
 	c.Open(&wire.Call{Then: func(k *wire.Call) { l.opened(c, k) }}, l.topic.name, m)
+	if l.partition == 0 {
+		l.topic.probeElsewhere(c)
+	}
 }
 
 // opened is the answer to OPEN on c.

@@ -548,6 +548,46 @@ func TestAPartitionWithoutALeaderBlocksNoOther(t *testing.T) {
 	})
 }
 
+func TestProducersDoNotNeedPartitionZero(t *testing.T) {
+	for _, routing := range []bool{false, true} {
+		t.Run("routing="+strconv.FormatBool(routing), func(t *testing.T) {
+			testenv.Run(t, func(t *testing.T) {
+				c := clustertest.Start(t)
+				_, err := c.Nodes[0].Broker.Create("t", protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 3}, {ID: protocol.SettingReplicas, Value: 1}})
+				require.NoError(t, err)
+				c.Settle()
+				dead, alive := c.Leader("t", 0), c.Leader("t", 1)
+				dead.Kill()
+				c.Leader("", 0)
+				testenv.Sleep(5 * time.Second)
+				cl := alive.Client(client.Routing(routing))
+				p, err := cl.NewProducer(client.DeliveryTimeout(8 * time.Second))
+				require.NoError(t, err)
+
+				require.NoError(t, p.SendAtomic(t.Context(), client.Message{Topic: "t", Partition: client.Partition(1)}))
+				for range 3 {
+					require.NoError(t, p.SendAtomic(t.Context(), client.Message{Topic: "t"}))
+				}
+				_, err = p.Send(t.Context(), client.Message{Topic: "t"})
+				require.NoError(t, err)
+
+				large := client.Message{Topic: "t", Partition: client.Partition(1), Value: make([]byte, 2<<10)}
+				limit := func(bytes uint64) {
+					_, err := cl.AlterTopic(t.Context(), "t", protocol.TopicSettings{{ID: protocol.SettingMaxMessageBytes, Value: bytes}})
+					require.NoError(t, err)
+					testenv.Sleep(15 * time.Second)
+				}
+				limit(1 << 10)
+				_, err = p.Send(t.Context(), large)
+				require.ErrorIs(t, err, protocol.TooLarge)
+				limit(1 << 20) // the producer refuses by itself until a poll succeeds
+				_, err = p.Send(t.Context(), large)
+				require.NoError(t, err)
+			})
+		})
+	}
+}
+
 // lagging is a connection whose input waits for resume once on is set.
 type lagging struct {
 	net.Conn

@@ -1,7 +1,9 @@
 package httpapi_test
 
 import (
+	"context"
 	"fmt"
+	"path"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -16,6 +18,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/httpapi"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
+	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -153,5 +156,54 @@ func TestForceDeletesASourceThatHasLostAPartition(t *testing.T) {
 		a.do("DELETE /v1/topics/lone").problem(400, "BAD_REQUEST", "may hold messages of decided transactions")
 		a.ok("DELETE /v1/topics/lone?force=true")
 		a.do("GET /v1/topics/lone").problem(404, "UNKNOWN_TOPIC", "")
+	})
+}
+
+func TestRequestsNeedOnlyTheirOwnPartition(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *clustertest.Cluster, on []*api) {
+		a := on[1]
+		a.ok("POST /v1/topics/t/queues", `{"name":"`+path.Base(q)+`"}`)
+		c.Cut(c.Nodes[0], c.Nodes[1]) // partitions 0 and 3 keep their leader, which only the third node reaches
+		c.Cut(c.Nodes[1], c.Nodes[0])
+		testenv.Sleep(4 * time.Second)
+		a.do("POST /v1/topics/t/messages?partition=0", "x").problem(503, "NO_QUORUM", "t/0")
+
+		began := time.Now()
+		for _, p := range []string{"1", "2"} {
+			a.ok("POST /v1/topics/t/messages?partition="+p, "x").has("partition", p)
+			a.ok("GET /v1/topics/t/messages?partition="+p).has("*.value", "x")
+			a.ok("POST /v1/transactions", `{"messages":[{"topic":"t","partition":`+p+`,"value":"y"}]}`)
+		}
+		var keyless []string
+		for range 8 {
+			keyless = append(keyless, a.ok("POST /v1/topics/t/messages", "z").get("partition"))
+		}
+		require.ElementsMatch(t, strings.Fields("1 1 2 2 4 4 5 5"), keyless)
+		for range 6 {
+			a.ok("POST /v1/transactions", `{"messages":[{"topic":"t","value":"y"}]}`)
+		}
+		for range 6 {
+			a.ok("POST"+q+"/ack", a.ok("POST"+q+"/receive?max=2").receipts()).has("count", "2")
+		}
+		a.ok("POST"+q+"/ack", a.ok("POST"+q+"/receive?max=50").receipts()).has("count", "6")
+		require.Less(t, time.Since(began), time.Second, "a request waited for a leader")
+		a.do("POST"+q+"/receive").problem(503, "NO_QUORUM", "")
+	})
+}
+
+func TestCreatingATopicOnFullDisksIsRefusedAtOnce(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *clustertest.Cluster, on []*api) {
+		for _, n := range c.Nodes {
+			n.Disk.SetSpace(1<<20, 1<<40)
+		}
+		testenv.Sleep(time.Minute)
+		began := time.Now()
+		for i, a := range on {
+			a.do("POST /v1/topics", `{"name":"new"}`).problem(507, "NO_SPACE", "")
+			_, err := c.Nodes[i].Client().CreateTopic(t.Context(), "new", nil, false)
+			require.ErrorIs(t, err, protocol.NoSpace)
+			require.NotErrorIs(t, err, context.DeadlineExceeded)
+		}
+		require.Less(t, time.Since(began), time.Second)
 	})
 }

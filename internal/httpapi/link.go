@@ -9,6 +9,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/millrace-mq/millrace/internal/clusterinfo"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -26,6 +27,7 @@ type link struct {
 	conn    net.Conn
 	wake    chan struct{} // capacity 1: there is output, or the link ended
 	running sync.WaitGroup
+	member  bool // the broker is a member of a cluster
 
 	users int  // guarded by the session's mu: operations in progress
 	used  bool // guarded by the session's mu: since the last sweep
@@ -80,7 +82,12 @@ func newLink(ctx context.Context, conn net.Conn) (*link, error) {
 	l.running.Go(func() { l.fail(l.read()) })
 	l.running.Go(func() { l.fail(l.write()) })
 	hello := protocol.Hello{MinVersion: protocol.Version, MaxVersion: protocol.Version, Features: protocol.FeatureCompress, Client: clientName}
-	if _, err := l.ask(ctx, protocol.OpHello, 0, "", &hello); err != nil {
+	var reply protocol.HelloReply
+	payload, err := l.ask(ctx, protocol.OpHello, 0, "", &hello)
+	if err == nil {
+		err = reply.Decode(payload)
+	}
+	if l.member = reply.Features&protocol.FeatureRoutes != 0; err != nil {
 		l.close()
 		return nil, err
 	}
@@ -279,6 +286,7 @@ const maxProbes = 16
 type openReply struct {
 	protocol.OpenReply
 	compress bool
+	led      clusterinfo.Led
 }
 
 // inspect returns what OPEN reports about a topic, without keeping a handle. Any partition that can be opened tells.
@@ -287,12 +295,45 @@ func (l *link) inspect(ctx context.Context, topic string, create bool) (openRepl
 	if create {
 		m.Flags = 0
 	}
-	for failed := error(nil); ; m.Partition++ {
+	led, err := l.led(ctx, topic)
+	if errors.Is(err, protocol.NoQuorum) { // OPEN reports other errors too, but would wait for this one again
+		return openReply{}, err
+	}
+	missing := errors.Is(err, protocol.UnknownTopic)
+	reply, err := l.probeAny(ctx, topic, m, led)
+	if missing && errors.Is(err, protocol.NoQuorum) { // the OPEN may have created the topic
+		if led, _ = l.led(ctx, topic); len(led) > 0 { // otherwise the first error stands
+			reply, err = l.probeAny(ctx, topic, m, led)
+		}
+	}
+	reply.led = led
+	return reply, err
+}
+
+// led asks which partitions of a topic this node can serve.
+func (l *link) led(ctx context.Context, topic string) (clusterinfo.Led, error) {
+	if !l.member {
+		return nil, nil
+	}
+	var routes clusterinfo.Routes
+	payload, err := l.ask(ctx, protocol.OpRoutes, 0, topic, nil)
+	if err == nil {
+		err = routes.Decode(payload)
+	}
+	return clusterinfo.LedIn(&routes), err
+}
+
+// probeAny probes the partitions in led, or all if that is empty, until one has not failed.
+func (l *link) probeAny(ctx context.Context, topic string, m protocol.Open, led clusterinfo.Led) (openReply, error) {
+	for i, failed := 0, error(nil); ; i++ {
+		if m.Partition = uint32(i); len(led) > 0 {
+			m.Partition = led[i]
+		}
 		reply, err := l.probe(ctx, topic, m)
 		if failed != nil && errors.Is(err, protocol.UnknownPartition) {
 			return reply, failed
 		}
-		if !errors.Is(err, protocol.StorageFailed) || m.Partition+1 == maxProbes { // a damaged topic fails for any number
+		if !errors.Is(err, protocol.StorageFailed) || i+1 == maxProbes || i+1 == len(led) { // a damaged topic fails for any number
 			return reply, err
 		}
 		failed = err

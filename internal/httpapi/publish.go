@@ -402,7 +402,7 @@ func (p *publication) split(x *exchange, facts topicFacts, messages []outgoing) 
 		return nil, refuse(http.StatusNotFound, protocol.UnknownPartition, "topic %s has %s, so none with the number %d",
 			p.topic, plural.Count(facts.partitions, "partition"), *p.partition)
 	}
-	keyless := x.rotation.Add(1) % facts.partitions
+	keyless := facts.inTurn(x.rotation.Add(1))
 	var shares []share
 	places := map[uint32]int{}
 	for i := range messages {

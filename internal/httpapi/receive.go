@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/recordjson"
@@ -126,17 +127,21 @@ func (r *receiver) collect(timer <-chan time.Time) error {
 	if err != nil {
 		return err
 	}
-	n, first := int(facts.partitions), int(r.rotation.Add(1)%facts.partitions)
+	order, led := visitingOrder(facts, r.rotation.Add(1))
+	n := len(order)
 	r.subs, r.credit = make([]*subscription, n), make([]int, n)
 	m := protocol.QueueSubscribe{Consumer: r.consumer, Holder: cmp.Or(r.in.Consumer, "http "+r.peer.addr.Addr().String()), Spec: protocol.SubscriptionSpec{Name: r.in.Queue}}
-	for opened := 0; opened < n && r.missing() > 0; {
+	for opened := 0; opened < n && r.missing() > 0 && (opened < led || len(r.taken) == 0); {
 		wave := min(n-opened, max(1, opened/2)) // grows, so that an empty queue of many partitions needs few round trips
+		if opened < led {
+			wave = min(wave, led-opened)
+		}
 		m.Credit = uint32(r.missing())
 		visibility := make([]uint32, wave)
 		err := each(wave, subscribeShare, func(i int) (err error) {
 			slot := opened + i
 			var reply protocol.QueueSubscribeReply
-			r.subs[slot], reply, err = r.session.joinQueue(ctx, partitionName{r.in.Topic, uint32((first + slot) % n)}, r.inbox, slot, m)
+			r.subs[slot], reply, err = r.session.joinQueue(ctx, partitionName{r.in.Topic, order[slot]}, r.inbox, slot, m)
 			if err == nil {
 				r.credit[slot], visibility[i] = int(m.Credit), reply.VisibilityMillis
 			}
@@ -164,6 +169,22 @@ func (r *receiver) collect(timer <-chan time.Time) error {
 	ctx, cancel = context.WithTimeout(r.r.Context(), time.Second)
 	defer cancel()
 	return cmp.Or(r.failed, r.drain(ctx))
+}
+
+// visitingOrder lists the partitions for one receive, and counts those at the start that have a leader. A request
+// waits for the leaders of the rest only if it has found no message.
+func visitingOrder(facts topicFacts, turn uint32) (order []uint32, led int) {
+	partial := facts.led.Partial(facts.partitions)
+	var last []uint32
+	first := facts.inTurn(turn)
+	for i := range facts.partitions {
+		if n := (first + i) % facts.partitions; partial && !slices.Contains(facts.led, n) {
+			last = append(last, n)
+		} else {
+			order = append(order, n)
+		}
+	}
+	return append(order, last...), len(order)
 }
 
 // ofOnePartition reports whether the other partitions of a queue may work in spite of an error.

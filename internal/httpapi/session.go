@@ -11,12 +11,13 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/server/gate"
+	"github.com/millrace-mq/millrace/internal/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/inproc"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
 const (
-	topicFactsAge  = time.Second // how long publishes rely on a topic's partition count and message limit
+	topicFactsAge  = time.Second // how long publishes rely on a topic's partitions, leaders and message limit
 	fanOut         = 64          // partitions that one request works on at a time
 	subscribeShare = 16          // subscriptions that one goroutine starts
 )
@@ -52,9 +53,13 @@ type topicFacts struct {
 	partitions uint32
 	maxMessage uint32
 	compress   bool
+	led        clusterinfo.Led
 	at         time.Time
 	epoch      uint64 // Server.topicEpoch
 }
+
+// inTurn returns the partition for a request that may use any.
+func (f topicFacts) inTurn(turn uint32) uint32 { return f.led.InTurn(turn, f.partitions) }
 
 // withSession adapts a handler of messages to the route table.
 func withSession[In, Out any](serve func(*exchange, *session, *In) (Out, error)) func(*exchange, *In) (Out, error) {
@@ -228,7 +233,7 @@ func (s *session) inspect(ctx context.Context, topic string, create bool) (facts
 	facts.at, facts.epoch = time.Now(), s.server.topicEpoch.Load()
 	err = s.onLink(ctx, func(l *link) error {
 		reply, err := l.inspect(ctx, topic, create)
-		facts.partitions, facts.maxMessage, facts.compress = reply.Partitions, reply.MaxMessage, reply.compress
+		facts.partitions, facts.maxMessage, facts.compress, facts.led = reply.Partitions, reply.MaxMessage, reply.compress, reply.led
 		return err
 	})
 	if err == nil {

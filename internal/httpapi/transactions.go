@@ -173,20 +173,21 @@ func (s *session) transact(x *exchange, source string, r txn.Request, raw atomic
 
 func (s *session) sendTransaction(ctx context.Context, source string, r txn.Request, messages []addressed, turn uint32, factsOf func(context.Context, string) (topicFacts, error)) error {
 	var shares txn.Builder
-	partitions := map[string]uint32{}
+	topics := map[string]topicFacts{}
 	for _, m := range messages {
-		if partitions[m.topic] == 0 {
-			facts, err := factsOf(ctx, m.topic)
-			if err != nil {
+		facts, known := topics[m.topic]
+		if !known {
+			var err error
+			if facts, err = factsOf(ctx, m.topic); err != nil {
 				return err
 			}
-			partitions[m.topic] = facts.partitions
+			topics[m.topic] = facts
 		}
-		to := txn.Target{Topic: m.topic, Partition: turn % partitions[m.topic]}
+		to := txn.Target{Topic: m.topic, Partition: facts.inTurn(turn)}
 		if m.partition != nil {
 			to.Partition = *m.partition
 		} else if m.key != nil {
-			to.Partition = protocol.PartitionOf(m.key, partitions[m.topic])
+			to.Partition = protocol.PartitionOf(m.key, facts.partitions)
 		}
 		if source == "" {
 			source, r.Partition = to.Topic, to.Partition

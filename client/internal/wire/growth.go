@@ -43,6 +43,11 @@ func (g *Growth) Partitions(c *Conn, topic string, now int64) (n int) {
 // Poll asks for the partitions and limits of a topic without creating it. It uses OPEN, which every broker answers and
 // every user of the topic may send, and releases the handle. then is called as Call.Then is; with an error, reply is zero.
 func (c *Conn) Poll(topic string, then func(reply protocol.OpenReply, compress bool, err error)) {
+	c.AskLed(topic, func(led Led) { c.poll(topic, led.First(), then) })
+}
+
+// poll is Poll with one partition.
+func (c *Conn) poll(topic string, partition uint32, then func(reply protocol.OpenReply, compress bool, err error)) {
 	c.Open(&Call{Then: func(k *Call) {
 		reply, err := k.Opened()
 		if err != nil {
@@ -51,7 +56,7 @@ func (c *Conn) Poll(topic string, then func(reply protocol.OpenReply, compress b
 		}
 		c.postClose(reply.Handle)
 		then(reply, k.Compress(), nil)
-	}}, topic, protocol.Open{Flags: protocol.OpenNoCreate})
+	}}, topic, protocol.Open{Partition: partition, Flags: protocol.OpenNoCreate})
 }
 
 // Scripted tells that the peer has no data directory, so that it is a test double. Such a peer gets no housekeeping

@@ -28,7 +28,6 @@ const unusedSweeps = 2
 type topicRoutes struct {
 	id      uint64
 	leaders []leader // by partition
-	led     int      // the first partition that had a leader in the last answer; -1 = none
 	unused  int      // sweeps
 
 	asking bool
@@ -47,7 +46,6 @@ func (t *topicRoutes) merge(routes *clusterinfo.Routes) (changed bool) {
 	if t.id != routes.Topic {
 		t.id, t.leaders, changed = routes.Topic, nil, true
 	}
-	t.led = slices.IndexFunc(routes.Partitions, func(p clusterinfo.Route) bool { return p.Leader != 0 })
 	for i, p := range routes.Partitions {
 		if i == len(t.leaders) {
 			t.leaders = append(t.leaders, leader{})
@@ -118,16 +116,6 @@ func (l *Link) Route(topic string, partition uint32) *Conn {
 		return d.conn
 	}
 	return l.conn
-}
-
-// Led returns a partition of a topic that had a leader in the last answer to ROUTES.
-func (l *Link) Led(topic string) (partition uint32, ok bool) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if t := l.topics[topic]; t != nil && t.led >= 0 && t.led < len(t.leaders) {
-		return uint32(t.led), true
-	}
-	return 0, false
 }
 
 // Refresh asks for the leaders of a topic without waiting. via is the connection to ask; nil = the shared one. A change

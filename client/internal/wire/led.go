@@ -1,0 +1,44 @@
+package wire
+
+import (
+	"context"
+
+	"github.com/millrace-mq/millrace/internal/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Led lists the partitions of a topic that a node can serve.
+type Led = clusterinfo.Led
+
+// AskLed asks which partitions of a topic c's node can serve, with or without routing. then is called as Call.Then is,
+// with an empty list if the broker is standalone or gives no answer.
+func (c *Conn) AskLed(topic string, then func(Led)) {
+	if c.Hello.Features&protocol.FeatureRoutes == 0 {
+		then(nil)
+		return
+	}
+	c.Start(&Call{Then: func(k *Call) {
+		var routes clusterinfo.Routes
+		if k.Err != nil || routes.Decode(k.Payload) != nil {
+			then(nil)
+			return
+		}
+		then(clusterinfo.LedIn(&routes))
+	}}, protocol.OpRoutes, 0, topic, nil)
+}
+
+// Inspect returns what OPEN reports about a topic, and creates the topic if the broker allows. It opens a partition
+// that has a leader, and releases the handle.
+func (c *Conn) Inspect(ctx context.Context, topic string) (reply protocol.OpenReply, led Led, err error) {
+	answer := make(chan Led, 1)
+	c.AskLed(topic, func(led Led) { answer <- led })
+	select {
+	case led = <-answer:
+	case <-ctx.Done():
+		return reply, nil, ctx.Err()
+	}
+	if reply, err = c.Open(NewCall(), topic, protocol.Open{Partition: led.First()}).AwaitOpened(ctx); err == nil {
+		c.Release(reply.Handle)
+	}
+	return reply, led, err
+}
