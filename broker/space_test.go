@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"log/slog"
 	"strings"
+	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -142,4 +144,35 @@ func TestExpiredWorkIsForeseenAndLoggedOnceAMinute(t *testing.T) {
 	require.Equal(t, append(want, "topic=t subscription=g messages=30"), warnings(), "by age")
 	require.EqualValues(t, 54, stat(t, b, "messages_expired_retention"))
 	require.Zero(t, used())
+}
+
+func TestATrimRemovesASealedSegmentThatHasNoSuccessor(t *testing.T) {
+	for _, delayed := range []bool{false, true} {
+		var noFiles atomic.Bool
+		disk, c := vfs.NewMem(), new(clock)
+		b, _ := logging(t, disk, c)
+		fill(t, obtain(t, b, "t"), "old", 1)
+		if delayed {
+			scheduleOne(t, obtain(t, b, "t"), c.now()+3600*second, "x")
+		}
+		require.NoError(t, b.Close())
+		disk.SetSpace(1<<20, 1<<30)
+		b, _ = logging(t, vfs.Fault(disk, func(op vfs.Op) error {
+			if noFiles.Load() && op.Kind == vfs.OpCreate && strings.Contains(op.Name, ".wal") {
+				return syscall.ENOSPC
+			}
+			return nil
+		}), c)
+		p := obtain(t, b, "t")
+		noFiles.Store(true)
+		_, err := p.Trim(protocol.End, false) // seals the segment, but cannot create the next
+		require.Error(t, err)
+		noFiles.Store(false)
+
+		for _, look := range []bool{true, false} { // the command line stops at a refused preview
+			it, err := p.Trim(protocol.End, look)
+			require.NoError(t, err)
+			require.EqualValues(t, 9, it.Records)
+		}
+	}
 }

@@ -85,16 +85,16 @@ type Trimmed struct {
 	ArchivedBytes   int64  // the archive's part of Bytes
 }
 
-// Seal seals the active segment, if it is not empty, which makes it durable. Errors: as for Trim.
+// Seal seals the active segment, if it is not empty, which makes it durable. If an earlier attempt could not create
+// the next segment, it does that. Errors: as for Trim.
 func (l *Log) Seal() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	err := l.takes()
-	if end := l.writtenMark(); err != nil || end.pos == 0 || end.seg.sealed.Load() != nil {
+	if err != nil || l.writtenMark().pos == 0 {
 		return err
 	}
-	err = l.open()
-	if err == nil {
+	if err = l.open(); err == nil && l.writtenMark().pos > 0 {
 		err = l.roll()
 	}
 	return l.refused(err)
@@ -141,7 +141,7 @@ func (l *Log) Trim(offset, keep uint64, look bool) (t Trimmed, err error) {
 	if !look {
 		t.Segments, err = l.dropFront(t.Segments, false)
 	}
-	if end := l.writtenMark(); look && end.Offset <= offset && end.pos > 0 && end.Index < keep && end.seg.sealed.Load() == nil {
+	if end := l.writtenMark(); look && end.Offset <= offset && end.pos > 0 && end.Index < keep {
 		t.Start, t.Segments, t.Bytes, t.Index = end.Offset, t.Segments+1, t.Bytes+end.pos, end.Index
 	}
 	archive, n := l.inArchive(), 0
