@@ -115,7 +115,7 @@ func WaitForBroker(d time.Duration) Option {
 }
 
 // RequestTimeout limits one administrative call, including reconnects and retries, unless its context ends
-// sooner. The default is 10 s. A call that is refused with protocol.NoSpace is not retried.
+// sooner. The default is 10 s. CreateTopic is not retried after protocol.NoSpace.
 func RequestTimeout(d time.Duration) Option {
 	return func(c *config) error {
 		c.RequestTimeout = d

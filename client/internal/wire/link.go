@@ -187,7 +187,7 @@ func late(ctx context.Context, last error) error {
 
 // Request asks the broker until it answers, ctx ends or RequestTimeout passes. What may be sent
 // again is, after a lost connection or a refusal that says so. flags are those of the opcode.
-// NO_SPACE is returned at once, because a full disk usually needs an operator.
+// The creation of a topic returns NO_SPACE at once, because a full disk usually needs an operator.
 //
 // Errors: the broker's refusal; UnknownOutcome when the connection ended and a repeat could do harm;
 // those of Conn.
@@ -212,7 +212,7 @@ func (l *Link) Request(ctx context.Context, op protocol.Opcode, flags uint16, to
 			return nil, fmt.Errorf("client: %v: %w", op, late(ctx, last))
 		case errors.Is(err, ErrDisconnected) && k.Sent() && !repeatable(op, flags):
 			return nil, fmt.Errorf("client: %v: %w: %w", op, protocol.UnknownOutcome, err)
-		case !Retriable(err), errors.Is(err, protocol.NoSpace):
+		case !Retriable(err), op == protocol.OpTopicCreate && errors.Is(err, protocol.NoSpace):
 			return nil, fmt.Errorf("client: %v: %w", op, err)
 		}
 		last = err
