@@ -90,7 +90,9 @@ func (g *Group) advanceTransfer() {
 		}
 	}
 	failed := func(why string) {
-		g.timing.leaveAt = now + transferTicks
+		if !t.asked { // otherwise it may have led and given up unseen, and an early repeat would interrupt again
+			g.timing.leaveAt = now + transferTicks
+		}
 		finish(&protocol.Error{Code: protocol.NoQuorum, Detail: fmt.Sprintf("node %s %s", g.n.cfg.NodeName(t.to.Node), why)})
 	}
 	switch {
