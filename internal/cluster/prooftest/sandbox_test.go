@@ -183,7 +183,13 @@ func (d disk) fill(t *testing.T) (free func()) {
 			step /= 2
 		}
 	}
-	return func() { require.NoError(t, os.Remove(f.Name())) }
+	return func() {
+		require.NoError(t, os.Remove(f.Name()))
+		dir, err := os.Open(d.path(""))
+		require.NoError(t, err)
+		defer dir.Close()
+		require.NoError(t, dir.Sync()) // or a power cut brings the file back
+	}
 }
 
 // cutPower discards the data and the journal entries that have not reached the device. No process may use the disk.
