@@ -260,6 +260,13 @@ func TestLeaderWithABadDiskGivesWay(t *testing.T) {
 				require.EqualValues(t, status.UnderReplicated, counterOf("cluster_partitions_under_replicated", c.Nodes...))
 				err := c.Nodes[1].Member.Transfer(t.Context(), "t", &clusterinfo.Transfer{To: bad.Addr})
 				require.ErrorContains(t, err, "cannot lead: "+cause)
+				if cause == "disk stalled" {
+					ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+					defer cancel()
+					require.ErrorContains(t, bad.Member.Synced(ctx), "disk is stalled")
+					require.ErrorContains(t, bad.Member.Restartable(ctx), "has not applied the latest changes")
+					require.NoError(t, ctx.Err(), "a probe ends by itself")
+				}
 
 				heal()
 				c.Await("the node to be fit", func() bool { return counterOf("cluster_unfit_to_lead", bad) == 0 })

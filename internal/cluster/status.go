@@ -3,7 +3,6 @@ package cluster
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"slices"
 
@@ -111,8 +110,8 @@ func unknownTopic(name string) error {
 // of its voters must be on other nodes, in sync, and able to store messages. A fault of the disk that this node shares
 // is no obstacle, since the restart may be its remedy.
 func (n *Node) Restartable(ctx context.Context) error {
-	if err := n.Sync(ctx); err != nil {
-		return errors.New("the metadata group has no leader that this node can reach")
+	if err := n.syncForCheck(ctx); err != nil {
+		return err
 	}
 	var topics []*meta.Topic
 	var group meta.Partition

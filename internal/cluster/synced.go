@@ -8,12 +8,16 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/meta"
 	"github.com/millrace-mq/millrace/internal/plural"
+	"github.com/millrace-mq/millrace/internal/replica"
 )
 
 // Synced implements clusterinfo.Admin. The leaders judge it, because a follower does not know what it lacks.
 func (n *Node) Synced(ctx context.Context) error {
-	if err := n.Sync(ctx); err != nil {
-		return errors.New("the metadata group has no leader that this node can reach")
+	if n.raft.Unfit(n.self)&replica.StalledDisk != 0 {
+		return errors.New("this node's disk is stalled")
+	}
+	if err := n.syncForCheck(ctx); err != nil {
+		return err
 	}
 	var topics []*meta.Topic
 	var group meta.Partition
@@ -44,6 +48,19 @@ func (n *Node) Synced(ctx context.Context) error {
 			"If a move waits for a node that is down, start that node, or choose other targets with: millrace cluster remove %[1]s", old)
 	}
 	return n.archivesComplete()
+}
+
+// syncForCheck is Sync for a probe, which has no deadline of its own.
+func (n *Node) syncForCheck(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, 2*leaderPatience*n.options.ElectionTimeout)
+	defer cancel()
+	switch err := n.Sync(ctx); {
+	case err == nil:
+		return nil
+	case ctx.Err() != nil:
+		return errors.New("this node has not applied the latest changes of the metadata; see millrace health")
+	}
+	return errors.New("the metadata group has no leader that this node can reach")
 }
 
 // leavingAtAddressOf returns a member that is being removed and has the peer address of self.
