@@ -50,13 +50,13 @@ run: build ## Build, then run a broker ready to use (data in ./data, console at 
 GOTEST = $(GO) test -count=1 -vet=off -cpu $(CPU) -timeout $(TIMEOUT) -p $$((2 * $$(getconf _NPROCESSORS_ONLN)))
 
 # go test starts packages in the order given. The longest go first, so that none of them runs alone at the end.
-LONGEST := . ./cmd/millrace ./storage ./broker/crashtest ./internal/cluster ./broker/server ./broker/simtest ./client ./internal/replica ./broker
+LONGEST := . ./cmd/millrace ./storage ./broker/crashtest ./internal/cluster ./broker/server ./broker/simtest ./client ./internal/cluster/replica ./broker
 
 test: ## Run the virtual-time and real-system tests
 	$(GOTEST) $(LONGEST) ./...
 
 # Left out: state machines, codecs and source checks, which run on one goroutine.
-SERIAL := mq/millrace$$|/broker/(queue|schedule|group|dedupe|trace|config)$$|/protocol|/internal/(compat|parse)$$
+SERIAL := mq/millrace$$|/broker/(queue|schedule|group|dedupe|trace|config)$$|/protocol|/internal/(compat|base/parse)$$
 
 race: ## Run the virtual-time tests under the race detector (needs a C compiler)
 	CGO_ENABLED=1 $(GOTEST) -race -short $$($(GO) list ./... | grep -v -E '$(SERIAL)')
@@ -65,10 +65,10 @@ compat: ## Check APIs, stored data, clients and upgrades against releases 0.1.0 
 	$(GOTEST) -tags compat -skip '$(SKIP)' ./internal/compat/...
 
 api-test: ## Check HTTP requests and responses against the OpenAPI document with an external validator
-	cd internal/httpapi/conformance && $(GOTEST) ./...
+	cd internal/api/httpapi/conformance && $(GOTEST) ./...
 
 console-test: ## Test the web console in a browser (needs Chromium)
-	cd internal/console/browsertest && $(GOTEST) ./...
+	cd internal/api/console/browsertest && $(GOTEST) ./...
 
 examples-test: ## Test the example modules (the outbox needs PostgreSQL)
 	for module in $(EXAMPLES); do (cd $$module && $(GOTEST) ./...); done
@@ -119,7 +119,7 @@ fmt: ## Fail when a file is not gofmt-clean
 	@unformatted=$$(gofmt -l .); if [ -n "$$unformatted" ]; then printf 'not gofmt-clean (gofmt -w them):\n%s\n' "$$unformatted" >&2; exit 1; fi
 
 EXAMPLES := examples/otel examples/outbox
-MODULES  := . $(EXAMPLES) bench/peers deploy/deploytest internal/cluster/prooftest internal/httpapi/conformance internal/console/browsertest
+MODULES  := . $(EXAMPLES) bench/peers deploy/deploytest internal/cluster/prooftest internal/api/httpapi/conformance internal/api/console/browsertest
 
 vet: ## Run go vet on every module
 	for module in $(MODULES); do $(GO) -C $$module vet -tags compat,soak ./...; done

@@ -45,58 +45,58 @@ const (
 )
 
 var rooms = map[string]room{
-	".":                  {floor: floorTop},
-	"internal":           {floor: 0, only: []string{}}, // helpers that every package may import
-	"internal/testenv":   {floor: floorTop + 1},
-	"internal/compat":    {floor: floorTop},
-	"protocol":           {floor: 0},
-	"protocol/annotate":  {floor: 1, leaf: true, only: []string{"protocol"}},
-	"protocol/wiretest":  {floor: floorTop, only: []string{"protocol"}},
-	"storage/vfs":        {floor: 0},
-	"storage/index":      {floor: 0, only: []string{"protocol", "storage/vfs"}},
-	"storage/ahead":      {floor: 0, only: []string{"storage/vfs"}},
-	"storage/window":     {floor: 0, only: []string{"protocol"}},
-	"internal/framescan": {floor: 0, only: []string{"protocol", "storage/window"}},
-	"storage/scan":       {floor: 0, only: []string{"protocol", "storage/vfs", "storage/index", "storage/window", "internal/framescan"}},
-	"storage":            {floor: 1},
-	"broker/queue":       {floor: 1, leaf: true, only: []string{"protocol"}},
-	"broker/dedupe":      {floor: 1, leaf: true, only: []string{"protocol"}},
-	"internal/idtable":   {floor: 1, leaf: true, only: []string{}},
-	"broker/schedule":    {floor: 1, leaf: true, only: []string{"protocol"}},
-	"broker/group":       {floor: 1, leaf: true, only: []string{"protocol"}},
-	"internal/cronwire":  {floor: 0, leaf: true, only: []string{"protocol"}},
-	"internal/cron":      {floor: 1, leaf: true, only: []string{"protocol", "internal/cronwire"}},
-	"broker/trace":       {floor: 1, leaf: true, only: []string{"protocol", "internal/cronwire"}},
-	"broker/auth":        {floor: 1, leaf: true, only: []string{"protocol"}},
-	"broker/metrics":     {floor: 1, leaf: true, only: []string{"protocol"}},
-	"broker/config":      {floor: 1, leaf: true, only: []string{"protocol"}},
-	"broker/wait":        {floor: 1, leaf: true, only: []string{"protocol"}},
-	"broker/boundary":    {floor: 1, only: []string{}},
-	"broker/wall":        {floor: 1, leaf: true, only: []string{}},
-	"broker/code":        {floor: 1, only: []string{"protocol", "storage", "storage/vfs"}},
-	"broker/guard":       {floor: 1, only: []string{"protocol", "storage", "storage/vfs", "broker/auth"}},
-	"broker/catalog":     {floor: 1, only: []string{"protocol", "storage", "storage/vfs"}},
-	"broker":             {floor: 2},
-	"broker/coordinator": {floor: 2, also: []string{"broker", "internal/forward"}},
-	"broker/cluster":     {floor: 2},
-	"broker/server":      {floor: 3, also: []string{"internal/service"}},
-	"internal/service":   {floor: 3},
-	"broker/http":        {floor: 3},
-	"client":             {floor: floorSide, only: []string{"protocol", "internal/txn", "client/internal/wire", "client/internal/reader", "client/internal/queue", "client/internal/group", "internal/cronwire"}},
-	"bench":              {floor: floorSide, only: []string{"client", "protocol"}},
-	"broker/brokertest":  {floor: floorTop},
-	"broker/faultnet":    {floor: floorTop, only: []string{}},
-	"broker/modeltest":   {floor: floorTop, only: []string{}},
-	"broker/history":     {floor: floorTop},
-	"broker/simtest":     {floor: floorTop},
-	"cmd":                {floor: floorTop},
-	"deploy":             {floor: floorTop},
+	".":                         {floor: floorTop},
+	"internal":                  {floor: 0, only: []string{}}, // helpers that every package may import
+	"internal/testenv":          {floor: floorTop + 1},
+	"internal/compat":           {floor: floorTop},
+	"protocol":                  {floor: 0},
+	"protocol/annotate":         {floor: 1, leaf: true, only: []string{"protocol"}},
+	"protocol/wiretest":         {floor: floorTop, only: []string{"protocol"}},
+	"storage/vfs":               {floor: 0},
+	"storage/index":             {floor: 0, only: []string{"protocol", "storage/vfs"}},
+	"storage/ahead":             {floor: 0, only: []string{"storage/vfs"}},
+	"storage/window":            {floor: 0, only: []string{"protocol"}},
+	"internal/format/framescan": {floor: 0, only: []string{"protocol", "storage/window"}},
+	"storage/scan":              {floor: 0, only: []string{"protocol", "storage/vfs", "storage/index", "storage/window", "internal/format/framescan"}},
+	"storage":                   {floor: 1},
+	"broker/queue":              {floor: 1, leaf: true, only: []string{"protocol"}},
+	"broker/dedupe":             {floor: 1, leaf: true, only: []string{"protocol"}},
+	"internal/broker/idtable":   {floor: 1, leaf: true, only: []string{}},
+	"broker/schedule":           {floor: 1, leaf: true, only: []string{"protocol"}},
+	"broker/group":              {floor: 1, leaf: true, only: []string{"protocol"}},
+	"internal/message/cronwire": {floor: 0, leaf: true, only: []string{"protocol"}},
+	"internal/broker/cron":      {floor: 1, leaf: true, only: []string{"protocol", "internal/message/cronwire"}},
+	"broker/trace":              {floor: 1, leaf: true, only: []string{"protocol", "internal/message/cronwire"}},
+	"broker/auth":               {floor: 1, leaf: true, only: []string{"protocol"}},
+	"broker/metrics":            {floor: 1, leaf: true, only: []string{"protocol"}},
+	"broker/config":             {floor: 1, leaf: true, only: []string{"protocol"}},
+	"broker/wait":               {floor: 1, leaf: true, only: []string{"protocol"}},
+	"broker/boundary":           {floor: 1, only: []string{}},
+	"broker/wall":               {floor: 1, leaf: true, only: []string{}},
+	"broker/code":               {floor: 1, only: []string{"protocol", "storage", "storage/vfs"}},
+	"broker/guard":              {floor: 1, only: []string{"protocol", "storage", "storage/vfs", "broker/auth"}},
+	"broker/catalog":            {floor: 1, only: []string{"protocol", "storage", "storage/vfs"}},
+	"broker":                    {floor: 2},
+	"broker/coordinator":        {floor: 2, also: []string{"broker", "internal/broker/forward"}},
+	"broker/cluster":            {floor: 2},
+	"broker/server":             {floor: 3, also: []string{"internal/broker/service"}},
+	"internal/broker/service":   {floor: 3},
+	"broker/http":               {floor: 3},
+	"client":                    {floor: floorSide, only: []string{"protocol", "internal/message/txn", "client/internal/wire", "client/internal/reader", "client/internal/queue", "client/internal/group", "internal/message/cronwire"}},
+	"bench":                     {floor: floorSide, only: []string{"client", "protocol"}},
+	"broker/brokertest":         {floor: floorTop},
+	"broker/faultnet":           {floor: floorTop, only: []string{}},
+	"broker/modeltest":          {floor: floorTop, only: []string{}},
+	"broker/history":            {floor: floorTop},
+	"broker/simtest":            {floor: floorTop},
+	"cmd":                       {floor: floorTop},
+	"deploy":                    {floor: floorTop},
 
-	"internal/partition": {floor: 1, only: []string{"protocol", "internal/txn", "storage", "storage/vfs", "internal/seam", "broker/boundary", "broker/catalog", "broker/code",
-		"internal/idtable", "broker/dedupe", "broker/metrics", "broker/queue", "broker/schedule", "broker/trace", "broker/wait", "broker/wall", "internal/cron", "internal/cronwire"}},
-	"internal/seam": {floor: 1, only: []string{"protocol", "internal/txn", "storage", "broker/catalog", "internal/meta"}},
+	"internal/broker/partition": {floor: 1, only: []string{"protocol", "internal/message/txn", "storage", "storage/vfs", "internal/broker/seam", "broker/boundary", "broker/catalog", "broker/code",
+		"internal/broker/idtable", "broker/dedupe", "broker/metrics", "broker/queue", "broker/schedule", "broker/trace", "broker/wait", "broker/wall", "internal/broker/cron", "internal/message/cronwire"}},
+	"internal/broker/seam": {floor: 1, only: []string{"protocol", "internal/message/txn", "storage", "broker/catalog", "internal/broker/meta"}},
 
-	// Deprecated aliases of internal/partition.
+	// Deprecated aliases of internal/broker/partition.
 	"broker/carry":      {floor: 2},
 	"broker/checkpoint": {floor: 2},
 	"broker/commit":     {floor: 2},
@@ -112,37 +112,37 @@ var rooms = map[string]room{
 	"broker/server/quota":    {floor: 1, only: []string{"protocol"}},
 	"broker/server/operator": {floor: 2, only: []string{"protocol", "broker/process"}},
 
-	"internal/inproc":     {floor: 2, only: []string{"protocol", "broker/server/gate"}},
-	"internal/setting":    {floor: 1, only: []string{"protocol", "broker/config"}},
-	"internal/recordjson": {floor: floorSide, only: []string{"protocol", "client", "internal/setting"}},
-	"internal/deadletter": {floor: floorSide, only: []string{"protocol", "client", "internal/recordjson"}},
-	"internal/trimreason": {floor: floorSide, only: []string{"protocol", "client"}},
-	"internal/httpapi":    {floor: floorSide, also: []string{"client", "internal/recordjson", "internal/deadletter", "internal/trimreason"}},
+	"internal/broker/inproc":  {floor: 2, only: []string{"protocol", "broker/server/gate"}},
+	"internal/api/setting":    {floor: 1, only: []string{"protocol", "broker/config"}},
+	"internal/api/recordjson": {floor: floorSide, only: []string{"protocol", "client", "internal/api/setting"}},
+	"internal/api/deadletter": {floor: floorSide, only: []string{"protocol", "client", "internal/api/recordjson"}},
+	"internal/api/trimreason": {floor: floorSide, only: []string{"protocol", "client"}},
+	"internal/api/httpapi":    {floor: floorSide, also: []string{"client", "internal/api/recordjson", "internal/api/deadletter", "internal/api/trimreason"}},
 
 	"broker/process":          {floor: 1, only: []string{}},
 	"broker/metrics/promtest": {floor: floorTop, only: []string{}},
 
-	"internal/txn":         {floor: 0, leaf: true, only: []string{"protocol"}},
-	"internal/meta":        {floor: 0, leaf: true, only: []string{"protocol"}},
-	"internal/nodefile":    {floor: 0, only: []string{"storage", "storage/vfs"}},                      // of storage, only storage/sealed
-	"internal/redo":        {floor: 0, only: []string{"storage", "storage/vfs", "internal/nodefile"}}, // likewise
-	"internal/replica":     {floor: 2, only: []string{"protocol", "storage", "storage/vfs", "broker/wait", "internal/meta", "internal/peer", "internal/seam"}},
-	"internal/forward":     {floor: 2, only: []string{"protocol", "storage", "broker/wait", "broker/server/buffer", "broker/server/socket"}},
-	"internal/peer":        {floor: 2, only: []string{"protocol", "storage/vfs", "internal/meta", "broker/server/socket"}},
-	"internal/clusterinfo": {floor: 1, leaf: true, only: []string{"protocol"}},
-	"internal/cluster":     {floor: 3},
+	"internal/message/txn":         {floor: 0, leaf: true, only: []string{"protocol"}},
+	"internal/broker/meta":         {floor: 0, leaf: true, only: []string{"protocol"}},
+	"internal/format/nodefile":     {floor: 0, only: []string{"storage", "storage/vfs"}},                             // of storage, only storage/sealed
+	"internal/format/redo":         {floor: 0, only: []string{"storage", "storage/vfs", "internal/format/nodefile"}}, // likewise
+	"internal/cluster/replica":     {floor: 2, only: []string{"protocol", "storage", "storage/vfs", "broker/wait", "internal/broker/meta", "internal/cluster/peer", "internal/broker/seam"}},
+	"internal/broker/forward":      {floor: 2, only: []string{"protocol", "storage", "broker/wait", "broker/server/buffer", "broker/server/socket"}},
+	"internal/cluster/peer":        {floor: 2, only: []string{"protocol", "storage/vfs", "internal/broker/meta", "broker/server/socket"}},
+	"internal/message/clusterinfo": {floor: 1, leaf: true, only: []string{"protocol"}},
+	"internal/cluster":             {floor: 3},
 
 	"client/clienttest":      {floor: floorSide, only: []string{"protocol", "broker/dedupe", "broker/group"}},
-	"client/internal/wire":   {floor: floorSide, only: []string{"protocol", "internal/clusterinfo", "internal/txn"}},
+	"client/internal/wire":   {floor: floorSide, only: []string{"protocol", "internal/message/clusterinfo", "internal/message/txn"}},
 	"client/internal/reader": {floor: floorSide, only: []string{"protocol", "client/internal/wire"}},
-	"client/internal/queue":  {floor: floorSide, only: []string{"protocol", "internal/txn", "client/internal/wire"}},
-	"client/internal/group":  {floor: floorSide, only: []string{"protocol", "internal/txn", "client/internal/wire"}},
+	"client/internal/queue":  {floor: floorSide, only: []string{"protocol", "internal/message/txn", "client/internal/wire"}},
+	"client/internal/group":  {floor: floorSide, only: []string{"protocol", "internal/message/txn", "client/internal/wire"}},
 
 	"cmd/millrace/cli/contextfile": {floor: floorSide, only: []string{}},
 
 	"cmd/millrace/cli":     {floor: floorSide, only: []string{"protocol", "protocol/access", "protocol/scram", "client", "broker/config", "cmd/millrace/cli/contextfile"}},
-	"cmd/millrace/record":  {floor: floorSide, only: []string{"cmd/millrace/cli", "protocol", "internal/recordjson"}},
-	"cmd/millrace/inspect": {floor: floorSide, only: []string{"cmd/millrace/cli", "cmd/millrace/record", "broker/catalog", "storage", "storage/vfs", "storage/window", "internal/framescan", "internal/nodefile", "internal/partition", "internal/redo", "protocol", "protocol/annotate"}},
+	"cmd/millrace/record":  {floor: floorSide, only: []string{"cmd/millrace/cli", "protocol", "internal/api/recordjson"}},
+	"cmd/millrace/inspect": {floor: floorSide, only: []string{"cmd/millrace/cli", "cmd/millrace/record", "broker/catalog", "storage", "storage/vfs", "storage/window", "internal/format/framescan", "internal/format/nodefile", "internal/broker/partition", "internal/format/redo", "protocol", "protocol/annotate"}},
 
 	"cmd/millrace/nc":         {floor: floorSide, only: []string{"protocol", "protocol/annotate", "cmd/millrace/cli", "cmd/millrace/inspect", "cmd/millrace/nc/session", "cmd/millrace/nc/pcap", "cmd/millrace/nc/stream", "cmd/millrace/nc/tap", "cmd/millrace/nc/replay", "cmd/millrace/nc/hostile"}},
 	"cmd/millrace/nc/session": {floor: floorSide, only: []string{}},
@@ -244,7 +244,7 @@ func checkModules(tree []*source) []string {
 		if s.test {
 			allowed = slices.Concat(allowedModules, testModules)
 		}
-		if s.dir == "internal/replica" {
+		if s.dir == "internal/cluster/replica" {
 			allowed = slices.Concat(allowed, []string{"go.etcd.io/raft/v3"})
 		}
 		for _, i := range imports(s) {
@@ -316,7 +316,7 @@ func checkSleep(tree []*source) []string {
 // clockRooms are given the time; none of them asks for it.
 func clockRoom(dir string) bool {
 	r := roomOf(dir)
-	return r == "storage" || r == "broker" || r == "internal/partition" || r == "broker/cluster" || rooms[r].leaf
+	return r == "storage" || r == "broker" || r == "internal/broker/partition" || r == "broker/cluster" || rooms[r].leaf
 }
 
 // clockEdges may read the clock in spite of that: the default of an injected one.

@@ -11,7 +11,7 @@ import (
 
 	"github.com/millrace-mq/millrace/bench/gauge"
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/plural"
+	"github.com/millrace-mq/millrace/internal/base/plural"
 	"github.com/millrace-mq/millrace/protocol"
 )
 

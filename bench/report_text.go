@@ -9,7 +9,7 @@ import (
 	"text/tabwriter"
 
 	"github.com/millrace-mq/millrace/bench/gauge"
-	"github.com/millrace-mq/millrace/internal/plural"
+	"github.com/millrace-mq/millrace/internal/base/plural"
 )
 
 // Text writes the report for people.

@@ -15,7 +15,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/modeltest"
 	"github.com/millrace-mq/millrace/broker/schedule"
-	"github.com/millrace-mq/millrace/internal/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )

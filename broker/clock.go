@@ -2,7 +2,7 @@ package broker
 
 import (
 	"github.com/millrace-mq/millrace/broker/wall"
-	"github.com/millrace-mq/millrace/internal/seam"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
 )
 
 // openClock returns the clock of the broker. On a member it replaces o.Now, so that nothing reads the machine's

@@ -3,7 +3,7 @@ package broker
 import (
 	"context"
 
-	"github.com/millrace-mq/millrace/internal/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
 )
 
 // Cron returns the partition that stores the topic's recurring schedules, for the broker's own request handlers.

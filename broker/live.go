@@ -3,7 +3,7 @@ package broker
 import (
 	"io"
 
-	"github.com/millrace-mq/millrace/internal/seam"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/protocol"
 )
 

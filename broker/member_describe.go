@@ -5,8 +5,8 @@ import (
 	"io"
 	"slices"
 
-	"github.com/millrace-mq/millrace/internal/meta"
-	"github.com/millrace-mq/millrace/internal/seam"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
 )
 
 func init() {

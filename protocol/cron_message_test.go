@@ -3,7 +3,7 @@ package protocol_test
 import (
 	"testing"
 
-	"github.com/millrace-mq/millrace/internal/cronwire"
+	"github.com/millrace-mq/millrace/internal/message/cronwire"
 	. "github.com/millrace-mq/millrace/protocol"
 )
 

@@ -7,7 +7,7 @@ import (
 	"path"
 	"slices"
 
-	"github.com/millrace-mq/millrace/internal/redo"
+	"github.com/millrace-mq/millrace/internal/format/redo"
 	"github.com/millrace-mq/millrace/storage/index"
 	"github.com/millrace-mq/millrace/storage/manifest"
 	"github.com/millrace-mq/millrace/storage/scan"

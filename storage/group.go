@@ -7,7 +7,7 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/millrace-mq/millrace/internal/redo"
+	"github.com/millrace-mq/millrace/internal/format/redo"
 )
 
 // groupFlusher makes logs durable by flushing the journal. Two workers take turns: while one tells the owners of

@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/redo"
+	"github.com/millrace-mq/millrace/internal/format/redo"
 )
 
 const (

@@ -19,7 +19,7 @@ import (
 
 	"github.com/millrace-mq/millrace/bench/gauge"
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/clusterinfo"
+	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 )
 
 var backlog = flag.Int("backlog", 1024, "MiB that the returning node lacks")

@@ -3,7 +3,7 @@
 // Deprecated: it is part of the broker's implementation. These names remain for compatibility.
 package carry
 
-import "github.com/millrace-mq/millrace/internal/partition"
+import "github.com/millrace-mq/millrace/internal/broker/partition"
 
 // Limits of one relocation step, in batches and in bytes.
 const (

@@ -3,7 +3,7 @@
 // Deprecated: it is part of the broker's implementation. These names remain for compatibility.
 package checkpoint
 
-import "github.com/millrace-mq/millrace/internal/partition"
+import "github.com/millrace-mq/millrace/internal/broker/partition"
 
 // Versions of a body.
 const (

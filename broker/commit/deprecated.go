@@ -3,7 +3,7 @@
 // Deprecated: it is part of the broker's implementation. These names remain for compatibility.
 package commit
 
-import "github.com/millrace-mq/millrace/internal/partition"
+import "github.com/millrace-mq/millrace/internal/broker/partition"
 
 // MaxGroups bounds the groups of one partition.
 const MaxGroups = partition.MaxGroups

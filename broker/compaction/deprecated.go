@@ -7,7 +7,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
 )
 
 // Runs tracks compactions; Spent identifies obsolete control records.

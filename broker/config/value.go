@@ -12,7 +12,7 @@ import (
 	"time"
 	"unicode"
 
-	"github.com/millrace-mq/millrace/internal/parse"
+	"github.com/millrace-mq/millrace/internal/base/parse"
 	"github.com/millrace-mq/millrace/protocol"
 )
 

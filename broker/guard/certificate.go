@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/pemfile"
+	"github.com/millrace-mq/millrace/internal/base/pemfile"
 )
 
 // Certificate is the listener's certificate, read again when its files change.

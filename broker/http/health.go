@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/internal/clusterinfo"
-	status "github.com/millrace-mq/millrace/internal/health"
+	status "github.com/millrace-mq/millrace/internal/broker/health"
+	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 )
 
 const maxBeat = status.MaxBeat

@@ -16,7 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/coordinator"
 	"github.com/millrace-mq/millrace/broker/server"
-	status "github.com/millrace-mq/millrace/internal/health"
+	status "github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"

@@ -4,7 +4,7 @@
 package lag
 
 import (
-	"github.com/millrace-mq/millrace/internal/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/storage"
 )
 

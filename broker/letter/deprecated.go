@@ -4,8 +4,8 @@
 package letter
 
 import (
-	"github.com/millrace-mq/millrace/internal/deadheader"
-	"github.com/millrace-mq/millrace/internal/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/message/deadheader"
 	"github.com/millrace-mq/millrace/protocol"
 )
 

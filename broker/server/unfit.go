@@ -3,9 +3,9 @@ package server
 import (
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/addrlist"
-	"github.com/millrace-mq/millrace/internal/forward"
-	"github.com/millrace-mq/millrace/internal/service"
+	"github.com/millrace-mq/millrace/internal/base/addrlist"
+	"github.com/millrace-mq/millrace/internal/broker/forward"
+	"github.com/millrace-mq/millrace/internal/broker/service"
 	"github.com/millrace-mq/millrace/protocol"
 )
 

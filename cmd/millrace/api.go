@@ -12,8 +12,8 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/broker/server"
-	"github.com/millrace-mq/millrace/internal/console"
-	"github.com/millrace-mq/millrace/internal/httpapi"
+	"github.com/millrace-mq/millrace/internal/api/console"
+	"github.com/millrace-mq/millrace/internal/api/httpapi"
 )
 
 // devAPIAddr is where `millrace dev` serves the HTTP API unless listen.api is set.

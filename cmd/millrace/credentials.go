@@ -17,8 +17,8 @@ import (
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/broker/guard"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/internal/peer"
-	"github.com/millrace-mq/millrace/internal/pemfile"
+	"github.com/millrace-mq/millrace/internal/base/pemfile"
+	"github.com/millrace-mq/millrace/internal/cluster/peer"
 )
 
 // The keys that name files.

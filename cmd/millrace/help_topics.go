@@ -2,7 +2,7 @@ package main
 
 import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/internal/parse"
+	"github.com/millrace-mq/millrace/internal/base/parse"
 )
 
 // helpTopics is what several commands share, for help and the documents.

@@ -13,7 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/journal"
 	"github.com/millrace-mq/millrace/cmd/millrace/systemd"
-	"github.com/millrace-mq/millrace/internal/safetext"
+	"github.com/millrace-mq/millrace/internal/base/safetext"
 )
 
 // newLog makes the log of a broker on stderr. While it starts, what the log

@@ -9,11 +9,11 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/clusterinfo"
-	"github.com/millrace-mq/millrace/internal/meta"
-	"github.com/millrace-mq/millrace/internal/peer"
-	"github.com/millrace-mq/millrace/internal/replica"
-	"github.com/millrace-mq/millrace/internal/seam"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/cluster/peer"
+	"github.com/millrace-mq/millrace/internal/cluster/replica"
+	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/protocol"
 )
 

@@ -3,8 +3,8 @@ package cluster
 import (
 	"slices"
 
-	"github.com/millrace-mq/millrace/internal/clusterinfo"
-	"github.com/millrace-mq/millrace/internal/meta"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 )
 
 // votersFirst returns the metadata group with its voters first, and their number. It leaves out forgotten nodes.

@@ -3,7 +3,7 @@ package cluster
 import (
 	"slices"
 
-	"github.com/millrace-mq/millrace/internal/meta"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
 )
 
 // noteFormer keeps the records of those among before that are no longer members; mu is held. A start restores them by

@@ -3,7 +3,7 @@ package cluster
 import (
 	"fmt"
 
-	"github.com/millrace-mq/millrace/internal/meta"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/protocol"
 )
 

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/millrace-mq/millrace/internal/meta"
-	"github.com/millrace-mq/millrace/internal/peer"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/cluster/peer"
 )
 
 // roster is the nodes that this node connects to. It can be ahead of the metadata: a node that has just joined, or was

@@ -1,8 +1,8 @@
 package cluster
 
 import (
-	"github.com/millrace-mq/millrace/internal/clusterinfo"
-	"github.com/millrace-mq/millrace/internal/meta"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 )
 
 // Routes implements clusterinfo.Admin.

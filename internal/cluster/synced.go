@@ -6,9 +6,9 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/millrace-mq/millrace/internal/meta"
-	"github.com/millrace-mq/millrace/internal/plural"
-	"github.com/millrace-mq/millrace/internal/replica"
+	"github.com/millrace-mq/millrace/internal/base/plural"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/cluster/replica"
 )
 
 // Synced implements clusterinfo.Admin. The leaders judge it, because a follower does not know what it lacks.

@@ -11,11 +11,11 @@ import (
 	"slices"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/clusterinfo"
-	"github.com/millrace-mq/millrace/internal/meta"
-	"github.com/millrace-mq/millrace/internal/peer"
-	"github.com/millrace-mq/millrace/internal/plural"
-	"github.com/millrace-mq/millrace/internal/replica"
+	"github.com/millrace-mq/millrace/internal/base/plural"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/cluster/peer"
+	"github.com/millrace-mq/millrace/internal/cluster/replica"
+	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )

@@ -17,8 +17,8 @@ import (
 // drawing that a reader of the code sees is the one that the documents print.
 func TestLayoutsAreTheOnesDrawnAboveTheCodecs(t *testing.T) {
 	var comments strings.Builder
-	for _, f := range slices.Concat(wiretest.Sources(t, ".."), wiretest.Sources(t, "../access"), wiretest.Sources(t, "../operate"), wiretest.Sources(t, "../../internal/clusterinfo"),
-		wiretest.Sources(t, "../../internal/cronwire"), wiretest.Sources(t, "../../internal/txn")) {
+	for _, f := range slices.Concat(wiretest.Sources(t, ".."), wiretest.Sources(t, "../access"), wiretest.Sources(t, "../operate"), wiretest.Sources(t, "../../internal/message/clusterinfo"),
+		wiretest.Sources(t, "../../internal/message/cronwire"), wiretest.Sources(t, "../../internal/message/txn")) {
 		for _, c := range f.Comments {
 			comments.WriteString(" \n " + strings.Join(strings.Fields(strings.ReplaceAll(c.Text(), "\n", " ")), " "))
 		}

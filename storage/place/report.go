@@ -5,7 +5,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/plural"
+	"github.com/millrace-mq/millrace/internal/base/plural"
 )
 
 // QuarantineDir is where a log keeps truncated bytes and unusable files.

@@ -4,7 +4,7 @@ package scan
 import (
 	"slices"
 
-	"github.com/millrace-mq/millrace/internal/framescan"
+	"github.com/millrace-mq/millrace/internal/format/framescan"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/index"
 	"github.com/millrace-mq/millrace/storage/vfs"

@@ -1,7 +1,7 @@
 package wire
 
 import (
-	"github.com/millrace-mq/millrace/internal/txn"
+	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 )
 

@@ -4,7 +4,7 @@ import (
 	"errors"
 	"io"
 
-	"github.com/millrace-mq/millrace/internal/framescan"
+	"github.com/millrace-mq/millrace/internal/format/framescan"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/window"
 )

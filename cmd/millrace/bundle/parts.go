@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/internal/addrlist"
+	"github.com/millrace-mq/millrace/internal/base/addrlist"
 )
 
 // Bounds of the parts.

@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"github.com/millrace-mq/millrace/broker/config"
-	"github.com/millrace-mq/millrace/internal/plural"
+	"github.com/millrace-mq/millrace/internal/base/plural"
 )
 
 // Command is one row of the command table.

@@ -7,8 +7,8 @@ import (
 	"net"
 	"os"
 
-	"github.com/millrace-mq/millrace/internal/addrlist"
-	"github.com/millrace-mq/millrace/internal/textfile"
+	"github.com/millrace-mq/millrace/internal/base/addrlist"
+	"github.com/millrace-mq/millrace/internal/base/textfile"
 )
 
 // Dial connects to the broker without a client, for commands that speak the protocol directly. It uses TLS if the

@@ -8,7 +8,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/pemfile"
+	"github.com/millrace-mq/millrace/internal/base/pemfile"
 )
 
 // login is the flags that say who asks a broker, and how the bytes travel. Secrets are in files: what stands on a

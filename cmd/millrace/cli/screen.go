@@ -5,7 +5,7 @@ import (
 	"os"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/safetext"
+	"github.com/millrace-mq/millrace/internal/base/safetext"
 )
 
 // Screen is a terminal that a command has for itself.

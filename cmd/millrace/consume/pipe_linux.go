@@ -9,7 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/millrace-mq/millrace/internal/safetext"
+	"github.com/millrace-mq/millrace/internal/base/safetext"
 )
 
 // deferSIGPIPE makes writes to w fail with EPIPE instead of killing the process, if w is standard output. The caller

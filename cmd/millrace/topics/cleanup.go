@@ -11,7 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
-	"github.com/millrace-mq/millrace/internal/trimreason"
+	"github.com/millrace-mq/millrace/internal/api/trimreason"
 	"github.com/millrace-mq/millrace/protocol"
 )
 

@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/internal/setting"
+	"github.com/millrace-mq/millrace/internal/api/setting"
 	"github.com/millrace-mq/millrace/protocol"
 )
 

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/setting"
+	"github.com/millrace-mq/millrace/internal/api/setting"
 	"github.com/millrace-mq/millrace/protocol"
 )
 

@@ -10,7 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/internal/clusterinfo"
+	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 )
 
 // spare returns the host that is not a member, or nil. Joins and removals therefore alternate.

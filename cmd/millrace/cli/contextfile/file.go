@@ -20,8 +20,8 @@ import (
 	"regexp"
 	"slices"
 
-	"github.com/millrace-mq/millrace/internal/dirsync"
-	"github.com/millrace-mq/millrace/internal/textfile"
+	"github.com/millrace-mq/millrace/internal/base/dirsync"
+	"github.com/millrace-mq/millrace/internal/base/textfile"
 )
 
 // Context describes how to connect to a broker. Empty fields are unset.

@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/internal/parse"
+	"github.com/millrace-mq/millrace/internal/base/parse"
 )
 
 // Exists reports whether a broker, a restore or an offline user command has written to dir. A directory that exists

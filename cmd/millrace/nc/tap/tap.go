@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/cmd/millrace/nc/session"
-	"github.com/millrace-mq/millrace/internal/addrlist"
+	"github.com/millrace-mq/millrace/internal/base/addrlist"
 )
 
 // maxConnections bounds the clients at one time; further ones wait in the kernel.

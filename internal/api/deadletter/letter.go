@@ -1,0 +1,112 @@
+// Package deadletter lists and decodes the dead letters of a topic through a client, for the command line and the HTTP API.
+package deadletter
+
+import (
+	"regexp"
+	"strconv"
+	"time"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/api/recordjson"
+	"github.com/millrace-mq/millrace/internal/message/deadheader"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Letter is a dead letter with its headers decoded.
+type Letter struct {
+	Address                     protocol.Address // in the dead-letter topic
+	Origin                      protocol.Address // in the source topic; no topic if it is unknown
+	Subscription                string
+	Attempts                    uint64
+	FirstDelivery, LastDelivery string // RFC 3339
+	Holder                      string // of the last delivery
+	Reason                      string // max-attempts, rejected, expired or poison
+	Error                       string // the consumer's last reason
+	Died                        string // RFC 3339
+	Redriven                    uint64 // earlier redrives of the message
+	Lacks                       string // headers or message, if the letter is incomplete
+	Lane                        client.Lane
+	Record                      protocol.Record // the message, without the headers that the broker and redrives added
+}
+
+// Of reads the headers of a dead letter.
+func Of(r *client.Record) Letter {
+	facts, own := deadheader.Split(r.Headers)
+	text := func(name string) string {
+		v, _ := facts.Get(name)
+		return string(v)
+	}
+	number := func(name string) uint64 {
+		n, err := strconv.ParseUint(text(name), 10, 64)
+		if err != nil {
+			return 0
+		}
+		return n
+	}
+	d := Letter{Address: protocol.Address{Topic: r.Topic, Partition: r.Partition, Offset: r.Offset}, Subscription: text(deadheader.Subscription),
+		Attempts: number(deadheader.Attempts), FirstDelivery: text(deadheader.FirstDelivery), LastDelivery: text(deadheader.LastDelivery), Holder: text(deadheader.LastHolder),
+		Reason: text(deadheader.DeadReason), Error: text(deadheader.DeadError), Died: text(deadheader.DeadAt), Lacks: text(deadheader.Incomplete), Lane: r.Lane, Record: r.Record}
+	d.Record.Headers, d.Redriven = deadheader.CutRedriven(own)
+	if topic := text(deadheader.OriginTopic); topic != "" {
+		d.Origin = protocol.Address{Topic: topic, Partition: uint32(number(deadheader.OriginPartition)), Offset: number(deadheader.OriginOffset)}
+	}
+	if d.Died == "" {
+		d.Died = recordjson.RFC3339(r.Timestamp)
+	}
+	return d
+}
+
+// Why is reason and detail in one text.
+func (d *Letter) Why() string {
+	if d.Error == "" {
+		return d.Reason
+	}
+	return d.Reason + ": " + d.Error
+}
+
+// DiedAt is when it died; the zero time where that is not known.
+func (d *Letter) DiedAt() time.Time {
+	t, err := time.Parse(time.RFC3339Nano, d.Died)
+	if err != nil {
+		return time.Time{}
+	}
+	return t
+}
+
+// Facts is a dead letter as JSON shows it.
+type Facts struct {
+	DeadLetter    string `json:"dead_letter"` // address
+	Origin        string `json:"origin"`      // address in its source
+	Subscription  string `json:"subscription"`
+	Attempts      uint64 `json:"attempts"`
+	FirstDelivery string `json:"first_delivery"`
+	LastDelivery  string `json:"last_delivery"`
+	LastHolder    string `json:"last_holder"`
+	Reason        string `json:"reason"`
+	Error         string `json:"error"`
+	Died          string `json:"died"`
+	Redriven      uint64 `json:"redriven"`
+	Incomplete    string `json:"incomplete,omitempty"` // what the letter lacks
+}
+
+// Facts returns everything but the message.
+func (d *Letter) Facts() Facts {
+	origin := ""
+	if d.Origin.Topic != "" {
+		origin = d.Origin.String()
+	}
+	return Facts{d.Address.String(), origin, d.Subscription, d.Attempts, d.FirstDelivery, d.LastDelivery, d.Holder, d.Reason, d.Error, d.Died, d.Redriven, d.Lacks}
+}
+
+// Filter selects dead letters. The zero value selects all.
+type Filter struct {
+	Reason *regexp.Regexp // matches Why
+	Since  time.Time      // died then or later
+	Origin string         // the source topic
+}
+
+// Match reports whether the filter selects a letter.
+func (f *Filter) Match(d *Letter) bool {
+	return (f.Reason == nil || f.Reason.MatchString(d.Why())) && (f.Since.IsZero() || !d.DiedAt().Before(f.Since)) &&
+		(f.Origin == "" || f.Origin == d.Origin.Topic)
+}

@@ -1,0 +1,201 @@
+package httpapi
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/api/recordjson"
+	"github.com/millrace-mq/millrace/internal/message/cronwire"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// maxCronBytes bounds the body of a definition: one byte of a message takes up to six in JSON.
+const maxCronBytes = 8 * cronwire.MaxMessage
+
+func cronRoutes() []*route {
+	const (
+		list = "/v1/topics/{topic}/cron"
+		one  = list + "/{name}"
+	)
+	return tagged("recurring schedules",
+		newRoute("GET "+list, "listCron", "List the recurring schedules of a topic", withClient(listCron)),
+		newRoute("PUT "+one, "putCron", "Create or update a recurring schedule\nGive either cron or every. Repeating a definition changes nothing, "+
+			"and an update keeps a pause.", withClient(putCron), bodyLimit(maxCronBytes)),
+		newRoute("GET "+one, "getCron", "Show a recurring schedule and its next times", withClient(getCron)),
+		newRoute("POST "+one+"/pause", "pauseCron", "Pause a recurring schedule\nOccurrences during the pause never fire.", withClient(pauseCron)),
+		newRoute("POST "+one+"/resume", "resumeCron", "Resume a recurring schedule", withClient(resumeCron)),
+		newRoute("DELETE "+one, "deleteCron", "Delete a recurring schedule\nIts messages stay in the topic.", withClient(deleteCron)))
+}
+
+type cronPath struct {
+	topicPath
+	Name string `path:"name"`
+}
+
+type cronSchedule struct {
+	Topic     string    `json:"topic"`
+	Name      string    `json:"name"`
+	Cron      string    `json:"cron" doc:"An interval is written as @every 90s."`
+	Zone      string    `json:"zone"`
+	Missed    string    `json:"missed" enum:"latest,all,skip"`
+	Lane      string    `json:"lane,omitzero" enum:"critical,high,low,background" doc:"The priority, unless it is normal."`
+	Paused    bool      `json:"paused"`
+	Partition uint32    `json:"partition" doc:"Of the next occurrence."`
+	NextTimes []instant `json:"next_times" doc:"Upcoming occurrences; none while paused."`
+	Last      instant   `json:"last,omitzero" doc:"The last occurrence that fired."`
+	Fired     uint64    `json:"fired"`
+	Skipped   uint64    `json:"skipped" doc:"Missed occurrences that were not published."`
+	Pending   instant   `json:"pending,omitzero" doc:"An occurrence whose message is not yet known to be published."`
+	Problem   string    `json:"problem,omitzero" doc:"Why the schedule does not publish."`
+}
+
+// describeCron adds the message, if the caller may read it.
+func describeCron(info *client.CronInfo) (out withContent[cronSchedule], err error) {
+	at := func(t time.Time) instant {
+		if t.IsZero() {
+			return 0
+		}
+		return instant(t.UnixNano())
+	}
+	out.fields = cronSchedule{Topic: info.Topic, Name: info.Name, Cron: info.Expression, Zone: info.Zone, Missed: info.Missed.String(),
+		Lane: laneText(info.Lane.Number()), Paused: info.Paused, Partition: info.Partition, NextTimes: []instant{}, Last: at(info.Last),
+		Fired: info.Fired, Skipped: info.Skipped, Pending: at(info.Pending), Problem: info.Problem}
+	for _, t := range info.Next {
+		out.fields.NextTimes = append(out.fields.NextTimes, at(t))
+	}
+	if info.MessageHidden {
+		return out, nil
+	}
+	r := protocol.Record{Key: info.Key, Value: info.Value}
+	for _, h := range info.Headers {
+		if r.Headers, err = r.Headers.Append(h.Name, h.Value); err != nil {
+			return out, err
+		}
+	}
+	out.content = recordjson.AppendContent(nil, &r)
+	return out, nil
+}
+
+func cronResponse(info client.CronInfo, err error) (withContent[cronSchedule], error) {
+	if err != nil {
+		return withContent[cronSchedule]{}, err
+	}
+	return describeCron(&info)
+}
+
+type listCronInput struct {
+	topicPath
+	page
+}
+
+type cronList struct {
+	Schedules []withContent[cronSchedule] `json:"schedules" doc:"Without key, value and headers if the caller may not read the topic."`
+	paged
+}
+
+func listCron(a admin, in *listCronInput) (cronList, error) {
+	out := cronList{Schedules: []withContent[cronSchedule]{}}
+	for info, err := range a.Crons(a.ctx, in.Topic) {
+		if err == nil && info.Name <= in.After {
+			continue
+		}
+		s, err := cronResponse(info, err)
+		if err != nil {
+			return out, err
+		}
+		if len(out.Schedules) == int(in.Limit) {
+			out.Next = out.Schedules[in.Limit-1].fields.Name
+			break
+		}
+		out.Schedules = append(out.Schedules, s)
+	}
+	return out, nil
+}
+
+// headerList is headers in the form of a message's JSON.
+type headerList []client.Header
+
+// UnmarshalJSON reads the headers as a batch line's are read.
+func (h *headerList) UnmarshalJSON(raw []byte) error {
+	m, err := recordjson.Parse(slices.Concat([]byte(`{"value":"","headers":`), raw, []byte{'}'}), "a schedule")
+	*h = m.Headers
+	return err
+}
+
+func (headerList) schema(g *generator) *schema {
+	header := &schema{Type: "object", Properties: bytesProperties("name", "")}
+	maps.Copy(header.Properties, bytesProperties("value", ""))
+	return &schema{Type: "array", Items: g.named("header", header)}
+}
+
+type putCronInput struct {
+	cronPath
+	Cron        string     `json:"cron" doc:"Five cron fields, as in 0 9 * * MON-FRI, or a shorthand such as @daily."`
+	Zone        string     `json:"zone" doc:"Of cron: an IANA name such as Europe/Berlin. Default: UTC."`
+	Every       duration   `json:"every" doc:"Whole seconds; occurrences are its multiples since 1970."`
+	Missed      string     `json:"missed" enum:"latest,all,skip" default:"latest" doc:"Which occurrences are published if they are more than a minute late."`
+	Key         *string    `json:"key" long:"yes" doc:"Chooses the partition. Without a key, the name does."`
+	KeyBase64   *[]byte    `json:"key_base64" doc:"Instead of key."`
+	Value       *string    `json:"value" long:"yes" doc:"Default: empty."`
+	ValueBase64 *[]byte    `json:"value_base64" doc:"Instead of value."`
+	Headers     headerList `json:"headers"`
+	Priority    string     `json:"priority" enum:"critical,high,normal,low,background" default:"normal"`
+}
+
+type cronChange struct {
+	Created  bool                      `json:"created"`
+	Changed  bool                      `json:"changed" doc:"false if the schedule already had this definition."`
+	Schedule withContent[cronSchedule] `json:"schedule"`
+}
+
+// textOrBytes returns a field that may be given as text or in base64; nil if it is absent.
+func textOrBytes(name string, text *string, decoded *[]byte) ([]byte, error) {
+	switch {
+	case text != nil && decoded != nil:
+		return nil, badRequest("give either %q or %q", name, name+"_base64")
+	case text != nil:
+		return []byte(*text), nil
+	case decoded != nil:
+		return *decoded, nil
+	}
+	return nil, nil
+}
+
+func putCron(a admin, in *putCronInput) (out cronChange, err error) {
+	key, keyErr := textOrBytes("key", in.Key, in.KeyBase64)
+	value, valueErr := textOrBytes("value", in.Value, in.ValueBase64)
+	missed, missedErr := cronwire.ParseMissed(in.Missed)
+	lane, laneErr := client.ParseLane(in.Priority)
+	if err := cmp.Or(keyErr, valueErr, missedErr, laneErr); err != nil {
+		return out, err
+	}
+	result, err := a.PutCron(a.ctx, client.Cron{Topic: in.Topic, Name: in.Name, Expression: in.Cron, Zone: in.Zone, Every: time.Duration(in.Every),
+		Missed: client.CronMissed(missed), Key: key, Value: append([]byte{}, value...), Headers: in.Headers, Lane: lane})
+	out.Created, out.Changed = result.Created, result.Changed
+	out.Schedule, err = cronResponse(result.CronInfo, err)
+	return out, err
+}
+
+type getCronInput struct {
+	cronPath
+	Times uint32 `query:"times" default:"5" range:"1-100" doc:"The number of upcoming occurrences."`
+}
+
+func getCron(a admin, in *getCronInput) (withContent[cronSchedule], error) {
+	return cronResponse(a.DescribeCron(a.ctx, in.Topic, in.Name, int(in.Times)))
+}
+
+func pauseCron(a admin, in *cronPath) (withContent[cronSchedule], error) {
+	return cronResponse(a.PauseCron(a.ctx, in.Topic, in.Name))
+}
+
+func resumeCron(a admin, in *cronPath) (withContent[cronSchedule], error) {
+	return cronResponse(a.ResumeCron(a.ctx, in.Topic, in.Name))
+}
+
+func deleteCron(a admin, in *cronPath) (noContent, error) {
+	return noContent{}, a.DeleteCron(a.ctx, in.Topic, in.Name)
+}

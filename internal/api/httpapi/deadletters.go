@@ -1,0 +1,248 @@
+package httpapi
+
+import (
+	"cmp"
+	"errors"
+	"regexp"
+	"slices"
+	"time"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/api/deadletter"
+	"github.com/millrace-mq/millrace/internal/api/recordjson"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+const (
+	maxReasons        = 1000    // groups of one response
+	maxCountedLetters = 100_000 // letters that one response groups
+)
+
+type letterFilter struct {
+	topicPath
+	Reason  string   `query:"reason" json:"reason" doc:"A regular expression (RE2) that matches part of \"reason: error\"."`
+	Since   *moment  `query:"since" json:"since" doc:"Only letters that died at this time or later."`
+	Until   *moment  `query:"until" json:"until" doc:"Only letters that died at this time or earlier."`
+	Queue   string   `query:"queue" json:"queue" doc:"Only letters of this queue."`
+	Letters []string `query:"letter" json:"letters" range:"1-1000" doc:"Only these, each by its dead_letter or origin address."`
+}
+
+// letterSelection is a validated filter and the topics that hold the letters.
+type letterSelection struct {
+	deadletter.Filter
+	topics    []string
+	queue     string
+	until     *moment
+	addresses map[protocol.Address]bool // empty = any
+}
+
+func (a admin) selectLetters(in *letterFilter) (s letterSelection, err error) {
+	s.queue, s.until, s.addresses = in.Queue, in.Until, map[protocol.Address]bool{}
+	if s.Reason, err = regexp.Compile(in.Reason); err != nil {
+		return s, badRequest(`"reason": %v`, err)
+	}
+	if in.Since != nil {
+		s.Since = in.Since.at
+	}
+	for _, text := range in.Letters {
+		address, err := protocol.ParseAddress(text)
+		if err != nil {
+			return s, err
+		}
+		s.addresses[address] = true
+	}
+	s.topics, s.Origin, err = deadletter.Topics(a.ctx, a.Client, in.Topic)
+	slices.Sort(s.topics)
+	return s, err
+}
+
+func (s *letterSelection) selects(d *deadletter.Letter) bool {
+	return s.Match(d) && (s.until == nil || !d.DiedAt().After(s.until.at)) && (s.queue == "" || s.queue == d.Subscription) && (len(s.addresses) == 0 || s.addresses[d.Address] || s.addresses[d.Origin])
+}
+
+// eachLetter calls take for the selected letters from an address on, until it returns an error.
+func (a admin) eachLetter(s *letterSelection, from protocol.Address, take func(*deadletter.Letter) error) error {
+	for _, topic := range s.topics {
+		if topic < from.Topic {
+			continue
+		}
+		partitions, err := a.partitions(topic, partitionChoice{})
+		if err != nil {
+			return err
+		}
+		for _, n := range partitions {
+			var offset uint64
+			if topic == from.Topic && n < from.Partition {
+				continue
+			} else if topic == from.Topic && n == from.Partition {
+				offset = from.Offset
+			}
+			err := deadletter.EachFrom(a.ctx, a.Client, topic, n, offset, &s.Filter, func(d *deadletter.Letter) error {
+				if !s.selects(d) {
+					return nil
+				}
+				return take(d)
+			})
+			if err != nil && !errors.Is(err, protocol.UnknownSubscription) { // without its queue a topic has no waiting letters
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+type listLettersInput struct {
+	letterFilter
+	page
+}
+
+// deadLetter has the fields of `millrace dlq export`.
+type deadLetter struct {
+	deadletter.Facts
+	Lane string `json:"lane,omitzero" enum:"critical,high,low,background"`
+}
+
+type deadLetterList struct {
+	Letters []withContent[deadLetter] `json:"dead_letters" doc:"dead_letter and origin are addresses: topic/partition@offset."`
+	paged
+}
+
+func listDeadLetters(a admin, in *listLettersInput) (deadLetterList, error) {
+	out, size := deadLetterList{Letters: []withContent[deadLetter]{}}, 0
+	from, badAfter := in.address()
+	s, err := a.selectLetters(&in.letterFilter)
+	if err := cmp.Or(badAfter, err); err != nil {
+		return out, err
+	}
+	err = a.eachLetter(&s, from, func(d *deadletter.Letter) error {
+		if len(out.Letters) == int(in.Limit) || a.replyFull(size) {
+			return errPageFull
+		}
+		content := recordjson.AppendContent(nil, &d.Record)
+		a.charge(len(content))
+		out.Letters, size = append(out.Letters, withContent[deadLetter]{deadLetter{d.Facts(), laneText(d.Lane.Number())}, content}), size+len(content)
+		return nil
+	})
+	if errors.Is(err, errPageFull) {
+		out.Next, err = out.Letters[len(out.Letters)-1].fields.DeadLetter, nil
+	}
+	return out, err
+}
+
+type reasonList struct {
+	Total     uint64   `json:"total" doc:"Letters counted."`
+	Truncated bool     `json:"truncated" doc:"Counting stopped at 100,000 letters or 1,000 reasons."`
+	Reasons   []reason `json:"reasons" doc:"The most frequent first."`
+}
+
+type reason struct {
+	Reason  string  `json:"reason" doc:"max-attempts, rejected, expired or poison."`
+	Error   string  `json:"error" doc:"The consumer's last reason."`
+	Count   uint64  `json:"count"`
+	First   instant `json:"first"`
+	Last    instant `json:"last"`
+	Example string  `json:"example" doc:"The address of one letter."`
+	Filter  string  `json:"filter" doc:"The value of the parameter reason that selects these letters."`
+}
+
+func diedAt(d *deadletter.Letter) instant { return instant(max(0, d.DiedAt().Sub(time.Unix(0, 0)))) }
+
+func listReasons(a admin, in *letterFilter) (reasonList, error) {
+	out, places := reasonList{Reasons: []reason{}}, map[string]int{}
+	s, err := a.selectLetters(in)
+	if err != nil {
+		return out, err
+	}
+	err = a.eachLetter(&s, protocol.Address{}, func(d *deadletter.Letter) error {
+		why, died := d.Why(), diedAt(d)
+		i, seen := places[why]
+		if out.Total == maxCountedLetters || !seen && len(out.Reasons) == maxReasons {
+			return errPageFull
+		}
+		if !seen {
+			i, places[why] = len(out.Reasons), len(out.Reasons)
+			valid := string([]rune(why)) // a pattern matches an invalid byte as U+FFFD
+			out.Reasons = append(out.Reasons, reason{Reason: d.Reason, Error: d.Error, First: died, Example: d.Address.String(), Filter: "^" + regexp.QuoteMeta(valid) + "$"})
+		}
+		r := &out.Reasons[i]
+		out.Total, r.Count, r.First, r.Last = out.Total+1, r.Count+1, min(r.First, died), max(r.Last, died)
+		return nil
+	})
+	if out.Truncated = errors.Is(err, errPageFull); out.Truncated {
+		err = nil
+	}
+	slices.SortStableFunc(out.Reasons, func(a, b reason) int { return cmp.Compare(b.Count, a.Count) })
+	return out, err
+}
+
+type dropInput struct {
+	letterFilter
+	All     bool   `query:"all" json:"all" doc:"Required if there is no filter."`
+	Limit   uint64 `query:"limit" json:"limit" doc:"At most this many letters. Default: no limit."`
+	Preview bool   `query:"preview" json:"preview" doc:"Count without changing anything."`
+}
+
+type redriveInput struct {
+	dropInput
+	Into       string `query:"into" json:"into" doc:"Publish to this topic instead of each letter's source."`
+	OnlyFailed bool   `query:"only_failed" json:"only_failed" doc:"Return each message only to the queue that failed it. Needs the right to alter the topic."`
+}
+
+type movedLetters struct {
+	Selected uint64  `json:"selected" doc:"Letters that match, up to limit."`
+	Moved    uint64  `json:"moved" doc:"Letters that were redriven or dropped; 0 in a preview."`
+	Newest   instant `json:"newest,omitzero" doc:"When the last selected letter died. Pass it as until to leave out letters that die after a preview."`
+	Error    string  `json:"error,omitzero" doc:"Why the others were not moved. They remain dead letters."`
+}
+
+func (m movedLetters) failures() int { return len(m.Error) }
+
+func redrive(a admin, in *redriveInput) (movedLetters, error) {
+	if in.OnlyFailed && in.Into != "" {
+		return movedLetters{}, badRequest(`give either "only_failed" or "into"`)
+	}
+	return a.moveLetters(&in.dropInput, func(topic string, filter func(*client.Record) bool, limit uint64) (uint64, error) {
+		stats, err := a.Redrive(a.ctx, topic, client.RedriveOptions{Filter: filter, Limit: limit, Into: in.Into, OnlyFailed: in.OnlyFailed})
+		return stats.Redriven, err
+	})
+}
+
+func drop(a admin, in *dropInput) (movedLetters, error) {
+	return a.moveLetters(in, func(topic string, filter func(*client.Record) bool, limit uint64) (uint64, error) {
+		return a.DropDeadLetters(a.ctx, topic, filter, limit)
+	})
+}
+
+func (a admin) moveLetters(in *dropInput, move func(topic string, filter func(*client.Record) bool, limit uint64) (uint64, error)) (out movedLetters, err error) {
+	if !in.All && !in.Preview && in.Reason == "" && in.Since == nil && in.Until == nil && in.Queue == "" && len(in.Letters) == 0 {
+		return out, badRequest(`give a filter, or "all":true for every dead letter`)
+	}
+	s, err := a.selectLetters(&in.letterFilter)
+	if err != nil {
+		return out, err
+	}
+	selected := map[string]uint64{}
+	err = a.eachLetter(&s, protocol.Address{}, func(d *deadletter.Letter) error {
+		selected[d.Address.Topic]++
+		out.Newest = max(out.Newest, diedAt(d))
+		if out.Selected++; out.Selected == in.Limit {
+			return errPageFull
+		}
+		return nil
+	})
+	if errors.Is(err, errPageFull) {
+		err = nil
+	}
+	for _, topic := range s.topics {
+		if err != nil || in.Preview || selected[topic] == 0 {
+			continue
+		}
+		var n uint64
+		n, err = move(topic, func(r *client.Record) bool { d := deadletter.Of(r); return s.selects(&d) }, selected[topic])
+		out.Moved += n
+	}
+	if err != nil && out.Moved > 0 {
+		out.Error, err = err.Error(), nil
+	}
+	return out, err
+}

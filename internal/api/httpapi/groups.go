@@ -1,0 +1,171 @@
+package httpapi
+
+import (
+	"net/http"
+	"slices"
+
+	"github.com/millrace-mq/millrace/internal/base/plural"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+type groupSummary struct {
+	Name        string   `json:"name"`
+	State       string   `json:"state" enum:"empty,gathering,reconciling,stable"`
+	MemberCount uint32   `json:"member_count"`
+	Topics      []string `json:"topics"`
+	Lag         uint64   `json:"lag" doc:"Messages, in all partitions."`
+	LagSeconds  float64  `json:"lag_seconds" doc:"Of the partition that is furthest behind."`
+}
+
+type group struct {
+	groupSummary
+	Members    []groupMember    `json:"members"`
+	Partitions []groupPartition `json:"partitions"`
+}
+
+type groupMember struct {
+	ID         id      `json:"id"`
+	Instance   string  `json:"instance,omitzero"`
+	Client     string  `json:"client"`
+	State      string  `json:"state" doc:"stable, absent, revoking or waiting."`
+	Since      instant `json:"since"`
+	Partitions uint32  `json:"partitions" doc:"That it owns."`
+}
+
+type groupPartition struct {
+	Topic      string   `json:"topic"`
+	Partition  uint32   `json:"partition"`
+	Owner      id       `json:"owner,omitzero" doc:"The member's id."`
+	Moving     bool     `json:"moving"`
+	Committed  *uint64  `json:"committed,omitzero" doc:"Absent if the group never committed."`
+	End        uint64   `json:"end"`
+	Lag        *uint64  `json:"lag,omitzero" doc:"Absent if the partition cannot be read."`
+	LagSeconds *float64 `json:"lag_seconds,omitzero" doc:"Between the committed and the newest message."`
+}
+
+var phaseNames = map[protocol.GroupPhase]string{protocol.GroupEmpty: "empty", protocol.GroupGathering: "gathering", protocol.GroupReconciling: "reconciling",
+	protocol.GroupStable: "stable", protocol.GroupAbsent: "absent", protocol.GroupRevoking: "revoking", protocol.GroupWaiting: "waiting"}
+
+func (a admin) describeGroup(name string) (group, error) {
+	info, err := a.DescribeGroup(a.ctx, name)
+	g := group{groupSummary: groupSummary{Name: name, State: phaseNames[info.Summary.Phase], MemberCount: info.Summary.Members, Topics: []string{}},
+		Members: []groupMember{}, Partitions: []groupPartition{}}
+	for _, m := range info.Members {
+		g.Members = append(g.Members, groupMember{id(m.Member), m.Instance, m.Client, phaseNames[m.Phase], instant(m.Since), m.Owned})
+	}
+	for _, p := range info.Partitions {
+		one := groupPartition{Topic: p.Topic, Partition: p.Partition, Owner: id(p.Owner), Moving: p.Moving, End: p.End, Lag: known(p.Lag)}
+		if one.Lag != nil {
+			one.Committed, g.Lag = known(p.Committed), g.Lag+p.Lag
+		}
+		if one.Lag != nil && p.LagMillis != protocol.LagUnknownMillis {
+			one.LagSeconds = new(float64(p.LagMillis) / 1000)
+			g.LagSeconds = max(g.LagSeconds, *one.LagSeconds)
+		}
+		g.Partitions, g.Topics = append(g.Partitions, one), append(g.Topics, p.Topic)
+	}
+	g.Topics = slices.Compact(g.Topics)
+	return g, err
+}
+
+func noGroup(name string) error {
+	return refuse(http.StatusNotFound, protocol.UnknownSubscription, "group %q has no members and no offsets", name)
+}
+
+func getGroup(a admin, in *groupPath) (group, error) {
+	g, err := a.describeGroup(in.Group)
+	if err == nil && len(g.Members) == 0 && len(g.Partitions) == 0 {
+		err = noGroup(in.Group)
+	}
+	return g, err
+}
+
+type listGroupsInput struct {
+	page
+	nameFilter
+	Topic string `query:"topic" doc:"Only groups that read this topic."`
+}
+
+type groupList struct {
+	Groups []groupSummary `json:"groups"`
+	paged
+}
+
+func listGroups(a admin, in *listGroupsInput) (groupList, error) {
+	out := groupList{Groups: []groupSummary{}}
+	for line, err := range a.Groups(a.ctx) {
+		if err != nil {
+			return out, err
+		}
+		if line.Name <= in.After || !in.matches(line.Name) {
+			continue
+		}
+		g, err := a.describeGroup(line.Name)
+		if err != nil {
+			return out, err
+		}
+		if in.Topic != "" && !slices.Contains(g.Topics, in.Topic) {
+			continue
+		}
+		if len(out.Groups) == int(in.Limit) {
+			out.Next = out.Groups[in.Limit-1].Name
+			break
+		}
+		out.Groups = append(out.Groups, g.groupSummary)
+	}
+	return out, nil
+}
+
+func deleteGroup(a admin, in *groupPath) (noContent, error) {
+	n, err := a.DeleteGroup(a.ctx, in.Group)
+	if err == nil && n == 0 {
+		err = noGroup(in.Group)
+	}
+	return noContent{}, err
+}
+
+type seekInput struct {
+	groupPath
+	partitionChoice
+	Topic   string    `json:"topic" required:"yes"`
+	To      *position `json:"to"`
+	Offsets []uint64  `json:"offsets" range:"1-1024" doc:"Instead of to: one offset for each chosen partition, such as those of a preview."`
+	Preview bool      `query:"preview" json:"preview" doc:"Report without changing anything."`
+}
+
+type seekResult struct {
+	Partitions []seekPartition `json:"partitions"`
+}
+
+type seekPartition struct {
+	Partition uint32  `json:"partition"`
+	Before    *uint64 `json:"before,omitzero" doc:"Absent if the group had never committed."`
+	After     uint64  `json:"after"`
+}
+
+func seekGroup(a admin, in *seekInput) (seekResult, error) {
+	if (in.To == nil) == (in.Offsets == nil) {
+		return seekResult{}, badRequest(`give either "to" or "offsets"`)
+	}
+	partitions, err := a.partitions(in.Topic, in.partitionChoice)
+	if err != nil {
+		return seekResult{}, err
+	}
+	if in.To == nil && len(in.Offsets) != len(partitions) {
+		return seekResult{}, badRequest(`"offsets": has %s for %s`, plural.Count(len(in.Offsets), "item"), plural.Count(len(partitions), "partition"))
+	}
+	to := make([]protocol.OffsetsItem, len(partitions))
+	for i, n := range partitions {
+		if to[i].Partition = n; in.To != nil {
+			to[i].Position = in.To.at(a.now())
+		} else {
+			to[i].Position = protocol.At(in.Offsets[i])
+		}
+	}
+	items, err := a.SeekGroup(a.ctx, in.Group, in.Topic, to, in.Preview)
+	out := seekResult{Partitions: make([]seekPartition, len(items))}
+	for i, it := range items {
+		out.Partitions[i] = seekPartition{it.Partition, known(it.Before), it.After}
+	}
+	return out, err
+}

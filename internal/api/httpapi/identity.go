@@ -1,0 +1,321 @@
+package httpapi
+
+import (
+	"cmp"
+	"crypto/rand"
+	"crypto/sha256"
+	"errors"
+	"maps"
+	"net/http"
+	"net/url"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/millrace-mq/millrace/broker/auth"
+	"github.com/millrace-mq/millrace/broker/server/gate"
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/broker/inproc"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/access"
+)
+
+const (
+	credentialAge = 10 * time.Minute // how long a verified password or token is not verified again
+	loginAge      = 12 * time.Hour
+	maxLogins     = 64 // of one user; a further login ends the oldest
+	maxVerifying  = 2  // passwords that are hashed at a time
+
+	maxLoginBytes = 8 << 10 // of a login's body, which takes from the budget for bodies before any authentication
+)
+
+// credential is an identity that the broker has verified. It holds no secret, and stops being valid as soon as the
+// user, password or token changes.
+type credential struct {
+	now      func() int64 // Options.Now
+	identity *gate.Identity
+	expires  time.Time
+	login    bool        // it belongs to a cookie
+	removed  atomic.Bool // by a logout, or for a newer login
+	checked  atomic.Pointer[checkedView]
+}
+
+// checkedView is a user's rights under one access table; view is nil if the identity is not valid under it.
+type checkedView struct {
+	table *auth.Table
+	view  *auth.View
+}
+
+// view returns the user's current rights, or nil if the credential is no longer valid.
+func (c *credential) view(t *auth.Table) *auth.View {
+	checked := c.checked.Load()
+	if checked == nil || checked.table != t {
+		checked = &checkedView{t, c.identity.View(t)}
+		c.checked.Store(checked)
+	}
+	if time.Now().After(c.expires) || c.removed.Load() || c.identity.Expired(t, c.now()) {
+		return nil
+	}
+	return checked.view
+}
+
+// secret is what a client presents. At most one of password, token, commonName and cookie is set.
+type secret struct{ user, password, token, commonName, cookie string }
+
+// credentials maps salted hashes of secrets to what they proved. Only valid secrets enter, so the numbers of users,
+// tokens and logins bound it.
+type credentials struct {
+	salt      string
+	verifying chan struct{}
+
+	mu     sync.Mutex
+	byHash map[[sha256.Size]byte]*credential
+}
+
+func (all *credentials) init() {
+	all.salt, all.verifying, all.byHash = rand.Text(), make(chan struct{}, maxVerifying), map[[sha256.Size]byte]*credential{}
+}
+
+func (all *credentials) hash(s secret) [sha256.Size]byte {
+	parts := url.Values{"": {all.salt, s.user, s.password, s.token, s.commonName, s.cookie}}
+	return sha256.Sum256([]byte(parts.Encode()))
+}
+
+// valid returns the credential of a secret if it is known and still valid.
+func (all *credentials) valid(s secret, t *auth.Table) *credential {
+	hash := all.hash(s)
+	all.mu.Lock()
+	c := all.byHash[hash]
+	all.mu.Unlock()
+	if c == nil || c.view(t) == nil {
+		return nil
+	}
+	return c
+}
+
+func (all *credentials) put(s secret, c *credential) {
+	hash := all.hash(s)
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	if all.byHash[hash] = c; !c.login {
+		return
+	}
+	logins, oldest := 0, hash
+	for h, other := range all.byHash {
+		if other.login && other.identity.User == c.identity.User {
+			if logins++; h != hash && !other.expires.After(all.byHash[oldest].expires) {
+				oldest = h
+			}
+		}
+	}
+	if logins > maxLogins {
+		all.remove(oldest)
+	}
+}
+
+// remove ends a credential, also for the requests that are using it; mu is held.
+func (all *credentials) remove(hash [sha256.Size]byte) {
+	if c := all.byHash[hash]; c != nil {
+		c.removed.Store(true)
+		delete(all.byHash, hash)
+	}
+}
+
+func (all *credentials) forget(s secret) {
+	hash := all.hash(s)
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	all.remove(hash)
+}
+
+func (all *credentials) sweep(now time.Time) {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	maps.DeleteFunc(all.byHash, func(_ [sha256.Size]byte, c *credential) bool { return now.After(c.expires) })
+}
+
+func unauthenticated(detail string) error {
+	return &protocol.Error{Code: protocol.Unauthenticated, Detail: detail, Hint: "send Authorization: Bearer TOKEN, or Basic with user and password"}
+}
+
+var errLoginEnded = unauthenticated("the login has ended")
+
+// checkLogin is for requests that wait. The server ends them when a password or token changes, but it knows nothing
+// of cookies.
+func (x *exchange) checkLogin() error {
+	if c := x.credential; c != nil && c.login && c.view(x.options.Guard.Table()) == nil {
+		return errLoginEnded
+	}
+	return nil
+}
+
+// authenticate sets the request's credential from its Authorization header, login cookie or client certificate.
+func (x *exchange) authenticate() (err error) {
+	g := x.options.Guard
+	if g == nil {
+		return nil
+	}
+	header, p := x.r.Header.Get("Authorization"), x.peer
+	if header != "" && header == p.authorization && p.credential.view(g.Table()) != nil {
+		x.credential = p.credential
+		return nil
+	}
+	scheme, token, _ := strings.Cut(header, " ")
+	user, password, basic := x.r.BasicAuth()
+	cookie, noCookie := x.r.Cookie(x.cookieName())
+	switch {
+	case basic:
+		x.credential, err = x.verify(secret{user: user, password: password})
+	case strings.EqualFold(scheme, "Bearer") && strings.TrimSpace(token) != "":
+		x.credential, err = x.verify(secret{token: strings.TrimSpace(token)})
+	case header != "":
+		return unauthenticated("the Authorization header is neither Bearer with a token nor valid Basic")
+	case noCookie == nil:
+		if x.credential = x.credentials.valid(secret{cookie: cookie.Value}, g.Table()); x.credential == nil {
+			return errLoginEnded
+		}
+	case x.r.TLS != nil && len(x.r.TLS.VerifiedChains) > 0:
+		x.credential, err = x.verify(secret{commonName: x.r.TLS.VerifiedChains[0][0].Subject.CommonName})
+	default:
+		return unauthenticated("this broker requires authentication")
+	}
+	if err == nil {
+		p.authorization, p.credential = header, x.credential
+	}
+	return err
+}
+
+// verify returns the credential of a secret. An unknown secret is checked by logging in to the server, which audits
+// the attempt and throttles an address after failures.
+func (x *exchange) verify(s secret) (*credential, error) {
+	g, ctx := x.options.Guard, x.r.Context()
+	// The throttle applies to known secrets too. Otherwise a throttled client could go on guessing at full speed and
+	// recognize the right password by its success.
+	lookUp := func() (*credential, error) {
+		if wait, err := g.Attempt(x.peer.addr.Addr()); err != nil && s.commonName == "" {
+			p := problemOf(err)
+			p.retryAfter = wait
+			return nil, p
+		}
+		return x.credentials.valid(s, g.Table()), nil
+	}
+	if c, err := lookUp(); c != nil || err != nil {
+		return c, err
+	}
+	select {
+	case x.credentials.verifying <- struct{}{}:
+		defer func() { <-x.credentials.verifying }()
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+	if c, err := lookUp(); c != nil || err != nil {
+		return c, err
+	}
+	from := &inproc.Origin{Addr: x.peer.addr, CommonName: s.commonName}
+	var options []client.Option
+	if s.token != "" {
+		options = append(options, client.Token(s.token))
+	} else if s.commonName == "" {
+		options = append(options, client.User(s.user, s.password))
+	}
+	c, err := x.connect(ctx, from, options...)
+	switch {
+	case errors.Is(err, protocol.Throttled), errors.Is(err, protocol.Quota), errors.Is(err, protocol.ShuttingDown):
+		return nil, err
+	case err != nil && s.commonName != "":
+		return nil, unauthenticated("the client certificate names no user")
+	case err != nil:
+		return nil, unauthenticated("invalid user, password or token")
+	}
+	verified := &credential{now: x.options.Now, identity: from.Identity.Load(), expires: time.Now().Add(credentialAge)}
+	x.credentials.put(s, verified)
+	return verified, c.Close()
+}
+
+// cookieName includes the port, because browsers share cookies between all ports of a host.
+func (x *exchange) cookieName() string {
+	return "millrace_login_" + cmp.Or((&url.URL{Host: x.r.Host}).Port(), "0")
+}
+
+func (x *exchange) setCookie(value string, maxAge int) {
+	http.SetCookie(x.w, &http.Cookie{Name: x.cookieName(), Value: value, Path: "/v1/", MaxAge: maxAge, HttpOnly: true,
+		SameSite: http.SameSiteStrictMode, Secure: x.r.TLS != nil || strings.HasPrefix(x.r.Header.Get("Origin"), "https:")})
+}
+
+type loginInput struct {
+	User     string `json:"user"`
+	Password string `json:"password"`
+	Token    string `json:"token" doc:"Instead of user and password."`
+}
+
+func login(x *exchange, in *loginInput) (caller, error) {
+	if x.options.Guard == nil {
+		return getCaller(x, &callerInput{})
+	}
+	if (in.Token == "") == (in.User == "" && in.Password == "") {
+		return caller{}, badRequest(`give either "user" and "password", or "token"`)
+	}
+	verified, err := x.verify(secret{user: in.User, password: in.Password, token: in.Token})
+	if err != nil {
+		return caller{}, err
+	}
+	cookie := rand.Text()
+	x.credential = &credential{now: x.options.Now, identity: verified.identity, expires: time.Now().Add(loginAge), login: true}
+	x.credentials.put(secret{cookie: cookie}, x.credential)
+	x.setCookie(cookie, int(loginAge/time.Second))
+	return getCaller(x, &callerInput{})
+}
+
+func logout(x *exchange, _ *struct{}) (noContent, error) {
+	if cookie, err := x.r.Cookie(x.cookieName()); err == nil {
+		x.credentials.forget(secret{cookie: cookie.Value})
+	}
+	x.setCookie("", -1)
+	return noContent{}, nil
+}
+
+type callerInput struct {
+	Topic string `query:"topic" doc:"Report the rights on this topic instead of on any topic."`
+	Group string `query:"group" doc:"Report the rights on this group or queue instead of on any."`
+}
+
+type caller struct {
+	Auth    bool     `json:"auth" doc:"false with auth = off, where every caller has every right."`
+	User    string   `json:"user"`
+	Roles   []string `json:"roles"`
+	Rights  rights   `json:"rights"`
+	Version string   `json:"version" doc:"Of the broker."`
+}
+
+type rights struct {
+	Cluster []string `json:"cluster" doc:"Of read, write, create, alter, delete, describe and admin."`
+	Topic   []string `json:"topic"`
+	Group   []string `json:"group"`
+}
+
+func getCaller(x *exchange, in *callerInput) (caller, error) {
+	out := caller{Roles: []string{}, Version: x.options.Version}
+	var view *auth.View
+	if x.credential != nil {
+		if view = x.credential.view(x.options.Guard.Table()); view == nil {
+			return out, gate.Gone(x.credential.identity.User)
+		}
+		out.Auth, out.User = true, view.User.Name
+		if view.User.Roles != 0 {
+			out.Roles = strings.Split(view.User.Roles.String(), ",")
+		}
+	}
+	list := func(on access.Resource, name string) []string {
+		names := []string{}
+		for right := protocol.RightRead; right <= protocol.RightAdmin; right++ {
+			anyName := name == "" && on != access.ResourceCluster
+			if view == nil || anyName && view.Some(on, right) || !anyName && view.Allows(on, name, right) {
+				names = append(names, right.String())
+			}
+		}
+		return names
+	}
+	out.Rights = rights{list(access.ResourceCluster, ""), list(access.ResourceTopic, in.Topic), list(access.ResourceGroup, in.Group)}
+	return out, nil
+}

@@ -1,0 +1,460 @@
+package httpapi
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"sync"
+
+	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// errLinkClosed means that a link ended before a request was sent, or while it waited for something repeatable.
+var errLinkClosed = errors.New("the connection to the broker ended")
+
+// wireMessage is the payload of a request.
+type wireMessage interface{ AppendTo([]byte) []byte }
+
+// link is a connection to the server that many requests share. Unlike client.Client it repeats nothing and reports
+// every refusal at once, so that an HTTP client sees throttling as 429 instead of as latency.
+//
+// The reader never blocks on a request: deliveries are bounded by credit and queued in an inbox.
+type link struct {
+	conn    net.Conn
+	wake    chan struct{} // capacity 1: there is output, or the link ended
+	running sync.WaitGroup
+	member  bool // the broker is a member of a cluster
+
+	users int  // guarded by the session's mu: operations in progress
+	used  bool // guarded by the session's mu: since the last sweep
+
+	mu       sync.Mutex
+	out      []byte
+	err      error // why it ended
+	retired  bool  // it takes no new operations
+	sequence uint64
+	items    uint32            // of the response that an answer is being called with
+	calls    map[uint64]answer // by correlation
+	handles  map[partitionName]*handle
+	byID     map[uint32]*handle
+	subs     map[uint32]*subscription
+}
+
+// answer receives a response with the link's lock held. payload is valid during the call.
+type answer func(payload []byte, err error)
+
+type partitionName struct {
+	topic     string
+	partition uint32
+}
+
+// handle is an open partition. It is closed when it is stale and has no users.
+type handle struct {
+	link   *link
+	name   partitionName
+	opened chan struct{} // closed when id or err is set
+	id     uint32
+	err    error
+
+	// guarded by the link's mu
+	users int
+	stale bool
+	runs  []*run // not yet answered, oldest first
+}
+
+// run is a PRODUCE run in flight.
+type run struct {
+	sequence uint64
+	done     chan struct{}
+	earlier  []ackPart // if some of its IDs were known
+	last     ackPart
+	level    protocol.Level
+	err      error
+}
+
+func newLink(ctx context.Context, conn net.Conn) (*link, error) {
+	l := &link{conn: conn, wake: make(chan struct{}, 1), calls: map[uint64]answer{}, handles: map[partitionName]*handle{},
+		byID: map[uint32]*handle{}, subs: map[uint32]*subscription{}}
+	l.running.Go(func() { l.fail(l.read()) })
+	l.running.Go(func() { l.fail(l.write()) })
+	hello := protocol.Hello{MinVersion: protocol.Version, MaxVersion: protocol.Version, Features: protocol.FeatureCompress, Client: clientName}
+	var reply protocol.HelloReply
+	payload, err := l.ask(ctx, protocol.OpHello, 0, "", &hello)
+	if err == nil {
+		err = reply.Decode(payload)
+	}
+	if l.member = reply.Features&protocol.FeatureRoutes != 0; err != nil {
+		l.close()
+		return nil, err
+	}
+	return l, nil
+}
+
+// close ends the link and waits for its goroutines.
+func (l *link) close() {
+	l.fail(net.ErrClosed)
+	l.running.Wait()
+}
+
+// fail ends the link and everything that waits on it.
+func (l *link) fail(cause error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.err != nil {
+		return
+	}
+	l.retired, l.out = true, nil
+	l.err = fmt.Errorf("%w: %w", errLinkClosed, errors.Join(cause, l.conn.Close()))
+	for _, answer := range l.calls {
+		answer(nil, l.err)
+	}
+	for _, h := range l.byID {
+		for _, r := range h.runs {
+			r.err = unknownOutcome(l.err)
+			close(r.done)
+		}
+		h.runs = nil
+	}
+	clear(l.calls)
+	l.signal()
+}
+
+// unknownOutcome is the error of a request that was sent and not answered.
+func unknownOutcome(cause error) error {
+	return &protocol.Error{Code: protocol.UnknownOutcome, Detail: "the request may or may not have taken effect: " + cause.Error()}
+}
+
+func (l *link) signal() {
+	select {
+	case l.wake <- struct{}{}:
+	default:
+	}
+}
+
+// write sends what requests have queued. Everything queued during one write leaves with the next.
+func (l *link) write() error {
+	var spare []byte
+	for {
+		<-l.wake
+		l.mu.Lock()
+		out, err := l.out, l.err
+		l.out = spare[:0]
+		l.mu.Unlock()
+		if err == nil && len(out) > 0 {
+			_, err = l.conn.Write(out)
+		}
+		if err != nil {
+			return err
+		}
+		if spare = out; cap(spare) > maxFrameBytes {
+			spare = nil
+		}
+	}
+}
+
+func (l *link) read() error {
+	in := protocol.NewReader(l.conn)
+	for {
+		frame, err := in.Next()
+		if err != nil {
+			return err
+		}
+		h := *protocol.HeaderOf(frame)
+		payload := frame[protocol.HeaderSize+h.KeySize():]
+		if h.Magic() == protocol.MagicDeliver {
+			err = l.readDelivery(&h, payload, in)
+		} else {
+			err = l.dispatch(&h, payload)
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
+
+func (l *link) dispatch(h *protocol.Header, payload []byte) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	switch h.Magic() {
+	case protocol.MagicResponse:
+		if answer := l.calls[h.Correlation()]; answer != nil {
+			delete(l.calls, h.Correlation())
+			l.items = h.RecordCount()
+			answer(payload, refusal(h.Status(), payload))
+		}
+	case protocol.MagicAck:
+		if open := l.byID[h.Handle()]; open != nil {
+			open.acknowledge(h, payload)
+		}
+	case protocol.MagicPing:
+		var pong protocol.Header
+		pong.PutPing(protocol.MagicPong, h.Timestamp(), h.Correlation())
+		l.send(&pong, nil)
+	case protocol.MagicGoAway:
+		l.retired = true
+		if len(payload) > 0 { // without a reason the server is draining and still answers
+			return refusal(h.GoAwayStatus(), payload)
+		}
+	}
+	return nil
+}
+
+// refusal decodes the error of a frame; nil if its status is OK.
+func refusal(status protocol.Code, payload []byte) error {
+	if status == protocol.OK {
+		return nil
+	}
+	e := &protocol.Error{}
+	if err := e.Decode(status, payload); err != nil {
+		return err
+	}
+	return e
+}
+
+// send queues a frame; mu is held.
+func (l *link) send(h *protocol.Header, rest []byte) {
+	if l.err == nil {
+		l.out = append(append(l.out, h[:]...), rest...)
+		l.signal()
+	}
+}
+
+// nextSequence numbers requests, runs and subscriptions; mu is held. Subscription numbers have 32 bits, so a link
+// retires long before they could repeat.
+func (l *link) nextSequence() uint64 {
+	l.sequence++
+	l.retired = l.retired || l.sequence >= 1<<31
+	return l.sequence
+}
+
+// request queues a request; mu is held. then, if not nil, is called exactly once.
+func (l *link) request(correlation uint64, op protocol.Opcode, flags uint16, handle uint32, key string, m wireMessage, then answer) {
+	if then != nil && l.err != nil {
+		then(nil, l.err)
+		return
+	}
+	if then != nil {
+		l.calls[correlation] = then
+	}
+	rest := []byte(key)
+	if m != nil {
+		rest = m.AppendTo(rest)
+	}
+	var h protocol.Header
+	h.PutRequest(op, flags, 0, correlation, handle, len(key), len(rest)-len(key))
+	l.send(&h, rest)
+}
+
+// pending is a response that has not arrived yet.
+type pending struct {
+	done    chan struct{}
+	payload []byte
+	err     error
+}
+
+func (p *pending) answer(payload []byte, err error) {
+	p.payload, p.err = slices.Clone(payload), err
+	close(p.done)
+}
+
+func (p *pending) wait(ctx context.Context) ([]byte, error) {
+	select {
+	case <-p.done:
+		return p.payload, p.err
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+}
+
+// ask sends a request that names no handle and waits for its response.
+func (l *link) ask(ctx context.Context, op protocol.Opcode, flags uint16, key string, m wireMessage) ([]byte, error) {
+	p := &pending{done: make(chan struct{})}
+	l.mu.Lock()
+	l.request(l.nextSequence(), op, flags, 0, key, m, p.answer)
+	l.mu.Unlock()
+	return p.wait(ctx)
+}
+
+// maxProbes bounds the partitions that inspect tries.
+const maxProbes = 16
+
+// openReply is what OPEN reports about a topic.
+type openReply struct {
+	protocol.OpenReply
+	compress bool
+	led      clusterinfo.Led
+}
+
+// inspect returns what OPEN reports about a topic, without keeping a handle. Any partition that can be opened tells.
+func (l *link) inspect(ctx context.Context, topic string, create bool) (openReply, error) {
+	m := protocol.Open{Flags: protocol.OpenNoCreate}
+	if create {
+		m.Flags = 0
+	}
+	led, err := l.led(ctx, topic)
+	if errors.Is(err, protocol.NoQuorum) { // OPEN reports other errors too, but would wait for this one again
+		return openReply{}, err
+	}
+	missing := errors.Is(err, protocol.UnknownTopic)
+	reply, err := l.probeAny(ctx, topic, m, led)
+	if missing && errors.Is(err, protocol.NoQuorum) { // the OPEN may have created the topic
+		if led, _ = l.led(ctx, topic); len(led) > 0 { // otherwise the first error stands
+			reply, err = l.probeAny(ctx, topic, m, led)
+		}
+	}
+	reply.led = led
+	return reply, err
+}
+
+// led asks which partitions of a topic this node can serve.
+func (l *link) led(ctx context.Context, topic string) (clusterinfo.Led, error) {
+	if !l.member {
+		return nil, nil
+	}
+	var routes clusterinfo.Routes
+	payload, err := l.ask(ctx, protocol.OpRoutes, 0, topic, nil)
+	if err == nil {
+		err = routes.Decode(payload)
+	}
+	return clusterinfo.LedIn(&routes), err
+}
+
+// probeAny probes the partitions in led, or all if that is empty, until one has not failed.
+func (l *link) probeAny(ctx context.Context, topic string, m protocol.Open, led clusterinfo.Led) (openReply, error) {
+	for i, failed := 0, error(nil); ; i++ {
+		if m.Partition = uint32(i); len(led) > 0 {
+			m.Partition = led[i]
+		}
+		reply, err := l.probe(ctx, topic, m)
+		if failed != nil && errors.Is(err, protocol.UnknownPartition) {
+			return reply, failed
+		}
+		if !errors.Is(err, protocol.StorageFailed) || i+1 == maxProbes || i+1 == len(led) { // a damaged topic fails for any number
+			return reply, err
+		}
+		failed = err
+	}
+}
+
+// probe opens a partition and closes it again.
+func (l *link) probe(ctx context.Context, topic string, m protocol.Open) (reply openReply, err error) {
+	p, items := &pending{done: make(chan struct{})}, uint32(0)
+	l.mu.Lock()
+	l.request(l.nextSequence(), protocol.OpOpen, 0, 0, topic, &m, func(payload []byte, err error) {
+		var opened protocol.OpenReply
+		if err == nil && opened.Decode(payload) == nil {
+			l.request(l.nextSequence(), protocol.OpClose, 0, opened.Handle, "", nil, nil)
+		}
+		items = l.items
+		p.answer(payload, err)
+	})
+	l.mu.Unlock()
+	payload, err := p.wait(ctx)
+	if err == nil {
+		reply.compress, err = items&protocol.OpenedCompress != 0, reply.Decode(payload)
+	}
+	return reply, err
+}
+
+// open returns the handle of a partition, which the caller releases. cached reports that it was open before.
+func (l *link) open(ctx context.Context, name partitionName) (h *handle, cached bool, err error) {
+	l.mu.Lock()
+	if h, cached = l.handles[name]; !cached {
+		h = &handle{link: l, name: name, opened: make(chan struct{})}
+		l.handles[name] = h
+		l.request(l.nextSequence(), protocol.OpOpen, 0, 0, name.topic, &protocol.Open{Partition: name.partition, Flags: protocol.OpenNoCreate}, h.answerOpen)
+	}
+	h.users++
+	l.mu.Unlock()
+	select {
+	case <-h.opened:
+		err = h.err
+	case <-ctx.Done():
+		err = ctx.Err()
+	}
+	if err != nil {
+		h.release(nil)
+		return nil, cached, err
+	}
+	return h, cached, nil
+}
+
+func (h *handle) answerOpen(payload []byte, err error) {
+	var reply protocol.OpenReply
+	if err == nil {
+		err = reply.Decode(payload)
+	}
+	if h.id, h.err = reply.Handle, err; err == nil {
+		h.link.byID[h.id] = h
+	} else {
+		delete(h.link.handles, h.name)
+	}
+	close(h.opened)
+}
+
+// invalidates reports whether an error means that a handle will never work again: its topic was deleted, or its
+// partition has another leader.
+func invalidates(err error) bool {
+	return errors.Is(err, protocol.UnknownTopic) || errors.Is(err, protocol.UnknownHandle) || errors.Is(err, protocol.NotLeader)
+}
+
+// release ends one use of the handle; err is how that use ended.
+func (h *handle) release(err error) {
+	l := h.link
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if err != nil && !h.stale && invalidates(err) {
+		h.stale = true
+		delete(l.handles, h.name)
+	}
+	if h.users--; h.users == 0 && h.stale {
+		delete(l.byID, h.id)
+		l.request(l.nextSequence(), protocol.OpClose, 0, h.id, "", nil, nil)
+	}
+}
+
+// produce appends a run of frames and waits for its acknowledgement.
+func (h *handle) produce(ctx context.Context, level protocol.Level, frames []byte) (*run, error) {
+	l, r := h.link, &run{done: make(chan struct{})}
+	l.mu.Lock()
+	if err := l.err; err != nil {
+		l.mu.Unlock()
+		return nil, err
+	}
+	r.sequence = l.nextSequence()
+	h.runs = append(h.runs, r)
+	var header protocol.Header
+	header.PutProduce(level, h.id, r.sequence, uint32(len(frames)))
+	l.send(&header, frames)
+	l.mu.Unlock()
+	select {
+	case <-r.done:
+		return r, r.err
+	case <-ctx.Done():
+		return nil, unknownOutcome(ctx.Err())
+	}
+}
+
+// acknowledge answers a run; the link's lock is held. Successes arrive in order, and a refusal names its run.
+func (h *handle) acknowledge(ack *protocol.Header, payload []byte) {
+	err, i := refusal(ack.AckStatus(), payload), 0
+	if err != nil {
+		i = slices.IndexFunc(h.runs, func(r *run) bool { return r.sequence == ack.Offset() })
+	}
+	if i < 0 || i >= len(h.runs) {
+		return
+	}
+	r := h.runs[i]
+	part := ackPart{ack.Offset(), int(ack.RecordCount()), ack.AckFlags()}
+	if r.err = cmp.Or(r.err, err); part.flags&protocol.AckMore != 0 {
+		r.earlier = append(r.earlier, part)
+		return
+	}
+	h.runs = slices.Delete(h.runs, i, i+1)
+	r.last, r.level = part, ack.Level()
+	close(r.done)
+}

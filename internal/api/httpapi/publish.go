@@ -1,0 +1,500 @@
+package httpapi
+
+import (
+	"bytes"
+	"context"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"maps"
+	"math"
+	"net/http"
+	"reflect"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/api/recordjson"
+	"github.com/millrace-mq/millrace/internal/base/plural"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+const (
+	maxBatchLines = 100_000
+	maxFrameBytes = 256 << 10 // as the Go client's batches; one larger message is a frame of its own
+
+	// maxExpandedBytes bounds the messages of a batch once each has the key and headers of the query.
+	maxExpandedBytes = 2 * maxBatchBytes
+	// lineOverhead is about the memory that a line takes besides its bytes, with its result and that result's JSON.
+	lineOverhead = 256
+)
+
+type publishInput struct {
+	topicPath
+	Key        *string   `query:"key" long:"yes" doc:"Messages with the same key go to the same partition. In a batch: for lines without a key."`
+	Partition  *uint32   `query:"partition" doc:"Default: by key, else by ID, else one partition for each request in turn."`
+	Delay      *duration `query:"delay" doc:"Hold the message for this long."`
+	At         *moment   `query:"at" doc:"Hold the message until this time."`
+	Priority   string    `query:"priority" enum:"critical,high,normal,low,background"`
+	TTL        duration  `query:"ttl" doc:"Queues deliver the message for this long after it is due."`
+	Headers    []string  `query:"header" long:"yes" doc:"name:value; may be repeated."`
+	Durability string    `query:"durability" enum:"written,durable,quorum" doc:"Ask for more than the topic's level."`
+}
+
+type published struct {
+	Partition *uint32  `json:"partition,omitzero" doc:"Of a single message."`
+	Offset    *uint64  `json:"offset,omitzero" doc:"Of a single message that is not delayed."`
+	Ticket    uint64   `json:"ticket,omitzero" doc:"Of a single delayed message."`
+	Duplicate bool     `json:"duplicate,omitzero" doc:"Of a single message: its ID was known, and the position is that of the first message."`
+	Level     string   `json:"level" enum:"written,durable,quorum" doc:"The durability that was reached."`
+	Count     int      `json:"count" doc:"Messages stored, including duplicates."`
+	Failed    int      `json:"failed,omitzero"`
+	Results   []result `json:"results,omitzero" doc:"Of a batch: one for each line that is not blank, in order."`
+}
+
+func (p published) failures() int { return p.Failed }
+
+// appendJSON encodes the response to a single message without reflection. It returns false for a batch or a duplicate.
+func (p published) appendJSON(dst []byte) ([]byte, bool) {
+	if p.Partition == nil || p.Duplicate {
+		return dst, false
+	}
+	dst = strconv.AppendUint(append(dst, `{"partition":`...), uint64(*p.Partition), 10)
+	if p.Offset != nil {
+		dst = strconv.AppendUint(append(dst, `,"offset":`...), *p.Offset, 10)
+	} else {
+		dst = strconv.AppendUint(append(dst, `,"ticket":`...), p.Ticket, 10)
+	}
+	return append(append(append(dst, `,"level":"`...), p.Level...), `","count":1}`+"\n"...), true
+}
+
+// outgoing is a validated message.
+type outgoing struct {
+	key, value []byte
+	id         string // also the first of its headers; "" = none
+	headers    protocol.Headers
+	lane       protocol.Lane
+	line       int  // of a batch; 0 = a single message
+	endsFrame  bool // set by encode
+}
+
+// publication is what all messages of a request share.
+type publication struct {
+	topic     string
+	partition *uint32
+	prelude   protocol.Prelude // the times; the lane is each message's
+	level     protocol.Level
+	defaults  outgoing
+	id        string // the Idempotency-Key
+}
+
+// check validates the parameters.
+func (in *publishInput) check(h http.Header, now time.Time) (*publication, error) {
+	p := &publication{topic: in.Topic, partition: in.Partition, level: protocol.LevelWritten, defaults: outgoing{lane: protocol.LaneNormal}}
+	if in.Durability != "" {
+		p.level, _ = protocol.ParseLevel(in.Durability)
+	}
+	var err error
+	if p.id, err = requestID(h); err != nil {
+		return nil, err
+	}
+	if in.Priority != "" {
+		if p.defaults.lane, err = protocol.ParseLane(in.Priority); err != nil {
+			return nil, err
+		}
+	}
+	if in.Key != nil {
+		p.defaults.key = append([]byte{}, *in.Key...)
+	}
+	for _, header := range in.Headers {
+		name, value, ok := strings.Cut(header, ":")
+		if !ok {
+			return nil, badRequest(`"header": %.100q is not name:value`, header)
+		}
+		if p.defaults.headers, err = p.defaults.headers.Append(name, []byte(value)); err != nil {
+			return nil, err
+		}
+	}
+	if in.Delay == nil && in.At == nil && in.TTL == 0 {
+		return p, nil
+	}
+	due, err := dueTime(in.Delay, in.At, now)
+	if err != nil {
+		return nil, err
+	}
+	if due.After(now) {
+		p.prelude.Flags, p.prelude.DeliverAt = protocol.FlagDeliverAt, uint64(due.UnixNano())
+	}
+	if in.TTL > 0 {
+		if int64(in.TTL) > math.MaxInt64-due.UnixNano() {
+			return nil, badRequest(`"ttl": ends after the year 2262`)
+		}
+		p.prelude.Flags, p.prelude.ExpireAt = p.prelude.Flags|protocol.FlagExpireAt, uint64(due.UnixNano()+int64(in.TTL))
+	}
+	return p, nil
+}
+
+// dueTime resolves delay or at. A time in the past is now.
+func dueTime(delay *duration, at *moment, now time.Time) (time.Time, error) {
+	var wait duration
+	switch {
+	case delay != nil && at != nil:
+		return now, badRequest(`give either "delay" or "at"`)
+	case delay != nil:
+		wait = *delay
+	case at != nil:
+		wait = duration(max(0, at.at.Sub(now)))
+	}
+	return now.Add(time.Duration(wait)), wait.atMost("delay", protocol.MaxDelay)
+}
+
+func isBatch(contentType string) bool {
+	media, _, _ := strings.Cut(contentType, ";")
+	media = strings.TrimSpace(media)
+	return strings.EqualFold(media, mediaLines) || strings.EqualFold(media, "application/jsonl")
+}
+
+func publish(x *exchange, s *session, in *publishInput) (published, error) {
+	p, err := in.check(x.r.Header, x.now())
+	if err != nil {
+		return published{}, err
+	}
+	if isBatch(x.r.Header.Get("Content-Type")) {
+		body, err := x.readBody(maxBatchBytes, "http_batch")
+		if err != nil {
+			return published{}, err
+		}
+		messages, err := p.parseLines(x, body)
+		if err != nil {
+			return published{}, err
+		}
+		return p.store(x, s, messages)
+	}
+	m := p.defaults
+	limit := int64(1 << 10) // the least max_message_bytes: a shorter body needs no lookup
+	if size := x.r.ContentLength; size < 0 || size > limit {
+		facts, err := s.publishable(x.publishContext(), p.topic)
+		if err != nil {
+			return published{}, err
+		}
+		limit = int64(facts.maxMessage)
+	}
+	if m.value, err = x.readBody(limit, "max_message_bytes"); err != nil {
+		return published{}, err
+	}
+	if err := m.identify(p.id); err != nil {
+		return published{}, err
+	}
+	return p.store(x, s, []outgoing{m})
+}
+
+// parseLines validates a JSON Lines body.
+func (p *publication) parseLines(x *exchange, body []byte) ([]outgoing, error) {
+	body = bytes.TrimPrefix(body, []byte("\ufeff"))
+	lines := min(bytes.Count(body, []byte{'\n'})+1, maxBatchLines)
+	if err := x.reserve(lines * lineOverhead); err != nil {
+		return nil, err
+	}
+	messages, number, size := make([]outgoing, 0, lines), 0, 0
+	for line := range bytes.Lines(body) {
+		number++
+		if line = bytes.TrimSpace(line); len(line) == 0 {
+			continue
+		}
+		if len(messages) == maxBatchLines {
+			return nil, tooLarge("messages of a batch", maxBatchLines+1, maxBatchLines, "http_batch_messages")
+		}
+		parsed, err := recordjson.Parse(line, mediaLines)
+		if err != nil {
+			return nil, onLine(number, badRequest("%v", err))
+		}
+		m := outgoing{key: parsed.Key, value: parsed.Value, headers: slices.Clip(p.defaults.headers), lane: p.defaults.lane, line: number}
+		if m.key == nil {
+			m.key = p.defaults.key
+		}
+		if parsed.Lane != client.Normal {
+			m.lane = parsed.Lane.Number()
+		}
+		for _, h := range parsed.Headers {
+			if m.headers, err = m.headers.Append(h.Name, h.Value); err != nil {
+				return nil, onLine(number, err)
+			}
+		}
+		if parsed.ID == "" && p.id != "" {
+			parsed.ID = recordjson.LineID(p.id, int64(number))
+		}
+		if err := m.identify(parsed.ID); err != nil {
+			return nil, onLine(number, err)
+		}
+		if size += len(m.key) + len(m.headers) + len(m.value); size > maxExpandedBytes {
+			return nil, onLine(number, tooLarge("messages of a batch with the key and headers of the query", int64(size), maxExpandedBytes, "http_batch"))
+		}
+		if len(parsed.Headers) > 0 || m.id != "" { // the line has its own copy of the query's headers
+			if err := x.reserve(len(m.headers)); err != nil {
+				return nil, err
+			}
+		}
+		messages = append(messages, m)
+	}
+	if len(messages) == 0 {
+		return nil, badRequest("the batch has no messages")
+	}
+	return messages, nil
+}
+
+// onLine names the line of a batch that made the whole batch invalid.
+func onLine(number int, err error) error {
+	if number == 0 {
+		return err
+	}
+	p := problemOf(err)
+	p.Line, p.Detail = number, fmt.Sprintf("line %d: %s; nothing was stored", number, p.Detail)
+	return p
+}
+
+type encodedInput struct {
+	topicPath
+	Key       *string           `json:"key" long:"yes"`
+	Value     string            `json:"value" long:"yes" required:"yes" doc:"The message in base64."`
+	Partition *uint32           `json:"partition"`
+	Delay     *duration         `json:"delay"`
+	At        *moment           `json:"at"`
+	Priority  string            `json:"priority" enum:"critical,high,normal,low,background"`
+	TTL       duration          `json:"ttl"`
+	Headers   map[string]string `json:"headers"`
+}
+
+func publishEncoded(x *exchange, s *session, in *encodedInput) (published, error) {
+	p, err := (&publishInput{topicPath: in.topicPath, Key: in.Key, Partition: in.Partition, Delay: in.Delay, At: in.At, Priority: in.Priority, TTL: in.TTL}).check(x.r.Header, x.now())
+	if err != nil {
+		return published{}, err
+	}
+	m := p.defaults
+	if m.value, err = base64.RawStdEncoding.AppendDecode([]byte{}, []byte(strings.TrimRight(in.Value, "="))); err != nil {
+		bad := badRequest(`"value" is not base64: %v`, err)
+		bad.Hint = "to send the value as it is, POST it to /v1/topics/{topic}/messages"
+		return published{}, bad
+	}
+	for _, name := range slices.Sorted(maps.Keys(in.Headers)) {
+		if m.headers, err = m.headers.Append(name, []byte(in.Headers[name])); err != nil {
+			return published{}, err
+		}
+	}
+	if err := m.identify(p.id); err != nil {
+		return published{}, err
+	}
+	return p.store(x, s, []outgoing{m})
+}
+
+// share is the messages of a request that go to one partition, and what became of them.
+type share struct {
+	partition uint32
+	indexes   []int    // into the request's messages, in order
+	runs      []framed // all of them, encoded
+	level     protocol.Level
+	stored    int // of indexes
+	conflicts int // of stored: answered, but refused for their IDs
+	err       error
+}
+
+// framed is one PRODUCE run.
+type framed struct {
+	frames   []byte
+	messages int
+	ids      bool // its messages have IDs
+}
+
+// store appends the messages. After a failure in a partition, its later messages are not sent, so they are never
+// stored out of order.
+func (p *publication) store(x *exchange, s *session, messages []outgoing) (published, error) {
+	ctx := x.publishContext()
+	facts, err := s.publishable(ctx, p.topic)
+	if err != nil {
+		return published{}, err
+	}
+	out, err := p.storeIn(ctx, x, s, facts, messages)
+	if err != nil && p.outdated(err) { // nothing was stored
+		if facts, err = s.inspect(ctx, p.topic, true); err == nil {
+			out, err = p.storeIn(ctx, x, s, facts, messages)
+		}
+	}
+	return out, err
+}
+
+// outdated reports whether cached facts about the topic may have caused an error.
+func (p *publication) outdated(err error) bool {
+	code := problemOf(err).Code
+	return code == protocol.UnknownTopic.Name() || code == protocol.UnknownPartition.Name() || code == protocol.TooLarge.Name()
+}
+
+func (p *publication) storeIn(ctx context.Context, x *exchange, s *session, facts topicFacts, messages []outgoing) (published, error) {
+	shares, err := p.split(x, facts, messages)
+	if err != nil {
+		return published{}, err
+	}
+	results, offsets := make([]result, len(messages)), make([]uint64, len(messages))
+	failed := each(len(shares), 1, func(i int) error {
+		sh, conflict := &shares[i], error(nil)
+		for _, f := range sh.runs {
+			r, err := s.produce(ctx, partitionName{p.topic, sh.partition}, p.level, f.frames)
+			if sh.err = err; err != nil {
+				sh.fail(f.messages, messages, results)
+				return err
+			}
+			for _, index := range sh.indexes[sh.stored : sh.stored+f.messages] {
+				var flags uint8
+				offsets[index], flags = r.next(messages[index].endsFrame)
+				results[index] = result{OK: true, Partition: &sh.partition, Offset: &offsets[index], Duplicate: flags&protocol.AckDuplicate != 0}
+				if flags&protocol.AckTicket != 0 {
+					results[index].Offset, results[index].Ticket = nil, offsets[index]
+				}
+				if flags&protocol.AckConflict != 0 {
+					conflict, sh.conflicts = p.conflict(&messages[index], results[index]), sh.conflicts+1
+					results[index] = failure(problemOf(conflict))
+					results[index].Partition, results[index].Line = &sh.partition, messages[index].line
+				}
+			}
+			sh.level, sh.stored = r.level, sh.stored+f.messages
+		}
+		return conflict
+	})
+	out, level := published{Results: results}, protocol.LevelQuorum
+	for i := range shares {
+		if out.Count += shares[i].stored - shares[i].conflicts; shares[i].stored > 0 {
+			level = min(level, shares[i].level)
+		}
+	}
+	out.Level, out.Failed = level.String(), len(messages)-out.Count
+	if messages[0].line == 0 {
+		out.Partition, out.Offset, out.Ticket, out.Results = results[0].Partition, results[0].Offset, results[0].Ticket, nil
+		out.Duplicate = results[0].Duplicate
+	}
+	if out.Count == 0 {
+		for i := range shares { // a caller who reads only the code must not conclude that nothing was stored
+			if errors.Is(shares[i].err, protocol.UnknownOutcome) || errors.Is(shares[i].err, protocol.StorageFailed) {
+				failed = shares[i].err
+			}
+		}
+		all := problemOf(failed)
+		all.Results = out.Results
+		return out, all
+	}
+	return out, nil
+}
+
+// fail records the error of the next n messages, and that the rest were not sent.
+func (sh *share) fail(n int, messages []outgoing, results []result) {
+	refused := failure(problemOf(sh.err))
+	skipped := result{Code: "NOT_SENT", Detail: "an earlier message of the same partition failed"}
+	for i, index := range sh.indexes[sh.stored:] {
+		if results[index] = refused; i >= n {
+			results[index] = skipped
+		}
+		results[index].Partition, results[index].Line = &sh.partition, messages[index].line
+	}
+}
+
+// split assigns the messages to partitions and encodes them.
+func (p *publication) split(x *exchange, facts topicFacts, messages []outgoing) ([]share, error) {
+	if p.partition != nil && *p.partition >= facts.partitions {
+		return nil, refuse(http.StatusNotFound, protocol.UnknownPartition, "topic %s has %s, so none with the number %d",
+			p.topic, plural.Count(facts.partitions, "partition"), *p.partition)
+	}
+	keyless := facts.inTurn(x.rotation.Add(1))
+	var shares []share
+	places := map[uint32]int{}
+	for i := range messages {
+		m, partition := &messages[i], keyless
+		if size := len(m.key) + len(m.headers) + len(m.value); size > int(facts.maxMessage) {
+			return nil, onLine(m.line, tooLarge("key, headers and value of the message", int64(size), int64(facts.maxMessage), "max_message_bytes"))
+		}
+		if p.partition != nil {
+			partition = *p.partition
+		} else if m.key != nil {
+			partition = protocol.PartitionOf(m.key, facts.partitions)
+		} else if m.id != "" {
+			partition = protocol.PartitionOf([]byte(m.id), facts.partitions)
+		}
+		place, ok := places[partition]
+		if !ok {
+			place, places[partition] = len(shares), len(shares)
+			shares = append(shares, share{partition: partition})
+		}
+		shares[place].indexes = append(shares[place].indexes, i)
+	}
+	for i := range shares {
+		if err := p.encode(x, &shares[i], messages, facts); err != nil {
+			return nil, err
+		}
+	}
+	return shares, nil
+}
+
+// encode packs a share into frames and runs. A delayed message has a frame of its own, and therefore its own ticket.
+func (p *publication) encode(x *exchange, sh *share, messages []outgoing, facts topicFacts) error {
+	runSize := 0 // of the last run, before compression
+	for rest := sh.indexes; len(rest) > 0; {
+		first := &messages[rest[0]]
+		ids := first.id != ""
+		n, size := 0, 0
+		for _, index := range rest {
+			m := &messages[index]
+			more := protocol.RecordSize(m.key, m.value, m.headers)
+			if n > 0 && (p.prelude.DeliverAt != 0 || m.lane != first.lane || (m.id != "") != ids || size+more > maxFrameBytes) {
+				break
+			}
+			n, size = n+1, size+more
+		}
+		if err := x.reserve(size); err != nil {
+			return err
+		}
+		batch := protocol.Batch{Prelude: p.prelude}
+		if first.lane != protocol.LaneNormal {
+			batch.Prelude.Flags, batch.Prelude.Lane = batch.Prelude.Flags|protocol.FlagLane, first.lane
+		}
+		if ids && p.partition == nil {
+			batch.Prelude.MarkIDs(facts.partitions)
+		} else if ids {
+			batch.Prelude.MarkIDs(0)
+		}
+		batch.Grow(size)
+		for _, index := range rest[:n] {
+			m := &messages[index]
+			m.endsFrame = index == rest[n-1]
+			if err := batch.Add(m.key, m.value, m.headers); err != nil {
+				return onLine(m.line, err)
+			}
+		}
+		frame := batch.Seal()
+		plainSize := len(frame)
+		if facts.compress {
+			if smaller, ok := protocol.AppendCompressed(nil, frame); ok {
+				frame = smaller
+			}
+		}
+		if last := len(sh.runs) - 1; last >= 0 && sh.runs[last].ids == ids && runSize+plainSize <= 4*maxFrameBytes {
+			runSize += plainSize
+			sh.runs[last] = framed{append(sh.runs[last].frames, frame...), sh.runs[last].messages + n, ids}
+		} else {
+			sh.runs, runSize = append(sh.runs, framed{frame, n, ids}), plainSize
+		}
+		rest = rest[n:]
+	}
+	return nil
+}
+
+// batchLine names the fields of a line besides key, value and headers.
+type batchLine struct {
+	Lane string `json:"lane,omitzero" enum:"critical,high,normal,low,background" doc:"The priority. Fields that reading adds, such as offset, are ignored."`
+	ID   string `json:"id,omitzero" doc:"The idempotency key of this message."`
+}
+
+func describePublish(g *generator, op *operation) {
+	describeIdempotencyKey(g, op)
+	op.RequestBody = &requestBody{Content: map[string]media{
+		"*/*":      {},
+		mediaLines: {Schema: &schema{Type: "string"}, ItemSchema: g.withContentSchema(reflect.TypeFor[batchLine]())},
+	}}
+}

@@ -1,0 +1,265 @@
+package httpapi
+
+import (
+	"cmp"
+	"errors"
+	"slices"
+	"strings"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/api/deadletter"
+	"github.com/millrace-mq/millrace/internal/api/recordjson"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+type queueCounts struct {
+	Accepted uint64 `json:"accepted" doc:"Messages since the queue's start; the sum of the other counts."`
+	Ready    uint64 `json:"ready"`
+	Leased   uint64 `json:"leased"`
+	Retrying uint64 `json:"retrying"`
+	Acked    uint64 `json:"acked"`
+	Dead     uint64 `json:"dead" doc:"Including dead letters that were redriven or dropped since."`
+	Expired  uint64 `json:"expired"`
+}
+
+func countsOf(c protocol.QueueCounts) queueCounts {
+	return queueCounts{c.Accepted, c.Ready, c.Leased, c.Retrying, c.Acked, c.Dead, c.Expired}
+}
+
+type queue struct {
+	Topic      string            `json:"topic"`
+	Name       string            `json:"name"`
+	Kind       string            `json:"kind" enum:"group,subscriber"`
+	Created    instant           `json:"created"`
+	Consumers  uint32            `json:"consumers" doc:"Connected consumers and waiting receives."`
+	Paused     bool              `json:"paused"`
+	DeadLetter string            `json:"dead_letter" doc:"The dead-letter topic; - means none."`
+	Counts     queueCounts       `json:"counts"`
+	Settings   map[string]string `json:"settings"`
+	Partitions []queuePartition  `json:"partitions,omitzero" doc:"Absent in lists."`
+}
+
+type queuePartition struct {
+	Partition uint32      `json:"partition"`
+	Consumers uint32      `json:"consumers"`
+	Floor     uint64      `json:"floor" doc:"Every message before this offset is settled."`
+	End       uint64      `json:"end"`
+	Counts    queueCounts `json:"counts"`
+}
+
+func queueOf(topic string, info *protocol.SubscriptionInfo) queue {
+	q := queue{Topic: topic, Name: info.Spec.Name, Kind: info.Spec.Kind.String(), Created: instant(info.Created), Consumers: info.Consumers,
+		Paused: info.Spec.Settings.Paused(), DeadLetter: info.Spec.DeadLetter, Counts: countsOf(info.Counts), Settings: settingTexts(protocol.TopicSettings(info.Spec.Settings))}
+	for _, p := range info.Partitions {
+		q.Partitions = append(q.Partitions, queuePartition{p.Partition, p.Consumers, p.Floor, p.End, countsOf(p.Counts)})
+	}
+	return q
+}
+
+type queueList struct {
+	Queues []queue `json:"queues"`
+	paged
+}
+
+// addQueues appends a topic's queues whose names follow after. It returns false if the page was full before the last.
+func (a admin) addQueues(out *queueList, topic, after string, limit uint32) (complete bool, err error) {
+	for m := (protocol.SubscriptionList{After: after}); ; {
+		var reply protocol.SubscriptionListReply
+		if err := a.Ask(a.ctx, protocol.OpSubscriptionList, topic, &m, &reply); err != nil {
+			return true, err
+		}
+		for i := range reply.Items {
+			if len(out.Queues) == int(limit) {
+				return false, nil
+			}
+			out.Queues, m.After = append(out.Queues, queueOf(topic, &reply.Items[i])), reply.Items[i].Spec.Name
+		}
+		if !reply.More || len(reply.Items) == 0 {
+			return true, nil
+		}
+	}
+}
+
+type listQueuesInput struct {
+	topicPath
+	page
+}
+
+func listQueues(a admin, in *listQueuesInput) (queueList, error) {
+	out := queueList{Queues: []queue{}}
+	complete, err := a.addQueues(&out, in.Topic, in.After, in.Limit)
+	if !complete {
+		out.Next = out.Queues[len(out.Queues)-1].Name
+	}
+	return out, err
+}
+
+// listAllQueues pages by "topic/queue", or by "topic" after the last queue of a topic.
+func listAllQueues(a admin, in *page) (queueList, error) {
+	out := queueList{Queues: []queue{}}
+	lastTopic, lastQueue, within := strings.Cut(in.After, "/")
+	var topics protocol.TopicListReply
+	if err := a.Ask(a.ctx, protocol.OpTopicList, "", &protocol.TopicList{After: lastTopic}, &topics); err != nil {
+		return out, err
+	}
+	if within {
+		topics.Items = slices.Insert(topics.Items, 0, protocol.TopicSummary{Name: lastTopic})
+	}
+	for _, t := range topics.Items {
+		complete, err := a.addQueues(&out, t.Name, lastQueue, in.Limit)
+		if err != nil && !errors.Is(err, protocol.UnknownTopic) { // deleted meanwhile
+			return out, err
+		}
+		if lastQueue = ""; !complete {
+			last := &out.Queues[len(out.Queues)-1]
+			out.Next = last.Topic + "/" + last.Name
+			return out, nil
+		}
+		if topics.More {
+			out.Next = t.Name
+		}
+	}
+	return out, nil
+}
+
+type queueSettings struct {
+	Settings   settings `json:"settings" doc:"For example {\"visibility\":\"1m\",\"max_attempts\":3}. See /v1/settings."`
+	DeadLetter string   `json:"dead_letter" doc:"The dead-letter topic, or - for none. Default: the topic's name and .dlq."`
+}
+
+func (in *queueSettings) spec(name string) (protocol.SubscriptionSpec, error) {
+	list, err := in.Settings.parse(protocol.QueueSettings)
+	return protocol.SubscriptionSpec{Name: name, Settings: protocol.SubscriptionSettings(list), DeadLetter: in.DeadLetter}, err
+}
+
+type createQueueInput struct {
+	topicPath
+	queueSettings
+	Name      string   `json:"name" required:"yes"`
+	From      position `json:"from" default:"start" doc:"The first message of the queue in each partition."`
+	IfMissing bool     `json:"if_missing" doc:"Accept a queue that exists with these settings."`
+}
+
+func createQueue(a admin, in *createQueueInput) (queue, error) {
+	spec, err := in.spec(in.Name)
+	if err != nil {
+		return queue{}, err
+	}
+	spec.From = in.From.at(a.now())
+	info, err := a.CreateSubscription(a.ctx, in.Topic, spec, in.IfMissing)
+	return queueOf(in.Topic, &info), err
+}
+
+func getQueue(a admin, in *queuePath) (queue, error) {
+	info, err := a.DescribeSubscription(a.ctx, in.Topic, in.Queue)
+	return queueOf(in.Topic, &info), err
+}
+
+type alterQueueInput struct {
+	queuePath
+	queueSettings
+}
+
+func alterQueue(a admin, in *alterQueueInput) (queue, error) {
+	spec, err := in.spec(in.Queue)
+	if err != nil {
+		return queue{}, err
+	}
+	info, err := a.DescribeSubscription(a.ctx, in.Topic, in.Queue) // AlterSubscription would create a missing queue
+	if err == nil {
+		spec.Kind = info.Spec.Kind
+		info, err = a.AlterSubscription(a.ctx, in.Topic, spec)
+	}
+	return queueOf(in.Topic, &info), err
+}
+
+func deleteQueue(a admin, in *queuePath) (noContent, error) {
+	return noContent{}, a.DeleteSubscription(a.ctx, in.Topic, in.Queue)
+}
+
+type peekInput struct {
+	queuePath
+	partitionChoice
+	page
+	State string `query:"state" default:"any" enum:"any,ready,leased,retrying"`
+}
+
+type queuedMessage struct {
+	Topic     string  `json:"topic"`
+	Partition uint32  `json:"partition"`
+	Offset    uint64  `json:"offset"`
+	Timestamp instant `json:"timestamp,omitzero" doc:"Absent, like key and value, if the message cannot be read."`
+	Lane      string  `json:"lane,omitzero" enum:"critical,high,low,background"`
+	State     string  `json:"state"`
+	Attempts  uint16  `json:"attempts" doc:"Deliveries so far."`
+	Until     instant `json:"until,omitzero" doc:"The end of the lease, or the time of the next attempt."`
+	Holder    string  `json:"holder,omitzero"`
+}
+
+type queuedMessageList struct {
+	Messages []withContent[queuedMessage] `json:"messages"`
+	paged
+}
+
+// errPageFull ends an iteration.
+var errPageFull = errors.New("the page is full")
+
+// address parses the position of a list that is paged by message address; the zero address is the beginning.
+func (p *page) address() (next protocol.Address, err error) {
+	if p.After != "" {
+		next, err = protocol.ParseAddress(p.After)
+		next.Offset++
+	}
+	return next, err
+}
+
+func peek(a admin, in *peekInput) (queuedMessageList, error) {
+	out, size := queuedMessageList{Messages: []withContent[queuedMessage]{}}, 0
+	from, badAfter := in.address()
+	partitions, err := a.partitions(in.Topic, in.partitionChoice)
+	if err := cmp.Or(badAfter, err); err != nil {
+		return out, err
+	}
+	state := protocol.StateAny
+	for state.String() != in.State {
+		state++
+	}
+	for _, n := range partitions {
+		if n < from.Partition {
+			continue
+		}
+		var items []protocol.PeekItem
+		var offsets []uint64
+		for item, err := range a.Peek(a.ctx, in.Topic, n, in.Queue, state, from.Offset) {
+			if err != nil {
+				return out, err
+			}
+			if items, offsets = append(items, item), append(offsets, item.Offset); len(out.Messages)+len(items) > int(in.Limit) {
+				break
+			}
+		}
+		from.Offset = 0
+		err := deadletter.ReadAt(a.ctx, a.Client, in.Topic, n, offsets, func(i int, r *client.Record) error {
+			if len(out.Messages) == int(in.Limit) || a.replyFull(size) {
+				return errPageFull
+			}
+			it := &items[i]
+			m := withContent[queuedMessage]{fields: queuedMessage{Topic: in.Topic, Partition: n, Offset: it.Offset, State: it.State.String(), Attempts: it.Attempts, Until: instant(it.At), Holder: it.Holder}}
+			if r != nil {
+				m.fields.Timestamp, m.fields.Lane, m.content = instant(r.Timestamp), laneText(r.Lane.Number()), recordjson.AppendContent(nil, &r.Record)
+			}
+			a.charge(len(m.content))
+			out.Messages, size = append(out.Messages, m), size+len(m.content)
+			return nil
+		})
+		if errors.Is(err, errPageFull) {
+			last := &out.Messages[len(out.Messages)-1].fields
+			out.Next = protocol.Address{Topic: in.Topic, Partition: last.Partition, Offset: last.Offset}.String()
+			return out, nil
+		}
+		if err != nil {
+			return out, err
+		}
+	}
+	return out, nil
+}

@@ -1,0 +1,441 @@
+package httpapi
+
+import (
+	"bytes"
+	"cmp"
+	"encoding"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"net/http"
+	"net/url"
+	"reflect"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/api/recordjson"
+	"github.com/millrace-mq/millrace/internal/api/setting"
+	"github.com/millrace-mq/millrace/internal/base/parse"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// route is one operation. Its input and output types drive both decoding and the OpenAPI document.
+//
+// The tags of an input field are path, query and json (its name in each place where it may appear), and required,
+// default, range, enum, long and doc.
+type route struct {
+	method, path, id, tag string
+	summary               string // one line, then the description
+
+	inputs []input
+	fields []string     // of the JSON body
+	output reflect.Type // of the JSON response
+	serve  func(*exchange) error
+
+	public    bool                         // needs no credentials
+	status    int                          // of success
+	bodyLimit int64                        // of the JSON body
+	describe  func(*generator, *operation) // adds what the types cannot say to the OpenAPI operation
+}
+
+// input is one field of a route's input type.
+type input struct {
+	reflect.StructField
+	path, query, json string
+	preset            string // the default tag
+	required          bool
+}
+
+// Output types without a JSON response.
+type (
+	noContent struct{} // 204
+	sent      struct{} // the handler wrote the response
+)
+
+// partial is an output that reports failures of some of its items, with status 207.
+type partial interface{ failures() int }
+
+func newRoute[In, Out any](pattern, id, summary string, serve func(*exchange, *In) (Out, error), options ...func(*route)) *route {
+	rt := &route{id: id, summary: summary, output: reflect.TypeFor[Out](), status: http.StatusOK, bodyLimit: maxRequestBytes}
+	rt.method, rt.path, _ = strings.Cut(pattern, " ")
+	for _, f := range reflect.VisibleFields(reflect.TypeFor[In]()) {
+		if f.Anonymous {
+			continue
+		}
+		in := input{StructField: f, path: f.Tag.Get("path"), query: f.Tag.Get("query"), json: f.Tag.Get("json"), preset: f.Tag.Get("default"), required: f.Tag.Get("required") != ""}
+		if rt.method == http.MethodGet {
+			in.json = ""
+		}
+		if rt.inputs = append(rt.inputs, in); in.json != "" {
+			rt.fields = append(rt.fields, in.json)
+		}
+	}
+	for _, o := range options {
+		o(rt)
+	}
+	rt.serve = func(x *exchange) error {
+		var in In
+		if err := rt.decode(x, reflect.ValueOf(&in).Elem()); err != nil {
+			return err
+		}
+		out, err := serve(x, &in)
+		if err == nil {
+			rt.respond(x, out)
+		}
+		return err
+	}
+	return rt
+}
+
+func (rt *route) respond(x *exchange, out any) {
+	if p, ok := out.(published); ok {
+		if body, ok := p.appendJSON(x.peer.scratch[:0]); ok {
+			x.send(rt.status, typeJSON, body)
+			return
+		}
+	}
+	status := rt.status
+	switch out := out.(type) {
+	case sent:
+		return
+	case noContent:
+		x.allowWrite(0)
+		x.w.WriteHeader(http.StatusNoContent)
+		return
+	case partial:
+		if out.failures() > 0 {
+			status = http.StatusMultiStatus
+		}
+	}
+	x.sendJSON(status, typeJSON, out)
+}
+
+// decode fills the input from path, query and body. Unknown names are errors: ignoring a misspelled filter or delay
+// would do something other than what was asked.
+func (rt *route) decode(x *exchange, into reflect.Value) error {
+	query, err := rt.parseQuery(x.r.URL.RawQuery)
+	if err != nil {
+		return err
+	}
+	body, err := rt.parseBody(x)
+	if err != nil {
+		return err
+	}
+	for i := range rt.inputs {
+		in := &rt.inputs[i]
+		field, texts, raw := into.FieldByIndex(in.Index), query[in.query], body[in.json]
+		if string(raw) == "null" {
+			raw = nil
+		}
+		switch {
+		case in.path != "":
+			err = setText(field, x.r.PathValue(in.path))
+		case texts != nil && raw != nil:
+			err = errors.New("given in both the query and the body")
+		case len(texts) > 1 && field.Kind() != reflect.Slice:
+			err = errors.New("given twice")
+		case texts != nil:
+			for _, text := range texts {
+				err = errors.Join(err, setText(field, text))
+			}
+		case raw != nil:
+			err = setJSON(field, raw)
+		case in.required:
+			err = errors.New("required")
+		case in.preset != "":
+			err = setText(field, in.preset)
+		default:
+			continue
+		}
+		if err == nil {
+			err = in.check(field)
+		}
+		if err != nil {
+			return badRequest("%q: %.500v", cmp.Or(in.path, in.query, in.json), err)
+		}
+	}
+	return nil
+}
+
+func (rt *route) parseQuery(raw string) (url.Values, error) {
+	if raw == "" {
+		return nil, nil
+	}
+	query, err := url.ParseQuery(raw)
+	if err != nil {
+		return nil, badRequest("query: %v", err)
+	}
+	for name := range query {
+		if name != "" && slices.ContainsFunc(rt.inputs, func(in input) bool { return in.query == name }) {
+			continue
+		}
+		var known []string
+		for _, in := range rt.inputs {
+			if in.query != "" {
+				known = append(known, in.query)
+			}
+		}
+		name = name[:min(len(name), 100)]
+		return nil, badRequest("unknown query parameter %q (this route takes %s)%s", name, cmp.Or(strings.Join(known, ", "), "none"), setting.Suggestion(name, known))
+	}
+	return query, nil
+}
+
+// parseBody reads a JSON object whatever the Content-Type says, so that `curl -d` works.
+func (rt *route) parseBody(x *exchange) (fields map[string]json.RawMessage, err error) {
+	if len(rt.fields) == 0 {
+		return nil, nil
+	}
+	body, err := x.readBody(rt.bodyLimit, "http_body")
+	if body = trimJSON(body); err != nil || len(body) == 0 {
+		return nil, err
+	}
+	if err = recordjson.CheckObject(body, rt.fields); err == nil {
+		err = json.Unmarshal(body, &fields)
+	}
+	if err != nil {
+		return nil, badRequest("request body: %v", err)
+	}
+	return fields, nil
+}
+
+// trimJSON removes a byte order mark and surrounding white space.
+func trimJSON(text []byte) []byte { return bytes.TrimSpace(bytes.TrimPrefix(text, []byte("\ufeff"))) }
+
+// setText stores a path or query value; to a slice it appends.
+func setText(field reflect.Value, text string) error {
+	if field.Kind() == reflect.Pointer {
+		field.Set(reflect.New(field.Type().Elem()))
+		field = field.Elem()
+	}
+	if u, ok := field.Addr().Interface().(encoding.TextUnmarshaler); ok {
+		return u.UnmarshalText([]byte(text))
+	}
+	switch field.Kind() {
+	case reflect.String:
+		field.SetString(text)
+	case reflect.Slice:
+		field.Set(reflect.Append(field, reflect.Zero(field.Type().Elem())))
+		return setText(field.Index(field.Len()-1), text)
+	case reflect.Bool:
+		on, err := parse.Bool(cmp.Or(text, "true"))
+		field.SetBool(on)
+		return err
+	default:
+		n, err := strconv.ParseUint(text, 10, field.Type().Bits())
+		if err != nil {
+			return fmt.Errorf("%.40q is not a whole number from 0 to 2^%d-1", text, field.Type().Bits())
+		}
+		field.SetUint(n)
+	}
+	return nil
+}
+
+func setJSON(field reflect.Value, raw json.RawMessage) error {
+	err := json.Unmarshal(raw, field.Addr().Interface())
+	if _, wrong := errors.AsType[*json.UnmarshalTypeError](err); wrong {
+		return fmt.Errorf("%.40s is not %s", raw, expected(field.Type()))
+	}
+	return err
+}
+
+// expected names the JSON form of an input type.
+func expected(t reflect.Type) string {
+	switch s := new(generator).schemaOf(t); {
+	case s.Examples != nil:
+		return fmt.Sprintf("a string such as %q", s.Examples[0])
+	case s.Type == "array":
+		return "an array of " + fmt.Sprint(s.Items.Type) + "s"
+	case s.Type == "integer":
+		return "a whole number in range"
+	default:
+		return "a JSON " + fmt.Sprint(s.Type)
+	}
+}
+
+// check applies the tags enum and range. A range bounds a number, or the length of a list.
+func (in *input) check(field reflect.Value) error {
+	if values := in.Tag.Get("enum"); values != "" && !slices.Contains(strings.Split(values, ","), field.String()) {
+		return fmt.Errorf("%.40q is not one of %s", field.String(), strings.ReplaceAll(values, ",", ", "))
+	}
+	if err := in.checkLength(field); err != nil {
+		return err
+	}
+	low, high, bounded := in.bounds()
+	switch {
+	case !bounded:
+	case field.Kind() == reflect.Slice && (uint64(field.Len()) < low || uint64(field.Len()) > high):
+		return fmt.Errorf("has %d items, must have %d to %d", field.Len(), low, high)
+	case field.CanUint() && (field.Uint() < low || field.Uint() > high):
+		return fmt.Errorf("is %d, must be %d to %d", field.Uint(), low, high)
+	}
+	return nil
+}
+
+// maxText bounds a text parameter, so that no request made from it exceeds a control frame.
+const maxText = 8 << 10
+
+// checkLength applies maxText to every text that is not tagged long.
+func (in *input) checkLength(field reflect.Value) error {
+	if field = reflect.Indirect(field); in.Tag.Get("long") != "" {
+		return nil
+	}
+	if field.Kind() == reflect.String && field.Len() > maxText {
+		return fmt.Errorf("has %d bytes, must have at most %d", field.Len(), maxText)
+	}
+	for i := 0; field.Kind() == reflect.Slice && i < field.Len(); i++ {
+		if err := in.checkLength(field.Index(i)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// bounds reads the range tag, such as "1-1000".
+func (in *input) bounds() (low, high uint64, ok bool) {
+	text := in.Tag.Get("range")
+	if text == "" {
+		return 0, 0, false
+	}
+	if _, err := fmt.Sscanf(text, "%d-%d", &low, &high); err != nil {
+		panic("httpapi: range of " + in.Name + ": " + err.Error())
+	}
+	return low, high, true
+}
+
+// duration is a length of time such as "30s".
+type duration time.Duration
+
+// UnmarshalText parses the duration.
+func (d *duration) UnmarshalText(text []byte) error {
+	parsed, err := protocol.ParseDuration(string(text))
+	*d = duration(parsed)
+	return err
+}
+
+// atMost refuses a duration beyond a limit.
+func (d duration) atMost(name string, limit time.Duration) error {
+	if time.Duration(d) > limit {
+		return badRequest("%q: is %v, must be at most %v", name, time.Duration(d), limit)
+	}
+	return nil
+}
+
+// millis rounds up to whole milliseconds.
+func (d duration) millis() uint32 {
+	return uint32((time.Duration(d) + time.Millisecond - 1) / time.Millisecond)
+}
+
+// moment is a point in time as a user writes it.
+type moment struct{ at time.Time }
+
+// UnmarshalText parses the time.
+func (m *moment) UnmarshalText(text []byte) (err error) {
+	if m.at, err = parse.Time(string(text)); err != nil {
+		return fmt.Errorf("time %.60q: %w", text, err)
+	}
+	return nil
+}
+
+// position is a place in a partition: start, end, 45678, -100, -15m or a time.
+type position struct {
+	parsed protocol.Position
+	text   string // empty in the zero value
+}
+
+// at returns the position. One like -15m counts from now.
+func (p *position) at(now time.Time) protocol.Position {
+	if counted, err := protocol.ParsePosition(p.text, now); err == nil {
+		return counted
+	}
+	return p.parsed
+}
+
+// UnmarshalText parses the position.
+func (p *position) UnmarshalText(text []byte) (err error) {
+	p.text = string(text)
+	if p.parsed, err = protocol.ParsePosition(p.text, time.Now()); err != nil {
+		return errors.New(protocol.AsError(err).Text())
+	}
+	return nil
+}
+
+// UnmarshalJSON also accepts an offset as a number.
+func (p *position) UnmarshalJSON(raw []byte) error {
+	var text scalar
+	if err := text.UnmarshalJSON(raw); err != nil {
+		return err
+	}
+	return p.UnmarshalText([]byte(text))
+}
+
+// scalar is a JSON string, or the text of a JSON number or boolean.
+type scalar string
+
+// UnmarshalJSON keeps the text.
+func (s *scalar) UnmarshalJSON(raw []byte) error {
+	switch raw[0] {
+	case '"':
+		return json.Unmarshal(raw, (*string)(s))
+	case '{', '[', 'n':
+		return fmt.Errorf("%.40s is not a string, number or boolean", raw)
+	}
+	*s = scalar(raw)
+	return nil
+}
+
+// settings are the values of topic or queue settings by name, written as on the command line.
+type settings map[string]scalar
+
+func (m settings) parse(table []protocol.SettingSpec) (list protocol.TopicSettings, err error) {
+	names := make([]string, len(table))
+	for i := range table {
+		names[i] = table[i].Name
+	}
+	for _, name := range slices.Sorted(maps.Keys(m)) {
+		i := slices.Index(names, name)
+		if i < 0 {
+			name = name[:min(len(name), 100)]
+			return nil, badRequest("unknown setting %q%s", name, cmp.Or(setting.Suggestion(name, names), "; GET /v1/settings lists them"))
+		}
+		s, err := setting.Parse(&table[i], string(m[name]))
+		if err != nil {
+			return nil, badRequest("%.500v", err)
+		}
+		list = append(list, s)
+	}
+	return list, nil
+}
+
+func settingTexts(list protocol.TopicSettings) map[string]string {
+	texts := make(map[string]string, len(list))
+	for _, s := range list {
+		if spec := s.ID.Spec(); spec != nil {
+			texts[spec.Name] = setting.Text(spec, s.Value)
+		}
+	}
+	return texts
+}
+
+// instant is a time in nanoseconds since 1970, written as RFC 3339.
+type instant uint64
+
+// MarshalText formats the time.
+func (t instant) MarshalText() ([]byte, error) { return []byte(recordjson.RFC3339(uint64(t))), nil }
+
+// id is a 64-bit identifier. It is written as a string because JavaScript numbers have 53 bits.
+type id uint64
+
+// MarshalText formats the identifier in decimal.
+func (i id) MarshalText() ([]byte, error) { return strconv.AppendUint(nil, uint64(i), 10), nil }
+
+// known returns a pointer to n, or nil if n is the protocol's "none", which has all bits set.
+func known(n uint64) *uint64 {
+	if n == protocol.NoStop {
+		return nil
+	}
+	return &n
+}

@@ -1,0 +1,269 @@
+// Package httpapi serves the HTTP API.
+//
+// It is a client of the ordinary server, connected inside the process (package inproc). Rights, quotas, durability,
+// audit and cluster forwarding are therefore those of the TCP protocol, and nothing here touches the broker.
+//
+//	request ─▶ origin check ─▶ route ─▶ credential ─┬▶ session ─▶ link ─────▶ server   publish, read, receive, settle
+//	                                                └▶ client.Client ───────▶ server   administration
+//
+// A link is one connection that all requests of a user and address share, so concurrent publishes are appended
+// together and a waiting request costs a subscription instead of a connection. An administrative request has a
+// connection of its own, because the server answers a connection's requests one at a time and some of them scan a log.
+package httpapi
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"errors"
+	"log/slog"
+	"net"
+	"net/http"
+	"net/netip"
+	"path"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/millrace-mq/millrace/broker/guard"
+	"github.com/millrace-mq/millrace/broker/metrics"
+	"github.com/millrace-mq/millrace/internal/broker/inproc"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+const (
+	headerTimeout  = 10 * time.Second // to send the request line and headers
+	ioTimeout      = 30 * time.Second // to send a body or take a response, plus the time that its size needs at minRate
+	minRate        = 64 << 10         // bytes per second
+	idleTimeout    = 2 * time.Minute  // of a keep-alive connection
+	requestTimeout = 30 * time.Second // for the broker to answer
+	sweepInterval  = 10 * time.Second
+	maxHeaderBytes = 64 << 10
+)
+
+// Options configure the API. Only Serve is required.
+type Options struct {
+	Serve func(net.Listener) error // the Serve method of the broker's server
+	Guard *guard.Guard             // that server's users; nil with auth = off
+	TLS   *tls.Config              // nil = plain HTTP
+	Hosts []string                 // names accepted in Host, besides IP addresses and localhost
+
+	Console http.Handler // serves every path outside /v1/; nil = none
+	Now     func() int64 // the broker's clock, for delays, relative positions and the expiry of tokens; default: the machine's
+	Version string
+	Log     *slog.Logger
+	Meters  *metrics.Meters                        // for the flush latency in /v1/stats
+	Space   func() (free, total uint64, err error) // of the data directory
+
+	Connections   int   // HTTP connections at a time; default 10,000
+	InflightBytes int64 // request and response bodies in memory; default 256 MiB
+	Handles       int   // the server's limit per connection; default protocol.MaxHandles
+	Subscriptions int   // the server's limit per connection; default protocol.MaxSubscriptions
+}
+
+// Server is a running API.
+type Server struct {
+	options  Options
+	http     *http.Server
+	addr     string
+	broker   *inproc.Listener
+	mux      *http.ServeMux
+	document func() ([]byte, error) // OpenAPI
+
+	stopping context.Context // ends when waiting requests have to return
+	stop     context.CancelFunc
+
+	credentials credentials
+	sessions    sessions
+
+	connections atomic.Int64
+	inflight    atomic.Int64  // bytes
+	topicEpoch  atomic.Uint64 // rises when a request changes a topic, which invalidates cached topic facts
+	rotation    atomic.Uint32 // spreads keyless messages and receives over partitions
+
+	deadline atomic.Pointer[sharedDeadline]
+
+	running sync.WaitGroup // the accept loops, the sweeper and the HTTP connections
+}
+
+// now is the broker's time. On a member it may differ from the machine's.
+func (s *Server) now() time.Time { return time.Unix(0, s.options.Now()) }
+
+// Start serves the API on l until Shutdown.
+func Start(l net.Listener, o Options) *Server {
+	o.Log = cmp.Or(o.Log, slog.New(slog.DiscardHandler))
+	if o.Now == nil {
+		o.Now = func() int64 { return time.Now().UnixNano() }
+	}
+	o.Connections = cmp.Or(o.Connections, 10_000)
+	o.InflightBytes = cmp.Or(o.InflightBytes, protocol.MaxInflight)
+	o.Handles = cmp.Or(o.Handles, protocol.MaxHandles)
+	o.Subscriptions = cmp.Or(o.Subscriptions, protocol.MaxSubscriptions)
+	s := &Server{options: o, addr: l.Addr().String(), broker: inproc.Listen()}
+	s.stopping, s.stop = context.WithCancel(context.Background())
+	s.credentials.init()
+	table := routes()
+	s.mux = s.newMux(table)
+	s.document = sync.OnceValues(func() ([]byte, error) { return openAPI(table, o.Version) })
+	s.http = &http.Server{Handler: http.HandlerFunc(s.serve), ReadHeaderTimeout: headerTimeout, ReadTimeout: ioTimeout, IdleTimeout: idleTimeout,
+		MaxHeaderBytes: maxHeaderBytes, ConnContext: withPeer, ConnState: s.track, Protocols: new(http.Protocols),
+		ErrorLog: slog.NewLogLogger(o.Log.Handler(), slog.LevelDebug)}
+	s.http.Protocols.SetHTTP1(true) // a peer is used by one request at a time
+	if o.TLS != nil {
+		l = tls.NewListener(l, o.TLS)
+	}
+	s.running.Go(func() { s.report(o.Serve(s.broker)) })
+	s.running.Go(func() { s.report(s.http.Serve(l)) })
+	s.running.Go(s.sweep)
+	return s
+}
+
+// report logs why an accept loop ended, unless it was closed.
+func (s *Server) report(err error) {
+	if !errors.Is(err, net.ErrClosed) && !errors.Is(err, http.ErrServerClosed) {
+		s.options.Log.Error("the HTTP API stopped accepting connections", "error", err)
+	}
+}
+
+// Addr is the address of the listener.
+func (s *Server) Addr() string { return s.addr }
+
+// Shutdown stops accepting, ends long polls and event streams, and lets the other requests finish. When ctx ends it
+// closes their connections and returns ctx's error. Call it before the broker's server stops.
+func (s *Server) Shutdown(ctx context.Context) error {
+	s.stop()
+	err := s.http.Shutdown(ctx)
+	err = errors.Join(err, s.http.Close(), s.broker.Close())
+	s.sessions.close()
+	s.running.Wait()
+	return err
+}
+
+// track counts connections and closes one that exceeds the limit.
+func (s *Server) track(c net.Conn, state http.ConnState) {
+	switch state {
+	case http.StateNew:
+		s.running.Add(1)
+		if s.connections.Add(1) > int64(s.options.Connections) {
+			s.options.Log.Debug("HTTP connection refused", "limit", s.options.Connections, "close", c.Close())
+		}
+	case http.StateClosed, http.StateHijacked:
+		s.connections.Add(-1)
+		s.running.Done()
+	}
+}
+
+// sweep closes idle links and forgets expired credentials.
+func (s *Server) sweep() {
+	tick := time.NewTicker(sweepInterval)
+	defer tick.Stop()
+	for {
+		select {
+		case <-s.stopping.Done():
+			return
+		case now := <-tick.C:
+			s.sessions.sweep()
+			s.credentials.sweep(now)
+		}
+	}
+}
+
+// sharedDeadline is the context of the publishes that start within one second.
+type sharedDeadline struct {
+	ctx    context.Context
+	cancel context.CancelFunc // never needed: ctx ends by itself
+	made   time.Time
+}
+
+// publishContext returns a context that ends after about requestTimeout. A timer for each publish would take 5% of
+// its CPU time. A publish whose client leaves runs to its end, which is no less defined than stopping it halfway.
+func (s *Server) publishContext() context.Context {
+	d := s.deadline.Load()
+	if d == nil || time.Since(d.made) > time.Second {
+		d = &sharedDeadline{made: time.Now()}
+		d.ctx, d.cancel = context.WithTimeout(context.Background(), requestTimeout+time.Second)
+		s.deadline.Store(d)
+	}
+	return d.ctx
+}
+
+// peer is the state of one HTTP connection.
+type peer struct {
+	conn          net.Conn
+	addr          netip.AddrPort
+	authorization string      // the last header that authenticated on this connection
+	credential    *credential // what it proved
+	scratch       [96]byte    // for a short response
+}
+
+type peerKey struct{}
+
+func withPeer(ctx context.Context, c net.Conn) context.Context {
+	p := &peer{conn: c}
+	if tcp, ok := c.RemoteAddr().(*net.TCPAddr); ok {
+		p.addr = netip.AddrPortFrom(tcp.AddrPort().Addr().Unmap(), tcp.AddrPort().Port())
+	}
+	return context.WithValue(ctx, peerKey{}, p)
+}
+
+// Shared header values; net/http does not modify them.
+var (
+	noSniff    = []string{"nosniff"}
+	noStore    = []string{"no-store"}
+	typeJSON   = []string{"application/json"}
+	typeLines  = []string{mediaLines}
+	typeEvents = []string{mediaEvents}
+)
+
+const (
+	mediaLines   = "application/x-ndjson"
+	mediaEvents  = "text/event-stream"
+	mediaProblem = "application/problem+json"
+)
+
+func (s *Server) serve(w http.ResponseWriter, r *http.Request) {
+	w.Header()["X-Content-Type-Options"] = noSniff
+	if err := cmp.Or(s.checkOrigin(r), checkPath(r)); err != nil {
+		(&exchange{Server: s, w: w, r: r}).fail(err)
+		return
+	}
+	s.mux.ServeHTTP(w, r)
+}
+
+// checkPath refuses what the mux would redirect. A client that follows the redirect of DELETE /v1/topics/t/queues/..
+// would delete the topic.
+func checkPath(r *http.Request) error {
+	if p := r.URL.EscapedPath(); isAPI(r) && path.Clean(p) != strings.TrimSuffix(p, "/") {
+		return badRequest(`path %.200q has an empty, "." or ".." segment; write the dots of such a name as %%2E`, p)
+	}
+	return nil
+}
+
+// newMux routes the table, and answers unknown methods and paths with a problem.
+func (s *Server) newMux(table []*route) *http.ServeMux {
+	mux, allowed := http.NewServeMux(), map[string][]string{}
+	for _, rt := range table {
+		mux.HandleFunc(rt.method+" "+rt.path, func(w http.ResponseWriter, r *http.Request) { s.exchange(rt, w, r) })
+		allowed[rt.path] = append(allowed[rt.path], rt.method)
+	}
+	for pattern, methods := range allowed {
+		allow := strings.Join(methods, ", ")
+		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
+			w.Header().Set("Allow", allow)
+			(&exchange{Server: s, w: w, r: r}).fail(refuse(http.StatusMethodNotAllowed, protocol.BadRequest, "%s takes %s, not %.20s", pattern, allow, r.Method))
+		})
+	}
+	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
+		x := &exchange{Server: s, w: w, r: r}
+		if s.options.Console == nil || isAPI(r) {
+			x.fail(refuse(http.StatusNotFound, protocol.BadRequest, "no route for %.200q; GET /v1/openapi.json lists the routes", r.URL.Path))
+			return
+		}
+		x.allowWrite(0)
+		s.options.Console.ServeHTTP(w, r)
+	})
+	return mux
+}
+
+func isAPI(r *http.Request) bool { return r.URL.Path == "/v1" || strings.HasPrefix(r.URL.Path, "/v1/") }

@@ -1,0 +1,228 @@
+package httpapi
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"reflect"
+	"time"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/api/recordjson"
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// maxTransactionMessages bounds the messages of a request, and so the memory that decoding them takes.
+const maxTransactionMessages = 10_000
+
+// transactionMessage is the fields of a message besides key, value and headers.
+type transactionMessage struct {
+	Topic     string    `json:"topic"`
+	Partition *uint32   `json:"partition,omitzero" doc:"Default: by key, or one partition of the topic for the whole transaction."`
+	Delay     *duration `json:"delay,omitzero" doc:"Hold the message for this long."`
+	At        *moment   `json:"at,omitzero" doc:"Hold the message until this time."`
+	TTL       duration  `json:"ttl,omitzero" doc:"Queues deliver the message for this long after it is due."`
+	Priority  string    `json:"priority,omitzero" enum:"critical,high,normal,low,background"`
+}
+
+// atomicMessages are the messages of a transaction, not yet decoded.
+type atomicMessages []json.RawMessage
+
+func (atomicMessages) schema(g *generator) *schema {
+	return &schema{Type: "array", Items: g.withContentSchema(reflect.TypeFor[transactionMessage]())}
+}
+
+// UnmarshalJSON splits the array, and stops at the limit.
+func (list *atomicMessages) UnmarshalJSON(raw []byte) error {
+	in := json.NewDecoder(bytes.NewReader(raw))
+	if open, err := in.Token(); err != nil || open != json.Delim('[') {
+		return errors.New("is not an array of objects")
+	}
+	for in.More() {
+		if len(*list) == maxTransactionMessages {
+			return fmt.Errorf("has more than %d items", maxTransactionMessages)
+		}
+		*list = append(*list, nil)
+		if err := in.Decode(&(*list)[len(*list)-1]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+type atomicInput struct {
+	Messages atomicMessages `json:"messages" required:"yes" range:"1-10000" long:"yes"`
+}
+
+type ackAndPublishInput struct {
+	settleInput
+	Messages atomicMessages `json:"messages" required:"yes" range:"0-10000" long:"yes"`
+}
+
+type transacted struct {
+	Count int `json:"count" doc:"Messages published."`
+	Acked int `json:"acked,omitzero" doc:"Receipts acked."`
+}
+
+func publishAtomic(x *exchange, s *session, in *atomicInput) (transacted, error) {
+	return transacted{Count: len(in.Messages)}, s.transact(x, "", txn.Request{}, in.Messages)
+}
+
+func ackAndPublish(x *exchange, s *session, in *ackAndPublishInput) (transacted, error) {
+	if err := cmp.Or(protocol.ValidTopic(in.Topic), protocol.ValidGroup(in.Queue)); err != nil {
+		return transacted{}, err
+	}
+	r := txn.Request{Input: txn.Input{Name: in.Queue}}
+	for i, text := range in.Receipts {
+		one, ok := decodeReceipt(&in.queuePath, text)
+		switch {
+		case !ok:
+			return transacted{}, badRequest("receipt %d, %.60q, is not from queue %q of topic %s", i+1, text, in.Queue, in.Topic)
+		case i > 0 && (one.partition != r.Partition || one.consumer != r.Input.Consumer):
+			return transacted{}, badRequest("receipts 1 and %d are from different partitions or receive requests; a transaction takes those of one", i+1)
+		}
+		r.Partition, r.Input.Consumer = one.partition, one.consumer
+		r.Input.Acks = append(r.Input.Acks, protocol.SettleItem{Lease: one.lease, Base: one.offset, Records: 1})
+	}
+	r.Input.Acks = txn.JoinAcks(r.Input.Acks)
+	return transacted{Count: len(in.Messages), Acked: len(in.Receipts)}, s.transact(x, in.Topic, r, in.Messages)
+}
+
+// addressed is a validated message of a transaction.
+type addressed struct {
+	*publication
+	outgoing
+}
+
+var (
+	placeFields   = []string{"topic", "partition", "delay", "at", "ttl"}
+	messageFields = append([]string{"key", "key_base64", "value", "value_base64", "headers", "lane", "priority"}, placeFields...)
+)
+
+func parseAddressed(raw json.RawMessage, now time.Time) (a addressed, err error) {
+	var place transactionMessage
+	var fields map[string]json.RawMessage
+	if err := recordjson.CheckObject(raw, messageFields); err != nil {
+		return a, err
+	}
+	if err := errors.Join(json.Unmarshal(raw, &place), json.Unmarshal(raw, &fields)); err != nil {
+		return a, err
+	}
+	for _, name := range placeFields {
+		delete(fields, name)
+	}
+	if raw, err = json.Marshal(fields); err != nil {
+		return a, err
+	}
+	content, err := recordjson.Parse(raw, "a transaction")
+	if err != nil {
+		return a, err
+	}
+	if place.Topic == "" {
+		return a, errors.New(`no "topic"`)
+	}
+	in := publishInput{topicPath: topicPath{place.Topic}, Partition: place.Partition, Delay: place.Delay, At: place.At, TTL: place.TTL}
+	if a.publication, err = in.check(nil, now); err != nil {
+		return a, errors.New(problemOf(err).Detail)
+	}
+	if content.Lane != client.Normal {
+		a.prelude.Flags, a.prelude.Lane = a.prelude.Flags|protocol.FlagLane, content.Lane.Number()
+	}
+	a.key, a.value = content.Key, content.Value
+	for _, h := range content.Headers {
+		if a.headers, err = a.headers.Append(h.Name, h.Value); err != nil {
+			return a, err
+		}
+	}
+	return a, nil
+}
+
+// transact sends r with the messages. An empty source is the first target. It has no session, so it is never repeated
+// once it may have taken effect.
+func (s *session) transact(x *exchange, source string, r txn.Request, raw atomicMessages) error {
+	if x.r.Header.Get("Idempotency-Key") != "" {
+		return badRequest("a transaction takes no Idempotency-Key")
+	}
+	size := 0
+	for _, m := range raw {
+		size += 2*len(m) + lineOverhead
+	}
+	if err := x.reserve(size); err != nil {
+		return err
+	}
+	messages := make([]addressed, len(raw))
+	for i := range raw {
+		var err error
+		if messages[i], err = parseAddressed(raw[i], x.now()); err != nil {
+			return badRequest("message %d: %.500v; nothing was stored", i+1, err)
+		}
+	}
+	ctx, cancel := context.WithTimeout(x.r.Context(), requestTimeout)
+	defer cancel()
+	turn := x.rotation.Add(1)
+	err := s.sendTransaction(ctx, source, r, messages, turn, s.publishable)
+	if errors.Is(err, protocol.UnknownTopic) || errors.Is(err, protocol.UnknownPartition) { // the facts may be outdated
+		err = s.sendTransaction(ctx, source, r, messages, turn, func(ctx context.Context, topic string) (topicFacts, error) { return s.inspect(ctx, topic, true) })
+	}
+	return err
+}
+
+func (s *session) sendTransaction(ctx context.Context, source string, r txn.Request, messages []addressed, turn uint32, factsOf func(context.Context, string) (topicFacts, error)) error {
+	var shares txn.Builder
+	topics := map[string]topicFacts{}
+	for _, m := range messages {
+		facts, known := topics[m.topic]
+		if !known {
+			var err error
+			if facts, err = factsOf(ctx, m.topic); err != nil {
+				return err
+			}
+			topics[m.topic] = facts
+		}
+		to := txn.Target{Topic: m.topic, Partition: facts.inTurn(turn)}
+		if m.partition != nil {
+			to.Partition = *m.partition
+		} else if m.key != nil {
+			to.Partition = protocol.PartitionOf(m.key, facts.partitions)
+		}
+		if source == "" {
+			source, r.Partition = to.Topic, to.Partition
+		}
+		if err := shares.Add(to, m.prelude, m.key, m.value, m.headers); err != nil {
+			return err
+		}
+	}
+	r.Shares = shares.Shares()
+	request, err := r.Encode()
+	if err != nil {
+		return err
+	}
+	return s.onLink(ctx, func(l *link) error { return l.transact(ctx, source, request) })
+}
+
+// transact sends the parts of a transaction together, and waits for the response to the last.
+func (l *link) transact(ctx context.Context, source string, request []byte) error {
+	p := &pending{done: make(chan struct{})}
+	l.mu.Lock()
+	if err := l.err; err != nil {
+		l.mu.Unlock()
+		return err
+	}
+	for part := range txn.Parts(request) {
+		var then answer
+		if part.Last() {
+			then = p.answer
+		}
+		l.request(l.nextSequence(), protocol.OpTransact, 0, 0, source, part, then)
+	}
+	l.mu.Unlock()
+	_, err := p.wait(ctx)
+	if errors.Is(err, errLinkClosed) || err != nil && errors.Is(err, ctx.Err()) {
+		return unknownOutcome(err)
+	}
+	return err
+}

@@ -1,0 +1,43 @@
+package cron
+
+import (
+	"encoding/binary"
+
+	"github.com/millrace-mq/millrace/internal/message/cronwire"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// AppendSnapshot encodes the table for a checkpoint.
+//
+//	ticket u64 | count u32 | count × ( CRON record | index u64 | fireIndex u64 | last u64 | fired u64 | skipped u64 |
+//	gap u64 | pending u8 | if pending: CRON_FIRE record | spec )
+func (t *Table) AppendSnapshot(dst []byte) []byte {
+	dst = binary.BigEndian.AppendUint32(cronwire.AppendU64s(dst, t.ticket), uint32(len(t.entries)))
+	for _, e := range t.entries {
+		dst = cronwire.AppendU64s(e.Record.AppendTo(dst), e.index, e.fireIndex, e.last, e.fired, e.skipped, e.gap)
+		if o := e.pending; o != nil {
+			dst = o.spec.AppendTo(o.FireRecord.AppendTo(append(dst, 1)))
+		} else {
+			dst = append(dst, 0)
+		}
+	}
+	return dst
+}
+
+// Restore replaces the table with a snapshot.
+func (t *Table) Restore(b []byte) error {
+	f := protocol.FieldsOf(b)
+	*t = Table{ticket: f.U64()}
+	for range f.Count(cronwire.MaxSchedules, 1) {
+		r := cronwire.ReadRecord(&f)
+		r.Removed = false
+		t.Apply(&r, f.U64())
+		i, _ := t.search(r.Spec.Name)
+		e := t.entries[i]
+		e.fireIndex, e.last, e.fired, e.skipped, e.gap = f.U64(), f.U64(), f.U64(), f.U64(), f.U64()
+		if f.U8() != 0 {
+			e.pending = &occurrence{FireRecord: cronwire.ReadFireRecord(&f), spec: cronwire.ReadSpec(&f)}
+		}
+	}
+	return f.Done("recurring schedules of a checkpoint")
+}

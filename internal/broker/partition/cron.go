@@ -1,0 +1,328 @@
+package partition
+
+import (
+	"cmp"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"sync/atomic"
+
+	"github.com/millrace-mq/millrace/broker/boundary"
+	"github.com/millrace-mq/millrace/internal/broker/cron"
+	"github.com/millrace-mq/millrace/internal/message/cronwire"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// CronPartition is the partition that stores the recurring schedules of its topic.
+const CronPartition = 0
+
+// cronState is a partition's part in recurring schedules.
+type cronState struct {
+	// guarded by state.mu
+	table    cron.Table // only in CronPartition
+	accepted uint64     // the highest ticket of an occurrence that was appended here
+	offset   int64      // state.offset when the gauges were set
+	fullAt   uint64     // the end offset when max_backlog last refused occurrences; 0 once any were appended
+
+	// written under state.mu
+	schedules, blocked atomic.Int64
+}
+
+func (c *cronState) used() bool { return c.table.Used() || c.accepted != 0 }
+
+// appendSnapshot encodes the section of a checkpoint: accepted u64 | table.
+func (c *cronState) appendSnapshot(dst []byte) []byte {
+	if !c.used() {
+		return dst
+	}
+	return c.table.AppendSnapshot(binary.BigEndian.AppendUint64(dst, c.accepted))
+}
+
+func (c *cronState) restore(b []byte) error {
+	if len(b) < 8 {
+		return ErrCheckpointFormat
+	}
+	c.accepted = binary.BigEndian.Uint64(b)
+	return c.table.Restore(b[8:])
+}
+
+// replay applies a CRON or CRON_FIRE record.
+func (c *cronState) replay(f protocol.Frame) error {
+	if f.Opcode() == protocol.ControlCron {
+		var r cronwire.Record
+		err := r.Decode(f.Body())
+		if err == nil {
+			c.table.Apply(&r, f.Index())
+		}
+		return err
+	}
+	var r cronwire.FireRecord
+	err := r.Decode(f.Body())
+	if err == nil {
+		c.table.ApplyFire(&r, f.Index())
+	}
+	return err
+}
+
+// cronChanged sets the gauges and hands pending occurrences to RunCron. state.mu is held.
+func (p *Partition) cronChanged() {
+	st := &p.state
+	schedules, blocked := st.cron.table.Counts(st.now)
+	st.cron.schedules.Store(int64(schedules))
+	st.cron.blocked.Store(int64(blocked))
+	st.cron.offset = st.offset
+	if schedules > 0 {
+		p.rt.cron.pending.Put(p)
+	}
+}
+
+// CronCounts returns the number of recurring schedules, and of those that cannot publish. It takes no lock.
+func (p *Partition) CronCounts() (schedules, blocked uint64) {
+	if p.gone.Load() != nil {
+		return 0, 0
+	}
+	return uint64(p.state.cron.schedules.Load()), uint64(p.state.cron.blocked.Load())
+}
+
+func (p *Partition) partitions() uint32 { return uint32(p.topic.Settings().Partitions) }
+
+// PutCron creates or updates a recurring schedule and waits for the commit.
+func (p *Partition) PutCron(ctx context.Context, spec *cronwire.Spec) (reply cronwire.PutReply, err error) {
+	if err := cron.Normalize(spec); err != nil {
+		return reply, err
+	}
+	if size, limit := uint64(cron.MessageSize(spec)), uint64(p.topic.Settings().MaxMessageBytes); size > limit {
+		return reply, &protocol.Error{Code: protocol.TooLarge, Detail: "message of a schedule, with the broker's headers", Actual: size, Limit: limit, Setting: "max_message_bytes"}
+	}
+	reply.Info, err = p.changeCron(ctx, spec.Name, func(t *cron.Table, now int64) (r *cronwire.Record, err error) {
+		r, reply.Created, err = t.Put(spec, now)
+		reply.Changed = r != nil
+		return r, err
+	})
+	return reply, err
+}
+
+// PauseCron pauses or resumes a recurring schedule and waits for the commit.
+func (p *Partition) PauseCron(ctx context.Context, name string, paused bool) (cronwire.Info, error) {
+	return p.changeCron(ctx, name, func(t *cron.Table, now int64) (*cronwire.Record, error) { return t.Pause(name, paused, now) })
+}
+
+// DeleteCron removes a recurring schedule and waits for the commit.
+func (p *Partition) DeleteCron(ctx context.Context, name string) error {
+	_, err := p.changeCron(ctx, name, func(t *cron.Table, _ int64) (*cronwire.Record, error) { return t.Delete(name) })
+	return err
+}
+
+// changeCron commits the record that decide returns, and describes the schedule unless the record removed it.
+func (p *Partition) changeCron(ctx context.Context, name string, decide func(t *cron.Table, now int64) (*cronwire.Record, error)) (info cronwire.Info, err error) {
+	log, err := p.ready()
+	if err != nil {
+		return info, err
+	}
+	st, err := p.openStateForChange(log)
+	if err != nil {
+		return info, err
+	}
+	if err := p.fireDue(log, name); err != nil { // so that the change cannot drop an occurrence that is just due
+		p.unlockState()
+		return info, err
+	}
+	r, refusal := decide(&st.cron.table, st.now)
+	var index uint64
+	if r != nil {
+		index, err = p.appendCron(log, r)
+	}
+	if err == nil && refusal == nil && (r == nil || !r.Removed) {
+		info, err = st.cron.table.Describe(name, st.now, p.partitions(), 1)
+	}
+	p.unlockState()
+	switch {
+	case err != nil:
+		return info, err
+	case r != nil:
+		return info, p.WaitDurable(ctx, index)
+	}
+	if err := p.flush(ctx); err != nil { // the answer may rest on a record that is not committed yet
+		return info, p.at(err)
+	}
+	return info, refusal
+}
+
+// appendCron appends and applies a CRON record. state.mu is held.
+func (p *Partition) appendCron(log *storage.Log, r *cronwire.Record) (index uint64, err error) {
+	if err := p.rt.RaiseFormat(); err != nil {
+		return 0, p.at(err)
+	}
+	st := &p.state
+	st.out = protocol.AppendControl(st.out, protocol.ControlCron, nil, r.AppendTo(nil))
+	if index, err = p.appendRecords(log, true); err != nil {
+		return 0, err
+	}
+	p.noteSkipped(r.Spec.Name, st.cron.table.Apply(r, index))
+	p.cronChanged()
+	return index, nil
+}
+
+// Crons describes one recurring schedule, or a page of them.
+func (p *Partition) Crons(ctx context.Context, m *cronwire.List) (page cronwire.ListReply, err error) {
+	if m.Times > cronwire.MaxTimes {
+		return page, &protocol.Error{Code: protocol.TooLarge, Detail: "upcoming times of a schedule", Actual: uint64(m.Times), Limit: cronwire.MaxTimes, Setting: "cron_times"}
+	}
+	log, err := p.ready()
+	if err != nil {
+		return page, err
+	}
+	st, err := p.openState(log)
+	if err != nil {
+		return page, err
+	}
+	if m.Name == "" {
+		page = st.cron.table.Page(m.After, st.now, p.partitions(), int(m.Times))
+	} else {
+		page.Items = make([]cronwire.Info, 1)
+		page.Items[0], err = st.cron.table.Describe(m.Name, st.now, p.partitions(), int(m.Times))
+	}
+	p.unlockState()
+	if err := p.Barrier(ctx); err != nil {
+		return page, err
+	}
+	return page, err
+}
+
+// fireCron is the scheduler's step for recurring schedules. It reports whether more are due.
+func (p *Partition) fireCron(log *storage.Log) (more bool, err error) {
+	if p.state.cron.schedules.Load() == 0 {
+		return false, nil
+	}
+	st, err := p.openStateForChange(log)
+	if err != nil {
+		return false, err
+	}
+	defer p.unlockStateAll()
+	if st.cron.offset != st.offset {
+		p.cronChanged()
+	}
+	err = p.fireDue(log, "")
+	return err == nil && st.cron.table.Next() <= st.now, err
+}
+
+// fireDue appends and applies the CRON_FIRE records of one schedule, or with an empty name of any. state.mu is held.
+func (p *Partition) fireDue(log *storage.Log, name string) error {
+	st := &p.state
+	due := st.cron.table.Due(st.now, p.partitions(), name)
+	if len(due) == 0 {
+		return nil
+	}
+	for i := range due {
+		st.out = protocol.AppendControl(st.out, protocol.ControlCronFire, nil, due[i].AppendTo(nil))
+	}
+	last, err := p.appendRecords(log, true)
+	if err != nil {
+		return err
+	}
+	boundary.Reached("cron-fired")
+	for i := range due {
+		r := &due[i]
+		st.cron.table.ApplyFire(r, last-uint64(len(due)-1-i))
+		p.noteSkipped(r.Name, r.Skipped)
+	}
+	p.cronChanged()
+	return nil
+}
+
+func (p *Partition) noteSkipped(name string, n uint64) {
+	if n > 0 {
+		p.rt.Counts.CronSkipped.Add(n)
+		p.rt.Log.Warn("a recurring schedule skipped occurrences", "topic", p.topic.Name(), "schedule", name, "skipped", n)
+	}
+}
+
+// AppendOccurrences appends the frames of occurrences, except those that the partition already has, and waits until
+// all are committed. Their tickets must rise.
+func (p *Partition) AppendOccurrences(ctx context.Context, frames []byte) error {
+	log, err := p.ready()
+	if err != nil {
+		return err
+	}
+	st, err := p.openState(log)
+	if err != nil {
+		return err
+	}
+	run, err := newOccurrences(frames, st.cron.accepted)
+	if err == nil && run.Frames > 0 {
+		err = p.appendOccurrences(run)
+	}
+	index := p.written().Index
+	p.unlockState()
+	if err != nil {
+		return err
+	}
+	if run.Frames == 0 && log.Durable().Index < index {
+		log.RequestSync()
+	}
+	p.WakeTail(false)
+	return p.WaitDurable(ctx, index)
+}
+
+// newOccurrences verifies frames, and returns those whose tickets are above accepted.
+func newOccurrences(frames []byte, accepted uint64) (run protocol.Run, err error) {
+	for rest, previous := frames, uint64(0); len(rest) > 0; {
+		n, err := protocol.CheckStored(rest, protocol.MaxDataFrame)
+		if err != nil {
+			return run, err
+		}
+		if n == 0 || n > len(rest) {
+			return run, &protocol.Error{Code: protocol.BadFrame, Detail: "the frame of an occurrence is incomplete"}
+		}
+		f := protocol.Frame(rest[:n])
+		pre := f.Prelude()
+		if f.Header().RecordCount() != 1 || !cronwire.IsOccurrence(pre.Ticket) || pre.Ticket <= previous {
+			return run, &protocol.Error{Code: protocol.BadFrame, Detail: fmt.Sprintf("ticket %d is not that of the next occurrence", pre.Ticket)}
+		}
+		if previous = pre.Ticket; pre.Ticket > accepted {
+			if run.Frames == 0 {
+				run.Bytes = rest
+			}
+			run.Frames, run.Records, run.Flags = run.Frames+1, run.Records+1, run.Flags|pre.Flags
+		}
+		rest = rest[n:]
+	}
+	return run, nil
+}
+
+// appendOccurrences appends a run under the conditions of a publish. state.mu is held.
+func (p *Partition) appendOccurrences(run protocol.Run) error {
+	if err := cmp.Or(p.destination(), p.backlogRefusesOccurrences()); err != nil {
+		return err
+	}
+	entries := []storage.Entry{{Run: run}}
+	if _, err := p.write(entries, freeSpace, true); err != nil {
+		if err = p.at(err); !errors.Is(err, protocol.NotLeader) {
+			p.appendFailed(err)
+		}
+		return err
+	}
+	boundary.Reached("cron-appended")
+	p.state.cron.fullAt = 0
+	p.state.feed(run.Bytes)
+	p.count(entries...)
+	p.appendWorked()
+	p.rt.Counts.CronPublished.Add(run.Records)
+	return nil
+}
+
+// backlogRefusesOccurrences is backlogFull, except that it accepts refused occurrences once other messages have
+// overtaken them. Producers retry more often, so they would otherwise take all the room. state.mu is held.
+func (p *Partition) backlogRefusesOccurrences() error {
+	c, end := &p.state.cron, p.written().Offset
+	if c.fullAt != 0 && end > c.fullAt {
+		return nil
+	}
+	err := p.backlogFull()
+	if err != nil {
+		c.fullAt = end
+	}
+	return err
+}

@@ -1,0 +1,106 @@
+package partition
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"syscall"
+	"time"
+
+	"github.com/millrace-mq/millrace/broker/code"
+	"github.com/millrace-mq/millrace/internal/broker/health"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// refusalMemory is how long a refused append is reported. A lack of space counts until a later append succeeds, since
+// free space does not show an exhausted quota or inode table. Other disk errors count for the whole time.
+const refusalMemory = 30 * time.Second
+
+// Finding describes a problem of a topic or partition for the health report.
+func Finding(kind health.Kind, topic string, partition uint32, reason error) health.Finding {
+	if at, ok := reason.(*code.PlaceError); ok { // the finding names the place itself
+		reason = at.Err
+	}
+	f := health.Finding{Kind: kind, Topic: topic, Partition: partition, Reason: reason}
+	if kind == health.Unserved || kind == health.Unavailable || errors.Is(reason, storage.ErrNewer) {
+		f.Advice = Remedy(reason)
+	}
+	return f
+}
+
+// Remedy returns what helps when a topic or partition cannot be opened for a reason that neither a repair nor a rebuild
+// removes; otherwise "".
+func Remedy(reason error) string {
+	_, system := errors.AsType[syscall.Errno](reason)
+	_, corrupt := errors.AsType[*storage.CorruptError](reason)
+	switch {
+	case errors.Is(reason, storage.ErrNewer):
+		return "run the version that wrote the data"
+	case corrupt, errors.Is(reason, fs.ErrNotExist):
+		return ""
+	case system, errors.Is(reason, storage.ErrNoSpace):
+		return "correct that error of the disk, the permissions or the limits, then restart the broker"
+	case errors.Is(reason, errRecord):
+		return "run the version that wrote the record; otherwise delete the topic, and restore it from a backup"
+	}
+	return ""
+}
+
+// AppendFindings appends what is wrong with the partition.
+func (p *Partition) AppendFindings(list []health.Finding) []health.Finding {
+	add := func(kind health.Kind, reason error) {
+		list = append(list, Finding(kind, p.topic.Name(), p.number, reason))
+	}
+	log, err := p.ready()
+	if err != nil {
+		if errors.Is(err, code.ErrUnavailable) { // otherwise it is being deleted or closed
+			add(health.Unavailable, err)
+		}
+		return list
+	}
+	switch state, err := log.State(); state {
+	case protocol.PartitionFailed:
+		add(health.Failed, err)
+	case protocol.PartitionReadOnly:
+		add(health.ReadOnly, err)
+	}
+	if err := p.stuckTransactions(); err != nil {
+		add(health.Undelivered, err)
+	}
+	if n := log.Damaged(); n > 0 {
+		add(health.Damaged, fmt.Errorf("damaged ranges: %d", n))
+	} else if broken := p.stateBroken.Load(); broken != nil && *broken != nil {
+		add(health.Damaged, fmt.Errorf("its queues and delayed messages cannot be rebuilt: %w", *broken))
+	}
+	return list
+}
+
+// Trouble returns why the partition accepts no appends, or nil.
+func (p *Partition) Trouble() error {
+	log, err := p.ready()
+	if err == nil {
+		_, err = log.State()
+	}
+	return err
+}
+
+// Damaged is the number of known damaged ranges.
+func (p *Partition) Damaged() int {
+	if p.log == nil {
+		return 0
+	}
+	return p.log.Damaged()
+}
+
+// Unwritable is Trouble with the topic and partition in the error.
+func (p *Partition) Unwritable() error {
+	log, err := p.ready()
+	if err != nil {
+		return err
+	}
+	if _, err := log.State(); err != nil {
+		return p.at(err)
+	}
+	return nil
+}

@@ -1,0 +1,257 @@
+package partition
+
+import (
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/base/plural"
+	"github.com/millrace-mq/millrace/internal/broker/idtable"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// hasIDs reports whether a verified run consists of frames with IDs.
+func hasIDs(r *protocol.Run) bool {
+	return r.Flags&protocol.FlagProducer != 0 && protocol.Frame(r.Bytes).HasIDs()
+}
+
+// offered is one record of a run with IDs, and what the table said about it.
+type offered struct {
+	fingerprint idtable.Fingerprint
+	position    idtable.Position
+	verdict     idtable.Verdict
+	relative    bool // position counts from the start of the append
+	first       bool // of its frame
+}
+
+// idRun is the scratch memory for appending one run with IDs.
+type idRun struct {
+	records []offered
+	fresh   int            // records with the verdict New
+	batch   protocol.Batch // a frame without its repeats
+	frames  []byte         // the run without its repeats
+}
+
+// keptIDRecords bounds the scratch memory that goes back to the pool.
+const keptIDRecords = 1 << 16
+
+var idRuns = sync.Pool{New: func() any { return new(idRun) }}
+
+// appendWithIDs appends or schedules the records of a run whose IDs are new, all or none. The receipt's index covers
+// the earlier messages too, so a repeat or a conflict is not reported before they are durable.
+func (p *Partition) appendWithIDs(e *storage.Entry, delayed, sync bool, w when) Receipt {
+	log, err := p.ready()
+	if err != nil {
+		return Receipt{Err: err}
+	}
+	if e.Run.Flags&protocol.FlagTicket != 0 { // replay would not find its IDs
+		return Receipt{Err: p.at(&protocol.Error{Code: protocol.BadRequest, Detail: "a redrive cannot have IDs checked"})}
+	}
+	r := idRuns.Get().(*idRun)
+	defer r.release()
+	s := p.topic.Settings()
+	if routed := r.read(e.Run.Bytes, s.Partitions); routed != s.Partitions && s.IDWindow > 0 {
+		return Receipt{Err: p.at(&protocol.Error{Code: protocol.UnknownPartition, Setting: "partitions", Hint: "nothing was stored; send it again",
+			Detail: fmt.Sprintf("a message with an ID was routed for %s, but the topic has %d", plural.Count(routed, "partition"), s.Partitions)})}
+	}
+	if err := p.rt.RaiseFormat(); err != nil { // an older version would forget the IDs
+		return Receipt{Err: p.at(err)}
+	}
+	if _, err := p.openState(log); err != nil {
+		return Receipt{Err: err}
+	}
+	p.producers.mu.Lock()
+	receipt := p.storeNewIDs(r, e, delayed, sync, w)
+	p.producers.mu.Unlock()
+	p.unlockState()
+	if receipt.Err != nil || r.fresh > 0 {
+		return receipt
+	}
+	if w == atOnce { // the first message may only be staged
+		if err := p.WriteStaged(); err != nil {
+			return Receipt{Err: err}
+		}
+	}
+	if sync && log.Durable().Index < log.Written().Index {
+		log.RequestSync()
+	}
+	return receipt
+}
+
+// storeNewIDs is the part of appendWithIDs that holds state.mu and producers.mu.
+func (p *Partition) storeNewIDs(r *idRun, e *storage.Entry, delayed, sync bool, w when) Receipt {
+	t, s := &p.ids.table, p.topic.Settings()
+	now := p.expireIDs()
+	if r.fresh = len(r.records); s.IDWindow > 0 && !r.offer(t, delayed, s.MaxIDs) {
+		t.Rollback()
+		return Receipt{Err: p.idsFull(now)}
+	}
+	run, err := r.newRecords(e.Run)
+	end := p.written()
+	if err == nil && r.fresh > 0 {
+		e.Base, end, err = p.appendUnnumbered(run, delayed, sync, w)
+	}
+	if err != nil {
+		t.Rollback()
+		return Receipt{Err: err}
+	}
+	t.Commit(idtable.Position(e.Base), p.rt.Clock.Steady())
+	p.ids.publish()
+	if r.fresh == len(r.records) {
+		return Receipt{Index: end.Index}
+	}
+	return Receipt{Index: end.Index, Parts: r.parts(e.Base, &p.rt.Counts)}
+}
+
+// appendUnnumbered appends or schedules a run that bypasses the table of producers, and returns its first offset or
+// ticket. state.mu and producers.mu are held.
+func (p *Partition) appendUnnumbered(run protocol.Run, delayed, sync bool, w when) (base uint64, end storage.End, err error) {
+	if err := p.backlogFull(); err != nil {
+		return 0, end, err
+	}
+	d := &p.producers
+	d.runs = append(d.runs, storage.Entry{Run: run})
+	defer d.done()
+	if delayed {
+		end, err = p.scheduleTaken(sync)
+		p.state.saved.dirty = p.state.saved.dirty || err == nil
+	} else if end, err = p.appendTaken(run.Flags&protocol.FlagsMarked != 0, sync, w); err != nil {
+		p.appendFailed(err)
+	} else {
+		p.appendWorked()
+	}
+	d.dirty = d.dirty || err == nil
+	return d.runs[0].Base, end, err
+}
+
+// idsFull is the refusal of a run whose new IDs do not fit the table.
+func (p *Partition) idsFull(now int64) error {
+	p.rt.Counts.IDRefusals.Add(1)
+	s, hint := p.topic.Settings(), "raise max_ids or shorten id_window"
+	if t := &p.ids.table; t.Len() > 0 {
+		left := s.IDWindow - time.Duration(now-t.Oldest())
+		hint += fmt.Sprintf("; the oldest ID expires within %v", left.Truncate(time.Second)+time.Second)
+	}
+	return p.at(&protocol.Error{Code: protocol.Quota, Detail: "message IDs of the partition within id_window",
+		Actual: uint64(max(s.MaxIDs, p.ids.table.Len())) + 1, Limit: uint64(s.MaxIDs), Setting: "max_ids", Hint: hint})
+}
+
+// read hashes the records of a run, and returns the number of partitions among which its frames were routed: the
+// given one, unless a frame states another.
+func (r *idRun) read(run []byte, partitions int) (routed int) {
+	routed = partitions
+	for len(run) > 0 {
+		f := protocol.Frame(run[:protocol.HeaderOf(run).FrameSize()])
+		run = run[len(f):]
+		if n := f.Prelude().FirstSequence; n != 0 && n != uint32(partitions) {
+			routed = int(n)
+		}
+		it := protocol.Records(f)
+		for first := true; it.Next(); first = false {
+			r.records = append(r.records, offered{fingerprint: fingerprint(&it.Record), first: first})
+		}
+	}
+	return routed
+}
+
+// offer passes the records to the table. It returns false as soon as a new ID exceeds the limit.
+func (r *idRun) offer(t *idtable.Table, delayed bool, limit int) bool {
+	next, inFrame := idtable.Position(0), false // inFrame: the current frame has a new record
+	if r.fresh = 0; delayed {
+		next = idtable.Ticket
+	}
+	for i := range r.records {
+		o := &r.records[i]
+		if delayed && o.first && inFrame { // the records of a frame share a ticket
+			next, inFrame = next+1, false
+		}
+		if o.verdict, o.position, o.relative = t.Offer(o.fingerprint, next); o.verdict != idtable.New {
+			continue
+		}
+		if t.Len() > limit {
+			return false
+		}
+		if r.fresh, inFrame = r.fresh+1, true; !delayed {
+			next++
+		}
+	}
+	return true
+}
+
+// newRecords returns the run without its repeats and conflicts. Frames that have none keep their bytes.
+func (r *idRun) newRecords(run protocol.Run) (protocol.Run, error) {
+	if r.fresh == 0 || r.fresh == len(r.records) {
+		return run, nil
+	}
+	kept, rest := protocol.Run{Flags: run.Flags, Records: uint64(r.fresh)}, r.records
+	err := eachFrame(run.Bytes, func(f protocol.Frame) error {
+		r.batch.Reset()
+		r.batch.Prelude = f.Prelude()
+		r.batch.Prelude.Layout, r.batch.Prelude.Codec = protocol.LayoutPlain, 0
+		for it := protocol.Records(f); it.Next(); rest = rest[1:] {
+			if rest[0].verdict != idtable.New {
+				continue
+			}
+			if err := r.batch.Add(it.Record.Key, it.Record.Value, it.Record.Headers); err != nil {
+				return err
+			}
+		}
+		if r.batch.Len() == 0 {
+			return nil
+		}
+		if r.batch.Len() == int(f.Header().RecordCount()) {
+			r.frames = append(r.frames, f...)
+		} else {
+			r.frames = appendLike(r.frames, r.batch.Seal(), f)
+		}
+		kept.Frames++
+		return nil
+	})
+	kept.Bytes = r.frames
+	return kept, err
+}
+
+// appendLike appends the plain frame f, compressed if original is.
+func appendLike(dst []byte, f, original protocol.Frame) []byte {
+	if original.Compressed() {
+		if out, ok := protocol.AppendCompressed(dst, f); ok {
+			return out
+		}
+	}
+	return append(dst, f...)
+}
+
+// parts describes where each record is, and counts repeats and conflicts. Within a part, offsets rise by one with
+// each record, and tickets with each frame.
+func (r *idRun) parts(base uint64, counts *Counts) (parts []Part) {
+	var last idtable.Position
+	var verdicts [idtable.Conflict + 1]uint64
+	for i := range r.records {
+		o := &r.records[i]
+		if verdicts[o.verdict]++; o.relative {
+			o.position += idtable.Position(base)
+		}
+		ticket := o.position&idtable.Ticket != 0
+		if !ticket || o.first {
+			last++
+		}
+		if i == 0 || o.position != last || o.verdict != r.records[i-1].verdict {
+			parts = append(parts, Part{Base: uint64(o.position &^ idtable.Ticket), Ticket: ticket,
+				Duplicate: o.verdict == idtable.Repeat, Conflict: o.verdict == idtable.Conflict})
+		}
+		parts[len(parts)-1].Records++
+		last = o.position
+	}
+	counts.IDRepeats.Add(verdicts[idtable.Repeat])
+	counts.IDConflicts.Add(verdicts[idtable.Conflict])
+	return parts
+}
+
+// release returns the scratch memory to the pool, unless it is large.
+func (r *idRun) release() {
+	if cap(r.records) <= keptIDRecords && cap(r.frames)+r.batch.Cap() <= protocol.MaxRun {
+		r.records, r.frames = r.records[:0], r.frames[:0]
+		idRuns.Put(r)
+	}
+}

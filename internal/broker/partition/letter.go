@@ -1,0 +1,154 @@
+package partition
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/millrace-mq/millrace/broker/queue"
+	"github.com/millrace-mq/millrace/internal/message/deadheader"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// A mark is a position in a dead-letter topic. It includes the topic's id, because a recreated topic starts at offset
+// 0 again.
+//
+//	topic's id, low 14 bits │ partition, 10 bits │ offset, low 40 bits
+//
+// Truncating the offset or the id can only lengthen a search. The mark 0 means that the topic did not exist.
+const (
+	offsetBits = 40
+	placeBits  = 10 // protocol.MaxPartitions
+)
+
+// LetterMark encodes an offset in a partition of the topic with that id.
+func LetterMark(topic uint64, partition uint32, offset uint64) uint64 {
+	return topic<<(offsetBits+placeBits) | uint64(partition)<<offsetBits | offset&(1<<offsetBits-1)
+}
+
+// LetterPartition is the dead-letter partition that receives the letters of partition source.
+func LetterPartition(source uint32, partitions int) uint32 { return source % uint32(partitions) }
+
+// LetterRanges adds to from the partitions in which letters from partition source may follow the mark, each with the
+// lowest offset to search from. That is one partition, unless the topic has gained partitions since the mark.
+func LetterRanges(from map[uint32]uint64, topic uint64, partitions int, source uint32, mark uint64) {
+	add := func(partition uint32, offset uint64) {
+		if old, there := from[partition]; !there || offset < old {
+			from[partition] = offset
+		}
+	}
+	now, then := LetterPartition(source, partitions), uint32(mark>>offsetBits&(1<<placeBits-1))
+	known := (mark^topic<<(offsetBits+placeBits))>>(offsetBits+placeBits) == 0 && mark != 0
+	if known && then == now {
+		add(now, mark&(1<<offsetBits-1))
+		return
+	}
+	for n := 1; n <= partitions; n++ {
+		switch p := LetterPartition(source, n); {
+		case known && p == then:
+			add(p, mark&(1<<offsetBits-1))
+		default:
+			add(p, 0)
+		}
+	}
+}
+
+// LetterSource identifies the queue that a dead letter comes from.
+type LetterSource struct {
+	Topic        string
+	Partition    uint32
+	Subscription string
+	Generation   uint32
+}
+
+// Headers returns the headers of a letter written at now: origin and cause, then the message's own headers.
+//
+// If they exceed protocol.MaxHeaders, the details of the last delivery are left out. If that is not enough, the letter
+// keeps as many of the message's headers as fit and is marked incomplete.
+func (s *LetterSource) Headers(d *queue.Dying, now int64, own protocol.Headers) protocol.Headers {
+	reason, _, _ := strings.Cut(d.Reason, ": ")
+	for _, told := range []*queue.Dying{d, {Offset: d.Offset, Attempts: d.Attempts, Reason: reason}} {
+		if h := s.prefix(told, now, ""); len(h)+len(own) <= protocol.MaxHeaders {
+			return append(h, own...)
+		}
+	}
+	h := s.prefix(d, now, deadheader.LacksHeaders)
+	for name, value, rest, ok := own.Next(); ok; name, value, rest, ok = rest.Next() {
+		if deadheader.Reserved(name) { // left by an earlier dead-lettering; the user's headers take precedence
+			continue
+		}
+		if more, err := h.Append(string(name), value); err == nil {
+			h = more
+		}
+	}
+	return h
+}
+
+// Unreadable returns the headers of the letter of a message that could not be read.
+func (s *LetterSource) Unreadable(d *queue.Dying, now int64) protocol.Headers {
+	return s.prefix(d, now, deadheader.LacksMessage)
+}
+
+// prefix returns the broker's headers, omitting unknown values. DeadAt is always last.
+func (s *LetterSource) prefix(d *queue.Dying, now int64, lacks string) (h protocol.Headers) {
+	put := func(name, value string) {
+		if value != "" {
+			h, _ = h.Append(name, []byte(value)) // names, numbers and a reason are far below protocol.MaxHeaders
+		}
+	}
+	reason, detail, _ := strings.Cut(d.Reason, ": ")
+	put(deadheader.OriginTopic, s.Topic)
+	put(deadheader.OriginPartition, strconv.FormatUint(uint64(s.Partition), 10))
+	put(deadheader.OriginOffset, strconv.FormatUint(d.Offset, 10))
+	put(deadheader.Subscription, s.Subscription)
+	put(deadheader.Generation, strconv.FormatUint(uint64(s.Generation), 10))
+	put(deadheader.Attempts, strconv.FormatUint(uint64(d.Attempts), 10))
+	put(deadheader.FirstDelivery, stamp(d.FirstDelivery))
+	put(deadheader.LastDelivery, stamp(d.LastDelivery))
+	put(deadheader.LastHolder, d.Holder)
+	put(deadheader.DeadReason, reason)
+	put(deadheader.DeadError, detail)
+	put(deadheader.Incomplete, lacks)
+	put(deadheader.DeadAt, stamp(max(now, 1)))
+	return h
+}
+
+// stamp formats a time; 0 is unknown.
+func stamp(ns int64) string {
+	if ns == 0 {
+		return ""
+	}
+	return time.Unix(0, ns).UTC().Format(time.RFC3339Nano)
+}
+
+// Offset returns the source offset in a letter's headers, and whether the letter comes from s.
+func (s *LetterSource) Offset(h protocol.Headers) (offset uint64, mine bool) {
+	is := func(name, want string) bool {
+		got, ok := h.Get(name)
+		return ok && string(got) == want
+	}
+	if !is(deadheader.OriginTopic, s.Topic) || !is(deadheader.OriginPartition, strconv.FormatUint(uint64(s.Partition), 10)) ||
+		!is(deadheader.Generation, strconv.FormatUint(uint64(s.Generation), 10)) {
+		return 0, false
+	}
+	text, _ := h.Get(deadheader.OriginOffset)
+	offset, err := strconv.ParseUint(string(text), 10, 64)
+	return offset, err == nil
+}
+
+// RecordAt returns a copy of the record at offset in f.
+//
+// Errors: protocol.Unsupported for a compressed frame; those of protocol.Records.
+func RecordAt(f protocol.Frame, offset uint64) (protocol.Record, error) {
+	it := protocol.Records(f)
+	for it.Next() {
+		if rec := &it.Record; offset >= rec.Offset && offset < rec.Offset+uint64(rec.Span) {
+			return rec.Clone(), nil
+		}
+	}
+	if err := it.Err(); err != nil {
+		return protocol.Record{}, err
+	}
+	return protocol.Record{}, fmt.Errorf("%w: the frame at offset %d is compressed, so its records cannot be separated", protocol.Unsupported, f.Header().Offset())
+}

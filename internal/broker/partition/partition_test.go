@@ -1,0 +1,140 @@
+package partition
+
+import (
+	"encoding/binary"
+	"errors"
+	"log/slog"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/broker/catalog"
+	"github.com/millrace-mq/millrace/broker/code"
+	"github.com/millrace-mq/millrace/broker/wall"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/vfs"
+)
+
+// plainTopic is a topic with default settings. Its other methods are not implemented.
+type plainTopic struct {
+	Topic
+	settings catalog.Settings
+}
+
+func (*plainTopic) Name() string                  { return "t" }
+func (*plainTopic) ID() uint64                    { return 1 }
+func (t *plainTopic) Settings() *catalog.Settings { return &t.settings }
+
+// openPartition opens a standalone partition in memory. No background loop runs.
+func openPartition(t *testing.T) *Partition { return openPartitionOn(t, vfs.NewMem()) }
+
+func openPartitionOn(t *testing.T, disk vfs.FS) *Partition {
+	now := func() int64 { return 1000 }
+	store, err := storage.OpenStore(disk, storage.StoreOptions{Now: now})
+	require.NoError(t, err)
+	s, err := catalog.SettingsOf(nil, nil)
+	require.NoError(t, err)
+	p := New(NewRuntime(Config{Now: now, Clock: wall.New(now, nil), Time: seam.OwnClock(now, now), Log: slog.New(slog.DiscardHandler)}), &plainTopic{settings: s}, 0, 0)
+	log, _, err := store.OpenLog("p", p.LogOptions(&s))
+	require.NoError(t, err)
+	require.NoError(t, p.Open(log, &s))
+	t.Cleanup(func() { require.NoError(t, errors.Join(p.Close(code.ErrDeleted), store.Close())) })
+	return p
+}
+
+// batchOf returns a run of one message.
+func batchOf(t *testing.T, prelude protocol.Prelude) storage.Entry {
+	batch := protocol.Batch{Prelude: prelude}
+	require.NoError(t, batch.Add(nil, []byte("v"), nil))
+	run, err := protocol.CheckRun(batch.Seal(), protocol.DefaultMessageBytes)
+	require.NoError(t, err)
+	return storage.Entry{Run: run}
+}
+
+func TestACheckpointOfAnEarlierVersionIsRead(t *testing.T) {
+	p := openPartition(t)
+	p.lockState()
+	body := p.checkpoint()
+	defer p.unlockState()
+	p.state.queues = nil
+	old := slices.Clone(body[:len(body)-18]) // without its date and the part of producers: length, count 0, spent 0
+	old = slices.Delete(old, 13, 17)         // and the number of removed generations, behind the parts of offsets and owners
+	old[0] = CheckpointOwners
+	table, err := p.restoreCheckpoint(old)
+	require.NoError(t, err)
+	require.Nil(t, table)
+	body[0] = 0xFF
+	_, err = p.restoreCheckpoint(body)
+	require.ErrorIs(t, err, storage.ErrNewer)
+}
+
+func TestProducersOfACheckpointThatCannotBeReadAreRefused(t *testing.T) {
+	var d producers
+	require.ErrorContains(t, d.restore([]byte{0xFF, 0xFF, 0xFF, 0xFF}), "invalid producer state")
+}
+
+func TestABatchOfAKnownProducerAllocatesNothing(t *testing.T) {
+	p := openPartition(t)
+	producer := protocol.Prelude{Flags: protocol.FlagProducer, ProducerID: 7}
+	runs := []storage.Entry{batchOf(t, producer), batchOf(t, producer)}
+	var receipts []Receipt
+	next := uint32(0)
+	d := &p.producers
+	require.Zero(t, testing.AllocsPerRun(1000, func() {
+		for i := range runs {
+			binary.BigEndian.PutUint32(runs[i].Run.Bytes[protocol.HeaderSize+protocol.PreludeSize+10:], next)
+			next++
+		}
+		d.mu.Lock() // all but the log, which a memory disk lets grow
+		receipts = d.takeAll(runs, receipts[:0], 0)
+		d.commit()
+		d.answer(runs, receipts, 1, nil)
+		d.done()
+		d.mu.Unlock()
+	}))
+	require.NoError(t, receipts[1].Err)
+}
+
+// TestWhatComesAfterThePinIsKept schedules a message when retention has looked at a partition where nothing
+// waits, and has not yet taken what it may: its record lies behind what may be taken.
+func TestWhatComesAfterThePinIsKept(t *testing.T) {
+	p := openPartition(t)
+	_, err := p.Append([]storage.Entry{batchOf(t, protocol.Prelude{})}, true)
+	require.NoError(t, err)
+	pin, saved := p.pin(p.log), p.savedPin(p.log)
+	compact, err := p.compactPin(p.log)
+	require.NoError(t, err)
+	ticket, _, err := p.Schedule(batchOf(t, protocol.Prelude{Flags: protocol.FlagDeliverAt, DeliverAt: uint64(time.Hour)}).Run, false)
+	require.NoError(t, err)
+	for _, pin := range []uint64{pin, saved, compact} {
+		require.LessOrEqual(t, pin, ticket)
+		require.Greater(t, pin, uint64(1), "what was there before may go")
+	}
+}
+
+// A producer that has reconnected can send a batch again while its old connection has only staged it.
+func TestADuplicateOfAStagedBatchIsWrittenBeforeItIsAnswered(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disk := vfs.NewMem()
+		p := openPartitionOn(t, disk)
+		_, err := p.Append([]storage.Entry{batchOf(t, protocol.Prelude{})}, true)
+		require.NoError(t, err)
+		synctest.Wait() // space is prepared now
+		survivors := func() uint64 {
+			return openPartitionOn(t, disk.CrashClean()).Log().Written().Offset
+		}
+
+		producer := protocol.Prelude{Flags: protocol.FlagProducer, ProducerID: 7}
+		require.NoError(t, p.StageOnce([]storage.Entry{batchOf(t, producer)}, false, nil)[0].Err)
+		require.EqualValues(t, 1, survivors())
+		again := p.AppendOnce([]storage.Entry{batchOf(t, producer)}, false, nil)[0]
+		require.NoError(t, again.Err)
+		require.True(t, again.Parts[0].Duplicate)
+		require.EqualValues(t, 2, survivors())
+	})
+}

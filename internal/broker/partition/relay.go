@@ -1,0 +1,315 @@
+package partition
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/millrace-mq/millrace/broker/boundary"
+	"github.com/millrace-mq/millrace/broker/wait"
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+const (
+	// relayTimeout bounds one attempt to relay shares. It covers the election of a new leader of the target.
+	relayTimeout = 10 * time.Second
+	// relayPause is the first pause after a failed attempt. It doubles up to retryPause.
+	relayPause = 20 * time.Millisecond
+	// stuckAfter is how long a target may fail before the health report names it.
+	stuckAfter = 30 * time.Second
+	// keptMarks is how many marks a target has before it looks for those of deleted topics.
+	keptMarks = 1024
+)
+
+// ErrTargetDeleted is the error of a Relay whose target topic no longer exists.
+var ErrTargetDeleted = errors.New("the target topic was deleted")
+
+// Relay calls Receive on a target partition, which another node may lead.
+type Relay func(ctx context.Context, to txn.Target, d *txn.Delivery) error
+
+// relays is the work list of RunRelays.
+type relays struct {
+	starting *wait.Pool[lane]
+	bytes    atomic.Int64 // of all outboxes
+}
+
+// lane is the shares of one source for one target.
+type lane struct {
+	from *Partition
+	to   txn.Target
+}
+
+// stall is why shares do not reach a target.
+type stall struct {
+	to    txn.Target
+	since int64 // steady time
+	cause error
+}
+
+func (s *stall) Error() string {
+	return fmt.Sprintf("target %s/%d does not accept the messages of decided transactions: %v", s.to.Topic, s.to.Partition, s.cause)
+}
+
+// RunRelays delivers the shares of decided transactions until ctx ends. Each lane has a goroutine while it has shares,
+// so a failed target delays no other.
+func (rt *Runtime) RunRelays(ctx context.Context, relay Relay) {
+	var running sync.WaitGroup
+	defer running.Wait()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-rt.relays.starting.Filled:
+		}
+		for _, l := range rt.relays.starting.Take() {
+			running.Go(func() { l.run(ctx, relay) })
+		}
+	}
+}
+
+// startLane gives a target a goroutine unless it has one. state.mu is held.
+func (p *Partition) startLane(to txn.Target) {
+	x := &p.transactions
+	if _, running := x.lanes[to]; running {
+		return
+	}
+	if x.lanes == nil {
+		x.lanes = make(map[txn.Target]*stall)
+	}
+	x.lanes[to] = nil
+	p.rt.relays.starting.Put(lane{p, to})
+}
+
+// run relays until the lane is empty, the partition is retired or ctx ends.
+func (l lane) run(ctx context.Context, relay Relay) {
+	p := l.from
+	d := txn.Delivery{Source: txn.Source{Topic: p.topic.ID(), Partition: p.number}}
+	for pause := relayPause; ctx.Err() == nil; {
+		var decided uint64
+		if d.Parcels, decided = l.next(); len(d.Parcels) == 0 {
+			return
+		}
+		began := p.rt.Clock.Steady()
+		err := l.attempt(ctx, relay, &d, decided)
+		if errors.Is(err, ErrTargetDeleted) {
+			p.rt.Counts.SharesDropped.Add(uint64(len(d.Parcels)))
+			p.rt.Log.Warn("messages of transactions are dropped because their topic was deleted", "topic", p.topic.Name(), "partition", p.number,
+				"target", l.to.Topic, "transactions", len(d.Parcels))
+			err = nil
+		}
+		switch {
+		case err == nil:
+			pause = relayPause
+			l.finish(d.Parcels)
+		case ctx.Err() == nil:
+			l.failed(began, err)
+			_ = Pause(ctx, pause) // the loop checks ctx
+			pause = min(2*pause, retryPause)
+		}
+	}
+}
+
+// attempt relays d once its transactions, which end at the index decided, are committed.
+func (l lane) attempt(ctx context.Context, relay Relay, d *txn.Delivery, decided uint64) error {
+	ctx, cancel := context.WithTimeout(ctx, relayTimeout)
+	defer cancel()
+	if err := l.from.awaitCommit(ctx, decided); err != nil {
+		return err
+	}
+	boundary.Reached("txn-decided")
+	return relay(ctx, l.to, d)
+}
+
+// next returns the next shares. If there are none, the lane has ended.
+func (l lane) next() (parcels []txn.Parcel, decided uint64) {
+	p, x := l.from, &l.from.transactions
+	p.lockState()
+	defer p.unlockState()
+	retired := p.gone.Load() != nil
+	if !retired {
+		parcels = x.outbox.Next(l.to)
+	}
+	if len(parcels) > 0 {
+		return parcels, x.decided
+	}
+	l.setStall(nil)
+	delete(x.lanes, l.to)
+	if retired { // the next leader relays the rest
+		for serial, arrived := range x.arrivals {
+			close(arrived)
+			delete(x.arrivals, serial)
+		}
+		p.publishPending()
+	}
+	return nil, 0
+}
+
+// finish removes shares that the target has committed. TXN_DONE only saves work after a restart, so it waits for the
+// next TXN record or for maintenance. Appended at once, its flush would delay the next transaction.
+func (l lane) finish(parcels []txn.Parcel) {
+	boundary.Reached("txn-relayed")
+	p, x := l.from, &l.from.transactions
+	st := p.lockState()
+	defer p.unlockState()
+	done := txn.Done{Target: l.to, Serial: parcels[len(parcels)-1].Serial}
+	x.outbox.Finish(done)
+	x.unlogged = append(slices.DeleteFunc(x.unlogged, func(d txn.Done) bool { return d.Target == l.to }), done)
+	st.saved.dirty = true
+	l.setStall(nil)
+	p.publishPending()
+	for _, parcel := range parcels {
+		if arrived := x.arrivals[parcel.Serial]; arrived != nil && !x.outbox.Pending(parcel.Serial) {
+			close(arrived)
+			delete(x.arrivals, parcel.Serial)
+		}
+	}
+}
+
+// logDone appends the TXN_DONE record that is due. After a failure it stays due.
+func (p *Partition) logDone() {
+	x := &p.transactions
+	p.lockState()
+	defer p.unlockState()
+	records, frames := txn.AppendDone(nil, x.unlogged)
+	if frames == 0 {
+		return
+	}
+	if _, err := p.write([]storage.Entry{{Run: protocol.Run{Bytes: records, Frames: frames}}}, reserveSpace, false); err == nil {
+		x.unlogged = nil
+		p.grew(uint64(len(records)))
+	}
+}
+
+// failed records the failure of an attempt, and logs the first of a series.
+func (l lane) failed(began int64, err error) {
+	p := l.from
+	if !p.Failed(err) {
+		return
+	}
+	p.rt.Counts.RelayErrors.Add(1)
+	p.lockState()
+	defer p.unlockState()
+	s := &stall{l.to, began, err}
+	if earlier := p.transactions.lanes[l.to]; earlier != nil {
+		s.since = earlier.since
+	} else {
+		p.rt.Log.Warn("messages of transactions cannot be delivered and will be retried", "topic", p.topic.Name(), "partition", p.number, "error", s)
+	}
+	l.setStall(s)
+}
+
+// setStall sets the lane's stall and publishes the partition's oldest. state.mu is held.
+func (l lane) setStall(s *stall) {
+	x := &l.from.transactions
+	if x.lanes[l.to] == s {
+		return
+	}
+	x.lanes[l.to] = s
+	for _, other := range x.lanes {
+		if other != nil && (s == nil || other.since < s.since) {
+			s = other
+		}
+	}
+	x.stalled.Store(s)
+}
+
+// publishPending updates the gauges after the outbox changed or the partition was retired. state.mu is held.
+func (p *Partition) publishPending() {
+	x := &p.transactions
+	count, bytes := x.outbox.Len(), x.outbox.Bytes()
+	if p.gone.Load() != nil {
+		count, bytes = 0, 0
+	}
+	x.pending.Store(int64(count))
+	p.rt.relays.bytes.Add(bytes - x.charged)
+	x.charged = bytes
+}
+
+// PendingTransactions is the number of decided transactions whose messages have not all arrived.
+func (p *Partition) PendingTransactions() uint64 { return uint64(p.transactions.pending.Load()) }
+
+// PendingBytes is what the pending transactions of all partitions count toward their limit.
+func (rt *Runtime) PendingBytes() uint64 { return uint64(rt.relays.bytes.Load()) }
+
+// stuckTransactions returns why a target has failed for stuckAfter, or nil. It takes no lock.
+func (p *Partition) stuckTransactions() error {
+	if s := p.transactions.stalled.Load(); s != nil && p.rt.Clock.Steady()-s.since >= int64(stuckAfter) {
+		return s
+	}
+	return nil
+}
+
+// Receive appends those frames of d that the partition does not have yet, and returns when all are committed. It
+// applies no limit of the topic, because the transactions are decided.
+func (p *Partition) Receive(ctx context.Context, d *txn.Delivery) error {
+	log, err := p.ready()
+	if err != nil {
+		return err
+	}
+	if err := p.rt.RaiseFormat(); err != nil {
+		return p.at(err)
+	}
+	if _, err := p.openState(log); err != nil {
+		return err
+	}
+	err = p.appendMissing(d)
+	index := p.written().Index
+	p.unlockState()
+	if err != nil {
+		return p.at(err)
+	}
+	p.WakeTail(false)
+	return p.awaitCommit(ctx, index)
+}
+
+// appendMissing is the append of Receive. state.mu is held.
+func (p *Partition) appendMissing(d *txn.Delivery) error {
+	marks := &p.transactions.marks
+	run, err := marks.Missing(d)
+	if err != nil || run.Frames == 0 {
+		return err
+	}
+	if _, err := p.write([]storage.Entry{{Run: run}}, freeSpace, true); err != nil {
+		p.appendFailed(p.at(err))
+		return err
+	}
+	boundary.Reached("txn-received")
+	p.appendWorked()
+	p.state.saved.dirty = true
+	messages := protocol.Run{Bytes: run.Bytes, Records: run.Records}
+	err = eachFrame(run.Bytes, func(f protocol.Frame) error {
+		switch f.Opcode() {
+		case protocol.ControlNone:
+			messages.Frames++
+		case protocol.ControlSchedule:
+			p.rt.Counts.Scheduled.Add(1)
+		}
+		return errors.Join(marks.Replay(f), p.replay(p.log, f))
+	})
+	p.count(storage.Entry{Run: messages})
+	return err
+}
+
+// PruneMarks forgets the sources that deleted reports, once the marks have doubled since the last time. deleted is
+// called without a lock, and only with the ids of topics that the partition has marks of.
+func (p *Partition) PruneMarks(deleted func(ids map[uint64]bool) map[uint64]bool) {
+	x := &p.transactions
+	var ids map[uint64]bool
+	if p.lockState(); x.marks.Len() >= max(keptMarks, x.nextPrune) {
+		ids, x.nextPrune = x.marks.Topics(), 2*x.marks.Len()
+	}
+	if p.unlockState(); ids == nil {
+		return
+	}
+	ids = deleted(ids)
+	p.lockState()
+	defer p.unlockState()
+	x.marks.Forget(ids)
+	x.nextPrune = 2 * x.marks.Len()
+}

@@ -1,0 +1,274 @@
+package partition
+
+import (
+	"errors"
+	"fmt"
+	"math"
+
+	"github.com/millrace-mq/millrace/broker/queue"
+	"github.com/millrace-mq/millrace/broker/schedule"
+	"github.com/millrace-mq/millrace/broker/wall"
+	"github.com/millrace-mq/millrace/internal/broker/cron"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// errRecord marks a record whose checksum is valid but that cannot be applied.
+var errRecord = errors.New("cannot apply the record")
+
+// restore builds offsets, producers, queues and delays from the checkpoint and the log after it.
+func (p *Partition) restore(log *storage.Log) error {
+	index, body, err := log.LoadCheckpoint()
+	if err != nil {
+		return err
+	}
+	p.commits.BeginRestore(index)
+	defer p.commits.EndRestore()
+	st := p.lockState()
+	defer p.unlockStateAll()
+	st.saved.index = index
+	if st.saved.older, err = log.OlderCheckpoint(); err != nil {
+		return err
+	}
+	st.delays.Take(p.rt.Now(), 0, nil) // sets the timing wheel's time
+	d := &p.producers
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if index != 0 {
+		if err := p.restoreWithProducers(body); err != nil {
+			return p.fallBack(log, index, err)
+		}
+	}
+	err = log.ReplayProducers(index, func(f protocol.Frame) error {
+		if p.term != nil { // so that frequent failovers do not put off the next checkpoint
+			p.grew(uint64(len(f)))
+		}
+		p.replayIDs(f)
+		if err := errors.Join(d.replay(f), p.replayTransactions(f), p.replay(log, f)); err != nil {
+			return fmt.Errorf("%w at index %d: %w", errRecord, f.Index(), err)
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	p.ids.restored = true
+	p.ids.publish()
+	p.finishReplay(log)
+	p.resumeTransactions(log)
+	return nil
+}
+
+// finishReplay aligns the rebuilt queues with both ends of the log and resumes dead-lettering. state.mu is held.
+func (p *Partition) finishReplay(log *storage.Log) {
+	st := &p.state
+	if p.term != nil && st.trim != (protocol.TrimRecord{}) {
+		p.term.start.Store(min(st.trim.Start, log.Visible().Offset))
+		p.term.trimPending.Store(true)
+	}
+	for _, q := range st.queues {
+		q.machine.Extend(log.Visible().Offset)
+		q.machine.Trim(p.Start())
+		p.lockKeys(log, q)
+		if len(q.machine.Dying(1, nil)) > 0 {
+			q.lettersMayExist.Store(true)
+			p.rt.deadLetters.pending.Put(p)
+		}
+	}
+	st.closeReader()
+	p.cronChanged()
+}
+
+// restoreWithProducers applies a whole checkpoint body.
+func (p *Partition) restoreWithProducers(body []byte) error {
+	table, err := p.restoreCheckpoint(body)
+	if err != nil || table == nil {
+		return err
+	}
+	return p.producers.restore(table)
+}
+
+// restoreCheckpoint applies a checkpoint body, except for the producer table, which it returns (nil if absent).
+func (p *Partition) restoreCheckpoint(body []byte) (table []byte, err error) {
+	c, err := ReadCheckpoint(body)
+	if err != nil {
+		return nil, err
+	}
+	if err := p.commits.restoreOffsets(c.Offsets); err != nil {
+		return nil, err
+	}
+	for _, b := range c.Owners {
+		var r protocol.OwnerRecord
+		if err := r.Decode(b); err != nil {
+			return nil, err
+		}
+		p.commits.RestoreOwner(&r)
+	}
+	st := &p.state
+	for _, g := range c.Removed {
+		st.noteRemoved(g)
+	}
+	st.newest, st.expires = c.Newest, c.Expires
+	if c.trim != nil {
+		if err := st.trim.Decode(c.trim); err != nil {
+			return nil, err
+		}
+	}
+	if c.Book != nil {
+		if err := st.delays.Restore(c.Book); err != nil {
+			return nil, err
+		}
+	}
+	for _, b := range c.Queues {
+		var r protocol.SubscriptionRecord
+		if err := r.Decode(b.Subscription); err != nil {
+			return nil, err
+		}
+		machine, err := queue.Restore(b.State, queue.ConfigOf(r.Spec.Settings, r.Spec.DeadLetter != protocol.NoDeadLetter))
+		if err != nil {
+			return nil, err
+		}
+		q := p.newQueue(&r)
+		q.machine = machine
+		st.queues[r.Generation] = q
+	}
+	if err := restoreSections(c.sections, p.sections()); err != nil {
+		return nil, err
+	}
+	if by := st.now - c.At; by < 0 && c.At != 0 { // the clock was set back after the checkpoint
+		st.shift(by)
+	}
+	return c.Producers, nil
+}
+
+// replay applies one frame of the log to the state.
+func (p *Partition) replay(log *storage.Log, f protocol.Frame) error {
+	st := &p.state
+	at := int64(min(f.Header().Timestamp(), math.MaxInt64))
+	switch f.Opcode() {
+	case protocol.ControlNone:
+		st.frame(f)
+	case protocol.ControlOffset, protocol.ControlOwner:
+		return p.replayGroups(f)
+	case protocol.ControlSubscr:
+		var r protocol.SubscriptionRecord
+		if err := r.Decode(f.Body()); err != nil {
+			return err
+		}
+		_, err := p.applySubscription(log, &r, f.Index())
+		return err
+	case protocol.ControlLease:
+		if err := st.leases.Decode(f.Body()); err != nil {
+			return err
+		}
+		if q := st.queues[st.leases.Generation]; q != nil {
+			q.machine.Extend(f.Header().Offset())
+			st.leases.Deadline = wall.Until(st.leases.Deadline, at, st.now)
+			q.machine.ApplyLease(&st.leases, at)
+		}
+	case protocol.ControlSettle:
+		if err := st.record.Decode(f.Body()); err != nil {
+			return err
+		}
+		if q := st.queues[st.record.Generation]; q != nil {
+			q.machine.Extend(f.Header().Offset())
+			for i := range st.record.Items {
+				it := &st.record.Items[i]
+				it.At = wall.Until(it.At, at, st.now)
+			}
+			q.machine.ApplySettle(&st.record, at)
+		}
+		st.record.Items = st.record.Items[:0]
+	case protocol.ControlTxn:
+		input, err := txn.InputOf(f)
+		if err != nil {
+			return err
+		}
+		return p.replayInput(input)
+	case protocol.ControlTrim:
+		return st.trim.Decode(f.Body())
+	case protocol.ControlLeaderAck:
+		return p.leaderAcks.restore(f.Body())
+	case protocol.ControlCron, protocol.ControlCronFire:
+		return st.cron.replay(f)
+	case protocol.ControlSchedule:
+		st.delays.Add(ticketOf(f))
+	case protocol.ControlCancel:
+		var r protocol.CancelRecord
+		if err := r.Decode(f.Body()); err != nil {
+			return err
+		}
+		st.cancel(&r)
+	}
+	return nil
+}
+
+// replayGroups applies an OFFSET or OWNER record.
+func (p *Partition) replayGroups(f protocol.Frame) error {
+	if f.Opcode() == protocol.ControlOffset {
+		return protocol.DecodeGroupOffsets(f.Body(), p.commits.At(f.Index()).RestoreOffset)
+	}
+	var r protocol.OwnerRecord
+	if err := r.Decode(f.Body()); err != nil {
+		return err
+	}
+	p.commits.At(f.Index()).RestoreOwner(&r)
+	return nil
+}
+
+// cancel applies a CANCEL record and reports whether its ticket was waiting.
+func (st *state) cancel(r *protocol.CancelRecord) bool {
+	if r.Due == 0 {
+		return st.delays.Cancel(r.Index)
+	}
+	return st.delays.Move(r.Index, int64(min(r.Due, math.MaxInt64)))
+}
+
+// rebuildState rebuilds queues and delays after a failed append. Consumers stay attached. Until it succeeds, the state
+// is broken: it is neither changed nor saved. state.mu is held.
+func (p *Partition) rebuildState(log *storage.Log) (err error) {
+	st := &p.state
+	if p.leaving() { // the next leader builds its own state
+		st.broken = seam.ErrNotLeader
+		return st.broken
+	}
+	old := st.queues
+	st.built++
+	st.cron.table, st.cron.accepted = cron.Table{}, 0
+	st.queues, st.delays, st.expires, st.out = make(map[uint32]*queueState), schedule.Book{}, false, st.out[:0]
+	st.record.Items = st.record.Items[:0]
+	st.delays.Take(p.rt.Now(), 0, nil)
+	index, body, err := log.LoadCheckpoint()
+	if err == nil && index != 0 {
+		_, err = p.restoreCheckpoint(body) // producers are never ahead of the log
+	}
+	if err == nil {
+		err = log.Replay(index, func(f protocol.Frame) error { return p.replay(log, f) })
+	}
+	p.stateBroken.Store(new(err))
+	if st.broken = err; err != nil {
+		st.queues = old
+		return err
+	}
+	for g, q := range old {
+		if fresh := st.queues[g]; fresh != nil {
+			q.machine, q.spec, q.below, q.whole = fresh.machine, fresh.spec, 0, 0
+			st.queues[g] = q
+		} else {
+			q.removed = true
+		}
+	}
+	p.finishReplay(log)
+	return nil
+}
+
+// ticketOf decodes a SCHEDULE record.
+func ticketOf(f protocol.Frame) schedule.Ticket {
+	t := schedule.Ticket{Index: protocol.TicketOf(f), Due: int64(min(f.Prelude().DeliverAt, math.MaxInt64)), Size: uint32(len(f))}
+	if f.Index() != t.Index {
+		t.Carried = f.Index()
+	}
+	return t
+}

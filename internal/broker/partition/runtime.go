@@ -1,0 +1,94 @@
+package partition
+
+import (
+	"context"
+	"log/slog"
+	"sync/atomic"
+
+	"github.com/millrace-mq/millrace/broker/catalog"
+	"github.com/millrace-mq/millrace/broker/metrics"
+	"github.com/millrace-mq/millrace/broker/wait"
+	"github.com/millrace-mq/millrace/broker/wall"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/storage/offset"
+)
+
+// Config is what the partitions of a broker are given. Only Meters may be nil.
+type Config struct {
+	Now    func() int64 // ns since 1970
+	Clock  *wall.Clock  // detects steps of Now
+	Time   seam.Clock   // the source of Now, and how far it can be trusted
+	Log    *slog.Logger
+	Meters *metrics.Meters
+
+	CompactRate func() int64                      // bytes per second; negative = no limit
+	OnFail      func(error)                       // the disk failed under a log; called with the log's locks held
+	Held        func() (partitions, bytes uint64) // what retention cannot remove, for the log line of a full disk
+	DiskFull    func() bool                       // storage.Store.Full
+	RaiseFormat func() error                      // storage.Store.RaiseFormat; may be called with a partition's locks held
+}
+
+// Runtime is the state that all partitions of a broker share: counters, the offset table, and the work lists of
+// the background loops. It starts no goroutine; the broker runs RunScheduler, RunDeadLetters, RunCron, RunRelays and RunCompactor.
+//
+// Ownership: safe for concurrent use.
+type Runtime struct {
+	Config
+	Counts  Counts
+	Offsets *offset.Table
+
+	scheduler   *scheduler
+	deadLetters deadLetters
+	cron        cronPublisher
+	compactor   *compactor
+	urgent      *wait.Pool[*Partition]
+	relays      relays
+	expired     expiredWork
+
+	noSpace        atomic.Bool  // an append was refused for lack of space, and none has succeeded since
+	refusedAt      atomic.Int64 // steady time at which the file system last reported a lack of space
+	diskErrorUntil atomic.Int64 // steady time until which another disk error is reported
+	diskErrorQuiet atomic.Int64 // steady time until which no further disk error is logged
+}
+
+// NewRuntime returns a Runtime without partitions.
+func NewRuntime(c Config) *Runtime {
+	return &Runtime{Config: c, Offsets: offset.NewTable(), compactor: newCompactor(), urgent: wait.NewPool[*Partition](),
+		relays:      relays{starting: wait.NewPool[lane]()},
+		scheduler:   &scheduler{armed: wait.NewPool[*Partition]()},
+		cron:        cronPublisher{pending: wait.NewPool[*Partition]()},
+		deadLetters: deadLetters{pending: wait.NewPool[*Partition](), turn: newLongLock()}}
+}
+
+// DiskTrouble reports whether appends were recently refused for lack of space, or failed with another disk error.
+func (rt *Runtime) DiskTrouble() (full, failing bool) {
+	now, refused := rt.Clock.Steady(), rt.refusedAt.Load()
+	return refused != 0 && rt.noSpace.Load() && now-refused < int64(refusalMemory), now < rt.diskErrorUntil.Load()
+}
+
+// Topic is what a partition needs from its topic.
+type Topic interface {
+	// These methods may be called with the partition's locks held, and take no lock.
+	Name() string
+	ID() uint64
+	Settings() *catalog.Settings
+	HasSubscriptions() bool
+	SubscriptionName(generation uint32) string        // empty if it was removed
+	SubscriptionUsed(generation uint32)               // a consumer came or left
+	DeadLetterMark(target string, from uint32) uint64 // a LetterMark at or before the end of the target; 0 = none
+
+	// DeadLetterTopic returns the topic with that name, ready for this topic's dead letters. It creates it if needed.
+	DeadLetterTopic(ctx context.Context, name string) (DeadLetterTopic, error)
+	// AppendOccurrences calls Partition.AppendOccurrences on partition n of this topic.
+	AppendOccurrences(ctx context.Context, n uint32, frames []byte) error
+	// CompleteSubscriptions gives p the subscriptions that it missed while it was read-only.
+	CompleteSubscriptions(p *Partition) error
+}
+
+// longLock is a mutex that may be held while waiting for a commit. It is a channel because a goroutine blocked on
+// a sync.Mutex stops the virtual time of tests, which the commit may need.
+type longLock chan struct{}
+
+func newLongLock() longLock { return make(longLock, 1) }
+func (l longLock) Lock()    { l <- struct{}{} }
+func (l longLock) Unlock()  { <-l }

@@ -1,0 +1,67 @@
+package partition
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// diskFull reports whether this node or one of the partition's followers refuses messages for lack of space.
+func (p *Partition) diskFull() bool {
+	if p.rt.DiskFull() {
+		return true
+	}
+	w, replicated := p.writer.(seam.SpaceWriter)
+	return replicated && w.FollowerFull()
+}
+
+// ReadBarrier is Barrier for an answer that depends only on the visible log. It also returns, with blocked, if this
+// node is still the leader but full disks keep the end of the log from being committed.
+func ReadBarrier(ctx context.Context, p *Partition) (blocked bool, err error) {
+	if err = p.Barrier(ctx); errors.Is(err, seam.ErrBlocked) {
+		return true, nil
+	}
+	return false, err
+}
+
+// newestKept is how many of the newest bytes a size limit leaves while the disks have room. It matters only for a
+// segment that is too large for the limit, such as one that was written before the limit was lowered.
+func newestKept(limit int64) int64 { return limit / 2 }
+
+// sealOversized seals an active segment that exceeds the size limit by itself, so that it can be removed.
+func (p *Partition) sealOversized(log *storage.Log, limit, segmentBytes int64) error {
+	if active, _ := log.SizeAround(^uint64(0)); limit == 0 || active <= max(limit, segmentBytes) {
+		return nil
+	}
+	return p.seal()
+}
+
+// overdue returns the end and the size of what retention removes if nothing holds it.
+func overdue(log *storage.Log, age time.Duration, size int64, full bool) (storage.End, int64) {
+	if full {
+		return log.Overdue(age, size)
+	}
+	return log.OverdueKeeping(age, size, newestKept(size))
+}
+
+// errTrimBlocked refuses a trim whose record could not be committed.
+var errTrimBlocked = &protocol.Error{Code: protocol.NoSpace, Detail: "nothing was removed: " + seam.ErrBlocked.Detail,
+	Hint: "start the replicas that are down, free space on a follower, or delete a topic"}
+
+// trimWithoutEffect explains why a trim to offset frees nothing on a full disk.
+func (p *Partition) trimWithoutEffect(log *storage.Log, offset uint64) error {
+	front, err := log.Trim(offset, ^uint64(0), true)
+	if err != nil {
+		return err
+	}
+	why, hint := fmt.Sprintf("only whole segments are removed, and offset %d lies in the first one", offset), "trim to a later position or to the end"
+	if front.Start > p.Start() {
+		why, hint = "delayed messages in the first segment are still waiting", "cancel them, or trim or delete another topic"
+	}
+	return &protocol.Error{Code: protocol.BadRequest, Detail: "the disk is full and the trim frees nothing: " + why, Hint: hint}
+}

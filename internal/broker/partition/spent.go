@@ -1,0 +1,103 @@
+package partition
+
+import (
+	"math"
+	"slices"
+
+	"github.com/millrace-mq/millrace/broker/schedule"
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Spent identifies the control records that compaction may remove once both checkpoints cover Upto:
+//
+//	OFFSET OWNER    superseded for every group that they name
+//	LEASE SETTLE    always, as are PRODUCER, TRIM, LEADER_ACK and NOOP
+//	SUBSCRIPTION    the subscription is removed
+//	SCHEDULE        the ticket is not waiting, or was relocated
+//	CANCEL, fired   the ticket is not waiting
+//	CRON CRON_FIRE  not the newest of its kind for a schedule that exists
+//	TXN             no share is pending, and its offset is superseded; TXN_DONE and TXN_RELAY always
+//
+// Even if both checkpoints are then lost, the compacted log still has every waiting delayed message, no fired or
+// cancelled one twice, every subscription and every group's position. Settled messages are delivered again.
+//
+// Ownership: one goroutine; created under state.mu.
+type Spent struct {
+	Upto   uint64                                             // index of the last record that it accounts for
+	Newest uint32                                             // the highest generation; its record stays so that it is not reused
+	Live   map[uint32]bool                                    // generations of subscriptions
+	Group  func(name string) (committed uint64, epoch uint32) // newest position and owner epoch of a group
+
+	book    schedule.Book
+	cron    map[uint64]bool   // indexes of the records that recurring schedules need
+	pending []uint64          // serials of transactions
+	kept    map[string]uint64 // by group: the record that keeps its newest position
+}
+
+// Waiting loads the waiting tickets from a snapshot of the delay queue.
+func (s *Spent) Waiting(book []byte) error { return s.book.Restore(book) }
+
+// Record reports whether a control record, or the ticket of a fired frame, is obsolete.
+func (s *Spent) Record(f protocol.Frame) bool {
+	if f.Index() > s.Upto {
+		return false
+	}
+	switch f.Opcode() {
+	case protocol.ControlNone:
+		return !s.waits(f.Prelude().Ticket)
+	case protocol.ControlNoop, protocol.ControlLease, protocol.ControlSettle, protocol.ControlProducer, protocol.ControlTrim:
+		return true
+	case protocol.ControlTxnDone, protocol.ControlTxnRelay, protocol.ControlLeaderAck:
+		return true
+	case protocol.ControlTxn:
+		var r txn.Record
+		input, err := txn.InputOf(f)
+		return err == nil && s.Record(input) && r.Decode(f.Body()) == nil && !slices.Contains(s.pending, r.Serial)
+	case protocol.ControlOffset:
+		newest := false
+		err := protocol.DecodeGroupOffsets(f.Body(), func(g protocol.GroupOffset) {
+			newest = s.newest(&g, f.Index()) || newest
+		})
+		return err == nil && !newest
+	case protocol.ControlOwner:
+		var r protocol.OwnerRecord
+		if r.Decode(f.Body()) != nil {
+			return false
+		}
+		_, epoch := s.Group(r.Group)
+		return epoch != r.Epoch
+	case protocol.ControlSubscr:
+		var r protocol.SubscriptionRecord
+		return r.Decode(f.Body()) == nil && r.Generation != s.Newest && !s.Live[r.Generation]
+	case protocol.ControlSchedule:
+		t, _, here := s.book.Get(protocol.TicketOf(f))
+		return !here || t.Place() != f.Index()
+	case protocol.ControlCron, protocol.ControlCronFire:
+		return !s.cron[f.Index()]
+	case protocol.ControlCancel:
+		var r protocol.CancelRecord
+		return r.Decode(f.Body()) == nil && !s.waits(r.Index)
+	}
+	return false
+}
+
+// newest reports whether the record at index is the first one that holds the group's current position.
+func (s *Spent) newest(g *protocol.GroupOffset, index uint64) bool {
+	if committed, _ := s.Group(g.Group); g.Offset != committed || committed == math.MaxUint64 { // MaxUint64: the group was deleted
+		return false
+	}
+	if _, ok := s.kept[g.Group]; !ok {
+		if s.kept == nil {
+			s.kept = make(map[string]uint64)
+		}
+		s.kept[g.Group] = index
+	}
+	return s.kept[g.Group] == index
+}
+
+// waits reports whether a ticket is waiting.
+func (s *Spent) waits(ticket uint64) bool {
+	_, _, here := s.book.Get(ticket)
+	return here
+}

@@ -1,0 +1,300 @@
+package partition
+
+import (
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"github.com/millrace-mq/millrace/broker/code"
+	"github.com/millrace-mq/millrace/broker/metrics"
+	"github.com/millrace-mq/millrace/broker/schedule"
+	"github.com/millrace-mq/millrace/broker/wall"
+	"github.com/millrace-mq/millrace/internal/message/cronwire"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// state is the queues and delayed messages of a partition. It can be rebuilt at any time from the last checkpoint and
+// the records after it.
+//
+// Every change is applied and appended under mu, so that replay gives the same state. A failed append leaves the state
+// ahead of the log, and it is then rebuilt.
+type state struct {
+	// immutable
+	outcomes *outcomes       // of all partitions
+	meters   *metrics.Meters // may be nil
+
+	mu sync.Mutex // held across appends, never across a wait for a commit or a socket
+
+	// guarded by mu
+	queues  map[uint32]*queueState // by generation
+	newest  uint32                 // highest generation that this log has seen
+	delays  schedule.Book
+	cron    cronState
+	expires bool                  // a message with an expiry was seen
+	frames  *storage.FrameReader  // created on first use
+	record  protocol.SettleRecord // decisions of the queues that collect has not encoded yet
+	part    protocol.SettleRecord // scratch: as much of record as fits in one frame
+	now     int64                 // ns since 1970, when the lock was taken
+	offset  int64                 // wall clock minus monotonic clock at the last clock step, ns
+	body    []byte                // scratch: the body of a record
+	leases  protocol.LeaseRecord
+	dying   bool   // out marks messages for dead-lettering
+	out     []byte // control records for the next append
+	runs    []storage.Entry
+	saved   savedState
+	trim    protocol.TrimRecord // the last one; replicated partitions only
+
+	built   int      // number of rebuilds
+	broken  error    // why the last rebuild failed
+	refused bool     // the last append failed
+	removed []uint32 // removed generations, for partitions that missed the removal
+
+	// written under mu
+	due atomic.Int64 // when the scheduler must run here, ns; MaxInt64 = never
+
+	late atomic.Int64 // when the scheduler's append last failed, ns; 0 = it succeeded
+}
+
+// savedState describes the last checkpoint.
+type savedState struct {
+	index uint64 // that it covers
+	older uint64 // that the one before it covers
+	bytes uint64 // appendedBytes when it was saved
+	body  int64  // its size
+	dirty bool   // the state changed since
+}
+
+// lockState takes state.mu and reads the clock.
+func (p *Partition) lockState() *state {
+	st := &p.state
+	st.mu.Lock()
+	now, offset := p.rt.Clock.Read()
+	st.now = now
+	if by := offset - st.offset; wall.WasSet(by) {
+		st.offset = offset
+		st.shift(by)
+	}
+	return st
+}
+
+// shift follows a clock step, so that leases and backoffs keep their durations. Delays and expiries are wall-clock
+// times and are not shifted. mu is held.
+func (st *state) shift(by int64) {
+	for _, q := range st.queues {
+		q.machine.Shift(by)
+	}
+}
+
+// unlockState releases state.mu and arms the scheduler if something is due earlier than before. It looks only at the
+// touched queues, so its cost does not grow with their number.
+func (p *Partition) unlockState(touched ...*queueState) {
+	st := &p.state
+	old := st.due.Load()
+	due := min(old, st.delays.Next(), st.cron.table.Next())
+	for _, q := range touched {
+		due = min(due, q.machine.Next())
+	}
+	st.due.Store(due)
+	st.mu.Unlock()
+	if due < old {
+		p.rt.scheduler.armed.Put(p)
+	}
+}
+
+// unlockStateAll is unlockState after any queue may have changed.
+func (p *Partition) unlockStateAll() {
+	st := &p.state
+	due := min(st.delays.Next(), st.cron.table.Next())
+	for _, q := range st.queues {
+		due = min(due, q.machine.Next())
+	}
+	st.due.Store(due)
+	st.mu.Unlock()
+	if due != math.MaxInt64 {
+		p.rt.scheduler.armed.Put(p)
+	}
+}
+
+// appendRecords appends the control records in state.out. After an error the state has been rebuilt without them.
+func (p *Partition) appendRecords(log *storage.Log, sync bool) (index uint64, err error) {
+	st := &p.state
+	if len(st.out) == 0 {
+		return 0, nil
+	}
+	st.runs = append(st.runs[:0], storage.Entry{Run: protocol.Run{Bytes: st.out}})
+	return p.putRuns(log, sync)
+}
+
+// putRuns is appendRecords for state.runs.
+func (p *Partition) putRuns(log *storage.Log, sync bool) (index uint64, err error) {
+	st := &p.state
+	end, err := p.write(st.runs, reserveSpace, sync)
+	st.out, st.dying = st.out[:0], false
+	st.saved.dirty = true
+	for i := range st.runs {
+		p.grew(uint64(len(st.runs[i].Run.Bytes)))
+	}
+	clear(st.runs)
+	if st.refused = err != nil; st.refused {
+		if !p.leaving() {
+			p.rt.Log.Warn("partition state is being rebuilt", "topic", p.topic.Name(), "partition", p.number, "error", err)
+		}
+		return 0, p.at(errors.Join(err, p.rebuildState(log)))
+	}
+	return end.Index, nil
+}
+
+// maxRemoved bounds the removed generations that are remembered.
+const maxRemoved = 1000
+
+// noteRemoved remembers that a generation was removed.
+func (st *state) noteRemoved(g uint32) {
+	if !slices.Contains(st.removed, g) {
+		st.removed = append(st.removed, g)
+	}
+	if len(st.removed) > maxRemoved {
+		st.removed = st.removed[1:]
+	}
+}
+
+// collect encodes record into out, in as many SETTLE records as it takes, and empties it.
+func (st *state) collect() {
+	if len(st.record.Items) == 0 {
+		return
+	}
+	st.outcomes.add(st.record.Items)
+	for i := range st.record.Items {
+		st.dying = st.dying || st.record.Items[i].Verb == protocol.SettledDying
+	}
+	st.part.Reset(st.record.Generation)
+	for i := 0; i < len(st.record.Items); {
+		if st.part.AddIfFits(st.record.Items[i]) {
+			i++
+			continue
+		}
+		st.putPart()
+	}
+	st.putPart()
+	st.record.Items = st.record.Items[:0]
+}
+
+// putPart encodes one SETTLE record into out.
+func (st *state) putPart() {
+	st.body = st.part.AppendTo(st.body[:0])
+	st.out = protocol.AppendControl(st.out, protocol.ControlSettle, nil, st.body)
+	st.part.Reset(st.record.Generation)
+}
+
+// reader returns the open frame reader; mu is held.
+func (st *state) reader(log *storage.Log) *storage.FrameReader {
+	if st.frames == nil {
+		st.frames = log.FrameReader()
+	}
+	return st.frames
+}
+
+// closeReader releases the reader's segment and keeps its buffer. mu is held.
+func (st *state) closeReader() {
+	if st.frames != nil {
+		st.frames.Close()
+	}
+}
+
+// feed applies the priorities, expiries and tickets of message frames that were just appended. mu is held.
+func (st *state) feed(b []byte) {
+	for len(b) > 0 {
+		f := protocol.Frame(b[:protocol.HeaderOf(b).FrameSize()])
+		b = b[len(f):]
+		st.frame(f)
+	}
+}
+
+// frame is feed for one frame.
+func (st *state) frame(f protocol.Frame) {
+	p := f.Prelude()
+	if p.Opcode != protocol.ControlNone || p.Flags&protocol.FlagsMarked == 0 {
+		return
+	}
+	if p.Flags&protocol.FlagExpireAt != 0 {
+		st.expires = true
+	}
+	if cronwire.IsOccurrence(p.Ticket) {
+		st.cron.accepted = max(st.cron.accepted, p.Ticket)
+	} else if p.Flags&protocol.FlagTicket != 0 {
+		st.delays.Fired(p.Ticket)
+	}
+	if _, redriven := p.RedrivenTo(); redriven {
+		for _, q := range st.queues {
+			q.skipRedriven(f, &p)
+		}
+	}
+	if lane := p.EffectiveLane(); lane != protocol.LaneNormal {
+		base, end := f.Span()
+		st.meters.Laned(lane, end-base)
+		for _, q := range st.queues {
+			if !q.machine.Lane(base, end, lane) {
+				q.part.rt.Counts.Unlaned.Add(end - base)
+			}
+		}
+	}
+	st.saved.dirty = true
+}
+
+// list returns the queues.
+func (st *state) list() []*queueState {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	list := make([]*queueState, 0, len(st.queues))
+	for _, q := range st.queues {
+		list = append(list, q)
+	}
+	return list
+}
+
+// openState is lockState that first retries a failed rebuild. After an error the lock is not held.
+func (p *Partition) openState(log *storage.Log) (*state, error) {
+	st := p.lockState()
+	if st.broken == nil {
+		return st, nil
+	}
+	if err := p.rebuildState(log); err != nil {
+		st.mu.Unlock()
+		return nil, p.at(fmt.Errorf("%w: cannot rebuild its queues: %w", code.ErrUnavailable, err))
+	}
+	p.rt.Log.Info("partition state rebuilt", "topic", p.topic.Name(), "partition", p.number)
+	return st, nil
+}
+
+// openStateForChange is openState for callers that change a queue before appending its record. After a failed append
+// it tries a NOOP first, so that a failing disk does not cause a rebuild for every request.
+func (p *Partition) openStateForChange(log *storage.Log) (*state, error) {
+	st, err := p.openState(log)
+	if err != nil {
+		return nil, err
+	}
+	if err := p.probe(); err != nil {
+		p.unlockState()
+		return nil, err
+	}
+	return st, nil
+}
+
+// probe appends a NOOP if the last append failed. state.mu is held.
+func (p *Partition) probe() error {
+	st := &p.state
+	if !st.refused {
+		return nil
+	}
+	st.runs = append(st.runs[:0], storage.Entry{Run: protocol.Run{Bytes: protocol.AppendControl(nil, protocol.ControlNoop, nil, nil)}})
+	_, err := p.write(st.runs, reserveSpace, false)
+	clear(st.runs)
+	if err != nil {
+		return p.at(err)
+	}
+	st.refused = false
+	return nil
+}

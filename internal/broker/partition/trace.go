@@ -1,0 +1,273 @@
+package partition
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"strings"
+	"time"
+
+	"github.com/millrace-mq/millrace/broker/trace"
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// Trace reports what happened to messages.
+func (p *Partition) Trace(ctx context.Context, m *protocol.Trace) (reply protocol.TraceReply, err error) {
+	log, err := p.ready()
+	if err != nil {
+		return reply, err
+	}
+	s := TraceSource{Log: log, Retention: p.topic.Settings().Retention, Resolve: p.Resolve, ResolveStop: p.ResolveStop,
+		Name: p.topic.SubscriptionName, holders: p.writer.Holders,
+		NoTicket: func(index uint64) error {
+			end := log.Written().Index
+			return &protocol.Error{Code: protocol.OffsetOutOfRange, Actual: index, To: end + 1,
+				Detail: fmt.Sprintf("partition %d of topic %s has no ticket %d; the log ends at index %d", p.number, p.topic.Name(), index, end)}
+		}}
+	if reply, err = s.Trace(ctx, m); err != nil {
+		err = p.at(err)
+	}
+	return reply, err
+}
+
+// TraceSource is a log to trace messages in.
+type TraceSource struct {
+	Log       *storage.Log
+	Retention time.Duration                  // by age; 0 = unlimited
+	Name      func(generation uint32) string // of a subscription; empty if it was removed
+
+	Resolve     func(protocol.Position) (uint64, error) // turns a position into an offset
+	ResolveStop func(protocol.Position) (uint64, error)
+	NoTicket    func(index uint64) error // the error for an unknown ticket
+
+	holders func(index uint64) []string // the nodes that store a frame; may be nil
+}
+
+const (
+	// maxTraced bounds the messages of one answer.
+	maxTraced = 50
+	// maxTraceFrames bounds the frames that one request searches by key or header.
+	maxTraceFrames = 2_000_000
+)
+
+// Trace reports what happened to messages, from their frames and the control records after them. It keeps no state, so
+// it cannot report what retention removed.
+//
+// Bounds: protocol.MaxTraceEvents events. Errors: *storage.RangeError, *storage.CorruptError,
+// protocol.OffsetOutOfRange for an unknown ticket, protocol.BadRequest, those of ctx.
+func (s *TraceSource) Trace(ctx context.Context, m *protocol.Trace) (reply protocol.TraceReply, err error) {
+	limit := int(m.Limit)
+	if limit == 0 || limit > protocol.MaxTraceEvents {
+		limit = protocol.MaxTraceEvents
+	}
+	f := trace.New(limit)
+	f.Names(s.Name)
+	from, next, err := s.watch(ctx, f, m)
+	if err != nil {
+		return reply, err
+	}
+	if from == math.MaxUint64 {
+		return reply, nil
+	}
+	err = s.Log.Replay(from, func(frame protocol.Frame) (err error) {
+		if frame.Opcode() == protocol.ControlTxn {
+			if frame, err = txn.InputOf(frame); err != nil {
+				return err
+			}
+		}
+		if err := f.Feed(frame); err != nil {
+			return err
+		}
+		return ctx.Err()
+	})
+	if err != nil {
+		return reply, err
+	}
+	if err := s.feedTickets(ctx, f); err != nil {
+		return reply, err
+	}
+	cut, more := f.More()
+	if m.Kind == protocol.TraceTicket && len(f.Events()) == 0 {
+		return reply, s.NoTicket(m.Offset)
+	}
+	if !s.tell(&reply, f.Events(), !more) { // a message's events stay on one page
+		cut = min(cut, reply.Events[len(reply.Events)-1].Offset)
+		for first := reply.Events[0].Offset; len(reply.Events) > 0 && cut > first && reply.Events[len(reply.Events)-1].Offset == cut; {
+			reply.Events = reply.Events[:len(reply.Events)-1]
+		}
+		if cut == reply.Events[0].Offset { // unless they do not fit on any page
+			cut++
+		}
+		more = true
+	}
+	if more {
+		next = min(next, cut)
+	}
+	if next != math.MaxUint64 {
+		reply.More, reply.Next = true, next
+	}
+	return reply, nil
+}
+
+// tell adds the events to the reply, followed for each message by how long it is retained. It reports whether all of
+// them fit.
+func (s *TraceSource) tell(reply *protocol.TraceReply, events []protocol.TraceEvent, whole bool) bool {
+	keep := s.Retention
+	var born uint64
+	for i := range events {
+		e := &events[i]
+		if i == 0 || events[i-1].Offset != e.Offset {
+			born = 0
+		}
+		if e.Kind == protocol.TracePublished || e.Kind == protocol.TraceFired {
+			born = e.At
+		}
+		if !reply.AddIfFits(*e) || !s.tellReplicas(reply, e) {
+			return false
+		}
+		if last := i+1 == len(events); last && !whole || !last && events[i+1].Offset == e.Offset || born == 0 {
+			continue
+		}
+		r := protocol.TraceEvent{Kind: protocol.TraceRetained, Offset: e.Offset}
+		if keep > 0 {
+			r.Until = born + uint64(keep)
+		}
+		if !reply.AddIfFits(r) {
+			return false
+		}
+	}
+	return true
+}
+
+// watch tells f which messages to follow and feeds it their frames. It returns the index to replay from, and the
+// offset at which a further request continues (MaxUint64 if none is needed).
+func (s *TraceSource) watch(ctx context.Context, f *trace.Finder, m *protocol.Trace) (from, next uint64, err error) {
+	r := s.Log.FrameReader()
+	defer r.Close()
+	switch m.Kind {
+	case protocol.TraceOffset:
+		frame, err := r.Offset(m.Offset)
+		if _, gap := errors.AsType[*storage.GapError](err); gap {
+			return 0, 0, &protocol.Error{Code: protocol.OffsetOutOfRange, Detail: fmt.Sprintf("compaction or a repair left no message at offset %d", m.Offset),
+				Actual: m.Offset, From: s.Log.Start(), To: s.Log.Visible().Offset}
+		}
+		if err != nil {
+			return 0, 0, err
+		}
+		f.Watch(m.Offset)
+		return frame.Index(), math.MaxUint64, f.Feed(frame)
+	case protocol.TraceTicket:
+		f.WatchTicket(m.Offset)
+		frame, err := r.Read(m.Offset)
+		switch {
+		case errors.Is(err, storage.ErrNoFrame) && m.Offset > 0 && m.Offset <= s.Log.Written().Index: // it may have been relocated
+			return 0, math.MaxUint64, nil
+		case errors.Is(err, storage.ErrNoFrame) || err == nil && (frame.Opcode() != protocol.ControlSchedule || protocol.TicketOf(frame) != m.Offset):
+			return 0, 0, s.NoTicket(m.Offset)
+		case err != nil:
+			return 0, 0, err
+		}
+		return frame.Index() - 1, math.MaxUint64, nil
+	case protocol.TraceKey, protocol.TraceHeader:
+		return s.watchMatches(ctx, r, f, m)
+	}
+	return 0, 0, &protocol.Error{Code: protocol.BadRequest, Detail: "unknown trace kind", Actual: uint64(m.Kind), Limit: uint64(protocol.TraceHeader), Setting: "kind"}
+}
+
+// watchMatches looks for messages by key or header.
+func (s *TraceSource) watchMatches(ctx context.Context, r *storage.FrameReader, f *trace.Finder, m *protocol.Trace) (from, next uint64, err error) {
+	offset, err := s.Resolve(m.From)
+	if err != nil {
+		return 0, 0, err
+	}
+	stop, err := s.ResolveStop(m.To)
+	if err != nil {
+		return 0, 0, err
+	}
+	stop = min(stop, s.Log.Visible().Offset)
+	from = math.MaxUint64
+	var found []uint64
+	for looked := 0; offset < stop; looked++ {
+		if err := ctx.Err(); err != nil {
+			return 0, 0, err
+		}
+		if looked == maxTraceFrames || f.Watching() >= maxTraced {
+			return from, offset, nil
+		}
+		frame, err := r.Offset(offset)
+		var corrupt *storage.CorruptError
+		if errors.As(err, &corrupt) {
+			offset = max(corrupt.To, offset+1)
+			continue
+		}
+		var gap *storage.GapError
+		if errors.As(err, &gap) {
+			offset = gap.Next
+			continue
+		}
+		if err != nil {
+			return 0, 0, err
+		}
+		if found, err = trace.Match(found[:0], frame, m.Kind, m.Name, m.Value); err != nil {
+			return 0, 0, err
+		}
+		for _, o := range found {
+			if o >= offset && o < stop {
+				f.Watch(o)
+				from = min(from, frame.Index()-1)
+			}
+		}
+		if len(found) > 0 {
+			if err := f.Feed(frame); err != nil {
+				return 0, 0, err
+			}
+			from = min(from, frame.Index())
+		}
+		_, offset = frame.Span()
+	}
+	return from, math.MaxUint64, nil
+}
+
+// feedTickets feeds f the SCHEDULE records of the fired messages that it found. If retention removed one, it searches
+// for the relocated copy.
+func (s *TraceSource) feedTickets(ctx context.Context, f *trace.Finder) error {
+	r := s.Log.FrameReader()
+	defer r.Close()
+	gone := false
+	for _, index := range f.Tickets(nil) {
+		frame, err := r.Read(index)
+		if err != nil {
+			gone = gone || errors.Is(err, storage.ErrNoFrame)
+			continue // removed or damaged: the trace omits the delay
+		}
+		if err := f.Feed(frame); err != nil {
+			return err
+		}
+	}
+	if !gone {
+		return nil
+	}
+	return s.Log.Replay(0, func(frame protocol.Frame) error {
+		if op := frame.Opcode(); op == protocol.ControlSchedule || op == protocol.ControlCancel {
+			if err := f.Feed(frame); err != nil {
+				return err
+			}
+		}
+		return ctx.Err()
+	})
+}
+
+// tellReplicas follows the event that stored a message with one that names the nodes holding it now. It reports
+// whether that fits.
+func (s *TraceSource) tellReplicas(reply *protocol.TraceReply, e *protocol.TraceEvent) bool {
+	stored := e.Kind == protocol.TracePublished || e.Kind == protocol.TraceScheduled || e.Kind == protocol.TraceFired
+	if !stored || s.holders == nil {
+		return true
+	}
+	nodes := strings.Join(s.holders(e.Index), ", ")
+	return nodes == "" || reply.AddIfFits(protocol.TraceEvent{Kind: protocol.TraceReplicated, At: e.At, Index: e.Index, Offset: e.Offset,
+		Reason: nodes[:min(len(nodes), protocol.MaxReason)]})
+}

@@ -1,0 +1,354 @@
+package partition
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	"github.com/millrace-mq/millrace/broker/boundary"
+	"github.com/millrace-mq/millrace/broker/code"
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/vfs"
+)
+
+const (
+	// maxPendingBytes bounds the pending shares of all partitions.
+	maxPendingBytes = 256 << 20
+	// arrivalWait is how long a decided transaction is not answered while its shares are on their way.
+	arrivalWait = 2 * time.Second
+	// deletionHold is how long a partition refuses transactions after HoldTransactions.
+	deletionHold = 15 * time.Second
+)
+
+// transactions is a partition's part in transactions, as a source and as a target. Package txn describes the protocol.
+// The state changes only after its record was appended, so rebuildState leaves it alone.
+type transactions struct {
+	// guarded by state.mu
+	outbox    txn.Outbox
+	marks     txn.Marks
+	restored  bool
+	decided   uint64                   // index of the newest TXN record, or a later one
+	lanes     map[txn.Target]*stall    // the targets that have a goroutine; nil = its last attempt did not fail
+	arrivals  map[uint64]chan struct{} // by serial; closed when no share is pending
+	unlogged  []txn.Done               // for the next TXN_DONE record
+	charged   int64                    // its part of Runtime.relays.bytes
+	heldUntil int64                    // steady time until which transactions are refused
+	nextPrune int                      // number of marks at which those of deleted topics are removed
+
+	// written under state.mu
+	pending atomic.Int64          // transactions
+	stalled atomic.Pointer[stall] // the oldest of lanes
+}
+
+func (x *transactions) used() bool { return x.outbox.Used() || x.marks.Len() > 0 }
+
+// transactionSection is the checkpoint section of transactions.
+func (p *Partition) transactionSection() section {
+	x := &p.transactions
+	return section{
+		tag:  2,
+		save: func(dst []byte) []byte { return txn.AppendSnapshot(dst, p.topic.ID(), &x.outbox, &x.marks) },
+		restore: func(b []byte) (err error) {
+			if !x.restored {
+				x.outbox, x.marks, err = txn.Restore(b, p.topic.ID())
+			}
+			return err
+		},
+	}
+}
+
+// replayTransactions enters a frame while the partition opens.
+func (p *Partition) replayTransactions(f protocol.Frame) error {
+	x := &p.transactions
+	if op := f.Opcode(); op == protocol.ControlTxn || op == protocol.ControlTxnRelay {
+		p.state.saved.dirty = true
+	}
+	return errors.Join(x.outbox.Replay(f, p.topic.ID()), x.marks.Replay(f))
+}
+
+// resumeTransactions relays the shares that replay left pending. state.mu is held.
+func (p *Partition) resumeTransactions(log *storage.Log) {
+	x := &p.transactions
+	x.restored, x.decided = true, log.Written().Index
+	for to := range x.outbox.Targets() {
+		p.startLane(to)
+	}
+	p.publishPending()
+}
+
+// Transact decides a transaction whose source is this partition and whose targets have their ids. If refusal is not
+// nil, only a repeat of a decided transaction succeeds. It returns nil once the decision is committed, after giving
+// the shares arrivalWait to arrive.
+//
+// Errors: protocol.UnknownOutcome. After any other, this request had no effect.
+func (p *Partition) Transact(ctx context.Context, m *txn.Request, refusal error) error {
+	index, arrived, err := p.decide(m, refusal)
+	if err != nil {
+		if p.term != nil && !errors.Is(err, protocol.UnknownOutcome) && p.Barrier(ctx) != nil { // a former leader cannot judge leases, owners or sessions
+			return &protocol.Error{Code: protocol.NotLeader, Detail: "the partition has another leader"}
+		}
+		return err
+	}
+	if err := p.awaitCommit(ctx, index); err != nil {
+		return undecided(err)
+	}
+	if arrived != nil {
+		late := time.NewTimer(arrivalWait)
+		defer late.Stop()
+		select {
+		case <-arrived:
+		case <-late.C:
+		case <-ctx.Done():
+		}
+	}
+	return nil
+}
+
+func undecided(cause error) error {
+	return &protocol.Error{Code: protocol.UnknownOutcome, Detail: "the transaction may or may not be committed: " + code.CodeOf(cause).Text()}
+}
+
+// awaitCommit is WaitDurable for an index whose flush may not have been requested, as after a restart.
+func (p *Partition) awaitCommit(ctx context.Context, index uint64) error {
+	if p.term == nil && p.log.Durable().Index < index {
+		p.log.RequestSync()
+	}
+	return p.WaitDurable(ctx, index)
+}
+
+// decide appends the TXN record unless m is a repeat. arrived is nil if no share is pending.
+func (p *Partition) decide(m *txn.Request, refusal error) (index uint64, arrived <-chan struct{}, err error) {
+	log, err := p.ready()
+	if err != nil {
+		return 0, nil, err
+	}
+	if _, err := p.openState(log); err != nil {
+		return 0, nil, err
+	}
+	x := &p.transactions
+	var q *queueState
+	serial, err := x.outbox.Repeats(m)
+	switch {
+	case err != nil:
+	case serial != 0:
+		p.rt.Counts.TransactionRepeats.Add(1)
+	case refusal != nil:
+		err = refusal
+	default:
+		serial, q, err = p.appendTransaction(m)
+	}
+	if err == nil {
+		index, arrived = x.decided, x.arrival(serial)
+	}
+	if q == nil {
+		p.unlockState()
+		return index, arrived, err
+	}
+	ready := q.machine.Ready() > 0
+	p.unlockState(q)
+	q.waiting.Refresh()
+	q.wakeNext(ready)
+	return index, arrived, err
+}
+
+// arrival returns a channel that is closed when a transaction has no pending share, or nil if it has none now.
+func (x *transactions) arrival(serial uint64) chan struct{} {
+	if x.outbox.Pending(serial) && x.arrivals[serial] == nil {
+		if x.arrivals == nil {
+			x.arrivals = make(map[uint64]chan struct{})
+		}
+		x.arrivals[serial] = make(chan struct{})
+	}
+	return x.arrivals[serial]
+}
+
+// appendTransaction checks the input, appends the TXN record and applies it. It returns the queue that changed.
+// state.mu is held.
+func (p *Partition) appendTransaction(m *txn.Request) (serial uint64, q *queueState, err error) {
+	st, x := &p.state, &p.transactions
+	r := txn.Record{Source: p.topic.ID(), Session: m.Session, Sequence: m.Sequence, Shares: m.Shares}
+	if r.Serial, err = p.admitTransaction(m); err != nil {
+		return 0, nil, err
+	}
+	switch in := &m.Input; {
+	case len(in.Acks) > 0:
+		q, err = p.appendAcking(in, &r)
+	case in.Name != "":
+		err = p.appendCommitting(in, &r)
+	default:
+		_, err = p.appendDecision(&r)
+	}
+	if err != nil {
+		return 0, nil, err
+	}
+	boundary.Reached("txn-appended")
+	x.outbox.Add(&r, st.now)
+	for i := range r.Shares {
+		p.startLane(r.Shares[i].Target)
+	}
+	p.publishPending()
+	p.rt.Counts.Transactions.Add(1)
+	return r.Serial, q, nil
+}
+
+// admitTransaction applies the limits and returns the transaction's serial. state.mu is held.
+func (p *Partition) admitTransaction(m *txn.Request) (serial uint64, err error) {
+	x := &p.transactions
+	if x.heldUntil != 0 && p.rt.Clock.Steady() < x.heldUntil {
+		return 0, &protocol.Error{Code: protocol.Throttled, Detail: "topic " + p.topic.Name() + " is being deleted"}
+	}
+	for i := range m.Shares {
+		if s := x.lanes[m.Shares[i].Target]; s != nil { // so that one failed target does not fill the outbox
+			return 0, &protocol.Error{Code: protocol.Throttled, Detail: s.Error()}
+		}
+	}
+	if total := p.rt.relays.bytes.Load() + txn.Cost(m.Shares); total > maxPendingBytes {
+		return 0, &protocol.Error{Code: protocol.Throttled, Detail: "bytes of the broker's transactions that have not reached their targets",
+			Actual: uint64(total), Limit: maxPendingBytes, Setting: "transaction_pending_broker"}
+	}
+	return x.outbox.Admit(m, p.state.now)
+}
+
+// appendAcking appends a TXN record that acks messages, if the consumer holds all of them. state.mu is held.
+func (p *Partition) appendAcking(in *txn.Input, r *txn.Record) (*queueState, error) {
+	st := &p.state
+	for _, q := range st.queues {
+		if q.spec.Name != in.Name {
+			continue
+		}
+		var acks protocol.SettleRecord
+		if err := q.machine.PlanAcks(in.Consumer, in.Acks, st.now, &acks); err != nil {
+			p.rt.Counts.SettleRefusals.Add(1)
+			return nil, err
+		}
+		r.Opcode, r.Input = protocol.ControlSettle, acks.AppendTo(nil)
+		if _, err := p.appendDecision(r); err != nil {
+			return nil, err
+		}
+		if leased := q.machine.LeasedAt(in.Acks[0].Lease); st.meters != nil && p.rt.Counts.Settles.Load()%timedOneOf == 0 {
+			st.meters.QueueProcessing.ObserveMany(st.now-leased, uint64(in.Acks[0].Records))
+		}
+		q.machine.ApplySettle(&acks, st.now)
+		st.outcomes.add(acks.Items)
+		p.rt.Counts.Settles.Add(uint64(len(in.Acks)))
+		return q, nil
+	}
+	return nil, NoSubscription(p.topic.Name(), in.Name)
+}
+
+// appendCommitting appends a TXN record that commits a group's offset. state.mu is held.
+func (p *Partition) appendCommitting(in *txn.Input, r *txn.Record) error {
+	if end := p.log.Visible().Offset; in.To > end {
+		if err := p.commits.Current(in.Name, in.Epoch); err != nil {
+			return err
+		}
+		return p.at(fmt.Errorf("%w: %w", code.ErrCommitBeyondEnd, &storage.RangeError{Offset: in.To, Start: p.Start(), End: end, Epoch: p.Epoch()}))
+	}
+	g := protocol.GroupOffset{Group: in.Name, Offset: in.To, Epoch: in.Epoch}
+	r.Opcode, r.Input = protocol.ControlOffset, protocol.AppendGroupOffsets(nil, []protocol.GroupOffset{g})
+	return p.commits.transact(g, in.From, func() (uint64, error) { return p.appendDecision(r) })
+}
+
+// appendDecision appends the TXN record, after a TXN_DONE record if one is due. state.mu is held.
+func (p *Partition) appendDecision(r *txn.Record) (index uint64, err error) {
+	if err := p.Unwritable(); err != nil {
+		return 0, err
+	}
+	if err := p.rt.RaiseFormat(); err != nil {
+		if !vfs.NoSpace(err) {
+			err = fmt.Errorf("%w: %w", storage.ErrRefused, err)
+		}
+		return 0, p.at(err)
+	}
+	x := &p.transactions
+	entries := []storage.Entry{{}, {Run: protocol.Run{Bytes: r.Frame(), Frames: 1}}}
+	done := &entries[0].Run
+	if done.Bytes, done.Frames = txn.AppendDone(nil, x.unlogged); done.Frames == 0 {
+		entries = entries[1:]
+	}
+	end, err := p.write(entries, freeSpace, true)
+	if err != nil {
+		err = p.at(err)
+		if p.appendFailed(err); errors.Is(err, storage.ErrFailed) { // recovery may find the record
+			err = undecided(err)
+		}
+		return 0, err
+	}
+	p.appendWorked()
+	for i := range entries {
+		p.grew(uint64(len(entries[i].Run.Bytes)))
+	}
+	x.decided, x.unlogged, p.state.saved.dirty = end.Index, nil, true
+	return end.Index, nil
+}
+
+// Admits reports why the partition would refuse a share now. The source asks before it decides, because a target
+// cannot refuse afterwards.
+func (p *Partition) Admits(run protocol.Run) error {
+	if err := p.Unwritable(); err != nil {
+		return err
+	}
+	if err := p.CheckBacklog(); err != nil {
+		return err
+	}
+	if run.Flags&protocol.FlagDeliverAt == 0 {
+		return nil
+	}
+	st := p.lockState()
+	defer p.unlockState()
+	if n := st.delays.Len() + int(run.Frames); n > maxScheduled {
+		return p.at(&protocol.Error{Code: protocol.Quota, Detail: "delayed batches of the partition", Actual: uint64(n), Limit: maxScheduled, Setting: "scheduled"})
+	}
+	return nil
+}
+
+// CheckShare verifies the frames of a share against the settings of the partition's topic. It also works on a node
+// that does not lead the partition.
+func (p *Partition) CheckShare(frames []byte) (protocol.Run, error) {
+	run, err := txn.Verify(frames, p.topic.Settings().MaxMessageBytes)
+	if err == nil && run.Flags&protocol.FlagDeliverAt != 0 {
+		err = eachFrame(frames, func(f protocol.Frame) error {
+			if f.Prelude().Flags&protocol.FlagDeliverAt == 0 {
+				return nil
+			}
+			return p.checkDelays(protocol.Run{Bytes: f})
+		})
+	}
+	if err != nil {
+		named := *protocol.AsError(err)
+		named.Detail = "topic " + p.topic.Name() + ": " + named.Detail
+		return run, &named
+	}
+	return run, p.destination()
+}
+
+// HoldTransactions prepares the deletion of the topic. It refuses new transactions for deletionHold, and waits until
+// no share for another topic is pending or ctx ends. It returns a target that still has one.
+func (p *Partition) HoldTransactions(ctx context.Context) (waiting *txn.Target) {
+	x := &p.transactions
+	for p.Unavailable() == nil {
+		p.lockState()
+		x.heldUntil, waiting = p.rt.Clock.Steady()+int64(deletionHold), nil
+		for to := range x.outbox.Targets() {
+			if to.ID != p.topic.ID() {
+				waiting = &to
+			}
+		}
+		p.unlockState()
+		if waiting == nil || Pause(ctx, relayPause) != nil {
+			break
+		}
+	}
+	return waiting
+}
+
+// ReleaseTransactions undoes HoldTransactions.
+func (p *Partition) ReleaseTransactions() {
+	p.lockState()
+	defer p.unlockState()
+	p.transactions.heldUntil = 0
+}

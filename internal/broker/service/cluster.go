@@ -1,0 +1,35 @@
+package service
+
+import (
+	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/access"
+)
+
+func (c *call) clusterStatus(m *clusterinfo.StatusRequest) (Reply, error) {
+	if c.Cluster == nil {
+		return nil, clusterinfo.ErrStandalone
+	}
+	return c.Cluster.Status(c.ctx, c.key, m.From, func(topic string) bool { return c.may(protocol.RightDescribe, access.ResourceTopic, topic) })
+}
+
+func (c *call) clusterVerify(m *clusterinfo.VerifyRequest) (Reply, error) {
+	if c.Cluster == nil {
+		return nil, clusterinfo.ErrStandalone
+	}
+	return c.Cluster.Verify(c.ctx, c.key, m)
+}
+
+func (c *call) clusterChange(m *clusterinfo.Change) (Reply, error) {
+	if c.Cluster == nil {
+		return nil, clusterinfo.ErrStandalone
+	}
+	return c.Cluster.Change(c.ctx, c.key, m)
+}
+
+func (c *call) clusterTransfer(m *clusterinfo.Transfer) (Reply, error) {
+	if c.Cluster == nil {
+		return nil, clusterinfo.ErrStandalone
+	}
+	return nil, c.Cluster.Transfer(c.ctx, c.key, m)
+}

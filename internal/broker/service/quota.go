@@ -1,0 +1,89 @@
+package service
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/auth"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// The access table records which topics count against a user's quota. A cluster may repeat a change of the table, so a
+// topic is not created inside one. The creation first stores a reservation, which counts like the topic, and
+// afterwards replaces it with the topic's name. A reservation is recorded as "topic time nonce".
+
+// reservationLife is how long a reservation counts if its topic does not exist. It outlasts any creation.
+const reservationLife = time.Minute
+
+// obtainWithinQuota is Broker.Obtain, and counts a new topic against the user's quota.
+func (s Session) obtainWithinQuota(name string) (*broker.Topic, error) {
+	if !seam.AutoCreates(s.Broker, name) { // so that a client that waits for the topic does not rewrite the table
+		return s.Broker.Obtain(name)
+	}
+	return s.createWithinQuota(name, s.Broker.Obtain)
+}
+
+// createWithinQuota calls create and counts the new topic against the user's quota.
+func (s Session) createWithinQuota(name string, create func(string) (*broker.Topic, error)) (*broker.Topic, error) {
+	if s.gate == nil || s.gate.View().User.Quotas.Topics == 0 {
+		return create(name)
+	}
+	if _, err := s.Broker.Topic(name); err == nil {
+		return create(name)
+	} else if !errors.Is(err, broker.ErrUnknownTopic) {
+		return nil, err
+	}
+	user := s.gate.View().User
+	reservation := fmt.Sprintf("%s %d %x", name, s.Broker.Now(), rand.Uint64())
+	err := s.Guard.Change(func(table *auth.Table) (*auth.Table, error) {
+		if n, limit := s.topicsWith(name, table, user.Name), int(user.Quotas.Topics); n > limit {
+			return nil, &protocol.Error{Code: protocol.Quota, Detail: "topics of user " + user.Name, Actual: uint64(n), Limit: uint64(limit), Setting: "topics of the user"}
+		}
+		return table.NoteTopic(reservation, user.Name, s.counts), nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	t, err := create(name)
+	if errors.Is(err, protocol.UnknownOutcome) {
+		return nil, err
+	}
+	settle := func(table *auth.Table) (*auth.Table, error) {
+		if err == nil && table.Creator(name) == "" {
+			table = table.NoteTopic(name, user.Name, s.counts)
+		}
+		return table.ForgetTopic(reservation), nil
+	}
+	_ = s.Guard.Change(settle) // after a failure the reservation goes on counting for the topic, or lapses
+	return t, err
+}
+
+// topicsWith returns how many topics a user has once the named one is created.
+func (s *Service) topicsWith(name string, table *auth.Table, user string) int {
+	topics := map[string]bool{name: true}
+	table.Created(user, func(record string) bool {
+		topic, _, _ := strings.Cut(record, " ")
+		if s.counts(record) {
+			topics[topic] = true
+		}
+		return false
+	})
+	return len(topics)
+}
+
+// counts reports whether a record of the access table is a recent reservation, or its topic may exist.
+func (s *Service) counts(record string) bool {
+	topic, rest, _ := strings.Cut(record, " ")
+	stamp, _, _ := strings.Cut(rest, " ")
+	if at, err := strconv.ParseInt(stamp, 10, 64); err == nil && time.Duration(s.Broker.Now()-at).Abs() < reservationLife {
+		return true
+	}
+	_, err := s.Broker.Topic(topic)
+	return !errors.Is(err, broker.ErrUnknownTopic)
+}

@@ -1,0 +1,108 @@
+// Package service implements the broker's requests independently of any transport.
+//
+// An adapter passes each request through three steps of a Session:
+//
+//	Authorize   checks the user's rights before anything else is examined, and audits a refusal
+//	Execute     decodes and validates the arguments, executes, and filters the reply by the user's rights
+//	Audit       records a successful request that changed or destroyed something
+//
+// Requests that need the state of a connection (handles, subscriptions, group membership) are authorized and audited
+// here and executed by the adapter. Produce, deliver and settle do not pass through this package.
+package service
+
+import (
+	"context"
+	"strings"
+
+	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/coordinator"
+	"github.com/millrace-mq/millrace/broker/guard"
+	"github.com/millrace-mq/millrace/broker/server/gate"
+	"github.com/millrace-mq/millrace/broker/server/operator"
+	"github.com/millrace-mq/millrace/internal/broker/health"
+	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Service holds what requests act on. It is immutable and safe for concurrent use.
+type Service struct {
+	Broker  *broker.Broker
+	Groups  *coordinator.Groups
+	Guard   *guard.Guard      // users, rules and the audit log; nil = nothing is audited
+	Process operator.Process  // nil when the broker is embedded in another program
+	Cluster clusterinfo.Admin // nil on a standalone broker
+
+	Health        func() health.Report
+	Stats         func() []protocol.Stat
+	AccessChanged func() // ends the connections and subscriptions that the new access table forbids
+}
+
+// Request is one request as it arrived. Key and Args belong to the caller and are not kept.
+type Request = gate.Request
+
+// Reply is the payload of a response; nil is an empty payload.
+type Reply interface{ AppendTo([]byte) []byte }
+
+// Counted is a reply whose response header carries the number of its items.
+type Counted struct {
+	Reply
+	Items int
+}
+
+// Session is the service as one identity sees it. Like its gate, it is used by one goroutine at a time.
+type Session struct {
+	*Service
+	gate *gate.Gate // nil with auth = off
+}
+
+// Session returns the session of an authenticated gate. A nil gate has every right.
+func (s *Service) Session(g *gate.Gate) Session { return Session{s, g} }
+
+// Serves reports whether Execute implements an opcode.
+func Serves(op protocol.Opcode) bool { return operations[op] != nil }
+
+// TopicExists reports whether the broker has a topic of that name.
+func (s *Service) TopicExists(name string) bool {
+	_, err := s.Broker.Topic(name)
+	return err == nil
+}
+
+// Authorize refuses a request that the user may not make. It returns the group or subscription for which the request
+// reads, if there is one.
+func (s Session) Authorize(r Request) (group string, err error) {
+	if s.gate == nil {
+		return "", nil
+	}
+	checked := r // escapes to the heap, so it is copied only when there is a gate
+	err = s.gate.Authorize(&checked)
+	return checked.Group, err
+}
+
+// Execute runs an authorized request whose opcode the service Serves. ctx bounds waits for the disk and log scans.
+func (s Session) Execute(ctx context.Context, r Request) (Reply, error) {
+	return operations[r.Opcode](&call{Session: s, ctx: ctx, opcode: r.Opcode, flags: r.Flags, key: string(r.Key)}, r.Args)
+}
+
+// Audit records a successful request if it changed or destroyed something. Only then is peer called for the client's
+// address.
+func (s Session) Audit(r Request, peer func() string) {
+	kind, audited := gate.Audited(r.Opcode, r.Flags, operator.Changes(r.Opcode, r.Args))
+	if !audited || s.Guard == nil {
+		return
+	}
+	user := ""
+	if s.gate != nil {
+		user = s.gate.User()
+	}
+	s.Guard.Audit(guard.Event{Kind: kind, User: user, Peer: peer(), What: r.Opcode.String(), On: Printable(gate.Subject(r.Opcode, r.Key, r.Args))})
+}
+
+// Printable shortens a client's text and replaces its control characters, so that it fits one log line.
+func Printable(s string) string {
+	return strings.Map(func(r rune) rune {
+		if r < 0x20 || r == 0x7F {
+			return '?'
+		}
+		return r
+	}, strings.TrimSpace(s[:min(len(s), 100)]))
+}

@@ -1,0 +1,56 @@
+package service
+
+import (
+	"slices"
+
+	"github.com/millrace-mq/millrace/broker/server/operator"
+	"github.com/millrace-mq/millrace/internal/broker/health"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/access"
+	"github.com/millrace-mq/millrace/protocol/operate"
+)
+
+// health answers with the problems that /healthz lists and one page of the topics that are not ok. A topic is named
+// only to a user who may describe it. Problems of the broker as a whole, and the number of problems in other
+// topics, need the right to describe the cluster.
+func (c *call) health(m *operate.Health) (Reply, error) {
+	named := func(topic string) bool {
+		return (m.Topic == "" || topic == m.Topic) && c.may(protocol.RightDescribe, access.ResourceTopic, topic)
+	}
+	report := c.Health()
+	if m.Topic != "" || !c.may(protocol.RightDescribe, access.ResourceCluster, "") {
+		report = health.Report{Findings: slices.DeleteFunc(report.Findings, func(f health.Finding) bool { return !named(f.Topic) })}
+	}
+	reply := &operate.HealthReply{}
+	if m.After == "" {
+		for _, p := range report.Problems(named) {
+			reply.Problems = append(reply.Problems, operate.HealthProblem(p))
+		}
+	}
+	size := len(reply.AppendTo(nil))
+	for topic, worst := range report.Topics() {
+		if topic <= m.After || !named(topic) {
+			continue
+		}
+		if size += 4 + len(topic) + len(worst.State()); size > listBytes || len(reply.Topics) == protocol.MaxListItems {
+			reply.More = true
+			break
+		}
+		reply.Topics = append(reply.Topics, operate.TopicHealth{Topic: topic, State: worst.State()})
+	}
+	return reply, nil
+}
+
+func (c *call) stats() (Reply, error) {
+	items := c.Stats()
+	return Counted{&protocol.Stats{Items: items}, len(items)}, nil
+}
+
+// process serves CONFIG, LOG_LEVEL and LOG_LINES, which the operator package decodes and passes to the process.
+func process(c *call, args []byte) (Reply, error) {
+	reply, items, err := operator.Ask(c.Process, c.opcode, args)
+	if err != nil {
+		return nil, err
+	}
+	return Counted{reply, items}, nil
+}

@@ -1,0 +1,115 @@
+package service
+
+import (
+	"fmt"
+
+	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/access"
+)
+
+// listBytes is how much of a control frame a page of topics may take.
+const listBytes = protocol.MaxControlFrame - 1024
+
+// topicInfo is what the user may see of a topic. A user who may create or alter it and is denied describing
+// it gets its settings without its state.
+func (c *call) topicInfo(t *broker.Topic) Reply {
+	info := t.Info()
+	if shown := c.visible(access.ResourceGroup); shown != nil {
+		for i := range info.Holds {
+			if h := &info.Holds[i]; h.Subscription != "" && !shown(h.Subscription) {
+				h.Subscription = "" // the hold is shown, the name of its subscription is not
+			}
+		}
+	}
+	if c.denied(protocol.RightDescribe, t.Name()) {
+		info = protocol.TopicInfo{Name: info.Name, ID: info.ID, Settings: info.Settings, Partitions: make([]protocol.PartitionInfo, len(info.Partitions))}
+	}
+	return &info
+}
+
+func (c *call) topicCreate(m *protocol.TopicSettings) (Reply, error) {
+	t, err := c.createWithinQuota(c.key, func(name string) (*broker.Topic, error) { return c.Broker.Create(name, *m) })
+	if err != nil && c.flags&protocol.CreateIfMissing != 0 && broker.CodeOf(err).Code == protocol.Exists {
+		t, err = c.topic()
+	}
+	if err != nil {
+		return nil, err
+	}
+	return c.topicInfo(t), nil
+}
+
+func (c *call) topicAlter(m *protocol.TopicSettings) (Reply, error) {
+	t, err := c.Broker.Alter(c.key, *m)
+	if err != nil {
+		return nil, err
+	}
+	return c.topicInfo(t), nil
+}
+
+func (c *call) topicDelete() (Reply, error) {
+	if c.flags&protocol.DeleteForce != 0 {
+		return nil, seam.ForceDelete(c.Broker, c.key)
+	}
+	return nil, c.Broker.Delete(c.key)
+}
+
+// topicList returns one page, which fits a control frame.
+func (c *call) topicList(m *protocol.TopicList) (Reply, error) {
+	limit := int(min(m.Limit, protocol.MaxListItems))
+	if limit == 0 {
+		limit = protocol.MaxListItems
+	}
+	page, size := &protocol.TopicListReply{}, 0
+	for _, t := range c.Broker.Topics() {
+		if t.Name() <= m.After || !c.may(protocol.RightDescribe, access.ResourceTopic, t.Name()) {
+			continue
+		}
+		size += len(t.Name()) + 30
+		if len(page.Items) == limit || size > listBytes {
+			page.More = true
+			break
+		}
+		page.Items = append(page.Items, t.Summary())
+	}
+	return Counted{page, len(page.Items)}, nil
+}
+
+func (c *call) topicDescribe() (Reply, error) {
+	t, err := c.topic()
+	if err != nil {
+		return nil, err
+	}
+	if c.flags&protocol.DescribeIdentity != 0 {
+		return &protocol.TopicInfo{Name: t.Name(), ID: t.ID()}, nil
+	}
+	return c.topicInfo(t), nil
+}
+
+// offsets resolves each position independently and reports a failure in its item.
+func (c *call) offsets(m *protocol.Offsets) (Reply, error) {
+	t, err := c.topic()
+	if err != nil {
+		return nil, err
+	}
+	if len(m.Items) == 0 {
+		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("%s of topic %s without a partition", c.opcode, t.Name())}
+	}
+	reply, history := &protocol.OffsetsReply{}, c.flags&protocol.OffsetsHistory != 0
+	for _, q := range m.Items {
+		a := protocol.PartitionOffsets{Partition: q.Partition}
+		p, err := t.Partition(q.Partition)
+		if err == nil {
+			a.Offset, err = p.Stretch(history).Resolve(q.Position)
+		}
+		if err != nil {
+			a.Status = broker.CodeOf(err).Code
+		} else {
+			i := p.Info()
+			a.Start, a.End, a.Durable, a.Epoch = p.Stretch(history).Start(), i.End, i.Durable, i.Epoch
+		}
+		reply.Items = append(reply.Items, a)
+	}
+	return Counted{reply, len(reply.Items)}, nil
+}

@@ -1,0 +1,176 @@
+package peer
+
+import (
+	"bytes"
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"sync"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// maxHandshakes bounds the unauthenticated connections. Further ones are closed at once.
+const maxHandshakes = 1024
+
+func (n *Net) accept(l net.Listener) {
+	closed := make(chan struct{})
+	defer func() { <-closed }()
+	context.AfterFunc(n.life, func() {
+		_ = l.Close() // it is not used again
+		close(closed)
+	})
+	for n.life.Err() == nil {
+		nc, err := l.Accept()
+		switch {
+		case errors.Is(err, net.ErrClosed):
+			return
+		case err != nil: // such as too many open files
+			n.logRefusal("cannot accept a connection from a node", l.Addr().String(), err)
+			time.Sleep(10 * time.Millisecond)
+		case n.handshaking.Add(1) > maxHandshakes:
+			n.handshaking.Add(-1)
+			n.counts.refused.Add(1)
+			hangUp(nc)
+		default:
+			n.joined.Go(func() { n.serve(nc) })
+		}
+	}
+}
+
+// serve authenticates an accepted connection and uses it for its purpose.
+func (n *Net) serve(nc net.Conn) {
+	if n.options.TLS != nil {
+		nc = tls.Server(nc, n.options.TLS)
+	}
+	ctx, cancel := context.WithTimeout(n.life, handshakeTimeout)
+	defer cancel()
+	stop := context.AfterFunc(ctx, func() { hangUp(nc) })
+	remote, err := n.admit(ctx, nc)
+	if err == nil && remote.Purpose == forJoin && n.onJoin != nil {
+		_ = answer(nc, opJoin, func(request []byte) ([]byte, error) { return n.onJoin(ctx, remote.Node, request) }) // the joining node reports it
+	}
+	if err == nil && remote.Purpose == forIntroduction && n.onIntroduction != nil {
+		_ = answer(nc, opJoin, func(request []byte) ([]byte, error) { return n.onIntroduction(ctx, remote.Node, request) }) // it is repeated
+	}
+	n.handshaking.Add(-1)
+	if err != nil && !errors.Is(err, io.EOF) && n.life.Err() == nil {
+		n.counts.refused.Add(1)
+		n.logRefusal("connection to listen.peer refused", nc.RemoteAddr().String(), err)
+	}
+	k := n.link(remote.Node)
+	if !stop() || err != nil || k == nil || remote.Purpose == forJoin || remote.Purpose == forIntroduction || remote.Purpose == forProbe {
+		hangUp(nc)
+		return
+	}
+	k.setAddr(&k.announced, remote.Addr)
+	switch remote.Purpose {
+	case forControl:
+		k.dialNow()
+		nc = heardConn{nc, k}
+		fallthrough
+	case forData, forCalls:
+		k.receive(nc, remote.Purpose)
+	case forStream:
+		if n.onStream != nil {
+			n.onStream(remote.Node, nc)
+			return
+		}
+	}
+	hangUp(nc)
+}
+
+// inbound is a connection that another node dialed.
+type inbound struct {
+	end  context.CancelFunc
+	turn chan struct{} // capacity 1, shared with its predecessors: held while a connection's receivers run
+}
+
+// receive serves a connection until it ends. It replaces the node's previous connection of the same purpose, and
+// waits for that one's last message, so that messages stay in order.
+func (k *link) receive(nc net.Conn, p purpose) {
+	n := k.net
+	ctx, cancel := context.WithCancel(k.life)
+	var running sync.WaitGroup
+	defer running.Wait()
+	defer cancel()
+	context.AfterFunc(ctx, func() { hangUp(nc) })
+	in := &inbound{end: cancel, turn: make(chan struct{}, 1)}
+	k.mu.Lock()
+	if previous := k.inbound[p]; previous != nil {
+		previous.end()
+		in.turn = previous.turn
+	}
+	k.inbound[p] = in
+	k.mu.Unlock()
+	select {
+	case in.turn <- struct{}{}:
+		defer func() { <-in.turn }()
+	case <-ctx.Done(): // replaced while a receiver waits for a stalled disk
+		return
+	}
+
+	out := newSender(nc, &n.counts, n.options.Log)
+	running.Go(func() {
+		_ = out.run(ctx) // the dialer notices and reports it
+		cancel()
+	})
+	reply := func(op Op, id uint64, reply []byte, err error) {
+		if h, payload := responseHeader(op, id, reply, err); !out.put(h, Message{Body: payload}) {
+			cancel() // a dropped reply would leave the caller waiting
+		}
+	}
+	pings := &ponger{from: nc, interval: n.options.Timeout / 2, send: func() { k.answers.pong(out, p) }}
+	slots := make(chan struct{}, maxCalls)
+	r := reader{from: pings, limit: MaxMessage}
+	for {
+		f, err := r.next()
+		if err != nil {
+			return
+		}
+		switch op := f.Opcode(); f.Magic() {
+		case protocol.MagicPing:
+			pings.pong()
+		case protocol.MagicPeer:
+			if receive := n.receivers[op]; receive != nil {
+				receive(k.node, f.key, f.payload)
+			}
+		case protocol.MagicRequest:
+			id, timeout, request := f.Correlation(), time.Duration(f.TimeoutMillis())*time.Millisecond, bytes.Clone(f.payload)
+			select {
+			case slots <- struct{}{}:
+				running.Go(func() {
+					b, err := n.handleWithin(ctx, timeout, k.node, op, request)
+					<-slots
+					reply(op, id, b, err)
+				})
+			default:
+				reply(op, id, nil, &protocol.Error{Code: protocol.Throttled, Detail: fmt.Sprintf("node %s is handling %d calls of this node", n.options.Self, maxCalls)})
+			}
+		default:
+			return
+		}
+	}
+}
+
+// handleWithin runs the handler of a call. A timeout of 0 means none.
+func (n *Net) handleWithin(ctx context.Context, timeout time.Duration, from meta.NodeID, op Op, request []byte) ([]byte, error) {
+	if timeout > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, timeout)
+		defer cancel()
+	}
+	reply, err := n.handle(ctx, from, op, request)
+	switch {
+	case errors.Is(err, context.DeadlineExceeded):
+		err = &protocol.Error{Code: protocol.Timeout, Detail: err.Error()}
+	case errors.Is(err, context.Canceled):
+		err = ErrLost
+	}
+	return reply, err
+}

@@ -1,0 +1,337 @@
+package peer
+
+import (
+	"bytes"
+	"context"
+	"crypto/hmac"
+	"crypto/rand"
+	"crypto/sha256"
+	"crypto/tls"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"iter"
+	"net"
+	"slices"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/base/addrlist"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// The handshake is two requests, after the TLS handshake if there is one. HELLO exchanges identities and nonces.
+// PROOF exchanges HMAC-SHA-256 of both HELLO payloads under the shared secret. The dialer proves first, so a
+// connection that does not know the secret gets nothing to test guesses against.
+
+// version is the version of the protocol between nodes. Nodes refuse a different one.
+const version = 1
+
+// handshakeTimeout bounds connecting to an IP address, and then again the handshake. Resolving a name is not counted.
+const handshakeTimeout = 5 * time.Second
+
+// purpose says what a connection is for.
+type purpose string
+
+const (
+	forControl purpose = "control"
+	forData    purpose = "data"
+	forCalls   purpose = "calls"
+	forStream  purpose = "stream" // handed over after the handshake
+	forProbe   purpose = "probe"  // closed after the handshake; finds out which node has an address
+	forJoin    purpose = "join"   // one request from a node that has no cluster yet
+)
+
+// hello is the JSON payload of HELLO and of its response.
+type hello struct {
+	Version int             `json:"version"`
+	Cluster uint64          `json:"cluster"`
+	Node    meta.NodeID     `json:"node"`
+	Addr    string          `json:"addr"`
+	Nonce   string          `json:"nonce"`
+	Auth    bool            `json:"auth,omitempty"`
+	Purpose purpose         `json:"purpose,omitempty"`
+	To      meta.NodeID     `json:"to,omitempty"`   // the node that the dialer expects; 0 = any
+	Seen    json.RawMessage `json:"seen,omitempty"` // what the dialer's Witness knows of that node
+	Build
+
+	Supersedes []uint64 `json:"supersedes,omitempty"`
+
+	Process string        `json:"process,omitempty"`
+	Tenure  time.Duration `json:"tenure,omitempty"` // see Net.tenure
+}
+
+// Build identifies the program that a node runs. A node that announces none has the zero value.
+type Build struct {
+	Release string     `json:"release,omitempty"` // as millrace version prints it
+	Level   meta.Level `json:"level,omitempty"`
+}
+
+func (o *Options) hello(p purpose, to meta.NodeID) []byte {
+	var seen json.RawMessage
+	if o.Witness != nil && to != 0 {
+		seen = o.Witness.Seen(to)
+	}
+	b, err := json.Marshal(hello{Version: version, Seen: seen, Cluster: o.Cluster, Node: o.Self, Addr: o.Addr, Auth: o.Auth, Nonce: rand.Text(), Purpose: p, To: to, Supersedes: o.Supersedes, Build: o.Build,
+		Process: o.Process, Tenure: o.tenure()})
+	if err != nil {
+		panic(err) // strings and numbers only
+	}
+	return b
+}
+
+// Secrets are the shared secrets of a node. Both are accepted. The second is presented only to a node that refuses
+// the first.
+type Secrets struct {
+	First  []byte // empty = none
+	Second []byte // empty = only the first
+}
+
+func (s Secrets) all() [][]byte {
+	if len(s.Second) == 0 || bytes.Equal(s.First, s.Second) {
+		return [][]byte{s.First}
+	}
+	return [][]byte{s.First, s.Second}
+}
+
+func prove(secret []byte, role string, request, reply []byte) []byte {
+	mac := hmac.New(sha256.New, secret)
+	fmt.Fprintf(mac, "millrace peer %s %d %s%s", role, len(request), request, reply)
+	return mac.Sum(nil)
+}
+
+func denied(format string, args ...any) error {
+	return &protocol.Error{Code: protocol.Denied, Detail: fmt.Sprintf(format, args...)}
+}
+
+var errSecret = &protocol.Error{Code: protocol.Unauthenticated, Detail: "the nodes do not have the same secret", Hint: "compare their cluster.secret_file and cluster.second_secret_file"}
+
+// connect dials addr and authenticates. It has read nothing past the handshake when it returns.
+func (o *Options) connect(ctx context.Context, addr string, p purpose, to meta.NodeID) (nc net.Conn, remote hello, err error) {
+	for _, secret := range o.Secrets().all() {
+		if nc, remote, err = o.connectWith(ctx, secret, addr, p, to); !errors.Is(err, protocol.Unauthenticated) {
+			break
+		}
+	}
+	return nc, remote, err
+}
+
+func (o *Options) connectWith(ctx context.Context, secret []byte, addr string, p purpose, to meta.NodeID) (net.Conn, hello, error) {
+	nc, err := o.Dial(ctx, addr)
+	if err != nil {
+		return nil, hello{}, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
+	defer cancel()
+	if o.TLS != nil {
+		nc = tls.Client(nc, o.TLS)
+	}
+	stop := context.AfterFunc(ctx, func() { hangUp(nc) })
+	remote, err := o.greet(nc, secret, p, to)
+	if !stop() {
+		err = fmt.Errorf("handshake with %s: %w", addr, ctx.Err())
+	}
+	if err = o.checkSuperseded(ctx, addr, p, remote, err); err != nil {
+		hangUp(nc)
+		return nil, hello{}, err
+	}
+	return nc, remote, nil
+}
+
+// greet is the dialer's side of the handshake.
+func (o *Options) greet(nc net.Conn, secret []byte, p purpose, to meta.NodeID) (remote hello, err error) {
+	request := o.hello(p, to)
+	reply, err := exchange(nc, opHello, request, maxHandshake)
+	if refusal, ok := err.(*protocol.Error); ok && refusal.Code == protocol.Unsupported {
+		return remote, denied("%s is a client address; name the node's listen.peer address", nc.RemoteAddr())
+	}
+	if err != nil {
+		return remote, err
+	}
+	if err := json.Unmarshal(reply, &remote); err != nil {
+		return remote, err
+	}
+	proof, err := exchange(nc, opProof, prove(secret, "dialer", request, reply), maxHandshake)
+	if err == nil && !hmac.Equal(proof, prove(secret, "acceptor", request, reply)) {
+		err = errSecret
+	}
+	return remote, err
+}
+
+// exchange sends one request and reads its response.
+func exchange(nc net.Conn, op Op, request []byte, limit uint64) ([]byte, error) {
+	var h protocol.Header
+	h.PutRequest(op, 0, 0, 1, 0, 0, len(request))
+	if _, err := nc.Write(slices.Concat(h[:], request)); err != nil {
+		return nil, err
+	}
+	f, err := (&reader{from: nc, limit: limit, exact: true}).next()
+	switch {
+	case err != nil:
+		return nil, err
+	case f.Magic() != protocol.MagicResponse:
+		return nil, fmt.Errorf("%s is not a millrace peer address", nc.RemoteAddr())
+	}
+	return f.payload, f.err()
+}
+
+// answer reads one request, which must have the opcode op, and sends what f returns.
+func answer(nc net.Conn, op Op, f func(request []byte) ([]byte, error)) error {
+	request, err := (&reader{from: nc, limit: maxHandshake, exact: true}).next()
+	if err != nil {
+		return err
+	}
+	var reply []byte
+	if request.Magic() == protocol.MagicRequest && request.Opcode() == op {
+		reply, err = f(request.payload)
+	} else {
+		err = denied("%s is the address for other nodes (listen.peer); clients connect to listen.client", nc.LocalAddr())
+	}
+	h, payload := responseHeader(request.Opcode(), request.Correlation(), reply, err)
+	if _, failed := nc.Write(slices.Concat(h[:], payload)); err == nil {
+		err = failed
+	}
+	return err
+}
+
+// admit is the acceptor's side of the handshake.
+func (n *Net) admit(ctx context.Context, nc net.Conn) (remote hello, err error) {
+	o := &n.options
+	var request, reply []byte
+	err = answer(nc, opHello, func(b []byte) ([]byte, error) {
+		if err := json.Unmarshal(b, &remote); err != nil {
+			return nil, denied("malformed HELLO")
+		}
+		request, reply = b, o.hello("", 0)
+		if remote.Version != version {
+			return nil, denied("node %s speaks peer protocol %d, node %s speaks %d", o.Self, version, remote.Node, remote.Version)
+		}
+		return reply, nil
+	})
+	if err != nil {
+		return remote, err
+	}
+	return remote, answer(nc, opProof, func(proof []byte) ([]byte, error) {
+		for _, secret := range o.Secrets().all() {
+			if hmac.Equal(proof, prove(secret, "dialer", request, reply)) {
+				return prove(secret, "acceptor", request, reply), n.believe(ctx, remote)
+			}
+		}
+		return nil, errSecret
+	})
+}
+
+// believe checks an authenticated node, and passes on what it remembers of this one. A probe changes nothing.
+func (n *Net) believe(ctx context.Context, remote hello) error {
+	o := &n.options
+	err := n.checkIdentity(remote)
+	if remote.Purpose == forProbe {
+		return err
+	}
+	if err == nil && remote.Node == o.Self && remote.process() != o.Process {
+		return duplicate(o.Self, remote.Addr, o.Addr)
+	}
+	if k := n.link(remote.Node); k != nil {
+		if err == nil {
+			err = k.admit(ctx, remote, k.addrs())
+		}
+		if err != nil {
+			return err
+		}
+	}
+	if o.Witness != nil && remote.Cluster == o.Cluster && remote.To == o.Self {
+		o.Witness.Presented(remote.Node, remote.Addr, remote.Seen)
+	}
+	return err
+}
+
+// checkIdentity refuses an authenticated node that must not talk to this one.
+func (n *Net) checkIdentity(remote hello) error {
+	o := &n.options
+	switch {
+	case slices.Contains(o.Supersedes, remote.Cluster):
+		return refuseFormer(remote)
+	case remote.Auth != o.Auth:
+		onOff := map[bool]string{true: "on", false: "off"}
+		return denied("node %s at %q has auth = %s, node %s at %q has auth = %s; all nodes need the same", remote.Node, remote.Addr, onOff[remote.Auth], o.Self, o.Addr, onOff[o.Auth])
+	case remote.Purpose == forJoin && remote.Cluster == 0:
+		return nil
+	case remote.Cluster != o.Cluster:
+		return denied("node %s at %q belongs to cluster %016x, node %s at %q to cluster %016x", remote.Node, remote.Addr, remote.Cluster, o.Self, o.Addr, o.Cluster)
+	case remote.To != 0 && remote.To != o.Self:
+		return denied("%q is the address of node %s, not of node %s", o.Addr, o.Self, remote.To)
+	case remote.Node == o.Self && remote.Purpose == forProbe, remote.Purpose == forIntroduction:
+		return nil
+	case n.link(remote.Node) == nil:
+		return denied("node %s at %q is not another member of cluster %016x", remote.Node, remote.Addr, o.Cluster)
+	}
+	return nil
+}
+
+// JoinReply is what one address answered to Join.
+type JoinReply struct {
+	Addr string
+	Body []byte
+	Err  error
+}
+
+// Join sends a request to the OnJoin function of the node at each address, one at a time, on behalf of a node that has
+// no cluster yet. An address that is slow to answer is passed over until the others have had their turn.
+func Join(ctx context.Context, o Options, addrs []string, request []byte) iter.Seq[JoinReply] {
+	o.complete()
+	type attempt struct {
+		nc  net.Conn
+		err error
+	}
+	race := addrlist.Race[attempt]{
+		Connect: func(ctx context.Context, addr string) (attempt, error) {
+			nc, _, err := o.connect(ctx, addr, forJoin, 0)
+			return attempt{nc, err}, nil
+		},
+		Discard: func(a attempt) {
+			if a.err == nil {
+				hangUp(a.nc)
+			}
+		},
+	}
+	return func(yield func(JoinReply) bool) {
+		for race.Addrs = slices.Clone(addrs); len(race.Addrs) > 0; {
+			first, i, _ := race.Run(ctx) // a failure is a result too
+			reply := JoinReply{Addr: race.Addrs[i], Err: first.err}
+			if first.err == nil {
+				reply.Body, reply.Err = askOnce(ctx, first.nc, request)
+			}
+			if !yield(reply) {
+				return
+			}
+			race.Addrs = slices.Delete(race.Addrs, i, i+1)
+		}
+	}
+}
+
+// askOnce sends one request, and closes the connection.
+func askOnce(ctx context.Context, nc net.Conn, request []byte) ([]byte, error) {
+	defer hangUp(nc)
+	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
+	defer cancel()
+	defer context.AfterFunc(ctx, func() { hangUp(nc) })()
+	return exchange(nc, opJoin, request, MaxMessage)
+}
+
+// Identify returns the id of the authenticated process at addr, which need not be a member of a cluster.
+func Identify(ctx context.Context, o Options, addr string) (meta.NodeID, error) {
+	o.complete()
+	remote, err := o.identify(ctx, addr)
+	return remote.Node, err
+}
+
+// hangUp closes a connection without waiting to write a TLS alert.
+func hangUp(nc net.Conn) {
+	if heard, ok := nc.(heardConn); ok {
+		nc = heard.Conn
+	}
+	if encrypted, ok := nc.(*tls.Conn); ok {
+		nc = encrypted.NetConn()
+	}
+	_ = nc.Close() // nothing that was written has to arrive
+}

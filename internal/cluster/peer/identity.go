@@ -1,0 +1,189 @@
+package peer
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/base/addrlist"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// A copy of a data directory has the original's node id, so a link admits one process of a node at a time. Another
+// process takes its place only if no third one answers at the node's known addresses and its connections are quiet.
+// See docs/decisions/0109-one-process-per-node.md.
+
+const (
+	searchTimeout = 2 * time.Second // for an answer at a node's known addresses; less than handshakeTimeout
+	copyMemory    = time.Minute     // after a copy's last attempt
+	maxCopies     = 16              // remembered per node; the oldest is forgotten
+)
+
+// process tells the processes of one node apart. Release 0.2.0 sends no id, so its address has to do.
+func (h *hello) process() string { return cmp.Or(h.Process, h.Addr) }
+
+// knownCopy is a process that was seen running beside an older one of the same node. It stays refused while it keeps
+// trying, or it would take the original's place at the original's next restart.
+type knownCopy struct {
+	process string
+	refusal error
+	last    time.Time
+}
+
+// occupant is the process that a link has admitted. It is guarded by link.mu.
+type occupant struct {
+	process string
+	heard   time.Time // when it last connected or sent on its control connection; zero once that is closed
+	copies  []knownCopy
+}
+
+// refusalOf returns why a known copy is refused, or nil.
+func (o *occupant) refusalOf(process string, now time.Time) error {
+	o.copies = slices.DeleteFunc(o.copies, func(c knownCopy) bool { return now.Sub(c.last) > copyMemory })
+	for i := range o.copies {
+		if c := &o.copies[i]; c.process == process {
+			c.last = now
+			return c.refusal
+		}
+	}
+	return nil
+}
+
+// duplicate is the refusal of the process at addr. Setting has the original's address, for the copy to verify.
+func duplicate(node meta.NodeID, addr, original string) error {
+	return &protocol.Error{Code: protocol.Exists, Setting: original,
+		Detail: fmt.Sprintf("member %s is running at %q, and the process at %q uses a copy of its data directory", node, original, addr),
+		Hint:   "stop the copy. To add a node, join with an empty directory; to try out copies, use a network that does not reach this cluster"}
+}
+
+// admit decides whether an authenticated process may act as the link's node. addrs are asked for another one first.
+//
+// Errors: protocol.Exists if another process answers; protocol.NoQuorum while another keeps its connections busy.
+func (k *link) admit(ctx context.Context, claim hello, addrs []string) error {
+	k.mu.Lock()
+	known, refusal := k.occupant.process == claim.process(), k.occupant.refusalOf(claim.process(), time.Now())
+	k.mu.Unlock()
+	if refusal != nil {
+		return refusal
+	}
+	if known && k.occupy(claim) {
+		return nil
+	}
+	o := &k.net.options
+	ctx, cancel := context.WithTimeout(ctx, searchTimeout)
+	defer cancel()
+	if other, addr, found := o.search(ctx, k.node, addrs); found && other.process() != claim.process() {
+		refusal = duplicate(k.node, claim.Addr, addr)
+		if claim.Tenure <= other.Tenure {
+			k.remember(knownCopy{claim.process(), refusal, time.Now()})
+		}
+		return refusal
+	}
+	for !k.occupy(claim) { // after a power cut, the old connections take a moment to time out
+		if !pause(ctx, o.Timeout/pingsPerTimeout) {
+			return &protocol.Error{Code: protocol.NoQuorum,
+				Detail: fmt.Sprintf("another process of member %s than the one at %q is connected to node %s", k.node, claim.Addr, o.Self),
+				Hint:   "if both are running, one uses a copy of the other's data directory: stop the copy"}
+		}
+	}
+	return nil
+}
+
+// occupy admits a process, unless the connections of another one are alive.
+func (k *link) occupy(claim hello) bool {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	o := &k.occupant
+	if o.process != claim.process() && (k.session.Load() != nil || time.Since(o.heard) < k.net.options.Timeout) {
+		return false
+	}
+	o.process, o.heard = claim.process(), time.Now()
+	return true
+}
+
+func (k *link) remember(c knownCopy) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if o := &k.occupant; o.refusalOf(c.process, c.last) == nil {
+		o.copies = append(o.copies[max(0, len(o.copies)-maxCopies+1):], c)
+	}
+}
+
+// heardConn is an accepted control connection. Its pings show that a node lives even if it cannot be dialed.
+type heardConn struct {
+	net.Conn
+	link *link
+}
+
+func (c heardConn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	c.link.mu.Lock()
+	defer c.link.mu.Unlock()
+	if c.link.occupant.heard = (time.Time{}); err == nil {
+		c.link.occupant.heard = time.Now()
+	}
+	return n, err
+}
+
+// search returns the first process of a node that answers at one of addrs.
+func (o *Options) search(ctx context.Context, node meta.NodeID, addrs []string) (_ hello, addr string, found bool) {
+	if len(addrs) == 0 {
+		return hello{}, "", false
+	}
+	remote, i, err := addrlist.Race[hello]{Addrs: addrs, Discard: func(hello) {}, Connect: func(ctx context.Context, addr string) (hello, error) {
+		remote, err := o.identify(ctx, addr)
+		if err == nil && (remote.Cluster != o.Cluster || remote.Node != node) {
+			err = errors.New("another node has the address")
+		}
+		return remote, err
+	}}.Run(ctx)
+	return remote, addrs[i], err == nil
+}
+
+// identify returns the HELLO of the authenticated process at addr. It names no node and no cluster, so the other side
+// changes nothing and does not ask back.
+func (o Options) identify(ctx context.Context, addr string) (hello, error) {
+	o.Cluster, o.Self, o.OnSuperseded = 0, 0, nil
+	nc, remote, err := o.connect(ctx, addr, forJoin, 0)
+	if err == nil {
+		hangUp(nc)
+	}
+	return remote, err
+}
+
+// tenure is the time since a member first admitted this process, or 0.
+func (n *Net) tenure() time.Duration {
+	if since := n.admitted.Load(); since != nil {
+		return time.Since(*since)
+	}
+	return 0
+}
+
+// yieldTo ends all connections for good if another process of this node answers at addr, and has been a member at least
+// as long. A refusal alone is not believed, because it carries no proof.
+func (n *Net) yieldTo(addr string) {
+	o := &n.options
+	ctx, cancel := context.WithTimeout(n.life, searchTimeout)
+	defer cancel()
+	if other, _, found := o.search(ctx, o.Self, []string{addr}); found && other.process() != o.Process && n.tenure() <= other.Tenure {
+		n.yielded.Do(func() {
+			n.stop()
+			o.OnCopy(addr)
+		})
+	}
+}
+
+// pause returns false if ctx ends before d has passed.
+func pause(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-time.After(d):
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}

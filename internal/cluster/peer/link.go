@@ -1,0 +1,192 @@
+package peer
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"net"
+	"net/netip"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/base/addrlist"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// link is this node's relation to one other member.
+type link struct {
+	net     *Net
+	node    meta.NodeID
+	life    context.Context
+	remove  context.CancelFunc
+	retry   chan struct{}           // capacity 1: dial now
+	session atomic.Pointer[session] // nil while the node is down
+	build   atomic.Pointer[Build]   // nil until the first handshake
+
+	resolved atomic.Pointer[string] // the IP address and port of the last session
+
+	patience patience
+	answers  answers
+
+	mu sync.Mutex
+	// The addresses that are tried in turn: from the node's last handshake, from a seed, and from the metadata.
+	announced, probed, recorded string
+	abort                       context.CancelFunc // ends the current attempt to connect
+	occupant                    occupant
+	failure                     error                // why the node is down
+	inbound                     map[purpose]*inbound // the node's connections to this one
+}
+
+func newLink(n *Net, node meta.NodeID) *link {
+	k := &link{net: n, node: node, abort: func() {}, retry: make(chan struct{}, 1), failure: errors.New("not connected yet"), inbound: map[purpose]*inbound{}}
+	k.life, k.remove = context.WithCancel(n.life)
+	return k
+}
+
+// setAddr sets one of the link's addresses.
+func (k *link) setAddr(field *string, addr string) {
+	k.mu.Lock()
+	changed := *field != addr
+	if addr != "" && !slices.Contains([]string{k.announced, k.probed, k.recorded}, addr) {
+		k.abort() // the attempt may be waiting for an address that is gone
+	}
+	*field = addr
+	k.mu.Unlock()
+	if changed {
+		k.dialNow()
+	}
+}
+
+func (k *link) dialNow() {
+	wake(k.retry)
+}
+
+func (k *link) addrs() []string {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	var list []string
+	for _, addr := range []string{k.announced, k.probed, k.recorded} {
+		if addr != "" && !slices.Contains(list, addr) {
+			list = append(list, addr)
+		}
+	}
+	return list
+}
+
+// keep dials the node, and dials it again whenever it goes down.
+func (k *link) keep() {
+	<-k.net.cleared
+	for k.life.Err() == nil {
+		if s := k.attempt(); s != nil {
+			k.serve(s)
+		}
+		select {
+		case <-k.retry:
+		case <-time.After(k.net.options.Timeout / pingsPerTimeout):
+		case <-k.life.Done():
+		}
+	}
+}
+
+// attempt opens a session, or records why it cannot.
+func (k *link) attempt() *session {
+	ctx, cancel := context.WithCancel(k.life)
+	defer cancel()
+	k.mu.Lock()
+	k.abort = cancel
+	k.mu.Unlock()
+	addr := k.locate(ctx, k.addrs())
+	if addr == "" {
+		return nil
+	}
+	s, err := k.open(ctx, addr)
+	if err != nil && ctx.Err() == nil {
+		k.fail(addr, err)
+	}
+	if refusal, ok := err.(*protocol.Error); ok && refusal.Code == protocol.Exists && refusal.Setting != "" {
+		k.net.yieldTo(refusal.Setting)
+	}
+	return s
+}
+
+// locate returns the address to dial, or "". Several are probed side by side until the node answers at one or ctx ends,
+// so that a silent address does not hold up the others.
+func (k *link) locate(ctx context.Context, addrs []string) string {
+	if len(addrs) < 2 {
+		return cmp.Or(addrs...)
+	}
+	var mu sync.Mutex
+	var reported string // the address whose failure is shown: a refusal says more than a failure to connect
+	found, _, _ := addrlist.Race[string]{Addrs: addrs, Discard: func(string) {}, Connect: func(ctx context.Context, addr string) (string, error) {
+		for {
+			nc, _, err := k.connect(ctx, addr, forProbe)
+			if err == nil {
+				hangUp(nc)
+				return addr, nil
+			}
+			_, refused := err.(*protocol.Error)
+			mu.Lock()
+			if ctx.Err() == nil && (refused || reported == "" || reported == addr) {
+				reported = addr
+				k.fail(addr, err)
+			}
+			mu.Unlock()
+			if !pause(ctx, k.net.options.Timeout/pingsPerTimeout) {
+				return "", ctx.Err()
+			}
+		}
+	}}.Run(ctx) // it fails only when ctx ends
+	return found
+}
+
+// connect opens one connection to the process that acts as the node.
+func (k *link) connect(ctx context.Context, addr string, p purpose) (net.Conn, hello, error) {
+	nc, remote, err := k.net.options.connect(ctx, addr, p, k.node)
+	if err != nil {
+		return nil, hello{}, err
+	}
+	if err := k.admit(ctx, remote, nil); err != nil {
+		hangUp(nc)
+		return nil, hello{}, err
+	}
+	return nc, remote, nil
+}
+
+// fail records why the node is down, and logs a refusal once.
+func (k *link) fail(addr string, err error) {
+	k.mu.Lock()
+	repeated := k.failure.Error() == err.Error()
+	k.failure = err
+	k.mu.Unlock()
+	if _, refused := err.(*protocol.Error); refused && !repeated {
+		k.net.logRefusal("a member refuses this node", addr, err)
+	}
+}
+
+func (k *link) open(ctx context.Context, addr string) (*session, error) {
+	n, resolved := k.net, addr
+	var senders []*sender
+	for _, p := range []purpose{forControl, forData, forCalls} {
+		nc, remote, err := k.connect(ctx, resolved, p)
+		if err != nil {
+			for _, s := range senders {
+				hangUp(s.nc)
+			}
+			return nil, err
+		}
+		if _, name := netip.ParseAddrPort(resolved); name != nil { // the session and its streams need no further lookup
+			resolved = nc.RemoteAddr().String()
+		}
+		k.build.Store(&remote.Build)
+		senders = append(senders, newSender(nc, &n.counts, n.options.Log))
+	}
+	k.resolved.Store(&resolved)
+	n.admitted.CompareAndSwap(nil, new(time.Now()))
+	s := &session{addr: addr, lanes: [2]*sender{senders[Control], senders[Data]}}
+	s.calls.out = senders[2]
+	s.life, s.end = context.WithCancelCause(k.life)
+	return s, nil
+}

@@ -1,0 +1,58 @@
+package peer
+
+import (
+	"context"
+	"crypto/tls"
+	"encoding/json"
+	"fmt"
+	"slices"
+
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// A recovery gives a cluster a new Options.Cluster. Former members are refused with FENCED. A refusal carries no
+// proof, so they believe it only after a probe, which is accepted and authenticates the list of superseded ids.
+
+// refuseFormer is checkIdentity for a node whose cluster id this one supersedes.
+func refuseFormer(remote hello) error {
+	if remote.Purpose == forProbe {
+		return nil
+	}
+	return &protocol.Error{Code: protocol.Fenced, Detail: fmt.Sprintf("the cluster was recovered without node %s at %q", remote.Node, remote.Addr),
+		Hint: "erase that node's data directory and join again"}
+}
+
+// checkSuperseded takes the result of a handshake that this node dialed, and returns its error.
+func (o *Options) checkSuperseded(ctx context.Context, addr string, p purpose, remote hello, err error) error {
+	switch {
+	case !slices.Contains(remote.Supersedes, o.Cluster) || o.OnSuperseded == nil:
+	case err == nil:
+		o.OnSuperseded(remote.Node)
+		return &protocol.Error{Code: protocol.Fenced, Detail: "the cluster was recovered without this node"}
+	case p != forProbe:
+		_, _, _ = o.connect(ctx, addr, forProbe, 0) // it fails in any case, and calls OnSuperseded if the claim is true
+	}
+	return err
+}
+
+// Claimed returns the ids that the node at addr claims. It sends only HELLO, so it needs no secret, and the answer is
+// not authenticated.
+func Claimed(ctx context.Context, o Options, addr string) (cluster uint64, node meta.NodeID, err error) {
+	o.complete()
+	nc, err := o.Dial(ctx, addr)
+	if err != nil {
+		return 0, 0, err
+	}
+	if o.TLS != nil {
+		nc = tls.Client(nc, o.TLS)
+	}
+	defer hangUp(nc)
+	defer context.AfterFunc(ctx, func() { hangUp(nc) })()
+	var remote hello
+	reply, err := exchange(nc, opHello, o.hello(forProbe, 0), maxHandshake)
+	if err == nil {
+		err = json.Unmarshal(reply, &remote)
+	}
+	return remote.Cluster, remote.Node, err
+}

@@ -1,0 +1,102 @@
+package replica
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"path"
+	"sync"
+
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// archiveCopy lets Stop end a copy into the archive. Such a copy is not a job, because it can take hours, and the
+// replica has to mirror and lead meanwhile.
+type archiveCopy struct {
+	mu      sync.Mutex
+	ended   bool
+	cancel  context.CancelFunc // of the copy in progress
+	running sync.WaitGroup
+}
+
+// run calls work, which must not overlap with another, unless end was called.
+func (a *archiveCopy) run(ctx context.Context, work func(context.Context) error) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	a.mu.Lock()
+	if a.ended {
+		a.mu.Unlock()
+		return storage.ErrClosed
+	}
+	a.cancel = cancel
+	a.running.Add(1)
+	a.mu.Unlock()
+	defer a.running.Done()
+	return work(ctx)
+}
+
+// end cancels the copy in progress and waits for it.
+func (a *archiveCopy) end() {
+	a.mu.Lock()
+	if a.ended = true; a.cancel != nil {
+		a.cancel()
+	}
+	a.mu.Unlock()
+	a.running.Wait()
+}
+
+// MayLackArchive reports whether frames were removed or compacted before the start of the log, so that another replica
+// may have archived what this one has not.
+func (g *Group) MayLackArchive() bool { return g.replica != nil && g.replica.First() > 1 }
+
+// ArchiveLack is storage.Replica.ArchiveLack with the replica on a node.
+func (g *Group) ArchiveLack(ctx context.Context, node meta.NodeID) (bytes int64, err error) {
+	if g.replica == nil {
+		return 0, g.Status().Err
+	}
+	return g.replica.ArchiveLack(func(request []byte) ([]byte, error) { return g.askFiles(ctx, node, request) })
+}
+
+// CopyArchive is storage.Replica.CopyArchive from the replica on a node, at the node's CopyRate.
+//
+// Ownership: calls of CopyArchive and AdoptArchives must not overlap, and need MayLackArchive.
+func (g *Group) CopyArchive(ctx context.Context, node meta.NodeID) (left int64, err error) {
+	err = g.archive.run(ctx, func(ctx context.Context) (err error) {
+		left, err = g.replica.CopyArchive(g.copier(ctx, node))
+		return err
+	})
+	return left, err
+}
+
+// AdoptArchives takes from the archives in AsideDir whatever this replica lacks, and then removes that directory. The
+// replica must not be Rebuilding. It reports whether it has to catch up first.
+func (g *Group) AdoptArchives(ctx context.Context) (behind bool, err error) {
+	disk, root := g.n.cfg.Store.FS(), AsideDir(g.cfg.ID)
+	err = g.archive.run(ctx, func(ctx context.Context) error {
+		copies, err := disk.ReadDir(root)
+		if errors.Is(err, fs.ErrNotExist) {
+			return nil
+		} else if err != nil {
+			return err
+		}
+		for _, c := range copies {
+			ask, err := g.replica.ArchiveIn(path.Join(root, c.Name))
+			if err != nil {
+				return err
+			}
+			left, err := g.replica.CopyArchive(func(request []byte) ([]byte, error) {
+				reply, err := ask(request)
+				return reply, errors.Join(err, g.n.copy.pace(ctx, len(reply), g.n.cfg.CopyRate), ctx.Err())
+			})
+			if behind = left > 0; behind || err != nil {
+				return err
+			}
+		}
+		if err := disk.RemoveAll(root); err != nil {
+			return err
+		}
+		return disk.SyncDir(asideRoot)
+	})
+	return behind, err
+}

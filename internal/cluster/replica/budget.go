@@ -1,0 +1,148 @@
+package replica
+
+import (
+	"context"
+	"encoding/binary"
+	"sync"
+
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/cluster/peer"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// OpReserve is a call for Node.ServeReserve.
+const OpReserve peer.Op = 0xCF
+
+const (
+	// catchUpWindow bounds the bytes of old frames that are on their way to one node, over all groups. They share a
+	// connection with live frames, which must neither wait long nor find its queue full.
+	catchUpWindow = 16 << 20
+
+	// permitBytes is the size of a piece, about. Flushes of live frames on the same disk wait for its flush.
+	permitBytes = 256 << 10
+
+	// minPermit is the least that a permit takes of the window, which bounds their number.
+	minPermit = 64 << 10
+)
+
+// permit allows a leader to send one piece of old frames.
+type permit struct {
+	group *Group
+	size  int64
+
+	granted bool // guarded by the budget's mu
+	gone    bool // likewise; released before it was granted
+
+	// owned by the group's worker
+	first, last uint64 // indexes of the piece
+	end         uint64 // of the log at the time of the request
+	expires     uint64 // tick; 0 until the group has seen that the permit is granted
+}
+
+// sendBudget grants the permits for one node, in the order of their requests. The balance comes from reservations at
+// that node, which applies its copy rate to all senders together, and from live frames that were held back: a backlog
+// therefore shrinks at the copy rate, whatever the live load is.
+//
+// Ownership: safe for concurrent use.
+type sendBudget struct {
+	n  *Node
+	to meta.NodeID
+
+	mu        sync.Mutex
+	waiting   []*permit
+	wanted    int64 // bytes of the waiting permits
+	balance   int64
+	inFlight  int64
+	reserving bool
+}
+
+// budget returns the budget of what this node sends to another.
+func (n *Node) budget(to meta.NodeID) *sendBudget {
+	b, _ := n.copy.budgets.LoadOrStore(to, &sendBudget{n: n, to: to})
+	return b.(*sendBudget)
+}
+
+// request queues a permit. Its group is run when it is granted.
+func (b *sendBudget) request(p *permit) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.waiting, b.wanted = append(b.waiting, p), b.wanted+p.size
+	b.grant()
+}
+
+func (b *sendBudget) granted(p *permit) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return p.granted
+}
+
+// release ends permits, granted or not.
+func (b *sendBudget) release(permits []*permit) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for _, p := range permits {
+		if p.granted {
+			b.inFlight -= max(p.size, minPermit)
+		} else {
+			p.gone, b.wanted = true, b.wanted-p.size
+		}
+	}
+	b.grant()
+}
+
+// credit adds the size of live frames that were not sent.
+func (b *sendBudget) credit(size int64) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.balance = max(b.balance, min(b.balance+size, b.wanted+catchUpWindow))
+	b.grant()
+}
+
+// grant grants the permits that the window and the balance allow, and reserves what the next ones lack; mu is held.
+func (b *sendBudget) grant() {
+	for ; len(b.waiting) > 0 && (b.waiting[0].gone || b.inFlight < catchUpWindow); b.waiting[0], b.waiting = nil, b.waiting[1:] {
+		p := b.waiting[0]
+		if p.gone {
+			continue
+		}
+		if p.size > b.balance {
+			b.reserve(max(p.size, min(b.wanted, permitBytes)) - b.balance)
+			return
+		}
+		p.granted = true
+		b.balance, b.wanted, b.inFlight = b.balance-p.size, b.wanted-p.size, b.inFlight+max(p.size, minPermit)
+		p.group.poll()
+	}
+}
+
+// reserve asks the other node for more bytes, unless a request is in progress; mu is held.
+func (b *sendBudget) reserve(size int64) {
+	if b.reserving {
+		return
+	}
+	b.reserving = true
+	b.n.spawn(func() {
+		ctx, cancel := context.WithTimeout(context.Background(), fileCallTimeout)
+		defer cancel()
+		request := binary.BigEndian.AppendUint32(nil, uint32(size))
+		_, _ = b.n.cfg.Transport.Call(ctx, b.to, OpReserve, request) // the node is down, so nothing is sent, or its version has no limit
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		b.reserving, b.balance = false, b.balance+size
+		b.grant()
+	})
+}
+
+// ServeReserve answers an OpReserve call, whose request is a number of bytes as u32, once this node's copy rate allows
+// the caller to send that many.
+func (n *Node) ServeReserve(ctx context.Context, _ meta.NodeID, request []byte) ([]byte, error) {
+	if len(request) != 4 {
+		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "malformed reservation of copy rate"}
+	}
+	size := binary.BigEndian.Uint32(request)
+	err := n.copy.pace(ctx, int(size), n.cfg.CopyRate)
+	if err == nil {
+		n.copied.Add(uint64(size))
+	}
+	return nil, err
+}

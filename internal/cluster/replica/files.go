@@ -1,0 +1,224 @@
+package replica
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	pb "go.etcd.io/raft/v3/raftpb"
+
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+const (
+	maxMirrors   = 4 // groups of a node that copy the leader's checkpoint or compacted segments at a time
+	maxSnapshots = 4 // groups that copy a snapshot at a time
+
+	fileCallTimeout = 30 * time.Second
+)
+
+// filesVersion identifies a state of the leader's files.
+type filesVersion struct{ term, count uint32 }
+
+// fileState is how far a follower has copied the leader's files.
+type fileState struct {
+	announced, mirrored filesVersion
+	retryIndex          uint64 // mirror again when this is committed; 0 = not needed
+	retryAt             uint64 // tick before which a failed copy is not repeated
+	failures            int    // in a row
+	staged              uint64 // index of the snapshot that is ready to be installed
+}
+
+// copyLimits bounds the copying of a node.
+type copyLimits struct {
+	mirrors, snapshots chan struct{}
+	budgets            sync.Map // meta.NodeID → *sendBudget
+
+	mu   sync.Mutex
+	free time.Time // when the bytes copied so far are paid for
+}
+
+// pace waits until size more bytes are within the rate.
+func (c *copyLimits) pace(ctx context.Context, size int, rate int64) error {
+	if rate <= 0 {
+		return nil
+	}
+	c.mu.Lock()
+	now := time.Now()
+	if c.free.Before(now) {
+		c.free = now
+	}
+	wait := c.free.Sub(now)
+	c.free = c.free.Add(time.Duration(int64(size) * int64(time.Second) / rate))
+	c.mu.Unlock()
+	if wait == 0 {
+		return nil
+	}
+	t := time.NewTimer(wait)
+	defer t.Stop()
+	select {
+	case <-t.C:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// ServeFiles answers an OpFiles call: topic u64 | partition u32 | a request for storage.Replica.Serve.
+func (n *Node) ServeFiles(_ context.Context, _ meta.NodeID, request []byte) ([]byte, error) {
+	if len(request) < 12 {
+		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "file request without a partition"}
+	}
+	g := n.Group(meta.PartitionID{Topic: binary.BigEndian.Uint64(request), Partition: binary.BigEndian.Uint32(request[8:])})
+	if g == nil || g.Status().Stopped { // also before Lead: the follower may be needed for the term's first commit
+		return nil, seam.ErrNotLeader
+	}
+	return g.replica.Serve(request[12:])
+}
+
+// askFiles passes a request for storage.Replica.Serve to the replica on a node.
+func (g *Group) askFiles(ctx context.Context, node meta.NodeID, request []byte) ([]byte, error) {
+	ctx, cancel := context.WithTimeout(ctx, fileCallTimeout)
+	defer cancel()
+	head := binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint64(nil, g.cfg.ID.Topic), g.cfg.ID.Partition)
+	return g.n.cfg.Transport.Call(ctx, node, OpFiles, append(head, request...))
+}
+
+// copier returns askFiles at the node's CopyRate.
+func (g *Group) copier(ctx context.Context, node meta.NodeID) func([]byte) ([]byte, error) {
+	return func(request []byte) ([]byte, error) {
+		reply, err := g.askFiles(ctx, node, request)
+		if err != nil {
+			return nil, err
+		}
+		g.n.copied.Add(uint64(len(reply)))
+		return reply, g.n.copy.pace(ctx, len(reply), g.n.cfg.CopyRate)
+	}
+}
+
+// copyFrom starts a job that copies files from a node, when one of slots is free. succeeded runs on the group's worker.
+func (g *Group) copyFrom(node meta.NodeID, slots chan struct{}, work func(ask func([]byte) ([]byte, error)) error, succeeded func()) {
+	n, f := g.n, &g.files
+	if g.cfg.OnCommit != nil { // the metadata does not wait for partitions
+		slots = make(chan struct{}, 1)
+	}
+	g.startJob(func(ctx context.Context) error {
+		if err := ctx.Err(); err != nil {
+			return err
+		}
+		select {
+		case slots <- struct{}{}:
+			defer func() { <-slots }()
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+		return work(g.copier(ctx, node))
+	}, func(err error) {
+		if err == nil {
+			f.failures = 0
+			succeeded()
+			return
+		}
+		f.retryAt = n.now.Load() + idleTicks<<min(f.failures, 5)
+		lost := errors.Is(err, context.Canceled) || errors.Is(err, protocol.NoQuorum) || errors.Is(err, protocol.UnknownOutcome)
+		if f.failures++; f.failures > 2 && !lost { // single failures are normal: files and leaders change
+			g.reportOnce(fmt.Errorf("copy files from node %s: %w", n.cfg.NodeName(node), err))
+		}
+	})
+}
+
+// advanceFiles starts to mirror the leader's files if they have changed.
+func (g *Group) advanceFiles() {
+	f := &g.files
+	if f.staged <= g.applied {
+		f.staged = 0 // the log caught up without it
+	}
+	due := f.announced != f.mirrored || f.retryIndex != 0 && g.applied >= f.retryIndex
+	if !due || !g.active() || g.job != nil || g.lead != nil || g.leader == 0 || f.staged != 0 || g.n.now.Load() < f.retryAt {
+		return
+	}
+	version := f.announced
+	var retryIndex uint64
+	g.copyFrom(g.nodeOf(g.leader), g.n.copy.mirrors, func(ask func([]byte) ([]byte, error)) (err error) {
+		retryIndex, err = g.replica.Mirror(ask)
+		return err
+	}, func() { f.mirrored, f.retryIndex = version, retryIndex })
+}
+
+// offerSnapshot handles the leader's announcement of a snapshot. It returns what Raft is to step, or nil while the
+// files are not here yet.
+func (g *Group) offerSnapshot(m *message) *pb.Snapshot {
+	f := &g.files
+	if m.term != g.state.Term || m.from != g.leader || m.body == nil {
+		return nil
+	}
+	members, err := decodeMembership(m.body.b)
+	if err != nil {
+		g.reportOnce(fmt.Errorf("membership of a snapshot: %w", err))
+		return nil
+	}
+	if !g.adopt(members) { // before the CONF records that the snapshot covers are gone
+		return nil
+	}
+	switch {
+	case m.index <= g.applied || m.index <= g.last && g.replica.TermAt(m.index) == m.logTerm:
+		return g.snapshotAt(m.index, m.logTerm) // Raft only answers that the log has it
+	case g.job != nil:
+	case f.staged == m.index:
+		return g.snapshotAt(m.index, m.logTerm)
+	case g.n.now.Load() >= f.retryAt:
+		var index uint64
+		f.staged = 0
+		g.copyFrom(m.node, g.n.copy.snapshots, func(ask func([]byte) ([]byte, error)) (err error) {
+			index, err = g.replica.Stage(ask)
+			return err
+		}, func() {
+			if f.staged = index; g.active() && g.leader != 0 && g.lead == nil {
+				g.transmit(message{kind: kindHeartbeatReply, to: g.leader, term: g.state.Term}, nil, nil) // prompts the next announcement
+			}
+		})
+	}
+	return nil
+}
+
+// restore installs the staged snapshot.
+func (g *Group) restore() error {
+	g.files.staged = 0
+	if err := g.replica.Restore(); err != nil {
+		return err
+	}
+	g.n.snapshots.Add(1)
+	g.first, g.last, g.changes, g.gated = g.replica.First(), g.log.Written().Index, nil, nil
+	g.files.mirrored = filesVersion{} // Mirror installs the checkpoint
+	if g.cfg.OnSnapshot != nil {
+		g.cfg.OnSnapshot(g.cfg.ID)
+	}
+	return nil
+}
+
+// warm opens the segment with the frame at index in a job, because the first read verifies all of it.
+func (g *Group) warm(index uint64) {
+	if g.job != nil {
+		return
+	}
+	g.startJob(func(context.Context) error {
+		section, _, err := g.replica.Range(index, index, 1)
+		section.Release()
+		return err
+	}, func(err error) {
+		if err != nil {
+			g.readFailed(err)
+			return
+		}
+		for i := 0; g.lead != nil && i < len(g.lead.followers); i++ {
+			if f := &g.lead.followers[i]; f.id != g.self && f.match < g.last {
+				g.sendHeartbeat(f)
+			}
+		}
+	})
+}

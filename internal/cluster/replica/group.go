@@ -1,0 +1,338 @@
+package replica
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"sync"
+	"sync/atomic"
+
+	"go.etcd.io/raft/v3"
+
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// Group is this node's replica of one Raft group.
+//
+// Ownership: its exported methods are safe for concurrent use.
+type Group struct {
+	// immutable
+	n       *Node
+	cfg     GroupConfig
+	self    uint64
+	replica *storage.Replica // nil if it was damaged at the start
+	log     *storage.Log
+	stopped chan struct{}
+
+	asleep     atomic.Bool // the ticker passes over it
+	applicable atomic.Uint64
+	view       atomic.Pointer[View] // written under mu; nil = the replica has no readers
+	next       *Group               // guarded by the run queue
+
+	examining sync.Mutex // held while a check reads the log, and while the log is closed
+	archive   archiveCopy
+	closeOnce sync.Once
+	closeErr  error
+
+	mu        sync.Mutex // never held across I/O
+	mail      mail
+	scheduled bool // queued or running
+	finished  bool
+	status    Status
+	published *writer // of the leadership in status, if another voter could take it over
+
+	// Everything below belongs to the worker that runs the group.
+
+	spare []message // the previous mailbox, for reuse
+
+	raft     *raft.RawNode // nil while the group restarts, and after it failed
+	role     raft.StateType
+	leader   uint64 // replica id; 0 = none known
+	first    uint64 // Raft's first index
+	last     uint64 // Raft's last index; on a leader the log can be longer
+	applied  uint64 // commit index that Raft was told is applied
+	durable  uint64 // the log's durable index at the last run
+	gated    []gate // messages that wait for a flush, oldest first
+	resend   bool   // empty appends are needed to find out what a follower lacks
+	stranger meta.Replica
+
+	state      savedState // as last appended to the state log
+	voteIndex  uint64     // of the record that holds the current term and vote
+	startIndex uint64     // of the record that Start saved, if any
+	saveIndex  uint64     // of the record that holds saveCommit
+	saveCommit uint64     // commit index on its way to Applicable
+	changes    []membership
+
+	lead      *leadership // nil unless this replica leads
+	retiring  *leadership // a leadership that has ended; no message is stepped until it is cleaned up
+	postponed []message   // received meanwhile
+	transfer  *transfer
+	read      []readFollower
+
+	job      context.CancelFunc // cancels the running job; nil = none runs
+	files    fileState
+	timing   timing
+	damage   error // unreadable frames in a replica that still takes part
+	marked   bool  // damage is not among those that the log records
+	failure  error // why the replica takes no part
+	stopping bool
+}
+
+// Log returns the replica's log, or nil if it could not be opened. Only the host may change it, between Lead and
+// Resign; SetOptions is allowed at any time.
+func (g *Group) Log() *storage.Log { return g.log }
+
+// Applicable returns the index up to which frames are committed and durable here, in a group with OnCommit. It never
+// decreases, even over a restart.
+func (g *Group) Applicable() uint64 { return g.applicable.Load() }
+
+// run handles what is in the mailbox.
+func (g *Group) run() {
+	g.mu.Lock()
+	in := g.mail
+	g.mail = mail{messages: g.spare}
+	g.mu.Unlock()
+
+	g.stopping = g.stopping || in.events&eventStop != 0
+	if g.replica != nil {
+		g.first = g.replica.First()
+	}
+	for _, f := range in.calls {
+		g.guard(f)
+	}
+	g.guard(func() { g.handle(&in) })
+	for i := range in.messages {
+		g.n.discard(&in.messages[i])
+	}
+	if g.spare = in.messages[:0]; g.timing.quiet {
+		g.spare = nil
+	}
+	g.publish()
+	g.updateView()
+
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.scheduled = false
+	switch {
+	case g.stopping && g.raft == nil && g.retiring == nil && g.job == nil && len(g.mail.calls) == 0:
+		g.finished = true
+		for i := range g.mail.messages {
+			g.n.discard(&g.mail.messages[i])
+		}
+		close(g.stopped)
+	case g.mail.events != 0:
+		g.signalLocked(0)
+	}
+}
+
+// guard runs f. If Raft finds one of its invariants broken, this replica stops and the node's others go on.
+func (g *Group) guard(f func()) {
+	defer func() {
+		switch p := recover().(type) {
+		case nil:
+		case raftPanic:
+			g.lost(string(p))
+			g.poll()
+		default:
+			panic(p)
+		}
+	}()
+	f()
+}
+
+func (g *Group) handle(in *mail) {
+	g.checkSuspended()
+	if g.raft != nil {
+		if _, err := g.log.State(); errors.Is(err, fs.ErrNotExist) {
+			g.lost(err.Error())
+		} else if err != nil {
+			g.fail(err)
+		} else if g.stopping {
+			g.endTerm()
+			g.saveCommitIndex()
+			g.halt()
+			g.cancelJob()
+		}
+	}
+	for _, node := range in.peers {
+		g.noticePeer(node)
+	}
+	if in.events&eventUnfit != 0 {
+		g.noticeUnfit()
+	}
+	g.noteFlush()
+	g.propose()
+	for i := range in.messages {
+		g.receive(&in.messages[i])
+	}
+	g.finishRetiring()
+	g.checkLeader()
+	g.openGates()
+	if in.events&eventTick != 0 {
+		g.tick()
+	}
+	g.advanceLeadership()
+	g.advanceTransfer()
+	if g.openGates() { // what was gated since may not need a flush
+		g.poll()
+	}
+	g.reportFlush()
+	g.tellReaders()
+	g.advanceFiles()
+	g.advanceRebuild()
+	g.advanceApplicable()
+	asleep := !g.stopping && (g.timing.quiet || g.failure != nil)
+	switch was := g.asleep.Swap(asleep); {
+	case asleep && !was:
+		g.n.asleep.Add(1)
+	case was && !asleep:
+		g.n.asleep.Add(-1)
+	}
+}
+
+// active reports whether Raft can be stepped.
+func (g *Group) active() bool { return g.raft != nil && g.retiring == nil }
+
+// halt discards Raft's volatile state.
+func (g *Group) halt() {
+	if g.lead != nil {
+		g.stepDown()
+		g.sayHello()
+	}
+	g.raft, g.role, g.leader, g.gated = nil, raft.StateFollower, 0, nil
+	g.wake()
+}
+
+// restart continues from what is on disk, as a follower. err, if not nil, is the write that made it necessary. A copy
+// of files goes on: on a full disk every append fails, and only the copy frees space.
+func (g *Group) restart(err error) {
+	if err != nil {
+		g.reportOnce(err)
+		g.n.noteRefusal(err)
+	}
+	g.halt()
+	if g.retiring == nil {
+		g.startRaft()
+	}
+}
+
+// fail takes the replica out of the group until it is started again.
+func (g *Group) fail(err error) {
+	g.failure = err
+	g.n.noteRefusal(err)
+	g.n.report(fmt.Errorf("replica: %s: %w", g.cfg.Dir, err))
+	g.halt()
+	g.cancelJob()
+}
+
+// lost takes the replica out of the group for good, because it lacks frames that it may have acknowledged.
+func (g *Group) lost(why string) {
+	state := g.state
+	state.Lost = why
+	g.n.report(g.saveNow(state))
+	g.failure = lostError(why)
+	if g.raft != nil {
+		g.fail(g.failure)
+	}
+}
+
+// reportOnce reports a failure that is retried, at most once in quietTicks.
+func (g *Group) reportOnce(err error) {
+	if now := g.n.now.Load(); now >= g.timing.reportAt {
+		g.timing.reportAt = now + quietTicks
+		g.n.report(fmt.Errorf("replica: %s: %w", g.cfg.Dir, err))
+	}
+}
+
+// save appends state to the state log. Gated messages wait until it is durable.
+func (g *Group) save(state savedState) error {
+	if g.log != nil {
+		state.Commit = max(state.Commit, min(g.replica.Committed(), g.log.Durable().Index))
+	}
+	index, err := g.n.state.save(state, g)
+	if err == nil {
+		g.state, g.voteIndex = state, index
+	}
+	return err
+}
+
+// saveNow is save that waits for the flush.
+func (g *Group) saveNow(state savedState) error {
+	if err := g.save(state); err != nil {
+		return err
+	}
+	return g.n.state.sync()
+}
+
+// saveCommitIndex saves the commit index if it has advanced. No message waits for that.
+func (g *Group) saveCommitIndex() {
+	if min(g.replica.Committed(), g.log.Durable().Index) <= g.state.Commit {
+		return
+	}
+	voteIndex := g.voteIndex
+	if err := g.save(g.state); err != nil {
+		g.reportOnce(err)
+		return
+	}
+	g.saveIndex, g.voteIndex = g.voteIndex, voteIndex
+}
+
+// advanceApplicable tells OnCommit of commits whose index is saved.
+func (g *Group) advanceApplicable() {
+	if g.cfg.OnCommit == nil || g.raft == nil {
+		return
+	}
+	durable, _ := g.n.state.durable() // after a failure it stays behind
+	if g.saveCommit > g.applicable.Load() {
+		if durable < g.saveIndex {
+			return
+		}
+		g.applicable.Store(g.saveCommit)
+		g.cfg.OnCommit(g.saveCommit)
+	}
+	g.saveCommitIndex()
+	if g.state.Commit > g.applicable.Load() {
+		g.saveCommit, g.saveIndex = g.state.Commit, max(g.saveIndex, g.voteIndex)
+		if durable >= g.saveIndex {
+			g.poll()
+		}
+	}
+}
+
+// startJob runs work on its own goroutine, and then done on the group's worker. No other job may be running.
+func (g *Group) startJob(work func(context.Context) error, done func(error)) {
+	ctx, cancel := context.WithCancel(context.Background())
+	g.job = cancel
+	g.n.spawn(func() {
+		err := work(ctx)
+		cancel()
+		g.post(func() {
+			g.job = nil
+			done(err)
+		})
+	})
+}
+
+func (g *Group) cancelJob() {
+	if g.job != nil {
+		g.job()
+	}
+}
+
+// call runs f on the group's worker and waits for the result that f, or a later run, sends.
+func (g *Group) call(ctx context.Context, f func(result chan<- error)) error {
+	result := make(chan error, 1)
+	if !g.post(func() { f(result) }) {
+		return storage.ErrClosed
+	}
+	select {
+	case err := <-result:
+		return err
+	case <-g.stopped:
+		return storage.ErrClosed
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}

@@ -1,0 +1,66 @@
+package replica
+
+import (
+	"context"
+	"sync"
+
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// Image is an image of a log that this node leads.
+type Image struct {
+	*storage.Image
+	writer *writer
+}
+
+// Image opens at most limit files of the log.
+//
+// Errors: protocol.NotLeader; those of storage.Replica.Image and of ctx.
+func (g *Group) Image(ctx context.Context, limit int) (*Image, error) {
+	writers := make(chan *writer, 1)
+	err := g.call(ctx, func(result chan<- error) {
+		if g.lead == nil || !g.lead.serving {
+			result <- seam.ErrNotLeader
+			return
+		}
+		writers <- g.lead.writer
+		result <- nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	image, err := g.replica.Image(limit)
+	if err != nil {
+		return nil, err
+	}
+	return &Image{image, <-writers}, nil
+}
+
+// Confirm follows Cut. It returns nil once the cut is committed, if this node has led the group since Image.
+func (m *Image) Confirm(ctx context.Context) error { return m.writer.Barrier(ctx) }
+
+// Pause makes all appends of the Writers on this node wait until resume is called. Appends in progress complete. It
+// returns nil during another pause. resume reports whether this was its first call.
+func (n *Node) Pause() (resume func() bool) {
+	gate := make(chan struct{})
+	if !n.paused.CompareAndSwap(nil, &gate) {
+		return nil
+	}
+	var once sync.Once
+	return func() (first bool) {
+		once.Do(func() {
+			first = true
+			n.paused.Store(nil)
+			close(gate)
+		})
+		return first
+	}
+}
+
+// awaitResume waits during a pause.
+func (n *Node) awaitResume() {
+	for gate := n.paused.Load(); gate != nil; gate = n.paused.Load() {
+		<-*gate
+	}
+}

@@ -1,0 +1,308 @@
+package replica
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"slices"
+
+	"go.etcd.io/raft/v3"
+	pb "go.etcd.io/raft/v3/raftpb"
+	"go.etcd.io/raft/v3/tracker"
+
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// leadership is the state of one term as leader.
+type leadership struct {
+	term   uint32
+	since  uint64 // tick
+	writer *writer
+	first  uint64 // index of the term's NOOP; 0 until it is written
+	fresh  batch  // the proposal being stepped
+
+	lent    bool // Lead was called and Resign was not
+	serving bool // Lead has returned
+
+	barrier   *barrier // in progress
+	reads     uint64   // barriers begun
+	confirmed uint64   // the last one that a majority answered
+
+	filesVersion uint32 // announced in heartbeats; 0 = nothing yet
+	followers    []follower
+	goal         *goal
+
+	stuckIndex, stuckAt uint64 // a commit index, and the tick from which commits count as stuck at it; 0 = none wait
+	held, waited        uint64 // the index that a majority holds, and for how many ticks later frames have waited
+}
+
+// follower is what a leader knows of a member, including itself.
+type follower struct {
+	id      uint64
+	match   uint64
+	copying bool   // it needs a snapshot
+	heard   uint64 // tick of its last message
+	offer   uint64 // the last offer to go quiet that it accepted
+	pace    pace
+	catchUp catchUp
+
+	exhausted bool // its disk may not even take a vote
+}
+
+func (l *leadership) follower(id uint64) *follower {
+	if i := slices.IndexFunc(l.followers, func(f follower) bool { return f.id == id }); i >= 0 {
+		return &l.followers[i]
+	}
+	return nil
+}
+
+// established reports whether the first entry of the term is committed.
+func (g *Group) established() bool { return g.lead.first != 0 && g.applied >= g.lead.first }
+
+func (g *Group) takeOver(term uint32) {
+	g.n.leaderChanges.Add(1)
+	g.lead = &leadership{term: term, since: g.n.now.Load(), writer: &writer{g: g, term: term}}
+	g.files.staged = 0
+	g.replica.Hold(0)
+	g.cancelJob()
+}
+
+// beginTerm writes the entry with which Raft begins a term.
+func (g *Group) beginTerm(index uint64) error {
+	g.log.SetTerm(g.lead.term)
+	end, err := g.log.AppendMixed(control(protocol.ControlNoop, nil), true)
+	if err != nil {
+		return err
+	}
+	if end.Index != index {
+		panic(raftPanic(fmt.Sprintf("term %d begins at index %d of the log instead of %d", g.lead.term, end.Index, index)))
+	}
+	g.lead.first, g.lead.writer.written = index, index
+	return nil
+}
+
+// proposal is the entry proposed for every frame. Raft copies it.
+var proposal pb.Entry
+
+// propose gives Raft one entry for each frame appended since the last call.
+func (g *Group) propose() {
+	l := g.lead
+	if l == nil {
+		return
+	}
+	if l.fresh = l.writer.takeBatch(); l.fresh.first == 0 {
+		return
+	}
+	g.wake()
+	g.timing.activeUntil = g.n.now.Load() + activeTicks
+	g.creditLive(l.fresh.size)
+	entries := slices.Repeat([]*pb.Entry{&proposal}, int(l.fresh.last-l.fresh.first+1))
+	if err := g.raft.Step(&pb.Message{Type: pb.MsgProp.Enum(), From: &g.self, Entries: entries}); err != nil {
+		g.restart(err)
+	} else {
+		g.resend = false
+		g.ready(nil)
+	}
+	l.fresh.frames.release()
+	l.fresh = batch{}
+}
+
+// advanceLeadership does whatever a leader's state allows next.
+func (g *Group) advanceLeadership() {
+	l := g.lead
+	if l == nil {
+		return
+	}
+	g.updateFollowers()
+	blocked := g.advanceSpace()
+	if g.lead != l {
+		return
+	}
+	if g.advanceCatchUp(); g.lead != l || !g.established() {
+		return
+	}
+	if leaving := g.leaveIfUnfit(); g.lead != l {
+		return
+	} else if !leaving && !l.lent && g.job == nil {
+		g.lend()
+	}
+	if l.writer.takeFilesChanged() {
+		l.filesVersion++
+		g.wake()
+	}
+	var next *barrier
+	if l.barrier == nil {
+		next = l.writer.takeBarrier() // before the boundary is looked for: the caller may have just sealed a segment
+	}
+	g.announceBoundary()
+	if next != nil {
+		g.beginBarrier(next)
+	}
+	if g.lead != l {
+		return
+	}
+	if len(g.state.Members.Voters) == 1 {
+		l.confirmed = l.reads // Raft would wait for the answer of a voter that has been removed since
+	}
+	if b := l.barrier; b != nil && l.confirmed >= b.number && g.log.Visible().Index >= b.index {
+		l.barrier = nil
+		b.finish(nil)
+		g.poll() // for the next one
+	} else if b != nil && l.confirmed >= b.number && blocked {
+		l.barrier = nil
+		b.finish(seam.ErrBlocked)
+		g.poll()
+	}
+	g.advanceGoal()
+}
+
+// updateFollowers copies Raft's view of the members.
+func (g *Group) updateFollowers() {
+	l, now := g.lead, g.n.now.Load()
+	l.followers = slices.DeleteFunc(l.followers, func(f follower) bool {
+		_, member := g.state.Members.find(f.id)
+		if !member {
+			f.catchUp.reset()
+		}
+		return !member
+	})
+	replicated := g.applied
+	g.raft.WithProgress(func(id uint64, _ raft.ProgressType, p tracker.Progress) {
+		f := l.follower(id)
+		if f == nil {
+			l.followers = append(l.followers, follower{id: id, heard: now})
+			f = &l.followers[len(l.followers)-1]
+		}
+		f.match, f.copying = p.Match, p.Next < g.first
+		f.pace.update(f.match, g.applied, now)
+		f.catchUp.next, f.catchUp.probing = p.Next, p.State != tracker.StateReplicate
+		if id != g.self && g.responsive(f) {
+			replicated = min(replicated, p.Match)
+		}
+	})
+	g.replica.Hold(replicated) // first, so that a compaction which sees the new index is not held back
+	l.writer.replicated.Store(replicated)
+	l.writer.refusal.Store(g.refusal())
+	l.writer.replaceable.Store(g.hasFitSuccessor() && g.othersCanCommit())
+}
+
+// lend calls Lead.
+func (g *Group) lend() {
+	l := g.lead
+	l.lent = true
+	replaceable := len(g.state.Members.Voters) > 1
+	g.startJob(func(context.Context) error {
+		if g.cfg.OnCommit == nil {
+			g.n.leading <- struct{}{}
+			defer func() { <-g.n.leading }()
+		}
+		if _, err := l.writer.Committed(); err != nil { // deposed while it waited
+			return err
+		}
+		if g.n.obeys(ruleInstallCheckpoint) {
+			if err := g.replica.InstallCheckpoint(); err != nil {
+				return err
+			}
+		}
+		if err := g.checkRestorable(); err != nil && replaceable {
+			g.post(func() { g.lost(err.Error()) })
+			return err
+		}
+		err := g.cfg.Host.Lead(g.cfg.ID, g.log, l.writer)
+		if errors.Is(err, seam.ErrCheckpoint) { // it keeps its vote, because every replica may have that checkpoint
+			g.MarkDamaged(err)
+		}
+		return err
+	}, func(err error) {
+		switch {
+		case g.lead != l:
+		case err != nil:
+			g.restart(fmt.Errorf("take over in term %d: %w", l.term, err))
+			g.timing.passiveUntil = g.n.now.Load() + 2*electionTicks
+		default:
+			l.serving = true
+		}
+	})
+}
+
+// announceBoundary appends a NOOP after a segment was sealed without a frame to follow. The boundary reaches the
+// followers with it, and its commit lets retention and compaction take the segment.
+func (g *Group) announceBoundary() {
+	w := g.lead.writer
+	if w.refusing.Load() || !g.replica.AtBoundary() || !w.appendMu.TryLock() {
+		return
+	}
+	var err error
+	if g.replica.AtBoundary() {
+		_, err = w.appendLocked(control(protocol.ControlNoop, nil), true)
+	}
+	w.appendMu.Unlock()
+	if err != nil {
+		g.reportOnce(err)
+	}
+	g.propose()
+}
+
+func (g *Group) beginBarrier(b *barrier) {
+	l := g.lead
+	if l == nil {
+		b.finish(seam.ErrDeposed)
+		return
+	}
+	g.wake()
+	l.reads++
+	l.barrier, b.number, b.index = b, l.reads, g.log.Written().Index
+	if g.replica.AtBoundary() {
+		b.index++ // the append in progress announces the boundary, or else announceBoundary does
+	}
+	if !g.n.obeys(ruleConfirmBarrier) {
+		l.confirmed = b.number
+		return
+	}
+	g.raft.ReadIndex(binary.BigEndian.AppendUint64(nil, b.number))
+	g.ready(nil)
+}
+
+// stepDown closes the Writer. finishRetiring does the rest.
+func (g *Group) stepDown() {
+	l := g.lead
+	g.lead, g.retiring = nil, l
+	l.writer.close()
+	l.barrier.finish(seam.ErrDeposed)
+	l.goal.finish(seam.ErrNotLeader)
+	for i := range l.followers {
+		l.followers[i].catchUp.reset()
+	}
+	g.poll()
+}
+
+// finishRetiring waits for appends in progress, calls Resign, removes the frames that were never proposed, and then
+// lets the group continue.
+func (g *Group) finishRetiring() {
+	l := g.retiring
+	if l == nil || g.job != nil || !l.writer.idle() {
+		return
+	}
+	if l.lent {
+		l.lent = false
+		g.startJob(func(context.Context) error { g.cfg.Host.Resign(g.cfg.ID); return nil }, func(error) {})
+		return
+	}
+	g.retiring = nil
+	if g.failure == nil && g.log.Written().Index > g.last && g.n.obeys(ruleCutUnproposed) {
+		if err := g.truncate(g.last + 1); err != nil {
+			g.fail(errors.Join(errors.New("cannot remove the frames that were not proposed"), err))
+		}
+	}
+	if g.raft == nil {
+		g.startRaft()
+	}
+	postponed := g.postponed
+	g.postponed = nil
+	for i := range postponed {
+		g.receive(&postponed[i])
+		g.n.discard(&postponed[i])
+	}
+}

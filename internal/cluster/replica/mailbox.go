@@ -1,0 +1,190 @@
+package replica
+
+import (
+	"math/bits"
+	"slices"
+	"sync"
+
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+)
+
+const (
+	maxMailbox  = 4096     // messages that wait for one group; Raft repeats those beyond
+	maxReceived = 64 << 20 // bytes of frames that wait for all groups
+)
+
+// event is a set of reasons to run a group.
+type event uint8
+
+const (
+	eventPoll event = 1 << iota // look at the log, the Writer and the state log
+	eventTick
+	eventUnfit // the reasons of some node changed
+	eventStop
+)
+
+// mail is the input of one run.
+type mail struct {
+	events   event
+	messages []message
+	calls    []func()
+	peers    []meta.NodeID // whose reachability changed
+}
+
+// signal makes sure that the group runs again.
+func (g *Group) signal(e event) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.signalLocked(e)
+}
+
+func (g *Group) signalLocked(e event) {
+	g.mail.events |= e
+	if !g.scheduled && !g.finished {
+		g.scheduled = true
+		g.n.queue.push(g)
+	}
+}
+
+func (g *Group) poll() { g.signal(eventPoll) }
+
+// post has the group's worker call f. It reports false if the group has stopped.
+func (g *Group) post(f func()) bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.finished {
+		return false
+	}
+	g.mail.calls = append(g.mail.calls, f)
+	g.signalLocked(eventPoll)
+	return true
+}
+
+func (g *Group) deliver(m message) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.finished || len(g.mail.messages) >= maxMailbox {
+		g.n.dropped.Add(1)
+		g.n.discard(&m)
+		return
+	}
+	g.mail.messages = append(g.mail.messages, m)
+	g.signalLocked(eventPoll)
+}
+
+func (g *Group) peerChanged(node meta.NodeID) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if !slices.Contains(g.mail.peers, node) {
+		g.mail.peers = append(g.mail.peers, node)
+	}
+	g.signalLocked(eventPoll)
+}
+
+// runQueue holds the groups that wait for a worker, each at most once.
+type runQueue struct {
+	mu         sync.Mutex
+	ready      sync.Cond
+	head, tail *Group // linked by Group.next
+	closed     bool
+}
+
+func (q *runQueue) push(g *Group) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	switch {
+	case q.head == nil:
+		q.head, q.tail = g, g
+	case g.cfg.OnCommit != nil: // the metadata does not wait for thousands of partitions
+		q.head, g.next = g, q.head
+	default:
+		q.tail.next, q.tail = g, g
+	}
+	q.ready.Signal()
+}
+
+// pop waits for a group; nil means that the queue is closed.
+func (q *runQueue) pop() *Group {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	for q.head == nil {
+		if q.closed {
+			return nil
+		}
+		q.ready.Wait()
+	}
+	g := q.head
+	q.head, g.next = g.next, nil
+	return g
+}
+
+func (q *runQueue) close() {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.closed = true
+	q.ready.Broadcast()
+}
+
+// byteBudget bounds the bodies of received messages.
+type byteBudget struct {
+	mu    sync.Mutex
+	freed sync.Cond
+	used  int
+}
+
+func (b *byteBudget) take(size int, wait bool) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for wait && b.used > maxReceived {
+		b.freed.Wait()
+	}
+	b.used += size
+}
+
+func (b *byteBudget) give(size int) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.used -= size
+	b.freed.Broadcast()
+}
+
+// buffer is pooled memory. Capacities are powers of two.
+type buffer struct{ b []byte }
+
+var bufferPools [23]sync.Pool // up to 4 MiB
+
+// newBuffer returns an empty buffer with room for size bytes.
+func newBuffer(size int) *buffer {
+	class := bits.Len(uint(max(size, 256) - 1))
+	if class >= len(bufferPools) {
+		return &buffer{make([]byte, 0, size)}
+	}
+	if b, ok := bufferPools[class].Get().(*buffer); ok {
+		return b
+	}
+	return &buffer{make([]byte, 0, 1<<class)}
+}
+
+// grow returns a buffer with the bytes of b, which may be nil, and room for size more.
+func (b *buffer) grow(size int) *buffer {
+	if b == nil {
+		return newBuffer(size)
+	}
+	if len(b.b)+size <= cap(b.b) {
+		return b
+	}
+	larger := newBuffer(len(b.b) + size)
+	larger.b = append(larger.b, b.b...)
+	b.release()
+	return larger
+}
+
+func (b *buffer) release() {
+	if b == nil {
+		return
+	}
+	if class := bits.Len(uint(cap(b.b) - 1)); class < len(bufferPools) {
+		b.b = b.b[:0]
+		bufferPools[class].Put(b)
+	}
+}

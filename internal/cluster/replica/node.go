@@ -1,0 +1,298 @@
+package replica
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"runtime"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/cluster/peer"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// The opcodes of replication between nodes.
+const (
+	OpRaft  peer.Op = 0xCC // one-way messages, for Node.Receive
+	OpFiles peer.Op = 0xCD // calls, for Node.ServeFiles
+)
+
+// workers is how many groups run at a time. It exceeds the number of processors because a group waits for the disk
+// when it starts a segment.
+const workers = 16
+
+// maxLeads is how many partitions replay their logs at a time.
+const maxLeads = 8
+
+// Transport carries messages and calls to other nodes; *peer.Net implements it.
+type Transport interface {
+	Send(to meta.NodeID, lane peer.Lane, op peer.Op, m peer.Message) bool
+	Call(ctx context.Context, to meta.NodeID, op peer.Op, request []byte) ([]byte, error)
+}
+
+// Config holds the settings of a Node.
+type Config struct {
+	Store           *storage.Store
+	Self            meta.NodeID
+	Transport       Transport
+	ElectionTimeout time.Duration // ten ticks; default 1 s
+	CopyRate        int64         // bytes per second that this node copies from others; 0 = no limit
+
+	NodeName func(meta.NodeID) string // names nodes in traces; default: the id in hexadecimal
+	OnChange func(Status)             // role, term, leader, Serving, Quorum, membership or Err changed; must not block
+	OnError  func(error)              // failures that no caller waits for; must not block
+
+	OnRebuilt func(meta.PartitionID) // a replica that replaced a copy on this node has caught up; must not block
+	OnUnfit   func()                 // this node's Unfit changed; must not block
+}
+
+// Stats are a node's counters.
+type Stats struct {
+	Elections       uint64 // campaigns that raised a term
+	LeaderChanges   uint64 // terms in which this node became a leader
+	Snapshots       uint64 // installed
+	CopiedBytes     uint64 // of checkpoints and segments
+	DroppedMessages uint64 // not sent, invalid, or beyond a mailbox's limit
+}
+
+// Node runs the replicas of one data directory.
+//
+// Ownership: safe for concurrent use, except that Start, Stop and Remove of one group must not overlap.
+type Node struct {
+	cfg     Config
+	state   *stateLog
+	spawn   func(job func())
+	omitted rule // set by the simulator only
+
+	now     atomic.Uint64 // ticks since Open
+	asleep  atomic.Int64  // groups that need no ticks
+	leading chan struct{} // slots for calls of Lead
+	turns   atomic.Uint64 // the next place in the order of idle groups that campaign
+	up      atomic.Pointer[map[meta.NodeID]bool]
+	unfit   atomic.Pointer[map[meta.NodeID]Unfit] // replaced under mu
+	queue   runQueue
+	inbox   byteBudget
+	copy    copyLimits
+
+	assigned   [workers]assignment
+	progress   progress
+	troubled   troubled
+	suspended  atomic.Pointer[error]
+	progressed atomic.Bool
+
+	elections, leaderChanges, snapshots, copied, dropped atomic.Uint64
+
+	paused atomic.Pointer[chan struct{}] // closed at the end of a Pause; nil = there is none
+
+	mu     sync.RWMutex
+	groups map[meta.PartitionID]*Group
+	closed bool
+
+	stop    chan struct{}
+	running sync.WaitGroup
+}
+
+// Open reads the Raft state in the store's raft/ directory and starts a node without groups.
+func Open(cfg Config) (*Node, error) {
+	n, err := newNode(cfg)
+	if err != nil {
+		return nil, err
+	}
+	n.SetUnfit(FullDisk, cfg.Store.Full()) // before the first announcement
+	for i := range n.assigned {
+		n.running.Go(func() { n.work(&n.assigned[i]) })
+	}
+	n.running.Go(n.runTicker)
+	return n, nil
+}
+
+// newNode returns a node that does nothing by itself.
+func newNode(cfg Config) (*Node, error) {
+	if cfg.ElectionTimeout <= 0 {
+		cfg.ElectionTimeout = time.Second
+	}
+	if cfg.NodeName == nil {
+		cfg.NodeName = func(id meta.NodeID) string { return fmt.Sprintf("%016x", uint64(id)) }
+	}
+	state, err := recoverStateLog(cfg.Store, cfg.OnError)
+	if err != nil {
+		return nil, err
+	}
+	n := &Node{cfg: cfg, state: state, groups: map[meta.PartitionID]*Group{}, stop: make(chan struct{})}
+	n.spawn = func(job func()) { n.running.Go(job) }
+	n.up.Store(&map[meta.NodeID]bool{cfg.Self: true})
+	n.unfit.Store(&map[meta.NodeID]Unfit{})
+	n.queue.ready.L, n.inbox.freed.L = &n.queue.mu, &n.inbox.mu
+	n.leading = make(chan struct{}, maxLeads)
+	n.copy.mirrors, n.copy.snapshots = make(chan struct{}, maxMirrors), make(chan struct{}, maxSnapshots)
+	return n, nil
+}
+
+func (n *Node) work(a *assignment) {
+	for g := n.queue.pop(); g != nil; g = n.queue.pop() {
+		a.run(g)
+		runtime.Gosched() // a long queue must not delay the transport's pings
+	}
+}
+
+func (n *Node) runTicker() {
+	t := time.NewTicker(n.cfg.ElectionTimeout / electionTicks)
+	defer t.Stop()
+	for {
+		select {
+		case <-n.stop:
+			return
+		case <-t.C:
+			n.tick()
+			n.watchDisk()
+		}
+	}
+}
+
+// tick advances the time of every group that is awake. Quiet groups get one tick in quietTicks, many at a time so that
+// their heartbeats share a write.
+func (n *Node) tick() {
+	now := n.now.Add(1)
+	round := now%electionTicks == 0
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	if !round && n.asleep.Load() == int64(len(n.groups)) {
+		return
+	}
+	for id, g := range n.groups {
+		if !g.asleep.Load() || round && (now/electionTicks+id.Topic+uint64(id.Partition))%(quietTicks/electionTicks) == 0 {
+			g.signal(eventTick)
+		}
+	}
+}
+
+// PeerChanged reports that a node became reachable or unreachable. Nodes start as unreachable. Idle groups send
+// nothing, so every lost connection must be reported.
+func (n *Node) PeerChanged(node meta.NodeID, up bool) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	next := map[meta.NodeID]bool{n.cfg.Self: true}
+	for id := range *n.up.Load() {
+		if id != node {
+			next[id] = true
+		}
+	}
+	if up {
+		next[node] = true
+	}
+	n.up.Store(&next)
+	for _, g := range n.groups {
+		g.peerChanged(node)
+	}
+}
+
+func (n *Node) reachable(node meta.NodeID) bool { return (*n.up.Load())[node] }
+
+// Receive takes an OpRaft message. It copies what it keeps, and blocks only for a message with frames, while 64 MiB
+// of them wait to be written.
+func (n *Node) Receive(from meta.NodeID, head, body []byte) {
+	m, inline, err := decodeMessage(head)
+	if err != nil {
+		n.dropped.Add(1)
+		n.report(fmt.Errorf("replica: message from node %s: %w", n.cfg.NodeName(from), err))
+		return
+	}
+	g := n.Group(m.group)
+	if g == nil || g.self != m.to {
+		return
+	}
+	m.node = from
+	if size := len(inline) + len(body); size > 0 {
+		n.inbox.take(size, m.kind == kindAppend)
+		m.body = newBuffer(size)
+		m.body.b = append(append(m.body.b, inline...), body...)
+	}
+	g.deliver(m)
+}
+
+// discard releases the body of a received message.
+func (n *Node) discard(m *message) {
+	if m.body != nil {
+		n.inbox.give(len(m.body.b))
+		m.body.release()
+		m.body = nil
+	}
+}
+
+func (n *Node) report(err error) {
+	if err != nil && n.cfg.OnError != nil {
+		n.cfg.OnError(err)
+	}
+}
+
+// Group returns a running group, or nil.
+func (n *Node) Group(id meta.PartitionID) *Group {
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	return n.groups[id]
+}
+
+// Groups returns the running groups, in no particular order.
+func (n *Node) Groups() []*Group {
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	list := make([]*Group, 0, len(n.groups))
+	for _, g := range n.groups {
+		list = append(list, g)
+	}
+	return list
+}
+
+// Stats returns the node's counters.
+func (n *Node) Stats() Stats {
+	return Stats{Elections: n.elections.Load(), LeaderChanges: n.leaderChanges.Load(), Snapshots: n.snapshots.Load(),
+		CopiedBytes: n.copied.Load(), DroppedMessages: n.dropped.Load()}
+}
+
+// Remove stops a group if it runs, and deletes its log in dir, the copies set aside and its Raft state. Repeating it does nothing. The
+// replica's id must never be started again: its votes are forgotten.
+func (n *Node) Remove(id meta.PartitionID, dir string) error {
+	if g := n.Group(id); g != nil {
+		n.report(g.Stop()) // the log is deleted, whatever its state
+	}
+	if err := n.cfg.Store.RemoveReplica(dir); err != nil {
+		return err
+	}
+	if err := n.cfg.Store.FS().RemoveAll(AsideDir(id)); err != nil {
+		return err
+	}
+	return n.state.forget(id)
+}
+
+// Close stops all groups and closes their logs. The store stays open.
+func (n *Node) Close() error {
+	n.mu.Lock()
+	closed := n.closed
+	n.closed = true
+	n.mu.Unlock()
+	if closed {
+		return storage.ErrClosed
+	}
+	groups := n.Groups()
+	for _, g := range groups {
+		g.signal(eventStop)
+	}
+	errs := make([]error, len(groups))
+	var closing sync.WaitGroup
+	for first := range min(workers, len(groups)) {
+		closing.Go(func() {
+			for i := first; i < len(groups); i += workers {
+				errs[i] = groups[i].Stop()
+			}
+		})
+	}
+	closing.Wait()
+	close(n.stop)
+	n.queue.close()
+	n.running.Wait()
+	return errors.Join(slices.Concat(errs, []error{n.state.close()})...)
+}

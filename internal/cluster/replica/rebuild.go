@@ -1,0 +1,252 @@
+package replica
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"path"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/manifest"
+	"github.com/millrace-mq/millrace/storage/vfs"
+)
+
+// asideRoot holds the directories of replicas that were replaced on this node, until their successors have caught up.
+const asideRoot = "damaged"
+
+// A replica is rebuilt at most MaxRebuilds times in RebuildWindow, so that a bad disk does not cause endless copying.
+const (
+	MaxRebuilds   = 5
+	RebuildWindow = 24 * time.Hour
+)
+
+// ErrVotesLost marks the Status.Err of a replica that has frames but no Raft state. It comes with ErrDamaged.
+var ErrVotesLost = errors.New("its term and vote are missing from " + stateDir + "/")
+
+// lostError returns the error of a replica whose savedState.Lost is why.
+func lostError(why string) error {
+	if why == ErrVotesLost.Error() {
+		return fmt.Errorf("%w: %w", ErrDamaged, ErrVotesLost)
+	}
+	return fmt.Errorf("%w: %s", ErrDamaged, why)
+}
+
+// AsideDir returns the directory that holds the replaced copies of a group, one for each replica id.
+func AsideDir(id meta.PartitionID) string {
+	if id == meta.Group {
+		return path.Join(asideRoot, "meta")
+	}
+	return path.Join(asideRoot, fmt.Sprintf("%016x-%d", id.Topic, id.Partition))
+}
+
+// setAside moves a log that is not open to the first free name of to, to.1, to.2 and so on. An empty log can then take
+// its place. It can be repeated after a crash.
+func setAside(store *storage.Store, dir, to string) error {
+	disk := store.FS()
+	entries, err := disk.ReadDir(dir)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	if len(entries) > 0 {
+		if err := vfs.MakeDir(disk, path.Dir(to)); err != nil {
+			return err
+		}
+		err := disk.Rename(dir, to)
+		for n := 1; errors.Is(err, fs.ErrExist); n++ {
+			err = disk.Rename(dir, to+"."+strconv.Itoa(n))
+		}
+		if err != nil {
+			return err
+		}
+		if err := disk.SyncDir(path.Dir(to)); err != nil {
+			return err
+		}
+	}
+	return store.RemoveReplica(dir)
+}
+
+// succeed sets the stored copy aside and returns the first state of the replica that replaces it.
+func (g *Group) succeed(old savedState) (savedState, error) {
+	cfg := &g.cfg
+	now := time.Now()
+	recent := slices.DeleteFunc(slices.Clone(old.Rebuilds), func(at int64) bool { return now.Sub(time.Unix(at, 0)) >= RebuildWindow })
+	recent = append(recent[max(0, len(recent)-MaxRebuilds+1):], now.Unix())
+	state := savedState{Topic: cfg.ID.Topic, Partition: cfg.ID.Partition, Self: cfg.Self, Term: meta.FirstTerm(cfg.Self), Rebuilding: true, Rebuilds: recent}
+	return state, setAside(g.n.cfg.Store, cfg.Dir, path.Join(AsideDir(cfg.ID), strconv.FormatUint(old.Self, 10)))
+}
+
+// nextRebuild returns the time before which the replica should not be rebuilt again, or the zero time.
+func (s *savedState) nextRebuild() time.Time {
+	if len(s.Rebuilds) < MaxRebuilds {
+		return time.Time{}
+	}
+	return time.Unix(s.Rebuilds[0], 0).Add(RebuildWindow)
+}
+
+// advanceRebuild removes the copies that were set aside, once this replica is a full member and durably holds every
+// frame up to its admission, which came after all that they held.
+func (g *Group) advanceRebuild() {
+	if !g.state.Rebuilding || !g.active() || g.job != nil || g.damage != nil || g.n.now.Load() < g.timing.cleanUpAt {
+		return
+	}
+	members, self := g.state.Members, meta.Replica{ID: g.self, Node: g.n.cfg.Self}
+	admitted := slices.Contains(members.Voters, self) || g.cfg.OnCommit != nil && members.has(self) // the metadata has permanent learners
+	if !admitted || min(g.applied, g.log.Durable().Index) < members.Index {
+		return
+	}
+	g.startJob(func(context.Context) error { return removeAside(g.n.cfg.Store.FS(), g.cfg.ID) }, func(err error) {
+		if err == nil {
+			state := g.state
+			state.Rebuilding = false
+			err = g.save(state)
+		}
+		if err != nil {
+			g.timing.cleanUpAt = g.n.now.Load() + quietTicks
+			g.reportOnce(fmt.Errorf("remove the copy in %s: %w", AsideDir(g.cfg.ID), err))
+		} else if g.n.cfg.OnRebuilt != nil {
+			g.n.cfg.OnRebuilt(g.cfg.ID)
+		}
+	})
+}
+
+// removeAside removes a group's replaced copies except for their archives, which are left to AdoptArchives.
+func removeAside(disk vfs.FS, id meta.PartitionID) error {
+	root := AsideDir(id)
+	copies, err := disk.ReadDir(root)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	var remove []string
+	kept := false
+	for _, c := range copies {
+		dir := path.Join(root, c.Name)
+		entries, err := disk.ReadDir(dir)
+		if err != nil {
+			return err
+		}
+		if !slices.ContainsFunc(entries, func(e vfs.Entry) bool { return e.Name == "archive" }) {
+			remove = append(remove, dir)
+			continue
+		}
+		kept = true
+		for _, e := range entries {
+			if e.Name != "archive" && e.Name != manifest.ArchiveName {
+				remove = append(remove, path.Join(dir, e.Name))
+			}
+		}
+	}
+	if !kept {
+		remove = []string{root}
+	}
+	for _, name := range remove {
+		if err := disk.RemoveAll(name); err != nil {
+			return err
+		}
+	}
+	return disk.SyncDir(asideRoot)
+}
+
+// Suspend stops every replica, and those that start before Resume, from taking any further message. They report
+// ErrDamaged with the reason. Nothing is saved: see Condemn.
+func (n *Node) Suspend(why string) {
+	n.suspended.Store(new(lostError(why)))
+	for _, g := range n.Groups() {
+		g.poll()
+	}
+}
+
+// Resume ends Suspend for the replicas that are started from now on.
+func (n *Node) Resume() { n.suspended.Store(nil) }
+
+// checkSuspended carries out Suspend.
+func (g *Group) checkSuspended() {
+	if err := g.n.suspended.Load(); err != nil && g.failure == nil && !g.cfg.Trusted {
+		g.failure = *err
+		g.halt()
+		g.cancelJob()
+	}
+}
+
+// Abandon durably takes a running replica out of its group, for the damage that it reports or else because it was
+// replaced.
+func (g *Group) Abandon(ctx context.Context) error {
+	return g.call(ctx, func(result chan<- error) {
+		why := "it was replaced"
+		if g.damage != nil {
+			why = strings.TrimPrefix(g.damage.Error(), ErrDamaged.Error()+": ")
+		}
+		if g.failure == nil {
+			g.lost(why)
+		}
+		if g.state.Lost == "" {
+			result <- fmt.Errorf("cannot save in %s/ that %w", stateDir, g.failure)
+		} else {
+			result <- nil
+		}
+	})
+}
+
+// Condemn records that a replica, which must not be running, may lack frames or votes and has to be replaced. It need
+// not be stored here. The record is durable after Flush.
+func (n *Node) Condemn(id meta.PartitionID, self uint64, why string) error {
+	state, _ := n.state.load(id)
+	state.Topic, state.Partition, state.Self, state.Lost = id.Topic, id.Partition, max(state.Self, self), why
+	state.Rebuilds = nil // the disk is not the cause
+	_, err := n.state.save(state, nil)
+	return err
+}
+
+// Readmit lets the only replica of a group start again after its Raft state was lost. No other replica
+// depends on its votes. It must not be running, and the record is durable after Flush.
+func (n *Node) Readmit(id meta.PartitionID, self meta.Replica, dir string) error {
+	if _, known := n.state.load(id); known {
+		return nil
+	}
+	if _, err := n.cfg.Store.FS().Stat(dir); errors.Is(err, fs.ErrNotExist) {
+		return nil // Start creates it
+	}
+	_, err := n.state.save(savedState{Topic: id.Topic, Partition: id.Partition, Self: self.ID, Term: meta.FirstTerm(self.ID), Members: membership{Voters: []meta.Replica{self}}}, nil)
+	return err
+}
+
+// Flush makes the Raft state of all groups durable.
+func (n *Node) Flush() error { return n.state.sync() }
+
+// TakeProgress reports whether a replica has stored a frame, term or vote since the last call.
+func (n *Node) TakeProgress() bool { return n.progressed.Swap(false) }
+
+// troubled is the groups whose Status has Err or Rebuilding, so that finding them does not take a look at all.
+type troubled struct {
+	mu     sync.Mutex
+	groups map[*Group]struct{}
+}
+
+func (t *troubled) set(g *Group, in bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.groups == nil {
+		t.groups = map[*Group]struct{}{}
+	}
+	if in {
+		t.groups[g] = struct{}{}
+	} else {
+		delete(t.groups, g)
+	}
+}
+
+// Troubled returns the groups whose Status has Err or Rebuilding, in no particular order.
+func (n *Node) Troubled() []*Group {
+	n.troubled.mu.Lock()
+	defer n.troubled.mu.Unlock()
+	return slices.Collect(maps.Keys(n.troubled.groups))
+}

@@ -1,0 +1,93 @@
+package replica
+
+import (
+	"fmt"
+
+	pb "go.etcd.io/raft/v3/raftpb"
+
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// maxPostponed bounds the messages kept while a leadership is cleaned up.
+const maxPostponed = 16
+
+// receive steps a message from another replica. It may take over the message's body.
+func (g *Group) receive(m *message) {
+	if g.lead != nil && m.term > g.state.Term && (m.kind == kindAppend || m.kind == kindSnapshot) {
+		// Step down before Raft accepts anything from the new leader.
+		g.receive(&message{kind: kindHeartbeat, from: m.from, to: m.to, term: m.term, node: m.node})
+	}
+	if g.retiring != nil && len(g.postponed) < maxPostponed {
+		g.postponed = append(g.postponed, *m)
+		m.body = nil
+		return
+	}
+	if !g.active() {
+		return
+	}
+	if _, member := g.state.Members.find(m.from); !member {
+		g.stranger = meta.Replica{ID: m.from, Node: m.node}
+	}
+	if g.notice(m); !g.active() || g.outranks(m) {
+		return
+	}
+	g.noticeReaders(m)
+	g.noticeSpace(m)
+	p := m.toRaft()
+	var frames []byte
+	switch m.kind {
+	case kindHello:
+		return
+	case kindUnreadable:
+		g.inspect(m.index+1, m.index+uint64(m.count))
+		return
+	case kindHeartbeat:
+		if m.term >= g.state.Term && m.commit > g.last {
+			g.lost(fmt.Sprintf("it acknowledged index %d, but the log ends at %d", m.commit, g.last))
+			return
+		}
+	case kindAppend:
+		if m.body != nil {
+			frames = m.body.b
+		}
+		if !g.verify(m, frames) {
+			g.n.dropped.Add(1)
+			g.transmit(message{kind: kindUnreadable, to: m.from, term: m.term, index: m.index, count: m.count}, nil, nil)
+			return
+		}
+		p.Entries = emptyEntries(m.index+1, int(m.count), m.extra)
+	case kindSnapshot:
+		if p.Snapshot = g.offerSnapshot(m); p.Snapshot == nil {
+			return
+		}
+	}
+	g.resend = m.kind != kindAppendReply || m.flags&flagReject != 0
+	g.step(p, frames)
+	if g.active() && (m.kind == kindPreVote || m.kind == kindVote) {
+		g.noticed(m)
+	}
+}
+
+// step gives Raft a message, with the frames of its entries, and carries out the consequences.
+func (g *Group) step(p *pb.Message, frames []byte) {
+	if g.raft != nil && g.raft.Step(p) == nil { // it refuses replies from replicas that were removed
+		g.ready(frames)
+	}
+}
+
+// verify reports whether frames are what the append m announces.
+func (g *Group) verify(m *message, frames []byte) bool {
+	for i := range uint64(m.count) {
+		size, err := protocol.CheckStored(frames, protocol.MaxDataFrame)
+		if err != nil {
+			return false
+		}
+		f := protocol.Frame(frames[:size])
+		if f.Index() != m.index+1+i || uint64(f.Term()) != m.extra && g.n.obeys(ruleCheckTerms) {
+			return false
+		}
+		frames = frames[size:]
+	}
+	return len(frames) == 0
+}

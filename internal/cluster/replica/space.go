@@ -1,0 +1,110 @@
+package replica
+
+import (
+	"errors"
+	"sync/atomic"
+
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+)
+
+// A follower with a full disk refuses messages, and so cannot store the control records after them either, such as
+// a trim or the first entry of a term. A leader that has no majority without such followers takes no new messages.
+// For those that it already has:
+//
+//  1. It lets the followers store them in their reserve.
+//  2. If they do not fit, it steps down. The followers elect one of themselves, which discards the messages.
+//  3. If the followers cannot do that, or the messages were acknowledged before their commit, it stays, and barriers
+//     end with seam.ErrBlocked.
+
+const (
+	blockedTicks = electionTicks     // without progress before a leader concludes that the messages do not fit
+	yieldTicks   = 5 * electionTicks // for which it then leaves elections to the others
+)
+
+var errUncommittable = errors.New("followers with full disks cannot store the uncommitted messages; giving up leadership")
+
+// leaderSpace is what a leader knows of its followers' disks. Except for anyFull, the group's worker owns it.
+type leaderSpace struct {
+	anyFull   atomic.Bool // a follower's disk is full
+	needed    bool        // there is no majority without such followers
+	held      uint64      // the index that a majority had at blockedAt-blockedTicks
+	blockedAt uint64      // tick from which commits count as blocked; 0 = none wait for a full disk
+}
+
+// spaceFlags returns the flags about disk space for a message of this replica.
+func (g *Group) spaceFlags(k kind) uint8 {
+	switch {
+	case k == kindAppend && g.lead != nil && g.lead.writer.space.needed:
+		return flagNeeded
+	case k == kindHeartbeatReply && g.n.cfg.Store.Exhausted():
+		return flagExhausted
+	}
+	return 0
+}
+
+// noticeSpace takes those flags from a message that is about to be stepped.
+func (g *Group) noticeSpace(m *message) {
+	switch {
+	case m.kind == kindAppend:
+		g.replica.SetNeeded(m.flags&flagNeeded != 0)
+	case m.kind == kindHeartbeatReply && g.lead != nil:
+		if f := g.lead.follower(m.from); f != nil {
+			f.exhausted = m.flags&flagExhausted != 0
+		}
+	}
+}
+
+// advanceSpace takes a leader through the steps above. It reports whether commits are blocked.
+func (g *Group) advanceSpace() (blocked bool) {
+	l, now := g.lead, g.n.now.Load()
+	var full, spacious, electors int // other voters that answer
+	s, anyFull := &l.writer.space, false
+	for i := range l.followers {
+		f := &l.followers[i]
+		if f.id == g.self || !g.responsive(f) {
+			continue
+		}
+		isFull := g.n.Unfit(g.nodeOf(f.id))&FullDisk != 0
+		if anyFull = anyFull || isFull; !g.votes(f.id) {
+			continue
+		}
+		if isFull {
+			full++
+		} else {
+			spacious++
+		}
+		if !f.exhausted {
+			electors++
+		}
+	}
+	majority := len(g.state.Members.Voters)/2 + 1
+	s.anyFull.Store(anyFull)
+	if s.needed = full > 0 && 1+spacious < majority && !g.cfg.Reserve; !s.needed || g.applied == g.last {
+		s.blockedAt = 0
+		return false
+	}
+	l.waited = 0 // or giveWayIfStuck would end the leadership at the moment when the followers have room again
+	switch held := g.heldByMajority(); {
+	case s.blockedAt == 0 || held != s.held:
+		s.blockedAt, s.held = now+blockedTicks, held
+	case now < s.blockedAt:
+	case electors >= majority && !l.writer.acksAhead():
+		g.restart(errUncommittable)
+		g.timing.passiveUntil = now + yieldTicks
+	default:
+		return true
+	}
+	return false
+}
+
+// acksAhead reports whether the host acknowledges messages before their commit.
+func (w *writer) acksAhead() bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.eager.onFlush != nil
+}
+
+var _ seam.SpaceWriter = (*writer)(nil)
+
+// FollowerFull implements seam.SpaceWriter.
+func (w *writer) FollowerFull() bool { return w.space.anyFull.Load() }

@@ -1,0 +1,208 @@
+package replica
+
+import (
+	"cmp"
+	"errors"
+	"slices"
+	"sync/atomic"
+
+	"github.com/millrace-mq/millrace/internal/cluster/peer"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// A leader whose node answers pings can still be unable to commit, and its followers would keep waiting for it. So each
+// leader watches its own progress, and the ticker watches the disk.
+//
+// A worker blocks when a follower's write hangs. The group that it runs then gets no ticks, and once all workers are
+// blocked no group does. Such a leader cannot step down by itself, so the ticker watches the workers too.
+
+var (
+	errStalled   = errors.New("the disk is stalled; giving up leadership")
+	errNoCommits = errors.New("the followers are connected but acknowledge nothing; giving up leadership")
+)
+
+// recent remembers that something happened. The zero value has not.
+type recent struct{ until atomic.Uint64 } // tick
+
+func (r *recent) mark(until uint64) {
+	if r.until.Load() != until {
+		r.until.Store(until)
+	}
+}
+
+func (r *recent) holds(now uint64) bool { return now < r.until.Load() }
+
+// progress is what the groups tell the ticker.
+type progress struct {
+	flushed recent // a log became durable further, within stalledTicks
+	stalled recent // a group has waited for the disk for stalledTicks
+	failed  recent // a write was refused
+	gaveWay recent // a leader gave up with errNoCommits
+}
+
+// GaveWay reports whether this node recently gave up a leadership because nothing committed, for an unknown reason.
+func (n *Node) GaveWay() bool { return n.progress.gaveWay.holds(n.now.Load()) }
+
+// noteFlush records that the log has become durable further.
+func (g *Group) noteFlush() {
+	if g.log == nil {
+		return
+	}
+	if index := g.log.Durable().Index; index != g.durable {
+		g.durable = index
+		g.n.progress.flushed.mark(g.n.now.Load() + stalledTicks)
+	}
+}
+
+// noteRefusal reports whether err is a write that the disk refused, and if so makes the node unfit.
+func (n *Node) noteRefusal(err error) bool {
+	switch noSpace := errors.Is(err, storage.ErrNoSpace); {
+	case noSpace && n.cfg.Store.Full():
+		n.SetUnfit(FullDisk, true)
+	case noSpace || errors.Is(err, storage.ErrRefused) || errors.Is(err, storage.ErrFailed):
+		n.progress.failed.mark(n.now.Load() + quietTicks)
+		n.SetUnfit(FailingDisk, true)
+	default:
+		return false
+	}
+	return true
+}
+
+// diskWait returns for how many ticks the group's oldest write or flush has been running.
+func (g *Group) diskWait() uint64 {
+	now := g.n.now.Load()
+	since := now
+	if len(g.gated) > 0 {
+		since = g.gated[0].since
+	}
+	if l := cmp.Or(g.lead, g.retiring); l != nil {
+		if busy := l.writer.busySince.Load(); busy != 0 {
+			since = min(since, busy-1)
+		}
+	}
+	return now - since
+}
+
+// noteStall reports a long wait for the disk. Once the disk counts as stalled, any wait confirms that.
+func (g *Group) noteStall() {
+	if wait := g.diskWait(); wait > stalledTicks || wait > 1 && g.n.Unfit(g.n.cfg.Self)&StalledDisk != 0 {
+		g.n.progress.stalled.mark(g.n.now.Load() + stalledTicks)
+	}
+}
+
+// giveWayIfStuck ends a leadership that makes no progress. It is called at each tick of a leader.
+func (g *Group) giveWayIfStuck() {
+	l, now := g.lead, g.n.now.Load()
+	if len(g.state.Members.Voters) == 1 {
+		return
+	}
+	patience := uint64(stalledTicks)
+	if !l.serving { // thousands of groups may be starting or failing over
+		patience *= 2
+	}
+	if held := g.heldByMajority(); held >= g.last || held != l.held {
+		l.held, l.waited = held, 0
+	} else {
+		l.waited++
+	}
+	switch wait := g.diskWait(); {
+	case wait > patience, wait > 1 && g.n.Unfit(g.n.cfg.Self)&StalledDisk != 0 && g.hasFitSuccessor():
+		g.restart(errStalled)
+		g.timing.passiveUntil = now + 2*electionTicks // it could win a pre-vote, but not store its own vote
+	case l.waited > patience && g.othersCanCommit():
+		g.n.progress.gaveWay.mark(now + gaveWayTicks)
+		g.restart(errNoCommits)
+		g.timing.passiveUntil = now + 2*electionTicks // its log is the longest, so it would win again
+	}
+}
+
+// heldByMajority returns the highest index that a majority of the voters has. Unlike the commit index, it advances
+// while followers catch up with earlier terms.
+func (g *Group) heldByMajority() uint64 {
+	matches := make([]uint64, 0, 8)
+	for _, r := range g.state.Members.Voters {
+		var match uint64
+		if f := g.lead.follower(r.ID); f != nil {
+			match = f.match
+		}
+		matches = append(matches, match)
+	}
+	slices.Sort(matches)
+	return matches[(len(matches)-1)/2]
+}
+
+// othersCanCommit reports whether, as far as a leader can tell, the other voters are a working majority.
+func (g *Group) othersCanCommit() bool {
+	able := 0
+	for _, r := range g.state.Members.Voters {
+		if f := g.lead.follower(r.ID); r.ID != g.self && f != nil && !f.copying && g.responsive(f) && g.n.Unfit(r.Node)&badDisk == 0 {
+			able++
+		}
+	}
+	return able > len(g.state.Members.Voters)/2
+}
+
+// assignment is what a worker is doing.
+type assignment struct {
+	since atomic.Uint64 // tick
+	group atomic.Pointer[Group]
+}
+
+func (a *assignment) run(g *Group) {
+	a.since.Store(g.n.now.Load())
+	a.group.Store(g)
+	g.run()
+	a.group.Store(nil)
+}
+
+// watchDisk updates the disk's reasons for being unfit, and ends the leaderships of the groups that cannot run. A disk
+// is stalled only if no flush completes at all: one that is merely slow keeps its idle leaders.
+func (n *Node) watchDisk() {
+	now, p := n.now.Load(), &n.progress
+	var busy, blocked []*Group
+	for i := range n.assigned {
+		a := &n.assigned[i]
+		if g, since := a.group.Load(), a.since.Load(); g != nil && now > since+1 {
+			if busy = append(busy, g); now > since+stalledTicks {
+				blocked = append(blocked, g)
+			}
+		}
+	}
+	stalled := (len(blocked) > 0 || p.stalled.holds(now)) && !p.flushed.holds(now)
+	n.SetUnfit(StalledDisk, stalled)
+	n.SetUnfit(FailingDisk, p.failed.holds(now))
+	n.SetUnfit(FullDisk, n.cfg.Store.Full())
+	if stalled { // a leader can block while it steps down, behind a lock that its hung append holds
+		blocked = busy
+	}
+	if len(blocked) == workers {
+		blocked = n.Groups()
+	}
+	for _, g := range blocked {
+		g.abandon()
+	}
+}
+
+// abandon does the part of stepping down that others wait for, without the group's worker: it closes the Writer and
+// tells the followers. The worker does the rest when it runs the group again.
+func (g *Group) abandon() {
+	g.mu.Lock()
+	w := g.published
+	g.published = nil
+	g.mu.Unlock()
+	if w == nil {
+		return
+	}
+	g.post(func() {
+		if g.lead != nil && g.lead.writer == w {
+			g.restart(errStalled)
+		}
+	})
+	for _, m := range g.Status().Members {
+		if m.ID != g.self {
+			hello := message{kind: kindHello, group: g.cfg.ID, from: g.self, to: m.ID, term: w.term}
+			g.n.cfg.Transport.Send(m.Node, peer.Control, OpRaft, peer.Message{Head: hello.appendTo(nil)}) // if it is lost, Raft's timeout applies
+		}
+	}
+	g.n.spawn(w.close) // it calls the host, which must not hold up the ticker
+}

@@ -1,0 +1,211 @@
+package replica
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"slices"
+
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// ErrDamaged marks the Status.Err of a replica that has lost frames. It must be replaced under a new id.
+var ErrDamaged = errors.New("the replica is damaged")
+
+// Host serves the partitions that this node leads. Calls for one partition alternate and may block.
+type Host interface {
+	// Lead lends the log until Resign. Everything in it is committed, apart from the replica's own control records.
+	// After an error the replica gives up its leadership.
+	Lead(p meta.PartitionID, log *storage.Log, w seam.Writer) error
+	// Resign follows every Lead, after the Writer is closed, and may come without one. When it returns, the host has stopped using the log.
+	Resign(p meta.PartitionID)
+}
+
+// GroupConfig describes this node's replica of a group.
+type GroupConfig struct {
+	ID  meta.PartitionID
+	Dir string // of the log, below the data directory; equal on all nodes
+	Log storage.LogOptions
+
+	// Self is the replica's id. If an earlier replica of the group with a lower id is stored here, it is set aside
+	// until this one has caught up.
+	Self uint64
+
+	// Members are the group's first voters, equal on all of them, and count only when the replica is created. The
+	// first one campaigns at once. A replica that joins an existing group has none, and waits for the leader to add it.
+	// A log that already has frames must start as the only member, with an id from meta.Founder.
+	Members []meta.Replica
+
+	Host Host
+
+	// Reserve lets a follower store the group's messages on a full disk, in the space reserved for control records.
+	Reserve bool
+
+	// Trusted exempts the replica from Node.Suspend, because its id has never been used.
+	Trusted bool
+
+	// OnCommit, if not nil, is called on every replica when Group.Applicable has advanced. It must not block.
+	OnCommit func(index uint64)
+
+	// CheckCheckpoint, if not nil, is passed to storage.Replica.CheckCheckpoints.
+	CheckCheckpoint func(body []byte) error
+
+	// OnSnapshot, if not nil, is called after a snapshot has replaced the log. It must not block.
+	OnSnapshot func(meta.PartitionID)
+}
+
+// Start opens or creates a replica and runs it. A log that is missing or has lost frames is not an error: the group
+// then reports ErrDamaged in its Status and takes no part in replication.
+func (n *Node) Start(cfg GroupConfig) (*Group, error) {
+	if n.Group(cfg.ID) != nil {
+		return nil, fmt.Errorf("replica: %s is already running", cfg.Dir)
+	}
+	g := &Group{n: n, cfg: cfg, self: cfg.Self, stopped: make(chan struct{}), scheduled: true}
+	if err := g.open(); err != nil {
+		if g.log != nil {
+			err = errors.Join(err, g.log.Close())
+		}
+		return nil, fmt.Errorf("replica: start %s: %w", cfg.Dir, err)
+	}
+	g.publish()
+	g.mail.calls = append(g.mail.calls, g.begin)
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.closed {
+		n.troubled.set(g, false)
+		return nil, errors.Join(storage.ErrClosed, g.closeLog())
+	}
+	n.groups[cfg.ID] = g
+	n.queue.push(g)
+	return g, nil
+}
+
+// Stored lists the groups of which this node has Raft state, running or not.
+func (n *Node) Stored() []meta.PartitionID { return n.state.ids() }
+
+// open loads the replica's state and log. It sets g.failure if the replica cannot take part.
+func (g *Group) open() error {
+	cfg, store := &g.cfg, g.n.cfg.Store
+	if err := g.n.state.syncGroup(cfg.ID); err != nil {
+		return err
+	}
+	state, known := g.n.state.load(cfg.ID)
+	switch {
+	case cfg.Self == 0:
+		return errors.New("the replica id is 0")
+	case known && state.Self > cfg.Self:
+		return fmt.Errorf("replica %d was replaced by %d", cfg.Self, state.Self)
+	case known && state.Self < cfg.Self:
+		next, err := g.succeed(state)
+		if err != nil {
+			return err
+		}
+		state, known = next, false
+	case !known:
+		state = savedState{Topic: cfg.ID.Topic, Partition: cfg.ID.Partition, Self: cfg.Self, Term: meta.FirstTerm(cfg.Self), Members: membership{Voters: slices.Clone(cfg.Members)}}
+		if err := state.Members.check(); err != nil && len(cfg.Members) > 0 {
+			return err
+		}
+	}
+	g.state = state
+	if state.Lost != "" {
+		g.failure = lostError(state.Lost)
+		return nil
+	}
+	if _, err := store.FS().Stat(cfg.Dir); known && errors.Is(err, fs.ErrNotExist) {
+		g.failure = lostError("its directory is missing") // not saved, so that putting it back helps
+		return nil
+	}
+	// The only voter has no other copy to wait for, and recovers as much as a standalone broker would.
+	replaceable := known && len(state.Members.Voters) != 1
+	if replaceable && lostManifest(store.FS(), cfg.Dir) {
+		g.lost("its MANIFEST and the previous one are damaged or missing")
+		return nil
+	}
+	replica, report, err := store.OpenReplica(cfg.Dir, cfg.Log, g.poll)
+	if _, corrupt := errors.AsType[*storage.CorruptError](err); corrupt || errors.Is(err, storage.ErrNoFrame) {
+		g.lost(err.Error())
+		return nil
+	} else if err != nil {
+		return err
+	}
+	g.replica, g.log = replica, replica.Log()
+	replica.CheckCheckpoints(cfg.CheckCheckpoint)
+	if cfg.Reserve {
+		replica.UseReserve()
+	}
+	if _, err := g.log.State(); err != nil {
+		g.failure = fmt.Errorf("%w: %w", ErrDamaged, err) // not saved: a full disk can be the cause
+		return nil
+	}
+	end := g.log.Written().Index
+	if end < state.Commit {
+		g.lost(fmt.Sprintf("index %d was committed here, but the log ends at %d", state.Commit, end))
+		return nil
+	}
+	if replaceable && g.lostCheckpoint(&report) {
+		g.lost(errCheckpoint.Error())
+		return nil
+	}
+	if term := replica.TermAt(end); !known && (term > state.Term || end > 0 && len(state.Members.Voters) == 0) {
+		g.lost(ErrVotesLost.Error())
+		return nil
+	} else if term > state.Term {
+		// The term was not durable, so no vote in it has left this node.
+		state.Term, state.Vote, known = term, 0, false
+	}
+	replica.SetCommitted(state.Commit)
+	g.applicable.Store(state.Commit)
+	if err := g.findChanges(); errors.As(err, new(*storage.CorruptError)) {
+		g.lost(err.Error())
+		return nil
+	} else if err != nil {
+		return err
+	}
+	if known {
+		return nil
+	}
+	err = g.save(state)
+	g.startIndex = g.voteIndex
+	return err
+}
+
+// begin is the first thing a group runs.
+func (g *Group) begin() {
+	if g.failure != nil {
+		g.n.report(fmt.Errorf("replica: %s: %w", g.cfg.Dir, g.failure))
+		return
+	}
+	if g.checkSuspended(); g.failure != nil {
+		return
+	}
+	g.startRaft()
+	g.sayHello()
+	g.campaignIfFirst()
+}
+
+// Stop resigns, stops the group and closes its log. The data stays.
+func (g *Group) Stop() error {
+	g.signal(eventStop)
+	<-g.stopped
+	g.closeOnce.Do(func() {
+		g.archive.end()
+		g.examining.Lock()
+		g.closeErr = g.closeLog()
+		g.examining.Unlock()
+		g.n.troubled.set(g, false)
+		g.n.mu.Lock()
+		defer g.n.mu.Unlock()
+		delete(g.n.groups, g.cfg.ID)
+	})
+	return g.closeErr
+}
+
+func (g *Group) closeLog() error {
+	if g.log == nil {
+		return nil
+	}
+	return g.log.Close()
+}

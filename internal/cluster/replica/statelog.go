@@ -1,0 +1,262 @@
+package replica
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"math"
+	"path"
+	"slices"
+	"sync"
+	"syscall"
+
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+const (
+	stateDir = "raft"
+
+	// minRewrite is how many records beyond twice the number of groups the state log holds before it is rewritten.
+	minRewrite = 4096
+)
+
+// savedState is what a replica keeps outside its log. Its slices are never modified.
+type savedState struct {
+	Topic     uint64 `json:"topic"`
+	Partition uint32 `json:"partition"`
+	Self      uint64 `json:"replica"` // 0 = the replica was removed
+
+	Term    uint32     `json:"term,omitempty"`
+	Vote    uint64     `json:"vote,omitempty"`
+	Commit  uint64     `json:"commit,omitempty"` // a lower bound, never beyond the durable end
+	Members membership `json:"members,omitzero"`
+	Changes []uint64   `json:"changes,omitempty"` // indexes at which the log may hold CONF records newer than Members
+	Lost    string     `json:"lost,omitempty"`    // why the replica is known to lack frames that it acknowledged
+
+	Rebuilding bool    `json:"rebuilding,omitempty"` // the copy that it replaces is still in AsideDir
+	Rebuilds   []int64 `json:"rebuilds,omitempty"`   // Unix times of the last replacements on this node, oldest first
+}
+
+// stateLog keeps the savedState of all groups in one log, so that they share flushes. Each record is a CONF control
+// record with JSON in it, and the last one of a group counts.
+type stateLog struct {
+	log *storage.Log
+
+	mu      sync.Mutex // held across writes
+	states  map[meta.PartitionID]savedState
+	saved   map[meta.PartitionID]uint64 // index of each state's record; 0 = it was read from the disk
+	records int
+
+	waitMu  sync.Mutex
+	waiting []stateWaiter
+}
+
+// stateWaiter is a group to run when index is durable.
+type stateWaiter struct {
+	index uint64
+	group *Group
+}
+
+// errStateDamaged means that the state log has lost records.
+var errStateDamaged = errors.New(stateDir + "/ is damaged, so this node's votes are unknown")
+
+// recoverStateLog is openStateLog that sets a damaged log aside and starts an empty one. Every stored replica then
+// reports ErrVotesLost.
+func recoverStateLog(store *storage.Store, report func(error)) (*stateLog, error) {
+	s, err := openStateLog(store)
+	if errors.Is(err, syscall.EIO) { // only a failure that repeats is damage
+		s, err = openStateLog(store)
+	}
+	if !errors.Is(err, errStateDamaged) {
+		return s, err
+	}
+	to := path.Join(AsideDir(meta.Group), stateDir)
+	if report != nil {
+		report(fmt.Errorf("%w; moving it to %s", err, to))
+	}
+	if failed := setAside(store, stateDir, to); failed != nil {
+		return nil, errors.Join(err, failed)
+	}
+	return openStateLog(store)
+}
+
+func openStateLog(store *storage.Store) (*stateLog, error) {
+	s := &stateLog{states: map[meta.PartitionID]savedState{}, saved: map[meta.PartitionID]uint64{}}
+	log, _, err := store.OpenLog(stateDir, storage.LogOptions{SegmentBytes: 64 << 20, Durable: true, OnDurable: s.flushed})
+	if err != nil {
+		return nil, err
+	}
+	s.log = log
+	var last uint64
+	size, _ := log.Size()
+	err = log.Replay(0, func(f protocol.Frame) error {
+		if last != 0 && f.Index() != last+1 {
+			return fmt.Errorf("records %d to %d are unreadable", last+1, f.Index()-1)
+		}
+		if last == 0 { // Replay skips damage
+			if _, err := log.ReadFrame(f.Index()-1, nil); !errors.Is(err, storage.ErrNoFrame) {
+				return errors.Join(fmt.Errorf("the records before %d are unreadable", f.Index()), err)
+			}
+		}
+		last = f.Index()
+		var state savedState
+		if err := json.Unmarshal(f.Body(), &state); err != nil {
+			return fmt.Errorf("record %d: %w", last, err)
+		}
+		s.remember(state, 0)
+		return nil
+	})
+	if err == nil {
+		_, err = log.State()
+	}
+	if err == nil && (log.Damaged() > 0 || last != log.Written().Index && (last != 0 || size > 0)) {
+		err = errors.New("some records are unreadable")
+	}
+	if err != nil && store.Stats().Full { // which can be the cause, and a rebuild needs space
+		return nil, fmt.Errorf("replica: %s/ cannot be recovered on a full disk; free some space: %w", stateDir, errors.Join(err, log.Close()))
+	} else if errors.As(err, new(syscall.Errno)) && !IsDamage(err) { // such as too many open files
+		return nil, fmt.Errorf("replica: read %s/: %w", stateDir, errors.Join(err, log.Close()))
+	} else if err != nil {
+		return nil, fmt.Errorf("replica: %w: %w", errStateDamaged, errors.Join(err, log.Close()))
+	}
+	return s, nil
+}
+
+func (s *stateLog) remember(state savedState, index uint64) {
+	s.records++
+	id := meta.PartitionID{Topic: state.Topic, Partition: state.Partition}
+	if state.Self == 0 {
+		delete(s.states, id)
+		delete(s.saved, id)
+	} else {
+		s.states[id], s.saved[id] = state, index
+	}
+}
+
+func (s *stateLog) load(id meta.PartitionID) (savedState, bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	state, ok := s.states[id]
+	return state, ok
+}
+
+// save appends a state and returns its index. It runs g, if not nil, when that index is durable.
+func (s *stateLog) save(state savedState, g *Group) (uint64, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.records > 2*len(s.states)+minRewrite {
+		if err := s.rewrite(); err != nil {
+			return 0, err
+		}
+	}
+	index, err := s.append(state)
+	if err != nil {
+		return 0, err
+	}
+	s.remember(state, index)
+	if g != nil {
+		s.waitMu.Lock()
+		s.waiting = append(s.waiting, stateWaiter{index, g})
+		s.waitMu.Unlock()
+	}
+	s.log.RequestSync()
+	return index, nil
+}
+
+func (s *stateLog) append(states ...savedState) (uint64, error) {
+	var frames []byte
+	for _, state := range states {
+		body, err := json.Marshal(state)
+		if err != nil {
+			return 0, err
+		}
+		frames = protocol.AppendControl(frames, protocol.ControlConf, nil, body)
+	}
+	end, err := s.log.AppendMixed([]storage.Entry{{Run: protocol.Run{Bytes: frames}}}, false)
+	return end.Index, err
+}
+
+// rewrite starts a segment with the current state of every group and removes the older segments; mu is held.
+func (s *stateLog) rewrite() error {
+	if err := s.log.Seal(); err != nil {
+		return err
+	}
+	keep := s.log.Written().Index + 1
+	states := make([]savedState, 0, len(s.states))
+	for _, state := range s.states {
+		states = append(states, state)
+	}
+	if len(states) > 0 {
+		if _, err := s.append(states...); err != nil {
+			return err
+		}
+	}
+	if err := s.sync(); err != nil {
+		return err
+	}
+	s.records = len(states)
+	_, err := s.log.Trim(math.MaxUint64, keep, false)
+	return err
+}
+
+func (s *stateLog) sync() error { return s.log.Sync(context.Background()) }
+
+// syncGroup makes the state of one group durable. A group that starts takes its vote and its commit index to be so,
+// but Stop does not wait for them.
+func (s *stateLog) syncGroup(id meta.PartitionID) error {
+	s.mu.Lock()
+	index := s.saved[id]
+	s.mu.Unlock()
+	if s.log.Durable().Index >= index {
+		return nil
+	}
+	return s.sync()
+}
+
+// durable returns the index of the last durable record, and an error if there will be no later one.
+func (s *stateLog) durable() (uint64, error) {
+	_, err := s.log.State()
+	return s.log.Durable().Index, err
+}
+
+// flushed runs the groups whose state became durable, or all that wait if the log failed.
+func (s *stateLog) flushed(storage.End) {
+	s.waitMu.Lock()
+	defer s.waitMu.Unlock()
+	if len(s.waiting) == 0 {
+		return
+	}
+	index, err := s.durable()
+	s.waiting = slices.DeleteFunc(s.waiting, func(w stateWaiter) bool {
+		if w.index > index && err == nil {
+			return false
+		}
+		w.group.poll()
+		return true
+	})
+}
+
+// forget removes a group's state.
+func (s *stateLog) forget(id meta.PartitionID) error {
+	if _, ok := s.load(id); !ok {
+		return nil
+	}
+	_, err := s.save(savedState{Topic: id.Topic, Partition: id.Partition}, nil)
+	return err
+}
+
+// ids lists the groups that have a state.
+func (s *stateLog) ids() []meta.PartitionID {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	list := make([]meta.PartitionID, 0, len(s.states))
+	for id := range s.states {
+		list = append(list, id)
+	}
+	return list
+}
+
+func (s *stateLog) close() error { return s.log.Close() }

@@ -1,0 +1,134 @@
+package replica
+
+import (
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+)
+
+// Unfit is a set of reasons why a node leads only the groups that no other node can lead. Its bits are sent to other
+// nodes.
+type Unfit uint8
+
+// The reasons. The Node finds those of the disk by itself.
+const (
+	FullDisk Unfit = 1 << iota
+	StalledDisk
+	FailingDisk
+	WrongClock
+
+	badDisk = FullDisk | StalledDisk | FailingDisk // the node cannot store messages either
+)
+
+// String lists the reasons.
+func (u Unfit) String() string {
+	var list []string
+	for i, name := range []string{"disk full", "disk stalled", "disk writes fail", "clock wrong"} {
+		if u&(1<<i) != 0 {
+			list = append(list, name)
+		}
+	}
+	return strings.Join(list, ", ")
+}
+
+// Unfit returns what is known against a node, which may be this one.
+func (n *Node) Unfit(node meta.NodeID) Unfit { return (*n.unfit.Load())[node] }
+
+// SetUnfit adds or removes a reason of this node.
+func (n *Node) SetUnfit(reason Unfit, on bool) {
+	to := reason
+	if !on {
+		to = 0
+	}
+	if n.changeUnfit(n.cfg.Self, reason, to) && n.cfg.OnUnfit != nil {
+		n.cfg.OnUnfit()
+	}
+}
+
+// PeerUnfit records the reasons that another node has announced.
+func (n *Node) PeerUnfit(node meta.NodeID, reasons Unfit) { n.changeUnfit(node, ^Unfit(0), reasons) }
+
+// changeUnfit replaces the bits of mask, and reports whether they changed.
+func (n *Node) changeUnfit(node meta.NodeID, mask, to Unfit) bool {
+	if n.Unfit(node)&mask == to {
+		return false
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	next := maps.Clone(*n.unfit.Load())
+	if next[node] = next[node]&^mask | to; next[node] == 0 {
+		delete(next, node)
+	}
+	n.unfit.Store(&next)
+	for _, g := range n.groups {
+		g.signal(eventUnfit)
+	}
+	return true
+}
+
+// noticeUnfit reacts to a change of any node's reasons. Idle groups take turns to hand over, as they do to campaign.
+func (g *Group) noticeUnfit() {
+	if g.n.Unfit(g.n.cfg.Self) == 0 {
+		g.timing.leaveAt = 0
+	}
+	if g.lead == nil || !g.shouldLeave() {
+		return
+	}
+	g.wake()
+	if t, now := &g.timing, g.n.now.Load(); g.cfg.OnCommit == nil && now >= t.activeUntil && now >= t.leaveAt {
+		t.leaveAt = now + g.n.idleTurn()
+	}
+}
+
+// shouldLeave reports whether a leader's node is unfit, and that of another voter is not.
+func (g *Group) shouldLeave() bool { return g.n.Unfit(g.n.cfg.Self) != 0 && g.hasFitSuccessor() }
+
+func (g *Group) hasFitSuccessor() bool {
+	return slices.ContainsFunc(g.state.Members.Voters, func(r meta.Replica) bool {
+		f := g.lead.follower(r.ID)
+		return r.ID != g.self && f != nil && !f.copying && g.responsive(f) && g.n.Unfit(r.Node) == 0
+	})
+}
+
+// leaveIfUnfit starts the transfer that shouldLeave asks for. A term whose Writer has resigned ends even without one. It
+// reports whether the leadership is ending.
+func (g *Group) leaveIfUnfit() bool {
+	resigned, leave := g.lead.writer.refusing.Load(), g.shouldLeave()
+	switch {
+	case g.transfer != nil:
+		return leave
+	case leave && g.n.now.Load() >= g.timing.leaveAt:
+		// If the leadership comes back, it stays for a while: the successor cannot serve, or is to be removed.
+		g.timing.leaveAt = g.n.now.Load() + quietTicks
+		g.n.report(g.beginTransfer(0, g.state.Members.Voters, nil))
+		return true
+	case resigned:
+		g.restart(nil)
+	}
+	return resigned
+}
+
+// refusal returns why a message could not commit now, or nil.
+func (g *Group) refusal() *error {
+	voters, spacious, usable := g.state.Members.Voters, 0, 0
+	for _, r := range voters {
+		if g.n.Unfit(r.Node)&FullDisk == 0 {
+			if spacious++; g.n.reachable(r.Node) {
+				usable++
+			}
+		}
+	}
+	switch {
+	case usable > len(voters)/2:
+		return nil
+	case !g.hasQuorum(g.state.Members):
+		return &errNoQuorum
+	case g.n.Unfit(g.n.cfg.Self)&FullDisk != 0:
+		return nil // the log refuses, and says how much is free
+	case spacious > len(voters)/2:
+		return &errNoQuorumWithSpace
+	}
+	return &errReplicasFull
+}

@@ -1,0 +1,291 @@
+package replica
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// maxUncommitted is how many bytes of a partition may wait for their commit before messages are refused.
+const maxUncommitted = 64 << 20
+
+// The reasons why a leader takes no messages. They would not commit.
+var (
+	errNoQuorum          error = &protocol.Error{Code: protocol.NoQuorum, Detail: "a majority of the partition's replicas is unreachable"}
+	errNoQuorumWithSpace error = &protocol.Error{Code: protocol.NoQuorum, Detail: "a majority of the partition's replicas is unreachable or on a full disk"}
+	errReplicasFull            = fmt.Errorf("%w: too many of the partition's replicas are on full disks; see millrace cluster status", storage.ErrNoSpace)
+)
+
+// batch is the frames appended since the last proposal.
+type batch struct {
+	first, last uint64  // first is 0 if there are none
+	size        int64   // bytes
+	frames      *buffer // a copy of them; nil beyond inlineBytes
+}
+
+// barrier is one confirmation of leadership, shared by the calls that arrived before it began.
+type barrier struct {
+	number uint64 // Raft's read context
+	index  uint64 // must be committed
+	done   chan struct{}
+	err    error
+}
+
+func (b *barrier) finish(err error) {
+	if b != nil {
+		b.err = err
+		close(b.done)
+	}
+}
+
+// writer is the seam.Writer of one term.
+type writer struct {
+	g    *Group
+	term uint32
+
+	refusing    atomic.Bool           // appends are refused; set for good
+	refusal     atomic.Pointer[error] // why messages are refused for now; nil = they are not
+	replaceable atomic.Bool           // a voter on a fit node could take over and commit
+	uncommitted atomic.Int64          // bytes
+	busySince   atomic.Uint64         // 1 + the tick at which the append in progress began; 0 = none is
+	replicated  atomic.Uint64
+	space       leaderSpace
+
+	appendMu sync.Mutex // held across an append. The group's worker never waits for it
+	written  uint64     // guarded by appendMu
+
+	mu           sync.Mutex
+	batch        batch
+	proposed     []batch // not committed yet; without frames
+	committed    uint64
+	closed       bool
+	onCommit     func()
+	barrier      *barrier // not begun yet
+	filesChanged bool
+	eager        eager
+}
+
+// Append implements seam.Writer.
+func (w *writer) Append(entries []storage.Entry, _ bool) (storage.End, error) {
+	w.g.n.awaitResume()
+	switch refusal, waiting := w.refusal.Load(), w.uncommitted.Load(); {
+	case w.refusing.Load():
+		return storage.End{}, seam.ErrNotLeader
+	case refusal != nil:
+		return storage.End{}, *refusal
+	case waiting >= maxUncommitted:
+		return storage.End{}, &protocol.Error{Code: protocol.Throttled, Detail: "bytes of the partition that wait for replication",
+			Actual: uint64(waiting), Limit: maxUncommitted}
+	}
+	w.appendMu.Lock()
+	defer w.unlock()
+	return w.appendLocked(entries, false)
+}
+
+// AppendMixed implements seam.Writer.
+func (w *writer) AppendMixed(entries []storage.Entry, _ bool) (storage.End, error) {
+	w.g.n.awaitResume()
+	w.appendMu.Lock()
+	defer w.unlock()
+	return w.appendLocked(entries, true)
+}
+
+// unlock ends an append. The group runs even if it failed, because the worker may have found appendMu taken.
+func (w *writer) unlock() {
+	w.appendMu.Unlock()
+	w.g.poll()
+}
+
+// appendLocked appends and adds the frames to the batch. It always asks for a flush, since nothing is visible before
+// its commit.
+func (w *writer) appendLocked(entries []storage.Entry, mixed bool) (end storage.End, err error) {
+	if w.refusing.Load() {
+		return end, seam.ErrNotLeader
+	}
+	return w.put(entries, mixed)
+}
+
+// put is appendLocked even if the writer refuses.
+func (w *writer) put(entries []storage.Entry, mixed bool) (end storage.End, err error) {
+	w.busySince.Store(1 + w.g.n.now.Load())
+	if mixed {
+		end, err = w.g.log.AppendMixed(entries, true)
+	} else {
+		end, err = w.g.log.Append(entries, true)
+	}
+	w.busySince.Store(0)
+	if err != nil && w.g.n.noteRefusal(err) && w.replaceable.Load() && !errors.Is(err, storage.ErrFailed) {
+		w.refusing.Store(true) // the term ends, and the client repeats its request at the successor
+		return end, seam.ErrNotLeader
+	}
+	if err != nil || end.Index == w.written {
+		return end, err
+	}
+	size := 0
+	for i := range entries {
+		size += len(entries[i].Run.Bytes)
+	}
+	w.uncommitted.Add(int64(size))
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	b := &w.batch
+	if b.first == 0 {
+		b.first = w.written + 1
+	}
+	w.written, b.last = end.Index, end.Index
+	if b.size += int64(size); b.size > inlineBytes {
+		b.frames.release()
+		b.frames = nil
+		return end, nil
+	}
+	b.frames = b.frames.grow(size)
+	for i := range entries {
+		b.frames.b = append(b.frames.b, entries[i].Run.Bytes...)
+	}
+	return end, nil
+}
+
+// control returns one control record as an append.
+func control(op protocol.ControlOpcode, body []byte) []storage.Entry {
+	return []storage.Entry{{Run: protocol.Run{Bytes: protocol.AppendControl(nil, op, nil, body)}}}
+}
+
+// takeBatch returns the frames to propose.
+func (w *writer) takeBatch() batch {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	b := w.batch
+	if w.batch = (batch{}); b.first != 0 {
+		w.proposed = append(w.proposed, batch{last: b.last, size: b.size})
+	}
+	return b
+}
+
+// idle reports whether no append is in progress. Once the writer refuses, none begins afterwards.
+func (w *writer) idle() bool {
+	if !w.appendMu.TryLock() {
+		return false
+	}
+	defer w.appendMu.Unlock()
+	return true
+}
+
+// advance publishes a commit index.
+func (w *writer) advance(index uint64) {
+	w.mu.Lock()
+	moved, notify := index > w.committed, w.onCommit
+	w.committed = max(w.committed, index)
+	n := 0
+	for ; n < len(w.proposed) && w.proposed[n].last <= index; n++ {
+		w.uncommitted.Add(-w.proposed[n].size)
+	}
+	w.proposed = slices.Delete(w.proposed, 0, n)
+	w.mu.Unlock()
+	if moved && notify != nil {
+		notify()
+	}
+}
+
+// close ends the writer's term. An append in progress may still complete.
+func (w *writer) close() {
+	w.refusing.Store(w.g.n.obeys(ruleCloseWriter))
+	w.mu.Lock()
+	waiting, notify := w.barrier, w.onCommit
+	w.closed, w.barrier, w.onCommit = true, nil, nil
+	w.mu.Unlock()
+	waiting.finish(seam.ErrDeposed)
+	if notify != nil {
+		notify()
+	}
+}
+
+// Term implements seam.Writer.
+func (w *writer) Term() uint32 { return w.term }
+
+// Committed implements seam.Writer.
+func (w *writer) Committed() (uint64, error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.closed {
+		return w.committed, seam.ErrDeposed
+	}
+	return w.committed, nil
+}
+
+// OnCommit implements seam.Writer.
+func (w *writer) OnCommit(f func()) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.onCommit = f
+}
+
+// Barrier implements seam.Writer.
+func (w *writer) Barrier(ctx context.Context) error {
+	b := w.joinBarrier()
+	if b == nil {
+		return seam.ErrDeposed
+	}
+	select {
+	case <-b.done:
+		return b.err
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// joinBarrier returns the next barrier, or nil if the writer is closed.
+func (w *writer) joinBarrier() *barrier {
+	w.mu.Lock()
+	if w.barrier == nil && !w.closed {
+		w.barrier = &barrier{done: make(chan struct{})}
+	}
+	b := w.barrier
+	w.mu.Unlock()
+	w.g.poll()
+	return b
+}
+
+// takeBarrier returns the barrier that calls wait for, if any. Later calls get a new one.
+func (w *writer) takeBarrier() *barrier {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	b := w.barrier
+	w.barrier = nil
+	return b
+}
+
+// Replicated implements seam.Writer.
+func (w *writer) Replicated() uint64 { return w.replicated.Load() }
+
+// Holders implements seam.Writer.
+func (w *writer) Holders(index uint64) (names []string) {
+	for _, m := range w.g.Status().Members {
+		if m.Match >= index {
+			names = append(names, w.g.n.cfg.NodeName(m.Node))
+		}
+	}
+	return names
+}
+
+// FilesChanged implements seam.Writer.
+func (w *writer) FilesChanged() {
+	w.mu.Lock()
+	w.filesChanged = true
+	w.mu.Unlock()
+	w.g.poll()
+}
+
+func (w *writer) takeFilesChanged() bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	changed := w.filesChanged
+	w.filesChanged = false
+	return changed
+}
