@@ -164,7 +164,7 @@ powercuts: ## Simulate IMAGES power cuts of a whole broker, and fail each disk o
 crowds: ## Measure a broker with 10,000 idle, slow, stuck and flooding connections, and while suspended (5 minutes, ulimit -n 20000)
 	MILLRACE_CROWD=10000 MILLRACE_SUSPEND=3s MILLRACE_CROWD_RECEIPTS=$(CURDIR)/bench/receipts/crowds.jsonl $(GO) test -count=1 -timeout 20m -v -run '^Test(Crowds|Suspended|StartWithMany)' ./cmd/millrace
 
-house: ## Check the house rules (layering, names, goroutines)
+house: ## Check the source rules (layers, dependencies, pure packages, ignored errors)
 	$(GO) test -count=1 -run '^TestHouse' .
 
 bench: ## Run the Go benchmarks

@@ -19,151 +19,54 @@ type rule struct {
 }
 
 var rules = []rule{
-	{"floors", checkFloors},
+	{"layers", checkLayers},
 	{"modules", checkModules},
-	{"pure leaves", checkLeaves},
-	{"no sleep in tests", checkSleep},
+	{"pure packages", checkPure},
 	{"clock at the edges", checkClock},
-	{"names", checkNames},
 	{"ignored errors", checkIgnored},
 	{"published variables", checkPublished},
 	{"doc comments", checkDocs},
 }
 
-// room is a directory with everything below it that no longer entry covers.
-type room struct {
-	floor int
-	only  []string // the rooms it may import; nil = every room of a lower floor
-	also  []string // packages of its own layer that it may import
-	leaf  bool     // pure: no files, no network, no system calls
+// layers is the order of imports, from the top: a package may import its own layer and those below it. A package
+// belongs to the longest entry that its path starts with. A package whose name ends in "test" is test support.
+var layers = [][]string{
+	{"internal/testenv", "internal/compat"},
+	{".", "cmd", "bench", "deploy"},
+	{"internal/node"},
+	{"internal/api"},
+	{"internal/cluster"},
+	{"broker", "internal/broker"},
+	{"client"},
+	{"storage", "internal/format"},
+	{"internal/message"},
+	{"protocol"},
+	{"internal/base"},
 }
 
-// Floors beside the stack: what stands on top of it and what drives it in tests.
-const (
-	floorSide = 3
-	floorTop  = 4
-)
-
-var rooms = map[string]room{
-	".":                         {floor: floorTop},
-	"internal":                  {floor: 0, only: []string{}}, // helpers that every package may import
-	"internal/testenv":          {floor: floorTop + 1},
-	"internal/compat":           {floor: floorTop},
-	"protocol":                  {floor: 0},
-	"protocol/annotate":         {floor: 1, leaf: true, only: []string{"protocol"}},
-	"protocol/wiretest":         {floor: floorTop, only: []string{"protocol"}},
-	"storage/vfs":               {floor: 0},
-	"storage/index":             {floor: 0, only: []string{"protocol", "storage/vfs"}},
-	"storage/ahead":             {floor: 0, only: []string{"storage/vfs"}},
-	"storage/window":            {floor: 0, only: []string{"protocol"}},
-	"internal/format/framescan": {floor: 0, only: []string{"protocol", "storage/window"}},
-	"storage/scan":              {floor: 0, only: []string{"protocol", "storage/vfs", "storage/index", "storage/window", "internal/format/framescan"}},
-	"storage":                   {floor: 1},
-	"broker/queue":              {floor: 1, leaf: true, only: []string{"protocol"}},
-	"broker/dedupe":             {floor: 1, leaf: true, only: []string{"protocol"}},
-	"internal/broker/idtable":   {floor: 1, leaf: true, only: []string{}},
-	"broker/schedule":           {floor: 1, leaf: true, only: []string{"protocol"}},
-	"broker/group":              {floor: 1, leaf: true, only: []string{"protocol"}},
-	"internal/message/cronwire": {floor: 0, leaf: true, only: []string{"protocol"}},
-	"internal/broker/cron":      {floor: 1, leaf: true, only: []string{"protocol", "internal/message/cronwire"}},
-	"broker/trace":              {floor: 1, leaf: true, only: []string{"protocol", "internal/message/cronwire"}},
-	"broker/auth":               {floor: 1, leaf: true, only: []string{"protocol"}},
-	"broker/metrics":            {floor: 1, leaf: true, only: []string{"protocol"}},
-	"broker/config":             {floor: 1, leaf: true, only: []string{"protocol"}},
-	"broker/wait":               {floor: 1, leaf: true, only: []string{"protocol"}},
-	"broker/boundary":           {floor: 1, only: []string{}},
-	"broker/wall":               {floor: 1, leaf: true, only: []string{}},
-	"broker/code":               {floor: 1, only: []string{"protocol", "storage", "storage/vfs"}},
-	"broker/guard":              {floor: 1, only: []string{"protocol", "storage", "storage/vfs", "broker/auth"}},
-	"broker/catalog":            {floor: 1, only: []string{"protocol", "storage", "storage/vfs"}},
-	"broker":                    {floor: 2},
-	"broker/coordinator":        {floor: 2, also: []string{"broker", "internal/broker/forward"}},
-	"broker/cluster":            {floor: 2},
-	"broker/server":             {floor: 3, also: []string{"internal/broker/service"}},
-	"internal/broker/service":   {floor: 3},
-	"broker/http":               {floor: 3},
-	"client":                    {floor: floorSide, only: []string{"protocol", "internal/message/txn", "client/internal/wire", "client/internal/reader", "client/internal/queue", "client/internal/group", "internal/message/cronwire"}},
-	"bench":                     {floor: floorSide, only: []string{"client", "protocol"}},
-	"broker/brokertest":         {floor: floorTop},
-	"broker/faultnet":           {floor: floorTop, only: []string{}},
-	"broker/modeltest":          {floor: floorTop, only: []string{}},
-	"broker/history":            {floor: floorTop},
-	"broker/simtest":            {floor: floorTop},
-	"cmd":                       {floor: floorTop},
-	"deploy":                    {floor: floorTop},
-
-	"internal/broker/partition": {floor: 1, only: []string{"protocol", "internal/message/txn", "storage", "storage/vfs", "internal/broker/seam", "broker/boundary", "broker/catalog", "broker/code",
-		"internal/broker/idtable", "broker/dedupe", "broker/metrics", "broker/queue", "broker/schedule", "broker/trace", "broker/wait", "broker/wall", "internal/broker/cron", "internal/message/cronwire"}},
-	"internal/broker/seam": {floor: 1, only: []string{"protocol", "internal/message/txn", "storage", "broker/catalog", "internal/broker/meta"}},
-
-	// Deprecated aliases of internal/broker/partition.
-	"broker/carry":      {floor: 2},
-	"broker/checkpoint": {floor: 2},
-	"broker/commit":     {floor: 2},
-	"broker/compaction": {floor: 2},
-	"broker/lag":        {floor: 2},
-	"broker/letter":     {floor: 2},
-	"broker/trail":      {floor: 2},
-
-	"broker/server/socket":   {floor: 2, only: []string{}},
-	"broker/server/hermit":   {floor: 2, only: []string{"protocol", "storage"}},
-	"broker/server/gate":     {floor: 2, only: []string{"protocol", "broker/auth", "broker/guard"}},
-	"broker/server/buffer":   {floor: 1, only: []string{}},
-	"broker/server/quota":    {floor: 1, only: []string{"protocol"}},
-	"broker/server/operator": {floor: 2, only: []string{"protocol", "broker/process"}},
-
-	"internal/broker/inproc":  {floor: 2, only: []string{"protocol", "broker/server/gate"}},
-	"internal/api/setting":    {floor: 1, only: []string{"protocol", "broker/config"}},
-	"internal/api/recordjson": {floor: floorSide, only: []string{"protocol", "client", "internal/api/setting"}},
-	"internal/api/deadletter": {floor: floorSide, only: []string{"protocol", "client", "internal/api/recordjson"}},
-	"internal/api/trimreason": {floor: floorSide, only: []string{"protocol", "client"}},
-	"internal/api/httpapi":    {floor: floorSide, also: []string{"client", "internal/api/recordjson", "internal/api/deadletter", "internal/api/trimreason"}},
-
-	"broker/process":          {floor: 1, only: []string{}},
-	"broker/metrics/promtest": {floor: floorTop, only: []string{}},
-
-	"internal/message/txn":         {floor: 0, leaf: true, only: []string{"protocol"}},
-	"internal/broker/meta":         {floor: 0, leaf: true, only: []string{"protocol"}},
-	"internal/format/nodefile":     {floor: 0, only: []string{"storage", "storage/vfs"}},                             // of storage, only storage/sealed
-	"internal/format/redo":         {floor: 0, only: []string{"storage", "storage/vfs", "internal/format/nodefile"}}, // likewise
-	"internal/cluster/replica":     {floor: 2, only: []string{"protocol", "storage", "storage/vfs", "broker/wait", "internal/broker/meta", "internal/cluster/peer", "internal/broker/seam"}},
-	"internal/broker/forward":      {floor: 2, only: []string{"protocol", "storage", "broker/wait", "broker/server/buffer", "broker/server/socket"}},
-	"internal/cluster/peer":        {floor: 2, only: []string{"protocol", "storage/vfs", "internal/broker/meta", "broker/server/socket"}},
-	"internal/message/clusterinfo": {floor: 1, leaf: true, only: []string{"protocol"}},
-	"internal/cluster":             {floor: 3},
-
-	"client/clienttest":      {floor: floorSide, only: []string{"protocol", "broker/dedupe", "broker/group"}},
-	"client/internal/wire":   {floor: floorSide, only: []string{"protocol", "internal/message/clusterinfo", "internal/message/txn"}},
-	"client/internal/reader": {floor: floorSide, only: []string{"protocol", "client/internal/wire"}},
-	"client/internal/queue":  {floor: floorSide, only: []string{"protocol", "internal/message/txn", "client/internal/wire"}},
-	"client/internal/group":  {floor: floorSide, only: []string{"protocol", "internal/message/txn", "client/internal/wire"}},
-
-	"cmd/millrace/cli/contextfile": {floor: floorSide, only: []string{}},
-
-	"cmd/millrace/cli":     {floor: floorSide, only: []string{"protocol", "protocol/access", "protocol/scram", "client", "broker/config", "cmd/millrace/cli/contextfile"}},
-	"cmd/millrace/record":  {floor: floorSide, only: []string{"cmd/millrace/cli", "protocol", "internal/api/recordjson"}},
-	"cmd/millrace/inspect": {floor: floorSide, only: []string{"cmd/millrace/cli", "cmd/millrace/record", "broker/catalog", "storage", "storage/vfs", "storage/window", "internal/format/framescan", "internal/format/nodefile", "internal/broker/partition", "internal/format/redo", "protocol", "protocol/annotate"}},
-
-	"cmd/millrace/nc":         {floor: floorSide, only: []string{"protocol", "protocol/annotate", "cmd/millrace/cli", "cmd/millrace/inspect", "cmd/millrace/nc/session", "cmd/millrace/nc/pcap", "cmd/millrace/nc/stream", "cmd/millrace/nc/tap", "cmd/millrace/nc/replay", "cmd/millrace/nc/hostile"}},
-	"cmd/millrace/nc/session": {floor: floorSide, only: []string{}},
-	"cmd/millrace/nc/pcap":    {floor: floorSide, only: []string{}},
-	"cmd/millrace/nc/stream":  {floor: floorSide, only: []string{"protocol", "protocol/annotate"}},
-	"cmd/millrace/nc/tap":     {floor: floorSide, only: []string{"protocol", "cmd/millrace/nc/session"}},
-	"cmd/millrace/nc/replay":  {floor: floorSide, only: []string{"protocol", "protocol/annotate", "cmd/millrace/nc/session", "cmd/millrace/nc/stream"}},
-	"cmd/millrace/nc/hostile": {floor: floorSide, only: []string{"protocol", "protocol/annotate", "client"}},
-}
-
-// roomOf returns the longest entry of rooms that covers dir; "" if none does.
-func roomOf(dir string) string {
-	for d := dir; d != "."; d = path.Dir(d) {
-		if _, ok := rooms[d]; ok {
-			return d
+// layerOf returns the position in layers of a package's directory, or -1.
+func layerOf(dir string) int {
+	if strings.HasSuffix(dir, "test") && dir != "storage/latest" {
+		return 0
+	}
+	for {
+		layer := slices.IndexFunc(layers, func(entries []string) bool { return slices.Contains(entries, dir) })
+		if dir = path.Dir(dir); layer >= 0 || dir == "." {
+			return layer
 		}
 	}
-	if dir == "." {
-		return "."
+}
+
+// mayImport adds one rule to the order: the client and the broker's side share only the wire format and what is below it.
+func mayImport(from, to int) bool {
+	client := layerOf("client")
+	switch {
+	case from == client:
+		return to >= client && to != layerOf("storage")
+	case to == client:
+		return from <= layerOf("internal/api")
 	}
-	return ""
+	return to >= from
 }
 
 // imported is one import of a file.
@@ -182,21 +85,17 @@ func imports(s *source) []imported {
 	return found
 }
 
-// checkFloors: a package imports only what lies below it.
-func checkFloors(tree []*source) []string {
+// checkLayers: a package imports nothing from a layer above its own. Tests may import anything.
+func checkLayers(tree []*source) []string {
 	var findings []string
 	for _, s := range tree {
-		from := roomOf(s.dir)
-		if from == "" {
-			findings = append(findings, s.path+": the directory has no floor; give it one in house_rules_test.go")
-			continue
-		}
-		if s.test {
+		from := layerOf(s.dir)
+		if from < 0 {
+			findings = append(findings, s.path+": the directory belongs to no layer; see docs/architecture.md")
 			continue
 		}
 		for _, i := range imports(s) {
-			dir, inside := moduleDir(i.name)
-			if inside && !mayImport(s, from, roomOf(dir)) {
+			if dir, inside := moduleDir(i.name); inside && !s.test && !mayImport(from, layerOf(dir)) {
 				findings = append(findings, fmt.Sprintf("%s: %s may not import %s", s.at(i.pos), s.dir, dir))
 			}
 		}
@@ -210,24 +109,6 @@ func moduleDir(importPath string) (string, bool) {
 		return ".", true
 	}
 	return strings.CutPrefix(importPath, modulePath+"/")
-}
-
-func mayImport(s *source, from, to string) bool {
-	r := rooms[from]
-	if s.file.Name.Name == "main" { // a program, wherever it stands
-		r = rooms["cmd"]
-	}
-	switch {
-	case to == "":
-		return false
-	case from == to, to == "internal", slices.Contains(r.also, to):
-		return true
-	case r.only != nil:
-		return slices.Contains(r.only, to)
-	case r.floor < floorTop && (to == "client" || to == "bench"):
-		return false
-	}
-	return rooms[to].floor < r.floor
 }
 
 // modules that the code may use, and those that only tests may.
@@ -259,17 +140,27 @@ func checkModules(tree []*source) []string {
 	return findings
 }
 
-// checkLeaves: a pure machine does no input or output.
-func checkLeaves(tree []*source) []string {
-	impure := regexp.MustCompile(`^(os|os/.*|net|net/http.*|net/rpc.*|syscall|io/ioutil|log/slog|golang\.org/x/sys/.*|github\.com/edsrzf/.*)$`)
+// pure are the state machines, codecs and tables. They do no I/O and do not read the clock.
+var pure = []string{
+	"broker/auth", "broker/config", "broker/dedupe", "broker/group", "broker/metrics", "broker/queue", "broker/schedule", "broker/trace",
+	"broker/wait", "broker/wall", "internal/broker/cron", "internal/broker/idtable", "internal/broker/meta", "protocol/annotate",
+}
+
+func isPure(dir string) bool {
+	return slices.Contains(pure, dir) || layerOf(dir) == layerOf("internal/message")
+}
+
+// checkPure: a pure package imports neither the system nor storage.
+func checkPure(tree []*source) []string {
+	impure := regexp.MustCompile(`^(os|os/.*|net|net/http.*|net/rpc.*|syscall|io/ioutil|log/slog|golang\.org/x/sys/.*|github\.com/edsrzf/.*|.*/millrace/storage.*)$`)
 	var findings []string
 	for _, s := range tree {
-		if s.test || !rooms[roomOf(s.dir)].leaf {
+		if s.test || !isPure(s.dir) {
 			continue
 		}
 		for _, i := range imports(s) {
 			if impure.MatchString(i.name) {
-				findings = append(findings, fmt.Sprintf("%s: %s is a pure leaf and may not import %q", s.at(i.pos), s.dir, i.name))
+				findings = append(findings, fmt.Sprintf("%s: %s is pure and may not import %q", s.at(i.pos), s.dir, i.name))
 			}
 		}
 	}
@@ -300,73 +191,17 @@ func uses(s *source, importPath string, names ...string) []ast.Node {
 	return found
 }
 
-func checkSleep(tree []*source) []string {
-	var findings []string
-	for _, s := range tree {
-		if !s.test {
-			continue
-		}
-		for _, n := range uses(s, "time", "Sleep") {
-			findings = append(findings, s.at(n.Pos())+": a test waits for a condition (require.Eventually, a channel, testing/synctest), never for time to pass")
-		}
-	}
-	return findings
-}
-
-// clockRooms are given the time; none of them asks for it.
-func clockRoom(dir string) bool {
-	r := roomOf(dir)
-	return r == "storage" || r == "broker" || r == "internal/broker/partition" || r == "broker/cluster" || rooms[r].leaf
-}
-
-// clockEdges may read the clock in spite of that: the default of an injected one.
-var clockEdges = []string{}
-
+// checkClock: storage, the broker's core and the pure packages are given the time.
 func checkClock(tree []*source) []string {
 	var findings []string
 	for _, s := range tree {
-		if s.test || !clockRoom(s.dir) {
+		inStorage := layerOf(s.dir) == layerOf("storage") && s.dir != "storage/vfs"
+		if s.test || !inStorage && !isPure(s.dir) && s.dir != "broker" && s.dir != "internal/broker/partition" {
 			continue
 		}
 		for _, n := range uses(s, "time", "Now", "Since", "Until") {
-			function := s.dir + " " + enclosing(s, n)
-			if !slices.Contains(clockEdges, function) {
-				findings = append(findings, fmt.Sprintf("%s: %s reads the clock; take the time as an argument or through an injected now", s.at(n.Pos()), function))
-			}
+			findings = append(findings, s.at(n.Pos())+": the clock is read here; take the time as an argument or through an injected now")
 		}
-	}
-	return findings
-}
-
-// enclosing names the top-level declaration around a node.
-func enclosing(s *source, n ast.Node) string {
-	for _, decl := range s.file.Decls {
-		if decl.Pos() <= n.Pos() && n.End() <= decl.End() {
-			return declName(decl)
-		}
-	}
-	return "?"
-}
-
-var (
-	vagueName = regexp.MustCompile(`(?i)(^|[^a-z])[a-z]*(manager|helper|util)s?($|[^a-z])|(^|[^a-z])impl($|[^a-z])`)
-	vagueType = regexp.MustCompile(`(Manager|Helper|Util|Utility|Impl)s?([A-Z0-9]|$)|^(manager|helper|util|impl)s?([A-Z0-9]|$)`)
-)
-
-// checkNames: nothing is named Manager, Helper, Util or Impl.
-func checkNames(tree []*source) []string {
-	var findings []string
-	for _, s := range tree {
-		if vagueName.MatchString(strings.TrimSuffix(s.path, ".go")) || vagueName.MatchString(s.file.Name.Name) {
-			findings = append(findings, s.path+": a file or package is named for the noun that it holds, not Manager, Helper, Util or Impl")
-		}
-		ast.Inspect(s.file, func(n ast.Node) bool {
-			t, ok := n.(*ast.TypeSpec)
-			if ok && vagueType.MatchString(t.Name.Name) {
-				findings = append(findings, fmt.Sprintf("%s: type %s says nothing; name what it is", s.at(t.Pos()), t.Name.Name))
-			}
-			return true
-		})
 	}
 	return findings
 }

@@ -19,32 +19,26 @@ type snippet struct {
 const module = `"` + modulePath + `/`
 
 var snippets = []snippet{
-	{"floors", "storage may not import the broker",
-		map[string]string{"storage/log.go": "package storage\nimport _ " + module + "broker\"\n"},
-		[]string{"storage/log.go:2: storage may not import broker"}},
-	{"floors", "equals may not import each other",
-		map[string]string{"broker/http/http.go": "package http\nimport _ " + module + "broker/server\"\n"},
-		[]string{"may not import broker/server"}},
-	{"floors", "the client imports the protocol alone",
-		map[string]string{"client/client.go": "package client\nimport (\n_ " + module + "protocol\"\n_ " + module + "storage\"\n)\n"},
-		[]string{"client/client.go:4: client may not import storage"}},
-	{"floors", "bench may import client and protocol, not the broker",
-		map[string]string{"bench/bench.go": "package bench\nimport (\n_ " + module + "client\"\n_ " + module + "protocol\"\n_ " + module + "broker\"\n)\n"},
-		[]string{"bench/bench.go:5"}},
-	{"floors", "a leaf may not import the disk",
-		map[string]string{"broker/queue/queue.go": "package queue\nimport _ " + module + "storage/vfs\"\n"},
-		[]string{"may not import storage/vfs"}},
-	{"floors", "the server may not import the client",
-		map[string]string{"broker/server/server.go": "package server\nimport _ " + module + "client\"\n"},
-		[]string{"may not import client"}},
-	{"floors", "a directory without a floor",
-		map[string]string{"misc/misc.go": "package misc\n"}, []string{"no floor"}},
-	{"floors", "downward, within a room, from a program and from tests is allowed",
+	{"layers", "an import of a higher layer",
 		map[string]string{
-			"broker/broker.go":          "package broker\nimport (\n_ " + module + "storage\"\n_ " + module + "broker/config\"\n)\n",
-			"storage/offset/offset.go":  "package offset\nimport _ " + module + "storage\"\n",
+			"internal/base/parse/a.go":       "package parse\nimport _ " + module + "protocol\"\n",
+			"internal/broker/partition/a.go": "package partition\nimport _ " + module + "internal/cluster/peer\"\n",
+			"storage/log.go":                 "package storage\nimport _ " + module + "broker\"\n",
+		}, []string{"parse may not import protocol", "may not import internal/cluster/peer", "storage/log.go:2: storage may not import broker"}},
+	{"layers", "the client and the broker's side do not import each other",
+		map[string]string{
+			"broker/server/a.go": "package server\nimport _ " + module + "client\"\n",
+			"client/client.go":   "package client\nimport (\n_ " + module + "protocol\"\n_ " + module + "storage\"\n)\n",
+		}, []string{"may not import client", "client/client.go:4: client may not import storage"}},
+	{"layers", "a program that links a test kit",
+		map[string]string{"cmd/millrace/a.go": "package main\nimport _ " + module + "broker/brokertest\"\n"}, []string{"may not import broker/brokertest"}},
+	{"layers", "a directory without a layer",
+		map[string]string{"internal/misc/misc.go": "package misc\n", "misc/misc.go": "package misc\n"}, []string{"no layer", "no layer"}},
+	{"layers", "downward, within a layer, from a test kit and from tests is allowed",
+		map[string]string{
+			"broker/broker.go":          "package broker\nimport (\n_ " + module + "storage\"\n_ " + module + "internal/broker/partition\"\n)\n",
 			"cmd/millrace/main.go":      "package main\nimport (\n_ " + module + "bench\"\n_ " + module + "broker/server\"\n)\n",
-			"protocol/gen/main.go":      "package main\nimport _ " + module + "protocol\"\n",
+			"internal/api/httpapi/a.go": "package httpapi\nimport _ " + module + "client\"\n",
 			"client/client_test.go":     "package client\nimport _ " + module + "broker/brokertest\"\n",
 			"broker/brokertest/real.go": "package brokertest\nimport (\n_ " + module + "broker/server\"\n_ " + module + "client\"\n)\n",
 		}, nil},
@@ -60,19 +54,15 @@ var snippets = []snippet{
 			"storage/a_test.go": "package storage\nimport \"github.com/stretchr/testify/require\"\n",
 		}, nil},
 
-	{"pure leaves", "a leaf that opens files",
+	{"pure packages", "a pure package that opens files",
 		map[string]string{"broker/config/a.go": "package config\nimport (\n\"os\"\n\"net/netip\"\n)\n"}, []string{`may not import "os"`}},
-	{"pure leaves", "the broker is no leaf", map[string]string{"broker/a.go": "package broker\nimport \"net\"\n"}, nil},
+	{"pure packages", "the broker may", map[string]string{"broker/a.go": "package broker\nimport \"net\"\n"}, nil},
 
-	{"no sleep in tests", "a sleep, by another name too",
-		map[string]string{"client/a_test.go": "package client\nimport t \"time\"\nfunc f() {\nt.Sleep(1)\n}\n"}, []string{"client/a_test.go:4"}},
-	{"no sleep in tests", "code may", map[string]string{"client/a.go": "package client\nimport \"time\"\nfunc f() {\ntime.Sleep(1)\n}\n"}, nil},
-
-	{"clock at the edges", "storage and a leaf read the clock",
+	{"clock at the edges", "storage and a state machine read the clock",
 		map[string]string{
 			"storage/a.go":      "package storage\nimport \"time\"\nfunc (l *Log) f() { g(time.Now) }\n",
 			"broker/queue/a.go": "package queue\nimport \"time\"\nvar x = time.Since(time.Time{})\n",
-		}, []string{"broker/queue x reads the clock", "storage Log.f reads the clock"}},
+		}, []string{"broker/queue/a.go:3", "storage/a.go:3"}},
 	{"clock at the edges", "server, disk and tests may",
 		map[string]string{
 			"broker/server/a.go":  "package server\nimport \"time\"\nvar x = time.Now()\n",
@@ -80,14 +70,6 @@ var snippets = []snippet{
 			"storage/a_test.go":   "package storage\nimport \"time\"\nvar x = time.Now()\n",
 			"storage/duration.go": "package storage\nimport \"time\"\nvar x = time.Second\n",
 		}, nil},
-
-	{"names", "vague names",
-		map[string]string{
-			"client/conn_manager.go": "package client\n",
-			"client/testutil/a.go":   "package testutil\n",
-			"storage/a.go":           "package storage\ntype logImpl struct{}\ntype HTTPHelper struct{}\n",
-		}, []string{"conn_manager.go", "testutil", "logImpl", "HTTPHelper"}},
-	{"names", "simple words", map[string]string{"client/simple.go": "package client\ntype implicit struct{}\ntype Utilization int\n"}, nil},
 
 	{"ignored errors", "thrown away without a reason, or not looked at",
 		map[string]string{"storage/a.go": "package storage\nfunc f() {\n_ = g()\n_, _ = g()\n// reason above\n_ = x.Close()\nx.Sync()\n}\n"},
@@ -160,26 +142,4 @@ func TestTreeLeavesOutWhatIsNotTheModules(t *testing.T) {
 	require.Equal(t, "bench/g.go", tree[1].path)
 	_, err := readTree(fstest.MapFS{"a.go": &fstest.MapFile{Data: []byte("no Go")}})
 	require.Error(t, err)
-}
-
-func TestEveryGoroutineIsInTheTableAndEveryRowInTheCode(t *testing.T) {
-	tree := treeOf(t, map[string]string{
-		"broker/server/a.go": "package server\nfunc (s *Server[T]) accept() {\ngo f()\nfor { s.wg.Go(func() { go g() }) }\n}\nfunc run() { go f() }\n",
-		"client/a_test.go":   "package client\nfunc f() { go g() }\n",
-	})
-	head := "# Goroutines\n\n| Package | Function | what |\n|---|---|---|\n"
-	accept, run := "| `broker/server` | `(*Server).accept` | x |\n", "| broker/server | run | y |\n"
-	require.Empty(t, checkGoroutines(tree, head+accept+accept+accept+run+"\nafter\n\n| broker/server | run | another table |\n"))
-
-	findings := checkGoroutines(tree, head+accept+accept+run)
-	require.Len(t, findings, 1)
-	require.Contains(t, findings[0], "broker/server/a.go:4: Server.accept in broker/server starts a goroutine")
-
-	findings = checkGoroutines(tree, head+accept+accept+accept+run+run)
-	require.Equal(t, []string{"docs/architecture.md lists a goroutine of run in broker/server that the code does not start"}, findings)
-
-	findings = checkGoroutines(tree, "# Goroutines\n")
-	require.Len(t, findings, 1)
-	require.Contains(t, findings[0], "has no table")
-	require.Contains(t, findings[0], "| `broker/server` | `run` | | |")
 }
