@@ -85,7 +85,7 @@ const (
 	OpACLDelete  Opcode = 0x96
 	OpACLCheck   Opcode = 0x97
 
-	// 0xC4 to 0xDF are used between the nodes of a cluster, and never served to clients.
+	// 0xB0 to 0xB4 and 0xC4 to 0xDF are reserved for use between the nodes of a cluster, and never served to clients.
 	OpClusterStatus   Opcode = 0xC0
 	OpClusterTransfer Opcode = 0xC1
 	OpClusterChange   Opcode = 0xC2
