@@ -25,6 +25,7 @@ var rules = []rule{
 	{"clock at the edges", checkClock},
 	{"ignored errors", checkIgnored},
 	{"published variables", checkPublished},
+	{"global hooks", checkHooks},
 	{"doc comments", checkDocs},
 }
 
@@ -284,6 +285,46 @@ func checkPublished(tree []*source) []string {
 				}
 			}
 			return true
+		})
+	}
+	return findings
+}
+
+// checkHooks: packages are connected by arguments and interfaces. No package-level variable is a function, and no
+// package but main assigns to a variable of another.
+func checkHooks(tree []*source) []string {
+	var findings []string
+	variables := make(map[string][]string) // by directory
+	for _, s := range tree {
+		for _, decl := range s.file.Decls {
+			d, ok := decl.(*ast.GenDecl)
+			if !ok || d.Tok != token.VAR || s.test {
+				continue
+			}
+			for _, spec := range d.Specs {
+				v := spec.(*ast.ValueSpec)
+				for _, name := range v.Names {
+					variables[s.dir] = append(variables[s.dir], name.Name)
+				}
+				if _, isFunc := v.Type.(*ast.FuncType); isFunc {
+					findings = append(findings, fmt.Sprintf("%s: %s is a global function variable", s.at(v.Pos()), v.Names[0]))
+				}
+			}
+		}
+	}
+	for _, s := range tree {
+		ast.Inspect(s.file, func(n ast.Node) bool {
+			if a, ok := n.(*ast.AssignStmt); ok {
+				for _, left := range a.Lhs {
+					pkg, name, _ := strings.Cut(types.ExprString(left), ".")
+					for _, i := range imports(s) {
+						if dir, _ := moduleDir(i.name); path.Base(dir) == pkg && slices.Contains(variables[dir], name) {
+							findings = append(findings, fmt.Sprintf("%s: assignment to %s.%s, a variable of another package", s.at(left.Pos()), pkg, name))
+						}
+					}
+				}
+			}
+			return !s.test && s.file.Name.Name != "main"
 		})
 	}
 	return findings

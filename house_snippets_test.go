@@ -86,6 +86,17 @@ var snippets = []snippet{
 	{"published variables", "assigned to before, or in another function",
 		map[string]string{"client/a.go": "package client\nfunc f(err error) {\nerr = g(err)\np.Store(&err)\n}\nfunc g(err error) {\nerr = nil\n}\n"}, nil},
 
+	{"global hooks", "declared, or set by another package",
+		map[string]string{
+			"storage/a.go": "package storage\nvar hook func()\nvar Hook Callback\n",
+			"broker/a.go":  "package broker\nimport \"" + modulePath + "/storage\"\nfunc init() {\nstorage.Hook = f\n}\n",
+		}, []string{"storage/a.go:2", "broker/a.go:4"}},
+	{"global hooks", "a table, and a field of a local variable",
+		map[string]string{
+			"storage/a.go": "package storage\nvar Table = func() []int { return nil }()\n",
+			"broker/a.go":  "package broker\nimport \"" + modulePath + "/storage\"\nfunc f(storage T) {\nstorage.Hook = g\n}\n",
+		}, nil},
+
 	{"doc comments", "each sort of name",
 		map[string]string{"client/a.go": "package client\nfunc F() {}\ntype T struct{}\nfunc (t *T) M() {}\nvar V, w int\nconst (\nC = 1\n// D is.\nD = 2\n\nE = 3\n)\n"},
 		[]string{"exported F", "exported T", "exported M", "exported V", "exported C", "exported E"}},

@@ -79,6 +79,7 @@ func (o *Options) complete() {
 // Ownership: safe for concurrent use.
 type Broker struct {
 	// immutable
+	brokerHandle
 	options Options
 	log     *slog.Logger
 	store   *storage.Store
@@ -107,6 +108,11 @@ type Broker struct {
 	stop     context.CancelFunc // ends the background goroutines
 	joined   sync.WaitGroup     // maintenance, scheduler, dead-lettering, compactor
 }
+
+type (
+	brokerHandle = seam.Handle     // an alias, so that the embedded field is not exported
+	internals    struct{ *Broker } // implements seam.Internals
+)
 
 // Open opens and recovers the data directory and starts the background goroutines. A damaged topic or partition is
 // logged and refuses requests; the others are served.
@@ -143,6 +149,7 @@ func Open(o Options) (*Broker, error) {
 		return nil, err
 	}
 	b := &Broker{options: o, log: o.Log, store: store, ids: make(map[uint64]bool)}
+	b.brokerHandle = seam.NewHandle(internals{b})
 	b.rt = partition.NewRuntime(partition.Config{Now: o.Now, Clock: wall.New(o.Now, o.Elapsed), Time: clock, Log: o.Log, Meters: o.Meters,
 		CompactRate: func() int64 { return b.live.Load().CompactRate }, OnFail: b.storageFailed, Held: b.held, DiskFull: store.Full, RaiseFormat: store.RaiseFormat})
 	b.Reconfigure(Live{Topic: o.Topic, AutoCreate: o.AutoCreate, Topics: o.Topics, Partitions: o.Partitions, CompactRate: o.CompactRate})

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"slices"
 	"time"
 
@@ -32,9 +31,7 @@ const (
 	ownerEpochMargin = 1024
 )
 
-func init() {
-	seam.ForceDelete = func(b io.Closer, topic string) error { return b.(*Broker).delete(topic, true) }
-}
+func (b internals) ForceDelete(topic string) error { return b.delete(topic, true) }
 
 // mayRelay returns nil if the topic may decide a transaction for another topic. A member's metadata is current.
 func (t *Topic) mayRelay() error {

@@ -1,11 +1,6 @@
 package broker
 
-import (
-	"io"
-
-	"github.com/millrace-mq/millrace/internal/broker/seam"
-	"github.com/millrace-mq/millrace/protocol"
-)
+import "github.com/millrace-mq/millrace/protocol"
 
 // Live are the options that can change while the broker runs. They apply to topics created, and compactions started,
 // afterwards.
@@ -38,6 +33,4 @@ func (b *Broker) Reconfigure(l Live) {
 	b.live.Store(&l)
 }
 
-func init() {
-	seam.AutoCreates = func(b io.Closer, topic string) bool { return b.(*Broker).live.Load().AutoCreate(topic) }
-}
+func (b internals) AutoCreates(topic string) bool { return b.live.Load().AutoCreate(topic) }

@@ -2,19 +2,12 @@ package broker
 
 import (
 	"cmp"
-	"io"
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/broker/seam"
 )
 
-func init() {
-	seam.Describe = func(b io.Closer) ([]*meta.Topic, uint32, error) { return b.(*Broker).describe() }
-}
-
-// describe is seam.Describe.
-func (b *Broker) describe() (topics []*meta.Topic, spent uint32, err error) {
+func (b internals) Describe() (topics []*meta.Topic, spent uint32, err error) {
 	if findings := b.Health().Findings; len(findings) > 0 {
 		return nil, 0, atTopic(findings[0].Topic, findings[0].Reason)
 	}

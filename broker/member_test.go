@@ -346,7 +346,7 @@ func TestAStandaloneBrokerIsDescribedAsMetadata(t *testing.T) {
 	consume(t, p, group("kept"), 1)
 	consume(t, p, group("removed"), 1)
 	require.NoError(t, b.DeleteSubscription(context.Background(), "t", "removed"))
-	topics, _, err := seam.Describe(b)
+	topics, _, err := seam.Of(b).Describe()
 	require.NoError(t, err)
 	require.Len(t, topics, 1)
 	require.EqualValues(t, 2, topics[0].Generation)

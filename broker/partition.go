@@ -18,10 +18,11 @@ import (
 // Ownership: safe for concurrent use. The broker opens and closes it. In a cluster it serves one term of leadership
 // and refuses with protocol.NotLeader afterwards; Topic.Partition returns its successor.
 type Partition struct {
-	topic  *Topic
-	number uint32
-	dir    string // below the data directory
-	core   *partition.Partition
+	topic      *Topic
+	number     uint32
+	dir        string // below the data directory
+	core       *partition.Partition
+	coreHandle // of core
 
 	checkedIndex atomic.Uint64 // the visible index when the directory was last checked
 	unreconciled atomic.Bool   // in a cluster: its queues differ from the metadata
@@ -47,11 +48,9 @@ type (
 	Committer = partition.Committer
 	// Claim is a reader's registration for a group under an owner epoch. Release ends it.
 	Claim = partition.Claim
-)
 
-func init() {
-	partition.Core = func(p interface{ Number() uint32 }) *partition.Partition { return p.(*Partition).core }
-}
+	coreHandle = partition.Handle // an alias, so that the embedded field is not exported
+)
 
 // Topic returns the partition's topic.
 func (p *Partition) Topic() *Topic { return p.topic }

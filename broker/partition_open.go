@@ -16,11 +16,14 @@ import (
 
 // newPartition returns partition n of t, not yet opened.
 func newPartition(t *Topic, n uint32) *Partition {
-	return &Partition{topic: t, number: n, dir: path.Join(t.dir, strconv.Itoa(int(n))), core: newCore(t, n)}
+	p := &Partition{topic: t, number: n, dir: path.Join(t.dir, strconv.Itoa(int(n)))}
+	p.newCore()
+	return p
 }
 
-func newCore(t *Topic, n uint32) *partition.Partition {
-	return partition.New(t.broker.rt, topicHooks{t}, n, t.epochs)
+func (p *Partition) newCore() {
+	p.core = partition.New(p.topic.broker.rt, topicHooks{p.topic}, p.number, p.topic.epochs)
+	p.coreHandle = partition.HandleOf(p.core)
 }
 
 // open opens and recovers the log of a standalone partition, and rebuilds its state.
@@ -31,7 +34,7 @@ func (p *Partition) open(store *storage.Store, s *Settings) error {
 	}
 	p.topic.broker.reportRecovery(p, &report)
 	if err = p.core.Open(log, s); errors.Is(err, partition.ErrFellBack) {
-		p.core = newCore(p.topic, p.number)
+		p.newCore()
 		return p.open(store, s)
 	}
 	return err

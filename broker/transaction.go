@@ -3,24 +3,15 @@ package broker
 import (
 	"context"
 	"errors"
-	"io"
 	"maps"
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/broker/partition"
-	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-func init() {
-	seam.Transact = func(ctx context.Context, b io.Closer, topic string, m *txn.Request, encoded []byte) error {
-		return b.(*Broker).transact(ctx, topic, m, encoded)
-	}
-}
-
-// transact is seam.Transact.
-func (b *Broker) transact(ctx context.Context, topic string, m *txn.Request, encoded []byte) error {
+func (b internals) Transact(ctx context.Context, topic string, m *txn.Request, encoded []byte) error {
 	t, err := b.Topic(topic)
 	if err != nil {
 		return err

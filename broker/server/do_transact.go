@@ -105,7 +105,7 @@ func doTransact(c *conn, r *request) (message, error) {
 	c.pumps.Go(func() {
 		ctx, cancel := context.WithTimeout(c.server.life, maxWait)
 		defer cancel()
-		err := seam.Transact(ctx, c.server.broker, topic, m, whole)
+		err := seam.Of(c.server.broker).Transact(ctx, topic, m, whole)
 		c.refundTransaction(len(whole))
 		if err == nil {
 			err = c.respond(&answer, nil)

@@ -197,7 +197,7 @@ func Init(disk vfs.FS, now func() int64, replicas int) (cluster uint64, topics i
 	}
 	self := meta.NodeID(b.NodeID())
 	f := founding{Cluster: uint64(self), Replica: 1, Genesis: meta.Genesis{Nodes: []meta.Node{{ID: self}}}}
-	f.Genesis.Topics, f.Genesis.Spent, err = seam.Describe(b)
+	f.Genesis.Topics, f.Genesis.Spent, err = seam.Of(b).Describe()
 	if err = errors.Join(err, b.Close()); err != nil {
 		return 0, 0, err
 	}

@@ -19,10 +19,6 @@ import (
 // maxAcksAhead bounds the uncommitted bytes of a partition up to which a message is acknowledged before its commit.
 const maxAcksAhead = 4 << 20
 
-// Core returns the Partition of a *broker.Partition. Package broker sets it, so that the methods in this file stay out
-// of the public API.
-var Core func(p interface{ Number() uint32 }) *Partition
-
 // leaderAckRecord is the body of a LEADER_ACK record and of its checkpoint section.
 //
 //	open u8 | losses u32

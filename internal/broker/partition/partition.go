@@ -66,6 +66,17 @@ type Partition struct {
 	records []byte // scratch: SCHEDULE records
 }
 
+// Handle is embedded in broker.Partition. It has no exported field or method, so it adds nothing to the public API.
+type Handle struct{ core *Partition }
+
+// HandleOf returns the Handle through which Core reaches p.
+func HandleOf(p *Partition) Handle { return Handle{p} }
+
+func (h *Handle) unwrap() *Partition { return h.core }
+
+// Core returns the Partition of a *broker.Partition. The compiler reduces the call to one load.
+func Core(p interface{ unwrap() *Partition }) *Partition { return p.unwrap() }
+
 // New returns partition n of t, not yet opened. Owner epochs of its groups start above ownerEpoch.
 func New(rt *Runtime, t Topic, n, ownerEpoch uint32) *Partition {
 	p := &Partition{rt: rt, topic: t, number: n, flow: new(metrics.Flow), saving: newLongLock(), retention: retention{turn: newLongLock()}}

@@ -9,11 +9,9 @@ package seam
 import (
 	"context"
 	"errors"
-	"io"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -139,21 +137,3 @@ func LogOptions(t *meta.Topic) (storage.LogOptions, error) {
 	return storage.LogOptions{SegmentBytes: s.RollBytes(), SegmentAge: s.SegmentAge, Durable: true,
 		Archive: s.Archive, ArchiveAge: s.ArchiveRetention, ArchiveBytes: s.ArchiveBytes}, err
 }
-
-// Describe returns the metadata of an open standalone *broker.Broker, without replicas, and the highest owner epoch
-// of its deleted topics. It fails if a topic or partition is damaged or not served. Package broker sets it, so that
-// the function stays out of the public API.
-var Describe func(broker io.Closer) (topics []*meta.Topic, spent uint32, err error)
-
-// Transact runs a decoded transaction whose source is a partition of topic on a *broker.Broker, or on the node that
-// leads the source. After an error other than protocol.UnknownOutcome the request had no effect. Package broker sets
-// it, as it does Describe.
-var Transact func(ctx context.Context, broker io.Closer, topic string, m *txn.Request, encoded []byte) error
-
-// ForceDelete is Delete of a *broker.Broker that also discards the messages of transactions that have not reached other
-// topics. Package broker sets it, as it does Describe.
-var ForceDelete func(broker io.Closer, topic string) error
-
-// AutoCreates reports whether auto_create of a *broker.Broker matches a topic. Package broker sets it, as it does
-// Describe.
-var AutoCreates func(broker io.Closer, topic string) bool

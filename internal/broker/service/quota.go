@@ -23,7 +23,7 @@ const reservationLife = time.Minute
 
 // obtainWithinQuota is Broker.Obtain, and counts a new topic against the user's quota.
 func (s Session) obtainWithinQuota(name string) (*broker.Topic, error) {
-	if !seam.AutoCreates(s.Broker, name) { // so that a client that waits for the topic does not rewrite the table
+	if !seam.Of(s.Broker).AutoCreates(name) { // so that a client that waits for the topic does not rewrite the table
 		return s.Broker.Obtain(name)
 	}
 	return s.createWithinQuota(name, s.Broker.Obtain)

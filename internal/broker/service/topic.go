@@ -50,7 +50,7 @@ func (c *call) topicAlter(m *protocol.TopicSettings) (Reply, error) {
 
 func (c *call) topicDelete() (Reply, error) {
 	if c.flags&protocol.DeleteForce != 0 {
-		return nil, seam.ForceDelete(c.Broker, c.key)
+		return nil, seam.Of(c.Broker).ForceDelete(c.key)
 	}
 	return nil, c.Broker.Delete(c.key)
 }

@@ -1,0 +1,33 @@
+package seam
+
+import (
+	"context"
+
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/message/txn"
+)
+
+// Internals are the operations of a *broker.Broker that are not part of its public API.
+type Internals interface {
+	// Describe returns the metadata of a standalone broker, without replicas, and the highest owner epoch of its
+	// deleted topics. It fails if a topic or partition is damaged or not served.
+	Describe() (topics []*meta.Topic, spent uint32, err error)
+	// Transact runs a decoded transaction whose source is a partition of topic, on the node that leads the source.
+	// After an error other than protocol.UnknownOutcome the request had no effect.
+	Transact(ctx context.Context, topic string, m *txn.Request, encoded []byte) error
+	// ForceDelete is Delete that also discards the messages of transactions that have not reached other topics.
+	ForceDelete(topic string) error
+	// AutoCreates reports whether auto_create matches a topic.
+	AutoCreates(topic string) bool
+}
+
+// Handle is embedded in broker.Broker. It has no exported field or method, so it adds nothing to the public API.
+type Handle struct{ internals Internals }
+
+// NewHandle returns the Handle through which Of reaches i.
+func NewHandle(i Internals) Handle { return Handle{i} }
+
+func (h *Handle) unwrap() Internals { return h.internals }
+
+// Of returns the Internals of a *broker.Broker.
+func Of(broker interface{ unwrap() Internals }) Internals { return broker.unwrap() }
