@@ -19,6 +19,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/server/operator"
 	"github.com/millrace-mq/millrace/broker/server/quota"
 	"github.com/millrace-mq/millrace/internal/broker/forward"
+	"github.com/millrace-mq/millrace/internal/broker/inproc"
 	"github.com/millrace-mq/millrace/internal/broker/service"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/protocol"
@@ -135,7 +136,7 @@ type Server struct {
 	conns     map[uint64]*conn
 	listeners map[net.Listener]struct{}
 	next      uint64
-	forwarded int           // of conns, those that other nodes opened
+	forwarded int           // of conns, those that other nodes or the HTTP API opened
 	closing   bool          // no new connections
 	empty     chan struct{} // closed when closing and the last connection ended
 
@@ -184,6 +185,9 @@ func (s *Server) Serve(l net.Listener) error {
 		delete(s.listeners, l)
 		s.mu.Unlock()
 	}()
+	if local, ok := l.(*inproc.Listener); ok {
+		local.Attach(localHost{s})
+	}
 	return s.accept(l)
 }
 
@@ -217,25 +221,29 @@ func (s *Server) accept(l net.Listener) error {
 	}
 }
 
-// admit starts a connection, or refuses it when there are too many.
+// admit starts a connection, or refuses it when there are too many. The HTTP API limits its own connections.
 func (s *Server) admit(nc net.Conn) {
+	_, local := nc.(*inproc.Conn)
 	s.mu.Lock()
 	switch {
 	case s.closing:
 		s.mu.Unlock()
 		s.turnAway(nc, &protocol.Error{Code: protocol.ShuttingDown})
 		return
-	case len(s.conns)-s.forwarded >= s.limits.Load().Connections:
+	case !local && len(s.conns)-s.forwarded >= s.limits.Load().Connections:
 		n := len(s.conns) - s.forwarded
 		s.mu.Unlock()
 		s.turnAway(nc, &protocol.Error{Code: protocol.Quota, Detail: "connections", Actual: uint64(n) + 1,
 			Limit: uint64(s.limits.Load().Connections), Setting: "limits.connections"})
 		return
 	}
-	if e := s.tooManyStrangers(); e != nil {
+	if e := s.tooManyStrangers(); e != nil && !local {
 		s.mu.Unlock()
 		s.turnAway(nc, e)
 		return
+	}
+	if local {
+		s.forwarded++
 	}
 	s.strangers.Add(1)
 	s.next++
@@ -262,7 +270,7 @@ func (s *Server) serveConn(c *conn) {
 	s.mu.Lock()
 	delete(s.conns, c.id)
 	s.open.Add(-1)
-	if c.member != nil && c.member.forwarded {
+	if c.InProcess() || c.member != nil && c.member.forwarded {
 		s.forwarded--
 	}
 	if c.observes.Load() {

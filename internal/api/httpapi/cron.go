@@ -21,13 +21,13 @@ func cronRoutes() []*route {
 		one  = list + "/{name}"
 	)
 	return tagged("recurring schedules",
-		newRoute("GET "+list, "listCron", "List the recurring schedules of a topic", withClient(listCron)),
-		newRoute("PUT "+one, "putCron", "Create or update a recurring schedule\nGive either cron or every. Repeating a definition changes nothing, "+
+		newRoute("GET "+list, "listCron", onTopic(protocol.OpCronList), "List the recurring schedules of a topic", withClient(listCron)),
+		newRoute("PUT "+one, "putCron", onTopic(protocol.OpCronPut), "Create or update a recurring schedule\nGive either cron or every. Repeating a definition changes nothing, "+
 			"and an update keeps a pause.", withClient(putCron), bodyLimit(maxCronBytes)),
-		newRoute("GET "+one, "getCron", "Show a recurring schedule and its next times", withClient(getCron)),
-		newRoute("POST "+one+"/pause", "pauseCron", "Pause a recurring schedule\nOccurrences during the pause never fire.", withClient(pauseCron)),
-		newRoute("POST "+one+"/resume", "resumeCron", "Resume a recurring schedule", withClient(resumeCron)),
-		newRoute("DELETE "+one, "deleteCron", "Delete a recurring schedule\nIts messages stay in the topic.", withClient(deleteCron)))
+		newRoute("GET "+one, "getCron", onTopic(protocol.OpCronList), "Show a recurring schedule and its next times", withClient(getCron)),
+		newRoute("POST "+one+"/pause", "pauseCron", onTopic(protocol.OpCronPause), "Pause a recurring schedule\nOccurrences during the pause never fire.", withClient(pauseCron)),
+		newRoute("POST "+one+"/resume", "resumeCron", onTopic(protocol.OpCronPause), "Resume a recurring schedule", withClient(resumeCron)),
+		newRoute("DELETE "+one, "deleteCron", onTopic(protocol.OpCronDelete), "Delete a recurring schedule\nIts messages stay in the topic.", withClient(deleteCron)))
 }
 
 type cronPath struct {

@@ -40,10 +40,7 @@ type exchange struct {
 func (s *Server) exchange(rt *route, w http.ResponseWriter, r *http.Request) {
 	x := &exchange{Server: s, w: w, r: r, peer: r.Context().Value(peerKey{}).(*peer)}
 	defer func() { s.inflight.Add(-x.reserved) }()
-	var err error
-	if !rt.public {
-		err = x.authenticate()
-	}
+	err := x.authorize(&rt.need)
 	if err == nil {
 		err = rt.serve(x)
 	}
@@ -162,6 +159,15 @@ func (x *exchange) origin() *inproc.Origin {
 		o.Identity.Store(x.credential.identity)
 	}
 	return o
+}
+
+// currentHost returns the server once it knows every change that the cluster has made so far.
+func (x *exchange) currentHost() (inproc.Host, error) {
+	host, err := x.broker.Host(x.r.Context())
+	if err == nil {
+		host.Refresh(x.r.Context())
+	}
+	return host, err
 }
 
 // connect opens a client whose connections come from the given origin.

@@ -296,11 +296,11 @@ type rights struct {
 
 func getCaller(x *exchange, in *callerInput) (caller, error) {
 	out := caller{Roles: []string{}, Version: x.options.Version}
-	var view *auth.View
-	if x.credential != nil {
-		if view = x.credential.view(x.options.Guard.Table()); view == nil {
-			return out, gate.Gone(x.credential.identity.User)
-		}
+	view, err := x.view()
+	if err != nil {
+		return out, err
+	}
+	if view != nil {
 		out.Auth, out.User = true, view.User.Name
 		if view.User.Roles != 0 {
 			out.Roles = strings.Split(view.User.Roles.String(), ",")

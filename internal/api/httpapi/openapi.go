@@ -166,7 +166,7 @@ func (g *generator) operation(rt *route) *operation {
 	op := &operation{OperationID: rt.id, Tags: []string{rt.tag}, Responses: map[string]*response{
 		"default": {Description: "An error.", Content: map[string]media{mediaProblem: {Schema: g.schemaOf(reflect.TypeFor[problem]())}}}}}
 	op.Summary, op.Description, _ = strings.Cut(rt.summary, "\n")
-	if rt.public {
+	if rt.need.public {
 		op.Security = []map[string][]any{}
 	}
 	body, needsBody := &schema{Type: "object", Properties: map[string]*schema{}, AdditionalProperties: false}, false

@@ -35,7 +35,7 @@ type route struct {
 	output reflect.Type // of the JSON response
 	serve  func(*exchange) error
 
-	public    bool                         // needs no credentials
+	need      need
 	status    int                          // of success
 	bodyLimit int64                        // of the JSON body
 	describe  func(*generator, *operation) // adds what the types cannot say to the OpenAPI operation
@@ -58,8 +58,8 @@ type (
 // partial is an output that reports failures of some of its items, with status 207.
 type partial interface{ failures() int }
 
-func newRoute[In, Out any](pattern, id, summary string, serve func(*exchange, *In) (Out, error), options ...func(*route)) *route {
-	rt := &route{id: id, summary: summary, output: reflect.TypeFor[Out](), status: http.StatusOK, bodyLimit: maxRequestBytes}
+func newRoute[In, Out any](pattern, id string, need need, summary string, serve func(*exchange, *In) (Out, error), options ...func(*route)) *route {
+	rt := &route{id: id, need: need, summary: summary, output: reflect.TypeFor[Out](), status: http.StatusOK, bodyLimit: maxRequestBytes}
 	rt.method, rt.path, _ = strings.Cut(pattern, " ")
 	for _, f := range reflect.VisibleFields(reflect.TypeFor[In]()) {
 		if f.Anonymous {

@@ -36,15 +36,49 @@ type Conn struct {
 // RemoteAddr is the address of the remote client.
 func (c *Conn) RemoteAddr() net.Addr { return net.TCPAddrFromAddrPort(c.Origin.Addr) }
 
+// Host is what a server tells its in-process clients directly, because no request does so cheaply. It applies no rights.
+type Host interface {
+	Refresh(ctx context.Context) // catches up with the cluster's topics, users and rules, if it can
+	TopicNames() []string        // sorted
+	HasSubscriptions(topic string) bool
+}
+
 // Listener hands the connections that Dial makes to a server.
 type Listener struct {
 	conns  chan net.Conn
 	closed chan struct{}
 	close  sync.Once
+
+	host     Host
+	attached chan struct{} // closed when host is set
 }
 
 // Listen returns an open listener.
-func Listen() *Listener { return &Listener{conns: make(chan net.Conn), closed: make(chan struct{})} }
+func Listen() *Listener {
+	return &Listener{conns: make(chan net.Conn), closed: make(chan struct{}), attached: make(chan struct{})}
+}
+
+func stopping() error {
+	return &protocol.Error{Code: protocol.ShuttingDown, Detail: "the broker is stopping"}
+}
+
+// Attach is called once, by the server that accepts from the listener.
+func (l *Listener) Attach(h Host) {
+	l.host = h
+	close(l.attached)
+}
+
+// Host waits for Attach. It fails as Dial does.
+func (l *Listener) Host(ctx context.Context) (Host, error) {
+	select {
+	case <-l.attached:
+		return l.host, nil
+	case <-l.closed:
+		return nil, stopping()
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+}
 
 // Dial connects on behalf of a remote client. It fails with SHUTTING_DOWN once the listener is closed.
 func (l *Listener) Dial(ctx context.Context, from *Origin) (net.Conn, error) {
@@ -54,7 +88,7 @@ func (l *Listener) Dial(ctx context.Context, from *Origin) (net.Conn, error) {
 	case l.conns <- &Conn{Conn: far, Origin: from}:
 		return near, nil
 	case <-l.closed:
-		err = &protocol.Error{Code: protocol.ShuttingDown, Detail: "the broker is stopping"}
+		err = stopping()
 	case <-ctx.Done():
 		err = ctx.Err()
 	}

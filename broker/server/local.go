@@ -1,0 +1,38 @@
+package server
+
+import (
+	"context"
+
+	"github.com/millrace-mq/millrace/internal/broker/forward"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// localHost is the server as inproc.Host.
+type localHost struct{ server *Server }
+
+// Refresh catches up with the cluster's metadata.
+func (h localHost) Refresh(ctx context.Context) {
+	if c := h.server.options.Cluster; c != nil {
+		forward.Refresh(ctx, c)
+	}
+}
+
+// TopicNames returns the sorted names of all topics.
+func (h localHost) TopicNames() []string {
+	topics := h.server.broker.Topics()
+	names := make([]string, len(topics))
+	for i, t := range topics {
+		names[i] = t.Name()
+	}
+	return names
+}
+
+// HasSubscriptions reports whether a topic exists and has a subscription.
+func (h localHost) HasSubscriptions(topic string) bool {
+	t, err := h.server.broker.Topic(topic)
+	return err == nil && len(t.Subscriptions(&protocol.SubscriptionList{Limit: 1}, nil).Items) > 0
+}
+
+// InProcess reports whether the connection is made by the HTTP API, which limits its connections and throttles its
+// logins itself.
+func (c *conn) InProcess() bool { return c.origin() != nil }

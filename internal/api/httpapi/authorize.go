@@ -1,0 +1,130 @@
+package httpapi
+
+import (
+	"fmt"
+	"net/http"
+	"strings"
+
+	"github.com/millrace-mq/millrace/broker/auth"
+	"github.com/millrace-mq/millrace/broker/guard"
+	"github.com/millrace-mq/millrace/broker/server/gate"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/access"
+)
+
+// need is what a route requires of its caller before the query or the body is read. It follows from the path alone, and
+// is never more than the server requires, which still authorizes each request that the handler makes.
+type need struct {
+	public bool   // no credentials
+	what   string // the operation, in refusals and the audit log
+	rights []neededRight
+}
+
+// neededRight is a right on the resource that name finds in the path. A nil name stands for any resource of the kind.
+type neededRight struct {
+	right protocol.Right
+	on    access.Resource
+	name  func(*http.Request) string
+}
+
+func pathValue(wildcard string) func(*http.Request) string {
+	return func(r *http.Request) string { return r.PathValue(wildcard) }
+}
+
+var (
+	anybody = need{public: true}
+	anyUser = need{}
+
+	topicWriter = need{what: "PRODUCE", rights: []neededRight{{protocol.RightWrite, access.ResourceTopic, pathValue("topic")}}}
+	someWriter  = need{what: protocol.OpTransact.String(), rights: []neededRight{{protocol.RightWrite, access.ResourceTopic, nil}}}
+	queueReader = onQueue(protocol.OpQueueSubscribe, protocol.RightRead)
+
+	// Every route for dead letters first describes the default dead-letter topic.
+	onDeadLetters = needOf(protocol.OpTopicDescribe, access.ResourceTopic, func(r *http.Request) string {
+		return strings.TrimSuffix(r.PathValue("topic"), protocol.DeadLetterSuffix) + protocol.DeadLetterSuffix
+	})
+)
+
+// needOf requires the right that the table of opcodes gives for op.
+func needOf(op protocol.Opcode, on access.Resource, name func(*http.Request) string) need {
+	return need{what: op.String(), rights: []neededRight{{op.Spec().Right, on, name}}}
+}
+
+func onTopic(op protocol.Opcode) need     { return needOf(op, access.ResourceTopic, pathValue("topic")) }
+func onGroup(op protocol.Opcode) need     { return needOf(op, access.ResourceGroup, pathValue("group")) }
+func onSomeTopic(op protocol.Opcode) need { return needOf(op, access.ResourceTopic, nil) }
+func onSomeGroup(op protocol.Opcode) need { return needOf(op, access.ResourceGroup, nil) }
+func onCluster(op protocol.Opcode) need   { return needOf(op, access.ResourceCluster, pathValue("")) }
+
+// onQueue requires op's right on the topic, and another right on the queue.
+func onQueue(op protocol.Opcode, right protocol.Right) need {
+	n := onTopic(op)
+	n.rights = append(n.rights, neededRight{right, access.ResourceGroup, pathValue("queue")})
+	return n
+}
+
+// lacking returns the first right that a user does not have, and the name of its resource.
+func (n *need) lacking(view *auth.View, r *http.Request) (*neededRight, string) {
+	for i := range n.rights {
+		one := &n.rights[i]
+		if one.name == nil && !view.Some(one.on, one.right) {
+			return one, ""
+		}
+		if one.name != nil && !view.Allows(one.on, one.name(r), one.right) {
+			return one, one.name(r)
+		}
+	}
+	return nil, ""
+}
+
+// view returns the caller's current rights; nil with auth = off.
+func (x *exchange) view() (*auth.View, error) {
+	if x.credential == nil {
+		return nil, nil
+	}
+	if view := x.credential.view(x.options.Guard.Table()); view != nil {
+		return view, nil
+	}
+	return nil, gate.Gone(x.credential.identity.User)
+}
+
+// authorize authenticates the request, and refuses and audits it if its user lacks what the route needs.
+func (x *exchange) authorize(n *need) error {
+	if n.public {
+		return nil
+	}
+	if err := x.authenticate(); err != nil {
+		return err
+	}
+	for refreshed := false; ; refreshed = true {
+		view, err := x.view()
+		if view == nil {
+			return err
+		}
+		lacks, name := n.lacking(view, x.r)
+		if lacks == nil {
+			return nil
+		}
+		if refreshed {
+			return x.deny(view, n.what, lacks, name)
+		}
+		if _, err := x.currentHost(); err != nil { // another node may have granted the right a moment ago
+			return err
+		}
+	}
+}
+
+func (x *exchange) deny(view *auth.View, what string, lacks *neededRight, name string) error {
+	user, on := view.User.Name, "any "+lacks.on.String()
+	e := gate.Refusal(user, what, lacks.right, lacks.on, name)
+	if lacks.on == access.ResourceCluster {
+		on = "the cluster"
+	} else if name != "" {
+		on = fmt.Sprintf("%s %.*q", lacks.on, access.MaxPattern, name)
+	}
+	if lacks.on == access.ResourceTopic && view.Denies(name, lacks.right) {
+		e.Hint = strings.Replace(e.Hint, "an admin can grant it: millrace acl add", "a rule denies it; an admin can find it with: millrace acl check", 1)
+	}
+	x.options.Guard.Audit(guard.Event{Kind: guard.AuditDenied, User: user, Peer: x.peer.addr.String(), What: what, On: on, Why: e.Detail})
+	return e
+}
