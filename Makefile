@@ -9,7 +9,7 @@ STATICCHECK ?= honnef.co/go/tools/cmd/staticcheck@v0.7.0
 FUZZCOUNT   ?= 50000
 LIVES       ?= 5000
 IMAGES      ?= 100000
-TIMES       ?= 5
+TIMES       ?= 15
 SEED        ?= 1
 BENCHTIME   ?= 1s
 REPEAT      ?= 3
@@ -151,8 +151,8 @@ fuzz: ## Fuzz every target with FUZZCOUNT inputs (default 50000), starting from 
 corpus: ## Update the checked-in corpus with the inputs that fuzzing has found on this machine
 	@cd "$$($(GO) env GOCACHE)/fuzz" && find github.com/millrace-mq/millrace -type f | LC_ALL=C sort | tar -cf - -T - | gzip -9n > $(CURDIR)/testdata/corpus.tar.gz
 
-# TIMES=1 is what make test does: 208,750 steps of queues, 320,000 of the timing wheel, 20,000 of its tickets.
-models: ## Compare queues and delays with naive models, step by step (TIMES=5: over a million steps of each; SEED=N)
+# TIMES=1 is what make test does: 70,500 steps of queues, 320,000 of the timing wheel, 20,000 of its tickets.
+models: ## Compare queues and delays with naive models, step by step (TIMES=15: over a million steps of each; SEED=N)
 	MILLRACE_TIMES=$(TIMES) MILLRACE_SEED=$(SEED) $(GO) test -count=1 -timeout 0 -v -run '^(TestTheMachineDoesWhatAMessageByMessageModelDoes|TestWheelAgreesWithASortedSlice|TestBookAgreesWithAMap)$$' ./broker/queue ./broker/schedule
 
 torture: ## Kill a broker LIVES times under every kind of load and account for all messages (default 5000: an hour)

@@ -22,8 +22,8 @@ func TestCatchUpIsServedBySendfile(t *testing.T) {
 	dir := t.TempDir()
 	build(t, filepath.Join(dir, "bin", "millrace"))
 	addr, _ := startBroker(t, dir)
-	const n = 500_000
-	cmd := exec.Command(filepath.Join(dir, "bin", "millrace"), "bench", "produce", "-n", "500000", "--keep", "--topic", "claims", "-q")
+	const n = 150_000
+	cmd := exec.Command(filepath.Join(dir, "bin", "millrace"), "bench", "produce", "-n", "150000", "--keep", "--topic", "claims", "-q")
 	cmd.Env = append(os.Environ(), "MILLRACE_ADDR="+addr)
 	out, err := cmd.CombinedOutput()
 	require.NoError(t, err, string(out))

@@ -99,7 +99,7 @@ func requireGoes(t testing.TB, fsys vfs.FS, name, note string) {
 }
 
 func TestHistoryIsAllThatWasEverPublished(t *testing.T) {
-	for seed := uint64(0); seed < 4; seed += uint64(soak.Step(3)) {
+	for seed := uint64(0); seed < 4; seed += uint64(soak.Step(4)) {
 		rng := rand.New(rand.NewPCG(seed, 17))
 		c := newClock()
 		m := vfs.NewMem()

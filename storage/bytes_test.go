@@ -90,7 +90,7 @@ func TestSegmentTornAtAnyByteOfItsLastFrameLosesThatFrameOnly(t *testing.T) {
 	m, want, frames := threeSegments(t, c)
 	last := frames[7]
 	require.Equal(t, 1, last.back)
-	for pos := last.pos; pos < last.end; pos++ {
+	for pos := last.pos; pos < last.end; pos += int64(soak.Step(3)) {
 		for _, zeros := range []int64{0, last.end - pos, 1 << 20} {
 			img := kill(t, m)
 			edit(t, img, walOf(t, img, last.back), func(f vfs.File) {

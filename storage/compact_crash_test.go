@@ -75,14 +75,14 @@ func TestPowerCutAtAnySyncOfACompactionLeavesOldOrNew(t *testing.T) {
 			crashed = append(crashed, image{m.Crash(rng), 0, "the end"})
 		}
 		for i, img := range crashed {
-			if i%8 != int(seed) {
+			if i%soak.Size(24, 8) != int(seed) {
 				continue
 			}
 			k.reopened(t, img.disk, c, fmt.Sprintf("seed %d, image %d at %s", seed, i, img.note))
 			images++
 		}
 	}
-	require.Greater(t, images, 100)
+	require.Greater(t, images, soak.Size(33, 100))
 	t.Logf("%d images", images)
 }
 
@@ -186,13 +186,13 @@ func TestAnyFlippedBitOfACompactedSegmentIsFound(t *testing.T) {
 	name, size := seg.path(), seg.sealed.Load().size
 	require.NoError(t, l.Close())
 	require.NoError(t, s.Close())
-	for pos := range size {
+	for pos := int64(0); pos < size; pos += int64(soak.Step(7)) {
 		img := m.CrashClean()
 		flip(t, img, name, pos, uint(pos%8))
 		r, err := Check(img, testDir, nil)
 		require.NoError(t, err)
 		require.Len(t, r.Damage, 1, "byte %d", pos)
-		if pos%30 != 0 {
+		if pos%int64(soak.Size(9, 30)) != 0 {
 			continue
 		}
 		s, l, _ := testLog(t, img, c, LogOptions{SegmentBytes: 4 << 10})

@@ -245,8 +245,8 @@ func TestEveryFailingOperationIsSurvived(t *testing.T) {
 		"half":   vfs.ShortWrite{N: 1500, Err: syscall.EIO}, // whole frames among what was written
 	}
 	for first, what := range slices.Sorted(maps.Keys(faults)) {
-		fault, step := faults[what], soak.Step(len(faults)) // in make test, each operation meets one of the faults
-		for n := 1 + first%step; ; n += step {
+		fault, step := faults[what], soak.Step(2*len(faults)+1) // in make test, about every second operation meets one of the faults
+		for n := 1 + 2*first%step; ; n += step {
 			c := newClock()
 			m := vfs.NewMem()
 			var counter vfs.Counter

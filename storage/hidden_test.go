@@ -155,7 +155,7 @@ func requireAllStreams(t *testing.T, l *Log, all []made, rng *rand.Rand) {
 		requireStream(t, l, all, 0, protocol.NoStop, limit)
 	}
 	end := l.Visible().Offset
-	for range 6 {
+	for range soak.Size(2, 6) {
 		from := rng.Uint64N(end + 1)
 		requireStream(t, l, all, from, protocol.NoStop, 1+rng.Int64N(100<<10))
 		requireStream(t, l, all, from, from+rng.Uint64N(end-from+1), 1+rng.Int64N(100<<10))

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/internal/testenv/soak"
 	"github.com/millrace-mq/millrace/internal/testenv/system"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -81,7 +82,7 @@ func TestDescriptorsStayTheSameOverRestarts(t *testing.T) {
 	}
 	c := newClock()
 	before := 0
-	for start := range 20 {
+	for start := range soak.Size(7, 20) {
 		s := openStore(t, fsys, c)
 		var logs []*Log
 		for p := range 20 {

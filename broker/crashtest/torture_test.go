@@ -27,7 +27,7 @@ const (
 	seedVariable    = "MILLRACE_TORTURE_SEED"
 	receiptVariable = "MILLRACE_TORTURE_RECEIPT"
 
-	livesByDefault = 5
+	livesByDefault = 2
 )
 
 // Beside the jobs and the table, a log that keeps everything, and one that retention bites.

@@ -531,7 +531,7 @@ func TestTheMachineDoesWhatAMessageByMessageModelDoes(t *testing.T) {
 				t.Parallel()
 				c := base
 				change(&c)
-				usual := map[uint64]int{120: 36_000, 900: 5_500, 12_000: 250}[backlog]
+				usual := map[uint64]int{120: 12_000, 900: 2_000, 12_000: 100}[backlog]
 				c.MaxInFlight = max(c.MaxInFlight, int(backlog)/2)
 				c.ConsumerInFlight = max(c.ConsumerInFlight, int(backlog)/4)
 				if raceEnabled {

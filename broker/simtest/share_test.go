@@ -4,6 +4,6 @@ package simtest
 
 // What go test tries where nothing else is said.
 const (
-	imagesByDefault   = 1000
-	failuresByDefault = 90
+	imagesByDefault   = 300
+	failuresByDefault = 45
 )

@@ -19,6 +19,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/cluster"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
+	"github.com/millrace-mq/millrace/internal/testenv/soak"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -233,7 +234,7 @@ func opener(t *testing.T, c *clustertest.Cluster, first *clustertest.Node, optio
 }
 
 func TestClientsLeaveANodeThatCannotServe(t *testing.T) {
-	for _, fault := range []struct {
+	for i, fault := range []struct {
 		name   string
 		within time.Duration
 		inject func(c *clustertest.Cluster, f *faults, n *clustertest.Node)
@@ -262,7 +263,10 @@ func TestClientsLeaveANodeThatCannotServe(t *testing.T) {
 		}},
 	} {
 		for node, role := range []string{"follower", "leader"} {
-			for _, routing := range []bool{false, true} {
+			for j, routing := range []bool{false, true} {
+				if (i+node+j)%soak.Size(2, 1) != 0 { // in make test, each fault meets each role and each setting once
+					continue
+				}
 				t.Run(fmt.Sprintf("%s/%s/routing=%v", fault.name, role, routing), func(t *testing.T) {
 					testenv.Run(t, func(t *testing.T) {
 						c, f := startWithFaults(t)

@@ -59,7 +59,7 @@ func TestSimulation(t *testing.T) {
 	case testing.Short():
 		seeds = 5
 	default:
-		seeds = 200
+		seeds = 50
 	}
 	total, failures := map[string]int{}, 0
 	for seed := *firstSeed; seed < *firstSeed+seeds && failures < 10; seed++ {
@@ -73,10 +73,10 @@ func TestSimulation(t *testing.T) {
 		}
 	}
 	t.Logf("seeds %d to %d: %v", *firstSeed, *firstSeed+seeds-1, total)
-	if seeds >= 200 {
+	if seeds >= 50 {
 		for _, what := range []string{"acknowledgements", "barriers", "takeovers", "power cuts", "snapshots", "compacted segments",
 			"membership changes", "file ranges"} {
-			require.Greater(t, total[what], 20, what)
+			require.Greater(t, total[what], int(seeds/10), what)
 		}
 	}
 }

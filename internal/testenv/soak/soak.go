@@ -21,6 +21,14 @@ func Step(step int) int {
 	return step
 }
 
+// Size returns long in the long run, and usual otherwise.
+func Size(usual, long int) int {
+	if Enabled() {
+		return long
+	}
+	return usual
+}
+
 // Exhaustive marks a test that tries many cases one after the other. -short leaves it out, because the
 // race detector makes it ten times slower and has little concurrency to observe in it.
 func Exhaustive(t testing.TB) {
