@@ -51,7 +51,7 @@ func CheckCheckpoint(body []byte) error {
 	p.commits.BeginRestore(1)
 	st := p.lockState()
 	defer st.mu.Unlock()
-	st.delays.Take(now(), 0, nil)
+	st.delays.reset(now())
 	return p.restoreWithProducers(body)
 }
 

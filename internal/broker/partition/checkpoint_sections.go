@@ -24,7 +24,7 @@ type section struct {
 // sections lists the optional sections in ascending order of their tags.
 func (p *Partition) sections() []section {
 	return []section{
-		{tag: 1, save: p.saveIDs, restore: p.restoreIDs},
+		{tag: 1, save: p.ids.save, restore: p.ids.restore},
 
 		// 2: transactions
 		p.transactionSection(),

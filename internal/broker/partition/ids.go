@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/base/plural"
 	"github.com/millrace-mq/millrace/internal/broker/idtable"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -15,6 +16,7 @@ import (
 //
 // Ownership: guarded by state.mu.
 type messageIDs struct {
+	*scope
 	table    idtable.Table // its times are those of the steady clock, so setting the wall clock expires nothing
 	restored bool          // the partition is open; the table is never ahead of the log, so a rebuild leaves it alone
 
@@ -23,63 +25,106 @@ type messageIDs struct {
 
 func (m *messageIDs) publish() { m.size.Store(int64(m.table.Len())) }
 
-// expireIDs forgets the IDs whose window has passed, and returns the steady time. state.mu is held.
-func (p *Partition) expireIDs() (now int64) {
-	now = p.rt.Clock.Steady()
-	p.ids.table.Expire(now - int64(p.topic.Settings().IDWindow))
-	p.ids.publish()
+// expire forgets the IDs whose window has passed, and returns the steady time.
+func (m *messageIDs) expire() (now int64) {
+	now = m.rt.Clock.Steady()
+	m.table.Expire(now - int64(m.topic.Settings().IDWindow))
+	m.publish()
 	return now
 }
 
 // RememberedIDs is the number of message IDs that the partition holds.
 func (p *Partition) RememberedIDs() int { return int(p.ids.size.Load()) }
 
-// saveIDs appends the checkpoint section, with wall-clock times. A clock that was set back does not make the IDs
-// look older to the next reader.
-func (p *Partition) saveIDs(dst []byte) []byte {
-	if p.ids.table.Len() == 0 {
-		return dst
+// check reads a run into r, and refuses it if its IDs cannot be checked here. It needs no lock.
+func (m *messageIDs) check(r *idRun, run *protocol.Run) error {
+	if run.Flags&protocol.FlagTicket != 0 { // replay would not find its IDs
+		return &protocol.Error{Code: protocol.BadRequest, Detail: "a redrive cannot have IDs checked"}
 	}
-	now := p.expireIDs()
-	return p.ids.table.AppendSnapshot(dst, max(p.rt.Time.Latest(), p.rt.Time.Reference())-now)
+	s := m.topic.Settings()
+	if routed := r.read(run.Bytes, s.Partitions); routed != s.Partitions && s.IDWindow > 0 {
+		return &protocol.Error{Code: protocol.UnknownPartition, Setting: "partitions", Hint: "nothing was stored; send it again",
+			Detail: fmt.Sprintf("a message with an ID was routed for %s, but the topic has %d", plural.Count(routed, "partition"), s.Partitions)}
+	}
+	return nil
 }
 
-// restoreIDs reads the checkpoint section.
-func (p *Partition) restoreIDs(b []byte) error {
-	if p.ids.restored {
+// offer gives each record of r its verdict, or refuses if the new IDs do not fit. After nil, commit or rollback follows.
+func (m *messageIDs) offer(r *idRun, delayed bool) error {
+	s, now := m.topic.Settings(), m.expire()
+	if r.fresh = len(r.records); s.IDWindow <= 0 || r.offer(&m.table, delayed, s.MaxIDs) {
 		return nil
 	}
-	return idtable.ReadSnapshot(b, p.idRecaller())
+	m.rollback()
+	m.rt.Counts.IDRefusals.Add(1)
+	hint := "raise max_ids or shorten id_window"
+	if m.table.Len() > 0 {
+		left := s.IDWindow - time.Duration(now-m.table.Oldest())
+		hint += fmt.Sprintf("; the oldest ID expires within %v", left.Truncate(time.Second)+time.Second)
+	}
+	return &protocol.Error{Code: protocol.Quota, Detail: "message IDs of the partition within id_window",
+		Actual: uint64(max(s.MaxIDs, m.table.Len())) + 1, Limit: uint64(s.MaxIDs), Setting: "max_ids", Hint: hint}
 }
 
-// idRecaller returns a function that enters a stored message, given its wall-clock time, unless its window has passed.
+// commit keeps the new IDs of r, whose records were appended at base, and returns the parts for its Receipt.
+func (m *messageIDs) commit(r *idRun, base uint64) []Part {
+	m.table.Commit(idtable.Position(base), m.rt.Clock.Steady())
+	m.publish()
+	if r.fresh == len(r.records) {
+		return nil
+	}
+	return r.parts(base, &m.rt.Counts)
+}
+
+func (m *messageIDs) rollback() { m.table.Rollback() }
+
+// save appends the checkpoint section, with wall-clock times. A clock that was set back does not make the IDs
+// look older to the next reader.
+func (m *messageIDs) save(dst []byte) []byte {
+	if m.table.Len() == 0 {
+		return dst
+	}
+	now := m.expire()
+	return m.table.AppendSnapshot(dst, max(m.rt.Time.Latest(), m.rt.Time.Reference())-now)
+}
+
+// restore reads the checkpoint section.
+func (m *messageIDs) restore(b []byte) error {
+	if m.restored {
+		return nil
+	}
+	return idtable.ReadSnapshot(b, m.recaller())
+}
+
+// recaller returns a function that enters a stored message, given its wall-clock time, unless its window has passed.
 // A forward jump of the clock does not count as age. By an unconfirmed clock the age is unknown, so the window restarts.
-func (p *Partition) idRecaller() func(idtable.Fingerprint, idtable.Position, int64) {
+func (m *messageIDs) recaller() func(idtable.Fingerprint, idtable.Position, int64) {
 	var wall int64
-	if c := p.rt.Time; !c.Unconfirmed() {
+	if c := m.rt.Time; !c.Unconfirmed() {
 		wall = min(c.Now(), c.Reference())
 	}
-	steady, window := p.rt.Clock.Steady(), int64(p.topic.Settings().IDWindow)
+	steady, window := m.rt.Clock.Steady(), int64(m.topic.Settings().IDWindow)
 	return func(f idtable.Fingerprint, position idtable.Position, at int64) {
 		if age := max(0, wall-at); age < window {
-			p.ids.table.Put(f, position, steady-age)
+			m.table.Put(f, position, steady-age)
 		}
 	}
 }
 
-// replayIDs enters the IDs in a frame of the log. A delayed message counts from its first SCHEDULE record.
-func (p *Partition) replayIDs(f protocol.Frame) {
+// replay enters the IDs in a frame of the log, and reports whether it has any. A delayed message counts from its first
+// SCHEDULE record.
+func (m *messageIDs) replay(f protocol.Frame) bool {
 	messages, delayed := f, f.Opcode() == protocol.ControlSchedule
 	if delayed {
 		var err error
 		if messages, err = protocol.Scheduled(f); err != nil {
-			return // reported when it is due
+			return false // reported when it is due
 		}
 	}
 	if !messages.HasIDs() || f.Prelude().Flags&protocol.FlagTicket != 0 {
-		return
+		return false
 	}
-	put, at := p.idRecaller(), int64(min(f.Header().Timestamp(), math.MaxInt64))
+	put, at := m.recaller(), int64(min(f.Header().Timestamp(), math.MaxInt64))
 	for it := protocol.Records(messages); it.Next(); {
 		position := idtable.Position(it.Record.Offset)
 		if delayed {
@@ -87,7 +132,7 @@ func (p *Partition) replayIDs(f protocol.Frame) {
 		}
 		put(fingerprint(&it.Record), position, at)
 	}
-	p.producers.dirty = true
+	return true
 }
 
 // fingerprint leaves out the headers, because tracing and retry counters change them from one attempt to the next.
@@ -101,16 +146,19 @@ func fingerprint(r *protocol.Record) idtable.Fingerprint {
 func (p *Partition) CheckRerouting(window time.Duration) error {
 	p.state.mu.Lock()
 	defer p.state.mu.Unlock()
-	t := &p.ids.table
-	if t.Len() == 0 {
+	return p.ids.checkRerouting(window)
+}
+
+func (m *messageIDs) checkRerouting(window time.Duration) error {
+	if m.table.Len() == 0 {
 		return nil
 	}
-	left := min(window, p.topic.Settings().IDWindow) - time.Duration(max(0, p.rt.Clock.Steady()-t.Newest()))
+	left := min(window, m.topic.Settings().IDWindow) - time.Duration(max(0, m.rt.Clock.Steady()-m.table.Newest()))
 	if left <= 0 {
 		return nil
 	}
 	return &protocol.Error{Code: protocol.BadRequest, Setting: "id_window",
-		Detail: fmt.Sprintf("topic %s cannot gain partitions while it remembers message IDs, because their repeats would go to other partitions", p.topic.Name()),
+		Detail: fmt.Sprintf("topic %s cannot gain partitions while it remembers message IDs, because their repeats would go to other partitions", m.topic.Name()),
 		Hint: fmt.Sprintf("stop publishing with IDs and wait %v; or accept duplicates by setting id_window=0 in the same request, and restore it afterwards",
 			left.Truncate(time.Second)+time.Second)}
 }

@@ -1,11 +1,8 @@
 package partition
 
 import (
-	"fmt"
 	"sync"
-	"time"
 
-	"github.com/millrace-mq/millrace/internal/base/plural"
 	"github.com/millrace-mq/millrace/internal/broker/idtable"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -45,15 +42,10 @@ func (p *Partition) appendWithIDs(e *storage.Entry, delayed, sync bool, w when) 
 	if err != nil {
 		return Receipt{Err: err}
 	}
-	if e.Run.Flags&protocol.FlagTicket != 0 { // replay would not find its IDs
-		return Receipt{Err: p.at(&protocol.Error{Code: protocol.BadRequest, Detail: "a redrive cannot have IDs checked"})}
-	}
 	r := idRuns.Get().(*idRun)
 	defer r.release()
-	s := p.topic.Settings()
-	if routed := r.read(e.Run.Bytes, s.Partitions); routed != s.Partitions && s.IDWindow > 0 {
-		return Receipt{Err: p.at(&protocol.Error{Code: protocol.UnknownPartition, Setting: "partitions", Hint: "nothing was stored; send it again",
-			Detail: fmt.Sprintf("a message with an ID was routed for %s, but the topic has %d", plural.Count(routed, "partition"), s.Partitions)})}
+	if err := p.ids.check(r, &e.Run); err != nil {
+		return Receipt{Err: p.at(err)}
 	}
 	if err := p.rt.RaiseFormat(); err != nil { // an older version would forget the IDs
 		return Receipt{Err: p.at(err)}
@@ -81,11 +73,8 @@ func (p *Partition) appendWithIDs(e *storage.Entry, delayed, sync bool, w when) 
 
 // storeNewIDs is the part of appendWithIDs that holds state.mu and producers.mu.
 func (p *Partition) storeNewIDs(r *idRun, e *storage.Entry, delayed, sync bool, w when) Receipt {
-	t, s := &p.ids.table, p.topic.Settings()
-	now := p.expireIDs()
-	if r.fresh = len(r.records); s.IDWindow > 0 && !r.offer(t, delayed, s.MaxIDs) {
-		t.Rollback()
-		return Receipt{Err: p.idsFull(now)}
+	if err := p.ids.offer(r, delayed); err != nil {
+		return Receipt{Err: p.at(err)}
 	}
 	run, err := r.newRecords(e.Run)
 	end := p.written()
@@ -93,15 +82,10 @@ func (p *Partition) storeNewIDs(r *idRun, e *storage.Entry, delayed, sync bool, 
 		e.Base, end, err = p.appendUnnumbered(run, delayed, sync, w)
 	}
 	if err != nil {
-		t.Rollback()
+		p.ids.rollback()
 		return Receipt{Err: err}
 	}
-	t.Commit(idtable.Position(e.Base), p.rt.Clock.Steady())
-	p.ids.publish()
-	if r.fresh == len(r.records) {
-		return Receipt{Index: end.Index}
-	}
-	return Receipt{Index: end.Index, Parts: r.parts(e.Base, &p.rt.Counts)}
+	return Receipt{Index: end.Index, Parts: p.ids.commit(r, e.Base)}
 }
 
 // appendUnnumbered appends or schedules a run that bypasses the table of producers, and returns its first offset or
@@ -123,18 +107,6 @@ func (p *Partition) appendUnnumbered(run protocol.Run, delayed, sync bool, w whe
 	}
 	d.dirty = d.dirty || err == nil
 	return d.runs[0].Base, end, err
-}
-
-// idsFull is the refusal of a run whose new IDs do not fit the table.
-func (p *Partition) idsFull(now int64) error {
-	p.rt.Counts.IDRefusals.Add(1)
-	s, hint := p.topic.Settings(), "raise max_ids or shorten id_window"
-	if t := &p.ids.table; t.Len() > 0 {
-		left := s.IDWindow - time.Duration(now-t.Oldest())
-		hint += fmt.Sprintf("; the oldest ID expires within %v", left.Truncate(time.Second)+time.Second)
-	}
-	return p.at(&protocol.Error{Code: protocol.Quota, Detail: "message IDs of the partition within id_window",
-		Actual: uint64(max(s.MaxIDs, p.ids.table.Len())) + 1, Limit: uint64(s.MaxIDs), Setting: "max_ids", Hint: hint})
 }
 
 // read hashes the records of a run, and returns the number of partitions among which its frames were routed: the

@@ -50,7 +50,7 @@ func (p *Partition) Maintain(ctx context.Context) error {
 func (p *Partition) shrink() {
 	st := p.lockState()
 	defer p.unlockState()
-	p.expireIDs()
+	p.ids.expire()
 	for _, q := range st.queues {
 		if q.machine.Ready() == 0 && len(q.consumers) == 0 {
 			q.machine.Shrink()

@@ -17,16 +17,16 @@ type firedFrames struct {
 	sent schedule.Outgoing // guarded by mu
 }
 
-// noteFired records how late the batches that now start at base were fired.
-func (p *Partition) noteFired(fired []schedule.Ticket, base uint64) {
-	m := p.rt.Meters
+// note records how late the batches that now start at base were fired.
+func (f *firedFrames) note(rt *Runtime, fired []schedule.Ticket, frames []byte, base uint64) {
+	m := rt.Meters
 	if m == nil {
 		return
 	}
-	now, i, f := p.rt.Now(), 0, &p.fired
+	now, i := rt.Now(), 0
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	err := eachFrame(p.firing, func(frame protocol.Frame) error {
+	err := eachFrame(frames, func(frame protocol.Frame) error {
 		m.DelayFire.Observe(now - fired[i].Due)
 		f.sent.Add(base, fired[i].Due)
 		base += uint64(frame.Header().RecordCount())

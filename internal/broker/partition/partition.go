@@ -10,7 +10,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/metrics"
-	"github.com/millrace-mq/millrace/broker/schedule"
 	"github.com/millrace-mq/millrace/broker/wait"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/protocol"
@@ -25,9 +24,7 @@ import (
 // Ownership: safe for concurrent use once Open, Lead or Refuse has returned.
 type Partition struct {
 	// immutable
-	rt      *Runtime
-	topic   Topic
-	number  uint32
+	scope
 	log     *storage.Log // for reading; nil = not served
 	writer  seam.Writer  // for appending
 	term    *term        // nil = standalone
@@ -48,6 +45,7 @@ type Partition struct {
 	commits   Commits
 	state     state
 	producers producers
+	due       dueBatches
 	ids       messageIDs
 	retention retention
 
@@ -57,13 +55,13 @@ type Partition struct {
 	appendedBytes atomic.Uint64 // since the partition was opened
 	flow          *metrics.Flow
 	fired         firedFrames
+}
 
-	// guarded by scheduler.turn
-	due    []schedule.Ticket // delayed batches being fired
-	firing []byte            // their frames
-
-	// guarded by state.mu
-	records []byte // scratch: SCHEDULE records
+// scope is what the parts of a partition know about it. It is immutable.
+type scope struct {
+	rt     *Runtime
+	topic  Topic
+	number uint32
 }
 
 // Handle is embedded in broker.Partition. It has no exported field or method, so it adds nothing to the public API.
@@ -79,7 +77,8 @@ func Core(p interface{ unwrap() *Partition }) *Partition { return p.unwrap() }
 
 // New returns partition n of t, not yet opened. Owner epochs of its groups start above ownerEpoch.
 func New(rt *Runtime, t Topic, n, ownerEpoch uint32) *Partition {
-	p := &Partition{rt: rt, topic: t, number: n, flow: new(metrics.Flow), saving: newLongLock(), retention: retention{turn: newLongLock()}}
+	p := &Partition{scope: scope{rt, t, n}, flow: new(metrics.Flow), saving: newLongLock(), retention: retention{turn: newLongLock()}}
+	p.ids.scope = &p.scope
 	p.producers.table.Limit = protocol.MaxProducers
 	p.state.due.Store(math.MaxInt64)
 	p.state.outcomes, p.state.meters = &rt.Counts.Outcomes, rt.Meters

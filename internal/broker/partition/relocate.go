@@ -77,7 +77,7 @@ func (c relocation) View(f func(*schedule.Book) error) error {
 		return err
 	}
 	defer c.unlockState()
-	return f(&st.delays)
+	return f(&st.delays.Book)
 }
 
 // Append appends SCHEDULE records. state.mu is held.
@@ -98,7 +98,7 @@ func (c relocation) Append(records []byte, frames int, reserve bool) (uint64, er
 }
 
 // Lose cancels a ticket whose record is damaged.
-func (c relocation) Lose(t schedule.Ticket, why error) error { return c.loseScheduled(c.log, t, why) }
+func (c relocation) Lose(t schedule.Ticket, why error) error { return c.loseScheduled(t, why) }
 
 const (
 	// RelocateStep and RelocateStepBytes bound the batches that one write relocates.

@@ -6,7 +6,6 @@ import (
 	"math"
 
 	"github.com/millrace-mq/millrace/broker/queue"
-	"github.com/millrace-mq/millrace/broker/schedule"
 	"github.com/millrace-mq/millrace/broker/wall"
 	"github.com/millrace-mq/millrace/internal/broker/cron"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
@@ -32,7 +31,7 @@ func (p *Partition) restore(log *storage.Log) error {
 	if st.saved.older, err = log.OlderCheckpoint(); err != nil {
 		return err
 	}
-	st.delays.Take(p.rt.Now(), 0, nil) // sets the timing wheel's time
+	st.delays.reset(p.rt.Now())
 	d := &p.producers
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -45,7 +44,7 @@ func (p *Partition) restore(log *storage.Log) error {
 		if p.term != nil { // so that frequent failovers do not put off the next checkpoint
 			p.grew(uint64(len(f)))
 		}
-		p.replayIDs(f)
+		d.dirty = p.ids.replay(f) || d.dirty
 		if err := errors.Join(d.replay(f), p.replayTransactions(f), p.replay(log, f)); err != nil {
 			return fmt.Errorf("%w at index %d: %w", errRecord, f.Index(), err)
 		}
@@ -194,13 +193,13 @@ func (p *Partition) replay(log *storage.Log, f protocol.Frame) error {
 	case protocol.ControlCron, protocol.ControlCronFire:
 		return st.cron.replay(f)
 	case protocol.ControlSchedule:
-		st.delays.Add(ticketOf(f))
+		st.delays.add(f)
 	case protocol.ControlCancel:
 		var r protocol.CancelRecord
 		if err := r.Decode(f.Body()); err != nil {
 			return err
 		}
-		st.cancel(&r)
+		st.delays.cancel(&r)
 	}
 	return nil
 }
@@ -218,14 +217,6 @@ func (p *Partition) replayGroups(f protocol.Frame) error {
 	return nil
 }
 
-// cancel applies a CANCEL record and reports whether its ticket was waiting.
-func (st *state) cancel(r *protocol.CancelRecord) bool {
-	if r.Due == 0 {
-		return st.delays.Cancel(r.Index)
-	}
-	return st.delays.Move(r.Index, int64(min(r.Due, math.MaxInt64)))
-}
-
 // rebuildState rebuilds queues and delays after a failed append. Consumers stay attached. Until it succeeds, the state
 // is broken: it is neither changed nor saved. state.mu is held.
 func (p *Partition) rebuildState(log *storage.Log) (err error) {
@@ -237,9 +228,9 @@ func (p *Partition) rebuildState(log *storage.Log) (err error) {
 	old := st.queues
 	st.built++
 	st.cron.table, st.cron.accepted = cron.Table{}, 0
-	st.queues, st.delays, st.expires, st.out = make(map[uint32]*queueState), schedule.Book{}, false, st.out[:0]
+	st.queues, st.expires, st.out = make(map[uint32]*queueState), false, st.out[:0]
 	st.record.Items = st.record.Items[:0]
-	st.delays.Take(p.rt.Now(), 0, nil)
+	st.delays.reset(p.rt.Now())
 	index, body, err := log.LoadCheckpoint()
 	if err == nil && index != 0 {
 		_, err = p.restoreCheckpoint(body) // producers are never ahead of the log
@@ -262,13 +253,4 @@ func (p *Partition) rebuildState(log *storage.Log) (err error) {
 	}
 	p.finishReplay(log)
 	return nil
-}
-
-// ticketOf decodes a SCHEDULE record.
-func ticketOf(f protocol.Frame) schedule.Ticket {
-	t := schedule.Ticket{Index: protocol.TicketOf(f), Due: int64(min(f.Prelude().DeliverAt, math.MaxInt64)), Size: uint32(len(f))}
-	if f.Index() != t.Index {
-		t.Carried = f.Index()
-	}
-	return t
 }

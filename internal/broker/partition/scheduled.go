@@ -4,20 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
 
 	"github.com/millrace-mq/millrace/broker/boundary"
 	"github.com/millrace-mq/millrace/broker/schedule"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
-)
-
-const (
-	// maxScheduled bounds the delayed batches of a partition.
-	maxScheduled = 2_000_000
-	// fireBatch and fireBatchBytes bound what one step of firing appends.
-	fireBatch      = 256
-	fireBatchBytes = 1 << 20
 )
 
 // Schedule is ScheduleOnce with the receipt unpacked.
@@ -35,7 +26,7 @@ func (p *Partition) Schedule(run protocol.Run, sync bool) (ticket uint64, end st
 func (p *Partition) ScheduleOnce(e *storage.Entry, sync bool) Receipt {
 	log, err := p.ready()
 	if err == nil {
-		err = p.checkDelays(e.Run)
+		err = checkDelays(e.Run, p.rt.Now())
 	}
 	if err != nil {
 		return Receipt{Err: err}
@@ -83,7 +74,15 @@ func (p *Partition) scheduleTaken(sync bool) (end storage.End, err error) {
 	if err := p.backlogFull(); err != nil {
 		return p.written(), err
 	}
-	records, frames, size, err := p.toRecords(runs)
+	var frames uint32
+	var size uint64
+	for i := range runs {
+		frames, size = frames+runs[i].Run.Frames, size+uint64(len(runs[i].Run.Bytes))
+	}
+	if err := p.state.delays.checkRoom(frames); err != nil {
+		return p.written(), p.at(err)
+	}
+	records, err := p.state.delays.toRecords(runs)
 	if err != nil {
 		return p.written(), err
 	}
@@ -110,42 +109,9 @@ func (p *Partition) scheduleTaken(sync bool) (end storage.End, err error) {
 	})
 }
 
-// toRecords replaces the frames of runs with SCHEDULE records. size is the size of the original frames.
-func (p *Partition) toRecords(runs []storage.Entry) (records []byte, frames uint32, size uint64, err error) {
-	for i := range runs {
-		frames += runs[i].Run.Frames
-		size += uint64(len(runs[i].Run.Bytes))
-	}
-	if n := p.state.delays.Len() + int(frames); n > maxScheduled {
-		return nil, 0, 0, p.at(&protocol.Error{Code: protocol.Quota, Detail: "delayed batches of the partition", Actual: uint64(n), Limit: maxScheduled, Setting: "scheduled"})
-	}
-	records = p.records[:0]
-	ends := make([]int, 0, 8)
-	for i := range runs {
-		err := eachFrame(runs[i].Run.Bytes, func(f protocol.Frame) error {
-			records, err = protocol.AppendSchedule(records, f)
-			return err
-		})
-		if err != nil {
-			return nil, 0, 0, err
-		}
-		ends = append(ends, len(records))
-	}
-	from := 0
-	for i, end := range ends {
-		r := &runs[i].Run
-		r.Bytes, r.Records = records[from:end:end], 0
-		from = end
-	}
-	if cap(records) <= 2*fireBatchBytes {
-		p.records = records[:0]
-	}
-	return records, frames, size, nil
-}
-
 // checkDelays refuses frames without a due time or with one beyond protocol.MaxDelay.
-func (p *Partition) checkDelays(run protocol.Run) error {
-	last := uint64(p.rt.Now()) + uint64(protocol.MaxDelay)
+func checkDelays(run protocol.Run, now int64) error {
+	last := uint64(now) + uint64(protocol.MaxDelay)
 	return eachFrame(run.Bytes, func(f protocol.Frame) error {
 		switch pre := f.Prelude(); {
 		case pre.Flags&protocol.FlagDeliverAt == 0:
@@ -171,36 +137,33 @@ func eachFrame(b []byte, f func(protocol.Frame) error) error {
 
 // fire appends one batch of due messages to the stream, and reports whether more are due.
 func (p *Partition) fire(now int64) (more bool, err error) {
-	log, err := p.ready()
+	st, err := p.openServed()
 	if err != nil {
 		return false, err
 	}
-	st, err := p.openState(log)
-	if err != nil {
-		return false, err
-	}
-	p.due = st.delays.Take(now, fireBatch, p.due[:0])
+	due := &p.due
+	due.tickets = st.delays.Take(now, fireBatch, due.tickets[:0])
 	built, sorting := st.built, st.delays.Sorting()
 	p.unlockState()
 	pace := &p.rt.scheduler.pace
-	pace.Full = pace.Full || len(p.due) == fireBatch
+	pace.Full = pace.Full || len(due.tickets) == fireBatch
 	pace.Crowd = pace.Crowd || sorting
-	if len(p.due) == 0 {
+	if len(due.tickets) == 0 {
 		return sorting, nil
 	}
-	records, left, err := p.readDue(log)
+	left, err := due.read(p.log, p.loseScheduled)
 	boundary.Reached("fire-read")
 	p.lockState()
 	if st.built != built || st.broken != nil { // the rebuild made them all pending again
 		p.unlockState()
 		return true, err
 	}
-	for _, t := range p.due[len(p.due)-left:] {
+	for _, t := range due.tickets[len(due.tickets)-left:] {
 		st.delays.Return(t.Index)
 	}
-	fired := p.due[:len(p.due)-left]
+	fired := due.tickets[:len(due.tickets)-left]
 	if err == nil && len(fired) > 0 {
-		err = p.appendFired(fired, records)
+		err = p.appendFired(fired, due.run)
 	}
 	if err != nil {
 		for _, t := range fired {
@@ -209,69 +172,38 @@ func (p *Partition) fire(now int64) (more bool, err error) {
 	}
 	p.unlockStateAll()
 	if err == nil {
-		p.count(storage.Entry{Run: protocol.Run{Bytes: p.firing, Frames: uint32(len(fired)), Records: records}})
+		p.count(storage.Entry{Run: due.run})
 		p.WakeTail(false)
 		p.rt.Counts.Fired.Add(uint64(len(fired)))
 	}
 	return err == nil, err
 }
 
-// readDue reads the frames of p.due into p.firing, except for the last left, which do not fit. It cancels and reports
-// unreadable records.
-func (p *Partition) readDue(log *storage.Log) (records uint64, left int, err error) {
-	r := log.FrameReader()
-	defer r.Close()
-	p.firing = p.firing[:0]
-	kept := p.due[:0]
-	for i, t := range p.due {
-		if len(p.firing) > fireBatchBytes {
-			left = len(p.due) - i
-			break
-		}
-		f, err := r.Read(t.Place())
-		if err == nil {
-			f, err = protocol.Scheduled(f)
-		}
-		if err != nil {
-			if err := p.loseScheduled(log, t, err); err != nil {
-				return 0, len(p.due) - i, err
-			}
-			continue
-		}
-		records += uint64(f.Header().RecordCount())
-		p.firing = protocol.AppendFired(p.firing, f, t.Index)
-		kept = append(kept, t)
-	}
-	p.due = append(kept, p.due[len(p.due)-left:]...)
-	return records, left, nil
-}
-
 // loseScheduled cancels a ticket whose record is damaged or missing.
-func (p *Partition) loseScheduled(log *storage.Log, t schedule.Ticket, why error) error {
+func (p *Partition) loseScheduled(t schedule.Ticket, why error) error {
 	var corrupt *storage.CorruptError
 	if !errors.As(why, &corrupt) && !errors.Is(why, storage.ErrNoFrame) && !errors.Is(why, protocol.BadFrame) && !errors.Is(why, protocol.BadChecksum) {
 		return why
 	}
 	p.rt.Log.Error("a delayed message is lost: cannot read its record", "ticket", t.Index, "error", p.at(why))
 	p.rt.Counts.ScheduleLost.Add(1)
-	st, err := p.openState(log)
+	st, err := p.openState(p.log)
 	if err != nil {
 		return err
 	}
 	defer p.unlockState()
 	r := protocol.CancelRecord{Index: t.Index}
-	st.out = protocol.AppendControl(st.out, protocol.ControlCancel, nil, r.AppendTo(nil))
-	if _, err := p.appendRecords(log, true); err != nil {
+	if _, err := p.appendControl(protocol.ControlCancel, r.AppendTo(nil)); err != nil {
 		return err
 	}
 	st.delays.Fired(t.Index)
 	return nil
 }
 
-// appendFired appends p.firing. state.mu is held.
-func (p *Partition) appendFired(fired []schedule.Ticket, records uint64) error {
+// appendFired appends the frames of due batches. state.mu is held.
+func (p *Partition) appendFired(fired []schedule.Ticket, run protocol.Run) error {
 	st := &p.state
-	st.runs = append(st.runs[:0], storage.Entry{Run: protocol.Run{Bytes: p.firing, Frames: uint32(len(fired)), Records: records, Flags: protocol.FlagsMarked}})
+	st.runs = append(st.runs[:0], storage.Entry{Run: run})
 	_, err := p.write(st.runs, reserveSpace, p.visibleWhenDurable.Load())
 	base := st.runs[0].Base
 	clear(st.runs)
@@ -279,8 +211,8 @@ func (p *Partition) appendFired(fired []schedule.Ticket, records uint64) error {
 		return p.at(err)
 	}
 	boundary.Reached("fire-appended")
-	p.noteFired(fired, base)
-	st.feed(p.firing)
+	p.fired.note(p.rt, fired, run.Bytes, base)
+	st.feed(run.Bytes)
 	return nil
 }
 
@@ -307,12 +239,11 @@ func (p *Partition) reschedule(ctx context.Context, r protocol.CancelRecord) (bo
 	if err != nil {
 		return false, err
 	}
-	if !st.cancel(&r) {
+	if !st.delays.cancel(&r) {
 		p.unlockState()
 		return false, nil
 	}
-	st.out = protocol.AppendControl(st.out, protocol.ControlCancel, nil, r.AppendTo(nil))
-	index, err := p.appendRecords(log, true)
+	index, err := p.appendControl(protocol.ControlCancel, r.AppendTo(nil))
 	p.unlockState()
 	if err != nil {
 		return false, err
@@ -337,15 +268,7 @@ func (p *Partition) Scheduled(m *protocol.ScheduleList) (reply protocol.Schedule
 	if err != nil {
 		return reply, err
 	}
-	h := st.delays.Histogram(p.rt.Now())
-	reply = protocol.ScheduleListReply{Waiting: uint64(st.delays.Len()), Bytes: uint64(st.delays.Bytes()), Bars: h[:]}
-	if next := st.delays.Next(); next != math.MaxInt64 {
-		reply.Next = uint64(next)
-	}
-	var list []schedule.Ticket
-	if m.Flags&protocol.ScheduleCountsOnly == 0 {
-		list = st.delays.List(m.After, int64(min(m.Before, math.MaxInt64)), limit+1, nil)
-	}
+	reply, list := st.delays.list(m, p.rt.Now(), limit+1)
 	p.unlockState()
 	r := log.FrameReader()
 	defer r.Close()
@@ -361,10 +284,7 @@ func (p *Partition) Scheduled(m *protocol.ScheduleList) (reply protocol.Schedule
 // scheduleItem describes a ticket, with its key and priority if its record is readable.
 func scheduleItem(r *storage.FrameReader, t schedule.Ticket) protocol.ScheduleItem {
 	it := protocol.ScheduleItem{Index: t.Index, Due: uint64(t.Due), Size: t.Size, Lane: protocol.LaneNormal}
-	f, err := r.Read(t.Place())
-	if err == nil {
-		f, err = protocol.Scheduled(f)
-	}
+	f, err := readScheduled(r, t)
 	if err != nil {
 		return it
 	}

@@ -10,7 +10,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/metrics"
-	"github.com/millrace-mq/millrace/broker/schedule"
 	"github.com/millrace-mq/millrace/broker/wall"
 	"github.com/millrace-mq/millrace/internal/message/cronwire"
 	"github.com/millrace-mq/millrace/protocol"
@@ -32,7 +31,7 @@ type state struct {
 	// guarded by mu
 	queues  map[uint32]*queueState // by generation
 	newest  uint32                 // highest generation that this log has seen
-	delays  schedule.Book
+	delays  delayQueue
 	cron    cronState
 	expires bool                  // a message with an expiry was seen
 	frames  *storage.FrameReader  // created on first use
@@ -127,6 +126,12 @@ func (p *Partition) appendRecords(log *storage.Log, sync bool) (index uint64, er
 	}
 	st.runs = append(st.runs[:0], storage.Entry{Run: protocol.Run{Bytes: st.out}})
 	return p.putRuns(log, sync)
+}
+
+// appendControl is appendRecords for one more record, and starts the flush.
+func (p *Partition) appendControl(op protocol.ControlOpcode, body []byte) (index uint64, err error) {
+	p.state.out = protocol.AppendControl(p.state.out, op, nil, body)
+	return p.appendRecords(p.log, true)
 }
 
 // putRuns is appendRecords for state.runs.
@@ -267,6 +272,14 @@ func (p *Partition) openState(log *storage.Log) (*state, error) {
 	}
 	p.rt.Log.Info("partition state rebuilt", "topic", p.topic.Name(), "partition", p.number)
 	return st, nil
+}
+
+// openServed is openState that refuses if the partition is not served.
+func (p *Partition) openServed() (*state, error) {
+	if err := p.Unavailable(); err != nil {
+		return nil, err
+	}
+	return p.openState(p.log)
 }
 
 // openStateForChange is openState for callers that change a queue before appending its record. After a failed append

@@ -300,8 +300,8 @@ func (p *Partition) Admits(run protocol.Run) error {
 	}
 	st := p.lockState()
 	defer p.unlockState()
-	if n := st.delays.Len() + int(run.Frames); n > maxScheduled {
-		return p.at(&protocol.Error{Code: protocol.Quota, Detail: "delayed batches of the partition", Actual: uint64(n), Limit: maxScheduled, Setting: "scheduled"})
+	if err := st.delays.checkRoom(run.Frames); err != nil {
+		return p.at(err)
 	}
 	return nil
 }
@@ -315,7 +315,7 @@ func (p *Partition) CheckShare(frames []byte) (protocol.Run, error) {
 			if f.Prelude().Flags&protocol.FlagDeliverAt == 0 {
 				return nil
 			}
-			return p.checkDelays(protocol.Run{Bytes: f})
+			return checkDelays(protocol.Run{Bytes: f}, p.rt.Now())
 		})
 	}
 	if err != nil {
