@@ -3,10 +3,8 @@ package partition
 import (
 	"cmp"
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
-	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/broker/boundary"
 	"github.com/millrace-mq/millrace/internal/broker/cron"
@@ -18,66 +16,6 @@ import (
 // CronPartition is the partition that stores the recurring schedules of its topic.
 const CronPartition = 0
 
-// cronState is a partition's part in recurring schedules.
-type cronState struct {
-	// guarded by state.mu
-	table    cron.Table // only in CronPartition
-	accepted uint64     // the highest ticket of an occurrence that was appended here
-	offset   int64      // state.offset when the gauges were set
-	fullAt   uint64     // the end offset when max_backlog last refused occurrences; 0 once any were appended
-
-	// written under state.mu
-	schedules, blocked atomic.Int64
-}
-
-func (c *cronState) used() bool { return c.table.Used() || c.accepted != 0 }
-
-// appendSnapshot encodes the section of a checkpoint: accepted u64 | table.
-func (c *cronState) appendSnapshot(dst []byte) []byte {
-	if !c.used() {
-		return dst
-	}
-	return c.table.AppendSnapshot(binary.BigEndian.AppendUint64(dst, c.accepted))
-}
-
-func (c *cronState) restore(b []byte) error {
-	if len(b) < 8 {
-		return ErrCheckpointFormat
-	}
-	c.accepted = binary.BigEndian.Uint64(b)
-	return c.table.Restore(b[8:])
-}
-
-// replay applies a CRON or CRON_FIRE record.
-func (c *cronState) replay(f protocol.Frame) error {
-	if f.Opcode() == protocol.ControlCron {
-		var r cronwire.Record
-		err := r.Decode(f.Body())
-		if err == nil {
-			c.table.Apply(&r, f.Index())
-		}
-		return err
-	}
-	var r cronwire.FireRecord
-	err := r.Decode(f.Body())
-	if err == nil {
-		c.table.ApplyFire(&r, f.Index())
-	}
-	return err
-}
-
-// cronChanged sets the gauges and hands pending occurrences to RunCron. state.mu is held.
-func (p *Partition) cronChanged() {
-	st := &p.state
-	schedules, blocked := st.cron.table.Counts(st.now)
-	st.cron.schedules.Store(int64(schedules))
-	st.cron.blocked.Store(int64(blocked))
-	st.cron.offset = st.offset
-	if schedules > 0 {
-		p.rt.cron.pending.Put(p)
-	}
-}
-
 // CronCounts returns the number of recurring schedules, and of those that cannot publish. It takes no lock.
 func (p *Partition) CronCounts() (schedules, blocked uint64) {
 	if p.gone.Load() != nil {
@@ -86,7 +24,8 @@ func (p *Partition) CronCounts() (schedules, blocked uint64) {
 	return uint64(p.state.cron.schedules.Load()), uint64(p.state.cron.blocked.Load())
 }
 
-func (p *Partition) partitions() uint32 { return uint32(p.topic.Settings().Partitions) }
+// cronPending implements cronHost.
+func (p *Partition) cronPending() { p.rt.cron.pending.Put(p) }
 
 // PutCron creates or updates a recurring schedule and waits for the commit.
 func (p *Partition) PutCron(ctx context.Context, spec *cronwire.Spec) (reply cronwire.PutReply, err error) {
@@ -125,17 +64,17 @@ func (p *Partition) changeCron(ctx context.Context, name string, decide func(t *
 	if err != nil {
 		return info, err
 	}
-	if err := p.fireDue(log, name); err != nil { // so that the change cannot drop an occurrence that is just due
+	if err := st.cron.fireDue(st.now, name); err != nil { // so that the change cannot drop an occurrence that is just due
 		p.unlockState()
 		return info, err
 	}
 	r, refusal := decide(&st.cron.table, st.now)
 	var index uint64
 	if r != nil {
-		index, err = p.appendCron(log, r)
+		index, err = st.cron.write(r, st.now)
 	}
 	if err == nil && refusal == nil && (r == nil || !r.Removed) {
-		info, err = st.cron.table.Describe(name, st.now, p.partitions(), 1)
+		info, err = st.cron.table.Describe(name, st.now, st.cron.partitions(), 1)
 	}
 	p.unlockState()
 	switch {
@@ -150,40 +89,16 @@ func (p *Partition) changeCron(ctx context.Context, name string, decide func(t *
 	return info, refusal
 }
 
-// appendCron appends and applies a CRON record. state.mu is held.
-func (p *Partition) appendCron(log *storage.Log, r *cronwire.Record) (index uint64, err error) {
-	if err := p.rt.RaiseFormat(); err != nil {
-		return 0, p.at(err)
-	}
-	st := &p.state
-	st.out = protocol.AppendControl(st.out, protocol.ControlCron, nil, r.AppendTo(nil))
-	if index, err = p.appendRecords(log, true); err != nil {
-		return 0, err
-	}
-	p.noteSkipped(r.Spec.Name, st.cron.table.Apply(r, index))
-	p.cronChanged()
-	return index, nil
-}
-
 // Crons describes one recurring schedule, or a page of them.
 func (p *Partition) Crons(ctx context.Context, m *cronwire.List) (page cronwire.ListReply, err error) {
 	if m.Times > cronwire.MaxTimes {
 		return page, &protocol.Error{Code: protocol.TooLarge, Detail: "upcoming times of a schedule", Actual: uint64(m.Times), Limit: cronwire.MaxTimes, Setting: "cron_times"}
 	}
-	log, err := p.ready()
+	st, err := p.openServed()
 	if err != nil {
 		return page, err
 	}
-	st, err := p.openState(log)
-	if err != nil {
-		return page, err
-	}
-	if m.Name == "" {
-		page = st.cron.table.Page(m.After, st.now, p.partitions(), int(m.Times))
-	} else {
-		page.Items = make([]cronwire.Info, 1)
-		page.Items[0], err = st.cron.table.Describe(m.Name, st.now, p.partitions(), int(m.Times))
-	}
+	page, err = st.cron.list(m, st.now)
 	p.unlockState()
 	if err := p.Barrier(ctx); err != nil {
 		return page, err
@@ -201,52 +116,13 @@ func (p *Partition) fireCron(log *storage.Log) (more bool, err error) {
 		return false, err
 	}
 	defer p.unlockStateAll()
-	if st.cron.offset != st.offset {
-		p.cronChanged()
-	}
-	err = p.fireDue(log, "")
-	return err == nil && st.cron.table.Next() <= st.now, err
-}
-
-// fireDue appends and applies the CRON_FIRE records of one schedule, or with an empty name of any. state.mu is held.
-func (p *Partition) fireDue(log *storage.Log, name string) error {
-	st := &p.state
-	due := st.cron.table.Due(st.now, p.partitions(), name)
-	if len(due) == 0 {
-		return nil
-	}
-	for i := range due {
-		st.out = protocol.AppendControl(st.out, protocol.ControlCronFire, nil, due[i].AppendTo(nil))
-	}
-	last, err := p.appendRecords(log, true)
-	if err != nil {
-		return err
-	}
-	boundary.Reached("cron-fired")
-	for i := range due {
-		r := &due[i]
-		st.cron.table.ApplyFire(r, last-uint64(len(due)-1-i))
-		p.noteSkipped(r.Name, r.Skipped)
-	}
-	p.cronChanged()
-	return nil
-}
-
-func (p *Partition) noteSkipped(name string, n uint64) {
-	if n > 0 {
-		p.rt.Counts.CronSkipped.Add(n)
-		p.rt.Log.Warn("a recurring schedule skipped occurrences", "topic", p.topic.Name(), "schedule", name, "skipped", n)
-	}
+	return st.cron.step(st.now, st.offset)
 }
 
 // AppendOccurrences appends the frames of occurrences, except those that the partition already has, and waits until
 // all are committed. Their tickets must rise.
 func (p *Partition) AppendOccurrences(ctx context.Context, frames []byte) error {
-	log, err := p.ready()
-	if err != nil {
-		return err
-	}
-	st, err := p.openState(log)
+	st, err := p.openServed()
 	if err != nil {
 		return err
 	}
@@ -259,8 +135,8 @@ func (p *Partition) AppendOccurrences(ctx context.Context, frames []byte) error 
 	if err != nil {
 		return err
 	}
-	if run.Frames == 0 && log.Durable().Index < index {
-		log.RequestSync()
+	if run.Frames == 0 && p.log.Durable().Index < index {
+		p.log.RequestSync()
 	}
 	p.WakeTail(false)
 	return p.WaitDurable(ctx, index)

@@ -108,11 +108,7 @@ func (rt *Runtime) PublishCron(ctx context.Context) (published bool) {
 // publish sends one batch of pending occurrences, and reports whether it is committed.
 func (r cronRoute) publish(ctx context.Context) bool {
 	p := r.from
-	log, err := p.ready()
-	if err != nil {
-		return false
-	}
-	st, err := p.openState(log)
+	st, err := p.openServed()
 	if err != nil {
 		return false // reported as the partition's health
 	}
@@ -127,7 +123,7 @@ func (r cronRoute) publish(ctx context.Context) bool {
 	}
 	table := &p.lockState().cron.table
 	defer p.unlockState()
-	defer p.cronChanged()
+	defer st.cron.changed(st.now)
 	if err == nil {
 		table.Published(r.to, last)
 		return true

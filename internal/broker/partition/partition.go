@@ -79,6 +79,7 @@ func Core(p interface{ unwrap() *Partition }) *Partition { return p.unwrap() }
 func New(rt *Runtime, t Topic, n, ownerEpoch uint32) *Partition {
 	p := &Partition{scope: scope{rt, t, n}, flow: new(metrics.Flow), saving: newLongLock(), retention: retention{turn: newLongLock()}}
 	p.ids.scope = &p.scope
+	p.state.cron.scope, p.state.cron.host = &p.scope, p
 	p.producers.table.Limit = protocol.MaxProducers
 	p.state.due.Store(math.MaxInt64)
 	p.state.outcomes, p.state.meters = &rt.Counts.Outcomes, rt.Meters

@@ -77,7 +77,7 @@ func (p *Partition) finishReplay(log *storage.Log) {
 		}
 	}
 	st.closeReader()
-	p.cronChanged()
+	st.cron.changed(st.now)
 }
 
 // restoreWithProducers applies a whole checkpoint body.

@@ -128,9 +128,11 @@ func (p *Partition) appendRecords(log *storage.Log, sync bool) (index uint64, er
 	return p.putRuns(log, sync)
 }
 
-// appendControl is appendRecords for one more record, and starts the flush.
-func (p *Partition) appendControl(op protocol.ControlOpcode, body []byte) (index uint64, err error) {
-	p.state.out = protocol.AppendControl(p.state.out, op, nil, body)
+// appendControl is appendRecords for more records of one kind, and starts the flush.
+func (p *Partition) appendControl(op protocol.ControlOpcode, bodies ...[]byte) (lastIndex uint64, err error) {
+	for _, body := range bodies {
+		p.state.out = protocol.AppendControl(p.state.out, op, nil, body)
+	}
 	return p.appendRecords(p.log, true)
 }
 

@@ -1,0 +1,144 @@
+package partition
+
+import (
+	"encoding/binary"
+	"sync/atomic"
+
+	"github.com/millrace-mq/millrace/broker/boundary"
+	"github.com/millrace-mq/millrace/internal/broker/cron"
+	"github.com/millrace-mq/millrace/internal/message/cronwire"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// cronHost is what recurring schedules need from their partition. state.mu is held.
+type cronHost interface {
+	appendControl(op protocol.ControlOpcode, bodies ...[]byte) (lastIndex uint64, err error)
+	cronPending() // hands pending occurrences to RunCron
+	at(err error) error
+}
+
+// cronState is a partition's part in recurring schedules. Its methods require state.mu.
+type cronState struct {
+	// immutable
+	*scope
+	host cronHost
+
+	// guarded by state.mu
+	table    cron.Table // only in CronPartition
+	accepted uint64     // the highest ticket of an occurrence that was appended here
+	offset   int64      // state.offset at the last step
+	fullAt   uint64     // the end offset when max_backlog last refused occurrences; 0 once any were appended
+
+	// written under state.mu
+	schedules, blocked atomic.Int64
+}
+
+func (c *cronState) used() bool { return c.table.Used() || c.accepted != 0 }
+
+// appendSnapshot encodes the section of a checkpoint: accepted u64 | table.
+func (c *cronState) appendSnapshot(dst []byte) []byte {
+	if !c.used() {
+		return dst
+	}
+	return c.table.AppendSnapshot(binary.BigEndian.AppendUint64(dst, c.accepted))
+}
+
+func (c *cronState) restore(b []byte) error {
+	if len(b) < 8 {
+		return ErrCheckpointFormat
+	}
+	c.accepted = binary.BigEndian.Uint64(b)
+	return c.table.Restore(b[8:])
+}
+
+// replay applies a CRON or CRON_FIRE record.
+func (c *cronState) replay(f protocol.Frame) error {
+	if f.Opcode() == protocol.ControlCron {
+		var r cronwire.Record
+		err := r.Decode(f.Body())
+		if err == nil {
+			c.table.Apply(&r, f.Index())
+		}
+		return err
+	}
+	var r cronwire.FireRecord
+	err := r.Decode(f.Body())
+	if err == nil {
+		c.table.ApplyFire(&r, f.Index())
+	}
+	return err
+}
+
+// changed sets the gauges and hands pending occurrences to RunCron.
+func (c *cronState) changed(now int64) {
+	schedules, blocked := c.table.Counts(now)
+	c.schedules.Store(int64(schedules))
+	c.blocked.Store(int64(blocked))
+	if schedules > 0 {
+		c.host.cronPending()
+	}
+}
+
+func (c *cronState) partitions() uint32 { return uint32(c.topic.Settings().Partitions) }
+
+// write appends and applies a CRON record.
+func (c *cronState) write(r *cronwire.Record, now int64) (index uint64, err error) {
+	if err := c.rt.RaiseFormat(); err != nil {
+		return 0, c.host.at(err)
+	}
+	if index, err = c.host.appendControl(protocol.ControlCron, r.AppendTo(nil)); err != nil {
+		return 0, err
+	}
+	c.noteSkipped(r.Spec.Name, c.table.Apply(r, index))
+	c.changed(now)
+	return index, nil
+}
+
+// list describes one schedule, or a page of them.
+func (c *cronState) list(m *cronwire.List, now int64) (cronwire.ListReply, error) {
+	if m.Name == "" {
+		return c.table.Page(m.After, now, c.partitions(), int(m.Times)), nil
+	}
+	info, err := c.table.Describe(m.Name, now, c.partitions(), int(m.Times))
+	return cronwire.ListReply{Items: []cronwire.Info{info}}, err
+}
+
+// step fires the schedules that are due, and reports whether more are.
+func (c *cronState) step(now, offset int64) (more bool, err error) {
+	if c.offset != offset {
+		c.offset = offset
+		c.changed(now)
+	}
+	err = c.fireDue(now, "")
+	return err == nil && c.table.Next() <= now, err
+}
+
+// fireDue appends and applies the CRON_FIRE records of one schedule, or with an empty name of any.
+func (c *cronState) fireDue(now int64, name string) error {
+	due := c.table.Due(now, c.partitions(), name)
+	if len(due) == 0 {
+		return nil
+	}
+	bodies := make([][]byte, len(due))
+	for i := range due {
+		bodies[i] = due[i].AppendTo(nil)
+	}
+	last, err := c.host.appendControl(protocol.ControlCronFire, bodies...)
+	if err != nil {
+		return err
+	}
+	boundary.Reached("cron-fired")
+	for i := range due {
+		c.table.ApplyFire(&due[i], last-uint64(len(due)-1-i))
+		c.noteSkipped(due[i].Name, due[i].Skipped)
+	}
+	c.changed(now)
+	return nil
+}
+
+func (c *cronState) noteSkipped(name string, n uint64) {
+	if n > 0 {
+		c.rt.Counts.CronSkipped.Add(n)
+		c.rt.Log.Warn("a recurring schedule skipped occurrences", "topic", c.topic.Name(), "schedule", name, "skipped", n)
+	}
+}
