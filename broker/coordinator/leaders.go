@@ -11,6 +11,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/internal/broker/forward"
+	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/offset"
 )
@@ -44,7 +45,7 @@ const (
 	verbGroups verb = "groups" // one page of group names after Group
 )
 
-// call is the request of forward.CallGroups.
+// call is the request of nodeop.Groups.
 type call struct {
 	Verb       verb     `json:"verb"`
 	Group      string   `json:"group"`
@@ -66,7 +67,7 @@ type owner struct {
 	Late     bool   `json:"late,omitempty"`
 }
 
-// reply is the reply of forward.CallGroups.
+// reply is the reply of nodeop.Groups.
 type reply struct {
 	States    []state             `json:"states,omitempty"` // one for each partition
 	Codes     []protocol.Code     `json:"codes,omitempty"`  // of Owners
@@ -99,7 +100,7 @@ func (l *leaders) call(ctx context.Context, node uint64, c call) (r reply, err e
 // goroutine, and a hung disk blocks that regardless of ctx. The group must go on with the partitions' new leaders then.
 func (l *leaders) send(ctx context.Context, node uint64, request []byte) ([]byte, error) {
 	if node != l.cluster.Self() {
-		return l.cluster.Call(ctx, node, forward.CallGroups, request)
+		return l.cluster.Call(ctx, node, nodeop.Groups, request)
 	}
 	select {
 	case l.local <- struct{}{}:
@@ -110,7 +111,7 @@ func (l *leaders) send(ctx context.Context, node uint64, request []byte) ([]byte
 	done := make(chan error, 1)
 	l.spawn(func() {
 		var err error
-		encoded, err = l.cluster.Call(ctx, node, forward.CallGroups, request)
+		encoded, err = l.cluster.Call(ctx, node, nodeop.Groups, request)
 		<-l.local
 		done <- err
 	})

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/internal/broker/forward"
 	"github.com/millrace-mq/millrace/internal/broker/service"
+	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -121,7 +121,7 @@ func (c *conn) request(h *protocol.Header, b []byte) error {
 func (c *conn) dispatch(r *request) (message, error) {
 	spec := r.opcode.Spec()
 	if spec == nil {
-		if c.member != nil && c.member.forwarded && forward.Private(r.opcode) {
+		if c.member != nil && c.member.forwarded && nodeop.OnLink(r.opcode) {
 			return c.linkRequest(r)
 		}
 		return nil, &protocol.Error{Code: protocol.Unsupported, Detail: fmt.Sprintf("unknown opcode 0x%02x", uint16(r.opcode))}

@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/forward"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/service"
+	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -80,7 +81,7 @@ func (c *conn) readOrigin() (origin forward.Origin, err error) {
 			return origin, err
 		}
 		if n > 0 && n <= len(b) {
-			if h := protocol.HeaderOf(b); h.Magic() != protocol.MagicRequest || h.Opcode() != forward.OpAttach {
+			if h := protocol.HeaderOf(b); h.Magic() != protocol.MagicRequest || h.Opcode() != nodeop.Attach {
 				return origin, errors.New("server: a forwarded connection does not name its client")
 			}
 			c.in.Discard(n)
@@ -105,16 +106,16 @@ func (s *Server) assume(ctx context.Context, g *gate.Gate, user string) error {
 // linkRequest serves the opcodes that only another node sends.
 func (c *conn) linkRequest(r *request) (message, error) {
 	switch r.opcode {
-	case forward.OpOpen:
+	case nodeop.Open:
 		return c.openForwarded(r)
-	case forward.OpQuiesce:
+	case nodeop.Quiesce:
 		c.out.mu.Lock()
 		c.out.idleSubscriptions()
 		c.out.mu.Unlock()
 	}
 	c.flush()
 	c.awaitAnswers()
-	for ids := r.args; r.opcode == forward.OpRetire && len(ids) >= 4; ids = ids[4:] {
+	for ids := r.args; r.opcode == nodeop.Retire && len(ids) >= 4; ids = ids[4:] {
 		if d := c.handles[binary.BigEndian.Uint32(ids)]; d != nil {
 			c.retire(d)
 		}

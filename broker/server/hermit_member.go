@@ -9,6 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/internal/broker/forward"
+	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -61,7 +62,7 @@ func (c *conn) relayLegacyConsumer(t *broker.Topic, h *protocol.LegacyHello) err
 	return c.afterFinish()
 }
 
-// legacyCall is the first line of a forward.CallLegacy. For an append the frames follow it.
+// legacyCall is the first line of a nodeop.Legacy. For an append the frames follow it.
 type legacyCall struct {
 	Topic     string `json:"topic"`
 	ID        uint64 `json:"id"`
@@ -93,7 +94,7 @@ func (c *conn) callLeader(t *broker.Topic, call legacyCall, frames []byte, again
 	cluster := c.server.options.Cluster
 	err = forward.Retry(ctx, cluster, again, func() error {
 		return forward.EachLeader(cluster, topicRef(t), []uint32{call.Partition}, func(node uint64, _ []uint32) error {
-			reply, err := cluster.Call(ctx, node, forward.CallLegacy, payload)
+			reply, err := cluster.Call(ctx, node, nodeop.Legacy, payload)
 			if err != nil {
 				return err
 			}

@@ -10,6 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/forward"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -45,9 +46,9 @@ func (s *Server) joinCluster(c forward.Cluster) {
 			}
 			return topicRef(t), nil
 		}})
-	c.Handle(forward.CallExecute, s.serveExecution)
-	c.Handle(forward.CallFollower, s.serveLogQuery)
-	c.Handle(forward.CallLegacy, s.serveLegacyCall)
+	c.Handle(nodeop.Execute, s.serveExecution)
+	c.Handle(nodeop.Follower, s.serveLogQuery)
+	c.Handle(nodeop.Legacy, s.serveLegacyCall)
 	if g := s.options.Guard; g != nil {
 		g.OnInstall(s.applyRights)
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/internal/broker/forward"
+	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
@@ -72,7 +73,7 @@ func TestMemberServesPartitionsOfEveryLeader(t *testing.T) {
 			require.NoError(t, hello.Decode(p.must(p.call(protocol.OpHello, 0, 0, "", &protocol.Hello{MinVersion: 1, MaxVersion: 1}))))
 			require.Equal(t, c.Nodes[0].Member.ID(), hello.NodeID)
 			require.NotEmpty(t, hello.Cluster)
-			require.Equal(t, protocol.Unsupported, p.refused(p.call(forward.OpOpen, 0, 1, "t", nil)).Code)
+			require.Equal(t, protocol.Unsupported, p.refused(p.call(nodeop.Open, 0, 1, "t", nil)).Code)
 		}
 
 		p := joinNode(t, c.Nodes[0])

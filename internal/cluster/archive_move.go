@@ -9,16 +9,12 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/base/plural"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/cluster/peer"
 	"github.com/millrace-mq/millrace/internal/cluster/replica"
+	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
 // This file keeps a change of replicas from dropping an archive.
-
-// opArchive asks a node what its replica lacks of another node's archive, and has it copy that: an archiveRequest,
-// answered with an archiveReply.
-const opArchive peer.Op = 0xDF
 
 // archivePatience is how many election timeouts a node has for that answer.
 const archivePatience = 30
@@ -152,7 +148,7 @@ func (n *Node) archiveCopied(ctx context.Context, j *job, from meta.NodeID) arch
 		var r archiveReply
 		b, err := json.Marshal(archiveRequest{j.id, to.ID, from})
 		if err == nil {
-			b, err = n.net.Call(ctx, to.Node, opArchive, b)
+			b, err = n.net.Call(ctx, to.Node, nodeop.Archive, b)
 		}
 		if err == nil {
 			err = json.Unmarshal(b, &r)

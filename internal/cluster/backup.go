@@ -15,8 +15,8 @@ import (
 	topicdir "github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/guard"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/cluster/peer"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/sealed"
@@ -31,11 +31,6 @@ import (
 //
 // No node cuts before all have paused, and none resumes before it has cut. So whatever caused a frame of the backup
 // is in the backup too, whatever the clocks say. The files stay open until the client has read them.
-
-const (
-	opBackup     peer.Op = 0xD7 // a backupStep; the reply lists partitions
-	opBackupRead peer.Op = 0xDC // a clusterinfo.BackupRead; the reply is the data
-)
 
 // backupStepTimeout bounds hold and cut, in election timeouts.
 const backupStepTimeout = 10
@@ -141,7 +136,7 @@ func (n *Node) stepEverywhere(ctx context.Context, nodes []meta.NodeID, step bac
 	var mu sync.Mutex
 	covered = map[meta.PartitionID]bool{}
 	parallel(nodes, len(nodes), func(node meta.NodeID) {
-		reply, failed := n.net.Call(ctx, node, opBackup, request)
+		reply, failed := n.net.Call(ctx, node, nodeop.Backup, request)
 		mu.Lock()
 		defer mu.Unlock()
 		for ; len(reply) >= partitionSize; reply = reply[partitionSize:] {
@@ -188,7 +183,7 @@ func (n *Node) ReadBackup(ctx context.Context, m *clusterinfo.BackupRead) (*clus
 	case clusterinfo.BackupEnd:
 		n.tellBackup(m.Backup, stepEnd)
 	case clusterinfo.BackupReadFile:
-		if data, err = n.net.Call(ctx, node, opBackupRead, m.AppendTo(nil)); err != nil {
+		if data, err = n.net.Call(ctx, node, nodeop.BackupRead, m.AppendTo(nil)); err != nil {
 			return nil, n.backupError(node, err)
 		}
 	default:

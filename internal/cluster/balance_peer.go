@@ -11,13 +11,10 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
-	"github.com/millrace-mq/millrace/internal/cluster/peer"
 	"github.com/millrace-mq/millrace/internal/cluster/replica"
+	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/protocol"
 )
-
-// opBalance carries a balanceRequest, which is answered with a balanceReply.
-const opBalance peer.Op = 0xD6
 
 // takeWorkers is how many leaderships a node takes over at a time.
 const takeWorkers = 4
@@ -104,7 +101,7 @@ func (n *Node) prepareBalancing() {
 	disturb(n.self, true)
 	n.SetBalance(n.options.Balance)
 	n.net.Watch(disturb)
-	n.net.Handle(opBalance, n.serveBalance)
+	n.net.Handle(nodeop.Balance, n.serveBalance)
 }
 
 // BeginDrain tells the balancer that this node is about to stop, so that it gets no more leaders or replicas.
@@ -133,7 +130,7 @@ func (n *Node) draining() bool {
 func (n *Node) askBalance(ctx context.Context, node meta.NodeID, q balanceRequest) (r balanceReply, err error) {
 	b, err := json.Marshal(q)
 	if err == nil {
-		b, err = n.net.Call(ctx, node, opBalance, b)
+		b, err = n.net.Call(ctx, node, nodeop.Balance, b)
 	}
 	if err == nil {
 		err = json.Unmarshal(b, &r)

@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/cluster/peer"
+	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -103,7 +104,7 @@ func (h metaHost) Resign(p meta.PartitionID) {
 // Errors: the command's refusal; protocol.NoQuorum if it had no effect; protocol.UnknownOutcome if it may have.
 func (n *Node) Propose(ctx context.Context, c meta.Command) error {
 	c.Request = rand.Uint64() | 1
-	index, err := n.askIndex(ctx, opPropose, c.Encode())
+	index, err := n.askIndex(ctx, nodeop.Propose, c.Encode())
 	if err != nil {
 		return err
 	}
@@ -122,7 +123,7 @@ func (n *Node) awaitEverywhere(ctx context.Context, index uint64, limit time.Dur
 	defer cancel()
 	request, nodes := binary.BigEndian.AppendUint64(nil, index), n.Nodes()
 	parallel(nodes, len(nodes), func(node meta.Node) {
-		_, _ = n.net.Call(ctx, node.ID, opAwait, request) // a node that is down or slow applies the change later
+		_, _ = n.net.Call(ctx, node.ID, nodeop.Await, request) // a node that is down or slow applies the change later
 	})
 }
 
@@ -130,7 +131,7 @@ func (n *Node) awaitEverywhere(ctx context.Context, index uint64, limit time.Dur
 //
 // Errors: protocol.NoQuorum.
 func (n *Node) Sync(ctx context.Context) error {
-	index, err := n.askIndex(ctx, opSync, nil)
+	index, err := n.askIndex(ctx, nodeop.Sync, nil)
 	if err == nil {
 		err = n.awaitApplied(ctx, index, nil)
 	}

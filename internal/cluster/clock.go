@@ -11,14 +11,11 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
-	"github.com/millrace-mq/millrace/internal/cluster/peer"
 	"github.com/millrace-mq/millrace/internal/cluster/replica"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/protocol"
 )
-
-// opClock asks a node for its clockReport. Release 0.2.0 answers UNSUPPORTED.
-const opClock peer.Op = 0xDD
 
 const (
 	// clockInterval is the pause between comparisons.
@@ -34,7 +31,7 @@ const (
 	clockSettling = 5 * time.Second
 )
 
-// clockReport is the reply to opClock. Times are ns since 1970.
+// clockReport is the reply to nodeop.Clock. Times are ns since 1970.
 type clockReport struct {
 	Wall     int64             `json:"wall"`
 	Kept     int64             `json:"kept"` // the time that the node uses
@@ -138,7 +135,7 @@ func (v *clockVerdict) unfit() bool {
 // prepareClock registers what compareClocks needs, before the network starts.
 func (n *Node) prepareClock() {
 	c := &n.clock
-	n.net.Handle(opClock, func(context.Context, meta.NodeID, []byte) ([]byte, error) {
+	n.net.Handle(nodeop.Clock, func(context.Context, meta.NodeID, []byte) ([]byte, error) {
 		v := c.last.Load()
 		return json.Marshal(clockReport{Wall: c.wall(), Kept: c.elapsed() + int64(v.earliest), Anchored: v.anchored, Verdict: v.info()})
 	})
@@ -224,7 +221,7 @@ func (n *Node) askClocks(members []meta.Node, before map[meta.NodeID]peerClock) 
 // is early by them.
 func (n *Node) askClock(ctx context.Context, node meta.NodeID) (peerClock, error) {
 	_, sent := n.clock.read()
-	reply, err := n.net.Call(ctx, node, opClock, nil)
+	reply, err := n.net.Call(ctx, node, nodeop.Clock, nil)
 	_, at := n.clock.read()
 	if err != nil {
 		return peerClock{}, err

@@ -8,13 +8,10 @@ import (
 	"sync"
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/cluster/peer"
 	"github.com/millrace-mq/millrace/internal/cluster/replica"
+	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/protocol"
 )
-
-// opFitness is one-way, and carries the sender's fitness. Release 0.2.0 ignores it and sends none, so it counts as fit.
-const opFitness peer.Op = 0xD4
 
 // fitness is what a node tells the others about itself, when they come up and whenever it changes.
 type fitness struct {
@@ -57,7 +54,7 @@ func (n *Node) announceFitness() {
 	if err != nil {
 		panic(err) // numbers only
 	}
-	n.net.Broadcast(opFitness, body)
+	n.net.Broadcast(nodeop.Fitness, body)
 }
 
 // announceDamage tells all nodes if this node's damaged replicas have changed, so that their leaders can count them.

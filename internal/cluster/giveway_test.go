@@ -16,8 +16,8 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/cluster"
-	"github.com/millrace-mq/millrace/internal/cluster/replica"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
@@ -195,7 +195,7 @@ func (c appendDropper) Write(b []byte) (int, error) {
 	b = bytes.Clone(b)
 	for rest := b; c.on.Load() && len(rest) >= protocol.HeaderSize; {
 		h := protocol.HeaderOf(rest)
-		if h.Magic() == protocol.MagicPeer && h.Opcode() == replica.OpRaft && h.FrameSize() > 120 {
+		if h.Magic() == protocol.MagicPeer && h.Opcode() == nodeop.Raft && h.FrameSize() > 120 {
 			rest[1] = 0xFF
 		}
 		rest = rest[min(h.FrameSize(), uint64(len(rest))):]

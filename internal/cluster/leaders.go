@@ -8,6 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/cluster/peer"
+	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -52,7 +53,7 @@ func appendClaim(dst []byte, p meta.PartitionID, term uint32) []byte {
 
 func newLeaders(self meta.NodeID, net *peer.Net) *leaders {
 	l := &leaders{self: self, net: net, table: map[meta.PartitionID]claim{}, own: map[meta.PartitionID]uint32{}, told: map[meta.NodeID]bool{}}
-	net.Receive(opLeaders, l.receive)
+	net.Receive(nodeop.Leaders, l.receive)
 	net.Watch(l.peerChanged)
 	return l
 }
@@ -121,7 +122,7 @@ func (l *leaders) announce(p meta.PartitionID, term uint32) {
 	l.record(p, claim{l.self, term})
 	m := peer.Message{Body: appendClaim(nil, p, term)}
 	for node := range l.told {
-		l.net.Send(node, peer.Control, opLeaders, m) // dropped only if the node is going down; it gets the whole list later
+		l.net.Send(node, peer.Control, nodeop.Leaders, m) // dropped only if the node is going down; it gets the whole list later
 	}
 }
 
@@ -148,7 +149,7 @@ func (l *leaders) peerChanged(node meta.NodeID, up bool) {
 	for p, term := range l.own {
 		list = appendClaim(list, p, term)
 	}
-	l.net.Send(node, peer.Control, opLeaders, peer.Message{Head: []byte{1}, Body: list})
+	l.net.Send(node, peer.Control, nodeop.Leaders, peer.Message{Head: []byte{1}, Body: list})
 }
 
 func (l *leaders) receive(from meta.NodeID, head, body []byte) {

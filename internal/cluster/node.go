@@ -17,22 +17,10 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/cluster/peer"
 	"github.com/millrace-mq/millrace/internal/cluster/replica"
+	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
-)
-
-// The opcodes of this package between nodes.
-const (
-	opPropose   peer.Op = 0xC7 // to the metadata leader: a command; the reply is its index
-	opSync      peer.Op = 0xC8 // to the metadata leader; the reply is its commit index
-	opLeaders   peer.Op = 0xC9 // one-way: partitions that the sender leads or has given up
-	opReport    peer.Op = 0xCA // the state of the partitions that the node leads
-	opTransfer  peer.Op = 0xCB // to a partition's leader
-	opPartition peer.Op = 0xD0 // to a partition's leader: a request of its broker
-	opAwait     peer.Op = 0xD1 // replied to once the node has applied an index
-	opRoster    peer.Op = 0xD2 // one-way: the members that the sender knows
-	opRemoved   peer.Op = 0xD3 // one-way: the former members that the sender knows
 )
 
 // metaDir is the directory of the metadata group's log.
@@ -199,33 +187,33 @@ func (n *Node) Open() (err error) {
 // Start connects to the other nodes, without waiting for a quorum. client is the address that clients should dial, and
 // serve takes ownership of the connections that other nodes forward. Close closes l.
 func (n *Node) Start(l net.Listener, client string, serve func(net.Conn)) {
-	n.net.Receive(replica.OpRaft, n.raft.Receive)
-	n.net.Handle(replica.OpFiles, n.raft.ServeFiles)
-	n.net.Handle(replica.OpReserve, n.raft.ServeReserve)
+	n.net.Receive(nodeop.Raft, n.raft.Receive)
+	n.net.Handle(nodeop.Files, n.raft.ServeFiles)
+	n.net.Handle(nodeop.Reserve, n.raft.ServeReserve)
 	n.net.Watch(n.watchFitness)
-	n.net.Receive(opFitness, n.receiveFitness)
+	n.net.Receive(nodeop.Fitness, n.receiveFitness)
 	n.net.Watch(n.raft.PeerChanged)
-	n.net.Handle(opPropose, n.servePropose)
-	n.net.Handle(opSync, n.serveSync)
-	n.net.Handle(opAwait, n.serveAwait)
-	n.net.Handle(opReport, n.serveReport)
-	n.net.Handle(opTransfer, n.serveTransfer)
-	n.net.Handle(opDigest, n.serveDigest)
-	n.net.Handle(opArchive, n.serveArchive)
+	n.net.Handle(nodeop.Propose, n.servePropose)
+	n.net.Handle(nodeop.Sync, n.serveSync)
+	n.net.Handle(nodeop.Await, n.serveAwait)
+	n.net.Handle(nodeop.Report, n.serveReport)
+	n.net.Handle(nodeop.Transfer, n.serveTransfer)
+	n.net.Handle(nodeop.Digest, n.serveDigest)
+	n.net.Handle(nodeop.Archive, n.serveArchive)
 	n.net.Watch(n.archives.noticePeer)
 	n.prepareBalancing()
 	n.prepareClock()
-	n.net.Handle(opPartition, n.servePartition)
+	n.net.Handle(nodeop.Partition, n.servePartition)
 	n.net.OnStream(func(_ meta.NodeID, nc net.Conn) { serve(nc) })
-	n.net.Receive(opRoster, n.receiveRoster)
-	n.net.Receive(opRemoved, n.receiveRemoved)
+	n.net.Receive(nodeop.Roster, n.receiveRoster)
+	n.net.Receive(nodeop.Removed, n.receiveRemoved)
 	n.net.Watch(n.sendRoster)
 	n.net.Watch(n.releaseRemoved)
 	n.net.OnIntroduction(n.serveIntroduction)
-	n.net.Receive(opStamp, n.runs.receive)
+	n.net.Receive(nodeop.Stamp, n.runs.receive)
 	n.net.OnJoin(n.serveJoin)
-	n.net.Handle(opBackup, n.serveBackup)
-	n.net.Handle(opBackupRead, n.serveBackupRead)
+	n.net.Handle(nodeop.Backup, n.serveBackup)
+	n.net.Handle(nodeop.BackupRead, n.serveBackupRead)
 	accessVersion := max(n.catalog.state.Access().Version, n.founding.Access.Version)
 	n.started.Store(true)
 	n.net.Start(l)
@@ -321,7 +309,7 @@ func (n *Node) Call(ctx context.Context, p meta.PartitionID, request []byte) ([]
 	if err != nil {
 		return nil, err
 	}
-	return n.net.Call(ctx, leader, opPartition, append(appendPartition(nil, p), request...))
+	return n.net.Call(ctx, leader, nodeop.Partition, append(appendPartition(nil, p), request...))
 }
 
 func (n *Node) servePartition(ctx context.Context, _ meta.NodeID, request []byte) ([]byte, error) {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/cluster/peer"
+	"github.com/millrace-mq/millrace/internal/message/nodeop"
 )
 
 // roster is the nodes that this node connects to. It can be ahead of the metadata: a node that has just joined, or was
@@ -111,10 +112,10 @@ func (n *Node) sendRoster(to meta.NodeID, send bool) {
 	}
 	news := n.news()
 	if list, err := json.Marshal(news.Removed); err == nil && len(news.Removed) > 0 {
-		n.net.Send(to, peer.Control, opRemoved, peer.Message{Body: list})
+		n.net.Send(to, peer.Control, nodeop.Removed, peer.Message{Body: list})
 	}
 	if list, err := json.Marshal(news.Nodes); err == nil {
-		n.net.Send(to, peer.Control, opRoster, peer.Message{Body: list})
+		n.net.Send(to, peer.Control, nodeop.Roster, peer.Message{Body: list})
 	}
 }
 

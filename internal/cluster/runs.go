@@ -13,6 +13,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/cluster/peer"
+	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/storage"
 )
 
@@ -24,8 +25,6 @@ const (
 	runsKind    = "runs"
 	runsVersion = 1
 	maxRuns     = 64 // the oldest is forgotten
-
-	opStamp peer.Op = 0xCE // one-way: the sender's durable stamp
 )
 
 // stamp is a point in the life of a data directory.
@@ -191,7 +190,7 @@ func (r *runs) announce() {
 		if told == r.durable {
 			continue
 		}
-		if body, err := json.Marshal(r.durable); err == nil && r.n.net.Send(node, peer.Control, opStamp, peer.Message{Body: body}) {
+		if body, err := json.Marshal(r.durable); err == nil && r.n.net.Send(node, peer.Control, nodeop.Stamp, peer.Message{Body: body}) {
 			r.told[node] = r.durable
 		}
 	}

@@ -10,9 +10,10 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/cluster/replica"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/internal/message/nodeop"
 )
 
-// report is one node's answer to opReport, whose request is a topic id in JSON, or 0 for all topics.
+// report is one node's answer to nodeop.Report, whose request is a topic id in JSON, or 0 for all topics.
 type report struct {
 	Led     []view             `json:"led"`
 	Damaged []meta.PartitionID `json:"damaged"` // the node's own replicas
@@ -151,7 +152,7 @@ func (n *Node) survey(ctx context.Context, topic uint64) *survey {
 	nodes := n.peers()
 	parallel(nodes, len(nodes), func(node meta.Node) {
 		var r report
-		reply, err := n.net.Call(ctx, node.ID, opReport, fmt.Append(nil, topic))
+		reply, err := n.net.Call(ctx, node.ID, nodeop.Report, fmt.Append(nil, topic))
 		if err == nil {
 			err = json.Unmarshal(reply, &r)
 		} else if why := n.net.Why(node.ID); why != nil {

@@ -13,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/cluster/replica"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -39,7 +40,7 @@ func (n *Node) Transfer(ctx context.Context, topic string, m *clusterinfo.Transf
 	if err != nil {
 		return err
 	}
-	if _, err := n.askLeader(ctx, id, opTransfer, binary.BigEndian.AppendUint64(appendPartition(nil, id), uint64(to))); err != nil {
+	if _, err := n.askLeader(ctx, id, nodeop.Transfer, binary.BigEndian.AppendUint64(appendPartition(nil, id), uint64(to))); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, leaderPatience*n.options.ElectionTimeout)

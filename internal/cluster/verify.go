@@ -13,15 +13,12 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/base/plural"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/cluster/peer"
 	"github.com/millrace-mq/millrace/internal/cluster/replica"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
-
-// opDigest asks a node about its replica: a digestRequest, answered with a digestReply.
-const opDigest peer.Op = 0xD5
 
 // Bounds of one step of a comparison.
 const (
@@ -182,7 +179,7 @@ func (n *Node) askDigest(ctx context.Context, r meta.Replica, q digestRequest, r
 	a := &answer{client: result.Client}
 	b, err := json.Marshal(q)
 	if err == nil {
-		b, err = n.net.Call(ctx, r.Node, opDigest, b)
+		b, err = n.net.Call(ctx, r.Node, nodeop.Digest, b)
 	}
 	if err == nil {
 		err = json.Unmarshal(b, &a.digestReply)

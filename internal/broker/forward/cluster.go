@@ -35,13 +35,6 @@ type Cluster interface {
 	Handle(op protocol.Opcode, handler func(ctx context.Context, request []byte) ([]byte, error))
 }
 
-// Opcodes of node-to-node calls.
-const (
-	CallExecute protocol.Opcode = 0xD8 // Execution: a client's request
-	CallLegacy  protocol.Opcode = 0xD9 // an append or a commit of a HermitMQ client
-	CallGroups  protocol.Opcode = 0xDA // a group coordinator's access to partitions
-)
-
 const (
 	// Patience is how long a request waits for a leader before it is refused with NO_QUORUM.
 	Patience = 2 * time.Second

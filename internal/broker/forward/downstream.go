@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -84,7 +85,7 @@ func (d *downstream) begin(b []byte) (own bool, err error) {
 			l.session.completed(l, h.Subscription())
 		}
 	case protocol.MagicResponse:
-		if Private(h.Opcode()) || h.Opcode() == protocol.OpCommit {
+		if nodeop.OnLink(h.Opcode()) || h.Opcode() == protocol.OpCommit {
 			return true, nil
 		}
 		l.session.responded(l, h)

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -79,7 +80,7 @@ func TestDownstreamKeepsFramesWhole(t *testing.T) {
 			case 2:
 				h.PutResponse(protocol.OpSubscribe, protocol.OK, 0, id, 0, len(body))
 			case 3:
-				h.PutResponse(OpFence, protocol.OK, 0, id, 0, len(body))
+				h.PutResponse(nodeop.Fence, protocol.OK, 0, id, 0, len(body))
 				before := len(want)
 				own, l.calls[id] = true, func(payload []byte, err error) {
 					require.NoError(t, err)

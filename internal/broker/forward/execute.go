@@ -9,6 +9,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -27,7 +28,7 @@ type Execution struct {
 	Coordinator bool `json:"coordinator,omitempty"`
 }
 
-// Decode reads the request of CallExecute.
+// Decode reads the request of nodeop.Execute.
 func (e *Execution) Decode(request []byte) error { return json.Unmarshal(request, e) }
 
 // Result is the reply to an Execution.
@@ -36,7 +37,7 @@ type Result struct {
 	Items   int // for the response's header
 }
 
-// Encode returns the reply of CallExecute.
+// Encode returns the reply of nodeop.Execute.
 func (r Result) Encode() []byte { return binary.BigEndian.AppendUint32(r.Payload, uint32(r.Items)) }
 
 // execute runs e on one node.
@@ -45,7 +46,7 @@ func (r *Router) execute(ctx context.Context, node uint64, e Execution) (Result,
 	if err != nil {
 		return Result{}, err
 	}
-	reply, err := r.cluster.Call(ctx, node, CallExecute, request)
+	reply, err := r.cluster.Call(ctx, node, nodeop.Execute, request)
 	if err != nil {
 		return Result{}, err
 	}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/wait"
+	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -18,9 +19,6 @@ import (
 // would. The leader resolves its positions, and is asked every checkEvery how far the log has come. Whenever the replica
 // cannot continue, the subscription ends with NOT_LEADER. The client subscribes again at its offset, and is relayed
 // to the leader until the replica has recovered.
-
-// CallFollower is the node-to-node call that asks a leader about its logs: a LogQuery, answered with []LogState.
-const CallFollower protocol.Opcode = 0xDB
 
 const (
 	// catchUp is how long a new subscription waits for the replica to reach the leader's end.
@@ -164,7 +162,7 @@ func (s *Session) query(leader uint64, q LogQuery) (states []LogState, err error
 	defer cancel()
 	b, err := json.Marshal(q)
 	if err == nil {
-		b, err = s.router.cluster.Call(ctx, leader, CallFollower, b)
+		b, err = s.router.cluster.Call(ctx, leader, nodeop.Follower, b)
 	}
 	if err == nil {
 		err = json.Unmarshal(b, &states)

@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"time"
+
+	"github.com/millrace-mq/millrace/internal/message/nodeop"
 )
 
 // retireTimeout is how long a former leader has to answer what it was sent before its link is closed.
@@ -71,7 +73,7 @@ func (s *Session) retireMoved(l *link) {
 	s.spawn(func() {
 		ctx, cancel := context.WithTimeout(s.life, retireTimeout)
 		defer cancel()
-		_, flushes, err := l.call(ctx, OpRetire, 0, "", payload)
+		_, flushes, err := l.call(ctx, nodeop.Retire, 0, "", payload)
 		if err != nil {
 			l.fail(err)
 			return
@@ -85,7 +87,7 @@ func (s *Session) retireMoved(l *link) {
 	})
 }
 
-// maxRetired is how many handles one OpRetire lists, so that it fits a control frame.
+// maxRetired is how many handles one nodeop.Retire lists, so that it fits a control frame.
 const maxRetired = 10_000
 
 // quiesceState is how far Quiesce has come.
@@ -110,7 +112,7 @@ func (s *Session) Quiesce() bool {
 		s.quiesce = quiescing
 		s.spawn(func() {
 			for _, l := range list {
-				if _, _, err := l.call(s.life, OpQuiesce, 0, "", nil); err != nil {
+				if _, _, err := l.call(s.life, nodeop.Quiesce, 0, "", nil); err != nil {
 					l.fail(err)
 				}
 			}

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -205,7 +206,7 @@ func (s *Session) Open(ctx context.Context, id uint32, t Topic, partition uint32
 		}
 		ctx, cancel := context.WithTimeout(ctx, openTimeout)
 		defer cancel()
-		if reply, _, err = l.call(ctx, OpOpen, id, t.Name, Open{t.ID, partition}.encode()); err != nil {
+		if reply, _, err = l.call(ctx, nodeop.Open, id, t.Name, Open{t.ID, partition}.encode()); err != nil {
 			return err
 		}
 		s.mu.Lock()
@@ -346,7 +347,7 @@ func (s *Session) Fence() error {
 	for _, l := range list {
 		l.dirty = false
 	}
-	return s.fence(list, OpFence)
+	return s.fence(list, nodeop.Fence)
 }
 
 func (s *Session) fence(list []*link, op protocol.Opcode) error {
@@ -374,5 +375,5 @@ func (s *Session) Finish() {
 	s.mu.Lock()
 	list := s.connected()
 	s.mu.Unlock()
-	_ = s.fence(list, OpQuiesce) // a failure has closed the client's connection
+	_ = s.fence(list, nodeop.Quiesce) // a failure has closed the client's connection
 }

@@ -5,25 +5,9 @@ import (
 	"encoding/json"
 	"net/netip"
 
+	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/protocol"
 )
-
-// Opcodes that only a link carries. They are not in protocol.Opcodes, so a client that sends one is refused.
-const (
-	// OpAttach is the first frame of a link. Its payload is an Origin, and it has no response.
-	OpAttach protocol.Opcode = 0xB0
-	// OpOpen is OPEN with the handle number in the header and Open as its payload.
-	OpOpen protocol.Opcode = 0xB1
-	// OpFence is answered after every earlier run, SETTLE and COMMIT of the link.
-	OpFence protocol.Opcode = 0xB2
-	// OpRetire is OpFence that also closes the handles it lists, as u32 each. Their subscriptions end with NOT_LEADER.
-	OpRetire protocol.Opcode = 0xB3
-	// OpQuiesce is OpFence after which the link's subscriptions deliver nothing more.
-	OpQuiesce protocol.Opcode = 0xB4
-)
-
-// Private reports whether only links carry an opcode.
-func Private(op protocol.Opcode) bool { return op >= OpAttach && op <= OpQuiesce }
 
 // Origin describes the client that a link serves.
 type Origin struct {
@@ -43,13 +27,13 @@ type Origin struct {
 // attach returns the first frame of a link.
 func (o *Origin) attach() ([]byte, error) {
 	payload, err := json.Marshal(o)
-	return appendRequest(nil, OpAttach, 0, 0, 0, "", payload), err
+	return appendRequest(nil, nodeop.Attach, 0, 0, 0, "", payload), err
 }
 
-// Decode reads the payload of OpAttach.
+// Decode reads the payload of nodeop.Attach.
 func (o *Origin) Decode(payload []byte) error { return json.Unmarshal(payload, o) }
 
-// Open is the payload of OpOpen.
+// Open is the payload of nodeop.Open.
 //
 //	topic u64 | partition u32
 type Open struct {

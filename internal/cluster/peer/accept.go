@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -53,10 +54,10 @@ func (n *Net) serve(nc net.Conn) {
 	stop := context.AfterFunc(ctx, func() { hangUp(nc) })
 	remote, err := n.admit(ctx, nc)
 	if err == nil && remote.Purpose == forJoin && n.onJoin != nil {
-		_ = answer(nc, opJoin, func(request []byte) ([]byte, error) { return n.onJoin(ctx, remote.Node, request) }) // the joining node reports it
+		_ = answer(nc, nodeop.Join, func(request []byte) ([]byte, error) { return n.onJoin(ctx, remote.Node, request) }) // the joining node reports it
 	}
 	if err == nil && remote.Purpose == forIntroduction && n.onIntroduction != nil {
-		_ = answer(nc, opJoin, func(request []byte) ([]byte, error) { return n.onIntroduction(ctx, remote.Node, request) }) // it is repeated
+		_ = answer(nc, nodeop.Join, func(request []byte) ([]byte, error) { return n.onIntroduction(ctx, remote.Node, request) }) // it is repeated
 	}
 	n.handshaking.Add(-1)
 	if err != nil && !errors.Is(err, io.EOF) && n.life.Err() == nil {

@@ -8,15 +8,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// Op is an opcode between nodes, from 0xC4 to 0xDF. The client listener serves none of them.
+// Op is an opcode between nodes, from package nodeop.
 type Op = protocol.Opcode
-
-// The opcodes of the handshake.
-const (
-	opHello Op = 0xC4
-	opProof Op = 0xC5
-	opJoin  Op = 0xC6
-)
 
 // MaxMessage is the largest message, request or reply, in bytes.
 const MaxMessage = 256 << 20

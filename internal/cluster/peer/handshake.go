@@ -17,6 +17,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/base/addrlist"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -141,7 +142,7 @@ func (o *Options) connectWith(ctx context.Context, secret []byte, addr string, p
 // greet is the dialer's side of the handshake.
 func (o *Options) greet(nc net.Conn, secret []byte, p purpose, to meta.NodeID) (remote hello, err error) {
 	request := o.hello(p, to)
-	reply, err := exchange(nc, opHello, request, maxHandshake)
+	reply, err := exchange(nc, nodeop.Hello, request, maxHandshake)
 	if refusal, ok := err.(*protocol.Error); ok && refusal.Code == protocol.Unsupported {
 		return remote, denied("%s is a client address; name the node's listen.peer address", nc.RemoteAddr())
 	}
@@ -151,7 +152,7 @@ func (o *Options) greet(nc net.Conn, secret []byte, p purpose, to meta.NodeID) (
 	if err := json.Unmarshal(reply, &remote); err != nil {
 		return remote, err
 	}
-	proof, err := exchange(nc, opProof, prove(secret, "dialer", request, reply), maxHandshake)
+	proof, err := exchange(nc, nodeop.Proof, prove(secret, "dialer", request, reply), maxHandshake)
 	if err == nil && !hmac.Equal(proof, prove(secret, "acceptor", request, reply)) {
 		err = errSecret
 	}
@@ -198,7 +199,7 @@ func answer(nc net.Conn, op Op, f func(request []byte) ([]byte, error)) error {
 func (n *Net) admit(ctx context.Context, nc net.Conn) (remote hello, err error) {
 	o := &n.options
 	var request, reply []byte
-	err = answer(nc, opHello, func(b []byte) ([]byte, error) {
+	err = answer(nc, nodeop.Hello, func(b []byte) ([]byte, error) {
 		if err := json.Unmarshal(b, &remote); err != nil {
 			return nil, denied("malformed HELLO")
 		}
@@ -211,7 +212,7 @@ func (n *Net) admit(ctx context.Context, nc net.Conn) (remote hello, err error) 
 	if err != nil {
 		return remote, err
 	}
-	return remote, answer(nc, opProof, func(proof []byte) ([]byte, error) {
+	return remote, answer(nc, nodeop.Proof, func(proof []byte) ([]byte, error) {
 		for _, secret := range o.Secrets().all() {
 			if hmac.Equal(proof, prove(secret, "dialer", request, reply)) {
 				return prove(secret, "acceptor", request, reply), n.believe(ctx, remote)
@@ -315,7 +316,7 @@ func askOnce(ctx context.Context, nc net.Conn, request []byte) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	defer cancel()
 	defer context.AfterFunc(ctx, func() { hangUp(nc) })()
-	return exchange(nc, opJoin, request, MaxMessage)
+	return exchange(nc, nodeop.Join, request, MaxMessage)
 }
 
 // Identify returns the id of the authenticated process at addr, which need not be a member of a cluster.

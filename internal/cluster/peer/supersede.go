@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -50,7 +51,7 @@ func Claimed(ctx context.Context, o Options, addr string) (cluster uint64, node 
 	defer hangUp(nc)
 	defer context.AfterFunc(ctx, func() { hangUp(nc) })()
 	var remote hello
-	reply, err := exchange(nc, opHello, o.hello(forProbe, 0), maxHandshake)
+	reply, err := exchange(nc, nodeop.Hello, o.hello(forProbe, 0), maxHandshake)
 	if err == nil {
 		err = json.Unmarshal(reply, &remote)
 	}

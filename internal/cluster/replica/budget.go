@@ -6,12 +6,9 @@ import (
 	"sync"
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/cluster/peer"
+	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/protocol"
 )
-
-// OpReserve is a call for Node.ServeReserve.
-const OpReserve peer.Op = 0xCF
 
 const (
 	// catchUpWindow bounds the bytes of old frames that are on their way to one node, over all groups. They share a
@@ -125,7 +122,7 @@ func (b *sendBudget) reserve(size int64) {
 		ctx, cancel := context.WithTimeout(context.Background(), fileCallTimeout)
 		defer cancel()
 		request := binary.BigEndian.AppendUint32(nil, uint32(size))
-		_, _ = b.n.cfg.Transport.Call(ctx, b.to, OpReserve, request) // the node is down, so nothing is sent, or its version has no limit
+		_, _ = b.n.cfg.Transport.Call(ctx, b.to, nodeop.Reserve, request) // the node is down, so nothing is sent, or its version has no limit
 		b.mu.Lock()
 		defer b.mu.Unlock()
 		b.reserving, b.balance = false, b.balance+size
@@ -133,7 +130,7 @@ func (b *sendBudget) reserve(size int64) {
 	})
 }
 
-// ServeReserve answers an OpReserve call, whose request is a number of bytes as u32, once this node's copy rate allows
+// ServeReserve answers a nodeop.Reserve call, whose request is a number of bytes as u32, once this node's copy rate allows
 // the caller to send that many.
 func (n *Node) ServeReserve(ctx context.Context, _ meta.NodeID, request []byte) ([]byte, error) {
 	if len(request) != 4 {

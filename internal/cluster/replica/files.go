@@ -12,6 +12,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -69,7 +70,7 @@ func (c *copyLimits) pace(ctx context.Context, size int, rate int64) error {
 	}
 }
 
-// ServeFiles answers an OpFiles call: topic u64 | partition u32 | a request for storage.Replica.Serve.
+// ServeFiles answers a nodeop.Files call: topic u64 | partition u32 | a request for storage.Replica.Serve.
 func (n *Node) ServeFiles(_ context.Context, _ meta.NodeID, request []byte) ([]byte, error) {
 	if len(request) < 12 {
 		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "file request without a partition"}
@@ -86,7 +87,7 @@ func (g *Group) askFiles(ctx context.Context, node meta.NodeID, request []byte) 
 	ctx, cancel := context.WithTimeout(ctx, fileCallTimeout)
 	defer cancel()
 	head := binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint64(nil, g.cfg.ID.Topic), g.cfg.ID.Partition)
-	return g.n.cfg.Transport.Call(ctx, node, OpFiles, append(head, request...))
+	return g.n.cfg.Transport.Call(ctx, node, nodeop.Files, append(head, request...))
 }
 
 // copier returns askFiles at the node's CopyRate.

@@ -15,12 +15,6 @@ import (
 	"github.com/millrace-mq/millrace/storage"
 )
 
-// The opcodes of replication between nodes.
-const (
-	OpRaft  peer.Op = 0xCC // one-way messages, for Node.Receive
-	OpFiles peer.Op = 0xCD // calls, for Node.ServeFiles
-)
-
 // workers is how many groups run at a time. It exceeds the number of processors because a group waits for the disk
 // when it starts a segment.
 const workers = 16
@@ -192,7 +186,7 @@ func (n *Node) PeerChanged(node meta.NodeID, up bool) {
 
 func (n *Node) reachable(node meta.NodeID) bool { return (*n.up.Load())[node] }
 
-// Receive takes an OpRaft message. It copies what it keeps, and blocks only for a message with frames, while 64 MiB
+// Receive takes a nodeop.Raft message. It copies what it keeps, and blocks only for a message with frames, while 64 MiB
 // of them wait to be written.
 func (n *Node) Receive(from meta.NodeID, head, body []byte) {
 	m, inline, err := decodeMessage(head)

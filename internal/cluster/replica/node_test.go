@@ -18,6 +18,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/cluster/peer"
+	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/internal/testenv/memnet"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -124,9 +125,9 @@ func (c *testCluster) start(id int, mem *vfs.Mem) *testNode {
 		Dial: func(ctx context.Context, addr string) (net.Conn, error) { return c.fabric.Dial(ctx, id, addr) }})
 	n.Node, err = Open(Config{Store: n.store, Self: n.id, Transport: n, CopyRate: 1 << 20})
 	require.NoError(c.t, err)
-	n.net.Receive(OpRaft, n.Receive)
-	n.net.Handle(OpFiles, n.ServeFiles)
-	n.net.Handle(OpReserve, n.ServeReserve)
+	n.net.Receive(nodeop.Raft, n.Receive)
+	n.net.Handle(nodeop.Files, n.ServeFiles)
+	n.net.Handle(nodeop.Reserve, n.ServeReserve)
 	n.net.Watch(n.PeerChanged)
 	n.net.SetMembers([]meta.Node{{ID: 1, Peer: addr(1)}, {ID: 2, Peer: addr(2)}, {ID: 3, Peer: addr(3)}})
 	for i := range c.groups {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/cluster/peer"
+	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/storage"
 )
 
@@ -74,7 +75,7 @@ func (g *Group) transmit(m message, inline []byte, section *storage.Section) boo
 	if m.kind == kindAppend {
 		lane = peer.Data
 	}
-	sent := g.n.cfg.Transport.Send(g.nodeOf(m.to), lane, OpRaft, out)
+	sent := g.n.cfg.Transport.Send(g.nodeOf(m.to), lane, nodeop.Raft, out)
 	if !sent {
 		g.n.dropped.Add(1)
 	}

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/internal/cluster/peer"
+	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/storage"
 )
 
@@ -201,7 +202,7 @@ func (g *Group) abandon() {
 	for _, m := range g.Status().Members {
 		if m.ID != g.self {
 			hello := message{kind: kindHello, group: g.cfg.ID, from: g.self, to: m.ID, term: w.term}
-			g.n.cfg.Transport.Send(m.Node, peer.Control, OpRaft, peer.Message{Head: hello.appendTo(nil)}) // if it is lost, Raft's timeout applies
+			g.n.cfg.Transport.Send(m.Node, peer.Control, nodeop.Raft, peer.Message{Head: hello.appendTo(nil)}) // if it is lost, Raft's timeout applies
 		}
 	}
 	g.n.spawn(w.close) // it calls the host, which must not hold up the ticker
