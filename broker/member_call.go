@@ -1,16 +1,15 @@
 package broker
 
 import (
-	"bytes"
 	"context"
-	"encoding/json"
-	"errors"
 	"fmt"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/broker/leadercall"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -53,11 +52,6 @@ type leaderRequest struct {
 	frames   []byte
 }
 
-func (r *leaderRequest) encode() ([]byte, error) {
-	line, err := json.Marshal(r)
-	return append(append(line, '\n'), r.frames...), err
-}
-
 // leaderReply travels as JSON.
 type leaderReply struct {
 	Offset     uint64        `json:"offset,omitempty"`
@@ -68,29 +62,24 @@ type leaderReply struct {
 	Waiting    *txn.Target   `json:"waiting,omitempty"`
 }
 
-// leaderPause separates attempts while a partition's leader changes.
-const leaderPause = 20 * time.Millisecond
+// send makes one attempt to reach the leader of partition n.
+func (m *member) send(ctx context.Context, t *Topic, n uint32, r *leaderRequest) (leaderReply, error) {
+	via := func(ctx context.Context, to meta.PartitionID, _ protocol.Opcode, b []byte) ([]byte, error) {
+		return m.cluster.Call(ctx, to, b)
+	}
+	return leadercall.Send[leaderReply](ctx, via, meta.PartitionID{Topic: t.id, Partition: n}, nodeop.Partition, r, r.frames)
+}
 
 // call sends r to the leader of partition n, and repeats it after a change of leader until ctx ends.
 func (m *member) call(ctx context.Context, t *Topic, n uint32, r *leaderRequest) (reply leaderReply, err error) {
-	request, err := r.encode()
-	if err != nil {
-		return reply, err
-	}
-	for {
-		body, err := m.cluster.Call(ctx, meta.PartitionID{Topic: t.id, Partition: n}, request)
-		if err == nil {
-			err = json.Unmarshal(body, &reply)
-			return reply, err
-		}
-		if !errors.Is(err, protocol.NotLeader) && !errors.Is(err, protocol.NoQuorum) && !errors.Is(err, protocol.UnknownOutcome) {
-			return reply, err
-		}
-		if partition.Pause(ctx, leaderPause) != nil {
-			return reply, &protocol.Error{Code: protocol.NoQuorum, Hint: "see millrace cluster status",
-				Detail: fmt.Sprintf("partition %d of topic %s has no leader that this node can reach", n, t.name)}
-		}
-	}
+	err = leadercall.Policy{GiveUp: func(_, _ error) error {
+		return &protocol.Error{Code: protocol.NoQuorum, Hint: "see millrace cluster status",
+			Detail: fmt.Sprintf("partition %d of topic %s has no leader that this node can reach", n, t.name)}
+	}}.Retry(ctx, leadercall.Repeatable, func() (err error) {
+		reply, err = m.send(ctx, t, n, r)
+		return err
+	})
+	return reply, err
 }
 
 // callAll sends r to the leaders of all partitions, within clusterTimeout. After an error, some replies are
@@ -107,17 +96,10 @@ func (m *member) callAll(ctx context.Context, t *Topic, r *leaderRequest) ([]lea
 }
 
 func (m *member) Serve(ctx context.Context, id meta.PartitionID, request []byte) ([]byte, error) {
-	var r leaderRequest
-	line, frames, _ := bytes.Cut(request, []byte{'\n'})
-	if err := json.Unmarshal(line, &r); err != nil {
-		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "request to a partition's leader: " + err.Error()}
-	}
-	r.frames = frames
-	reply, err := m.serve(ctx, id, &r)
-	if err != nil {
-		return nil, CodeOf(err)
-	}
-	return json.Marshal(&reply)
+	return leadercall.Handler(func(ctx context.Context, r *leaderRequest, frames []byte) (leaderReply, error) {
+		r.frames = frames
+		return m.serve(ctx, id, r)
+	})(ctx, request)
 }
 
 func (m *member) serve(ctx context.Context, id meta.PartitionID, r *leaderRequest) (reply leaderReply, err error) {

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/leadercall"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
@@ -14,20 +14,10 @@ import (
 // forwardTransaction passes a transaction to the leader of its source. Unlike call it does not repeat a request that
 // may have taken effect, because only the client knows whether it can.
 func (m *member) forwardTransaction(ctx context.Context, t *Topic, n uint32, encoded []byte) error {
-	request, err := (&leaderRequest{Op: opTransact, Partitions: len(t.Partitions()), frames: encoded}).encode()
-	if err != nil {
-		return err
-	}
-	for began := m.Steady(); ; {
-		_, err := m.cluster.Call(ctx, meta.PartitionID{Topic: t.id, Partition: n}, request)
-		if _, answered := errors.AsType[*protocol.Error](err); err != nil && !answered {
-			return &protocol.Error{Code: protocol.UnknownOutcome, Detail: "the partition's leader did not answer: " + err.Error()}
-		}
-		moved := errors.Is(err, protocol.NotLeader) || errors.Is(err, protocol.NoQuorum)
-		if !moved || m.Steady()-began > int64(time.Second) || partition.Pause(ctx, leaderPause) != nil {
-			return err
-		}
-	}
+	return leadercall.Policy{Patience: time.Second}.Retry(ctx, leadercall.Once, func() error {
+		_, err := m.send(ctx, t, n, &leaderRequest{Op: opTransact, Partitions: len(t.Partitions()), frames: encoded})
+		return leadercall.Interrupted("the partition's leader did not answer", err)
+	})
 }
 
 // admitRemote asks the leader of a target whether it has room for a share.

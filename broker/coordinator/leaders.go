@@ -2,7 +2,6 @@ package coordinator
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -11,6 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/internal/broker/forward"
+	"github.com/millrace-mq/millrace/internal/broker/leadercall"
 	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/offset"
@@ -77,19 +77,9 @@ type reply struct {
 }
 
 func (l *leaders) call(ctx context.Context, node uint64, c call) (r reply, err error) {
-	request, err := json.Marshal(c)
-	if err != nil {
-		return r, err
-	}
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	encoded, err := l.send(ctx, node, request)
-	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled) {
-		err = &protocol.Error{Code: protocol.UnknownOutcome, Detail: fmt.Sprintf("node %016x: %v", node, err)}
-	}
-	if err == nil {
-		err = json.Unmarshal(encoded, &r)
-	}
+	r, err = leadercall.Send[reply](ctx, l.send, node, nodeop.Groups, c)
 	if err == nil && (c.Verb == verbStates || c.Verb == verbLags || c.Verb == verbOwn) && (len(r.States) != len(c.Partitions) || len(r.Codes) != len(c.Owners)) {
 		err = fmt.Errorf("coordinator: node %016x answered for %d of %d partitions", node, len(r.States), len(c.Partitions))
 	}
@@ -98,9 +88,10 @@ func (l *leaders) call(ctx context.Context, node uint64, c call) (r reply, err e
 
 // send makes a call, and returns when ctx ends at the latest. Cluster.Call runs this node's handler on the calling
 // goroutine, and a hung disk blocks that regardless of ctx. The group must go on with the partitions' new leaders then.
-func (l *leaders) send(ctx context.Context, node uint64, request []byte) ([]byte, error) {
+func (l *leaders) send(ctx context.Context, node uint64, op protocol.Opcode, request []byte) (_ []byte, err error) {
+	defer func() { err = leadercall.Interrupted(fmt.Sprintf("node %016x", node), err) }()
 	if node != l.cluster.Self() {
-		return l.cluster.Call(ctx, node, nodeop.Groups, request)
+		return l.cluster.Call(ctx, node, op, request)
 	}
 	select {
 	case l.local <- struct{}{}:
@@ -111,7 +102,7 @@ func (l *leaders) send(ctx context.Context, node uint64, request []byte) ([]byte
 	done := make(chan error, 1)
 	l.spawn(func() {
 		var err error
-		encoded, err = l.cluster.Call(ctx, node, nodeop.Groups, request)
+		encoded, err = l.cluster.Call(ctx, node, op, request)
 		<-l.local
 		done <- err
 	})
@@ -159,14 +150,17 @@ func (l *leaders) states(t *broker.Topic, c call, partitions []uint32) ([]state,
 		c.Verb = verbStates
 	}
 	states := slices.Repeat([]state{unknown}, int(topic.Partitions))
-	again := func(err error) bool { return c.Verb == verbStates && forward.Lost(err) }
-	return states, forward.Retry(l.life, l.cluster, again, func() error {
+	attempt := func() error {
 		return l.each(l.life, t, partitions, c, nil, func(led []uint32, r *reply) {
 			for i, n := range led {
 				states[n] = r.States[i]
 			}
 		})
-	})
+	}
+	if c.Verb == verbLags {
+		return states, attempt()
+	}
+	return states, forward.Policy(l.cluster).Retry(l.life, leadercall.Repeatable, attempt)
 }
 
 // snapshot fetches a group's state in some topics. A partition that stays unknown gets its right epoch when its
@@ -233,7 +227,7 @@ func (l *leaders) seek(ctx context.Context, t *broker.Topic, group string, items
 	}
 	moved := make([]protocol.SeekItem, len(items))
 	round := func(preview bool) error {
-		return forward.Retry(ctx, l.cluster, forward.Lost, func() error {
+		return forward.Policy(l.cluster).Retry(ctx, leadercall.Repeatable, func() error {
 			return l.each(ctx, t, partitions, call{Verb: verbSeek, Group: group, Preview: preview}, func(c *call) {
 				c.Items = slices.DeleteFunc(slices.Clone(items), func(it protocol.OffsetsItem) bool { return !slices.Contains(c.Partitions, it.Partition) })
 			}, func(_ []uint32, r *reply) {
@@ -259,7 +253,7 @@ func (l *leaders) seek(ctx context.Context, t *broker.Topic, group string, items
 
 // forget is broker.Topic.ForgetGroup across leaders.
 func (l *leaders) forget(ctx context.Context, t *broker.Topic, group string) (partitions int, err error) {
-	err = forward.Retry(ctx, l.cluster, forward.Lost, func() error {
+	err = forward.Policy(l.cluster).Retry(ctx, leadercall.Repeatable, func() error {
 		return l.each(ctx, t, ref(t).All(), call{Verb: verbForget, Group: group}, nil, func(_ []uint32, r *reply) { partitions += r.Forgotten })
 	})
 	return partitions, err

@@ -7,6 +7,7 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/group"
 	"github.com/millrace-mq/millrace/internal/broker/forward"
+	"github.com/millrace-mq/millrace/internal/broker/leadercall"
 	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -19,7 +20,7 @@ import (
 func NewMember(b *broker.Broker, log *slog.Logger, c forward.Cluster) *Groups {
 	s := newGroups(b, log)
 	s.leaders = &leaders{broker: b, cluster: c, life: s.life, spawn: s.spawn, local: make(chan struct{}, maxLocalCalls)}
-	c.Handle(nodeop.Groups, s.leaders.serve)
+	c.Handle(nodeop.Groups, leadercall.Handler(s.leaders.serve))
 	s.spawn(s.run)
 	s.spawn(s.followLeadership)
 	return s

@@ -2,7 +2,6 @@ package coordinator
 
 import (
 	"context"
-	"encoding/json"
 	"slices"
 
 	"github.com/millrace-mq/millrace/broker"
@@ -13,19 +12,7 @@ import (
 var errNotLed = &protocol.Error{Code: protocol.NotLeader, Detail: "the node does not lead the partition"}
 
 // serve answers a coordinator's call for the partitions that this node leads.
-func (l *leaders) serve(ctx context.Context, request []byte) ([]byte, error) {
-	var c call
-	if err := json.Unmarshal(request, &c); err != nil {
-		return nil, err
-	}
-	r, err := l.answer(ctx, &c)
-	if err != nil {
-		return nil, broker.CodeOf(err)
-	}
-	return json.Marshal(r)
-}
-
-func (l *leaders) answer(ctx context.Context, c *call) (r reply, err error) {
+func (l *leaders) serve(ctx context.Context, c *call, _ []byte) (r reply, err error) {
 	switch c.Verb {
 	case verbGroups:
 		r.Names = slices.DeleteFunc(l.broker.GroupNames(), func(name string) bool { return name <= c.Group })

@@ -2,7 +2,6 @@ package server
 
 import (
 	"context"
-	"encoding/json"
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/internal/broker/forward"
@@ -52,11 +51,7 @@ func (c *conn) subscribeAtFollower(r *request, d *handle) *protocol.SubscribeRep
 }
 
 // serveLogQuery tells a follower's node about partitions that this node leads.
-func (s *Server) serveLogQuery(ctx context.Context, payload []byte) ([]byte, error) {
-	var q forward.LogQuery
-	if err := json.Unmarshal(payload, &q); err != nil {
-		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "malformed query of logs"}
-	}
+func (s *Server) serveLogQuery(ctx context.Context, q *forward.LogQuery, _ []byte) ([]forward.LogState, error) {
 	states := make([]forward.LogState, len(q.Logs))
 	for i, name := range q.Logs {
 		t, err := s.broker.Topic(name.Topic)
@@ -80,5 +75,5 @@ func (s *Server) serveLogQuery(ctx context.Context, payload []byte) ([]byte, err
 		state.Start, state.End = p.Start(), p.Visible().Offset
 		state.Led = p.Gone() == nil
 	}
-	return json.Marshal(states)
+	return states, nil
 }

@@ -1,14 +1,13 @@
 package server
 
 import (
-	"bytes"
 	"context"
-	"encoding/json"
 	"errors"
 	"io"
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/internal/broker/forward"
+	"github.com/millrace-mq/millrace/internal/broker/leadercall"
 	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -26,7 +25,7 @@ func (c *conn) legacyOnMember(t *broker.Topic, h *protocol.LegacyHello) error {
 	case protocol.LegacyConsume:
 		return c.relayLegacyConsumer(t, h)
 	}
-	_, err := c.callLeader(t, legacyCall{Partition: h.Partition, Group: h.Group, Offset: h.Offset}, nil, forward.Lost)
+	_, err := c.callLeader(t, legacyCall{Partition: h.Partition, Group: h.Group, Offset: h.Offset}, nil, leadercall.Repeatable)
 	if err == nil {
 		c.legacyCommitted()
 	}
@@ -78,47 +77,29 @@ type legacyCall struct {
 // appendAtLeader appends a run wherever the partition is led, and returns its offset once it is committed. A run with
 // an unknown outcome is not repeated.
 func (l *legacyProducer) appendAtLeader(r protocol.Run) (base uint64, err error) {
-	return l.conn.callLeader(l.route.topic, legacyCall{Partition: l.partition, Frames: r.Frames, Records: r.Records}, r.Bytes,
-		func(err error) bool { return forward.Moved(err) || errors.Is(err, protocol.Throttled) })
+	return l.conn.callLeader(l.route.topic, legacyCall{Partition: l.partition, Frames: r.Frames, Records: r.Records}, r.Bytes, leadercall.Once)
 }
 
-func (c *conn) callLeader(t *broker.Topic, call legacyCall, frames []byte, again func(error) bool) (base uint64, err error) {
+func (c *conn) callLeader(t *broker.Topic, call legacyCall, frames []byte, repeat leadercall.Repeat) (base uint64, err error) {
 	call.Topic, call.ID = t.Name(), t.ID()
-	payload, err := json.Marshal(call)
-	if err != nil {
-		return 0, err
-	}
-	payload = append(append(payload, '\n'), frames...)
 	ctx, done := c.waiting(&request{})
 	defer done()
 	cluster := c.server.options.Cluster
-	err = forward.Retry(ctx, cluster, again, func() error {
-		return forward.EachLeader(cluster, topicRef(t), []uint32{call.Partition}, func(node uint64, _ []uint32) error {
-			reply, err := cluster.Call(ctx, node, nodeop.Legacy, payload)
-			if err != nil {
-				return err
-			}
-			return json.Unmarshal(reply, &base)
+	policy := forward.Policy(cluster)
+	if repeat == leadercall.Once { // an append, whose producer cannot be told to wait
+		policy.NotSent = func(err error) bool { return leadercall.NotSent(err) || errors.Is(err, protocol.Throttled) }
+	}
+	err = policy.Retry(ctx, repeat, func() error {
+		return forward.EachLeader(cluster, topicRef(t), []uint32{call.Partition}, func(node uint64, _ []uint32) (err error) {
+			base, err = leadercall.Send[uint64](ctx, cluster.Call, node, nodeop.Legacy, call, frames)
+			return err
 		})
 	})
 	return base, err
 }
 
 // serveLegacyCall is the leader's side of callLeader.
-func (s *Server) serveLegacyCall(ctx context.Context, payload []byte) ([]byte, error) {
-	head, frames, _ := bytes.Cut(payload, []byte{'\n'})
-	var call legacyCall
-	if err := json.Unmarshal(head, &call); err != nil {
-		return nil, err
-	}
-	base, err := s.legacyCall(ctx, &call, frames)
-	if err != nil {
-		return nil, broker.CodeOf(err)
-	}
-	return json.Marshal(base)
-}
-
-func (s *Server) legacyCall(ctx context.Context, call *legacyCall, frames []byte) (base uint64, err error) {
+func (s *Server) serveLegacyCall(ctx context.Context, call *legacyCall, frames []byte) (base uint64, err error) {
 	t, err := s.topicWithID(ctx, call.Topic, call.ID)
 	if err != nil {
 		return 0, err

@@ -8,6 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/internal/broker/forward"
+	"github.com/millrace-mq/millrace/internal/broker/leadercall"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/message/nodeop"
@@ -47,8 +48,8 @@ func (s *Server) joinCluster(c forward.Cluster) {
 			return topicRef(t), nil
 		}})
 	c.Handle(nodeop.Execute, s.serveExecution)
-	c.Handle(nodeop.Follower, s.serveLogQuery)
-	c.Handle(nodeop.Legacy, s.serveLegacyCall)
+	c.Handle(nodeop.Follower, leadercall.Handler(s.serveLogQuery))
+	c.Handle(nodeop.Legacy, leadercall.Handler(s.serveLegacyCall))
 	if g := s.options.Guard; g != nil {
 		g.OnInstall(s.applyRights)
 	}

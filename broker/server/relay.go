@@ -8,6 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/internal/broker/forward"
+	"github.com/millrace-mq/millrace/internal/broker/leadercall"
 	"github.com/millrace-mq/millrace/internal/broker/service"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -281,7 +282,7 @@ func (c *conn) commitOnMember(t *broker.Topic, m *protocol.Commit, k *commitCall
 // leaderless returns the refusal of an item for want of a leader, if there is one.
 func (k *commitCall) leaderless() *protocol.Error {
 	for i := range k.refused {
-		if e := k.refused[i].Err(); forward.Moved(e) {
+		if e := k.refused[i].Err(); leadercall.NotSent(e) {
 			return e
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/internal/base/plural"
+	"github.com/millrace-mq/millrace/internal/broker/leadercall"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/cluster/replica"
 	"github.com/millrace-mq/millrace/internal/message/nodeop"
@@ -145,14 +146,7 @@ func (n *Node) archiveCopied(ctx context.Context, j *job, from meta.NodeID) arch
 	defer cancel()
 	var wait archiveWait
 	for _, to := range up {
-		var r archiveReply
-		b, err := json.Marshal(archiveRequest{j.id, to.ID, from})
-		if err == nil {
-			b, err = n.net.Call(ctx, to.Node, nodeop.Archive, b)
-		}
-		if err == nil {
-			err = json.Unmarshal(b, &r)
-		}
+		r, err := leadercall.Send[archiveReply](ctx, n.net.Call, to.Node, nodeop.Archive, archiveRequest{j.id, to.ID, from})
 		switch name := n.member(to.Node).Name(); {
 		case wait.blocked:
 		case err != nil:

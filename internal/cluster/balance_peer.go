@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/broker/leadercall"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/cluster/replica"
@@ -127,15 +128,8 @@ func (n *Node) draining() bool {
 	return n.balancing.draining
 }
 
-func (n *Node) askBalance(ctx context.Context, node meta.NodeID, q balanceRequest) (r balanceReply, err error) {
-	b, err := json.Marshal(q)
-	if err == nil {
-		b, err = n.net.Call(ctx, node, nodeop.Balance, b)
-	}
-	if err == nil {
-		err = json.Unmarshal(b, &r)
-	}
-	return r, err
+func (n *Node) askBalance(ctx context.Context, node meta.NodeID, q balanceRequest) (balanceReply, error) {
+	return leadercall.Send[balanceReply](ctx, n.net.Call, node, nodeop.Balance, q)
 }
 
 func (n *Node) serveBalance(ctx context.Context, from meta.NodeID, request []byte) (_ []byte, err error) {

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -11,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/broker/leadercall"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/cluster/peer"
@@ -20,12 +22,8 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-const (
-	// leaderPatience is how many election timeouts a request waits for a leader before it is refused.
-	leaderPatience = 2
-	// retryPause separates attempts while the leader table names a node that has stopped leading.
-	retryPause = 20 * time.Millisecond
-)
+// leaderPatience is how many election timeouts a request waits for a leader before it is refused.
+const leaderPatience = 2
 
 // catalog is this node's copy of the metadata.
 type catalog struct {
@@ -153,35 +151,27 @@ func (n *Node) askIndex(ctx context.Context, op peer.Op, request []byte) (uint64
 }
 
 // askLeader sends a request that is safe to repeat to a group's leader, and repeats it over changes of leader.
-func (n *Node) askLeader(ctx context.Context, p meta.PartitionID, op peer.Op, request []byte) ([]byte, error) {
+// Unless it fails with UNKNOWN_OUTCOME or the leader's refusal, no attempt took effect.
+func (n *Node) askLeader(ctx context.Context, p meta.PartitionID, op peer.Op, request []byte) (reply []byte, err error) {
 	search, cancel := context.WithTimeout(ctx, leaderPatience*n.options.ElectionTimeout)
 	defer cancel()
 	defer context.AfterFunc(n.life, cancel)()
-	var unknown error // an attempt may have taken effect
-	for {
+	policy := leadercall.Policy{GiveUp: func(last, unknown error) error { return cmp.Or(unknown, last) }}
+	err = policy.Retry(search, leadercall.Repeatable, func() error {
 		leader, err := n.leaders.await(search, p)
 		if err == nil {
-			var reply []byte
-			if reply, err = n.net.Call(ctx, leader, op, request); err == nil {
-				return reply, nil
-			}
+			reply, err = n.net.Call(ctx, leader, op, request)
 		}
 		switch {
 		case errors.Is(err, protocol.NotLeader):
-			err = &protocol.Error{Code: protocol.NoQuorum, Detail: "no leader was found", Hint: "see millrace cluster status"}
-		case errors.Is(err, protocol.NoQuorum):
-		case errors.Is(err, protocol.UnknownOutcome), errors.Is(err, protocol.Timeout), ctx.Err() != nil:
-			unknown = &protocol.Error{Code: protocol.UnknownOutcome, Detail: "the leader did not confirm the request: " + protocol.AsError(err).Detail}
-		default:
-			return nil, err
+			return &protocol.Error{Code: protocol.NoQuorum, Detail: "no leader was found", Hint: "see millrace cluster status"}
+		case err == nil, leadercall.NotSent(err):
+		case leadercall.Unanswered(err), errors.Is(err, protocol.Timeout), ctx.Err() != nil:
+			return &protocol.Error{Code: protocol.UnknownOutcome, Detail: "the leader did not confirm the request: " + protocol.AsError(err).Detail}
 		}
-		if !sleep(search, retryPause) {
-			if unknown != nil {
-				return nil, unknown
-			}
-			return nil, err
-		}
-	}
+		return err
+	})
+	return reply, err
 }
 
 // awaitApplied waits until the broker has seen the changes up to an index. With a writer it also ends when that

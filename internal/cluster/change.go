@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/base/plural"
+	"github.com/millrace-mq/millrace/internal/broker/leadercall"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/protocol"
@@ -54,7 +55,7 @@ func (n *Node) Change(ctx context.Context, topic string, m *clusterinfo.Change) 
 		// A node that has just started, or missed a few pings, should not cause a refusal.
 		doubtful := errors.Is(err, protocol.BadRequest) && time.Now().Before(patience) &&
 			slices.ContainsFunc(n.Nodes(), func(node meta.Node) bool { return !n.net.Up(node.ID) || node.Client == "" })
-		if doubtful && sleep(ctx, n.options.ElectionTimeout/4) || errors.Is(err, protocol.Fenced) && sleep(ctx, retryPause) {
+		if doubtful && sleep(ctx, n.options.ElectionTimeout/4) || errors.Is(err, protocol.Fenced) && sleep(ctx, leadercall.Pause) {
 			continue
 		}
 		if err != nil {

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/guard"
+	"github.com/millrace-mq/millrace/internal/broker/leadercall"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/cluster/peer"
@@ -262,7 +263,7 @@ func (n *Node) register(me meta.Node) {
 		if err == nil {
 			return
 		}
-		sleep(n.life, retryPause)
+		sleep(n.life, leadercall.Pause)
 	}
 }
 

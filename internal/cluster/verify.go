@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/base/plural"
+	"github.com/millrace-mq/millrace/internal/broker/leadercall"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/cluster/replica"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
@@ -70,7 +71,7 @@ func (n *Node) serveDigest(ctx context.Context, _ meta.NodeID, request []byte) (
 		return nil, &protocol.Error{Code: protocol.UnknownPartition, Detail: "its node has not opened it"}
 	}
 	s := g.Status()
-	for end := time.Now().Add(catchUpTime); q.Wait && s.Commit < q.From && time.Now().Before(end) && sleep(ctx, retryPause); {
+	for end := time.Now().Add(catchUpTime); q.Wait && s.Commit < q.From && time.Now().Before(end) && sleep(ctx, leadercall.Pause); {
 		s = g.Status()
 	}
 	if s.Stopped {
@@ -176,14 +177,8 @@ func (n *Node) askDigest(ctx context.Context, r meta.Replica, q digestRequest, r
 	ctx, cancel := context.WithTimeout(ctx, digestTime)
 	defer cancel()
 	q.Replica = r.ID
-	a := &answer{client: result.Client}
-	b, err := json.Marshal(q)
-	if err == nil {
-		b, err = n.net.Call(ctx, r.Node, nodeop.Digest, b)
-	}
-	if err == nil {
-		err = json.Unmarshal(b, &a.digestReply)
-	}
+	reply, err := leadercall.Send[digestReply](ctx, n.net.Call, r.Node, nodeop.Digest, q)
+	a := &answer{client: result.Client, digestReply: reply}
 	switch {
 	case err != nil && !n.net.Up(r.Node):
 		result.Problem = "its node is down"

@@ -3,6 +3,7 @@ package forward
 import (
 	"context"
 
+	"github.com/millrace-mq/millrace/internal/broker/leadercall"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -31,13 +32,13 @@ func (q request) checkRerouting(t Topic) error {
 	ctx, cancel := context.WithTimeout(q.ctx, reroutingTimeout)
 	defer cancel()
 	q.ctx = ctx
-	err := Retry(ctx, q.cluster, Lost, func() error {
+	err := Policy(q.cluster).Retry(ctx, leadercall.Repeatable, func() error {
 		return EachLeader(q.cluster, t, t.All(), func(node uint64, led []uint32) error {
 			_, err := q.ask(node, t, led, q.Args)
 			return err
 		})
 	})
-	if Lost(err) || err != nil && ctx.Err() != nil {
+	if leadercall.Unanswered(err) || err != nil && ctx.Err() != nil {
 		return &protocol.Error{Code: protocol.BadRequest, Setting: "id_window",
 			Detail: "topic " + t.Name + " cannot gain partitions while one that may remember message IDs does not answer: " + protocol.AsError(err).Detail,
 			Hint:   "try again when it has a leader; or accept duplicates by setting id_window=0 in the same request, and restore it afterwards"}

@@ -7,6 +7,7 @@ import (
 	"net"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/broker/leadercall"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -38,8 +39,6 @@ type Cluster interface {
 const (
 	// Patience is how long a request waits for a leader before it is refused with NO_QUORUM.
 	Patience = 2 * time.Second
-	// retryPause separates attempts while the leader table names a node that does not serve the partition.
-	retryPause = 20 * time.Millisecond
 	// syncTimeout bounds a Refresh.
 	syncTimeout = 500 * time.Millisecond
 )
@@ -61,52 +60,21 @@ func Leaderless(t Topic, partition uint32) error {
 var errNoCoordinator = &protocol.Error{Code: protocol.NoQuorum, Detail: "groups need the metadata leader, and this node can reach none",
 	Hint: "see millrace cluster status"}
 
-// Moved reports whether an attempt had no effect because it did not reach a leader.
-func Moved(err error) bool {
-	return errors.Is(err, protocol.NotLeader) || errors.Is(err, protocol.NoQuorum)
-}
-
-// Lost is Moved, or an unknown outcome. Requests that are safe to repeat are retried after it.
-func Lost(err error) bool { return Moved(err) || errors.Is(err, protocol.UnknownOutcome) }
-
-// Retry calls attempt until it returns an error that again does not accept, for at most Patience. It pauses between
-// attempts until the leader table changes. A NOT_LEADER that outlasts Patience becomes NO_QUORUM.
-func Retry(ctx context.Context, c Cluster, again func(error) bool, attempt func() error) error {
-	return retry(ctx, c, again, attempt, func() bool { return false })
-}
-
-// retry is Retry that obeys Hurry.
-func (s *Session) retry(ctx context.Context, again func(error) bool, attempt func() error) error {
-	return retry(ctx, s.router.cluster, again, attempt, func() bool { return s.hurried.Load() && s.router.Fitness() == CutOff })
-}
-
-func retry(ctx context.Context, c Cluster, again func(error) bool, attempt func() error, futile func() bool) error {
-	deadline := time.Now().Add(Patience)
-	for {
-		changed := c.Changed()
-		err := attempt()
-		if err == nil || !again(err) {
-			return err
+// Policy looks for a leader for at most Patience. A NOT_LEADER that outlasts it becomes NO_QUORUM.
+func Policy(c Cluster) leadercall.Policy {
+	return leadercall.Policy{Patience: Patience, Changed: c.Changed, GiveUp: func(last, _ error) error {
+		if errors.Is(last, protocol.NotLeader) {
+			return &protocol.Error{Code: protocol.NoQuorum, Detail: "no leader was found: " + protocol.AsError(last).Detail}
 		}
-		if !time.Now().Before(deadline) || futile() || !pause(ctx, changed) {
-			if errors.Is(err, protocol.NotLeader) {
-				return &protocol.Error{Code: protocol.NoQuorum, Detail: "no leader was found: " + protocol.AsError(err).Detail}
-			}
-			return err
-		}
-	}
+		return last
+	}}
 }
 
-// pause waits for a change or for retryPause. It returns false when ctx ends first.
-func pause(ctx context.Context, changed <-chan struct{}) bool {
-	t := time.NewTimer(retryPause)
-	defer t.Stop()
-	select {
-	case <-changed:
-	case <-t.C:
-	case <-ctx.Done():
-	}
-	return ctx.Err() == nil
+// policy is Policy that obeys Hurry.
+func (s *Session) policy() leadercall.Policy {
+	p := Policy(s.router.cluster)
+	p.Futile = func() bool { return s.hurried.Load() && s.router.Fitness() == CutOff }
+	return p
 }
 
 // Refresh brings this node's metadata up to date if the metadata group answers promptly. Otherwise the node goes on

@@ -2,7 +2,6 @@ package forward
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"math"
 	"slices"
@@ -10,6 +9,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/wait"
+	"github.com/millrace-mq/millrace/internal/broker/leadercall"
 	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -128,7 +128,7 @@ func (s *Session) Read(h *Handle, topic string, m *protocol.Subscribe, wake func
 		deadline = deadline.Add(catchUp)
 	}
 	view, healthy := replicas.View(h.topic, h.partition)
-	for view == nil && healthy && time.Now().Before(deadline) && pause(s.life, nil) { // it has not heard from a new leader yet
+	for view == nil && healthy && time.Now().Before(deadline) && leadercall.Wait(s.life, nil) { // it has not heard from a new leader yet
 		view, healthy = replicas.View(h.topic, h.partition)
 	}
 	later := true
@@ -160,13 +160,7 @@ func (s *Session) Read(h *Handle, topic string, m *protocol.Subscribe, wake func
 func (s *Session) query(leader uint64, q LogQuery) (states []LogState, err error) {
 	ctx, cancel := context.WithTimeout(s.life, Patience)
 	defer cancel()
-	b, err := json.Marshal(q)
-	if err == nil {
-		b, err = s.router.cluster.Call(ctx, leader, nodeop.Follower, b)
-	}
-	if err == nil {
-		err = json.Unmarshal(b, &states)
-	}
+	states, err = leadercall.Send[[]LogState](ctx, s.router.cluster.Call, leader, nodeop.Follower, q)
 	if err == nil && len(states) != len(q.Logs) {
 		err = errors.New("forward: the leader did not describe every log")
 	}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/broker/leadercall"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -37,7 +38,7 @@ func (s *Session) Consume(ctx context.Context, t Topic, hello protocol.LegacyHel
 			}
 		}
 		last = node
-		pause(ctx, changed)
+		leadercall.Wait(ctx, changed)
 	}
 	return errors.Join(ctx.Err(), errClient)
 }

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/broker/leadercall"
 	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -190,9 +191,9 @@ func (s *Session) connected() (list []*link) {
 //
 // Errors: NO_QUORUM after Patience without a leader; the leader's refusal; that of local.
 func (s *Session) Open(ctx context.Context, id uint32, t Topic, partition uint32, local func() error) (h *Handle, reply []byte, err error) {
-	c := s.router.cluster
-	again := func(err error) bool { return Moved(err) && s.router.exists(t) }
-	err = s.retry(ctx, again, func() error {
+	c, policy := s.router.cluster, s.policy()
+	policy.NotSent = func(err error) bool { return leadercall.NotSent(err) && s.router.exists(t) }
+	err = policy.Retry(ctx, leadercall.Once, func() error {
 		node := c.Leader(t.ID, partition)
 		switch node {
 		case 0:
@@ -268,7 +269,7 @@ func (s *Session) Commit(node uint64, topic string, flags uint16, m *protocol.Co
 func (s *Session) Join(frame []byte) (relayed bool, err error) {
 	c := s.router.cluster
 	var l *link
-	err = s.retry(s.life, Moved, func() (err error) {
+	err = s.policy().Retry(s.life, leadercall.Once, func() (err error) {
 		switch node := c.MetaLeader(); node {
 		case 0:
 			err = errNoCoordinator

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/millrace-mq/millrace/internal/broker/leadercall"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -37,22 +38,22 @@ var routes = map[protocol.Opcode]func(*request) (Result, error){
 	protocol.OpSubscriptionShow:   (*request).subscriptionShow,
 	protocol.OpSubscriptionList:   (*request).subscriptionList,
 
-	protocol.OpPeek:            onePartition(Lost, func(m *protocol.Peek) uint32 { return m.Partition }),
-	protocol.OpTrace:           onePartition(Lost, func(m *protocol.Trace) uint32 { return m.Partition }),
-	protocol.OpScheduleList:    onePartition(Lost, func(m *protocol.ScheduleList) uint32 { return m.Partition }),
-	protocol.OpScheduleCancel:  onePartition(Moved, ticketPartition),
-	protocol.OpScheduleFireNow: onePartition(Moved, ticketPartition),
-	protocol.OpScheduleMove:    onePartition(Moved, ticketPartition),
+	protocol.OpPeek:            onePartition(leadercall.Repeatable, func(m *protocol.Peek) uint32 { return m.Partition }),
+	protocol.OpTrace:           onePartition(leadercall.Repeatable, func(m *protocol.Trace) uint32 { return m.Partition }),
+	protocol.OpScheduleList:    onePartition(leadercall.Repeatable, func(m *protocol.ScheduleList) uint32 { return m.Partition }),
+	protocol.OpScheduleCancel:  onePartition(leadercall.Once, ticketPartition),
+	protocol.OpScheduleFireNow: onePartition(leadercall.Once, ticketPartition),
+	protocol.OpScheduleMove:    onePartition(leadercall.Once, ticketPartition),
 
-	protocol.OpCronPut:    firstPartition(Lost),
-	protocol.OpCronList:   firstPartition(Lost),
-	protocol.OpCronPause:  firstPartition(Lost),
-	protocol.OpCronDelete: firstPartition(Moved),
+	protocol.OpCronPut:    firstPartition(leadercall.Repeatable),
+	protocol.OpCronList:   firstPartition(leadercall.Repeatable),
+	protocol.OpCronPause:  firstPartition(leadercall.Repeatable),
+	protocol.OpCronDelete: firstPartition(leadercall.Once),
 
-	protocol.OpGroupList:     coordinated(Lost),
-	protocol.OpGroupDescribe: coordinated(Lost),
-	protocol.OpGroupDelete:   coordinated(Moved),
-	protocol.OpSeek:          coordinated(Moved),
+	protocol.OpGroupList:     coordinated(leadercall.Repeatable),
+	protocol.OpGroupDescribe: coordinated(leadercall.Repeatable),
+	protocol.OpGroupDelete:   coordinated(leadercall.Once),
+	protocol.OpSeek:          coordinated(leadercall.Once),
 
 	protocol.OpUserList: (*request).refreshed,
 	protocol.OpACLList:  (*request).refreshed,
@@ -97,8 +98,8 @@ func (q *request) ask(node uint64, t Topic, partitions []uint32, args []byte) (R
 
 // askLeader executes the request on the leader of one partition. For a partition that does not exist, this node
 // gives the refusal.
-func (q *request) askLeader(partition uint32, args []byte, again func(error) bool) (result Result, err error) {
-	err = q.session.retry(q.ctx, again, func() error {
+func (q *request) askLeader(partition uint32, args []byte, repeat leadercall.Repeat) (result Result, err error) {
+	err = q.session.policy().Retry(q.ctx, repeat, func() error {
 		t, err := q.topic(partition)
 		if err != nil {
 			return err
@@ -122,26 +123,26 @@ type decoder[T any] interface {
 }
 
 // onePartition routes a request to the leader of the partition in its arguments.
-func onePartition[T any, P decoder[T]](again func(error) bool, partition func(P) uint32) func(*request) (Result, error) {
+func onePartition[T any, P decoder[T]](repeat leadercall.Repeat, partition func(P) uint32) func(*request) (Result, error) {
 	return func(q *request) (Result, error) {
 		m := P(new(T))
 		if err := m.Decode(q.Args); err != nil {
 			return Result{}, err
 		}
-		return q.askLeader(partition(m), q.Args, again)
+		return q.askLeader(partition(m), q.Args, repeat)
 	}
 }
 
 // firstPartition routes a request to the leader of partition 0, which stores the topic's recurring schedules.
-func firstPartition(again func(error) bool) func(*request) (Result, error) {
-	return func(q *request) (Result, error) { return q.askLeader(0, q.Args, again) }
+func firstPartition(repeat leadercall.Repeat) func(*request) (Result, error) {
+	return func(q *request) (Result, error) { return q.askLeader(0, q.Args, repeat) }
 }
 
 // coordinated routes a request to the metadata leader, which coordinates all groups.
-func coordinated(again func(error) bool) func(*request) (Result, error) {
+func coordinated(repeat leadercall.Repeat) func(*request) (Result, error) {
 	return func(q *request) (result Result, err error) {
 		q.Coordinator = true
-		err = q.session.retry(q.ctx, again, func() (err error) {
+		err = q.session.policy().Retry(q.ctx, repeat, func() (err error) {
 			node := q.cluster.MetaLeader()
 			if node == 0 {
 				return errNoCoordinator
@@ -163,7 +164,7 @@ type share[T any] struct {
 // of leader it starts over, so that no partition is counted twice. Partitions that do not exist are left out. With
 // an error it returns the shares of the last attempt.
 func gather[T any, P decoder[T]](q *request, partitions []uint32, args func(partitions []uint32) []byte) (shares []share[T], err error) {
-	err = q.session.retry(q.ctx, Lost, func() error {
+	err = q.session.policy().Retry(q.ctx, leadercall.Repeatable, func() error {
 		shares = nil
 		t, err := q.topic(partitions...)
 		if err != nil {
@@ -259,11 +260,11 @@ func (q *request) topicTrim() (Result, error) {
 	if err := m.Decode(q.Args); err != nil {
 		return Result{}, err
 	}
-	again := Moved
+	repeat := leadercall.Once
 	if q.Flags&protocol.CleanupPreview != 0 {
-		again = Lost
+		repeat = leadercall.Repeatable
 	}
-	return q.cleanup(m.Partition, again, func(n uint32) []byte { return (&protocol.TopicTrim{Partition: n, To: m.To}).AppendTo(nil) })
+	return q.cleanup(m.Partition, repeat, func(n uint32) []byte { return (&protocol.TopicTrim{Partition: n, To: m.To}).AppendTo(nil) })
 }
 
 func (q *request) topicCompact() (Result, error) {
@@ -271,11 +272,11 @@ func (q *request) topicCompact() (Result, error) {
 	if err := m.Decode(q.Args); err != nil {
 		return Result{}, err
 	}
-	return q.cleanup(m.Partition, Lost, func(n uint32) []byte { return (&protocol.TopicCompact{Partition: n}).AppendTo(nil) })
+	return q.cleanup(m.Partition, leadercall.Repeatable, func(n uint32) []byte { return (&protocol.TopicCompact{Partition: n}).AppendTo(nil) })
 }
 
 // cleanup executes a trim or a compaction for each partition by itself, and reports failures in the items.
-func (q *request) cleanup(partition uint32, again func(error) bool, args func(partition uint32) []byte) (Result, error) {
+func (q *request) cleanup(partition uint32, repeat leadercall.Repeat, args func(partition uint32) []byte) (Result, error) {
 	Refresh(q.ctx, q.cluster)
 	t, err := q.topic()
 	if err != nil {
@@ -285,12 +286,12 @@ func (q *request) cleanup(partition uint32, again func(error) bool, args func(pa
 		if partition == protocol.AllPartitions {
 			partition = 0
 		}
-		return q.askLeader(partition, args(partition), again)
+		return q.askLeader(partition, args(partition), repeat)
 	}
 	reply := protocol.CleanupReply{Items: make([]protocol.CleanupItem, t.Partitions)}
 	err = Concurrently(t.All(), func(n uint32) error {
 		var one protocol.CleanupReply
-		result, err := q.askLeader(n, args(n), again)
+		result, err := q.askLeader(n, args(n), repeat)
 		if err == nil && (one.Decode(result.Payload) != nil || len(one.Items) != 1) {
 			err = errMalformed
 		}
@@ -363,7 +364,7 @@ func (q *request) topicChange() (Result, error) {
 func (q *request) topicList() (Result, error) {
 	Refresh(q.ctx, q.cluster)
 	var page protocol.TopicListReply
-	err := q.session.retry(q.ctx, Lost, func() error {
+	err := q.session.policy().Retry(q.ctx, leadercall.Repeatable, func() error {
 		own, err := q.local()
 		if err == nil {
 			err = page.Decode(own.Payload)
@@ -373,7 +374,7 @@ func (q *request) topicList() (Result, error) {
 		}
 		return q.addSizes(&page)
 	})
-	if err != nil && (!Lost(err) || q.cluster.MetaLeader() == 0) {
+	if err != nil && (!leadercall.Unanswered(err) || q.cluster.MetaLeader() == 0) {
 		return Result{}, err
 	}
 	return result(&page, len(page.Items))

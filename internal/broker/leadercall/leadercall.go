@@ -1,0 +1,120 @@
+// Package leadercall is how one node calls a leader: the encoding, the one retry loop, and what a failure means.
+//
+// NOT_LEADER and NO_QUORUM mean that a request had no effect, and UNKNOWN_OUTCOME that it may have had one. Any other
+// error is the leader's answer, and is not retried.
+package leadercall
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"time"
+
+	"github.com/millrace-mq/millrace/broker/code"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Pause separates attempts while the leader table names a node that does not lead.
+const Pause = 20 * time.Millisecond
+
+// Repeat says whether a request is safe to repeat after it may have taken effect.
+type Repeat bool
+
+// The values of Repeat.
+const Once, Repeatable Repeat = false, true
+
+// NotSent reports whether an attempt had no effect because it did not reach a leader.
+func NotSent(err error) bool {
+	return errors.Is(err, protocol.NotLeader) || errors.Is(err, protocol.NoQuorum)
+}
+
+// Unanswered reports whether an attempt was not sent or has an unknown outcome.
+func Unanswered(err error) bool { return NotSent(err) || errors.Is(err, protocol.UnknownOutcome) }
+
+// Interrupted turns an error that no node sent, such as that of a context, into UNKNOWN_OUTCOME.
+func Interrupted(who string, err error) error {
+	if _, coded := errors.AsType[*protocol.Error](err); err == nil || coded {
+		return err
+	}
+	return &protocol.Error{Code: protocol.UnknownOutcome, Detail: who + ": " + err.Error()}
+}
+
+// Policy says how long a caller looks for a leader. The zero value retries until the context ends.
+type Policy struct {
+	Patience time.Duration          // an attempt that fails later than this is the last; 0 = no limit
+	Futile   func() bool            // makes a failed attempt the last; may be nil
+	Changed  func() <-chan struct{} // ends a pause early; may be nil
+	NotSent  func(error) bool       // selects the failures without effect that are retried; nil = NotSent
+	// GiveUp returns the error of a call that ran out of time; nil = last. unknown is the latest UNKNOWN_OUTCOME, or nil.
+	GiveUp func(last, unknown error) error
+}
+
+// Retry calls attempt until a leader answers, the policy or ctx ends the search, or a request that is not
+// Repeatable has an unknown outcome.
+func (p Policy) Retry(ctx context.Context, repeat Repeat, attempt func() error) error {
+	if p.NotSent == nil {
+		p.NotSent = NotSent
+	}
+	var unknown error
+	var changed <-chan struct{}
+	for began := time.Now(); ; {
+		if p.Changed != nil {
+			changed = p.Changed()
+		}
+		err := attempt()
+		if repeat == Repeatable && errors.Is(err, protocol.UnknownOutcome) {
+			unknown = err
+		} else if err == nil || !p.NotSent(err) {
+			return err
+		}
+		if p.Patience != 0 && time.Since(began) >= p.Patience || p.Futile != nil && p.Futile() || !Wait(ctx, changed) {
+			if p.GiveUp != nil {
+				return p.GiveUp(err, unknown)
+			}
+			return err
+		}
+	}
+}
+
+// Wait returns after Pause or when changed is closed. It returns false if ctx has ended.
+func Wait(ctx context.Context, changed <-chan struct{}) bool {
+	select {
+	case <-changed:
+	case <-time.After(Pause):
+	case <-ctx.Done():
+	}
+	return ctx.Err() == nil
+}
+
+// Send makes one attempt with request as JSON, and decodes a JSON reply. Frames follow the request after a newline.
+func Send[Reply, Request, To any](ctx context.Context, via func(context.Context, To, protocol.Opcode, []byte) ([]byte, error),
+	to To, op protocol.Opcode, request Request, frames ...[]byte) (reply Reply, err error) {
+	b, err := json.Marshal(request)
+	for _, f := range frames {
+		b = append(append(b, '\n'), f...)
+	}
+	if err == nil {
+		b, err = via(ctx, to, op, b)
+	}
+	if err == nil {
+		err = json.Unmarshal(b, &reply)
+	}
+	return reply, err
+}
+
+// Handler returns the leader's side of Send.
+func Handler[Request, Reply any](answer func(ctx context.Context, r *Request, frames []byte) (Reply, error)) func(context.Context, []byte) ([]byte, error) {
+	return func(ctx context.Context, b []byte) ([]byte, error) {
+		var request Request
+		line, frames, _ := bytes.Cut(b, []byte{'\n'})
+		if err := json.Unmarshal(line, &request); err != nil {
+			return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "malformed request to a leader: " + err.Error()}
+		}
+		reply, err := answer(ctx, &request, frames)
+		if err != nil {
+			return nil, code.CodeOf(err)
+		}
+		return json.Marshal(&reply)
+	}
+}
