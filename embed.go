@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/node"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -44,7 +45,7 @@ type Broker struct {
 
 // Start opens the data directory, recovers it, starts serving and connects a client. The context
 // limits connecting only; the broker runs until Close.
-func Start(ctx context.Context, o Options) (_ *Broker, err error) {
+func Start(ctx context.Context, o Options) (*Broker, error) {
 	listen := cmp.Or(o.Listen, "127.0.0.1:0")
 	log := cmp.Or(o.Log, slog.New(slog.DiscardHandler))
 	if o.DataDir == "" {
@@ -54,66 +55,34 @@ func Start(ctx context.Context, o Options) (_ *Broker, err error) {
 		return nil, fmt.Errorf("millrace: Options.Listen is %q, but must be a loopback address with a port: an embedded broker does not authenticate clients", listen)
 	}
 
-	var opened []func() error
-	closeAll := func() (err error) {
-		for i := len(opened) - 1; i >= 0; i-- {
-			err = errors.Join(err, opened[i]())
-		}
-		return err
-	}
-	defer func() {
-		if err != nil {
-			err = errors.Join(err, closeAll())
-		}
-	}()
-
 	disk, err := vfs.OS(o.DataDir)
 	if err != nil {
 		return nil, fmt.Errorf("millrace: data directory: %w", err)
 	}
-	opened = append(opened, disk.Close)
-
 	started := time.Now()
-	core, err := broker.Open(broker.Options{
-		FS: disk, Log: log, Holder: fmt.Sprintf("pid %d (embedded)", os.Getpid()), HoldReserve: true,
-		Now:     func() int64 { return time.Now().UnixNano() },
-		Elapsed: func() int64 { return int64(time.Since(started)) },
+	n, err := node.Start(node.Options{
+		Dir: o.DataDir,
+		Broker: broker.Options{
+			FS: disk, Log: log, Holder: fmt.Sprintf("pid %d (embedded)", os.Getpid()), HoldReserve: true,
+			Now:     func() int64 { return time.Now().UnixNano() },
+			Elapsed: func() int64 { return int64(time.Since(started)) },
+		},
+		Server: server.Options{Log: log},
+		Listen: func(*server.Options) (net.Listener, error) { return net.Listen("tcp", listen) },
 	})
 	if err != nil {
-		return nil, fmt.Errorf("millrace: data directory %s: %w", o.DataDir, err)
+		return nil, errors.Join(fmt.Errorf("millrace: %w", err), disk.Close())
 	}
-	opened = append(opened, core.Close)
+	stop := func() error {
+		_ = n.Drain(context.Background(), 0, drainTimeout, nil) // late clients are logged, and do not fail Close
+		return errors.Join(n.Close(), disk.Close())
+	}
 
-	listener, err := net.Listen("tcp", listen)
+	c, err := client.Open(ctx, n.Addr, client.Logger(log))
 	if err != nil {
-		return nil, fmt.Errorf("millrace: %w", err)
+		return nil, errors.Join(err, stop())
 	}
-	opened = append(opened, serve(server.New(core, server.Options{Log: log}), listener, log))
-
-	addr := listener.Addr().String()
-	c, err := client.Open(ctx, addr, client.Logger(log))
-	if err != nil {
-		return nil, err
-	}
-	opened = append(opened, c.Close)
-	return &Broker{addr: addr, client: c, close: sync.OnceValue(closeAll)}, nil
-}
-
-// serve accepts clients in the background. The function that it returns drains and stops the server.
-func serve(s *server.Server, listener net.Listener, log *slog.Logger) (stop func() error) {
-	served := make(chan error, 1)
-	go func() { served <- s.Serve(listener) }()
-	return func() error {
-		ctx, cancel := context.WithTimeout(context.Background(), drainTimeout)
-		defer cancel()
-		if err := s.Shutdown(ctx); err != nil {
-			log.Warn("clients did not disconnect in time", "error", err)
-		}
-		if err := <-served; !errors.Is(err, net.ErrClosed) {
-			return err
-		}
-		return nil
-	}
+	return &Broker{addr: n.Addr, client: c, close: sync.OnceValue(func() error { return errors.Join(c.Close(), stop()) })}, nil
 }
 
 // Addr returns the host and port that the broker listens on.

@@ -30,6 +30,7 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/metrics"
 	"github.com/millrace-mq/millrace/broker/server"
+	"github.com/millrace-mq/millrace/internal/node"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -80,7 +81,7 @@ type Broker struct {
 	wire     wire
 	disk     disk
 	memory   *vfs.Mem // nil = the disk is a directory
-	served   chan error
+	node     *node.Node
 }
 
 // running counts the brokers of this process: goroutines are looked for when the last one ended.
@@ -140,18 +141,12 @@ func (b *Broker) open() {
 	if b.options.Server != nil {
 		b.options.Server(&so)
 	}
-	opened, err := broker.Open(bo)
+	n, err := node.Start(node.Options{Dir: cmp.Or(b.dir, "in memory"), Broker: bo, Server: so, Listen: b.listen})
 	b.must("open the broker", err)
-	b.Broker = opened
-	listener, err := b.listen()
-	b.must("listen", err)
-	b.Server = server.New(b.Broker, so)
-	srv, served := b.Server, make(chan error, 1)
-	b.served = served
-	go func() { served <- srv.Serve(listener) }()
+	b.node, b.Broker, b.Server = n, n.Broker, n.Server
 }
 
-func (b *Broker) listen() (net.Listener, error) {
+func (b *Broker) listen(*server.Options) (net.Listener, error) {
 	if b.options.Pipe {
 		p := newPipes()
 		b.wire.mu.Lock()
@@ -181,9 +176,7 @@ func (b *Broker) Stop() {
 	if b.Broker == nil {
 		return
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), cmp.Or(b.options.Drain, patience))
-	defer cancel()
-	err := b.Server.Shutdown(ctx)
+	err := b.node.Drain(context.Background(), 0, cmp.Or(b.options.Drain, patience), nil)
 	if b.options.Drain > 0 && errors.Is(err, context.DeadlineExceeded) {
 		err = nil
 	}
@@ -204,12 +197,9 @@ func (b *Broker) Resume() {
 
 func (b *Broker) close() {
 	b.t.Helper()
-	if err := <-b.served; !errors.Is(err, net.ErrClosed) {
-		b.t.Errorf("brokertest: serve: %v", err)
-	}
-	b.must("close the broker", b.Broker.Close())
+	b.must("close the broker", b.node.Close())
 	b.must("close the directory", b.disk.Close())
-	b.Broker, b.Server = nil, nil
+	b.node, b.Broker, b.Server = nil, nil, nil
 }
 
 // Restart stops the broker and starts it again on the same port. If clean is false, the new broker gets the files as

@@ -12,12 +12,14 @@ import (
 	"github.com/millrace-mq/millrace/broker/coordinator"
 	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/node"
 	"github.com/millrace-mq/millrace/storage"
 )
 
 // owners are types of the packages whose goroutines must end with the test. The package names come from
 // the types, so a package that is renamed or moved cannot drop out of the check unnoticed.
 var owners = []reflect.Type{
+	reflect.TypeFor[node.Node](),
 	reflect.TypeFor[broker.Broker](),
 	reflect.TypeFor[server.Server](),
 	reflect.TypeFor[coordinator.Groups](),

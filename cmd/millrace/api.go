@@ -1,7 +1,6 @@
 package main
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -11,9 +10,7 @@ import (
 	"syscall"
 
 	"github.com/millrace-mq/millrace/broker/config"
-	"github.com/millrace-mq/millrace/broker/server"
-	"github.com/millrace-mq/millrace/internal/api/console"
-	"github.com/millrace-mq/millrace/internal/api/httpapi"
+	"github.com/millrace-mq/millrace/internal/node/api"
 )
 
 // devAPIAddr is where `millrace dev` serves the HTTP API unless listen.api is set.
@@ -42,49 +39,26 @@ func listenAPI(cfg *config.Config, dev bool, log *slog.Logger) (net.Listener, er
 	return nil, fmt.Errorf("listen.api: cannot listen at %s: %w; name another address with --api, or --api off", addr, err)
 }
 
-// startAPI serves the HTTP API beside a running server, with that server's users, TLS settings and limits.
+// startAPI serves the HTTP API, if it is on.
 func (r *running) startAPI(dev bool, log *slog.Logger) error {
 	cfg := r.config.Load()
 	l, err := listenAPI(cfg, dev, log)
 	if l == nil {
 		return err
 	}
-	r.api = httpapi.Start(l, apiOptions(cfg, r, &r.options))
-	return nil
-}
-
-func apiOptions(cfg *config.Config, r *running, from *server.Options) httpapi.Options {
-	o := httpapi.Options{Serve: r.server.Serve, Now: r.broker.Now, TLS: from.TLS, Version: from.Version, Log: from.Log, Meters: r.meters, Space: r.disk.Space, Console: console.Handler(),
-		Connections: from.Connections, InflightBytes: from.InflightBytes, Handles: from.Handles, Subscriptions: from.Subscriptions}
-	if from.Auth {
-		o.Guard = from.Guard
-	}
+	var hosts []string
 	if host, _, err := net.SplitHostPort(cfg.Listen.API); err == nil && host != "" {
-		o.Hosts = append(o.Hosts, host)
+		hosts = append(hosts, host)
 	}
 	if name, err := os.Hostname(); err == nil {
-		o.Hosts = append(o.Hosts, name)
+		hosts = append(hosts, name)
 	}
 	if cfg.Listen.APIHosts != "off" {
-		o.Hosts = append(o.Hosts, strings.Split(strings.ReplaceAll(cfg.Listen.APIHosts, " ", ""), ",")...)
+		hosts = append(hosts, strings.Split(strings.ReplaceAll(cfg.Listen.APIHosts, " ", ""), ",")...)
 	}
-	return o
-}
-
-// apiAddr is where the HTTP API is served; empty = nowhere.
-func (r *running) apiAddr() string {
-	if r.api == nil {
-		return ""
-	}
-	return r.api.Addr()
-}
-
-// stopAPI lets HTTP requests finish until ctx ends. It comes before the server stops, because they need it.
-func (r *running) stopAPI(ctx context.Context) error {
-	if r.api == nil {
-		return nil
-	}
-	return r.api.Shutdown(ctx)
+	api.Serve(r.node, l, hosts...)
+	r.apiAddr = l.Addr().String()
+	return nil
 }
 
 // apiURL is the address of the API and the console for people.

@@ -13,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/node/member"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -24,9 +25,9 @@ type summary struct {
 	host     hostFacts
 	broker   *broker.Broker
 	addr     string
-	http     string  // empty = nowhere
-	api      string  // empty = nowhere
-	member   *member // nil = standalone
+	http     string         // empty = nowhere
+	api      string         // empty = nowhere
+	member   *member.Member // nil = standalone
 	recovery *recoveryNotes
 }
 
@@ -91,7 +92,7 @@ func (s *summary) banner(warnings []string, took time.Duration) string {
 		line(name, "%s", note)
 	}
 	if m := s.member; m != nil {
-		line("cluster", "%016x, node %s of %d, peers connect to %s", m.node.ID(), m.node.Self(), len(m.node.Nodes()), m.options.Peer)
+		line("cluster", "%016x, node %s of %d, peers connect to %s", m.ID(), m.Self(), len(m.Nodes()), m.Options.Peer)
 		line("durability", "quorum: acknowledged when synced to the disks of a majority of replicas")
 	} else {
 		line("durability", "%s: %s", s.config.Durability, durabilityText[s.config.Durability])

@@ -1,11 +1,9 @@
 package main
 
 import (
-	"context"
 	"crypto/rand"
 	"errors"
 	"fmt"
-	"net"
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/auth"
@@ -13,34 +11,12 @@ import (
 	"github.com/millrace-mq/millrace/broker/guard"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/base/textfile"
-	"github.com/millrace-mq/millrace/internal/cluster"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/scram"
 )
 
 // firstAdmin is the user that cluster.admin_password_file creates.
 const firstAdmin = "admin"
-
-// bootstrap joins the cluster of cluster.join, or founds it.
-func (m *member) bootstrap(ctx context.Context, cfg *config.Config, bo *broker.Options) error {
-	return m.lendListener(func(l net.Listener) error {
-		return cluster.Bootstrap(ctx, m.options, l, func() error { return createFirstAdmin(cfg, bo) })
-	})
-}
-
-// lendListener passes listen.peer to a function that closes it, and opens it again.
-func (m *member) lendListener(use func(net.Listener) error) error {
-	addr := m.listener.Addr().String()
-	if err := use(m.listener); err != nil {
-		return err
-	}
-	listener, err := net.Listen("tcp", addr)
-	if err != nil {
-		return fmt.Errorf("listen.peer: %w", err)
-	}
-	m.listener = listener
-	return nil
-}
 
 // createFirstAdmin gives a locked directory an admin, unless it has one or needs none.
 func createFirstAdmin(cfg *config.Config, bo *broker.Options) error {

@@ -391,7 +391,7 @@ func TestFailedDiskEndsTheBrokerWithItsReason(t *testing.T) {
 	require.ErrorIs(t, err, disk)
 	require.Equal(t, cli.ExitRuntime, cli.CodeOf(err))
 	require.Contains(t, stderr.String(), "input/output error")
-	_, err = net.Dial("tcp", r.addr)
+	_, err = net.Dial("tcp", r.node.Addr)
 	require.Error(t, err)
 	cfg := config.Default()
 	cfg.OnStorageError = "readonly"

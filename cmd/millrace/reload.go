@@ -54,10 +54,10 @@ func (r *running) reload(next *config.Config, log *slog.Logger) ([]config.Change
 		panic("millrace: log.level was not checked: " + err.Error())
 	}
 	r.journal.Configure(level)
-	r.broker.Reconfigure(liveOptions(next))
-	r.server.Reconfigure(serverLimits(next))
+	r.node.Broker.Reconfigure(liveOptions(next))
+	r.node.Server.Reconfigure(serverLimits(next))
 	if r.member != nil {
-		r.member.node.SetBalance(balanceModes[next.Cluster.Balance])
+		r.member.SetBalance(balanceModes[next.Cluster.Balance])
 	}
 	r.config.Store(taken)
 	var now, later []string

@@ -22,7 +22,9 @@ import (
 	"github.com/millrace-mq/millrace/broker/server/operator"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/journal"
-	"github.com/millrace-mq/millrace/internal/api/httpapi"
+	"github.com/millrace-mq/millrace/internal/cluster"
+	"github.com/millrace-mq/millrace/internal/node"
+	"github.com/millrace-mq/millrace/internal/node/member"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -69,23 +71,26 @@ func serve(ctx context.Context, c *cli.Call, cfg *config.Config, o serveOptions)
 		log.Info("stopped before joining a cluster")
 		return nil
 	}
+	if errors.Is(err, cluster.ErrRemoved) || errors.Is(err, cluster.ErrDuplicate) {
+		return cli.WithCode(cli.ExitConfig, err)
+	}
 	if err != nil {
 		return err
 	}
 	if err := r.startAPI(o.dev, log); err != nil {
-		return errors.Join(err, r.cut())
+		return errors.Join(err, r.close())
 	}
 	recovery.end()
 	facts.fileSystem = fileSystem(cfg.Storage.DataDir)
 	facts.free, facts.total, facts.spaceErr = r.disk.Space()
-	s := summary{build: readBuild(), config: cfg, options: o, host: facts, broker: r.broker, addr: r.addr, http: r.httpAddr(), api: r.apiAddr(), member: r.member, recovery: recovery}
+	s := summary{build: readBuild(), config: cfg, options: o, host: facts, broker: r.node.Broker, addr: r.node.Addr, http: r.httpAddr(), api: r.apiAddr, member: r.member, recovery: recovery}
 	if err := s.tell(c, log, c.Now().Sub(began)); err != nil {
-		return errors.Join(err, r.cut())
+		return errors.Join(err, r.close())
 	}
-	if err := writePortFile(o.portFile, ports{Client: r.addr, HTTP: r.httpAddr(), API: r.apiAddr(), Peer: r.member.addr(), PID: os.Getpid()}); err != nil {
-		return errors.Join(fmt.Errorf("port file: %w", err), r.cut())
+	if err := writePortFile(o.portFile, ports{Client: r.node.Addr, HTTP: r.httpAddr(), API: r.apiAddr, Peer: r.peerAddr, PID: os.Getpid()}); err != nil {
+		return errors.Join(fmt.Errorf("port file: %w", err), r.close())
 	}
-	svc.ready("serving clients at "+r.addr, r.server)
+	svc.ready("serving clients at "+r.node.Addr, r.node.Server)
 	r.await(ctx, signals, hangups, o.again, log)
 	svc.stopping(r.config.Load().DrainGrace + r.config.Load().DrainTimeout)
 	err = r.end(signals, log)
@@ -98,17 +103,15 @@ func serve(ctx context.Context, c *cli.Call, cfg *config.Config, o serveOptions)
 	return err
 }
 
-// running is a broker and its server, from start to end.
+// running is a node and what the process adds to it: health checks, signals and configuration.
 type running struct {
 	disk      vfs.FS
-	broker    *broker.Broker
-	server    *server.Server
-	member    *member         // nil = standalone
-	http      *http.Server    // nil = there is none
-	api       *httpapi.Server // nil = there is none
-	options   server.Options  // of server
+	node      *node.Node
+	member    *member.Member // nil = standalone
+	http      *http.Server   // nil = there is none
 	meters    *metrics.Meters
-	addr      string
+	apiAddr   string           // empty = no HTTP API
+	peerAddr  string           // empty = standalone
 	journal   *journal.Journal // of the log
 	asked     chan struct{}    // capacity 1: an operator wants it to end
 	files     *credentials
@@ -116,14 +119,14 @@ type running struct {
 	leaving   atomic.Bool                   // it drains, or will
 	reloading sync.Mutex                    // held while the configuration is read again
 	config    atomic.Pointer[config.Config] // what holds now
-	served    chan error                    // why Serve returned
+	removed   chan error                    // capacity 3: the node is no longer a member, and why; nil if it expected that
 	failed    context.Context               // done at the first failure of the disk, which is its cause
 	fail      context.CancelCauseFunc       // never blocks: it is called under the locks of a log
 }
 
 // newRunning is a broker that is to be started.
 func newRunning(cfg *config.Config, lines *journal.Journal) *running {
-	r := &running{served: make(chan error, 1), asked: make(chan struct{}, 1), meters: metrics.NewMeters(), journal: lines}
+	r := &running{removed: make(chan error, 3), asked: make(chan struct{}, 1), meters: metrics.NewMeters(), journal: lines}
 	r.failed, r.fail = context.WithCancelCause(context.Background())
 	r.config.Store(cfg)
 	return r
@@ -132,68 +135,48 @@ func newRunning(cfg *config.Config, lines *journal.Journal) *running {
 // start opens the data directory and begins to serve.
 //
 // Errors name the directory and, when it is taken, its holder.
-func (r *running) start(ctx context.Context, c *cli.Call, log *slog.Logger, svc *service, p operator.Process) error {
+func (r *running) start(ctx context.Context, c *cli.Call, log *slog.Logger, svc *service, p operator.Process) (err error) {
 	cfg := r.config.Load()
-	files, err := openCredentials(cfg, log)
-	if err != nil {
+	if r.files, err = openCredentials(cfg, log); err != nil {
 		return err
 	}
-	r.files = files
-	dir := cfg.Storage.DataDir
-	disk, err := vfs.OS(dir)
-	if err != nil {
+	if r.disk, err = vfs.OS(cfg.Storage.DataDir); err != nil {
 		return fmt.Errorf("data directory: %w", err)
 	}
-	r.disk = disk
+	defer func() {
+		if err != nil {
+			err = errors.Join(err, r.closeHTTP(), r.disk.Close())
+		}
+	}()
 	if r.http, err = startHTTP(cfg, log, r.meters, svc.listener("http")); err != nil {
-		return errors.Join(err, disk.Close())
+		return err
 	}
-	bo := brokerOptions(c, cfg, log, r, svc)
-	if r.member, err = prepareMember(ctx, cfg, r.files, &bo, r.fail); err != nil {
-		return errors.Join(err, r.closeHTTP(), disk.Close())
-	}
-	r.broker, err = broker.Open(bo)
-	if err == nil {
-		if err = r.member.open(); err != nil {
-			err = errors.Join(err, r.member.close(), r.broker.Close())
-		}
-	} else {
-		err = errors.Join(err, r.member.close())
-	}
-	if err != nil {
-		if errors.Is(err, vfs.ErrLocked) {
-			err = fmt.Errorf("another broker is using it: %w", err)
-		}
-		return errors.Join(fmt.Errorf("data directory %s: %w", dir, err), r.closeHTTP(), disk.Close())
-	}
-	listener := svc.listener("client")
-	if listener == nil {
-		listener, err = net.Listen("tcp", cfg.Listen.Client)
-	}
-	if err != nil {
-		return errors.Join(listenError(cfg.Listen.Client, err), r.closeHTTP(), r.member.close(), r.broker.Close(), disk.Close())
-	}
-	r.addr = listener.Addr().String()
-	options := server.Options{
+	o := node.Options{Dir: cfg.Storage.DataDir, Broker: brokerOptions(c, cfg, log, r, svc), Server: server.Options{
 		Version: readBuild().Version, Log: log, Legacy: cfg.Legacy, Meters: r.meters,
 		Connections: serverLimits(cfg).Connections, InflightBytes: cfg.Limits.InflightBytes, ConnInflightBytes: cfg.Limits.ConnInflightBytes,
 		Handles: cfg.Limits.Handles, Subscriptions: cfg.Limits.Subscriptions, Process: p,
+	}}
+	o.Listen = func(so *server.Options) (l net.Listener, err error) {
+		if l = svc.listener("client"); l == nil {
+			if l, err = net.Listen("tcp", cfg.Listen.Client); err != nil {
+				return nil, listenError(cfg.Listen.Client, err)
+			}
+		}
+		if err := secure(so, c, cfg, r.files, r.disk, l, log); err != nil {
+			return nil, errors.Join(err, l.Close())
+		}
+		return l, nil
 	}
-	if m := r.member; m != nil {
-		options.Guard, options.Cluster = m.options.Guard, m.node.Forwarding()
-	}
-	if err := secure(&options, c, cfg, r.files, disk, listener, log); err != nil {
-		return errors.Join(err, listener.Close(), r.closeHTTP(), r.member.close(), r.broker.Close(), disk.Close())
-	}
-	r.server, r.options = server.New(r.broker, options), options
-	if m := r.member; m != nil {
-		m.node.Start(m.listener, advertised(cfg.Cluster.AdvertiseClient, cfg.Listen.Client, listener.Addr()), r.server.ServeForwarded)
-	}
-	go func() { r.served <- r.server.Serve(listener) }()
 	if r.http != nil {
-		r.http.Attach(r.broker, r.server)
+		o.Closing = r.http.Detach // health checks then report a stopped broker
 	}
-	return nil
+	if err := r.join(ctx, cfg, &o); err != nil {
+		return err
+	}
+	if r.node, err = node.Start(o); err == nil && r.http != nil {
+		r.http.Attach(r.node.Broker, r.node.Server)
+	}
+	return err
 }
 
 // httpAddr is where health and metrics are served; empty = nowhere.
@@ -270,8 +253,7 @@ func (r *running) await(ctx context.Context, signals, hangups <-chan os.Signal, 
 		select {
 		case <-r.failed.Done():
 			return
-		case err := <-r.served:
-			r.served <- err
+		case <-r.node.Serving.Done():
 			return
 		case <-hangups:
 			if _, err := r.readAgain(again, log); err != nil {
@@ -279,7 +261,7 @@ func (r *running) await(ctx context.Context, signals, hangups <-chan os.Signal, 
 			}
 		case <-r.asked:
 			return
-		case r.expelled = <-r.member.removal():
+		case r.expelled = <-r.removed:
 			return
 		case <-signals:
 			return
@@ -335,90 +317,22 @@ func awaitStop(failed context.Context, signals <-chan os.Signal, log *slog.Logge
 
 // stop closes the broker: at once when the disk or the listener failed, otherwise after a drain.
 func (r *running) stop(signals <-chan os.Signal, log *slog.Logger) error {
-	select {
-	case <-r.failed.Done():
-		return r.cut()
-	case err := <-r.served:
-		r.served <- err
-		return errors.Join(fmt.Errorf("listener: %w", err), r.cut())
-	default:
+	if r.failed.Err() != nil {
+		return r.close()
+	}
+	if err := context.Cause(r.node.Serving); err != nil {
+		return errors.Join(fmt.Errorf("listener: %w", err), r.close())
 	}
 	r.leaving.Store(true)
 	grace, timeout := r.config.Load().DrainGrace, r.config.Load().DrainTimeout
 	log.Info("stopping", "drain_grace", grace.String(), "drain_timeout", timeout.String())
-	err := r.drain(signals, grace, timeout, log)
-	log.Info("stopped")
-	return err
-}
-
-// drain denies readiness, serves on for the grace, and lets clients finish for at most so long; a signal or a failure
-// of the disk cuts both short. What was accepted is synced in any case.
-func (r *running) drain(signals <-chan os.Signal, grace, timeout time.Duration, log *slog.Logger) error {
+	defer log.Info("stopped")
 	if r.http != nil {
 		r.http.Drain()
 	}
-	if r.member != nil {
-		r.member.node.BeginDrain()
-	}
-	if grace > 0 {
-		select {
-		case <-time.After(grace):
-		case <-signals:
-			log.Info("second signal: ending the grace period")
-			timeout = 0
-		case <-r.failed.Done():
-		}
-	}
-	if timeout > 0 {
-		r.member.handover(r.failed)
-	}
-	ctx, cancel := context.WithTimeout(r.failed, timeout)
-	defer cancel()
-	done := make(chan error, 1)
-	go func() { done <- errors.Join(r.stopAPI(ctx), r.server.Shutdown(ctx)) }()
-	var err error
-	select {
-	case err = <-done:
-	case <-ctx.Done():
-		r.detach()
-		err = <-done
-	case <-signals:
-		log.Info("second signal: disconnecting clients")
-		cancel()
-		r.detach()
-		err = <-done
-	}
-	if err != nil { // they were told to leave and had their time
-		log.Warn("clients did not disconnect in time", "error", err)
-	}
+	_ = r.node.Drain(r.failed, grace, timeout, signals) // late clients are logged, and do not fail the stop
 	return r.close()
 }
 
-// detach makes the health checks report a stopped broker. It comes before every step that can hang on the disk.
-func (r *running) detach() {
-	if r.http != nil {
-		r.http.Detach()
-	}
-}
-
-// cut ends everything without waiting for clients.
-func (r *running) cut() error {
-	r.detach()
-	now, cancel := context.WithCancel(context.Background())
-	cancel()
-	err := r.server.Close()
-	if apiErr := r.stopAPI(now); !errors.Is(apiErr, context.Canceled) {
-		err = errors.Join(err, apiErr)
-	}
-	return errors.Join(err, r.close())
-}
-
-// close closes the broker under a server that has ended. Health is told until that is done.
-func (r *running) close() error {
-	err := <-r.served
-	if errors.Is(err, net.ErrClosed) {
-		err = nil
-	}
-	r.detach()
-	return errors.Join(err, r.member.close(), r.broker.Close(), r.closeHTTP(), r.disk.Close())
-}
+// close closes the node without waiting for clients. Health checks are answered until that is done.
+func (r *running) close() error { return errors.Join(r.node.Close(), r.closeHTTP(), r.disk.Close()) }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/node"
 )
 
 func TestManyStorageErrorsAtOnceEndTheWait(t *testing.T) {
@@ -22,6 +23,7 @@ func TestManyStorageErrorsAtOnceEndTheWait(t *testing.T) {
 	for range 20 {
 		synctest.Test(t, func(t *testing.T) {
 			r := newRunning(config.Default(), nil)
+			r.node = &node.Node{Serving: t.Context()}
 			report := brokerOptions(&cli.Call{}, config.Default(), log, r, nil).OnStorageError
 			var all sync.WaitGroup
 			all.Go(func() { r.await(context.Background(), nil, nil, nil, log) })

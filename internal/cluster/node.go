@@ -84,15 +84,7 @@ func (o *Options) peer(cluster uint64, self meta.NodeID) peer.Options {
 		Timeout: o.ElectionTimeout * 2 / 5, Dial: o.Dial, Log: o.Log}
 }
 
-// Node is this process as a member of a cluster. It is started in this order:
-//
-//	n := New(...)
-//	b := broker.Open with n as its Cluster
-//	n.Open()
-//	s := server.New with n.Forwarding() as its Cluster
-//	n.Start(listener, addr, s.ServeForwarded)
-//
-// and stopped in this order: Handover, the server, Close, the broker.
+// Node is this process as a member of a cluster. Package internal/node starts and stops it.
 //
 // Ownership: safe for concurrent use after Start.
 type Node struct {

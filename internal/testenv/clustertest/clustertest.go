@@ -15,7 +15,6 @@ package clustertest
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"log/slog"
@@ -29,15 +28,15 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/guard"
 	"github.com/millrace-mq/millrace/broker/metrics"
 	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/cluster"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/internal/node"
+	"github.com/millrace-mq/millrace/internal/node/member"
 	"github.com/millrace-mq/millrace/internal/testenv/memnet"
-	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -64,11 +63,12 @@ type Cluster struct {
 	fabric  memnet.Fabric
 }
 
-// Node is one member. Broker, Server and Member are nil while it is not running.
+// Node is one member. Process, Broker, Server and Member are nil while it is not running.
 type Node struct {
-	Broker *broker.Broker
-	Server *server.Server
-	Member *cluster.Node
+	Process *node.Node // for api.Serve
+	Broker  *broker.Broker
+	Server  *server.Server
+	Member  *cluster.Node
 
 	Index int      // in Cluster.Nodes
 	Disk  *vfs.Mem // may be replaced while the node is not running
@@ -78,7 +78,6 @@ type Node struct {
 	cluster   *Cluster
 	listeners [2]net.Listener
 	die       context.CancelFunc // from then on the node dials nothing
-	served    chan error
 	removed   atomic.Bool
 	skew      atomic.Int64 // of the wall clock, ns
 }
@@ -191,48 +190,34 @@ func (n *Node) TryStart() (err error) {
 	if c.options.Cluster != nil {
 		c.options.Cluster(n, &co)
 	}
-	if !cluster.IsMember(disk) {
-		ctx, cancel := context.WithTimeout(life, patience)
-		defer cancel()
-		if err = cluster.Join(ctx, co); errors.Is(err, protocol.Exists) {
-			err = cluster.Replace(ctx, co, n.listeners[1])
-			l, failed := c.fabric.Listen(n.Index, n.Peer)
-			c.must("listen", failed)
-			n.listeners[1] = l
-		}
-		if err != nil {
-			return err
-		}
+	m := &member.Member{Options: co, Listener: n.listeners[1], Advertise: net.Addr.String}
+	m.Listen = func(addr string) (net.Listener, error) { return c.fabric.Listen(n.Index, addr) }
+	started, meters := time.Now(), metrics.NewMeters()
+	o := node.Options{
+		Dir: fmt.Sprint("of node ", n.Index),
+		Broker: broker.Options{FS: disk, Log: log, Meters: meters,
+			Now:     func() int64 { return time.Now().UnixNano() + n.skew.Load() },
+			Elapsed: func() int64 { return int64(time.Since(started)) }},
+		Server: server.Options{Log: log, Meters: meters},
+		Listen: func(*server.Options) (net.Listener, error) { return n.listeners[0], nil },
 	}
-	started := time.Now()
-	now := func() int64 { return time.Now().UnixNano() + n.skew.Load() }
-	elapsed := func() int64 { return int64(time.Since(started)) }
-	if co.Guard, err = guard.Open(disk, now, log); err != nil {
+	ctx, cancel := context.WithTimeout(life, patience)
+	defer cancel()
+	if err := m.Join(ctx, &o); err != nil {
 		return err
 	}
-	if n.Member, err = cluster.New(co); err != nil {
-		return err
-	}
-	bo := broker.Options{FS: disk, Now: now, Elapsed: elapsed, Log: log, Meters: metrics.NewMeters(), Cluster: n.Member}
+	n.listeners[1] = m.Listener
 	if c.options.Broker != nil {
-		c.options.Broker(&bo)
+		c.options.Broker(&o.Broker)
+		o.Server.Meters = o.Broker.Meters
 	}
-	if n.Broker, err = broker.Open(bo); err != nil {
-		return err
-	}
-	if err := n.Member.Open(); err != nil {
-		return err
-	}
-	so := server.Options{Log: log, Meters: bo.Meters, Guard: co.Guard, Cluster: n.Member.Forwarding()}
 	if c.options.Server != nil {
-		c.options.Server(&so)
+		c.options.Server(&o.Server)
 	}
-	n.Server = server.New(n.Broker, so)
-	n.Member.Start(n.listeners[1], n.Addr, n.Server.ServeForwarded)
-	srv, listener, served := n.Server, n.listeners[0], make(chan error, 1)
-	n.served = served
-	go func() { served <- srv.Serve(listener) }()
-	return nil
+	if n.Process, err = node.Start(o); err == nil {
+		n.Broker, n.Server, n.Member = n.Process.Broker, n.Process.Server, m.Node
+	}
+	return err
 }
 
 // Kill ends the node as kill -9 does: its connections close, and its disk keeps everything that was written.
@@ -251,35 +236,23 @@ func (n *Node) crash(image func(*vfs.Mem) *vfs.Mem) {
 	}
 	n.cluster.fabric.Drop(n.Index)
 	left := image(n.Disk)
-	if n.Server != nil {
-		_ = n.Server.Close() // a killed process reports nothing
+	if n.Running() {
+		_ = n.close() // a killed process reports nothing
 	}
-	_ = n.close() // likewise
 	n.Disk = left
 }
 
 // Stop ends the node as SIGTERM does: it hands its leaderships over and lets its clients finish.
 func (n *Node) Stop() {
 	n.cluster.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
-	defer cancel()
-	n.Member.Handover(ctx)
-	_ = n.Server.Shutdown(ctx) // clients that have not left by then are cut off, as with drain.timeout
+	_ = n.Process.Drain(context.Background(), 0, 10*time.Second, nil) // late clients are disconnected, as with drain.timeout
 	n.cluster.must("stop", n.close())
 	n.die()
 }
 
-func (n *Node) close() (err error) {
-	if n.served != nil {
-		<-n.served
-	}
-	if n.Member != nil {
-		err = n.Member.Close()
-	}
-	if n.Broker != nil {
-		err = errors.Join(err, n.Broker.Close())
-	}
-	n.Broker, n.Server, n.Member, n.served = nil, nil, nil, nil
+func (n *Node) close() error {
+	err := n.Process.Close()
+	n.Process, n.Broker, n.Server, n.Member = nil, nil, nil, nil
 	return err
 }
 

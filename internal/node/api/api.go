@@ -1,0 +1,23 @@
+// Package api adds the HTTP API and the console to a node.
+package api
+
+import (
+	"net"
+
+	"github.com/millrace-mq/millrace/internal/api/console"
+	"github.com/millrace-mq/millrace/internal/api/httpapi"
+	"github.com/millrace-mq/millrace/internal/node"
+)
+
+// Serve serves l until the node stops, with the users, TLS settings and limits of the node's server. hosts are the
+// names accepted in the Host header, besides IP addresses and localhost.
+func Serve(n *node.Node, l net.Listener, hosts ...string) {
+	from := &n.Options.Server
+	o := httpapi.Options{Serve: n.Server.Serve, Now: n.Broker.Now, Space: n.Options.Broker.FS.Space, Console: console.Handler(), Hosts: hosts,
+		TLS: from.TLS, Version: from.Version, Log: from.Log, Meters: from.Meters,
+		Connections: from.Connections, InflightBytes: from.InflightBytes, Handles: from.Handles, Subscriptions: from.Subscriptions}
+	if from.Auth {
+		o.Guard = from.Guard
+	}
+	n.StopAPI = httpapi.Start(l, o).Shutdown
+}

@@ -1,0 +1,88 @@
+// Package member makes a node a member of a cluster.
+package member
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"time"
+
+	"github.com/millrace-mq/millrace/broker/guard"
+	"github.com/millrace-mq/millrace/broker/server"
+	"github.com/millrace-mq/millrace/internal/cluster"
+	"github.com/millrace-mq/millrace/internal/node"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Member implements node.Member. The caller sets the fields and calls Join.
+type Member struct {
+	*cluster.Node // set by Join
+
+	Options   cluster.Options
+	Listener  net.Listener                            // for other nodes; the member closes it
+	Listen    func(addr string) (net.Listener, error) // opens Listener again after joining has used it
+	Advertise func(clients net.Addr) string           // returns the address that clients should dial
+	Bootstrap func() error                            // if set, this node may found the cluster; see cluster.Bootstrap
+}
+
+// Join joins the cluster unless the data directory is already a member's, and adds m to the options of a node.
+func (m *Member) Join(ctx context.Context, o *node.Options) (err error) {
+	switch {
+	case cluster.IsMember(m.Options.Disk):
+	case m.Bootstrap != nil:
+		err = m.lendListener(func(l net.Listener) error { return cluster.Bootstrap(ctx, m.Options, l, m.Bootstrap) })
+	default:
+		if err = cluster.Join(ctx, m.Options); errors.Is(err, protocol.Exists) {
+			err = m.lendListener(func(l net.Listener) error { return cluster.Replace(ctx, m.Options, l) })
+		}
+	}
+	if err == nil {
+		m.Options.Guard, err = guard.Open(m.Options.Disk, o.Broker.Now, o.Broker.Log)
+	}
+	if err == nil {
+		m.Node, err = cluster.New(m.Options)
+	}
+	if err != nil {
+		return errors.Join(fmt.Errorf("data directory %s: %w", o.Dir, err), m.closeListener())
+	}
+	o.Member, o.Broker.Cluster, o.Server.Cluster, o.Server.Guard = m, m.Node, m.Forwarding(), m.Options.Guard
+	return nil
+}
+
+// lendListener passes the listener to a function that closes it, and opens it again.
+func (m *Member) lendListener(use func(net.Listener) error) error {
+	if err := use(m.Listener); err != nil {
+		return err
+	}
+	listener, err := m.Listen(m.Listener.Addr().String())
+	if err != nil {
+		return fmt.Errorf("listen.peer: %w", err)
+	}
+	m.Listener = listener
+	return nil
+}
+
+// Serve connects to the other nodes.
+func (m *Member) Serve(s *server.Server, clients net.Addr) {
+	m.Start(m.Listener, m.Advertise(clients), s.ServeForwarded)
+}
+
+// Handover gives this node's leaderships to other nodes, for at most three election timeouts.
+func (m *Member) Handover(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, 3*cmp.Or(m.Options.ElectionTimeout, time.Second))
+	defer cancel()
+	m.Node.Handover(ctx)
+}
+
+// Close stops replication.
+func (m *Member) Close() error { return errors.Join(m.Node.Close(), m.closeListener()) }
+
+// closeListener closes the listener, unless package cluster has done so.
+func (m *Member) closeListener() error {
+	if err := m.Listener.Close(); !errors.Is(err, net.ErrClosed) {
+		return err
+	}
+	return nil
+}
