@@ -50,30 +50,6 @@ func (m *outgoing) identify(id string) error {
 	return err
 }
 
-// ackPart is one ACK of a run: consecutive messages at consecutive offsets or tickets.
-type ackPart struct {
-	base     uint64
-	messages int
-	flags    uint8
-}
-
-// next returns the position and the ACK flags of the run's next message. Within a part, offsets rise with each message
-// and tickets with each frame.
-func (r *run) next(endsFrame bool) (position uint64, flags uint8) {
-	part := &r.last
-	if len(r.earlier) > 0 {
-		part = &r.earlier[0]
-	}
-	position, flags = part.base, part.flags
-	if endsFrame || flags&protocol.AckTicket == 0 {
-		part.base++
-	}
-	if part.messages--; part.messages == 0 && len(r.earlier) > 0 {
-		r.earlier = r.earlier[1:]
-	}
-	return position, flags
-}
-
 // conflict is the error of a message whose ID belongs to the message at first.
 func (p *publication) conflict(m *outgoing, first result) error {
 	e := client.IDConflictError{ID: m.id, First: client.Ack{Topic: p.topic, Partition: *first.Partition, Ticket: first.Ticket}}

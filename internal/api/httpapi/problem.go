@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -84,7 +85,7 @@ func problemOf(err error) *problem {
 		e = &protocol.Error{Code: code, Detail: err.Error()}
 	case errors.Is(err, context.DeadlineExceeded):
 		e = &protocol.Error{Code: protocol.Timeout, Detail: err.Error()}
-	case errors.Is(err, context.Canceled), errors.Is(err, errLinkClosed), errors.Is(err, client.ErrDisconnected):
+	case errors.Is(err, context.Canceled), errors.Is(err, native.ErrLinkClosed), errors.Is(err, client.ErrDisconnected):
 		e = &protocol.Error{Code: protocol.ShuttingDown, Detail: "the request was interrupted: " + err.Error()}
 	default:
 		e = protocol.AsError(err)

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/internal/api/recordjson"
 	"github.com/millrace-mq/millrace/internal/base/plural"
 	"github.com/millrace-mq/millrace/protocol"
@@ -175,11 +176,11 @@ func publish(x *exchange, s *session, in *publishInput) (published, error) {
 	m := p.defaults
 	limit := int64(1 << 10) // the least max_message_bytes: a shorter body needs no lookup
 	if size := x.r.ContentLength; size < 0 || size > limit {
-		facts, err := s.publishable(x.publishContext(), p.topic)
+		facts, err := s.Publishable(x.publishContext(), p.topic)
 		if err != nil {
 			return published{}, err
 		}
-		limit = int64(facts.maxMessage)
+		limit = int64(facts.MaxMessage)
 	}
 	if m.value, err = x.readBody(limit, "max_message_bytes"); err != nil {
 		return published{}, err
@@ -310,13 +311,13 @@ type framed struct {
 // stored out of order.
 func (p *publication) store(x *exchange, s *session, messages []outgoing) (published, error) {
 	ctx := x.publishContext()
-	facts, err := s.publishable(ctx, p.topic)
+	facts, err := s.Publishable(ctx, p.topic)
 	if err != nil {
 		return published{}, err
 	}
 	out, err := p.storeIn(ctx, x, s, facts, messages)
 	if err != nil && p.outdated(err) { // nothing was stored
-		if facts, err = s.inspect(ctx, p.topic, true); err == nil {
+		if facts, err = s.Inspect(ctx, p.topic, true); err == nil {
 			out, err = p.storeIn(ctx, x, s, facts, messages)
 		}
 	}
@@ -329,23 +330,23 @@ func (p *publication) outdated(err error) bool {
 	return code == protocol.UnknownTopic.Name() || code == protocol.UnknownPartition.Name() || code == protocol.TooLarge.Name()
 }
 
-func (p *publication) storeIn(ctx context.Context, x *exchange, s *session, facts topicFacts, messages []outgoing) (published, error) {
+func (p *publication) storeIn(ctx context.Context, x *exchange, s *session, facts native.TopicFacts, messages []outgoing) (published, error) {
 	shares, err := p.split(x, facts, messages)
 	if err != nil {
 		return published{}, err
 	}
 	results, offsets := make([]result, len(messages)), make([]uint64, len(messages))
-	failed := each(len(shares), 1, func(i int) error {
+	failed := native.Each(len(shares), 1, func(i int) error {
 		sh, conflict := &shares[i], error(nil)
 		for _, f := range sh.runs {
-			r, err := s.produce(ctx, partitionName{p.topic, sh.partition}, p.level, f.frames)
+			r, err := s.Produce(ctx, p.topic, sh.partition, p.level, f.frames)
 			if sh.err = err; err != nil {
 				sh.fail(f.messages, messages, results)
 				return err
 			}
 			for _, index := range sh.indexes[sh.stored : sh.stored+f.messages] {
 				var flags uint8
-				offsets[index], flags = r.next(messages[index].endsFrame)
+				offsets[index], flags = r.Next(messages[index].endsFrame)
 				results[index] = result{OK: true, Partition: &sh.partition, Offset: &offsets[index], Duplicate: flags&protocol.AckDuplicate != 0}
 				if flags&protocol.AckTicket != 0 {
 					results[index].Offset, results[index].Ticket = nil, offsets[index]
@@ -356,7 +357,7 @@ func (p *publication) storeIn(ctx context.Context, x *exchange, s *session, fact
 					results[index].Partition, results[index].Line = &sh.partition, messages[index].line
 				}
 			}
-			sh.level, sh.stored = r.level, sh.stored+f.messages
+			sh.level, sh.stored = r.Level, sh.stored+f.messages
 		}
 		return conflict
 	})
@@ -397,25 +398,25 @@ func (sh *share) fail(n int, messages []outgoing, results []result) {
 }
 
 // split assigns the messages to partitions and encodes them.
-func (p *publication) split(x *exchange, facts topicFacts, messages []outgoing) ([]share, error) {
-	if p.partition != nil && *p.partition >= facts.partitions {
+func (p *publication) split(x *exchange, facts native.TopicFacts, messages []outgoing) ([]share, error) {
+	if p.partition != nil && *p.partition >= facts.Partitions {
 		return nil, refuse(http.StatusNotFound, protocol.UnknownPartition, "topic %s has %s, so none with the number %d",
-			p.topic, plural.Count(facts.partitions, "partition"), *p.partition)
+			p.topic, plural.Count(facts.Partitions, "partition"), *p.partition)
 	}
-	keyless := facts.inTurn(x.rotation.Add(1))
+	keyless := facts.InTurn(x.rotation.Add(1))
 	var shares []share
 	places := map[uint32]int{}
 	for i := range messages {
 		m, partition := &messages[i], keyless
-		if size := len(m.key) + len(m.headers) + len(m.value); size > int(facts.maxMessage) {
-			return nil, onLine(m.line, tooLarge("key, headers and value of the message", int64(size), int64(facts.maxMessage), "max_message_bytes"))
+		if size := len(m.key) + len(m.headers) + len(m.value); size > int(facts.MaxMessage) {
+			return nil, onLine(m.line, tooLarge("key, headers and value of the message", int64(size), int64(facts.MaxMessage), "max_message_bytes"))
 		}
 		if p.partition != nil {
 			partition = *p.partition
 		} else if m.key != nil {
-			partition = protocol.PartitionOf(m.key, facts.partitions)
+			partition = protocol.PartitionOf(m.key, facts.Partitions)
 		} else if m.id != "" {
-			partition = protocol.PartitionOf([]byte(m.id), facts.partitions)
+			partition = protocol.PartitionOf([]byte(m.id), facts.Partitions)
 		}
 		place, ok := places[partition]
 		if !ok {
@@ -433,7 +434,7 @@ func (p *publication) split(x *exchange, facts topicFacts, messages []outgoing) 
 }
 
 // encode packs a share into frames and runs. A delayed message has a frame of its own, and therefore its own ticket.
-func (p *publication) encode(x *exchange, sh *share, messages []outgoing, facts topicFacts) error {
+func (p *publication) encode(x *exchange, sh *share, messages []outgoing, facts native.TopicFacts) error {
 	runSize := 0 // of the last run, before compression
 	for rest := sh.indexes; len(rest) > 0; {
 		first := &messages[rest[0]]
@@ -455,7 +456,7 @@ func (p *publication) encode(x *exchange, sh *share, messages []outgoing, facts 
 			batch.Prelude.Flags, batch.Prelude.Lane = batch.Prelude.Flags|protocol.FlagLane, first.lane
 		}
 		if ids && p.partition == nil {
-			batch.Prelude.MarkIDs(facts.partitions)
+			batch.Prelude.MarkIDs(facts.Partitions)
 		} else if ids {
 			batch.Prelude.MarkIDs(0)
 		}
@@ -469,7 +470,7 @@ func (p *publication) encode(x *exchange, sh *share, messages []outgoing, facts 
 		}
 		frame := batch.Seal()
 		plainSize := len(frame)
-		if facts.compress {
+		if facts.Compress {
 			if smaller, ok := protocol.AppendCompressed(nil, frame); ok {
 				frame = smaller
 			}

@@ -14,6 +14,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/internal/api/recordjson"
 	"github.com/millrace-mq/millrace/internal/base/plural"
 	"github.com/millrace-mq/millrace/protocol"
@@ -162,8 +163,8 @@ func (r *reader) start(from protocol.Position) error {
 func (r *reader) addPartitions(from protocol.Position) (added bool, err error) {
 	ctx, cancel := context.WithTimeout(r.r.Context(), requestTimeout)
 	defer cancel()
-	facts, err := r.session.inspect(ctx, r.in.Topic, false)
-	for n := uint32(len(r.parts)); n < facts.partitions; n++ {
+	facts, err := r.session.Inspect(ctx, r.in.Topic, false)
+	for n := uint32(len(r.parts)); n < facts.Partitions; n++ {
 		r.parts, added = append(r.parts, readPart{number: n, next: from}), true
 	}
 	return added, err
@@ -199,19 +200,19 @@ func (r *reader) poll() error {
 }
 
 // subscribe starts a subscription on every partition, and resolves their positions.
-func (r *reader) subscribe(inboxOf func(slot int) *inbox, to *protocol.Position, credit int) ([]*subscription, error) {
+func (r *reader) subscribe(inboxOf func(slot int) *native.Inbox, to *protocol.Position, credit int) ([]*native.Subscription, error) {
 	ctx, cancel := context.WithTimeout(r.r.Context(), requestTimeout)
 	defer cancel()
-	subs := make([]*subscription, len(r.parts))
-	return subs, each(len(subs), subscribeShare, func(i int) (err error) {
+	subs := make([]*native.Subscription, len(r.parts))
+	return subs, native.Each(len(subs), native.SubscribeShare, func(i int) (err error) {
 		p, m := &r.parts[i], protocol.Subscribe{From: r.parts[i].next, Credit: uint64(credit)}
 		if to != nil {
 			m.HasTo, m.To = true, *to
 		}
 		var payload []byte
 		var reply protocol.SubscribeReply
-		subs[i], payload, err = r.session.subscribe(ctx, partitionName{r.in.Topic, p.number}, inboxOf(i), i, protocol.OpSubscribe,
-			func(id uint32) wireMessage { m.Subscription = id; return &m })
+		subs[i], payload, err = r.session.Subscribe(ctx, r.in.Topic, p.number, inboxOf(i), i, protocol.OpSubscribe,
+			func(id uint32) native.Message { m.Subscription = id; return &m })
 		if err == nil {
 			err = reply.Decode(payload)
 		}
@@ -230,19 +231,19 @@ func (r *reader) scan(limit int) error {
 	if r.in.To != nil {
 		to = r.in.To.at(r.now())
 	}
-	return repeat(ctx, func() error {
-		subs, err := r.subscribe(func(int) *inbox { return newInbox() }, &to, 0)
-		defer unsubscribeAll(subs)
+	return native.Repeat(ctx, func() error {
+		subs, err := r.subscribe(func(int) *native.Inbox { return native.NewInbox() }, &to, 0)
+		defer native.UnsubscribeAll(subs)
 		if err != nil {
 			return err
 		}
 		// The partitions with the least to read come first and leave the rest of their quota to the others.
-		backlog := func(s *subscription) uint64 { p := &r.parts[s.slot]; return p.end - min(p.end, p.next.Value) }
-		unread := slices.DeleteFunc(slices.Clone(subs), func(s *subscription) bool { return backlog(s) == 0 })
-		slices.SortStableFunc(unread, func(a, b *subscription) int { return cmp.Compare(backlog(a), backlog(b)) })
+		backlog := func(s *native.Subscription) uint64 { p := &r.parts[s.Slot]; return p.end - min(p.end, p.next.Value) }
+		unread := slices.DeleteFunc(slices.Clone(subs), func(s *native.Subscription) bool { return backlog(s) == 0 })
+		slices.SortStableFunc(unread, func(a, b *native.Subscription) int { return cmp.Compare(backlog(a), backlog(b)) })
 		r.more = false
 		for i, s := range unread {
-			p, left := &r.parts[s.slot], len(unread)-i
+			p, left := &r.parts[s.Slot], len(unread)-i
 			p.quota = (limit - r.count + left - 1) / left
 			if err := r.scanPart(ctx, s, p); err != nil {
 				return err
@@ -258,14 +259,14 @@ func (r *reader) full() bool {
 	return len(r.out) >= maxReplyBytes || r.scanned >= maxScanBytes || r.count > 0 && r.overBudget()
 }
 
-func (r *reader) scanPart(ctx context.Context, s *subscription, p *readPart) error {
+func (r *reader) scanPart(ctx context.Context, s *native.Subscription, p *readPart) error {
 	credit := readCredit
 	if r.in.Key == nil && r.in.Contains == "" { // a short page needs little of the log
 		credit = min(credit, max(16, p.quota)<<10)
 	}
 	for p.next.Value < p.end && p.quota > 0 && !r.full() {
-		s.credit(credit)
-		arrived, err := s.inbox.wait(ctx, nil, nil)
+		s.Credit(credit)
+		arrived, err := s.Inbox.Wait(ctx, nil, nil)
 		if err != nil {
 			return err
 		}
@@ -274,7 +275,7 @@ func (r *reader) scanPart(ctx context.Context, s *subscription, p *readPart) err
 			if err := r.take(&arrived[i]); err != nil {
 				return err
 			}
-			credit += len(arrived[i].frames)
+			credit += len(arrived[i].Frames)
 		}
 	}
 	return nil
@@ -282,13 +283,13 @@ func (r *reader) scanPart(ctx context.Context, s *subscription, p *readPart) err
 
 // take adds the selected messages of a delivery to the response and advances the cursor. It stops where the
 // partition's quota or the response is exhausted.
-func (r *reader) take(d *delivery) error {
-	if err := cmp.Or(d.err, r.checkLogin()); err != nil {
+func (r *reader) take(d *native.Delivery) error {
+	if err := cmp.Or(d.Err, r.checkLogin()); err != nil {
 		return err
 	}
-	p, before := &r.parts[d.sub.slot], len(r.out)
+	p, before := &r.parts[d.Sub.Slot], len(r.out)
 	complete := p.quota > 0
-	err := d.eachFrame(func(f protocol.Frame) (bool, error) {
+	err := d.EachFrame(func(f protocol.Frame) (bool, error) {
 		if f.Compressed() {
 			if complete = complete && r.scanned < maxScanBytes; !complete { // a delivery may expand a thousandfold
 				p.quota = 0
@@ -316,10 +317,10 @@ func (r *reader) take(d *delivery) error {
 		}
 		return complete, records.Err()
 	})
-	if err == nil && complete && d.flags&protocol.DeliverDone != 0 { // compaction may have removed the last offsets
+	if err == nil && complete && d.Flags&protocol.DeliverDone != 0 { // compaction may have removed the last offsets
 		p.next.Value = max(p.next.Value, p.end)
 	}
-	r.scanned += len(d.frames)
+	r.scanned += len(d.Frames)
 	r.charge(len(r.out) - before)
 	return err
 }
@@ -347,7 +348,7 @@ func (r *reader) appendMessage(p *readPart, lane protocol.Lane, record *protocol
 func (r *reader) follow(timer <-chan time.Time, limit int, step func(expired bool) (done bool, err error)) error {
 	for pause := time.Millisecond; ; pause = min(2*pause, time.Second) {
 		err := r.followOnce(timer, limit, step)
-		if err == nil || !transient(err) || r.count > 0 {
+		if err == nil || !native.Transient(err) || r.count > 0 {
 			return err
 		}
 		select {
@@ -361,9 +362,9 @@ func (r *reader) follow(timer <-chan time.Time, limit int, step func(expired boo
 }
 
 func (r *reader) followOnce(timer <-chan time.Time, limit int, step func(expired bool) (bool, error)) error {
-	in := newInbox()
-	subs, err := r.subscribe(func(int) *inbox { return in }, nil, max(1, readCredit/len(r.parts)))
-	defer unsubscribeAll(subs)
+	in := native.NewInbox()
+	subs, err := r.subscribe(func(int) *native.Inbox { return in }, nil, max(1, readCredit/len(r.parts)))
+	defer native.UnsubscribeAll(subs)
 	if err != nil {
 		return err
 	}
@@ -371,13 +372,13 @@ func (r *reader) followOnce(timer <-chan time.Time, limit int, step func(expired
 		r.parts[i].end = protocol.NoStop
 	}
 	for {
-		arrived, err := in.wait(r.r.Context(), timer, r.stopping.Done())
+		arrived, err := in.Wait(r.r.Context(), timer, r.stopping.Done())
 		if err != nil || r.stopping.Err() != nil {
 			return err
 		}
 		for i := range arrived {
 			d := &arrived[i]
-			p := &r.parts[d.sub.slot]
+			p := &r.parts[d.Sub.Slot]
 			if p.quota = limit - r.count; r.more {
 				break
 			}
@@ -385,7 +386,7 @@ func (r *reader) followOnce(timer <-chan time.Time, limit int, step func(expired
 				return err
 			}
 			r.more = p.quota == 0 || r.full()
-			d.sub.credit(len(d.frames))
+			d.Sub.Credit(len(d.Frames))
 		}
 		if done, err := step(arrived == nil); done || err != nil {
 			return err
@@ -405,7 +406,7 @@ func (r *reader) stream() error {
 	beat := time.NewTicker(heartbeat)
 	defer beat.Stop()
 	defer context.AfterFunc(r.stopping, r.hurry)()
-	for err == nil || transient(err) {
+	for err == nil || native.Transient(err) {
 		if err = r.flush(); err != nil || r.stopping.Err() != nil || r.r.Method == http.MethodHead {
 			break
 		}

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/internal/api/recordjson"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -42,9 +43,9 @@ type receiver struct {
 	session  *session
 	in       *receiveInput
 	consumer uint64
-	inbox    *inbox
+	inbox    *native.Inbox
 
-	subs    []*subscription
+	subs    []*native.Subscription
 	credit  []int // by slot: what it may still deliver at once; 0 after it has reported that nothing is ready
 	out     received
 	taken   []receipt
@@ -63,7 +64,7 @@ func receive(x *exchange, s *session, in *receiveInput) (received, error) {
 	timer := time.NewTimer(time.Duration(in.Wait))
 	defer timer.Stop()
 	for mayCreate, pause := in.Create, time.Millisecond; ; pause = min(2*pause, time.Second) {
-		r := &receiver{exchange: x, session: s, in: in, consumer: rand.Uint64() | 1, inbox: newInbox(), out: received{Messages: []withContent[leasedMessage]{}}}
+		r := &receiver{exchange: x, session: s, in: in, consumer: rand.Uint64() | 1, inbox: native.NewInbox(), out: received{Messages: []withContent[leasedMessage]{}}}
 		err := r.finish(r.collect(timer.C))
 		mayCreate = mayCreate && !r.waited // a queue that is deleted during the wait stays deleted
 		switch {
@@ -71,7 +72,7 @@ func receive(x *exchange, s *session, in *receiveInput) (received, error) {
 			if mayCreate, err = false, r.createQueue(); err != nil {
 				return received{}, err
 			}
-		case transient(err):
+		case native.Transient(err):
 			select {
 			case <-time.After(pause):
 			case <-timer.C:
@@ -89,18 +90,16 @@ func receive(x *exchange, s *session, in *receiveInput) (received, error) {
 func (r *receiver) createQueue() error {
 	ctx, cancel := context.WithTimeout(r.r.Context(), requestTimeout)
 	defer cancel()
-	return r.session.onLink(ctx, func(l *link) error {
-		_, err := l.ask(ctx, protocol.OpSubscriptionCreate, protocol.SubscriptionIfMissing, r.in.Topic, &protocol.SubscriptionSpec{Name: r.in.Queue})
-		return err
-	})
+	_, err := r.session.Ask(ctx, protocol.OpSubscriptionCreate, protocol.SubscriptionIfMissing, r.in.Topic, &protocol.SubscriptionSpec{Name: r.in.Queue})
+	return err
 }
 
 // joinQueue subscribes to one partition of a queue as a detached consumer.
-func (s *session) joinQueue(ctx context.Context, name partitionName, in *inbox, slot int, m protocol.QueueSubscribe) (sub *subscription, reply protocol.QueueSubscribeReply, err error) {
+func joinQueue(ctx context.Context, s *session, topic string, partition uint32, in *native.Inbox, slot int, m protocol.QueueSubscribe) (sub *native.Subscription, reply protocol.QueueSubscribeReply, err error) {
 	m.Flags = protocol.QueueNoCreate | protocol.QueueDetached
 	var payload []byte
 	for _, m.Spec.Kind = range []protocol.SubscriptionKind{protocol.KindGroup, protocol.KindSubscriber} { // EXISTS means the other kind
-		sub, payload, err = s.subscribe(ctx, name, in, slot, protocol.OpQueueSubscribe, func(id uint32) wireMessage { m.Subscription = id; return &m })
+		sub, payload, err = s.Subscribe(ctx, topic, partition, in, slot, protocol.OpQueueSubscribe, func(id uint32) native.Message { m.Subscription = id; return &m })
 		if !errors.Is(err, protocol.Exists) {
 			break
 		}
@@ -123,13 +122,13 @@ func (r *receiver) collect(timer <-chan time.Time) error {
 	// A client that leaves does not interrupt a subscription request: finish has to learn of every lease.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(r.r.Context()), requestTimeout)
 	defer cancel()
-	facts, err := r.session.inspect(ctx, r.in.Topic, false)
+	facts, err := r.session.Inspect(ctx, r.in.Topic, false)
 	if err != nil {
 		return err
 	}
 	order, led := visitingOrder(facts, r.rotation.Add(1))
 	n := len(order)
-	r.subs, r.credit = make([]*subscription, n), make([]int, n)
+	r.subs, r.credit = make([]*native.Subscription, n), make([]int, n)
 	m := protocol.QueueSubscribe{Consumer: r.consumer, Holder: cmp.Or(r.in.Consumer, "http "+r.peer.addr.Addr().String()), Spec: protocol.SubscriptionSpec{Name: r.in.Queue}}
 	for opened := 0; opened < n && r.missing() > 0 && (opened < led || len(r.taken) == 0); {
 		wave := min(n-opened, max(1, opened/2)) // grows, so that an empty queue of many partitions needs few round trips
@@ -138,10 +137,10 @@ func (r *receiver) collect(timer <-chan time.Time) error {
 		}
 		m.Credit = uint32(r.missing())
 		visibility := make([]uint32, wave)
-		err := each(wave, subscribeShare, func(i int) (err error) {
+		err := native.Each(wave, native.SubscribeShare, func(i int) (err error) {
 			slot := opened + i
 			var reply protocol.QueueSubscribeReply
-			r.subs[slot], reply, err = r.session.joinQueue(ctx, partitionName{r.in.Topic, order[slot]}, r.inbox, slot, m)
+			r.subs[slot], reply, err = joinQueue(ctx, r.session, r.in.Topic, order[slot], r.inbox, slot, m)
 			if err == nil {
 				r.credit[slot], visibility[i] = int(m.Credit), reply.VisibilityMillis
 			}
@@ -160,7 +159,7 @@ func (r *receiver) collect(timer <-chan time.Time) error {
 	}
 	for len(r.taken) == 0 && r.failed == nil {
 		r.waited = true
-		arrived, err := r.inbox.wait(r.r.Context(), timer, r.stopping.Done())
+		arrived, err := r.inbox.Wait(r.r.Context(), timer, r.stopping.Done())
 		if arrived == nil {
 			return err
 		}
@@ -173,12 +172,12 @@ func (r *receiver) collect(timer <-chan time.Time) error {
 
 // visitingOrder lists the partitions for one receive, and counts those at the start that have a leader. A request
 // waits for the leaders of the rest only if it has found no message.
-func visitingOrder(facts topicFacts, turn uint32) (order []uint32, led int) {
-	partial := facts.led.Partial(facts.partitions)
+func visitingOrder(facts native.TopicFacts, turn uint32) (order []uint32, led int) {
+	partial := facts.Led.Partial(facts.Partitions)
 	var last []uint32
-	first := facts.inTurn(turn)
-	for i := range facts.partitions {
-		if n := (first + i) % facts.partitions; partial && !slices.Contains(facts.led, n) {
+	first := facts.InTurn(turn)
+	for i := range facts.Partitions {
+		if n := (first + i) % facts.Partitions; partial && !slices.Contains(facts.Led, n) {
 			last = append(last, n)
 		} else {
 			order = append(order, n)
@@ -199,7 +198,7 @@ func (r *receiver) drain(ctx context.Context) error {
 			slot++
 			continue
 		}
-		arrived, err := r.inbox.wait(ctx, nil, nil)
+		arrived, err := r.inbox.Wait(ctx, nil, nil)
 		if err != nil {
 			return err
 		}
@@ -209,28 +208,28 @@ func (r *receiver) drain(ctx context.Context) error {
 }
 
 // take adds leased messages to the response, and those that do not fit to the surplus.
-func (r *receiver) take(arrived []delivery) {
+func (r *receiver) take(arrived []native.Delivery) {
 	for i := range arrived {
 		d := &arrived[i]
-		slot := d.sub.slot
-		if len(d.grants) == 0 { // nothing more is ready, or the subscription ended
-			r.credit[slot], r.failed = 0, cmp.Or(r.failed, d.err)
+		slot := d.Sub.Slot
+		if len(d.Grants) == 0 { // nothing more is ready, or the subscription ended
+			r.credit[slot], r.failed = 0, cmp.Or(r.failed, d.Err)
 			continue
 		}
 		if r.credit[slot] == 0 { // it was waiting; if it has more, that follows at once
 			r.credit[slot] = r.missing()
 		}
-		grants := d.grants
+		grants := d.Grants
 		for _, g := range grants {
 			r.credit[slot] -= int(g.Records)
 		}
 		r.credit[slot] = max(r.credit[slot], 0)
-		err := d.eachFrame(func(f protocol.Frame) (bool, error) {
+		err := d.EachFrame(func(f protocol.Frame) (bool, error) {
 			prelude, records := f.Prelude(), protocol.Records(f)
 			for len(grants) > 0 && r.missing() > 0 && records.Next() {
 				record := &records.Record
 				for len(grants) > 0 && r.missing() > 0 && grants[0].Base >= record.Offset && grants[0].Base < record.Offset+uint64(record.Span) {
-					r.add(d.sub.handle.name, &grants[0], prelude.EffectiveLane(), record)
+					r.add(d.Sub.Partition(), &grants[0], prelude.EffectiveLane(), record)
 					if grants[0].Base, grants[0].Records = grants[0].Base+1, grants[0].Records-1; grants[0].Records == 0 {
 						grants = grants[1:]
 					}
@@ -242,19 +241,19 @@ func (r *receiver) take(arrived []delivery) {
 			continue // released, unreadable messages would return at once; their lease runs out and counts an attempt
 		}
 		for _, g := range grants {
-			r.surplus = append(r.surplus, settlement{receipt{d.sub.handle.name.partition, r.consumer, g.Lease, g.Base}, g.Records})
+			r.surplus = append(r.surplus, settlement{receipt{d.Sub.Partition(), r.consumer, g.Lease, g.Base}, g.Records})
 		}
 	}
 }
 
 // add appends the first message of a grant to the response.
-func (r *receiver) add(name partitionName, g *protocol.Grant, lane protocol.Lane, record *protocol.Record) {
-	taken := receipt{name.partition, r.consumer, g.Lease, g.Base}
+func (r *receiver) add(partition uint32, g *protocol.Grant, lane protocol.Lane, record *protocol.Record) {
+	taken := receipt{partition, r.consumer, g.Lease, g.Base}
 	content := recordjson.AppendContent(nil, record)
 	r.charge(len(content))
 	r.taken, r.size = append(r.taken, taken), r.size+len(content)
 	r.out.Messages = append(r.out.Messages, withContent[leasedMessage]{leasedMessage{taken.encode(&r.in.queuePath), g.Attempt,
-		message{name.topic, name.partition, g.Base, instant(record.Timestamp), laneText(lane)}}, content})
+		message{r.in.Topic, partition, g.Base, instant(record.Timestamp), laneText(lane)}}, content})
 }
 
 // finish ends the subscriptions, releases the surplus and applies the visibility. It returns err unless there are
@@ -262,18 +261,16 @@ func (r *receiver) add(name partitionName, g *protocol.Grant, lane protocol.Lane
 func (r *receiver) finish(err error) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(r.r.Context()), requestTimeout)
 	defer cancel()
-	for _, answer := range unsubscribeAll(r.subs) {
-		if _, err := answer.wait(ctx); err != nil {
-			r.options.Log.Debug("leases of a receive may last until their deadline", "error", err)
-		}
+	if err := native.UnsubscribeAll(r.subs)(ctx); err != nil {
+		r.options.Log.Debug("leases of a receive may last until their deadline", "error", err)
 	}
-	r.take(r.inbox.take())
+	r.take(r.inbox.Take())
 	taken := settlements(r.taken)
 	if gone := cmp.Or(r.r.Context().Err(), r.checkLogin()); gone != nil {
 		r.surplus, taken, err = append(r.surplus, taken...), nil, gone
 	}
 	if len(r.surplus) > 0 {
-		if failed := errors.Join(r.session.settle(ctx, &r.in.queuePath, r.surplus, protocol.SettleItem{Verb: protocol.SettleRelease})...); failed != nil {
+		if failed := errors.Join(settle(ctx, r.session, &r.in.queuePath, r.surplus, protocol.SettleItem{Verb: protocol.SettleRelease})...); failed != nil {
 			r.options.Log.Debug("surplus leases of a receive last until their deadline", "error", failed)
 		}
 	}
@@ -284,7 +281,7 @@ func (r *receiver) finish(err error) error {
 		return nil
 	}
 	r.out.Visibility = time.Duration(r.in.Visibility).Seconds()
-	errs := r.session.settle(ctx, &r.in.queuePath, taken, protocol.SettleItem{Verb: protocol.SettleExtend, Millis: r.in.Visibility.millis()})
+	errs := settle(ctx, r.session, &r.in.queuePath, taken, protocol.SettleItem{Verb: protocol.SettleExtend, Millis: r.in.Visibility.millis()})
 	extended := r.out.Messages[:0] // withholding these because of the others would cost them an attempt
 	for i, m := range r.out.Messages {
 		if errs[i] == nil {

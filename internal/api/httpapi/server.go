@@ -28,6 +28,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/guard"
 	"github.com/millrace-mq/millrace/broker/metrics"
+	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/internal/broker/inproc"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -75,11 +76,10 @@ type Server struct {
 	stop     context.CancelFunc
 
 	credentials credentials
-	sessions    sessions
+	sessions    *native.Sessions[sessionKey]
 
 	connections atomic.Int64
 	inflight    atomic.Int64  // bytes
-	topicEpoch  atomic.Uint64 // rises when a request changes a topic, which invalidates cached topic facts
 	rotation    atomic.Uint32 // spreads keyless messages and receives over partitions
 
 	deadline atomic.Pointer[sharedDeadline]
@@ -102,6 +102,7 @@ func Start(l net.Listener, o Options) *Server {
 	o.Subscriptions = cmp.Or(o.Subscriptions, protocol.MaxSubscriptions)
 	s := &Server{options: o, addr: l.Addr().String(), broker: inproc.Listen()}
 	s.stopping, s.stop = context.WithCancel(context.Background())
+	s.sessions = native.NewSessions[sessionKey](native.Options{Client: clientName, Handles: o.Handles, Subscriptions: o.Subscriptions})
 	s.credentials.init()
 	table := routes()
 	s.mux = s.newMux(table)
@@ -135,7 +136,7 @@ func (s *Server) Shutdown(ctx context.Context) error {
 	s.stop()
 	err := s.http.Shutdown(ctx)
 	err = errors.Join(err, s.http.Close(), s.broker.Close())
-	s.sessions.close()
+	s.sessions.Close()
 	s.running.Wait()
 	return err
 }
@@ -163,7 +164,7 @@ func (s *Server) sweep() {
 		case <-s.stopping.Done():
 			return
 		case now := <-tick.C:
-			s.sessions.sweep()
+			s.sessions.Sweep()
 			s.credentials.sweep(now)
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -66,7 +67,7 @@ func settlements(receipts []receipt) []settlement {
 }
 
 // settle applies the verb, delay and reason of how to each settlement and returns their errors.
-func (s *session) settle(ctx context.Context, q *queuePath, list []settlement, how protocol.SettleItem) []error {
+func settle(ctx context.Context, s *session, q *queuePath, list []settlement, how protocol.SettleItem) []error {
 	var groups [][]int // indexes with the same partition and consumer, as many as fit one request
 	open := map[receipt]int{}
 	fit := min(protocol.MaxSettleItems, (protocol.MaxControlFrame-1024)/(32+len(how.Reason)))
@@ -79,14 +80,14 @@ func (s *session) settle(ctx context.Context, q *queuePath, list []settlement, h
 		groups[g] = append(groups[g], i)
 	}
 	errs := make([]error, len(list))
-	inParallel(len(groups), 1, func(g int) {
+	native.InParallel(len(groups), 1, func(g int) {
 		items := make([]protocol.SettleItem, len(groups[g]))
 		for n, i := range groups[g] {
 			items[n] = how
 			items[n].Lease, items[n].Base, items[n].Records = list[i].lease, list[i].offset, list[i].records
 		}
 		var reply protocol.SettleReply
-		err := repeat(ctx, func() error { return s.settleItems(ctx, q, list[groups[g][0]].receipt, items, &reply) })
+		err := native.Repeat(ctx, func() error { return settleItems(ctx, s, q, list[groups[g][0]].receipt, items, &reply) })
 		for _, i := range groups[g] {
 			errs[i] = err
 		}
@@ -98,27 +99,13 @@ func (s *session) settle(ctx context.Context, q *queuePath, list []settlement, h
 }
 
 // settleItems subscribes as the receipt's consumer, without credit, for one SETTLE.
-func (s *session) settleItems(ctx context.Context, q *queuePath, as receipt, items []protocol.SettleItem, reply *protocol.SettleReply) error {
-	sub, _, err := s.joinQueue(ctx, partitionName{q.Topic, as.partition}, newInbox(), 0, protocol.QueueSubscribe{Consumer: as.consumer, Spec: protocol.SubscriptionSpec{Name: q.Queue}})
-	if sub != nil {
-		defer sub.unsubscribe()
-	}
+func settleItems(ctx context.Context, s *session, q *queuePath, as receipt, items []protocol.SettleItem, reply *protocol.SettleReply) error {
+	sub, _, err := joinQueue(ctx, s, q.Topic, as.partition, native.NewInbox(), 0, protocol.QueueSubscribe{Consumer: as.consumer, Spec: protocol.SubscriptionSpec{Name: q.Queue}})
+	defer native.UnsubscribeAll([]*native.Subscription{sub})
 	if err != nil {
 		return err
 	}
-	payload, err := sub.handle.link.ask(ctx, protocol.OpSettle, 0, "", &protocol.Settle{Subscription: sub.id, Items: items})
-	if err == nil {
-		return reply.Decode(payload)
-	}
-	if errors.Is(err, errLinkClosed) || ctx.Err() != nil {
-		return unknownOutcome(err)
-	}
-	if errors.Is(err, protocol.UnknownSubscription) { // the subscription ended first, and its reason decides
-		for _, d := range sub.inbox.take() {
-			err = cmp.Or(d.err, err)
-		}
-	}
-	return err
+	return sub.Settle(ctx, items, reply)
 }
 
 type settleInput struct {
@@ -201,7 +188,7 @@ func (in *settleInput) apply(x *exchange, s *session, how protocol.SettleItem) (
 	}
 	ctx, cancel := context.WithTimeout(x.r.Context(), requestTimeout)
 	defer cancel()
-	errs := s.settle(ctx, &in.queuePath, settlements(receipts), how)
+	errs := settle(ctx, s, &in.queuePath, settlements(receipts), how)
 	out := settled{Results: make([]result, len(errs))}
 	for i, err := range errs {
 		if out.Results[i].OK = err == nil; err != nil {

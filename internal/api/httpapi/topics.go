@@ -124,7 +124,7 @@ func createTopic(a admin, in *createTopicInput) (topic, error) {
 	if err != nil {
 		return topic{}, err
 	}
-	defer a.topicEpoch.Add(1)
+	defer a.sessions.TopicsChanged()
 	info, err := a.CreateTopic(a.ctx, in.Name, list, in.IfMissing)
 	if errors.Is(err, client.ErrTopicDiffers) {
 		err = &protocol.Error{Code: protocol.Exists, Detail: err.Error()}
@@ -146,7 +146,7 @@ func alterTopic(a admin, in *alterTopicInput) (topic, error) {
 	if err != nil {
 		return topic{}, err
 	}
-	defer a.topicEpoch.Add(1)
+	defer a.sessions.TopicsChanged()
 	return topicOf(a.AlterTopic(a.ctx, in.Topic, list))
 }
 
@@ -156,7 +156,7 @@ type deleteTopicInput struct {
 }
 
 func deleteTopic(a admin, in *deleteTopicInput) (noContent, error) {
-	defer a.topicEpoch.Add(1)
+	defer a.sessions.TopicsChanged()
 	if in.Force {
 		return noContent{}, a.ForceDeleteTopic(a.ctx, in.Topic)
 	}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/internal/api/recordjson"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
@@ -69,7 +70,7 @@ type transacted struct {
 }
 
 func publishAtomic(x *exchange, s *session, in *atomicInput) (transacted, error) {
-	return transacted{Count: len(in.Messages)}, s.transact(x, "", txn.Request{}, in.Messages)
+	return transacted{Count: len(in.Messages)}, transact(x, s, "", txn.Request{}, in.Messages)
 }
 
 func ackAndPublish(x *exchange, s *session, in *ackAndPublishInput) (transacted, error) {
@@ -89,7 +90,7 @@ func ackAndPublish(x *exchange, s *session, in *ackAndPublishInput) (transacted,
 		r.Input.Acks = append(r.Input.Acks, protocol.SettleItem{Lease: one.lease, Base: one.offset, Records: 1})
 	}
 	r.Input.Acks = txn.JoinAcks(r.Input.Acks)
-	return transacted{Count: len(in.Messages), Acked: len(in.Receipts)}, s.transact(x, in.Topic, r, in.Messages)
+	return transacted{Count: len(in.Messages), Acked: len(in.Receipts)}, transact(x, s, in.Topic, r, in.Messages)
 }
 
 // addressed is a validated message of a transaction.
@@ -143,7 +144,7 @@ func parseAddressed(raw json.RawMessage, now time.Time) (a addressed, err error)
 
 // transact sends r with the messages. An empty source is the first target. It has no session, so it is never repeated
 // once it may have taken effect.
-func (s *session) transact(x *exchange, source string, r txn.Request, raw atomicMessages) error {
+func transact(x *exchange, s *session, source string, r txn.Request, raw atomicMessages) error {
 	if x.r.Header.Get("Idempotency-Key") != "" {
 		return badRequest("a transaction takes no Idempotency-Key")
 	}
@@ -164,16 +165,16 @@ func (s *session) transact(x *exchange, source string, r txn.Request, raw atomic
 	ctx, cancel := context.WithTimeout(x.r.Context(), requestTimeout)
 	defer cancel()
 	turn := x.rotation.Add(1)
-	err := s.sendTransaction(ctx, source, r, messages, turn, s.publishable)
+	err := sendTransaction(ctx, s, source, r, messages, turn, s.Publishable)
 	if errors.Is(err, protocol.UnknownTopic) || errors.Is(err, protocol.UnknownPartition) { // the facts may be outdated
-		err = s.sendTransaction(ctx, source, r, messages, turn, func(ctx context.Context, topic string) (topicFacts, error) { return s.inspect(ctx, topic, true) })
+		err = sendTransaction(ctx, s, source, r, messages, turn, func(ctx context.Context, topic string) (native.TopicFacts, error) { return s.Inspect(ctx, topic, true) })
 	}
 	return err
 }
 
-func (s *session) sendTransaction(ctx context.Context, source string, r txn.Request, messages []addressed, turn uint32, factsOf func(context.Context, string) (topicFacts, error)) error {
+func sendTransaction(ctx context.Context, s *session, source string, r txn.Request, messages []addressed, turn uint32, factsOf func(context.Context, string) (native.TopicFacts, error)) error {
 	var shares txn.Builder
-	topics := map[string]topicFacts{}
+	topics := map[string]native.TopicFacts{}
 	for _, m := range messages {
 		facts, known := topics[m.topic]
 		if !known {
@@ -183,11 +184,11 @@ func (s *session) sendTransaction(ctx context.Context, source string, r txn.Requ
 			}
 			topics[m.topic] = facts
 		}
-		to := txn.Target{Topic: m.topic, Partition: facts.inTurn(turn)}
+		to := txn.Target{Topic: m.topic, Partition: facts.InTurn(turn)}
 		if m.partition != nil {
 			to.Partition = *m.partition
 		} else if m.key != nil {
-			to.Partition = protocol.PartitionOf(m.key, facts.partitions)
+			to.Partition = protocol.PartitionOf(m.key, facts.Partitions)
 		}
 		if source == "" {
 			source, r.Partition = to.Topic, to.Partition
@@ -201,28 +202,5 @@ func (s *session) sendTransaction(ctx context.Context, source string, r txn.Requ
 	if err != nil {
 		return err
 	}
-	return s.onLink(ctx, func(l *link) error { return l.transact(ctx, source, request) })
-}
-
-// transact sends the parts of a transaction together, and waits for the response to the last.
-func (l *link) transact(ctx context.Context, source string, request []byte) error {
-	p := &pending{done: make(chan struct{})}
-	l.mu.Lock()
-	if err := l.err; err != nil {
-		l.mu.Unlock()
-		return err
-	}
-	for part := range txn.Parts(request) {
-		var then answer
-		if part.Last() {
-			then = p.answer
-		}
-		l.request(l.nextSequence(), protocol.OpTransact, 0, 0, source, part, then)
-	}
-	l.mu.Unlock()
-	_, err := p.wait(ctx)
-	if errors.Is(err, errLinkClosed) || err != nil && errors.Is(err, ctx.Err()) {
-		return unknownOutcome(err)
-	}
-	return err
+	return s.Transact(ctx, source, request)
 }

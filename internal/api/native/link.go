@@ -1,4 +1,4 @@
-package httpapi
+package native
 
 import (
 	"cmp"
@@ -10,14 +10,18 @@ import (
 	"sync"
 
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// errLinkClosed means that a link ended before a request was sent, or while it waited for something repeatable.
-var errLinkClosed = errors.New("the connection to the broker ended")
+// maxSpare is the size in bytes up to which a link keeps its write buffer.
+const maxSpare = 256 << 10
 
-// wireMessage is the payload of a request.
-type wireMessage interface{ AppendTo([]byte) []byte }
+// ErrLinkClosed means that a link ended before a request was sent, or while it waited for something repeatable.
+var ErrLinkClosed = errors.New("the connection to the broker ended")
+
+// Message is the payload of a request.
+type Message interface{ AppendTo([]byte) []byte }
 
 // link is a connection to the server that many requests share. Unlike client.Client it repeats nothing and reports
 // every refusal at once, so that an HTTP client sees throttling as 429 instead of as latency.
@@ -41,7 +45,7 @@ type link struct {
 	calls    map[uint64]answer // by correlation
 	handles  map[partitionName]*handle
 	byID     map[uint32]*handle
-	subs     map[uint32]*subscription
+	subs     map[uint32]*Subscription
 }
 
 // answer receives a response with the link's lock held. payload is valid during the call.
@@ -63,25 +67,25 @@ type handle struct {
 	// guarded by the link's mu
 	users int
 	stale bool
-	runs  []*run // not yet answered, oldest first
+	runs  []*Run // not yet answered, oldest first
 }
 
-// run is a PRODUCE run in flight.
-type run struct {
+// Run is a PRODUCE run in flight.
+type Run struct {
 	sequence uint64
 	done     chan struct{}
 	earlier  []ackPart // if some of its IDs were known
 	last     ackPart
-	level    protocol.Level
+	Level    protocol.Level
 	err      error
 }
 
-func newLink(ctx context.Context, conn net.Conn) (*link, error) {
+func newLink(ctx context.Context, conn net.Conn, client string) (*link, error) {
 	l := &link{conn: conn, wake: make(chan struct{}, 1), calls: map[uint64]answer{}, handles: map[partitionName]*handle{},
-		byID: map[uint32]*handle{}, subs: map[uint32]*subscription{}}
+		byID: map[uint32]*handle{}, subs: map[uint32]*Subscription{}}
 	l.running.Go(func() { l.fail(l.read()) })
 	l.running.Go(func() { l.fail(l.write()) })
-	hello := protocol.Hello{MinVersion: protocol.Version, MaxVersion: protocol.Version, Features: protocol.FeatureCompress, Client: clientName}
+	hello := protocol.Hello{MinVersion: protocol.Version, MaxVersion: protocol.Version, Features: protocol.FeatureCompress, Client: client}
 	var reply protocol.HelloReply
 	payload, err := l.ask(ctx, protocol.OpHello, 0, "", &hello)
 	if err == nil {
@@ -108,7 +112,7 @@ func (l *link) fail(cause error) {
 		return
 	}
 	l.retired, l.out = true, nil
-	l.err = fmt.Errorf("%w: %w", errLinkClosed, errors.Join(cause, l.conn.Close()))
+	l.err = fmt.Errorf("%w: %w", ErrLinkClosed, errors.Join(cause, l.conn.Close()))
 	for _, answer := range l.calls {
 		answer(nil, l.err)
 	}
@@ -150,7 +154,7 @@ func (l *link) write() error {
 		if err != nil {
 			return err
 		}
-		if spare = out; cap(spare) > maxFrameBytes {
+		if spare = out; cap(spare) > maxSpare {
 			spare = nil
 		}
 	}
@@ -232,7 +236,7 @@ func (l *link) nextSequence() uint64 {
 }
 
 // request queues a request; mu is held. then, if not nil, is called exactly once.
-func (l *link) request(correlation uint64, op protocol.Opcode, flags uint16, handle uint32, key string, m wireMessage, then answer) {
+func (l *link) request(correlation uint64, op protocol.Opcode, flags uint16, handle uint32, key string, m Message, then answer) {
 	if then != nil && l.err != nil {
 		then(nil, l.err)
 		return
@@ -271,7 +275,7 @@ func (p *pending) wait(ctx context.Context) ([]byte, error) {
 }
 
 // ask sends a request that names no handle and waits for its response.
-func (l *link) ask(ctx context.Context, op protocol.Opcode, flags uint16, key string, m wireMessage) ([]byte, error) {
+func (l *link) ask(ctx context.Context, op protocol.Opcode, flags uint16, key string, m Message) ([]byte, error) {
 	p := &pending{done: make(chan struct{})}
 	l.mu.Lock()
 	l.request(l.nextSequence(), op, flags, 0, key, m, p.answer)
@@ -418,8 +422,8 @@ func (h *handle) release(err error) {
 }
 
 // produce appends a run of frames and waits for its acknowledgement.
-func (h *handle) produce(ctx context.Context, level protocol.Level, frames []byte) (*run, error) {
-	l, r := h.link, &run{done: make(chan struct{})}
+func (h *handle) produce(ctx context.Context, level protocol.Level, frames []byte) (*Run, error) {
+	l, r := h.link, &Run{done: make(chan struct{})}
 	l.mu.Lock()
 	if err := l.err; err != nil {
 		l.mu.Unlock()
@@ -443,7 +447,7 @@ func (h *handle) produce(ctx context.Context, level protocol.Level, frames []byt
 func (h *handle) acknowledge(ack *protocol.Header, payload []byte) {
 	err, i := refusal(ack.AckStatus(), payload), 0
 	if err != nil {
-		i = slices.IndexFunc(h.runs, func(r *run) bool { return r.sequence == ack.Offset() })
+		i = slices.IndexFunc(h.runs, func(r *Run) bool { return r.sequence == ack.Offset() })
 	}
 	if i < 0 || i >= len(h.runs) {
 		return
@@ -455,6 +459,53 @@ func (h *handle) acknowledge(ack *protocol.Header, payload []byte) {
 		return
 	}
 	h.runs = slices.Delete(h.runs, i, i+1)
-	r.last, r.level = part, ack.Level()
+	r.last, r.Level = part, ack.Level()
 	close(r.done)
+}
+
+// ackPart is one ACK of a run: consecutive messages at consecutive offsets or tickets.
+type ackPart struct {
+	base     uint64
+	messages int
+	flags    uint8
+}
+
+// Next returns the position and the ACK flags of the run's next message. Within a part, offsets rise with each message
+// and tickets with each frame.
+func (r *Run) Next(endsFrame bool) (position uint64, flags uint8) {
+	part := &r.last
+	if len(r.earlier) > 0 {
+		part = &r.earlier[0]
+	}
+	position, flags = part.base, part.flags
+	if endsFrame || flags&protocol.AckTicket == 0 {
+		part.base++
+	}
+	if part.messages--; part.messages == 0 && len(r.earlier) > 0 {
+		r.earlier = r.earlier[1:]
+	}
+	return position, flags
+}
+
+// transact sends the parts of a transaction together, and waits for the response to the last.
+func (l *link) transact(ctx context.Context, source string, request []byte) error {
+	p := &pending{done: make(chan struct{})}
+	l.mu.Lock()
+	if err := l.err; err != nil {
+		l.mu.Unlock()
+		return err
+	}
+	for part := range txn.Parts(request) {
+		var then answer
+		if part.Last() {
+			then = p.answer
+		}
+		l.request(l.nextSequence(), protocol.OpTransact, 0, 0, source, part, then)
+	}
+	l.mu.Unlock()
+	_, err := p.wait(ctx)
+	if errors.Is(err, ErrLinkClosed) || err != nil && errors.Is(err, ctx.Err()) {
+		return unknownOutcome(err)
+	}
+	return err
 }

@@ -1,0 +1,355 @@
+// Package native sends requests of the native protocol on behalf of the clients of another protocol. Unlike package
+// client it buffers nothing and repeats only what had no effect, so a caller can pass every refusal on.
+package native
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"net"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+const (
+	topicFactsAge = time.Second // how long publishes rely on a topic's partitions, leaders and message limit
+	fanOut        = 64          // partitions that one request works on at a time
+)
+
+// SubscribeShare is how many subscriptions one goroutine of Each should start.
+const SubscribeShare = 16
+
+// Dial opens a connection on which the user of a session is authenticated.
+type Dial func(context.Context) (net.Conn, error)
+
+// Options configure Sessions.
+type Options struct {
+	Client        string // the name of the connections
+	Handles       int    // the server's limit per connection
+	Subscriptions int    // the server's limit per connection
+}
+
+// shared is what all sessions have in common.
+type shared struct {
+	options    Options
+	topicEpoch atomic.Uint64
+}
+
+// Sessions holds the sessions that have a link or a request. The server's limit on connections bounds it.
+type Sessions[K comparable] struct {
+	shared
+	mu     sync.Mutex
+	byKey  map[K]*Session
+	closed bool
+}
+
+// NewSessions returns an empty table. Its owner calls Sweep periodically, and Close in the end.
+func NewSessions[K comparable](o Options) *Sessions[K] {
+	return &Sessions[K]{shared: shared{options: o}, byKey: map[K]*Session{}}
+}
+
+// Session is the links of one identity at one address. It usually has one, and opens another when that reaches the
+// server's limit on handles or subscriptions per connection.
+type Session struct {
+	*shared
+	dial     Dial
+	requests atomic.Int64
+	dialing  chan struct{} // capacity 1: held while a link is opened
+
+	mu     sync.Mutex
+	links  []*link
+	topics map[string]TopicFacts // emptied by each sweep
+	closed bool
+}
+
+// TopicFacts is what a publish needs to know of a topic.
+type TopicFacts struct {
+	Partitions uint32
+	MaxMessage uint32
+	Compress   bool
+	Led        clusterinfo.Led
+	at         time.Time
+	epoch      uint64 // shared.topicEpoch
+}
+
+// InTurn returns the partition for a request that may use any.
+func (f TopicFacts) InTurn(turn uint32) uint32 { return f.Led.InTurn(turn, f.Partitions) }
+
+// Enter returns the session of a key for one request, which ends with Leave. origin is called if the session is new.
+func (all *Sessions[K]) Enter(key K, origin func() Dial) *Session {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	s := all.byKey[key]
+	if s == nil {
+		s = &Session{shared: &all.shared, dial: origin(), dialing: make(chan struct{}, 1), topics: map[string]TopicFacts{}, closed: all.closed}
+		all.byKey[key] = s
+	}
+	s.requests.Add(1)
+	return s
+}
+
+// Leave ends the request that entered the session.
+func (s *Session) Leave() { s.requests.Add(-1) }
+
+// TopicsChanged invalidates what the sessions have cached about topics.
+func (all *Sessions[K]) TopicsChanged() { all.topicEpoch.Add(1) }
+
+// Sweep closes the links that were not used since the previous sweep, and drops empty sessions.
+func (all *Sessions[K]) Sweep() {
+	all.closeLinks(func(l *link) bool {
+		idle := l.users == 0 && !l.used
+		l.used = false
+		return idle
+	})
+}
+
+// Close closes every link, and refuses new ones.
+func (all *Sessions[K]) Close() {
+	all.mu.Lock()
+	all.closed = true
+	all.mu.Unlock()
+	all.closeLinks(func(*link) bool { return true })
+}
+
+// closeLinks closes the links that match, which is called with their session's lock held.
+func (all *Sessions[K]) closeLinks(match func(*link) bool) {
+	var closing []*link
+	all.mu.Lock()
+	for key, s := range all.byKey {
+		s.mu.Lock()
+		s.closed = all.closed
+		clear(s.topics)
+		s.links = slices.DeleteFunc(s.links, func(l *link) bool {
+			matches := match(l)
+			if matches {
+				closing = append(closing, l)
+			}
+			return matches
+		})
+		if len(s.links) == 0 && s.requests.Load() == 0 {
+			delete(all.byKey, key)
+		}
+		s.mu.Unlock()
+	}
+	all.mu.Unlock()
+	for _, l := range closing {
+		l.close()
+	}
+}
+
+// acquire returns a link with room for one more operation on a partition. The caller releases it.
+func (s *Session) acquire(ctx context.Context, name partitionName) (*link, error) {
+	if l := s.pick(name); l != nil {
+		return l, nil
+	}
+	select {
+	case s.dialing <- struct{}{}:
+		defer func() { <-s.dialing }()
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+	if l := s.pick(name); l != nil {
+		return l, nil
+	}
+	conn, err := s.dial(ctx)
+	if err != nil {
+		return nil, err
+	}
+	l, err := newLink(ctx, conn, s.options.Client)
+	if err != nil {
+		return nil, err
+	}
+	s.mu.Lock()
+	closed := s.closed
+	if !closed {
+		l.users, l.used = 1, true
+		s.links = append(s.links, l)
+	}
+	s.mu.Unlock()
+	if closed {
+		l.close()
+		return nil, &protocol.Error{Code: protocol.ShuttingDown, Detail: "the broker is stopping"}
+	}
+	return l, nil
+}
+
+// pick returns an open link with room, or nil. Each user of a link adds at most one handle and one subscription.
+func (s *Session) pick(name partitionName) *link {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	o := &s.options
+	for _, l := range s.links {
+		l.mu.Lock()
+		fits := !l.retired && l.users < o.Subscriptions && (len(l.handles)+l.users < o.Handles || l.handles[name] != nil)
+		l.mu.Unlock()
+		if fits {
+			l.users, l.used = l.users+1, true
+			return l
+		}
+	}
+	return nil
+}
+
+func (s *Session) release(l *link) {
+	s.mu.Lock()
+	l.users--
+	s.mu.Unlock()
+}
+
+// Transient reports whether an operation that failed with err had no effect and will find a new link or leader.
+func Transient(err error) bool {
+	if e, refused := errors.AsType[*protocol.Error](err); refused {
+		return e.Code == protocol.NotLeader || e.Code == protocol.UnknownHandle || e.Code == protocol.ShuttingDown && errors.Is(err, ErrLinkClosed)
+	}
+	return errors.Is(err, ErrLinkClosed)
+}
+
+// Repeat calls try until it returns an error that is not transient, or ctx ends.
+func Repeat(ctx context.Context, try func() error) error {
+	for pause := time.Duration(0); ; pause = min(2*pause+time.Millisecond, 200*time.Millisecond) {
+		err := try()
+		if err == nil || !Transient(err) {
+			return err
+		}
+		select {
+		case <-time.After(pause):
+		case <-ctx.Done():
+			return &protocol.Error{Code: protocol.NotLeader, Detail: "no leader served the request in time: " + err.Error()}
+		}
+	}
+}
+
+// onLink runs a repeatable request.
+func (s *Session) onLink(ctx context.Context, use func(*link) error) error {
+	return Repeat(ctx, func() error {
+		l, err := s.acquire(ctx, partitionName{})
+		if err != nil {
+			return err
+		}
+		defer s.release(l)
+		return use(l)
+	})
+}
+
+// Ask sends a request that names no partition and can be repeated, and returns the payload of its response.
+func (s *Session) Ask(ctx context.Context, op protocol.Opcode, flags uint16, key string, m Message) (payload []byte, err error) {
+	err = s.onLink(ctx, func(l *link) (err error) {
+		payload, err = l.ask(ctx, op, flags, key, m)
+		return err
+	})
+	return payload, err
+}
+
+// Transact sends an encoded transaction. It is not repeated once it may have taken effect.
+func (s *Session) Transact(ctx context.Context, source string, request []byte) error {
+	return s.onLink(ctx, func(l *link) error { return l.transact(ctx, source, request) })
+}
+
+// Inspect asks the broker about a topic.
+func (s *Session) Inspect(ctx context.Context, topic string, create bool) (facts TopicFacts, err error) {
+	if err := protocol.ValidTopic(topic); err != nil {
+		return facts, err
+	}
+	facts.at, facts.epoch = time.Now(), s.topicEpoch.Load()
+	err = s.onLink(ctx, func(l *link) error {
+		reply, err := l.inspect(ctx, topic, create)
+		facts.Partitions, facts.MaxMessage, facts.Compress, facts.Led = reply.Partitions, reply.MaxMessage, reply.compress, reply.led
+		return err
+	})
+	if err == nil {
+		s.mu.Lock()
+		s.topics[topic] = facts
+		s.mu.Unlock()
+	}
+	return facts, err
+}
+
+// Publishable returns recent facts about a topic, and creates the topic if it is missing and may be created.
+func (s *Session) Publishable(ctx context.Context, topic string) (TopicFacts, error) {
+	s.mu.Lock()
+	facts, ok := s.topics[topic]
+	s.mu.Unlock()
+	if ok && facts.epoch == s.topicEpoch.Load() && time.Since(facts.at) < topicFactsAge {
+		return facts, nil
+	}
+	return s.Inspect(ctx, topic, true)
+}
+
+// onHandle calls use with the handle of a partition until the outcome is final. use releases the handle and its link.
+func (s *Session) onHandle(ctx context.Context, name partitionName, use func(*handle) error) error {
+	return Repeat(ctx, func() error {
+		l, err := s.acquire(ctx, name)
+		if err != nil {
+			return err
+		}
+		h, cached, err := l.open(ctx, name)
+		if err != nil {
+			s.release(l)
+			return err
+		}
+		if err = use(h); cached && errors.Is(err, protocol.UnknownTopic) { // the topic may have been created again
+			return &protocol.Error{Code: protocol.UnknownHandle, Detail: err.Error()}
+		}
+		return err
+	})
+}
+
+// Produce appends one run to a partition.
+func (s *Session) Produce(ctx context.Context, topic string, partition uint32, level protocol.Level, frames []byte) (r *Run, err error) {
+	err = s.onHandle(ctx, partitionName{topic, partition}, func(h *handle) (err error) {
+		r, err = h.produce(ctx, level, frames)
+		h.release(err)
+		s.release(h.link)
+		return err
+	})
+	return r, err
+}
+
+// Subscribe starts a subscription that delivers to in, and returns the payload of the response.
+func (s *Session) Subscribe(ctx context.Context, topic string, partition uint32, in *Inbox, slot int, op protocol.Opcode, build func(id uint32) Message) (sub *Subscription, reply []byte, err error) {
+	err = s.onHandle(ctx, partitionName{topic, partition}, func(h *handle) (err error) {
+		sub = &Subscription{handle: h, session: s, Inbox: in, Slot: slot}
+		if reply, err = sub.start(ctx, op, build); err != nil {
+			sub.unsubscribe()
+			sub = nil
+		}
+		return err
+	})
+	return sub, reply, err
+}
+
+// InParallel calls do for 0 to n-1, with one goroutine for every share of calls and at most fanOut. Calls that wait for
+// the disk take a share of 1; quick ones take more, because many requests at once would need many stacks.
+func InParallel(n, share int, do func(i int)) {
+	if n <= share {
+		for i := range n {
+			do(i)
+		}
+		return
+	}
+	var next atomic.Int64
+	var workers sync.WaitGroup
+	for range min((n+share-1)/share, fanOut) {
+		workers.Go(func() {
+			for i := int(next.Add(1)) - 1; i < n; i = int(next.Add(1)) - 1 {
+				do(i)
+			}
+		})
+	}
+	workers.Wait()
+}
+
+// Each is inParallel that returns the first error by index.
+func Each(n, share int, do func(i int) error) error {
+	if n == 1 {
+		return do(0)
+	}
+	errs := make([]error, n)
+	InParallel(n, share, func(i int) { errs[i] = do(i) })
+	return cmp.Or(errs...)
+}

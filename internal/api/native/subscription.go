@@ -1,0 +1,223 @@
+package native
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Subscription is the flow of one partition to one request.
+type Subscription struct {
+	handle  *handle
+	session *Session
+	Inbox   *Inbox
+	id      uint32
+	Slot    int // the request's own index for it
+
+	// guarded by the link's mu
+	err    error // why the server ended it
+	closed bool
+}
+
+// Delivery is a DELIVER run, or the error that ended a subscription.
+type Delivery struct {
+	Sub       *Subscription
+	Flags     protocol.DeliverFlags
+	Watermark uint64
+	Grants    []protocol.Grant
+	Frames    []byte // nil if the inbox had no room for them
+	Err       error
+}
+
+// MaxInbox is how many bytes of leased messages an inbox takes before it drops the frames of further ones.
+const MaxInbox = 8 << 20
+
+// Inbox queues the deliveries of a request's subscriptions.
+type Inbox struct {
+	ready chan struct{} // capacity 1
+
+	mu    sync.Mutex
+	queue []Delivery
+	// room is how many more bytes of leased messages are kept. Credit bounds a stream in bytes, but a queue only in
+	// messages.
+	room int
+}
+
+// NewInbox returns an empty inbox.
+func NewInbox() *Inbox { return &Inbox{ready: make(chan struct{}, 1), room: MaxInbox} }
+
+func (in *Inbox) put(d Delivery) {
+	in.mu.Lock()
+	if len(d.Grants) > 0 && in.room <= 0 {
+		d.Frames = nil
+	} else if len(d.Grants) > 0 {
+		in.room -= len(d.Frames)
+	}
+	in.queue = append(in.queue, d)
+	in.mu.Unlock()
+	select {
+	case in.ready <- struct{}{}:
+	default:
+	}
+}
+
+// Take returns what has arrived.
+func (in *Inbox) Take() []Delivery {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	queue := in.queue
+	in.queue = nil
+	return queue
+}
+
+// Wait returns what has arrived as soon as there is something. It returns nothing when timer fires or stop is closed.
+func (in *Inbox) Wait(ctx context.Context, timer <-chan time.Time, stop <-chan struct{}) ([]Delivery, error) {
+	for {
+		select {
+		case <-in.ready:
+			if queue := in.Take(); len(queue) > 0 {
+				return queue, nil
+			}
+		case <-timer:
+			return nil, nil
+		case <-stop:
+			return nil, nil
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
+}
+
+// readDelivery reads the frames that follow a DELIVER header and passes them to their subscription.
+func (l *link) readDelivery(h *protocol.Header, leases []byte, in *protocol.Reader) error {
+	grants, err := protocol.DecodeGrants(nil, leases)
+	if err != nil {
+		return err
+	}
+	d := Delivery{Flags: h.DeliverFlags(), Watermark: h.Offset(), Grants: grants, Frames: make([]byte, 0, h.RunBytes())}
+	for len(d.Frames) < int(h.RunBytes()) {
+		frame, err := in.Next()
+		if err != nil {
+			return err
+		}
+		d.Frames = append(d.Frames, frame...)
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if d.Sub = l.subs[h.Subscription()]; d.Sub != nil {
+		d.Sub.Inbox.put(d)
+	}
+	return nil
+}
+
+// EachFrame verifies the frames of a delivery and calls take for each until it returns false.
+func (d *Delivery) EachFrame(take func(protocol.Frame) (bool, error)) error {
+	for rest := d.Frames; len(rest) > 0; {
+		n, err := protocol.CheckStored(rest, protocol.MaxDataFrame)
+		if err != nil {
+			name, h := d.Sub.handle.name, protocol.HeaderOf(rest)
+			return &protocol.Error{Code: protocol.Corrupt, Detail: fmt.Sprintf("%s/%d: %v", name.topic, name.partition, err),
+				From: h.Offset(), To: h.Offset() + uint64(h.RecordCount())}
+		}
+		frame := protocol.Frame(rest[:n])
+		if p := frame.Prelude(); p.Codec != 0 && !frame.Compressed() {
+			return &protocol.Error{Code: protocol.Unsupported, Detail: fmt.Sprintf("%v is encoded with codec %d, which only its producer's clients can read", frame, p.Codec)}
+		}
+		if more, err := take(frame); err != nil || !more {
+			return err
+		}
+		rest = rest[n:]
+	}
+	return nil
+}
+
+// start sends SUBSCRIBE or QUEUE_SUBSCRIBE and waits for the response. build makes the request for a subscription number.
+func (s *Subscription) start(ctx context.Context, op protocol.Opcode, build func(id uint32) Message) ([]byte, error) {
+	l, p := s.handle.link, &pending{done: make(chan struct{})}
+	l.mu.Lock()
+	correlation := l.nextSequence()
+	s.id = uint32(correlation)
+	l.subs[s.id] = s
+	l.request(correlation, op, 0, s.handle.id, "", build(s.id), func(payload []byte, err error) {
+		if s.err = err; err == nil && !s.closed {
+			l.calls[correlation] = s.ended // a second response ends the subscription
+		}
+		p.answer(payload, err)
+	})
+	l.mu.Unlock()
+	return p.wait(ctx)
+}
+
+func (s *Subscription) ended(_ []byte, err error) {
+	s.err = err
+	s.Inbox.put(Delivery{Sub: s, Err: err})
+}
+
+// Credit allows n more bytes of a stream.
+func (s *Subscription) Credit(n int) {
+	var h protocol.Header
+	h.PutCredit(s.id, uint32(n))
+	l := s.handle.link
+	l.mu.Lock()
+	l.send(&h, nil)
+	l.mu.Unlock()
+}
+
+// unsubscribe ends the subscription. When the response arrives, every delivery is in the inbox.
+func (s *Subscription) unsubscribe() *pending {
+	l, p := s.handle.link, &pending{done: make(chan struct{})}
+	l.mu.Lock()
+	s.closed = true
+	err := s.err
+	l.request(l.nextSequence(), protocol.OpUnsubscribe, 0, 0, "", &protocol.Unsubscribe{Subscription: s.id}, func(_ []byte, err error) {
+		delete(l.subs, s.id)
+		delete(l.calls, uint64(s.id))
+		p.answer(nil, err)
+	})
+	l.mu.Unlock()
+	s.handle.release(err)
+	s.session.release(l)
+	return p
+}
+
+// Settle sends one SETTLE. If the subscription has ended, the error is the reason for that.
+func (s *Subscription) Settle(ctx context.Context, items []protocol.SettleItem, reply *protocol.SettleReply) error {
+	payload, err := s.handle.link.ask(ctx, protocol.OpSettle, 0, "", &protocol.Settle{Subscription: s.id, Items: items})
+	if err == nil {
+		return reply.Decode(payload)
+	}
+	if errors.Is(err, ErrLinkClosed) || ctx.Err() != nil {
+		return unknownOutcome(err)
+	}
+	if errors.Is(err, protocol.UnknownSubscription) {
+		for _, d := range s.Inbox.Take() {
+			err = cmp.Or(d.Err, err)
+		}
+	}
+	return err
+}
+
+// Partition returns the number of the subscription's partition.
+func (s *Subscription) Partition() uint32 { return s.handle.name.partition }
+
+// UnsubscribeAll ends the subscriptions that are not nil. After wait has returned nil, every delivery is in its inbox.
+func UnsubscribeAll(subs []*Subscription) (wait func(context.Context) error) {
+	var answers []*pending
+	for _, s := range subs {
+		if s != nil {
+			answers = append(answers, s.unsubscribe())
+		}
+	}
+	return func(ctx context.Context) (failed error) {
+		for _, p := range answers {
+			_, err := p.wait(ctx)
+			failed = cmp.Or(failed, err)
+		}
+		return failed
+	}
+}
