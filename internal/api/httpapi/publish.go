@@ -403,7 +403,7 @@ func (p *publication) split(x *exchange, facts native.TopicFacts, messages []out
 		return nil, refuse(http.StatusNotFound, protocol.UnknownPartition, "topic %s has %s, so none with the number %d",
 			p.topic, plural.Count(facts.Partitions, "partition"), *p.partition)
 	}
-	keyless := facts.InTurn(x.rotation.Add(1))
+	keyless := facts.NextPartition()
 	var shares []share
 	places := map[uint32]int{}
 	for i := range messages {

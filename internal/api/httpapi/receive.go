@@ -175,7 +175,7 @@ func (r *receiver) collect(timer <-chan time.Time) error {
 func visitingOrder(facts native.TopicFacts, turn uint32) (order []uint32, led int) {
 	partial := facts.Led.Partial(facts.Partitions)
 	var last []uint32
-	first := facts.InTurn(turn)
+	first := facts.Led.InTurn(turn, facts.Partitions)
 	for i := range facts.Partitions {
 		if n := (first + i) % facts.Partitions; partial && !slices.Contains(facts.Led, n) {
 			last = append(last, n)

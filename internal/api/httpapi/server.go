@@ -80,7 +80,7 @@ type Server struct {
 
 	connections atomic.Int64
 	inflight    atomic.Int64  // bytes
-	rotation    atomic.Uint32 // spreads keyless messages and receives over partitions
+	rotation    atomic.Uint32 // spreads receives over partitions
 
 	deadline atomic.Pointer[sharedDeadline]
 

@@ -164,17 +164,16 @@ func transact(x *exchange, s *session, source string, r txn.Request, raw atomicM
 	}
 	ctx, cancel := context.WithTimeout(x.r.Context(), requestTimeout)
 	defer cancel()
-	turn := x.rotation.Add(1)
-	err := sendTransaction(ctx, s, source, r, messages, turn, s.Publishable)
+	err := sendTransaction(ctx, s, source, r, messages, s.Publishable)
 	if errors.Is(err, protocol.UnknownTopic) || errors.Is(err, protocol.UnknownPartition) { // the facts may be outdated
-		err = sendTransaction(ctx, s, source, r, messages, turn, func(ctx context.Context, topic string) (native.TopicFacts, error) { return s.Inspect(ctx, topic, true) })
+		err = sendTransaction(ctx, s, source, r, messages, func(ctx context.Context, topic string) (native.TopicFacts, error) { return s.Inspect(ctx, topic, true) })
 	}
 	return err
 }
 
-func sendTransaction(ctx context.Context, s *session, source string, r txn.Request, messages []addressed, turn uint32, factsOf func(context.Context, string) (native.TopicFacts, error)) error {
+func sendTransaction(ctx context.Context, s *session, source string, r txn.Request, messages []addressed, factsOf func(context.Context, string) (native.TopicFacts, error)) error {
 	var shares txn.Builder
-	topics := map[string]native.TopicFacts{}
+	topics, keyless := map[string]native.TopicFacts{}, map[string]uint32{}
 	for _, m := range messages {
 		facts, known := topics[m.topic]
 		if !known {
@@ -182,9 +181,9 @@ func sendTransaction(ctx context.Context, s *session, source string, r txn.Reque
 			if facts, err = factsOf(ctx, m.topic); err != nil {
 				return err
 			}
-			topics[m.topic] = facts
+			topics[m.topic], keyless[m.topic] = facts, facts.NextPartition()
 		}
-		to := txn.Target{Topic: m.topic, Partition: facts.InTurn(turn)}
+		to := txn.Target{Topic: m.topic, Partition: keyless[m.topic]}
 		if m.partition != nil {
 			to.Partition = *m.partition
 		} else if m.key != nil {

@@ -38,6 +38,7 @@ type Options struct {
 type shared struct {
 	options    Options
 	topicEpoch atomic.Uint64
+	rotations  Table[string, atomic.Uint32] // by topic
 }
 
 // Sessions holds the sessions that have a link or a request. The server's limit on connections bounds it.
@@ -75,10 +76,11 @@ type TopicFacts struct {
 	Led        clusterinfo.Led
 	at         time.Time
 	epoch      uint64 // shared.topicEpoch
+	rotation   *atomic.Uint32
 }
 
-// InTurn returns the partition for a request that may use any.
-func (f TopicFacts) InTurn(turn uint32) uint32 { return f.Led.InTurn(turn, f.Partitions) }
+// NextPartition returns the partition for a request that may use any. Each topic has a rotation of its own.
+func (f TopicFacts) NextPartition() uint32 { return f.Led.InTurn(f.rotation.Add(1), f.Partitions) }
 
 // Enter returns the session of a key for one request, which ends with Leave. origin is called if the session is new.
 func (all *Sessions[K]) Enter(key K, origin func() Dial) *Session {
@@ -262,6 +264,7 @@ func (s *Session) Inspect(ctx context.Context, topic string, create bool) (facts
 		return err
 	})
 	if err == nil {
+		facts.rotation = s.rotations.Get(topic, (*atomic.Uint32).Store)
 		s.mu.Lock()
 		s.topics[topic] = facts
 		s.mu.Unlock()
