@@ -41,7 +41,7 @@ var layers = [][]string{
 	{"client"},
 	{"storage", "internal/format"},
 	{"internal/message"},
-	{"protocol"},
+	{"protocol", "internal/protocol"},
 	{"internal/base"},
 }
 

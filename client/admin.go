@@ -7,6 +7,7 @@ import (
 	"iter"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/message/topicsettings"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -67,7 +68,7 @@ func (c *Client) CreateTopic(ctx context.Context, name string, settings protocol
 		return info, err
 	}
 	for _, s := range settings {
-		if v, ok := info.Settings.Get(s.ID); (ok || s.ID == protocol.SettingCompress || s.ID == protocol.SettingMaxBacklog || s.ID == protocol.SettingReplicaAck) && v != s.Value { // not listed means off
+		if v, differs := topicsettings.Differs(info.Settings, s); differs {
 			return info, fmt.Errorf("%w: %s has %s = %d, not the requested %d", ErrTopicDiffers, name, s.ID.Spec().Name, v, s.Value)
 		}
 	}

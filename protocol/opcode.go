@@ -1,5 +1,7 @@
 package protocol
 
+import "github.com/millrace-mq/millrace/internal/protocol/operation"
+
 // Opcode is the operation of a REQUEST.
 type Opcode uint16
 
@@ -127,81 +129,18 @@ type OpcodeSpec struct {
 	Result string // what the response's payload holds
 }
 
-// Opcodes defines the opcodes. Dispatch, rights, documentation and tests are derived from it.
-var Opcodes = []OpcodeSpec{
-	{OpHello, "HELLO", RightNone, 1, "Hello", "HelloReply"},
-	{OpAuth, "AUTH", RightNone, 1, "Auth", "AuthReply"},
-	{OpOpen, "OPEN", RightSession, 1, "key topic, Open", "OpenReply"},
-	{OpClose, "CLOSE", RightSession, 1, "handle", ""},
-	{OpTopicCreate, "TOPIC_CREATE", RightCreate, 1, "key topic, Settings", "TopicInfo"},
-	{OpTopicAlter, "TOPIC_ALTER", RightAlter, 1, "key topic, Settings", "TopicInfo"},
-	{OpTopicDelete, "TOPIC_DELETE", RightDelete, 1, "key topic", ""},
-	{OpTopicList, "TOPIC_LIST", RightDescribe, 1, "TopicList", "TopicListReply"},
-	{OpTopicDescribe, "TOPIC_DESCRIBE", RightDescribe, 1, "key topic", "TopicInfo"},
-	{OpTopicTrim, "TOPIC_TRIM", RightDelete, 1, "key topic, TopicTrim", "CleanupReply"},
-	{OpTopicCompact, "TOPIC_COMPACT", RightAlter, 1, "key topic, TopicCompact", "CleanupReply, at once"},
-	{OpOffsets, "OFFSETS", RightDescribe, 1, "key topic, Offsets", "OffsetsReply"},
-	{OpCommit, "COMMIT", RightRead, 1, "key topic, Commit", "SettleReply, when all of it is durable"},
-	{OpCommitted, "COMMITTED", RightRead, 1, "key topic, Committed", "CommittedReply"},
-	{OpSeek, "SEEK", RightRead, 1, "key topic, Seek", "SeekReply, when it is durable"},
-	{OpSubscribe, "SUBSCRIBE", RightRead, 1, "handle, Subscribe", "SubscribeReply, then DELIVER runs; a second response with a status ends it"},
-	{OpUnsubscribe, "UNSUBSCRIBE", RightRead, 1, "Unsubscribe", ""},
-	{OpGroupJoin, "GROUP_JOIN", RightRead, 1, "key group, GroupJoin", "GroupPush, and further ones; a response with a status ends it"},
-	{OpGroupHeartbeat, "GROUP_HEARTBEAT", RightRead, 1, "key group, GroupHeartbeat", ""},
-	{OpGroupReleased, "GROUP_RELEASED", RightRead, 1, "key group, GroupReleased", ""},
-	{OpGroupLeave, "GROUP_LEAVE", RightRead, 1, "key group, GroupReleased without items", ""},
-	{OpGroupList, "GROUP_LIST", RightDescribe, 1, "TopicList of group names", "GroupListReply"},
-	{OpGroupDescribe, "GROUP_DESCRIBE", RightDescribe, 1, "key group, GroupDescribe", "GroupInfo"},
-	{OpGroupSubscribe, "GROUP_SUBSCRIBE", RightRead, 1, "handle, GroupSubscribe", "SubscribeReply, then as SUBSCRIBE"},
-	{OpGroupDelete, "GROUP_DELETE", RightDelete, 1, "key group without members", "GroupDeleted"},
-	{OpQueueSubscribe, "QUEUE_SUBSCRIBE", RightRead, 1, "handle, QueueSubscribe", "QueueSubscribeReply, then DELIVER runs with lease tables; a second response with a status ends it"},
-	{OpSettle, "SETTLE", RightRead, 1, "Settle", "SettleReply, when the settlements are as durable as the topic requires"},
-	{OpPeek, "PEEK", RightRead, 1, "key topic, Peek", "PeekReply"},
-	{OpSubscriptionCreate, "SUBSCRIPTION_CREATE", RightRead, 1, "key topic, SubscriptionSpec", "SubscriptionInfo"},
-	{OpSubscriptionDelete, "SUBSCRIPTION_DELETE", RightRead, 1, "key topic, SubscriptionName", ""},
-	{OpSubscriptionList, "SUBSCRIPTION_LIST", RightDescribe, 1, "key topic, SubscriptionList", "SubscriptionListReply"},
-	{OpSubscriptionShow, "SUBSCRIPTION_SHOW", RightDescribe, 1, "key topic, SubscriptionName", "SubscriptionInfo"},
-	{OpPoolSubscribe, "POOL_SUBSCRIBE", RightRead, 1, "handle, PoolSubscribe", "QueueSubscribeReply, then for each CREDIT runs with lease tables and a PoolStatus; a second response with a status ends it"},
-	{OpSubscriptionPause, "SUBSCRIPTION_PAUSE", RightRead, 1, "key topic, SubscriptionName", ""},
-	{OpSubscriptionResume, "SUBSCRIPTION_RESUME", RightRead, 1, "key topic, SubscriptionName", ""},
-	{OpTopicBacklog, "TOPIC_BACKLOG", RightDescribe, 1, "key topic", "Backlog"},
-	{OpScheduleCancel, "SCHEDULE_CANCEL", RightWrite, 1, "key topic, ScheduleTicket", "ScheduleReply"},
-	{OpScheduleList, "SCHEDULE_LIST", RightDescribe, 1, "key topic, ScheduleList", "ScheduleListReply"},
-	{OpScheduleFireNow, "SCHEDULE_FIRE_NOW", RightWrite, 1, "key topic, ScheduleTicket", "ScheduleReply"},
-	{OpScheduleMove, "SCHEDULE_MOVE", RightWrite, 1, "key topic, ScheduleTicket", "ScheduleReply"},
-	{OpCronPut, "CRON_PUT", RightWrite, 1, "key topic, CronSpec", "CronPutReply, when it is durable"},
-	{OpCronList, "CRON_LIST", RightDescribe, 1, "key topic, CronList", "CronListReply"},
-	{OpCronPause, "CRON_PAUSE", RightWrite, 1, "key topic, CronPause", "CronInfo, when it is durable"},
-	{OpCronDelete, "CRON_DELETE", RightWrite, 1, "key topic, CronDelete", ""},
-	{OpTrace, "TRACE", RightRead, 1, "key topic, Trace", "TraceReply"},
-	{OpProducerInit, "PRODUCER_INIT", RightWrite, 1, "handle, ProducerInit", "ProducerInitReply, when the epoch is durable"},
-	{OpTransact, "TRANSACT", RightSession, 1, "key topic, TransactPart", ""},
-	{OpStats, "STATS", RightDescribe, 1, "", "Stats"},
-	{OpConns, "CONNS", RightAdmin, 1, "ConnsList", "ConnsReply"},
-	{OpKill, "KILL", RightAdmin, 1, "Kill", ""},
-	{OpVerify, "VERIFY", RightAdmin, 0, "", ""},
-	{OpJobs, "JOBS", RightAdmin, 0, "", ""},
-	{OpDrain, "DRAIN", RightAdmin, 1, "Drain", "DrainReply"},
-	{OpConfig, "CONFIG", RightAdmin, 1, "Config", "ConfigReply"},
-	{OpLogLevel, "LOG_LEVEL", RightAdmin, 1, "LogLevel", "LogLevelReply"},
-	{OpLogLines, "LOG_LINES", RightAdmin, 1, "LogLines", "LogLinesReply"},
-	{OpHealth, "HEALTH", RightSession, 1, "Health", "HealthReply"},
-	{OpClusterVerify, "CLUSTER_VERIFY", RightAdmin, 1, "key topic or none, ClusterVerify", "ClusterVerifyReply"},
-	{OpClusterBackup, "CLUSTER_BACKUP", RightAdmin, 1, "ClusterBackup", "ClusterBackupReply"},
-	{OpBackupRead, "BACKUP_READ", RightAdmin, 1, "BackupRead", "BackupReadReply"},
-	{OpUserPut, "USER_PUT", RightAdmin, 1, "key user, UserPut", "UserInfo"},
-	{OpUserList, "USER_LIST", RightAdmin, 1, "TopicList of user names", "UserListReply"},
-	{OpUserDelete, "USER_DELETE", RightAdmin, 1, "key user", ""},
-	{OpTokenPut, "TOKEN_PUT", RightAdmin, 1, "key user, TokenPut", ""},
-	{OpACLPut, "ACL_PUT", RightAdmin, 1, "Rule", ""},
-	{OpACLList, "ACL_LIST", RightAdmin, 1, "RuleList", "RuleListReply"},
-	{OpACLDelete, "ACL_DELETE", RightAdmin, 1, "Rule", ""},
-	{OpACLCheck, "ACL_CHECK", RightAdmin, 1, "key user, RuleCheck", "RuleCheckReply"},
-	{OpClusterStatus, "CLUSTER_STATUS", RightDescribe, 1, "key topic or none, ClusterStatus", "ClusterStatusReply"},
-	{OpClusterTransfer, "CLUSTER_TRANSFER", RightAdmin, 1, "key topic or none, ClusterTransfer", ""},
-	{OpClusterChange, "CLUSTER_CHANGE", RightAdmin, 1, "key topic or none, ClusterChange", "ClusterChangeReply"},
-	{OpRoutes, "ROUTES", RightSession, 1, "key topic or none", "RoutesReply"},
-}
+// Opcodes lists the opcodes. It is derived from the table in internal/protocol/operation, which also defines their
+// dispatch, auditing, routing and retries.
+var Opcodes = func() (specs []OpcodeSpec) {
+	for _, r := range operation.Table {
+		spec := OpcodeSpec{Opcode(r.Opcode), r.Name, Right(r.Right - operation.None), 1, r.Args, r.Result}
+		if r.Handler == operation.Reserved {
+			spec.Since = 0
+		}
+		specs = append(specs, spec)
+	}
+	return specs
+}()
 
 var opcodes = func() map[Opcode]*OpcodeSpec {
 	m := make(map[Opcode]*OpcodeSpec, len(Opcodes))

@@ -8,6 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/internal/broker/service"
 	"github.com/millrace-mq/millrace/internal/message/nodeop"
+	"github.com/millrace-mq/millrace/internal/protocol/operation"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -36,7 +37,7 @@ type message = service.Reply
 // handler serves one opcode. A nil message is an empty payload.
 type handler func(*conn, *request) (message, error)
 
-// handlers serves the opcodes that need the state of a connection. The service executes all others.
+// handlers implements the operations whose row says operation.Connection.
 var handlers = map[protocol.Opcode]handler{
 	protocol.OpHello:       doHello,
 	protocol.OpAuth:        doAuth,
@@ -59,19 +60,6 @@ var handlers = map[protocol.Opcode]handler{
 	protocol.OpConns:          doConns,
 	protocol.OpKill:           doKill,
 	protocol.OpDrain:          doDrain,
-}
-
-// flagsOf are the bits that the flags of a REQUEST may have; an opcode that is not in it has none.
-// A bit that this version does not know changes what is asked for, so it is not passed over.
-var flagsOf = map[protocol.Opcode]uint16{
-	protocol.OpTopicCreate:        protocol.CreateIfMissing,
-	protocol.OpTopicDelete:        protocol.DeleteForce,
-	protocol.OpTopicDescribe:      protocol.DescribeIdentity,
-	protocol.OpOffsets:            protocol.OffsetsHistory,
-	protocol.OpCommit:             protocol.CommitMonotonic,
-	protocol.OpTopicTrim:          protocol.CleanupPreview,
-	protocol.OpTopicCompact:       protocol.CleanupPreview,
-	protocol.OpSubscriptionCreate: protocol.SubscriptionIfMissing | protocol.SubscriptionAlter,
 }
 
 // request answers one REQUEST frame.
@@ -119,31 +107,31 @@ func (c *conn) request(h *protocol.Header, b []byte) error {
 
 // dispatch finds the handler. What no row of the opcode table serves is refused.
 func (c *conn) dispatch(r *request) (message, error) {
-	spec := r.opcode.Spec()
-	if spec == nil {
+	row := operation.Of(r.opcode)
+	if row.Name == "" {
 		if c.member != nil && c.member.forwarded && nodeop.OnLink(r.opcode) {
 			return c.linkRequest(r)
 		}
 		return nil, &protocol.Error{Code: protocol.Unsupported, Detail: fmt.Sprintf("unknown opcode 0x%02x", uint16(r.opcode))}
 	}
-	if !c.greeted.Load() && spec.Right != protocol.RightNone {
-		return nil, c.unknownPeer(spec.Name)
+	if !c.greeted.Load() && row.Right != operation.None {
+		return nil, c.unknownPeer(row.Name)
 	}
-	do := handlers[r.opcode]
-	if do == nil && service.Serves(r.opcode) {
-		do = doService
+	do := handler(doService)
+	switch row.Handler {
+	case operation.Reserved:
+		return nil, &protocol.Error{Code: protocol.Unsupported, Detail: row.Name + " is not supported by this version"}
+	case operation.Connection:
+		do = handlers[r.opcode]
 	}
-	if spec.Since == 0 || spec.Since > protocol.Version || do == nil {
-		return nil, &protocol.Error{Code: protocol.Unsupported, Detail: spec.Name + " is not supported by this version"}
-	}
-	if unknown := r.flags &^ flagsOf[r.opcode]; unknown != 0 {
-		return nil, service.UnknownFlags(unknown, spec.Name)
+	if unknown := r.flags &^ row.Flags; unknown != 0 {
+		return nil, service.UnknownFlags(unknown, row.Name)
 	}
 	if err := c.authorize(r); err != nil {
 		return nil, err
 	}
 	if refuse := c.server.options.Refuse; refuse != nil {
-		if err := refuse(spec.Name); err != nil {
+		if err := refuse(row.Name); err != nil {
 			return nil, err
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/internal/broker/service"
+	"github.com/millrace-mq/millrace/internal/protocol/operation"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -13,7 +14,8 @@ import (
 func TestEveryOpcodeIsServedOrRefused(t *testing.T) {
 	for _, row := range protocol.Opcodes {
 		t.Run(row.Name, func(t *testing.T) {
-			require.Equal(t, row.Since != 0, (handlers[row.Opcode] != nil) != service.Serves(row.Opcode), "served by exactly one of the two")
+			require.Equal(t, operation.Of(row.Opcode).Handler == operation.Connection, handlers[row.Opcode] != nil, "handler in the server")
+			require.Equal(t, operation.Of(row.Opcode).Handler == operation.Service, service.Serves(row.Opcode), "handler in the service")
 			c := &conn{server: &Server{}}
 			_, err := c.dispatch(&request{opcode: row.Opcode})
 			if row.Right != protocol.RightNone {

@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/service"
 	"github.com/millrace-mq/millrace/internal/message/nodeop"
+	"github.com/millrace-mq/millrace/internal/protocol/operation"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -229,8 +230,10 @@ func (s *Server) execution(ctx context.Context, e *forward.Execution) (result fo
 		}
 	case protocol.OpCommitted: // afterwards, because memory also has the commits that are not replicated yet
 		return result, forward.Concurrently(led, confirm)
-	case protocol.OpTopicTrim:
 	default:
+		if row := operation.Of(e.Opcode); row.Route == operation.EachPartition && row.Repeat != operation.Always {
+			break // NOT_LEADER would have it repeated
+		}
 		for _, p := range led {
 			if notLeader(p.Gone()) { // the reply may lack its share
 				return result, errLeaderChanged

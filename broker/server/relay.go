@@ -10,6 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/forward"
 	"github.com/millrace-mq/millrace/internal/broker/leadercall"
 	"github.com/millrace-mq/millrace/internal/broker/service"
+	"github.com/millrace-mq/millrace/internal/protocol/operation"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -137,21 +138,12 @@ func subscriptionOf(r *request) (id uint32, ok bool) {
 	return 0, false
 }
 
-// byHandle reports whether an opcode names its partition by a handle.
-func byHandle(op protocol.Opcode) bool {
-	switch op {
-	case protocol.OpClose, protocol.OpSubscribe, protocol.OpGroupSubscribe, protocol.OpQueueSubscribe, protocol.OpPoolSubscribe, protocol.OpProducerInit:
-		return true
-	}
-	return false
-}
-
 // dispatchMember runs an authorized request on a member: here with do, or on the nodes that it concerns.
 func (c *conn) dispatchMember(r *request, do handler) (message, error) {
 	m := c.member
 	var err error
 	switch op := r.opcode; {
-	case byHandle(op):
+	case operation.Of(op).Route == operation.ByHandle:
 		return c.dispatchByHandle(r, do)
 	case m.forwarded:
 	case forward.Routes(op):
@@ -215,6 +207,9 @@ func (c *conn) dispatchByHandle(r *request, do handler) (message, error) {
 // execute has the router run a request that names a topic or a group.
 func (c *conn) execute(r *request) (message, error) {
 	if err := c.member.Fence(); err != nil { // requests see what was sent before them
+		return nil, err
+	}
+	if err := service.CheckArgs(r.forService()); err != nil {
 		return nil, err
 	}
 	ctx, done := c.waiting(r)

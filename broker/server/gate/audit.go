@@ -2,26 +2,20 @@ package gate
 
 import (
 	"github.com/millrace-mq/millrace/broker/guard"
+	"github.com/millrace-mq/millrace/internal/protocol/operation"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-)
-
-// destructive are the opcodes that are audited when they succeed, and changing those of them that change who may do what.
-var (
-	destructive = map[protocol.Opcode]bool{protocol.OpTopicDelete: true, protocol.OpTopicTrim: true, protocol.OpSubscriptionDelete: true, protocol.OpGroupDelete: true,
-		protocol.OpSeek: true, protocol.OpScheduleCancel: true, protocol.OpTopicAlter: true, protocol.OpCronDelete: true}
-	changing = map[protocol.Opcode]bool{protocol.OpUserPut: true, protocol.OpUserDelete: true, protocol.OpTokenPut: true, protocol.OpACLPut: true, protocol.OpACLDelete: true,
-		protocol.OpSubscriptionPause: true, protocol.OpSubscriptionResume: true, protocol.OpClusterTransfer: true, protocol.OpClusterBackup: true, protocol.OpClusterChange: true, protocol.OpCronPut: true, protocol.OpCronPause: true}
 )
 
 // Audited returns whether a successful request is audited, and as which kind. operates means that it changed how the
 // broker runs.
 func Audited(op protocol.Opcode, flags uint16, operates bool) (kind guard.AuditKind, audited bool) {
-	if changing[op] || operates {
+	audit := operation.Of(op).Audit
+	if audit == operation.Changes || operates {
 		return guard.AuditChanged, true
 	}
 	preview := op == protocol.OpTopicTrim && flags&protocol.CleanupPreview != 0
-	return guard.AuditDestroyed, destructive[op] && !preview
+	return guard.AuditDestroyed, audit == operation.Destroys && !preview
 }
 
 // Subject returns a request's target for the audit log, from its key or its arguments.

@@ -4,75 +4,23 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/millrace-mq/millrace/internal/protocol/operation"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 )
 
-// place is where a request says what it is about.
-type place uint8
-
-const (
-	inNothing place = iota // it is for strangers too, or about what this connection was allowed to have
-	inKey                  // the key is the name
-	inHandle               // the topic of the handle
-	inCluster              // the broker
-	inSome                 // anything of that kind: the answer shows what may be seen
-	inOpen                 // the topic in the key, for reading, writing or describing it
-)
-
-// demand is what an opcode asks of whoever uses it, beside its right in protocol.Opcodes.
-type demand struct {
-	place    place
-	resource access.Resource
-	// also checks what only the arguments say. It may set the request's group.
-	also func(g *Gate, r *Request) error
+// checks authorizes the arguments of the operations whose row says operation.Custom.
+var checks = map[protocol.Opcode]func(*Gate, *Request) error{
+	protocol.OpGroupJoin:          joinsTopics,
+	protocol.OpQueueSubscribe:     consumes,
+	protocol.OpPoolSubscribe:      consumesPooled,
+	protocol.OpSubscriptionCreate: createsSubscription,
+	protocol.OpClusterStatus:      describesKey,
 }
 
-// demands is the table of rights: an opcode that is not in it is denied to everybody, whatever his
-// rights. The right itself is that of the opcode table.
-var demands = map[protocol.Opcode]demand{
-	protocol.OpHello: {}, protocol.OpAuth: {},
-	protocol.OpOpen: {place: inOpen}, protocol.OpClose: {}, protocol.OpUnsubscribe: {}, protocol.OpSettle: {},
-
-	protocol.OpTopicCreate: {place: inKey}, protocol.OpTopicAlter: {place: inKey}, protocol.OpTopicDelete: {place: inKey},
-	protocol.OpTopicDescribe: {place: inKey}, protocol.OpTopicTrim: {place: inKey}, protocol.OpTopicCompact: {place: inKey},
-	protocol.OpTopicList: {place: inSome}, protocol.OpOffsets: {place: inKey},
-
-	protocol.OpSubscribe: {place: inHandle},
-	protocol.OpCommit:    {place: inKey, also: readsGroup}, protocol.OpCommitted: {place: inKey, also: readsGroup},
-	protocol.OpSeek: {place: inKey, also: readsGroup},
-
-	protocol.OpGroupJoin:      {place: inKey, resource: access.ResourceGroup, also: joinsTopics},
-	protocol.OpGroupHeartbeat: {place: inKey, resource: access.ResourceGroup}, protocol.OpGroupReleased: {place: inKey, resource: access.ResourceGroup},
-	protocol.OpGroupLeave: {place: inKey, resource: access.ResourceGroup}, protocol.OpGroupDescribe: {place: inKey, resource: access.ResourceGroup},
-	protocol.OpGroupDelete: {place: inKey, resource: access.ResourceGroup}, protocol.OpGroupList: {place: inSome, resource: access.ResourceGroup},
-	protocol.OpGroupSubscribe: {place: inHandle, also: readsGroup},
-
-	protocol.OpPoolSubscribe:  {place: inHandle, also: consumesPooled},
-	protocol.OpQueueSubscribe: {place: inHandle, also: consumes}, protocol.OpPeek: {place: inKey, also: readsGroup},
-	protocol.OpSubscriptionCreate: {place: inKey, also: createsSubscription}, protocol.OpSubscriptionDelete: {place: inKey, also: deletesSubscription},
-	protocol.OpSubscriptionPause: {place: inKey, also: pausesSubscription}, protocol.OpSubscriptionResume: {place: inKey, also: pausesSubscription},
-	protocol.OpTopicBacklog:     {place: inKey},
-	protocol.OpSubscriptionList: {place: inKey}, protocol.OpSubscriptionShow: {place: inKey, also: showsSubscription},
-
-	protocol.OpScheduleCancel: {place: inKey}, protocol.OpScheduleList: {place: inKey}, protocol.OpScheduleFireNow: {place: inKey},
-	protocol.OpScheduleMove: {place: inKey}, protocol.OpTrace: {place: inKey}, protocol.OpProducerInit: {place: inHandle},
-
-	protocol.OpTransact: {place: inOpen}, // the server checks input and targets once it has all parts
-
-	protocol.OpCronPut: {place: inKey}, protocol.OpCronList: {place: inKey}, protocol.OpCronPause: {place: inKey}, protocol.OpCronDelete: {place: inKey},
-
-	protocol.OpHealth: {}, // the answer shows what the user may describe
-	protocol.OpRoutes: {}, // with a key: inOpen
-
-	protocol.OpStats:   {place: inCluster},
-	protocol.OpUserPut: {place: inCluster}, protocol.OpUserList: {place: inCluster}, protocol.OpUserDelete: {place: inCluster}, protocol.OpTokenPut: {place: inCluster},
-	protocol.OpACLPut: {place: inCluster}, protocol.OpACLList: {place: inCluster}, protocol.OpACLDelete: {place: inCluster}, protocol.OpACLCheck: {place: inCluster},
-	protocol.OpConns: {place: inCluster}, protocol.OpKill: {place: inCluster}, protocol.OpDrain: {place: inCluster}, protocol.OpConfig: {place: inCluster},
-	protocol.OpClusterStatus: {place: inCluster, also: describesKey}, protocol.OpClusterTransfer: {place: inCluster}, protocol.OpClusterChange: {place: inCluster},
-	protocol.OpClusterBackup: {place: inCluster}, protocol.OpBackupRead: {place: inCluster},
-	protocol.OpClusterVerify: {place: inCluster}, protocol.OpLogLevel: {place: inCluster}, protocol.OpLogLines: {place: inCluster},
-}
+// groupRights is the right that a request needs on the group or subscription that its arguments name.
+var groupRights = map[operation.Named]protocol.Right{operation.ReadGroup: protocol.RightRead, operation.DescribeGroup: protocol.RightDescribe,
+	operation.CreateGroup: protocol.RightCreate, operation.DeleteGroup: protocol.RightDelete}
 
 // Request is what a gate sees of a request.
 //
@@ -93,37 +41,36 @@ type Request struct {
 //
 // Errors: Denied; those of Site.TopicOf; BadRequest for arguments that cannot be read.
 func (g *Gate) Authorize(r *Request) error {
-	spec := r.Opcode.Spec()
-	d, ok := demands[r.Opcode]
-	if spec == nil || !ok {
+	spec, row := r.Opcode.Spec(), operation.Of(r.Opcode)
+	if spec == nil || row.Handler == operation.Reserved {
 		return g.Denied(r.Opcode.String(), protocol.RightAdmin, access.ResourceCluster, "")
 	}
-	if spec.Right == protocol.RightNone {
-		return nil
-	}
+	scope, on, name := row.Scope, access.ResourceTopic, ""
 	if r.Opcode == protocol.OpTopicDescribe && r.Flags&protocol.DescribeIdentity != 0 || r.Opcode == protocol.OpRoutes && len(r.Key) > 0 {
-		d.place = inOpen
+		scope = operation.OpenTopic
 	}
-	name := ""
-	switch d.place {
-	case inNothing:
+	if scope == operation.Group || scope == operation.AnyGroup {
+		on = access.ResourceGroup
+	}
+	switch scope {
+	case operation.Unscoped:
 		return nil
-	case inKey:
+	case operation.Topic, operation.Group:
 		name = string(r.Key)
-	case inHandle:
+	case operation.HandleTopic:
 		topic, err := g.site.TopicOf(r.Handle)
 		if err != nil {
 			return err
 		}
 		name = topic
-	case inCluster:
-		d.resource = access.ResourceCluster
-	case inSome:
-		if g.view.Some(d.resource, spec.Right) {
+	case operation.Cluster:
+		on = access.ResourceCluster
+	case operation.AnyTopic, operation.AnyGroup:
+		if g.view.Some(on, spec.Right) {
 			return nil
 		}
-		return g.Denied(spec.Name, spec.Right, d.resource, "")
-	case inOpen:
+		return g.Denied(spec.Name, spec.Right, on, "")
+	case operation.OpenTopic: // of a transaction, the server checks input and targets once it has all parts
 		const any = 1<<protocol.RightRead | 1<<protocol.RightWrite | 1<<protocol.RightDescribe
 		if g.view.Rights(access.ResourceTopic, string(r.Key))&any != 0 {
 			return nil
@@ -135,13 +82,30 @@ func (g *Gate) Authorize(r *Request) error {
 		}
 		return g.explained(err, protocol.RightRead, string(r.Key))
 	}
-	if err := g.needs(r, spec.Right, d.resource, name); err != nil {
+	if err := g.needs(r, spec.Right, on, name); err != nil {
 		return err
 	}
-	if d.also != nil {
-		return d.also(g, r)
+	if row.Named == operation.Custom {
+		return checks[r.Opcode](g, r)
 	}
-	return nil
+	right, ok := groupRights[row.Named]
+	if !ok {
+		return nil
+	}
+	group := nameIn(row, r.Args)
+	if right == protocol.RightRead {
+		r.Group = group
+	}
+	return g.needs(r, right, access.ResourceGroup, group)
+}
+
+// nameIn returns the name in a request's arguments. The handler refuses malformed ones.
+func nameIn(row *operation.Row, args []byte) string {
+	f := protocol.FieldsOf(args)
+	if row.Route == operation.OnePartition || row.Route == operation.EachPartition {
+		f.U32()
+	}
+	return f.Str()
 }
 
 // needs refuses what a request needs.
@@ -170,45 +134,6 @@ func describesKey(g *Gate, r *Request) error {
 		return nil
 	}
 	return g.needs(r, protocol.RightDescribe, access.ResourceTopic, string(r.Key))
-}
-
-// readsGroup asks for the right to read of the group that the arguments name, too.
-func readsGroup(g *Gate, r *Request) error {
-	name, err := r.groupName()
-	if err != nil {
-		return err
-	}
-	r.Group = name
-	return g.needs(r, protocol.RightRead, access.ResourceGroup, name)
-}
-
-// groupName reads the group that the arguments name.
-func (r *Request) groupName() (name string, err error) {
-	switch r.Opcode {
-	case protocol.OpCommit:
-		var m protocol.Commit
-		err = m.Decode(r.Args)
-		name = m.Group
-	case protocol.OpCommitted:
-		var m protocol.Committed
-		err = m.Decode(r.Args)
-		name = m.Group
-	case protocol.OpSeek:
-		var m protocol.Seek
-		err = m.Decode(r.Args)
-		name = m.Group
-	case protocol.OpGroupSubscribe:
-		var m protocol.GroupSubscribe
-		err = m.Decode(r.Args)
-		name = m.Group
-	case protocol.OpPeek:
-		var m protocol.Peek
-		err = m.Decode(r.Args)
-		name = m.Name
-	default:
-		panic("gate: " + r.Opcode.String() + " names no group")
-	}
-	return name, err
 }
 
 // joinsTopics asks for the right to read of every topic that a member wants, and to create those that
@@ -291,25 +216,4 @@ func (g *Gate) needsForSubscription(r *Request, topic string, spec *protocol.Sub
 		return g.Denied(r.Opcode.String(), protocol.RightCreate, access.ResourceTopic, spec.DeadLetter)
 	}
 	return nil
-}
-
-func deletesSubscription(g *Gate, r *Request) error {
-	return g.needsOfSubscription(r, protocol.RightDelete)
-}
-
-// pausesSubscription asks for the right that changing its settings needs.
-func pausesSubscription(g *Gate, r *Request) error {
-	return g.needsOfSubscription(r, protocol.RightCreate)
-}
-
-func showsSubscription(g *Gate, r *Request) error {
-	return g.needsOfSubscription(r, protocol.RightDescribe)
-}
-
-func (g *Gate) needsOfSubscription(r *Request, right protocol.Right) error {
-	var m protocol.SubscriptionName
-	if err := m.Decode(r.Args); err != nil {
-		return err
-	}
-	return g.needs(r, right, access.ResourceGroup, m.Name)
 }

@@ -2,6 +2,7 @@
 package operator
 
 import (
+	"github.com/millrace-mq/millrace/internal/protocol/operation"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/operate"
 )
@@ -67,15 +68,13 @@ func Known(p Process, op protocol.Opcode) error {
 // Changes reports whether a request changes something, so that it is audited.
 func Changes(op protocol.Opcode, args []byte) bool {
 	switch op {
-	case protocol.OpKill:
-		return true
 	case protocol.OpDrain, protocol.OpConfig:
 		return len(args) > 0 && args[0] != 0
 	case protocol.OpLogLevel:
 		var m operate.LogLevel
 		return m.Decode(args) == nil && m.Level != ""
 	}
-	return false
+	return operation.Of(op).Audit == operation.Operates
 }
 
 // Clip cuts a text to n bytes, so that a reply fits its frame.

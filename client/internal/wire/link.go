@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"sync"
 
+	"github.com/millrace-mq/millrace/internal/protocol/operation"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -210,7 +211,7 @@ func (l *Link) Request(ctx context.Context, op protocol.Opcode, flags uint16, to
 			return reply, nil
 		case ctx.Err() != nil:
 			return nil, fmt.Errorf("client: %v: %w", op, late(ctx, last))
-		case errors.Is(err, ErrDisconnected) && k.Sent() && !repeatable(op, flags):
+		case errors.Is(err, ErrDisconnected) && k.Sent() && !operation.Of(op).Repeatable(flags):
 			return nil, fmt.Errorf("client: %v: %w: %w", op, protocol.UnknownOutcome, err)
 		case !Retriable(err), op == protocol.OpTopicCreate && errors.Is(err, protocol.NoSpace):
 			return nil, fmt.Errorf("client: %v: %w", op, err)
@@ -223,26 +224,4 @@ func (l *Link) Request(ctx context.Context, op protocol.Opcode, flags uint16, to
 			return nil, fmt.Errorf("client: %v: %w", op, late(ctx, last))
 		}
 	}
-}
-
-// repeatable tells whether a request with these flags may be sent again although its first outcome
-// is unknown. SUBSCRIPTION_DELETE may not: a repeat could hit a new subscription of the name. The
-// requests about tickets are repeated by those who make them.
-func repeatable(op protocol.Opcode, flags uint16) bool {
-	switch op {
-	case protocol.OpOpen, protocol.OpTopicAlter, protocol.OpTopicList, protocol.OpTopicDescribe, protocol.OpOffsets, protocol.OpStats,
-		protocol.OpSubscriptionList, protocol.OpSubscriptionShow, protocol.OpPeek, protocol.OpScheduleList, protocol.OpTrace,
-		protocol.OpGroupList, protocol.OpGroupDescribe, protocol.OpCommitted, protocol.OpUserList, protocol.OpACLList, protocol.OpACLCheck, protocol.OpACLPut,
-		protocol.OpConns, protocol.OpLogLines, protocol.OpLogLevel, protocol.OpClusterStatus, protocol.OpClusterTransfer, protocol.OpClusterChange, protocol.OpHealth:
-		return true
-	case protocol.OpClusterVerify, protocol.OpClusterBackup, protocol.OpBackupRead, protocol.OpTopicCompact, protocol.OpCronPut, protocol.OpCronList, protocol.OpCronPause, protocol.OpRoutes:
-		return true
-	case protocol.OpSubscriptionPause, protocol.OpSubscriptionResume, protocol.OpTopicBacklog:
-		return true
-	case protocol.OpTopicTrim: // to the end of then, it may be
-		return flags&protocol.CleanupPreview != 0
-	case protocol.OpSubscriptionCreate:
-		return flags&(protocol.SubscriptionIfMissing|protocol.SubscriptionAlter) != 0
-	}
-	return false
 }

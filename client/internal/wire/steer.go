@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/internal/protocol/operation"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -257,22 +258,13 @@ func (c *Conn) idle() bool {
 	return c.unacked == 0 && len(c.calls) == 0
 }
 
-// concernsNode reports whether a request is about the node that receives it, and not about the cluster.
-func concernsNode(op protocol.Opcode) bool {
-	switch op {
-	case protocol.OpStats, protocol.OpHealth, protocol.OpConns, protocol.OpKill, protocol.OpDrain, protocol.OpConfig, protocol.OpLogLevel, protocol.OpLogLines:
-		return true
-	}
-	return false
-}
-
 // connFor returns the connection for a request, and a function to call after the answer. A request that concerns one node
 // goes only to an address that the program gave, even after the shared connection has moved to an advertised one.
 //
 // Errors: those of Conn and Connect.
 func (l *Link) connFor(ctx context.Context, op protocol.Opcode) (c *Conn, done func(), err error) {
 	p := l.peer
-	if c, err = l.Conn(ctx); err != nil || !concernsNode(op) || slices.Contains(p.nodes.given, c.addr) {
+	if c, err = l.Conn(ctx); err != nil || operation.Of(op).Route != operation.ThisNode || slices.Contains(p.nodes.given, c.addr) {
 		return c, func() {}, err
 	}
 	for pause := p.NewBackoff(); ; {

@@ -10,6 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/internal/message/topicsettings"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -129,7 +130,7 @@ func tryCreate(ctx context.Context, c *cli.Call, cl *client.Client, settings pro
 		return &protocol.Error{Code: protocol.Exists, Detail: "topic " + name + ": topic exists"}
 	}
 	for _, s := range settings {
-		if v, ok := info.Settings.Get(s.ID); (ok || s.ID == protocol.SettingCompress || s.ID == protocol.SettingMaxBacklog || s.ID == protocol.SettingReplicaAck) && v != s.Value { // not listed means off
+		if v, differs := topicsettings.Differs(info.Settings, s); differs {
 			spec := s.ID.Spec()
 			return fmt.Errorf("%w: %s has %s = %s, not the requested %s", client.ErrTopicDiffers, name, spec.Name, verb.SettingText(spec, v), verb.SettingText(spec, s.Value))
 		}

@@ -3,10 +3,12 @@ package forward
 import (
 	"cmp"
 	"context"
+	"encoding/binary"
 	"slices"
 	"sync"
 
 	"github.com/millrace-mq/millrace/internal/broker/leadercall"
+	"github.com/millrace-mq/millrace/internal/protocol/operation"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -22,61 +24,47 @@ type request struct {
 	local   Local
 }
 
-// routes says how each request is executed that needs more than this node. Opcodes that are not listed are executed
-// locally: they concern this node, or change metadata, which the broker replicates by itself.
-var routes = map[protocol.Opcode]func(*request) (Result, error){
+// merges implements the operations whose row says operation.Merged.
+var merges = map[protocol.Opcode]func(*request) (Result, error){
 	protocol.OpTopicCreate:        (*request).topicChange,
 	protocol.OpTopicAlter:         (*request).topicAlter,
 	protocol.OpTopicDescribe:      (*request).topicDescribe,
 	protocol.OpTopicList:          (*request).topicList,
-	protocol.OpTopicTrim:          (*request).topicTrim,
-	protocol.OpTopicCompact:       (*request).topicCompact,
 	protocol.OpTopicBacklog:       (*request).topicBacklog,
 	protocol.OpOffsets:            (*request).offsets,
 	protocol.OpCommitted:          (*request).committed,
 	protocol.OpSubscriptionCreate: (*request).subscriptionCreate,
 	protocol.OpSubscriptionShow:   (*request).subscriptionShow,
 	protocol.OpSubscriptionList:   (*request).subscriptionList,
-
-	protocol.OpPeek:            onePartition(leadercall.Repeatable, func(m *protocol.Peek) uint32 { return m.Partition }),
-	protocol.OpTrace:           onePartition(leadercall.Repeatable, func(m *protocol.Trace) uint32 { return m.Partition }),
-	protocol.OpScheduleList:    onePartition(leadercall.Repeatable, func(m *protocol.ScheduleList) uint32 { return m.Partition }),
-	protocol.OpScheduleCancel:  onePartition(leadercall.Once, ticketPartition),
-	protocol.OpScheduleFireNow: onePartition(leadercall.Once, ticketPartition),
-	protocol.OpScheduleMove:    onePartition(leadercall.Once, ticketPartition),
-
-	protocol.OpCronPut:    firstPartition(leadercall.Repeatable),
-	protocol.OpCronList:   firstPartition(leadercall.Repeatable),
-	protocol.OpCronPause:  firstPartition(leadercall.Repeatable),
-	protocol.OpCronDelete: firstPartition(leadercall.Once),
-
-	protocol.OpGroupList:     coordinated(leadercall.Repeatable),
-	protocol.OpGroupDescribe: coordinated(leadercall.Repeatable),
-	protocol.OpGroupDelete:   coordinated(leadercall.Once),
-	protocol.OpSeek:          coordinated(leadercall.Once),
-
-	protocol.OpUserList: (*request).refreshed,
-	protocol.OpACLList:  (*request).refreshed,
-	protocol.OpACLCheck: (*request).refreshed,
 }
 
-func ticketPartition(m *protocol.ScheduleTicket) uint32 { return m.Partition }
-
 // Routes reports whether a request must go through Execute.
-func Routes(op protocol.Opcode) bool { return routes[op] != nil }
+func Routes(op protocol.Opcode) bool { return operation.Of(op).Route >= operation.Refreshed }
 
-// Execute runs an authorized request on the nodes it concerns and merges their replies.
+// Execute runs an authorized request with well-formed arguments on the nodes it concerns and merges their replies.
 //
 // Errors: the request's own; NO_QUORUM after Patience without a leader; UNKNOWN_OUTCOME if a leader went down during
 // a request that is not safe to repeat.
 func (s *Session) Execute(ctx context.Context, e Execution, local Local) (Result, error) {
-	return routes[e.Opcode](&request{Router: s.router, Execution: e, session: s, ctx: ctx, local: local})
-}
-
-// refreshed executes locally with current metadata.
-func (q *request) refreshed() (Result, error) {
-	Refresh(q.ctx, q.cluster)
-	return q.local()
+	q := &request{Router: s.router, Execution: e, session: s, ctx: ctx, local: local}
+	row, repeat := operation.Of(e.Opcode), leadercall.Once
+	if row.Repeatable(e.Flags) {
+		repeat = leadercall.Repeatable
+	}
+	switch row.Route {
+	case operation.Refreshed:
+		Refresh(ctx, q.cluster)
+		return local()
+	case operation.Coordinator:
+		return q.askCoordinator(repeat)
+	case operation.FirstPartition:
+		return q.askLeader(0, q.Args, repeat)
+	case operation.OnePartition:
+		return q.askLeader(binary.BigEndian.Uint32(q.Args), q.Args, repeat)
+	case operation.EachPartition:
+		return q.eachPartition(binary.BigEndian.Uint32(q.Args), repeat)
+	}
+	return merges[e.Opcode](q)
 }
 
 // topic looks up the request's topic. It refreshes the metadata first if the topic seems to lack a partition.
@@ -122,36 +110,18 @@ type decoder[T any] interface {
 	Decode([]byte) error
 }
 
-// onePartition routes a request to the leader of the partition in its arguments.
-func onePartition[T any, P decoder[T]](repeat leadercall.Repeat, partition func(P) uint32) func(*request) (Result, error) {
-	return func(q *request) (Result, error) {
-		m := P(new(T))
-		if err := m.Decode(q.Args); err != nil {
-			return Result{}, err
+// askCoordinator executes the request on the metadata leader, which coordinates all groups.
+func (q *request) askCoordinator(repeat leadercall.Repeat) (result Result, err error) {
+	q.Coordinator = true
+	err = q.session.policy().Retry(q.ctx, repeat, func() (err error) {
+		node := q.cluster.MetaLeader()
+		if node == 0 {
+			return errNoCoordinator
 		}
-		return q.askLeader(partition(m), q.Args, repeat)
-	}
-}
-
-// firstPartition routes a request to the leader of partition 0, which stores the topic's recurring schedules.
-func firstPartition(repeat leadercall.Repeat) func(*request) (Result, error) {
-	return func(q *request) (Result, error) { return q.askLeader(0, q.Args, repeat) }
-}
-
-// coordinated routes a request to the metadata leader, which coordinates all groups.
-func coordinated(repeat leadercall.Repeat) func(*request) (Result, error) {
-	return func(q *request) (result Result, err error) {
-		q.Coordinator = true
-		err = q.session.policy().Retry(q.ctx, repeat, func() (err error) {
-			node := q.cluster.MetaLeader()
-			if node == 0 {
-				return errNoCoordinator
-			}
-			result, err = q.execute(q.ctx, node, q.Execution)
-			return err
-		})
-		return result, err
-	}
+		result, err = q.execute(q.ctx, node, q.Execution)
+		return err
+	})
+	return result, err
 }
 
 // share is one leader's reply for its partitions.
@@ -255,28 +225,9 @@ func (q *request) committed() (Result, error) {
 	return result(&reply, len(reply.Items))
 }
 
-func (q *request) topicTrim() (Result, error) {
-	var m protocol.TopicTrim
-	if err := m.Decode(q.Args); err != nil {
-		return Result{}, err
-	}
-	repeat := leadercall.Once
-	if q.Flags&protocol.CleanupPreview != 0 {
-		repeat = leadercall.Repeatable
-	}
-	return q.cleanup(m.Partition, repeat, func(n uint32) []byte { return (&protocol.TopicTrim{Partition: n, To: m.To}).AppendTo(nil) })
-}
-
-func (q *request) topicCompact() (Result, error) {
-	var m protocol.TopicCompact
-	if err := m.Decode(q.Args); err != nil {
-		return Result{}, err
-	}
-	return q.cleanup(m.Partition, leadercall.Repeatable, func(n uint32) []byte { return (&protocol.TopicCompact{Partition: n}).AppendTo(nil) })
-}
-
-// cleanup executes a trim or a compaction for each partition by itself, and reports failures in the items.
-func (q *request) cleanup(partition uint32, repeat leadercall.Repeat, args func(partition uint32) []byte) (Result, error) {
+// eachPartition executes a request for each partition by itself, and reports failures in the items.
+func (q *request) eachPartition(partition uint32, repeat leadercall.Repeat) (Result, error) {
+	args := func(n uint32) []byte { return append(binary.BigEndian.AppendUint32(nil, n), q.Args[4:]...) }
 	Refresh(q.ctx, q.cluster)
 	t, err := q.topic()
 	if err != nil {

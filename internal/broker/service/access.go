@@ -35,7 +35,7 @@ func (c *call) requireAuth() error {
 		Hint: "stop the broker, create the first admin with millrace user add --data-dir DIR, and start it with auth = on"}
 }
 
-func (c *call) userPut(m *access.UserPut) (Reply, error) {
+var _ = serve(protocol.OpUserPut, func(c *call, m *access.UserPut) (Reply, error) {
 	var info access.UserInfo
 	err := c.changeAccess(func(t *auth.Table) (*auth.Table, error) {
 		next, u, err := t.PutUser(c.key, m, c.now())
@@ -48,9 +48,9 @@ func (c *call) userPut(m *access.UserPut) (Reply, error) {
 		return nil, err
 	}
 	return &info, nil
-}
+})
 
-func (c *call) userList(m *protocol.TopicList) (Reply, error) {
+var _ = serve(protocol.OpUserList, func(c *call, m *protocol.TopicList) (Reply, error) {
 	if err := c.requireAuth(); err != nil {
 		return nil, err
 	}
@@ -61,34 +61,34 @@ func (c *call) userList(m *protocol.TopicList) (Reply, error) {
 	reply := &access.UserListReply{}
 	reply.Page(all, m)
 	return Counted{reply, len(reply.Items)}, nil
-}
+})
 
-func (c *call) userDelete() (Reply, error) {
+var _ = serveKey(protocol.OpUserDelete, func(c *call) (Reply, error) {
 	return nil, c.changeAccess(func(t *auth.Table) (*auth.Table, error) { return t.DeleteUser(c.key) })
-}
+})
 
-func (c *call) tokenPut(m *access.TokenPut) (Reply, error) {
+var _ = serve(protocol.OpTokenPut, func(c *call, m *access.TokenPut) (Reply, error) {
 	return nil, c.changeAccess(func(t *auth.Table) (*auth.Table, error) { return t.PutToken(c.key, m, c.now()) })
-}
+})
 
-func (c *call) aclPut(m *access.Rule) (Reply, error) {
+var _ = serve(protocol.OpACLPut, func(c *call, m *access.Rule) (Reply, error) {
 	return nil, c.changeAccess(func(t *auth.Table) (*auth.Table, error) { return t.PutRule(*m) })
-}
+})
 
-func (c *call) aclDelete(m *access.Rule) (Reply, error) {
+var _ = serve(protocol.OpACLDelete, func(c *call, m *access.Rule) (Reply, error) {
 	return nil, c.changeAccess(func(t *auth.Table) (*auth.Table, error) { return t.DeleteRule(*m) })
-}
+})
 
-func (c *call) aclList(m *access.RuleList) (Reply, error) {
+var _ = serve(protocol.OpACLList, func(c *call, m *access.RuleList) (Reply, error) {
 	if err := c.requireAuth(); err != nil {
 		return nil, err
 	}
 	reply := &access.RuleListReply{}
 	reply.Page(c.Guard.Table().Rules(), m.Skip)
 	return Counted{reply, len(reply.Items)}, nil
-}
+})
 
-func (c *call) aclCheck(m *access.RuleCheck) (Reply, error) {
+var _ = serve(protocol.OpACLCheck, func(c *call, m *access.RuleCheck) (Reply, error) {
 	if err := c.requireAuth(); err != nil {
 		return nil, err
 	}
@@ -97,4 +97,4 @@ func (c *call) aclCheck(m *access.RuleCheck) (Reply, error) {
 		return nil, err
 	}
 	return &reply, nil
-}
+})

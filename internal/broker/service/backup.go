@@ -1,17 +1,20 @@
 package service
 
-import "github.com/millrace-mq/millrace/internal/message/clusterinfo"
+import (
+	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol"
+)
 
-func (c *call) clusterBackup(m *clusterinfo.BackupRequest) (Reply, error) {
+var _ = serve(protocol.OpClusterBackup, func(c *call, m *clusterinfo.BackupRequest) (Reply, error) {
 	if c.Cluster == nil {
 		return nil, clusterinfo.ErrStandalone
 	}
 	return c.Cluster.BeginBackup(c.ctx, m)
-}
+})
 
-func (c *call) backupRead(m *clusterinfo.BackupRead) (Reply, error) {
+var _ = serve(protocol.OpBackupRead, func(c *call, m *clusterinfo.BackupRead) (Reply, error) {
 	if c.Cluster == nil {
 		return nil, clusterinfo.ErrStandalone
 	}
 	return c.Cluster.ReadBackup(c.ctx, m)
-}
+})

@@ -19,8 +19,8 @@ func (c *call) partitions(number uint32) ([]*broker.Partition, error) {
 	return []*broker.Partition{p}, err
 }
 
-// topicCompact starts compactions, and answers at once.
-func (c *call) topicCompact(m *protocol.TopicCompact) (Reply, error) {
+// TOPIC_COMPACT starts compactions, and answers at once.
+var _ = serve(protocol.OpTopicCompact, func(c *call, m *protocol.TopicCompact) (Reply, error) {
 	parts, err := c.partitions(m.Partition)
 	if err != nil {
 		return nil, err
@@ -43,10 +43,10 @@ func (c *call) topicCompact(m *protocol.TopicCompact) (Reply, error) {
 		reply.Items = append(reply.Items, it)
 	}
 	return Counted{reply, len(reply.Items)}, nil
-}
+})
 
-// topicTrim removes the segments before a position. With several partitions, a failure is reported in its item.
-func (c *call) topicTrim(m *protocol.TopicTrim) (Reply, error) {
+// TOPIC_TRIM removes the segments before a position. With several partitions, a failure is reported in its item.
+var _ = serve(protocol.OpTopicTrim, func(c *call, m *protocol.TopicTrim) (Reply, error) {
 	parts, err := c.partitions(m.Partition)
 	if err != nil {
 		return nil, err
@@ -63,4 +63,4 @@ func (c *call) topicTrim(m *protocol.TopicTrim) (Reply, error) {
 		reply.Items = append(reply.Items, it)
 	}
 	return Counted{reply, len(reply.Items)}, nil
-}
+})

@@ -6,30 +6,30 @@ import (
 	"github.com/millrace-mq/millrace/protocol/access"
 )
 
-func (c *call) clusterStatus(m *clusterinfo.StatusRequest) (Reply, error) {
+var _ = serve(protocol.OpClusterStatus, func(c *call, m *clusterinfo.StatusRequest) (Reply, error) {
 	if c.Cluster == nil {
 		return nil, clusterinfo.ErrStandalone
 	}
 	return c.Cluster.Status(c.ctx, c.key, m.From, func(topic string) bool { return c.may(protocol.RightDescribe, access.ResourceTopic, topic) })
-}
+})
 
-func (c *call) clusterVerify(m *clusterinfo.VerifyRequest) (Reply, error) {
+var _ = serve(protocol.OpClusterVerify, func(c *call, m *clusterinfo.VerifyRequest) (Reply, error) {
 	if c.Cluster == nil {
 		return nil, clusterinfo.ErrStandalone
 	}
 	return c.Cluster.Verify(c.ctx, c.key, m)
-}
+})
 
-func (c *call) clusterChange(m *clusterinfo.Change) (Reply, error) {
+var _ = serve(protocol.OpClusterChange, func(c *call, m *clusterinfo.Change) (Reply, error) {
 	if c.Cluster == nil {
 		return nil, clusterinfo.ErrStandalone
 	}
 	return c.Cluster.Change(c.ctx, c.key, m)
-}
+})
 
-func (c *call) clusterTransfer(m *clusterinfo.Transfer) (Reply, error) {
+var _ = serve(protocol.OpClusterTransfer, func(c *call, m *clusterinfo.Transfer) (Reply, error) {
 	if c.Cluster == nil {
 		return nil, clusterinfo.ErrStandalone
 	}
 	return nil, c.Cluster.Transfer(c.ctx, c.key, m)
-}
+})

@@ -23,7 +23,7 @@ func (c *call) hideMessage(info *cronwire.Info) {
 	}
 }
 
-func (c *call) cronPut(m *cronwire.Spec) (Reply, error) {
+var _ = serve(protocol.OpCronPut, func(c *call, m *cronwire.Spec) (Reply, error) {
 	p, err := c.cronPartition()
 	if err != nil {
 		return nil, err
@@ -33,9 +33,9 @@ func (c *call) cronPut(m *cronwire.Spec) (Reply, error) {
 		return nil, Interrupted(c.ctx, err)
 	}
 	return &reply, nil
-}
+})
 
-func (c *call) cronList(m *cronwire.List) (Reply, error) {
+var _ = serve(protocol.OpCronList, func(c *call, m *cronwire.List) (Reply, error) {
 	p, err := c.cronPartition()
 	if err != nil {
 		return nil, err
@@ -48,9 +48,9 @@ func (c *call) cronList(m *cronwire.List) (Reply, error) {
 		c.hideMessage(&page.Items[i])
 	}
 	return Counted{&page, len(page.Items)}, nil
-}
+})
 
-func (c *call) cronPause(m *cronwire.Pause) (Reply, error) {
+var _ = serve(protocol.OpCronPause, func(c *call, m *cronwire.Pause) (Reply, error) {
 	p, err := c.cronPartition()
 	if err != nil {
 		return nil, err
@@ -61,12 +61,12 @@ func (c *call) cronPause(m *cronwire.Pause) (Reply, error) {
 	}
 	c.hideMessage(&info)
 	return &info, nil
-}
+})
 
-func (c *call) cronDelete(m *cronwire.Delete) (Reply, error) {
+var _ = serve(protocol.OpCronDelete, func(c *call, m *cronwire.Delete) (Reply, error) {
 	p, err := c.cronPartition()
 	if err != nil {
 		return nil, err
 	}
 	return nil, Interrupted(c.ctx, p.DeleteCron(c.ctx, m.Name))
-}
+})

@@ -10,7 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol/access"
 )
 
-func (c *call) groupList(m *protocol.TopicList) (Reply, error) {
+var _ = serve(protocol.OpGroupList, func(c *call, m *protocol.TopicList) (Reply, error) {
 	reply := c.Groups.List(m)
 	for len(reply.Items) > 0 {
 		m.After = reply.Items[len(reply.Items)-1].Name
@@ -26,7 +26,7 @@ func (c *call) groupList(m *protocol.TopicList) (Reply, error) {
 		c.conceal(&reply.Items[i], nil)
 	}
 	return Counted{&reply, len(reply.Items)}, nil
-}
+})
 
 // conceal takes the topics that the user is denied describing out of the totals of a group and its members.
 func (c *call) conceal(line *protocol.GroupSummary, members []protocol.GroupMember) {
@@ -35,16 +35,16 @@ func (c *call) conceal(line *protocol.GroupSummary, members []protocol.GroupMemb
 	}
 }
 
-func (c *call) groupDescribe(m *protocol.GroupDescribe) (Reply, error) {
+var _ = serve(protocol.OpGroupDescribe, func(c *call, m *protocol.GroupDescribe) (Reply, error) {
 	info, err := c.Groups.Describe(c.key, m, c.visible(access.ResourceTopic))
 	if err != nil {
 		return nil, err
 	}
 	c.conceal(&info.Summary, info.Members)
 	return Counted{&info, len(info.Members) + len(info.Partitions)}, nil
-}
+})
 
-func (c *call) groupDelete() (Reply, error) {
+var _ = serveKey(protocol.OpGroupDelete, func(c *call) (Reply, error) {
 	if err := c.mayDeleteGroup(c.key); err != nil {
 		return nil, err
 	}
@@ -53,7 +53,7 @@ func (c *call) groupDelete() (Reply, error) {
 		return nil, Interrupted(c.ctx, err)
 	}
 	return &protocol.GroupDeleted{Partitions: uint32(n)}, nil
-}
+})
 
 // mayDeleteGroup refuses to delete a group that has positions in a topic which the user is denied reading.
 // The refusal does not name the topic.
@@ -71,7 +71,7 @@ func (c *call) mayDeleteGroup(group string) error {
 	return e
 }
 
-func (c *call) committed(m *protocol.Committed) (Reply, error) {
+var _ = serve(protocol.OpCommitted, func(c *call, m *protocol.Committed) (Reply, error) {
 	if err := protocol.ValidGroup(m.Group); err != nil {
 		return nil, err
 	}
@@ -94,9 +94,9 @@ func (c *call) committed(m *protocol.Committed) (Reply, error) {
 		reply.Items = append(reply.Items, protocol.GroupStart{Partition: n, Epoch: s.Owner.Epoch, Committed: s.Committed})
 	}
 	return Counted{&reply, len(reply.Items)}, nil
-}
+})
 
-func (c *call) seek(m *protocol.Seek) (Reply, error) {
+var _ = serve(protocol.OpSeek, func(c *call, m *protocol.Seek) (Reply, error) {
 	if unknown := m.Flags &^ protocol.SeekPreview; unknown != 0 {
 		return nil, UnknownFlags(unknown, "SEEK's arguments")
 	}
@@ -112,4 +112,4 @@ func (c *call) seek(m *protocol.Seek) (Reply, error) {
 		return nil, Interrupted(c.ctx, err)
 	}
 	return Counted{&protocol.SeekReply{Items: items}, len(items)}, nil
-}
+})

@@ -10,85 +10,28 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// operation decodes the arguments of one opcode, validates them and executes the request.
-type operation func(c *call, args []byte) (Reply, error)
+// handler decodes a request's arguments and returns the function that executes it.
+type handler func(args []byte) (execute func(*call) (Reply, error), err error)
 
-// operations lists what the service executes. The right that each opcode needs is in protocol.Opcodes.
-var operations = map[protocol.Opcode]operation{
-	protocol.OpTopicCreate:        decoded((*call).topicCreate),
-	protocol.OpTopicAlter:         decoded((*call).topicAlter),
-	protocol.OpTopicDelete:        noArgs((*call).topicDelete),
-	protocol.OpTopicList:          decoded((*call).topicList),
-	protocol.OpTopicDescribe:      noArgs((*call).topicDescribe),
-	protocol.OpTopicTrim:          decoded((*call).topicTrim),
-	protocol.OpTopicCompact:       decoded((*call).topicCompact),
-	protocol.OpOffsets:            decoded((*call).offsets),
-	protocol.OpStats:              noArgs((*call).stats),
-	protocol.OpHealth:             decoded((*call).health),
-	protocol.OpPeek:               decoded((*call).peek),
-	protocol.OpSubscriptionCreate: decoded((*call).subscriptionCreate),
-	protocol.OpSubscriptionDelete: decoded((*call).subscriptionDelete),
-	protocol.OpSubscriptionPause:  decoded((*call).subscriptionPause),
-	protocol.OpSubscriptionResume: decoded((*call).subscriptionPause),
-	protocol.OpTopicBacklog:       noArgs((*call).topicBacklog),
-	protocol.OpSubscriptionList:   decoded((*call).subscriptionList),
-	protocol.OpSubscriptionShow:   decoded((*call).subscriptionShow),
-	protocol.OpCommitted:          decoded((*call).committed),
-	protocol.OpSeek:               decoded((*call).seek),
-	protocol.OpGroupList:          decoded((*call).groupList),
-	protocol.OpGroupDescribe:      decoded((*call).groupDescribe),
-	protocol.OpGroupDelete:        noArgs((*call).groupDelete),
-	protocol.OpScheduleCancel:     decoded((*call).scheduleCancel),
-	protocol.OpScheduleList:       decoded((*call).scheduleList),
-	protocol.OpScheduleFireNow:    decoded((*call).scheduleMove),
-	protocol.OpScheduleMove:       decoded((*call).scheduleMove),
-	protocol.OpCronPut:            decoded((*call).cronPut),
-	protocol.OpCronList:           decoded((*call).cronList),
-	protocol.OpCronPause:          decoded((*call).cronPause),
-	protocol.OpCronDelete:         decoded((*call).cronDelete),
-	protocol.OpTrace:              decoded((*call).trace),
-	protocol.OpRoutes:             noArgs((*call).routes),
-	protocol.OpUserPut:            decoded((*call).userPut),
-	protocol.OpUserList:           decoded((*call).userList),
-	protocol.OpUserDelete:         noArgs((*call).userDelete),
-	protocol.OpTokenPut:           decoded((*call).tokenPut),
-	protocol.OpACLPut:             decoded((*call).aclPut),
-	protocol.OpACLList:            decoded((*call).aclList),
-	protocol.OpACLDelete:          decoded((*call).aclDelete),
-	protocol.OpACLCheck:           decoded((*call).aclCheck),
-	protocol.OpClusterBackup:      decoded((*call).clusterBackup),
-	protocol.OpBackupRead:         decoded((*call).backupRead),
-	protocol.OpClusterVerify:      decoded((*call).clusterVerify),
-	protocol.OpClusterStatus:      decoded((*call).clusterStatus),
-	protocol.OpClusterChange:      decoded((*call).clusterChange),
-	protocol.OpClusterTransfer:    decoded((*call).clusterTransfer),
-	protocol.OpConfig:             process,
-	protocol.OpLogLevel:           process,
-	protocol.OpLogLines:           process,
-}
+// handlers implements the operations whose row says operation.Service. Each adds itself where it is declared.
+var handlers = map[protocol.Opcode]handler{}
 
-// decoded makes an operation of a method that takes a decoded request.
-func decoded[T any, P interface {
+// serve declares the handler of an opcode whose arguments are a T.
+func serve[T any, P interface {
 	*T
 	Decode([]byte) error
-}](execute func(*call, P) (Reply, error)) operation {
-	return func(c *call, args []byte) (Reply, error) {
+}](op protocol.Opcode, execute func(*call, P) (Reply, error)) handler {
+	handlers[op] = func(args []byte) (func(*call) (Reply, error), error) {
 		m := P(new(T))
-		if err := m.Decode(args); err != nil {
-			return nil, err
-		}
-		return execute(c, m)
+		return func(c *call) (Reply, error) { return execute(c, m) }, m.Decode(args)
 	}
+	return handlers[op]
 }
 
-// noArgs makes an operation of a method that needs only the request's key.
-func noArgs(execute func(*call) (Reply, error)) operation {
-	return func(c *call, args []byte) (Reply, error) {
-		if err := NoArgs(c.opcode, args); err != nil {
-			return nil, err
-		}
-		return execute(c)
-	}
+// serveKey declares the handler of an opcode that has only a key.
+func serveKey(op protocol.Opcode, execute func(*call) (Reply, error)) handler {
+	handlers[op] = func(args []byte) (func(*call) (Reply, error), error) { return execute, NoArgs(op, args) }
+	return handlers[op]
 }
 
 // call is one request while it executes.

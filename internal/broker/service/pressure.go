@@ -13,10 +13,12 @@ func (c *call) subscriptionPause(m *protocol.SubscriptionName) (Reply, error) {
 	return nil, Interrupted(c.ctx, c.Broker.PauseSubscription(c.ctx, c.key, m.Name, c.opcode == protocol.OpSubscriptionPause))
 }
 
+var _, _ = serve(protocol.OpSubscriptionPause, (*call).subscriptionPause), serve(protocol.OpSubscriptionResume, (*call).subscriptionPause)
+
 // hiddenName replaces the name of a subscription or group that the user may not describe.
 const hiddenName = "?"
 
-func (c *call) topicBacklog() (Reply, error) {
+var _ = serveKey(protocol.OpTopicBacklog, func(c *call) (Reply, error) {
 	t, err := c.topic()
 	if err != nil {
 		return nil, err
@@ -28,4 +30,4 @@ func (c *call) topicBacklog() (Reply, error) {
 		}
 	}
 	return &b, nil
-}
+})

@@ -5,7 +5,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol/access"
 )
 
-func (c *call) peek(m *protocol.Peek) (Reply, error) {
+var _ = serve(protocol.OpPeek, func(c *call, m *protocol.Peek) (Reply, error) {
 	if err := protocol.ValidGroup(m.Name); err != nil {
 		return nil, err
 	}
@@ -18,9 +18,9 @@ func (c *call) peek(m *protocol.Peek) (Reply, error) {
 		return nil, err
 	}
 	return Counted{&reply, len(reply.Items)}, nil
-}
+})
 
-func (c *call) subscriptionCreate(m *protocol.SubscriptionSpec) (Reply, error) {
+var _ = serve(protocol.OpSubscriptionCreate, func(c *call, m *protocol.SubscriptionSpec) (Reply, error) {
 	if err := m.Check(); err != nil {
 		return nil, err
 	}
@@ -38,25 +38,25 @@ func (c *call) subscriptionCreate(m *protocol.SubscriptionSpec) (Reply, error) {
 		return nil, Interrupted(c.ctx, err)
 	}
 	return &info, nil
-}
+})
 
-func (c *call) subscriptionDelete(m *protocol.SubscriptionName) (Reply, error) {
+var _ = serve(protocol.OpSubscriptionDelete, func(c *call, m *protocol.SubscriptionName) (Reply, error) {
 	if err := protocol.ValidGroup(m.Name); err != nil {
 		return nil, err
 	}
 	return nil, Interrupted(c.ctx, c.Broker.DeleteSubscription(c.ctx, c.key, m.Name))
-}
+})
 
-func (c *call) subscriptionList(m *protocol.SubscriptionList) (Reply, error) {
+var _ = serve(protocol.OpSubscriptionList, func(c *call, m *protocol.SubscriptionList) (Reply, error) {
 	t, err := c.topic()
 	if err != nil {
 		return nil, err
 	}
 	page := t.Subscriptions(m, c.visible(access.ResourceGroup))
 	return Counted{&page, len(page.Items)}, nil
-}
+})
 
-func (c *call) subscriptionShow(m *protocol.SubscriptionName) (Reply, error) {
+var _ = serve(protocol.OpSubscriptionShow, func(c *call, m *protocol.SubscriptionName) (Reply, error) {
 	if err := protocol.ValidGroup(m.Name); err != nil {
 		return nil, err
 	}
@@ -69,4 +69,4 @@ func (c *call) subscriptionShow(m *protocol.SubscriptionName) (Reply, error) {
 		return nil, err
 	}
 	return &info, nil
-}
+})

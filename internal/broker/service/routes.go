@@ -1,8 +1,11 @@
 package service
 
-import "github.com/millrace-mq/millrace/internal/message/clusterinfo"
+import (
+	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol"
+)
 
-func (c *call) routes() (Reply, error) {
+var _ = serveKey(protocol.OpRoutes, func(c *call) (Reply, error) {
 	if c.Cluster == nil {
 		return nil, clusterinfo.ErrStandalone
 	}
@@ -12,4 +15,4 @@ func (c *call) routes() (Reply, error) {
 		}
 	}
 	return c.Cluster.Routes(c.key)
-}
+})

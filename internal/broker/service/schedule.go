@@ -20,7 +20,7 @@ func (c *call) ticketPartition(m *protocol.ScheduleTicket) (*broker.Partition, e
 	return c.partition(m.Partition)
 }
 
-func (c *call) scheduleCancel(m *protocol.ScheduleTicket) (Reply, error) {
+var _ = serve(protocol.OpScheduleCancel, func(c *call, m *protocol.ScheduleTicket) (Reply, error) {
 	p, err := c.ticketPartition(m)
 	if err != nil {
 		return nil, err
@@ -30,7 +30,7 @@ func (c *call) scheduleCancel(m *protocol.ScheduleTicket) (Reply, error) {
 		return nil, Interrupted(c.ctx, err)
 	}
 	return &protocol.ScheduleReply{Done: done}, nil
-}
+})
 
 // scheduleMove serves SCHEDULE_MOVE, and SCHEDULE_FIRE_NOW as a move to time zero.
 func (c *call) scheduleMove(m *protocol.ScheduleTicket) (Reply, error) {
@@ -45,7 +45,9 @@ func (c *call) scheduleMove(m *protocol.ScheduleTicket) (Reply, error) {
 	return &protocol.ScheduleReply{Done: done}, nil
 }
 
-func (c *call) scheduleList(m *protocol.ScheduleList) (Reply, error) {
+var _, _ = serve(protocol.OpScheduleFireNow, (*call).scheduleMove), serve(protocol.OpScheduleMove, (*call).scheduleMove)
+
+var _ = serve(protocol.OpScheduleList, func(c *call, m *protocol.ScheduleList) (Reply, error) {
 	if unknown := m.Flags &^ protocol.ScheduleCountsOnly; unknown != 0 {
 		return nil, UnknownFlags(unknown, "SCHEDULE_LIST's arguments")
 	}
@@ -63,4 +65,4 @@ func (c *call) scheduleList(m *protocol.ScheduleList) (Reply, error) {
 		}
 	}
 	return Counted{&reply, len(reply.Items)}, nil
-}
+})

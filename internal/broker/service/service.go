@@ -59,7 +59,13 @@ type Session struct {
 func (s *Service) Session(g *gate.Gate) Session { return Session{s, g} }
 
 // Serves reports whether Execute implements an opcode.
-func Serves(op protocol.Opcode) bool { return operations[op] != nil }
+func Serves(op protocol.Opcode) bool { return handlers[op] != nil }
+
+// CheckArgs refuses malformed arguments of a request whose opcode the service Serves.
+func CheckArgs(r Request) error {
+	_, err := handlers[r.Opcode](r.Args)
+	return err
+}
 
 // TopicExists reports whether the broker has a topic of that name.
 func (s *Service) TopicExists(name string) bool {
@@ -80,7 +86,11 @@ func (s Session) Authorize(r Request) (group string, err error) {
 
 // Execute runs an authorized request whose opcode the service Serves. ctx bounds waits for the disk and log scans.
 func (s Session) Execute(ctx context.Context, r Request) (Reply, error) {
-	return operations[r.Opcode](&call{Session: s, ctx: ctx, opcode: r.Opcode, flags: r.Flags, key: string(r.Key)}, r.Args)
+	execute, err := handlers[r.Opcode](r.Args)
+	if err != nil {
+		return nil, err
+	}
+	return execute(&call{Session: s, ctx: ctx, opcode: r.Opcode, flags: r.Flags, key: string(r.Key)})
 }
 
 // Audit records a successful request if it changed or destroyed something. Only then is peer called for the client's

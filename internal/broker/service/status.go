@@ -10,10 +10,10 @@ import (
 	"github.com/millrace-mq/millrace/protocol/operate"
 )
 
-// health answers with the problems that /healthz lists and one page of the topics that are not ok. A topic is named
+// HEALTH answers with the problems that /healthz lists and one page of the topics that are not ok. A topic is named
 // only to a user who may describe it. Problems of the broker as a whole, and the number of problems in other
 // topics, need the right to describe the cluster.
-func (c *call) health(m *operate.Health) (Reply, error) {
+var _ = serve(protocol.OpHealth, func(c *call, m *operate.Health) (Reply, error) {
 	named := func(topic string) bool {
 		return (m.Topic == "" || topic == m.Topic) && c.may(protocol.RightDescribe, access.ResourceTopic, topic)
 	}
@@ -39,18 +39,26 @@ func (c *call) health(m *operate.Health) (Reply, error) {
 		reply.Topics = append(reply.Topics, operate.TopicHealth{Topic: topic, State: worst.State()})
 	}
 	return reply, nil
-}
+})
 
-func (c *call) stats() (Reply, error) {
+var _ = serveKey(protocol.OpStats, func(c *call) (Reply, error) {
 	items := c.Stats()
 	return Counted{&protocol.Stats{Items: items}, len(items)}, nil
+})
+
+// CONFIG, LOG_LEVEL and LOG_LINES are decoded by package operator, which passes them to the process.
+func init() {
+	for _, op := range []protocol.Opcode{protocol.OpConfig, protocol.OpLogLevel, protocol.OpLogLines} {
+		serve(op, func(c *call, args *rawArgs) (Reply, error) {
+			reply, items, err := operator.Ask(c.Process, op, *args)
+			if err != nil {
+				return nil, err
+			}
+			return Counted{reply, items}, nil
+		})
+	}
 }
 
-// process serves CONFIG, LOG_LEVEL and LOG_LINES, which the operator package decodes and passes to the process.
-func process(c *call, args []byte) (Reply, error) {
-	reply, items, err := operator.Ask(c.Process, c.opcode, args)
-	if err != nil {
-		return nil, err
-	}
-	return Counted{reply, items}, nil
-}
+type rawArgs []byte
+
+func (r *rawArgs) Decode(args []byte) error { *r = args; return nil }

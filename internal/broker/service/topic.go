@@ -29,7 +29,7 @@ func (c *call) topicInfo(t *broker.Topic) Reply {
 	return &info
 }
 
-func (c *call) topicCreate(m *protocol.TopicSettings) (Reply, error) {
+var _ = serve(protocol.OpTopicCreate, func(c *call, m *protocol.TopicSettings) (Reply, error) {
 	t, err := c.createWithinQuota(c.key, func(name string) (*broker.Topic, error) { return c.Broker.Create(name, *m) })
 	if err != nil && c.flags&protocol.CreateIfMissing != 0 && broker.CodeOf(err).Code == protocol.Exists {
 		t, err = c.topic()
@@ -38,25 +38,25 @@ func (c *call) topicCreate(m *protocol.TopicSettings) (Reply, error) {
 		return nil, err
 	}
 	return c.topicInfo(t), nil
-}
+})
 
-func (c *call) topicAlter(m *protocol.TopicSettings) (Reply, error) {
+var _ = serve(protocol.OpTopicAlter, func(c *call, m *protocol.TopicSettings) (Reply, error) {
 	t, err := c.Broker.Alter(c.key, *m)
 	if err != nil {
 		return nil, err
 	}
 	return c.topicInfo(t), nil
-}
+})
 
-func (c *call) topicDelete() (Reply, error) {
+var _ = serveKey(protocol.OpTopicDelete, func(c *call) (Reply, error) {
 	if c.flags&protocol.DeleteForce != 0 {
 		return nil, seam.Of(c.Broker).ForceDelete(c.key)
 	}
 	return nil, c.Broker.Delete(c.key)
-}
+})
 
-// topicList returns one page, which fits a control frame.
-func (c *call) topicList(m *protocol.TopicList) (Reply, error) {
+// TOPIC_LIST returns one page, which fits a control frame.
+var _ = serve(protocol.OpTopicList, func(c *call, m *protocol.TopicList) (Reply, error) {
 	limit := int(min(m.Limit, protocol.MaxListItems))
 	if limit == 0 {
 		limit = protocol.MaxListItems
@@ -74,9 +74,9 @@ func (c *call) topicList(m *protocol.TopicList) (Reply, error) {
 		page.Items = append(page.Items, t.Summary())
 	}
 	return Counted{page, len(page.Items)}, nil
-}
+})
 
-func (c *call) topicDescribe() (Reply, error) {
+var _ = serveKey(protocol.OpTopicDescribe, func(c *call) (Reply, error) {
 	t, err := c.topic()
 	if err != nil {
 		return nil, err
@@ -85,10 +85,10 @@ func (c *call) topicDescribe() (Reply, error) {
 		return &protocol.TopicInfo{Name: t.Name(), ID: t.ID()}, nil
 	}
 	return c.topicInfo(t), nil
-}
+})
 
-// offsets resolves each position independently and reports a failure in its item.
-func (c *call) offsets(m *protocol.Offsets) (Reply, error) {
+// OFFSETS resolves each position independently and reports a failure in its item.
+var _ = serve(protocol.OpOffsets, func(c *call, m *protocol.Offsets) (Reply, error) {
 	t, err := c.topic()
 	if err != nil {
 		return nil, err
@@ -112,4 +112,4 @@ func (c *call) offsets(m *protocol.Offsets) (Reply, error) {
 		reply.Items = append(reply.Items, a)
 	}
 	return Counted{reply, len(reply.Items)}, nil
-}
+})

@@ -6,8 +6,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// trace scans the log on the caller's goroutine until the context ends.
-func (c *call) trace(m *protocol.Trace) (Reply, error) {
+// TRACE scans the log on the caller's goroutine until the context ends.
+var _ = serve(protocol.OpTrace, func(c *call, m *protocol.Trace) (Reply, error) {
 	switch {
 	case m.Kind > protocol.TraceHeader:
 		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("trace of kind %d", m.Kind)}
@@ -23,4 +23,4 @@ func (c *call) trace(m *protocol.Trace) (Reply, error) {
 		return nil, Interrupted(c.ctx, err)
 	}
 	return Counted{&reply, len(reply.Events)}, nil
-}
+})

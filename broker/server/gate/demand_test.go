@@ -1,0 +1,16 @@
+package gate
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/internal/protocol/operation"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+func TestEveryCustomRowHasItsCheck(t *testing.T) {
+	for _, row := range operation.Table {
+		require.Equal(t, row.Named == operation.Custom, checks[protocol.Opcode(row.Opcode)] != nil, row.Name)
+	}
+}
