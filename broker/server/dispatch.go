@@ -95,7 +95,7 @@ func (c *conn) request(h *protocol.Header, b []byte) error {
 		r.after()
 	}
 	if err == nil {
-		c.session().Audit(r.forService(), c.peer)
+		c.session().Audit(r.forService(), reply, c.peer)
 	}
 	if c.gate != nil { // what has begun now was allowed by a table that may be an older one
 		if err := c.review(); err != nil {

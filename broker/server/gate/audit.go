@@ -1,7 +1,10 @@
 package gate
 
 import (
+	"fmt"
+
 	"github.com/millrace-mq/millrace/broker/guard"
+	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/protocol/operation"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -26,19 +29,32 @@ func Subject(op protocol.Opcode, key, args []byte) string {
 		if m.Decode(args) == nil {
 			return m.String()
 		}
-	case protocol.OpSubscriptionPause, protocol.OpSubscriptionResume:
-		var m protocol.SubscriptionName
+	case protocol.OpClusterChange:
+		var m clusterinfo.Change
 		if m.Decode(args) == nil {
-			return string(key) + " " + m.Name
+			return changeText(string(key), &m)
 		}
-	case protocol.OpCronPut, protocol.OpCronPause, protocol.OpCronDelete: // their arguments begin with the schedule's name
-		f := protocol.FieldsOf(args)
-		return string(key) + " " + f.Str()
 	case protocol.OpTokenPut:
 		var m access.TokenPut
 		if m.Decode(args) == nil {
 			return string(key) + " " + m.ID
 		}
 	}
+	if row := operation.Of(op); row.Audit != operation.Unaudited && row.Named > operation.NoName && row.Named != operation.Custom {
+		return string(key) + " " + nameIn(row, args)
+	}
 	return string(key)
+}
+
+// changeText tells a move from a removal, and both from their cancellation.
+func changeText(topic string, m *clusterinfo.Change) string {
+	switch m.Action {
+	case clusterinfo.Move:
+		return fmt.Sprintf("%s move %d from %s to %s", topic, m.Partition, m.Node, m.To)
+	case clusterinfo.CancelMove:
+		return fmt.Sprintf("%s cancel move %d", topic, m.Partition)
+	case clusterinfo.CancelRemove:
+		return "cancel remove " + m.Node
+	}
+	return "remove " + m.Node
 }

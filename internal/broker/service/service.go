@@ -93,20 +93,6 @@ func (s Session) Execute(ctx context.Context, r Request) (Reply, error) {
 	return execute(&call{Session: s, ctx: ctx, opcode: r.Opcode, flags: r.Flags, key: string(r.Key)})
 }
 
-// Audit records a successful request if it changed or destroyed something. Only then is peer called for the client's
-// address.
-func (s Session) Audit(r Request, peer func() string) {
-	kind, audited := gate.Audited(r.Opcode, r.Flags, operator.Changes(r.Opcode, r.Args))
-	if !audited || s.Guard == nil {
-		return
-	}
-	user := ""
-	if s.gate != nil {
-		user = s.gate.User()
-	}
-	s.Guard.Audit(guard.Event{Kind: kind, User: user, Peer: peer(), What: r.Opcode.String(), On: Printable(gate.Subject(r.Opcode, r.Key, r.Args))})
-}
-
 // Printable shortens a client's text and replaces its control characters, so that it fits one log line.
 func Printable(s string) string {
 	return strings.Map(func(r rune) rune {

@@ -1,0 +1,69 @@
+package service
+
+import (
+	"slices"
+
+	"github.com/millrace-mq/millrace/broker/guard"
+	"github.com/millrace-mq/millrace/broker/server/gate"
+	"github.com/millrace-mq/millrace/broker/server/operator"
+	"github.com/millrace-mq/millrace/internal/message/cronwire"
+	"github.com/millrace-mq/millrace/internal/protocol/operation"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/access"
+	"github.com/millrace-mq/millrace/protocol/operate"
+)
+
+// Audit records a successful request if it changed or destroyed something. Only then is peer called for the client's
+// address.
+func (s Session) Audit(r Request, reply Reply, peer func() string) {
+	kind, audited := gate.Audited(r.Opcode, r.Flags, operator.Changes(r.Opcode, r.Args))
+	if !audited || s.Guard == nil || hadNoEffect(r, reply) {
+		return
+	}
+	user := ""
+	if s.gate != nil {
+		user = s.gate.User()
+	}
+	s.Guard.Audit(guard.Event{Kind: kind, User: user, Peer: peer(), What: action(r), On: Printable(gate.Subject(r.Opcode, r.Key, r.Args))})
+}
+
+// hadNoEffect reports whether a request that was answered with OK was a preview, or its reply reports a failure.
+// A repeatable request that found its change already made is still audited: an earlier attempt may have made it.
+func hadNoEffect(r Request, reply Reply) bool {
+	decode := func(m interface{ Decode([]byte) error }) bool { // another node's reply is already encoded
+		return m.Decode(reply.AppendTo(nil)) == nil
+	}
+	switch {
+	case r.Opcode == protocol.OpSeek:
+		var m protocol.Seek
+		return m.Decode(r.Args) == nil && m.Flags&protocol.SeekPreview != 0
+	case r.Opcode == protocol.OpGroupDelete:
+		var m protocol.GroupDeleted
+		return decode(&m) && m.Partitions == 0
+	case r.Opcode == protocol.OpScheduleCancel:
+		var m protocol.ScheduleReply
+		return decode(&m) && !m.Done
+	case r.Opcode == protocol.OpConfig:
+		var m operate.ConfigReply
+		return decode(&m) && len(m.Problems) > 0
+	case operation.Of(r.Opcode).Route == operation.EachPartition:
+		var m protocol.CleanupReply
+		return decode(&m) && !slices.ContainsFunc(m.Items, func(it protocol.CleanupItem) bool {
+			return it.Status == protocol.OK || it.Status == protocol.UnknownOutcome || it.Status == protocol.Timeout || it.Records > 0
+		})
+	}
+	return false
+}
+
+// action names what a request did: its opcode, unless its arguments make it do the opposite.
+func action(r Request) string {
+	var pause cronwire.Pause
+	var token access.TokenPut
+	switch {
+	case r.Opcode == protocol.OpCronPause && pause.Decode(r.Args) == nil && !pause.Paused:
+		return "CRON_RESUME"
+	case r.Opcode == protocol.OpTokenPut && token.Decode(r.Args) == nil && token.Hash == "":
+		return "TOKEN_REVOKE"
+	}
+	return r.Opcode.String()
+}
