@@ -84,7 +84,7 @@ type Broker struct {
 	log     *slog.Logger
 	store   *storage.Store
 	rt      *partition.Runtime
-	member  *member // nil = standalone
+	catalog topicCatalog
 
 	live atomic.Pointer[Live] // options that Reconfigure replaces
 
@@ -153,17 +153,13 @@ func Open(o Options) (*Broker, error) {
 	b.rt = partition.NewRuntime(partition.Config{Now: o.Now, Clock: wall.New(o.Now, o.Elapsed), Time: clock, Log: o.Log, Meters: o.Meters,
 		CompactRate: func() int64 { return b.live.Load().CompactRate }, OnFail: b.storageFailed, Held: b.held, DiskFull: store.Full, RaiseFormat: store.RaiseFormat})
 	b.Reconfigure(Live{Topic: o.Topic, AutoCreate: o.AutoCreate, Topics: o.Topics, Partitions: o.Partitions, CompactRate: o.CompactRate})
-	if o.Cluster != nil {
-		b.member = &member{Broker: b, cluster: o.Cluster}
+	if b.catalog = (standalone{b}); o.Cluster != nil {
+		b.catalog = &member{Broker: b, cluster: o.Cluster}
 	}
 	if err := b.load(); err != nil {
 		return nil, errors.Join(err, b.closeAll())
 	}
-	if b.member != nil {
-		o.Cluster.Attach(b.member)
-	} else {
-		b.loadIdle()
-	}
+	b.catalog.start()
 	b.counts.recovery.Store(o.Now() - began)
 	ctx, cancel := context.WithCancel(context.Background())
 	b.stop = cancel
@@ -190,7 +186,7 @@ func Open(o Options) (*Broker, error) {
 		defer b.joined.Done()
 		b.rt.RunCompactor(ctx)
 	}()
-	b.joined.Go(func() { b.rt.RunRelays(ctx, b.relay) })
+	b.joined.Go(func() { b.rt.RunRelays(ctx, b.catalog.relay) })
 	select {
 	case <-swept:
 	case <-time.After(firstSweepWait):
@@ -212,9 +208,7 @@ func (b *Broker) Close() error {
 	if !first {
 		return nil
 	}
-	if b.member == nil {
-		b.saveIdle()
-	}
+	b.catalog.shutDown()
 	return b.closeAll()
 }
 

@@ -10,10 +10,60 @@ import (
 	"path"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
+	"github.com/millrace-mq/millrace/internal/broker/leadercall"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 )
+
+// topicCatalog is what differs between a standalone broker and a member of a cluster: where topics and subscriptions
+// are recorded, and how a partition is reached. Open chooses one, and the callers hold the rules that both share.
+type topicCatalog interface {
+	start()    // after load
+	shutDown() // before the partitions close; admin is held
+	replicated() bool
+
+	// sync returns when this node knows every change that was committed before the call.
+	sync(ctx context.Context) error
+	// current is find after the changes in progress.
+	current(ctx context.Context, name string) (*Topic, error)
+	createTopic(name string, s *Settings) (*Topic, error)
+	alterTopic(name string, changes protocol.TopicSettings) (*Topic, error)
+	// deleteTopic with force also discards the messages of transactions that have not reached other topics.
+	deleteTopic(name string, force bool) error
+	// addOrigins records origins durably, and reports whether one was new. They may be in force after an error.
+	addOrigins(t *Topic, names []string) (added bool, err error)
+	// marksRelays reports whether every source of a transaction has relayMark.
+	marksRelays() bool
+	// deletedTopics reduces ids to those of topics that are certainly deleted.
+	deletedTopics(ctx context.Context, ids map[uint64]bool) map[uint64]bool
+
+	// These are called with t.subs.mu held. A member releases it while it waits for the cluster.
+	syncSubscriptions(ctx context.Context, t *Topic) error
+	createSubscription(ctx context.Context, t *Topic, full protocol.SubscriptionSpec) error
+	alterSubscription(ctx context.Context, t *Topic, s *subscription, full protocol.SubscriptionSpec) error
+	pauseSubscription(ctx context.Context, t *Topic, s *subscription, paused bool) error
+	dropSubscription(ctx context.Context, t *Topic, s *subscription) error
+	// idle reports whether s has had no consumer for limit, and this node is the one to remove it.
+	idle(ctx context.Context, t *Topic, s *subscription, limit time.Duration) (bool, error)
+
+	// call has the leader of partition n serve r.
+	call(ctx context.Context, t *Topic, n uint32, repeat leadercall.Repeat, r *leaderRequest) (leaderReply, error)
+	relay(ctx context.Context, to txn.Target, d *txn.Delivery) error // a partition.Relay
+	letters(t *Topic) partition.DeadLetterTopic
+	letterMark(p *Partition) uint64 // where the dead letters in p end
+}
+
+// standalone is the topicCatalog that is stored in the TOPIC files and the partitions' logs.
+type standalone struct{ *Broker }
+
+func (standalone) replicated() bool                                { return false }
+func (standalone) marksRelays() bool                               { return true }
+func (standalone) sync(context.Context) error                      { return nil }
+func (standalone) syncSubscriptions(context.Context, *Topic) error { return nil }
 
 // load reads the catalog and opens every partition.
 func (b *Broker) load() error {
@@ -43,7 +93,7 @@ func (b *Broker) load() error {
 		dir := path.Join(catalog.Root, e.Name)
 		name, id, named := catalog.Split(e.Name)
 		switch {
-		case b.member != nil && !catalog.Interrupted(e.Name): // the cluster's metadata says which topics exist
+		case b.catalog.replicated() && !catalog.Interrupted(e.Name): // the cluster's metadata says which topics exist
 		case !e.Dir && named: // a new topic with that name would reuse its offsets
 			b.ids[id] = true
 			b.refuseTopic(name, dir, errors.New("it is a symbolic link or a file; put the topic's directory there, or bind-mount it"))
@@ -139,9 +189,10 @@ func (b *Broker) Topic(name string) (*Topic, error) {
 	if err := protocol.ValidClientTopic(name); err != nil {
 		return nil, err
 	}
-	if b.member != nil {
-		return b.member.current(context.Background(), name)
-	}
+	return b.catalog.current(context.Background(), name)
+}
+
+func (b standalone) current(_ context.Context, name string) (*Topic, error) {
 	b.admin.Lock()
 	defer b.admin.Unlock()
 	return b.find(name)
@@ -192,9 +243,10 @@ func (b *Broker) Create(name string, settings protocol.TopicSettings) (*Topic, e
 		return nil, err
 	}
 	s.EverCompressed = s.Compress
-	if b.member != nil {
-		return b.member.create(name, &s)
-	}
+	return b.catalog.createTopic(name, &s)
+}
+
+func (b standalone) createTopic(name string, s *Settings) (*Topic, error) {
 	b.admin.Lock()
 	defer b.admin.Unlock()
 	if _, err := b.find(name); err == nil {
@@ -208,21 +260,21 @@ func (b *Broker) Create(name string, settings protocol.TopicSettings) (*Topic, e
 	if err := b.room(s.Partitions); err != nil {
 		return nil, err
 	}
-	if err := b.allowNewSettings(&s); err != nil {
+	if err := b.allowNewSettings(s); err != nil {
 		return nil, atTopic(name, err)
 	}
-	t := &Topic{broker: b, name: name, id: b.newID(), epochs: b.epochs.Spent()}
+	t := &Topic{broker: b.Broker, name: name, id: b.newID(), epochs: b.epochs.Spent()}
 	t.dir = catalog.Dir(name, t.id)
-	t.settings.Store(&s)
-	if err := t.saved(&s, 0).Make(b.store.FS(), t.dir); err != nil {
+	t.settings.Store(s)
+	if err := t.saved(s, 0).Make(b.store.FS(), t.dir); err != nil {
 		return nil, b.undo(t, err)
 	}
 	parts := t.newPartitions(0, s.Partitions)
 	t.parts.Store(&parts)
-	if err := b.openNew(parts, &s); err != nil {
+	if err := b.openNew(parts, s); err != nil {
 		return nil, b.undo(t, err)
 	}
-	if err := t.save(&s, s.Partitions); err != nil {
+	if err := t.save(s, s.Partitions); err != nil {
 		return nil, b.undo(t, errors.Join(err, b.closeNew(parts)))
 	}
 	b.topics.Store(name, t)
@@ -235,7 +287,7 @@ func (b *Broker) Create(name string, settings protocol.TopicSettings) (*Topic, e
 
 // undo reverts a creation that failed with err. If that fails too, the name is refused, because a second directory
 // with the same name would hide the first.
-func (b *Broker) undo(t *Topic, err error) error {
+func (b standalone) undo(t *Topic, err error) error {
 	if left := b.removeDir(t.dir); left != nil {
 		err = errors.Join(err, left)
 		b.damaged.set(t.name, atTopic(t.name, fmt.Errorf("%w: a failed creation left %s: %w", ErrDamagedTopic, t.dir, left)))
@@ -244,7 +296,7 @@ func (b *Broker) undo(t *Topic, err error) error {
 }
 
 // room checks that n more partitions fit in the limit.
-func (b *Broker) room(n int) error {
+func (b standalone) room(n int) error {
 	if have, most := int(b.counts.partitions.Load()), b.live.Load().Partitions; have+n > most {
 		return &protocol.Error{Code: protocol.Quota, Detail: "partitions of all topics", Actual: uint64(have + n),
 			Limit: uint64(most), Setting: "limits.partitions"}
@@ -253,7 +305,7 @@ func (b *Broker) room(n int) error {
 }
 
 // newID draws an id that no directory has.
-func (b *Broker) newID() uint64 {
+func (b standalone) newID() uint64 {
 	for {
 		if id := randomID(); !b.ids[id] {
 			b.ids[id] = true
@@ -270,7 +322,7 @@ func randomID() uint64 {
 }
 
 // openNew opens the logs of new partitions, all or none, and counts them.
-func (b *Broker) openNew(parts []*Partition, s *Settings) error {
+func (b standalone) openNew(parts []*Partition, s *Settings) error {
 	err := each(parts, func(p *Partition) error { return p.open(b.store, s) })
 	if err != nil {
 		return errors.Join(err, each(parts, func(p *Partition) error { return p.core.Close(ErrDeleted) }))
@@ -280,7 +332,7 @@ func (b *Broker) openNew(parts []*Partition, s *Settings) error {
 }
 
 // closeNew reverts openNew.
-func (b *Broker) closeNew(parts []*Partition) error {
+func (b standalone) closeNew(parts []*Partition) error {
 	b.counts.partitions.Add(-int64(len(parts)))
 	return each(parts, func(p *Partition) error { return p.core.Close(ErrDeleted) })
 }
@@ -294,9 +346,14 @@ func (b *Broker) Alter(name string, settings protocol.TopicSettings) (*Topic, er
 	if err := protocol.ValidClientTopic(name); err != nil {
 		return nil, err
 	}
-	if b.member != nil {
-		return b.member.alter(name, settings)
+	t, err := b.catalog.alterTopic(name, settings)
+	if err == nil {
+		b.log.Info("topic altered", "topic", name, "partitions", t.Settings().Partitions, "durability", t.Settings().Floor.String())
 	}
+	return t, err
+}
+
+func (b standalone) alterTopic(name string, settings protocol.TopicSettings) (*Topic, error) {
 	b.admin.Lock()
 	defer b.admin.Unlock()
 	t, err := b.find(name)
@@ -340,12 +397,11 @@ func (b *Broker) Alter(name string, settings protocol.TopicSettings) (*Topic, er
 		p.core.SetSettings(&s)
 	}
 	b.topicsChanged()
-	b.log.Info("topic altered", "topic", name, "partitions", s.Partitions, "durability", s.Floor.String())
 	return t, nil
 }
 
 // allowNewSettings raises the format of the data directory before a topic gets a setting that version 0.1.0 lacks.
-func (b *Broker) allowNewSettings(s *Settings) error {
+func (b standalone) allowNewSettings(s *Settings) error {
 	if !s.Compress && s.MaxBacklog == 0 {
 		return nil
 	}
@@ -375,9 +431,10 @@ func (b *Broker) delete(name string, force bool) error {
 	if err := protocol.ValidClientTopic(name); err != nil {
 		return err
 	}
-	if b.member != nil {
-		return b.member.delete(name, force)
-	}
+	return b.catalog.deleteTopic(name, force)
+}
+
+func (b standalone) deleteTopic(name string, force bool) error {
 	if err := b.holdTransactions(name, force); err != nil {
 		return err
 	}

@@ -3,6 +3,7 @@ package broker
 import (
 	"context"
 
+	"github.com/millrace-mq/millrace/internal/broker/leadercall"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 )
 
@@ -24,15 +25,8 @@ func (b *Broker) PublishCron(ctx context.Context) (published bool) { return b.rt
 
 // AppendOccurrences passes frames to partition n, which another node may lead.
 func (t topicHooks) AppendOccurrences(ctx context.Context, n uint32, frames []byte) error {
-	if m := t.broker.member; m != nil {
-		_, err := m.call(ctx, t.Topic, n, &leaderRequest{Op: opAppendOccurrences, Partitions: int(n) + 1, frames: frames})
-		return err
-	}
-	p, err := t.Partition(n)
-	if err != nil {
-		return err
-	}
-	return p.core.AppendOccurrences(ctx, frames)
+	_, err := t.broker.catalog.call(ctx, t.Topic, n, leadercall.Repeatable, &leaderRequest{Op: opAppendOccurrences, Partitions: int(n) + 1, frames: frames})
+	return err
 }
 
 // cronCounts sums the recurring schedules that this node runs, and those of them that cannot publish.

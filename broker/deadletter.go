@@ -15,16 +15,19 @@ func (t topicHooks) DeadLetterMark(target string, from uint32) uint64 {
 	if !ok {
 		return 0
 	}
-	to := v.(*Topic)
-	parts := to.Partitions()
-	p := parts[partition.LetterPartition(from, len(parts))]
-	if t.broker.member != nil {
-		end, _ := to.letterEnds.Load(p.number)
-		offset, _ := end.(uint64)
-		return partition.LetterMark(to.id, p.number, max(offset, p.Visible().Offset))
-	}
+	parts := v.(*Topic).Partitions()
+	return t.broker.catalog.letterMark(parts[partition.LetterPartition(from, len(parts))])
+}
+
+func (m *member) letterMark(p *Partition) uint64 {
+	end, _ := p.topic.letterEnds.Load(p.number)
+	offset, _ := end.(uint64)
+	return partition.LetterMark(p.topic.id, p.number, max(offset, p.Visible().Offset))
+}
+
+func (standalone) letterMark(p *Partition) uint64 {
 	if log := p.core.Log(); log != nil {
-		return partition.LetterMark(to.id, p.number, log.Durable().Offset)
+		return partition.LetterMark(p.topic.id, p.number, log.Durable().Offset)
 	}
 	return 0
 }
@@ -58,10 +61,12 @@ func (t topicHooks) DeadLetterTopic(ctx context.Context, name string) (partition
 	if _, _, err := to.subscribe(ctx, &spec, true); err != nil && !errors.Is(err, protocol.Exists) { // Exists: a user gave it other settings
 		return nil, err
 	}
-	if b.member != nil {
-		return clusterLetters{to, to.meta.Load()}, nil
-	}
-	return localLetters{to.id, to.Partitions()}, nil
+	return b.catalog.letters(to), nil
+}
+
+func (m *member) letters(t *Topic) partition.DeadLetterTopic { return clusterLetters{t, t.meta.Load()} }
+func (standalone) letters(t *Topic) partition.DeadLetterTopic {
+	return localLetters{t.id, t.Partitions()}
 }
 
 // localLetters is a dead-letter topic of a standalone broker.

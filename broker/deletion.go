@@ -50,19 +50,19 @@ func (t *Topic) markRelaying() error {
 	if t.relayMarked.Load() {
 		return nil
 	}
-	_, err := t.addOrigins([]string{relayMark})
+	_, err := t.broker.catalog.addOrigins(t, []string{relayMark})
 	t.relayMarked.CompareAndSwap(false, err == nil)
 	return err
 }
 
 // mayHaveRelayed reports whether the topic may have decided a transaction for another topic.
 func (t *Topic) mayHaveRelayed() bool {
-	if m := t.broker.member; m != nil {
-		if c, ok := m.cluster.(seam.RelayMarker); !ok || !c.MarksRelays() {
-			return true
-		}
-	}
-	return len(t.missingOrigins([]string{relayMark})) == 0
+	return !t.broker.catalog.marksRelays() || len(t.missingOrigins([]string{relayMark})) == 0
+}
+
+func (m *member) marksRelays() bool {
+	c, ok := m.cluster.(seam.RelayMarker)
+	return ok && c.MarksRelays()
 }
 
 // holdTransactions is HoldTransactions within deletionWait.
@@ -73,7 +73,7 @@ func (p *Partition) holdTransactions(ctx context.Context) *txn.Target {
 }
 
 // holdTransactions prepares the deletion of a standalone broker's topic.
-func (b *Broker) holdTransactions(name string, force bool) error {
+func (b standalone) holdTransactions(name string, force bool) error {
 	v, ok := b.topics.Load(name)
 	if !ok {
 		return nil
@@ -128,9 +128,9 @@ func firstOf(err error) *protocol.Error {
 	return CodeOf(err)
 }
 
-// delete is Broker.delete. The leaders are asked twice. The first round can be refused without any effect, but its
+// deleteTopic asks the leaders twice. The first round can be refused without any effect, but its
 // holds end with a change of leader. The mark in the metadata binds every later leader, and cannot be undone.
-func (m *member) delete(name string, force bool) error {
+func (m *member) deleteTopic(name string, force bool) error {
 	ctx := context.Background()
 	t, err := m.current(ctx, name)
 	if err != nil {

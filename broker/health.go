@@ -45,7 +45,7 @@ func (b *Broker) health(s storage.StoreStats) health.Report {
 		return true
 	})
 	for i, f := range r.Findings {
-		if b.member != nil && (f.Kind == health.Damaged || f.Kind == health.ReadOnly || f.Kind == health.Unavailable) {
+		if b.catalog.replicated() && (f.Kind == health.Damaged || f.Kind == health.ReadOnly || f.Kind == health.Unavailable) {
 			r.Findings[i].Advice = cmp.Or(f.Advice, health.RebuildAdvice)
 		}
 	}
@@ -61,7 +61,7 @@ func (p *Partition) checkDirectory() {
 		return
 	}
 	err := fmt.Errorf("%w: directory %s was removed while the broker was running", ErrUnavailable, p.dir)
-	if b.member == nil {
+	if !b.catalog.replicated() {
 		err = fmt.Errorf("%w; %s", err, health.RepairAdvice)
 	}
 	p.core.Retire(err)

@@ -28,7 +28,7 @@ type idleTime struct {
 }
 
 // eachExpiring calls f for the subscriptions that have a disconnect timeout, with their key in the IDLE file.
-func (b *Broker) eachExpiring(f func(t *Topic, s *subscription, key string, frames uint64)) {
+func (b standalone) eachExpiring(f func(t *Topic, s *subscription, key string, frames uint64)) {
 	for _, t := range b.Topics() {
 		var frames uint64
 		for _, p := range t.Partitions() {
@@ -46,8 +46,8 @@ func (b *Broker) eachExpiring(f func(t *Topic, s *subscription, key string, fram
 	}
 }
 
-// saveIdle writes the IDLE file, if any subscription is idle. A failure only delays their expiry.
-func (b *Broker) saveIdle() {
+// shutDown writes the IDLE file, if any subscription is idle. A failure only delays their expiry.
+func (b standalone) shutDown() {
 	times := map[string]idleTime{}
 	b.eachExpiring(func(t *Topic, s *subscription, key string, frames uint64) {
 		if idle := b.Steady() - s.used.Load(); idle > 0 && t.describe(s, 0).Consumers == 0 {
@@ -66,8 +66,8 @@ func (b *Broker) saveIdle() {
 	}
 }
 
-// loadIdle applies the IDLE file once it is durably removed.
-func (b *Broker) loadIdle() {
+// start applies the IDLE file once it is durably removed.
+func (b standalone) start() {
 	disk := b.store.FS()
 	body, _, err := storage.ReadSealed(disk, idleFile, idleKind, idleVersion)
 	if errors.Is(err, fs.ErrNotExist) {

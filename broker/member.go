@@ -21,7 +21,7 @@ import (
 // clusterTimeout bounds how long a request waits for the metadata group and for the leaders of partitions.
 const clusterTimeout = 5 * time.Second
 
-// member is the part of a broker that only a cluster's node has. It implements seam.Host.
+// member is the part of a broker that only a cluster's node has. It implements topicCatalog and seam.Host.
 //
 // Every node has every topic. A partition that it does not lead is a placeholder that refuses with NOT_LEADER, and
 // each term of leadership gets a new Partition. Topic.parts is replaced under subscriptions.mu, so that a new leader
@@ -33,6 +33,9 @@ type member struct {
 }
 
 func (m *member) Store() *storage.Store { return m.store }
+func (m *member) start()                { m.cluster.Attach(m) }
+func (m *member) shutDown()             {}
+func (m *member) replicated() bool      { return true }
 
 // topicByID returns a topic that this node has applied, or nil.
 func (m *member) topicByID(id uint64) *Topic {
@@ -215,7 +218,6 @@ func (t *Topic) resign(n uint32, why error) {
 	}
 }
 
-// sync returns when this node's metadata is current.
 func (m *member) sync(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, clusterTimeout)
 	defer cancel()
@@ -239,8 +241,7 @@ func (m *member) propose(ctx context.Context, topic string, c meta.Command) erro
 	return err
 }
 
-// create is Broker.Create with complete settings.
-func (m *member) create(name string, s *Settings) (*Topic, error) {
+func (m *member) createTopic(name string, s *Settings) (*Topic, error) {
 	live := m.live.Load()
 	c := meta.CreateTopic{Name: name, ID: randomID(), Settings: s.List(), MaxTopics: live.Topics, MaxPartitions: live.Partitions}
 	if err := m.propose(context.Background(), name, meta.Command{CreateTopic: &c}); err != nil {
@@ -251,7 +252,6 @@ func (m *member) create(name string, s *Settings) (*Topic, error) {
 	return m.Topic(name)
 }
 
-// current returns a topic as the metadata has it now.
 func (m *member) current(ctx context.Context, name string) (*Topic, error) {
 	if err := m.sync(ctx); err != nil {
 		return nil, err
@@ -259,8 +259,7 @@ func (m *member) current(ctx context.Context, name string) (*Topic, error) {
 	return m.find(name)
 }
 
-// alter is Broker.Alter.
-func (m *member) alter(name string, settings protocol.TopicSettings) (*Topic, error) {
+func (m *member) alterTopic(name string, settings protocol.TopicSettings) (*Topic, error) {
 	ctx := context.Background()
 	t, err := m.current(ctx, name)
 	if err != nil {
@@ -277,6 +276,5 @@ func (m *member) alter(name string, settings protocol.TopicSettings) (*Topic, er
 	if err := m.propose(ctx, name, meta.Command{AlterTopic: &c}); err != nil {
 		return nil, err
 	}
-	m.log.Info("topic altered", "topic", name, "partitions", s.Partitions, "durability", s.Floor.String())
 	return t, nil
 }

@@ -62,24 +62,30 @@ type leaderReply struct {
 	Waiting    *txn.Target   `json:"waiting,omitempty"`
 }
 
-// send makes one attempt to reach the leader of partition n.
-func (m *member) send(ctx context.Context, t *Topic, n uint32, r *leaderRequest) (leaderReply, error) {
+// call looks for a leader until ctx ends. A request that is sent once does so for a second, because its client retries.
+func (m *member) call(ctx context.Context, t *Topic, n uint32, repeat leadercall.Repeat, r *leaderRequest) (reply leaderReply, err error) {
+	policy := leadercall.Policy{GiveUp: func(_, _ error) error {
+		return &protocol.Error{Code: protocol.NoQuorum, Hint: "see millrace cluster status",
+			Detail: fmt.Sprintf("partition %d of topic %s has no leader that this node can reach", n, t.name)}
+	}}
+	if repeat == leadercall.Once {
+		policy = leadercall.Policy{Patience: time.Second}
+	}
 	via := func(ctx context.Context, to meta.PartitionID, _ protocol.Opcode, b []byte) ([]byte, error) {
 		return m.cluster.Call(ctx, to, b)
 	}
-	return leadercall.Send[leaderReply](ctx, via, meta.PartitionID{Topic: t.id, Partition: n}, nodeop.Partition, r, r.frames)
-}
-
-// call sends r to the leader of partition n, and repeats it after a change of leader until ctx ends.
-func (m *member) call(ctx context.Context, t *Topic, n uint32, r *leaderRequest) (reply leaderReply, err error) {
-	err = leadercall.Policy{GiveUp: func(_, _ error) error {
-		return &protocol.Error{Code: protocol.NoQuorum, Hint: "see millrace cluster status",
-			Detail: fmt.Sprintf("partition %d of topic %s has no leader that this node can reach", n, t.name)}
-	}}.Retry(ctx, leadercall.Repeatable, func() (err error) {
-		reply, err = m.send(ctx, t, n, r)
+	err = policy.Retry(ctx, repeat, func() (err error) {
+		reply, err = leadercall.Send[leaderReply](ctx, via, meta.PartitionID{Topic: t.id, Partition: n}, nodeop.Partition, r, r.frames)
+		if repeat == leadercall.Once {
+			return leadercall.Interrupted("the partition's leader did not answer", err)
+		}
 		return err
 	})
 	return reply, err
+}
+
+func (standalone) call(ctx context.Context, t *Topic, n uint32, _ leadercall.Repeat, r *leaderRequest) (leaderReply, error) {
+	return t.serve(ctx, n, r)
 }
 
 // callAll sends r to the leaders of all partitions, within clusterTimeout. After an error, some replies are
@@ -90,29 +96,30 @@ func (m *member) callAll(ctx context.Context, t *Topic, r *leaderRequest) ([]lea
 	parts := t.Partitions()
 	replies := make([]leaderReply, len(parts))
 	return replies, each(parts, func(p *Partition) (err error) {
-		replies[p.number], err = m.call(ctx, t, p.number, r)
+		replies[p.number], err = m.call(ctx, t, p.number, leadercall.Repeatable, r)
 		return err
 	})
 }
 
 func (m *member) Serve(ctx context.Context, id meta.PartitionID, request []byte) ([]byte, error) {
-	return leadercall.Handler(func(ctx context.Context, r *leaderRequest, frames []byte) (leaderReply, error) {
+	return leadercall.Handler(func(ctx context.Context, r *leaderRequest, frames []byte) (reply leaderReply, err error) {
+		t := m.topicByID(id.Topic)
+		if t == nil {
+			return reply, seam.ErrNotLeader
+		}
+		if mt := t.meta.Load(); r.Sync || len(mt.Partitions) < r.Partitions || len(mt.Origins) < r.Origins || mt.Generation < r.Generation {
+			if err := m.sync(ctx); err != nil {
+				return reply, err
+			}
+		}
 		r.frames = frames
-		return m.serve(ctx, id, r)
+		return t.serve(ctx, id.Partition, r)
 	})(ctx, request)
 }
 
-func (m *member) serve(ctx context.Context, id meta.PartitionID, r *leaderRequest) (reply leaderReply, err error) {
-	t := m.topicByID(id.Topic)
-	if t == nil {
-		return reply, seam.ErrNotLeader
-	}
-	if mt := t.meta.Load(); r.Sync || len(mt.Partitions) < r.Partitions || len(mt.Origins) < r.Origins || mt.Generation < r.Generation {
-		if err := m.sync(ctx); err != nil {
-			return reply, err
-		}
-	}
-	p, err := t.Partition(id.Partition)
+// serve answers a request for partition n.
+func (t *Topic) serve(ctx context.Context, n uint32, r *leaderRequest) (reply leaderReply, err error) {
+	p, err := t.Partition(n)
 	if err != nil {
 		return reply, err
 	}
@@ -175,7 +182,7 @@ func (l clusterLetters) call(ctx context.Context, timeout time.Duration, n uint3
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	r.Partitions, r.Origins = len(l.meta.Partitions), len(l.meta.Origins)
-	return l.topic.broker.member.call(ctx, l.topic, n, &r)
+	return l.topic.broker.catalog.call(ctx, l.topic, n, leadercall.Repeatable, &r)
 }
 
 func (l clusterLetters) End(ctx context.Context, n uint32) (uint64, error) {

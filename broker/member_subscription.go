@@ -2,13 +2,10 @@ package broker
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -84,7 +81,7 @@ func (p *Partition) finishReconciling(ctx context.Context) error {
 	if !p.unreconciled.Load() {
 		return nil
 	}
-	if err := p.topic.broker.member.sync(ctx); err != nil {
+	if err := p.topic.broker.catalog.sync(ctx); err != nil {
 		return err
 	}
 	p.topic.subs.mu.Lock()
@@ -100,42 +97,20 @@ func (m *member) Reconcile(ctx context.Context, id meta.PartitionID) error {
 	return t.Partitions()[id.Partition].finishReconciling(ctx)
 }
 
-// subscription returns a topic's subscription, or nil. It syncs before it reports that there is none.
-func (m *member) subscription(ctx context.Context, t *Topic, name string) (*meta.Subscription, error) {
-	if s := t.meta.Load().Subscription(name); s != nil {
-		return s, nil
-	}
-	err := m.sync(ctx)
-	return t.meta.Load().Subscription(name), err
+// release unlocks mu for a wait for the cluster, and returns the function that locks it again.
+func (l *subscriptions) release() (relock func()) {
+	l.mu.Unlock()
+	return l.mu.Lock
 }
 
-// subscribe is Topic.subscribe.
-func (m *member) subscribe(ctx context.Context, t *Topic, spec *protocol.SubscriptionSpec, create bool) (s *subscription, created bool, err error) {
-	have, err := m.subscription(ctx, t, spec.Name)
-	if err == nil && have == nil && create {
-		if err = m.createSubscription(ctx, t, spec); errors.Is(err, protocol.Exists) {
-			err = m.sync(ctx) // created through another node
-		} else {
-			created = err == nil
-		}
-	}
-	if err != nil {
-		return nil, false, err
-	}
-	t.subs.mu.Lock()
-	defer t.subs.mu.Unlock()
-	if s = t.subs.byName[spec.Name]; s == nil {
-		return nil, false, partition.NoSubscription(t.name, spec.Name)
-	}
-	return s, created, t.differs(s, spec)
+func (m *member) syncSubscriptions(ctx context.Context, t *Topic) error {
+	defer t.subs.release()()
+	return m.sync(ctx)
 }
 
 // createSubscription resolves the start at each leader, commits the subscription and has the leaders append it.
-func (m *member) createSubscription(ctx context.Context, t *Topic, spec *protocol.SubscriptionSpec) error {
-	full, err := t.complete(spec)
-	if err != nil {
-		return err
-	}
+func (m *member) createSubscription(ctx context.Context, t *Topic, full protocol.SubscriptionSpec) error {
+	defer t.subs.release()()
 	c := meta.CreateSubscription{Topic: t.id, Created: uint64(m.Now()), Spec: full}
 	if full.From.Kind != protocol.PositionStart {
 		replies, err := m.callAll(ctx, t, &leaderRequest{Op: opResolve, Position: full.From})
@@ -162,71 +137,36 @@ func (m *member) awaitLeaders(ctx context.Context, t *Topic, r *leaderRequest) {
 	}
 }
 
-// putSubscription is Broker.CreateSubscription without the description.
-func (m *member) putSubscription(ctx context.Context, t *Topic, spec *protocol.SubscriptionSpec, flags uint16) error {
-	if err := m.sync(ctx); err != nil {
-		return err
+// commitChange commits a change of an existing subscription, and has the leaders append it.
+func (m *member) commitChange(ctx context.Context, t *Topic, c meta.Command) error {
+	defer t.subs.release()()
+	err := m.propose(ctx, t.name, c)
+	if err == nil {
+		m.awaitLeaders(ctx, t, &leaderRequest{Op: opReconcile, Sync: true})
 	}
-	have := t.meta.Load().Subscription(spec.Name)
-	switch {
-	case have != nil && flags&protocol.SubscriptionAlter != 0:
-		full, err := t.alteredSpec(have.Spec, spec)
-		if err == nil {
-			err = m.propose(ctx, t.name, meta.Command{AlterSubscription: &meta.AlterSubscription{Topic: t.id, Generation: have.Generation, Spec: full}})
-		}
-		if err == nil {
-			m.awaitLeaders(ctx, t, &leaderRequest{Op: opReconcile, Sync: true})
-		}
-		return err
-	case flags&(protocol.SubscriptionIfMissing|protocol.SubscriptionAlter) != 0:
-		_, _, err := m.subscribe(ctx, t, spec, true)
-		return err
-	case have != nil:
-		return t.subscriptionExists(spec.Name)
-	}
-	return m.createSubscription(ctx, t, spec)
+	return err
 }
 
-// deleteSubscription is Broker.DeleteSubscription.
-func (m *member) deleteSubscription(ctx context.Context, t *Topic, name string) error {
-	if err := m.sync(ctx); err != nil {
-		return err
-	}
-	s := t.meta.Load().Subscription(name)
-	if s == nil {
-		return partition.NoSubscription(t.name, name)
-	}
-	return m.dropSubscription(ctx, t, s)
+func (m *member) alterSubscription(ctx context.Context, t *Topic, s *subscription, full protocol.SubscriptionSpec) error {
+	return m.commitChange(ctx, t, meta.Command{AlterSubscription: &meta.AlterSubscription{Topic: t.id, Generation: s.generation, Spec: full}})
 }
 
-func (m *member) dropSubscription(ctx context.Context, t *Topic, s *meta.Subscription) error {
-	if err := m.propose(ctx, t.name, meta.Command{DeleteSubscription: &meta.DeleteSubscription{Topic: t.id, Generation: s.Generation}}); err != nil {
-		return err
+func (m *member) dropSubscription(ctx context.Context, t *Topic, s *subscription) error {
+	err := m.commitChange(ctx, t, meta.Command{DeleteSubscription: &meta.DeleteSubscription{Topic: t.id, Generation: s.generation}})
+	if err == nil {
+		m.log.Info("subscription removed", "topic", t.name, "subscription", s.name, "generation", s.generation)
 	}
-	m.log.Info("subscription removed", "topic", t.name, "subscription", s.Spec.Name, "generation", s.Generation)
-	m.awaitLeaders(ctx, t, &leaderRequest{Op: opReconcile, Sync: true})
-	return nil
+	return err
 }
 
-// dropIdle is Topic.dropIdle. It runs on the metadata leader, and removes a subscription only if the leader of
-// every partition reports it idle.
-func (m *member) dropIdle(ctx context.Context, t *Topic) {
-	for _, s := range t.meta.Load().Subscriptions {
-		limit := catalog.Millis(s.Spec.Settings.Get(protocol.SettingDisconnectTimeout))
-		if limit == 0 || s.Spec.Settings.Paused() || !m.cluster.Coordinates() {
-			continue
-		}
-		replies, err := m.callAll(ctx, t, &leaderRequest{Op: opIdle, Generation: s.Generation})
-		if err != nil {
-			return
-		}
-		if slices.ContainsFunc(replies, func(r leaderReply) bool { return r.Idle < limit }) {
-			continue
-		}
-		if err := m.dropSubscription(ctx, t, &s); err != nil {
-			m.log.Error("cannot remove an idle subscription", "topic", t.name, "subscription", s.Spec.Name, "error", err)
-		}
+// idle is true only on the metadata leader, and only if the leader of every partition reports s idle.
+func (m *member) idle(ctx context.Context, t *Topic, s *subscription, limit time.Duration) (bool, error) {
+	defer t.subs.release()()
+	if !m.cluster.Coordinates() {
+		return false, nil
 	}
+	replies, err := m.callAll(ctx, t, &leaderRequest{Op: opIdle, Generation: s.generation})
+	return !slices.ContainsFunc(replies, func(r leaderReply) bool { return r.Idle < limit }), err
 }
 
 // idleFor is how long a subscription has had no consumer on this node; 0 while it has one in the partition.

@@ -3,7 +3,7 @@ package broker
 import (
 	"context"
 	"errors"
-	"time"
+	"maps"
 
 	"github.com/millrace-mq/millrace/internal/broker/leadercall"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
@@ -11,27 +11,17 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// forwardTransaction passes a transaction to the leader of its source. Unlike call it does not repeat a request that
-// may have taken effect, because only the client knows whether it can.
-func (m *member) forwardTransaction(ctx context.Context, t *Topic, n uint32, encoded []byte) error {
-	return leadercall.Policy{Patience: time.Second}.Retry(ctx, leadercall.Once, func() error {
-		_, err := m.send(ctx, t, n, &leaderRequest{Op: opTransact, Partitions: len(t.Partitions()), frames: encoded})
-		return leadercall.Interrupted("the partition's leader did not answer", err)
-	})
-}
-
-// admitRemote asks the leader of a target whether it has room for a share.
-func (m *member) admitRemote(ctx context.Context, t *Topic, n uint32, run protocol.Run) error {
-	ctx, cancel := context.WithTimeout(ctx, clusterTimeout)
-	defer cancel()
-	run.Bytes = nil
-	_, err := m.call(ctx, t, n, &leaderRequest{Op: opAdmit, Partitions: len(t.Partitions()), Share: run})
+func (m *member) relay(ctx context.Context, to txn.Target, d *txn.Delivery) error {
+	err := m.deliver(ctx, to, d)
+	if source := m.topicByID(d.Source.Topic); err != nil && to.ID != d.Source.Topic && source != nil {
+		_ = source.markRelaying() // version 0.2.0 may have decided them; the next attempt tries again
+	}
 	return err
 }
 
-// relay is Broker.deliver. Only the committed metadata can tell that a topic is deleted: this node may not have applied
-// its creation.
-func (m *member) relay(ctx context.Context, to txn.Target, d *txn.Delivery) error {
+// deliver passes shares to their target. Only the committed metadata can tell that a topic is deleted: this node may
+// not have applied its creation.
+func (m *member) deliver(ctx context.Context, to txn.Target, d *txn.Delivery) error {
 	t := m.topicByID(to.ID)
 	if t == nil || !m.cluster.HasTopic(to.ID) {
 		if err := m.sync(ctx); err != nil {
@@ -49,8 +39,16 @@ func (m *member) relay(ctx context.Context, to txn.Target, d *txn.Delivery) erro
 			return err
 		}
 	}
-	_, err := m.call(ctx, t, to.Partition, &leaderRequest{Op: opReceive, Partitions: int(to.Partition) + 1, frames: d.AppendTo(nil)})
+	_, err := m.call(ctx, t, to.Partition, leadercall.Repeatable, &leaderRequest{Op: opReceive, Partitions: int(to.Partition) + 1, frames: d.AppendTo(nil)})
 	return err
+}
+
+func (m *member) deletedTopics(ctx context.Context, ids map[uint64]bool) map[uint64]bool {
+	if m.sync(ctx) != nil {
+		return nil
+	}
+	maps.DeleteFunc(ids, func(id uint64, _ bool) bool { return m.cluster.HasTopic(id) })
+	return ids
 }
 
 // serveTransaction is serve for the requests of transactions.

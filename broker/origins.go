@@ -96,21 +96,18 @@ func (t *Topic) missingOrigins(names []string) []string {
 
 // noteOrigin records that t receives dead letters of source, and reports whether that added an origin.
 func (t *Topic) noteOrigin(source *Topic) (added bool, err error) {
-	return t.addOrigins(append(source.originTopics(), source.name))
+	return t.broker.catalog.addOrigins(t, append(source.originTopics(), source.name))
 }
 
-// addOrigins records origins, and reports whether one was new.
-//
-// Durability: the origins survive a power cut when err is nil. They are in force also after an error.
-func (t *Topic) addOrigins(names []string) (added bool, err error) {
-	b := t.broker
-	if b.member != nil {
-		missing := t.missingOrigins(names)
-		if len(missing) == 0 {
-			return false, nil
-		}
-		return true, b.member.propose(context.Background(), t.name, meta.Command{AddOrigins: &meta.AddOrigins{Topic: t.id, Origins: missing}})
+func (m *member) addOrigins(t *Topic, names []string) (added bool, err error) {
+	missing := t.missingOrigins(names)
+	if len(missing) == 0 {
+		return false, nil
 	}
+	return true, m.propose(context.Background(), t.name, meta.Command{AddOrigins: &meta.AddOrigins{Topic: t.id, Origins: missing}})
+}
+
+func (b standalone) addOrigins(t *Topic, names []string) (added bool, err error) {
 	b.origins.mu.Lock()
 	defer b.origins.mu.Unlock()
 	have, missing := t.originList(), t.missingOrigins(names)

@@ -4,7 +4,6 @@ import (
 	"context"
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -13,30 +12,17 @@ import (
 //
 // Durability: durable when it returns nil. Errors: protocol.UnknownSubscription, those of the log.
 func (b *Broker) PauseSubscription(ctx context.Context, topic, name string, paused bool) error {
-	t, err := b.Topic(topic)
-	if err != nil {
-		return err
-	}
-	if b.member != nil {
-		err = b.member.pauseSubscription(ctx, t, name, paused)
-	} else {
-		err = t.pauseSubscription(ctx, name, paused)
-	}
+	err := b.changeSubscription(ctx, topic, name, func(ctx context.Context, t *Topic, s *subscription) error {
+		return b.catalog.pauseSubscription(ctx, t, s, paused)
+	})
 	if err == nil {
 		b.log.Info(map[bool]string{true: "subscription paused", false: "subscription resumed"}[paused], "topic", topic, "subscription", name)
 	}
 	return err
 }
 
-// pauseSubscription is the standalone PauseSubscription. If it fails or is interrupted, the subscription counts as
-// paused, as it does at the next start if any partition says so.
-func (t *Topic) pauseSubscription(ctx context.Context, name string, paused bool) error {
-	t.subs.mu.Lock()
-	defer t.subs.mu.Unlock()
-	s := t.subs.byName[name]
-	if s == nil {
-		return partition.NoSubscription(t.name, name)
-	}
+// pauseSubscription leaves s paused if it fails or is interrupted, as the next start does if any partition says so.
+func (standalone) pauseSubscription(ctx context.Context, t *Topic, s *subscription, paused bool) error {
 	if !paused && !s.spec.Settings.Paused() {
 		return nil
 	}
@@ -71,20 +57,8 @@ func (t *Topic) completePause(ctx context.Context, s *subscription, has map[*Par
 	return t.record(ctx, running, protocol.SubscriptionRecord{Action: protocol.SubscriptionAltered, Generation: s.generation, At: s.created, Spec: s.spec})
 }
 
-// pauseSubscription commits the change to the metadata and has the leaders append it.
-func (m *member) pauseSubscription(ctx context.Context, t *Topic, name string, paused bool) error {
-	if err := m.sync(ctx); err != nil {
-		return err
-	}
-	s := t.meta.Load().Subscription(name)
-	if s == nil {
-		return partition.NoSubscription(t.name, name)
-	}
-	err := m.propose(ctx, t.name, meta.Command{PauseSubscription: &meta.PauseSubscription{Topic: t.id, Generation: s.Generation, Paused: paused}})
-	if err == nil {
-		m.awaitLeaders(ctx, t, &leaderRequest{Op: opReconcile, Sync: true})
-	}
-	return err
+func (m *member) pauseSubscription(ctx context.Context, t *Topic, s *subscription, paused bool) error {
+	return m.commitChange(ctx, t, meta.Command{PauseSubscription: &meta.PauseSubscription{Topic: t.id, Generation: s.generation, Paused: paused}})
 }
 
 // EachPaused calls f with the name of each paused subscription. It does not wait for a change that is being written.

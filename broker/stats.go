@@ -85,7 +85,7 @@ func (b *Broker) Stats() []protocol.Stat {
 		{Name: "recovery_truncated_bytes", Value: b.counts.truncated.Load()},
 		{Name: "recovery_set_aside", Value: b.counts.setAside.Load()},
 	}
-	if b.member != nil {
+	if b.catalog.replicated() {
 		list = append(list, protocol.Stat{Name: "cluster_lossy_failovers", Value: c.LossyFailovers.Load()})
 	}
 	return append(list, b.storageStats()...)

@@ -10,14 +10,13 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
 )
-
-// maxSubscriptions bounds the subscriptions of a topic.
-const maxSubscriptions = 1000
 
 // subscription is a name under which a topic's messages are settled one by one. Each partition has a queue for it.
 type subscription struct {
@@ -68,21 +67,43 @@ func (l *subscriptions) remove(s *subscription) {
 	l.count.Store(int32(len(l.byName)))
 }
 
+// named returns the subscription of a name; mu is held.
+func (t *Topic) named(name string) (*subscription, error) {
+	if s := t.subs.byName[name]; s != nil {
+		return s, nil
+	}
+	return nil, partition.NoSubscription(t.name, name)
+}
+
+// findSubscription is named, but syncs before it reports that there is none.
+func (t *Topic) findSubscription(ctx context.Context, name string) (*subscription, error) {
+	if t.subs.byName[name] == nil {
+		if err := t.broker.catalog.syncSubscriptions(ctx, t); err != nil {
+			return nil, err
+		}
+	}
+	return t.named(name)
+}
+
 // subscribe returns the subscription that spec names, and creates it when it may.
 func (t *Topic) subscribe(ctx context.Context, spec *protocol.SubscriptionSpec, create bool) (s *subscription, created bool, err error) {
-	if m := t.broker.member; m != nil {
-		return m.subscribe(ctx, t, spec, create)
-	}
 	t.subs.mu.Lock()
 	defer t.subs.mu.Unlock()
-	if s = t.subs.byName[spec.Name]; s != nil {
-		return s, false, t.differs(s, spec)
+	return t.subscribeLocked(ctx, spec, create)
+}
+
+func (t *Topic) subscribeLocked(ctx context.Context, spec *protocol.SubscriptionSpec, create bool) (s *subscription, created bool, err error) {
+	s, err = t.findSubscription(ctx, spec.Name)
+	if create && errors.Is(err, protocol.UnknownSubscription) {
+		err = t.createSubscription(ctx, spec)
+		if created = err == nil; created || errors.Is(err, protocol.Exists) { // Exists: created through another node
+			s, err = t.findSubscription(ctx, spec.Name)
+		}
 	}
-	if !create {
-		return nil, false, partition.NoSubscription(t.name, spec.Name)
+	if err != nil {
+		return nil, false, err
 	}
-	s, err = t.createSubscription(ctx, spec)
-	return s, err == nil, err
+	return s, created, t.differs(s, spec)
 }
 
 // differs returns an error if spec names a setting that differs from the existing subscription's. mu is held.
@@ -139,46 +160,50 @@ func (t *Topic) complete(spec *protocol.SubscriptionSpec) (protocol.Subscription
 	return full, nil
 }
 
-// createSubscription writes a new subscription into every partition; mu is held. Partitions that
-// are not served get it when they are.
-func (t *Topic) createSubscription(ctx context.Context, spec *protocol.SubscriptionSpec) (*subscription, error) {
+// createSubscription creates a subscription with the defaults that spec omits; mu is held.
+func (t *Topic) createSubscription(ctx context.Context, spec *protocol.SubscriptionSpec) error {
 	full, err := t.complete(spec)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	if n := len(t.subs.byName); n >= maxSubscriptions {
-		return nil, &protocol.Error{Code: protocol.Quota, Detail: "subscriptions of topic " + t.name, Actual: uint64(n) + 1, Limit: maxSubscriptions, Setting: "subscriptions"}
+	return t.broker.catalog.createSubscription(ctx, t, full)
+}
+
+// createSubscription writes the subscription into every partition. Those that are not served get it when they are.
+func (b standalone) createSubscription(ctx context.Context, t *Topic, full protocol.SubscriptionSpec) (err error) {
+	if n := len(t.subs.byName); n >= meta.MaxSubscriptions {
+		return &protocol.Error{Code: protocol.Quota, Detail: "subscriptions of topic " + t.name, Actual: uint64(n) + 1, Limit: meta.MaxSubscriptions, Setting: "subscriptions"}
 	}
 	for _, p := range t.Partitions() { // until the new queue pins what it sees
 		defer p.core.HoldCompaction()()
 	}
-	s := &subscription{name: full.Name, created: uint64(t.broker.Now()), spec: full}
+	s := &subscription{name: full.Name, created: uint64(b.Now()), spec: full}
 	for _, p := range t.Partitions() {
 		_, _, newest := p.core.Subscriptions()
 		s.generation = max(s.generation, newest+1)
 	}
-	s.used.Store(t.broker.Steady())
+	s.used.Store(b.Steady())
 	starts := make(map[*Partition]uint64)
 	for _, p := range t.Partitions() { // all positions before any record
 		if err := p.Unavailable(); err != nil {
 			continue
 		}
 		if starts[p], err = p.Resolve(full.From); err != nil {
-			return nil, err
+			return err
 		}
 	}
 	if len(starts) == 0 {
-		return nil, t.Partitions()[0].Unavailable()
+		return t.Partitions()[0].Unavailable()
 	}
 	err = t.record(ctx, starts, protocol.SubscriptionRecord{Action: protocol.SubscriptionCreated, Generation: s.generation, At: s.created, Spec: full})
 	if err != nil {
 		undo := protocol.SubscriptionRecord{Action: protocol.SubscriptionRemoved, Generation: s.generation, At: s.created, Spec: full}
 		_, undone := t.write(starts, undo) // a power cut may lose the undo, so the outcome is unknown
-		return nil, errors.Join(err, undone)
+		return errors.Join(err, undone)
 	}
 	t.subs.add(s)
-	t.broker.log.Info("subscription created", "topic", t.name, "subscription", full.Name, "generation", s.generation)
-	return s, nil
+	b.log.Info("subscription created", "topic", t.name, "subscription", full.Name, "generation", s.generation)
+	return nil
 }
 
 // record appends r, with each partition's start, to the partitions named and waits until it is
@@ -211,7 +236,7 @@ func (t *Topic) write(starts map[*Partition]uint64, r protocol.SubscriptionRecor
 // existing one with the same settings is not an error. With protocol.SubscriptionAlter, an existing one gets the
 // settings in spec.
 //
-// Durability: durable when it returns nil. Bounds: maxSubscriptions per topic. Errors: protocol.Exists, BadRequest,
+// Durability: durable when it returns nil. Bounds: 1,000 per topic. Errors: protocol.Exists, BadRequest,
 // BadName, Quota, OffsetOutOfRange; those of the log.
 func (b *Broker) CreateSubscription(ctx context.Context, topic string, spec *protocol.SubscriptionSpec, flags uint16) (info protocol.SubscriptionInfo, err error) {
 	if err := spec.Check(); err != nil {
@@ -221,62 +246,51 @@ func (b *Broker) CreateSubscription(ctx context.Context, topic string, spec *pro
 	if err != nil {
 		return info, err
 	}
-	if b.member != nil {
-		if err := b.member.putSubscription(ctx, t, spec, flags); err != nil {
-			return info, err
-		}
-	}
 	t.subs.mu.Lock()
 	defer t.subs.mu.Unlock()
-	s := t.subs.byName[spec.Name]
-	switch {
-	case b.member != nil && s == nil:
-		err = partition.NoSubscription(t.name, spec.Name) // already deleted again
-	case b.member != nil:
-	case s == nil:
-		s, err = t.createSubscription(ctx, spec)
-	case flags&protocol.SubscriptionAlter != 0:
+	if err := b.catalog.syncSubscriptions(ctx, t); err != nil {
+		return info, err
+	}
+	switch s := t.subs.byName[spec.Name]; {
+	case s != nil && flags&protocol.SubscriptionAlter != 0:
 		err = t.alterSubscription(ctx, s, spec)
-	case flags&protocol.SubscriptionIfMissing != 0:
-		err = t.differs(s, spec)
+	case flags&(protocol.SubscriptionIfMissing|protocol.SubscriptionAlter) != 0:
+		_, _, err = t.subscribeLocked(ctx, spec, true)
+	case s != nil:
+		err = &protocol.Error{Code: protocol.Exists, Detail: fmt.Sprintf("subscription %s of topic %s", spec.Name, t.name),
+			Hint: fmt.Sprintf("change it with: millrace subs set %s %s NAME=VALUE", t.name, spec.Name)}
 	default:
-		err = t.subscriptionExists(spec.Name)
+		err = t.createSubscription(ctx, spec)
 	}
 	if err != nil {
 		return info, err
 	}
-	return t.describe(s, protocol.MaxSubscriptionPartitions), nil
+	s, err := t.named(spec.Name) // another node may have deleted it again
+	if err == nil {
+		info = t.describe(s, protocol.MaxSubscriptionPartitions)
+	}
+	return info, err
 }
 
-// subscriptionExists refuses to create a subscription twice.
-func (t *Topic) subscriptionExists(name string) error {
-	return &protocol.Error{Code: protocol.Exists, Detail: fmt.Sprintf("subscription %s of topic %s", name, t.name),
-		Hint: fmt.Sprintf("change it with: millrace subs set %s %s NAME=VALUE", t.name, name)}
-}
-
-// alteredSpec returns old with the settings that changes names.
-func (t *Topic) alteredSpec(old protocol.SubscriptionSpec, changes *protocol.SubscriptionSpec) (protocol.SubscriptionSpec, error) {
-	next := old
-	next.Settings = slices.Clone(old.Settings)
+// alterSubscription changes the settings that changes names; mu is held.
+func (t *Topic) alterSubscription(ctx context.Context, s *subscription, changes *protocol.SubscriptionSpec) error {
+	next := s.spec
+	next.Settings = slices.Clone(next.Settings)
 	for i := range next.Settings {
 		if value, named := protocol.TopicSettings(changes.Settings).Get(next.Settings[i].ID); named {
 			next.Settings[i].Value = value
 		}
 	}
-	if changes.DeadLetter != "" {
-		next.DeadLetter = changes.DeadLetter
-	}
+	next.DeadLetter = cmp.Or(changes.DeadLetter, next.DeadLetter)
 	next, err := t.complete(&next)
-	next.Settings = next.Settings.WithPaused(old.Settings.Paused())
-	return next, err
-}
-
-// alterSubscription changes the settings that spec names; mu is held.
-func (t *Topic) alterSubscription(ctx context.Context, s *subscription, spec *protocol.SubscriptionSpec) error {
-	full, err := t.alteredSpec(s.spec, spec)
 	if err != nil {
 		return err
 	}
+	next.Settings = next.Settings.WithPaused(s.spec.Settings.Paused())
+	return t.broker.catalog.alterSubscription(ctx, t, s, next)
+}
+
+func (standalone) alterSubscription(ctx context.Context, t *Topic, s *subscription, full protocol.SubscriptionSpec) error {
 	r := protocol.SubscriptionRecord{Action: protocol.SubscriptionAltered, Generation: s.generation, At: s.created, Spec: full}
 	if err := t.record(ctx, t.served(), r); err != nil {
 		return err
@@ -300,25 +314,29 @@ func (t *Topic) served() map[*Partition]uint64 {
 //
 // Durability: durable when it returns nil. Errors: protocol.UnknownSubscription, those of the log.
 func (b *Broker) DeleteSubscription(ctx context.Context, topic, name string) error {
+	return b.changeSubscription(ctx, topic, name, b.catalog.dropSubscription)
+}
+
+// changeSubscription calls change for an existing subscription, with mu held and the table up to date.
+func (b *Broker) changeSubscription(ctx context.Context, topic, name string, change func(context.Context, *Topic, *subscription) error) error {
 	t, err := b.Topic(topic)
 	if err != nil {
 		return err
 	}
-	if b.member != nil {
-		return b.member.deleteSubscription(ctx, t, name)
-	}
 	t.subs.mu.Lock()
 	defer t.subs.mu.Unlock()
-	s := t.subs.byName[name]
-	if s == nil {
-		return partition.NoSubscription(t.name, name)
+	if err := b.catalog.syncSubscriptions(ctx, t); err != nil {
+		return err
 	}
-	return t.dropSubscription(ctx, s)
+	s, err := t.named(name)
+	if err != nil {
+		return err
+	}
+	return change(ctx, t, s)
 }
 
-// dropSubscription is DeleteSubscription under mu. Once a partition has removed it, it is gone: a
-// start finishes what was interrupted.
-func (t *Topic) dropSubscription(ctx context.Context, s *subscription) error {
+// dropSubscription counts s as gone once any partition has removed it: a start finishes what was interrupted.
+func (standalone) dropSubscription(ctx context.Context, t *Topic, s *subscription) error {
 	r := protocol.SubscriptionRecord{Action: protocol.SubscriptionRemoved, Generation: s.generation, At: s.created, Spec: s.spec}
 	err := t.record(ctx, t.served(), r)
 	for _, p := range t.Partitions() {
@@ -333,24 +351,26 @@ func (t *Topic) dropSubscription(ctx context.Context, s *subscription) error {
 
 // dropIdle removes the subscriptions that have had no consumer for their disconnect timeout.
 func (t *Topic) dropIdle(ctx context.Context) {
-	if m := t.broker.member; m != nil {
-		m.dropIdle(ctx, t)
-		return
-	}
 	t.subs.mu.Lock()
 	defer t.subs.mu.Unlock()
 	for _, s := range t.subs.byName {
-		limit := int64(catalog.Millis(s.spec.Settings.Get(protocol.SettingDisconnectTimeout)))
-		if limit == 0 || s.spec.Settings.Paused() || t.broker.Steady()-s.used.Load() < limit || t.describe(s, 0).Consumers > 0 {
+		limit := catalog.Millis(s.spec.Settings.Get(protocol.SettingDisconnectTimeout))
+		if limit == 0 || s.spec.Settings.Paused() {
 			continue
 		}
-		if t.broker.agePaused() {
+		if idle, err := t.broker.catalog.idle(ctx, t, s, limit); err != nil {
 			return
+		} else if !idle {
+			continue
 		}
-		if err := t.dropSubscription(ctx, s); err != nil {
-			t.broker.log.Error("cannot remove an idle subscription", "topic", t.name, "subscription", s.spec.Name, "error", err)
+		if err := t.broker.catalog.dropSubscription(ctx, t, s); err != nil {
+			t.broker.log.Error("cannot remove an idle subscription", "topic", t.name, "subscription", s.name, "error", err)
 		}
 	}
+}
+
+func (b standalone) idle(_ context.Context, t *Topic, s *subscription, limit time.Duration) (bool, error) {
+	return b.Steady()-s.used.Load() >= int64(limit) && t.describe(s, 0).Consumers == 0 && !b.agePaused(), nil
 }
 
 // loadSubscriptions builds the table from the partitions' logs. It completes creations and removals that a crash

@@ -4,7 +4,6 @@ import (
 	"context"
 	"slices"
 
-	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -56,16 +55,11 @@ func (t *Topic) Subscriptions(m *protocol.SubscriptionList, shown func(name stri
 //
 // Errors: protocol.UnknownSubscription.
 func (t *Topic) Subscription(m *protocol.SubscriptionName) (info protocol.SubscriptionInfo, err error) {
-	if member := t.broker.member; member != nil {
-		if _, err := member.subscription(context.Background(), t, m.Name); err != nil {
-			return info, err
-		}
-	}
 	t.subs.mu.Lock()
 	defer t.subs.mu.Unlock()
-	s := t.subs.byName[m.Name]
-	if s == nil {
-		return info, partition.NoSubscription(t.name, m.Name)
+	s, err := t.findSubscription(context.Background(), m.Name)
+	if err != nil {
+		return info, err
 	}
 	info = t.describe(s, protocol.MaxPartitions)
 	list := info.Partitions

@@ -61,8 +61,8 @@ func (t *Topic) Partitions() []*Partition { return *t.parts.Load() }
 // the cluster leads it.
 func (t *Topic) Partition(number uint32) (*Partition, error) {
 	parts := t.Partitions()
-	if m := t.broker.member; m != nil && uint64(number) >= uint64(len(parts)) {
-		if err := m.sync(context.Background()); err != nil {
+	if uint64(number) >= uint64(len(parts)) {
+		if err := t.broker.catalog.sync(context.Background()); err != nil {
 			return nil, err
 		}
 		parts = t.Partitions()

@@ -3,9 +3,9 @@ package broker
 import (
 	"context"
 	"errors"
-	"maps"
 	"slices"
 
+	"github.com/millrace-mq/millrace/internal/broker/leadercall"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
@@ -16,8 +16,8 @@ func (b internals) Transact(ctx context.Context, topic string, m *txn.Request, e
 	if err != nil {
 		return err
 	}
-	if m.TopicID != 0 && m.TopicID != t.id && b.member != nil {
-		if t, err = b.member.current(ctx, topic); err != nil {
+	if m.TopicID != 0 && m.TopicID != t.id {
+		if t, err = b.catalog.current(ctx, topic); err != nil {
 			return err
 		}
 	}
@@ -25,8 +25,9 @@ func (b internals) Transact(ctx context.Context, topic string, m *txn.Request, e
 		return atTopic(topic, ErrDeleted)
 	}
 	p, err := t.Partition(m.Partition)
-	if b.member != nil && errors.Is(err, protocol.NotLeader) {
-		return b.member.forwardTransaction(ctx, t, m.Partition, encoded)
+	if errors.Is(err, protocol.NotLeader) { // only the client knows whether the transaction can be repeated
+		_, err = b.catalog.call(ctx, t, m.Partition, leadercall.Once, &leaderRequest{Op: opTransact, Partitions: len(t.Partitions()), frames: encoded})
+		return err
 	}
 	if err != nil {
 		return err
@@ -39,8 +40,8 @@ func (p *Partition) transact(ctx context.Context, m *txn.Request) error {
 	var refusal error
 	elsewhere := func(s txn.Share) bool { return s.Target.Topic != p.topic.name }
 	relays := slices.ContainsFunc(m.Shares, elsewhere)
-	if b := p.topic.broker; b.member != nil && relays {
-		refusal = b.member.sync(ctx) // with the id of a topic that was just created again, a share would be dropped
+	if relays {
+		refusal = p.topic.broker.catalog.sync(ctx) // with the id of a topic that was just created again, a share would be dropped
 	}
 	for i := 0; i < len(m.Shares) && refusal == nil; i++ {
 		refusal = p.topic.broker.admitShare(ctx, &m.Shares[i])
@@ -70,27 +71,15 @@ func (b *Broker) admitShare(ctx context.Context, s *txn.Share) error {
 	case !remote:
 		return p.core.Admits(run)
 	case run.Flags&protocol.FlagDeliverAt != 0, t.Settings().MaxBacklog > 0: // only its leader knows whether there is room
-		return b.member.admitRemote(ctx, t, p.number, run)
-	}
-	return nil
-}
-
-// relay is the partition.Relay of the broker.
-func (b *Broker) relay(ctx context.Context, to txn.Target, d *txn.Delivery) error {
-	err := b.deliver(ctx, to, d)
-	if err != nil && to.ID != d.Source.Topic && b.member != nil {
-		if source := b.member.topicByID(d.Source.Topic); source != nil {
-			_ = source.markRelaying() // version 0.2.0 may have decided them; the next attempt tries again
-		}
+		ctx, cancel := context.WithTimeout(ctx, clusterTimeout)
+		defer cancel()
+		run.Bytes = nil
+		_, err = b.catalog.call(ctx, t, p.number, leadercall.Repeatable, &leaderRequest{Op: opAdmit, Partitions: len(t.Partitions()), Share: run})
 	}
 	return err
 }
 
-// deliver is one attempt of relay.
-func (b *Broker) deliver(ctx context.Context, to txn.Target, d *txn.Delivery) error {
-	if b.member != nil {
-		return b.member.relay(ctx, to, d)
-	}
+func (b standalone) relay(ctx context.Context, to txn.Target, d *txn.Delivery) error {
 	// A partition refuses with ErrDeleted before the deletion is durable, so only the catalog can tell.
 	t, err := b.Topic(to.Topic)
 	if errors.Is(err, ErrUnknownTopic) || err == nil && t.id != to.ID {
@@ -108,19 +97,11 @@ func (b *Broker) deliver(ctx context.Context, to txn.Target, d *txn.Delivery) er
 
 // receive stores the shares of decided transactions.
 func (p *Partition) receive(ctx context.Context, d *txn.Delivery) error {
-	p.core.PruneMarks(func(ids map[uint64]bool) map[uint64]bool { return p.topic.broker.deletedTopics(ctx, ids) })
+	p.core.PruneMarks(func(ids map[uint64]bool) map[uint64]bool { return p.topic.broker.catalog.deletedTopics(ctx, ids) })
 	return p.core.Receive(ctx, d)
 }
 
-// deletedTopics reduces ids to those of topics that are certainly deleted.
-func (b *Broker) deletedTopics(ctx context.Context, ids map[uint64]bool) map[uint64]bool {
-	if m := b.member; m != nil {
-		if m.sync(ctx) != nil {
-			return nil
-		}
-		maps.DeleteFunc(ids, func(id uint64, _ bool) bool { return m.cluster.HasTopic(id) })
-		return ids
-	}
+func (b standalone) deletedTopics(_ context.Context, ids map[uint64]bool) map[uint64]bool {
 	for _, t := range b.Topics() {
 		delete(ids, t.id)
 	}
