@@ -73,6 +73,9 @@ func parseLine(line string) entry {
 	}
 	key, text, found := strings.Cut(line, "=")
 	key, text = strings.TrimSpace(key), strings.TrimSpace(text)
+	if k := lookup(strings.ToLower(key)); k != nil {
+		key = k.Name
+	}
 	e := entry{key: key, literal: cutComment(text)}
 	e.value, e.problem = parseValue(text)
 	switch {
