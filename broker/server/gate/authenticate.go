@@ -35,7 +35,7 @@ type refusal struct {
 // Errors: Unauthenticated; BadRequest; Quota; Throttled, and how long to wait.
 func (g *Gate) Authenticate(args []byte) (reply access.AuthReply, wait time.Duration, err error) {
 	from, _ := g.site.From()
-	if wait, err := g.guard.Attempt(from); err != nil {
+	if wait, err := g.guard.Attempt(from); err != nil && !g.inProcess() {
 		g.exchange = nil
 		g.Audit(guard.AuditThrottled, "AUTH", "", "too many failed attempts")
 		return reply, wait, err
@@ -55,11 +55,19 @@ func (g *Gate) Authenticate(args []byte) (reply access.AuthReply, wait time.Dura
 	return reply, 0, err
 }
 
+// inProcess reports whether the connection is made by the HTTP API, which has its own throttle.
+func (g *Gate) inProcess() bool {
+	site, ok := g.site.(interface{ InProcess() bool })
+	return ok && site.InProcess()
+}
+
 // failed notes that an attempt showed nothing, and is the answer to it.
 func (g *Gate) failed(how, user string, err error) error {
 	g.exchange = nil
 	from, peer := g.site.From()
-	g.guard.Failed(from)
+	if !g.inProcess() {
+		g.guard.Failed(from)
+	}
 	var wire *protocol.Error
 	why := err.Error()
 	if errors.As(err, &wire) {

@@ -14,6 +14,7 @@ import (
 	"net/http"
 	"net/netip"
 	"os/exec"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -41,6 +42,7 @@ type secured struct {
 	*api
 	admin *client.Client
 	audit *system.Output
+	guard *guard.Guard
 }
 
 // openUsers stores the users of secured on a disk.
@@ -67,6 +69,7 @@ func runSecured(t *testing.T, test func(t *testing.T, s secured), options ...fun
 	testenv.Run(t, func(t *testing.T) {
 		s := secured{audit: &system.Output{}}
 		g := openUsers(t, vfs.NewMem(), slog.New(slog.NewTextHandler(s.audit, nil)))
+		s.guard = g
 		var encrypted *tls.Config
 		b := testenv.Start(t, brokertest.Options{Server: func(o *server.Options) {
 			for _, change := range options {
@@ -156,7 +159,7 @@ func TestGuessingIsThrottledEvenForKnownPasswords(t *testing.T) {
 		s.http.CloseIdleConnections()
 		r := fresh.with("Authorization", "Digest x").do("GET /v1/me").problem(401, "UNAUTHENTICATED", "neither")
 		for i := 0; i < 100 && r.StatusCode == http.StatusUnauthorized; i++ {
-			r = fresh.as("root", "wrong password").do("GET /v1/me")
+			r = fresh.as("root", "guess "+strconv.Itoa(i)).do("GET /v1/me")
 		}
 		r.problem(429, "THROTTLED", "")
 		fresh.as("root", password).do("GET /v1/me").problem(429, "THROTTLED", "")

@@ -2,6 +2,7 @@ package httpapi
 
 import (
 	"fmt"
+	"io"
 	"net/http"
 	"strings"
 
@@ -96,6 +97,7 @@ func (x *exchange) authorize(n *need) error {
 	if err := x.authenticate(); err != nil {
 		return err
 	}
+	x.welcome()
 	for refreshed := false; ; refreshed = true {
 		view, err := x.view()
 		if view == nil {
@@ -126,5 +128,8 @@ func (x *exchange) deny(view *auth.View, what string, lacks *neededRight, name s
 		e.Hint = strings.Replace(e.Hint, "an admin can grant it: millrace acl add", "a rule denies it; an admin can find it with: millrace acl check", 1)
 	}
 	x.options.Guard.Audit(guard.Event{Kind: guard.AuditDenied, User: user, Peer: x.peer.addr.String(), What: what, On: on, Why: e.Detail})
+	if x.r.Header.Get("Expect") == "" { // many clients read no response before they have sent the whole body
+		_, _ = io.CopyN(io.Discard, x.r.Body, maxBatchBytes) // the refusal stands, however the body ends
+	}
 	return e
 }

@@ -3,7 +3,6 @@ package httpapi
 import (
 	"cmp"
 	"maps"
-	"slices"
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
@@ -119,16 +118,15 @@ func listCron(a admin, in *listCronInput) (cronList, error) {
 type headerList []client.Header
 
 // UnmarshalJSON reads the headers as a batch line's are read.
-func (h *headerList) UnmarshalJSON(raw []byte) error {
-	m, err := recordjson.Parse(slices.Concat([]byte(`{"value":"","headers":`), raw, []byte{'}'}), "a schedule")
-	*h = m.Headers
+func (h *headerList) UnmarshalJSON(raw []byte) (err error) {
+	*h, err = recordjson.Headers(raw)
 	return err
 }
 
 func (headerList) schema(g *generator) *schema {
 	header := &schema{Type: "object", Properties: bytesProperties("name", "")}
 	maps.Copy(header.Properties, bytesProperties("value", ""))
-	return &schema{Type: "array", Items: g.named("header", header)}
+	return &schema{AnyOf: []*schema{{Type: "array", Items: g.named("header", header)}, {Type: "object", Description: "Values by name."}}}
 }
 
 type putCronInput struct {
@@ -137,10 +135,10 @@ type putCronInput struct {
 	Zone        string     `json:"zone" doc:"Of cron: an IANA name such as Europe/Berlin. Default: UTC."`
 	Every       duration   `json:"every" doc:"Whole seconds; occurrences are its multiples since 1970."`
 	Missed      string     `json:"missed" enum:"latest,all,skip" default:"latest" doc:"Which occurrences are published if they are more than a minute late."`
-	Key         *string    `json:"key" long:"yes" doc:"Chooses the partition. Without a key, the name does."`
-	KeyBase64   *[]byte    `json:"key_base64" doc:"Instead of key."`
-	Value       *string    `json:"value" long:"yes" doc:"Default: empty."`
-	ValueBase64 *[]byte    `json:"value_base64" doc:"Instead of value."`
+	Key         literal    `json:"key" long:"yes" doc:"Chooses the partition. Without a key, the name does."`
+	KeyBase64   encoded    `json:"key_base64" long:"yes" doc:"Instead of key."`
+	Value       literal    `json:"value" long:"yes" doc:"JSON other than a string is stored as it is written. Default: empty."`
+	ValueBase64 encoded    `json:"value_base64" long:"yes" doc:"Instead of value."`
 	Headers     headerList `json:"headers"`
 	Priority    string     `json:"priority" enum:"critical,high,normal,low,background" default:"normal"`
 }
@@ -151,26 +149,16 @@ type cronChange struct {
 	Schedule withContent[cronSchedule] `json:"schedule"`
 }
 
-// textOrBytes returns a field that may be given as text or in base64; nil if it is absent.
-func textOrBytes(name string, text *string, decoded *[]byte) ([]byte, error) {
-	switch {
-	case text != nil && decoded != nil:
-		return nil, badRequest("give either %q or %q", name, name+"_base64")
-	case text != nil:
-		return []byte(*text), nil
-	case decoded != nil:
-		return *decoded, nil
-	}
-	return nil, nil
-}
-
 func putCron(a admin, in *putCronInput) (out cronChange, err error) {
-	key, keyErr := textOrBytes("key", in.Key, in.KeyBase64)
-	value, valueErr := textOrBytes("value", in.Value, in.ValueBase64)
+	key, keyErr := eitherForm("key", in.Key, "key_base64", in.KeyBase64)
+	value, valueErr := eitherForm("value", in.Value, "value_base64", in.ValueBase64)
 	missed, missedErr := cronwire.ParseMissed(in.Missed)
 	lane, laneErr := client.ParseLane(in.Priority)
 	if err := cmp.Or(keyErr, valueErr, missedErr, laneErr); err != nil {
 		return out, err
+	}
+	if in.Every != 0 && in.Zone != "" && in.Zone != "UTC" {
+		return out, badRequest(`"zone" would be ignored: it applies to "cron", not to "every"`)
 	}
 	result, err := a.PutCron(a.ctx, client.Cron{Topic: in.Topic, Name: in.Name, Expression: in.Cron, Zone: in.Zone, Every: time.Duration(in.Every),
 		Missed: client.CronMissed(missed), Key: key, Value: append([]byte{}, value...), Headers: in.Headers, Lane: lane})

@@ -38,8 +38,8 @@ type letterSelection struct {
 
 func (a admin) selectLetters(in *letterFilter) (s letterSelection, err error) {
 	s.queue, s.until, s.addresses = in.Queue, in.Until, map[protocol.Address]bool{}
-	if s.Reason, err = regexp.Compile(in.Reason); err != nil {
-		return s, badRequest(`"reason": %v`, err)
+	if s.Reason, err = a.compile("reason", in.Reason); err != nil {
+		return s, err
 	}
 	if in.Since != nil {
 		s.Since = in.Since.at

@@ -2,6 +2,7 @@ package httpapi
 
 import (
 	"cmp"
+	"context"
 	"crypto/rand"
 	"crypto/sha256"
 	"errors"
@@ -23,6 +24,7 @@ import (
 
 const (
 	credentialAge = 10 * time.Minute // how long a verified password or token is not verified again
+	recentAge     = time.Hour        // how long after that the throttle knows that it was right
 	loginAge      = 12 * time.Hour
 	maxLogins     = 64 // of one user; a further login ends the oldest
 	maxVerifying  = 2  // passwords that are hashed at a time
@@ -63,6 +65,8 @@ func (c *credential) view(t *auth.Table) *auth.View {
 // secret is what a client presents. At most one of password, token, commonName and cookie is set.
 type secret struct{ user, password, token, commonName, cookie string }
 
+func (s secret) isPassword() bool { return s.token == "" && s.commonName == "" && s.cookie == "" }
+
 // credentials maps salted hashes of secrets to what they proved. Only valid secrets enter, so the numbers of users,
 // tokens and logins bound it.
 type credentials struct {
@@ -82,12 +86,15 @@ func (all *credentials) hash(s secret) [sha256.Size]byte {
 	return sha256.Sum256([]byte(parts.Encode()))
 }
 
+func (all *credentials) lookUp(hash [sha256.Size]byte) *credential {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	return all.byHash[hash]
+}
+
 // valid returns the credential of a secret if it is known and still valid.
 func (all *credentials) valid(s secret, t *auth.Table) *credential {
-	hash := all.hash(s)
-	all.mu.Lock()
-	c := all.byHash[hash]
-	all.mu.Unlock()
+	c := all.lookUp(all.hash(s))
 	if c == nil || c.view(t) == nil {
 		return nil
 	}
@@ -132,7 +139,7 @@ func (all *credentials) forget(s secret) {
 func (all *credentials) sweep(now time.Time) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
-	maps.DeleteFunc(all.byHash, func(_ [sha256.Size]byte, c *credential) bool { return now.After(c.expires) })
+	maps.DeleteFunc(all.byHash, func(_ [sha256.Size]byte, c *credential) bool { return now.Sub(c.expires) > recentAge })
 }
 
 func unauthenticated(detail string) error {
@@ -157,7 +164,7 @@ func (x *exchange) authenticate() (err error) {
 		return nil
 	}
 	header, p := x.r.Header.Get("Authorization"), x.peer
-	if header != "" && header == p.authorization && p.credential.view(g.Table()) != nil {
+	if header != "" && header == p.authorization && !p.failed && p.credential.view(g.Table()) != nil {
 		x.credential = p.credential
 		return nil
 	}
@@ -180,38 +187,14 @@ func (x *exchange) authenticate() (err error) {
 	default:
 		return unauthenticated("this broker requires authentication")
 	}
-	if err == nil {
+	if p.failed = p.failed || err != nil; err == nil {
 		p.authorization, p.credential = header, x.credential
 	}
 	return err
 }
 
-// verify returns the credential of a secret. An unknown secret is checked by logging in to the server, which audits
-// the attempt and throttles an address after failures.
-func (x *exchange) verify(s secret) (*credential, error) {
-	g, ctx := x.options.Guard, x.r.Context()
-	// The throttle applies to known secrets too. Otherwise a throttled client could go on guessing at full speed and
-	// recognize the right password by its success.
-	lookUp := func() (*credential, error) {
-		if wait, err := g.Attempt(x.peer.addr.Addr()); err != nil && s.commonName == "" {
-			p := problemOf(err)
-			p.retryAfter = wait
-			return nil, p
-		}
-		return x.credentials.valid(s, g.Table()), nil
-	}
-	if c, err := lookUp(); c != nil || err != nil {
-		return c, err
-	}
-	select {
-	case x.credentials.verifying <- struct{}{}:
-		defer func() { <-x.credentials.verifying }()
-	case <-ctx.Done():
-		return nil, ctx.Err()
-	}
-	if c, err := lookUp(); c != nil || err != nil {
-		return c, err
-	}
+// logIn checks a secret by logging in to the server, which audits the attempt.
+func (x *exchange) logIn(s secret) (*credential, error) {
 	from := &inproc.Origin{Addr: x.peer.addr, CommonName: s.commonName}
 	var options []client.Option
 	if s.token != "" {
@@ -219,9 +202,11 @@ func (x *exchange) verify(s secret) (*credential, error) {
 	} else if s.commonName == "" {
 		options = append(options, client.User(s.user, s.password))
 	}
-	c, err := x.connect(ctx, from, options...)
+	c, err := x.connect(x.r.Context(), from, options...)
 	switch {
-	case errors.Is(err, protocol.Throttled), errors.Is(err, protocol.Quota), errors.Is(err, protocol.ShuttingDown):
+	case err != nil && x.r.Context().Err() != nil:
+		return nil, x.r.Context().Err()
+	case errors.Is(err, protocol.Quota), errors.Is(err, protocol.ShuttingDown), errors.Is(err, protocol.Timeout), errors.Is(err, context.DeadlineExceeded), errors.Is(err, client.ErrDisconnected):
 		return nil, err
 	case err != nil && s.commonName != "":
 		return nil, unauthenticated("the client certificate names no user")
@@ -260,6 +245,7 @@ func login(x *exchange, in *loginInput) (caller, error) {
 	if err != nil {
 		return caller{}, err
 	}
+	x.welcome()
 	cookie := rand.Text()
 	x.credential = &credential{now: x.options.Now, identity: verified.identity, expires: time.Now().Add(loginAge), login: true}
 	x.credentials.put(secret{cookie: cookie}, x.credential)

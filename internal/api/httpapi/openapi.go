@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"maps"
 	"net/http"
+	"path"
 	"reflect"
 	"strconv"
 	"strings"
@@ -71,6 +72,8 @@ type response struct {
 // generator collects the named schemas of a document.
 type generator struct{ schemas map[string]*schema }
 
+var anyJSON = []string{"string", "object", "array", "number", "boolean", "null"}
+
 // textSchemas describes the types whose JSON form differs from their Go kind.
 var textSchemas = map[reflect.Type]schema{
 	reflect.TypeFor[duration](): {Type: "string", Examples: []string{"30s", "1h30m"}},
@@ -79,6 +82,8 @@ var textSchemas = map[reflect.Type]schema{
 	reflect.TypeFor[scalar]():   {Type: []string{"string", "number", "boolean"}},
 	reflect.TypeFor[instant]():  {Type: "string", Format: "date-time"},
 	reflect.TypeFor[id]():       {Type: "string"},
+	reflect.TypeFor[literal]():  {Type: anyJSON},
+	reflect.TypeFor[encoded]():  {Type: "string", ContentEncoding: "base64"},
 	reflect.TypeFor[[]byte]():   {Type: "string", ContentEncoding: "base64"},
 }
 
@@ -259,4 +264,16 @@ func (g *generator) withContentSchema(fields reflect.Type) *schema {
 	maps.Copy(s.Properties, bytesProperties("value", "null for a tombstone."))
 	s.Properties["headers"] = &schema{Type: "array", Items: g.named("header", header)}
 	return g.named(fields.Name(), s)
+}
+
+// inputSchema is withContentSchema for a message that is published, which has more forms than one that is read.
+func (g *generator) inputSchema(fields reflect.Type) *schema {
+	ref := g.withContentSchema(fields)
+	s := g.schemas[path.Base(ref.Ref)]
+	for _, name := range []string{"key", "value"} {
+		s.Properties[name].Type = anyJSON
+		s.Properties[name].Description += " JSON other than a string is stored as it is written."
+	}
+	s.Properties["headers"] = headerList{}.schema(g)
+	return ref
 }

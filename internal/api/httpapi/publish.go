@@ -3,9 +3,10 @@ package httpapi
 import (
 	"bytes"
 	"context"
-	"encoding/base64"
+	"encoding/json"
 	"errors"
 	"fmt"
+	"iter"
 	"maps"
 	"math"
 	"net/http"
@@ -19,6 +20,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/internal/api/recordjson"
 	"github.com/millrace-mq/millrace/internal/base/plural"
+	"github.com/millrace-mq/millrace/internal/base/textfile"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -151,10 +153,12 @@ func dueTime(delay *duration, at *moment, now time.Time) (time.Time, error) {
 	return now.Add(time.Duration(wait)), wait.atMost("delay", protocol.MaxDelay)
 }
 
+// batchTypes are the names that JSON Lines goes by.
+var batchTypes = []string{mediaLines, "application/ndjson", "application/jsonl", "application/x-jsonl", "application/jsonlines", "application/x-jsonlines"}
+
 func isBatch(contentType string) bool {
 	media, _, _ := strings.Cut(contentType, ";")
-	media = strings.TrimSpace(media)
-	return strings.EqualFold(media, mediaLines) || strings.EqualFold(media, "application/jsonl")
+	return slices.Contains(batchTypes, strings.ToLower(strings.TrimSpace(media)))
 }
 
 func publish(x *exchange, s *session, in *publishInput) (published, error) {
@@ -163,7 +167,7 @@ func publish(x *exchange, s *session, in *publishInput) (published, error) {
 		return published{}, err
 	}
 	if isBatch(x.r.Header.Get("Content-Type")) {
-		body, err := x.readBody(maxBatchBytes, "http_batch")
+		body, err := x.readText(maxBatchBytes, "http_batch")
 		if err != nil {
 			return published{}, err
 		}
@@ -191,23 +195,59 @@ func publish(x *exchange, s *session, in *publishInput) (published, error) {
 	return p.store(x, s, []outgoing{m})
 }
 
+// batchLines yields the lines of a batch, which end with LF, CRLF or CR. A CR between the tokens of a line that is
+// valid as a whole is white space.
+func batchLines(body []byte) iter.Seq[[]byte] {
+	return func(yield func([]byte) bool) {
+		for line := range bytes.Lines(body) {
+			if line = textfile.TrimLineEnding(line); bytes.IndexByte(line, '\r') < 0 || json.Valid(line) {
+				if !yield(line) {
+					return
+				}
+				continue
+			}
+			for part := range bytes.SplitSeq(line, []byte{'\r'}) {
+				if !yield(part) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// parseLine returns the message of a line, and whether the line names its priority.
+func parseLine(line []byte) (m client.Message, hasLane bool, err error) {
+	object, err := recordjson.ParseLine(line, mediaLines)
+	if err == nil {
+		err = object.CheckIgnored()
+	}
+	if err == nil {
+		m, err = object.Message()
+	}
+	return m, object.HasLane(), err
+}
+
 // parseLines validates a JSON Lines body.
 func (p *publication) parseLines(x *exchange, body []byte) ([]outgoing, error) {
-	body = bytes.TrimPrefix(body, []byte("\ufeff"))
-	lines := min(bytes.Count(body, []byte{'\n'})+1, maxBatchLines)
+	lines := min(max(bytes.Count(body, []byte{'\n'}), bytes.Count(body, []byte{'\r'}))+1, maxBatchLines)
 	if err := x.reserve(lines * lineOverhead); err != nil {
 		return nil, err
 	}
 	messages, number, size := make([]outgoing, 0, lines), 0, 0
-	for line := range bytes.Lines(body) {
+	for line := range batchLines(body) {
 		number++
-		if line = bytes.TrimSpace(line); len(line) == 0 {
+		if line = trimJSON(line); len(line) == 0 {
 			continue
 		}
 		if len(messages) == maxBatchLines {
 			return nil, tooLarge("messages of a batch", maxBatchLines+1, maxBatchLines, "http_batch_messages")
 		}
-		parsed, err := recordjson.Parse(line, mediaLines)
+		if bytes.IndexByte(line, '\\') >= 0 || bytes.Contains(line, []byte(`_base64"`)) { // decoding copies it
+			if err := x.reserve(len(line)); err != nil {
+				return nil, err
+			}
+		}
+		parsed, hasLane, err := parseLine(line)
 		if err != nil {
 			return nil, onLine(number, badRequest("%v", err))
 		}
@@ -215,7 +255,7 @@ func (p *publication) parseLines(x *exchange, body []byte) ([]outgoing, error) {
 		if m.key == nil {
 			m.key = p.defaults.key
 		}
-		if parsed.Lane != client.Normal {
+		if hasLane {
 			m.lane = parsed.Lane.Number()
 		}
 		for _, h := range parsed.Headers {
@@ -258,7 +298,8 @@ func onLine(number int, err error) error {
 type encodedInput struct {
 	topicPath
 	Key       *string           `json:"key" long:"yes"`
-	Value     string            `json:"value" long:"yes" required:"yes" doc:"The message in base64."`
+	Value     encodedValue      `json:"value" long:"yes" doc:"The message in base64, padded or not."`
+	Text      literal           `json:"text" long:"yes" doc:"Instead of value: the message as a string. Other JSON is stored as it is written."`
 	Partition *uint32           `json:"partition"`
 	Delay     *duration         `json:"delay"`
 	At        *moment           `json:"at"`
@@ -267,16 +308,30 @@ type encodedInput struct {
 	Headers   map[string]string `json:"headers"`
 }
 
+// encodedValue is the value of /publish, where people tend to put plain text.
+type encodedValue encoded
+
+// UnmarshalJSON decodes the string.
+func (v *encodedValue) UnmarshalJSON(raw []byte) error {
+	if err := (*encoded)(v).UnmarshalJSON(raw); err != nil {
+		return fmt.Errorf(`%w; to publish it as it is, put it in "text"`, err)
+	}
+	return nil
+}
+
+func (encodedValue) schema(g *generator) *schema { return g.schemaOf(reflect.TypeFor[encoded]()) }
+
 func publishEncoded(x *exchange, s *session, in *encodedInput) (published, error) {
 	p, err := (&publishInput{topicPath: in.topicPath, Key: in.Key, Partition: in.Partition, Delay: in.Delay, At: in.At, Priority: in.Priority, TTL: in.TTL}).check(x.r.Header, x.now())
 	if err != nil {
 		return published{}, err
 	}
 	m := p.defaults
-	if m.value, err = base64.RawStdEncoding.AppendDecode([]byte{}, []byte(strings.TrimRight(in.Value, "="))); err != nil {
-		bad := badRequest(`"value" is not base64: %v`, err)
-		bad.Hint = "to send the value as it is, POST it to /v1/topics/{topic}/messages"
-		return published{}, bad
+	if m.value, err = eitherForm("text", in.Text, "value", encoded(in.Value)); err != nil {
+		return published{}, err
+	}
+	if m.value == nil {
+		return published{}, badRequest(`"value": required, unless "text" is given`)
 	}
 	for _, name := range slices.Sorted(maps.Keys(in.Headers)) {
 		if m.headers, err = m.headers.Append(name, []byte(in.Headers[name])); err != nil {
@@ -488,7 +543,7 @@ func (p *publication) encode(x *exchange, sh *share, messages []outgoing, facts 
 
 // batchLine names the fields of a line besides key, value and headers.
 type batchLine struct {
-	Lane string `json:"lane,omitzero" enum:"critical,high,normal,low,background" doc:"The priority. Fields that reading adds, such as offset, are ignored."`
+	Lane string `json:"lane,omitzero" enum:"critical,high,normal,low,background" doc:"The priority. In the output of a read, which has an offset, the fields that reading adds are ignored."`
 	ID   string `json:"id,omitzero" doc:"The idempotency key of this message."`
 }
 
@@ -496,6 +551,6 @@ func describePublish(g *generator, op *operation) {
 	describeIdempotencyKey(g, op)
 	op.RequestBody = &requestBody{Content: map[string]media{
 		"*/*":      {},
-		mediaLines: {Schema: &schema{Type: "string"}, ItemSchema: g.withContentSchema(reflect.TypeFor[batchLine]())},
+		mediaLines: {Schema: &schema{Type: "string"}, ItemSchema: g.inputSchema(reflect.TypeFor[batchLine]())},
 	}}
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/api/recordjson"
 	"github.com/millrace-mq/millrace/internal/api/setting"
 	"github.com/millrace-mq/millrace/internal/base/parse"
+	"github.com/millrace-mq/millrace/internal/base/textfile"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -37,6 +38,7 @@ type route struct {
 
 	need      need
 	status    int                          // of success
+	rawBody   bool                         // the handler reads the body
 	bodyLimit int64                        // of the JSON body
 	describe  func(*generator, *operation) // adds what the types cannot say to the OpenAPI operation
 }
@@ -72,6 +74,9 @@ func newRoute[In, Out any](pattern, id string, need need, summary string, serve 
 		if rt.inputs = append(rt.inputs, in); in.json != "" {
 			rt.fields = append(rt.fields, in.json)
 		}
+	}
+	if len(rt.fields) == 0 {
+		rt.bodyLimit = maxEmptyBytes
 	}
 	for _, o := range options {
 		o(rt)
@@ -126,7 +131,10 @@ func (rt *route) decode(x *exchange, into reflect.Value) error {
 	}
 	for i := range rt.inputs {
 		in := &rt.inputs[i]
-		field, texts, raw := into.FieldByIndex(in.Index), query[in.query], body[in.json]
+		field, texts, raw := into.FieldByIndex(in.Index), query[in.query], json.RawMessage(nil)
+		if in.json != "" {
+			raw = body.Get(in.json)
+		}
 		if string(raw) == "null" {
 			raw = nil
 		}
@@ -139,10 +147,19 @@ func (rt *route) decode(x *exchange, into reflect.Value) error {
 			err = errors.New("given twice")
 		case texts != nil:
 			for _, text := range texts {
-				err = errors.Join(err, setText(field, text))
+				err = cmp.Or(err, setQuery(field, text))
 			}
 		case raw != nil:
-			err = setJSON(field, raw)
+			items := recordjson.Count(raw)
+			if err = in.checkItems(items); err != nil {
+				break
+			}
+			if err := x.reserve(in.decodedSize(raw, items)); err != nil {
+				return err
+			}
+			if err = setJSON(field, raw); err == nil && field.Kind() == reflect.Map && field.Len() != items {
+				err = errors.New("a name is given twice")
+			}
 		case in.required:
 			err = errors.New("required")
 		case in.preset != "":
@@ -184,22 +201,71 @@ func (rt *route) parseQuery(raw string) (url.Values, error) {
 	return query, nil
 }
 
-// parseBody reads a JSON object whatever the Content-Type says, so that `curl -d` works.
-func (rt *route) parseBody(x *exchange) (fields map[string]json.RawMessage, err error) {
-	if len(rt.fields) == 0 {
+// parseBody reads a JSON object whatever the Content-Type says, so that `curl -d` works. A route without fields reads
+// its body too, to refuse what it would ignore.
+func (rt *route) parseBody(x *exchange) (recordjson.Object, error) {
+	if rt.rawBody {
 		return nil, nil
 	}
-	body, err := x.readBody(rt.bodyLimit, "http_body")
+	body, err := x.readText(rt.bodyLimit, "http_body")
 	if body = trimJSON(body); err != nil || len(body) == 0 {
 		return nil, err
 	}
-	if err = recordjson.CheckObject(body, rt.fields); err == nil {
-		err = json.Unmarshal(body, &fields)
-	}
+	fields, err := recordjson.ParseObject(body, rt.fields)
 	if err != nil {
 		return nil, badRequest("request body: %v", err)
 	}
 	return fields, nil
+}
+
+// readText is readBody for text, which may have a byte order mark and may then be UTF-16.
+func (x *exchange) readText(limit int64, setting string) ([]byte, error) {
+	body, err := x.readBody(limit, setting)
+	if len(body) > 0 && body[0] >= 0xfe {
+		err = x.reserve(2 * len(body))
+	}
+	if err != nil {
+		return nil, err
+	}
+	return textfile.Decode(body), nil
+}
+
+const (
+	maxEmptyBytes = 8 << 10 // of the body of a route without fields
+	itemOverhead  = 64      // about the memory that a decoded element of a list or map takes besides its bytes
+)
+
+// checkItems refuses a list or map before it is decoded, because its elements take many times the memory of their text.
+func (in *input) checkItems(n int) error {
+	low, high, bounded := in.bounds()
+	switch kind := in.Type.Kind(); {
+	case kind == reflect.Slice && bounded && uint64(n) > high:
+		return fmt.Errorf("has %d items, must have %d to %d", n, low, high)
+	case in.hasItems() && n > recordjson.MaxHeaders:
+		return fmt.Errorf("has %d items, must have at most %d", n, recordjson.MaxHeaders)
+	}
+	return nil
+}
+
+func (in *input) hasItems() bool {
+	return in.Type.Kind() == reflect.Map || in.Type.Kind() == reflect.Slice && in.Type.Elem().Kind() != reflect.Uint8
+}
+
+// decodedSize is about the memory that decoding a field's JSON takes.
+func (in *input) decodedSize(raw json.RawMessage, items int) int {
+	if in.hasItems() {
+		return len(raw) + items*itemOverhead
+	}
+	return len(raw)
+}
+
+// setQuery is setText that explains an error which a plus sign has caused: in a query it stands for a space.
+func setQuery(field reflect.Value, text string) error {
+	err := setText(field, text)
+	if i := strings.LastIndexByte(text, ' '); err != nil && i >= 0 && setText(field, text[:i]+"+"+text[i+1:]) == nil {
+		return fmt.Errorf("%.60q has a space where a plus sign belongs; in a query, write + as %%2B", text)
+	}
+	return err
 }
 
 // trimJSON removes a byte order mark and surrounding white space.
@@ -387,6 +453,36 @@ func (s *scalar) UnmarshalJSON(raw []byte) error {
 	return nil
 }
 
+// literal is a key or value as a batch line has it: the text of a string, or any other JSON as it is written. It may
+// share the memory of the request's body.
+type literal []byte
+
+// UnmarshalJSON keeps the bytes.
+func (l *literal) UnmarshalJSON(raw []byte) (err error) {
+	*l, err = recordjson.Bytes(raw)
+	return err
+}
+
+// encoded is bytes that are written in base64.
+type encoded []byte
+
+// UnmarshalJSON decodes the string.
+func (e *encoded) UnmarshalJSON(raw []byte) (err error) {
+	*e, err = recordjson.Base64(raw)
+	return err
+}
+
+// eitherForm returns the one form of a key or value that a request has; nil if it has none.
+func eitherForm(literalName string, l literal, encodedName string, e encoded) ([]byte, error) {
+	if l != nil && e != nil {
+		return nil, badRequest("give either %q or %q", literalName, encodedName)
+	}
+	if l != nil {
+		return l, nil
+	}
+	return e, nil
+}
+
 // settings are the values of topic or queue settings by name, written as on the command line.
 type settings map[string]scalar
 
@@ -396,7 +492,7 @@ func (m settings) parse(table []protocol.SettingSpec) (list protocol.TopicSettin
 		names[i] = table[i].Name
 	}
 	for _, name := range slices.Sorted(maps.Keys(m)) {
-		i := slices.Index(names, name)
+		i := slices.Index(names, strings.ToLower(name))
 		if i < 0 {
 			name = name[:min(len(name), 100)]
 			return nil, badRequest("unknown setting %q%s", name, cmp.Or(setting.Suggestion(name, names), "; GET /v1/settings lists them"))
@@ -404,6 +500,9 @@ func (m settings) parse(table []protocol.SettingSpec) (list protocol.TopicSettin
 		s, err := setting.Parse(&table[i], string(m[name]))
 		if err != nil {
 			return nil, badRequest("%.500v", err)
+		}
+		if slices.ContainsFunc(list, func(other protocol.Setting) bool { return other.ID == s.ID }) {
+			return nil, badRequest("the setting %q is given twice", names[i])
 		}
 		list = append(list, s)
 	}

@@ -35,6 +35,8 @@ type paged struct {
 
 func created(rt *route) { rt.status = http.StatusCreated }
 
+func rawBody(rt *route) { rt.rawBody = true }
+
 func bodyLimit(n int64) func(*route) { return func(rt *route) { rt.bodyLimit = n } }
 
 func describedBy(describe func(*generator, *operation)) func(*route) {
@@ -59,8 +61,8 @@ func routes() []*route {
 	return slices.Concat(
 		tagged("messages",
 			newRoute("POST "+topic+"/messages", "publish", topicWriter, "Publish a message or a batch\nThe body is one message, whatever its type. With Content-Type application/x-ndjson "+
-				"each line is a message, and all lines are validated before any is stored. A missing topic is created if the broker allows it.", withSession(publish), describedBy(describePublish)),
-			newRoute("POST "+topic+"/publish", "publishEncoded", topicWriter, "Publish a base64 value from a JSON object", withSession(publishEncoded), describedBy(describeIdempotencyKey), bodyLimit(maxBatchBytes)),
+				"each line is a message, and all lines are validated before any is stored. A missing topic is created if the broker allows it.", withSession(publish), rawBody, describedBy(describePublish)),
+			newRoute("POST "+topic+"/publish", "publishEncoded", topicWriter, "Publish one message from a JSON object\nGive either value, in base64, or text.", withSession(publishEncoded), describedBy(describeIdempotencyKey), bodyLimit(maxBatchBytes)),
 			newRoute("POST /v1/transactions", "publishAtomic", someWriter, "Publish messages to several topics, all or none\nThe transaction is durable when the response is sent. "+
 				"Its messages have at most 4 MiB together.", withSession(publishAtomic), bodyLimit(maxBatchBytes)),
 			newRoute("GET "+topic+"/messages", "read", onTopic(protocol.OpSubscribe), "Read, search or follow messages\nAnswers JSON Lines, ordered within each partition. With Accept: text/event-stream it follows "+

@@ -58,6 +58,7 @@ type Options struct {
 	Space   func() (free, total uint64, err error) // of the data directory
 
 	Connections   int   // HTTP connections at a time; default 10,000
+	Strangers     int   // of those, without an authenticated request; default Connections
 	InflightBytes int64 // request and response bodies in memory; default 256 MiB
 	Handles       int   // the server's limit per connection; default protocol.MaxHandles
 	Subscriptions int   // the server's limit per connection; default protocol.MaxSubscriptions
@@ -75,12 +76,13 @@ type Server struct {
 	stopping context.Context // ends when waiting requests have to return
 	stop     context.CancelFunc
 
+	connections connections
 	credentials credentials
+	throttle    throttle
 	sessions    *native.Sessions[sessionKey]
 
-	connections atomic.Int64
-	inflight    atomic.Int64  // bytes
-	rotation    atomic.Uint32 // spreads receives over partitions
+	inflight atomic.Int64  // bytes
+	rotation atomic.Uint32 // spreads receives over partitions
 
 	deadline atomic.Pointer[sharedDeadline]
 
@@ -97,6 +99,7 @@ func Start(l net.Listener, o Options) *Server {
 		o.Now = func() int64 { return time.Now().UnixNano() }
 	}
 	o.Connections = cmp.Or(o.Connections, 10_000)
+	o.Strangers = cmp.Or(o.Strangers, o.Connections)
 	o.InflightBytes = cmp.Or(o.InflightBytes, protocol.MaxInflight)
 	o.Handles = cmp.Or(o.Handles, protocol.MaxHandles)
 	o.Subscriptions = cmp.Or(o.Subscriptions, protocol.MaxSubscriptions)
@@ -141,20 +144,6 @@ func (s *Server) Shutdown(ctx context.Context) error {
 	return err
 }
 
-// track counts connections and closes one that exceeds the limit.
-func (s *Server) track(c net.Conn, state http.ConnState) {
-	switch state {
-	case http.StateNew:
-		s.running.Add(1)
-		if s.connections.Add(1) > int64(s.options.Connections) {
-			s.options.Log.Debug("HTTP connection refused", "limit", s.options.Connections, "close", c.Close())
-		}
-	case http.StateClosed, http.StateHijacked:
-		s.connections.Add(-1)
-		s.running.Done()
-	}
-}
-
 // sweep closes idle links and forgets expired credentials.
 func (s *Server) sweep() {
 	tick := time.NewTicker(sweepInterval)
@@ -166,6 +155,7 @@ func (s *Server) sweep() {
 		case now := <-tick.C:
 			s.sessions.Sweep()
 			s.credentials.sweep(now)
+			s.throttle.sweep(now)
 		}
 	}
 }
@@ -195,6 +185,8 @@ type peer struct {
 	addr          netip.AddrPort
 	authorization string      // the last header that authenticated on this connection
 	credential    *credential // what it proved
+	failed        bool        // a request did not authenticate. Behind a proxy that may be a guess, so authorization is not used again.
+	welcome       bool        // it is no stranger
 	scratch       [96]byte    // for a short response
 }
 

@@ -10,14 +10,14 @@ import (
 
 type traceInput struct {
 	topicPath
-	Partition *uint32  `query:"partition" doc:"Required with offset or ticket if the topic has several partitions. Default: all."`
-	Offset    *uint64  `query:"offset"`
-	Ticket    *uint64  `query:"ticket"`
-	Key       *string  `query:"key"`
-	Header    *string  `query:"header" doc:"name:value"`
-	From      position `query:"from" default:"start" doc:"Where the search by key or header starts."`
-	To        position `query:"to" default:"end"`
-	Limit     uint32   `query:"limit" default:"1000" range:"1-10000" doc:"Events."`
+	Partition *uint32   `query:"partition" doc:"Required with offset or ticket if the topic has several partitions. Default: all."`
+	Offset    *uint64   `query:"offset"`
+	Ticket    *uint64   `query:"ticket"`
+	Key       *string   `query:"key"`
+	Header    *string   `query:"header" doc:"name:value"`
+	From      *position `query:"from" doc:"Where the search by key or header starts. Default: start."`
+	To        *position `query:"to" doc:"Where it ends. Default: end."`
+	Limit     uint32    `query:"limit" default:"1000" range:"1-10000" doc:"Events."`
 }
 
 type traceEvents struct {
@@ -39,7 +39,16 @@ type traceEvent struct {
 
 // request builds the TRACE request from the one selector that the input must have.
 func (in *traceInput) request(now time.Time) (protocol.Trace, error) {
-	m, given := protocol.Trace{From: in.From.at(now), To: in.To.at(now)}, 0
+	m, given := protocol.Trace{From: protocol.Start, To: protocol.End}, 0
+	if in.From != nil {
+		m.From = in.From.at(now)
+	}
+	if in.To != nil {
+		m.To = in.To.at(now)
+	}
+	if (in.From != nil || in.To != nil) && (in.Offset != nil || in.Ticket != nil) {
+		return m, badRequest(`"from" and "to" limit a search by "key" or "header"; leave them out with "offset" or "ticket"`)
+	}
 	if in.Offset != nil {
 		m.Kind, m.Offset, given = protocol.TraceOffset, *in.Offset, given+1
 	}

@@ -1,12 +1,10 @@
 package httpapi
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"reflect"
 	"time"
 
@@ -16,9 +14,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 )
-
-// maxTransactionMessages bounds the messages of a request, and so the memory that decoding them takes.
-const maxTransactionMessages = 10_000
 
 // transactionMessage is the fields of a message besides key, value and headers.
 type transactionMessage struct {
@@ -34,23 +29,16 @@ type transactionMessage struct {
 type atomicMessages []json.RawMessage
 
 func (atomicMessages) schema(g *generator) *schema {
-	return &schema{Type: "array", Items: g.withContentSchema(reflect.TypeFor[transactionMessage]())}
+	return &schema{Type: "array", Items: g.inputSchema(reflect.TypeFor[transactionMessage]())}
 }
 
-// UnmarshalJSON splits the array, and stops at the limit.
+// UnmarshalJSON splits the array. The messages share the memory of the request's body.
 func (list *atomicMessages) UnmarshalJSON(raw []byte) error {
-	in := json.NewDecoder(bytes.NewReader(raw))
-	if open, err := in.Token(); err != nil || open != json.Delim('[') {
+	if raw[0] != '[' {
 		return errors.New("is not an array of objects")
 	}
-	for in.More() {
-		if len(*list) == maxTransactionMessages {
-			return fmt.Errorf("has more than %d items", maxTransactionMessages)
-		}
-		*list = append(*list, nil)
-		if err := in.Decode(&(*list)[len(*list)-1]); err != nil {
-			return err
-		}
+	for item := range recordjson.Items(raw) {
+		*list = append(*list, item)
 	}
 	return nil
 }
@@ -99,27 +87,18 @@ type addressed struct {
 	outgoing
 }
 
-var (
-	placeFields   = []string{"topic", "partition", "delay", "at", "ttl"}
-	messageFields = append([]string{"key", "key_base64", "value", "value_base64", "headers", "lane", "priority"}, placeFields...)
-)
+var messageFields = []string{"key", "key_base64", "value", "value_base64", "headers", "lane", "priority", "topic", "partition", "delay", "at", "ttl"}
 
 func parseAddressed(raw json.RawMessage, now time.Time) (a addressed, err error) {
 	var place transactionMessage
-	var fields map[string]json.RawMessage
-	if err := recordjson.CheckObject(raw, messageFields); err != nil {
+	object, err := recordjson.ParseObject(raw, messageFields)
+	if err != nil {
 		return a, err
 	}
-	if err := errors.Join(json.Unmarshal(raw, &place), json.Unmarshal(raw, &fields)); err != nil {
+	if err := json.Unmarshal(raw, &place); err != nil {
 		return a, err
 	}
-	for _, name := range placeFields {
-		delete(fields, name)
-	}
-	if raw, err = json.Marshal(fields); err != nil {
-		return a, err
-	}
-	content, err := recordjson.Parse(raw, "a transaction")
+	content, err := object.Message()
 	if err != nil {
 		return a, err
 	}
@@ -162,6 +141,9 @@ func transact(x *exchange, s *session, source string, r txn.Request, raw atomicM
 			return badRequest("message %d: %.500v; nothing was stored", i+1, err)
 		}
 	}
+	if err := checkTransaction(messages); err != nil {
+		return err
+	}
 	ctx, cancel := context.WithTimeout(x.r.Context(), requestTimeout)
 	defer cancel()
 	err := sendTransaction(ctx, s, source, r, messages, s.Publishable)
@@ -169,6 +151,21 @@ func transact(x *exchange, s *session, source string, r txn.Request, raw atomicM
 		err = sendTransaction(ctx, s, source, r, messages, func(ctx context.Context, topic string) (native.TopicFacts, error) { return s.Inspect(ctx, topic, true) })
 	}
 	return err
+}
+
+// checkTransaction applies the limits that do not depend on the topics, before any of them is created.
+func checkTransaction(messages []addressed) error {
+	topics, size := map[string]bool{}, 0
+	for _, m := range messages {
+		if err := protocol.ValidTopic(m.topic); err != nil {
+			return err
+		}
+		topics[m.topic], size = true, size+protocol.RecordSize(m.key, m.value, m.headers)
+	}
+	if len(topics) > txn.MaxShares {
+		return tooLarge("target partitions of a transaction", int64(len(topics)), txn.MaxShares, "transaction_targets")
+	}
+	return txn.CheckSize(size)
 }
 
 func sendTransaction(ctx context.Context, s *session, source string, r txn.Request, messages []addressed, factsOf func(context.Context, string) (native.TopicFacts, error)) error {

@@ -6,7 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
+	"iter"
 	"slices"
 	"strconv"
 	"strings"
@@ -27,7 +27,7 @@ var contentFields = []string{"key", "key_base64", "value", "value_base64", "head
 
 // ignoredFields are what consume, peek and dlq export print about the place and the history of a message.
 var ignoredFields = []string{"topic", "partition", "offset", "timestamp", "attempt", "state", "attempts", "until", "holder",
-	"dead_letter", "origin", "subscription", "first_delivery", "last_delivery", "last_holder", "reason", "error", "died", "redriven"}
+	"dead_letter", "origin", "subscription", "first_delivery", "last_delivery", "last_holder", "reason", "error", "died", "redriven", "receipt"}
 
 // jsonField is a member of a JSON object.
 type jsonField struct {
@@ -35,54 +35,91 @@ type jsonField struct {
 	value json.RawMessage
 }
 
-// jsonObject has the members of an object in order, including repeated names.
-type jsonObject []jsonField
+// Object has the members of a JSON object in order. It shares the memory of its text.
+type Object []jsonField
+
+const (
+	// maxFields exceeds the number of names that any object may have, so checkNames refuses one that reaches it.
+	maxFields = 64
+	// MaxHeaders is the number of empty headers that fit a message.
+	MaxHeaders = protocol.MaxHeaders / 3
+)
 
 // Parse reads the key, value, headers, lane and ID from a non-empty line; the result may share its memory.
 // Unknown fields are errors, because ignoring a misspelled one would lose data. format is how errors name the input.
-func Parse(line []byte, format string) (m client.Message, err error) {
+func Parse(line []byte, format string) (client.Message, error) {
+	object, err := ParseLine(line, format)
+	if err != nil {
+		return client.Message{}, err
+	}
+	return object.Message()
+}
+
+// ParseLine is the first half of Parse: it checks the syntax and the names.
+func ParseLine(line []byte, format string) (Object, error) {
 	if !utf8.Valid(line) {
-		return m, errors.New("not valid UTF-8; convert the input, or put binary data in key_base64 and value_base64")
+		return nil, errors.New("not valid UTF-8; convert the input, or put binary data in key_base64 and value_base64")
 	}
 	if bytes.IndexByte(line, 0) >= 0 {
-		return m, errors.New("a NUL byte; UTF-16 input needs a byte order mark")
+		return nil, errors.New("a NUL byte; UTF-16 input needs a byte order mark")
 	}
 	if err := checkJSONObject(line); err != nil {
-		return m, fmt.Errorf("%w; %s takes one JSON object per line, as consume -o json and jq -c print them", err, format)
+		return nil, fmt.Errorf("%w; %s takes one JSON object per line, as consume -o json and jq -c print them", err, format)
 	}
-	object, err := parseJSONObject(line)
+	object, err := parseJSONObject(line, maxFields)
 	if err != nil {
-		return m, err
+		return nil, err
 	}
-	if lacks := object.get("incomplete"); lacks != nil {
-		return m, fmt.Errorf(`the dead letter lacks its %s; remove the field "incomplete" to send what is left`, lacks)
+	if lacks := object.Get("incomplete"); lacks != nil {
+		return nil, fmt.Errorf(`the dead letter lacks its %.100s; remove the field "incomplete" to send what is left`, lacks)
 	}
-	if object.get("state") != nil && object.get("lane") == nil {
-		return m, errors.New(`peek could not read this message: the line has "state" but no "lane"`)
+	if object.Get("state") != nil && object.Get("lane") == nil {
+		return nil, errors.New(`peek could not read this message: the line has "state" but no "lane"`)
 	}
-	if err := object.checkNames(contentFields, ignoredFields); err != nil {
-		return m, err
+	if object.Get("partition") != nil && !object.wasRead() {
+		return nil, errors.New(`"partition" would be ignored: a line cannot choose its partition; choose one for all lines, or give a "key"`)
 	}
-	if object.get("value") == nil && object.get("value_base64") == nil {
+	return object, object.checkNames(contentFields, ignoredFields)
+}
+
+// wasRead reports whether a line is the output of a read, which says where the message came from.
+func (o Object) wasRead() bool { return o.Get("offset") != nil || o.Get("dead_letter") != nil }
+
+// CheckIgnored refuses a field that is no part of the message, unless the line is the output of a read.
+func (o Object) CheckIgnored() error {
+	for _, f := range o {
+		if slices.Contains(ignoredFields, f.name) && !o.wasRead() {
+			return fmt.Errorf(`%q would be ignored; only the output of a read, which has an "offset", may have that field`, f.name)
+		}
+	}
+	return nil
+}
+
+// HasLane reports whether the object names a lane.
+func (o Object) HasLane() bool { return !isJSONNull(o.Get("lane")) || !isJSONNull(o.Get("priority")) }
+
+// Message reads the key, value, headers, lane and ID.
+func (o Object) Message() (m client.Message, err error) {
+	if o.Get("value") == nil && o.Get("value_base64") == nil {
 		return m, errors.New(`no "value" or "value_base64"; a tombstone has "value":null`)
 	}
-	if m.Key, err = object.bytes("key"); err != nil {
+	if m.Key, err = o.bytes("key"); err != nil {
 		return m, err
 	}
-	if m.Value, err = object.bytes("value"); err != nil {
+	if m.Value, err = o.bytes("value"); err != nil {
 		return m, err
 	}
-	if m.Headers, err = parseJSONHeaders(object.get("headers")); err != nil {
+	if m.Headers, err = Headers(o.Get("headers")); err != nil {
 		return m, fmt.Errorf(`"headers": %w`, err)
 	}
-	id, err := jsonBytes(object.get("id"))
+	id, err := Bytes(o.Get("id"))
 	if err == nil && id != nil {
 		m.ID, err = string(id), CheckID(string(id))
 	}
 	if err != nil {
 		return m, fmt.Errorf(`"id": %w`, err)
 	}
-	m.Lane, err = object.lane()
+	m.Lane, err = o.lane()
 	return m, err
 }
 
@@ -94,62 +131,85 @@ func checkJSONObject(line []byte) error {
 	if json.Valid(line) {
 		return nil
 	}
-	in := json.NewDecoder(bytes.NewReader(line))
-	switch err := in.Decode(new(json.RawMessage)); {
-	case errors.Is(err, io.ErrUnexpectedEOF):
+	err := json.Unmarshal(line, new(struct{})) // unlike a Decoder it does not copy the line
+	syntax, ok := errors.AsType[*json.SyntaxError](err)
+	switch {
+	case ok && syntax.Offset > 1 && json.Valid(line[:syntax.Offset-1]):
+		return fmt.Errorf("unexpected %.20q after the object", line[syntax.Offset-1:])
+	case ok && strings.HasPrefix(err.Error(), "unexpected end"):
 		return errors.New("invalid JSON: the line ends inside the object")
-	case err != nil:
-		return fmt.Errorf("invalid JSON: %w", err)
 	}
-	return fmt.Errorf("unexpected %.20q after the object", bytes.TrimSpace(line[in.InputOffset():]))
+	return fmt.Errorf("invalid JSON: %w", err)
 }
 
-// splitJSON returns the elements of a valid JSON array, or the alternating names and values of a valid object.
+// Items yields the elements of a valid JSON array, or the alternating names and values of a valid object.
 // json.Decoder can do the same, but allocates for every token and limits the rate of an import.
-func splitJSON(text []byte) [][]byte {
-	parts := make([][]byte, 0, 16)
-	depth, from := 0, 1
-	for i := 1; i < len(text); i++ {
-		switch c := text[i]; {
-		case c == '"':
-			for i++; text[i] != '"'; i++ {
-				if text[i] == '\\' {
-					i++
+func Items(text []byte) iter.Seq[[]byte] {
+	return func(yield func([]byte) bool) {
+		depth, from := 0, 1
+		for i := 1; i < len(text); i++ {
+			switch c := text[i]; {
+			case c == '"':
+				for i++; text[i] != '"'; i++ {
+					if text[i] == '\\' {
+						i++
+					}
 				}
+			case c == '{' || c == '[':
+				depth++
+			case depth > 0 && (c == '}' || c == ']'):
+				depth--
+			case depth == 0 && (c == ',' || c == ':' || i == len(text)-1):
+				if part := bytes.TrimSpace(text[from:i]); len(part) > 0 && !yield(part) {
+					return
+				}
+				from = i + 1
 			}
-		case c == '{' || c == '[':
-			depth++
-		case depth > 0 && (c == '}' || c == ']'):
-			depth--
-		case depth == 0 && (c == ',' || c == ':' || i == len(text)-1):
-			if part := bytes.TrimSpace(text[from:i]); len(part) > 0 {
-				parts = append(parts, part)
-			}
-			from = i + 1
 		}
 	}
-	return parts
 }
 
-// parseJSONObject splits a valid JSON value, which must be an object, into its members.
-func parseJSONObject(text []byte) (jsonObject, error) {
+// Count returns the number of elements of a valid JSON array, or of members of a valid object; otherwise 0.
+func Count(text []byte) (n int) {
+	if text[0] != '[' && text[0] != '{' {
+		return 0
+	}
+	for range Items(text) {
+		n++
+	}
+	if text[0] == '{' {
+		return n / 2
+	}
+	return n
+}
+
+// parseJSONObject returns the first members of a valid JSON value, which must be an object. Names may repeat.
+func parseJSONObject(text []byte, limit int) (Object, error) {
 	if text[0] != '{' {
 		return nil, errors.New("not a JSON object")
 	}
-	parts := splitJSON(text)
-	object := make(jsonObject, 0, len(parts)/2)
-	for pair := range slices.Chunk(parts, 2) {
-		name, err := jsonBytes(pair[0])
+	object, quoted := make(Object, 0, 8), []byte(nil)
+	for item := range Items(text) {
+		if quoted == nil {
+			quoted = item
+			continue
+		}
+		name, err := Bytes(quoted)
 		if err != nil {
 			return nil, err
 		}
-		object = append(object, jsonField{string(name), pair[1]})
+		if len(name) > protocol.MaxHeaders {
+			return nil, fmt.Errorf("the name %.40q has %d bytes", name, len(name))
+		}
+		if object, quoted = append(object, jsonField{string(name), item}), nil; len(object) == limit {
+			break
+		}
 	}
 	return object, nil
 }
 
-// get returns the value of a member, or nil if there is none.
-func (o jsonObject) get(name string) json.RawMessage {
+// Get returns the value of a member, or nil if there is none.
+func (o Object) Get(name string) json.RawMessage {
 	for _, f := range o {
 		if f.name == name {
 			return f.value
@@ -159,12 +219,15 @@ func (o jsonObject) get(name string) json.RawMessage {
 }
 
 // checkNames refuses repeated names and names that are in neither list.
-func (o jsonObject) checkNames(known, ignored []string) error {
+func (o Object) checkNames(known, ignored []string) error {
 	for i, f := range o {
+		if len(known) == 0 {
+			return fmt.Errorf("unknown field %.100q (there are no fields)", f.name)
+		}
 		if !slices.Contains(known, f.name) && !slices.Contains(ignored, f.name) {
 			return fmt.Errorf("unknown field %.100q (the fields are %s)%s", f.name, strings.Join(known, ", "), setting.Suggestion(strings.TrimSpace(f.name), known))
 		}
-		if o[:i].get(f.name) != nil {
+		if o[:i].Get(f.name) != nil {
 			return fmt.Errorf("the field %q is given twice", f.name)
 		}
 	}
@@ -172,11 +235,11 @@ func (o jsonObject) checkNames(known, ignored []string) error {
 }
 
 // bytes returns the content of the member name or name_base64; nil if both are missing or null.
-func (o jsonObject) bytes(name string) ([]byte, error) {
-	plain, encoded := o.get(name), o.get(name+"_base64")
+func (o Object) bytes(name string) ([]byte, error) {
+	plain, encoded := o.Get(name), o.Get(name+"_base64")
 	switch {
 	case isJSONNull(encoded):
-		b, err := jsonBytes(plain)
+		b, err := Bytes(plain)
 		if err != nil {
 			return nil, fmt.Errorf("%q: %w", name, err)
 		}
@@ -184,50 +247,65 @@ func (o jsonObject) bytes(name string) ([]byte, error) {
 	case !isJSONNull(plain):
 		return nil, fmt.Errorf(`both "%s" and "%[1]s_base64" are given`, name)
 	}
-	var text string
-	if json.Unmarshal(encoded, &text) != nil {
-		return nil, fmt.Errorf(`"%s_base64" is not a string`, name)
-	}
-	encoding := base64.StdEncoding
-	if !strings.Contains(text, "=") {
-		encoding = base64.RawStdEncoding
-	}
-	b, err := encoding.AppendDecode([]byte{}, []byte(text))
+	b, err := Base64(encoded)
 	if err != nil {
-		return nil, fmt.Errorf(`"%s_base64": %w`, name, err)
+		return nil, fmt.Errorf(`"%s_base64" is %w`, name, err)
 	}
 	return b, nil
 }
 
+// Base64 decodes a JSON string of base64, padded or not. Trailing bits that are not zero are an error, because no
+// encoder writes them: the string is plain text.
+func Base64(value json.RawMessage) ([]byte, error) {
+	text, err := Bytes(value)
+	if err != nil || value[0] != '"' {
+		return nil, errors.New("not a string")
+	}
+	encoding := paddedBase64
+	if bytes.IndexByte(text, '=') < 0 {
+		encoding = rawBase64
+	}
+	b, err := encoding.AppendDecode([]byte{}, text)
+	if err != nil {
+		return nil, fmt.Errorf("not base64: %w", err)
+	}
+	return b, nil
+}
+
+var paddedBase64, rawBase64 = base64.StdEncoding.Strict(), base64.RawStdEncoding.Strict()
+
 // lane returns the member lane or its synonym priority; the normal lane without them.
-func (o jsonObject) lane() (client.Lane, error) {
+func (o Object) lane() (client.Lane, error) {
 	name := "lane"
-	if !isJSONNull(o.get("priority")) {
-		if !isJSONNull(o.get(name)) {
+	if !isJSONNull(o.Get("priority")) {
+		if !isJSONNull(o.Get(name)) {
 			return client.Normal, errors.New(`both "lane" and "priority" are given`)
 		}
 		name = "priority"
 	}
-	text, err := jsonBytes(o.get(name))
+	text, err := Bytes(o.Get(name))
 	lane := client.Normal
 	if err == nil && text != nil {
-		lane, err = ParseLane(strings.ToLower(string(text)))
+		lane, err = ParseLane(strings.ToLower(string(text[:min(len(text), 100)])))
 	}
 	if err != nil {
-		return client.Normal, fmt.Errorf("%q is %.100s: %w", name, o.get(name), err)
+		return client.Normal, fmt.Errorf("%q is %.100s: %w", name, o.Get(name), err)
 	}
 	return lane, nil
 }
 
-// parseJSONHeaders reads [{"name":…,"value":…},…] or {"NAME":VALUE,…}.
-func parseJSONHeaders(value json.RawMessage) (headers []client.Header, err error) {
+// Headers reads [{"name":…,"value":…},…] or {"NAME":VALUE,…}.
+func Headers(value json.RawMessage) (headers []client.Header, err error) {
 	if isJSONNull(value) {
 		return nil, nil
 	}
+	if n := Count(value); n > MaxHeaders {
+		return nil, fmt.Errorf("%d headers do not fit the limit of %d bytes", n, protocol.MaxHeaders)
+	}
 	if value[0] == '{' {
-		object, err := parseJSONObject(value)
+		object, err := parseJSONObject(value, MaxHeaders)
 		for _, f := range object {
-			b, err := jsonBytes(f.value)
+			b, err := Bytes(f.value)
 			if err != nil {
 				return nil, fmt.Errorf("%.100q: %w", f.name, err)
 			}
@@ -238,10 +316,10 @@ func parseJSONHeaders(value json.RawMessage) (headers []client.Header, err error
 	if value[0] != '[' {
 		return nil, errors.New(`neither a list of {"name":…,"value":…} nor an object`)
 	}
-	for i, item := range splitJSON(value) {
+	for item := range Items(value) {
 		h, err := parseJSONHeader(item)
 		if err != nil {
-			return nil, fmt.Errorf("header %d: %w", i+1, err)
+			return nil, fmt.Errorf("header %d: %w", len(headers)+1, err)
 		}
 		headers = append(headers, h)
 	}
@@ -249,7 +327,7 @@ func parseJSONHeaders(value json.RawMessage) (headers []client.Header, err error
 }
 
 func parseJSONHeader(text []byte) (h client.Header, err error) {
-	object, err := parseJSONObject(text)
+	object, err := parseJSONObject(text, maxFields)
 	if err != nil {
 		return h, err
 	}
@@ -270,8 +348,8 @@ func parseJSONHeader(text []byte) (h client.Header, err error) {
 
 func isJSONNull(value json.RawMessage) bool { return value == nil || string(value) == "null" }
 
-// jsonBytes returns the text of a string, nil for null, and the JSON text of any other value as it is written.
-func jsonBytes(value json.RawMessage) ([]byte, error) {
+// Bytes returns the text of a string, nil for null, and the JSON text of any other value as it is written.
+func Bytes(value json.RawMessage) ([]byte, error) {
 	switch {
 	case isJSONNull(value):
 		return nil, nil
@@ -326,20 +404,20 @@ func ParseLane(text string) (client.Lane, error) {
 	return lane, nil
 }
 
-// CheckObject refuses text that is not exactly one JSON object whose fields have known names, each at most once.
-func CheckObject(text []byte, known []string) error {
+// ParseObject refuses text that is not exactly one JSON object whose fields have known names, each at most once.
+func ParseObject(text []byte, known []string) (Object, error) {
 	if !utf8.Valid(text) {
-		return errors.New("not valid UTF-8")
+		return nil, errors.New("not valid UTF-8")
 	}
 	if err := checkJSONObject(text); err != nil {
-		return err
+		return nil, err
 	}
-	object, err := parseJSONObject(text)
+	object, err := parseJSONObject(text, maxFields)
 	if err == nil {
 		err = object.checkNames(known, nil)
 	}
 	if err != nil {
-		return err
+		return nil, err
 	}
-	return checkSurrogates(text)
+	return object, checkSurrogates(text)
 }
