@@ -201,7 +201,10 @@ func (p *Producer) prepare(ctx context.Context, t *transaction) (bytes int, err 
 		}
 		bytes += m.size() + recordOverhead
 	}
-	return bytes, txn.CheckSize(bytes)
+	return bytes, t.input.Precheck(len(t.messages), bytes, func(i int) (txn.Target, bool) {
+		m := &t.messages[i]
+		return txn.Target{Topic: m.Topic, Partition: m.Partition.n - 1}, m.Partition.n != 0
+	})
 }
 
 // encode routes the messages and returns the request.
@@ -248,9 +251,6 @@ func (p *Producer) shapeOf(ctx context.Context, topic string) (shape topicShape,
 	x.mu.Unlock()
 	if known && p.now()-shape.at < int64(wire.LookEvery) {
 		return shape, nil
-	}
-	if err := protocol.ValidClientTopic(topic); err != nil {
-		return shape, err
 	}
 	shape.at = p.now()
 	_, err = p.persist(ctx, func(c *wire.Conn) (*wire.Call, error) {

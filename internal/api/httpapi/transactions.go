@@ -134,12 +134,19 @@ func transact(x *exchange, s *session, source string, r txn.Request, raw atomicM
 	if err := x.reserve(size); err != nil {
 		return err
 	}
-	messages := make([]addressed, len(raw))
+	messages, stored := make([]addressed, len(raw)), 0
 	for i := range raw {
 		var err error
 		if messages[i], err = parseAddressed(raw[i], x.now()); err != nil {
 			return badRequest("message %d: %.500v; nothing was stored", i+1, err)
 		}
+		stored += protocol.RecordSize(messages[i].key, messages[i].value, messages[i].headers)
+	}
+	if err := r.Input.Precheck(len(messages), stored, func(i int) (txn.Target, bool) {
+		m := &messages[i]
+		return txn.Target{Topic: m.topic, Partition: *cmp.Or(m.partition, new(uint32))}, m.partition != nil
+	}); err != nil {
+		return err
 	}
 	if err := checkTransaction(messages); err != nil {
 		return err

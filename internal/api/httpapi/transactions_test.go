@@ -27,6 +27,23 @@ func TestPublishAtomic(t *testing.T) {
 	})
 }
 
+func TestTransactionBeyondItsLimitsCreatesNoTopic(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		send := func(n int, format string) reply {
+			list := make([]string, n)
+			for i := range list {
+				list[i] = fmt.Sprintf(format, i)
+			}
+			return a.do("POST /v1/transactions", `{"messages":[`+strings.Join(list, ",")+`]}`)
+		}
+		send(1100, `{"topic":"t%d","value":""}`).problem(413, "TOO_LARGE", "target partitions")
+		send(5, `{"topic":"t%d","value":"`+strings.Repeat("x", 900_000)+`"}`).problem(413, "TOO_LARGE", "transaction")
+		send(1, `{"topic":"t%d","value":""},{"topic":"bad name","value":""}`).problem(400, "BAD_NAME", "bad name")
+		require.Zero(t, a.stat("topics_created"))
+		send(1100, `{"topic":"t","key":"%d","value":""}`).has("count", "1100")
+	})
+}
+
 func TestAckAndPublishTakesEffectOnce(t *testing.T) {
 	run(t, func(t *testing.T, a *api) {
 		const queue = "POST /v1/topics/in/queues/q"

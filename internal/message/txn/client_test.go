@@ -45,6 +45,24 @@ func to(topic, value string) client.Message {
 	return client.Message{Topic: topic, Value: []byte(value)}
 }
 
+func TestTransactionBeyondItsLimitsCreatesNoTopic(t *testing.T) {
+	withInputs(t, 0, func(t *testing.T, b *brokertest.Broker, c *client.Client, p *client.Producer) {
+		var topics, partitions, same []client.Message
+		for i := range 1025 {
+			topics = append(topics, to(fmt.Sprint("new", i), ""))
+			partitions = append(partitions, client.Message{Topic: fmt.Sprint("new", i%2), Partition: client.Partition(uint32(i / 2))})
+			same = append(same, client.Message{Topic: "one", Key: fmt.Append(nil, i)})
+		}
+		require.ErrorIs(t, p.SendAtomic(t.Context(), topics...), protocol.TooLarge)
+		require.ErrorIs(t, p.SendAtomic(t.Context(), partitions...), protocol.TooLarge)
+		require.ErrorIs(t, p.SendAtomic(t.Context(), to("new0", ""), to("bad name", "")), protocol.BadName)
+		for _, topic := range []string{"new0", "new1"} {
+			require.ErrorIs(t, c.DeleteTopic(t.Context(), topic), protocol.UnknownTopic)
+		}
+		require.NoError(t, p.SendAtomic(t.Context(), same...))
+	})
+}
+
 func TestRefusedTransactionStoresNothing(t *testing.T) {
 	withInputs(t, 0, func(t *testing.T, b *brokertest.Broker, c *client.Client, p *client.Producer) {
 		big := client.Message{Topic: "b", Value: make([]byte, 1<<20)}

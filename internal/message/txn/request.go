@@ -3,6 +3,7 @@ package txn
 import (
 	"bytes"
 	"iter"
+	"maps"
 
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -98,7 +99,7 @@ func (m *Request) Encode() ([]byte, error) {
 	for i := range m.Shares {
 		size += 10 + len(m.Shares[i].Target.Topic) + len(m.Shares[i].Frames)
 	}
-	if err := m.checkLimits(size); err != nil {
+	if err := m.Input.checkLimits(len(m.Shares), size); err != nil {
 		return nil, err
 	}
 	dst := appendU32(appendU64(make([]byte, 0, size), m.Session, m.Sequence, m.TopicID), m.Partition)
@@ -122,12 +123,31 @@ func CheckSize(size int) error {
 	return nil
 }
 
-func (m *Request) checkLimits(size int) error {
+// Precheck refuses a transaction of n messages that cannot succeed, however they are routed. Callers use it before
+// they look up the topics, which can create them. target returns where a message goes, and whether it names the partition.
+func (in *Input) Precheck(n, size int, target func(i int) (to Target, named bool)) error {
+	topics, partitions := map[string]bool{}, map[Target]bool{} // topics: whether a message names one of its partitions
+	for i := range n {
+		to, named := target(i)
+		if err := protocol.ValidClientTopic(to.Topic); err != nil {
+			return err
+		}
+		if n > MaxShares {
+			if topics[to.Topic] = topics[to.Topic] || named; named {
+				partitions[to] = true
+			}
+		}
+	}
+	maps.DeleteFunc(topics, func(_ string, named bool) bool { return named })
+	return in.checkLimits(len(topics)+len(partitions), size)
+}
+
+func (in *Input) checkLimits(targets, size int) error {
 	switch {
-	case len(m.Shares) > MaxShares:
-		return tooLarge("target partitions of a transaction", len(m.Shares), MaxShares, "transaction_targets")
-	case len(m.Input.Acks) > MaxAcks:
-		return tooLarge("ranges of messages that a transaction acks", len(m.Input.Acks), MaxAcks, "transaction_acks")
+	case targets > MaxShares:
+		return tooLarge("target partitions of a transaction", targets, MaxShares, "transaction_targets")
+	case len(in.Acks) > MaxAcks:
+		return tooLarge("ranges of messages that a transaction acks", len(in.Acks), MaxAcks, "transaction_acks")
 	}
 	return CheckSize(size)
 }
@@ -149,7 +169,7 @@ func (m *Request) Decode(source string, src []byte) (records uint64, err error) 
 			m.Shares = append(m.Shares, Share{Target{Topic: r.str(), Partition: r.u32()}, r.bytes()})
 		}
 	}
-	if err := m.checkLimits(len(src)); err != nil {
+	if err := m.Input.checkLimits(len(m.Shares), len(src)); err != nil {
 		return 0, err
 	}
 	if err := r.done("transaction"); err != nil {
