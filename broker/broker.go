@@ -12,6 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/metrics"
 	"github.com/millrace-mq/millrace/broker/wall"
+	"github.com/millrace-mq/millrace/internal/base/parallel"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/format/nodefile"
@@ -224,21 +225,7 @@ func (b *Broker) closeAll() error {
 
 // each calls f for every partition, a few at a time, and joins the errors.
 func each(parts []*Partition, f func(*Partition) error) error {
-	workers := min(len(parts), 4*runtime.GOMAXPROCS(0))
-	errs := make([]error, workers)
-	var next atomic.Int64
-	var joined sync.WaitGroup
-	for w := range workers {
-		joined.Add(1)
-		go func() {
-			defer joined.Done()
-			for i := next.Add(1) - 1; i < int64(len(parts)); i = next.Add(1) - 1 {
-				errs[w] = errors.Join(errs[w], f(parts[i]))
-			}
-		}()
-	}
-	joined.Wait()
-	return errors.Join(errs...)
+	return errors.Join(parallel.Errors(parts, 4*runtime.GOMAXPROCS(0), f)...)
 }
 
 // NodeID is the identity of the data directory.

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/base/parallel"
 	"github.com/millrace-mq/millrace/internal/format/redo"
 )
 
@@ -208,16 +209,11 @@ func (j *sharedJournal) checkpoint() error {
 
 // inParallel calls f for the logs, on half as many goroutines as flush. It is false if the store closed first.
 func (s *Store) inParallel(logs []*Log, f func(*Log)) bool {
-	var next atomic.Int64
-	var workers sync.WaitGroup
-	for range min(len(logs), (s.opts.ParallelSyncs+1)/2) {
-		workers.Go(func() {
-			for i := next.Add(1); i <= int64(len(logs)) && !s.stopped(); i = next.Add(1) {
-				f(logs[i-1])
-			}
-		})
-	}
-	workers.Wait()
+	parallel.Each(logs, (s.opts.ParallelSyncs+1)/2, func(l *Log) {
+		if !s.stopped() {
+			f(l)
+		}
+	})
 	return !s.stopped()
 }
 

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	topicdir "github.com/millrace-mq/millrace/broker/catalog"
+	"github.com/millrace-mq/millrace/internal/base/parallel"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/cluster/replica"
@@ -225,7 +226,7 @@ func partitionsOf(topics ...*meta.Topic) (list []placed) {
 func (n *Node) eachPartition(topics []*meta.Topic, f func(placed) error) map[uint64]error {
 	var mu sync.Mutex
 	failed := map[uint64]error{}
-	parallel(partitionsOf(topics...), diskWorkers, func(p placed) {
+	parallel.Each(partitionsOf(topics...), diskWorkers, func(p placed) {
 		err := n.life.Err()
 		if err == nil {
 			err = f(p)

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"sync/atomic"
 
+	"github.com/millrace-mq/millrace/internal/base/parallel"
 	"github.com/millrace-mq/millrace/internal/base/plural"
 	"github.com/millrace-mq/millrace/internal/broker/leadercall"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
@@ -211,7 +212,7 @@ func (n *Node) keepsArchives(ctx context.Context, c *meta.Command) error {
 		moves = c.AlterTopic.Moves
 	}
 	var refusal atomic.Pointer[protocol.Error]
-	parallel(moves, diskWorkers, func(m meta.Move) {
+	parallel.Each(moves, diskWorkers, func(m meta.Move) {
 		p := n.placementOf(m.PartitionID)
 		old, found := n.firstWithoutArchives(slices.Concat(p.Nodes(), meta.NodesOf(p.Leaving), m.Nodes))
 		if !found || m.PartitionID == meta.Group || len(m.Nodes) == 0 {

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/base/parallel"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -116,7 +117,7 @@ func (b *balancer) poll() *conditions {
 	c := &conditions{all: b.Nodes(), mode: BalanceAll, calm: b.timeouts(replicaCalm), kept: map[meta.PartitionID]bool{}, free: map[meta.NodeID]uint64{}}
 	c.up = slices.DeleteFunc(slices.Clone(c.all), func(m meta.Node) bool { return !slices.Contains(reaches, m.ID) })
 	var mu sync.Mutex
-	parallel(c.up, len(c.up), func(m meta.Node) {
+	parallel.Each(c.up, len(c.up), func(m meta.Node) {
 		r, err := b.askBalance(ctx, m.ID, balanceRequest{})
 		mu.Lock()
 		defer mu.Unlock()
@@ -216,7 +217,7 @@ func (b *balancer) balanceLeaders(c *conditions, topics []*meta.Topic, now time.
 	ctx, cancel := context.WithTimeout(b.life, b.timeouts(takePatience))
 	defer cancel()
 	var mu sync.Mutex
-	parallel(slices.Collect(maps.Keys(byNode)), len(byNode), func(node meta.NodeID) {
+	parallel.Each(slices.Collect(maps.Keys(byNode)), len(byNode), func(node meta.NodeID) {
 		r, err := b.askBalance(ctx, node, balanceRequest{Take: byNode[node]})
 		mu.Lock()
 		defer mu.Unlock()

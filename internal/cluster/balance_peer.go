@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/base/parallel"
 	"github.com/millrace-mq/millrace/internal/broker/leadercall"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
@@ -211,7 +212,7 @@ func (n *Node) take(ctx context.Context, list []leadership) (r balanceReply, err
 		return r, ctx.Err()
 	}
 	var mu sync.Mutex
-	parallel(list, takeWorkers, func(l leadership) {
+	parallel.Each(list, takeWorkers, func(l leadership) {
 		mu.Lock()
 		stalled := r.Stalled
 		mu.Unlock()

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/base/parallel"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/cluster/replica"
@@ -199,7 +200,7 @@ func (n *Node) askClocks(members []meta.Node, before map[meta.NodeID]peerClock) 
 	defer cancel()
 	var mu sync.Mutex
 	found := make(map[meta.NodeID]peerClock, len(members))
-	parallel(members, len(members), func(m meta.Node) {
+	parallel.Each(members, len(members), func(m meta.Node) {
 		if m.ID == n.self || !n.net.Up(m.ID) {
 			return
 		}

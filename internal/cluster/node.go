@@ -338,20 +338,6 @@ func (h partitionHost) Resign(p meta.PartitionID) {
 	h.host.Resign(p)
 }
 
-// parallel calls f for each item, at most workers at a time.
-func parallel[T any](items []T, workers int, f func(T)) {
-	var next atomic.Int64
-	var running sync.WaitGroup
-	for range min(workers, len(items)) {
-		running.Go(func() {
-			for i := next.Add(1) - 1; i < int64(len(items)); i = next.Add(1) - 1 {
-				f(items[i])
-			}
-		})
-	}
-	running.Wait()
-}
-
 // signal wakes every waiter at a change. The zero value is ready.
 type signal struct {
 	mu sync.Mutex

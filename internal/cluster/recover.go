@@ -11,6 +11,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/base/parallel"
 	"github.com/millrace-mq/millrace/internal/base/plural"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/cluster/peer"
@@ -200,7 +201,7 @@ func findRunning(ctx context.Context, o RecoverOptions, cluster uint64, members 
 			asked = append(asked, &members[i])
 		}
 	}
-	parallel(asked, len(asked), func(m *FormerMember) {
+	parallel.Each(asked, len(asked), func(m *FormerMember) {
 		theirs, node, err := peer.Claimed(ctx, peer.Options{TLS: o.TLS, Dial: o.Dial}, m.Peer)
 		m.Running = err == nil && theirs == cluster && node.String() == m.ID
 	})

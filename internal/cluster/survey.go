@@ -7,6 +7,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/millrace-mq/millrace/internal/base/parallel"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/cluster/replica"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
@@ -150,7 +151,7 @@ func (n *Node) survey(ctx context.Context, topic uint64) *survey {
 	s := newSurvey()
 	var mu sync.Mutex
 	nodes := n.peers()
-	parallel(nodes, len(nodes), func(node meta.Node) {
+	parallel.Each(nodes, len(nodes), func(node meta.Node) {
 		var r report
 		reply, err := n.net.Call(ctx, node.ID, nodeop.Report, fmt.Append(nil, topic))
 		if err == nil {

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/millrace-mq/millrace/internal/base/parallel"
 	"github.com/millrace-mq/millrace/internal/base/plural"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
@@ -102,7 +103,7 @@ func (n *Node) Handover(ctx context.Context) {
 		return
 	}
 	n.stopTaking(ctx)
-	parallel(n.leaders.led(), handoverWorkers, func(id meta.PartitionID) {
+	parallel.Each(n.leaders.led(), handoverWorkers, func(id meta.PartitionID) {
 		g := n.raft.Group(id)
 		if g == nil || !slices.ContainsFunc(g.Status().Members, func(m replica.Member) bool { return m.Node != n.self && m.Reachable && !m.Learner }) {
 			return

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/base/parallel"
 	"github.com/millrace-mq/millrace/internal/base/plural"
 	"github.com/millrace-mq/millrace/internal/broker/leadercall"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
@@ -121,7 +122,7 @@ func (n *Node) Verify(ctx context.Context, topic string, m *clusterinfo.VerifyRe
 	// ask returns the answers of the replicas without a problem, and records new problems.
 	ask := func(q digestRequest) []*answer {
 		answers := make([]*answer, len(replicas))
-		parallel(all, len(all), func(i int) {
+		parallel.Each(all, len(all), func(i int) {
 			if c.Replicas[i].Problem == "" {
 				answers[i] = n.askDigest(ctx, replicas[i], q, &c.Replicas[i])
 			}

@@ -1,14 +1,15 @@
 package forward
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"maps"
 	"slices"
-	"sync"
 
+	"github.com/millrace-mq/millrace/internal/base/parallel"
 	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -84,25 +85,7 @@ func Concurrently[T any](list []T, f func(T) error) error {
 	if len(list) == 1 {
 		return f(list[0])
 	}
-	errs := make([]error, len(list))
-	slots := make(chan struct{}, maxConcurrent)
-	var wg sync.WaitGroup
-	for i, element := range list {
-		slots <- struct{}{}
-		wg.Add(1)
-		go func() {
-			defer wg.Done()
-			errs[i] = f(element)
-			<-slots
-		}()
-	}
-	wg.Wait()
-	for _, err := range errs {
-		if err != nil {
-			return err
-		}
-	}
-	return nil
+	return cmp.Or(parallel.Errors(list, maxConcurrent, f)...)
 }
 
 // All returns the numbers of the topic's partitions.

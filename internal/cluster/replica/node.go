@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/base/parallel"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/cluster/peer"
 	"github.com/millrace-mq/millrace/storage"
@@ -275,16 +276,7 @@ func (n *Node) Close() error {
 	for _, g := range groups {
 		g.signal(eventStop)
 	}
-	errs := make([]error, len(groups))
-	var closing sync.WaitGroup
-	for first := range min(workers, len(groups)) {
-		closing.Go(func() {
-			for i := first; i < len(groups); i += workers {
-				errs[i] = groups[i].Stop()
-			}
-		})
-	}
-	closing.Wait()
+	errs := parallel.Errors(groups, workers, (*Group).Stop)
 	close(n.stop)
 	n.queue.close()
 	n.running.Wait()
