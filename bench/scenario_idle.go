@@ -9,6 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/bench/gauge"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
 )
 
 // Names of the counters of an idle run, bytes.
@@ -105,10 +106,7 @@ func (s *stage) crowdThen(ctx context.Context, n int, run *Run, look func() erro
 		})
 	}
 	group.Wait()
-	select {
-	case <-ctx.Done():
-	case <-time.After(s.rest()):
-	}
+	_ = sleep.For(ctx, s.rest()) // cancellation only shortens the wait
 	err := context.Cause(ctx)
 	if err == nil {
 		err = look()

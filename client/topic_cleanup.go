@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -43,7 +44,7 @@ func (c *Client) AwaitCompaction(ctx context.Context, topic string, started []pr
 	var failed error
 	for i := range items {
 		for look := firstLook; items[i].Status == protocol.OK && items[i].Runs < goal[i]; look = min(2*look, lastLook) {
-			if err := wait(ctx, look); err != nil {
+			if err := sleep.For(ctx, look); err != nil {
 				return items, err
 			}
 			now, err := c.Compaction(ctx, topic, items[i].Partition)
@@ -108,16 +109,4 @@ func (c *Client) cleanup(ctx context.Context, op protocol.Opcode, flags uint16, 
 		err = &protocol.Error{Code: protocol.BadFrame, Detail: op.String() + ": the response has no partitions"}
 	}
 	return m.Items, err
-}
-
-// wait waits for so long, or for the end of ctx.
-func wait(ctx context.Context, d time.Duration) error {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
 }

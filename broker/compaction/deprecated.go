@@ -7,6 +7,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 )
 
@@ -17,4 +18,4 @@ type (
 )
 
 // Pause waits for d, or until ctx ends.
-func Pause(ctx context.Context, d time.Duration) error { return partition.Pause(ctx, d) }
+func Pause(ctx context.Context, d time.Duration) error { return sleep.For(ctx, d) }

@@ -18,6 +18,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/server/buffer"
 	"github.com/millrace-mq/millrace/broker/server/operator"
 	"github.com/millrace-mq/millrace/broker/server/quota"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/broker/forward"
 	"github.com/millrace-mq/millrace/internal/broker/inproc"
 	"github.com/millrace-mq/millrace/internal/broker/service"
@@ -212,9 +213,7 @@ func (s *Server) accept(l net.Listener) error {
 		}
 		s.counts.acceptErrors.Add(1)
 		s.log.Warn("accept failed", "error", err, "pause", pause)
-		select {
-		case <-time.After(pause):
-		case <-s.life.Done():
+		if sleep.For(s.life, pause) != nil {
 			return net.ErrClosed
 		}
 		pause = min(2*pause, maxAcceptPause)

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/base/addrlist"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/broker/forward"
 	"github.com/millrace-mq/millrace/internal/broker/service"
 	"github.com/millrace-mq/millrace/protocol"
@@ -69,10 +70,7 @@ func (c *conn) yieldHello(r *request) {
 	}
 	ctx, done := c.waiting(r)
 	defer done()
-	select {
-	case <-time.After(lateHello):
-	case <-ctx.Done():
-	}
+	_ = sleep.For(ctx, lateHello) // cancellation only shortens the wait
 }
 
 // discourage tells the HTTP API not to repeat a request that an unfit node has refused for want of a leader.

@@ -9,6 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/base/parallel"
 	"github.com/millrace-mq/millrace/internal/base/plural"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/broker/leadercall"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/cluster/replica"
@@ -128,7 +129,7 @@ func (n *Node) awaitArchives(ctx context.Context, j *job, leaving []meta.NodeID)
 		if before := n.archives.setWait(j.id, wait); wait.blocked && !before.blocked {
 			n.log.Warn("a change of replicas waits", "partition", n.nameOf(j.id), "reason", wait.text)
 		}
-		if !sleep(ctx, n.options.ElectionTimeout) {
+		if sleep.For(ctx, n.options.ElectionTimeout) != nil {
 			return nil, ctx.Err()
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/base/parallel"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/broker/leadercall"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
@@ -249,7 +250,7 @@ func (n *Node) give(ctx context.Context, l leadership, to meta.NodeID) (stalled 
 		}) {
 			break
 		}
-		if attempt == 10 || !sleep(ctx, n.options.ElectionTimeout/50) {
+		if attempt == 10 || sleep.For(ctx, n.options.ElectionTimeout/50) != nil {
 			return false, &protocol.Error{Code: protocol.Throttled, Detail: "the replica is not in sync"}
 		}
 	}

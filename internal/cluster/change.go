@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/base/plural"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/broker/leadercall"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
@@ -40,7 +41,7 @@ func (n *Node) Change(ctx context.Context, topic string, m *clusterinfo.Change) 
 		if err == nil && p.renews != 0 {
 			id := p.command.Reassign[0].PartitionID
 			if !n.survey(ctx, id.Topic).canCopyTo(id, p.renews) {
-				if time.Now().Before(patience) && sleep(ctx, n.options.ElectionTimeout/4) { // such as during an election
+				if time.Now().Before(patience) && sleep.For(ctx, n.options.ElectionTimeout/4) == nil { // such as during an election
 					continue
 				}
 				_, err = badChange("see millrace cluster status "+topic, "discarding this replica of %s needs a majority of the others in sync, and one of those undamaged", n.nameOf(id))
@@ -55,7 +56,7 @@ func (n *Node) Change(ctx context.Context, topic string, m *clusterinfo.Change) 
 		// A node that has just started, or missed a few pings, should not cause a refusal.
 		doubtful := errors.Is(err, protocol.BadRequest) && time.Now().Before(patience) &&
 			slices.ContainsFunc(n.Nodes(), func(node meta.Node) bool { return !n.net.Up(node.ID) || node.Client == "" })
-		if doubtful && sleep(ctx, n.options.ElectionTimeout/4) || errors.Is(err, protocol.Fenced) && sleep(ctx, leadercall.Pause) {
+		if doubtful && sleep.For(ctx, n.options.ElectionTimeout/4) == nil || errors.Is(err, protocol.Fenced) && sleep.For(ctx, leadercall.Pause) == nil {
 			continue
 		}
 		if err != nil {

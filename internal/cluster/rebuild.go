@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/base/plural"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/cluster/replica"
@@ -37,7 +38,7 @@ func (r *rebuilds) reasons() map[meta.PartitionID]string {
 
 // rebuild has this node's damaged replicas replaced under new ids, until the node is closed. The leaders do the rest.
 func (n *Node) rebuild() {
-	for pause := 1; sleep(n.life, time.Duration(pause)*n.options.ElectionTimeout); {
+	for pause := 1; sleep.For(n.life, time.Duration(pause)*n.options.ElectionTimeout) == nil; {
 		n.announceDamage()
 		n.noticeReplacedMetadata()
 		blocked, before := n.renewDamaged(), n.rebuilds.reasons()

@@ -11,6 +11,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/cluster/peer"
 	"github.com/millrace-mq/millrace/internal/message/nodeop"
@@ -147,7 +148,7 @@ func (r *runs) save() error {
 func (r *runs) keep() {
 	n, failing := r.n, false
 	for running := true; running; {
-		running = sleep(n.life, n.options.ElectionTimeout)
+		running = sleep.For(n.life, n.options.ElectionTimeout) == nil
 		r.advance(n.raft.TakeProgress(), n.peers())
 		err := r.save()
 		if err != nil && !failing {

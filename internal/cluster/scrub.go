@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/cluster/replica"
 )
 
@@ -19,18 +20,18 @@ const (
 // scrub reads the replicas that the node started with, and then all of them once per interval.
 func (n *Node) scrub(groups []*replica.Group) {
 	interval := n.options.ScrubInterval
-	if interval <= 0 || !sleep(n.life, scrubDelay) {
+	if interval <= 0 || sleep.For(n.life, scrubDelay) != nil {
 		return
 	}
 	for ; ; groups = n.raft.Groups() {
 		next := time.Now().Add(interval)
 		for _, g := range groups {
 			_ = n.checkCheckpoints(g) // the replica reports it
-			if g.Scrub(n.life, scrubRate); !sleep(n.life, scrubPause) {
+			if g.Scrub(n.life, scrubRate); sleep.For(n.life, scrubPause) != nil {
 				return
 			}
 		}
-		if !sleep(n.life, time.Until(next)) {
+		if sleep.For(n.life, time.Until(next)) != nil {
 			return
 		}
 	}
@@ -39,9 +40,9 @@ func (n *Node) scrub(groups []*replica.Group) {
 // checkFiles looks for replicas whose files have disappeared, until the node is closed.
 func (n *Node) checkFiles() {
 	interval := min(fileCheckInterval, cmp.Or(n.options.ScrubInterval, fileCheckInterval))
-	for sleep(n.life, interval) {
+	for sleep.For(n.life, interval) == nil {
 		for _, g := range n.raft.Groups() {
-			if g.CheckFiles(); !sleep(n.life, scrubPause) {
+			if g.CheckFiles(); sleep.For(n.life, scrubPause) != nil {
 				return
 			}
 		}

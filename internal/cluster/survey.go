@@ -8,6 +8,7 @@ import (
 	"sync"
 
 	"github.com/millrace-mq/millrace/internal/base/parallel"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/cluster/replica"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
@@ -79,7 +80,7 @@ func (n *Node) serveReport(ctx context.Context, _ meta.NodeID, request []byte) (
 		})
 	}
 	for range 7 {
-		if !slices.ContainsFunc(r.Led, behind) || !sleep(ctx, n.options.ElectionTimeout/20) {
+		if !slices.ContainsFunc(r.Led, behind) || sleep.For(ctx, n.options.ElectionTimeout/20) != nil {
 			break
 		}
 		for i, v := range r.Led {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/base/parallel"
 	"github.com/millrace-mq/millrace/internal/base/plural"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/broker/leadercall"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/cluster/replica"
@@ -72,7 +73,7 @@ func (n *Node) serveDigest(ctx context.Context, _ meta.NodeID, request []byte) (
 		return nil, &protocol.Error{Code: protocol.UnknownPartition, Detail: "its node has not opened it"}
 	}
 	s := g.Status()
-	for end := time.Now().Add(catchUpTime); q.Wait && s.Commit < q.From && time.Now().Before(end) && sleep(ctx, leadercall.Pause); {
+	for end := time.Now().Add(catchUpTime); q.Wait && s.Commit < q.From && time.Now().Before(end) && sleep.For(ctx, leadercall.Pause) == nil; {
 		s = g.Status()
 	}
 	if s.Stopped {

@@ -13,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/pace"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/sealed"
@@ -100,7 +101,7 @@ func keepHeld(ctx context.Context, cl clusterinfo.Asker, id uint64) (end func())
 	renewing, stop := context.WithCancel(ctx)
 	var running sync.WaitGroup
 	running.Go(func() {
-		for pause(renewing, renewEvery) == nil {
+		for sleep.For(renewing, renewEvery) == nil {
 			tell(renewing, clusterinfo.BackupRenew)
 		}
 	})

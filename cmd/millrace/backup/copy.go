@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/guard"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/state"
 )
@@ -359,7 +360,7 @@ func (c *copier) measure(ctx context.Context, p *partition, h *held, s *segment)
 			}
 			return c.judge(p, h, k, bad)
 		}
-		if err := pause(ctx, appending); err != nil {
+		if err := sleep.For(ctx, appending); err != nil {
 			return 0, nil, err
 		}
 		if h.size, err = h.file.Size(); err != nil {
@@ -425,18 +426,6 @@ func (c *copier) judge(p *partition, h *held, k *walk, bad error) (int64, *Damag
 		at += int64(len(b))
 	}
 	return size, &Damage{name, k.Pos, bad.Error()}, h.file.Sync()
-}
-
-// pause waits.
-func pause(ctx context.Context, d time.Duration) error {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-t.C:
-		return nil
-	}
 }
 
 // total is how many bytes of logs and checkpoints there are to copy, for the progress.

@@ -19,6 +19,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/datadir"
 	"github.com/millrace-mq/millrace/cmd/millrace/operate"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/protocol"
 	wire "github.com/millrace-mq/millrace/protocol/operate"
 )
@@ -162,10 +163,7 @@ func (b *bundle) gather(ctx context.Context) {
 	b.sample(ctx, cl, 1)
 	began := b.c.Now()
 	b.profile(ctx)
-	select {
-	case <-time.After(b.o.interval - b.c.Now().Sub(began)):
-	case <-ctx.Done():
-	}
+	_ = sleep.For(ctx, b.o.interval-b.c.Now().Sub(began)) // cancellation only shortens the wait
 	b.sample(ctx, cl, 2)
 	if cl != nil {
 		lines, err := operate.LogLines(ctx, cl)

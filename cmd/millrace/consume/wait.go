@@ -11,6 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -36,9 +37,7 @@ func (o *consumeOptions) connect(ctx context.Context, c *cli.Call, work func(*cl
 			o.waitingSince = began
 			c.Notice("waiting for the broker at %s (%v)", c.Addr, err)
 		}
-		select {
-		case <-time.After(lookForBroker):
-		case <-ctx.Done():
+		if sleep.For(ctx, lookForBroker) != nil {
 			return errors.New("interrupted while waiting for the broker")
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -217,11 +218,7 @@ func deleteGroup(ctx context.Context, cl *client.Client, name string) (partition
 		if derr != nil || len(info.Members) > 0 {
 			return partitions, err
 		}
-		pause := time.NewTimer(deletePause)
-		select {
-		case <-pause.C:
-		case <-ctx.Done():
-			pause.Stop()
+		if sleep.For(ctx, deletePause) != nil {
 			return partitions, err
 		}
 	}

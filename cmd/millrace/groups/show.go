@@ -11,6 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -91,12 +92,8 @@ func show(ctx context.Context, c *cli.Call, cl *client.Client, over time.Duratio
 	before := info
 	if over > 0 {
 		began := c.Now()
-		pause := time.NewTimer(over)
-		defer pause.Stop()
-		select {
-		case <-pause.C:
-		case <-ctx.Done():
-			return ctx.Err()
+		if err := sleep.For(ctx, over); err != nil {
+			return err
 		}
 		if info, err = Look(ctx, cl, c.Args[0]); err != nil {
 			return err

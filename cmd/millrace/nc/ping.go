@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -75,10 +76,7 @@ func micros(us float64) string { return fmt.Sprintf("%.3f ms", us/1000) }
 func (l *line) pings(ctx context.Context, c *cli.Call, n int, interval time.Duration) (times []time.Duration, err error) {
 	for i := range n {
 		if i > 0 && interval > 0 {
-			select {
-			case <-ctx.Done():
-			case <-time.After(interval):
-			}
+			_ = sleep.For(ctx, interval) // cancellation only shortens the wait
 		}
 		if ctx.Err() != nil {
 			return times, nil // what there is is told

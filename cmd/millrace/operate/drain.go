@@ -10,6 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/operate"
 )
@@ -93,10 +94,7 @@ func drain(ctx context.Context, c *cli.Call, cl *client.Client) error {
 			c.Notice("%s", drainLine(&now))
 		}
 		last, ask.Begin = now, false
-		select {
-		case <-ctx.Done(): // the next question finds out why
-		case <-time.After(drainLook):
-		}
+		_ = sleep.For(ctx, drainLook) // the next request reports a cancellation
 	}
 	facts := drainFactsOf(&last)
 	facts.State = "gone"

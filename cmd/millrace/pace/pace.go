@@ -4,6 +4,8 @@ package pace
 import (
 	"context"
 	"time"
+
+	"github.com/millrace-mq/millrace/internal/base/sleep"
 )
 
 // Pace limits the average rate per second over a whole task, and catches up after delays.
@@ -34,12 +36,5 @@ func (p *Pace) Wait(ctx context.Context, n int64) error {
 	if left < time.Millisecond {
 		return ctx.Err()
 	}
-	t := time.NewTimer(left)
-	defer t.Stop()
-	select {
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-t.C:
-		return nil
-	}
+	return sleep.For(ctx, left)
 }

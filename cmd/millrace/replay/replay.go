@@ -17,6 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/pace"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/base/plural"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -295,10 +296,7 @@ func (r *replay) same(ctx context.Context, topic string, id uint64) error {
 		case err == nil, ctx.Err() != nil, !r.link.Down() && !errors.Is(err, client.ErrDisconnected):
 			return err
 		}
-		select {
-		case <-time.After(askAgain):
-		case <-ctx.Done():
-		}
+		_ = sleep.For(ctx, askAgain) // cancellation only shortens the wait
 	}
 }
 

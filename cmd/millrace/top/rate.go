@@ -75,15 +75,3 @@ func between(before, now look) Rates {
 	r.CPU = grown("cpu_nanos") / span / 1e7
 	return r
 }
-
-// pause waits, or says that the command was interrupted.
-func pause(ctx context.Context, d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
-}

@@ -10,6 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/status"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
 )
 
 // minInterval bounds how often a broker is asked.
@@ -52,7 +53,7 @@ func statLines(ctx context.Context, c *cli.Call, cl *client.Client, every time.D
 	}
 	out := statPrinter(c)
 	for n := int64(0); lines == 0 || n < lines; n++ {
-		if !pause(ctx, every) {
+		if sleep.For(ctx, every) != nil {
 			return nil
 		}
 		now, err := lookAt(ctx, cl, c.Now)

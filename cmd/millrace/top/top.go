@@ -13,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/status"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
 )
 
 // Top is the command top.
@@ -79,7 +80,7 @@ func watch(ctx context.Context, c *cli.Call, cl *client.Client, every time.Durat
 	}
 	for n := int64(0); looks == 0 || n < looks; n++ {
 		if screen == nil {
-			if !pause(ctx, every) {
+			if sleep.For(ctx, every) != nil {
 				return nil
 			}
 		} else if key, err := screen.Key(ctx, every); err != nil || key == 'q' || ctx.Err() != nil {

@@ -3,7 +3,6 @@ package partition
 import (
 	"context"
 	"sync"
-	"time"
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -123,18 +122,6 @@ func (c *CompactionRuns) Last() (state protocol.CleanupState, runs uint32, repor
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.state, c.runs, c.report, c.err
-}
-
-// Pause waits for d, or until ctx ends.
-func Pause(ctx context.Context, d time.Duration) error {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
 }
 
 // interrupt cancels the current run without waiting for it.

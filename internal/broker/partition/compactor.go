@@ -7,6 +7,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/code"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -151,7 +152,7 @@ func (p *Partition) compactLog(ctx context.Context) (r storage.CompactReport, er
 		pin = held + 1
 	}
 	rate := max(0, p.rt.CompactRate())
-	return log.Compact(ctx, storage.CompactOptions{DeleteRetention: max(p.topic.Settings().DeleteRetention, 1), Pin: pin, Rate: rate, Wait: Pause, Spent: spent.Record})
+	return log.Compact(ctx, storage.CompactOptions{DeleteRetention: max(p.topic.Settings().DeleteRetention, 1), Pin: pin, Rate: rate, Wait: sleep.For, Spent: spent.Record})
 }
 
 // spent identifies the control records that are obsolete once both checkpoints cover the current end of the log.

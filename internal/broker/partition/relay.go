@@ -11,6 +11,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/boundary"
 	"github.com/millrace-mq/millrace/broker/wait"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -109,7 +110,7 @@ func (l lane) run(ctx context.Context, relay Relay) {
 			l.finish(d.Parcels)
 		case ctx.Err() == nil:
 			l.failed(began, err)
-			_ = Pause(ctx, pause) // the loop checks ctx
+			_ = sleep.For(ctx, pause) // the loop checks ctx
 			pause = min(2*pause, retryPause)
 		}
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/boundary"
 	"github.com/millrace-mq/millrace/broker/schedule"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -49,7 +50,7 @@ func (p *Partition) relocate(ctx context.Context, log *storage.Log, offset, keep
 		start := p.rt.Now()
 		if err = c.Step(); err == nil && !c.Done {
 			took := time.Duration(p.rt.Now() - start)
-			err = Pause(ctx, min(max(took, schedule.ShortestPause), schedule.LongestPause))
+			err = sleep.For(ctx, min(max(took, schedule.ShortestPause), schedule.LongestPause))
 		}
 	}
 	if err == nil && c.Index > 0 {

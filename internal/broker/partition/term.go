@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -151,7 +152,7 @@ const (
 func (p *Partition) awaitFollowers(ctx context.Context) error {
 	want := p.log.Sealed() + 1
 	for waited := time.Duration(0); waited < followerWait && min(p.writer.Replicated(), p.log.Visible().Index) < want; waited += followerPoll {
-		if err := Pause(ctx, followerPoll); err != nil {
+		if err := sleep.For(ctx, followerPoll); err != nil {
 			return err
 		}
 	}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/boundary"
 	"github.com/millrace-mq/millrace/broker/code"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -339,7 +340,7 @@ func (p *Partition) HoldTransactions(ctx context.Context) (waiting *txn.Target) 
 			}
 		}
 		p.unlockState()
-		if waiting == nil || Pause(ctx, relayPause) != nil {
+		if waiting == nil || sleep.For(ctx, relayPause) != nil {
 			break
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/base/addrlist"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -85,7 +86,7 @@ func (k *link) admit(ctx context.Context, claim hello, addrs []string) error {
 		return refusal
 	}
 	for !k.occupy(claim) { // after a power cut, the old connections take a moment to time out
-		if !pause(ctx, o.Timeout/pingsPerTimeout) {
+		if sleep.For(ctx, o.Timeout/pingsPerTimeout) != nil {
 			return &protocol.Error{Code: protocol.NoQuorum,
 				Detail: fmt.Sprintf("another process of member %s than the one at %q is connected to node %s", k.node, claim.Addr, o.Self),
 				Hint:   "if both are running, one uses a copy of the other's data directory: stop the copy"}
@@ -175,15 +176,5 @@ func (n *Net) yieldTo(addr string) {
 			n.stop()
 			o.OnCopy(addr)
 		})
-	}
-}
-
-// pause returns false if ctx ends before d has passed.
-func pause(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-time.After(d):
-		return true
-	case <-ctx.Done():
-		return false
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/base/addrlist"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -134,7 +135,7 @@ func (k *link) locate(ctx context.Context, addrs []string) string {
 				k.fail(addr, err)
 			}
 			mu.Unlock()
-			if !pause(ctx, k.net.options.Timeout/pingsPerTimeout) {
+			if sleep.For(ctx, k.net.options.Timeout/pingsPerTimeout) != nil {
 				return "", ctx.Err()
 			}
 		}

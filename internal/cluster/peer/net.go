@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/base/addrlist"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -320,7 +321,7 @@ func (n *Net) probeSeeds() {
 	var probes sync.WaitGroup
 	for _, seed := range n.options.Seeds {
 		probes.Go(func() {
-			for running := n.life.Err() == nil; running; running = pause(n.life, n.options.Timeout) {
+			for running := n.life.Err() == nil; running; running = sleep.For(n.life, n.options.Timeout) == nil {
 				missing := !answered.Load()
 				for _, k := range *n.links.Load() {
 					missing = missing || k.session.Load() == nil

@@ -12,6 +12,7 @@ import (
 
 	"github.com/millrace-mq/millrace/cmd/millrace/nc/session"
 	"github.com/millrace-mq/millrace/internal/base/addrlist"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
 )
 
 // maxConnections bounds the clients at one time; further ones wait in the kernel.
@@ -191,10 +192,8 @@ func (l *lane) write(ctx context.Context, to net.Conn, b []byte) error {
 	for len(b) > 0 {
 		n := l.size(len(b))
 		if d := l.delay(); d > 0 {
-			select {
-			case <-ctx.Done():
-				return ctx.Err()
-			case <-time.After(d):
+			if err := sleep.For(ctx, d); err != nil {
+				return err
 			}
 		}
 		if _, err := to.Write(b[:n]); err != nil {
