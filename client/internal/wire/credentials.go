@@ -2,17 +2,13 @@ package wire
 
 import (
 	"context"
-	"crypto/rand"
 	"crypto/tls"
-	"encoding/base64"
 	"errors"
 	"net"
-	"slices"
-	"strings"
 
+	"github.com/millrace-mq/millrace/internal/protocol/authn"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/scram"
 )
 
 // Credentials configure authentication and encryption. Password and Token are called for each connection, so that
@@ -54,16 +50,6 @@ func overTCP(nc net.Conn) bool {
 	return ok
 }
 
-// overheard reports whether traffic can be read in transit: it is unencrypted and leaves this machine. The
-// application is responsible for transports other than TCP.
-func overheard(nc net.Conn) bool {
-	if _, ok := nc.(*tls.Conn); ok {
-		return false
-	}
-	peer, ok := nc.RemoteAddr().(*net.TCPAddr)
-	return ok && !peer.IP.IsLoopback()
-}
-
 // authenticate logs in to the broker.
 //
 // Errors: Unauthenticated if the client has no credentials or the broker rejects them; Denied if the broker cannot
@@ -72,87 +58,21 @@ func (c *Conn) authenticate() error {
 	cr := &c.peer.Credentials
 	switch {
 	case cr.Token != nil:
-		return c.showToken(cr)
+		return authn.Exchange(c.ask).Token(c.nc, cr.checkedToken)
 	case cr.Password != nil:
-		return c.tryPasswords(cr)
+		password, err := cr.Password()
+		if err != nil {
+			return err
+		}
+		return authn.Exchange(c.ask).Password(cr.User, password, &c.peer.withoutBOM)
 	}
 	return &protocol.Error{Code: protocol.Unauthenticated, Detail: "the broker requires authentication, and the client has no password or token"}
 }
 
-func (c *Conn) showToken(cr *Credentials) error {
-	if overheard(c.nc) {
-		return &protocol.Error{Code: protocol.Denied, Detail: "a token cannot be sent over an unencrypted network connection", Hint: "use TLS, or a password"}
-	}
+func (cr *Credentials) checkedToken() (string, error) {
 	token, err := cr.Token()
-	if err == nil {
-		err = access.CheckToken(token)
-	}
 	if err != nil {
-		return err
+		return "", err
 	}
-	reply, err := c.authStep(access.MechanismToken, token)
-	if err == nil && !reply.Done {
-		err = &protocol.Error{Code: protocol.BadFrame, Detail: "AUTH: the token exchange did not complete"}
-	}
-	return err
-}
-
-// tryPasswords authenticates with the password. One that starts with a byte order mark is tried with and without it,
-// starting with the form that the broker last accepted.
-func (c *Conn) tryPasswords(cr *Credentials) error {
-	password, err := cr.Password()
-	if err != nil {
-		return err
-	}
-	plain, marked := strings.CutPrefix(password, "\ufeff")
-	forms := []string{password, plain}
-	switch {
-	case !marked || len(password) > scram.MaxPassword:
-		forms = forms[1:]
-	case c.peer.withoutBOM.Load():
-		slices.Reverse(forms)
-	}
-	for _, form := range forms {
-		if err = c.provePassword(cr.User, form); err == nil {
-			c.peer.withoutBOM.Store(form == plain)
-		}
-		if !errors.Is(err, protocol.Unauthenticated) {
-			break
-		}
-	}
-	return err
-}
-
-func (c *Conn) provePassword(user, password string) error {
-	var nonce [scram.NonceSize]byte
-	if _, err := rand.Read(nonce[:]); err != nil {
-		return err
-	}
-	x, err := scram.NewClient(user, password, base64.StdEncoding.EncodeToString(nonce[:]))
-	if err != nil {
-		return err
-	}
-	reply, err := c.authStep(scram.Mechanism, x.First())
-	if err != nil {
-		return err
-	}
-	final, err := x.Final(reply.Data)
-	if err != nil {
-		return err
-	}
-	if reply, err = c.authStep(scram.Mechanism, final); err != nil {
-		return err
-	}
-	if !reply.Done {
-		return &protocol.Error{Code: protocol.BadFrame, Detail: "AUTH: the SCRAM exchange did not complete"}
-	}
-	return x.Verify(reply.Data)
-}
-
-func (c *Conn) authStep(mechanism, data string) (reply access.AuthReply, err error) {
-	b, err := c.ask(protocol.OpAuth, (&access.Auth{Mechanism: mechanism, Data: data}).AppendTo(nil))
-	if err == nil {
-		err = reply.Decode(b)
-	}
-	return reply, err
+	return token, access.CheckToken(token)
 }

@@ -1,0 +1,98 @@
+// Package authn is the client's side of authentication, for the Go client and for commands that use raw connections.
+package authn
+
+import (
+	"crypto/rand"
+	"crypto/tls"
+	"encoding/base64"
+	"errors"
+	"net"
+	"slices"
+	"strings"
+	"sync/atomic"
+
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/access"
+	"github.com/millrace-mq/millrace/protocol/scram"
+)
+
+// Exchange sends a request on a connection that has sent HELLO, and returns the body of the response.
+type Exchange func(op protocol.Opcode, args []byte) ([]byte, error)
+
+// Token authenticates with the token that read returns. nc is the connection of the exchange.
+//
+// Errors: Denied if the token would leave this machine over unencrypted TCP; the application is responsible for other
+// transports.
+func (x Exchange) Token(nc net.Conn, read func() (string, error)) error {
+	_, encrypted := nc.(*tls.Conn)
+	if peer, tcp := nc.RemoteAddr().(*net.TCPAddr); tcp && !encrypted && !peer.IP.IsLoopback() {
+		return &protocol.Error{Code: protocol.Denied, Detail: "a token cannot be sent over an unencrypted network connection", Hint: "use TLS, or a password"}
+	}
+	token, err := read()
+	if err != nil {
+		return err
+	}
+	reply, err := x.step(access.MechanismToken, token)
+	if err == nil && !reply.Done {
+		err = &protocol.Error{Code: protocol.BadFrame, Detail: "AUTH: the token exchange did not complete"}
+	}
+	return err
+}
+
+// Password authenticates with SCRAM. A password that starts with a byte order mark is tried with and without it,
+// starting with the form that the broker last accepted, which withoutBOM records.
+//
+// Errors: Denied if the broker cannot prove that it knows the password.
+func (x Exchange) Password(user, password string, withoutBOM *atomic.Bool) (err error) {
+	plain, marked := strings.CutPrefix(password, "\ufeff")
+	forms := []string{password, plain}
+	switch {
+	case !marked || len(password) > scram.MaxPassword:
+		forms = forms[1:]
+	case withoutBOM.Load():
+		slices.Reverse(forms)
+	}
+	for _, form := range forms {
+		if err = x.prove(user, form); err == nil {
+			withoutBOM.Store(form == plain)
+		}
+		if !errors.Is(err, protocol.Unauthenticated) {
+			break
+		}
+	}
+	return err
+}
+
+func (x Exchange) prove(user, password string) error {
+	var nonce [scram.NonceSize]byte
+	if _, err := rand.Read(nonce[:]); err != nil {
+		return err
+	}
+	proof, err := scram.NewClient(user, password, base64.StdEncoding.EncodeToString(nonce[:]))
+	if err != nil {
+		return err
+	}
+	reply, err := x.step(scram.Mechanism, proof.First())
+	if err != nil {
+		return err
+	}
+	final, err := proof.Final(reply.Data)
+	if err != nil {
+		return err
+	}
+	if reply, err = x.step(scram.Mechanism, final); err != nil {
+		return err
+	}
+	if !reply.Done {
+		return &protocol.Error{Code: protocol.BadFrame, Detail: "AUTH: the SCRAM exchange did not complete"}
+	}
+	return proof.Verify(reply.Data)
+}
+
+func (x Exchange) step(mechanism, data string) (reply access.AuthReply, err error) {
+	b, err := x(protocol.OpAuth, (&access.Auth{Mechanism: mechanism, Data: data}).AppendTo(nil))
+	if err == nil {
+		err = reply.Decode(b)
+	}
+	return reply, err
+}
