@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/base/parallel"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -329,22 +330,7 @@ func (s *Session) Subscribe(ctx context.Context, topic string, partition uint32,
 // InParallel calls do for 0 to n-1, with one goroutine for every share of calls and at most fanOut. Calls that wait for
 // the disk take a share of 1; quick ones take more, because many requests at once would need many stacks.
 func InParallel(n, share int, do func(i int)) {
-	if n <= share {
-		for i := range n {
-			do(i)
-		}
-		return
-	}
-	var next atomic.Int64
-	var workers sync.WaitGroup
-	for range min((n+share-1)/share, fanOut) {
-		workers.Go(func() {
-			for i := int(next.Add(1)) - 1; i < n; i = int(next.Add(1)) - 1 {
-				do(i)
-			}
-		})
-	}
-	workers.Wait()
+	parallel.Range(n, min((n+share-1)/share, fanOut), do)
 }
 
 // Each is inParallel that returns the first error by index.
