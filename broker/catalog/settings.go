@@ -97,15 +97,6 @@ func SettingsOf(list, defaults protocol.TopicSettings) (Settings, error) {
 	return s, s.checkArchive()
 }
 
-// RollBytes is the size at which a segment is sealed: SegmentBytes, or a quarter of RetentionBytes if that is less,
-// because retention removes only whole segments. It is never below the minimum of segment_bytes.
-func (s *Settings) RollBytes() int64 {
-	if s.RetentionBytes == 0 || s.Cleanup&protocol.CleanupDelete == 0 {
-		return s.SegmentBytes
-	}
-	return min(s.SegmentBytes, max(s.RetentionBytes/4, int64(protocol.SettingSegmentBytes.Spec().Min)))
-}
-
 // checkArchive refuses an archive that would keep nothing: retention takes records when they are too old for it.
 func (s *Settings) checkArchive() error {
 	if !s.Archive || s.ArchiveRetention == 0 || s.Cleanup != protocol.CleanupDelete || s.Retention == 0 || s.ArchiveRetention > s.Retention {

@@ -109,7 +109,7 @@ func (p *Partition) Log() *storage.Log { return p.log }
 
 // LogOptions returns the options of a standalone log, with the callbacks of this partition.
 func (p *Partition) LogOptions(s *catalog.Settings) storage.LogOptions {
-	return storage.LogOptions{SegmentBytes: s.RollBytes(), SegmentAge: s.SegmentAge, Durable: s.Durable(),
+	return storage.LogOptions{SegmentBytes: seam.RollBytes(s), SegmentAge: s.SegmentAge, Durable: s.Durable(),
 		Archive: s.Archive, ArchiveAge: s.ArchiveRetention, ArchiveBytes: s.ArchiveBytes, OnDurable: p.onDurable, OnFail: p.onFail}
 }
 

@@ -9,6 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/boundary"
 	"github.com/millrace-mq/millrace/broker/catalog"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -42,7 +43,7 @@ func (p *Partition) enforceRetention(ctx context.Context, log *storage.Log, s *c
 	}
 	full := p.diskFull()
 	if full {
-		if err := p.sealOversized(log, size, s.RollBytes()); err != nil {
+		if err := p.sealOversized(log, size, seam.RollBytes(s)); err != nil {
 			return err
 		}
 	}

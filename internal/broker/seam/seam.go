@@ -130,10 +130,19 @@ type Host interface {
 	Serve(ctx context.Context, p meta.PartitionID, request []byte) (reply []byte, err error)
 }
 
+// RollBytes is the size at which a segment is sealed: SegmentBytes, or a quarter of RetentionBytes if that is less,
+// because retention removes only whole segments. It is never below the minimum of segment_bytes.
+func RollBytes(s *catalog.Settings) int64 {
+	if s.RetentionBytes == 0 || s.Cleanup&protocol.CleanupDelete == 0 {
+		return s.SegmentBytes
+	}
+	return min(s.SegmentBytes, max(s.RetentionBytes/4, int64(protocol.SettingSegmentBytes.Spec().Min)))
+}
+
 // LogOptions returns the options of a topic's logs, without callbacks. The cluster sets them on its replicas when it
 // opens them and after each change of the topic.
 func LogOptions(t *meta.Topic) (storage.LogOptions, error) {
 	s, err := catalog.SettingsOf(t.Settings, nil)
-	return storage.LogOptions{SegmentBytes: s.RollBytes(), SegmentAge: s.SegmentAge, Durable: true,
+	return storage.LogOptions{SegmentBytes: RollBytes(&s), SegmentAge: s.SegmentAge, Durable: true,
 		Archive: s.Archive, ArchiveAge: s.ArchiveRetention, ArchiveBytes: s.ArchiveBytes}, err
 }
