@@ -9,6 +9,9 @@ import "fmt"
 // it started none. The broker gives back everything that it leased to the consumer from there on, without counting the
 // attempt, and ends the consumer's pool subscriptions with lower numbers, on whatever connection they are.
 //
+// With QueueDetached, which 0.2.0 refuses here, nothing is given back, and CreditPrefetch does not hold back a first
+// delivery.
+//
 //	queuesubscribe | lease u64 | offset u64
 type PoolSubscribe struct {
 	QueueSubscribe
@@ -33,8 +36,8 @@ func (m *PoolSubscribe) Decode(src []byte) error {
 //
 // Errors: BadRequest, and those of QueueSubscribe.Check.
 func (m *PoolSubscribe) Check() error {
-	if m.Credit != 0 || m.Flags&(QueueAscending|QueueDetached) != 0 {
-		return &Error{Code: BadRequest, Detail: fmt.Sprintf("POOL_SUBSCRIBE takes no credit and no flag but noCreate: credit %d, flags 0x%04x", m.Credit, m.Flags)}
+	if m.Credit != 0 || m.Flags&QueueAscending != 0 {
+		return &Error{Code: BadRequest, Detail: fmt.Sprintf("POOL_SUBSCRIBE takes no credit and no flag but noCreate and detached: credit %d, flags 0x%04x", m.Credit, m.Flags)}
 	}
 	return m.QueueSubscribe.Check()
 }

@@ -13,7 +13,8 @@ const (
 
 	// QueueDetached makes the leases independent of the connection: they last until their deadline after the
 	// subscription ends, and any connection that subscribes with the same consumer number can settle them.
-	// When there is credit but nothing to lease, the broker sends an empty DELIVER with DeliverEnd.
+	// Each message has a lease of its own.
+	// When there is credit but nothing to lease, QUEUE_SUBSCRIBE gets an empty DELIVER with DeliverEnd.
 	QueueDetached uint16 = 1 << 3
 )
 

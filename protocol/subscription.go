@@ -230,7 +230,7 @@ func (m *QueueCounts) decode(c *cursor) {
 type SubscriptionInfo struct {
 	Generation uint32 // never reused in its topic: a recreated subscription has a new one
 	Created    uint64 // ns since 1970
-	Consumers  uint32 // connected now; a consumer of several partitions counts once
+	Consumers  uint32 // connected or holding a lease; a consumer of several partitions counts once
 	Counts     QueueCounts
 	Spec       SubscriptionSpec
 	More       bool                    // more partitions follow

@@ -172,7 +172,7 @@ func (q *Queue) hand(g *grant, p *piece) {
 	g.left -= int(n)
 	g.consumer.held += int(n)
 	h := g.latest[p.lane]
-	if h != nil && h.end() == p.base && h.attempts == p.attempts+1 && uint64(h.size)+n <= MaxLease {
+	if h != nil && !g.filter.Detached && h.end() == p.base && h.attempts == p.attempts+1 && uint64(h.size)+n <= MaxLease {
 		h.records += uint16(n)
 		h.left, h.size = h.records, h.records
 		g.rec.Grants[g.entry[p.lane]].Records = uint32(h.records)

@@ -9,6 +9,9 @@ type Filter struct {
 	// NoSuspects stops at the first message that is on its last attempt after a lost lease: it may be what kills its
 	// consumers, or have been lost together with such a message.
 	NoSuspects bool
+	// Detached gives each message a lease of its own. It also exempts first deliveries from Prefetch: with one attempt,
+	// a consumer that cannot say how many workers are idle would otherwise never get a batch.
+	Detached bool
 }
 
 // Outcome reports what a call of LeaseFiltered encountered.
@@ -64,7 +67,10 @@ func (q *Queue) lastAttempt(attempts uint16) bool {
 
 // admit reports whether the filter lets p, which it may shorten, be leased. If not, the call ends.
 func (q *Queue) admit(g *grant, p *piece) bool {
-	if !q.lastAttempt(p.attempts) {
+	if g.filter.Detached {
+		p.end = p.base + 1
+	}
+	if !q.lastAttempt(p.attempts) || g.filter.Detached && p.attempts == 0 {
 		return true
 	}
 	g.met |= MetLastAttempt

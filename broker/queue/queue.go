@@ -1,6 +1,8 @@
 package queue
 
 import (
+	"iter"
+	"maps"
 	"math"
 
 	"github.com/millrace-mq/millrace/protocol"
@@ -120,6 +122,9 @@ func (q *Queue) InFlight(consumer uint64) int {
 	}
 	return 0
 }
+
+// Holders returns the consumers that hold a lease, in no order.
+func (q *Queue) Holders() iter.Seq[uint64] { return maps.Keys(q.consumers) }
 
 // Counts returns the message counts in constant time. They are always Balanced.
 func (q *Queue) Counts() protocol.QueueCounts {

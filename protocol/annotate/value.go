@@ -107,7 +107,7 @@ var Values = []ValueSpec{
 	{"subscription create flags", true, uint64(protocol.SubscriptionAlter), "alter", "an existing subscription gets the given settings"},
 	{"queue flags", true, uint64(protocol.QueueNoCreate), "noCreate", "a missing subscription is an error"},
 	{"queue flags", true, uint64(protocol.QueueAscending), "ascending", "with noCreate: one pass in offset order over what is ready, from the offset that the subscriptionspec names; ordered subscriptions ignore it"},
-	{"queue flags", true, uint64(protocol.QueueDetached), "detached", "leases last until their deadline after the subscription ends; an empty DELIVER with the flag end says that nothing is ready"},
+	{"queue flags", true, uint64(protocol.QueueDetached), "detached", "each message has its own lease, which lasts until its deadline after the subscription ends; without a pool, an empty DELIVER with the flag end says that nothing is ready"},
 	{"schedule flags", true, uint64(protocol.ScheduleCountsOnly), "countsOnly", "no items"},
 	{"subscription kind", false, uint64(protocol.KindGroup), "group", "competing workers"},
 	{"subscription kind", false, uint64(protocol.KindSubscriber), "subscriber", "one receiver with its own copy, shared by its connections"},

@@ -6,11 +6,9 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client/internal/wire"
+	"github.com/millrace-mq/millrace/internal/message/lanes"
 	"github.com/millrace-mq/millrace/protocol"
 )
-
-// suspectGap is how long a suspect has to kill the process before the next one is requested.
-const suspectGap = 50 * time.Millisecond
 
 // pool shares a consumer's window among its partitions. It lives in the client because the partitions may be on
 // different brokers. Each partition reports what is ready in it; when the window has room, the pool picks a lane, picks
@@ -26,7 +24,7 @@ const suspectGap = 50 * time.Millisecond
 //
 // A suspect is a message on its last attempt after a lost lease. Messages that were lost with one process come back
 // together, and the one that killed it could do so again before the others start. So suspects are requested singly,
-// each when no handler is running or suspectGap after the previous one.
+// each when no handler is running or lanes.SuspectGap after the previous one.
 //
 // Ownership: guarded by the consumer's mu.
 type pool struct {
@@ -37,13 +35,12 @@ type pool struct {
 	immediate int   // unanswered immediate requests
 	unknown   int   // partitions whose first status is due
 	suspect   bool  // a request with protocol.CreditSuspect is unanswered
-	suspectAt int64 // when the last suspect came, plus suspectGap
+	suspectAt int64 // when the last suspect came, plus lanes.SuspectGap
 	turns     []*queuePart
 	probes    []*queuePart // whose hints are to be refreshed
 
-	next   [protocol.Lanes]int    // the partition that is tried first
-	served [protocol.Lanes]uint64 // virtual time of weighted fair queuing
-	clock  uint64                 // served of the lane that was asked for last
+	next  [protocol.Lanes]int // the partition that is tried first
+	lanes lanes.Scheduler
 }
 
 // poolPart is what the pool knows of one partition on the present connection.
@@ -177,18 +174,14 @@ func (c *consumer) choose() (*queuePart, request) {
 	}
 	r.n = min(r.n, int(p.ready[lane]))
 	if !alone && !o.strict {
-		r.n = min(r.n, max(1, w.size*int(protocol.LaneWeights[lane])/100))
+		r.n = min(r.n, lanes.Share(lane, w.size))
 	}
-	r.flags |= (protocol.CreditSkip<<protocol.Lanes - protocol.CreditSkip) &^ (protocol.CreditSkip << lane)
+	r.flags |= lanes.Only(lane)
 	p.ready[lane] -= uint32(r.n)
 	o.next[lane] = int(p.number) + 1
-	o.served[lane] += uint64(r.n) * laneCost(lane)
-	o.clock = o.served[lane]
+	o.lanes.Charge(lane, r.n)
 	return p, r
 }
-
-// laneCost is the virtual time of one message of a lane.
-func laneCost(l protocol.Lane) uint64 { return 1 << 16 / uint64(protocol.LaneWeights[l]) }
 
 // pick returns the lane whose turn it is and the next partition that can be asked for it, nil if there is none. alone
 // reports that no other lane has messages. With strict lanes a lane also keeps its turn while a request for it is
@@ -204,19 +197,7 @@ func (c *consumer) pick() (_ *queuePart, lane protocol.Lane, alone bool) {
 			present[p.request.lane] = true
 		}
 	}
-	lane, alone = protocol.Lanes, true
-	for l := range protocol.Lanes {
-		switch {
-		case !present[l]:
-			o.served[l] = max(o.served[l], o.clock) // an empty lane saves up nothing
-		case lane == protocol.Lanes:
-			lane = l
-		default:
-			if alone = false; !o.strict && o.served[l]+laneCost(l) < o.served[lane]+laneCost(lane) {
-				lane = l
-			}
-		}
-	}
+	lane, alone = o.lanes.Pick([protocol.Lanes]bool(present[:]), o.strict)
 	for i := 0; lane < protocol.Lanes && i < len(c.parts); i++ {
 		if p := c.parts[(o.next[lane]+i)%len(c.parts)]; p.ready[lane] > 0 && !p.asking {
 			return p, lane, alone
@@ -278,8 +259,8 @@ func (c *consumer) endRequest(p *queuePart, last, suspect bool) {
 		o.suspect = false
 	}
 	if r.flags&protocol.CreditSuspect != 0 && suspect {
-		o.suspectAt = p.heard + int64(suspectGap)
-		time.AfterFunc(suspectGap, c.refill)
+		o.suspectAt = p.heard + int64(lanes.SuspectGap)
+		time.AfterFunc(lanes.SuspectGap, c.refill)
 	}
 	if r.first {
 		p.unknown = false

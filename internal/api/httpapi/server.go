@@ -28,6 +28,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/guard"
 	"github.com/millrace-mq/millrace/broker/metrics"
+	"github.com/millrace-mq/millrace/internal/api/lease"
 	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/internal/broker/inproc"
 	"github.com/millrace-mq/millrace/protocol"
@@ -80,9 +81,9 @@ type Server struct {
 	credentials credentials
 	throttle    throttle
 	sessions    *native.Sessions[sessionKey]
+	receiver    lease.Receiver
 
-	inflight atomic.Int64  // bytes
-	rotation atomic.Uint32 // spreads receives over partitions
+	inflight atomic.Int64 // bytes
 
 	deadline atomic.Pointer[sharedDeadline]
 
@@ -105,6 +106,7 @@ func Start(l net.Listener, o Options) *Server {
 	o.Subscriptions = cmp.Or(o.Subscriptions, protocol.MaxSubscriptions)
 	s := &Server{options: o, addr: l.Addr().String(), broker: inproc.Listen()}
 	s.stopping, s.stop = context.WithCancel(context.Background())
+	s.receiver.Log = o.Log
 	s.sessions = native.NewSessions[sessionKey](native.Options{Client: clientName, Handles: o.Handles, Subscriptions: o.Subscriptions})
 	s.credentials.init()
 	table := routes()

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/api/lease"
 	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/internal/api/recordjson"
 	"github.com/millrace-mq/millrace/internal/message/txn"
@@ -67,15 +68,15 @@ func ackAndPublish(x *exchange, s *session, in *ackAndPublishInput) (transacted,
 	}
 	r := txn.Request{Input: txn.Input{Name: in.Queue}}
 	for i, text := range in.Receipts {
-		one, ok := decodeReceipt(&in.queuePath, text)
+		one, ok := lease.DecodeReceipt(in.name(), text)
 		switch {
 		case !ok:
 			return transacted{}, badRequest("receipt %d, %.60q, is not from queue %q of topic %s", i+1, text, in.Queue, in.Topic)
-		case i > 0 && (one.partition != r.Partition || one.consumer != r.Input.Consumer):
+		case i > 0 && (one.Partition != r.Partition || one.Consumer != r.Input.Consumer):
 			return transacted{}, badRequest("receipts 1 and %d are from different partitions or receive requests; a transaction takes those of one", i+1)
 		}
-		r.Partition, r.Input.Consumer = one.partition, one.consumer
-		r.Input.Acks = append(r.Input.Acks, protocol.SettleItem{Lease: one.lease, Base: one.offset, Records: 1})
+		r.Partition, r.Input.Consumer = one.Partition, one.Consumer
+		r.Input.Acks = append(r.Input.Acks, protocol.SettleItem{Lease: one.Lease, Base: one.Offset, Records: 1})
 	}
 	r.Input.Acks = txn.JoinAcks(r.Input.Acks)
 	return transacted{Count: len(in.Messages), Acked: len(in.Receipts)}, transact(x, s, in.Topic, r, in.Messages)

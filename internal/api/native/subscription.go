@@ -30,7 +30,8 @@ type Delivery struct {
 	Flags     protocol.DeliverFlags
 	Watermark uint64
 	Grants    []protocol.Grant
-	Frames    []byte // nil if the inbox had no room for them
+	Status    protocol.PoolStatus // with protocol.DeliverStatus
+	Frames    []byte              // nil if the inbox had no room for them
 	Err       error
 }
 
@@ -94,12 +95,16 @@ func (in *Inbox) Wait(ctx context.Context, timer <-chan time.Time, stop <-chan s
 }
 
 // readDelivery reads the frames that follow a DELIVER header and passes them to their subscription.
-func (l *link) readDelivery(h *protocol.Header, leases []byte, in *protocol.Reader) error {
-	grants, err := protocol.DecodeGrants(nil, leases)
+func (l *link) readDelivery(h *protocol.Header, payload []byte, in *protocol.Reader) (err error) {
+	d := Delivery{Flags: h.DeliverFlags(), Watermark: h.Offset(), Frames: make([]byte, 0, h.RunBytes())}
+	if d.Flags&protocol.DeliverStatus != 0 {
+		err = d.Status.Decode(payload)
+	} else {
+		d.Grants, err = protocol.DecodeGrants(nil, payload)
+	}
 	if err != nil {
 		return err
 	}
-	d := Delivery{Flags: h.DeliverFlags(), Watermark: h.Offset(), Grants: grants, Frames: make([]byte, 0, h.RunBytes())}
 	for len(d.Frames) < int(h.RunBytes()) {
 		frame, err := in.Next()
 		if err != nil {
@@ -159,9 +164,13 @@ func (s *Subscription) ended(_ []byte, err error) {
 }
 
 // Credit allows n more bytes of a stream.
-func (s *Subscription) Credit(n int) {
+func (s *Subscription) Credit(n int) { s.Request(n, 0) }
+
+// Request sends a CREDIT. Only a pool subscription takes flags.
+func (s *Subscription) Request(n int, flags uint32) {
 	var h protocol.Header
 	h.PutCredit(s.id, uint32(n))
+	h.SetCreditFlags(flags)
 	l := s.handle.link
 	l.mu.Lock()
 	l.send(&h, nil)
@@ -201,9 +210,6 @@ func (s *Subscription) Settle(ctx context.Context, items []protocol.SettleItem, 
 	}
 	return err
 }
-
-// Partition returns the number of the subscription's partition.
-func (s *Subscription) Partition() uint32 { return s.handle.name.partition }
 
 // UnsubscribeAll ends the subscriptions that are not nil. After wait has returned nil, every delivery is in its inbox.
 func UnsubscribeAll(subs []*Subscription) (wait func(context.Context) error) {

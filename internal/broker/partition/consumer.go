@@ -152,6 +152,7 @@ func (c *Consumer) lease(log *storage.Log, credit int, filter queue.Filter, dst 
 	share := (q.machine.Ready() + others) / (others + 1) // an equal share for each waiting consumer
 	r := queue.LeaseRequest{Consumer: c.options.Consumer, Holder: c.options.Holder, Credit: int(min(uint64(credit), max(share, 1))),
 		Term: p.writer.Term(), Fresh: q.fresh(log), Key: q.keys(log), Ascending: c.options.Ascending, From: c.next}
+	filter.Detached = c.options.Detached
 	for again := true; again; {
 		st.leases.Grants = st.leases.Grants[:0]
 		met = q.machine.LeaseFiltered(r, filter, st.now, &st.leases, &st.record)

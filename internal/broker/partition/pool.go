@@ -67,7 +67,9 @@ func JoinPool(c *Consumer, m *protocol.PoolSubscribe) (pc *PoolConsumer, held ui
 		other.pool.superseded = true
 	}
 	c.pool = &PoolConsumer{consumer: c, subscription: m.Subscription, watch: wait.Turn{Wake: c.options.Wake}, reported: protocol.Lanes}
-	q.machine.ReleaseAfter(number, m.Lease, m.Offset, st.now, &st.record)
+	if !c.options.Detached {
+		q.machine.ReleaseAfter(number, m.Lease, m.Offset, st.now, &st.record)
+	}
 	held = uint32(q.machine.InFlight(number))
 	_, ready, err := p.appendSettled(log, q)
 	p.unlockState(q)

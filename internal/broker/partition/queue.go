@@ -1,6 +1,7 @@
 package partition
 
 import (
+	"maps"
 	"math"
 	"sync/atomic"
 
@@ -50,6 +51,24 @@ func (q *queueState) advanceAndExpire(log *storage.Log, now int64) (seen storage
 		}
 	}
 	return seen
+}
+
+// countConsumers counts the consumers that are connected or hold a lease, and adds their numbers to seen unless it is
+// nil. state.mu is held.
+func (q *queueState) countConsumers(seen map[uint64]int) uint32 {
+	n := len(q.consumers)
+	if seen != nil {
+		maps.Copy(seen, q.numbers)
+	}
+	for number := range q.machine.Holders() {
+		if q.numbers[number] > 0 {
+			continue
+		}
+		if n++; seen != nil {
+			seen[number] = 1
+		}
+	}
+	return uint32(n)
 }
 
 // expire expires the offsets [base, end). state.mu is held.

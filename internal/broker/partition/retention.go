@@ -153,7 +153,7 @@ func (p *Partition) interest(log *storage.Log, s *catalog.Settings) (keep uint64
 	if slowest == nil || floor >= log.Visible().Offset {
 		return math.MaxUint64, nil, nil
 	}
-	h = &protocol.PartitionHold{By: by, Subscription: slowest.spec.Name, Offset: floor, Consumers: uint32(len(slowest.consumers))}
+	h = &protocol.PartitionHold{By: by, Subscription: slowest.spec.Name, Offset: floor, Consumers: slowest.countConsumers(nil)}
 	var corrupt *storage.CorruptError
 	if keep, h.Since, err = p.placeOf(log, floor); errors.As(err, &corrupt) {
 		return 0, h, nil

@@ -170,6 +170,9 @@ func (p *Partition) endLeases(log *storage.Log, now int64) (ready []*queueState,
 		q.machine.Mark = p.deadLetterMark(q)
 		st.record.Generation = q.generation
 		again := q.machine.Tick(now, tickItems, &st.record)
+		if len(st.record.Items) > 0 { // their holders were consumers until now
+			p.topic.SubscriptionUsed(q.generation)
+		}
 		_, able, err := p.appendSettled(log, q)
 		if err != nil {
 			return ready, false, err

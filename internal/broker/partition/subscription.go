@@ -3,7 +3,6 @@ package partition
 import (
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 
 	"github.com/millrace-mq/millrace/broker/queue"
@@ -154,7 +153,6 @@ func (p *Partition) QueueInfo(generation uint32, seen map[uint64]int) (info prot
 		p.unlockState()
 		return info, false
 	}
-	maps.Copy(seen, q.numbers)
 	end, ready := log.Visible().Offset, false
 	q.machine.Extend(end)
 	if err = p.probe(); err == nil { // otherwise expiries are recorded later
@@ -163,7 +161,7 @@ func (p *Partition) QueueInfo(generation uint32, seen map[uint64]int) (info prot
 		q.applySweep(sweeps[q], now)
 		_, ready, err = p.appendSettled(log, q)
 	}
-	info = protocol.SubscriptionPartition{Partition: p.number, Consumers: uint32(len(q.consumers)), Start: q.machine.Start(),
+	info = protocol.SubscriptionPartition{Partition: p.number, Consumers: q.countConsumers(seen), Start: q.machine.Start(),
 		Floor: q.machine.Floor(), End: end, Counts: q.machine.Counts()}
 	p.unlockState(q)
 	if err == nil {

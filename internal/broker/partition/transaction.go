@@ -234,6 +234,9 @@ func (p *Partition) appendAcking(in *txn.Input, r *txn.Record) (*queueState, err
 			st.meters.QueueProcessing.ObserveMany(st.now-leased, uint64(in.Acks[0].Records))
 		}
 		q.machine.ApplySettle(&acks, st.now)
+		if q.numbers[in.Consumer] == 0 { // only its leases made it a consumer
+			p.topic.SubscriptionUsed(q.generation)
+		}
 		st.outcomes.add(acks.Items)
 		p.rt.Counts.Settles.Add(uint64(len(in.Acks)))
 		return q, nil

@@ -1,0 +1,236 @@
+package httpapi_test
+
+import (
+	"fmt"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/broker/brokertest"
+	"github.com/millrace-mq/millrace/broker/server"
+	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// runQueue runs a test on a topic t with one and with six partitions, and on three nodes, where it receives on one node
+// and settles on another. disturb kills the third node, which leads partition 0.
+func runQueue(t *testing.T, test func(t *testing.T, a, b *api, disturb func())) {
+	for _, partitions := range []int{1, 6} {
+		t.Run(fmt.Sprint(partitions, " partitions"), func(t *testing.T) {
+			run(t, func(t *testing.T, a *api) {
+				a.topic("t", partitions)
+				test(t, a, a, func() {})
+			})
+		})
+	}
+	t.Run("three nodes", func(t *testing.T) {
+		runCluster(t, func(t *testing.T, c *clustertest.Cluster, on []*api) {
+			test(t, on[1], on[2], func() {
+				testenv.Sleep(100 * time.Millisecond) // a lease is sent before it is replicated
+				c.Nodes[0].Kill()
+				testenv.Sleep(10 * time.Second)
+			})
+		})
+	})
+}
+
+// jobs publishes n messages whose value is the name of their lane.
+func (a *api) jobs(partition, n int, lane string) {
+	a.t.Helper()
+	a.lines().ok(fmt.Sprint("POST /v1/topics/t/messages?partition=", partition), strings.Repeat(fmt.Sprintf(`{"value":%q,"lane":%[1]q}`+"\n", lane), n))
+}
+
+// work receives and acks n times, and counts the values at a path of the messages.
+func (a *api) work(n int, query, path string) map[string]int {
+	a.t.Helper()
+	counts := map[string]int{}
+	for range n {
+		r := a.ok("POST" + q + "/receive" + query)
+		for value := range strings.FieldsSeq(r.get("messages.*." + path)) {
+			counts[value]++
+		}
+		a.ok("POST"+q+"/ack", r.receipts())
+	}
+	return counts
+}
+
+func (r reply) receipt(i int, more ...string) string {
+	return "{" + strings.Join(append(more, fmt.Sprintf(`"receipts":[%q]`, r.get(fmt.Sprint("messages.", i, ".receipt")))), ",") + "}"
+}
+
+func TestEachMessageHasItsOwnLease(t *testing.T) {
+	runQueue(t, func(t *testing.T, a, b *api, disturb func()) {
+		a.jobs(0, 4, "normal")
+		r := a.ok("POST"+q+"/receive?max=4&visibility=2m").has("messages.*.offset", "0 1 2 3")
+		b.ok("POST"+q+"/extend", r.receipt(1, `"visibility":"1h"`))
+		b.ok("POST"+q+"/extend", r.receipt(2, `"visibility":"1s"`))
+		disturb()
+		a.ok("POST"+q+"/ack", a.ok("POST"+q+"/receive?max=4&wait=1m").has("messages.*.offset", "2").receipts())
+		b.ok("POST"+q+"/ack", r.receipt(3))
+		a.ok("POST"+q+"/receive?max=4&wait=3m").has("messages.*.offset", "0")
+		b.ok("POST"+q+"/ack", r.receipt(1))
+	})
+}
+
+func TestAJobThatKillsItsWorkerDiesAlone(t *testing.T) {
+	runQueue(t, func(t *testing.T, a, b *api, disturb func()) {
+		a.ok("POST /v1/topics/t/queues", `{"name":"q","settings":{"visibility":"1s"}}`)
+		a.fill("t", 10)
+		poison, ran := "", 0
+		for round := 0; ; round++ {
+			r := a.ok("POST" + q + "/receive?max=10&wait=20s")
+			values := strings.Fields(r.get("messages.*.value"))
+			if len(values) == 0 {
+				break
+			}
+			if round == 0 {
+				poison = values[0]
+			}
+			if !strings.Contains(r.get("messages.*.value"), poison) { // otherwise the worker dies before it settles any
+				b.ok("POST"+q+"/ack", r.receipts())
+				ran += len(values)
+			}
+			if testenv.Sleep(10 * time.Second); round == 3 { // the batch comes back together
+				disturb()
+			}
+		}
+		require.Equal(t, 9, ran)
+		b.ok("GET /v1/topics/t/dead-letters").has("dead_letters.*.value", poison)
+	})
+}
+
+func TestALastAttemptComesAloneAndIsNotPassedOver(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.topic("t", 2)
+		a.ok("POST /v1/topics/t/queues", `{"name":"q","settings":{"max_attempts":2,"backoff_min":"0"}}`)
+		a.jobs(1, 1, "normal")
+		a.ok("POST"+q+"/nack", a.ok("POST"+q+"/receive").receipts())
+		a.jobs(1, 3, "normal")
+		a.jobs(0, 1, "normal")
+		a.ok("POST"+q+"/receive?max=10").has("messages.*.partition", "0")
+		a.jobs(0, 1, "normal")
+		a.ok("POST"+q+"/receive?max=10").has("messages.*.attempt", "2")
+		a.ok("POST"+q+"/receive?max=10").has("messages.*.attempt", "1 1 1 1")
+	})
+}
+
+func TestLastAttemptsAfterALostLeaseStartOneByOne(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.topic("t", 3)
+		a.ok("POST /v1/topics/t/queues", `{"name":"q","settings":{"max_attempts":2}}`)
+		a.fill("t", 5)
+		a.ok("POST" + q + "/receive?max=5")
+		var mu sync.Mutex
+		var threads sync.WaitGroup
+		starts := map[time.Time]bool{}
+		for range 5 {
+			threads.Go(func() {
+				a.ok("POST"+q+"/receive?wait=1m").has("messages.*.attempt", "2")
+				mu.Lock()
+				defer mu.Unlock()
+				starts[time.Now().Truncate(50*time.Millisecond)] = true
+			})
+		}
+		threads.Wait()
+		require.Len(t, starts, 5)
+	})
+}
+
+func TestStrictLanesHoldAcrossPartitions(t *testing.T) {
+	test := func(a, b *api, partitions int) {
+		a.ok("POST /v1/topics/t/queues", `{"name":"q","settings":{"strict_lanes":true}}`)
+		for p := range partitions {
+			a.jobs(p, 3, "background")
+		}
+		a.ok("POST"+q+"/receive").has("messages.*.value", "background")
+		a.jobs(partitions-1, 3, "critical")
+		a.jobs(0, 2, "high")
+		a.ok("POST"+q+"/receive").has("messages.*.value", "critical")
+		b.ok("POST"+q+"/receive?max=5").has("messages.*.value", "critical critical high high background")
+	}
+	run(t, func(t *testing.T, a *api) { a.topic("t", 20); test(a, a, 20) })
+	runCluster(t, func(t *testing.T, _ *clustertest.Cluster, on []*api) { test(on[0], on[1], 6) })
+}
+
+func TestWeightedLanesHoldAcrossPartitions(t *testing.T) {
+	for _, partitions := range []int{1, 4, 20} {
+		run(t, func(t *testing.T, a *api) {
+			a.topic("t", partitions)
+			for p := range partitions {
+				a.jobs(p, 300, "low")
+			}
+			a.work(1, "", "value")
+			a.jobs(partitions-1, 300, "critical")
+			a.work(3, "", "value") // each receive hears from eight partitions
+			high, low := float64(protocol.LaneWeights[protocol.LaneCritical]), float64(protocol.LaneWeights[protocol.LaneLow])
+			require.InDelta(t, low, a.work(int(high+low), "", "value")["low"], 2, "%d partitions", partitions)
+			require.InDelta(t, 200*low/(high+low), a.work(10, "?max=20", "value")["low"], 7, "%d partitions", partitions)
+		})
+	}
+}
+
+func TestReceivesServeThePartitionsThatHaveMessagesInTurn(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.topic("t", 20)
+		for _, p := range []int{0, 1, 2, 19} {
+			a.jobs(p, 10, "normal")
+		}
+		counts := map[string]int{}
+		for range 8 {
+			counts[a.ok("POST"+q+"/receive").get("messages.0.partition")]++
+			a.ok("POST /v1/topics/t/queues/other/receive")
+		}
+		require.Equal(t, map[string]int{"0": 2, "1": 2, "2": 2, "19": 2}, counts)
+	})
+}
+
+func TestAWorkerThatHoldsALeaseIsAConsumer(t *testing.T) {
+	runQueue(t, func(t *testing.T, a, b *api, disturb func()) {
+		a.ok("POST /v1/topics/t/queues", `{"name":"q","settings":{"disconnect_timeout":"25s"}}`)
+		a.jobs(0, 2, "normal")
+		began := time.Now()
+		a.ok("POST" + q + "/receive?visibility=2m")
+		short := a.ok("POST" + q + "/receive?visibility=2m")
+		disturb()
+		testenv.Sleep(time.Minute)
+		b.ok("GET"+q).has("consumers", "2")
+		b.ok("POST"+q+"/ack", short.receipts())
+		synctest.Wait()
+		b.ok("GET"+q).has("consumers", "1")
+		testenv.Sleep(time.Until(began.Add(2*time.Minute + 20*time.Second)))
+		b.ok("GET"+q).has("consumers", "0") // the timeout runs from the end of the lease
+		testenv.Sleep(30 * time.Second)
+		b.do("GET"+q).problem(404, "UNKNOWN_SUBSCRIPTION", "")
+	})
+}
+
+// A leader of version 0.2.0 answers a detached POOL_SUBSCRIBE with BAD_REQUEST.
+func TestReceiveWorksWithLeadersThatHaveNoDetachedPool(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		a := serve(t, testenv.Start(t, brokertest.Options{Server: func(o *server.Options) {
+			o.Refuse = func(op string) error {
+				if op == "POOL_SUBSCRIBE" {
+					return &protocol.Error{Code: protocol.BadRequest}
+				}
+				return nil
+			}
+		}}))
+		a.topic("t", 4)
+		for p := range 4 {
+			a.jobs(p, 4, "normal")
+		}
+		require.Equal(t, map[string]int{"0": 2, "1": 2, "2": 2, "3": 2}, a.work(4, "?max=2", "partition"))
+		require.Equal(t, map[string]int{"normal": 8}, a.work(1, "?max=100", "value"))
+		require.Zero(t, a.stat("messages_released"))
+		waiting := a.start("POST" + q + "/receive?wait=1m&max=2")
+		a.fill("t", 20)
+		first := len(strings.Fields((<-waiting).get("messages.*.value")))
+		require.Contains(t, []int{1, 2}, first)
+		require.Equal(t, map[string]int{"1": 20 - first}, a.work(1, "?max=100", "attempt"))
+	})
+}

@@ -1,0 +1,323 @@
+package lease
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/internal/message/lanes"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// collector leases the messages of one receive, under a consumer number of its own.
+//
+// It is a detached pool consumer: partitions report what is ready, and it asks one at a time for what is missing. So it
+// leases no more than was asked for, also after a wait.
+//
+// A leader of version 0.2.0 has no detached pool consumers. Its partitions report nothing and get standing credit in
+// every lane's turn; what they deliver beyond the request is released.
+type collector struct {
+	*Request
+	all      *Receiver
+	session  *native.Session
+	consumer uint64
+	inbox    *native.Inbox
+	encode   func(Message)
+	full     func() bool
+
+	turns      *turns
+	parts      []part
+	unanswered int // partitions that are asking
+	strict     bool
+	visibility time.Duration // the queue's setting
+
+	taken   []Receipt
+	surplus []span
+	only    *part // is being asked for a last attempt
+	closed  bool  // the response takes nothing more
+	failed  error // of a partition; reported if no other partition has a message
+	waited  bool  // on every partition of the queue
+}
+
+// part is what a receive knows of one partition.
+type part struct {
+	number uint32
+	led    bool // it has a leader that this node reaches
+	opened bool
+	sub    *native.Subscription // nil if it is not opened, or opening failed
+
+	lanes   laneSet // as reported, or a hint until it is opened
+	unknown bool    // it may have messages, of any lane
+	asking  bool
+	met     uint8 // the flags of the last answer
+	failed  bool
+
+	standing bool // it has standing credit
+	credit   int  // what is left of that
+}
+
+// collect leases messages until it has enough, has some and no more are ready, or the wait is over.
+func (c *collector) collect(ctx context.Context, timer <-chan time.Time) error {
+	if err := c.begin(ctx); err != nil {
+		return err
+	}
+	for {
+		contended, err := c.fill(ctx)
+		if err = cmp.Or(err, c.failed); err != nil || len(c.taken) > 0 {
+			return err
+		}
+		if c.waited = true; contended {
+			select {
+			case <-timer:
+				return nil
+			case <-c.Stop:
+				return nil
+			default:
+				continue
+			}
+		}
+		arrived, err := c.inbox.Wait(ctx, timer, c.Stop)
+		if arrived == nil {
+			return err
+		}
+		c.take(arrived)
+	}
+}
+
+// begin learns the partitions and has enough of them report to choose among them.
+func (c *collector) begin(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, brokerTimeout)
+	defer cancel()
+	facts, err := c.session.Inspect(ctx, c.Queue.Topic, false)
+	if err != nil {
+		return err
+	}
+	c.parts = make([]part, facts.Partitions)
+	partial := facts.Led.Partial(facts.Partitions)
+	for i := range c.parts {
+		c.parts[i] = part{number: uint32(i), led: !partial || slices.Contains(facts.Led, uint32(i))}
+	}
+	c.turns = c.all.queues.Get(c.Queue, (*turns).init)
+	first, n := c.turns.begin(c.parts)
+	_, err = c.open(ctx, func(p *part) bool { return p.led && (int(p.number)-first+len(c.parts))%len(c.parts) < n })
+	return err
+}
+
+func (c *collector) missing() int {
+	if c.closed || c.full() {
+		return 0
+	}
+	return c.Max - len(c.taken)
+}
+
+// fill leases what is ready. contended reports that it took nothing because other receives got the suspects.
+func (c *collector) fill(ctx context.Context) (contended bool, err error) {
+	ctx, cancel := context.WithTimeout(ctx, brokerTimeout)
+	defer cancel()
+	led := func(p *part) bool { return p.led }
+	for err = c.await(ctx); err == nil && !contended && c.missing() > 0; {
+		if c.strict {
+			if _, err := c.open(ctx, led); err != nil {
+				return false, err
+			}
+		}
+		p, lane, alone := c.turns.pick(c.parts, c.strict)
+		switch {
+		case p == nil: // a receive waits for missing leaders only if it has found no message
+			opened := false
+			if opened, err = c.open(ctx, led); !opened && len(c.taken) == 0 {
+				opened, err = c.open(ctx, func(*part) bool { return true })
+			}
+			if !opened {
+				return false, err
+			}
+		case !p.opened:
+			if _, err = c.open(ctx, func(other *part) bool { return other == p }); err == nil && (p.lanes.has(lane) || p.unknown) {
+				contended, err = c.lease(ctx, p, lane, alone)
+			}
+		default:
+			contended, err = c.lease(ctx, p, lane, alone)
+		}
+	}
+	return contended, err
+}
+
+// lease takes the turn of a partition in a lane. The only partition of a queue chooses the lane itself.
+func (c *collector) lease(ctx context.Context, p *part, lane protocol.Lane, alone bool) (contended bool, err error) {
+	n, flags, before := c.missing(), uint32(0), len(c.taken)
+	if len(c.parts) > 1 {
+		if flags = lanes.Only(lane); !alone && !c.strict {
+			n = min(n, lanes.Share(lane, c.Max))
+		}
+	}
+	defer func() { c.turns.charge(lane, len(c.taken)-before) }()
+	c.ask(p, n, flags|protocol.CreditPrefetch)
+	if err := c.await(ctx); err != nil || p.met&protocol.PoolLastAttempt == 0 {
+		return false, err
+	}
+	if len(c.taken) > 0 { // the next receive begins with the last attempt
+		c.turns.putBack(p, lane)
+		c.closed = true
+		return false, nil
+	}
+	if p.met&protocol.PoolSuspect != 0 {
+		if wait := c.turns.claimSuspect(time.Now()); wait > 0 {
+			if time.Sleep(wait); c.turns.claimSuspect(time.Now()) > 0 {
+				return true, nil
+			}
+		}
+		flags |= protocol.CreditSuspect
+	}
+	c.only = p
+	c.ask(p, 1, flags)
+	if err = c.await(ctx); err == nil && len(c.taken) == 0 {
+		c.only = nil
+	}
+	return false, err
+}
+
+// open subscribes to the partitions that match and are not opened yet, and waits for their reports.
+func (c *collector) open(ctx context.Context, match func(*part) bool) (some bool, err error) {
+	var list []*part
+	for i := range c.parts {
+		if p := &c.parts[i]; !p.opened && match(p) {
+			list = append(list, p)
+		}
+	}
+	if len(list) == 0 {
+		return false, nil
+	}
+	replies, errs := make([]protocol.QueueSubscribeReply, len(list)), make([]error, len(list))
+	native.InParallel(len(list), native.SubscribeShare, func(i int) {
+		p, m := list[i], protocol.QueueSubscribe{Consumer: c.consumer, Holder: c.Holder}
+		p.sub, replies[i], errs[i] = join(ctx, c.session, c.Queue, p.number, c.inbox, protocol.OpPoolSubscribe, m)
+		if p.standing = errors.Is(errs[i], protocol.BadRequest); p.standing {
+			p.sub, replies[i], errs[i] = join(ctx, c.session, c.Queue, p.number, c.inbox, protocol.OpQueueSubscribe, m)
+		}
+	})
+	for i, p := range list {
+		p.opened, p.lanes = true, 0
+		c.visibility = max(c.visibility, time.Duration(replies[i].VisibilityMillis)*time.Millisecond)
+		switch {
+		case ofOnePartition(errs[i]):
+			c.fail(p, errs[i])
+		case errs[i] != nil:
+			err = cmp.Or(err, errs[i])
+		case p.standing || len(c.parts) == 1:
+			p.unknown = true
+		default:
+			c.ask(p, 0, 0)
+		}
+	}
+	if err != nil {
+		return true, err
+	}
+	return true, c.await(ctx)
+}
+
+// ofOnePartition reports whether the other partitions of a queue may work in spite of an error.
+func ofOnePartition(err error) bool {
+	return errors.Is(err, protocol.NoQuorum) || errors.Is(err, protocol.ReadOnly) || errors.Is(err, protocol.StorageFailed) || errors.Is(err, protocol.Corrupt)
+}
+
+// ask requests n messages. Afterwards the partition reports when it has new ones.
+func (c *collector) ask(p *part, n int, flags uint32) {
+	c.setAsking(p, true)
+	if p.met, flags = 0, flags|protocol.CreditWatch; p.standing {
+		p.credit, flags = p.credit+n, 0
+	}
+	p.sub.Request(n, flags)
+}
+
+func (c *collector) setAsking(p *part, asking bool) {
+	switch {
+	case asking && !p.asking:
+		c.unanswered++
+	case !asking && p.asking:
+		c.unanswered--
+	}
+	p.asking = asking
+}
+
+// await takes deliveries until every request is answered.
+func (c *collector) await(ctx context.Context) error {
+	for c.unanswered > 0 && c.missing() > 0 {
+		arrived, err := c.inbox.Wait(ctx, nil, nil)
+		if err != nil {
+			return err
+		}
+		c.take(arrived)
+	}
+	return nil
+}
+
+// fail leaves a partition out of the rest of the receive.
+func (c *collector) fail(p *part, err error) {
+	c.setAsking(p, false)
+	p.lanes, p.unknown, p.failed, c.failed = 0, false, true, cmp.Or(c.failed, err)
+}
+
+// take applies what the partitions have sent.
+func (c *collector) take(arrived []native.Delivery) {
+	for i := range arrived {
+		d := &arrived[i]
+		switch p := &c.parts[d.Sub.Slot]; {
+		case len(d.Grants) > 0:
+			c.takeGrants(p, d)
+		case d.Err != nil:
+			c.fail(p, d.Err)
+		case p.failed:
+		case d.Flags&protocol.DeliverStatus != 0:
+			p.lanes, p.unknown, c.strict = 0, false, d.Status.Flags&protocol.PoolStrict != 0
+			for l, n := range d.Status.Ready {
+				p.lanes |= laneSet(min(n, 1)) << l
+			}
+			if d.Status.Flags&protocol.PoolAnswer != 0 {
+				p.met = d.Status.Flags
+				c.setAsking(p, false)
+			}
+		default: // standing credit found nothing more
+			p.unknown = false
+			c.setAsking(p, false)
+		}
+	}
+}
+
+// takeGrants adds leased messages to the response, and those that do not fit to the surplus.
+func (c *collector) takeGrants(p *part, d *native.Delivery) {
+	grants := d.Grants
+	if p.standing && !p.failed {
+		for _, g := range grants {
+			p.credit -= int(g.Records)
+		}
+		c.setAsking(p, p.credit > 0) // if it has more, that follows at once
+	}
+	room := func() bool { return len(grants) > 0 && c.missing() > 0 && (c.only == nil || c.only == p) }
+	err := d.EachFrame(func(f protocol.Frame) (bool, error) {
+		prelude, records := f.Prelude(), protocol.Records(f)
+		for room() && records.Next() {
+			record := &records.Record
+			for room() && grants[0].Base >= record.Offset && grants[0].Base < record.Offset+uint64(record.Span) {
+				g := &grants[0]
+				receipt := Receipt{p.number, c.consumer, g.Lease, g.Base}
+				c.encode(Message{receipt, g.Attempt, prelude.EffectiveLane(), record})
+				c.taken, c.closed = append(c.taken, receipt), c.only != nil
+				if g.Base, g.Records = g.Base+1, g.Records-1; g.Records == 0 {
+					grants = grants[1:]
+				}
+			}
+		}
+		return true, records.Err()
+	})
+	if err != nil { // released, unreadable messages would return at once; their lease runs out and counts an attempt
+		c.fail(p, err)
+		return
+	}
+	for _, g := range grants {
+		c.surplus = append(c.surplus, span{Receipt{p.number, c.consumer, g.Lease, g.Base}, g.Records})
+		c.closed = true
+	}
+}

@@ -1,0 +1,129 @@
+package lease
+
+import (
+	"context"
+	"encoding/base64"
+	"encoding/binary"
+	"errors"
+	"hash/crc32"
+
+	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Receipt identifies one leased message. It holds everything that a settle needs, so no node keeps state for it.
+//
+// It grants nothing: settling needs the right to read the queue. The consumer number is random, so a receipt cannot
+// be derived from the lease ids that peek and trace show.
+type Receipt struct {
+	Partition uint32
+	Consumer  uint64
+	Lease     uint64
+	Offset    uint64
+}
+
+// checksum binds a receipt to its queue and detects copying errors.
+func (q Queue) checksum(fields []byte) uint32 {
+	return crc32.Update(crc32.ChecksumIEEE([]byte(q.Topic+"/"+q.Name)), crc32.IEEETable, fields)
+}
+
+// Encode returns the receipt as text.
+func (r Receipt) Encode(q Queue) string {
+	b := binary.BigEndian.AppendUint32(make([]byte, 0, 32), r.Partition)
+	for _, n := range [...]uint64{r.Consumer, r.Lease, r.Offset} {
+		b = binary.BigEndian.AppendUint64(b, n)
+	}
+	return base64.RawURLEncoding.EncodeToString(binary.BigEndian.AppendUint32(b, q.checksum(b)))
+}
+
+// DecodeReceipt is the reverse of Encode. ok is false if text is no receipt of q.
+func DecodeReceipt(q Queue, text string) (r Receipt, ok bool) {
+	b, err := base64.RawURLEncoding.Strict().DecodeString(text)
+	if err != nil || len(b) != 32 || binary.BigEndian.Uint32(b[28:]) != q.checksum(b[:28]) {
+		return r, false
+	}
+	return Receipt{binary.BigEndian.Uint32(b), binary.BigEndian.Uint64(b[4:]), binary.BigEndian.Uint64(b[12:]), binary.BigEndian.Uint64(b[20:])}, true
+}
+
+// span is consecutive messages of one lease, from the receipt's offset on.
+type span struct {
+	Receipt
+	records uint32
+}
+
+func spans(receipts []Receipt) []span {
+	list := make([]span, len(receipts))
+	for i, r := range receipts {
+		list[i] = span{r, 1}
+	}
+	return list
+}
+
+// Settle applies the verb, delay and reason of how to the message of each receipt, and returns their errors.
+func Settle(ctx context.Context, s *native.Session, q Queue, receipts []Receipt, how protocol.SettleItem) []error {
+	return settle(ctx, s, q, spans(receipts), how)
+}
+
+func settle(ctx context.Context, s *native.Session, q Queue, list []span, how protocol.SettleItem) []error {
+	var groups [][]int // indexes with the same partition and consumer, as many as fit one request
+	open := map[Receipt]int{}
+	fit := min(protocol.MaxSettleItems, (protocol.MaxControlFrame-1024)/(32+len(how.Reason)))
+	for i, one := range list {
+		key := Receipt{Partition: one.Partition, Consumer: one.Consumer}
+		g, ok := open[key]
+		if !ok || len(groups[g]) == fit {
+			g, open[key], groups = len(groups), len(groups), append(groups, nil)
+		}
+		groups[g] = append(groups[g], i)
+	}
+	errs := make([]error, len(list))
+	native.InParallel(len(groups), 1, func(g int) {
+		items := make([]protocol.SettleItem, len(groups[g]))
+		for n, i := range groups[g] {
+			items[n] = how
+			items[n].Lease, items[n].Base, items[n].Records = list[i].Lease, list[i].Offset, list[i].records
+		}
+		var reply protocol.SettleReply
+		err := native.Repeat(ctx, func() error { return settleAs(ctx, s, q, list[groups[g][0]].Receipt, items, &reply) })
+		for _, i := range groups[g] {
+			errs[i] = err
+		}
+		for _, refused := range reply.Refused {
+			errs[groups[g][refused.Item]] = refused.Err()
+		}
+	})
+	return errs
+}
+
+// settleAs subscribes as the receipt's consumer, without credit, for one SETTLE.
+func settleAs(ctx context.Context, s *native.Session, q Queue, as Receipt, items []protocol.SettleItem, reply *protocol.SettleReply) error {
+	sub, _, err := join(ctx, s, q, as.Partition, native.NewInbox(), protocol.OpQueueSubscribe, protocol.QueueSubscribe{Consumer: as.Consumer})
+	defer native.UnsubscribeAll([]*native.Subscription{sub})
+	if err != nil {
+		return err
+	}
+	return sub.Settle(ctx, items, reply)
+}
+
+// join subscribes to one partition of a queue as a detached consumer, with QUEUE_SUBSCRIBE or POOL_SUBSCRIBE.
+func join(ctx context.Context, s *native.Session, q Queue, partition uint32, in *native.Inbox, op protocol.Opcode, who protocol.QueueSubscribe) (sub *native.Subscription, reply protocol.QueueSubscribeReply, err error) {
+	m := protocol.PoolSubscribe{QueueSubscribe: who}
+	m.Flags, m.Spec.Name = protocol.QueueNoCreate|protocol.QueueDetached, q.Name
+	build := func(id uint32) native.Message {
+		if m.Subscription = id; op == protocol.OpPoolSubscribe {
+			return &m
+		}
+		return &m.QueueSubscribe
+	}
+	var payload []byte
+	for _, m.Spec.Kind = range []protocol.SubscriptionKind{protocol.KindGroup, protocol.KindSubscriber} { // EXISTS means the other kind
+		sub, payload, err = s.Subscribe(ctx, q.Topic, partition, in, int(partition), op, build)
+		if !errors.Is(err, protocol.Exists) {
+			break
+		}
+	}
+	if err == nil {
+		err = reply.Decode(payload)
+	}
+	return sub, reply, err
+}
