@@ -89,8 +89,7 @@ type Broker struct {
 
 	live atomic.Pointer[Live] // options that Reconfigure replaces
 
-	// name → *Topic; written under admin
-	topics sync.Map
+	topics topicTable // written under admin
 
 	counts counts
 	rounds atomic.Uint64 // of maintenance

@@ -1,7 +1,6 @@
 package broker
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/binary"
@@ -153,7 +152,7 @@ func (b *Broker) loadTopic(entry string) []*Partition {
 	t.settings.Store(&saved.Settings)
 	t.setOrigins(saved.Origins)
 	t.parts.Store(&parts)
-	if _, twice := b.topics.LoadOrStore(name, t); twice {
+	if !b.topics.putNew(t) {
 		b.damaged.set(name, atTopic(name, fmt.Errorf("%w: %s is a second directory of the topic, and only the first is used", ErrDamagedTopic, dir)))
 		b.log.Error("ignoring a second directory of the same topic; see millrace repair", "topic", name, "dir", dir)
 		return nil
@@ -169,22 +168,14 @@ func (b *Broker) refuseTopic(name, dir string, why error) {
 }
 
 // Topics returns all topics, sorted by name.
-func (b *Broker) Topics() []*Topic {
-	var list []*Topic
-	b.topics.Range(func(_, v any) bool {
-		list = append(list, v.(*Topic))
-		return true
-	})
-	slices.SortFunc(list, func(x, y *Topic) int { return cmp.Compare(x.name, y.name) })
-	return list
-}
+func (b *Broker) Topics() []*Topic { return slices.Clone(b.topics.inOrder()) }
 
 // Topic returns the topic of that name.
 //
 // Errors: protocol.BadName, ErrUnknownTopic, ErrDamagedTopic, ErrClosed.
 func (b *Broker) Topic(name string) (*Topic, error) {
-	if t, ok := b.topics.Load(name); ok {
-		return t.(*Topic), nil
+	if t, ok := b.topics.get(name); ok {
+		return t, nil
 	}
 	if err := protocol.ValidClientTopic(name); err != nil {
 		return nil, err
@@ -203,8 +194,8 @@ func (b *Broker) find(name string) (*Topic, error) {
 	if b.closed.Load() {
 		return nil, atTopic(name, ErrClosed)
 	}
-	if t, ok := b.topics.Load(name); ok {
-		return t.(*Topic), nil
+	if t, ok := b.topics.get(name); ok {
+		return t, nil
 	}
 	if err := b.damaged.reason(name); err != nil {
 		return nil, err
@@ -277,7 +268,7 @@ func (b standalone) createTopic(name string, s *Settings) (*Topic, error) {
 	if err := t.save(s, s.Partitions); err != nil {
 		return nil, b.undo(t, errors.Join(err, b.closeNew(parts)))
 	}
-	b.topics.Store(name, t)
+	b.topics.put(t)
 	b.counts.topicCount.Add(1)
 	b.counts.created.Add(1)
 	b.topicsChanged()
@@ -462,7 +453,7 @@ func (b standalone) deleteTopic(name string, force bool) error {
 	} else {
 		b.counts.deleted.Add(1)
 	}
-	b.topics.Delete(name)
+	b.topics.remove(t)
 	b.counts.topicCount.Add(-1)
 	b.counts.partitions.Add(-int64(len(t.Partitions())))
 	b.topicsChanged()

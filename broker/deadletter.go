@@ -11,11 +11,11 @@ import (
 
 // DeadLetterMark returns where the dead letters of partition from end in target; 0 if that topic does not exist.
 func (t topicHooks) DeadLetterMark(target string, from uint32) uint64 {
-	v, ok := t.broker.topics.Load(target)
+	v, ok := t.broker.topics.get(target)
 	if !ok {
 		return 0
 	}
-	parts := v.(*Topic).Partitions()
+	parts := v.Partitions()
 	return t.broker.catalog.letterMark(parts[partition.LetterPartition(from, len(parts))])
 }
 

@@ -74,13 +74,13 @@ func (p *Partition) holdTransactions(ctx context.Context) *txn.Target {
 
 // holdTransactions prepares the deletion of a standalone broker's topic.
 func (b standalone) holdTransactions(name string, force bool) error {
-	v, ok := b.topics.Load(name)
+	v, ok := b.topics.get(name)
 	if !ok {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), deletionWait)
 	defer cancel()
-	t := v.(*Topic)
+	t := v
 	var waiting *txn.Target
 	var silent error
 	for _, p := range t.Partitions() {

@@ -38,12 +38,11 @@ func (b *Broker) health(s storage.StoreStats) health.Report {
 		r.Findings = append(r.Findings, partition.Finding(health.Unserved, name.(string), 0, reason.(error)))
 		return true
 	})
-	b.topics.Range(func(_, t any) bool {
-		for _, p := range t.(*Topic).Partitions() {
+	for _, t := range b.topics.inOrder() {
+		for _, p := range t.Partitions() {
 			r.Findings = p.core.AppendFindings(r.Findings)
 		}
-		return true
-	})
+	}
 	for i, f := range r.Findings {
 		if b.catalog.replicated() && (f.Kind == health.Damaged || f.Kind == health.ReadOnly || f.Kind == health.Unavailable) {
 			r.Findings[i].Advice = cmp.Or(f.Advice, health.RebuildAdvice)

@@ -79,7 +79,7 @@ func (m *member) applyTopic(mt *meta.Topic, s *Settings) (newOrigins bool, err e
 	m.counts.partitions.Add(int64(added))
 	if !known {
 		m.byID.Store(t.id, t)
-		m.topics.Store(t.name, t)
+		m.topics.put(t)
 		m.counts.topicCount.Add(1)
 	}
 	if added > 0 {
@@ -166,7 +166,7 @@ func (m *member) DropTopic(name string, id uint64) error {
 			t.resign(p.number, ErrDeleted)
 		}
 		m.byID.Delete(id)
-		m.topics.CompareAndDelete(name, t)
+		m.topics.remove(t)
 		m.counts.topicCount.Add(-1)
 		m.counts.partitions.Add(-int64(len(t.Partitions())))
 		m.topicsChanged()

@@ -177,11 +177,11 @@ func withLettersOnly(t testing.TB, disk *vfs.Mem, b *Broker, dig func()) *vfs.Me
 	disk.OnSync(func(_, name string) {
 		mu.Lock()
 		defer mu.Unlock()
-		to, ok := b.topics.Load("t.dlq")
+		to, ok := b.topics.get("t.dlq")
 		if image != nil || !ok {
 			return
 		}
-		for _, d := range to.(*Topic).Partitions() {
+		for _, d := range to.Partitions() {
 			if d.core.Log() != nil && strings.HasPrefix(name, d.dir) && d.core.Log().Written().Offset > 0 {
 				image = disk.CrashClean()
 			}

@@ -137,8 +137,13 @@ func cronInfo(topic string, m *cronwire.Info) CronInfo {
 
 // Crons lists a topic's recurring schedules by name, each with its next occurrence. An error is yielded last.
 func (c *Client) Crons(ctx context.Context, topic string) iter.Seq2[CronInfo, error] {
+	return c.CronsAfter(ctx, topic, "")
+}
+
+// CronsAfter is Crons for the schedules whose names sort after a name.
+func (c *Client) CronsAfter(ctx context.Context, topic, after string) iter.Seq2[CronInfo, error] {
 	return func(yield func(CronInfo, error) bool) {
-		ask, page := cronwire.List{Times: 1}, cronwire.ListReply{More: true}
+		ask, page := cronwire.List{After: after, Times: 1}, cronwire.ListReply{More: true}
 		for page.More {
 			err := c.page(ctx, protocol.OpCronList, topic, &ask, &page)
 			if err == nil && page.More && (len(page.Items) == 0 || page.Items[len(page.Items)-1].Spec.Name <= ask.After) {

@@ -84,11 +84,13 @@ func EachFrom(ctx context.Context, cl *client.Client, topic string, partition ui
 		offsets = offsets[:0]
 		return err
 	}
+	batch := protocol.MaxPeekItems // it grows, so that a caller who stops early has not paid for many more
 	for item, err := range cl.Peek(ctx, topic, partition, client.DeadLetterSubscription, protocol.StateAny, from) {
 		if err != nil {
 			return err
 		}
-		if offsets = append(offsets, item.Offset); len(offsets) == 10*protocol.MaxPeekItems {
+		if offsets = append(offsets, item.Offset); len(offsets) == batch {
+			batch = min(2*batch, 10*protocol.MaxPeekItems)
 			if err := read(); err != nil {
 				return err
 			}

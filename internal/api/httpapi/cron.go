@@ -96,20 +96,18 @@ type cronList struct {
 }
 
 func listCron(a admin, in *listCronInput) (cronList, error) {
-	out := cronList{Schedules: []withContent[cronSchedule]{}}
-	for info, err := range a.Crons(a.ctx, in.Topic) {
-		if err == nil && info.Name <= in.After {
-			continue
-		}
+	out, size := cronList{Schedules: []withContent[cronSchedule]{}}, 0
+	for info, err := range a.CronsAfter(a.ctx, in.Topic, in.After) {
 		s, err := cronResponse(info, err)
 		if err != nil {
 			return out, err
 		}
-		if len(out.Schedules) == int(in.Limit) {
-			out.Next = out.Schedules[in.Limit-1].fields.Name
+		if len(out.Schedules) == int(in.Limit) || a.replyFull(size) {
+			out.Next = out.Schedules[len(out.Schedules)-1].fields.Name
 			break
 		}
-		out.Schedules = append(out.Schedules, s)
+		a.charge(len(s.content))
+		out.Schedules, size = append(out.Schedules, s), size+len(s.content)
 	}
 	return out, nil
 }

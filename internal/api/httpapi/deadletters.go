@@ -15,7 +15,7 @@ import (
 
 const (
 	maxReasons        = 1000    // groups of one response
-	maxCountedLetters = 100_000 // letters that one response groups
+	maxCountedLetters = 100_000 // letters that one response groups, or that one page examines
 )
 
 type letterFilter struct {
@@ -60,8 +60,18 @@ func (s *letterSelection) selects(d *deadletter.Letter) bool {
 	return s.Match(d) && (s.until == nil || !d.DiedAt().After(s.until.at)) && (s.queue == "" || s.queue == d.Subscription) && (len(s.addresses) == 0 || s.addresses[d.Address] || s.addresses[d.Origin])
 }
 
-// eachLetter calls take for the selected letters from an address on, until it returns an error.
-func (a admin) eachLetter(s *letterSelection, from protocol.Address, take func(*deadletter.Letter) error) error {
+// eachLetter calls take for the selected letters, until it returns an error.
+func (a admin) eachLetter(s *letterSelection, take func(*deadletter.Letter) error) error {
+	return a.examineLetters(s, protocol.Address{}, func(d *deadletter.Letter) error {
+		if !s.selects(d) {
+			return nil
+		}
+		return take(d)
+	})
+}
+
+// examineLetters calls take for all letters in the selection's topics from an address on, until it returns an error.
+func (a admin) examineLetters(s *letterSelection, from protocol.Address, take func(*deadletter.Letter) error) error {
 	for _, topic := range s.topics {
 		if topic < from.Topic {
 			continue
@@ -77,12 +87,7 @@ func (a admin) eachLetter(s *letterSelection, from protocol.Address, take func(*
 			} else if topic == from.Topic && n == from.Partition {
 				offset = from.Offset
 			}
-			err := deadletter.EachFrom(a.ctx, a.Client, topic, n, offset, &s.Filter, func(d *deadletter.Letter) error {
-				if !s.selects(d) {
-					return nil
-				}
-				return take(d)
-			})
+			err := deadletter.EachFrom(a.ctx, a.Client, topic, n, offset, &deadletter.Filter{}, take)
 			if err != nil && !errors.Is(err, protocol.UnknownSubscription) { // without its queue a topic has no waiting letters
 				return err
 			}
@@ -114,9 +119,15 @@ func listDeadLetters(a admin, in *listLettersInput) (deadLetterList, error) {
 	if err := cmp.Or(badAfter, err); err != nil {
 		return out, err
 	}
-	err = a.eachLetter(&s, from, func(d *deadletter.Letter) error {
-		if len(out.Letters) == int(in.Limit) || a.replyFull(size) {
+	var last protocol.Address
+	examined, scanned := 0, 0
+	err = a.examineLetters(&s, from, func(d *deadletter.Letter) error {
+		selected := s.selects(d)
+		if examined == a.maxLetters || scanned >= maxScanBytes || selected && (len(out.Letters) == int(in.Limit) || a.replyFull(size)) {
 			return errPageFull
+		}
+		if last, examined, scanned = d.Address, examined+1, scanned+len(d.Record.Key)+len(d.Record.Value); !selected {
+			return nil
 		}
 		content := recordjson.AppendContent(nil, &d.Record)
 		a.charge(len(content))
@@ -124,7 +135,7 @@ func listDeadLetters(a admin, in *listLettersInput) (deadLetterList, error) {
 		return nil
 	})
 	if errors.Is(err, errPageFull) {
-		out.Next, err = out.Letters[len(out.Letters)-1].fields.DeadLetter, nil
+		out.Next, err = last.String(), nil
 	}
 	return out, err
 }
@@ -153,7 +164,7 @@ func listReasons(a admin, in *letterFilter) (reasonList, error) {
 	if err != nil {
 		return out, err
 	}
-	err = a.eachLetter(&s, protocol.Address{}, func(d *deadletter.Letter) error {
+	err = a.eachLetter(&s, func(d *deadletter.Letter) error {
 		why, died := d.Why(), diedAt(d)
 		i, seen := places[why]
 		if out.Total == maxCountedLetters || !seen && len(out.Reasons) == maxReasons {
@@ -222,7 +233,7 @@ func (a admin) moveLetters(in *dropInput, move func(topic string, filter func(*c
 		return out, err
 	}
 	selected := map[string]uint64{}
-	err = a.eachLetter(&s, protocol.Address{}, func(d *deadletter.Letter) error {
+	err = a.eachLetter(&s, func(d *deadletter.Letter) error {
 		selected[d.Address.Topic]++
 		out.Newest = max(out.Newest, diedAt(d))
 		if out.Selected++; out.Selected == in.Limit {

@@ -7,3 +7,6 @@ func Patterns() (list []string) {
 	}
 	return list
 }
+
+// ExamineAtMost lowers the number of dead letters that a page examines.
+func (s *Server) ExamineAtMost(n int) { s.maxLetters = n }

@@ -93,26 +93,37 @@ type groupList struct {
 
 func listGroups(a admin, in *listGroupsInput) (groupList, error) {
 	out := groupList{Groups: []groupSummary{}}
-	for line, err := range a.Groups(a.ctx) {
-		if err != nil {
-			return out, err
-		}
-		if line.Name <= in.After || !in.matches(line.Name) {
-			continue
-		}
-		g, err := a.describeGroup(line.Name)
-		if err != nil {
-			return out, err
-		}
-		if in.Topic != "" && !slices.Contains(g.Topics, in.Topic) {
-			continue
-		}
-		if len(out.Groups) == int(in.Limit) {
-			out.Next = out.Groups[in.Limit-1].Name
-			break
-		}
-		out.Groups = append(out.Groups, g.groupSummary)
+	ask, reply := protocol.TopicList{After: in.After}, protocol.GroupListReply{More: true}
+	if in.Contains == "" && in.Topic == "" {
+		ask.Limit = in.Limit + 1 // one more tells whether the page is the last
 	}
+	for examined := 0; reply.More; {
+		if err := a.Ask(a.ctx, protocol.OpGroupList, "", &ask, &reply); err != nil {
+			return out, err
+		}
+		reply.More = reply.More && len(reply.Items) > 0
+		for _, line := range reply.Items {
+			out.Next, ask.After = ask.After, line.Name // where the next page starts if this group does not fit
+			if !in.matches(line.Name) {
+				continue
+			}
+			if examined++; examined > maxExamined {
+				return out, nil
+			}
+			g, err := a.describeGroup(line.Name)
+			if err != nil {
+				return out, err
+			}
+			if in.Topic != "" && !slices.Contains(g.Topics, in.Topic) {
+				continue
+			}
+			if len(out.Groups) == int(in.Limit) {
+				return out, nil
+			}
+			out.Groups = append(out.Groups, g.groupSummary)
+		}
+	}
+	out.Next = ""
 	return out, nil
 }
 

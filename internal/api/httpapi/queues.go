@@ -3,7 +3,7 @@ package httpapi
 import (
 	"cmp"
 	"errors"
-	"slices"
+	"sort"
 	"strings"
 
 	"github.com/millrace-mq/millrace/client"
@@ -65,6 +65,7 @@ type queueList struct {
 func (a admin) addQueues(out *queueList, topic, after string, limit uint32) (complete bool, err error) {
 	for m := (protocol.SubscriptionList{After: after}); ; {
 		var reply protocol.SubscriptionListReply
+		m.Limit = limit - uint32(len(out.Queues)) + 1 // one more tells whether the page is the last
 		if err := a.Ask(a.ctx, protocol.OpSubscriptionList, topic, &m, &reply); err != nil {
 			return true, err
 		}
@@ -94,29 +95,41 @@ func listQueues(a admin, in *listQueuesInput) (queueList, error) {
 	return out, err
 }
 
+// maxExamined bounds the topics or groups that one page asks about.
+const maxExamined = 1000
+
 // listAllQueues pages by "topic/queue", or by "topic" after the last queue of a topic.
 func listAllQueues(a admin, in *page) (queueList, error) {
 	out := queueList{Queues: []queue{}}
-	lastTopic, lastQueue, within := strings.Cut(in.After, "/")
-	var topics protocol.TopicListReply
-	if err := a.Ask(a.ctx, protocol.OpTopicList, "", &protocol.TopicList{After: lastTopic}, &topics); err != nil {
+	host, err := a.currentHost()
+	if err != nil {
 		return out, err
 	}
-	if within {
-		topics.Items = slices.Insert(topics.Items, 0, protocol.TopicSummary{Name: lastTopic})
+	topics, err := a.visibleTopics(host)
+	if err != nil {
+		return out, err
 	}
-	for _, t := range topics.Items {
-		complete, err := a.addQueues(&out, t.Name, lastQueue, in.Limit)
+	lastTopic, lastQueue, within := strings.Cut(in.After, "/")
+	asked := 0
+	for _, topic := range topics[sort.SearchStrings(topics, lastTopic):] {
+		if topic == lastTopic && !within || !host.HasSubscriptions(topic) {
+			continue
+		}
+		if asked++; asked > maxExamined {
+			out.Next = lastTopic
+			break
+		}
+		if topic != lastTopic {
+			lastTopic, lastQueue = topic, ""
+		}
+		complete, err := a.addQueues(&out, topic, lastQueue, in.Limit)
 		if err != nil && !errors.Is(err, protocol.UnknownTopic) { // deleted meanwhile
 			return out, err
 		}
-		if lastQueue = ""; !complete {
+		if !complete {
 			last := &out.Queues[len(out.Queues)-1]
 			out.Next = last.Topic + "/" + last.Name
-			return out, nil
-		}
-		if topics.More {
-			out.Next = t.Name
+			break
 		}
 	}
 	return out, nil

@@ -3,13 +3,18 @@ package httpapi
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"slices"
+	"sort"
+	"strconv"
 	"strings"
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/api/setting"
 	"github.com/millrace-mq/millrace/internal/api/trimreason"
+	"github.com/millrace-mq/millrace/internal/broker/inproc"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/access"
 )
 
 type nameFilter struct {
@@ -23,7 +28,7 @@ func (f *nameFilter) matches(name string) bool {
 type listTopicsInput struct {
 	page
 	nameFilter
-	Sort string `query:"sort" default:"name" enum:"name,bytes,messages" doc:"bytes and messages sort the largest first."`
+	Sort string `query:"sort" default:"name" enum:"name,bytes,messages" doc:"bytes and messages sort the largest first, and read the size of every topic for each page."`
 }
 
 type topicSummary struct {
@@ -39,33 +44,105 @@ type topicList struct {
 	paged
 }
 
+func summaryOf(t protocol.TopicSummary) topicSummary {
+	return topicSummary{t.Name, t.Partitions, t.Records, t.Bytes}
+}
+
+// visibleTopics returns the sorted names of the topics that the caller may describe.
+func (x *exchange) visibleTopics(host inproc.Host) ([]string, error) {
+	view, err := x.view()
+	if err != nil {
+		return nil, err
+	}
+	return slices.DeleteFunc(host.TopicNames(), func(name string) bool {
+		return view != nil && !view.Allows(access.ResourceTopic, name, protocol.RightDescribe)
+	}), nil
+}
+
+// following returns the names that sort after one.
+func following(sorted []string, after string) []string {
+	return sorted[sort.Search(len(sorted), func(i int) bool { return sorted[i] > after }):]
+}
+
+// listTopics chooses and counts by name, and asks for the sizes of the page's topics only.
 func listTopics(a admin, in *listTopicsInput) (topicList, error) {
+	out := topicList{Topics: []topicSummary{}}
+	if in.Sort != "name" {
+		return listLargestTopics(a, in)
+	}
+	host, err := a.currentHost()
+	if err != nil {
+		return out, err
+	}
+	names, err := a.visibleTopics(host)
+	if err != nil {
+		return out, err
+	}
+	names = slices.DeleteFunc(names, func(name string) bool { return !in.matches(name) })
+	out.Total, names = len(names), following(names, in.After)
+	if len(names) > int(in.Limit) {
+		names, out.Next = names[:in.Limit], names[in.Limit-1]
+	}
+	for len(names) > 0 {
+		var reply protocol.TopicListReply
+		if err := a.Ask(a.ctx, protocol.OpTopicList, "", &protocol.TopicList{After: justBefore(names[0]), Limit: uint32(len(names))}, &reply); err != nil {
+			return out, err
+		}
+		for _, t := range reply.Items {
+			if _, wanted := slices.BinarySearch(names, t.Name); wanted {
+				out.Topics = append(out.Topics, summaryOf(t))
+			}
+		}
+		if !reply.More || len(reply.Items) == 0 {
+			break
+		}
+		names = following(names, reply.Items[len(reply.Items)-1].Name)
+	}
+	return out, nil
+}
+
+// justBefore returns a text that sorts before a topic's name and after every smaller name.
+func justBefore(name string) string {
+	last := len(name) - 1
+	return name[:last] + string(rune(name[last]-1)) + "~"
+}
+
+// listLargestTopics has to read the size of every topic. It pages by "size/name", so that the pages end also while
+// topics grow, shrink or are deleted.
+func listLargestTopics(a admin, in *listTopicsInput) (topicList, error) {
 	all := []topicSummary{}
 	for t, err := range a.Topics(a.ctx) {
 		if err != nil {
 			return topicList{}, err
 		}
 		if in.matches(t.Name) {
-			all = append(all, topicSummary{t.Name, t.Partitions, t.Records, t.Bytes})
+			all = append(all, summaryOf(t))
 		}
 	}
-	rest := all
-	if in.Sort == "name" {
-		for len(rest) > 0 && rest[0].Name <= in.After {
-			rest = rest[1:]
+	size := func(t topicSummary) uint64 {
+		if in.Sort == "bytes" {
+			return t.Bytes
 		}
+		return t.Messages
+	}
+	order := func(a, b topicSummary) int { return cmp.Or(cmp.Compare(size(b), size(a)), cmp.Compare(a.Name, b.Name)) }
+	slices.SortFunc(all, order)
+	rest := all
+	if number, name, found := strings.Cut(in.After, "/"); found {
+		n, err := strconv.ParseUint(number, 10, 64)
+		if err != nil {
+			return topicList{}, badRequest(`"after": %.100q is not the "next" of a page`, in.After)
+		}
+		rest = all[sort.Search(len(all), func(i int) bool { return order(all[i], topicSummary{Name: name, Messages: n, Bytes: n}) > 0 }):]
+	} else if i := slices.IndexFunc(all, func(t topicSummary) bool { return t.Name == in.After }); i >= 0 || in.After == "" {
+		rest = all[i+1:] // a bare name is the next of version 0.2.0
 	} else {
-		slices.SortStableFunc(all, func(a, b topicSummary) int {
-			if in.Sort == "bytes" {
-				return cmp.Compare(b.Bytes, a.Bytes)
-			}
-			return cmp.Compare(b.Messages, a.Messages)
-		})
-		rest = all[slices.IndexFunc(all, func(t topicSummary) bool { return t.Name == in.After })+1:]
+		return topicList{}, badRequest(`"after": there is no topic %.100q; start again at the first page`, in.After)
 	}
 	out := topicList{Topics: rest[:min(len(rest), int(in.Limit))], Total: len(all)}
 	if len(rest) > len(out.Topics) {
-		out.Next = rest[in.Limit-1].Name
+		last := rest[in.Limit-1]
+		out.Next = fmt.Sprintf("%d/%s", size(last), last.Name)
 	}
 	return out, nil
 }

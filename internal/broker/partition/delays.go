@@ -2,6 +2,7 @@ package partition
 
 import (
 	"math"
+	"time"
 
 	"github.com/millrace-mq/millrace/broker/schedule"
 	"github.com/millrace-mq/millrace/protocol"
@@ -22,6 +23,9 @@ const (
 type delayQueue struct {
 	schedule.Book
 	records []byte // scratch: SCHEDULE records
+
+	bars   schedule.Histogram
+	barsAt int64 // when bars was computed for a long queue
 }
 
 // reset empties the queue and sets the time of its timing wheel.
@@ -83,7 +87,7 @@ func (d *delayQueue) toRecords(runs []storage.Entry) (records []byte, err error)
 
 // list summarizes the queue and returns up to limit of the tickets that m selects.
 func (d *delayQueue) list(m *protocol.ScheduleList, now int64, limit int) (reply protocol.ScheduleListReply, list []schedule.Ticket) {
-	h := d.Histogram(now)
+	h := d.histogram(now)
 	reply = protocol.ScheduleListReply{Waiting: uint64(d.Len()), Bytes: uint64(d.Bytes()), Bars: h[:]}
 	if next := d.Next(); next != math.MaxInt64 {
 		reply.Next = uint64(next)
@@ -92,6 +96,20 @@ func (d *delayQueue) list(m *protocol.ScheduleList, now int64, limit int) (reply
 		list = d.List(m.After, int64(min(m.Before, math.MaxInt64)), limit, nil)
 	}
 	return reply, list
+}
+
+// longDelayQueue is the length from which a histogram is reused for a second. Computing it reads every message, and
+// each page of a list has one.
+const longDelayQueue = 10_000
+
+func (d *delayQueue) histogram(now int64) schedule.Histogram {
+	if d.Len() < longDelayQueue {
+		return d.Histogram(now)
+	}
+	if time.Duration(now-d.barsAt).Abs() >= time.Second {
+		d.bars, d.barsAt = d.Histogram(now), now
+	}
+	return d.bars
 }
 
 // dueBatches is the delayed batches that one step of the scheduler fires.

@@ -143,7 +143,7 @@ func (p *Partition) QueueInfo(generation uint32, seen map[uint64]int) (info prot
 	if err != nil {
 		return info, false
 	}
-	sweeps := p.sweepQueues(log, func(q *queueState) bool { return q.generation == generation })
+	sweeps := p.sweepQueue(log, generation)
 	st, err := p.openState(log)
 	if err != nil {
 		return info, false

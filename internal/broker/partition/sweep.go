@@ -31,11 +31,7 @@ func (p *Partition) sweepQueues(log *storage.Log, match func(*queueState) bool) 
 	var sweeps map[*queueState]*sweep
 	st := p.lockState()
 	for _, q := range st.queues {
-		s := sweep{from: q.machine.Floor(), to: log.Visible().Offset, expiries: st.expires && !log.ClockAhead()}
-		if !s.expiries {
-			s.from, s.to = max(s.from, q.whole), min(s.to, log.Gaps())
-		}
-		if s.from < s.to && match(q) {
+		if s := q.neededSweep(log); s.from < s.to && match(q) {
 			if sweeps == nil {
 				sweeps = make(map[*queueState]*sweep)
 			}
@@ -47,6 +43,30 @@ func (p *Partition) sweepQueues(log *storage.Log, match func(*queueState) bool) 
 		s.run(log, p.rt.Now())
 	}
 	return sweeps
+}
+
+// sweepQueue is sweepQueues for one generation, at a cost that does not grow with the number of queues.
+func (p *Partition) sweepQueue(log *storage.Log, generation uint32) map[*queueState]*sweep {
+	var s sweep
+	q := p.lockState().queues[generation]
+	if q != nil {
+		s = q.neededSweep(log)
+	}
+	p.unlockState()
+	if s.from >= s.to {
+		return nil
+	}
+	s.run(log, p.rt.Now())
+	return map[*queueState]*sweep{q: &s}
+}
+
+// neededSweep returns the sweep that the queue needs, whose range may be empty. state.mu is held.
+func (q *queueState) neededSweep(log *storage.Log) sweep {
+	s := sweep{from: q.machine.Floor(), to: log.Visible().Offset, expiries: q.part.state.expires && !log.ClockAhead()}
+	if !s.expiries {
+		s.from, s.to = max(s.from, q.whole), min(s.to, log.Gaps())
+	}
+	return s
 }
 
 func (s *sweep) run(log *storage.Log, now int64) {

@@ -2,6 +2,7 @@ package service
 
 import (
 	"fmt"
+	"sort"
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
@@ -62,8 +63,9 @@ var _ = serve(protocol.OpTopicList, func(c *call, m *protocol.TopicList) (Reply,
 		limit = protocol.MaxListItems
 	}
 	page, size := &protocol.TopicListReply{}, 0
-	for _, t := range c.Broker.Topics() {
-		if t.Name() <= m.After || !c.may(protocol.RightDescribe, access.ResourceTopic, t.Name()) {
+	topics := c.Broker.Topics()
+	for _, t := range topics[sort.Search(len(topics), func(i int) bool { return topics[i].Name() > m.After }):] {
+		if !c.may(protocol.RightDescribe, access.ResourceTopic, t.Name()) {
 			continue
 		}
 		size += len(t.Name()) + 30

@@ -34,7 +34,8 @@ export class View {
 
   // live returns a region that shows render(await load()). It loads again every so many seconds while the tab is
   // visible, or with seconds = 0 only after an error or refresh. It is not redrawn while a row's details are open.
-  live(seconds, load, render) {
+  // With scans, a slow load makes the pause longer, so that a tab keeps the broker busy for at most 1% of the time.
+  live(seconds, load, render, { scans = false } = {}) {
     const region = stack(h('p.empty', { 'aria-busy': 'true' }, 'Loading…'));
     let shown, timer, latest = 0;
     const run = async (forced = false) => {
@@ -43,7 +44,9 @@ export class View {
       let pause = seconds;
       try {
         if (forced || !document.hidden) {
+          const began = performance.now();
           const data = await load();
+          if (scans) pause = Math.max(pause, (performance.now() - began) / 10);
           const text = JSON.stringify(data);
           if (turn === latest && text !== shown && (forced || !region.querySelector('.detail'))) {
             shown = text;

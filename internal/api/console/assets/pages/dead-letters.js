@@ -60,5 +60,5 @@ export async function deadLettersPage(view, topic) {
     .filter(q => holdsDeadLetters(q) && unsettled(q) > 0).sort((a, b) => unsettled(b) - unsettled(a));
   const columns = [['Dead-letter topic', q => link(path`/dead-letters/${q.topic}`, q.topic), 'wide'], ['Waiting', q => count(unsettled(q)), 'number'],
     ['Redriven or dropped', q => count(q.counts.acked), 'number']];
-  return [heading('Dead letters'), view.live(10, load, queues => card('', table(columns, queues, 'There are no dead letters.')))];
+  return [heading('Dead letters'), view.live(10, load, queues => card('', table(columns, queues, 'There are no dead letters.')), { scans: true })];
 }

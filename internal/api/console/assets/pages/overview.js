@@ -83,7 +83,7 @@ export function overviewPage(view) {
     heading('Overview'),
     view.live(2, sample, s => tiles(['Health', s.problems ? plural(s.problems, 'problem') : 'Healthy', s.problems ? 'bad' : 'good'],
       ['Topics', count(s.topics)], ['Partitions', count(s.partitions)], ['Connections', count(s.connections)], ['Disk free', s.free ?? '–'])),
-    view.live(10, () => findings(view), attention),
+    view.live(10, () => findings(view), attention, { scans: true }),
     h('div.columns', {}, Object.values(charts).map(chart => chart.element)),
   ];
 }

@@ -31,7 +31,7 @@ export function queueList(view, target) {
   const columns = [['Queue', q => (q.paused ? [queueLink(q), ' ', badge('paused', 'warn')] : queueLink(q))], ['Topic', q => link(path`/topics/${q.topic}`, q.topic), 'wide'],
     ['Consumers', q => (q.consumers === 0 && unsettled(q) > 0 ? badge('none', 'warn') : count(q.consumers)), 'number'], ...countColumns];
   return view.live(5, load, ({ queues, total, complete }) => card(plural(total, 'queue'), table(columns, queues, 'There are no queues.'),
-    (total > queues.length || !complete) && muted(`The ${queues.length} largest backlogs${complete ? '' : ' among the first queues'}`)));
+    (total > queues.length || !complete) && muted(`The ${queues.length} largest backlogs${complete ? '' : ' among the first queues'}`)), { scans: true });
 }
 
 export const queuesPage = view =>

@@ -1,0 +1,101 @@
+package httpapi_test
+
+import (
+	"context"
+	"fmt"
+	"net/url"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/access"
+)
+
+func TestAPageCostsTheSameInALongerList(t *testing.T) {
+	for name, c := range map[string]struct{ create, body, page string }{
+		"topics":     {"POST /v1/topics", `{"name":"n%03d"}`, "GET /v1/topics?limit=2&after=n000"},
+		"all queues": {"POST /v1/topics", `{"name":"n%03d"}`, "GET /v1/queues?limit=2"},
+		"queues":     {"POST /v1/topics/t/queues", `{"name":"n%03d"}`, "GET /v1/topics/t/queues?limit=2"},
+		"groups":     {"POST /v1/groups/n%03d/seek", `{"topic":"t","to":0}`, "GET /v1/groups?limit=2"},
+		"schedules":  {"PUT /v1/topics/t/cron/n%03d", `{"every":"24h","value":"` + strings.Repeat("x", 16_000) + `"}`, "GET /v1/topics/t/cron?limit=2&after=n%03d"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			run(t, func(t *testing.T, a *api) {
+				a.topic("t", 1)
+				numbered := func(text string, n int) string { return strings.Replace(text, "%03d", fmt.Sprintf("%03d", n), 1) }
+				var costs []uint64
+				for n := range 100 {
+					if a.ok(numbered(c.create, n), numbered(c.body, n)); n == 9 || n == 99 {
+						page := numbered(c.page, n-3)
+						costs = append(costs, uint64(testing.AllocsPerRun(3, func() { a.ok(page) })))
+					}
+				}
+				require.Less(t, costs[1], costs[0]+60, "allocations with 10 and 100 items: %v", costs)
+			})
+		})
+	}
+}
+
+func TestPagesBySizeEndWhileTopicsChange(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		for i, name := range []string{"d", "c", "b", "a"} {
+			a.fill(name, i+1)
+		}
+		const page = "GET /v1/topics?sort=messages&limit=2&after="
+		next := url.QueryEscape(a.ok(page).has("topics.*.name", "a b").get("next"))
+		a.ok(page+"b").has("topics.*.name", "c d")
+		a.fill("b", 10)
+		a.ok(page+next).has("topics.*.name", "c d").has("next", "")
+		a.ok("DELETE /v1/topics/b")
+		a.ok(page+next).has("topics.*.name", "c d").has("next", "")
+		a.do(page+"b").problem(400, "BAD_REQUEST", "first page")
+	})
+}
+
+func TestListsShowAndCountOnlyWhatTheCallerMayDescribe(t *testing.T) {
+	runSecured(t, func(t *testing.T, s secured) {
+		root, viewer := s.as("root", password), s.as("viewer", password)
+		for _, name := range []string{"a1", "a2", "b", "hidden1", "z1"} {
+			root.topic(name, 1)
+			root.ok("POST /v1/topics/"+name+"/queues", `{"name":"q","dead_letter":"-"}`)
+		}
+		rule := access.Rule{Subject: access.SubjectUser, Name: "viewer", Deny: true, Rights: access.RightsOf(protocol.RightDescribe), Match: access.MatchExact, Pattern: "hidden1"}
+		require.NoError(t, s.admin.Ask(context.Background(), protocol.OpACLPut, "", &rule, nil))
+		viewer.ok("GET /v1/topics?limit=4").has("total", "4").has("topics.*.name", "a1 a2 b z1").has("next", "")
+		viewer.ok("GET /v1/topics?contains=1").has("total", "2").has("topics.*.name", "a1 z1")
+		require.Equal(t, []string{"a1", "a2", "b", "z1"}, viewer.pages("GET /v1/queues?limit=1", "queues.*.topic"))
+		require.Contains(t, viewer.do("GET /v1/topics/hidden1").problem(403, "DENIED", "describe").get("hint"), "a rule denies it")
+	})
+}
+
+func TestFilteredPagesOfGroupsMissNone(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.topic("t", 1)
+		a.topic("u", 1)
+		for i, topic := range []string{"t", "u", "t", "t", "u"} {
+			a.ok(fmt.Sprint("POST /v1/groups/g", i, "/seek"), `{"topic":"`+topic+`","to":0}`)
+		}
+		require.Equal(t, []string{"g0", "g1", "g2", "g3", "g4"}, a.pages("GET /v1/groups?limit=2", "groups.*.name"))
+		require.Equal(t, []string{"g0", "g2", "g3"}, a.pages("GET /v1/groups?limit=1&topic=t", "groups.*.name"))
+		a.ok("GET /v1/groups?limit=1&contains=3").has("groups.*.name", "g3").has("next", "")
+	})
+}
+
+func TestASearchOfDeadLettersContinuesOnTheNextPage(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.topic("t", 1)
+		a.ok("POST /v1/topics/t/queues", `{"name":"q"}`)
+		a.fill("t", 3)
+		for _, reason := range []string{"a", "a", "b"} {
+			a.ok("POST"+q+"/dead", a.ok("POST"+q+"/receive").receipts(`"reason":"only `+reason+`"`))
+		}
+		testenv.Sleep(time.Second)
+		a.server.ExamineAtMost(2)
+		a.ok("GET /v1/topics/t/dead-letters?reason=only+b").has("dead_letters", "[]").has("next", "t.dlq/0@1")
+		require.Equal(t, []string{"2"}, a.pages("GET /v1/topics/t/dead-letters?reason=only+b", "dead_letters.*.value"))
+	})
+}
