@@ -70,6 +70,8 @@ func (s *Server) writeWithin(w nethttp.ResponseWriter, d time.Duration) {
 // refuse judges a request by its header; 0 = it is served.
 func refuse(r *nethttp.Request) (code int, why string) {
 	switch {
+	case r.URL.Path == "/v1" || strings.HasPrefix(r.URL.Path, "/v1/"):
+		return nethttp.StatusNotFound, "this is listen.http, for health and metrics; the HTTP API is served at the address in listen.api (--api)"
 	case r.Method != nethttp.MethodGet && r.Method != nethttp.MethodHead:
 		return nethttp.StatusMethodNotAllowed, "only GET and HEAD are allowed"
 	case r.ContentLength != 0:

@@ -410,6 +410,9 @@ func TestVarzHasEveryNumberOfStats(t *testing.T) {
 		}
 		code, _ = f.get("/other")
 		require.Equal(t, 404, code)
+		code, why := f.get("/v1/topics")
+		require.Equal(t, 404, code)
+		require.Contains(t, why, "listen.api")
 	})
 }
 
