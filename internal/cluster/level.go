@@ -31,3 +31,6 @@ func (n *Node) allAtLevel(level meta.Level) bool {
 
 // MarksRelays implements seam.RelayMarker.
 func (n *Node) MarksRelays() bool { return n.allAtLevel(meta.LevelRelayMark) }
+
+// AcceptsEventIDs reports whether every member is known to have meta.LevelEventIDs.
+func (n *Node) AcceptsEventIDs() bool { return n.allAtLevel(meta.LevelEventIDs) }

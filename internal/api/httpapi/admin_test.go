@@ -128,10 +128,12 @@ func TestASeekCanRepeatItsPreview(t *testing.T) {
 func TestListsOfMessagesKeepToTheBudget(t *testing.T) {
 	run(t, func(t *testing.T, a *api) {
 		for range 3 {
-			a.ok("POST /v1/topics/t/messages", strings.Repeat("x", 2000))
+			a.ok("POST /v1/topics/t/messages", strings.Repeat("x", 4000)) // more than the eighth that responses always have
 		}
 		a.ok("POST /v1/topics/t/queues", `{"name":"other"}`)
-		a.ok("POST"+q+"/dead", a.ok("POST"+q+"/receive?max=3").receipts())
+		for i := range 3 {
+			a.ok("POST"+q+"/dead", a.ok("POST"+q+"/receive?max=3").has("messages.*.offset", fmt.Sprint(i)).receipts())
+		}
 		a.raw("POST /v1/topics/t/messages HTTP/1.1\r\nHost: localhost\r\nContent-Length: 30000\r\n\r\nx")
 		testenv.Sleep(time.Second)
 		a.ok("GET /v1/topics/t/queues/other/messages").has("messages.*.offset", "0").has("next", "t/0@0")

@@ -9,7 +9,6 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/api/deadletter"
-	"github.com/millrace-mq/millrace/internal/api/recordjson"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -129,8 +128,10 @@ func listDeadLetters(a admin, in *listLettersInput) (deadLetterList, error) {
 		if last, examined, scanned = d.Address, examined+1, scanned+len(d.Record.Key)+len(d.Record.Value); !selected {
 			return nil
 		}
-		content := recordjson.AppendContent(nil, &d.Record)
-		a.charge(len(content))
+		content, err := a.holdContent(&d.Record)
+		if err != nil {
+			return err
+		}
 		out.Letters, size = append(out.Letters, withContent[deadLetter]{deadLetter{d.Facts(), laneText(d.Lane.Number())}, content}), size+len(content)
 		return nil
 	})

@@ -35,10 +35,12 @@ type exchange struct {
 	peer       *peer
 	credential *credential // nil with auth = off
 	reserved   int64       // bytes of the in-flight budget
+	holding    holding
 }
 
 func (s *Server) exchange(rt *route, w http.ResponseWriter, r *http.Request) {
 	x := &exchange{Server: s, w: w, r: r, peer: r.Context().Value(peerKey{}).(*peer)}
+	defer x.endHolding()
 	defer func() { s.inflight.Add(-x.reserved) }()
 	err := x.authorize(&rt.need)
 	if err == nil {
@@ -58,12 +60,12 @@ func (x *exchange) charge(n int) {
 // overBudget reports whether bodies take too much memory. A request that is alone may exceed the budget.
 func (x *exchange) overBudget() bool {
 	used := x.inflight.Load()
-	return used > x.options.InflightBytes && used > x.reserved
+	return used > x.reserved && !x.roomForBodies(used)
 }
 
 // replyFull reports whether a response with size bytes of messages takes no further one.
 func (x *exchange) replyFull(size int) bool {
-	return size >= maxReplyBytes || size > 0 && x.overBudget()
+	return size >= maxReplyBytes || size > 0 && !x.hold(0)
 }
 
 // reserve is charge that refuses the request if the budget is exhausted.
@@ -138,7 +140,7 @@ func (x *exchange) send(status int, contentType []string, body []byte) {
 	}
 	x.allowWrite(len(body))
 	x.w.WriteHeader(status)
-	if _, err := x.w.Write(body); err != nil {
+	if err := x.writeBody(body); err != nil {
 		x.options.Log.Debug("HTTP response not sent", "peer", x.r.RemoteAddr, "error", err)
 	}
 }
@@ -188,7 +190,7 @@ type admin struct {
 
 // withClient adapts an administrative handler to the route table.
 func withClient[In, Out any](serve func(admin, *In) (Out, error)) func(*exchange, *In) (Out, error) {
-	return func(x *exchange, in *In) (out Out, err error) {
+	return withRoom(func(x *exchange, in *In) (out Out, err error) {
 		ctx, giveUp := context.WithCancelCause(x.r.Context())
 		defer giveUp(nil)
 		from := x.origin()
@@ -202,5 +204,5 @@ func withClient[In, Out any](serve func(admin, *In) (Out, error)) func(*exchange
 			err = cmp.Or(context.Cause(ctx), err)
 		}
 		return out, errors.Join(err, c.Close())
-	}
+	})
 }

@@ -10,3 +10,6 @@ func Patterns() (list []string) {
 
 // ExamineAtMost lowers the number of dead letters that a page examines.
 func (s *Server) ExamineAtMost(n int) { s.maxLetters = n }
+
+// Outgoing is the memory that responses hold.
+func (s *Server) Outgoing() int64 { return s.outgoing.used.Load() }

@@ -1,13 +1,10 @@
 package httpapi
 
 import (
-	"cmp"
-	"context"
 	"crypto/rand"
 	"crypto/sha256"
 	"errors"
 	"maps"
-	"net/http"
 	"net/url"
 	"strings"
 	"sync"
@@ -170,7 +167,7 @@ func (x *exchange) authenticate() (err error) {
 	}
 	scheme, token, _ := strings.Cut(header, " ")
 	user, password, basic := x.r.BasicAuth()
-	cookie, noCookie := x.r.Cookie(x.cookieName())
+	loggedIn, hasCookie := x.cookieLogin()
 	switch {
 	case basic:
 		x.credential, err = x.verify(secret{user: user, password: password})
@@ -178,8 +175,8 @@ func (x *exchange) authenticate() (err error) {
 		x.credential, err = x.verify(secret{token: strings.TrimSpace(token)})
 	case header != "":
 		return unauthenticated("the Authorization header is neither Bearer with a token nor valid Basic")
-	case noCookie == nil:
-		if x.credential = x.credentials.valid(secret{cookie: cookie.Value}, g.Table()); x.credential == nil {
+	case hasCookie:
+		if x.credential = loggedIn; loggedIn == nil {
 			return errLoginEnded
 		}
 	case x.r.TLS != nil && len(x.r.TLS.VerifiedChains) > 0:
@@ -206,7 +203,7 @@ func (x *exchange) logIn(s secret) (*credential, error) {
 	switch {
 	case err != nil && x.r.Context().Err() != nil:
 		return nil, x.r.Context().Err()
-	case errors.Is(err, protocol.Quota), errors.Is(err, protocol.ShuttingDown), errors.Is(err, protocol.Timeout), errors.Is(err, context.DeadlineExceeded), errors.Is(err, client.ErrDisconnected):
+	case errors.Is(err, protocol.Quota), err != nil && problemOf(err).Retriable: // no verdict on the secret
 		return nil, err
 	case err != nil && s.commonName != "":
 		return nil, unauthenticated("the client certificate names no user")
@@ -216,16 +213,6 @@ func (x *exchange) logIn(s secret) (*credential, error) {
 	verified := &credential{now: x.options.Now, identity: from.Identity.Load(), expires: time.Now().Add(credentialAge)}
 	x.credentials.put(s, verified)
 	return verified, c.Close()
-}
-
-// cookieName includes the port, because browsers share cookies between all ports of a host.
-func (x *exchange) cookieName() string {
-	return "millrace_login_" + cmp.Or((&url.URL{Host: x.r.Host}).Port(), "0")
-}
-
-func (x *exchange) setCookie(value string, maxAge int) {
-	http.SetCookie(x.w, &http.Cookie{Name: x.cookieName(), Value: value, Path: "/v1/", MaxAge: maxAge, HttpOnly: true,
-		SameSite: http.SameSiteStrictMode, Secure: x.r.TLS != nil || strings.HasPrefix(x.r.Header.Get("Origin"), "https:")})
 }
 
 type loginInput struct {
@@ -254,7 +241,7 @@ func login(x *exchange, in *loginInput) (caller, error) {
 }
 
 func logout(x *exchange, _ *struct{}) (noContent, error) {
-	if cookie, err := x.r.Cookie(x.cookieName()); err == nil {
+	for _, cookie := range x.loginCookies() {
 		x.credentials.forget(secret{cookie: cookie.Value})
 	}
 	x.setCookie("", -1)

@@ -46,7 +46,6 @@ func TestEveryRouteRefusesWhatItWouldIgnore(t *testing.T) {
 			{"POST /v1/topics/t/publish", `{"value":"shipped"}`, `put it in "text"`},
 			{"PUT /v1/topics/t/cron/n", `{"every":"1h","value_base64":"shipped="}`, "not base64"},
 			{"POST /v1/transactions", `{"messages":[{"topic":"t","value_base64":"shipped"}]}`, "not base64"},
-			{"POST /v1/topics/t/messages?at=2000-01-02T00:00:00+01:00", "", "%2B"},
 		} {
 			a.do(c.line, c.body).problem(400, "BAD_REQUEST", c.detail)
 		}

@@ -228,6 +228,7 @@ func openAPI(table []*route, version string) ([]byte, error) {
 		"openapi": "3.1.0",
 		"info":    object{"title": "millrace HTTP API", "version": cmp.Or(version, "unknown"), "description": "Later versions may add routes, parameters and response fields."},
 		"paths":   paths,
+		"servers": []object{{"url": ".."}}, // relative to the document, which keeps a proxy's path prefix
 		// The empty requirement is for a broker with auth = off, and for client certificates.
 		"security": []object{{"token": []any{}}, {"password": []any{}}, {}},
 		"components": object{"schemas": g.schemas, "securitySchemes": object{

@@ -21,10 +21,10 @@ func (s *Server) checkOrigin(r *http.Request) error {
 		p.Setting, p.Hint = "listen.api_hosts", "use an IP address or localhost, or add the name to listen.api_hosts"
 		return p
 	}
-	if origin := r.Header.Get("Origin"); origin != "" {
-		if u, err := url.Parse(origin); err != nil || u.Host == "" || !strings.EqualFold(u.Host, r.Host) {
-			return refuse(http.StatusForbidden, protocol.Denied, "Origin %.200q is not this broker: pages of other origins may not use the API", origin)
-		}
+	if origin := r.Header.Get("Origin"); origin != "" && !sameOrigin(r, origin) {
+		p := refuse(http.StatusForbidden, protocol.Denied, "Origin %.200q is not this broker: pages of other origins may not use the API", origin)
+		p.Hint = "a proxy must pass on the name in Host; if it removes the port, send the header X-Requested-With"
+		return p
 	}
 	switch site := r.Header.Get("Sec-Fetch-Site"); {
 	case site == "", site == "same-origin", site == "none":

@@ -111,5 +111,9 @@ func (x *exchange) fail(err error) {
 	case http.StatusInternalServerError:
 		x.options.Log.Error("HTTP request failed", "route", x.r.Pattern, "error", err)
 	}
+	if p.curable() && x.wantsEvents() {
+		x.postponeStream(p, x.now())
+		return
+	}
 	x.sendJSON(p.Status, []string{mediaProblem}, p)
 }

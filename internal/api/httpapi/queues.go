@@ -8,7 +8,6 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/api/deadletter"
-	"github.com/millrace-mq/millrace/internal/api/recordjson"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -259,9 +258,12 @@ func peek(a admin, in *peekInput) (queuedMessageList, error) {
 			it := &items[i]
 			m := withContent[queuedMessage]{fields: queuedMessage{Topic: in.Topic, Partition: n, Offset: it.Offset, State: it.State.String(), Attempts: it.Attempts, Until: instant(it.At), Holder: it.Holder}}
 			if r != nil {
-				m.fields.Timestamp, m.fields.Lane, m.content = instant(r.Timestamp), laneText(r.Lane.Number()), recordjson.AppendContent(nil, &r.Record)
+				content, err := a.holdContent(&r.Record)
+				if err != nil {
+					return err
+				}
+				m.fields.Timestamp, m.fields.Lane, m.content = instant(r.Timestamp), laneText(r.Lane.Number()), content
 			}
-			a.charge(len(m.content))
 			out.Messages, size = append(out.Messages, m), size+len(m.content)
 			return nil
 		})

@@ -7,7 +7,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"net/http"
 	"reflect"
 	"slices"
 	"strconv"
@@ -15,7 +14,6 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/api/native"
-	"github.com/millrace-mq/millrace/internal/api/recordjson"
 	"github.com/millrace-mq/millrace/internal/base/plural"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -24,12 +22,7 @@ const (
 	defaultReadLimit = 100
 	maxScanBytes     = 64 << 20  // of log that one request examines
 	readCredit       = 256 << 10 // bytes that the broker sends ahead of a request
-	heartbeat        = 15 * time.Second
-	lastWrite        = time.Second // for a stream's client to take what is being written when the API stops
-
-	// idEachEvent is the number of partitions up to which every event carries the cursor. With more, an event with
-	// only the cursor follows each write, because the cursor would be longer than most messages.
-	idEachEvent = 32
+	accountStep      = 64 << 10  // bytes by which a response grows between two looks at the budget
 
 	headerCursor = "Millrace-Cursor"
 	headerMore   = "Millrace-More"
@@ -39,7 +32,7 @@ type readInput struct {
 	topicPath
 	partitionChoice
 	From     *position `query:"from" doc:"Resolved in each partition. Default: start, or end for an event stream."`
-	Cursor   string    `query:"cursor" long:"yes" doc:"Continue after an earlier response, whose Millrace-Cursor header it is. Overrides from."`
+	Cursor   string    `query:"cursor" long:"yes" doc:"Continue after an earlier response, whose Millrace-Cursor header or event id it is. Overrides from."`
 	To       *position `query:"to" doc:"Stop before this position."`
 	Limit    uint32    `query:"limit" range:"1-10000" doc:"Messages, shared among the partitions that have some. Default: 100."`
 	Wait     duration  `query:"wait" doc:"If there is no message, wait this long for one. At most 5m."`
@@ -91,22 +84,29 @@ type reader struct {
 	events  bool
 
 	parts   []readPart
-	out     []byte
+	out     messageLines
+	counted int  // bytes of out that count as outgoing
+	crowded bool // the budget has no room for more of out
 	count   int  // messages in out
 	scanned int  // bytes of frames
 	more    bool // stored messages remain after the cursor
+
+	topic   uint64 // its ID; 0 = not asked for
+	marked  bool   // event ids include topic
+	opening string // the type of a stream's first event, until that is in out
 }
 
 // readPart is the state of one partition.
 type readPart struct {
 	number uint32
 	next   protocol.Position // an offset after the first subscription
+	told   protocol.Position // next, as of the last event id
 	end    uint64            // where the current scan stops
 	quota  int               // messages that it may still add to the response
 }
 
 func read(x *exchange, s *session, in *readInput) (sent, error) {
-	r := &reader{exchange: x, session: s, in: in, events: strings.Contains(x.r.Header.Get("Accept"), mediaEvents)}
+	r := &reader{exchange: x, session: s, in: in, events: x.wantsEvents()}
 	from := protocol.Start
 	if r.events {
 		if in.To != nil || in.Limit != 0 || in.Wait != 0 {
@@ -123,32 +123,39 @@ func read(x *exchange, s *session, in *readInput) (sent, error) {
 	if err := in.Wait.atMost("wait", maxWait); err != nil {
 		return sent{}, err
 	}
+	if r.events {
+		return sent{}, r.stream(from)
+	}
 	if err := r.start(from); err != nil {
 		return sent{}, err
-	}
-	if r.events {
-		return sent{}, r.stream()
 	}
 	return sent{}, r.poll()
 }
 
 // start chooses the partitions and where each begins.
 func (r *reader) start(from protocol.Position) error {
-	if r.in.Cursor != "" {
+	if err := protocol.ValidTopic(r.in.Topic); err != nil {
+		return err
+	}
+	cursor := r.in.Cursor
+	if since, err := strconv.ParseUint(strings.TrimPrefix(cursor, timeMark), 10, 63); err == nil && strings.HasPrefix(cursor, timeMark) {
+		from, cursor = protocol.Position{Kind: protocol.PositionTime, Value: since}, ""
+	} else if cursor != "" {
 		from = protocol.Start // of partitions that were added since
+	}
+	offsets, err := r.identify(cursor)
+	if err != nil {
+		return err
 	}
 	if r.in.Partition != nil {
 		r.parts = []readPart{{number: *r.in.Partition, next: from}}
-		if err := protocol.ValidTopic(r.in.Topic); err != nil {
-			return err
-		}
 	} else if _, err := r.addPartitions(from); err != nil {
 		return err
 	}
-	if r.in.Cursor == "" {
+	if offsets == "" {
 		return nil
 	}
-	for i, text := range strings.Split(r.in.Cursor, ".") {
+	for i, text := range strings.Split(offsets, ".") {
 		offset, err := strconv.ParseUint(text, 10, 64)
 		if err != nil || i >= len(r.parts) {
 			return badRequest("cursor %.100q is not from a read of %s", r.in.Cursor,
@@ -184,18 +191,27 @@ func (r *reader) appendCursor(dst []byte) []byte {
 // poll answers with JSON Lines.
 func (r *reader) poll() error {
 	limit := int(cmp.Or(r.in.Limit, defaultReadLimit))
+	timer := time.NewTimer(r.waitTime(r.in.Wait))
+	defer timer.Stop()
 	err := r.scan(limit)
-	if err == nil && r.count == 0 && !r.more && r.in.Wait > 0 {
-		timer := time.NewTimer(time.Duration(r.in.Wait))
-		defer timer.Stop()
+	for err == nil && r.count == 0 && !r.more && r.in.Wait > 0 {
 		err = r.follow(timer.C, limit, func(expired bool) (bool, error) { return expired || r.count > 0 || r.more, nil })
+		if _, dropped := errors.AsType[noRoom](err); !dropped || r.count > 0 {
+			break
+		}
+		err = r.scan(limit)
 	}
 	if err != nil && r.count == 0 { // otherwise the next request, from the cursor, reports it
 		return err
 	}
-	r.w.Header().Set(headerCursor, string(r.appendCursor(nil)))
-	r.w.Header().Set(headerMore, strconv.FormatBool(r.more || err != nil))
-	r.send(http.StatusOK, typeLines, r.out)
+	h := r.w.Header()
+	h["Content-Type"], h["Cache-Control"] = typeLines, noStore
+	h.Set("Content-Length", strconv.Itoa(r.out.size())) // so that a client notices a truncated page, whose cursor would skip
+	h.Set(headerCursor, string(r.appendCursor(nil)))
+	h.Set(headerMore, strconv.FormatBool(r.more || err != nil))
+	if err := r.transmit(r.out.size(), r.out.writeTo); err != nil {
+		r.options.Log.Debug("HTTP response not sent", "peer", r.r.RemoteAddr, "error", err)
+	}
 	return nil
 }
 
@@ -204,7 +220,7 @@ func (r *reader) subscribe(inboxOf func(slot int) *native.Inbox, to *protocol.Po
 	ctx, cancel := context.WithTimeout(r.r.Context(), requestTimeout)
 	defer cancel()
 	subs := make([]*native.Subscription, len(r.parts))
-	return subs, native.Each(len(subs), native.SubscribeShare, func(i int) (err error) {
+	err := native.Each(len(subs), native.SubscribeShare, func(i int) (err error) {
 		p, m := &r.parts[i], protocol.Subscribe{From: r.parts[i].next, Credit: uint64(credit)}
 		if to != nil {
 			m.HasTo, m.To = true, *to
@@ -221,10 +237,28 @@ func (r *reader) subscribe(inboxOf func(slot int) *native.Inbox, to *protocol.Po
 		}
 		return err
 	})
+	return subs, r.confirmTopic(err)
 }
 
-// scan adds at most limit stored messages to the response.
+// scan adds at most limit stored messages to the response. It waits for memory only for the first.
 func (r *reader) scan(limit int) error {
+	defer r.refund()
+	for {
+		err := r.scanOnce(limit)
+		need, dropped := errors.AsType[noRoom](err)
+		if !dropped {
+			return err
+		}
+		if r.more = true; r.count > 0 || r.out.size() > 0 {
+			return nil
+		}
+		if err := r.awaitRoom(r.r.Context(), need); err != nil {
+			return err
+		}
+	}
+}
+
+func (r *reader) scanOnce(limit int) error {
 	ctx, cancel := context.WithTimeout(r.r.Context(), requestTimeout)
 	defer cancel()
 	to := protocol.End
@@ -232,11 +266,16 @@ func (r *reader) scan(limit int) error {
 		to = r.in.To.at(r.now())
 	}
 	return native.Repeat(ctx, func() error {
-		subs, err := r.subscribe(func(int) *native.Inbox { return native.NewInbox() }, &to, 0)
+		intakes := make([]*intake, len(r.parts))
+		for i := range intakes {
+			intakes[i] = r.newIntake()
+		}
+		subs, err := r.subscribe(func(slot int) *native.Inbox { return intakes[slot].Inbox }, &to, 0)
 		defer native.UnsubscribeAll(subs)
 		if err != nil {
 			return err
 		}
+		r.appendOpening()
 		// The partitions with the least to read come first and leave the rest of their quota to the others.
 		backlog := func(s *native.Subscription) uint64 { p := &r.parts[s.Slot]; return p.end - min(p.end, p.next.Value) }
 		unread := slices.DeleteFunc(slices.Clone(subs), func(s *native.Subscription) bool { return backlog(s) == 0 })
@@ -245,7 +284,7 @@ func (r *reader) scan(limit int) error {
 		for i, s := range unread {
 			p, left := &r.parts[s.Slot], len(unread)-i
 			p.quota = (limit - r.count + left - 1) / left
-			if err := r.scanPart(ctx, s, p); err != nil {
+			if err := r.scanPart(ctx, s, intakes[s.Slot], p); err != nil {
 				return err
 			}
 			r.more = r.more || backlog(s) > 0
@@ -256,26 +295,36 @@ func (r *reader) scan(limit int) error {
 
 // full reports whether the response takes nothing more. Each response makes progress, however large a message is.
 func (r *reader) full() bool {
-	return len(r.out) >= maxReplyBytes || r.scanned >= maxScanBytes || r.count > 0 && r.overBudget()
+	return r.out.size() >= maxReplyBytes || r.scanned >= maxScanBytes || r.crowded
 }
 
-func (r *reader) scanPart(ctx context.Context, s *native.Subscription, p *readPart) error {
+// account brings the budget up to date with the response.
+func (r *reader) account() {
+	size := r.out.memory()
+	if size != r.counted {
+		r.crowded = !r.hold(size-r.counted) && r.count > 0 && size >= accountStep
+		r.counted = size
+	}
+}
+
+func (r *reader) scanPart(ctx context.Context, s *native.Subscription, in *intake, p *readPart) error {
+	defer in.close()
 	credit := readCredit
 	if r.in.Key == nil && r.in.Contains == "" { // a short page needs little of the log
 		credit = min(credit, max(16, p.quota)<<10)
 	}
 	for p.next.Value < p.end && p.quota > 0 && !r.full() {
 		s.Credit(credit)
-		arrived, err := s.Inbox.Wait(ctx, nil, nil)
+		arrived, err := in.Wait(ctx, nil, nil)
 		if err != nil {
 			return err
 		}
 		credit = 0
 		for i := range arrived {
-			if err := r.take(&arrived[i]); err != nil {
+			credit += len(arrived[i].Frames)
+			if err := r.take(in, &arrived[i]); err != nil {
 				return err
 			}
-			credit += len(arrived[i].Frames)
 		}
 	}
 	return nil
@@ -283,11 +332,13 @@ func (r *reader) scanPart(ctx context.Context, s *native.Subscription, p *readPa
 
 // take adds the selected messages of a delivery to the response and advances the cursor. It stops where the
 // partition's quota or the response is exhausted.
-func (r *reader) take(d *native.Delivery) error {
+func (r *reader) take(in *intake, d *native.Delivery) error {
+	defer r.account()
+	defer in.release(d)
 	if err := cmp.Or(d.Err, r.checkLogin()); err != nil {
 		return err
 	}
-	p, before := &r.parts[d.Sub.Slot], len(r.out)
+	p := &r.parts[d.Sub.Slot]
 	complete := p.quota > 0
 	err := d.EachFrame(func(f protocol.Frame) (bool, error) {
 		if f.Compressed() {
@@ -303,7 +354,7 @@ func (r *reader) take(d *native.Delivery) error {
 			if record.Offset < p.next.Value || record.Offset >= p.end {
 				continue
 			}
-			if complete = p.quota > 0 && len(r.out) < maxReplyBytes; !complete {
+			if complete = p.quota > 0 && r.out.size() < maxReplyBytes && !r.crowded; !complete {
 				p.quota = 0 // later deliveries must not move the cursor past this message
 				break
 			}
@@ -321,26 +372,28 @@ func (r *reader) take(d *native.Delivery) error {
 		p.next.Value = max(p.next.Value, p.end)
 	}
 	r.scanned += len(d.Frames)
-	r.charge(len(r.out) - before)
 	return err
 }
 
 func (r *reader) appendMessage(p *readPart, lane protocol.Lane, record *protocol.Record) {
+	out := &r.out
 	if r.events && len(r.parts) <= idEachEvent {
-		r.out = append(r.appendCursor(append(r.out, "id: "...)), '\n')
+		r.appendID()
 	}
 	if r.events {
-		r.out = append(r.out, "data: "...)
+		out.text = append(out.text, "data: "...)
 	}
-	r.out = recordjson.AppendLine(r.out, r.in.Topic, p.number, record)
+	out.appendLine(r.in.Topic, p.number, record)
 	if lane != protocol.LaneNormal {
-		r.out = append(append(append(r.out[:len(r.out)-len("}\n")], `,"lane":"`...), lane.String()...), "\"}\n"...)
+		out.text = append(append(append(out.text[:len(out.text)-len("}\n")], `,"lane":"`...), lane.String()...), "\"}\n"...)
 	}
 	if r.events {
-		r.out = append(r.out, '\n')
+		out.text = append(out.text, '\n')
 	}
 	r.count++
-	p.quota--
+	if p.quota--; out.memory()-r.counted >= accountStep {
+		r.account()
+	}
 }
 
 // follow waits for new messages. It calls step after each group of deliveries and when timer fires, until step says
@@ -362,8 +415,9 @@ func (r *reader) follow(timer <-chan time.Time, limit int, step func(expired boo
 }
 
 func (r *reader) followOnce(timer <-chan time.Time, limit int, step func(expired bool) (bool, error)) error {
-	in := native.NewInbox()
-	subs, err := r.subscribe(func(int) *native.Inbox { return in }, nil, max(1, readCredit/len(r.parts)))
+	in := r.newIntake()
+	defer in.close()
+	subs, err := r.subscribe(func(int) *native.Inbox { return in.Inbox }, nil, max(1, readCredit/len(r.parts)))
 	defer native.UnsubscribeAll(subs)
 	if err != nil {
 		return err
@@ -378,15 +432,15 @@ func (r *reader) followOnce(timer <-chan time.Time, limit int, step func(expired
 		}
 		for i := range arrived {
 			d := &arrived[i]
-			p := &r.parts[d.Sub.Slot]
+			p, size := &r.parts[d.Sub.Slot], len(d.Frames)
 			if p.quota = limit - r.count; r.more {
 				break
 			}
-			if err := r.take(d); err != nil {
+			if err := r.take(in, d); err != nil {
 				return err
 			}
 			r.more = p.quota == 0 || r.full()
-			d.Sub.Credit(len(d.Frames))
+			d.Sub.Credit(size)
 		}
 		if done, err := step(arrived == nil); done || err != nil {
 			return err
@@ -394,79 +448,14 @@ func (r *reader) followOnce(timer <-chan time.Time, limit int, step func(expired
 	}
 }
 
-// stream answers with server-sent events until the client leaves or the API stops.
-func (r *reader) stream() error {
-	const limit = 10_000 // messages of one write
-	err := r.scan(limit)
-	if err != nil && r.count == 0 {
-		return err
-	}
-	r.w.Header()["Content-Type"], r.w.Header()["Cache-Control"] = typeEvents, noStore
-	r.w.Header().Set("X-Accel-Buffering", "no") // asks nginx not to buffer the stream
-	beat := time.NewTicker(heartbeat)
-	defer beat.Stop()
-	defer context.AfterFunc(r.stopping, r.hurry)()
-	for err == nil || native.Transient(err) {
-		if err = r.flush(); err != nil || r.stopping.Err() != nil || r.r.Method == http.MethodHead {
-			break
-		}
-		if r.more {
-			err = r.scan(limit)
-		} else {
-			err = r.follow(beat.C, limit, r.streamStep)
-		}
-	}
-	if err != nil && r.r.Context().Err() == nil {
-		text, jsonErr := json.Marshal(problemOf(err))
-		r.out = append(append(append(r.out, "event: problem\ndata: "...), text...), "\n\n"...)
-		r.options.Log.Debug("event stream ended", "error", errors.Join(err, jsonErr, r.flush()))
-	}
-	return nil
-}
-
-// hurry limits a write to lastWrite, so that a client that does not read cannot use up the time of a shutdown.
-func (r *reader) hurry() {
-	_ = r.peer.conn.SetWriteDeadline(time.Now().Add(lastWrite)) // fails only on a closed connection, and then so does the write
-}
-
-// streamStep writes what follow has collected. It ends follow when the stream has fallen behind or the topic has new
-// partitions, which scan then reads.
-func (r *reader) streamStep(expired bool) (done bool, err error) {
-	if err := r.checkLogin(); err != nil {
-		return true, err
-	}
-	if expired && r.in.Partition == nil {
-		r.more, err = r.addPartitions(protocol.Start)
-	}
-	if err != nil || r.more {
-		return true, err
-	}
-	return false, r.flush()
-}
-
-// flush writes the collected events and the cursor. An event with only an id also serves as a heartbeat.
-func (r *reader) flush() error {
-	if r.count == 0 || len(r.parts) > idEachEvent {
-		r.out = append(r.appendCursor(append(r.out, "id: "...)), "\n\n"...)
-	}
-	if r.allowWrite(len(r.out)); r.stopping.Err() != nil {
-		r.hurry()
-	}
-	_, err := r.w.Write(r.out)
-	r.inflight.Add(-r.reserved)
-	r.out, r.count, r.scanned, r.reserved = nil, 0, 0, 0
-	if err != nil {
-		return err
-	}
-	return http.NewResponseController(r.w).Flush()
-}
-
 func describeRead(g *generator, op *operation) {
 	each := media{Schema: &schema{Type: "string"}, ItemSchema: withContent[message]{}.schema(g)}
-	op.Parameters = append(op.Parameters, parameter{Name: "Last-Event-ID", In: "header", Description: "Resume an event stream.", Schema: &schema{Type: "string"}})
+	op.Parameters = append(op.Parameters, parameter{Name: "Last-Event-ID", In: "header", Description: "Resume an event stream after the event with this id. Overrides cursor and from.", Schema: &schema{Type: "string"}})
 	op.Responses["200"] = &response{
-		Description: "One message for each line or event. An event of the type problem carries the error that ends a stream.",
-		Content:     map[string]media{mediaLines: each, mediaEvents: each},
+		Description: "One message for each line, or for each event without a type. A cursor event carries only an id. A reset event says that " +
+			"the topic was created again and is read from its start. A problem event carries the error that ends the connection; " +
+			"a stream that cannot start because of an error that may pass gets 200 and that event.",
+		Content: map[string]media{mediaLines: each, mediaEvents: each},
 		Headers: map[string]parameter{
 			headerCursor: {Description: "Pass it as cursor to continue.", Schema: &schema{Type: "string"}},
 			headerMore:   {Description: "true if the read stopped at a limit, not at its end.", Schema: &schema{Type: "boolean"}},

@@ -110,7 +110,7 @@ type events struct {
 	t    *testing.T
 	body io.ReadCloser
 	in   *bufio.Reader
-	id   string
+	id   string // of the last complete event with data, which is what Firefox resumes from
 }
 
 func (a *api) follow(line string) *events {
@@ -121,14 +121,31 @@ func (a *api) follow(line string) *events {
 	return &events{t: a.t, body: r.Body, in: bufio.NewReader(r.Body)}
 }
 
-// next returns the next event's data, or nothing at the end of the stream.
+// event returns the type and data of the next event, or nothing at the end of the stream.
+func (e *events) event() (kind, data string) {
+	for id := e.id; ; {
+		line, err := e.in.ReadString('\n')
+		if err != nil {
+			return "", ""
+		}
+		switch name, value, _ := strings.Cut(strings.TrimSuffix(line, "\n"), ": "); {
+		case name == "id":
+			id = value
+		case name == "event":
+			kind = value
+		case name == "data":
+			data = value
+		case name == "" && data != "":
+			e.id = id
+			return kind, data
+		}
+	}
+}
+
+// next returns the data of the next event that is not a cursor event.
 func (e *events) next() string {
 	for {
-		line, err := e.in.ReadString('\n')
-		if id, ok := strings.CutPrefix(line, "id: "); ok {
-			e.id = strings.TrimSpace(id)
-		}
-		if data, ok := strings.CutPrefix(line, "data: "); ok || err != nil {
+		if kind, data := e.event(); kind != "cursor" {
 			return data
 		}
 	}
@@ -141,7 +158,7 @@ func TestEventStreamsFollowAndResume(t *testing.T) {
 		e := a.follow("GET /v1/topics/t/messages")
 		a.lines().ok("POST /v1/topics/t/messages?partition=0", `{"value":"two\nlines"}`, `{"value":"second"}`)
 		require.Contains(t, e.next(), `"value":"two\nlines"`)
-		require.Equal(t, "1.1", e.id)
+		require.Regexp(t, `^1\.1~\d+$`, e.id)
 		require.NoError(t, e.body.Close())
 
 		e = a.with("Last-Event-ID", e.id).follow("GET /v1/topics/t/messages?from=start")

@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/api/lease"
-	"github.com/millrace-mq/millrace/internal/api/recordjson"
 )
 
 type receiveInput struct {
@@ -31,20 +30,20 @@ type received struct {
 // receiveResponse encodes the messages of a receive, and counts them against the in-flight budget.
 type receiveResponse struct {
 	*exchange
-	queue lease.Queue
-	size  int // bytes
+	queue   lease.Queue
+	size    int   // bytes
+	dropped error // noRoom: the messages are released, and leased again when there is room
 }
 
 func (r *receiveResponse) Encode(m lease.Message) withContent[leasedMessage] {
-	content := recordjson.AppendContent(nil, m.Record)
-	r.charge(len(content))
-	r.size += len(content)
+	content, err := r.holdContent(m.Record)
+	r.size, r.dropped = r.size+len(content), cmp.Or(r.dropped, err)
 	return withContent[leasedMessage]{leasedMessage{m.Receipt.Encode(r.queue), m.Attempt,
 		message{r.queue.Topic, m.Receipt.Partition, m.Receipt.Offset, instant(m.Record.Timestamp), laneText(m.Lane)}}, content}
 }
 
-func (r *receiveResponse) Full() bool   { return r.replyFull(r.size) }
-func (r *receiveResponse) Check() error { return r.checkLogin() }
+func (r *receiveResponse) Full() bool   { return r.dropped != nil || r.replyFull(r.size) }
+func (r *receiveResponse) Check() error { return cmp.Or(r.checkLogin(), r.dropped) }
 
 func (p queuePath) name() lease.Queue { return lease.Queue{Topic: p.Topic, Name: p.Queue} }
 
@@ -52,7 +51,12 @@ func receive(x *exchange, s *session, in *receiveInput) (received, error) {
 	if err := cmp.Or(in.Wait.atMost("wait", maxWait), in.Visibility.atMost("visibility", maxVisibility)); err != nil {
 		return received{}, err
 	}
-	request := lease.Request{Queue: in.name(), Max: int(in.Max), Wait: time.Duration(in.Wait), Visibility: time.Duration(in.Visibility),
+	until := time.Now().Add(x.waitTime(in.Wait))
+	return withRoom(func(x *exchange, in *receiveInput) (received, error) { return receiveUntil(x, s, in, until) })(x, in)
+}
+
+func receiveUntil(x *exchange, s *session, in *receiveInput, until time.Time) (received, error) {
+	request := lease.Request{Queue: in.name(), Max: int(in.Max), Wait: max(0, time.Until(until)), Visibility: time.Duration(in.Visibility),
 		Holder: cmp.Or(in.Consumer, "http "+x.peer.addr.Addr().String()), Create: in.Create, Stop: x.stopping.Done()}
 	messages, visibility, err := lease.Receive(x.r.Context(), &x.receiver, s, request, &receiveResponse{exchange: x, queue: request.Queue})
 	if messages == nil {

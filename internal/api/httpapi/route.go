@@ -259,11 +259,11 @@ func (in *input) decodedSize(raw json.RawMessage, items int) int {
 	return len(raw)
 }
 
-// setQuery is setText that explains an error which a plus sign has caused: in a query it stands for a space.
+// setQuery is setText that accepts a time such as 2026-11-30T10:00+01:00, whose plus sign a query turns into a space.
 func setQuery(field reflect.Value, text string) error {
 	err := setText(field, text)
 	if i := strings.LastIndexByte(text, ' '); err != nil && i >= 0 && setText(field, text[:i]+"+"+text[i+1:]) == nil {
-		return fmt.Errorf("%.60q has a space where a plus sign belongs; in a query, write + as %%2B", text)
+		return nil
 	}
 	return err
 }

@@ -58,6 +58,8 @@ type Options struct {
 	Meters  *metrics.Meters                        // for the flush latency in /v1/stats
 	Space   func() (free, total uint64, err error) // of the data directory
 
+	Upgraded func() bool // whether no node of the cluster runs 0.2.0; nil = standalone
+
 	Connections   int   // HTTP connections at a time; default 10,000
 	Strangers     int   // of those, without an authenticated request; default Connections
 	InflightBytes int64 // request and response bodies in memory; default 256 MiB
@@ -84,6 +86,7 @@ type Server struct {
 	throttle    throttle
 	sessions    *native.Sessions[sessionKey]
 	receiver    lease.Receiver
+	outgoing    responseBudget
 
 	inflight atomic.Int64 // bytes
 
@@ -229,9 +232,9 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request) {
 }
 
 // checkPath refuses what the mux would redirect. A client that follows the redirect of DELETE /v1/topics/t/queues/..
-// would delete the topic.
+// would delete the topic, and any redirect would lose a proxy's path prefix.
 func checkPath(r *http.Request) error {
-	if p := r.URL.EscapedPath(); isAPI(r) && path.Clean(p) != strings.TrimSuffix(p, "/") {
+	if p := r.URL.EscapedPath(); p != "/" && path.Clean(p) != strings.TrimSuffix(p, "/") {
 		return badRequest(`path %.200q has an empty, "." or ".." segment; write the dots of such a name as %%2E`, p)
 	}
 	return nil

@@ -40,6 +40,9 @@ const MaxInbox = 8 << 20
 
 // Inbox queues the deliveries of a request's subscriptions.
 type Inbox struct {
+	// Admit, if it is set before the first subscription, sees each delivery first and may change it. It must not block.
+	Admit func(*Delivery)
+
 	ready chan struct{} // capacity 1
 
 	mu    sync.Mutex
@@ -53,6 +56,9 @@ type Inbox struct {
 func NewInbox() *Inbox { return &Inbox{ready: make(chan struct{}, 1), room: MaxInbox} }
 
 func (in *Inbox) put(d Delivery) {
+	if in.Admit != nil {
+		in.Admit(&d)
+	}
 	in.mu.Lock()
 	if len(d.Grants) > 0 && in.room <= 0 {
 		d.Frames = nil

@@ -11,6 +11,7 @@ const (
 	LevelMoves     Level = 1 // moves, removal of nodes, snapshots of the state, and topic settings after compress
 	LevelArchives  Level = 2 // no new command: replicas copy archives, and leaders wait for that before they drop a replica
 	LevelRelayMark Level = 2 // no new command: leaders mark the topics that decide transactions for other topics
+	LevelEventIDs  Level = 2 // no new command: the HTTP API accepts event ids that name a topic or a time
 	CurrentLevel         = LevelArchives
 )
 

@@ -19,5 +19,8 @@ func Serve(n *node.Node, l net.Listener, hosts ...string) {
 	if from.Auth {
 		o.Guard = from.Guard
 	}
+	if m, ok := n.Options.Member.(interface{ AcceptsEventIDs() bool }); ok {
+		o.Upgraded = m.AcceptsEventIDs
+	}
 	n.StopAPI = httpapi.Start(l, o).Shutdown
 }

@@ -22,9 +22,11 @@ export function withQuery(target, query = {}) {
 export const apiURL = (target, query) => withQuery(`v1${target}`, query);
 
 async function request(method, target, { query, body, type = 'application/json', signal } = {}) {
+  // X-Requested-With proves the origin where a proxy removes the port from Host.
+  const headers = { 'X-Requested-With': 'millrace-console', ...(body !== undefined && { 'Content-Type': type }) };
   let response, text;
   try {
-    response = await fetch(apiURL(target, query), { method, signal, body, headers: body === undefined ? {} : { 'Content-Type': type } });
+    response = await fetch(apiURL(target, query), { method, signal, body, headers });
     text = await response.text();
   } catch (error) {
     signal?.throwIfAborted();

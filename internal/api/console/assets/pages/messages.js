@@ -39,12 +39,21 @@ function liveTail(view, topic) {
 
   const connect = () => {
     source = new EventSource(apiURL(path`/topics/${topic}/messages`, { partition, key, contains, cursor }));
-    source.onopen = () => { fill(state, badge('Live', 'good')); fill(failure); };
+    source.onopen = () => fill(state, badge('Live', 'good'));
+    const resumed = event => { cursor = event.lastEventId; fill(failure); };
+    source.addEventListener('cursor', resumed);
+    source.addEventListener('reset', event => {
+      resumed(event);
+      notify('The live tail lost its position, because the topic was created again. It continues at the start.', 'warn');
+    });
     source.onmessage = event => {
       cursor = event.lastEventId || cursor;
       if (arrived.push(event.data) > 2 * tailSize) arrived = arrived.slice(-tailSize);
     };
-    source.addEventListener('problem', event => fill(failure, note(JSON.parse(event.data).detail, 'bad')));
+    source.addEventListener('problem', event => {
+      cursor = event.lastEventId || cursor;
+      fill(failure, note(JSON.parse(event.data).detail, 'bad'));
+    });
     source.onerror = () => {
       fill(state, badge('Reconnecting', 'warn'));
       if (source.readyState === EventSource.CLOSED) explain();

@@ -1,0 +1,55 @@
+package httpapi
+
+import (
+	"cmp"
+	"net/http"
+	"net/url"
+	"slices"
+	"strings"
+)
+
+const (
+	cookiePrefix = "millrace_login_"
+	maxCookies   = 16 // login cookies that are looked up for one request
+)
+
+// cookieName includes the port, because browsers share cookies between all ports of a host. Where a proxy removes the
+// port from Host, the Origin of a login still has it.
+func (x *exchange) cookieName() string {
+	port := (&url.URL{Host: x.r.Host}).Port()
+	if origin, err := url.Parse(x.r.Header.Get("Origin")); err == nil {
+		port = cmp.Or(port, origin.Port())
+	}
+	return cookiePrefix + cmp.Or(port, "0")
+}
+
+// loginCookies returns the cookies that may be this listener's. If Host has no port, that is those of every port.
+func (x *exchange) loginCookies() []*http.Cookie {
+	port := (&url.URL{Host: x.r.Host}).Port()
+	cookies := slices.DeleteFunc(x.r.Cookies(), func(c *http.Cookie) bool {
+		of, ok := strings.CutPrefix(c.Name, cookiePrefix)
+		return !ok || port != "" && of != port
+	})
+	return cookies[:min(len(cookies), maxCookies)]
+}
+
+// cookieLogin returns the login that a cookie of the request proves, or nil, and whether there is a cookie.
+func (x *exchange) cookieLogin() (login *credential, present bool) {
+	cookies := x.loginCookies()
+	for _, cookie := range cookies {
+		if c := x.credentials.valid(secret{cookie: cookie.Value}, x.options.Guard.Table()); c != nil {
+			return c, true
+		}
+	}
+	if x.r.TLS != nil && len(x.r.TLS.VerifiedChains) > 0 { // the cookie of another port must not hide a certificate
+		_, missing := x.r.Cookie(x.cookieName())
+		return nil, missing == nil
+	}
+	return nil, len(cookies) > 0
+}
+
+// setCookie sets no Path, so the client uses the directory of the request: /v1 with a proxy's prefix before it.
+func (x *exchange) setCookie(value string, maxAge int) {
+	http.SetCookie(x.w, &http.Cookie{Name: x.cookieName(), Value: value, MaxAge: maxAge, HttpOnly: true,
+		SameSite: http.SameSiteStrictMode, Secure: x.r.TLS != nil || strings.HasPrefix(x.r.Header.Get("Origin"), "https:")})
+}

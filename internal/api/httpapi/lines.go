@@ -1,0 +1,101 @@
+package httpapi
+
+import (
+	"bytes"
+	"encoding/base64"
+	"io"
+	"slices"
+	"unicode/utf8"
+
+	"github.com/millrace-mq/millrace/internal/api/recordjson"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// valuePiece is how much of a large value is encoded at a time. It is a multiple of 3, for base64.
+const valuePiece = 24 << 10
+
+// messageLines is the text of a read. Large values are encoded only while they are written, because JSON makes a value
+// up to six times as long and a slow client would keep all of that in memory.
+type messageLines struct {
+	text  []byte
+	large []largeValue
+	raw   int // bytes of the large values
+	extra int // bytes of their encoding
+}
+
+// largeValue is a value whose encoding belongs at an index of the text.
+type largeValue struct {
+	at    int
+	value []byte
+	utf8  bool
+}
+
+// size is the number of bytes that writeTo writes.
+func (l *messageLines) size() int { return len(l.text) + l.extra }
+
+// memory includes the buffer for one encoded piece.
+func (l *messageLines) memory() int { return cap(l.text) + l.raw + min(l.extra, 6*valuePiece) }
+
+// appendLine appends a record as recordjson.AppendLine does.
+func (l *messageLines) appendLine(topic string, partition uint32, record *protocol.Record) {
+	if len(record.Value) <= 2*valuePiece {
+		l.text = recordjson.AppendLine(l.text, topic, partition, record)
+		return
+	}
+	v := largeValue{value: bytes.Clone(record.Value), utf8: utf8.Valid(record.Value)}
+	short, placeholder := *record, ""
+	if short.Value = []byte{}; !v.utf8 {
+		short.Value, placeholder = []byte{0xFF}, "/w=="
+	}
+	start := len(l.text)
+	l.text = recordjson.AppendLine(l.text, topic, partition, &short)
+	end := start + bytes.LastIndex(l.text[start:], []byte(`","headers":[`)) // within a string the quotes would be escaped
+	v.at = end - len(placeholder)
+	l.text, l.large, l.raw = slices.Delete(l.text, v.at, end), append(l.large, v), l.raw+len(v.value)
+	if !v.utf8 {
+		l.extra += base64.StdEncoding.EncodedLen(len(v.value))
+		return
+	}
+	for piece := range v.pieces {
+		l.extra += len(piece)
+	}
+}
+
+// pieces yields the encoding of the value. Each piece is valid until the next.
+func (v *largeValue) pieces(yield func([]byte) bool) {
+	var buffer, piece []byte
+	for rest := v.value; len(rest) > 0; {
+		n := min(len(rest), valuePiece)
+		if v.utf8 {
+			for n < len(rest) && !utf8.RuneStart(rest[n]) {
+				n--
+			}
+			buffer = recordjson.AppendString(buffer[:0], rest[:n])
+			piece = buffer[1 : len(buffer)-1]
+		} else {
+			buffer = base64.StdEncoding.AppendEncode(buffer[:0], rest[:n])
+			piece = buffer
+		}
+		if rest = rest[n:]; !yield(piece) {
+			return
+		}
+	}
+}
+
+func (l *messageLines) writeTo(w io.Writer) error {
+	from := 0
+	for i := range l.large {
+		v := &l.large[i]
+		if _, err := w.Write(l.text[from:v.at]); err != nil {
+			return err
+		}
+		for piece := range v.pieces {
+			if _, err := w.Write(piece); err != nil {
+				return err
+			}
+		}
+		from = v.at
+	}
+	_, err := w.Write(l.text[from:])
+	return err
+}
