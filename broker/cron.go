@@ -3,6 +3,7 @@ package broker
 import (
 	"context"
 
+	"github.com/millrace-mq/millrace/internal/broker/cron"
 	"github.com/millrace-mq/millrace/internal/broker/leadercall"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 )
@@ -22,6 +23,8 @@ func (t *Topic) Cron() (*partition.Partition, error) {
 // PublishCron publishes the occurrences of recurring schedules that Tick has fired, and reports whether there were
 // any that could be published. The broker does this by itself.
 func (b *Broker) PublishCron(ctx context.Context) (published bool) { return b.rt.PublishCron(ctx) }
+
+func (b internals) SetCronOwners(o cron.Owners) { b.rt.SetCronOwners(o) }
 
 // AppendOccurrences passes frames to partition n, which another node may lead.
 func (t topicHooks) AppendOccurrences(ctx context.Context, n uint32, frames []byte) error {

@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"iter"
 	"math"
@@ -54,7 +55,8 @@ type Cron struct {
 // CronInfo is a recurring schedule and its state. An interval is reported as an Expression such as "@every 90s".
 type CronInfo struct {
 	Cron
-	MessageHidden bool // Key, Value and Headers are left out, because the user may not read the topic
+	MessageHidden bool   // Key, Value and Headers are left out, because the user may not read the topic
+	Owner         string // the user whose rights and quotas apply; empty = none
 	Paused        bool
 	Partition     uint32      // of the next occurrence
 	Next          []time.Time // upcoming occurrences, in UTC; none while paused
@@ -76,6 +78,9 @@ type CronResult struct {
 // changes nothing, so every instance of a service can call it at startup. An update keeps the counters and the pause,
 // and new times apply from now on. The result is durable.
 //
+// The user who creates or updates a schedule owns it. Its messages count against that user's quotas, and it stops if
+// the user is removed or may no longer write. Another user then takes it over by setting it again.
+//
 // Errors: protocol.BadRequest for an expression that is invalid, ambiguous or never fires; protocol.UnknownTopic,
 // BadName, TooLarge, Quota.
 func (c *Client) PutCron(ctx context.Context, schedule Cron) (CronResult, error) {
@@ -84,10 +89,25 @@ func (c *Client) PutCron(ctx context.Context, schedule Cron) (CronResult, error)
 		return CronResult{}, err
 	}
 	var reply cronwire.PutReply
-	if err := c.page(ctx, protocol.OpCronPut, schedule.Topic, &spec, &reply); err != nil {
+	if err := c.askCron(ctx, protocol.OpCronPut, schedule.Topic, spec.AppendTo(nil), &reply); err != nil {
 		return CronResult{}, err
 	}
 	return CronResult{cronInfo(schedule.Topic, &reply.Info), reply.Created, reply.Changed}, nil
+}
+
+// askCron sends a request whose answer describes schedules, with their owners if the broker can report them.
+func (c *Client) askCron(ctx context.Context, op protocol.Opcode, topic string, args []byte, answer interface{ Decode([]byte) error }) error {
+	if err := protocol.ValidTopic(topic); err != nil {
+		return err
+	}
+	reply, err := c.link.Request(ctx, op, protocol.CronOwner, topic, args)
+	if errors.Is(err, protocol.Unsupported) { // version 0.2.0
+		reply, err = c.request(ctx, op, topic, args)
+	}
+	if err != nil {
+		return err
+	}
+	return answer.Decode(reply)
 }
 
 func (s *Cron) spec() (spec cronwire.Spec, err error) {
@@ -118,9 +138,9 @@ func cronInfo(topic string, m *cronwire.Info) CronInfo {
 		}
 		return time.Unix(0, int64(min(ns, math.MaxInt64))).UTC()
 	}
-	s := &m.Spec
+	s, owner := cronwire.SplitOwner(m.Spec)
 	info := CronInfo{Cron: Cron{Topic: topic, Name: s.Name, Expression: s.Expression, Zone: s.Zone, Missed: CronMissed(s.Missed), Lane: LaneOf(s.Lane)},
-		MessageHidden: m.Hidden, Paused: m.Paused, Partition: m.Partition, Last: at(m.Last), Fired: m.Fired, Skipped: m.Skipped,
+		MessageHidden: m.Hidden, Owner: owner, Paused: m.Paused, Partition: m.Partition, Last: at(m.Last), Fired: m.Fired, Skipped: m.Skipped,
 		Pending: at(m.Pending), Problem: m.Problem}
 	if s.HasKey {
 		info.Key = []byte(s.Key)
@@ -145,7 +165,7 @@ func (c *Client) CronsAfter(ctx context.Context, topic, after string) iter.Seq2[
 	return func(yield func(CronInfo, error) bool) {
 		ask, page := cronwire.List{After: after, Times: 1}, cronwire.ListReply{More: true}
 		for page.More {
-			err := c.page(ctx, protocol.OpCronList, topic, &ask, &page)
+			err := c.askCron(ctx, protocol.OpCronList, topic, ask.AppendTo(nil), &page)
 			if err == nil && page.More && (len(page.Items) == 0 || page.Items[len(page.Items)-1].Spec.Name <= ask.After) {
 				err = stuck(protocol.OpCronList)
 			}
@@ -174,7 +194,8 @@ func (c *Client) DescribeCron(ctx context.Context, topic, name string, times int
 		return CronInfo{}, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("%d upcoming times; ask for 0 to %d", times, cronwire.MaxTimes)}
 	}
 	var page cronwire.ListReply
-	if err := c.page(ctx, protocol.OpCronList, topic, &cronwire.List{Name: name, Times: uint32(times)}, &page); err != nil {
+	ask := cronwire.List{Name: name, Times: uint32(times)}
+	if err := c.askCron(ctx, protocol.OpCronList, topic, ask.AppendTo(nil), &page); err != nil {
 		return CronInfo{}, err
 	}
 	if len(page.Items) != 1 {
@@ -200,7 +221,7 @@ func (c *Client) pauseCron(ctx context.Context, topic string, m cronwire.Pause) 
 		return CronInfo{}, err
 	}
 	var info cronwire.Info
-	if err := c.page(ctx, protocol.OpCronPause, topic, &m, &info); err != nil {
+	if err := c.askCron(ctx, protocol.OpCronPause, topic, m.AppendTo(nil), &info); err != nil {
 		return CronInfo{}, err
 	}
 	return cronInfo(topic, &info), nil

@@ -28,6 +28,14 @@ func (b *Bucket) Take(now int64, rate uint64, n uint64) time.Duration {
 	return 0
 }
 
+// Force takes n tokens even if the bucket is empty.
+func (b *Bucket) Force(now int64, rate uint64, n uint64) {
+	if rate != 0 {
+		b.refill(now, float64(rate))
+		b.spent += float64(n)
+	}
+}
+
 // refill pays back what the time since the last look is worth. A clock that went back pays nothing.
 func (b *Bucket) refill(now int64, rate float64) {
 	if d := now - b.last; d > 0 && b.last != 0 {

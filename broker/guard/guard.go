@@ -170,9 +170,37 @@ type Usage struct {
 	guard *Guard // immutable
 
 	mu          sync.Mutex
-	bytes       auth.Bucket // guarded by mu
-	messages    auth.Bucket // guarded by mu
-	connections uint32      // guarded by the guard's mu
+	all         rates  // guarded by mu
+	cron        rates  // guarded by mu: the part of all that recurring schedules used
+	connections uint32 // guarded by the guard's mu
+}
+
+// rates is the usage of the two publish quotas.
+type rates struct{ bytes, messages auth.Bucket }
+
+// take charges both quotas, or says which one is exceeded and for how long.
+func (r *rates) take(user *auth.User, now int64, bytes, messages uint64) (time.Duration, *protocol.Error) {
+	what, rate := "bytes", user.Quotas.Bytes
+	wait := r.bytes.Take(now, rate, 0)
+	if wait == 0 {
+		what, rate = "messages", user.Quotas.Messages
+		if wait = r.messages.Take(now, rate, messages); wait == 0 {
+			r.bytes.Take(now, user.Quotas.Bytes, bytes)
+			return 0, nil
+		}
+	}
+	return wait, &protocol.Error{Code: protocol.Throttled, Detail: fmt.Sprintf("user %s exceeds the quota of %d %s per second", user.Name, rate, what)}
+}
+
+// usageOf returns a user's usage; mu is held.
+func (g *Guard) usageOf(user string) *Usage {
+	u := g.usage[user]
+	if u == nil {
+		g.forgetUsage()
+		u = &Usage{guard: g}
+		g.usage[user] = u
+	}
+	return u
 }
 
 // Enter counts a connection of a user, until Leave.
@@ -181,12 +209,7 @@ type Usage struct {
 func (g *Guard) Enter(user *auth.User) (*Usage, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	u := g.usage[user.Name]
-	if u == nil {
-		g.forgetUsage()
-		u = &Usage{guard: g}
-		g.usage[user.Name] = u
-	}
+	u := g.usageOf(user.Name)
 	if limit := user.Quotas.Connections; limit > 0 && u.connections >= limit {
 		return nil, &protocol.Error{Code: protocol.Quota, Detail: "connections of user " + user.Name, Actual: uint64(u.connections) + 1, Limit: uint64(limit), Setting: "connections of the user"}
 	}
@@ -221,19 +244,33 @@ func (u *Usage) Publish(user *auth.User, now int64, bytes, messages uint64) (wai
 	}
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	what, rate := "bytes", user.Quotas.Bytes
-	wait = u.bytes.Take(now, rate, 0)
-	if wait == 0 {
-		what, rate = "messages", user.Quotas.Messages
-		if wait = u.messages.Take(now, rate, messages); wait == 0 {
-			u.bytes.Take(now, user.Quotas.Bytes, bytes)
-			return 0, nil
-		}
+	wait, refusal := u.all.take(user, now, bytes, messages)
+	if refusal == nil {
+		return 0, nil
 	}
 	u.guard.throttled.Add(1)
-	ms := (wait + time.Millisecond - 1) / time.Millisecond
-	return wait, &protocol.Error{Code: protocol.Throttled, Detail: fmt.Sprintf("user %s exceeds the quota of %d %s per second", user.Name, rate, what),
-		Hint: fmt.Sprintf("retry in %d ms", ms)}
+	refusal.Hint = fmt.Sprintf("retry in %d ms", (wait+time.Millisecond-1)/time.Millisecond)
+	return wait, refusal
+}
+
+// PublishOccurrence charges one message of a recurring schedule to its owner's quotas. It is refused only if the user's
+// schedules alone exceed them. The user's producers, which retry more often and would take all of a quota, get the rest.
+//
+// Errors: Throttled; nothing is charged then.
+func (g *Guard) PublishOccurrence(user *auth.User, now int64, bytes uint64) error {
+	g.mu.Lock()
+	u := g.usageOf(user.Name)
+	g.mu.Unlock()
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if _, refusal := u.cron.take(user, now, bytes, 1); refusal != nil {
+		g.throttled.Add(1)
+		refusal.Hint = "raise the quota, or make the user's schedules smaller or less frequent"
+		return refusal
+	}
+	u.all.bytes.Force(now, user.Quotas.Bytes, bytes)
+	u.all.messages.Force(now, user.Quotas.Messages, 1)
+	return nil
 }
 
 // Attempt reports whether an address may try to authenticate now.

@@ -163,6 +163,7 @@ func New(b *broker.Broker, o Options) *Server {
 	s.life, s.cancel = context.WithCancel(context.Background())
 	s.setTick()
 	s.followOrigins()
+	s.service.StartCron(o.Auth)
 	s.joined.Add(1)
 	go s.watch()
 	return s

@@ -33,7 +33,8 @@ var cronSetCommand = cli.Command{
 		"argument: five cron fields (minute, hour, day of month, month, day of week), @hourly, @daily, @weekly, @monthly, @yearly, or " +
 		"@every and a duration. `cron next` tries it without a broker.\n" +
 		"The command replaces the whole definition. Repeating it changes nothing, and an update keeps a pause. An occurrence that is " +
-		"more than a minute late is missed: --missed publishes the latest of them, all (at most 100), or skips them.",
+		"more than a minute late is missed: --missed publishes the latest of them, all (at most 100), or skips them.\n" +
+		"The user who creates or changes a schedule owns it: it counts against that user's quotas, and stops if the user is removed.",
 	Prepare: oneSchedule,
 	Examples: "millrace cron set reports weekly '0 9 * * MON' '{\"kind\":\"sales\"}' --zone Europe/Berlin # Mondays at 09:00 in Berlin\n" +
 		"millrace cron set reports refresh '@every 10m' --missed skip # an empty message every ten minutes",
@@ -109,7 +110,7 @@ func listCrons(ctx context.Context, c *cli.Call, cl *client.Client) error {
 			topics = append(topics, t.Name)
 		}
 	}
-	out := c.Rows("topic", "name", "cron", "zone", "state", "next", "last", "fired", "skipped")
+	out := c.Rows("topic", "name", "cron", "zone", "state", "next", "last", "fired", "skipped", "owner")
 	var failed []error
 	for _, topic := range topics {
 		for info, err := range cl.Crons(ctx, topic) {
@@ -121,7 +122,7 @@ func listCrons(ctx context.Context, c *cli.Call, cl *client.Client) error {
 				break
 			}
 			f := cronFactsOf(&info)
-			out.Add(f.Topic, f.Name, f.Cron, f.Zone, f.State, strings.Join(f.Next, ""), f.Last, f.Fired, f.Skipped)
+			out.Add(f.Topic, f.Name, f.Cron, f.Zone, f.State, strings.Join(f.Next, ""), f.Last, f.Fired, f.Skipped, f.Owner)
 		}
 	}
 	if len(failed) > 0 && len(c.Args) > 0 {
@@ -135,7 +136,7 @@ var cronShowCommand = cli.Command{
 	Args:    "TOPIC NAME",
 	MinArgs: 2, MaxArgs: 2,
 	Summary: "Show a recurring schedule and its next times",
-	Help: `With -o json: {"topic","name","cron","zone","missed","state","problem","partition","next":[…],"last","pending","fired","skipped","lane",` +
+	Help: `With -o json: {"topic","name","cron","zone","missed","state","problem","owner","partition","next":[…],"last","pending","fired","skipped","lane",` +
 		`"message":{"key","value","headers"}}. The message is left out if the user may not read the topic.`,
 	Prepare:  oneSchedule,
 	Examples: "millrace cron show reports nightly -n 3 # with its next three times",
@@ -257,6 +258,7 @@ type cronFacts struct {
 	Missed    string          `json:"missed"`
 	State     string          `json:"state"`
 	Problem   string          `json:"problem"`
+	Owner     string          `json:"owner"`
 	Partition uint32          `json:"partition"`
 	Next      []string        `json:"next"`
 	Last      string          `json:"last"`
@@ -279,7 +281,7 @@ func cronFactsOf(info *client.CronInfo) cronFacts {
 		return t.In(zone).Format(time.RFC3339)
 	}
 	f := cronFacts{Topic: info.Topic, Name: info.Name, Cron: info.Expression, Zone: info.Zone, Missed: info.Missed.String(), State: "active",
-		Problem: info.Problem, Partition: info.Partition, Next: []string{}, Last: text(info.Last), Pending: text(info.Pending),
+		Problem: info.Problem, Owner: info.Owner, Partition: info.Partition, Next: []string{}, Last: text(info.Last), Pending: text(info.Pending),
 		Fired: info.Fired, Skipped: info.Skipped, Lane: info.Lane.String()}
 	if info.Paused {
 		f.State = "paused"
@@ -315,7 +317,7 @@ func printCron(c *cli.Call, info *client.CronInfo, result string) (err error) {
 			return
 		}
 		for _, line := range [][2]string{{"schedule", f.Name + " of " + f.Topic}, {"when", f.Cron + " (" + f.Zone + ")"}, {"state", f.State},
-			{"problem", f.Problem}, {"pending", f.Pending}, {"missed", f.Missed}, {"message", string(f.Message)}, {"lane", f.Lane},
+			{"problem", f.Problem}, {"owner", f.Owner}, {"pending", f.Pending}, {"missed", f.Missed}, {"message", string(f.Message)}, {"lane", f.Lane},
 			{"partition", fmt.Sprint(f.Partition)}, {"fired", fmt.Sprint(f.Fired)}, {"skipped", fmt.Sprint(f.Skipped)}, {"last", f.Last},
 			{"next", strings.Join(f.Next, "\n"+strings.Repeat(" ", 11))}} {
 			if line[1] != "" {

@@ -96,6 +96,7 @@ var Values = []ValueSpec{
 	{"create flags", true, uint64(protocol.CreateIfMissing), "ifMissing", "an existing topic is not an error and is left unchanged"},
 	{"delete flags", true, uint64(protocol.DeleteForce), "force", "discard messages of transactions that have not reached other topics"},
 	{"describe flags", true, uint64(protocol.DescribeIdentity), "identity", "only the name and the id; any of the rights read, write and describe is enough"},
+	{"cron flags", true, uint64(protocol.CronOwner), "owner", "in the reply, a first header x-cron-owner names the user who owns the schedule; it is not part of the message"},
 	{"cleanup flags", true, uint64(protocol.CleanupPreview), "preview", "report the current state or the result without changing anything"},
 	{"cleanup state", false, uint64(protocol.CleanupIdle), "idle", "no compaction is running"},
 	{"cleanup state", false, uint64(protocol.CleanupQueued), "queued", "waiting for its turn"},

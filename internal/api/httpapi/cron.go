@@ -41,6 +41,7 @@ type cronSchedule struct {
 	Zone      string    `json:"zone"`
 	Missed    string    `json:"missed" enum:"latest,all,skip"`
 	Lane      string    `json:"lane,omitzero" enum:"critical,high,low,background" doc:"The priority, unless it is normal."`
+	Owner     string    `json:"owner,omitzero" doc:"The user whose rights and quotas apply: the one who last changed the definition."`
 	Paused    bool      `json:"paused"`
 	Partition uint32    `json:"partition" doc:"Of the next occurrence."`
 	NextTimes []instant `json:"next_times" doc:"Upcoming occurrences; none while paused."`
@@ -60,7 +61,7 @@ func describeCron(info *client.CronInfo) (out withContent[cronSchedule], err err
 		return instant(t.UnixNano())
 	}
 	out.fields = cronSchedule{Topic: info.Topic, Name: info.Name, Cron: info.Expression, Zone: info.Zone, Missed: info.Missed.String(),
-		Lane: laneText(info.Lane.Number()), Paused: info.Paused, Partition: info.Partition, NextTimes: []instant{}, Last: at(info.Last),
+		Lane: laneText(info.Lane.Number()), Owner: info.Owner, Paused: info.Paused, Partition: info.Partition, NextTimes: []instant{}, Last: at(info.Last),
 		Fired: info.Fired, Skipped: info.Skipped, Pending: at(info.Pending), Problem: info.Problem}
 	for _, t := range info.Next {
 		out.fields.NextTimes = append(out.fields.NextTimes, at(t))

@@ -37,3 +37,14 @@ func TestRecurringSchedules(t *testing.T) {
 		a.do("PUT"+path+"/bad", `{"every":"1h","value":"x","value_base64":"eA=="}`).problem(400, "BAD_REQUEST", "value_base64")
 	})
 }
+
+func TestAScheduleIsOwnedByItsCaller(t *testing.T) {
+	runSecured(t, func(t *testing.T, s secured) {
+		root, app := s.as("root", password), s.as("app", password)
+		app.ok("POST /v1/topics/jobs/messages", "x")
+		app.ok("PUT /v1/topics/jobs/cron/tick", `{"every":"1s"}`).has("schedule.owner", "app")
+		require.NoError(t, s.admin.DeleteUser(t.Context(), "app"))
+		testenv.Sleep(2 * time.Second)
+		root.ok("GET /v1/topics/jobs/cron").has("schedules.0.owner", "app").has("schedules.0.fired", "0")
+	})
+}

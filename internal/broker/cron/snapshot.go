@@ -27,7 +27,8 @@ func (t *Table) AppendSnapshot(dst []byte) []byte {
 // Restore replaces the table with a snapshot.
 func (t *Table) Restore(b []byte) error {
 	f := protocol.FieldsOf(b)
-	*t = Table{ticket: f.U64()}
+	t.Reset()
+	t.ticket = f.U64()
 	for range f.Count(cronwire.MaxSchedules, 1) {
 		r := cronwire.ReadRecord(&f)
 		r.Removed = false

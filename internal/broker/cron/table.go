@@ -32,6 +32,9 @@ const (
 //
 // Ownership: one goroutine at a time.
 type Table struct {
+	topic  string
+	owners Owners
+
 	entries []*entry // by name
 	ticket  uint64   // the last one issued; 0 = never used
 
@@ -52,6 +55,10 @@ type entry struct {
 	schedule *Schedule // nil if invalid is set
 	invalid  error     // this broker cannot parse the stored definition, for example for an unknown zone
 	next     int64     // the first occurrence after After
+
+	owner   string // from Spec; empty = none
+	refusal error  // why owners refused the occurrence that is due
+	retry   int64  // when they are asked again
 }
 
 // occurrence has fired and is not yet known to be published.
@@ -93,7 +100,8 @@ func Normalize(spec *cronwire.Spec) error {
 }
 
 // Put returns the record that creates or updates a schedule; nil if it already has that normalized definition. An
-// update keeps the pause. New times apply from now on.
+// update keeps the pause. New times apply from now on. spec is in the form of cronwire.WithOwner; the same definition
+// with another owner is an update only if the present owner may no longer publish.
 func (t *Table) Put(spec *cronwire.Spec, now int64) (r *cronwire.Record, created bool, err error) {
 	i, ok := t.search(spec.Name)
 	if !ok {
@@ -104,7 +112,7 @@ func (t *Table) Put(spec *cronwire.Spec, now int64) (r *cronwire.Record, created
 		return &cronwire.Record{After: uint64(now), Spec: *spec}, true, nil
 	}
 	e := t.entries[i]
-	if e.Spec == *spec {
+	if definition, _ := cronwire.SplitOwner(*spec); e.Spec == *spec || e.Spec == cronwire.WithOwner(definition, e.owner) && t.checkOwner(e) == nil {
 		return nil, false, nil
 	}
 	r = &cronwire.Record{Paused: e.Paused, After: e.After, Spec: *spec}
@@ -150,6 +158,8 @@ func (t *Table) Apply(r *cronwire.Record, index uint64) (skipped uint64) {
 		skipped = uint64(e.schedule.count(int64(min(e.After, Never)), int64(min(r.After, Never))))
 	}
 	e.Record, e.index, e.skipped, e.gap = *r, index, e.skipped+skipped, e.gap+skipped
+	_, e.owner = cronwire.SplitOwner(r.Spec)
+	e.refusal, e.retry = nil, 0
 	e.schedule, e.invalid = Parse(r.Spec.Expression, r.Spec.Zone)
 	e.advance(r.After)
 	return skipped
@@ -184,7 +194,7 @@ func (e *entry) due() int64 {
 	if e.Paused || e.pending != nil {
 		return Never
 	}
-	return e.next
+	return max(e.next, e.retry)
 }
 
 // Next is when Due has something to return, or Never.
@@ -199,10 +209,11 @@ func (t *Table) Next() int64 {
 }
 
 // Due returns the records of the schedules that are due, oldest first, or of as many as one step may handle. With a
-// name it looks only at that schedule. The caller appends the records and applies them in order.
-func (t *Table) Due(now int64, partitions uint32, name string) (list []cronwire.FireRecord) {
+// name it looks only at that schedule. The caller appends the records and applies them in order. It charges the
+// owners; refused is the first reason for which an occurrence was postponed instead.
+func (t *Table) Due(now int64, partitions uint32, name string) (list []cronwire.FireRecord, refused error) {
 	if t.Next() > now {
-		return nil
+		return nil, nil
 	}
 	var due []*entry
 	for _, e := range t.entries {
@@ -214,6 +225,10 @@ func (t *Table) Due(now int64, partitions uint32, name string) (list []cronwire.
 	// Tickets follow the clock, so that they still rise after a repair has removed records.
 	ticket, skipped := max(t.ticket, cronwire.TicketBit|uint64(now/int64(time.Microsecond))), uint64(0)
 	for _, e := range due {
+		if err := t.chargeOwner(e, now); err != nil {
+			refused = cmp.Or(refused, err)
+			continue
+		}
 		r, publish := e.choose(now)
 		if publish {
 			ticket++
@@ -224,7 +239,7 @@ func (t *Table) Due(now int64, partitions uint32, name string) (list []cronwire.
 			break
 		}
 	}
-	return list
+	return list, refused
 }
 
 // choose applies the policy for missed occurrences to a schedule that is due.
@@ -296,7 +311,8 @@ func (o *occurrence) frame() (f protocol.Frame, err error) {
 	if o.Skipped > 0 {
 		added = append(added, [2]string{cronwire.HeaderSkipped, strconv.FormatUint(o.Skipped, 10)})
 	}
-	headers := protocol.Headers(o.spec.Headers)
+	spec, _ := cronwire.SplitOwner(o.spec)
+	headers := protocol.Headers(spec.Headers)
 	for _, h := range added {
 		if headers, err = headers.Append(h[0], []byte(h[1])); err != nil {
 			return nil, err
@@ -349,7 +365,7 @@ func (t *Table) Refused(partition uint32, why string) (first bool) {
 // Counts returns the number of schedules, and of those that have a problem.
 func (t *Table) Counts(now int64) (schedules, blocked int) {
 	for _, e := range t.entries {
-		if e.problem(now) != "" {
+		if t.problem(e, now) != "" {
 			blocked++
 		}
 	}
@@ -357,12 +373,14 @@ func (t *Table) Counts(now int64) (schedules, blocked int) {
 }
 
 // problem says why the schedule does not publish.
-func (e *entry) problem(now int64) string {
-	switch {
+func (t *Table) problem(e *entry, now int64) string {
+	switch refusal := cmp.Or(t.checkOwner(e), e.refusal); {
 	case e.invalid != nil:
 		return e.invalid.Error()
 	case e.pending != nil && e.pending.refusal != "":
 		return e.pending.refusal
+	case refusal != nil && !e.Paused:
+		return protocol.AsError(refusal).Text()
 	case e.After > uint64(now+int64(Grace)):
 		return "the clock was set back, and nothing fires until " + formatTime(e.After) + "; delete and recreate the schedule to start from now"
 	}
@@ -375,12 +393,12 @@ func (t *Table) Describe(name string, now int64, partitions uint32, times int) (
 	if err != nil {
 		return cronwire.Info{}, err
 	}
-	return e.describe(now, partitions, times), nil
+	return t.describe(e, now, partitions, times), nil
 }
 
-func (e *entry) describe(now int64, partitions uint32, times int) cronwire.Info {
+func (t *Table) describe(e *entry, now int64, partitions uint32, times int) cronwire.Info {
 	info := cronwire.Info{Spec: e.Spec, Paused: e.Paused, Partition: e.partition(partitions), Last: e.last, Fired: e.fired,
-		Skipped: e.skipped, Problem: e.problem(now)}
+		Skipped: e.skipped, Problem: t.problem(e, now)}
 	if e.pending != nil {
 		info.Pending = e.pending.Time
 	}
@@ -400,7 +418,7 @@ func (t *Table) Page(after string, now int64, partitions uint32, times int) (pag
 	}
 	var encoded []byte
 	for _, e := range t.entries[i:] {
-		info := e.describe(now, partitions, times)
+		info := t.describe(e, now, partitions, times)
 		if encoded = info.AppendTo(encoded); len(encoded) > protocol.MaxControlBody {
 			page.More = true
 			break

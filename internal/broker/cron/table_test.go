@@ -41,7 +41,9 @@ func (r *rig) put(spec cronwire.Spec) (changed bool) {
 }
 
 func (r *rig) fire() {
-	for _, record := range r.Due(r.now, 1, "") {
+	due, refused := r.Due(r.now, 1, "")
+	require.NoError(r.t, refused)
+	for _, record := range due {
 		r.index++
 		r.ApplyFire(&record, r.index)
 	}

@@ -29,14 +29,20 @@ func (p *Partition) cronPending() { p.rt.cron.pending.Put(p) }
 
 // PutCron creates or updates a recurring schedule and waits for the commit.
 func (p *Partition) PutCron(ctx context.Context, spec *cronwire.Spec) (reply cronwire.PutReply, err error) {
+	return PutCronAs(ctx, p, spec, "")
+}
+
+// PutCronAs is PutCron by a user, who becomes the owner if the schedule changes.
+func PutCronAs(ctx context.Context, p *Partition, spec *cronwire.Spec, user string) (reply cronwire.PutReply, err error) {
 	if err := cron.Normalize(spec); err != nil {
 		return reply, err
 	}
 	if size, limit := uint64(cron.MessageSize(spec)), uint64(p.topic.Settings().MaxMessageBytes); size > limit {
 		return reply, &protocol.Error{Code: protocol.TooLarge, Detail: "message of a schedule, with the broker's headers", Actual: size, Limit: limit, Setting: "max_message_bytes"}
 	}
+	owned := cronwire.WithOwner(*spec, user)
 	reply.Info, err = p.changeCron(ctx, spec.Name, func(t *cron.Table, now int64) (r *cronwire.Record, err error) {
-		r, reply.Created, err = t.Put(spec, now)
+		r, reply.Created, err = t.Put(&owned, now)
 		reply.Changed = r != nil
 		return r, err
 	})

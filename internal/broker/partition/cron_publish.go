@@ -21,7 +21,8 @@ const (
 // cronPublisher is the work list of pending occurrences. The package comment describes the protocol.
 type cronPublisher struct {
 	pending *wait.Pool[*Partition] // partitions whose schedules may have pending occurrences
-	turn    sync.Mutex             // held while pending is examined
+	owners  cronOwners
+	turn    sync.Mutex // held while pending is examined
 }
 
 // cronRoute leads from the partition that stores a topic's schedules to one that has occurrences to receive.

@@ -2,7 +2,9 @@ package partition
 
 import (
 	"encoding/binary"
+	"errors"
 	"sync/atomic"
+	"time"
 
 	"github.com/millrace-mq/millrace/broker/boundary"
 	"github.com/millrace-mq/millrace/internal/broker/cron"
@@ -24,13 +26,21 @@ type cronState struct {
 	host cronHost
 
 	// guarded by state.mu
-	table    cron.Table // only in CronPartition
-	accepted uint64     // the highest ticket of an occurrence that was appended here
-	offset   int64      // state.offset at the last step
-	fullAt   uint64     // the end offset when max_backlog last refused occurrences; 0 once any were appended
+	table      cron.Table // only in CronPartition
+	accepted   uint64     // the highest ticket of an occurrence that was appended here
+	offset     int64      // state.offset at the last step
+	fullAt     uint64     // the end offset when max_backlog last refused occurrences; 0 once any were appended
+	quietUntil int64      // steady time until which no further refusal of an owner is logged
 
 	// written under state.mu
 	schedules, blocked atomic.Int64
+}
+
+// reset empties the state before a replay.
+func (c *cronState) reset() {
+	c.table.Reset()
+	c.table.Bind(c.topic.Name(), &c.rt.cron.owners)
+	c.accepted = 0
 }
 
 func (c *cronState) used() bool { return c.table.Used() || c.accepted != 0 }
@@ -107,6 +117,7 @@ func (c *cronState) list(m *cronwire.List, now int64) (cronwire.ListReply, error
 func (c *cronState) step(now, offset int64) (more bool, err error) {
 	if c.offset != offset {
 		c.offset = offset
+		c.table.RetryNow()
 		c.changed(now)
 	}
 	err = c.fireDue(now, "")
@@ -115,7 +126,11 @@ func (c *cronState) step(now, offset int64) (more bool, err error) {
 
 // fireDue appends and applies the CRON_FIRE records of one schedule, or with an empty name of any.
 func (c *cronState) fireDue(now int64, name string) error {
-	due := c.table.Due(now, c.partitions(), name)
+	due, refused := c.table.Due(now, c.partitions(), name)
+	if refused != nil {
+		c.noteRefused(refused)
+		c.changed(now)
+	}
 	if len(due) == 0 {
 		return nil
 	}
@@ -140,5 +155,12 @@ func (c *cronState) noteSkipped(name string, n uint64) {
 	if n > 0 {
 		c.rt.Counts.CronSkipped.Add(n)
 		c.rt.Log.Warn("a recurring schedule skipped occurrences", "topic", c.topic.Name(), "schedule", name, "skipped", n)
+	}
+}
+
+func (c *cronState) noteRefused(why error) {
+	if now := c.rt.Clock.Steady(); now >= c.quietUntil && !errors.Is(why, errNoServer) {
+		c.quietUntil = now + int64(time.Minute)
+		c.rt.Log.Warn("recurring schedules wait because of their owner's rights or quota", "topic", c.topic.Name(), "error", why)
 	}
 }

@@ -24,7 +24,8 @@
 //  6. producers.mu
 //  7. Commits.mu
 //  8. the Writer's lock, then the log's locks
-//  9. leaves: wait lists and pools, the offset table, CompactionRuns.mu, compactor.mu, firedFrames.mu
+//  9. leaves: wait lists and pools, the offset table, CompactionRuns.mu, compactor.mu, firedFrames.mu,
+//     and the locks behind cron.Owners
 //
 // Locks 1 to 4 may be held while waiting for a commit. Locks 5 to 7 are held across an append, but never across a
 // wait for a commit or a socket, and never for two partitions at once. Wake functions must not block.
@@ -63,7 +64,8 @@
 // Partition 0 stores a topic's schedules. When an occurrence is due, it commits a CRON_FIRE record with the partition
 // that receives the message and a ticket that rises within the topic. It then sends the message, with the ticket in
 // its prelude, until that partition confirms the commit. Every partition remembers the highest ticket in its log and
-// drops lower ones, so a repeat after a crash, a failover or a timeout appends nothing.
+// drops lower ones, so a repeat after a crash, a failover or a timeout appends nothing. The owner of a schedule
+// is charged before the CRON_FIRE record, so an owner who is refused delays no other schedule.
 //
 // # Recovery
 //

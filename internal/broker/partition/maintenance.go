@@ -19,6 +19,7 @@ func (p *Partition) Maintain(ctx context.Context) error {
 	}
 	p.applyReplicaAck()
 	p.shrink()
+	p.reviewCron()
 	p.logDone()
 	p.expireBacklog()
 	if err := p.completeTrim(ctx); err != nil {

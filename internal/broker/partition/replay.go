@@ -7,7 +7,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/broker/wall"
-	"github.com/millrace-mq/millrace/internal/broker/cron"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
@@ -32,6 +31,7 @@ func (p *Partition) restore(log *storage.Log) error {
 		return err
 	}
 	st.delays.reset(p.rt.Now())
+	st.cron.reset()
 	d := &p.producers
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -227,7 +227,7 @@ func (p *Partition) rebuildState(log *storage.Log) (err error) {
 	}
 	old := st.queues
 	st.built++
-	st.cron.table, st.cron.accepted = cron.Table{}, 0
+	st.cron.reset()
 	st.queues, st.expires, st.out = make(map[uint32]*queueState), false, st.out[:0]
 	st.record.Items = st.record.Items[:0]
 	st.delays.reset(p.rt.Now())

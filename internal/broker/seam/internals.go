@@ -3,6 +3,7 @@ package seam
 import (
 	"context"
 
+	"github.com/millrace-mq/millrace/internal/broker/cron"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 )
@@ -19,6 +20,8 @@ type Internals interface {
 	ForceDelete(topic string) error
 	// AutoCreates reports whether auto_create matches a topic.
 	AutoCreates(topic string) bool
+	// SetCronOwners sets who applies rights and quotas to recurring schedules. Those with an owner wait for it.
+	SetCronOwners(o cron.Owners)
 }
 
 // Handle is embedded in broker.Broker. It has no exported field or method, so it adds nothing to the public API.

@@ -16,10 +16,16 @@ func (c *call) cronPartition() (*partition.Partition, error) {
 	return t.Cron()
 }
 
-// hideMessage removes a schedule's message unless the user may read the topic.
-func (c *call) hideMessage(info *cronwire.Info) {
-	if !c.may(protocol.RightRead, access.ResourceTopic, c.key) {
+// presentCron removes a schedule's message unless the user may read the topic, and its owner unless the request asks
+// for it.
+func (c *call) presentCron(info *cronwire.Info) {
+	var owner string
+	info.Spec, owner = cronwire.SplitOwner(info.Spec)
+	if c.opcode != protocol.OpCronPut && !c.may(protocol.RightRead, access.ResourceTopic, c.key) {
 		info.Hide()
+	}
+	if c.flags&protocol.CronOwner != 0 {
+		info.Spec = cronwire.WithOwner(info.Spec, owner)
 	}
 }
 
@@ -28,10 +34,15 @@ var _ = serve(protocol.OpCronPut, func(c *call, m *cronwire.Spec) (Reply, error)
 	if err != nil {
 		return nil, err
 	}
-	reply, err := p.PutCron(c.ctx, m)
+	user := ""
+	if c.gate != nil {
+		user = c.gate.User()
+	}
+	reply, err := partition.PutCronAs(c.ctx, p, m, user)
 	if err != nil {
 		return nil, Interrupted(c.ctx, err)
 	}
+	c.presentCron(&reply.Info)
 	return &reply, nil
 })
 
@@ -45,7 +56,7 @@ var _ = serve(protocol.OpCronList, func(c *call, m *cronwire.List) (Reply, error
 		return nil, Interrupted(c.ctx, err)
 	}
 	for i := range page.Items {
-		c.hideMessage(&page.Items[i])
+		c.presentCron(&page.Items[i])
 	}
 	return Counted{&page, len(page.Items)}, nil
 })
@@ -59,7 +70,7 @@ var _ = serve(protocol.OpCronPause, func(c *call, m *cronwire.Pause) (Reply, err
 	if err != nil {
 		return nil, Interrupted(c.ctx, err)
 	}
-	c.hideMessage(&info)
+	c.presentCron(&info)
 	return &info, nil
 })
 

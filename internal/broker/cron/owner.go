@@ -1,0 +1,51 @@
+package cron
+
+import (
+	"time"
+
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// ownerRetry is how long an occurrence waits after its owner was refused.
+const ownerRetry = time.Second
+
+// Owners applies the rights and quotas of the users who own schedules. Its methods do not block.
+type Owners interface {
+	// Check returns why a user may not publish to a topic, or nil.
+	Check(user, topic string) error
+	// Charge is Check that also counts one message against the user's quotas. After an error nothing was counted.
+	Charge(user, topic string, bytes uint64) error
+}
+
+// Bind sets the topic of the table, and who decides about its owners. A table with owners needs it before it is
+// described or fired.
+func (t *Table) Bind(topic string, owners Owners) { t.topic, t.owners = topic, owners }
+
+// Reset removes all schedules and keeps the binding.
+func (t *Table) Reset() { *t = Table{topic: t.topic, owners: t.owners} }
+
+// checkOwner returns why the owner of a schedule may not publish, or nil.
+func (t *Table) checkOwner(e *entry) error {
+	if e.owner == "" {
+		return nil
+	}
+	return t.owners.Check(e.owner, t.topic)
+}
+
+// chargeOwner counts the next occurrence against its owner's quotas, or postpones it.
+func (t *Table) chargeOwner(e *entry, now int64) error {
+	if e.owner == "" {
+		return nil
+	}
+	if e.refusal = t.owners.Charge(e.owner, t.topic, uint64(MessageSize(&e.Spec)+protocol.MinFrame)); e.refusal != nil {
+		e.retry, t.valid = now+int64(ownerRetry), false
+	}
+	return e.refusal
+}
+
+// RetryNow ends the waits of postponed occurrences. The caller uses it after a step of the clock.
+func (t *Table) RetryNow() {
+	for _, e := range t.entries {
+		e.retry, t.valid = 0, false
+	}
+}
