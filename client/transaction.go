@@ -201,7 +201,7 @@ func (p *Producer) prepare(ctx context.Context, t *transaction) (bytes int, err 
 		}
 		bytes += m.size() + recordOverhead
 	}
-	return bytes, t.input.Precheck(len(t.messages), bytes, func(i int) (txn.Target, bool) {
+	return bytes, txn.Precheck(&t.input, len(t.messages), bytes, func(i int) (txn.Target, bool) {
 		m := &t.messages[i]
 		return txn.Target{Topic: m.Topic, Partition: m.Partition.n - 1}, m.Partition.n != 0
 	})

@@ -143,7 +143,7 @@ func transact(x *exchange, s *session, source string, r txn.Request, raw atomicM
 		}
 		stored += protocol.RecordSize(messages[i].key, messages[i].value, messages[i].headers)
 	}
-	if err := r.Input.Precheck(len(messages), stored, func(i int) (txn.Target, bool) {
+	if err := txn.Precheck(&r.Input, len(messages), stored, func(i int) (txn.Target, bool) {
 		m := &messages[i]
 		return txn.Target{Topic: m.topic, Partition: *cmp.Or(m.partition, new(uint32))}, m.partition != nil
 	}); err != nil {

@@ -125,7 +125,7 @@ func CheckSize(size int) error {
 
 // Precheck refuses a transaction of n messages that cannot succeed, however they are routed. Callers use it before
 // they look up the topics, which can create them. target returns where a message goes, and whether it names the partition.
-func (in *Input) Precheck(n, size int, target func(i int) (to Target, named bool)) error {
+func Precheck(in *Input, n, size int, target func(i int) (to Target, named bool)) error {
 	topics, partitions := map[string]bool{}, map[Target]bool{} // topics: whether a message names one of its partitions
 	for i := range n {
 		to, named := target(i)
