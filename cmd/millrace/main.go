@@ -22,6 +22,7 @@ func main() {
 	code := cli.Run(ctx, commands, os.Args[1:], cli.World{
 		Env: os.Environ(), Stdin: os.Stdin, Stdout: os.Stdout, Stderr: os.Stderr,
 		Terminal: cli.IsTerminal(os.Stderr), Now: time.Now,
+		NotifyStop: func(c chan<- os.Signal) { signal.Notify(c, os.Interrupt, syscall.SIGTERM) },
 	})
 	stop()
 	os.Exit(int(code))

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"os"
 	"slices"
 	"strings"
 	"time"
@@ -24,6 +25,9 @@ type World struct {
 
 	// Dialer connects to the broker; nil means TCP.
 	Dialer func(ctx context.Context, network, addr string) (net.Conn, error)
+
+	// NotifyStop relays SIGINT and SIGTERM to a channel, as signal.Notify does; nil means that none arrives.
+	NotifyStop func(chan<- os.Signal)
 }
 
 // Getenv returns a variable of the command's environment; the last one counts.

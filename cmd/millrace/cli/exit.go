@@ -23,6 +23,7 @@ const (
 	ExitTimeout     ExitCode = 4
 	ExitUnreachable ExitCode = 5
 	ExitDamage      ExitCode = 6
+	ExitCutShort    ExitCode = 7
 	ExitConfig      ExitCode = 78
 )
 
@@ -39,6 +40,7 @@ var exitCodes = []struct {
 	{ExitTimeout, "TIMEOUT", "nothing arrived before the timeout"},
 	{ExitUnreachable, "UNREACHABLE", "no broker at the address"},
 	{ExitDamage, "DAMAGE", "damage found in stored data"},
+	{ExitCutShort, "CUT_SHORT", "consume --exec stopped before a job had finished"},
 	{ExitConfig, "CONFIG", "bad configuration"},
 }
 

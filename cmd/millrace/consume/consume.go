@@ -54,8 +54,9 @@ var Command = cli.Command{
 		"MILLRACE_ATTEMPT in its environment. Exit code 0 acknowledges the message, and 65 dead-letters it. Any other code " +
 		"(conventionally 75) fails the attempt: the message is retried after the queue's backoff, and dead-lettered after " +
 		"its last attempt. The end of the command's standard error is the reason. The lease is extended while the command " +
-		"runs, for at most --exec-limit; when it then expires, the command is killed and the attempt counts. -n counts " +
-		"acknowledged and dead messages.",
+		"runs, for at most --exec-limit; when it then expires, the command gets SIGTERM, then SIGKILL 0.5 s later, and " +
+		"the attempt counts. -n counts acknowledged and dead messages.\n" +
+		stopHelp,
 	Prepare: `seq 1 3 | sed s/^/hi/ | millrace produce orders -q`,
 	Examples: "millrace consume orders --from start -n 2 # the first two, waiting for them if needed\n" +
 		"millrace consume orders --from -15m --to end -f '%t/%p@%o %k=%s\\n' # the last 15 minutes, in a custom format\n" +
@@ -78,6 +79,7 @@ var Command = cli.Command{
 		fs.StringVar(&o.fromSnapshot, "from-snapshot", "", "start at the oldest message of a `DAY` (UTC) in the topic or its archive, and include archived messages")
 		fs.BoolVar(&o.wait, "wait", false, "wait for the broker and for the topic, each without limit unless --timeout is given")
 		fs.StringVar(&o.exec, "exec", "", "run `CMD` for each message instead of printing it; with -g or --queue")
+		cli.DurationVar(fs, &o.drain, "drain-timeout", 30*time.Second, "after SIGTERM, let running commands finish for `DURATION`; 0 = no limit, which is the default with -g")
 		cli.DurationVar(fs, &o.idle, "idle", 0, "stop when nothing has arrived for `DURATION`; 0 = never; with -g or --queue")
 		o.group.register(fs)
 		o.queue.register(fs)
@@ -104,7 +106,8 @@ type consumeOptions struct {
 	waitingSince        time.Time // when --wait began to wait for the broker; zero if it did not
 	exec                string
 	idle                time.Duration
-	unhurried           bool // silence ends nothing
+	drain               time.Duration // 0 = no limit
+	unhurried           bool          // silence ends nothing
 	group               groupOptions
 	queue               queueOptions
 	deleted, follower   bool
@@ -138,6 +141,9 @@ func (o *consumeOptions) mode(fs *flag.FlagSet, c *cli.Call) (how func(context.C
 		errs = append(errs, errors.New("-g and --queue cannot be used together"))
 	case grouped:
 		how = consumeGroup
+		if !cli.Given(fs, "drain-timeout") {
+			o.drain = 0
+		}
 		refuse(queueFlags, "requires --queue")
 		refuse(slices.Concat(notGroupFlags, historyFlags), "cannot be used with -g")
 		errs = append(errs, protocol.ValidGroup(o.group.name))
@@ -163,6 +169,8 @@ func (o *consumeOptions) mode(fs *flag.FlagSet, c *cli.Call) (how func(context.C
 		errs = append(errs, errors.New("--workers requires --exec"))
 	case o.exec == "" && cli.Given(fs, "exec-limit"):
 		errs = append(errs, errors.New("--exec-limit requires --exec"))
+	case o.exec == "" && cli.Given(fs, "drain-timeout"):
+		errs = append(errs, errors.New("--drain-timeout requires --exec"))
 	case o.queue.workers < 1 || o.queue.workers > 1000:
 		errs = append(errs, errors.New("--workers: out of range: 1 to 1000"))
 	}

@@ -10,7 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/queues"
+	"github.com/millrace-mq/millrace/cmd/millrace/internal/job"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -22,6 +22,9 @@ const exitData = 65
 type executor struct {
 	// immutable
 	w       *worker
+	runner  *job.Runner
+	stop    context.Context         // ends at the first signal
+	abort   context.Context         // ends at the second
 	cancel  context.CancelCauseFunc // ends the run
 	silence *quiet
 	slots   chan struct{} // capacity -n: messages that run or are done; nil = no limit
@@ -34,6 +37,7 @@ type executor struct {
 	acked   int64
 	dead    int64
 	retried int64
+	cut     int          // jobs that a stop cut short
 	limits  *retryLimits // of the group; nil = not asked yet
 }
 
@@ -52,7 +56,9 @@ func (w *worker) execute(parent context.Context, q *client.Queue) error {
 	defer stop()
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	x := &executor{w: w, cancel: cancel, silence: silence, stdout: w.c.Stdout}
+	abort, ignore := w.c.Abortable(parent)
+	defer ignore()
+	x := &executor{w: w, stop: parent, abort: abort, cancel: cancel, silence: silence, stdout: w.c.Stdout}
 	if w.most > 0 {
 		x.slots = make(chan struct{}, w.most)
 	}
@@ -60,10 +66,15 @@ func (w *worker) execute(parent context.Context, q *client.Queue) error {
 		x.stdout = w.c.Stderr
 		x.rows = w.c.Rows("topic", "partition", "offset", "attempt", "exit", "outcome", "ms", "reason")
 	}
+	var err error
+	if x.runner, err = job.NewRunner(w.c, w.o.exec, x.stdout, abort.Done()); err != nil {
+		return fmt.Errorf("%w: %w", errFailed, err)
+	}
 	defer context.AfterFunc(parent, x.waits)()
-	err := q.Work(ctx, int(w.o.queue.workers), func(hctx context.Context, d *client.Delivery) error {
+	err = q.Work(ctx, int(w.o.queue.workers), func(hctx context.Context, d *client.Delivery) error {
 		return x.handle(ctx, hctx, d)
 	})
+	err = errors.Join(err, x.runner.Close())
 	done := x.acked + x.dead
 	w.c.Notice("%s acked, %d dead, %s", cli.Plural(int(x.acked), "message"), x.dead, cli.Plural(int(x.retried), "failed attempt"))
 	if x.rows != nil {
@@ -71,6 +82,9 @@ func (w *worker) execute(parent context.Context, q *client.Queue) error {
 	}
 	if cause := context.Cause(ctx); errors.Is(cause, errFailed) {
 		return errors.Join(cause, err)
+	}
+	if x.cut > 0 {
+		return cli.WithCode(cli.ExitCutShort, errors.Join(fmt.Errorf("the stop cut %s short", cli.Plural(x.cut, "job")), err))
 	}
 	if err == nil && (w.most == 0 || done < w.most) {
 		err = w.reason(ctx, parent, silence.timeout, ctx.Err(), done)
@@ -105,26 +119,37 @@ func (x *executor) handle(run, ctx context.Context, d *client.Delivery) error {
 	defer x.end()
 	w := x.w
 	began := w.c.Now()
-	exit, reason, err := queues.RunCommand(ctx, w.c, w.o.exec, x.stdout, &d.Record, "MILLRACE_GROUP="+w.o.queue.group, fmt.Sprintf("MILLRACE_ATTEMPT=%d", d.Attempt))
-	if ctx.Err() != nil {
+	command, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	defer context.AfterFunc(x.abort, func() { cancel(context.Cause(x.abort)) })()
+	result, err := x.runner.Run(command, &d.Record, "MILLRACE_GROUP="+w.o.queue.group, fmt.Sprintf("MILLRACE_ATTEMPT=%d", d.Attempt))
+	took, exit, reason := w.c.Now().Sub(began), result.Exit, result.Reason
+	failed := err != nil || exit != 0 && exit != exitData
+	switch cause := context.Cause(command); {
+	case errors.Is(cause, protocol.LeaseLost):
 		x.free()
-		x.w.c.Notice("%s attempt %d stopped: %v", d, d.Attempt, context.Cause(ctx))
-		if cause := context.Cause(ctx); errors.Is(cause, protocol.LeaseLost) {
-			return cause // the attempt counts, also if the broker has not ended the lease yet
-		}
-		return client.Release(context.Cause(ctx))
-	}
-	if err != nil {
+		w.c.Notice("%s attempt %d stopped: %v", d, d.Attempt, cause)
+		return cause // the attempt counts, also if the broker has not ended the lease yet
+	case err != nil && cause == nil:
 		x.free()
 		x.cancel(fmt.Errorf("%w: %w", errFailed, err))
 		return client.Release(err)
+	case failed && cause != nil:
+		return x.cutShort(d, result, took)
+	case failed && failedByStop(x.stop, result):
+		x.runner.EndChildren(result) // before another worker gets the job
+		return x.cutShort(d, result, took)
+	case cause != nil: // it finished after its SIGTERM
+		var cancel context.CancelFunc
+		ctx, cancel = w.c.Deadline(context.WithoutCancel(ctx))
+		defer cancel()
 	}
 	outcome, serr := x.settle(ctx, d, exit, reason)
 	if serr != nil {
 		outcome = "unsettled"
 		reason = serr.Error()
 	}
-	if err := x.tell(d, exit, outcome, reason, x.w.c.Now().Sub(began)); err != nil {
+	if err := x.tell(d, exit, outcome, reason, took); err != nil {
 		x.cancel(fmt.Errorf("%w: %w", errFailed, err))
 	}
 	if serr != nil && !errors.Is(serr, protocol.LeaseLost) {
@@ -134,6 +159,20 @@ func (x *executor) handle(run, ctx context.Context, d *client.Delivery) error {
 		x.cancel(fmt.Errorf("%w: the output of the commands is closed", errFailed))
 	}
 	return serr // of a message that is settled it does not matter
+}
+
+// cutShort reports a job that the end of the run interrupted, and returns the result that releases it.
+func (x *executor) cutShort(d *client.Delivery, r job.Result, took time.Duration) error {
+	x.free()
+	if x.stop.Err() != nil {
+		x.mu.Lock()
+		x.cut++
+		x.mu.Unlock()
+	}
+	if err := x.tell(d, r.Exit, "released", r.Reason, took); err != nil {
+		x.cancel(fmt.Errorf("%w: %w", errFailed, err))
+	}
+	return client.Release(errors.New(r.Reason))
 }
 
 // begin and end keep silence from counting while a command runs.
@@ -215,7 +254,7 @@ func (x *executor) tell(d *client.Delivery, exit int, outcome, reason string, to
 	switch outcome {
 	case "retry":
 		outcome += limits.pause(d.Attempt)
-	case "dead", "unsettled":
+	case "dead", "unsettled", "released":
 		outcome += ": " + fmt.Sprintf("%q", reason)
 	case "acked":
 		outcome += "  " + cli.HumanSpan(took)

@@ -1,6 +1,7 @@
 package consume
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -13,7 +14,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/queues"
+	"github.com/millrace-mq/millrace/cmd/millrace/internal/job"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -48,14 +49,16 @@ func (g *groupOptions) register(fs *flag.FlagSet) {
 // member is one run of consume with -g.
 type member struct {
 	// immutable
-	c      *cli.Call // its outputs can be shared by several goroutines
-	o      *consumeOptions
-	out    recordPrinter // nil with --exec
-	client *client.Client
-	link   *verb.Link
-	stops  map[string][]uint64 // offsets of --to, by topic and partition; nil = no end
-	ids    map[string]uint64   // of the topics in which stops were resolved
-	group  *client.Group
+	c       *cli.Call // its outputs can be shared by several goroutines
+	o       *consumeOptions
+	out     recordPrinter // nil with --exec
+	client  *client.Client
+	link    *verb.Link
+	stops   map[string][]uint64 // offsets of --to, by topic and partition; nil = no end
+	ids     map[string]uint64   // of the topics in which stops were resolved
+	group   *client.Group
+	runner  *job.Runner     // nil without --exec
+	drained context.Context // ends when a running command must stop
 
 	interrupted atomic.Bool  // no further message
 	running     atomic.Bool  // a command
@@ -97,11 +100,10 @@ func consumeGroup(ctx context.Context, c *cli.Call, o *consumeOptions) error {
 		if m.group, err = cl.JoinGroup(o.group.name, c.Args, opts...); err != nil {
 			return err
 		}
-		err = m.run(ctx)
-		if m.out != nil {
-			err = errors.Join(err, m.out.flush())
+		if m.out == nil {
+			return m.execute(ctx)
 		}
-		return err
+		return errors.Join(m.run(ctx), m.out.flush())
 	}, client.Name(memberName()))
 }
 
@@ -219,6 +221,26 @@ func (m *member) hooks() client.GroupHooks {
 	return client.GroupHooks{Assigned: tell("assigned"), Revoking: tell("releasing"), Lost: tell("lost")}
 }
 
+// execute is run with --exec.
+func (m *member) execute(stop context.Context) (err error) {
+	stdout := m.c.Stdout
+	if m.c.Output == cli.OutputJSON || m.c.Output == cli.OutputCSV {
+		stdout = m.c.Stderr
+	}
+	abort, ignore := m.c.Abortable(stop)
+	defer ignore()
+	drained, cancel := context.WithCancelCause(abort)
+	defer cancel(nil)
+	late := time.AfterFunc(cli.Forever, func() { cancel(errDrainOver) })
+	defer late.Stop()
+	defer context.AfterFunc(stop, func() { late.Reset(cmp.Or(m.o.drain, cli.Forever)) })()
+	m.drained = drained
+	if m.runner, err = job.NewRunner(m.c, m.o.exec, stdout, abort.Done()); err != nil {
+		return err
+	}
+	return errors.Join(m.run(stop), m.runner.Close())
+}
+
 // run reads until there is a reason to end.
 func (m *member) run(parent context.Context) error {
 	state := &monitor{c: m.c, o: m.o, client: m.client}
@@ -317,17 +339,16 @@ func (m *member) each(parent context.Context, b *client.GroupBatch, rec *client.
 	m.running.Store(true)
 	defer m.running.Store(false)
 	began := m.c.Now()
-	stdout := m.c.Stdout
-	if m.c.Output == cli.OutputJSON || m.c.Output == cli.OutputCSV {
-		stdout = m.c.Stderr
-	}
-	exit, reason, err := queues.RunCommand(context.WithoutCancel(parent), m.c, m.o.exec, stdout, rec, "MILLRACE_GROUP="+m.o.group.name)
+	result, err := m.runner.Run(m.drained, rec, "MILLRACE_GROUP="+m.o.group.name)
 	at := fmt.Sprintf("%s/%d@%d", rec.Topic, rec.Partition, rec.Offset)
 	switch {
 	case err != nil:
 		return fmt.Errorf("%s: %w", at, err)
-	case exit != 0:
-		return fmt.Errorf("%s: the command failed, so group %s does not advance past it: %s", at, m.o.group.name, reason)
+	case result.Exit != 0 && failedByStop(parent, result):
+		m.runner.EndChildren(result) // before another member gets the partition
+		return cli.WithCode(cli.ExitCutShort, fmt.Errorf("%s: the stop cut the command short, so group %s does not advance past it: %s", at, m.o.group.name, result.Reason))
+	case result.Exit != 0:
+		return fmt.Errorf("%s: the command failed, so group %s does not advance past it: %s", at, m.o.group.name, result.Reason)
 	}
 	m.c.Notice("%s exit 0  %s", at, cli.HumanSpan(m.c.Now().Sub(began)))
 	return m.commit(parent, b, rec.Offset+uint64(rec.Span))

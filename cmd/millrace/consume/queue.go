@@ -58,6 +58,9 @@ func (q *queueOptions) options(o *consumeOptions, now time.Time) (opts []client.
 		return nil, err
 	}
 	opts = append(opts, client.BeginAt(spec.From), client.AutoExtend(cmp.Or(q.execLimit, math.MaxInt64)))
+	if o.exec != "" {
+		opts = append(opts, client.DrainTimeout(cmp.Or(o.drain, cli.Forever)))
+	}
 	for _, s := range spec.Settings {
 		switch s.ID {
 		case protocol.SettingVisibility:

@@ -1,3 +1,2 @@
-// Package queues implements the commands for waiting, delayed and dead messages and for traces. It also runs the
-// programs of consume --exec.
+// Package queues implements the commands for waiting, delayed and dead messages and for traces.
 package queues

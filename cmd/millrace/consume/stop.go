@@ -1,0 +1,38 @@
+package consume
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/millrace-mq/millrace/cmd/millrace/internal/job"
+)
+
+// stopHelp is what help says about stopping a worker.
+const stopHelp = "On SIGTERM or Ctrl-C, --exec starts no more commands and gives the running ones --drain-timeout to finish. After that, " +
+	"they and their children get SIGTERM, and SIGKILL 5 s later. A second signal does so at once, with 0.5 s between the " +
+	"two. Exit codes 0 and 65 keep their meaning. After any other the job was cut short: it is delivered again without " +
+	"using an attempt, also if the command got the signal too, as under systemd, and consume exits 7. If consume is killed, " +
+	"a watchdog process ends the commands. Processes that a command leaves behind end with consume, unless they call setsid."
+
+// How long a failed command waits for the worker's own stop signal. A supervisor signals processes one by one, and
+// may reach the command first.
+const (
+	stopLag           = 50 * time.Millisecond
+	stopLagTerminated = time.Second // if its status shows such a signal
+)
+
+var errDrainOver = errors.New("--drain-timeout is over")
+
+// failedByStop reports whether a command failed while the worker is stopping, or just before. A signal ends stop.
+func failedByStop(stop context.Context, r job.Result) bool {
+	lag := stopLag
+	if r.Terminated {
+		lag = stopLagTerminated
+	}
+	select {
+	case <-stop.Done():
+	case <-time.After(lag):
+	}
+	return stop.Err() != nil
+}

@@ -1,0 +1,211 @@
+// Package job runs the commands of consume --exec, and ensures that neither they nor their children outlive the worker.
+//
+// Each command leads its own Unix session. The terminal's signals do not reach it, and its children can be found even
+// if they start process groups, as timeout(1) does. Only a process that calls setsid escapes.
+package job
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os/exec"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/base/safetext"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+const (
+	// grace is the time between SIGTERM and SIGKILL while the worker still holds the command's message.
+	grace = 5 * time.Second
+	// shortGrace replaces grace after an abort, and when the message may soon go to another worker.
+	shortGrace = 500 * time.Millisecond
+	// pruneEvery bounds how long an ended session stays listed, because its ID can be reused.
+	pruneEvery = time.Second
+)
+
+// Runner runs a command line for messages. It is safe for concurrent use.
+type Runner struct {
+	// immutable
+	c        *cli.Call
+	line     string
+	stdout   io.Writer
+	abort    <-chan struct{}
+	watchdog *watchdog
+
+	// guarded by mu
+	mu       sync.Mutex
+	sessions []int       // IDs of the sessions that may have processes
+	pruning  *time.Timer // nil = no prune is scheduled
+}
+
+// NewRunner returns a runner that must be closed. The commands write to stdout and c.Stderr. Closing abort, which may
+// be nil, shortens the time between SIGTERM and SIGKILL.
+func NewRunner(c *cli.Call, line string, stdout io.Writer, abort <-chan struct{}) (*Runner, error) {
+	w, err := startWatchdog()
+	if err != nil {
+		return nil, err
+	}
+	return &Runner{c: c, line: line, stdout: stdout, abort: abort, watchdog: w}, nil
+}
+
+// Result says how a command ended.
+type Result struct {
+	Exit       int    // -1 if a signal ended it
+	Reason     string // of a nonzero Exit: the status and the end of its standard error
+	Terminated bool   // the status is that of SIGTERM, SIGINT or SIGHUP
+
+	session int
+}
+
+// Run runs the command with sh, with the message's value on standard input and its other details in the environment.
+// When ctx ends, the command and its children get SIGTERM and then SIGKILL.
+//
+// Errors: the command could not be started.
+func (r *Runner) Run(ctx context.Context, m *client.Record, env ...string) (Result, error) {
+	if err := ctx.Err(); err != nil {
+		return Result{}, err
+	}
+	cmd := r.watchdog.command(r.line)
+	cmd.Env = slices.Concat(r.c.Env, []string{"MILLRACE_TOPIC=" + m.Topic, fmt.Sprintf("MILLRACE_PARTITION=%d", m.Partition),
+		fmt.Sprintf("MILLRACE_OFFSET=%d", m.Offset), "MILLRACE_LANE=" + m.Lane.String()}, env)
+	if key := string(m.Key); !strings.Contains(key, "\x00") { // which no environment can hold
+		cmd.Env = append(cmd.Env, "MILLRACE_KEY="+key)
+	}
+	var last tail
+	cmd.Stdin, cmd.Stdout, cmd.Stderr = bytes.NewReader(m.Value), safetext.Raw(r.stdout), io.MultiWriter(safetext.Raw(r.c.Stderr), &last)
+	cmd.WaitDelay = time.Second // for children that keep its output open
+	if err := r.start(cmd); err != nil {
+		return Result{}, err
+	}
+	result := Result{session: cmd.Process.Pid}
+	ended := make(chan struct{})
+	keep := context.AfterFunc(ctx, func() {
+		defer close(ended)
+		if errors.Is(context.Cause(ctx), protocol.LeaseLost) {
+			r.terminate(shortGrace, result.session)
+		} else {
+			r.terminate(grace, result.session)
+		}
+	})
+	err := cmd.Wait()
+	if !keep() {
+		<-ended
+	}
+	failed, ok := errors.AsType[*exec.ExitError](err)
+	switch {
+	case err == nil, errors.Is(err, exec.ErrWaitDelay):
+		return result, nil
+	case !ok:
+		return result, err
+	}
+	result.Exit, result.Reason = failed.ExitCode(), failed.Error() // exit status 1; signal: killed
+	if said := last.String(); said != "" {
+		result.Reason += ": " + said
+	}
+	signal := syscall.Signal(result.Exit - 128) // as shells report it
+	if status, ok := failed.Sys().(syscall.WaitStatus); ok && status.Signaled() {
+		signal = status.Signal()
+	}
+	result.Terminated = signal == syscall.SIGTERM || signal == syscall.SIGINT || signal == syscall.SIGHUP
+	return result, nil
+}
+
+// EndChildren ends the processes that a command has left behind, and waits for that.
+func (r *Runner) EndChildren(of Result) { r.terminate(grace, of.session) }
+
+// Close ends the processes that commands have left behind. No Run may be in progress.
+func (r *Runner) Close() error {
+	r.mu.Lock()
+	left := r.sessions
+	if r.sessions = nil; r.pruning != nil {
+		r.pruning.Stop()
+	}
+	r.mu.Unlock()
+	r.terminate(grace, left...)
+	return r.watchdog.dismiss()
+}
+
+func (r *Runner) start(cmd *exec.Cmd) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if err := r.watchdog.check(); err != nil {
+		return err
+	}
+	if err := cmd.Start(); err != nil {
+		return err
+	}
+	r.sessions = append(r.sessions, cmd.Process.Pid)
+	if r.pruning == nil {
+		r.pruning = time.AfterFunc(pruneEvery, r.prune)
+	}
+	return nil
+}
+
+// prune forgets the sessions that have no process.
+func (r *Runner) prune() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.pruning = nil; len(r.sessions) == 0 {
+		return
+	}
+	live := liveGroups(r.sessions)
+	r.sessions = slices.DeleteFunc(r.sessions, func(id int) bool { return len(live[id]) == 0 })
+	_ = r.watchdog.watchOnly(r.sessions) // the next start reports a dead watchdog
+	if len(r.sessions) > 0 {
+		r.pruning = time.AfterFunc(pruneEvery, r.prune)
+	}
+}
+
+// terminate sends SIGTERM to the processes of sessions, and SIGKILL to those that remain after limit.
+func (r *Runner) terminate(limit time.Duration, sessions ...int) {
+	began := time.Now()
+	for signal := syscall.SIGTERM; signalSessions(sessions, signal); signal = 0 {
+		select {
+		case <-r.abort:
+			limit = shortGrace
+		default:
+		}
+		waited := time.Since(began)
+		if waited >= limit {
+			signalSessions(sessions, syscall.SIGKILL)
+			return
+		}
+		time.Sleep(min(time.Millisecond+waited, 100*time.Millisecond))
+	}
+}
+
+// signalSessions sends a signal to the processes of sessions, and reports whether there are any.
+func signalSessions(sessions []int, signal syscall.Signal) bool {
+	live := liveGroups(sessions)
+	for _, groups := range live {
+		for _, group := range groups {
+			_ = syscall.Kill(-group, signal) // it has just ended, or belongs to another user
+		}
+	}
+	return len(live) > 0
+}
+
+// tail keeps the end of what is written.
+type tail struct{ b []byte }
+
+// tailBytes leaves room for the status in a reason, which has 1 KiB.
+const tailBytes = 960
+
+// Write takes p.
+func (t *tail) Write(p []byte) (int, error) {
+	t.b = append(t.b, p[max(0, len(p)-tailBytes):]...)
+	t.b = t.b[max(0, len(t.b)-tailBytes):]
+	return len(p), nil
+}
+
+// String returns the end, from a character on.
+func (t *tail) String() string { return strings.TrimSpace(strings.ToValidUTF8(string(t.b), "")) }

@@ -1,0 +1,48 @@
+package job
+
+import (
+	"bytes"
+	"fmt"
+	"os"
+	"runtime"
+	"slices"
+	"strconv"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+)
+
+// liveGroups returns the process groups of those sessions that have a process. Without Linux's /proc it finds only the
+// group of each session's leader.
+func liveGroups(sessions []int) map[int][]int {
+	live := map[int][]int{}
+	entries, err := os.ReadDir("/proc")
+	if runtime.GOOS != "linux" || err != nil || len(entries) == 0 {
+		for _, id := range sessions {
+			if syscall.Kill(-id, 0) == nil {
+				live[id] = []int{id}
+			}
+		}
+		return live
+	}
+	for _, entry := range entries {
+		pid, err := strconv.Atoi(entry.Name())
+		if err != nil {
+			continue
+		}
+		session, err := unix.Getsid(pid)
+		if err != nil || !slices.Contains(sessions, session) || zombie(pid) {
+			continue
+		}
+		if group, err := unix.Getpgid(pid); err == nil && !slices.Contains(live[session], group) {
+			live[session] = append(live[session], group)
+		}
+	}
+	return live
+}
+
+// zombie reports whether a process has exited. In a container without an init process, nothing reaps an orphan.
+func zombie(pid int) bool {
+	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
+	return err == nil && bytes.Contains(status, []byte("\nState:\tZ")) && bytes.Contains(status, []byte("\nThreads:\t1\n"))
+}
