@@ -38,6 +38,7 @@ type Schedule struct {
 
 	minutes, hours, days, months, weekdays set
 	either                                 bool // both day fields are restricted, so a day needs to match only one
+	periodic                               bool // the minute field is an interval that spans the hour, as */5
 }
 
 // Expression is the text without a zone prefix and with single spaces.
@@ -50,7 +51,7 @@ func (s *Schedule) Zone() *time.Location { return s.zone }
 //
 // An interval fires at its multiples since 1970. Fields that match every hour follow elapsed time through a change of
 // the zone's offset. Other fields name times of day: one that the change skips fires at the moment of the change, and
-// one that it repeats fires the first time only.
+// one that it repeats fires the first time only, unless the minute field is an interval.
 func (s *Schedule) Next(after int64) int64 {
 	t := after/second + 1
 	if s.every > 0 {
@@ -72,7 +73,7 @@ func (s *Schedule) nextInZone(t int64) int64 {
 		from := t + offset
 		if s.hours != allHours && start != math.MinInt64 {
 			_, _, before := s.period(start - 1)
-			if t == start || before > offset && from < start+before {
+			if before < offset && t == start || before > offset && from < start+before && !s.periodic {
 				from = start + before // where the local clock stood at the change
 			}
 		}

@@ -40,6 +40,10 @@ func TestUpcomingTimes(t *testing.T) {
 		{"repeated time fires once", "30 1 * * *", newYork, "2027-11-07 00:00 -04:00", "11-07 01:30 -04, 11-08 01:30 -05"},
 		{"also from inside the repeat", "30 1 * * *", newYork, "2027-11-07 01:10 -05:00", "11-08 01:30 -05"},
 		{"every hour fires in both", "30 * * * *", newYork, "2027-11-07 01:00 -04:00", "11-07 01:30 -04, 11-07 01:30 -05, 11-07 02:30 -05"},
+		{"an interval of minutes goes on", "*/5 0-6 * * *", berlin, "2027-10-31 02:50 +02:00", "10-31 02:55 +02, 10-31 02:00 +01, 10-31 02:05 +01"},
+		{"also when it is a range", "10-59/30 2 * * *", berlin, "2027-10-31 02:30 +02:00", "10-31 02:40 +02, 10-31 02:10 +01, 10-31 02:40 +01, 11-01 02:10 +01"},
+		{"a list of minutes fires once", "0,30 2 * * *", berlin, "2027-10-31 02:10 +02:00", "10-31 02:30 +02, 11-01 02:00 +01"},
+		{"and so does part of an hour", "0-10/5 2 * * *", berlin, "2027-10-31 02:05 +02:00", "10-31 02:10 +02, 11-01 02:00 +01"},
 		{"no midnight", "@daily", "America/Santiago", "2024-09-07 12:00 -04:00", "09-08 01:00 -03, 09-09 00:00 -03"},
 		{"a skipped day", "0 12 * * *", "Pacific/Apia", "2011-12-29 13:00 -10:00", "12-31 00:00 +14, 12-31 12:00 +14"},
 		{"the end of a leap year beyond the zone's table", "0 12 * * *", berlin, "2040-12-30 13:00 +01:00", "12-31 12:00 +01, 01-01 12:00 +01"},
@@ -159,8 +163,11 @@ func TestNextAgreesWithAClockThatTicksEveryMinute(t *testing.T) {
 		}
 		from, until := middle.Add(-26*time.Hour), middle.Add(26*time.Hour)
 		var want []int64
+		first, last, step := 0, 59, 1
+		_, _ = fmt.Sscanf(minute, "%d-%d/%d", &first, &last, &step) // * keeps the defaults
+		periodic := !strings.Contains(minute, ",") && first < step && last+step > 59 && len(minutes) == (59-first)/step+1
 		for now, reached := from.Add(time.Minute), wall(from); !now.After(until); now = now.Add(time.Minute) {
-			fires := len(hours) == 24 && matches(wall(now))
+			fires := (len(hours) == 24 || periodic) && matches(wall(now))
 			for len(hours) < 24 && reached.Before(wall(now)) {
 				reached = reached.Add(time.Minute)
 				fires = fires || matches(reached)
