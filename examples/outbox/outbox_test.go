@@ -31,8 +31,13 @@ func TestEachOrderIsChargedOnceDespiteCrashes(t *testing.T) {
 		require.NoError(t, placeOrder(t.Context(), s.db, order{Customer: fmt.Sprint("customer-", i%10), Cents: int64(i)}))
 	}
 
+	// An oversized row must not hold the others back.
+	_, err := s.db.Exec(t.Context(), `INSERT INTO outbox (topic, key, value, created_at) VALUES ($1, '', $2, 'epoch')`, topic, make([]byte, 2<<20))
+	require.NoError(t, err)
+
 	// A new relay publishes the first row again, and the broker recognizes its ID.
-	output := s.runUntil("relay", func() bool { return s.count(`SELECT count(*) FROM outbox WHERE sent_at IS NULL`) == 0 })
+	output := s.runUntil("relay", func() bool { return s.count(`SELECT count(*) FROM outbox WHERE sent_at IS NULL`) == 1 })
+	require.Equal(t, 1, s.count(`SELECT count(*) FROM outbox WHERE sent_at IS NULL AND refusal LIKE '%TOO_LARGE%'`))
 	require.EqualValues(t, orders, s.queue().Counts.Accepted, "one job for each order")
 	require.Equal(t, 1, strings.Count(output, "duplicate=true"), output)
 
@@ -49,4 +54,10 @@ func TestEachOrderIsChargedOnceDespiteCrashes(t *testing.T) {
 	for _, p := range s.queue().Partitions {
 		require.NotZero(t, p.Counts.Acked, "partition %d had no job", p.Partition)
 	}
+
+	// The oversized row is sent once it is repaired.
+	_, err = s.db.Exec(t.Context(), `UPDATE outbox SET value = '{}', refusal = NULL WHERE refusal IS NOT NULL`)
+	require.NoError(t, err)
+	s.runUntil("relay", func() bool { return s.count(`SELECT count(*) FROM outbox WHERE sent_at IS NULL`) == 0 })
+	require.EqualValues(t, orders+1, s.queue().Counts.Accepted)
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 type outboxRow struct {
@@ -35,47 +36,63 @@ func relay(ctx context.Context, db *pgxpool.Pool, c *client.Client) error {
 	return p.Close(context.WithoutCancel(ctx))
 }
 
-// relayBatch locks unsent rows, publishes them and marks them as sent. It returns their number.
+// relayBatch locks unsent rows, publishes them and marks them as sent or refused. It returns their number.
 func relayBatch(ctx context.Context, db *pgxpool.Pool, p *client.Producer) (n int, err error) {
 	err = pgx.BeginFunc(ctx, db, func(tx pgx.Tx) error {
 		rows, _ := tx.Query(ctx, `
-			SELECT id, topic, key, value FROM outbox WHERE sent_at IS NULL
+			SELECT id, topic, key, value FROM outbox WHERE sent_at IS NULL AND refusal IS NULL
 			ORDER BY created_at LIMIT 100 FOR UPDATE SKIP LOCKED`)
 		batch, err := pgx.CollectRows(rows, pgx.RowToStructByName[outboxRow]) // also returns the error of Query
 		if n = len(batch); n == 0 || err != nil {
 			return err
 		}
-		ids, err := publish(ctx, p, batch)
+		results, err := publish(ctx, p, batch)
 		if err != nil {
 			return err
 		}
 
 		crashPoint() // the broker has the messages, but the rows are still unsent
 
-		_, err = tx.Exec(ctx, `UPDATE outbox SET sent_at = now() WHERE id = ANY($1)`, ids)
+		var sent []string
+		for i, row := range batch {
+			switch err := results[i]; {
+			case err == nil:
+				sent = append(sent, row.ID)
+			case rowAtFault(err):
+				log.Printf("set row %s aside: %v", row.ID, err)
+				if _, err := tx.Exec(ctx, `UPDATE outbox SET refusal = $2 WHERE id = $1`, row.ID, err.Error()); err != nil {
+					return err
+				}
+			default:
+				return err
+			}
+		}
+		_, err = tx.Exec(ctx, `UPDATE outbox SET sent_at = now() WHERE id = ANY($1)`, sent)
 		return err
 	})
 	return n, err
 }
 
-// publish returns the IDs of the rows once all of them are durable in the broker.
-func publish(ctx context.Context, p *client.Producer, batch []outboxRow) (ids []string, err error) {
-	errs := make([]error, len(batch))
+// rowAtFault reports whether an error is about the row itself, so that a retry cannot help and other rows can be sent.
+func rowAtFault(err error) bool {
+	return errors.Is(err, protocol.TooLarge) || errors.Is(err, protocol.BadName) || errors.Is(err, protocol.IDConflict) ||
+		errors.Is(err, protocol.UnknownTopic)
+}
+
+// publish returns the result of each row: nil once it is durable in the broker.
+func publish(ctx context.Context, p *client.Producer, batch []outboxRow) ([]error, error) {
+	results := make([]error, len(batch))
 	for i, row := range batch {
 		// For an ID that it already has, the broker stores nothing and returns the first position.
 		m := client.Message{ID: row.ID, Topic: row.Topic, Key: row.Key, Value: row.Value}
 		err := p.AsyncContext(ctx, m, func(ack client.Ack, err error) {
-			if errs[i] = err; err == nil {
+			if results[i] = err; err == nil {
 				log.Printf("published %s/%d@%d duplicate=%t", ack.Topic, ack.Partition, ack.Offset, ack.Duplicate)
 			}
 		})
-		if err != nil {
-			return nil, err
+		if err != nil { // the callback is not called
+			results[i] = err
 		}
-		ids = append(ids, row.ID)
 	}
-	if err := p.Flush(ctx); err != nil {
-		return nil, err
-	}
-	return ids, errors.Join(errs...)
+	return results, p.Flush(ctx)
 }

@@ -18,6 +18,8 @@ CREATE TABLE IF NOT EXISTS outbox (
     created_at timestamptz NOT NULL DEFAULT now(),
     sent_at    timestamptz
 );
+-- Why the broker refused the row. The relay skips it until this is NULL again.
+ALTER TABLE outbox ADD COLUMN IF NOT EXISTS refusal text;
 CREATE INDEX IF NOT EXISTS outbox_unsent ON outbox (created_at) WHERE sent_at IS NULL;
 
 -- Orders that the worker has charged, and how often each was delivered again after that.
