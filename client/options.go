@@ -194,6 +194,7 @@ type producerConfig struct {
 	noRetry       bool
 	shareTickets  bool
 	failOnBacklog bool
+	waitOnBacklog bool
 	redriveTo     uint32 // the generation of the only subscription that gets the messages; 0 = all
 	unnumbered    bool
 	numbered      bool   // neither unnumbered nor noRetry

@@ -70,6 +70,7 @@ type pipeline struct {
 
 	// guarded by mu: pace
 	backoff wire.Backoff
+	backlog backlogWait
 	held    bool  // nothing is sent before resume, and while failed waits for flight
 	resume  int64 // ns of the producer's clock
 	ripe    bool  // lingered long enough
@@ -410,6 +411,7 @@ func (l *pipeline) Acked(answered *wire.Run) {
 	l.mu.Lock()
 	r := l.answered(answered)
 	l.backoff.Reset()
+	l.noteBacklog(nil)
 	l.checkAcked(r)
 	if r.IDs {
 		l.resolveIDs(r)
@@ -519,6 +521,7 @@ func (l *pipeline) Refused(answered *wire.Run, cause error) {
 	}
 	e := protocol.AsError(cause)
 	l.checkRefused(r, e)
+	l.noteBacklog(cause)
 	follows := e.Code == protocol.OutOfSequence && (len(l.failed) > 0 || l.num.gap) // one that was sent before it was refused
 	if !follows {
 		l.last = cause

@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 	"errors"
+	"time"
 
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -21,6 +22,85 @@ func FailOnBacklog() ProducerOption {
 		c.failOnBacklog = true
 		return nil
 	}
+}
+
+// WaitOnBacklog lets a producer slow to the pace of the topic's consumers. For a message that waits because of
+// max_backlog, DeliveryTimeout starts again whenever the topic's backlog changes; without the right to call
+// Client.Backlog, only the partitions that refuse this producer count. So does the wait for room in the buffer.
+// Keep DeliveryTimeout above 2 s, the longest pause between two retries.
+func WaitOnBacklog() ProducerOption {
+	return func(c *producerConfig) error {
+		c.waitOnBacklog = true
+		return nil
+	}
+}
+
+// backlogWait observes the progress of a full partition for WaitOnBacklog.
+type backlogWait struct {
+	refusal string // the last one, which states the size of the backlog; "" = the partition is not full
+	renewed int64  // when DeliveryTimeout last started again, by the producer's clock
+}
+
+// changed notes the answer to a publish, and reports whether it shows that the backlog has changed.
+func (w *backlogWait) changed(err error) bool {
+	before := w.refusal
+	if err == nil {
+		w.refusal = ""
+	} else if IsBacklogFull(err) {
+		w.refusal = protocol.AsError(err).Detail
+	}
+	return w.refusal != before
+}
+
+// renewedFor returns what is left of a DeliveryTimeout that started again at a time of the producer's clock; 0 = never.
+func (p *Producer) renewedFor(at int64) time.Duration {
+	if at == 0 {
+		return 0
+	}
+	return p.cfg.timeout - time.Duration(p.now()-at)
+}
+
+// noteBacklog applies WaitOnBacklog to the answer to a run. With mu.
+func (l *pipeline) noteBacklog(err error) {
+	if !l.p.cfg.waitOnBacklog {
+		return
+	}
+	if l.backlog.changed(err) {
+		l.backlog.renewed = l.p.now()
+		l.topic.progress()
+	} else if IsBacklogFull(err) { // the workers may be busy with other partitions
+		l.backlog.renewed = l.topic.progressed.Load()
+		l.topic.measure()
+	}
+}
+
+func (t *topic) progress() {
+	now := t.p.now()
+	t.progressed.Store(now)
+	t.p.progressed.Store(now)
+}
+
+// measure looks for progress in the whole topic, in the background and with one request at a time.
+func (t *topic) measure() {
+	if !t.measuring.CompareAndSwap(false, true) {
+		return
+	}
+	go func() {
+		defer t.measuring.Store(false)
+		if t.p.backlogChanged(context.Background(), t.name, &t.backlog) {
+			t.progress()
+		}
+	}()
+}
+
+// backlogChanged measures a topic's backlog into last, and reports whether that changed it.
+func (p *Producer) backlogChanged(ctx context.Context, topic string, last *uint64) bool {
+	b, err := p.c.Backlog(ctx, topic)
+	if err != nil || b.Messages == *last {
+		return false
+	}
+	*last = b.Messages
+	return true
 }
 
 // IsBacklogFull reports whether a message was not stored because its partition had reached max_backlog.

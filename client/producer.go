@@ -47,6 +47,7 @@ type Producer struct {
 	alarm      wire.Alarm
 	last       atomic.Pointer[topic] // the topic used last, mostly the right one
 	budget     wire.Budget
+	progressed atomic.Int64          // the latest topic.progressed
 	fenced     atomic.Pointer[error] // why nothing is taken any more; nil = it is
 
 	// atomic: batches and waiting messages of the even and the odd epoch. A Flush begins an
@@ -484,12 +485,18 @@ func (p *Producer) reserve(ctx context.Context, limit time.Duration, n, bytes in
 	if p.cfg.failWhenFull {
 		return ErrBufferFull
 	}
-	if limit > 0 {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeoutCause(ctx, limit, ErrBufferFull)
-		defer cancel()
+	if limit == 0 {
+		return p.awaitRoom(ctx, n, bytes)
 	}
-	return p.awaitRoom(ctx, n, bytes)
+	for left := limit; left > 0; left = p.renewedFor(p.progressed.Load()) {
+		wait, cancel := context.WithTimeoutCause(ctx, left, ErrBufferFull)
+		err := p.awaitRoom(wait, n, bytes)
+		cancel()
+		if !errors.Is(err, ErrBufferFull) {
+			return err
+		}
+	}
+	return ErrBufferFull
 }
 
 func (p *Producer) awaitRoom(ctx context.Context, n, bytes int) error {

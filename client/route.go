@@ -28,6 +28,10 @@ type topic struct {
 	sticky atomic.Uint32               // partition of messages without key
 	lines  atomic.Pointer[[]*pipeline] // by partition, nil = not used yet; replaced under mu
 
+	progressed atomic.Int64 // when the backlog last changed while a partition was full, by the producer's clock
+	measuring  atomic.Bool  // a request for the backlog is under way
+	backlog    uint64       // its last result; owned by the goroutine that set measuring
+
 	retired atomic.Bool // the producer has forgotten it
 
 	// guarded by mu

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/millrace-mq/millrace/client/internal/queue"
 	"github.com/millrace-mq/millrace/client/internal/wire"
@@ -93,6 +94,8 @@ type transaction struct {
 	valid     func() error // called before each attempt; may be nil
 	messages  []Message
 	preludes  []protocol.Prelude // of each message
+	backlog   backlogWait
+	measured  uint64 // the backlog of the first topic
 }
 
 // transactor is what a producer keeps between transactions.
@@ -153,17 +156,28 @@ func (p *Producer) transact(ctx context.Context, t transaction) error {
 		return err
 	}
 	defer p.release(1, bytes)
-	ctx, cancel := context.WithTimeout(ctx, min(p.cfg.timeout, txn.MaxRetry))
+	for left := p.cfg.timeout; ; {
+		err := p.transactWithin(ctx, &t, min(left, txn.MaxRetry))
+		left = p.renewedFor(t.backlog.renewed)
+		if left <= 0 || ctx.Err() != nil || !errors.Is(err, context.DeadlineExceeded) || errors.Is(err, protocol.UnknownOutcome) {
+			return err
+		}
+	}
+}
+
+// transactWithin sends the transaction until it has an outcome, or limit is over.
+func (p *Producer) transactWithin(ctx context.Context, t *transaction, limit time.Duration) error {
+	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	s := p.transactor.takeSession()
 	defer func() { p.transactor.keepSession(s) }()
 	for fresh := false; ; fresh = true {
 		s.sequence++
-		request, err := p.encode(ctx, &t, s)
+		request, err := p.encode(ctx, t, s)
 		if err != nil {
 			return err
 		}
-		err = p.submit(ctx, &t, request)
+		err = p.submit(ctx, t, request)
 		if !errors.Is(err, protocol.UnknownTopic) && !errors.Is(err, protocol.UnknownPartition) {
 			return err
 		}
@@ -291,6 +305,9 @@ func (p *Producer) submit(ctx context.Context, t *transaction, request []byte) e
 		}
 		k := c.Transact(t.topic, request)
 		_, _, err := k.Wait(ctx)
+		if p.cfg.waitOnBacklog && (t.backlog.changed(err) || IsBacklogFull(err) && p.backlogChanged(ctx, t.topic, &t.measured)) {
+			t.backlog.renewed = p.now()
+		}
 		if errors.Is(err, protocol.Throttled) || errors.Is(err, protocol.NoSpace) {
 			p.c.refused(t.topic, t.partition, err)
 		}

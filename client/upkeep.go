@@ -163,6 +163,9 @@ func (l *pipeline) tick(now int64) (next int64) {
 		}
 	}
 	due := now - int64(l.p.cfg.timeout) // born at or before: too old
+	if l.backlog.renewed > due {
+		due = 0
+	}
 	l.expireFlight(due)
 	l.expireSent(due)
 	l.expireQueue(due)
@@ -172,7 +175,7 @@ func (l *pipeline) tick(now int64) (next int64) {
 		l.resolve(b, wire.Part{}, l.undelivered(b, wire.ErrDeadline))
 	}
 	if born := l.oldest(); born != 0 {
-		next = sooner(next, born+int64(l.p.cfg.timeout))
+		next = sooner(next, max(born, l.backlog.renewed)+int64(l.p.cfg.timeout))
 	}
 	if linger := int64(l.p.cfg.linger); linger > 0 && !l.ripe && !l.empty() {
 		b := l.open

@@ -35,7 +35,11 @@ var produceCommand = cli.Command{
 		"Messages that are given as arguments or files are sent one by one and printed with address, size, level reached and " +
 		"time: hello/0@0  5 B  durable  0.6 ms. Lines of standard input, and repetitions with --count, are sent in batches, " +
 		"with a summary on stderr (with -o json as an object on stdout). It stops at the first message that is not " +
-		"acknowledged, and reports its position, the number acknowledged and the errors.\n" +
+		"acknowledged, and reports its position, the number acknowledged and the errors. Partitions fail separately, so it " +
+		"also lists the lines that are stored, unknown, not stored and not sent (with -o json: stored, unknown and " +
+		"not_stored as [first,last] pairs, partly_stored with --count, and unsent_from).\n" +
+		"On a topic that is at its max_backlog, it waits for as long as the backlog changes at least every 10 s. With " +
+		"--timeout, each message waits at most that long instead.\n" +
 		"If the broker does not answer pings for half of --timeout (at least 3 s, longer for a large message), it reconnects " +
 		"and sends again without duplicates. In a cluster, it leaves a silent node after 1 to 3 s.\n" +
 		"Messages with equal keys go to the same partition, and stay in order. --tombstone sends one message with the key " +
@@ -81,6 +85,7 @@ var produceCommand = cli.Command{
 		fs.BoolVar(&o.lineTopics, "line-topics", false, "with --atomic and --input json: send a line to its \"topic\"; TOPIC is the default")
 		return func(ctx context.Context, c *cli.Call) error {
 			o.laneGiven = cli.Given(fs, "lane") || cli.Given(fs, "priority")
+			o.timeoutGiven = cli.Given(fs, "timeout")
 			return produce(ctx, c, &o)
 		}
 	},
@@ -104,6 +109,8 @@ type produceOptions struct {
 	lane      laneFlag
 	laneGiven bool
 	ttl       time.Duration
+
+	timeoutGiven bool
 
 	atomic     bool
 	lineTopics bool
@@ -249,7 +256,13 @@ func produce(ctx context.Context, c *cli.Call, o *produceOptions) error {
 		}
 	}
 	opts := []client.ProducerOption{client.Durable(protocol.Level(o.level)), client.DeliveryTimeout(c.Patience())}
+	if !o.timeoutGiven {
+		opts = append(opts, client.WaitOnBacklog())
+	}
 	return verb.WithLink(ctx, c, func(cl *client.Client, l *verb.Link) error {
+		if !o.timeoutGiven {
+			l.WaitOnBacklog()
+		}
 		p, err := cl.NewProducer(opts...)
 		if err != nil {
 			return err

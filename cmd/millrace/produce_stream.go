@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
@@ -28,6 +29,8 @@ type stream struct {
 	link     *verb.Link
 	progress *cli.Progress
 	tickets  *cli.LazyWriter // where messages wait until they are due, else nil
+	halt     func()          // ends the reading of input
+	expire   func()          // ends the wait for acknowledgements soon
 
 	// owned by run
 	given   int64 // lines or values so far
@@ -41,8 +44,10 @@ type stream struct {
 	first  error            // of the first that failed
 	at     int64            // its number among lines or values, from 1
 	errors map[string]int64 // failed messages by code
+	lines  lineFailures
 
-	duplicates int64 // guarded by mu: acknowledged messages whose ID was known
+	unconfirmed bool  // guarded by mu: a message was sent with level none
+	duplicates  int64 // guarded by mu: acknowledged messages whose ID was known
 }
 
 // streamFacts is the result of a stream.
@@ -55,13 +60,23 @@ type streamFacts struct {
 	Errors  map[string]int64 `json:"errors,omitempty"` // failed messages by code
 
 	Duplicates int64 `json:"duplicates,omitempty"` // of Records: their IDs were known
+
+	lineOutcomes // only if it stopped
 }
 
+// lastAnswers is the longest wait for answers that are under way when a message times out.
+const lastAnswers = time.Second
+
 // run sends values, or lines of standard input, and waits for the last answer.
-func (s *stream) run(ctx context.Context, values [][]byte, lines bool) error {
+func (s *stream) run(parent context.Context, values [][]byte, lines bool) error {
 	began := s.c.Now()
 	total := int64(len(values)) * s.o.count
-	s.errors = map[string]int64{}
+	s.errors, s.lines = map[string]int64{}, lineFailures{}
+	ctx, halt := context.WithCancel(parent)
+	defer halt()
+	end, stop := s.lastWait(parent)
+	defer stop()
+	s.halt = halt
 	if s.o.scheduled() && s.c.Output != cli.OutputCSV {
 		s.tickets = cli.NewLazyWriter(s.c.Stdout)
 	}
@@ -88,11 +103,6 @@ func (s *stream) run(ctx context.Context, values [][]byte, lines bool) error {
 		}
 	}
 	s.readAll = err == nil
-	if n, _ := s.producer.Buffered(); n > 0 && ctx.Err() != nil {
-		s.c.Notice("waiting for the acknowledgement of %s; press Ctrl-C again to abort", cli.Plural(n, "message"))
-	}
-	end, cancel := s.c.Deadline(context.WithoutCancel(ctx)) // what was given is seen through
-	defer cancel()
 	cerr := s.producer.Close(end)
 	s.progress.Finish()
 	if s.tickets != nil {
@@ -104,21 +114,53 @@ func (s *stream) run(ctx context.Context, values [][]byte, lines bool) error {
 	if facts.Seconds > 0 {
 		facts.Rate = float64(s.acked) / facts.Seconds
 	}
+	if s.first != nil || err != nil || parent.Err() != nil || cerr != nil {
+		facts.lineOutcomes = s.lines.outcomes(s.given, s.o.count, !s.unconfirmed && !errors.Is(cerr, protocol.LostSuffix))
+		if !s.readAll && (lines || s.given < int64(len(values))) {
+			facts.UnsentFrom = s.given + 1
+		}
+		unit := "messages"
+		if lines {
+			unit = "lines"
+		}
+		if s.c.Output != cli.OutputJSON { // also with -q: it is part of the error
+			defer fmt.Fprint(s.c.Stderr, facts.text(unit))
+		}
+	}
 	if perr := s.report(facts); perr != nil {
 		return perr
 	}
-	if errors.Is(cerr, protocol.LostSuffix) && (s.first != nil || ctx.Err() != nil) { // the error below would hide it
+	if errors.Is(cerr, protocol.LostSuffix) && (s.first != nil || parent.Err() != nil) { // the error below would hide it
 		s.c.Notice("%v", cerr)
 	}
 	switch {
 	case s.first != nil:
-		return s.stopped(s.at, lines, withRefusal(verb.Advise(ctx, s.c, s.client, s.c.Args[0], s.first), s.link))
-	case ctx.Err() != nil:
+		return s.stopped(s.at, lines, withRefusal(verb.Advise(parent, s.c, s.client, s.c.Args[0], s.first), s.link))
+	case parent.Err() != nil:
 		return fmt.Errorf("interrupted after %s", cli.Plural(int(s.acked), "message"))
+	case errors.Is(err, context.Canceled): // by a ticket that could not be printed
+		return s.stopped(s.given+1, lines, cerr)
 	case err != nil:
 		return s.stopped(s.given+1, lines, errors.Join(err, cerr))
 	}
 	return cerr
+}
+
+// lastWait returns the context of the wait for the last acknowledgements, and sets s.expire. Each message has its own
+// timeout, so the context ends only --timeout after an interrupt, at a second one, and soon after a message timed out.
+func (s *stream) lastWait(interrupt context.Context) (context.Context, context.CancelFunc) {
+	abort, ignore := s.c.Abortable(interrupt)
+	end, cancel := context.WithCancelCause(abort)
+	timedOut := func() { cancel(context.DeadlineExceeded) }
+	expired, interrupted := time.AfterFunc(cli.Forever, timedOut), time.AfterFunc(cli.Forever, timedOut)
+	s.expire = sync.OnceFunc(func() { expired.Reset(min(s.c.Patience()/10, lastAnswers)) })
+	keep := context.AfterFunc(interrupt, func() {
+		if n, _ := s.producer.Buffered(); n > 0 {
+			s.c.Notice("waiting for the acknowledgement of %s; press Ctrl-C again to abort", cli.Plural(n, "message"))
+		}
+		interrupted.Reset(s.c.Patience())
+	})
+	return end, func() { keep(); expired.Stop(); interrupted.Stop(); ignore() }
 }
 
 // stopped says where a stream ended that did not come to its end. With mu.
@@ -141,7 +183,7 @@ func (s *stream) stopped(at int64, lines bool, err error) error {
 func (s *stream) report(facts streamFacts) error {
 	switch s.c.Output {
 	case cli.OutputCSV: // one row, with the columns it always had
-		facts.Errors, facts.Duplicates = nil, 0
+		facts.Errors, facts.Duplicates, facts.lineOutcomes = nil, 0, lineOutcomes{}
 		return s.c.Object(facts, nil)
 	case cli.OutputJSON:
 		return s.c.Object(facts, nil)
@@ -208,30 +250,30 @@ func (o *produceOptions) jsonMessage(topic string, line []byte) (m client.Messag
 // send gives a message to the producer as often as --count says, which waits
 // while its buffer is full.
 //
-// Errors: also that an earlier message failed.
+// Errors: also that ctx has ended, which an earlier failure causes.
 func (s *stream) send(ctx context.Context, m client.Message) error {
-	if err := errors.Join(ctx.Err(), s.failure()); err != nil {
+	if err := ctx.Err(); err != nil {
 		return err
 	}
 	s.given++
 	size, at := int64(len(m.Value)), s.given
 	done := func(ack client.Ack, err error) {
-		if ack.Duplicate && m.ID != "" {
-			s.mu.Lock()
-			s.duplicates++
-			s.mu.Unlock()
+		if err != nil {
+			s.fail(at, 1, err)
+			return
 		}
-		if err == nil && s.tickets != nil {
-			err = s.ticket(ack, &m)
+		s.acknowledged(ack, size, m.ID != "")
+		if s.tickets != nil && s.ticket(ack, &m) != nil {
+			s.halt() // Flush returns the error
 		}
-		s.settled(size, at, err)
 	}
-	for range s.o.count {
-		if err := errors.Join(ctx.Err(), s.failure()); err != nil {
-			return err
+	for left := s.o.count; left > 0; left-- {
+		err := ctx.Err()
+		if err == nil {
+			err = s.producer.AsyncContext(ctx, m, done)
 		}
-		if err := s.producer.Async(m, done); err != nil {
-			s.settled(size, at, err)
+		if err != nil {
+			s.fail(at, left, err)
 			return err
 		}
 	}
@@ -252,31 +294,37 @@ func (s *stream) ticket(ack client.Ack, m *client.Message) error {
 	return err
 }
 
-// settled is told what became of a message, the number at of what was given.
-func (s *stream) settled(size, at int64, err error) {
-	if err == nil {
-		s.link.Accepted()
-	}
+// acknowledged counts a message that the broker took.
+func (s *stream) acknowledged(ack client.Ack, size int64, hasID bool) {
+	s.link.Accepted()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if err != nil {
-		s.failed++
-		s.errors[errorName(err)]++
-		if s.first == nil || at < s.at {
-			s.first, s.at = err, at
-		}
-		return
-	}
 	s.acked++
 	s.bytes += size
+	s.unconfirmed = s.unconfirmed || ack.Level == protocol.LevelNone
+	if ack.Duplicate && hasID {
+		s.duplicates++
+	}
 	s.progress.Add(1)
 }
 
-// failure is the error of the first message that failed.
-func (s *stream) failure() error {
+// fail records that copies of line or value at were not acknowledged, and stops the stream.
+func (s *stream) fail(at, copies int64, err error) {
+	defer s.halt()
+	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, client.ErrBufferFull) {
+		s.expire()
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.first
+	s.lines.add(at, copies, err)
+	if errors.Is(err, context.Canceled) { // the stream had stopped before the producer took it
+		return
+	}
+	s.failed++
+	s.errors[errorName(err)]++
+	if s.first == nil || at < s.at {
+		s.first, s.at = err, at
+	}
 }
 
 // errorName is the code of an error for a summary.

@@ -136,8 +136,7 @@ var rewordings = []struct {
 	with    string
 }{
 	// The broker did answer, with a refusal.
-	{regexp.MustCompile(`(message not sent|no message was stored): (?:delivery timeout: |closed: |transaction: )?no answer in time (\(last: [A-Z_]{4,}:)`),
-		"$1: timed out while retrying $2"},
+	{regexp.MustCompile(`(?:delivery timeout: |closed: |transaction: )?no answer in time (\(last: [A-Z_]{4,}:)`), "timed out while retrying $1"},
 	// The file is local, so the broker refused nothing.
 	{regexp.MustCompile(`AUTH to \S+: BAD_REQUEST: (the password or token file)`), "$1"},
 	{regexp.MustCompile(`(name has \d+ bytes) \(\d+ > (\d+), \w+\)`), "$1; the limit is $2"},

@@ -22,6 +22,8 @@ type Link struct {
 
 	// atomic
 	refusing atomic.Bool // refusal is set; looked at for every message
+	patient  atomic.Bool // the producer has client.WaitOnBacklog
+	slowed   atomic.Bool // it has met a full topic
 
 	// guarded by mu
 	mu      sync.Mutex
@@ -90,10 +92,17 @@ func (l *Link) refused(_ string, _ uint32, err error) {
 	l.mu.Unlock()
 	if tell && wire.Code == protocol.OutOfSequence { // the broker's hint is for authors of clients
 		l.c.Notice("OUT_OF_SEQUENCE: the broker lost track of this producer, for example because the topic was created again; trying again until --timeout (%s)", l.c.Patience())
+	} else if l.patient.Load() && client.IsBacklogFull(err) {
+		if !l.slowed.Swap(true) {
+			l.c.Notice("%v; waiting until the backlog has not changed for %s", wire, l.c.Patience())
+		}
 	} else if tell {
 		l.c.Notice("%v; trying again until --timeout (%s)", wire, l.c.Patience())
 	}
 }
+
+// WaitOnBacklog says that the producer has client.WaitOnBacklog, so that a full topic is reported only once.
+func (l *Link) WaitOnBacklog() { l.patient.Store(true) }
 
 // Accepted says that the broker took messages: an earlier refusal is over.
 func (l *Link) Accepted() {

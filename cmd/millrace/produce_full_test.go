@@ -1,0 +1,129 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/broker/brokertest"
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// numberedLines returns lines of about size bytes that begin with their number.
+func numberedLines(n, size int) string {
+	var b strings.Builder
+	for i := range n {
+		fmt.Fprintf(&b, "%d %s\n", i+1, strings.Repeat("x", size))
+	}
+	return b.String()
+}
+
+// slowWorker finishes one job of t's queue q every 3 s until the test ends.
+func slowWorker(t *testing.T, b *brokertest.Broker) {
+	q, err := b.Client().Queue("t", "q")
+	require.NoError(t, err)
+	done := make(chan error)
+	go func() {
+		done <- q.Work(t.Context(), 1, func(context.Context, *client.Delivery) error { time.Sleep(3 * time.Second); return nil })
+	}()
+	t.Cleanup(func() { require.NoError(t, <-done) })
+}
+
+func TestProduceWaitsWhileAFullTopicMakesProgress(t *testing.T) {
+	for _, c := range []struct {
+		input string
+		args  []string
+		full  int // partitions
+	}{
+		{numberedLines(50, 200<<10), nil, 4}, // more than the producer's buffer
+		{"", []string{"one", "--partition", "1"}, 4},
+		{"a\nb\n", []string{"--atomic", "--partition", "0"}, 1},
+	} {
+		testenv.Run(t, func(t *testing.T) {
+			b := testenv.Start(t)
+			must(t, b, "", "topics", "create", "t", "-p", "4", "--max-backlog", "4")
+			must(t, b, "", "subs", "create", "t", "q")
+			for n := range c.full {
+				must(t, b, numberedLines(12, 1), "produce", "t", "--atomic", "--partition", strconv.Itoa(n))
+			}
+			slowWorker(t, b)
+			args := append([]string{"produce", "t"}, c.args...)
+			got := talk(b, c.input, append(args, "--timeout", "10s")...)
+			require.Equal(t, cli.ExitTimeout, got.code, got.stderr)
+			require.NotContains(t, got.stderr, "no answer in time")
+			got = talk(b, c.input, args...)
+			require.Equal(t, cli.ExitOK, got.code, got.stderr)
+		})
+	}
+}
+
+func TestStoppedProduceNamesTheStoredLines(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		must(t, b, "", "topics", "create", "t", "-p", "2", "--max-backlog", "200")
+		must(t, b, numberedLines(100, 1), "produce", "t", "--atomic", "--partition", "0")
+		var input string
+		var want lineOutcomes
+		for line := int64(1); line <= 20; line++ {
+			input += fmt.Sprintf("%d:v\n", line)
+			if protocol.PartitionOf(fmt.Append(nil, line), 2) == 1 {
+				want.Stored.add(line, line)
+			} else {
+				want.NotStored.add(line, line)
+			}
+		}
+		require.Greater(t, len(want.Stored), 1)
+		got := talk(b, input, "produce", "t", "--split-key", ":", "-o", "json")
+		require.Equal(t, cli.ExitTimeout, got.code, "nothing consumes the topic: %s", got.stderr)
+		var facts lineOutcomes
+		require.NoError(t, json.Unmarshal([]byte(got.stdout), &facts))
+		require.Equal(t, want, facts)
+
+		got = talk(b, `{"value":"a"}`+"\n"+`{"value":"b"}`+"\nbad\n", "produce", "u", "--input", "json", "-q")
+		require.Contains(t, got.stderr, "stored: lines 1-2\nnot sent: lines from 3 on\n")
+	})
+}
+
+func TestProduceEndsSoonAfterItsFirstTimeout(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		must(t, b, "", "topics", "create", "t", "--max-backlog", "1")
+		must(t, b, "", "produce", "t", "x")
+		late, feed := io.Pipe()
+		go func() {
+			time.Sleep(9 * time.Second)
+			_, _ = io.WriteString(feed, "late\n") // the test fails without it
+			feed.Close()
+		}()
+		for _, input := range []io.Reader{io.MultiReader(strings.NewReader("a\n"), late), strings.NewReader(numberedLines(50, 200<<10))} {
+			began := time.Now()
+			got := talkContext(t.Context(), b, input, "produce", "t", "--timeout", "10s")
+			require.Equal(t, cli.ExitTimeout, got.code, got.stderr)
+			require.Regexp(t, `stored: none\nnot stored: lines 1-\d+\n`, got.stderr)
+			require.NotContains(t, got.stderr, "no answer in time")
+			require.LessOrEqual(t, time.Since(began), 11*time.Second)
+		}
+	})
+}
+
+func TestLineOutcomes(t *testing.T) {
+	f := lineFailures{}
+	f.add(3, 2, protocol.TooLarge)
+	f.add(4, 1, &client.DeliveryError{Sent: true})
+	f.add(4, 1, &client.DeliveryError{})
+	f.add(6, 1, &client.DeliveryError{})
+	o := f.outcomes(8, 2, true)
+	require.Equal(t, "stored: lines 1-2,5,7-8\nstored fewer than --count times: lines 6\nunknown, may be stored: lines 4\nnot stored: lines 3\n", o.text("lines"))
+	o = f.outcomes(8, 2, false)
+	require.Equal(t, "stored: none\nunknown, may be stored: lines 1-2,4-8\nnot stored: lines 3\n", o.text("lines"))
+}
