@@ -10,7 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// TopicIDWindow sets how long a topic remembers a Message.ID; 0 turns the check off.
+// TopicIDWindow sets how long each partition remembers a Message.ID; 0 turns the check off.
 func TopicIDWindow(d time.Duration) TopicOption { return topicDuration(protocol.SettingIDWindow, d) }
 
 // TopicMaxIDs limits the message IDs that each partition remembers. Beyond it, new IDs are refused with
@@ -23,7 +23,7 @@ func (r *Record) MessageID() string {
 	return string(id)
 }
 
-// IDConflictError reports that a message was not stored, because the topic has one with the same ID and another
+// IDConflictError reports that a message was not stored, because its partition has one with the same ID and another
 // key or value. It matches protocol.IDConflict.
 type IDConflictError struct {
 	ID    string
@@ -35,8 +35,12 @@ func (e *IDConflictError) Error() string { return "client: " + e.Unwrap().Error(
 
 // Unwrap returns the refusal as a *protocol.Error.
 func (e *IDConflictError) Unwrap() error {
-	return &protocol.Error{Code: protocol.IDConflict, Hint: "give each message its own ID",
-		Detail: fmt.Sprintf("ID %q was already used for %v, which has another key or value", e.ID, e.First)}
+	state, hint := "", "give each message its own ID"
+	if e.First.Cancelled {
+		state, hint = "was cancelled and ", "free the ID, or use another"
+	}
+	return &protocol.Error{Code: protocol.IDConflict, Hint: hint,
+		Detail: fmt.Sprintf("ID %q was already used for %v, which %shas another key or value", e.ID, e.First, state)}
 }
 
 // errNoIDs is the refusal of a broker that predates message IDs.
@@ -135,7 +139,7 @@ func (l *pipeline) conflict(ids *protocol.RecordIter, i int, at *wire.Part) erro
 	id, _ := ids.Record.Headers.Get(protocol.IDHeader)
 	e := &IDConflictError{ID: string(id), First: Ack{Topic: l.topic.name, Partition: l.partition, Level: at.Level, Offset: at.Base}}
 	if at.Ticket {
-		e.First.Offset, e.First.Ticket = 0, at.Base
+		e.First.Offset, e.First.Ticket, e.First.Cancelled = 0, at.Base, at.Cancelled
 	}
 	return e
 }

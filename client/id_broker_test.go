@@ -54,6 +54,8 @@ func outcomeText(ack client.Ack, err error) string {
 	switch {
 	case err != nil:
 		return protocol.AsError(err).Code.Name()
+	case ack.Duplicate && ack.Cancelled:
+		return "cancelled " + ack.String()
 	case ack.Duplicate:
 		return "=" + ack.String()
 	}

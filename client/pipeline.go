@@ -469,7 +469,7 @@ func (l *pipeline) resolve(b *batch, at wire.Part, err error) {
 	}
 	b.base, b.level, b.duplicate, b.err = at.Base, at.Level, at.Duplicate, err
 	if at.Ticket {
-		b.base, b.ticket = 0, at.Base
+		b.base, b.ticket, b.cancelled = 0, at.Base, at.Cancelled
 	}
 	heard := 0
 	for i := range b.entries {
@@ -508,7 +508,7 @@ func (b *batch) ack(l *pipeline, i int) Ack {
 	default:
 		a.Offset = b.base + uint64(i)
 	}
-	a.Duplicate = b.duplicate
+	a.Duplicate, a.Cancelled = b.duplicate, b.cancelled
 	return a
 }
 

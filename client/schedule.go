@@ -91,13 +91,22 @@ func (c *Client) ScheduleStats(ctx context.Context, topic string) (s ScheduleSta
 // The request is retried after a lost connection. If the retry finds nothing, it returns
 // protocol.UnknownOutcome; a Trace of the ticket shows what happened.
 func (c *Client) CancelScheduled(ctx context.Context, topic string, partition uint32, index uint64) (bool, error) {
-	return c.reschedule(ctx, protocol.OpScheduleCancel, topic, protocol.ScheduleTicket{Partition: partition, Index: index})
+	return c.reschedule(ctx, protocol.OpScheduleCancel, 0, topic, protocol.ScheduleTicket{Partition: partition, Index: index})
+}
+
+// CancelAndFreeID is CancelScheduled that also frees the Message.ID, so that the next message with it is stored.
+// That includes a late retry of the cancelled message. It also frees the ID of a message that was cancelled before, and
+// then returns true.
+//
+// Errors: those of CancelScheduled; protocol.Unsupported, with nothing cancelled, while a broker runs version 0.2.0.
+func (c *Client) CancelAndFreeID(ctx context.Context, topic string, partition uint32, index uint64) (bool, error) {
+	return c.reschedule(ctx, protocol.OpScheduleCancel, protocol.CancelFreeIDs, topic, protocol.ScheduleTicket{Partition: partition, Index: index})
 }
 
 // FireScheduled makes a delayed message due now. It returns false if the message was no longer waiting.
 // Its errors are those of CancelScheduled.
 func (c *Client) FireScheduled(ctx context.Context, topic string, partition uint32, index uint64) (bool, error) {
-	return c.reschedule(ctx, protocol.OpScheduleFireNow, topic, protocol.ScheduleTicket{Partition: partition, Index: index})
+	return c.reschedule(ctx, protocol.OpScheduleFireNow, 0, topic, protocol.ScheduleTicket{Partition: partition, Index: index})
 }
 
 // MoveScheduled reschedules a delayed message, at most protocol.MaxDelay ahead; a past time means now. The
@@ -108,13 +117,16 @@ func (c *Client) MoveScheduled(ctx context.Context, topic string, partition uint
 	if err := checkDelay(due.Round(0).Sub(c.now().Round(0))); err != nil {
 		return false, err
 	}
-	return c.reschedule(ctx, protocol.OpScheduleMove, topic, protocol.ScheduleTicket{Partition: partition, Index: index, Due: unixNanos(due)})
+	return c.reschedule(ctx, protocol.OpScheduleMove, 0, topic, protocol.ScheduleTicket{Partition: partition, Index: index, Due: unixNanos(due)})
 }
 
 // reschedule makes a request about a ticket until it is answered, and does not take the answer to
 // a repeat for that to the first one: done again is not possible, so a repeat that was done is
 // sure, and one that was not is not.
-func (c *Client) reschedule(ctx context.Context, op protocol.Opcode, topic string, m protocol.ScheduleTicket) (bool, error) {
+func (c *Client) reschedule(ctx context.Context, op protocol.Opcode, flags uint16, topic string, m protocol.ScheduleTicket) (bool, error) {
+	if err := protocol.ValidTopic(topic); err != nil {
+		return false, err
+	}
 	if m.Index == 0 {
 		return false, &protocol.Error{Code: protocol.BadRequest, Detail: "ticket 0: indexes start at 1"}
 	}
@@ -123,7 +135,10 @@ func (c *Client) reschedule(ctx context.Context, op protocol.Opcode, topic strin
 	var lost error
 	for {
 		var reply protocol.ScheduleReply
-		err := c.page(ctx, op, topic, &m, &reply)
+		payload, err := c.link.Request(ctx, op, flags, topic, m.AppendTo(nil))
+		if err == nil {
+			err = reply.Decode(payload)
+		}
 		switch {
 		case errors.Is(err, protocol.UnknownOutcome) && ctx.Err() == nil:
 			lost = err

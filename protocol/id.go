@@ -6,7 +6,7 @@ import (
 	"math"
 )
 
-// FeatureIDs in HELLO means that the broker stores a message with an ID once within the topic's id_window.
+// FeatureIDs in HELLO means that the broker stores a message with an ID once per partition within the topic's id_window.
 const FeatureIDs uint64 = 1 << 9
 
 const (
@@ -20,6 +20,13 @@ const (
 // AckConflict in the flags of an ACK means that the records were not stored, because messages with their IDs and
 // another key or value were. The offset or ticket is that of those messages.
 const AckConflict uint8 = 8
+
+// AckCancelled accompanies AckDuplicate or AckConflict if the earlier messages were delayed and then cancelled.
+const AckCancelled uint8 = 16
+
+// CancelFreeIDs in the flags of SCHEDULE_CANCEL lets the IDs of the batch be used again. It also applies to a batch
+// that was cancelled before.
+const CancelFreeIDs uint16 = 1
 
 // idEpoch with producer id 0 marks a frame with IDs. A new prelude flag would make the frame unreadable for clients
 // that predate IDs, whereas they ignore the producer fields.

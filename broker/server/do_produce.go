@@ -345,6 +345,9 @@ func (d *handle) accept(o *outbox, r *run, e *storage.Entry, done *broker.Receip
 		if part.Conflict {
 			a.flags |= protocol.AckConflict
 		}
+		if part.Cancelled {
+			a.flags |= protocol.AckCancelled
+		}
 		if i+1 < len(done.Parts) {
 			a.flags |= protocol.AckMore
 		}

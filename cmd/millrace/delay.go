@@ -60,38 +60,47 @@ var delayStatsCommand = cli.Command{
 // threeDelayed makes what examples of delay need.
 const threeDelayed = "millrace produce emails one two three --delay 1h -q"
 
-// ticketCommand is a command that does something to tickets, each by itself.
-func ticketCommand(name, summary, help, examples string, act queues.TicketAct, done string) cli.Command {
-	return cli.Command{
-		Name:    name,
-		Args:    "TICKET ...",
-		MinArgs: 1, MaxArgs: -1,
-		Summary:  summary,
-		Help:     help,
-		Prepare:  threeDelayed,
-		Examples: examples,
-		Setup: func(*flag.FlagSet) cli.RunFunc {
-			return func(ctx context.Context, c *cli.Call) error { return eachTicket(ctx, c, name, act, done) }
-		},
-	}
-}
-
 const ticketHelp = "A TICKET, such as emails/0#17, is printed by produce --delay and delay ls. The exit code is 3 if the message " +
 	"was not waiting, because it was already delivered or cancelled, or never existed. "
 
-var delayCancelCommand = ticketCommand("delay cancel", "Cancel delayed messages",
-	ticketHelp+"A cancelled message is never delivered.",
-	"millrace delay cancel emails/0#1 emails/0#2 # these are never delivered",
-	func(ctx context.Context, cl *client.Client, t protocol.Ticket) (bool, error) {
-		return cl.CancelScheduled(ctx, t.Topic, t.Partition, t.Index)
-	}, "cancelled")
+var delayCancelCommand = cli.Command{
+	Name:    "delay cancel",
+	Args:    "TICKET ...",
+	MinArgs: 1, MaxArgs: -1,
+	Summary: "Cancel delayed messages",
+	Help: ticketHelp + "A cancelled message is never delivered. Its ID stays taken for the rest of the topic's id_window, unless " +
+		"--free-id is given, which also works for a message that was cancelled before.",
+	Prepare:  threeDelayed,
+	Examples: "millrace delay cancel emails/0#1 emails/0#2 # these are never delivered",
+	Setup: func(fs *flag.FlagSet) cli.RunFunc {
+		free := fs.Bool("free-id", false, "let the message's ID be used again")
+		return func(ctx context.Context, c *cli.Call) error {
+			return eachTicket(ctx, c, "delay cancel", func(ctx context.Context, cl *client.Client, t protocol.Ticket) (bool, error) {
+				if *free {
+					return cl.CancelAndFreeID(ctx, t.Topic, t.Partition, t.Index)
+				}
+				return cl.CancelScheduled(ctx, t.Topic, t.Partition, t.Index)
+			}, "cancelled")
+		}
+	},
+}
 
-var delayNowCommand = ticketCommand("delay now", "Deliver delayed messages now",
-	ticketHelp+"The message becomes visible immediately.",
-	"millrace delay now emails/0#1 # without waiting for its due time",
-	func(ctx context.Context, cl *client.Client, t protocol.Ticket) (bool, error) {
-		return cl.FireScheduled(ctx, t.Topic, t.Partition, t.Index)
-	}, "fired")
+var delayNowCommand = cli.Command{
+	Name:    "delay now",
+	Args:    "TICKET ...",
+	MinArgs: 1, MaxArgs: -1,
+	Summary:  "Deliver delayed messages now",
+	Help:     ticketHelp + "The message becomes visible immediately.",
+	Prepare:  threeDelayed,
+	Examples: "millrace delay now emails/0#1 # without waiting for its due time",
+	Setup: func(*flag.FlagSet) cli.RunFunc {
+		return func(ctx context.Context, c *cli.Call) error {
+			return eachTicket(ctx, c, "delay now", func(ctx context.Context, cl *client.Client, t protocol.Ticket) (bool, error) {
+				return cl.FireScheduled(ctx, t.Topic, t.Partition, t.Index)
+			}, "fired")
+		}
+	},
+}
 
 var delayMoveCommand = cli.Command{
 	Name:    "delay move",

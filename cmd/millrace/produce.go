@@ -45,7 +45,9 @@ var produceCommand = cli.Command{
 		"Messages with equal keys go to the same partition, and stay in order. --tombstone sends one message with the key " +
 		"and no value: in a compacted topic, that deletes the key.\n" +
 		"With --id a message is stored once, however often the command is repeated within the topic's id_window (10 minutes by " +
-		"default). A repeat prints the first address and \"duplicate\"; the same ID with another key or value is an error. With " +
+		"default). A repeat prints the first address and \"duplicate\"; if that message was delayed and then " +
+		"cancelled, it adds \"cancelled\" and warns (delay cancel --free-id). Each partition has its own IDs: within one, an ID " +
+		"that is reused for another key or value is an error, but another key or --partition can lead to a partition where it is new. With " +
 		`several messages or with standard input, message or line N gets the ID "ID#N". A JSON line can have its own "id".` + "\n" +
 		"With --delay or --at a message is invisible and has no offset until it is due. Its ticket is printed, also for " +
 		"lines of input: emails/0#17  due in 10s  5 B  durable. delay cancel, delay move and trace take the ticket.\n" +
@@ -64,7 +66,7 @@ var produceCommand = cli.Command{
 		o := produceOptions{level: levelFlag(protocol.LevelTopic)}
 		fs.Var(&o.key, "key", "`KEY` of the messages")
 		cli.Alias(fs, "k", "key")
-		fs.Var(&o.id, "id", "idempotency key: a repeat of this `ID` within the topic's id_window is not stored again")
+		fs.Var(&o.id, "id", "idempotency key: a repeat of this `ID` in the same partition within the topic's id_window is not stored again")
 		fs.BoolVar(&o.tombstone, "tombstone", false, "send the key without a value, which removes it from a compacted topic")
 		fs.StringVar(&o.splitKey, "split-key", "", "use the text before the first `SEPARATOR` of a line as its key; \\t is a tab")
 		o.input = cli.ChoiceVar(fs, "input", "lines", "`FORMAT` of standard input: lines or json", "json")
@@ -417,6 +419,7 @@ type sentFacts struct {
 	Ticket    string   `json:"ticket,omitempty"`    // of one that waits
 	Due       string   `json:"due,omitempty"`       // when it is due
 	Duplicate bool     `json:"duplicate,omitempty"` // its ID was known, and the position is that of the first message
+	Cancelled bool     `json:"cancelled,omitempty"` // that message was cancelled
 }
 
 // sent describes a message that was acknowledged, and says for people where it is.
@@ -439,6 +442,9 @@ func sent(ack client.Ack, m *client.Message, now time.Time) (facts sentFacts, pl
 	}
 	if facts.Duplicate {
 		place += "  duplicate"
+	}
+	if facts.Cancelled = ack.Cancelled; facts.Cancelled {
+		place += "  cancelled"
 	}
 	return facts, place
 }
@@ -478,6 +484,9 @@ func (e *eachSender) send(ctx context.Context, values [][]byte, names []string) 
 			return err
 		}
 		e.link.Accepted()
+		if ack.Cancelled {
+			warnCancelled(e.c, m.ID, ack)
+		}
 		if err := e.print(ack, &m, began); err != nil {
 			return err
 		}
@@ -508,6 +517,11 @@ func (e *eachSender) print(ack client.Ack, m *client.Message, began time.Time) e
 	return e.c.Object(facts, func(w io.Writer) {
 		fmt.Fprintf(w, "%s  %s  %s  %.1f ms\n", place, cli.HumanSize(int64(facts.Bytes)), facts.Level, took)
 	})
+}
+
+// warnCancelled says, also with -q, that a message was a duplicate of a cancelled one.
+func warnCancelled(c *cli.Call, id string, first client.Ack) {
+	fmt.Fprintf(c.Stderr, "warning: nothing will be delivered for ID %q, which belongs to a cancelled message; to use it again: millrace delay cancel --free-id %v\n", id, first)
 }
 
 // withRefusal adds to an error since when the broker has refused messages.

@@ -31,3 +31,37 @@ func TestProduceWithAnIDCanBeRepeated(t *testing.T) {
 		require.Len(t, must(t, b, "", "consume", "copy", "--from", "start", "--to", "end"), 2*len("one\nx\nx\ny\ntwo\n"))
 	})
 }
+
+func TestTheIDOfACancelledMessageWarnsUntilItIsFreed(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		must(t, b, "", "topics", "create", "t", "-p", "4")
+		ticket := func(id string) string {
+			return parsed(t, must(t, b, "", "produce", "t", "v", "--id", id, "--delay", "1h", "-o", "json"))["ticket"].(string)
+		}
+		kept, freed := ticket("kept"), ticket("freed")
+		must(t, b, "", "delay", "cancel", kept)
+		must(t, b, "", "delay", "cancel", freed, "--free-id")
+		for _, clean := range []bool{false, true, true} { // from memory, the log, and a checkpoint
+			got := talk(b, "", "produce", "t", "v", "--id", "kept", "-q")
+			require.Contains(t, got.stdout, kept+"  duplicate  cancelled")
+			require.Contains(t, got.stderr, "millrace delay cancel --free-id "+kept)
+			b.Restart(clean)
+		}
+		got := talk(b, `{"id":"kept","value":"v"}`+"\n"+`{"id":"freed","value":"new"}`, "produce", "t", "--input", "json", "-o", "json")
+		require.Contains(t, got.stdout, `"duplicates":1,"cancelled":1`)
+		require.Contains(t, got.stderr, `warning: nothing will be delivered for ID "kept"`)
+		require.Contains(t, talk(b, "", "produce", "t", "other", "--id", "kept").stderr, "which was cancelled")
+
+		must(t, b, "", "delay", "cancel", kept, "--free-id")
+		require.Equal(t, cli.ExitNotFound, talk(b, "", "delay", "cancel", kept, "--free-id").code)
+		require.NotContains(t, must(t, b, "", "produce", "t", "v", "--id", "kept"), "duplicate")
+
+		delivered := ticket("delivered")
+		must(t, b, "", "delay", "now", delivered)
+		testenv.Sleep(settle)
+		require.Equal(t, cli.ExitNotFound, talk(b, "", "delay", "cancel", delivered, "--free-id").code)
+		require.Contains(t, must(t, b, "", "produce", "t", "v", "--id", "delivered"), "duplicate  1 B")
+		require.Contains(t, must(t, b, "", "consume", "t", "--count"), `"records":3`)
+	})
+}

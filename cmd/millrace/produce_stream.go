@@ -48,6 +48,7 @@ type stream struct {
 
 	unconfirmed bool  // guarded by mu: a message was sent with level none
 	duplicates  int64 // guarded by mu: acknowledged messages whose ID was known
+	cancelled   int64 // guarded by mu: those of them that repeat a cancelled message
 }
 
 // streamFacts is the result of a stream.
@@ -60,6 +61,7 @@ type streamFacts struct {
 	Errors  map[string]int64 `json:"errors,omitempty"` // failed messages by code
 
 	Duplicates int64 `json:"duplicates,omitempty"` // of Records: their IDs were known
+	Cancelled  int64 `json:"cancelled,omitempty"`  // of Duplicates: the first message was cancelled
 
 	lineOutcomes // only if it stopped
 }
@@ -110,7 +112,7 @@ func (s *stream) run(parent context.Context, values [][]byte, lines bool) error 
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	facts := streamFacts{Records: s.acked, Failed: s.failed, Bytes: s.bytes, Seconds: s.c.Now().Sub(began).Seconds(), Errors: s.errors, Duplicates: s.duplicates}
+	facts := streamFacts{Records: s.acked, Failed: s.failed, Bytes: s.bytes, Seconds: s.c.Now().Sub(began).Seconds(), Errors: s.errors, Duplicates: s.duplicates, Cancelled: s.cancelled}
 	if facts.Seconds > 0 {
 		facts.Rate = float64(s.acked) / facts.Seconds
 	}
@@ -183,7 +185,7 @@ func (s *stream) stopped(at int64, lines bool, err error) error {
 func (s *stream) report(facts streamFacts) error {
 	switch s.c.Output {
 	case cli.OutputCSV: // one row, with the columns it always had
-		facts.Errors, facts.Duplicates, facts.lineOutcomes = nil, 0, lineOutcomes{}
+		facts.Errors, facts.Duplicates, facts.Cancelled, facts.lineOutcomes = nil, 0, 0, lineOutcomes{}
 		return s.c.Object(facts, nil)
 	case cli.OutputJSON:
 		return s.c.Object(facts, nil)
@@ -199,6 +201,9 @@ func (s *stream) report(facts streamFacts) error {
 	repeats := ""
 	if facts.Duplicates > 0 {
 		repeats = " (" + cli.Plural(int(facts.Duplicates), "duplicate") + ")"
+	}
+	if facts.Cancelled > 0 {
+		repeats = fmt.Sprintf(" (%s, %d cancelled)", cli.Plural(int(facts.Duplicates), "duplicate"), facts.Cancelled)
 	}
 	s.c.Notice("%s acknowledged%s, %s, %s, %s, %s/s", cli.Plural(int(facts.Records), "message"), repeats, failed,
 		cli.HumanSize(facts.Bytes), cli.HumanSeconds(facts.Seconds), cli.HumanCount(facts.Rate))
@@ -262,7 +267,7 @@ func (s *stream) send(ctx context.Context, m client.Message) error {
 			s.fail(at, 1, err)
 			return
 		}
-		s.acknowledged(ack, size, m.ID != "")
+		s.acknowledged(ack, size, m.ID)
 		if s.tickets != nil && s.ticket(ack, &m) != nil {
 			s.halt() // Flush returns the error
 		}
@@ -295,15 +300,19 @@ func (s *stream) ticket(ack client.Ack, m *client.Message) error {
 }
 
 // acknowledged counts a message that the broker took.
-func (s *stream) acknowledged(ack client.Ack, size int64, hasID bool) {
+func (s *stream) acknowledged(ack client.Ack, size int64, id string) {
 	s.link.Accepted()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.acked++
 	s.bytes += size
 	s.unconfirmed = s.unconfirmed || ack.Level == protocol.LevelNone
-	if ack.Duplicate && hasID {
+	if ack.Duplicate && id != "" {
 		s.duplicates++
+	}
+	if ack.Cancelled {
+		s.cancelled++
+		warnCancelled(s.c, id, ack)
 	}
 	s.progress.Add(1)
 }

@@ -8,6 +8,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/cluster"
+	"github.com/millrace-mq/millrace/internal/cluster/peer"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
@@ -53,6 +56,48 @@ func TestIDsSurviveFailoverOnlyWithTheirMessages(t *testing.T) {
 		ack, err = sendWithID(t, forwarded, "b", "2", time.Minute)
 		require.NoError(t, err)
 		require.Equal(t, client.Ack{Topic: "t", Level: protocol.LevelQuorum, Offset: 1}, ack)
+	})
+}
+
+func TestCancelledAndFreedIDsSurviveFailover(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		last := peer.Build{Release: "old", Level: meta.LevelMoves}
+		c := clustertest.Start(t, clustertest.Options{Cluster: func(n *clustertest.Node, o *cluster.Options) {
+			if n.Index == 2 {
+				o.Build = last
+			}
+		}})
+		_, err := c.Client().EnsureTopic(t.Context(), "t")
+		require.NoError(t, err)
+		c.Settle()
+		c.Transfer("t", 0, c.Nodes[0])
+		forwarded := c.Nodes[1].Client()
+		p, err := forwarded.NewProducer()
+		require.NoError(t, err)
+		send := func(id string) client.Ack {
+			ack, err := p.Send(t.Context(), client.Message{Topic: "t", ID: id, Value: []byte("v"), Delay: time.Hour})
+			require.NoError(t, err)
+			return ack
+		}
+		kept, freed := send("kept"), send("freed")
+		_, err = forwarded.CancelAndFreeID(t.Context(), "t", 0, freed.Ticket)
+		require.ErrorIs(t, err, protocol.Unsupported)
+		done, err := forwarded.CancelScheduled(t.Context(), "t", 0, kept.Ticket)
+		require.True(t, done, err)
+
+		c.Nodes[2].Stop()
+		last.Level = meta.CurrentLevel
+		c.Nodes[2].Start()
+		c.Settle()
+		done, err = forwarded.CancelAndFreeID(t.Context(), "t", 0, freed.Ticket)
+		require.True(t, done, err)
+		c.Transfer("t", 0, c.Nodes[0])
+		c.Nodes[0].Kill()
+		c.Settle()
+
+		kept.Duplicate, kept.Cancelled = true, true
+		require.Equal(t, kept, send("kept"))
+		require.False(t, send("freed").Duplicate)
 	})
 }
 

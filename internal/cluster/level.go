@@ -34,3 +34,6 @@ func (n *Node) MarksRelays() bool { return n.allAtLevel(meta.LevelRelayMark) }
 
 // AcceptsEventIDs reports whether every member is known to have meta.LevelEventIDs.
 func (n *Node) AcceptsEventIDs() bool { return n.allAtLevel(meta.LevelEventIDs) }
+
+// CanFreeIDs implements seam.IDFreer.
+func (f forwarding) CanFreeIDs() error { return f.n.requireLevel(meta.LevelFreeIDs) }

@@ -38,8 +38,9 @@ type Part struct {
 	Duplicate bool // they were there already
 
 	// Of a run with IDs, whose parts need not be whole frames:
-	Records  int
-	Conflict bool // their IDs belong to other messages, which are at Base
+	Records   int
+	Conflict  bool // their IDs belong to other messages, which are at Base
+	Cancelled bool // the delayed messages at Base were cancelled
 }
 
 // Run is a stretch of frames under one PRODUCE header: appended whole or not at all, and answered
@@ -118,7 +119,7 @@ func (r *Run) answer(h *protocol.Header, refused error) error {
 func (r *Run) answerIDs(h *protocol.Header) error {
 	flags := h.AckFlags()
 	p := Part{Base: h.Offset(), Records: int(h.RecordCount()), Level: h.Level(), Ticket: flags&protocol.AckTicket != 0,
-		Duplicate: flags&protocol.AckDuplicate != 0, Conflict: flags&protocol.AckConflict != 0}
+		Duplicate: flags&protocol.AckDuplicate != 0, Conflict: flags&protocol.AckConflict != 0, Cancelled: flags&protocol.AckCancelled != 0}
 	left, over := r.Records-r.placed, flags&protocol.AckMore == 0 && r.refused == nil
 	if p.Records <= 0 || p.Records > left || over && p.Records < left || p.Ticket && p.Base == 0 {
 		return &protocol.Error{Code: protocol.BadFrame, Detail: fmt.Sprintf("ACK of %d records at %d for a run of %d", h.RecordCount(), p.Base, r.Records)}

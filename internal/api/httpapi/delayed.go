@@ -101,8 +101,17 @@ type ticketChange struct {
 	Done bool `json:"done" doc:"false if the message was no longer waiting."`
 }
 
-func cancelDelayed(a admin, in *ticketPath) (ticketChange, error) {
-	done, err := a.CancelScheduled(a.ctx, in.Topic, in.Partition, in.Ticket)
+type cancelDelayedInput struct {
+	ticketPath
+	FreeID bool `query:"free_id" doc:"Let the message's ID be used again, also if it was cancelled before."`
+}
+
+func cancelDelayed(a admin, in *cancelDelayedInput) (ticketChange, error) {
+	cancel := a.CancelScheduled
+	if in.FreeID {
+		cancel = a.CancelAndFreeID
+	}
+	done, err := cancel(a.ctx, in.Topic, in.Partition, in.Ticket)
 	return ticketChange{done}, err
 }
 

@@ -52,7 +52,7 @@ func (m *outgoing) identify(id string) error {
 
 // conflict is the error of a message whose ID belongs to the message at first.
 func (p *publication) conflict(m *outgoing, first result) error {
-	e := client.IDConflictError{ID: m.id, First: client.Ack{Topic: p.topic, Partition: *first.Partition, Ticket: first.Ticket}}
+	e := client.IDConflictError{ID: m.id, First: client.Ack{Topic: p.topic, Partition: *first.Partition, Ticket: first.Ticket, Cancelled: first.Cancelled}}
 	if first.Offset != nil {
 		e.First.Offset = *first.Offset
 	}
@@ -62,5 +62,6 @@ func (p *publication) conflict(m *outgoing, first result) error {
 func describeIdempotencyKey(_ *generator, op *operation) {
 	op.Parameters = append(op.Parameters, parameter{Name: idempotencyKey, In: "header", Schema: &schema{Type: "string"},
 		Description: fmt.Sprintf("The message's ID, at most %d bytes. A repeat within the topic's id_window is not stored again and gets the first position. "+
-			"The same ID with another key or value gets 422. In a batch, line N without an id gets the ID KEY#N.", protocol.MaxID)})
+			"Each partition has its own IDs. Within one, an ID that is reused for another key or value gets 422; in another partition it is new. "+
+			"In a batch, line N without an id gets the ID KEY#N.", protocol.MaxID)})
 }

@@ -51,6 +51,7 @@ type published struct {
 	Offset    *uint64  `json:"offset,omitzero" doc:"Of a single message that is not delayed."`
 	Ticket    uint64   `json:"ticket,omitzero" doc:"Of a single delayed message."`
 	Duplicate bool     `json:"duplicate,omitzero" doc:"Of a single message: its ID was known, and the position is that of the first message."`
+	Cancelled bool     `json:"cancelled,omitzero" doc:"Of a duplicate: the first message was cancelled, so nothing will be delivered."`
 	Level     string   `json:"level" enum:"written,durable,quorum" doc:"The durability that was reached."`
 	Count     int      `json:"count" doc:"Messages stored, including duplicates."`
 	Failed    int      `json:"failed,omitzero"`
@@ -402,7 +403,7 @@ func (p *publication) storeIn(ctx context.Context, x *exchange, s *session, fact
 			for _, index := range sh.indexes[sh.stored : sh.stored+f.messages] {
 				var flags uint8
 				offsets[index], flags = r.Next(messages[index].endsFrame)
-				results[index] = result{OK: true, Partition: &sh.partition, Offset: &offsets[index], Duplicate: flags&protocol.AckDuplicate != 0}
+				results[index] = result{OK: true, Partition: &sh.partition, Offset: &offsets[index], Duplicate: flags&protocol.AckDuplicate != 0, Cancelled: flags&protocol.AckCancelled != 0}
 				if flags&protocol.AckTicket != 0 {
 					results[index].Offset, results[index].Ticket = nil, offsets[index]
 				}
@@ -425,7 +426,7 @@ func (p *publication) storeIn(ctx context.Context, x *exchange, s *session, fact
 	out.Level, out.Failed = level.String(), len(messages)-out.Count
 	if messages[0].line == 0 {
 		out.Partition, out.Offset, out.Ticket, out.Results = results[0].Partition, results[0].Offset, results[0].Ticket, nil
-		out.Duplicate = results[0].Duplicate
+		out.Duplicate, out.Cancelled = results[0].Duplicate, results[0].Cancelled
 	}
 	if out.Count == 0 {
 		for i := range shares { // a caller who reads only the code must not conclude that nothing was stored

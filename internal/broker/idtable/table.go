@@ -71,12 +71,15 @@ const (
 //	                           └─▶ Rollback
 //
 // Ownership: not safe for concurrent use. Bounds: 32 bytes for each entry and, with the index between 30% and 75%
-// full, 11 to 27 for its slot; plus two partly filled chunks. The caller bounds Len.
+// full, 11 to 27 for its slot; 4 to 5 for each ticket; plus two partly filled chunks.
+// The caller bounds Len.
 type Table struct {
 	chunks  []*[chunkEntries]entry // the first one holds the entry head
 	head    uint32                 // number of the oldest entry; numbers wrap around
 	count   uint32
 	pending uint32 // the newest entries, whose positions are still relative
+
+	tickets []uint32 // the first entry of each ticket, ascending
 
 	slots []uint64 // hash with bit 31 set u32 | entry number u32; 0 = free
 	seed  maphash.Seed
@@ -117,6 +120,7 @@ func (t *Table) Commit(base Position, now int64) {
 	for end := t.head + t.count; t.pending > 0; t.pending-- {
 		e := t.entry(end - t.pending)
 		e.position, e.at = e.position+base, now
+		t.noteTicket(end - t.pending)
 	}
 }
 
@@ -132,16 +136,25 @@ func (t *Table) Rollback() {
 	t.shrink()
 }
 
-// Put enters a message that is in the log. If its ID was used before, the later message wins. Nothing is pending.
+// Put enters a message that is in the log. If its ID was used before, the later message wins. It also takes the
+// entries of ReadSnapshot. Nothing is pending.
 func (t *Table) Put(f Fingerprint, position Position, at int64) {
+	if f == cancelMark(position.Number()) {
+		t.Cancel(position.Number(), false)
+		return
+	}
 	slot, hash := t.find(f)
 	t.push(slot, hash, entry{f, position, at})
+	t.noteTicket(t.head + t.count - 1)
 }
 
 // Expire removes the entries from the front whose time is at most limit. Nothing is pending.
 func (t *Table) Expire(limit int64) {
 	for t.count > 0 && t.Oldest() <= limit {
 		t.unindex(t.head)
+		if len(t.tickets) > 0 && t.tickets[0] == t.head {
+			t.tickets = t.tickets[1:]
+		}
 		if t.head, t.count = t.head+1, t.count-1; t.head%chunkEntries == 0 {
 			t.chunks[0], t.chunks = nil, t.chunks[1:]
 		}

@@ -127,6 +127,33 @@ func TestASnapshotKeepsItsFormatAndHashes(t *testing.T) {
 	require.Error(t, ReadSnapshot(b[1:], restored.Put))
 }
 
+func TestCancelledAndFreedTicketsSurviveASnapshot(t *testing.T) {
+	var table, restored Table
+	id := func(n int) Fingerprint { return FingerprintOf([]byte{byte(n)}, nil, nil) }
+	for n, p := range []Position{Ticket | 1, 2, Ticket | 2, Ticket | 2, 2, Ticket | 3, Ticket | 4} {
+		table.Put(id(n), p, int64(n))
+	}
+	table.Expire(0)
+	table.Cancel(1, false)
+	table.Cancel(2, false)
+	table.Cancel(3, true)
+	b := table.AppendSnapshot(nil, 0)
+	require.Len(t, b, 6*snapshotEntry)
+	require.Equal(t, "43414e43"+"0000000000000002"+"00000000"+"8000000000000002"+"0000000000000003", hex.EncodeToString(b[3*snapshotEntry:][:snapshotEntry]))
+	require.NoError(t, ReadSnapshot(b, restored.Put))
+	for _, table := range []*Table{&table, &restored} {
+		require.Equal(t, []bool{true, false, false}, []bool{table.HoldsCancelled(2), table.HoldsCancelled(3), table.HoldsCancelled(4)})
+		for n, want := range []Position{99, 2, Ticket | Cancelled | 2, Ticket | Cancelled | 2, 2, 99, Ticket | 4} {
+			_, at, _ := table.Offer(id(n), 99)
+			require.Equal(t, want, at, n)
+		}
+		table.Commit(0, 7)
+		table.Expire(6)
+		v, _, _ := table.Offer(id(5), 0)
+		require.Equal(t, Repeat, v, "a freed ID that was used again outlives its first entry")
+	}
+}
+
 // BenchmarkOffer fills a table, and reports the heap that it holds.
 func BenchmarkOffer(b *testing.B) {
 	heap := func() float64 {

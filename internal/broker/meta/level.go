@@ -12,6 +12,7 @@ const (
 	LevelArchives  Level = 2 // no new command: replicas copy archives, and leaders wait for that before they drop a replica
 	LevelRelayMark Level = 2 // no new command: leaders mark the topics that decide transactions for other topics
 	LevelEventIDs  Level = 2 // no new command: the HTTP API accepts event ids that name a topic or a time
+	LevelFreeIDs   Level = 2 // no new command: leaders apply CANCEL records that free message IDs
 	CurrentLevel         = LevelArchives
 )
 

@@ -23,6 +23,9 @@ type messageIDs struct {
 	size atomic.Int64 // table.Len(), so that metrics do not wait for a slow append
 }
 
+// freeIDsKey is the key of a CANCEL record that also frees the IDs of its messages. Version 0.2.0 ignores the key.
+const freeIDsKey = "free"
+
 func (m *messageIDs) publish() { m.size.Store(int64(m.table.Len())) }
 
 // expire forgets the IDs whose window has passed, and returns the steady time.
@@ -114,6 +117,13 @@ func (m *messageIDs) recaller() func(idtable.Fingerprint, idtable.Position, int6
 // replay enters the IDs in a frame of the log, and reports whether it has any. A delayed message counts from its first
 // SCHEDULE record.
 func (m *messageIDs) replay(f protocol.Frame) bool {
+	if f.Opcode() == protocol.ControlCancel {
+		var r protocol.CancelRecord
+		if r.Decode(f.Body()) == nil && r.Due == 0 { // Partition.replay reports the error
+			m.table.Cancel(r.Index, string(f.Key()) == freeIDsKey)
+		}
+		return false
+	}
 	messages, delayed := f, f.Opcode() == protocol.ControlSchedule
 	if delayed {
 		var err error

@@ -209,7 +209,7 @@ func (r *idRun) parts(base uint64, counts *Counts) (parts []Part) {
 			last++
 		}
 		if i == 0 || o.position != last || o.verdict != r.records[i-1].verdict {
-			parts = append(parts, Part{Base: uint64(o.position &^ idtable.Ticket), Ticket: ticket,
+			parts = append(parts, Part{Base: o.position.Number(), Ticket: ticket, Cancelled: o.position&idtable.Cancelled != 0,
 				Duplicate: o.verdict == idtable.Repeat, Conflict: o.verdict == idtable.Conflict})
 		}
 		parts[len(parts)-1].Records++

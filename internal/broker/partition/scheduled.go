@@ -197,6 +197,7 @@ func (p *Partition) loseScheduled(t schedule.Ticket, why error) error {
 		return err
 	}
 	st.delays.Fired(t.Index)
+	p.ids.table.Cancel(t.Index, false)
 	return nil
 }
 
@@ -218,7 +219,12 @@ func (p *Partition) appendFired(fired []schedule.Ticket, run protocol.Run) error
 
 // CancelScheduled cancels a delayed batch and waits for the commit.
 func (p *Partition) CancelScheduled(ctx context.Context, index uint64) (bool, error) {
-	return p.reschedule(ctx, protocol.CancelRecord{Index: index})
+	return p.reschedule(ctx, protocol.CancelRecord{Index: index}, false)
+}
+
+// CancelAndFreeIDs is CancelScheduled that also forgets the IDs of the batch, even if it was cancelled before.
+func (p *Partition) CancelAndFreeIDs(ctx context.Context, index uint64) (bool, error) {
+	return p.reschedule(ctx, protocol.CancelRecord{Index: index}, true)
 }
 
 // MoveScheduled changes when a delayed batch is due and waits for the commit.
@@ -227,10 +233,10 @@ func (p *Partition) MoveScheduled(ctx context.Context, index uint64, due int64) 
 	if last := now + int64(protocol.MaxDelay); due > last || due < 0 {
 		return false, &protocol.Error{Code: protocol.TooLarge, Detail: "delay of a message: due in ns since 1970", Actual: uint64(due), Limit: uint64(last), Setting: "delay"}
 	}
-	return p.reschedule(ctx, protocol.CancelRecord{Index: index, Due: uint64(max(due, now))})
+	return p.reschedule(ctx, protocol.CancelRecord{Index: index, Due: uint64(max(due, now))}, false)
 }
 
-func (p *Partition) reschedule(ctx context.Context, r protocol.CancelRecord) (bool, error) {
+func (p *Partition) reschedule(ctx context.Context, r protocol.CancelRecord, freeIDs bool) (bool, error) {
 	log, err := p.ready()
 	if err != nil {
 		return false, err
@@ -239,11 +245,19 @@ func (p *Partition) reschedule(ctx context.Context, r protocol.CancelRecord) (bo
 	if err != nil {
 		return false, err
 	}
-	if !st.delays.cancel(&r) {
+	if !st.delays.cancel(&r) && !(freeIDs && p.ids.table.HoldsCancelled(r.Index)) {
 		p.unlockState()
 		return false, nil
 	}
-	index, err := p.appendControl(protocol.ControlCancel, r.AppendTo(nil))
+	var key []byte
+	if freeIDs {
+		key = []byte(freeIDsKey)
+	}
+	st.out = protocol.AppendControl(st.out, protocol.ControlCancel, key, r.AppendTo(nil))
+	index, err := p.appendRecords(log, true)
+	if err == nil && r.Due == 0 { // not before: a rebuild leaves the IDs alone
+		p.ids.table.Cancel(r.Index, freeIDs)
+	}
 	p.unlockState()
 	if err != nil {
 		return false, err

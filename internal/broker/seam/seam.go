@@ -104,6 +104,12 @@ type RelayMarker interface {
 	MarksRelays() bool
 }
 
+// IDFreer is a cluster that knows whether its members can free message IDs.
+type IDFreer interface {
+	// CanFreeIDs refuses while a reachable member lacks meta.LevelFreeIDs.
+	CanFreeIDs() error
+}
+
 // Host is a member broker, as its cluster sees it.
 type Host interface {
 	// Store is the data directory, for the logs of replicas and of the cluster itself.

@@ -4,6 +4,8 @@ import (
 	"math"
 
 	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -25,7 +27,16 @@ var _ = serve(protocol.OpScheduleCancel, func(c *call, m *protocol.ScheduleTicke
 	if err != nil {
 		return nil, err
 	}
-	done, err := p.CancelScheduled(c.ctx, m.Index)
+	cancel := p.CancelScheduled
+	if c.flags&protocol.CancelFreeIDs != 0 {
+		if cluster, ok := c.Cluster.(seam.IDFreer); ok {
+			if err := cluster.CanFreeIDs(); err != nil {
+				return nil, err
+			}
+		}
+		cancel = partition.Core(p).CancelAndFreeIDs
+	}
+	done, err := cancel(c.ctx, m.Index)
 	if err != nil {
 		return nil, Interrupted(c.ctx, err)
 	}
