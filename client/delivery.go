@@ -107,7 +107,7 @@ func (d *Delivery) Dead(ctx context.Context, reason string) error {
 }
 
 // Extend makes the lease expire t from now, at most 12 h; 0 means the subscription's visibility. It
-// affects all messages that were leased together. AutoExtend does this automatically.
+// affects no other message. AutoExtend does this automatically.
 func (d *Delivery) Extend(ctx context.Context, t time.Duration) error {
 	n, err := leaseMillis("Extend", t, 12)
 	if err != nil {

@@ -3,7 +3,6 @@ package queue
 import (
 	"context"
 	"errors"
-	"fmt"
 	"math/rand/v2"
 	"sync"
 	"time"
@@ -105,6 +104,7 @@ type queuePart struct {
 
 	// guarded by the consumer's mu
 	poolPart
+	lastLease  uint64     // of the last grant that came
 	started    position   // after the last message that was handed over
 	conn       *wire.Conn // of sub
 	sub        uint32     // subscription on the present connection; 0 = none
@@ -117,25 +117,6 @@ type queuePart struct {
 	leave      *wire.Call         // the UNSUBSCRIBE of sub; nil = not said
 	pending    wire.Fifo[*settle] // not sent
 	flights    int                // unanswered SETTLE requests
-}
-
-// lease is a lease of which deliveries are unsettled.
-type lease struct {
-	// immutable
-	id   uint64
-	base uint64 // first offset
-	part *queuePart
-
-	// guarded by the consumer's mu
-	deadline  int64 // ns of the client's clock, an estimate
-	all       int   // deliveries that are not freed
-	unseen    int   // of those, the ones that were not handed over
-	abandoned int   // of all, the ones that nobody is known to settle; see reopen
-	failed    int64 // when a settlement of an abandoned one failed last
-	handed    int64 // when one was handed over last
-	at        int   // index in consumer.leases
-	extending bool
-	lost      bool
 }
 
 // arrival is what the loop takes: a delivery or an error.
@@ -226,8 +207,7 @@ func (c *consumer) handOver(a *arrival, w *worker, now int64) {
 		return
 	default:
 		d.state = seen
-		d.lease.unseen--
-		d.lease.handed, c.progress = now, now
+		d.handed, c.progress = now, now
 		d.lease.part.started = position{d.lease.id, d.base + uint64(d.n)}
 		w.bytes = len(d.Key) + len(d.Headers) + len(d.Value)
 	}
@@ -474,113 +454,4 @@ func (c *consumer) tick() time.Duration {
 		}
 	}
 	return max(d, tickMin)
-}
-
-// upkeep looks at the leases: it extends those that are due and gives up those that are over.
-func (c *consumer) upkeep() {
-	c.mu.Lock()
-	now := c.now()
-	for i := len(c.leases) - 1; i >= 0; i-- { // backwards: a lost one may leave the list
-		l := c.leases[i]
-		switch {
-		case l.lost:
-		case l.deadline <= now:
-			c.lose(l, &protocol.Error{Code: protocol.LeaseLost, Detail: fmt.Sprintf("not extended within %v", l.part.visibility)})
-		case !l.extending && l.deadline-now <= int64(l.part.visibility)/2 && c.wanted(l, now):
-			l.extending = true
-			c.enqueue(&settle{part: l.part, verb: protocol.SettleExtend, lease: l.id, base: l.base, extends: l})
-		}
-	}
-	c.mu.Unlock()
-	c.send()
-	c.refill()
-	c.tell()
-}
-
-// wanted tells whether a lease is to be extended. With mu.
-func (c *consumer) wanted(l *lease, now int64) bool {
-	limit := int64(c.cfg.Extend)
-	inUse := l.unseen+l.abandoned < l.all || l.abandoned > 0 && now-l.failed < int64(l.part.visibility)/2
-	return l.unseen > 0 && now-c.progress < limit || inUse && now-l.handed < limit
-}
-
-// reopen lets the program settle a delivery again after a settlement failed. Only a running handler is certain to do
-// so. Without one the delivery is abandoned: it keeps its lease only while further attempts follow, and the broker
-// then delivers it again. With mu.
-func (c *consumer) reopen(d *Delivery) {
-	d.state = seen
-	if d.cancel == nil && !d.freed {
-		d.setAbandoned(true)
-		d.lease.failed = c.now()
-	}
-}
-
-// setAbandoned keeps the lease's count. With the consumer's mu.
-func (d *Delivery) setAbandoned(abandoned bool) {
-	switch {
-	case abandoned && !d.abandoned:
-		d.lease.abandoned++
-	case !abandoned && d.abandoned:
-		d.lease.abandoned--
-	}
-	d.abandoned = abandoned
-}
-
-// lose gives up a lease: its deliveries free their places, those that nobody saw are forgotten,
-// and the others are told. With mu.
-func (c *consumer) lose(l *lease, err error) {
-	if l.lost {
-		return
-	}
-	l.lost = true
-	for i := len(c.held) - 1; i >= 0; i-- {
-		d := c.held[i]
-		if d.lease != l || d.state == settling { // those get an answer of their own
-			continue
-		}
-		if d.state == seen {
-			c.tells = append(c.tells, telling{d: d, err: err, cancel: d.cancel})
-		} else {
-			d.state = settled
-			l.unseen--
-		}
-		c.free(d)
-	}
-	wire.Signal(c.wake)
-}
-
-// hold enters a new delivery. With mu.
-func (c *consumer) hold(d *Delivery) {
-	l := d.lease
-	if l.all == 0 {
-		l.at = len(c.leases)
-		c.leases = append(c.leases, l)
-	}
-	l.all++
-	l.unseen++
-	d.at = len(c.held)
-	c.held = append(c.held, d)
-}
-
-// free takes a delivery out of the window, once. With mu.
-func (c *consumer) free(d *Delivery) {
-	if d.freed {
-		return
-	}
-	d.freed, d.cancel = true, nil
-	l := d.lease
-	l.part.unsettled -= int64(d.n)
-	d.setAbandoned(false)
-	last := len(c.held) - 1
-	c.held[d.at] = c.held[last]
-	c.held[d.at].at = d.at
-	c.held[last] = nil
-	c.held = c.held[:last]
-	if l.all--; l.all == 0 {
-		last := len(c.leases) - 1
-		c.leases[l.at] = c.leases[last]
-		c.leases[l.at].at = l.at
-		c.leases[last] = nil
-		c.leases = c.leases[:last]
-	}
 }

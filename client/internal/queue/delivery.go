@@ -29,12 +29,17 @@ type Delivery struct {
 	act settle // what was said about it
 
 	// guarded by from.mu
-	state  deliveryState
-	freed  bool                    // takes no place in the window any more
-	at     int                     // index in from.held, while it is not freed
-	cancel context.CancelCauseFunc // of its handler's context; nil = no handler is running
+	state     deliveryState
+	freed     bool                    // takes no place in the window any more
+	abandoned bool                    // nobody is known to settle it; see reopen
+	expired   bool                    // its own deadline passed before that of its lease
+	at        int                     // index in from.held, while it is not freed
+	cancel    context.CancelCauseFunc // of its handler's context; nil = no handler is running
 
-	abandoned bool // guarded by from.mu: counted in lease.abandoned; see reopen
+	// guarded by from.mu; times are ns of the client's clock
+	deadline int64 // its own; see lease
+	handed   int64 // when it was handed over
+	failed   int64 // when a settlement failed last, while it is abandoned
 }
 
 // deliveryState is how far a delivery got.
@@ -63,7 +68,7 @@ func (d *Delivery) String() string { return fmt.Sprintf("%s/%d@%d", d.Topic, d.P
 // Deadline is when the lease ends unless it is extended.
 func (d *Delivery) Deadline() time.Time {
 	d.from.mu.Lock()
-	left := time.Duration(d.lease.deadline - d.from.now())
+	left := time.Duration(min(d.deadline, d.lease.deadline) - d.from.now())
 	d.from.mu.Unlock()
 	return time.Now().Add(left)
 }
@@ -79,8 +84,10 @@ func (d *Delivery) Extend(ctx context.Context, millis uint32) error {
 	c := d.from
 	c.mu.Lock()
 	err := c.refuse(d)
-	if err == nil {
-		c.enqueue(&settle{part: d.lease.part, verb: protocol.SettleExtend, lease: d.lease.id, base: d.base, millis: millis, extends: d.lease, d: d, wait: w, asked: true})
+	if err == nil && d.expired {
+		err = d.failure(protocol.SettleExtend, false, errNotExtended(d.lease))
+	} else if err == nil {
+		c.extend(d, millis, w)
 	}
 	c.mu.Unlock()
 	if err != nil {
@@ -111,7 +118,7 @@ func (d *Delivery) Settle(ctx context.Context, verb protocol.SettleVerb, millis 
 func (d *Delivery) Attempting() {
 	d.from.mu.Lock()
 	defer d.from.mu.Unlock()
-	d.setAbandoned(false)
+	d.abandoned = false
 }
 
 // Failed reports that an attempt to settle the delivery failed before anything was sent.

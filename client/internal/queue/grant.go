@@ -119,7 +119,8 @@ func (r *grantRun) begin(c *consumer, pc *wire.Piece) error {
 	r.part.credit -= sum
 	r.part.unsettled += sum
 	for _, g := range r.scratch {
-		r.grants = append(r.grants, granted{Grant: g, next: g.Base})
+		r.grants = append(r.grants, granted{Grant: g, next: g.Base, lease: c.continued(r.part, g.Lease)})
+		r.part.lastLease = g.Lease
 	}
 	return nil
 }
@@ -188,8 +189,8 @@ func (r *grantRun) record(c *consumer, rec *protocol.Record, lane wire.Lane) {
 		d.from, d.base, d.n = c, base, uint32(end-base)
 		d.Topic, d.Partition, d.Lane = c.cfg.Topic, r.part.number, lane
 		d.hand(rec)
-		if g.lease == nil {
-			d.own = lease{id: g.Lease, base: g.Base, part: r.part, deadline: r.born + int64(r.part.visibility)}
+		if d.deadline = r.born + int64(r.part.visibility); g.lease == nil {
+			d.own = lease{id: g.Lease, base: g.Base, part: r.part, deadline: d.deadline}
 			g.lease = &d.own
 		}
 		d.lease = g.lease

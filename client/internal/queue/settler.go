@@ -31,6 +31,7 @@ type settle struct {
 	reason  string
 
 	d       *Delivery // whose it is; nil = of messages that never became one
+	before  int64     // of an extend that the program asked for: the deadline that d had
 	extends *lease    // of an extend
 	asked   bool      // somebody asked for it
 	wait    chan error
@@ -90,11 +91,8 @@ func (c *consumer) refuse(d *Delivery) error {
 
 // enter queues what was said about a delivery. With mu.
 func (c *consumer) enter(d *Delivery) {
-	if d.state == unseen {
-		d.lease.unseen--
-	}
 	d.state = settling
-	d.setAbandoned(false)
+	d.abandoned = false
 	s := &d.act
 	s.d, s.part, s.lease, s.base, s.records = d, d.lease.part, d.lease.id, d.base, d.n
 	c.enqueue(s)
@@ -341,7 +339,7 @@ func (c *consumer) through(outs []settleOutcome, s *settle, err error) []settleO
 	case s.extends != nil:
 		c.extended(s, err)
 	case s.d != nil:
-		err = s.d.lease.explain(err)
+		err = s.d.explain(err)
 		c.settled(s, err)
 	default:
 		s.part.unsettled -= int64(s.records)
@@ -362,8 +360,8 @@ func isOver(err error) bool {
 }
 
 // explain makes the failure of a settlement match protocol.LeaseLost if the lease was lost meanwhile. With mu.
-func (l *lease) explain(err error) error {
-	if err == nil || !l.lost || isOver(err) {
+func (d *Delivery) explain(err error) error {
+	if err == nil || !d.lost() || isOver(err) {
 		return err
 	}
 	return fmt.Errorf("%w; %w", err, protocol.LeaseLost)
@@ -373,6 +371,9 @@ func (l *lease) explain(err error) error {
 func (c *consumer) extended(s *settle, err error) {
 	l := s.extends
 	l.extending = l.extending && s.asked // one that the program asked for is another one
+	if err != nil && s.d != nil {
+		s.d.deadline = s.before
+	}
 	switch {
 	case err == nil && s.millis == 0:
 		l.deadline = s.sent + int64(l.part.visibility)

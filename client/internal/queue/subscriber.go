@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"slices"
 	"time"
 
@@ -239,16 +238,10 @@ func (c *consumer) begin() {
 	c.line, c.begun = c.conn, true
 	c.survey()
 	now := c.now()
+	c.renew(now, true)
 	for _, l := range c.leases {
-		l.extending = false
-		left := (l.deadline - now) / 1e6
-		if keep := c.wanted(l, now); !l.lost && (keep || left > 0) {
-			s := &settle{part: l.part, verb: protocol.SettleExtend, lease: l.id, base: l.base, extends: l}
-			if !keep {
-				s.millis = uint32(min(left, math.MaxUint32-1))
-			}
-			l.extending = true
-			c.enqueue(s)
+		if l.extending = false; !l.lost && l.needed > now {
+			c.keep(l, now)
 		}
 	}
 	c.mu.Unlock()

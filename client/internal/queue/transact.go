@@ -65,7 +65,7 @@ func (c *consumer) beginTransaction(list []*Delivery) error {
 		d.state = settling
 	}
 	for _, d := range list {
-		d.setAbandoned(false)
+		d.abandoned = false
 	}
 	c.open++
 	c.asked++
@@ -83,9 +83,9 @@ func (c *consumer) endTransaction(list []*Delivery, err error) {
 	for _, d := range list {
 		switch {
 		case err == nil:
-		case d.lease.lost, oneLease && errors.Is(err, protocol.LeaseLost):
+		case d.lost(), oneLease && errors.Is(err, protocol.LeaseLost):
 			if !d.freed && !c.closed {
-				c.tells = append(c.tells, telling{d: d, err: d.lease.explain(err), cancel: d.cancel})
+				c.tells = append(c.tells, telling{d: d, err: d.explain(err), cancel: d.cancel})
 			}
 		default:
 			c.reopen(d)

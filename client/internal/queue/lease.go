@@ -1,0 +1,214 @@
+package queue
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/millrace-mq/millrace/client/internal/wire"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// lease is a lease of which deliveries are unsettled.
+//
+// The broker has one deadline for all messages of a lease, and each delivery has one of its own. The consumer keeps the
+// lease until the latest of these, and fails a delivery whose own deadline passes earlier. So no delivery is shortened
+// or prolonged by another.
+type lease struct {
+	// immutable
+	id   uint64
+	base uint64 // first offset
+	part *queuePart
+
+	// guarded by the consumer's mu
+	deadline  int64 // ns of the client's clock, an estimate
+	needed    int64 // the latest deadline of its deliveries, as of the last call of renew
+	all       int   // deliveries that are not freed
+	at        int   // index in consumer.leases
+	extending bool
+	lost      bool
+}
+
+// continued returns the lease of a grant whose first messages came with the previous run, or nil. With mu.
+func (c *consumer) continued(p *queuePart, id uint64) *lease {
+	if id != p.lastLease {
+		return nil
+	}
+	for _, l := range slices.Backward(c.leases) {
+		if l.id == id && l.part == p && !l.lost {
+			return l
+		}
+	}
+	return nil
+}
+
+// upkeep extends the leases that are due, and gives up the leases and deliveries that are over.
+func (c *consumer) upkeep() {
+	c.mu.Lock()
+	now := c.now()
+	c.renew(now, false)
+	for i := len(c.leases) - 1; i >= 0; i-- { // backwards: a lost one may leave the list
+		l := c.leases[i]
+		switch {
+		case l.lost:
+		case l.deadline <= now:
+			c.lose(l, errNotExtended(l))
+		case !l.extending && l.deadline-now <= int64(l.part.visibility)/2 && l.needed > l.deadline:
+			c.keep(l, now)
+		}
+	}
+	for i := len(c.held) - 1; i >= 0; i-- {
+		if d := c.held[i]; d.deadline <= now && d.state < settling && !d.lease.lost {
+			c.expire(d)
+		}
+	}
+	c.mu.Unlock()
+	c.send()
+	c.refill()
+	c.tell()
+}
+
+func errNotExtended(l *lease) error {
+	return &protocol.Error{Code: protocol.LeaseLost, Detail: fmt.Sprintf("not extended within %v", l.part.visibility)}
+}
+
+// renew gives a full visibility to the deliveries that AutoExtend keeps, if half of it is over or early is set, and
+// notes how long each lease is needed. With mu.
+func (c *consumer) renew(now int64, early bool) {
+	for _, l := range c.leases {
+		l.needed = 0
+	}
+	for _, d := range c.held {
+		l := d.lease
+		if visibility := int64(l.part.visibility); (early || d.deadline-now <= visibility/2) && c.wanted(d, now) {
+			d.deadline = max(d.deadline, now+visibility)
+		}
+		l.needed = max(l.needed, d.deadline)
+	}
+}
+
+// wanted reports whether AutoExtend keeps a delivery. With mu.
+func (c *consumer) wanted(d *Delivery, now int64) bool {
+	limit := int64(c.cfg.Extend)
+	if d.state == unseen {
+		return now-c.progress < limit
+	}
+	return (!d.abandoned || now-d.failed < int64(d.lease.part.visibility)/2) && now-d.handed < limit
+}
+
+// keep asks the broker to keep a lease as long as it is needed. With mu; send follows.
+func (c *consumer) keep(l *lease, now int64) {
+	s := &settle{part: l.part, verb: protocol.SettleExtend, lease: l.id, base: l.base, extends: l}
+	if left := l.needed - now; left != int64(l.part.visibility) {
+		s.millis = millisOf(left)
+	}
+	l.extending = true
+	c.enqueue(s)
+}
+
+// millisOf rounds a positive number of ns up to ms.
+func millisOf(ns int64) uint32 {
+	return uint32((ns + int64(time.Millisecond) - 1) / int64(time.Millisecond))
+}
+
+// extend makes d last for millis, where 0 is the visibility, and keeps its lease for as long as other deliveries need
+// it. With mu; send follows.
+func (c *consumer) extend(d *Delivery, millis uint32, w chan error) {
+	l, now := d.lease, c.now()
+	s := &settle{part: l.part, verb: protocol.SettleExtend, lease: l.id, base: d.base, millis: millis, extends: l, d: d, wait: w, asked: true}
+	length := int64(millis) * int64(time.Millisecond)
+	if millis == 0 {
+		length = int64(l.part.visibility)
+	}
+	s.before, d.deadline = d.deadline, now+length
+	for i := 0; l.all > 1 && i < len(c.held); i++ {
+		if other := c.held[i]; other.lease == l && other.deadline-now > length {
+			length = other.deadline - now
+			s.millis = millisOf(length)
+		}
+	}
+	c.enqueue(s)
+}
+
+// expire fails a delivery whose deadline has passed while its lease goes on for others. With mu; send follows.
+func (c *consumer) expire(d *Delivery) {
+	if d.state == unseen {
+		c.giveBack(d)
+		return
+	}
+	l := d.lease
+	d.expired = true
+	c.tells = append(c.tells, telling{d: d, err: errNotExtended(l), cancel: d.cancel})
+	l.part.unsettled += int64(d.n) // until the nack is answered
+	c.enqueue(&settle{part: l.part, verb: protocol.SettleNack, lease: l.id, base: d.base, records: d.n, millis: protocol.BackoffMillis, reason: "lease lost"})
+	c.free(d)
+}
+
+// lost reports whether the consumer has given the delivery up. With the consumer's mu.
+func (d *Delivery) lost() bool { return d.expired || d.lease.lost }
+
+// reopen lets the program settle a delivery again after a settlement failed. Only a running handler is certain to do
+// so. Without one the delivery is abandoned: it keeps its lease only while further attempts follow, and the broker
+// then delivers it again. With mu.
+func (c *consumer) reopen(d *Delivery) {
+	d.state = seen
+	if d.cancel == nil && !d.freed {
+		d.abandoned, d.failed = true, c.now()
+	}
+}
+
+// lose gives up a lease: its deliveries free their places, those that nobody saw are forgotten,
+// and the others are told. With mu.
+func (c *consumer) lose(l *lease, err error) {
+	if l.lost {
+		return
+	}
+	l.lost = true
+	for i := len(c.held) - 1; i >= 0; i-- {
+		d := c.held[i]
+		if d.lease != l || d.state == settling { // those get an answer of their own
+			continue
+		}
+		if d.state == seen {
+			c.tells = append(c.tells, telling{d: d, err: err, cancel: d.cancel})
+		} else {
+			d.state = settled
+		}
+		c.free(d)
+	}
+	wire.Signal(c.wake)
+}
+
+// hold enters a new delivery. With mu.
+func (c *consumer) hold(d *Delivery) {
+	l := d.lease
+	if l.all == 0 {
+		l.at = len(c.leases)
+		c.leases = append(c.leases, l)
+	}
+	l.all++
+	d.at = len(c.held)
+	c.held = append(c.held, d)
+}
+
+// free takes a delivery out of the window, once. With mu.
+func (c *consumer) free(d *Delivery) {
+	if d.freed {
+		return
+	}
+	d.freed, d.cancel = true, nil
+	l := d.lease
+	l.part.unsettled -= int64(d.n)
+	last := len(c.held) - 1
+	c.held[d.at] = c.held[last]
+	c.held[d.at].at = d.at
+	c.held[last] = nil
+	c.held = c.held[:last]
+	if l.all--; l.all == 0 {
+		last := len(c.leases) - 1
+		c.leases[l.at] = c.leases[last]
+		c.leases[l.at].at = l.at
+		c.leases[last] = nil
+		c.leases = c.leases[:last]
+	}
+}

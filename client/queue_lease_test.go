@@ -1,0 +1,86 @@
+package client_test
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// leasedTogether receives two messages of one grant. next returns the following delivery.
+func leasedTogether(t *testing.T, options ...client.QueueOption) (a, b *client.Delivery, next func() *client.Delivery) {
+	cl := open(t, testenv.Start(t).Addr())
+	topicOf(t, cl, 1)
+	share(t, cl, 1, 2)
+	q, err := cl.Queue("t", "q", append(options, client.Prefetch(2))...)
+	require.NoError(t, err)
+	ctx, cancel := context.WithCancel(t.Context())
+	deliveries := make(chan *client.Delivery, 16)
+	go func() {
+		defer close(deliveries)
+		for d, err := range q.Deliveries(ctx) {
+			if err == nil {
+				deliveries <- d
+			}
+		}
+	}()
+	t.Cleanup(func() {
+		cancel()
+		for range deliveries {
+		}
+	})
+	next = func() *client.Delivery {
+		select {
+		case d := <-deliveries:
+			return d
+		case <-time.After(45 * time.Second):
+			require.FailNow(t, "no message was delivered again")
+			return nil
+		}
+	}
+	return next(), next(), next
+}
+
+func TestShorteningOneDeliveryLeavesTheOthersAlone(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		a, b, next := leasedTogether(t, client.AutoExtend(0))
+		require.NoError(t, a.Extend(t.Context(), time.Second))
+		again := next()
+		require.Equal(t, a.Offset, again.Offset)
+		require.ErrorIs(t, a.Extend(t.Context(), 0), protocol.LeaseLost)
+		require.ErrorIs(t, a.Ack(t.Context()), protocol.LeaseLost)
+		require.NoError(t, b.Ack(t.Context()))
+		require.NoError(t, again.Ack(t.Context()))
+	})
+}
+
+func TestProlongingOneDeliveryLeavesTheOthersAlone(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		a, b, next := leasedTogether(t, client.AutoExtend(0))
+		require.NoError(t, a.Extend(t.Context(), time.Hour))
+		again := next()
+		require.Equal(t, b.Offset, again.Offset)
+		require.NoError(t, again.Ack(t.Context()))
+		testenv.Sleep(5 * time.Minute)
+		require.NoError(t, a.Ack(t.Context()))
+	})
+}
+
+func TestAutoExtendKeepsOnlyTheDeliveriesInUse(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		a, b, next := leasedTogether(t)
+		ended, cancel := context.WithCancel(t.Context())
+		cancel()
+		require.ErrorIs(t, b.Ack(ended), context.Canceled) // nobody repeats it
+		again := next()
+		require.Equal(t, b.Offset, again.Offset)
+		require.NoError(t, again.Ack(t.Context()))
+		testenv.Sleep(5 * time.Minute)
+		require.NoError(t, a.Ack(t.Context()))
+	})
+}
