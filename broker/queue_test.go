@@ -253,7 +253,7 @@ func TestSubscriptionOutlivesRestartsAndItsNameGetsANewGeneration(t *testing.T) 
 	_, err = b.CreateSubscription(ctx, "t", spec, 0)
 	require.ErrorIs(t, err, protocol.Exists)
 	_, _, err = tp.Partitions()[1].Consume(ctx, group("g", uint64(protocol.SettingVisibility), 7000), ConsumerOptions{Consumer: 1, Wake: func() {}})
-	require.ErrorContains(t, err, "visibility in ms = 30000, not the requested 7000")
+	require.ErrorContains(t, err, "visibility = 30000 ms, not the requested 7000 ms")
 	publish(t, tp.Partitions()[1], "late")
 	require.NoError(t, b.Close())
 

@@ -121,7 +121,8 @@ func (t *Topic) differs(s *subscription, spec *protocol.SubscriptionSpec) error 
 	for _, set := range spec.Settings.WithPaused(false) {
 		if has := s.spec.Settings.Get(set.ID); has != set.Value {
 			row := set.ID.Spec()
-			return refuse(strings.TrimSuffix(row.Name+" in "+row.Unit, " in count"), has, set.Value)
+			unit := strings.TrimSuffix(" "+row.Unit, " count")
+			return refuse(row.Name, fmt.Sprint(has, unit), fmt.Sprint(set.Value, unit))
 		}
 	}
 	return nil

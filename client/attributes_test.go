@@ -267,18 +267,18 @@ func TestAttributesThatCannotBeAreRefusedAtOnce(t *testing.T) {
 		c := open(t, testenv.Start(t).Addr())
 		p := producer(t, c)
 		for what, bad := range map[string]client.Message{
-			"Delay = -1ns is negative":  {Delay: -1},
-			"Delay = -2562047h":         {Delay: math.MinInt64},
-			"delay in ms":               {Delay: protocol.MaxDelay + 1},
-			"delay in ms (9223372036":   {Delay: math.MaxInt64},
-			"delay in ms (315":          {DeliverAt: time.Now().Add(protocol.MaxDelay + time.Minute)},
-			"(9223372036855 > 31536000": {DeliverAt: time.Unix(1<<50, 0)},
-			"choose one":                {Delay: 1, DeliverAt: time.Now().Add(time.Hour)},
-			"and DeliverAt":             {Delay: 1, DeliverAt: time.Unix(1, 0)},
-			"TTL = -1s is negative":     {TTL: -time.Second},
-			"after the year 2262":       {TTL: math.MaxInt64},
-			"unknown lane (5 > 4, lane": {Lane: client.Background + 1},
-			"unknown lane (255":         {Lane: 255},
+			"Delay = -1ns is negative":                    {Delay: -1},
+			"Delay = -2562047h":                           {Delay: math.MinInt64},
+			"delay in ms":                                 {Delay: protocol.MaxDelay + 1},
+			"delay in ms: 9223372036":                     {Delay: math.MaxInt64},
+			"delay in ms: 315":                            {DeliverAt: time.Now().Add(protocol.MaxDelay + time.Minute)},
+			"9223372036855 exceeds the limit of 31536000": {DeliverAt: time.Unix(1<<50, 0)},
+			"choose one":                                  {Delay: 1, DeliverAt: time.Now().Add(time.Hour)},
+			"and DeliverAt":                               {Delay: 1, DeliverAt: time.Unix(1, 0)},
+			"TTL = -1s is negative":                       {TTL: -time.Second},
+			"after the year 2262":                         {TTL: math.MaxInt64},
+			"unknown lane: 5 exceeds the limit of 4":      {Lane: client.Background + 1},
+			"unknown lane: 255":                           {Lane: 255},
 		} {
 			bad.Topic, bad.Value = "t", []byte("v")
 			err := p.Async(bad, func(client.Ack, error) { t.Error("told of a message that was not taken") })

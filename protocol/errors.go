@@ -167,7 +167,14 @@ func (e *Error) Text() string {
 		b.WriteString(s.Text)
 	}
 	if e.Limit != 0 {
-		fmt.Fprintf(&b, " (%d > %d, %s)", e.Actual, e.Limit, e.Setting)
+		format := ": %d exceeds the limit of %d"
+		if e.Actual <= e.Limit {
+			format = ": the value is %d and the limit is %d"
+		}
+		fmt.Fprintf(&b, format, e.Actual, e.Limit)
+		if e.Setting != "" && !strings.Contains(e.Detail, e.Setting) {
+			fmt.Fprintf(&b, " (%s)", e.Setting)
+		}
 	}
 	switch {
 	case e.whole:

@@ -59,7 +59,12 @@ func TestErrorTextHasActualLimitSettingRangeAndHint(t *testing.T) {
 		want string
 	}{
 		{Error{Code: Denied}, "DENIED: permission denied"},
-		{Error{Code: TooLarge, Detail: "message", Actual: 9, Limit: 8, Setting: "max_message_bytes"}, "TOO_LARGE: message (9 > 8, max_message_bytes)"},
+		{Error{Code: TooLarge, Detail: "message", Actual: 9, Limit: 8, Setting: "max_message_bytes"}, "TOO_LARGE: message: 9 exceeds the limit of 8 (max_message_bytes)"},
+		{Error{Code: Throttled, Detail: "bytes that wait", Actual: 8, Limit: 8}, "THROTTLED: bytes that wait: the value is 8 and the limit is 8"},
+		{*AsError(SettingMaxAttempts.Spec().Check(1000)), "BAD_REQUEST: max_attempts is too high: 1000 exceeds the limit of 255"},
+		{*AsError(SettingVisibility.Spec().Check(5)), "BAD_REQUEST: visibility is too low (in ms): 5 is less than the minimum of 100"},
+		{*AsError(SubscriptionSettings{{ID: SettingBackoffMin, Value: 300_000}}.Check()),
+			"BAD_REQUEST: backoff_min must not be longer than backoff_max (in ms): 300000 exceeds the limit of 60000"},
 		{Error{Code: OffsetOutOfRange, Detail: "offset 9", From: 2, To: 7, Hint: "use end"}, "OFFSET_OUT_OF_RANGE: offset 9 [2, 7); use end"},
 		{Error{Code: Corrupt, Detail: "t/0", From: 2, To: 7}, "CORRUPT: t/0 [2, 7)"},
 		{Error{Code: LostSuffix, Detail: "t/0", To: 7, Epoch: 3}, "LOST_SUFFIX: t/0 end 7, epoch 3"},

@@ -246,14 +246,14 @@ func TestSubscriptionSettingsHaveDefaultsAndOverrides(t *testing.T) {
 	require.NoError(t, (&QueueSubscribe{Consumer: 1, Holder: text(MaxHolder), Spec: SubscriptionSpec{Name: "a"}}).Check())
 }
 
-// TestRefusalsOfTimesDoNotClaimALimitThatWasKept: "(5 > 9)" would be nonsense.
+// TestRefusalsOfTimesDoNotClaimALimitThatWasKept: "5 exceeds the limit of 9" would be nonsense.
 func TestRefusalsOfTimesDoNotClaimALimitThatWasKept(t *testing.T) {
 	one := AppendRecord(nil, nil, []byte("v"), nil)
 	for _, p := range []Prelude{{Flags: FlagDeliverAt}, {Flags: FlagExpireAt}, {Flags: FlagDeliverAt | FlagExpireAt, DeliverAt: 9, ExpireAt: 5},
 		{Flags: FlagDeliverAt, DeliverAt: math.MaxUint64}} {
 		_, err := CheckFrame(wiretest.Frame(p, "", one, 1), DefaultMessageBytes)
 		require.ErrorIs(t, err, BadRequest)
-		require.NotContains(t, err.Error(), ">")
+		require.NotContains(t, err.Error(), "limit")
 	}
 }
 

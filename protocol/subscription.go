@@ -101,7 +101,7 @@ func (m SubscriptionSettings) Check() error {
 		}
 	}
 	if low, high := m.Get(SettingBackoffMin), m.Get(SettingBackoffMax); low > high {
-		return &Error{Code: BadRequest, Detail: "backoff_min in ms", Actual: low, Limit: high, Setting: "backoff_max"}
+		return &Error{Code: BadRequest, Detail: "backoff_min must not be longer than backoff_max (in ms)", Actual: low, Limit: high, Setting: "backoff_max"}
 	}
 	return nil
 }

@@ -99,13 +99,17 @@ func SettingByName(name string) *SettingSpec {
 
 // Check refuses a value outside the setting's range.
 func (s *SettingSpec) Check(v uint64) error {
+	if v >= s.Min && v <= s.Max {
+		return nil
+	}
+	unit := ""
+	if s.Unit == "ms" || s.Unit == "bytes" {
+		unit = " (in " + s.Unit + ")"
+	}
 	if v < s.Min {
-		return &Error{Code: BadRequest, Detail: fmt.Sprintf("%s = %d is less than %d %s", s.Name, v, s.Min, s.Unit), Setting: s.Name}
+		return &Error{Code: BadRequest, Detail: fmt.Sprintf("%s is too low%s: %d is less than the minimum of %d", s.Name, unit, v, s.Min), Setting: s.Name}
 	}
-	if v > s.Max {
-		return &Error{Code: BadRequest, Detail: s.Name + " in " + s.Unit, Actual: v, Limit: s.Max, Setting: s.Name}
-	}
-	return nil
+	return &Error{Code: BadRequest, Detail: s.Name + " is too high" + unit, Actual: v, Limit: s.Max, Setting: s.Name}
 }
 
 // Setting is one value of a topic.

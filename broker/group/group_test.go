@@ -185,7 +185,7 @@ func TestBoundsAreRefusedWithTheirLimits(t *testing.T) {
 	join(t, g, now, 1, MaxMembers, "a")
 	_, err := g.Join(now, Join{Member: 5000, Connection: 1, Topics: []string{"a"}})
 	require.Equal(t, protocol.Quota, code(t, err))
-	require.ErrorContains(t, err, "(1001 > 1000, group_members)")
+	require.ErrorContains(t, err, ": 1001 exceeds the limit of 1000 (group_members)")
 	require.Equal(t, MaxMembers, g.Members())
 
 	refused := func(want protocol.Code, j Join) {

@@ -404,7 +404,7 @@ func TestManyConnectionsHoldNoMoreHandlesThanMayBe(t *testing.T) {
 		o := q.open("t", 0)
 		refused := p.refused(p.call(protocol.OpOpen, 0, 0, "t", &protocol.Open{}))
 		require.Equal(t, protocol.Quota, refused.Code)
-		require.Contains(t, refused.Error(), "handles of all connections (6 > 5, all_handles)")
+		require.Contains(t, refused.Error(), "handles of all connections: 6 exceeds the limit of 5 (all_handles)")
 		q.must(q.call(protocol.OpClose, 0, o.Handle, "", nil))
 		p.open("t", 0)
 		require.NoError(t, q.nc.Close())

@@ -243,6 +243,6 @@ func TestRefusedSettleTellsTheLimitAndItsSetting(t *testing.T) {
 		p.write(settleFrame(9, 3, it))
 		reply := p.settleReply(9)
 		require.Len(t, reply.Refused, 1)
-		require.EqualError(t, reply.Refused[0].Err(), "BAD_REQUEST: lease extension in ms (43200001 > 43200000, visibility)")
+		require.EqualError(t, reply.Refused[0].Err(), "BAD_REQUEST: lease extension in ms: 43200001 exceeds the limit of 43200000 (visibility)")
 	})
 }

@@ -12,8 +12,8 @@ func TestOneMoreIsRefusedAtEitherBound(t *testing.T) {
 	require.NoError(t, Check("handles", 9, 10, 99, 100))
 	err := Check("handles", 10, 10, 0, 100)
 	require.ErrorIs(t, err, protocol.Quota)
-	require.ErrorContains(t, err, "handles of the connection (11 > 10, limits.handles)")
+	require.ErrorContains(t, err, "handles of the connection: 11 exceeds the limit of 10 (limits.handles)")
 	err = Check("handles", 0, 10, 100, 100)
 	require.ErrorIs(t, err, protocol.Quota)
-	require.ErrorContains(t, err, "handles of all connections (101 > 100, all_handles)")
+	require.ErrorContains(t, err, "handles of all connections: 101 exceeds the limit of 100 (all_handles)")
 }
