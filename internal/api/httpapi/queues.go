@@ -30,7 +30,7 @@ type queue struct {
 	Name       string            `json:"name"`
 	Kind       string            `json:"kind" enum:"group,subscriber"`
 	Created    instant           `json:"created"`
-	Consumers  uint32            `json:"consumers" doc:"Connected consumers and waiting receives."`
+	Consumers  uint32            `json:"consumers" doc:"Connected consumers, and receives that wait or whose messages are still leased."`
 	Paused     bool              `json:"paused"`
 	DeadLetter string            `json:"dead_letter" doc:"The dead-letter topic; - means none."`
 	Counts     queueCounts       `json:"counts"`

@@ -74,7 +74,7 @@ func routes() []*route {
 			newRoute("POST "+queue+"/ack-and-publish", "ackAndPublish", queueReader, "Finish messages and publish their results, all or none\nThe receipts must come from one partition and one receive "+
 				"request. Repeating the request is safe: once it has taken effect, it fails with LEASE_LOST.", withSession(ackAndPublish), bodyLimit(maxBatchBytes)),
 			newRoute("POST "+queue+"/nack", "nack", queueReader, "Fail messages\nThey are delivered again after a delay, or dead-lettered after their last attempt.", withSession(nack)),
-			newRoute("POST "+queue+"/extend", "extend", queueReader, "Extend leases\nMessages that one receive returned together may share a lease and are then extended together.", withSession(extend)),
+			newRoute("POST "+queue+"/extend", "extend", queueReader, "Extend leases\nEach message has its own lease, so no other message is affected.", withSession(extend)),
 			newRoute("POST "+queue+"/release", "release", queueReader, "Give messages back without counting an attempt", withSession(release)),
 			newRoute("POST "+queue+"/dead", "dead", queueReader, "Dead-letter messages", withSession(dead)),
 			newRoute("GET "+queue+"/messages", "peek", onQueue(protocol.OpPeek, protocol.RightRead), "List unsettled messages without leasing them", withClient(peek)),
