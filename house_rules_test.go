@@ -144,7 +144,8 @@ func checkModules(tree []*source) []string {
 // pure are the state machines, codecs and tables. They do no I/O and do not read the clock.
 var pure = []string{
 	"broker/auth", "broker/config", "broker/dedupe", "broker/group", "broker/metrics", "broker/queue", "broker/schedule", "broker/trace",
-	"broker/wait", "broker/wall", "internal/broker/cron", "internal/broker/idtable", "internal/broker/meta", "protocol/annotate",
+	"broker/wait", "broker/wall", "internal/broker/cron", "internal/broker/idtable", "internal/broker/meta", "internal/broker/txnstate",
+	"protocol/annotate",
 }
 
 func isPure(dir string) bool {

@@ -10,6 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/boundary"
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/broker/txnstate"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -29,8 +30,8 @@ const (
 // The state changes only after its record was appended, so rebuildState leaves it alone.
 type transactions struct {
 	// guarded by state.mu
-	outbox    txn.Outbox
-	marks     txn.Marks
+	outbox    txnstate.Outbox
+	marks     txnstate.Marks
 	restored  bool
 	decided   uint64                   // index of the newest TXN record, or a later one
 	lanes     map[txn.Target]*stall    // the targets that have a goroutine; nil = its last attempt did not fail
@@ -52,10 +53,10 @@ func (p *Partition) transactionSection() section {
 	x := &p.transactions
 	return section{
 		tag:  2,
-		save: func(dst []byte) []byte { return txn.AppendSnapshot(dst, p.topic.ID(), &x.outbox, &x.marks) },
+		save: func(dst []byte) []byte { return txnstate.AppendSnapshot(dst, p.topic.ID(), &x.outbox, &x.marks) },
 		restore: func(b []byte) (err error) {
 			if !x.restored {
-				x.outbox, x.marks, err = txn.Restore(b, p.topic.ID())
+				x.outbox, x.marks, err = txnstate.Restore(b, p.topic.ID())
 			}
 			return err
 		},
@@ -207,7 +208,7 @@ func (p *Partition) admitTransaction(m *txn.Request) (serial uint64, err error) 
 			return 0, &protocol.Error{Code: protocol.Throttled, Detail: s.Error()}
 		}
 	}
-	if total := p.rt.relays.bytes.Load() + txn.Cost(m.Shares); total > maxPendingBytes {
+	if total := p.rt.relays.bytes.Load() + txnstate.Cost(m.Shares); total > maxPendingBytes {
 		return 0, &protocol.Error{Code: protocol.Throttled, Detail: "bytes of the broker's transactions that have not reached their targets",
 			Actual: uint64(total), Limit: maxPendingBytes, Setting: "transaction_pending_broker"}
 	}

@@ -7,24 +7,29 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-func appendU32(dst []byte, v uint32) []byte { return binary.BigEndian.AppendUint32(dst, v) }
+// AppendU32 appends a big-endian number.
+func AppendU32(dst []byte, v uint32) []byte { return binary.BigEndian.AppendUint32(dst, v) }
 
-func appendU64(dst []byte, values ...uint64) []byte {
+// AppendU64 appends big-endian numbers.
+func AppendU64(dst []byte, values ...uint64) []byte {
 	for _, v := range values {
 		dst = binary.BigEndian.AppendUint64(dst, v)
 	}
 	return dst
 }
 
-func appendBytes(dst, b []byte) []byte { return append(appendU32(dst, uint32(len(b))), b...) }
+func appendBytes(dst, b []byte) []byte { return append(AppendU32(dst, uint32(len(b))), b...) }
 
-// reader decodes fields in order. After the first read past the end, every read gives zero.
-type reader struct {
+// Reader decodes fields in order. After the first read past the end, every read gives zero.
+type Reader struct {
 	b   []byte
 	bad bool
 }
 
-func (r *reader) take(n uint64) []byte {
+// NewReader returns a Reader of b.
+func NewReader(b []byte) Reader { return Reader{b: b} }
+
+func (r *Reader) take(n uint64) []byte {
 	if r.bad = r.bad || n > uint64(len(r.b)); r.bad {
 		return nil
 	}
@@ -33,20 +38,23 @@ func (r *reader) take(n uint64) []byte {
 	return b
 }
 
-func (r *reader) number(size uint64) (v uint64) {
+func (r *Reader) number(size uint64) (v uint64) {
 	for _, c := range r.take(size) {
 		v = v<<8 | uint64(c)
 	}
 	return v
 }
 
-func (r *reader) u32() uint32   { return uint32(r.number(4)) }
-func (r *reader) u64() uint64   { return r.number(8) }
-func (r *reader) str() string   { return string(r.take(r.number(2))) }
-func (r *reader) bytes() []byte { return r.take(r.number(4)) }
+// U32 reads four bytes.
+func (r *Reader) U32() uint32 { return uint32(r.number(4)) }
 
-// count reads how many items of at least size bytes follow.
-func (r *reader) count(size uint64) uint64 {
+// U64 reads eight bytes.
+func (r *Reader) U64() uint64   { return r.number(8) }
+func (r *Reader) str() string   { return string(r.take(r.number(2))) }
+func (r *Reader) bytes() []byte { return r.take(r.number(4)) }
+
+// Count reads how many items of at least size bytes follow.
+func (r *Reader) Count(size uint64) uint64 {
 	n := r.number(4)
 	if r.bad = r.bad || n*size > uint64(len(r.b)); r.bad {
 		return 0
@@ -54,7 +62,8 @@ func (r *reader) count(size uint64) uint64 {
 	return n
 }
 
-func (r *reader) done(what string) error {
+// Done refuses input that was too short or too long.
+func (r *Reader) Done(what string) error {
 	if r.bad || len(r.b) > 0 {
 		return badRequest("%s: its length does not match its fields", what)
 	}
@@ -70,8 +79,8 @@ func tooLarge(what string, actual, limit int, setting string) error {
 		Hint: "split it into several transactions"}
 }
 
-// cutFrame splits verified frames after the first one.
-func cutFrame(b []byte) (first protocol.Frame, rest []byte) {
+// CutFrame splits verified frames after the first one.
+func CutFrame(b []byte) (first protocol.Frame, rest []byte) {
 	n := protocol.HeaderOf(b).FrameSize()
 	return protocol.Frame(b[:n]), b[n:]
 }

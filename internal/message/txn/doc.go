@@ -1,5 +1,5 @@
-// Package txn defines transactions: their request, their records, and the two state machines behind them. It has no
-// clock, lock or I/O.
+// Package txn defines the request, the records and the messages between nodes of transactions. Package txnstate has
+// the state machines.
 //
 // A transaction is one TXN record in its source partition. The record holds the acks or the group offset, and a share
 // of message frames for each target partition. Once it is committed, the transaction is decided. The source's leader
@@ -21,6 +21,6 @@ const (
 	MaxShares = 1024
 	// MaxAcks bounds the ranges of messages that a transaction acks.
 	MaxAcks = 1000
-	// MaxRetry is how long a client may repeat a request. An Outbox remembers it for twice as long.
+	// MaxRetry is how long a client may repeat a request. The source remembers it for twice as long.
 	MaxRetry = 5 * time.Minute
 )

@@ -22,25 +22,27 @@ type Record struct {
 	Shares []Share
 }
 
-const targetMin = 14 // bytes of a target without its name
+const MinTarget = 14 // bytes of a target without its name
 
-func (t *Target) appendTo(dst []byte) []byte {
-	return appendU32(appendU64(protocol.AppendStr(dst, t.Topic), t.ID), t.Partition)
+// AppendTarget appends a target.
+func AppendTarget(dst []byte, t Target) []byte {
+	return AppendU32(AppendU64(protocol.AppendStr(dst, t.Topic), t.ID), t.Partition)
 }
 
-func (r *reader) target() Target { return Target{Topic: r.str(), ID: r.u64(), Partition: r.u32()} }
+// Target reads what AppendTarget appended.
+func (r *Reader) Target() Target { return Target{Topic: r.str(), ID: r.U64(), Partition: r.U32()} }
 
 // Frame returns the TXN record. It may be larger than other control records.
 func (m *Record) Frame() protocol.Frame {
 	size := protocol.MinFrame + 42 + len(m.Input)
 	for i := range m.Shares {
-		size += targetMin + 4 + len(m.Shares[i].Target.Topic) + len(m.Shares[i].Frames)
+		size += MinTarget + 4 + len(m.Shares[i].Target.Topic) + len(m.Shares[i].Frames)
 	}
 	b := protocol.AppendControl(make([]byte, 0, size), protocol.ControlTxn, nil, nil)
-	b = appendU64(b[:len(b)-protocol.TailSize], m.Source, m.Serial, m.Session, m.Sequence)
-	b = appendU32(appendBytes(binary.BigEndian.AppendUint16(b, uint16(m.Opcode)), m.Input), uint32(len(m.Shares)))
+	b = AppendU64(b[:len(b)-protocol.TailSize], m.Source, m.Serial, m.Session, m.Sequence)
+	b = AppendU32(appendBytes(binary.BigEndian.AppendUint16(b, uint16(m.Opcode)), m.Input), uint32(len(m.Shares)))
 	for i := range m.Shares {
-		b = appendBytes(m.Shares[i].Target.appendTo(b), m.Shares[i].Frames)
+		b = appendBytes(AppendTarget(b, m.Shares[i].Target), m.Shares[i].Frames)
 	}
 	f := protocol.Frame(append(b, make([]byte, protocol.TailSize)...))
 	f.Header().SetSizes(0, uint32(len(f)-protocol.HeaderSize))
@@ -50,14 +52,14 @@ func (m *Record) Frame() protocol.Frame {
 
 // Decode reads the body from src, which Input and the shares then alias.
 func (m *Record) Decode(src []byte) error {
-	r := reader{b: src}
-	*m = Record{Source: r.u64(), Serial: r.u64(), Session: r.u64(), Sequence: r.u64(), Opcode: protocol.ControlOpcode(r.number(2)), Input: r.bytes()}
-	for range r.count(targetMin + 4) {
-		m.Shares = append(m.Shares, Share{r.target(), r.bytes()})
+	r := NewReader(src)
+	*m = Record{Source: r.U64(), Serial: r.U64(), Session: r.U64(), Sequence: r.U64(), Opcode: protocol.ControlOpcode(r.number(2)), Input: r.bytes()}
+	for range r.Count(MinTarget + 4) {
+		m.Shares = append(m.Shares, Share{r.Target(), r.bytes()})
 	}
 	known := m.Opcode == protocol.ControlNone || m.Opcode == protocol.ControlSettle || m.Opcode == protocol.ControlOffset
 	r.bad = r.bad || !known || len(m.Input) > protocol.MaxControlBody
-	return r.done("TXN record")
+	return r.Done("TXN record")
 }
 
 // InputOf returns the SETTLE or OFFSET record that a TXN record holds, with the place and time of the TXN record. It
@@ -85,12 +87,21 @@ type Done struct {
 func AppendDone(dst []byte, list []Done) (_ []byte, frames uint32) {
 	var body []byte
 	for i := range list {
-		body = appendU64(list[i].Target.appendTo(body), list[i].Serial)
+		body = AppendU64(AppendTarget(body, list[i].Target), list[i].Serial)
 		if i == len(list)-1 || len(body) > protocol.MaxControlBody/2 {
 			dst, body, frames = protocol.AppendControl(dst, protocol.ControlTxnDone, nil, body), body[:0], frames+1
 		}
 	}
 	return dst, frames
+}
+
+// DecodeDone calls f for each item in the body of a TXN_DONE record.
+func DecodeDone(body []byte, f func(Done)) error {
+	r := NewReader(body)
+	for len(r.b) > 0 && !r.bad {
+		f(Done{r.Target(), r.U64()})
+	}
+	return r.Done("TXN_DONE record")
 }
 
 // Source is the partition that decided a transaction.
@@ -113,34 +124,36 @@ type Delivery struct {
 	Parcels []Parcel
 }
 
-func appendParcels(dst []byte, list []Parcel) []byte {
-	dst = appendU32(dst, uint32(len(list)))
+// AppendParcels appends a count and the parcels.
+func AppendParcels(dst []byte, list []Parcel) []byte {
+	dst = AppendU32(dst, uint32(len(list)))
 	for _, p := range list {
-		dst = appendBytes(appendU64(dst, p.Serial), p.Frames)
+		dst = appendBytes(AppendU64(dst, p.Serial), p.Frames)
 	}
 	return dst
 }
 
-func (r *reader) parcels() (list []Parcel) {
-	for range r.count(12) {
-		list = append(list, Parcel{r.u64(), r.bytes()})
+// Parcels reads what AppendParcels appended.
+func (r *Reader) Parcels() (list []Parcel) {
+	for range r.Count(12) {
+		list = append(list, Parcel{r.U64(), r.bytes()})
 	}
 	return list
 }
 
 // AppendTo appends the delivery to dst.
 func (m *Delivery) AppendTo(dst []byte) []byte {
-	return appendParcels(appendU32(appendU64(dst, m.Source.Topic), m.Source.Partition), m.Parcels)
+	return AppendParcels(AppendU32(AppendU64(dst, m.Source.Topic), m.Source.Partition), m.Parcels)
 }
 
 // Decode reads a delivery and verifies its frames, which alias src.
 func (m *Delivery) Decode(src []byte) error {
-	r := reader{b: src}
-	*m = Delivery{Source{r.u64(), r.u32()}, r.parcels()}
+	r := NewReader(src)
+	*m = Delivery{Source{r.U64(), r.U32()}, r.Parcels()}
 	for _, p := range m.Parcels {
 		if _, err := Verify(p.Frames, protocol.MaxMessageBytes); err != nil {
 			return err
 		}
 	}
-	return r.done("shares of transactions")
+	return r.Done("shares of transactions")
 }

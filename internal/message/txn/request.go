@@ -37,15 +37,15 @@ func (m *Part) Last() bool { return uint64(m.Position)+uint64(len(m.Data)) == ui
 
 // AppendTo appends the message to dst.
 func (m *Part) AppendTo(dst []byte) []byte {
-	dst = appendU32(appendU32(dst, m.Total), m.Position)
+	dst = AppendU32(AppendU32(dst, m.Total), m.Position)
 	return append(append(dst, byte(len(m.Data)>>8), byte(len(m.Data))), m.Data...)
 }
 
 // Decode reads the message from src.
 func (m *Part) Decode(src []byte) error {
-	r := reader{b: src}
-	*m = Part{Total: r.u32(), Position: r.u32(), Data: bytes.Clone(r.take(r.number(2)))}
-	return r.done("TRANSACT")
+	r := NewReader(src)
+	*m = Part{Total: r.U32(), Position: r.U32(), Data: bytes.Clone(r.take(r.number(2)))}
+	return r.Done("TRANSACT")
 }
 
 // Request is a transaction as a client sends it.
@@ -102,15 +102,15 @@ func (m *Request) Encode() ([]byte, error) {
 	if err := m.Input.checkLimits(len(m.Shares), size); err != nil {
 		return nil, err
 	}
-	dst := appendU32(appendU64(make([]byte, 0, size), m.Session, m.Sequence, m.TopicID), m.Partition)
-	dst = appendU32(appendU64(protocol.AppendStr(dst, in.Name), in.Consumer), uint32(len(in.Acks)))
+	dst := AppendU32(AppendU64(make([]byte, 0, size), m.Session, m.Sequence, m.TopicID), m.Partition)
+	dst = AppendU32(AppendU64(protocol.AppendStr(dst, in.Name), in.Consumer), uint32(len(in.Acks)))
 	for i := range in.Acks {
-		dst = appendU32(appendU64(dst, in.Acks[i].Lease, in.Acks[i].Base), in.Acks[i].Records)
+		dst = AppendU32(AppendU64(dst, in.Acks[i].Lease, in.Acks[i].Base), in.Acks[i].Records)
 	}
-	dst = appendU32(appendU64(appendU32(dst, in.Epoch), in.From, in.To), uint32(len(m.Shares)))
+	dst = AppendU32(AppendU64(AppendU32(dst, in.Epoch), in.From, in.To), uint32(len(m.Shares)))
 	for i := range m.Shares {
 		s := &m.Shares[i]
-		dst = appendBytes(appendU32(protocol.AppendStr(dst, s.Target.Topic), s.Target.Partition), s.Frames)
+		dst = appendBytes(AppendU32(protocol.AppendStr(dst, s.Target.Topic), s.Target.Partition), s.Frames)
 	}
 	return dst, nil
 }
@@ -157,22 +157,22 @@ func (in *Input) checkLimits(targets, size int) error {
 //
 // Errors: BadRequest, BadName, BadFrame, TooLarge.
 func (m *Request) Decode(source string, src []byte) (records uint64, err error) {
-	r := reader{b: src}
-	*m = Request{Session: r.u64(), Sequence: r.u64(), TopicID: r.u64(), Partition: r.u32(), Input: Input{Name: r.str(), Consumer: r.u64()}}
+	r := NewReader(src)
+	*m = Request{Session: r.U64(), Sequence: r.U64(), TopicID: r.U64(), Partition: r.U32(), Input: Input{Name: r.str(), Consumer: r.U64()}}
 	in := &m.Input
-	for range min(r.count(20), MaxAcks+1) {
-		in.Acks = append(in.Acks, protocol.SettleItem{Verb: protocol.SettleAck, Lease: r.u64(), Base: r.u64(), Records: r.u32()})
+	for range min(r.Count(20), MaxAcks+1) {
+		in.Acks = append(in.Acks, protocol.SettleItem{Verb: protocol.SettleAck, Lease: r.U64(), Base: r.U64(), Records: r.U32()})
 	}
 	if len(in.Acks) <= MaxAcks {
-		in.Epoch, in.From, in.To = r.u32(), r.u64(), r.u64()
-		for range min(r.count(10), MaxShares+1) {
-			m.Shares = append(m.Shares, Share{Target{Topic: r.str(), Partition: r.u32()}, r.bytes()})
+		in.Epoch, in.From, in.To = r.U32(), r.U64(), r.U64()
+		for range min(r.Count(10), MaxShares+1) {
+			m.Shares = append(m.Shares, Share{Target{Topic: r.str(), Partition: r.U32()}, r.bytes()})
 		}
 	}
 	if err := m.Input.checkLimits(len(m.Shares), len(src)); err != nil {
 		return 0, err
 	}
-	if err := r.done("transaction"); err != nil {
+	if err := r.Done("transaction"); err != nil {
 		return 0, err
 	}
 	if err := in.check(); err != nil {
@@ -244,14 +244,15 @@ func Verify(frames []byte, maxMessage uint32) (protocol.Run, error) {
 	}
 	for b := run.Bytes; len(b) > 0; {
 		var f protocol.Frame
-		if f, b = cutFrame(b); !unnumbered(f) {
+		if f, b = CutFrame(b); !Unnumbered(f) {
 			return run, badRequest("the frames of a transaction need producer fields that are all zero, and cannot have message IDs")
 		}
 	}
 	return run, err
 }
 
-func unnumbered(f protocol.Frame) bool {
+// Unnumbered reports whether a frame has producer fields that are all zero, as the frames of a share do.
+func Unnumbered(f protocol.Frame) bool {
 	id, epoch, first, ok := f.Producer()
 	return ok && id == 0 && epoch == 0 && first == 0
 }

@@ -1,8 +1,9 @@
-package txn
+package txnstate
 
 import (
 	"maps"
 
+	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -14,10 +15,10 @@ import (
 //
 // The zero value is empty. The owner passes every frame of Missing to Replay after appending it, and again on replay.
 type Marks struct {
-	at map[Source]mark
+	at map[txn.Source]mark
 
 	// The last TXN_RELAY record.
-	from       Source
+	from       txn.Source
 	stored     uint32
 	index, end uint64 // its own, and that of its last frame
 }
@@ -30,16 +31,16 @@ type mark struct {
 // Len is the number of sources.
 func (m *Marks) Len() int { return len(m.at) }
 
-func (m *Marks) set(from Source, at mark) {
+func (m *Marks) set(from txn.Source, at mark) {
 	if m.at == nil {
-		m.at = make(map[Source]mark)
+		m.at = make(map[txn.Source]mark)
 	}
 	m.at[from] = at
 }
 
 // Missing returns what the target must append to have all of d. Delayed frames become SCHEDULE records. The run is
 // empty if the target has everything.
-func (m *Marks) Missing(d *Delivery) (run protocol.Run, err error) {
+func (m *Marks) Missing(d *txn.Delivery) (run protocol.Run, err error) {
 	at, size := m.at[d.Source], 0
 	for _, p := range d.Parcels {
 		size += len(p.Frames) + 2*protocol.MinFrame
@@ -51,7 +52,7 @@ func (m *Marks) Missing(d *Delivery) (run protocol.Run, err error) {
 		}
 		var frames []protocol.Frame
 		for f, rest := protocol.Frame(nil), p.Frames; len(rest) > 0; frames = append(frames, f) {
-			f, rest = cutFrame(rest)
+			f, rest = txn.CutFrame(rest)
 		}
 		stored := 0
 		if p.Serial == at.serial {
@@ -60,8 +61,8 @@ func (m *Marks) Missing(d *Delivery) (run protocol.Run, err error) {
 		if frames = frames[stored:]; len(frames) == 0 {
 			continue
 		}
-		body := appendU64(appendU32(appendU64(nil, d.Source.Topic), d.Source.Partition), p.Serial)
-		run.Bytes = protocol.AppendControl(run.Bytes, protocol.ControlTxnRelay, nil, appendU32(appendU32(body, uint32(stored)), uint32(len(frames))))
+		body := txn.AppendU64(txn.AppendU32(txn.AppendU64(nil, d.Source.Topic), d.Source.Partition), p.Serial)
+		run.Bytes = protocol.AppendControl(run.Bytes, protocol.ControlTxnRelay, nil, txn.AppendU32(txn.AppendU32(body, uint32(stored)), uint32(len(frames))))
 		run.Frames += 1 + uint32(len(frames))
 		for _, f := range frames {
 			flags := f.Prelude().Flags
@@ -78,12 +79,12 @@ func (m *Marks) Missing(d *Delivery) (run protocol.Run, err error) {
 // Replay enters a frame of the log.
 func (m *Marks) Replay(f protocol.Frame) error {
 	if f.Opcode() == protocol.ControlTxnRelay {
-		r := reader{b: f.Body()}
-		m.from = Source{r.u64(), r.u32()}
-		at := mark{r.u64(), r.u32()}
-		m.stored, m.index, m.end = at.frames, f.Index(), f.Index()+uint64(r.u32())
+		r := txn.NewReader(f.Body())
+		m.from = txn.Source{Topic: r.U64(), Partition: r.U32()}
+		at := mark{r.U64(), r.U32()}
+		m.stored, m.index, m.end = at.frames, f.Index(), f.Index()+uint64(r.U32())
 		m.set(m.from, at)
-		return r.done("TXN_RELAY record")
+		return r.Done("TXN_RELAY record")
 	}
 	if f.Index() <= m.end && relayed(f) { // after a crash, other frames may have taken the announced places
 		m.at[m.from] = mark{m.at[m.from].serial, m.stored + uint32(f.Index()-m.index)}
@@ -98,9 +99,9 @@ func relayed(f protocol.Frame) bool {
 	}
 	if f.Opcode() == protocol.ControlSchedule {
 		held, err := protocol.Scheduled(f)
-		return err == nil && unnumbered(held)
+		return err == nil && txn.Unnumbered(held)
 	}
-	return f.Opcode() == protocol.ControlNone && unnumbered(f)
+	return f.Opcode() == protocol.ControlNone && txn.Unnumbered(f)
 }
 
 // Topics returns the ids of the source topics.
@@ -114,5 +115,5 @@ func (m *Marks) Topics() map[uint64]bool {
 
 // Forget removes the marks of deleted topics.
 func (m *Marks) Forget(deleted map[uint64]bool) {
-	maps.DeleteFunc(m.at, func(from Source, _ mark) bool { return deleted[from.Topic] })
+	maps.DeleteFunc(m.at, func(from txn.Source, _ mark) bool { return deleted[from.Topic] })
 }

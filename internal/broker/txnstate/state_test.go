@@ -1,4 +1,4 @@
-package txn
+package txnstate
 
 import (
 	"os"
@@ -7,16 +7,17 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-var out = Target{Topic: "out", ID: 7}
+var out = txn.Target{Topic: "out", ID: 7}
 
 // frames returns one frame for each value. A value that starts with "d" is delayed.
 func frames(t testing.TB, values ...string) []byte {
 	var all []byte
 	for _, v := range values {
-		var b Builder
+		var b txn.Builder
 		var p protocol.Prelude
 		if v[0] == 'd' {
 			p = protocol.Prelude{Flags: protocol.FlagDeliverAt, DeliverAt: 1}
@@ -31,7 +32,7 @@ func frames(t testing.TB, values ...string) []byte {
 func stamped(log []protocol.Frame, b []byte, n int) []protocol.Frame {
 	for ; len(b) > 0 && n > 0; n-- {
 		var f protocol.Frame
-		f, b = cutFrame(b)
+		f, b = txn.CutFrame(b)
 		(&protocol.Stamp{Index: uint64(len(log) + 1)}).Apply(f)
 		log = append(log, f)
 	}
@@ -39,7 +40,7 @@ func stamped(log []protocol.Frame, b []byte, n int) []protocol.Frame {
 }
 
 func TestTargetStoresEachFrameOnceWhereverAppendsAreCut(t *testing.T) {
-	d := &Delivery{Source{1, 2}, []Parcel{{5, frames(t, "a", "d1", "b")}, {9, frames(t, "d2", "c")}}}
+	d := &txn.Delivery{Source: txn.Source{Topic: 1, Partition: 2}, Parcels: []txn.Parcel{{Serial: 5, Frames: frames(t, "a", "d1", "b")}, {Serial: 9, Frames: frames(t, "d2", "c")}}}
 	const whole = 7
 	for first := range whole + 1 {
 		for second := range whole + 1 {
@@ -71,11 +72,11 @@ func TestTargetStoresEachFrameOnceWhereverAppendsAreCut(t *testing.T) {
 }
 
 func TestOutboxIsRebuiltExceptInACopyOfItsTopic(t *testing.T) {
-	other := Target{Topic: "other", ID: 8, Partition: 3}
-	done, _ := AppendDone(nil, []Done{{out, 10}})
+	other := txn.Target{Topic: "other", ID: 8, Partition: 3}
+	done, _ := txn.AppendDone(nil, []txn.Done{{Target: out, Serial: 10}})
 	log := []protocol.Frame{
-		(&Record{Source: 1, Serial: 10, Session: 4, Sequence: 1, Shares: []Share{{out, frames(t, "a")}, {other, frames(t, "b")}}}).Frame(),
-		(&Record{Source: 1, Serial: 11, Session: 4, Sequence: 2, Shares: []Share{{out, frames(t, "c")}}}).Frame(),
+		(&txn.Record{Source: 1, Serial: 10, Session: 4, Sequence: 1, Shares: []txn.Share{{Target: out, Frames: frames(t, "a")}, {Target: other, Frames: frames(t, "b")}}}).Frame(),
+		(&txn.Record{Source: 1, Serial: 11, Session: 4, Sequence: 2, Shares: []txn.Share{{Target: out, Frames: frames(t, "c")}}}).Frame(),
 		done,
 	}
 	var replayed, copied Outbox
@@ -88,14 +89,14 @@ func TestOutboxIsRebuiltExceptInACopyOfItsTopic(t *testing.T) {
 	snapshot := AppendSnapshot(nil, 1, &replayed, new(Marks))
 	o, _, err := Restore(snapshot, 1)
 	require.NoError(t, err)
-	require.Equal(t, []Parcel{{11, frames(t, "c")}}, o.Next(out))
-	require.Equal(t, []Parcel{{10, frames(t, "b")}}, o.Next(other))
-	serial, err := o.Repeats(&Request{Session: 4, Sequence: 2})
+	require.Equal(t, []txn.Parcel{{Serial: 11, Frames: frames(t, "c")}}, o.Next(out))
+	require.Equal(t, []txn.Parcel{{Serial: 10, Frames: frames(t, "b")}}, o.Next(other))
+	serial, err := o.Repeats(&txn.Request{Session: 4, Sequence: 2})
 	require.NoError(t, err)
 	require.EqualValues(t, 11, serial)
-	_, err = o.Repeats(&Request{Session: 4, Sequence: 1})
+	_, err = o.Repeats(&txn.Request{Session: 4, Sequence: 1})
 	require.ErrorIs(t, err, protocol.OutOfSequence)
-	serial, err = o.Admit(new(Request), 3)
+	serial, err = o.Admit(new(txn.Request), 3)
 	require.NoError(t, err)
 	require.EqualValues(t, 12, serial, "the clock was set back")
 
@@ -107,22 +108,22 @@ func TestOutboxIsRebuiltExceptInACopyOfItsTopic(t *testing.T) {
 
 func TestOutboxBounds(t *testing.T) {
 	var o Outbox
-	big := Request{Shares: []Share{{out, make([]byte, MaxPending/2)}}}
-	o.Add(&Record{Serial: 1, Shares: big.Shares}, 0)
+	big := txn.Request{Shares: []txn.Share{{Target: out, Frames: make([]byte, MaxPending/2)}}}
+	o.Add(&txn.Record{Serial: 1, Shares: big.Shares}, 0)
 	_, err := o.Admit(&big, 0)
 	require.ErrorIs(t, err, protocol.Throttled)
-	o.Finish(Done{out, 1})
+	o.Finish(txn.Done{Target: out, Serial: 1})
 	_, err = o.Admit(&big, 0)
 	require.NoError(t, err)
 
 	for id := range uint64(MaxSessions) {
-		o.Add(&Record{Serial: 2 + id, Session: 1 + id}, 0)
+		o.Add(&txn.Record{Serial: 2 + id, Session: 1 + id}, 0)
 	}
-	_, err = o.Admit(&Request{Session: 1, Sequence: 1}, int64(MaxRetry))
+	_, err = o.Admit(&txn.Request{Session: 1, Sequence: 1}, int64(txn.MaxRetry))
 	require.NoError(t, err, "a known session needs no room")
-	_, err = o.Admit(&Request{Session: MaxSessions + 1}, int64(sessionMemory))
+	_, err = o.Admit(&txn.Request{Session: MaxSessions + 1}, int64(sessionMemory))
 	require.ErrorIs(t, err, protocol.Throttled, "no session is forgotten early")
-	_, err = o.Admit(&Request{Session: MaxSessions + 1}, int64(sessionMemory+time.Minute))
+	_, err = o.Admit(&txn.Request{Session: MaxSessions + 1}, int64(sessionMemory+time.Minute))
 	require.NoError(t, err)
 }
 
@@ -137,20 +138,20 @@ func TestClockStepForgetsNoRecentSession(t *testing.T) {
 			var before Outbox
 			const sessions = 4 * keptSessions
 			for id := range uint64(sessions) {
-				before.Add(&Record{Serial: 1 + id, Session: 1 + id}, times[2*id/sessions])
+				before.Add(&txn.Record{Serial: 1 + id, Session: 1 + id}, times[2*id/sessions])
 			}
 			restored, _, err := Restore(AppendSnapshot(nil, 1, &before, new(Marks)), 1)
 			require.NoError(t, err)
 			for _, o := range []*Outbox{&before, &restored} {
 				remembered := func(after time.Duration) int {
-					_, err := o.Admit(new(Request), times[2]+int64(after))
+					_, err := o.Admit(new(txn.Request), times[2]+int64(after))
 					require.NoError(t, err)
 					return len(o.sessions)
 				}
 				require.Equal(t, sessions, remembered(0))
-				remembered(MaxRetry)
-				remembered(2 * MaxRetry)
-				require.Zero(t, remembered(3*MaxRetry))
+				remembered(txn.MaxRetry)
+				remembered(2 * txn.MaxRetry)
+				require.Zero(t, remembered(3*txn.MaxRetry))
 			}
 		})
 	}
@@ -158,62 +159,11 @@ func TestClockStepForgetsNoRecentSession(t *testing.T) {
 
 func TestMarksOfDeletedTopicsAreForgotten(t *testing.T) {
 	var m Marks
-	m.set(Source{1, 0}, mark{})
-	m.set(Source{1, 1}, mark{})
-	m.set(Source{2, 0}, mark{})
+	m.set(txn.Source{Topic: 1, Partition: 0}, mark{})
+	m.set(txn.Source{Topic: 1, Partition: 1}, mark{})
+	m.set(txn.Source{Topic: 2, Partition: 0}, mark{})
 	m.Forget(map[uint64]bool{1: true})
 	require.Equal(t, map[uint64]bool{2: true}, m.Topics())
-}
-
-func TestInvalidRequestsAreRefused(t *testing.T) {
-	a := Share{Target{Topic: "a"}, frames(t, "x")}
-	acks := func(bases ...uint64) (list []protocol.SettleItem) {
-		for _, base := range bases {
-			list = append(list, protocol.SettleItem{Base: base, Records: 2})
-		}
-		return list
-	}
-	for name, c := range map[string]struct {
-		Request
-		code protocol.Code
-	}{
-		"nothing":              {Request{}, protocol.BadRequest},
-		"a foreign source":     {Request{Partition: 1, Shares: []Share{a}}, protocol.BadRequest},
-		"a target twice":       {Request{Shares: []Share{a, a}}, protocol.BadRequest},
-		"an empty share":       {Request{Shares: []Share{{Target: a.Target}}}, protocol.BadFrame},
-		"a cut frame":          {Request{Shares: []Share{{a.Target, a.Frames[:len(a.Frames)-1]}}}, protocol.BadFrame},
-		"an internal topic":    {Request{Shares: []Share{a, {Target{Topic: "_x"}, a.Frames}}}, protocol.BadName},
-		"acks without a queue": {Request{Input: Input{Acks: acks(0)}, Shares: []Share{a}}, protocol.BadRequest},
-		"overlapping acks":     {Request{Input: Input{Name: "q", Acks: acks(0, 1)}}, protocol.BadRequest},
-		"acks and an offset":   {Request{Input: Input{Name: "q", Acks: acks(0), Epoch: 1, To: 1}}, protocol.BadRequest},
-		"no progress":          {Request{Input: Input{Name: "g", Epoch: 1, From: 3, To: 3}}, protocol.BadRequest},
-	} {
-		b, err := c.Encode()
-		require.NoError(t, err)
-		_, err = new(Request).Decode("a", b)
-		require.ErrorIs(t, err, c.code, name)
-	}
-	var plain protocol.Batch
-	require.NoError(t, plain.Add(nil, []byte("x"), nil))
-	_, err := Verify(plain.Seal(), 10)
-	require.ErrorIs(t, err, protocol.BadRequest, "a target could not count such a frame")
-}
-
-func FuzzRequest(f *testing.F) {
-	seed, err := (&Request{Session: 1, Input: Input{Name: "q", Acks: []protocol.SettleItem{{Records: 1}}}, Shares: []Share{{Target{Topic: "a"}, frames(f, "x", "d")}}}).Encode()
-	require.NoError(f, err)
-	f.Add(seed)
-	f.Fuzz(func(t *testing.T, b []byte) {
-		var m Request
-		if _, err := m.Decode("a", b); err == nil {
-			again, err := m.Encode()
-			require.NoError(t, err)
-			require.Equal(t, b, again)
-			for _, s := range m.Shares {
-				_, _ = Verify(s.Frames, 100) // it must not panic
-			}
-		}
-	})
 }
 
 func TestCheckpointSectionFixture(t *testing.T) {
@@ -221,8 +171,8 @@ func TestCheckpointSectionFixture(t *testing.T) {
 	require.NoError(t, err)
 	o, m, err := Restore(fixture, 1)
 	require.NoError(t, err)
-	require.Equal(t, []Parcel{{10, frames(t, "a")}}, o.Next(out))
+	require.Equal(t, []txn.Parcel{{Serial: 10, Frames: frames(t, "a")}}, o.Next(out))
 	require.Equal(t, map[uint64]session{4: {sequence: 1, serial: 10, at: 99}}, o.sessions)
-	require.Equal(t, map[Source]mark{{2, 3}: {serial: 5, frames: 6}}, m.at)
+	require.Equal(t, map[txn.Source]mark{{Topic: 2, Partition: 3}: {serial: 5, frames: 6}}, m.at)
 	require.Equal(t, fixture, AppendSnapshot(nil, 1, &o, &m))
 }

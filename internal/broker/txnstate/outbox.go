@@ -1,4 +1,6 @@
-package txn
+// Package txnstate has the two state machines behind transactions: the Outbox of a source partition and the Marks of a
+// target. It has no clock, lock or I/O. Package txn describes the protocol.
+package txnstate
 
 import (
 	"bytes"
@@ -7,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -19,7 +22,7 @@ const (
 	// shareOverhead is charged for each share, so that the bound on bytes also bounds targets and their goroutines.
 	shareOverhead = 4 << 10
 	// sessionMemory is how long a session is remembered at least.
-	sessionMemory = 2 * MaxRetry
+	sessionMemory = 2 * txn.MaxRetry
 	// keptSessions are remembered for ever.
 	keptSessions = 256
 )
@@ -30,8 +33,8 @@ const (
 // The zero value is empty. The owner enters each TXN and TXN_DONE record after appending it, and again on replay.
 type Outbox struct {
 	serial   uint64
-	lanes    map[Target][]Parcel // oldest first; never empty
-	open     map[uint64]int      // pending shares by serial
+	lanes    map[txn.Target][]txn.Parcel // oldest first; never empty
+	open     map[uint64]int              // pending shares by serial
 	bytes    int64
 	sessions map[uint64]session
 	swept    int64 // when sessions were last forgotten, ns since 1970
@@ -60,10 +63,10 @@ func (o *Outbox) Pending(serial uint64) bool { return o.open[serial] > 0 }
 func (o *Outbox) Serials() []uint64 { return slices.Collect(maps.Keys(o.open)) }
 
 // Targets yields the targets with a pending share.
-func (o *Outbox) Targets() iter.Seq[Target] { return maps.Keys(o.lanes) }
+func (o *Outbox) Targets() iter.Seq[txn.Target] { return maps.Keys(o.lanes) }
 
 // Cost is what shares count toward MaxPending.
-func Cost(shares []Share) (n int64) {
+func Cost(shares []txn.Share) (n int64) {
 	for i := range shares {
 		n += int64(len(shares[i].Frames)) + shareOverhead
 	}
@@ -73,7 +76,7 @@ func Cost(shares []Share) (n int64) {
 // Repeats returns the serial of the transaction that m repeats, or 0 if m is new.
 //
 // Errors: OutOfSequence if the session has gone on since.
-func (o *Outbox) Repeats(m *Request) (serial uint64, err error) {
+func (o *Outbox) Repeats(m *txn.Request) (serial uint64, err error) {
 	switch s, known := o.sessions[m.Session]; {
 	case !known || m.Sequence > s.sequence:
 		return 0, nil
@@ -87,7 +90,7 @@ func (o *Outbox) Repeats(m *Request) (serial uint64, err error) {
 // repair has removed the source's records, and targets do not take new shares for old ones.
 //
 // Errors: Throttled.
-func (o *Outbox) Admit(m *Request, now int64) (serial uint64, err error) {
+func (o *Outbox) Admit(m *txn.Request, now int64) (serial uint64, err error) {
 	if total := o.bytes + Cost(m.Shares); total > MaxPending {
 		return 0, &protocol.Error{Code: protocol.Throttled, Detail: "bytes of the partition's transactions that have not reached their targets",
 			Actual: uint64(total), Limit: MaxPending, Setting: "transaction_pending"}
@@ -115,11 +118,11 @@ func (o *Outbox) sweep(now int64) {
 func (o *Outbox) followClock(now int64) {
 	step := now - o.last
 	o.last = now
-	if time.Duration(step).Abs() <= MaxRetry {
+	if time.Duration(step).Abs() <= txn.MaxRetry {
 		return
 	}
 	if step > 0 {
-		step -= int64(MaxRetry)
+		step -= int64(txn.MaxRetry)
 	}
 	for id, s := range o.sessions {
 		s.at += step
@@ -128,12 +131,12 @@ func (o *Outbox) followClock(now int64) {
 }
 
 // Add enters a TXN record that was appended at the given time.
-func (o *Outbox) Add(r *Record, at int64) {
+func (o *Outbox) Add(r *txn.Record, at int64) {
 	o.serial = r.Serial
 	o.sweep(at)
 	o.remember(r.Session, session{r.Sequence, r.Serial, at})
 	for i := range r.Shares {
-		o.push(r.Shares[i].Target, Parcel{r.Serial, r.Shares[i].Frames})
+		o.push(r.Shares[i].Target, txn.Parcel{Serial: r.Serial, Frames: r.Shares[i].Frames})
 	}
 }
 
@@ -147,27 +150,27 @@ func (o *Outbox) remember(id uint64, s session) {
 	o.sessions[id], o.last = s, max(o.last, s.at)
 }
 
-func (o *Outbox) push(to Target, p Parcel) {
+func (o *Outbox) push(to txn.Target, p txn.Parcel) {
 	if o.lanes == nil {
-		o.lanes, o.open = make(map[Target][]Parcel), make(map[uint64]int)
+		o.lanes, o.open = make(map[txn.Target][]txn.Parcel), make(map[uint64]int)
 	}
-	o.lanes[to] = append(o.lanes[to], Parcel{p.Serial, bytes.Clone(p.Frames)})
+	o.lanes[to] = append(o.lanes[to], txn.Parcel{Serial: p.Serial, Frames: bytes.Clone(p.Frames)})
 	o.open[p.Serial]++
 	o.bytes += int64(len(p.Frames)) + shareOverhead
 }
 
 // Next returns the oldest pending shares of a target, up to about MaxBytes. Their frames must not be modified.
-func (o *Outbox) Next(to Target) []Parcel {
+func (o *Outbox) Next(to txn.Target) []txn.Parcel {
 	lane := o.lanes[to]
 	n, size := 0, 0
-	for ; n < len(lane) && size < MaxBytes; n++ {
+	for ; n < len(lane) && size < txn.MaxBytes; n++ {
 		size += len(lane[n].Frames)
 	}
 	return slices.Clone(lane[:n])
 }
 
 // Finish removes the shares that d covers.
-func (o *Outbox) Finish(d Done) {
+func (o *Outbox) Finish(d txn.Done) {
 	lane := o.lanes[d.Target]
 	for ; len(lane) > 0 && lane[0].Serial <= d.Serial; lane = lane[1:] {
 		serial := lane[0].Serial
@@ -175,7 +178,7 @@ func (o *Outbox) Finish(d Done) {
 			delete(o.open, serial)
 		}
 		o.bytes -= int64(len(lane[0].Frames)) + shareOverhead
-		lane[0] = Parcel{}
+		lane[0] = txn.Parcel{}
 	}
 	if len(lane) == 0 {
 		delete(o.lanes, d.Target)
@@ -189,7 +192,7 @@ func (o *Outbox) Finish(d Done) {
 func (o *Outbox) Replay(f protocol.Frame, self uint64) error {
 	switch f.Opcode() {
 	case protocol.ControlTxn:
-		var r Record
+		var r txn.Record
 		if err := r.Decode(f.Body()); err != nil {
 			return err
 		}
@@ -198,11 +201,7 @@ func (o *Outbox) Replay(f protocol.Frame, self uint64) error {
 		}
 		o.Add(&r, int64(f.Header().Timestamp()))
 	case protocol.ControlTxnDone:
-		r := reader{b: f.Body()}
-		for len(r.b) > 0 && !r.bad {
-			o.Finish(Done{r.target(), r.u64()})
-		}
-		return r.done("TXN_DONE record")
+		return txn.DecodeDone(f.Body(), o.Finish)
 	}
 	return nil
 }
@@ -217,39 +216,39 @@ func AppendSnapshot(dst []byte, self uint64, o *Outbox, m *Marks) []byte {
 	if !o.Used() && m.Len() == 0 {
 		return dst
 	}
-	dst = appendU32(appendU64(dst, self, o.serial), uint32(len(o.sessions)))
+	dst = txn.AppendU32(txn.AppendU64(dst, self, o.serial), uint32(len(o.sessions)))
 	for id, s := range o.sessions {
-		dst = appendU64(dst, id, s.sequence, s.serial, uint64(s.at))
+		dst = txn.AppendU64(dst, id, s.sequence, s.serial, uint64(s.at))
 	}
-	dst = appendU32(dst, uint32(len(o.lanes)))
+	dst = txn.AppendU32(dst, uint32(len(o.lanes)))
 	for to, lane := range o.lanes {
-		dst = appendParcels(to.appendTo(dst), lane)
+		dst = txn.AppendParcels(txn.AppendTarget(dst, to), lane)
 	}
-	dst = appendU32(dst, uint32(len(m.at)))
+	dst = txn.AppendU32(dst, uint32(len(m.at)))
 	for from, at := range m.at {
-		dst = appendU32(appendU64(appendU32(appendU64(dst, from.Topic), from.Partition), at.serial), at.frames)
+		dst = txn.AppendU32(txn.AppendU64(txn.AppendU32(txn.AppendU64(dst, from.Topic), from.Partition), at.serial), at.frames)
 	}
 	return dst
 }
 
 // Restore reads what AppendSnapshot appended. As Replay, it leaves out the shares of another topic.
 func Restore(src []byte, self uint64) (o Outbox, m Marks, err error) {
-	r := reader{b: src}
-	own := r.u64() == self
-	o.serial = r.u64()
-	for range r.count(32) {
-		o.remember(r.u64(), session{r.u64(), r.u64(), int64(r.u64())})
+	r := txn.NewReader(src)
+	own := r.U64() == self
+	o.serial = r.U64()
+	for range r.Count(32) {
+		o.remember(r.U64(), session{r.U64(), r.U64(), int64(r.U64())})
 	}
-	for range r.count(targetMin + 4) {
-		to := r.target()
-		for _, p := range r.parcels() {
+	for range r.Count(txn.MinTarget + 4) {
+		to := r.Target()
+		for _, p := range r.Parcels() {
 			if own {
 				o.push(to, p)
 			}
 		}
 	}
-	for range r.count(24) {
-		m.set(Source{r.u64(), r.u32()}, mark{r.u64(), r.u32()})
+	for range r.Count(24) {
+		m.set(txn.Source{Topic: r.U64(), Partition: r.U32()}, mark{r.U64(), r.U32()})
 	}
-	return o, m, r.done("checkpoint of transactions")
+	return o, m, r.Done("checkpoint of transactions")
 }

@@ -1,0 +1,75 @@
+package txn
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// frames returns one frame for each value. A value that starts with "d" is delayed.
+func frames(t testing.TB, values ...string) []byte {
+	var all []byte
+	for _, v := range values {
+		var b Builder
+		var p protocol.Prelude
+		if v[0] == 'd' {
+			p = protocol.Prelude{Flags: protocol.FlagDeliverAt, DeliverAt: 1}
+		}
+		require.NoError(t, b.Add(Target{Topic: "out"}, p, nil, []byte(v), nil))
+		all = append(all, b.Shares()[0].Frames...)
+	}
+	return all
+}
+
+func TestInvalidRequestsAreRefused(t *testing.T) {
+	a := Share{Target{Topic: "a"}, frames(t, "x")}
+	acks := func(bases ...uint64) (list []protocol.SettleItem) {
+		for _, base := range bases {
+			list = append(list, protocol.SettleItem{Base: base, Records: 2})
+		}
+		return list
+	}
+	for name, c := range map[string]struct {
+		Request
+		code protocol.Code
+	}{
+		"nothing":              {Request{}, protocol.BadRequest},
+		"a foreign source":     {Request{Partition: 1, Shares: []Share{a}}, protocol.BadRequest},
+		"a target twice":       {Request{Shares: []Share{a, a}}, protocol.BadRequest},
+		"an empty share":       {Request{Shares: []Share{{Target: a.Target}}}, protocol.BadFrame},
+		"a cut frame":          {Request{Shares: []Share{{a.Target, a.Frames[:len(a.Frames)-1]}}}, protocol.BadFrame},
+		"an internal topic":    {Request{Shares: []Share{a, {Target{Topic: "_x"}, a.Frames}}}, protocol.BadName},
+		"acks without a queue": {Request{Input: Input{Acks: acks(0)}, Shares: []Share{a}}, protocol.BadRequest},
+		"overlapping acks":     {Request{Input: Input{Name: "q", Acks: acks(0, 1)}}, protocol.BadRequest},
+		"acks and an offset":   {Request{Input: Input{Name: "q", Acks: acks(0), Epoch: 1, To: 1}}, protocol.BadRequest},
+		"no progress":          {Request{Input: Input{Name: "g", Epoch: 1, From: 3, To: 3}}, protocol.BadRequest},
+	} {
+		b, err := c.Encode()
+		require.NoError(t, err)
+		_, err = new(Request).Decode("a", b)
+		require.ErrorIs(t, err, c.code, name)
+	}
+	var plain protocol.Batch
+	require.NoError(t, plain.Add(nil, []byte("x"), nil))
+	_, err := Verify(plain.Seal(), 10)
+	require.ErrorIs(t, err, protocol.BadRequest, "a target could not count such a frame")
+}
+
+func FuzzRequest(f *testing.F) {
+	seed, err := (&Request{Session: 1, Input: Input{Name: "q", Acks: []protocol.SettleItem{{Records: 1}}}, Shares: []Share{{Target{Topic: "a"}, frames(f, "x", "d")}}}).Encode()
+	require.NoError(f, err)
+	f.Add(seed)
+	f.Fuzz(func(t *testing.T, b []byte) {
+		var m Request
+		if _, err := m.Decode("a", b); err == nil {
+			again, err := m.Encode()
+			require.NoError(t, err)
+			require.Equal(t, b, again)
+			for _, s := range m.Shares {
+				_, _ = Verify(s.Frames, 100) // it must not panic
+			}
+		}
+	})
+}
