@@ -27,7 +27,7 @@ func (p *Partition) sections() []section {
 		{tag: 1, save: p.ids.save, restore: p.ids.restore},
 
 		// 2: transactions
-		p.transactionSection(),
+		p.transactions.section(),
 
 		// 3: recurring schedules
 		{3, p.state.cron.appendSnapshot, p.state.cron.restore},

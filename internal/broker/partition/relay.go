@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -89,11 +88,13 @@ func (p *Partition) startLane(to txn.Target) {
 
 // run relays until the lane is empty, the partition is retired or ctx ends.
 func (l lane) run(ctx context.Context, relay Relay) {
-	p := l.from
+	p, x := l.from, &l.from.transactions
 	d := txn.Delivery{Source: txn.Source{Topic: p.topic.ID(), Partition: p.number}}
 	for pause := relayPause; ctx.Err() == nil; {
-		var decided uint64
-		if d.Parcels, decided = l.next(); len(d.Parcels) == 0 {
+		p.lockState()
+		d.Parcels = x.next(l.to, p.gone.Load() != nil)
+		decided := x.decided
+		if p.unlockState(); len(d.Parcels) == 0 {
 			return
 		}
 		began := p.rt.Clock.Steady()
@@ -107,9 +108,17 @@ func (l lane) run(ctx context.Context, relay Relay) {
 		switch {
 		case err == nil:
 			pause = relayPause
-			l.finish(d.Parcels)
+			boundary.Reached("txn-relayed")
+			p.lockState().saved.dirty = true
+			x.finish(l.to, d.Parcels)
+			x.publish(p.gone.Load() != nil)
+			p.unlockState()
 		case ctx.Err() == nil:
-			l.failed(began, err)
+			if p.Failed(err) {
+				p.lockState()
+				x.fail(&stall{l.to, began, err})
+				p.unlockState()
+			}
 			_ = sleep.For(ctx, pause) // the loop checks ctx
 			pause = min(2*pause, retryPause)
 		}
@@ -127,51 +136,6 @@ func (l lane) attempt(ctx context.Context, relay Relay, d *txn.Delivery, decided
 	return relay(ctx, l.to, d)
 }
 
-// next returns the next shares. If there are none, the lane has ended.
-func (l lane) next() (parcels []txn.Parcel, decided uint64) {
-	p, x := l.from, &l.from.transactions
-	p.lockState()
-	defer p.unlockState()
-	retired := p.gone.Load() != nil
-	if !retired {
-		parcels = x.outbox.Next(l.to)
-	}
-	if len(parcels) > 0 {
-		return parcels, x.decided
-	}
-	l.setStall(nil)
-	delete(x.lanes, l.to)
-	if retired { // the next leader relays the rest
-		for serial, arrived := range x.arrivals {
-			close(arrived)
-			delete(x.arrivals, serial)
-		}
-		p.publishPending()
-	}
-	return nil, 0
-}
-
-// finish removes shares that the target has committed. TXN_DONE only saves work after a restart, so it waits for the
-// next TXN record or for maintenance. Appended at once, its flush would delay the next transaction.
-func (l lane) finish(parcels []txn.Parcel) {
-	boundary.Reached("txn-relayed")
-	p, x := l.from, &l.from.transactions
-	st := p.lockState()
-	defer p.unlockState()
-	done := txn.Done{Target: l.to, Serial: parcels[len(parcels)-1].Serial}
-	x.outbox.Finish(done)
-	x.unlogged = append(slices.DeleteFunc(x.unlogged, func(d txn.Done) bool { return d.Target == l.to }), done)
-	st.saved.dirty = true
-	l.setStall(nil)
-	p.publishPending()
-	for _, parcel := range parcels {
-		if arrived := x.arrivals[parcel.Serial]; arrived != nil && !x.outbox.Pending(parcel.Serial) {
-			close(arrived)
-			delete(x.arrivals, parcel.Serial)
-		}
-	}
-}
-
 // logDone appends the TXN_DONE record that is due. After a failure it stays due.
 func (p *Partition) logDone() {
 	x := &p.transactions
@@ -187,64 +151,11 @@ func (p *Partition) logDone() {
 	}
 }
 
-// failed records the failure of an attempt, and logs the first of a series.
-func (l lane) failed(began int64, err error) {
-	p := l.from
-	if !p.Failed(err) {
-		return
-	}
-	p.rt.Counts.RelayErrors.Add(1)
-	p.lockState()
-	defer p.unlockState()
-	s := &stall{l.to, began, err}
-	if earlier := p.transactions.lanes[l.to]; earlier != nil {
-		s.since = earlier.since
-	} else {
-		p.rt.Log.Warn("messages of transactions cannot be delivered and will be retried", "topic", p.topic.Name(), "partition", p.number, "error", s)
-	}
-	l.setStall(s)
-}
-
-// setStall sets the lane's stall and publishes the partition's oldest. state.mu is held.
-func (l lane) setStall(s *stall) {
-	x := &l.from.transactions
-	if x.lanes[l.to] == s {
-		return
-	}
-	x.lanes[l.to] = s
-	for _, other := range x.lanes {
-		if other != nil && (s == nil || other.since < s.since) {
-			s = other
-		}
-	}
-	x.stalled.Store(s)
-}
-
-// publishPending updates the gauges after the outbox changed or the partition was retired. state.mu is held.
-func (p *Partition) publishPending() {
-	x := &p.transactions
-	count, bytes := x.outbox.Len(), x.outbox.Bytes()
-	if p.gone.Load() != nil {
-		count, bytes = 0, 0
-	}
-	x.pending.Store(int64(count))
-	p.rt.relays.bytes.Add(bytes - x.charged)
-	x.charged = bytes
-}
-
 // PendingTransactions is the number of decided transactions whose messages have not all arrived.
 func (p *Partition) PendingTransactions() uint64 { return uint64(p.transactions.pending.Load()) }
 
 // PendingBytes is what the pending transactions of all partitions count toward their limit.
 func (rt *Runtime) PendingBytes() uint64 { return uint64(rt.relays.bytes.Load()) }
-
-// stuckTransactions returns why a target has failed for stuckAfter, or nil. It takes no lock.
-func (p *Partition) stuckTransactions() error {
-	if s := p.transactions.stalled.Load(); s != nil && p.rt.Clock.Steady()-s.since >= int64(stuckAfter) {
-		return s
-	}
-	return nil
-}
 
 // Receive appends those frames of d that the partition does not have yet, and returns when all are committed. It
 // applies no limit of the topic, because the transactions are decided.

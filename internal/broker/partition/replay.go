@@ -45,7 +45,8 @@ func (p *Partition) restore(log *storage.Log) error {
 			p.grew(uint64(len(f)))
 		}
 		d.dirty = p.ids.replay(f) || d.dirty
-		if err := errors.Join(d.replay(f), p.replayTransactions(f), p.replay(log, f)); err != nil {
+		st.saved.dirty = st.saved.dirty || f.Opcode() == protocol.ControlTxn || f.Opcode() == protocol.ControlTxnRelay
+		if err := errors.Join(d.replay(f), p.transactions.replay(f), p.replay(log, f)); err != nil {
 			return fmt.Errorf("%w at index %d: %w", errRecord, f.Index(), err)
 		}
 		return nil

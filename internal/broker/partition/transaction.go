@@ -4,13 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync/atomic"
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/boundary"
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
-	"github.com/millrace-mq/millrace/internal/broker/txnstate"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -26,52 +24,6 @@ const (
 	deletionHold = 15 * time.Second
 )
 
-// transactions is a partition's part in transactions, as a source and as a target. Package txn describes the protocol.
-// The state changes only after its record was appended, so rebuildState leaves it alone.
-type transactions struct {
-	// guarded by state.mu
-	outbox    txnstate.Outbox
-	marks     txnstate.Marks
-	restored  bool
-	decided   uint64                   // index of the newest TXN record, or a later one
-	lanes     map[txn.Target]*stall    // the targets that have a goroutine; nil = its last attempt did not fail
-	arrivals  map[uint64]chan struct{} // by serial; closed when no share is pending
-	unlogged  []txn.Done               // for the next TXN_DONE record
-	charged   int64                    // its part of Runtime.relays.bytes
-	heldUntil int64                    // steady time until which transactions are refused
-	nextPrune int                      // number of marks at which those of deleted topics are removed
-
-	// written under state.mu
-	pending atomic.Int64          // transactions
-	stalled atomic.Pointer[stall] // the oldest of lanes
-}
-
-func (x *transactions) used() bool { return x.outbox.Used() || x.marks.Len() > 0 }
-
-// transactionSection is the checkpoint section of transactions.
-func (p *Partition) transactionSection() section {
-	x := &p.transactions
-	return section{
-		tag:  2,
-		save: func(dst []byte) []byte { return txnstate.AppendSnapshot(dst, p.topic.ID(), &x.outbox, &x.marks) },
-		restore: func(b []byte) (err error) {
-			if !x.restored {
-				x.outbox, x.marks, err = txnstate.Restore(b, p.topic.ID())
-			}
-			return err
-		},
-	}
-}
-
-// replayTransactions enters a frame while the partition opens.
-func (p *Partition) replayTransactions(f protocol.Frame) error {
-	x := &p.transactions
-	if op := f.Opcode(); op == protocol.ControlTxn || op == protocol.ControlTxnRelay {
-		p.state.saved.dirty = true
-	}
-	return errors.Join(x.outbox.Replay(f, p.topic.ID()), x.marks.Replay(f))
-}
-
 // resumeTransactions relays the shares that replay left pending. state.mu is held.
 func (p *Partition) resumeTransactions(log *storage.Log) {
 	x := &p.transactions
@@ -79,7 +31,7 @@ func (p *Partition) resumeTransactions(log *storage.Log) {
 	for to := range x.outbox.Targets() {
 		p.startLane(to)
 	}
-	p.publishPending()
+	x.publish(p.gone.Load() != nil)
 }
 
 // Transact decides a transaction whose source is this partition and whose targets have their ids. If refusal is not
@@ -124,11 +76,7 @@ func (p *Partition) awaitCommit(ctx context.Context, index uint64) error {
 
 // decide appends the TXN record unless m is a repeat. arrived is nil if no share is pending.
 func (p *Partition) decide(m *txn.Request, refusal error) (index uint64, arrived <-chan struct{}, err error) {
-	log, err := p.ready()
-	if err != nil {
-		return 0, nil, err
-	}
-	if _, err := p.openState(log); err != nil {
+	if _, err := p.openServed(); err != nil {
 		return 0, nil, err
 	}
 	x := &p.transactions
@@ -157,23 +105,12 @@ func (p *Partition) decide(m *txn.Request, refusal error) (index uint64, arrived
 	return index, arrived, err
 }
 
-// arrival returns a channel that is closed when a transaction has no pending share, or nil if it has none now.
-func (x *transactions) arrival(serial uint64) chan struct{} {
-	if x.outbox.Pending(serial) && x.arrivals[serial] == nil {
-		if x.arrivals == nil {
-			x.arrivals = make(map[uint64]chan struct{})
-		}
-		x.arrivals[serial] = make(chan struct{})
-	}
-	return x.arrivals[serial]
-}
-
 // appendTransaction checks the input, appends the TXN record and applies it. It returns the queue that changed.
 // state.mu is held.
 func (p *Partition) appendTransaction(m *txn.Request) (serial uint64, q *queueState, err error) {
 	st, x := &p.state, &p.transactions
 	r := txn.Record{Source: p.topic.ID(), Session: m.Session, Sequence: m.Sequence, Shares: m.Shares}
-	if r.Serial, err = p.admitTransaction(m); err != nil {
+	if r.Serial, err = x.admit(m, st.now); err != nil {
 		return 0, nil, err
 	}
 	switch in := &m.Input; {
@@ -192,27 +129,9 @@ func (p *Partition) appendTransaction(m *txn.Request) (serial uint64, q *queueSt
 	for i := range r.Shares {
 		p.startLane(r.Shares[i].Target)
 	}
-	p.publishPending()
+	x.publish(p.gone.Load() != nil)
 	p.rt.Counts.Transactions.Add(1)
 	return r.Serial, q, nil
-}
-
-// admitTransaction applies the limits and returns the transaction's serial. state.mu is held.
-func (p *Partition) admitTransaction(m *txn.Request) (serial uint64, err error) {
-	x := &p.transactions
-	if x.heldUntil != 0 && p.rt.Clock.Steady() < x.heldUntil {
-		return 0, &protocol.Error{Code: protocol.Throttled, Detail: "topic " + p.topic.Name() + " is being deleted"}
-	}
-	for i := range m.Shares {
-		if s := x.lanes[m.Shares[i].Target]; s != nil { // so that one failed target does not fill the outbox
-			return 0, &protocol.Error{Code: protocol.Throttled, Detail: s.Error()}
-		}
-	}
-	if total := p.rt.relays.bytes.Load() + txnstate.Cost(m.Shares); total > maxPendingBytes {
-		return 0, &protocol.Error{Code: protocol.Throttled, Detail: "bytes of the broker's transactions that have not reached their targets",
-			Actual: uint64(total), Limit: maxPendingBytes, Setting: "transaction_pending_broker"}
-	}
-	return x.outbox.Admit(m, p.state.now)
 }
 
 // appendAcking appends a TXN record that acks messages, if the consumer holds all of them. state.mu is held.
