@@ -83,11 +83,11 @@ func (rt *Runtime) HoldDeadLetters() (release func()) {
 }
 
 // deadLetterMark is where the dead letters of q end now; 0 if there are none yet.
-func (p *Partition) deadLetterMark(q *queueState) uint64 {
+func (s *scope) deadLetterMark(q *queueState) uint64 {
 	if q.spec.DeadLetter == protocol.NoDeadLetter {
 		return 0
 	}
-	return p.topic.DeadLetterMark(q.spec.DeadLetter, p.number)
+	return s.topic.DeadLetterMark(q.spec.DeadLetter, s.number)
 }
 
 // deadLetter moves the partition's pending messages until none is left or each queue has failed.
@@ -106,11 +106,7 @@ func (p *Partition) deadLetter(ctx context.Context) error {
 
 // deadLetterSome moves one batch of q's pending messages. more is false if there were none.
 func (p *Partition) deadLetterSome(ctx context.Context, q *queueState) (more bool, err error) {
-	log, err := p.ready()
-	if err != nil {
-		return false, err
-	}
-	if _, err := p.openState(log); err != nil {
+	if _, err := p.openServed(); err != nil {
 		return false, err
 	}
 	var dying []queue.Dying
@@ -128,7 +124,8 @@ func (p *Partition) deadLetterSome(ctx context.Context, q *queueState) (more boo
 		if err != nil {
 			return false, err
 		}
-		if done, err = p.sendLetters(ctx, to, source, dying, q.lettersMayExist.Load()); err != nil {
+		sender := letterSender{p.rt, source, to, p}
+		if done, err = sender.send(ctx, dying, q.lettersMayExist.Load()); err != nil {
 			q.lettersMayExist.Store(true)
 			return false, err
 		}
@@ -139,38 +136,50 @@ func (p *Partition) deadLetterSome(ctx context.Context, q *queueState) (more boo
 			return true, nil
 		}
 	}
-	if err := p.markDead(ctx, log, q, done); err != nil {
+	if err := p.markDead(ctx, q, done); err != nil {
 		q.lettersMayExist.Store(true)
 		return false, err
 	}
 	return true, nil
 }
 
-// sendLetters appends the letters of some of dying, and returns the messages whose letter is now committed. With
+// letterSender sends the dead letters of one queue in one partition. It holds no lock of the source.
+type letterSender struct {
+	rt     *Runtime
+	source LetterSource
+	to     DeadLetterTopic
+	from   interface { // the source partition
+		Log() *storage.Log
+		flush(ctx context.Context) error
+		at(err error) error
+	}
+}
+
+// send appends the letters of some of dying, and returns the messages whose letter is now committed. With
 // search it first looks for the letters of an earlier attempt.
-func (p *Partition) sendLetters(ctx context.Context, to DeadLetterTopic, source LetterSource, dying []queue.Dying, search bool) (done []queue.Dying, err error) {
-	place := LetterPartition(p.number, to.Partitions())
-	end, err := to.End(ctx, place)
+func (s *letterSender) send(ctx context.Context, dying []queue.Dying, search bool) (done []queue.Dying, err error) {
+	place := LetterPartition(s.source.Partition, s.to.Partitions())
+	end, err := s.to.End(ctx, place)
 	if err != nil {
 		return nil, err
 	}
 	missing := dying
 	if search {
-		if done, missing, err = p.findLetters(ctx, to, source, dying); err != nil {
+		if done, missing, err = s.find(ctx, dying); err != nil {
 			return nil, err
 		}
 	}
 	// The SETTLE that marked them must be committed before their letters, or they could die twice. On a cluster
 	// this also confirms leadership after end was read, so the letters of any later leader come after end.
-	if err := p.flush(ctx); err != nil {
+	if err := s.from.flush(ctx); err != nil {
 		return nil, err
 	}
-	frames, n, err := p.composeLetters(p.log, source, missing)
+	frames, n, err := s.compose(missing)
 	if err != nil {
 		return nil, err
 	}
 	if len(frames) > 0 {
-		appended, err := to.Append(ctx, place, &LetterQuery{Source: source, Offsets: offsetsOf(missing[:n]), From: end}, frames)
+		appended, err := s.to.Append(ctx, place, &LetterQuery{Source: s.source, Offsets: offsetsOf(missing[:n]), From: end}, frames)
 		if err != nil || !appended {
 			return nil, err
 		}
@@ -178,15 +187,15 @@ func (p *Partition) sendLetters(ctx context.Context, to DeadLetterTopic, source 
 	return append(done, missing[:n]...), nil
 }
 
-// findLetters splits dying into the messages that already have a letter and those that have none.
-func (p *Partition) findLetters(ctx context.Context, to DeadLetterTopic, source LetterSource, dying []queue.Dying) (have, missing []queue.Dying, err error) {
+// find splits dying into the messages that already have a letter and those that have none.
+func (s *letterSender) find(ctx context.Context, dying []queue.Dying) (have, missing []queue.Dying, err error) {
 	ranges := make(map[uint32]uint64)
 	for _, d := range dying {
-		LetterRanges(ranges, to.ID(), to.Partitions(), p.number, d.Mark)
+		LetterRanges(ranges, s.to.ID(), s.to.Partitions(), s.source.Partition, d.Mark)
 	}
 	var found []uint64
 	for n, from := range ranges {
-		more, err := to.Find(ctx, n, &LetterQuery{Source: source, Offsets: offsetsOf(dying), From: from})
+		more, err := s.to.Find(ctx, n, &LetterQuery{Source: s.source, Offsets: offsetsOf(dying), From: from})
 		if err != nil {
 			return nil, nil, err
 		}
@@ -200,6 +209,51 @@ func (p *Partition) findLetters(ctx context.Context, to DeadLetterTopic, source 
 		}
 	}
 	return have, missing, nil
+}
+
+// compose returns the letters of the first n of dying, each with the priority of its message.
+//
+// Bounds: about deadLetterBytes, but at least one letter.
+func (s *letterSender) compose(dying []queue.Dying) (frames []byte, n int, err error) {
+	r := s.from.Log().FrameReader()
+	defer r.Close()
+	var batch protocol.Batch // the frame that is being filled
+	seal := func() {
+		if batch.Len() > 0 {
+			frames = append(frames, batch.Seal()...)
+			batch.Reset()
+		}
+	}
+	now, letters := s.rt.Now(), 0
+	for ; n < len(dying) && len(frames)+batch.Size() < deadLetterBytes; n++ {
+		rec, lane, err := readRecord(r, dying[n].Offset)
+		switch {
+		case err != nil && !unreadable(err):
+			return nil, 0, err
+		case err != nil:
+			s.rt.Log.Error("cannot read a dead message; its dead letter has no value", "offset", dying[n].Offset, "error", s.from.at(err))
+			rec = protocol.Record{Headers: s.source.Unreadable(&dying[n], now)}
+		case rec.Span > 1 && rec.Offset != dying[n].Offset: // an opaque frame has one letter, that of its first offset
+			continue
+		default:
+			rec.Headers = s.source.Headers(&dying[n], now, rec.Headers)
+		}
+		if letters > 0 && protocol.RecordSize(rec.Key, rec.Value, rec.Headers) > deadLetterBytes {
+			break // a large letter is sent alone
+		}
+		if lane != batch.Prelude.EffectiveLane() {
+			seal()
+			if batch.Prelude = (protocol.Prelude{}); lane != protocol.LaneNormal {
+				batch.Prelude = protocol.Prelude{Flags: protocol.FlagLane, Lane: lane}
+			}
+		}
+		if err := batch.Add(rec.Key, rec.Value, rec.Headers); err != nil {
+			return nil, 0, err
+		}
+		letters++
+	}
+	seal()
+	return frames, n, nil
 }
 
 func offsetsOf(dying []queue.Dying) []uint64 {
@@ -273,51 +327,6 @@ func (p *Partition) appendLettersOnce(ctx context.Context, q *LetterQuery, run p
 // deadLetterBytes is the size at which a batch of dead letters is closed.
 const deadLetterBytes = 1 << 20
 
-// composeLetters returns the letters of the first n of dying, each with the priority of its message.
-//
-// Bounds: about deadLetterBytes, but at least one letter.
-func (p *Partition) composeLetters(log *storage.Log, source LetterSource, dying []queue.Dying) (frames []byte, n int, err error) {
-	r := log.FrameReader()
-	defer r.Close()
-	var batch protocol.Batch // the frame that is being filled
-	seal := func() {
-		if batch.Len() > 0 {
-			frames = append(frames, batch.Seal()...)
-			batch.Reset()
-		}
-	}
-	now, letters := p.rt.Now(), 0
-	for ; n < len(dying) && len(frames)+batch.Size() < deadLetterBytes; n++ {
-		rec, lane, err := readRecord(r, dying[n].Offset)
-		switch {
-		case err != nil && !unreadable(err):
-			return nil, 0, err
-		case err != nil:
-			p.rt.Log.Error("cannot read a dead message; its dead letter has no value", "offset", dying[n].Offset, "error", p.at(err))
-			rec = protocol.Record{Headers: source.Unreadable(&dying[n], now)}
-		case rec.Span > 1 && rec.Offset != dying[n].Offset: // an opaque frame has one letter, that of its first offset
-			continue
-		default:
-			rec.Headers = source.Headers(&dying[n], now, rec.Headers)
-		}
-		if letters > 0 && protocol.RecordSize(rec.Key, rec.Value, rec.Headers) > deadLetterBytes {
-			break // a large letter is sent alone
-		}
-		if lane != batch.Prelude.EffectiveLane() {
-			seal()
-			if batch.Prelude = (protocol.Prelude{}); lane != protocol.LaneNormal {
-				batch.Prelude = protocol.Prelude{Flags: protocol.FlagLane, Lane: lane}
-			}
-		}
-		if err := batch.Add(rec.Key, rec.Value, rec.Headers); err != nil {
-			return nil, 0, err
-		}
-		letters++
-	}
-	seal()
-	return frames, n, nil
-}
-
 // readRecord returns a copy of the record at offset, and its lane.
 func readRecord(r *storage.FrameReader, offset uint64) (protocol.Record, protocol.Lane, error) {
 	f, err := r.Excerpt(offset)
@@ -341,8 +350,8 @@ func unreadable(err error) bool {
 }
 
 // markDead records that the letters of dying are committed.
-func (p *Partition) markDead(ctx context.Context, log *storage.Log, q *queueState, dying []queue.Dying) error {
-	st, err := p.openStateForChange(log)
+func (p *Partition) markDead(ctx context.Context, q *queueState, dying []queue.Dying) error {
+	st, err := p.openStateForChange(p.log)
 	if err != nil {
 		return err
 	}
@@ -352,7 +361,7 @@ func (p *Partition) markDead(ctx context.Context, log *storage.Log, q *queueStat
 			q.machine.Died(dying[i].Offset, &st.record)
 		}
 	}
-	index, ready, err := p.appendSettled(log, q)
+	index, ready, err := p.appendSettled(p.log, q)
 	boundary.Reached("dead-appended")
 	p.unlockState(q)
 	if err != nil {
@@ -385,13 +394,11 @@ func scanRecords(log *storage.Log, offset, end uint64, f func(*protocol.Record))
 	defer r.Close()
 	for offset = max(offset, log.Start()); offset < end; {
 		frame, err := r.Offset(offset)
-		var corrupt *storage.CorruptError
-		if errors.As(err, &corrupt) {
+		if corrupt, ok := errors.AsType[*storage.CorruptError](err); ok {
 			offset = max(corrupt.To, offset+1)
 			continue
 		}
-		var gap *storage.GapError
-		if errors.As(err, &gap) {
+		if gap, ok := errors.AsType[*storage.GapError](err); ok {
 			offset = gap.Next
 			continue
 		}

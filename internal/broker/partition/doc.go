@@ -6,6 +6,12 @@
 // seam.Writer the way into the log. "Committed" means durable on a standalone broker, and durable on a majority of
 // replicas in a cluster.
 //
+// # Parts
+//
+// Partition takes the locks and appends. The state and the rules of each feature have their own type: messageIDs,
+// delayQueue and transactions do not refer to the partition; cronState, letterSender and retention reach it through an
+// interface that lists what they use.
+//
 // # Terms
 //
 // A run is a set of frames published together. A lane is a priority. A ticket is the ID of a delayed batch. A
@@ -57,7 +63,7 @@
 // # Transactions
 //
 // Transact appends a TXN record and Receive appends a share, both under state.mu. RunRelays connects the two. Package
-// txn describes the protocol.
+// txn describes the protocol, and package txnstate has the state machines.
 //
 // # Recurring schedules
 //

@@ -30,13 +30,13 @@ func (p *Partition) Maintain(ctx context.Context) error {
 		age, size = 0, 0
 	}
 	if age == 0 && size == 0 {
-		p.hold(nil, 0)
+		p.retention.hold(nil, 0)
 	}
 	err = p.SaveCheckpoint(false)
 	if err != nil || age == 0 && size == 0 && s.SegmentAge == 0 && s.Cleanup == protocol.CleanupDelete {
-		return errors.Join(err, p.retainArchive(log))
+		return errors.Join(err, p.retention.retainArchive(log))
 	}
-	err = errors.Join(p.enforceRetention(ctx, log, s, age, size), p.retainArchive(log)) // what was just archived may be too old already
+	err = errors.Join(p.retention.enforce(ctx, log, s, age, size), p.retention.retainArchive(log)) // what was just archived may be too old already
 	compacts := s.Cleanup&protocol.CleanupCompact != 0
 	if err == nil && compacts {
 		err = p.advanceBoth(log, true, 0)

@@ -77,7 +77,8 @@ func Core(p interface{ unwrap() *Partition }) *Partition { return p.unwrap() }
 
 // New returns partition n of t, not yet opened. Owner epochs of its groups start above ownerEpoch.
 func New(rt *Runtime, t Topic, n, ownerEpoch uint32) *Partition {
-	p := &Partition{scope: scope{rt, t, n}, flow: new(metrics.Flow), saving: newLongLock(), retention: retention{turn: newLongLock()}}
+	p := &Partition{scope: scope{rt, t, n}, flow: new(metrics.Flow), saving: newLongLock()}
+	p.retention = retention{scope: &p.scope, host: p, turn: newLongLock()}
 	p.ids.scope, p.transactions.scope = &p.scope, &p.scope
 	p.state.cron.scope, p.state.cron.host = &p.scope, p
 	p.producers.table.Limit = protocol.MaxProducers

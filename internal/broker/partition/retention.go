@@ -25,58 +25,73 @@ const (
 // messages are relocated. Unsettled messages hold their segments under the interest policy; otherwise they expire, and
 // become dead letters first if the subscription asks for that.
 type retention struct {
+	*scope
+	host retentionHost
 	turn longLock // held during a round
 	held atomic.Pointer[protocol.PartitionHold]
+}
+
+// retentionHost is what retention needs from its partition: what holds segments, how to release them, and the log's files.
+type retentionHost interface {
+	pin(log *storage.Log) uint64
+	savedPin(log *storage.Log) uint64
+	interest(log *storage.Log, s *catalog.Settings) (keep uint64, h *protocol.PartitionHold, err error)
+	advanceBoth(log *storage.Log, compacts bool, upto uint64) error
+	expireForRetention(ctx context.Context, log *storage.Log, end uint64, retire bool, budget *int) (moved bool, err error)
+	relocate(ctx context.Context, log *storage.Log, offset, keep uint64) (moved bool, h *protocol.PartitionHold, err error)
+	commitTrim(ctx context.Context, offset, keep uint64, explicit bool) (uint64, error)
+	trimmed(log *storage.Log, cause removal)
+	changeFiles(f func() (changed bool, err error)) error
+	seal() error
+	diskFull() bool
 }
 
 // Held reports what keeps retention from removing segments, or nil.
 func (p *Partition) Held() *protocol.PartitionHold { return p.retention.held.Load() }
 
-// enforceRetention removes what nothing holds, releases the holds that it can, and publishes the rest.
+// enforce removes what nothing holds, releases the holds that it can, and publishes the rest.
 //
 // Bounds: relocateRound delayed batches, expireRound queue messages.
-func (p *Partition) enforceRetention(ctx context.Context, log *storage.Log, s *catalog.Settings, age time.Duration, size int64) error {
-	p.retention.turn.Lock()
-	defer p.retention.turn.Unlock()
-	if _, err := p.retain(log, age, size, 0); err != nil { // seals an old active segment
+func (r *retention) enforce(ctx context.Context, log *storage.Log, s *catalog.Settings, age time.Duration, size int64) error {
+	r.turn.Lock()
+	defer r.turn.Unlock()
+	if _, err := r.retain(log, age, size, 0); err != nil { // seals an old active segment
 		return err
 	}
-	full := p.diskFull()
-	if full {
-		if err := p.sealOversized(log, size, seam.RollBytes(s)); err != nil {
+	full := r.host.diskFull()
+	if active, _ := log.SizeAround(^uint64(0)); full && size != 0 && active > max(size, seam.RollBytes(s)) {
+		if err := r.host.seal(); err != nil { // so that a segment which exceeds the limit by itself can be removed
 			return err
 		}
 	}
 	for stuck, budget := false, expireRound; ; {
 		end, over := overdue(log, age, size, full)
 		if over == 0 {
-			p.hold(nil, 0)
+			r.hold(nil, 0)
 			return nil
 		}
-		if p.savedPin(log) <= end.Index {
-			if err := p.advanceBoth(log, false, 0); err != nil {
+		if r.host.savedPin(log) <= end.Index {
+			if err := r.host.advanceBoth(log, false, 0); err != nil {
 				return err
 			}
 		}
-		keep, h, err := p.interest(log, s)
+		keep, h, err := r.host.interest(log, s)
 		if err != nil {
 			return err
 		}
-		limit := min(keep, p.pin(log), end.Index+1)
+		limit := min(keep, r.host.pin(log), end.Index+1)
 		usual, _ := overdue(log, age, size, false)
-		if p.term != nil {
-			if limit, err = p.commitTrim(ctx, end.Offset, limit, false); err != nil {
-				return err
-			}
+		if limit, err = r.host.commitTrim(ctx, end.Offset, limit, false); err != nil {
+			return err
 		}
-		removed, err := p.retain(log, age, size, limit)
+		removed, err := r.retain(log, age, size, limit)
 		if removed > 0 {
-			p.rt.Log.Info("retention removed segments", "topic", p.topic.Name(), "partition", p.number, "segments", removed)
-			p.trimmed(log, byRetention)
+			r.rt.Log.Info("retention removed segments", "topic", r.topic.Name(), "partition", r.number, "segments", removed)
+			r.host.trimmed(log, byRetention)
 		}
 		if removed > 0 && full && log.Start() > usual.Offset && usual.Offset < end.Offset {
-			p.rt.Log.Warn("disk full: retention removed a segment that was too large for retention_bytes, with the newest messages",
-				"topic", p.topic.Name(), "partition", p.number, "retention_bytes", size, "start", log.Start())
+			r.rt.Log.Warn("disk full: retention removed a segment that was too large for retention_bytes, with the newest messages",
+				"topic", r.topic.Name(), "partition", r.number, "retention_bytes", size, "start", log.Start())
 		}
 		switch {
 		case err != nil:
@@ -86,30 +101,30 @@ func (p *Partition) enforceRetention(ctx context.Context, log *storage.Log, s *c
 			continue
 		case !stuck:
 			stuck = true
-			if h, stuck, err = p.releaseHolds(ctx, log, end, keep, h, &budget); err != nil {
+			if h, stuck, err = r.releaseHolds(ctx, log, end, keep, h, &budget); err != nil {
 				return err
 			}
 			if !stuck {
 				continue
 			}
 		}
-		p.hold(h, over)
+		r.hold(h, over)
 		return nil
 	}
 }
 
 // releaseHolds expires or relocates what holds the segments up to end. stuck means that it made no progress.
-func (p *Partition) releaseHolds(ctx context.Context, log *storage.Log, end storage.End, keep uint64, h *protocol.PartitionHold, budget *int) (held *protocol.PartitionHold, stuck bool, err error) {
+func (r *retention) releaseHolds(ctx context.Context, log *storage.Log, end storage.End, keep uint64, h *protocol.PartitionHold, budget *int) (held *protocol.PartitionHold, stuck bool, err error) {
 	if h != nil && h.Offset >= end.Offset {
 		h = nil
 	}
 	if h != nil && *budget > 0 && ctx.Err() == nil {
-		moved, err := p.expireForRetention(ctx, log, end.Offset, h.By == protocol.HeldByLetters, budget)
+		moved, err := r.host.expireForRetention(ctx, log, end.Offset, h.By == protocol.HeldByLetters, budget)
 		if moved || err != nil {
 			return h, false, err
 		}
 	}
-	moved, delayed, err := p.relocate(ctx, log, end.Offset, min(keep, p.savedPin(log), end.Index+1))
+	moved, delayed, err := r.host.relocate(ctx, log, end.Offset, min(keep, r.host.savedPin(log), end.Index+1))
 	if h == nil {
 		h = delayed
 	}
@@ -117,16 +132,50 @@ func (p *Partition) releaseHolds(ctx context.Context, log *storage.Log, end stor
 }
 
 // hold publishes what holds that many bytes, and logs when the cause changes.
-func (p *Partition) hold(h *protocol.PartitionHold, bytes int64) {
-	old := p.retention.held.Load()
+func (r *retention) hold(h *protocol.PartitionHold, bytes int64) {
+	old := r.held.Load()
 	if h != nil {
-		h.Partition, h.Bytes = p.number, uint64(bytes)
+		h.Partition, h.Bytes = r.number, uint64(bytes)
 	}
-	p.retention.held.Store(h)
+	r.held.Store(h)
 	if h != nil && (old == nil || old.By != h.By || old.Subscription != h.Subscription) {
-		p.rt.Log.Info("retention is blocked", "topic", p.topic.Name(), "partition", p.number, "held_by", h.By.String(),
+		r.rt.Log.Info("retention is blocked", "topic", r.topic.Name(), "partition", r.number, "held_by", h.By.String(),
 			"subscription", h.Subscription, "offset", h.Offset, "bytes", h.Bytes)
 	}
+}
+
+// retainArchive applies the archive's own retention limits.
+func (r *retention) retainArchive(log *storage.Log) error {
+	if _, n := log.Archived(); n == 0 {
+		return nil
+	}
+	var removed int
+	err := r.host.changeFiles(func() (changed bool, err error) {
+		removed, err = log.RetainArchive()
+		return removed > 0, err
+	})
+	if removed > 0 {
+		r.rt.Log.Info("archived segments removed", "topic", r.topic.Name(), "partition", r.number, "segments", removed)
+	}
+	return err
+}
+
+// retain applies the age limit, then the size limit, to the segments before keep, and counts each separately.
+func (r *retention) retain(log *storage.Log, age time.Duration, size int64, keep uint64) (removed int, err error) {
+	err = r.host.changeFiles(func() (bool, error) {
+		before := log.Dropped()
+		removed, err = log.Retain(age, 0, keep)
+		after := log.Dropped()
+		r.rt.Meters.Retain(true, removed, after-before)
+		if err != nil || size == 0 {
+			return removed > 0, err
+		}
+		more, err := log.Retain(0, size, keep)
+		r.rt.Meters.Retain(false, more, log.Dropped()-after)
+		removed += more
+		return removed > 0, err
+	})
+	return removed, err
 }
 
 // interest is the first index that subscriptions need regardless of age: their oldest unsettled message under the
@@ -229,40 +278,6 @@ func (p *Partition) expireForRetention(ctx context.Context, log *storage.Log, en
 	}
 	boundary.Reached("retired-buried")
 	return moved, nil
-}
-
-// retainArchive applies the archive's own retention limits.
-func (p *Partition) retainArchive(log *storage.Log) error {
-	if _, n := log.Archived(); n == 0 {
-		return nil
-	}
-	var removed int
-	err := p.changeFiles(func() (changed bool, err error) {
-		removed, err = log.RetainArchive()
-		return removed > 0, err
-	})
-	if removed > 0 {
-		p.rt.Log.Info("archived segments removed", "topic", p.topic.Name(), "partition", p.number, "segments", removed)
-	}
-	return err
-}
-
-// retain applies the age limit, then the size limit, to the segments before keep, and counts each separately.
-func (p *Partition) retain(log *storage.Log, age time.Duration, size int64, keep uint64) (removed int, err error) {
-	err = p.changeFiles(func() (bool, error) {
-		before := log.Dropped()
-		removed, err = log.Retain(age, 0, keep)
-		after := log.Dropped()
-		p.rt.Meters.Retain(true, removed, after-before)
-		if err != nil || size == 0 {
-			return removed > 0, err
-		}
-		more, err := log.Retain(0, size, keep)
-		p.rt.Meters.Retain(false, more, log.Dropped()-after)
-		removed += more
-		return removed > 0, err
-	})
-	return removed, err
 }
 
 // removal is the cause for which segments were removed.

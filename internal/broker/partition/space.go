@@ -33,14 +33,6 @@ func ReadBarrier(ctx context.Context, p *Partition) (blocked bool, err error) {
 // segment that is too large for the limit, such as one that was written before the limit was lowered.
 func newestKept(limit int64) int64 { return limit / 2 }
 
-// sealOversized seals an active segment that exceeds the size limit by itself, so that it can be removed.
-func (p *Partition) sealOversized(log *storage.Log, limit, segmentBytes int64) error {
-	if active, _ := log.SizeAround(^uint64(0)); limit == 0 || active <= max(limit, segmentBytes) {
-		return nil
-	}
-	return p.seal()
-}
-
 // overdue returns the end and the size of what retention removes if nothing holds it.
 func overdue(log *storage.Log, age time.Duration, size int64, full bool) (storage.End, int64) {
 	if full {

@@ -34,8 +34,7 @@ func (p *Partition) commitTrim(ctx context.Context, offset, keep uint64, explici
 	if explicit {
 		r.Explicit = max(r.Explicit, offset)
 	}
-	st.out = protocol.AppendControl(st.out, protocol.ControlTrim, nil, r.AppendTo(nil))
-	index, err := p.appendRecords(p.log, true)
+	index, err := p.appendControl(protocol.ControlTrim, r.AppendTo(nil))
 	if err == nil {
 		st.trim = r
 		p.term.trimPending.Store(true)
