@@ -10,7 +10,6 @@ import (
 	"net"
 	"net/http"
 	"os"
-	"slices"
 	"strconv"
 	"time"
 
@@ -70,7 +69,7 @@ func (x *exchange) replyFull(size int) bool {
 
 // reserve is charge that refuses the request if the budget is exhausted.
 func (x *exchange) reserve(n int) error {
-	if x.charge(n); x.overBudget() {
+	if x.charge(n); !x.withinAllowance(n) && x.overBudget() {
 		return &protocol.Error{Code: protocol.Throttled, Detail: "bytes of HTTP bodies in memory", Actual: uint64(x.inflight.Load()),
 			Limit: uint64(x.options.InflightBytes), Setting: "limits.inflight_bytes"}
 	}
@@ -103,11 +102,11 @@ func (x *exchange) readBody(limit int64, setting string) ([]byte, error) {
 	var body []byte
 	for {
 		if len(body) == cap(body) {
-			more := int(min(size+1-int64(len(body)), max(32<<10, 3*int64(len(body)))))
-			if err := x.reserve(more); err != nil {
+			grown := int(min(size+1, max(32<<10, 4*int64(len(body)))))
+			if err := x.reserve(grown); err != nil { // the smaller buffer stays charged: it is in memory until it is collected
 				return nil, err
 			}
-			body = slices.Grow(body, more)
+			body = append(make([]byte, 0, grown), body...)
 		}
 		n, err := x.r.Body.Read(body[len(body):cap(body)])
 		body = body[:len(body)+n]

@@ -38,6 +38,7 @@ type credential struct {
 	login    bool        // it belongs to a cookie
 	removed  atomic.Bool // by a logout, or for a newer login
 	checked  atomic.Pointer[checkedView]
+	inflight atomic.Int64 // bytes that its requests have reserved
 }
 
 // checkedView is a user's rights under one access table; view is nil if the identity is not valid under it.

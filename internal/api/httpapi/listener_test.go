@@ -146,3 +146,17 @@ func TestHTTPAndTCPConnectionsAreCountedApart(t *testing.T) {
 		require.ErrorIs(t, err, io.EOF)
 	})
 }
+
+func TestAClientThatFillsTheBudgetLeavesOthersAnAllowance(t *testing.T) {
+	runSecured(t, func(t *testing.T, s secured) {
+		s.api = serve(t, s.broker, func(o *httpapi.Options) { o.Guard, o.InflightBytes = s.guard, 300<<10 })
+		hog, other, body := s.token("root"), s.token("root"), strings.Repeat("x", 100<<10)
+		s.raw("POST /v1/topics/t/messages HTTP/1.1\r\nHost: localhost\r\nContent-Length: 500000\r\nAuthorization: " + hog.header[1] + "\r\n\r\n" + body + body)
+		testenv.Sleep(time.Second)
+		hog.do("POST /v1/topics/t/messages", "x").problem(429, "THROTTLED", "in memory")
+		for range 4 {
+			other.ok("POST /v1/topics/t/messages", body[:50<<10])
+		}
+		other.do("POST /v1/topics/t/messages", body, body).problem(429, "THROTTLED", "in memory")
+	})
+}
