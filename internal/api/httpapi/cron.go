@@ -107,7 +107,7 @@ func listCron(a admin, in *listCronInput) (cronList, error) {
 			out.Next = out.Schedules[len(out.Schedules)-1].fields.Name
 			break
 		}
-		a.charge(len(s.content))
+		a.hold(len(s.content))
 		out.Schedules, size = append(out.Schedules, s), size+len(s.content)
 	}
 	return out, nil

@@ -160,3 +160,14 @@ func TestAClientThatFillsTheBudgetLeavesOthersAnAllowance(t *testing.T) {
 		other.do("POST /v1/topics/t/messages", body, body).problem(429, "THROTTLED", "in memory")
 	})
 }
+
+func TestMalformedSecretsAreWrongOnes(t *testing.T) {
+	runSecured(t, func(t *testing.T, s secured) {
+		long := strings.Repeat("x", 20_000)
+		for _, a := range []*api{s.as("", ""), s.as("", "x"), s.as("app", ""), s.as("app", "\xff\x00"), s.as("a,=\x00\xff", "x"), s.as(long, "x"), s.as("app", long),
+			s.with("Authorization", "Bearer "+long)} {
+			r := a.do("GET /v1/me")
+			assert.Equal(t, 401, r.StatusCode, "%.40s: %.300s", a.header[1], r.body)
+		}
+	})
+}
