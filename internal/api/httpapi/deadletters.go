@@ -118,6 +118,9 @@ func listDeadLetters(a admin, in *listLettersInput) (deadLetterList, error) {
 	if err := cmp.Or(badAfter, err); err != nil {
 		return out, err
 	}
+	if err := a.awaitListRoom(); err != nil {
+		return out, err
+	}
 	var last protocol.Address
 	examined, scanned := 0, 0
 	err = a.examineLetters(&s, from, func(d *deadletter.Letter) error {

@@ -245,6 +245,14 @@ func (x *exchange) awaitRoom(ctx context.Context, need noRoom) (err error) {
 	return err
 }
 
+// awaitListRoom precedes a list of messages, whose client reads ahead of what holdContent sees.
+func (x *exchange) awaitListRoom() error {
+	if x.holding.active { // withRoom has waited
+		return nil
+	}
+	return x.awaitRoom(x.r.Context(), noRoom(min(x.options.InflightBytes/8, 2*protocol.MaxDeliver)))
+}
+
 // withRoom adapts a handler that has no effect when it fails with noRoom: it runs again when there is room.
 func withRoom[In, Out any](serve func(*exchange, *In) (Out, error)) func(*exchange, *In) (Out, error) {
 	return func(x *exchange, in *In) (Out, error) {

@@ -232,6 +232,9 @@ func peek(a admin, in *peekInput) (queuedMessageList, error) {
 	if err := cmp.Or(badAfter, err); err != nil {
 		return out, err
 	}
+	if err := a.awaitListRoom(); err != nil {
+		return out, err
+	}
 	state := protocol.StateAny
 	for state.String() != in.State {
 		state++
