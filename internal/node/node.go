@@ -44,6 +44,8 @@ type Member interface {
 	BeginDrain()
 	Handover(context.Context)
 	Close() error
+
+	AcceptsEventIDs() bool // may be called at any time after Open
 }
 
 // Node is a running broker. One goroutine at a time may stop it.

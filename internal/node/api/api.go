@@ -19,7 +19,7 @@ func Serve(n *node.Node, l net.Listener, hosts ...string) {
 	if from.Auth {
 		o.Guard = from.Guard
 	}
-	if m, ok := n.Options.Member.(interface{ AcceptsEventIDs() bool }); ok {
+	if m := n.Options.Member; m != nil {
 		o.Upgraded = m.AcceptsEventIDs
 	}
 	n.StopAPI = httpapi.Start(l, o).Shutdown
