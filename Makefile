@@ -67,7 +67,7 @@ compat: ## Check APIs, stored data, clients and upgrades against releases 0.1.0 
 api-test: ## Check HTTP requests and responses against the OpenAPI document with an external validator
 	cd internal/api/httpapi/conformance && $(GOTEST) ./...
 
-console-test: ## Test the web console in a browser (needs Chromium)
+console-test: ## Test the web console and event streams in browsers (needs Chromium, Firefox, npm and nginx)
 	cd internal/api/console/browsertest && $(GOTEST) ./...
 
 examples-test: ## Test the example modules (the outbox needs PostgreSQL)

@@ -1,4 +1,4 @@
-// Package browsertest tests the web console in headless Chromium against real brokers.
+// Package browsertest tests the web console, event streams and nginx in headless browsers against real brokers.
 package browsertest
 
 import (
@@ -28,7 +28,8 @@ type browser struct {
 	replies  *bufio.Reader
 	session  string
 	lastID   int
-	loads    int // of documents
+	loads    int  // of documents
+	foreign  bool // the page is not the console, so errors in the log are expected
 }
 
 func startBrowser(t testing.TB, base string) *browser {
@@ -39,7 +40,7 @@ func startBrowser(t testing.TB, base string) *browser {
 	profile, err := os.MkdirTemp("", "millrace-browser-")
 	require.NoError(t, err)
 	args := []string{"--headless", "--remote-debugging-pipe", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking",
-		"--disable-component-update", "--disable-sync", "--hide-scrollbars", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.*", "--user-data-dir=" + profile}
+		"--disable-component-update", "--disable-sync", "--hide-scrollbars", "--host-resolver-rules=MAP mq.test 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.*", "--user-data-dir=" + profile}
 	if os.Geteuid() == 0 {
 		args = append(args, "--no-sandbox") // Chromium does not start as root with its sandbox
 	}
@@ -102,7 +103,7 @@ func (b *browser) receive() (r reply) {
 	}
 	_ = json.Unmarshal(r.Params, &event) // most events have other fields
 	if r.Method == "Runtime.exceptionThrown" || r.Method == "Page.javascriptDialogOpening" || r.Method == "Runtime.consoleAPICalled" && event.Type == "error" ||
-		event.Entry.Level == "error" && event.Entry.Source != "network" {
+		event.Entry.Level == "error" && event.Entry.Source != "network" && !b.foreign {
 		b.t.Fatalf("%s: %s", r.Method, r.Params)
 	}
 	return r
