@@ -79,6 +79,7 @@ func (b *Broker) Stats() []protocol.Stat {
 		{Name: "messages_released", Value: c.Outcomes[protocol.SettledReleased].Load()},
 		{Name: "messages_lost", Value: c.Outcomes[protocol.SettledLost].Load()},
 		{Name: "messages_expired", Value: c.Outcomes[protocol.SettledExpired].Load()},
+		{Name: "messages_purged", Value: c.Purged.Load()},
 		{Name: "records_sent", Value: c.SentRecords.Load()},
 		{Name: "bytes_sent", Value: c.SentBytes.Load()},
 		{Name: "recovery_nanos", Value: uint64(max(0, b.counts.recovery.Load()))},

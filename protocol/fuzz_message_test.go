@@ -110,6 +110,7 @@ func FuzzPeek(f *testing.F)                  { fuzzMessage(f, "Peek") }
 func FuzzPeekReply(f *testing.F)             { fuzzMessage(f, "PeekReply") }
 func FuzzBacklog(f *testing.F)               { fuzzMessage(f, "Backlog") }
 func FuzzSubscriptionName(f *testing.F)      { fuzzMessage(f, "SubscriptionName") }
+func FuzzSubscriptionPurge(f *testing.F)     { fuzzMessage(f, "SubscriptionPurge") }
 func FuzzSubscriptionInfo(f *testing.F)      { fuzzMessage(f, "SubscriptionInfo") }
 func FuzzSubscriptionList(f *testing.F)      { fuzzMessage(f, "SubscriptionList") }
 func FuzzSubscriptionListReply(f *testing.F) { fuzzMessage(f, "SubscriptionListReply") }

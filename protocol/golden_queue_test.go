@@ -98,6 +98,8 @@ func queueVectors() []vector {
 		{"subscription-delete-reply", "success without payload", response{Opcode: OpSubscriptionDelete, Correlation: 7}},
 		{"subscription-pause", "by its name", request{Opcode: OpSubscriptionPause, Correlation: 7, Key: "orders", Message: &SubscriptionName{Name: "mailers"}}},
 		{"subscription-pause-reply", "success without payload", response{Opcode: OpSubscriptionPause, Correlation: 7}},
+		{"subscription-purge", "in all partitions", request{Opcode: OpSubscriptionPurge, Correlation: 7, Key: "orders", Message: &SubscriptionPurge{Partition: AllPartitions, Name: "mailers"}}},
+		{"subscription-purge-reply", "three messages were settled", response{Opcode: OpSubscriptionPurge, Correlation: 7, Items: 1, Message: &CleanupReply{Items: []CleanupItem{{Records: 3}}}}},
 		{"subscription-resume", "by its name", request{Opcode: OpSubscriptionResume, Correlation: 7, Key: "orders", Message: &SubscriptionName{Name: "mailers"}}},
 		{"subscription-resume-reply", "success without payload", response{Opcode: OpSubscriptionResume, Correlation: 7}},
 		{"topic-backlog", "the key is the topic", request{Opcode: OpTopicBacklog, Correlation: 7, Key: "orders"}},

@@ -48,6 +48,7 @@ const (
 	OpSubscriptionPause  Opcode = 0x59
 	OpSubscriptionResume Opcode = 0x5A
 	OpTopicBacklog       Opcode = 0x5B
+	OpSubscriptionPurge  Opcode = 0x5C
 
 	OpScheduleCancel  Opcode = 0x60
 	OpScheduleList    Opcode = 0x61

@@ -181,6 +181,26 @@ func (m *SubscriptionName) Decode(src []byte) error {
 	return c.done("subscription name")
 }
 
+// SubscriptionPurge settles all unsettled messages of a subscription of the topic in the key.
+//
+//	partition u32 | name str
+type SubscriptionPurge struct {
+	Partition uint32 // or AllPartitions
+	Name      string
+}
+
+// AppendTo appends the message to dst.
+func (m *SubscriptionPurge) AppendTo(dst []byte) []byte {
+	return appendString(appendU32(dst, m.Partition), m.Name)
+}
+
+// Decode reads the message from src.
+func (m *SubscriptionPurge) Decode(src []byte) error {
+	c := cursor{b: src}
+	*m = SubscriptionPurge{Partition: c.u32(), Name: c.str()}
+	return c.done("SUBSCRIPTION_PURGE")
+}
+
 // QueueCounts holds a subscription's message counts. At all times
 //
 //	accepted = ready + leased + retrying + acked + dead + expired
@@ -193,7 +213,7 @@ type QueueCounts struct {
 	Retrying uint64 // waiting for the next attempt, or to be dead-lettered
 	Acked    uint64
 	Dead     uint64
-	Expired  uint64 // removed by their time to live or by retention before they were acked
+	Expired  uint64 // removed by their time to live, by retention or by a purge before they were acked
 }
 
 // Add adds o to the counts.

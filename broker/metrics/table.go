@@ -156,6 +156,7 @@ var (
 	QueueReleases   = counter("millrace_queue_releases_total", "Messages that consumers released without using an attempt.").of("messages_released")
 	QueueLost       = counter("millrace_queue_lease_expirations_total", "Messages whose lease expired.").of("messages_lost")
 	QueueExpired    = counter("millrace_queue_expired_total", "Messages whose own or topic's time to live expired before they were settled.").of("messages_expired")
+	_               = counter("millrace_queue_purged_total", "Unsettled messages that a purge discarded.").of("messages_purged")
 	QueueDead       = counter("millrace_queue_dead_total", "Messages that ran out of attempts or were rejected.").of("messages_dead")
 	QueueLetters    = counter("millrace_queue_dead_letters_total", "Messages moved to a dead-letter topic.").of("dead_letters")
 	QueueRefusals   = counter("millrace_queue_settle_refusals_total", "Refused settlements, for example of an expired lease.").of("settle_refusals")

@@ -374,6 +374,19 @@ func (r *run) expire() {
 	})
 }
 
+func (r *run) purge() {
+	end, before := min(r.m.end(), r.q.Floor()+r.Uint64N(40)), r.q.Counts()
+	var rec protocol.SettleRecord
+	n := r.q.Purge(end, r.now, &rec)
+	r.apply(&rec, func(x *modelMessage, s *protocol.Settled) bool {
+		return x.state < protocol.StateAcked && (s.Verb == protocol.SettledDead) == x.dying &&
+			(s.Lease != 0) == (x.state == protocol.StateLeased)
+	})
+	if after := r.q.Counts(); r.q.Floor() < end || n != after.Expired+after.Dead-before.Expired-before.Dead {
+		r.fatalf("a purge up to %d settled %d messages and left the floor at %d", end, n, r.q.Floor())
+	}
+}
+
 func (r *run) buryOrTrim() {
 	if r.IntN(2) == 0 {
 		base, end := r.stretch()
@@ -553,7 +566,7 @@ func randomRun(t *testing.T, c Config, seed, backlog uint64, steps int) {
 		do   func()
 	}{
 		{"extend", 16, r.extend}, {"lease", 24, r.lease}, {"settle", 40, r.settle}, {"tick", 12, r.tick}, {"expire", 2, r.expire},
-		{"bury or trim", 1, r.buryOrTrim}, {"died", 4, r.died1}, {"disconnect or resume", 2, r.come},
+		{"bury or trim", 1, r.buryOrTrim}, {"purge", 1, r.purge}, {"died", 4, r.died1}, {"disconnect or resume", 2, r.come},
 		{"restore", 1, func() { r.restart(false) }},
 	}
 	var lot []int

@@ -43,6 +43,8 @@ func TestAuditLogRecordsWhatHappened(t *testing.T) {
 			{protocol.OpScheduleCancel, "t", &protocol.ScheduleTicket{Index: 99}, ""},
 			{protocol.OpTopicTrim, "t", &protocol.TopicTrim{Partition: protocol.AllPartitions, To: protocol.At(99)}, ""},
 			{protocol.OpConfig, "", &operate.Config{Reload: true}, ""},
+			{protocol.OpSubscriptionPurge, "t", &protocol.SubscriptionPurge{Partition: protocol.AllPartitions, Name: "missing"}, ""},
+			{protocol.OpSubscriptionPurge, "t", &protocol.SubscriptionPurge{Partition: protocol.AllPartitions, Name: "q"}, `what=SUBSCRIPTION_PURGE on="t q"`},
 			{protocol.OpSubscriptionDelete, "t", &protocol.SubscriptionName{Name: "q"}, `what=SUBSCRIPTION_DELETE on="t q"`},
 			{protocol.OpCronPut, "t", &cronwire.Spec{Name: "c", Expression: "@daily"}, `what=CRON_PUT on="t c"`},
 			{protocol.OpCronPause, "t", &cronwire.Pause{Name: "c", Paused: true}, `what=CRON_PAUSE on="t c"`},

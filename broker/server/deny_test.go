@@ -156,7 +156,7 @@ func TestADenyHoldsForEveryOpcode(t *testing.T) {
 		classify(byKey, protocol.OpTopicCreate, protocol.OpTopicAlter, protocol.OpTopicDelete, protocol.OpTopicDescribe, protocol.OpTopicTrim, protocol.OpTopicCompact,
 			protocol.OpOffsets, protocol.OpCommit, protocol.OpCommitted, protocol.OpSeek, protocol.OpPeek, protocol.OpSubscriptionDelete, protocol.OpSubscriptionList,
 			protocol.OpSubscriptionShow, protocol.OpScheduleCancel, protocol.OpScheduleList, protocol.OpScheduleFireNow, protocol.OpScheduleMove, protocol.OpTrace)
-		classify(byKey, protocol.OpSubscriptionPause, protocol.OpSubscriptionResume, protocol.OpTopicBacklog)
+		classify(byKey, protocol.OpSubscriptionPause, protocol.OpSubscriptionResume, protocol.OpSubscriptionPurge, protocol.OpTopicBacklog)
 		classify(byKey, protocol.OpCronPut, protocol.OpCronList, protocol.OpCronPause, protocol.OpCronDelete)
 		classify(byKey, protocol.OpRoutes)
 		classify(byHandle, protocol.OpSubscribe, protocol.OpGroupSubscribe, protocol.OpProducerInit)

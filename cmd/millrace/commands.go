@@ -67,6 +67,7 @@ var commands = []cli.Command{
 	subs.Set,
 	subs.Pause,
 	subs.Resume,
+	subs.Purge,
 	subs.Rm,
 	groups.Ls,
 	groups.Show,

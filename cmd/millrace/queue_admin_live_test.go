@@ -188,3 +188,18 @@ func TestTraceTellsTheLifeOfAMessage(t *testing.T) {
 		}
 	})
 }
+
+func TestSubsPurgeAsksFirstAndAppearsInTraces(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		must(t, b, "", "subs", "create", "emails", "mailer")
+		must(t, b, "a\nb\n", "produce", "emails")
+		require.Equal(t, "would purge 2 messages from mailer of emails\n", must(t, b, "", "subs", "purge", "emails", "mailer", "--dry-run"))
+		got := talk(b, "", "subs", "purge", "emails", "mailer")
+		require.Equal(t, cli.ExitRuntime, got.code)
+		require.Contains(t, got.stderr, "nothing was done")
+		require.Equal(t, "purged 2 messages from mailer of emails\n", must(t, b, "mailer\n", "subs", "purge", "emails", "mailer"))
+		require.Regexp(t, `EXPIRED .*mailer.*purged`, must(t, b, "", "trace", "emails/0@1"))
+		require.Equal(t, 0.0, parsed(t, must(t, b, "", "subs", "purge", "emails", "mailer", "--yes", "-o", "json"))["purged"])
+	})
+}

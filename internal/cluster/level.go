@@ -37,3 +37,6 @@ func (n *Node) AcceptsEventIDs() bool { return n.allAtLevel(meta.LevelEventIDs) 
 
 // CanFreeIDs implements seam.IDFreer.
 func (f forwarding) CanFreeIDs() error { return f.n.requireLevel(meta.LevelFreeIDs) }
+
+// CheckPurge refuses a purge that the partitions led by older members would miss.
+func (f forwarding) CheckPurge() error { return f.n.requireLevel(meta.LevelPurge) }

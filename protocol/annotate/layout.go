@@ -112,7 +112,7 @@ var Messages = append([]MessageSpec{
 	{"TopicTrim", "removes whole segments before a position", []MessageField{
 		{"partition", "u32", "", "2^32 − 1 = all", nil},
 		{"to", "position", "", "the segment that contains it is kept", nil}}},
-	{"CleanupReply", "the result of a trim, or of the last finished compaction", []MessageField{
+	{"CleanupReply", "the result of a trim or a purge, or of the last finished compaction", []MessageField{
 		{"items", "list", "", "", []MessageField{
 			{"partition", "u32", "", "", nil},
 			{"status", "u16", "code", "of this partition, or of its last compaction", nil},
@@ -122,7 +122,7 @@ var Messages = append([]MessageSpec{
 			{"dirty", "u64", "", "bytes of sealed segments that were never compacted", nil},
 			{"sealed", "u64", "", "bytes of sealed segments", nil},
 			{"runs", "u32", "", "compactions finished since the broker started", nil},
-			{"records", "u64", "", "removed by the last one; for a trim, the offsets removed from the log and its archive", nil},
+			{"records", "u64", "", "removed by the last one; for a trim, the offsets removed from the log and its archive; for a purge, the messages settled", nil},
 			{"freed", "u64", "", "bytes", nil}}}}},
 	{"Offsets", "resolves positions in partitions of the topic in the key", []MessageField{
 		{"items", "list", "", "", []MessageField{
@@ -309,6 +309,9 @@ var Messages = append([]MessageSpec{
 			{"at", "u64", "time", "leased: deadline; retrying: next attempt", nil},
 			{"lease", "u64", "", "leased: the lease id", nil},
 			{"holder", "str", "", "leased: the consumer", nil}}}}},
+	{"SubscriptionPurge", "settles all unsettled messages of a subscription of the topic in the key", []MessageField{
+		{"partition", "u32", "", "2^32 − 1 = all", nil},
+		{"name", "str", "", "", nil}}},
 	{"SubscriptionName", "names a subscription of the topic in the key", []MessageField{
 		{"name", "str", "", "", nil},
 		{"partition", "u32", "", "SUBSCRIPTION_SHOW: the first partition to list", nil}}},

@@ -85,6 +85,8 @@ func routes() []*route {
 			newRoute("PATCH "+queue, "alterQueue", onQueue(protocol.OpSubscriptionCreate, protocol.RightCreate), "Change a queue's settings", withClient(alterQueue)),
 			newRoute("POST "+queue+"/pause", "pauseQueue", onQueue(protocol.OpSubscriptionPause, protocol.RightCreate), "Pause a queue\nNo message is leased until it is resumed. Existing leases can still be settled.", withClient(pauseQueue)),
 			newRoute("POST "+queue+"/resume", "resumeQueue", onQueue(protocol.OpSubscriptionResume, protocol.RightCreate), "Resume a paused queue", withClient(resumeQueue)),
+			newRoute("POST "+queue+"/purge", "purgeQueue", onQueue(protocol.OpSubscriptionPurge, protocol.RightDelete), "Discard a queue's unsettled messages\nThey count as expired, and their receipts fail with LEASE_LOST. "+
+				"They stay in the topic and in other queues. Delayed messages that are not due yet are kept.", withClient(purgeQueue)),
 			newRoute("DELETE "+queue, "deleteQueue", onQueue(protocol.OpSubscriptionDelete, protocol.RightDelete), "Delete a queue\nIts messages stay in the topic.", withClient(deleteQueue))),
 		tagged("topics",
 			newRoute("GET /v1/topics", "listTopics", onSomeTopic(protocol.OpTopicList), "List topics", withClient(listTopics)),

@@ -13,6 +13,7 @@ const (
 	LevelRelayMark Level = 2 // no new command: leaders mark the topics that decide transactions for other topics
 	LevelEventIDs  Level = 2 // no new command: the HTTP API accepts event ids that name a topic or a time
 	LevelFreeIDs   Level = 2 // no new command: leaders apply CANCEL records that free message IDs
+	LevelPurge     Level = 2 // no new command: leaders serve SUBSCRIPTION_PURGE
 	CurrentLevel         = LevelArchives
 )
 

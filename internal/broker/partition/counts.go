@@ -20,6 +20,7 @@ type Counts struct {
 	Settles           atomic.Uint64 // items
 	SettleRefusals    atomic.Uint64
 	Outcomes          outcomes
+	Purged            atomic.Uint64 // messages; Outcomes does not count them as expired
 	Unlaned           atomic.Uint64 // messages whose priority a queue had no room to track
 	Dead, DeadLetters atomic.Uint64
 	DeadLetterErrors  atomic.Uint64
@@ -75,7 +76,7 @@ type outcomes [protocol.SettledLost + 1]atomic.Uint64
 func (o *outcomes) add(items []protocol.Settled) {
 	var n [protocol.SettledLost + 1]uint64
 	for i := range items {
-		if v := items[i].Verb; v <= protocol.SettledLost {
+		if v := items[i].Verb; v <= protocol.SettledLost && (v != protocol.SettledExpired || items[i].Reason != queue.ReasonPurged) {
 			n[v] += uint64(items[i].Records)
 		}
 	}

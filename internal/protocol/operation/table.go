@@ -39,6 +39,7 @@ var Table = []Row{
 	{0x59, "SUBSCRIPTION_PAUSE", Service, 0, Read, Topic, CreateGroup, Changes, Local, Always, "key topic, SubscriptionName", ""},
 	{0x5A, "SUBSCRIPTION_RESUME", Service, 0, Read, Topic, CreateGroup, Changes, Local, Always, "key topic, SubscriptionName", ""},
 	{0x5B, "TOPIC_BACKLOG", Service, 0, Describe, Topic, NoName, Unaudited, Merged, Always, "key topic", "Backlog"},
+	{0x5C, "SUBSCRIPTION_PURGE", Service, 0, Read, Topic, DeleteGroup, Destroys, EachPartition, Never, "key topic, SubscriptionPurge", "CleanupReply with partition, status and records, when it is durable"},
 	{0x60, "SCHEDULE_CANCEL", Service, 0b01, Write, Topic, NoName, Destroys, OnePartition, Never, "key topic, ScheduleTicket", "ScheduleReply"},
 	{0x61, "SCHEDULE_LIST", Service, 0, Describe, Topic, NoName, Unaudited, OnePartition, Always, "key topic, ScheduleList", "ScheduleListReply"},
 	{0x62, "SCHEDULE_FIRE_NOW", Service, 0, Write, Topic, NoName, Unaudited, OnePartition, Never, "key topic, ScheduleTicket", "ScheduleReply"},

@@ -1,0 +1,28 @@
+package queue
+
+import "github.com/millrace-mq/millrace/protocol"
+
+// ReasonPurged is the reason that Purge records.
+const ReasonPurged = "purged"
+
+// Purge settles the unsettled messages below end, oldest first, and ends their leases. They count as expired and get
+// no dead letter. Those that were already dying count as dead, the only outcome that a replay accepts for them.
+//
+// Bounds: it stops when rec has RecordItems. The owner calls it again while Floor is below end.
+func (q *Queue) Purge(end uint64, now int64, rec *protocol.SettleRecord) (purged uint64) {
+	q.sweep(q.floor, end, anything, rec, func(p *piece) {
+		s := protocol.Settled{Verb: protocol.SettledExpired, Base: p.base, Records: uint32(p.end - p.base), Attempts: p.attempts,
+			At: uint64(now), Reason: ReasonPurged}
+		switch p.state {
+		case stateLease:
+			s.Lease = p.hold.id
+		case stateDeath:
+			s.Verb = protocol.SettledDead
+		}
+		purged += p.end - p.base
+		q.detach(p)
+		q.become(&s, p)
+		note(rec, &s)
+	})
+	return purged
+}

@@ -1,0 +1,42 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/millrace-mq/millrace/internal/base/plural"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// PurgeSubscription durably settles a subscription's ready, leased and retrying messages in all partitions, and returns
+// their number. They count as expired, get no dead letter, and stay in the topic and in other subscriptions. Settling
+// one of them later fails with protocol.LeaseLost. Delayed messages that are not due yet are kept.
+//
+// Errors: protocol.UnknownTopic, protocol.UnknownSubscription; protocol.Unsupported while a broker has version 0.2.0
+// or older; protocol.UnknownOutcome; the code of the first partition that failed, with the number purged in the others.
+// The request is not repeated after an unknown outcome, because that would also purge newer messages.
+func (c *Client) PurgeSubscription(ctx context.Context, topic, name string) (purged uint64, err error) {
+	if err := protocol.ValidGroup(name); err != nil {
+		return 0, err
+	}
+	items, err := c.cleanup(ctx, protocol.OpSubscriptionPurge, 0, topic, &protocol.SubscriptionPurge{Partition: protocol.AllPartitions, Name: name})
+	for _, it := range items {
+		purged += it.Records
+	}
+	partitions := len(items)
+	if failed := slices.DeleteFunc(items, func(it protocol.CleanupItem) bool { return it.Status == protocol.OK }); len(failed) > 0 {
+		e := &protocol.Error{Code: failed[0].Status, Hint: "repeat it to purge the rest",
+			Detail: fmt.Sprintf("the purge of %s of %s failed in %d of %s, first in partition %d; %s purged",
+				name, topic, len(failed), plural.Count(partitions, "partition"), failed[0].Partition, plural.Count(purged, "message"))}
+		if e.Code == protocol.UnknownSubscription && len(failed) == partitions {
+			e.Detail, e.Hint = fmt.Sprintf("topic %s has no subscription %q", topic, name), ""
+		}
+		err = e
+	}
+	if errors.Is(err, protocol.Unsupported) && purged == 0 {
+		err = &protocol.Error{Code: protocol.Unsupported, Detail: "nothing was purged: every broker must be newer than version 0.2.0", Hint: "upgrade all nodes first"}
+	}
+	return purged, err
+}

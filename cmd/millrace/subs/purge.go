@@ -1,0 +1,62 @@
+package subs
+
+import (
+	"context"
+	"flag"
+	"fmt"
+	"io"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+)
+
+// Purge is the verb subs purge.
+var Purge = cli.Command{
+	Name:    "subs purge",
+	Args:    "TOPIC QUEUE",
+	MinArgs: 2, MaxArgs: 2,
+	Summary: "Discard a subscription's unsettled messages",
+	Help: "Ready, leased and retrying messages count as expired and get no dead letter. They stay in the topic and in other subscriptions. " +
+		"A worker's later ack gets LEASE_LOST. Delayed messages that are not due yet are kept. Asks for the subscription's name on " +
+		"standard input, unless --yes is given. --dry-run shows what would be purged.",
+	Prepare:  `millrace topics create emails; millrace subs create emails mailer`,
+	Examples: `millrace subs purge emails mailer --yes # workers continue with new messages`,
+	Setup: func(fs *flag.FlagSet) cli.RunFunc {
+		agree := verb.ConsentFlags(fs, "purged")
+		return func(ctx context.Context, c *cli.Call) error {
+			return verb.WithClient(ctx, c, func(cl *client.Client) error { return purge(ctx, c, cl, agree) })
+		}
+	},
+}
+
+// purgeFacts is what "subs purge" did or would do.
+type purgeFacts struct {
+	Topic        string `json:"topic"`
+	Subscription string `json:"subscription"`
+	Purged       uint64 `json:"purged"`
+	DryRun       bool   `json:"dry_run"`
+}
+
+func purge(ctx context.Context, c *cli.Call, cl *client.Client, agree *verb.Consent) error {
+	topic, name := c.Args[0], c.Args[1]
+	info, err := cl.DescribeSubscription(ctx, topic, name)
+	if err != nil {
+		return verb.AdviseSubscription(topic, name, err)
+	}
+	n := info.Counts
+	facts := purgeFacts{topic, name, n.Ready + n.Leased + n.Retrying, agree.Dry}
+	ok, err := agree.Ask(c, name, fmt.Sprintf("This discards %s of the subscription %s of %s (%d ready, %d leased, %d retrying), and any that arrive before you answer.",
+		cli.Plural(int(facts.Purged), "unsettled message"), name, topic, n.Ready, n.Leased, n.Retrying))
+	if err != nil {
+		return err
+	}
+	if ok {
+		if facts.Purged, err = cl.PurgeSubscription(ctx, topic, name); err != nil {
+			return err
+		}
+	}
+	return c.Object(facts, func(w io.Writer) {
+		fmt.Fprintf(w, "%s %s from %s of %s\n", agree.Verb("purged", "would purge"), cli.Plural(int(facts.Purged), "message"), name, topic)
+	})
+}
