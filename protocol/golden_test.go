@@ -3,6 +3,7 @@ package protocol_test
 import (
 	"testing"
 
+	"github.com/millrace-mq/millrace/internal/broker/txnstate"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	. "github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/wiretest"
@@ -202,7 +203,7 @@ func controlVectors() []vector {
 	_ = shares.Add(txn.Target{Topic: "audit", ID: 4, Partition: 1}, Prelude{}, nil, []byte("paid"), nil) // it fits
 	share := shares.Shares()[0]
 	done, _ := txn.AppendDone(nil, []txn.Done{{Target: share.Target, Serial: at}})
-	relay, _ := new(txn.Marks).Missing(&txn.Delivery{Source: txn.Source{Topic: 3}, Parcels: []txn.Parcel{{Serial: at, Frames: share.Frames}}}) // nothing is delayed
+	relay, _ := new(txnstate.Marks).Missing(&txn.Delivery{Source: txn.Source{Topic: 3}, Parcels: []txn.Parcel{{Serial: at, Frames: share.Frames}}}) // nothing is delayed
 	return []vector{
 		{"control-noop", "begins a term; takes a place in the log and no offset", data{Timestamp: at, Offset: 5000, Prelude: Prelude{Opcode: ControlNoop}, Index: 904, Term: 2}},
 		{"control-offset", "positions that two groups committed", data{Timestamp: at, Offset: 5000, Prelude: Prelude{Opcode: ControlOffset},
