@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"iter"
 	"path"
 	"slices"
 	"sync/atomic"
@@ -40,8 +41,12 @@ type topicCatalog interface {
 	// deletedTopics reduces ids to those of topics that are certainly deleted.
 	deletedTopics(ctx context.Context, ids map[uint64]bool) map[uint64]bool
 
-	// These are called with t.subs.mu held. A member releases it while it waits for the cluster.
-	syncSubscriptions(ctx context.Context, t *Topic) error
+	// edit calls change and, if that succeeds, read with t.subs.mu held. read may be nil. A member calls change without
+	// the lock, so that a hung disk on this node does not block a change of the metadata.
+	edit(t *Topic, change, read func() error) error
+	// These are called within change. A member returns copies from the metadata.
+	subscription(t *Topic, name string) *subscription // nil if there is none
+	subscriptions(t *Topic) iter.Seq[*subscription]
 	createSubscription(ctx context.Context, t *Topic, full protocol.SubscriptionSpec) error
 	alterSubscription(ctx context.Context, t *Topic, s *subscription, full protocol.SubscriptionSpec) error
 	pauseSubscription(ctx context.Context, t *Topic, s *subscription, paused bool) error
@@ -59,10 +64,9 @@ type topicCatalog interface {
 // standalone is the topicCatalog that is stored in the TOPIC files and the partitions' logs.
 type standalone struct{ *Broker }
 
-func (standalone) replicated() bool                                { return false }
-func (standalone) marksRelays() bool                               { return true }
-func (standalone) sync(context.Context) error                      { return nil }
-func (standalone) syncSubscriptions(context.Context, *Topic) error { return nil }
+func (standalone) replicated() bool           { return false }
+func (standalone) marksRelays() bool          { return true }
+func (standalone) sync(context.Context) error { return nil }
 
 // load reads the catalog and opens every partition.
 func (b *Broker) load() error {

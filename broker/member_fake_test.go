@@ -38,6 +38,7 @@ type scriptedNode struct {
 	c       *scriptedCluster
 	host    seam.Host
 	lagging bool     // it applies metadata only when it syncs or proposes
+	hung    bool     // it applies no metadata
 	backlog []func() // guarded by c.mu
 }
 
@@ -80,6 +81,9 @@ func (n *scriptedNode) Sync(context.Context) error {
 }
 
 func (n *scriptedNode) catchUp() {
+	if n.hung {
+		return
+	}
 	for _, apply := range n.backlog {
 		apply()
 	}
@@ -119,6 +123,9 @@ func (n *scriptedNode) Propose(_ context.Context, command meta.Command) error {
 		for i := range t.Partitions {
 			c.startGroup(t, uint32(i))
 		}
+	}
+	if n.hung {
+		return &protocol.Error{Code: protocol.UnknownOutcome}
 	}
 	return nil
 }

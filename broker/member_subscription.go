@@ -2,6 +2,7 @@ package broker
 
 import (
 	"context"
+	"iter"
 	"slices"
 	"time"
 
@@ -28,7 +29,7 @@ func (t *Topic) applySubscriptions(mt *meta.Topic) {
 	for _, ms := range mt.Subscriptions {
 		s := t.subscriptionOf(ms.Generation)
 		if s == nil {
-			s = &subscription{generation: ms.Generation, name: ms.Spec.Name, created: ms.Created}
+			s = subscriptionFrom(&ms)
 			s.used.Store(t.broker.Steady())
 			t.subs.add(s)
 		}
@@ -97,20 +98,38 @@ func (m *member) Reconcile(ctx context.Context, id meta.PartitionID) error {
 	return t.Partitions()[id.Partition].finishReconciling(ctx)
 }
 
-// release unlocks mu for a wait for the cluster, and returns the function that locks it again.
-func (l *subscriptions) release() (relock func()) {
-	l.mu.Unlock()
-	return l.mu.Lock
+func (m *member) edit(t *Topic, change, read func() error) error {
+	if err := change(); err != nil || read == nil {
+		return err
+	}
+	t.subs.mu.Lock()
+	defer t.subs.mu.Unlock()
+	return read()
 }
 
-func (m *member) syncSubscriptions(ctx context.Context, t *Topic) error {
-	defer t.subs.release()()
-	return m.sync(ctx)
+func subscriptionFrom(s *meta.Subscription) *subscription {
+	return &subscription{generation: s.Generation, name: s.Spec.Name, created: s.Created, spec: s.Spec}
+}
+
+func (m *member) subscription(t *Topic, name string) *subscription {
+	if s := t.meta.Load().Subscription(name); s != nil {
+		return subscriptionFrom(s)
+	}
+	return nil
+}
+
+func (m *member) subscriptions(t *Topic) iter.Seq[*subscription] {
+	return func(yield func(*subscription) bool) {
+		for _, s := range t.meta.Load().Subscriptions {
+			if !yield(subscriptionFrom(&s)) {
+				return
+			}
+		}
+	}
 }
 
 // createSubscription resolves the start at each leader, commits the subscription and has the leaders append it.
 func (m *member) createSubscription(ctx context.Context, t *Topic, full protocol.SubscriptionSpec) error {
-	defer t.subs.release()()
 	c := meta.CreateSubscription{Topic: t.id, Created: uint64(m.Now()), Spec: full}
 	if full.From.Kind != protocol.PositionStart {
 		replies, err := m.callAll(ctx, t, &leaderRequest{Op: opResolve, Position: full.From})
@@ -139,7 +158,6 @@ func (m *member) awaitLeaders(ctx context.Context, t *Topic, r *leaderRequest) {
 
 // commitChange commits a change of an existing subscription, and has the leaders append it.
 func (m *member) commitChange(ctx context.Context, t *Topic, c meta.Command) error {
-	defer t.subs.release()()
 	err := m.propose(ctx, t.name, c)
 	if err == nil {
 		m.awaitLeaders(ctx, t, &leaderRequest{Op: opReconcile, Sync: true})
@@ -161,7 +179,6 @@ func (m *member) dropSubscription(ctx context.Context, t *Topic, s *subscription
 
 // idle is true only on the metadata leader, and only if the leader of every partition reports s idle.
 func (m *member) idle(ctx context.Context, t *Topic, s *subscription, limit time.Duration) (bool, error) {
-	defer t.subs.release()()
 	if !m.cluster.Coordinates() {
 		return false, nil
 	}

@@ -280,6 +280,38 @@ func TestAnIdleSubscriptionIsRemovedOnlyIfEveryLeaderFindsItIdle(t *testing.T) {
 	})
 }
 
+// An append to a hung disk holds subs.mu. A change that waits for the lock makes this test time out.
+func TestANodeWhoseDiskHangsStillCommitsChangesOfSubscriptions(t *testing.T) {
+	scripted(t, func(t *testing.T, c *scriptedCluster) {
+		ctx, n := t.Context(), c.nodes[0]
+		c.create("t").failOver(1, 0)
+		put := func(name string, flags uint16, timeout uint64) error {
+			_, err := n.CreateSubscription(ctx, "t", group(name, uint64(protocol.SettingDisconnectTimeout), timeout), flags)
+			return err
+		}
+		require.NoError(t, errors.Join(put("paused", 0, 0), put("altered", 0, 0), put("deleted", 0, 0), put("idle", 0, 60_000)))
+		elapse(2 * time.Minute)
+		topic, err := n.Topic("t")
+		require.NoError(t, err)
+		n.hung = true
+		topic.subs.mu.Lock()
+		defer topic.subs.mu.Unlock()
+
+		require.ErrorIs(t, n.PauseSubscription(ctx, "t", "paused", true), protocol.UnknownOutcome)
+		require.ErrorIs(t, put("altered", protocol.SubscriptionAlter, 70_000), protocol.UnknownOutcome)
+		require.ErrorIs(t, put("created", 0, 0), protocol.UnknownOutcome)
+		require.ErrorIs(t, n.DeleteSubscription(ctx, "t", "deleted"), protocol.UnknownOutcome)
+		topic.dropIdle(ctx)
+
+		committed := c.state.Topic("t")
+		require.True(t, committed.Subscription("paused").Spec.Settings.Paused())
+		require.EqualValues(t, 70_000, committed.Subscription("altered").Spec.Settings.Get(protocol.SettingDisconnectTimeout))
+		require.NotNil(t, committed.Subscription("created"))
+		require.Nil(t, committed.Subscription("deleted"))
+		require.Nil(t, committed.Subscription("idle"))
+	})
+}
+
 // The request of a deposed leader reaches the dead-letter topic before or after that of its successor.
 func TestADeadMessageHasOneLetterWhenTwoLeadersSendIt(t *testing.T) {
 	for _, order := range []string{"reply lost", "request late"} {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"maps"
 	"slices"
 	"strings"
@@ -67,43 +68,59 @@ func (l *subscriptions) remove(s *subscription) {
 	l.count.Store(int32(len(l.byName)))
 }
 
-// named returns the subscription of a name; mu is held.
-func (t *Topic) named(name string) (*subscription, error) {
-	if s := t.subs.byName[name]; s != nil {
-		return s, nil
+func (standalone) edit(t *Topic, change, read func() error) error {
+	t.subs.mu.Lock()
+	defer t.subs.mu.Unlock()
+	if err := change(); err != nil || read == nil {
+		return err
 	}
-	return nil, partition.NoSubscription(t.name, name)
+	return read()
 }
 
-// findSubscription is named, but syncs before it reports that there is none.
-func (t *Topic) findSubscription(ctx context.Context, name string) (*subscription, error) {
-	if t.subs.byName[name] == nil {
-		if err := t.broker.catalog.syncSubscriptions(ctx, t); err != nil {
-			return nil, err
+func (standalone) subscription(t *Topic, name string) *subscription { return t.subs.byName[name] }
+func (standalone) subscriptions(t *Topic) iter.Seq[*subscription]   { return maps.Values(t.subs.byName) }
+
+// withSubscription calls change as topicCatalog.edit does, and then read for the subscription of a name, with mu held.
+func (t *Topic) withSubscription(name string, change func() error, read func(*subscription) error) error {
+	return t.broker.catalog.edit(t, change, func() error {
+		if s := t.subs.byName[name]; s != nil {
+			return read(s)
 		}
+		return partition.NoSubscription(t.name, name)
+	})
+}
+
+// syncIfMissing syncs unless this node knows the subscription. It is called within an edit.
+func (t *Topic) syncIfMissing(ctx context.Context, name string) error {
+	if t.broker.catalog.subscription(t, name) != nil {
+		return nil
 	}
-	return t.named(name)
+	return t.broker.catalog.sync(ctx)
 }
 
 // subscribe returns the subscription that spec names, and creates it when it may.
 func (t *Topic) subscribe(ctx context.Context, spec *protocol.SubscriptionSpec, create bool) (s *subscription, created bool, err error) {
-	t.subs.mu.Lock()
-	defer t.subs.mu.Unlock()
-	return t.subscribeLocked(ctx, spec, create)
+	err = t.withSubscription(spec.Name, func() (err error) {
+		if err = t.syncIfMissing(ctx, spec.Name); err == nil && create {
+			created, err = t.createIfMissing(ctx, spec)
+		}
+		return err
+	}, func(found *subscription) error {
+		s = found
+		return t.differs(s, spec)
+	})
+	return s, created, err
 }
 
-func (t *Topic) subscribeLocked(ctx context.Context, spec *protocol.SubscriptionSpec, create bool) (s *subscription, created bool, err error) {
-	s, err = t.findSubscription(ctx, spec.Name)
-	if create && errors.Is(err, protocol.UnknownSubscription) {
-		err = t.createSubscription(ctx, spec)
-		if created = err == nil; created || errors.Is(err, protocol.Exists) { // Exists: created through another node
-			s, err = t.findSubscription(ctx, spec.Name)
-		}
+// createIfMissing creates a subscription unless its name exists. It is called within an edit.
+func (t *Topic) createIfMissing(ctx context.Context, spec *protocol.SubscriptionSpec) (created bool, err error) {
+	if t.broker.catalog.subscription(t, spec.Name) != nil {
+		return false, nil
 	}
-	if err != nil {
-		return nil, false, err
+	if err = t.createSubscription(ctx, spec); errors.Is(err, protocol.Exists) { // created through another node
+		return false, t.broker.catalog.sync(ctx)
 	}
-	return s, created, t.differs(s, spec)
+	return err == nil, err
 }
 
 // differs returns an error if spec names a setting that differs from the existing subscription's. mu is held.
@@ -161,7 +178,7 @@ func (t *Topic) complete(spec *protocol.SubscriptionSpec) (protocol.Subscription
 	return full, nil
 }
 
-// createSubscription creates a subscription with the defaults that spec omits; mu is held.
+// createSubscription creates a subscription with the defaults that spec omits. It is called within an edit.
 func (t *Topic) createSubscription(ctx context.Context, spec *protocol.SubscriptionSpec) error {
 	full, err := t.complete(spec)
 	if err != nil {
@@ -247,33 +264,34 @@ func (b *Broker) CreateSubscription(ctx context.Context, topic string, spec *pro
 	if err != nil {
 		return info, err
 	}
-	t.subs.mu.Lock()
-	defer t.subs.mu.Unlock()
-	if err := b.catalog.syncSubscriptions(ctx, t); err != nil {
-		return info, err
-	}
-	switch s := t.subs.byName[spec.Name]; {
-	case s != nil && flags&protocol.SubscriptionAlter != 0:
-		err = t.alterSubscription(ctx, s, spec)
-	case flags&(protocol.SubscriptionIfMissing|protocol.SubscriptionAlter) != 0:
-		_, _, err = t.subscribeLocked(ctx, spec, true)
-	case s != nil:
-		err = &protocol.Error{Code: protocol.Exists, Detail: fmt.Sprintf("subscription %s of topic %s", spec.Name, t.name),
-			Hint: fmt.Sprintf("change it with: millrace subs set %s %s NAME=VALUE", t.name, spec.Name)}
-	default:
-		err = t.createSubscription(ctx, spec)
-	}
-	if err != nil {
-		return info, err
-	}
-	s, err := t.named(spec.Name) // another node may have deleted it again
-	if err == nil {
+	mustMatch := false
+	err = t.withSubscription(spec.Name, func() error {
+		if err := b.catalog.sync(ctx); err != nil {
+			return err
+		}
+		switch s := b.catalog.subscription(t, spec.Name); {
+		case s != nil && flags&protocol.SubscriptionAlter != 0:
+			return t.alterSubscription(ctx, s, spec)
+		case flags&(protocol.SubscriptionIfMissing|protocol.SubscriptionAlter) != 0:
+			created, err := t.createIfMissing(ctx, spec)
+			mustMatch = !created
+			return err
+		case s != nil:
+			return &protocol.Error{Code: protocol.Exists, Detail: fmt.Sprintf("subscription %s of topic %s", spec.Name, t.name),
+				Hint: fmt.Sprintf("change it with: millrace subs set %s %s NAME=VALUE", t.name, spec.Name)}
+		}
+		return t.createSubscription(ctx, spec)
+	}, func(s *subscription) error {
+		if err := t.differs(s, spec); mustMatch && err != nil {
+			return err
+		}
 		info = t.describe(s, protocol.MaxSubscriptionPartitions)
-	}
+		return nil
+	})
 	return info, err
 }
 
-// alterSubscription changes the settings that changes names; mu is held.
+// alterSubscription changes the settings that changes names. It is called within an edit.
 func (t *Topic) alterSubscription(ctx context.Context, s *subscription, changes *protocol.SubscriptionSpec) error {
 	next := s.spec
 	next.Settings = slices.Clone(next.Settings)
@@ -318,22 +336,21 @@ func (b *Broker) DeleteSubscription(ctx context.Context, topic, name string) err
 	return b.changeSubscription(ctx, topic, name, b.catalog.dropSubscription)
 }
 
-// changeSubscription calls change for an existing subscription, with mu held and the table up to date.
+// changeSubscription calls change for an existing subscription, within an edit and after a sync.
 func (b *Broker) changeSubscription(ctx context.Context, topic, name string, change func(context.Context, *Topic, *subscription) error) error {
 	t, err := b.Topic(topic)
 	if err != nil {
 		return err
 	}
-	t.subs.mu.Lock()
-	defer t.subs.mu.Unlock()
-	if err := b.catalog.syncSubscriptions(ctx, t); err != nil {
-		return err
-	}
-	s, err := t.named(name)
-	if err != nil {
-		return err
-	}
-	return change(ctx, t, s)
+	return b.catalog.edit(t, func() error {
+		if err := b.catalog.sync(ctx); err != nil {
+			return err
+		}
+		if s := b.catalog.subscription(t, name); s != nil {
+			return change(ctx, t, s)
+		}
+		return partition.NoSubscription(t.name, name)
+	}, nil)
 }
 
 // dropSubscription counts s as gone once any partition has removed it: a start finishes what was interrupted.
@@ -352,22 +369,25 @@ func (standalone) dropSubscription(ctx context.Context, t *Topic, s *subscriptio
 
 // dropIdle removes the subscriptions that have had no consumer for their disconnect timeout.
 func (t *Topic) dropIdle(ctx context.Context) {
-	t.subs.mu.Lock()
-	defer t.subs.mu.Unlock()
-	for _, s := range t.subs.byName {
-		limit := catalog.Millis(s.spec.Settings.Get(protocol.SettingDisconnectTimeout))
-		if limit == 0 || s.spec.Settings.Paused() {
-			continue
+	c := t.broker.catalog
+	drop := func() error {
+		for s := range c.subscriptions(t) {
+			limit := catalog.Millis(s.spec.Settings.Get(protocol.SettingDisconnectTimeout))
+			if limit == 0 || s.spec.Settings.Paused() {
+				continue
+			}
+			if idle, err := c.idle(ctx, t, s, limit); err != nil {
+				return err
+			} else if !idle {
+				continue
+			}
+			if err := c.dropSubscription(ctx, t, s); err != nil {
+				t.broker.log.Error("cannot remove an idle subscription", "topic", t.name, "subscription", s.name, "error", err)
+			}
 		}
-		if idle, err := t.broker.catalog.idle(ctx, t, s, limit); err != nil {
-			return
-		} else if !idle {
-			continue
-		}
-		if err := t.broker.catalog.dropSubscription(ctx, t, s); err != nil {
-			t.broker.log.Error("cannot remove an idle subscription", "topic", t.name, "subscription", s.name, "error", err)
-		}
+		return nil
 	}
+	_ = c.edit(t, drop, nil) // the next round tries again
 }
 
 func (b standalone) idle(_ context.Context, t *Topic, s *subscription, limit time.Duration) (bool, error) {

@@ -55,13 +55,13 @@ func (t *Topic) Subscriptions(m *protocol.SubscriptionList, shown func(name stri
 //
 // Errors: protocol.UnknownSubscription.
 func (t *Topic) Subscription(m *protocol.SubscriptionName) (info protocol.SubscriptionInfo, err error) {
-	t.subs.mu.Lock()
-	defer t.subs.mu.Unlock()
-	s, err := t.findSubscription(context.Background(), m.Name)
+	err = t.withSubscription(m.Name, func() error { return t.syncIfMissing(context.Background(), m.Name) }, func(s *subscription) error {
+		info = t.describe(s, protocol.MaxPartitions)
+		return nil
+	})
 	if err != nil {
 		return info, err
 	}
-	info = t.describe(s, protocol.MaxPartitions)
 	list := info.Partitions
 	for len(list) > 0 && list[0].Partition < m.Partition {
 		list = list[1:]
