@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
-	"github.com/millrace-mq/millrace/internal/broker/leadercall"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
@@ -55,7 +54,7 @@ type topicCatalog interface {
 	idle(ctx context.Context, t *Topic, s *subscription, limit time.Duration) (bool, error)
 
 	// call has the leader of partition n serve r.
-	call(ctx context.Context, t *Topic, n uint32, repeat leadercall.Repeat, r *leaderRequest) (leaderReply, error)
+	call(ctx context.Context, t *Topic, n uint32, r *leaderRequest) (leaderReply, error)
 	relay(ctx context.Context, to txn.Target, d *txn.Delivery) error // a partition.Relay
 	letters(t *Topic) partition.DeadLetterTopic
 	letterMark(p *Partition) uint64 // where the dead letters in p end

@@ -4,7 +4,6 @@ import (
 	"context"
 
 	"github.com/millrace-mq/millrace/internal/broker/cron"
-	"github.com/millrace-mq/millrace/internal/broker/leadercall"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 )
 
@@ -28,7 +27,7 @@ func (b internals) SetCronOwners(o cron.Owners) { b.rt.SetCronOwners(o) }
 
 // AppendOccurrences passes frames to partition n, which another node may lead.
 func (t topicHooks) AppendOccurrences(ctx context.Context, n uint32, frames []byte) error {
-	_, err := t.broker.catalog.call(ctx, t.Topic, n, leadercall.Repeatable, &leaderRequest{Op: opAppendOccurrences, Partitions: int(n) + 1, frames: frames})
+	_, err := t.broker.catalog.call(ctx, t.Topic, n, &leaderRequest{Op: opAppendOccurrences, Partitions: int(n) + 1, frames: frames})
 	return err
 }
 

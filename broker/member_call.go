@@ -14,7 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// leaderOp is what one broker asks of the broker that leads a partition. Each can be repeated safely.
+// leaderOp is what one broker asks of the broker that leads a partition.
 type leaderOp string
 
 const (
@@ -33,6 +33,16 @@ const (
 	opReceive  leaderOp = "receive"  // partition.Partition.Receive
 	opRelease  leaderOp = "release"  // partition.Partition.ReleaseTransactions
 )
+
+func (o leaderOp) repeat() leadercall.Repeat {
+	switch o {
+	case opTransact: // only the client knows whether the transaction can be repeated
+		return leadercall.Once
+	case opResolve, opIdle, opOwnerEpoch, opEnd, opFindLetters, opAdmit:
+		return leadercall.ReadOnly
+	}
+	return leadercall.Repeatable
+}
 
 // leaderRequest travels as one line of JSON, followed by the frames.
 type leaderRequest struct {
@@ -63,11 +73,12 @@ type leaderReply struct {
 }
 
 // call looks for a leader until ctx ends. A request that is sent once does so for a second, because its client retries.
-func (m *member) call(ctx context.Context, t *Topic, n uint32, repeat leadercall.Repeat, r *leaderRequest) (reply leaderReply, err error) {
-	policy := leadercall.Policy{GiveUp: func(_, _ error) error {
+func (m *member) call(ctx context.Context, t *Topic, n uint32, r *leaderRequest) (reply leaderReply, err error) {
+	policy := leadercall.Policy{GiveUp: func(error) error {
 		return &protocol.Error{Code: protocol.NoQuorum, Hint: "see millrace cluster status",
 			Detail: fmt.Sprintf("partition %d of topic %s has no leader that this node can reach", n, t.name)}
 	}}
+	repeat := r.Op.repeat()
 	if repeat == leadercall.Once {
 		policy = leadercall.Policy{Patience: time.Second}
 	}
@@ -84,7 +95,7 @@ func (m *member) call(ctx context.Context, t *Topic, n uint32, repeat leadercall
 	return reply, err
 }
 
-func (standalone) call(ctx context.Context, t *Topic, n uint32, _ leadercall.Repeat, r *leaderRequest) (leaderReply, error) {
+func (standalone) call(ctx context.Context, t *Topic, n uint32, r *leaderRequest) (leaderReply, error) {
 	return t.serve(ctx, n, r)
 }
 
@@ -96,7 +107,7 @@ func (m *member) callAll(ctx context.Context, t *Topic, r *leaderRequest) ([]lea
 	parts := t.Partitions()
 	replies := make([]leaderReply, len(parts))
 	return replies, each(parts, func(p *Partition) (err error) {
-		replies[p.number], err = m.call(ctx, t, p.number, leadercall.Repeatable, r)
+		replies[p.number], err = m.call(ctx, t, p.number, r)
 		return err
 	})
 }
@@ -182,7 +193,7 @@ func (l clusterLetters) call(ctx context.Context, timeout time.Duration, n uint3
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	r.Partitions, r.Origins = len(l.meta.Partitions), len(l.meta.Origins)
-	return l.topic.broker.catalog.call(ctx, l.topic, n, leadercall.Repeatable, &r)
+	return l.topic.broker.catalog.call(ctx, l.topic, n, &r)
 }
 
 func (l clusterLetters) End(ctx context.Context, n uint32) (uint64, error) {

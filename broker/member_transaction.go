@@ -5,7 +5,6 @@ import (
 	"errors"
 	"maps"
 
-	"github.com/millrace-mq/millrace/internal/broker/leadercall"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
@@ -39,7 +38,7 @@ func (m *member) deliver(ctx context.Context, to txn.Target, d *txn.Delivery) er
 			return err
 		}
 	}
-	_, err := m.call(ctx, t, to.Partition, leadercall.Repeatable, &leaderRequest{Op: opReceive, Partitions: int(to.Partition) + 1, frames: d.AppendTo(nil)})
+	_, err := m.call(ctx, t, to.Partition, &leaderRequest{Op: opReceive, Partitions: int(to.Partition) + 1, frames: d.AppendTo(nil)})
 	return err
 }
 

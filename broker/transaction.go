@@ -5,7 +5,6 @@ import (
 	"errors"
 	"slices"
 
-	"github.com/millrace-mq/millrace/internal/broker/leadercall"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
@@ -25,8 +24,8 @@ func (b internals) Transact(ctx context.Context, topic string, m *txn.Request, e
 		return atTopic(topic, ErrDeleted)
 	}
 	p, err := t.Partition(m.Partition)
-	if errors.Is(err, protocol.NotLeader) { // only the client knows whether the transaction can be repeated
-		_, err = b.catalog.call(ctx, t, m.Partition, leadercall.Once, &leaderRequest{Op: opTransact, Partitions: len(t.Partitions()), frames: encoded})
+	if errors.Is(err, protocol.NotLeader) {
+		_, err = b.catalog.call(ctx, t, m.Partition, &leaderRequest{Op: opTransact, Partitions: len(t.Partitions()), frames: encoded})
 		return err
 	}
 	if err != nil {
@@ -74,7 +73,7 @@ func (b *Broker) admitShare(ctx context.Context, s *txn.Share) error {
 		ctx, cancel := context.WithTimeout(ctx, clusterTimeout)
 		defer cancel()
 		run.Bytes = nil
-		_, err = b.catalog.call(ctx, t, p.number, leadercall.Repeatable, &leaderRequest{Op: opAdmit, Partitions: len(t.Partitions()), Share: run})
+		_, err = b.catalog.call(ctx, t, p.number, &leaderRequest{Op: opAdmit, Partitions: len(t.Partitions()), Share: run})
 	}
 	return err
 }

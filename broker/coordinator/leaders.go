@@ -160,7 +160,7 @@ func (l *leaders) states(t *broker.Topic, c call, partitions []uint32) ([]state,
 	if c.Verb == verbLags {
 		return states, attempt()
 	}
-	return states, forward.Policy(l.cluster).Retry(l.life, leadercall.Repeatable, attempt)
+	return states, forward.Policy(l.cluster).Retry(l.life, leadercall.ReadOnly, attempt)
 }
 
 // snapshot fetches a group's state in some topics. A partition that stays unknown gets its right epoch when its
@@ -226,8 +226,8 @@ func (l *leaders) seek(ctx context.Context, t *broker.Topic, group string, items
 		partitions = append(partitions, it.Partition)
 	}
 	moved := make([]protocol.SeekItem, len(items))
-	round := func(preview bool) error {
-		return forward.Policy(l.cluster).Retry(ctx, leadercall.Repeatable, func() error {
+	round := func(preview bool, repeat leadercall.Repeat) error {
+		return forward.Policy(l.cluster).Retry(ctx, repeat, func() error {
 			return l.each(ctx, t, partitions, call{Verb: verbSeek, Group: group, Preview: preview}, func(c *call) {
 				c.Items = slices.DeleteFunc(slices.Clone(items), func(it protocol.OffsetsItem) bool { return !slices.Contains(c.Partitions, it.Partition) })
 			}, func(_ []uint32, r *reply) {
@@ -242,13 +242,13 @@ func (l *leaders) seek(ctx context.Context, t *broker.Topic, group string, items
 			})
 		})
 	}
-	if err := round(true); err != nil || preview {
+	if err := round(true, leadercall.ReadOnly); err != nil || preview {
 		return moved, err
 	}
 	for i := range items {
 		items[i].Position = protocol.At(moved[i].After)
 	}
-	return moved, round(false)
+	return moved, round(false, leadercall.Repeatable)
 }
 
 // forget is broker.Topic.ForgetGroup across leaders.

@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -157,8 +156,7 @@ func (n *Node) askLeader(ctx context.Context, p meta.PartitionID, op peer.Op, re
 	search, cancel := context.WithTimeout(ctx, leaderPatience*n.options.ElectionTimeout)
 	defer cancel()
 	defer context.AfterFunc(n.life, cancel)()
-	policy := leadercall.Policy{GiveUp: func(last, unknown error) error { return cmp.Or(unknown, last) }}
-	err = policy.Retry(search, leadercall.Repeatable, func() error {
+	err = leadercall.Policy{}.Retry(search, leadercall.Repeatable, func() error {
 		leader, err := n.leaders.await(search, p)
 		if err == nil {
 			reply, err = n.net.Call(ctx, leader, op, request)

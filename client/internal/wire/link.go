@@ -190,8 +190,8 @@ func late(ctx context.Context, last error) error {
 // again is, after a lost connection or a refusal that says so. flags are those of the opcode.
 // The creation of a topic returns NO_SPACE at once, because a full disk usually needs an operator.
 //
-// Errors: the broker's refusal; UnknownOutcome when the connection ended and a repeat could do harm;
-// those of Conn.
+// Errors: the broker's refusal; UnknownOutcome when the connection ended and a repeat could do harm,
+// or when time ran out after a repeatable write may have taken effect; those of Conn.
 func (l *Link) Request(ctx context.Context, op protocol.Opcode, flags uint16, topic string, payload []byte) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, l.peer.RequestTimeout)
 	defer cancel()
@@ -199,6 +199,9 @@ func (l *Link) Request(ctx context.Context, op protocol.Opcode, flags uint16, to
 	var last error
 	for {
 		c, done, err := l.connFor(ctx, op)
+		if err != nil && errors.Is(last, protocol.UnknownOutcome) {
+			err = fmt.Errorf("%w (earlier: %w)", err, last)
+		}
 		if err != nil {
 			return nil, fmt.Errorf("client: %v: %w", op, err)
 		}
@@ -213,10 +216,15 @@ func (l *Link) Request(ctx context.Context, op protocol.Opcode, flags uint16, to
 			return nil, fmt.Errorf("client: %v: %w", op, late(ctx, last))
 		case errors.Is(err, ErrDisconnected) && k.Sent() && !operation.Of(op).Repeatable(flags):
 			return nil, fmt.Errorf("client: %v: %w: %w", op, protocol.UnknownOutcome, err)
+		case operation.Of(op).RepeatableWrite() && errors.Is(err, ErrDisconnected) && k.Sent():
+			err = fmt.Errorf("%w: %w", protocol.UnknownOutcome, err)
+		case operation.Of(op).RepeatableWrite() && errors.Is(err, protocol.UnknownOutcome):
 		case !Retriable(err), op == protocol.OpTopicCreate && errors.Is(err, protocol.NoSpace):
 			return nil, fmt.Errorf("client: %v: %w", op, err)
 		}
-		last = err
+		if !errors.Is(last, protocol.UnknownOutcome) { // a later refusal does not mean that the request had no effect
+			last = err
+		}
 		if !l.peer.Pause(ctx, max(pauseFor, pause.Next())) {
 			if l.peer.Life.Err() != nil {
 				return nil, ErrClosed

@@ -32,7 +32,7 @@ func (q request) checkRerouting(t Topic) error {
 	ctx, cancel := context.WithTimeout(q.ctx, reroutingTimeout)
 	defer cancel()
 	q.ctx = ctx
-	err := Policy(q.cluster).Retry(ctx, leadercall.Repeatable, func() error {
+	err := Policy(q.cluster).Retry(ctx, leadercall.ReadOnly, func() error {
 		return EachLeader(q.cluster, t, t.All(), func(node uint64, led []uint32) error {
 			_, err := q.ask(node, t, led, q.Args)
 			return err

@@ -62,7 +62,7 @@ var errNoCoordinator = &protocol.Error{Code: protocol.NoQuorum, Detail: "groups 
 
 // Policy looks for a leader for at most Patience. A NOT_LEADER that outlasts it becomes NO_QUORUM.
 func Policy(c Cluster) leadercall.Policy {
-	return leadercall.Policy{Patience: Patience, Changed: c.Changed, GiveUp: func(last, _ error) error {
+	return leadercall.Policy{Patience: Patience, Changed: c.Changed, GiveUp: func(last error) error {
 		if errors.Is(last, protocol.NotLeader) {
 			return &protocol.Error{Code: protocol.NoQuorum, Detail: "no leader was found: " + protocol.AsError(last).Detail}
 		}

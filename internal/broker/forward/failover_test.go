@@ -214,6 +214,46 @@ func TestClientLeavesAFrozenNode(t *testing.T) {
 	})
 }
 
+// The leader's replies are lost until the other nodes have no leader at all, or until there is one again.
+func TestAWriteThatReachedItsLeaderDoesNotReportNoQuorum(t *testing.T) {
+	for _, recovers := range []bool{false, true} {
+		testenv.Run(t, func(t *testing.T) {
+			c := start(t)
+			cl, cron := c.Nodes[0].Client(), client.Cron{Topic: "t", Name: "s", Every: time.Hour}
+			_, err := cl.PutCron(t.Context(), cron)
+			require.NoError(t, err)
+			c.Nodes[2].Kill()
+			c.Cut(c.Nodes[1], c.Nodes[0])
+			limit := 6 * time.Second
+			if recovers {
+				defer time.AfterFunc(limit, c.Heal).Stop()
+				limit = 25 * time.Second
+			}
+			ctx, cancel := context.WithTimeout(t.Context(), limit)
+			defer cancel()
+			if _, err = cl.PutCron(ctx, cron); recovers {
+				require.NoError(t, err)
+			} else {
+				require.ErrorIs(t, err, protocol.UnknownOutcome)
+				require.NotErrorIs(t, err, protocol.NoQuorum)
+			}
+		})
+	}
+}
+
+func TestAWriteWhoseConnectionEndedKeepsItsUnknownOutcome(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c := start(t)
+		cl := c.Nodes[1].Client()
+		c.Nodes[1].Isolate()
+		defer time.AfterFunc(100*time.Millisecond, c.Nodes[1].Kill).Stop()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		_, err := cl.PutCron(ctx, client.Cron{Topic: "t", Name: "s", Every: time.Hour})
+		require.ErrorIs(t, err, protocol.UnknownOutcome)
+	})
+}
+
 func TestRequestsNameTheMissingQuorum(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := start(t)

@@ -44,12 +44,14 @@ func Routes(op protocol.Opcode) bool { return operation.Of(op).Route >= operatio
 // Execute runs an authorized request with well-formed arguments on the nodes it concerns and merges their replies.
 //
 // Errors: the request's own; NO_QUORUM after Patience without a leader; UNKNOWN_OUTCOME if a leader went down during
-// a request that is not safe to repeat.
+// a write, and it is not safe to repeat or no other leader confirmed it within Patience.
 func (s *Session) Execute(ctx context.Context, e Execution, local Local) (Result, error) {
 	q := &request{Router: s.router, Execution: e, session: s, ctx: ctx, local: local}
 	row, repeat := operation.Of(e.Opcode), leadercall.Once
-	if row.Repeatable(e.Flags) {
+	if row.RepeatableWrite() {
 		repeat = leadercall.Repeatable
+	} else if row.Repeatable(e.Flags) {
+		repeat = leadercall.ReadOnly
 	}
 	switch row.Route {
 	case operation.Refreshed:
@@ -134,7 +136,7 @@ type share[T any] struct {
 // of leader it starts over, so that no partition is counted twice. Partitions that do not exist are left out. With
 // an error it returns the shares of the last attempt.
 func gather[T any, P decoder[T]](q *request, partitions []uint32, args func(partitions []uint32) []byte) (shares []share[T], err error) {
-	err = q.session.policy().Retry(q.ctx, leadercall.Repeatable, func() error {
+	err = q.session.policy().Retry(q.ctx, leadercall.ReadOnly, func() error {
 		shares = nil
 		t, err := q.topic(partitions...)
 		if err != nil {
@@ -315,7 +317,7 @@ func (q *request) topicChange() (Result, error) {
 func (q *request) topicList() (Result, error) {
 	Refresh(q.ctx, q.cluster)
 	var page protocol.TopicListReply
-	err := q.session.policy().Retry(q.ctx, leadercall.Repeatable, func() error {
+	err := q.session.policy().Retry(q.ctx, leadercall.ReadOnly, func() error {
 		own, err := q.local()
 		if err == nil {
 			err = page.Decode(own.Payload)

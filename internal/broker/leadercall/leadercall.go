@@ -19,10 +19,14 @@ import (
 const Pause = 20 * time.Millisecond
 
 // Repeat says whether a request is safe to repeat after it may have taken effect.
-type Repeat bool
+type Repeat uint8
 
 // The values of Repeat.
-const Once, Repeatable Repeat = false, true
+const (
+	Once       Repeat = iota // a write that must not be repeated
+	Repeatable               // a write that may be repeated
+	ReadOnly                 // may be repeated, and has no effect that its caller must know of
+)
 
 // NotSent reports whether an attempt had no effect because it did not reach a leader.
 func NotSent(err error) bool {
@@ -46,12 +50,11 @@ type Policy struct {
 	Futile   func() bool            // makes a failed attempt the last; may be nil
 	Changed  func() <-chan struct{} // ends a pause early; may be nil
 	NotSent  func(error) bool       // selects the failures without effect that are retried; nil = NotSent
-	// GiveUp returns the error of a call that ran out of time; nil = last. unknown is the latest UNKNOWN_OUTCOME, or nil.
-	GiveUp func(last, unknown error) error
+	GiveUp   func(last error) error // returns the error of a call that ran out of time without effect; nil = last
 }
 
-// Retry calls attempt until a leader answers, the policy or ctx ends the search, or a request that is not
-// Repeatable has an unknown outcome.
+// Retry calls attempt until a leader answers, the policy or ctx ends the search, or a request that is sent Once has an
+// unknown outcome. A write that runs out of time fails with UNKNOWN_OUTCOME if any attempt had one.
 func (p Policy) Retry(ctx context.Context, repeat Repeat, attempt func() error) error {
 	if p.NotSent == nil {
 		p.NotSent = NotSent
@@ -63,14 +66,17 @@ func (p Policy) Retry(ctx context.Context, repeat Repeat, attempt func() error) 
 			changed = p.Changed()
 		}
 		err := attempt()
-		if repeat == Repeatable && errors.Is(err, protocol.UnknownOutcome) {
+		if repeat != Once && errors.Is(err, protocol.UnknownOutcome) {
 			unknown = err
 		} else if err == nil || !p.NotSent(err) {
 			return err
 		}
 		if p.Patience != 0 && time.Since(began) >= p.Patience || p.Futile != nil && p.Futile() || !Wait(ctx, changed) {
+			if repeat == Repeatable && unknown != nil {
+				return unknown
+			}
 			if p.GiveUp != nil {
-				return p.GiveUp(err, unknown)
+				return p.GiveUp(err)
 			}
 			return err
 		}

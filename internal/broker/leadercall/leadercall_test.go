@@ -40,14 +40,14 @@ func TestRetryRepeatsOnlyWhatIsSafe(t *testing.T) {
 		{refusal(protocol.Throttled), false, false},
 		{refusal(protocol.Fenced), false, false},
 	} {
-		for repeat, retried := range map[Repeat]bool{Once: c.once, Repeatable: c.repeatable} {
+		for repeat, retried := range map[Repeat]bool{Once: c.once, Repeatable: c.repeatable, ReadOnly: c.repeatable} {
 			synctest.Test(t, func(t *testing.T) {
 				var calls int
 				err := Policy{}.Retry(t.Context(), repeat, failing(&calls, c.first, nil))
 				if retried {
-					require.Equal(t, []any{2, nil}, []any{calls, err}, "%v, repeatable: %v", c.first, repeat)
+					require.Equal(t, []any{2, nil}, []any{calls, err}, "%v, repeat: %v", c.first, repeat)
 				} else {
-					require.Equal(t, []any{1, c.first}, []any{calls, err}, "%v, repeatable: %v", c.first, repeat)
+					require.Equal(t, []any{1, c.first}, []any{calls, err}, "%v, repeat: %v", c.first, repeat)
 				}
 			})
 		}
@@ -73,16 +73,14 @@ func TestRetryEndsWithItsPolicyOrContext(t *testing.T) {
 	}
 }
 
-func TestGiveUpLearnsOfAnEarlierUnknownOutcome(t *testing.T) {
+func TestAWriteThatRunsOutOfTimeReportsAnEarlierUnknownOutcome(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		lost, unsent := refusal(protocol.UnknownOutcome), refusal(protocol.NoQuorum)
-		var got []error
 		gaveUp := errors.New("gave up")
-		p := Policy{Patience: time.Second, GiveUp: func(last, unknown error) error { got = []error{last, unknown}; return gaveUp }}
-		require.Same(t, gaveUp, p.Retry(t.Context(), Repeatable, failing(new(int), lost, unsent)))
-		require.Equal(t, []error{unsent, lost}, got)
+		p := Policy{Patience: time.Second, GiveUp: func(error) error { return gaveUp }}
+		require.Same(t, lost, p.Retry(t.Context(), Repeatable, failing(new(int), lost, unsent)))
 		require.Same(t, gaveUp, p.Retry(t.Context(), Repeatable, failing(new(int), unsent)))
-		require.Equal(t, []error{unsent, nil}, got)
+		require.Same(t, gaveUp, p.Retry(t.Context(), ReadOnly, failing(new(int), lost, unsent)))
 		require.Same(t, lost, p.Retry(t.Context(), Once, failing(new(int), unsent, lost)), "an unknown outcome is not rewritten")
 	})
 }

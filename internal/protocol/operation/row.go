@@ -110,3 +110,8 @@ func Of[T ~uint16](op T) *Row {
 func (r *Row) Repeatable(flags uint16) bool {
 	return r.Repeat == Always || r.Repeat == IfFlagged && flags&r.Flags != 0
 }
+
+// RepeatableWrite reports whether a request changes a topic or its schedules, and may always be sent again.
+func (r *Row) RepeatableWrite() bool {
+	return r.Repeat == Always && (r.Right == Write || r.Right == Alter)
+}
