@@ -149,9 +149,6 @@ func transact(x *exchange, s *session, source string, r txn.Request, raw atomicM
 	}); err != nil {
 		return err
 	}
-	if err := checkTransaction(messages); err != nil {
-		return err
-	}
 	ctx, cancel := context.WithTimeout(x.r.Context(), requestTimeout)
 	defer cancel()
 	err := sendTransaction(ctx, s, source, r, messages, s.Publishable)
@@ -159,21 +156,6 @@ func transact(x *exchange, s *session, source string, r txn.Request, raw atomicM
 		err = sendTransaction(ctx, s, source, r, messages, func(ctx context.Context, topic string) (native.TopicFacts, error) { return s.Inspect(ctx, topic, true) })
 	}
 	return err
-}
-
-// checkTransaction applies the limits that do not depend on the topics, before any of them is created.
-func checkTransaction(messages []addressed) error {
-	topics, size := map[string]bool{}, 0
-	for _, m := range messages {
-		if err := protocol.ValidTopic(m.topic); err != nil {
-			return err
-		}
-		topics[m.topic], size = true, size+protocol.RecordSize(m.key, m.value, m.headers)
-	}
-	if len(topics) > txn.MaxShares {
-		return tooLarge("target partitions of a transaction", int64(len(topics)), txn.MaxShares, "transaction_targets")
-	}
-	return txn.CheckSize(size)
 }
 
 func sendTransaction(ctx context.Context, s *session, source string, r txn.Request, messages []addressed, factsOf func(context.Context, string) (native.TopicFacts, error)) error {
