@@ -64,7 +64,7 @@ type RedriveStats struct {
 //
 // A letter is acked only after its copy is durable, so none is lost; after an interruption in between, the
 // next Redrive publishes it again. Letters that arrive meanwhile, or that another consumer holds, are left
-// for the next call.
+// for the next call. On a topic at its max_backlog it waits as a producer with WaitOnBacklog does.
 //
 // The filter may skip any number of letters. Those between selected ones are briefly leased and released,
 // which uses no attempt.

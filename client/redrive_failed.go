@@ -44,7 +44,7 @@ func (r *redrive) producer(ctx context.Context, topic string, letter *Record) (*
 	if p := r.producers[generation]; p != nil {
 		return p, nil
 	}
-	p, err := r.c.NewProducer(Durable(protocol.LevelDurable), func(c *producerConfig) error {
+	p, err := r.c.NewProducer(Durable(protocol.LevelDurable), WaitOnBacklog(), func(c *producerConfig) error {
 		c.redriveTo = generation
 		return nil
 	})

@@ -3,6 +3,7 @@ package client_test
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -226,5 +227,26 @@ func TestRedriveIntoATopicThatWasCreatedAgainWithFewerPartitions(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, client.RedriveStats{Redriven: 4, Topics: map[string]uint64{"t": 4}}, stats)
 		requireReady(t, c, 0)
+	})
+}
+
+func TestRedriveWaitsWhileAFullTopicMakesProgress(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c := graveyard(t, 2)
+		_, err := c.CreateTopic(t.Context(), "full", protocol.TopicSettings{{ID: protocol.SettingMaxBacklog, Value: 1}}, false)
+		require.NoError(t, err)
+		_, err = c.CreateSubscription(t.Context(), "full", protocol.SubscriptionSpec{Name: "slow", From: protocol.Start}, false)
+		require.NoError(t, err)
+		require.NoError(t, producer(t, c).SendAtomic(t.Context(), slices.Repeat([]client.Message{{Topic: "full"}}, 20)...))
+		q, err := c.Queue("full", "slow")
+		require.NoError(t, err)
+		done := make(chan error)
+		go func() {
+			done <- q.Work(t.Context(), 1, func(context.Context, *client.Delivery) error { time.Sleep(10 * time.Second); return nil })
+		}()
+		t.Cleanup(func() { require.NoError(t, <-done) })
+		stats, err := c.Redrive(t.Context(), "t.dlq", client.RedriveOptions{Into: "full"})
+		require.NoError(t, err)
+		require.EqualValues(t, 2, stats.Redriven)
 	})
 }
