@@ -323,7 +323,7 @@ func (r *replay) all(parent context.Context) (err error) {
 	r.progress = r.c.StartProgress("replay", "records", total)
 	defer r.progress.Finish()
 	defer func() {
-		cerr := r.close(context.WithoutCancel(parent), r.failure())
+		cerr := r.close(parent, r.failure())
 		if err = errors.Join(r.failure(), parent.Err()); err == nil {
 			err = cerr
 		}
@@ -338,13 +338,25 @@ func (r *replay) all(parent context.Context) (err error) {
 }
 
 // close sends what was given and waits for the answers, but not when the replay has failed: what is still to be sent
-// would stand behind a hole.
-func (r *replay) close(ctx context.Context, failed error) (err error) {
-	ctx, cancel := r.c.Deadline(ctx)
-	defer cancel()
+// would stand behind a hole. It gives up --timeout after interrupt has ended, or after the target's backlog last changed.
+func (r *replay) close(interrupt context.Context, failed error) (err error) {
+	ctx, cancel := context.WithCancelCause(context.WithoutCancel(interrupt))
+	late := time.AfterFunc(r.c.Patience(), func() { cancel(context.DeadlineExceeded) })
+	defer late.Stop()
+	var watching sync.WaitGroup
+	defer watching.Wait()
+	defer cancel(nil)
 	if failed != nil {
-		cancel()
+		cancel(nil)
 	}
+	watching.Go(func() {
+		for last := uint64(0); sleep.For(ctx, min(r.c.Patience()/4, time.Second)) == nil && interrupt.Err() == nil; {
+			if b, err := r.cl.Backlog(ctx, r.o.into); err == nil && b.Messages != last {
+				last = b.Messages
+				late.Reset(r.c.Patience())
+			}
+		}
+	})
 	for _, s := range r.facts.Partitions {
 		if s.p != nil {
 			err = errors.Join(err, s.p.Close(ctx))
@@ -498,7 +510,7 @@ func (r *replay) send(ctx context.Context, s *stretch, prelude *protocol.Prelude
 		s.Copied++
 		return nil
 	}
-	return r.fenced(s.p.Async(m, func(_ client.Ack, err error) {
+	return r.fenced(s.p.AsyncContext(ctx, m, func(_ client.Ack, err error) {
 		if err != nil {
 			r.fail(r.fenced(err))
 			return
