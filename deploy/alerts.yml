@@ -201,6 +201,14 @@ groups:
           summary: "{{ $labels.instance }}: due messages and expired leases cannot be written to the log"
           action: "Check the broker log for the error. A full disk is a common cause."
 
+      - alert: MillraceSchedulesBlocked
+        expr: millrace_cron_blocked > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: {{ $value }} recurring schedules cannot publish"
+          action: "Run millrace cron ls to find them and millrace cron show for the cause, such as a removed owner, a quota or a full topic."
+
       - alert: MillraceSlowConsumers
         expr: increase(millrace_slow_consumers_total[15m]) > 3 or (millrace_slow_consumers_total > 3 and time() - millrace_start_time_seconds < 900)
         labels: {severity: warning}

@@ -273,3 +273,15 @@ tests:
             exp_annotations:
               summary: "alone: no majority confirms the clock; age-based retention and TTL expiry are suspended"
               action: "Start the stopped nodes, or finish the upgrade from 0.2.0."
+  - interval: 1m
+    input_series:
+      - {series: 'millrace_cron_blocked{instance="a"}', values: 2x60}
+      - {series: 'millrace_cron_blocked{instance="b"}', values: 0x42 1x2 0x15}
+    alert_rule_test:
+      - alertname: MillraceSchedulesBlocked
+        eval_time: 45m
+        exp_alerts:
+          - exp_labels: {instance: a, severity: warning}
+            exp_annotations:
+              summary: "a: 2 recurring schedules cannot publish"
+              action: "Run millrace cron ls to find them and millrace cron show for the cause, such as a removed owner, a quota or a full topic."
