@@ -46,7 +46,7 @@ var cronMessages = []MessageSpec{
 		{"removed", "u8", "bool", "then spec has only a name", nil},
 		{"paused", "u8", "bool", "", nil},
 		{"after", "u64", "time", "occurrences up to this time never fire", nil},
-		{"spec", "cronspec", "", "a first header x-cron-owner names the owner", nil}}},
+		{"spec", "cronspec", "", "if its expression ends with a space, a first header x-cron-owner names the owner", nil}}},
 	{"CronFireRecord", "body of a CRON_FIRE control record", []MessageField{
 		{"name", "str", "", "", nil},
 		{"time", "u64", "time", "the occurrence; without a ticket, the last one that was skipped", nil},

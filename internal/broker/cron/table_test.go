@@ -254,3 +254,18 @@ func TestSnapshotFormat(t *testing.T) {
 	require.Equal(t, r.Needed(), restored.Needed())
 	require.Equal(t, []string{"01 02:00:00 v+1", "01 03:00:00 v"}, restored.jump(30*time.Minute))
 }
+
+// Version 0.2.0 stores any header that a user gives, and its data or its leaders meet this version in an upgrade.
+func TestAHeaderThatVersion020StoredNamesNoOwner(t *testing.T) {
+	headers, err := protocol.Headers(nil).Append("x-cron-owner", []byte("ann"))
+	require.NoError(t, err)
+	spec := cronwire.Spec{Name: "s", Expression: "@every 1s", Zone: "UTC", Headers: string(headers)}
+	var table Table
+	table.Apply(&cronwire.Record{Spec: spec}, 1)
+	require.Empty(t, table.entries[0].owner)
+	info, err := table.Describe("s", 0, 1, 1)
+	require.NoError(t, err)
+	described, owner := cronwire.SplitOwner(info.Spec)
+	require.Empty(t, owner)
+	require.Equal(t, spec, described)
+}

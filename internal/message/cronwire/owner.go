@@ -2,11 +2,11 @@ package cronwire
 
 import "github.com/millrace-mq/millrace/protocol"
 
-// The owner of a schedule is stored as the first header of its Spec, so that version 0.2.0 can read the records and
-// keeps the owner in its checkpoints. The header is left out of the schedule's messages.
+// The owner of a schedule is the first header of its Spec, in replies and in the log, so that version 0.2.0 can read the
+// records and keeps the owner in its checkpoints. The header is left out of the schedule's messages.
 const headerOwner = "x-cron-owner"
 
-// WithOwner returns the stored form of a checked definition. An empty owner is none.
+// WithOwner adds an owner to a checked definition. An empty owner is none.
 func WithOwner(spec Spec, owner string) Spec {
 	if name, _, _, _ := protocol.Headers(spec.Headers).Next(); owner == "" && string(name) != headerOwner {
 		return spec
