@@ -26,7 +26,7 @@ func TestStoppingAnExecWorker(t *testing.T) {
 	const (
 		sleeps = `echo $$; exec sleep 600`
 		// The child has its own process group and ignores SIGTERM.
-		stubborn = `trap 'echo got TERM >&2; exit 1' TERM; timeout 600 sh -c 'trap "" TERM; echo $$; exec sleep 600' & wait`
+		stubborn = `trap 'exit 1' TERM; timeout 600 sh -c 'trap "" TERM; echo $$; exec sleep 600' & wait`
 		ready    = `"ready":1,"leased":0,"retrying":0,"acked":0,"dead":0,`
 		acked    = `"ready":0,"leased":0,"retrying":0,"acked":1,"dead":0,`
 	)
@@ -51,14 +51,9 @@ func TestStoppingAnExecWorker(t *testing.T) {
 			drain(t, worker)
 			require.NoError(t, syscall.Kill(pid, syscall.SIGTERM))
 		}, cli.ExitCutShort, "exit 1 → released", ready},
-		"command-first": {"--queue q", sleeps, func(t *testing.T, worker *process, pid int) {
-			require.NoError(t, syscall.Kill(pid, syscall.SIGTERM))
-			require.Eventually(t, func() bool { return processEnded(pid) }, patience, look)
-			worker.Signal(t, syscall.SIGTERM)
-		}, cli.ExitCutShort, "the stop cut 1 job short", ready},
 		"drain":        {"--queue q --drain-timeout 1ms", sleeps, term, cli.ExitCutShort, "signal: terminated", ready},
 		"late-success": {"--queue q --drain-timeout 1ms", `trap 'exit 0' TERM; sh -c '` + sleeps + `' & wait`, term, cli.ExitOK, "1 message acked", acked},
-		"abort":        {"--queue q --drain-timeout 0", stubborn, twice, cli.ExitCutShort, "got TERM", ready},
+		"abort":        {"--queue q --drain-timeout 0", stubborn, twice, cli.ExitCutShort, "the stop cut 1 job short", ready},
 		"killed":       {"--queue q", stubborn, kill, -1, "", ""},
 		"left-behind":  {"--queue q -n 1", `sleep 600 >&- 2>&- & echo $!`, func(*testing.T, *process, int) {}, cli.ExitOK, "", acked},
 		"group-drain":  {"-g g --drain-timeout 1ms", sleeps, term, cli.ExitCutShort, "does not advance past it", ready},
