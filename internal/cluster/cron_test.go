@@ -94,7 +94,7 @@ func TestTheMessageOfAScheduleNeedsTheRightToRead(t *testing.T) {
 		require.NoError(t, err)
 		described, err := writer.DescribeCron(ctx, "jobs", "s", 0)
 		require.NoError(t, err)
-		want := client.CronInfo{Cron: client.Cron{Topic: "jobs", Name: "s", Expression: "@daily", Zone: "UTC"}, MessageHidden: true, Paused: true}
+		want := client.CronInfo{Cron: client.Cron{Topic: "jobs", Name: "s", Expression: "@daily", Zone: "UTC"}, MessageHidden: true, Owner: "root", Paused: true}
 		require.Equal(t, []client.CronInfo{want, want}, []client.CronInfo{paused, described})
 		described, err = admin.DescribeCron(ctx, "jobs", "s", 0)
 		require.NoError(t, err)
