@@ -37,6 +37,7 @@ func TestProduceReadsTypedInput(t *testing.T) {
 			{"k\tv\\tw\nk\\tv\nv\nk\t\n", `--split-key \t`, `k|v\tw|;k|v|;|v|;k||;`, ""},
 			{"v", "-H url=http://x -H a=b=c -H u:http://x?a=b -H s://x=y", "|v|url=http://x,a=b=c,u=http://x?a=b,s=//x=y;", ""},
 			{`{ "value" : [ "}\\" , {"a":[]} ] , "headers" : [ ] }` + "\r" + `{"v\u0061lue":"a\",:"}` + "\r", "--input json", `|[ "}\\" , {"a":[]} ]|;|a",:|;`, ""},
+			{`{"topic":"old","partition":3,"value":"v"}`, "--input json", "|v|;", ""},
 			{"v", "-H t=12:30", "|v|t=12=30;", `named "t=12"`},
 			{"\ufeff" + `{"key":7,"value":{"a": 1},"headers":{"h":"\ud83d\ude00\\ud83d"}}` + "\r\n\r\n", "--input json -H i:j", `7|{"a": 1}|h=😀\ud83d,i=j;`, ""},
 		} {

@@ -76,19 +76,19 @@ func ParseLine(line []byte, format string) (Object, error) {
 	if object.Get("state") != nil && object.Get("lane") == nil {
 		return nil, errors.New(`peek could not read this message: the line has "state" but no "lane"`)
 	}
-	if object.Get("partition") != nil && !object.wasRead() {
-		return nil, errors.New(`"partition" would be ignored: a line cannot choose its partition; choose one for all lines, or give a "key"`)
-	}
 	return object, object.checkNames(contentFields, ignoredFields)
 }
 
-// wasRead reports whether a line is the output of a read, which says where the message came from.
-func (o Object) wasRead() bool { return o.Get("offset") != nil || o.Get("dead_letter") != nil }
-
 // CheckIgnored refuses a field that is no part of the message, unless the line is the output of a read.
 func (o Object) CheckIgnored() error {
+	if o.Get("offset") != nil || o.Get("dead_letter") != nil {
+		return nil
+	}
+	if o.Get("partition") != nil {
+		return errors.New(`"partition" would be ignored: a line cannot choose its partition; choose one for all lines, or give a "key"`)
+	}
 	for _, f := range o {
-		if slices.Contains(ignoredFields, f.name) && !o.wasRead() {
+		if slices.Contains(ignoredFields, f.name) {
 			return fmt.Errorf(`%q would be ignored; only the output of a read, which has an "offset", may have that field`, f.name)
 		}
 	}
