@@ -111,6 +111,8 @@ func TestProduceNamesTheInvalidJSONLine(t *testing.T) {
 			`{"value":"v","headers":[{"value":1}]}`: `header 1: no "name"`,
 			`{"value":null,"incomplete":"message"}`: "the dead letter lacks",
 			`{"value":null,"state":"ready"}`:        "peek could not read",
+
+			`{"offset":1,"timestamp":"1970-01-01T00:00:00Z","value":null,"state":"ready"}`: "peek could not read",
 		}
 		for line, cause := range cases {
 			got := talk(b, `{"value":"before"}`+"\n\n"+line+"\n"+`{"value":"after"}`, "produce", "t", "--input", "json")

@@ -2,6 +2,7 @@ package httpapi_test
 
 import (
 	"encoding/base64"
+	"encoding/json"
 	"fmt"
 	"runtime"
 	"strings"
@@ -187,5 +188,27 @@ func TestTheLimitsOfRequests(t *testing.T) {
 		a.do("GET /v1/topics?limit=1001").problem(400, "BAD_REQUEST", "1 to 1000")
 		a.do("POST /v1/transactions", `{"messages":[`+strings.Repeat("1,", 10_000)+"1]}").problem(400, "BAD_REQUEST", "1 to 10000")
 		a.lines().do("POST /v1/topics/t/messages", strings.Repeat(`{"value":0}`+"\n", 100_001)).problem(413, "TOO_LARGE", "").has("limit", "100000")
+	})
+}
+
+func TestEveryListedMessageCanBePublishedAgain(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.lines().ok(postMessages, `{"key":"a","value":"x"}`, `{"key":"b","value":null}`)
+		a.ok("POST /v1/topics/t/queues", `{"name":"q"}`)
+		peeked, leased := a.ok("GET"+q+"/messages"), a.ok("POST"+q+"/receive?max=2")
+		a.ok("POST"+q+"/dead", leased.receipts())
+		testenv.Sleep(time.Second)
+		for i, r := range []reply{peeked, leased, a.ok("GET /v1/topics/t/dead-letters")} {
+			var lists struct {
+				Messages []json.RawMessage
+				Letters  []json.RawMessage `json:"dead_letters"`
+			}
+			require.NoError(t, json.Unmarshal([]byte(r.body), &lists))
+			target := fmt.Sprint(" /v1/topics/copy", i, "/messages")
+			for _, line := range append(lists.Messages, lists.Letters...) {
+				a.lines().ok("POST"+target, string(line))
+			}
+			a.ok("GET"+target).has("*.key", "a b").has("*.value", "x <nil>")
+		}
 	})
 }

@@ -73,10 +73,16 @@ func ParseLine(line []byte, format string) (Object, error) {
 	if lacks := object.Get("incomplete"); lacks != nil {
 		return nil, fmt.Errorf(`the dead letter lacks its %.100s; remove the field "incomplete" to send what is left`, lacks)
 	}
-	if object.Get("state") != nil && object.Get("lane") == nil {
+	if object.Get("state") != nil && object.Get("lane") == nil && !object.hasTimestamp() {
 		return nil, errors.New(`peek could not read this message: the line has "state" but no "lane"`)
 	}
 	return object, object.checkNames(contentFields, ignoredFields)
+}
+
+// hasTimestamp tells a peeked message of the HTTP API, which leaves out the normal lane, from one that was not read.
+func (o Object) hasTimestamp() bool {
+	text, err := Bytes(o.Get("timestamp"))
+	return err == nil && len(text) > 0 && string(text) != RFC3339(0)
 }
 
 // CheckIgnored refuses a field that is no part of the message, unless the line is the output of a read.
