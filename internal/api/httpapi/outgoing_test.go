@@ -116,3 +116,19 @@ func TestLargeValuesAreEncodedLikeSmallOnes(t *testing.T) {
 			has("*.lane", "high").has("0.key", `","headers":[`).has("0.headers.0.value", `","headers":[`)
 	})
 }
+
+func TestAWaitingReceiveKeepsNoRoomForAMessageThatWentElsewhere(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.ok("POST /v1/topics/large/messages", strings.Repeat("\x00", 1_000_000))
+		a.ok(postMessages, megabyte)
+		for range 3 {
+			a.stall("GET /v1/topics/large/messages")
+		}
+		answers := []<-chan reply{a.start("POST" + q + "/receive?wait=5m&visibility=1h"), a.start("POST" + q + "/receive?wait=5m&visibility=1h")}
+		testenv.Sleep(3 * time.Minute)
+		require.Equal(t, 1, len(answers[0])+len(answers[1]))
+		require.Zero(t, a.server.Outgoing())
+		<-answers[0]
+		<-answers[1]
+	}, withBudget)
+}

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/api/lease"
+	"github.com/millrace-mq/millrace/internal/api/native"
 )
 
 type receiveInput struct {
@@ -52,7 +53,18 @@ func receive(x *exchange, s *session, in *receiveInput) (received, error) {
 		return received{}, err
 	}
 	until := time.Now().Add(x.waitTime(in.Wait))
-	return withRoom(func(x *exchange, in *receiveInput) (received, error) { return receiveUntil(x, s, in, until) })(x, in)
+	dropped := false
+	return withRoom(func(x *exchange, in *receiveInput) (received, error) {
+		if dropped { // another worker may have taken the message, and its room must not stay reserved during the wait
+			out, err := receiveUntil(x, s, in, time.Now())
+			if len(out.Messages) > 0 || err != nil && !native.Transient(err) {
+				return out, err
+			}
+			x.refund()
+		}
+		dropped = true
+		return receiveUntil(x, s, in, until)
+	})(x, in)
 }
 
 func receiveUntil(x *exchange, s *session, in *receiveInput, until time.Time) (received, error) {
