@@ -97,7 +97,9 @@ func (x *exchange) authorize(n *need) error {
 	if err := x.authenticate(); err != nil {
 		return err
 	}
-	x.welcome()
+	if err := x.welcome(); err != nil {
+		return err
+	}
 	for refreshed := false; ; refreshed = true {
 		view, err := x.view()
 		if view == nil {

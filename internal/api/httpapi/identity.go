@@ -233,7 +233,10 @@ func login(x *exchange, in *loginInput) (caller, error) {
 	if err != nil {
 		return caller{}, err
 	}
-	x.welcome()
+	x.credential = verified
+	if err := x.welcome(); err != nil {
+		return caller{}, err
+	}
 	cookie := rand.Text()
 	x.credential = &credential{now: x.options.Now, identity: verified.identity, expires: time.Now().Add(loginAge), login: true}
 	x.credentials.put(secret{cookie: cookie}, x.credential)

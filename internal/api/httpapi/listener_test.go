@@ -130,6 +130,32 @@ func TestStrangersGiveWayToUsers(t *testing.T) {
 	}
 }
 
+func TestOneUserCannotHoldEveryConnection(t *testing.T) {
+	runSecured(t, func(t *testing.T, s secured) {
+		s.api = serve(t, s.broker, func(o *httpapi.Options) { o.Guard, o.Connections = s.guard, 13 })
+		me := func(user string) string {
+			return "GET /v1/me HTTP/1.1\r\nHost: localhost\r\nAuthorization: " + s.as(user, password).header[1] + "\r\n\r\n"
+		}
+		var held []net.Conn
+		for _, user := range slices.Concat(slices.Repeat([]string{"root"}, 3), slices.Repeat([]string{"app"}, 9)) {
+			held = append(held, s.raw(me(user)))
+			s.readReply(held[len(held)-1]).has("user", user)
+		}
+		refusal := s.readReply(s.raw(me("app"))).problem(429, "QUOTA", "connections").has("setting", "limits.connections")
+		require.True(t, refusal.Close)
+		synctest.Wait()
+		viewer := s.raw(me("viewer"))
+		s.readReply(viewer).has("user", "viewer")
+		_, err := io.WriteString(viewer, me("app")) // as a proxy does that keeps its connections
+		require.NoError(t, err)
+		s.readReply(viewer).problem(429, "QUOTA", "connections")
+
+		require.NoError(t, held[3].Close())
+		synctest.Wait()
+		s.readReply(s.raw(me("app"))).has("user", "app")
+	})
+}
+
 func TestHTTPAndTCPConnectionsAreCountedApart(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t, brokertest.Options{Server: func(o *server.Options) { o.Connections = 1 }})

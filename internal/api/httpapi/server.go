@@ -194,6 +194,7 @@ type peer struct {
 	credential    *credential // what it proved
 	failed        bool        // a request did not authenticate. Behind a proxy that may be a guess, so authorization is not used again.
 	welcome       bool        // it is no stranger
+	client        clientKey   // for whom it counts, once it is welcome
 	allowance     int64       // the current request's part of credential.inflight
 	scratch       [96]byte    // for a short response
 }
