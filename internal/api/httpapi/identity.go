@@ -162,7 +162,7 @@ func (x *exchange) authenticate() (err error) {
 		return nil
 	}
 	header, p := x.r.Header.Get("Authorization"), x.peer
-	if header != "" && header == p.authorization && !p.failed && p.credential.view(g.Table()) != nil {
+	if header != "" && header == p.authorization && x.forwardedFor() == p.forwarded && !p.failed && p.credential.view(g.Table()) != nil {
 		x.credential = p.credential
 		return nil
 	}
@@ -186,7 +186,7 @@ func (x *exchange) authenticate() (err error) {
 		return unauthenticated("this broker requires authentication")
 	}
 	if p.failed = p.failed || err != nil; err == nil {
-		p.authorization, p.credential = header, x.credential
+		p.authorization, p.forwarded, p.credential = header, x.forwardedFor(), x.credential
 	}
 	return err
 }

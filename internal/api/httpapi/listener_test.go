@@ -86,6 +86,29 @@ func TestGuessingWithManyNamesSparesVerifiedPasswords(t *testing.T) {
 	})
 }
 
+func TestAGuesserBehindAProxyDoesNotStopTheUsersKnownClients(t *testing.T) {
+	runSecured(t, func(t *testing.T, s secured) {
+		from := func(forwarded, secret string) reply {
+			return s.with("X-Forwarded-For", forwarded).as("app", secret).do("GET /v1/me")
+		}
+		from("10.0.0.1", password).has("user", "app")
+		from("10.0.0.2", password).has("user", "app")
+		s.with("X-Forwarded-For", "10.0.0.9").as("viewer", password).ok("GET /v1/me")
+		for i := range 10 {
+			from(fmt.Sprint("10.0.1.", i), fmt.Sprint("guess", i)).problem(401, "UNAUTHENTICATED", "")
+		}
+		for _, stranger := range []string{"", "10.0.0.9", "10.0.0.1, 10.0.1.1"} {
+			from(stranger, password).problem(429, "THROTTLED", "")
+		}
+		from("10.0.0.1", password).has("user", "app")
+		for i := range 10 {
+			from("10.0.0.1", fmt.Sprint("another guess", i)).problem(401, "UNAUTHENTICATED", "")
+		}
+		from("10.0.0.1", password).problem(429, "THROTTLED", "")
+		from("10.0.0.2", password).has("user", "app")
+	})
+}
+
 func TestOnlyDifferentPasswordsCountWhenTheyComeAtOnce(t *testing.T) {
 	runSecured(t, func(t *testing.T, s secured) {
 		var all sync.WaitGroup

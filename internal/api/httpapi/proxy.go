@@ -18,6 +18,16 @@ func (x *exchange) waitTime(asked duration) time.Duration {
 	return time.Duration(asked)
 }
 
+// forwardedFor is the last entry of X-Forwarded-For, which the nearest proxy added if there is one. It is not trusted.
+func (x *exchange) forwardedFor() string {
+	lines := x.r.Header["X-Forwarded-For"]
+	if len(lines) == 0 {
+		return ""
+	}
+	last := lines[len(lines)-1]
+	return strings.TrimSpace(last[strings.LastIndexByte(last, ',')+1:])
+}
+
 // sameOrigin reports whether the Origin header names the address to which the request was sent.
 //
 // A proxy may remove the port from Host. A page on another port of the same host must still be refused, so the

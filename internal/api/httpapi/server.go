@@ -191,6 +191,7 @@ type peer struct {
 	conn          net.Conn
 	addr          netip.AddrPort
 	authorization string      // the last header that authenticated on this connection
+	forwarded     string      // for whom a proxy sent it
 	credential    *credential // what it proved
 	failed        bool        // a request did not authenticate. Behind a proxy that may be a guess, so authorization is not used again.
 	welcome       bool        // it is no stranger

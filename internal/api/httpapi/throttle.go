@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	maxRemembered = 10_000      // wrong secrets, and accounts
+	maxRemembered = 10_000      // wrong secrets, accounts, and clients behind proxies
 	nameInterval  = time.Minute // an account counts toward its address once in this time
 )
 
@@ -26,6 +26,8 @@ const (
 //   - A valid token is never throttled, because tokens cannot be guessed.
 //   - Wrong passwords count for their user name at their address. That count also stops the right password, or a
 //     guesser would recognize it by its success.
+//   - A client behind a proxy has a count of its own once it has used the right password, so a guesser cannot stop it.
+//     A forged X-Forwarded-For gains nothing unless it names such a client and comes from the same address.
 //   - An address that fails with many names can use only the passwords that this node has verified recently.
 type throttle struct {
 	mu        sync.Mutex
@@ -33,16 +35,18 @@ type throttle struct {
 	passwords auth.Throttle            // by account
 	names     auth.Throttle            // by address: the accounts that fail
 	counted   map[netip.Addr]time.Time // by account: when it last counted in names
+	proven    map[netip.Addr]time.Time // by account at a forwarded address: when its password was last right
 	attempts  map[[sha256.Size]byte]*attempt
 }
 
 // attempt is a secret that is being verified, or that was wrong under table.
 type attempt struct {
-	table  *auth.Table
-	began  time.Time
-	recent bool // the secret was right when it was last verified
-	done   chan struct{}
-	err    error // set before done is closed
+	table   *auth.Table
+	began   time.Time
+	account netip.Addr // for which a password counts
+	recent  bool       // the secret was right when it was last verified
+	done    chan struct{}
+	err     error // set before done is closed
 }
 
 // sweep forgets old failures, so that the audit log shows a stale client again.
@@ -51,20 +55,52 @@ func (t *throttle) sweep(now time.Time) {
 	defer t.mu.Unlock()
 	maps.DeleteFunc(t.attempts, func(_ [sha256.Size]byte, a *attempt) bool { return now.Sub(a.began) > credentialAge })
 	maps.DeleteFunc(t.counted, func(_ netip.Addr, at time.Time) bool { return now.Sub(at) > nameInterval })
+	maps.DeleteFunc(t.proven, func(_ netip.Addr, at time.Time) bool { return now.Sub(at) > recentAge })
 }
 
-// account is the key of a user name at an address. auth.Throttle tells IPv6 addresses apart by their first 64 bits.
-func (x *exchange) account(user string) netip.Addr {
+// account is the key of a user name at an address, and at a forwarded address unless that is empty. auth.Throttle tells
+// IPv6 addresses apart by their first 64 bits.
+func (x *exchange) account(user, forwarded string) netip.Addr {
 	host := x.peer.addr.Addr()
 	if host.Is6() {
 		host = netip.PrefixFrom(host, 64).Masked().Addr()
 	}
-	sum := sha256.Sum256([]byte(x.credentials.salt + host.String() + " " + user))
+	sum := sha256.Sum256([]byte(x.credentials.salt + host.String() + "\n" + forwarded + "\n" + user))
 	return netip.AddrFrom16([16]byte(sum[:16]))
 }
 
+// countedAccount is the account for which the request's password counts; the throttle's lock is held.
+func (x *exchange) countedAccount(user string) netip.Addr {
+	own := x.account(user, x.forwardedFor())
+	if _, proven := x.throttle.proven[own]; proven {
+		return own
+	}
+	return x.account(user, "")
+}
+
+// prove notes that a client behind a proxy has used the right password.
+func (x *exchange) prove(s secret) {
+	if !s.isPassword() || x.forwardedFor() == "" {
+		return
+	}
+	t, own := &x.throttle, x.account(s.user, x.forwardedFor())
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.proven == nil {
+		t.proven = map[netip.Addr]time.Time{}
+	}
+	if _, known := t.proven[own]; known || len(t.proven) < maxRemembered {
+		t.proven[own] = time.Now()
+	}
+}
+
 // verify returns the credential of a secret. Concurrent requests with the same secret share one verification.
-func (x *exchange) verify(s secret) (*credential, error) {
+func (x *exchange) verify(s secret) (c *credential, err error) {
+	defer func() {
+		if err == nil {
+			x.prove(s)
+		}
+	}()
 	for {
 		c, a, mine, err := x.beginAttempt(s)
 		if c != nil || err != nil {
@@ -96,18 +132,19 @@ func (x *exchange) beginAttempt(s secret) (c *credential, a *attempt, mine bool,
 	if known != nil && known.view(table) != nil {
 		c = known
 	}
-	if s.isPassword() && t.passwords.Wait(x.account(s.user), now) > 0 {
+	account := x.countedAccount(s.user)
+	if s.isPassword() && t.passwords.Wait(account, now) > 0 {
 		return nil, nil, false, x.throttled()
 	}
 	if a = t.attempts[hash]; c != nil || a != nil && a.table == table {
 		return c, a, false, nil
 	}
-	a = &attempt{table: table, began: time.Now(), recent: known != nil && known.identity.View(table) != nil, done: make(chan struct{})}
+	a = &attempt{table: table, began: time.Now(), account: account, recent: known != nil && known.identity.View(table) != nil, done: make(chan struct{})}
 	switch {
 	case s.isPassword():
 		refused := x.failsWithManyNames(a)
 		if !refused || table.User(s.user) != nil { // made-up names must not push the real ones out of the count
-			t.passwords.Failed(x.account(s.user), now)
+			t.passwords.Failed(account, now)
 		}
 		if refused {
 			return nil, nil, false, x.throttled()
@@ -151,7 +188,7 @@ func (x *exchange) makeAttempt(s secret, a *attempt) (*credential, error) {
 
 // endAttempt counts the outcome of an attempt, and remembers only a wrong secret.
 func (x *exchange) endAttempt(s secret, a *attempt) {
-	t, addr, account, now := &x.throttle, x.peer.addr.Addr(), x.account(s.user), x.options.Now()
+	t, addr, account, now := &x.throttle, x.peer.addr.Addr(), x.account(s.user, ""), x.options.Now()
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	defer close(a.done)
@@ -159,7 +196,7 @@ func (x *exchange) endAttempt(s secret, a *attempt) {
 	case !errors.Is(a.err, protocol.Unauthenticated):
 		delete(t.attempts, x.credentials.hash(s))
 		if s.isPassword() && (a.err == nil || errors.Is(a.err, protocol.Quota)) { // it was right
-			t.passwords.Forgive(account)
+			t.passwords.Forgive(a.account)
 		}
 	case s.token != "":
 		t.tokens.Failed(addr, now)
