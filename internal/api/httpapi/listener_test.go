@@ -207,6 +207,9 @@ func TestAClientThatFillsTheBudgetLeavesOthersAnAllowance(t *testing.T) {
 			other.ok("POST /v1/topics/t/messages", body[:50<<10])
 		}
 		other.do("POST /v1/topics/t/messages", body, body).problem(429, "THROTTLED", "in memory")
+		for range 40 {
+			s.ok("POST /v1/login", `{"user":"viewer",`+strings.Repeat(" ", 8000)+`"password":"`+password+`"}`)
+		}
 	})
 }
 

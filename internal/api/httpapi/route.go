@@ -82,7 +82,7 @@ func newRoute[In, Out any](pattern, id string, need need, summary string, serve 
 		o(rt)
 	}
 	rt.serve = func(x *exchange) error {
-		defer x.returnAllowance(x.credential)
+		defer x.returnAllowance(x.allowance())
 		var in In
 		if err := rt.decode(x, reflect.ValueOf(&in).Elem()); err != nil {
 			return err

@@ -88,7 +88,8 @@ type Server struct {
 	receiver    lease.Receiver
 	outgoing    responseBudget
 
-	inflight atomic.Int64 // bytes
+	inflight  atomic.Int64 // bytes
+	anonymous atomic.Int64 // of those, what requests without a credential have reserved
 
 	deadline atomic.Pointer[sharedDeadline]
 
