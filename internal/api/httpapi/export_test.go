@@ -8,8 +8,8 @@ func Patterns() (list []string) {
 	return list
 }
 
-// ExamineAtMost lowers the number of dead letters that a page examines.
-func (s *Server) ExamineAtMost(n int) { s.maxLetters = n }
+// ExamineAtMost lowers the number of dead letters, groups and topics that a page examines.
+func (s *Server) ExamineAtMost(n int) { s.maxLetters, s.maxNames = n, n }
 
 // Outgoing is the memory that responses hold.
 func (s *Server) Outgoing() int64 { return s.outgoing.used.Load() }

@@ -107,7 +107,7 @@ func listGroups(a admin, in *listGroupsInput) (groupList, error) {
 			if !in.matches(line.Name) {
 				continue
 			}
-			if examined++; examined > maxExamined {
+			if examined++; examined > a.maxNames {
 				return out, nil
 			}
 			g, err := a.describeGroup(line.Name)

@@ -114,7 +114,7 @@ func listAllQueues(a admin, in *page) (queueList, error) {
 		if topic == lastTopic && !within || !host.HasSubscriptions(topic) {
 			continue
 		}
-		if asked++; asked > maxExamined {
+		if asked++; asked > a.maxNames {
 			out.Next = lastTopic
 			break
 		}

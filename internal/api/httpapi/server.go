@@ -77,6 +77,7 @@ type Server struct {
 	document func() ([]byte, error) // OpenAPI
 
 	maxLetters int // that a page of dead letters examines
+	maxNames   int // of topics or groups that a page examines
 
 	stopping context.Context // ends when waiting requests have to return
 	stop     context.CancelFunc
@@ -110,7 +111,7 @@ func Start(l net.Listener, o Options) *Server {
 	o.InflightBytes = cmp.Or(o.InflightBytes, protocol.MaxInflight)
 	o.Handles = cmp.Or(o.Handles, protocol.MaxHandles)
 	o.Subscriptions = cmp.Or(o.Subscriptions, protocol.MaxSubscriptions)
-	s := &Server{options: o, maxLetters: maxCountedLetters, addr: l.Addr().String(), broker: inproc.Listen()}
+	s := &Server{options: o, maxLetters: maxCountedLetters, maxNames: maxExamined, addr: l.Addr().String(), broker: inproc.Listen()}
 	s.stopping, s.stop = context.WithCancel(context.Background())
 	s.receiver.Log = o.Log
 	s.sessions = native.NewSessions[sessionKey](native.Options{Client: clientName, Handles: o.Handles, Subscriptions: o.Subscriptions})
