@@ -55,11 +55,7 @@ type Consumer struct {
 // Consume adds a consumer to the queue with that generation.
 func (p *Partition) Consume(generation uint32, spec *protocol.SubscriptionSpec, o ConsumerOptions) (*Consumer, protocol.QueueSubscribeReply, error) {
 	var reply protocol.QueueSubscribeReply
-	log, err := p.ready()
-	if err != nil {
-		return nil, reply, err
-	}
-	st, err := p.openStateForChange(log)
+	st, err := p.openServedForChange()
 	if err != nil {
 		return nil, reply, err
 	}
@@ -76,19 +72,19 @@ func (p *Partition) Consume(generation uint32, spec *protocol.SubscriptionSpec, 
 	q.consumers[c] = struct{}{}
 	q.numbers[o.Consumer]++
 	p.topic.SubscriptionUsed(generation)
-	q.advanceAndExpire(log, p.rt.Now())
+	q.advanceAndExpire(p.log, p.rt.Now())
 	st.record.Generation = q.generation
 	n := q.machine.InFlight(o.Consumer)
 	if !o.Detached {
 		n = q.machine.Resume(o.Consumer, st.now, &st.record)
 	}
-	if _, _, err := p.appendSettled(log, q); err != nil {
+	if _, _, err := p.appendSettled(p.log, q); err != nil {
 		q.forget(c)
 		return nil, reply, err
 	}
 	visibility := q.spec.Settings.Get(protocol.SettingVisibility)
 	return c, protocol.QueueSubscribeReply{Generation: q.generation, VisibilityMillis: uint32(visibility),
-		Resumed: uint32(n), End: log.Visible().Offset, Epoch: p.Epoch()}, nil
+		Resumed: uint32(n), End: p.log.Visible().Offset, Epoch: p.Epoch()}, nil
 }
 
 // Lease leases at most credit messages and appends the grants to dst. If there are none, Wake is called when there may
@@ -123,12 +119,8 @@ func (c *Consumer) Lease(credit int, dst []protocol.Grant) (grants []protocol.Gr
 
 // openForLease takes state.mu, unless the consumer has ended.
 func (c *Consumer) openForLease() (*storage.Log, error) {
-	q := c.queue
-	p := q.part
-	log, err := p.ready()
-	if err == nil {
-		_, err = p.openStateForChange(log)
-	}
+	q, p := c.queue, c.queue.part
+	_, err := p.openServedForChange()
 	switch {
 	case err != nil:
 		return nil, err
@@ -137,7 +129,7 @@ func (c *Consumer) openForLease() (*storage.Log, error) {
 	case c.pool != nil && c.pool.superseded:
 		err = errSuperseded(c.options.Consumer)
 	default:
-		return log, nil
+		return p.log, nil
 	}
 	p.unlockState()
 	return nil, err
@@ -190,11 +182,7 @@ func (c *Consumer) lease(log *storage.Log, credit int, filter queue.Filter, dst 
 func (c *Consumer) Settle(items []protocol.SettleItem, reply *protocol.SettleReply) (index uint64, err error) {
 	q := c.queue
 	p := q.part
-	log, err := p.ready()
-	if err != nil {
-		return 0, err
-	}
-	st, err := p.openStateForChange(log)
+	st, err := p.openServedForChange()
 	if err != nil {
 		return 0, err
 	}
@@ -218,11 +206,10 @@ func (c *Consumer) Settle(items []protocol.SettleItem, reply *protocol.SettleRep
 		}
 	}
 	boundary.Reached("settle-received")
-	index, ready, err := p.appendSettled(log, q)
+	index, ready, err := p.appendSettled(p.log, q)
 	boundary.Reached("settle-appended")
 	p.unlockState(q)
-	q.waiting.Refresh()
-	q.wakeNext(ready)
+	q.refresh(ready)
 	p.rt.Counts.Settles.Add(uint64(len(items)))
 	p.rt.Counts.SettleRefusals.Add(uint64(len(reply.Refused)))
 	return index, err
@@ -286,8 +273,7 @@ func (c *Consumer) Undeliverable(grants []protocol.Grant, why error) error {
 	}
 	_, ready, err := p.appendSettled(log, q)
 	p.unlockState(q)
-	q.waiting.Refresh()
-	q.wakeNext(ready)
+	q.refresh(ready)
 	return err
 }
 
@@ -299,8 +285,7 @@ func (c *Consumer) Rest() {
 	c.pool.leave()
 	ready := q.machine.Ready() > 0
 	q.part.unlockState()
-	q.waiting.Refresh()
-	q.wakeNext(ready) // pass on a wake-up that it did not use
+	q.refresh(ready) // pass on a wake-up that it did not use
 }
 
 // Close ends the consumer. Its leases last for at most LeaveGrace.
@@ -328,8 +313,13 @@ func (c *Consumer) end(grace int64) {
 	}
 	ready := q.machine.Ready() > 0
 	p.unlockState(q)
+	q.refresh(ready) // pass on a wake-up that it did not use
+}
+
+// refresh is wakeNext after a change that may have freed the in-flight slots or keys of waiting consumers.
+func (q *queueState) refresh(ready bool) {
 	q.waiting.Refresh()
-	q.wakeNext(ready) // pass on a wake-up that it did not use
+	q.wakeNext(ready)
 }
 
 // forget removes c and reports whether another connection has the same consumer number. state.mu is held.

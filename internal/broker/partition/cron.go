@@ -24,9 +24,6 @@ func (p *Partition) CronCounts() (schedules, blocked uint64) {
 	return uint64(p.state.cron.schedules.Load()), uint64(p.state.cron.blocked.Load())
 }
 
-// cronPending implements cronHost.
-func (p *Partition) cronPending() { p.rt.cron.pending.Put(p) }
-
 // PutCron creates or updates a recurring schedule and waits for the commit.
 func (p *Partition) PutCron(ctx context.Context, spec *cronwire.Spec) (reply cronwire.PutReply, err error) {
 	return PutCronAs(ctx, p, spec, "")
@@ -62,11 +59,7 @@ func (p *Partition) DeleteCron(ctx context.Context, name string) error {
 
 // changeCron commits the record that decide returns, and describes the schedule unless the record removed it.
 func (p *Partition) changeCron(ctx context.Context, name string, decide func(t *cron.Table, now int64) (*cronwire.Record, error)) (info cronwire.Info, err error) {
-	log, err := p.ready()
-	if err != nil {
-		return info, err
-	}
-	st, err := p.openStateForChange(log)
+	st, err := p.openServedForChange()
 	if err != nil {
 		return info, err
 	}

@@ -12,18 +12,9 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// cronHost is what recurring schedules need from their partition. state.mu is held.
-type cronHost interface {
-	appendControl(op protocol.ControlOpcode, bodies ...[]byte) (lastIndex uint64, err error)
-	cronPending() // hands pending occurrences to RunCron
-	at(err error) error
-}
-
 // cronState is a partition's part in recurring schedules. Its methods require state.mu.
 type cronState struct {
-	// immutable
-	*scope
-	host cronHost
+	part *Partition // immutable
 
 	// guarded by state.mu
 	table      cron.Table // only in CronPartition
@@ -39,7 +30,7 @@ type cronState struct {
 // reset empties the state before a replay.
 func (c *cronState) reset() {
 	c.table.Reset()
-	c.table.Bind(c.topic.Name(), &c.rt.cron.owners)
+	c.table.Bind(c.part.topic.Name(), &c.part.rt.cron.owners)
 	c.accepted = 0
 }
 
@@ -85,18 +76,18 @@ func (c *cronState) changed(now int64) {
 	c.schedules.Store(int64(schedules))
 	c.blocked.Store(int64(blocked))
 	if schedules > 0 {
-		c.host.cronPending()
+		c.part.rt.cron.pending.Put(c.part)
 	}
 }
 
-func (c *cronState) partitions() uint32 { return uint32(c.topic.Settings().Partitions) }
+func (c *cronState) partitions() uint32 { return uint32(c.part.topic.Settings().Partitions) }
 
 // write appends and applies a CRON record.
 func (c *cronState) write(r *cronwire.Record, now int64) (index uint64, err error) {
-	if err := c.rt.RaiseFormat(); err != nil {
-		return 0, c.host.at(err)
+	if err := c.part.rt.RaiseFormat(); err != nil {
+		return 0, c.part.at(err)
 	}
-	if index, err = c.host.appendControl(protocol.ControlCron, r.AppendTo(nil)); err != nil {
+	if index, err = c.part.appendControl(protocol.ControlCron, r.AppendTo(nil)); err != nil {
 		return 0, err
 	}
 	c.noteSkipped(r.Spec.Name, c.table.Apply(r, index))
@@ -138,7 +129,7 @@ func (c *cronState) fireDue(now int64, name string) error {
 	for i := range due {
 		bodies[i] = due[i].AppendTo(nil)
 	}
-	last, err := c.host.appendControl(protocol.ControlCronFire, bodies...)
+	last, err := c.part.appendControl(protocol.ControlCronFire, bodies...)
 	if err != nil {
 		return err
 	}
@@ -153,14 +144,14 @@ func (c *cronState) fireDue(now int64, name string) error {
 
 func (c *cronState) noteSkipped(name string, n uint64) {
 	if n > 0 {
-		c.rt.Counts.CronSkipped.Add(n)
-		c.rt.Log.Warn("a recurring schedule skipped occurrences", "topic", c.topic.Name(), "schedule", name, "skipped", n)
+		c.part.rt.Counts.CronSkipped.Add(n)
+		c.part.rt.Log.Warn("a recurring schedule skipped occurrences", "topic", c.part.topic.Name(), "schedule", name, "skipped", n)
 	}
 }
 
 func (c *cronState) noteRefused(why error) {
-	if now := c.rt.Clock.Steady(); now >= c.quietUntil && !errors.Is(why, errNoServer) {
+	if now := c.part.rt.Clock.Steady(); now >= c.quietUntil && !errors.Is(why, errNoServer) {
 		c.quietUntil = now + int64(time.Minute)
-		c.rt.Log.Warn("recurring schedules wait because of their owner's rights or quota", "topic", c.topic.Name(), "error", why)
+		c.part.rt.Log.Warn("recurring schedules wait because of their owner's rights or quota", "topic", c.part.topic.Name(), "error", why)
 	}
 }

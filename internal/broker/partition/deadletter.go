@@ -124,7 +124,7 @@ func (p *Partition) deadLetterSome(ctx context.Context, q *queueState) (more boo
 		if err != nil {
 			return false, err
 		}
-		sender := letterSender{p.rt, source, to, p}
+		sender := letterSender{p, source, to}
 		if done, err = sender.send(ctx, dying, q.lettersMayExist.Load()); err != nil {
 			q.lettersMayExist.Store(true)
 			return false, err
@@ -145,14 +145,9 @@ func (p *Partition) deadLetterSome(ctx context.Context, q *queueState) (more boo
 
 // letterSender sends the dead letters of one queue in one partition. It holds no lock of the source.
 type letterSender struct {
-	rt     *Runtime
+	from   *Partition
 	source LetterSource
 	to     DeadLetterTopic
-	from   interface { // the source partition
-		Log() *storage.Log
-		flush(ctx context.Context) error
-		at(err error) error
-	}
 }
 
 // send appends the letters of some of dying, and returns the messages whose letter is now committed. With
@@ -224,14 +219,14 @@ func (s *letterSender) compose(dying []queue.Dying) (frames []byte, n int, err e
 			batch.Reset()
 		}
 	}
-	now, letters := s.rt.Now(), 0
+	now, letters := s.from.rt.Now(), 0
 	for ; n < len(dying) && len(frames)+batch.Size() < deadLetterBytes; n++ {
 		rec, lane, err := readRecord(r, dying[n].Offset)
 		switch {
 		case err != nil && !unreadable(err):
 			return nil, 0, err
 		case err != nil:
-			s.rt.Log.Error("cannot read a dead message; its dead letter has no value", "offset", dying[n].Offset, "error", s.from.at(err))
+			s.from.rt.Log.Error("cannot read a dead message; its dead letter has no value", "offset", dying[n].Offset, "error", s.from.at(err))
 			rec = protocol.Record{Headers: s.source.Unreadable(&dying[n], now)}
 		case rec.Span > 1 && rec.Offset != dying[n].Offset: // an opaque frame has one letter, that of its first offset
 			continue

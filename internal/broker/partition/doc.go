@@ -9,8 +9,7 @@
 // # Parts
 //
 // Partition takes the locks and appends. The state and the rules of each feature have their own type: messageIDs,
-// delayQueue and transactions do not refer to the partition; cronState, letterSender and retention reach it through an
-// interface that lists what they use.
+// delayQueue and transactions do not refer to the partition; cronState, letterSender and retention call it.
 //
 // # Terms
 //

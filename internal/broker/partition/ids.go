@@ -52,13 +52,13 @@ func (m *messageIDs) check(r *idRun, run *protocol.Run) error {
 	return nil
 }
 
-// offer gives each record of r its verdict, or refuses if the new IDs do not fit. After nil, commit or rollback follows.
+// offer gives each record of r its verdict, or refuses if the new IDs do not fit. After nil, commit or Rollback follows.
 func (m *messageIDs) offer(r *idRun, delayed bool) error {
 	s, now := m.topic.Settings(), m.expire()
 	if r.fresh = len(r.records); s.IDWindow <= 0 || r.offer(&m.table, delayed, s.MaxIDs) {
 		return nil
 	}
-	m.rollback()
+	m.table.Rollback()
 	m.rt.Counts.IDRefusals.Add(1)
 	hint := "raise max_ids or shorten id_window"
 	if m.table.Len() > 0 {
@@ -78,8 +78,6 @@ func (m *messageIDs) commit(r *idRun, base uint64) []Part {
 	}
 	return r.parts(base, &m.rt.Counts)
 }
-
-func (m *messageIDs) rollback() { m.table.Rollback() }
 
 // save appends the checkpoint section, with wall-clock times. A clock that was set back does not make the IDs
 // look older to the next reader.
@@ -156,10 +154,7 @@ func fingerprint(r *protocol.Record) idtable.Fingerprint {
 func (p *Partition) CheckRerouting(window time.Duration) error {
 	p.state.mu.Lock()
 	defer p.state.mu.Unlock()
-	return p.ids.checkRerouting(window)
-}
-
-func (m *messageIDs) checkRerouting(window time.Duration) error {
+	m := &p.ids
 	if m.table.Len() == 0 {
 		return nil
 	}

@@ -82,7 +82,7 @@ func (p *Partition) storeNewIDs(r *idRun, e *storage.Entry, delayed, sync bool, 
 		e.Base, end, err = p.appendUnnumbered(run, delayed, sync, w)
 	}
 	if err != nil {
-		p.ids.rollback()
+		p.ids.table.Rollback()
 		return Receipt{Err: err}
 	}
 	return Receipt{Index: end.Index, Parts: p.ids.commit(r, e.Base)}

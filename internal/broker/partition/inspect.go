@@ -43,7 +43,7 @@ func (i Inspector) Producers(f func(*dedupe.Table)) {
 }
 
 // Relocation returns the CarrierOwner that retention uses.
-func (i Inspector) Relocation() CarrierOwner { return relocation{i.p, i.p.log} }
+func (i Inspector) Relocation() CarrierOwner { return relocation{i.p} }
 
 // Spent returns what a compaction starting now would use.
 func (i Inspector) Spent() (*Spent, error) { return i.p.spent(i.p.log) }

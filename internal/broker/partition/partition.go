@@ -78,9 +78,9 @@ func Core(p interface{ unwrap() *Partition }) *Partition { return p.unwrap() }
 // New returns partition n of t, not yet opened. Owner epochs of its groups start above ownerEpoch.
 func New(rt *Runtime, t Topic, n, ownerEpoch uint32) *Partition {
 	p := &Partition{scope: scope{rt, t, n}, flow: new(metrics.Flow), saving: newLongLock()}
-	p.retention = retention{scope: &p.scope, host: p, turn: newLongLock()}
+	p.retention = retention{part: p, turn: newLongLock()}
 	p.ids.scope, p.transactions.scope = &p.scope, &p.scope
-	p.state.cron.scope, p.state.cron.host = &p.scope, p
+	p.state.cron.part = p
 	p.producers.table.Limit = protocol.MaxProducers
 	p.state.due.Store(math.MaxInt64)
 	p.state.outcomes, p.state.meters = &rt.Counts.Outcomes, rt.Meters
@@ -173,9 +173,7 @@ func (p *Partition) at(err error) error {
 }
 
 // unavailable returns why there is no log.
-func (p *Partition) unavailable() error {
-	return p.at(p.refused)
-}
+func (p *Partition) unavailable() error { return p.at(p.refused) }
 
 // ready returns the log, or why the partition is not served.
 func (p *Partition) ready() (*storage.Log, error) {

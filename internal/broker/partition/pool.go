@@ -42,11 +42,7 @@ type PoolConsumer struct {
 func JoinPool(c *Consumer, m *protocol.PoolSubscribe) (pc *PoolConsumer, held uint32, err error) {
 	q, number := c.queue, c.options.Consumer
 	p := q.part
-	log, err := p.ready()
-	if err != nil {
-		return nil, 0, err
-	}
-	st, err := p.openStateForChange(log)
+	st, err := p.openServedForChange()
 	if err != nil {
 		return nil, 0, err
 	}
@@ -71,14 +67,13 @@ func JoinPool(c *Consumer, m *protocol.PoolSubscribe) (pc *PoolConsumer, held ui
 		q.machine.ReleaseAfter(number, m.Lease, m.Offset, st.now, &st.record)
 	}
 	held = uint32(q.machine.InFlight(number))
-	_, ready, err := p.appendSettled(log, q)
+	_, ready, err := p.appendSettled(p.log, q)
 	p.unlockState(q)
 	for _, other := range older {
 		other.Rest()
 		other.options.Wake()
 	}
-	q.waiting.Refresh()
-	q.wakeNext(ready)
+	q.refresh(ready)
 	return c.pool, held, err
 }
 

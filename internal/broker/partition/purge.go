@@ -61,7 +61,6 @@ func (p *Partition) purgeOnce(log *storage.Log, name string, end uint64, done *P
 	}
 	done.Messages, done.Index = done.Messages+n, max(done.Index, index)
 	p.rt.Counts.Purged.Add(n)
-	q.waiting.Refresh() // in-flight slots and keys are free
-	q.wakeNext(ready)
+	q.refresh(ready) // in-flight slots and keys are free
 	return more, nil
 }

@@ -160,17 +160,16 @@ func (rt *Runtime) PendingBytes() uint64 { return uint64(rt.relays.bytes.Load())
 // Receive appends those frames of d that the partition does not have yet, and returns when all are committed. It
 // applies no limit of the topic, because the transactions are decided.
 func (p *Partition) Receive(ctx context.Context, d *txn.Delivery) error {
-	log, err := p.ready()
-	if err != nil {
+	if err := p.Unavailable(); err != nil {
 		return err
 	}
 	if err := p.rt.RaiseFormat(); err != nil {
 		return p.at(err)
 	}
-	if _, err := p.openState(log); err != nil {
+	if _, err := p.openState(p.log); err != nil {
 		return err
 	}
-	err = p.appendMissing(d)
+	err := p.appendMissing(d)
 	index := p.written().Index
 	p.unlockState()
 	if err != nil {

@@ -45,7 +45,7 @@ func (p *Partition) relocate(ctx context.Context, log *storage.Log, offset, keep
 	if 2*bytes > front.Bytes {
 		return false, h, nil
 	}
-	c := Carrier{Owner: relocation{p, log}, Log: log, Last: front.Index, Reserve: bytes <= RelocateStepBytes}
+	c := Carrier{Owner: relocation{p}, Log: log, Last: front.Index, Reserve: bytes <= RelocateStepBytes}
 	for c.Count < relocateRound && c.Bytes < relocateRoundBytes && !c.Done && ctx.Err() == nil && err == nil {
 		start := p.rt.Now()
 		if err = c.Step(); err == nil && !c.Done {
@@ -66,10 +66,7 @@ func (p *Partition) relocate(ctx context.Context, log *storage.Log, offset, keep
 }
 
 // relocation is the partition's CarrierOwner.
-type relocation struct {
-	*Partition
-	log *storage.Log
-}
+type relocation struct{ *Partition }
 
 // View calls f with the delay queue.
 func (c relocation) View(f func(*schedule.Book) error) error {

@@ -25,25 +25,9 @@ const (
 // messages are relocated. Unsettled messages hold their segments under the interest policy; otherwise they expire, and
 // become dead letters first if the subscription asks for that.
 type retention struct {
-	*scope
-	host retentionHost
+	part *Partition
 	turn longLock // held during a round
 	held atomic.Pointer[protocol.PartitionHold]
-}
-
-// retentionHost is what retention needs from its partition: what holds segments, how to release them, and the log's files.
-type retentionHost interface {
-	pin(log *storage.Log) uint64
-	savedPin(log *storage.Log) uint64
-	interest(log *storage.Log, s *catalog.Settings) (keep uint64, h *protocol.PartitionHold, err error)
-	advanceBoth(log *storage.Log, compacts bool, upto uint64) error
-	expireForRetention(ctx context.Context, log *storage.Log, end uint64, retire bool, budget *int) (moved bool, err error)
-	relocate(ctx context.Context, log *storage.Log, offset, keep uint64) (moved bool, h *protocol.PartitionHold, err error)
-	commitTrim(ctx context.Context, offset, keep uint64, explicit bool) (uint64, error)
-	trimmed(log *storage.Log, cause removal)
-	changeFiles(f func() (changed bool, err error)) error
-	seal() error
-	diskFull() bool
 }
 
 // Held reports what keeps retention from removing segments, or nil.
@@ -58,9 +42,9 @@ func (r *retention) enforce(ctx context.Context, log *storage.Log, s *catalog.Se
 	if _, err := r.retain(log, age, size, 0); err != nil { // seals an old active segment
 		return err
 	}
-	full := r.host.diskFull()
+	full := r.part.diskFull()
 	if active, _ := log.SizeAround(^uint64(0)); full && size != 0 && active > max(size, seam.RollBytes(s)) {
-		if err := r.host.seal(); err != nil { // so that a segment which exceeds the limit by itself can be removed
+		if err := r.part.seal(); err != nil { // so that a segment which exceeds the limit by itself can be removed
 			return err
 		}
 	}
@@ -70,28 +54,28 @@ func (r *retention) enforce(ctx context.Context, log *storage.Log, s *catalog.Se
 			r.hold(nil, 0)
 			return nil
 		}
-		if r.host.savedPin(log) <= end.Index {
-			if err := r.host.advanceBoth(log, false, 0); err != nil {
+		if r.part.savedPin(log) <= end.Index {
+			if err := r.part.advanceBoth(log, false, 0); err != nil {
 				return err
 			}
 		}
-		keep, h, err := r.host.interest(log, s)
+		keep, h, err := r.part.interest(log, s)
 		if err != nil {
 			return err
 		}
-		limit := min(keep, r.host.pin(log), end.Index+1)
+		limit := min(keep, r.part.pin(log), end.Index+1)
 		usual, _ := overdue(log, age, size, false)
-		if limit, err = r.host.commitTrim(ctx, end.Offset, limit, false); err != nil {
+		if limit, err = r.part.commitTrim(ctx, end.Offset, limit, false); err != nil {
 			return err
 		}
 		removed, err := r.retain(log, age, size, limit)
 		if removed > 0 {
-			r.rt.Log.Info("retention removed segments", "topic", r.topic.Name(), "partition", r.number, "segments", removed)
-			r.host.trimmed(log, byRetention)
+			r.part.rt.Log.Info("retention removed segments", "topic", r.part.topic.Name(), "partition", r.part.number, "segments", removed)
+			r.part.trimmed(log, byRetention)
 		}
 		if removed > 0 && full && log.Start() > usual.Offset && usual.Offset < end.Offset {
-			r.rt.Log.Warn("disk full: retention removed a segment that was too large for retention_bytes, with the newest messages",
-				"topic", r.topic.Name(), "partition", r.number, "retention_bytes", size, "start", log.Start())
+			r.part.rt.Log.Warn("disk full: retention removed a segment that was too large for retention_bytes, with the newest messages",
+				"topic", r.part.topic.Name(), "partition", r.part.number, "retention_bytes", size, "start", log.Start())
 		}
 		switch {
 		case err != nil:
@@ -119,12 +103,12 @@ func (r *retention) releaseHolds(ctx context.Context, log *storage.Log, end stor
 		h = nil
 	}
 	if h != nil && *budget > 0 && ctx.Err() == nil {
-		moved, err := r.host.expireForRetention(ctx, log, end.Offset, h.By == protocol.HeldByLetters, budget)
+		moved, err := r.part.expireForRetention(ctx, log, end.Offset, h.By == protocol.HeldByLetters, budget)
 		if moved || err != nil {
 			return h, false, err
 		}
 	}
-	moved, delayed, err := r.host.relocate(ctx, log, end.Offset, min(keep, r.host.savedPin(log), end.Index+1))
+	moved, delayed, err := r.part.relocate(ctx, log, end.Offset, min(keep, r.part.savedPin(log), end.Index+1))
 	if h == nil {
 		h = delayed
 	}
@@ -135,11 +119,11 @@ func (r *retention) releaseHolds(ctx context.Context, log *storage.Log, end stor
 func (r *retention) hold(h *protocol.PartitionHold, bytes int64) {
 	old := r.held.Load()
 	if h != nil {
-		h.Partition, h.Bytes = r.number, uint64(bytes)
+		h.Partition, h.Bytes = r.part.number, uint64(bytes)
 	}
 	r.held.Store(h)
 	if h != nil && (old == nil || old.By != h.By || old.Subscription != h.Subscription) {
-		r.rt.Log.Info("retention is blocked", "topic", r.topic.Name(), "partition", r.number, "held_by", h.By.String(),
+		r.part.rt.Log.Info("retention is blocked", "topic", r.part.topic.Name(), "partition", r.part.number, "held_by", h.By.String(),
 			"subscription", h.Subscription, "offset", h.Offset, "bytes", h.Bytes)
 	}
 }
@@ -150,28 +134,28 @@ func (r *retention) retainArchive(log *storage.Log) error {
 		return nil
 	}
 	var removed int
-	err := r.host.changeFiles(func() (changed bool, err error) {
+	err := r.part.changeFiles(func() (changed bool, err error) {
 		removed, err = log.RetainArchive()
 		return removed > 0, err
 	})
 	if removed > 0 {
-		r.rt.Log.Info("archived segments removed", "topic", r.topic.Name(), "partition", r.number, "segments", removed)
+		r.part.rt.Log.Info("archived segments removed", "topic", r.part.topic.Name(), "partition", r.part.number, "segments", removed)
 	}
 	return err
 }
 
 // retain applies the age limit, then the size limit, to the segments before keep, and counts each separately.
 func (r *retention) retain(log *storage.Log, age time.Duration, size int64, keep uint64) (removed int, err error) {
-	err = r.host.changeFiles(func() (bool, error) {
+	err = r.part.changeFiles(func() (bool, error) {
 		before := log.Dropped()
 		removed, err = log.Retain(age, 0, keep)
 		after := log.Dropped()
-		r.rt.Meters.Retain(true, removed, after-before)
+		r.part.rt.Meters.Retain(true, removed, after-before)
 		if err != nil || size == 0 {
 			return removed > 0, err
 		}
 		more, err := log.Retain(0, size, keep)
-		r.rt.Meters.Retain(false, more, log.Dropped()-after)
+		r.part.rt.Meters.Retain(false, more, log.Dropped()-after)
 		removed += more
 		return removed > 0, err
 	})
@@ -306,7 +290,6 @@ func (p *Partition) trimmed(log *storage.Log, cause removal) {
 	}
 	p.unlockState()
 	for _, q := range st.list() {
-		q.waiting.Refresh()
-		q.wakeNext(q.hasReady())
+		q.refresh(q.hasReady())
 	}
 }

@@ -237,11 +237,7 @@ func (p *Partition) MoveScheduled(ctx context.Context, index uint64, due int64) 
 }
 
 func (p *Partition) reschedule(ctx context.Context, r protocol.CancelRecord, freeIDs bool) (bool, error) {
-	log, err := p.ready()
-	if err != nil {
-		return false, err
-	}
-	st, err := p.openStateForChange(log)
+	st, err := p.openServedForChange()
 	if err != nil {
 		return false, err
 	}
@@ -254,7 +250,7 @@ func (p *Partition) reschedule(ctx context.Context, r protocol.CancelRecord, fre
 		key = []byte(freeIDsKey)
 	}
 	st.out = protocol.AppendControl(st.out, protocol.ControlCancel, key, r.AppendTo(nil))
-	index, err := p.appendRecords(log, true)
+	index, err := p.appendRecords(p.log, true)
 	if err == nil && r.Due == 0 { // not before: a rebuild leaves the IDs alone
 		p.ids.table.Cancel(r.Index, freeIDs)
 	}
@@ -267,10 +263,6 @@ func (p *Partition) reschedule(ctx context.Context, r protocol.CancelRecord, fre
 
 // Scheduled summarizes the delayed batches and lists one page of them.
 func (p *Partition) Scheduled(m *protocol.ScheduleList) (reply protocol.ScheduleListReply, err error) {
-	log, err := p.ready()
-	if err != nil {
-		return reply, err
-	}
 	if unknown := m.Flags &^ protocol.ScheduleCountsOnly; unknown != 0 {
 		return reply, &protocol.Error{Code: protocol.Unsupported, Detail: fmt.Sprintf("undefined flags 0x%04x of SCHEDULE_LIST's arguments", unknown)}
 	}
@@ -278,13 +270,13 @@ func (p *Partition) Scheduled(m *protocol.ScheduleList) (reply protocol.Schedule
 	if limit == 0 || limit > protocol.MaxScheduleItems {
 		limit = protocol.MaxScheduleItems
 	}
-	st, err := p.openState(log)
+	st, err := p.openServed()
 	if err != nil {
 		return reply, err
 	}
 	reply, list := st.delays.list(m, p.rt.Now(), limit+1)
 	p.unlockState()
-	r := log.FrameReader()
+	r := p.log.FrameReader()
 	defer r.Close()
 	for i, t := range list {
 		if i == limit || !reply.AddIfFits(scheduleItem(r, t)) {

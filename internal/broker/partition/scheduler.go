@@ -135,8 +135,7 @@ func (p *Partition) step(now int64) (more bool, err error) {
 	}
 	ready, more, err := p.endLeases(log, now)
 	for _, q := range ready {
-		q.waiting.Refresh()
-		q.wakeNext(true)
+		q.refresh(true)
 	}
 	if err != nil {
 		return false, err

@@ -298,6 +298,14 @@ func (p *Partition) openStateForChange(log *storage.Log) (*state, error) {
 	return st, nil
 }
 
+// openServedForChange is openStateForChange that refuses if the partition is not served.
+func (p *Partition) openServedForChange() (*state, error) {
+	if err := p.Unavailable(); err != nil {
+		return nil, err
+	}
+	return p.openStateForChange(p.log)
+}
+
 // probe appends a NOOP if the last append failed. state.mu is held.
 func (p *Partition) probe() error {
 	st := &p.state

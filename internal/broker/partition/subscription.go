@@ -12,19 +12,14 @@ import (
 
 // ApplySubscription appends and applies a SUBSCRIPTION record.
 func (p *Partition) ApplySubscription(r *protocol.SubscriptionRecord) (uint64, error) {
-	log, err := p.ready()
+	st, err := p.openServed()
 	if err != nil {
 		return 0, err
 	}
-	st, err := p.openState(log)
-	if err != nil {
-		return 0, err
-	}
-	st.out = protocol.AppendControl(st.out, protocol.ControlSubscr, nil, r.AppendTo(nil))
-	index, err := p.appendRecords(log, true)
+	index, err := p.appendControl(protocol.ControlSubscr, r.AppendTo(nil))
 	var over *queueState
 	if err == nil {
-		over, err = p.applySubscription(log, r, index)
+		over, err = p.applySubscription(p.log, r, index)
 	}
 	changed := st.queues[r.Generation]
 	p.unlockStateAll()
@@ -33,8 +28,7 @@ func (p *Partition) ApplySubscription(r *protocol.SubscriptionRecord) (uint64, e
 		over.notifier.stop()
 		over.waiting.End()
 	case changed != nil: // its limits may have risen
-		changed.waiting.Refresh()
-		changed.wakeNext(changed.hasReady())
+		changed.refresh(changed.hasReady())
 	}
 	return index, err
 }

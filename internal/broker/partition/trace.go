@@ -198,13 +198,11 @@ func (s *TraceSource) watchMatches(ctx context.Context, r *storage.FrameReader, 
 			return from, offset, nil
 		}
 		frame, err := r.Offset(offset)
-		var corrupt *storage.CorruptError
-		if errors.As(err, &corrupt) {
+		if corrupt, ok := errors.AsType[*storage.CorruptError](err); ok {
 			offset = max(corrupt.To, offset+1)
 			continue
 		}
-		var gap *storage.GapError
-		if errors.As(err, &gap) {
+		if gap, ok := errors.AsType[*storage.GapError](err); ok {
 			offset = gap.Next
 			continue
 		}

@@ -100,8 +100,7 @@ func (p *Partition) decide(m *txn.Request, refusal error) (index uint64, arrived
 	}
 	ready := q.machine.Ready() > 0
 	p.unlockState(q)
-	q.waiting.Refresh()
-	q.wakeNext(ready)
+	q.refresh(ready)
 	return index, arrived, err
 }
 
