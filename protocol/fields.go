@@ -22,6 +22,12 @@ func (f *Fields) U64() uint64 { return f.c.u64() }
 // Str reads a u16 length and the bytes.
 func (f *Fields) Str() string { return f.c.str() }
 
+// Take reads n bytes, which alias the message.
+func (f *Fields) Take(n int) []byte { return f.c.take(n) }
+
+// More reports whether bytes are left and no read has failed.
+func (f *Fields) More() bool { return !f.c.bad && f.c.pos < len(f.c.b) }
+
 // Count reads a u32 item count. It is an error if the count exceeds limit, or if the remaining bytes cannot hold
 // that many items of minSize bytes.
 func (f *Fields) Count(limit, minSize int) int { return f.c.count(limit, minSize) }

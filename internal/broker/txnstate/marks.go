@@ -79,7 +79,7 @@ func (m *Marks) Missing(d *txn.Delivery) (run protocol.Run, err error) {
 // Replay enters a frame of the log.
 func (m *Marks) Replay(f protocol.Frame) error {
 	if f.Opcode() == protocol.ControlTxnRelay {
-		r := txn.NewReader(f.Body())
+		r := protocol.FieldsOf(f.Body())
 		m.from = txn.Source{Topic: r.U64(), Partition: r.U32()}
 		at := mark{r.U64(), r.U32()}
 		m.stored, m.index, m.end = at.frames, f.Index(), f.Index()+uint64(r.U32())

@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"iter"
 	"maps"
+	"math"
 	"slices"
 	"time"
 
@@ -233,21 +234,21 @@ func AppendSnapshot(dst []byte, self uint64, o *Outbox, m *Marks) []byte {
 
 // Restore reads what AppendSnapshot appended. As Replay, it leaves out the shares of another topic.
 func Restore(src []byte, self uint64) (o Outbox, m Marks, err error) {
-	r := txn.NewReader(src)
+	r := protocol.FieldsOf(src)
 	own := r.U64() == self
 	o.serial = r.U64()
-	for range r.Count(32) {
+	for range r.Count(math.MaxInt32, 32) {
 		o.remember(r.U64(), session{r.U64(), r.U64(), int64(r.U64())})
 	}
-	for range r.Count(txn.MinTarget + 4) {
-		to := r.Target()
-		for _, p := range r.Parcels() {
+	for range r.Count(math.MaxInt32, txn.MinTarget+4) {
+		to := txn.ReadTarget(&r)
+		for _, p := range txn.ReadParcels(&r) {
 			if own {
 				o.push(to, p)
 			}
 		}
 	}
-	for range r.Count(24) {
+	for range r.Count(math.MaxInt32, 24) {
 		m.set(txn.Source{Topic: r.U64(), Partition: r.U32()}, mark{r.U64(), r.U32()})
 	}
 	return o, m, r.Done("checkpoint of transactions")

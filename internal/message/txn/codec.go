@@ -20,55 +20,7 @@ func AppendU64(dst []byte, values ...uint64) []byte {
 
 func appendBytes(dst, b []byte) []byte { return append(AppendU32(dst, uint32(len(b))), b...) }
 
-// Reader decodes fields in order. After the first read past the end, every read gives zero.
-type Reader struct {
-	b   []byte
-	bad bool
-}
-
-// NewReader returns a Reader of b.
-func NewReader(b []byte) Reader { return Reader{b: b} }
-
-func (r *Reader) take(n uint64) []byte {
-	if r.bad = r.bad || n > uint64(len(r.b)); r.bad {
-		return nil
-	}
-	b := r.b[:n:n]
-	r.b = r.b[n:]
-	return b
-}
-
-func (r *Reader) number(size uint64) (v uint64) {
-	for _, c := range r.take(size) {
-		v = v<<8 | uint64(c)
-	}
-	return v
-}
-
-// U32 reads four bytes.
-func (r *Reader) U32() uint32 { return uint32(r.number(4)) }
-
-// U64 reads eight bytes.
-func (r *Reader) U64() uint64   { return r.number(8) }
-func (r *Reader) str() string   { return string(r.take(r.number(2))) }
-func (r *Reader) bytes() []byte { return r.take(r.number(4)) }
-
-// Count reads how many items of at least size bytes follow.
-func (r *Reader) Count(size uint64) uint64 {
-	n := r.number(4)
-	if r.bad = r.bad || n*size > uint64(len(r.b)); r.bad {
-		return 0
-	}
-	return n
-}
-
-// Done refuses input that was too short or too long.
-func (r *Reader) Done(what string) error {
-	if r.bad || len(r.b) > 0 {
-		return badRequest("%s: its length does not match its fields", what)
-	}
-	return nil
-}
+func readBytes(r *protocol.Fields) []byte { return r.Take(int(r.U32())) }
 
 func badRequest(format string, args ...any) error {
 	return &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf(format, args...)}

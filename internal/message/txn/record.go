@@ -2,6 +2,7 @@ package txn
 
 import (
 	"encoding/binary"
+	"math"
 
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -29,8 +30,10 @@ func AppendTarget(dst []byte, t Target) []byte {
 	return AppendU32(AppendU64(protocol.AppendStr(dst, t.Topic), t.ID), t.Partition)
 }
 
-// Target reads what AppendTarget appended.
-func (r *Reader) Target() Target { return Target{Topic: r.str(), ID: r.U64(), Partition: r.U32()} }
+// ReadTarget reads what AppendTarget appended.
+func ReadTarget(r *protocol.Fields) Target {
+	return Target{Topic: r.Str(), ID: r.U64(), Partition: r.U32()}
+}
 
 // Frame returns the TXN record. It may be larger than other control records.
 func (m *Record) Frame() protocol.Frame {
@@ -52,13 +55,15 @@ func (m *Record) Frame() protocol.Frame {
 
 // Decode reads the body from src, which Input and the shares then alias.
 func (m *Record) Decode(src []byte) error {
-	r := NewReader(src)
-	*m = Record{Source: r.U64(), Serial: r.U64(), Session: r.U64(), Sequence: r.U64(), Opcode: protocol.ControlOpcode(r.number(2)), Input: r.bytes()}
-	for range r.Count(MinTarget + 4) {
-		m.Shares = append(m.Shares, Share{r.Target(), r.bytes()})
+	r := protocol.FieldsOf(src)
+	*m = Record{Source: r.U64(), Serial: r.U64(), Session: r.U64(), Sequence: r.U64(), Opcode: protocol.ControlOpcode(r.U16()), Input: readBytes(&r)}
+	for range r.Count(math.MaxInt32, MinTarget+4) {
+		m.Shares = append(m.Shares, Share{ReadTarget(&r), readBytes(&r)})
 	}
 	known := m.Opcode == protocol.ControlNone || m.Opcode == protocol.ControlSettle || m.Opcode == protocol.ControlOffset
-	r.bad = r.bad || !known || len(m.Input) > protocol.MaxControlBody
+	if !known || len(m.Input) > protocol.MaxControlBody {
+		return badRequest("TXN record: its input is of an unknown kind or too large")
+	}
 	return r.Done("TXN record")
 }
 
@@ -97,9 +102,9 @@ func AppendDone(dst []byte, list []Done) (_ []byte, frames uint32) {
 
 // DecodeDone calls f for each item in the body of a TXN_DONE record.
 func DecodeDone(body []byte, f func(Done)) error {
-	r := NewReader(body)
-	for len(r.b) > 0 && !r.bad {
-		f(Done{r.Target(), r.U64()})
+	r := protocol.FieldsOf(body)
+	for r.More() {
+		f(Done{ReadTarget(&r), r.U64()})
 	}
 	return r.Done("TXN_DONE record")
 }
@@ -133,10 +138,10 @@ func AppendParcels(dst []byte, list []Parcel) []byte {
 	return dst
 }
 
-// Parcels reads what AppendParcels appended.
-func (r *Reader) Parcels() (list []Parcel) {
-	for range r.Count(12) {
-		list = append(list, Parcel{r.U64(), r.bytes()})
+// ReadParcels reads what AppendParcels appended.
+func ReadParcels(r *protocol.Fields) (list []Parcel) {
+	for range r.Count(math.MaxInt32, 12) {
+		list = append(list, Parcel{r.U64(), readBytes(r)})
 	}
 	return list
 }
@@ -148,8 +153,8 @@ func (m *Delivery) AppendTo(dst []byte) []byte {
 
 // Decode reads a delivery and verifies its frames, which alias src.
 func (m *Delivery) Decode(src []byte) error {
-	r := NewReader(src)
-	*m = Delivery{Source{r.U64(), r.U32()}, r.Parcels()}
+	r := protocol.FieldsOf(src)
+	*m = Delivery{Source{r.U64(), r.U32()}, ReadParcels(&r)}
 	for _, p := range m.Parcels {
 		if _, err := Verify(p.Frames, protocol.MaxMessageBytes); err != nil {
 			return err

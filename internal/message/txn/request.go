@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"iter"
 	"maps"
+	"math"
 
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -43,8 +44,8 @@ func (m *Part) AppendTo(dst []byte) []byte {
 
 // Decode reads the message from src.
 func (m *Part) Decode(src []byte) error {
-	r := NewReader(src)
-	*m = Part{Total: r.U32(), Position: r.U32(), Data: bytes.Clone(r.take(r.number(2)))}
+	r := protocol.FieldsOf(src)
+	*m = Part{Total: r.U32(), Position: r.U32(), Data: bytes.Clone(r.Take(int(r.U16())))}
 	return r.Done("TRANSACT")
 }
 
@@ -157,16 +158,16 @@ func (in *Input) checkLimits(targets, size int) error {
 //
 // Errors: BadRequest, BadName, BadFrame, TooLarge.
 func (m *Request) Decode(source string, src []byte) (records uint64, err error) {
-	r := NewReader(src)
-	*m = Request{Session: r.U64(), Sequence: r.U64(), TopicID: r.U64(), Partition: r.U32(), Input: Input{Name: r.str(), Consumer: r.U64()}}
+	r := protocol.FieldsOf(src)
+	*m = Request{Session: r.U64(), Sequence: r.U64(), TopicID: r.U64(), Partition: r.U32(), Input: Input{Name: r.Str(), Consumer: r.U64()}}
 	in := &m.Input
-	for range min(r.Count(20), MaxAcks+1) {
+	for range min(r.Count(math.MaxInt32, 20), MaxAcks+1) {
 		in.Acks = append(in.Acks, protocol.SettleItem{Verb: protocol.SettleAck, Lease: r.U64(), Base: r.U64(), Records: r.U32()})
 	}
 	if len(in.Acks) <= MaxAcks {
 		in.Epoch, in.From, in.To = r.U32(), r.U64(), r.U64()
-		for range min(r.Count(10), MaxShares+1) {
-			m.Shares = append(m.Shares, Share{Target{Topic: r.str(), Partition: r.U32()}, r.bytes()})
+		for range min(r.Count(math.MaxInt32, 10), MaxShares+1) {
+			m.Shares = append(m.Shares, Share{Target{Topic: r.Str(), Partition: r.U32()}, readBytes(&r)})
 		}
 	}
 	if err := m.Input.checkLimits(len(m.Shares), len(src)); err != nil {
