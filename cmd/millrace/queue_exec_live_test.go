@@ -5,14 +5,17 @@ import (
 	"path/filepath"
 	"runtime"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/brokertest"
+	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/system"
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 func TestCommandGetsTheMessageAndItsExitCodeSettlesIt(t *testing.T) {
@@ -169,5 +172,23 @@ func TestDeadLettersOfAGroupWithATopicOfItsOwnAreFound(t *testing.T) {
 		require.Contains(t, must(t, b, "", "dlq", "ls", "jobs"), "graveyard/0@0  jobs/0@0")
 		must(t, b, "", "dlq", "redrive", "jobs", "--yes")
 		require.Equal(t, "a\na\n", must(t, b, "", "consume", "jobs"))
+	})
+}
+
+func TestAnAckDoesNotWaitForTheSettingsOfItsQueue(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		var asked atomic.Int32
+		b := testenv.Start(t, brokertest.Options{Server: func(o *server.Options) {
+			o.Refuse = func(op string) error {
+				if op != "SUBSCRIPTION_SHOW" {
+					return nil
+				}
+				asked.Add(1)
+				return &protocol.Error{Code: protocol.Denied}
+			}
+		}})
+		must(t, b, "a\nb\nc\n", "produce", "jobs")
+		must(t, b, "", "consume", "jobs", "--queue", "w", "-n", "3", "--exec", "true")
+		require.EqualValues(t, 1, asked.Load())
 	})
 }

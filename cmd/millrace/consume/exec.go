@@ -37,8 +37,7 @@ type executor struct {
 	acked   int64
 	dead    int64
 	retried int64
-	cut     int          // jobs that a stop cut short
-	limits  *retryLimits // of the group; nil = not asked yet
+	cut     int // jobs that a stop cut short
 }
 
 // retryLimits are the settings of a group that say what becomes of a failed attempt.
@@ -201,8 +200,6 @@ func (x *executor) free() {
 
 // settle says what became of a message, and names that.
 func (x *executor) settle(ctx context.Context, d *client.Delivery, exit int, reason string) (outcome string, err error) {
-	limits := x.retries(ctx)
-	last := limits.attempts > 0 && uint64(d.Attempt) >= limits.attempts
 	count, outcome := &x.retried, "retry"
 	switch {
 	case exit == 0:
@@ -212,7 +209,10 @@ func (x *executor) settle(ctx context.Context, d *client.Delivery, exit int, rea
 		count, outcome = &x.dead, "dead"
 		err = d.Dead(ctx, reason)
 	default:
-		if err = d.Nack(ctx, reason); last {
+		if err = d.Nack(ctx, reason); err != nil {
+			break
+		}
+		if most := x.retries(ctx).attempts; most > 0 && uint64(d.Attempt) >= most {
 			count, outcome = &x.dead, "dead"
 		}
 	}
@@ -241,12 +241,7 @@ func (x *executor) tell(d *client.Delivery, exit int, outcome, reason string, to
 		x.rows.Add(d.Topic, d.Partition, d.Offset, d.Attempt, exit, outcome, float64(took.Microseconds())/1000, reason)
 		return x.rows.Flush()
 	}
-	x.mu.Lock()
-	limits := x.limits
-	x.mu.Unlock()
-	if limits == nil {
-		limits = &retryLimits{}
-	}
+	limits := x.w.limits.Load()
 	attempt := fmt.Sprintf("attempt %d", d.Attempt)
 	if limits.attempts > 0 {
 		attempt += fmt.Sprintf("/%d", limits.attempts)
@@ -263,21 +258,21 @@ func (x *executor) tell(d *client.Delivery, exit int, outcome, reason string, to
 	return nil
 }
 
-// retries asks for the settings of the group, which exists by now, until there is an answer.
-func (x *executor) retries(ctx context.Context) *retryLimits {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	if x.limits != nil {
-		return x.limits
-	}
-	info, err := x.w.client.DescribeSubscription(ctx, x.w.c.Args[0], x.w.o.queue.group)
-	if err != nil {
-		return &retryLimits{} // it is for the text alone
-	}
+// limitsOf returns the retry settings of a queue.
+func limitsOf(info protocol.SubscriptionInfo) *retryLimits {
 	get := info.Spec.Settings.Get
-	x.limits = &retryLimits{attempts: get(protocol.SettingMaxAttempts), jitter: get(protocol.SettingBackoffJitter) > 0, known: true,
+	return &retryLimits{attempts: get(protocol.SettingMaxAttempts), jitter: get(protocol.SettingBackoffJitter) > 0, known: true,
 		low: time.Duration(get(protocol.SettingBackoffMin)) * time.Millisecond, high: time.Duration(get(protocol.SettingBackoffMax)) * time.Millisecond}
-	return x.limits
+}
+
+// retries returns the queue's retry settings. It asks for them if the start of the worker did not learn them.
+func (x *executor) retries(ctx context.Context) *retryLimits {
+	if !x.w.limits.Load().known {
+		if info, err := x.w.client.DescribeSubscription(ctx, x.w.c.Args[0], x.w.o.queue.group); err == nil {
+			x.w.limits.Store(limitsOf(info))
+		}
+	}
+	return x.w.limits.Load()
 }
 
 // pause says how long it is until the next attempt.

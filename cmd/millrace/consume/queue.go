@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"math"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
@@ -128,6 +129,9 @@ func consumeQueue(ctx context.Context, c *cli.Call, o *consumeOptions) error {
 func (w *worker) makeGroup(ctx context.Context) error {
 	topic, group := w.c.Args[0], w.o.queue.group
 	info, err := w.client.DescribeSubscription(ctx, topic, group)
+	if w.limits.Store(&retryLimits{}); err == nil {
+		w.limits.Store(limitsOf(info))
+	}
 	if err == nil && info.Spec.Settings.Paused() {
 		w.c.Notice("queue %s is paused and delivers nothing until: millrace subs resume %s %s", group, topic, group)
 	}
@@ -137,11 +141,12 @@ func (w *worker) makeGroup(ctx context.Context) error {
 	}
 	spec, err := w.o.queue.spec(w.o, w.c.Now())
 	if err == nil {
-		_, err = w.client.CreateSubscription(ctx, topic, spec, true)
+		info, err = w.client.CreateSubscription(ctx, topic, spec, true)
 	}
 	if err != nil {
 		return err
 	}
+	w.limits.Store(limitsOf(info))
 	if fresh {
 		w.c.Notice("created topic %s", topic)
 	}
@@ -188,6 +193,8 @@ type worker struct {
 	link   *verb.Link
 	state  *monitor
 	out    recordPrinter
+
+	limits atomic.Pointer[retryLimits] // of the queue; set by makeGroup
 
 	// owned by print
 	kept    []*client.Delivery // of --no-ack
