@@ -123,7 +123,7 @@ func checkModules(tree []*source) []string {
 	var findings []string
 	for _, s := range tree {
 		allowed := allowedModules
-		if s.test {
+		if s.test || s.dir == "internal/testenv/behavior" {
 			allowed = slices.Concat(allowedModules, testModules)
 		}
 		if s.dir == "internal/cluster/replica" {

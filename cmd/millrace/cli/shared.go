@@ -16,10 +16,10 @@ type sharedWriter struct {
 
 // Shared returns a writer that is safe for concurrent use. [Run] applies it to stdout and stderr, because client
 // hooks, progress reports and handlers write from their own goroutines. A file is returned unchanged: it is safe
-// already, and child processes inherit it.
+// already, and child processes inherit it. So is a writer with the marker method Concurrent.
 func Shared(w io.Writer) io.Writer {
 	switch safetext.Raw(w).(type) {
-	case nil, *os.File, *sharedWriter:
+	case nil, *os.File, *sharedWriter, interface{ Concurrent() }:
 		return w
 	}
 	return &sharedWriter{w: w}

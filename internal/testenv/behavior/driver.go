@@ -1,0 +1,162 @@
+// Package behavior is one suite of queue and stream rules, which every interface of the broker must pass. An interface
+// supplies a Driver and calls Run:
+//
+//	func TestBehaviorOverHTTP(t *testing.T) {
+//		behavior.Run(t, behavior.Interface{Driver: httpDriver{}, Serve: …})
+//	}
+//
+// The cases come from docs/guarantees.md and docs/delivery.md. They run in virtual time. Topics and queues are created
+// and inspected with the Go client; messages go through the driver.
+package behavior
+
+import (
+	"context"
+	"net"
+	"time"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/node"
+)
+
+// Interface describes one way to use the broker.
+type Interface struct {
+	Driver Driver
+
+	// Serve adds the interface's listener to a node, each time that the node starts. nil = the native protocol.
+	Serve func(*node.Node, net.Listener)
+
+	// Routes are all the ways in which the interface accepts a value.
+	Routes []Route
+
+	// Lacks says why the interface cannot express a feature. Cases that need it are skipped with that reason.
+	Lacks map[Feature]string
+}
+
+// Driver does what a user's program would do. It may reconnect, repeat and extend leases as the interface's
+// documentation says, but implements no rule of the broker. The text of a refusal contains its wire code, such as
+// ID_CONFLICT. Methods may be called concurrently.
+type Driver interface {
+	// Publish stores one message. It gives up on a full topic within 15 s.
+	Publish(ctx context.Context, e Endpoint, m Message) (Receipt, error)
+
+	// Work runs a worker until ctx ends and it has drained, and then returns nil. It creates no queue.
+	Work(ctx context.Context, e Endpoint, w Worker) error
+
+	// Follow reads the topic from its start, across outages, until ctx ends, and then returns nil.
+	Follow(ctx context.Context, e Endpoint, deliver func(Record)) error
+
+	// Resume is a short-lived reader that returns the next n messages, which exist. position is empty at first, and
+	// then what the previous call returned. A driver whose position is stored in the broker returns none.
+	Resume(ctx context.Context, e Endpoint, position string, n int) (records []Record, next string, err error)
+
+	// Cancel cancels a delayed message, and reports whether it was waiting.
+	Cancel(ctx context.Context, e Endpoint, r Receipt, freeID bool) (bool, error)
+
+	// Purge discards a queue's unsettled messages, and returns their number.
+	Purge(ctx context.Context, e Endpoint, queue string) (uint64, error)
+
+	// Redrive publishes all dead letters of the topic again.
+	Redrive(ctx context.Context, e Endpoint, onlyFailed bool) error
+}
+
+// Topic is the topic of every case.
+const Topic = "t"
+
+// Endpoint is how a driver reaches the interface.
+type Endpoint struct {
+	Addrs []string // of every node, running or not
+	Dial  func(ctx context.Context, network, addr string) (net.Conn, error)
+}
+
+// Feature is something that a case needs and an interface may lack.
+type Feature string
+
+// The features.
+const (
+	Queues     Feature = "queues"                // Driver.Work
+	Streams    Feature = "streams"               // Driver.Follow and Driver.Resume
+	Priorities Feature = "priorities"            // Message.Lane
+	Delays     Feature = "delays"                // Message.Delay
+	Cancelling Feature = "cancelling"            // Driver.Cancel
+	TTLs       Feature = "times to live"         // Message.TTL
+	IDs        Feature = "message IDs"           // Message.ID
+	Purging    Feature = "purging"               // Driver.Purge
+	Redriving  Feature = "redriving"             // Driver.Redrive
+	Rejecting  Feature = "dead-lettering a job"  // Dead
+	Releasing  Feature = "releasing a job"       // Release
+	RetryDelay Feature = "a delay for one retry" // Step.RetryIn
+	SetLease   Feature = "setting one lease"     // Step.Lease
+)
+
+// Message is what a driver publishes.
+type Message struct {
+	Key, Value string // an empty key is none
+	Header     string // the value of the header HeaderName; empty = no header
+	Lane       client.Lane
+	Delay, TTL time.Duration
+	ID         string
+}
+
+// HeaderName is the name of Message.Header.
+const HeaderName = "h"
+
+// Receipt is the answer to a publish.
+type Receipt struct {
+	Partition            uint32
+	Offset               uint64 // 0 if it is delayed
+	Ticket               uint64 // 0 unless it is delayed
+	Duplicate, Cancelled bool
+}
+
+// Record is a message as a reader or worker gets it.
+type Record struct {
+	Partition  uint32
+	Offset     uint64
+	Key, Value string
+}
+
+// Route is one way to publish a value.
+type Route struct {
+	Name    string
+	Accepts func(value string) bool // nil = any bytes
+	// Send publishes the value under a key that is also a valid name: at least once, within 2 s after it returns.
+	Send func(ctx context.Context, e Endpoint, key, value string) error
+}
+
+// Worker describes one worker process.
+type Worker struct {
+	Queue    string
+	Slots    int           // jobs at a time
+	NoExtend bool          // leases are not extended while their jobs run
+	Drain    time.Duration // how long running jobs may take after a stop; then they are cut short
+	// Start is called when a job starts, and says what it does.
+	Start func(Job) Step
+}
+
+// Job is one delivery.
+type Job struct {
+	Record
+	Attempt int
+}
+
+// Step is what a job does. It does not notice a lost lease, and settles anyway.
+type Step struct {
+	Lease   time.Duration // first, the job sets its lease to end after this time; 0 = it does not
+	Takes   time.Duration
+	Result  Result
+	RetryIn time.Duration // with Fail; 0 = the queue's backoff
+}
+
+// Result is how a job ends.
+type Result int
+
+// The results.
+const (
+	Ack Result = iota
+	Fail
+	Dead
+	Release
+)
+
+// Reason is what a job gives as the reason of Fail and Dead.
+const Reason = "out of paper"

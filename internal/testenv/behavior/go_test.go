@@ -1,0 +1,185 @@
+package behavior
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+func TestBehaviorInGo(t *testing.T) {
+	producing := func(name string, send func(context.Context, *client.Client, *client.Producer, client.Message) error) Route {
+		return Route{Name: name, Send: func(ctx context.Context, e Endpoint, key, value string) error {
+			return withProducer(ctx, e, func(c *client.Client, p *client.Producer) error {
+				return send(ctx, c, p, client.Message{Topic: Topic, Key: []byte(key), Value: []byte(value)})
+			})
+		}}
+	}
+	Run(t, Interface{Driver: goDriver{}, Routes: []Route{
+		producing("Async", func(_ context.Context, _ *client.Client, p *client.Producer, m client.Message) error {
+			return p.Async(m, nil)
+		}),
+		producing("AsyncBatch", func(_ context.Context, _ *client.Client, p *client.Producer, m client.Message) error {
+			var b client.Batch
+			return errors.Join(b.Add(m.Key, m.Value), p.AsyncBatch(Topic, 0, &b, nil))
+		}),
+		producing("SendAtomic", func(ctx context.Context, _ *client.Client, p *client.Producer, m client.Message) error {
+			return p.SendAtomic(ctx, m)
+		}),
+		producing("PutCron", func(ctx context.Context, c *client.Client, _ *client.Producer, m client.Message) error {
+			_, err := c.PutCron(ctx, client.Cron{Topic: Topic, Name: string(m.Key), Every: time.Second, Key: m.Key, Value: m.Value})
+			return err
+		}),
+	}})
+}
+
+type goDriver struct{}
+
+func withClient(ctx context.Context, e Endpoint, use func(*client.Client) error) error {
+	c, err := client.Open(ctx, strings.Join(e.Addrs, ","), client.Dialer(e.Dial))
+	if err != nil {
+		return err
+	}
+	return errors.Join(use(c), c.Close())
+}
+
+func withProducer(ctx context.Context, e Endpoint, use func(*client.Client, *client.Producer) error) error {
+	return withClient(ctx, e, func(c *client.Client) error {
+		p, err := c.NewProducer(client.DeliveryTimeout(5 * time.Second))
+		if err != nil {
+			return err
+		}
+		return errors.Join(use(c, p), p.Close(ctx))
+	})
+}
+
+func recordOf(r *client.Record) Record {
+	return Record{Partition: r.Partition, Offset: r.Offset, Key: string(r.Key), Value: string(r.Value)}
+}
+
+func (goDriver) Publish(ctx context.Context, e Endpoint, m Message) (r Receipt, err error) {
+	message := client.Message{Topic: Topic, Value: []byte(m.Value), Lane: m.Lane, Delay: m.Delay, TTL: m.TTL, ID: m.ID}
+	if m.Key != "" {
+		message.Key = []byte(m.Key)
+	}
+	if m.Header != "" {
+		message.SetHeader(HeaderName, []byte(m.Header))
+	}
+	err = withProducer(ctx, e, func(_ *client.Client, p *client.Producer) error {
+		ack, err := p.Send(ctx, message)
+		r = Receipt{Partition: ack.Partition, Offset: ack.Offset, Ticket: ack.Ticket, Duplicate: ack.Duplicate, Cancelled: ack.Cancelled}
+		return err
+	})
+	return r, err
+}
+
+func (goDriver) Work(ctx context.Context, e Endpoint, w Worker) error {
+	options := []client.QueueOption{client.NoCreate(), client.DrainTimeout(w.Drain)}
+	if w.NoExtend {
+		options = append(options, client.AutoExtend(0))
+	}
+	return withClient(context.WithoutCancel(ctx), e, func(c *client.Client) error {
+		q, err := c.Queue(Topic, w.Queue, options...)
+		if err != nil {
+			return err
+		}
+		err = q.Work(ctx, w.Slots, func(job context.Context, d *client.Delivery) error {
+			step := w.Start(Job{Record: recordOf(&d.Record), Attempt: d.Attempt})
+			if step.Lease > 0 {
+				if err := d.Extend(job, step.Lease); err != nil {
+					return err
+				}
+			}
+			done := time.After(step.Takes)
+			select {
+			case <-done:
+			case <-job.Done():
+				if !errors.Is(context.Cause(job), protocol.LeaseLost) {
+					return job.Err()
+				}
+				select {
+				case <-done:
+				case <-ctx.Done():
+				}
+			}
+			failure := errors.New(Reason)
+			if step.RetryIn > 0 {
+				return client.RetryIn(step.RetryIn, failure)
+			}
+			return map[Result]error{Fail: failure, Dead: client.Dead(failure), Release: client.Release(failure)}[step.Result]
+		})
+		if _, cutShort := errors.AsType[*client.UnfinishedError](err); cutShort {
+			return nil
+		}
+		return err
+	})
+}
+
+func (goDriver) Follow(ctx context.Context, e Endpoint, deliver func(Record)) error {
+	return withClient(ctx, e, func(c *client.Client) error {
+		for r, err := range c.Read(ctx, Topic, client.From(protocol.Start)) {
+			if ctx.Err() != nil {
+				break
+			}
+			if err != nil {
+				return err
+			}
+			deliver(recordOf(r))
+		}
+		return nil
+	})
+}
+
+func (goDriver) Resume(ctx context.Context, e Endpoint, _ string, n int) (records []Record, _ string, err error) {
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+	err = withClient(ctx, e, func(c *client.Client) error {
+		g, err := c.JoinGroup("g", []string{Topic}, client.InitialPosition(protocol.Start))
+		if err != nil {
+			return err
+		}
+		for b, err := range g.Batches(ctx) {
+			if err != nil {
+				return err
+			}
+			for r := range b.Records() {
+				if records = append(records, recordOf(r)); len(records) == n {
+					return b.CommitAt(ctx, r.Offset+1)
+				}
+			}
+		}
+		return nil
+	})
+	return records, "", err
+}
+
+func (goDriver) Cancel(ctx context.Context, e Endpoint, r Receipt, freeID bool) (done bool, err error) {
+	err = withClient(ctx, e, func(c *client.Client) (err error) {
+		cancel := c.CancelScheduled
+		if freeID {
+			cancel = c.CancelAndFreeID
+		}
+		done, err = cancel(ctx, Topic, r.Partition, r.Ticket)
+		return err
+	})
+	return done, err
+}
+
+func (goDriver) Purge(ctx context.Context, e Endpoint, queue string) (n uint64, err error) {
+	err = withClient(ctx, e, func(c *client.Client) (err error) {
+		n, err = c.PurgeSubscription(ctx, Topic, queue)
+		return err
+	})
+	return n, err
+}
+
+func (goDriver) Redrive(ctx context.Context, e Endpoint, onlyFailed bool) error {
+	return withClient(ctx, e, func(c *client.Client) error {
+		_, err := c.Redrive(ctx, Topic+protocol.DeadLetterSuffix, client.RedriveOptions{OnlyFailed: onlyFailed})
+		return err
+	})
+}
