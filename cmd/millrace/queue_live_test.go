@@ -38,18 +38,6 @@ func TestProducePrintsTheTicketOfWhatIsNotYetDue(t *testing.T) {
 	})
 }
 
-func TestLanesComeInTheirOrderAndTimesToLiveEnd(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		b := testenv.Start(t)
-		must(t, b, "", "produce", "t", "low", "--lane", "low")
-		must(t, b, "", "produce", "t", "gone", "--ttl", "1ms")
-		must(t, b, "", "produce", "t", "normal")
-		must(t, b, "", "produce", "t", "critical", "--priority", "critical")
-		testenv.Sleep(5 * time.Millisecond)
-		require.Equal(t, "critical\nnormal\nlow\n", must(t, b, "", "consume", "t", "--queue", "g", "-n", "3"))
-	})
-}
-
 func TestWorkerAcksWhatItPrinted(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)

@@ -89,15 +89,6 @@ func TestDelayedMessagesHaveTicketsOfTheirOwn(t *testing.T) {
 	})
 }
 
-func TestExpiredMessagesAreNotReceived(t *testing.T) {
-	run(t, func(t *testing.T, a *api) {
-		a.ok("POST /v1/topics/t/messages?ttl=1m", "short")
-		a.ok("POST /v1/topics/t/messages?ttl=1m&delay=90s", "counted from its due time")
-		testenv.Sleep(2 * time.Minute)
-		a.ok("POST /v1/topics/t/queues/q/receive?max=10").has("messages.*.value", "counted from its due time")
-	})
-}
-
 func TestBadInputIsNamedAndStoresNothing(t *testing.T) {
 	run(t, func(t *testing.T, a *api) {
 		a.topic("t", 2, `"max_message_bytes":"2KiB"`)

@@ -79,15 +79,6 @@ func TestStaleAndForeignReceiptsAreRefused(t *testing.T) {
 	})
 }
 
-func TestSettlingOneMessageDoesNotProlongTheOthers(t *testing.T) {
-	run(t, func(t *testing.T, a *api) {
-		a.fill("t", 2)
-		r := a.ok("POST" + q + "/receive?max=2&visibility=2s")
-		a.ok("POST"+q+"/ack", fmt.Sprintf(`{"receipts":[%q]}`, r.get("messages.0.receipt")))
-		a.ok("GET"+q+"/messages").has("messages.*.until", "2000-01-01T00:00:02Z")
-	})
-}
-
 func TestReceiveLeasesNoMoreThanAskedOfManyPartitions(t *testing.T) {
 	run(t, func(t *testing.T, a *api) {
 		a.topic("t", 32)

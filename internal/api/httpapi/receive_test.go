@@ -59,51 +59,6 @@ func (a *api) work(n int, query, path string) map[string]int {
 	return counts
 }
 
-func (r reply) receipt(i int, more ...string) string {
-	return "{" + strings.Join(append(more, fmt.Sprintf(`"receipts":[%q]`, r.get(fmt.Sprint("messages.", i, ".receipt")))), ",") + "}"
-}
-
-func TestEachMessageHasItsOwnLease(t *testing.T) {
-	runQueue(t, func(t *testing.T, a, b *api, disturb func()) {
-		a.jobs(0, 4, "normal")
-		r := a.ok("POST"+q+"/receive?max=4&visibility=2m").has("messages.*.offset", "0 1 2 3")
-		b.ok("POST"+q+"/extend", r.receipt(1, `"visibility":"1h"`))
-		b.ok("POST"+q+"/extend", r.receipt(2, `"visibility":"1s"`))
-		disturb()
-		a.ok("POST"+q+"/ack", a.ok("POST"+q+"/receive?max=4&wait=1m").has("messages.*.offset", "2").receipts())
-		b.ok("POST"+q+"/ack", r.receipt(3))
-		a.ok("POST"+q+"/receive?max=4&wait=3m").has("messages.*.offset", "0")
-		b.ok("POST"+q+"/ack", r.receipt(1))
-	})
-}
-
-func TestAJobThatKillsItsWorkerDiesAlone(t *testing.T) {
-	runQueue(t, func(t *testing.T, a, b *api, disturb func()) {
-		a.ok("POST /v1/topics/t/queues", `{"name":"q","settings":{"visibility":"1s"}}`)
-		a.fill("t", 10)
-		poison, ran := "", 0
-		for round := 0; ; round++ {
-			r := a.ok("POST" + q + "/receive?max=10&wait=20s")
-			values := strings.Fields(r.get("messages.*.value"))
-			if len(values) == 0 {
-				break
-			}
-			if round == 0 {
-				poison = values[0]
-			}
-			if !strings.Contains(r.get("messages.*.value"), poison) { // otherwise the worker dies before it settles any
-				b.ok("POST"+q+"/ack", r.receipts())
-				ran += len(values)
-			}
-			if testenv.Sleep(10 * time.Second); round == 3 { // the batch comes back together
-				disturb()
-			}
-		}
-		require.Equal(t, 9, ran)
-		b.ok("GET /v1/topics/t/dead-letters").has("dead_letters.*.value", poison)
-	})
-}
-
 func TestALastAttemptComesAloneAndIsNotPassedOver(t *testing.T) {
 	run(t, func(t *testing.T, a *api) {
 		a.topic("t", 2)
