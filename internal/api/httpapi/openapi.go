@@ -161,8 +161,8 @@ func (g *generator) input(in *input) *schema {
 	}
 	if s.Type == "integer" && in.preset != "" || s.Type == "boolean" && in.preset != "" {
 		s.Default = json.RawMessage(in.preset)
-	} else if in.preset != "" {
-		s.Default = in.preset
+	} else if text := cmp.Or(in.preset, in.Tag.Get("implied")); text != "" { // the handler applies an implied default
+		s.Default = text
 	}
 	return s
 }

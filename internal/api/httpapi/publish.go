@@ -320,7 +320,8 @@ func (v *encodedValue) UnmarshalJSON(raw []byte) error {
 	return nil
 }
 
-func (encodedValue) schema(g *generator) *schema { return g.schemaOf(reflect.TypeFor[encoded]()) }
+// schema has no contentEncoding, which would change the type of the field in generated clients.
+func (encodedValue) schema(*generator) *schema { return &schema{Type: "string"} }
 
 func publishEncoded(x *exchange, s *session, in *encodedInput) (published, error) {
 	p, err := (&publishInput{topicPath: in.topicPath, Key: in.Key, Partition: in.Partition, Delay: in.Delay, At: in.At, Priority: in.Priority, TTL: in.TTL}).check(x.r.Header, x.now())

@@ -127,7 +127,7 @@ func listLargestTopics(a admin, in *listTopicsInput) (topicList, error) {
 	}
 	order := func(a, b topicSummary) int { return cmp.Or(cmp.Compare(size(b), size(a)), cmp.Compare(a.Name, b.Name)) }
 	slices.SortFunc(all, order)
-	rest := all
+	var rest []topicSummary
 	if number, name, found := strings.Cut(in.After, "/"); found {
 		n, err := strconv.ParseUint(number, 10, 64)
 		if err != nil {

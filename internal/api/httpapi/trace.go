@@ -15,8 +15,8 @@ type traceInput struct {
 	Ticket    *uint64   `query:"ticket"`
 	Key       *string   `query:"key"`
 	Header    *string   `query:"header" doc:"name:value"`
-	From      *position `query:"from" doc:"Where the search by key or header starts. Default: start."`
-	To        *position `query:"to" doc:"Where it ends. Default: end."`
+	From      *position `query:"from" implied:"start" doc:"Where the search by key or header starts."`
+	To        *position `query:"to" implied:"end" doc:"Where it ends."`
 	Limit     uint32    `query:"limit" default:"1000" range:"1-10000" doc:"Events."`
 }
 
