@@ -32,5 +32,5 @@ func Parse(text string) Listing {
 
 // Missing returns the facts of the release that today lacks, in order.
 func Missing(release, today Listing) []string {
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(release)), func(fact string) bool { return today[fact] })
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(release)), func(fact string) bool { return today[fact] || relaxed(fact, today) })
 }

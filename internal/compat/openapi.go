@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"maps"
 	"path"
+	"regexp"
 	"slices"
 	"strings"
 )
@@ -151,6 +152,38 @@ func (w *documentWalk) schema(d direction, at string, s *schema) {
 	for _, choice := range s.AnyOf {
 		w.schema(d, at, choice)
 	}
+}
+
+var (
+	requestTypes    = regexp.MustCompile(`^((?:OpenAPI )?(?:request |\w+ /\S*: body ).* is )((?: ?(?:string|object|array|number|integer|boolean|null))+)$`)
+	requestRequires = regexp.MustCompile(`^((?:OpenAPI )?(?:request |\w+ /\S*: ).*requires )\[(.*)\](, and a body: true)?`)
+)
+
+// relaxed reports whether fact is about a request, and today's document accepts more there: further JSON types, or
+// fewer required fields.
+func relaxed(fact string, today Listing) bool {
+	for _, rule := range []*regexp.Regexp{requestTypes, requestRequires} {
+		before := rule.FindStringSubmatch(fact)
+		if before == nil {
+			continue
+		}
+		for candidate := range today {
+			now := rule.FindStringSubmatch(candidate)
+			switch {
+			case now == nil || now[1] != before[1]:
+			case rule == requestTypes && subset(before[2], now[2]):
+				return true
+			case rule == requestRequires && subset(now[2], before[2]) && (now[3] == "" || before[3] != ""):
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// subset reports whether every word of part is a word of whole.
+func subset(part, whole string) bool {
+	return !slices.ContainsFunc(strings.Fields(part), func(word string) bool { return !slices.Contains(strings.Fields(whole), word) })
 }
 
 // words joins the words of JSON texts, without their punctuation and layout.

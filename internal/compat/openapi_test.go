@@ -22,7 +22,12 @@ func TestOpenAPIGateTellsBreakingChangesFromCompatibleOnes(t *testing.T) {
 		{`"parameters":[`, `"parameters":[{"name":"after","in":"query"},`, ""},
 		{`"low"`, `"low","normal"`, ""},
 		{`["id"],"properties":{`, `["id","name"],"properties":{"name":{"type":"string"},`, ""},
+		{`"type":"string","enum"`, `"type":["string","object"],"enum"`, ""},
 
+		{`"type":"string","enum"`, `"type":"object","enum"`, "POST /t: body json .lane is string"},
+		{`"type":"string","enum"`, `"type":"string","contentEncoding":"base64","enum"`, "POST /t: body json .lane is string"},
+		{`"requestBody":{`, `"requestBody":{"required":true,`, "POST /t: requires [], and a body: false"},
+		{`"number"`, `["number","string"]`, "response Topic .id is number"},
 		{`"/t"`, `"/topics"`, "POST /t: operation create"},
 		{`"security":[],`, ``, "POST /t: needs no login"},
 		{`"limit"`, `"max"`, "POST /t: query limit is integer"},
@@ -44,6 +49,15 @@ func TestOpenAPIGateTellsBreakingChangesFromCompatibleOnes(t *testing.T) {
 			require.Contains(t, missing, c.missing)
 		}
 	}
+}
+
+func TestOpenAPIGateLetsARequiredFieldOfARequestBecomeOptional(t *testing.T) {
+	strict := strings.NewReplacer(`false,`, `false,"required":["lane"],`, `"requestBody":{`, `"requestBody":{"required":true,`)
+	release, err := OpenAPI([]byte(strict.Replace(sampleDocument)))
+	require.NoError(t, err)
+	today, err := OpenAPI([]byte(sampleDocument))
+	require.NoError(t, err)
+	require.Empty(t, Missing(release, today))
 }
 
 func TestSessionUsesEveryRouteOfTheHTTPAPI(t *testing.T) {
