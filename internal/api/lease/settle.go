@@ -1,6 +1,7 @@
 package lease
 
 import (
+	"cmp"
 	"context"
 	"encoding/base64"
 	"encoding/binary"
@@ -77,22 +78,51 @@ func settle(ctx context.Context, s *native.Session, q Queue, list []span, how pr
 		groups[g] = append(groups[g], i)
 	}
 	errs := make([]error, len(list))
-	native.InParallel(len(groups), 1, func(g int) {
-		items := make([]protocol.SettleItem, len(groups[g]))
-		for n, i := range groups[g] {
+	native.InParallel(len(groups), 1, func(g int) { settleGroup(ctx, s, q, list, groups[g], how, errs) })
+	return errs
+}
+
+// settleGroup settles the spans at the indexes in group, and sets their errors.
+//
+// It repeats a SETTLE whose outcome is unknown, which is safe because it names its leases. If the repeat fails, the
+// outcome stays unknown: the first try may be what ended a lease.
+func settleGroup(ctx context.Context, s *native.Session, q Queue, list []span, group []int, how protocol.SettleItem, errs []error) {
+	var unknown error
+	left := group
+	err := native.Repeat(ctx, func() error {
+		items := make([]protocol.SettleItem, len(left))
+		for n, i := range left {
 			items[n] = how
 			items[n].Lease, items[n].Base, items[n].Records = list[i].Lease, list[i].Offset, list[i].records
 		}
 		var reply protocol.SettleReply
-		err := native.Repeat(ctx, func() error { return settleAs(ctx, s, q, list[groups[g][0]].Receipt, items, &reply) })
-		for _, i := range groups[g] {
-			errs[i] = err
+		err := settleAs(ctx, s, q, list[left[0]].Receipt, items, &reply)
+		if errors.Is(err, protocol.UnknownOutcome) {
+			unknown = err
+			return native.ErrLinkClosed
 		}
+		if err != nil {
+			return err
+		}
+		var again []int
 		for _, refused := range reply.Refused {
-			errs[groups[g][refused.Item]] = refused.Err()
+			if i, why := left[refused.Item], error(refused.Err()); native.Transient(why) { // a former leader cannot judge a lease
+				again, err = append(again, i), why
+			} else {
+				errs[i] = why
+			}
 		}
+		left = again
+		return err
 	})
-	return errs
+	for _, i := range left {
+		errs[i] = err
+	}
+	for _, i := range group {
+		if errs[i] != nil && (how.Verb != protocol.SettleExtend || !errors.Is(errs[i], protocol.LeaseLost)) {
+			errs[i] = cmp.Or(unknown, errs[i])
+		}
+	}
 }
 
 // settleAs subscribes as the receipt's consumer, without credit, for one SETTLE.

@@ -1,0 +1,46 @@
+package httpapi_test
+
+import (
+	"testing"
+
+	"github.com/millrace-mq/millrace/broker/brokertest"
+	"github.com/millrace-mq/millrace/broker/server"
+	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// runSettles runs a test on a topic t with two messages. The broker calls each function in before for one SETTLE, and
+// refuses it if that returns an error.
+func runSettles(t *testing.T, test func(a *api, before chan<- func() error)) {
+	testenv.Run(t, func(t *testing.T) {
+		before := make(chan func() error, 1)
+		a := serve(t, testenv.Start(t, brokertest.Options{Server: func(o *server.Options) {
+			o.Refuse = func(op string) error {
+				if op == "SETTLE" && len(before) > 0 {
+					return (<-before)()
+				}
+				return nil
+			}
+		}}))
+		a.topic("t", 1)
+		a.jobs(0, 2, "normal")
+		test(a, before)
+	})
+}
+
+// The loss of any leader ends a node's connection to the broker, and with it every SETTLE in flight.
+func TestASettleWithAnUnknownOutcomeIsRepeated(t *testing.T) {
+	runSettles(t, func(a *api, before chan<- func() error) {
+		unanswered := func() error { return &protocol.Error{Code: protocol.UnknownOutcome} }
+		before <- unanswered
+		r := a.ok("POST"+q+"/receive?max=2&visibility=1m").has("messages.*.attempt", "1 1")
+		before <- unanswered
+		a.ok("POST"+q+"/ack", r.receipt(0))
+		a.ok("GET"+q).has("counts.acked", "1")
+
+		before <- unanswered // the first try may be what ended the lease
+		a.do("POST"+q+"/ack", r.receipts()).has("results.*.ok", "false true").has("results.0.code", "UNKNOWN_OUTCOME")
+		before <- unanswered
+		a.do("POST"+q+"/extend", r.receipts()).problem(409, "LEASE_LOST", "")
+	})
+}
