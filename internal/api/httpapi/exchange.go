@@ -129,7 +129,7 @@ func (x *exchange) allowWrite(n int) {
 }
 
 // send writes a whole response.
-func (x *exchange) send(status int, contentType []string, body []byte) {
+func (x *exchange) send(status int, contentType []string, body []byte) (written bool) {
 	h := x.w.Header()
 	if h["Content-Type"] = contentType; x.r.Method != http.MethodPost { // responses to POST are not cached anyway
 		h["Cache-Control"] = noStore
@@ -139,18 +139,20 @@ func (x *exchange) send(status int, contentType []string, body []byte) {
 	}
 	x.allowWrite(len(body))
 	x.w.WriteHeader(status)
-	if err := x.writeBody(body); err != nil {
+	err := x.writeBody(body)
+	if err != nil {
 		x.options.Log.Debug("HTTP response not sent", "peer", x.r.RemoteAddr, "error", err)
 	}
+	return err == nil
 }
 
-func (x *exchange) sendJSON(status int, contentType []string, v any) {
+func (x *exchange) sendJSON(status int, contentType []string, v any) (written bool) {
 	var body bytes.Buffer
 	if err := json.NewEncoder(&body).Encode(v); err != nil {
 		x.fail(err)
-		return
+		return false
 	}
-	x.send(status, contentType, body.Bytes())
+	return x.send(status, contentType, body.Bytes())
 }
 
 // origin describes the HTTP client to the broker.

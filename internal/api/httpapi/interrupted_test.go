@@ -1,7 +1,13 @@
 package httpapi_test
 
 import (
+	"context"
+	"io"
+	"strings"
 	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/broker/server"
@@ -42,5 +48,36 @@ func TestASettleWithAnUnknownOutcomeIsRepeated(t *testing.T) {
 		a.do("POST"+q+"/ack", r.receipts()).has("results.*.ok", "false true").has("results.0.code", "UNKNOWN_OUTCOME")
 		before <- unanswered
 		a.do("POST"+q+"/extend", r.receipts()).problem(409, "LEASE_LOST", "")
+	})
+}
+
+func TestAReceiveThatIsCancelledWhileItSetsTheVisibilityCostsNoAttempt(t *testing.T) {
+	runSettles(t, func(a *api, before chan<- func() error) {
+		ctx, cancel := context.WithCancel(a.t.Context())
+		before <- func() error {
+			cancel()
+			time.Sleep(time.Second)
+			return nil
+		}
+		_, err := a.http.Do(a.request(ctx, "POST"+q+"/receive?visibility=1m", ""))
+		require.ErrorIs(a.t, err, context.Canceled)
+		testenv.Sleep(2 * time.Second)
+		a.ok("POST"+q+"/receive?max=2").has("messages.*.offset", "0 1").has("messages.*.attempt", "1 1")
+	})
+}
+
+func TestAResponseThatCannotBeWrittenCostsNoAttempt(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.topic("t", 1)
+		a.ok("POST /v1/topics/t/queues", `{"name":"q","settings":{"ordered":true}}`)
+		for _, key := range []string{"a", "b", "c", "a"} {
+			a.ok("POST /v1/topics/t/messages?key="+key, strings.Repeat("x", 500<<10))
+		}
+		c := a.raw("POST /v1/topics/t/queues/q/receive?max=4 HTTP/1.1\r\nHost: localhost\r\n\r\n")
+		_, err := io.ReadFull(c, make([]byte, 100))
+		require.NoError(t, err)
+		require.NoError(t, c.Close())
+		testenv.Sleep(time.Second)
+		a.ok("POST"+q+"/receive?max=4").has("messages.*.offset", "0 1 2").has("messages.*.attempt", "1 1 1")
 	})
 }

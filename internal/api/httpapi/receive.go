@@ -2,6 +2,7 @@ package httpapi
 
 import (
 	"cmp"
+	"net/http"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/api/lease"
@@ -26,6 +27,14 @@ type leasedMessage struct {
 type received struct {
 	Messages   []withContent[leasedMessage] `json:"messages"`
 	Visibility float64                      `json:"visibility_seconds" doc:"How long the leases last."`
+}
+
+func (r received) receipts(q lease.Queue) []lease.Receipt {
+	list := make([]lease.Receipt, len(r.Messages))
+	for i := range list {
+		list[i], _ = lease.DecodeReceipt(q, r.Messages[i].fields.Receipt) // Encode made it
+	}
+	return list
 }
 
 // receiveResponse encodes the messages of a receive, and counts them against the in-flight budget.
@@ -54,7 +63,7 @@ func receive(x *exchange, s *session, in *receiveInput) (received, error) {
 	}
 	until := time.Now().Add(x.waitTime(in.Wait))
 	dropped := false
-	return withRoom(func(x *exchange, in *receiveInput) (received, error) {
+	out, err := withRoom(func(x *exchange, in *receiveInput) (received, error) {
 		if dropped { // another worker may have taken the message, and its room must not stay reserved during the wait
 			out, err := receiveUntil(x, s, in, time.Now())
 			if len(out.Messages) > 0 || err != nil && !native.Transient(err) {
@@ -65,6 +74,10 @@ func receive(x *exchange, s *session, in *receiveInput) (received, error) {
 		dropped = true
 		return receiveUntil(x, s, in, until)
 	})(x, in)
+	if err == nil && !x.sendJSON(http.StatusOK, typeJSON, out) {
+		x.receiver.Release(x.r.Context(), s, in.name(), out.receipts(in.name()))
+	}
+	return out, err
 }
 
 func receiveUntil(x *exchange, s *session, in *receiveInput, until time.Time) (received, error) {

@@ -105,7 +105,7 @@ func (rt *route) respond(x *exchange, out any) {
 	}
 	status := rt.status
 	switch out := out.(type) {
-	case sent:
+	case sent, received: // the handler wrote the response
 		return
 	case noContent:
 		x.allowWrite(0)

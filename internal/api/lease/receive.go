@@ -110,7 +110,7 @@ func create(ctx context.Context, s *native.Session, q Queue) error {
 	return err
 }
 
-// finish ends the subscriptions, releases the surplus and applies the visibility. It returns an error or nil for each
+// finish ends the subscriptions, applies the visibility and releases the surplus. It returns an error or nil for each
 // message that was taken; if there are none to answer with, it returns only err or the reason for that.
 func (c *collector) finish(request context.Context, err error, check func() error) ([]error, error) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(request), brokerTimeout)
@@ -127,21 +127,35 @@ func (c *collector) finish(request context.Context, err error, check func() erro
 	if c.take(c.inbox.Take()); c.turns != nil {
 		c.turns.end(c.parts)
 	}
-	taken := spans(c.taken)
-	if gone := cmp.Or(request.Err(), check()); gone != nil {
+	taken, gone := spans(c.taken), cmp.Or(request.Err(), check())
+	errs := make([]error, len(taken))
+	if gone == nil && c.Visibility != 0 {
+		millis := uint32((c.Visibility + time.Millisecond - 1) / time.Millisecond)
+		errs = settle(ctx, c.session, c.Queue, taken, protocol.SettleItem{Verb: protocol.SettleExtend, Millis: millis})
+		gone = request.Err()
+	}
+	if gone != nil {
 		c.surplus, taken, err = append(c.surplus, taken...), nil, gone
 	}
-	if len(c.surplus) > 0 {
-		if failed := errors.Join(settle(ctx, c.session, c.Queue, c.surplus, protocol.SettleItem{Verb: protocol.SettleRelease})...); failed != nil {
-			c.all.Log.Debug("surplus leases of a receive last until their deadline", "error", failed)
-		}
-	}
-	switch {
-	case len(taken) == 0:
+	if c.all.release(request, c.session, c.Queue, c.surplus); len(taken) == 0 {
 		return nil, err
-	case c.Visibility == 0:
-		return make([]error, len(taken)), nil
 	}
-	millis := uint32((c.Visibility + time.Millisecond - 1) / time.Millisecond)
-	return settle(ctx, c.session, c.Queue, taken, protocol.SettleItem{Verb: protocol.SettleExtend, Millis: millis}), nil
+	return errs, nil
+}
+
+// Release gives back the messages of a response that could not be sent, which counts no attempt. It also works after
+// the request has ended.
+func (all *Receiver) Release(request context.Context, s *native.Session, q Queue, receipts []Receipt) {
+	all.release(request, s, q, spans(receipts))
+}
+
+func (all *Receiver) release(request context.Context, s *native.Session, q Queue, list []span) {
+	if len(list) == 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(request), brokerTimeout)
+	defer cancel()
+	if err := errors.Join(settle(ctx, s, q, list, protocol.SettleItem{Verb: protocol.SettleRelease})...); err != nil {
+		all.Log.Debug("leases that no worker holds last until their deadline", "error", err)
+	}
 }
