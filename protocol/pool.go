@@ -9,8 +9,8 @@ import "fmt"
 // it started none. The broker gives back everything that it leased to the consumer from there on, without counting the
 // attempt, and ends the consumer's pool subscriptions with lower numbers, on whatever connection they are.
 //
-// With QueueDetached, which 0.2.0 refuses here, nothing is given back, and CreditPrefetch does not hold back a first
-// delivery.
+// With QueueDetached, which 0.2.0 refuses here, the consumer's other pool subscriptions end whatever their numbers, and
+// CreditPrefetch does not hold back a first delivery.
 //
 //	queuesubscribe | lease u64 | offset u64
 type PoolSubscribe struct {

@@ -1,9 +1,12 @@
 package httpapi_test
 
 import (
+	"bytes"
 	"context"
 	"io"
+	"net"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -11,6 +14,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/broker/server"
+	"github.com/millrace-mq/millrace/internal/api/httpapi"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -80,4 +84,51 @@ func TestAResponseThatCannotBeWrittenCostsNoAttempt(t *testing.T) {
 		testenv.Sleep(time.Second)
 		a.ok("POST"+q+"/receive?max=4").has("messages.*.offset", "0 1 2").has("messages.*.attempt", "1 1 1")
 	})
+}
+
+// lossyListener ends the connection on which the broker first sends the text "lost".
+type lossyListener struct {
+	net.Listener
+	done *atomic.Bool
+}
+
+type lossyConn struct {
+	net.Conn
+	done *atomic.Bool
+}
+
+func (l lossyListener) Accept() (net.Conn, error) {
+	c, err := l.Listener.Accept()
+	return lossyConn{c, l.done}, err
+}
+
+func (c lossyConn) Write(b []byte) (int, error) {
+	if bytes.Contains(b, []byte("lost")) && !c.done.Swap(true) {
+		return len(b), c.Close()
+	}
+	return c.Conn.Write(b)
+}
+
+func TestMessagesThatAreLostOnTheirWayFromTheLeaderCostNoAttempt(t *testing.T) {
+	for _, first := range []string{"", "arrives"} {
+		testenv.Run(t, func(t *testing.T) {
+			b, done := testenv.Start(t), new(atomic.Bool)
+			a := serveWith(t, httpapi.Options{Serve: func(l net.Listener) error { return b.Server.Serve(lossyListener{l, done}) }})
+			a.topic("t", 1)
+			a.ok("POST /v1/topics/t/queues", `{"name":"q"}`)
+			a.ok("POST /v1/topics/t/messages", "lost")
+			if first != "" { // it has a higher offset and is sent first, so the two are separate runs
+				a.ok("POST /v1/topics/t/messages?priority=critical", first)
+			}
+			r := a.ok("POST" + q + "/receive?max=2&wait=1s")
+			require.True(t, done.Load())
+			testenv.Sleep(10 * time.Second)
+			a.ok("POST"+q+"/ack", r.receipts())
+			if r.get("messages.*.value") == first {
+				r = a.ok("POST" + q + "/receive")
+			}
+			require.Contains(t, r.get("messages.*.value"), "lost")
+			require.NotContains(t, r.get("messages.*.attempt"), "2")
+		})
+	}
 }

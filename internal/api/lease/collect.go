@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"math"
 	"slices"
 	"time"
 
@@ -56,7 +57,10 @@ type part struct {
 	failed  bool
 
 	standing bool // it has standing credit
-	credit   int  // what is left of that
+	credit   int  // what is left of that; otherwise the size of the last request
+
+	arrived Receipt // the lease and the end of the last grant
+	cut     bool    // its subscription ended while grants may have been on their way
 }
 
 // collect leases messages until it has enough, has some and no more are ready, or the wait is over.
@@ -192,7 +196,8 @@ func (c *collector) open(ctx context.Context, match func(*part) bool) (some bool
 	}
 	replies, errs := make([]protocol.QueueSubscribeReply, len(list)), make([]error, len(list))
 	native.InParallel(len(list), native.SubscribeShare, func(i int) {
-		p, m := list[i], protocol.QueueSubscribe{Consumer: c.consumer, Holder: c.Holder}
+		p, m := list[i], protocol.PoolSubscribe{Lease: math.MaxUint64} // it gives nothing back
+		m.Consumer, m.Holder = c.consumer, c.Holder
 		p.sub, replies[i], errs[i] = join(ctx, c.session, c.Queue, p.number, c.inbox, protocol.OpPoolSubscribe, m)
 		if p.standing = errors.Is(errs[i], protocol.BadRequest); p.standing {
 			p.sub, replies[i], errs[i] = join(ctx, c.session, c.Queue, p.number, c.inbox, protocol.OpQueueSubscribe, m)
@@ -228,6 +233,8 @@ func (c *collector) ask(p *part, n int, flags uint32) {
 	c.setAsking(p, true)
 	if p.met, flags = 0, flags|protocol.CreditWatch; p.standing {
 		p.credit, flags = p.credit+n, 0
+	} else {
+		p.credit = n
 	}
 	p.sub.Request(n, flags)
 }
@@ -268,6 +275,7 @@ func (c *collector) take(arrived []native.Delivery) {
 		case len(d.Grants) > 0:
 			c.takeGrants(p, d)
 		case d.Err != nil:
+			p.cut = p.asking && !p.standing && p.credit > 0 && native.Transient(d.Err)
 			c.fail(p, d.Err)
 		case p.failed:
 		case d.Flags&protocol.DeliverStatus != 0:
@@ -288,7 +296,8 @@ func (c *collector) take(arrived []native.Delivery) {
 
 // takeGrants adds leased messages to the response, and those that do not fit to the surplus.
 func (c *collector) takeGrants(p *part, d *native.Delivery) {
-	grants := d.Grants
+	grants, last := d.Grants, d.Grants[len(d.Grants)-1]
+	p.arrived = Receipt{Lease: last.Lease, Offset: last.End()}
 	if p.standing && !p.failed {
 		for _, g := range grants {
 			p.credit -= int(g.Records)
@@ -319,5 +328,15 @@ func (c *collector) takeGrants(p *part, d *native.Delivery) {
 	for _, g := range grants {
 		c.surplus = append(c.surplus, span{Receipt{p.number, c.consumer, g.Lease, g.Base}, g.Records})
 		c.closed = true
+	}
+}
+
+// reclaim has a partition give back what it leased after the last grant that arrived, which counts no attempt.
+func (c *collector) reclaim(ctx context.Context, p *part) {
+	m := protocol.PoolSubscribe{Lease: p.arrived.Lease, Offset: p.arrived.Offset}
+	m.Consumer, m.Holder = c.consumer, c.Holder
+	sub, _, err := join(ctx, c.session, c.Queue, p.number, native.NewInbox(), protocol.OpPoolSubscribe, m)
+	if native.UnsubscribeAll([]*native.Subscription{sub}); err != nil {
+		c.all.Log.Debug("leases that no worker holds may last until their deadline", "error", err)
 	}
 }

@@ -127,6 +127,11 @@ func (c *collector) finish(request context.Context, err error, check func() erro
 	if c.take(c.inbox.Take()); c.turns != nil {
 		c.turns.end(c.parts)
 	}
+	for i := range c.parts {
+		if p := &c.parts[i]; p.cut {
+			c.reclaim(ctx, p)
+		}
+	}
 	taken, gone := spans(c.taken), cmp.Or(request.Err(), check())
 	errs := make([]error, len(taken))
 	if gone == nil && c.Visibility != 0 {

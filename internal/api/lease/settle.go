@@ -127,7 +127,8 @@ func settleGroup(ctx context.Context, s *native.Session, q Queue, list []span, g
 
 // settleAs subscribes as the receipt's consumer, without credit, for one SETTLE.
 func settleAs(ctx context.Context, s *native.Session, q Queue, as Receipt, items []protocol.SettleItem, reply *protocol.SettleReply) error {
-	sub, _, err := join(ctx, s, q, as.Partition, native.NewInbox(), protocol.OpQueueSubscribe, protocol.QueueSubscribe{Consumer: as.Consumer})
+	m := protocol.PoolSubscribe{QueueSubscribe: protocol.QueueSubscribe{Consumer: as.Consumer}}
+	sub, _, err := join(ctx, s, q, as.Partition, native.NewInbox(), protocol.OpQueueSubscribe, m)
 	defer native.UnsubscribeAll([]*native.Subscription{sub})
 	if err != nil {
 		return err
@@ -136,8 +137,7 @@ func settleAs(ctx context.Context, s *native.Session, q Queue, as Receipt, items
 }
 
 // join subscribes to one partition of a queue as a detached consumer, with QUEUE_SUBSCRIBE or POOL_SUBSCRIBE.
-func join(ctx context.Context, s *native.Session, q Queue, partition uint32, in *native.Inbox, op protocol.Opcode, who protocol.QueueSubscribe) (sub *native.Subscription, reply protocol.QueueSubscribeReply, err error) {
-	m := protocol.PoolSubscribe{QueueSubscribe: who}
+func join(ctx context.Context, s *native.Session, q Queue, partition uint32, in *native.Inbox, op protocol.Opcode, m protocol.PoolSubscribe) (sub *native.Subscription, reply protocol.QueueSubscribeReply, err error) {
 	m.Flags, m.Spec.Name = protocol.QueueNoCreate|protocol.QueueDetached, q.Name
 	build := func(id uint32) native.Message {
 		if m.Subscription = id; op == protocol.OpPoolSubscribe {

@@ -52,7 +52,7 @@ func JoinPool(c *Consumer, m *protocol.PoolSubscribe) (pc *PoolConsumer, held ui
 			if other.options.Consumer != number || other.pool == nil {
 				continue
 			}
-			if other.pool.subscription >= m.Subscription {
+			if other.pool.subscription >= m.Subscription && !c.options.Detached {
 				p.unlockState()
 				return nil, 0, errSuperseded(number)
 			}
@@ -63,9 +63,7 @@ func JoinPool(c *Consumer, m *protocol.PoolSubscribe) (pc *PoolConsumer, held ui
 		other.pool.superseded = true
 	}
 	c.pool = &PoolConsumer{consumer: c, subscription: m.Subscription, watch: wait.Turn{Wake: c.options.Wake}, reported: protocol.Lanes}
-	if !c.options.Detached {
-		q.machine.ReleaseAfter(number, m.Lease, m.Offset, st.now, &st.record)
-	}
+	q.machine.ReleaseAfter(number, m.Lease, m.Offset, st.now, &st.record)
 	held = uint32(q.machine.InFlight(number))
 	_, ready, err := p.appendSettled(p.log, q)
 	p.unlockState(q)
