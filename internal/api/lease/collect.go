@@ -110,8 +110,9 @@ func (c *collector) begin(ctx context.Context) error {
 	return err
 }
 
+// missing is how many more messages the response takes. Once 0 it stays 0, because await then leaves requests unanswered.
 func (c *collector) missing() int {
-	if c.closed || c.full() {
+	if c.closed = c.closed || c.full(); c.closed {
 		return 0
 	}
 	return c.Max - len(c.taken)
