@@ -12,6 +12,21 @@ import (
 // this node leads.
 func (b *Broker) GroupNames() []string { return b.rt.Offsets.Groups() }
 
+// GroupsAfter implements seam.Internals.
+func (b internals) GroupsAfter(after string, n int) []string {
+	return b.rt.Offsets.GroupsAfter(after, n)
+}
+
+// TopicsOfGroup implements seam.Internals.
+func (b internals) TopicsOfGroup(group string) (names []string) {
+	for _, id := range b.rt.Offsets.TopicsOf(group) {
+		if t := b.topics.withID(id); t != nil && t.Knows(group) {
+			names = append(names, t.name)
+		}
+	}
+	return names
+}
+
 // spent is the highest owner epoch of any group in the topic, which is closed.
 func (t *Topic) spent() uint32 {
 	spent := t.epochs

@@ -18,6 +18,7 @@ type topicTable struct {
 type sortedTopics struct {
 	changes uint64
 	list    []*Topic
+	byID    map[uint64]*Topic
 }
 
 func (all *topicTable) get(name string) (*Topic, bool) {
@@ -45,16 +46,25 @@ func (all *topicTable) remove(t *Topic) {
 }
 
 // inOrder returns the topics by name. The list is shared and must not be changed.
-func (all *topicTable) inOrder() []*Topic {
+func (all *topicTable) inOrder() []*Topic { return all.snapshot().list }
+
+// withID returns the topic that has an ID, or nil.
+func (all *topicTable) withID(id uint64) *Topic { return all.snapshot().byID[id] }
+
+func (all *topicTable) snapshot() *sortedTopics {
 	changes := all.changes.Load()
 	if s := all.sorted.Load(); s != nil && s.changes == changes {
-		return s.list
+		return s
 	}
 	var list []*Topic
 	for _, v := range all.byName.Range {
 		list = append(list, v.(*Topic))
 	}
 	slices.SortFunc(list, func(x, y *Topic) int { return cmp.Compare(x.name, y.name) })
-	all.sorted.Store(&sortedTopics{changes, list})
-	return list
+	s := &sortedTopics{changes, list, make(map[uint64]*Topic, len(list))}
+	for _, t := range list {
+		s.byID[t.id] = t
+	}
+	all.sorted.Store(s)
+	return s
 }

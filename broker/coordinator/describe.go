@@ -2,11 +2,11 @@ package coordinator
 
 import (
 	"slices"
-	"strings"
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/group"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/offset"
 )
@@ -16,23 +16,21 @@ const groupPageBytes = 60_000
 
 // List returns a page of the groups that have members or committed offsets, sorted by name.
 func (s *Groups) List(m *protocol.TopicList) (page protocol.GroupListReply) {
+	limit, size := pageLimit(m.Limit), 0
 	var names []string
 	if s.leaders == nil {
-		names = s.broker.GroupNames()
+		names = seam.Of(s.broker).GroupsAfter(m.After, limit+1)
 	} else {
 		names, _ = s.leaders.names(call{Verb: verbGroups, Group: m.After}) // as with a partition that cannot be read
 	}
+	full := len(names) > limit
 	for _, g := range s.list() {
-		names = append(names, g.name)
+		if g.name > m.After && (!full || g.name < names[limit]) {
+			names = append(names, g.name)
+		}
 	}
 	slices.Sort(names)
-	names = slices.Compact(names)
-	from, _ := slices.BinarySearchFunc(names, m.After, strings.Compare)
-	limit, size := pageLimit(m.Limit), 0
-	for _, name := range names[from:] {
-		if name == m.After {
-			continue
-		}
+	for _, name := range slices.Compact(names) {
 		if size += len(name) + 23; len(page.Items) == limit || size > groupPageBytes {
 			page.More = true
 			break
@@ -160,14 +158,21 @@ func (s *Groups) Describe(name string, m *protocol.GroupDescribe, shown func(top
 
 // topicsToDescribe returns the topics that know a group or that its coordinator uses, in the order of their names.
 func (s *Groups) topicsToDescribe(name string, owned map[group.Partition]group.PartitionView) []*broker.Topic {
-	knows := func(t *broker.Topic) bool { return t.Knows(name) }
-	if s.leaders != nil {
-		known, _ := s.leaders.topicsOf(name) // as with a partition that cannot be read
-		knows = func(t *broker.Topic) bool { return slices.Contains(known, t) }
+	var names []string
+	if s.leaders == nil {
+		names = seam.Of(s.broker).TopicsOfGroup(name)
+	} else {
+		names, _ = s.leaders.names(call{Verb: verbTopics, Group: name}) // as with a partition that cannot be read
 	}
+	for p := range owned {
+		if p.Number == 0 {
+			names = append(names, p.Topic)
+		}
+	}
+	slices.Sort(names)
 	var topics []*broker.Topic
-	for _, t := range s.broker.Topics() {
-		if _, used := owned[group.Partition{Topic: t.Name()}]; used || knows(t) {
+	for _, topic := range slices.Compact(names) {
+		if t := s.current(topic); t != nil {
 			topics = append(topics, t)
 		}
 	}

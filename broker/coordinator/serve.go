@@ -2,10 +2,10 @@ package coordinator
 
 import (
 	"context"
-	"slices"
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/internal/broker/forward"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -15,15 +15,10 @@ var errNotLed = &protocol.Error{Code: protocol.NotLeader, Detail: "the node does
 func (l *leaders) serve(ctx context.Context, c *call, _ []byte) (r reply, err error) {
 	switch c.Verb {
 	case verbGroups:
-		r.Names = slices.DeleteFunc(l.broker.GroupNames(), func(name string) bool { return name <= c.Group })
-		r.Names = r.Names[:min(len(r.Names), protocol.MaxGroupItems+1)]
+		r.Names = seam.Of(l.broker).GroupsAfter(c.Group, protocol.MaxGroupItems+1)
 		return r, nil
 	case verbTopics:
-		for _, t := range l.broker.Topics() {
-			if t.Knows(c.Group) {
-				r.Names = append(r.Names, t.Name())
-			}
-		}
+		r.Names = seam.Of(l.broker).TopicsOfGroup(c.Group)
 		return r, nil
 	}
 	t, parts, err := l.led(c)

@@ -3,8 +3,13 @@
 package offset
 
 import (
+	"cmp"
 	"encoding/binary"
+	"maps"
+	"math"
 	"slices"
+	"sort"
+	"strings"
 	"sync"
 
 	"github.com/cespare/xxhash/v2"
@@ -29,8 +34,15 @@ const shards = 256
 type Table struct {
 	shards [shards]shard
 
-	mu    sync.Mutex
-	names map[string]int // guarded by mu: entries of each group
+	mu     sync.Mutex
+	names  map[string][]topicEntries // guarded by mu: of each group, sorted by topic
+	sorted []string                  // guarded by mu: the keys of names; nil after they have changed
+}
+
+// topicEntries is the number of a group's entries in one topic.
+type topicEntries struct {
+	topic uint64
+	n     int
 }
 
 // shard is the entries whose keys have one low byte of the hash.
@@ -42,7 +54,7 @@ type shard struct {
 
 // NewTable returns an empty table.
 func NewTable() *Table {
-	return &Table{names: make(map[string]int)}
+	return &Table{names: make(map[string][]topicEntries)}
 }
 
 // State is what is known of a group in a partition.
@@ -175,22 +187,33 @@ func (p *Partition) Obtain(group string, limit int) *Entry {
 	}
 	e.shard.entries[key] = e
 	e.shard.mu.Unlock()
-	p.table.count(e.Group(), 1)
+	p.count(e.Group(), 1)
 	return e
 }
 
-// count adds n to the entries of a group.
-func (t *Table) count(group string, n int) {
+// count adds n to the entries of a group in the partition's topic.
+func (p *Partition) count(group string, n int) {
+	t, topic := p.table, binary.BigEndian.Uint64(p.id[:])
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	have, known := t.names[group]
+	topics, known := t.names[group]
+	i, found := slices.BinarySearchFunc(topics, topic, func(e topicEntries, id uint64) int { return cmp.Compare(e.topic, id) })
 	switch {
-	case have+n == 0:
-		delete(t.names, group)
-	case known:
-		t.names[group] = have + n
+	case !found:
+		topics = slices.Insert(topics, i, topicEntries{topic, n})
+	case topics[i].n+n == 0:
+		topics = slices.Delete(topics, i, i+1)
 	default:
-		t.names[string([]byte(group))] = n // a name of its own: group is part of an entry's key
+		topics[i].n += n
+		return
+	}
+	if !known || len(topics) == 0 {
+		t.sorted = nil
+	}
+	if len(topics) == 0 {
+		delete(t.names, group)
+	} else {
+		t.names[strings.Clone(group)] = topics // a name of its own: group is part of an entry's key
 	}
 }
 
@@ -226,7 +249,7 @@ func (p *Partition) Remove(group string) {
 		e.shard.mu.Lock()
 		delete(e.shard.entries, e.key)
 		e.shard.mu.Unlock()
-		p.table.count(group, -1)
+		p.count(group, -1)
 		return
 	}
 }
@@ -239,26 +262,38 @@ func (p *Partition) Drop() {
 		e.shard.mu.Lock()
 		delete(e.shard.entries, e.key)
 		e.shard.mu.Unlock()
-		p.table.count(e.Group(), -1)
+		p.count(e.Group(), -1)
 	}
 	p.first, p.n = nil, 0
 }
 
 // Groups lists the names of all groups, sorted.
-func (t *Table) Groups() []string {
+func (t *Table) Groups() []string { return t.GroupsAfter("", math.MaxInt) }
+
+// GroupsAfter lists, sorted, the first n names of groups that follow after. It sorts only if a group has come or gone.
+func (t *Table) GroupsAfter(after string, n int) []string {
 	t.mu.Lock()
-	list := make([]string, 0, len(t.names))
-	for name := range t.names {
-		list = append(list, name)
+	defer t.mu.Unlock()
+	if t.sorted == nil {
+		t.sorted = slices.Sorted(maps.Keys(t.names))
 	}
-	t.mu.Unlock()
-	slices.Sort(list)
-	return list
+	rest := t.sorted[sort.Search(len(t.sorted), func(i int) bool { return t.sorted[i] > after }):]
+	return append([]string{}, rest[:min(len(rest), n)]...)
+}
+
+// TopicsOf lists the IDs of the topics in which a group has an entry.
+func (t *Table) TopicsOf(group string) (ids []uint64) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, e := range t.names[group] {
+		ids = append(ids, e.topic)
+	}
+	return ids
 }
 
 // Known reports whether the group is in any partition.
 func (t *Table) Known(group string) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.names[group] > 0
+	return len(t.names[group]) > 0
 }

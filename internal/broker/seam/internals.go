@@ -20,6 +20,10 @@ type Internals interface {
 	ForceDelete(topic string) error
 	// AutoCreates reports whether auto_create matches a topic.
 	AutoCreates(topic string) bool
+	// GroupsAfter returns the first n of GroupNames that follow after.
+	GroupsAfter(after string, n int) []string
+	// TopicsOfGroup returns the names of the topics that know a group, in no order.
+	TopicsOfGroup(group string) []string
 	// SetCronOwners sets who applies rights and quotas to recurring schedules. Those with an owner wait for it.
 	SetCronOwners(o cron.Owners)
 }
