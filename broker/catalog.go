@@ -390,6 +390,9 @@ func (b standalone) alterTopic(name string, settings protocol.TopicSettings) (*T
 	for _, p := range parts {
 		p.core.SetSettings(&s)
 	}
+	if len(more) > 0 {
+		t.announceGrowth()
+	}
 	b.topicsChanged()
 	return t, nil
 }

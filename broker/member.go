@@ -83,6 +83,7 @@ func (m *member) applyTopic(mt *meta.Topic, s *Settings) (newOrigins bool, err e
 		m.counts.topicCount.Add(1)
 	}
 	if added > 0 {
+		t.announceGrowth()
 		m.topicsChanged()
 	}
 	return newOrigins, nil

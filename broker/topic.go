@@ -30,6 +30,8 @@ type Topic struct {
 	settings atomic.Pointer[Settings]
 	parts    atomic.Pointer[[]*Partition]
 
+	grown atomic.Pointer[chan struct{}] // closed when partitions are added; nil = nobody has asked for it
+
 	subs subscriptions
 
 	origins        atomic.Pointer[[]string] // published under originWatch.mu

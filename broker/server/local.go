@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/millrace-mq/millrace/internal/broker/forward"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -31,6 +32,11 @@ func (h localHost) TopicNames() []string {
 func (h localHost) HasSubscriptions(topic string) bool {
 	t, err := h.server.broker.Topic(topic)
 	return err == nil && len(t.Subscriptions(&protocol.SubscriptionList{Limit: 1}, nil).Items) > 0
+}
+
+// Topic returns what this node has applied of a topic.
+func (h localHost) Topic(name string) seam.LocalTopic {
+	return seam.Of(h.server.broker).LocalTopic(name)
 }
 
 // InProcess reports whether the connection is made by the HTTP API, which limits its connections and throttles its

@@ -25,6 +25,7 @@ const (
 	accountStep      = 64 << 10  // bytes by which a response grows between two looks at the budget
 
 	headerCursor = "Millrace-Cursor"
+	headerSuffix = "Millrace-Cursor-Suffix"
 	headerMore   = "Millrace-More"
 )
 
@@ -84,6 +85,7 @@ type reader struct {
 	events  bool
 
 	parts   []readPart
+	grown   <-chan struct{} // closed when the topic has more; nil if the request names a partition
 	out     messageLines
 	counted int  // bytes of out that count as outgoing
 	crowded bool // the budget has no room for more of out
@@ -126,10 +128,20 @@ func read(x *exchange, s *session, in *readInput) (sent, error) {
 	if r.events {
 		return sent{}, r.stream(from)
 	}
+	topic := r.localID() // before the read, so that offsets of a deleted topic never get the ID of its successor
 	if err := r.start(from); err != nil {
 		return sent{}, err
 	}
-	return sent{}, r.poll()
+	return sent{}, r.poll(topic)
+}
+
+// localID returns the ID that the topic has in this node's copy of the metadata, or 0.
+func (r *reader) localID() uint64 {
+	host, err := r.broker.Host(r.r.Context())
+	if err != nil { // the read fails for the same reason
+		return 0
+	}
+	return host.Topic(r.in.Topic).ID
 }
 
 // start chooses the partitions and where each begins.
@@ -171,10 +183,14 @@ func (r *reader) addPartitions(from protocol.Position) (added bool, err error) {
 	ctx, cancel := context.WithTimeout(r.r.Context(), requestTimeout)
 	defer cancel()
 	facts, err := r.session.Inspect(ctx, r.in.Topic, false)
+	if err != nil {
+		return false, err
+	}
+	r.grown = facts.Grown
 	for n := uint32(len(r.parts)); n < facts.Partitions; n++ {
 		r.parts, added = append(r.parts, readPart{number: n, next: from}), true
 	}
-	return added, err
+	return added, nil
 }
 
 // appendCursor appends the next offset of each partition, separated by dots.
@@ -188,8 +204,8 @@ func (r *reader) appendCursor(dst []byte) []byte {
 	return dst
 }
 
-// poll answers with JSON Lines.
-func (r *reader) poll() error {
+// poll answers with JSON Lines. topic is the ID that the topic had before the read, or 0.
+func (r *reader) poll(topic uint64) error {
 	limit := int(cmp.Or(r.in.Limit, defaultReadLimit))
 	timer := time.NewTimer(r.waitTime(r.in.Wait))
 	defer timer.Stop()
@@ -208,6 +224,9 @@ func (r *reader) poll() error {
 	h["Content-Type"], h["Cache-Control"] = typeLines, noStore
 	h.Set("Content-Length", strconv.Itoa(r.out.size())) // so that a client notices a truncated page, whose cursor would skip
 	h.Set(headerCursor, string(r.appendCursor(nil)))
+	if topic = cmp.Or(r.topic, topic, r.localID()); topic != 0 && r.newIDs() {
+		h.Set(headerSuffix, topicMark+strconv.FormatUint(topic, 10))
+	}
 	h.Set(headerMore, strconv.FormatBool(r.more || err != nil))
 	if err := r.transmit(r.out.size(), r.out.writeTo); err != nil {
 		r.options.Log.Debug("HTTP response not sent", "peer", r.r.RemoteAddr, "error", err)
@@ -401,6 +420,11 @@ func (r *reader) appendMessage(p *readPart, lane protocol.Lane, record *protocol
 func (r *reader) follow(timer <-chan time.Time, limit int, step func(expired bool) (done bool, err error)) error {
 	for pause := time.Millisecond; ; pause = min(2*pause, time.Second) {
 		err := r.followOnce(timer, limit, step)
+		if errors.Is(err, native.ErrGrown) {
+			if _, err = r.addPartitions(protocol.Start); err == nil {
+				continue
+			}
+		}
 		if err == nil || !native.Transient(err) || r.count > 0 {
 			return err
 		}
@@ -426,7 +450,7 @@ func (r *reader) followOnce(timer <-chan time.Time, limit int, step func(expired
 		r.parts[i].end = protocol.NoStop
 	}
 	for {
-		arrived, err := in.Wait(r.r.Context(), timer, r.stopping.Done())
+		arrived, err := in.Watch(r.r.Context(), timer, r.stopping.Done(), r.grown)
 		if err != nil || r.stopping.Err() != nil {
 			return err
 		}
@@ -458,6 +482,7 @@ func describeRead(g *generator, op *operation) {
 		Content: map[string]media{mediaLines: each, mediaEvents: each},
 		Headers: map[string]parameter{
 			headerCursor: {Description: "Pass it as cursor to continue.", Schema: &schema{Type: "string"}},
+			headerSuffix: {Description: "Append it to the cursor to get 416 if the topic is deleted and created again. Absent while a node runs 0.2.0.", Schema: &schema{Type: "string"}},
 			headerMore:   {Description: "true if the read stopped at a limit, not at its end.", Schema: &schema{Type: "boolean"}},
 		},
 	}

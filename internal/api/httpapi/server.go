@@ -114,7 +114,7 @@ func Start(l net.Listener, o Options) *Server {
 	s := &Server{options: o, maxLetters: maxCountedLetters, maxNames: maxExamined, addr: l.Addr().String(), broker: inproc.Listen()}
 	s.stopping, s.stop = context.WithCancel(context.Background())
 	s.receiver.Log = o.Log
-	s.sessions = native.NewSessions[sessionKey](native.Options{Client: clientName, Handles: o.Handles, Subscriptions: o.Subscriptions})
+	s.sessions = native.NewSessions[sessionKey](native.Options{Client: clientName, Handles: o.Handles, Subscriptions: o.Subscriptions, Host: s.broker.Host})
 	s.credentials.init()
 	table := routes()
 	s.mux = s.newMux(table)

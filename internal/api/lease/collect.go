@@ -31,7 +31,8 @@ type collector struct {
 
 	turns      *turns
 	parts      []part
-	unanswered int // partitions that are asking
+	grown      <-chan struct{} // closed when the topic has more
+	unanswered int             // partitions that are asking
 	strict     bool
 	visibility time.Duration // the queue's setting
 
@@ -83,7 +84,7 @@ func (c *collector) collect(ctx context.Context, timer <-chan time.Time) error {
 				continue
 			}
 		}
-		arrived, err := c.inbox.Wait(ctx, timer, c.Stop)
+		arrived, err := c.inbox.Watch(ctx, timer, c.Stop, c.grown)
 		if arrived == nil {
 			return err
 		}
@@ -99,7 +100,7 @@ func (c *collector) begin(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	c.parts = make([]part, facts.Partitions)
+	c.parts, c.grown = make([]part, facts.Partitions), facts.Grown
 	partial := facts.Led.Partial(facts.Partitions)
 	for i := range c.parts {
 		c.parts[i] = part{number: uint32(i), led: !partial || slices.Contains(facts.Led, uint32(i))}

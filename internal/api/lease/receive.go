@@ -88,6 +88,7 @@ func Receive[M any](ctx context.Context, all *Receiver, s *native.Session, in Re
 			if mayCreate, err = false, create(ctx, s, in.Queue); err != nil {
 				return nil, 0, err
 			}
+		case errors.Is(err, native.ErrGrown): // the next collector has the new partitions
 		case native.Transient(err):
 			select {
 			case <-time.After(pause):

@@ -13,12 +13,13 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/base/parallel"
+	"github.com/millrace-mq/millrace/internal/broker/inproc"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
 const (
-	topicFactsAge = time.Second // how long publishes rely on a topic's partitions, leaders and message limit
+	topicFactsAge = time.Second // how long publishes rely on a topic's leaders and message limit
 	fanOut        = 64          // partitions that one request works on at a time
 )
 
@@ -33,6 +34,8 @@ type Options struct {
 	Client        string // the name of the connections
 	Handles       int    // the server's limit per connection
 	Subscriptions int    // the server's limit per connection
+
+	Host func(context.Context) (inproc.Host, error) // the server
 }
 
 // shared is what all sessions have in common.
@@ -75,6 +78,7 @@ type TopicFacts struct {
 	MaxMessage uint32
 	Compress   bool
 	Led        clusterinfo.Led
+	Grown      <-chan struct{} // closed when the topic may have gained partitions
 	at         time.Time
 	epoch      uint64 // shared.topicEpoch
 	rotation   *atomic.Uint32
@@ -265,6 +269,9 @@ func (s *Session) Inspect(ctx context.Context, topic string, create bool) (facts
 		return err
 	})
 	if err == nil {
+		err = s.watch(ctx, topic, &facts)
+	}
+	if err == nil {
 		facts.rotation = s.rotations.Get(topic, (*atomic.Uint32).Store)
 		s.mu.Lock()
 		s.topics[topic] = facts
@@ -273,13 +280,31 @@ func (s *Session) Inspect(ctx context.Context, topic string, create bool) (facts
 	return facts, err
 }
 
+// watch sets facts.Grown. If the leader that reported the partitions is behind this node, it corrects their number.
+func (s *Session) watch(ctx context.Context, topic string, facts *TopicFacts) error {
+	host, err := s.options.Host(ctx)
+	if err != nil {
+		return err
+	}
+	local := host.Topic(topic)
+	if local.Partitions != facts.Partitions { // this node may be the one that is behind
+		host.Refresh(ctx)
+		local = host.Topic(topic)
+	}
+	facts.Partitions, facts.Grown = max(facts.Partitions, local.Partitions), local.Grown
+	return nil
+}
+
 // Publishable returns recent facts about a topic, and creates the topic if it is missing and may be created.
 func (s *Session) Publishable(ctx context.Context, topic string) (TopicFacts, error) {
 	s.mu.Lock()
 	facts, ok := s.topics[topic]
 	s.mu.Unlock()
 	if ok && facts.epoch == s.topicEpoch.Load() && time.Since(facts.at) < topicFactsAge {
-		return facts, nil
+		// The topic may have been changed over TCP or through another node.
+		if host, err := s.options.Host(ctx); err == nil && host.Topic(topic).Partitions == facts.Partitions {
+			return facts, nil
+		}
 	}
 	return s.Inspect(ctx, topic, true)
 }

@@ -84,8 +84,18 @@ func (in *Inbox) Take() []Delivery {
 
 // Wait returns what has arrived as soon as there is something. It returns nothing when timer fires or stop is closed.
 func (in *Inbox) Wait(ctx context.Context, timer <-chan time.Time, stop <-chan struct{}) ([]Delivery, error) {
+	return in.Watch(ctx, timer, stop, nil)
+}
+
+// ErrGrown means that a request has to subscribe to the partitions that its topic has gained.
+var ErrGrown = errors.New("the topic has gained partitions")
+
+// Watch is Wait that returns ErrGrown when grown, which is from TopicFacts, is closed.
+func (in *Inbox) Watch(ctx context.Context, timer <-chan time.Time, stop, grown <-chan struct{}) ([]Delivery, error) {
 	for {
 		select {
+		case <-grown:
+			return nil, ErrGrown
 		case <-in.ready:
 			if queue := in.Take(); len(queue) > 0 {
 				return queue, nil

@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/broker/server/gate"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -41,6 +42,7 @@ type Host interface {
 	Refresh(ctx context.Context) // catches up with the cluster's topics, users and rules, if it can
 	TopicNames() []string        // sorted
 	HasSubscriptions(topic string) bool
+	Topic(name string) seam.LocalTopic // does not wait
 }
 
 // Listener hands the connections that Dial makes to a server.

@@ -26,6 +26,15 @@ type Internals interface {
 	TopicsOfGroup(group string) []string
 	// SetCronOwners sets who applies rights and quotas to recurring schedules. Those with an owner wait for it.
 	SetCronOwners(o cron.Owners)
+	// LocalTopic returns what this node has applied of a topic, without waiting. It is zero for an unknown topic.
+	LocalTopic(name string) LocalTopic
+}
+
+// LocalTopic is a topic in a node's own copy of the metadata.
+type LocalTopic struct {
+	ID         uint64
+	Partitions uint32
+	Grown      <-chan struct{} // closed when the topic has more than Partitions
 }
 
 // Handle is embedded in broker.Broker. It has no exported field or method, so it adds nothing to the public API.

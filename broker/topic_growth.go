@@ -1,0 +1,22 @@
+package broker
+
+import "github.com/millrace-mq/millrace/internal/broker/seam"
+
+func (b internals) LocalTopic(name string) seam.LocalTopic {
+	t, ok := b.topics.get(name)
+	if !ok {
+		return seam.LocalTopic{}
+	}
+	grown := t.grown.Load() // before the partitions are counted, so that no growth is missed
+	for ; grown == nil; grown = t.grown.Load() {
+		t.grown.CompareAndSwap(nil, new(make(chan struct{})))
+	}
+	return seam.LocalTopic{ID: t.id, Partitions: uint32(len(t.Partitions())), Grown: *grown}
+}
+
+// announceGrowth is called after new partitions were published.
+func (t *Topic) announceGrowth() {
+	if grown := t.grown.Swap(nil); grown != nil {
+		close(*grown)
+	}
+}
