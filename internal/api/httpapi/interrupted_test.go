@@ -45,7 +45,7 @@ func TestASettleWithAnUnknownOutcomeIsRepeated(t *testing.T) {
 		before <- unanswered
 		r := a.ok("POST"+q+"/receive?max=2&visibility=1m").has("messages.*.attempt", "1 1")
 		before <- unanswered
-		a.ok("POST"+q+"/ack", r.receipt(0))
+		a.ok("POST"+q+"/ack", `{"receipts":["`+r.get("messages.0.receipt")+`"]}`)
 		a.ok("GET"+q).has("counts.acked", "1")
 
 		before <- unanswered // the first try may be what ended the lease
