@@ -187,7 +187,7 @@ func (s *Server) Serve(l net.Listener) error {
 		delete(s.listeners, l)
 		s.mu.Unlock()
 	}()
-	if local, ok := l.(*inproc.Listener); ok {
+	if local, ok := l.(interface{ Attach(inproc.Host) }); ok {
 		local.Attach(localHost{s})
 	}
 	return s.accept(l)

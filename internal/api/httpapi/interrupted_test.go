@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/internal/api/httpapi"
+	"github.com/millrace-mq/millrace/internal/broker/inproc"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -88,7 +89,7 @@ func TestAResponseThatCannotBeWrittenCostsNoAttempt(t *testing.T) {
 
 // lossyListener ends the connection on which the broker first sends the text "lost".
 type lossyListener struct {
-	net.Listener
+	*inproc.Listener
 	done *atomic.Bool
 }
 
@@ -113,7 +114,7 @@ func TestMessagesThatAreLostOnTheirWayFromTheLeaderCostNoAttempt(t *testing.T) {
 	for _, first := range []string{"", "arrives"} {
 		testenv.Run(t, func(t *testing.T) {
 			b, done := testenv.Start(t), new(atomic.Bool)
-			a := serveWith(t, httpapi.Options{Serve: func(l net.Listener) error { return b.Server.Serve(lossyListener{l, done}) }})
+			a := serveWith(t, httpapi.Options{Serve: func(l net.Listener) error { return b.Server.Serve(lossyListener{l.(*inproc.Listener), done}) }})
 			a.topic("t", 1)
 			a.ok("POST /v1/topics/t/queues", `{"name":"q"}`)
 			a.ok("POST /v1/topics/t/messages", "lost")
