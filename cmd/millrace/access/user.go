@@ -141,7 +141,7 @@ var UserRm = cli.Command{
 	Args:    "NAME",
 	MinArgs: 1, MaxArgs: 1,
 	Summary:  "Remove a user and close their connections",
-	Help:     "Rules that name the user remain. Asks for the name on standard input, unless --yes is given.",
+	Help:     "Rules that name the user remain, and recurring schedules that the user owns stop. Asks for the name on standard input, unless --yes is given.",
 	Prepare:  `millrace user add app --role producer || true`,
 	Examples: "millrace user rm app --yes # without confirmation",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
@@ -149,7 +149,7 @@ var UserRm = cli.Command{
 		agree := verb.ConsentFlags(fs, "removed")
 		return func(ctx context.Context, c *cli.Call) error {
 			name := c.Args[0]
-			ok, err := agree.Ask(c, name, "This removes the user "+name+", with their password and tokens.")
+			ok, err := agree.Ask(c, name, "This removes the user "+name+", with their password and tokens, and stops their recurring schedules.")
 			if err != nil {
 				return err
 			}
@@ -161,6 +161,7 @@ var UserRm = cli.Command{
 				}
 				return c.Object(map[string]string{"user": name, "done": agree.Verb("removed", "would remove")}, func(w io.Writer) {
 					fmt.Fprintf(w, "%s %s\n", agree.Verb("removed", "would remove"), name)
+					fmt.Fprintf(c.Stderr, "Any recurring schedules of %s %s; millrace cron ls shows the owners.\n", name, agree.Verb("stop", "would stop"))
 				})
 			})
 		}
