@@ -25,8 +25,9 @@ func TestStoppingAnExecWorker(t *testing.T) {
 	// Each script prints the ID of a process that must end with the worker.
 	const (
 		sleeps = `echo $$; exec sleep 600`
-		// The child has its own process group and ignores SIGTERM.
-		stubborn = `trap 'exit 1' TERM; timeout 600 sh -c 'trap "" TERM; echo $$; exec sleep 600' & wait`
+		// The child has its own process group and ignores SIGTERM. Its parent handles no signal, so its status names the
+		// first one that was sent, however late it is scheduled.
+		stubborn = `timeout 600 sh -c 'trap "" TERM; echo $$; exec sleep 600' & exec sleep 600`
 		ready    = `"ready":1,"leased":0,"retrying":0,"acked":0,"dead":0,`
 		acked    = `"ready":0,"leased":0,"retrying":0,"acked":1,"dead":0,`
 	)
@@ -53,7 +54,7 @@ func TestStoppingAnExecWorker(t *testing.T) {
 		}, cli.ExitCutShort, "exit 1 → released", ready},
 		"drain":        {"--queue q --drain-timeout 1ms", sleeps, term, cli.ExitCutShort, "signal: terminated", ready},
 		"late-success": {"--queue q --drain-timeout 1ms", `trap 'exit 0' TERM; sh -c '` + sleeps + `' & wait`, term, cli.ExitOK, "1 message acked", acked},
-		"abort":        {"--queue q --drain-timeout 0", stubborn, twice, cli.ExitCutShort, "the stop cut 1 job short", ready},
+		"abort":        {"--queue q --drain-timeout 0", stubborn, twice, cli.ExitCutShort, "signal: terminated", ready},
 		"killed":       {"--queue q", stubborn, kill, -1, "", ""},
 		"left-behind":  {"--queue q -n 1", `sleep 600 >&- 2>&- & echo $!`, func(*testing.T, *process, int) {}, cli.ExitOK, "", acked},
 		"group-drain":  {"-g g --drain-timeout 1ms", sleeps, term, cli.ExitCutShort, "does not advance past it", ready},
