@@ -348,7 +348,7 @@ func (r *redrive) move(ctx context.Context, d *Delivery) error {
 	}
 	if r.drop {
 		ack(Ack{}, nil)
-	} else if err := p.Async(m, ack); err != nil {
+	} else if err := p.AsyncContext(ctx, m, ack); err != nil {
 		r.moved(m.Topic, d, err)
 	}
 	return ctx.Err()

@@ -250,3 +250,31 @@ func TestRedriveWaitsWhileAFullTopicMakesProgress(t *testing.T) {
 		require.EqualValues(t, 2, stats.Redriven)
 	})
 }
+
+func TestRedriveIntoAFullTopicEndsWithItsContext(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		const letters = 66 // more than the producer's buffer holds
+		c := open(t, testenv.Start(t).Addr())
+		p := producer(t, c)
+		for range letters {
+			require.NoError(t, p.Async(client.Message{Topic: "t", Value: make([]byte, 512<<10)}, nil))
+		}
+		require.NoError(t, p.Flush(t.Context()))
+		bury(t, c, letters)
+		_, err := c.CreateTopic(t.Context(), "full", protocol.TopicSettings{{ID: protocol.SettingMaxBacklog, Value: 1}}, false)
+		require.NoError(t, err)
+		_, err = c.CreateSubscription(t.Context(), "full", protocol.SubscriptionSpec{Name: "idle", From: protocol.Start}, false)
+		require.NoError(t, err)
+		_, err = p.Send(t.Context(), client.Message{Topic: "full"})
+		require.NoError(t, err)
+
+		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+		defer cancel()
+		began := time.Now()
+		stats, err := c.Redrive(ctx, "t.dlq", client.RedriveOptions{Into: "full"})
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		require.Less(t, time.Since(began), 6*time.Second)
+		require.Zero(t, stats.Redriven)
+		requireReady(t, c, letters)
+	})
+}
