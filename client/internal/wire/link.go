@@ -186,6 +186,12 @@ func late(ctx context.Context, last error) error {
 	return fmt.Errorf("%w (last: %w)", ctx.Err(), last)
 }
 
+// changes reports whether a repeatable request has an effect that its caller must know of.
+func changes(op protocol.Opcode) bool {
+	row := operation.Of(op)
+	return row.RepeatableWrite() || row.Audit == operation.Changes || op == protocol.OpSubscriptionCreate
+}
+
 // Request asks the broker until it answers, ctx ends or RequestTimeout passes. What may be sent
 // again is, after a lost connection or a refusal that says so. flags are those of the opcode.
 // The creation of a topic returns NO_SPACE at once, because a full disk usually needs an operator.
@@ -216,7 +222,7 @@ func (l *Link) Request(ctx context.Context, op protocol.Opcode, flags uint16, to
 			return nil, fmt.Errorf("client: %v: %w", op, late(ctx, last))
 		case errors.Is(err, ErrDisconnected) && k.Sent() && !operation.Of(op).Repeatable(flags):
 			return nil, fmt.Errorf("client: %v: %w: %w", op, protocol.UnknownOutcome, err)
-		case operation.Of(op).RepeatableWrite() && errors.Is(err, ErrDisconnected) && k.Sent():
+		case errors.Is(err, ErrDisconnected) && k.Sent() && changes(op):
 			err = fmt.Errorf("%w: %w", protocol.UnknownOutcome, err)
 		case operation.Of(op).RepeatableWrite() && errors.Is(err, protocol.UnknownOutcome):
 		case !Retriable(err), op == protocol.OpTopicCreate && errors.Is(err, protocol.NoSpace):

@@ -245,12 +245,17 @@ func TestAWriteWhoseConnectionEndedKeepsItsUnknownOutcome(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := start(t)
 		cl := c.Nodes[1].Client()
+		_, err := cl.CreateSubscription(t.Context(), "t", protocol.SubscriptionSpec{Name: "q"}, false)
+		require.NoError(t, err)
 		c.Nodes[1].Isolate()
 		defer time.AfterFunc(100*time.Millisecond, c.Nodes[1].Kill).Stop()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		_, err := cl.PutCron(ctx, client.Cron{Topic: "t", Name: "s", Every: time.Hour})
+		paused := make(chan error, 1)
+		go func() { paused <- cl.PauseSubscription(ctx, "t", "q") }()
+		_, err = cl.PutCron(ctx, client.Cron{Topic: "t", Name: "s", Every: time.Hour})
 		require.ErrorIs(t, err, protocol.UnknownOutcome)
+		require.ErrorIs(t, <-paused, protocol.UnknownOutcome)
 	})
 }
 
