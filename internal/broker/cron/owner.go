@@ -1,10 +1,8 @@
 package cron
 
 import (
-	"strings"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/message/cronwire"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -17,28 +15,6 @@ type Owners interface {
 	Check(user, topic string) error
 	// Charge is Check that also counts one message against the user's quotas. After an error nothing was counted.
 	Charge(user, topic string, bytes uint64) error
-}
-
-// ownedMark ends the stored expression of a schedule that has an owner. Version 0.2.0 ignores it when it parses, and
-// never stores it for a client, so a header that a user gave to that version names no owner.
-const ownedMark = " "
-
-// withOwner returns the stored form of a normalized definition. An empty owner is none.
-func withOwner(spec cronwire.Spec, owner string) cronwire.Spec {
-	if owner == "" {
-		return spec
-	}
-	spec.Expression += ownedMark
-	return cronwire.WithOwner(spec, owner)
-}
-
-// splitOwner undoes withOwner.
-func splitOwner(stored cronwire.Spec) (spec cronwire.Spec, owner string) {
-	var owned bool
-	if stored.Expression, owned = strings.CutSuffix(stored.Expression, ownedMark); !owned {
-		return stored, ""
-	}
-	return cronwire.SplitOwner(stored)
 }
 
 // Bind sets the topic of the table, and who decides about its owners. A table with owners needs it before it is

@@ -110,14 +110,14 @@ func (t *Table) Put(spec *cronwire.Spec, now int64) (r *cronwire.Record, created
 			return nil, false, &protocol.Error{Code: protocol.Quota, Detail: "recurring schedules of the topic", Actual: uint64(n + 1),
 				Limit: cronwire.MaxSchedules, Setting: "cron_schedules"}
 		}
-		return &cronwire.Record{After: uint64(now), Spec: withOwner(definition, user)}, true, nil
+		return &cronwire.Record{After: uint64(now), Spec: cronwire.ToStored(definition, user)}, true, nil
 	}
 	e := t.entries[i]
-	present, owner := splitOwner(e.Spec)
+	present, owner := cronwire.FromStored(e.Spec)
 	if present == definition && (owner == user || t.checkOwner(e) == nil) {
 		return nil, false, nil
 	}
-	r = &cronwire.Record{Paused: e.Paused, After: e.After, Spec: withOwner(definition, user)}
+	r = &cronwire.Record{Paused: e.Paused, After: e.After, Spec: cronwire.ToStored(definition, user)}
 	if spec.Expression != present.Expression || spec.Zone != present.Zone {
 		r.After = max(r.After, uint64(now))
 	}
@@ -160,7 +160,7 @@ func (t *Table) Apply(r *cronwire.Record, index uint64) (skipped uint64) {
 		skipped = uint64(e.schedule.count(int64(min(e.After, Never)), int64(min(r.After, Never))))
 	}
 	e.Record, e.index, e.skipped, e.gap = *r, index, e.skipped+skipped, e.gap+skipped
-	_, e.owner = splitOwner(r.Spec)
+	_, e.owner = cronwire.FromStored(r.Spec)
 	e.refusal, e.retry = nil, 0
 	e.schedule, e.invalid = Parse(r.Spec.Expression, r.Spec.Zone)
 	e.advance(r.After)
@@ -313,7 +313,7 @@ func (o *occurrence) frame() (f protocol.Frame, err error) {
 	if o.Skipped > 0 {
 		added = append(added, [2]string{cronwire.HeaderSkipped, strconv.FormatUint(o.Skipped, 10)})
 	}
-	spec, _ := splitOwner(o.spec)
+	spec, _ := cronwire.FromStored(o.spec)
 	headers := protocol.Headers(spec.Headers)
 	for _, h := range added {
 		if headers, err = headers.Append(h[0], []byte(h[1])); err != nil {
@@ -399,7 +399,7 @@ func (t *Table) Describe(name string, now int64, partitions uint32, times int) (
 }
 
 func (t *Table) describe(e *entry, now int64, partitions uint32, times int) cronwire.Info {
-	info := cronwire.Info{Spec: cronwire.WithOwner(splitOwner(e.Spec)), Paused: e.Paused, Partition: e.partition(partitions), Last: e.last, Fired: e.fired,
+	info := cronwire.Info{Spec: cronwire.WithOwner(cronwire.FromStored(e.Spec)), Paused: e.Paused, Partition: e.partition(partitions), Last: e.last, Fired: e.fired,
 		Skipped: e.skipped, Problem: t.problem(e, now)}
 	if e.pending != nil {
 		info.Pending = e.pending.Time

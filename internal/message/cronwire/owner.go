@@ -1,6 +1,10 @@
 package cronwire
 
-import "github.com/millrace-mq/millrace/protocol"
+import (
+	"strings"
+
+	"github.com/millrace-mq/millrace/protocol"
+)
 
 // The owner of a schedule is the first header of its Spec, in replies and in the log, so that version 0.2.0 can read the
 // records and keeps the owner in its checkpoints. The header is left out of the schedule's messages.
@@ -24,4 +28,26 @@ func SplitOwner(stored Spec) (spec Spec, owner string) {
 	}
 	stored.Headers = string(rest)
 	return stored, string(value)
+}
+
+// ownedMark ends the stored expression of a schedule that has an owner. Version 0.2.0 ignores it when it parses, and
+// never stores it for a client, so a header that a user gave to that version names no owner.
+const ownedMark = " "
+
+// ToStored returns the stored form of a normalized definition. An empty owner is none.
+func ToStored(spec Spec, owner string) Spec {
+	if owner == "" {
+		return spec
+	}
+	spec.Expression += ownedMark
+	return WithOwner(spec, owner)
+}
+
+// FromStored undoes ToStored.
+func FromStored(stored Spec) (spec Spec, owner string) {
+	var owned bool
+	if stored.Expression, owned = strings.CutSuffix(stored.Expression, ownedMark); !owned {
+		return stored, ""
+	}
+	return SplitOwner(stored)
 }
