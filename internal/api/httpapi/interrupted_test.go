@@ -110,6 +110,28 @@ func (c lossyConn) Write(b []byte) (int, error) {
 	return c.Conn.Write(b)
 }
 
+func TestTakingBackLostMessagesDoesNotDelayTheVisibilityOfTheOthers(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		done, delayed := new(atomic.Bool), new(atomic.Bool)
+		b := testenv.Start(t, brokertest.Options{Server: func(o *server.Options) {
+			o.Refuse = func(op string) error {
+				if op == "POOL_SUBSCRIBE" && done.Load() && !delayed.Swap(true) {
+					time.Sleep(2 * time.Second) // as during an election
+				}
+				return nil
+			}
+		}})
+		a := serveWith(t, httpapi.Options{Serve: func(l net.Listener) error { return b.Server.Serve(lossyListener{l.(*inproc.Listener), done}) }})
+		a.topic("t", 1)
+		a.ok("POST /v1/topics/t/queues", `{"name":"q","settings":{"visibility":"1s"}}`)
+		a.ok("POST /v1/topics/t/messages", "lost")
+		a.ok("POST /v1/topics/t/messages?priority=critical", "arrives")
+		r := a.ok("POST"+q+"/receive?max=2&visibility=1m").has("messages.*.value", "arrives").has("messages.*.attempt", "1")
+		require.True(t, delayed.Load())
+		a.ok("POST"+q+"/ack", r.receipts())
+	})
+}
+
 func TestMessagesThatAreLostOnTheirWayFromTheLeaderCostNoAttempt(t *testing.T) {
 	for _, first := range []string{"", "arrives"} {
 		testenv.Run(t, func(t *testing.T) {

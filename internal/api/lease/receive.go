@@ -128,19 +128,18 @@ func (c *collector) finish(request context.Context, err error, check func() erro
 	if c.take(c.inbox.Take()); c.turns != nil {
 		c.turns.end(c.parts)
 	}
-	for i := range c.parts {
-		if p := &c.parts[i]; p.cut {
-			c.reclaim(ctx, p)
-		}
-	}
 	taken, gone := spans(c.taken), cmp.Or(request.Err(), check())
 	errs := make([]error, len(taken))
 	if gone == nil && c.Visibility != 0 {
 		millis := uint32((c.Visibility + time.Millisecond - 1) / time.Millisecond)
 		errs = settle(ctx, c.session, c.Queue, taken, protocol.SettleItem{Verb: protocol.SettleExtend, Millis: millis})
-		gone = request.Err()
 	}
-	if gone != nil {
+	for i := range c.parts { // after the visibility is set, because this may wait for a new leader
+		if p := &c.parts[i]; p.cut {
+			c.reclaim(ctx, p)
+		}
+	}
+	if gone = cmp.Or(gone, request.Err()); gone != nil {
 		c.surplus, taken, err = append(c.surplus, taken...), nil, gone
 	}
 	if c.all.release(request, c.session, c.Queue, c.surplus); len(taken) == 0 {
