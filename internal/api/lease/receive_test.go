@@ -11,6 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/api/lease"
 	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/internal/broker/inproc"
 	"github.com/millrace-mq/millrace/internal/testenv"
 )
 
@@ -31,7 +32,10 @@ func (r *fullOnce) Full() bool {
 func TestAResponseThatWasFullTakesNothingMore(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
-		sessions := native.NewSessions[int](native.Options{Handles: 10, Subscriptions: 10})
+		l, served := inproc.Listen(), make(chan error)
+		go func() { served <- b.Server.Serve(l) }()
+		defer func() { require.NoError(t, l.Close()); <-served }()
+		sessions := native.NewSessions[int](native.Options{Handles: 10, Subscriptions: 10, Host: l.Host})
 		defer sessions.Close()
 		s := sessions.Enter(0, func() native.Dial {
 			return func(ctx context.Context) (net.Conn, error) { return b.Dial(ctx, "", "") }
