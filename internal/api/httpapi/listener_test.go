@@ -109,6 +109,24 @@ func TestAGuesserBehindAProxyDoesNotStopTheUsersKnownClients(t *testing.T) {
 	})
 }
 
+func TestAUserCannotResetAnothersCountWithForwardedAddresses(t *testing.T) {
+	runSecured(t, func(t *testing.T, s secured) {
+		s.as("app", password).ok("GET /v1/me")
+		s.as("viewer", password).ok("GET /v1/me")
+		for i := range 10 {
+			s.as(fmt.Sprint("user", i), "guess").do("GET /v1/me")
+			s.as("app", fmt.Sprint("guess", i)).do("GET /v1/me")
+		}
+		s.as("app", password).do("GET /v1/me").problem(429, "THROTTLED", "")
+		for i := range 10_000 { // as many as auth.Throttle remembers
+			viewer := s.with("X-Forwarded-For", fmt.Sprint(i))
+			viewer.as("viewer", password).ok("GET /v1/me")
+			viewer.as("viewer", "wrong").do("GET /v1/me")
+		}
+		s.as("app", password).do("GET /v1/me").problem(429, "THROTTLED", "")
+	})
+}
+
 func TestOnlyDifferentPasswordsCountWhenTheyComeAtOnce(t *testing.T) {
 	runSecured(t, func(t *testing.T, s secured) {
 		var all sync.WaitGroup

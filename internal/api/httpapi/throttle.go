@@ -33,6 +33,7 @@ type throttle struct {
 	mu        sync.Mutex
 	tokens    auth.Throttle            // by address
 	passwords auth.Throttle            // by account
+	proxied   auth.Throttle            // by account in proven; a user can make up any number of those, which must not displace passwords
 	names     auth.Throttle            // by address: the accounts that fail
 	counted   map[netip.Addr]time.Time // by account: when it last counted in names
 	proven    map[netip.Addr]time.Time // by account at a forwarded address: when its password was last right
@@ -43,8 +44,9 @@ type throttle struct {
 type attempt struct {
 	table   *auth.Table
 	began   time.Time
-	account netip.Addr // for which a password counts
-	recent  bool       // the secret was right when it was last verified
+	count   *auth.Throttle // in which a password counts
+	account netip.Addr     // its key there
+	recent  bool           // the secret was right when it was last verified
 	done    chan struct{}
 	err     error // set before done is closed
 }
@@ -69,13 +71,13 @@ func (x *exchange) account(user, forwarded string) netip.Addr {
 	return netip.AddrFrom16([16]byte(sum[:16]))
 }
 
-// countedAccount is the account for which the request's password counts; the throttle's lock is held.
-func (x *exchange) countedAccount(user string) netip.Addr {
+// countedAccount says where the request's password counts; the throttle's lock is held.
+func (x *exchange) countedAccount(user string) (*auth.Throttle, netip.Addr) {
 	own := x.account(user, x.forwardedFor())
 	if _, proven := x.throttle.proven[own]; proven {
-		return own
+		return &x.throttle.proxied, own
 	}
-	return x.account(user, "")
+	return &x.throttle.passwords, x.account(user, "")
 }
 
 // prove notes that a client behind a proxy has used the right password.
@@ -132,19 +134,19 @@ func (x *exchange) beginAttempt(s secret) (c *credential, a *attempt, mine bool,
 	if known != nil && known.view(table) != nil {
 		c = known
 	}
-	account := x.countedAccount(s.user)
-	if s.isPassword() && t.passwords.Wait(account, now) > 0 {
+	count, account := x.countedAccount(s.user)
+	if s.isPassword() && count.Wait(account, now) > 0 {
 		return nil, nil, false, x.throttled()
 	}
 	if a = t.attempts[hash]; c != nil || a != nil && a.table == table {
 		return c, a, false, nil
 	}
-	a = &attempt{table: table, began: time.Now(), account: account, recent: known != nil && known.identity.View(table) != nil, done: make(chan struct{})}
+	a = &attempt{table: table, began: time.Now(), count: count, account: account, recent: known != nil && known.identity.View(table) != nil, done: make(chan struct{})}
 	switch {
 	case s.isPassword():
 		refused := x.failsWithManyNames(a)
 		if !refused || table.User(s.user) != nil { // made-up names must not push the real ones out of the count
-			t.passwords.Failed(account, now)
+			count.Failed(account, now)
 		}
 		if refused {
 			return nil, nil, false, x.throttled()
@@ -196,7 +198,7 @@ func (x *exchange) endAttempt(s secret, a *attempt) {
 	case !errors.Is(a.err, protocol.Unauthenticated):
 		delete(t.attempts, x.credentials.hash(s))
 		if s.isPassword() && (a.err == nil || errors.Is(a.err, protocol.Quota)) { // it was right
-			t.passwords.Forgive(a.account)
+			a.count.Forgive(a.account)
 		}
 	case s.token != "":
 		t.tokens.Failed(addr, now)
