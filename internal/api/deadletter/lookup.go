@@ -12,6 +12,9 @@ import (
 // another connection to leap over them.
 const lookupGap = 4096
 
+// readAhead is the credit of a lookup, in bytes. It is small because a page often ends after a few messages.
+const readAhead = 256 << 10
+
 // ReadAt reads the messages at ascending offsets of a partition and calls take for each in
 // their order, with a nil record for one that is gone or damaged. The record is valid
 // during the call.
@@ -42,7 +45,7 @@ func readRange(ctx context.Context, cl *client.Client, topic string, partition u
 	}
 	last := offsets[len(offsets)-1]
 	for r, err := range cl.Read(ctx, topic, client.OfPartition(partition), client.From(protocol.At(offsets[0])),
-		client.Until(protocol.At(last+1)), client.SkipCorrupt()) {
+		client.Until(protocol.At(last+1)), client.SkipCorrupt(), client.CreditBytes(readAhead)) {
 		if _, damaged := errors.AsType[*client.CorruptError](err); damaged {
 			continue
 		}

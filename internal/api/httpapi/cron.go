@@ -75,7 +75,7 @@ func describeCron(info *client.CronInfo) (out withContent[cronSchedule], err err
 			return out, err
 		}
 	}
-	out.content = recordjson.AppendContent(nil, &r)
+	out.content.text = recordjson.AppendContent(nil, &r)
 	return out, nil
 }
 
@@ -107,8 +107,8 @@ func listCron(a admin, in *listCronInput) (cronList, error) {
 			out.Next = out.Schedules[len(out.Schedules)-1].fields.Name
 			break
 		}
-		a.hold(len(s.content))
-		out.Schedules, size = append(out.Schedules, s), size+len(s.content)
+		a.hold(s.content.size())
+		out.Schedules, size = append(out.Schedules, s), size+s.content.size()
 	}
 	return out, nil
 }

@@ -135,7 +135,7 @@ func listDeadLetters(a admin, in *listLettersInput) (deadLetterList, error) {
 		if err != nil {
 			return err
 		}
-		out.Letters, size = append(out.Letters, withContent[deadLetter]{deadLetter{d.Facts(), laneText(d.Lane.Number())}, content}), size+len(content)
+		out.Letters, size = append(out.Letters, withContent[deadLetter]{deadLetter{d.Facts(), laneText(d.Lane.Number())}, content}), size+content.size()
 		return nil
 	})
 	if errors.Is(err, errPageFull) {

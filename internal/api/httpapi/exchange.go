@@ -130,14 +130,18 @@ func (x *exchange) allowWrite(n int) {
 
 // send writes a whole response.
 func (x *exchange) send(status int, contentType []string, body []byte) (written bool) {
+	return x.sendText(status, contentType, &messageLines{text: body})
+}
+
+func (x *exchange) sendText(status int, contentType []string, body *messageLines) (written bool) {
 	h := x.w.Header()
 	if h["Content-Type"] = contentType; x.r.Method != http.MethodPost { // responses to POST are not cached anyway
 		h["Cache-Control"] = noStore
 	}
-	if len(body) > 1024 { // net/http sets the length of short bodies
-		h.Set("Content-Length", strconv.Itoa(len(body)))
+	if body.size() > 1024 { // net/http sets the length of short bodies
+		h.Set("Content-Length", strconv.Itoa(body.size()))
 	}
-	x.allowWrite(len(body))
+	x.allowWrite(body.size())
 	x.w.WriteHeader(status)
 	err := x.writeBody(body)
 	if err != nil {
@@ -147,12 +151,21 @@ func (x *exchange) send(status int, contentType []string, body []byte) (written 
 }
 
 func (x *exchange) sendJSON(status int, contentType []string, v any) (written bool) {
-	var body bytes.Buffer
-	if err := json.NewEncoder(&body).Encode(v); err != nil {
+	body, err := encodeJSON(v)
+	if err != nil {
 		x.fail(err)
 		return false
 	}
-	return x.send(status, contentType, body.Bytes())
+	return x.sendText(status, contentType, &body)
+}
+
+func encodeJSON(v any) (messageLines, error) {
+	if list, ok := v.(contentList); ok {
+		return list.encode()
+	}
+	var body bytes.Buffer
+	err := json.NewEncoder(&body).Encode(v)
+	return messageLines{text: body.Bytes()}, err
 }
 
 // origin describes the HTTP client to the broker.

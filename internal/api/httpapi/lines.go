@@ -14,7 +14,10 @@ import (
 // valuePiece is how much of a large value is encoded at a time. It is a multiple of 3, for base64.
 const valuePiece = 24 << 10
 
-// messageLines is the text of a read. Large values are encoded only while they are written, because JSON makes a value
+// isLarge reports whether a value is encoded in pieces.
+func isLarge(value []byte) bool { return len(value) > 2*valuePiece }
+
+// messageLines is the text of a response. Large values are encoded only while they are written, because JSON makes a value
 // up to six times as long and a slow client would keep all of that in memory.
 type messageLines struct {
 	text  []byte
@@ -38,8 +41,13 @@ func (l *messageLines) memory() int { return cap(l.text) + l.raw + min(l.extra, 
 
 // appendLine appends a record as recordjson.AppendLine does.
 func (l *messageLines) appendLine(topic string, partition uint32, record *protocol.Record) {
-	if len(record.Value) <= 2*valuePiece {
-		l.text = recordjson.AppendLine(l.text, topic, partition, record)
+	l.appendRecord(record, func(dst []byte, r protocol.Record) []byte { return recordjson.AppendLine(dst, topic, partition, &r) })
+}
+
+// appendRecord appends what encode writes, in which the headers must follow the value.
+func (l *messageLines) appendRecord(record *protocol.Record, encode func([]byte, protocol.Record) []byte) {
+	if !isLarge(record.Value) {
+		l.text = encode(l.text, *record)
 		return
 	}
 	v := largeValue{value: bytes.Clone(record.Value), utf8: utf8.Valid(record.Value)}
@@ -48,7 +56,7 @@ func (l *messageLines) appendLine(topic string, partition uint32, record *protoc
 		short.Value, placeholder = []byte{0xFF}, "/w=="
 	}
 	start := len(l.text)
-	l.text = recordjson.AppendLine(l.text, topic, partition, &short)
+	l.text = encode(l.text, short)
 	end := start + bytes.LastIndex(l.text[start:], []byte(`","headers":[`)) // within a string the quotes would be escaped
 	v.at = end - len(placeholder)
 	l.text, l.large, l.raw = slices.Delete(l.text, v.at, end), append(l.large, v), l.raw+len(v.value)
@@ -59,6 +67,15 @@ func (l *messageLines) appendLine(topic string, partition uint32, record *protoc
 	for piece := range v.pieces {
 		l.extra += len(piece)
 	}
+}
+
+// join appends other, and shares its large values.
+func (l *messageLines) join(other *messageLines) {
+	for _, v := range other.large {
+		v.at += len(l.text)
+		l.large = append(l.large, v)
+	}
+	l.text, l.raw, l.extra = append(l.text, other.text...), l.raw+other.raw, l.extra+other.extra
 }
 
 // pieces yields the encoding of the value. Each piece is valid until the next.

@@ -133,13 +133,19 @@ func (x *exchange) tryHold(n int64) bool {
 
 // holdContent encodes key, value and headers of a message for a JSON response. The first message of the response may
 // fail with noRoom; replyFull says whether another may follow.
-func (x *exchange) holdContent(record *protocol.Record) ([]byte, error) {
-	size := int64(len(record.Key) + len(record.Value) + len(record.Headers))
-	for _, c := range record.Value {
-		if c < ' ' {
-			size += int64(len(`u0000`))
+func (x *exchange) holdContent(record *protocol.Record) (content messageLines, err error) {
+	text, deferred := len(record.Key)+len(record.Headers), 0
+	if isLarge(record.Value) {
+		deferred = len(record.Value)
+	} else {
+		text += len(record.Value)
+		for _, c := range record.Value {
+			if c < ' ' {
+				text += len(`u0000`)
+			}
 		}
 	}
+	size := int64(text + deferred)
 	x.outgoing.mu.Lock()
 	x.holding.active = true
 	fits := x.tryHold(size)
@@ -149,9 +155,11 @@ func (x *exchange) holdContent(record *protocol.Record) ([]byte, error) {
 	}
 	x.outgoing.mu.Unlock()
 	if !fits {
-		return nil, noRoom(size)
+		return content, noRoom(size)
 	}
-	return recordjson.AppendContent(make([]byte, 0, size+64), record), nil
+	content.text = make([]byte, 0, text+64)
+	content.appendRecord(record, func(dst []byte, r protocol.Record) []byte { return recordjson.AppendContent(dst, &r) })
+	return content, nil
 }
 
 // hold takes n bytes that are in memory already, or returns them if n is negative. It reports whether more would fit.
@@ -330,19 +338,15 @@ func (x *exchange) transmit(size int, write func(io.Writer) error) error {
 }
 
 // writeBody writes the body of a response that is complete in memory.
-func (x *exchange) writeBody(body []byte) error {
-	if len(body) <= 4<<10 || x.peer == nil { // as much as net/http buffers for any connection
-		_, err := x.w.Write(body)
-		return err
+func (x *exchange) writeBody(body *messageLines) error {
+	if body.size() <= 4<<10 || x.peer == nil { // as much as net/http buffers for any connection
+		return body.writeTo(x.w)
 	}
 	x.outgoing.mu.Lock()
-	x.adjust(int64(cap(body)) - x.holding.held) // the body replaces the messages that it was made from
+	x.adjust(int64(body.memory()) - x.holding.held) // the body replaces the messages that it was made from
 	x.holding.active, x.holding.prepaid = true, 0
 	x.outgoing.mu.Unlock()
-	return x.transmit(len(body), func(w io.Writer) error {
-		_, err := w.Write(body)
-		return err
-	})
+	return x.transmit(body.size(), body.writeTo)
 }
 
 // pacedWriter writes to the client and records its progress.

@@ -60,7 +60,7 @@ func TestAReceiveWithoutRoomWaitsAndUsesNoAttempt(t *testing.T) {
 			a.stall("POST" + q + "/receive")
 		}
 		require.LessOrEqual(t, a.server.Outgoing(), int64(budget))
-		a.ok("GET"+q).has("counts.leased", "3")
+		a.ok("GET"+q).has("counts.leased", "2") // with their buffers, they take half of the budget
 		a.ok("POST"+q+"/receive").has("messages.*.attempt", "1").has("messages.*.value", megabyte)
 	}, withBudget)
 }
@@ -112,8 +112,12 @@ func TestLargeValuesAreEncodedLikeSmallOnes(t *testing.T) {
 		text := strings.Repeat("€\"\n\u2028😀x", 20_000)
 		a.ok(postMessages+`?key=","headers":[&header=a:","headers":[&priority=high`, text)
 		a.ok(postMessages, "\xff"+text)
-		a.ok(getMessages).has("*.value", text).has("*.value_base64", base64.StdEncoding.EncodeToString([]byte("\xff"+text))).
-			has("*.lane", "high").has("0.key", `","headers":[`).has("0.headers.0.value", `","headers":[`)
+		a.ok("POST /v1/topics/t/queues", `{"name":"q"}`)
+		for _, read := range [][2]string{{getMessages, ""}, {"GET" + q + "/messages", "messages."}, {"POST" + q + "/receive?max=2", "messages."}} {
+			list := read[1]
+			a.ok(read[0]).has(list+"*.value", text).has(list+"*.value_base64", base64.StdEncoding.EncodeToString([]byte("\xff"+text))).
+				has(list+"*.lane", "high").has(list+"0.key", `","headers":[`).has(list+"0.headers.0.value", `","headers":[`)
+		}
 	})
 }
 
@@ -131,4 +135,17 @@ func TestAWaitingReceiveKeepsNoRoomForAMessageThatWentElsewhere(t *testing.T) {
 		<-answers[0]
 		<-answers[1]
 	}, withBudget)
+}
+
+func TestAListHoldsALargeValueWithoutItsEncoding(t *testing.T) {
+	for _, line := range []string{"POST" + q + "/receive", "GET" + q + "/messages", "GET /v1/topics/t/dead-letters"} {
+		run(t, func(t *testing.T, a *api) {
+			a.ok(postMessages, strings.Repeat("\x00", 500_000))
+			a.ok("POST /v1/topics/t/queues", `{"name":"q"}`)
+			a.ok("POST /v1/topics/t/queues/other/dead", a.ok("POST /v1/topics/t/queues/other/receive").receipts())
+			testenv.Sleep(time.Second)
+			a.stall(line)
+			require.InDelta(t, 600_000, a.server.Outgoing(), 100_000, line)
+		})
+	}
 }

@@ -267,7 +267,7 @@ func peek(a admin, in *peekInput) (queuedMessageList, error) {
 				}
 				m.fields.Timestamp, m.fields.Lane, m.content = instant(r.Timestamp), laneText(r.Lane.Number()), content
 			}
-			out.Messages, size = append(out.Messages, m), size+len(m.content)
+			out.Messages, size = append(out.Messages, m), size+m.content.size()
 			return nil
 		})
 		if errors.Is(err, errPageFull) {

@@ -4,10 +4,8 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"reflect"
 	"slices"
 	"strconv"
 	"strings"
@@ -56,23 +54,6 @@ func laneText(l protocol.Lane) string {
 	}
 	return l.String()
 }
-
-// withContent is the fields of T followed by a message's key, value and headers.
-type withContent[T any] struct {
-	fields  T
-	content []byte // from recordjson.AppendContent; empty = the message cannot be read
-}
-
-// MarshalJSON joins the two parts.
-func (w withContent[T]) MarshalJSON() ([]byte, error) {
-	text, err := json.Marshal(w.fields)
-	if err != nil || len(w.content) == 0 {
-		return text, err
-	}
-	return slices.Concat(text[:len(text)-1], []byte{','}, w.content, []byte{'}'}), nil
-}
-
-func (withContent[T]) schema(g *generator) *schema { return g.withContentSchema(reflect.TypeFor[T]()) }
 
 // reader reads the partitions of one request.
 //

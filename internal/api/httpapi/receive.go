@@ -47,7 +47,7 @@ type receiveResponse struct {
 
 func (r *receiveResponse) Encode(m lease.Message) withContent[leasedMessage] {
 	content, err := r.holdContent(m.Record)
-	r.size, r.dropped = r.size+len(content), cmp.Or(r.dropped, err)
+	r.size, r.dropped = r.size+content.size(), cmp.Or(r.dropped, err)
 	return withContent[leasedMessage]{leasedMessage{m.Receipt.Encode(r.queue), m.Attempt,
 		message{r.queue.Topic, m.Receipt.Partition, m.Receipt.Offset, instant(m.Record.Timestamp), laneText(m.Lane)}}, content}
 }
