@@ -35,10 +35,9 @@ func ConfigOf(s protocol.SubscriptionSettings, deadLetters bool) Config {
 	}
 }
 
-// backoff is the pause behind the n-th delivery of a message, n from 1:
-// min(BackoffMin·2^(n−1), BackoffMax), shortened by up to Jitter percent. The jitter is a function of
-// seed, offset and n: the machine draws no numbers, and needs no state for them.
-func (c *Config) backoff(n uint16, offset uint64) int64 {
+// LongestBackoff is the pause in ns after the n-th delivery of a message, n from 1, without jitter:
+// min(BackoffMin·2^(n−1), BackoffMax).
+func (c *Config) LongestBackoff(n uint16) int64 {
 	pause, double := c.BackoffMax, uint(max(n, 1)-1)
 	if c.BackoffMin <= c.BackoffMax>>double { // and not the other way round, which overflows
 		pause = c.BackoffMin << double
@@ -46,6 +45,13 @@ func (c *Config) backoff(n uint16, offset uint64) int64 {
 	if c.BackoffMin <= 0 || pause <= 0 {
 		return 0
 	}
+	return pause
+}
+
+// backoff is LongestBackoff shortened by up to Jitter percent. The jitter is a function of
+// seed, offset and n: the machine draws no numbers, and needs no state for them.
+func (c *Config) backoff(n uint16, offset uint64) int64 {
+	pause := c.LongestBackoff(n)
 	percent := int64(min(c.Jitter, 100))
 	if most := pause/100*percent + pause%100*percent/100; most > 0 {
 		pause -= int64(mix(c.Seed^mix(offset)^uint64(n)) % uint64(most+1))

@@ -5,9 +5,12 @@ import (
 	"path/filepath"
 	"runtime"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/brokertest"
@@ -190,5 +193,22 @@ func TestAnAckDoesNotWaitForTheSettingsOfItsQueue(t *testing.T) {
 		must(t, b, "a\nb\nc\n", "produce", "jobs")
 		must(t, b, "", "consume", "jobs", "--queue", "w", "-n", "3", "--exec", "true")
 		require.EqualValues(t, 1, asked.Load())
+	})
+}
+
+func TestExecFollowsAChangeOfMaxAttempts(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t, brokertest.Options{})
+		must(t, b, "", "topics", "create", "work")
+		must(t, b, "", "subs", "create", "work", "w", "--backoff-min", "1ms", "--max-attempts", "1")
+		var worker sync.WaitGroup
+		worker.Go(func() {
+			got := talk(b, "", "consume", "work", "--queue", "w", "-n", "1", "--exec", "false")
+			assert.Regexp(t, `(?s)attempt 1/2 exit 1 → retry (with)?in 1 ?ms.*attempt 2/2 exit 1 → dead`, got.stderr)
+		})
+		testenv.Sleep(time.Second)
+		must(t, b, "", "subs", "set", "work", "w", "--max-attempts", "2")
+		must(t, b, "a\n", "produce", "work")
+		worker.Wait()
 	})
 }

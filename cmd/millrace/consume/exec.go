@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/job"
@@ -38,15 +39,6 @@ type executor struct {
 	dead    int64
 	retried int64
 	cut     int // jobs that a stop cut short
-}
-
-// retryLimits are the settings of a group that say what becomes of a failed attempt.
-type retryLimits struct {
-	attempts uint64 // 0 = no limit, or not known
-	low      time.Duration
-	high     time.Duration
-	jitter   bool
-	known    bool
 }
 
 // execute runs the command for each message until there is a reason to end.
@@ -209,10 +201,7 @@ func (x *executor) settle(ctx context.Context, d *client.Delivery, exit int, rea
 		count, outcome = &x.dead, "dead"
 		err = d.Dead(ctx, reason)
 	default:
-		if err = d.Nack(ctx, reason); err != nil {
-			break
-		}
-		if most := x.retries(ctx).attempts; most > 0 && uint64(d.Attempt) >= most {
+		if err = d.Nack(ctx, reason); err == nil && x.w.lastAttempt(ctx, d.Attempt) {
 			count, outcome = &x.dead, "dead"
 		}
 	}
@@ -241,14 +230,14 @@ func (x *executor) tell(d *client.Delivery, exit int, outcome, reason string, to
 		x.rows.Add(d.Topic, d.Partition, d.Offset, d.Attempt, exit, outcome, float64(took.Microseconds())/1000, reason)
 		return x.rows.Flush()
 	}
-	limits := x.w.limits.Load()
+	config := x.w.config.Load()
 	attempt := fmt.Sprintf("attempt %d", d.Attempt)
-	if limits.attempts > 0 {
-		attempt += fmt.Sprintf("/%d", limits.attempts)
+	if config != nil && config.MaxAttempts > 0 {
+		attempt += fmt.Sprintf("/%d", config.MaxAttempts)
 	}
 	switch outcome {
 	case "retry":
-		outcome += limits.pause(d.Attempt)
+		outcome += pause(config, d.Attempt)
 	case "dead", "unsettled", "released":
 		outcome += ": " + fmt.Sprintf("%q", reason)
 	case "acked":
@@ -258,34 +247,35 @@ func (x *executor) tell(d *client.Delivery, exit int, outcome, reason string, to
 	return nil
 }
 
-// limitsOf returns the retry settings of a queue.
-func limitsOf(info protocol.SubscriptionInfo) *retryLimits {
-	get := info.Spec.Settings.Get
-	return &retryLimits{attempts: get(protocol.SettingMaxAttempts), jitter: get(protocol.SettingBackoffJitter) > 0, known: true,
-		low: time.Duration(get(protocol.SettingBackoffMin)) * time.Millisecond, high: time.Duration(get(protocol.SettingBackoffMax)) * time.Millisecond}
+// remember keeps the settings of the queue.
+func (w *worker) remember(info protocol.SubscriptionInfo) {
+	config := queue.ConfigOf(info.Spec.Settings, false)
+	w.config.Store(&config)
 }
 
-// retries returns the queue's retry settings. It asks for them if the start of the worker did not learn them.
-func (x *executor) retries(ctx context.Context) *retryLimits {
-	if !x.w.limits.Load().known {
-		if info, err := x.w.client.DescribeSubscription(ctx, x.w.c.Args[0], x.w.o.queue.group); err == nil {
-			x.w.limits.Store(limitsOf(info))
-		}
+// lastAttempt reports whether a failed attempt was the last. It asks for the queue's settings, which may have changed,
+// and uses the previous answer if that fails or is slow.
+func (w *worker) lastAttempt(ctx context.Context, attempt int) bool {
+	if w.config.Load() != nil {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, time.Second)
+		defer cancel()
 	}
-	return x.w.limits.Load()
+	if info, err := w.client.DescribeSubscription(ctx, w.c.Args[0], w.o.queue.group); err == nil {
+		w.remember(info)
+	}
+	config := w.config.Load()
+	return config != nil && config.MaxAttempts > 0 && attempt >= int(config.MaxAttempts)
 }
 
 // pause says how long it is until the next attempt.
-func (l *retryLimits) pause(attempt int) string {
-	if !l.known {
+func pause(config *queue.Config, attempt int) string {
+	if config == nil {
 		return ""
 	}
-	d := l.low
-	for n := 1; n < attempt && d < l.high; n++ {
-		d *= 2
+	span := cli.HumanSpan(time.Duration(config.LongestBackoff(uint16(attempt))))
+	if config.Jitter > 0 {
+		return " within " + span
 	}
-	if d = min(d, l.high); l.jitter {
-		return " within " + cli.HumanSpan(d)
-	}
-	return " in " + cli.HumanSpan(d)
+	return " in " + span
 }

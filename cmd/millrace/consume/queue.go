@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/queues"
@@ -129,8 +130,8 @@ func consumeQueue(ctx context.Context, c *cli.Call, o *consumeOptions) error {
 func (w *worker) makeGroup(ctx context.Context) error {
 	topic, group := w.c.Args[0], w.o.queue.group
 	info, err := w.client.DescribeSubscription(ctx, topic, group)
-	if w.limits.Store(&retryLimits{}); err == nil {
-		w.limits.Store(limitsOf(info))
+	if err == nil {
+		w.remember(info)
 	}
 	if err == nil && info.Spec.Settings.Paused() {
 		w.c.Notice("queue %s is paused and delivers nothing until: millrace subs resume %s %s", group, topic, group)
@@ -146,7 +147,7 @@ func (w *worker) makeGroup(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	w.limits.Store(limitsOf(info))
+	w.remember(info)
 	if fresh {
 		w.c.Notice("created topic %s", topic)
 	}
@@ -194,7 +195,7 @@ type worker struct {
 	state  *monitor
 	out    recordPrinter
 
-	limits atomic.Pointer[retryLimits] // of the queue; set by makeGroup
+	config atomic.Pointer[queue.Config] // the last known settings of the queue, or nil
 
 	// owned by print
 	kept    []*client.Delivery // of --no-ack
