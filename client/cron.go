@@ -89,31 +89,25 @@ func (c *Client) PutCron(ctx context.Context, schedule Cron) (CronResult, error)
 		return CronResult{}, err
 	}
 	var reply cronwire.PutReply
-	split, err := c.askCron(ctx, protocol.OpCronPut, schedule.Topic, spec.AppendTo(nil), &reply)
-	if err != nil {
+	if err := c.askCron(ctx, protocol.OpCronPut, schedule.Topic, spec.AppendTo(nil), &reply); err != nil {
 		return CronResult{}, err
 	}
-	return CronResult{cronInfo(schedule.Topic, &reply.Info, split), reply.Created, reply.Changed}, nil
+	return CronResult{cronInfo(schedule.Topic, &reply.Info), reply.Created, reply.Changed}, nil
 }
 
-// splitOwner separates the definition of a schedule in a reply from its owner.
-type splitOwner func(cronwire.Spec) (cronwire.Spec, string)
-
 // askCron sends a request whose answer describes schedules, with their owners if the broker can report them.
-func (c *Client) askCron(ctx context.Context, op protocol.Opcode, topic string, args []byte, answer interface{ Decode([]byte) error }) (splitOwner, error) {
+func (c *Client) askCron(ctx context.Context, op protocol.Opcode, topic string, args []byte, answer interface{ Decode([]byte) error }) error {
 	if err := protocol.ValidTopic(topic); err != nil {
-		return nil, err
+		return err
 	}
-	split := cronwire.SplitOwner
 	reply, err := c.link.Request(ctx, op, protocol.CronOwner, topic, args)
-	if errors.Is(err, protocol.Unsupported) { // version 0.2.0, which as a leader replies with what is stored
-		split = cronwire.FromStored
+	if errors.Is(err, protocol.Unsupported) { // version 0.2.0
 		reply, err = c.request(ctx, op, topic, args)
 	}
 	if err != nil {
-		return nil, err
+		return err
 	}
-	return split, answer.Decode(reply)
+	return answer.Decode(reply)
 }
 
 func (s *Cron) spec() (spec cronwire.Spec, err error) {
@@ -137,14 +131,14 @@ func (s *Cron) spec() (spec cronwire.Spec, err error) {
 	return spec, spec.Check()
 }
 
-func cronInfo(topic string, m *cronwire.Info, split splitOwner) CronInfo {
+func cronInfo(topic string, m *cronwire.Info) CronInfo {
 	at := func(ns uint64) time.Time {
 		if ns == 0 {
 			return time.Time{}
 		}
 		return time.Unix(0, int64(min(ns, math.MaxInt64))).UTC()
 	}
-	s, owner := split(m.Spec)
+	s, owner := cronwire.FromStored(m.Spec)
 	info := CronInfo{Cron: Cron{Topic: topic, Name: s.Name, Expression: s.Expression, Zone: s.Zone, Missed: CronMissed(s.Missed), Lane: LaneOf(s.Lane)},
 		MessageHidden: m.Hidden, Owner: owner, Paused: m.Paused, Partition: m.Partition, Last: at(m.Last), Fired: m.Fired, Skipped: m.Skipped,
 		Pending: at(m.Pending), Problem: m.Problem}
@@ -171,7 +165,7 @@ func (c *Client) CronsAfter(ctx context.Context, topic, after string) iter.Seq2[
 	return func(yield func(CronInfo, error) bool) {
 		ask, page := cronwire.List{After: after, Times: 1}, cronwire.ListReply{More: true}
 		for page.More {
-			split, err := c.askCron(ctx, protocol.OpCronList, topic, ask.AppendTo(nil), &page)
+			err := c.askCron(ctx, protocol.OpCronList, topic, ask.AppendTo(nil), &page)
 			if err == nil && page.More && (len(page.Items) == 0 || page.Items[len(page.Items)-1].Spec.Name <= ask.After) {
 				err = stuck(protocol.OpCronList)
 			}
@@ -180,7 +174,7 @@ func (c *Client) CronsAfter(ctx context.Context, topic, after string) iter.Seq2[
 				return
 			}
 			for i := range page.Items {
-				if !yield(cronInfo(topic, &page.Items[i], split), nil) {
+				if !yield(cronInfo(topic, &page.Items[i]), nil) {
 					return
 				}
 				ask.After = page.Items[i].Spec.Name
@@ -201,14 +195,13 @@ func (c *Client) DescribeCron(ctx context.Context, topic, name string, times int
 	}
 	var page cronwire.ListReply
 	ask := cronwire.List{Name: name, Times: uint32(times)}
-	split, err := c.askCron(ctx, protocol.OpCronList, topic, ask.AppendTo(nil), &page)
-	if err != nil {
+	if err := c.askCron(ctx, protocol.OpCronList, topic, ask.AppendTo(nil), &page); err != nil {
 		return CronInfo{}, err
 	}
 	if len(page.Items) != 1 {
 		return CronInfo{}, &protocol.Error{Code: protocol.BadFrame, Detail: fmt.Sprintf("CRON_LIST returned %d schedules for one name", len(page.Items))}
 	}
-	return cronInfo(topic, &page.Items[0], split), nil
+	return cronInfo(topic, &page.Items[0]), nil
 }
 
 // PauseCron stops a recurring schedule until ResumeCron. Occurrences during the pause never fire, but one that is
@@ -228,11 +221,10 @@ func (c *Client) pauseCron(ctx context.Context, topic string, m cronwire.Pause) 
 		return CronInfo{}, err
 	}
 	var info cronwire.Info
-	split, err := c.askCron(ctx, protocol.OpCronPause, topic, m.AppendTo(nil), &info)
-	if err != nil {
+	if err := c.askCron(ctx, protocol.OpCronPause, topic, m.AppendTo(nil), &info); err != nil {
 		return CronInfo{}, err
 	}
-	return cronInfo(topic, &info, split), nil
+	return cronInfo(topic, &info), nil
 }
 
 // DeleteCron removes a recurring schedule. Its messages stay in the topic. A pending occurrence is abandoned, unless

@@ -204,6 +204,8 @@ func TestAHeaderCannotChooseOrRevealTheOwner(t *testing.T) {
 		require.NotContains(t, page.Items[0].Spec.Headers, "ann")
 		testenv.Sleep(1500 * time.Millisecond)
 		require.NotContains(t, string(records(t, s.root)[0].Headers), "ann")
+		require.Equal(t, "@every 1s", page.Items[0].Spec.Expression)
+		require.Equal(t, "@every 1s", info.Expression)
 	})
 }
 
@@ -253,7 +255,8 @@ func TestTheOwnerSurvivesAFailover(t *testing.T) {
 	})
 }
 
-// Through a node of version 0.2.0 the client asks again without the flag for owners.
+// A leader of version 0.2.0 replies with the stored form, also to a forwarded request that has the flag for owners.
+// The client has one rule for all replies, which this test applies to a reply without the flag.
 func TestAHeaderIsNotShownAsTheOwnerDuringAnUpgrade(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		var requests atomic.Int32
