@@ -37,7 +37,7 @@ func Partition(n uint32) PartitionRef { return PartitionRef{n + 1} }
 //
 // Unless Partition is set, messages with equal keys go to the same partition (protocol.PartitionOf).
 // Messages without a key are routed by their ID. Without either they go to one partition for a batch, then
-// to the next. A new producer starts at an arbitrary partition.
+// to the next.
 //
 // A message with Delay or DeliverAt is scheduled: it is invisible and has no offset until it is due. Its
 // Ack has a ticket with which to cancel, reschedule or release it. Times are taken from the caller's clock

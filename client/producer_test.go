@@ -519,23 +519,6 @@ func TestKeylessMessagesGoRoundByBatches(t *testing.T) {
 	})
 }
 
-func TestShortLivedProducersSpreadKeylessMessages(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		c := open(t, testenv.Start(t).Addr())
-		topicOf(t, c, 4)
-		used := map[uint32]bool{}
-		for range 16 {
-			testenv.Sleep(37 * time.Microsecond)
-			p := producer(t, c)
-			ack, err := p.Send(within(t), message("v"))
-			require.NoError(t, err)
-			require.NoError(t, p.Close(within(t)))
-			used[ack.Partition] = true
-		}
-		require.Len(t, used, 4)
-	})
-}
-
 func TestAsyncBatchHandsItsMemoryOver(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)

@@ -2,10 +2,8 @@ package client
 
 import (
 	"errors"
-	"slices"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"github.com/millrace-mq/millrace/client/internal/wire"
 	"github.com/millrace-mq/millrace/protocol"
@@ -171,31 +169,6 @@ func (t *topic) probe(partition uint32) {
 		l.mu.Lock()
 		l.probe = true
 		l.leave()
-	}
-}
-
-// opened is the answer to a pipeline's OPEN on c. The first one chooses where messages without a key start, so that
-// short-lived producers do not all use one partition. If some wait, it chooses a partition that has a leader.
-func (t *topic) opened(c *wire.Conn, reply protocol.OpenReply) {
-	if t.known.Load() != 0 || reply.Partitions <= 1 || c.Scripted() {
-		t.resolved(&reply)
-		return
-	}
-	// The microseconds of the clock are as good as a random number, and are reproducible in virtual time.
-	turn := uint32(time.Now().Nanosecond() / 1000 % 1000)
-	start := func(led wire.Led) {
-		if t.known.Load() == 0 {
-			t.sticky.Store(led.InTurn(turn, reply.Partitions))
-			t.resolved(&reply)
-		}
-	}
-	t.mu.Lock()
-	keyless := slices.ContainsFunc(t.waiting, func(w waitingMessage) bool { return w.m.Key == nil && !w.a.ids })
-	t.mu.Unlock()
-	if keyless {
-		c.AskLed(t.name, start)
-	} else {
-		start(nil)
 	}
 }
 

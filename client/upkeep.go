@@ -110,7 +110,7 @@ func (l *pipeline) opened(c *wire.Conn, k *wire.Call) {
 	switch {
 	case err == nil:
 		l.p.c.link.Refresh(l.topic.name, c) // its node has just found the leader
-		l.topic.opened(c, reply)
+		l.topic.resolved(&reply)
 	case !final:
 		if errors.Is(err, protocol.NoQuorum) {
 			l.shun()

@@ -548,30 +548,6 @@ func TestAPartitionWithoutALeaderBlocksNoOther(t *testing.T) {
 	})
 }
 
-func TestNewProducersStartAtAPartitionWithALeader(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		c := clustertest.Start(t)
-		_, err := c.Nodes[0].Broker.Create("t", protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 3}, {ID: protocol.SettingReplicas, Value: 1}})
-		require.NoError(t, err)
-		c.Settle()
-		cl := c.Leader("t", 0).Client()
-		c.Leader("t", 1).Kill()
-		c.Leader("", 0)
-		testenv.Sleep(5 * time.Second)
-		used := map[uint32]bool{}
-		for n := range time.Duration(6) {
-			testenv.Sleep(time.Until(time.Now().Truncate(time.Second).Add(time.Second + n*time.Microsecond)))
-			p, err := cl.NewProducer(client.DeliveryTimeout(time.Second))
-			require.NoError(t, err)
-			ack, err := p.Send(t.Context(), client.Message{Topic: "t"})
-			require.NoError(t, err)
-			require.NoError(t, p.Close(t.Context()))
-			used[ack.Partition] = true
-		}
-		require.Equal(t, map[uint32]bool{0: true, 2: true}, used)
-	})
-}
-
 func TestProducersDoNotNeedPartitionZero(t *testing.T) {
 	for _, routing := range []bool{false, true} {
 		t.Run("routing="+strconv.FormatBool(routing), func(t *testing.T) {
