@@ -195,6 +195,16 @@ func (d disk) fill(t *testing.T) (free func()) {
 // cutPower discards the data and the journal entries that have not reached the device. No process may use the disk.
 func (d disk) cutPower(t *testing.T) {
 	require.NoError(t, d.ioctl(ioctlShutdown, noLogFlush))
-	await(t, "the disk to be unmounted", func() error { return unix.Unmount(d.path(""), 0) })
-	d.mount(t)
+	await(t, "the disk to be mounted again", func() error {
+		if err := unix.Unmount(d.path(""), 0); err != nil {
+			return err
+		}
+		d.mount(t)
+		// While anything still holds the file system, mount attaches the instance that was shut down.
+		fd, err := unix.Open(d.path(""), unix.O_TMPFILE|unix.O_WRONLY|unix.O_CLOEXEC, 0o600)
+		if err != nil {
+			return err
+		}
+		return unix.Close(fd)
+	})
 }
