@@ -139,7 +139,7 @@ var rewordings = []struct {
 	{regexp.MustCompile(`(?:delivery timeout: |closed: |transaction: )?no answer in time (\(last: [A-Z_]{4,}:)`), "timed out while retrying $1"},
 	// The file is local, so the broker refused nothing.
 	{regexp.MustCompile(`AUTH to \S+: BAD_REQUEST: (the password or token file)`), "$1"},
-	{regexp.MustCompile(`(name has \d+ bytes) \(\d+ > (\d+), \w+\)`), "$1; the limit is $2"},
+	{regexp.MustCompile(`(name has \d+ bytes): \d+ exceeds the limit of (\d+)(?: \(\w+\))?`), "$1; the limit is $2"},
 	{regexp.MustCompile(`(did you mean \S+\?); to `), "$1 To "},
 	{regexp.MustCompile(`(did you mean \S+\?); `), "$1 "},
 }
