@@ -248,14 +248,18 @@ func TestAWriteWhoseConnectionEndedKeepsItsUnknownOutcome(t *testing.T) {
 		_, err := cl.CreateSubscription(t.Context(), "t", protocol.SubscriptionSpec{Name: "q"}, false)
 		require.NoError(t, err)
 		c.Nodes[1].Isolate()
-		defer time.AfterFunc(100*time.Millisecond, c.Nodes[1].Kill).Stop()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		paused := make(chan error, 1)
-		go func() { paused <- cl.PauseSubscription(ctx, "t", "q") }()
-		_, err = cl.PutCron(ctx, client.Cron{Topic: "t", Name: "s", Every: time.Hour})
-		require.ErrorIs(t, err, protocol.UnknownOutcome)
-		require.ErrorIs(t, <-paused, protocol.UnknownOutcome)
+		results := make(chan error, 2)
+		go func() { results <- cl.PauseSubscription(ctx, "t", "q") }()
+		go func() {
+			_, err := cl.PutCron(ctx, client.Cron{Topic: "t", Name: "s", Every: time.Hour})
+			results <- err
+		}()
+		testenv.Sleep(100 * time.Millisecond)
+		c.Nodes[1].Kill()
+		require.ErrorIs(t, <-results, protocol.UnknownOutcome)
+		require.ErrorIs(t, <-results, protocol.UnknownOutcome)
 	})
 }
 
