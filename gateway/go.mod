@@ -1,0 +1,7 @@
+module github.com/millrace-mq/millrace/gateway
+
+go 1.26.0
+
+require github.com/millrace-mq/millrace v0.0.0
+
+replace github.com/millrace-mq/millrace => ../
