@@ -85,6 +85,10 @@ func newLink(ctx context.Context, conn net.Conn, client string) (*link, error) {
 		byID: map[uint32]*handle{}, subs: map[uint32]*Subscription{}}
 	l.running.Go(func() { l.fail(l.read()) })
 	l.running.Go(func() { l.fail(l.write()) })
+	if greeted, ok := conn.(Greeted); ok {
+		l.member = greeted.Hello().Features&protocol.FeatureRoutes != 0
+		return l, nil
+	}
 	hello := protocol.Hello{MinVersion: protocol.Version, MaxVersion: protocol.Version, Features: protocol.FeatureCompress, Client: client}
 	var reply protocol.HelloReply
 	payload, err := l.ask(ctx, protocol.OpHello, 0, "", &hello)

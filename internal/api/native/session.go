@@ -29,13 +29,16 @@ const SubscribeShare = 16
 // Dial opens a connection on which the user of a session is authenticated.
 type Dial func(context.Context) (net.Conn, error)
 
+// Greeted is a connection from Dial that has sent HELLO already, because it had to authenticate.
+type Greeted interface{ Hello() protocol.HelloReply }
+
 // Options configure Sessions.
 type Options struct {
 	Client        string // the name of the connections
 	Handles       int    // the server's limit per connection
 	Subscriptions int    // the server's limit per connection
 
-	Host func(context.Context) (inproc.Host, error) // the server
+	Host func(context.Context) (inproc.Host, error) // the server; nil if it is in another process, and TopicFacts.Grown is then nil
 }
 
 // shared is what all sessions have in common.
@@ -268,7 +271,7 @@ func (s *Session) Inspect(ctx context.Context, topic string, create bool) (facts
 		facts.Partitions, facts.MaxMessage, facts.Compress, facts.Led = reply.Partitions, reply.MaxMessage, reply.compress, reply.led
 		return err
 	})
-	if err == nil {
+	if err == nil && s.options.Host != nil {
 		err = s.watch(ctx, topic, &facts)
 	}
 	if err == nil {
@@ -301,6 +304,9 @@ func (s *Session) Publishable(ctx context.Context, topic string) (TopicFacts, er
 	facts, ok := s.topics[topic]
 	s.mu.Unlock()
 	if ok && facts.epoch == s.topicEpoch.Load() && time.Since(facts.at) < topicFactsAge {
+		if s.options.Host == nil {
+			return facts, nil
+		}
 		// The topic may have been changed over TCP or through another node.
 		if host, err := s.options.Host(ctx); err == nil && host.Topic(topic).Partitions == facts.Partitions {
 			return facts, nil

@@ -1,0 +1,195 @@
+package upstream
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"sync/atomic"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/internal/protocol/authn"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/access"
+)
+
+const (
+	clientName = "millrace-gateway"
+	maxAnswer  = 1 << 20 // bytes of a frame that Ask accepts
+)
+
+// ErrCertificateLogin means that the broker takes the gateway's client certificate for a login. Every client of the
+// gateway would then act as that user, so the gateway uses no such connection.
+var ErrCertificateLogin = errors.New("the broker accepts the gateway's client certificate as a login, so every client would act as that user; " +
+	"use a certificate whose common name is not the name of a user")
+
+// ErrLoginLost means that the connection of Conn.Once has ended. The client has to authenticate again.
+var ErrLoginLost = errors.New("the authenticated connection to the broker has ended")
+
+// Credentials are a token, or a user and a password. The zero value suits a broker without authentication.
+type Credentials struct {
+	Token    string
+	User     string
+	Password string
+}
+
+// Conn is a connection that has exchanged HELLO, with the features of a native.Session. It has read nothing ahead.
+type Conn struct {
+	net.Conn
+	timeout time.Duration
+	hello   protocol.HelloReply
+}
+
+// Hello returns the broker's answer to HELLO.
+func (c *Conn) Hello() protocol.HelloReply { return c.hello }
+
+// NeedsAuth reports whether the broker requires authentication.
+func (c *Conn) NeedsAuth() bool { return c.hello.Features&protocol.FeatureAuth != 0 }
+
+// Login authenticates. If the broker has no authentication, it sends nothing and accepts any credentials.
+//
+// Errors: Unauthenticated; Denied for a token that would cross the network unencrypted; those of Ask.
+func (c *Conn) Login(ctx context.Context, as Credentials) error {
+	x := authn.Exchange(func(op protocol.Opcode, args []byte) ([]byte, error) { return c.Ask(ctx, op, args) })
+	switch {
+	case !c.NeedsAuth():
+		return nil
+	case as.Token != "":
+		return x.Token(c.Conn, func() (string, error) { return as.Token, nil })
+	case as.User != "" && as.Password != "":
+		return x.Password(as.User, as.Password, new(atomic.Bool))
+	}
+	return &protocol.Error{Code: protocol.Unauthenticated, Detail: "the broker requires authentication"}
+}
+
+// Step relays one message of an authentication exchange.
+func (c *Conn) Step(ctx context.Context, mechanism, data string) (reply access.AuthReply, err error) {
+	payload, err := c.Ask(ctx, protocol.OpAuth, (&access.Auth{Mechanism: mechanism, Data: data}).AppendTo(nil))
+	if err == nil {
+		err = reply.Decode(payload)
+	}
+	return reply, err
+}
+
+// Once returns a dial function that yields c the first time and ErrLoginLost afterwards, because the gateway cannot
+// repeat a relayed login. Close c if the function may not have been called.
+func (c *Conn) Once() native.Dial {
+	var taken atomic.Bool
+	return func(context.Context) (net.Conn, error) {
+		if taken.Swap(true) {
+			return nil, ErrLoginLost
+		}
+		return c, nil
+	}
+}
+
+// Ask sends a request without a key and returns the payload of its response. Nothing else may use the connection.
+//
+// Errors: the broker's refusal; ErrUnreachable if the connection failed or the node is draining.
+func (c *Conn) Ask(ctx context.Context, op protocol.Opcode, args []byte) ([]byte, error) {
+	status, payload, err := c.exchange(ctx, op, args)
+	if err != nil {
+		return nil, unreachable(err)
+	}
+	if status != protocol.OK {
+		return nil, refusal(status, payload)
+	}
+	return payload, nil
+}
+
+// exchange writes a request and reads up to its response. It closes the connection if ctx ends first.
+func (c *Conn) exchange(ctx context.Context, op protocol.Opcode, args []byte) (status protocol.Code, payload []byte, err error) {
+	ctx, cancel := context.WithTimeout(ctx, c.timeout)
+	defer cancel()
+	stop := context.AfterFunc(ctx, func() { c.Close() })
+	defer func() {
+		if !stop() {
+			err = fmt.Errorf("no answer to %v: %w", op, ctx.Err())
+		}
+	}()
+	var h protocol.Header
+	h.PutRequest(op, 0, 0, 1, 0, 0, len(args))
+	if _, err := c.Write(append(h[:], args...)); err != nil {
+		return 0, nil, err
+	}
+	for {
+		if payload, err = c.readFrame(&h); err != nil {
+			return 0, nil, err
+		}
+		switch h.Magic() {
+		case protocol.MagicResponse:
+			return h.Status(), payload, nil
+		case protocol.MagicGoAway:
+			if len(payload) == 0 {
+				return 0, nil, errors.New("the node is draining")
+			}
+			return 0, nil, refusal(h.GoAwayStatus(), payload)
+		}
+	}
+}
+
+// readFrame reads exactly one frame into h and the result.
+func (c *Conn) readFrame(h *protocol.Header) ([]byte, error) {
+	if _, err := io.ReadFull(c, h[:]); err != nil {
+		return nil, err
+	}
+	magic := h.Magic()
+	if magic != protocol.MagicResponse && magic != protocol.MagicGoAway && magic != protocol.MagicPing || h.FrameSize() > maxAnswer {
+		return nil, errors.New("the answer is not of the millrace protocol; check the port and --tls-ca")
+	}
+	rest := make([]byte, h.FrameSize()-protocol.HeaderSize)
+	_, err := io.ReadFull(c, rest)
+	return rest[h.KeySize():], err
+}
+
+func refusal(status protocol.Code, payload []byte) error {
+	e := &protocol.Error{}
+	if err := e.Decode(status, payload); err != nil {
+		return err
+	}
+	return e
+}
+
+// encrypt starts TLS, and reports whether the configuration has a client certificate.
+func (c *Conn) encrypt(ctx context.Context, configure func() (*tls.Config, error), addr string) (certified bool, err error) {
+	config, err := configure()
+	if err != nil {
+		return false, err
+	}
+	if config.ServerName == "" {
+		if config.ServerName, _, err = net.SplitHostPort(addr); err != nil {
+			return false, err
+		}
+	}
+	encrypted := tls.Client(c.Conn, config)
+	c.Conn = encrypted
+	return len(config.Certificates) > 0, encrypted.HandshakeContext(ctx)
+}
+
+func (c *Conn) greet(ctx context.Context, version string) error {
+	m := protocol.Hello{MinVersion: protocol.Version, MaxVersion: protocol.Version, Features: protocol.FeatureCompress, Client: clientName, ClientVersion: version}
+	status, payload, err := c.exchange(ctx, protocol.OpHello, m.AppendTo(nil))
+	switch {
+	case err != nil:
+		return err
+	case status != protocol.OK:
+		return refusal(status, payload)
+	}
+	return c.hello.Decode(payload)
+}
+
+// refuseCertificateLogin tells the two reasons apart for which a broker asks for no login. To AUTH, a broker without
+// authentication answers Unsupported, and one that knows the user already answers BadRequest.
+func (c *Conn) refuseCertificateLogin(ctx context.Context) error {
+	if c.NeedsAuth() {
+		return nil
+	}
+	status, _, err := c.exchange(ctx, protocol.OpAuth, new(access.Auth).AppendTo(nil))
+	if err == nil && status != protocol.Unsupported {
+		return ErrCertificateLogin
+	}
+	return err
+}

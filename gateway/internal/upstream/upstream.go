@@ -1,0 +1,152 @@
+// Package upstream connects the gateway to the broker, as the user for whom the gateway acts.
+//
+//	sessions := native.NewSessions[K](broker.SessionOptions())
+//	s := sessions.Enter(key, func() native.Dial { return broker.Dial(upstream.AnyNode, credentials) })
+//
+// To relay SCRAM, call Connect, pass each message to Conn.Step, and give Conn.Once to the session.
+package upstream
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"net"
+	"sync/atomic"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/internal/base/addrlist"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// AnyNode asks for a connection to whichever node of Config.Addr answers. Every node forwards to the leaders.
+const AnyNode = ""
+
+const (
+	defaultTimeout = 10 * time.Second
+
+	// The broker's default limits per connection. HELLO does not report them.
+	handles       = 10000
+	subscriptions = 4096
+)
+
+// ErrUnreachable means that no node accepted a connection. Nothing was sent, so the client may try again.
+var ErrUnreachable = errors.New("the broker is unreachable")
+
+// Config says how to reach the broker.
+type Config struct {
+	Addr    string                      // HOST:PORT, or a comma-separated list of nodes
+	TLS     func() (*tls.Config, error) // returns a new configuration for each connection; nil = no TLS
+	Timeout time.Duration               // for a connection, and for each step of a login; 0 = 10 s
+	Version string                      // of the gateway, for the broker's list of connections
+
+	// NoRouting forbids connections to the addresses that nodes advertise. Every node is then AnyNode.
+	NoRouting bool
+
+	// Dial opens a transport connection; nil = TCP. Tests use memnet.Dial or brokertest's Broker.Dial.
+	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
+}
+
+// Broker is a standalone broker or a cluster. It is safe for concurrent use, and holds no connection.
+type Broker struct {
+	config Config
+	addrs  []string
+	first  atomic.Int32 // index of the address that answered last
+}
+
+// New returns a Broker without connecting to it.
+func New(c Config) *Broker {
+	c.Timeout = cmp.Or(c.Timeout, defaultTimeout)
+	if c.Dial == nil {
+		c.Dial = addrlist.Dialer{}.DialContext
+	}
+	return &Broker{config: c, addrs: addrlist.Split(c.Addr)}
+}
+
+// Routing reports whether Connect dials the node that it is given.
+func (b *Broker) Routing() bool { return !b.config.NoRouting }
+
+// SessionOptions returns the options for native.NewSessions.
+func (b *Broker) SessionOptions() native.Options {
+	return native.Options{Client: clientName, Handles: handles, Subscriptions: subscriptions}
+}
+
+// Dial returns the function with which a native.Session opens its connections to a node.
+func (b *Broker) Dial(node string, as Credentials) native.Dial {
+	return func(ctx context.Context) (net.Conn, error) {
+		c, err := b.Open(ctx, node, as)
+		if err != nil {
+			return nil, err
+		}
+		return c, nil
+	}
+}
+
+// Open is Connect followed by Conn.Login.
+func (b *Broker) Open(ctx context.Context, node string, as Credentials) (*Conn, error) {
+	c, err := b.Connect(ctx, node)
+	if err != nil {
+		return nil, err
+	}
+	if err := c.Login(ctx, as); err != nil {
+		c.Close()
+		return nil, err
+	}
+	return c, nil
+}
+
+// Connect returns a connection that has exchanged HELLO and has not authenticated. node is an address from ROUTES, or
+// AnyNode, which skips nodes that are down, silent or draining.
+//
+// Errors: ErrUnreachable, ErrCertificateLogin.
+func (b *Broker) Connect(ctx context.Context, node string) (*Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, b.config.Timeout)
+	defer cancel()
+	final := func(err error) bool { return errors.Is(err, ErrCertificateLogin) }
+	race := addrlist.Race[*Conn]{Addrs: []string{node}, Connect: b.connect, Discard: func(c *Conn) { c.Close() }, Final: final}
+	anyNode := node == AnyNode || b.config.NoRouting
+	if anyNode {
+		race.Addrs, race.First = b.addrs, int(b.first.Load())
+	}
+	c, index, err := race.Run(ctx)
+	switch {
+	case final(err):
+		return nil, err
+	case err != nil:
+		return nil, unreachable(err)
+	case anyNode:
+		b.first.Store(int32(index))
+	}
+	return c, nil
+}
+
+// unreachable wraps the cause as text, so that callers do not take a node's refusal for the answer to their request.
+// The code is that of a node that stops, which every listener reports to its clients as retriable.
+func unreachable(cause error) error {
+	return fmt.Errorf("%w: %w", ErrUnreachable, &protocol.Error{Code: protocol.ShuttingDown, Detail: cause.Error()})
+}
+
+func (b *Broker) connect(ctx context.Context, addr string) (*Conn, error) {
+	transport, err := b.config.Dial(ctx, "tcp", addr)
+	if err != nil {
+		return nil, err
+	}
+	c := &Conn{Conn: transport, timeout: b.config.Timeout}
+	certified := false
+	if b.config.TLS != nil {
+		certified, err = c.encrypt(ctx, b.config.TLS, addr)
+	}
+	if err == nil {
+		err = c.greet(ctx, b.config.Version)
+	}
+	if err == nil && certified {
+		err = c.refuseCertificateLogin(ctx)
+	}
+	if err != nil {
+		transport.Close()
+		return nil, fmt.Errorf("%s: %w", addr, err)
+	}
+	return c, nil
+}
