@@ -54,12 +54,14 @@ LONGEST := . ./cmd/millrace ./storage ./broker/crashtest ./internal/cluster ./br
 
 test: ## Run the virtual-time and real-system tests
 	$(GOTEST) $(LONGEST) ./...
+	cd gateway && $(GOTEST) ./...
 
 # Left out: state machines, codecs and source checks, which run on one goroutine.
 SERIAL := mq/millrace$$|/broker/(queue|schedule|group|dedupe|trace|config)$$|/protocol|/internal/(compat|base/parse)$$
 
 race: ## Run the virtual-time tests under the race detector (needs a C compiler)
 	CGO_ENABLED=1 $(GOTEST) -race -short $$($(GO) list ./... | grep -v -E '$(SERIAL)')
+	cd gateway && CGO_ENABLED=1 $(GOTEST) -race -short ./...
 
 compat: ## Check APIs, stored data, clients and upgrades against releases 0.1.0 and 0.2.0 (needs the git history)
 	$(GOTEST) -tags compat -skip '$(SKIP)' ./internal/compat/...
@@ -119,7 +121,7 @@ fmt: ## Fail when a file is not gofmt-clean
 	@unformatted=$$(gofmt -l .); if [ -n "$$unformatted" ]; then printf 'not gofmt-clean (gofmt -w them):\n%s\n' "$$unformatted" >&2; exit 1; fi
 
 EXAMPLES := examples/otel examples/outbox
-MODULES  := . $(EXAMPLES) bench/peers deploy/deploytest internal/cluster/prooftest internal/api/httpapi/conformance internal/api/console/browsertest
+MODULES  := . gateway $(EXAMPLES) bench/peers deploy/deploytest internal/cluster/prooftest internal/api/httpapi/conformance internal/api/console/browsertest
 
 vet: ## Run go vet on every module
 	for module in $(MODULES); do $(GO) -C $$module vet -tags compat,soak ./...; done

@@ -33,6 +33,7 @@ var rules = []rule{
 // belongs to the longest entry that its path starts with. A package whose name ends in "test" is test support.
 var layers = [][]string{
 	{"internal/testenv", "internal/compat"},
+	{"gateway"},
 	{".", "cmd", "bench", "deploy"},
 	{"internal/node"},
 	{"internal/api"},
@@ -118,10 +119,13 @@ var (
 	testModules    = []string{"github.com/stretchr/testify"}
 )
 
-// checkModules: nothing but the standard library and the listed modules.
+// checkModules: nothing but the standard library and the listed modules. The gateway has its own go.mod.
 func checkModules(tree []*source) []string {
 	var findings []string
 	for _, s := range tree {
+		if strings.HasPrefix(s.path, "gateway/") {
+			continue
+		}
 		allowed := allowedModules
 		if s.test || s.dir == "internal/testenv/behavior" {
 			allowed = slices.Concat(allowedModules, testModules)

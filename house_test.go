@@ -50,7 +50,7 @@ func parseSource(name, text string) (*source, error) {
 }
 
 // readTree parses every Go file of the module below root: not testdata, not
-// build results, not hidden directories, not modules of their own.
+// build results, not hidden directories, not modules of their own other than the gateway.
 func readTree(root fs.FS) ([]*source, error) {
 	var tree []*source
 	err := fs.WalkDir(root, ".", func(name string, entry fs.DirEntry, err error) error {
@@ -77,7 +77,7 @@ func readTree(root fs.FS) ([]*source, error) {
 }
 
 func skipDir(root fs.FS, name, base string) error {
-	if name == "." {
+	if name == "." || name == "gateway" {
 		return nil
 	}
 	if base == "testdata" || base == "bin" || base == "data" || base[0] == '.' || base[0] == '_' {
