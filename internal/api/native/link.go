@@ -32,6 +32,9 @@ type link struct {
 	wake    chan struct{} // capacity 1: there is output, or the link ended
 	running sync.WaitGroup
 	member  bool // the broker is a member of a cluster
+	hello   protocol.HelloReply
+	retire  chan struct{} // closed when the broker has sent GOAWAY, or the link has ended
+	ended   chan struct{} // closed when err is set
 
 	users int  // guarded by the session's mu: operations in progress
 	used  bool // guarded by the session's mu: since the last sweep
@@ -82,20 +85,20 @@ type Run struct {
 
 func newLink(ctx context.Context, conn net.Conn, client string) (*link, error) {
 	l := &link{conn: conn, wake: make(chan struct{}, 1), calls: map[uint64]answer{}, handles: map[partitionName]*handle{},
-		byID: map[uint32]*handle{}, subs: map[uint32]*Subscription{}}
+		byID: map[uint32]*handle{}, subs: map[uint32]*Subscription{}, retire: make(chan struct{}), ended: make(chan struct{})}
 	l.running.Go(func() { l.fail(l.read()) })
 	l.running.Go(func() { l.fail(l.write()) })
 	if greeted, ok := conn.(Greeted); ok {
-		l.member = greeted.Hello().Features&protocol.FeatureRoutes != 0
+		l.hello = greeted.Hello()
+		l.member = l.hello.Features&protocol.FeatureRoutes != 0
 		return l, nil
 	}
 	hello := protocol.Hello{MinVersion: protocol.Version, MaxVersion: protocol.Version, Features: protocol.FeatureCompress, Client: client}
-	var reply protocol.HelloReply
 	payload, err := l.ask(ctx, protocol.OpHello, 0, "", &hello)
 	if err == nil {
-		err = reply.Decode(payload)
+		err = l.hello.Decode(payload)
 	}
-	if l.member = reply.Features&protocol.FeatureRoutes != 0; err != nil {
+	if l.member = l.hello.Features&protocol.FeatureRoutes != 0; err != nil {
 		l.close()
 		return nil, err
 	}
@@ -115,7 +118,8 @@ func (l *link) fail(cause error) {
 	if l.err != nil {
 		return
 	}
-	l.retired, l.out = true, nil
+	l.takeNoMore()
+	l.out = nil
 	l.err = fmt.Errorf("%w: %w", ErrLinkClosed, errors.Join(cause, l.conn.Close()))
 	for _, answer := range l.calls {
 		answer(nil, l.err)
@@ -128,7 +132,16 @@ func (l *link) fail(cause error) {
 		h.runs = nil
 	}
 	clear(l.calls)
+	close(l.ended)
 	l.signal()
+}
+
+// takeNoMore retires the link; mu is held.
+func (l *link) takeNoMore() {
+	if !l.retired {
+		l.retired = true
+		close(l.retire)
+	}
 }
 
 // unknownOutcome is the error of a request that was sent and not answered.
@@ -203,7 +216,7 @@ func (l *link) dispatch(h *protocol.Header, payload []byte) error {
 		pong.PutPing(protocol.MagicPong, h.Timestamp(), h.Correlation())
 		l.send(&pong, nil)
 	case protocol.MagicGoAway:
-		l.retired = true
+		l.takeNoMore()
 		if len(payload) > 0 { // without a reason the server is draining and still answers
 			return refusal(h.GoAwayStatus(), payload)
 		}
@@ -235,7 +248,9 @@ func (l *link) send(h *protocol.Header, rest []byte) {
 // retires long before they could repeat.
 func (l *link) nextSequence() uint64 {
 	l.sequence++
-	l.retired = l.retired || l.sequence >= 1<<31
+	if l.sequence >= 1<<31 {
+		l.takeNoMore()
+	}
 	return l.sequence
 }
 

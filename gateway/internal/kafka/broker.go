@@ -1,0 +1,77 @@
+package kafka
+
+import (
+	"context"
+	"fmt"
+	"sync/atomic"
+
+	"github.com/millrace-mq/millrace/gateway/internal/upstream"
+	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// broker is a connection to the broker as the user of one client. The node forwards what it does not lead. It is safe
+// for concurrent use.
+type broker struct {
+	*native.Conn
+	holders atomic.Int32
+}
+
+// connect returns a connection that the caller releases.
+func (s *Server) connect(ctx context.Context) (*broker, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	nc, err := s.config.Broker.Connect(ctx, upstream.AnyNode)
+	if err != nil {
+		return nil, fmt.Errorf("connecting to the broker: %w", err)
+	}
+	link, err := native.Connect(ctx, nc, "millrace-gateway kafka")
+	if err != nil {
+		return nil, fmt.Errorf("connecting to the broker: %w", err)
+	}
+	return (&broker{Conn: link}).hold(), nil
+}
+
+// hold keeps the connection open until release, even after its client has disconnected. A relayed SCRAM login cannot be
+// repeated, so this is the only way to act for such a client later.
+func (b *broker) hold() *broker {
+	b.holders.Add(1)
+	return b
+}
+
+func (b *broker) release() {
+	if b.holders.Add(-1) == 0 {
+		b.Close()
+	}
+}
+
+// reply is the payload of a response.
+type reply interface{ Decode([]byte) error }
+
+// ask sends a request and decodes its response. m and into may be nil.
+func (b *broker) ask(ctx context.Context, op protocol.Opcode, flags uint16, key string, m native.Message, into reply) error {
+	payload, err := b.Ask(ctx, op, flags, key, m)
+	if err != nil || into == nil {
+		return err
+	}
+	return into.Decode(payload)
+}
+
+// eachTopic calls visit for the topics that the user may describe, in the order of their names.
+func (b *broker) eachTopic(ctx context.Context, visit func(protocol.TopicSummary) error) error {
+	for after := ""; ; {
+		var page protocol.TopicListReply
+		if err := b.ask(ctx, protocol.OpTopicList, 0, "", &protocol.TopicList{After: after}, &page); err != nil {
+			return err
+		}
+		for _, t := range page.Items {
+			if err := visit(t); err != nil {
+				return err
+			}
+			after = t.Name
+		}
+		if !page.More || len(page.Items) == 0 {
+			return nil
+		}
+	}
+}

@@ -1,0 +1,137 @@
+package kafka
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"net"
+	"slices"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cespare/xxhash/v2"
+
+	"github.com/millrace-mq/millrace/internal/base/sleep"
+)
+
+const (
+	probeInterval = time.Second
+	probeTimeout  = 2 * time.Second
+)
+
+// node is a gateway, which clients see as a Kafka broker.
+type node struct {
+	id   int32
+	host string
+	port int32
+}
+
+func parseNode(id int32, addr string) (node, error) {
+	host, port, err := net.SplitHostPort(addr)
+	n, bad := strconv.ParseUint(port, 10, 16)
+	if err != nil || bad != nil || host == "" || n == 0 {
+		return node{}, fmt.Errorf("the advertised Kafka address %q is not HOST:PORT", addr)
+	}
+	return node{id, host, int32(n)}, nil
+}
+
+// gateways knows which gateways are up. Any of them serves any partition, so their views need not agree.
+type gateways struct {
+	all  []*gateway // empty if no address is advertised
+	dial func(context.Context, string) (net.Conn, error)
+	log  *slog.Logger
+}
+
+type gateway struct {
+	node
+	addr string
+	self bool
+	down atomic.Bool
+}
+
+func newGateways(config Config, log *slog.Logger) (*gateways, error) {
+	g := &gateways{dial: config.DialGateway, log: log}
+	if g.dial == nil {
+		g.dial = func(ctx context.Context, addr string) (net.Conn, error) {
+			return new(net.Dialer).DialContext(ctx, "tcp", addr)
+		}
+	}
+	addrs := slices.Compact(slices.Sorted(slices.Values(config.Gateways)))
+	if len(addrs) == 0 && config.Advertise != "" {
+		addrs = []string{config.Advertise}
+	}
+	if len(addrs) > 0 && !slices.Contains(addrs, config.Advertise) {
+		return nil, fmt.Errorf("the list of gateways %q lacks this gateway's advertised address %q", addrs, config.Advertise)
+	}
+	for i, addr := range addrs {
+		n, err := parseNode(int32(i+1), addr)
+		if err != nil {
+			return nil, err
+		}
+		g.all = append(g.all, &gateway{node: n, addr: addr, self: addr == config.Advertise})
+	}
+	return g, nil
+}
+
+// watch probes the other gateways until ctx ends.
+func (g *gateways) watch(ctx context.Context, running *sync.WaitGroup) {
+	for _, other := range g.all {
+		if other.self {
+			continue
+		}
+		running.Go(func() {
+			for ctx.Err() == nil {
+				err := g.probe(ctx, other.addr)
+				if down := err != nil; other.down.Swap(down) != down && ctx.Err() == nil {
+					g.log.Info("another gateway changed its state", "gateway", other.addr, "up", !down, "error", err)
+				}
+				_ = sleep.For(ctx, probeInterval) // the loop checks ctx
+			}
+		})
+	}
+}
+
+func (g *gateways) probe(ctx context.Context, addr string) error {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	nc, err := g.dial(ctx, addr)
+	if err != nil {
+		return err
+	}
+	return nc.Close()
+}
+
+// nodes is a list of gateways that is not empty.
+type nodes []node
+
+// nodes returns the gateways that are up, and this one among them.
+func (c *conn) nodes() (up nodes, self node) {
+	for _, g := range c.server.gateways.all {
+		if g.self {
+			self = g.node
+		}
+		if !g.down.Load() {
+			up = append(up, g.node)
+		}
+	}
+	if len(up) == 0 {
+		self, _ = parseNode(1, c.nc.LocalAddr().String()) // a TCP address always parses
+		up = nodes{self}
+	}
+	return up, self
+}
+
+// choose returns the gateway for a partition, or for a group with partition 0. When a gateway fails or returns, only its
+// own share moves.
+func (up nodes) choose(name string, partition int32) (chosen node) {
+	seed, highest := xxhash.Sum64String(name)+uint64(partition), uint64(0)
+	for _, n := range up {
+		weight := (seed ^ uint64(n.id)<<32) * 0x9E3779B97F4A7C15
+		if weight = (weight ^ weight>>29) * 0xBF58476D1CE4E5B9; weight >= highest {
+			chosen, highest = n, weight
+		}
+	}
+	return chosen
+}

@@ -1,0 +1,134 @@
+// Package kafka serves Kafka's protocol in front of a broker. It stores nothing. Each client connection has its own
+// connection to the broker, on which the client logs in as its own user, and ends when that one does.
+//
+// An API is a row in api.go and a method of conn. Requests of a connection are handled one at a time, in order; only
+// Produce is answered while later ones are read.
+package kafka
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"net"
+	"sync"
+	"time"
+
+	"github.com/millrace-mq/millrace/gateway/internal/upstream"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
+)
+
+// Defaults of Config.
+const (
+	DefaultMaxConnections = 10_000
+	DefaultMemory         = 256 << 20
+)
+
+// Config configures a Server. Only Broker is required.
+type Config struct {
+	Broker *upstream.Broker
+
+	// Advertise is the HOST:PORT at which clients reach this gateway. Empty = the address that each client connected to.
+	Advertise string
+
+	// Gateways lists the advertised addresses of all gateways of a cluster, including Advertise. Every gateway gets the
+	// same list, in any order. Empty = only this one.
+	Gateways []string
+
+	// DialGateway connects to another gateway to see whether it is up. Nil = TCP.
+	DialGateway func(ctx context.Context, addr string) (net.Conn, error)
+
+	MaxConnections int          // 0 = DefaultMaxConnections
+	Memory         int          // bytes for the requests, responses and read-ahead of all connections; 0 = DefaultMemory
+	Log            *slog.Logger // nil = no log
+}
+
+// Server is a Kafka listener.
+type Server struct {
+	config   Config
+	log      *slog.Logger
+	apis     map[int16]api
+	gateways *gateways
+
+	ctx      context.Context // ends when Shutdown stops waiting for clients
+	cancel   context.CancelFunc
+	draining context.Context // ends when Shutdown begins
+	drain    context.CancelFunc
+	running  sync.WaitGroup // every goroutine; those that are not connections end with ctx
+	serving  sync.WaitGroup // connections
+
+	mu    sync.Mutex
+	conns int
+}
+
+// New returns a server, which the caller ends with Shutdown.
+func New(config Config) (*Server, error) {
+	config.MaxConnections = cmp.Or(config.MaxConnections, DefaultMaxConnections)
+	config.Memory = cmp.Or(config.Memory, DefaultMemory)
+	s := &Server{config: config, log: cmp.Or(config.Log, slog.New(slog.DiscardHandler)), apis: map[int16]api{}}
+	for _, a := range apis() {
+		s.apis[a.key] = a
+	}
+	var err error
+	if s.gateways, err = newGateways(config, s.log); err != nil {
+		return nil, err
+	}
+	s.ctx, s.cancel = context.WithCancel(context.Background())
+	s.draining, s.drain = context.WithCancel(s.ctx)
+	s.gateways.watch(s.ctx, &s.running)
+	return s, nil
+}
+
+// Serve accepts clients until Shutdown, and then returns nil. It closes the listener. For TLS, pass a listener from
+// tls.NewListener.
+func (s *Server) Serve(listener net.Listener) error {
+	defer listener.Close()
+	defer context.AfterFunc(s.draining, func() { _ = listener.Close() })() // Accept reports it
+	for {
+		nc, err := listener.Accept()
+		switch {
+		case err == nil:
+			s.admit(nc)
+		case s.draining.Err() != nil:
+			return nil
+		case errors.Is(err, net.ErrClosed):
+			return err
+		default: // out of descriptors, for example
+			s.log.Warn("cannot accept a Kafka connection", "error", err)
+			_ = sleep.For(s.draining, 100*time.Millisecond) // the next Accept fails if it was cut short
+		}
+	}
+}
+
+func (s *Server) admit(nc net.Conn) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.draining.Err() != nil || s.conns >= s.config.MaxConnections {
+		s.log.Warn("refused a Kafka connection", "client", nc.RemoteAddr(), "connections", s.conns, "limit", s.config.MaxConnections)
+		_ = nc.Close() // nothing was written
+		return
+	}
+	s.conns++
+	s.serving.Go(func() {
+		s.serve(nc)
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.conns--
+	})
+}
+
+// Shutdown stops accepting, answers the requests that were read, and closes the connections. When ctx ends first, it
+// closes them at once and returns the error of ctx.
+func (s *Server) Shutdown(ctx context.Context) error {
+	s.mu.Lock()
+	s.drain()
+	s.mu.Unlock()
+	inTime := context.AfterFunc(ctx, s.cancel)
+	s.serving.Wait()
+	s.cancel()
+	s.running.Wait()
+	if !inTime() {
+		return ctx.Err()
+	}
+	return nil
+}
