@@ -1,0 +1,243 @@
+package jsonschema
+
+import (
+	"fmt"
+	"math"
+)
+
+// applicators compiles the keywords that have subschemas.
+func (b *builder) applicators() {
+	b.properties()
+	if n := b.schema("propertyNames"); n != nil {
+		b.add(kindObject, func(v *validator, at int, _ bitset) bool {
+			for _, child := range v.children(at) {
+				if !v.apply(n, child-1, nil) {
+					return v.fail(child, "propertyNames", "the name is not allowed")
+				}
+			}
+			return true
+		})
+	}
+	b.items()
+	b.contains()
+	for _, n := range b.inPlace(b.schemas("allOf")...) {
+		b.add(kindAny, n.test)
+	}
+	b.alternatives("anyOf", math.MaxInt)
+	b.alternatives("oneOf", 1)
+	if n := b.schema("not"); n != nil {
+		b.inPlace(n)
+		b.add(kindAny, func(v *validator, at int, _ bitset) bool {
+			return !v.apply(n, at, nil) || v.fail(at, "not", "matches a schema that it must not match")
+		})
+	}
+	if condition, then, otherwise := b.schema("if"), b.schema("then"), b.schema("else"); condition != nil {
+		b.inPlace(condition, then, otherwise)
+		b.add(kindAny, func(v *validator, at int, seen bitset) bool {
+			if v.apply(condition, at, seen) {
+				return then == nil || v.apply(then, at, seen)
+			}
+			return otherwise == nil || v.apply(otherwise, at, seen)
+		})
+	}
+	for _, n := range b.inPlace(b.schemasByName("dependentSchemas")...) {
+		b.ifPresent(n.at-1, n.test)
+	}
+	// These come last, because they depend on what the others evaluated.
+	b.unevaluated("unevaluatedItems", kindArray)
+	b.unevaluated("unevaluatedProperties", kindObject)
+}
+
+func (n *node) test(v *validator, at int, seen bitset) bool { return v.apply(n, at, seen) }
+
+// schema compiles a keyword's subschema. It returns nil if there is none.
+func (b *builder) schema(keyword string) *node {
+	if at, ok := b.keywords[keyword]; ok {
+		return b.compile(at, b.scope)
+	}
+	return nil
+}
+
+func (b *builder) schemas(keyword string) []*node {
+	nodes := b.schemasIn(keyword, kindArray)
+	if at, ok := b.keywords[keyword]; ok && len(nodes) == 0 {
+		b.refuse(at, "must not be empty")
+	}
+	return nodes
+}
+
+// schemasByName compiles an object of subschemas. The name of n is at n.at-1.
+func (b *builder) schemasByName(keyword string) []*node { return b.schemasIn(keyword, kindObject) }
+
+func (b *builder) schemasIn(keyword string, container kind) (nodes []*node) {
+	if at, ok := b.keyword(keyword, container); ok {
+		for _, child := range b.children(at) {
+			nodes = append(nodes, b.compile(child, b.scope))
+		}
+	}
+	return nodes
+}
+
+// inPlace notes subschemas that apply to the same value, and returns them.
+func (b *builder) inPlace(nodes ...*node) []*node {
+	for _, n := range nodes {
+		if n != nil {
+			b.node.inPlace = append(b.node.inPlace, n)
+		}
+	}
+	return nodes
+}
+
+// applyChild applies n to a member or item. If n is the schema false, the
+// failure names the keyword that holds it.
+func (v *validator) applyChild(rule string, n *node, child int) bool {
+	if v.apply(n, child, nil) {
+		return true
+	}
+	if v.failure.rule == ruleFalse {
+		v.failure.rule = rule
+	}
+	return false
+}
+
+func (b *builder) properties() {
+	named := map[string]*node{}
+	for _, n := range b.schemasByName("properties") {
+		named[string(b.text(n.at-1))] = n
+	}
+	patterned := b.schemasByName("patternProperties")
+	var patterns []*pattern
+	for _, n := range patterned {
+		patterns = append(patterns, b.pattern(n.at-1))
+	}
+	additional := b.schema("additionalProperties")
+	if len(named) == 0 && patterned == nil && additional == nil {
+		return
+	}
+	b.add(kindObject, func(v *validator, at int, seen bitset) bool {
+		for i, child := range v.children(at) {
+			n, known := lookup(v, named, child)
+			if v.steps < 0 || known && !v.applyChild("properties", n, child) {
+				return false
+			}
+			for j, p := range patterns {
+				if v.matches(p, v.text(child-1)) {
+					if known = true; !v.applyChild("patternProperties", patterned[j], child) {
+						return false
+					}
+				}
+			}
+			if !known && additional != nil && !v.applyChild("additionalProperties", additional, child) {
+				return false
+			}
+			if known || additional != nil {
+				seen.add(i)
+			}
+		}
+		return true
+	})
+}
+
+func (b *builder) items() {
+	prefixRule, restRule := "prefixItems", "items"
+	if at, ok := b.keywords["items"]; ok && b.is(at, kindArray) {
+		if !b.draft7 {
+			b.refuse(at, "items takes an array only in draft 7; use prefixItems")
+		}
+		prefixRule, restRule = "items", "additionalItems"
+	} else if !b.draft7 {
+		b.refuseKeywords("has no effect in draft 2020-12; use prefixItems and items", "additionalItems")
+	}
+	prefix, rest := b.schemas(prefixRule), b.schema(restRule)
+	if prefix == nil && rest == nil {
+		return
+	}
+	b.add(kindArray, func(v *validator, at int, seen bitset) bool {
+		for i, child := range v.children(at) {
+			rule, n := restRule, rest
+			if i < len(prefix) {
+				rule, n = prefixRule, prefix[i]
+			}
+			if n == nil {
+				break
+			}
+			if !v.applyChild(rule, n, child) {
+				return false
+			}
+			seen.add(i)
+		}
+		return true
+	})
+}
+
+func (b *builder) contains() {
+	n, low, high := b.schema("contains"), b.natural("minContains", 1), b.natural("maxContains", math.MaxInt32)
+	if n == nil {
+		return
+	}
+	lowRule, tooFew := "contains", "has no matching item"
+	if low > 1 {
+		lowRule, tooFew = "minContains", fmt.Sprintf("must have at least %d matching items", low)
+	}
+	tooMany := fmt.Sprintf("must have at most %d matching items", high)
+	b.add(kindArray, func(v *validator, at int, seen bitset) bool {
+		matches := 0
+		for i, child := range v.children(at) {
+			if v.apply(n, child, nil) {
+				matches++
+				seen.add(i)
+			}
+		}
+		return (matches >= low || v.fail(at, lowRule, tooFew)) && (matches <= high || v.fail(at, "maxContains", tooMany))
+	})
+}
+
+// alternatives compiles a keyword that needs from 1 to most of its subschemas
+// to match.
+func (b *builder) alternatives(rule string, most int) {
+	nodes := b.inPlace(b.schemas(rule)...)
+	if nodes == nil {
+		return
+	}
+	none := fmt.Sprintf("matches none of the %d alternatives", len(nodes))
+	b.add(kindAny, func(v *validator, at int, seen bitset) bool {
+		matches, candidates := 0, 0
+		var closest failure
+		for _, n := range nodes {
+			if v.apply(n, at, seen) {
+				if matches++; matches > most {
+					return v.fail(at, rule, "matches more than one alternative")
+				}
+				if seen == nil && most > 1 {
+					break
+				}
+			} else if f := v.failure; f.rule != "const" && (f.rule != "type" || f.at != at) {
+				candidates, closest = candidates+1, f
+			}
+		}
+		// If a type or a constant tag rules out all alternatives but one, as in
+		// an optional field or a tagged union, that one's failure says more.
+		if matches == 0 && candidates == 1 {
+			return v.fail(closest.at, closest.rule, closest.detail)
+		}
+		return matches > 0 || v.fail(at, rule, none)
+	})
+}
+
+func (b *builder) unevaluated(rule string, k kind) {
+	n := b.schema(rule)
+	if n == nil {
+		return
+	}
+	b.node.tracks = true
+	b.add(k, func(v *validator, at int, seen bitset) bool {
+		v.spend(v.count(at))
+		for i, child := range v.children(at) {
+			if !seen.has(i) && !v.applyChild(rule, n, child) {
+				return false
+			}
+			seen.add(i)
+		}
+		return true
+	})
+}

@@ -1,0 +1,274 @@
+package jsonschema
+
+import (
+	"bytes"
+	"cmp"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+	"unicode/utf8"
+)
+
+// typeNames is in the order of the bits of kind.
+var typeNames = []string{"null", "boolean", "number", "string", "array", "object", "integer"}
+
+func (k kind) String() string {
+	var names []string
+	for i, name := range typeNames {
+		if k&(1<<i) != 0 {
+			names = append(names, name)
+		}
+	}
+	return strings.Join(names, " or ")
+}
+
+// assertions compiles the keywords that have no subschema.
+func (b *builder) assertions() {
+	b.types()
+	if at, ok := b.keyword("const", kindAny); ok {
+		b.oneOfValues("const", "must be ", []int{at})
+	}
+	if at, ok := b.keyword("enum", kindArray); ok {
+		var values []int
+		for _, child := range b.children(at) {
+			values = append(values, child)
+		}
+		b.oneOfValues("enum", "must be one of ", values)
+	}
+	b.bound("minimum", "at least", 0, 1)
+	b.bound("maximum", "at most", -1, 0)
+	b.bound("exclusiveMinimum", "greater than", 1, 1)
+	b.bound("exclusiveMaximum", "less than", -1, -1)
+	b.multipleOf()
+	b.size("Length", kindString, "characters")
+	b.size("Items", kindArray, "items")
+	b.size("Properties", kindObject, "properties")
+	if at, ok := b.keyword("pattern", kindString); ok {
+		p, detail := b.pattern(at), "must match "+quote(string(b.text(at)))
+		b.add(kindString, func(v *validator, at int, _ bitset) bool {
+			return v.matches(p, v.text(at)) || v.fail(at, "pattern", detail)
+		})
+	}
+	if at, ok := b.keyword("uniqueItems", kindBoolean); ok && b.text(at)[0] == 't' {
+		b.add(kindArray, uniqueItems)
+	}
+	if at, ok := b.keywords["required"]; ok {
+		b.add(kindObject, b.required("required", at))
+	}
+	if at, ok := b.keyword("dependentRequired", kindObject); ok {
+		for _, child := range b.children(at) {
+			b.ifPresent(child-1, b.required("dependentRequired", child))
+		}
+	}
+}
+
+func (v *validator) number(at int) decimal {
+	v.spend(len(v.text(at)))
+	return parseDecimal(v.text(at))
+}
+
+func (b *builder) types() {
+	at, ok := b.keyword("type", kindString|kindArray)
+	if !ok {
+		return
+	}
+	var allowed kind
+	for name := at; name < b.after(at); name++ {
+		if name == at && b.is(at, kindArray) || !b.expect(name, kindString) {
+			continue
+		}
+		if i := slices.Index(typeNames, string(b.text(name))); i >= 0 {
+			allowed |= 1 << i
+		} else {
+			b.refuse(name, "type %s does not exist", quote(string(b.text(name))))
+		}
+	}
+	if allowed == 0 {
+		b.refuse(at, "must not be empty")
+	}
+	detail := "must be of type " + allowed.String()
+	b.add(^allowed, func(v *validator, at int, _ bitset) bool {
+		return allowed&kindInteger != 0 && v.is(at, kindNumber) && v.number(at).isInteger() || v.fail(at, "type", detail)
+	})
+}
+
+// canonical appends a value's canonical form to v.scratch.
+func (v *validator) canonical(at int) {
+	size := len(v.scratch)
+	v.scratch = v.appendCanonical(v.scratch, at)
+	v.spend(len(v.scratch) - size)
+	for end := v.after(at); at < end; at++ {
+		if v.is(at, kindNumber) { // its text can be far longer than its canonical form
+			v.spend(len(v.text(at)))
+		}
+	}
+}
+
+func (b *builder) oneOfValues(rule, detail string, values []int) {
+	const maxShown = 5
+	set := map[string]bool{}
+	var kinds kind
+	var shown []string
+	for i, at := range values {
+		set[string(b.appendCanonical(nil, at))] = true
+		kinds |= b.tokens[at].kind
+		switch {
+		case i > maxShown:
+		case i == maxShown:
+			shown = append(shown, "...")
+		case b.is(at, kindArray|kindObject):
+			shown = append(shown, "the "+b.tokens[at].kind.String()+" in the schema")
+		case b.is(at, kindString):
+			shown = append(shown, quote(string(b.text(at))))
+		default:
+			shown = append(shown, shorten(string(b.text(at))))
+		}
+	}
+	detail += cmp.Or(strings.Join(shown, ", "), "no values")
+	b.add(kindAny, func(v *validator, at int, _ bitset) bool {
+		if v.scratch = v.scratch[:0]; v.is(at, kinds) {
+			v.canonical(at)
+		}
+		return set[string(v.scratch)] || v.fail(at, rule, detail)
+	})
+}
+
+func uniqueItems(v *validator, at int, _ bitset) bool {
+	v.scratch, v.spans = v.scratch[:0], v.spans[:0]
+	for _, child := range v.children(at) {
+		from := len(v.scratch)
+		v.canonical(child)
+		v.spans = append(v.spans, [2]int{from, len(v.scratch)})
+	}
+	compare := func(a, b [2]int) int { return bytes.Compare(v.scratch[a[0]:a[1]], v.scratch[b[0]:b[1]]) }
+	slices.SortFunc(v.spans, compare)
+	for i := 1; i < len(v.spans); i++ {
+		if compare(v.spans[i-1], v.spans[i]) == 0 {
+			return v.fail(at, "uniqueItems", "has two equal items")
+		}
+	}
+	return true
+}
+
+// bound compiles a keyword that a number passes if comparing it with the
+// keyword's value gives a result from low to high.
+func (b *builder) bound(rule, relation string, low, high int) {
+	at, ok := b.keyword(rule, kindNumber)
+	if !ok {
+		return
+	}
+	limit, detail := parseDecimal(b.text(at)), "must be "+relation+" "+shorten(string(b.text(at)))
+	b.add(kindNumber, func(v *validator, at int, _ bitset) bool {
+		order := v.number(at).compare(limit)
+		return low <= order && order <= high || v.fail(at, rule, detail)
+	})
+}
+
+func (b *builder) multipleOf() {
+	at, ok := b.keyword("multipleOf", kindNumber)
+	if !ok {
+		return
+	}
+	divisor, detail := parseDecimal(b.text(at)), "must be a multiple of "+shorten(string(b.text(at)))
+	if divisor.sign <= 0 || divisor.length() > maxDivisorDigits {
+		b.refuse(at, "must be greater than 0, with at most %d significant digits", maxDivisorDigits)
+	}
+	b.add(kindNumber, func(v *validator, at int, _ bitset) bool {
+		v.spend(2 * divisor.length())
+		return v.number(at).isMultipleOf(divisor) || v.fail(at, "multipleOf", detail)
+	})
+}
+
+// natural returns the value of a keyword that takes a count. Counts that no
+// value can reach are all returned as math.MaxInt32.
+func (b *builder) natural(keyword string, absent int) int {
+	at, ok := b.keyword(keyword, kindNumber)
+	if !ok {
+		return absent
+	}
+	d := parseDecimal(b.text(at))
+	if d.sign < 0 || !d.isInteger() {
+		b.refuse(at, "must be an integer, 0 or greater")
+		return absent
+	}
+	if d.exponent > maxDivisorDigits {
+		return math.MaxInt32
+	}
+	return int(min(d.remainder(int(d.scale()), math.MaxUint64), math.MaxInt32))
+}
+
+// size compiles a pair of keywords such as minItems and maxItems.
+func (b *builder) size(suffix string, k kind, unit string) {
+	minRule, maxRule := "min"+suffix, "max"+suffix
+	low, high := b.natural(minRule, 0), b.natural(maxRule, math.MaxInt32)
+	if low == 0 && high == math.MaxInt32 {
+		return
+	}
+	tooFew, tooMany := "must have at least "+strconv.Itoa(low)+" "+unit, "must have at most "+strconv.Itoa(high)+" "+unit
+	b.add(k, func(v *validator, at int, _ bitset) bool {
+		n := v.count(at)
+		if k == kindString {
+			v.spend(len(v.text(at)) / 4)
+			n = utf8.RuneCount(v.text(at))
+		}
+		return (n >= low || v.fail(at, minRule, tooFew)) && (n <= high || v.fail(at, maxRule, tooMany))
+	})
+}
+
+// has reports whether an object has a member.
+func (v *validator) has(at int, name string) bool {
+	for _, child := range v.children(at) {
+		if v.spend(1+len(name)/64) && string(v.text(child-1)) == name {
+			return true
+		}
+	}
+	return false
+}
+
+// lookup finds the name of a member's value in a table.
+func lookup[T any](v *validator, table map[string]T, child int) (T, bool) {
+	v.spend(1 + len(v.text(child-1))/16)
+	entry, ok := table[string(v.text(child-1))]
+	return entry, ok
+}
+
+func (b *builder) required(rule string, at int) test {
+	if !b.expect(at, kindArray) {
+		return nil
+	}
+	positions := map[string]int{}
+	var details []string
+	for _, child := range b.children(at) {
+		if !b.expect(child, kindString) {
+			return nil
+		}
+		name := string(b.text(child))
+		if _, repeated := positions[name]; !repeated {
+			positions[name] = len(details)
+			details = append(details, "lacks the property "+quote(name))
+		}
+	}
+	return func(v *validator, at int, _ bitset) bool {
+		top := len(v.bits)
+		present := v.pushBits(len(details))
+		v.bits = v.bits[:top]
+		for _, child := range v.children(at) {
+			if i, ok := lookup(v, positions, child); ok {
+				present.add(i)
+			}
+		}
+		for i, detail := range details {
+			if !present.has(i) {
+				return v.fail(at, rule, detail)
+			}
+		}
+		return true
+	}
+}
+
+// ifPresent adds a test for objects that have the member named by a token.
+func (b *builder) ifPresent(nameAt int, t test) {
+	name := string(b.text(nameAt))
+	b.add(kindObject, func(v *validator, at int, seen bitset) bool { return !v.has(at, name) || t(v, at, seen) })
+}

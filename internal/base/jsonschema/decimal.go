@@ -1,0 +1,119 @@
+package jsonschema
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/binary"
+	"math/bits"
+)
+
+const (
+	maxExponentDigits = 18 // an exponent plus a number's length fits an int64
+	maxDivisorDigits  = 19 // the digits of multipleOf fit a uint64
+)
+
+// A decimal is an exact number: sign × 0.digits × 10^exponent. The digits are
+// head and then tail, without leading or trailing zeros. They refer to the
+// number's text, so no operation depends on the size of the exponent.
+type decimal struct {
+	sign       int
+	head, tail []byte
+	exponent   int64
+}
+
+// parseDecimal reads a number that the parser accepted.
+func parseDecimal(text []byte) decimal {
+	d := decimal{sign: 1}
+	if text[0] == '-' {
+		d.sign, text = -1, text[1:]
+	}
+	d.head, text = cutDigits(text)
+	if len(text) > 0 && text[0] == '.' {
+		d.tail, text = cutDigits(text[1:])
+	}
+	for _, c := range text {
+		if c-'0' <= 9 {
+			d.exponent = d.exponent*10 + int64(c-'0')
+		}
+	}
+	if len(text) > 0 && text[1] == '-' {
+		d.exponent = -d.exponent
+	}
+	if d.head[0] == '0' {
+		digits := bytes.TrimLeft(d.tail, "0")
+		d.exponent -= int64(len(d.tail) - len(digits))
+		d.head, d.tail = nil, digits
+	}
+	d.exponent += int64(len(d.head))
+	if d.tail = bytes.TrimRight(d.tail, "0"); len(d.tail) == 0 {
+		d.head = bytes.TrimRight(d.head, "0")
+	}
+	if d.length() == 0 {
+		return decimal{}
+	}
+	return d
+}
+
+func cutDigits(text []byte) (digits, rest []byte) {
+	n := 0
+	for n < len(text) && text[n]-'0' <= 9 {
+		n++
+	}
+	return text[:n], text[n:]
+}
+
+func (d decimal) length() int { return len(d.head) + len(d.tail) }
+
+func (d decimal) digit(i int) uint64 {
+	if i < len(d.head) {
+		return uint64(d.head[i] - '0')
+	}
+	return uint64(d.tail[i-len(d.head)] - '0')
+}
+
+// scale is the power of ten of the last digit.
+func (d decimal) scale() int64 { return d.exponent - int64(d.length()) }
+
+func (d decimal) isInteger() bool { return d.scale() >= 0 }
+
+func (d decimal) compare(e decimal) int {
+	if d.sign != e.sign {
+		return cmp.Compare(d.sign, e.sign)
+	}
+	order := cmp.Compare(d.exponent, e.exponent)
+	for i := 0; order == 0 && i < min(d.length(), e.length()); i++ {
+		order = cmp.Compare(d.digit(i), e.digit(i))
+	}
+	return d.sign * cmp.Or(order, cmp.Compare(d.length(), e.length()))
+}
+
+// remainder returns the digits, followed by some zeros, modulo m.
+func (d decimal) remainder(zeros int, m uint64) (r uint64) {
+	for i := range d.length() + zeros {
+		high, low := bits.Mul64(r, 10)
+		if i < d.length() {
+			var carry uint64
+			low, carry = bits.Add64(low, d.digit(i), 0)
+			high += carry
+		}
+		_, r = bits.Div64(high, low, m)
+	}
+	return r
+}
+
+// isMultipleOf takes a positive divisor of at most maxDivisorDigits.
+func (d decimal) isMultipleOf(divisor decimal) bool {
+	if d.sign == 0 {
+		return true
+	}
+	// The divisor's digits have fewer than 64 factors of 2 or 5, so further
+	// zeros change nothing.
+	zeros := min(d.scale()-divisor.scale(), 64)
+	return zeros >= 0 && d.remainder(int(zeros), divisor.remainder(0, 1<<64-1)) == 0
+}
+
+func (d decimal) appendCanonical(out []byte) []byte {
+	out = binary.AppendVarint(out, int64(d.sign*d.length()))
+	out = binary.AppendVarint(out, d.exponent)
+	return append(append(out, d.head...), d.tail...)
+}

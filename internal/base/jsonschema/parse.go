@@ -1,0 +1,255 @@
+package jsonschema
+
+import (
+	"bytes"
+	"fmt"
+	"strconv"
+	"strings"
+	"unicode/utf16"
+	"unicode/utf8"
+)
+
+// A parser reads RFC 8259 JSON into a document. It also refuses what other
+// parsers disagree on, since a consumer might then see a value other than the
+// one validated: duplicate names, invalid UTF-8 and unpaired surrogates.
+type parser struct {
+	*document
+	pos       int
+	violation *Violation
+	duplicate int // the token of a repeated name, or 0
+}
+
+func (d *document) parse(source []byte) *Violation {
+	if len(source) > maxValueBytes {
+		return &Violation{"$", ruleLimit, fmt.Sprintf("larger than %d bytes", maxValueBytes)}
+	}
+	d.source, d.tokens, d.unescaped = source, d.tokens[:0], d.unescaped[:0]
+	p := parser{document: d}
+	if !p.value(0) {
+		return p.violation
+	}
+	if p.skipSpace(); p.pos < len(source) {
+		p.expected("the end")
+	} else if p.duplicate != 0 {
+		return &Violation{d.path(p.duplicate), ruleJSON, "the name appears twice in its object"}
+	}
+	return p.violation
+}
+
+func (p *parser) fail(rule, problem string) bool {
+	p.violation = &Violation{"$", rule, fmt.Sprintf("%s at byte %d", problem, p.pos)}
+	return false
+}
+
+func (p *parser) expected(what string) bool { return p.fail(ruleJSON, "not JSON: expected "+what) }
+
+// peek returns the next byte, or 0 at the end.
+func (p *parser) peek() byte {
+	if p.pos < len(p.source) {
+		return p.source[p.pos]
+	}
+	return 0
+}
+
+func (p *parser) take(c byte) bool {
+	if p.peek() != c {
+		return false
+	}
+	p.pos++
+	return true
+}
+
+func (p *parser) skipSpace() {
+	for c := p.peek(); c <= ' ' && (c == ' ' || c == '\n' || c == '\t' || c == '\r'); c = p.peek() {
+		p.pos++
+	}
+}
+
+func (p *parser) scalar(k kind, from int) bool {
+	p.tokens = append(p.tokens, token{kind: k, from: int32(from), to: int32(p.pos)})
+	return true
+}
+
+func (p *parser) value(depth int) bool {
+	p.skipSpace()
+	switch p.peek() {
+	case '{':
+		return p.container(kindObject, '}', depth)
+	case '[':
+		return p.container(kindArray, ']', depth)
+	case '"':
+		return p.string()
+	case 't':
+		return p.literal(kindBoolean, "true")
+	case 'f':
+		return p.literal(kindBoolean, "false")
+	case 'n':
+		return p.literal(kindNull, "null")
+	}
+	return p.number()
+}
+
+func (p *parser) literal(k kind, word string) bool {
+	if !bytes.HasPrefix(p.source[p.pos:], []byte(word)) {
+		return p.expected("a value")
+	}
+	p.pos += len(word)
+	return p.scalar(k, p.pos-len(word))
+}
+
+func (p *parser) container(k kind, closer byte, depth int) bool {
+	if depth == maxDepth {
+		return p.fail(ruleLimit, fmt.Sprintf("nested more than %d deep", maxDepth))
+	}
+	at, count := len(p.tokens), 0
+	p.tokens = append(p.tokens, token{kind: k})
+	p.pos++
+	var hashes [4]uint64 // of the names; without a collision there is no duplicate
+	collision := false
+	for p.skipSpace(); !p.take(closer); p.skipSpace() {
+		if count > 0 && !p.take(',') {
+			return p.expected("a comma or " + string(closer))
+		}
+		if k == kindObject {
+			if !p.name() {
+				return false
+			}
+			var hash byte
+			for _, c := range p.text(len(p.tokens) - 1) {
+				hash = hash*31 + c
+			}
+			collision = collision || bitset(hashes[:]).has(int(hash))
+			bitset(hashes[:]).add(int(hash))
+		}
+		if !p.value(depth + 1) {
+			return false
+		}
+		count++
+	}
+	p.tokens[at].from, p.tokens[at].to = int32(count), int32(len(p.tokens))
+	if collision {
+		names := p.sortedNames(at)
+		for i := 1; i < len(names) && p.duplicate == 0; i++ {
+			if bytes.Equal(p.text(names[i-1]), p.text(names[i])) {
+				p.duplicate = names[i]
+			}
+		}
+		p.names = p.names[:0]
+	}
+	return true
+}
+
+func (p *parser) name() bool {
+	if p.skipSpace(); p.peek() != '"' {
+		return p.expected("a name in double quotes")
+	}
+	if !p.string() {
+		return false
+	}
+	p.skipSpace()
+	return p.take(':') || p.expected("a colon")
+}
+
+// digits skips digits and returns their number.
+func (p *parser) digits() int {
+	from := p.pos
+	for p.peek()-'0' <= 9 {
+		p.pos++
+	}
+	return p.pos - from
+}
+
+func (p *parser) number() bool {
+	from := p.pos
+	p.take('-')
+	if !p.take('0') && p.digits() == 0 {
+		return p.expected("a value")
+	}
+	if p.take('.') && p.digits() == 0 {
+		return p.expected("a digit")
+	}
+	if p.take('e') || p.take('E') {
+		if !p.take('+') {
+			p.take('-')
+		}
+		n := p.digits()
+		if n == 0 {
+			return p.expected("a digit")
+		}
+		if len(bytes.TrimLeft(p.source[p.pos-n:p.pos], "0")) > maxExponentDigits {
+			return p.fail(ruleLimit, fmt.Sprintf("an exponent of more than %d digits", maxExponentDigits))
+		}
+	}
+	return p.scalar(kindNumber, from)
+}
+
+func (p *parser) string() bool {
+	p.pos++
+	from, start := p.pos, len(p.unescaped) // from is the first byte that is not in unescaped
+	for {
+		rest, n := p.source[p.pos:], 0
+		for n < len(rest) && rest[n]-' ' < utf8.RuneSelf-' ' && rest[n] != '"' && rest[n] != '\\' {
+			n++
+		}
+		p.pos += n
+		switch c := p.peek(); {
+		case c == '"':
+			if len(p.unescaped) == start {
+				p.scalar(kindString, from)
+			} else {
+				p.unescaped = append(p.unescaped, p.source[from:p.pos]...)
+				p.tokens = append(p.tokens, token{kindString, true, int32(start), int32(len(p.unescaped))})
+			}
+			p.pos++
+			return true
+		case c == '\\':
+			r, size := unescape(p.source[p.pos:])
+			if size == 0 {
+				return p.fail(ruleJSON, "not JSON: an invalid escape or unpaired surrogate")
+			}
+			p.unescaped = utf8.AppendRune(append(p.unescaped, p.source[from:p.pos]...), r)
+			p.pos += size
+			from = p.pos
+		case c < ' ':
+			return p.expected("a closing quote")
+		default:
+			_, size := utf8.DecodeRune(p.source[p.pos:])
+			if size == 1 {
+				return p.fail(ruleJSON, "not JSON: invalid UTF-8")
+			}
+			p.pos += size
+		}
+	}
+}
+
+// unescape decodes the escape that text begins with. Its size is 0 if it is
+// invalid.
+func unescape(text []byte) (r rune, size int) {
+	if len(text) < 2 {
+		return 0, 0
+	}
+	if i := strings.IndexByte(`"\/bfnrt`, text[1]); i >= 0 {
+		return rune("\"\\/\b\f\n\r\t"[i]), 2
+	}
+	r, ok := codeUnit(text)
+	if !ok {
+		return 0, 0
+	}
+	if !utf16.IsSurrogate(r) {
+		return r, 6
+	}
+	low, _ := codeUnit(text[6:])
+	if r = utf16.DecodeRune(r, low); r == utf8.RuneError {
+		return 0, 0
+	}
+	return r, 12
+}
+
+// codeUnit decodes \uXXXX.
+func codeUnit(text []byte) (rune, bool) {
+	if len(text) < 6 || text[0] != '\\' || text[1] != 'u' {
+		return 0, false
+	}
+	unit, err := strconv.ParseUint(string(text[2:6]), 16, 16)
+	return rune(unit), err == nil
+}

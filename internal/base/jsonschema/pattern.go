@@ -1,0 +1,212 @@
+package jsonschema
+
+import (
+	"errors"
+	"fmt"
+	"regexp"
+	"regexp/syntax"
+	"strings"
+	"unicode/utf8"
+)
+
+const (
+	maxPatternBytes = 4096
+	maxPatternSize  = 200_000 // states and character ranges in all patterns of a schema
+	maxLookaheads   = 8       // nested
+)
+
+// A pattern is an ECMA-262 regular expression. It is translated to Go's syntax
+// and compiled by regexp/syntax, but run by [validator.search], because package
+// regexp has no lookahead and cannot count its work.
+type pattern struct {
+	program    *syntax.Prog
+	anchored   bool
+	lookaheads []lookahead // capture group i+1 of the program stands for lookahead i
+}
+
+type lookahead struct {
+	*pattern
+	negated bool
+}
+
+func (c *compiler) pattern(at int) *pattern {
+	source := string(c.text(at))
+	if len(source) > maxPatternBytes {
+		c.refuse(at, "the pattern is longer than %d bytes", maxPatternBytes)
+	}
+	if c.patterns[source] == nil && c.err == nil {
+		t := translator{rest: source, size: &c.patternSize}
+		p, err := t.compile(0)
+		if err != nil {
+			c.refuse(at, "pattern %s: %v", quote(source), err)
+		}
+		c.patterns[source] = p
+	}
+	return c.patterns[source]
+}
+
+// A translator reads a pattern as ECMA-262 does with the flag u. As without
+// that flag, any punctuation may be escaped, and a lone brace or ] is literal.
+type translator struct {
+	rest string
+	size *int
+}
+
+// The characters of \s and \S. Both begin and end with a range, so that a
+// hyphen beside them cannot form another.
+const (
+	spaces    = `\t-\r \xa0\x{1680}\x{2028}\x{2029}\x{202f}\x{205f}\x{3000}\x{feff}\x{2000}-\x{200a}`
+	nonSpaces = `\x00-\x08\x0e-\x1f!-\x9f\xa1-\x{167f}\x{1681}-\x{1fff}\x{200b}-\x{2027}\x{202a}-\x{202e}` +
+		`\x{2030}-\x{205e}\x{2060}-\x{2fff}\x{3001}-\x{fefe}\x{ff00}-\x{10ffff}`
+)
+
+var (
+	groupStart = regexp.MustCompile(`^\((\?:|\?P?<[\pL_$][\pL\pN_$]*>)?`)
+	property   = regexp.MustCompile(`^(\\[pP]\{)(?:Script=|sc=|General_Category=|gc=)?(\w+\})`)
+	// Escapes that Go reads in the same way.
+	sameEscape = regexp.MustCompile(`^\\([dDwWbBfnrtv]|x[[:xdigit:]]{2}|[[:punct:] ])`)
+	codePoint  = regexp.MustCompile(`^\\u(\{[[:xdigit:]]+\})`)
+	control    = regexp.MustCompile(`^\\(c[A-Za-z]|0\d?)`)
+)
+
+func (t *translator) take(prefix string) (ok bool) {
+	t.rest, ok = strings.CutPrefix(t.rest, prefix)
+	return ok
+}
+
+func (t *translator) match(re *regexp.Regexp) []string {
+	groups := re.FindStringSubmatch(t.rest)
+	if groups != nil {
+		t.take(groups[0])
+	}
+	return groups
+}
+
+// compile reads the whole pattern, or at depth > 0 the rest of a lookahead.
+func (t *translator) compile(depth int) (*pattern, error) {
+	if depth > maxLookaheads {
+		return nil, fmt.Errorf("lookaheads nest more than %d deep", maxLookaheads)
+	}
+	p := new(pattern)
+	var out strings.Builder
+	for open, inClass := 0, false; ; {
+		if t.rest == "" && depth > 0 {
+			return nil, errors.New("missing closing )")
+		}
+		if t.rest == "" || depth > 0 && open == 0 && !inClass && t.take(")") {
+			return p, t.finish(p, out.String())
+		}
+		next, err := "", error(nil)
+		switch c := t.rest[0]; {
+		case c == '\\':
+			next, err = t.escape(inClass)
+		case inClass && t.take("["):
+			next = `\[`
+		case inClass:
+			inClass = c != ']'
+			next, t.rest = t.rest[:1], t.rest[1:]
+		case t.take("[]"):
+			next = `[^\x00-\x{10ffff}]`
+		case t.take("[^]"):
+			next = `(?s:.)`
+		case t.take("."):
+			next = `[^\n\r\x{2028}\x{2029}]`
+		case strings.HasPrefix(t.rest, "(?=") || strings.HasPrefix(t.rest, "(?!"):
+			l := lookahead{negated: t.rest[2] == '!'}
+			t.rest = t.rest[3:]
+			l.pattern, err = t.compile(depth + 1)
+			p.lookaheads, next = append(p.lookaheads, l), "()"
+		case t.take("(?<=") || t.take("(?<!"):
+			err = errors.New("lookbehind is not supported")
+		case t.match(groupStart) != nil:
+			if open, next = open+1, "(?:"; t.take("?") {
+				err = errors.New("flags and other (? groups are not supported")
+			}
+		default:
+			if inClass = c == '['; c == ')' {
+				open--
+			}
+			next, t.rest = t.rest[:1], t.rest[1:]
+		}
+		if err != nil {
+			return nil, err
+		}
+		out.WriteString(next)
+	}
+}
+
+func (t *translator) escape(inClass bool) (string, error) {
+	class := func(ranges string) (string, error) {
+		if inClass {
+			return ranges, nil
+		}
+		return "[" + ranges + "]", nil
+	}
+	switch {
+	case t.take(`\s`):
+		return class(spaces)
+	case t.take(`\S`):
+		return class(nonSpaces)
+	case inClass && t.take(`\b`):
+		return `\x08`, nil
+	}
+	if m := t.match(sameEscape); m != nil {
+		return m[0], nil
+	}
+	if m := t.match(property); m != nil {
+		return m[1] + m[2], nil
+	}
+	if m := t.match(codePoint); m != nil {
+		return `\x` + m[1], nil
+	}
+	if r, size := unescape([]byte(t.rest[:min(len(t.rest), 12)])); size > 0 {
+		t.rest = t.rest[size:]
+		return fmt.Sprintf(`\x{%x}`, r), nil
+	}
+	if r, ok := codeUnit([]byte(t.rest[:min(len(t.rest), 6)])); ok { // a lone surrogate, as the end of a range
+		t.rest = t.rest[6:]
+		return fmt.Sprintf(`\x{%x}`, r), nil
+	}
+	_, size := utf8.DecodeRuneInString(t.rest[1:])
+	escape := t.rest[:1+size]
+	if m := t.match(control); m != nil && m[1] == "0" {
+		return `\x00`, nil
+	} else if m != nil && m[1][0] == 'c' {
+		return fmt.Sprintf(`\x{%x}`, m[1][1]%32), nil
+	}
+	return "", fmt.Errorf("the escape or backreference %s is not supported", quote(escape))
+}
+
+func (t *translator) finish(p *pattern, translated string) error {
+	tree, err := syntax.Parse(translated, syntax.Perl)
+	if problem, ok := errors.AsType[*syntax.Error](err); ok {
+		return fmt.Errorf("%s: %s", problem.Code, quote(problem.Expr))
+	} else if err != nil {
+		return err
+	}
+	if *t.size += treeSize(tree, 1); *t.size > maxPatternSize {
+		return fmt.Errorf("the schema's patterns have more than %d states", maxPatternSize)
+	}
+	if p.program, err = syntax.Compile(tree.Simplify()); err != nil {
+		return err
+	}
+	p.anchored = p.program.StartCond()&syntax.EmptyBeginText != 0
+	return nil
+}
+
+// treeSize estimates the size of a program before it is built. The copies of a
+// character class share its ranges.
+func treeSize(tree *syntax.Regexp, copies int) int {
+	size := copies + len(tree.Rune)
+	if tree.Op == syntax.OpLiteral {
+		size = copies * len(tree.Rune)
+	}
+	if tree.Op == syntax.OpRepeat {
+		copies *= max(tree.Min, tree.Max, 1)
+		size += copies
+	}
+	for _, sub := range tree.Sub {
+		size += treeSize(sub, copies)
+	}
+	return size
+}
