@@ -31,19 +31,25 @@ export CGO_ENABLED := 0
 export GOFLAGS     += -trimpath
 
 .DEFAULT_GOAL := help
-.PHONY: cluster-proof cluster-trials checker-test deploy-test api-test examples-test console-test tools soak stress compat deb corpus crowds models torture powercuts peers profiles peers-build peers-test help build run test race fmt vet lint fuzz house bench figures check generate clean
+.PHONY: build-broker dev cluster-proof cluster-trials checker-test deploy-test api-test examples-test console-test tools soak stress compat deb corpus crowds models torture powercuts peers profiles peers-build peers-test help build run test race fmt vet lint fuzz house bench figures check generate clean
 
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z][a-z-]*:.*## / { printf "  %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
-build: ## Build bin/millrace (static, reproducible)
+build: build-broker ## Build bin/millrace and bin/millrace-gateway (static, reproducible)
+	$(GO) -C gateway build -ldflags '$(LDFLAGS)' -o ../bin/millrace-gateway ./cmd/millrace-gateway
+
+build-broker: ## Build only bin/millrace
 	$(GO) build -ldflags '$(LDFLAGS)' -o bin/millrace ./cmd/millrace
 
 deb: build ## Build the Debian package into bin (needs dpkg-deb)
 	deploy/debian/build.sh bin
 
-run: build ## Build, then run a broker ready to use (data in ./data, console at http://127.0.0.1:7680/)
+run: build-broker ## Build, then run a broker ready to use (data in ./data, console at http://127.0.0.1:7680/)
 	bin/millrace dev --data ./data
+
+dev: build ## Like run, with the gateway for Kafka clients at 127.0.0.1:9092
+	bin/millrace-gateway dev --data ./data
 
 # Results are never cached, because go test does not know that some tests run the binary. Twice as many packages
 # as cores run at once, because the real-system tests mostly wait. Each package runs on one thread (decision 0091).
@@ -174,11 +180,11 @@ bench: ## Run the Go benchmarks
 
 check: fmt vet lint test race compat ## All of fmt, vet, lint, test, race and compat
 
-figures: build ## Measure millrace alone, and the limits of this machine (a few minutes, a quiet machine)
+figures: build-broker ## Measure millrace alone, and the limits of this machine (a few minutes, a quiet machine)
 	bench/figures.sh
 
 # bench/peers is a module of its own: the clients of other brokers are no dependencies of this one.
-peers-build: build ## Build bin/peers, which compares brokers, with nats-server and nsqd
+peers-build: build-broker ## Build bin/peers, which compares brokers, with nats-server and nsqd
 	cd bench/peers && $(GO) build -o ../../bin/ . tool
 
 # Brokers whose results differ by less than the machine's noise get three times the repeats.
@@ -195,7 +201,7 @@ profiles: peers-build ## Profile millrace under each of those workloads into ben
 	    -beside "exec bench/peers/profile.sh $$tool bench/receipts/profiles-$$tool.txt"; \
 	done
 
-peers-test: build ## Test bin/peers with small workloads on millrace alone
+peers-test: build-broker ## Test bin/peers with small workloads on millrace alone
 	cd bench/peers && $(GO) test -vet=off ./...
 
 generate: ## Regenerate the reference docs (docs/protocol.md, cli.md, config.md, metrics.md)

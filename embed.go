@@ -6,21 +6,13 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"net"
-	"os"
 	"sync"
-	"time"
 
-	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/node"
-	"github.com/millrace-mq/millrace/storage/vfs"
 )
-
-// drainTimeout is how long Close waits for other programs to settle their messages and disconnect.
-const drainTimeout = 10 * time.Second
 
 // Options configure an embedded broker. Topics get the same defaults as with `millrace server`.
 type Options struct {
@@ -55,29 +47,10 @@ func Start(ctx context.Context, o Options) (*Broker, error) {
 		return nil, fmt.Errorf("millrace: Options.Listen is %q, but must be a loopback address with a port: an embedded broker does not authenticate clients", listen)
 	}
 
-	disk, err := vfs.OS(o.DataDir)
+	n, stop, err := node.Embed(o.DataDir, listen, server.Options{Log: log})
 	if err != nil {
-		return nil, fmt.Errorf("millrace: data directory: %w", err)
+		return nil, fmt.Errorf("millrace: %w", err)
 	}
-	started := time.Now()
-	n, err := node.Start(node.Options{
-		Dir: o.DataDir,
-		Broker: broker.Options{
-			FS: disk, Log: log, Holder: fmt.Sprintf("pid %d (embedded)", os.Getpid()), HoldReserve: true,
-			Now:     func() int64 { return time.Now().UnixNano() },
-			Elapsed: func() int64 { return int64(time.Since(started)) },
-		},
-		Server: server.Options{Log: log},
-		Listen: func(*server.Options) (net.Listener, error) { return net.Listen("tcp", listen) },
-	})
-	if err != nil {
-		return nil, errors.Join(fmt.Errorf("millrace: %w", err), disk.Close())
-	}
-	stop := func() error {
-		_ = n.Drain(context.Background(), 0, drainTimeout, nil) // late clients are logged, and do not fail Close
-		return errors.Join(n.Close(), disk.Close())
-	}
-
 	c, err := client.Open(ctx, n.Addr, client.Logger(log))
 	if err != nil {
 		return nil, errors.Join(err, stop())

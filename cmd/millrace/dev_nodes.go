@@ -24,6 +24,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/base/portfile"
 	"github.com/millrace-mq/millrace/internal/cluster"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -60,7 +61,7 @@ func serveNodes(ctx context.Context, c *cli.Call, cfg *config.Config, count int,
 	signals := make(chan os.Signal, 4)
 	signal.Notify(signals, os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
 	defer signal.Stop(signals)
-	if err := checkPortFile(o.portFile); err != nil {
+	if err := portfile.Check(o.portFile); err != nil {
 		return err
 	}
 	dirs, err := foundDevCluster(cfg.Storage.DataDir, count)
@@ -88,7 +89,7 @@ func serveNodes(ctx context.Context, c *cli.Call, cfg *config.Config, count int,
 		for _, n := range d.nodes {
 			all.Nodes = append(all.Nodes, n.ports)
 		}
-		if err := writePortFile(o.portFile, all); err != nil {
+		if err := portfile.Write(o.portFile, all); err != nil {
 			return fmt.Errorf("port file: %w", err)
 		}
 		defer func() { err = errors.Join(err, os.Remove(o.portFile)) }()
@@ -209,7 +210,7 @@ func (d *devCluster) start(ctx context.Context, dir string) error {
 		return err
 	}
 	portFile := dir + ".json"
-	if err := checkPortFile(portFile); err != nil {
+	if err := portfile.Check(portFile); err != nil {
 		return err
 	}
 	args := append(d.arguments(dir, d.addresses()), "--port-file", portFile)

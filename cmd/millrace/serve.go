@@ -22,6 +22,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/server/operator"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/journal"
+	"github.com/millrace-mq/millrace/internal/base/portfile"
 	"github.com/millrace-mq/millrace/internal/cluster"
 	"github.com/millrace-mq/millrace/internal/node"
 	"github.com/millrace-mq/millrace/internal/node/member"
@@ -62,7 +63,7 @@ func serve(ctx context.Context, c *cli.Call, cfg *config.Config, o serveOptions)
 	limit, restoreLimit := limitMemory(c.Getenv("GOMEMLIMIT", ""), os.DirFS("/"))
 	defer restoreLimit()
 	facts.memoryLimit = limit
-	if err := checkPortFile(o.portFile); err != nil {
+	if err := portfile.Check(o.portFile); err != nil {
 		return err
 	}
 	r := newRunning(cfg, lines)
@@ -87,7 +88,7 @@ func serve(ctx context.Context, c *cli.Call, cfg *config.Config, o serveOptions)
 	if err := s.tell(c, log, c.Now().Sub(began)); err != nil {
 		return errors.Join(err, r.close())
 	}
-	if err := writePortFile(o.portFile, ports{Client: r.node.Addr, HTTP: r.httpAddr(), API: r.apiAddr, Peer: r.peerAddr, PID: os.Getpid()}); err != nil {
+	if err := portfile.Write(o.portFile, ports{Client: r.node.Addr, HTTP: r.httpAddr(), API: r.apiAddr, Peer: r.peerAddr, PID: os.Getpid()}); err != nil {
 		return errors.Join(fmt.Errorf("port file: %w", err), r.close())
 	}
 	svc.ready("serving clients at "+r.node.Addr, r.node.Server)

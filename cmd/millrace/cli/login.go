@@ -2,9 +2,8 @@ package cli
 
 import (
 	"crypto/tls"
-	"crypto/x509"
+	"errors"
 	"flag"
-	"fmt"
 	"slices"
 
 	"github.com/millrace-mq/millrace/client"
@@ -20,7 +19,7 @@ type login struct {
 }
 
 // SystemCA stands for the authorities of the host.
-const SystemCA = "system"
+const SystemCA = pemfile.SystemCA
 
 func (l *login) flags(fs *flag.FlagSet, w *World) {
 	text := func(p *string, name, env, usage string) {
@@ -76,27 +75,9 @@ func (c *Call) Login() ([]client.Option, error) {
 }
 
 func (l *login) tls() (*tls.Config, error) {
-	cfg := &tls.Config{MinVersion: tls.VersionTLS13}
-	if l.ca != "" && l.ca != SystemCA {
-		pem, err := pemfile.Read(l.ca)
-		if err != nil {
-			return nil, fmt.Errorf("--tls-ca: %w", err)
-		}
-		cfg.RootCAs = x509.NewCertPool()
-		if !cfg.RootCAs.AppendCertsFromPEM(pem) {
-			return nil, fmt.Errorf("--tls-ca: no certificate in %s", l.ca)
-		}
+	cfg, err := pemfile.Client(l.ca, l.cert, l.key)
+	if errors.Is(err, pemfile.ErrUnpaired) {
+		return nil, WithCode(ExitUsage, err)
 	}
-	if l.cert == "" && l.key == "" {
-		return cfg, nil
-	}
-	if l.cert == "" || l.key == "" {
-		return nil, Usagef("--tls-cert and --tls-key must be given together")
-	}
-	pair, err := pemfile.KeyPair(l.cert, l.key)
-	if err != nil {
-		return nil, fmt.Errorf("--tls-cert, --tls-key: %w", err)
-	}
-	cfg.Certificates = []tls.Certificate{pair}
-	return cfg, nil
+	return cfg, err
 }

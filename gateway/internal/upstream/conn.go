@@ -26,6 +26,10 @@ const (
 var ErrCertificateLogin = errors.New("the broker accepts the gateway's client certificate as a login, so every client would act as that user; " +
 	"use a certificate whose common name is not the name of a user")
 
+// ErrNoAuth means that Config.RequireAuth is set and the broker lets everyone in.
+var ErrNoAuth = errors.New("other machines can reach the gateway, and the broker has no authentication: " +
+	"set auth = on at the broker, listen on loopback, or give everyone full access with --insecure")
+
 // ErrLoginLost means that the connection of Conn.Once has ended. The client has to authenticate again.
 var ErrLoginLost = errors.New("the authenticated connection to the broker has ended")
 

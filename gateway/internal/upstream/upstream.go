@@ -26,6 +26,7 @@ const AnyNode = ""
 
 const (
 	defaultTimeout = 10 * time.Second
+	loginPause     = 10 * time.Second // the broker forgives one failure in six seconds
 
 	// The broker's default limits per connection. HELLO does not report them.
 	handles       = 10000
@@ -45,6 +46,12 @@ type Config struct {
 	// NoRouting forbids connections to the addresses that nodes advertise. Every node is then AnyNode.
 	NoRouting bool
 
+	// RequireAuth refuses a broker without authentication, because other machines can reach the gateway.
+	RequireAuth bool
+
+	// Proxy starts each connection with a PROXY header that names the client of ForClient.
+	Proxy bool
+
 	// Dial opens a transport connection; nil = TCP. Tests use memnet.Dial or brokertest's Broker.Dial.
 	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
 }
@@ -54,6 +61,8 @@ type Broker struct {
 	config Config
 	addrs  []string
 	first  atomic.Int32 // index of the address that answered last
+
+	refusals native.Table[Credentials, atomic.Pointer[refusedLogin]]
 }
 
 // New returns a Broker without connecting to it.
@@ -84,14 +93,28 @@ func (b *Broker) Dial(node string, as Credentials) native.Dial {
 	}
 }
 
-// Open is Connect followed by Conn.Login.
+// refusedLogin is the broker's last refusal of some credentials.
+type refusedLogin struct {
+	err   error
+	until time.Time
+}
+
+// Open is Connect followed by Conn.Login. For loginPause after a refusal, the same credentials get that refusal without
+// a new attempt, because the broker throttles all logins from an address with too many failures.
 func (b *Broker) Open(ctx context.Context, node string, as Credentials) (*Conn, error) {
+	last := b.refusals.Get(as, func(*atomic.Pointer[refusedLogin], uint32) {})
+	if r := last.Load(); r != nil && time.Now().Before(r.until) {
+		return nil, r.err
+	}
 	c, err := b.Connect(ctx, node)
 	if err != nil {
 		return nil, err
 	}
 	if err := c.Login(ctx, as); err != nil {
 		c.Close()
+		if errors.Is(err, protocol.Unauthenticated) {
+			last.Store(&refusedLogin{err, time.Now().Add(loginPause)})
+		}
 		return nil, err
 	}
 	return c, nil
@@ -100,11 +123,11 @@ func (b *Broker) Open(ctx context.Context, node string, as Credentials) (*Conn, 
 // Connect returns a connection that has exchanged HELLO and has not authenticated. node is an address from ROUTES, or
 // AnyNode, which skips nodes that are down, silent or draining.
 //
-// Errors: ErrUnreachable, ErrCertificateLogin.
+// Errors: ErrUnreachable, ErrCertificateLogin, ErrNoAuth.
 func (b *Broker) Connect(ctx context.Context, node string) (*Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, b.config.Timeout)
 	defer cancel()
-	final := func(err error) bool { return errors.Is(err, ErrCertificateLogin) }
+	final := func(err error) bool { return errors.Is(err, ErrCertificateLogin) || errors.Is(err, ErrNoAuth) }
 	race := addrlist.Race[*Conn]{Addrs: []string{node}, Connect: b.connect, Discard: func(c *Conn) { c.Close() }, Final: final}
 	anyNode := node == AnyNode || b.config.NoRouting
 	if anyNode {
@@ -135,7 +158,10 @@ func (b *Broker) connect(ctx context.Context, addr string) (*Conn, error) {
 	}
 	c := &Conn{Conn: transport, timeout: b.config.Timeout}
 	certified := false
-	if b.config.TLS != nil {
+	if b.config.Proxy {
+		_, err = transport.Write(proxyHeader(ctx))
+	}
+	if err == nil && b.config.TLS != nil {
 		certified, err = c.encrypt(ctx, b.config.TLS, addr)
 	}
 	if err == nil {
@@ -143,6 +169,9 @@ func (b *Broker) connect(ctx context.Context, addr string) (*Conn, error) {
 	}
 	if err == nil && certified {
 		err = c.refuseCertificateLogin(ctx)
+	}
+	if err == nil && b.config.RequireAuth && !c.NeedsAuth() {
+		err = ErrNoAuth
 	}
 	if err != nil {
 		transport.Close()

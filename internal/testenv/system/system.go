@@ -28,17 +28,30 @@ func Test(t testing.TB) {
 // All packages share one file below bin/test, which go build leaves alone while it is up to date.
 func Binary(t testing.TB, tags ...string) string {
 	t.Helper()
+	return program{".", "millrace", strings.Join(tags, ",")}.binary(t)
+}
+
+// Gateway is Binary for millrace-gateway.
+func Gateway(t testing.TB) string {
+	t.Helper()
+	return program{module: "gateway", name: "millrace-gateway"}.binary(t)
+}
+
+// program is a directory of a module's cmd, with build tags.
+type program struct{ module, name, tags string }
+
+func (p program) binary(t testing.TB) string {
+	t.Helper()
 	Test(t)
-	key := strings.Join(tags, ",")
-	once, _ := builds.LoadOrStore(key, sync.OnceValues(func() (string, error) { return build(key) }))
+	once, _ := builds.LoadOrStore(p, sync.OnceValues(p.build))
 	path, err := once.(func() (string, error))()
 	if err != nil {
-		t.Fatalf("build millrace: %v", err)
+		t.Fatalf("build %s: %v", p.name, err)
 	}
 	return path
 }
 
-var builds sync.Map // build tags → func() (string, error)
+var builds sync.Map // program → func() (string, error)
 
 // startDir is the package directory, recorded before a test can change the working directory.
 var startDir, startDirErr = os.Getwd()
@@ -46,7 +59,7 @@ var startDir, startDirErr = os.Getwd()
 // startEnv is the environment before a test can change it, for example HOME or PATH.
 var startEnv = os.Environ()
 
-func build(tags string) (string, error) {
+func (p program) build() (string, error) {
 	if startDirErr != nil {
 		return "", startDirErr
 	}
@@ -57,7 +70,7 @@ func build(tags string) (string, error) {
 		}
 		root = filepath.Dir(root)
 	}
-	dir := filepath.Join(root, "bin", "test", tags)
+	dir := filepath.Join(root, "bin", "test", p.tags)
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return "", err
 	}
@@ -69,9 +82,9 @@ func build(tags string) (string, error) {
 	if err := unix.Flock(int(lock.Fd()), unix.LOCK_EX); err != nil {
 		return "", err
 	}
-	path := filepath.Join(dir, "millrace")
-	cmd := exec.Command("go", "build", "-trimpath", "-buildvcs=false", "-tags", tags, "-o", path, "./cmd/millrace")
-	cmd.Dir, cmd.Env = root, append(startEnv[:len(startEnv):len(startEnv)], "CGO_ENABLED=0")
+	path := filepath.Join(dir, p.name)
+	cmd := exec.Command("go", "build", "-trimpath", "-buildvcs=false", "-tags", p.tags, "-o", path, "./cmd/"+p.name)
+	cmd.Dir, cmd.Env = filepath.Join(root, p.module), append(startEnv[:len(startEnv):len(startEnv)], "CGO_ENABLED=0")
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return "", fmt.Errorf("%w: %s", err, out)
 	}

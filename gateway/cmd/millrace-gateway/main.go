@@ -1,0 +1,111 @@
+// Command millrace-gateway lets unmodified clients of other brokers use millrace. protocols lists its listeners.
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"log/slog"
+	"os"
+	"os/signal"
+	"runtime"
+	"strings"
+	"syscall"
+
+	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/base/safetext"
+)
+
+// Set by the linker (make build).
+var (
+	version  = "devel"
+	revision = "unknown"
+)
+
+const usage = `millrace-gateway lets unmodified clients of other brokers use millrace.
+
+usage: millrace-gateway --addr BROKER --kafka ADDRESS [flags]
+       millrace-gateway dev [flags]     run a broker and its console in the same process
+       millrace-gateway --version
+
+flags:
+`
+
+func main() {
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	context.AfterFunc(ctx, stop) // a second signal ends the process
+	err := run(ctx, os.Args[1:])
+	if err != nil {
+		fmt.Fprintln(os.Stderr, "millrace-gateway:", safetext.Escape(strings.ReplaceAll(err.Error(), "\n", "; ")))
+	}
+	os.Exit(int(cli.CodeOf(err)))
+}
+
+func run(ctx context.Context, args []string) error {
+	command := ""
+	if len(args) > 0 && !strings.HasPrefix(args[0], "-") {
+		command, args = args[0], args[1:]
+	}
+	fs := flag.NewFlagSet("millrace-gateway", flag.ContinueOnError)
+	fs.SetOutput(io.Discard)
+	g := newGateway(fs, command == "dev")
+	start := g.serve
+	if command == "dev" {
+		start = devFlags(fs, g)
+	} else {
+		g.brokerFlags(fs)
+	}
+	format := cli.ChoiceVar(fs, "log-format", "auto", "`FORMAT` of the log on stderr: json, text, or auto for text on a terminal", "json", "text")
+	var level slog.Level
+	fs.TextVar(&level, "log-level", slog.LevelInfo, "lowest `LEVEL` to log: debug, info, warn or error")
+	printVersion := fs.Bool("version", false, "print the version")
+
+	switch err := fs.Parse(args); {
+	case errors.Is(err, flag.ErrHelp) || command == "help":
+		return printHelp(fs)
+	case err != nil:
+		return cli.Usagef("%s; see --help", explain(fs, err))
+	case *printVersion || command == "version":
+		_, err := fmt.Printf("millrace-gateway %s (%s, %s %s/%s)\n", version, revision, runtime.Version(), runtime.GOOS, runtime.GOARCH)
+		return err
+	case fs.NArg() > 0 || command != "" && command != "dev":
+		return cli.Usagef("unexpected argument %q; see --help", cmp.Or(fs.Arg(0), command))
+	}
+
+	out, options := safetext.NewWriter(os.Stderr), &slog.HandlerOptions{Level: level}
+	g.log = slog.New(slog.NewJSONHandler(out, options))
+	if *format == "text" || *format == "auto" && cli.IsTerminal(os.Stderr) {
+		g.log = slog.New(slog.NewTextHandler(out, options))
+	}
+	return start(ctx)
+}
+
+// explain says what to use instead of an unknown flag.
+func explain(fs *flag.FlagSet, err error) string {
+	name, unknown := strings.CutPrefix(err.Error(), "flag provided but not defined: -")
+	switch {
+	case !unknown:
+		return err.Error()
+	case name == "user" || name == "password-file" || name == "token-file":
+		return "unknown flag --" + name + ": the gateway has no login of its own, because each client logs in as its own user"
+	}
+	var names []string
+	fs.VisitAll(func(f *flag.Flag) { names = append(names, f.Name) })
+	return "unknown flag --" + name + cli.Suggestion(name, names, "--")
+}
+
+func printHelp(fs *flag.FlagSet) error {
+	table := cli.NewTextTable()
+	fs.VisitAll(func(f *flag.Flag) {
+		argument, text := flag.UnquoteUsage(f)
+		if f.DefValue != "" && f.DefValue != "false" {
+			text += " (default " + f.DefValue + ")"
+		}
+		table.Add([]string{"  --" + f.Name + " " + argument, text})
+	})
+	_, err := fmt.Print(usage, table)
+	return err
+}

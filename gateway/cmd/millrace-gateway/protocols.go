@@ -1,0 +1,51 @@
+package main
+
+import (
+	"context"
+	"flag"
+	"net"
+
+	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/gateway/internal/kafka"
+	"github.com/millrace-mq/millrace/internal/base/addrlist"
+)
+
+// protocol is a kind of listener. Its name is that of the flag with its address, of its key in the port file, and of
+// its label in the metrics.
+type protocol struct {
+	name    string
+	clients string // for people
+	devAddr string // the default address of dev
+
+	// flags declares the protocol's other flags, and returns what makes its server.
+	flags func(*flag.FlagSet) newServer
+}
+
+// newServer makes the server for the address of a protocol's flag. It may use the gateway's broker, log and insecure.
+type newServer func(g *gateway, addr string) (server, error)
+
+// server serves one protocol, as http.Server does. The gateway adds TLS to its listener.
+type server interface {
+	Serve(net.Listener) error
+	Shutdown(context.Context) error
+}
+
+var protocols = []protocol{
+	{"kafka", "Kafka", "127.0.0.1:9092", kafkaFlags},
+}
+
+func kafkaFlags(fs *flag.FlagSet) newServer {
+	var c kafka.Config
+	var memory, connections int64
+	fs.StringVar(&c.Advertise, "kafka-advertise", "", "`HOST:PORT` at which Kafka clients reach this gateway; by default, the IP address that each connected to")
+	list := fs.String("kafka-gateways", "", "comma-separated `LIST` of the advertised addresses of all gateways, including this one")
+	cli.SizeVar(fs, &memory, "kafka-memory", kafka.DefaultMemory, "`SIZE` of the buffers of all Kafka connections together")
+	cli.CountVar(fs, &connections, "kafka-connections", kafka.DefaultMaxConnections, "maximum `NUMBER` of Kafka connections")
+	return func(g *gateway, _ string) (server, error) {
+		if *list != "" {
+			c.Gateways = addrlist.Split(*list)
+		}
+		c.Broker, c.Log, c.Memory, c.MaxConnections = g.broker, g.log, int(memory), int(connections)
+		return kafka.New(c)
+	}
+}

@@ -1,0 +1,121 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"net/http"
+	"runtime"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/millrace-mq/millrace/broker/metrics"
+)
+
+// probeAge is how long a probe of the broker may take, and how long its result is used.
+const probeAge = time.Second
+
+// status serves the health checks and the metrics.
+type status struct {
+	gateway *gateway
+	serving atomic.Bool
+
+	mu       sync.Mutex
+	probed   time.Time
+	probeErr error
+}
+
+func (s *status) handler() http.Handler {
+	mux := http.NewServeMux()
+	mux.HandleFunc("GET /livez", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") })
+	mux.HandleFunc("GET /readyz", s.readyz)
+	mux.HandleFunc("GET /metrics", s.metrics)
+	return mux
+}
+
+// brokerErr returns why a new client would get no connection to the broker, or nil.
+func (s *status) brokerErr() error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if time.Since(s.probed) >= probeAge {
+		ctx, cancel := context.WithTimeout(context.Background(), probeAge)
+		defer cancel()
+		s.probeErr = s.gateway.probe(ctx)
+		s.probed = time.Now()
+	}
+	return s.probeErr
+}
+
+func (s *status) readyz(w http.ResponseWriter, _ *http.Request) {
+	if !s.serving.Load() {
+		http.Error(w, "starting or stopping", http.StatusServiceUnavailable)
+	} else if err := s.brokerErr(); err != nil {
+		http.Error(w, err.Error(), http.StatusServiceUnavailable)
+	} else {
+		fmt.Fprintln(w, "ok")
+	}
+}
+
+func (s *status) metrics(w http.ResponseWriter, _ *http.Request) {
+	w.Header().Set("Content-Type", metrics.ContentType)
+	out := metrics.NewWriter(w, nil)
+	begin := func(name string, kind metrics.Kind, help string, labels ...string) {
+		out.Begin(&metrics.Family{Name: "millrace_gateway_" + name, Kind: kind, Help: help, Labels: labels})
+	}
+	number := map[bool]uint64{true: 1}
+	begin("build_info", metrics.KindGauge, "Always 1; the labels identify the build.", "version", "revision", "goversion")
+	out.Uint(1, version, revision, runtime.Version())
+	begin("serving", metrics.KindGauge, "1 unless the gateway is starting or stopping.")
+	out.Uint(number[s.serving.Load()])
+	begin("broker_up", metrics.KindGauge, "1 if a node of the broker accepts a connection.")
+	out.Uint(number[s.brokerErr() == nil])
+	begin("connections", metrics.KindGauge, "Open client connections.", "protocol")
+	for _, l := range s.gateway.listeners {
+		out.Uint(uint64(l.counts.open.Load()), l.name)
+	}
+	begin("connections_opened_total", metrics.KindCounter, "Client connections accepted.", "protocol")
+	for _, l := range s.gateway.listeners {
+		out.Uint(l.counts.accepted.Load(), l.name)
+	}
+	var memory runtime.MemStats
+	runtime.ReadMemStats(&memory)
+	begin("memory_bytes", metrics.KindGauge, "Memory that the Go runtime holds.")
+	out.Uint(memory.Sys - memory.HeapReleased)
+	_, _ = out.Close() // the scraper has gone
+}
+
+// connectionCounts are those of one listener.
+type connectionCounts struct {
+	accepted atomic.Uint64
+	open     atomic.Int64
+}
+
+// of returns a listener whose connections are counted.
+func (c *connectionCounts) of(l *net.TCPListener) net.Listener { return countingListener{l, c} }
+
+type countingListener struct {
+	*net.TCPListener
+	counts *connectionCounts
+}
+
+func (l countingListener) Accept() (net.Conn, error) {
+	c, err := l.AcceptTCP()
+	if err != nil {
+		return nil, err
+	}
+	l.counts.accepted.Add(1)
+	l.counts.open.Add(1)
+	return &countedConn{c, sync.OnceFunc(func() { l.counts.open.Add(-1) })}, nil
+}
+
+// countedConn embeds the concrete type, so that net.Buffers still writes with one system call.
+type countedConn struct {
+	*net.TCPConn
+	closed func()
+}
+
+func (c *countedConn) Close() error {
+	c.closed()
+	return c.TCPConn.Close()
+}

@@ -1,0 +1,39 @@
+package upstream
+
+import (
+	"context"
+	"encoding/binary"
+	"net/netip"
+)
+
+type clientKey struct{}
+
+// ForClient returns a context whose connections are made for the client at addr, an IP address and port. With
+// Config.Proxy the broker audits that address, and counts failed logins against it instead of the gateway's.
+func ForClient(ctx context.Context, addr string) context.Context {
+	from, err := netip.ParseAddrPort(addr)
+	if err != nil {
+		return ctx
+	}
+	return context.WithValue(ctx, clientKey{}, from)
+}
+
+// proxyHeader returns a header of version 2 of the PROXY protocol. Its destination is zero, which the broker ignores.
+func proxyHeader(ctx context.Context) []byte {
+	const (
+		signature    = "\r\n\r\n\x00\r\nQUIT\n"
+		local, proxy = 0x20, 0x21
+		tcp4, tcp6   = 0x11, 0x21
+	)
+	from, ok := ctx.Value(clientKey{}).(netip.AddrPort)
+	if !ok {
+		return append([]byte(signature), local, 0, 0, 0)
+	}
+	ip, family := from.Addr().Unmap().AsSlice(), byte(tcp6)
+	if len(ip) == 4 {
+		family = tcp4
+	}
+	h := append([]byte(signature), proxy, family, 0, byte(2*len(ip)+4))
+	h = append(append(h, ip...), make([]byte, len(ip))...)
+	return append(binary.BigEndian.AppendUint16(h, from.Port()), 0, 0)
+}

@@ -1,0 +1,43 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"time"
+
+	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/server"
+	"github.com/millrace-mq/millrace/storage/vfs"
+)
+
+// embeddedDrain is how long an embedded broker waits for other programs to settle their messages and disconnect.
+const embeddedDrain = 10 * time.Second
+
+// Embed starts a standalone broker with default settings inside another program. stop drains and closes it.
+func Embed(dir, listen string, o server.Options) (n *Node, stop func() error, err error) {
+	disk, err := vfs.OS(dir)
+	if err != nil {
+		return nil, nil, fmt.Errorf("data directory: %w", err)
+	}
+	started := time.Now()
+	n, err = Start(Options{
+		Dir: dir,
+		Broker: broker.Options{
+			FS: disk, Log: o.Log, Meters: o.Meters, Holder: fmt.Sprintf("pid %d (embedded)", os.Getpid()), HoldReserve: true,
+			Now:     func() int64 { return time.Now().UnixNano() },
+			Elapsed: func() int64 { return int64(time.Since(started)) },
+		},
+		Server: o,
+		Listen: func(*server.Options) (net.Listener, error) { return net.Listen("tcp", listen) },
+	})
+	if err != nil {
+		return nil, nil, errors.Join(err, disk.Close())
+	}
+	return n, func() error {
+		_ = n.Drain(context.Background(), 0, embeddedDrain, nil) // late clients are logged, and do not fail the stop
+		return errors.Join(n.Close(), disk.Close())
+	}, nil
+}
