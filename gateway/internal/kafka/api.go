@@ -13,6 +13,10 @@ func apis() []api {
 	return []api{
 		serve(0, 4, (*conn).apiVersions),
 		serve(0, 12, (*conn).metadata),
+		serve(0, 4, (*conn).initProducerID),
+		serve(0, 9, (*conn).produce), // librdkafka compresses only if version 0 is listed
+		serve(4, 12, (*conn).fetch),
+		serve(1, 6, (*conn).listOffsets),
 		serve(0, 1, (*conn).describeCluster),
 	}
 }

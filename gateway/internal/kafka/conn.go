@@ -13,6 +13,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kbin"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/millrace-mq/millrace/internal/api/native"
 )
 
 const (
@@ -32,10 +34,14 @@ type conn struct {
 	broker   *broker // set before a handler runs
 	user     string  // empty without authentication
 	clientID string  // of the current request
+	last     bool    // the connection ends after the current response
+
+	inbox   *native.Inbox
+	cursors map[partitionName]*cursor
 }
 
 func (s *Server) serve(nc net.Conn) {
-	c := &conn{server: s, nc: nc, in: bufio.NewReader(nc)}
+	c := &conn{server: s, nc: nc, in: bufio.NewReader(nc), inbox: native.NewInbox()}
 	if err := c.run(); err != nil && !errors.Is(err, io.EOF) && c.closing.Err() == nil {
 		s.log.Info("closed a Kafka connection", "client", nc.RemoteAddr(), "client_id", c.clientID, "user", c.user, "error", err)
 	}
@@ -63,7 +69,7 @@ func (c *conn) run() (err error) {
 		<-c.ctx.Done()
 		_ = c.nc.Close()
 	})
-	for err == nil && c.closing.Err() == nil {
+	for err == nil && c.closing.Err() == nil && !c.last {
 		err = c.next()
 	}
 	return err
@@ -107,6 +113,9 @@ func (c *conn) next() error {
 	r := q.ResponseKind()
 	if err := a.handle(c, ctx, q, r); err != nil {
 		return err
+	}
+	if p, ok := q.(*kmsg.ProduceRequest); ok && p.Acks == 0 {
+		return nil
 	}
 	return c.respond(correlation, r)
 }

@@ -1,8 +1,7 @@
 // Package kafka serves Kafka's protocol in front of a broker. It stores nothing. Each client connection has its own
 // connection to the broker, on which the client logs in as its own user, and ends when that one does.
 //
-// An API is a row in api.go and a method of conn. Requests of a connection are handled one at a time, in order; only
-// Produce is answered while later ones are read.
+// An API is a row in api.go and a method of conn. Requests of a connection are handled one at a time, in order.
 package kafka
 
 import (
@@ -50,6 +49,8 @@ type Server struct {
 	apis     map[int16]api
 	gateways *gateways
 
+	converting chan struct{} // one element for each batch that is being decompressed and converted
+
 	ctx      context.Context // ends when Shutdown stops waiting for clients
 	cancel   context.CancelFunc
 	draining context.Context // ends when Shutdown begins
@@ -65,7 +66,7 @@ type Server struct {
 func New(config Config) (*Server, error) {
 	config.MaxConnections = cmp.Or(config.MaxConnections, DefaultMaxConnections)
 	config.Memory = cmp.Or(config.Memory, DefaultMemory)
-	s := &Server{config: config, log: cmp.Or(config.Log, slog.New(slog.DiscardHandler)), apis: map[int16]api{}}
+	s := &Server{config: config, log: cmp.Or(config.Log, slog.New(slog.DiscardHandler)), apis: map[int16]api{}, converting: make(chan struct{}, 4)}
 	for _, a := range apis() {
 		s.apis[a.key] = a
 	}

@@ -206,7 +206,9 @@ func (s *Subscription) unsubscribe() *pending {
 	})
 	l.mu.Unlock()
 	s.handle.release(err)
-	s.session.release(l)
+	if s.session != nil { // a Conn has none
+		s.session.release(l)
+	}
 	return p
 }
 
