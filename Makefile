@@ -31,7 +31,7 @@ export CGO_ENABLED := 0
 export GOFLAGS     += -trimpath
 
 .DEFAULT_GOAL := help
-.PHONY: build-broker dev cluster-proof cluster-trials checker-test deploy-test api-test examples-test console-test tools soak stress compat deb corpus crowds models torture powercuts peers profiles peers-build peers-test help build run test race fmt vet lint fuzz house bench figures check generate clean
+.PHONY: clients-test build-broker dev cluster-proof cluster-trials checker-test deploy-test api-test examples-test console-test tools soak stress compat deb corpus crowds models torture powercuts peers profiles peers-build peers-test help build run test race fmt vet lint fuzz house bench figures check generate clean
 
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z][a-z-]*:.*## / { printf "  %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -77,6 +77,9 @@ api-test: ## Check HTTP requests and responses against the OpenAPI document with
 
 console-test: ## Test the web console and event streams in browsers (needs Chromium, Firefox, npm and nginx)
 	cd internal/api/console/browsertest && $(GOTEST) ./...
+
+clients-test: ## Test the gateway with kcat, confluent-kafka, kafka-python and KafkaJS (needs .ci/tools)
+	cd gateway && $(GOTEST) -tags clients -parallel 4 -run '^TestClients' ./cmd/millrace-gateway
 
 examples-test: ## Test the example modules (the outbox needs PostgreSQL)
 	for module in $(EXAMPLES); do (cd $$module && $(GOTEST) ./...); done
@@ -130,10 +133,10 @@ EXAMPLES := examples/otel examples/outbox
 MODULES  := . gateway $(EXAMPLES) bench/peers deploy/deploytest internal/cluster/prooftest internal/api/httpapi/conformance internal/api/console/browsertest
 
 vet: ## Run go vet on every module
-	for module in $(MODULES); do $(GO) -C $$module vet -tags compat,soak ./...; done
+	for module in $(MODULES); do $(GO) -C $$module vet -tags compat,soak,clients ./...; done
 
 lint: ## Run staticcheck on every module
-	for module in $(MODULES); do $(GO) -C $$module run $(STATICCHECK) -tags compat,soak ./...; done
+	for module in $(MODULES); do $(GO) -C $$module run $(STATICCHECK) -tags compat,soak,clients ./...; done
 
 # By count and not by time: go test ends a time that runs out in the middle of an
 # input with "context deadline exceeded", as a failure. The targets named here run

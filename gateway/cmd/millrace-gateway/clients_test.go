@@ -1,0 +1,166 @@
+//go:build clients
+
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"os/exec"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/testenv/system"
+)
+
+// kafkaClient is a script in testdata that uses one client with its default options. Its arguments are one of:
+//
+//	produce CODEC   publish the lines of stdin
+//	consume N       print N values as a member of the group "readers", commit and leave
+//	transact        begin a transaction
+//
+// The environment is a target.
+type kafkaClient struct {
+	name, needs, interpreter, script string
+	codecs                           []string
+	transactions                     bool
+}
+
+var (
+	allCodecs = []string{"none", "gzip", "snappy", "lz4", "zstd"}
+
+	kcat        = kafkaClient{"kcat", "kcat", "bash", "kcat.sh", allCodecs, true}
+	confluent   = kafkaClient{"confluent-kafka", "/usr/bin/python3", "/usr/bin/python3", "with_confluent.py", allCodecs, true}
+	kafkaPython = kafkaClient{"kafka-python", "/usr/bin/python3", "/usr/bin/python3", "with_kafka_python.py", allCodecs, false}
+	kafkaJS     = kafkaClient{"kafkajs", "node", "node", "with_kafkajs.js", allCodecs[:2], true} // it has no other codec built in
+)
+
+// target is where a client connects. With a mechanism, it logs in as admin.
+type target struct{ addr, topic, ca, mechanism, secret string }
+
+func (c kafkaClient) start(t *testing.T, to target, values []string, args ...string) *system.Process {
+	system.Tool(t, c.needs)
+	cmd := exec.Command(c.interpreter, append([]string{"testdata/" + c.script}, args...)...)
+	cmd.Env = []string{"ADDR=" + to.addr, "TOPIC=" + to.topic, "CA=" + to.ca, "MECHANISM=" + to.mechanism, "SECRET=" + to.secret}
+	cmd.Stdin = strings.NewReader(strings.Join(values, "\n") + "\n")
+	return system.Start(t, cmd)
+}
+
+// produce publishes 20 new values that compress well, and returns them.
+func (c kafkaClient) produce(t *testing.T, to target, codec string) (values []string) {
+	t.Helper()
+	for i := range 20 {
+		values = append(values, fmt.Sprintf("%s-%d-%s", codec, i, strings.Repeat("x", 100)))
+	}
+	p := c.start(t, to, values, "produce", codec)
+	require.Zero(t, p.Wait(t), "%s", &p.Stderr)
+	require.NotContains(t, p.Stderr.String(), "not compressing", "librdkafka judges the codecs by the API versions")
+	return values
+}
+
+func (c kafkaClient) consume(t *testing.T, from target, n int) []string {
+	t.Helper()
+	p := c.start(t, from, nil, "consume", strconv.Itoa(n))
+	require.Zero(t, p.Wait(t), "%s", &p.Stderr)
+	return strings.Fields(p.Stdout.String())
+}
+
+func eachClient(t *testing.T, test func(*testing.T, kafkaClient)) {
+	t.Parallel()
+	for _, c := range []kafkaClient{kcat, confluent, kafkaPython, kafkaJS} {
+		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
+			test(t, c)
+		})
+	}
+}
+
+func TestClientsPublishWithEveryCodecAndResumeAsAGroup(t *testing.T) {
+	eachClient(t, func(t *testing.T, c kafkaClient) {
+		g := startGateway(t, "dev")
+		millrace(t, "topics", "create", "orders", "--partitions", "3", "--addr", g.Client)
+		to := target{addr: g.Kafka, topic: "orders"}
+		var sent []string
+		for _, codec := range c.codecs[1:] {
+			sent = append(sent, c.produce(t, to, codec)...)
+		}
+		require.ElementsMatch(t, sent, strings.Fields(millrace(t, "consume", "orders", "--from", "start", "--addr", g.Client)))
+		require.ElementsMatch(t, sent, c.consume(t, to, len(sent)))
+
+		later := c.produce(t, to, "none")
+		require.ElementsMatch(t, later, c.consume(t, to, len(later)), "the group resumes at its commits")
+	})
+}
+
+func TestClientsLogIn(t *testing.T) {
+	eachClient(t, func(t *testing.T, c kafkaClient) {
+		broker := startBroker(t, "--auth", "on")
+		token := millrace(t, "user", "token", "admin", "--addr", broker.Client, "--user", "admin", "--password-file", writeFile(t, password))
+		cert, key := certificate(t, "gateway")
+		plain := startGateway(t, "--addr", broker.Client).Kafka
+		encrypted := startGateway(t, "--addr", broker.Client, "--listen-cert", cert, "--listen-key", key).Kafka
+		for _, to := range []target{
+			{plain, "scram", "", "SCRAM-SHA-256", password},
+			{encrypted, "password", cert, "PLAIN", password},
+			{encrypted, "token", cert, "PLAIN", token},
+		} {
+			sent := c.produce(t, to, "none")
+			require.ElementsMatch(t, sent, c.consume(t, to, len(sent)), to.topic)
+		}
+	})
+}
+
+func TestClientsReportThatTransactionsAreRefused(t *testing.T) {
+	eachClient(t, func(t *testing.T, c kafkaClient) {
+		if !c.transactions {
+			t.Skip("the client has no transactions")
+		}
+		p := c.start(t, target{addr: startGateway(t, "dev").Kafka, topic: "orders"}, []string{"value"}, "transact")
+		require.NotZero(t, p.Wait(t))
+		t.Log(&p.Stderr)
+		require.Regexp(t, `(?i)transaction.*(support|authorization)|support.*transaction`, p.Stderr.String())
+	})
+}
+
+// The README's example: kcat publishes, a Python group reads, a Go worker takes the same messages as jobs, and the
+// API of the console shows their traces and the group's lag.
+func TestClientsShareMessagesWithAGoWorker(t *testing.T) {
+	t.Parallel()
+	g := startGateway(t, "dev")
+	to := target{addr: g.Kafka, topic: "orders"}
+	sent := kcat.produce(t, to, "none")
+	require.Equal(t, sent[:15], confluent.consume(t, to, 15))
+
+	c, err := client.Open(t.Context(), g.Client)
+	require.NoError(t, err)
+	defer c.Close()
+	q, err := c.Queue("orders", "workers")
+	require.NoError(t, err)
+	ctx, stop := context.WithTimeout(t.Context(), system.Patience)
+	defer stop()
+	var mu sync.Mutex
+	var jobs []string
+	require.NoError(t, q.Work(ctx, 4, func(_ context.Context, d *client.Delivery) error {
+		mu.Lock()
+		defer mu.Unlock()
+		if jobs = append(jobs, string(d.Value)); len(jobs) == len(sent) {
+			stop()
+		}
+		return nil
+	}))
+	require.ElementsMatch(t, sent, jobs)
+
+	_, trace := get(t, g.API, "/v1/topics/orders/trace?partition=0&offset=0")
+	for _, word := range []string{"published", "workers", "acked"} {
+		require.Contains(t, trace, word)
+	}
+	var group struct{ Lag int }
+	_, body := get(t, g.API, "/v1/groups/readers")
+	require.NoError(t, json.Unmarshal([]byte(body), &group))
+	require.Equal(t, 5, group.Lag, body)
+}

@@ -1,0 +1,108 @@
+package main
+
+import (
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/pem"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/internal/testenv/system"
+)
+
+const (
+	anyPort  = "127.0.0.1:0"
+	password = "the password of admin"
+)
+
+// process is a running broker or gateway, with the addresses of its port file.
+type process struct {
+	*system.Process
+	portFile                 string
+	Client, HTTP, API, Kafka string
+}
+
+func launch(t *testing.T, binary string, args ...string) *process {
+	p := &process{portFile: filepath.Join(t.TempDir(), "ports")}
+	p.Process = system.Start(t, exec.Command(binary, append(args, "--port-file", p.portFile)...))
+	t.Cleanup(func() {
+		if t.Failed() {
+			t.Logf("%s:\n%s", filepath.Base(binary), &p.Stderr)
+		}
+	})
+	return p
+}
+
+func (p *process) awaitReady(t *testing.T) *process {
+	require.True(t, p.ReadPorts(t, p.portFile, p), "%s", &p.Stderr)
+	return p
+}
+
+func startGateway(t *testing.T, args ...string) *process {
+	return launch(t, system.Gateway(t), append(args, "--kafka", anyPort)...).awaitReady(t)
+}
+
+// startBroker runs a broker that has the user admin, who counts only with --auth on.
+func startBroker(t *testing.T, flags ...string) *process {
+	dir := t.TempDir()
+	millrace(t, "user", "add", "admin", "--role", "admin", "--new-password", writeFile(t, password), "--data-dir", dir)
+	return launch(t, system.Binary(t), append([]string{"server", "--data-dir", dir, "--listen", anyPort, "--http", "off"}, flags...)...).awaitReady(t)
+}
+
+// millrace returns the output of a command that must succeed.
+func millrace(t *testing.T, args ...string) string {
+	t.Helper()
+	p := system.Start(t, exec.Command(system.Binary(t), args...))
+	require.Zero(t, p.Wait(t), "%s: %s", args, &p.Stderr)
+	return strings.TrimSpace(p.Stdout.String())
+}
+
+func writeFile(t *testing.T, text string) string {
+	name := filepath.Join(t.TempDir(), "file")
+	require.NoError(t, os.WriteFile(name, []byte(text), 0o600))
+	return name
+}
+
+// certificate returns the files of a self-signed certificate for 127.0.0.1.
+func certificate(t *testing.T, commonName string) (cert, key string) {
+	private, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	require.NoError(t, err)
+	template := &x509.Certificate{Subject: pkix.Name{CommonName: commonName}, IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}, DNSNames: []string{"127.0.0.1"},
+		NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(time.Hour), IsCA: true, BasicConstraintsValid: true}
+	der, err := x509.CreateCertificate(rand.Reader, template, template, private.Public(), private)
+	require.NoError(t, err)
+	keyDER, err := x509.MarshalPKCS8PrivateKey(private)
+	require.NoError(t, err)
+	file := func(kind string, der []byte) string {
+		return writeFile(t, string(pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der})))
+	}
+	return file("CERTIFICATE", der), file("PRIVATE KEY", keyDER)
+}
+
+func get(t *testing.T, addr, path string) (status int, body string) {
+	response, err := http.Get("http://" + addr + path)
+	require.NoError(t, err)
+	defer response.Body.Close()
+	text, err := io.ReadAll(response.Body)
+	require.NoError(t, err)
+	return response.StatusCode, string(text)
+}
+
+func await(t *testing.T, what string, done func() bool) {
+	t.Helper()
+	for deadline := time.Now().Add(system.Patience); !done(); time.Sleep(20 * time.Millisecond) {
+		require.True(t, time.Now().Before(deadline), "still waiting for %s", what)
+	}
+}

@@ -1,0 +1,43 @@
+"""confluent-kafka for clients_test.go, which describes the arguments and the environment."""
+import sys
+from os import environ as env
+
+from confluent_kafka import Consumer, KafkaException, Producer
+
+options = {"bootstrap.servers": env["ADDR"]}
+protocol = "ssl" if env["CA"] else "plaintext"
+if env["CA"]:
+    options["ssl.ca.location"] = env["CA"]
+if env["MECHANISM"]:
+    protocol = "sasl_" + protocol
+    options.update({"sasl.mechanism": env["MECHANISM"], "sasl.username": "admin", "sasl.password": env["SECRET"]})
+options["security.protocol"] = protocol
+
+
+def check(error, _message=None):
+    if error:
+        raise KafkaException(error)
+
+
+def produce(codec):
+    producer = Producer({**options, "compression.type": codec})
+    for value in sys.stdin.read().split():
+        producer.produce(env["TOPIC"], value, on_delivery=check)
+    producer.flush()
+
+
+def consume(count):
+    consumer = Consumer({**options, "group.id": "readers", "auto.offset.reset": "earliest"})
+    consumer.subscribe([env["TOPIC"]])
+    for _ in range(int(count)):
+        message = consumer.poll()
+        check(message.error())
+        print(message.value().decode())
+    consumer.close()
+
+
+def transact():
+    Producer({**options, "transactional.id": "t"}).init_transactions()
+
+
+globals()[sys.argv[1]](*sys.argv[2:])
