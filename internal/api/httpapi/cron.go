@@ -103,11 +103,11 @@ func listCron(a admin, in *listCronInput) (cronList, error) {
 		if err != nil {
 			return out, err
 		}
-		if len(out.Schedules) == int(in.Limit) || a.replyFull(size) {
+		if len(out.Schedules) == int(in.Limit) || a.share.ReplyFull(size) {
 			out.Next = out.Schedules[len(out.Schedules)-1].fields.Name
 			break
 		}
-		a.hold(s.content.size())
+		a.share.Hold(s.content.size())
 		out.Schedules, size = append(out.Schedules, s), size+s.content.size()
 	}
 	return out, nil

@@ -125,7 +125,7 @@ func listDeadLetters(a admin, in *listLettersInput) (deadLetterList, error) {
 	examined, scanned := 0, 0
 	err = a.examineLetters(&s, from, func(d *deadletter.Letter) error {
 		selected := s.selects(d)
-		if examined == a.maxLetters || scanned >= maxScanBytes || selected && (len(out.Letters) == int(in.Limit) || a.replyFull(size)) {
+		if examined == a.maxLetters || scanned >= maxScanBytes || selected && (len(out.Letters) == int(in.Limit) || a.share.ReplyFull(size)) {
 			return errPageFull
 		}
 		if last, examined, scanned = d.Address, examined+1, scanned+len(d.Record.Key)+len(d.Record.Value); !selected {

@@ -6,14 +6,13 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"io"
 	"net"
 	"net/http"
-	"os"
 	"strconv"
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/api/httplimit"
 	"github.com/millrace-mq/millrace/internal/broker/inproc"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -21,7 +20,6 @@ import (
 const (
 	maxRequestBytes = 1 << 20  // of a JSON body that holds no message
 	maxBatchBytes   = 16 << 20 // of a JSON body that holds messages
-	maxReplyBytes   = 8 << 20  // a response takes no further message beyond this size
 	maxWait         = 5 * time.Minute
 )
 
@@ -33,14 +31,18 @@ type exchange struct {
 
 	peer       *peer
 	credential *credential // nil with auth = off
-	reserved   int64       // bytes of the in-flight budget
-	holding    holding
+	share      httplimit.Share
+}
+
+func (s *Server) newExchange(w http.ResponseWriter, r *http.Request) *exchange {
+	return &exchange{Server: s, w: w, r: r, share: httplimit.Share{Budget: &s.budget, W: w, R: r}}
 }
 
 func (s *Server) exchange(rt *route, w http.ResponseWriter, r *http.Request) {
-	x := &exchange{Server: s, w: w, r: r, peer: r.Context().Value(peerKey{}).(*peer)}
-	defer x.endHolding()
-	defer func() { s.inflight.Add(-x.reserved) }()
+	x := s.newExchange(w, r)
+	x.peer = r.Context().Value(peerKey{}).(*peer)
+	x.share.Conn, x.share.Client.Addr = x.peer.conn, x.peer.addr.Addr()
+	defer x.share.End()
 	err := x.authorize(&rt.need)
 	if err == nil {
 		err = rt.serve(x)
@@ -48,84 +50,6 @@ func (s *Server) exchange(rt *route, w http.ResponseWriter, r *http.Request) {
 	if err != nil {
 		x.fail(err)
 	}
-}
-
-// charge takes n bytes of the in-flight budget until the request ends.
-func (x *exchange) charge(n int) {
-	x.reserved += int64(n)
-	x.inflight.Add(int64(n))
-}
-
-// overBudget reports whether bodies take too much memory. A request that is alone may exceed the budget.
-func (x *exchange) overBudget() bool {
-	used := x.inflight.Load()
-	return used > x.reserved && !x.roomForBodies(used)
-}
-
-// replyFull reports whether a response with size bytes of messages takes no further one.
-func (x *exchange) replyFull(size int) bool {
-	return size >= maxReplyBytes || size > 0 && !x.hold(0)
-}
-
-// reserve is charge that refuses the request if the budget is exhausted.
-func (x *exchange) reserve(n int) error {
-	if x.charge(n); !x.withinAllowance(n) && x.overBudget() {
-		return &protocol.Error{Code: protocol.Throttled, Detail: "bytes of HTTP bodies in memory", Actual: uint64(x.inflight.Load()),
-			Limit: uint64(x.options.InflightBytes), Setting: "limits.inflight_bytes"}
-	}
-	return nil
-}
-
-// transferTime is how long a client may take to send or receive n bytes.
-func transferTime(n int64) time.Duration { return ioTimeout + time.Duration(n/minRate)*time.Second }
-
-// readBody reads at most limit bytes. Memory grows with what arrives, not with what Content-Length announces.
-func (x *exchange) readBody(limit int64, setting string) ([]byte, error) {
-	size := x.r.ContentLength
-	if size == 0 {
-		return []byte{}, nil
-	}
-	if encoding := x.r.Header.Get("Content-Encoding"); encoding != "" && encoding != "identity" {
-		return nil, refuse(http.StatusUnsupportedMediaType, protocol.Unsupported, "Content-Encoding %.40q: send the body uncompressed", encoding)
-	}
-	if size > limit {
-		return nil, tooLarge("request body", size, limit, setting)
-	}
-	if size < 0 {
-		size = limit
-	}
-	if size >= minRate {
-		if err := http.NewResponseController(x.w).SetReadDeadline(time.Now().Add(transferTime(size))); err != nil {
-			return nil, err
-		}
-	}
-	var body []byte
-	for {
-		if len(body) == cap(body) {
-			grown := int(min(size+1, max(32<<10, 4*int64(len(body)))))
-			if err := x.reserve(grown); err != nil { // the smaller buffer stays charged: it is in memory until it is collected
-				return nil, err
-			}
-			body = append(make([]byte, 0, grown), body...)
-		}
-		n, err := x.r.Body.Read(body[len(body):cap(body)])
-		body = body[:len(body)+n]
-		switch {
-		case int64(len(body)) > limit:
-			return nil, tooLarge("request body", int64(len(body)), limit, setting)
-		case err == io.EOF:
-			return body, nil
-		case errors.Is(err, os.ErrDeadlineExceeded):
-			return nil, refuse(http.StatusRequestTimeout, protocol.Timeout, "the request body did not arrive in time: got %d bytes", len(body))
-		case err != nil:
-			return nil, badRequest("the request body ends after %d bytes: %v", len(body), err)
-		}
-	}
-}
-
-// allowWrite gives the client time to take n bytes.
-func (x *exchange) allowWrite(n int) {
-	_ = http.NewResponseController(x.w).SetWriteDeadline(time.Now().Add(transferTime(int64(n)))) // fails only on a closed connection, and then so does the write
 }
 
 // send writes a whole response.
@@ -141,9 +65,9 @@ func (x *exchange) sendText(status int, contentType []string, body *messageLines
 	if body.size() > 1024 { // net/http sets the length of short bodies
 		h.Set("Content-Length", strconv.Itoa(body.size()))
 	}
-	x.allowWrite(body.size())
+	x.share.AllowWrite(body.size())
 	x.w.WriteHeader(status)
-	err := x.writeBody(body)
+	err := x.share.WriteBody(body.size(), body.memory(), body.writeTo)
 	if err != nil {
 		x.options.Log.Debug("HTTP response not sent", "peer", x.r.RemoteAddr, "error", err)
 	}

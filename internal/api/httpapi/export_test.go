@@ -12,4 +12,4 @@ func Patterns() (list []string) {
 func (s *Server) ExamineAtMost(n int) { s.maxLetters, s.maxNames = n, n }
 
 // Outgoing is the memory that responses hold.
-func (s *Server) Outgoing() int64 { return s.outgoing.used.Load() }
+func (s *Server) Outgoing() int64 { return s.budget.Outgoing() }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/api/httplimit"
 	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -94,6 +95,9 @@ func problemOf(err error) *problem {
 	plain := *e
 	plain.Hint = ""
 	p := refuse(cmp.Or(statuses[e.Code], http.StatusInternalServerError), e.Code, "%s", cmp.Or(plain.Text(), e.Code.Error()))
+	if r, ok := errors.AsType[*httplimit.Refusal](err); ok {
+		p.Status, p.Title = r.Status, http.StatusText(r.Status)
+	}
 	p.Hint, p.Actual, p.Limit, p.Setting = e.Hint, e.Actual, e.Limit, e.Setting
 	if e.Code == protocol.OffsetOutOfRange || e.Code == protocol.Corrupt {
 		p.From, p.To = &plain.From, &plain.To

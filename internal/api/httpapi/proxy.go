@@ -1,8 +1,6 @@
 package httpapi
 
 import (
-	"net/http"
-	"net/url"
 	"strings"
 	"time"
 )
@@ -26,19 +24,4 @@ func (x *exchange) forwardedFor() string {
 	}
 	last := lines[len(lines)-1]
 	return strings.TrimSpace(last[strings.LastIndexByte(last, ',')+1:])
-}
-
-// sameOrigin reports whether the Origin header names the address to which the request was sent.
-//
-// A proxy may remove the port from Host. A page on another port of the same host must still be refused, so the
-// request then needs proof from the browser: Sec-Fetch-Site, or X-Requested-With where a browser does not send that,
-// as over plain HTTP. A page of another origin can set that header only after a preflight request, which is refused.
-func sameOrigin(r *http.Request, origin string) bool {
-	u, err := url.Parse(origin)
-	if err != nil || u.Host == "" {
-		return false
-	}
-	proven := r.Header.Get("Sec-Fetch-Site") == "same-origin" || r.Header.Get("X-Requested-With") != "" ||
-		r.Method == http.MethodGet && !isAPI(r) // the console's scripts, which are public
-	return strings.EqualFold(u.Host, r.Host) || proven && strings.EqualFold(strings.TrimSuffix(u.Host, ":"+u.Port()), r.Host)
 }

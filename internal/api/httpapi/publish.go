@@ -187,7 +187,7 @@ func publish(x *exchange, s *session, in *publishInput) (published, error) {
 		}
 		limit = int64(facts.MaxMessage)
 	}
-	if m.value, err = x.readBody(limit, "max_message_bytes"); err != nil {
+	if m.value, err = x.share.ReadBody(limit, "max_message_bytes"); err != nil {
 		return published{}, err
 	}
 	if err := m.identify(p.id); err != nil {
@@ -231,7 +231,7 @@ func parseLine(line []byte) (m client.Message, hasLane bool, err error) {
 // parseLines validates a JSON Lines body.
 func (p *publication) parseLines(x *exchange, body []byte) ([]outgoing, error) {
 	lines := min(max(bytes.Count(body, []byte{'\n'}), bytes.Count(body, []byte{'\r'}))+1, maxBatchLines)
-	if err := x.reserve(lines * lineOverhead); err != nil {
+	if err := x.share.Reserve(lines * lineOverhead); err != nil {
 		return nil, err
 	}
 	messages, number, size := make([]outgoing, 0, lines), 0, 0
@@ -244,7 +244,7 @@ func (p *publication) parseLines(x *exchange, body []byte) ([]outgoing, error) {
 			return nil, tooLarge("messages of a batch", maxBatchLines+1, maxBatchLines, "http_batch_messages")
 		}
 		if bytes.IndexByte(line, '\\') >= 0 || bytes.Contains(line, []byte(`_base64"`)) { // decoding copies it
-			if err := x.reserve(len(line)); err != nil {
+			if err := x.share.Reserve(len(line)); err != nil {
 				return nil, err
 			}
 		}
@@ -274,7 +274,7 @@ func (p *publication) parseLines(x *exchange, body []byte) ([]outgoing, error) {
 			return nil, onLine(number, tooLarge("messages of a batch with the key and headers of the query", int64(size), maxExpandedBytes, "http_batch"))
 		}
 		if len(parsed.Headers) > 0 || m.id != "" { // the line has its own copy of the query's headers
-			if err := x.reserve(len(m.headers)); err != nil {
+			if err := x.share.Reserve(len(m.headers)); err != nil {
 				return nil, err
 			}
 		}
@@ -505,7 +505,7 @@ func (p *publication) encode(x *exchange, sh *share, messages []outgoing, facts 
 			}
 			n, size = n+1, size+more
 		}
-		if err := x.reserve(size); err != nil {
+		if err := x.share.Reserve(size); err != nil {
 			return err
 		}
 		batch := protocol.Batch{Prelude: p.prelude}

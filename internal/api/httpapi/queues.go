@@ -255,7 +255,7 @@ func peek(a admin, in *peekInput) (queuedMessageList, error) {
 		}
 		from.Offset = 0
 		err := deadletter.ReadAt(a.ctx, a.Client, in.Topic, n, offsets, func(i int, r *client.Record) error {
-			if len(out.Messages) == int(in.Limit) || a.replyFull(size) {
+			if len(out.Messages) == int(in.Limit) || a.share.ReplyFull(size) {
 				return errPageFull
 			}
 			it := &items[i]

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/api/httplimit"
 	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/internal/base/plural"
 	"github.com/millrace-mq/millrace/protocol"
@@ -193,7 +194,7 @@ func (r *reader) poll(topic uint64) error {
 	err := r.scan(limit)
 	for err == nil && r.count == 0 && !r.more && r.in.Wait > 0 {
 		err = r.follow(timer.C, limit, func(expired bool) (bool, error) { return expired || r.count > 0 || r.more, nil })
-		if _, dropped := errors.AsType[noRoom](err); !dropped || r.count > 0 {
+		if _, dropped := errors.AsType[httplimit.NoRoom](err); !dropped || r.count > 0 {
 			break
 		}
 		err = r.scan(limit)
@@ -242,17 +243,17 @@ func (r *reader) subscribe(inboxOf func(slot int) *native.Inbox, to *protocol.Po
 
 // scan adds at most limit stored messages to the response. It waits for memory only for the first.
 func (r *reader) scan(limit int) error {
-	defer r.refund()
+	defer r.share.Refund()
 	for {
 		err := r.scanOnce(limit)
-		need, dropped := errors.AsType[noRoom](err)
+		need, dropped := errors.AsType[httplimit.NoRoom](err)
 		if !dropped {
 			return err
 		}
 		if r.more = true; r.count > 0 || r.out.size() > 0 {
 			return nil
 		}
-		if err := r.awaitRoom(r.r.Context(), need); err != nil {
+		if err := r.share.AwaitRoom(r.r.Context(), need); err != nil {
 			return err
 		}
 	}
@@ -266,9 +267,9 @@ func (r *reader) scanOnce(limit int) error {
 		to = r.in.To.at(r.now())
 	}
 	return native.Repeat(ctx, func() error {
-		intakes := make([]*intake, len(r.parts))
+		intakes := make([]*httplimit.Intake, len(r.parts))
 		for i := range intakes {
-			intakes[i] = r.newIntake()
+			intakes[i] = r.share.NewIntake()
 		}
 		subs, err := r.subscribe(func(slot int) *native.Inbox { return intakes[slot].Inbox }, &to, 0)
 		defer native.UnsubscribeAll(subs)
@@ -295,20 +296,20 @@ func (r *reader) scanOnce(limit int) error {
 
 // full reports whether the response takes nothing more. Each response makes progress, however large a message is.
 func (r *reader) full() bool {
-	return r.out.size() >= maxReplyBytes || r.scanned >= maxScanBytes || r.crowded
+	return r.out.size() >= httplimit.MaxReplyBytes || r.scanned >= maxScanBytes || r.crowded
 }
 
 // account brings the budget up to date with the response.
 func (r *reader) account() {
 	size := r.out.memory()
 	if size != r.counted {
-		r.crowded = !r.hold(size-r.counted) && r.count > 0 && size >= accountStep
+		r.crowded = !r.share.Hold(size-r.counted) && r.count > 0 && size >= accountStep
 		r.counted = size
 	}
 }
 
-func (r *reader) scanPart(ctx context.Context, s *native.Subscription, in *intake, p *readPart) error {
-	defer in.close()
+func (r *reader) scanPart(ctx context.Context, s *native.Subscription, in *httplimit.Intake, p *readPart) error {
+	defer in.Close()
 	credit := readCredit
 	if r.in.Key == nil && r.in.Contains == "" { // a short page needs little of the log
 		credit = min(credit, max(16, p.quota)<<10)
@@ -332,9 +333,9 @@ func (r *reader) scanPart(ctx context.Context, s *native.Subscription, in *intak
 
 // take adds the selected messages of a delivery to the response and advances the cursor. It stops where the
 // partition's quota or the response is exhausted.
-func (r *reader) take(in *intake, d *native.Delivery) error {
+func (r *reader) take(in *httplimit.Intake, d *native.Delivery) error {
 	defer r.account()
-	defer in.release(d)
+	defer in.Release(d)
 	if err := cmp.Or(d.Err, r.checkLogin()); err != nil {
 		return err
 	}
@@ -354,7 +355,7 @@ func (r *reader) take(in *intake, d *native.Delivery) error {
 			if record.Offset < p.next.Value || record.Offset >= p.end {
 				continue
 			}
-			if complete = p.quota > 0 && r.out.size() < maxReplyBytes && !r.crowded; !complete {
+			if complete = p.quota > 0 && r.out.size() < httplimit.MaxReplyBytes && !r.crowded; !complete {
 				p.quota = 0 // later deliveries must not move the cursor past this message
 				break
 			}
@@ -420,8 +421,8 @@ func (r *reader) follow(timer <-chan time.Time, limit int, step func(expired boo
 }
 
 func (r *reader) followOnce(timer <-chan time.Time, limit int, step func(expired bool) (bool, error)) error {
-	in := r.newIntake()
-	defer in.close()
+	in := r.share.NewIntake()
+	defer in.Close()
 	subs, err := r.subscribe(func(int) *native.Inbox { return in.Inbox }, nil, max(1, readCredit/len(r.parts)))
 	defer native.UnsubscribeAll(subs)
 	if err != nil {

@@ -42,7 +42,7 @@ type receiveResponse struct {
 	*exchange
 	queue   lease.Queue
 	size    int   // bytes
-	dropped error // noRoom: the messages are released, and leased again when there is room
+	dropped error // NoRoom: the messages are released, and leased again when there is room
 }
 
 func (r *receiveResponse) Encode(m lease.Message) withContent[leasedMessage] {
@@ -52,7 +52,7 @@ func (r *receiveResponse) Encode(m lease.Message) withContent[leasedMessage] {
 		message{r.queue.Topic, m.Receipt.Partition, m.Receipt.Offset, instant(m.Record.Timestamp), laneText(m.Lane)}}, content}
 }
 
-func (r *receiveResponse) Full() bool   { return r.dropped != nil || r.replyFull(r.size) }
+func (r *receiveResponse) Full() bool   { return r.dropped != nil || r.share.ReplyFull(r.size) }
 func (r *receiveResponse) Check() error { return cmp.Or(r.checkLogin(), r.dropped) }
 
 func (p queuePath) name() lease.Queue { return lease.Queue{Topic: p.Topic, Name: p.Queue} }
@@ -69,7 +69,7 @@ func receive(x *exchange, s *session, in *receiveInput) (received, error) {
 			if len(out.Messages) > 0 || err != nil && !native.Transient(err) {
 				return out, err
 			}
-			x.refund()
+			x.share.Refund()
 		}
 		dropped = true
 		return receiveUntil(x, s, in, until)

@@ -82,7 +82,7 @@ func newRoute[In, Out any](pattern, id string, need need, summary string, serve 
 		o(rt)
 	}
 	rt.serve = func(x *exchange) error {
-		defer x.returnAllowance(x.allowance())
+		x.share.Allowance = x.allowance()
 		var in In
 		if err := rt.decode(x, reflect.ValueOf(&in).Elem()); err != nil {
 			return err
@@ -108,7 +108,7 @@ func (rt *route) respond(x *exchange, out any) {
 	case sent, received: // the handler wrote the response
 		return
 	case noContent:
-		x.allowWrite(0)
+		x.share.AllowWrite(0)
 		x.w.WriteHeader(http.StatusNoContent)
 		return
 	case partial:
@@ -155,7 +155,7 @@ func (rt *route) decode(x *exchange, into reflect.Value) error {
 			if err = in.checkItems(items); err != nil {
 				break
 			}
-			if err := x.reserve(in.decodedSize(raw, items)); err != nil {
+			if err := x.share.Reserve(in.decodedSize(raw, items)); err != nil {
 				return err
 			}
 			if err = setJSON(field, raw); err == nil && field.Kind() == reflect.Map && field.Len() != items {
@@ -221,9 +221,9 @@ func (rt *route) parseBody(x *exchange) (recordjson.Object, error) {
 
 // readText is readBody for text, which may have a byte order mark and may then be UTF-16.
 func (x *exchange) readText(limit int64, setting string) ([]byte, error) {
-	body, err := x.readBody(limit, setting)
+	body, err := x.share.ReadBody(limit, setting)
 	if len(body) > 0 && body[0] >= 0xfe {
-		err = x.reserve(2 * len(body))
+		err = x.share.Reserve(2 * len(body))
 	}
 	if err != nil {
 		return nil, err

@@ -28,6 +28,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/guard"
 	"github.com/millrace-mq/millrace/broker/metrics"
+	"github.com/millrace-mq/millrace/internal/api/httplimit"
 	"github.com/millrace-mq/millrace/internal/api/lease"
 	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/internal/broker/inproc"
@@ -35,13 +36,8 @@ import (
 )
 
 const (
-	headerTimeout  = 10 * time.Second // to send the request line and headers
-	ioTimeout      = 30 * time.Second // to send a body or take a response, plus the time that its size needs at minRate
-	minRate        = 64 << 10         // bytes per second
-	idleTimeout    = 2 * time.Minute  // of a keep-alive connection
 	requestTimeout = 30 * time.Second // for the broker to answer
 	sweepInterval  = 10 * time.Second
-	maxHeaderBytes = 64 << 10
 )
 
 // Options configure the API. Only Serve is required.
@@ -82,19 +78,18 @@ type Server struct {
 	stopping context.Context // ends when waiting requests have to return
 	stop     context.CancelFunc
 
-	connections connections
+	connections httplimit.Connections
 	credentials credentials
 	throttle    throttle
 	sessions    *native.Sessions[sessionKey]
 	receiver    lease.Receiver
-	outgoing    responseBudget
+	budget      httplimit.Budget
 
-	inflight  atomic.Int64 // bytes
-	anonymous atomic.Int64 // of those, what requests without a credential have reserved
+	anonymous atomic.Int64 // bytes that requests without a credential have reserved
 
 	deadline atomic.Pointer[sharedDeadline]
 
-	running sync.WaitGroup // the accept loops, the sweeper and the HTTP connections
+	running sync.WaitGroup // the accept loops and the sweeper
 }
 
 // now is the broker's time. On a member it may differ from the machine's.
@@ -119,10 +114,10 @@ func Start(l net.Listener, o Options) *Server {
 	table := routes()
 	s.mux = s.newMux(table)
 	s.document = sync.OnceValues(func() ([]byte, error) { return openAPI(table, o.Version) })
-	s.http = &http.Server{Handler: http.HandlerFunc(s.serve), ReadHeaderTimeout: headerTimeout, ReadTimeout: ioTimeout, IdleTimeout: idleTimeout,
-		MaxHeaderBytes: maxHeaderBytes, ConnContext: withPeer, ConnState: s.track, Protocols: new(http.Protocols),
-		ErrorLog: slog.NewLogLogger(o.Log.Handler(), slog.LevelDebug)}
-	s.http.Protocols.SetHTTP1(true) // a peer is used by one request at a time
+	s.connections = httplimit.Connections{Limit: o.Connections, Strangers: o.Strangers, Setting: "limits.connections"}
+	s.budget = httplimit.Budget{Limit: o.InflightBytes, Setting: "limits.inflight_bytes", Stop: s.stopping.Done()}
+	s.http = httplimit.NewServer(http.HandlerFunc(s.serve), &s.connections, o.Log)
+	s.http.ConnContext = withPeer
 	if o.TLS != nil {
 		l = tls.NewListener(l, o.TLS)
 	}
@@ -150,6 +145,7 @@ func (s *Server) Shutdown(ctx context.Context) error {
 	err = errors.Join(err, s.http.Close(), s.broker.Close())
 	s.sessions.Close()
 	s.running.Wait()
+	s.connections.Wait()
 	return err
 }
 
@@ -192,14 +188,13 @@ func (s *Server) publishContext() context.Context {
 type peer struct {
 	conn          net.Conn
 	addr          netip.AddrPort
-	authorization string      // the last header that authenticated on this connection
-	forwarded     string      // for whom a proxy sent it
-	credential    *credential // what it proved
-	failed        bool        // a request did not authenticate. Behind a proxy that may be a guess, so authorization is not used again.
-	welcome       bool        // it is no stranger
-	client        clientKey   // for whom it counts, once it is welcome
-	allowance     int64       // the current request's part of credential.inflight
-	scratch       [96]byte    // for a short response
+	authorization string           // the last header that authenticated on this connection
+	forwarded     string           // for whom a proxy sent it
+	credential    *credential      // what it proved
+	failed        bool             // a request did not authenticate. Behind a proxy that may be a guess, so authorization is not used again.
+	welcome       bool             // it is no stranger
+	client        httplimit.Client // for whom it counts, once it is welcome
+	scratch       [96]byte         // for a short response
 }
 
 type peerKey struct{}
@@ -229,8 +224,9 @@ const (
 
 func (s *Server) serve(w http.ResponseWriter, r *http.Request) {
 	w.Header()["X-Content-Type-Options"] = noSniff
-	if err := cmp.Or(s.checkOrigin(r), checkPath(r)); err != nil {
-		(&exchange{Server: s, w: w, r: r}).fail(err)
+	origin := httplimit.Origin{Hosts: s.options.Hosts, Setting: "listen.api_hosts"}
+	if err := cmp.Or(origin.Check(r, r.Method == http.MethodGet && !isAPI(r)), checkPath(r)); err != nil {
+		s.newExchange(w, r).fail(err)
 		return
 	}
 	s.mux.ServeHTTP(w, r)
@@ -256,16 +252,16 @@ func (s *Server) newMux(table []*route) *http.ServeMux {
 		allow := strings.Join(methods, ", ")
 		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
 			w.Header().Set("Allow", allow)
-			(&exchange{Server: s, w: w, r: r}).fail(refuse(http.StatusMethodNotAllowed, protocol.BadRequest, "%s takes %s, not %.20s", pattern, allow, r.Method))
+			s.newExchange(w, r).fail(refuse(http.StatusMethodNotAllowed, protocol.BadRequest, "%s takes %s, not %.20s", pattern, allow, r.Method))
 		})
 	}
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
-		x := &exchange{Server: s, w: w, r: r}
+		x := s.newExchange(w, r)
 		if s.options.Console == nil || isAPI(r) {
 			x.fail(refuse(http.StatusNotFound, protocol.BadRequest, "no route for %.200q; GET /v1/openapi.json lists the routes", r.URL.Path))
 			return
 		}
-		x.allowWrite(0)
+		x.share.AllowWrite(0)
 		s.options.Console.ServeHTTP(w, r)
 	})
 	return mux

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/api/httplimit"
 	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -111,7 +112,7 @@ func (r *reader) stream(from protocol.Position) error {
 		} else {
 			err = r.follow(beat.C, streamLimit, r.streamStep)
 		}
-		if _, dropped := errors.AsType[noRoom](err); dropped {
+		if _, dropped := errors.AsType[httplimit.NoRoom](err); dropped {
 			r.more, err = true, nil
 		}
 	}

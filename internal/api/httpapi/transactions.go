@@ -132,7 +132,7 @@ func transact(x *exchange, s *session, source string, r txn.Request, raw atomicM
 	for _, m := range raw {
 		size += 2*len(m) + lineOverhead
 	}
-	if err := x.reserve(size); err != nil {
+	if err := x.share.Reserve(size); err != nil {
 		return err
 	}
 	messages, stored := make([]addressed, len(raw)), 0

@@ -1,0 +1,184 @@
+// Package httplimit has the guards that every HTTP listener shares: timeouts, the limit on connections, the checks of
+// Host and Origin, and the memory budget of request and response bodies.
+package httplimit
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"os"
+	"sync/atomic"
+	"time"
+
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+const (
+	headerTimeout  = 10 * time.Second // to send the request line and headers
+	ioTimeout      = 30 * time.Second // to send a body or take a response, plus the time that its size needs at minRate
+	minRate        = 64 << 10         // bytes per second
+	idleTimeout    = 2 * time.Minute  // of a keep-alive connection
+	maxHeaderBytes = 64 << 10
+
+	// MaxReplyBytes is the size beyond which a response takes no further message.
+	MaxReplyBytes = 8 << 20
+)
+
+// A client whose bodies fill the budget must not stop the others. Each credential therefore has a small allowance that
+// it may use although the budget is exhausted.
+const (
+	allowanceBytes = 256 << 10
+	allowanceTotal = 16 << 20 // by which all allowances together may exceed the budget
+)
+
+// NewServer returns a server with timeouts. It speaks only HTTP/1, so a connection has one request at a time.
+func NewServer(h http.Handler, all *Connections, log *slog.Logger) *http.Server {
+	s := &http.Server{Handler: h, ReadHeaderTimeout: headerTimeout, ReadTimeout: ioTimeout, IdleTimeout: idleTimeout,
+		MaxHeaderBytes: maxHeaderBytes, Protocols: new(http.Protocols), ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelDebug),
+		ConnState: func(c net.Conn, state http.ConnState) { all.track(c, state, log) }}
+	s.Protocols.SetHTTP1(true)
+	return s
+}
+
+// Refusal is an error whose HTTP status does not follow from its code.
+type Refusal struct {
+	Status int
+	Cause  protocol.Error
+}
+
+// Error describes the cause.
+func (r *Refusal) Error() string { return r.Cause.Error() }
+
+// Unwrap returns the cause.
+func (r *Refusal) Unwrap() error { return &r.Cause }
+
+func refuse(status int, code protocol.Code, format string, args ...any) *Refusal {
+	return &Refusal{status, protocol.Error{Code: code, Detail: fmt.Sprintf(format, args...)}}
+}
+
+func tooLarge(actual, limit int64, setting string) error {
+	return &protocol.Error{Code: protocol.TooLarge, Detail: "request body", Actual: uint64(actual), Limit: uint64(limit), Setting: setting}
+}
+
+// Budget is the memory for the bodies of all requests and responses of a listener.
+type Budget struct {
+	Limit   int64           // bytes
+	Setting string          // the name of Limit in errors
+	Stop    <-chan struct{} // ends waits for memory when it is closed
+
+	inflight atomic.Int64 // bytes of request bodies
+	outgoing responseBudget
+}
+
+// Share is one request's part of a Budget. The request ends it with End.
+type Share struct {
+	*Budget
+	W         http.ResponseWriter
+	R         *http.Request
+	Conn      net.Conn      // nil if the response is not accounted for
+	Client    Client        // does not change once the response holds memory
+	Allowance *atomic.Int64 // the bytes that the request's credential has reserved; nil = it has no allowance
+
+	reserved int64 // of inflight
+	allowed  int64 // of Allowance
+	holding  holding
+}
+
+// End returns everything that the request holds.
+func (x *Share) End() {
+	if x.allowed != 0 {
+		x.Allowance.Add(-x.allowed)
+	}
+	x.inflight.Add(-x.reserved)
+	x.endHolding()
+}
+
+// withinAllowance counts n more bytes for the request's credential, and reports whether its allowance covers them.
+func (x *Share) withinAllowance(n int) bool {
+	if x.Allowance == nil {
+		return false
+	}
+	x.allowed += int64(n)
+	return x.Allowance.Add(int64(n)) <= allowanceBytes && x.inflight.Load() <= x.Limit+allowanceTotal
+}
+
+// charge takes n bytes of the in-flight budget until the request ends.
+func (x *Share) charge(n int) {
+	x.reserved += int64(n)
+	x.inflight.Add(int64(n))
+}
+
+// overBudget reports whether bodies take too much memory. A request that is alone may exceed the budget.
+func (x *Share) overBudget() bool {
+	used := x.inflight.Load()
+	return used > x.reserved && !x.roomForBodies(used)
+}
+
+// ReplyFull reports whether a response with size bytes of messages takes no further one.
+func (x *Share) ReplyFull(size int) bool {
+	return size >= MaxReplyBytes || size > 0 && !x.Hold(0)
+}
+
+// Reserve is charge that refuses the request if the budget is exhausted.
+func (x *Share) Reserve(n int) error {
+	if x.charge(n); !x.withinAllowance(n) && x.overBudget() {
+		return &protocol.Error{Code: protocol.Throttled, Detail: "bytes of HTTP bodies in memory", Actual: uint64(x.inflight.Load()),
+			Limit: uint64(x.Limit), Setting: x.Setting}
+	}
+	return nil
+}
+
+// transferTime is how long a client may take to send or receive n bytes.
+func transferTime(n int64) time.Duration { return ioTimeout + time.Duration(n/minRate)*time.Second }
+
+// ReadBody reads at most limit bytes. Memory grows with what arrives, not with what Content-Length announces.
+func (x *Share) ReadBody(limit int64, setting string) ([]byte, error) {
+	size := x.R.ContentLength
+	if size == 0 {
+		return []byte{}, nil
+	}
+	if encoding := x.R.Header.Get("Content-Encoding"); encoding != "" && encoding != "identity" {
+		return nil, refuse(http.StatusUnsupportedMediaType, protocol.Unsupported, "Content-Encoding %.40q: send the body uncompressed", encoding)
+	}
+	if size > limit {
+		return nil, tooLarge(size, limit, setting)
+	}
+	if size < 0 {
+		size = limit
+	}
+	if size >= minRate {
+		if err := http.NewResponseController(x.W).SetReadDeadline(time.Now().Add(transferTime(size))); err != nil {
+			return nil, err
+		}
+	}
+	var body []byte
+	for {
+		if len(body) == cap(body) {
+			grown := int(min(size+1, max(32<<10, 4*int64(len(body)))))
+			if err := x.Reserve(grown); err != nil { // the smaller buffer stays charged: it is in memory until it is collected
+				return nil, err
+			}
+			body = append(make([]byte, 0, grown), body...)
+		}
+		n, err := x.R.Body.Read(body[len(body):cap(body)])
+		body = body[:len(body)+n]
+		switch {
+		case int64(len(body)) > limit:
+			return nil, tooLarge(int64(len(body)), limit, setting)
+		case err == io.EOF:
+			return body, nil
+		case errors.Is(err, os.ErrDeadlineExceeded):
+			return nil, refuse(http.StatusRequestTimeout, protocol.Timeout, "the request body did not arrive in time: got %d bytes", len(body))
+		case err != nil:
+			return nil, refuse(http.StatusBadRequest, protocol.BadRequest, "the request body ends after %d bytes: %v", len(body), err)
+		}
+	}
+}
+
+// AllowWrite gives the client time to take n bytes.
+func (x *Share) AllowWrite(n int) {
+	_ = http.NewResponseController(x.W).SetWriteDeadline(time.Now().Add(transferTime(int64(n)))) // fails only on a closed connection, and then so does the write
+}

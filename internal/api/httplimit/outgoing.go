@@ -1,0 +1,385 @@
+package httplimit
+
+import (
+	"context"
+	"io"
+	"net/http"
+	"net/netip"
+	"os"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+const (
+	smallResponse = 128 << 10 // bytes up to which responses have a part of the budget to themselves
+	roomTimeout   = 10 * time.Second
+
+	// A client is stalled if it takes less than stallBytes in stallTime.
+	stallBytes = 256 << 10
+	stallTime  = time.Second
+	stallCheck = stallTime / 8
+)
+
+// responseBudget accounts for the messages in responses, which share the budget with request bodies.
+//
+// The size of a message is known only when it has arrived. A request that finds no room therefore drops the message,
+// waits in AwaitRoom while it holds nothing, and reads the message again. Stalled clients are disconnected when
+// another request needs their memory.
+type responseBudget struct {
+	used atomic.Int64 // changed under mu
+
+	mu      sync.Mutex
+	small   int64 // of used, what responses up to smallResponse hold
+	clients map[Client]int64
+	writing map[*Share]struct{}
+	waiting []*Share  // oldest first
+	checked time.Time // for stalled clients
+}
+
+// Client tells clients apart, also behind a proxy.
+type Client struct {
+	User string
+	Addr netip.Addr
+}
+
+// holding is one response's part of the responseBudget.
+type holding struct {
+	// guarded by outgoing.mu
+	held    int64
+	prepaid int64 // of held, what AwaitRoom granted and no message uses yet
+	wanted  int64
+	granted chan struct{}
+	ended   bool // the request is over, or its client was disconnected
+
+	progress atomic.Int64 // when the write began or the client last completed stallBytes, in ns since 1970
+
+	// owned by the request's goroutine
+	active  bool // it may hold something
+	written int  // since progress
+}
+
+// NoRoom is the error of a request that dropped a message, which needs so many bytes.
+type NoRoom int64
+
+// Error describes the condition.
+func (NoRoom) Error() string { return "no memory for a message" }
+
+// adjust changes what the response holds; outgoing.mu is held.
+func (x *Share) adjust(n int64) {
+	o, h := &x.outgoing, &x.holding
+	if h.ended || n == 0 {
+		return
+	}
+	if h.held <= smallResponse {
+		o.small -= h.held
+	}
+	if h.held += n; h.held <= smallResponse {
+		o.small += h.held
+	}
+	o.used.Add(n)
+	if o.clients == nil {
+		o.clients = map[Client]int64{}
+	}
+	key := x.Client
+	if o.clients[key] += n; o.clients[key] == 0 {
+		delete(o.clients, key)
+	}
+}
+
+// roomForLarge reports whether responses hold less than their part of the budget: what request bodies leave, but at
+// least an eighth and at most half. The last message may exceed that, so that a message of any size can be read.
+func (s *Budget) roomForLarge() bool {
+	budget := s.Limit
+	return s.outgoing.used.Load() <= min(max(budget-s.inflight.Load(), budget/8), budget/2)
+}
+
+// fits reports whether the response may hold n more bytes; outgoing.mu is held.
+func (x *Share) fits(n int64) bool {
+	budget, held := x.Limit, x.holding.held-x.holding.prepaid
+	switch {
+	case x.holding.ended:
+		return false
+	case n <= x.holding.prepaid, held+n <= smallResponse && x.outgoing.small <= budget/8:
+		return true
+	}
+	return x.roomForLarge() && (held == 0 || held+n <= min(budget/8, 2*MaxReplyBytes))
+}
+
+// tryHold takes n bytes if they fit; outgoing.mu is held.
+func (x *Share) tryHold(n int64) bool {
+	if !x.fits(n) {
+		return false
+	}
+	paid := min(n, x.holding.prepaid)
+	x.holding.prepaid -= paid
+	x.adjust(n - paid)
+	return true
+}
+
+// HoldMessage takes the memory for one message of a response. The first message may fail with NoRoom; ReplyFull says
+// whether another may follow.
+func (x *Share) HoldMessage(size int) error {
+	x.outgoing.mu.Lock()
+	defer x.outgoing.mu.Unlock()
+	x.holding.active = true
+	switch {
+	case x.tryHold(int64(size)):
+	case x.holding.held > x.holding.prepaid:
+		x.adjust(int64(size))
+	default:
+		return NoRoom(size)
+	}
+	return nil
+}
+
+// Holding reports whether the response has asked for memory.
+func (x *Share) Holding() bool { return x.holding.active }
+
+// Outgoing is the memory that responses hold.
+func (s *Budget) Outgoing() int64 { return s.outgoing.used.Load() }
+
+// WriteBody writes a body of size bytes that is complete, and takes so much memory.
+func (x *Share) WriteBody(size, memory int, write func(io.Writer) error) error {
+	if size <= 4<<10 || x.Conn == nil { // as much as net/http buffers for any connection
+		return write(x.W)
+	}
+	x.outgoing.mu.Lock()
+	x.adjust(int64(memory) - x.holding.held) // the body replaces the messages that it was made from
+	x.holding.active, x.holding.prepaid = true, 0
+	x.outgoing.mu.Unlock()
+	return x.Transmit(write)
+}
+
+// endHolding returns everything, at the end of the request.
+func (x *Share) endHolding() {
+	if !x.holding.active {
+		return
+	}
+	x.outgoing.mu.Lock()
+	defer x.outgoing.mu.Unlock()
+	x.adjust(-x.holding.held)
+	x.holding.ended = true
+	x.grant()
+}
+
+// Hold takes n bytes that are in memory already, or returns them if n is negative. It reports whether more would fit.
+func (x *Share) Hold(n int) (more bool) {
+	x.outgoing.mu.Lock()
+	defer x.outgoing.mu.Unlock()
+	x.holding.active = true
+	if x.adjust(int64(n)); n < 0 {
+		x.grant()
+	}
+	return x.fits(1)
+}
+
+// Refund returns what AwaitRoom granted and no message has used.
+func (x *Share) Refund() {
+	x.outgoing.mu.Lock()
+	defer x.outgoing.mu.Unlock()
+	x.adjust(-x.holding.prepaid)
+	x.holding.prepaid, x.holding.wanted = 0, 0
+	x.grant()
+}
+
+// grant gives room to waiting requests; outgoing.mu is held. The client that holds least comes first. Among equals
+// the newest request does, because it would otherwise wait for each stalled one before it to be found out.
+func (s *Budget) grant() {
+	o := &s.outgoing
+	for len(o.waiting) > 0 {
+		next, least := -1, int64(0)
+		large := s.roomForLarge()
+		for i, x := range o.waiting {
+			if !large && x.holding.wanted > smallResponse || !x.fits(x.holding.wanted) {
+				continue
+			}
+			if held := o.clients[x.Client]; next < 0 || held <= least {
+				next, least = i, held
+			}
+		}
+		if next < 0 {
+			return
+		}
+		x := o.waiting[next]
+		o.waiting = slices.Delete(o.waiting, next, next+1)
+		x.adjust(x.holding.wanted)
+		x.holding.prepaid = x.holding.wanted
+		close(x.holding.granted)
+	}
+}
+
+// AwaitRoom waits until the request, which must hold no message, has been granted what it lacked.
+func (x *Share) AwaitRoom(ctx context.Context, need NoRoom) (err error) {
+	o, h := &x.outgoing, &x.holding
+	o.mu.Lock()
+	x.adjust(-h.held)
+	h.active, h.prepaid, h.wanted, h.granted = true, 0, max(h.wanted, int64(need)), make(chan struct{})
+	o.waiting = append(o.waiting, x)
+	x.grant()
+	o.mu.Unlock()
+	check, timeout := time.NewTicker(stallCheck), time.NewTimer(roomTimeout)
+	defer check.Stop()
+	defer timeout.Stop()
+	for err == nil {
+		select {
+		case <-h.granted:
+			return nil
+		case <-check.C:
+			x.evictStalled()
+		case <-timeout.C:
+			err = &protocol.Error{Code: protocol.Throttled, Detail: "bytes of HTTP bodies and responses in memory",
+				Actual: uint64(x.inflight.Load() + o.used.Load() + int64(need)), Limit: uint64(x.Limit), Setting: x.Setting}
+		case <-x.Stop:
+			err = &protocol.Error{Code: protocol.ShuttingDown, Detail: "the broker is stopping"}
+		case <-ctx.Done():
+			err = ctx.Err()
+		}
+	}
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.waiting = slices.DeleteFunc(o.waiting, func(other *Share) bool { return other == x })
+	return err
+}
+
+// evictStalled disconnects the stalled clients and passes their memory on.
+func (s *Budget) evictStalled() {
+	o, now := &s.outgoing, time.Now()
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if now.Sub(o.checked) < stallCheck {
+		return
+	}
+	o.checked = now
+	for x := range o.writing {
+		if now.Sub(time.Unix(0, x.holding.progress.Load())) >= stallTime {
+			_ = x.Conn.SetWriteDeadline(now) // fails only on a closed connection, and then so does the write
+			x.adjust(-x.holding.held)
+			x.holding.ended = true
+			delete(o.writing, x)
+		}
+	}
+	s.grant()
+}
+
+// roomForBodies reports whether request bodies of that many bytes fit beside the responses, if necessary after
+// disconnecting stalled clients. Half of the budget always belongs to bodies.
+func (s *Budget) roomForBodies(n int64) bool {
+	budget := s.Limit
+	fit := func() bool { return n+min(s.outgoing.used.Load(), budget/2) <= budget }
+	if n <= budget && !fit() {
+		s.evictStalled()
+	}
+	return fit()
+}
+
+// Transmit writes part of a response and flushes it, after AllowWrite. Meanwhile a stalled client can be disconnected.
+func (x *Share) Transmit(write func(io.Writer) error) error {
+	o, h := &x.outgoing, &x.holding
+	h.written = 0
+	h.progress.Store(time.Now().UnixNano())
+	o.mu.Lock()
+	if o.writing == nil {
+		o.writing = map[*Share]struct{}{}
+	}
+	if h.held > 0 {
+		o.writing[x] = struct{}{}
+	}
+	o.mu.Unlock()
+	err := write(pacedWriter{x})
+	if err == nil {
+		err = http.NewResponseController(x.W).Flush()
+	}
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if delete(o.writing, x); h.ended {
+		return os.ErrDeadlineExceeded
+	}
+	return err
+}
+
+// pacedWriter writes to the client and records its progress.
+type pacedWriter struct{ x *Share }
+
+// Write writes p in pieces.
+func (w pacedWriter) Write(p []byte) (total int, err error) {
+	h := &w.x.holding
+	for total < len(p) && err == nil {
+		var n int
+		n, err = w.x.W.Write(p[total:min(len(p), total+stallBytes-h.written)])
+		if total, h.written = total+n, h.written+n; h.written == stallBytes {
+			h.written = 0
+			h.progress.Store(time.Now().UnixNano())
+		}
+	}
+	return total, err
+}
+
+// Intake is an inbox whose deliveries count as outgoing. From the first one that does not fit, it replaces each with
+// a NoRoom error.
+type Intake struct {
+	*native.Inbox
+	x *Share
+
+	// guarded by outgoing.mu
+	held   int64
+	closed bool
+}
+
+// NewIntake returns an empty inbox. The caller closes it.
+func (x *Share) NewIntake() *Intake {
+	in := &Intake{Inbox: native.NewInbox(), x: x}
+	in.Admit, x.holding.active = in.admit, true
+	return in
+}
+
+// deliveryCost is the memory that a delivery needs while its messages are taken.
+func deliveryCost(d *native.Delivery) int64 {
+	largest := 0
+	for rest := d.Frames; len(rest) >= protocol.HeaderSize; {
+		f := protocol.Frame(rest[:min(len(rest), int(protocol.HeaderOf(rest).FrameSize()))])
+		if uint64(len(f)) > protocol.HeaderSize+uint64(f.Header().KeySize())+1 && f.Compressed() { // it is not verified yet
+			largest = max(largest, f.DecompressedSize())
+		}
+		rest = rest[len(f):]
+	}
+	return int64(len(d.Frames) + largest)
+}
+
+func (in *Intake) admit(d *native.Delivery) {
+	cost := deliveryCost(d)
+	in.x.outgoing.mu.Lock()
+	defer in.x.outgoing.mu.Unlock()
+	if in.closed = in.closed || cost > 0 && !in.x.tryHold(cost); !in.closed {
+		in.held += cost
+	} else if d.Err == nil {
+		d.Frames, d.Err = nil, NoRoom(cost)
+	}
+}
+
+// Release returns the memory of a delivery that has been taken.
+func (in *Intake) Release(d *native.Delivery) {
+	cost := deliveryCost(d)
+	in.x.outgoing.mu.Lock()
+	defer in.x.outgoing.mu.Unlock()
+	in.x.adjust(-cost)
+	in.held, d.Frames = in.held-cost, nil
+	in.x.grant()
+}
+
+// Close drops the remaining deliveries, and those that are still to come.
+func (in *Intake) Close() {
+	in.x.outgoing.mu.Lock()
+	in.closed = true
+	if in.held > 0 {
+		in.x.adjust(-in.held)
+		in.held = 0
+		in.x.grant()
+	}
+	in.x.outgoing.mu.Unlock()
+	in.Take()
+}
