@@ -37,7 +37,7 @@ func (m *PoolSubscribe) Decode(src []byte) error {
 // Errors: BadRequest, and those of QueueSubscribe.Check.
 func (m *PoolSubscribe) Check() error {
 	if m.Credit != 0 || m.Flags&QueueAscending != 0 {
-		return &Error{Code: BadRequest, Detail: fmt.Sprintf("POOL_SUBSCRIBE takes no credit and no flag but noCreate and detached: credit %d, flags 0x%04x", m.Credit, m.Flags)}
+		return &Error{Code: BadRequest, Detail: fmt.Sprintf("POOL_SUBSCRIBE takes neither credit nor the flag ascending: credit %d, flags 0x%04x", m.Credit, m.Flags)}
 	}
 	return m.QueueSubscribe.Check()
 }

@@ -62,6 +62,22 @@ func (q *Queue) Settle(consumer uint64, it *protocol.SettleItem, now int64, rec 
 	return nil
 }
 
+// AckUnleased acks the message at offset if it is ready or retrying, and reports whether it was.
+func (q *Queue) AckUnleased(offset uint64, now int64, rec *protocol.SettleRecord) bool {
+	if offset >= q.end {
+		return false
+	}
+	found := q.gather(offset, offset+1, stateReady|statePause)
+	if len(found) == 0 {
+		return false
+	}
+	s := protocol.Settled{Verb: protocol.SettledAcked, Base: offset, Records: 1, Attempts: found[0].attempts, At: uint64(now)}
+	rec.Generation = q.generation
+	q.change(&s)
+	note(rec, &s)
+	return true
+}
+
 // LeasedAt is when a lease was granted, ns; 0 when it is not known any more.
 func (q *Queue) LeasedAt(lease uint64) int64 {
 	if h := q.leases[lease]; h != nil {

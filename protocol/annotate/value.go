@@ -111,6 +111,8 @@ var Values = []ValueSpec{
 	{"queue flags", true, uint64(protocol.QueueNoCreate), "noCreate", "a missing subscription is an error"},
 	{"queue flags", true, uint64(protocol.QueueAscending), "ascending", "with noCreate: one pass in offset order over what is ready, from the offset that the subscriptionspec names; ordered subscriptions ignore it"},
 	{"queue flags", true, uint64(protocol.QueueDetached), "detached", "each message has its own lease, which lasts until its deadline after the subscription ends; without a pool, an empty DELIVER with the flag end says that nothing is ready"},
+	{"queue flags", true, uint64(protocol.QueueOwnVisibility), "ownVisibility", "with noCreate: the visibility in the subscriptionspec is the length of this consumer's leases"},
+	{"queue flags", true, uint64(protocol.QueueLateAcks), "lateAcks", "the ack of one message whose lease has ended settles it if it is ready or retrying; the response's item count is the low 32 bits of the topic's id"},
 	{"schedule flags", true, uint64(protocol.ScheduleCountsOnly), "countsOnly", "no items"},
 	{"subscription kind", false, uint64(protocol.KindGroup), "group", "competing workers"},
 	{"subscription kind", false, uint64(protocol.KindSubscriber), "subscriber", "one receiver with its own copy, shared by its connections"},

@@ -37,6 +37,8 @@ type collector struct {
 	visibility time.Duration // the queue's setting
 
 	taken   []Receipt
+	since   time.Time // when the first of them arrived
+	renew   bool      // some do not have the requested visibility yet
 	surplus []span
 	only    *part // is being asked for a last attempt
 	closed  bool  // the response takes nothing more
@@ -50,6 +52,7 @@ type part struct {
 	led    bool // it has a leader that this node reaches
 	opened bool
 	sub    *native.Subscription // nil if it is not opened, or opening failed
+	origin Origin
 
 	lanes   laneSet // as reported, or a hint until it is opened
 	unknown bool    // it may have messages, of any lane
@@ -200,7 +203,10 @@ func (c *collector) open(ctx context.Context, match func(*part) bool) (some bool
 	native.InParallel(len(list), native.SubscribeShare, func(i int) {
 		p, m := list[i], protocol.PoolSubscribe{Lease: math.MaxUint64} // it gives nothing back
 		m.Consumer, m.Holder = c.consumer, c.Holder
-		p.sub, replies[i], errs[i] = join(ctx, c.session, c.Queue, p.number, c.inbox, protocol.OpPoolSubscribe, m)
+		p.sub, replies[i], errs[i] = join(ctx, c.session, c.Queue, p.number, c.inbox, protocol.OpPoolSubscribe, c.withOptions(m))
+		if c.LateAcks && errs[i] == nil {
+			p.origin = originOf(p.sub, replies[i])
+		}
 		if p.standing = errors.Is(errs[i], protocol.BadRequest); p.standing {
 			p.sub, replies[i], errs[i] = join(ctx, c.session, c.Queue, p.number, c.inbox, protocol.OpQueueSubscribe, m)
 		}
@@ -223,6 +229,28 @@ func (c *collector) open(ctx context.Context, match func(*part) bool) (some bool
 		return true, err
 	}
 	return true, c.await(ctx)
+}
+
+// withOptions adds the parts of the request that a leader of version 0.2.0 refuses.
+func (c *collector) withOptions(m protocol.PoolSubscribe) protocol.PoolSubscribe {
+	if c.LateAcks {
+		m.Flags |= protocol.QueueLateAcks
+	}
+	if c.ownVisibility() {
+		m.Flags |= protocol.QueueOwnVisibility
+		m.Spec.Settings = protocol.SubscriptionSettings{{ID: protocol.SettingVisibility, Value: uint64(c.millis())}}
+	}
+	return m
+}
+
+// millis is the requested visibility, rounded up.
+func (c *collector) millis() uint32 {
+	return uint32((c.Visibility + time.Millisecond - 1) / time.Millisecond)
+}
+
+// ownVisibility reports whether a visibility was requested that a subscription can carry. A shorter one takes an extend.
+func (c *collector) ownVisibility() bool {
+	return uint64(c.millis()) >= protocol.SettingVisibility.Spec().Min
 }
 
 // ofOnePartition reports whether the other partitions of a queue may work in spite of an error.
@@ -313,7 +341,11 @@ func (c *collector) takeGrants(p *part, d *native.Delivery) {
 			record := &records.Record
 			for room() && grants[0].Base >= record.Offset && grants[0].Base < record.Offset+uint64(record.Span) {
 				g := &grants[0]
-				receipt := Receipt{p.number, c.consumer, g.Lease, g.Base}
+				receipt := Receipt{p.number, c.consumer, g.Lease, g.Base, p.origin}
+				if len(c.taken) == 0 {
+					c.since = time.Now()
+				}
+				c.renew = c.renew || c.Visibility != 0 && (p.standing || !c.ownVisibility())
 				c.encode(Message{receipt, g.Attempt, prelude.EffectiveLane(), record})
 				c.taken, c.closed = append(c.taken, receipt), c.only != nil
 				if g.Base, g.Records = g.Base+1, g.Records-1; g.Records == 0 {
@@ -328,13 +360,15 @@ func (c *collector) takeGrants(p *part, d *native.Delivery) {
 		return
 	}
 	for _, g := range grants {
-		c.surplus = append(c.surplus, span{Receipt{p.number, c.consumer, g.Lease, g.Base}, g.Records})
+		c.surplus = append(c.surplus, span{Receipt{p.number, c.consumer, g.Lease, g.Base, Origin{}}, g.Records})
 		c.closed = true
 	}
 }
 
 // reclaim has a partition give back what it leased after the last grant that arrived, which counts no attempt.
-func (c *collector) reclaim(ctx context.Context, p *part) {
+func (c *collector) reclaim(request context.Context, p *part) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(request), brokerTimeout)
+	defer cancel()
 	m := protocol.PoolSubscribe{Lease: p.arrived.Lease, Offset: p.arrived.Offset}
 	m.Consumer, m.Holder = c.consumer, c.Holder
 	sub, _, err := join(ctx, c.session, c.Queue, p.number, native.NewInbox(), protocol.OpPoolSubscribe, m)

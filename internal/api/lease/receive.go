@@ -13,6 +13,7 @@ import (
 	"errors"
 	"log/slog"
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/api/native"
@@ -21,6 +22,9 @@ import (
 
 // brokerTimeout is how long the broker has for one step of a receive.
 const brokerTimeout = 30 * time.Second
+
+// slack is the share of a lease, as a divisor, that may pass before a receive returns it without renewing it.
+const slack = 10
 
 // Queue names a subscription.
 type Queue struct{ Topic, Name string }
@@ -39,6 +43,7 @@ type Request struct {
 	Visibility time.Duration   // 0 = the queue's setting
 	Holder     string          // the worker's name in traces and dead letters
 	Create     bool            // create a missing queue and topic
+	LateAcks   bool            // the receipts are for AckLate
 	Stop       <-chan struct{} // ends the wait early when it is closed
 }
 
@@ -111,7 +116,7 @@ func create(ctx context.Context, s *native.Session, q Queue) error {
 	return err
 }
 
-// finish ends the subscriptions, applies the visibility and releases the surplus. It returns an error or nil for each
+// finish ends the subscriptions, releases the surplus and renews leases that have aged. It returns an error or nil for each
 // message that was taken; if there are none to answer with, it returns only err or the reason for that.
 func (c *collector) finish(request context.Context, err error, check func() error) ([]error, error) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(request), brokerTimeout)
@@ -128,24 +133,50 @@ func (c *collector) finish(request context.Context, err error, check func() erro
 	if c.take(c.inbox.Take()); c.turns != nil {
 		c.turns.end(c.parts)
 	}
-	taken, gone := spans(c.taken), cmp.Or(request.Err(), check())
-	errs := make([]error, len(taken))
-	if gone == nil && c.Visibility != 0 {
-		millis := uint32((c.Visibility + time.Millisecond - 1) / time.Millisecond)
-		errs = settle(ctx, c.session, c.Queue, taken, protocol.SettleItem{Verb: protocol.SettleExtend, Millis: millis})
+	if gone := cmp.Or(request.Err(), check()); gone != nil {
+		c.surplus, c.taken, err = append(c.surplus, spans(c.taken)...), nil, gone
 	}
-	for i := range c.parts { // after the visibility is set, because this may wait for a new leader
-		if p := &c.parts[i]; p.cut {
-			c.reclaim(ctx, p)
-		}
+	if len(c.taken) == 0 {
+		c.giveBack(request)
+		return nil, err
 	}
-	if gone = cmp.Or(gone, request.Err()); gone != nil {
-		c.surplus, taken, err = append(c.surplus, taken...), nil, gone
+	spare := cmp.Or(c.Visibility, c.visibility) / slack
+	c.giveBackWithin(request, min(spare, time.Second))
+	errs := make([]error, len(c.taken))
+	if c.renew || time.Since(c.since) >= spare {
+		errs = Settle(ctx, c.session, c.Queue, c.taken, protocol.SettleItem{Verb: protocol.SettleExtend, Millis: c.millis()})
 	}
-	if c.all.release(request, c.session, c.Queue, c.surplus); len(taken) == 0 {
+	if err := request.Err(); err != nil {
+		c.all.Release(request, c.session, c.Queue, c.taken)
 		return nil, err
 	}
 	return errs, nil
+}
+
+// giveBack releases what was leased and is not in the response. It may wait for a new leader.
+func (c *collector) giveBack(request context.Context) {
+	c.all.release(request, c.session, c.Queue, c.surplus)
+	for i := range c.parts {
+		if p := &c.parts[i]; p.cut {
+			c.reclaim(request, p)
+		}
+	}
+}
+
+// giveBackWithin lets giveBack continue in the background after limit, because the response's leases are running.
+func (c *collector) giveBackWithin(request context.Context, limit time.Duration) {
+	if len(c.surplus) == 0 && !slices.ContainsFunc(c.parts, func(p part) bool { return p.cut }) {
+		return
+	}
+	done := make(chan struct{})
+	c.session.Go(func() {
+		defer close(done)
+		c.giveBack(request)
+	})
+	select {
+	case <-done:
+	case <-time.After(limit):
+	}
 }
 
 // Release gives back the messages of a response that could not be sent, which counts no attempt. It also works after

@@ -21,7 +21,17 @@ type Receipt struct {
 	Consumer  uint64
 	Lease     uint64
 	Offset    uint64
+	Origin    Origin // zero unless the receive asked for LateAcks
 }
+
+// Origin identifies the log and the queue in which an offset names a message, after its lease has ended too.
+type Origin struct{ Topic, Generation, Epoch uint32 }
+
+// The lengths of a receipt in bytes, with its checksum.
+const (
+	plainReceipt = 32
+	lateReceipt  = plainReceipt + 12
+)
 
 // checksum binds a receipt to its queue and detects copying errors.
 func (q Queue) checksum(fields []byte) uint32 {
@@ -30,9 +40,14 @@ func (q Queue) checksum(fields []byte) uint32 {
 
 // Encode returns the receipt as text.
 func (r Receipt) Encode(q Queue) string {
-	b := binary.BigEndian.AppendUint32(make([]byte, 0, 32), r.Partition)
+	b := binary.BigEndian.AppendUint32(make([]byte, 0, lateReceipt), r.Partition)
 	for _, n := range [...]uint64{r.Consumer, r.Lease, r.Offset} {
 		b = binary.BigEndian.AppendUint64(b, n)
+	}
+	if r.Origin != (Origin{}) {
+		for _, n := range [...]uint32{r.Origin.Topic, r.Origin.Generation, r.Origin.Epoch} {
+			b = binary.BigEndian.AppendUint32(b, n)
+		}
 	}
 	return base64.RawURLEncoding.EncodeToString(binary.BigEndian.AppendUint32(b, q.checksum(b)))
 }
@@ -40,10 +55,15 @@ func (r Receipt) Encode(q Queue) string {
 // DecodeReceipt is the reverse of Encode. ok is false if text is no receipt of q.
 func DecodeReceipt(q Queue, text string) (r Receipt, ok bool) {
 	b, err := base64.RawURLEncoding.Strict().DecodeString(text)
-	if err != nil || len(b) != 32 || binary.BigEndian.Uint32(b[28:]) != q.checksum(b[:28]) {
+	u32, u64 := binary.BigEndian.Uint32, binary.BigEndian.Uint64
+	if n := len(b); err != nil || n != plainReceipt && n != lateReceipt || u32(b[n-4:]) != q.checksum(b[:n-4]) {
 		return r, false
 	}
-	return Receipt{binary.BigEndian.Uint32(b), binary.BigEndian.Uint64(b[4:]), binary.BigEndian.Uint64(b[12:]), binary.BigEndian.Uint64(b[20:])}, true
+	r = Receipt{Partition: u32(b), Consumer: u64(b[4:]), Lease: u64(b[12:]), Offset: u64(b[20:])}
+	if len(b) == lateReceipt {
+		r.Origin = Origin{u32(b[28:]), u32(b[32:]), u32(b[36:])}
+	}
+	return r, true
 }
 
 // span is consecutive messages of one lease, from the receipt's offset on.
@@ -52,9 +72,11 @@ type span struct {
 	records uint32
 }
 
+// spans omits the origins, so that only the leases count.
 func spans(receipts []Receipt) []span {
 	list := make([]span, len(receipts))
 	for i, r := range receipts {
+		r.Origin = Origin{}
 		list[i] = span{r, 1}
 	}
 	return list
@@ -66,11 +88,11 @@ func Settle(ctx context.Context, s *native.Session, q Queue, receipts []Receipt,
 }
 
 func settle(ctx context.Context, s *native.Session, q Queue, list []span, how protocol.SettleItem) []error {
-	var groups [][]int // indexes with the same partition and consumer, as many as fit one request
+	var groups [][]int // indexes with the same partition, consumer and origin, as many as fit one request
 	open := map[Receipt]int{}
 	fit := min(protocol.MaxSettleItems, (protocol.MaxControlFrame-1024)/(32+len(how.Reason)))
 	for i, one := range list {
-		key := Receipt{Partition: one.Partition, Consumer: one.Consumer}
+		key := Receipt{Partition: one.Partition, Consumer: one.Consumer, Origin: one.Origin}
 		g, ok := open[key]
 		if !ok || len(groups[g]) == fit {
 			g, open[key], groups = len(groups), len(groups), append(groups, nil)
@@ -125,20 +147,44 @@ func settleGroup(ctx context.Context, s *native.Session, q Queue, list []span, g
 	}
 }
 
-// settleAs subscribes as the receipt's consumer, without credit, for one SETTLE.
+// AckLate acks the message of each receipt, even after its lease has ended, provided that the receive asked for
+// LateAcks and the message is ready or retrying. If it is settled or leased again, the error is LEASE_LOST.
+func AckLate(ctx context.Context, s *native.Session, q Queue, receipts []Receipt) []error {
+	list := spans(receipts)
+	for i := range list {
+		list[i].Origin = receipts[i].Origin
+	}
+	return settle(ctx, s, q, list, protocol.SettleItem{Verb: protocol.SettleAck})
+}
+
+// settleAs subscribes as the receipt's consumer, without credit, for one SETTLE. It asks for late acks if the receipt
+// has an origin and the partition still has the same.
 func settleAs(ctx context.Context, s *native.Session, q Queue, as Receipt, items []protocol.SettleItem, reply *protocol.SettleReply) error {
 	m := protocol.PoolSubscribe{QueueSubscribe: protocol.QueueSubscribe{Consumer: as.Consumer}}
-	sub, _, err := join(ctx, s, q, as.Partition, native.NewInbox(), protocol.OpQueueSubscribe, m)
+	late := as.Origin != Origin{}
+	if late {
+		m.Flags = protocol.QueueLateAcks
+	}
+	sub, joined, err := join(ctx, s, q, as.Partition, native.NewInbox(), protocol.OpQueueSubscribe, m)
 	defer native.UnsubscribeAll([]*native.Subscription{sub})
-	if err != nil {
+	switch {
+	case late && (err == nil && originOf(sub, joined) != as.Origin || errors.Is(err, protocol.Unsupported)):
+		as.Origin = Origin{}
+		return settleAs(ctx, s, q, as, items, reply)
+	case err != nil:
 		return err
 	}
 	return sub.Settle(ctx, items, reply)
 }
 
+// originOf reads the response to a subscription with protocol.QueueLateAcks.
+func originOf(sub *native.Subscription, reply protocol.QueueSubscribeReply) Origin {
+	return Origin{sub.Items, reply.Generation, reply.Epoch}
+}
+
 // join subscribes to one partition of a queue as a detached consumer, with QUEUE_SUBSCRIBE or POOL_SUBSCRIBE.
 func join(ctx context.Context, s *native.Session, q Queue, partition uint32, in *native.Inbox, op protocol.Opcode, m protocol.PoolSubscribe) (sub *native.Subscription, reply protocol.QueueSubscribeReply, err error) {
-	m.Flags, m.Spec.Name = protocol.QueueNoCreate|protocol.QueueDetached, q.Name
+	m.Flags, m.Spec.Name = m.Flags|protocol.QueueNoCreate|protocol.QueueDetached, q.Name
 	build := func(id uint32) native.Message {
 		if m.Subscription = id; op == protocol.OpPoolSubscribe {
 			return &m

@@ -106,6 +106,15 @@ func (all *Sessions[K]) Enter(key K, origin func() Dial) *Session {
 // Leave ends the request that entered the session.
 func (s *Session) Leave() { s.requests.Add(-1) }
 
+// Go runs work that may outlast the request that calls it, and keeps the session meanwhile.
+func (s *Session) Go(work func()) {
+	s.requests.Add(1)
+	go func() {
+		defer s.Leave()
+		work()
+	}()
+}
+
 // TopicsChanged invalidates what the sessions have cached about topics.
 func (all *Sessions[K]) TopicsChanged() { all.topicEpoch.Add(1) }
 

@@ -19,6 +19,8 @@ type Subscription struct {
 	id      uint32
 	Slot    int // the request's own index for it
 
+	Items uint32 // the item count of the response that started it
+
 	// guarded by the link's mu
 	err    error // why the server ended it
 	closed bool
@@ -168,6 +170,7 @@ func (s *Subscription) start(ctx context.Context, op protocol.Opcode, build func
 		if s.err = err; err == nil && !s.closed {
 			l.calls[correlation] = s.ended // a second response ends the subscription
 		}
+		s.Items = l.items
 		p.answer(payload, err)
 	})
 	l.mu.Unlock()

@@ -1,6 +1,7 @@
 package partition
 
 import (
+	"cmp"
 	"errors"
 	"math"
 	"time"
@@ -32,6 +33,12 @@ type ConsumerOptions struct {
 
 	// Ascending is protocol.QueueAscending: one pass over the ready messages, from the offset in the spec's From.
 	Ascending bool
+
+	// Visibility is the length of the leases that it is granted; 0 = the subscription's setting.
+	Visibility time.Duration
+
+	// LateAcks is protocol.QueueLateAcks.
+	LateAcks bool
 
 	// Wake is called with no lock held when there may be something to lease or the consumer has ended. It must not
 	// block, and may be called once after Close.
@@ -82,7 +89,7 @@ func (p *Partition) Consume(generation uint32, spec *protocol.SubscriptionSpec, 
 		q.forget(c)
 		return nil, reply, err
 	}
-	visibility := q.spec.Settings.Get(protocol.SettingVisibility)
+	visibility := cmp.Or(uint64(o.Visibility.Milliseconds()), q.spec.Settings.Get(protocol.SettingVisibility))
 	return c, protocol.QueueSubscribeReply{Generation: q.generation, VisibilityMillis: uint32(visibility),
 		Resumed: uint32(n), End: p.log.Visible().Offset, Epoch: p.Epoch()}, nil
 }
@@ -143,7 +150,7 @@ func (c *Consumer) lease(log *storage.Log, credit int, filter queue.Filter, dst 
 	others := uint64(q.waiting.Len() + q.notifier.turns)
 	share := (q.machine.Ready() + others) / (others + 1) // an equal share for each waiting consumer
 	r := queue.LeaseRequest{Consumer: c.options.Consumer, Holder: c.options.Holder, Credit: int(min(uint64(credit), max(share, 1))),
-		Term: p.writer.Term(), Fresh: q.fresh(log), Key: q.keys(log), Ascending: c.options.Ascending, From: c.next}
+		Term: p.writer.Term(), Visibility: int64(c.options.Visibility), Fresh: q.fresh(log), Key: q.keys(log), Ascending: c.options.Ascending, From: c.next}
 	filter.Detached = c.options.Detached
 	for again := true; again; {
 		st.leases.Grants = st.leases.Grants[:0]
@@ -198,7 +205,7 @@ func (c *Consumer) Settle(items []protocol.SettleItem, reply *protocol.SettleRep
 		if timed && items[i].Verb == protocol.SettleAck {
 			leased = q.machine.LeasedAt(items[i].Lease)
 		}
-		if err := q.machine.Settle(c.options.Consumer, &items[i], now, &st.record); err != nil {
+		if err := c.settle(&items[i], now); err != nil {
 			e := code.CodeOf(err)
 			reply.Refuse(uint32(i), e.Code, e.Text())
 		} else if leased > 0 {
@@ -213,6 +220,17 @@ func (c *Consumer) Settle(items []protocol.SettleItem, reply *protocol.SettleRep
 	p.rt.Counts.Settles.Add(uint64(len(items)))
 	p.rt.Counts.SettleRefusals.Add(uint64(len(reply.Refused)))
 	return index, err
+}
+
+// settle applies one item. state.mu is held.
+func (c *Consumer) settle(it *protocol.SettleItem, now int64) error {
+	machine, record := c.queue.machine, &c.queue.part.state.record
+	err := machine.Settle(c.options.Consumer, it, now, record)
+	late := c.options.LateAcks && it.Verb == protocol.SettleAck && it.Records == 1 && errors.Is(err, protocol.LeaseLost)
+	if late && machine.AckUnleased(it.Base, now, record) {
+		return nil
+	}
+	return err
 }
 
 // appendSettled appends the decisions in state.record, starts dead-lettering if they require it, and reports whether q
