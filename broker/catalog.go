@@ -14,6 +14,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -35,6 +36,8 @@ type topicCatalog interface {
 	deleteTopic(name string, force bool) error
 	// addOrigins records origins durably, and reports whether one was new. They may be in force after an error.
 	addOrigins(t *Topic, names []string) (added bool, err error)
+	// labelSubscription is called after a sync, with no lock held.
+	labelSubscription(ctx context.Context, t *Topic, c *labels.Change) error
 	// marksRelays reports whether every source of a transaction has relayMark.
 	marksRelays() bool
 	// deletedTopics reduces ids to those of topics that are certainly deleted.
@@ -154,6 +157,8 @@ func (b *Broker) loadTopic(entry string) []*Partition {
 	parts := t.newPartitions(0, saved.Settings.Partitions)
 	t.settings.Store(&saved.Settings)
 	t.setOrigins(saved.Origins)
+	table, _ := labels.Parse(saved.Labels) // catalog.Read has parsed it
+	t.labels.Store(&table)
 	t.parts.Store(&parts)
 	if !b.topics.putNew(t) {
 		b.damaged.set(name, atTopic(name, fmt.Errorf("%w: %s is a second directory of the topic, and only the first is used", ErrDamagedTopic, dir)))

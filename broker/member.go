@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -92,7 +93,8 @@ func (m *member) applyTopic(mt *meta.Topic, s *Settings) (newOrigins bool, err e
 // saveTopic makes the topic's directory and keeps its TOPIC file current, for the tools that read a data directory.
 func (m *member) saveTopic(mt *meta.Topic, s *Settings) error {
 	disk, dir := m.store.FS(), catalog.Dir(mt.Name, mt.ID)
-	want := catalog.Topic{Name: mt.Name, ID: mt.ID, Epochs: mt.Epochs, Origins: strings.Join(mt.Origins, " "), Settings: *s}
+	want := catalog.Topic{Name: mt.Name, ID: mt.ID, Epochs: mt.Epochs, Origins: strings.Join(mt.Origins, " "), Settings: *s,
+		Labels: labels.Table(mt.Labels).Text()}
 	if _, err := disk.Stat(dir); errors.Is(err, fs.ErrNotExist) {
 		return want.Make(disk, dir)
 	}
@@ -110,6 +112,7 @@ func (t *Topic) applyMetadata(mt *meta.Topic, s *Settings) (added int) {
 	t.subs.mu.Lock()
 	defer t.subs.mu.Unlock()
 	t.meta.Store(mt)
+	t.labels.Store((*labels.Table)(&mt.Labels))
 	t.settings.Store(s)
 	parts := slices.Clone(t.Partitions())
 	for n := len(parts); n < s.Partitions; n++ {

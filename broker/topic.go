@@ -9,6 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -32,7 +33,8 @@ type Topic struct {
 
 	grown atomic.Pointer[chan struct{}] // closed when partitions are added; nil = nobody has asked for it
 
-	subs subscriptions
+	subs   subscriptions
+	labels atomic.Pointer[labels.Table] // published under the broker's admin lock
 
 	origins        atomic.Pointer[[]string] // published under originWatch.mu
 	relayMarked    atomic.Bool              // markRelaying has succeeded
@@ -116,7 +118,8 @@ func (t *Topic) newPartitions(from, to int) []*Partition {
 
 // saved is what is saved of the topic: s, and that the first made partitions were made.
 func (t *Topic) saved(s *Settings, made int) *catalog.Topic {
-	return &catalog.Topic{Name: t.name, ID: t.id, Made: made, Epochs: t.epochs, Origins: strings.Join(t.originList(), " "), Settings: *s}
+	return &catalog.Topic{Name: t.name, ID: t.id, Made: made, Epochs: t.epochs, Origins: strings.Join(t.originList(), " "), Settings: *s,
+		Labels: t.labelTable().Text()}
 }
 
 // save writes the TOPIC file.

@@ -49,6 +49,8 @@ const (
 	OpSubscriptionResume Opcode = 0x5A
 	OpTopicBacklog       Opcode = 0x5B
 	OpSubscriptionPurge  Opcode = 0x5C
+	OpSubscriptionLabel  Opcode = 0x5D
+	OpSubscriptionLabels Opcode = 0x5E
 
 	OpScheduleCancel  Opcode = 0x60
 	OpScheduleList    Opcode = 0x61

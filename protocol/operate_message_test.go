@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	. "github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/operate"
@@ -41,6 +42,10 @@ func operateVectors() []vector {
 		{"routes-reply", "one node and one partition", answer(OpRoutes, 13, &clusterinfo.Routes{Self: 5, Topic: 9,
 			Nodes:      []clusterinfo.RouteNode{{ID: 5, Client: "10.0.0.2:7654", Zone: "a", Up: true}},
 			Partitions: []clusterinfo.Route{{Leader: 5, Term: 2, Replicas: []uint64{5}}}})},
+		{"subscription-label", "removes one label and sets one", request{Opcode: OpSubscriptionLabel, Correlation: 7, Key: "orders", Message: &labels.Change{Name: "q", Remove: []string{"old"}, Set: labels.Set{"team": "a"}}}},
+		{"subscription-label-reply", "success without payload", response{Opcode: OpSubscriptionLabel, Correlation: 7}},
+		{"subscription-labels", "of one subscription", request{Opcode: OpSubscriptionLabels, Correlation: 8, Key: "orders", Message: &SubscriptionName{Name: "q"}}},
+		{"subscription-labels-reply", "it has one", answer(OpSubscriptionLabels, 8, &labels.Reply{Created: 1_700_000_000_000_000_000, Labels: labels.Set{"team": "a"}})},
 		{"cluster-backup", "of one topic and the users", call(OpClusterBackup, 20, &clusterinfo.BackupRequest{Users: true, Topics: []string{"orders"}})},
 		{"cluster-backup-reply", "two nodes hold files", answer(OpClusterBackup, 20, &clusterinfo.Backup{ID: 7, Cluster: 1, Cut: 1_700_000_000_000_000_000, Nodes: []uint64{1, 2}})},
 		{"backup-read", "the list of files of node 2", call(OpBackupRead, 21, &clusterinfo.BackupRead{Backup: 7, Node: 2})},
@@ -74,6 +79,7 @@ func operateSamples() map[string]message {
 		"ClusterBackup": &clusterinfo.BackupRequest{Users: true, Topics: []string{"a"}}, "ClusterBackupReply": &clusterinfo.Backup{ID: 1, Cluster: 2, Cut: 3, Nodes: []uint64{4}},
 		"BackupRead": &clusterinfo.BackupRead{Backup: 1, Action: 2, Node: 3, File: 4, Position: 5}, "BackupReadReply": &clusterinfo.BackupData{Data: "x"},
 		"ClusterVerify": &clusterinfo.VerifyRequest{Partition: 1, From: 2, To: 3, Wait: true}, "ClusterVerifyReply": &clusterinfo.StatusReply{JSON: "{}"},
+		"LabelChange": &labels.Change{Name: "q", Remove: []string{"r"}, Set: labels.Set{"a": "b"}}, "LabelsReply": &labels.Reply{Created: 1, Labels: labels.Set{"a": "b"}},
 		"TransactPart": &txn.Part{Total: 3, Position: 1, Data: []byte("d")},
 		"HealthReply":  &operate.HealthReply{More: true, Problems: []operate.HealthProblem{{Check: "c", Topic: "t", Text: "x"}}, Topics: []operate.TopicHealth{{Topic: "t", State: "s"}}},
 	}
@@ -90,6 +96,7 @@ func operateDecoders() map[string]message {
 		"ClusterVerify": new(clusterinfo.VerifyRequest), "ClusterVerifyReply": new(clusterinfo.StatusReply),
 		"RoutesReply":   new(clusterinfo.Routes),
 		"ClusterChange": new(clusterinfo.Change), "ClusterChangeReply": new(clusterinfo.ChangeReply),
+		"LabelChange": new(labels.Change), "LabelsReply": new(labels.Reply),
 		"TransactPart": new(txn.Part),
 		"LogLines":     new(operate.LogLines), "LogLinesReply": new(operate.LogLinesReply), "Health": new(operate.Health), "HealthReply": new(operate.HealthReply),
 	}
@@ -125,6 +132,8 @@ func FuzzClusterBackup(f *testing.F) {
 func FuzzClusterBackupReply(f *testing.F) { fuzzMessage(f, "ClusterBackupReply") }
 func FuzzBackupRead(f *testing.F)         { fuzzMessage(f, "BackupRead") }
 func FuzzBackupReadReply(f *testing.F)    { fuzzMessage(f, "BackupReadReply") }
+func FuzzLabelChange(f *testing.F)        { fuzzMessage(f, "LabelChange") }
+func FuzzLabelsReply(f *testing.F)        { fuzzMessage(f, "LabelsReply") }
 func FuzzClusterVerify(f *testing.F)      { fuzzMessage(f, "ClusterVerify") }
 func FuzzClusterVerifyReply(f *testing.F) { fuzzMessage(f, "ClusterVerifyReply") }
 

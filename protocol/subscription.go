@@ -181,6 +181,10 @@ func (m *SubscriptionName) Decode(src []byte) error {
 	return c.done("subscription name")
 }
 
+// PurgeDelayed in the flags of SUBSCRIPTION_PURGE first cancels the topic's delayed messages, which no other reader then
+// gets either. It needs the right write on the topic.
+const PurgeDelayed uint16 = 1
+
 // SubscriptionPurge settles all unsettled messages of a subscription of the topic in the key.
 //
 //	partition u32 | name str

@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -32,7 +33,7 @@ const (
 // made counts the partitions, from the first, whose logs are known to have been created. A missing directory of one
 // of these was lost, and is not recreated. The field is absent until the first logs exist, and in files of earlier
 // versions. Owner epochs of the topic's groups start above epochs, which is omitted if 0. origins, omitted if empty,
-// names the topics whose dead letters it holds.
+// names the topics whose dead letters it holds. labels, omitted if empty, has those of its subscriptions.
 const (
 	File    = "TOPIC" // its name
 	Kind    = "topic" // of sealed file
@@ -45,6 +46,7 @@ type record struct {
 	Made     int               `json:"made,omitempty"`
 	Epochs   uint32            `json:"epochs,omitempty"`
 	Origins  string            `json:"origins,omitempty"`
+	Labels   labels.Table      `json:"labels,omitempty"`
 	Settings map[string]uint64 `json:"settings"`
 }
 
@@ -56,10 +58,15 @@ type Topic struct {
 	Epochs   uint32 // owner epochs start above this; earlier topics of the same name used those up to it
 	Settings Settings
 	Origins  string // topics whose dead letters it holds, separated by spaces
+	Labels   string // of its subscriptions, as JSON; empty = none
 }
 
 func (t *Topic) encode() ([]byte, error) {
 	r := record{Name: t.Name, ID: FormatID(t.ID), Made: t.Made, Epochs: t.Epochs, Origins: t.Origins, Settings: make(map[string]uint64)}
+	var err error
+	if r.Labels, err = labels.Parse(t.Labels); err != nil {
+		return nil, err
+	}
 	for _, v := range t.Settings.List() {
 		if (v.ID == protocol.SettingIDWindow || v.ID == protocol.SettingMaxIDs) && v.Value == v.ID.Spec().Default {
 			continue // so that version 0.1.0 can read the file
@@ -97,6 +104,7 @@ func decode(body []byte) (t Topic, err error) {
 		return t, fmt.Errorf("invalid count of created partitions: %d of %d", r.Made, t.Settings.Partitions)
 	}
 	t.Name, t.Made, t.Epochs, t.Origins = r.Name, r.Made, r.Epochs, r.Origins
+	t.Labels = r.Labels.Text()
 	return t, nil
 }
 

@@ -158,7 +158,7 @@ func TestADenyHoldsForEveryOpcode(t *testing.T) {
 			protocol.OpSubscriptionShow, protocol.OpScheduleCancel, protocol.OpScheduleList, protocol.OpScheduleFireNow, protocol.OpScheduleMove, protocol.OpTrace)
 		classify(byKey, protocol.OpSubscriptionPause, protocol.OpSubscriptionResume, protocol.OpSubscriptionPurge, protocol.OpTopicBacklog)
 		classify(byKey, protocol.OpCronPut, protocol.OpCronList, protocol.OpCronPause, protocol.OpCronDelete)
-		classify(byKey, protocol.OpRoutes)
+		classify(byKey, protocol.OpRoutes, protocol.OpSubscriptionLabel, protocol.OpSubscriptionLabels)
 		classify(byHandle, protocol.OpSubscribe, protocol.OpGroupSubscribe, protocol.OpProducerInit)
 		classify(filtered, protocol.OpTopicList, protocol.OpGroupList, protocol.OpGroupDescribe, protocol.OpStats)
 		classify(byKey, protocol.OpClusterStatus) // without a key: TestStatusNamesOnlyTopicsThatTheUserMayDescribe

@@ -12,6 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/auth"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/message/cronwire"
+	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -59,6 +60,8 @@ func askedOf() map[protocol.Opcode]asked {
 		protocol.OpSubscriptionPause:  {key: "t", args: &protocol.SubscriptionName{Name: "g"}, also: group(protocol.RightCreate)},
 		protocol.OpSubscriptionPurge:  {key: "t", args: &protocol.SubscriptionPurge{Name: "g"}, also: group(protocol.RightDelete)},
 		protocol.OpSubscriptionResume: {key: "t", args: &protocol.SubscriptionName{Name: "g"}, also: group(protocol.RightCreate)},
+		protocol.OpSubscriptionLabel:  {key: "t", args: &labels.Change{Name: "g"}, also: group(protocol.RightCreate)},
+		protocol.OpSubscriptionLabels: {key: "t", args: &protocol.SubscriptionName{Name: "g"}},
 		protocol.OpTopicBacklog:       {key: "t"},
 		protocol.OpSubscriptionDelete: {key: "t", args: &protocol.SubscriptionName{Name: "g"}, also: group(protocol.RightDelete)},
 		protocol.OpSubscriptionShow:   {key: "t", args: &protocol.SubscriptionName{Name: "g"}, also: group(protocol.RightDescribe)}, protocol.OpSubscriptionList: {key: "t", args: &protocol.SubscriptionList{}},

@@ -312,6 +312,18 @@ var Messages = append([]MessageSpec{
 	{"SubscriptionPurge", "settles all unsettled messages of a subscription of the topic in the key", []MessageField{
 		{"partition", "u32", "", "2^32 − 1 = all", nil},
 		{"name", "str", "", "", nil}}},
+	{"LabelChange", "removes labels of a subscription of the topic in the key, and then sets others", []MessageField{
+		{"name", "str", "", "", nil},
+		{"remove", "list", "", "", []MessageField{
+			{"label", "str", "", "", nil}}},
+		{"set", "list", "", "sorted by label; a subscription has at most 128, of 32 KiB together, and a topic 256 KiB", []MessageField{
+			{"label", "str", "", "1 to 1,024 bytes of UTF-8", nil},
+			{"value", "str", "", "UTF-8", nil}}}}},
+	{"LabelsReply", "the labels of a subscription, which the broker stores and does not interpret", []MessageField{
+		{"created", "u64", "time", "of the subscription", nil},
+		{"labels", "list", "", "sorted by label", []MessageField{
+			{"label", "str", "", "", nil},
+			{"value", "str", "", "", nil}}}}},
 	{"SubscriptionName", "names a subscription of the topic in the key", []MessageField{
 		{"name", "str", "", "", nil},
 		{"partition", "u32", "", "SUBSCRIPTION_SHOW: the first partition to list", nil}}},

@@ -85,6 +85,11 @@ func (g *Gate) Authorize(r *Request) error {
 	if err := g.needs(r, spec.Right, on, name); err != nil {
 		return err
 	}
+	if r.Opcode == protocol.OpSubscriptionPurge && r.Flags&protocol.PurgeDelayed != 0 { // as SCHEDULE_CANCEL
+		if err := g.needs(r, protocol.RightWrite, on, name); err != nil {
+			return err
+		}
+	}
 	if row.Named == operation.Custom {
 		return checks[r.Opcode](g, r)
 	}

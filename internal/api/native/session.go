@@ -264,6 +264,17 @@ func (s *Session) Ask(ctx context.Context, op protocol.Opcode, flags uint16, key
 	return payload, err
 }
 
+// AskOnce is Ask for a request that must not take effect twice. If the link fails after it was sent, the outcome is unknown.
+func (s *Session) AskOnce(ctx context.Context, op protocol.Opcode, flags uint16, key string, m Message) (payload []byte, err error) {
+	err = s.onLink(ctx, func(l *link) (err error) {
+		if payload, err = l.ask(ctx, op, flags, key, m); errors.Is(err, ErrLinkClosed) {
+			return unknownOutcome(err)
+		}
+		return err
+	})
+	return payload, err
+}
+
 // Transact sends an encoded transaction. It is not repeated once it may have taken effect.
 func (s *Session) Transact(ctx context.Context, source string, request []byte) error {
 	return s.onLink(ctx, func(l *link) error { return l.transact(ctx, source, request) })

@@ -21,6 +21,7 @@ type Command struct {
 	CreateSubscription *CreateSubscription `json:"create_subscription,omitempty"`
 	AlterSubscription  *AlterSubscription  `json:"alter_subscription,omitempty"`
 	PauseSubscription  *PauseSubscription  `json:"pause_subscription,omitempty"`
+	LabelSubscription  *LabelSubscription  `json:"label_subscription,omitempty"`
 	DeleteSubscription *DeleteSubscription `json:"delete_subscription,omitempty"`
 	SetAccess          *SetAccess          `json:"set_access,omitempty"`
 	PutNode            *Node               `json:"put_node,omitempty"` // replaces a member's addresses and zone
@@ -104,6 +105,15 @@ type PauseSubscription struct {
 	Topic      uint64 `json:"topic"`
 	Generation uint32 `json:"generation"`
 	Paused     bool   `json:"paused"`
+}
+
+// LabelSubscription removes labels of a subscription, and then sets others. It is an alias, because the public
+// API exposes Command and must gain no internal type.
+type LabelSubscription = struct {
+	Topic      uint64            `json:"topic"`
+	Generation uint32            `json:"generation"`
+	Remove     []string          `json:"remove,omitempty"`
+	Set        map[string]string `json:"set,omitempty"`
 }
 
 // DeleteSubscription deletes a subscription.

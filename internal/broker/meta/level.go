@@ -14,12 +14,15 @@ const (
 	LevelEventIDs  Level = 2 // no new command: the HTTP API accepts event ids that name a topic or a time
 	LevelFreeIDs   Level = 2 // no new command: leaders apply CANCEL records that free message IDs
 	LevelPurge     Level = 2 // no new command: leaders serve SUBSCRIPTION_PURGE
+	LevelLabels    Level = 2 // labels of subscriptions
 	CurrentLevel         = LevelArchives
 )
 
 // Level returns the lowest level that can apply a placed command.
 func (c *Command) Level() Level {
 	switch {
+	case c.LabelSubscription != nil:
+		return LevelLabels
 	case c.Reassign != nil, c.FinishMoves != nil, c.RemoveNode != nil, c.ForgetNode != nil,
 		c.AddNode != nil && c.AddNode.Replaces != 0,
 		c.AlterTopic != nil && c.AlterTopic.Moves != nil:

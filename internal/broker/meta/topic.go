@@ -3,6 +3,7 @@ package meta
 import (
 	"slices"
 
+	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -182,9 +183,18 @@ func (c *PauseSubscription) apply(t *Topic) error {
 	return err
 }
 
+func (t *Topic) label(c *LabelSubscription) error {
+	i, err := t.find(c.Generation)
+	if err == nil {
+		t.Labels, err = labels.Table(t.Labels).With(t.Subscriptions[i].labelKey(), c.Remove, c.Set)
+	}
+	return err
+}
+
 func (c *DeleteSubscription) apply(t *Topic) error {
 	i, err := t.find(c.Generation)
 	if err == nil {
+		t.Labels = labels.Table(t.Labels).Only(func(key labels.Key) bool { return key != t.Subscriptions[i].labelKey() })
 		t.Subscriptions = slices.Concat(t.Subscriptions[:i], t.Subscriptions[i+1:])
 	}
 	return err

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -117,19 +118,22 @@ func (s *Subscription) Start(partition uint32) uint64 {
 	return 0
 }
 
+func (s *Subscription) labelKey() labels.Key { return labels.KeyOf(s.Generation, s.Created) }
+
 // Topic is the metadata of a topic.
 //
 // Ownership: immutable. A change replaces the Topic.
 type Topic struct {
-	Name          string                 `json:"name"`
-	ID            uint64                 `json:"id"`
-	Settings      protocol.TopicSettings `json:"settings"`          // complete
-	Epochs        uint32                 `json:"epochs,omitempty"`  // owner epochs of groups start after it
-	Origins       []string               `json:"origins,omitempty"` // sorted topics whose dead letters it holds, or only AnyOrigin
-	Partitions    []Partition            `json:"partitions"`
-	Subscriptions []Subscription         `json:"subscriptions,omitempty"` // by rising generation
-	Generation    uint32                 `json:"generation,omitempty"`    // highest generation given; one up to it that is not listed was removed
-	Deleting      bool                   `json:"deleting,omitempty"`      // marked by MarkTopic
+	Name          string                       `json:"name"`
+	ID            uint64                       `json:"id"`
+	Settings      protocol.TopicSettings       `json:"settings"`          // complete
+	Epochs        uint32                       `json:"epochs,omitempty"`  // owner epochs of groups start after it
+	Origins       []string                     `json:"origins,omitempty"` // sorted topics whose dead letters it holds, or only AnyOrigin
+	Partitions    []Partition                  `json:"partitions"`
+	Subscriptions []Subscription               `json:"subscriptions,omitempty"` // by rising generation
+	Generation    uint32                       `json:"generation,omitempty"`    // highest generation given; one up to it that is not listed was removed
+	Labels        map[string]map[string]string `json:"labels,omitempty"`        // a labels.Table
+	Deleting      bool                         `json:"deleting,omitempty"`      // marked by MarkTopic
 }
 
 // Subscription returns the subscription with a name, or nil.

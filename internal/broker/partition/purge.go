@@ -2,13 +2,19 @@ package partition
 
 import (
 	"context"
+	"slices"
 
+	"github.com/millrace-mq/millrace/broker/schedule"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
 
 // purgeStep bounds the offsets that a purge settles while it holds state.mu.
 const purgeStep = 1 << 18
+
+// cancelStep bounds the delayed batches that it cancels meanwhile.
+const cancelStep = 1024
 
 // Purged is the progress of a purge.
 type Purged struct {
@@ -16,15 +22,21 @@ type Purged struct {
 	Index    uint64 // of its last record, which may not be committed yet; 0 = nothing was appended
 }
 
-// Purge settles the messages of a subscription that are visible and unsettled when it is called. After an error, done
-// covers the steps that were appended. It is not a method, because the methods of Partition are public API.
-func Purge(ctx context.Context, p *Partition, name string) (done Purged, err error) {
+// Purge settles the messages of a subscription that are visible and unsettled when it is called. With delayed it
+// first cancels the delayed messages. After an error, done covers the steps that were appended. It is not a method,
+// because the methods of Partition are public API.
+func Purge(ctx context.Context, p *Partition, name string, delayed bool) (done Purged, err error) {
 	log, err := p.ready()
 	if err != nil {
 		return done, err
 	}
 	if p.Replicated() && p.Barrier(ctx) != nil { // a former leader would find nothing to purge, and a new one too little
 		return done, seam.ErrNotLeader
+	}
+	if delayed {
+		if err := p.cancelDelayed(ctx, log, name, &done); err != nil {
+			return done, err
+		}
 	}
 	end := log.Visible().Offset
 	for more := true; more && err == nil; {
@@ -41,12 +53,7 @@ func (p *Partition) purgeOnce(log *storage.Log, name string, end uint64, done *P
 	if err != nil {
 		return false, err
 	}
-	var q *queueState
-	for _, candidate := range st.queues {
-		if candidate.spec.Name == name {
-			q = candidate
-		}
-	}
+	q := st.queueNamed(name)
 	if q == nil {
 		p.unlockState()
 		return false, NoSubscription(p.topic.Name(), name)
@@ -63,4 +70,61 @@ func (p *Partition) purgeOnce(log *storage.Log, name string, end uint64, done *P
 	p.rt.Counts.Purged.Add(n)
 	q.refresh(ready) // in-flight slots and keys are free
 	return more, nil
+}
+
+// queueNamed returns nil if there is no such subscription. state.mu is held.
+func (st *state) queueNamed(name string) *queueState {
+	for _, q := range st.queues {
+		if q.spec.Name == name {
+			return q
+		}
+	}
+	return nil
+}
+
+// cancelDelayed cancels the batches that are delayed when it is called. Those that fire meanwhile are visible when it returns.
+func (p *Partition) cancelDelayed(ctx context.Context, log *storage.Log, name string, done *Purged) (err error) {
+	for after, last := uint64(0), log.Written().Index; after < last && err == nil; {
+		if err = ctx.Err(); err == nil {
+			after, err = p.cancelOnce(log, name, after, last, done)
+		}
+	}
+	if err != nil {
+		return err
+	}
+	log.RequestSync()
+	return p.WaitDurable(ctx, log.Written().Index)
+}
+
+// cancelOnce cancels some of the tickets in (after, last], and returns the last one that it has dealt with.
+func (p *Partition) cancelOnce(log *storage.Log, name string, after, last uint64, done *Purged) (uint64, error) {
+	p.rt.scheduler.turn.Lock() // a ticket that is firing cannot be cancelled
+	defer p.rt.scheduler.turn.Unlock()
+	st, err := p.openStateForChange(log)
+	if err != nil {
+		return 0, err
+	}
+	defer p.unlockState()
+	if st.queueNamed(name) == nil {
+		return 0, NoSubscription(p.topic.Name(), name)
+	}
+	tickets := slices.DeleteFunc(st.delays.List(after, 0, cancelStep, nil), func(t schedule.Ticket) bool { return t.Index > last })
+	if len(tickets) == 0 {
+		return last, nil
+	}
+	for _, t := range tickets {
+		r := protocol.CancelRecord{Index: t.Index}
+		st.delays.cancel(&r)
+		st.body = r.AppendTo(st.body[:0])
+		st.out = protocol.AppendControl(st.out, protocol.ControlCancel, nil, st.body)
+	}
+	index, err := p.appendRecords(log, true)
+	if err != nil {
+		return 0, err
+	}
+	for _, t := range tickets { // not before: a rebuild leaves the IDs alone
+		p.ids.table.Cancel(t.Index, false)
+	}
+	done.Index = index
+	return tickets[len(tickets)-1].Index, nil
 }

@@ -25,7 +25,7 @@ var _ = serve(protocol.OpSubscriptionPurge, func(c *call, m *protocol.Subscripti
 	}
 	done, errs := make([]partition.Purged, len(parts)), make([]error, len(parts))
 	for i, p := range parts {
-		done[i], errs[i] = partition.Purge(c.ctx, partition.Core(p), m.Name)
+		done[i], errs[i] = partition.Purge(c.ctx, partition.Core(p), m.Name, c.flags&protocol.PurgeDelayed != 0)
 	}
 	if len(parts) == 1 && errs[0] != nil && done[0].Index == 0 {
 		return nil, Interrupted(c.ctx, errs[0])

@@ -51,8 +51,9 @@ func TestArgumentsBeginAsTheirRowSays(t *testing.T) {
 func TestFlagsAreThoseOfPackageProtocol(t *testing.T) {
 	flags := map[protocol.Opcode]uint16{
 		protocol.OpTopicCreate: protocol.CreateIfMissing, protocol.OpTopicDelete: protocol.DeleteForce, protocol.OpTopicDescribe: protocol.DescribeIdentity,
-		protocol.OpScheduleCancel: protocol.CancelFreeIDs,
-		protocol.OpOffsets:        protocol.OffsetsHistory, protocol.OpCommit: protocol.CommitMonotonic, protocol.OpTopicTrim: protocol.CleanupPreview,
+		protocol.OpScheduleCancel:    protocol.CancelFreeIDs,
+		protocol.OpSubscriptionPurge: protocol.PurgeDelayed,
+		protocol.OpOffsets:           protocol.OffsetsHistory, protocol.OpCommit: protocol.CommitMonotonic, protocol.OpTopicTrim: protocol.CleanupPreview,
 		protocol.OpTopicCompact: protocol.CleanupPreview, protocol.OpSubscriptionCreate: protocol.SubscriptionIfMissing | protocol.SubscriptionAlter,
 		protocol.OpCronPut: protocol.CronOwner, protocol.OpCronList: protocol.CronOwner, protocol.OpCronPause: protocol.CronOwner,
 	}

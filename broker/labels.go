@@ -1,0 +1,97 @@
+package broker
+
+import (
+	"context"
+	"maps"
+
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/message/labels"
+)
+
+// The labels of subscriptions are stored with their topic: in its TOPIC file, or in a cluster's metadata.
+
+// LabelSubscription removes labels of a subscription and then sets others. Labels are texts that the broker stores for
+// its clients. They are deleted with the subscription.
+//
+// Durability: durable when it returns nil. Bounds: 128 labels and 32 KiB per subscription, and 256 KiB per topic.
+// Errors: protocol.UnknownSubscription, BadRequest, TooLarge; Unsupported until every node is upgraded.
+func (b *Broker) LabelSubscription(ctx context.Context, topic, name string, remove []string, set map[string]string) error {
+	change := &labels.Change{Name: name, Remove: remove, Set: set}
+	if err := change.Check(); err != nil {
+		return err
+	}
+	if err := b.catalog.sync(ctx); err != nil {
+		return err
+	}
+	t, err := b.Topic(topic)
+	if err != nil {
+		return err
+	}
+	return b.catalog.labelSubscription(ctx, t, change)
+}
+
+func (b standalone) labelSubscription(_ context.Context, t *Topic, c *labels.Change) error {
+	b.admin.Lock()
+	defer b.admin.Unlock()
+	if now, err := b.find(t.name); err != nil {
+		return err
+	} else if now != t {
+		return atTopic(t.name, ErrDeleted)
+	}
+	t.subs.mu.Lock()
+	s, table := t.subs.byName[c.Name], t.liveLabels()
+	t.subs.mu.Unlock()
+	if s == nil {
+		return partition.NoSubscription(t.name, c.Name)
+	}
+	table, err := table.With(s.labelKey(), c.Remove, c.Set)
+	if err != nil {
+		return err
+	}
+	file := t.saved(t.Settings(), t.made)
+	file.Labels = table.Text()
+	if err := file.Save(b.store.FS(), t.dir); err != nil {
+		return err
+	}
+	t.labels.Store(&table)
+	return nil
+}
+
+func (m *member) labelSubscription(ctx context.Context, t *Topic, c *labels.Change) error {
+	s := m.subscription(t, c.Name)
+	if s == nil {
+		return partition.NoSubscription(t.name, c.Name)
+	}
+	return m.propose(ctx, t.name, meta.Command{LabelSubscription: &meta.LabelSubscription{Topic: t.id, Generation: s.generation, Remove: c.Remove, Set: c.Set}})
+}
+
+// SubscriptionLabels returns the labels of a subscription, and when it was created in ns since 1970.
+//
+// Errors: protocol.UnknownSubscription.
+func (t *Topic) SubscriptionLabels(name string) (set map[string]string, created uint64, err error) {
+	err = t.withSubscription(name, func() error { return nil }, func(s *subscription) error {
+		set, created = maps.Clone(t.labelTable()[s.labelKey()]), s.created
+		return nil
+	})
+	return set, created, err
+}
+
+func (s *subscription) labelKey() labels.Key { return labels.KeyOf(s.generation, s.created) }
+
+// labelTable returns the stored labels. On a standalone broker they may include those of deleted subscriptions.
+func (t *Topic) labelTable() labels.Table {
+	if table := t.labels.Load(); table != nil {
+		return *table
+	}
+	return nil
+}
+
+// liveLabels returns the labels of the subscriptions that exist. subs.mu is held.
+func (t *Topic) liveLabels() labels.Table {
+	live := make(map[labels.Key]bool, len(t.subs.byName))
+	for _, s := range t.subs.byName {
+		live[s.labelKey()] = true
+	}
+	return t.labelTable().Only(func(key labels.Key) bool { return live[key] })
+}

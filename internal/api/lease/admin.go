@@ -1,0 +1,50 @@
+package lease
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/internal/message/labels"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Labels returns the labels of a queue and when it was created. Any right on its topic allows that, so that a sender
+// can read them too.
+//
+// Errors: protocol.UnknownTopic, UnknownSubscription.
+func Labels(ctx context.Context, s *native.Session, q Queue) (reply labels.Reply, err error) {
+	payload, err := s.Ask(ctx, protocol.OpSubscriptionLabels, 0, q.Topic, &protocol.SubscriptionName{Name: q.Name})
+	if err == nil {
+		err = reply.Decode(payload)
+	}
+	return reply, err
+}
+
+// Label removes labels of a queue and then sets others, atomically. It needs the rights that alter the queue.
+//
+// Errors: those of Labels; protocol.TooLarge beyond the limits of package labels; Unsupported during an upgrade.
+func Label(ctx context.Context, s *native.Session, q Queue, remove []string, set labels.Set) error {
+	change := &labels.Change{Name: q.Name, Remove: remove, Set: set}
+	if err := change.Check(); err != nil {
+		return err
+	}
+	_, err := s.Ask(ctx, protocol.OpSubscriptionLabel, 0, q.Topic, change)
+	return err
+}
+
+// PurgeAll cancels the delayed messages of a queue's topic, for all of its readers, and then discards the queue's
+// unsettled messages. Waiting receives go on. It is not repeated once it may have taken effect.
+func PurgeAll(ctx context.Context, s *native.Session, q Queue) error {
+	payload, err := s.AskOnce(ctx, protocol.OpSubscriptionPurge, protocol.PurgeDelayed, q.Topic, &protocol.SubscriptionPurge{Partition: protocol.AllPartitions, Name: q.Name})
+	var reply protocol.CleanupReply
+	if err == nil {
+		err = reply.Decode(payload)
+	}
+	for _, it := range reply.Items {
+		if err == nil && it.Status != protocol.OK {
+			err = &protocol.Error{Code: it.Status, Detail: fmt.Sprintf("the purge of %s of %s failed in partition %d", q.Name, q.Topic, it.Partition)}
+		}
+	}
+	return err
+}

@@ -1,0 +1,25 @@
+package service
+
+import (
+	"github.com/millrace-mq/millrace/internal/message/labels"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+var _ = serve(protocol.OpSubscriptionLabel, func(c *call, m *labels.Change) (Reply, error) {
+	return nil, Interrupted(c.ctx, c.Broker.LabelSubscription(c.ctx, c.key, m.Name, m.Remove, m.Set))
+})
+
+var _ = serve(protocol.OpSubscriptionLabels, func(c *call, m *protocol.SubscriptionName) (Reply, error) {
+	if err := protocol.ValidGroup(m.Name); err != nil {
+		return nil, err
+	}
+	t, err := c.topic()
+	if err != nil {
+		return nil, err
+	}
+	set, created, err := t.SubscriptionLabels(m.Name)
+	if err != nil {
+		return nil, err
+	}
+	return &labels.Reply{Created: created, Labels: set}, nil
+})
