@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 	"unicode"
@@ -121,6 +122,12 @@ func writeFields(s *strings.Builder, path string, v reflect.Value) {
 		fmt.Fprintf(s, "field  %s.count = %d\n", path, v.Len())
 		for i := range v.Len() {
 			writeFields(s, fmt.Sprintf("%s[%d]", path, i), v.Index(i))
+		}
+	case reflect.Map:
+		keys := v.MapKeys()
+		slices.SortFunc(keys, func(a, b reflect.Value) int { return strings.Compare(a.String(), b.String()) })
+		for _, key := range keys {
+			writeFields(s, path+"."+key.String(), v.MapIndex(key))
 		}
 	case reflect.Array:
 		for i := range v.Len() {

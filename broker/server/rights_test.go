@@ -143,6 +143,11 @@ func TestEveryOpcodeNeedsItsRight(t *testing.T) {
 				return h.Status()
 			}
 			right := o.Right
+			if o.Opcode == protocol.OpSubscriptionLabels { // any of these, as for OPEN
+				require.Equal(t, protocol.Denied, call("stranger", everythingBut(access.ResourceTopic, protocol.RightRead, protocol.RightWrite, protocol.RightDescribe)))
+				require.NotEqual(t, protocol.Denied, call("sender", []access.Rule{on(access.ResourceTopic, "t", protocol.RightWrite)}))
+				continue
+			}
 			if a.own {
 				require.NotEqual(t, protocol.Denied, call("own-"+fmt.Sprint(o.Opcode), nil), o.Name)
 				continue

@@ -314,8 +314,8 @@ var Messages = append([]MessageSpec{
 		{"name", "str", "", "", nil}}},
 	{"LabelChange", "removes labels of a subscription of the topic in the key, and then sets others", []MessageField{
 		{"name", "str", "", "", nil},
-		{"remove", "list", "", "", []MessageField{
-			{"label", "str", "", "", nil}}},
+		{"removed", "list", "", "", []MessageField{
+			{"remove", "str", "", "", nil}}},
 		{"set", "list", "", "sorted by label; a subscription has at most 128, of 32 KiB together, and a topic 256 KiB", []MessageField{
 			{"label", "str", "", "1 to 1,024 bytes of UTF-8", nil},
 			{"value", "str", "", "UTF-8", nil}}}}},

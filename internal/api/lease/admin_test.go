@@ -1,0 +1,128 @@
+package lease_test
+
+import (
+	"context"
+	"log/slog"
+	"net"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/broker/brokertest"
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/api/lease"
+	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/internal/broker/inproc"
+	"github.com/millrace-mq/millrace/internal/message/labels"
+	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+var jobs = lease.Queue{Topic: "t", Name: "q"}
+
+// receipts is a response whose receipts have been through their text form.
+type receipts struct{}
+
+func (receipts) Full() bool   { return false }
+func (receipts) Check() error { return nil }
+
+func (receipts) Encode(m lease.Message) lease.Receipt {
+	r, _ := lease.DecodeReceipt(jobs, m.Receipt.Encode(jobs))
+	return r
+}
+
+func withSession(t *testing.T, b *brokertest.Broker, use func(*native.Session)) {
+	l, served := inproc.Listen(), make(chan error)
+	go func() { served <- b.Server.Serve(l) }()
+	defer func() { require.NoError(t, l.Close()); <-served }()
+	sessions := native.NewSessions[int](native.Options{Handles: 10, Subscriptions: 10, Host: l.Host})
+	defer sessions.Close()
+	s := sessions.Enter(0, func() native.Dial {
+		return func(ctx context.Context) (net.Conn, error) { return b.Dial(ctx, "", "") }
+	})
+	defer s.Leave()
+	use(s)
+}
+
+func publish(t *testing.T, b *brokertest.Broker, m client.Message) {
+	producer, err := b.Client().NewProducer()
+	require.NoError(t, err)
+	m.Topic = jobs.Topic
+	_, err = producer.Send(t.Context(), m)
+	require.NoError(t, err)
+	require.NoError(t, producer.Close(t.Context()))
+}
+
+// receive leases for a second.
+func receive(t *testing.T, s *native.Session, wait time.Duration) []lease.Receipt {
+	in := lease.Request{Queue: jobs, Max: 10, Wait: wait, Visibility: time.Second, Create: true, LateAcks: true}
+	list, _, err := lease.Receive(t.Context(), &lease.Receiver{Log: slog.New(slog.DiscardHandler)}, s, in, receipts{})
+	require.NoError(t, err)
+	return list
+}
+
+func TestLateAckFinishesOnlyAnUnleasedMessageOfTheSameTopic(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b, ctx := testenv.Start(t), t.Context()
+		var first []lease.Receipt
+		withSession(t, b, func(s *native.Session) {
+			publish(t, b, client.Message{})
+			first = receive(t, s, 0)
+			second := receive(t, s, 5*time.Second)
+			require.Len(t, second, 1, "the lease has the receive's visibility")
+			require.ErrorIs(t, lease.AckLate(ctx, s, jobs, first)[0], protocol.LeaseLost, "it is leased again")
+			time.Sleep(10 * time.Second)
+			require.ErrorIs(t, lease.Settle(ctx, s, jobs, first, protocol.SettleItem{Verb: protocol.SettleAck})[0], protocol.LeaseLost)
+			require.NoError(t, lease.AckLate(ctx, s, jobs, first)[0])
+		})
+		b.Restart(false)
+		withSession(t, b, func(s *native.Session) {
+			require.Empty(t, receive(t, s, 10*time.Second))
+			_, err := s.Ask(ctx, protocol.OpTopicDelete, 0, jobs.Topic, nil)
+			require.NoError(t, err)
+			require.Empty(t, receive(t, s, 0))
+			publish(t, b, client.Message{})
+			require.ErrorIs(t, lease.AckLate(ctx, s, jobs, first)[0], protocol.LeaseLost)
+			require.Len(t, receive(t, s, 0), 1)
+		})
+	})
+}
+
+func TestPurgeAllCancelsDelayedMessages(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		withSession(t, b, func(s *native.Session) {
+			require.Empty(t, receive(t, s, 0))
+			publish(t, b, client.Message{})
+			publish(t, b, client.Message{DeliverAt: time.Now().Add(5 * time.Second)})
+			require.NoError(t, lease.PurgeAll(t.Context(), s, jobs))
+			require.Empty(t, receive(t, s, 10*time.Second))
+		})
+	})
+}
+
+func TestLabelsSurviveARestartAndEndWithTheirQueue(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b, ctx := testenv.Start(t), t.Context()
+		withSession(t, b, func(s *native.Session) {
+			receive(t, s, 0)
+			require.NoError(t, lease.Label(ctx, s, jobs, nil, labels.Set{"a": "1", "b": "2"}))
+			require.NoError(t, lease.Label(ctx, s, jobs, []string{"a"}, labels.Set{"c": "3"}))
+			require.ErrorIs(t, lease.Label(ctx, s, jobs, nil, labels.Set{"d": strings.Repeat("x", labels.MaxBytes-1)}), protocol.TooLarge)
+		})
+		b.Restart(false)
+		withSession(t, b, func(s *native.Session) {
+			reply, err := lease.Labels(ctx, s, jobs)
+			require.NoError(t, err)
+			require.Equal(t, labels.Set{"b": "2", "c": "3"}, reply.Labels)
+			_, err = s.Ask(ctx, protocol.OpSubscriptionDelete, 0, jobs.Topic, &protocol.SubscriptionName{Name: jobs.Name})
+			require.NoError(t, err)
+			receive(t, s, 0)
+			reply, err = lease.Labels(ctx, s, jobs)
+			require.NoError(t, err)
+			require.Empty(t, reply.Labels)
+		})
+	})
+}
