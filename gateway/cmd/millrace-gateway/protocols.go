@@ -2,11 +2,14 @@ package main
 
 import (
 	"context"
+	"errors"
 	"flag"
 	"net"
 
+	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/gateway/internal/kafka"
+	"github.com/millrace-mq/millrace/gateway/internal/sqs"
 	"github.com/millrace-mq/millrace/internal/base/addrlist"
 )
 
@@ -32,6 +35,7 @@ type server interface {
 
 var protocols = []protocol{
 	{"kafka", "Kafka", "127.0.0.1:9092", kafkaFlags},
+	{"sqs", "SQS", "127.0.0.1:9324", sqsFlags},
 }
 
 func kafkaFlags(fs *flag.FlagSet) newServer {
@@ -47,5 +51,29 @@ func kafkaFlags(fs *flag.FlagSet) newServer {
 		}
 		c.Broker, c.Log, c.Memory, c.MaxConnections = g.broker, g.log, int(memory), int(connections)
 		return kafka.New(c)
+	}
+}
+
+func sqsFlags(fs *flag.FlagSet) newServer {
+	var c sqs.Config
+	var connections int64
+	keys := fs.String("sqs-keys", "", "`FILE` with an access key ID, its secret and a millrace token on each line; without it, any signature is accepted")
+	hosts := fs.String("sqs-hosts", "", "comma-separated `LIST` of the names at which SQS clients reach this gateway, besides IP addresses and localhost")
+	cli.SizeVar(fs, &c.Memory, "sqs-memory", sqs.DefaultMemory, "`SIZE` of the bodies of all SQS requests and responses together")
+	cli.CountVar(fs, &connections, "sqs-connections", sqs.DefaultMaxConnections, "maximum `NUMBER` of SQS connections")
+	return func(g *gateway, addr string) (_ server, err error) {
+		if *keys != "" {
+			c.Keys, err = sqs.LoadKeys(*keys)
+		} else if !g.insecure && !config.Loopback(addr) {
+			err = errors.New("an address beyond loopback needs --sqs-keys")
+		}
+		if err != nil {
+			return nil, err
+		}
+		if *hosts != "" {
+			c.Hosts = addrlist.Split(*hosts)
+		}
+		c.Broker, c.Log, c.MaxConnections = g.broker, g.log, int(connections)
+		return sqs.New(c), nil
 	}
 }

@@ -1,0 +1,379 @@
+package sqs
+
+import (
+	"cmp"
+	"errors"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"github.com/millrace-mq/millrace/internal/api/lease"
+	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/internal/message/labels"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+const (
+	maxInFlight = 120_000 // as in SQS
+	maxTags     = 50
+	maxListed   = 1000
+
+	idWindow = 5 * time.Minute
+
+	// topicMessageBytes leaves room for a key, and for the headers of the gateway and of a dead letter.
+	topicMessageBytes = maxMessageBytes + 128<<10
+
+	deadLetterSubscription = "dead-letters" // which the broker adds to a dead-letter topic
+	readyLabel             = attributeLabel + "created"
+)
+
+// ask sends a request that may be repeated. reply may be nil.
+func (x *exchange) ask(op protocol.Opcode, flags uint16, topic string, m native.Message, reply interface{ Decode([]byte) error }) error {
+	payload, err := x.session.Ask(x.context(), op, flags, topic, m)
+	if err == nil && reply != nil {
+		err = reply.Decode(payload)
+	}
+	return err
+}
+
+func (x *exchange) labelsOf(name string) (labels.Reply, error) {
+	return lease.Labels(x.context(), x.session, queueNamed(name))
+}
+
+func (x *exchange) label(name string, remove []string, set labels.Set) error {
+	return lease.Label(x.context(), x.session, queueNamed(name), remove, set)
+}
+
+func isMissing(err error) bool {
+	return errors.Is(err, protocol.UnknownTopic) || errors.Is(err, protocol.UnknownSubscription)
+}
+
+// checkTarget refuses a dead-letter queue that does not exist.
+func (x *exchange) checkTarget(c *queueChange) error {
+	if c.target == "" {
+		return nil
+	}
+	_, err := x.labelsOf(c.target)
+	if isMissing(err) {
+		return badRedrivePolicy("Dead letter target does not exist")
+	}
+	return err
+}
+
+type nameInput struct{ QueueName string }
+
+type urlResult struct {
+	QueueURL string `json:"QueueUrl" xml:"QueueUrl"`
+}
+
+func getQueueURL(x *exchange, in *nameInput) (urlResult, error) {
+	if in.QueueName == "" {
+		return urlResult{}, missing("QueueName")
+	}
+	name, err := existingName(in.QueueName)
+	if err == nil {
+		_, err = x.labelsOf(name)
+	}
+	return urlResult{x.queueURL(name)}, err
+}
+
+type createInput struct {
+	nameInput
+	Attributes named[string] `form:"Attribute"`
+	Tags       tags          `json:"tags" form:"Tag"`
+}
+
+// createQueue makes the topic, the subscription and the labels. Each step can be repeated, so a second request
+// completes one that was interrupted or is still running.
+func createQueue(x *exchange, in *createInput) (out urlResult, err error) {
+	name := in.QueueName
+	if name == "" {
+		return out, missing("QueueName")
+	}
+	if err := protocol.ValidClientTopic(name); err != nil {
+		return out, invalidParameter.errorf("The queue name is invalid: %.300s.", protocol.AsError(err).Text())
+	}
+	c, err := x.parseAttributes(name, in.Attributes)
+	if err == nil {
+		err = cmp.Or(c.set(name, fifoQueue.name, cmp.Or(in.Attributes[fifoQueue.name], "false")), in.Tags.addTo(c.labels))
+	}
+	if err != nil {
+		return out, err
+	}
+	defer x.changes.Add(1)
+	stored, err := x.labelsOf(name)
+	switch {
+	case isMissing(err):
+		err = x.makeQueue(name, c)
+	case err == nil:
+		err = x.matchQueue(name, c, stored.Labels[readyLabel] != "")
+	}
+	if err == nil && stored.Labels[readyLabel] == "" {
+		c.labels[readyLabel] = "true"
+		err = x.label(name, nil, c.labels)
+	}
+	return urlResult{x.queueURL(name)}, err
+}
+
+// matchQueue compares the given attributes with those of an existing queue. Labels count only once they were written.
+func (x *exchange) matchQueue(name string, c *queueChange, labeled bool) error {
+	if len(c.given) == 0 {
+		return nil
+	}
+	all, _, err := x.describe(name)
+	if err != nil {
+		return err
+	}
+	for _, attribute := range slices.Sorted(maps.Keys(c.given)) {
+		if all[attribute] != c.given[attribute] && (labeled || c.labels[attributeLabel+attribute] == "") {
+			return queueNameExists.errorf("A queue already exists with the same name and a different value for attribute %s.", attribute)
+		}
+	}
+	return nil
+}
+
+func (x *exchange) makeQueue(name string, c *queueChange) error {
+	if err := x.checkTarget(c); err != nil {
+		return err
+	}
+	if err := x.makeTopic(name, c.topic); err != nil {
+		return err
+	}
+	defaults := protocol.SubscriptionSettings{{ID: protocol.SettingMaxAttempts}, {ID: protocol.SettingBackoffMin}, {ID: protocol.SettingBackoffMax},
+		{ID: protocol.SettingMaxInFlight, Value: maxInFlight}}
+	if isFIFO(name) {
+		defaults = append(defaults, protocol.Setting{ID: protocol.SettingOrdered, Value: 1})
+	}
+	for _, s := range defaults {
+		if _, given := protocol.TopicSettings(c.spec.Settings).Get(s.ID); !given {
+			c.spec.Settings = append(c.spec.Settings, s)
+		}
+	}
+	return x.ask(protocol.OpSubscriptionCreate, protocol.SubscriptionIfMissing, name, &c.spec, nil)
+}
+
+// makeTopic creates a queue's topic. An existing topic keeps the settings that the request does not give.
+func (x *exchange) makeTopic(name string, given protocol.TopicSettings) error {
+	settings := slices.Clone(given)
+	if len(given) == 0 {
+		seconds, _ := strconv.Atoi(retentionPeriod.preset) // a constant
+		settings = retentionSettings(seconds)
+	}
+	settings = append(settings, protocol.Setting{ID: protocol.SettingMaxMessageBytes, Value: topicMessageBytes})
+	if isFIFO(name) {
+		settings = append(settings, protocol.Setting{ID: protocol.SettingPartitions, Value: 1}, protocol.Setting{ID: protocol.SettingIDWindow, Value: uint64(idWindow.Milliseconds())})
+	}
+	var topic protocol.TopicInfo
+	err := x.ask(protocol.OpTopicDescribe, 0, name, nil, &topic)
+	if errors.Is(err, protocol.UnknownTopic) {
+		err = x.ask(protocol.OpTopicCreate, protocol.CreateIfMissing, name, settings, &topic)
+	}
+	if err != nil {
+		return err
+	}
+	if window, _ := topic.Settings.Get(protocol.SettingIDWindow); isFIFO(name) && (len(topic.Partitions) > 1 || window == 0) {
+		return invalidParameter.errorf("The topic %s exists and cannot deduplicate: a FIFO queue needs one partition and an id_window.", name)
+	}
+	if slices.ContainsFunc(given, func(s protocol.Setting) bool { return !slices.Contains(topic.Settings, s) }) {
+		return x.ask(protocol.OpTopicAlter, 0, name, given, nil)
+	}
+	return nil
+}
+
+// deleteQueue deletes the topic, unless another subscription would lose its messages.
+func deleteQueue(x *exchange, in *queueInput) (none, error) {
+	name, err := x.queueName(*in)
+	if err == nil {
+		_, err = x.labelsOf(name)
+	}
+	var page protocol.SubscriptionListReply
+	if err == nil {
+		err = x.ask(protocol.OpSubscriptionList, 0, name, &protocol.SubscriptionList{Limit: 3}, &page)
+	}
+	if err != nil {
+		return none{}, err
+	}
+	for _, s := range page.Items {
+		if other := s.Spec.Name; other != subscription && other != deadLetterSubscription {
+			return none{}, unsupportedOperation.errorf("The topic also has the subscription %q. To remove only this queue, run: millrace subs rm %s %s", other, name, subscription)
+		}
+	}
+	defer x.changes.Add(1)
+	_, err = x.session.AskOnce(x.context(), protocol.OpTopicDelete, 0, name, nil)
+	return none{}, err
+}
+
+func purgeQueue(x *exchange, in *queueInput) (none, error) {
+	name, err := x.queueName(*in)
+	if err != nil {
+		return none{}, err
+	}
+	return none{}, lease.PurgeAll(x.context(), x.session, queueNamed(name))
+}
+
+type pageInput struct {
+	NextToken  string
+	MaxResults *int
+}
+
+type listInput struct {
+	pageInput
+	QueueNamePrefix string
+}
+
+type listResult struct {
+	QueueURLs []string `json:"QueueUrls,omitempty" xml:"QueueUrl"`
+	NextToken string   `json:",omitempty" xml:",omitempty"`
+}
+
+func listQueues(x *exchange, in *listInput) (listResult, error) {
+	return x.list(in.pageInput, in.QueueNamePrefix, func(string) (bool, error) { return true, nil })
+}
+
+type sourcesInput struct {
+	queueInput
+	pageInput
+}
+
+type sourcesResult struct {
+	QueueURLs []string `json:"queueUrls" xml:"QueueUrl"`
+	NextToken string   `json:",omitempty" xml:",omitempty"`
+}
+
+func listDeadLetterSourceQueues(x *exchange, in *sourcesInput) (sourcesResult, error) {
+	name, err := x.queueName(in.queueInput)
+	if err == nil {
+		_, err = x.labelsOf(name)
+	}
+	if err != nil {
+		return sourcesResult{}, err
+	}
+	out, err := x.list(in.pageInput, "", func(source string) (bool, error) {
+		var sub protocol.SubscriptionInfo
+		err := x.ask(protocol.OpSubscriptionShow, 0, source, &protocol.SubscriptionName{Name: subscription}, &sub)
+		target, attempts := deadLetterTarget(source, &sub.Spec)
+		return target == name && attempts > 0, err
+	})
+	return sourcesResult(out), err
+}
+
+// list returns the queues that the user may see, that have the prefix and that match. A token is the last name.
+func (x *exchange) list(in pageInput, prefix string, match func(name string) (bool, error)) (out listResult, err error) {
+	limit, err := bounded("MaxResults", in.MaxResults, 1, maxListed, maxListed)
+	if err != nil {
+		return out, err
+	}
+	if in.NextToken != "" && protocol.ValidTopic(in.NextToken) != nil {
+		return out, invalidParameter.errorf("Invalid NextToken value.")
+	}
+	out.QueueURLs = []string{}
+	ask, last := protocol.TopicList{After: in.NextToken}, ""
+	for page := (protocol.TopicListReply{More: true}); page.More; page.More = page.More && len(page.Items) > 0 {
+		if err := x.ask(protocol.OpTopicList, 0, "", &ask, &page); err != nil {
+			return out, err
+		}
+		for _, topic := range page.Items {
+			if ask.After = topic.Name; !strings.HasPrefix(topic.Name, prefix) || protocol.ValidClientTopic(topic.Name) != nil {
+				continue
+			}
+			matches := false
+			if _, err = x.labelsOf(topic.Name); err == nil {
+				matches, err = match(topic.Name)
+			}
+			switch {
+			case isMissing(err), errors.Is(err, protocol.Denied), err == nil && !matches:
+			case err != nil:
+				return out, err
+			case len(out.QueueURLs) < limit:
+				out.QueueURLs, last = append(out.QueueURLs, x.queueURL(topic.Name)), topic.Name
+			default:
+				if in.MaxResults != nil {
+					out.NextToken = last
+				}
+				return out, nil
+			}
+		}
+	}
+	return out, nil
+}
+
+// addTo validates the tags and adds their labels to a set.
+func (t tags) addTo(set labels.Set) error {
+	for key, value := range t {
+		if key == "" || utf8.RuneCountInString(key) > 128 || utf8.RuneCountInString(value) > 256 || !isText(key) || !isText(value) {
+			return invalidParameter.errorf("A tag has a key of 1 to 128 characters and a value of at most 256.")
+		}
+		set[tagLabel+key] = value
+	}
+	if len(tagsOf(set)) > maxTags {
+		return invalidParameter.errorf("A queue has at most %d tags.", maxTags)
+	}
+	return nil
+}
+
+func tagsOf(set labels.Set) tags {
+	all := tags{}
+	for name, value := range set {
+		if key, ok := strings.CutPrefix(name, tagLabel); ok {
+			all[key] = value
+		}
+	}
+	return all
+}
+
+type tagInput struct {
+	queueInput
+	Tags tags `form:"Tag"`
+}
+
+func tagQueue(x *exchange, in *tagInput) (none, error) {
+	name, err := x.queueName(in.queueInput)
+	if err != nil {
+		return none{}, err
+	}
+	if len(in.Tags) == 0 {
+		return none{}, missing("Tags")
+	}
+	stored, err := x.labelsOf(name)
+	after, added := labels.Set{}, labels.Set{}
+	maps.Copy(after, stored.Labels)
+	if err := cmp.Or(err, in.Tags.addTo(after), in.Tags.addTo(added)); err != nil {
+		return none{}, err
+	}
+	return none{}, x.label(name, nil, added)
+}
+
+type untagInput struct {
+	queueInput
+	TagKeys []string `form:"TagKey"`
+}
+
+func untagQueue(x *exchange, in *untagInput) (none, error) {
+	name, err := x.queueName(in.queueInput)
+	if err != nil {
+		return none{}, err
+	}
+	if len(in.TagKeys) == 0 {
+		return none{}, missing("TagKeys")
+	}
+	for i, key := range in.TagKeys {
+		in.TagKeys[i] = tagLabel + key
+	}
+	return none{}, x.label(name, in.TagKeys, nil)
+}
+
+type tagsResult struct {
+	Tags tags `json:",omitempty" xml:"Tag,omitempty"`
+}
+
+func listQueueTags(x *exchange, in *queueInput) (tagsResult, error) {
+	name, err := x.queueName(*in)
+	if err != nil {
+		return tagsResult{}, err
+	}
+	stored, err := x.labelsOf(name)
+	return tagsResult{tagsOf(stored.Labels)}, err
+}

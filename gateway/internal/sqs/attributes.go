@@ -1,0 +1,307 @@
+package sqs
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/message/labels"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+const (
+	maxDelaySeconds      = 900
+	maxWaitSeconds       = 20
+	maxVisibilitySeconds = 12 * 3600
+	maxRetentionSeconds  = 14 * 24 * 3600
+
+	// The labels of the subscription.
+	attributeLabel = "sqs." // and the attribute's name
+	tagLabel       = "tag." // and the tag's key
+	modifiedLabel  = attributeLabel + "LastModifiedTimestamp"
+)
+
+// queueAttribute is an attribute that can be set, with a range of numbers or a list of words.
+type queueAttribute struct {
+	name, preset string
+	low, high    int
+	words        []string
+	fifoOnly     bool
+}
+
+// The attributes that are stored as labels.
+var (
+	delaySeconds              = &queueAttribute{name: "DelaySeconds", preset: "0", high: maxDelaySeconds}
+	maximumMessageSize        = &queueAttribute{name: "MaximumMessageSize", preset: "1048576", low: 1024, high: maxMessageBytes}
+	receiveWaitTime           = &queueAttribute{name: "ReceiveMessageWaitTimeSeconds", preset: "0", high: maxWaitSeconds}
+	contentBasedDeduplication = &queueAttribute{name: "ContentBasedDeduplication", preset: "false", words: []string{"true", "false"}, fifoOnly: true}
+	deduplicationScope        = &queueAttribute{name: "DeduplicationScope", preset: "queue", words: []string{"queue", "messageGroup"}, fifoOnly: true}
+	fifoThroughputLimit       = &queueAttribute{name: "FifoThroughputLimit", preset: "perQueue", words: []string{"perQueue", "perMessageGroupId"}, fifoOnly: true}
+
+	labelAttributes = []*queueAttribute{delaySeconds, maximumMessageSize, receiveWaitTime, contentBasedDeduplication, deduplicationScope, fifoThroughputLimit}
+)
+
+// The attributes that are settings of the topic or the subscription.
+var (
+	visibilityTimeout = &queueAttribute{name: "VisibilityTimeout", high: maxVisibilitySeconds}
+	retentionPeriod   = &queueAttribute{name: "MessageRetentionPeriod", preset: "345600", low: 60, high: maxRetentionSeconds}
+	fifoQueue         = &queueAttribute{name: "FifoQueue", words: []string{"true", "false"}}
+)
+
+const redrivePolicy = "RedrivePolicy"
+
+// unsupportedAttributes may be given only with a value that turns them off.
+var unsupportedAttributes = []string{"Policy", "RedriveAllowPolicy", "KmsMasterKeyId", "SqsManagedSseEnabled"}
+
+// ignoredAttribute has no effect without KmsMasterKeyId.
+const ignoredAttribute = "KmsDataKeyReusePeriodSeconds"
+
+// normalize validates a value, and returns it as GetQueueAttributes does.
+func (a *queueAttribute) normalize(value string) (string, error) {
+	if a.words != nil {
+		if i := slices.IndexFunc(a.words, func(word string) bool { return strings.EqualFold(word, value) }); i >= 0 {
+			return a.words[i], nil
+		}
+		return "", invalidAttributeValue.errorf("Invalid value for the parameter %s. Reason: Must be %s.", a.name, strings.Join(a.words, " or "))
+	}
+	n, err := strconv.Atoi(value)
+	if err != nil || n < a.low || n > a.high {
+		return "", invalidAttributeValue.errorf("Invalid value for the parameter %s. Reason: Must be an integer from %d to %d.", a.name, a.low, a.high)
+	}
+	return strconv.Itoa(n), nil
+}
+
+// queueChange is validated attributes, in the places where the broker stores them.
+type queueChange struct {
+	given  named[string] // normalized
+	topic  protocol.TopicSettings
+	spec   protocol.SubscriptionSpec
+	labels labels.Set
+	target string // the dead-letter queue
+}
+
+func (x *exchange) parseAttributes(queue string, attributes named[string]) (*queueChange, error) {
+	c := &queueChange{given: named[string]{}, spec: protocol.SubscriptionSpec{Name: subscription}, labels: labels.Set{}}
+	for _, name := range slices.Sorted(maps.Keys(attributes)) {
+		var err error
+		switch value := attributes[name]; {
+		case name == ignoredAttribute:
+		case slices.Contains(unsupportedAttributes, name):
+			if value != "" && !strings.EqualFold(value, "false") {
+				err = unsupportedOperation.errorf("The attribute %s is not supported. Use millrace's access rules and an encrypted disk.", name)
+			}
+		case name == redrivePolicy:
+			var attempts uint64
+			c.target, attempts, err = parseRedrivePolicy(queue, value)
+			c.spec.Settings = append(c.spec.Settings, protocol.Setting{ID: protocol.SettingMaxAttempts, Value: attempts})
+			c.spec.DeadLetter, c.given[name] = c.target, x.formatRedrivePolicy(c.target, attempts)
+			if attempts == 0 && !strings.HasSuffix(queue, protocol.DeadLetterSuffix) {
+				c.spec.DeadLetter = queue + protocol.DeadLetterSuffix
+			}
+		default:
+			err = c.set(queue, name, value)
+		}
+		if err != nil {
+			return nil, err
+		}
+	}
+	return c, nil
+}
+
+func (c *queueChange) set(queue, name, value string) (err error) {
+	all := append([]*queueAttribute{visibilityTimeout, retentionPeriod, fifoQueue}, labelAttributes...)
+	i := slices.IndexFunc(all, func(a *queueAttribute) bool { return a.name == name })
+	if i < 0 || all[i].fifoOnly && !isFIFO(queue) {
+		return invalidAttributeName.errorf("Unknown Attribute %.100s.", name)
+	}
+	if value, err = all[i].normalize(value); err != nil {
+		return err
+	}
+	seconds, _ := strconv.Atoi(value) // normalize has checked those that are numbers
+	switch all[i] {
+	case fifoQueue:
+		if (value == "true") != isFIFO(queue) {
+			return invalidParameter.errorf("A queue has the attribute FifoQueue if, and only if, its name ends with .fifo.")
+		}
+		return nil
+	case visibilityTimeout:
+		c.spec.Settings = append(c.spec.Settings, protocol.Setting{ID: protocol.SettingVisibility, Value: uint64(visibilityOf(seconds).Milliseconds())})
+	case retentionPeriod:
+		c.topic = retentionSettings(seconds)
+	default:
+		c.labels[attributeLabel+name] = value
+	}
+	c.given[name] = value
+	return nil
+}
+
+func retentionSettings(seconds int) protocol.TopicSettings {
+	return protocol.TopicSettings{{ID: protocol.SettingTTL, Value: uint64(seconds) * 1000}, {ID: protocol.SettingRetention, Value: uint64(seconds) * 1000}}
+}
+
+// parseRedrivePolicy returns zero values for an empty policy, which removes the dead-letter queue.
+func parseRedrivePolicy(queue, text string) (target string, attempts uint64, err error) {
+	if text == "" {
+		return "", 0, nil
+	}
+	policy := struct {
+		DeadLetterTargetArn string
+		MaxReceiveCount     json.Number // also in quotes
+	}{MaxReceiveCount: "10"}
+	if json.Unmarshal([]byte(text), &policy) != nil {
+		return "", 0, badRedrivePolicy("It must be a JSON object with deadLetterTargetArn and maxReceiveCount")
+	}
+	arn := strings.SplitN(policy.DeadLetterTargetArn, ":", 6)
+	attempts, err = strconv.ParseUint(string(policy.MaxReceiveCount), 10, 64)
+	switch limit := protocol.SettingMaxAttempts.Spec().Max; {
+	case len(arn) != 6 || arn[0] != "arn" || arn[2] != "sqs" || protocol.ValidClientTopic(arn[5]) != nil || arn[5] == protocol.NoDeadLetter:
+		return "", 0, badRedrivePolicy("deadLetterTargetArn must be the ARN of a queue")
+	case err != nil || attempts < 1 || attempts > limit:
+		return "", 0, badRedrivePolicy(fmt.Sprintf("maxReceiveCount must be from 1 to %d", limit))
+	case arn[5] == queue || isFIFO(arn[5]) != isFIFO(queue):
+		return "", 0, badRedrivePolicy("The dead-letter queue must be another queue of the same type")
+	}
+	return arn[5], attempts, nil
+}
+
+func badRedrivePolicy(reason string) error {
+	return invalidParameter.errorf("Value for parameter RedrivePolicy is invalid. Reason: %s.", reason)
+}
+
+func (x *exchange) formatRedrivePolicy(target string, attempts uint64) string {
+	if attempts == 0 || target == protocol.NoDeadLetter {
+		return ""
+	}
+	return fmt.Sprintf(`{"deadLetterTargetArn":%q,"maxReceiveCount":%d}`, x.arn(target), attempts)
+}
+
+// deadLetterTarget returns the topic that gets a subscription's dead letters, and after how many attempts.
+func deadLetterTarget(queue string, spec *protocol.SubscriptionSpec) (string, uint64) {
+	return cmp.Or(spec.DeadLetter, queue+protocol.DeadLetterSuffix), spec.Settings.Get(protocol.SettingMaxAttempts)
+}
+
+// describe returns all attributes of a queue except the number of delayed messages, and its number of partitions.
+func (x *exchange) describe(name string) (all named[string], partitions int, err error) {
+	stored, err := x.labelsOf(name)
+	if err != nil {
+		return nil, 0, err
+	}
+	var topic protocol.TopicInfo
+	var sub protocol.SubscriptionInfo
+	if err := x.ask(protocol.OpTopicDescribe, 0, name, nil, &topic); err != nil {
+		return nil, 0, err
+	}
+	if err := x.ask(protocol.OpSubscriptionShow, 0, name, &protocol.SubscriptionName{Name: subscription}, &sub); err != nil {
+		return nil, 0, err
+	}
+	ttl, _ := topic.Settings.Get(protocol.SettingTTL)
+	retention, _ := topic.Settings.Get(protocol.SettingRetention)
+	text := func(n uint64) string { return strconv.FormatUint(n, 10) }
+	created := text(stored.Created / uint64(time.Second))
+	all = named[string]{
+		"QueueArn":                              x.arn(name),
+		"CreatedTimestamp":                      created,
+		"LastModifiedTimestamp":                 cmp.Or(stored.Labels[modifiedLabel], created),
+		"ApproximateNumberOfMessages":           text(sub.Counts.Ready),
+		"ApproximateNumberOfMessagesNotVisible": text(sub.Counts.Leased + sub.Counts.Retrying),
+		"SqsManagedSseEnabled":                  "false",
+		visibilityTimeout.name:                  text(sub.Spec.Settings.Get(protocol.SettingVisibility) / 1000),
+		retentionPeriod.name:                    text(cmp.Or(ttl, retention, maxRetentionSeconds*1000) / 1000),
+	}
+	if policy := x.formatRedrivePolicy(deadLetterTarget(name, &sub.Spec)); policy != "" {
+		all[redrivePolicy] = policy
+	}
+	q := queue{name: name, labels: stored.Labels}
+	if q.fifo() {
+		all[fifoQueue.name] = "true"
+	}
+	for _, a := range labelAttributes {
+		if q.fifo() || !a.fifoOnly {
+			all[a.name] = q.attribute(a)
+		}
+	}
+	return all, len(topic.Partitions), nil
+}
+
+type getAttributesInput struct {
+	queueInput
+	AttributeNames []string `form:"AttributeName"`
+}
+
+type attributesResult struct {
+	Attributes named[string] `json:",omitempty" xml:"Attribute,omitempty"`
+}
+
+func getQueueAttributes(x *exchange, in *getAttributesInput) (out attributesResult, err error) {
+	const delayed = "ApproximateNumberOfMessagesDelayed"
+	name, err := x.queueName(in.queueInput)
+	if err != nil {
+		return out, err
+	}
+	all, partitions, err := x.describe(name)
+	if err != nil {
+		return out, err
+	}
+	for _, asked := range in.AttributeNames {
+		if all[asked] == "" && !slices.Contains(unsupportedAttributes, asked) && !slices.Contains([]string{"All", delayed, redrivePolicy, ignoredAttribute}, asked) {
+			return out, invalidAttributeName.errorf("Unknown Attribute %.100s.", asked)
+		}
+	}
+	wanted := func(name string) bool {
+		return slices.Contains(in.AttributeNames, name) || slices.Contains(in.AttributeNames, "All")
+	}
+	if maps.DeleteFunc(all, func(name, _ string) bool { return !wanted(name) }); wanted(delayed) {
+		var waiting uint64
+		for p := range partitions {
+			var page protocol.ScheduleListReply
+			if err := x.ask(protocol.OpScheduleList, 0, name, &protocol.ScheduleList{Partition: uint32(p), Flags: protocol.ScheduleCountsOnly}, &page); err != nil {
+				return out, err
+			}
+			waiting += page.Waiting
+		}
+		all[delayed] = strconv.FormatUint(waiting, 10)
+	}
+	return attributesResult{all}, nil
+}
+
+type setAttributesInput struct {
+	queueInput
+	Attributes named[string] `form:"Attribute"`
+}
+
+func setQueueAttributes(x *exchange, in *setAttributesInput) (none, error) {
+	name, err := x.queueName(in.queueInput)
+	if err != nil {
+		return none{}, err
+	}
+	if len(in.Attributes) == 0 {
+		return none{}, missing("Attributes")
+	}
+	c, err := x.parseAttributes(name, in.Attributes)
+	if err == nil {
+		err = x.checkTarget(c)
+	}
+	if err == nil {
+		_, err = x.labelsOf(name) // altering a missing subscription would create it
+	}
+	if err != nil {
+		return none{}, err
+	}
+	defer x.changes.Add(1)
+	if len(c.topic) > 0 {
+		err = x.ask(protocol.OpTopicAlter, 0, name, c.topic, nil)
+	}
+	if err == nil && len(c.spec.Settings) > 0 {
+		err = x.ask(protocol.OpSubscriptionCreate, protocol.SubscriptionAlter, name, &c.spec, nil)
+	}
+	if err != nil {
+		return none{}, err
+	}
+	c.labels[modifiedLabel] = strconv.FormatInt(time.Now().Unix(), 10)
+	return none{}, x.label(name, nil, c.labels)
+}

@@ -1,0 +1,70 @@
+package sqs
+
+const maxBatch = 10
+
+// entryID is the part that the entries of all batches have.
+type entryID struct {
+	ID string `json:"Id" xml:"Id"`
+}
+
+func (e entryID) id() string { return e.ID }
+
+// failedEntry is the error of one entry.
+type failedEntry struct {
+	entryID
+	SenderFault   bool
+	Code, Message string
+}
+
+func failure(id entryID, err error) failedEntry {
+	e := errorOf(err)
+	return failedEntry{id, e.senderFault(), e.code, e.message}
+}
+
+// checkBatch applies the rules whose violation fails a whole batch.
+func checkBatch[E interface{ id() string }](entries []E) error {
+	if len(entries) == 0 {
+		return emptyBatch.errorf("The batch must have at least one entry.")
+	}
+	if len(entries) > maxBatch {
+		return tooManyEntries.errorf("Maximum number of entries per request are %d. You have sent %d.", maxBatch, len(entries))
+	}
+	for i, e := range entries {
+		if !isToken(e.id(), 80, "-_") {
+			return invalidEntryID.errorf("The Id of a batch entry has 1 to 80 letters, digits, hyphens and underscores.")
+		}
+		for _, earlier := range entries[:i] {
+			if earlier.id() == e.id() {
+				return idsNotDistinct.errorf("Id %s repeated.", e.id())
+			}
+		}
+	}
+	return nil
+}
+
+// sharedError returns the error of a batch in which every entry failed for a reason that is not its own. SDKs retry a
+// failed request, but not a failed entry.
+func sharedError(errs []error) error {
+	for _, err := range errs {
+		if err == nil {
+			return nil
+		}
+		switch errorOf(err).errorKind {
+		case queueDoesNotExist, accessDenied, invalidClientToken, requestThrottled, serviceUnavailable:
+		default:
+			return nil
+		}
+	}
+	return errs[0]
+}
+
+// bounded returns an optional parameter, or preset.
+func bounded(name string, value *int, low, high, preset int) (int, error) {
+	if value == nil {
+		return preset, nil
+	}
+	if *value < low || *value > high {
+		return 0, invalidParameter.errorf("Value %d for parameter %s is invalid. Reason: Must be between %d and %d.", *value, name, low, high)
+	}
+	return *value, nil
+}

@@ -1,0 +1,164 @@
+package sqs
+
+import (
+	"bytes"
+	"encoding/base64"
+	"encoding/json"
+	"encoding/xml"
+	"maps"
+	"slices"
+	"strconv"
+	"unicode/utf16"
+	"unicode/utf8"
+)
+
+// maxFields bounds the values of a request before it is decoded, because each takes many times the memory of its text.
+const maxFields = 2000
+
+// An encoding is one of the two protocols of SQS. Both use the same types: the tag json names a field in JSON, form in
+// a form, and xml in XML. Without a tag a field has its own name.
+type encoding interface {
+	decode(into any) error
+	encode(out *bytes.Buffer, action, requestID string, result any) error
+	encodeError(out *bytes.Buffer, requestID string, e *apiError) error
+	contentType() []string
+}
+
+// jsonRequest is the body of a request in the JSON protocol.
+type jsonRequest []byte
+
+var typeJSON, typeXML = []string{"application/x-amz-json-1.0"}, []string{"text/xml"}
+
+func (jsonRequest) contentType() []string { return typeJSON }
+
+func (body jsonRequest) decode(into any) error {
+	if len(body) == 0 {
+		return nil
+	}
+	if err := body.check(); err != nil {
+		return err
+	}
+	if err := json.Unmarshal(body, into); err != nil {
+		return invalidParameter.errorf("The request body is invalid: %.200v.", err)
+	}
+	return nil
+}
+
+// check applies maxFields, and refuses text that package json would silently replace with U+FFFD.
+func (body jsonRequest) check() error {
+	if !utf8.Valid(body) {
+		return invalidMessageContents.errorf("The request body is not UTF-8.")
+	}
+	escape := func(i int) rune { // the value of \uXXXX at i, or 0
+		if i+6 > len(body) || body[i] != '\\' || body[i+1] != 'u' {
+			return 0
+		}
+		n, _ := strconv.ParseUint(string(body[i+2:i+6]), 16, 16) // Unmarshal reports bad digits
+		return rune(n)
+	}
+	for i, fields, quoted := 0, 0, false; i < len(body); i++ {
+		switch c := body[i]; {
+		case c == '"':
+			quoted = !quoted
+		case c == '\\':
+			if r := escape(i); utf16.IsSurrogate(r) {
+				if i += 6; utf16.DecodeRune(r, escape(i)) == utf8.RuneError {
+					return invalidMessageContents.errorf("The request body has the unpaired surrogate #x%X.", r)
+				}
+			}
+			i++
+		case c == ',' && !quoted:
+			if fields++; fields == maxFields {
+				return tooManyFields()
+			}
+		}
+	}
+	return nil
+}
+
+func tooManyFields() error {
+	return invalidParameter.errorf("The request has more than %d values.", maxFields)
+}
+
+func (jsonRequest) encode(out *bytes.Buffer, _, _ string, result any) error {
+	e := json.NewEncoder(out)
+	e.SetEscapeHTML(false)
+	return e.Encode(result)
+}
+
+func (r jsonRequest) encodeError(out *bytes.Buffer, _ string, e *apiError) error {
+	return r.encode(out, "", "", map[string]string{"__type": "com.amazonaws.sqs#" + e.shape, "message": e.message})
+}
+
+const xmlNamespace = ` xmlns="http://queue.amazonaws.com/doc/2012-11-05/">`
+
+func (*form) contentType() []string { return typeXML }
+
+func (*form) encode(out *bytes.Buffer, action, requestID string, result any) (err error) {
+	out.WriteString(xml.Header + "<" + action + "Response" + xmlNamespace)
+	if _, empty := result.(none); !empty {
+		err = xml.NewEncoder(out).EncodeElement(result, element(action+"Result"))
+	}
+	out.WriteString("<ResponseMetadata><RequestId>" + requestID + "</RequestId></ResponseMetadata></" + action + "Response>")
+	return err
+}
+
+func (*form) encodeError(out *bytes.Buffer, requestID string, e *apiError) error {
+	out.WriteString(xml.Header + "<ErrorResponse" + xmlNamespace)
+	err := xml.NewEncoder(out).EncodeElement(struct{ Type, Code, Message, Detail string }{e.fault(), e.code, e.message, ""}, element("Error"))
+	out.WriteString("<RequestId>" + requestID + "</RequestId></ErrorResponse>")
+	return err
+}
+
+func (k errorKind) fault() string {
+	if k.senderFault() {
+		return "Sender"
+	}
+	return "Receiver"
+}
+
+func element(name string) xml.StartElement { return xml.StartElement{Name: xml.Name{Local: name}} }
+
+// none is the result of an action that returns nothing.
+type none struct{}
+
+// named is a map whose entries have the fields Name and Value in forms and XML.
+type named[V any] map[string]V
+
+// MarshalXML writes one element for each entry.
+func (m named[V]) MarshalXML(e *xml.Encoder, start xml.StartElement) error {
+	type entry struct {
+		Name  string
+		Value V
+	}
+	var list []entry
+	for _, name := range slices.Sorted(maps.Keys(m)) {
+		list = append(list, entry{name, m[name]})
+	}
+	return e.EncodeElement(list, start)
+}
+
+// tags is a map whose entries have the fields Key and Value in forms and XML.
+type tags map[string]string
+
+// MarshalXML writes one element for each entry.
+func (m tags) MarshalXML(e *xml.Encoder, start xml.StartElement) error {
+	type entry struct{ Key, Value string }
+	var list []entry
+	for _, key := range slices.Sorted(maps.Keys(m)) {
+		list = append(list, entry{key, m[key]})
+	}
+	return e.EncodeElement(list, start)
+}
+
+// blob is bytes that every encoding writes in base64.
+type blob []byte
+
+// MarshalText encodes the bytes.
+func (b blob) MarshalText() ([]byte, error) { return base64.StdEncoding.AppendEncode(nil, b), nil }
+
+// UnmarshalText decodes the bytes.
+func (b *blob) UnmarshalText(text []byte) (err error) {
+	*b, err = base64.StdEncoding.AppendDecode(nil, text)
+	return err
+}

@@ -1,0 +1,216 @@
+package sqs
+
+import (
+	"bytes"
+	"context"
+	"io"
+	"net/http"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/millrace-mq/millrace/gateway/internal/upstream"
+	"github.com/millrace-mq/millrace/internal/api/httplimit"
+	"github.com/millrace-mq/millrace/internal/api/native"
+)
+
+// maxRequestBytes has room for the largest message with every character escaped.
+const maxRequestBytes = 8 << 20
+
+// action is one operation of the API.
+type action struct {
+	serve func(*exchange) (result any, err error)
+	admin bool
+}
+
+func messaging[In, Out any](serve func(*exchange, *In) (Out, error)) action {
+	return action{serve: func(x *exchange) (any, error) {
+		var in In
+		if err := x.encoding.decode(&in); err != nil {
+			return nil, err
+		}
+		return serve(x, &in)
+	}}
+}
+
+func admin[In, Out any](serve func(*exchange, *In) (Out, error)) action {
+	return action{messaging(serve).serve, true}
+}
+
+func unsupported(instead string) action {
+	return action{serve: func(*exchange) (any, error) {
+		return nil, unsupportedOperation.errorf("millrace does not support this action. Use: %s", instead)
+	}}
+}
+
+var actions = map[string]action{
+	"SendMessage":                  messaging(sendMessage),
+	"SendMessageBatch":             messaging(sendMessageBatch),
+	"ReceiveMessage":               messaging(receiveMessage),
+	"DeleteMessage":                messaging(deleteMessage),
+	"DeleteMessageBatch":           messaging(deleteMessageBatch),
+	"ChangeMessageVisibility":      messaging(changeMessageVisibility),
+	"ChangeMessageVisibilityBatch": messaging(changeMessageVisibilityBatch),
+
+	"CreateQueue":                admin(createQueue),
+	"DeleteQueue":                admin(deleteQueue),
+	"PurgeQueue":                 admin(purgeQueue),
+	"GetQueueUrl":                admin(getQueueURL),
+	"ListQueues":                 admin(listQueues),
+	"ListDeadLetterSourceQueues": admin(listDeadLetterSourceQueues),
+	"GetQueueAttributes":         admin(getQueueAttributes),
+	"SetQueueAttributes":         admin(setQueueAttributes),
+	"TagQueue":                   admin(tagQueue),
+	"UntagQueue":                 admin(untagQueue),
+	"ListQueueTags":              admin(listQueueTags),
+
+	"AddPermission":         unsupported("millrace acl"),
+	"RemovePermission":      unsupported("millrace acl"),
+	"StartMessageMoveTask":  unsupported("millrace dlq redrive"),
+	"CancelMessageMoveTask": unsupported("millrace dlq redrive"),
+	"ListMessageMoveTasks":  unsupported("millrace dlq redrive"),
+}
+
+// exchange is one request and its response.
+type exchange struct {
+	*Server
+	r     *http.Request
+	peer  *peer
+	share httplimit.Share
+
+	encoding  encoding
+	action    string
+	signature signature
+	key       *accessKey // nil without a file of keys
+	session   *native.Session
+	unsent    func() // called if the response cannot be written
+
+	ctx    context.Context
+	cancel context.CancelFunc
+}
+
+// context ends with the request, or requestTimeout after its first use.
+func (x *exchange) context() context.Context {
+	if x.ctx == nil {
+		x.ctx, x.cancel = context.WithTimeout(x.r.Context(), requestTimeout)
+	}
+	return x.ctx
+}
+
+func (s *Server) serve(w http.ResponseWriter, r *http.Request) {
+	p := r.Context().Value(peerKey{}).(*peer)
+	x := &exchange{Server: s, r: r, peer: p, encoding: &form{}, cancel: func() {},
+		share: httplimit.Share{Budget: &s.budget, W: w, R: r, Conn: p.conn, Client: httplimit.Client{Addr: p.addr.Addr()}}}
+	defer func() { x.cancel(); x.share.End() }()
+	if err := x.read(); err != nil {
+		x.respond(nil, err)
+		return
+	}
+	a, ok := actions[x.action]
+	if !ok {
+		x.respond(nil, invalidAction.errorf("The action %.100q is not valid for this endpoint.", x.action))
+		return
+	}
+	key, from := sessionKey{addr: p.addr.Addr(), admin: a.admin}, s.options.Broker
+	if x.key != nil {
+		key.token = x.key.token
+	}
+	x.session = s.sessions.Enter(key, func() native.Dial {
+		return from.Dial(upstream.AnyNode, upstream.Credentials{Token: key.token})
+	})
+	defer x.session.Leave()
+	x.respond(a.serve(x))
+}
+
+// read authenticates the request, and finds its encoding and its action.
+func (x *exchange) read() (err error) {
+	r, target := x.r, x.r.Header.Get("X-Amz-Target")
+	if target != "" {
+		x.encoding = jsonRequest(nil)
+	}
+	if err := (httplimit.Origin{Hosts: x.options.Hosts, Setting: "--sqs-hosts"}).Check(r, false); err != nil {
+		return err
+	}
+	authorization := r.Header.Get("Authorization")
+	if r.Method != http.MethodPost && (r.Method != http.MethodGet || authorization == "") { // any page can cause a plain GET
+		return invalidAction.errorf("This is an SQS endpoint. Send a POST request, or a signed GET request.")
+	}
+	if x.signature = parseSignature(authorization); x.options.Keys != nil {
+		if x.key, err = x.signature.admit(r, x.options.Keys, time.Now()); err != nil {
+			return err
+		}
+		x.share.Allowance = &x.key.inflight
+	}
+	body, err := x.share.ReadBody(maxRequestBytes, "")
+	if err == nil && x.key != nil {
+		err = x.signature.verify(r, body, x.key)
+	}
+	if err == nil {
+		err = x.welcome()
+	}
+	if err == nil {
+		err = x.share.Reserve(3 * len(body)) // the decoded text, the record and the frame
+	}
+	if err != nil {
+		return err
+	}
+	if target != "" {
+		x.encoding, x.action = jsonRequest(body), strings.TrimPrefix(target, "AmazonSQS.")
+		return nil
+	}
+	f, err := parseForm(r.URL.RawQuery + "&" + string(body))
+	if err == nil {
+		x.encoding, x.action = f, f.text("Action")
+	}
+	return err
+}
+
+// welcome counts the connection for its access key, or without keys for its address. A refusal closes it.
+func (x *exchange) welcome() error {
+	client := x.share.Client
+	if x.key != nil {
+		x.share.Client.User, client = x.key.id, httplimit.Client{User: x.key.id}
+	}
+	if x.peer.welcome && x.peer.client == client {
+		return nil
+	}
+	if err := x.connections.Welcome(x.peer.conn, client); err != nil {
+		x.share.W.Header().Set("Connection", "close")
+		return requestThrottled.errorf("%v", err)
+	}
+	x.peer.welcome, x.peer.client = true, client
+	return nil
+}
+
+func (x *exchange) respond(result any, err error) {
+	var body bytes.Buffer
+	w, status, requestID := x.share.W, http.StatusOK, newID(time.Now())
+	h := w.Header()
+	if err == nil {
+		err = x.encoding.encode(&body, x.action, requestID, result)
+	}
+	if err != nil {
+		e := errorOf(err)
+		if status = e.status; !e.senderFault() {
+			x.options.Log.Debug("SQS request failed", "action", x.action, "error", err)
+		}
+		body.Reset()
+		h.Set("X-Amzn-Query-Error", e.code+";"+e.fault())
+		if err := x.encoding.encodeError(&body, requestID, e); err != nil {
+			x.options.Log.Error("cannot encode an SQS error", "error", err)
+		}
+	}
+	h["Content-Type"] = x.encoding.contentType()
+	h.Set("X-Amzn-Requestid", requestID)
+	h.Set("X-Content-Type-Options", "nosniff")
+	h.Set("Content-Length", strconv.Itoa(body.Len()))
+	x.share.AllowWrite(body.Len())
+	w.WriteHeader(status)
+	err = x.share.WriteBody(body.Len(), body.Cap(), func(w io.Writer) error {
+		_, err := w.Write(body.Bytes())
+		return err
+	})
+	if err != nil && x.unsent != nil {
+		x.unsent()
+	}
+}

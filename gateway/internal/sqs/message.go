@@ -1,0 +1,245 @@
+package sqs
+
+import (
+	"bytes"
+	"crypto/md5"
+	"crypto/rand"
+	"crypto/sha256"
+	"encoding/base64"
+	"encoding/binary"
+	"encoding/hex"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"github.com/millrace-mq/millrace/internal/message/deadheader"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+const (
+	maxMessageBytes = 1 << 20 // of a message, and of a batch
+	maxAttributes   = 10
+	maxToken        = 128 // characters of a group or deduplication ID
+
+	punctuation = "!\"#$%&'()*+,-./:;<=>?@[\\]^_`{|}~"
+)
+
+// The headers that the gateway adds. No attribute can have their names, because SQS reserves the prefix.
+const (
+	idHeader    = "aws.message-id"      // a UUID of version 7, which also holds the time of sending
+	typesHeader = "aws.attribute-types" // JSON: the types other than String
+	traceHeader = "aws.trace-header"
+)
+
+const (
+	traceAttribute    = "AWSTraceHeader"
+	encodingAttribute = "millrace.encoding" // marks a body that had to be encoded
+	kafkaTimeHeader   = "x-time"
+)
+
+// attribute is a message attribute.
+type attribute struct {
+	DataType    string
+	StringValue string `json:",omitempty" xml:",omitempty"`
+	BinaryValue blob   `json:",omitempty" xml:",omitempty"`
+}
+
+func (a attribute) binary() bool { return strings.HasPrefix(a.DataType, "Binary") }
+
+func (a attribute) bytes() []byte {
+	if a.binary() {
+		return a.BinaryValue
+	}
+	return []byte(a.StringValue)
+}
+
+var number = regexp.MustCompile(`^[+-]?(\d+\.?\d*|\.\d+)([eE][+-]?\d+)?$`)
+
+func (a attribute) check(name string) error {
+	base, _, _ := strings.Cut(a.DataType, ".")
+	problem := ""
+	switch {
+	case !isAttributeName(name):
+		problem = "has an invalid name: use up to 255 letters, digits, hyphens, underscores and single inner periods, without the prefix AWS. or Amazon"
+	case base != "String" && base != "Number" && base != "Binary" || len(a.DataType) > 256 || !isText(a.DataType):
+		problem = "must have the type String, Number or Binary, with an optional label after a period"
+	case a.binary() == (len(a.BinaryValue) == 0) || a.binary() != (a.StringValue == ""):
+		problem = "must have one value that is not empty: BinaryValue for the type Binary, and otherwise StringValue"
+	case !isText(a.StringValue):
+		problem = "has characters that are not allowed"
+	case base == "Number" && !number.MatchString(a.StringValue):
+		problem = "is not a number"
+	default:
+		return nil
+	}
+	return invalidParameter.errorf("Message attribute %.100q %s.", name, problem)
+}
+
+// isToken reports whether text has 1 to limit characters that are ASCII letters, digits or in others.
+func isToken(text string, limit int, others string) bool {
+	return text != "" && len(text) <= limit && !strings.ContainsFunc(text, func(r rune) bool {
+		return (r < 'a' || r > 'z') && (r < 'A' || r > 'Z') && (r < '0' || r > '9') && !strings.ContainsRune(others, r)
+	})
+}
+
+func isAttributeName(name string) bool {
+	first, _, dotted := strings.Cut(name, ".")
+	return isToken(name, protocol.MaxHeaderName, "-_.") && !strings.Contains("."+name+".", "..") &&
+		!(dotted && (strings.EqualFold(first, "AWS") || strings.EqualFold(first, "Amazon")))
+}
+
+// isText reports whether text has only the characters of XML 1.0.
+func isText(text string) bool {
+	return utf8.ValidString(text) && !strings.ContainsFunc(text, func(r rune) bool {
+		return r < ' ' && r != '\t' && r != '\n' && r != '\r' || r == 0xFFFE || r == 0xFFFF
+	})
+}
+
+func md5Hex(b []byte) string {
+	sum := md5.Sum(b)
+	return hex.EncodeToString(sum[:])
+}
+
+// attributesMD5 is the checksum that the SDKs verify; "" without attributes.
+func attributesMD5(all named[attribute]) string {
+	if len(all) == 0 {
+		return ""
+	}
+	var b []byte
+	field := func(value []byte) { b = append(binary.BigEndian.AppendUint32(b, uint32(len(value))), value...) }
+	for _, name := range slices.Sorted(maps.Keys(all)) {
+		a, transport := all[name], byte(1)
+		if a.binary() {
+			transport = 2
+		}
+		field([]byte(name))
+		field([]byte(a.DataType))
+		b = append(b, transport)
+		field(a.bytes())
+	}
+	return md5Hex(b)
+}
+
+func formatUUID(b []byte, version byte) string {
+	b[6], b[8] = b[6]&0x0F|version<<4, b[8]&0x3F|0x80
+	h := hex.EncodeToString(b[:16])
+	return h[:8] + "-" + h[8:12] + "-" + h[12:16] + "-" + h[16:20] + "-" + h[20:]
+}
+
+// newID returns a UUID of version 7.
+func newID(now time.Time) string {
+	var b [16]byte
+	binary.BigEndian.PutUint64(b[:], uint64(now.UnixMilli())<<16)
+	rand.Read(b[6:])
+	return formatUUID(b[:], 7)
+}
+
+// timeOfID returns the milliseconds in a result of newID.
+func timeOfID(id string) (millis uint64, ok bool) {
+	if len(id) != 36 || !isToken(id, 36, "-") {
+		return 0, false
+	}
+	millis, err := strconv.ParseUint(id[:8]+id[9:13], 16, 48)
+	return millis, err == nil
+}
+
+// encodeHeaders returns the headers of a message. deduplicationID may be empty.
+func encodeHeaders(deduplicationID, id, trace string, attributes named[attribute]) (h protocol.Headers, err error) {
+	h = make(protocol.Headers, 0, 64)
+	add := func(name string, value []byte) {
+		if len(value) > 0 && err == nil {
+			h, err = h.Append(name, value)
+		}
+	}
+	add(protocol.IDHeader, []byte(deduplicationID))
+	add(idHeader, []byte(id))
+	add(traceHeader, []byte(trace))
+	if len(attributes) == 0 {
+		return h, err
+	}
+	types := map[string]string{}
+	for _, name := range slices.Sorted(maps.Keys(attributes)) {
+		a := attributes[name]
+		if add(name, a.bytes()); a.DataType != "String" {
+			types[name] = a.DataType
+		}
+	}
+	if len(types) > 0 {
+		text, _ := json.Marshal(types) // strings always encode
+		add(typesHeader, text)
+	}
+	return h, err
+}
+
+// stored is a record of any producer, in the terms of SQS.
+type stored struct {
+	id, body, group, deduplicationID, trace string
+
+	sent       uint64 // ms since 1970
+	source     string // the queue that gave it up, if it is a dead letter
+	encoded    bool   // the body is base64
+	attributes named[attribute]
+}
+
+func decodeRecord(topic string, partition uint32, r *protocol.Record) (m stored) {
+	if m.body = string(r.Value); !isText(m.body) {
+		m.body, m.encoded = base64.StdEncoding.EncodeToString(r.Value), true
+	}
+	if group := string(r.Key); isText(group) {
+		m.group = group
+	}
+	headers := r.Headers
+	if name, origin, _, _ := headers.Next(); string(name) == deadheader.OriginTopic && protocol.ValidTopic(string(origin)) == nil {
+		m.source = string(origin)
+		_, headers = deadheader.Split(headers)
+	}
+	var types map[string]string
+	if text, ok := headers.Get(typesHeader); ok && json.Unmarshal(text, &types) != nil {
+		types = nil
+	}
+	for key, value, rest, ok := headers.Next(); ok; key, value, rest, ok = rest.Next() {
+		switch name := string(key); {
+		case name == idHeader:
+			m.id = string(value)
+		case name == traceHeader && isText(string(value)):
+			m.trace = string(value)
+		case name == protocol.IDHeader && m.id == "" && isText(string(value)):
+			m.deduplicationID = string(value)
+		case name == kafkaTimeHeader && m.id == "" && len(rest) == 0:
+		case len(value) > 0 && isAttributeName(name) && m.attributes[name].DataType == "":
+			if m.attributes == nil {
+				m.attributes = named[attribute]{}
+			}
+			m.attributes[name] = decodeAttribute(name, types[name], value)
+		}
+	}
+	var ok bool
+	if m.sent, ok = timeOfID(m.id); ok {
+		m.deduplicationID, _, _ = strings.Cut(m.deduplicationID, groupSeparator)
+	} else { // the time tells a topic from an earlier one of its name
+		sum := sha256.Sum256(fmt.Appendf(nil, "%s/%d@%d %d", topic, partition, r.Offset, r.Timestamp))
+		m.id, m.sent = formatUUID(sum[:], 8), r.Timestamp/uint64(time.Millisecond)
+	}
+	return m
+}
+
+// decodeAttribute gives a header its recorded type if that fits, and otherwise String or Binary.
+func decodeAttribute(name, recorded string, value []byte) attribute {
+	a := attribute{DataType: recorded, StringValue: string(value)}
+	if a.binary() {
+		a.StringValue, a.BinaryValue = "", bytes.Clone(value)
+	}
+	switch {
+	case recorded != "" && a.check(name) == nil:
+		return a
+	case isText(string(value)):
+		return attribute{DataType: "String", StringValue: string(value)}
+	}
+	return attribute{DataType: "Binary", BinaryValue: bytes.Clone(value)}
+}

@@ -1,0 +1,169 @@
+package sqs
+
+import (
+	"cmp"
+	"errors"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/api/httplimit"
+	"github.com/millrace-mq/millrace/internal/api/lease"
+	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+type receiveInput struct {
+	queueInput
+	AttributeNames              []string `form:"AttributeName"`
+	MessageSystemAttributeNames []string `form:"MessageSystemAttributeName"`
+	MessageAttributeNames       []string `form:"MessageAttributeName"`
+
+	MaxNumberOfMessages, VisibilityTimeout, WaitTimeSeconds *int
+}
+
+type message struct {
+	MessageID                      string `json:"MessageId" xml:"MessageId"`
+	ReceiptHandle, MD5OfBody, Body string
+	Attributes                     named[string]    `json:",omitempty" xml:"Attribute,omitempty"`
+	MD5OfMessageAttributes         string           `json:",omitempty" xml:",omitempty"`
+	MessageAttributes              named[attribute] `json:",omitempty" xml:"MessageAttribute,omitempty"`
+
+	receipt lease.Receipt
+}
+
+type receiveResult struct {
+	Messages []message `json:",omitempty" xml:"Message"`
+}
+
+// receiveResponse converts the messages of a receive, and counts them against the memory budget.
+type receiveResponse struct {
+	*exchange
+	in      *receiveInput
+	queue   *queue
+	system  []string // the system attributes that were asked for
+	size    int      // bytes
+	dropped error    // NoRoom: the messages are released, and leased again when there is room
+}
+
+// Full reports that the response takes no further message.
+func (r *receiveResponse) Full() bool { return r.dropped != nil || r.share.ReplyFull(r.size) }
+
+// Check withholds the messages from a key that was removed during the wait.
+func (r *receiveResponse) Check() error {
+	if r.key != nil && r.options.Keys.find(r.key.id) != r.key {
+		return unknownKey()
+	}
+	return r.dropped
+}
+
+// Encode converts a message.
+func (r *receiveResponse) Encode(leased lease.Message) message {
+	const escaping = 3 // the text, and its encoding, which is usually less than twice as long
+	size := escaping * (len(leased.Record.Value) + len(leased.Record.Headers) + len(leased.Record.Key))
+	if r.size, r.dropped = r.size+size, cmp.Or(r.dropped, r.share.HoldMessage(size)); r.dropped != nil {
+		return message{}
+	}
+	m := decodeRecord(r.queue.name, leased.Receipt.Partition, leased.Record)
+	maps.DeleteFunc(m.attributes, func(name string, _ attribute) bool { return !selects(r.in.MessageAttributeNames, name) })
+	body := leased.Record.Value
+	if m.encoded {
+		marked := named[attribute]{}
+		maps.Copy(marked, m.attributes)
+		marked[encodingAttribute] = attribute{DataType: "String", StringValue: "base64"}
+		m.attributes, body = marked, []byte(m.body)
+	}
+	return message{MessageID: m.id, ReceiptHandle: leased.Receipt.Encode(queueNamed(r.queue.name)), MD5OfBody: md5Hex(body), Body: m.body,
+		Attributes: r.systemAttributes(&m, leased), MessageAttributes: m.attributes, MD5OfMessageAttributes: attributesMD5(m.attributes), receipt: leased.Receipt}
+}
+
+// selects reports whether a list of names and patterns such as "trace.*" includes an attribute.
+func selects(patterns []string, name string) bool {
+	return slices.ContainsFunc(patterns, func(p string) bool {
+		prefix, wild := strings.CutSuffix(p, ".*")
+		return p == name || p == "All" || p == "*" || wild && strings.HasPrefix(name, prefix)
+	})
+}
+
+func (r *receiveResponse) systemAttributes(m *stored, leased lease.Message) named[string] {
+	if len(r.system) == 0 {
+		return nil
+	}
+	all, every := named[string]{}, slices.Contains(r.system, "All")
+	add := func(name, value string) {
+		if value != "" && (every || slices.Contains(r.system, name)) {
+			all[name] = value
+		}
+	}
+	add("SenderId", accountID)
+	add("SentTimestamp", strconv.FormatUint(m.sent, 10))
+	add("ApproximateReceiveCount", strconv.Itoa(int(leased.Attempt)))
+	first := leased.Record.Timestamp / uint64(time.Millisecond) // later deliveries know only when it became ready
+	if leased.Attempt == 1 {
+		first = uint64(time.Now().UnixMilli())
+	}
+	add("ApproximateFirstReceiveTimestamp", strconv.FormatUint(first, 10))
+	add("MessageGroupId", m.group)
+	add("MessageDeduplicationId", m.deduplicationID)
+	add(traceAttribute, m.trace)
+	if r.queue.fifo() {
+		add("SequenceNumber", sequenceNumber(leased.Receipt.Offset))
+	}
+	if m.source != "" {
+		add("DeadLetterQueueSourceArn", r.arn(m.source))
+	}
+	return all
+}
+
+func receiveMessage(x *exchange, in *receiveInput) (out receiveResult, err error) {
+	q, err := x.cachedQueue(in.queueInput)
+	if err != nil {
+		return out, err
+	}
+	limit, limitErr := bounded("MaxNumberOfMessages", in.MaxNumberOfMessages, 1, maxBatch, 1)
+	wait, waitErr := bounded("WaitTimeSeconds", in.WaitTimeSeconds, 0, maxWaitSeconds, q.number(receiveWaitTime))
+	visibility, visibilityErr := bounded("VisibilityTimeout", in.VisibilityTimeout, 0, maxVisibilitySeconds, 0)
+	if err := cmp.Or(limitErr, waitErr, visibilityErr); err != nil {
+		return out, err
+	}
+	request := lease.Request{Queue: queueNamed(q.name), Max: limit, LateAcks: true, Holder: "sqs " + x.share.Client.Addr.String(), Stop: x.stopping.Done()}
+	if in.VisibilityTimeout != nil {
+		request.Visibility = visibilityOf(visibility)
+	}
+	until, system := time.Now().Add(time.Duration(wait)*time.Second), slices.Concat(in.AttributeNames, in.MessageSystemAttributeNames)
+	for granted := false; ; {
+		if request.Wait = max(0, time.Until(until)); granted { // the granted memory must not stay reserved during a wait
+			request.Wait = 0
+		}
+		out.Messages, _, err = lease.Receive(x.r.Context(), &x.receiver, x.session, request, &receiveResponse{exchange: x, in: in, queue: q, system: system})
+		need, dropped := errors.AsType[httplimit.NoRoom](err)
+		switch {
+		case dropped:
+			if err := x.share.AwaitRoom(x.r.Context(), need); err != nil {
+				return out, err
+			}
+		case granted && len(out.Messages) == 0 && (err == nil || native.Transient(err)):
+			x.share.Refund()
+		default:
+			x.unsent = func() { x.release(request.Queue, out.Messages) }
+			return out, err
+		}
+		granted = dropped
+	}
+}
+
+// release gives back the messages of a response that could not be sent.
+func (x *exchange) release(q lease.Queue, messages []message) {
+	receipts := make([]lease.Receipt, len(messages))
+	for i := range messages {
+		receipts[i] = messages[i].receipt
+	}
+	x.receiver.Release(x.r.Context(), x.session, q, receipts)
+}
+
+// visibilityOf serves 0 as the shortest lease.
+func visibilityOf(seconds int) time.Duration {
+	return max(time.Duration(seconds)*time.Second, time.Duration(protocol.SettingVisibility.Spec().Min)*time.Millisecond)
+}

@@ -1,0 +1,260 @@
+package sqs
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// groupSeparator precedes the hash of the group in a message ID that is scoped to it. No deduplication ID has one.
+const groupSeparator = " "
+
+type sendEntry struct {
+	entryID
+	MessageBody             string
+	DelaySeconds            *int
+	MessageAttributes       named[attribute] `form:"MessageAttribute"`
+	MessageSystemAttributes named[attribute] `form:"MessageSystemAttribute"`
+	DeduplicationID         string           `json:"MessageDeduplicationId"`
+	GroupID                 string           `json:"MessageGroupId"`
+}
+
+type sendInput struct {
+	queueInput
+	sendEntry
+}
+
+type sendResult struct {
+	MessageID                    string `json:"MessageId" xml:"MessageId"`
+	MD5OfMessageBody             string
+	MD5OfMessageAttributes       string `json:",omitempty" xml:",omitempty"`
+	MD5OfMessageSystemAttributes string `json:",omitempty" xml:",omitempty"`
+	SequenceNumber               string `json:",omitempty" xml:",omitempty"`
+}
+
+type sendBatchInput struct {
+	queueInput
+	Entries []sendEntry `form:"SendMessageBatchRequestEntry"`
+}
+
+type sentEntry struct {
+	entryID
+	sendResult
+}
+
+type sendBatchResult struct {
+	Successful []sentEntry   `xml:"SendMessageBatchResultEntry"`
+	Failed     []failedEntry `xml:"BatchResultErrorEntry"`
+}
+
+// outgoing is a message and what became of it.
+type outgoing struct {
+	key, value []byte
+	headers    protocol.Headers
+	delay      time.Duration
+	result     sendResult
+	err        error
+}
+
+func sendMessage(x *exchange, in *sendInput) (sendResult, error) {
+	sent, err := x.send(in.queueInput, []sendEntry{in.sendEntry})
+	if err != nil {
+		return sendResult{}, err
+	}
+	return sent[0].result, sent[0].err
+}
+
+func sendMessageBatch(x *exchange, in *sendBatchInput) (out sendBatchResult, err error) {
+	if err := checkBatch(in.Entries); err != nil {
+		return out, err
+	}
+	size := 0
+	for i := range in.Entries {
+		size += in.Entries[i].size()
+	}
+	if size > maxMessageBytes {
+		return out, batchTooLong.errorf("Batch requests cannot be longer than %d bytes. You have sent %d bytes.", maxMessageBytes, size)
+	}
+	sent, err := x.send(in.queueInput, in.Entries)
+	if err != nil {
+		return out, err
+	}
+	out, errs := sendBatchResult{[]sentEntry{}, []failedEntry{}}, make([]error, len(sent))
+	for i, m := range sent {
+		if errs[i] = m.err; m.err != nil {
+			out.Failed = append(out.Failed, failure(in.Entries[i].entryID, m.err))
+		} else {
+			out.Successful = append(out.Successful, sentEntry{in.Entries[i].entryID, m.result})
+		}
+	}
+	return out, sharedError(errs)
+}
+
+// size is what counts against the limits of SQS.
+func (e *sendEntry) size() int {
+	n := len(e.MessageBody)
+	for name, a := range e.MessageAttributes {
+		n += len(name) + len(a.DataType) + len(a.StringValue) + len(a.BinaryValue)
+	}
+	return n
+}
+
+func (e *sendEntry) check(q *queue) error {
+	switch limit := q.number(maximumMessageSize); {
+	case e.MessageBody == "":
+		return missing("MessageBody")
+	case e.size() > limit:
+		return invalidParameter.errorf("One or more parameters are invalid. Reason: Message must be shorter than %d bytes.", limit)
+	case !isText(e.MessageBody):
+		return invalidMessageContents.errorf("The message body has characters outside #x9, #xA, #xD, #x20 to #xD7FF, #xE000 to #xFFFD and #x10000 to #x10FFFF.")
+	case len(e.MessageAttributes) > maxAttributes:
+		return invalidParameter.errorf("Number of message attributes [%d] exceeds the allowed maximum [%d].", len(e.MessageAttributes), maxAttributes)
+	case e.GroupID != "" && !isToken(e.GroupID, maxToken, punctuation), e.DeduplicationID != "" && !isToken(e.DeduplicationID, maxToken, punctuation):
+		return invalidParameter.errorf("MessageGroupId and MessageDeduplicationId have 1 to %d ASCII letters, digits and punctuation marks.", maxToken)
+	case !q.fifo() && e.DeduplicationID != "":
+		return invalidParameter.errorf("The parameter MessageDeduplicationId is valid only for FIFO queues.")
+	case !q.fifo():
+	case e.GroupID == "":
+		return missing("MessageGroupId")
+	case e.DelaySeconds != nil && *e.DelaySeconds != 0:
+		return invalidParameter.errorf("The parameter DelaySeconds is not valid for FIFO queues; set it on the queue.")
+	case e.DeduplicationID == "" && q.attribute(contentBasedDeduplication) != "true":
+		return invalidParameter.errorf("The queue should either have ContentBasedDeduplication enabled or MessageDeduplicationId provided explicitly.")
+	}
+	for name, a := range e.MessageAttributes {
+		if err := a.check(name); err != nil {
+			return err
+		}
+	}
+	for name, a := range e.MessageSystemAttributes {
+		if name != traceAttribute || a.DataType != "String" || a.check(name) != nil {
+			return invalidParameter.errorf("The only message system attribute is %s, of the type String.", traceAttribute)
+		}
+	}
+	return nil
+}
+
+// prepare validates an entry and converts it.
+func (e *sendEntry) prepare(q *queue, now time.Time) (m outgoing) {
+	delay, err := bounded("DelaySeconds", e.DelaySeconds, 0, maxDelaySeconds, q.number(delaySeconds))
+	if m.err = cmp.Or(err, e.check(q)); m.err != nil {
+		return m
+	}
+	if m.value = []byte(e.MessageBody); e.GroupID != "" {
+		m.key = []byte(e.GroupID)
+	}
+	id := e.DeduplicationID
+	if q.fifo() {
+		if delay = q.number(delaySeconds); id == "" {
+			sum := sha256.Sum256(m.value)
+			id = hex.EncodeToString(sum[:])
+		}
+		if q.attribute(deduplicationScope) == "messageGroup" {
+			sum := sha256.Sum256(m.key)
+			id += groupSeparator + hex.EncodeToString(sum[:16])
+		}
+	}
+	m.delay = time.Duration(delay) * time.Second
+	m.result = sendResult{MessageID: newID(now), MD5OfMessageBody: md5Hex(m.value),
+		MD5OfMessageAttributes: attributesMD5(e.MessageAttributes), MD5OfMessageSystemAttributes: attributesMD5(e.MessageSystemAttributes)}
+	m.headers, m.err = encodeHeaders(id, m.result.MessageID, e.MessageSystemAttributes[traceAttribute].StringValue, e.MessageAttributes)
+	return m
+}
+
+// send stores the valid entries, with one run for each partition.
+func (x *exchange) send(in queueInput, entries []sendEntry) ([]outgoing, error) {
+	q, err := x.cachedQueue(in)
+	if err != nil {
+		return nil, err
+	}
+	type run struct {
+		partition uint32
+		messages  []*outgoing
+	}
+	var runs []run
+	all, now, keyless := make([]outgoing, len(entries)), time.Now(), q.topic.NextPartition()
+	for i := range entries {
+		m, partition := &all[i], keyless
+		if *m = entries[i].prepare(q, now); m.err != nil {
+			continue
+		}
+		if size := len(m.key) + len(m.headers) + len(m.value); size > int(q.topic.MaxMessage) { // it would fail its whole run
+			m.err = invalidParameter.errorf("The message and its headers have %d bytes, and the topic's max_message_bytes is %d.", size, q.topic.MaxMessage)
+			continue
+		}
+		if m.key != nil {
+			partition = protocol.PartitionOf(m.key, q.topic.Partitions)
+		}
+		at := slices.IndexFunc(runs, func(r run) bool { return r.partition == partition })
+		if at < 0 {
+			at, runs = len(runs), append(runs, run{partition: partition})
+		}
+		runs[at].messages = append(runs[at].messages, m)
+	}
+	if len(runs) == 0 {
+		return all, nil
+	}
+	err = native.Each(len(runs), 1, func(i int) error {
+		err := x.produce(q, runs[i].partition, runs[i].messages, now)
+		if errors.Is(err, protocol.UnknownPartition) { // the queue was created again, and the SDK's retry will find it
+			err = serviceUnavailable.errorf("The partitions of the queue have changed.")
+		}
+		for _, m := range runs[i].messages {
+			m.err = err
+		}
+		return err
+	})
+	if err != nil {
+		x.forget(q.name)
+	}
+	return all, nil
+}
+
+// produce appends messages to one partition. A delayed message has a frame of its own, so that it is counted as one.
+func (x *exchange) produce(q *queue, partition uint32, messages []*outgoing, now time.Time) error {
+	endsFrame := func(i int) bool { return i+1 == len(messages) || messages[i].delay+messages[i+1].delay > 0 }
+	var frames []byte
+	var batch protocol.Batch
+	for i, m := range messages {
+		if batch.Len() == 0 {
+			if m.delay > 0 {
+				batch.Prelude.Flags, batch.Prelude.DeliverAt = protocol.FlagDeliverAt, uint64(now.Add(m.delay).UnixNano())
+			}
+			if q.fifo() {
+				batch.Prelude.MarkIDs(q.topic.Partitions)
+			}
+			batch.Grow(protocol.RecordSize(m.key, m.value, m.headers))
+		}
+		if err := batch.Add(m.key, m.value, m.headers); err != nil {
+			return err
+		}
+		if !endsFrame(i) {
+			continue
+		}
+		frame := batch.Seal()
+		if q.topic.Compress {
+			if smaller, ok := protocol.AppendCompressed(nil, frame); ok {
+				frame = smaller
+			}
+		}
+		frames, batch = append(frames, frame...), protocol.Batch{}
+	}
+	run, err := x.session.Produce(x.context(), q.name, partition, protocol.LevelWritten, frames)
+	if err == nil && q.fifo() {
+		for i, m := range messages {
+			position, _ := run.Next(endsFrame(i)) // a known ID is a success, even with another body
+			m.result.SequenceNumber = sequenceNumber(position)
+		}
+	}
+	return err
+}
+
+// sequenceNumber has 20 digits, so that it sorts the same as text and as a number.
+func sequenceNumber(position uint64) string { return fmt.Sprintf("1%019d", position) }

@@ -1,0 +1,143 @@
+// Package sqs serves the API of Amazon SQS, in its JSON and its query protocol. A queue is a topic with the
+// subscription "sqs". The package stores nothing, so any gateway can answer any request.
+//
+//	request ─▶ origin ─▶ access key ─▶ body ─▶ signature ─▶ encoding ─▶ action ─▶ the key's session ─▶ broker
+package sqs
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"net"
+	"net/http"
+	"net/netip"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/millrace-mq/millrace/gateway/internal/upstream"
+	"github.com/millrace-mq/millrace/internal/api/httplimit"
+	"github.com/millrace-mq/millrace/internal/api/lease"
+	"github.com/millrace-mq/millrace/internal/api/native"
+)
+
+// The defaults of Config.
+const (
+	DefaultMemory         = 256 << 20
+	DefaultMaxConnections = 10_000
+)
+
+const (
+	requestTimeout = 30 * time.Second // for the broker to answer
+	sweepInterval  = 10 * time.Second
+	reloadInterval = 2 * time.Second // of the access keys
+)
+
+// Config configures a Server. Only Broker is required.
+type Config struct {
+	Broker *upstream.Broker
+	Keys   *Keys    // nil = any signature is accepted, and the gateway does not log in
+	Hosts  []string // names accepted in Host, besides IP addresses and localhost
+	Log    *slog.Logger
+
+	Memory         int64 // bytes of request and response bodies
+	MaxConnections int
+}
+
+// Server is an SQS endpoint.
+type Server struct {
+	options  Config
+	http     *http.Server
+	stopping context.Context // ends when waiting requests have to return
+	stop     context.CancelFunc
+	running  sync.WaitGroup
+
+	connections httplimit.Connections
+	budget      httplimit.Budget
+	sessions    *native.Sessions[sessionKey]
+	receiver    lease.Receiver
+	queues      native.Table[cacheKey, atomic.Pointer[queue]]
+	changes     atomic.Uint64 // of queues, through this gateway
+}
+
+// sessionKey gives administration links of its own, because the broker answers a link's requests one at a time.
+type sessionKey struct {
+	token string
+	addr  netip.Addr
+	admin bool
+}
+
+// New returns a server, which its owner ends with Shutdown.
+func New(c Config) *Server {
+	c.Log = cmp.Or(c.Log, slog.New(slog.DiscardHandler))
+	c.MaxConnections = cmp.Or(c.MaxConnections, DefaultMaxConnections)
+	s := &Server{options: c, sessions: native.NewSessions[sessionKey](c.Broker.SessionOptions())}
+	s.stopping, s.stop = context.WithCancel(context.Background())
+	s.receiver.Log = c.Log
+	s.connections = httplimit.Connections{Limit: c.MaxConnections, Strangers: c.MaxConnections, Setting: "--sqs-connections"}
+	s.budget = httplimit.Budget{Limit: cmp.Or(c.Memory, DefaultMemory), Setting: "--sqs-memory", Stop: s.stopping.Done()}
+	s.http = httplimit.NewServer(http.HandlerFunc(s.serve), &s.connections, c.Log)
+	s.http.ConnContext = withPeer
+	s.running.Go(s.maintain)
+	return s
+}
+
+// Serve answers requests until Shutdown, and then returns http.ErrServerClosed.
+func (s *Server) Serve(l net.Listener) error { return s.http.Serve(l) }
+
+// Shutdown stops accepting, ends long polls, and lets the other requests finish until ctx ends.
+func (s *Server) Shutdown(ctx context.Context) error {
+	s.stop()
+	err := errors.Join(s.http.Shutdown(ctx), s.http.Close())
+	s.sessions.Close()
+	s.running.Wait()
+	s.connections.Wait()
+	return err
+}
+
+// maintain closes idle links and reloads the access keys.
+func (s *Server) maintain() {
+	sweep, reload := time.NewTicker(sweepInterval), time.NewTicker(reloadInterval)
+	defer sweep.Stop()
+	defer reload.Stop()
+	for reported := ""; ; {
+		select {
+		case <-s.stopping.Done():
+			return
+		case <-sweep.C:
+			s.sessions.Sweep()
+		case <-reload.C:
+			if s.options.Keys == nil {
+				continue
+			}
+			switch changed, err := s.options.Keys.reload(); {
+			case err == nil:
+				if reported = ""; changed {
+					s.options.Log.Info("the SQS access keys have changed")
+				}
+			case err.Error() != reported:
+				reported = err.Error()
+				s.options.Log.Error("cannot read the SQS access keys; the previous ones stay in use", "error", err)
+			}
+		}
+	}
+}
+
+// peer is the state of one HTTP connection.
+type peer struct {
+	conn    net.Conn
+	addr    netip.AddrPort
+	welcome bool             // it has sent an authenticated request
+	client  httplimit.Client // for whom it then counts
+}
+
+type peerKey struct{}
+
+func withPeer(ctx context.Context, c net.Conn) context.Context {
+	p := &peer{conn: c}
+	if tcp, ok := c.RemoteAddr().(*net.TCPAddr); ok {
+		p.addr = netip.AddrPortFrom(tcp.AddrPort().Addr().Unmap(), tcp.AddrPort().Port())
+	}
+	return context.WithValue(ctx, peerKey{}, p)
+}

@@ -1,0 +1,157 @@
+package sqs
+
+import (
+	"errors"
+
+	"github.com/millrace-mq/millrace/internal/api/lease"
+	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+type settleEntry struct {
+	entryID
+	ReceiptHandle     string
+	VisibilityTimeout *int
+}
+
+type settleInput struct {
+	queueInput
+	settleEntry
+}
+
+type deleteBatchInput struct {
+	queueInput
+	Entries []settleEntry `form:"DeleteMessageBatchRequestEntry"`
+}
+
+type deleteBatchResult struct {
+	Successful []entryID     `xml:"DeleteMessageBatchResultEntry"`
+	Failed     []failedEntry `xml:"BatchResultErrorEntry"`
+}
+
+type changeBatchInput struct {
+	queueInput
+	Entries []settleEntry `form:"ChangeMessageVisibilityBatchRequestEntry"`
+}
+
+type changeBatchResult struct {
+	Successful []entryID     `xml:"ChangeMessageVisibilityBatchResultEntry"`
+	Failed     []failedEntry `xml:"BatchResultErrorEntry"`
+}
+
+// settlement is what an entry asks for: a deletion, or else a visibility timeout.
+type settlement struct {
+	delete  bool
+	seconds int
+}
+
+func deletion(*settleEntry) (settlement, error) { return settlement{delete: true}, nil }
+
+func visibilityChange(e *settleEntry) (settlement, error) {
+	if e.VisibilityTimeout == nil {
+		return settlement{}, missing("VisibilityTimeout")
+	}
+	seconds, err := bounded("VisibilityTimeout", e.VisibilityTimeout, 0, maxVisibilitySeconds, 0)
+	return settlement{seconds: seconds}, err
+}
+
+func deleteMessage(x *exchange, in *settleInput) (none, error) { return x.settleOne(in, deletion) }
+
+func changeMessageVisibility(x *exchange, in *settleInput) (none, error) {
+	return x.settleOne(in, visibilityChange)
+}
+
+func deleteMessageBatch(x *exchange, in *deleteBatchInput) (deleteBatchResult, error) {
+	return x.settleBatch(in.queueInput, in.Entries, deletion)
+}
+
+func changeMessageVisibilityBatch(x *exchange, in *changeBatchInput) (changeBatchResult, error) {
+	out, err := x.settleBatch(in.queueInput, in.Entries, visibilityChange)
+	return changeBatchResult(out), err
+}
+
+func (x *exchange) settleOne(in *settleInput, parse func(*settleEntry) (settlement, error)) (none, error) {
+	name, err := x.queueName(in.queueInput)
+	if err != nil {
+		return none{}, err
+	}
+	return none{}, x.settle(queueNamed(name), []settleEntry{in.settleEntry}, parse)[0]
+}
+
+func (x *exchange) settleBatch(in queueInput, entries []settleEntry, parse func(*settleEntry) (settlement, error)) (out deleteBatchResult, err error) {
+	name, err := x.queueName(in)
+	if err == nil {
+		err = checkBatch(entries)
+	}
+	if err != nil {
+		return out, err
+	}
+	out, errs := deleteBatchResult{[]entryID{}, []failedEntry{}}, x.settle(queueNamed(name), entries, parse)
+	for i, err := range errs {
+		if err != nil {
+			out.Failed = append(out.Failed, failure(entries[i].entryID, err))
+		} else {
+			out.Successful = append(out.Successful, entries[i].entryID)
+		}
+	}
+	return out, sharedError(errs)
+}
+
+// settle returns the error of each entry. Entries that ask for the same are settled together.
+func (x *exchange) settle(q lease.Queue, entries []settleEntry, parse func(*settleEntry) (settlement, error)) []error {
+	type group struct {
+		settlement
+		indexes  []int
+		receipts []lease.Receipt
+	}
+	var groups []*group
+	errs, bySettlement := make([]error, len(entries)), map[settlement]*group{}
+	for i := range entries {
+		how, err := parse(&entries[i])
+		receipt, ok := lease.DecodeReceipt(q, entries[i].ReceiptHandle)
+		switch {
+		case err != nil:
+			errs[i] = err
+		case entries[i].ReceiptHandle == "":
+			errs[i] = missing("ReceiptHandle")
+		case !ok:
+			errs[i] = invalidReceipt.errorf("The input receipt handle %.100q is not a valid receipt handle of this queue.", entries[i].ReceiptHandle)
+		default:
+			g := bySettlement[how]
+			if g == nil {
+				g = &group{settlement: how}
+				bySettlement[how], groups = g, append(groups, g)
+			}
+			g.indexes, g.receipts = append(g.indexes, i), append(g.receipts, receipt)
+		}
+	}
+	ctx := x.context()
+	native.InParallel(len(groups), 1, func(n int) {
+		g, results := groups[n], []error(nil)
+		switch {
+		case g.delete:
+			results = lease.AckLate(ctx, x.session, q, g.receipts)
+		case g.seconds == 0:
+			results = lease.Settle(ctx, x.session, q, g.receipts, protocol.SettleItem{Verb: protocol.SettleNack, Reason: "visibility timeout set to 0"})
+		default:
+			results = lease.Settle(ctx, x.session, q, g.receipts, protocol.SettleItem{Verb: protocol.SettleExtend, Millis: uint32(g.seconds) * 1000})
+		}
+		for i, err := range results {
+			errs[g.indexes[i]] = g.outcome(q, err)
+		}
+	})
+	return errs
+}
+
+// outcome translates the refusal of a stale receipt. One with an unknown partition is from an earlier queue of the name.
+func (s settlement) outcome(q lease.Queue, err error) error {
+	switch {
+	case !errors.Is(err, protocol.LeaseLost) && !errors.Is(err, protocol.UnknownPartition):
+		return err
+	case !s.delete:
+		return messageNotInflight.errorf("Message does not exist or is not available for visibility timeout change.")
+	case isFIFO(q.Topic):
+		return invalidParameter.errorf("Value for parameter ReceiptHandle is invalid. Reason: The receipt handle has expired.")
+	}
+	return nil
+}

@@ -1,0 +1,157 @@
+package sqs
+
+import (
+	"cmp"
+	"crypto/hmac"
+	"crypto/sha256"
+	"encoding/hex"
+	"fmt"
+	"net/http"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+)
+
+const (
+	signingAlgorithm = "AWS4-HMAC-SHA256"
+	dateLayout       = "20060102T150405Z"
+	maxSkew          = 15 * time.Minute
+)
+
+// signature is the Authorization header of signature version 4.
+type signature struct {
+	keyID   string
+	scope   string // DATE/REGION/sqs/aws4_request
+	headers string // the signed ones, separated by semicolons
+	value   string // in hexadecimal
+}
+
+// signingKey is a secret as derived for one scope.
+type signingKey struct {
+	scope string
+	key   []byte
+}
+
+// parseSignature leaves empty what the header lacks.
+func parseSignature(header string) (s signature) {
+	rest, ok := strings.CutPrefix(header, signingAlgorithm+" ")
+	if !ok {
+		return s
+	}
+	for part := range strings.SplitSeq(rest, ",") {
+		switch name, value, _ := strings.Cut(strings.TrimSpace(part), "="); name {
+		case "Credential":
+			s.keyID, s.scope, _ = strings.Cut(value, "/")
+		case "SignedHeaders":
+			s.headers = value
+		case "Signature":
+			s.value = value
+		}
+	}
+	return s
+}
+
+// region is the region for which the client is configured.
+func (s signature) region() string {
+	if parts := strings.SplitN(s.scope, "/", 3); len(parts) == 3 && isToken(parts[1], maxToken, "-") {
+		return parts[1]
+	}
+	return "us-east-1"
+}
+
+// admit checks what needs no body, and returns the key that the request names.
+func (s signature) admit(r *http.Request, keys *Keys, now time.Time) (*accessKey, error) {
+	if r.Header.Get("Authorization") == "" {
+		return nil, missingAuthentication.errorf("The request has no Authorization header.")
+	}
+	stamp, signed := r.Header.Get("X-Amz-Date"), strings.Split(s.headers, ";")
+	date, err := time.Parse(dateLayout, stamp)
+	if s.keyID == "" || s.value == "" || err != nil {
+		return nil, incompleteSignature.errorf("The request needs X-Amz-Date, and an Authorization header of signature version 4 with Credential, SignedHeaders and Signature.")
+	}
+	if !slices.Contains(signed, "host") || r.Header["X-Amz-Target"] != nil && !slices.Contains(signed, "x-amz-target") {
+		return nil, incompleteSignature.errorf("The headers Host and X-Amz-Target must be signed.")
+	}
+	if !slices.IsSorted(signed) || len(slices.Compact(signed)) != len(signed) {
+		return nil, incompleteSignature.errorf("SignedHeaders must be sorted and must name each header once.")
+	}
+	key := keys.find(s.keyID)
+	if key == nil {
+		return nil, unknownKey()
+	}
+	if want := stamp[:8] + "/" + s.region() + "/sqs/aws4_request"; s.scope != want {
+		return nil, signatureMismatch.errorf("The credential should be scoped to %s.", want)
+	}
+	if now.Sub(date).Abs() > maxSkew {
+		return nil, requestExpired.errorf("Signature expired: %s is more than 15 minutes from the gateway's time, %s.", stamp, now.UTC().Format(dateLayout))
+	}
+	return key, nil
+}
+
+func unknownKey() error {
+	return invalidClientToken.errorf("The security token included in the request is invalid: the access key is unknown.")
+}
+
+// verify checks the signature over the request and its body.
+func (s signature) verify(r *http.Request, body []byte, key *accessKey) error {
+	signing := key.signing.Load()
+	if signing == nil || signing.scope != s.scope {
+		signing = &signingKey{s.scope, []byte("AWS4" + key.secret)}
+		for part := range strings.SplitSeq(s.scope, "/") {
+			signing.key = mac(signing.key, part)
+		}
+	}
+	canonical := sha256.Sum256(s.canonicalRequest(r, body))
+	want := mac(signing.key, signingAlgorithm+"\n"+r.Header.Get("X-Amz-Date")+"\n"+s.scope+"\n"+hex.EncodeToString(canonical[:]))
+	if got, err := hex.DecodeString(s.value); err != nil || !hmac.Equal(got, want) {
+		return signatureMismatch.errorf("The request signature we calculated does not match the signature you provided. Check the secret access key, and that no proxy changes Host or the path.")
+	}
+	key.signing.Store(signing)
+	return nil
+}
+
+func mac(key []byte, text string) []byte {
+	h := hmac.New(sha256.New, key)
+	h.Write([]byte(text))
+	return h.Sum(nil)
+}
+
+func (s signature) canonicalRequest(r *http.Request, body []byte) []byte {
+	path := strings.ReplaceAll(escape(cmp.Or(r.URL.EscapedPath(), "/")), "%2F", "/") // the path is escaped twice
+	b := fmt.Appendf(make([]byte, 0, 512), "%s\n%s\n%s\n", r.Method, path, canonicalQuery(r.URL))
+	for name := range strings.SplitSeq(s.headers, ";") {
+		var value string
+		switch name {
+		case "host":
+			value = r.Host
+		case "content-length":
+			value = strconv.FormatInt(r.ContentLength, 10)
+		case "transfer-encoding": // net/http removes it from the headers
+			value = strings.Join(r.TransferEncoding, ",")
+		default:
+			value = strings.Join(r.Header.Values(name), ",")
+		}
+		if strings.Contains(value, "  ") {
+			value = strings.Join(strings.Fields(value), " ")
+		}
+		b = append(append(append(append(b, name...), ':'), value...), '\n')
+	}
+	sum := sha256.Sum256(body)
+	return hex.AppendEncode(append(append(append(b, '\n'), s.headers...), '\n'), sum[:])
+}
+
+func canonicalQuery(u *url.URL) string {
+	var pairs []string
+	for name, values := range u.Query() {
+		for _, value := range values {
+			pairs = append(pairs, escape(name)+" "+escape(value)) // a space sorts before every character of a name
+		}
+	}
+	slices.Sort(pairs)
+	return strings.ReplaceAll(strings.Join(pairs, "&"), " ", "=")
+}
+
+// escape leaves only the unreserved characters of RFC 3986.
+func escape(text string) string { return strings.ReplaceAll(url.QueryEscape(text), "+", "%20") }
