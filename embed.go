@@ -16,9 +16,13 @@ import (
 
 // Options configure an embedded broker. Topics get the same defaults as with `millrace server`.
 type Options struct {
-	// DataDir is the data directory. It is required, and is created if it does not exist.
+	// DataDir is the data directory. It is created if it does not exist.
 	// `millrace server` can open the same directory after Close.
 	DataDir string
+
+	// InMemory, in place of DataDir, keeps all data in this many bytes of memory, at least 4 MiB. The
+	// broker writes no file, and nothing survives Close. At this size it behaves as on a full disk.
+	InMemory int64
 
 	// Listen is the address for clients. The default is a free port on 127.0.0.1. It must be a
 	// loopback address, because an embedded broker does not authenticate clients.
@@ -40,14 +44,20 @@ type Broker struct {
 func Start(ctx context.Context, o Options) (*Broker, error) {
 	listen := cmp.Or(o.Listen, "127.0.0.1:0")
 	log := cmp.Or(o.Log, slog.New(slog.DiscardHandler))
-	if o.DataDir == "" {
-		return nil, errors.New("millrace: Options.DataDir is required")
+	switch {
+	case o.InMemory == 0 && o.DataDir == "":
+		return nil, errors.New("millrace: Options.DataDir is required, unless Options.InMemory is set")
+	case o.InMemory == 0:
+	case o.DataDir != "":
+		return nil, errors.New("millrace: set Options.DataDir or Options.InMemory, not both")
+	case o.InMemory < config.MinInMemory:
+		return nil, fmt.Errorf("millrace: Options.InMemory is %d bytes, but must be at least %d", o.InMemory, config.MinInMemory)
 	}
 	if !config.Loopback(listen) {
 		return nil, fmt.Errorf("millrace: Options.Listen is %q, but must be a loopback address with a port: an embedded broker does not authenticate clients", listen)
 	}
 
-	n, stop, err := node.Embed(o.DataDir, listen, server.Options{Log: log})
+	n, stop, err := node.EmbedOn(o.DataDir, o.InMemory, listen, server.Options{Log: log})
 	if err != nil {
 		return nil, fmt.Errorf("millrace: %w", err)
 	}

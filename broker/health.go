@@ -12,6 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
 // unservedTopics are the names that have a directory which is not served, each with the reason. The holder of
@@ -30,6 +31,9 @@ func (u *unservedTopics) reason(name string) error {
 // Health reports what is wrong with the broker now. Every status surface is derived from it. It waits for no
 // append and no flush.
 func (b *Broker) Health() health.Report { return b.health(b.store.Stats()) }
+
+// InMemory returns the size of a broker that runs on vfs.Volatile, where nothing survives a restart, and otherwise 0.
+func (b *Broker) InMemory() int64 { return vfs.VolatileSize(b.options.FS) }
 
 func (b *Broker) health(s storage.StoreStats) health.Report {
 	full, failing := b.rt.DiskTrouble()

@@ -133,7 +133,7 @@ func (l *Log) SetOptions(o LogOptions) {
 	if o.SegmentBytes <= 0 {
 		o.SegmentBytes = 1 << 30
 	}
-	l.segmentBytes.Store(min(o.SegmentBytes, MaxSegmentBytes))
+	l.segmentBytes.Store(l.store.memory.segmentLimit(min(o.SegmentBytes, MaxSegmentBytes)))
 	l.durable.Store(o.Durable)
 	l.opts.Store(&o)
 }

@@ -22,7 +22,12 @@ func (s *Store) freeSpace() (uint64, error) {
 }
 
 // Full reports whether messages are refused to keep the reserve. Unlike Stats, it does not ask the disk.
-func (s *Store) Full() bool { return s.full.Load() }
+func (s *Store) Full() bool {
+	if s.memory.size > 0 { // memory can fill between two ticks
+		s.checkSpace()
+	}
+	return s.full.Load()
+}
 
 // holdReserve puts a reserveFS between the store and its disk.
 func (s *Store) holdReserve() {
@@ -63,6 +68,9 @@ func (s *Store) checkSpace() {
 // spare is how many bytes may be taken ahead of appends: a part of what is free beyond twice the
 // reserve, so that preparing never makes a disk full. The disk is asked each time, for the step before took some.
 func (s *Store) spare() int64 {
+	if s.memory.size > 0 { // preallocation gains nothing there
+		return 0
+	}
 	free, err := s.freeSpace()
 	switch {
 	case err != nil:

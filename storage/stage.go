@@ -14,9 +14,11 @@ import (
 func (l *Log) Stage(entries []Entry, sync bool) (End, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.store.full.Load() {
-		return End{}, l.noSpace()
+	admitted, err := l.admit(entries)
+	if err != nil {
+		return End{}, err
 	}
+	defer l.store.memory.release(admitted)
 	l.staging = true
 	end, err := l.append(entries, sync, false)
 	l.staging = false

@@ -88,6 +88,7 @@ type Store struct {
 	files  fileCache
 
 	reserve *reserveFS // the same as fs; nil without HoldReserve
+	memory  memoryBudget
 
 	frameMaps    frameMaps
 	decompressed frameMaps // of compressed frames
@@ -173,12 +174,16 @@ type StoreStats struct {
 // Durability: the unclean-shutdown marker is durable before it returns. Errors: vfs.ErrLocked with the holder's
 // name; *SealedError if NODE is damaged or newer; an error if the journal is damaged.
 func OpenStore(fsys vfs.FS, o StoreOptions) (*Store, error) {
+	memory := vfs.VolatileSize(fsys)
+	if memory > 0 {
+		o.fitMemory(memory)
+	}
 	o.setDefaults()
 	lock, err := fsys.Lock(lockName, o.Holder)
 	if err != nil {
 		return nil, err
 	}
-	s := &Store{fs: fsys, opts: o, lock: lock, logs: map[*Log]struct{}{}, awake: map[*Log]struct{}{}, stop: make(chan struct{})}
+	s := &Store{fs: fsys, opts: o, memory: memoryBudget{size: memory}, lock: lock, logs: map[*Log]struct{}{}, awake: map[*Log]struct{}{}, stop: make(chan struct{})}
 	s.files.limit = o.OpenFiles
 	s.journal = sharedJournal{store: s, after: journalAfter, due: make(chan struct{}, 1), closed: map[string]redo.Generation{}}
 	if o.Elapsed != nil {

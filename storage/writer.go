@@ -22,9 +22,11 @@ import (
 func (l *Log) Append(entries []Entry, sync bool) (End, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.store.full.Load() {
-		return End{}, l.noSpace()
+	admitted, err := l.admit(entries)
+	if err != nil {
+		return End{}, err
 	}
+	defer l.store.memory.release(admitted)
 	return l.append(entries, sync, false)
 }
 

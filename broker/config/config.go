@@ -40,6 +40,7 @@ type Config struct {
 // Storage holds the keys storage.*.
 type Storage struct {
 	DataDir             string
+	InMemory            int64 // 0 = the data is in DataDir
 	WriteBehind         int64
 	WriteBehindInterval time.Duration
 	JournalBytes        int64 // 0 = no journal

@@ -224,6 +224,7 @@ func didYouMean(word string, names []string) string {
 func (c *Config) checkTogether(problems *Problems) {
 	c.checkSecurity(problems)
 	c.checkCluster(problems)
+	c.checkInMemory(problems)
 	if c.Limits.ConnInflightBytes > c.Limits.InflightBytes {
 		problems.add(c.origins["limits.conn_inflight_bytes"], "limits.conn_inflight_bytes", c.Text("limits.conn_inflight_bytes"),
 			"the limit per connection must not exceed the total: limits.inflight_bytes is "+c.Text("limits.inflight_bytes")+

@@ -24,6 +24,7 @@ type Problem struct {
 type health struct {
 	Status   string    `json:"status"` // ok, unwell, starting, draining or stopped
 	Problems []Problem `json:"problems"`
+	Notice   string    `json:"notice,omitempty"`
 }
 
 // livez: the process is neither stuck nor exiting. The state of the disk and of partitions never fails it: a restart would
@@ -112,6 +113,9 @@ func (s *Server) health() health {
 	h := health{Status: s.now().String(), Problems: []Problem{}}
 	s.look(func(b *broker.Broker, c Clients) {
 		h.Problems = append(h.Problems, problems(b, c)...)
+		if b.InMemory() > 0 {
+			h.Notice = status.InMemoryNotice
+		}
 	})
 	if len(h.Problems) > 0 && s.now() == serving {
 		h.Status = "unwell"

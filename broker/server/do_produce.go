@@ -138,6 +138,14 @@ func (c *conn) served(level protocol.Level, ahead bool) protocol.Level {
 	return level
 }
 
+// claimed is the level that clients are told. A broker in memory waits like any other, but nothing becomes durable.
+func (c *conn) claimed(level protocol.Level) protocol.Level {
+	if c.server.inMemory > 0 {
+		return min(level, protocol.LevelWritten)
+	}
+	return level
+}
+
 // refuseRun judges a run by its header, and by that of its first frame when the run is longer
 // than runs of several frames may be. more means that this header has not arrived yet.
 func (c *conn) refuseRun(d *handle, h *protocol.Header, b []byte, s *broker.Settings) (refused *protocol.Error, more bool) {
@@ -323,7 +331,7 @@ func (d *handle) accept(o *outbox, r *run, e *storage.Entry, done *broker.Receip
 	if r.level == protocol.LevelNone {
 		return
 	}
-	a := ack{base: e.Base, sequence: r.sequence, records: uint32(e.Run.Records), level: r.level}
+	a := ack{base: e.Base, sequence: r.sequence, records: uint32(e.Run.Records), level: d.conn.claimed(r.level)}
 	if r.level >= protocol.LevelDurable {
 		a.target, a.local = done.Index, d.conn.member != nil && r.level == protocol.LevelDurable
 	}

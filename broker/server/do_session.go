@@ -138,7 +138,7 @@ func (c *conn) dropHandle(d *handle) {
 func (c *conn) openReply(handle uint32, p *broker.Partition) *protocol.OpenReply {
 	t := p.Topic()
 	s := t.Settings()
-	return &protocol.OpenReply{Handle: handle, Partitions: uint32(len(t.Partitions())), Floor: c.served(s.Floor, s.ReplicaAck == protocol.ReplicaAckLeader), MaxMessage: s.MaxMessageBytes,
+	return &protocol.OpenReply{Handle: handle, Partitions: uint32(len(t.Partitions())), Floor: c.claimed(c.served(s.Floor, s.ReplicaAck == protocol.ReplicaAckLeader)), MaxMessage: s.MaxMessageBytes,
 		Epoch: p.Epoch(), Start: p.Start(), End: p.Visible().Offset}
 }
 

@@ -106,17 +106,18 @@ func either[T comparable](v, otherwise T) T {
 // Ownership: safe for concurrent use. The broker is the caller's and is closed after the server.
 type Server struct {
 	// immutable
-	broker  *broker.Broker
-	groups  *coordinator.Groups
-	service service.Service
-	router  *forward.Router // nil = standalone
-	options Options
-	log     *slog.Logger
-	buffers *buffer.Pool
-	maxRead int             // bytes; how far a read buffer grows by itself
-	life    context.Context // cancelled when the server closes
-	cancel  context.CancelFunc
-	start   time.Time
+	broker   *broker.Broker
+	inMemory int64 // Broker.InMemory
+	groups   *coordinator.Groups
+	service  service.Service
+	router   *forward.Router // nil = standalone
+	options  Options
+	log      *slog.Logger
+	buffers  *buffer.Pool
+	maxRead  int             // bytes; how far a read buffer grows by itself
+	life     context.Context // cancelled when the server closes
+	cancel   context.CancelFunc
+	start    time.Time
 
 	limits    atomic.Pointer[Limits] // replaced by Reconfigure
 	spares    spares
@@ -156,6 +157,7 @@ func New(b *broker.Broker, o Options) *Server {
 		s.groups = coordinator.NewMember(b, o.Log, o.Cluster)
 		s.joinCluster(o.Cluster)
 	}
+	s.inMemory = b.InMemory()
 	s.service = service.Service{Broker: b, Groups: s.groups, Guard: o.Guard, Process: o.Process, Health: s.health, Stats: s.Stats, AccessChanged: s.applyRights}
 	s.service.Cluster, _ = o.Cluster.(clusterinfo.Admin)
 	s.Reconfigure(Limits{Connections: o.Connections, Handles: o.Handles, Subscriptions: o.Subscriptions})

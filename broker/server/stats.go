@@ -43,6 +43,9 @@ func (s *Server) Stats() []protocol.Stat {
 	if admin := s.service.Cluster; admin != nil {
 		list = append(list, admin.Stats()...)
 	}
+	if s.inMemory > 0 {
+		list = append(list, protocol.Stat{Name: "in_memory_bytes", Value: uint64(s.inMemory)})
+	}
 	report, draining := s.health(), uint64(0)
 	if p := s.options.Process; s.draining.Load() || p != nil && p.Draining() {
 		draining = 1

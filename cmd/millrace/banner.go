@@ -13,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	report "github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/node/member"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -42,7 +43,12 @@ func (s *summary) tell(c *cli.Call, log *slog.Logger, took time.Duration) error 
 		log.Warn(w)
 	}
 	topics, partitions := s.counts()
-	log.Info("ready", "version", s.build.Version, "client", s.addr, "http", s.http, "api", s.api, "data_dir", s.config.Storage.DataDir,
+	dir := s.config.Storage.DataDir
+	if s.config.Storage.InMemory > 0 {
+		dir = ""
+		log.Warn(report.InMemoryNotice, "bytes", s.config.Storage.InMemory)
+	}
+	log.Info("ready", "version", s.build.Version, "client", s.addr, "http", s.http, "api", s.api, "data_dir", dir,
 		"file_system", s.host.fileSystem, "free_bytes", s.host.free, "topics", topics, "partitions", partitions,
 		"clean", s.broker.WasClean(), "durability", s.config.Durability.String(), "open_files", s.host.openFiles,
 		"gomaxprocs", runtime.GOMAXPROCS(0), "memory_limit", s.host.memoryLimit, "elapsed", took.String())
@@ -94,6 +100,8 @@ func (s *summary) banner(warnings []string, took time.Duration) string {
 	if m := s.member; m != nil {
 		line("cluster", "%016x, node %s of %d, peers connect to %s", m.ID(), m.Self(), len(m.Nodes()), m.Options.Peer)
 		line("durability", "quorum: acknowledged when synced to the disks of a majority of replicas")
+	} else if s.config.Storage.InMemory > 0 {
+		line("durability", "%s: %s", s.config.Durability, report.InMemoryNotice)
 	} else {
 		line("durability", "%s: %s", s.config.Durability, durabilityText[s.config.Durability])
 	}
@@ -122,6 +130,9 @@ func (s *summary) banner(warnings []string, took time.Duration) string {
 // dataFacts are the data directory and what is known of it, then more.
 func (s *summary) dataFacts(more ...string) []string {
 	facts := []string{s.config.Storage.DataDir}
+	if size := s.config.Storage.InMemory; size > 0 {
+		facts[0] = cli.HumanSize(size) + " of memory"
+	}
 	if s.options.temporary {
 		facts[0] += " (temporary: removed on exit)"
 	}
@@ -164,6 +175,10 @@ func (s *summary) warnings() []string {
 	if inflight := s.config.Limits.InflightBytes; h.memoryLimit > 0 && inflight > h.memoryLimit {
 		list = append(list, fmt.Sprintf("limits.inflight_bytes = %s exceeds the memory limit of %s: lower it, or give the broker more memory",
 			cli.HumanSize(inflight), cli.HumanSize(h.memoryLimit)))
+	}
+	if size := s.config.Storage.InMemory; h.memoryLimit > 0 && size > h.memoryLimit {
+		list = append(list, fmt.Sprintf("storage.in_memory = %s exceeds the memory limit of %s: the system may kill the broker before it is full",
+			cli.HumanSize(size), cli.HumanSize(h.memoryLimit)))
 	}
 	switch h.fileSystem {
 	case "tmpfs", "ramfs":

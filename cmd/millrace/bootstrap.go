@@ -27,7 +27,7 @@ func createFirstAdmin(cfg *config.Config, bo *broker.Options) error {
 	case hasAdmin(g) || none && !cfg.Security.AuthOn():
 		return nil
 	case none:
-		return cli.WithCode(cli.ExitConfig, errors.New("auth = on, and the new cluster would have no admin: set cluster.admin_password_file"))
+		return cli.WithCode(cli.ExitConfig, errors.New("auth = on, and there would be no admin: set cluster.admin_password_file"))
 	}
 	text, err := readConfigFile(cfg.Cluster.AdminPasswordFile)
 	password := textfile.FirstLine(text)

@@ -11,6 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/status"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	report "github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -118,6 +119,9 @@ func (f healthFacts) print(w io.Writer) {
 		line("cluster", f.NodeID)
 	} else {
 		line("node", f.NodeID)
+	}
+	if f.Stats["in_memory_bytes"] > 0 {
+		line("storage", report.InMemoryNotice)
 	}
 	line("ping", fmt.Sprintf("%.2f ms", f.PingMS))
 	for _, name := range []string{"topics", "partitions", "connections"} {

@@ -82,7 +82,9 @@ func serve(ctx context.Context, c *cli.Call, cfg *config.Config, o serveOptions)
 		return errors.Join(err, r.close())
 	}
 	recovery.end()
-	facts.fileSystem = fileSystem(cfg.Storage.DataDir)
+	if cfg.Storage.InMemory == 0 {
+		facts.fileSystem = fileSystem(cfg.Storage.DataDir)
+	}
 	facts.free, facts.total, facts.spaceErr = r.disk.Space()
 	s := summary{build: readBuild(), config: cfg, options: o, host: facts, broker: r.node.Broker, addr: r.node.Addr, http: r.httpAddr(), api: r.apiAddr, member: r.member, recovery: recovery}
 	if err := s.tell(c, log, c.Now().Sub(began)); err != nil {
@@ -141,8 +143,8 @@ func (r *running) start(ctx context.Context, c *cli.Call, log *slog.Logger, svc 
 	if r.files, err = openCredentials(cfg, log); err != nil {
 		return err
 	}
-	if r.disk, err = vfs.OS(cfg.Storage.DataDir); err != nil {
-		return fmt.Errorf("data directory: %w", err)
+	if r.disk, err = node.OpenDisk(cfg.Storage.DataDir, cfg.Storage.InMemory); err != nil {
+		return err
 	}
 	defer func() {
 		if err != nil {
@@ -157,6 +159,11 @@ func (r *running) start(ctx context.Context, c *cli.Call, log *slog.Logger, svc 
 		Connections: serverLimits(cfg).Connections, InflightBytes: cfg.Limits.InflightBytes, ConnInflightBytes: cfg.Limits.ConnInflightBytes,
 		Handles: cfg.Limits.Handles, Subscriptions: cfg.Limits.Subscriptions, Process: p,
 	}}
+	if cfg.Storage.InMemory > 0 { // no command can add a user before the start
+		if err := createFirstAdmin(cfg, &o.Broker); err != nil {
+			return err
+		}
+	}
 	o.Listen = func(so *server.Options) (l net.Listener, err error) {
 		if l = svc.listener("client"); l == nil {
 			if l, err = net.Listen("tcp", cfg.Listen.Client); err != nil {

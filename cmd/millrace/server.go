@@ -90,6 +90,10 @@ var devCommand = cli.Command{
 // serveDev serves from a directory that is given, configured or temporary.
 func serveDev(ctx context.Context, c *cli.Call, cfg *config.Config, dir string, o serveOptions) (err error) {
 	switch {
+	case cfg.Storage.InMemory > 0:
+		if dir != "" || o.nodes > 0 {
+			return cli.Usagef("dev: storage.in_memory cannot be combined with --data or --nodes")
+		}
 	case dir != "":
 		if cfg.Storage.DataDir, err = datadir.Resolve(c, dir); err != nil {
 			return err
@@ -115,7 +119,7 @@ func checkForServing(cfg *config.Config) config.Problems {
 	add := func(key, message string) {
 		problems = append(problems, config.Problem{Origin: cfg.Origin(key), Key: key, Value: cfg.Text(key), Message: message})
 	}
-	if err := checkDataDir(cfg.Storage.DataDir); err != nil {
+	if err := checkDataDir(cfg.Storage.DataDir); err != nil && cfg.Storage.InMemory == 0 {
 		add("storage.data_dir", err.Error())
 	}
 	if cfg.Security.TLSOn() && cfg.Security.Key != "off" {

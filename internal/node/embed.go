@@ -10,7 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/server"
-	"github.com/millrace-mq/millrace/storage/vfs"
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 // embeddedDrain is how long an embedded broker waits for other programs to settle their messages and disconnect.
@@ -18,15 +18,24 @@ const embeddedDrain = 10 * time.Second
 
 // Embed starts a standalone broker with default settings inside another program. stop drains and closes it.
 func Embed(dir, listen string, o server.Options) (n *Node, stop func() error, err error) {
-	disk, err := vfs.OS(dir)
+	return EmbedOn(dir, 0, listen, o)
+}
+
+// EmbedOn is Embed on the disk that OpenDisk opens.
+func EmbedOn(dir string, inMemory int64, listen string, o server.Options) (n *Node, stop func() error, err error) {
+	disk, err := OpenDisk(dir, inMemory)
 	if err != nil {
-		return nil, nil, fmt.Errorf("data directory: %w", err)
+		return nil, nil, err
+	}
+	var defaults protocol.TopicSettings
+	if inMemory > 0 {
+		defaults = protocol.TopicSettings{{ID: protocol.SettingDurability, Value: uint64(protocol.LevelWritten)}}
 	}
 	started := time.Now()
 	n, err = Start(Options{
 		Dir: dir,
 		Broker: broker.Options{
-			FS: disk, Log: o.Log, Meters: o.Meters, Holder: fmt.Sprintf("pid %d (embedded)", os.Getpid()), HoldReserve: true,
+			FS: disk, Log: o.Log, Meters: o.Meters, Holder: fmt.Sprintf("pid %d (embedded)", os.Getpid()), HoldReserve: true, Topic: defaults,
 			Now:     func() int64 { return time.Now().UnixNano() },
 			Elapsed: func() int64 { return int64(time.Since(started)) },
 		},

@@ -59,6 +59,18 @@ type Node struct {
 	StopAPI func(context.Context) error // set by api.Serve
 }
 
+// OpenDisk opens the data directory, or a file system in memory if inMemory, its size, is not 0.
+func OpenDisk(dir string, inMemory int64) (vfs.FS, error) {
+	if inMemory != 0 {
+		return vfs.Volatile(inMemory)
+	}
+	disk, err := vfs.OS(dir)
+	if err != nil {
+		return nil, fmt.Errorf("data directory: %w", err)
+	}
+	return disk, nil
+}
+
 // Start recovers the data directory and serves clients. After an error, everything is closed, including o.Member.
 func Start(o Options) (*Node, error) {
 	if o.Closing == nil {

@@ -89,6 +89,17 @@ type memDisk struct {
 	pending     []*change // not durable yet, oldest first
 	locks       map[*memNode]bool
 	free, total uint64
+	pool        *pagePool // holds the content of files; nil unless the disk is volatile
+}
+
+// handle opens a file.
+func (d *memDisk) handle(n *memNode, path string, writable bool) File {
+	f := &memFile{disk: d, node: n, path: path, writable: writable}
+	if d.pool == nil {
+		return f
+	}
+	n.paged.handles++
+	return volatileFile{f}
 }
 
 func (d *memDisk) synced(op, name string) {
@@ -194,7 +205,7 @@ func (t *memTree) open(name string, writable bool) (File, error) {
 	if err != nil {
 		return nil, t.err("open", name, err)
 	}
-	return &memFile{disk: t.disk, node: n, path: t.path(name), writable: writable}, nil
+	return t.disk.handle(n, t.path(name), writable), nil
 }
 
 func (t *memTree) Create(name string) (File, error) {
@@ -206,7 +217,7 @@ func (t *memTree) Create(name string) (File, error) {
 	if err != nil {
 		return nil, t.err("create", name, err)
 	}
-	return &memFile{disk: t.disk, node: n, path: t.path(name), writable: true}, nil
+	return t.disk.handle(n, t.path(name), true), nil
 }
 
 func (t *memTree) create(name string) (*memNode, error) {
@@ -279,6 +290,9 @@ func (t *memTree) rename(from, to string) error {
 		return fs.ErrInvalid
 	case old != nil && n.dir:
 		return syscall.ENOTDIR
+	}
+	if old != nil && t.disk.pool != nil {
+		t.disk.unlink(toDir, toLast)
 	}
 	t.disk.move(fromDir, fromLast, toDir, toLast)
 	return nil
@@ -385,6 +399,9 @@ func (t *memTree) Space() (free, total uint64, err error) {
 		return 0, 0, err
 	}
 	defer t.disk.mu.Unlock()
+	if p := t.disk.pool; p != nil {
+		return uint64(p.free()) * memPage, uint64(len(p.memory)), nil
+	}
 	return t.disk.free, t.disk.total, nil
 }
 
@@ -428,11 +445,11 @@ func (t *memTree) Lock(name, holder string) (io.Closer, error) {
 		return nil, t.err("lock", name, err)
 	}
 	if t.disk.locks[n] {
-		return nil, locked(t.path(name), string(n.data[:min(len(n.data), maxHolder)]))
+		text := t.disk.from(n, 0)
+		return nil, locked(t.path(name), string(text[:min(len(text), int(n.size()), maxHolder)]))
 	}
 	t.disk.locks[n] = true
-	n.resize(0)
-	n.write([]byte(holder), 0)
+	t.disk.setHolder(n, holder)
 	return &memLock{disk: t.disk, node: n, path: t.path(name)}, nil
 }
 
@@ -454,7 +471,7 @@ func (l *memLock) Close() error {
 		return pathError("unlock", l.path, fs.ErrClosed)
 	}
 	l.closed = true
-	l.node.resize(0)
+	l.disk.setHolder(l.node, "")
 	delete(l.disk.locks, l.node)
 	return nil
 }

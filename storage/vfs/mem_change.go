@@ -34,6 +34,9 @@ func (c *change) apply(names map[string]*memNode) {
 
 func (d *memDisk) change(c *change) {
 	c.apply(c.dir.names)
+	if d.pool != nil { // a volatile disk keeps no history
+		return
+	}
 	if c.node != nil && c.node.dir {
 		c.node.placed = c
 	}
@@ -46,6 +49,9 @@ func (d *memDisk) link(dir *memNode, name string, n *memNode) {
 
 func (d *memDisk) unlink(dir *memNode, name string) {
 	dir.names[name].removed = true
+	if d.pool != nil {
+		d.pool.reclaim(dir.names[name])
+	}
 	d.change(&change{dir: dir, name: name})
 }
 

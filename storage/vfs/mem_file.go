@@ -33,7 +33,7 @@ func (f *memFile) enter(op string, pos, n int64, write bool) error {
 	f.disk.mu.Lock()
 	var err error
 	switch {
-	case f.closed:
+	case f.closed, f.disk.pool != nil && f.disk.pool.memory == nil:
 		err = fs.ErrClosed
 	case write && !f.writable:
 		err = syscall.EBADF
@@ -131,7 +131,7 @@ func (f *memFile) Size() (int64, error) {
 		return 0, err
 	}
 	defer f.disk.mu.Unlock()
-	return int64(len(f.node.data)), nil
+	return f.node.size(), nil
 }
 
 func (f *memFile) Allocate(pos, n int64) error {
@@ -207,8 +207,11 @@ func (m *memMapping) Forget(from, to int64) {
 	m.disk.mu.Lock()
 	defer m.disk.mu.Unlock()
 	from, to = wholePages(from, to, int64(len(m.mem)), memPage)
-	for i := from; i < min(to, int64(len(m.node.data))); i++ { // the detector watches the built-in copy all the same
-		m.mem[i] = m.node.data[i]
+	for to = min(to, m.node.size()); from < to; from += memPage {
+		page := m.disk.from(m.node, from)
+		for i := range min(int64(len(page)), memPage, to-from) { // the detector watches the built-in copy all the same
+			m.mem[from+i] = page[i]
+		}
 	}
 }
 

@@ -40,14 +40,18 @@ type memNode struct {
 
 	dataFrozen   bool // then data has no capacity beyond its length: see thaw
 	syncedFrozen bool // see freeze
+
+	paged pagedContent // of a file of a volatile disk, in place of data
 }
 
 func newMemDir() *memNode {
 	return &memNode{dir: true, names: make(map[string]*memNode), durable: make(map[string]*memNode)}
 }
 
+func (n *memNode) size() int64 { return max(int64(len(n.data)), n.paged.size) }
+
 func (n *memNode) entry(name string) Entry {
-	return Entry{Name: name, Size: int64(len(n.data)), Dir: n.dir}
+	return Entry{Name: name, Size: n.size(), Dir: n.dir}
 }
 
 // walk calls visit for every file and directory from n on, by name.

@@ -2,9 +2,10 @@
 // that are read and written at explicit positions, with the few operations a
 // log needs to know what is durable.
 //
-// There are three implementations. OS is a real directory. Mem keeps a tree in
+// There are four implementations. OS is a real directory. Mem keeps a tree in
 // memory, remembers what was synced, and can produce what a power cut would
-// have left. Fault wraps another FS and fails the operations it is told to.
+// have left. Volatile is the same tree with a size and no such history. Fault
+// wraps another FS and fails the operations it is told to.
 //
 // # Durability
 //

@@ -55,9 +55,10 @@ func exists(t *testing.T, fsys FS, name string) bool {
 // TestConformance holds every implementation to the words of the interface.
 func TestConformance(t *testing.T) {
 	kinds := map[string]func(t *testing.T) FS{
-		"OS":    func(t *testing.T) FS { fsys, _ := openOS(t); return fsys },
-		"Mem":   func(t *testing.T) FS { return NewMem() },
-		"Fault": func(t *testing.T) FS { return Fault(NewMem(), func(Op) error { return nil }) },
+		"OS":       func(t *testing.T) FS { fsys, _ := openOS(t); return fsys },
+		"Mem":      func(t *testing.T) FS { return NewMem() },
+		"Volatile": func(t *testing.T) FS { return openVolatile(t, 64<<20) },
+		"Fault":    func(t *testing.T) FS { return Fault(NewMem(), func(Op) error { return nil }) },
 		"Sub": func(t *testing.T) FS {
 			m := NewMem()
 			require.NoError(t, m.MkdirAll("x/y"))

@@ -29,6 +29,9 @@ const (
 	RebuildAdvice = "it is rebuilt from the other replicas if they are undamaged; see millrace cluster status"
 )
 
+// InMemoryNotice describes a broker in memory. It is not a problem.
+const InMemoryNotice = "the data is in memory: nothing survives a restart"
+
 // Kind is what is wrong with a topic or a partition, the most serious first.
 type Kind uint8
 

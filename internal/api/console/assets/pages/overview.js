@@ -74,15 +74,15 @@ export function overviewPage(view) {
     const stats = await view.get('/stats');
     plot(previous, stats);
     previous = stats;
-    const { topics, partitions, connections, problems } = stats.counters;
-    return { topics, partitions, connections, problems, free: stats.disk && bytes(stats.disk.free_bytes) };
+    const { topics, partitions, connections, problems, in_memory_bytes: memory } = stats.counters;
+    return { topics, partitions, connections, problems, memory, free: stats.disk && bytes(stats.disk.free_bytes) };
   };
   const attention = rows => (rows.length === 0 ? note('Nothing needs attention: no problems, backlog, lag or dead letters.', 'good')
     : card('Needs attention', table([['Kind', r => badge(r[1], r[0])], ['Where', r => r[2]], ['What', r => r[3], 'wide.wrap']], rows)));
   return [
     heading('Overview'),
-    view.live(2, sample, s => tiles(['Health', s.problems ? plural(s.problems, 'problem') : 'Healthy', s.problems ? 'bad' : 'good'],
-      ['Topics', count(s.topics)], ['Partitions', count(s.partitions)], ['Connections', count(s.connections)], ['Disk free', s.free ?? '–'])),
+    view.live(2, sample, s => [s.memory && note(`This broker keeps its data in ${bytes(s.memory)} of memory: nothing survives a restart.`, 'warn'), tiles(['Health', s.problems ? plural(s.problems, 'problem') : 'Healthy', s.problems ? 'bad' : 'good'],
+      ['Topics', count(s.topics)], ['Partitions', count(s.partitions)], ['Connections', count(s.connections)], [s.memory ? 'Memory free' : 'Disk free', s.free ?? '–'])]),
     view.live(10, () => findings(view), attention, { scans: true }),
     h('div.columns', {}, Object.values(charts).map(chart => chart.element)),
   ];

@@ -1,0 +1,57 @@
+package storage
+
+import (
+	"fmt"
+	"sync/atomic"
+)
+
+// memoryBudget is what a store on vfs.Volatile needs beyond one on a disk.
+type memoryBudget struct {
+	size      int64        // of the file system; 0 on a disk
+	appending atomic.Int64 // bytes of messages that are admitted and may not be written yet
+}
+
+// fitMemory adapts the options to a file system in memory. Flushes cost nothing there, so a journal would only take
+// space, and no other process can take the reserve.
+func (o *StoreOptions) fitMemory(size int64) {
+	o.JournalBytes, o.HoldReserve = -1, false
+	setDefault(&o.Reserve, min(size/4, 16<<20))
+}
+
+// segmentLimit keeps segments small against the memory, since only whole segments are removed.
+func (m *memoryBudget) segmentLimit(bytes int64) int64 {
+	if m.size == 0 {
+		return bytes
+	}
+	return min(bytes, m.size/32, 64<<20)
+}
+
+// admit refuses messages that would use the reserve. Unless it fails, release must follow their write.
+func (l *Log) admit(entries []Entry) (admitted int64, err error) {
+	s := l.store
+	if s.Full() {
+		return 0, l.noSpace()
+	}
+	if s.memory.size == 0 {
+		return 0, nil
+	}
+	for i := range entries {
+		admitted += int64(len(entries[i].Run.Bytes))
+	}
+	need := s.memory.appending.Add(admitted) + s.opts.Reserve/2
+	free, err := s.freeSpace()
+	if err == nil && int64(free) < need {
+		err = fmt.Errorf("%w: %d bytes of messages do not fit: %d bytes free, %d are reserved for control records", ErrNoSpace, admitted, free, s.opts.Reserve)
+	}
+	if err != nil {
+		s.memory.release(admitted)
+		return 0, err
+	}
+	return admitted, nil
+}
+
+func (m *memoryBudget) release(admitted int64) {
+	if admitted > 0 {
+		m.appending.Add(-admitted)
+	}
+}
