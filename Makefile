@@ -31,7 +31,7 @@ export CGO_ENABLED := 0
 export GOFLAGS     += -trimpath
 
 .DEFAULT_GOAL := help
-.PHONY: clients-test build-broker dev cluster-proof cluster-trials checker-test deploy-test api-test examples-test console-test tools soak stress compat deb corpus crowds models torture powercuts peers profiles peers-build peers-test help build run test race fmt vet lint fuzz house bench figures check generate clean
+.PHONY: clients-test build-broker dev cluster-proof cluster-trials checker-test deploy-test api-test examples-test console-test tools soak stress compat deb corpus crowds models torture powercuts peers peers-scenarios profiles peers-build peers-test help build run test race fmt vet lint fuzz house bench figures check generate clean
 
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z][a-z-]*:.*## / { printf "  %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -191,11 +191,16 @@ peers-build: build-broker ## Build bin/peers, which compares brokers, with nats-
 	cd bench/peers && $(GO) build -o ../../bin/ . tool
 
 # Brokers whose results differ by less than the machine's noise get three times the repeats.
-peers: peers-build ## Run the same workloads on millrace and the installed brokers, and update docs/benchmarks.md (50 minutes, a quiet machine)
+peers: peers-build ## Run the same workloads on millrace and the installed brokers, and update docs/benchmarks.md (an hour, a quiet machine)
 	rm -f bench/receipts/peers.jsonl
 	bin/peers run -repeat $(REPEAT) -out bench/receipts/peers.jsonl
 	bin/peers run -repeat $$((2 * $(REPEAT))) -out bench/receipts/peers.jsonl -items publish,stream,latency,crowd -peers 'millrace,millrace unflushed,null,null flushed,hermitmq'
 	bin/peers report -docs docs/benchmarks.md -html docs/peers.html bench/receipts/peers.jsonl
+
+peers-scenarios: peers-build ## Measure slow handlers, delayed links, idle and waiting clients and three nodes, and update docs/benchmarks.md (a quiet machine)
+	rm -f bench/receipts/scenarios.jsonl
+	bin/peers run -rows scenarios -repeat $(REPEAT) -out bench/receipts/scenarios.jsonl
+	bin/peers report -docs docs/benchmarks.md bench/receipts/scenarios.jsonl
 
 profiles: peers-build ## Profile millrace under each of those workloads into bench/receipts (8 minutes; needs curl, perf and strace)
 	for tool in $(TOOLS); do \

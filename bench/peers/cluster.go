@@ -32,6 +32,7 @@ type clusterRun struct {
 	rest       time.Duration
 	trials     int
 	partitions int
+	roundTrip  time.Duration
 }
 
 // clusterRow is one measurement on a fresh cluster.
@@ -65,11 +66,12 @@ func runCluster(args []string, out io.Writer) error {
 	fs.DurationVar(&r.rest, "rest", 25*time.Second, "wait before idle cost is measured, until idle logs are closed")
 	fs.IntVar(&r.trials, "trials", 50, "faults of each kind")
 	fs.IntVar(&r.partitions, "partitions", 3000, "idle partitions")
+	fs.DurationVar(&r.roundTrip, "link", 0, linkUsage)
 	if err := fs.Parse(args); err != nil {
 		return err
 	}
-	if r.trials < 1 || r.duration <= 0 {
-		return errors.New("-trials and -duration must be positive")
+	if r.trials < 1 || r.duration <= 0 || r.roundTrip < 0 {
+		return errors.New("-trials and -duration must be positive, and -link must not be negative")
 	}
 	for name := range strings.SplitSeq(*rows, ",") {
 		if !slices.ContainsFunc(clusterRows, func(row clusterRow) bool { return row.name == name }) {
@@ -103,13 +105,20 @@ func (r *clusterRun) run(row clusterRow, c peer.Cluster) (string, error) {
 	}
 	defer os.RemoveAll(dir)
 	defer c.Stop()
-	if err := c.Start(row.level, dir); err != nil {
-		return "", err
-	}
-	if _, err := peer.AwaitLeader(c); err != nil {
+	c.SetRoundTrip(r.roundTrip)
+	if err := startCluster(c, row.level, dir); err != nil {
 		return "", err
 	}
 	return row.measure(r, c)
+}
+
+// startCluster starts c and waits until its replicas are in sync.
+func startCluster(c peer.Cluster, level peer.Level, dir string) error {
+	if err := c.Start(level, dir); err != nil {
+		return err
+	}
+	_, err := peer.AwaitLeader(c)
+	return err
 }
 
 // throughput runs the producers for the duration, and returns acknowledged messages per second.
@@ -159,6 +168,7 @@ func (r *clusterRun) pipelined(c peer.Cluster) (string, error) {
 	}
 	defer os.RemoveAll(dir)
 	single := peer.Clusters[0].Maker.New()
+	single.(peer.Linked).SetRoundTrip(r.roundTrip)
 	process, err := single.Start(peer.Strongest, dir)
 	if process != nil {
 		defer process.Stop()

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"time"
 
 	"github.com/millrace-mq/millrace/bench/peers/peer"
 )
@@ -14,6 +15,25 @@ type side struct {
 	level      peer.Level
 	partitions int // 0 = the item has no choice
 	peer       string
+	cluster    bool
+	roundTrip  time.Duration
+}
+
+func plain(item Item, level peer.Level, name string) side {
+	return side{item: item, level: level, peer: name}
+}
+
+func (s side) replicated() side {
+	s.cluster = true
+	return s
+}
+
+func (r *Result) side() side {
+	return side{r.Item, r.Level, r.Partitions, r.Peer, r.Cluster, r.RoundTrip}
+}
+
+func (t *task) side(name string) side {
+	return side{t.item, t.level, t.partitions, name, t.cluster, t.roundTrip}
 }
 
 // row is a line of the headline: millrace with default options against a baseline, in the same repeat.
@@ -29,7 +49,7 @@ type row struct {
 const peakLimit = 64
 
 func async(level peer.Level, partitions int, name string) side {
-	return side{Async, level, partitions, name}
+	return side{item: Async, level: level, partitions: partitions, peer: name}
 }
 
 var (
@@ -38,24 +58,23 @@ var (
 )
 
 var headline = []row{
-	{"written-1", "1 partition, `written`", async(peer.Default, 1, "millrace"), async(peer.Default, 1, "hermitmq"), "HermitMQ", 1},
 	{"durable-1", "1 partition, durable", async(peer.Strongest, 1, "millrace"), redisAlways, "Redis `appendfsync always`", 3.5},
 	{"durable-12", "distinct keys over 12 partitions, durable", async(peer.Strongest, 12, "millrace"), redisAlways, "Redis `appendfsync always`", 2.5},
 	{"durable-120", "distinct keys over 120 partitions, durable", async(peer.Strongest, 120, "millrace"), redisAlways, "Redis `appendfsync always`", 1.5},
 	{"written-120", "distinct keys over 120 partitions, `written`", async(peer.Default, 120, "millrace"), redisEverysec, "Redis `appendfsync everysec`", 1.5},
-	{"read-120", "reading those 120 partitions", side{AsyncRead, peer.Default, 120, "millrace"}, side{AsyncRead, peer.Default, 1, "millrace"}, "reading 1 partition", 0.4},
-	{"work-written", "four clients, each `Work(ctx, 1, …)`, `written`", side{Handle, peer.Default, 0, "millrace"}, side{Handle, peer.Default, 0, "redis"}, "Redis `everysec`, 100 per read", 2},
-	{"work-durable", "four clients, each `Work(ctx, 1, …)`, durable", side{Handle, peer.Strongest, 0, "millrace"}, side{Handle, peer.Strongest, 0, "redis"}, "Redis `always`, 100 per read", 2},
-	{"connections", "1,000 connections publishing singly, `written`", side{Crowd, peer.Default, 0, "millrace"}, side{Crowd, peer.Default, 0, "hermitmq"}, "HermitMQ", 1},
-	{"latency", "durable latency at 5,000 msg/s", side{Latency, peer.Strongest, 0, "millrace"}, side{Latency, peer.Strongest, 0, peer.FlushLoop}, "a bare write-and-flush loop", 2},
+	{"read-120", "reading those 120 partitions", side{item: AsyncRead, level: peer.Default, partitions: 120, peer: "millrace"}, side{item: AsyncRead, level: peer.Default, partitions: 1, peer: "millrace"}, "reading 1 partition", 0.4},
+	{"work-written", "four clients, each `Work(ctx, 1, …)`, `written`", plain(Handle, peer.Default, "millrace"), plain(Handle, peer.Default, "redis"), "Redis `everysec`, 100 per read", 2},
+	{"work-durable", "four clients, each `Work(ctx, 1, …)`, durable", plain(Handle, peer.Strongest, "millrace"), plain(Handle, peer.Strongest, "redis"), "Redis `always`, 100 per read", 2},
+	{"connections", "1,000 connections publishing singly, `written`", plain(Crowd, peer.Default, "millrace"), plain(Crowd, peer.Default, "hermitmq"), "HermitMQ", 1},
+	{"latency", "durable latency at 5,000 msg/s", plain(Latency, peer.Strongest, "millrace"), plain(Latency, peer.Strongest, peer.FlushLoop), "a bare write-and-flush loop", 2},
 }
 
-// allRows is the value of -rows that selects the whole headline.
+// allRows is the value of -rows that selects the headline and the scenarios.
 const allRows = "all"
 
 func rowNames() []string {
-	names := []string{allRows}
-	for _, r := range headline {
+	names := []string{allRows, allScenarios}
+	for _, r := range slices.Concat(headline, scenarios) {
 		names = append(names, r.name)
 	}
 	return names
@@ -63,23 +82,27 @@ func rowNames() []string {
 
 // needed tells whether one of the rows in a list, separated by commas, needs a task on a peer. An empty list needs everything.
 func needed(rows string, t *task, name string) bool {
-	return rows == "" || slices.ContainsFunc(headline, func(r row) bool {
-		return (chosen(rows, allRows) || chosen(rows, r.name)) && (r.ours.comesFrom(t, name) || r.theirs.comesFrom(t, name))
-	})
+	in := func(table []row, whole bool) bool {
+		return slices.ContainsFunc(table, func(r row) bool {
+			return (whole || chosen(rows, r.name)) && (r.ours.source() == t.side(name) || r.theirs.source() == t.side(name))
+		})
+	}
+	all := chosen(rows, allRows)
+	return rows == "" || in(headline, all) || in(scenarios, all || chosen(rows, allScenarios))
 }
 
-// comesFrom tells whether s is measured by a task on a peer.
-func (s side) comesFrom(t *task, name string) bool {
+// source returns the side of the task that measures s.
+func (s side) source() side {
 	if s.item == AsyncRead {
 		s.item = Async
 	}
-	return s == side{t.item, t.level, t.partitions, name}
+	return s
 }
 
 // side returns the repeats of a measurement, nil where none ended well.
 func (r *report) side(s side) group {
 	for _, g := range r.groups {
-		if f := g[0]; s == (side{f.Item, f.Level, f.Partitions, f.Peer}) {
+		if s == g[0].side() {
 			return g
 		}
 	}

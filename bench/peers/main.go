@@ -1,12 +1,13 @@
 // Command peers runs the same workloads on millrace and on comparable brokers, in one session, and reports their
 // results and costs.
 //
-//	peers run -out FILE [-rows LIST] [-items LIST] [-peers LIST] [-growths LIST] [-repeat N] [-scale F] [-beside COMMAND]
-//	peers cluster [-rows LIST] [-peers LIST] [-trials N] [-duration D] [-dir DIR]
+//	peers run -out FILE [-rows LIST] [-items LIST] [-peers LIST] [-growths LIST] [-repeat N] [-scale F] [-link D] [-beside COMMAND]
+//	peers cluster [-rows LIST] [-peers LIST] [-trials N] [-duration D] [-link D] [-dir DIR]
 //	peers report [-docs FILE] [-html FILE] FILE...
 //
-// The headline of the report is millrace with default options. `peers run -rows all` measures only that, in about
-// three minutes, and prints it; runs of single rows add up in one receipt.
+// The headline of the report is millrace with default options. The scenarios add real jobs, delayed links, waiting
+// clients and three nodes. `peers run -rows all` measures and prints both tables, and `-rows scenarios` the second; runs
+// of single rows add up in one receipt.
 //
 // `peers cluster` measures three nodes of millrace and of NATS JetStream: throughput, the publish gap of a failover,
 // and the cost of idle partitions.

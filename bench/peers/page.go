@@ -68,7 +68,7 @@ func (r *report) chart(s *section) chart {
 
 // headlineCharts has a chart for each row of the headline.
 func (r *report) headlineCharts() (charts []chart) {
-	for _, row := range headline {
+	for _, row := range slices.Concat(headline, scenarios) {
 		ours, theirs := r.side(row.ours), r.side(row.theirs)
 		if ours == nil || theirs == nil {
 			continue

@@ -52,12 +52,12 @@ func TestEveryItemRuns(t *testing.T) {
 			t.Errorf("%+v", one)
 		}
 	}
-	for _, item := range []Item{Async, AsyncRead, Handle, Publish, Read, FanOut, Stream, Latency, Work, Delay, Crowd, Growth, GrowthRead} {
+	for _, item := range []Item{Async, AsyncRead, Handle, Waiting, Busy, Connect, Idle, Publish, Read, FanOut, Stream, Latency, Work, Delay, Crowd, Growth, GrowthRead} {
 		if !done[item] {
 			t.Errorf("%s did not run:\n%s", item, &out)
 		}
 	}
-	if err := os.WriteFile(docs, []byte("before\n"+tablesBegin+"old\n"+tablesEnd+"after\n"), 0o600); err != nil {
+	if err := os.WriteFile(docs, []byte("before\n"+tablesBegin+"old\n"+tablesEnd+"after\n"+scenariosBegin+"old\n"+scenariosEnd), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if err := command([]string{"report", "-docs", docs, "-html", page, receipt}, &out); err != nil {
@@ -67,7 +67,7 @@ func TestEveryItemRuns(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, want := range []string{"before\n", "| reading those 120 partitions |", "| durable latency at 5,000 msg/s |", "| null | A lockstep", "rate, both unflushed |", "D p99, both flushed |", "| H 16 consumers, broker CPU s / GB |", "### J. ", "not judged", "Versions: millrace 0.", "| F lateness, p50, ms |", "1000 partitions", "| J read, 100 GiB |", tablesEnd + "after\n"} {
+	for _, want := range []string{"before\n", "| handlers busy, round trip of 30 ms |", "| 5,000 idle workers, three nodes, forwarded |", "| reading those 120 partitions |", "| durable latency at 5,000 msg/s |", "| null | A lockstep", "rate, both unflushed |", "D p99, both flushed |", "| H 16 consumers, broker CPU s / GB |", "### J. ", "not judged", "Versions: millrace 0.", "| F lateness, p50, ms |", "1000 partitions", "| J read, 100 GiB |", tablesEnd + "after\n"} {
 		if !strings.Contains(string(text), want) {
 			t.Errorf("%q is missing in\n%s", want, text)
 		}
@@ -141,7 +141,7 @@ func TestARunThatWouldSpoilItsReceiptIsRefusedAtOnce(t *testing.T) {
 	if err := os.WriteFile(name, []byte(text), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	for _, flag := range []string{"-scale=0.002", "-beside=true"} {
+	for _, flag := range []string{"-scale=0.002", "-beside=true", "-link=1ms"} {
 		err := command([]string{"run", "-out", name, "-peers=null", "-items=stream", "-scale=0.001", flag}, io.Discard)
 		if now, _ := os.ReadFile(name); err == nil || !strings.Contains(err.Error(), "not comparable") || string(now) != text {
 			t.Errorf("%s: %v: %s", flag, err, now)
@@ -227,8 +227,11 @@ func TestProfilesNameWhereTheTimeGoes(t *testing.T) {
 }
 
 func TestEveryRowOfTheHeadlineIsInThePlan(t *testing.T) {
-	for _, row := range headline {
-		runs := 0
+	for _, row := range slices.Concat(headline, scenarios) {
+		runs, want := 0, 2
+		if row.baseline == "" {
+			want = 1
+		}
 		for _, task := range plan {
 			for _, m := range peer.All {
 				if task.takes(&m) && needed(row.name, &task, m.Name) {
@@ -236,7 +239,7 @@ func TestEveryRowOfTheHeadlineIsInThePlan(t *testing.T) {
 				}
 			}
 		}
-		if runs != 2 {
+		if runs != want {
 			t.Errorf("%s takes %d runs", row.name, runs)
 		}
 	}
@@ -251,14 +254,52 @@ func TestTheHeadlineJudgesRatioAndMemory(t *testing.T) {
 	add(async(peer.Strongest, 1, "millrace"), 300, 0, 20)
 	add(async(peer.Strongest, 12, "millrace"), 260, 0, 21)
 	add(async(peer.Strongest, 120, "millrace"), 200, 0, 70)
-	add(side{Latency, peer.Strongest, 0, "millrace"}, 0, 900, 22)
-	add(side{Latency, peer.Strongest, 0, peer.FlushLoop}, 0, 300, 0)
+	add(plain(Latency, peer.Strongest, "millrace"), 0, 900, 22)
+	add(plain(Latency, peer.Strongest, peer.FlushLoop), 0, 300, 0)
 	var out bytes.Buffer
 	r.headline(&out)
 	for _, want := range []string{"**3.00** | ≥ 3.5 | 20 | **missed**", "**2.60** | ≥ 2.5 | 21 | reached", "**2.00** | ≥ 1.5 | 70 | **missed**", "**3.00** | ≤ 2 | 22 | **missed**"} {
 		if !strings.Contains(out.String(), want) {
 			t.Errorf("%q is missing in\n%s", want, &out)
 		}
+	}
+}
+
+func TestScenariosAreJudgedAndReplaceOnlyTheirOwnTable(t *testing.T) {
+	dir := t.TempDir()
+	receipt, docs := filepath.Join(dir, "r.jsonl"), filepath.Join(dir, "d.md")
+	lines := `{"item":"async","peer":"nats","level":"strongest","partitions":1,"cluster":true,"rate":100}
+{"item":"async","peer":"millrace","level":"strongest","partitions":12,"cluster":true,"rate":390}
+{"item":"async","peer":"millrace","level":"strongest","partitions":120,"cluster":true,"rate":170}
+{"item":"busy","peer":"millrace","level":"strongest","figure":95}
+{"item":"busy","peer":"millrace","level":"strongest","round_trip_ns":2000000,"figure":62}
+{"item":"idle","peer":"millrace","level":"strongest","figure":4}
+{"item":"idle","peer":"millrace","level":"strongest","cluster":true,"figure":39}`
+	kept := tablesBegin + "kept\n" + tablesEnd
+	if err := errors.Join(os.WriteFile(receipt, []byte(lines), 0o600), os.WriteFile(docs, []byte(kept+scenariosBegin+scenariosEnd), 0o600),
+		command([]string{"report", "-docs", docs, receipt}, io.Discard)); err != nil {
+		t.Fatal(err)
+	}
+	text, _ := os.ReadFile(docs)
+	for _, want := range []string{kept, "**3.90** | ≥ 4 | **missed**", "**1.70** | ≥ 1.6 | reached", "of 0 ms | **95** % | | | ≥ 90 | reached",
+		"of 2 ms | **62** % | | | ≥ 90 | **missed**", "**4** % of a core | | | ≤ 5 | reached", "**39** % of a core | | | ≤ 5 | **missed**"} {
+		if !bytes.Contains(text, []byte(want)) {
+			t.Errorf("%q is missing in\n%s", want, text)
+		}
+	}
+}
+
+// Two batches in lockstep cannot take less than two round trips, however fast the machine is.
+func TestALinkDelaysEveryAnswer(t *testing.T) {
+	dir := t.TempDir()
+	receipt := filepath.Join(dir, "r")
+	var r report
+	if err := errors.Join(command([]string{"run", "-out", receipt, "-peers", "null", "-items", "crowd", "-repeat", "1", "-scale", "0.02", "-link", "200ms", "-dir", dir}, io.Discard),
+		r.read(receipt)); err != nil {
+		t.Fatal(err)
+	}
+	if len(r.groups) != 1 || r.groups[0][0].Messages != 2000 || r.groups[0][0].Seconds < 0.4 {
+		t.Fatalf("%+v", r)
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/millrace-mq/millrace/bench/peers/peer"
 )
@@ -16,6 +17,10 @@ const (
 	Async     Item = "async"      // 10 producers, 100 single messages and a flush, with default options
 	AsyncRead Item = "async-read" // one consumer reads that
 	Handle    Item = "handle"     // four clients run an empty handler, with default options
+	Waiting   Item = "waiting"    // 64 clients each send one message and wait
+	Busy      Item = "busy"       // the share of their time that handlers spend in jobs of 5 ms
+	Connect   Item = "connect"    // round trips to connect, publish one message and close
+	Idle      Item = "idle"       // the broker's CPU time while 5,000 workers wait
 
 	Publish Item = "publish" // 10 producers, a batch of 100, the next one after its answer
 	Read    Item = "read"    // one consumer reads everything and hashes each message
@@ -38,7 +43,23 @@ type task struct {
 	n     int // messages; slow brokers are stopped earlier
 	only  []string
 
-	partitions int // of Async; with more than one, messages have distinct keys
+	partitions int           // of Async; with more than one, messages have distinct keys
+	cluster    bool          // three nodes instead of one
+	roundTrip  time.Duration // of the clients' link; -link is added to it
+	repeats    repeats
+}
+
+// repeats is how often a task runs, compared with -repeat.
+type repeats uint8
+
+const (
+	usual     repeats = iota
+	once              // it takes long and varies little
+	threefold         // its sides differ by less than the machine's noise
+)
+
+func (r repeats) of(flag int) int {
+	return [...]int{usual: flag, once: min(flag, 1), threefold: 3 * flag}[r]
 }
 
 // fanOut are the numbers of consumers.
@@ -49,11 +70,23 @@ var logs = []string{"millrace", peer.Unflushed, "null", peer.Flushed, "hermitmq"
 
 // plan is everything, in the order of the report.
 var plan = []task{
-	{item: Async, level: peer.Default, size: 100, n: 3_000_000, partitions: 1, only: []string{"millrace", "hermitmq", "redis"}},
+	{item: Async, level: peer.Default, size: 100, n: 3_000_000, partitions: 1, only: []string{"millrace", "hermitmq"}, repeats: threefold},
+	{item: Async, level: peer.Default, size: 100, n: 3_000_000, partitions: 1, only: []string{"redis"}},
 	{item: Async, level: peer.Default, size: 100, n: 3_000_000, partitions: 120, only: []string{"millrace"}},
 	{item: Async, level: peer.Strongest, size: 100, n: 3_000_000, partitions: 1, only: []string{"millrace", "redis"}},
 	{item: Async, level: peer.Strongest, size: 100, n: 3_000_000, partitions: 12, only: []string{"millrace"}},
 	{item: Async, level: peer.Strongest, size: 100, n: 3_000_000, partitions: 120, only: []string{"millrace"}},
+	{item: Async, level: peer.Strongest, size: 100, n: 1_000_000, partitions: 1, cluster: true, only: []string{"nats"}},
+	{item: Async, level: peer.Strongest, size: 100, n: 1_000_000, partitions: 12, cluster: true, only: []string{"millrace"}},
+	{item: Async, level: peer.Strongest, size: 100, n: 1_000_000, partitions: 120, cluster: true, only: []string{"millrace"}},
+	{item: Waiting, level: peer.Strongest, size: 100, n: 500_000, only: []string{"millrace", "redis"}},
+	{item: Waiting, level: peer.Strongest, size: 100, n: 500_000, cluster: true, only: []string{"millrace", "nats"}},
+	{item: Busy, level: peer.Strongest, size: 100, n: 20_000, only: []string{"millrace"}},
+	{item: Busy, level: peer.Strongest, size: 100, n: 20_000, roundTrip: 2 * time.Millisecond, only: []string{"millrace"}},
+	{item: Busy, level: peer.Strongest, size: 100, n: 20_000, roundTrip: 30 * time.Millisecond, only: []string{"millrace"}},
+	{item: Connect, level: peer.Strongest, size: 100, roundTrip: connectRoundTrip, only: []string{"millrace"}},
+	{item: Idle, level: peer.Strongest, n: 5000, only: []string{"millrace"}, repeats: once},
+	{item: Idle, level: peer.Strongest, n: 5000, cluster: true, only: []string{"millrace"}, repeats: once},
 	{item: Handle, level: peer.Default, size: 100, n: 300_000},
 	{item: Handle, level: peer.Strongest, size: 100, n: 300_000},
 	{item: Publish, level: peer.Default, size: 100, n: 3_000_000},

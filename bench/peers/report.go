@@ -18,6 +18,9 @@ import (
 const (
 	tablesBegin = "<!-- peers: made by make peers -->\n"
 	tablesEnd   = "<!-- peers: end -->\n"
+
+	scenariosBegin = "<!-- scenarios: made by make peers-scenarios -->\n"
+	scenariosEnd   = "<!-- scenarios: end -->\n"
 )
 
 // group is the repeats of one measurement, in the order of the receipt.
@@ -48,31 +51,38 @@ func reportAll(args []string, out io.Writer) error {
 	if len(r.groups)+len(r.failed) == 0 {
 		return errors.New("no results: specify the files that peers run wrote")
 	}
-	var text bytes.Buffer
-	r.markdown(&text)
+	var text, rows bytes.Buffer
+	if slices.ContainsFunc(r.groups, func(g group) bool { return !g.scenario() }) || len(r.groups) == 0 {
+		r.markdown(&text)
+	}
+	r.scenarioSection(&rows)
 	if *page != "" {
 		if err := r.page(*page); err != nil {
 			return err
 		}
 	}
 	if *docs == "" {
-		_, err := text.WriteTo(out)
+		_, err := fmt.Fprint(out, &text, &rows)
 		return err
 	}
-	return replaceTables(*docs, text.String())
+	return errors.Join(replaceTables(*docs, tablesBegin, tablesEnd, text.String()), replaceTables(*docs, scenariosBegin, scenariosEnd, rows.String()))
 }
 
-func replaceTables(name, tables string) error {
+// replaceTables replaces the text between two markers of a file, unless there are no tables.
+func replaceTables(name, begin, end, tables string) error {
+	if tables == "" {
+		return nil
+	}
 	text, err := os.ReadFile(name)
 	if err != nil {
 		return err
 	}
-	before, rest, ok := strings.Cut(string(text), tablesBegin)
-	_, after, closed := strings.Cut(rest, tablesEnd)
+	before, rest, ok := strings.Cut(string(text), begin)
+	_, after, closed := strings.Cut(rest, end)
 	if !ok || !closed {
-		return fmt.Errorf("%s has no markers for the tables: %s … %s", name, strings.TrimSpace(tablesBegin), strings.TrimSpace(tablesEnd))
+		return fmt.Errorf("%s has no markers for the tables: %s … %s", name, strings.TrimSpace(begin), strings.TrimSpace(end))
 	}
-	return os.WriteFile(name, []byte(before+tablesBegin+tables+tablesEnd+after), 0o644)
+	return os.WriteFile(name, []byte(before+begin+tables+end+after), 0o644)
 }
 
 func (r *report) read(name string) error {
@@ -123,10 +133,13 @@ func (r *report) doubts() (list []string) {
 	if r.sitting.Beside != "" {
 		list = append(list, "This command ran during each measurement and slowed it: "+r.sitting.Beside)
 	}
+	if r.sitting.Link > 0 {
+		list = append(list, fmt.Sprintf("A proxy added a round trip of %v to every client's connection.", r.sitting.Link))
+	}
 	all, disturbed := 0, 0
 	for _, g := range r.groups {
 		for _, one := range g {
-			if all++; one.OtherCPU > max(one.BrokerCPU+one.ClientCPU, 0.05) { // it is counted in steps of 10 ms
+			if all++; one.Figure == 0 && one.OtherCPU > max(one.BrokerCPU+one.ClientCPU, 0.05) { // it is counted in steps of 10 ms
 				disturbed++
 			}
 		}
@@ -146,7 +159,7 @@ func (r *report) peers() []peer.Maker {
 
 // condition is what the repeats of a measurement have in common.
 func (r Result) condition() string {
-	return fmt.Sprint(r.Item, r.Level, r.Size, r.Consumers, r.Of, r.Amount, r.Partitions, "/", r.Peer)
+	return fmt.Sprint(r.Item, r.Level, r.Size, r.Consumers, r.Of, r.Amount, r.Partitions, r.Cluster, r.RoundTrip, "/", r.Peer)
 }
 
 // find returns the repeats of a peer, nil where there are none that ended well.

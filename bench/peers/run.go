@@ -32,19 +32,22 @@ type Result struct {
 	Level      peer.Level     `json:"level"`
 	Size       int            `json:"size"`
 	Repeat     int            `json:"repeat"`
-	Of         string         `json:"of,omitempty"`          // growth: of what there was more
-	Consumers  int            `json:"consumers,omitempty"`   // fan-out
-	Partitions int            `json:"partitions,omitempty"`  // async
-	Amount     int            `json:"amount,omitempty"`      // growth: how much of it
-	Messages   int            `json:"messages"`              // answered or received
-	Seconds    float64        `json:"seconds,omitempty"`     // of publishing or reading
-	Rate       float64        `json:"rate,omitempty"`        // messages a second
-	Early      int            `json:"early,omitempty"`       // delivered before they were due
-	Lost       int            `json:"lost,omitempty"`        // not seen in the end
-	BrokerCPU  float64        `json:"broker_cpu_seconds"`    // of all of its processes
-	ClientCPU  float64        `json:"client_cpu_seconds"`    // of this program
-	OtherCPU   float64        `json:"other_cpu_seconds"`     // of everything else on the machine, the kernel's threads included
-	Peak       int64          `json:"broker_rss_peak_bytes"` // sum of the highest resident memory
+	Of         string         `json:"of,omitempty"`            // growth: of what there was more
+	Consumers  int            `json:"consumers,omitempty"`     // fan-out
+	Partitions int            `json:"partitions,omitempty"`    // async
+	Cluster    bool           `json:"cluster,omitempty"`       // three nodes
+	RoundTrip  time.Duration  `json:"round_trip_ns,omitempty"` // of the item's own link
+	Figure     float64        `json:"figure,omitempty"`        // busy and idle: percent; connect: round trips
+	Amount     int            `json:"amount,omitempty"`        // growth: how much of it
+	Messages   int            `json:"messages"`                // answered or received
+	Seconds    float64        `json:"seconds,omitempty"`       // of publishing or reading
+	Rate       float64        `json:"rate,omitempty"`          // messages a second
+	Early      int            `json:"early,omitempty"`         // delivered before they were due
+	Lost       int            `json:"lost,omitempty"`          // not seen in the end
+	BrokerCPU  float64        `json:"broker_cpu_seconds"`      // of all of its processes
+	ClientCPU  float64        `json:"client_cpu_seconds"`      // of this program
+	OtherCPU   float64        `json:"other_cpu_seconds"`       // of everything else on the machine, the kernel's threads included
+	Peak       int64          `json:"broker_rss_peak_bytes"`   // sum of the highest resident memory
 	Error      string         `json:"error,omitempty"`
 	LatencyUS  *gauge.Latency `json:"latency_us,omitempty"`
 }
@@ -59,8 +62,9 @@ type Sitting struct {
 	Scale   float64       `json:"scale"` // factor of the numbers of messages; 0 = not noted
 	Args    []string      `json:"args"`
 
-	Beside   string   `json:"beside,omitempty"`   // command that ran during each measurement
-	Versions []string `json:"versions,omitempty"` // as the programs of the brokers say them
+	Link     time.Duration `json:"link_ns,omitempty"`  // round trip added to every client's connection
+	Beside   string        `json:"beside,omitempty"`   // command that ran during each measurement
+	Versions []string      `json:"versions,omitempty"` // as the programs of the brokers say them
 }
 
 // admits tells why the results of another sitting do not belong into one report with those of s; nil when they do.
@@ -69,6 +73,8 @@ func (s *Sitting) admits(o *Sitting) error {
 	case s.Schema == 0:
 	case s.Scale != o.Scale:
 		return fmt.Errorf("runs of scale %g and %g are not comparable: give each its own -out", s.Scale, o.Scale)
+	case s.Link != o.Link:
+		return fmt.Errorf("runs with -link %v and %v are not comparable: give each its own -out", s.Link, o.Link)
 	case s.Beside != o.Beside:
 		return fmt.Errorf("runs with -beside %q and %q are not comparable: give each its own -out", s.Beside, o.Beside)
 	}
@@ -79,6 +85,7 @@ func (s *Sitting) admits(o *Sitting) error {
 type session struct {
 	dir     string
 	scale   float64
+	link    time.Duration   // as the flag says
 	beside  string          // a command of the shell; empty = none
 	growths string          // as the flag says
 	out     io.Writer       // people
@@ -86,20 +93,26 @@ type session struct {
 	ctx     context.Context // ends with a signal
 }
 
+const linkUsage = "delay the connections of all clients by a round trip of `DURATION`, with a proxy in this program"
+
 func runAll(args []string, out io.Writer) (err error) {
 	fs := flags("run")
 	file := fs.String("out", "peers.jsonl", "append the results to `FILE`, one JSON object per line")
 	items := fs.String("items", "", "`LIST` of items, separated by commas: "+strings.Join(itemNames(), ",")+"; publish includes reading; default all")
 	names := fs.String("peers", "", "`LIST` of peers, separated by commas: "+strings.Join(peerNames(), ",")+"; default all whose program is in PEERS_BIN, this program's directory or PATH")
-	rows := fs.String("rows", "", "measure only what the headline rows in `LIST` need, separated by commas: "+strings.Join(rowNames(), ",")+"; then print the headline of the whole receipt")
-	repeat := fs.Int("repeat", 3, "measure everything `N` times")
+	rows := fs.String("rows", "", "measure only what the rows in `LIST` need, separated by commas: "+strings.Join(rowNames(), ",")+"; then print those tables for the whole receipt")
+	repeat := fs.Int("repeat", 3, "measure everything `N` times; idle clients once, and one written partition three times as often")
 	scale := fs.Float64("scale", 1, "scale the message counts by `FACTOR`")
 	parent := fs.String("dir", "", "`DIR` for the data, removed after each run; the disk affects the results (default: the temporary directory)")
 	s := &session{out: out}
 	fs.StringVar(&s.growths, "growths", "", "`LIST` of what the growth item increases, separated by commas: "+strings.Join(growthNames(), ",")+"; default all; GiB writes 100 GiB")
 	fs.StringVar(&s.beside, "beside", "", "run the shell `COMMAND`, such as a profiler, during each measurement and interrupt it afterwards; it gets PID (the broker), HTTP (host:port of millrace's profiles) and NAME (the measurement, with spaces). Example: 'exec bench/peers/profile.sh pprof profiles.txt'")
+	fs.DurationVar(&s.link, "link", 0, linkUsage)
 	if err := fs.Parse(args); err != nil {
 		return err
+	}
+	if s.link < 0 {
+		return errors.New("-link must not be negative")
 	}
 	if err := errors.Join(among(*rows, rowNames()), among(*items, itemNames()), among(*names, peerNames()), among(s.growths, growthNames())); err != nil {
 		return err
@@ -129,9 +142,9 @@ func runAll(args []string, out io.Writer) (err error) {
 	if err := s.begin(args, makers); err != nil {
 		return err
 	}
-	for r := 1; r <= *repeat; r++ {
+	for r := 1; r <= threefold.of(*repeat); r++ {
 		for _, t := range plan {
-			if !chosen(*items, string(t.item)) {
+			if !chosen(*items, string(t.item)) || r > t.repeats.of(*repeat) {
 				continue
 			}
 			for i := range makers {
@@ -154,6 +167,7 @@ func runAll(args []string, out io.Writer) (err error) {
 	fmt.Fprintln(out)
 	all.warnings(out)
 	all.headline(out)
+	all.scenarios(out)
 	return nil
 }
 
@@ -165,7 +179,7 @@ func (s *session) openReceipt(name string) (*os.File, error) {
 		err = before.read(name)
 	}
 	if err == nil {
-		err = before.sitting.admits(&Sitting{Scale: s.scale, Beside: s.beside})
+		err = before.sitting.admits(&Sitting{Scale: s.scale, Link: s.link, Beside: s.beside})
 	}
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", name, err)
@@ -192,7 +206,7 @@ func choose(names string, out io.Writer) (list []peer.Maker, err error) {
 }
 
 func (s *session) begin(args []string, makers []peer.Maker) error {
-	head := Sitting{Schema: 1, Began: time.Now().UTC().Truncate(time.Second), Scale: s.scale, Args: args, Beside: s.beside}
+	head := Sitting{Schema: 1, Began: time.Now().UTC().Truncate(time.Second), Scale: s.scale, Args: args, Link: s.link, Beside: s.beside}
 	for _, m := range makers {
 		if v := m.Version(); v != "" && !slices.Contains(head.Versions, v) {
 			head.Versions = append(head.Versions, v)
@@ -210,11 +224,45 @@ func (s *session) run(t *task, m *peer.Maker, repeat int) (err error) {
 	if t.item == Growth {
 		return s.grow(t, repeat)
 	}
+	if t.cluster {
+		c := peer.NewCluster(m.Name)
+		return s.withCluster(c, t, func(b *broker) error { return b.do(c, m, repeat) })
+	}
 	p := m.New()
+	return s.with(p, t, func(b *broker) error { return b.do(p, m, repeat) })
+}
+
+// driver is a peer.Peer or a peer.Cluster. An item asserts the capabilities that it needs.
+type driver any
+
+// configure applies the settings that precede a broker's start.
+func (s *session) configure(p driver, t *task) {
 	if f, ok := p.(peer.Flusher); ok && t.partitions > 0 {
 		f.SetPartitions(t.partitions)
 	}
-	return s.with(p, t, func(b *broker) error { return b.do(p, m, repeat) })
+	if l, ok := p.(peer.Linked); ok {
+		l.SetRoundTrip(t.roundTrip + s.link)
+	}
+}
+
+// withCluster runs f while three nodes run over fresh data.
+func (s *session) withCluster(c peer.Cluster, t *task, f func(*broker) error) (err error) {
+	dir, err := os.MkdirTemp(s.dir, "run-")
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
+	runtime.LockOSThread() // the nodes die with the thread that started them
+	defer runtime.UnlockOSThread()
+	defer c.Stop()
+	s.configure(c, t)
+	if err := startCluster(c, t.level, dir); err != nil {
+		return err
+	}
+	if err := s.warm(int64(float64(t.n*t.size) * s.scale)); err != nil {
+		return err
+	}
+	return f(&broker{s, t, c.Nodes().Together()})
 }
 
 // broker is a peer that runs, and what is measured on it.
@@ -233,6 +281,7 @@ func (s *session) with(p peer.Peer, t *task, f func(*broker) error) (err error) 
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
 	runtime.LockOSThread() // the broker dies with the thread that started it
 	defer runtime.UnlockOSThread()
+	s.configure(p, t)
 	process, err := p.Start(t.level, dir)
 	if process != nil {
 		defer process.Stop()
@@ -291,10 +340,24 @@ func settle(dir string) error {
 }
 
 // do does the task, and the items that go on with what it left.
-func (b *broker) do(p peer.Peer, m *peer.Maker, repeat int) error {
+func (b *broker) do(p driver, m *peer.Maker, repeat int) error {
 	n := int(float64(b.n) * b.scale)
-	base := Result{Item: b.item, Peer: m.Name, Level: b.level, Size: b.size, Repeat: repeat, Partitions: b.partitions}
+	base := Result{Item: b.item, Peer: m.Name, Level: b.level, Size: b.size, Repeat: repeat, Partitions: b.partitions, Cluster: b.cluster, RoundTrip: b.roundTrip}
 	switch b.item {
+	case Waiting:
+		_, err := b.measure(base, func(r *Result) error { return waiting(p.(peer.Batcher), r, n) })
+		return err
+	case Busy: // the backlog is not scaled, because it must outlast the shortest window
+		if err := publish(p.(peer.Batcher), &Result{Size: b.size}, load{producers: 4, batch: 1000, n: b.n}); err != nil {
+			return err
+		}
+		_, err := b.measure(base, func(r *Result) error { return busy(p.(peer.Pool), r, b.scaled(headlineLimit)) })
+		return err
+	case Connect:
+		_, err := b.measure(base, func(r *Result) error { return connect(p.(peer.Pool), r, b.roundTrip+b.link) })
+		return err
+	case Idle:
+		return b.idle(p.(peer.Pool), base, max(n, 1))
 	case Async:
 		done, err := b.measure(base, func(r *Result) error { return publishAsync(p.(peer.Batcher), r, n) })
 		if _, ours := p.(peer.Flusher); err != nil || done.Error != "" || b.level == peer.Strongest || !ours {
@@ -340,7 +403,7 @@ func (b *broker) do(p peer.Peer, m *peer.Maker, repeat int) error {
 }
 
 // read reads what was published: one consumer, then more of them where the peer keeps a log.
-func (b *broker) read(p peer.Peer, base Result, n int) error {
+func (b *broker) read(p driver, base Result, n int) error {
 	reader, ok := p.(peer.Reader)
 	if !ok {
 		return nil
@@ -473,6 +536,12 @@ func (r *Result) columns() string {
 	if r.Partitions > 0 {
 		text += fmt.Sprintf("  %3d partitions", r.Partitions)
 	}
+	if r.Cluster {
+		text += "  three nodes"
+	}
+	if r.RoundTrip > 0 {
+		text += fmt.Sprintf("  round trip %v", r.RoundTrip)
+	}
 	if r.Of != "" {
 		text += fmt.Sprintf("  %5d %s", r.Amount, r.Of)
 	}
@@ -487,6 +556,9 @@ func (r *Result) line() string {
 	text := fmt.Sprintf("%d  %s", r.Repeat, r.columns())
 	if r.Rate > 0 {
 		text += fmt.Sprintf("  %10.0f/s", r.Rate)
+	}
+	if kind, ok := figures[r.Item]; ok {
+		text += fmt.Sprintf("  %.3g %s", r.Figure, kind.unit)
 	}
 	if r.LatencyUS != nil {
 		text += "  " + r.LatencyUS.Text()

@@ -41,7 +41,11 @@ func (p *beanstalkPeer) Start(level Level, dir string) (*Process, error) {
 func (p *beanstalkPeer) Prepare(Use) error { return nil }
 
 func (p *beanstalkPeer) open() (*beanstalk.Conn, error) {
-	c, err := beanstalk.Dial("tcp", beanstalkAddr)
+	addr, err := p.via(beanstalkAddr)
+	if err != nil {
+		return nil, err
+	}
+	c, err := beanstalk.Dial("tcp", addr)
 	if err == nil {
 		p.keep(c)
 	}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"syscall"
 	"time"
@@ -25,7 +26,9 @@ type Cluster interface {
 	Flusher(id int) (publish func([][]byte) error, err error)
 	// Sender connects a producer. send returns when one message is stored once, and retries over a failover.
 	Sender() (send func([]byte) error, err error)
+	Batcher
 	Streamer
+	Linked
 }
 
 // ClusterMaker says how a cluster is made.
@@ -38,6 +41,11 @@ type ClusterMaker struct {
 var Clusters = []ClusterMaker{
 	{millrace, func() Cluster { return &millraceCluster{millracePeer: newMillrace()} }},
 	{natsServer, func() Cluster { return &natsCluster{} }},
+}
+
+// NewCluster returns three nodes of the broker with this name, which must be in Clusters.
+func NewCluster(name string) Cluster {
+	return Clusters[slices.IndexFunc(Clusters, func(m ClusterMaker) bool { return m.Name == name })].New()
 }
 
 // Nodes is the processes of a cluster.
@@ -66,6 +74,15 @@ func (n *Nodes) Start(i int) (err error) {
 	}
 	n.Processes[i], err = launch(n.dirs[i], nil, n.commands[i][0], n.commands[i][1:]...)
 	return err
+}
+
+// Together returns the running nodes as one process, for their usage. It must not be stopped.
+func (n *Nodes) Together() *Process {
+	all := &Process{}
+	for _, p := range n.Processes {
+		all.cmds = append(all.cmds, p.cmds...)
+	}
+	return all
 }
 
 // Signal sends a signal to a node.

@@ -40,6 +40,8 @@ var unflushed = Maker{Name: Unflushed, Binary: "millrace",
 const millraceTopic = "bench"
 
 type millracePeer struct {
+	link
+
 	// immutable
 	env        []string // settings that are not the default
 	data       string   // directory that outlives a run; empty = a fresh one
@@ -83,8 +85,14 @@ func (p *millracePeer) Start(level Level, dir string) (*Process, error) {
 	}
 }
 
-func (p *millracePeer) open() (*client.Client, error) {
-	c, err := client.Open(context.Background(), p.addr)
+func (p *millracePeer) open() (*client.Client, error) { return p.openAt(p.addr, true) }
+
+func (p *millracePeer) openAt(addr string, routing bool) (*client.Client, error) {
+	options := []client.Option{client.Routing(routing)}
+	if p.roundTrip > 0 {
+		options = append(options, client.Dialer(p.dialContext))
+	}
+	c, err := client.Open(context.Background(), addr, options...)
 	if err == nil {
 		p.mu.Lock()
 		defer p.mu.Unlock()
@@ -152,6 +160,31 @@ func (p *millracePeer) Async(id int) (func([][]byte) error, error) {
 		}
 		return producer.Flush(context.Background())
 	}, err
+}
+
+func (p *millracePeer) Send(int) (func([][]byte) error, error) {
+	producer, err := p.producer()
+	return func(messages [][]byte) error {
+		for _, m := range messages {
+			if _, err := producer.Send(context.Background(), client.Message{Topic: millraceTopic, Value: m}); err != nil {
+				return err
+			}
+		}
+		return nil
+	}, err
+}
+
+func (p *millracePeer) Visit(message []byte) error {
+	c, err := p.open()
+	if err != nil {
+		return err
+	}
+	producer, err := c.NewProducer()
+	if err != nil {
+		return err
+	}
+	_, err = producer.Send(context.Background(), client.Message{Topic: millraceTopic, Value: message})
+	return errors.Join(err, producer.Close(context.Background()), c.Close())
 }
 
 func (p *millracePeer) producer() (*client.Producer, error) {
@@ -274,22 +307,47 @@ func (p *millracePeer) Handle(ctx context.Context, clients int, see func([]byte)
 	var group sync.WaitGroup
 	errs := make([]error, clients)
 	for i := range clients {
-		group.Go(func() { errs[i] = p.handle(ctx, see) })
+		group.Go(func() { errs[i] = p.handle(ctx, 1, see) })
 	}
 	group.Wait()
 	return errors.Join(errs...)
 }
 
-func (p *millracePeer) handle(ctx context.Context, see func([]byte)) error {
+func (p *millracePeer) Handlers(ctx context.Context, n int, job func()) error {
+	return p.handle(ctx, n, func([]byte) { job() })
+}
+
+func (p *millracePeer) Idle(ctx context.Context, n int) (func() error, error) {
+	return p.idleAt(ctx, p.addr, n)
+}
+
+func (p *millracePeer) idleAt(ctx context.Context, addr string, n int) (func() error, error) {
+	var failed atomic.Pointer[error]
+	failed.Store(new(error))
+	for range n {
+		c, err := p.openAt(addr, false)
+		if err != nil {
+			return nil, err
+		}
+		go func() { failed.Store(new(workOn(ctx, c, 1, func([]byte) {}))) }()
+	}
+	return func() error { return *failed.Load() }, nil
+}
+
+func (p *millracePeer) handle(ctx context.Context, handlers int, see func([]byte)) error {
 	c, err := p.open()
 	if err != nil {
 		return err
 	}
+	return workOn(ctx, c, handlers, see)
+}
+
+func workOn(ctx context.Context, c *client.Client, handlers int, see func([]byte)) error {
 	q, err := c.Queue(millraceTopic, "work")
 	if err != nil {
 		return err
 	}
-	return q.Work(ctx, 1, func(_ context.Context, d *client.Delivery) error {
+	return q.Work(ctx, handlers, func(_ context.Context, d *client.Delivery) error {
 		see(d.Value)
 		return nil
 	})
@@ -306,9 +364,12 @@ func (p *millracePeer) Schedule() (func([]byte, time.Time) error, func() error, 
 }
 
 func (p *millracePeer) Close() {
+	p.link.close()
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	var closing sync.WaitGroup
 	for _, c := range p.clients {
-		c.Close()
+		closing.Go(func() { c.Close() })
 	}
+	closing.Wait()
 }

@@ -62,6 +62,9 @@ func (c *millraceCluster) Leader() (int, error) {
 	if err != nil {
 		return 0, err
 	}
+	if len(s.Partitions) < c.partitions {
+		return 0, fmt.Errorf("partitions are missing: %+v", s)
+	}
 	leader := slices.Index(c.clients[:], s.Partitions[0].Leader)
 	if leader < 0 || len(all.Partitions) > 0 || slices.ContainsFunc(all.Metadata.Replicas, func(r clusterinfo.Replica) bool { return !r.State.Current() }) {
 		return 0, fmt.Errorf("not in sync: %+v", all)
@@ -78,6 +81,14 @@ func (c *millraceCluster) Transfer() error {
 }
 
 func (c *millraceCluster) Flusher(id int) (func([][]byte) error, error) { return c.Async(id) }
+
+func (c *millraceCluster) Idle(ctx context.Context, n int) (func() error, error) {
+	leader, err := AwaitLeader(c)
+	if err != nil {
+		return nil, err
+	}
+	return c.idleAt(ctx, c.clients[(leader+1)%len(c.clients)], n)
+}
 
 func (c *millraceCluster) Sender() (func([]byte) error, error) {
 	cl, err := c.open()

@@ -51,7 +51,11 @@ func (p *nsqPeer) Prepare(use Use) error {
 }
 
 func (p *nsqPeer) producer() (*nsq.Producer, error) {
-	w, err := nsq.NewProducer(nsqAddr, nsq.NewConfig())
+	addr, err := p.via(nsqAddr)
+	if err != nil {
+		return nil, err
+	}
+	w, err := nsq.NewProducer(addr, nsq.NewConfig())
 	if err != nil {
 		return nil, err
 	}
@@ -111,7 +115,11 @@ func (p *nsqPeer) consumer(inflight int, buffer int64, see func([]byte)) error {
 		return nil
 	}))
 	p.keep(nsqStopper(c.Stop))
-	return c.ConnectToNSQD(nsqAddr)
+	addr, err := p.via(nsqAddr)
+	if err != nil {
+		return err
+	}
+	return c.ConnectToNSQD(addr)
 }
 
 func (p *nsqPeer) Read(n int, see func([]byte)) error {

@@ -36,6 +36,7 @@ type nullPeer struct {
 
 // connections are closed with their peer.
 type connections struct {
+	link
 	mu   sync.Mutex
 	list []io.Closer
 }
@@ -48,6 +49,7 @@ func (c *connections) keep(one io.Closer) {
 
 // Close closes them all.
 func (c *connections) Close() {
+	c.link.close()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, one := range c.list {
@@ -57,7 +59,7 @@ func (c *connections) Close() {
 
 // dial connects and says hello.
 func (c *connections) dial(addr, hello string) (net.Conn, error) {
-	conn, err := net.Dial("tcp", addr)
+	conn, err := c.Dial("tcp", addr)
 	if err != nil {
 		return nil, err
 	}

@@ -55,6 +55,19 @@ type Flusher interface {
 	SetPartitions(n int)
 	// Async connects a producer with default options. publish gives it the messages one by one and flushes.
 	Async(id int) (publish func([][]byte) error, err error)
+	// Send connects a producer with default options. publish waits for the answer to each message.
+	Send(id int) (publish func([][]byte) error, err error)
+}
+
+// Pool runs clients with default options, as the processes of an application would.
+type Pool interface {
+	// Handlers runs one worker with n handlers until ctx ends.
+	Handlers(ctx context.Context, n int, job func()) error
+	// Visit connects, publishes one message and closes.
+	Visit(message []byte) error
+	// Idle connects n workers that wait until ctx ends. In a cluster a node forwards them to the leader. failure
+	// returns the error of a worker that has stopped, if any.
+	Idle(ctx context.Context, n int) (failure func() error, err error)
 }
 
 // Streamer publishes in the way in which this broker is fastest, without waiting for each answer.
@@ -101,6 +114,7 @@ type publishing interface {
 	Peer
 	Batcher
 	Follower
+	Linked
 }
 
 // onlyPublishing hides what else p can do.

@@ -64,7 +64,7 @@ func (p *rabbitPeer) Start(_ Level, dir string) (*Process, error) {
 }
 
 func (p *rabbitPeer) channel(prefetch int) (*amqp091.Channel, error) {
-	conn, err := amqp091.Dial("amqp://guest:guest@" + rabbitAddr + "/")
+	conn, err := amqp091.DialConfig("amqp://guest:guest@"+rabbitAddr+"/", amqp091.Config{Locale: "en_US", Dial: p.Dial})
 	if err != nil {
 		return nil, err
 	}
