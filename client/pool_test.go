@@ -426,12 +426,12 @@ func TestPrefetchFollowsTheHandler(t *testing.T) {
 			testenv.Sleep(40 * time.Millisecond)
 			require.Equal(t, protocol.QueueCounts{Accepted: 4001, Acked: 3000, Leased: 1, Ready: 1000}, q.counts())
 
-			q.start(1, log.taking(5*poolRoundTrip))
+			q.start(1, log.taking(40*poolRoundTrip))
 			for range 20 {
 				testenv.Sleep(7 * poolRoundTrip)
 				require.LessOrEqual(t, q.counts().Leased, uint64(2), "a slow handler gets one job at a time")
 			}
-			testenv.Sleep(10 * time.Second)
+			testenv.Sleep(time.Minute)
 			log.requireFirstAttempts(t, 4001)
 		})
 	}

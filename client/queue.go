@@ -81,8 +81,8 @@ func (c *Client) autoCreate(ctx context.Context, topic string) error {
 //
 // A delivery stays valid, and may be settled later from any goroutine. At most Prefetch deliveries, 16 by
 // default, are unsettled at a time; one whose lease expires stops counting. Within that limit the loop is
-// served like one worker of Work: by default, messages are fetched ahead only while the loop is faster
-// than a round trip to the broker. A loop that is faster than the broker's disk needs a larger Prefetch.
+// served like one worker of Work: by default, messages are fetched ahead only while the loop is fast
+// enough to start them soon. A loop that is faster than the broker's disk needs a larger Prefetch.
 // Memory use is the prefetched messages plus at most 3 MiB or three messages.
 //
 // When the loop ends, messages that it has not received are released without using an attempt, and pending

@@ -39,9 +39,9 @@ type Handler func(ctx context.Context, d *Delivery) error
 //	a panic          nack with the panic's value and stack; the worker continues
 //
 // The workers share one pool of credit over all partitions, which is served by lane. By default one
-// message is leased for each worker while handlers are slower than a round trip to the broker, and up to
-// 512 more while they are faster; a message that has not started is released within 50 ms. Prefetch sets a
-// fixed number instead.
+// message is leased for each worker, and while jobs are short, up to 512 more, so that handlers do not wait
+// for the network. A message that has not started is released after 40 ms, or on a slow link after one and a
+// half round trips. Prefetch sets a fixed number instead.
 //
 // A message on its last attempt is leased only for an idle worker, and a message that had not started when
 // the connection was cut gets its attempt back. So a job that kills the process does not take others to

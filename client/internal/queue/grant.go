@@ -268,7 +268,7 @@ func (c *consumer) publish(r *grantRun) {
 			c.ready.Push(arrival{err: err, at: r.born})
 		}
 	}
-	c.watchWaiting(returnAfter)
+	c.watchWaiting(c.window.waitLimit())
 	if len(r.fresh) == 1 {
 		c.some.Signal()
 	} else {

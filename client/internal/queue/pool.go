@@ -149,7 +149,7 @@ func (c *consumer) choose() (*queuePart, request) {
 	if o.blocked = p == nil || p.asking; o.blocked {
 		return nil, request{}
 	}
-	if c.now()-c.progress > int64(returnAfter) {
+	if c.now()-c.progress > int64(w.waitLimit()+2*w.roundTrip) {
 		w.reset() // handlers or messages have become slow
 	}
 	r := request{n: c.room(w.size), lane: lane, flags: protocol.CreditPrefetch}
@@ -298,12 +298,12 @@ func (c *consumer) watchWaiting(d time.Duration) {
 	}
 }
 
-// returnWaiting gives back all unstarted messages if the oldest has waited for returnAfter.
+// returnWaiting gives back all unstarted messages if the oldest has waited for the window's waitLimit.
 func (c *consumer) returnWaiting() {
 	c.mu.Lock()
 	c.timing = false
 	if c.ready.Len() > 0 && !c.closed && !c.stopping {
-		if left := returnAfter - time.Duration(c.now()-c.ready.All()[0].at); left > 0 {
+		if left := c.window.waitLimit() - time.Duration(c.now()-c.ready.All()[0].at); left > 0 {
 			c.watchWaiting(left)
 		} else {
 			c.window.reset()

@@ -7,17 +7,17 @@ const (
 	maxAhead = 512
 	// aheadBytes bounds their size, estimated from recent messages.
 	aheadBytes = 2 << 20
-	// aheadTime bounds how long they are expected to wait for a worker.
-	aheadTime = 20 * time.Millisecond
-	// returnAfter is when messages that wait in an adaptive window are given back. It leaves 10 ms of the promised 50
-	// for the way to the broker.
-	returnAfter = 40 * time.Millisecond
+	// minWaitLimit and maxWaitLimit bound waitLimit. The minimum leaves 10 ms of the promised 50 for the way to the broker.
+	minWaitLimit = 40 * time.Millisecond
+	maxWaitLimit = 300 * time.Millisecond
+	// longJob is the number of round trips from which a job is so long that prefetching would gain less than 2 %.
+	longJob = 50
 	// unconfirmedWindows bounds, in windows, the messages of Work that are unsettled or whose settles are unanswered.
 	unconfirmedWindows = 8
 )
 
 // window is how many messages a consumer may have running, waiting for a worker or requested. An adaptive one is one
-// message for each worker, and grows while handlers take no longer than a round trip.
+// message for each worker, and grows while handlers would otherwise wait for the network.
 type window struct {
 	workers  int
 	size     int
@@ -58,22 +58,35 @@ func (w *window) measured(roundTrip time.Duration) {
 	w.roundTrip += (roundTrip - w.roundTrip) / 4
 }
 
-// adapt sizes the window by the jobs that finished since the last call: enough for two round trips. It shrinks at
-// once, and at most doubles.
+// waitLimit is how long a message may wait for a worker in an adaptive window before it is released. A partition
+// answers one request per round trip, so on a slow link the last message of an answer must be able to wait that long.
+func (w *window) waitLimit() time.Duration {
+	return min(max(w.roundTrip*3/2, minWaitLimit), maxWaitLimit)
+}
+
+// ahead returns how many messages are needed, beyond one for each worker, to keep handlers of that duration busy: the
+// work of two round trips, one on the network and one waiting. It is less if they would wait for most of waitLimit.
+func (w *window) ahead(job time.Duration) int {
+	if job <= 0 {
+		return maxAhead
+	}
+	longest := w.roundTrip + w.waitLimit()*3/4 // from the request to the start of the job
+	if job > longest || job > longJob*w.roundTrip {
+		return 0
+	}
+	workers := time.Duration(w.workers)
+	needed, allowed := (2*w.roundTrip*workers+job-1)/job, longest*workers/job
+	return int(min(needed, allowed, maxAhead))
+}
+
+// adapt sizes the window by the jobs that finished since the last call. It shrinks at once, and at most doubles.
 func (w *window) adapt() {
 	if !w.adaptive || w.jobs == 0 {
 		return
 	}
 	job, bytes := w.spent/time.Duration(w.jobs), w.bytes/w.jobs
 	w.jobs, w.spent, w.bytes = 0, 0, 0
-	ahead := min(maxAhead, aheadBytes/max(bytes, 1))
-	switch {
-	case job > w.roundTrip:
-		ahead = 0
-	case job > 0:
-		ahead = min(ahead, w.workers*int(min(2*w.roundTrip, aheadTime)/job))
-	}
-	w.size = min(2*w.size, w.workers+ahead)
+	w.size = min(2*w.size, w.workers+min(w.ahead(job), aheadBytes/max(bytes, 1)))
 	if w.limit > 0 {
 		w.size = min(w.size, w.limit)
 	}

@@ -37,7 +37,7 @@ func (s *scene) workAs(p *process, w Worker) {
 		if start != nil {
 			step = start(j)
 		}
-		step.Takes = cmp.Or(step.Takes, 5*time.Millisecond) // longer than a round trip, so that nothing is prefetched
+		step.Takes = cmp.Or(step.Takes, 5*time.Millisecond) // many round trips, so that nothing is prefetched
 		return step
 	}
 	e := Endpoint{s.at.Addrs, func(ctx context.Context, network, addr string) (net.Conn, error) {
