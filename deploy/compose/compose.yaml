@@ -1,11 +1,19 @@
-# Three nodes on one host, for development and trials. docs/deployment.md shows how to create the two secrets.
+# Three nodes and a Kafka gateway on one host, for development and trials. docs/deployment.md shows how to create the two secrets.
 # Before you take a node out of this file, remove it from the cluster with millrace cluster remove.
 name: millrace
 
-x-node: &node
+x-container: &container
   build:
     context: ../..
     dockerfile: deploy/docker/Dockerfile
+  read_only: true
+  cap_drop: [ALL]
+  security_opt: ["no-new-privileges:true"]
+  restart: unless-stopped
+  stop_grace_period: 40s
+
+x-node: &node
+  <<: *container
   environment:
     MILLRACE_AUTH: "on"
     MILLRACE_LISTEN_PEER: ":7656"
@@ -14,11 +22,6 @@ x-node: &node
     MILLRACE_CLUSTER_SECRET_FILE: /run/secrets/cluster-secret
     MILLRACE_CLUSTER_ADMIN_PASSWORD_FILE: /run/secrets/admin-password
   secrets: [cluster-secret, admin-password]
-  read_only: true
-  cap_drop: [ALL]
-  security_opt: ["no-new-privileges:true"]
-  restart: unless-stopped
-  stop_grace_period: 40s
   healthcheck:
     # It fails on every node while any node is down.
     test: [CMD, /millrace, health, --user, admin, --password-file, /run/secrets/admin-password]
@@ -43,6 +46,13 @@ services:
     hostname: node3
     volumes: ["node3:/data"]
     ports: ["127.0.0.1:7674:7654", "127.0.0.1:7675:7655"]
+  # It advertises the address for clients on the host. For clients in other containers, advertise gateway:9092.
+  gateway:
+    <<: *container
+    hostname: gateway
+    entrypoint: [/millrace-gateway]
+    command: ["--addr=node1,node2,node3", --wait=0, "--kafka=:9092", "--kafka-advertise=127.0.0.1:9092", "--http=:7657"]
+    ports: ["127.0.0.1:9092:9092", "127.0.0.1:7657:7657"]
 
 volumes:
   node1:

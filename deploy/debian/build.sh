@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Builds the Debian package of the binary that make build made:
+# Builds the Debian package of the binaries that make build made:
 #
 #   deploy/debian/build.sh [DIRECTORY]      writes DIRECTORY/millrace_VERSION_ARCH.deb
 #
-# MILLRACE_BINARY names another binary.
+# MILLRACE_BINARY names another binary. The gateway is that name with -gateway appended.
 #
 # Two builds of one commit are the same, byte for byte. Needs dpkg-deb and gzip.
 set -euo pipefail
@@ -12,7 +12,9 @@ umask 022
 root="$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)"
 out="${1:-$root/bin}"
 binary="${MILLRACE_BINARY:-$root/bin/millrace}"
-[ -x "$binary" ] || { echo "no $binary: run make build first" >&2; exit 1; }
+for program in "$binary" "$binary-gateway"; do
+  [ -x "$program" ] || { echo "no $program: run make build first" >&2; exit 1; }
+done
 
 version="$("$binary" version -o json | sed -n 's/.*"version":"\([^"]*\)".*/\1/p')"
 [ -n "$version" ] || { echo "$binary does not tell its version" >&2; exit 1; }
@@ -44,6 +46,8 @@ configuration() {
 }
 
 put 755 "$binary" /usr/bin/millrace
+put 755 "$binary-gateway" /usr/bin/millrace-gateway
+put 644 "$root/deploy/systemd/millrace-gateway.service" /usr/lib/systemd/system/millrace-gateway.service
 put 644 "$root/deploy/systemd/millrace.service" /usr/lib/systemd/system/millrace.service
 put 644 "$root/deploy/systemd/millrace.socket" /usr/lib/systemd/system/millrace.socket
 put 644 "$root/deploy/systemd/sysusers.conf" /usr/lib/sysusers.d/millrace.conf

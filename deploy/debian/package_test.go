@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -30,6 +31,7 @@ var quick = []string{"DPKG_DEB_COMPRESSOR_TYPE=none"}
 func built(t *testing.T, dir string) string {
 	binary := filepath.Join(dir, "millrace")
 	output(t, []string{"CGO_ENABLED=0"}, "go", "build", "-trimpath", "-buildvcs=false", "-ldflags", "-s -X main.version=v1.2.3-dev", "-o", binary, "../../cmd/millrace")
+	require.NoError(t, os.Symlink(system.Gateway(t), binary+"-gateway"))
 	return strings.TrimSpace(output(t, append(quick, "MILLRACE_BINARY="+binary), "./build.sh", dir))
 }
 
@@ -81,6 +83,10 @@ func TestPackageHoldsWhatItsUnitNeeds(t *testing.T) {
 		}
 	}
 	assert.Equal(t, 2, commands)
+	gateway := read(t, filepath.Join(root, "usr/lib/systemd/system/millrace-gateway.service"))
+	assert.Contains(t, gateway, "ExecStart=/usr/bin/millrace-gateway $GATEWAY_FLAGS\n")
+	flags := strings.Fields(regexp.MustCompile(`"GATEWAY_FLAGS=(.*)"`).FindStringSubmatch(gateway)[1])
+	assert.Contains(t, output(t, nil, filepath.Join(root, "usr/bin/millrace-gateway"), append(flags, "--version")...), "millrace-gateway ", "it knows the flags")
 	config := output(t, nil, filepath.Join(root, "usr/bin/millrace"), "config", "show", "--config", filepath.Join(root, "etc/millrace/millrace.conf"))
 	assert.Contains(t, config, "/var/lib/millrace", "the directory that the unit may write to")
 	page := output(t, nil, "gzip", "-dc", filepath.Join(root, "usr/share/man/man1/millrace.1.gz"))
@@ -94,6 +100,7 @@ func TestPackageHoldsWhatItsUnitNeeds(t *testing.T) {
 func TestUnitIsHardened(t *testing.T) {
 	analyze := system.Tool(t, "systemd-analyze")
 	output(t, nil, analyze, "security", "--offline=true", "--threshold=15", "../systemd/millrace.service")
+	output(t, nil, analyze, "security", "--offline=true", "--threshold=15", "../systemd/millrace-gateway.service")
 
 	loose := filepath.Join(t.TempDir(), "millrace.service")
 	unit, err := os.ReadFile("../systemd/millrace.service")

@@ -13,6 +13,7 @@ import (
 
 const (
 	serviceLink = "etc/systemd/system/multi-user.target.wants/millrace.service"
+	gatewayLink = "etc/systemd/system/multi-user.target.wants/millrace-gateway.service"
 	socketLink  = "etc/systemd/system/sockets.target.wants/millrace.socket"
 )
 
@@ -44,7 +45,7 @@ func scriptsPackage(t *testing.T, scripts ...string) string {
 	write(t, filepath.Join(tree, "DEBIAN/control"), "Package: millrace\nVersion: 1\nArchitecture: all\nMaintainer: test <test@millrace.invalid>\nDescription: test\n")
 	write(t, filepath.Join(tree, "DEBIAN/conffiles"), "/etc/millrace/millrace.conf\n")
 	write(t, filepath.Join(tree, "etc/millrace/millrace.conf"), "")
-	for _, unit := range []string{"millrace.service", "millrace.socket"} {
+	for _, unit := range []string{"millrace.service", "millrace.socket", "millrace-gateway.service"} {
 		write(t, filepath.Join(tree, "usr/lib/systemd/system", unit), read(t, "../systemd/"+unit))
 	}
 	output(t, quick, "dpkg-deb", "--root-owner-group", "--build", tree, tree+".deb")
@@ -90,13 +91,14 @@ func TestMaintainerScriptsKeepTheServiceState(t *testing.T) {
 	for name, test := range map[string]func(*testing.T, *scratchRoot){
 		"install, upgrade, remove, install, purge": func(t *testing.T, r *scratchRoot) {
 			require.Equal(t, "start millrace.service\n", r.install())
-			require.False(t, r.enabled(socketLink))
-			require.Equal(t, "try-restart millrace.service\n", r.install())
+			require.False(t, r.enabled(socketLink) || r.enabled(gatewayLink))
+			require.Equal(t, "try-restart millrace.service millrace-gateway.service\n", r.install())
 			r.enable(socketLink)
-			require.Equal(t, "stop millrace.socket millrace.service\n", r.dpkg("--remove", "millrace"))
-			require.Equal(t, "start millrace.socket\nstart millrace.service\n", r.install())
+			r.enable(gatewayLink)
+			require.Equal(t, "stop millrace-gateway.service millrace.socket millrace.service\n", r.dpkg("--remove", "millrace"))
+			require.Equal(t, "start millrace.socket\nstart millrace.service\nstart millrace-gateway.service\n", r.install())
 			r.dpkg("--purge", "millrace")
-			require.False(t, r.enabled(serviceLink) || r.enabled(socketLink))
+			require.False(t, r.enabled(serviceLink) || r.enabled(socketLink) || r.enabled(gatewayLink))
 		},
 		"a disabled service stays disabled": func(t *testing.T, r *scratchRoot) {
 			r.install()

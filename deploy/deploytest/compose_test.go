@@ -22,6 +22,8 @@ func TestComposeFileRunsACluster(t *testing.T) {
 		}
 	}
 	decode(t, run(t, "docker-compose", "-f", "../compose/compose.yaml", "config"), &project)
+	gateway := project.Services["gateway"]
+	delete(project.Services, "gateway")
 	require.Len(t, project.Services, 3)
 
 	im, secretDir := readImage(t), files(t, 0, 0o644, secrets) // Compose mounts the files with the host's owner and mode
@@ -52,5 +54,10 @@ func TestComposeFileRunsACluster(t *testing.T) {
 		require.Equal(t, "CMD", check[0], "the image has no shell")
 		return c.answers(n, "http://127.0.0.1:7655/syncz") && c.launch(n, check[1:]...).Wait(t) == 0
 	}
+	g := &container{name: "gateway", hostname: gateway.Hostname, command: slices.Concat(gateway.Entrypoint, gateway.Command), env: im.env, user: owner(im.uid, im.gid)}
+	c.start(g) // before the nodes, as Compose may
 	c.exercise()
+	c.awaitGateways(g)
+	require.Contains(t, c.kafkaMetadata(g, "127.0.0.1:9092"), `topic "orders" with 12 partitions`)
+	c.stop(g)
 }

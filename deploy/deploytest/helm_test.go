@@ -62,8 +62,8 @@ type pod struct {
 		}
 	}
 	Containers []struct {
-		Args []string
-		Env  []struct {
+		Command, Args []string
+		Env           []struct {
 			Name, Value string
 			From        struct {
 				Field struct {
@@ -109,14 +109,21 @@ func render(t *testing.T, values string) release {
 }
 
 // pods does for a release what Kubernetes does: it names the pods, expands their variables and fills their volumes.
-func (r release) pods(t *testing.T, secrets map[string]map[string]string) (nodes []*container) {
-	set, im := r["StatefulSet/millrace"], readImage(t)
+func (r release) pods(t *testing.T, secrets map[string]map[string]string) []*container {
+	return r.podsOf(t, "millrace", secrets)
+}
+
+func (r release) podsOf(t *testing.T, statefulSet string, secrets map[string]map[string]string) (nodes []*container) {
+	set, im := r["StatefulSet/"+statefulSet], readImage(t)
 	p := set.Spec.Template.Spec
 	spec := p.Containers[0]
+	if spec.Command == nil {
+		spec.Command = im.entrypoint
+	}
 	for i := range set.Spec.Replicas {
 		name := fmt.Sprintf("%s-%d", set.Metadata.Name, i)
 		n := &container{name: fmt.Sprintf("%s.%s.%s.svc.cluster.local", name, set.Spec.ServiceName, set.Metadata.Namespace), hostname: name,
-			command: slices.Concat(im.entrypoint, spec.Args), env: slices.Clone(im.env), user: owner(p.Security.User, p.Security.Group)}
+			command: slices.Clone(spec.Command), env: slices.Clone(im.env), user: owner(p.Security.User, p.Security.Group)}
 		var defined []string
 		for _, v := range spec.Env {
 			value := strings.NewReplacer(defined...).Replace(v.Value)
@@ -128,9 +135,15 @@ func (r release) pods(t *testing.T, secrets map[string]map[string]string) (nodes
 			}
 			n.env, defined = append(n.env, v.Name+"="+value), append(defined, "$("+v.Name+")", value)
 		}
+		for _, arg := range spec.Args {
+			n.command = append(n.command, strings.NewReplacer(defined...).Replace(arg))
+		}
 		n.data = directory(t, 0, p.Security.FSGroup, 0o775|os.ModeSetgid)
 		require.NoError(t, os.Mkdir(filepath.Join(n.data, "lost+found"), 0o700))
-		sources := map[string]string{set.Spec.Claims[0].Metadata.Name: n.data}
+		sources := map[string]string{}
+		for _, claim := range set.Spec.Claims {
+			sources[claim.Metadata.Name] = n.data
+		}
 		for _, v := range p.Volumes {
 			require.Contains(t, secrets, v.Secret.Name)
 			sources[v.Name] = files(t, p.Security.FSGroup, v.Secret.Mode, secrets[v.Secret.Name])
@@ -163,6 +176,31 @@ func TestChartRunsACluster(t *testing.T) {
 	render(t, "").cluster(t, map[string]map[string]string{"millrace": secrets}).exercise()
 }
 
+// startGateways runs the gateways' pods. The last node stands for the client Service.
+func (r release) startGateways(c *cluster, secrets map[string]map[string]string) []*container {
+	gateways := r.podsOf(c.t, "millrace-gateway", secrets)
+	c.entries["millrace.queues.svc"] = c.nodes[len(c.nodes)-1].addr
+	c.start(gateways...)
+	c.awaitGateways(gateways...)
+	return gateways
+}
+
+func TestChartRunsGateways(t *testing.T) {
+	t.Parallel()
+	r := render(t, "{gateway: {enabled: true}, drain: {graceSeconds: 0}}")
+	labels := r["StatefulSet/millrace-gateway"].Spec.Template.Metadata.Labels
+	require.Equal(t, labels, r["Service/millrace-gateway"].Spec.Selector)
+	require.NotEqual(t, labels, r["Service/millrace"].Spec.Selector)
+	c := r.cluster(t, map[string]map[string]string{"millrace": secrets})
+	c.found()
+	gateways := r.startGateways(c, nil)
+	await(t, "one gateway to list both", func() bool {
+		listed := c.kafkaMetadata(c.client, gateways[0].addr+":9092")
+		return strings.Contains(listed, gateways[0].name+":9092") && strings.Contains(listed, gateways[1].name+":9092")
+	})
+	c.stop(gateways...)
+}
+
 func TestChartRunsAClusterWithTLSAndTheAPI(t *testing.T) {
 	t.Parallel()
 	public, private, err := ed25519.GenerateKey(nil)
@@ -176,11 +214,13 @@ func TestChartRunsAClusterWithTLSAndTheAPI(t *testing.T) {
 	cert := string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}))
 	tls := map[string]string{"ca.crt": cert, "tls.crt": cert, "tls.key": string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key}))}
 
-	c := render(t, "{secretName: mine, tls: {secretName: certificate, peers: true}, api: {enabled: true}, config: {limits.inflight_bytes: 134217728}}").
-		cluster(t, map[string]map[string]string{"mine": secrets, "certificate": tls})
+	r := render(t, "{secretName: mine, tls: {secretName: certificate, peers: true}, api: {enabled: true}, gateway: {enabled: true}, config: {limits.inflight_bytes: 134217728}}")
+	mounted := map[string]map[string]string{"mine": secrets, "certificate": tls}
+	c := r.cluster(t, mounted)
 	authority := files(t, 0, 0o644, tls)
 	c.client.mounts, c.client.env = append(c.client.mounts, mount{source: authority, target: "/tls"}), append(c.client.env, "MILLRACE_TLS_CA=/tls/ca.crt")
 	c.found()
+	r.startGateways(c, mounted)
 	require.Contains(t, c.nodes[0].env, "MILLRACE_LIMITS_INFLIGHT_BYTES=134217728")
 	require.Contains(t, run(t, "curl", "-q", "--noproxy", "*", "-fsS", "--cacert", filepath.Join(authority, "ca.crt"), "-u", "admin:"+strings.TrimSpace(secrets["admin-password"]),
 		"--resolve", "millrace.queues.svc:7680:"+c.nodes[1].addr, "https://millrace.queues.svc:7680/v1/topics"), `"orders"`)

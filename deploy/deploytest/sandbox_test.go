@@ -134,7 +134,11 @@ func (n *network) launch(c *container, command ...string) *system.Process {
 		return line + "\n"
 	}
 	script := "umask 022\n" + quote("hostname", c.hostname) + quote("mount", "-t", "tmpfs", "-o", "mode=755", "tmpfs", root)
-	for _, m := range append([]mount{{source: system.Binary(t), target: command[0]}, {source: n.hosts, target: "/etc/hosts"}, {source: "/proc", target: "/proc"}}, c.mounts...) {
+	binary := system.Binary(t)
+	if command[0] == "/millrace-gateway" {
+		binary = system.Gateway(t)
+	}
+	for _, m := range append([]mount{{source: binary, target: command[0]}, {source: n.hosts, target: "/etc/hosts"}, {source: "/proc", target: "/proc"}}, c.mounts...) {
 		info, err := os.Stat(m.source)
 		require.NoError(t, err)
 		if info.IsDir() {

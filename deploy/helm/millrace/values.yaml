@@ -37,6 +37,20 @@ api:
   # Names by which clients reach it, apart from those of the Service.
   hosts: []
 
+# millrace-gateway, for Kafka clients inside the Kubernetes cluster, on port 9092. With tls.secretName it serves that
+# certificate too, and verifies the brokers with that Secret's ca.crt.
+gateway:
+  enabled: false
+  replicas: 2
+  # Further flags, such as --kafka-memory=512MiB.
+  args: []
+  resources:
+    requests:
+      cpu: 250m
+      memory: 256Mi
+    limits:
+      memory: 1Gi
+
 # Further keys of docs/config.md, such as "topic.partitions: 8".
 config: {}
 

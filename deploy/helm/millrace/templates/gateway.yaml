@@ -1,0 +1,133 @@
+{{- if .Values.gateway.enabled }}
+{{- $broker := include "millrace.name" . }}
+{{- $name := printf "%s-gateway" $broker }}
+{{- if gt (len $name) 52 }}
+{{- fail (printf "the name %s has more than 52 characters: choose another release name" $name) }}
+{{- end }}
+{{- $domain := printf "%s.%s.svc.%s" $name .Release.Namespace .Values.clusterDomain }}
+{{- $gateways := list }}
+{{- range until (int .Values.gateway.replicas) }}
+{{- $gateways = append $gateways (printf "%s-%d.%s:9092" $name . $domain) }}
+{{- end }}
+{{- $selector := dict "app.kubernetes.io/name" "millrace-gateway" "app.kubernetes.io/instance" .Release.Name }}
+# Kafka clients start at this name, and then connect to each pod by its own.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}
+  namespace: {{ .Release.Namespace | quote }}
+  labels:
+    {{- include "millrace.labels" . | nindent 4 }}
+spec:
+  clusterIP: None
+  selector:
+    {{- toYaml $selector | nindent 4 }}
+  ports:
+    - {name: kafka, port: 9092, targetPort: kafka}
+    - {name: metrics, port: 7657, targetPort: metrics}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ $name }}
+  namespace: {{ .Release.Namespace | quote }}
+  labels:
+    {{- include "millrace.labels" . | nindent 4 }}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      {{- toYaml $selector | nindent 6 }}
+---
+# A gateway stores nothing. The StatefulSet only gives each pod a stable name.
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ $name }}
+  namespace: {{ .Release.Namespace | quote }}
+  labels:
+    {{- include "millrace.labels" . | nindent 4 }}
+spec:
+  replicas: {{ .Values.gateway.replicas }}
+  serviceName: {{ $name }}
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels:
+      {{- toYaml $selector | nindent 6 }}
+  template:
+    metadata:
+      labels:
+        {{- toYaml $selector | nindent 8 }}
+    spec:
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      terminationGracePeriodSeconds: {{ add .Values.drain.graceSeconds .Values.drain.timeoutSeconds 5 }}
+      {{- include "millrace.pod" . | nindent 6 }}
+      topologySpreadConstraints:
+        - topologyKey: kubernetes.io/hostname
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels:
+              {{- toYaml $selector | nindent 14 }}
+      containers:
+        - name: gateway
+          image: {{ printf "%s:%s" .Values.image.repository .Values.image.tag | quote }}
+          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          command: [/millrace-gateway]
+          args:
+            - --addr={{ $broker }}.{{ .Release.Namespace }}.svc:7654
+            - --wait=0
+            - --kafka=:9092
+            - --kafka-advertise=$(POD_NAME).{{ $domain }}:9092
+            - --kafka-gateways={{ join "," $gateways }}
+            - --http=:7657
+            - --drain-grace={{ int .Values.drain.graceSeconds }}s
+            - --drain-timeout={{ int .Values.drain.timeoutSeconds }}s
+            {{- if not .Values.auth }}
+            - --insecure
+            {{- end }}
+            {{- if .Values.tls.secretName }}
+            - --tls-ca=/etc/millrace/tls/ca.crt
+            - --listen-cert=/etc/millrace/tls/tls.crt
+            - --listen-key=/etc/millrace/tls/tls.key
+            {{- end }}
+            {{- range .Values.gateway.args }}
+            - {{ . | quote }}
+            {{- end }}
+          env:
+            - name: POD_NAME
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.name
+          ports:
+            - {name: kafka, containerPort: 9092}
+            - {name: metrics, containerPort: 7657}
+          readinessProbe:
+            httpGet: {path: /readyz, port: metrics}
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: 2
+          livenessProbe:
+            httpGet: {path: /livez, port: metrics}
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 6
+          terminationMessagePolicy: FallbackToLogsOnError
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: [ALL]
+          resources:
+            {{- toYaml .Values.gateway.resources | nindent 12 }}
+      {{- with .Values.tls.secretName }}
+          volumeMounts:
+            - {name: tls, mountPath: /etc/millrace/tls, readOnly: true}
+      volumes:
+        - name: tls
+          secret:
+            secretName: {{ . | quote }}
+            defaultMode: 288 # 0440
+      {{- end }}
+{{- end }}
