@@ -14,6 +14,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/millrace-mq/millrace/gateway/internal/upstream"
+
 	"github.com/millrace-mq/millrace/internal/api/native"
 )
 
@@ -54,7 +56,7 @@ func (c *conn) run() (err error) {
 	defer end()
 	c.closing, stopReading = context.WithCancel(c.ctx)
 	defer stopReading()
-	if c.broker, err = c.server.connect(c.ctx); err != nil {
+	if c.broker, err = c.server.connect(upstream.ForClient(c.ctx, c.nc.RemoteAddr().String())); err != nil {
 		return err
 	}
 	defer c.broker.release()
