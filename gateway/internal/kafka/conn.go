@@ -67,9 +67,9 @@ func (c *conn) run() (err error) {
 		case <-c.ctx.Done():
 		}
 		stopReading()
-		_ = c.nc.SetReadDeadline(time.Now())
+		_ = c.nc.SetReadDeadline(time.Now()) // fails only if the connection is closed
 		<-c.ctx.Done()
-		_ = c.nc.Close()
+		_ = c.nc.Close() // run may have closed it
 	})
 	for err == nil && c.closing.Err() == nil && !c.last {
 		err = c.next()
