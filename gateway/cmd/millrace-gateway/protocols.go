@@ -40,16 +40,15 @@ var protocols = []protocol{
 
 func kafkaFlags(fs *flag.FlagSet) newServer {
 	var c kafka.Config
-	var memory, connections int64
+	var connections int64
 	fs.StringVar(&c.Advertise, "kafka-advertise", "", "`HOST:PORT` at which Kafka clients reach this gateway; by default, the IP address that each connected to")
 	list := fs.String("kafka-gateways", "", "comma-separated `LIST` of the advertised addresses of all gateways, including this one")
-	cli.SizeVar(fs, &memory, "kafka-memory", kafka.DefaultMemory, "`SIZE` of the buffers of all Kafka connections together")
 	cli.CountVar(fs, &connections, "kafka-connections", kafka.DefaultMaxConnections, "maximum `NUMBER` of Kafka connections")
 	return func(g *gateway, _ string) (server, error) {
 		if *list != "" {
 			c.Gateways = addrlist.Split(*list)
 		}
-		c.Broker, c.Log, c.Memory, c.MaxConnections = g.broker, g.log, int(memory), int(connections)
+		c.Broker, c.Log, c.MaxConnections = g.broker, g.log, int(connections)
 		return kafka.New(c)
 	}
 }

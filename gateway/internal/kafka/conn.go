@@ -67,9 +67,9 @@ func (c *conn) run() (err error) {
 		case <-c.ctx.Done():
 		}
 		stopReading()
-		_ = c.nc.SetReadDeadline(time.Now()) // fails only if the connection is closed
+		_ = c.nc.SetReadDeadline(time.Now()) // fails only if the connection has ended // fails only if the connection is closed
 		<-c.ctx.Done()
-		_ = c.nc.Close() // run may have closed it
+		_ = c.nc.Close() // interrupts a blocked write; run may have closed it // run may have closed it
 	})
 	for err == nil && c.closing.Err() == nil && !c.last {
 		err = c.next()
@@ -132,7 +132,3 @@ func (c *conn) respond(correlation int32, r kmsg.Response) error {
 	_, err := c.nc.Write(b)
 	return err
 }
-
-// reserve accounts for bytes that the current request is about to allocate, until it is answered. A handler calls it
-// before it builds a response that can be much larger than the request, and returns its error.
-func (c *conn) reserve(bytes int) error { return nil }

@@ -20,7 +20,6 @@ import (
 // Defaults of Config.
 const (
 	DefaultMaxConnections = 10_000
-	DefaultMemory         = 256 << 20
 )
 
 // Config configures a Server. Only Broker is required.
@@ -38,7 +37,6 @@ type Config struct {
 	DialGateway func(ctx context.Context, addr string) (net.Conn, error)
 
 	MaxConnections int          // 0 = DefaultMaxConnections
-	Memory         int          // bytes for the requests, responses and read-ahead of all connections; 0 = DefaultMemory
 	Log            *slog.Logger // nil = no log
 }
 
@@ -65,7 +63,6 @@ type Server struct {
 // New returns a server, which the caller ends with Shutdown.
 func New(config Config) (*Server, error) {
 	config.MaxConnections = cmp.Or(config.MaxConnections, DefaultMaxConnections)
-	config.Memory = cmp.Or(config.Memory, DefaultMemory)
 	s := &Server{config: config, log: cmp.Or(config.Log, slog.New(slog.DiscardHandler)), apis: map[int16]api{}, converting: make(chan struct{}, 4)}
 	for _, a := range apis() {
 		s.apis[a.key] = a
