@@ -2,6 +2,7 @@ package kafka
 
 import (
 	"bufio"
+	"bytes"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -22,6 +23,7 @@ import (
 const (
 	requestTimeout = 15 * time.Second // for the broker's answers to one request; clients wait for 30 s
 	maxRequest     = 1 << 20
+	maxProduce     = 100 << 20 // Kafka's default limit, up to which clients join the batches of several partitions
 )
 
 // conn is the connection of one client. Its fields belong to the goroutine that reads it.
@@ -67,9 +69,9 @@ func (c *conn) run() (err error) {
 		case <-c.ctx.Done():
 		}
 		stopReading()
-		_ = c.nc.SetReadDeadline(time.Now()) // fails only if the connection has ended // fails only if the connection is closed
+		_ = c.nc.SetReadDeadline(time.Now()) // fails only if the connection has ended
 		<-c.ctx.Done()
-		_ = c.nc.Close() // interrupts a blocked write; run may have closed it // run may have closed it
+		_ = c.nc.Close() // interrupts a blocked write; run may have closed it
 	})
 	for err == nil && c.closing.Err() == nil && !c.last {
 		err = c.next()
@@ -77,20 +79,32 @@ func (c *conn) run() (err error) {
 	return err
 }
 
+// read returns the next request. Beyond maxRequest its buffer grows as the bytes arrive, so a false size costs little.
+func (c *conn) read() ([]byte, error) {
+	var prefix [6]byte // the size and the API key
+	if _, err := io.ReadFull(c.in, prefix[:]); err != nil {
+		return nil, err
+	}
+	size, limit := int64(binary.BigEndian.Uint32(prefix[:])), int64(maxRequest)
+	key := prefix[4:]
+	if kmsg.Key(binary.BigEndian.Uint16(key)) == kmsg.Produce {
+		limit = maxProduce
+	}
+	if size < int64(len(key)) || size > limit {
+		return nil, fmt.Errorf("a request has %d bytes, and must have %d to %d", size, len(key), limit)
+	}
+	request := bytes.NewBuffer(append(make([]byte, 0, min(size, maxRequest)+bytes.MinRead), key...))
+	_, err := io.CopyN(request, c.in, size-int64(len(key)))
+	return request.Bytes(), err
+}
+
 // next reads and answers one request.
 func (c *conn) next() error {
-	var prefix [4]byte
-	if _, err := io.ReadFull(c.in, prefix[:]); err != nil {
+	request, err := c.read()
+	if err != nil {
 		return err
 	}
-	size := binary.BigEndian.Uint32(prefix[:])
-	if size > maxRequest {
-		return fmt.Errorf("a request of %d bytes exceeds the limit of %d", size, maxRequest)
-	}
-	b := kbin.Reader{Src: make([]byte, size)}
-	if _, err := io.ReadFull(c.in, b.Src); err != nil {
-		return err
-	}
+	b := kbin.Reader{Src: request}
 	key, version, correlation := b.Int16(), b.Int16(), b.Int32()
 	if id := b.NullableString(); id != nil {
 		c.clientID = *id

@@ -2,6 +2,7 @@ package kafka
 
 import (
 	"bytes"
+	"context"
 	"testing"
 	"time"
 
@@ -32,4 +33,23 @@ func TestProduceAndFetchKeepRecordsWithEveryCodec(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestProduceTakesLargeBatchesOfSeveralPartitionsInOneRequest(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		e.createTopic("orders", 4)
+		writer := e.franz(kgo.ManualFlushing(), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchCompression(kgo.NoCompression()))
+		results := make(chan error, 4)
+		for partition := range int32(cap(results)) {
+			writer.Produce(t.Context(), &kgo.Record{Topic: "orders", Partition: partition, Value: make([]byte, 900<<10)}, func(_ *kgo.Record, err error) { results <- err })
+		}
+		testenv.Sleep(time.Second) // the client learns the partitions
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		require.NoError(t, writer.Flush(ctx))
+		for range cap(results) {
+			require.NoError(t, <-results)
+		}
+	})
 }
