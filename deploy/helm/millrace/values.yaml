@@ -42,7 +42,7 @@ api:
 gateway:
   enabled: false
   replicas: 2
-  # Further flags, such as --kafka-memory=512MiB.
+  # Further flags, such as --kafka-connections=1000.
   args: []
   resources:
     requests:
