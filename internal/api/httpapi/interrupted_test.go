@@ -44,7 +44,7 @@ func TestASettleWithAnUnknownOutcomeIsRepeated(t *testing.T) {
 	runSettles(t, func(a *api, before chan<- func() error) {
 		unanswered := func() error { return &protocol.Error{Code: protocol.UnknownOutcome} }
 		before <- unanswered
-		r := a.ok("POST"+q+"/receive?max=2&visibility=50ms").has("messages.*.attempt", "1 1") // so short that it takes an extend
+		r := a.ok("POST"+q+"/receive?max=2&visibility=1m").has("messages.*.attempt", "1 1")
 		before <- unanswered
 		a.ok("POST"+q+"/ack", `{"receipts":["`+r.get("messages.0.receipt")+`"]}`)
 		a.ok("GET"+q).has("counts.acked", "1")
@@ -64,7 +64,7 @@ func TestAReceiveThatIsCancelledWhileItSetsTheVisibilityCostsNoAttempt(t *testin
 			time.Sleep(time.Second)
 			return nil
 		}
-		_, err := a.http.Do(a.request(ctx, "POST"+q+"/receive?visibility=50ms", "")) // so short that it takes an extend
+		_, err := a.http.Do(a.request(ctx, "POST"+q+"/receive?visibility=1m", ""))
 		require.ErrorIs(a.t, err, context.Canceled)
 		testenv.Sleep(2 * time.Second)
 		a.ok("POST"+q+"/receive?max=2").has("messages.*.offset", "0 1").has("messages.*.attempt", "1 1")

@@ -198,7 +198,8 @@ func TestAReceiveReturnsTheMessagesWhoseVisibilityWasSet(t *testing.T) {
 		a.topic("t", 2)
 		a.ok("POST /v1/topics/t/messages?partition=0", "x")
 		a.ok("POST /v1/topics/t/messages?partition=1", "x")
-		r := a.ok("POST"+q+"/receive?max=2&visibility=50ms").has("messages.*.value", "x") // so short that it takes an extend
+		r := a.ok("POST"+q+"/receive?max=2&visibility=10m").has("messages.*.value", "x")
+		testenv.Sleep(time.Minute)
 		a.ok("POST"+q+"/ack", r.receipts())
 	})
 }

@@ -248,9 +248,10 @@ func (c *collector) millis() uint32 {
 	return uint32((c.Visibility + time.Millisecond - 1) / time.Millisecond)
 }
 
-// ownVisibility reports whether a visibility was requested that a subscription can carry. A shorter one takes an extend.
+// ownVisibility reports whether the subscribe carries the requested visibility. Otherwise an extend sets it, which also
+// commits the leases and leaves those outside the response at the queue's visibility.
 func (c *collector) ownVisibility() bool {
-	return uint64(c.millis()) >= protocol.SettingVisibility.Spec().Min
+	return c.LateAcks && uint64(c.millis()) >= protocol.SettingVisibility.Spec().Min
 }
 
 // ofOnePartition reports whether the other partitions of a queue may work in spite of an error.
@@ -366,9 +367,7 @@ func (c *collector) takeGrants(p *part, d *native.Delivery) {
 }
 
 // reclaim has a partition give back what it leased after the last grant that arrived, which counts no attempt.
-func (c *collector) reclaim(request context.Context, p *part) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(request), brokerTimeout)
-	defer cancel()
+func (c *collector) reclaim(ctx context.Context, p *part) {
 	m := protocol.PoolSubscribe{Lease: p.arrived.Lease, Offset: p.arrived.Offset}
 	m.Consumer, m.Holder = c.consumer, c.Holder
 	sub, _, err := join(ctx, c.session, c.Queue, p.number, native.NewInbox(), protocol.OpPoolSubscribe, m)

@@ -156,9 +156,11 @@ func (c *collector) finish(request context.Context, err error, check func() erro
 // giveBack releases what was leased and is not in the response. It may wait for a new leader.
 func (c *collector) giveBack(request context.Context) {
 	c.all.release(request, c.session, c.Queue, c.surplus)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(request), brokerTimeout)
+	defer cancel()
 	for i := range c.parts {
 		if p := &c.parts[i]; p.cut {
-			c.reclaim(request, p)
+			c.reclaim(ctx, p)
 		}
 	}
 }
