@@ -141,11 +141,11 @@ func (c *collector) finish(request context.Context, err error, check func() erro
 		return nil, err
 	}
 	spare := cmp.Or(c.Visibility, c.visibility) / slack
-	c.giveBackWithin(request, min(spare, time.Second))
 	errs := make([]error, len(c.taken))
 	if c.renew || time.Since(c.since) >= spare {
 		errs = Settle(ctx, c.session, c.Queue, c.taken, protocol.SettleItem{Verb: protocol.SettleExtend, Millis: c.millis()})
 	}
+	c.giveBackWithin(request, min(spare, time.Second)) // after the extend, because this may wait for a new leader
 	if err := request.Err(); err != nil {
 		c.all.Release(request, c.session, c.Queue, c.taken)
 		return nil, err
