@@ -1,4 +1,4 @@
-// Package kafka serves Kafka's protocol in front of a broker. It stores nothing. Each client connection has its own
+// Package kafka serves Kafka's protocol for a broker. It stores nothing. Each client connection has its own
 // connection to the broker, on which the client logs in as its own user, and ends when that one does.
 //
 // An API is a row in api.go and a method of conn. Requests of a connection are handled one at a time, in order.
