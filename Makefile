@@ -191,16 +191,16 @@ peers-build: build-broker ## Build bin/peers, which compares brokers, with nats-
 	cd bench/peers && $(GO) build -o ../../bin/ . tool
 
 # Brokers whose results differ by less than the machine's noise get three times the repeats.
-peers: peers-build ## Run the same workloads on millrace and the installed brokers, and update docs/benchmarks.md (an hour, a quiet machine)
+peers: peers-build ## Run the same workloads on millrace and the installed brokers, and update docs/operations/benchmarks.md (an hour, a quiet machine)
 	rm -f bench/receipts/peers.jsonl
 	bin/peers run -repeat $(REPEAT) -out bench/receipts/peers.jsonl
 	bin/peers run -repeat $$((2 * $(REPEAT))) -out bench/receipts/peers.jsonl -items publish,stream,latency,crowd -peers 'millrace,millrace unflushed,null,null flushed,hermitmq'
-	bin/peers report -docs docs/benchmarks.md -html docs/peers.html bench/receipts/peers.jsonl
+	bin/peers report -docs docs/operations/benchmarks.md -html docs/operations/peers.html bench/receipts/peers.jsonl
 
-peers-scenarios: peers-build ## Measure slow handlers, delayed links, idle and waiting clients and three nodes, and update docs/benchmarks.md (a quiet machine)
+peers-scenarios: peers-build ## Measure slow handlers, delayed links, idle and waiting clients and three nodes, and update docs/operations/benchmarks.md (a quiet machine)
 	rm -f bench/receipts/scenarios.jsonl
 	bin/peers run -rows scenarios -repeat $(REPEAT) -out bench/receipts/scenarios.jsonl
-	bin/peers report -docs docs/benchmarks.md bench/receipts/scenarios.jsonl
+	bin/peers report -docs docs/operations/benchmarks.md bench/receipts/scenarios.jsonl
 
 profiles: peers-build ## Profile millrace under each of those workloads into bench/receipts (8 minutes; needs curl, perf and strace)
 	for tool in $(TOOLS); do \
@@ -212,7 +212,7 @@ profiles: peers-build ## Profile millrace under each of those workloads into ben
 peers-test: build-broker ## Test bin/peers with small workloads on millrace alone
 	cd bench/peers && $(GO) test -vet=off ./...
 
-generate: ## Regenerate the reference docs (docs/protocol.md, cli.md, config.md, metrics.md)
+generate: ## Regenerate the reference docs in docs/reference
 	$(GO) generate ./...
 
 clean: ## Remove build results (never ./data)

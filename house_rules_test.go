@@ -93,7 +93,7 @@ func checkLayers(tree []*source) []string {
 	for _, s := range tree {
 		from := layerOf(s.dir)
 		if from < 0 {
-			findings = append(findings, s.path+": the directory belongs to no layer; see docs/architecture.md")
+			findings = append(findings, s.path+": the directory belongs to no layer; see docs/contributing/architecture.md")
 			continue
 		}
 		for _, i := range imports(s) {

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Measures what the topic setting compress saves and costs, for docs/benchmarks.md. Needs bin/millrace and Linux.
+# Measures what the topic setting compress saves and costs, for docs/operations/benchmarks.md. Needs bin/millrace and Linux.
 # Each run prints the bytes stored, the messages per second of three commands, and the broker's CPU time for the first.
 set -euo pipefail
 millrace=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)/bin/millrace

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Prints the tables "Bulk rates", "Leader-only acknowledgements" and "Routing" of docs/benchmarks.md, as medians.
+# Prints the tables "Bulk rates", "Leader-only acknowledgements" and "Routing" of docs/operations/benchmarks.md, as medians.
 # Needs bin/millrace, curl and Linux. The cluster's data is in TMPDIR. The argument is the size of the loads in percent.
 set -euo pipefail
 shopt -s inherit_errexit

@@ -127,7 +127,7 @@ func Open(o Options) (*Broker, error) {
 		reference = clock.Reference
 	}
 	if o.Cluster == nil {
-		if err := nodefile.RefuseMember(o.FS, "a standalone broker would make its logs differ from the other replicas; see docs/cluster.md"); err != nil {
+		if err := nodefile.RefuseMember(o.FS, "a standalone broker would make its logs differ from the other replicas; see docs/operations/cluster.md"); err != nil {
 			return nil, err
 		}
 	}

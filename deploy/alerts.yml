@@ -91,7 +91,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: the disk is full and messages are rejected"
-          action: "Grow the volume, or free space with millrace topics trim, topics rm or a lower retention_bytes; see A full disk in docs/operations.md. The broker resumes automatically."
+          action: "Grow the volume, or free space with millrace topics trim, topics rm or a lower retention_bytes; see A full disk in docs/operations/operations.md. The broker resumes automatically."
 
       - alert: MillraceDiskFillsUp
         expr: predict_linear(millrace_storage_free_bytes[6h], 86400) < 0

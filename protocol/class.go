@@ -42,7 +42,7 @@ var (
 	payloadSizeField = FieldSpec{"payloadSize", 21, 4, "length of the payload in bytes"}
 )
 
-// Classes defines the frame classes and their header fields. docs/protocol.md and the decoding tools are generated
+// Classes defines the frame classes and their header fields. docs/reference/protocol.md and the decoding tools are generated
 // from it.
 var Classes = []ClassSpec{
 	{MagicData, "DATA", BothWays, 1, fields(

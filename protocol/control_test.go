@@ -34,7 +34,7 @@ func TestStatsAreFoundByName(t *testing.T) {
 	require.Zero(t, m.Get("nothing"))
 }
 
-// TestKeysGoWhereEveryClientSendsThem holds the rule to numbers that docs/protocol.md prints.
+// TestKeysGoWhereEveryClientSendsThem holds the rule to numbers that docs/reference/protocol.md prints.
 func TestKeysGoWhereEveryClientSendsThem(t *testing.T) {
 	for _, c := range []struct {
 		key         string

@@ -9,7 +9,7 @@
 //
 // All integers are big-endian. The high nibble of magic is the class, and the low nibble is the version (1). The
 // meaning of timestamp, offset and recordCount depends on the class, as defined by the table Classes. Package
-// annotate decodes frames for display with these tables and its own, and docs/protocol.md is generated from both.
+// annotate decodes frames for display with these tables and its own, and docs/reference/protocol.md is generated from both.
 //
 // A DATA frame carries no connection state. The handle or subscription is in the PRODUCE or DELIVER header that
 // precedes a run of DATA frames, so frames are stored and sent unchanged.

@@ -141,7 +141,7 @@ text{font:13px system-ui,sans-serif;fill:currentColor}rect{fill:#a9b8c6}rect.our
 <p>Each broker is a process of its own on loopback. The load generator uses each broker's official client and runs on the same {{.Sitting.Machine.Cores}} processors ({{.Sitting.Machine.CPUModel}}), so both ends limit the rates.
 Logs are in the page cache when they are read. Bars show the median of the repeats, and thin lines their range. Levels are those of the table unless a title says otherwise: the default of each peer, and <code>written</code> for millrace, whose topics are durable by default.</p>
 <p><i>null</i> is a minimal broker, not a product: it writes a frame, acknowledges it, and serves it with <code>sendfile</code>, without topics, indexes or checksums. HermitMQ has no checksum and does not parse individual messages. Both are driven through raw sockets, and RabbitMQ's streams over AMQP 0-9-1, not over their own, faster protocol.{{with .Versions}} Versions: {{.}}.{{end}}</p>
-<p>Wide ranges, and the p99 on a busy host, reflect the machine more than the broker. docs/benchmarks.md lists the targets that millrace misses and the limits of these figures.</p>
+<p>Wide ranges, and the p99 on a busy host, reflect the machine more than the broker. docs/operations/benchmarks.md lists the targets that millrace misses and the limits of these figures.</p>
 {{range .Doubts}}<p><b>{{.}}</b></p>{{end}}
 <table><tr><th><th>an acknowledgement means, at the usual level<th>at the strongest level</tr>
 {{range .Peers}}<tr><td>{{.Name}}<td>{{level . "default"}}<td>{{level . "strongest"}}</tr>

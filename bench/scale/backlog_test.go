@@ -19,7 +19,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-var percent = flag.Int("percent", 100, "size of the loads of BenchmarkBacklog, in percent of those in docs/benchmarks.md")
+var percent = flag.Int("percent", 100, "size of the loads of BenchmarkBacklog, in percent of those in docs/operations/benchmarks.md")
 
 func scaled(n int) int { return n * *percent / 100 }
 

@@ -1,7 +1,7 @@
 //go:build soak && linux
 
 // Package scale_test measures real broker processes: large backlogs, catching up, and cost by nodes and partitions. The
-// commands and figures are in docs/benchmarks.md.
+// commands and figures are in docs/operations/benchmarks.md.
 package scale_test
 
 import (

@@ -18,7 +18,7 @@ type refusals struct {
 }
 
 // Fail makes the broker refuse the next requests of a kind, from any client, without executing them. The verb is an
-// opcode name from docs/protocol.md, such as TOPIC_CREATE, in any case, or PRODUCE for a run of messages. Clients
+// opcode name from docs/reference/protocol.md, such as TOPIC_CREATE, in any case, or PRODUCE for a run of messages. Clients
 // get err if it is a protocol.Code or a *protocol.Error, and INTERNAL otherwise. The client retries retriable codes,
 // so a test sees such a failure only if it outlasts the retries.
 //
@@ -27,7 +27,7 @@ func (b *Broker) Fail(verb string, times int, err error) {
 	b.t.Helper()
 	name := strings.ToUpper(verb)
 	if !knownVerb(name) {
-		b.t.Fatalf("brokertest: unknown request %q: use an opcode name from docs/protocol.md, or PRODUCE", verb)
+		b.t.Fatalf("brokertest: unknown request %q: use an opcode name from docs/reference/protocol.md, or PRODUCE", verb)
 	}
 	if times < 0 || err == nil {
 		b.t.Fatalf("brokertest: Fail(%q, %d, %v): the count must not be negative, and an error is required", verb, times, err)

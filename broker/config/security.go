@@ -19,7 +19,7 @@ type Security struct {
 // securityKeys are the rows of the settings table about who may connect.
 var securityKeys = []Key{
 	{Name: "auth", Flag: "auth", Kind: KindChoice, Default: "off", Choices: []string{"off", "on"},
-		Doc:   "Whether clients must authenticate. With on, they may do only what roles and rules allow. With off, every client may do everything, which suits only a broker on loopback. docs/security.md explains how to create the first admin.",
+		Doc:   "Whether clients must authenticate. With on, they may do only what roles and rules allow. With off, every client may do everything, which suits only a broker on loopback. docs/operations/security.md explains how to create the first admin.",
 		field: func(c *Config) any { return &c.Security.Auth }},
 	{Name: "listen.insecure", Kind: KindChoice, Default: "off", Choices: []string{"off", "on"},
 		Doc:   "Allow listen.client and listen.api on non-loopback addresses with auth = off. Anyone who reaches the port can then read, write and delete everything.",

@@ -3,7 +3,7 @@
 //	appends, flushes, requests ─▶ Meters ──┐
 //	STATS, topics, groups, process ────────┴─▶ Writer ─▶ text        one Family for each name
 //
-// Families is the only definition of each metric's name, type, labels and help. The exported text, docs/metrics.md
+// Families is the only definition of each metric's name, type, labels and help. The exported text, docs/reference/metrics.md
 // and the tests of the dashboard and alerts are derived from it.
 //
 // The package is pure: it knows no clock, no file and no socket.

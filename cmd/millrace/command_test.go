@@ -183,9 +183,9 @@ func TestConfigDocumentNamesEveryKey(t *testing.T) {
 
 func TestDocumentsAreThoseOfTheTables(t *testing.T) {
 	for name, want := range map[string]string{"cli.md": cli.Document(commands, helpTopics...), "config.md": configDoc()} {
-		have, err := os.ReadFile("../../docs/" + name)
+		have, err := os.ReadFile("../../docs/reference/" + name)
 		require.NoError(t, err)
-		require.Equal(t, want, string(have), "docs/%s is old: make generate", name)
+		require.Equal(t, want, string(have), "docs/reference/%s is old: make generate", name)
 	}
 }
 

@@ -20,7 +20,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/topics"
 )
 
-// commands is the command table: it drives the parser, help, docs/cli.md and
+// commands is the command table: it drives the parser, help, docs/reference/cli.md and
 // the tests. To add a verb, write it in a package beside this one, as topics and
 // subs are,
 //

@@ -13,7 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 )
 
-//go:generate go run . docs --dir ../../docs
+//go:generate go run . docs --dir ../../docs/reference
 
 var docsCommand = cli.Command{
 	Name:    "docs",
@@ -64,7 +64,7 @@ func writeDocs(c *cli.Call, dir string) error {
 	return out.Flush()
 }
 
-// configDoc is docs/config.md.
+// configDoc is docs/reference/config.md.
 func configDoc() string {
 	var b strings.Builder
 	b.WriteString("# Configuration\n\n" + cli.GeneratedNote +
@@ -105,11 +105,11 @@ func configDoc() string {
 	return b.String()
 }
 
-// metricsDoc is docs/metrics.md.
+// metricsDoc is docs/reference/metrics.md.
 func metricsDoc() string {
 	return "# Metrics\n\n" + cli.GeneratedNote +
 		"A broker serves these at `/metrics` on `listen.http`, in the Prometheus 0.0.4 text format, compressed on request. " +
-		"[Operations](operations.md#scraping) covers scraping, the dashboard and the alerts.\n" +
+		"[Operations](../operations/operations.md#scraping) covers scraping, the dashboard and the alerts.\n" +
 		"\n" +
 		"Families marked ◆ describe topics, groups or subscriptions. By default each has one series with the total and no " +
 		"such label, so 10,000 topics cost no more than one. `metrics.detail = topic`, or `?detail=topic` in a scrape, gives " +

@@ -24,7 +24,7 @@ var helpTopics = []cli.Topic{
 		"are printed. On a terminal, bytes that are not text are escaped or shown in hex."},
 }
 
-// valuesHelp is also part of docs/config.md.
+// valuesHelp is also part of docs/reference/config.md.
 const valuesHelp = "Values are written the same way in the configuration, the environment, flags, and topic and subscription settings. Case does not matter.\n" +
 	"Durations: 250ms, 1.5s, 1h30m, 30d, 1w, '1 day' or 0. The units are ns, us, ms, s, m, h, d (24 hours) and w, or their names. " +
 	"Months and years are refused, and so is 1M, which could be a minute or a month.\n" +

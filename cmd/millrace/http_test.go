@@ -91,7 +91,7 @@ func TestDefaultAddressForHTTPGivesWay(t *testing.T) {
 }
 
 func TestDocumentOfMetricsIsCurrent(t *testing.T) {
-	text, err := os.ReadFile("../../docs/metrics.md")
+	text, err := os.ReadFile("../../docs/reference/metrics.md")
 	require.NoError(t, err)
 	require.Equal(t, metricsDoc(), string(text), "make generate writes it")
 }

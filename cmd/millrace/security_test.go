@@ -42,7 +42,7 @@ func selfSigned(t *testing.T, name string) (cert, key string) {
 		writeSecret(t, "key.pem", string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: raw})))
 }
 
-// TestFirstAdminIsMadeBeforeTheBrokerRuns walks the way that docs/security.md describes.
+// TestFirstAdminIsMadeBeforeTheBrokerRuns walks the way that docs/operations/security.md describes.
 func TestFirstAdminIsMadeBeforeTheBrokerRuns(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

@@ -1,4 +1,4 @@
-# Three nodes and a Kafka gateway on one host, for development and trials. docs/deployment.md shows how to create the two secrets.
+# Three nodes and a Kafka gateway on one host, for development and trials. docs/operations/deployment.md shows how to create the two secrets.
 # Before you take a node out of this file, remove it from the cluster with millrace cluster remove.
 name: millrace
 

@@ -1,4 +1,4 @@
-# Makes the nodes accept a second cluster secret while the first is changed; see docs/deployment.md.
+# Makes the nodes accept a second cluster secret while the first is changed; see docs/operations/deployment.md.
 x-node: &node
   environment:
     MILLRACE_CLUSTER_SECOND_SECRET_FILE: /run/secrets/second-secret

@@ -15,10 +15,10 @@ import (
 	"github.com/millrace-mq/millrace/protocol/wiretest"
 )
 
-// TestProtocolDocumentIsCurrent compares docs/protocol.md with what the tables and the template
+// TestProtocolDocumentIsCurrent compares docs/reference/protocol.md with what the tables and the template
 // give; with -update, as go generate calls it, it writes the document.
 func TestProtocolDocumentIsCurrent(t *testing.T) {
-	wiretest.Golden(t, "../../docs/protocol.md", protocolDocument(t))
+	wiretest.Golden(t, "../../docs/reference/protocol.md", protocolDocument(t))
 }
 
 func protocolDocument(t *testing.T) string {
@@ -170,7 +170,7 @@ var captions = map[string]string{"deliver flags": "Bits of `flags`", "create fla
 func TestEverySetOfValuesHasATable(t *testing.T) {
 	for _, v := range Values {
 		if v.Set != "bool" && !strings.HasPrefix(v.Set, "legacy") { // explained in prose
-			require.NotEmpty(t, captions[v.Set], "docs/protocol.md has no table of %q", v.Set)
+			require.NotEmpty(t, captions[v.Set], "docs/reference/protocol.md has no table of %q", v.Set)
 		}
 	}
 }

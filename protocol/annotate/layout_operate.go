@@ -116,7 +116,7 @@ var operateMessages = []MessageSpec{
 			{"term", "u32", "", "of the leader; of two answers, the higher term is the newer", nil},
 			{"replicas", "list", "", "", []MessageField{
 				{"node", "u8", "", "position in nodes, counted from 1; 0 = none", nil}}}}}}},
-	{"TransactPart", "part of a transaction; docs/transactions.md has the layout of the whole. Parts are sent in order, and the response to the last one is the outcome", []MessageField{
+	{"TransactPart", "part of a transaction; docs/applications/transactions.md has the layout of the whole. Parts are sent in order, and the response to the last one is the outcome", []MessageField{
 		{"total", "u32", "", "bytes of the whole transaction, at most 4 MiB", nil},
 		{"position", "u32", "", "of this part in it; 0 begins a transaction", nil},
 		{"data", "str", "", "", nil}}},

@@ -12,7 +12,7 @@ import (
 )
 
 // Update makes the tests write the files that they otherwise compare: the vectors in
-// testdata/wire, the dumps in testdata and docs/protocol.md.
+// testdata/wire, the dumps in testdata and docs/reference/protocol.md.
 var Update = flag.Bool("update", false, "write golden files instead of comparing them")
 
 // At is the time of all vectors: 2026-11-30T10:00:00Z in ns since 1970.

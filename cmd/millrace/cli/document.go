@@ -8,7 +8,7 @@ import (
 // GeneratedNote tells readers of a generated document to edit something else.
 const GeneratedNote = "<!-- Made by make generate from the tables in the code; edit those. -->\n\n"
 
-// Document returns docs/cli.md: flags, exit codes, topics and every command of a
+// Document returns docs/reference/cli.md: flags, exit codes, topics and every command of a
 // table that is not hidden.
 func Document(table []Command, topics ...Topic) string {
 	var b strings.Builder

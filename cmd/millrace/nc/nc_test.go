@@ -395,14 +395,14 @@ func TestPlainToolsComposeWithTheFilters(t *testing.T) {
 	require.Contains(t, got.stdout, "RESPONSE OPEN #2 OK")
 }
 
-// TestPlainPipelinesOfTheDocumentWork runs the bash blocks of docs/debugging.md, in which nc and xxd of the machine stand.
+// TestPlainPipelinesOfTheDocumentWork runs the bash blocks of docs/contributing/debugging.md, in which nc and xxd of the machine stand.
 func TestPlainPipelinesOfTheDocumentWork(t *testing.T) {
 	for _, name := range []string{"bash", "nc", "xxd", "go"} {
 		system.Tool(t, name)
 	}
 	dir := t.TempDir()
 	require.NoError(t, os.Symlink(filepath.Dir(system.Binary(t)), filepath.Join(dir, "bin")))
-	text, err := os.ReadFile("../../../docs/debugging.md")
+	text, err := os.ReadFile("../../../docs/contributing/debugging.md")
 	require.NoError(t, err)
 	b := brokertest.Start(t)
 	blocks := regexp.MustCompile("(?s)```bash\n(.*?)```").FindAllStringSubmatch(string(text), -1)

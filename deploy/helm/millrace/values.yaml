@@ -1,4 +1,4 @@
-# docs/deployment.md explains these values.
+# docs/operations/deployment.md explains these values.
 
 # No image is published. Build deploy/docker/Dockerfile and push it to your registry.
 image:
@@ -51,7 +51,7 @@ gateway:
     limits:
       memory: 1Gi
 
-# Further keys of docs/config.md, such as "topic.partitions: 8".
+# Further keys of docs/reference/config.md, such as "topic.partitions: 8".
 config: {}
 
 # A pod with a new, empty volume is rebuilt from the others. A rebuild of damaged data needs room for a second copy.

@@ -66,7 +66,7 @@ func TestTheShellExamplesOfTheManualWork(t *testing.T) {
 	system.Tool(t, "curl")
 	system.Tool(t, "jq")
 	url := startDev(t)
-	manual, err := os.ReadFile("../../../docs/http.md")
+	manual, err := os.ReadFile("../../../docs/applications/http.md")
 	require.NoError(t, err)
 	script := "set -eo pipefail\ncurl() { command curl --fail-with-body \"$@\"; }\n"
 	for _, block := range regexp.MustCompile("(?s)```bash\n(.*?)```").FindAllStringSubmatch(string(manual), -1) {

@@ -3,7 +3,7 @@
 //
 // [Compile] refuses a schema that it would not enforce in full, and fetches
 // nothing. [Schema.Validate] takes time linear in the size of the value for
-// any schema. docs/schemas.md lists the keywords and the limits.
+// any schema. docs/applications/schemas.md lists the keywords and the limits.
 //
 // A schema and a value are both parsed into a flat list of tokens
 // (document.go). Each keyword compiles to one function over the tokens of a

@@ -1,6 +1,6 @@
 package operation
 
-// Table has one row for each opcode. docs/development.md explains how to add one.
+// Table has one row for each opcode. docs/contributing/development.md explains how to add one.
 var Table = []Row{
 	// opcode, name, handler, flags, right, scope, named, audit, route, repeat, arguments, result
 	{0x01, "HELLO", Connection, 0, None, Unscoped, NoName, Unaudited, Local, Never, "Hello", "HelloReply"},

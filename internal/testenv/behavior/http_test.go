@@ -84,7 +84,7 @@ type problem struct {
 
 func (p *problem) Error() string { return fmt.Sprint(p.status, " ", p.body) }
 
-// passing reports whether docs/http.md lets a client repeat a request after this error.
+// passing reports whether docs/applications/http.md lets a client repeat a request after this error.
 func passing(err error) bool {
 	p, answered := errors.AsType[*problem](err)
 	return err != nil && (!answered || p.status == http.StatusTooManyRequests || p.status >= 500)

@@ -1,5 +1,5 @@
 // Package repair is the command that makes a damaged data directory serve again. It first makes a plan, which
-// reads everything and changes nothing, and then applies it. docs/repair.md describes it for operators.
+// reads everything and changes nothing, and then applies it. docs/operations/repair.md describes it for operators.
 package repair
 
 import (
