@@ -156,3 +156,34 @@ func TestEveryTestThatTheDocumentsNameExists(t *testing.T) {
 	}
 	require.Greater(t, named, 10)
 }
+
+var (
+	link      = regexp.MustCompile(`\]\(([\w./-]*)(?:#([^)]*))?\)`)
+	heading   = regexp.MustCompile(`(?m)^#+ (.*)$`)
+	fence     = regexp.MustCompile("(?ms)^```.*?^```")
+	notInSlug = regexp.MustCompile(`[^\pL\pN_ -]`)
+)
+
+// TestDocumentLinksResolve checks that each relative link names a file, and each anchor a heading.
+func TestDocumentLinksResolve(t *testing.T) {
+	texts := documents(t)
+	anchors := map[string]bool{}
+	for name, text := range texts {
+		texts[name] = fence.ReplaceAllString(text, "")
+		for _, m := range heading.FindAllStringSubmatch(texts[name], -1) {
+			anchors[name+"#"+strings.ReplaceAll(notInSlug.ReplaceAllString(strings.ToLower(m[1]), ""), " ", "-")] = true
+		}
+	}
+	for name, text := range texts {
+		for _, m := range link.FindAllStringSubmatch(text, -1) {
+			target := name
+			if m[1] != "" {
+				target = filepath.Join(filepath.Dir(name), m[1])
+			}
+			_, page := texts[target]
+			if _, err := os.Stat(target); err != nil || page && m[2] != "" && !anchors[target+"#"+m[2]] {
+				t.Errorf("%s: broken link %s", name, m[0][1:])
+			}
+		}
+	}
+}

@@ -7,5 +7,5 @@
 //	forward   the server: told which node leads what
 //
 // A Node orders metadata changes through the metadata leader, applies them to its broker and its replicas, and keeps
-// the table of leaders, which nodes announce to each other. See docs/operations/cluster.md.
+// the table of leaders, which nodes announce to each other. See docs/contributing/replication.md.
 package cluster

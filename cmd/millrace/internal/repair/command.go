@@ -98,7 +98,7 @@ type report struct {
 
 func run(ctx context.Context, c *cli.Call, disk vfs.FS, only []string, consent *verb.Consent) (err error) {
 	member := nodefile.RefuseMember(disk, "it has no checkpoint that cannot be restored, and any other repair would make its logs differ from the other replicas; "+
-		"start the node, and it rebuilds damaged replicas from them (docs/operations/cluster.md)")
+		"start the node, and it rebuilds damaged replicas from them (docs/operations/cluster-failures.md)")
 	if member != nil && !errors.Is(member, nodefile.ErrMember) {
 		return member
 	}
