@@ -23,18 +23,35 @@ func apis() []api {
 
 // api is a row of the table.
 type api struct {
-	key      int16
-	min, max int16
-	handle   func(*conn, context.Context, kmsg.Request, kmsg.Response) error
+	key       int16
+	min, max  int16
+	pipelined bool
+	handle    func(*conn, context.Context, kmsg.Request, kmsg.Response) (finish, error)
 }
 
-// serve makes a row. The handler fills in the response, which has its version and defaults. It returns an error only to
-// close the connection. The request's byte slices are valid until it returns. ctx ends when the connection does, or
-// after requestTimeout; a handler that waits for longer uses conn.ctx, and stops waiting when conn.closing ends.
+// serve makes a row whose handler runs once all earlier requests of the connection are answered. The handler fills in
+// the response, which has its version and defaults. It returns an error only to close the connection: at once, or with
+// errLast after the response. The request's byte slices, and the memory that the handler reserves from conn.request, are
+// valid until the response is encoded. ctx ends when the connection does, or after requestTimeout; a handler that waits
+// for longer uses conn.ctx, and stops waiting when conn.closing ends.
 func serve[Q kmsg.Request, R kmsg.Response](min, max int16, handle func(*conn, context.Context, Q, R) error) api {
 	var request Q
-	return api{request.Key(), min, max, func(c *conn, ctx context.Context, q kmsg.Request, r kmsg.Response) error {
-		return handle(c, ctx, q.(Q), r.(R))
+	return api{request.Key(), min, max, false, func(c *conn, ctx context.Context, q kmsg.Request, r kmsg.Response) (finish, error) {
+		return nil, handle(c, ctx, q.(Q), r.(R))
+	}}
+}
+
+// finish completes the response of a pipelined request. Its error is that of a handler.
+type finish func() error
+
+// pipeline makes a row whose handler starts a request without waiting for earlier ones. Handlers still run one at a
+// time, in order. Another goroutine calls each finish exactly once, in the same order, while later handlers run; so a
+// finish must not use the fields of conn that change, nor wait for memory. After an error or errLast, the contexts of
+// the remaining requests have ended when their finish is called, and they get no response. finish may be nil.
+func pipeline[Q kmsg.Request, R kmsg.Response](min, max int16, start func(*conn, context.Context, Q, R) (finish, error)) api {
+	var request Q
+	return api{request.Key(), min, max, true, func(c *conn, ctx context.Context, q kmsg.Request, r kmsg.Response) (finish, error) {
+		return start(c, ctx, q.(Q), r.(R))
 	}}
 }
 

@@ -2,147 +2,211 @@ package kafka
 
 import (
 	"bufio"
-	"bytes"
 	"context"
-	"encoding/binary"
 	"errors"
-	"fmt"
 	"io"
 	"net"
+	"sync"
+	"sync/atomic"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kbin"
-	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/millrace-mq/millrace/gateway/internal/upstream"
-
 	"github.com/millrace-mq/millrace/internal/api/native"
 )
 
 const (
 	requestTimeout = 15 * time.Second // for the broker's answers to one request; clients wait for 30 s
-	maxRequest     = 1 << 20
-	maxProduce     = 100 << 20 // Kafka's default limit, up to which clients join the batches of several partitions
+	maxPipelined   = 64               // requests of a connection that have started and are not answered
 )
 
-// conn is the connection of one client. Its fields belong to the goroutine that reads it.
+// errLast is returned by a handler or a finish to close the connection after its response.
+var errLast = errors.New("the connection ends after this response")
+
+// conn is the connection of one client. Its fields belong to the goroutine that reads it, unless they say otherwise.
 type conn struct {
 	server *Server
 	nc     net.Conn
 	in     *bufio.Reader
 
-	ctx     context.Context // ends with the connection
-	closing context.Context // ends earlier if the gateway or the broker drains; no further request is read
+	ctx         context.Context // ends with the connection
+	end         context.CancelCauseFunc
+	closing     context.Context // ends earlier if the gateway or the broker drains; no further request is read
+	stopReading context.CancelFunc
 
-	broker   *broker // set before a handler runs
-	user     string  // empty without authentication
-	clientID string  // of the current request
-	last     bool    // the connection ends after the current response
+	broker   *broker   // set before a handler runs
+	user     string    // empty without authentication
+	request  *exchange // the one whose handler runs
+	clientID string    // of that request
+	last     bool      // the connection ends after the current response
+
+	login, reading, writing deadline
+	held                    atomic.Int64 // bytes that its requests have reserved
+	kept                    int          // bytes; guarded by the budget's mu
+
+	pipeline   chan *exchange // started requests, for the goroutine that finishes them; nil before the first
+	unanswered sync.WaitGroup // those requests
 
 	inbox   *native.Inbox
 	cursors map[partitionName]*cursor
 }
 
+// exchange is a request, its response and the memory that they hold. It belongs to the goroutine that reads the
+// connection until the handler returns, and then to the one that calls finish.
+type exchange struct {
+	conn        *conn
+	ctx         context.Context
+	cancel      context.CancelFunc
+	correlation int32
+	q           kmsg.Request
+	r           kmsg.Response
+	finish      finish
+
+	responseSize     int // a handler's estimate of a large response, in bytes
+	allowed, charged int // bytes of the connection's allowance, and of the budget
+	buffers          []*buffer
+}
+
 func (s *Server) serve(nc net.Conn) {
 	c := &conn{server: s, nc: nc, in: bufio.NewReader(nc), inbox: native.NewInbox()}
-	if err := c.run(); err != nil && !errors.Is(err, io.EOF) && c.closing.Err() == nil {
+	c.login.conn, c.reading.conn, c.writing.conn = c, c, c
+	c.ctx, c.end = context.WithCancelCause(s.ctx)
+	c.closing, c.stopReading = context.WithCancel(c.ctx)
+	defer context.AfterFunc(s.draining, c.stopReading)()
+	context.AfterFunc(c.closing, func() { _ = nc.SetReadDeadline(time.Now()) }) // fails only if the connection has ended
+	context.AfterFunc(c.ctx, func() { _ = nc.Close() })                         // interrupts a write; it may be closed already
+
+	c.end(c.run())
+	_ = nc.Close() // everything was written, or the reason is known
+	c.login.stop()
+	c.reading.stop()
+	c.unkeep(c.kept)
+	if c.broker != nil {
+		c.broker.release()
+	}
+	if err := context.Cause(c.ctx); !errors.Is(err, io.EOF) && !errors.Is(err, context.Canceled) && err != errIdle {
 		s.log.Info("closed a Kafka connection", "client", nc.RemoteAddr(), "client_id", c.clientID, "user", c.user, "error", err)
 	}
 }
 
+// run serves requests, and returns why it stopped once all that it started are answered.
 func (c *conn) run() (err error) {
-	defer c.nc.Close()
-	var end, stopReading context.CancelFunc
-	c.ctx, end = context.WithCancel(c.server.ctx)
-	defer end()
-	c.closing, stopReading = context.WithCancel(c.ctx)
-	defer stopReading()
-	if c.broker, err = c.server.connect(upstream.ForClient(c.ctx, c.nc.RemoteAddr().String())); err != nil {
-		return err
-	}
-	defer c.broker.release()
-	c.server.running.Go(func() {
-		select {
-		case <-c.broker.Retired():
-		case <-c.server.draining.Done():
-		case <-c.ctx.Done():
-		}
-		stopReading()
-		_ = c.nc.SetReadDeadline(time.Now()) // fails only if the connection has ended
-		<-c.ctx.Done()
-		_ = c.nc.Close() // interrupts a blocked write; run may have closed it
-	})
+	c.login.set(loginTimeout, errLoginTimeout)
 	for err == nil && c.closing.Err() == nil && !c.last {
 		err = c.next()
+	}
+	if c.closing.Err() != nil {
+		err = nil // the read was interrupted
+	}
+	if c.pipeline != nil {
+		close(c.pipeline)
+		c.unanswered.Wait()
+	}
+	if c.ctx.Err() == nil && !errors.Is(err, io.EOF) {
+		c.linger()
+	}
+	if err == errLast {
+		return nil
 	}
 	return err
 }
 
-// read returns the next request. Beyond maxRequest its buffer grows as the bytes arrive, so a false size costs little.
-func (c *conn) read() ([]byte, error) {
-	var prefix [6]byte // the size and the API key
-	if _, err := io.ReadFull(c.in, prefix[:]); err != nil {
-		return nil, err
+// linger discards what the client still sends. Closing a socket with unread bytes resets it, and the client would lose
+// the responses that it has not read.
+func (c *conn) linger() {
+	half, ok := c.nc.(interface{ CloseWrite() error })
+	if ok && half.CloseWrite() == nil && c.nc.SetReadDeadline(time.Now().Add(lingerTime)) == nil {
+		_, _ = io.Copy(io.Discard, c.in) // ends with the client's close or the deadline
 	}
-	size, limit := int64(binary.BigEndian.Uint32(prefix[:])), int64(maxRequest)
-	key := prefix[4:]
-	if kmsg.Key(binary.BigEndian.Uint16(key)) == kmsg.Produce {
-		limit = maxProduce
-	}
-	if size < int64(len(key)) || size > limit {
-		return nil, fmt.Errorf("a request has %d bytes, and must have %d to %d", size, len(key), limit)
-	}
-	request := bytes.NewBuffer(append(make([]byte, 0, min(size, maxRequest)+bytes.MinRead), key...))
-	_, err := io.CopyN(request, c.in, size-int64(len(key)))
-	return request.Bytes(), err
 }
 
-// next reads and answers one request.
+// connect opens the connection to the broker. It waits for the first request, so that a port check costs the broker nothing.
+func (c *conn) connect() (err error) {
+	if c.broker, err = c.server.connect(upstream.ForClient(c.ctx, c.nc.RemoteAddr().String())); err != nil {
+		return err
+	}
+	retired := c.broker.Retired()
+	c.server.running.Go(func() {
+		select {
+		case <-retired:
+			c.stopReading()
+		case <-c.closing.Done():
+		}
+	})
+	c.login.stop()
+	return nil
+}
+
+// next reads a request and runs its handler.
 func (c *conn) next() error {
-	request, err := c.read()
+	if c.held.Load() > int64(c.server.memory.limit/connectionShare) {
+		c.unanswered.Wait()
+	}
+	x := &exchange{conn: c}
+	a, err := c.receive(x)
+	if err == nil && c.broker == nil {
+		err = c.connect()
+	}
+	if err == nil && !a.pipelined {
+		c.unanswered.Wait()
+	}
+	if err == nil {
+		err = c.closing.Err()
+	}
 	if err != nil {
+		x.release()
 		return err
 	}
-	b := kbin.Reader{Src: request}
-	key, version, correlation := b.Int16(), b.Int16(), b.Int32()
-	if id := b.NullableString(); id != nil {
-		c.clientID = *id
+	c.request = x
+	x.ctx, x.cancel = context.WithTimeout(c.ctx, requestTimeout)
+	x.finish, err = a.handle(c, x.ctx, x.q, x.r)
+	if c.request = nil; !a.pipelined {
+		return x.answer(err)
 	}
-	a, known := c.server.apis[key]
-	if known && key == kmsg.ApiVersions.Int16() && version > a.max {
-		r := &kmsg.ApiVersionsResponse{ErrorCode: kerr.UnsupportedVersion.Code}
-		return errors.Join(c.apiVersions(c.ctx, nil, r), c.respond(correlation, r))
+	if err != nil {
+		x.finish = func() error { return err }
 	}
-	if !known || version < a.min || version > a.max {
-		return fmt.Errorf("version %d of API %d (%s) is not supported", version, key, kmsg.NameForKey(key))
+	if c.pipeline == nil {
+		c.pipeline = make(chan *exchange, maxPipelined-2) // one is being finished, and one waits to enter
+		c.server.running.Go(c.finishAll)
 	}
-	q := kmsg.RequestForKey(key)
-	if q.SetVersion(version); q.IsFlexible() {
-		kmsg.SkipTags(&b)
-	}
-	if err := q.ReadFrom(b.Src); err != nil {
-		return err
-	}
-	ctx, cancel := context.WithTimeout(c.ctx, requestTimeout)
-	defer cancel()
-	r := q.ResponseKind()
-	if err := a.handle(c, ctx, q, r); err != nil {
-		return err
-	}
-	if p, ok := q.(*kmsg.ProduceRequest); ok && p.Acks == 0 {
-		return nil
-	}
-	return c.respond(correlation, r)
+	c.unanswered.Add(1)
+	c.pipeline <- x
+	return err
 }
 
-func (c *conn) respond(correlation int32, r kmsg.Response) error {
-	b := kbin.AppendInt32(make([]byte, 4, 512), correlation)
-	if r.IsFlexible() && r.Key() != kmsg.ApiVersions.Int16() {
-		b = append(b, 0) // no tagged fields
+// finishAll finishes and answers the pipelined requests in order.
+func (c *conn) finishAll() {
+	ended := false // by errLast
+	for x := range c.pipeline {
+		var err error
+		if ended {
+			x.cancel()
+			x.r = nil
+		}
+		if x.finish != nil {
+			err = x.finish()
+		}
+		if err = x.answer(err); errors.Is(err, errLast) {
+			ended = true
+			c.stopReading()
+		} else if err != nil && !ended {
+			c.end(err)
+		}
+		c.unanswered.Done()
 	}
-	b = r.AppendTo(b)
-	binary.BigEndian.PutUint32(b, uint32(len(b)-4))
-	_, err := c.nc.Write(b)
+}
+
+// answer writes the response unless the handler's error forbids it, and ends the exchange.
+func (x *exchange) answer(err error) error {
+	defer x.release()
+	x.cancel()
+	if p, ok := x.q.(*kmsg.ProduceRequest); ok && p.Acks == 0 || x.r == nil || err != nil && !errors.Is(err, errLast) {
+		return err
+	}
+	if failed := x.respond(); failed != nil {
+		return failed
+	}
 	return err
 }

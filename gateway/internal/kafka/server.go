@@ -1,7 +1,7 @@
 // Package kafka serves Kafka's protocol for a broker. It stores nothing. Each client connection has its own
 // connection to the broker, on which the client logs in as its own user, and ends when that one does.
 //
-// An API is a row in api.go and a method of conn. Requests of a connection are handled one at a time, in order.
+// An API is a row in api.go and a method of conn. Requests of a connection start and are answered in order.
 package kafka
 
 import (
@@ -20,6 +20,7 @@ import (
 // Defaults of Config.
 const (
 	DefaultMaxConnections = 10_000
+	DefaultMemory         = 256 << 20
 )
 
 // Config configures a Server. Only Broker is required.
@@ -37,6 +38,7 @@ type Config struct {
 	DialGateway func(ctx context.Context, addr string) (net.Conn, error)
 
 	MaxConnections int          // 0 = DefaultMaxConnections
+	Memory         int64        // bytes of all requests and responses; 0 = DefaultMemory
 	Log            *slog.Logger // nil = no log
 }
 
@@ -46,6 +48,7 @@ type Server struct {
 	log      *slog.Logger
 	apis     map[int16]api
 	gateways *gateways
+	memory   budget
 
 	converting chan struct{} // one element for each batch that is being decompressed and converted
 
@@ -64,6 +67,7 @@ type Server struct {
 func New(config Config) (*Server, error) {
 	config.MaxConnections = cmp.Or(config.MaxConnections, DefaultMaxConnections)
 	s := &Server{config: config, log: cmp.Or(config.Log, slog.New(slog.DiscardHandler)), apis: map[int16]api{}, converting: make(chan struct{}, 4)}
+	s.memory.limit = int(cmp.Or(config.Memory, DefaultMemory))
 	for _, a := range apis() {
 		s.apis[a.key] = a
 	}

@@ -1,0 +1,189 @@
+package kafka
+
+import (
+	"context"
+	"math/bits"
+	"slices"
+	"sync"
+)
+
+// allowance is the memory that a connection uses without asking the budget, so that heartbeats and other small requests
+// never wait behind large ones.
+const allowance = 32 << 10
+
+// budget is the memory of all requests and responses.
+//
+// A request grows while it holds memory, so requests that wait for each other could deadlock. The request that takes the
+// budget over its limit therefore never waits, and all others wait in order until the budget is within its limit again.
+type budget struct {
+	limit int
+
+	mu      sync.Mutex
+	used    int
+	kept    int       // the part of used that outlives requests
+	debtor  *exchange // the last request that was granted memory within the limit
+	waiting []*waiter
+}
+
+type waiter struct {
+	x       *exchange
+	bytes   int
+	granted chan struct{}
+}
+
+// take waits until x may have n more bytes.
+func (b *budget) take(ctx context.Context, x *exchange, n int) error {
+	b.mu.Lock()
+	if b.used <= b.limit || b.debtor == x {
+		b.used, b.debtor = b.used+n, x
+		b.mu.Unlock()
+		return nil
+	}
+	w := &waiter{x, n, make(chan struct{})}
+	b.waiting = append(b.waiting, w)
+	b.mu.Unlock()
+	select {
+	case <-w.granted:
+		return nil
+	case <-ctx.Done():
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	i := slices.Index(b.waiting, w)
+	if i < 0 { // granted meanwhile
+		return nil
+	}
+	b.waiting = slices.Delete(b.waiting, i, i+1)
+	return ctx.Err()
+}
+
+// add counts n bytes without waiting, or returns -n.
+func (b *budget) add(n int) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for b.used += n; b.used <= b.limit && len(b.waiting) > 0; {
+		w := b.waiting[0]
+		b.waiting[0], b.waiting = nil, b.waiting[1:]
+		b.used, b.debtor = b.used+w.bytes, w.x
+		close(w.granted)
+	}
+}
+
+// state returns the bytes in use and the number of requests that wait.
+func (b *budget) state() (used, waiting int) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.used, len(b.waiting)
+}
+
+// keep takes n bytes for something that outlives a request, such as the read-ahead of a consumer, or reports false. It
+// never waits. All connections together keep at most half of the budget. The end of the connection returns the bytes.
+func (c *conn) keep(n int) bool {
+	b := &c.server.memory
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.used+n > b.limit || b.kept+n > b.limit/2 {
+		return false
+	}
+	b.used, b.kept, c.kept = b.used+n, b.kept+n, c.kept+n
+	return true
+}
+
+// unkeep returns bytes of keep.
+func (c *conn) unkeep(n int) {
+	b := &c.server.memory
+	b.mu.Lock()
+	b.kept, c.kept = b.kept-n, c.kept-n
+	b.mu.Unlock()
+	b.add(-n)
+}
+
+// reserve waits for n bytes, which the request holds until unreserve or until its response is written. It fails only
+// when ctx ends. Calls for one request must not be concurrent.
+func (x *exchange) reserve(ctx context.Context, n int) error {
+	if x.conn.held.Add(int64(n)) <= allowance {
+		x.allowed += n
+		return nil
+	}
+	if err := x.conn.server.memory.take(ctx, x, n); err != nil {
+		x.conn.held.Add(int64(-n))
+		return err
+	}
+	x.charged += n
+	return nil
+}
+
+// count is reserve for memory that is already allocated. It does not wait.
+func (x *exchange) count(n int) {
+	if x.conn.held.Add(int64(n)) <= allowance {
+		x.allowed += n
+		return
+	}
+	x.conn.server.memory.add(n)
+	x.charged += n
+}
+
+// unreserve returns n bytes early.
+func (x *exchange) unreserve(n int) {
+	x.conn.held.Add(int64(-n))
+	charged := min(n, x.charged)
+	x.charged, x.allowed = x.charged-charged, x.allowed-(n-charged)
+	if charged > 0 {
+		x.conn.server.memory.add(-charged)
+	}
+}
+
+// borrow reserves an empty buffer with room for at least n bytes. It is reused after giveBack, or once the response is
+// written.
+func (x *exchange) borrow(ctx context.Context, n int) (*buffer, error) {
+	if err := x.reserve(ctx, 1<<sizeClass(n)); err != nil {
+		return nil, err
+	}
+	b := newBuffer(n)
+	x.buffers = append(x.buffers, b)
+	return b, nil
+}
+
+// giveBack returns a buffer of borrow early.
+func (x *exchange) giveBack(b *buffer) {
+	x.buffers = slices.DeleteFunc(x.buffers, func(other *buffer) bool { return other == b })
+	x.unreserve(1 << b.class)
+	b.free()
+}
+
+// release returns all memory of the request.
+func (x *exchange) release() {
+	for _, b := range x.buffers {
+		b.free()
+	}
+	x.buffers = nil
+	x.unreserve(x.allowed + x.charged)
+}
+
+// buffer is reusable memory whose capacity is a power of two.
+type buffer struct {
+	bytes []byte
+	class int
+}
+
+// buffers has a pool for each capacity up to 16 MiB. Larger buffers are left to the garbage collector.
+var buffers [25]sync.Pool
+
+func sizeClass(n int) int { return bits.Len(uint(max(n, 512) - 1)) }
+
+func newBuffer(n int) *buffer {
+	class := sizeClass(n)
+	if class < len(buffers) {
+		if b, ok := buffers[class].Get().(*buffer); ok {
+			return b
+		}
+	}
+	return &buffer{make([]byte, 0, 1<<class), class}
+}
+
+func (b *buffer) free() {
+	if b.class < len(buffers) && cap(b.bytes) == 1<<b.class {
+		b.bytes = b.bytes[:0]
+		buffers[b.class].Put(b)
+	}
+}

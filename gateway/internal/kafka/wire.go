@@ -1,0 +1,119 @@
+package kafka
+
+import (
+	"encoding/binary"
+	"fmt"
+	"io"
+
+	"github.com/twmb/franz-go/pkg/kbin"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+const (
+	maxRequest = 1 << 20
+	maxProduce = 100 << 20 // Kafka's default limit, up to which clients join the batches of several partitions
+
+	// connectionShare divides the budget into the memory beyond which a connection reads no further request.
+	connectionShare = 8
+
+	headerSize = 10 // the API key, the version, the correlation ID and the length of the client ID
+	growth     = 8  // a request's buffer is at most this many times the bytes that have arrived
+)
+
+// receive reads and decodes the next request into x, and returns its API.
+func (c *conn) receive(x *exchange) (api, error) {
+	c.reading.set(idleTimeout, errIdle)
+	defer c.reading.stop()
+	prefix, err := c.in.Peek(8)
+	if err != nil {
+		return api{}, err
+	}
+	b := kbin.Reader{Src: prefix}
+	size, key, version := int64(b.Uint32()), b.Int16(), b.Int16()
+	limit := int64(maxRequest)
+	if key == kmsg.Produce.Int16() {
+		limit = maxProduce
+	}
+	a, known := c.server.apis[key]
+	tooNew := key == kmsg.ApiVersions.Int16() && version > a.max
+	switch {
+	case size < headerSize || size > limit:
+		return a, fmt.Errorf("a request has %d bytes, and must have %d to %d", size, headerSize, limit)
+	case !known || version < a.min || version > a.max && !tooNew:
+		return a, fmt.Errorf("version %d of API %d (%s) is not supported", version, key, kmsg.NameForKey(key))
+	}
+	_, _ = c.in.Discard(4) // they are buffered
+	if b.Src, err = x.read(int(size)); err != nil {
+		return a, err
+	}
+	b.Span(4) // the key and the version
+	x.correlation = b.Int32()
+	if id := b.Span(max(int(b.Int16()), 0)); string(id) != c.clientID {
+		c.clientID = string(id)
+	}
+	if x.q = kmsg.RequestForKey(key); tooNew {
+		x.r = &kmsg.ApiVersionsResponse{ErrorCode: kerr.UnsupportedVersion.Code}
+		return a, nil
+	}
+	if x.q.SetVersion(version); x.q.IsFlexible() {
+		kmsg.SkipTags(&b)
+	}
+	x.r = x.q.ResponseKind()
+	if err = b.Complete(); err == nil {
+		err = x.q.ReadFrom(b.Src)
+	}
+	if err != nil {
+		return a, fmt.Errorf("decoding version %d of %s: %w", version, kmsg.NameForKey(key), err)
+	}
+	return a, nil
+}
+
+// read returns the size bytes of a request. Its buffer grows as they arrive, so a false size holds little memory.
+func (x *exchange) read(size int) ([]byte, error) {
+	c := x.conn
+	var have *buffer
+	for room := min(size, allowance); ; room = min(size, room*growth) {
+		c.reading.stop() // a wait for memory is not the client's fault
+		more, err := x.borrow(c.closing, room)
+		if err != nil {
+			return nil, err
+		}
+		if have != nil {
+			more.bytes = append(more.bytes, have.bytes...)
+			x.giveBack(have)
+		}
+		have = more
+		missing := have.bytes[len(have.bytes):room]
+		if len(missing) > c.in.Buffered() {
+			c.reading.transfer(len(missing), x.charged > 0)
+		}
+		if _, err := io.ReadFull(c.in, missing); err != nil {
+			return nil, err
+		}
+		if have.bytes = have.bytes[:room]; room == size {
+			return have.bytes, nil
+		}
+	}
+}
+
+// respond writes the response.
+func (x *exchange) respond() error {
+	out := newBuffer(x.responseSize)
+	b := kbin.AppendInt32(out.bytes[:4], x.correlation)
+	if x.r.IsFlexible() && x.r.Key() != kmsg.ApiVersions.Int16() {
+		b = append(b, 0) // no tagged fields
+	}
+	b = x.r.AppendTo(b)
+	binary.BigEndian.PutUint32(b, uint32(len(b)-4))
+	defer out.free()
+
+	x.q, x.r = nil, nil
+	x.release() // only the encoded response stays in memory while the client reads it
+	x.count(cap(b))
+	c := x.conn
+	c.writing.transfer(len(b), x.charged > 0)
+	defer c.writing.stop()
+	_, err := c.nc.Write(b)
+	return err
+}
