@@ -14,6 +14,7 @@ type Exchange struct {
 	verifier Verifier
 	gs2      string
 	nonce    string // both
+	repeated string // the client's, and then both
 	text     string // of the auth message, up to the client's final one
 	work     work
 	over     bool
@@ -39,7 +40,7 @@ func Begin(clientFirst, nonce string, find func(user string) Verifier) (x *Excha
 	if err := checkNonce(a[1]); err != nil {
 		return nil, "", err
 	}
-	x = &Exchange{User: user, verifier: find(user), gs2: gs2, nonce: a[1] + nonce}
+	x = &Exchange{User: user, verifier: find(user), gs2: gs2, nonce: a[1] + nonce, repeated: a[1] + a[1] + nonce}
 	reply = "r=" + x.nonce + ",s=" + b64(x.verifier.Salt) + ",i=" + strconv.FormatUint(uint64(x.verifier.Iterations), 10)
 	x.text = bare + "," + reply
 	return x, reply, nil
@@ -82,7 +83,8 @@ func (x *Exchange) Finish(clientFinal string) (reply string, ok bool, err error)
 	if a[0] != b64([]byte(x.gs2)) {
 		return "", false, malformed("channel binding differs from the first message")
 	}
-	if subtle.ConstantTimeCompare([]byte(a[1]), []byte(x.nonce)) != 1 {
+	// librdkafka before 2.6.1 repeats its own nonce. That form also has the broker's, so it cannot be replayed either.
+	if subtle.ConstantTimeCompare([]byte(a[1]), []byte(x.nonce))|subtle.ConstantTimeCompare([]byte(a[1]), []byte(x.repeated)) != 1 {
 		return "", false, malformed("nonce does not belong to this exchange")
 	}
 	text := x.text + "," + clientFinal[:at]

@@ -205,3 +205,20 @@ func BenchmarkDerive(b *testing.B) {
 		}
 	}
 }
+
+func TestFinalMessageMayRepeatTheClientsNonceOnce(t *testing.T) {
+	v := exampleVerifier(t)
+	secret, err := salted(examplePassword, v.Salt, v.Iterations)
+	require.NoError(t, err)
+	both := exampleNonce + exampleServer
+	for nonce, valid := range map[string]bool{exampleNonce + both: true, exampleNonce + exampleNonce + both: false, "x" + both: false, exampleNonce + exampleNonce: false} {
+		x, reply, err := Begin(exampleFirst, exampleServer, func(string) Verifier { return v })
+		require.NoError(t, err)
+		var w work
+		final, key := "c=biws,r="+nonce, w.mac(secret, "Client Key")
+		proof := xor(key, w.mac(v.StoredKey, exampleFirst[3:]+","+reply+","+final))
+		_, ok, err := x.Finish(final + ",p=" + b64(proof[:]))
+		require.Equal(t, valid, ok, nonce)
+		require.Equal(t, valid, err == nil, nonce)
+	}
+}
