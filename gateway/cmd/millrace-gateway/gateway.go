@@ -51,6 +51,7 @@ type listener struct {
 	addr      string
 	newServer newServer
 	server    server
+	metrics   measured // nil if the server has none; unlike server, it stays set during the drain
 	counts    connectionCounts
 }
 
@@ -143,6 +144,7 @@ func (g *gateway) serve(ctx context.Context) (err error) {
 			return cli.WithCode(cli.ExitConfig, fmt.Errorf("--%s: %w", l.name, err))
 		}
 		l.server = s
+		l.metrics, _ = s.(measured)
 	}
 	status, failed := &status{gateway: g}, make(chan error, len(g.listeners)+1)
 	if g.httpAddr != off {

@@ -78,12 +78,20 @@ func (s *status) metrics(w http.ResponseWriter, _ *http.Request) {
 	for _, l := range s.gateway.listeners {
 		out.Uint(l.counts.accepted.Load(), l.name)
 	}
+	for _, l := range s.gateway.listeners {
+		if l.metrics != nil {
+			l.metrics.WriteMetrics(out)
+		}
+	}
 	var memory runtime.MemStats
 	runtime.ReadMemStats(&memory)
 	begin("memory_bytes", metrics.KindGauge, "Memory that the Go runtime holds.")
 	out.Uint(memory.Sys - memory.HeapReleased)
 	_, _ = out.Close() // the scraper has gone
 }
+
+// measured is a server with metrics of its own.
+type measured interface{ WriteMetrics(*metrics.Writer) }
 
 // connectionCounts are those of one listener.
 type connectionCounts struct {

@@ -12,6 +12,8 @@ import (
 func apis() []api {
 	return []api{
 		serve(0, 4, (*conn).apiVersions),
+		serve(0, 1, (*conn).saslHandshake),
+		serve(0, 2, (*conn).saslAuthenticate),
 		serve(0, 12, (*conn).metadata),
 		serve(0, 4, (*conn).initProducerID),
 		serve(0, 9, (*conn).produce), // librdkafka compresses only if version 0 is listed

@@ -14,7 +14,8 @@ import (
 // for concurrent use.
 type broker struct {
 	*native.Conn
-	holders atomic.Int32
+	transport *upstream.Conn // for the login
+	holders   atomic.Int32
 }
 
 // connect returns a connection that the caller releases.
@@ -29,7 +30,7 @@ func (s *Server) connect(ctx context.Context) (*broker, error) {
 	if err != nil {
 		return nil, fmt.Errorf("connecting to the broker: %w", err)
 	}
-	return (&broker{Conn: link}).hold(), nil
+	return (&broker{Conn: link, transport: nc}).hold(), nil
 }
 
 // hold keeps the connection open until release, even after its client has disconnected. A relayed SCRAM login cannot be

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io"
 	"net"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -21,7 +22,8 @@ const (
 	maxPipelined   = 64               // requests of a connection that have started and are not answered
 )
 
-// errLast is returned by a handler or a finish to close the connection after its response.
+// errLast is returned by a handler or a finish to close the connection after its response. A reason for the log
+// may be joined to it.
 var errLast = errors.New("the connection ends after this response")
 
 // conn is the connection of one client. Its fields belong to the goroutine that reads it, unless they say otherwise.
@@ -35,8 +37,9 @@ type conn struct {
 	closing     context.Context // ends earlier if the gateway or the broker drains; no further request is read
 	stopReading context.CancelFunc
 
-	broker   *broker   // set before a handler runs
-	user     string    // empty without authentication
+	broker   *broker // set before a handler runs
+	user     string  // empty without authentication
+	sasl     login
 	request  *exchange // the one whose handler runs
 	clientID string    // of that request
 	last     bool      // the connection ends after the current response
@@ -86,13 +89,16 @@ func (s *Server) serve(nc net.Conn) {
 		c.broker.release()
 	}
 	if err := context.Cause(c.ctx); !errors.Is(err, io.EOF) && !errors.Is(err, context.Canceled) && err != errIdle {
-		s.log.Info("closed a Kafka connection", "client", nc.RemoteAddr(), "client_id", c.clientID, "user", c.user, "error", err)
+		s.counters.failed.Add(1)
+		s.log.Info("closed a Kafka connection", "client", nc.RemoteAddr(), "client_id", c.clientID, "user", c.user, "error", strings.TrimPrefix(err.Error(), errLast.Error()+"\n"))
 	}
 }
 
 // run serves requests, and returns why it stopped once all that it started are answered.
 func (c *conn) run() (err error) {
-	c.login.set(loginTimeout, errLoginTimeout)
+	if !c.server.open.Load() {
+		c.login.set(loginTimeout, errLoginTimeout)
+	}
 	for err == nil && c.closing.Err() == nil && !c.last {
 		err = c.next()
 	}
@@ -134,20 +140,24 @@ func (c *conn) connect() (err error) {
 		case <-c.closing.Done():
 		}
 	})
-	c.login.stop()
+	if c.server.open.Store(c.loggedIn()); c.loggedIn() {
+		c.login.stop()
+	} else {
+		c.login.set(loginTimeout, errLoginTimeout)
+	}
 	return nil
 }
 
 // next reads a request and runs its handler.
 func (c *conn) next() error {
+	if c.sasl.bare {
+		return c.authenticateBare()
+	}
 	if c.held.Load() > int64(c.server.memory.limit/connectionShare) {
 		c.unanswered.Wait()
 	}
 	x := &exchange{conn: c}
 	a, err := c.receive(x)
-	if err == nil && c.broker == nil {
-		err = c.connect()
-	}
 	if err == nil && !a.pipelined {
 		c.unanswered.Wait()
 	}

@@ -7,7 +7,7 @@ import (
 )
 
 const (
-	loginTimeout = 10 * time.Second // from connecting to the end of the login, or to the first request if none is needed
+	loginTimeout = 10 * time.Second // for the first request, and from then on to the end of the login
 	idleTimeout  = 10 * time.Minute // between requests, as in Kafka
 	lingerTime   = time.Second      // for a client to read its last response
 
@@ -19,7 +19,7 @@ const (
 )
 
 var (
-	errLoginTimeout = errors.New("the client did not log in and send a request in time")
+	errLoginTimeout = errors.New("the client did not log in in time")
 	errIdle         = errors.New("the connection was idle for too long")
 	errSlow         = errors.New("the client was too slow to send a request or to read a response")
 	errSlowHolder   = errors.New("the client was slow to send a request or to read a response while others waited for memory (--kafka-memory)")

@@ -11,9 +11,11 @@ import (
 	"log/slog"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/millrace-mq/millrace/gateway/internal/upstream"
+	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
 )
 
@@ -49,6 +51,9 @@ type Server struct {
 	apis     map[int16]api
 	gateways *gateways
 	memory   budget
+	counters counters
+	failures native.Table[applicant, failures]
+	open     atomic.Bool // the broker asked for no login at the last connection
 
 	converting chan struct{} // one element for each batch that is being decompressed and converted
 
@@ -67,6 +72,7 @@ type Server struct {
 func New(config Config) (*Server, error) {
 	config.MaxConnections = cmp.Or(config.MaxConnections, DefaultMaxConnections)
 	s := &Server{config: config, log: cmp.Or(config.Log, slog.New(slog.DiscardHandler)), apis: map[int16]api{}, converting: make(chan struct{}, 4)}
+	s.counters.errors = map[errorKind]uint64{}
 	s.memory.limit = int(cmp.Or(config.Memory, DefaultMemory))
 	for _, a := range apis() {
 		s.apis[a.key] = a
@@ -107,6 +113,7 @@ func (s *Server) admit(nc net.Conn) {
 	defer s.mu.Unlock()
 	if s.draining.Err() != nil || s.conns >= s.config.MaxConnections {
 		s.log.Warn("refused a Kafka connection", "client", nc.RemoteAddr(), "connections", s.conns, "limit", s.config.MaxConnections)
+		s.counters.failed.Add(1)
 		_ = nc.Close() // nothing was written
 		return
 	}

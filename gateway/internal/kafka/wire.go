@@ -2,6 +2,7 @@ package kafka
 
 import (
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"io"
 
@@ -11,14 +12,16 @@ import (
 )
 
 const (
-	maxRequest = 1 << 20
-	maxProduce = 100 << 20 // Kafka's default limit, up to which clients join the batches of several partitions
+	maxBeforeLogin = 4 << 10
+	maxRequest     = 1 << 20
+	maxProduce     = 100 << 20 // Kafka's default limit, up to which clients join the batches of several partitions
 
 	// connectionShare divides the budget into the memory beyond which a connection reads no further request.
 	connectionShare = 8
 
-	headerSize = 10 // the API key, the version, the correlation ID and the length of the client ID
-	growth     = 8  // a request's buffer is at most this many times the bytes that have arrived
+	headerSize             = 10    // the API key, the version, the correlation ID and the length of the client ID
+	tlsHandshake, tlsMajor = 22, 3 // the first bytes from a TLS client
+	growth                 = 8     // a request's buffer is at most this many times the bytes that have arrived
 )
 
 // receive reads and decodes the next request into x, and returns its API.
@@ -38,15 +41,29 @@ func (c *conn) receive(x *exchange) (api, error) {
 	a, known := c.server.apis[key]
 	tooNew := key == kmsg.ApiVersions.Int16() && version > a.max
 	switch {
+	case prefix[0] == tlsHandshake && prefix[1] == tlsMajor:
+		return a, errors.New("the client uses TLS, and the gateway has no --listen-cert")
 	case size < headerSize || size > limit:
 		return a, fmt.Errorf("a request has %d bytes, and must have %d to %d", size, headerSize, limit)
 	case !known || version < a.min || version > a.max && !tooNew:
 		return a, fmt.Errorf("version %d of API %d (%s) is not supported", version, key, kmsg.NameForKey(key))
 	}
+	if c.broker == nil {
+		if err := c.connect(); err != nil {
+			return a, err
+		}
+	}
+	if !c.loggedIn() && !beforeLogin(kmsg.Key(key)) {
+		return a, errNoLogin
+	} else if !c.loggedIn() && size > maxBeforeLogin {
+		return a, fmt.Errorf("a request has %d bytes, and may have %d before the login", size, maxBeforeLogin)
+	}
 	_, _ = c.in.Discard(4) // they are buffered
 	if b.Src, err = x.read(int(size)); err != nil {
 		return a, err
 	}
+	c.server.counters.requests[key].Add(1)
+	c.server.counters.received.Add(uint64(4 + size))
 	b.Span(4) // the key and the version
 	x.correlation = b.Int32()
 	if id := b.Span(max(int(b.Int16()), 0)); string(id) != c.clientID {
@@ -61,7 +78,7 @@ func (c *conn) receive(x *exchange) (api, error) {
 	}
 	x.r = x.q.ResponseKind()
 	if err = b.Complete(); err == nil {
-		err = x.q.ReadFrom(b.Src)
+		err = x.decode(b.Src)
 	}
 	if err != nil {
 		return a, fmt.Errorf("decoding version %d of %s: %w", version, kmsg.NameForKey(key), err)
@@ -107,11 +124,13 @@ func (x *exchange) respond() error {
 	b = x.r.AppendTo(b)
 	binary.BigEndian.PutUint32(b, uint32(len(b)-4))
 	defer out.free()
+	c := x.conn
+	c.server.counters.countErrors(x.r)
+	c.server.counters.sent.Add(uint64(len(b)))
 
 	x.q, x.r = nil, nil
 	x.release() // only the encoded response stays in memory while the client reads it
 	x.count(cap(b))
-	c := x.conn
 	c.writing.transfer(len(b), x.charged > 0)
 	defer c.writing.stop()
 	_, err := c.nc.Write(b)

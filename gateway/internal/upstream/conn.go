@@ -57,7 +57,11 @@ func (c *Conn) NeedsAuth() bool { return c.hello.Features&protocol.FeatureAuth !
 //
 // Errors: Unauthenticated; Denied for a token that would cross the network unencrypted; those of Ask.
 func (c *Conn) Login(ctx context.Context, as Credentials) error {
-	x := authn.Exchange(func(op protocol.Opcode, args []byte) ([]byte, error) { return c.Ask(ctx, op, args) })
+	return c.LoginThrough(func(op protocol.Opcode, args []byte) ([]byte, error) { return c.Ask(ctx, op, args) }, as)
+}
+
+// LoginThrough is Login for a connection that something else reads, and through which x sends its requests.
+func (c *Conn) LoginThrough(x authn.Exchange, as Credentials) error {
 	switch {
 	case !c.NeedsAuth():
 		return nil

@@ -1,0 +1,159 @@
+package kafka
+
+import (
+	"fmt"
+	"reflect"
+	"sync"
+
+	"github.com/twmb/franz-go/pkg/kbin"
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+// kmsg refuses a count that the remaining bytes cannot hold. A count that they can hold still makes it allocate up to
+// expansion times the size of the request, because an element of two bytes becomes a struct, and a tagged field a map.
+const (
+	expansion    = 128
+	smallRequest = 4 << 10  // bytes that are decoded without reserving their expansion
+	maxItems     = 64 << 10 // elements of all lists of a request, and its tagged fields
+	itemSize     = 256      // bytes that are reserved for one of them and for its part of the response
+)
+
+var errTooManyItems = fmt.Errorf("the request has more than %d topics, partitions and other items", maxItems)
+
+// decode reads the body into x.q, and reserves the memory of the result.
+func (x *exchange) decode(body []byte) error {
+	ctx, ahead := x.conn.closing, 0
+	if q, ok := x.q.(*kmsg.ProduceRequest); ok && len(body) > smallRequest {
+		items, err := countProduce(q, body)
+		if err != nil {
+			return err
+		}
+		ahead = items * itemSize
+	} else if len(body) > smallRequest {
+		ahead = len(body) * expansion
+	}
+	if ahead > 0 {
+		if err := x.reserve(ctx, ahead); err != nil {
+			return err
+		}
+	}
+	if err := x.q.ReadFrom(body); err != nil {
+		return err
+	}
+	items := 0
+	walk(reflect.ValueOf(x.q).Elem(), func(v reflect.Value, s *shape) {
+		for _, i := range s.lists {
+			items += v.Field(i).Len()
+		}
+		if s.tags >= 0 {
+			items += tagItems * v.Field(s.tags).Addr().Interface().(*kmsg.Tags).Len()
+		}
+	})
+	if items > maxItems {
+		return errTooManyItems
+	}
+	if more := items*itemSize - ahead; more > 0 {
+		return x.reserve(ctx, more)
+	}
+	x.unreserve(ahead - items*itemSize)
+	return nil
+}
+
+// tagItems is how many items an unknown tagged field counts as.
+const tagItems = 2
+
+// countProduce counts the items of a Produce request without allocating, because it is too large to decode on trust.
+func countProduce(q *kmsg.ProduceRequest, body []byte) (items int, err error) {
+	b, compact := kbin.Reader{Src: body}, q.IsFlexible()
+	length := func(short bool) int { // of a string, bytes or a list; null is 0
+		switch {
+		case compact:
+			return max(int(b.Uvarint())-1, 0)
+		case short:
+			return max(int(b.Int16()), 0)
+		}
+		return max(int(b.Int32()), 0)
+	}
+	each := func(n, weight int, read func()) {
+		for items += n * weight; n > 0 && items <= maxItems && b.Ok(); n-- {
+			read()
+		}
+	}
+	tags := func() {
+		if compact {
+			each(int(b.Uvarint()), tagItems, func() { b.Uvarint(); b.Span(int(b.Uvarint())) })
+		}
+	}
+	if q.Version >= 3 {
+		b.Span(length(true)) // the transactional ID
+	}
+	b.Span(6) // acks and the timeout
+	each(length(false), 1, func() {
+		b.Span(length(true)) // the topic
+		each(length(false), 1, func() {
+			b.Span(4) // the partition
+			b.Span(length(false))
+			tags()
+		})
+		tags()
+	})
+	if tags(); items > maxItems {
+		return 0, errTooManyItems
+	}
+	return items, b.Complete()
+}
+
+// shape has the indexes of some fields of one of kmsg's structs; -1 for one that it lacks.
+type shape struct {
+	lists     []int // all slices except bytes
+	nested    []int // structs, pointers to them and slices of them
+	tags      int
+	errorCode int
+}
+
+var shapes sync.Map // reflect.Type to *shape
+
+func shapeOf(t reflect.Type) *shape {
+	if s, ok := shapes.Load(t); ok {
+		return s.(*shape)
+	}
+	s := &shape{tags: -1, errorCode: -1}
+	for i := range t.NumField() {
+		f := t.Field(i)
+		inner := f.Type
+		if inner.Kind() == reflect.Slice || inner.Kind() == reflect.Pointer {
+			inner = inner.Elem()
+		}
+		if f.Type.Kind() == reflect.Slice && inner.Kind() != reflect.Uint8 {
+			s.lists = append(s.lists, i)
+		}
+		switch {
+		case f.Type == reflect.TypeFor[kmsg.Tags]():
+			s.tags = i
+		case f.Name == "ErrorCode":
+			s.errorCode = i
+		case inner.Kind() == reflect.Struct:
+			s.nested = append(s.nested, i)
+		}
+	}
+	shapes.Store(t, s)
+	return s
+}
+
+// walk visits every struct of a request or a response.
+func walk(v reflect.Value, visit func(reflect.Value, *shape)) {
+	switch v.Kind() {
+	case reflect.Pointer:
+		walk(v.Elem(), visit)
+	case reflect.Slice:
+		for i := range v.Len() {
+			walk(v.Index(i), visit)
+		}
+	case reflect.Struct:
+		s := shapeOf(v.Type())
+		visit(v, s)
+		for _, i := range s.nested {
+			walk(v.Field(i), visit)
+		}
+	}
+}

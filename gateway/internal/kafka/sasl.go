@@ -1,0 +1,223 @@
+package kafka
+
+import (
+	"context"
+	"crypto/tls"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/millrace-mq/millrace/gateway/internal/upstream"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/access"
+	"github.com/millrace-mq/millrace/protocol/scram"
+)
+
+const plain = "PLAIN"
+
+var (
+	errNoLogin = errors.New("the broker requires authentication, and the client did not log in with SASL")
+	errNoSASL  = errors.New("this broker has no authentication: connect without SASL")
+)
+
+// login is a SASL exchange in progress.
+type login struct {
+	mechanism string    // empty before the handshake
+	bare      bool      // handshake version 0: the messages have only a size, and no header
+	failures  *failures // of the user that the first message named
+}
+
+// loggedIn reports whether the client may send requests other than those of a login.
+func (c *conn) loggedIn() bool { return c.user != "" || !c.broker.transport.NeedsAuth() }
+
+// beforeLogin reports whether a client may use an API before it has logged in.
+func beforeLogin(key kmsg.Key) bool {
+	return key == kmsg.ApiVersions || key == kmsg.SASLHandshake || key == kmsg.SASLAuthenticate
+}
+
+// from returns the client's IP address.
+func (c *conn) from() netip.Addr {
+	from, _ := netip.ParseAddrPort(c.nc.RemoteAddr().String()) // otherwise zero, which is not loopback
+	return from.Addr().Unmap()
+}
+
+func (c *conn) saslHandshake(_ context.Context, q *kmsg.SASLHandshakeRequest, r *kmsg.SASLHandshakeResponse) error {
+	r.SupportedMechanisms = []string{scram.Mechanism}
+	if _, encrypted := c.nc.(*tls.Conn); encrypted || c.from().IsLoopback() {
+		r.SupportedMechanisms = append(r.SupportedMechanisms, plain)
+	}
+	var err error
+	switch {
+	case c.sasl.mechanism != "":
+		err = refuse(kerr.IllegalSaslState, "a connection logs in only once")
+	case !slices.Contains(r.SupportedMechanisms, q.Mechanism):
+		err = refuse(kerr.UnsupportedSaslMechanism, "the SASL mechanism %.40q is not available: use %s, or %s over TLS", q.Mechanism, scram.Mechanism, plain)
+	case q.Version == 0 && c.loggedIn(): // later versions get the reason as text in the next response
+		err = refuse(kerr.IllegalSaslState, "%v", errNoSASL)
+	default:
+		c.sasl = login{mechanism: q.Mechanism, bare: q.Version == 0}
+		return nil
+	}
+	r.ErrorCode = errorCode(err)
+	return errors.Join(errLast, err)
+}
+
+func (c *conn) saslAuthenticate(ctx context.Context, q *kmsg.SASLAuthenticateRequest, r *kmsg.SASLAuthenticateResponse) error {
+	reply, err := c.authenticate(ctx, string(q.SASLAuthBytes))
+	r.SASLAuthBytes = []byte(reply)
+	if _, final := errors.AsType[*refusal](err); final {
+		r.ErrorCode, r.ErrorMessage = errorCode(err), errorMessage(err)
+		return errors.Join(errLast, err)
+	}
+	return err
+}
+
+// authenticateBare reads and answers a message that follows version 0 of the handshake. That version has no way to
+// report a failure but to close the connection.
+func (c *conn) authenticateBare() error {
+	var size uint32
+	if err := binary.Read(c.in, binary.BigEndian, &size); err != nil {
+		return err
+	}
+	if size > maxBeforeLogin {
+		return fmt.Errorf("a SASL message has %d bytes, and may have %d", size, maxBeforeLogin)
+	}
+	message := make([]byte, size)
+	if _, err := io.ReadFull(c.in, message); err != nil {
+		return err
+	}
+	reply, err := c.authenticate(c.ctx, string(message))
+	if err != nil {
+		return err
+	}
+	_, err = c.nc.Write(append(binary.BigEndian.AppendUint32(nil, uint32(len(reply))), reply...))
+	return err
+}
+
+// authenticate performs one step of the login. Clients take a refusal as final. Any other error, such as a broker that
+// stops or throttles, only closes the connection, so that they try again.
+func (c *conn) authenticate(ctx context.Context, message string) (string, error) {
+	switch {
+	case c.sasl.mechanism == "" || c.user != "":
+		return "", refuse(kerr.IllegalSaslState, "a SASL message must follow a handshake, and a connection logs in only once")
+	case c.loggedIn():
+		return "", refuse(kerr.SaslAuthenticationFailed, "%v", errNoSASL)
+	}
+	step := c.relaySCRAM
+	if c.sasl.mechanism == plain {
+		step = c.checkPlain
+	}
+	reply, err := step(ctx, message)
+	switch {
+	case errors.Is(err, protocol.Unauthenticated), errors.Is(err, protocol.BadRequest), errors.Is(err, protocol.Denied):
+		c.sasl.failures.add(time.Now())
+		return "", refuse(kerr.SaslAuthenticationFailed, "%s", protocol.AsError(err).Detail)
+	case err != nil:
+		return "", err
+	case reply.Done:
+		c.sasl.failures.forget()
+		c.user, c.sasl.bare = reply.User, false
+		c.login.stop()
+	}
+	return reply.Data, nil
+}
+
+// relaySCRAM passes a message on unchanged, so the gateway learns no password.
+func (c *conn) relaySCRAM(ctx context.Context, message string) (reply access.AuthReply, err error) {
+	if c.sasl.failures == nil {
+		_, user, _ := strings.Cut(message, ",n=")
+		user, _, _ = strings.Cut(user, ",")
+		if err := c.attempt(user); err != nil {
+			return reply, err
+		}
+	}
+	err = c.broker.ask(ctx, protocol.OpAuth, 0, "", &access.Auth{Mechanism: scram.Mechanism, Data: message}, &reply)
+	return reply, err
+}
+
+// checkPlain logs in with a message of RFC 4616. A password that has the form of a token is one, whatever the user name.
+func (c *conn) checkPlain(ctx context.Context, message string) (reply access.AuthReply, err error) {
+	parts := strings.SplitN(message, "\x00", 3)
+	if len(parts) != 3 || parts[1] == "" || parts[2] == "" || parts[0] != "" && parts[0] != parts[1] {
+		return reply, refuse(kerr.SaslAuthenticationFailed, "PLAIN needs a user name and a password, and no other user to act as")
+	}
+	as, name := upstream.Credentials{User: parts[1], Password: parts[2]}, parts[1]
+	if access.CheckToken(as.Password) == nil {
+		as, name = upstream.Credentials{Token: as.Password}, "token "+access.TokenID(as.Password)
+	}
+	if err := c.attempt(name); err != nil {
+		return reply, err
+	}
+	err = c.broker.transport.LoginThrough(func(op protocol.Opcode, args []byte) ([]byte, error) {
+		payload, err := c.broker.Ask(ctx, op, 0, "", encoded(args))
+		if err == nil {
+			err = reply.Decode(payload)
+		}
+		return payload, err
+	}, as)
+	reply.Data = ""
+	return reply, err
+}
+
+// encoded is the payload of a request.
+type encoded []byte
+
+func (m encoded) AppendTo(dst []byte) []byte { return append(dst, m...) }
+
+// The broker throttles all logins from an address after ten failures, and then forgives one in six seconds. Clients
+// share the gateway's address, and repeat a wrong password for ever. So that such a client does not lock the others out,
+// the gateway passes on few of its attempts.
+const (
+	freeFailures = 3
+	failurePause = 30 * time.Second
+	maxLoginName = 128 // bytes of a name that tell users apart
+)
+
+// applicant is who tries to log in.
+type applicant struct {
+	from netip.Addr
+	user string
+}
+
+// failures counts the failed logins of an applicant since the last successful one.
+type failures struct {
+	mu    sync.Mutex
+	count int
+	next  time.Time // of the next attempt, after freeFailures
+}
+
+// attempt refuses a user who has failed too often from the client's address.
+func (c *conn) attempt(user string) error {
+	f := c.server.failures.Get(applicant{c.from(), strings.Clone(user[:min(len(user), maxLoginName)])}, func(*failures, uint32) {})
+	c.sasl.failures = f
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.count < freeFailures {
+		return nil
+	}
+	if wait := time.Until(f.next); wait > 0 {
+		return refuse(kerr.SaslAuthenticationFailed, "too many failed logins of this user from this address: check the password, and try again in %v", wait.Truncate(time.Second)+time.Second)
+	}
+	return nil
+}
+
+func (f *failures) add(now time.Time) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.count, f.next = f.count+1, now.Add(failurePause)
+}
+
+func (f *failures) forget() {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.count = 0
+}
