@@ -37,9 +37,9 @@ func documents(t *testing.T) map[string]string {
 	return texts
 }
 
-var block = regexp.MustCompile("(?s)```(\\w+)\n(.*?)```")
+var block = regexp.MustCompile("(?s)```([\\w ]+)\n(.*?)```")
 
-// blocks returns the fenced blocks of a language.
+// blocks returns the fenced blocks of a language, except those with a further word, such as "go fragment".
 func blocks(text, language string) (found []string) {
 	for _, m := range block.FindAllStringSubmatch(text, -1) {
 		if m[1] == language {
@@ -74,6 +74,7 @@ func TestEveryCommandOfTheDocumentsWorks(t *testing.T) {
 	require.NoError(t, err)
 	ran := 0
 	texts := documents(t)
+	delete(texts, tutorial) // TestTutorial runs it
 	for _, name := range slices.Sorted(maps.Keys(texts)) {
 		text := texts[name]
 		for _, script := range blocks(text, "sh") {
