@@ -2,6 +2,7 @@ package millrace_test
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"maps"
 	"os"
@@ -69,7 +70,11 @@ func TestEveryCommandOfTheDocumentsWorks(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	build(t, filepath.Join(dir, "bin", "millrace"))
-	addr, http := startBroker(t, dir)
+	addr, http := startBroker(t, dir, "--api", "127.0.0.1:0")
+	ports, err := os.ReadFile(filepath.Join(dir, "ports"))
+	require.NoError(t, err)
+	var at struct{ API string }
+	require.NoError(t, json.Unmarshal(ports, &at))
 	root, err := os.Getwd()
 	require.NoError(t, err)
 	ran := 0
@@ -79,6 +84,7 @@ func TestEveryCommandOfTheDocumentsWorks(t *testing.T) {
 		text := texts[name]
 		for _, script := range blocks(text, "sh") {
 			script = regexp.MustCompile(`(?m)^make ([a-z]+).*$`).ReplaceAllString(script, "make -n -C '"+root+"' $1 > /dev/null")
+			script = strings.ReplaceAll(script, "127.0.0.1:7680", at.API)
 			out, err := bounded(t, func(ctx context.Context) *exec.Cmd {
 				cmd := exec.CommandContext(ctx, "bash", "-euo", "pipefail", "-c", script)
 				cmd.Dir = dir
