@@ -31,7 +31,7 @@ export CGO_ENABLED := 0
 export GOFLAGS     += -trimpath
 
 .DEFAULT_GOAL := help
-.PHONY: clients-test build-broker dev cluster-proof cluster-trials checker-test deploy-test api-test examples-test console-test tools soak stress compat deb corpus crowds models torture powercuts peers peers-scenarios profiles peers-build peers-test help build run test race fmt vet lint fuzz house bench figures check generate clean
+.PHONY: cross clients-test build-broker dev cluster-proof cluster-trials checker-test deploy-test api-test examples-test console-test tools soak stress compat deb corpus crowds models torture powercuts peers peers-scenarios profiles peers-build peers-test help build run test race fmt vet lint fuzz house bench figures check generate clean
 
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z][a-z-]*:.*## / { printf "  %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -134,6 +134,13 @@ MODULES  := . gateway $(EXAMPLES) bench/peers deploy/deploytest internal/cluster
 
 vet: ## Run go vet on every module
 	for module in $(MODULES); do $(GO) -C $$module vet -tags compat,soak,clients ./...; done
+
+cross: ## Compile the command line for Windows, and both programs for macOS and arm64
+	GOOS=windows GOARCH=amd64 $(GO) build -o /dev/null ./cmd/millrace
+	for os in darwin linux; do \
+	  GOOS=$$os GOARCH=arm64 $(GO) build -o /dev/null ./cmd/millrace; \
+	  GOOS=$$os GOARCH=arm64 $(GO) -C gateway build -o /dev/null ./cmd/millrace-gateway; \
+	done
 
 lint: ## Run staticcheck on every module
 	for module in $(MODULES); do $(GO) -C $$module run $(STATICCHECK) -tags compat,soak,clients ./...; done

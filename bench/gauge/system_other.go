@@ -1,4 +1,4 @@
-//go:build unix && !linux
+//go:build !linux
 
 package gauge
 
@@ -9,9 +9,8 @@ import (
 	"net"
 	"os"
 	"runtime"
-	"time"
 
-	"golang.org/x/sys/unix"
+	"github.com/millrace-mq/millrace/internal/base/platform"
 )
 
 func openExecutable() (*os.File, error) {
@@ -50,14 +49,14 @@ func ReadCalls(pid int) (Calls, error) {
 	return Calls{}, fmt.Errorf("system calls of pid %d: %w", pid, errors.ErrUnsupported)
 }
 
-// SelfUsage reads the processor time of this process through getrusage(2). The peak
+// SelfUsage reads the processor time of this process. The peak
 // of its memory is left 0: its unit differs between systems.
 func SelfUsage() (Usage, error) {
-	var r unix.Rusage
-	if err := unix.Getrusage(unix.RUSAGE_SELF, &r); err != nil {
-		return Usage{}, fmt.Errorf("getrusage: %w", err)
+	user, system, err := platform.CPUTime()
+	if err != nil {
+		return Usage{}, fmt.Errorf("processor time: %w", err)
 	}
-	return Usage{CPU: time.Duration(r.Utime.Nano() + r.Stime.Nano())}, nil
+	return Usage{CPU: user + system}, nil
 }
 
 // datasync flushes the data of f, by the full flush of this system.

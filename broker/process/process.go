@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"time"
 
-	"golang.org/x/sys/unix"
+	"github.com/millrace-mq/millrace/internal/base/platform"
 )
 
 // Start is the approximate start time of the process.
@@ -58,14 +58,10 @@ func (p *Process) Read() {
 	}
 	metrics.Read(samples)
 	*p = Process{samples: samples}
-	var usage unix.Rusage
-	if unix.Getrusage(unix.RUSAGE_SELF, &usage) == nil {
-		p.User, p.System = time.Duration(usage.Utime.Nano()), time.Duration(usage.Stime.Nano())
+	if user, system, err := platform.CPUTime(); err == nil {
+		p.User, p.System = user, system
 	}
-	var limit unix.Rlimit
-	if unix.Getrlimit(unix.RLIMIT_NOFILE, &limit) == nil {
-		p.MaxOpen = limit.Cur
-	}
+	p.MaxOpen = platform.OpenFileLimit()
 	p.stat()
 }
 

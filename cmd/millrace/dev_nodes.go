@@ -24,6 +24,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/base/platform"
 	"github.com/millrace-mq/millrace/internal/base/portfile"
 	"github.com/millrace-mq/millrace/internal/cluster"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -283,7 +284,9 @@ func (d *devCluster) stop(signals <-chan os.Signal) (err error) {
 		}
 	})
 	d.signal(syscall.SIGTERM)
-	d.signal(syscall.SIGCONT) // one may have been suspended to try a failover
+	for _, n := range running {
+		_ = platform.Resume(n.cmd.Process) // it may have been suspended to try a failover, or have exited
+	}
 	for _, n := range running {
 		select {
 		case <-n.done:

@@ -2,7 +2,11 @@
 
 package main
 
-import "syscall"
+import (
+	"syscall"
+
+	"github.com/millrace-mq/millrace/internal/base/platform"
+)
 
 // childAttributes gives a node its own process group, so that Ctrl-C reaches it once, through its parent.
-func childAttributes() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setpgid: true} }
+func childAttributes() *syscall.SysProcAttr { return platform.NewProcessGroup() }

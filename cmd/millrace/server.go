@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/datadir"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/internal/base/platform"
 )
 
 var serverCommand = cli.Command{
@@ -36,6 +37,9 @@ var serverCommand = cli.Command{
 		portFile := fs.String("port-file", "", "write the addresses as JSON to `FILE` once ready")
 		load := configFlags(fs, checkForServing)
 		return func(ctx context.Context, c *cli.Call) error {
+			if err := platform.RequireUnix("running a broker"); err != nil {
+				return err
+			}
 			cfg, err := load(c)
 			if err != nil {
 				return err
@@ -68,6 +72,9 @@ var devCommand = cli.Command{
 		portFile := fs.String("port-file", "", "write the addresses as JSON to `FILE` once ready")
 		load := configFlags(fs, checkForServing)
 		return func(ctx context.Context, c *cli.Call) error {
+			if err := platform.RequireUnix("running a broker"); err != nil {
+				return err
+			}
 			cfg, err := load(c)
 			if err != nil {
 				return err

@@ -17,6 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/datadir"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/internal/base/platform"
 	"github.com/millrace-mq/millrace/internal/cluster"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/scram"
@@ -159,7 +160,7 @@ func secretFrom(c *cli.Call, name string) (string, error) {
 		return "", err
 	}
 	line, err := firstLine(f)
-	if info, statErr := f.Stat(); statErr == nil && info.Mode().Perm()&0o077 != 0 {
+	if info, statErr := f.Stat(); statErr == nil && platform.OthersHaveAccess(info.Mode()) {
 		c.Notice("others can read %s (mode %v): chmod 600 %s", name, info.Mode().Perm()&fs.ModePerm, name)
 	}
 	return line, errors.Join(err, f.Close())

@@ -10,7 +10,7 @@ import (
 // expandHome expands a leading ~, which shells leave alone in --flag=~/file. A file that exists under the literal
 // name is used as it is. Variables are left to the shell, so a $ in the name stays literal.
 func (c *Call) expandHome(path string) string {
-	home := c.Getenv("HOME", "")
+	home := c.Getenv("HOME", c.Getenv("USERPROFILE", ""))
 	if home == "" || path != "~" && !strings.HasPrefix(path, "~/") {
 		return path
 	}

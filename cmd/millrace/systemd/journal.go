@@ -5,7 +5,8 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"syscall"
+
+	"github.com/millrace-mq/millrace/internal/base/platform"
 )
 
 // ToJournal tells whether journald reads what is written to a file: JOURNAL_STREAM names its device and inode
@@ -19,8 +20,8 @@ func ToJournal(getenv func(name, otherwise string) string, file *os.File) bool {
 	if err != nil {
 		return false
 	}
-	stat, ok := info.Sys().(*syscall.Stat_t)
-	return ok && text == fmt.Sprintf("%d:%d", stat.Dev, stat.Ino)
+	inode, ok := platform.InodeOf(info)
+	return ok && text == fmt.Sprintf("%d:%d", inode.Device, inode.Number)
 }
 
 // Priorities returns a writer for a slog handler that prefixes each line with its journald priority (sd-daemon(3)),

@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"strings"
 
-	"golang.org/x/sys/unix"
+	"github.com/millrace-mq/millrace/internal/base/platform"
 )
 
 // firstDescriptor is the number of the first socket that is passed (SD_LISTEN_FDS_START).
@@ -65,12 +65,11 @@ func listenersFrom(getenv func(name, otherwise string) string, pid, first int) (
 
 // listener makes a listener of a descriptor, which it takes over.
 func listener(fd int, name string) (net.Listener, error) {
-	unix.CloseOnExec(fd)
-	kind, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_TYPE)
+	stream, err := platform.AdoptSocket(fd)
 	if err != nil {
 		return nil, fmt.Errorf("not a socket: %w", err)
 	}
-	if kind != unix.SOCK_STREAM {
+	if !stream {
 		return nil, errors.New("not a stream socket; use ListenStream=")
 	}
 	file := os.NewFile(uintptr(fd), name)

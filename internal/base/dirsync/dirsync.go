@@ -4,6 +4,7 @@ package dirsync
 import (
 	"errors"
 	"os"
+	"runtime"
 	"syscall"
 )
 
@@ -12,6 +13,9 @@ import (
 //
 // Errors: every other error of fsync.
 func Sync(dir *os.File) error {
+	if runtime.GOOS == "windows" { // FlushFileBuffers needs write access, and os.Open does not ask for it
+		return nil
+	}
 	err := dir.Sync()
 	if errors.Is(err, syscall.EINVAL) || errors.Is(err, errors.ErrUnsupported) {
 		return nil

@@ -21,6 +21,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/base/dirsync"
+	"github.com/millrace-mq/millrace/internal/base/platform"
 	"github.com/millrace-mq/millrace/internal/base/textfile"
 )
 
@@ -73,7 +74,7 @@ func ValidName(name string) error {
 func Path(getenv func(name, otherwise string) string) string {
 	dir := getenv("XDG_CONFIG_HOME", "")
 	if !filepath.IsAbs(dir) {
-		home := getenv("HOME", "")
+		home := getenv("HOME", getenv("USERPROFILE", "")) // Windows sets only the second
 		if !filepath.IsAbs(home) {
 			return ""
 		}
@@ -101,7 +102,7 @@ func Read(path string) (*Book, error) {
 	if err != nil {
 		return nil, err
 	}
-	if mode := info.Mode().Perm(); mode&0o077 != 0 {
+	if mode := info.Mode().Perm(); platform.OthersHaveAccess(mode) {
 		return nil, fmt.Errorf("%s has mode %04o: %w; chmod 600 %s", path, mode, ErrExposed, path)
 	}
 	text, err := io.ReadAll(io.LimitReader(f, MaxSize+1))

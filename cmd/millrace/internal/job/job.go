@@ -19,6 +19,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/base/platform"
 	"github.com/millrace-mq/millrace/internal/base/safetext"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -50,6 +51,9 @@ type Runner struct {
 // NewRunner returns a runner that must be closed. The commands write to stdout and c.Stderr. Closing abort, which may
 // be nil, shortens the time between SIGTERM and SIGKILL.
 func NewRunner(c *cli.Call, line string, stdout io.Writer, abort <-chan struct{}) (*Runner, error) {
+	if err := platform.RequireUnix("--exec"); err != nil {
+		return nil, err
+	}
 	w, err := startWatchdog()
 	if err != nil {
 		return nil, err
@@ -188,7 +192,7 @@ func signalSessions(sessions []int, signal syscall.Signal) bool {
 	live := liveGroups(sessions)
 	for _, groups := range live {
 		for _, group := range groups {
-			_ = syscall.Kill(-group, signal) // it has just ended, or belongs to another user
+			_ = platform.SignalGroup(group, signal) // it has just ended, or belongs to another user
 		}
 	}
 	return len(live) > 0

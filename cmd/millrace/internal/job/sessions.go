@@ -7,9 +7,8 @@ import (
 	"runtime"
 	"slices"
 	"strconv"
-	"syscall"
 
-	"golang.org/x/sys/unix"
+	"github.com/millrace-mq/millrace/internal/base/platform"
 )
 
 // liveGroups returns the process groups of those sessions that have a process. Without Linux's /proc it finds only the
@@ -19,7 +18,7 @@ func liveGroups(sessions []int) map[int][]int {
 	entries, err := os.ReadDir("/proc")
 	if runtime.GOOS != "linux" || err != nil || len(entries) == 0 {
 		for _, id := range sessions {
-			if syscall.Kill(-id, 0) == nil {
+			if platform.SignalGroup(id, 0) == nil {
 				live[id] = []int{id}
 			}
 		}
@@ -30,11 +29,11 @@ func liveGroups(sessions []int) map[int][]int {
 		if err != nil {
 			continue
 		}
-		session, err := unix.Getsid(pid)
+		session, err := platform.SessionOf(pid)
 		if err != nil || !slices.Contains(sessions, session) || zombie(pid) {
 			continue
 		}
-		if group, err := unix.Getpgid(pid); err == nil && !slices.Contains(live[session], group) {
+		if group, err := platform.GroupOf(pid); err == nil && !slices.Contains(live[session], group) {
 			live[session] = append(live[session], group)
 		}
 	}

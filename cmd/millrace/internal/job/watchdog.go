@@ -6,7 +6,8 @@ import (
 	"os"
 	"os/exec"
 	"strconv"
-	"syscall"
+
+	"github.com/millrace-mq/millrace/internal/base/platform"
 )
 
 // watchdogScript reads session IDs until its input closes, which happens when the worker exits in any way. It then
@@ -40,7 +41,7 @@ func startWatchdog() (*watchdog, error) {
 		return nil, err
 	}
 	shell := exec.Command("sh", "-c", watchdogScript, "millrace-watchdog", fmt.Sprint(shortGrace.Seconds()))
-	shell.Stdin, shell.SysProcAttr = output, &syscall.SysProcAttr{Setsid: true}
+	shell.Stdin, shell.SysProcAttr = output, platform.NewSession()
 	if err := errors.Join(shell.Start(), output.Close()); err != nil {
 		return nil, errors.Join(err, input.Close())
 	}
@@ -51,7 +52,7 @@ func startWatchdog() (*watchdog, error) {
 // watchdog's input open until then, so the worker can die at any moment.
 func (w *watchdog) command(line string) *exec.Cmd {
 	cmd := exec.Command("sh", "-c", "echo add $$ >&3; exec 3>&-; "+line)
-	cmd.ExtraFiles, cmd.SysProcAttr = []*os.File{w.input}, &syscall.SysProcAttr{Setsid: true}
+	cmd.ExtraFiles, cmd.SysProcAttr = []*os.File{w.input}, platform.NewSession()
 	return cmd
 }
 

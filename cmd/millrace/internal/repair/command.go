@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/internal/base/platform"
 	"github.com/millrace-mq/millrace/internal/format/nodefile"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -82,8 +83,8 @@ func checkDataDir(dir string) error {
 	if err != nil {
 		return err
 	}
-	if st, ok := info.Sys().(*syscall.Stat_t); ok && st.Uid != 0 && os.Geteuid() == 0 {
-		return fmt.Errorf("%s belongs to user %d, who could not read files made by root; run repair as that user: sudo -u '#%[2]d' millrace repair %[1]s", dir, st.Uid)
+	if inode, ok := platform.InodeOf(info); ok && inode.Owner != 0 && os.Geteuid() == 0 {
+		return fmt.Errorf("%s belongs to user %d, who could not read files made by root; run repair as that user: sudo -u '#%[2]d' millrace repair %[1]s", dir, inode.Owner)
 	}
 	return nil
 }
