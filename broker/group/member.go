@@ -65,6 +65,9 @@ func (g *Group) Join(now int64, j Join) ([]Event, error) {
 	case m.connection != j.Connection:
 		g.end(m, &protocol.Error{Code: protocol.Exists, Detail: fmt.Sprintf("member %d of group %q joined on another connection", m.id, g.name)})
 	}
+	if m.restored && !j.Patient {
+		g.hurry(m, now)
+	}
 	m.connected, m.restored = false, false
 	m.client, m.patient, m.session = j.Client, j.Patient, j.Session
 	g.subscribe(m, topics, now)
@@ -75,6 +78,16 @@ func (g *Group) Join(now int64, j Join) ([]Event, error) {
 	g.push(m)
 	g.compare(now, m, j.Held, true)
 	return g.take(), nil
+}
+
+// hurry gives a restored member, which turns out not to be patient, the usual time to release what is revoked.
+func (g *Group) hurry(m *member, now int64) {
+	g.each(func(p *partition) {
+		if p.owner == m && p.state == revoking {
+			p.deadline = min(p.deadline, now+g.c.Handoff)
+			g.arm(p.deadline)
+		}
+	})
 }
 
 // admit checks a Join and returns its topics in order.

@@ -97,7 +97,7 @@ func (g *Group) settle(p *partition, now int64) {
 			return
 		}
 		wait := g.c.Handoff
-		if p.owner.patient {
+		if p.owner.patient || p.owner.restored && p.owner.instance != "" { // its record does not say whether it is patient
 			wait = g.c.Patient
 		}
 		g.become(p, revoking)
