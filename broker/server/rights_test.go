@@ -278,6 +278,19 @@ func TestWhatWasBegunEndsWithItsRight(t *testing.T) {
 	})
 }
 
+func TestGroupMemberThatReturnsNeedsNoRightToCreateAMissingTopic(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		s := startSecured(t)
+		s.user("app", 0, on(access.ResourceTopic, "t", protocol.RightRead), on(access.ResourceGroup, "g", protocol.RightRead))
+		p := s.as("app")
+		h, _ := p.call(protocol.OpGroupJoin, 0, 0, "g", &protocol.GroupJoin{Member: 7, Topics: []string{"t"}})
+		require.Equal(t, protocol.Denied, h.Status())
+		p.must(p.call(protocol.OpGroupJoin, 0, 0, "g", &protocol.GroupJoin{Flags: protocol.GroupReturns, Member: 7, Topics: []string{"t"}}))
+		h, _ = s.as("root").call(protocol.OpTopicDescribe, 0, 0, "t", nil)
+		require.Equal(t, protocol.UnknownTopic, h.Status())
+	})
+}
+
 func TestMembershipsEndWithTheRightToTheGroup(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := startSecured(t)

@@ -142,7 +142,7 @@ func describesKey(g *Gate, r *Request) error {
 }
 
 // joinsTopics asks for the right to read of every topic that a member wants, and to create those that
-// are not there: joining makes them.
+// are not there: joining makes them, unless the member returns.
 func joinsTopics(g *Gate, r *Request) error {
 	var m protocol.GroupJoin
 	if err := m.Decode(r.Args); err != nil {
@@ -152,7 +152,7 @@ func joinsTopics(g *Gate, r *Request) error {
 		if err := g.needs(r, protocol.RightRead, access.ResourceTopic, topic); err != nil {
 			return err
 		}
-		if g.site.Exists(topic) {
+		if m.Flags&protocol.GroupReturns != 0 || g.site.Exists(topic) {
 			continue
 		}
 		if err := g.needs(r, protocol.RightCreate, access.ResourceTopic, topic); err != nil {
