@@ -20,6 +20,18 @@ func apis() []api {
 		serve(4, 12, (*conn).fetch),
 		serve(1, 6, (*conn).listOffsets),
 		serve(0, 1, (*conn).describeCluster),
+
+		// ConsumerGroupHeartbeat (KIP-848) is left out, so that its clients fall back to these or say that it is missing.
+		serve(0, 4, (*conn).findCoordinator),
+		serve(0, 9, (*conn).joinGroup),
+		serve(0, 5, (*conn).syncGroup),
+		serve(0, 4, (*conn).heartbeat),
+		serve(0, 5, (*conn).leaveGroup),
+		serve(1, 8, (*conn).offsetCommit),
+		serve(1, 8, (*conn).offsetFetch),
+		serve(0, 4, (*conn).listGroups),
+		serve(0, 5, (*conn).describeGroups),
+		serve(0, 2, (*conn).deleteGroups),
 	}
 }
 

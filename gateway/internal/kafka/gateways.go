@@ -83,13 +83,18 @@ func (g *gateways) watch(ctx context.Context, running *sync.WaitGroup) {
 		}
 		running.Go(func() {
 			for ctx.Err() == nil {
-				err := g.probe(ctx, other.addr)
-				if down := err != nil; other.down.Swap(down) != down && ctx.Err() == nil {
-					g.log.Info("another gateway changed its state", "gateway", other.addr, "up", !down, "error", err)
-				}
+				g.check(ctx, other)
 				_ = sleep.For(ctx, probeInterval) // the loop checks ctx
 			}
 		})
+	}
+}
+
+// check notes whether another gateway is up.
+func (g *gateways) check(ctx context.Context, other *gateway) {
+	err := g.probe(ctx, other.addr)
+	if down := err != nil; ctx.Err() == nil && other.down.Swap(down) != down {
+		g.log.Info("another gateway changed its state", "gateway", other.addr, "up", !down, "error", err)
 	}
 }
 

@@ -50,6 +50,7 @@ type Server struct {
 	log      *slog.Logger
 	apis     map[int16]api
 	gateways *gateways
+	members  members
 	memory   budget
 	counters counters
 	failures native.Table[applicant, failures]

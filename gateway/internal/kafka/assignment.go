@@ -1,0 +1,173 @@
+package kafka
+
+import (
+	"cmp"
+	"encoding/binary"
+	"maps"
+	"slices"
+
+	"github.com/cespare/xxhash/v2"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// grants are partitions with their owner epochs.
+type grants map[partitionName]uint32
+
+// noEpoch marks a partition that a client reads under an unknown epoch. No owner has it.
+const noEpoch = 0
+
+func (g grants) sorted() []partitionName {
+	return slices.SortedFunc(maps.Keys(g), func(a, b partitionName) int {
+		return cmp.Or(cmp.Compare(a.topic, b.topic), cmp.Compare(a.partition, b.partition))
+	})
+}
+
+// generation is Kafka's generation of a member with these grants. Because it is a checksum, a gateway that has never seen
+// the member can tell whether the client's assignment is the coordinator's.
+func (g grants) generation() int32 {
+	var b []byte
+	for _, p := range g.sorted() {
+		b = binary.BigEndian.AppendUint64(append(b, p.topic...), uint64(p.partition)<<32|uint64(g[p]))
+	}
+	return int32(xxhash.Sum64(b)>>33) | 1
+}
+
+// list returns as many of the grants as one native request takes, and deletes the others.
+func (g grants) list() (list []protocol.GroupHeld) {
+	for i, p := range g.sorted() {
+		another := len(list) == 0 || list[len(list)-1].Topic != p.topic
+		if i >= protocol.MaxGroupHeld || another && len(list) == protocol.MaxGroupTopics {
+			delete(g, p)
+			continue
+		}
+		if another {
+			list = append(list, protocol.GroupHeld{Topic: p.topic})
+		}
+		last := &list[len(list)-1]
+		last.Items = append(last.Items, protocol.GroupPartition{Partition: uint32(p.partition), Epoch: g[p]})
+	}
+	return list
+}
+
+// encode returns the grants as an assignment of Kafka's consumer protocol.
+func (g grants) encode() []byte {
+	a := kmsg.ConsumerMemberAssignment{UserData: []byte{}} // KafkaJS cannot read null here
+	for _, p := range g.sorted() {
+		if len(a.Topics) == 0 || a.Topics[len(a.Topics)-1].Topic != p.topic {
+			a.Topics = append(a.Topics, kmsg.ConsumerMemberAssignmentTopic{Topic: p.topic})
+		}
+		last := &a.Topics[len(a.Topics)-1]
+		last.Partitions = append(last.Partitions, p.partition)
+	}
+	return a.AppendTo(nil)
+}
+
+// topics returns the sorted names of the grants' topics.
+func (g grants) topics() (names []string) {
+	for _, p := range g.sorted() {
+		names = append(names, p.topic)
+	}
+	return slices.Compact(names)
+}
+
+// assignment relates what the coordinator has granted to a member to what its Kafka client reads. The coordinator changes
+// grants at any time, and the client learns of it only by joining again. It does no I/O.
+type assignment struct {
+	owned   grants                 // granted, and neither lost nor released
+	revoked map[partitionName]bool // those of owned that the coordinator wants back
+	reading grants                 // what the client may be reading, under the epochs at which it began
+
+	share      grants // what the last JoinGroup gave to the client; nil = it must join
+	generation int32  // of the client
+}
+
+func newAssignment() assignment {
+	return assignment{owned: grants{}, revoked: map[partitionName]bool{}, reading: grants{}}
+}
+
+// apply follows a push of the coordinator.
+func (a *assignment) apply(push *protocol.GroupPush) {
+	each := func(list []protocol.GroupHeld, do func(partitionName)) {
+		for _, t := range list {
+			for _, it := range t.Items {
+				if p := (partitionName{t.Topic, int32(it.Partition)}); a.owned[p] == it.Epoch {
+					do(p)
+				}
+			}
+		}
+	}
+	each(push.Lost, func(p partitionName) {
+		if _, ok := a.reading[p]; ok {
+			a.reading[p] = noEpoch // a topic that is created again may repeat the epoch
+		}
+		a.forget(p)
+	})
+	each(push.Revoke, func(p partitionName) { a.revoked[p] = true })
+	for _, t := range push.Assign {
+		for _, it := range t.Items {
+			if p := (partitionName{t.Topic, int32(it.Partition)}); a.owned[p] != it.Epoch {
+				a.owned[p] = it.Epoch
+				delete(a.revoked, p)
+			}
+		}
+	}
+}
+
+func (a *assignment) forget(p partitionName) {
+	delete(a.owned, p)
+	delete(a.revoked, p)
+}
+
+// claim returns the grants to name in GROUP_JOIN. The coordinator repeats those that do not fit.
+func (a *assignment) claim() []protocol.GroupHeld {
+	list := a.owned.list()
+	maps.DeleteFunc(a.revoked, func(p partitionName, _ bool) bool { return a.owned[p] == noEpoch })
+	return list
+}
+
+// release forgets revoked partitions that the client does not read, and returns them for GROUP_RELEASED.
+func (a *assignment) release() []protocol.GroupHeld {
+	free := grants{}
+	for p := range a.revoked {
+		if _, ok := a.reading[p]; !ok {
+			free[p] = a.owned[p]
+		}
+	}
+	list := free.list()
+	for p := range free {
+		a.forget(p)
+	}
+	return list
+}
+
+// report notes the partitions that a joining client goes on reading. An eager client has none.
+func (a *assignment) report(kept []kmsg.ConsumerMemberMetadataOwnedPartition) {
+	reading := grants{}
+	for _, t := range kept {
+		for _, n := range t.Partitions {
+			p := partitionName{t.Topic, n}
+			reading[p] = a.reading[p]
+		}
+	}
+	a.reading, a.share = reading, nil
+}
+
+// offer decides the share of a joining client. A partition that it reads under another epoch is left out, so that it stops,
+// joins again, and starts from the committed offset.
+func (a *assignment) offer(topics []string) {
+	a.share = grants{}
+	for p, epoch := range a.owned {
+		began, reads := a.reading[p]
+		if !a.revoked[p] && (!reads || began == epoch) && slices.Contains(topics, p.topic) {
+			a.share[p], a.reading[p] = epoch, epoch
+		}
+	}
+	a.generation = a.share.generation()
+}
+
+// settled reports whether the client reads exactly what the member is to own.
+func (a *assignment) settled() bool {
+	return a.share != nil && len(a.revoked) == 0 && maps.Equal(a.reading, a.owned) && maps.Equal(a.share, a.owned)
+}

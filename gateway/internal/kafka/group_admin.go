@@ -1,0 +1,146 @@
+package kafka
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// describeGroup returns all pages of a group's description.
+func (b *broker) describeGroup(ctx context.Context, group string) (*protocol.GroupInfo, error) {
+	if err := checkGroup(group); err != nil {
+		return nil, err
+	}
+	var info protocol.GroupInfo
+	for next := (protocol.GroupDescribe{}); ; {
+		var page protocol.GroupInfo
+		if err := b.ask(ctx, protocol.OpGroupDescribe, 0, group, &next, &page); err != nil {
+			return nil, err
+		}
+		info.Summary, info.Members, info.Partitions = page.Summary, append(info.Members, page.Members...), append(info.Partitions, page.Partitions...)
+		switch members, partitions := len(page.Members), len(page.Partitions); {
+		case !page.More || members+partitions == 0:
+			return &info, nil
+		case partitions > 0:
+			last := page.Partitions[partitions-1]
+			next = protocol.GroupDescribe{Member: protocol.NoStop, Topic: last.Topic, Partition: last.Partition + 1}
+		default:
+			next.Member = page.Members[members-1].Member
+		}
+	}
+}
+
+// glance returns a group's summary and its first member after the given one, without the cost of its lags.
+func (b *broker) glance(ctx context.Context, group string, after memberID) (info protocol.GroupInfo, err error) {
+	request := protocol.GroupDescribe{Member: uint64(after), Limit: 1, Topic: "\x7f"} // every topic sorts before this
+	err = b.ask(ctx, protocol.OpGroupDescribe, 0, group, &request, &info)
+	return info, err
+}
+
+// checkEmpty returns otherwise if the group has members.
+func (b *broker) checkEmpty(ctx context.Context, group string, otherwise error) error {
+	info, err := b.glance(ctx, group, 0)
+	if err == nil && info.Summary.Members > 0 {
+		return otherwise
+	}
+	return err
+}
+
+func groupState(s protocol.GroupSummary) string {
+	switch s.Phase {
+	case protocol.GroupEmpty:
+		return "Empty"
+	case protocol.GroupStable:
+		return "Stable"
+	}
+	return "PreparingRebalance"
+}
+
+// listGroups lists the groups for which FindCoordinator names this gateway, because clients join the lists of all gateways.
+func (c *conn) listGroups(ctx context.Context, q *kmsg.ListGroupsRequest, r *kmsg.ListGroupsResponse) error {
+	up, self := c.nodes()
+	for after := ""; ; {
+		var page protocol.GroupListReply
+		if err := c.broker.ask(ctx, protocol.OpGroupList, 0, "", &protocol.TopicList{After: after}, &page); err != nil {
+			if r.Groups = nil; transient(err) {
+				r.ErrorCode = kerr.CoordinatorNotAvailable.Code
+			} else if !errors.Is(err, protocol.Denied) { // Kafka lists nothing for such a user
+				r.ErrorCode = groupCode(err)
+			}
+			return nil
+		}
+		for _, g := range page.Items {
+			state := groupState(g)
+			wanted := len(q.StatesFilter) == 0 || slices.ContainsFunc(q.StatesFilter, func(s string) bool { return strings.EqualFold(s, state) })
+			if after = g.Name; wanted && up.choose(g.Name, 0) == self {
+				r.Groups = append(r.Groups, kmsg.ListGroupsResponseGroup{Group: g.Name, ProtocolType: consumerProtocol, GroupState: state})
+			}
+		}
+		if !page.More || len(page.Items) == 0 {
+			return nil
+		}
+	}
+}
+
+func (c *conn) describeGroups(ctx context.Context, q *kmsg.DescribeGroupsRequest, r *kmsg.DescribeGroupsResponse) error {
+	for _, name := range slices.Compact(slices.Sorted(slices.Values(q.Groups))) { // repeating a name must not multiply the response
+		out := kmsg.NewDescribeGroupsResponseGroup()
+		info, err := c.broker.describeGroup(ctx, name)
+		switch out.Group, out.ErrorCode = name, groupCode(err); {
+		case err != nil:
+		case len(info.Members)+len(info.Partitions) == 0:
+			out.State = "Dead"
+		default:
+			out.State, out.ProtocolType = groupState(info.Summary), consumerProtocol
+			for _, k := range info.Members {
+				out.Protocol, out.Members = assignor, append(out.Members, describeMember(k, ownedBy(info, k.Member)))
+			}
+		}
+		r.Groups = append(r.Groups, out)
+	}
+	return nil
+}
+
+func describeMember(k protocol.GroupMember, owned grants) kmsg.DescribeGroupsResponseGroupMember {
+	meta := kmsg.ConsumerMemberMetadata{Topics: owned.topics(), UserData: []byte{}}
+	out := kmsg.DescribeGroupsResponseGroupMember{MemberID: memberID(k.Member).String(), ClientID: k.Client,
+		ProtocolMetadata: meta.AppendTo(nil), MemberAssignment: owned.encode()}
+	if k.Instance != "" && k.Instance != out.MemberID {
+		out.InstanceID = &k.Instance
+	}
+	return out
+}
+
+func (c *conn) deleteGroups(ctx context.Context, q *kmsg.DeleteGroupsRequest, r *kmsg.DeleteGroupsResponse) error {
+	for _, name := range q.Groups {
+		r.Groups = append(r.Groups, kmsg.DeleteGroupsResponseGroup{Group: name, ErrorCode: groupCode(c.broker.deleteGroup(ctx, name))})
+	}
+	return nil
+}
+
+func (b *broker) deleteGroup(ctx context.Context, group string) error {
+	err := checkGroup(group)
+	for err == nil {
+		var deleted protocol.GroupDeleted
+		err = b.ask(ctx, protocol.OpGroupDelete, 0, group, nil, &deleted)
+		if err == nil && deleted.Partitions == 0 {
+			return kerr.GroupIDNotFound
+		}
+		refused, ok := errors.AsType[*protocol.Error](err)
+		if !ok || refused.Code != protocol.Exists {
+			break
+		}
+		if refused.Actual > 0 { // the number of members
+			return kerr.NonEmptyGroup
+		}
+		err = sleep.For(ctx, rejoinPause) // the partitions of the last member are still being released
+	}
+	return err
+}

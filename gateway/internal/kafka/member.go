@@ -1,0 +1,413 @@
+package kafka
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+
+	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// rejoinPause separates the attempts to reach a group's coordinator.
+const rejoinPause = 250 * time.Millisecond
+
+// memberID is the number of a native member. Kafka's member ID is its text, so any gateway can find the member.
+type memberID uint64
+
+const memberPrefix = "kafka-"
+
+func (id memberID) String() string { return fmt.Sprintf("%s%016x", memberPrefix, uint64(id)) }
+
+func parseMemberID(text string) (memberID, error) {
+	n, err := strconv.ParseUint(strings.TrimPrefix(text, memberPrefix), 16, 64)
+	if err != nil || n == 0 || n == protocol.NoStop || memberID(n).String() != text {
+		return 0, kerr.UnknownMemberID
+	}
+	return memberID(n), nil
+}
+
+// memberKey includes the user, because a member acts on the broker connection of the client that joined.
+type memberKey struct {
+	user, group string
+	id          memberID
+}
+
+// members holds the members whose clients use this gateway, at most Config.MaxConnections. They outlive their clients'
+// connections. The zero value is empty.
+type members struct {
+	mu    sync.Mutex
+	byKey map[memberKey]*member
+}
+
+func (t *members) find(key memberKey) *member {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.byKey[key]
+}
+
+// addMember starts m and returns it, or returns the member that already has its key.
+func (s *Server) addMember(m *member) (*member, error) {
+	t := &s.members
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if other := t.byKey[m.key]; other != nil {
+		return other, nil
+	}
+	if len(t.byKey) >= s.config.MaxConnections {
+		return nil, refuse(kerr.GroupMaxSizeReached, "the gateway has %d members of groups, its limit", len(t.byKey))
+	}
+	if t.byKey == nil {
+		t.byKey = map[memberKey]*member{}
+	}
+	t.byKey[m.key] = m
+	s.running.Go(m.run)
+	return m, nil
+}
+
+// subscription is what a client asks for when it joins.
+type subscription struct {
+	client   string
+	topics   []string // sorted
+	session  time.Duration
+	protocol string // the name of its first assignor
+}
+
+// member is a Kafka consumer as a member of a native group (decision 125).
+type member struct {
+	// immutable
+	server   *Server
+	key      memberKey
+	instance string        // the client's group.instance.id, or else the member ID
+	wake     chan struct{} // capacity 1: run has something to do
+	pushed   chan struct{} // capacity 1: for a JoinGroup that waits
+	turn     chan struct{} // capacity 1: full while a goroutine talks to the coordinator
+
+	// guarded by turn
+	broker   *broker // held; nil until a request brings one
+	unfollow func()  // stops the pushes of the last GROUP_JOIN; nil = none on this broker
+	restarts bool    // it is a new process of a static member, and has not joined yet
+
+	// The pushes take mu under the lock of the broker connection, so no call of that connection is made under mu.
+	mu sync.Mutex
+	subscription
+	assignment
+	joined   bool      // the coordinator has the member with this subscription, on this broker connection
+	sequence uint64    // of the last push
+	heard    time.Time // from the client
+	gone     error     // why it has ended
+}
+
+// newMember returns a member for addMember. Every member has an instance name, because the coordinator then keeps its
+// partitions for its whole session when a gateway or a node fails.
+func (s *Server) newMember(key memberKey, instance string, sub subscription) *member {
+	return &member{server: s, key: key, instance: instance, subscription: sub, assignment: newAssignment(), heard: time.Now(),
+		wake: make(chan struct{}, 1), pushed: make(chan struct{}, 1), turn: make(chan struct{}, 1)}
+}
+
+func notify(c chan struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}
+
+// locked calls f under mu.
+func (m *member) locked(f func()) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	f()
+}
+
+// inTurn calls f with the turn.
+func (m *member) inTurn(ctx context.Context, f func() error) error {
+	select {
+	case m.turn <- struct{}{}:
+		defer func() { <-m.turn }()
+		return f()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// end takes the member out of the table; mu is held. The client's next request finds out from the coordinator where it
+// stands.
+func (m *member) end(why error) {
+	if m.gone != nil {
+		return
+	}
+	m.gone = why
+	t := &m.server.members
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	delete(t.byKey, m.key)
+	notify(m.wake)
+}
+
+// run does what cannot wait for the client's next request, and ends the member after its session.
+func (m *member) run() {
+	life := m.server.ctx
+	defer func() {
+		m.turn <- struct{}{}
+		m.locked(func() { m.end(kerr.NotCoordinator) })
+		m.disconnect()
+		<-m.turn
+	}()
+	for life.Err() == nil {
+		var left time.Duration
+		var gone error
+		var retired <-chan struct{}
+		if m.locked(func() { left, gone = m.session-time.Since(m.heard), m.gone }); gone != nil {
+			return
+		}
+		ctx, cancel := context.WithTimeout(life, requestTimeout)
+		err := m.inTurn(ctx, func() error {
+			if left <= 0 {
+				return m.leave(ctx)
+			}
+			err := m.reconcile(ctx, nil)
+			if m.broker != nil {
+				retired = m.broker.Retired()
+			}
+			return err
+		})
+		if cancel(); err != nil && retired != nil {
+			left = min(left, rejoinPause)
+		}
+		select {
+		case <-m.wake:
+		case <-retired:
+		case <-time.After(left):
+		case <-life.Done():
+		}
+	}
+}
+
+// do calls f with the turn once the coordinator has the member, through b if the member has no broker connection. It
+// repeats both during a failover, for at most half a session.
+func (m *member) do(ctx context.Context, b *broker, f func(context.Context) error) error {
+	var session time.Duration
+	m.locked(func() { m.heard, session = time.Now(), m.session })
+	ctx, cancel := context.WithTimeout(ctx, session/2)
+	defer cancel()
+	for {
+		err := m.inTurn(ctx, func() error {
+			if err := m.reconcile(ctx, b); err != nil {
+				return err
+			}
+			return f(ctx)
+		})
+		if !transient(err) || isRetired(b) || sleep.For(ctx, rejoinPause) != nil {
+			return err
+		}
+	}
+}
+
+func isRetired(b *broker) bool {
+	select {
+	case <-b.Retired():
+		return true
+	default:
+		return false
+	}
+}
+
+// disconnect gives up the broker connection; the turn is held. The coordinator keeps the member for its session.
+func (m *member) disconnect() {
+	m.stopPushes()
+	if m.broker != nil {
+		m.broker.release()
+		m.broker = nil
+	}
+}
+
+func (m *member) stopPushes() {
+	if m.unfollow != nil {
+		m.unfollow()
+		m.unfollow = nil
+	}
+	m.locked(func() { m.joined = false })
+}
+
+// reconcile joins if necessary, and releases what the client has stopped reading; the turn is held. spare may be nil.
+func (m *member) reconcile(ctx context.Context, spare *broker) (err error) {
+	if m.broker != nil && isRetired(m.broker) {
+		m.disconnect()
+	}
+	var sub subscription
+	var joined bool
+	if m.locked(func() { sub, joined, err = m.subscription, m.joined, m.gone }); err != nil {
+		return err
+	}
+	if m.broker == nil {
+		if spare == nil || isRetired(spare) {
+			return errNoBroker
+		}
+		m.broker = spare.hold()
+		notify(m.wake)
+	}
+	if len(sub.topics) == 0 { // the coordinator takes no such member
+		return m.depart(ctx)
+	}
+	if !joined {
+		if err = m.join(ctx, sub); err != nil && !transient(err) {
+			m.locked(func() { m.end(err) })
+		}
+	}
+	for err == nil {
+		released := protocol.GroupReleased{Member: uint64(m.key.id)}
+		if m.locked(func() { released.Items = m.release() }); len(released.Items) == 0 {
+			break
+		}
+		err = m.tell(ctx, protocol.OpGroupReleased, &released)
+	}
+	return err
+}
+
+var errNoBroker = &protocol.Error{Code: protocol.ShuttingDown, Detail: "the member has no connection to the broker"}
+
+// tell sends a request of a joined member; the turn is held. After an error the member joins again, which settles whatever
+// the request was about.
+func (m *member) tell(ctx context.Context, op protocol.Opcode, request native.Message) error {
+	err := m.broker.ask(ctx, op, 0, m.key.group, request, nil)
+	if err != nil {
+		m.locked(func() { m.joined = false })
+	}
+	if errors.Is(err, protocol.Fenced) {
+		return &protocol.Error{Code: protocol.NotLeader, Detail: err.Error()}
+	}
+	return err
+}
+
+// join makes the member known to the coordinator; the turn is held. GroupReturns keeps the join from creating topics, and
+// from replacing another process of the instance. A restarted static member must do just that, so it first joins without
+// the flag, with the topics that exist.
+func (m *member) join(ctx context.Context, sub subscription) error {
+	err := m.follow(ctx, sub, protocol.GroupReturns)
+	if errors.Is(err, protocol.Exists) && m.restarts {
+		existing := sub
+		existing.topics = slices.DeleteFunc(slices.Clone(sub.topics), func(topic string) bool {
+			return m.broker.ask(ctx, protocol.OpTopicDescribe, protocol.DescribeIdentity, topic, nil, nil) != nil
+		})
+		if len(existing.topics) == 0 {
+			return &protocol.Error{Code: protocol.Timeout, Detail: "the session of the instance's previous process has not ended"}
+		}
+		if err = m.follow(ctx, existing, 0); err == nil && len(existing.topics) < len(sub.topics) {
+			err = m.follow(ctx, sub, protocol.GroupReturns)
+		}
+	}
+	if errors.Is(err, protocol.Exists) {
+		return refuse(kerr.FencedInstanceID, "%v", err)
+	}
+	m.restarts = m.restarts && err != nil
+	return err
+}
+
+// follow sends GROUP_JOIN and waits for the first push; the turn is held.
+func (m *member) follow(ctx context.Context, sub subscription, flags uint16) (err error) {
+	m.stopPushes()
+	request := protocol.GroupJoin{Flags: flags | protocol.GroupPatient, Member: uint64(m.key.id), Instance: m.instance,
+		SessionMillis: uint32(sub.session.Milliseconds()), Client: sub.client, Topics: sub.topics}
+	m.locked(func() { request.Held = m.claim() })
+	first, answered := make(chan error, 1), false
+	m.unfollow = m.broker.Follow(protocol.OpGroupJoin, 0, m.key.group, &request, func(payload []byte, err error) {
+		var push protocol.GroupPush
+		if err == nil {
+			if err = push.Decode(payload); err == nil && push.Sequence == 0 {
+				return
+			}
+		}
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		if err == nil {
+			m.sequence = push.Sequence
+			m.apply(&push)
+		}
+		switch {
+		case !answered:
+			m.joined, answered = err == nil && m.subscription.equal(sub), true
+			if first <- err; err != nil {
+				return
+			}
+		case transient(err):
+			m.joined = false
+		case err != nil: // it has expired, moved to another gateway, been replaced or lost its rights
+			m.end(refuse(kerr.NotCoordinator, "%v", err))
+		}
+		notify(m.wake)
+		notify(m.pushed)
+	})
+	select {
+	case err = <-first:
+		return err
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+func (s subscription) equal(o subscription) bool {
+	return s.session == o.session && slices.Equal(s.topics, o.topics)
+}
+
+// beat renews the member's session; the turn is held. The coordinator thus hears exactly what the gateway hears.
+func (m *member) beat(ctx context.Context) error {
+	if m.unfollow == nil {
+		return nil
+	}
+	request := protocol.GroupHeartbeat{Member: uint64(m.key.id)}
+	m.locked(func() { request.Sequence, m.heard = m.sequence, time.Now() })
+	return m.tell(ctx, protocol.OpGroupHeartbeat, &request)
+}
+
+// depart gives up the native membership, if there is one; the turn is held.
+func (m *member) depart(ctx context.Context) error {
+	if m.unfollow == nil {
+		return nil
+	}
+	m.stopPushes()
+	m.locked(func() { clear(m.owned); clear(m.revoked) })
+	return m.tell(ctx, protocol.OpGroupLeave, &protocol.GroupReleased{Member: uint64(m.key.id)})
+}
+
+// leave ends the member; the turn is held. If the coordinator does not hear of it, the session ends there by itself.
+func (m *member) leave(ctx context.Context) error {
+	m.locked(func() { m.end(kerr.UnknownMemberID) })
+	return m.depart(ctx)
+}
+
+// resume adds a member that joined through another gateway, or through this one before a restart. The client may commit
+// if its generation shows that it reads what the member owns. It must join again in any case.
+func (c *conn) resume(info *protocol.GroupInfo, known *protocol.GroupMember, generation int32) (*member, error) {
+	m := c.server.newMember(memberKey{c.user, info.Summary.Name, memberID(known.Member)}, known.Instance,
+		subscription{client: known.Client, session: time.Duration(known.SessionMillis) * time.Millisecond})
+	m.owned = ownedBy(info, known.Member)
+	if m.topics = m.owned.topics(); len(m.topics) == 0 && len(info.Partitions) > 0 {
+		m.topics = []string{info.Partitions[0].Topic} // any topic serves until the client joins or leaves
+	}
+	m.reading, m.generation = maps.Clone(m.owned), generation
+	if m.owned.generation() != generation {
+		for p := range m.reading {
+			m.reading[p] = noEpoch
+		}
+	}
+	return c.server.addMember(m)
+}
+
+func ownedBy(info *protocol.GroupInfo, member uint64) grants {
+	owned := grants{}
+	for _, p := range info.Partitions {
+		if p.Owner == member {
+			owned[partitionName{p.Topic, int32(p.Partition)}] = p.Epoch
+		}
+	}
+	return owned
+}
