@@ -16,7 +16,7 @@ func apis() []api {
 		serve(0, 2, (*conn).saslAuthenticate),
 		serve(0, 12, (*conn).metadata),
 		serve(0, 4, (*conn).initProducerID),
-		serve(0, 9, (*conn).produce), // librdkafka compresses only if version 0 is listed
+		pipeline(0, 9, (*conn).produce), // librdkafka compresses only if version 0 is listed
 		serve(4, 12, (*conn).fetch),
 		serve(1, 6, (*conn).listOffsets),
 		serve(0, 1, (*conn).describeCluster),

@@ -10,12 +10,15 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
+const clientName = "millrace-gateway kafka"
+
 // broker is a connection to the broker as the user of one client. The node forwards what it does not lead. It is safe
 // for concurrent use.
 type broker struct {
 	*native.Conn
 	transport *upstream.Conn // for the login
 	holders   atomic.Int32
+	leaders   leaders
 }
 
 // connect returns a connection that the caller releases.
@@ -26,11 +29,15 @@ func (s *Server) connect(ctx context.Context) (*broker, error) {
 	if err != nil {
 		return nil, fmt.Errorf("connecting to the broker: %w", err)
 	}
-	link, err := native.Connect(ctx, nc, "millrace-gateway kafka")
+	link, err := native.Connect(ctx, nc, clientName)
 	if err != nil {
 		return nil, fmt.Errorf("connecting to the broker: %w", err)
 	}
-	return (&broker{Conn: link, transport: nc}).hold(), nil
+	b := &broker{Conn: link, transport: nc, leaders: leaders{server: s, lock: make(chan struct{}, 1), links: map[uint64]*native.Conn{}}}
+	if !nc.NeedsAuth() {
+		b.route(upstream.Credentials{})
+	}
+	return b.hold(), nil
 }
 
 // hold keeps the connection open until release, even after its client has disconnected. A relayed SCRAM login cannot be

@@ -14,7 +14,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/millrace-mq/millrace/gateway/internal/upstream"
-	"github.com/millrace-mq/millrace/internal/api/native"
 )
 
 const (
@@ -42,7 +41,6 @@ type conn struct {
 	sasl     login
 	request  *exchange // the one whose handler runs
 	clientID string    // of that request
-	last     bool      // the connection ends after the current response
 
 	login, reading, writing deadline
 	held                    atomic.Int64 // bytes that its requests have reserved
@@ -51,8 +49,8 @@ type conn struct {
 	pipeline   chan *exchange // started requests, for the goroutine that finishes them; nil before the first
 	unanswered sync.WaitGroup // those requests
 
-	inbox   *native.Inbox
-	cursors map[partitionName]*cursor
+	producer producer
+	consumer *consumer // nil before the first Fetch
 }
 
 // exchange is a request, its response and the memory that they hold. It belongs to the goroutine that reads the
@@ -72,7 +70,7 @@ type exchange struct {
 }
 
 func (s *Server) serve(nc net.Conn) {
-	c := &conn{server: s, nc: nc, in: bufio.NewReader(nc), inbox: native.NewInbox()}
+	c := &conn{server: s, nc: nc, in: bufio.NewReader(nc)}
 	c.login.conn, c.reading.conn, c.writing.conn = c, c, c
 	c.ctx, c.end = context.WithCancelCause(s.ctx)
 	c.closing, c.stopReading = context.WithCancel(c.ctx)
@@ -84,8 +82,11 @@ func (s *Server) serve(nc net.Conn) {
 	_ = nc.Close() // everything was written, or the reason is known
 	c.login.stop()
 	c.reading.stop()
+	c.producer.close()
+	c.consumer.close()
 	c.unkeep(c.kept)
 	if c.broker != nil {
+		c.broker.leaders.close()
 		c.broker.release()
 	}
 	if err := context.Cause(c.ctx); !errors.Is(err, io.EOF) && !errors.Is(err, context.Canceled) && err != errIdle {
@@ -99,7 +100,7 @@ func (c *conn) run() (err error) {
 	if !c.server.open.Load() {
 		c.login.set(loginTimeout, errLoginTimeout)
 	}
-	for err == nil && c.closing.Err() == nil && !c.last {
+	for err == nil && c.closing.Err() == nil {
 		err = c.next()
 	}
 	if c.closing.Err() != nil {
@@ -132,6 +133,7 @@ func (c *conn) connect() (err error) {
 	if c.broker, err = c.server.connect(upstream.ForClient(c.ctx, c.nc.RemoteAddr().String())); err != nil {
 		return err
 	}
+	c.broker.leaders.client = c.nc.RemoteAddr().String()
 	retired := c.broker.Retired()
 	c.server.running.Go(func() {
 		select {

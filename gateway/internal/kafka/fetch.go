@@ -2,11 +2,9 @@ package kafka
 
 import (
 	"context"
-	"encoding/binary"
-	"hash/crc32"
+	"sync"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kbin"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -14,181 +12,303 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// readAhead is the credit of a connection in bytes, which the partitions of a Fetch share.
-const readAhead = 1 << 20
+const (
+	window   = 4 << 20   // bytes that a connection reads ahead, and that a response carries
+	minShare = 256 << 10 // the part of the window for a partition that is behind; also the highest effective MinBytes
+	maxShare = 2 << 20
 
-type partitionName struct {
-	topic     string
-	partition int32
+	maxCursors       = 4096             // partitions of a Fetch; the broker's default limit on subscriptions
+	cursorIdle       = 10 * time.Second // how long a cursor is kept without a Fetch that names it
+	startAge         = 30 * time.Second // how old the log start offset of a response may be
+	subscribeTimeout = 5 * time.Second  // how long a partition without a leader holds up a Fetch
+)
+
+// consumer is the reading state of a connection: a cursor for each partition, and the frames that arrived for them.
+type consumer struct {
+	memory readAhead
+	inbox  *native.Inbox
+	idle   *time.Timer
+
+	mu      sync.Mutex // held during a Fetch
+	cursors map[partitionName]*cursor
+	bySub   map[*native.Subscription]*cursor
+	fetches uint64
+	turn    int // the cursor of a Fetch that gets credit first
 }
 
-// cursor is a subscription that stays open while each Fetch continues where the last one ended.
-type cursor struct {
-	sub       *native.Subscription
-	next, end uint64
-	queue     []native.Delivery
-	err       error
+func (c *conn) newConsumer() *consumer {
+	k := &consumer{memory: readAhead{conn: c}, inbox: native.NewInbox(), cursors: map[partitionName]*cursor{}, bySub: map[*native.Subscription]*cursor{}}
+	k.inbox.Allocate = k.memory.allocate
+	k.idle = time.AfterFunc(cursorIdle, func() { // a client that has stopped fetching returns its memory
+		if k.mu.TryLock() {
+			defer k.mu.Unlock()
+			k.dropAll()
+		}
+	})
+	return k
+}
+
+// close ends the subscriptions. k may be nil.
+func (k *consumer) close() {
+	if k != nil {
+		k.mu.Lock()
+		defer k.mu.Unlock()
+		k.idle.Stop()
+		k.dropAll()
+		k.memory.close()
+	}
+}
+
+func (k *consumer) dropAll() {
+	k.fetches++
+	k.dropOmitted(true)
+	k.accept(k.inbox.Take())
+}
+
+// stop ends the subscription of a cursor, and discards what it has read ahead.
+func (k *consumer) stop(cur *cursor) {
+	delete(k.bySub, cur.sub)
+	cur.stop()
+}
+
+// accept passes deliveries to their cursors.
+func (k *consumer) accept(deliveries []native.Delivery) {
+	for _, d := range deliveries {
+		if cur := k.bySub[d.Sub]; cur != nil {
+			cur.accept(d)
+		} else {
+			d.Free()
+		}
+	}
 }
 
 func (c *conn) fetch(ctx context.Context, q *kmsg.FetchRequest, r *kmsg.FetchResponse) error {
-	count, old, bySub := 0, c.cursors, map[*native.Subscription]*cursor{}
-	for _, t := range q.Topics {
-		count += len(t.Partitions)
+	if q.SessionID != 0 { // the gateway never starts a session
+		r.ErrorCode = kerr.FetchSessionIDNotFound.Code
+		return nil
 	}
-	c.cursors = make(map[partitionName]*cursor, count)
+	if c.consumer == nil {
+		c.consumer = c.newConsumer()
+	}
+	k := c.consumer
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	defer k.idle.Reset(cursorIdle)
+	cursors, err := k.position(q)
+	if err != nil {
+		return err
+	}
+	if err := c.awaitRecords(ctx, q, cursors); err != nil {
+		return err
+	}
+	if err := c.fill(q, r, cursors); err != nil {
+		return err
+	}
+	if k.memory.endLoan() { // the request's reservation ends with its response
+		k.dropAll()
+	}
+	k.grant(cursors)
+	return nil
+}
+
+// position returns the cursors of a request in its order, each at the requested offset.
+func (k *consumer) position(q *kmsg.FetchRequest) (cursors []*cursor, err error) {
+	now := time.Now()
+	k.fetches++
 	for _, t := range q.Topics {
 		for _, p := range t.Partitions {
 			name := partitionName{t.Topic, p.Partition}
-			if c.cursors[name] != nil {
-				return refuse(kerr.InvalidRequest, "a Fetch names %v twice", name)
+			cur := k.cursors[name]
+			if cur == nil {
+				cur = &cursor{name: name}
+				k.cursors[name] = cur
 			}
-			cur := old[name]
-			if cur != nil && cur.err == nil && cur.next == uint64(p.FetchOffset) {
-				delete(old, name)
-			} else {
-				sub, reply, err := c.broker.Stream(ctx, t.Topic, uint32(p.Partition), c.inbox,
-					protocol.Subscribe{From: protocol.At(uint64(p.FetchOffset)), Credit: uint64(readAhead/count + 1)})
-				cur = &cursor{sub: sub, next: uint64(p.FetchOffset), end: reply.End, err: err}
+			if cur.request == k.fetches || len(cursors) == maxCursors {
+				return nil, refuse(kerr.InvalidRequest, "a Fetch names %v twice, or more than %d partitions", name, maxCursors)
 			}
-			c.cursors[name], bySub[cur.sub] = cur, cur
+			if cur.next != uint64(p.FetchOffset) || cur.reported {
+				k.stop(cur)
+				cur.next = uint64(p.FetchOffset)
+			}
+			cur.request, cur.used, cursors = k.fetches, now, append(cursors, cur)
 		}
 	}
-	for _, cur := range old {
-		native.UnsubscribeAll([]*native.Subscription{cur.sub})
+	k.dropOmitted(len(k.cursors) > maxCursors || k.memory.used() > 2*window)
+	return cursors, nil
+}
+
+// dropOmitted drops all cursors that the current Fetch does not name, or those that are idle. Clients leave out the
+// partitions whose records they are still processing.
+func (k *consumer) dropOmitted(all bool) {
+	for name, cur := range k.cursors {
+		if cur.request != k.fetches && (all || time.Since(cur.used) > cursorIdle) {
+			k.stop(cur)
+			delete(k.cursors, name)
+		}
 	}
-	timer := time.NewTimer(min(time.Duration(q.MaxWaitMillis)*time.Millisecond, requestTimeout))
+}
+
+// awaitRecords returns when the cursors have enough for a response, one has an error, or the client's wait is over.
+func (c *conn) awaitRecords(ctx context.Context, q *kmsg.FetchRequest, cursors []*cursor) error {
+	k := c.consumer
+	began, timer := time.Now(), time.NewTimer(requestTimeout)
 	defer timer.Stop()
-	for arrived := c.inbox.Take(); ; {
-		for _, d := range arrived {
-			if cur := bySub[d.Sub]; cur != nil {
-				cur.queue, cur.end = append(cur.queue, d), max(cur.end, d.Watermark)
-			}
+	k.accept(k.inbox.Take())
+	for {
+		if err := c.subscribe(ctx, cursors); err != nil {
+			return err
 		}
-		if c.fill(q, r) || q.MinBytes <= 0 {
+		k.grant(cursors)
+		queued, failed, coming := 0, false, false
+		for _, cur := range cursors {
+			queued, failed = queued+cur.expanded, failed || cur.err != nil
+			coming = coming || cur.err == nil && cur.received < cur.end
+		}
+		wait := min(time.Duration(q.MaxWaitMillis)*time.Millisecond, requestTimeout)
+		switch {
+		case queued == 0 && coming: // a Fetch returns stored records however short its wait is
+			wait = max(wait, subscribeTimeout)
+		case failed || queued >= min(int(q.MinBytes), minShare):
 			return nil
 		}
-		var err error
-		if arrived, err = c.inbox.Wait(c.ctx, timer.C, c.closing.Done()); len(arrived) == 0 {
+		if wait -= time.Since(began); wait <= 0 {
+			return nil
+		}
+		timer.Reset(wait)
+		arrived, err := k.inbox.Wait(c.ctx, timer.C, c.closing.Done())
+		if len(arrived) == 0 {
+			return err
+		}
+		k.accept(arrived)
+	}
+}
+
+// subscribe starts the cursors that have no subscription, or have come to the end of one that was interrupted.
+func (c *conn) subscribe(ctx context.Context, cursors []*cursor) error {
+	k := c.consumer
+	var due []*cursor
+	starved, empty := false, true
+	for _, cur := range cursors {
+		empty = empty && len(cur.queue) == 0
+	}
+	for _, cur := range cursors {
+		if cur.interrupted() && len(cur.queue) == 0 && (empty || cur.err != errNoMemory) {
+			starved = starved || cur.err == errNoMemory
+			k.stop(cur)
+		}
+		if cur.err == nil && (cur.sub == nil || cur.partition.Older(startAge)) {
+			due = append(due, cur)
+		}
+	}
+	if starved {
+		k.dropOmitted(true)
+		if err := k.memory.borrow(c.ctx, c.request); err != nil {
 			return err
 		}
 	}
-}
-
-// fill builds the response from what has arrived, and reports whether it has records or an error.
-func (c *conn) fill(q *kmsg.FetchRequest, r *kmsg.FetchResponse) (ready bool) {
-	r.Topics = r.Topics[:0]
-	total := 0
-	for _, t := range q.Topics {
-		out := kmsg.FetchResponseTopic{Topic: t.Topic}
-		for _, p := range t.Partitions {
-			cur, res := c.cursors[partitionName{t.Topic, p.Partition}], kmsg.NewFetchResponseTopicPartition()
-			res.RecordBatches = cur.take(min(int(p.PartitionMaxBytes), min(int(q.MaxBytes), maxExpanded)-total), total == 0)
-			res.Partition, res.HighWatermark, res.LastStableOffset = p.Partition, int64(cur.end), int64(cur.end)
-			if total += len(res.RecordBatches); len(res.RecordBatches) == 0 {
-				res.ErrorCode = errorCode(cur.err)
-			}
-			ready = ready || total > 0 || res.ErrorCode != 0
-			out.Partitions = append(out.Partitions, res)
-		}
-		r.Topics = append(r.Topics, out)
+	if len(due) == 0 {
+		return nil
 	}
-	return ready
-}
-
-// take returns batches of at most room bytes. With first, it returns one batch even if that is larger.
-func (cur *cursor) take(room int, first bool) []byte {
-	out, used, full := []byte{}, 0, false
-	for len(cur.queue) > 0 && cur.err == nil && !full {
-		d := &cur.queue[0]
-		if cur.err = d.Err; d.Err != nil {
-			break
+	patience := c.patience(ctx, int32(subscribeTimeout.Milliseconds()))
+	ctx, cancel := context.WithTimeout(c.ctx, requestTimeout)
+	defer cancel()
+	native.InParallel(len(due), 1, func(i int) {
+		if cur := due[i]; cur.sub != nil {
+			cur.partition.Refresh(ctx)
+		} else {
+			cur.err = patience.repeat(func() error { return cur.subscribe(ctx, c.broker, k.inbox) })
 		}
-		cur.err = d.EachFrame(func(f protocol.Frame) (bool, error) {
-			if _, end := f.Span(); f.Opcode() == 0 && end > cur.next {
-				more, err := appendBatch(out, f, cur.next)
-				if full = len(more) > room && (!first || len(out) > 0); full || err != nil {
-					return false, err
-				}
-				out, cur.next = more, end
-			}
-			d.Frames, used = d.Frames[len(f):], used+len(f)
-			return true, nil
-		})
-		if len(d.Frames) == 0 {
-			*d, cur.queue = native.Delivery{}, cur.queue[1:]
+	})
+	for _, cur := range due {
+		if cur.sub != nil {
+			k.bySub[cur.sub] = cur
 		}
-	}
-	if used > 0 {
-		cur.sub.Credit(used)
-	}
-	return out
-}
-
-// appendBatch appends the records of a frame, from an offset on, as one uncompressed batch.
-func appendBatch(out []byte, f protocol.Frame, from uint64) ([]byte, error) {
-	base, end := f.Span()
-	base = max(base, from)
-	b := kmsg.RecordBatch{FirstOffset: int64(base), PartitionLeaderEpoch: -1, Magic: 2, LastOffsetDelta: int32(end - 1 - base), ProducerID: -1, ProducerEpoch: -1, FirstSequence: -1}
-	at := len(out)
-	out = b.AppendTo(out)
-	var headers, front []byte
-	it := protocol.Records(f)
-	for r := &it.Record; it.Next(); {
-		if r.Offset+uint64(r.Span) <= base {
-			continue
-		}
-		millis, count := int64(r.Timestamp/1e6), int32(0)
-		headers = headers[:0]
-		for name, value, rest, ok := r.Headers.Next(); ok; name, value, rest, ok = rest.Next() {
-			if len(rest) == 0 && len(value) == 8 && string(name) == timeHeader {
-				millis = int64(binary.BigEndian.Uint64(value))
-			} else {
-				headers, count = kbin.AppendVarintBytes(kbin.AppendVarintBytes(headers, name), value), count+1
-			}
-		}
-		if b.NumRecords++; b.NumRecords == 1 {
-			b.FirstTimestamp = millis
-		}
-		b.MaxTimestamp = max(b.MaxTimestamp, millis)
-		front = kbin.AppendVarint(kbin.AppendVarlong(append(front[:0], 0), millis-b.FirstTimestamp), int32(max(r.Offset, base)-base))
-		front = kbin.AppendVarintBytes(front, r.Key)
-		size := len(front) + kbin.VarintLen(int32(len(r.Value))) + len(r.Value) + kbin.VarintLen(count) + len(headers)
-		out = append(kbin.AppendVarint(out, int32(size)), front...)
-		out = append(kbin.AppendVarint(kbin.AppendVarintBytes(out, r.Value), count), headers...)
-	}
-	b.Length = int32(len(out) - at - 12)
-	b.AppendTo(out[:at]) // overwrites the header
-	binary.BigEndian.PutUint32(out[at+magicAt+1:], crc32.Checksum(out[at+checkedAt:], castagnoli))
-	return out, it.Err()
-}
-
-func (c *conn) listOffsets(ctx context.Context, q *kmsg.ListOffsetsRequest, r *kmsg.ListOffsetsResponse) error {
-	for _, t := range q.Topics {
-		var m protocol.Offsets
-		for _, p := range t.Partitions {
-			at := protocol.Since(time.UnixMilli(p.Timestamp)) // the earliest offset is asked for with -2
-			if p.Timestamp == -1 {
-				at = protocol.End
-			} else if p.Timestamp < 0 {
-				at = protocol.Start
-			}
-			m.Items = append(m.Items, protocol.OffsetsItem{Partition: uint32(p.Partition), Position: at})
-		}
-		var reply protocol.OffsetsReply
-		err := c.broker.ask(ctx, protocol.OpOffsets, 0, t.Topic, &m, &reply)
-		out := kmsg.ListOffsetsResponseTopic{Topic: t.Topic}
-		for i, p := range t.Partitions {
-			res := kmsg.ListOffsetsResponseTopicPartition{Partition: p.Partition, ErrorCode: errorCode(err), Timestamp: -1, Offset: -1, LeaderEpoch: -1}
-			if err == nil {
-				if o := reply.Items[i]; o.Status != protocol.OK {
-					res.ErrorCode = errorCode(o.Status)
-				} else if p.Timestamp < 0 || o.Offset < o.End {
-					res.Offset, res.Timestamp = int64(o.Offset), max(p.Timestamp, -1)
-				}
-			}
-			out.Partitions = append(out.Partitions, res)
-		}
-		r.Topics = append(r.Topics, out)
 	}
 	return nil
+}
+
+// grant renews the credit of the cursors. Those that are behind take turns at the window, because each delivery has at
+// least one frame whatever the credit is.
+func (k *consumer) grant(cursors []*cursor) {
+	if len(cursors) == 0 {
+		return
+	}
+	fair, room := min(window/len(cursors), maxShare), window
+	for _, cur := range cursors {
+		if room -= cur.queued; cur.received < cur.end && cur.err == nil {
+			room -= max(cur.credit, 0)
+		}
+	}
+	for i, first := 0, k.turn; i < len(cursors); i++ {
+		at := (first + i) % len(cursors)
+		switch cur := cursors[at]; {
+		case cur.sub == nil || cur.err != nil:
+		case cur.received >= cur.end:
+			cur.grant(fair)
+		case room > 0:
+			if n := cur.grant(max(fair, minShare)); n > 0 {
+				room, k.turn = room-n, at+1
+			}
+		}
+	}
+}
+
+// fill builds the response from what has arrived.
+func (c *conn) fill(q *kmsg.FetchRequest, r *kmsg.FetchResponse, cursors []*cursor) error {
+	limit, size := min(int(q.MaxBytes), window), 0
+	for _, cur := range cursors {
+		size += cur.expanded
+	}
+	var out []byte
+	if size > 0 {
+		b, err := c.request.borrow(c.ctx, min(size+size/16, window))
+		if err != nil {
+			return err
+		}
+		out = b.bytes
+	}
+	r.Topics = make([]kmsg.FetchResponseTopic, len(q.Topics))
+	for i, t := range q.Topics {
+		r.Topics[i] = kmsg.FetchResponseTopic{Topic: t.Topic, Partitions: make([]kmsg.FetchResponseTopicPartition, len(t.Partitions))}
+		for j, p := range t.Partitions {
+			cur, res, at := cursors[0], &r.Topics[i].Partitions[j], len(out)
+			cursors = cursors[1:]
+			out = cur.take(out, min(at+int(p.PartitionMaxBytes), limit))
+			res.Default()
+			res.Partition, res.HighWatermark, res.LastStableOffset = p.Partition, int64(cur.end), int64(cur.end)
+			if res.RecordBatches = out[at:]; len(out) == at {
+				res.RecordBatches = []byte{} // some clients fail on null
+			}
+			if cur.partition != nil {
+				res.LogStartOffset = int64(cur.partition.Start)
+			}
+			if len(out) == at && len(cur.queue) == 0 && cur.err != nil && !cur.interrupted() {
+				c.refuseFetch(cur, res)
+			}
+			c.request.responseSize += 64
+		}
+		c.request.responseSize += 64 + len(t.Topic)
+	}
+	c.request.responseSize += len(out)
+	return nil
+}
+
+// refuseFetch reports the error of a cursor. A Fetch response has no room for its text.
+func (c *conn) refuseFetch(cur *cursor, res *kmsg.FetchResponseTopicPartition) {
+	cur.reported = true
+	res.ErrorCode, res.HighWatermark, res.LastStableOffset, res.LogStartOffset = readErrorCode(cur.err), -1, -1, -1
+	switch e := protocol.AsError(cur.err); {
+	case e.Code == protocol.OffsetOutOfRange:
+		res.HighWatermark, res.LastStableOffset, res.LogStartOffset = int64(e.To), int64(e.To), int64(e.From)
+	case res.ErrorCode == kerr.CorruptMessage.Code || res.ErrorCode == kerr.UnknownServerError.Code:
+		c.server.log.Warn("cannot serve a Fetch", "client", c.nc.RemoteAddr(), "topic", cur.name.topic, "partition", cur.name.partition, "error", cur.err)
+	}
+}
+
+// readErrorCode is errorCode for Fetch and ListOffsets, where Java's client fails on most of the retriable codes.
+func readErrorCode(err error) int16 {
+	if code := errorCode(err); code != kerr.RequestTimedOut.Code && code != kerr.NotEnoughReplicas.Code {
+		return code
+	}
+	return kerr.NotLeaderForPartition.Code
 }

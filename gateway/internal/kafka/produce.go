@@ -1,21 +1,13 @@
 package kafka
 
 import (
-	"bytes"
-	"compress/gzip"
 	"context"
-	"encoding/binary"
 	"errors"
-	"hash/crc32"
-	"io"
 	"math"
 	"math/rand/v2"
-	"sync"
+	"sync/atomic"
+	"time"
 
-	"github.com/klauspost/compress/snappy/xerial"
-	"github.com/klauspost/compress/zstd"
-	"github.com/pierrec/lz4/v4"
-	"github.com/twmb/franz-go/pkg/kbin"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -24,169 +16,282 @@ import (
 )
 
 const (
-	timeHeader  = "x-time" // a record's last header: the producer's time, in ms
-	maxExpanded = 8 << 20  // bytes of a batch's records after decompression
-	magicAt     = 16       // position in a batch
-	checkedAt   = 21       // position in a batch from which its CRC is computed
+	maxLines     = 4096            // partitions that a connection keeps open for publishing
+	maxConverted = 16 << 20        // bytes of a request's runs beyond which they are stored before more are converted
+	settingsAge  = 5 * time.Second // how long a producer relies on the settings of a topic
 )
 
-var (
-	castagnoli = crc32.MakeTable(crc32.Castagnoli)
-	batches    = sync.Pool{New: func() any { return new(protocol.Batch) }}
-	expansions = sync.Pool{New: func() any { return new([maxExpanded + 1]byte) }}
+type partitionName struct {
+	topic     string
+	partition int32
+}
+
+// producer is the publishing state of a connection.
+//
+// The goroutine that reads the connection converts and sends each batch at once. The one that finishes requests waits for
+// the answers in order, and sends again what the broker did not take (see repeat.go). Every batch that can be in flight
+// behind another has a sequence number, so none overtakes a refused one.
+type producer struct {
+	lines    map[partitionName]*line
+	requests uint64
+
+	// disturbed means that a batch was not stored at the first attempt. The reader then lets all requests finish before
+	// it starts another, which would only be refused for its sequence.
+	disturbed atomic.Bool
+}
+
+// line is a partition to which a connection publishes.
+type line struct {
+	// These belong to the reader.
+	partition *native.Partition // nil = not open
+	request   uint64            // the number of the last one that named it
+	client    protocol.Prelude  // the number that an idempotent producer's next batch should have
+	own       protocol.Prelude  // the same for another producer, once it has had several batches in flight
+
+	unnumbered atomic.Bool // a batch without a number is in flight
+
+	// These belong to the finisher, and to the reader while no request is in flight.
+	disturbed bool
+	failed    error  // the client will send a batch again after this error
+	next      uint32 // the sequence after the last stored batch
+}
+
+// batch is the records of one partition in a Produce request.
+type batch struct {
+	native.Outgoing
+	name     partitionName
+	line     *line
+	records  []byte
+	buffer   *buffer
+	response *kmsg.ProduceResponseTopicPartition
+
+	numbering    numbering
+	first, count uint32 // its native sequence, and its records
+	attempts
+}
+
+// numbering says who gave a batch its sequence number.
+type numbering uint8
+
+const (
+	unnumbered numbering = iota
+	byClient
+	byGateway
 )
+
+func newProducerID() int64 { return 1 + rand.Int64N(math.MaxInt64) }
 
 func (c *conn) initProducerID(_ context.Context, q *kmsg.InitProducerIDRequest, r *kmsg.InitProducerIDResponse) error {
 	if q.TransactionalID != nil && *q.TransactionalID != "" {
 		r.ErrorCode = kerr.TransactionalIDAuthorizationFailed.Code // fatal in every client
 	} else {
-		r.ProducerID, r.ProducerEpoch = 1+rand.Int64N(math.MaxInt64), 0
+		r.ProducerID, r.ProducerEpoch = newProducerID(), 0
 	}
 	return nil
 }
 
-func (c *conn) produce(ctx context.Context, q *kmsg.ProduceRequest, r *kmsg.ProduceResponse) error {
-	var failed error
+// publication is a Produce request in progress.
+type publication struct {
+	x        *exchange
+	broker   *broker
+	producer *producer
+	patience patience
+	response *kmsg.ProduceResponse
+	refusal  error // the first one
+}
+
+func (c *conn) produce(ctx context.Context, q *kmsg.ProduceRequest, r *kmsg.ProduceResponse) (finish, error) {
+	named := 0
 	for _, t := range q.Topics {
-		out := make([]kmsg.ProduceResponseTopicPartition, len(t.Partitions))
-		err := native.Each(len(out), 1, func(i int) (err error) {
-			p := &out[i]
-			p.Default()
-			p.Partition = t.Partitions[i].Partition
-			if q.Acks < -1 || q.Acks > 1 {
-				err = kerr.InvalidRequiredAcks
-			} else {
-				p.BaseOffset, err = c.store(ctx, t.Topic, p.Partition, t.Partitions[i].Records)
+		named += len(t.Partitions)
+	}
+	if named > maxLines {
+		return nil, refuse(kerr.InvalidRequest, "a Produce request names %d partitions, and the limit is %d", named, maxLines)
+	}
+	if c.producer.disturbed.Load() || len(c.producer.lines) > maxLines {
+		c.unanswered.Wait()
+		c.producer.restart()
+	}
+	p := &publication{x: c.request, broker: c.broker, producer: &c.producer, response: r, patience: c.patience(ctx, q.TimeoutMillis)}
+	batches := p.list(q)
+	p.open(ctx, batches)
+	var ready []*batch
+	converted := 0
+	for _, b := range batches {
+		if b.err == nil {
+			b.err = p.convert(ctx, b)
+		}
+		if b.err != nil {
+			p.answer(b)
+			continue
+		}
+		ready = append(ready, b)
+		if converted += cap(b.Bytes); converted > maxConverted {
+			c.unanswered.Wait()
+			send(ctx, ready)
+			p.complete(ctx, ready)
+			for _, b := range ready {
+				p.x.giveBack(b.buffer)
 			}
-			p.ErrorCode, p.ErrorMessage = errorCode(err), errorMessage(err)
+			ready, converted = nil, 0
+		}
+	}
+	if q.Version < 3 && len(batches) > 0 { // these versions have no room for a message
+		c.server.log.Info("refused a Produce request", "client", c.nc.RemoteAddr(), "client_id", c.clientID, "error", p.refusal)
+	}
+	send(ctx, ready)
+	return func() error {
+		if p.complete(ctx, ready); q.Acks == 0 { // closing the connection is the only way to tell
+			return p.refusal
+		}
+		return nil
+	}, nil
+}
+
+// list returns the batches of a request, and gives each its place in the response and its line or an error.
+func (p *publication) list(q *kmsg.ProduceRequest) (batches []*batch) {
+	var refusal error
+	if q.Version < 3 {
+		refusal = refuse(kerr.UnsupportedForMessageFormat, "version %d of Produce is not supported; configure the client for Kafka 0.11 or later", q.Version)
+	} else if q.Acks < -1 || q.Acks > 1 {
+		refusal = refuse(kerr.InvalidRequiredAcks, "acks is %d, and must be -1, 0 or 1", q.Acks)
+	}
+	if p.producer.requests++; p.producer.lines == nil {
+		p.producer.lines = map[partitionName]*line{}
+	}
+	for _, t := range q.Topics {
+		responses := make([]kmsg.ProduceResponseTopicPartition, len(t.Partitions))
+		p.response.Topics = append(p.response.Topics, kmsg.ProduceResponseTopic{Topic: t.Topic, Partitions: responses})
+		for i, in := range t.Partitions {
+			b := &batch{name: partitionName{t.Topic, in.Partition}, records: in.Records, response: &responses[i]}
+			batches = append(batches, b)
+			if b.err = refusal; b.err == nil {
+				b.err = checkTopic(t.Topic)
+			}
+			if b.err != nil {
+				continue
+			}
+			if b.line = p.producer.lines[b.name]; b.line == nil {
+				b.line = &line{}
+				p.producer.lines[b.name] = b.line
+			}
+			if b.line.request == p.producer.requests {
+				b.err = refuse(kerr.InvalidRequest, "the request names the partition twice")
+			}
+			b.line.request = p.producer.requests
+		}
+	}
+	return batches
+}
+
+// open opens the lines that are not open, and renews what the others know of their topics.
+func (p *publication) open(ctx context.Context, batches []*batch) {
+	var due []*batch
+	for _, b := range batches {
+		if b.err == nil && (b.line.partition == nil || b.line.partition.Older(settingsAge)) {
+			due = append(due, b)
+		}
+	}
+	native.InParallel(len(due), 1, func(i int) {
+		b := due[i]
+		if b.line.partition != nil {
+			b.line.partition.Refresh(ctx)
+			return
+		}
+		b.err = p.patience.repeat(func() (err error) {
+			b.line.partition, err = p.broker.open(ctx, b.name)
 			return err
 		})
-		r.Topics, failed = append(r.Topics, kmsg.ProduceResponseTopic{Topic: t.Topic, Partitions: out}), errors.Join(failed, err)
-	}
-	if q.Acks == 0 { // closing the connection is the only way to tell
-		return failed
-	}
-	for _, t := range r.Topics {
-		for _, p := range t.Partitions {
-			// The client will send this batch again, and those that it has sent since must not overtake it.
-			c.last = c.last || kerr.IsRetriable(kerr.ErrorForCode(p.ErrorCode))
-		}
-	}
-	return nil
+	})
 }
 
-// store appends a Kafka batch as one frame, and returns its first offset.
-func (c *conn) store(ctx context.Context, topic string, partition int32, raw []byte) (int64, error) {
-	b := batches.Get().(*protocol.Batch)
-	defer batches.Put(b)
-	c.server.converting <- struct{}{}
-	err := convert(b, raw)
-	<-c.server.converting
+// convert numbers a batch and makes its run.
+func (p *publication) convert(ctx context.Context, b *batch) error {
+	in, err := readBatch(b.records)
 	if err != nil {
-		return -1, err
+		return err
 	}
-	run, err := c.broker.Produce(ctx, topic, uint32(partition), b.Seal())
-	// Kafka's sequences lack the top bit of ours. The sequence that the broker expects tells it.
-	if e, p := protocol.AsError(err), b.Prelude; e != nil && e.Code == protocol.OutOfSequence {
-		if other := p.FirstSequence | 1<<31; other-uint32(e.From)+1<<30 < 1<<31 {
-			b.Number(p.ProducerID, p.ProducerEpoch, other)
-			run, err = c.broker.Produce(ctx, topic, uint32(partition), b.Seal())
+	l, number := b.line, new(protocol.Prelude)
+	if l.unnumbered.Load() {
+		if p.x.conn.unanswered.Wait(); l.failed != nil {
+			return l.failed
 		}
+		l.own = numberOf(newProducerID(), 0)
 	}
-	switch e := protocol.AsError(err); {
-	case e == nil:
-		base, _ := run.Next(true)
-		return int64(base), nil
-	case e.Code == protocol.OutOfSequence && e.From == 0:
-		return -1, refuse(kerr.UnknownProducerID, "%v", e)
-	case e.Code == protocol.OutOfSequence:
-		return -1, refuse(kerr.OutOfOrderSequenceNumber, "%v", e)
-	}
-	return -1, err
-}
-
-// convert fills b with the records of a Kafka batch.
-func convert(b *protocol.Batch, raw []byte) error {
-	var in kmsg.RecordBatch
 	switch {
-	case len(raw) > magicAt && raw[magicAt] != 2:
-		return refuse(kerr.UnsupportedForMessageFormat, "message format %d is not supported", raw[magicAt])
-	case in.ReadFrom(raw) != nil || int(in.Length)+12 != len(raw) || in.NumRecords < 1:
-		return refuse(kerr.InvalidRecord, "a partition's records must be one batch that is not empty")
-	case crc32.Checksum(raw[checkedAt:], castagnoli) != uint32(in.CRC):
-		return refuse(kerr.CorruptMessage, "the batch's checksum does not match")
-	case in.Attributes&0x30 != 0:
-		return refuse(kerr.InvalidRecord, "transactions are not supported")
-	}
-	records := kbin.Reader{Src: in.Records}
-	if codec := in.Attributes & 7; codec != 0 {
-		room := expansions.Get().(*[maxExpanded + 1]byte)
-		defer expansions.Put(room)
-		var err error
-		if records.Src, err = expand(room[:], codec, in.Records); len(records.Src) > maxExpanded || errors.Is(err, xerial.ErrDstTooSmall) {
-			return refuse(kerr.MessageTooLarge, "the batch expands to more than %d bytes", maxExpanded)
-		} else if err != nil {
-			return refuse(kerr.InvalidRecord, "decompressing the batch: %v", err)
+	case in.ProducerID > 0:
+		if fresh := numberOf(in.ProducerID, in.ProducerEpoch); fresh.ProducerID != l.client.ProducerID || fresh.ProducerEpoch != l.client.ProducerEpoch {
+			l.client = fresh
+			l.client.FirstSequence = uint32(in.FirstSequence)
 		}
+		l.client.FirstSequence = nearest(uint32(in.FirstSequence), l.client.FirstSequence)
+		b.numbering, number = byClient, &l.client
+	case l.own.ProducerID != 0:
+		b.numbering, number = byGateway, &l.own
 	}
-	b.Reset()
-	if b.Prelude = (protocol.Prelude{}); in.ProducerID >= 0 {
-		b.Prelude = protocol.Prelude{Flags: protocol.FlagProducer, ProducerID: uint64(in.ProducerID), ProducerEpoch: uint16(in.ProducerEpoch), FirstSequence: uint32(in.FirstSequence)}
+	if b.buffer, err = p.x.toRun(ctx, &in, *number, l.partition); err != nil {
+		return err
 	}
-	var headers protocol.Headers
-	var stamp [8]byte
-	for i := range in.NumRecords {
-		r := kbin.Reader{Src: records.VarintBytes()}
-		r.Int8() // attributes
-		binary.BigEndian.PutUint64(stamp[:], uint64(in.FirstTimestamp+r.Varlong()))
-		r.Varint() // offset delta
-		key, value := r.VarintBytes(), r.VarintBytes()
-		headers = headers[:0]
-		var err error
-		for n := r.VarintArrayLen(); n > 0 && err == nil; n-- {
-			headers, err = headers.Append(r.UnsafeVarintString(), r.VarintBytes())
-		}
-		if err == nil {
-			headers, err = headers.Append(timeHeader, stamp[:])
-		}
-		if err == nil {
-			err = b.Add(key, value, headers)
-		}
-		if err = errors.Join(err, r.Complete()); err != nil {
-			return refuse(kerr.InvalidRecord, "record %d: %v", i, err)
-		}
-	}
-	if len(records.Src) > 0 {
-		return refuse(kerr.InvalidRecord, "the batch has more than the %d records that it counts", in.NumRecords)
-	}
+	b.Partition, b.Bytes, b.first, b.count = l.partition, b.buffer.bytes, number.FirstSequence, uint32(in.NumRecords)
+	b.response.LogStartOffset = int64(l.partition.Start)
+	number.FirstSequence += b.count
+	l.unnumbered.Store(b.numbering == unnumbered)
 	return nil
 }
 
-// expand decompresses src into room, and stops when that is full.
-func expand(room []byte, codec int16, src []byte) (_ []byte, err error) {
-	var r io.Reader = bytes.NewReader(src)
-	switch codec {
-	case 1:
-		r, err = gzip.NewReader(r)
-	case 2:
-		return xerial.DecodeCapped(room[:0], src)
-	case 3:
-		r = lz4.NewReader(r)
-	case 4:
-		var z *zstd.Decoder
-		if z, err = zstd.NewReader(r, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(maxExpanded)); err == nil {
-			defer z.Close()
+func numberOf(id int64, epoch int16) protocol.Prelude {
+	return protocol.Prelude{Flags: protocol.FlagProducer, ProducerID: uint64(id), ProducerEpoch: uint16(epoch)}
+}
+
+func send(ctx context.Context, batches []*batch) {
+	runs := make([]*native.Outgoing, len(batches))
+	for i, b := range batches {
+		runs[i] = &b.Outgoing
+	}
+	native.Send(ctx, runs)
+}
+
+// answer puts the outcome of a batch into the response.
+func (p *publication) answer(b *batch) {
+	r := b.response
+	r.Partition, r.BaseOffset, r.LogAppendTime = b.name.partition, b.offset, -1
+	if b.err == nil {
+		return
+	}
+	if p.refusal == nil {
+		p.refusal = b.err
+	}
+	r.ErrorCode, r.ErrorMessage, r.BaseOffset, r.LogStartOffset = errorCode(b.err), errorMessage(b.err), -1, -1
+	if e, ok := errors.AsType[*recordError](b.err); ok {
+		r.ErrorRecords = []kmsg.ProduceResponseTopicPartitionErrorRecord{{RelativeOffset: e.index, ErrorMessage: errorMessage(e.cause)}}
+	}
+}
+
+// restart ends a disturbance. No request is in flight.
+func (p *producer) restart() {
+	p.disturbed.Store(false)
+	if len(p.lines) > maxLines {
+		p.close()
+	}
+	for _, l := range p.lines {
+		if !l.disturbed {
+			continue
 		}
-		r = z
-	default:
-		err = kerr.UnsupportedCompressionType
+		l.partition.Close()
+		l.partition, l.disturbed, l.failed, l.client.FirstSequence = nil, false, nil, l.next
+		if l.own.ProducerID == 0 {
+			continue
+		}
+		// A new epoch starts at 0 whatever became of the last batches, and fences any that is still on its way.
+		if l.own.ProducerEpoch, l.own.FirstSequence = l.own.ProducerEpoch+1, 0; l.own.ProducerEpoch == math.MaxUint16 {
+			l.own = numberOf(newProducerID(), 0)
+		}
 	}
-	n := 0
-	for read := 0; err == nil && n < len(room); n += read {
-		read, err = r.Read(room[n:])
+}
+
+func (p *producer) close() {
+	for _, l := range p.lines {
+		l.partition.Close()
 	}
-	if err == io.EOF {
-		err = nil
-	}
-	return room[:n], err
+	p.lines = nil
 }

@@ -3,17 +3,119 @@ package kafka
 import (
 	"bytes"
 	"context"
+	"encoding/binary"
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
+	"github.com/klauspost/compress/snappy/xerial"
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kbin"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/millrace-mq/millrace/broker/brokertest"
+	"github.com/millrace-mq/millrace/broker/server"
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/access"
 )
 
+// setups start a standalone broker and a cluster.
+var setups = []func(*testing.T) *env{func(t *testing.T) *env { return start(t) }, func(t *testing.T) *env { return startCluster(t, 2) }}
+
+// rawBatch is a record batch that a test can falsify before it is encoded.
+type rawBatch struct{ kmsg.RecordBatch }
+
+func batchWith(values ...string) *rawBatch {
+	b := &rawBatch{batchOf(0, uint64(len(values)))}
+	b.NumRecords, b.FirstTimestamp = int32(len(values)), 12345
+	for i, value := range values {
+		b.add(kmsg.Record{OffsetDelta: int32(i), Value: []byte(value)})
+	}
+	return b
+}
+
+func (b *rawBatch) add(r kmsg.Record) {
+	b.Records = kbin.AppendVarintBytes(b.Records, r.AppendTo(nil)[1:]) // without its length of 0
+}
+
+// numbered makes it a batch of an idempotent producer.
+func (b *rawBatch) numbered(sequence int32) *rawBatch {
+	b.ProducerID, b.ProducerEpoch, b.FirstSequence = 7, 0, sequence
+	return b
+}
+
+func (b *rawBatch) compressed(t *testing.T, codec kgo.CompressionCodec) *rawBatch {
+	compressor, err := kgo.DefaultCompressor(codec)
+	require.NoError(t, err)
+	records, kind := compressor.Compress(new(bytes.Buffer), b.Records)
+	b.Records, b.Attributes = records, int16(kind)
+	return b
+}
+
+// request publishes the batch to the first partitions of orders, by default one.
+func (b *rawBatch) request(partitions ...int32) *kmsg.ProduceRequest {
+	header := b.RecordBatch
+	encoded := header.AppendTo(nil)
+	header.Records = nil
+	sealBatch(encoded, &header)
+	topic := kmsg.ProduceRequestTopic{Topic: "orders"}
+	for i := range append(partitions, 1)[0] {
+		topic.Partitions = append(topic.Partitions, kmsg.ProduceRequestTopicPartition{Partition: i, Records: encoded})
+	}
+	return &kmsg.ProduceRequest{Version: 9, Acks: -1, TimeoutMillis: 30_000, Topics: []kmsg.ProduceRequestTopic{topic}}
+}
+
+// produced reads the answer for the first partition of the next request.
+func (s *socket) produced() kmsg.ProduceResponseTopicPartition {
+	return s.receive(&kmsg.ProduceRequest{Version: 9}).(*kmsg.ProduceResponse).Topics[0].Partitions[0]
+}
+
+func (s *socket) produce(b *rawBatch) kmsg.ProduceResponseTopicPartition {
+	s.send(b.request())
+	return s.produced()
+}
+
+func requireStoredAt(t *testing.T, offset int64, r kmsg.ProduceResponseTopicPartition) {
+	t.Helper()
+	require.NoError(t, kerr.ErrorForCode(r.ErrorCode), "%v", r.ErrorMessage)
+	require.Equal(t, offset, r.BaseOffset)
+}
+
+// stored returns the values of orders as the Go client reads them.
+func (e *env) stored() (values []string) {
+	for r, err := range e.native.Read(e.t.Context(), "orders", client.Until(protocol.End)) {
+		require.NoError(e.t, err)
+		values = append(values, string(r.Value))
+	}
+	return values
+}
+
+func numbers(from, to int, padding int) (values []string) {
+	for i := from; i < to; i++ {
+		values = append(values, fmt.Sprint(i)+strings.Repeat(" ", padding))
+	}
+	return values
+}
+
+func (e *env) requireNoMemoryInUse() {
+	synctest.Wait()
+	used, _ := e.gateways[0].memory.state()
+	require.Zero(e.t, used)
+}
+
 func TestProduceAndFetchKeepRecordsWithEveryCodec(t *testing.T) {
-	for _, begin := range []func(*testing.T) *env{func(t *testing.T) *env { return start(t) }, func(t *testing.T) *env { return startCluster(t, 2) }} {
+	for _, begin := range setups {
 		testenv.Run(t, func(t *testing.T) {
 			e := begin(t)
 			e.createTopic("orders", 4)
@@ -51,5 +153,374 @@ func TestProduceTakesLargeBatchesOfSeveralPartitionsInOneRequest(t *testing.T) {
 		for range cap(results) {
 			require.NoError(t, <-results)
 		}
+	})
+}
+
+func TestProduceStoresARepeatOnceAfterFailoversAndThroughAnyGateway(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := startCluster(t, 2)
+		e.createTopic("orders", 1)
+		e.cluster.Transfer("orders", 0, e.cluster.Nodes[2])
+		values := numbers(0, 1500, 1000)
+		repeatAll := func(s *socket, batches int) {
+			for i := range batches { // each is several frames
+				s.send(batchWith(values[300*i : 300*i+300]...).numbered(int32(300 * i)).request())
+			}
+			for i := range batches {
+				requireStoredAt(t, int64(300*i), s.produced())
+			}
+			require.Equal(t, values[:300*batches], e.stored())
+		}
+		s := e.socket()
+		repeatAll(s, 1)
+		repeatAll(s, 2)
+		e.cluster.Nodes[2].Kill()
+		repeatAll(s, 3)
+		e.gateways[0].restart()
+		repeatAll(e.socket(), 4)
+		e.gateways[0], e.gateways[1] = e.gateways[1], e.gateways[0]
+		repeatAll(e.socket(), 5)
+		for f, err := range e.native.Frames(t.Context(), "orders", client.Until(protocol.End)) {
+			require.NoError(t, err)
+			require.Less(t, len(f), frameSize+2000)
+		}
+	})
+}
+
+func TestProduceReportsGapsAndUnknownProducers(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		e.createTopic("orders", 1)
+		s := e.socket()
+		require.Equal(t, kerr.UnknownProducerID.Code, s.produce(batchWith("x").numbered(5)).ErrorCode)
+		require.Equal(t, kerr.UnknownProducerID.Code, s.produce(batchWith("x").numbered(math.MaxInt32)).ErrorCode)
+		requireStoredAt(t, 0, s.produce(batchWith("a").numbered(0)))
+		require.Equal(t, kerr.OutOfOrderSequenceNumber.Code, s.produce(batchWith("x").numbered(2)).ErrorCode)
+		newer := batchWith("b").numbered(0)
+		newer.ProducerEpoch = 1
+		requireStoredAt(t, 1, s.produce(newer))
+		require.Equal(t, kerr.InvalidProducerEpoch.Code, s.produce(batchWith("x").numbered(1)).ErrorCode)
+		require.Equal(t, []string{"a", "b"}, e.stored())
+	})
+}
+
+// skipSequences appends frames with an application's codec that count n records of the producer of rawBatch.numbered.
+func (e *env) skipSequences(first, n uint32) {
+	b, err := e.gateways[0].connect(e.t.Context())
+	require.NoError(e.t, err)
+	defer b.release()
+	o := &native.Outgoing{Bytes: make([]byte, protocol.HeaderSize)}
+	o.Partition, err = b.Open(e.t.Context(), "orders", 0)
+	require.NoError(e.t, err)
+	for end := first + n; first != end; {
+		frame := protocol.Batch{Prelude: numberOf(7, 0)}
+		frame.Prelude.Codec, frame.Prelude.FirstSequence = 2, first
+		require.NoError(e.t, frame.Add(nil, nil, nil))
+		f, count := frame.Seal(), min(end-first, protocol.MaxRecords)
+		f.Header().SetRecordCount(count)
+		f.Seal()
+		o.Bytes, first = append(o.Bytes, f...), first+count
+	}
+	native.Send(e.t.Context(), []*native.Outgoing{o})
+	require.NoError(e.t, o.Run.Wait(e.t.Context()))
+}
+
+func TestProduceContinuesWhenTheSequenceWraps(t *testing.T) {
+	for _, reconnect := range []bool{false, true} {
+		testenv.Run(t, func(t *testing.T) {
+			e := start(t)
+			e.createTopic("orders", 1)
+			s, end := e.socket(), int64(0)
+			twice := func(sequence int32, values ...string) {
+				for range 2 {
+					if reconnect {
+						s = e.socket()
+					}
+					requireStoredAt(t, end, s.produce(batchWith(values...).numbered(sequence)))
+				}
+				end += int64(len(values))
+			}
+			twice(0, "a", "b", "c", "d", "e", "f")
+			for lap := range uint32(2) {
+				// Another producer's record makes the broker remember the sequences 0 to 5 of the last lap.
+				requireStoredAt(t, end, s.produce(batchWith("other")))
+				e.skipSequences(lap*topBit+6, topBit-9)
+				end += 1 + topBit - 9
+				twice(math.MaxInt32-2, "x")
+				twice(math.MaxInt32-1, "y", "z", "a")
+				twice(1, "b", "c")
+				twice(3, "d", "e", "f")
+			}
+		})
+	}
+}
+
+func TestProduceKeepsTheOrderOfRequestsInFlightWhenOneIsRefused(t *testing.T) {
+	for _, code := range []protocol.Code{protocol.Throttled, protocol.NotLeader, protocol.UnknownHandle} {
+		for _, idempotent := range []bool{false, true} {
+			testenv.Run(t, func(t *testing.T) {
+				e := start(t)
+				e.createTopic("orders", 1)
+				s, values := e.socket(), numbers(0, 15, 0)
+				for round := range 3 {
+					e.broker.Fail("PRODUCE", 1, code)
+					var requests []byte
+					for i := 5 * round; i < 5*round+5; i++ {
+						b := batchWith(values[i])
+						if s.sent++; idempotent {
+							b.numbered(int32(i))
+						}
+						requests = append(requests, encodeRequest(b.request(), s.sent)...)
+					}
+					_, err := s.Write(requests)
+					require.NoError(t, err)
+					for i := 5 * round; i < 5*round+5; i++ {
+						requireStoredAt(t, int64(i), s.produced())
+					}
+				}
+				require.Equal(t, values, e.stored())
+			})
+		}
+	}
+}
+
+func TestProduceWithoutIdempotenceContinuesBehindABatchThatIsRefusedForGood(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		e.createTopic("orders", 1, client.TopicMaxMessageBytes(1024))
+		s, large := e.socket(), strings.Repeat("x", 2000)
+		for range 2 {
+			for _, value := range []string{"a", "b", large, "c", "d"} {
+				s.send(batchWith(value).request())
+			}
+			for _, code := range []int16{0, 0, kerr.MessageTooLarge.Code, 0, 0} {
+				require.Equal(t, code, s.produced().ErrorCode)
+			}
+		}
+		require.Equal(t, strings.Split("abcdabcd", ""), e.stored())
+	})
+}
+
+func TestProduceToAFullTopicIsRefusedAtOnceOnlyIfIdempotent(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		e.createTopic("orders", 1, client.TopicMaxBacklog(1))
+		s := e.socket()
+		requireStoredAt(t, 0, s.produce(batchWith("a").numbered(0)))
+		s.send(batchWith("b").numbered(1).request())
+		s.send(batchWith("c").numbered(2).request())
+		for range 2 {
+			r := s.produced()
+			require.Equal(t, kerr.NotEnoughReplicas.Code, r.ErrorCode)
+			require.Contains(t, *r.ErrorMessage, "max_backlog")
+		}
+		require.Equal(t, kerr.NotEnoughReplicas.Code, s.produce(batchWith("gives up")).ErrorCode)
+		s.send(batchWith("waits").request())
+		testenv.Sleep(5 * time.Second)
+		require.NoError(t, e.native.CommitGroup(t.Context(), "g", "orders", map[uint32]uint64{0: 1}))
+		requireStoredAt(t, 1, s.produced())
+	})
+}
+
+func TestProduceRefusesBadBatchesAndStoresNothingOfThem(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		e.createTopic("orders", 1)
+		s := e.socket()
+		refused := func(code *kerr.Error, text string, b *rawBatch, change func(*rawBatch)) kmsg.ProduceResponseTopicPartition {
+			t.Helper()
+			if change != nil {
+				change(b)
+			}
+			r := s.produce(b)
+			require.Equal(t, code, kerr.ErrorForCode(r.ErrorCode))
+			require.Contains(t, *r.ErrorMessage, text)
+			return r
+		}
+		refused(kerr.InvalidRecord, "counts 2147483647 records", batchWith("a"), func(b *rawBatch) { b.NumRecords = math.MaxInt32 })
+		refused(kerr.InvalidRecord, "record 1", batchWith("a long value"), func(b *rawBatch) { b.NumRecords = 2 })
+		refused(kerr.InvalidRecord, "more than the 1 records", batchWith("a", "b"), func(b *rawBatch) { b.NumRecords = 1 })
+		refused(kerr.InvalidRecord, "not empty", batchWith(), nil)
+		refused(kerr.InvalidRecord, "transactions", batchWith("a"), func(b *rawBatch) { b.Attributes = 0x10 })
+		refused(kerr.InvalidRecord, "sequence -1", batchWith("a").numbered(-1), nil)
+		refused(kerr.UnsupportedForMessageFormat, "format 1", batchWith("a"), func(b *rawBatch) { b.Magic = 1 })
+		refused(kerr.UnsupportedCompressionType, "type 5", batchWith("a"), func(b *rawBatch) { b.Attributes = 5 })
+		r := refused(kerr.InvalidRecord, "record 200", batchWith(numbers(0, 200, 1000)...), func(b *rawBatch) {
+			b.NumRecords++
+			b.add(kmsg.Record{Key: make([]byte, protocol.MaxKey+1)})
+		})
+		require.Equal(t, int32(200), r.ErrorRecords[0].RelativeOffset)
+		refused(kerr.MessageTooLarge, "smaller batches", batchWith(make([]string, 200_000)...), nil)
+		zeros := strings.Repeat("0", protocol.MaxRun)
+		for _, codec := range []kgo.CompressionCodec{kgo.GzipCompression(), kgo.SnappyCompression(), kgo.Lz4Compression(), kgo.ZstdCompression()} {
+			refused(kerr.MessageTooLarge, "smaller batches", batchWith(zeros, zeros).compressed(t, codec), nil)
+			refused(kerr.InvalidRecord, "decompressing", batchWith(numbers(0, 50, 50)...).compressed(t, codec), func(b *rawBatch) { b.Records = b.Records[:len(b.Records)/2] })
+		}
+		refused(kerr.MessageTooLarge, "smaller batches", batchWith("a"), func(b *rawBatch) { b.Attributes, b.Records = 2, binary.AppendUvarint(nil, 1<<30) })
+
+		damaged := batchWith("a").request()
+		damaged.Topics[0].Partitions[0].Records[checkedAt+5]++
+		s.send(damaged)
+		require.Equal(t, kerr.CorruptMessage.Code, s.produced().ErrorCode)
+		for version := range int16(3) {
+			old := batchWith("a").request()
+			old.Version = version
+			require.Equal(t, kerr.UnsupportedForMessageFormat.Code, s.ask(old).(*kmsg.ProduceResponse).Topics[0].Partitions[0].ErrorCode)
+		}
+
+		java := batchWith("framed")
+		java.Attributes, java.Records = 2, xerial.Encode(nil, java.Records)
+		requireStoredAt(t, 0, s.produce(java))
+		e.requireNoMemoryInUse()
+	})
+}
+
+func TestProduceTakesACompressedMessageAsLargeAsItsTopicAllows(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		e.createTopic("orders", 1, client.TopicMaxMessageBytes(6<<20))
+		value := strings.Repeat("0", 6<<20-timeHeaderSize)
+		requireStoredAt(t, 0, e.socket().produce(batchWith(value).compressed(t, kgo.Lz4Compression())))
+		require.True(t, value == string(e.franz(kgo.ConsumeTopics("orders")).PollFetches(t.Context()).Records()[0].Value))
+	})
+}
+
+func TestProduceStoresARequestThatExpandsFarInParts(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		const partitions = 40
+		e := start(t)
+		e.createTopic("orders", partitions)
+		s, g := e.socket(), e.gateways[0]
+		e.broker.Fail("PRODUCE", math.MaxInt, protocol.Throttled)
+		q := batchWith(strings.Repeat("0", 900<<10)).compressed(t, kgo.ZstdCompression()).request(partitions)
+		s.send(q)
+		synctest.Wait()
+		used, _ := g.memory.state()
+		require.InDelta(t, maxConverted, used, 2<<20)
+		e.broker.Fail("PRODUCE", 0, protocol.Throttled)
+		for _, r := range s.receive(q).(*kmsg.ProduceResponse).Topics[0].Partitions {
+			requireStoredAt(t, 0, r)
+		}
+		e.requireNoMemoryInUse()
+	})
+}
+
+func TestProduceAboveAQuotaIsDelayedAndReportsTheTime(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		g := startGuarded(t, false)
+		_, err := g.native.PutUser(t.Context(), "ann", access.UserChange{Quotas: &access.Quotas{Messages: 10}})
+		require.NoError(t, err)
+		g.cluster.Settle()
+		var throttles throttleCounter
+		c := g.franz(withSCRAM("ann", annsPassword), kgo.WithHooks(&throttles), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.RecordRetries(0))
+		for _, value := range numbers(0, 40, 0) {
+			require.NoError(t, c.ProduceSync(t.Context(), &kgo.Record{Topic: "orders", Value: []byte(value)}).FirstErr())
+		}
+		require.Equal(t, numbers(0, 40, 0), g.stored())
+		require.Positive(t, throttles.Load())
+	})
+}
+
+type throttleCounter struct{ atomic.Int32 }
+
+func (c *throttleCounter) OnBrokerThrottle(kgo.BrokerMetadata, time.Duration, bool) { c.Add(1) }
+
+// The broker refuses runs at random, for a moment or for good, while requests are in flight.
+func TestProduceStoresWhatItAcknowledgesInOrderUnderRandomRefusals(t *testing.T) {
+	for seed := range uint64(10) {
+		testenv.Run(t, func(t *testing.T) {
+			rng, codes := rand.New(rand.NewPCG(seed, 0)), []protocol.Code{protocol.Throttled, protocol.NotLeader, protocol.TooLarge, protocol.NoSpace}
+			var mu sync.Mutex
+			random := func(n int) int {
+				mu.Lock()
+				defer mu.Unlock()
+				return rng.IntN(n)
+			}
+			e := start(t, brokertest.Options{Server: func(o *server.Options) {
+				o.Refuse = func(verb string) error {
+					if i := random(30); verb == "PRODUCE" && i < len(codes) {
+						return codes[i]
+					}
+					return nil
+				}
+			}})
+			e.createTopic("orders", 1)
+			s := e.socket()
+			var flying [][]string
+			var want []string
+			for next := 0; next < 500 || len(flying) > 0; {
+				if next < 500 && len(flying) < 12 && (len(flying) == 0 || random(3) > 0) {
+					values := numbers(next, next+1+random(3), 0)
+					s.send(batchWith(values...).request())
+					flying, next = append(flying, values), next+len(values)
+					continue
+				}
+				if r := s.produced(); r.ErrorCode == 0 {
+					require.Equal(t, int64(len(want)), r.BaseOffset, "seed %d", seed)
+					want = append(want, flying[0]...)
+				}
+				flying = flying[1:]
+			}
+			require.Equal(t, want, e.stored(), "seed %d", seed)
+			require.InDelta(t, 300, len(want), 199)
+		})
+	}
+}
+
+func TestProduceWithoutAcksStoresInOrderAndClosesOnAnError(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		e.createTopic("orders", 1)
+		s, values := e.socket(), numbers(0, 200, 0)
+		for _, value := range values {
+			q := batchWith(value).request()
+			q.Acks = 0
+			s.send(q)
+		}
+		require.NoError(t, s.Close())
+		testenv.Sleep(time.Second)
+		require.Equal(t, values, e.stored())
+
+		s = e.socket()
+		q := batchWith("a").request()
+		q.Acks, q.Topics[0].Topic = 0, "missing"
+		s.send(q)
+		require.True(t, s.closed())
+	})
+}
+
+func TestProduceFollowsATopicThatIsCreatedAgain(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		e.createTopic("orders", 1)
+		plain, idempotent := e.socket(), e.socket()
+		for range 3 {
+			plain.send(batchWith("old").request())
+		}
+		for i := range int64(3) {
+			requireStoredAt(t, i, plain.produced())
+		}
+		requireStoredAt(t, 3, idempotent.produce(batchWith("old").numbered(0)))
+		require.NoError(t, e.native.DeleteTopic(t.Context(), "orders"))
+		require.Equal(t, kerr.UnknownTopicOrPartition.Code, e.socket().produce(batchWith("lost")).ErrorCode)
+		e.createTopic("orders", 1)
+		requireStoredAt(t, 0, plain.produce(batchWith("new")))
+		require.Equal(t, kerr.UnknownProducerID.Code, idempotent.produce(batchWith("x").numbered(1)).ErrorCode)
+		require.Equal(t, []string{"new"}, e.stored())
+	})
+}
+
+func TestProduceCompressesForATopicThatAsksForIt(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		e.createTopic("orders", 1, client.TopicCompress(true))
+		values := numbers(0, 300, 1000)
+		for range 2 {
+			requireStoredAt(t, 0, e.socket().produce(batchWith(values...).numbered(0)))
+		}
+		require.Equal(t, values, e.stored())
+		info, err := e.native.DescribeTopic(t.Context(), "orders")
+		require.NoError(t, err)
+		require.Less(t, info.Partitions[0].Bytes, uint64(30_000))
 	})
 }

@@ -164,7 +164,9 @@ func (c *conn) checkPlain(ctx context.Context, message string) (reply access.Aut
 		}
 		return payload, err
 	}, as)
-	reply.Data = ""
+	if reply.Data = ""; err == nil {
+		c.broker.route(as)
+	}
 	return reply, err
 }
 

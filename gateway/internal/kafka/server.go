@@ -56,7 +56,9 @@ type Server struct {
 	failures native.Table[applicant, failures]
 	open     atomic.Bool // the broker asked for no login at the last connection
 
-	converting chan struct{} // one element for each batch that is being decompressed and converted
+	unreachable native.Table[string, atomic.Int64] // by a node's address: when to try it again, in Unix ns
+
+	converting chan struct{} // one element for each batch that is being decompressed
 
 	ctx      context.Context // ends when Shutdown stops waiting for clients
 	cancel   context.CancelFunc

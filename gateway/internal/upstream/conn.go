@@ -50,6 +50,9 @@ type Conn struct {
 // Hello returns the broker's answer to HELLO.
 func (c *Conn) Hello() protocol.HelloReply { return c.hello }
 
+// Unwrap returns the connection below c.
+func (c *Conn) Unwrap() net.Conn { return c.Conn }
+
 // NeedsAuth reports whether the broker requires authentication.
 func (c *Conn) NeedsAuth() bool { return c.hello.Features&protocol.FeatureAuth != 0 }
 

@@ -59,33 +59,3 @@ func (c *Conn) Follow(op protocol.Opcode, flags uint16, key string, m Message, e
 		delete(l.calls, correlation)
 	}
 }
-
-// Produce appends one run to a partition, at the topic's level.
-func (c *Conn) Produce(ctx context.Context, topic string, partition uint32, frames []byte) (*Run, error) {
-	h, _, err := c.link.open(ctx, partitionName{topic, partition})
-	if err != nil {
-		return nil, err
-	}
-	r, err := h.produce(ctx, protocol.LevelTopic, frames)
-	h.release(err)
-	return r, err
-}
-
-// Stream subscribes to a partition. UnsubscribeAll ends the subscription.
-func (c *Conn) Stream(ctx context.Context, topic string, partition uint32, in *Inbox, m protocol.Subscribe) (*Subscription, protocol.SubscribeReply, error) {
-	var reply protocol.SubscribeReply
-	h, _, err := c.link.open(ctx, partitionName{topic, partition})
-	if err != nil {
-		return nil, reply, err
-	}
-	sub := &Subscription{handle: h, Inbox: in}
-	payload, err := sub.start(ctx, protocol.OpSubscribe, func(id uint32) Message { m.Subscription = id; return &m })
-	if err == nil {
-		err = reply.Decode(payload)
-	}
-	if err != nil {
-		sub.unsubscribe()
-		return nil, reply, err
-	}
-	return sub, reply, nil
-}

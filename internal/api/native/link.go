@@ -1,10 +1,12 @@
 package native
 
 import (
+	"bufio"
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"slices"
 	"sync"
@@ -14,8 +16,10 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// maxSpare is the size in bytes up to which a link keeps its write buffer.
-const maxSpare = 256 << 10
+const (
+	maxSpare   = 256 << 10 // bytes up to which a link keeps its write buffer
+	readBuffer = 4 << 10   // bytes; deliveries and larger frames are read directly into their own memory
+)
 
 // ErrLinkClosed means that a link ended before a request was sent, or while it waited for something repeatable.
 var ErrLinkClosed = errors.New("the connection to the broker ended")
@@ -30,6 +34,7 @@ type Message interface{ AppendTo([]byte) []byte }
 type link struct {
 	conn    net.Conn
 	wake    chan struct{} // capacity 1: there is output, or the link ended
+	writing chan struct{} // capacity 1: held during a write
 	running sync.WaitGroup
 	member  bool // the broker is a member of a cluster
 	hello   protocol.HelloReply
@@ -75,6 +80,7 @@ type handle struct {
 
 // Run is a PRODUCE run in flight.
 type Run struct {
+	handle   *handle // of a run from Send, which holds it until Wait
 	sequence uint64
 	done     chan struct{}
 	earlier  []ackPart // if some of its IDs were known
@@ -84,11 +90,15 @@ type Run struct {
 }
 
 func newLink(ctx context.Context, conn net.Conn, client string) (*link, error) {
-	l := &link{conn: conn, wake: make(chan struct{}, 1), calls: map[uint64]answer{}, handles: map[partitionName]*handle{},
+	l := &link{conn: conn, wake: make(chan struct{}, 1), writing: make(chan struct{}, 1), calls: map[uint64]answer{}, handles: map[partitionName]*handle{},
 		byID: map[uint32]*handle{}, subs: map[uint32]*Subscription{}, retire: make(chan struct{}), ended: make(chan struct{})}
+	greeted, ok := conn.(Greeted)
+	if wrapper, wraps := conn.(interface{ Unwrap() net.Conn }); wraps { // writev needs the socket itself
+		l.conn = wrapper.Unwrap()
+	}
 	l.running.Go(func() { l.fail(l.read()) })
 	l.running.Go(func() { l.fail(l.write()) })
-	if greeted, ok := conn.(Greeted); ok {
+	if ok {
 		l.hello = greeted.Hello()
 		l.member = l.hello.Features&protocol.FeatureRoutes != 0
 		return l, nil
@@ -161,6 +171,7 @@ func (l *link) write() error {
 	var spare []byte
 	for {
 		<-l.wake
+		l.writing <- struct{}{}
 		l.mu.Lock()
 		out, err := l.out, l.err
 		l.out = spare[:0]
@@ -168,7 +179,7 @@ func (l *link) write() error {
 		if err == nil && len(out) > 0 {
 			_, err = l.conn.Write(out)
 		}
-		if err != nil {
+		if <-l.writing; err != nil {
 			return err
 		}
 		if spare = out; cap(spare) > maxSpare {
@@ -178,13 +189,14 @@ func (l *link) write() error {
 }
 
 func (l *link) read() error {
-	in := protocol.NewReader(l.conn)
+	in := bufio.NewReaderSize(l.conn, readBuffer)
+	var h protocol.Header
 	for {
-		frame, err := in.Next()
+		frame, err := readFrame(in)
 		if err != nil {
 			return err
 		}
-		h := *protocol.HeaderOf(frame)
+		h = *protocol.HeaderOf(frame)
 		payload := frame[protocol.HeaderSize+h.KeySize():]
 		if h.Magic() == protocol.MagicDeliver {
 			err = l.readDelivery(&h, payload, in)
@@ -195,6 +207,25 @@ func (l *link) read() error {
 			return err
 		}
 	}
+}
+
+// readFrame returns the next frame, which is valid until in is read again.
+func readFrame(in *bufio.Reader) ([]byte, error) {
+	frame, err := in.Peek(protocol.HeaderSize)
+	if err != nil {
+		return nil, err
+	}
+	size, err := protocol.Bounds{}.Size(frame)
+	if err != nil {
+		return nil, err
+	}
+	if size > in.Size() {
+		frame = make([]byte, size)
+		_, err = io.ReadFull(in, frame)
+	} else if frame, err = in.Peek(size); err == nil {
+		_, err = in.Discard(size)
+	}
+	return frame, err
 }
 
 func (l *link) dispatch(h *protocol.Header, payload []byte) error {
@@ -364,23 +395,13 @@ func (l *link) probeAny(ctx context.Context, topic string, m protocol.Open, led 
 }
 
 // probe opens a partition and closes it again.
-func (l *link) probe(ctx context.Context, topic string, m protocol.Open) (reply openReply, err error) {
-	p, items := &pending{done: make(chan struct{})}, uint32(0)
-	l.mu.Lock()
-	l.request(l.nextSequence(), protocol.OpOpen, 0, 0, topic, &m, func(payload []byte, err error) {
-		var opened protocol.OpenReply
-		if err == nil && opened.Decode(payload) == nil {
-			l.request(l.nextSequence(), protocol.OpClose, 0, opened.Handle, "", nil, nil)
-		}
-		items = l.items
-		p.answer(payload, err)
-	})
-	l.mu.Unlock()
-	payload, err := p.wait(ctx)
-	if err == nil {
-		reply.compress, err = items&protocol.OpenedCompress != 0, reply.Decode(payload)
+func (l *link) probe(ctx context.Context, topic string, m protocol.Open) (openReply, error) {
+	p, err := l.openOwn(ctx, partitionName{topic, m.Partition}, m.Flags)
+	if err != nil {
+		return openReply{}, err
 	}
-	return reply, err
+	p.Close()
+	return openReply{OpenReply: p.OpenReply, compress: p.Items&protocol.OpenedCompress != 0}, nil
 }
 
 // open returns the handle of a partition, which the caller releases. cached reports that it was open before.
@@ -434,6 +455,12 @@ func (h *handle) release(err error) {
 		h.stale = true
 		delete(l.handles, h.name)
 	}
+	h.leave()
+}
+
+// leave ends one use of the handle; the link's lock is held.
+func (h *handle) leave() {
+	l := h.link
 	if h.users--; h.users == 0 && h.stale {
 		delete(l.byID, h.id)
 		l.request(l.nextSequence(), protocol.OpClose, 0, h.id, "", nil, nil)

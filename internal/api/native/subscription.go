@@ -1,10 +1,12 @@
 package native
 
 import (
+	"bufio"
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"sync"
 	"time"
 
@@ -35,6 +37,8 @@ type Delivery struct {
 	Status    protocol.PoolStatus // with protocol.DeliverStatus
 	Frames    []byte              // nil if the inbox had no room for them
 	Err       error
+
+	free func()
 }
 
 // MaxInbox is how many bytes of leased messages an inbox takes before it drops the frames of further ones.
@@ -44,6 +48,10 @@ const MaxInbox = 8 << 20
 type Inbox struct {
 	// Admit, if it is set before the first subscription, sees each delivery first and may change it. It must not block.
 	Admit func(*Delivery)
+
+	// Allocate, if it is set before the first subscription, provides the memory for the frames of a delivery, or nil to
+	// drop them. Delivery.Free calls free. Neither may block. Deliveries that arrive after UnsubscribeAll are freed.
+	Allocate func(size int) (frames []byte, free func())
 
 	ready chan struct{} // capacity 1
 
@@ -113,8 +121,8 @@ func (in *Inbox) Watch(ctx context.Context, timer <-chan time.Time, stop, grown 
 }
 
 // readDelivery reads the frames that follow a DELIVER header and passes them to their subscription.
-func (l *link) readDelivery(h *protocol.Header, payload []byte, in *protocol.Reader) (err error) {
-	d := Delivery{Flags: h.DeliverFlags(), Watermark: h.Offset(), Frames: make([]byte, 0, h.RunBytes())}
+func (l *link) readDelivery(h *protocol.Header, payload []byte, in *bufio.Reader) (err error) {
+	d, size := Delivery{Flags: h.DeliverFlags(), Watermark: h.Offset()}, int(h.RunBytes())
 	if d.Flags&protocol.DeliverStatus != 0 {
 		err = d.Status.Decode(payload)
 	} else {
@@ -123,19 +131,37 @@ func (l *link) readDelivery(h *protocol.Header, payload []byte, in *protocol.Rea
 	if err != nil {
 		return err
 	}
-	for len(d.Frames) < int(h.RunBytes()) {
-		frame, err := in.Next()
-		if err != nil {
-			return err
-		}
-		d.Frames = append(d.Frames, frame...)
+	l.mu.Lock()
+	d.Sub = l.subs[h.Subscription()]
+	l.mu.Unlock()
+	switch {
+	case d.Sub == nil:
+	case d.Sub.Inbox.Allocate != nil:
+		d.Frames, d.free = d.Sub.Inbox.Allocate(size)
+	default:
+		d.Frames = make([]byte, size)
+	}
+	if d.Frames == nil {
+		_, err = in.Discard(size)
+	} else {
+		_, err = io.ReadFull(in, d.Frames)
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if d.Sub = l.subs[h.Subscription()]; d.Sub != nil {
+	if err != nil || d.Sub == nil || d.Sub.closed && d.free != nil {
+		d.Free()
+	} else {
 		d.Sub.Inbox.put(d)
 	}
-	return nil
+	return err
+}
+
+// Free returns the frames to Inbox.Allocate.
+func (d *Delivery) Free() {
+	if d.free != nil {
+		d.free()
+	}
+	d.Frames, d.free = nil, nil
 }
 
 // EachFrame verifies the frames of a delivery and calls take for each until it returns false.
@@ -143,9 +169,12 @@ func (d *Delivery) EachFrame(take func(protocol.Frame) (bool, error)) error {
 	for rest := d.Frames; len(rest) > 0; {
 		n, err := protocol.CheckStored(rest, protocol.MaxDataFrame)
 		if err != nil {
-			name, h := d.Sub.handle.name, protocol.HeaderOf(rest)
-			return &protocol.Error{Code: protocol.Corrupt, Detail: fmt.Sprintf("%s/%d: %v", name.topic, name.partition, err),
-				From: h.Offset(), To: h.Offset() + uint64(h.RecordCount())}
+			name := d.Sub.handle.name
+			e := &protocol.Error{Code: protocol.Corrupt, Detail: fmt.Sprintf("%s/%d: %v", name.topic, name.partition, err)}
+			if len(rest) >= protocol.HeaderSize {
+				e.From, e.To = protocol.Frame(rest).Span()
+			}
+			return e
 		}
 		frame := protocol.Frame(rest[:n])
 		if p := frame.Prelude(); p.Codec != 0 && !frame.Compressed() {

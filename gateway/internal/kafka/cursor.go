@@ -1,0 +1,233 @@
+package kafka
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// maxReadAhead bounds the bytes that a connection keeps when large frames take its partitions beyond the window.
+const maxReadAhead = 4 * window
+
+var errNoMemory = errors.New("there was no memory for a delivery")
+
+// cursor is a subscription that stays open while each Fetch continues where the last one ended.
+type cursor struct {
+	name      partitionName
+	partition *native.Partition
+	sub       *native.Subscription // nil before it starts, and if it could not
+	used      time.Time
+	request   uint64 // the number of the last Fetch that named it
+
+	next     uint64 // the offset after the last response
+	received uint64 // the offset after the queue
+	end      uint64 // of the partition
+
+	queue    []native.Delivery // verified frames
+	queued   int               // their bytes
+	expanded int               // their bytes after decompression
+	credit   int               // bytes that the broker may still send
+
+	err      error // it follows the queue
+	reported bool
+}
+
+// subscribe starts the subscription without credit.
+func (cur *cursor) subscribe(ctx context.Context, b *broker, inbox *native.Inbox) error {
+	if err := checkTopic(cur.name.topic); err != nil {
+		return err
+	}
+	partition, err := b.open(ctx, cur.name)
+	if err != nil {
+		return err
+	}
+	sub, reply, err := partition.Subscribe(ctx, inbox, protocol.Subscribe{From: protocol.At(cur.next)})
+	if err != nil {
+		partition.Close()
+		return err
+	}
+	cur.partition, cur.sub, cur.received, cur.end = partition, sub, cur.next, reply.End
+	return nil
+}
+
+// stop leaves the cursor at its offset without a subscription.
+func (cur *cursor) stop() {
+	native.UnsubscribeAll([]*native.Subscription{cur.sub})
+	cur.partition.Close()
+	cur.discard()
+	*cur = cursor{name: cur.name, used: cur.used, request: cur.request, next: cur.next, end: cur.end}
+}
+
+func (cur *cursor) discard() {
+	for i := range cur.queue {
+		cur.queue[i].Free()
+	}
+	cur.queue, cur.queued, cur.expanded = nil, 0, 0
+}
+
+// interrupted reports whether the subscription has ended, and a new one may continue it.
+func (cur *cursor) interrupted() bool {
+	return cur.sub != nil && (cur.err == errNoMemory || leaderless(cur.err))
+}
+
+// grant raises the credit and the queue to a share once half of it is used, and returns the credit that it added.
+func (cur *cursor) grant(share int) int {
+	n := share - cur.credit - cur.queued
+	if 2*n < share {
+		return 0
+	}
+	cur.sub.Credit(n)
+	cur.credit += n
+	return n
+}
+
+// accept queues the frames of a delivery up to the first that is damaged.
+func (cur *cursor) accept(d native.Delivery) {
+	cur.end, cur.credit = max(cur.end, d.Watermark), cur.credit-len(d.Frames)
+	sound := 0
+	switch {
+	case cur.err != nil:
+	case d.Err != nil:
+		cur.err = d.Err
+	case d.Frames == nil:
+		cur.err = errNoMemory
+	default:
+		cur.err = d.EachFrame(func(f protocol.Frame) (bool, error) {
+			base, end := f.Span()
+			if f.Opcode() == 0 && base > cur.received && d.Flags&protocol.DeliverGaps == 0 {
+				return false, &protocol.Error{Code: protocol.Corrupt, Detail: fmt.Sprintf("offsets %d to %d are missing", cur.received, base-1)}
+			}
+			if f.Opcode() == 0 {
+				cur.received, cur.expanded = max(cur.received, end), cur.expanded+f.DecompressedSize()
+			}
+			sound += len(f)
+			return true, nil
+		})
+	}
+	if sound == 0 {
+		d.Free()
+		return
+	}
+	d.Frames = d.Frames[:sound]
+	cur.queue, cur.queued = append(cur.queue, d), cur.queued+sound
+}
+
+// take appends batches to out while it stays within limit. The first batch of a response may be larger.
+func (cur *cursor) take(out []byte, limit int) []byte {
+	told := cur.next // where the batches leave the client
+	for len(cur.queue) > 0 {
+		d := &cur.queue[0]
+		f := firstFrame(d.Frames)
+		if _, end := f.Span(); f.Opcode() == 0 {
+			if len(out) > 0 && len(out)+f.DecompressedSize() > limit {
+				break
+			}
+			longer, err := appendBatch(out, f, cur.next)
+			if err != nil {
+				cur.err = &protocol.Error{Code: protocol.Corrupt, Detail: err.Error()}
+				cur.discard()
+				break
+			}
+			if len(out) > 0 && len(longer) > limit {
+				break
+			}
+			if cur.next, cur.expanded = max(cur.next, end), cur.expanded-f.DecompressedSize(); len(longer) > len(out) {
+				out, told = longer, cur.next
+			}
+		}
+		if cur.queued, d.Frames = cur.queued-len(f), d.Frames[len(f):]; len(d.Frames) == 0 {
+			d.Free()
+			cur.queue = cur.queue[1:]
+		}
+	}
+	if told < cur.next { // compaction has removed the last records
+		out = appendEmptyBatch(out, cur.next)
+	}
+	return out
+}
+
+// readAhead is the memory of a connection's deliveries. It is safe for concurrent use.
+//
+// A delivery cannot wait, so it is dropped if the budget has no room. The Fetch that notices this waits for a loan like
+// any other request, and subscribes again.
+type readAhead struct {
+	conn *conn
+
+	mu      sync.Mutex
+	kept    int // bytes from conn.keep
+	dropped int // bytes of the largest delivery that was dropped since the last loan
+	loan    int // bytes that the current request has reserved and that are not used
+	lent    int // bytes of loans in use
+	closed  bool
+}
+
+// allocate is native.Inbox.Allocate.
+func (m *readAhead) allocate(size int) (frames []byte, free func()) {
+	n, from := 1<<sizeClass(size), &m.kept
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	switch {
+	case m.closed:
+		return nil, nil
+	case m.kept+n <= maxReadAhead && m.conn.keep(n):
+	case n <= m.loan:
+		m.loan, from = m.loan-n, &m.lent
+	default:
+		m.dropped = max(m.dropped, n)
+		return nil, nil
+	}
+	*from += n
+	b := newBuffer(size)
+	return b.bytes[:size], func() {
+		b.free()
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		if *from -= n; from == &m.kept && !m.closed {
+			m.conn.unkeep(n)
+		}
+	}
+}
+
+func (m *readAhead) used() int {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.kept + m.lent
+}
+
+// borrow makes the loan large enough for a delivery that was dropped.
+func (m *readAhead) borrow(ctx context.Context, x *exchange) error {
+	m.mu.Lock()
+	n := max(m.dropped, protocol.MaxDeliver) - m.loan
+	m.dropped = 0
+	m.mu.Unlock()
+	if n <= 0 {
+		return nil
+	}
+	if err := x.reserve(ctx, n); err != nil {
+		return err
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.loan += n
+	return nil
+}
+
+// endLoan reports whether a part of the loan is still in use.
+func (m *readAhead) endLoan() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.loan = 0
+	return m.lent > 0
+}
+
+// close precedes the end of the connection, which returns what is still kept.
+func (m *readAhead) close() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.closed = true
+}

@@ -1,0 +1,107 @@
+package kafka
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"io"
+	"sync"
+
+	"github.com/klauspost/compress/gzip"
+	"github.com/klauspost/compress/snappy/xerial"
+	"github.com/klauspost/compress/zstd"
+	"github.com/pierrec/lz4/v4"
+	"github.com/twmb/franz-go/pkg/kerr"
+)
+
+// codecs has the decoders by their number in a batch's attributes. Each fills the capacity of dst, or returns errNoRoom.
+var codecs = [codecBits + 1]func(dst, src []byte) ([]byte, error){1: expandGzip, 2: expandSnappy, 3: expandLZ4, 4: expandZstd}
+
+var (
+	errNoRoom = xerial.ErrDstTooSmall
+
+	gzipReaders  = sync.Pool{New: func() any { return new(gzip.Reader) }}
+	lz4Readers   = sync.Pool{New: func() any { return lz4.NewReader(nil) }}
+	zstdDecoders sync.Pool
+)
+
+// expand decompresses the records of a batch into at most limit bytes. Not every codec states the size, so it starts
+// again with more room when it has to.
+func (x *exchange) expand(ctx context.Context, codec int16, src []byte, limit int) (*buffer, error) {
+	decode := codecs[codec]
+	if decode == nil {
+		return nil, refuse(kerr.UnsupportedCompressionType, "compression type %d is not supported", codec)
+	}
+	for room := 8 * len(src); ; room *= 8 {
+		b, err := x.borrow(ctx, min(room, limit))
+		if err != nil {
+			return nil, err
+		}
+		room = min(cap(b.bytes), limit)
+		x.conn.server.converting <- struct{}{} // bounds the memory of the decoders
+		expanded, err := decode(b.bytes[:0:room], src)
+		<-x.conn.server.converting
+		if err == nil && len(expanded) <= room {
+			b.bytes = append(b.bytes, expanded...) // copies nothing if the decoder has used dst
+			return b, nil
+		}
+		x.giveBack(b)
+		if err != nil && !errors.Is(err, errNoRoom) {
+			return nil, refuse(kerr.InvalidRecord, "decompressing the batch: %v", err)
+		}
+		if room == limit {
+			return nil, tooLarge(limit)
+		}
+	}
+}
+
+func expandSnappy(dst, src []byte) ([]byte, error) { return xerial.DecodeCapped(dst, src) }
+
+func expandGzip(dst, src []byte) ([]byte, error) {
+	r := gzipReaders.Get().(*gzip.Reader)
+	defer gzipReaders.Put(r)
+	if err := r.Reset(bytes.NewReader(src)); err != nil {
+		return nil, err
+	}
+	return readInto(dst, r)
+}
+
+func expandLZ4(dst, src []byte) ([]byte, error) {
+	r := lz4Readers.Get().(*lz4.Reader)
+	defer lz4Readers.Put(r)
+	r.Reset(bytes.NewReader(src))
+	return readInto(dst, r)
+}
+
+func expandZstd(dst, src []byte) (_ []byte, err error) {
+	z, ok := zstdDecoders.Get().(*zstd.Decoder)
+	if !ok {
+		if z, err = zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecodeAllCapLimit(true)); err != nil {
+			return nil, err
+		}
+	}
+	defer zstdDecoders.Put(z)
+	if dst, err = z.DecodeAll(src, dst); errors.Is(err, zstd.ErrDecoderSizeExceeded) {
+		err = errNoRoom
+	}
+	return dst, err
+}
+
+func readInto(dst []byte, r io.Reader) ([]byte, error) {
+	for beyond := make([]byte, 1); ; {
+		room := dst[len(dst):cap(dst)]
+		full := len(room) == 0
+		if full {
+			room = beyond
+		}
+		n, err := r.Read(room)
+		if full && n > 0 {
+			return nil, errNoRoom
+		}
+		if dst = dst[:len(dst)+n]; err == io.EOF {
+			return dst, nil
+		} else if err != nil {
+			return nil, err
+		}
+	}
+}

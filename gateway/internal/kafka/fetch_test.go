@@ -1,0 +1,380 @@
+package kafka
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"net"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/gateway/internal/upstream"
+	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
+	"github.com/millrace-mq/millrace/internal/testenv/memnet"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// poll returns at least n records.
+func poll(t *testing.T, c *kgo.Client, n int) (records []*kgo.Record) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	for len(records) < n {
+		fetches := c.PollFetches(ctx)
+		require.NoError(t, fetches.Err())
+		records = append(records, fetches.Records()...)
+	}
+	return records
+}
+
+// fetchFrom reads orders from one offset for each of its first partitions.
+func fetchFrom(offsets ...int64) *kmsg.FetchRequest {
+	topic := kmsg.FetchRequestTopic{Topic: "orders"}
+	for i, offset := range offsets {
+		topic.Partitions = append(topic.Partitions, kmsg.FetchRequestTopicPartition{Partition: int32(i), FetchOffset: offset, PartitionMaxBytes: 1 << 20})
+	}
+	return &kmsg.FetchRequest{Version: 11, MaxWaitMillis: 500, MinBytes: 1, MaxBytes: 50 << 20, Topics: []kmsg.FetchRequestTopic{topic}}
+}
+
+// fetched is a partition of a response, as franz-go decodes it.
+type fetched struct {
+	kgo.FetchPartition
+	next int64
+}
+
+func (s *socket) fetched(q *kmsg.FetchRequest) (partitions []fetched) {
+	for i, p := range s.receive(q).(*kmsg.FetchResponse).Topics[0].Partitions {
+		var f fetched
+		f.FetchPartition, f.next = kgo.ProcessFetchPartition(kgo.ProcessFetchPartitionOpts{Offset: q.Topics[0].Partitions[i].FetchOffset}, &p, nil, nil)
+		partitions = append(partitions, f)
+	}
+	return partitions
+}
+
+func (s *socket) fetch(q *kmsg.FetchRequest) fetched {
+	s.send(q)
+	return s.fetched(q)[0]
+}
+
+func valuesOf(records []*kgo.Record) (values []string) {
+	for _, r := range records {
+		values = append(values, string(r.Value))
+	}
+	return values
+}
+
+// publish sends messages to orders with the Go client, each in its own frame.
+func (e *env) publish(messages ...client.Message) {
+	p, err := e.native.NewProducer()
+	require.NoError(e.t, err)
+	for _, m := range messages {
+		m.Topic = "orders"
+		_, err := p.Send(e.t.Context(), m)
+		require.NoError(e.t, err)
+	}
+	require.NoError(e.t, p.Close(e.t.Context()))
+}
+
+func TestFetchWaitsForItsMinimumOrItsTime(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		e.createTopic("orders", 1)
+		s, q := e.socket(), fetchFrom(0)
+		waiting := func() bool {
+			synctest.Wait()
+			return s.Conn.(*memnet.Conn).Unread() == 0
+		}
+		q.MinBytes, q.MaxWaitMillis = 2000, 10_000
+		s.send(q)
+		e.publish(client.Message{Value: make([]byte, 1000)})
+		require.True(t, waiting())
+		e.publish(client.Message{Value: make([]byte, 1000)})
+		require.False(t, waiting())
+		require.Len(t, s.fetched(q)[0].Records, 2)
+
+		q.Topics[0].Partitions[0].FetchOffset = 1
+		s.send(q)
+		testenv.Sleep(9 * time.Second)
+		require.True(t, waiting())
+		testenv.Sleep(time.Second)
+		require.False(t, waiting())
+		require.Len(t, s.fetched(q)[0].Records, 1)
+
+		q = fetchFrom(0)
+		q.MinBytes, q.MaxWaitMillis = 0, 0
+		require.Len(t, s.fetch(q).Records, 2)
+		q.Topics[0].Partitions[0].FetchOffset = 2
+		require.Empty(t, s.fetch(q).Records)
+	})
+}
+
+func TestFetchKeepsItsLimitsExceptForTheFirstBatch(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		e.createTopic("orders", 2)
+		for i := range uint32(6) {
+			e.publish(client.Message{Partition: client.Partition(i % 2), Value: make([]byte, 1000)})
+		}
+		counts := func(total, each int32) []int {
+			s, q := e.socket(), fetchFrom(0, 0)
+			q.MinBytes, q.MaxBytes, q.Topics[0].Partitions[0].PartitionMaxBytes, q.Topics[0].Partitions[1].PartitionMaxBytes = 6000, total, each, each
+			s.send(q)
+			got := s.fetched(q)
+			return []int{len(got[0].Records), len(got[1].Records)}
+		}
+		require.Equal(t, []int{1, 0}, counts(1, 1))
+		require.Equal(t, []int{2, 2}, counts(10_000, 2500))
+		require.Equal(t, []int{3, 1}, counts(4500, 10_000))
+	})
+}
+
+func TestFetchReportsTheLogStartAndOffsetsOutOfRange(t *testing.T) {
+	for _, begin := range setups {
+		testenv.Run(t, func(t *testing.T) {
+			e := begin(t)
+			e.createTopic("orders", 1, client.TopicSegmentBytes(64<<10))
+			for range 4 {
+				e.publish(client.Message{Value: make([]byte, 70<<10)})
+			}
+			s := e.socket()
+			require.Zero(t, s.fetch(fetchFrom(4)).LogStartOffset)
+			_, err := e.native.TrimTopic(t.Context(), "orders", 0, protocol.At(2), false)
+			require.NoError(t, err)
+			for began := time.Now(); time.Since(began) <= startAge; {
+				s.fetch(fetchFrom(4))
+			}
+			for offset, want := range map[int64]error{4: nil, 1: kerr.OffsetOutOfRange, 5: kerr.OffsetOutOfRange, -1: kerr.OffsetOutOfRange} {
+				got := s.fetch(fetchFrom(offset))
+				require.Equal(t, []any{want, int64(2), int64(4)}, []any{got.Err, got.LogStartOffset, got.HighWatermark}, "offset %d", offset)
+			}
+			reset := e.franz(kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{"orders": {0: kgo.NewOffset().At(0)}}))
+			require.Equal(t, int64(2), poll(t, reset, 1)[0].Offset)
+		})
+	}
+}
+
+func TestFetchShowsWhatTheGoClientPublished(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		e.createTopic("orders", 1, client.TopicCompress(true))
+		reader := e.franz(kgo.ConsumeTopics("orders"), kgo.FetchIsolationLevel(kgo.ReadCommitted()))
+		long, appended := strings.Repeat("compressed ", 1000), time.Now().UnixMilli()
+		e.publish(client.Message{Value: []byte("delayed"), Delay: time.Hour},
+			client.Message{Key: []byte{}, Value: []byte(long), Headers: []client.Header{{Name: "a", Value: []byte("1")}, {Name: "a", Value: []byte{}}}},
+			client.Message{Key: []byte("tombstone")})
+		got := poll(t, reader, 2)
+		require.Equal(t, []any{[]byte{}, long, []kgo.RecordHeader{{Key: "a", Value: []byte("1")}, {Key: "a", Value: []byte{}}}, []byte(nil)},
+			[]any{got[0].Key, string(got[0].Value), got[0].Headers, got[1].Value})
+		require.Equal(t, []any{int8(1), appended}, []any{got[0].Attrs.TimestampType(), got[0].Timestamp.UnixMilli()}, "LogAppendTime")
+
+		p, err := e.native.NewProducer()
+		require.NoError(t, err)
+		require.NoError(t, p.SendAtomic(t.Context(), client.Message{Topic: "other"}, client.Message{Topic: "orders", Value: []byte("atomic")}))
+		got = poll(t, reader, 1)
+		testenv.Sleep(time.Hour)
+		got = append(got, poll(t, reader, 1)...)
+		require.Equal(t, []string{"atomic", "delayed"}, valuesOf(got))
+		require.Equal(t, []any{int64(2), int64(3), []byte(nil)}, []any{got[0].Offset, got[1].Offset, got[1].Key})
+	})
+}
+
+func TestFetchCrossesTheGapsOfACompactedTopic(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		e.createTopic("orders", 1, client.TopicCleanup(protocol.CleanupCompact), client.TopicSegmentBytes(64<<10), client.TopicDeleteRetention(0))
+		writer := e.franz()
+		for round := range 6 {
+			var records []*kgo.Record
+			for i := range 10 {
+				records = append(records, &kgo.Record{Topic: "orders", Key: fmt.Append(nil, "replaced", i), Value: make([]byte, 7000)})
+			}
+			if round%3 == 1 {
+				records[4].Key = fmt.Append(nil, "kept", round)
+			}
+			for i := 0; round == 5 && i < len(records); i++ {
+				records[i].Value = nil
+			}
+			require.NoError(t, writer.ProduceSync(t.Context(), records...).FirstErr())
+		}
+		for range 2 { // the second removes the tombstones, except for the last record
+			started, err := e.native.CompactTopic(t.Context(), "orders", 0)
+			require.NoError(t, err)
+			_, err = e.native.AwaitCompaction(t.Context(), "orders", started, nil)
+			require.NoError(t, err)
+		}
+		var kept []int64
+		for r, err := range e.native.Read(t.Context(), "orders", client.Until(protocol.End)) {
+			require.NoError(t, err)
+			kept = append(kept, int64(r.Offset))
+		}
+		require.Equal(t, []int64{14, 44, 59}, kept)
+
+		s := e.socket()
+		for from := range int64(60) {
+			got := []int64{}
+			for next := from; next < 60; {
+				q := fetchFrom(next)
+				q.MaxBytes = 1
+				f := s.fetch(q)
+				require.NoError(t, f.Err)
+				require.Greater(t, f.next, next)
+				for _, r := range f.Records {
+					got = append(got, r.Offset)
+				}
+				next = f.next
+			}
+			if len(kept) > 0 && kept[0] < from {
+				kept = kept[1:]
+			}
+			require.Equal(t, kept, got, "from %d", from)
+		}
+		require.Equal(t, int64(14), s.offsetAt(0).Offset)
+	})
+}
+
+func (s *socket) offsetAt(millis int64) kmsg.ListOffsetsResponseTopicPartition {
+	q := &kmsg.ListOffsetsRequest{Version: 6, Topics: []kmsg.ListOffsetsRequestTopic{{Topic: "orders", Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Timestamp: millis}}}}}
+	r := s.ask(q).(*kmsg.ListOffsetsResponse).Topics[0].Partitions[0]
+	require.NoError(s.t, kerr.ErrorForCode(r.ErrorCode))
+	return r
+}
+
+func TestListOffsetsFindsTheFirstRecordAppendedSinceATime(t *testing.T) {
+	for _, begin := range setups {
+		testenv.Run(t, func(t *testing.T) {
+			e := begin(t)
+			e.createTopic("orders", 1)
+			for range 2 {
+				testenv.Sleep(time.Minute)
+				e.publish(client.Message{})
+			}
+			s := e.socket()
+			records := s.fetch(fetchFrom(0)).Records
+			first, second := records[0].Timestamp.UnixMilli(), records[1].Timestamp.UnixMilli()
+			for millis, want := range map[int64][2]int64{-2: {0, -1}, latest: {2, -1}, 0: {0, first}, first: {0, first}, first + 1: {1, second}, second + 1: {-1, -1}, math.MaxInt64: {-1, -1}} {
+				got := s.offsetAt(millis)
+				require.Equal(t, want, [2]int64{got.Offset, got.Timestamp}, "at %d", millis)
+			}
+		})
+	}
+}
+
+func TestFetchReadsManyLargeBacklogsWithinTheMemory(t *testing.T) {
+	const partitions, each = 24, 2
+	for _, memory := range []int64{DefaultMemory, 4 << 20, 1} {
+		testenv.Run(t, func(t *testing.T) {
+			e := start(t)
+			g := e.gateways[0]
+			g.config.Memory = memory
+			g.restart()
+			e.createTopic("orders", partitions)
+			for i := range uint32(partitions * each) {
+				e.publish(client.Message{Partition: client.Partition(i % partitions), Value: make([]byte, 300<<10)})
+			}
+			s, offsets := e.socket(), make([]int64, partitions)
+			for left := partitions * each; left > 0; {
+				q, before := fetchFrom(offsets...), left
+				s.send(q)
+				for i, f := range s.fetched(q) {
+					require.NoError(t, f.Err)
+					require.Equal(t, offsets[i]+int64(len(f.Records)), f.next)
+					offsets[i], left = f.next, left-len(f.Records)
+				}
+				require.Less(t, left, before)
+				synctest.Wait()
+				used, _ := g.memory.state()
+				require.LessOrEqual(t, used, min(int(memory/2), maxReadAhead))
+			}
+
+			// A consumer that stops returns what was read ahead for it.
+			s.fetch(fetchFrom(make([]int64, partitions)...))
+			testenv.Sleep(cursorIdle)
+			e.requireNoMemoryInUse()
+			require.Zero(t, statOf(t, e.native, "subscriptions"))
+		})
+	}
+}
+
+func statOf(t *testing.T, c *client.Client, name string) uint64 {
+	stats, err := c.Stats(t.Context())
+	require.NoError(t, err)
+	return stats.Get(name)
+}
+
+func TestFetchReportsADeletedTopicAndReadsItsSuccessor(t *testing.T) {
+	for _, begin := range setups {
+		testenv.Run(t, func(t *testing.T) {
+			e := begin(t)
+			e.createTopic("orders", 1)
+			e.publish(client.Message{}, client.Message{})
+			s := e.socket()
+			require.NoError(t, s.fetch(fetchFrom(2)).Err)
+			require.NoError(t, e.native.DeleteTopic(t.Context(), "orders"))
+			require.Equal(t, kerr.UnknownTopicOrPartition, s.fetch(fetchFrom(2)).Err)
+			e.createTopic("orders", 1)
+			e.publish(client.Message{Value: []byte("new")})
+			require.Equal(t, kerr.OffsetOutOfRange, s.fetch(fetchFrom(2)).Err)
+			require.Equal(t, []string{"new"}, valuesOf(s.fetch(fetchFrom(0)).Records))
+		})
+	}
+}
+
+func TestRoutingLogsInAtLeadersUnlessTheLoginWasRelayed(t *testing.T) {
+	for direct, login := range map[bool]kgo.Opt{true: withPlain("ann", annsPassword), false: withSCRAM("ann", annsPassword)} {
+		testenv.Run(t, func(t *testing.T) {
+			g := startGuarded(t, false)
+			g.cluster.Transfer("orders", 0, g.cluster.Nodes[0])
+			g.cluster.Settle()
+			c := g.franz(login, kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchCompression(kgo.NoCompression()))
+			require.NoError(t, c.ProduceSync(t.Context(), &kgo.Record{Topic: "orders", Value: make([]byte, 50_000)}).FirstErr())
+			require.Equal(t, direct, forwardedBy(g.cluster.Nodes[1]) < 50_000)
+		})
+	}
+}
+
+func forwardedBy(n *clustertest.Node) uint64 {
+	return (&protocol.Stats{Items: n.Server.Stats()}).Get("cluster_forwarded_bytes")
+}
+
+func TestRoutingReachesLeadersDirectlyAndHidesTheirFailure(t *testing.T) {
+	for _, reachable := range []bool{true, false} {
+		testenv.Run(t, func(t *testing.T) {
+			e := startCluster(t, 1)
+			g, first := e.gateways[0], e.cluster.Nodes[0]
+			g.config.Broker = upstream.New(upstream.Config{Addr: first.Addr, Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
+				if !reachable && addr != first.Addr {
+					<-ctx.Done()
+					return nil, ctx.Err()
+				}
+				return e.cluster.Dial(ctx, network, addr)
+			}})
+			g.restart()
+			e.createTopic("orders", 1)
+			e.cluster.Transfer("orders", 0, e.cluster.Nodes[1])
+			e.cluster.Settle()
+			writer, reader, value := e.socket(), e.socket(), strings.Repeat("x", 50_000)
+			exchange := func(offset int64) {
+				requireStoredAt(t, offset, writer.produce(batchWith(value).numbered(int32(offset))))
+				got := reader.fetch(fetchFrom(offset))
+				require.NoError(t, got.Err)
+				require.Len(t, got.Records, 1)
+			}
+			exchange(0)
+			if reachable {
+				e.cluster.Nodes[1].Kill()
+				exchange(1)
+			}
+			forwarded := forwardedBy(first)
+			require.Equal(t, reachable, forwarded < uint64(len(value)), "%d bytes", forwarded)
+		})
+	}
+}

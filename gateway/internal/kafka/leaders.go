@@ -1,0 +1,143 @@
+package kafka
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	"github.com/millrace-mq/millrace/gateway/internal/upstream"
+	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+const (
+	routesAge      = 100 * time.Millisecond // the partitions of one request share an answer to ROUTES
+	leaderTimeout  = time.Second            // for a connection to a leader
+	unreachableFor = 10 * time.Second       // how long no client tries an address that has failed
+)
+
+// leaders has the connections of one client to the other nodes of a cluster. A route is only a preference: the client's
+// first node forwards whenever a leader is unknown or cannot be reached.
+type leaders struct {
+	server *Server
+	client string // its address
+
+	lock   chan struct{} // capacity 1; guards the fields below
+	as     *upstream.Credentials
+	links  map[uint64]*native.Conn // by node
+	routes clusterinfo.Routes
+	topic  string
+	asked  time.Time
+}
+
+// route lets the client have connections to leaders, which log in with its credentials. A relayed SCRAM login has none.
+func (b *broker) route(as upstream.Credentials) {
+	b.leaders.lock <- struct{}{}
+	b.leaders.as = &as
+	<-b.leaders.lock
+}
+
+func (b *broker) clustered() bool { return b.Hello().Features&protocol.FeatureRoutes != 0 }
+
+// open opens a partition, at its leader if possible. The caller closes it.
+func (b *broker) open(ctx context.Context, name partitionName) (*native.Partition, error) {
+	link, known := b.leader(ctx, name, routesAge)
+	if link != b.Conn {
+		if p, err := link.Open(ctx, name.topic, uint32(name.partition)); !leaderless(err) {
+			return p, err
+		}
+	}
+	p, err := b.Open(ctx, name.topic, uint32(name.partition))
+	if err != nil || known {
+		return p, err
+	}
+	if link, _ = b.leader(ctx, name, 0); link != b.Conn { // the node has waited for an election
+		if direct, err := link.Open(ctx, name.topic, uint32(name.partition)); err == nil {
+			p.Close()
+			return direct, nil
+		}
+	}
+	return p, nil
+}
+
+// leader returns the connection for a partition by routes of at most the given age. known is false if it has no leader.
+func (b *broker) leader(ctx context.Context, name partitionName, age time.Duration) (link *native.Conn, known bool) {
+	l := &b.leaders
+	if !b.clustered() || !l.server.config.Broker.Routing() {
+		return b.Conn, true
+	}
+	l.lock <- struct{}{}
+	defer func() { <-l.lock }()
+	if l.as == nil {
+		return b.Conn, true
+	}
+	if l.topic != name.topic || time.Since(l.asked) >= age {
+		if l.topic, l.asked = name.topic, time.Now(); b.ask(ctx, protocol.OpRoutes, 0, name.topic, nil, &l.routes) != nil {
+			l.routes = clusterinfo.Routes{} // OPEN reports the error
+		}
+	}
+	node := l.routes.Node(l.routes.Leader(uint32(name.partition)))
+	if known = nodeUp(&l.routes, node.ID); !known || node.ID == l.routes.Self || node.Client == "" {
+		return b.Conn, known
+	}
+	if link = l.links[node.ID]; link != nil {
+		select {
+		case <-link.Ended():
+			link.Close()
+			delete(l.links, node.ID)
+		default:
+			return link, true
+		}
+	}
+	failed := l.server.unreachable.Get(node.Client, func(*atomic.Int64, uint32) {})
+	if time.Now().UnixNano() < failed.Load() {
+		return b.Conn, true
+	}
+	link, err := l.dial(ctx, node.Client, b.Hello().Cluster)
+	if err != nil {
+		if errors.Is(err, protocol.Unauthenticated) { // more failures would get the gateway's address throttled
+			l.as = nil
+		} else if errors.Is(err, upstream.ErrUnreachable) && ctx.Err() == nil {
+			failed.Store(time.Now().Add(unreachableFor).UnixNano())
+			l.server.log.Info("cannot reach a leader, so another node forwards", "node", node.Client, "error", err)
+		}
+		return b.Conn, false
+	}
+	l.links[node.ID] = link
+	return link, true
+}
+
+func nodeUp(routes *clusterinfo.Routes, id uint64) bool {
+	return id == routes.Self && id != 0 || routes.Node(id).Up
+}
+
+// dial connects to a node, and sends the credentials only if it is a member of the cluster.
+func (l *leaders) dial(ctx context.Context, addr, cluster string) (*native.Conn, error) {
+	ctx, cancel := context.WithTimeout(upstream.ForClient(ctx, l.client), leaderTimeout)
+	defer cancel()
+	nc, err := l.server.config.Broker.Connect(ctx, addr)
+	if err != nil {
+		return nil, err
+	}
+	if nc.Hello().Cluster != cluster {
+		err = fmt.Errorf("%w: the address belongs to another cluster", upstream.ErrUnreachable)
+	} else {
+		err = nc.Login(ctx, *l.as)
+	}
+	if err != nil {
+		nc.Close()
+		return nil, err
+	}
+	return native.Connect(ctx, nc, clientName)
+}
+
+// close ends the connections. No request of the client is in progress.
+func (l *leaders) close() {
+	for _, link := range l.links {
+		link.Close()
+	}
+	clear(l.links)
+}

@@ -1,0 +1,272 @@
+package kafka
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"sync"
+
+	"github.com/twmb/franz-go/pkg/kbin"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// This file converts between Kafka's record batches and frames.
+
+const (
+	timeHeader     = "x-time" // a record's last header: the producer's time, in ms
+	timeHeaderSize = 3 + len(timeHeader) + 8
+
+	frameSize     = 64 << 10 // bytes at which a frame is complete, as in the Go client
+	frameOverhead = 128      // bytes of a frame beside its records, at most
+	minRecord     = 7        // bytes of a Kafka record
+	minStored     = 8 + timeHeaderSize
+
+	// Positions in a Kafka batch.
+	lengthEnd = 12
+	magicAt   = 16
+	checkedAt = 21 // its CRC covers the bytes from here
+
+	// Attributes of a Kafka batch.
+	codecBits       = 0x07
+	appendTimeBit   = 0x08
+	transactionBits = 0x30
+)
+
+var (
+	castagnoli = crc32.MakeTable(crc32.Castagnoli)
+	frames     = sync.Pool{New: func() any { return new(protocol.Batch) }}
+)
+
+// recordError is a refusal because of one record of a batch.
+type recordError struct {
+	index int32
+	cause error
+}
+
+func (e *recordError) Error() string   { return fmt.Sprintf("record %d: %v", e.index, e.cause) }
+func (e *recordError) Unwrap() []error { return []error{kerr.InvalidRecord, e.cause} }
+
+// readBatch decodes and verifies the header of a partition's records.
+func readBatch(raw []byte) (in kmsg.RecordBatch, err error) {
+	switch {
+	case len(raw) > magicAt && raw[magicAt] != 2:
+		err = refuse(kerr.UnsupportedForMessageFormat, "message format %d is not supported; configure the client for Kafka 0.11 or later", raw[magicAt])
+	case in.ReadFrom(raw) != nil || int(in.Length)+lengthEnd != len(raw) || in.NumRecords < 1:
+		err = refuse(kerr.InvalidRecord, "a partition's records must be one batch that is not empty")
+	case crc32.Checksum(raw[checkedAt:], castagnoli) != uint32(in.CRC):
+		err = refuse(kerr.CorruptMessage, "the batch's checksum does not match")
+	case in.Attributes&transactionBits != 0:
+		err = refuse(kerr.InvalidRecord, "transactions are not supported")
+	case in.ProducerID >= 0 && (in.ProducerID == 0 || in.ProducerEpoch < 0 || in.FirstSequence < 0):
+		err = refuse(kerr.InvalidRecord, "producer %d with epoch %d and sequence %d is invalid", in.ProducerID, in.ProducerEpoch, in.FirstSequence)
+	}
+	return in, err
+}
+
+// toRun converts a batch to the bytes of a native.Outgoing. It is one run, so that the broker stores all records at
+// consecutive offsets or none. The first frame gets the prelude, and the others continue its sequence.
+func (x *exchange) toRun(ctx context.Context, in *kmsg.RecordBatch, prelude protocol.Prelude, to *native.Partition) (*buffer, error) {
+	limit := protocol.MaxRun
+	if in.NumRecords == 1 {
+		limit = max(limit, int(to.MaxMessage)+frameOverhead)
+	}
+	records := kbin.Reader{Src: in.Records}
+	if codec := in.Attributes & codecBits; codec != 0 {
+		expanded, err := x.expand(ctx, codec, in.Records, limit)
+		if err != nil {
+			return nil, err
+		}
+		defer x.giveBack(expanded)
+		records.Src = expanded.bytes
+	}
+	if int(in.NumRecords) > len(records.Src)/minRecord {
+		return nil, refuse(kerr.InvalidRecord, "the batch counts %d records in %d bytes", in.NumRecords, len(records.Src))
+	}
+	if len(records.Src) > limit {
+		return nil, tooLarge(limit)
+	}
+	size := len(records.Src) + int(in.NumRecords)*(minStored-minRecord)
+	run, err := x.borrow(ctx, min(size+(size/frameSize+2)*frameOverhead, limit))
+	if err != nil {
+		return nil, err
+	}
+	run.bytes = run.bytes[:protocol.HeaderSize]
+	frame := frames.Get().(*protocol.Batch)
+	defer func() {
+		if frame.Cap() <= 4*frameSize {
+			frames.Put(frame)
+		}
+	}()
+	for done, size := int32(0), 0; done < in.NumRecords && err == nil; {
+		frame.Reset()
+		frame.Prelude = prelude
+		frame.Prelude.FirstSequence += uint32(done)
+		if err = fillFrame(frame, in, &records, done); err != nil {
+			break
+		}
+		done += int32(frame.Len())
+		if size += frame.Size(); size > limit {
+			err = tooLarge(limit)
+		} else if run, err = x.grow(ctx, run, frame.Size()); err == nil {
+			run.bytes = appendFrame(run.bytes, frame.Seal(), to.Items&protocol.OpenedCompress != 0)
+		}
+	}
+	if err == nil && len(records.Src) > 0 {
+		err = refuse(kerr.InvalidRecord, "the batch has more than the %d records that it counts", in.NumRecords)
+	}
+	if err != nil {
+		x.giveBack(run)
+		return nil, err
+	}
+	return run, nil
+}
+
+func tooLarge(limit int) error {
+	return refuse(kerr.MessageTooLarge, "the batch takes more than %d bytes without compression; send smaller batches", limit)
+}
+
+// grow returns a buffer with the bytes of b and room for n more, or b and an error.
+func (x *exchange) grow(ctx context.Context, b *buffer, n int) (*buffer, error) {
+	if cap(b.bytes)-len(b.bytes) >= n {
+		return b, nil
+	}
+	larger, err := x.borrow(ctx, len(b.bytes)+n)
+	if err != nil {
+		return b, err
+	}
+	larger.bytes = append(larger.bytes, b.bytes...)
+	x.giveBack(b)
+	return larger, nil
+}
+
+func appendFrame(run []byte, f protocol.Frame, compress bool) []byte {
+	if compress {
+		if longer, ok := protocol.AppendCompressed(run, f); ok {
+			return longer
+		}
+	}
+	return append(run, f...)
+}
+
+// fillFrame moves records to a frame until it is complete. first is the index of the next record.
+func fillFrame(frame *protocol.Batch, in *kmsg.RecordBatch, records *kbin.Reader, first int32) error {
+	headers := make(protocol.Headers, 0, 256)
+	var stamp [8]byte
+	for i := first; i < in.NumRecords && frame.Size() < frameSize; i++ {
+		r := kbin.Reader{Src: records.VarintBytes()}
+		r.Int8() // attributes
+		binary.BigEndian.PutUint64(stamp[:], uint64(in.FirstTimestamp+r.Varlong()))
+		r.Varint() // offset delta
+		key, value := r.VarintBytes(), r.VarintBytes()
+		headers = headers[:0]
+		var err error
+		for n := r.VarintArrayLen(); n > 0 && err == nil && r.Ok(); n-- {
+			headers, err = headers.Append(r.UnsafeVarintString(), r.VarintBytes())
+		}
+		if err == nil && (!r.Ok() || len(r.Src) > 0) {
+			err = errors.New("its length does not match its fields, or the batch ends before it")
+		}
+		if err == nil {
+			headers, err = headers.Append(timeHeader, stamp[:])
+		}
+		if err == nil {
+			err = frame.Add(key, value, headers)
+		}
+		if err != nil {
+			return &recordError{i, err}
+		}
+	}
+	return nil
+}
+
+// renumber gives the frames of a run the sequences from first on.
+func renumber(run []byte, first uint32) {
+	for rest := run[protocol.HeaderSize:]; len(rest) > 0; {
+		f := firstFrame(rest)
+		p := f.Prelude()
+		p.FirstSequence = first
+		p.AppendTo(f[:protocol.HeaderSize])
+		f.Seal()
+		first, rest = first+f.Header().RecordCount(), rest[len(f):]
+	}
+}
+
+// firstFrame returns the first of frames that were verified.
+func firstFrame(frames []byte) protocol.Frame { return frames[:protocol.HeaderOf(frames).FrameSize()] }
+
+// appendBatch appends the records of a frame, from an offset on, as one uncompressed batch. It appends nothing if
+// there are none.
+func appendBatch(out []byte, f protocol.Frame, from uint64) ([]byte, error) {
+	if f.Compressed() {
+		plain := newBuffer(f.DecompressedSize())
+		defer plain.free()
+		var err error
+		if f, err = protocol.AppendDecompressed(plain.bytes, f); err != nil {
+			return out, err
+		}
+	}
+	base, end := f.Span()
+	base = max(base, from)
+	b, at := batchOf(base, end), len(out)
+	b.Attributes = appendTimeBit // unless a record has its producer's time
+	out = b.AppendTo(out)
+	scratch := make([]byte, 0, 256)
+	it := protocol.Records(f)
+	for r := &it.Record; it.Next(); {
+		if r.Offset < base {
+			continue
+		}
+		millis, count, headers := int64(r.Timestamp/1e6), int32(0), scratch[:0]
+		for name, value, rest, ok := r.Headers.Next(); ok; name, value, rest, ok = rest.Next() {
+			if len(rest) == 0 && len(value) == 8 && string(name) == timeHeader {
+				millis, b.Attributes = int64(binary.BigEndian.Uint64(value)), 0
+				break
+			}
+			headers, count = kbin.AppendVarintBytes(kbin.AppendVarintBytes(headers, name), value), count+1
+		}
+		scratch = headers
+		if b.NumRecords++; b.NumRecords == 1 {
+			b.FirstTimestamp = millis
+		}
+		b.MaxTimestamp = max(b.MaxTimestamp, millis)
+		later, offset := millis-b.FirstTimestamp, int32(r.Offset-base)
+		size := 1 + kbin.VarlongLen(later) + kbin.VarintLen(offset) + bytesLen(r.Key) + bytesLen(r.Value) + kbin.VarintLen(count) + len(headers)
+		out = append(kbin.AppendVarint(out, int32(size)), 0) // no attributes
+		out = kbin.AppendVarint(kbin.AppendVarlong(out, later), offset)
+		out = kbin.AppendVarintBytes(kbin.AppendVarintBytes(out, r.Key), r.Value)
+		out = append(kbin.AppendVarint(out, count), headers...)
+	}
+	if err := it.Err(); err != nil || b.NumRecords == 0 {
+		return out[:at], err
+	}
+	sealBatch(out[at:], &b)
+	return out, nil
+}
+
+// appendEmptyBatch appends a batch without records, which moves a consumer to end.
+func appendEmptyBatch(out []byte, end uint64) []byte {
+	b, at := batchOf(end-1, end), len(out)
+	out = b.AppendTo(out)
+	sealBatch(out[at:], &b)
+	return out
+}
+
+func bytesLen(b []byte) int { return kbin.VarintLen(int32(len(b))) + len(b) } // -1 for null is as long as 0
+
+func batchOf(base, end uint64) kmsg.RecordBatch {
+	return kmsg.RecordBatch{FirstOffset: int64(base), PartitionLeaderEpoch: -1, Magic: 2, LastOffsetDelta: int32(end - 1 - base),
+		FirstTimestamp: -1, MaxTimestamp: -1, ProducerID: -1, ProducerEpoch: -1, FirstSequence: -1}
+}
+
+// sealBatch overwrites the header of an encoded batch.
+func sealBatch(encoded []byte, header *kmsg.RecordBatch) {
+	header.Length = int32(len(encoded) - lengthEnd)
+	header.AppendTo(encoded[:0])
+	binary.BigEndian.PutUint32(encoded[magicAt+1:], crc32.Checksum(encoded[checkedAt:], castagnoli))
+}

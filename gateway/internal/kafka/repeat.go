@@ -1,0 +1,231 @@
+package kafka
+
+import (
+	"context"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+
+	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+const (
+	// topBit is what a native sequence has beyond Kafka's 31 bits.
+	topBit = 1 << 31
+
+	// maxThrottle bounds the pause that a response asks for. A quota saves up one second, so none of it is lost.
+	maxThrottle = time.Second
+)
+
+// patience is how long a request may try again. It is safe for concurrent use.
+type patience struct {
+	closing context.Context
+	until   time.Time
+}
+
+// patience ends with the client's timeout, and early enough for the answer to a last attempt.
+func (c *conn) patience(ctx context.Context, timeoutMillis int32) patience {
+	deadline, _ := ctx.Deadline() // every request has one
+	until := deadline.Add(-requestTimeout / 5)
+	if asked := time.Now().Add(time.Duration(timeoutMillis) * time.Millisecond); timeoutMillis > 0 && asked.Before(until) {
+		until = asked
+	}
+	return patience{c.closing, until}
+}
+
+// pause waits before the next attempt, or reports that there is none. The first repeat does not wait.
+func (p patience) pause(repeats int) bool {
+	wait := min(time.Duration(repeats*repeats)*2*time.Millisecond, 200*time.Millisecond)
+	return time.Until(p.until) > wait && sleep.For(p.closing, wait) == nil && p.closing.Err() == nil
+}
+
+// repeat calls try until it does not fail for want of a leader.
+func (p patience) repeat(try func() error) error {
+	for repeats := 0; ; repeats++ {
+		if err := try(); !leaderless(err) || !p.pause(repeats) {
+			return err
+		}
+	}
+}
+
+// leaderless reports whether a request had no effect, and should open its partition again.
+func leaderless(err error) bool { return err != nil && kafkaError(err) == kerr.NotLeaderForPartition }
+
+// attempts is what the answers to a batch have shown so far.
+type attempts struct {
+	offset int64
+	err    error
+
+	repeated  bool // it was sent again, and so after all earlier batches were settled
+	doubtful  bool // an attempt may have stored it
+	duplicate bool // the broker has called it a duplicate at offset, and its other sequence is being tried
+	reopen    bool // its handle is no longer valid
+	own       *native.Partition
+}
+
+// complete waits for batches that were sent, repeats those that need it, and answers all. Earlier requests are complete.
+func (p *publication) complete(ctx context.Context, batches []*batch) {
+	var throttled time.Time
+	for repeats := 0; len(batches) > 0; repeats++ {
+		var again []*batch
+		for _, b := range batches {
+			if b.Run != nil {
+				b.err = b.Run.Wait(ctx)
+			}
+			if e := protocol.AsError(b.err); e != nil && e.Code == protocol.Throttled && !backlogFull(e) && throttled.IsZero() {
+				throttled = time.Now()
+			}
+			if b.judge() {
+				again = append(again, b)
+				p.disturb(b.line)
+			} else {
+				p.settle(b)
+			}
+		}
+		if batches = again; len(again) > 0 && !p.patience.pause(repeats) {
+			for _, b := range again {
+				b.giveUp()
+				p.settle(b)
+			}
+			break
+		}
+		p.resend(ctx, batches)
+	}
+	if !throttled.IsZero() {
+		p.response.ThrottleMillis = int32(min(time.Since(throttled), maxThrottle).Milliseconds()) + 1
+	}
+}
+
+func backlogFull(e *protocol.Error) bool { return e.Setting == protocol.SettingMaxBacklog.Spec().Name }
+
+func (p *publication) disturb(l *line) {
+	l.disturbed = true
+	p.producer.disturbed.Store(true)
+}
+
+// resend sends batches again. One whose partition cannot be opened gets an error instead of a run.
+func (p *publication) resend(ctx context.Context, batches []*batch) {
+	native.InParallel(len(batches), 1, func(i int) {
+		b := batches[i]
+		if b.Run, b.err, b.repeated = nil, nil, true; b.reopen {
+			b.own.Close()
+			b.own, b.err = p.broker.open(ctx, b.name)
+			b.Partition, b.reopen = b.own, b.err != nil
+		}
+	})
+	var open []*batch
+	for _, b := range batches {
+		if b.err == nil {
+			open = append(open, b)
+		}
+	}
+	send(ctx, open)
+}
+
+// judge takes the answer to an attempt, and reports whether to make another.
+func (b *batch) judge() (again bool) {
+	if b.err == nil {
+		return b.judgeStored()
+	}
+	e := protocol.AsError(b.err)
+	b.doubtful = b.doubtful || e.Code == protocol.UnknownOutcome
+	switch {
+	case b.line.failed != nil: // it must not overtake the batch that the client will send again
+		b.err = b.line.failed
+	case e.Code == protocol.OutOfSequence:
+		return b.judgeSequence(e)
+	case e.Code == protocol.Throttled:
+		// An idempotent producer keeps its order by itself, and can serve its other partitions until a backlog has room.
+		return !backlogFull(e) || b.numbering != byClient
+	case leaderless(b.err),
+		e.Code == protocol.UnknownOutcome && b.numbering != unnumbered,
+		e.Code == protocol.UnknownTopic && b.Run != nil: // it may have been created again
+		b.reopen = true
+		return true
+	}
+	return false
+}
+
+// judgeStored takes an acknowledgement. After the wrap of Kafka's sequence, a new batch with the wrong top bit can match
+// an old one that the broker remembers. So a duplicate is believed only if the other top bit gives no later offset.
+func (b *batch) judgeStored() (again bool) {
+	position, flags := b.Run.Next(true)
+	offset := int64(position)
+	switch {
+	case b.duplicate && offset < b.offset:
+		b.first ^= topBit
+	case b.duplicate || b.numbering != byClient || flags&protocol.AckDuplicate == 0:
+		b.offset = offset
+	default:
+		b.offset, b.duplicate = offset, true
+		b.renumber(b.first ^ topBit)
+		return true
+	}
+	return false
+}
+
+// judgeSequence takes OUT_OF_SEQUENCE, which names the sequence that the broker expects.
+func (b *batch) judgeSequence(e *protocol.Error) (again bool) {
+	expected := uint32(e.From)
+	want := nearest(b.first, expected)
+	switch {
+	case b.numbering == byGateway && !b.repeated: // earlier batches may have been stored since this answer
+		return true
+	case b.numbering == byGateway && (expected == 0 || int32(b.first-expected) > 0):
+		b.renumber(expected) // an earlier batch was refused for good, or the partition does not know the producer
+		return true
+	case b.numbering == byGateway && b.doubtful: // it is stored, and the broker no longer knows where
+		b.err, b.offset = nil, -1
+	case b.duplicate && want != b.first:
+		b.err, b.first = nil, want
+	case want != b.first || !b.repeated:
+		b.renumber(want)
+		return true
+	case expected == 0:
+		b.err = refuse(kerr.UnknownProducerID, "%v", e)
+	default:
+		b.err = refuse(kerr.OutOfOrderSequenceNumber, "%v", e)
+	}
+	return false
+}
+
+// nearest returns the native sequence with the lower 31 bits of sequence that is nearest to another.
+func nearest(sequence, to uint32) uint32 {
+	if sequence-to+topBit/2 < topBit {
+		return sequence
+	}
+	return sequence ^ topBit
+}
+
+func (b *batch) renumber(first uint32) {
+	if first != b.first {
+		b.first = first
+		renumber(b.Bytes, first)
+	}
+}
+
+// giveUp ends a batch that needs another attempt with an error after which the client makes it.
+func (b *batch) giveUp() {
+	if b.err == nil || !kafkaError(b.err).Retriable {
+		b.err = refuse(kerr.RequestTimedOut, "the batch could not be sent again in time")
+	}
+}
+
+// settle answers a batch that has had its last attempt.
+func (p *publication) settle(b *batch) {
+	b.own.Close()
+	l := b.line
+	if b.err == nil {
+		l.next = b.first + b.count
+	} else if p.disturb(l); kafkaError(b.err).Retriable {
+		if l.failed = b.err; b.doubtful || b.duplicate { // other codes say that it was not stored
+			b.err = refuse(kerr.RequestTimedOut, "the batch may have been stored: %v", b.err)
+		}
+	}
+	if b.numbering == unnumbered {
+		l.unnumbered.Store(false)
+	}
+	p.answer(b)
+}

@@ -1,0 +1,167 @@
+package native
+
+import (
+	"context"
+	"net"
+	"time"
+
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Partition is a partition that is open on a Conn. Only Refresh changes its fields.
+type Partition struct {
+	protocol.OpenReply
+	Items  uint32 // of the response to OPEN: bits such as protocol.OpenedCompress
+	at     time.Time
+	handle *handle
+}
+
+// Open opens a partition of an existing topic. The caller closes it.
+func (c *Conn) Open(ctx context.Context, topic string, partition uint32) (*Partition, error) {
+	return c.link.openOwn(ctx, partitionName{topic, partition}, protocol.OpenNoCreate)
+}
+
+// Probe returns what OPEN reports about a topic, from any partition that can be opened.
+func (c *Conn) Probe(ctx context.Context, topic string, create bool) (protocol.OpenReply, error) {
+	reply, err := c.link.inspect(ctx, topic, create)
+	return reply.OpenReply, err
+}
+
+// openOwn opens a handle that is not shared, and is therefore closed with its last user.
+func (l *link) openOwn(ctx context.Context, name partitionName, flags uint8) (*Partition, error) {
+	h := &handle{link: l, name: name, opened: make(chan struct{}), stale: true, users: 2} // the caller and the request
+	p := &Partition{at: time.Now(), handle: h}
+	l.mu.Lock()
+	l.request(l.nextSequence(), protocol.OpOpen, 0, 0, name.topic, &protocol.Open{Partition: name.partition, Flags: flags}, func(payload []byte, err error) {
+		if h.err = err; err == nil {
+			h.err = p.Decode(payload)
+		}
+		if h.err == nil {
+			h.id, p.Items, l.byID[p.Handle] = p.Handle, l.items, h
+			h.leave()
+		}
+		close(h.opened)
+	})
+	l.mu.Unlock()
+	select {
+	case <-h.opened:
+		if h.err != nil {
+			return nil, h.err
+		}
+		return p, nil
+	case <-ctx.Done():
+		p.Close()
+		return nil, ctx.Err()
+	}
+}
+
+// Close closes the partition once its runs are awaited and its subscriptions have ended. p may be nil.
+func (p *Partition) Close() {
+	if p != nil {
+		p.handle.release(nil)
+	}
+}
+
+// Older reports whether the fields of p are older than age.
+func (p *Partition) Older(age time.Duration) bool { return time.Since(p.at) > age }
+
+// Refresh reads the fields again. They keep their values if that fails, since the next use of p meets the same error.
+func (p *Partition) Refresh(ctx context.Context) {
+	p.at = time.Now()
+	if again, err := p.handle.link.openOwn(ctx, p.handle.name, protocol.OpenNoCreate); err == nil {
+		p.OpenReply, p.Items = again.OpenReply, again.Items
+		again.Close()
+	}
+}
+
+// Subscribe starts a stream that delivers to in. UnsubscribeAll ends it.
+func (p *Partition) Subscribe(ctx context.Context, in *Inbox, m protocol.Subscribe) (sub *Subscription, reply protocol.SubscribeReply, err error) {
+	l := p.handle.link
+	l.mu.Lock()
+	p.handle.users++
+	l.mu.Unlock()
+	sub = &Subscription{handle: p.handle, Inbox: in}
+	payload, err := sub.start(ctx, protocol.OpSubscribe, func(id uint32) Message { m.Subscription = id; return &m })
+	if err == nil {
+		err = reply.Decode(payload)
+	}
+	if err != nil {
+		sub.unsubscribe()
+		return nil, reply, err
+	}
+	return sub, reply, nil
+}
+
+// Outgoing is a run for Send.
+type Outgoing struct {
+	Partition *Partition
+	Bytes     []byte // protocol.HeaderSize bytes that Send overwrites, and then the frames
+	Run       *Run   // set by Send; the caller waits for it once
+}
+
+// Send writes runs at the level of their topics, with one write for each connection, and does not wait for the
+// acknowledgements. It does not copy the bytes, and has finished with them when it returns. If ctx ends during a write,
+// that connection ends.
+func Send(ctx context.Context, runs []*Outgoing) {
+	for _, o := range runs {
+		o.Run = nil
+	}
+	for i, o := range runs {
+		if o.Run == nil {
+			o.Partition.handle.link.sendRuns(ctx, runs[i:])
+		}
+	}
+}
+
+// sendRuns sends those of the runs that belong to this link.
+func (l *link) sendRuns(ctx context.Context, runs []*Outgoing) {
+	select {
+	case l.writing <- struct{}{}:
+		defer func() { <-l.writing }()
+	case <-ctx.Done():
+	}
+	unsent, out := ctx.Err(), make(net.Buffers, 0, 1+len(runs))
+	l.mu.Lock()
+	if unsent == nil {
+		unsent = l.err
+	}
+	if unsent == nil && len(l.out) > 0 { // earlier requests stay ahead
+		out, l.out = append(out, l.out), nil
+	}
+	for _, o := range runs {
+		h := o.Partition.handle
+		if h.link != l {
+			continue
+		}
+		h.users++
+		if o.Run = (&Run{handle: h, sequence: l.nextSequence(), done: make(chan struct{}), err: unsent}); unsent != nil {
+			close(o.Run.done)
+			continue
+		}
+		protocol.HeaderOf(o.Bytes).PutProduce(protocol.LevelTopic, h.id, o.Run.sequence, uint32(len(o.Bytes)-protocol.HeaderSize))
+		h.runs, out = append(h.runs, o.Run), append(out, o.Bytes)
+	}
+	l.mu.Unlock()
+	if unsent != nil {
+		return
+	}
+	defer context.AfterFunc(ctx, func() { l.fail(ctx.Err()) })()
+	if _, err := out.WriteTo(l.conn); err != nil {
+		l.fail(err)
+	}
+}
+
+// Wait waits for the acknowledgement of a run from Send.
+func (r *Run) Wait(ctx context.Context) error {
+	defer r.handle.release(nil)
+	select {
+	case <-r.done:
+	case <-ctx.Done():
+	}
+	select {
+	case <-r.done:
+		return r.err
+	default:
+		return unknownOutcome(ctx.Err())
+	}
+}
