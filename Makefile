@@ -151,14 +151,15 @@ lint: ## Run staticcheck on every module
 fuzz: ## Fuzz every target with FUZZCOUNT inputs (default 50000), starting from the checked-in corpus
 	@dir=$$(mktemp -d); trap 'rm -rf "$$dir"' EXIT; ran=0; \
 	mkdir -p "$$($(GO) env GOCACHE)/fuzz"; tar -xzf testdata/corpus.tar.gz -C "$$($(GO) env GOCACHE)/fuzz"; \
-	list=$$($(GO) test -list '^Fuzz' ./... | awk '/^Fuzz/ { names = names " " $$1 } /^ok/ { if (names) print $$2 names; names = "" }'); \
-	while read -r pkg targets; do \
-	  $(GO) test -c -fuzz . -o "$$dir/test" "$$pkg"; \
+	list=$$(for module in . gateway; do $(GO) -C $$module test -list '^Fuzz' ./... | \
+	  awk -v module=$$module '/^Fuzz/ { names = names " " $$1 } /^ok/ { if (names) print module, $$2 names; names = "" }'; done); \
+	while read -r module pkg targets; do \
+	  $(GO) -C "$$module" test -c -fuzz . -o "$$dir/test" "$$pkg"; \
 	  for target in $$targets; do \
 	    count=$(FUZZCOUNT); \
 	    case "$${pkg##*/} $$target" in "client FuzzBroker" | "client FuzzLeases") count=$$((count / 50)) ;; esac; \
 	    echo "fuzz $$pkg $$target"; \
-	    (cd "$$($(GO) list -f '{{.Dir}}' "$$pkg")" && "$$dir/test" -test.run '^$$' -test.fuzz "^$$target\$$" -test.fuzztime "$${count}x" \
+	    (cd "$$($(GO) -C "$$module" list -f '{{.Dir}}' "$$pkg")" && "$$dir/test" -test.run '^$$' -test.fuzz "^$$target\$$" -test.fuzztime "$${count}x" \
 	      -test.fuzzminimizetime 100x -test.fuzzcachedir "$$($(GO) env GOCACHE)/fuzz/$$pkg" < /dev/null); \
 	    ran=$$((ran + 1)); \
 	  done; \

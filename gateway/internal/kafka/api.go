@@ -32,6 +32,13 @@ func apis() []api {
 		serve(0, 4, (*conn).listGroups),
 		serve(0, 5, (*conn).describeGroups),
 		serve(0, 2, (*conn).deleteGroups),
+		serve(0, 7, (*conn).createTopics),
+		serve(0, 5, (*conn).deleteTopics),
+		serve(0, 3, (*conn).createPartitions),
+		serve(0, 2, (*conn).deleteRecords),
+		serve(0, 4, (*conn).describeConfigs),
+		serve(0, 2, (*conn).alterConfigs),
+		serve(0, 1, (*conn).incrementalAlterConfigs),
 	}
 }
 

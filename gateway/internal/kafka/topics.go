@@ -1,0 +1,186 @@
+package kafka
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+var errAssignment = refuse(kerr.InvalidReplicaAssignment, "millrace places replicas itself")
+
+// adminError returns the code and the message of an error of a change to a topic.
+func adminError(err error) (int16, *string) {
+	code := errorCode(err)
+	if code == kerr.NotLeaderForPartition.Code {
+		code = kerr.NotController.Code // which admin clients retry
+	}
+	return code, errorMessage(err)
+}
+
+func (c *conn) describeTopic(ctx context.Context, name string) (info protocol.TopicInfo, err error) {
+	if err = checkTopic(name); err == nil {
+		err = c.broker.ask(ctx, protocol.OpTopicDescribe, 0, name, nil, &info)
+	}
+	return info, err
+}
+
+// checkSetting refuses a value outside the range of a setting with a Kafka code.
+func checkSetting(code *kerr.Error, id protocol.SettingID, value int32) (protocol.Setting, error) {
+	if spec := id.Spec(); value < 0 || spec.Check(uint64(value)) != nil {
+		return protocol.Setting{}, refuse(code, "the number of %s is %d, and must be %d to %d", spec.Name, value, spec.Min, spec.Max)
+	}
+	return protocol.Setting{ID: id, Value: uint64(value)}, nil
+}
+
+func (c *conn) createTopics(ctx context.Context, q *kmsg.CreateTopicsRequest, r *kmsg.CreateTopicsResponse) error {
+	if err := c.request.reserve(ctx, len(q.Topics)*describedSize); err != nil {
+		return err
+	}
+	for _, t := range q.Topics {
+		out := kmsg.NewCreateTopicsResponseTopic()
+		out.Topic, out.Configs = t.Topic, []kmsg.CreateTopicsResponseTopicConfig{} // Java's client fails on null
+		settings, err := newTopicSettings(t)
+		info := protocol.TopicInfo{Settings: settings}
+		switch {
+		case err != nil:
+		case q.ValidateOnly:
+			if _, err = c.describeTopic(ctx, t.Topic); err == nil {
+				err = refuse(kerr.TopicAlreadyExists, "topic %s exists", t.Topic)
+			} else if errors.Is(err, protocol.UnknownTopic) {
+				err = nil
+			}
+		default:
+			err = c.broker.ask(ctx, protocol.OpTopicCreate, 0, t.Topic, &settings, &info)
+		}
+		if out.ErrorCode, out.ErrorMessage = adminError(err); err == nil {
+			out.NumPartitions, out.ReplicationFactor = int32(settingOf(info.Settings, protocol.SettingPartitions)), int16(c.replicas(info.Settings))
+			if !q.ValidateOnly {
+				out.TopicID = topicUUID(info.ID)
+			}
+			for _, d := range c.describeSettings(info.Settings) {
+				out.Configs = append(out.Configs, kmsg.CreateTopicsResponseTopicConfig{Name: d.Name, Value: d.Value, ReadOnly: d.ReadOnly, Source: int8(d.Source)})
+			}
+		}
+		r.Topics = append(r.Topics, out)
+	}
+	return nil
+}
+
+// newTopicSettings converts the description of a new topic. -1 leaves a number to the broker.
+func newTopicSettings(t kmsg.CreateTopicsRequestTopic) (settings protocol.TopicSettings, err error) {
+	if err := checkTopic(t.Topic); err != nil {
+		return nil, err
+	}
+	if len(t.ReplicaAssignment) > 0 {
+		return nil, errAssignment
+	}
+	if t.NumPartitions != -1 {
+		s, err := checkSetting(kerr.InvalidPartitions, protocol.SettingPartitions, t.NumPartitions)
+		if err != nil {
+			return nil, err
+		}
+		settings = append(settings, s)
+	}
+	if t.ReplicationFactor != -1 {
+		s, err := checkSetting(kerr.InvalidReplicationFactor, protocol.SettingReplicas, int32(t.ReplicationFactor))
+		if err != nil {
+			return nil, err
+		}
+		settings = append(settings, s)
+	}
+	var changes []configChange
+	for _, config := range t.Configs {
+		changes = append(changes, configChange{name: config.Name, value: config.Value})
+	}
+	more, err := changedSettings(settings, changes)
+	return append(settings, more...), err
+}
+
+func (c *conn) deleteTopics(ctx context.Context, q *kmsg.DeleteTopicsRequest, r *kmsg.DeleteTopicsResponse) error {
+	for _, name := range q.TopicNames {
+		out, err := kmsg.DeleteTopicsResponseTopic{Topic: &name}, checkTopic(name)
+		if err == nil {
+			err = c.broker.ask(ctx, protocol.OpTopicDelete, 0, name, nil, nil)
+		}
+		out.ErrorCode, out.ErrorMessage = adminError(err)
+		r.Topics = append(r.Topics, out)
+	}
+	return nil
+}
+
+func (c *conn) createPartitions(ctx context.Context, q *kmsg.CreatePartitionsRequest, r *kmsg.CreatePartitionsResponse) error {
+	for _, t := range q.Topics {
+		out := kmsg.CreatePartitionsResponseTopic{Topic: t.Topic}
+		out.ErrorCode, out.ErrorMessage = adminError(c.addPartitions(ctx, t, q.ValidateOnly))
+		r.Topics = append(r.Topics, out)
+	}
+	return nil
+}
+
+func (c *conn) addPartitions(ctx context.Context, t kmsg.CreatePartitionsRequestTopic, validateOnly bool) error {
+	if slices.ContainsFunc(t.Assignment, func(a kmsg.CreatePartitionsRequestTopicAssignment) bool { return len(a.Replicas) > 0 }) {
+		return errAssignment
+	}
+	info, err := c.describeTopic(ctx, t.Topic)
+	if err != nil {
+		return err
+	}
+	if int(t.Count) <= len(info.Partitions) {
+		return refuse(kerr.InvalidPartitions, "topic %s already has %d partitions, and their number can only be raised", t.Topic, len(info.Partitions))
+	}
+	s, err := checkSetting(kerr.InvalidPartitions, protocol.SettingPartitions, t.Count)
+	if err != nil || validateOnly {
+		return err
+	}
+	return c.broker.ask(ctx, protocol.OpTopicAlter, 0, t.Topic, &protocol.TopicSettings{s}, nil)
+}
+
+func (c *conn) deleteRecords(ctx context.Context, q *kmsg.DeleteRecordsRequest, r *kmsg.DeleteRecordsResponse) error {
+	for _, t := range q.Topics {
+		out := kmsg.DeleteRecordsResponseTopic{Topic: t.Topic}
+		info, unknown := c.describeTopic(ctx, t.Topic)
+		for _, p := range t.Partitions {
+			start, err := int64(-1), unknown
+			if err == nil {
+				start, err = c.trim(ctx, &info, p)
+			}
+			out.Partitions = append(out.Partitions, kmsg.DeleteRecordsResponseTopicPartition{Partition: p.Partition, LowWatermark: start, ErrorCode: errorCode(err)})
+		}
+		r.Topics = append(r.Topics, out)
+	}
+	return nil
+}
+
+// trim removes the whole segments before an offset, and returns the offset at which the partition then starts.
+func (c *conn) trim(ctx context.Context, topic *protocol.TopicInfo, p kmsg.DeleteRecordsRequestTopicPartition) (int64, error) {
+	if p.Partition < 0 || int(p.Partition) >= len(topic.Partitions) {
+		return -1, kerr.UnknownTopicOrPartition
+	}
+	now, to := topic.Partitions[p.Partition], protocol.At(uint64(p.Offset))
+	switch {
+	case protocol.Cleanup(settingOf(topic.Settings, protocol.SettingCleanup))&protocol.CleanupDelete == 0:
+		return -1, kerr.PolicyViolation // as in Kafka, which keeps the last value of each key
+	case p.Offset == -1:
+		to = protocol.End
+	case p.Offset < 0 || uint64(p.Offset) > now.End:
+		return -1, kerr.OffsetOutOfRange
+	case uint64(p.Offset) <= now.Start:
+		return int64(now.Start), nil
+	}
+	var reply protocol.CleanupReply
+	if err := c.broker.ask(ctx, protocol.OpTopicTrim, 0, topic.Name, &protocol.TopicTrim{Partition: uint32(p.Partition), To: to}, &reply); err != nil {
+		return -1, err
+	}
+	if len(reply.Items) != 1 {
+		return -1, kerr.UnknownServerError
+	}
+	if status := reply.Items[0].Status; status != protocol.OK {
+		return -1, status
+	}
+	return int64(reply.Items[0].Start), nil
+}

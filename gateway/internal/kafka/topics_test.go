@@ -1,0 +1,243 @@
+package kafka
+
+import (
+	"context"
+	"net"
+	"testing"
+
+	"github.com/IBM/sarama"
+	"github.com/rcrowley/go-metrics"
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/internal/testenv/memnet"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+func configsOf(t *testing.T, admin *kadm.Client, topic string) map[string]string {
+	described, err := admin.DescribeTopicConfigs(t.Context(), topic)
+	require.NoError(t, err)
+	require.NoError(t, described[0].Err)
+	configs := map[string]string{}
+	for _, c := range described[0].Configs {
+		configs[c.Key] = *c.Value
+	}
+	return configs
+}
+
+func (e *env) setting(topic string, id protocol.SettingID) uint64 {
+	info, err := e.native.DescribeTopic(e.t.Context(), topic)
+	require.NoError(e.t, err)
+	return settingOf(info.Settings, id)
+}
+
+func TestAdminCreatesGrowsAndDeletesTopics(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := startCluster(t, 2)
+		ctx, admin := t.Context(), kadm.NewClient(e.franz())
+		given := map[string]string{"retention.ms": "-1", "retention.bytes": "1048576", "segment.bytes": "65536", "segment.ms": "60000", "max.message.bytes": "2048",
+			"cleanup.policy": "compact,delete", "delete.retention.ms": "0", "min.cleanable.dirty.ratio": "0.29", "min.insync.replicas": "2", "message.timestamp.type": "CreateTime"}
+		configs := map[string]*string{}
+		for name, value := range given {
+			configs[name] = &value
+		}
+		checked, err := admin.ValidateCreateTopics(ctx, 4, 3, configs, "orders")
+		require.NoError(t, err)
+		require.NoError(t, checked.Error())
+		created, err := admin.CreateTopic(ctx, 4, 3, configs, "orders")
+		require.NoError(t, err)
+		require.EqualValues(t, []int{4, 3}, []int{int(created.NumPartitions), int(created.ReplicationFactor)})
+		require.Subset(t, configsOf(t, admin, "orders"), given)
+		require.Zero(t, e.setting("orders", protocol.SettingRetention))
+		require.EqualValues(t, 29, e.setting("orders", protocol.SettingMinDirty))
+		_, err = admin.CreateTopic(ctx, -1, -1, nil, "orders")
+		require.ErrorIs(t, err, kerr.TopicAlreadyExists)
+		checked, err = admin.ValidateCreateTopics(ctx, -1, -1, nil, "orders")
+		require.NoError(t, err)
+		require.ErrorIs(t, checked.Error(), kerr.TopicAlreadyExists)
+
+		outcome := func(r kadm.CreatePartitionsResponses, err error) error {
+			require.NoError(t, err)
+			return r.Error()
+		}
+		require.NoError(t, outcome(admin.ValidateUpdatePartitions(ctx, 8, "orders")))
+		require.NoError(t, outcome(admin.UpdatePartitions(ctx, 6, "orders")))
+		require.ErrorIs(t, outcome(admin.UpdatePartitions(ctx, 6, "orders")), kerr.InvalidPartitions)
+		require.ErrorIs(t, outcome(admin.UpdatePartitions(ctx, 6, "missing")), kerr.UnknownTopicOrPartition)
+		require.EqualValues(t, 6, e.setting("orders", protocol.SettingPartitions))
+
+		_, err = admin.DeleteTopic(ctx, "orders")
+		require.NoError(t, err)
+		_, err = admin.DeleteTopic(ctx, "orders")
+		require.ErrorIs(t, err, kerr.UnknownTopicOrPartition)
+	})
+}
+
+func TestAdminRefusesWhatItCannotHonor(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		ctx, admin := t.Context(), kadm.NewClient(e.franz())
+		for name, values := range map[string][]string{
+			"retention.ms": {"", "-2", "1h", "9007199254740993"}, "segment.bytes": {"1"}, "cleanup.policy": {"", "keep"}, "min.cleanable.dirty.ratio": {"NaN", "2"},
+			"message.timestamp.type": {"LogAppendTime"}, "compression.type": {"zstd"}, "min.insync.replicas": {"3"}, "max.compaction.lag.ms": {"1"},
+		} {
+			for _, value := range values {
+				r, err := admin.CreateTopic(ctx, 1, 3, map[string]*string{name: &value}, "orders")
+				require.ErrorIs(t, err, kerr.InvalidConfig, "%s=%s", name, value)
+				require.Contains(t, r.ErrMessage, name)
+			}
+		}
+		_, err := admin.CreateTopic(ctx, 0, 1, nil, "orders")
+		require.ErrorIs(t, err, kerr.InvalidPartitions)
+		_, err = admin.CreateTopic(ctx, 1, 8, nil, "orders")
+		require.ErrorIs(t, err, kerr.InvalidReplicationFactor)
+		_, err = admin.CreateTopic(ctx, 1, 1, nil, "_schemas")
+		require.ErrorIs(t, err, kerr.InvalidTopicException)
+		placed := e.socket().ask(&kmsg.CreateTopicsRequest{Topics: []kmsg.CreateTopicsRequestTopic{{Topic: "orders", NumPartitions: -1, ReplicationFactor: -1,
+			ReplicaAssignment: []kmsg.CreateTopicsRequestTopicReplicaAssignment{{Replicas: []int32{1}}}}}})
+		require.Equal(t, kerr.InvalidReplicaAssignment.Code, placed.(*kmsg.CreateTopicsResponse).Topics[0].ErrorCode)
+		altered, err := admin.AlterBrokerConfigs(ctx, []kadm.AlterConfig{{Name: "log.retention.ms", Value: new("1")}})
+		require.NoError(t, err)
+		require.ErrorIs(t, altered[0].Err, kerr.InvalidRequest)
+		topics, err := admin.ListTopics(ctx)
+		require.NoError(t, err)
+		require.Empty(t, topics)
+	})
+}
+
+func TestAdminAltersAllConfigsOfARequestOrNone(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		e.createTopic("orders", 1)
+		ctx, admin := t.Context(), kadm.NewClient(e.franz())
+		alter := func(how func(context.Context, []kadm.AlterConfig, ...string) (kadm.AlterConfigsResponses, error), changes ...kadm.AlterConfig) error {
+			r, err := how(ctx, changes, "orders")
+			require.NoError(t, err)
+			return r[0].Err
+		}
+		policy := func(op kadm.IncrementalOp, value string) kadm.AlterConfig {
+			return kadm.AlterConfig{Op: op, Name: "cleanup.policy", Value: &value}
+		}
+		before, atOnce := configsOf(t, admin, "orders"), kadm.AlterConfig{Name: "retention.ms", Value: new("0")}
+		require.NoError(t, alter(admin.ValidateAlterTopicConfigs, atOnce))
+		require.ErrorIs(t, alter(admin.AlterTopicConfigs, atOnce, kadm.AlterConfig{Name: "flush.ms", Value: new("1")}), kerr.InvalidConfig)
+		require.ErrorIs(t, alter(admin.AlterTopicConfigs, atOnce, policy(kadm.SubtractConfig, "delete")), kerr.InvalidConfig)
+		require.ErrorIs(t, alter(admin.AlterTopicConfigs, kadm.AlterConfig{Op: kadm.DeleteConfig, Name: "retention.ms"}), kerr.InvalidConfig)
+		require.NoError(t, alter(admin.AlterTopicConfigs, kadm.AlterConfig{Name: "compression.type", Value: new("producer")}))
+		require.Equal(t, before, configsOf(t, admin, "orders"))
+
+		require.NoError(t, alter(admin.AlterTopicConfigs, atOnce, policy(kadm.AppendConfig, "compact")))
+		require.EqualValues(t, 1, e.setting("orders", protocol.SettingRetention), "0 would keep messages forever")
+		require.Equal(t, "compact,delete", configsOf(t, admin, "orders")["cleanup.policy"])
+		require.NoError(t, alter(admin.AlterTopicConfigs, policy(kadm.SubtractConfig, "delete")))
+		require.NoError(t, alter(admin.AlterTopicConfigsState, kadm.AlterConfig{Name: "retention.ms", Value: new("5000")}))
+		require.Subset(t, configsOf(t, admin, "orders"), map[string]string{"cleanup.policy": "compact", "retention.ms": "5000"})
+		require.NoError(t, alter(admin.AlterTopicConfigs, policy(kadm.DeleteConfig, "")))
+		require.Equal(t, "delete", configsOf(t, admin, "orders")["cleanup.policy"])
+	})
+}
+
+func TestAdminDeletesRecordsAndReportsTheNewStart(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := startCluster(t, 1)
+		ctx, c := t.Context(), e.franz(kgo.ProducerBatchCompression(kgo.NoCompression()))
+		admin := kadm.NewClient(c)
+		e.createTopic("orders", 1, client.TopicSegmentBytes(64<<10))
+		for range 20 {
+			require.NoError(t, c.ProduceSync(ctx, &kgo.Record{Topic: "orders", Value: make([]byte, 20<<10)}).FirstErr())
+		}
+		deleteBefore := func(offset int64) (int64, error) {
+			r, err := admin.DeleteRecords(ctx, kadm.Offsets{"orders": {0: {Topic: "orders", At: offset}}})
+			require.NoError(t, err)
+			if got := r["orders"][0]; got.Err == nil {
+				starts, err := admin.ListStartOffsets(ctx, "orders")
+				require.NoError(t, err)
+				require.Equal(t, starts["orders"][0].Offset, got.LowWatermark)
+			}
+			return r["orders"][0].LowWatermark, r["orders"][0].Err
+		}
+		_, err := deleteBefore(21)
+		require.ErrorIs(t, err, kerr.OffsetOutOfRange)
+		first, err := deleteBefore(10)
+		require.NoError(t, err)
+		require.True(t, first > 5 && first <= 10, first)
+		again, err := deleteBefore(1)
+		require.NoError(t, err)
+		require.Equal(t, first, again)
+		first, err = deleteBefore(20)
+		require.NoError(t, err)
+		require.EqualValues(t, 20, first)
+		require.NoError(t, e.produceOne(c, "orders"))
+		first, err = deleteBefore(-1)
+		require.NoError(t, err)
+		require.EqualValues(t, 21, first)
+
+		_, err = admin.AlterTopicConfigs(ctx, []kadm.AlterConfig{{Name: "cleanup.policy", Value: new("compact")}}, "orders")
+		require.NoError(t, err)
+		_, err = deleteBefore(-1)
+		require.ErrorIs(t, err, kerr.PolicyViolation)
+	})
+}
+
+func TestAdminNeedsTheUsersRights(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := startGuarded(t, false)
+		ctx, c := t.Context(), e.franz(withSCRAM("ann", annsPassword))
+		admin := kadm.NewClient(c)
+		require.NoError(t, e.produceOne(c, "orders"))
+		_, err := admin.CreateTopic(ctx, 1, 1, nil, "new")
+		require.ErrorIs(t, err, kerr.TopicAuthorizationFailed)
+		_, err = admin.DeleteTopic(ctx, "orders")
+		require.ErrorIs(t, err, kerr.TopicAuthorizationFailed)
+		grown, err := admin.UpdatePartitions(ctx, 9, "orders")
+		require.NoError(t, err)
+		require.ErrorIs(t, grown.Error(), kerr.TopicAuthorizationFailed)
+		altered, err := admin.AlterTopicConfigs(ctx, []kadm.AlterConfig{{Name: "retention.ms", Value: new("1")}}, "orders")
+		require.NoError(t, err)
+		require.ErrorIs(t, altered[0].Err, kerr.TopicAuthorizationFailed)
+		trimmed, err := admin.DeleteRecords(ctx, kadm.Offsets{"orders": {0: {Topic: "orders", At: -1}}})
+		require.NoError(t, err)
+		require.ErrorIs(t, trimmed.Error(), kerr.TopicAuthorizationFailed)
+
+		e.allow("new", protocol.RightCreate)
+		_, err = admin.CreateTopic(ctx, 1, 1, nil, "new")
+		require.NoError(t, err)
+	})
+}
+
+type memnetDialer struct{}
+
+func (memnetDialer) Dial(network, addr string) (net.Conn, error) {
+	return memnet.Dial(context.Background(), network, addr)
+}
+
+func TestAdminWorksWithSarama(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		metrics.UseNilMetrics = true // otherwise a goroutine that never ends starts in the bubble
+		config := sarama.NewConfig()
+		config.Net.Proxy.Enable, config.Net.Proxy.Dialer = true, memnetDialer{}
+		admin, err := sarama.NewClusterAdmin([]string{e.gateways[0].addr}, config)
+		require.NoError(t, err)
+		defer admin.Close()
+		require.NoError(t, admin.CreateTopic("orders", &sarama.TopicDetail{NumPartitions: 2, ReplicationFactor: 1, ConfigEntries: map[string]*string{"retention.ms": new("1000")}}, false))
+		require.NoError(t, admin.CreatePartitions("orders", 3, nil, false))
+		require.NoError(t, admin.AlterConfig(sarama.TopicResource, "orders", map[string]*string{"cleanup.policy": new("compact, delete")}, false))
+		require.ErrorContains(t, admin.AlterConfig(sarama.TopicResource, "orders", map[string]*string{"flush.ms": new("1")}, false), "does not support")
+		topics, err := admin.ListTopics()
+		require.NoError(t, err)
+		require.EqualValues(t, 3, topics["orders"].NumPartitions)
+		require.Equal(t, map[string]*string{"retention.ms": new("1000"), "cleanup.policy": new("compact,delete")}, topics["orders"].ConfigEntries)
+		require.NoError(t, admin.DeleteRecords("orders", map[int32]int64{0: -1}))
+		require.NoError(t, admin.DeleteTopic("orders"))
+		require.ErrorIs(t, admin.DeleteTopic("orders"), sarama.ErrUnknownTopicOrPartition)
+
+		// sarama discards the errors in a response to CreateAcls, so only the absence of the API reaches its caller.
+		require.ErrorIs(t, admin.CreateACLs([]*sarama.ResourceAcls{{Acls: []*sarama.Acl{{}}}}), sarama.ErrUnsupportedVersion)
+	})
+}
