@@ -40,10 +40,10 @@ var (
 // stored it. It matches protocol.Timeout if the delivery timeout expired before it was sent; it never will
 // be. It wraps both Reason and Last. Its fields are:
 //
-//	Topic, Partition
-//	Sent    true if the outcome is unknown, false if it was certainly not stored
-//	Reason  why waiting ended, such as the context's error or ErrClosed
-//	Last    the last broker or connection error before that, or nil
+//	Topic, Partition  where the message was to be stored
+//	Sent              true if the outcome is unknown, false if it was certainly not stored
+//	Reason            why waiting ended, such as the context's error or ErrClosed
+//	Last              the last broker or connection error before that, or nil
 type DeliveryError = wire.DeliveryError
 
 // UndeliveredError counts a producer's messages that were not acknowledged. Close and Flush count those
@@ -61,10 +61,10 @@ type UndeliveredError = wire.UndeliveredError
 // effect. If it also matches protocol.LeaseLost, a retry found no lease: either the first request took
 // effect or the message is being redelivered. Its fields are:
 //
-//	Topic, Partition, Offset
-//	Verb  the operation
-//	Sent  true if the outcome is unknown, false if it certainly had no effect
-//	Err   the broker's error, the context's error, or ErrClosed
+//	Topic, Partition, Offset  the position of the message
+//	Verb                      the operation
+//	Sent                      true if the outcome is unknown, false if it certainly had no effect
+//	Err                       the broker's error, the context's error, or ErrClosed
 type SettleError = queue.SettleError
 
 // PanicError is passed to QueueHooks.Failed when a handler panics. Its text, which has the value and the
@@ -77,7 +77,9 @@ type PanicError = queue.PanicError
 // UnfinishedError lists the deliveries that Work could not settle before DrainTimeout expired or an error, such as
 // the deletion of the topic, ended it: those whose handler was cancelled and gave up, which were released, and those
 // whose settlement got no response.
-type UnfinishedError struct{ Deliveries []*Delivery }
+type UnfinishedError struct {
+	Deliveries []*Delivery // the unfinished deliveries
+}
 
 // maxNamed bounds the deliveries that an error's text names.
 const maxNamed = 10
@@ -98,18 +100,18 @@ func (e *UnfinishedError) Error() string {
 // CorruptError reports stored records that are damaged, missing or fail their checksum. It matches
 // protocol.Corrupt. Its fields are:
 //
-//	Topic, Partition
-//	From  the first damaged offset
-//	To    the first offset after the damage, as far as is known
-//	Err   what was found
+//	Topic, Partition  the partition that was read
+//	From              the first damaged offset
+//	To                the first offset after the damage, as far as is known
+//	Err               what was found
 type CorruptError = wire.CorruptError
 
 // RemovedError reports that records were removed before a group read them. The group continues after them.
 // It matches protocol.OffsetOutOfRange or protocol.LostSuffix. Its fields are:
 //
-//	Topic, Partition
-//	From, To  the first removed offset, and the first offset after the range
-//	Lost      true if a crash truncated the log, and the group continues at From;
-//	          false if retention or a trim removed the records
-//	Err       the broker's error
+//	Topic, Partition  the partition that was read
+//	From, To          the first removed offset, and the first offset after the range
+//	Lost              true if a crash truncated the log, and the group continues at From;
+//	                  false if retention or a trim removed the records
+//	Err               the broker's error
 type RemovedError = wire.RemovedError

@@ -22,11 +22,11 @@ var ErrStuck = group.ErrStuck
 // It matches ErrFenced if the member no longer owns the partition, and protocol.UnknownOutcome if the
 // commit was sent without a response. Its fields are:
 //
-//	Topic, Partition
-//	Epoch   the member's owner epoch, or 0 if it is not the owner
-//	Offset  the offset to commit
-//	Sent    true if the outcome is unknown, false if it certainly had no effect
-//	Err     ErrFenced, another broker error, the context's error, or ErrClosed
+//	Topic, Partition  the partition of the commit
+//	Epoch             the member's owner epoch, or 0 if it is not the owner
+//	Offset            the offset to commit
+//	Sent              true if the outcome is unknown, false if it certainly had no effect
+//	Err               ErrFenced, another broker error, the context's error, or ErrClosed
 type CommitError = group.CommitError
 
 // Group is a consumer group. Its members share the partitions of topics, one member reads each partition

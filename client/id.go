@@ -26,8 +26,8 @@ func (r *Record) MessageID() string {
 // IDConflictError reports that a message was not stored, because its partition has one with the same ID and another
 // key or value. It matches protocol.IDConflict.
 type IDConflictError struct {
-	ID    string
-	First Ack // where the earlier message is
+	ID    string // the message ID that was used twice
+	First Ack    // where the earlier message is
 }
 
 // Error names the ID and the earlier message.

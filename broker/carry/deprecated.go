@@ -1,5 +1,7 @@
 // Package carry relocates the records of delayed messages to the end of their log.
 //
+// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
+//
 // Deprecated: it is part of the broker's implementation. These names remain for compatibility.
 package carry
 

@@ -1,5 +1,7 @@
 // Package checkpoint encodes and decodes the body of a checkpoint.
 //
+// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
+//
 // Deprecated: it is part of the broker's implementation. These names remain for compatibility.
 package checkpoint
 

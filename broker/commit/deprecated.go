@@ -1,5 +1,7 @@
 // Package commit batches the offset commits of a partition and fences old owners.
 //
+// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
+//
 // Deprecated: it is part of the broker's implementation. These names remain for compatibility.
 package commit
 

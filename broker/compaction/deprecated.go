@@ -1,5 +1,7 @@
 // Package compaction serializes the compactions of a partition.
 //
+// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
+//
 // Deprecated: it is part of the broker's implementation. These names remain for compatibility.
 package compaction
 

@@ -1,5 +1,7 @@
 // Package lag measures how far an offset is from the end of a log.
 //
+// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
+//
 // Deprecated: it is part of the broker's implementation. These names remain for compatibility.
 package lag
 

@@ -1,6 +1,8 @@
 // Package server connects sockets to the broker. It reads frames, appends runs, sends acknowledgements and delivers
 // stored bytes, for the native protocol and for HermitMQ's on the same port.
 //
+// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
+//
 // Each connection has a reader goroutine. It verifies runs in the read buffer, appends them with one call per
 // partition, and answers each read with one write. The write side has one owner at a time: the reader, if no write is
 // in progress; an appender, if only this connection waits for its partition and the socket does not block; or the

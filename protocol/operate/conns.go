@@ -1,4 +1,6 @@
 // Package operate defines the operator's messages: connections, drain, configuration and log.
+//
+// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
 package operate
 
 import (

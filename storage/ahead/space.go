@@ -1,5 +1,7 @@
 // Package ahead preallocates the space of a file, which makes appends and flushes cheaper.
 //
+// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
+//
 //	0                   appends      filled                 end
 //	│ frames ──────────────▶│ zeros ────│ allocated ─────────│
 //

@@ -1,4 +1,6 @@
 // Package scan verifies the frames of a segment and decides where the log continues after damage.
+//
+// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
 package scan
 
 import (

@@ -2,6 +2,8 @@
 //
 //	millrace <kind> <version> <bytes of body> <xxhash64 of body, 16 hex digits>\n
 //	body
+//
+// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
 package sealed
 
 import (

@@ -7,6 +7,8 @@
 //	what the owner of the log gave
 //
 // Format 1 has no such line and is accepted without that check.
+//
+// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
 package state
 
 import (

@@ -1,4 +1,6 @@
 // Package window reads the frames of a file sequentially through a buffer.
+//
+// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
 package window
 
 import (

@@ -1,5 +1,7 @@
 // Package hermit converts stored frames to HermitMQ's version 1: an opaque frame to its original form, and each
 // record of a plain frame to a separate frame. It reads a section through a window, and writes nothing.
+//
+// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
 package hermit
 
 import (

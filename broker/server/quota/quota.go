@@ -1,4 +1,6 @@
 // Package quota limits the resources of each connection and of all connections together.
+//
+// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
 package quota
 
 import "github.com/millrace-mq/millrace/protocol"

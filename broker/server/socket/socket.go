@@ -1,5 +1,7 @@
 // Package socket wraps the system calls of one connection. For TCP on Linux it waits for input without holding a
 // buffer, coalesces a header with its payload, and uses sendfile. On other systems and with TLS it uses the net.Conn.
+//
+// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
 package socket
 
 import (

@@ -1,5 +1,7 @@
 // Package backup makes a consistent archive of a data directory while its broker runs, and restores it.
 //
+// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
+//
 // # The archive
 //
 // It is a tar file of regular files, in this order:

@@ -1,4 +1,6 @@
 // Package bundle implements debug bundle, which collects what a bug report needs in one file.
+//
+// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
 package bundle
 
 import (

@@ -1,5 +1,7 @@
 // Package check implements the commands for monitoring systems, which print one line and exit as monitoring plugins
 // do.
+//
+// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
 package check
 
 import (

@@ -1,4 +1,6 @@
 // Package generate writes shell completions and manual pages from the table of commands.
+//
+// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
 package generate
 
 import (

@@ -1,4 +1,6 @@
 // Package journal adds to a broker's log a level that can be changed temporarily, and a buffer of recent lines.
+//
+// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
 package journal
 
 import (

@@ -1,4 +1,6 @@
 // Package operate implements the operator's commands: connections, drain, configuration and log.
+//
+// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
 package operate
 
 import (

@@ -1,4 +1,6 @@
 // Package pace limits a rate.
+//
+// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
 package pace
 
 import (

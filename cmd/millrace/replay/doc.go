@@ -1,2 +1,4 @@
 // Package replay implements the replay command, an ordinary client that copies messages from one topic to another.
+//
+// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
 package replay

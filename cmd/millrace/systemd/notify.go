@@ -1,4 +1,6 @@
 // Package systemd implements sd_notify(3) and sd_listen_fds(3). Without systemd it does nothing.
+//
+// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
 package systemd
 
 import (

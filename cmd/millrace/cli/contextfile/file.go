@@ -1,5 +1,7 @@
 // Package contextfile stores contexts: named broker addresses with their credentials.
 //
+// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
+//
 // A file is one JSON object,
 //
 //	{"current":"prod","previous":"dev","contexts":{"prod":{"addr":"h:7654","token_file":"/…"},"dev":{"addr":"h:7654"}}}

@@ -1,6 +1,8 @@
 // Package replay sends the clients' half of a recorded session to a broker, and compares what it answers with
 // what was recorded.
 //
+// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
+//
 // Frames are sent in the recorded order, each after the answers that preceded it have arrived. Values that the broker
 // chose and clients repeated (handles, leases, tickets, producer ids, leased offsets) are replaced by the current
 // ones, and times are shifted by the age of the recording. Answers are compared field by field; the mask table of

@@ -1,6 +1,8 @@
 // Package session is the format of recorded sessions, .mrs: what went over connections between clients and a
 // broker, when, and in which direction.
 //
+// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
+//
 //	file  : head | chunk | chunk | …
 //	head  : "MRS1" | version u16 = 1 | size u32 | JSON, size bytes | check u64
 //	chunk : kind u8 | connection u32 | delta u64 ns | size u32 | bytes, size | check u64

@@ -1,4 +1,6 @@
 // Package stream splits network streams, log files and hexadecimal text into frames, and resynchronizes after damage.
+//
+// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
 package stream
 
 import (

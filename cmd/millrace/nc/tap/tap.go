@@ -1,4 +1,6 @@
 // Package tap is a proxy that shows the traffic between clients and a broker, and injects faults.
+//
+// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
 package tap
 
 import (
