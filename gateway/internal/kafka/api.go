@@ -76,7 +76,8 @@ func pipeline[Q kmsg.Request, R kmsg.Response](min, max int16, start func(*conn,
 	}}
 }
 
-func (c *conn) apiVersions(_ context.Context, _ *kmsg.ApiVersionsRequest, r *kmsg.ApiVersionsResponse) error {
+func (c *conn) apiVersions(_ context.Context, q *kmsg.ApiVersionsRequest, r *kmsg.ApiVersionsResponse) error {
+	c.named = q.ClientSoftwareName != ""
 	for _, key := range slices.Sorted(maps.Keys(c.server.apis)) {
 		a := c.server.apis[key]
 		r.ApiKeys = append(r.ApiKeys, kmsg.ApiVersionsResponseApiKey{ApiKey: key, MinVersion: a.min, MaxVersion: a.max})

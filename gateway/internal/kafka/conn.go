@@ -38,6 +38,7 @@ type conn struct {
 
 	broker   *broker // set before a handler runs
 	user     string  // empty without authentication
+	named    bool    // the client has named its software in ApiVersions
 	sasl     login
 	request  *exchange // the one whose handler runs
 	clientID string    // of that request

@@ -82,6 +82,9 @@ func (c *conn) findCoordinator(ctx context.Context, q *kmsg.FindCoordinatorReque
 		case 0:
 			return up.choose(key, 0), nil
 		case 1:
+			if !c.named { // KafkaJS discards an error here, but reports that of InitProducerId
+				return up.choose(key, 0), nil
+			}
 			return node{id: -1, port: -1}, refuse(kerr.TransactionalIDAuthorizationFailed, "millrace does not support Kafka transactions")
 		}
 		return node{id: -1, port: -1}, refuse(kerr.InvalidRequest, "millrace has coordinators only for consumer groups")

@@ -83,7 +83,8 @@ func newProducerID() int64 { return 1 + rand.Int64N(math.MaxInt64) }
 
 func (c *conn) initProducerID(_ context.Context, q *kmsg.InitProducerIDRequest, r *kmsg.InitProducerIDResponse) error {
 	if q.TransactionalID != nil && *q.TransactionalID != "" {
-		r.ErrorCode = kerr.TransactionalIDAuthorizationFailed.Code // fatal in every client
+		r.ErrorCode = kerr.TransactionalIDAuthorizationFailed.Code // fatal in every client; the response has no text
+		c.server.log.Info("refused a Kafka transaction, which millrace does not support", "client", c.nc.RemoteAddr(), "client_id", c.clientID)
 	} else {
 		r.ProducerID, r.ProducerEpoch = newProducerID(), 0
 	}

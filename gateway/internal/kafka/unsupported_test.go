@@ -1,0 +1,41 @@
+package kafka
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/millrace-mq/millrace/internal/testenv"
+)
+
+func TestUnsupportedTransactionsFailWhereEachClientReportsIt(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		require.ErrorIs(t, e.franz(kgo.TransactionalID("t")).BeginTransaction(), kerr.TransactionalIDAuthorizationFailed)
+
+		find := &kmsg.FindCoordinatorRequest{Version: 2, CoordinatorKey: "t", CoordinatorType: 1}
+		librdkafka := e.socket()
+		librdkafka.ask(&kmsg.ApiVersionsRequest{Version: 3, ClientSoftwareName: "librdkafka"})
+		require.Contains(t, *librdkafka.ask(find).(*kmsg.FindCoordinatorResponse).ErrorMessage, "does not support Kafka transactions")
+
+		kafkaJS := e.socket()
+		kafkaJS.ask(&kmsg.ApiVersionsRequest{Version: 2})
+		require.Zero(t, kafkaJS.ask(find).(*kmsg.FindCoordinatorResponse).ErrorCode)
+		refused := kafkaJS.ask(&kmsg.InitProducerIDRequest{TransactionalID: new("t")}).(*kmsg.InitProducerIDResponse)
+		require.Equal(t, kerr.TransactionalIDAuthorizationFailed.Code, refused.ErrorCode)
+	})
+}
+
+func TestUnsupportedAPIsAreNotAdvertised(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		ctx, admin := t.Context(), kadm.NewClient(start(t).franz())
+		_, err := admin.CreateACLs(ctx, kadm.NewACLs().Topics("orders").Allow("User:ann").Operations(kadm.OpRead).ResourcePatternType(kadm.ACLPatternLiteral))
+		require.ErrorContains(t, err, "too old")
+		_, err = admin.DescribeClientQuotas(ctx, false, nil)
+		require.ErrorContains(t, err, "too old")
+	})
+}
