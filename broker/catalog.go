@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/message/labels"
+	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -38,6 +39,8 @@ type topicCatalog interface {
 	addOrigins(t *Topic, names []string) (added bool, err error)
 	// labelSubscription is called after a sync, with no lock held.
 	labelSubscription(ctx context.Context, t *Topic, c *labels.Change) error
+	// setSchema adds a version to the topic's schema, or removes the schema if v is nil. It is called with no lock held.
+	setSchema(ctx context.Context, t *Topic, v *schemawire.Version) error
 	// marksRelays reports whether every source of a transaction has relayMark.
 	marksRelays() bool
 	// deletedTopics reduces ids to those of topics that are certainly deleted.
@@ -159,6 +162,8 @@ func (b *Broker) loadTopic(entry string) []*Partition {
 	t.setOrigins(saved.Origins)
 	table, _ := labels.Parse(saved.Labels) // catalog.Read has parsed it
 	t.labels.Store(&table)
+	schemas, _ := schemawire.Parse(saved.Schemas) // likewise
+	t.applySchemas(schemas)
 	t.parts.Store(&parts)
 	if !b.topics.putNew(t) {
 		b.damaged.set(name, atTopic(name, fmt.Errorf("%w: %s is a second directory of the topic, and only the first is used", ErrDamagedTopic, dir)))
@@ -417,6 +422,9 @@ func (t *Topic) altered(changes protocol.TopicSettings) (Settings, error) {
 	s.EverCompressed = s.Compress || old.EverCompressed
 	if err == nil && s.Partitions < old.Partitions {
 		err = atTopic(t.name, fmt.Errorf("%w: %d to %d", ErrFewerPartitions, old.Partitions, s.Partitions))
+	}
+	if err == nil {
+		err = t.schemas().CheckFloor(s.Floor)
 	}
 	return s, err
 }

@@ -21,10 +21,7 @@ func (b *Broker) LabelSubscription(ctx context.Context, topic, name string, remo
 	if err := change.Check(); err != nil {
 		return err
 	}
-	if err := b.catalog.sync(ctx); err != nil {
-		return err
-	}
-	t, err := b.Topic(topic)
+	t, err := b.currentTopic(ctx, topic)
 	if err != nil {
 		return err
 	}

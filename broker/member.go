@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/labels"
+	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -76,6 +77,7 @@ func (m *member) applyTopic(mt *meta.Topic, s *Settings) (newOrigins bool, err e
 	}
 	newOrigins = !slices.Equal(t.originList(), mt.Origins)
 	t.origins.Store(&mt.Origins)
+	t.applySchemas(mt.Schemas)
 	added := t.applyMetadata(mt, s)
 	m.counts.partitions.Add(int64(added))
 	if !known {
@@ -94,7 +96,7 @@ func (m *member) applyTopic(mt *meta.Topic, s *Settings) (newOrigins bool, err e
 func (m *member) saveTopic(mt *meta.Topic, s *Settings) error {
 	disk, dir := m.store.FS(), catalog.Dir(mt.Name, mt.ID)
 	want := catalog.Topic{Name: mt.Name, ID: mt.ID, Epochs: mt.Epochs, Origins: strings.Join(mt.Origins, " "), Settings: *s,
-		Labels: labels.Table(mt.Labels).Text()}
+		Labels: labels.Table(mt.Labels).Text(), Schemas: schemawire.History(mt.Schemas).Text()}
 	if _, err := disk.Stat(dir); errors.Is(err, fs.ErrNotExist) {
 		return want.Make(disk, dir)
 	}

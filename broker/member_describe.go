@@ -23,7 +23,7 @@ func (b internals) Describe() (topics []*meta.Topic, spent uint32, err error) {
 func (t *Topic) metadata() *meta.Topic {
 	t.subs.mu.Lock()
 	defer t.subs.mu.Unlock()
-	mt := &meta.Topic{Name: t.name, ID: t.id, Settings: t.Settings().List(), Epochs: t.epochs, Origins: t.originList(), Labels: t.liveLabels()}
+	mt := &meta.Topic{Name: t.name, ID: t.id, Settings: t.Settings().List(), Epochs: t.epochs, Origins: t.originList(), Labels: t.liveLabels(), Schemas: t.schemas()}
 	for _, p := range t.Partitions() {
 		_, _, newest := p.core.Subscriptions()
 		mt.Generation = max(mt.Generation, newest)

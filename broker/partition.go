@@ -122,7 +122,7 @@ func (p *Partition) Visible() storage.End { return p.core.Visible() }
 func (p *Partition) Epoch() uint32 { return p.core.Epoch() }
 
 // Append appends verified runs, all or none, sets each entry's Base and wakes readers. If batches have producer
-// fields it behaves like AppendOnce and returns the first refusal.
+// fields or a schema it behaves like AppendOnce and returns the first refusal.
 //
 // Durability: written to the kernel on return. With sync the flush starts now; AwaitDurable(end.Index) reports its
 // end. Ownership: the runs are stamped in place and not kept. Bounds: no allocation. Errors: those of the log;

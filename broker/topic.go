@@ -9,6 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -34,7 +35,8 @@ type Topic struct {
 	grown atomic.Pointer[chan struct{}] // closed when partitions are added; nil = nobody has asked for it
 
 	subs   subscriptions
-	labels atomic.Pointer[labels.Table] // published under the broker's admin lock
+	labels atomic.Pointer[labels.Table]     // published under the broker's admin lock
+	schema atomic.Pointer[partition.Schema] // likewise; nil = none
 
 	origins        atomic.Pointer[[]string] // published under originWatch.mu
 	relayMarked    atomic.Bool              // markRelaying has succeeded
@@ -119,7 +121,7 @@ func (t *Topic) newPartitions(from, to int) []*Partition {
 // saved is what is saved of the topic: s, and that the first made partitions were made.
 func (t *Topic) saved(s *Settings, made int) *catalog.Topic {
 	return &catalog.Topic{Name: t.name, ID: t.id, Made: made, Epochs: t.epochs, Origins: strings.Join(t.originList(), " "), Settings: *s,
-		Labels: t.labelTable().Text()}
+		Labels: t.labelTable().Text(), Schemas: t.schemas().Text()}
 }
 
 // save writes the TOPIC file.

@@ -44,6 +44,9 @@ func (p *Partition) transact(ctx context.Context, m *txn.Request) error {
 	}
 	for i := 0; i < len(m.Shares) && refusal == nil; i++ {
 		refusal = p.topic.broker.admitShare(ctx, &m.Shares[i])
+		if e, ok := errors.AsType[*protocol.Error](refusal); ok && e.Code == protocol.SchemaViolation {
+			e.Actual = uint64(i)
+		}
 	}
 	if relays && refusal == nil {
 		refusal = p.topic.mayRelay()

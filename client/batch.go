@@ -230,6 +230,7 @@ type batch struct {
 	whole   func(Ack, error) // of AsyncBatch: one call for all records
 	asks    bool             // a callback is among entries and whole
 	single  bool             // of SendBatch: the one entry stands for all records
+	given   bool             // the application filled it, so it is stored or refused whole
 	records int
 	bytes   int    // of the buffer budget
 	born    int64  // ns of the producer's clock
@@ -294,21 +295,28 @@ func (b *batch) seal() {
 	}
 }
 
-// without rebuilds the frame without record i, which was never sent.
-func (b *batch) without(i int) {
+// remove rebuilds the frame without the records [from, to), and returns them and their bytes of the budget. The batch
+// is not in flight.
+func (b *batch) remove(from, to int) (removed protocol.Batch, bytes int) {
 	left := protocol.Batch{Prelude: b.frame.Prelude}
-	it := protocol.Records(b.frame.Seal())
+	removed.Prelude = b.frame.Prelude
+	if b.sealed == nil {
+		b.sealed = b.frame.Seal()
+	}
+	it := protocol.Records(b.sealed)
 	for n := 0; it.Next(); n++ {
-		if n == i {
-			continue
+		into, r := &left, &it.Record
+		if from <= n && n < to {
+			into, bytes = &removed, bytes+protocol.RecordSize(r.Key, r.Value, r.Headers)
 		}
-		if err := left.Add(it.Record.Key, it.Record.Value, it.Record.Headers); err != nil {
+		if err := into.Add(r.Key, r.Value, r.Headers); err != nil {
 			panic("client: a record does not fit its source frame: " + err.Error())
 		}
 	}
-	b.frame, b.sealed = left, nil
-	b.entries = append(b.entries[:i], b.entries[i+1:]...)
-	b.records--
+	bytes = min(bytes, b.bytes)
+	b.frame, b.sealed, b.records, b.bytes = left, nil, b.records-(to-from), b.bytes-bytes
+	b.entries = slices.Delete(b.entries, min(from, len(b.entries)), min(to, len(b.entries)))
+	return removed, bytes
 }
 
 // reset makes the batch ready to be filled again.

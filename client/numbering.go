@@ -40,6 +40,7 @@ type numbering struct {
 
 	// since nothing was in flight
 	gap    bool // a batch was refused permanently, so later ones are refused too
+	void   bool // likewise, and no unanswered batch is in the log: some lost records, so none may keep its number
 	anew   bool // no batch has the sequence that the broker expects: start a new epoch
 	forgot bool // likewise, and the broker has forgotten the producer
 
@@ -169,7 +170,7 @@ func (l *pipeline) renumber() {
 		}
 	}
 	switch {
-	case n.anew:
+	case n.anew, n.void && fixed > 0:
 		l.beginAnew()
 		return
 	case sent > 0 && !live && !l.named(): // their callers no longer wait
@@ -177,7 +178,7 @@ func (l *pipeline) renumber() {
 		l.dropSent()
 		sent = 0
 	}
-	n.gap = false
+	n.gap, n.void = false, false
 	n.next = n.settled
 	if fixed > 0 {
 		last := l.queue.All()[fixed-1]

@@ -80,6 +80,8 @@ type pipeline struct {
 	aborted bool  // everything was resolved
 	fenced  error // why it takes nothing new and sends nothing; nil = it does
 
+	runRecords int // guarded by mu: the most that a run may have after a SCHEMA_VIOLATION; 0 = no limit
+
 	// guarded by mu: memory
 	headers    protocol.Headers
 	spare      wire.Stack[*batch]
@@ -185,6 +187,7 @@ func (l *pipeline) addBatch(from *Batch, sealed protocol.Frame, e entry, bytes i
 	if e.w != nil {
 		b.entries, b.single = b.entry.Append(b.entries, e), true
 	}
+	b.given = true
 	b.foreseen = sealed != nil && l.p.cfg.numbered
 	l.enqueue(b)
 	l.queued += bytes
@@ -237,6 +240,8 @@ func (l *pipeline) sendable() bool {
 	flying := l.flight.Len()
 	switch {
 	case l.handle == 0 || l.held || l.moving || l.empty() || flying >= l.window() || l.num.wanted && !l.num.begun || l.waitsForIDs():
+		return false
+	case l.runRecords > 0 && flying > 0:
 		return false
 	case l.queued >= l.p.eager || l.flushed:
 		return true
@@ -344,7 +349,7 @@ func (l *pipeline) Take(c *wire.Conn, draining bool) (*wire.Run, bool) {
 		r.Flags = protocol.RunRedrive
 	}
 	l.num.run++
-	for l.fits(r) {
+	for l.fits(r) && l.limitRun(r) {
 		if l.queue.Len() == 0 {
 			l.complete()
 		}
@@ -413,6 +418,7 @@ func (l *pipeline) Acked(answered *wire.Run) {
 	l.backoff.Reset()
 	l.noteBacklog(nil)
 	l.checkAcked(r)
+	l.widenRuns()
 	if r.IDs {
 		l.resolveIDs(r)
 		l.settle(r)
@@ -522,6 +528,10 @@ func (l *pipeline) Refused(answered *wire.Run, cause error) {
 	e := protocol.AsError(cause)
 	l.checkRefused(r, e)
 	l.noteBacklog(cause)
+	if l.refusedValues(r, e, cause) {
+		l.settle(r)
+		return
+	}
 	follows := e.Code == protocol.OutOfSequence && (len(l.failed) > 0 || l.num.gap) // one that was sent before it was refused
 	if !follows {
 		l.last = cause

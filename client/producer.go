@@ -182,8 +182,8 @@ func (p *Producer) await(ctx context.Context, w *waiter, topic string, partition
 // The producer takes the records without copying them, and leaves b empty and ready to refill. If
 // AsyncBatch returns an error, b is unchanged.
 //
-// Errors: those of Async; BadRequest for an empty batch. If a message exceeds the topic's size limit, the
-// broker refuses the whole batch.
+// Errors: those of Async; BadRequest for an empty batch. If a message exceeds the topic's size limit or violates its
+// schema, the broker refuses the whole batch.
 func (p *Producer) AsyncBatch(topic string, partition uint32, b *Batch, done func(Ack, error)) error {
 	return p.giveBatch(context.Background(), p.cfg.timeout, topic, partition, b, entry{fn: done})
 }

@@ -93,9 +93,39 @@ type transaction struct {
 	input     txn.Input
 	valid     func() error // called before each attempt; may be nil
 	messages  []Message
-	preludes  []protocol.Prelude // of each message
+	routed    []routed // for each message
 	backlog   backlogWait
 	measured  uint64 // the backlog of the first topic
+}
+
+// routed is how a message of a transaction is sent.
+type routed struct {
+	prelude   protocol.Prelude
+	partition uint32
+}
+
+// blame adds the number of the message to a SCHEMA_VIOLATION, which names a share and a record of it. Shares are in
+// the order of their first messages.
+func (t *transaction) blame(err error) error {
+	e, ok := errors.AsType[*protocol.Error](err)
+	if !ok || e.Code != protocol.SchemaViolation {
+		return err
+	}
+	shares, skip := make(map[txn.Target]uint64), e.From
+	for i := range t.messages {
+		to := txn.Target{Topic: t.messages[i].Topic, Partition: t.routed[i].partition}
+		if _, known := shares[to]; !known {
+			shares[to] = uint64(len(shares))
+		}
+		if shares[to] != e.Actual {
+			continue
+		}
+		if skip == 0 {
+			return fmt.Errorf("message %d: %w", i, err)
+		}
+		skip--
+	}
+	return err
 }
 
 // transactor is what a producer keeps between transactions.
@@ -193,7 +223,7 @@ func (p *Producer) prepare(ctx context.Context, t *transaction) (bytes int, err 
 	if len(p.sends) > 0 {
 		t.messages = slices.Clone(t.messages)
 	}
-	t.preludes = make([]protocol.Prelude, len(t.messages))
+	t.routed = make([]routed, len(t.messages))
 	now := p.c.now()
 	for i := range t.messages {
 		m := &t.messages[i]
@@ -211,7 +241,7 @@ func (p *Producer) prepare(ctx context.Context, t *transaction) (bytes int, err 
 			if err != nil {
 				return 0, err
 			}
-			t.preludes[i] = a.prelude()
+			t.routed[i].prelude = a.prelude()
 		}
 		bytes += m.size() + recordOverhead
 	}
@@ -246,8 +276,9 @@ func (p *Producer) encode(ctx context.Context, t *transaction, s txnSession) (re
 		if i == 0 && t.input.Name == "" {
 			t.topic, t.partition, r.Partition, r.TopicID = to.Topic, to.Partition, to.Partition, shape.id
 		}
+		t.routed[i].partition = to.Partition
 		if headers, err = appendHeaders(headers[:0], m.Headers); err == nil {
-			err = shares.Add(to, t.preludes[i], m.Key, m.Value, headers)
+			err = shares.Add(to, t.routed[i].prelude, m.Key, m.Value, headers)
 		}
 		if err != nil {
 			return nil, err
@@ -319,7 +350,7 @@ func (p *Producer) submit(ctx context.Context, t *transaction, request []byte) e
 	case unknown && !errors.Is(err, protocol.UnknownOutcome):
 		return fmt.Errorf("client: transaction: %w: %w", protocol.UnknownOutcome, err)
 	}
-	return fmt.Errorf("client: transaction: %w", err)
+	return fmt.Errorf("client: transaction: %w", t.blame(err))
 }
 
 // persist repeats attempt on the shared connection while that may help. attempt returns the call that can take effect,

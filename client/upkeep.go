@@ -347,10 +347,7 @@ func (l *pipeline) withdrawFrom(b *batch, w *waiter) bool {
 			l.recycle(b)
 			b.records = 0
 		} else {
-			before := b.frame.Size()
-			b.without(i)
-			b.bytes -= before - b.frame.Size()
-			bytes -= b.bytes
+			_, bytes = b.remove(i, i+1)
 		}
 		l.queued -= bytes
 		l.freed.records += n

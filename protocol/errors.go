@@ -49,6 +49,9 @@ const (
 
 	IDConflict  Code = 33
 	UnknownCron Code = 34
+
+	SchemaViolation Code = 35
+	UnknownSchema   Code = 36
 )
 
 // ErrorSpec is one row of the error table.
@@ -96,6 +99,8 @@ var Errors = []ErrorSpec{
 	{UnknownUser, "UNKNOWN_USER", false, "the broker has no such user, token or rule"},
 	{IDConflict, "ID_CONFLICT", false, "a message with the same ID and another key or value is already stored"},
 	{UnknownCron, "UNKNOWN_CRON", false, "the topic has no such recurring schedule"},
+	{SchemaViolation, "SCHEMA_VIOLATION", false, "a value does not match its topic's schema; nothing was stored. from and to number the first records of the run that have the violation, actual the share of a transaction, epoch the schema's version, and setting the rule, a space and the path"},
+	{UnknownSchema, "UNKNOWN_SCHEMA", false, "the topic has no schema, or does not keep that version"},
 }
 
 var specs = func() map[Code]*ErrorSpec {

@@ -22,6 +22,7 @@ func goldenVectors(testing.TB) map[string][]vector {
 		"queue.txt":    queueVectors(),
 		"schedule.txt": scheduleVectors(),
 		"cron.txt":     cronVectors(),
+		"schema.txt":   schemaVectors(),
 		"group.txt":    groupVectors(),
 		"access.txt":   accessVectors(),
 		"operate.txt":  operateVectors(),

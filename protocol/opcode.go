@@ -20,6 +20,11 @@ const (
 	OpTopicTrim     Opcode = 0x15
 	OpTopicCompact  Opcode = 0x16
 
+	OpSchemaPut    Opcode = 0x18
+	OpSchemaGet    Opcode = 0x19
+	OpSchemaList   Opcode = 0x1A
+	OpSchemaDelete Opcode = 0x1B
+
 	OpOffsets   Opcode = 0x20
 	OpCommit    Opcode = 0x21
 	OpCommitted Opcode = 0x22

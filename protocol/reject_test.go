@@ -82,6 +82,7 @@ func messages() map[string]message {
 	all := accessDecoders()
 	maps.Copy(all, operateDecoders())
 	maps.Copy(all, cronDecoders())
+	maps.Copy(all, schemaDecoders())
 	maps.Copy(all, otherMessages())
 	return all
 }
@@ -248,6 +249,7 @@ func samples() map[string]message {
 	maps.Copy(all, accessSamples())
 	maps.Copy(all, operateSamples())
 	maps.Copy(all, cronSamples())
+	maps.Copy(all, schemaSamples())
 	return all
 }
 

@@ -240,6 +240,7 @@ explains the format; a client that encodes and decodes every vector here speaks 
 | queue.txt | QUEUE_SUBSCRIBE, POOL_SUBSCRIBE, DELIVER with a lease table or a status, SETTLE, PEEK, SUBSCRIPTION_CREATE, _DELETE, _LIST, _SHOW |
 | schedule.txt | PRODUCE with deliverAt and its ACK with a ticket, SCHEDULE_LIST, _CANCEL, _FIRE_NOW, _MOVE, TRACE |
 | cron.txt | CRON_PUT, _LIST, _PAUSE, _DELETE, and the records CRON and CRON_FIRE |
+| schema.txt | SCHEMA_PUT, _GET, _LIST, _DELETE |
 | group.txt | GROUP_JOIN and what is pushed, GROUP_HEARTBEAT, _RELEASED, _LEAVE, _SUBSCRIBE, _LIST, _DESCRIBE, COMMIT, COMMITTED, SEEK |
 | operate.txt | CONNS, KILL, DRAIN, CONFIG, LOG_LEVEL, LOG_LINES, HEALTH |
 | access.txt | AUTH, USER_PUT, _LIST, _DELETE, TOKEN_PUT, ACL_PUT, _LIST, _DELETE, _CHECK |

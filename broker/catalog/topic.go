@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/millrace-mq/millrace/internal/message/labels"
+	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -34,20 +35,25 @@ const (
 // of these was lost, and is not recreated. The field is absent until the first logs exist, and in files of earlier
 // versions. Owner epochs of the topic's groups start above epochs, which is omitted if 0. origins, omitted if empty,
 // names the topics whose dead letters it holds. labels, omitted if empty, has those of its subscriptions.
+// schemas has the versions of the topic's schema. A file that has it is of format 2, which earlier versions refuse,
+// because they would accept any value and then drop the field.
 const (
 	File    = "TOPIC" // its name
 	Kind    = "topic" // of sealed file
-	Version = 1       // of its body
+	Version = 1       // of its body, without a schema
+
+	NewestVersion = 2 // of its body, with a schema
 )
 
 type record struct {
-	Name     string            `json:"name"`
-	ID       string            `json:"id"` // 16 hex digits
-	Made     int               `json:"made,omitempty"`
-	Epochs   uint32            `json:"epochs,omitempty"`
-	Origins  string            `json:"origins,omitempty"`
-	Labels   labels.Table      `json:"labels,omitempty"`
-	Settings map[string]uint64 `json:"settings"`
+	Name     string             `json:"name"`
+	ID       string             `json:"id"` // 16 hex digits
+	Made     int                `json:"made,omitempty"`
+	Epochs   uint32             `json:"epochs,omitempty"`
+	Origins  string             `json:"origins,omitempty"`
+	Labels   labels.Table       `json:"labels,omitempty"`
+	Schemas  schemawire.History `json:"schemas,omitempty"`
+	Settings map[string]uint64  `json:"settings"`
 }
 
 // Topic is the stored record of a topic.
@@ -59,12 +65,16 @@ type Topic struct {
 	Settings Settings
 	Origins  string // topics whose dead letters it holds, separated by spaces
 	Labels   string // of its subscriptions, as JSON; empty = none
+	Schemas  string // the versions of its schema, as JSON; empty = none
 }
 
 func (t *Topic) encode() ([]byte, error) {
 	r := record{Name: t.Name, ID: FormatID(t.ID), Made: t.Made, Epochs: t.Epochs, Origins: t.Origins, Settings: make(map[string]uint64)}
 	var err error
 	if r.Labels, err = labels.Parse(t.Labels); err != nil {
+		return nil, err
+	}
+	if r.Schemas, err = schemawire.Parse(t.Schemas); err != nil {
 		return nil, err
 	}
 	for _, v := range t.Settings.List() {
@@ -104,7 +114,7 @@ func decode(body []byte) (t Topic, err error) {
 		return t, fmt.Errorf("invalid count of created partitions: %d of %d", r.Made, t.Settings.Partitions)
 	}
 	t.Name, t.Made, t.Epochs, t.Origins = r.Name, r.Made, r.Epochs, r.Origins
-	t.Labels = r.Labels.Text()
+	t.Labels, t.Schemas = r.Labels.Text(), r.Schemas.Text()
 	return t, nil
 }
 
@@ -145,7 +155,7 @@ func Dir(name string, id uint64) string { return path.Join(Root, name+"."+Format
 //
 // Errors: those of storage.ReadSealed; unknown settings, or those of another topic.
 func Read(disk vfs.FS, dir, name string, id uint64) (t Topic, err error) {
-	body, _, err := storage.ReadSealed(disk, path.Join(dir, File), Kind, Version)
+	body, _, err := storage.ReadSealed(disk, path.Join(dir, File), Kind, NewestVersion)
 	if err != nil {
 		return t, err
 	}
@@ -166,7 +176,11 @@ func (t *Topic) Save(disk vfs.FS, dir string) error {
 	if err != nil {
 		return err
 	}
-	return storage.WriteSealed(disk, path.Join(dir, File), Kind, Version, body)
+	version := Version
+	if t.Schemas != "" {
+		version = NewestVersion
+	}
+	return storage.WriteSealed(disk, path.Join(dir, File), Kind, version, body)
 }
 
 // Make atomically creates the topic's directory dir with its TOPIC file.

@@ -60,6 +60,8 @@ type topicRow struct {
 	logBytes, segments       uint64
 	end, partitions, delayed uint64
 	backlog                  backlogRow
+	schemas                  int // 1 if a topic has a schema
+	violations               uint64
 	groups                   []groupRow
 	queues                   []queueRow
 }
@@ -110,7 +112,7 @@ func (t *topicRow) queue(name string) *queueRow {
 }
 
 func (t *topicRow) series() int {
-	return seriesOfTopic + seriesOfBacklog*int(min(t.backlog.limit, 1)) + seriesOfGroup*len(t.groups) + seriesOfQueue*len(t.queues)
+	return seriesOfTopic + seriesOfBacklog*int(min(t.backlog.limit, 1)) + t.schemas + seriesOfGroup*len(t.groups) + seriesOfQueue*len(t.queues)
 }
 
 func (d *detail) reset(want wanted) {
@@ -224,6 +226,12 @@ func (d *detail) topic(t *topicRow, topic *broker.Topic) {
 	}
 	topic.EachPaused(func(subscription string) { t.queue(name(subscription)).paused++ })
 	t.backlog.add(topic, d.wait)
+	for _, p := range topic.Partitions() {
+		t.violations += p.Flow().SchemaViolations.Load()
+		if partition.HasSchema(partition.Core(p)) {
+			t.schemas = 1
+		}
+	}
 	if d.want.detail {
 		slices.SortFunc(t.groups, func(a, b groupRow) int { return strings.Compare(a.name, b.name) })
 		slices.SortFunc(t.queues, func(a, b queueRow) int { return strings.Compare(a.name, b.name) })

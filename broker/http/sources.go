@@ -68,6 +68,12 @@ var sources = map[*metrics.Family]source{
 	metrics.TopicBacklogFull:     perBacklog(func(b *backlogRow) uint64 { return b.full }),
 	metrics.TopicBacklogRefusals: perBacklog(func(b *backlogRow) uint64 { return b.refusals }),
 
+	metrics.TopicSchemaViolations: perTopic(func(sc *scrape, t *topicRow) {
+		if t.schemas > 0 || !sc.detail.want.detail {
+			sc.w.Uint(t.violations, t.name)
+		}
+	}),
+
 	metrics.AppendSeconds:     histogram(func(m *metrics.Meters) *metrics.Histogram { return m.Append }),
 	metrics.FsyncSeconds:      histogram(func(m *metrics.Meters) *metrics.Histogram { return m.Fsync }),
 	metrics.FsyncFrames:       histogram(func(m *metrics.Meters) *metrics.Histogram { return m.FsyncFrames }),

@@ -244,6 +244,7 @@ type Flow struct {
 	_                       [40]byte
 	SentRecords, SentBytes  atomic.Uint64 // out
 	BacklogRefusals         atomic.Uint64 // publishes refused because of max_backlog
+	SchemaViolations        atomic.Uint64 // messages that a schema refused, or accepted in the mode warn
 	_                       [40]byte
 }
 

@@ -92,6 +92,8 @@ var (
 	TopicBacklogFull     = gauge("millrace_topic_backlog_full_partitions", "Partitions that have reached their share of max_backlog and refuse publishes.", "topic").detailed()
 	TopicBacklogRefusals = counter("millrace_topic_backlog_refusals_total", "Publishes refused because of max_backlog, including each retry.", "topic").detailed()
 
+	TopicSchemaViolations = counter("millrace_topic_schema_violations_total", "Messages that violated the topic's schema: refused, or accepted in the mode warn. Only of topics with a schema.", "topic").detailed()
+
 	Appends       = counter("millrace_storage_appends_total", "Append calls; one can hold many frames.").of("appends")
 	AppendErrors  = counter("millrace_storage_append_errors_total", "Refused appends.").of("append_errors")
 	AppendSeconds = histogram("millrace_storage_append_duration_seconds", "Duration of an append to a log, without the flush; sampled from the first and then one in eight.", durations)

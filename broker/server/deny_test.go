@@ -158,6 +158,8 @@ func TestADenyHoldsForEveryOpcode(t *testing.T) {
 			protocol.OpSubscriptionShow, protocol.OpScheduleCancel, protocol.OpScheduleList, protocol.OpScheduleFireNow, protocol.OpScheduleMove, protocol.OpTrace)
 		classify(byKey, protocol.OpSubscriptionPause, protocol.OpSubscriptionResume, protocol.OpSubscriptionPurge, protocol.OpTopicBacklog)
 		classify(byKey, protocol.OpCronPut, protocol.OpCronList, protocol.OpCronPause, protocol.OpCronDelete)
+		classify(byKey, protocol.OpSchemaPut, protocol.OpSchemaGet, protocol.OpSchemaDelete)
+		classify(filtered, protocol.OpSchemaList)
 		classify(byKey, protocol.OpRoutes, protocol.OpSubscriptionLabel, protocol.OpSubscriptionLabels)
 		classify(byHandle, protocol.OpSubscribe, protocol.OpGroupSubscribe, protocol.OpProducerInit)
 		classify(filtered, protocol.OpTopicList, protocol.OpGroupList, protocol.OpGroupDescribe, protocol.OpStats)

@@ -146,8 +146,15 @@ func (l *legacyProducer) append() {
 	if len(l.counts) == 0 {
 		return
 	}
-	r := protocol.Run{Bytes: l.wrapped, Frames: uint32(len(l.counts))}
-	for _, n := range l.counts {
+	l.appendFrames(l.wrapped, l.counts)
+	l.wrapped, l.counts = l.wrapped[:0], l.counts[:0]
+}
+
+// appendFrames appends frames with these record counts as one run. If the topic's schema refuses some, the others
+// are appended one by one.
+func (l *legacyProducer) appendFrames(frames []byte, counts []uint32) {
+	r := protocol.Run{Bytes: frames, Frames: uint32(len(counts))}
+	for _, n := range counts {
 		r.Records += uint64(n)
 	}
 	level := l.topic().Settings().Floor
@@ -165,16 +172,33 @@ func (l *legacyProducer) append() {
 	if err == nil && level >= protocol.LevelDurable {
 		a.target = end.Index
 	}
+	if a.refused == nil || a.refused.Code != protocol.SchemaViolation {
+		l.answerFrames(a, counts)
+		return
+	}
+	record := uint64(0)
+	for i, n := range counts {
+		size := protocol.HeaderOf(frames).FrameSize()
+		if len(counts) == 1 || a.refused.From <= record && record < a.refused.To {
+			l.answerFrames(a, counts[i:i+1])
+		} else {
+			l.appendFrames(frames[:size], counts[i:i+1])
+		}
+		frames, record = frames[size:], record+uint64(n)
+	}
+}
+
+// answerFrames queues an answer for each frame of a run.
+func (l *legacyProducer) answerFrames(a ack, counts []uint32) {
 	o := &l.conn.out
 	o.mu.Lock()
-	for _, n := range l.counts {
+	for _, n := range counts {
 		l.acks.add(o, &l.handle, a)
 		a.base += uint64(n)
 	}
 	wait := l.acks.startWaiting()
 	o.mu.Unlock()
-	l.conn.server.counts.runs.Add(uint64(len(l.counts)))
-	l.wrapped, l.counts = l.wrapped[:0], l.counts[:0]
+	l.conn.server.counts.runs.Add(uint64(len(counts)))
 	if wait {
 		l.sendDue()
 	}

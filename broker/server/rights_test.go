@@ -13,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/message/cronwire"
 	"github.com/millrace-mq/millrace/internal/message/labels"
+	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -70,6 +71,8 @@ func askedOf() map[protocol.Opcode]asked {
 		protocol.OpTrace: {key: "t", args: &protocol.Trace{}}, protocol.OpProducerInit: {handle: true, args: &protocol.ProducerInit{}}, protocol.OpStats: {resource: cluster},
 		protocol.OpCronPut: {key: "t", args: &cronwire.Spec{}}, protocol.OpCronList: {key: "t", args: &cronwire.List{}},
 		protocol.OpCronPause: {key: "t", args: &cronwire.Pause{}}, protocol.OpCronDelete: {key: "t", args: &cronwire.Delete{}},
+		protocol.OpSchemaPut: {key: "t", args: &schemawire.Put{}}, protocol.OpSchemaGet: {key: "t", args: &schemawire.Get{}},
+		protocol.OpSchemaList: {args: &protocol.TopicList{}}, protocol.OpSchemaDelete: {key: "t"},
 		protocol.OpUserPut: {resource: cluster, key: "x", args: &access.UserPut{}}, protocol.OpUserList: {resource: cluster, args: &protocol.TopicList{}},
 		protocol.OpUserDelete: {resource: cluster, key: "x"}, protocol.OpTokenPut: {resource: cluster, key: "x", args: &access.TokenPut{ID: "x"}},
 		protocol.OpACLPut: {resource: cluster, args: &access.Rule{}}, protocol.OpACLList: {resource: cluster, args: &access.RuleList{}},

@@ -19,6 +19,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/internal/message/nodeop"
+	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/sealed"
@@ -201,7 +202,8 @@ func metadataFiles(topics []*meta.Topic, access []byte) (files []storage.ImageFi
 	}
 	scratch := vfs.NewMem()
 	for _, t := range topics {
-		file := topicdir.Topic{Name: t.Name, ID: t.ID, Made: len(t.Partitions), Epochs: t.Epochs, Origins: strings.Join(t.Origins, " "), Labels: labels.Table(t.Labels).Text()}
+		file := topicdir.Topic{Name: t.Name, ID: t.ID, Made: len(t.Partitions), Epochs: t.Epochs, Origins: strings.Join(t.Origins, " "),
+			Labels: labels.Table(t.Labels).Text(), Schemas: schemawire.History(t.Schemas).Text()}
 		if file.Settings, err = topicdir.SettingsOf(t.Settings, nil); err != nil {
 			return nil, err
 		}

@@ -97,10 +97,15 @@ func (h metaHost) Resign(p meta.PartitionID) {
 }
 
 // Propose commits a command exactly once, and returns after this node's broker has seen the change. The deletion
-// of a topic also waits for the other nodes.
+// of a topic and a change of its schema also wait for the other nodes.
 //
 // Errors: the command's refusal; protocol.NoQuorum if it had no effect; protocol.UnknownOutcome if it may have.
 func (n *Node) Propose(ctx context.Context, c meta.Command) error {
+	if c.SetSchema != nil { // the metadata leader may be too old to say why it refuses
+		if err := n.requireSchemas(); err != nil {
+			return err
+		}
+	}
 	c.Request = rand.Uint64() | 1
 	index, err := n.askIndex(ctx, nodeop.Propose, c.Encode())
 	if err != nil {
@@ -109,7 +114,7 @@ func (n *Node) Propose(ctx context.Context, c meta.Command) error {
 	if err := n.awaitApplied(ctx, index, nil); err != nil {
 		return &protocol.Error{Code: protocol.UnknownOutcome, Detail: "the change is committed, but this node has not applied it yet"}
 	}
-	if c.DeleteTopic != nil { // until a majority has applied it, the topic can still acknowledge messages
+	if c.DeleteTopic != nil || c.SetSchema != nil { // until a node has applied it, it can accept messages as before
 		n.awaitEverywhere(ctx, index, leaderPatience*n.options.ElectionTimeout)
 	}
 	return nil

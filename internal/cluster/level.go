@@ -12,11 +12,26 @@ import (
 func (n *Node) requireLevel(level meta.Level) error {
 	for _, m := range n.Nodes() {
 		if b, _ := n.net.Build(m.ID); b.Level < level && n.net.Up(m.ID) {
-			return &protocol.Error{Code: protocol.Unsupported, Detail: fmt.Sprintf("node %s runs a version that does not support this change", m.Name()),
-				Hint: "upgrade all nodes first; millrace cluster status shows their versions"}
+			return tooOld(m)
 		}
 	}
 	return nil
+}
+
+// requireSchemas also counts a member that is down and was last seen with an older version: when it returns, it could
+// accept invalid values before it stops.
+func (n *Node) requireSchemas() error {
+	for _, m := range n.Nodes() {
+		if b, seen := n.net.Build(m.ID); seen && b.Level < meta.LevelSchemas {
+			return tooOld(m)
+		}
+	}
+	return nil
+}
+
+func tooOld(m meta.Node) error {
+	return &protocol.Error{Code: protocol.Unsupported, Detail: fmt.Sprintf("node %s runs a version that does not support this change", m.Name()),
+		Hint: "upgrade all nodes first; millrace cluster status shows their versions"}
 }
 
 // allAtLevel reports whether every member, reachable or not, is known to have a level.

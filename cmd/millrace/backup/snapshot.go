@@ -207,7 +207,7 @@ func (t *topic) look(tree vfs.FS) (changed bool, err error) {
 
 // settings reads TOPIC, as it is and what it says.
 func (t *topic) settings(tree vfs.FS) ([]byte, error) {
-	if _, _, err := readReplaced(tree, path.Join(t.dir, catalog.File), catalog.Kind, catalog.Version); err != nil {
+	if _, _, err := readReplaced(tree, path.Join(t.dir, catalog.File), catalog.Kind, catalog.NewestVersion); err != nil {
 		return nil, err
 	}
 	saved, err := catalog.Read(tree, t.dir, t.Name, t.ID)

@@ -15,8 +15,8 @@ import (
 	"sync"
 )
 
-// MaxSchemaBytes is the size of the largest schema that Compile accepts.
-const MaxSchemaBytes = 256 << 10
+// MaxSchemaBytes is the size of the largest schema that Compile accepts. It fits in a control frame.
+const MaxSchemaBytes = 60 << 10
 
 const (
 	maxValueBytes = 1 << 30 // keeps token positions within 32 bits

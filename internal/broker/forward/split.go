@@ -31,6 +31,7 @@ var merges = map[protocol.Opcode]func(*request) (Result, error){
 	protocol.OpTopicDescribe:      (*request).topicDescribe,
 	protocol.OpTopicList:          (*request).topicList,
 	protocol.OpTopicBacklog:       (*request).topicBacklog,
+	protocol.OpSchemaGet:          (*request).schemaGet,
 	protocol.OpOffsets:            (*request).offsets,
 	protocol.OpCommitted:          (*request).committed,
 	protocol.OpSubscriptionCreate: (*request).subscriptionCreate,

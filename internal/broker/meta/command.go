@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 
+	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -18,6 +19,7 @@ type Command struct {
 	MarkTopic          *MarkTopic          `json:"mark_topic,omitempty"`
 	DeleteTopic        *DeleteTopic        `json:"delete_topic,omitempty"`
 	AddOrigins         *AddOrigins         `json:"add_origins,omitempty"`
+	SetSchema          *SetSchema          `json:"set_schema,omitempty"`
 	CreateSubscription *CreateSubscription `json:"create_subscription,omitempty"`
 	AlterSubscription  *AlterSubscription  `json:"alter_subscription,omitempty"`
 	PauseSubscription  *PauseSubscription  `json:"pause_subscription,omitempty"`
@@ -83,6 +85,12 @@ type DeleteTopic struct {
 type AddOrigins struct {
 	Topic   uint64   `json:"topic"`
 	Origins []string `json:"origins"`
+}
+
+// SetSchema adds a version to a topic's schema, or removes the schema. It is an alias, as LabelSubscription is.
+type SetSchema = struct {
+	Topic   uint64              `json:"topic"`
+	Version *schemawire.Version `json:"version,omitempty"` // without a number; nil = remove
 }
 
 // CreateSubscription creates a subscription with the topic's next generation.

@@ -15,12 +15,15 @@ const (
 	LevelFreeIDs   Level = 2 // no new command: leaders apply CANCEL records that free message IDs
 	LevelPurge     Level = 2 // no new command: leaders serve SUBSCRIPTION_PURGE
 	LevelLabels    Level = 2 // labels of subscriptions
+	LevelSchemas   Level = 2 // schemas of topics
 	CurrentLevel         = LevelArchives
 )
 
 // Level returns the lowest level that can apply a placed command.
 func (c *Command) Level() Level {
 	switch {
+	case c.SetSchema != nil:
+		return LevelSchemas
 	case c.LabelSubscription != nil:
 		return LevelLabels
 	case c.Reassign != nil, c.FinishMoves != nil, c.RemoveNode != nil, c.ForgetNode != nil,

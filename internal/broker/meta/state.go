@@ -202,6 +202,8 @@ func (s *State) plan(c *Command) (Change, error) {
 		return s.edit(c.AlterSubscription.Topic, c.AlterSubscription.apply)
 	case c.PauseSubscription != nil:
 		return s.edit(c.PauseSubscription.Topic, c.PauseSubscription.apply)
+	case c.SetSchema != nil:
+		return s.edit(c.SetSchema.Topic, func(t *Topic) error { return s.setSchema(t, c.SetSchema.Version) })
 	case c.LabelSubscription != nil:
 		return s.edit(c.LabelSubscription.Topic, func(t *Topic) error { return t.label(c.LabelSubscription) })
 	case c.DeleteSubscription != nil:

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/message/labels"
+	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -64,6 +65,9 @@ func (s *State) alterTopic(t *Topic, c *AlterTopic) error {
 		return err
 	}
 	t.Settings = Merge(t.Settings, c.Settings)
+	if err := schemawire.History(t.Schemas).CheckFloor(t.floor()); err != nil {
+		return err
+	}
 	if err := t.addReplicas(c.Added, s.nodes); err != nil {
 		return err
 	}

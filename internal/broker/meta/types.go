@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/message/labels"
+	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -133,6 +134,7 @@ type Topic struct {
 	Subscriptions []Subscription               `json:"subscriptions,omitempty"` // by rising generation
 	Generation    uint32                       `json:"generation,omitempty"`    // highest generation given; one up to it that is not listed was removed
 	Labels        map[string]map[string]string `json:"labels,omitempty"`        // a labels.Table
+	Schemas       []schemawire.Version         `json:"schemas,omitempty"`       // a schemawire.History
 	Deleting      bool                         `json:"deleting,omitempty"`      // marked by MarkTopic
 }
 

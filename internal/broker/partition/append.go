@@ -11,7 +11,7 @@ import (
 // Append appends verified runs, all or none, and wakes readers.
 func (p *Partition) Append(entries []storage.Entry, sync bool) (storage.End, error) {
 	defer p.WakeTail(false)
-	if p.needsChecks(flagsOf(entries)) {
+	if p.needsChecks(flagsOf(entries)) || p.topic.Schema() != nil {
 		for _, r := range p.AppendOnce(entries, sync, nil) {
 			if r.Err != nil {
 				return storage.End{}, r.Err
@@ -54,6 +54,14 @@ func (p *Partition) WriteStaged() error {
 }
 
 func (p *Partition) appendAll(entries []storage.Entry, sync bool, w when, receipts []Receipt) []Receipt {
+	if s := p.topic.Schema(); s != nil {
+		return p.appendValidated(s, entries, sync, w, receipts)
+	}
+	return p.appendValid(entries, sync, w, receipts)
+}
+
+// appendValid is appendAll for runs that violate no schema.
+func (p *Partition) appendValid(entries []storage.Entry, sync bool, w when, receipts []Receipt) []Receipt {
 	flags := flagsOf(entries)
 	if !p.needsChecks(flags) {
 		end, err := storage.End{}, p.destination()
@@ -71,9 +79,9 @@ func (p *Partition) appendAll(entries []storage.Entry, sync bool, w when, receip
 			n++
 		}
 		if n == 0 {
-			receipts = append(receipts, p.appendWithIDs(&entries[0], false, sync, w))
+			receipts = append(receipts, p.appendWithIDs(&entries[0], nil, false, sync, w))
 		} else {
-			receipts = p.appendOnce(entries[:n], flags, sync, w, receipts)
+			receipts = p.appendOnce(entries[:n], nil, flags, sync, w, receipts)
 		}
 		entries = entries[len(receipts)-done:]
 	}
@@ -93,8 +101,9 @@ func flagsOf(entries []storage.Entry) (flags uint8) {
 	return flags
 }
 
-// appendOnce is AppendOnce for as many runs as fit in one append, at least one.
-func (p *Partition) appendOnce(entries []storage.Entry, flags uint8, sync bool, w when, receipts []Receipt) []Receipt {
+// appendOnce is AppendOnce for as many runs as fit in one append, at least one. If v is not nil, there is only
+// the run that has these violations.
+func (p *Partition) appendOnce(entries []storage.Entry, v *violations, flags uint8, sync bool, w when, receipts []Receipt) []Receipt {
 	log, err := p.ready()
 	if err != nil {
 		return append(receipts, Receipt{Err: err})
@@ -111,7 +120,10 @@ func (p *Partition) appendOnce(entries []storage.Entry, flags uint8, sync bool, 
 	d, first := &p.producers, len(receipts)
 	d.mu.Lock()
 	receipts = d.takeAll(entries, receipts, uint64(p.rt.Now()))
-	refusal := p.refuseTaken(full)
+	refusal := v.refusesTaken(&receipts[first])
+	if refusal == nil {
+		refusal = p.refuseTaken(full)
+	}
 	end, err := p.written(), refusal
 	if err == nil {
 		end, err = p.appendTaken(marked, sync, w)
@@ -194,7 +206,7 @@ func (p *Partition) destination() error {
 	return nil
 }
 
-// appendRuns appends runs without checking producers or destination, and wakes no reader.
+// appendRuns appends runs without checking producers, destination or schema, and wakes no reader.
 func (p *Partition) appendRuns(entries []storage.Entry, sync bool) (storage.End, error) {
 	return p.appendRunsAs(entries, sync, atOnce)
 }

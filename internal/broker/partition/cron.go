@@ -37,13 +37,23 @@ func PutCronAs(ctx context.Context, p *Partition, spec *cronwire.Spec, user stri
 	if size, limit := uint64(cron.MessageSize(spec)), uint64(p.topic.Settings().MaxMessageBytes); size > limit {
 		return reply, &protocol.Error{Code: protocol.TooLarge, Detail: "message of a schedule, with the broker's headers", Actual: size, Limit: limit, Setting: "max_message_bytes"}
 	}
+	var v *violations
+	if s := p.topic.Schema(); s != nil && spec.HasValue {
+		frame, err := protocol.AppendOpaque(nil, nil, []byte(spec.Value), 1)
+		if err != nil {
+			return reply, err
+		}
+		v = s.check(frame)
+	}
 	owned := cronwire.WithOwner(*spec, user)
 	reply.Info, err = p.changeCron(ctx, spec.Name, func(t *cron.Table, now int64) (r *cronwire.Record, err error) {
 		r, reply.Created, err = t.Put(&owned, now)
-		reply.Changed = r != nil
+		if reply.Changed = r != nil; v != nil && v.refuses(func(uint64) bool { return !reply.Changed }) != nil {
+			return nil, errViolates
+		}
 		return r, err
 	})
-	return reply, err
+	return reply, p.conclude(v, err)
 }
 
 // PauseCron pauses or resumes a recurring schedule and waits for the commit.

@@ -37,7 +37,7 @@ var idRuns = sync.Pool{New: func() any { return new(idRun) }}
 
 // appendWithIDs appends or schedules the records of a run whose IDs are new, all or none. The receipt's index covers
 // the earlier messages too, so a repeat or a conflict is not reported before they are durable.
-func (p *Partition) appendWithIDs(e *storage.Entry, delayed, sync bool, w when) Receipt {
+func (p *Partition) appendWithIDs(e *storage.Entry, v *violations, delayed, sync bool, w when) Receipt {
 	log, err := p.ready()
 	if err != nil {
 		return Receipt{Err: err}
@@ -54,7 +54,7 @@ func (p *Partition) appendWithIDs(e *storage.Entry, delayed, sync bool, w when) 
 		return Receipt{Err: err}
 	}
 	p.producers.mu.Lock()
-	receipt := p.storeNewIDs(r, e, delayed, sync, w)
+	receipt := p.storeNewIDs(r, e, v, delayed, sync, w)
 	p.producers.mu.Unlock()
 	p.unlockState()
 	if receipt.Err != nil || r.fresh > 0 {
@@ -72,11 +72,14 @@ func (p *Partition) appendWithIDs(e *storage.Entry, delayed, sync bool, w when) 
 }
 
 // storeNewIDs is the part of appendWithIDs that holds state.mu and producers.mu.
-func (p *Partition) storeNewIDs(r *idRun, e *storage.Entry, delayed, sync bool, w when) Receipt {
+func (p *Partition) storeNewIDs(r *idRun, e *storage.Entry, v *violations, delayed, sync bool, w when) Receipt {
 	if err := p.ids.offer(r, delayed); err != nil {
 		return Receipt{Err: p.at(err)}
 	}
 	run, err := r.newRecords(e.Run)
+	if err == nil && v != nil {
+		err = v.refuses(func(record uint64) bool { return r.records[record].verdict != idtable.New })
+	}
 	end := p.written()
 	if err == nil && r.fresh > 0 {
 		e.Base, end, err = p.appendUnnumbered(run, delayed, sync, w)

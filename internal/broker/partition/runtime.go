@@ -72,6 +72,7 @@ type Topic interface {
 	Name() string
 	ID() uint64
 	Settings() *catalog.Settings
+	Schema() *Schema // nil = none
 	HasSubscriptions() bool
 	SubscriptionName(generation uint32) string        // empty if it was removed
 	SubscriptionUsed(generation uint32)               // a consumer came or left

@@ -24,6 +24,13 @@ func (p *Partition) Schedule(run protocol.Run, sync bool) (ticket uint64, end st
 // ScheduleOnce appends a run of delayed batches as SCHEDULE records, skipping duplicates. A batch's ticket is the
 // index of its record.
 func (p *Partition) ScheduleOnce(e *storage.Entry, sync bool) Receipt {
+	v := p.topic.Schema().check(e.Run.Bytes)
+	r := p.scheduleOnce(e, v, sync)
+	r.Err = p.conclude(v, r.Err)
+	return r
+}
+
+func (p *Partition) scheduleOnce(e *storage.Entry, v *violations, sync bool) Receipt {
 	log, err := p.ready()
 	if err == nil {
 		err = checkDelays(e.Run, p.rt.Now())
@@ -32,7 +39,7 @@ func (p *Partition) ScheduleOnce(e *storage.Entry, sync bool) Receipt {
 		return Receipt{Err: err}
 	}
 	if hasIDs(&e.Run) {
-		return p.appendWithIDs(e, true, sync, atOnce)
+		return p.appendWithIDs(e, v, true, sync, atOnce)
 	}
 	st, err := p.openState(log)
 	if err != nil {
@@ -41,7 +48,10 @@ func (p *Partition) ScheduleOnce(e *storage.Entry, sync bool) Receipt {
 	d := &p.producers
 	d.mu.Lock()
 	r := [1]Receipt{d.takeDelayed(&e.Run, uint64(p.rt.Now()))}
-	end, err := p.scheduleTaken(sync)
+	end, err := p.written(), v.refusesTaken(&r[0])
+	if err == nil {
+		end, err = p.scheduleTaken(sync)
+	}
 	if err == nil {
 		d.commit()
 	} else {

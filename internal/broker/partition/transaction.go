@@ -229,8 +229,8 @@ func (p *Partition) Admits(run protocol.Run) error {
 	return nil
 }
 
-// CheckShare verifies the frames of a share against the settings of the partition's topic. It also works on a node
-// that does not lead the partition.
+// CheckShare verifies the frames of a share against the settings and the schema of the partition's topic. It also works
+// on a node that does not lead the partition.
 func (p *Partition) CheckShare(frames []byte) (protocol.Run, error) {
 	run, err := txn.Verify(frames, p.topic.Settings().MaxMessageBytes)
 	if err == nil && run.Flags&protocol.FlagDeliverAt != 0 {
@@ -246,7 +246,10 @@ func (p *Partition) CheckShare(frames []byte) (protocol.Run, error) {
 		named.Detail = "topic " + p.topic.Name() + ": " + named.Detail
 		return run, &named
 	}
-	return run, p.destination()
+	if err := p.destination(); err != nil {
+		return run, err
+	}
+	return run, p.checkSchema(frames)
 }
 
 // HoldTransactions prepares the deletion of the topic. It refuses new transactions for deletionHold, and waits until

@@ -5,6 +5,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/broker/cron"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 )
 
@@ -18,6 +19,12 @@ type Internals interface {
 	Transact(ctx context.Context, topic string, m *txn.Request, encoded []byte) error
 	// ForceDelete is Delete that also discards the messages of transactions that have not reached other topics.
 	ForceDelete(topic string) error
+	// PutSchema adds a version to a topic's schema, unless the latest has that document and mode. It is durable on return.
+	PutSchema(ctx context.Context, topic string, m *schemawire.Put) (schemawire.PutReply, error)
+	// DeleteSchema removes all versions of a topic's schema, durably.
+	DeleteSchema(ctx context.Context, topic string) error
+	// Schema returns the versions that this node has applied, and how many records violated the latest one here.
+	Schema(topic string) (h schemawire.History, violations uint64)
 	// AutoCreates reports whether auto_create matches a topic.
 	AutoCreates(topic string) bool
 	// GroupsAfter returns the first n of GroupNames that follow after.

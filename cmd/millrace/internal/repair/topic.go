@@ -144,7 +144,7 @@ func (p *plan) settings(dir, name string, id uint64) (catalog.Topic, error) {
 // readTopic reads exactly one copy of a TOPIC file. That of another topic counts as damaged, and one with settings
 // that this version does not know as newer.
 func readTopic(disk vfs.FS, file, name string, id uint64) (catalog.Topic, error) {
-	body, _, err := sealed.Read(disk, file, catalog.Kind, catalog.Version)
+	body, _, err := sealed.Read(disk, file, catalog.Kind, catalog.NewestVersion)
 	if err != nil {
 		return catalog.Topic{}, err
 	}

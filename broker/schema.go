@@ -1,0 +1,109 @@
+package broker
+
+import (
+	"context"
+	"slices"
+
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/message/schemawire"
+)
+
+// The versions of a schema are stored with their topic: in its TOPIC file, or in a cluster's metadata.
+
+func (b internals) PutSchema(ctx context.Context, topic string, m *schemawire.Put) (reply schemawire.PutReply, err error) {
+	document, _, err := schemawire.Compile([]byte(m.Document))
+	if err != nil {
+		return reply, err
+	}
+	t, err := b.currentTopic(ctx, topic)
+	if err != nil {
+		return reply, err
+	}
+	h := t.schemas()
+	if reply.Changed = !h.Has(document, m.Warn); reply.Changed {
+		if err := b.catalog.setSchema(ctx, t, &schemawire.Version{Warn: m.Warn, Created: uint64(b.Now()), Document: document}); err != nil {
+			return reply, err
+		}
+		h = t.schemas()
+		b.log.Info("schema set", "topic", topic, "version", h.Latest().Number, "warn", m.Warn)
+	}
+	number := uint32(0)
+	for _, v := range h { // another request may have added a later version
+		if v.Document == document && v.Warn == m.Warn {
+			number = v.Number
+		}
+	}
+	reply.Info, err = h.Info(topic, number)
+	return reply, err
+}
+
+func (b internals) DeleteSchema(ctx context.Context, topic string) error {
+	t, err := b.currentTopic(ctx, topic)
+	if err == nil {
+		err = b.catalog.setSchema(ctx, t, nil)
+	}
+	if err == nil {
+		b.log.Info("schema removed", "topic", topic)
+	}
+	return err
+}
+
+func (b internals) Schema(topic string) (h schemawire.History, violations uint64) {
+	if t, ok := b.topics.get(topic); ok {
+		if s := t.schema.Load(); s != nil {
+			return s.History, s.Violations.Load()
+		}
+	}
+	return nil, 0
+}
+
+// currentTopic is Topic after every change that was committed before the call.
+func (b *Broker) currentTopic(ctx context.Context, name string) (*Topic, error) {
+	if err := b.catalog.sync(ctx); err != nil {
+		return nil, err
+	}
+	return b.Topic(name)
+}
+
+func (b standalone) setSchema(_ context.Context, t *Topic, v *schemawire.Version) error {
+	b.admin.Lock()
+	defer b.admin.Unlock()
+	if now, err := b.find(t.name); err != nil {
+		return err
+	} else if now != t {
+		return atTopic(t.name, ErrDeleted)
+	}
+	h, err := t.schemas().Changed(t.name, v, t.Settings().Floor)
+	if err != nil {
+		return err
+	}
+	file := t.saved(t.Settings(), t.made)
+	file.Schemas = h.Text()
+	if err := file.Save(b.store.FS(), t.dir); err != nil {
+		return atTopic(t.name, err)
+	}
+	t.applySchemas(h)
+	return nil
+}
+
+func (m *member) setSchema(ctx context.Context, t *Topic, v *schemawire.Version) error {
+	return m.propose(ctx, t.name, meta.Command{SetSchema: &meta.SetSchema{Topic: t.id, Version: v}})
+}
+
+// schemas returns the versions of the topic's schema.
+func (t *Topic) schemas() schemawire.History {
+	if s := t.schema.Load(); s != nil {
+		return s.History
+	}
+	return nil
+}
+
+// applySchemas puts the latest version in force. The broker's admin lock is held.
+func (t *Topic) applySchemas(h schemawire.History) {
+	if !slices.Equal(h, t.schemas()) {
+		t.schema.Store(partition.NewSchema(h))
+	}
+}
+
+func (t topicHooks) Schema() *partition.Schema { return t.schema.Load() }

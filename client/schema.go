@@ -1,0 +1,221 @@
+package client
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"iter"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/base/jsonschema"
+	"github.com/millrace-mq/millrace/internal/message/schemawire"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// SchemaMode says what the broker does with a value that violates its topic's schema.
+type SchemaMode string
+
+// The modes.
+const (
+	SchemaEnforce SchemaMode = "enforce" // refuse it with protocol.SchemaViolation
+	SchemaWarn    SchemaMode = "warn"    // accept and count it
+)
+
+// Schema is one version of a topic's JSON Schema.
+type Schema struct {
+	Topic    string
+	Version  uint32 // from 1
+	Oldest   uint32 // the first version that the topic keeps
+	Latest   uint32 // the version in force
+	Mode     SchemaMode
+	Created  time.Time
+	Document json.RawMessage // without white space; nil in Schemas
+
+	// Violations counts the messages that were refused or, in the mode warn, accepted although invalid. The topic's
+	// leaders count them from their start. Only DescribeSchema of the latest version sets it.
+	Violations uint64
+}
+
+func schemaOf(m *schemawire.Info) Schema {
+	s := Schema{Topic: m.Topic, Version: m.Version, Oldest: m.Oldest, Latest: m.Latest, Mode: SchemaEnforce,
+		Created: time.Unix(0, int64(m.Created)).UTC(), Violations: m.Violations}
+	if m.Warn {
+		s.Mode = SchemaWarn
+	}
+	if m.Document != "" {
+		s.Document = json.RawMessage(m.Document)
+	}
+	return s
+}
+
+// SetSchema makes the broker validate every value that enters a topic against a JSON Schema. It adds a version, unless
+// the latest has this document and mode; changed reports that. Stored messages, pending delayed ones and existing
+// schedules are not affected. CheckSchema tells beforehand whether recent messages would pass.
+//
+// Errors: protocol.BadRequest for a schema that the broker would not enforce in full, or for SchemaEnforce on a topic
+// with the durability none; protocol.TooLarge; protocol.UnknownTopic; protocol.Unsupported until every node is upgraded.
+func (c *Client) SetSchema(ctx context.Context, topic string, document []byte, mode SchemaMode) (s Schema, changed bool, err error) {
+	if mode != SchemaEnforce && mode != SchemaWarn {
+		return s, false, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("unknown mode %q of a schema; use enforce or warn", mode)}
+	}
+	compact, _, err := schemawire.Compile(document)
+	if err != nil {
+		return s, false, err
+	}
+	var reply schemawire.PutReply
+	if err := c.page(ctx, protocol.OpSchemaPut, topic, &schemawire.Put{Warn: mode == SchemaWarn, Document: compact}, &reply); err != nil {
+		return s, false, err
+	}
+	return schemaOf(&reply.Info), reply.Changed, nil
+}
+
+// DescribeSchema returns a version of a topic's schema; 0 is the latest. A topic keeps its last 10 versions.
+//
+// Errors: protocol.UnknownSchema, protocol.UnknownTopic.
+func (c *Client) DescribeSchema(ctx context.Context, topic string, version uint32) (Schema, error) {
+	var info schemawire.Info
+	if err := c.page(ctx, protocol.OpSchemaGet, topic, &schemawire.Get{Version: version}, &info); err != nil {
+		return Schema{}, err
+	}
+	return schemaOf(&info), nil
+}
+
+// Schemas lists the latest version of each topic that has a schema and whose name sorts after a name, which may be
+// empty. An error is yielded last.
+func (c *Client) Schemas(ctx context.Context, after string) iter.Seq2[Schema, error] {
+	return func(yield func(Schema, error) bool) {
+		ask, page := protocol.TopicList{After: after}, schemawire.ListReply{More: true}
+		for page.More {
+			reply, err := c.request(ctx, protocol.OpSchemaList, "", ask.AppendTo(nil))
+			if err == nil {
+				err = page.Decode(reply)
+			}
+			if err == nil && page.More && (len(page.Items) == 0 || page.Items[len(page.Items)-1].Topic <= ask.After) {
+				err = stuck(protocol.OpSchemaList)
+			}
+			if err != nil {
+				yield(Schema{}, err)
+				return
+			}
+			for i := range page.Items {
+				if !yield(schemaOf(&page.Items[i]), nil) {
+					return
+				}
+				ask.After = page.Items[i].Topic
+			}
+		}
+	}
+}
+
+// DeleteSchema removes all versions of a topic's schema, so that the topic accepts any value.
+//
+// Errors: protocol.UnknownSchema, protocol.UnknownTopic; protocol.UnknownOutcome if the connection ended before the
+// response.
+func (c *Client) DeleteSchema(ctx context.Context, topic string) error {
+	if err := protocol.ValidTopic(topic); err != nil {
+		return err
+	}
+	_, err := c.request(ctx, protocol.OpSchemaDelete, topic, nil)
+	return err
+}
+
+// SchemaViolation returns where a value violated its topic's schema, if err matches protocol.SchemaViolation. path is
+// such as $.items[2].price, and rule is the schema's keyword.
+func SchemaViolation(err error) (path, rule string, ok bool) {
+	r, ok := schemawire.RefusalOf(err)
+	return r.Path, r.Rule, ok
+}
+
+// SchemaCheck is the result of CheckSchema.
+type SchemaCheck struct {
+	Checked  uint64 // messages and recurring schedules
+	Failed   uint64
+	Failures []SchemaFailure // the first 20
+}
+
+// SchemaFailure is a stored message, or the message of a recurring schedule, that a schema would refuse.
+type SchemaFailure struct {
+	Address protocol.Address // of a schedule, only the topic
+	Cron    string           // the name of the schedule; empty for a stored message
+	Path    string           // of the offending value, such as $.items[2].price
+	Rule    string           // the schema's keyword
+	Detail  string
+}
+
+const maxSchemaFailures = 20
+
+// CheckSchema validates a topic's recent messages and those of its recurring schedules against a schema, and changes
+// nothing. It reads about recent messages: an equal share from the end of each partition that has any.
+//
+// Errors: those of SetSchema for the document, and those of Read.
+func (c *Client) CheckSchema(ctx context.Context, topic string, document []byte, recent uint64) (check SchemaCheck, err error) {
+	_, schema, err := schemawire.Compile(document)
+	if err != nil {
+		return check, err
+	}
+	info, err := c.DescribeTopic(ctx, topic)
+	if err != nil {
+		return check, err
+	}
+	var filled uint64
+	for _, p := range info.Partitions {
+		if p.End > p.Start {
+			filled++
+		}
+	}
+	for n, p := range info.Partitions {
+		if p.End <= p.Start || recent == 0 {
+			continue
+		}
+		from := p.End - min((recent-1)/filled+1, p.End-p.Start)
+		if err := c.checkPartition(ctx, &check, schema, protocol.Address{Topic: topic, Partition: uint32(n), Offset: from}, p.End); err != nil {
+			return check, err
+		}
+	}
+	for cron, err := range c.Crons(ctx, topic) {
+		if err != nil {
+			return check, err
+		}
+		if cron.Value != nil {
+			check.add(SchemaFailure{Address: protocol.Address{Topic: topic}, Cron: cron.Name}, schema.Validate(cron.Value))
+		}
+	}
+	return check, nil
+}
+
+// checkPartition validates the messages from one address up to the offset end.
+func (c *Client) checkPartition(ctx context.Context, check *SchemaCheck, schema *jsonschema.Schema, from protocol.Address, end uint64) error {
+	at := from
+	for f, err := range c.Frames(ctx, from.Topic, OfPartition(from.Partition), From(protocol.At(from.Offset)), Until(protocol.At(end))) {
+		if e, ok := errors.AsType[*protocol.Error](err); ok && e.Code == protocol.OffsetOutOfRange && e.From > from.Offset { // retention took some
+			if from.Offset = e.From; from.Offset >= end {
+				return nil
+			}
+			return c.checkPartition(ctx, check, schema, from, end)
+		}
+		if err != nil {
+			return err
+		}
+		if f.Prelude().Codec != 0 {
+			at.Offset = f.Header().Offset()
+			check.add(SchemaFailure{Address: at}, schemawire.OwnCodec())
+		}
+		for it := protocol.Records(f); it.Next(); {
+			if at.Offset = it.Record.Offset; at.Offset >= from.Offset && at.Offset < end && it.Record.Value != nil {
+				check.add(SchemaFailure{Address: at}, schema.Validate(it.Record.Value))
+			}
+		}
+	}
+	return nil
+}
+
+func (check *SchemaCheck) add(f SchemaFailure, v *jsonschema.Violation) {
+	if check.Checked++; v == nil {
+		return
+	}
+	if check.Failed++; len(check.Failures) < maxSchemaFailures {
+		f.Path, f.Rule, f.Detail = v.Path, v.Rule, v.Detail
+		check.Failures = append(check.Failures, f)
+	}
+}

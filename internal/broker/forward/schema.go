@@ -1,0 +1,36 @@
+package forward
+
+import (
+	"sync/atomic"
+
+	"github.com/millrace-mq/millrace/internal/message/schemawire"
+)
+
+// schemaGet answers from this node's metadata, and adds the violations that the topic's other leaders counted. A
+// leader that does not answer is left out.
+func (q *request) schemaGet() (Result, error) {
+	Refresh(q.ctx, q.cluster)
+	own, err := q.local()
+	var info schemawire.Info
+	if err != nil || info.Decode(own.Payload) != nil {
+		return own, err
+	}
+	t, err := q.topic()
+	if err != nil {
+		return Result{}, err
+	}
+	var others atomic.Uint64
+	_ = EachLeader(q.cluster, t, t.All(), func(node uint64, led []uint32) error { // the schema is worth more than its count
+		if node == q.cluster.Self() {
+			return nil
+		}
+		var theirs schemawire.Info
+		reply, err := q.ask(node, t, led, q.Args)
+		if err == nil && theirs.Decode(reply.Payload) == nil && theirs.Version == info.Version {
+			others.Add(theirs.Violations)
+		}
+		return err
+	})
+	info.Violations += others.Load()
+	return result(&info, 0)
+}

@@ -1,0 +1,34 @@
+package meta
+
+import (
+	"github.com/millrace-mq/millrace/internal/message/schemawire"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+func (s *State) setSchema(t *Topic, v *schemawire.Version) (err error) {
+	before := schemawire.History(t.Schemas).Size()
+	if t.Schemas, err = schemawire.History(t.Schemas).Changed(t.Name, v, t.floor()); err != nil {
+		return err
+	}
+	total := schemawire.History(t.Schemas).Size() - before
+	if total <= 0 {
+		return nil
+	}
+	for _, each := range s.byID {
+		total += schemawire.History(each.Schemas).Size()
+	}
+	if total > schemawire.MaxClusterBytes {
+		return &protocol.Error{Code: protocol.Quota, Detail: "bytes of all versions of the cluster's schemas", Actual: uint64(total), Limit: schemawire.MaxClusterBytes,
+			Setting: "schema_bytes_cluster", Hint: "removing a topic's schema also removes its old versions"}
+	}
+	return nil
+}
+
+// floor is the topic's setting durability.
+func (t *Topic) floor() protocol.Level {
+	level, ok := t.Settings.Get(protocol.SettingDurability)
+	if !ok {
+		return protocol.LevelDurable
+	}
+	return protocol.Level(level)
+}

@@ -1,0 +1,238 @@
+package partition
+
+import (
+	"errors"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/base/jsonschema"
+	"github.com/millrace-mq/millrace/internal/message/schemawire"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// Values are validated where they are accepted, and with no lock held. A run that has violations is still offered to
+// the tables of producers and message IDs, and is refused only if one of its violating records is new: a repeat of what
+// was stored under an earlier schema is acknowledged. Due messages, occurrences, relayed shares and dead letters were
+// accepted before, and are not validated.
+
+// violationLogEvery is how often a topic logs the violations that it does not refuse.
+const violationLogEvery = time.Minute
+
+// Schema is a topic's schema, with its latest version compiled.
+//
+// Ownership: safe for concurrent use. A change replaces it.
+type Schema struct {
+	History    schemawire.History
+	Violations atomic.Uint64 // of the latest version, on this node
+
+	warn       bool
+	compiled   *jsonschema.Schema // nil if this version of the broker cannot compile it
+	unusable   error              // why
+	quietUntil atomic.Int64       // steady time
+}
+
+// NewSchema returns the Schema of a history, or nil if that is empty.
+func NewSchema(h schemawire.History) *Schema {
+	if len(h) == 0 {
+		return nil
+	}
+	s := &Schema{History: h, warn: h.Latest().Warn}
+	s.compiled, s.unusable = jsonschema.Compile([]byte(h.Latest().Document))
+	return s
+}
+
+// validate returns the violation of a value. A tombstone has none.
+func (s *Schema) validate(value []byte, readable bool) *jsonschema.Violation {
+	switch {
+	case !readable:
+		return schemawire.OwnCodec()
+	case value == nil:
+		return nil
+	case s.compiled == nil:
+		return &jsonschema.Violation{Path: "$", Rule: "schema", Detail: "cannot be validated; set the schema again: " + s.unusable.Error()}
+	}
+	return s.compiled.Validate(value)
+}
+
+// recordRange is the records [from, to) of a run, which have one value or one unreadable batch.
+type recordRange struct{ from, to uint64 }
+
+var decompressed = sync.Pool{New: func() any { return new([]byte) }}
+
+// eachValue calls f with each value of verified frames until it returns false. A batch with an application's codec is
+// passed once, as unreadable.
+func eachValue(frames []byte, f func(at recordRange, value []byte, readable bool) bool) {
+	var buffer *[]byte
+	defer func() {
+		if buffer != nil && cap(*buffer) <= protocol.MaxRun {
+			decompressed.Put(buffer)
+		}
+	}()
+	for next := uint64(0); len(frames) > 0; {
+		frame := protocol.Frame(frames[:protocol.HeaderOf(frames).FrameSize()])
+		frames = frames[len(frame):]
+		at, end := next, next+uint64(frame.Header().RecordCount())
+		if next = end; frame.Compressed() {
+			if buffer == nil {
+				buffer = decompressed.Get().(*[]byte)
+			}
+			if plain, err := protocol.AppendDecompressed((*buffer)[:0], frame); err == nil {
+				*buffer, frame = plain, plain
+			}
+		}
+		for it := protocol.Records(frame); it.Next(); at += uint64(it.Record.Span) {
+			if !f(recordRange{at, at + uint64(it.Record.Span)}, it.Record.Value, true) {
+				return
+			}
+		}
+		if at < end && !f(recordRange{at, end}, nil, false) {
+			return
+		}
+	}
+}
+
+// violations are the records of one run that do not match a schema. A nil *violations has none.
+type violations struct {
+	schema *Schema
+	frames []byte
+	ranges []recordRange // in order
+}
+
+// check validates verified frames. It allocates nothing if they match.
+func (s *Schema) check(frames []byte) *violations {
+	if s == nil {
+		return nil
+	}
+	var ranges []recordRange
+	eachValue(frames, func(at recordRange, value []byte, readable bool) bool {
+		if s.validate(value, readable) != nil {
+			ranges = append(ranges, at)
+		}
+		return true
+	})
+	if ranges == nil {
+		return nil
+	}
+	return &violations{s, frames, ranges}
+}
+
+// errViolates stands for a refusal while locks are held. conclude replaces it.
+var errViolates = errors.New("partition: a new record violates the schema")
+
+// refuses forgets the violations of the records that will not be stored, and returns errViolates if others remain
+// that the schema refuses. skipped is called with rising numbers.
+func (v *violations) refuses(skipped func(record uint64) bool) error {
+	v.ranges = slices.DeleteFunc(v.ranges, func(at recordRange) bool { return skipped(at.from) })
+	if len(v.ranges) == 0 || v.schema.warn {
+		return nil
+	}
+	return errViolates
+}
+
+// refusesTaken is refuses for a run that was passed to the table of producers.
+func (v *violations) refusesTaken(r *Receipt) error {
+	if v == nil || r.Err != nil {
+		return nil
+	}
+	parts, start := r.Parts, uint64(0)
+	return v.refuses(func(record uint64) bool {
+		for len(parts) > 0 && record >= start+uint64(parts[0].Records) {
+			parts, start = parts[1:], start+uint64(parts[0].Records)
+		}
+		return len(parts) > 0 && parts[0].Duplicate
+	})
+}
+
+// first returns the first violation, and the consecutive records that have the same one.
+func (v *violations) first() (found *jsonschema.Violation, records recordRange) {
+	rest := v.ranges
+	eachValue(v.frames, func(at recordRange, value []byte, readable bool) bool {
+		if at != rest[0] {
+			return found == nil
+		}
+		switch this := v.schema.validate(value, readable); {
+		case found == nil:
+			found, records = this, at
+		case *this == *found:
+			records.to = at.to
+		default:
+			return false
+		}
+		rest = rest[1:]
+		return len(rest) > 0
+	})
+	return found, records
+}
+
+// conclude counts the violations of a run whose append ended with err, and returns the error for its producer.
+func (p *Partition) conclude(v *violations, err error) error {
+	switch {
+	case v == nil || len(v.ranges) == 0:
+	case errors.Is(err, errViolates):
+		found, records := v.first()
+		p.countViolations(v.schema, records)
+		return schemawire.Refusal{Topic: p.topic.Name(), Version: v.schema.History.Latest().Number, From: records.from, To: records.to, Violation: *found}.Err()
+	case err == nil:
+		p.warn(v)
+	}
+	return err
+}
+
+func (p *Partition) countViolations(s *Schema, at recordRange) {
+	s.Violations.Add(at.to - at.from)
+	p.flow.SchemaViolations.Add(at.to - at.from)
+}
+
+// HasSchema reports whether the partition's topic has a schema.
+func HasSchema(p *Partition) bool { return p.topic.Schema() != nil }
+
+// warn counts violations that were accepted, and logs one from time to time.
+func (p *Partition) warn(v *violations) {
+	s := v.schema
+	for _, at := range v.ranges {
+		p.countViolations(s, at)
+	}
+	if now, quiet := p.rt.Clock.Steady(), s.quietUntil.Load(); now >= quiet && s.quietUntil.CompareAndSwap(quiet, now+int64(violationLogEvery)) {
+		found, _ := v.first()
+		p.rt.Log.Warn("accepted a value that violates the schema", "topic", p.topic.Name(), "version", s.History.Latest().Number,
+			"path", found.Path, "rule", found.Rule, "violations", s.Violations.Load())
+	}
+}
+
+// checkSchema validates verified frames that no table can know as a repeat.
+func (p *Partition) checkSchema(frames []byte) error {
+	v := p.topic.Schema().check(frames)
+	if v == nil {
+		return nil
+	}
+	return p.conclude(v, v.refuses(func(uint64) bool { return false }))
+}
+
+// appendValidated is appendAll for a topic with a schema. A run with violations is appended on its own.
+func (p *Partition) appendValidated(s *Schema, entries []storage.Entry, sync bool, w when, receipts []Receipt) []Receipt {
+	valid := 0 // the first entry that has no receipt
+	for i := range entries {
+		e := &entries[i]
+		v := s.check(e.Run.Bytes)
+		if v == nil {
+			continue
+		}
+		if valid < i {
+			receipts = p.appendValid(entries[valid:i], sync, w, receipts)
+		}
+		if valid = i + 1; hasIDs(&e.Run) {
+			receipts = append(receipts, p.appendWithIDs(e, v, false, sync, w))
+		} else {
+			receipts = p.appendOnce(entries[i:valid], v, e.Run.Flags, sync, w, receipts)
+		}
+		r := &receipts[len(receipts)-1]
+		r.Err = p.conclude(v, r.Err)
+	}
+	if valid < len(entries) {
+		receipts = p.appendValid(entries[valid:], sync, w, receipts)
+	}
+	return receipts
+}
