@@ -50,7 +50,7 @@ func reportAny(t *testing.T, advice string, lines []string) {
 	t.Helper()
 	if len(lines) > 0 {
 		fmt.Printf("\n%s: %s\n\n%s\n\n", t.Name(), advice, strings.Join(lines, "\n"))
-		t.Error("see the lines above, and docs/operations/compatibility.md")
+		t.Error("see the lines above, and docs/contributing/compatibility-gates.md")
 	}
 }
 

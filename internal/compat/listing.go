@@ -1,4 +1,4 @@
-// Package compat holds the gates that keep this tree compatible with the releases; docs/operations/compatibility.md
+// Package compat holds the gates that keep this tree compatible with the releases; docs/contributing/compatibility-gates.md
 // describes them.
 //
 // A listing is a sorted set of one-line facts about a public surface. The same code lists each release, once,

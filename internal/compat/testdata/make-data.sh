@@ -1,6 +1,6 @@
 #!/bin/bash
 # Writes the data directories of a release into the directory VERSION. data_test.go asserts what they hold, and
-# docs/operations/compatibility.md describes each archive.
+# docs/contributing/compatibility-gates.md describes each archive.
 #
 #   make-data.sh COMMIT VERSION
 set -euo pipefail
