@@ -301,7 +301,7 @@ func (c *conn) refuseFetch(cur *cursor, res *kmsg.FetchResponseTopicPartition) {
 	case e.Code == protocol.OffsetOutOfRange:
 		res.HighWatermark, res.LastStableOffset, res.LogStartOffset = int64(e.To), int64(e.To), int64(e.From)
 	case res.ErrorCode == kerr.CorruptMessage.Code || res.ErrorCode == kerr.UnknownServerError.Code:
-		c.server.log.Warn("cannot serve a Fetch", "client", c.nc.RemoteAddr(), "topic", cur.name.topic, "partition", cur.name.partition, "error", cur.err)
+		c.server.log.Warn("cannot serve a Fetch", "client", c.nc.RemoteAddr().String(), "topic", cur.name.topic, "partition", cur.name.partition, "error", cur.err)
 	}
 }
 

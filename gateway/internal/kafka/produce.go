@@ -84,7 +84,7 @@ func newProducerID() int64 { return 1 + rand.Int64N(math.MaxInt64) }
 func (c *conn) initProducerID(_ context.Context, q *kmsg.InitProducerIDRequest, r *kmsg.InitProducerIDResponse) error {
 	if q.TransactionalID != nil && *q.TransactionalID != "" {
 		r.ErrorCode = kerr.TransactionalIDAuthorizationFailed.Code // fatal in every client; the response has no text
-		c.server.log.Info("refused a Kafka transaction, which millrace does not support", "client", c.nc.RemoteAddr(), "client_id", c.clientID)
+		c.server.log.Info("refused a Kafka transaction, which millrace does not support", "client", c.nc.RemoteAddr().String(), "client_id", c.clientID)
 	} else {
 		r.ProducerID, r.ProducerEpoch = newProducerID(), 0
 	}
@@ -138,7 +138,7 @@ func (c *conn) produce(ctx context.Context, q *kmsg.ProduceRequest, r *kmsg.Prod
 		}
 	}
 	if q.Version < 3 && len(batches) > 0 { // these versions have no room for a message
-		c.server.log.Info("refused a Produce request", "client", c.nc.RemoteAddr(), "client_id", c.clientID, "error", p.refusal)
+		c.server.log.Info("refused a Produce request", "client", c.nc.RemoteAddr().String(), "client_id", c.clientID, "error", p.refusal)
 	}
 	send(ctx, ready)
 	return func() error {

@@ -115,7 +115,7 @@ func (s *Server) admit(nc net.Conn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.draining.Err() != nil || s.conns >= s.config.MaxConnections {
-		s.log.Warn("refused a Kafka connection", "client", nc.RemoteAddr(), "connections", s.conns, "limit", s.config.MaxConnections)
+		s.log.Warn("refused a Kafka connection", "client", nc.RemoteAddr().String(), "connections", s.conns, "limit", s.config.MaxConnections)
 		s.counters.failed.Add(1)
 		_ = nc.Close() // nothing was written
 		return
