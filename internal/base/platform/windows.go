@@ -10,18 +10,34 @@ import (
 	"time"
 )
 
-// These are documented in unix.go.
+// NewSession returns no attributes.
+func NewSession() *syscall.SysProcAttr { return nil }
 
-func NewSession() *syscall.SysProcAttr      { return nil }
+// NewProcessGroup returns no attributes.
 func NewProcessGroup() *syscall.SysProcAttr { return nil }
-func SignalGroup(int, syscall.Signal) error { return errors.ErrUnsupported }
-func Resume(*os.Process) error              { return errors.ErrUnsupported }
-func SessionOf(int) (int, error)            { return 0, errors.ErrUnsupported }
-func GroupOf(int) (int, error)              { return 0, errors.ErrUnsupported }
-func InodeOf(fs.FileInfo) (Inode, bool)     { return Inode{}, false }
-func AdoptSocket(int) (bool, error)         { return false, errors.ErrUnsupported }
-func OpenFileLimit() uint64                 { return 0 }
 
+// SignalGroup is not supported.
+func SignalGroup(int, syscall.Signal) error { return errors.ErrUnsupported }
+
+// Resume is not supported.
+func Resume(*os.Process) error { return errors.ErrUnsupported }
+
+// SessionOf is not supported.
+func SessionOf(int) (int, error) { return 0, errors.ErrUnsupported }
+
+// GroupOf is not supported.
+func GroupOf(int) (int, error) { return 0, errors.ErrUnsupported }
+
+// InodeOf knows no inode.
+func InodeOf(fs.FileInfo) (Inode, bool) { return Inode{}, false }
+
+// AdoptSocket is not supported.
+func AdoptSocket(int) (bool, error) { return false, errors.ErrUnsupported }
+
+// OpenFileLimit is unknown.
+func OpenFileLimit() uint64 { return 0 }
+
+// CPUTime returns the processor time that this process has used.
 func CPUTime() (user, system time.Duration, err error) {
 	self, err := syscall.GetCurrentProcess()
 	if err != nil {
