@@ -17,13 +17,10 @@ const (
 	// When there is credit but nothing to lease, QUEUE_SUBSCRIBE gets an empty DELIVER with DeliverEnd.
 	QueueDetached uint16 = 1 << 3
 
-	// QueueOwnVisibility makes the setting visibility in Spec the length of the leases that this consumer is granted.
-	// The subscription keeps its own. It requires QueueNoCreate.
-	QueueOwnVisibility uint16 = 1 << 4
-
-	// QueueLateAcks accepts the ack of one message whose lease has ended, if the message is ready or retrying. Such an ack
-	// names only an offset. The consumer must therefore check that the message came from the same log: it compares the
-	// generation and the epoch of the reply, and the low 32 bits of the topic's id, which are the response's item count.
+	// QueueLateAcks accepts the ack of one message whose lease has ended, if the message is ready, retrying or settled.
+	// Such an ack names only an offset. The consumer must therefore check that the message came from the same log: it
+	// compares the generation and the epoch of the reply, and the low 32 bits of the topic's id, which are the
+	// response's item count.
 	QueueLateAcks uint16 = 1 << 5
 )
 
@@ -77,14 +74,11 @@ func (m *QueueSubscribe) Check() error {
 			return &Error{Code: BadRequest, Detail: fmt.Sprintf("consumer name %q has a control character at %d", m.Holder, i), Setting: "holder"}
 		}
 	}
-	if unknown := m.Flags &^ (QueueNoCreate | QueueAscending | QueueDetached | QueueOwnVisibility | QueueLateAcks); unknown != 0 {
+	if unknown := m.Flags &^ (QueueNoCreate | QueueAscending | QueueDetached | QueueLateAcks); unknown != 0 {
 		return &Error{Code: Unsupported, Detail: fmt.Sprintf("undefined flags 0x%04x of QUEUE_SUBSCRIBE's arguments", unknown)}
 	}
 	if m.Flags&QueueAscending != 0 && (m.Flags&QueueNoCreate == 0 || m.Spec.From.Kind != PositionOffset) {
 		return &Error{Code: BadRequest, Detail: "the flag ascending of QUEUE_SUBSCRIBE needs the flag noCreate and an offset as position"}
-	}
-	if m.Flags&QueueOwnVisibility != 0 && m.Flags&QueueNoCreate == 0 {
-		return &Error{Code: BadRequest, Detail: "the flag ownVisibility of QUEUE_SUBSCRIBE needs the flag noCreate"}
 	}
 	return m.Spec.Check()
 }

@@ -1,7 +1,6 @@
 package queue
 
 import (
-	"cmp"
 	"math"
 
 	"github.com/millrace-mq/millrace/protocol"
@@ -20,8 +19,6 @@ type LeaseRequest struct {
 	Holder   string // its display name
 	Credit   int    // messages
 	Term     uint32 // of the partition; its lower 16 bits are in the ids of leases
-
-	Visibility int64 // ns that the leases last; 0 = Config.Visibility
 
 	// Fresh returns the expiry of the message at offset, in ns since 1970, 0 for none, or Vanished. The same applies to
 	// the following messages up to end. It is called only for ranges that are about to be leased; nil = nothing expires.
@@ -65,7 +62,7 @@ func (q *Queue) Lease(r LeaseRequest, now int64, rec *protocol.LeaseRecord, sett
 // LeaseFiltered is Lease for the messages that f allows. An ascending request ignores f.Skip.
 func (q *Queue) LeaseFiltered(r LeaseRequest, f Filter, now int64, rec *protocol.LeaseRecord, settled *protocol.SettleRecord) Outcome {
 	*rec = protocol.LeaseRecord{Generation: q.generation, Consumer: r.Consumer, Holder: r.Holder,
-		Deadline: uint64(later(now, cmp.Or(r.Visibility, q.c.Visibility))), Grants: rec.Grants[:0]}
+		Deadline: uint64(later(now, q.c.Visibility)), Grants: rec.Grants[:0]}
 	settled.Generation = q.generation
 	n := min(r.Credit, q.c.ConsumerInFlight-q.InFlight(r.Consumer), q.c.MaxInFlight-int(q.leased))
 	if r.Credit <= 0 || q.ready == 0 {

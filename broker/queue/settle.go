@@ -62,14 +62,14 @@ func (q *Queue) Settle(consumer uint64, it *protocol.SettleItem, now int64, rec 
 	return nil
 }
 
-// AckUnleased acks the message at offset if it is ready or retrying, and reports whether it was.
+// AckUnleased acks the message at offset if it is ready or retrying, and reports whether it is settled afterwards.
 func (q *Queue) AckUnleased(offset uint64, now int64, rec *protocol.SettleRecord) bool {
 	if offset >= q.end {
 		return false
 	}
-	found := q.gather(offset, offset+1, stateReady|statePause)
-	if len(found) == 0 {
-		return false
+	found := q.gather(offset, offset+1, anything)
+	if len(found) == 0 || found[0].state&(stateReady|statePause) == 0 {
+		return len(found) == 0
 	}
 	s := protocol.Settled{Verb: protocol.SettledAcked, Base: offset, Records: 1, Attempts: found[0].attempts, At: uint64(now)}
 	rec.Generation = q.generation

@@ -2,8 +2,6 @@ package server
 
 import (
 	"math"
-	"slices"
-	"time"
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
@@ -60,11 +58,6 @@ func (c *conn) subscribeQueue(r *request, m *protocol.QueueSubscribe, pooled *pr
 	options := broker.ConsumerOptions{
 		Create: m.Flags&protocol.QueueNoCreate == 0, Consumer: m.Consumer, Holder: m.Holder, Ascending: m.Flags&protocol.QueueAscending != 0,
 		Detached: s.queue.detached, LateAcks: m.Flags&protocol.QueueLateAcks != 0, Wake: wake}
-	if m.Flags&protocol.QueueOwnVisibility != 0 {
-		millis, _ := protocol.TopicSettings(m.Spec.Settings).Get(protocol.SettingVisibility)
-		options.Visibility = time.Duration(millis) * time.Millisecond
-		m.Spec.Settings = slices.DeleteFunc(m.Spec.Settings, func(s protocol.Setting) bool { return s.ID == protocol.SettingVisibility })
-	}
 	consumer, reply, err := d.part.Consume(ctx, &m.Spec, options)
 	if err != nil {
 		return nil, service.Interrupted(ctx, err)

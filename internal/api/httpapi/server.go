@@ -142,6 +142,7 @@ func (s *Server) Addr() string { return s.addr }
 func (s *Server) Shutdown(ctx context.Context) error {
 	s.stop()
 	err := s.http.Shutdown(ctx)
+	s.sessions.Drain(ctx)
 	err = errors.Join(err, s.http.Close(), s.broker.Close())
 	s.sessions.Close()
 	s.running.Wait()

@@ -76,6 +76,7 @@ func TestLateAckFinishesOnlyAnUnleasedMessageOfTheSameTopic(t *testing.T) {
 			time.Sleep(10 * time.Second)
 			require.ErrorIs(t, lease.Settle(ctx, s, jobs, first, protocol.SettleItem{Verb: protocol.SettleAck})[0], protocol.LeaseLost)
 			require.NoError(t, lease.AckLate(ctx, s, jobs, first)[0])
+			require.NoError(t, lease.AckLate(ctx, s, jobs, first)[0], "it can be repeated")
 		})
 		b.Restart(false)
 		withSession(t, b, func(s *native.Session) {

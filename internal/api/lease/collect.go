@@ -18,6 +18,9 @@ import (
 // It is a detached pool consumer: partitions report what is ready, and it asks one at a time for what is missing. So it
 // leases no more than was asked for, also after a wait.
 //
+// Leases start with the queue's visibility. An extend then sets the requested one, which also commits them. So a lease
+// that reaches no response hides its message only for the queue's visibility.
+//
 // A leader of version 0.2.0 has no detached pool consumers. Its partitions report nothing and get standing credit in
 // every lane's turn; what they deliver beyond the request is released.
 type collector struct {
@@ -28,6 +31,7 @@ type collector struct {
 	inbox    *native.Inbox
 	encode   func(Message)
 	full     func() bool
+	inspect  func(ctx context.Context, topic string, create bool) (native.TopicFacts, error)
 
 	turns      *turns
 	parts      []part
@@ -37,13 +41,16 @@ type collector struct {
 	visibility time.Duration // the queue's setting
 
 	taken   []Receipt
-	since   time.Time // when the first of them arrived
-	renew   bool      // some do not have the requested visibility yet
+	since   time.Time          // when the first of them arrived
+	hurry   context.CancelFunc // ends the waits for other partitions
+	overdue *time.Timer        // calls hurry before the leases of taken have aged; nil while that is empty
 	surplus []span
 	only    *part // is being asked for a last attempt
 	closed  bool  // the response takes nothing more
 	failed  error // of a partition; reported if no other partition has a message
 	waited  bool  // on every partition of the queue
+
+	unfinished func(context.Context) error // waits for subscriptions that had not ended when the response was closed
 }
 
 // part is what a receive knows of one partition.
@@ -69,6 +76,8 @@ type part struct {
 
 // collect leases messages until it has enough, has some and no more are ready, or the wait is over.
 func (c *collector) collect(ctx context.Context, timer <-chan time.Time) error {
+	ctx, c.hurry = context.WithCancel(ctx)
+	defer c.hurry()
 	if err := c.begin(ctx); err != nil {
 		return err
 	}
@@ -99,7 +108,7 @@ func (c *collector) collect(ctx context.Context, timer <-chan time.Time) error {
 func (c *collector) begin(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, brokerTimeout)
 	defer cancel()
-	facts, err := c.session.Inspect(ctx, c.Queue.Topic, false)
+	facts, err := c.inspect(ctx, c.Queue.Topic, false)
 	if err != nil {
 		return err
 	}
@@ -236,22 +245,12 @@ func (c *collector) withOptions(m protocol.PoolSubscribe) protocol.PoolSubscribe
 	if c.LateAcks {
 		m.Flags |= protocol.QueueLateAcks
 	}
-	if c.ownVisibility() {
-		m.Flags |= protocol.QueueOwnVisibility
-		m.Spec.Settings = protocol.SubscriptionSettings{{ID: protocol.SettingVisibility, Value: uint64(c.millis())}}
-	}
 	return m
 }
 
 // millis is the requested visibility, rounded up.
 func (c *collector) millis() uint32 {
 	return uint32((c.Visibility + time.Millisecond - 1) / time.Millisecond)
-}
-
-// ownVisibility reports whether the subscribe carries the requested visibility. Otherwise an extend sets it, which also
-// commits the leases and leaves those outside the response at the queue's visibility.
-func (c *collector) ownVisibility() bool {
-	return c.LateAcks && uint64(c.millis()) >= protocol.SettingVisibility.Spec().Min
 }
 
 // ofOnePartition reports whether the other partitions of a queue may work in spite of an error.
@@ -344,9 +343,8 @@ func (c *collector) takeGrants(p *part, d *native.Delivery) {
 				g := &grants[0]
 				receipt := Receipt{p.number, c.consumer, g.Lease, g.Base, p.origin}
 				if len(c.taken) == 0 {
-					c.since = time.Now()
+					c.since, c.overdue = time.Now(), time.AfterFunc(c.visibility/slack, c.hurry)
 				}
-				c.renew = c.renew || c.Visibility != 0 && (p.standing || !c.ownVisibility())
 				c.encode(Message{receipt, g.Attempt, prelude.EffectiveLane(), record})
 				c.taken, c.closed = append(c.taken, receipt), c.only != nil
 				if g.Base, g.Records = g.Base+1, g.Records-1; g.Records == 0 {

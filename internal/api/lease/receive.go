@@ -23,7 +23,8 @@ import (
 // brokerTimeout is how long the broker has for one step of a receive.
 const brokerTimeout = 30 * time.Second
 
-// slack is the share of a lease, as a divisor, that may pass before a receive returns it without renewing it.
+// slack is the share of a lease, as a divisor, that a receive may spend on other partitions, or let pass without
+// renewing the lease.
 const slack = 10
 
 // Queue names a subscription.
@@ -73,10 +74,13 @@ func Receive[M any](ctx context.Context, all *Receiver, s *native.Session, in Re
 	}
 	timer := time.NewTimer(in.Wait)
 	defer timer.Stop()
-	for mayCreate, pause := in.Create, time.Millisecond; ; pause = min(2*pause, time.Second) {
+	for mayCreate, first, pause := in.Create, true, time.Millisecond; ; first, pause = false, min(2*pause, time.Second) {
 		var messages []M
 		c := &collector{Request: &in, all: all, session: s, consumer: rand.Uint64() | 1, inbox: native.NewInbox(), full: out.Full,
-			encode: func(m Message) { messages = append(messages, out.Encode(m)) }}
+			encode: func(m Message) { messages = append(messages, out.Encode(m)) }, inspect: s.Inspect}
+		if first {
+			c.inspect = s.Recent
+		}
 		errs, err := c.finish(ctx, c.collect(ctx, timer.C), out.Check)
 		kept := messages[:0]
 		for i := range errs { // withholding these because of the others would cost them an attempt
@@ -93,7 +97,17 @@ func Receive[M any](ctx context.Context, all *Receiver, s *native.Session, in Re
 			if mayCreate, err = false, create(ctx, s, in.Queue); err != nil {
 				return nil, 0, err
 			}
-		case errors.Is(err, native.ErrGrown): // the next collector has the new partitions
+		case errors.Is(err, native.ErrGrown), first && errors.Is(err, protocol.UnknownPartition): // the next collector asks again
+		case errors.Is(err, protocol.LeaseLost): // the leases ended before their extend, so nothing was received
+			select {
+			case <-timer.C:
+			case <-in.Stop:
+			default:
+				if in.Wait > 0 {
+					continue
+				}
+			}
+			return nil, cmp.Or(in.Visibility, c.visibility), nil
 		case native.Transient(err):
 			select {
 			case <-time.After(pause):
@@ -116,22 +130,12 @@ func create(ctx context.Context, s *native.Session, q Queue) error {
 	return err
 }
 
-// finish ends the subscriptions, releases the surplus and renews leases that have aged. It returns an error or nil for each
+// finish ends the subscriptions, sets or renews the leases and releases the surplus. It returns an error or nil for each
 // message that was taken; if there are none to answer with, it returns only err or the reason for that.
 func (c *collector) finish(request context.Context, err error, check func() error) ([]error, error) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(request), brokerTimeout)
-	defer cancel()
-	var subs []*native.Subscription
-	for i := range c.parts {
-		if sub := c.parts[i].sub; sub != nil {
-			subs = append(subs, sub)
-		}
-	}
-	if err := native.UnsubscribeAll(subs)(ctx); err != nil {
-		c.all.Log.Debug("leases of a receive may last until their deadline", "error", err)
-	}
-	if c.take(c.inbox.Take()); c.turns != nil {
-		c.turns.end(c.parts)
+	c.unsubscribe(request)
+	if c.overdue != nil {
+		c.overdue.Stop()
 	}
 	if gone := cmp.Or(request.Err(), check()); gone != nil {
 		c.surplus, c.taken, err = append(c.surplus, spans(c.taken)...), nil, gone
@@ -140,12 +144,18 @@ func (c *collector) finish(request context.Context, err error, check func() erro
 		c.giveBack(request)
 		return nil, err
 	}
-	spare := cmp.Or(c.Visibility, c.visibility) / slack
 	errs := make([]error, len(c.taken))
-	if c.renew || time.Since(c.since) >= spare {
+	if c.Visibility != 0 || time.Since(c.since) >= c.visibility/slack {
+		ctx, cancel := detach(request)
 		errs = Settle(ctx, c.session, c.Queue, c.taken, protocol.SettleItem{Verb: protocol.SettleExtend, Millis: c.millis()})
+		cancel()
 	}
-	c.giveBackWithin(request, min(spare, time.Second)) // after the extend, because this may wait for a new leader
+	for i, err := range errs {
+		if err != nil && !errors.Is(err, protocol.LeaseLost) { // the extend may have taken effect
+			c.surplus = append(c.surplus, spans(c.taken[i:i+1])...)
+		}
+	}
+	c.giveBackWithin(request, min(cmp.Or(c.Visibility, c.visibility)/slack, time.Second)) // after the extend, because this may wait for a new leader
 	if err := request.Err(); err != nil {
 		c.all.Release(request, c.session, c.Queue, c.taken)
 		return nil, err
@@ -153,10 +163,52 @@ func (c *collector) finish(request context.Context, err error, check func() erro
 	return errs, nil
 }
 
+// detach returns a context for one step that is needed even if the request has ended.
+func detach(request context.Context) (context.Context, context.CancelFunc) {
+	return context.WithTimeout(context.WithoutCancel(request), brokerTimeout)
+}
+
+// unsubscribe ends the subscriptions and closes the response. A partition that does not answer before the leases of the
+// others have aged is left to giveBack.
+func (c *collector) unsubscribe(request context.Context) {
+	var subs []*native.Subscription
+	for i := range c.parts {
+		if sub := c.parts[i].sub; sub != nil {
+			subs = append(subs, sub)
+		}
+	}
+	limit := brokerTimeout
+	if len(c.taken) > 0 {
+		limit = min(limit, c.visibility/slack)
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(request), limit)
+	defer cancel()
+	if wait := native.UnsubscribeAll(subs); wait(ctx) != nil && len(c.taken) > 0 && ctx.Err() != nil {
+		c.unfinished = wait
+	}
+	if c.take(c.inbox.Take()); c.turns != nil {
+		c.turns.end(c.parts)
+	}
+	c.closed = true
+}
+
 // giveBack releases what was leased and is not in the response. It may wait for a new leader.
 func (c *collector) giveBack(request context.Context) {
 	c.all.release(request, c.session, c.Queue, c.surplus)
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(request), brokerTimeout)
+	if c.unfinished != nil {
+		ctx, cancel := detach(request)
+		defer cancel()
+		if err := c.unfinished(ctx); err != nil {
+			c.all.Log.Debug("leases of a receive may last until their deadline", "error", err)
+		}
+		c.surplus = nil
+		c.take(c.inbox.Take())
+		c.all.release(request, c.session, c.Queue, c.surplus)
+	}
+	if !c.wasCut() {
+		return
+	}
+	ctx, cancel := detach(request)
 	defer cancel()
 	for i := range c.parts {
 		if p := &c.parts[i]; p.cut {
@@ -165,9 +217,13 @@ func (c *collector) giveBack(request context.Context) {
 	}
 }
 
+func (c *collector) wasCut() bool {
+	return slices.ContainsFunc(c.parts, func(p part) bool { return p.cut })
+}
+
 // giveBackWithin lets giveBack continue in the background after limit, because the response's leases are running.
 func (c *collector) giveBackWithin(request context.Context, limit time.Duration) {
-	if len(c.surplus) == 0 && !slices.ContainsFunc(c.parts, func(p part) bool { return p.cut }) {
+	if len(c.surplus) == 0 && c.unfinished == nil && !c.wasCut() {
 		return
 	}
 	done := make(chan struct{})
@@ -191,7 +247,7 @@ func (all *Receiver) release(request context.Context, s *native.Session, q Queue
 	if len(list) == 0 {
 		return
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(request), brokerTimeout)
+	ctx, cancel := detach(request)
 	defer cancel()
 	if err := errors.Join(settle(ctx, s, q, list, protocol.SettleItem{Verb: protocol.SettleRelease})...); err != nil {
 		all.Log.Debug("leases that no worker holds last until their deadline", "error", err)

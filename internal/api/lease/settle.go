@@ -148,7 +148,7 @@ func settleGroup(ctx context.Context, s *native.Session, q Queue, list []span, g
 }
 
 // AckLate acks the message of each receipt, even after its lease has ended, provided that the receive asked for
-// LateAcks and the message is ready or retrying. If it is settled or leased again, the error is LEASE_LOST.
+// LateAcks and the message is ready, retrying or settled. If it is leased again, the error is LEASE_LOST.
 func AckLate(ctx context.Context, s *native.Session, q Queue, receipts []Receipt) []error {
 	list := spans(receipts)
 	for i := range list {

@@ -19,7 +19,7 @@ import (
 )
 
 const (
-	topicFactsAge = time.Second // how long publishes rely on a topic's leaders and message limit
+	topicFactsAge = time.Second // how long requests rely on a topic's leaders and message limit
 	fanOut        = 64          // partitions that one request works on at a time
 )
 
@@ -46,6 +46,10 @@ type shared struct {
 	options    Options
 	topicEpoch atomic.Uint64
 	rotations  Table[string, atomic.Uint32] // by topic
+
+	workMu   sync.Mutex
+	work     sync.WaitGroup // of Session.Go
+	stopping bool           // guarded by workMu: nothing is added to work
 }
 
 // Sessions holds the sessions that have a link or a request. The server's limit on connections bounds it.
@@ -106,13 +110,21 @@ func (all *Sessions[K]) Enter(key K, origin func() Dial) *Session {
 // Leave ends the request that entered the session.
 func (s *Session) Leave() { s.requests.Add(-1) }
 
-// Go runs work that may outlast the request that calls it, and keeps the session meanwhile.
+// Go runs work that may outlast the request that calls it, and keeps the session meanwhile. During a shutdown it
+// returns only when the work is done.
 func (s *Session) Go(work func()) {
+	s.workMu.Lock()
+	if s.stopping {
+		s.workMu.Unlock()
+		work()
+		return
+	}
+	defer s.workMu.Unlock()
 	s.requests.Add(1)
-	go func() {
+	s.work.Go(func() {
 		defer s.Leave()
 		work()
-	}()
+	})
 }
 
 // TopicsChanged invalidates what the sessions have cached about topics.
@@ -127,12 +139,26 @@ func (all *Sessions[K]) Sweep() {
 	})
 }
 
-// Close closes every link, and refuses new ones.
+// Drain waits until the work of Session.Go is done. When ctx ends it closes the links, which ends that work.
+func (all *Sessions[K]) Drain(ctx context.Context) {
+	defer context.AfterFunc(ctx, all.Close)()
+	all.awaitWork()
+}
+
+func (s *shared) awaitWork() {
+	s.workMu.Lock()
+	s.stopping = true
+	s.workMu.Unlock()
+	s.work.Wait()
+}
+
+// Close closes every link, refuses new ones, and waits for the work of Session.Go.
 func (all *Sessions[K]) Close() {
 	all.mu.Lock()
 	all.closed = true
 	all.mu.Unlock()
 	all.closeLinks(func(*link) bool { return true })
+	all.awaitWork()
 }
 
 // closeLinks closes the links that match, which is called with their session's lock held.
@@ -320,6 +346,11 @@ func (s *Session) watch(ctx context.Context, topic string, facts *TopicFacts) er
 
 // Publishable returns recent facts about a topic, and creates the topic if it is missing and may be created.
 func (s *Session) Publishable(ctx context.Context, topic string) (TopicFacts, error) {
+	return s.Recent(ctx, topic, true)
+}
+
+// Recent is Inspect that may answer with what the broker said within the last second.
+func (s *Session) Recent(ctx context.Context, topic string, create bool) (TopicFacts, error) {
 	s.mu.Lock()
 	facts, ok := s.topics[topic]
 	s.mu.Unlock()
@@ -329,10 +360,14 @@ func (s *Session) Publishable(ctx context.Context, topic string) (TopicFacts, er
 		}
 		// The topic may have been changed over TCP or through another node.
 		if host, err := s.options.Host(ctx); err == nil && host.Topic(topic).Partitions == facts.Partitions {
-			return facts, nil
+			select {
+			case <-facts.Grown:
+			default:
+				return facts, nil
+			}
 		}
 	}
-	return s.Inspect(ctx, topic, true)
+	return s.Inspect(ctx, topic, create)
 }
 
 // onHandle calls use with the handle of a partition until the outcome is final. use releases the handle and its link.

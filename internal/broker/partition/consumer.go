@@ -1,7 +1,6 @@
 package partition
 
 import (
-	"cmp"
 	"errors"
 	"math"
 	"time"
@@ -33,9 +32,6 @@ type ConsumerOptions struct {
 
 	// Ascending is protocol.QueueAscending: one pass over the ready messages, from the offset in the spec's From.
 	Ascending bool
-
-	// Visibility is the length of the leases that it is granted; 0 = the subscription's setting.
-	Visibility time.Duration
 
 	// LateAcks is protocol.QueueLateAcks.
 	LateAcks bool
@@ -89,8 +85,7 @@ func (p *Partition) Consume(generation uint32, spec *protocol.SubscriptionSpec, 
 		q.forget(c)
 		return nil, reply, err
 	}
-	visibility := cmp.Or(uint64(o.Visibility.Milliseconds()), q.spec.Settings.Get(protocol.SettingVisibility))
-	return c, protocol.QueueSubscribeReply{Generation: q.generation, VisibilityMillis: uint32(visibility),
+	return c, protocol.QueueSubscribeReply{Generation: q.generation, VisibilityMillis: uint32(q.spec.Settings.Get(protocol.SettingVisibility)),
 		Resumed: uint32(n), End: p.log.Visible().Offset, Epoch: p.Epoch()}, nil
 }
 
@@ -150,7 +145,7 @@ func (c *Consumer) lease(log *storage.Log, credit int, filter queue.Filter, dst 
 	others := uint64(q.waiting.Len() + q.notifier.turns)
 	share := (q.machine.Ready() + others) / (others + 1) // an equal share for each waiting consumer
 	r := queue.LeaseRequest{Consumer: c.options.Consumer, Holder: c.options.Holder, Credit: int(min(uint64(credit), max(share, 1))),
-		Term: p.writer.Term(), Visibility: int64(c.options.Visibility), Fresh: q.fresh(log), Key: q.keys(log), Ascending: c.options.Ascending, From: c.next}
+		Term: p.writer.Term(), Fresh: q.fresh(log), Key: q.keys(log), Ascending: c.options.Ascending, From: c.next}
 	filter.Detached = c.options.Detached
 	for again := true; again; {
 		st.leases.Grants = st.leases.Grants[:0]
