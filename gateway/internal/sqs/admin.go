@@ -3,7 +3,9 @@ package sqs
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"maps"
+	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -144,8 +146,8 @@ func (x *exchange) makeQueue(name string, c *queueChange) error {
 	}
 	defaults := protocol.SubscriptionSettings{{ID: protocol.SettingMaxAttempts}, {ID: protocol.SettingBackoffMin}, {ID: protocol.SettingBackoffMax},
 		{ID: protocol.SettingMaxInFlight, Value: maxInFlight}}
-	if isFIFO(name) {
-		defaults = append(defaults, protocol.Setting{ID: protocol.SettingOrdered, Value: 1})
+	if isFIFO(name) { // a lease that is lost in a failover would give a second worker the same group
+		defaults = append(defaults, protocol.Setting{ID: protocol.SettingOrdered, Value: 1}, protocol.Setting{ID: protocol.SettingLeaseCommitted, Value: 1})
 	}
 	for _, s := range defaults {
 		if _, given := protocol.TopicSettings(c.spec.Settings).Get(s.ID); !given {
@@ -183,27 +185,60 @@ func (x *exchange) makeTopic(name string, given protocol.TopicSettings) error {
 	return nil
 }
 
-// deleteQueue deletes the topic, unless another subscription would lose its messages.
+// deleteQueue deletes the topic, unless another subscription or a consumer group would lose its messages.
 func deleteQueue(x *exchange, in *queueInput) (none, error) {
 	name, err := x.queueName(*in)
 	if err == nil {
 		_, err = x.labelsOf(name)
 	}
-	var page protocol.SubscriptionListReply
+	other := ""
 	if err == nil {
-		err = x.ask(protocol.OpSubscriptionList, 0, name, &protocol.SubscriptionList{Limit: 3}, &page)
+		other, err = x.otherSubscription(name)
+	}
+	if err == nil && other == "" {
+		other, err = x.consumerGroup(name)
 	}
 	if err != nil {
 		return none{}, err
 	}
-	for _, s := range page.Items {
-		if other := s.Spec.Name; other != subscription && other != deadLetterSubscription {
-			return none{}, unsupportedOperation.errorf("The topic also has the subscription %q. To remove only this queue, run: millrace subs rm %s %s", other, name, subscription)
-		}
+	if other != "" {
+		return none{}, unsupportedOperation.errorf("The topic also has %s. To remove only this queue, run: millrace subs rm %s %s", other, name, subscription)
 	}
 	defer x.changes.Add(1)
 	_, err = x.session.AskOnce(x.context(), protocol.OpTopicDelete, 0, name, nil)
 	return none{}, err
+}
+
+// otherSubscription describes a subscription of a topic that is no part of its queue, or returns "".
+func (x *exchange) otherSubscription(topic string) (string, error) {
+	var page protocol.SubscriptionListReply
+	err := x.ask(protocol.OpSubscriptionList, 0, topic, &protocol.SubscriptionList{Limit: 3}, &page)
+	for _, s := range page.Items {
+		if name := s.Spec.Name; name != subscription && name != deadLetterSubscription {
+			return fmt.Sprintf("the subscription %q", name), nil
+		}
+	}
+	return "", err
+}
+
+// consumerGroup describes a group that reads a topic or has a position in it, or returns "".
+func (x *exchange) consumerGroup(topic string) (string, error) {
+	var ask protocol.TopicList
+	for page := (protocol.GroupListReply{More: true}); page.More; page.More = page.More && len(page.Items) > 0 {
+		if err := x.ask(protocol.OpGroupList, 0, "", &ask, &page); err != nil {
+			return "", err
+		}
+		for _, g := range page.Items {
+			var info protocol.GroupInfo
+			if err := x.ask(protocol.OpGroupDescribe, 0, g.Name, &protocol.GroupDescribe{Member: math.MaxUint64, Topic: topic, Limit: 1}, &info); err != nil {
+				return "", err
+			}
+			if ask.After = g.Name; len(info.Partitions) > 0 && info.Partitions[0].Topic == topic {
+				return fmt.Sprintf("the consumer group %q", g.Name), nil
+			}
+		}
+	}
+	return "", nil
 }
 
 func purgeQueue(x *exchange, in *queueInput) (none, error) {

@@ -90,6 +90,7 @@ func (s *Server) Serve(l net.Listener) error { return s.http.Serve(l) }
 func (s *Server) Shutdown(ctx context.Context) error {
 	s.stop()
 	err := errors.Join(s.http.Shutdown(ctx), s.http.Close())
+	s.sessions.Drain(ctx)
 	s.sessions.Close()
 	s.running.Wait()
 	s.connections.Wait()
@@ -139,5 +140,5 @@ func withPeer(ctx context.Context, c net.Conn) context.Context {
 	if tcp, ok := c.RemoteAddr().(*net.TCPAddr); ok {
 		p.addr = netip.AddrPortFrom(tcp.AddrPort().Addr().Unmap(), tcp.AddrPort().Port())
 	}
-	return context.WithValue(ctx, peerKey{}, p)
+	return context.WithValue(upstream.ForClient(ctx, p.addr.String()), peerKey{}, p)
 }

@@ -132,7 +132,7 @@ func (x *exchange) settle(q lease.Queue, entries []settleEntry, parse func(*sett
 		case g.delete:
 			results = lease.AckLate(ctx, x.session, q, g.receipts)
 		case g.seconds == 0:
-			results = lease.Settle(ctx, x.session, q, g.receipts, protocol.SettleItem{Verb: protocol.SettleNack, Reason: "visibility timeout set to 0"})
+			results = lease.Settle(ctx, x.session, q, g.receipts, protocol.SettleItem{Verb: protocol.SettleNack, Millis: protocol.BackoffMillis, Reason: "visibility timeout set to 0"})
 		default:
 			results = lease.Settle(ctx, x.session, q, g.receipts, protocol.SettleItem{Verb: protocol.SettleExtend, Millis: uint32(g.seconds) * 1000})
 		}

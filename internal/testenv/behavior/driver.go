@@ -28,6 +28,9 @@ type Interface struct {
 	// Routes are all the ways in which the interface accepts a value.
 	Routes []Route
 
+	// Queue is the name of the queue on which the driver works. Empty = it can work on any.
+	Queue string
+
 	// Lacks says why the interface cannot express a feature. Cases that need it are skipped with that reason.
 	Lacks map[Feature]string
 }
@@ -73,19 +76,22 @@ type Feature string
 
 // The features.
 const (
-	Queues     Feature = "queues"                // Driver.Work
-	Streams    Feature = "streams"               // Driver.Follow and Driver.Resume
-	Priorities Feature = "priorities"            // Message.Lane
-	Delays     Feature = "delays"                // Message.Delay
-	Cancelling Feature = "cancelling"            // Driver.Cancel
-	TTLs       Feature = "times to live"         // Message.TTL
-	IDs        Feature = "message IDs"           // Message.ID
-	Purging    Feature = "purging"               // Driver.Purge
-	Redriving  Feature = "redriving"             // Driver.Redrive
-	Rejecting  Feature = "dead-lettering a job"  // Dead
-	Releasing  Feature = "releasing a job"       // Release
-	RetryDelay Feature = "a delay for one retry" // Step.RetryIn
-	SetLease   Feature = "setting one lease"     // Step.Lease
+	Queues     Feature = "queues"                  // Driver.Work
+	Streams    Feature = "streams"                 // Driver.Follow and Driver.Resume
+	Priorities Feature = "priorities"              // Message.Lane
+	Delays     Feature = "delays"                  // Message.Delay
+	Cancelling Feature = "cancelling"              // Driver.Cancel
+	TTLs       Feature = "times to live"           // Message.TTL
+	IDs        Feature = "message IDs"             // Message.ID
+	Purging    Feature = "purging"                 // Driver.Purge
+	Redriving  Feature = "redriving"               // Driver.Redrive
+	Rejecting  Feature = "dead-lettering a job"    // Dead
+	Releasing  Feature = "releasing a job"         // Release
+	RetryDelay Feature = "a delay for one retry"   // Step.RetryIn
+	SetLease   Feature = "setting one lease"       // Step.Lease
+	Reasons    Feature = "reasons of failures"     // Reason; without it, the cases do not look for it
+	Positions  Feature = "positions of messages"   // Receipt.Partition and Receipt.Offset
+	FreeStop   Feature = "a stop without attempts" // jobs that Worker.Drain cuts short are released
 )
 
 // Message is what a driver publishes.

@@ -22,7 +22,7 @@ var awkwardValues = []string{
 
 // publishCases cover what a publish stores, and when it is delivered.
 var publishCases = []testCase{
-	{"a key has the same partition as in the Go client", nil, func(s *scene) {
+	{"a key has the same partition as in the Go client", []Feature{Positions}, func(s *scene) {
 		p, err := s.admin.NewProducer()
 		s.ok(err)
 		for _, key := range []string{"a", "b", "c", "é &+%2F"} {
@@ -87,7 +87,9 @@ var publishCases = []testCase{
 	{"a delayed message comes once and on time, also after a kill", []Feature{Queues, Delays}, func(s *scene) {
 		s.queue("q")
 		began := time.Now()
-		require.NotZero(s, s.publish(Message{Value: "soon", Delay: time.Second}).Ticket)
+		if r := s.publish(Message{Value: "soon", Delay: time.Second}); s.has(Cancelling) {
+			require.NotZero(s, r.Ticket)
+		}
 		s.publish(Message{Value: "later", Delay: 8 * time.Second})
 		require.Empty(s, s.stored(Topic))
 		s.work(Worker{})

@@ -41,14 +41,14 @@ var queueCases = []testCase{
 		s.work(Worker{Slots: 4, NoExtend: true, Start: steps{
 			"plain#1":   endless,
 			"longer":    {Lease: time.Minute, Takes: 4 * time.Second},
-			"shorter#1": {Lease: 500 * time.Millisecond, Takes: time.Hour},
+			"shorter#1": {Lease: time.Second, Takes: time.Hour},
 			"done":      {Takes: 1500 * time.Millisecond},
 		}.start})
 		s.awaitRuns(4)
 		s.work(Worker{})
 		s.awaitCounts("q", counts{Acked: 4})
 		s.ran("plain#1", "longer#1", "shorter#1", "done#1", "shorter#2", "plain#2")
-		s.startedAfter("shorter#2", s.startOf("shorter#1"), 500*time.Millisecond)
+		s.startedAfter("shorter#2", s.startOf("shorter#1"), time.Second)
 		s.startedAfter("plain#2", s.startOf("plain#1"), 2*time.Second)
 	}},
 
@@ -88,7 +88,9 @@ var queueCases = []testCase{
 		letter := s.letter("a")
 		require.Equal(s, []string{"k", "mine", "4", "max-attempts"},
 			[]string{string(letter.Key), header(letter, HeaderName), header(letter, deadheader.Attempts), header(letter, deadheader.DeadReason)})
-		require.Contains(s, header(letter, deadheader.DeadError), Reason)
+		if s.has(Reasons) {
+			require.Contains(s, header(letter, deadheader.DeadError), Reason)
+		}
 	}},
 
 	{"a rejected job is dead at once, and a redrive returns it", []Feature{Queues, Rejecting, Redriving}, func(s *scene) {
@@ -155,7 +157,7 @@ var queueCases = []testCase{
 		s.letter("poison")
 	}},
 
-	{"a stop lets jobs finish and costs no attempt", []Feature{Queues}, func(s *scene) {
+	{"a stop lets jobs finish and costs no attempt", []Feature{Queues, FreeStop}, func(s *scene) {
 		s.queue("q", "max_attempts=2")
 		s.put(0, client.Normal, "endless", "brief")
 		first := s.work(Worker{Slots: 2, Start: steps{"endless": endless, "brief": {Takes: 500 * time.Millisecond}}.start})
@@ -202,7 +204,7 @@ var queueCases = []testCase{
 		s.awaitCounts("q", counts{Acked: 1})
 		s.ok(p.stop())
 		require.True(s, eventually(func() bool {
-			_, err := s.admin.DescribeSubscription(s.Context(), Topic, "q")
+			_, err := s.admin.DescribeSubscription(s.Context(), Topic, s.named("q"))
 			return errors.Is(err, protocol.UnknownSubscription)
 		}), "the queue outlived its disconnect_timeout")
 	}},
@@ -222,11 +224,11 @@ var queueCases = []testCase{
 		s.put(0, client.Normal, "running")
 		s.work(Worker{Slots: 2, Start: always(Step{Takes: moment})})
 		s.awaitRuns(1)
-		s.ok(s.admin.PauseSubscription(s.Context(), Topic, "q"))
+		s.ok(s.admin.PauseSubscription(s.Context(), Topic, s.named("q")))
 		s.put(1, client.Normal, "waiting")
 		testenv.Sleep(time.Second)
 		s.awaitCounts("q", counts{Acked: 1, Ready: 1})
-		s.ok(s.admin.ResumeSubscription(s.Context(), Topic, "q"))
+		s.ok(s.admin.ResumeSubscription(s.Context(), Topic, s.named("q")))
 		resumed := time.Now()
 		s.awaitCounts("q", counts{Acked: 2})
 		s.startedAfter("waiting#1", resumed, 0)
@@ -239,7 +241,7 @@ var queueCases = []testCase{
 		s.work(Worker{Start: steps{"retrying": {Result: Fail}, "leased": {Takes: 2 * time.Second}}.start})
 		s.awaitRuns(2)
 		s.put(1, client.Normal, "ready")
-		n, err := s.in.Driver.Purge(s.Context(), s.at, "q")
+		n, err := s.in.Driver.Purge(s.Context(), s.at, s.named("q"))
 		s.ok(err)
 		require.EqualValues(s, 3, n)
 		s.put(2, client.Normal, "new")

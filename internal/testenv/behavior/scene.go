@@ -1,6 +1,7 @@
 package behavior
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -84,10 +85,20 @@ func (s *scene) ok(err error) {
 func (s *scene) kill() { s.brokers.interrupt(true) }
 func (s *scene) stop() { s.brokers.interrupt(false) }
 
+// named returns the broker's name of a queue. The driver works on "q".
+func (s *scene) named(queue string) string {
+	if queue == "q" {
+		return cmp.Or(s.in.Queue, queue)
+	}
+	return queue
+}
+
+func (s *scene) has(f Feature) bool { return s.in.Lacks[f] == "" }
+
 // queue creates a queue with settings of the form NAME=VALUE.
 func (s *scene) queue(name string, settings ...string) {
 	s.Helper()
-	spec := protocol.SubscriptionSpec{Name: name, From: protocol.Start}
+	spec := protocol.SubscriptionSpec{Name: s.named(name), From: protocol.Start}
 	for _, text := range settings {
 		key, value, _ := strings.Cut(text, "=")
 		parsed, err := setting.Parse(protocol.QueueSettingByName(key), value)
@@ -100,7 +111,7 @@ func (s *scene) queue(name string, settings ...string) {
 
 func (s *scene) describe(queue string) protocol.SubscriptionInfo {
 	s.Helper()
-	info, err := s.admin.DescribeSubscription(s.Context(), Topic, queue)
+	info, err := s.admin.DescribeSubscription(s.Context(), Topic, s.named(queue))
 	s.ok(err)
 	return info
 }

@@ -1,0 +1,202 @@
+package sqs_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/aws/aws-sdk-go-v2/aws"
+	v4 "github.com/aws/aws-sdk-go-v2/aws/signer/v4"
+	sdk "github.com/aws/aws-sdk-go-v2/service/sqs"
+	"github.com/aws/aws-sdk-go-v2/service/sqs/types"
+	smithyhttp "github.com/aws/smithy-go/transport/http"
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/broker/auth"
+	"github.com/millrace-mq/millrace/broker/brokertest"
+	"github.com/millrace-mq/millrace/broker/guard"
+	"github.com/millrace-mq/millrace/broker/server"
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/gateway/internal/sqs"
+	"github.com/millrace-mq/millrace/gateway/internal/upstream"
+	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/internal/testenv/memnet"
+	"github.com/millrace-mq/millrace/internal/testenv/system"
+	"github.com/millrace-mq/millrace/protocol/access"
+	"github.com/millrace-mq/millrace/protocol/scram"
+	"github.com/millrace-mq/millrace/storage/vfs"
+)
+
+// secured is a gateway in front of a broker with authentication. Each user has an access key of the same name.
+type secured struct {
+	endpoint
+	admin *client.Client
+	audit *system.Output
+	keys  string // the file
+}
+
+// clientAddr is where the gateway sees its clients.
+var clientAddr = &net.TCPAddr{IP: net.IPv4(192, 0, 2, 7), Port: 4711}
+
+type remoteListener struct{ net.Listener }
+type remoteConn struct{ net.Conn }
+
+func (remoteConn) RemoteAddr() net.Addr { return clientAddr }
+
+func (l remoteListener) Accept() (net.Conn, error) {
+	c, err := l.Listener.Accept()
+	return remoteConn{c}, err
+}
+
+func runSecured(t *testing.T, test func(*testing.T, secured)) {
+	testenv.Run(t, func(t *testing.T) {
+		s := secured{audit: &system.Output{}, keys: filepath.Join(t.TempDir(), "keys")}
+		g := must(guard.Open(vfs.NewMem(), func() int64 { return time.Now().UnixNano() }, slog.New(slog.NewTextHandler(s.audit, nil))))
+		root := must((&access.UserChange{New: true, Roles: new(access.RoleAdmin)}).Request(nil))
+		v := must(scram.Derive(secret, []byte("0123456789abcdef"), scram.MinIterations))
+		root.What, root.Iterations, root.Salt, root.StoredKey, root.ServerKey = root.What|access.UserPassword, v.Iterations, string(v.Salt), string(v.StoredKey[:]), string(v.ServerKey[:])
+		require.NoError(t, g.Change(func(table *auth.Table) (*auth.Table, error) {
+			next, _, err := table.PutUser("root", &root, 0)
+			return next, err
+		}))
+		b := testenv.Start(t, brokertest.Options{Server: func(o *server.Options) {
+			o.Auth, o.Guard, o.Proxies = true, g, []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
+		}})
+		s.admin = b.Client(client.User("root", secret), client.Dialer(func(ctx context.Context, network, addr string) (net.Conn, error) {
+			c, err := b.Dial(ctx, network, addr)
+			if err == nil {
+				_, err = c.Write([]byte("\r\n\r\n\x00\r\nQUIT\n\x20\x00\x00\x00")) // the PROXY header of the proxy itself
+			}
+			return c, err
+		}))
+		keys := "stale " + secret + " a-token-that-nobody-has\n"
+		for user, role := range map[string]access.Roles{"owner": access.RoleAdmin, "sender": access.RoleProducer, "worker": access.RoleConsumer} {
+			must(s.admin.PutUser(t.Context(), user, access.UserChange{New: true, Roles: &role}))
+			token, _, err := s.admin.NewToken(t.Context(), user, time.Time{})
+			require.NoError(t, err)
+			keys += user + " " + secret + " " + token + "\n"
+		}
+		require.NoError(t, os.WriteFile(s.keys, []byte(keys), 0o600))
+		s.endpoint = serveOn(t, remoteListener{must(memnet.Listen("127.0.0.1:0"))}, upstream.Config{Addr: b.Addr(), Dial: b.Dial, Proxy: true}, must(sqs.LoadKeys(s.keys)))
+		test(t, s)
+	})
+}
+
+// refusal returns the HTTP status and the code of an error.
+func refusal[T any](out T, err error) string {
+	if response, ok := errors.AsType[*smithyhttp.ResponseError](err); ok {
+		return fmt.Sprint(response.HTTPStatusCode(), " ", errorCode(out, err))
+	}
+	return errorCode(out, err)
+}
+
+// skewed signs with a clock that is wrong by d.
+type skewed struct {
+	sdk.HTTPSignerV4
+	d time.Duration
+}
+
+func (s skewed) SignHTTP(ctx context.Context, c aws.Credentials, r *http.Request, hash, service, region string, at time.Time, o ...func(*v4.SignerOptions)) error {
+	return s.HTTPSignerV4.SignHTTP(ctx, c, r, hash, service, region, at.Add(s.d), o...)
+}
+
+// tampering changes a request after it was signed.
+type tampering func(*http.Request)
+
+func (change tampering) Do(r *http.Request) (*http.Response, error) {
+	change(r)
+	return web.Do(r)
+}
+
+func TestBadCredentialsGetTheErrorsOfSQS(t *testing.T) {
+	runSecured(t, func(t *testing.T, s secured) {
+		owner := s.as("owner", secret)
+		q := owner.create("jobs", nil)
+		send := func(e endpoint, options ...func(*sdk.Options)) string {
+			return refusal(e.SendMessage(t.Context(), &sdk.SendMessageInput{QueueUrl: q, MessageBody: new("pay 1")}, options...))
+		}
+		skew := func(d time.Duration) endpoint {
+			e := owner
+			e.Client = sdk.New(e.Options(), once, func(o *sdk.Options) { o.HTTPSignerV4, o.AuthSchemes = skewed{v4.NewSigner(), d}, nil })
+			return e
+		}
+		tamper := func(change tampering) func(*sdk.Options) { return func(o *sdk.Options) { o.HTTPClient = change } }
+		require.Equal(t, "403 SignatureDoesNotMatch", send(s.as("owner", secret+"x")))
+		require.Equal(t, "403 InvalidClientTokenId", send(s.as("nobody", secret)))
+		require.Equal(t, "403 InvalidClientTokenId", send(s.as("stale", secret)))
+		require.Equal(t, "403 MissingAuthenticationToken", send(owner, tamper(func(r *http.Request) { r.Header.Del("Authorization") })))
+		require.Equal(t, "403 SignatureDoesNotMatch", send(owner, tamper(func(r *http.Request) { r.Header.Set("X-Amz-Target", "AmazonSQS.PurgeQueue") })))
+		require.Equal(t, "403 SignatureDoesNotMatch", send(owner, tamper(func(r *http.Request) {
+			r.Body = io.NopCloser(strings.NewReader(strings.Replace(string(must(io.ReadAll(r.Body))), "pay 1", "pay 9", 1)))
+		})))
+		require.Equal(t, "400 RequestExpired", send(skew(-16*time.Minute)))
+		require.Equal(t, "400 RequestExpired", send(skew(16*time.Minute)))
+		require.Equal(t, "0 0 0", owner.counts(q))
+		require.Empty(t, send(skew(-14*time.Minute)))
+	})
+}
+
+func TestRightsAreThoseOfTheKeysUserAndAreAudited(t *testing.T) {
+	runSecured(t, func(t *testing.T, s secured) {
+		const denied = "403 AccessDenied"
+		ctx, owner, sender, worker := t.Context(), s.as("owner", secret), s.as("sender", secret), s.as("worker", secret)
+		q := owner.create("jobs", nil)
+		require.Equal(t, q, must(sender.GetQueueUrl(ctx, &sdk.GetQueueUrlInput{QueueName: new("jobs")})).QueueUrl)
+		sender.send(q, "a")
+		m := worker.one(q)
+
+		require.Equal(t, denied, refusal(sender.ReceiveMessage(ctx, &sdk.ReceiveMessageInput{QueueUrl: q})))
+		require.Equal(t, denied, refusal(sender.DeleteMessageBatch(ctx, &sdk.DeleteMessageBatchInput{QueueUrl: q,
+			Entries: []types.DeleteMessageBatchRequestEntry{{Id: new("a"), ReceiptHandle: m.ReceiptHandle}}})))
+		require.Equal(t, denied, refusal(sender.PurgeQueue(ctx, &sdk.PurgeQueueInput{QueueUrl: q})))
+		require.Equal(t, denied, refusal(sender.TagQueue(ctx, &sdk.TagQueueInput{QueueUrl: q, Tags: map[string]string{"a": "b"}})))
+		testenv.Sleep(time.Second) // the audit log has a rate limit
+		require.Equal(t, denied, refusal(worker.SendMessage(ctx, &sdk.SendMessageInput{QueueUrl: q, MessageBody: new("b")})))
+		require.Equal(t, denied, refusal(worker.CreateQueue(ctx, &sdk.CreateQueueInput{QueueName: new("other")})))
+		require.Equal(t, denied, refusal(worker.DeleteQueue(ctx, &sdk.DeleteQueueInput{QueueUrl: q})))
+		require.Equal(t, "0 1 0", worker.counts(q))
+		require.Empty(t, worker.delete(q, m))
+
+		require.NoError(t, s.admin.DeleteUser(ctx, "sender"))
+		testenv.Sleep(time.Second)
+		require.Equal(t, "403 InvalidClientTokenId", refusal(sender.SendMessage(ctx, &sdk.SendMessageInput{QueueUrl: q, MessageBody: new("b")})))
+
+		must(owner.DeleteQueue(ctx, &sdk.DeleteQueueInput{QueueUrl: q}))
+		testenv.Sleep(time.Second)
+		for _, record := range []string{"audit=auth user=sender peer=%s", "audit=denied user=worker peer=%s what=TOPIC_DELETE", "audit=destroyed user=owner peer=%s what=TOPIC_DELETE on=jobs"} {
+			require.Contains(t, s.audit.String(), fmt.Sprintf(record, clientAddr))
+		}
+	})
+}
+
+func TestSignaturesAndReloadedKeys(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b, file := testenv.Start(t), filepath.Join(t.TempDir(), "keys")
+		write := func(text string) { require.NoError(t, os.WriteFile(file, []byte(text), 0o600)) }
+		write("\ufeff# workers\r\nKEY " + secret + " token\r\n")
+		e := serve(t, upstream.Config{Addr: b.Addr(), Dial: b.Dial}, must(sqs.LoadKeys(file)))
+		list := func(e endpoint) string { return errorCode(e.ListQueues(t.Context(), &sdk.ListQueuesInput{})) }
+		require.Empty(t, list(e))
+		require.Equal(t, "SignatureDoesNotMatch", list(e.as("KEY", secret+"x")))
+		require.Equal(t, "InvalidClientTokenId", list(e.as("NEW", secret)))
+		require.Contains(t, e.post("/", "Action=ListQueues"), "<Code>MissingAuthenticationToken<")
+		require.Contains(t, e.post("/", "Action=ListQueues", "X-Amz-Date", "19991231T234000Z", "Authorization",
+			"AWS4-HMAC-SHA256 Credential=KEY/19991231/eu-west-1/sqs/aws4_request, SignedHeaders=host, Signature=00"), "<Code>RequestExpired<")
+		write("broken")
+		testenv.Sleep(3 * time.Second)
+		require.Empty(t, list(e))
+		write("NEW " + secret + " token")
+		testenv.Sleep(3 * time.Second)
+		require.Equal(t, []string{"InvalidClientTokenId", ""}, []string{list(e), list(e.as("NEW", secret))})
+	})
+}

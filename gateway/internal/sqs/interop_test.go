@@ -1,0 +1,107 @@
+package sqs_test
+
+import (
+	"context"
+	"fmt"
+	"testing"
+	"time"
+
+	sdk "github.com/aws/aws-sdk-go-v2/service/sqs"
+	"github.com/aws/aws-sdk-go-v2/service/sqs/types"
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/gateway/internal/kafka"
+	"github.com/millrace-mq/millrace/gateway/internal/upstream"
+	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/internal/testenv/memnet"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+func TestMessageOfAnotherProducerIsAJob(t *testing.T) {
+	standalone(t, func(t *testing.T, e endpoint, c *client.Client) {
+		q := e.create("jobs", nil)
+		p := must(c.NewProducer())
+		must(p.Send(t.Context(), client.Message{Topic: "jobs", Key: []byte("k"), Value: []byte{0xFF}}))
+		m := e.one(q)
+		require.Equal(t, []string{"/w==", "base64", "k"}, []string{*m.Body, *m.MessageAttributes["millrace.encoding"].StringValue, m.Attributes["MessageGroupId"]})
+		require.Empty(t, e.hide(q, m, 0))
+		require.Equal(t, m.MessageId, e.one(q).MessageId)
+	})
+}
+
+func TestQueueIsAnOrdinaryTopic(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		ctx, b := t.Context(), testenv.Start(t)
+		config, native := upstream.Config{Addr: b.Addr(), Dial: b.Dial}, b.Client()
+		e := serve(t, config, nil)
+		q := e.create("jobs", nil)
+		l, gateway := must(memnet.Listen("127.0.0.1:0")), must(kafka.New(kafka.Config{Broker: upstream.New(config)}))
+		go func() { _ = gateway.Serve(l) }()
+		defer func() { require.NoError(t, gateway.Shutdown(context.Background())) }()
+		k := must(kgo.NewClient(kgo.SeedBrokers(l.Addr().String()), kgo.Dialer(memnet.Dial), kgo.ConsumeTopics("jobs")))
+		defer k.Close()
+
+		job := func(from string) {
+			m := e.one(q)
+			require.Equal(t, []string{from, "k"}, []string{*m.Body, m.Attributes["MessageGroupId"]})
+			require.Equal(t, "v", *m.MessageAttributes["h"].StringValue)
+			if from != "cron" { // which adds headers of its own
+				require.Len(t, m.MessageAttributes, 1)
+			}
+			require.Empty(t, e.delete(q, m))
+		}
+		key, headers := []byte("k"), []client.Header{{Name: "h", Value: []byte("v")}}
+		require.NoError(t, k.ProduceSync(ctx, &kgo.Record{Topic: "jobs", Key: key, Value: []byte("kafka"), Headers: []kgo.RecordHeader{{Key: "h", Value: []byte("v")}}}).FirstErr())
+		job("kafka")
+		must(must(native.NewProducer()).Send(ctx, client.Message{Topic: "jobs", Key: key, Value: []byte("go"), Headers: headers}))
+		job("go")
+		must(native.PutCron(ctx, client.Cron{Topic: "jobs", Name: "c", Every: 10 * time.Second, Key: key, Value: []byte("cron"), Headers: headers}))
+		job("cron")
+		require.NoError(t, native.DeleteCron(ctx, "jobs", "c"))
+
+		must(e.SendMessage(ctx, &sdk.SendMessageInput{QueueUrl: q, MessageBody: new("sqs"), MessageGroupId: new("k"),
+			MessageAttributes: map[string]types.MessageAttributeValue{"h": {DataType: new("String"), StringValue: new("v")}}}))
+		var fetched []*kgo.Record
+		for len(fetched) < 4 {
+			fetches := k.PollFetches(ctx)
+			require.NoError(t, fetches.Err())
+			fetched = append(fetched, fetches.Records()...)
+		}
+		require.Equal(t, "k sqs", fmt.Sprintf("%s %s", fetched[3].Key, fetched[3].Value))
+		require.Contains(t, fetched[3].Headers, kgo.RecordHeader{Key: "h", Value: []byte("v")})
+
+		working, stop := context.WithCancel(ctx)
+		defer stop()
+		var got string
+		require.NoError(t, must(native.Queue("jobs", "sqs")).Work(working, 1, func(_ context.Context, d *client.Delivery) error {
+			h, _ := d.Headers.Get("h")
+			got = fmt.Sprintf("%s %s %s", d.Key, d.Value, h)
+			stop()
+			return nil
+		}))
+		require.Equal(t, "k sqs v", got)
+		require.Equal(t, "0 0 0", e.counts(q))
+	})
+}
+
+func TestDeleteQueueSparesTheMessagesOfOtherReaders(t *testing.T) {
+	standalone(t, func(t *testing.T, e endpoint, c *client.Client) {
+		ctx, q := t.Context(), e.create("jobs", nil)
+		e.create("later", nil)
+		remove := func() error {
+			_, err := e.DeleteQueue(ctx, &sdk.DeleteQueueInput{QueueUrl: q})
+			return err
+		}
+		must(c.CreateSubscription(ctx, "jobs", protocol.SubscriptionSpec{Name: "audit"}, false))
+		require.ErrorContains(t, remove(), `the subscription "audit"`)
+		require.NoError(t, c.DeleteSubscription(ctx, "jobs", "audit"))
+
+		require.NoError(t, c.CommitGroup(ctx, "elsewhere", "later", map[uint32]uint64{0: 0}))
+		require.NoError(t, c.CommitGroup(ctx, "readers", "jobs", map[uint32]uint64{0: 0}))
+		require.ErrorContains(t, remove(), `the consumer group "readers"`)
+		must(c.DeleteGroup(ctx, "readers"))
+		require.NoError(t, remove())
+	})
+}
