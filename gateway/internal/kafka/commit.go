@@ -131,8 +131,12 @@ func (b *broker) committed(ctx context.Context, group, topic string, partitions 
 }
 
 func (c *conn) offsetFetch(ctx context.Context, q *kmsg.OffsetFetchRequest, r *kmsg.OffsetFetchResponse) error {
+	whole := map[string]bool{} // asking for all offsets of a group again must not multiply the response
 	for _, g := range q.Groups {
-		r.Groups = append(r.Groups, c.offsetsOf(ctx, g))
+		if !whole[g.Group] {
+			whole[g.Group] = g.Topics == nil
+			r.Groups = append(r.Groups, c.offsetsOf(ctx, g))
+		}
 	}
 	if q.Version >= 8 {
 		return nil

@@ -99,6 +99,13 @@ func TestLimitsCountAProduceRequestAsKmsgDecodesIt(t *testing.T) {
 	}
 }
 
+func TestLimitsAnswerARepeatedGroupOnce(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		q := &kmsg.OffsetFetchRequest{Version: 8, Groups: slices.Repeat([]kmsg.OffsetFetchRequestGroup{{Group: "g"}}, 100)}
+		require.Len(t, start(t).socket().ask(q).(*kmsg.OffsetFetchResponse).Groups, 1)
+	})
+}
+
 func TestLimitsTakeMemoryBackFromSlowSenders(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		e := start(t)
