@@ -104,26 +104,13 @@ type routed struct {
 	partition uint32
 }
 
-// blame adds the number of the message to a SCHEMA_VIOLATION, which names a share and a record of it. Shares are in
-// the order of their first messages.
+// blame adds the index of the message to a SCHEMA_VIOLATION.
 func (t *transaction) blame(err error) error {
-	e, ok := errors.AsType[*protocol.Error](err)
-	if !ok || e.Code != protocol.SchemaViolation {
-		return err
+	target := func(i int) txn.Target {
+		return txn.Target{Topic: t.messages[i].Topic, Partition: t.routed[i].partition}
 	}
-	shares, skip := make(map[txn.Target]uint64), e.From
-	for i := range t.messages {
-		to := txn.Target{Topic: t.messages[i].Topic, Partition: t.routed[i].partition}
-		if _, known := shares[to]; !known {
-			shares[to] = uint64(len(shares))
-		}
-		if shares[to] != e.Actual {
-			continue
-		}
-		if skip == 0 {
-			return fmt.Errorf("message %d: %w", i, err)
-		}
-		skip--
+	if i, ok := txn.Violator(err, len(t.messages), target); ok {
+		return fmt.Errorf("messages[%d]: %w", i, err)
 	}
 	return err
 }

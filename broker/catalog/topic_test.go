@@ -4,12 +4,15 @@ import (
 	"errors"
 	"io/fs"
 	"math/rand/v2"
+	"os"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -90,4 +93,27 @@ func TestABuriedTopicStaysBuried(t *testing.T) {
 func TestASettingThatNoDurationHoldsIsTheLongest(t *testing.T) {
 	require.Equal(t, time.Second, Millis(1000))
 	require.Positive(t, Millis(1<<64-1))
+}
+
+func TestSchemaRaisesTheFormatOnlyWhileItExists(t *testing.T) {
+	fixture, err := os.ReadFile("testdata/TOPIC.2")
+	require.NoError(t, err)
+	disk := vfs.NewMem()
+	require.NoError(t, sealed.WriteFile(disk, File, fixture))
+	body, _, err := sealed.Read(disk, File, Kind, NewestVersion)
+	require.NoError(t, err)
+	topic, err := decode(body)
+	require.NoError(t, err)
+	h, err := schemawire.Parse(topic.Schemas)
+	require.NoError(t, err)
+	require.Len(t, h, 2)
+	require.True(t, h[0].Warn && h.Has(h[0].Document, false))
+	require.Contains(t, h[0].Document, `"required":["id"]`)
+
+	for _, want := range []error{sealed.ErrNewer, nil} {
+		require.NoError(t, topic.Save(disk, "."))
+		_, _, err = sealed.Read(disk, File, Kind, Version) // as version 0.2.0 does
+		require.ErrorIs(t, err, want)
+		topic.Schemas = ""
+	}
 }

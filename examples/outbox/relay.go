@@ -76,7 +76,7 @@ func relayBatch(ctx context.Context, db *pgxpool.Pool, p *client.Producer) (n in
 // rowAtFault reports whether an error is about the row itself, so that a retry cannot help and other rows can be sent.
 func rowAtFault(err error) bool {
 	return errors.Is(err, protocol.TooLarge) || errors.Is(err, protocol.BadName) || errors.Is(err, protocol.IDConflict) ||
-		errors.Is(err, protocol.UnknownTopic)
+		errors.Is(err, protocol.UnknownTopic) || errors.Is(err, protocol.SchemaViolation)
 }
 
 // publish returns the result of each row: nil once it is durable in the broker.

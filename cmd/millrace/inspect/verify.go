@@ -283,6 +283,9 @@ func (f *Report) checkSealed(tree vfs.FS, name string) error {
 	if kind == nodefile.Kind {
 		version = nodefile.Version
 	}
+	if kind == catalog.Kind {
+		version = catalog.NewestVersion
+	}
 	_, _, err := storage.ReadSealed(tree, name, kind, version)
 	var damaged *storage.SealedError
 	if errors.As(err, &damaged) && !errors.Is(err, storage.ErrNewer) {

@@ -29,6 +29,8 @@ type problem struct {
 	From      *uint64  `json:"from,omitzero" doc:"OFFSET_OUT_OF_RANGE: the first offset. CORRUPT: the first damaged offset."`
 	To        *uint64  `json:"to,omitzero" doc:"The end of that range."`
 	Line      int      `json:"line,omitzero" doc:"The line of a batch that is invalid, from 1."`
+	Path      string   `json:"path,omitzero" doc:"SCHEMA_VIOLATION: the offending part of the value, such as $.items[2].price."`
+	Rule      string   `json:"rule,omitzero" doc:"SCHEMA_VIOLATION: the schema's keyword."`
 	Results   []result `json:"results,omitzero" doc:"One for each message or receipt, if all of them failed."`
 
 	retryAfter time.Duration
@@ -60,6 +62,7 @@ var statuses = map[protocol.Code]int{
 	protocol.IDConflict: 422, protocol.TooLarge: 413, protocol.OffsetOutOfRange: 416, protocol.Throttled: 429, protocol.Quota: 429, protocol.Unsupported: 501,
 	protocol.NotLeader: 503, protocol.NoQuorum: 503, protocol.ShuttingDown: 503, protocol.ReadOnly: 503,
 	protocol.Timeout: 504, protocol.UnknownOutcome: 504, protocol.NoSpace: 507,
+	protocol.UnknownSchema: 404, protocol.SchemaViolation: 422,
 }
 
 func refuse(status int, code protocol.Code, format string, args ...any) *problem {
@@ -99,6 +102,9 @@ func problemOf(err error) *problem {
 		p.Status, p.Title = r.Status, http.StatusText(r.Status)
 	}
 	p.Hint, p.Actual, p.Limit, p.Setting = e.Hint, e.Actual, e.Limit, e.Setting
+	if path, rule, ok := client.SchemaViolation(e); ok {
+		p.Path, p.Rule, p.Actual, p.Setting = path, rule, 0, ""
+	}
 	if e.Code == protocol.OffsetOutOfRange || e.Code == protocol.Corrupt {
 		p.From, p.To = &plain.From, &plain.To
 	}

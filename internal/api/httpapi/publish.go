@@ -21,6 +21,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/api/recordjson"
 	"github.com/millrace-mq/millrace/internal/base/plural"
 	"github.com/millrace-mq/millrace/internal/base/textfile"
+	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -437,6 +438,9 @@ func (p *publication) storeIn(ctx context.Context, x *exchange, s *session, fact
 		}
 		all := problemOf(failed)
 		all.Results = out.Results
+		if i := slices.IndexFunc(results, func(r result) bool { return r.Detail == all.Detail }); i >= 0 && all.Rule != "" {
+			all.Line = results[i].Line
+		}
 		return out, all
 	}
 	return out, nil
@@ -446,8 +450,12 @@ func (p *publication) storeIn(ctx context.Context, x *exchange, s *session, fact
 func (sh *share) fail(n int, messages []outgoing, results []result) {
 	refused := failure(problemOf(sh.err))
 	skipped := result{Code: "NOT_SENT", Detail: "an earlier message of the same partition failed"}
+	from := 0
+	if r, ok := schemawire.RefusalOf(sh.err); ok { // the other messages of the run are not at fault
+		from, n, skipped.Detail = int(r.From), int(r.To), "another message of the same partition violates the schema"
+	}
 	for i, index := range sh.indexes[sh.stored:] {
-		if results[index] = refused; i >= n {
+		if results[index] = refused; i < from || i >= n {
 			results[index] = skipped
 		}
 		results[index].Partition, results[index].Line = &sh.partition, messages[index].line

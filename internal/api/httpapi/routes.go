@@ -104,6 +104,7 @@ func routes() []*route {
 			newRoute("DELETE "+delay, "cancelDelayed", onTopic(protocol.OpScheduleCancel), "Cancel a delayed message", withClient(cancelDelayed)),
 			newRoute("POST "+delay+"/deliver", "deliverDelayed", onTopic(protocol.OpScheduleFireNow), "Deliver a delayed message now", withClient(deliverDelayed))),
 		cronRoutes(),
+		schemaRoutes(),
 		tagged("dead letters",
 			newRoute("GET "+topic+"/dead-letters", "listDeadLetters", onDeadLetters, "List dead letters\nThe topic is the source of the messages, or a dead-letter topic. "+
 				"A page examines at most 100,000 letters or 64 MiB, so it can be empty and still have next.", withClient(listDeadLetters)),

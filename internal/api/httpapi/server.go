@@ -55,6 +55,7 @@ type Options struct {
 	Space   func() (free, total uint64, err error) // of the data directory
 
 	Upgraded func() bool // whether no node of the cluster runs 0.2.0; nil = standalone
+	InMemory bool        // the broker keeps its data in memory
 
 	Connections   int   // HTTP connections at a time; default 10,000
 	Strangers     int   // of those, without an authenticated request; default Connections

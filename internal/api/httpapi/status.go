@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/metrics"
+	report "github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/operate"
 )
@@ -12,6 +13,7 @@ type health struct {
 	OK       bool            `json:"ok"`
 	Problems []healthProblem `json:"problems" doc:"Those of /healthz that the user may see."`
 	Topics   []topicHealth   `json:"topics" doc:"Topics that are not ok; at most 1,000."`
+	Notice   string          `json:"notice,omitzero" doc:"Something to know that is not a problem: that the data is in memory."`
 }
 
 type healthProblem struct {
@@ -29,6 +31,9 @@ func getHealth(a admin, _ *struct{}) (health, error) {
 	var reply operate.HealthReply
 	err := a.Ask(a.ctx, protocol.OpHealth, "", &operate.Health{}, &reply)
 	out := health{OK: len(reply.Problems)+len(reply.Topics) == 0, Problems: []healthProblem{}, Topics: []topicHealth{}}
+	if a.options.InMemory {
+		out.Notice = report.InMemoryNotice
+	}
 	for _, p := range reply.Problems {
 		out.Problems = append(out.Problems, healthProblem(p))
 	}

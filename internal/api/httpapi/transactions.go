@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"reflect"
 	"time"
 
@@ -161,7 +162,8 @@ func transact(x *exchange, s *session, source string, r txn.Request, raw atomicM
 func sendTransaction(ctx context.Context, s *session, source string, r txn.Request, messages []addressed, factsOf func(context.Context, string) (native.TopicFacts, error)) error {
 	var shares txn.Builder
 	topics, keyless := map[string]native.TopicFacts{}, map[string]uint32{}
-	for _, m := range messages {
+	targets := make([]txn.Target, len(messages))
+	for i, m := range messages {
 		facts, known := topics[m.topic]
 		if !known {
 			var err error
@@ -176,7 +178,7 @@ func sendTransaction(ctx context.Context, s *session, source string, r txn.Reque
 		} else if m.key != nil {
 			to.Partition = protocol.PartitionOf(m.key, facts.Partitions)
 		}
-		if source == "" {
+		if targets[i] = to; source == "" {
 			source, r.Partition = to.Topic, to.Partition
 		}
 		if err := shares.Add(to, m.prelude, m.key, m.value, m.headers); err != nil {
@@ -188,5 +190,11 @@ func sendTransaction(ctx context.Context, s *session, source string, r txn.Reque
 	if err != nil {
 		return err
 	}
-	return s.Transact(ctx, source, request)
+	err = s.Transact(ctx, source, request)
+	if i, ok := txn.Violator(err, len(targets), func(i int) txn.Target { return targets[i] }); ok {
+		p := problemOf(err)
+		p.Detail = fmt.Sprintf("message %d: %s; nothing was stored", i+1, p.Detail)
+		return p
+	}
+	return err
 }

@@ -2,6 +2,7 @@ package txn
 
 import (
 	"cmp"
+	"errors"
 	"slices"
 
 	"github.com/millrace-mq/millrace/protocol"
@@ -57,6 +58,29 @@ func (b *Builder) Shares() []Share {
 		b.seal(i)
 	}
 	return b.shares
+}
+
+// Violator returns the index of the message that a SCHEMA_VIOLATION names, among n that were added to a Builder.
+func Violator(err error, n int, target func(i int) Target) (i int, ok bool) {
+	e, ok := errors.AsType[*protocol.Error](err)
+	if !ok || e.Code != protocol.SchemaViolation {
+		return 0, false
+	}
+	shares, before := make(map[Target]uint64), e.From
+	for i := range n {
+		to := target(i)
+		if _, known := shares[to]; !known {
+			shares[to] = uint64(len(shares))
+		}
+		if shares[to] != e.Actual {
+			continue
+		}
+		if before == 0 {
+			return i, true
+		}
+		before--
+	}
+	return 0, false
 }
 
 // JoinAcks sorts acks and joins neighbors of one lease, in place.

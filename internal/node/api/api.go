@@ -14,7 +14,7 @@ import (
 func Serve(n *node.Node, l net.Listener, hosts ...string) {
 	from := &n.Options.Server
 	o := httpapi.Options{Serve: n.Server.Serve, Now: n.Broker.Now, Space: n.Options.Broker.FS.Space, Console: console.Handler(), Hosts: hosts,
-		TLS: from.TLS, Version: from.Version, Log: from.Log, Meters: from.Meters,
+		TLS: from.TLS, Version: from.Version, Log: from.Log, Meters: from.Meters, InMemory: n.Broker.InMemory() > 0,
 		Connections: from.Connections, Strangers: from.Strangers, InflightBytes: from.InflightBytes, Handles: from.Handles, Subscriptions: from.Subscriptions}
 	if from.Auth {
 		o.Guard = from.Guard

@@ -1,6 +1,7 @@
 package repair
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -126,6 +127,9 @@ func (p *plan) settings(dir, name string, id uint64) (catalog.Topic, error) {
 		action += " with retention, compaction and ttl turned off, so that nothing is removed (review with: millrace topics show " + name + ")"
 		caveat = " unless the directories of further ones are lost too; if it holds dead letters of other topics, their denies may no longer cover it"
 	}
+	if t.Schemas != "" || headerHasSchema(p.disk, file) {
+		caveat += "; its schema may be outdated or lost (review with: millrace schema show " + name + ")"
+	}
 	t.Settings.Partitions = max(t.Settings.Partitions, partitions)
 	t.Made = t.Settings.Partitions
 	if err := t.Settings.List().Check(); err != nil {
@@ -139,6 +143,12 @@ func (p *plan) settings(dir, name string, id uint64) (catalog.Topic, error) {
 		return err
 	})
 	return t, nil
+}
+
+// headerHasSchema reports whether a damaged TOPIC file begins as one with a schema does.
+func headerHasSchema(disk vfs.FS, file string) bool {
+	text, err := sealed.ReadFile(disk, file)
+	return err == nil && bytes.HasPrefix(text, fmt.Appendf(nil, "millrace %s %d ", catalog.Kind, catalog.NewestVersion))
 }
 
 // readTopic reads exactly one copy of a TOPIC file. That of another topic counts as damaged, and one with settings

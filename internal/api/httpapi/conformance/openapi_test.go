@@ -211,6 +211,11 @@ func TestEveryOperationMatchesTheDocument(t *testing.T) {
 	c.call(200, "POST"+topic+"/cron/nightly/pause")
 	c.call(200, "POST"+topic+"/cron/nightly/resume")
 	c.call(204, "DELETE"+topic+"/cron/nightly")
+	c.call(200, "PUT /v1/topics/forms/schema", `{"schema":{"type":"null"},"mode":"warn"}`)
+	c.call(200, "GET /v1/topics/forms/schema?version=1")
+	c.call(200, "POST /v1/topics/forms/schema/check", `{"recent":10}`)
+	c.list("GET /v1/schemas", "schemas")
+	c.call(204, "DELETE /v1/topics/forms/schema")
 
 	c.call(200, "POST /v1/transactions", `{"messages":[{"topic":"in","key":"k","value":"v","priority":"high"},{"topic":"out","value_base64":"/w==","delay":"1h"}]}`)
 	input := c.call(200, "POST /v1/topics/in/queues/q/receive", `{"wait":"1m","visibility":"1h"}`)["messages"].([]any)[0].(object)

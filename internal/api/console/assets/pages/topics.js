@@ -7,6 +7,7 @@ import { delayedList } from './delayed.js';
 import { groupList } from './groups.js';
 import { messageList, publishMessage } from './messages.js';
 import { queueList } from './queues.js';
+import { schemaView } from './schema.js';
 import { settingsTable } from './settings.js';
 
 async function createTopic(view) {
@@ -94,6 +95,7 @@ export async function topicPage(view, name, tab = '') {
     ['groups', 'Consumer groups', () => groupList(view, { topic: name })],
     ['delayed', 'Delayed', () => delayedList(view, name, lacks)],
     ['dead-letters', 'Dead letters', () => deadLetterList(view, name, lacks)],
+    ['schema', 'Schema', () => schemaView(view, name, lacks('topic', 'alter'))],
     ['settings', 'Settings', () => settingsTable(view, 'topic', target, lacks('topic', 'alter'))],
   ];
   const body = await (views.find(([id]) => id === tab) ?? views[0])[2]();

@@ -1,0 +1,34 @@
+package server_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/brokertest"
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/storage/vfs"
+)
+
+func TestInMemoryRetentionMakesRoom(t *testing.T) {
+	const size = 8 << 20
+	testenv.Run(t, func(t *testing.T) {
+		disk, err := vfs.Volatile(size)
+		require.NoError(t, err)
+		c := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.FS = disk }}).Client()
+		settings, err := client.TopicSettings(client.TopicRetentionBytes(1 << 20))
+		require.NoError(t, err)
+		_, err = c.CreateTopic(t.Context(), "t", settings, false)
+		require.NoError(t, err)
+		p, err := c.NewProducer(client.DeliveryTimeout(time.Minute))
+		require.NoError(t, err)
+		value := make([]byte, 100_000)
+		for range 3 * size / len(value) {
+			_, err := p.Send(t.Context(), client.Message{Topic: "t", Value: value})
+			require.NoError(t, err)
+		}
+	})
+}

@@ -1,0 +1,71 @@
+// The schema of a topic: its versions, and the dialogs that set and remove it.
+import { path, send } from '../api.js';
+import { ask, badge, button, card, empty, facts, field, h, link, mono, note, notify, table } from '../dom.js';
+import { count, plural, relative } from '../format.js';
+
+// indent formats JSON text without parsing its numbers, which JavaScript would round.
+function indent(text) {
+  let depth = 0;
+  const line = () => `\n${'  '.repeat(depth)}`;
+  return text.replace(/"(?:[^"\\]|\\.)*"|\{\}|\[\]|[{}[\],:]/g, token => {
+    if (token === '{' || token === '[') return (depth++, token + line());
+    if (token === '}' || token === ']') return (depth--, line() + token);
+    return { ',': `,${line()}`, ':': ': ' }[token] ?? token;
+  });
+}
+
+const failureColumns = [['Message', f => (f.cron ? `schedule ${f.cron}` : `${f.partition}@${f.offset}`)], ['Path', f => mono(f.path)],
+  ['Rule', f => f.rule], ['Detail', f => f.detail, 'wrap']];
+
+async function setSchema(view, name, current) {
+  const target = path`/topics/${name}/schema`;
+  const plan = await ask({
+    title: `Set the schema of ${name}`, confirm: 'Check',
+    body: [field('JSON Schema', 'schema', { multiline: true, required: true, rows: 14, spellcheck: 'false', value: current && indent(current.text) }),
+      field('Mode', 'mode', { value: current?.mode, choices: [['enforce', 'Enforce: refuse invalid messages'], ['warn', 'Warn: only count them']] })],
+    submit: async values => ({ values, check: await send('POST', `${target}/check`, { schema: values.schema }).catch(error => {
+      if (error.status !== 403) throw error;
+    }) }),
+  });
+  if (!plan) return;
+  const { values, check } = plan;
+  const verdict = check ? `${plural(check.checked, 'recent message')} checked, ${count(check.failed)} failed.` : 'You may not read the topic, so no message was checked.';
+  const doubtful = check?.failed !== 0;
+  const done = await ask({
+    title: `Set the schema of ${name}`, confirm: 'Set', danger: doubtful && values.mode === 'enforce',
+    body: [note(verdict, doubtful ? 'warn' : 'good'), check?.failed > 0 && table(failureColumns, check.failures)],
+    submit: () => send('PUT', target, values),
+  });
+  if (!done) return;
+  notify(done.changed ? `Version ${done.version} is in force.` : 'The schema is unchanged.');
+  view.go(target);
+}
+
+async function removeSchema(view, name) {
+  const target = path`/topics/${name}/schema`;
+  const done = await ask({
+    title: `Remove the schema of ${name}`, confirm: 'Remove', danger: true,
+    body: note('This removes all its versions. The topic then accepts any value.', 'warn'),
+    submit: () => send('DELETE', target),
+  });
+  if (done) view.go(target);
+}
+
+export function schemaView(view, name, denied) {
+  const { version } = view.query;
+  const load = () => view.get(path`/topics/${name}/schema`, { version }).catch(error => {
+    if (error.code !== 'UNKNOWN_SCHEMA' || version) throw error;
+    return null;
+  });
+  return view.live(10, load, s => {
+    const set = button('Set schema', () => setSchema(view, name, s), { kind: 'primary', denied });
+    if (!s) return card('Schema', empty('The topic has no schema, and accepts any value.'), set);
+    const versions = Array.from({ length: s.latest - s.oldest + 1 }, (_, i) => s.latest - i);
+    return card(`Version ${s.version}`, [
+      facts([['Mode', badge(s.mode, s.mode === 'warn' ? 'warn' : 'good')], ['Set', relative(s.created)],
+        s.version === s.latest ? ['Violations', count(s.violations)] : ['Replaced by', `version ${s.latest}`],
+        ['Versions', versions.map(n => [n === s.version ? n : link(view.href({ version: n }), n), ' '])]]),
+      h('pre', {}, indent(s.text)),
+    ], set, button('Remove schema', () => removeSchema(view, name), { kind: 'danger', denied }));
+  });
+}

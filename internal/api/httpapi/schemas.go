@@ -1,0 +1,144 @@
+package httpapi
+
+import (
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// maxSchemaBody bounds a request with a schema and its white space.
+const maxSchemaBody = 1 << 20
+
+func schemaRoutes() []*route {
+	const one = "/v1/topics/{topic}/schema"
+	return tagged("schemas",
+		newRoute("GET /v1/schemas", "listSchemas", onSomeTopic(protocol.OpSchemaList), "List the topics that have a schema", withClient(listSchemas)),
+		newRoute("GET "+one, "getSchema", onTopic(protocol.OpSchemaGet), "Show a topic's JSON Schema", withClient(getSchema)),
+		newRoute("PUT "+one, "putSchema", onTopic(protocol.OpSchemaPut), "Give a topic a JSON Schema\nValues that do not match are then refused with 422. Repeating the request "+
+			"changes nothing. It does not look at stored messages: check them first.", withClient(putSchema), bodyLimit(maxSchemaBody)),
+		newRoute("POST "+one+"/check", "checkSchema", onTopic(protocol.OpSubscribe), "Validate recent messages and recurring schedules against a schema\nIt changes nothing.",
+			withClient(checkSchema), bodyLimit(maxSchemaBody)),
+		newRoute("DELETE "+one, "deleteSchema", onTopic(protocol.OpSchemaDelete), "Remove all versions of a topic's schema", withClient(deleteSchema)))
+}
+
+type schemaSummary struct {
+	Topic   string  `json:"topic"`
+	Version uint32  `json:"version"`
+	Oldest  uint32  `json:"oldest" doc:"The first version that is kept."`
+	Latest  uint32  `json:"latest" doc:"The version in force."`
+	Mode    string  `json:"mode" enum:"enforce,warn"`
+	Created instant `json:"created"`
+}
+
+func summarizeSchema(s *client.Schema) schemaSummary {
+	return schemaSummary{Topic: s.Topic, Version: s.Version, Oldest: s.Oldest, Latest: s.Latest, Mode: string(s.Mode), Created: instant(s.Created.UnixNano())}
+}
+
+// schemaDocument is a JSON Schema in a response.
+type schemaDocument []byte
+
+// MarshalJSON returns the document.
+func (d schemaDocument) MarshalJSON() ([]byte, error) { return d, nil }
+
+func (schemaDocument) schema(*generator) *schema { return &schema{Type: []string{"object", "boolean"}} }
+
+type topicSchema struct {
+	schemaSummary
+	Violations uint64         `json:"violations" doc:"Of the latest version: messages refused, or accepted in the mode warn, since the topic's leaders started."`
+	Schema     schemaDocument `json:"schema"`
+	Text       string         `json:"text" doc:"The same as a string, for parsers that would round its numbers."`
+}
+
+type schemaList struct {
+	Schemas []schemaSummary `json:"schemas"`
+	paged
+}
+
+func listSchemas(a admin, in *page) (schemaList, error) {
+	out := schemaList{Schemas: []schemaSummary{}}
+	for s, err := range a.Schemas(a.ctx, in.After) {
+		if err != nil {
+			return out, err
+		}
+		if len(out.Schemas) == int(in.Limit) {
+			out.Next = out.Schemas[len(out.Schemas)-1].Topic
+			break
+		}
+		out.Schemas = append(out.Schemas, summarizeSchema(&s))
+	}
+	return out, nil
+}
+
+type getSchemaInput struct {
+	topicPath
+	Version uint32 `query:"version" doc:"One of the last 10. Default: the latest."`
+}
+
+func getSchema(a admin, in *getSchemaInput) (topicSchema, error) {
+	s, err := a.DescribeSchema(a.ctx, in.Topic, in.Version)
+	return topicSchema{summarizeSchema(&s), s.Violations, schemaDocument(s.Document), string(s.Document)}, err
+}
+
+type putSchemaInput struct {
+	topicPath
+	Schema literal `json:"schema" required:"yes" long:"yes" doc:"A JSON Schema of draft 2020-12, or a string with its text."`
+	Mode   string  `json:"mode" enum:"enforce,warn" default:"enforce" doc:"warn counts violations and refuses nothing."`
+}
+
+type schemaChange struct {
+	schemaSummary
+	Changed bool `json:"changed" doc:"false if the latest version already had this schema and mode."`
+}
+
+func putSchema(a admin, in *putSchemaInput) (schemaChange, error) {
+	s, changed, err := a.SetSchema(a.ctx, in.Topic, in.Schema, client.SchemaMode(in.Mode))
+	return schemaChange{summarizeSchema(&s), changed}, err
+}
+
+type checkSchemaInput struct {
+	topicPath
+	Schema literal `json:"schema" long:"yes" doc:"A JSON Schema, or a string with its text. Default: the topic's."`
+	Recent uint32  `json:"recent" default:"1000" range:"1-100000" doc:"About this many messages are read, from the ends of all partitions."`
+}
+
+type schemaCheck struct {
+	Checked  uint64          `json:"checked"`
+	Failed   uint64          `json:"failed"`
+	Failures []schemaFailure `json:"failures" doc:"The first 20."`
+}
+
+type schemaFailure struct {
+	Partition *uint32 `json:"partition,omitzero"`
+	Offset    *uint64 `json:"offset,omitzero"`
+	Cron      string  `json:"cron,omitzero" doc:"Instead of partition and offset: the name of a recurring schedule."`
+	Path      string  `json:"path" doc:"Of the offending value, such as $.items[2].price."`
+	Rule      string  `json:"rule" doc:"The schema's keyword."`
+	Detail    string  `json:"detail"`
+}
+
+func checkSchema(a admin, in *checkSchemaInput) (schemaCheck, error) {
+	document := []byte(in.Schema)
+	if document == nil {
+		s, err := a.DescribeSchema(a.ctx, in.Topic, 0)
+		if err != nil {
+			return schemaCheck{}, err
+		}
+		document = s.Document
+	}
+	if err := a.awaitListRoom(); err != nil {
+		return schemaCheck{}, err
+	}
+	check, err := a.CheckSchema(a.ctx, in.Topic, document, uint64(in.Recent))
+	out := schemaCheck{Checked: check.Checked, Failed: check.Failed, Failures: []schemaFailure{}}
+	for _, f := range check.Failures {
+		one := schemaFailure{Cron: f.Cron, Path: f.Path, Rule: f.Rule, Detail: f.Detail}
+		if f.Cron == "" {
+			one.Partition, one.Offset = &f.Address.Partition, &f.Address.Offset
+		}
+		out.Failures = append(out.Failures, one)
+	}
+	return out, err
+}
+
+func deleteSchema(a admin, in *topicPath) (noContent, error) {
+	return noContent{}, a.DeleteSchema(a.ctx, in.Topic)
+}
