@@ -44,8 +44,13 @@ func (t *Topic) spent() uint32 {
 // Durability: durable when it returns nil. Errors: protocol.Exists while a member owns a partition; those of the log.
 // After an error some partitions may have deleted the group, and the call can be repeated.
 func (t *Topic) ForgetGroup(ctx context.Context, group string) (partitions int, err error) {
+	return t.ForgetGroupIn(ctx, group, t.Partitions())
+}
+
+// ForgetGroupIn is ForgetGroup for some of the topic's partitions.
+func (t *Topic) ForgetGroupIn(ctx context.Context, group string, in []*Partition) (partitions int, err error) {
 	var unread error
-	for _, p := range t.Partitions() {
+	for _, p := range in {
 		if err := p.Unavailable(); err != nil {
 			if !errors.Is(err, protocol.NotLeader) { // otherwise its leader is asked
 				unread = errors.Join(unread, err)

@@ -32,6 +32,8 @@ func groupVectors() []vector {
 		{"group-leave-reply", "the last thing that concerns the membership", response{Opcode: OpGroupLeave, Correlation: 6}},
 		{"group-delete", "the group is forgotten in all partitions", call(OpGroupDelete, 9, "billing", nil)},
 		{"group-delete-reply", "it was in four", response{Opcode: OpGroupDelete, Correlation: 9, Message: &GroupDeleted{4}}},
+		{"offset-delete", "the group is forgotten in partition 3", call(OpOffsetDelete, 9, "orders", &Committed{"billing", []uint32{3}})},
+		{"offset-delete-reply", "it was there", response{Opcode: OpOffsetDelete, Correlation: 9, Message: &GroupDeleted{1}}},
 		{"group-subscribe", "from where the group stands, under epoch 10", request{Opcode: OpGroupSubscribe, Correlation: 7, Handle: 1,
 			Message: &GroupSubscribe{"billing", 10, Subscribe{Subscription: 9, From: At(4999), Credit: 1 << 20}}}},
 		{"group-subscribe-reply", "as of SUBSCRIBE", response{Opcode: OpGroupSubscribe, Correlation: 7, Message: &SubscribeReply{Start: 4999, Stop: NoStop, End: 5000, Epoch: 2}}},

@@ -185,7 +185,7 @@ func (m *GroupInfo) Decode(src []byte) error {
 	return c.done("GROUP_DESCRIBE reply")
 }
 
-// GroupDeleted is the response to GROUP_DELETE: the number of partitions from which the group was deleted.
+// GroupDeleted is the response to GROUP_DELETE and OFFSET_DELETE: the number of partitions from which the group was deleted.
 //
 //	partitions u32
 type GroupDeleted struct{ Partitions uint32 }

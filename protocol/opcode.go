@@ -41,6 +41,7 @@ const (
 	OpGroupDescribe  Opcode = 0x45
 	OpGroupSubscribe Opcode = 0x46
 	OpGroupDelete    Opcode = 0x47
+	OpOffsetDelete   Opcode = 0x48
 
 	OpQueueSubscribe     Opcode = 0x50
 	OpSettle             Opcode = 0x51

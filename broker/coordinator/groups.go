@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"math"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -331,6 +332,41 @@ func (s *Groups) Delete(ctx context.Context, name string) (partitions int, err e
 		failed = errors.Join(failed, err)
 	}
 	return partitions, failed
+}
+
+// DeleteOffsets removes a group's offsets from partitions of a topic, or from all if none is given, and returns how many had
+// one. The group may have members that read other topics.
+//
+// Errors: as for Delete, for members that read this topic; broker.ErrUnknownPartition.
+func (s *Groups) DeleteOffsets(ctx context.Context, t *broker.Topic, name string, partitions []uint32) (int, error) {
+	if err := protocol.ValidGroup(name); err != nil {
+		return 0, err
+	}
+	if g := s.find(name); g != nil && g.lock() {
+		members, _ := g.machine.View()
+		g.unlock()
+		if members = slices.DeleteFunc(members, func(m group.MemberView) bool { return !slices.Contains(m.Topics, t.Name()) }); len(members) > 0 {
+			return 0, &protocol.Error{Code: protocol.Exists, Detail: fmt.Sprintf("group %q has members that read topic %s", name, t.Name()), Actual: uint64(len(members)),
+				Hint: "stop them, or wait until their sessions expire"}
+		}
+	}
+	if len(partitions) == 0 {
+		partitions = ref(t).All()
+	}
+	parts := make([]*broker.Partition, len(partitions))
+	for i, n := range partitions {
+		var err error
+		if parts[i], err = t.Partition(n); err != nil && (s.leaders == nil || errors.Is(err, broker.ErrUnknownPartition)) {
+			return 0, err
+		}
+	}
+	if s.leaders == nil {
+		return t.ForgetGroupIn(ctx, name, parts)
+	}
+	if err := s.restoreOwners(name, t); err != nil {
+		return 0, err
+	}
+	return s.leaders.forget(ctx, t, partitions, call{Verb: verbClear, Group: name})
 }
 
 // MemberOptions say how a member is reached.

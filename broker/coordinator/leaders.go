@@ -41,6 +41,7 @@ const (
 	verbOwn    verb = "own"    // append Owners
 	verbSeek   verb = "seek"   // move the group to Items
 	verbForget verb = "forget" // delete the group in the topic
+	verbClear  verb = "clear"  // delete the group in the partitions; older nodes take forget for all that they lead
 	verbTopics verb = "topics" // the topics that know the group
 	verbGroups verb = "groups" // one page of group names after Group
 )
@@ -251,10 +252,10 @@ func (l *leaders) seek(ctx context.Context, t *broker.Topic, group string, items
 	return moved, round(false, leadercall.Repeatable)
 }
 
-// forget is broker.Topic.ForgetGroup across leaders.
-func (l *leaders) forget(ctx context.Context, t *broker.Topic, group string) (partitions int, err error) {
+// forget is broker.Topic.ForgetGroup or ForgetGroupIn across leaders.
+func (l *leaders) forget(ctx context.Context, t *broker.Topic, in []uint32, c call) (partitions int, err error) {
 	err = forward.Policy(l.cluster).Retry(ctx, leadercall.Repeatable, func() error {
-		return l.each(ctx, t, ref(t).All(), call{Verb: verbForget, Group: group}, nil, func(_ []uint32, r *reply) { partitions += r.Forgotten })
+		return l.each(ctx, t, in, c, nil, func(_ []uint32, r *reply) { partitions += r.Forgotten })
 	})
 	return partitions, err
 }

@@ -151,25 +151,31 @@ func (s *Groups) deleteRemote(ctx context.Context, name string) (partitions int,
 	if err != nil {
 		return 0, err
 	}
-	// Owners that died together with the former metadata leader are removed only by a coordinator.
-	states := s.snapshot(name, topics...)
-	g, err := s.obtain(name)
-	if err != nil {
-		return 0, err
-	}
-	for _, t := range topics {
-		if err == nil {
-			err = g.tell(s.broker.Steady(), t, states, true)
-		}
-	}
-	g.unlock()
+	err = s.restoreOwners(name, topics...)
 	for _, t := range topics {
 		if err != nil {
 			break
 		}
 		var n int
-		n, err = s.leaders.forget(ctx, t, name)
+		n, err = s.leaders.forget(ctx, t, ref(t).All(), call{Verb: verbForget, Group: name})
 		partitions += n
 	}
 	return partitions, err
+}
+
+// restoreOwners starts a group's coordinator on the topics. Nothing else removes the owners that died together with the
+// former metadata leader.
+func (s *Groups) restoreOwners(name string, topics ...*broker.Topic) error {
+	states := s.snapshot(name, topics...)
+	g, err := s.obtain(name)
+	if err != nil {
+		return err
+	}
+	defer g.unlock()
+	for _, t := range topics {
+		if err := g.tell(s.broker.Steady(), t, states, true); err != nil {
+			return err
+		}
+	}
+	return nil
 }

@@ -34,8 +34,8 @@ func (l *leaders) serve(ctx context.Context, c *call, _ []byte) (r reply, err er
 			r.Moved, err = t.SeekGroup(ctx, c.Group, c.Items, c.Preview)
 		}
 		return r, err
-	case verbForget:
-		if r.Forgotten, err = t.ForgetGroup(ctx, c.Group); err == nil {
+	case verbForget, verbClear:
+		if r.Forgotten, err = t.ForgetGroupIn(ctx, c.Group, parts); err == nil {
 			err = confirm(ctx, parts)
 		}
 		return r, err

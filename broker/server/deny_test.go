@@ -154,7 +154,7 @@ func TestADenyHoldsForEveryOpcode(t *testing.T) {
 			}
 		}
 		classify(byKey, protocol.OpTopicCreate, protocol.OpTopicAlter, protocol.OpTopicDelete, protocol.OpTopicDescribe, protocol.OpTopicTrim, protocol.OpTopicCompact,
-			protocol.OpOffsets, protocol.OpCommit, protocol.OpCommitted, protocol.OpSeek, protocol.OpPeek, protocol.OpSubscriptionDelete, protocol.OpSubscriptionList,
+			protocol.OpOffsets, protocol.OpCommit, protocol.OpCommitted, protocol.OpSeek, protocol.OpOffsetDelete, protocol.OpPeek, protocol.OpSubscriptionDelete, protocol.OpSubscriptionList,
 			protocol.OpSubscriptionShow, protocol.OpScheduleCancel, protocol.OpScheduleList, protocol.OpScheduleFireNow, protocol.OpScheduleMove, protocol.OpTrace)
 		classify(byKey, protocol.OpSubscriptionPause, protocol.OpSubscriptionResume, protocol.OpSubscriptionPurge, protocol.OpTopicBacklog)
 		classify(byKey, protocol.OpCronPut, protocol.OpCronList, protocol.OpCronPause, protocol.OpCronDelete)

@@ -32,6 +32,8 @@ func apis() []api {
 		serve(0, 4, (*conn).listGroups),
 		serve(0, 5, (*conn).describeGroups),
 		serve(0, 2, (*conn).deleteGroups),
+		serve(0, 0, (*conn).offsetDelete),
+
 		serve(0, 7, (*conn).createTopics),
 		serve(0, 5, (*conn).deleteTopics),
 		serve(0, 3, (*conn).createPartitions),

@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -126,21 +127,63 @@ func (c *conn) deleteGroups(ctx context.Context, q *kmsg.DeleteGroupsRequest, r 
 }
 
 func (b *broker) deleteGroup(ctx context.Context, group string) error {
-	err := checkGroup(group)
-	for err == nil {
-		var deleted protocol.GroupDeleted
-		err = b.ask(ctx, protocol.OpGroupDelete, 0, group, nil, &deleted)
-		if err == nil && deleted.Partitions == 0 {
-			return kerr.GroupIDNotFound
-		}
-		refused, ok := errors.AsType[*protocol.Error](err)
-		if !ok || refused.Code != protocol.Exists {
-			break
-		}
-		if refused.Actual > 0 { // the number of members
-			return kerr.NonEmptyGroup
-		}
-		err = sleep.For(ctx, rejoinPause) // the partitions of the last member are still being released
+	if err := checkGroup(group); err != nil {
+		return err
+	}
+	n, err := b.forget(ctx, protocol.OpGroupDelete, group, nil, kerr.NonEmptyGroup)
+	if err == nil && n == 0 {
+		return kerr.GroupIDNotFound
 	}
 	return err
+}
+
+// forget sends GROUP_DELETE or OFFSET_DELETE, and returns in how many partitions the group was, or inUse.
+func (b *broker) forget(ctx context.Context, op protocol.Opcode, key string, m native.Message, inUse error) (uint32, error) {
+	for {
+		var deleted protocol.GroupDeleted
+		err := b.ask(ctx, op, 0, key, m, &deleted)
+		refused, ok := errors.AsType[*protocol.Error](err)
+		if !ok || refused.Code != protocol.Exists {
+			return deleted.Partitions, err
+		}
+		if refused.Actual > 0 { // the number of members
+			return 0, inUse
+		}
+		if err := sleep.For(ctx, rejoinPause); err != nil { // the partitions of the last member are still being released
+			return 0, err
+		}
+	}
+}
+
+func (c *conn) offsetDelete(ctx context.Context, q *kmsg.OffsetDeleteRequest, r *kmsg.OffsetDeleteResponse) error {
+	if r.ErrorCode = groupCode(checkGroup(q.Group)); r.ErrorCode != 0 {
+		return nil
+	}
+	for _, t := range q.Topics {
+		existing, err := c.broker.committed(ctx, q.Group, t.Topic, nil)
+		request := protocol.Committed{Group: q.Group}
+		for _, p := range t.Partitions {
+			if _, ok := existing[p.Partition]; ok && !slices.Contains(request.Partitions, uint32(p.Partition)) {
+				request.Partitions = append(request.Partitions, uint32(p.Partition))
+			}
+		}
+		if len(request.Partitions) > 0 {
+			_, err = c.broker.forget(ctx, protocol.OpOffsetDelete, t.Topic, &request, kerr.GroupSubscribedToTopic)
+		}
+		code := groupCode(err)
+		if code == kerr.NotCoordinator.Code || code == kerr.GroupAuthorizationFailed.Code {
+			r.ErrorCode, r.Topics = code, nil
+			return nil
+		}
+		out := kmsg.OffsetDeleteResponseTopic{Topic: t.Topic}
+		for _, p := range t.Partitions {
+			result := kmsg.OffsetDeleteResponseTopicPartition{Partition: p.Partition, ErrorCode: code}
+			if _, ok := existing[p.Partition]; !ok && err == nil {
+				result.ErrorCode = kerr.UnknownTopicOrPartition.Code
+			}
+			out.Partitions = append(out.Partitions, result)
+		}
+		r.Topics = append(r.Topics, out)
+	}
+	return nil
 }

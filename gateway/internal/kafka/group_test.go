@@ -359,6 +359,9 @@ func TestGroupAdministration(t *testing.T) {
 		require.ErrorIs(t, admin.CommitAllOffsets(ctx, g.name, at(0)), kerr.UnknownMemberID)
 		_, err = admin.DeleteGroup(ctx, g.name)
 		require.ErrorIs(t, err, kerr.NonEmptyGroup)
+		deleted, err := admin.DeleteOffsets(ctx, g.name, kadm.TopicsSet{"orders": {4: {}}})
+		require.NoError(t, err)
+		require.ErrorIs(t, deleted["orders"][4], kerr.GroupSubscribedToTopic)
 
 		a.Close()
 		_, err = admin.LeaveGroup(ctx, kadm.LeaveGroup(g.name).InstanceIDs("one"))
@@ -370,9 +373,16 @@ func TestGroupAdministration(t *testing.T) {
 		require.Len(t, lags[g.name].Lag["orders"], 6)
 		require.EqualValues(t, 1, lags[g.name].Lag.Total())
 
+		deleted, err = admin.DeleteOffsets(ctx, g.name, kadm.TopicsSet{"orders": {4: {}, 9: {}}})
+		require.NoError(t, err)
+		require.Equal(t, map[int32]error{4: nil, 9: kerr.UnknownTopicOrPartition}, deleted["orders"])
+		offsets, err := admin.FetchOffsets(ctx, g.name)
+		require.NoError(t, err)
+		require.ElementsMatch(t, []int32{0, 1, 2, 3, 5}, slices.Collect(maps.Keys(offsets["orders"])))
+
 		_, err = admin.DeleteGroup(ctx, g.name)
 		require.NoError(t, err)
-		offsets, err := admin.FetchOffsets(ctx, g.name)
+		offsets, err = admin.FetchOffsets(ctx, g.name)
 		require.NoError(t, err)
 		require.Empty(t, offsets)
 		_, err = admin.DeleteGroup(ctx, g.name)

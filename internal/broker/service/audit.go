@@ -37,7 +37,7 @@ func hadNoEffect(r Request, reply Reply) bool {
 	case r.Opcode == protocol.OpSeek:
 		var m protocol.Seek
 		return m.Decode(r.Args) == nil && m.Flags&protocol.SeekPreview != 0
-	case r.Opcode == protocol.OpGroupDelete:
+	case r.Opcode == protocol.OpGroupDelete, r.Opcode == protocol.OpOffsetDelete:
 		var m protocol.GroupDeleted
 		return decode(&m) && m.Partitions == 0
 	case r.Opcode == protocol.OpScheduleCancel:

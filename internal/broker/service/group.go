@@ -55,6 +55,18 @@ var _ = serveKey(protocol.OpGroupDelete, func(c *call) (Reply, error) {
 	return &protocol.GroupDeleted{Partitions: uint32(n)}, nil
 })
 
+var _ = serve(protocol.OpOffsetDelete, func(c *call, m *protocol.Committed) (Reply, error) {
+	t, err := c.topic()
+	if err != nil {
+		return nil, err
+	}
+	n, err := c.Groups.DeleteOffsets(c.ctx, t, m.Group, m.Partitions)
+	if err != nil {
+		return nil, Interrupted(c.ctx, err)
+	}
+	return &protocol.GroupDeleted{Partitions: uint32(n)}, nil
+})
+
 // mayDeleteGroup refuses to delete a group that has positions in a topic which the user is denied reading.
 // The refusal does not name the topic.
 func (c *call) mayDeleteGroup(group string) error {

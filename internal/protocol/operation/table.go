@@ -32,6 +32,7 @@ var Table = []Row{
 	{0x45, "GROUP_DESCRIBE", Service, 0, Describe, Group, NoName, Unaudited, Coordinator, Always, "key group, GroupDescribe", "GroupInfo"},
 	{0x46, "GROUP_SUBSCRIBE", Connection, 0, Read, HandleTopic, ReadGroup, Unaudited, ByHandle, Never, "handle, GroupSubscribe", "SubscribeReply, then as SUBSCRIBE"},
 	{0x47, "GROUP_DELETE", Service, 0, Delete, Group, NoName, Destroys, Coordinator, Never, "key group without members", "GroupDeleted"},
+	{0x48, "OFFSET_DELETE", Service, 0, Read, Topic, DeleteGroup, Destroys, Coordinator, Never, "key topic that no member reads, Committed", "GroupDeleted"},
 	{0x50, "QUEUE_SUBSCRIBE", Connection, 0, Read, HandleTopic, Custom, Unaudited, ByHandle, Never, "handle, QueueSubscribe", "QueueSubscribeReply, then DELIVER runs with lease tables; a second response with a status ends it"},
 	{0x51, "SETTLE", Connection, 0, Read, Unscoped, NoName, Unaudited, Local, Never, "Settle", "SettleReply, when the settlements are as durable as the topic requires"},
 	{0x52, "PEEK", Service, 0, Read, Topic, ReadGroup, Unaudited, OnePartition, Always, "key topic, Peek", "PeekReply"},
