@@ -102,6 +102,12 @@ func (c *cluster) awaitGateways(gateways ...*container) {
 	}
 }
 
+// kafkaMetadata returns what kcat lists as admin, in a container's network.
+func (c *cluster) kafkaMetadata(from *container, addr string) string {
+	return run(c.t, "nsenter", "--net=/run/netns/"+from.netns, system.Tool(c.t, "kcat"), "-L", "-m", "60", "-b", addr, "-X", "security.protocol=sasl_plaintext",
+		"-X", "sasl.mechanism=SCRAM-SHA-256", "-X", "sasl.username=admin", "-X", "sasl.password="+strings.TrimSpace(secrets["admin-password"]))
+}
+
 // cli runs a command that knows one node, by its DNS name.
 func (c *cluster) cli(through *container, args ...string) string {
 	c.t.Helper()

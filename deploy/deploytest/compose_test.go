@@ -58,5 +58,6 @@ func TestComposeFileRunsACluster(t *testing.T) {
 	c.start(g) // before the nodes, as Compose may
 	c.exercise()
 	c.awaitGateways(g)
+	require.Contains(t, c.kafkaMetadata(g, "127.0.0.1:9092"), `topic "orders" with 12 partitions`)
 	c.stop(g)
 }
