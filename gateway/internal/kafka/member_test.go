@@ -1,0 +1,134 @@
+package kafka
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// direct sends a request to the first gateway once, without the client's handling of its errors.
+func direct[R kmsg.Response](g *team, q kmsg.Request) R {
+	g.t.Helper()
+	r, err := g.writer.SeedBrokers()[0].RetriableRequest(g.t.Context(), q)
+	require.NoError(g.t, err)
+	return r.(R)
+}
+
+func joinRequest(group string, instance *string, topics ...string) *kmsg.JoinGroupRequest {
+	meta := kmsg.ConsumerMemberMetadata{Topics: topics}
+	return &kmsg.JoinGroupRequest{Group: group, InstanceID: instance, SessionTimeoutMillis: 10_000, ProtocolType: consumerProtocol,
+		Protocols: []kmsg.JoinGroupRequestProtocol{{Name: "range", Metadata: meta.AppendTo(nil)}}}
+}
+
+func (g *team) commitAs(m *kmsg.JoinGroupResponse, instance *string) error {
+	r := direct[*kmsg.OffsetCommitResponse](g, &kmsg.OffsetCommitRequest{Group: g.name, MemberID: m.MemberID, Generation: m.Generation, InstanceID: instance,
+		Topics: []kmsg.OffsetCommitRequestTopic{{Topic: "orders", Partitions: []kmsg.OffsetCommitRequestTopicPartition{{Offset: 1}}}}})
+	return kerr.ErrorForCode(r.Topics[0].Partitions[0].ErrorCode)
+}
+
+func (g *team) beatAs(m *kmsg.JoinGroupResponse, instance *string) error {
+	q := &kmsg.HeartbeatRequest{Group: g.name, MemberID: m.MemberID, Generation: m.Generation, InstanceID: instance}
+	return kerr.ErrorForCode(direct[*kmsg.HeartbeatResponse](g, q).ErrorCode)
+}
+
+func TestGroupFencesAReplacedStaticMemberAndExpiresASilentOne(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		g, one := start(t).team("billing", 1), new("one")
+		g.publish()
+		old := direct[*kmsg.JoinGroupResponse](g, joinRequest(g.name, one, "orders", "missing"))
+		require.NoError(t, g.commitAs(old, one))
+		next := direct[*kmsg.JoinGroupResponse](g, joinRequest(g.name, one, "orders", "missing"))
+		require.NoError(t, g.beatAs(next, one))
+		require.Equal(t, kerr.FencedInstanceID, g.beatAs(old, one))
+		require.Equal(t, kerr.FencedInstanceID, g.commitAs(old, one))
+		again := joinRequest(g.name, one, "orders")
+		again.MemberID = old.MemberID
+		require.Equal(t, kerr.FencedInstanceID.Code, direct[*kmsg.JoinGroupResponse](g, again).ErrorCode)
+
+		testenv.Sleep(11 * time.Second)
+		require.Empty(t, g.describe().Members)
+		require.Empty(t, g.gateways[0].members.byKey)
+		require.Equal(t, kerr.UnknownMemberID, g.beatAs(next, one))
+		require.Equal(t, kerr.UnknownMemberID, g.commitAs(next, one))
+	})
+}
+
+func TestGroupRefusesACommitFromBeforeASeekAlsoAfterAGatewayRestart(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		g, one := start(t).team("billing", 1), new("one")
+		g.publish()
+		m := direct[*kmsg.JoinGroupResponse](g, joinRequest(g.name, one, "orders"))
+		g.gateways[0].restart()
+		require.NoError(t, g.commitAs(m, one))
+		_, err := g.native.SeekGroup(t.Context(), g.name, "orders", []protocol.OffsetsItem{{Position: protocol.Start}}, false)
+		require.NoError(t, err)
+		testenv.Sleep(time.Second)
+		require.Equal(t, kerr.RebalanceInProgress, g.commitAs(m, one))
+		g.gateways[0].restart()
+		require.Equal(t, kerr.RebalanceInProgress, g.commitAs(m, one))
+		require.Zero(t, g.describe().Partitions[0].Committed)
+	})
+}
+
+func TestGroupRefusesJoinsThatItCannotServe(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		g := start(t).team("billing", 1)
+		var many []string
+		for i := range protocol.MaxGroupTopics + 1 {
+			many = append(many, fmt.Sprint("t", i))
+		}
+		for _, c := range []struct {
+			want   *kerr.Error
+			change func(*kmsg.JoinGroupRequest)
+		}{
+			{kerr.MemberIDRequired, func(*kmsg.JoinGroupRequest) {}},
+			{kerr.InvalidGroupID, func(q *kmsg.JoinGroupRequest) { q.Group = "a\n" }},
+			{kerr.InconsistentGroupProtocol, func(q *kmsg.JoinGroupRequest) { q.ProtocolType = "connect" }},
+			{kerr.InconsistentGroupProtocol, func(q *kmsg.JoinGroupRequest) { q.Protocols[0].Metadata = []byte{0, 0, 0x7f, 0, 0, 0} }},
+			{kerr.InvalidSessionTimeout, func(q *kmsg.JoinGroupRequest) { q.SessionTimeoutMillis = 999 }},
+			{kerr.UnknownMemberID, func(q *kmsg.JoinGroupRequest) { q.MemberID = "from another broker" }},
+			{kerr.InvalidRequest, func(q *kmsg.JoinGroupRequest) { *q = *joinRequest(g.name, nil, many...) }},
+		} {
+			q := joinRequest(g.name, nil, "orders")
+			c.change(q)
+			require.Equal(t, c.want, kerr.ErrorForCode(direct[*kmsg.JoinGroupResponse](g, q).ErrorCode))
+		}
+		require.Empty(t, g.gateways[0].members.byKey)
+	})
+}
+
+func TestGroupReportsAnErrorInsteadOfNoOffsetWithoutAQuorum(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		g := startCluster(t, 1).team("billing", 1)
+		g.publish()
+		require.NoError(t, g.commitAs(&kmsg.JoinGroupResponse{Generation: -1}, nil))
+		fetch := func() kmsg.OffsetFetchResponseGroup {
+			return direct[*kmsg.OffsetFetchResponse](g, &kmsg.OffsetFetchRequest{Groups: []kmsg.OffsetFetchRequestGroup{{Group: g.name,
+				Topics: []kmsg.OffsetFetchRequestGroupTopic{{Topic: "orders", Partitions: []int32{0, 7}}}}}}).Groups[0]
+		}
+		found := fetch().Topics[0].Partitions
+		require.Equal(t, []int64{1, -1}, []int64{found[0].Offset, found[1].Offset})
+		g.writer = g.franz(kgo.RequestTimeoutOverhead(time.Minute))
+		g.cluster.Nodes[1].Kill()
+		g.cluster.Nodes[2].Kill()
+		testenv.Sleep(2 * time.Second)
+		failed := fetch()
+		require.Equal(t, []int16{kerr.NotCoordinator.Code, kerr.NotCoordinator.Code}, []int16{failed.ErrorCode, failed.Topics[0].Partitions[0].ErrorCode})
+	})
+}
+
+func TestGroupClientThatPrefersTheNewProtocolFallsBack(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		g := start(t).team("billing", 2)
+		g.join("a", kgo.ServerSideBalancer())
+		g.flow()
+	})
+}
