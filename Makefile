@@ -31,7 +31,7 @@ export CGO_ENABLED := 0
 export GOFLAGS     += -trimpath
 
 .DEFAULT_GOAL := help
-.PHONY: cross clients-test build-broker dev cluster-proof cluster-trials checker-test deploy-test api-test examples-test console-test tools soak stress compat deb corpus crowds models torture powercuts peers peers-scenarios profiles peers-build peers-test help build run test race fmt vet lint fuzz house bench figures check generate clean
+.PHONY: cross clients-test watermill-test build-broker dev cluster-proof cluster-trials checker-test deploy-test api-test examples-test console-test tools soak stress compat deb corpus crowds models torture powercuts peers peers-scenarios profiles peers-build peers-test help build run test race fmt vet lint fuzz house bench figures check generate clean
 
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z][a-z-]*:.*## / { printf "  %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -81,6 +81,9 @@ console-test: ## Test the web console and event streams in browsers (needs Chrom
 clients-test: ## Test the gateway with kcat, confluent-kafka, kafka-python and KafkaJS (needs .ci/tools)
 	cd gateway && $(GOTEST) -tags clients -parallel 4 -run '^TestClients' ./cmd/millrace-gateway
 
+watermill-test: ## Run Watermill's Kafka test suite against the gateway
+	cd gateway/watermilltest && $(GO) test -count=1 -timeout 30m ./...
+
 examples-test: ## Test the example modules (the outbox needs PostgreSQL)
 	for module in $(EXAMPLES); do (cd $$module && $(GOTEST) ./...); done
 
@@ -113,6 +116,7 @@ soak: ## Run the long tests: whole simulations, real power cuts, models, torture
 	PATH="$(CURDIR)/bin/tools:$$PATH" TEST_SOAK=1 TEST_REQUIRE_TOOLS=1 $(GO) test -count=1 -timeout 1h -tags soak ./...
 	TEST_SOAK=1 $(GO) test -count=1 -timeout 1h -tags compat ./internal/compat
 	MILLRACE_DRAINS=100 $(GO) test -count=1 -timeout 1h ./broker/draintest
+	$(MAKE) watermill-test
 	$(MAKE) deploy-test
 	$(MAKE) cluster-trials
 	$(MAKE) cluster-proof
@@ -130,7 +134,7 @@ fmt: ## Fail when a file is not gofmt-clean
 	@unformatted=$$(gofmt -l .); if [ -n "$$unformatted" ]; then printf 'not gofmt-clean (gofmt -w them):\n%s\n' "$$unformatted" >&2; exit 1; fi
 
 EXAMPLES := examples/otel examples/outbox
-MODULES  := . gateway $(EXAMPLES) bench/peers deploy/deploytest internal/cluster/prooftest internal/api/httpapi/conformance internal/api/console/browsertest
+MODULES  := . gateway gateway/watermilltest $(EXAMPLES) bench/peers deploy/deploytest internal/cluster/prooftest internal/api/httpapi/conformance internal/api/console/browsertest
 
 vet: ## Run go vet on every module
 	for module in $(MODULES); do $(GO) -C $$module vet -tags compat,soak,clients ./...; done

@@ -1,0 +1,63 @@
+// Package watermilltest runs Watermill's test suite for publishers and subscribers, with its Kafka adapter, against the
+// gateway. It is a module of its own, so that the gateway does not depend on Watermill. -short sends fewer messages.
+package watermilltest
+
+import (
+	"os/exec"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/IBM/sarama"
+	"github.com/ThreeDotsLabs/watermill"
+	"github.com/ThreeDotsLabs/watermill-kafka/v3/pkg/kafka"
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/ThreeDotsLabs/watermill/pubsub/tests"
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/internal/testenv/system"
+)
+
+// The three configurations are those in which the adapter runs the suite against Kafka. No failure is expected. The suite
+// skips what a configuration lacks, and TestReconnect, which needs a command that restarts the broker.
+func TestWatermill(t *testing.T) {
+	byKey := kafka.NewWithPartitioningMarshaler(func(_ string, m *message.Message) (string, error) { return m.Metadata.Get("partition_key"), nil })
+	for _, c := range []struct {
+		name, group string
+		marshaler   kafka.MarshalerUnmarshaler
+		features    tests.Features
+	}{
+		{"group", "test", kafka.DefaultMarshaler{}, tests.Features{Persistent: true, ConsumerGroups: true}},
+		{"ordered", "test", byKey, tests.Features{Persistent: true, ConsumerGroups: true, GuaranteedOrder: true}},
+		{"alone", "", kafka.DefaultMarshaler{}, tests.Features{Persistent: true, NewSubscriberReceivesOldMessages: true}},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			brokers := []string{startGateway(t)}
+			inGroup := func(t *testing.T, group string) (message.Publisher, message.Subscriber) {
+				publisher, err := kafka.NewPublisher(kafka.PublisherConfig{Brokers: brokers, Marshaler: c.marshaler}, watermill.NopLogger{})
+				require.NoError(t, err)
+				config := kafka.DefaultSaramaSubscriberConfig()
+				config.Consumer.Offsets.Initial = sarama.OffsetOldest
+				config.Consumer.Group.Heartbeat.Interval = 500 * time.Millisecond
+				subscriber, err := kafka.NewSubscriber(kafka.SubscriberConfig{Brokers: brokers, Unmarshaler: c.marshaler, OverwriteSaramaConfig: config,
+					ConsumerGroup: group, InitializeTopicDetails: &sarama.TopicDetail{NumPartitions: 8, ReplicationFactor: 1}}, watermill.NewStdLogger(false, false))
+				require.NoError(t, err)
+				return publisher, subscriber
+			}
+			tests.TestPubSub(t, c.features, func(t *testing.T) (message.Publisher, message.Subscriber) { return inGroup(t, c.group) }, inGroup)
+		})
+	}
+}
+
+func startGateway(t *testing.T) (addr string) {
+	portFile := filepath.Join(t.TempDir(), "ports")
+	p := system.Start(t, exec.Command(system.Gateway(t), "dev", "--kafka", "127.0.0.1:0", "--port-file", portFile))
+	t.Cleanup(func() {
+		if t.Failed() {
+			t.Log(&p.Stderr)
+		}
+	})
+	var ports struct{ Kafka string }
+	require.True(t, p.ReadPorts(t, portFile, &ports), "%s", &p.Stderr)
+	return ports.Kafka
+}
