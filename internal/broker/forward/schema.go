@@ -20,7 +20,7 @@ func (q *request) schemaGet() (Result, error) {
 		return Result{}, err
 	}
 	var others atomic.Uint64
-	_ = EachLeader(q.cluster, t, t.All(), func(node uint64, led []uint32) error { // the schema is worth more than its count
+	count := func(node uint64, led []uint32) error {
 		if node == q.cluster.Self() {
 			return nil
 		}
@@ -30,7 +30,8 @@ func (q *request) schemaGet() (Result, error) {
 			others.Add(theirs.Violations)
 		}
 		return err
-	})
+	}
+	_ = EachLeader(q.cluster, t, t.All(), count) // the schema is worth more than its count
 	info.Violations += others.Load()
 	return result(&info, 0)
 }
