@@ -28,6 +28,7 @@ type plainTopic struct {
 
 func (*plainTopic) Name() string                  { return "t" }
 func (*plainTopic) ID() uint64                    { return 1 }
+func (*plainTopic) Schema() *Schema               { return nil }
 func (t *plainTopic) Settings() *catalog.Settings { return &t.settings }
 
 // openPartition opens a standalone partition in memory. No background loop runs.

@@ -19,7 +19,7 @@ func TestSchemaTab(t *testing.T) {
 	b.click("main button", "Set schema")
 	b.enter("schema", schema)
 	b.click("dialog button", "Check")
-	b.see("dialog", "1 failed")
+	b.see("dialog .note", "1 failed")
 	b.see("dialog td", "required")
 	b.click("dialog button", "Set")
 	b.see("main h2", "Version 1")
