@@ -278,6 +278,16 @@ func (n *Net) Send(to meta.NodeID, lane Lane, op Op, m Message) bool {
 	return s.lanes[lane].put(messageHeader(op, len(m.Head), body), m)
 }
 
+// Flush starts writing the corked messages. It does not wait.
+func (n *Net) Flush() {
+	for _, k := range *n.links.Load() {
+		if s := k.session.Load(); s != nil {
+			s.lanes[Data].uncork()
+			s.lanes[Control].uncork()
+		}
+	}
+}
+
 // Broadcast sends a one-way message on the control lane to every node that is up. body must not be modified afterwards.
 func (n *Net) Broadcast(op Op, body []byte) {
 	for node := range *n.links.Load() {

@@ -25,6 +25,9 @@ type Message struct {
 	// Done, if not nil, is called once Body and File are no longer needed, also when Send returns false. It must
 	// not block.
 	Done func()
+
+	// Corked lets the message wait for Net.Flush, or for the next message that is not corked.
+	Corked bool
 }
 
 func (m *Message) done() {
@@ -57,6 +60,8 @@ type attached struct {
 type sender struct {
 	nc   net.Conn
 	wake chan struct{} // capacity 1
+
+	corked atomic.Bool // next may hold frames for which run was not woken
 
 	mu     sync.Mutex
 	next   batch
@@ -101,8 +106,18 @@ func (s *sender) put(h protocol.Header, m Message) bool {
 	if copied {
 		m.done()
 	}
-	wake(s.wake)
+	if m.Corked {
+		s.corked.Store(true)
+	} else {
+		wake(s.wake)
+	}
 	return true
+}
+
+func (s *sender) uncork() {
+	if s.corked.Swap(false) {
+		wake(s.wake)
+	}
 }
 
 // run writes until ctx ends or a write fails.

@@ -56,6 +56,7 @@ type Group struct {
 	durable  uint64 // the log's durable index at the last run
 	gated    []gate // messages that wait for a flush, oldest first
 	resend   bool   // empty appends are needed to find out what a follower lacks
+	acked    bool   // acknowledgements were stepped since the last Ready
 	stranger meta.Replica
 
 	state      savedState // as last appended to the state log
@@ -163,19 +164,20 @@ func (g *Group) handle(in *mail) {
 		g.noticeUnfit()
 	}
 	g.noteFlush()
-	g.propose()
 	for i := range in.messages {
 		g.receive(&in.messages[i])
 	}
 	g.finishRetiring()
 	g.checkLeader()
 	g.openGates()
+	g.proposeUnlessGathering()
 	if in.events&eventTick != 0 {
 		g.tick()
 	}
 	g.advanceLeadership()
 	g.advanceTransfer()
 	if g.openGates() { // what was gated since may not need a flush
+		g.finishAcks()
 		g.poll()
 	}
 	g.reportFlush()

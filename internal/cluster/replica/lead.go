@@ -48,6 +48,8 @@ type follower struct {
 	pace    pace
 	catchUp catchUp
 
+	matchAtBeat uint64 // match when heartbeats were last due
+
 	exhausted bool // its disk may not even take a vote
 }
 
@@ -85,6 +87,28 @@ func (g *Group) beginTerm(index uint64) error {
 
 // proposal is the entry proposed for every frame. Raft copies it.
 var proposal pb.Entry
+
+// proposeUnlessGathering proposes, except while the previous proposal is neither flushed here nor committed. The
+// followers are then most likely flushing too, and could not make more frames durable any sooner. Unlike a limit on
+// the appends in flight, this wait does not grow with the network's round trip.
+func (g *Group) proposeUnlessGathering() {
+	l := g.lead
+	if l == nil {
+		return
+	}
+	l.writer.gathering.Store(false) // first, so that an append which misses this run starts another
+	if g.flushing() {
+		g.finishAcks() // they may commit it
+	}
+	if !g.flushing() || !l.writer.batchCanWait() {
+		g.propose()
+	}
+	g.finishAcks()
+	l.writer.gathering.Store(g.flushing())
+}
+
+// flushing reports whether the last entry is neither durable here nor committed.
+func (g *Group) flushing() bool { return g.durable < g.last && g.applied < g.last }
 
 // propose gives Raft one entry for each frame appended since the last call.
 func (g *Group) propose() {

@@ -68,8 +68,26 @@ func (g *Group) deliver(m message) {
 		g.n.discard(&m)
 		return
 	}
-	g.mail.messages = append(g.mail.messages, m)
+	if n := len(g.mail.messages); n == 0 || !g.mail.messages[n-1].join(&m) {
+		g.mail.messages = append(g.mail.messages, m)
+	}
 	g.signalLocked(eventPoll)
+}
+
+// join extends a small append by the one that continues it, so that both take one Ready and one write. It takes over
+// the body of next, and reports whether it did.
+func (m *message) join(next *message) bool {
+	if m.kind != kindAppend || next.kind != kindAppend || m.body == nil || next.body == nil ||
+		m.from != next.from || m.term != next.term || m.flags != next.flags ||
+		next.index != m.index+uint64(m.count) || uint64(next.logTerm) != m.extra || next.extra != m.extra ||
+		len(m.body.b)+len(next.body.b) > inlineBytes {
+		return false
+	}
+	m.body = m.body.grow(len(next.body.b))
+	m.body.b = append(m.body.b, next.body.b...)
+	m.count, m.commit = m.count+next.count, max(m.commit, next.commit)
+	next.body.release()
+	return true
 }
 
 func (g *Group) peerChanged(node meta.NodeID) {
@@ -79,50 +97,6 @@ func (g *Group) peerChanged(node meta.NodeID) {
 		g.mail.peers = append(g.mail.peers, node)
 	}
 	g.signalLocked(eventPoll)
-}
-
-// runQueue holds the groups that wait for a worker, each at most once.
-type runQueue struct {
-	mu         sync.Mutex
-	ready      sync.Cond
-	head, tail *Group // linked by Group.next
-	closed     bool
-}
-
-func (q *runQueue) push(g *Group) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	switch {
-	case q.head == nil:
-		q.head, q.tail = g, g
-	case g.cfg.OnCommit != nil: // the metadata does not wait for thousands of partitions
-		q.head, g.next = g, q.head
-	default:
-		q.tail.next, q.tail = g, g
-	}
-	q.ready.Signal()
-}
-
-// pop waits for a group; nil means that the queue is closed.
-func (q *runQueue) pop() *Group {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	for q.head == nil {
-		if q.closed {
-			return nil
-		}
-		q.ready.Wait()
-	}
-	g := q.head
-	q.head, g.next = g.next, nil
-	return g
-}
-
-func (q *runQueue) close() {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	q.closed = true
-	q.ready.Broadcast()
 }
 
 // byteBudget bounds the bodies of received messages.

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"fmt"
 
+	"go.etcd.io/raft/v3"
 	pb "go.etcd.io/raft/v3/raftpb"
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
@@ -132,6 +133,20 @@ func (m *message) toRaft() *pb.Message {
 		p.Context = binary.BigEndian.AppendUint64(nil, m.extra)
 	}
 	return p
+}
+
+// appliedMessage tells Raft that the entries up to index are applied.
+func appliedMessage(index uint64) *pb.Message {
+	v := &struct { // one allocation
+		p           pb.Message
+		kind        pb.MessageType
+		from, index uint64
+		entry       pb.Entry
+		entries     [1]*pb.Entry
+	}{kind: pb.MsgStorageApplyResp, from: raft.LocalApplyThread, index: index}
+	v.entry.Index, v.entries[0] = &v.index, &v.entry
+	v.p.Type, v.p.From, v.p.Entries = &v.kind, &v.from, v.entries[:]
+	return &v.p
 }
 
 // emptyEntries returns count entries from index first on, all of one term.

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -16,16 +15,13 @@ import (
 	"github.com/millrace-mq/millrace/storage"
 )
 
-// workers is how many groups run at a time. It exceeds the number of processors because a group waits for the disk
-// when it starts a segment.
-const workers = 16
-
 // maxLeads is how many partitions replay their logs at a time.
 const maxLeads = 8
 
 // Transport carries messages and calls to other nodes; *peer.Net implements it.
 type Transport interface {
 	Send(to meta.NodeID, lane peer.Lane, op peer.Op, m peer.Message) bool
+	Flush()
 	Call(ctx context.Context, to meta.NodeID, op peer.Op, request []byte) ([]byte, error)
 }
 
@@ -98,6 +94,7 @@ func Open(cfg Config) (*Node, error) {
 		return nil, err
 	}
 	n.SetUnfit(FullDisk, cfg.Store.Full()) // before the first announcement
+	n.queue.workers, n.queue.timer = workers, time.AfterFunc(passPatience, n.relieve)
 	for i := range n.assigned {
 		n.running.Go(func() { n.work(&n.assigned[i]) })
 	}
@@ -127,13 +124,6 @@ func newNode(cfg Config) (*Node, error) {
 	return n, nil
 }
 
-func (n *Node) work(a *assignment) {
-	for g := n.queue.pop(); g != nil; g = n.queue.pop() {
-		a.run(g)
-		runtime.Gosched() // a long queue must not delay the transport's pings
-	}
-}
-
 func (n *Node) runTicker() {
 	t := time.NewTicker(n.cfg.ElectionTimeout / electionTicks)
 	defer t.Stop()
@@ -144,6 +134,7 @@ func (n *Node) runTicker() {
 		case <-t.C:
 			n.tick()
 			n.watchDisk()
+			n.cfg.Transport.Flush() // for a worker that blocked after it sent a message
 		}
 	}
 }

@@ -71,6 +71,8 @@ func (n *testNode) Send(to meta.NodeID, lane peer.Lane, op peer.Op, m peer.Messa
 	return n.net.Send(to, lane, op, m)
 }
 
+func (n *testNode) Flush() { n.net.Flush() }
+
 func (n *testNode) Call(ctx context.Context, to meta.NodeID, op peer.Op, request []byte) ([]byte, error) {
 	return n.net.Call(ctx, to, op, request)
 }

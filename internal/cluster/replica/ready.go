@@ -23,15 +23,13 @@ type gate struct {
 // Entries are written, though not flushed, before it returns, so Raft never keeps any in memory. Raft applies nothing:
 // it is told that everything committed is applied, and CONF records are applied here.
 func (g *Group) ready(frames []byte) {
-	for node := g.raft; node != nil && node == g.raft; {
+	g.acked = false
+	for node := g.raft; node != nil && node == g.raft && node.HasReady(); {
 		status := node.BasicStatus()
 		g.observe(&status)
 		if commit := status.GetCommit(); commit > g.applied {
 			g.applied = commit
-			g.stepLocal(&pb.Message{Type: pb.MsgStorageApplyResp.Enum(), From: new(raft.LocalApplyThread), Entries: []*pb.Entry{{Index: &commit}}})
-		}
-		if !node.HasReady() {
-			return
+			g.stepLocal(appliedMessage(commit))
 		}
 		rd := node.Ready()
 		var store *pb.Message

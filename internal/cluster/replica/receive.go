@@ -14,6 +14,9 @@ const maxPostponed = 16
 
 // receive steps a message from another replica. It may take over the message's body.
 func (g *Group) receive(m *message) {
+	if m.kind != kindAppendReply {
+		g.finishAcks()
+	}
 	if g.lead != nil && m.term > g.state.Term && (m.kind == kindAppend || m.kind == kindSnapshot) {
 		// Step down before Raft accepts anything from the new leader.
 		g.receive(&message{kind: kindHeartbeat, from: m.from, to: m.to, term: m.term, node: m.node})
@@ -69,10 +72,21 @@ func (g *Group) receive(m *message) {
 	}
 }
 
-// step gives Raft a message, with the frames of its entries, and carries out the consequences.
+// step gives Raft a message, with the frames of its entries, and carries out the consequences. Those of an
+// acknowledgement wait for finishAcks, so that a leader's acknowledgements and its next proposal share one Ready.
 func (g *Group) step(p *pb.Message, frames []byte) {
-	if g.raft != nil && g.raft.Step(p) == nil { // it refuses replies from replicas that were removed
+	switch {
+	case g.raft == nil || g.raft.Step(p) != nil: // it refuses replies from replicas that were removed
+	case g.lead != nil && p.GetType() == pb.MsgAppResp && !p.GetReject() && p.GetTerm() == uint64(g.lead.term):
+		g.acked = true
+	default:
 		g.ready(frames)
+	}
+}
+
+func (g *Group) finishAcks() {
+	if g.acked {
+		g.ready(nil)
 	}
 }
 

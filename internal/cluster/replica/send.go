@@ -61,13 +61,14 @@ func (g *Group) sayHello() {
 	}
 }
 
-// transmit hands a message to the transport. Its body is inline or section, which it releases.
+// transmit hands a message to the transport, which sends a small one at the end of the pass. Its body is inline or
+// section, which it releases.
 func (g *Group) transmit(m message, inline []byte, section *storage.Section) bool {
 	m.group, m.from = g.cfg.ID, g.self
 	m.flags |= g.readerFlag(m.kind) | g.spaceFlags(m.kind)
 	head := newBuffer(headSize + len(inline))
 	defer head.release()
-	out := peer.Message{Head: append(m.appendTo(head.b), inline...)}
+	out := peer.Message{Head: append(m.appendTo(head.b), inline...), Corked: section == nil}
 	if section != nil {
 		out.File, out.Pos, out.Size, out.Done = section.File(), section.Pos(), section.Size, section.Release
 	}

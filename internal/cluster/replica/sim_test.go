@@ -525,3 +525,5 @@ func (s *sim) unsettled() error {
 	}
 	return nil
 }
+
+func (*simHost) Flush() {}

@@ -228,10 +228,13 @@ func (g *Group) sendHeartbeat(f *follower) {
 	g.transmit(message{kind: kindHeartbeat, to: f.id, term: g.lead.term, commit: min(f.match, g.applied), index: g.timing.offer, count: g.lead.filesVersion}, nil, nil)
 }
 
+// sendHeartbeats leaves out the followers that are receiving and acknowledging appends.
 func (g *Group) sendHeartbeats() {
 	g.timing.beatAt = g.n.now.Load() + heartbeatTicks
 	for i := range g.lead.followers {
-		if f := &g.lead.followers[i]; f.id != g.self && g.n.reachable(g.nodeOf(f.id)) {
+		f := &g.lead.followers[i]
+		busy := g.timing.idle == 0 && f.match > f.matchAtBeat
+		if f.matchAtBeat = f.match; !busy && f.id != g.self && g.n.reachable(g.nodeOf(f.id)) {
 			g.sendHeartbeat(f)
 		}
 	}

@@ -56,6 +56,7 @@ type writer struct {
 	uncommitted atomic.Int64          // bytes
 	busySince   atomic.Uint64         // 1 + the tick at which the append in progress began; 0 = none is
 	replicated  atomic.Uint64
+	gathering   atomic.Bool // the group runs again after a flush or commit, and proposes a small batch only then
 	space       leaderSpace
 
 	appendMu sync.Mutex // held across an append. The group's worker never waits for it
@@ -100,7 +101,16 @@ func (w *writer) AppendMixed(entries []storage.Entry, _ bool) (storage.End, erro
 // unlock ends an append. The group runs even if it failed, because the worker may have found appendMu taken.
 func (w *writer) unlock() {
 	w.appendMu.Unlock()
-	w.g.poll()
+	if !w.gathering.Load() || !w.batchCanWait() {
+		w.g.poll()
+	}
+}
+
+// batchCanWait reports whether the batch is small, and neither the host nor the end of the term needs it proposed.
+func (w *writer) batchCanWait() bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.batch.size <= inlineBytes/2 && w.eager.last == nil && w.eager.onFlush == nil && !w.refusing.Load()
 }
 
 // appendLocked appends and adds the frames to the batch. It always asks for a flush, since nothing is visible before
