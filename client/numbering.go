@@ -1,6 +1,7 @@
 package client
 
 import (
+	cryptorand "crypto/rand"
 	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
@@ -54,6 +55,14 @@ func producerID(name string) uint64 {
 	}
 	sum := sha256.Sum256([]byte("millrace producer " + name))
 	return max(1, binary.BigEndian.Uint64(sum[:]))
+}
+
+// randomProducerID returns the id of a producer without a name. PRODUCER_INIT would return a random number too, and
+// cost a round trip. The source is the system's, which differs between the clones of a process snapshot.
+func randomProducerID() uint64 {
+	var b [8]byte
+	cryptorand.Read(b[:]) // it never fails
+	return max(1, binary.BigEndian.Uint64(b[:]))
 }
 
 // mayBeThere reports whether a run that was refused with this error may be in the log, now or after the broker

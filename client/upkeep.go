@@ -97,6 +97,9 @@ func (l *pipeline) opened(c *wire.Conn, k *wire.Call) {
 			l.level = protocol.LevelWritten // the broker raises it to the floor; a floor of none would get no answer
 		}
 		l.num.wanted = l.p.cfg.numbered && l.level != protocol.LevelNone && c.Hello.Features&protocol.FeatureProducer != 0
+		if l.num.wanted && !l.num.begun && !l.named() && !c.Scripted() {
+			l.num.begun, l.num.id, l.num.epoch = true, randomProducerID(), 0
+		}
 		l.backoff.Reset()
 	case !final:
 		l.last = err

@@ -37,6 +37,7 @@ func (f Frame) Producer() (id uint64, epoch uint16, first uint32, ok bool) {
 }
 
 // ProducerInit requests an epoch that fences earlier ones in the handle's partition.
+// With producerID 0 it returns a random ID and epoch 0, which a client may just as well choose itself.
 //
 //	producerID u64 | epoch u16 | claim u64
 type ProducerInit struct {
