@@ -78,6 +78,9 @@ func (d *downstream) begin(b []byte) (own bool, err error) {
 	}
 	d.rest = uint64(size)
 	l, h := d.link, protocol.HeaderOf(b)
+	if m := h.Magic(); m != protocol.MagicPing && m != protocol.MagicPong && !l.probe.used.Load() {
+		l.probe.used.Store(true)
+	}
 	switch h.Magic() {
 	case protocol.MagicDeliver:
 		d.rest += uint64(h.RunBytes())
@@ -89,7 +92,7 @@ func (d *downstream) begin(b []byte) (own bool, err error) {
 			return true, nil
 		}
 		l.session.responded(l, h)
-	case protocol.MagicPong: // the client's pings are not relayed, so it answers the probe
+	case protocol.MagicPong: // it answers a ping of this node, not of the client
 		return true, nil
 	case protocol.MagicGoAway:
 		l.session.mu.Lock()

@@ -4,8 +4,6 @@ import (
 	"errors"
 	"sync/atomic"
 	"time"
-
-	"github.com/millrace-mq/millrace/protocol"
 )
 
 // A link is a TCP connection of its own, and can stall while the node at its other end answers the failure detector.
@@ -16,6 +14,10 @@ const (
 	maxStep = 300 * time.Millisecond
 	// slowLink is the rate, in bytes per second, at which frames ahead of a ping are assumed to reach the leader.
 	slowLink = 4 << 20
+	// A link that has carried only pings for idleAfter is pinged after idlePing of silence. By default the client's
+	// own pings come sooner.
+	idleAfter = 5 * time.Second
+	idlePing  = 12 * time.Second
 )
 
 var errSilent = errors.New("the node did not answer a ping")
@@ -23,12 +25,14 @@ var errSilent = errors.New("the node did not answer a ping")
 // probe tracks the silence of a link.
 type probe struct {
 	heard    atomic.Bool  // something arrived since the last review
+	used     atomic.Bool  // something other than PING and PONG did
 	relaying atomic.Bool  // the link's reader waits for the client, and reads nothing
 	ahead    atomic.Int64 // bytes of the client that were written since something arrived
 
 	// guarded by the session's mu
 	reviewed time.Time
 	silent   time.Duration // since the last input, or since the ping
+	idle     time.Duration // since the link was last used
 	pinged   bool
 	writing  bool // a ping waits for the link's write side
 }
@@ -45,7 +49,10 @@ func (p *probe) step(now time.Time, timeout time.Duration) (ping, dead bool) {
 	if !p.reviewed.IsZero() {
 		passed = min(now.Sub(p.reviewed), maxStep)
 	}
-	p.reviewed = now
+	p.reviewed, p.idle = now, p.idle+passed
+	if p.used.Swap(false) {
+		p.idle = 0
+	}
 	if p.heard.Swap(false) || p.relaying.Load() {
 		p.silent, p.pinged = 0, false
 		return false, false
@@ -54,7 +61,11 @@ func (p *probe) step(now time.Time, timeout time.Duration) (ping, dead bool) {
 	if p.pinged {
 		return false, p.silent >= max(timeout, time.Second)*3/2+time.Duration(p.ahead.Load())*time.Second/slowLink
 	}
-	if p.silent >= timeout*3/2 || p.ahead.Load() > 0 && p.silent >= timeout/4 {
+	interval := timeout * 3 / 2
+	if p.idle >= idleAfter {
+		interval = max(interval, idlePing)
+	}
+	if p.silent >= interval || p.ahead.Load() > 0 && p.silent >= timeout/4 {
 		p.silent, p.pinged = 0, true
 	}
 	return p.pinged, false
@@ -72,10 +83,8 @@ func (l *link) silent(now time.Time) bool {
 }
 
 func (l *link) ping() {
-	var h protocol.Header
-	h.PutPing(protocol.MagicPing, 0, 0)
 	l.write.Lock()
-	_, err := l.nc.Write(h[:])
+	_, err := l.nc.Write(ping[:])
 	l.write.Unlock()
 	if err != nil {
 		l.fail(err)

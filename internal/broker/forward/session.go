@@ -311,19 +311,20 @@ func (s *Session) Member(frame []byte) bool {
 	return l != nil
 }
 
-// Alive tells every leader that the client is alive. Leaders' pings reach the client like its own node's.
+// Alive tells every leader that the client is alive. Leaders' pings reach the client like its own node's. The
+// answer saves an idle link its own probe.
 func (s *Session) Alive() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, l := range s.links {
 		if l.nc != nil && l.needed() {
-			l.relay(pong[:])
+			l.relay(ping[:])
 		}
 	}
 }
 
-var pong = func() (h protocol.Header) {
-	h.PutPing(protocol.MagicPong, 0, 0)
+var ping = func() (h protocol.Header) {
+	h.PutPing(protocol.MagicPing, 0, 0)
 	return h
 }()
 
