@@ -85,8 +85,10 @@ func (m *member) applyTopic(mt *meta.Topic, s *Settings) (newOrigins bool, err e
 		m.topics.put(t)
 		m.counts.topicCount.Add(1)
 	}
-	if added > 0 {
+	if added > 0 && known {
 		t.announceGrowth()
+	}
+	if added > 0 {
 		m.topicsChanged()
 	}
 	return newOrigins, nil

@@ -14,6 +14,7 @@ type counts struct {
 	recovery            atomic.Int64  // ns that Open took
 	failures            atomic.Uint64 // partitions whose disk failed
 	partitions          atomic.Int64
+	growths             atomic.Uint64 // of topics that got more partitions
 	topicCount          atomic.Int64
 }
 

@@ -14,8 +14,11 @@ func (b internals) LocalTopic(name string) seam.LocalTopic {
 	return seam.LocalTopic{ID: t.id, Partitions: uint32(len(t.Partitions())), Grown: *grown}
 }
 
-// announceGrowth is called after new partitions were published.
+func (b internals) Growths() uint64 { return b.counts.growths.Load() }
+
+// announceGrowth is called after the new partitions of an existing topic were published.
 func (t *Topic) announceGrowth() {
+	t.broker.counts.growths.Add(1)
 	if grown := t.grown.Swap(nil); grown != nil {
 		close(*grown)
 	}

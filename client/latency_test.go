@@ -150,3 +150,59 @@ func TestPrefetchedJobsAreReleasedBehindASlowJobOnASlowLink(t *testing.T) {
 		log.requireFirstAttempts(t, 301)
 	})
 }
+
+func TestConnectPublishAndCloseTakeFourRoundTrips(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		const roundTrip = 100 * time.Millisecond
+		q := newJobQueue(t, 4)
+		began := time.Now()
+		c, err := client.Open(t.Context(), q.broker.Addr(), distant(roundTrip))
+		require.NoError(t, err)
+		p, err := c.NewProducer()
+		require.NoError(t, err)
+		_, err = p.Send(t.Context(), client.Message{Topic: "t"})
+		require.NoError(t, err)
+		require.NoError(t, p.Close(t.Context()))
+		require.NoError(t, c.Close())
+		require.EqualValues(t, 4, time.Since(began)/roundTrip, "TCP, HELLO, OPEN and PRODUCE")
+	})
+}
+
+// countingConn counts its writes.
+type countingConn struct {
+	net.Conn
+	writes *atomic.Int64
+}
+
+func (c countingConn) Write(b []byte) (int, error) {
+	c.writes.Add(1)
+	return c.Conn.Write(b)
+}
+
+func TestIdleWorkerOnlyPingsAndStillFindsNewPartitions(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		q := newJobQueue(t, 2)
+		var writes, jobs atomic.Int64
+		c := open(t, q.broker.Addr(), client.Dialer(func(ctx context.Context, network, addr string) (net.Conn, error) {
+			nc, err := memnet.Dial(ctx, network, addr)
+			return countingConn{nc, &writes}, err
+		}))
+		work, err := c.Queue("t", "g")
+		require.NoError(t, err)
+		var done sync.WaitGroup
+		done.Go(func() {
+			_ = work.Work(t.Context(), 1, func(context.Context, *client.Delivery) error { jobs.Add(1); return nil })
+		})
+		t.Cleanup(done.Wait)
+		testenv.Sleep(time.Second)
+		writes.Store(0)
+		testenv.Sleep(time.Minute)
+		require.LessOrEqual(t, writes.Load(), int64(2*6), "a ping in 10 s on the shared connection and on the worker's")
+
+		_, err = open(t, q.broker.Addr()).AlterTopic(t.Context(), "t", protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 3}})
+		require.NoError(t, err)
+		q.add(2, 1, client.Normal, "")
+		testenv.Sleep(11 * time.Second)
+		require.EqualValues(t, 1, jobs.Load())
+	})
+}

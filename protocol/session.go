@@ -20,6 +20,10 @@ const (
 // which subscriptions are paused.
 const FeaturePressure uint64 = 1 << 12
 
+// FeatureGrowth in HELLO asks the broker for a PING with an id other than 0 whenever any topic gets more partitions,
+// so that the client need not poll for them. A broker that does so repeats the bit.
+const FeatureGrowth uint64 = 1 << 20
+
 // FeatureTransactions is the feature bit of TRANSACT.
 const FeatureTransactions uint64 = 1 << 10
 

@@ -67,13 +67,14 @@ type conn struct {
 	sending  streamRun
 
 	// atomic, published by the reader
-	greeted atomic.Bool            // HELLO was answered, AUTH too where it is asked for, or the connection is a legacy one
-	native  atomic.Bool            // speaks the native protocol
-	client  atomic.Pointer[string] // what HELLO said it is
-	from    atomic.Pointer[netip.AddrPort]
-	lastRun atomic.Uint64 // sequence of the last run that was answered or will be
-	heard   atomic.Int64  // tick when something last arrived, ns
-	leaves  atomic.Bool   // it hangs up behind a GOAWAY, when it is through
+	greeted     atomic.Bool            // HELLO was answered, AUTH too where it is asked for, or the connection is a legacy one
+	native      atomic.Bool            // speaks the native protocol
+	client      atomic.Pointer[string] // what HELLO said it is
+	from        atomic.Pointer[netip.AddrPort]
+	lastRun     atomic.Uint64 // sequence of the last run that was answered or will be
+	heard       atomic.Int64  // tick when something last arrived, ns
+	wantsGrowth atomic.Bool   // its HELLO had FeatureGrowth
+	leaves      atomic.Bool   // it hangs up behind a GOAWAY, when it is through
 
 	decompresses atomic.Bool // it announced protocol.FeatureCompress
 

@@ -30,10 +30,11 @@ func doHello(c *conn, r *request) (message, error) {
 	c.knowsIDs = m.Features&protocol.FeatureIDs != 0
 	c.leaves.Store(m.Features&protocol.FeatureLeave != 0)
 	c.decompresses.Store(m.Features&protocol.FeatureCompress != 0)
+	c.wantsGrowth.Store(m.Features&protocol.FeatureGrowth != 0)
 	c.hello = true
 	c.yieldHello(r)
 	o := &c.server.options
-	offered := features | m.Features&protocol.FeatureCompress
+	offered := features | m.Features&(protocol.FeatureCompress|protocol.FeatureGrowth)
 	known := c.gate == nil
 	if !known {
 		if c.member != nil { // the user or its password may be newer than this node's table

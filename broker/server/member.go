@@ -290,9 +290,6 @@ func (c *conn) lookAtMember(now int64, leadersChanged bool) {
 	}
 	busy := time.Duration(now - c.heard.Load())
 	if c.native.Load() && c.sock.Busy() && c.sock.Stalled() == 0 && busy > busyPing && busy < maxWait+forward.Patience {
-		var h protocol.Header
-		h.PutPing(protocol.MagicPing, uint64(now), 0)
-		c.send(&h)
-		c.kick()
+		c.ping(now, 0)
 	}
 }

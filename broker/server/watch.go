@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/metrics"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -27,6 +28,7 @@ func (s *Server) watch() {
 	defer tick.Stop()
 	var list []*conn
 	var cluster clusterWatch
+	var announced uint64
 	for {
 		select {
 		case <-s.life.Done():
@@ -36,10 +38,15 @@ func (s *Server) watch() {
 		case <-tick.C:
 		}
 		now := s.setTick()
+		growths := seam.Of(s.broker).Growths() // before the snapshot: a later connection sees the new partitions
 		list = s.snapshot(list[:0])
 		for _, c := range list {
 			c.look(now)
+			if growths != announced && c.wantsGrowth.Load() && c.greeted.Load() {
+				c.ping(now, growths)
+			}
 		}
+		announced = growths
 		if s.router != nil {
 			cluster.look(s, list, now)
 		}
@@ -116,13 +123,18 @@ func (c *conn) look(now int64) {
 		c.pinged = false
 	case !c.pinged:
 		c.pinged = true
-		var h protocol.Header
-		h.PutPing(protocol.MagicPing, uint64(now), 0)
-		c.send(&h)
-		c.kick()
-		if int64(time.Since(c.server.start))-now < int64(maxLook) { // a busy machine must not keep the clock from going
-			runtime.Gosched() // it is written before the next one begins: ten thousand at once took 26 MiB
-		}
+		c.ping(now, 0)
+	}
+}
+
+// ping sends a PING from the watch goroutine.
+func (c *conn) ping(now int64, id uint64) {
+	var h protocol.Header
+	h.PutPing(protocol.MagicPing, uint64(now), id)
+	c.send(&h)
+	c.kick()
+	if int64(time.Since(c.server.start))-now < int64(maxLook) { // a busy machine must not stop the server's clock
+		runtime.Gosched() // it is written before the next one begins: ten thousand at once took 26 MiB
 	}
 }
 

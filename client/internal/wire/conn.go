@@ -69,6 +69,8 @@ type Conn struct {
 	writes  atomic.Uint64
 	waiting atomic.Bool // read waits for the inbox
 
+	growths atomic.Uint64 // the id of the last PING that announced new partitions
+
 	// guarded by mu
 	mu       sync.Mutex
 	control  []byte // frames to be written before runs
@@ -144,7 +146,7 @@ func (p *Peer) handshake(ctx context.Context, addr string, in *Inbox, advertised
 
 // greet sends HELLO and reads its answer.
 func (c *Conn) greet() error {
-	m := protocol.Hello{MinVersion: protocol.Version, MaxVersion: protocol.Version, Features: protocol.FeaturePressure | protocol.FeatureLeave | protocol.FeatureCompress | protocol.FeatureIDs, Client: c.peer.Name, ClientVersion: "1"}
+	m := protocol.Hello{MinVersion: protocol.Version, MaxVersion: protocol.Version, Features: protocol.FeaturePressure | protocol.FeatureLeave | protocol.FeatureCompress | protocol.FeatureIDs | protocol.FeatureGrowth, Client: c.peer.Name, ClientVersion: "1"}
 	reply, err := c.ask(protocol.OpHello, m.AppendTo(nil))
 	if err != nil {
 		return err

@@ -6,13 +6,22 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// LookEvery is how often clients poll a topic: a broker does not announce its changes.
+// LookEvery is how often clients poll a topic for changes.
 const LookEvery = 5 * time.Second
+
+// A broker with FeatureGrowth announces that some topic has grown. Consumers then poll more than once, because another
+// node may answer that has not heard of the change yet, and otherwise only rarely.
+const (
+	pollsPerGrowth = 3
+	rarePoll       = 2 * time.Minute
+)
 
 // Growth polls the number of partitions of a topic. It belongs to one goroutine and one connection.
 type Growth struct {
 	answer chan int // of the request under way, capacity 1; nil = there is none
 	asked  int64    // when the last one was sent, by the clock of Peer.Now
+	seen   uint64   // the connection's last announcement
+	owed   int      // successful polls that it still calls for
 }
 
 // NewGrowth is for a connection over which the partitions were learned just now.
@@ -23,11 +32,20 @@ func NewGrowth(now int64) Growth { return Growth{asked: now} }
 func (g *Growth) Partitions(c *Conn, topic string, now int64) (n int) {
 	select {
 	case n = <-g.answer:
-		g.answer = nil
+		if g.answer = nil; n > 0 {
+			g.owed = max(g.owed-1, 0)
+		}
 	default:
 	}
+	if id := c.growths.Load(); id != g.seen {
+		g.seen, g.owed = id, pollsPerGrowth
+	}
+	interval := LookEvery
+	if g.owed == 0 && c.Hello.Features&protocol.FeatureGrowth != 0 {
+		interval = rarePoll
+	}
 	// The margin keeps a caller whose timer has the same period from missing every other turn.
-	if g.answer == nil && now-g.asked >= int64(LookEvery-LookEvery/10) {
+	if g.answer == nil && now-g.asked >= int64(interval-LookEvery/10) {
 		answer := make(chan int, 1)
 		g.answer, g.asked = answer, now
 		c.Poll(topic, func(reply protocol.OpenReply, _ bool, _ error) { // the topic's subscriptions get the error, too

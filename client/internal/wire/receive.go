@@ -76,6 +76,9 @@ func (c *Conn) handle(f []byte) error {
 	case protocol.MagicGoAway:
 		c.goAway(f)
 	case protocol.MagicPing:
+		if id := h.Correlation(); id != 0 {
+			c.growths.Store(id)
+		}
 		var pong protocol.Header
 		pong.PutPing(protocol.MagicPong, h.Timestamp(), h.Correlation())
 		c.Post(pong[:])

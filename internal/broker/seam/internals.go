@@ -35,6 +35,8 @@ type Internals interface {
 	SetCronOwners(o cron.Owners)
 	// LocalTopic returns what this node has applied of a topic, without waiting. It is zero for an unknown topic.
 	LocalTopic(name string) LocalTopic
+	// Growths counts how often an existing topic has got more partitions on this node.
+	Growths() uint64
 }
 
 // LocalTopic is a topic in a node's own copy of the metadata.
