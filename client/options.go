@@ -180,7 +180,8 @@ func WithHooks(h Hooks) Option {
 
 // producerConfig is what the options of a Producer say.
 type producerConfig struct {
-	onLost *func(topic string, partition uint32, err error) // a pointer keeps the struct comparable, as it was released
+	onLost  *func(topic string, partition uint32, err error) // a pointer keeps the struct comparable, as it was released
+	keyHash *func(key []byte) uint32                         // likewise; nil = protocol.PartitionOf
 
 	linger        time.Duration
 	batchBytes    int

@@ -108,7 +108,7 @@ func (t *topic) choose(m *Message, a *attributes, n uint32) uint32 {
 		a.routed = uint16(n)
 	}
 	if m.Key != nil {
-		return protocol.PartitionOf(m.Key, n)
+		return t.p.cfg.partitionOf(m.Key, n)
 	}
 	if a.ids {
 		return protocol.PartitionOf([]byte(m.ID), n)

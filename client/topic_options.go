@@ -142,6 +142,10 @@ func TopicMinDirty(percent int) TopicOption {
 // While it is on, the broker refuses consumers that cannot decompress.
 func TopicCompress(on bool) TopicOption { return topicSwitch(protocol.SettingCompress, on) }
 
+// TopicLogAppendTime makes the gateway drop the timestamps of Kafka producers, so that Kafka consumers see the time of the
+// append. It is off by default.
+func TopicLogAppendTime(on bool) TopicOption { return topicSwitch(protocol.SettingLogAppendTime, on) }
+
 // TopicArchive moves the segments that retention and compaction remove into an archive.
 func TopicArchive(on bool) TopicOption { return topicSwitch(protocol.SettingArchive, on) }
 

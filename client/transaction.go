@@ -258,7 +258,7 @@ func (p *Producer) encode(ctx context.Context, t *transaction, s txnSession) (re
 		if m.Partition.n != 0 {
 			to.Partition = m.Partition.n - 1
 		} else if m.Key != nil {
-			to.Partition = protocol.PartitionOf(m.Key, shape.partitions)
+			to.Partition = p.cfg.partitionOf(m.Key, shape.partitions)
 		}
 		if i == 0 && t.input.Name == "" {
 			t.topic, t.partition, r.Partition, r.TopicID = to.Topic, to.Partition, to.Partition, shape.id

@@ -71,6 +71,7 @@ var Settings = []SettingSpec{
 	{SettingMaxBacklog, "max_backlog", "count", 0, 0, 1 << 53, "no limit", "messages that may wait for the slowest subscription or group, divided equally among the partitions; a full partition refuses publishes with THROTTLED"},
 	{SettingCompress, "compress", "count", 0, 0, 1, "off", "producers compress batches with DEFLATE; clients that cannot decompress are refused as consumers"},
 	{SettingReplicaAck, "replica_ack", "replicas", uint64(ReplicaAckQuorum), uint64(ReplicaAckQuorum), uint64(ReplicaAckLeader), "quorum", "in a cluster, quorum: acknowledge when a majority has synced a message; leader: when it has reached the requested level on the leader, so that a failover can lose it"},
+	{SettingLogAppendTime, "log_append_time", "count", 0, 0, 1, "off", "the timestamps of Kafka producers are not stored, so Kafka consumers see the time of the append"},
 }
 
 // Spec returns the setting's row, nil for an unknown id.

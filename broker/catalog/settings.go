@@ -36,6 +36,8 @@ type Settings struct {
 
 	MaxBacklog uint64 // messages in all partitions; 0 = no limit
 
+	LogAppendTime bool
+
 	Compress bool
 
 	// EverCompressed is true if Compress is or was on, so that the logs may hold compressed frames. It is stored as the
@@ -83,6 +85,8 @@ func SettingsOf(list, defaults protocol.TopicSettings) (Settings, error) {
 
 		MaxBacklog: value(protocol.SettingMaxBacklog),
 		ReplicaAck: protocol.ReplicaAck(value(protocol.SettingReplicaAck)),
+
+		LogAppendTime: value(protocol.SettingLogAppendTime) != 0,
 	}
 	// Only a value that was given is kept, so that versions without clustering can read a standalone broker's TOPIC.
 	if replicas, ok := slices.Concat(list, defaults).Get(protocol.SettingReplicas); ok {
@@ -145,6 +149,9 @@ func (s *Settings) List() protocol.TopicSettings {
 	}
 	if s.ReplicaAck != protocol.ReplicaAckQuorum {
 		list = append(list, protocol.Setting{ID: protocol.SettingReplicaAck, Value: uint64(s.ReplicaAck)})
+	}
+	if s.LogAppendTime {
+		list = append(list, protocol.Setting{ID: protocol.SettingLogAppendTime, Value: 1})
 	}
 	return list
 }

@@ -9,12 +9,20 @@ import (
 	"github.com/millrace-mq/millrace/storage"
 )
 
-// withCompress completes the response to OPEN: it tells a client that knows compression whether the topic uses it.
-func (c *conn) withCompress(t *broker.Topic, reply message) message {
+// withSettings completes the response to OPEN with the settings that producers apply. Only a client that knows
+// compression is told to use it.
+func (c *conn) withSettings(t *broker.Topic, reply message) message {
+	var items uint32
 	if c.decompresses.Load() && t.Settings().Compress {
-		return service.Counted{Reply: reply, Items: int(protocol.OpenedCompress)}
+		items |= protocol.OpenedCompress
 	}
-	return reply
+	if t.Settings().LogAppendTime {
+		items |= protocol.OpenedLogAppendTime
+	}
+	if items == 0 {
+		return reply
+	}
+	return service.Counted{Reply: reply, Items: int(items)}
 }
 
 // mayRead refuses a topic with the compress setting to a client that cannot decompress. Such a client would give up

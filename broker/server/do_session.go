@@ -95,7 +95,7 @@ func doOpen(c *conn, r *request) (message, error) {
 	if err != nil {
 		return nil, err
 	}
-	return c.withCompress(t, c.openReply(c.addHandle(c.freeHandle(), p).id, p)), nil
+	return c.withSettings(t, c.openReply(c.addHandle(c.freeHandle(), p).id, p)), nil
 }
 
 // mayOpen refuses a handle beyond the limits.

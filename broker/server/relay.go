@@ -62,7 +62,7 @@ func (c *conn) openElsewhere(r *request, t *broker.Topic, partition uint32) {
 		}
 		close(to.done)
 		if err == nil {
-			err = c.respond(&answer, c.withCompress(t, reply))
+			err = c.respond(&answer, c.withSettings(t, reply))
 		}
 		if err != nil {
 			c.server.counts.refusedRequests.Add(1)

@@ -65,6 +65,7 @@ type batch struct {
 	buffer   *buffer
 	response *kmsg.ProduceResponseTopicPartition
 
+	appendTime   bool // its topic has log_append_time
 	numbering    numbering
 	first, count uint32 // its native sequence, and its records
 	attempts
@@ -234,7 +235,7 @@ func (p *publication) convert(ctx context.Context, b *batch) error {
 		return err
 	}
 	b.Partition, b.Bytes, b.first, b.count = l.partition, b.buffer.bytes, number.FirstSequence, uint32(in.NumRecords)
-	b.response.LogStartOffset = int64(l.partition.Start)
+	b.response.LogStartOffset, b.appendTime = int64(l.partition.Start), l.partition.Items&protocol.OpenedLogAppendTime != 0
 	number.FirstSequence += b.count
 	l.unnumbered.Store(b.numbering == unnumbered)
 	return nil
@@ -257,6 +258,9 @@ func (p *publication) answer(b *batch) {
 	r := b.response
 	r.Partition, r.BaseOffset, r.LogAppendTime = b.name.partition, b.offset, -1
 	if b.err == nil {
+		if b.appendTime {
+			r.LogAppendTime = time.Now().UnixMilli() // an acknowledgement does not state the time of the append
+		}
 		return
 	}
 	if p.refusal == nil {

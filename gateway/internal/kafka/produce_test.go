@@ -467,6 +467,67 @@ func TestProduceStoresWhatItAcknowledgesInOrderUnderRandomRefusals(t *testing.T)
 	}
 }
 
+func TestProduceDropsTimestampsWhileTheTopicHasLogAppendTime(t *testing.T) {
+	for _, begin := range setups {
+		testenv.Run(t, func(t *testing.T) {
+			e := begin(t)
+			e.createTopic("orders", 1)
+			s := e.socket()
+			for offset, on := range []bool{false, true, false} {
+				e.createTopic("orders", 1, client.TopicLogAppendTime(on))
+				testenv.Sleep(settingsAge + time.Second)
+				before := time.Now().UnixMilli()
+				r := s.produce(batchWith("a"))
+				got := s.fetch(fetchFrom(int64(offset))).Records[0]
+				require.Empty(t, got.Headers)
+				if on {
+					require.Equal(t, int8(1), got.Attrs.TimestampType())
+					require.IsIncreasing(t, []int64{before - 1, got.Timestamp.UnixMilli(), r.LogAppendTime + 1})
+				} else {
+					require.Equal(t, []int64{0, 12345, -1}, []int64{int64(got.Attrs.TimestampType()), got.Timestamp.UnixMilli(), r.LogAppendTime})
+				}
+			}
+		})
+	}
+}
+
+func TestProduceKeepsAHeaderWithTheNameOfTheTimeHeader(t *testing.T) {
+	for _, appendTime := range []bool{false, true} {
+		testenv.Run(t, func(t *testing.T) {
+			e := start(t)
+			e.createTopic("orders", 1, client.TopicLogAppendTime(appendTime))
+			c, headers := e.franz(kgo.ConsumeTopics("orders")), []kgo.RecordHeader{{Key: timeHeader, Value: []byte("12345678")}}
+			require.NoError(t, c.ProduceSync(t.Context(), &kgo.Record{Topic: "orders", Headers: headers}).FirstErr())
+			require.Equal(t, headers, poll(t, c, 1)[0].Headers)
+		})
+	}
+}
+
+func TestProduceAndTheGoClientWithMurmur2AgreeOnAKeysPartition(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		const keys = 40
+		e := start(t)
+		e.createTopic("orders", 7)
+		kafka := e.franz(kgo.ConsumeTopics("orders"))
+		p, err := e.native.NewProducer(client.KeyHash(client.Murmur2))
+		require.NoError(t, err)
+		want, random := map[string]int32{}, rand.NewChaCha8([32]byte{})
+		for n := range keys {
+			r := &kgo.Record{Topic: "orders", Key: make([]byte, n)}
+			_, _ = random.Read(r.Key) // it never fails
+			require.NoError(t, kafka.ProduceSync(t.Context(), r).FirstErr())
+			want[string(r.Key)] = r.Partition
+			m := client.Message{Topic: "orders", Key: r.Key}
+			require.NoError(t, p.Async(m, nil))
+			require.NoError(t, p.SendAtomic(t.Context(), m))
+		}
+		require.NoError(t, p.Close(t.Context()))
+		for _, r := range poll(t, kafka, 3*keys) {
+			require.Equal(t, want[string(r.Key)], r.Partition)
+		}
+	})
+}
+
 func TestProduceWithoutAcksStoresInOrderAndClosesOnAnError(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		e := start(t)

@@ -107,7 +107,7 @@ func (x *exchange) toRun(ctx context.Context, in *kmsg.RecordBatch, prelude prot
 		frame.Reset()
 		frame.Prelude = prelude
 		frame.Prelude.FirstSequence += uint32(done)
-		if err = fillFrame(frame, in, &records, done); err != nil {
+		if err = fillFrame(frame, in, &records, done, to.Items&protocol.OpenedLogAppendTime == 0); err != nil {
 			break
 		}
 		done += int32(frame.Len())
@@ -155,7 +155,7 @@ func appendFrame(run []byte, f protocol.Frame, compress bool) []byte {
 }
 
 // fillFrame moves records to a frame until it is complete. first is the index of the next record.
-func fillFrame(frame *protocol.Batch, in *kmsg.RecordBatch, records *kbin.Reader, first int32) error {
+func fillFrame(frame *protocol.Batch, in *kmsg.RecordBatch, records *kbin.Reader, first int32, keepTime bool) error {
 	headers := make(protocol.Headers, 0, 256)
 	var stamp [8]byte
 	for i := first; i < in.NumRecords && frame.Size() < frameSize; i++ {
@@ -166,13 +166,16 @@ func fillFrame(frame *protocol.Batch, in *kmsg.RecordBatch, records *kbin.Reader
 		key, value := r.VarintBytes(), r.VarintBytes()
 		headers = headers[:0]
 		var err error
+		stamped := keepTime
 		for n := r.VarintArrayLen(); n > 0 && err == nil && r.Ok(); n-- {
-			headers, err = headers.Append(r.UnsafeVarintString(), r.VarintBytes())
+			name := r.UnsafeVarintString()
+			headers, err = headers.Append(name, r.VarintBytes())
+			stamped = keepTime || name == timeHeader // Fetch would remove the producer's own last header of this name
 		}
 		if err == nil && (!r.Ok() || len(r.Src) > 0) {
 			err = errors.New("its length does not match its fields, or the batch ends before it")
 		}
-		if err == nil {
+		if err == nil && stamped {
 			headers, err = headers.Append(timeHeader, stamp[:])
 		}
 		if err == nil {

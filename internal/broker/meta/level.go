@@ -17,6 +17,8 @@ const (
 	LevelLabels    Level = 2 // labels of subscriptions
 	LevelSchemas   Level = 2 // schemas of topics
 	CurrentLevel         = LevelArchives
+
+	LevelLogAppendTime Level = 2 // the topic setting log_append_time
 )
 
 // Level returns the lowest level that can apply a placed command.
@@ -26,9 +28,10 @@ func (c *Command) Level() Level {
 		return LevelSchemas
 	case c.LabelSubscription != nil:
 		return LevelLabels
+	case c.AlterTopic != nil && c.AlterTopic.Moves != nil:
+		return max(LevelMoves, levelOf(c.AlterTopic.Settings))
 	case c.Reassign != nil, c.FinishMoves != nil, c.RemoveNode != nil, c.ForgetNode != nil,
-		c.AddNode != nil && c.AddNode.Replaces != 0,
-		c.AlterTopic != nil && c.AlterTopic.Moves != nil:
+		c.AddNode != nil && c.AddNode.Replaces != 0:
 		return LevelMoves
 	case c.AlterTopic != nil:
 		return levelOf(c.AlterTopic.Settings)
@@ -39,6 +42,9 @@ func (c *Command) Level() Level {
 }
 
 func levelOf(settings protocol.TopicSettings) Level {
+	if _, set := settings.Get(protocol.SettingLogAppendTime); set {
+		return LevelLogAppendTime
+	}
 	for _, s := range settings {
 		if s.ID > protocol.SettingCompress {
 			return LevelMoves
