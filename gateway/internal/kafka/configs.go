@@ -33,6 +33,7 @@ var topicConfigs = []topicConfig{
 	{"cleanup.policy", protocol.SettingCleanup, policyForm, false},
 	{"delete.retention.ms", protocol.SettingDeleteRetention, numberForm, false},
 	{"max.message.bytes", protocol.SettingMaxMessageBytes, numberForm, true},
+	{"message.timestamp.type", protocol.SettingLogAppendTime, timestampForm, false},
 	{"min.cleanable.dirty.ratio", protocol.SettingMinDirty, ratioForm, false},
 	{"retention.bytes", protocol.SettingRetentionBytes, limitForm(-1), true},
 	{"retention.ms", protocol.SettingRetention, limitForm(-1), true},
@@ -47,7 +48,6 @@ var fixedConfigs = []struct {
 	values []string
 }{
 	{"compression.type", kmsg.ConfigTypeString, []string{"producer", "uncompressed"}},
-	{"message.timestamp.type", kmsg.ConfigTypeString, []string{"CreateTime"}},
 	{"min.compaction.lag.ms", kmsg.ConfigTypeLong, []string{"0"}},
 	{"unclean.leader.election.enable", kmsg.ConfigTypeBoolean, []string{"false"}},
 }
@@ -93,6 +93,15 @@ var ratioForm = configForm{kmsg.ConfigTypeDouble, func(text string) (uint64, err
 	}
 	return uint64(math.Round(100 * ratio)), nil
 }, func(percent uint64) string { return strconv.FormatFloat(float64(percent)/100, 'f', -1, 64) }}
+
+var timestampTypes = []string{"CreateTime", "LogAppendTime"}
+
+var timestampForm = configForm{kmsg.ConfigTypeString, func(text string) (uint64, error) {
+	if i := slices.Index(timestampTypes, text); i >= 0 {
+		return uint64(i), nil
+	}
+	return 0, errors.New("expected CreateTime or LogAppendTime")
+}, func(on uint64) string { return timestampTypes[min(on, 1)] }}
 
 var policyForm = configForm{kmsg.ConfigTypeList, func(text string) (uint64, error) {
 	var policy protocol.Cleanup

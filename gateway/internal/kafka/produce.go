@@ -54,6 +54,10 @@ type line struct {
 	disturbed bool
 	failed    error  // the client will send a batch again after this error
 	next      uint32 // the sequence after the last stored batch
+
+	// An idempotent producer's batch that it will send again. Those that it had sent behind it get the same error.
+	retry         error
+	retrySequence uint32
 }
 
 // batch is the records of one partition in a Produce request.

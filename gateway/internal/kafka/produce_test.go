@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"math"
 	"math/rand/v2"
@@ -309,7 +310,10 @@ func TestProduceToAFullTopicIsRefusedAtOnceOnlyIfIdempotent(t *testing.T) {
 		requireStoredAt(t, 0, s.produce(batchWith("a").numbered(0)))
 		s.send(batchWith("b").numbered(1).request())
 		s.send(batchWith("c").numbered(2).request())
-		for range 2 {
+		for i := range 3 {
+			if i == 2 { // it was on its way when the first was refused
+				s.send(batchWith("d").numbered(3).request())
+			}
 			r := s.produced()
 			require.Equal(t, kerr.NotEnoughReplicas.Code, r.ErrorCode)
 			require.Contains(t, *r.ErrorMessage, "max_backlog")
@@ -526,6 +530,32 @@ func TestProduceAndTheGoClientWithMurmur2AgreeOnAKeysPartition(t *testing.T) {
 			require.Equal(t, want[string(r.Key)], r.Partition)
 		}
 	})
+}
+
+func TestProduceNamesTheRecordThatASchemaRefuses(t *testing.T) {
+	for _, begin := range setups {
+		testenv.Run(t, func(t *testing.T) {
+			e := begin(t)
+			e.createTopic("orders", 1)
+			_, _, err := e.native.SetSchema(t.Context(), "orders", []byte(`{"type":"integer"}`), client.SchemaEnforce)
+			require.NoError(t, err)
+			values := numbers(0, 200, 1000) // several frames
+			values[150] = `"text"`
+			r := e.socket().produce(batchWith(values...).numbered(0))
+			require.Equal(t, kerr.InvalidRecord.Code, r.ErrorCode)
+			require.Contains(t, *r.ErrorMessage, "record 150: ")
+			require.Len(t, r.ErrorRecords, 1)
+			require.Equal(t, int32(150), r.ErrorRecords[0].RelativeOffset)
+			require.Contains(t, *r.ErrorRecords[0].ErrorMessage, "version 1 of the schema of topic orders")
+
+			c := e.franz()
+			for _, value := range []string{"1", "no", "2"} {
+				err := c.ProduceSync(t.Context(), &kgo.Record{Topic: "orders", Value: []byte(value)}).FirstErr()
+				require.Equal(t, value == "no", errors.Is(err, kerr.InvalidRecord), "%v", err)
+			}
+			require.Equal(t, []string{"1", "2"}, e.stored())
+		})
+	}
 }
 
 func TestProduceWithoutAcksStoresInOrderAndClosesOnAnError(t *testing.T) {

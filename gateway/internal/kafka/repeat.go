@@ -136,6 +136,8 @@ func (b *batch) judge() (again bool) {
 		b.err = b.line.failed
 	case e.Code == protocol.OutOfSequence:
 		return b.judgeSequence(e)
+	case e.Code == protocol.SchemaViolation:
+		b.err = &recordError{int32(e.From), e}
 	case e.Code == protocol.Throttled:
 		// An idempotent producer keeps its order by itself, and can serve its other partitions until a backlog has room.
 		return !backlogFull(e) || b.numbering != byClient
@@ -183,6 +185,8 @@ func (b *batch) judgeSequence(e *protocol.Error) (again bool) {
 	case want != b.first || !b.repeated:
 		b.renumber(want)
 		return true
+	case b.line.retry != nil && expected == b.line.retrySequence && int32(b.first-expected) > 0:
+		b.err = b.line.retry
 	case expected == 0:
 		b.err = refuse(kerr.UnknownProducerID, "%v", e)
 	default:
@@ -218,11 +222,17 @@ func (p *publication) settle(b *batch) {
 	b.own.Close()
 	l := b.line
 	if b.err == nil {
-		l.next = b.first + b.count
+		l.next, l.retry = b.first+b.count, nil
 	} else if p.disturb(l); kafkaError(b.err).Retriable {
+		if l.retry == nil && b.numbering == byClient {
+			l.retry, l.retrySequence = b.err, b.first
+		}
 		if l.failed = b.err; b.doubtful || b.duplicate { // other codes say that it was not stored
 			b.err = refuse(kerr.RequestTimedOut, "the batch may have been stored: %v", b.err)
 		}
+	}
+	if b.err != nil && !kafkaError(b.err).Retriable {
+		l.retry = nil
 	}
 	if b.numbering == unnumbered {
 		l.unnumbered.Store(false)

@@ -41,7 +41,7 @@ func TestAdminCreatesGrowsAndDeletesTopics(t *testing.T) {
 		e := startCluster(t, 2)
 		ctx, admin := t.Context(), kadm.NewClient(e.franz())
 		given := map[string]string{"retention.ms": "-1", "retention.bytes": "1048576", "segment.bytes": "65536", "segment.ms": "60000", "max.message.bytes": "2048",
-			"cleanup.policy": "compact,delete", "delete.retention.ms": "0", "min.cleanable.dirty.ratio": "0.29", "min.insync.replicas": "2", "message.timestamp.type": "CreateTime"}
+			"cleanup.policy": "compact,delete", "delete.retention.ms": "0", "min.cleanable.dirty.ratio": "0.29", "min.insync.replicas": "2", "message.timestamp.type": "LogAppendTime"}
 		configs := map[string]*string{}
 		for name, value := range given {
 			configs[name] = &value
@@ -84,7 +84,7 @@ func TestAdminRefusesWhatItCannotHonor(t *testing.T) {
 		ctx, admin := t.Context(), kadm.NewClient(e.franz())
 		for name, values := range map[string][]string{
 			"retention.ms": {"", "-2", "1h", "9007199254740993"}, "segment.bytes": {"1"}, "cleanup.policy": {"", "keep"}, "min.cleanable.dirty.ratio": {"NaN", "2"},
-			"message.timestamp.type": {"LogAppendTime"}, "compression.type": {"zstd"}, "min.insync.replicas": {"3"}, "max.compaction.lag.ms": {"1"},
+			"message.timestamp.type": {"AppendTime"}, "compression.type": {"zstd"}, "min.insync.replicas": {"3"}, "max.compaction.lag.ms": {"1"},
 		} {
 			for _, value := range values {
 				r, err := admin.CreateTopic(ctx, 1, 3, map[string]*string{name: &value}, "orders")
