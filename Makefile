@@ -16,6 +16,7 @@ REPEAT      ?= 3
 TOOLS       ?= pprof perf strace
 FAULTS      ?= 1000
 CLUSTERS    ?= 5
+KILLS       ?= 40
 MESSAGES    ?= 0
 LONG        ?= 20
 ONLY        ?=
@@ -31,7 +32,7 @@ export CGO_ENABLED := 0
 export GOFLAGS     += -trimpath
 
 .DEFAULT_GOAL := help
-.PHONY: cross clients-test watermill-test build-broker dev cluster-proof cluster-trials checker-test deploy-test api-test examples-test console-test tools soak stress compat deb corpus crowds models torture powercuts peers peers-scenarios profiles peers-build peers-test help build run test race fmt vet lint fuzz house bench figures check generate clean
+.PHONY: cross clients-test watermill-test build-broker dev cluster-proof cluster-trials checker-test deploy-test api-test examples-test console-test tools soak stress compat deb corpus crowds models torture powercuts peers peers-scenarios profiles peers-build peers-test help build run test race fmt vet lint fuzz house bench figures check generate clean kafka-proof kafka-bench
 
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z][a-z-]*:.*## / { printf "  %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -97,6 +98,12 @@ cluster-proof: ## Inject FAULTS faults into CLUSTERS real clusters at a time und
 	cd internal/cluster/prooftest && $(GO) test -vet=off -timeout 3h -v -run '^TestProof$$' -faults $(FAULTS) -clusters $(CLUSTERS) -seed $(SEED) \
 		-messages $(MESSAGES) -long $(LONG) -only '$(ONLY)'
 
+kafka-proof: ## Kill nodes and gateways KILLS times under Kafka producers and a group, and check what they saw (default 40; SEED=N)
+	cd internal/cluster/prooftest && $(GO) test -count=1 -vet=off -timeout 2h -v ./kafkatest -kills $(KILLS) -seed $(SEED)
+
+kafka-bench: ## Compare franz-go through the gateway with the Go client (under three minutes, a quiet machine, ulimit -n 20000)
+	cd gateway && $(GO) test -vet=off -run '^$$' -bench '^BenchmarkKafka' -benchtime 1x ./cmd/millrace-gateway
+
 cluster-trials: ## Run the directed fault tests on real clusters (needs root and .ci/tools soak)
 	cd internal/cluster/prooftest && $(GO) test -vet=off -timeout 30m -v -skip '^TestProof$$' -parallel $(CLUSTERS)
 
@@ -120,6 +127,7 @@ soak: ## Run the long tests: whole simulations, real power cuts, models, torture
 	$(MAKE) deploy-test
 	$(MAKE) cluster-trials
 	$(MAKE) cluster-proof
+	$(MAKE) kafka-proof
 	$(MAKE) models
 	$(MAKE) powercuts
 	$(MAKE) torture

@@ -34,7 +34,7 @@ type process struct {
 	Client, HTTP, API, Kafka string
 }
 
-func launch(t *testing.T, binary string, args ...string) *process {
+func launch(t testing.TB, binary string, args ...string) *process {
 	p := &process{portFile: filepath.Join(t.TempDir(), "ports")}
 	p.Process = system.Start(t, exec.Command(binary, append(args, "--port-file", p.portFile)...))
 	t.Cleanup(func() {
@@ -45,12 +45,12 @@ func launch(t *testing.T, binary string, args ...string) *process {
 	return p
 }
 
-func (p *process) awaitReady(t *testing.T) *process {
+func (p *process) awaitReady(t testing.TB) *process {
 	require.True(t, p.ReadPorts(t, p.portFile, p), "%s", &p.Stderr)
 	return p
 }
 
-func startGateway(t *testing.T, args ...string) *process {
+func startGateway(t testing.TB, args ...string) *process {
 	return launch(t, system.Gateway(t), append(args, "--kafka", anyPort)...).awaitReady(t)
 }
 
