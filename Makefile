@@ -85,6 +85,13 @@ clients-test: ## Test the gateway with kcat, confluent-kafka, kafka-python and K
 watermill-test: ## Run Watermill's Kafka test suite against the gateway
 	cd gateway/watermilltest && $(GO) test -count=1 -timeout 30m ./...
 
+.PHONY: celery-proof sqs-figures
+celery-proof: ## Run TASKS Celery tasks through SQS on three nodes while a leader and a worker are killed (default 10000; needs .ci/tools)
+	cd gateway && TEST_REQUIRE_TOOLS=1 $(GO) test -count=1 -vet=off -timeout 30m -v -tags clients -run '^TestCeleryLoses' ./cmd/millrace-gateway -celery-tasks $(or $(TASKS),10000)
+
+sqs-figures: ## Measure SQS beside the HTTP API (a minute, a quiet machine)
+	cd gateway && $(GO) test -count=1 -vet=off -v -tags clients -run '^TestFiguresOfSQS$$' ./cmd/millrace-gateway -sqs-messages 20000
+
 examples-test: ## Test the example modules (the outbox needs PostgreSQL)
 	for module in $(EXAMPLES); do (cd $$module && $(GOTEST) ./...); done
 
@@ -125,6 +132,7 @@ soak: ## Run the long tests: whole simulations, real power cuts, models, torture
 	MILLRACE_DRAINS=100 $(GO) test -count=1 -timeout 1h ./broker/draintest
 	$(MAKE) watermill-test
 	$(MAKE) deploy-test
+	$(MAKE) celery-proof
 	$(MAKE) cluster-trials
 	$(MAKE) cluster-proof
 	$(MAKE) kafka-proof
