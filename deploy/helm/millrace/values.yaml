@@ -42,6 +42,10 @@ api:
 gateway:
   enabled: false
   replicas: 2
+  # SQS clients on port 9324. With auth, secretName is a Secret whose key sqs-keys holds the file of access keys.
+  sqs:
+    enabled: false
+    secretName: ""
   # Further flags, such as --kafka-connections=1000.
   args: []
   resources:

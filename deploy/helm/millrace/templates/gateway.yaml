@@ -9,6 +9,10 @@
 {{- range until (int .Values.gateway.replicas) }}
 {{- $gateways = append $gateways (printf "%s-%d.%s:9092" $name . $domain) }}
 {{- end }}
+{{- $keys := ternary .Values.gateway.sqs.secretName "" .Values.gateway.sqs.enabled }}
+{{- if and .Values.gateway.sqs.enabled .Values.auth (not $keys) }}
+{{- fail "gateway.sqs.enabled needs gateway.sqs.secretName, a Secret with the key sqs-keys" }}
+{{- end }}
 {{- $selector := dict "app.kubernetes.io/name" "millrace-gateway" "app.kubernetes.io/instance" .Release.Name }}
 # Kafka clients start at this name, and then connect to each pod by its own.
 apiVersion: v1
@@ -24,6 +28,9 @@ spec:
     {{- toYaml $selector | nindent 4 }}
   ports:
     - {name: kafka, port: 9092, targetPort: kafka}
+    {{- if .Values.gateway.sqs.enabled }}
+    - {name: sqs, port: 9324, targetPort: sqs}
+    {{- end }}
     - {name: metrics, port: 7657, targetPort: metrics}
 ---
 apiVersion: policy/v1
@@ -81,6 +88,13 @@ spec:
             - --kafka=:9092
             - --kafka-advertise=$(POD_NAME).{{ $domain }}:9092
             - --kafka-gateways={{ join "," $gateways }}
+            {{- if .Values.gateway.sqs.enabled }}
+            - --sqs=:9324
+            - --sqs-hosts={{ $name }},{{ $name }}.{{ .Release.Namespace }},{{ $name }}.{{ .Release.Namespace }}.svc,{{ $domain }}
+            {{- end }}
+            {{- if $keys }}
+            - --sqs-keys=/etc/millrace/sqs/sqs-keys
+            {{- end }}
             - --http=:7657
             - --drain-grace={{ int .Values.drain.graceSeconds }}s
             - --drain-timeout={{ int .Values.drain.timeoutSeconds }}s
@@ -102,6 +116,9 @@ spec:
                   fieldPath: metadata.name
           ports:
             - {name: kafka, containerPort: 9092}
+            {{- if .Values.gateway.sqs.enabled }}
+            - {name: sqs, containerPort: 9324}
+            {{- end }}
             - {name: metrics, containerPort: 7657}
           readinessProbe:
             httpGet: {path: /readyz, port: metrics}
@@ -121,13 +138,22 @@ spec:
               drop: [ALL]
           resources:
             {{- toYaml .Values.gateway.resources | nindent 12 }}
-      {{- with .Values.tls.secretName }}
+      {{- if or .Values.tls.secretName $keys }}
           volumeMounts:
+            {{- if .Values.tls.secretName }}
             - {name: tls, mountPath: /etc/millrace/tls, readOnly: true}
+            {{- end }}
+            {{- if $keys }}
+            - {name: sqs, mountPath: /etc/millrace/sqs, readOnly: true}
+            {{- end }}
       volumes:
-        - name: tls
+        {{- range $volume, $secret := dict "tls" .Values.tls.secretName "sqs" $keys }}
+        {{- if $secret }}
+        - name: {{ $volume }}
           secret:
-            secretName: {{ . | quote }}
+            secretName: {{ $secret | quote }}
             defaultMode: 288 # 0440
+        {{- end }}
+        {{- end }}
       {{- end }}
 {{- end }}
