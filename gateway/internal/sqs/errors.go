@@ -54,7 +54,8 @@ var kinds = map[protocol.Code]errorKind{
 	protocol.BadRequest: invalidParameter, protocol.BadName: invalidParameter, protocol.TooLarge: invalidParameter,
 	protocol.Unauthenticated: invalidClientToken, protocol.Denied: accessDenied, protocol.Exists: queueNameExists,
 	protocol.Throttled: requestThrottled, protocol.Quota: overLimit, protocol.LeaseLost: messageNotInflight,
-	protocol.Unsupported: unsupportedOperation, protocol.Corrupt: internalFailure, protocol.BadFrame: internalFailure,
+	protocol.SchemaViolation: invalidMessageContents,
+	protocol.Unsupported:     unsupportedOperation, protocol.Corrupt: internalFailure, protocol.BadFrame: internalFailure,
 }
 
 // apiError is an error response.

@@ -105,3 +105,19 @@ func TestDeleteQueueSparesTheMessagesOfOtherReaders(t *testing.T) {
 		require.NoError(t, remove())
 	})
 }
+
+func TestSchemaRefusesOnlyTheEntriesThatViolateIt(t *testing.T) {
+	standalone(t, func(t *testing.T, e endpoint, c *client.Client) {
+		q := e.create("jobs", nil)
+		_, _, err := c.SetSchema(t.Context(), "jobs", []byte(`{"type":"object","required":["id"]}`), client.SchemaEnforce)
+		require.NoError(t, err)
+		_, err = e.SendMessage(t.Context(), &sdk.SendMessageInput{QueueUrl: q, MessageBody: new("{}")})
+		require.ErrorAs(t, err, new(*types.InvalidMessageContents))
+
+		out := must(e.SendMessageBatch(t.Context(), &sdk.SendMessageBatchInput{QueueUrl: q, Entries: []types.SendMessageBatchRequestEntry{
+			{Id: new("a"), MessageBody: new(`{"id":1}`)}, {Id: new("bad"), MessageBody: new("{}")}, {Id: new("b"), MessageBody: new(`{"id":2}`), DelaySeconds: 5}}}))
+		require.Len(t, out.Failed, 1)
+		require.Equal(t, []any{"bad", "InvalidMessageContents", true}, []any{*out.Failed[0].Id, *out.Failed[0].Code, out.Failed[0].SenderFault})
+		require.Equal(t, "1 0 1", e.counts(q))
+	})
+}

@@ -2,6 +2,7 @@ package sqs
 
 import (
 	"cmp"
+	"context"
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
@@ -201,24 +202,35 @@ func (x *exchange) send(in queueInput, entries []sendEntry) ([]outgoing, error) 
 	if len(runs) == 0 {
 		return all, nil
 	}
-	err = native.Each(len(runs), 1, func(i int) error {
-		err := x.produce(q, runs[i].partition, runs[i].messages, now)
-		if errors.Is(err, protocol.UnknownPartition) { // the queue was created again, and the SDK's retry will find it
-			err = serviceUnavailable.errorf("The partitions of the queue have changed.")
-		}
-		for _, m := range runs[i].messages {
-			m.err = err
-		}
-		return err
-	})
+	ctx := x.context()
+	err = native.Each(len(runs), 1, func(i int) error { return x.store(ctx, q, runs[i].partition, runs[i].messages, now) })
 	if err != nil {
 		x.forget(q.name)
 	}
 	return all, nil
 }
 
+// store sets the outcome of each message of one partition. The topic's schema refuses a whole run, so the messages of
+// such a run are sent again one at a time.
+func (x *exchange) store(ctx context.Context, q *queue, partition uint32, messages []*outgoing, now time.Time) error {
+	err := x.produce(ctx, q, partition, messages, now)
+	switch {
+	case errors.Is(err, protocol.SchemaViolation) && len(messages) > 1:
+		for i := range messages {
+			err = cmp.Or(x.store(ctx, q, partition, messages[i:i+1], now), err)
+		}
+		return err
+	case errors.Is(err, protocol.UnknownPartition): // the queue was created again, and the SDK's retry will find it
+		err = serviceUnavailable.errorf("The partitions of the queue have changed.")
+	}
+	for _, m := range messages {
+		m.err = err
+	}
+	return err
+}
+
 // produce appends messages to one partition. A delayed message has a frame of its own, so that it is counted as one.
-func (x *exchange) produce(q *queue, partition uint32, messages []*outgoing, now time.Time) error {
+func (x *exchange) produce(ctx context.Context, q *queue, partition uint32, messages []*outgoing, now time.Time) error {
 	endsFrame := func(i int) bool { return i+1 == len(messages) || messages[i].delay+messages[i+1].delay > 0 }
 	var frames []byte
 	var batch protocol.Batch
@@ -246,7 +258,7 @@ func (x *exchange) produce(q *queue, partition uint32, messages []*outgoing, now
 		}
 		frames, batch = append(frames, frame...), protocol.Batch{}
 	}
-	run, err := x.session.Produce(x.context(), q.name, partition, protocol.LevelWritten, frames)
+	run, err := x.session.Produce(ctx, q.name, partition, protocol.LevelWritten, frames)
 	if err == nil && q.fifo() {
 		for i, m := range messages {
 			position, _ := run.Next(endsFrame(i)) // a known ID is a success, even with another body
