@@ -338,9 +338,13 @@ func (r *redrive) move(ctx context.Context, d *Delivery) error {
 	}
 	r.sent++
 	r.open++
-	ack := func(_ Ack, err error) {
+	ack := func(stored Ack, err error) {
 		if err == nil {
-			err = d.AckAsync(func(err error) { r.moved(m.Topic, d, err) })
+			reason := deadheader.AckDropped
+			if !r.drop {
+				reason = deadheader.AckRedriven + stored.String()
+			}
+			err = d.leased.Submit(protocol.SettleAck, 0, reason, func(err error) { r.moved(m.Topic, d, err) })
 		}
 		if err != nil {
 			r.moved(m.Topic, d, err)

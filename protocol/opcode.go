@@ -72,6 +72,12 @@ const (
 	OpProducerInit Opcode = 0x78
 	OpTransact     Opcode = 0x7C
 
+	OpMessageRetry   Opcode = 0x79
+	OpMessageDead    Opcode = 0x7A
+	OpMessagePurge   Opcode = 0x7B
+	OpMessageInspect Opcode = 0x7D
+	OpSchedulePeek   Opcode = 0x7E
+
 	OpStats    Opcode = 0x80
 	OpConns    Opcode = 0x81
 	OpKill     Opcode = 0x82

@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	. "github.com/millrace-mq/millrace/protocol"
@@ -42,6 +43,17 @@ func operateVectors() []vector {
 		{"routes-reply", "one node and one partition", answer(OpRoutes, 13, &clusterinfo.Routes{Self: 5, Topic: 9,
 			Nodes:      []clusterinfo.RouteNode{{ID: 5, Client: "10.0.0.2:7654", Zone: "a", Up: true}},
 			Partitions: []clusterinfo.Route{{Leader: 5, Term: 2, Replicas: []uint64{5}}}})},
+		{"message-retry", "two messages", request{Opcode: OpMessageRetry, Correlation: 7, Key: "orders", Message: &jobwire.Selection{Partition: 1, Name: "q", Offsets: []uint64{4, 9}}}},
+		{"message-retry-reply", "the second was leased", response{Opcode: OpMessageRetry, Correlation: 7, Items: 2, Message: &jobwire.Report{Items: []jobwire.Item{{State: StateRetrying, Done: true}, {State: StateLeased}}}}},
+		{"message-dead", "two messages", request{Opcode: OpMessageDead, Correlation: 7, Key: "orders", Message: &jobwire.Selection{Partition: 1, Name: "q", Offsets: []uint64{4, 9}}}},
+		{"message-dead-reply", "the second was leased", response{Opcode: OpMessageDead, Correlation: 7, Items: 2, Message: &jobwire.Report{Items: []jobwire.Item{{State: StateRetrying, Done: true}, {State: StateLeased}}}}},
+		{"message-purge", "two messages", request{Opcode: OpMessagePurge, Correlation: 7, Key: "orders", Message: &jobwire.Selection{Partition: 1, Name: "q", Offsets: []uint64{4, 9}}}},
+		{"message-purge-reply", "the second was leased", response{Opcode: OpMessagePurge, Correlation: 7, Items: 2, Message: &jobwire.Report{Items: []jobwire.Item{{State: StateRetrying, Done: true}, {State: StateLeased}}}}},
+		{"message-inspect", "one message", request{Opcode: OpMessageInspect, Correlation: 7, Key: "orders", Message: &jobwire.Selection{Name: "q", Offsets: []uint64{4}}}},
+		{"message-inspect-reply", "it has failed", response{Opcode: OpMessageInspect, Correlation: 7, Items: 1, Message: &jobwire.Report{Items: []jobwire.Item{{State: StateRetrying, Error: "timeout"}}}}},
+		{"schedule-peek", "the first page", request{Opcode: OpSchedulePeek, Correlation: 7, Key: "orders", Message: &jobwire.DelayedPeek{Limit: 50}}},
+		{"schedule-peek-reply", "one message", response{Opcode: OpSchedulePeek, Correlation: 7, Items: 1, Message: &jobwire.DelayedPage{Items: []jobwire.Delayed{
+			{Index: 17, Due: 1_700_000_000_000_000_000, Records: 1, Size: 80, Lane: LaneNormal, HasKey: true, Key: "k", HasValue: true, Value: "v"}}}}},
 		{"subscription-label", "removes one label and sets one", request{Opcode: OpSubscriptionLabel, Correlation: 7, Key: "orders", Message: &labels.Change{Name: "q", Remove: []string{"old"}, Set: labels.Set{"team": "a"}}}},
 		{"subscription-label-reply", "success without payload", response{Opcode: OpSubscriptionLabel, Correlation: 7}},
 		{"subscription-labels", "of one subscription", request{Opcode: OpSubscriptionLabels, Correlation: 8, Key: "orders", Message: &SubscriptionName{Name: "q"}}},
@@ -79,6 +91,8 @@ func operateSamples() map[string]message {
 		"ClusterBackup": &clusterinfo.BackupRequest{Users: true, Topics: []string{"a"}}, "ClusterBackupReply": &clusterinfo.Backup{ID: 1, Cluster: 2, Cut: 3, Nodes: []uint64{4}},
 		"BackupRead": &clusterinfo.BackupRead{Backup: 1, Action: 2, Node: 3, File: 4, Position: 5}, "BackupReadReply": &clusterinfo.BackupData{Data: "x"},
 		"ClusterVerify": &clusterinfo.VerifyRequest{Partition: 1, From: 2, To: 3, Wait: true}, "ClusterVerifyReply": &clusterinfo.StatusReply{JSON: "{}"},
+		"MessageSelection": &jobwire.Selection{Partition: 1, Name: "q", Offsets: []uint64{2}}, "MessageReport": &jobwire.Report{Items: []jobwire.Item{{State: StateReady, Done: true, Error: "e"}}},
+		"DelayedPeek": &jobwire.DelayedPeek{Partition: 1, Due: 2, Index: 3, Limit: 4}, "DelayedPage": &jobwire.DelayedPage{More: true, Items: []jobwire.Delayed{{Index: 1, HasKey: true, Key: "k", HasValue: true, Value: "v"}}},
 		"LabelChange": &labels.Change{Name: "q", Remove: []string{"r"}, Set: labels.Set{"a": "b"}}, "LabelsReply": &labels.Reply{Created: 1, Labels: labels.Set{"a": "b"}},
 		"TransactPart": &txn.Part{Total: 3, Position: 1, Data: []byte("d")},
 		"HealthReply":  &operate.HealthReply{More: true, Problems: []operate.HealthProblem{{Check: "c", Topic: "t", Text: "x"}}, Topics: []operate.TopicHealth{{Topic: "t", State: "s"}}},
@@ -96,6 +110,7 @@ func operateDecoders() map[string]message {
 		"ClusterVerify": new(clusterinfo.VerifyRequest), "ClusterVerifyReply": new(clusterinfo.StatusReply),
 		"RoutesReply":   new(clusterinfo.Routes),
 		"ClusterChange": new(clusterinfo.Change), "ClusterChangeReply": new(clusterinfo.ChangeReply),
+		"MessageSelection": new(jobwire.Selection), "MessageReport": new(jobwire.Report), "DelayedPeek": new(jobwire.DelayedPeek), "DelayedPage": new(jobwire.DelayedPage),
 		"LabelChange": new(labels.Change), "LabelsReply": new(labels.Reply),
 		"TransactPart": new(txn.Part),
 		"LogLines":     new(operate.LogLines), "LogLinesReply": new(operate.LogLinesReply), "Health": new(operate.Health), "HealthReply": new(operate.HealthReply),
@@ -132,6 +147,10 @@ func FuzzClusterBackup(f *testing.F) {
 func FuzzClusterBackupReply(f *testing.F) { fuzzMessage(f, "ClusterBackupReply") }
 func FuzzBackupRead(f *testing.F)         { fuzzMessage(f, "BackupRead") }
 func FuzzBackupReadReply(f *testing.F)    { fuzzMessage(f, "BackupReadReply") }
+func FuzzMessageSelection(f *testing.F)   { fuzzMessage(f, "MessageSelection") }
+func FuzzMessageReport(f *testing.F)      { fuzzMessage(f, "MessageReport") }
+func FuzzDelayedPeek(f *testing.F)        { fuzzMessage(f, "DelayedPeek") }
+func FuzzDelayedPage(f *testing.F)        { fuzzMessage(f, "DelayedPage") }
 func FuzzLabelChange(f *testing.F)        { fuzzMessage(f, "LabelChange") }
 func FuzzLabelsReply(f *testing.F)        { fuzzMessage(f, "LabelsReply") }
 func FuzzClusterVerify(f *testing.F)      { fuzzMessage(f, "ClusterVerify") }

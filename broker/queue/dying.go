@@ -2,18 +2,25 @@ package queue
 
 import "github.com/millrace-mq/millrace/protocol"
 
-// maxHistory bounds the messages whose first delivery is remembered.
-const maxHistory = 10_000
+const (
+	maxHistory = 10_000 // messages whose first delivery and last error are remembered
+	maxError   = 256    // bytes of such an error
+)
 
 // past is what is remembered of a message with a failed attempt.
 type past struct {
 	first, last int64 // deliveries, ns; 0 = not known
 	holder      string
-	lost        bool // the last attempt ended with a lost lease; not in snapshots
+
+	// not in snapshots
+	reason string // of the last failure
+	known  bool   // reason is set
+	lost   bool   // the last attempt ended with a lost lease
 }
 
 // remember notes the failed attempt of p, which was leased.
-func (q *Queue) remember(p *piece, lost bool) {
+func (q *Queue) remember(p *piece, s *protocol.Settled) {
+	reason := cutTo(s.Reason, maxError)
 	for o := p.base; o < p.end; o++ {
 		old, known := q.history[o]
 		if !known {
@@ -27,7 +34,7 @@ func (q *Queue) remember(p *piece, lost bool) {
 		if q.history == nil {
 			q.history = make(map[uint64]past)
 		}
-		q.history[o] = past{first: old.first, last: p.since, holder: p.holder, lost: lost}
+		q.history[o] = past{first: old.first, last: p.since, holder: p.holder, reason: reason, known: true, lost: s.Verb == protocol.SettledLost}
 	}
 }
 

@@ -122,7 +122,7 @@ func (m *model) become(offset uint64, s *protocol.Settled) {
 	case protocol.SettledDying:
 		m.set(offset, protocol.StateRetrying).dying = true
 	case protocol.SettledReleased:
-		m.set(offset, protocol.StateReady).attempts--
+		m.set(offset, protocol.StateReady).attempts = s.Attempts
 	case protocol.SettledRetry, protocol.SettledLost:
 		if s.At == 0 {
 			m.set(offset, protocol.StateReady)

@@ -187,7 +187,7 @@ func (q *Queue) become(s *protocol.Settled, p *piece) {
 		q.giveBack(p.lane, p.base, p.end, s.Attempts)
 		return
 	case protocol.SettledRetry, protocol.SettledLost:
-		q.remember(p, s.Verb == protocol.SettledLost)
+		q.remember(p, s)
 		if s.At == 0 {
 			q.giveBack(p.lane, p.base, p.end, s.Attempts)
 		} else {

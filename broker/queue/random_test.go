@@ -67,7 +67,7 @@ func (r *run) apply(rec *protocol.SettleRecord, allowed func(x *modelMessage, s 
 			if !allowed(x, s) {
 				r.fatalf("offset %d, %+v, must not become %+v", o, *x, *s)
 			}
-			if attempts := x.attempts; s.Verb == protocol.SettledReleased && s.Attempts != attempts-1 || s.Verb != protocol.SettledReleased && s.Attempts != attempts {
+			if attempts, refund := x.attempts, s.Verb == protocol.SettledReleased && s.Reason == ""; refund && s.Attempts != attempts-1 || !refund && s.Attempts != attempts {
 				r.fatalf("offset %d had %d attempts, record says %+v", o, attempts, *s)
 			}
 			r.m.become(o, s)
@@ -387,6 +387,29 @@ func (r *run) purge() {
 	}
 }
 
+func (r *run) operate() {
+	offset := r.m.floor + r.Uint64N(r.m.end()-r.m.floor+1)
+	var x modelMessage
+	if offset < r.m.end() {
+		x = *r.m.at(offset)
+	}
+	retrying := x.state == protocol.StateRetrying && !x.dying
+	var rec protocol.SettleRecord
+	done, want := false, retrying || x.state == protocol.StateReady
+	switch r.IntN(3) {
+	case 0:
+		done, want = r.q.RetryNow(offset, "retried", r.now, &rec), retrying
+	case 1:
+		done = r.q.Reject(offset, "moved", &rec)
+	default:
+		done = r.q.Discard(offset, "purged", r.now, &rec)
+	}
+	if done != want {
+		r.fatalf("offset %d, %+v: done = %t", offset, x, done)
+	}
+	r.apply(&rec, func(_ *modelMessage, s *protocol.Settled) bool { return s.Base == offset && s.Records == 1 })
+}
+
 func (r *run) buryOrTrim() {
 	if r.IntN(2) == 0 {
 		base, end := r.stretch()
@@ -566,7 +589,7 @@ func randomRun(t *testing.T, c Config, seed, backlog uint64, steps int) {
 		do   func()
 	}{
 		{"extend", 16, r.extend}, {"lease", 24, r.lease}, {"settle", 40, r.settle}, {"tick", 12, r.tick}, {"expire", 2, r.expire},
-		{"bury or trim", 1, r.buryOrTrim}, {"purge", 1, r.purge}, {"died", 4, r.died1}, {"disconnect or resume", 2, r.come},
+		{"bury or trim", 1, r.buryOrTrim}, {"purge", 1, r.purge}, {"operate", 4, r.operate}, {"died", 4, r.died1}, {"disconnect or resume", 2, r.come},
 		{"restore", 1, func() { r.restart(false) }},
 	}
 	var lot []int

@@ -37,7 +37,7 @@ func (q *Queue) Settle(consumer uint64, it *protocol.SettleItem, now int64, rec 
 	s := protocol.Settled{Lease: it.Lease, Base: it.Base, Records: it.Records, Attempts: h.attempts, At: uint64(now)}
 	switch it.Verb {
 	case protocol.SettleAck:
-		s.Verb = protocol.SettledAcked
+		s.Verb, s.Reason = protocol.SettledAcked, it.Reason
 	case protocol.SettleRelease:
 		s.Verb = protocol.SettledReleased
 		s.Attempts--
@@ -150,11 +150,12 @@ func (q *Queue) dies(s *protocol.Settled, reason string) {
 }
 
 // cut shortens a reason to protocol.MaxReason bytes, at a character.
-func cut(reason string) string {
-	if len(reason) <= protocol.MaxReason {
+func cut(reason string) string { return cutTo(reason, protocol.MaxReason) }
+
+func cutTo(reason string, n int) string {
+	if len(reason) <= n {
 		return reason
 	}
-	n := protocol.MaxReason
 	for n > 0 && !utf8.RuneStart(reason[n]) {
 		n--
 	}

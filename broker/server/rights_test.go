@@ -12,6 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/auth"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/message/cronwire"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/internal/testenv"
@@ -62,6 +63,11 @@ func askedOf() map[protocol.Opcode]asked {
 		protocol.OpSubscriptionPause:  {key: "t", args: &protocol.SubscriptionName{Name: "g"}, also: group(protocol.RightCreate)},
 		protocol.OpSubscriptionPurge:  {key: "t", args: &protocol.SubscriptionPurge{Name: "g"}, also: group(protocol.RightDelete)},
 		protocol.OpSubscriptionResume: {key: "t", args: &protocol.SubscriptionName{Name: "g"}, also: group(protocol.RightCreate)},
+		protocol.OpMessageRetry:       {key: "t", args: &jobwire.Selection{Name: "g"}, also: group(protocol.RightCreate)},
+		protocol.OpMessageDead:        {key: "t", args: &jobwire.Selection{Name: "g"}, also: group(protocol.RightDelete)},
+		protocol.OpMessagePurge:       {key: "t", args: &jobwire.Selection{Name: "g"}, also: group(protocol.RightDelete)},
+		protocol.OpMessageInspect:     {key: "t", args: &jobwire.Selection{Name: "g"}, also: group(protocol.RightRead)},
+		protocol.OpSchedulePeek:       {key: "t", args: &jobwire.DelayedPeek{}},
 		protocol.OpSubscriptionLabel:  {key: "t", args: &labels.Change{Name: "g"}, also: group(protocol.RightCreate)},
 		protocol.OpSubscriptionLabels: {key: "t", args: &protocol.SubscriptionName{Name: "g"}},
 		protocol.OpTopicBacklog:       {key: "t"},

@@ -136,14 +136,17 @@ func (f *Finder) Tickets(dst []uint64) []uint64 {
 // messages will be missing.
 func (f *Finder) More() (next uint64, more bool) { return f.cut, f.more }
 
-// Events returns the events ordered by offset, then index. Those of a batch that has not fired come last and have
-// the offset NoStop.
+// Events returns the events ordered by offset, then index. Those of a batch that has not fired come last, by ticket,
+// and have the offset NoStop.
 //
 // Bounds: as many complete messages as fit the limit; see More. A message with more events than the limit keeps its
 // first and last ones.
 func (f *Finder) Events() []protocol.TraceEvent {
 	list := slices.Clone(f.events)
 	slices.SortStableFunc(list, func(a, b protocol.TraceEvent) int {
+		if a.Offset == protocol.NoStop && b.Offset == protocol.NoStop && a.Lease != b.Lease {
+			return cmp.Compare(a.Lease, b.Lease)
+		}
 		return cmp.Or(cmp.Compare(a.Offset, b.Offset), cmp.Compare(a.Index, b.Index))
 	})
 	return list

@@ -19,17 +19,20 @@ import (
 const deadHelp = "The dead letters of TOPIC are in the topics that its subscriptions name for them, TOPIC" + protocol.DeadLetterSuffix + " by default, under the subscription dead-letters. "
 
 // deadFlags are the flags that choose dead letters.
-type deadFlags struct{ reason, since string }
+type deadFlags struct{ reason, since, contains, pattern string }
 
 func registerDead(fs *flag.FlagSet) *deadFlags {
 	var d deadFlags
 	fs.StringVar(&d.reason, "reason", "", "select letters whose reason or error matches `REGEXP`")
 	fs.StringVar(&d.since, "since", "", "select letters from the last `DURATION`, or since a time")
+	fs.StringVar(&d.contains, "contains", "", "select letters with `TEXT` in their error, key, value or a header's value, in any case")
+	fs.StringVar(&d.pattern, "pattern", "", "select the letters of a `PATTERN` that --group-by pattern -o json prints")
 	return &d
 }
 
 // filter is what the flags choose.
 func (d *deadFlags) filter(c *cli.Call) (f queues.DeadFilter, err error) {
+	f.Contains, f.Pattern = d.contains, d.pattern
 	if d.reason != "" {
 		if f.Reason, err = regexp.Compile(d.reason); err != nil {
 			return f, cli.Usagef("--reason: %w", err)
@@ -50,16 +53,17 @@ var dlqLsCommand = cli.Command{
 	Args:    "TOPIC",
 	MinArgs: 1, MaxArgs: 1,
 	Summary: "List the dead letters of a topic",
-	Help: deadHelp + "--group-by counts them by what they have in common.\n" +
+	Help: deadHelp + "--group-by counts them by what they have in common; pattern joins errors that differ only in IDs.\n" +
 		"With -o json: {\"dead_letter\",\"origin\",\"subscription\",\"attempts\",\"died\",\"reason\",\"error\",\"redriven\"} a line; grouped: {\"count\",\"reason\"," +
 		"\"first\",\"last\",\"example\"}. dlq export has their values, too.",
 	Prepare: twoDead,
 	Examples: "millrace dlq ls emails --since 1h # the last hour's dead letters, with reasons\n" +
-		"millrace dlq ls emails --group-by reason # counts by reason",
+		"millrace dlq ls emails --group-by pattern # counts by reason, ignoring IDs\n" +
+		"millrace dlq ls emails --contains worse # search errors, keys, values and headers",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
 		d := registerDead(fs)
 		var most int64
-		by := cli.ChoiceVar(fs, "group-by", "none", "count them by `WHAT`: reason, subscription or holder", "reason", "subscription", "holder")
+		by := cli.ChoiceVar(fs, "group-by", "none", "count them by `WHAT`: reason, pattern, subscription or holder", "reason", "pattern", "subscription", "holder")
 		cli.CountVar(fs, &most, "count-max", 100, "list `N`; 0 = all")
 		cli.Alias(fs, "n", "count-max")
 		return func(ctx context.Context, c *cli.Call) error {

@@ -53,5 +53,20 @@ func (n *Node) AcceptsEventIDs() bool { return n.allAtLevel(meta.LevelEventIDs) 
 // CanFreeIDs implements seam.IDFreer.
 func (f forwarding) CanFreeIDs() error { return f.n.requireLevel(meta.LevelFreeIDs) }
 
-// CheckPurge refuses a purge that the partitions led by older members would miss.
-func (f forwarding) CheckPurge() error { return f.n.requireLevel(meta.LevelPurge) }
+// requestLevels has the routed requests that not every version serves.
+var requestLevels = map[protocol.Opcode]meta.Level{
+	protocol.OpSubscriptionPurge: meta.LevelPurge,
+	protocol.OpMessageRetry:      meta.LevelMessages,
+	protocol.OpMessageDead:       meta.LevelMessages,
+	protocol.OpMessagePurge:      meta.LevelMessages,
+	protocol.OpMessageInspect:    meta.LevelMessages,
+	protocol.OpSchedulePeek:      meta.LevelMessages,
+}
+
+// CheckRequest implements forward.Versioned.
+func (f forwarding) CheckRequest(op protocol.Opcode) error {
+	if level, ok := requestLevels[op]; ok {
+		return f.n.requireLevel(level)
+	}
+	return nil
+}

@@ -19,6 +19,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/server"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -45,7 +46,9 @@ type Member interface {
 	Handover(context.Context)
 	Close() error
 
-	AcceptsEventIDs() bool // may be called at any time after Open
+	// These may be called at any time after Open.
+	AcceptsEventIDs() bool
+	seam.Logins
 }
 
 // Node is a running broker. One goroutine at a time may stop it.

@@ -309,6 +309,16 @@ var Messages = append([]MessageSpec{
 			{"at", "u64", "time", "leased: deadline; retrying: next attempt", nil},
 			{"lease", "u64", "", "leased: the lease id", nil},
 			{"holder", "str", "", "leased: the consumer", nil}}}}},
+	{"MessageSelection", "names messages of a subscription of the topic in the key. MESSAGE_RETRY changes retrying ones; MESSAGE_DEAD and MESSAGE_PURGE change ready and retrying ones", []MessageField{
+		{"partition", "u32", "", "", nil},
+		{"name", "str", "", "", nil},
+		{"offsets", "list", "", "at most 200", []MessageField{
+			{"offset", "u64", "", "", nil}}}}},
+	{"MessageReport", "one item for each selected offset", []MessageField{
+		{"items", "list", "", "", []MessageField{
+			{"state", "u8", "message state", "before the request; dead = it waits for its dead letter; any = it is not in the queue", nil},
+			{"done", "u8", "bool", "the request changed it", nil},
+			{"error", "str", "", "MESSAGE_INSPECT: the first 256 bytes of the reason of its last failed attempt", nil}}}}},
 	{"SubscriptionPurge", "settles all unsettled messages of a subscription of the topic in the key", []MessageField{
 		{"partition", "u32", "", "2^32 − 1 = all", nil},
 		{"name", "str", "", "", nil}}},
@@ -391,6 +401,25 @@ var Messages = append([]MessageSpec{
 			{"lane", "u8", "lane", "", nil},
 			{"hasKey", "u8", "bool", "its first record has a key", nil},
 			{"key", "str", "", "of the first record, truncated to 256 bytes", nil}}}}},
+	{"DelayedPeek", "requests scheduled batches of a partition of the topic in the key, ordered by due time and ticket", []MessageField{
+		{"partition", "u32", "", "", nil},
+		{"due", "u64", "time", "of the last item of the previous page", nil},
+		{"index", "u64", "", "its ticket", nil},
+		{"limit", "u32", "", "0 = 100", nil}}},
+	{"DelayedPage", "one page, with the first record of each batch if the user may read the topic", []MessageField{
+		{"more", "u8", "bool", "another page follows", nil},
+		{"items", "list", "", "", []MessageField{
+			{"index", "u64", "", "the ticket", nil},
+			{"due", "u64", "time", "", nil},
+			{"records", "u32", "", "", nil},
+			{"size", "u32", "", "bytes of its frame", nil},
+			{"lane", "u8", "lane", "", nil},
+			{"hasKey", "u8", "bool", "", nil},
+			{"key", "str", "", "truncated to 256 bytes", nil},
+			{"hasValue", "u8", "bool", "", nil},
+			{"truncated", "u8", "bool", "the key, headers or value are incomplete", nil},
+			{"headers", "str", "", "as in a record; empty if they exceed 4,096 bytes", nil},
+			{"value", "str", "", "truncated to 4,096 bytes", nil}}}}},
 	{"Trace", "requests the history of messages in a partition of the topic in the key", []MessageField{
 		{"partition", "u32", "", "", nil},
 		{"kind", "u8", "trace kind", "", nil},

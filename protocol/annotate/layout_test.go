@@ -18,7 +18,7 @@ import (
 func TestLayoutsAreTheOnesDrawnAboveTheCodecs(t *testing.T) {
 	var comments strings.Builder
 	for _, f := range slices.Concat(wiretest.Sources(t, ".."), wiretest.Sources(t, "../access"), wiretest.Sources(t, "../operate"), wiretest.Sources(t, "../../internal/message/clusterinfo"),
-		wiretest.Sources(t, "../../internal/message/cronwire"), wiretest.Sources(t, "../../internal/message/schemawire"), wiretest.Sources(t, "../../internal/message/txn"), wiretest.Sources(t, "../../internal/message/labels")) {
+		wiretest.Sources(t, "../../internal/message/cronwire"), wiretest.Sources(t, "../../internal/message/schemawire"), wiretest.Sources(t, "../../internal/message/txn"), wiretest.Sources(t, "../../internal/message/labels"), wiretest.Sources(t, "../../internal/message/jobwire")) {
 		for _, c := range f.Comments {
 			comments.WriteString(" \n " + strings.Join(strings.Fields(strings.ReplaceAll(c.Text(), "\n", " ")), " "))
 		}

@@ -5,6 +5,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/guard"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/protocol/operation"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -33,6 +34,11 @@ func Subject(op protocol.Opcode, key, args []byte) string {
 		var m clusterinfo.Change
 		if m.Decode(args) == nil {
 			return changeText(string(key), &m)
+		}
+	case protocol.OpMessageRetry, protocol.OpMessageDead, protocol.OpMessagePurge:
+		var m jobwire.Selection
+		if m.Decode(args) == nil {
+			return fmt.Sprintf("%s %s %d of partition %d %d", key, m.Name, len(m.Offsets), m.Partition, m.Offsets)
 		}
 	case protocol.OpTokenPut:
 		var m access.TokenPut

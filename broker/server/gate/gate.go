@@ -8,6 +8,7 @@
 package gate
 
 import (
+	"crypto/sha256"
 	"fmt"
 	"net/netip"
 	"strings"
@@ -77,6 +78,32 @@ func (i *Identity) View(t *auth.Table) *auth.View {
 		return nil
 	}
 	return v
+}
+
+// Fingerprint names the identity's password or token without revealing it. It is empty for a certificate.
+func (i *Identity) Fingerprint() string {
+	switch {
+	case i.verifier != nil:
+		return fmt.Sprintf("password %x", sha256.Sum256(i.verifier.StoredKey[:]))
+	case i.token != "":
+		return "token " + i.token
+	}
+	return ""
+}
+
+// IdentityOf returns the identity with a Fingerprint, or nil if the user no longer has that password or token. It proves
+// nothing: the caller must know that the user has authenticated with it.
+func IdentityOf(t *auth.Table, user, fingerprint string) *Identity {
+	i := &Identity{User: user}
+	if id, ok := strings.CutPrefix(fingerprint, "token "); ok {
+		i.token = id
+	} else if u := t.User(user); u != nil {
+		i.verifier = u.Verifier
+	}
+	if fingerprint == "" || i.Fingerprint() != fingerprint || i.View(t) == nil {
+		return nil
+	}
+	return i
 }
 
 // samePassword compares by value, because a member of a cluster decodes every new table from bytes. The keys depend on

@@ -74,7 +74,7 @@ type deadGroup struct {
 }
 
 // GroupDead prints the dead letters of the topic c.Args[0] by what they have in common: reason,
-// subscription or holder; the most frequent first.
+// pattern, subscription or holder; the most frequent first.
 //
 // Errors: those of the client.
 func GroupDead(ctx context.Context, c *cli.Call, cl *client.Client, f *DeadFilter, by string) error {
@@ -85,6 +85,9 @@ func GroupDead(ctx context.Context, c *cli.Call, cl *client.Client, f *DeadFilte
 	groups := map[string]*deadGroup{}
 	err = deadletter.Each(ctx, cl, topics, f.chooses(), func(d *deadletter.Letter) error {
 		name := map[string]string{"reason": d.Why(), "subscription": d.Subscription, "holder": d.Holder}[by]
+		if by == "pattern" {
+			name = d.Pattern()
+		}
 		g := groups[name]
 		if g == nil {
 			if len(groups) == maxGroups {

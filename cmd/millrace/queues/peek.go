@@ -10,6 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/record"
 	"github.com/millrace-mq/millrace/internal/api/deadletter"
+	"github.com/millrace-mq/millrace/internal/api/jobs"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -33,6 +34,7 @@ type peeked struct {
 	now   time.Time
 	out   *cli.RowPrinter // nil with -o json
 	items []protocol.PeekItem
+	queue string
 }
 
 // Peek prints messages of the queue that a group makes of the topic c.Args[0].
@@ -43,9 +45,9 @@ func Peek(ctx context.Context, c *cli.Call, cl *client.Client, o *PeekOptions) e
 	if err != nil {
 		return err
 	}
-	p := peeked{c: c, cl: cl, now: c.Now()}
+	p := peeked{c: c, cl: cl, now: c.Now(), queue: o.Group}
 	if c.Output != cli.OutputJSON {
-		p.out = c.Rows("message", "state", "attempts", "until", "holder", "key", "value")
+		p.out = c.Rows("message", "state", "attempts", "until", "holder", "key", "value", "error")
 	}
 	left := o.Most
 	for _, n := range partitions {
@@ -95,15 +97,19 @@ func (p *peeked) show(ctx context.Context, partition uint32) error {
 		offsets[i] = p.items[i].Offset
 	}
 	topic := p.c.Args[0]
-	err := deadletter.ReadAt(ctx, p.cl, topic, partition, offsets, func(i int, r *client.Record) error {
-		return p.print(topic, partition, &p.items[i], r)
+	lastErrors, err := jobs.LastErrors(ctx, p.cl, topic, partition, p.queue, p.items)
+	if err != nil {
+		return err
+	}
+	err = deadletter.ReadAt(ctx, p.cl, topic, partition, offsets, func(i int, r *client.Record) error {
+		return p.print(topic, partition, &p.items[i], r, lastErrors[offsets[i]])
 	})
 	p.items = p.items[:0]
 	return err
 }
 
 // print shows one message; r is nil when it is gone.
-func (p *peeked) print(topic string, partition uint32, item *protocol.PeekItem, r *client.Record) error {
+func (p *peeked) print(topic string, partition uint32, item *protocol.PeekItem, r *client.Record, lastError string) error {
 	var rec protocol.Record
 	if r != nil {
 		rec = r.Record
@@ -114,7 +120,7 @@ func (p *peeked) print(topic string, partition uint32, item *protocol.PeekItem, 
 			until = TimeText(item.At)
 		}
 		p.out.Add(protocol.Address{Topic: topic, Partition: partition, Offset: item.Offset}.String(), item.State.String(), item.Attempts,
-			until, item.Holder, shown(p.c, rec.Key), shown(p.c, rec.Value))
+			until, item.Holder, shown(p.c, rec.Key), shown(p.c, rec.Value), shown(p.c, []byte(lastError)))
 		return p.out.Err()
 	}
 	rec.Offset = item.Offset
@@ -124,7 +130,10 @@ func (p *peeked) print(topic string, partition uint32, item *protocol.PeekItem, 
 		line = fmt.Appendf(line, `,"lane":%q`, r.Lane)
 	}
 	line = fmt.Appendf(line, `,"state":%q,"attempts":%d,"until":%q,"holder":`, item.State.String(), item.Attempts, TimeText(item.At))
-	line = append(record.AppendJSONString(line, []byte(item.Holder)), "}\n"...)
+	if line = record.AppendJSONString(line, []byte(item.Holder)); lastError != "" {
+		line = record.AppendJSONString(append(line, `,"error":`...), bytes.ToValidUTF8([]byte(lastError), []byte("\uFFFD")))
+	}
+	line = append(line, "}\n"...)
 	_, err := p.c.Stdout.Write(line)
 	return err
 }

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
+	"slices"
 	"strings"
 	"time"
 
@@ -27,7 +29,7 @@ func Trace(ctx context.Context, c *cli.Call, cl *client.Client, chosen *uint32, 
 	}
 	var rows *cli.RowPrinter
 	if c.Output == cli.OutputJSON || c.Output == cli.OutputCSV {
-		rows = c.Rows("message", "kind", "at", "index", "attempt", "lease", "until", "subscription", "actor", "reason")
+		rows = c.Rows("message", "kind", "at", "index", "attempt", "lease", "until", "subscription", "actor", "reason", "dead_letter", "copy")
 	}
 	messages := 0
 	for _, n := range partitions {
@@ -39,11 +41,15 @@ func Trace(ctx context.Context, c *cli.Call, cl *client.Client, chosen *uint32, 
 			}
 			messages++
 			defer func() { life = life[:0] }()
+			var fates map[string]deadletter.Fate
+			if ask.Kind == protocol.TraceOffset || ask.Kind == protocol.TraceTicket {
+				fates = deadletter.Fates(ctx, cl, topic, n, life, func(string) bool { return true })
+			}
 			if rows != nil {
-				addEvents(rows, topic, n, life)
+				addEvents(rows, topic, n, life, fates)
 				return rows.Err()
 			}
-			return printLife(ctx, c, cl, topic, n, life, messages > 1)
+			return printLife(ctx, c, cl, topic, n, life, fates, messages > 1)
 		}
 		for e, err := range cl.Trace(ctx, topic, ask) {
 			if err == nil && len(life) > 0 && !sameMessage(&life[0], &e) {
@@ -103,12 +109,16 @@ func messageName(topic string, partition uint32, e *protocol.TraceEvent) string 
 	return protocol.Address{Topic: topic, Partition: partition, Offset: e.Offset}.String()
 }
 
-func addEvents(rows *cli.RowPrinter, topic string, partition uint32, life []protocol.TraceEvent) {
+func addEvents(rows *cli.RowPrinter, topic string, partition uint32, life []protocol.TraceEvent, fates map[string]deadletter.Fate) {
 	due := uint64(0)
 	for i := range life {
 		e := &life[i]
-		reason := e.Reason
+		reason, letter, copied := e.Reason, "", ""
 		switch e.Kind {
+		case protocol.TraceDead:
+			if fate, found := fates[e.Subscription]; found {
+				letter, copied = fate.Letter.String(), fate.Copy
+			}
 		case protocol.TraceScheduled, protocol.TraceMoved:
 			due = e.Until
 		case protocol.TraceFired:
@@ -116,12 +126,12 @@ func addEvents(rows *cli.RowPrinter, topic string, partition uint32, life []prot
 				reason = strings.TrimSuffix(cli.HumanSpan(time.Duration(e.At-due))+" after it was due, "+reason, ", ")
 			}
 		}
-		rows.Add(messageName(topic, partition, e), e.Kind.String(), TimeText(e.At), e.Index, e.Attempt, e.Lease, TimeText(e.Until), e.Subscription, e.Actor, reason)
+		rows.Add(messageName(topic, partition, e), e.Kind.String(), TimeText(e.At), e.Index, e.Attempt, e.Lease, TimeText(e.Until), e.Subscription, e.Actor, reason, letter, copied)
 	}
 }
 
 // printLife prints a head and the timeline of one message.
-func printLife(ctx context.Context, c *cli.Call, cl *client.Client, topic string, partition uint32, life []protocol.TraceEvent, another bool) error {
+func printLife(ctx context.Context, c *cli.Call, cl *client.Client, topic string, partition uint32, life []protocol.TraceEvent, fates map[string]deadletter.Fate, another bool) error {
 	head := messageName(topic, partition, &life[0])
 	if life[0].Offset != protocol.NoStop {
 		err := deadletter.ReadAt(ctx, cl, topic, partition, []uint64{life[0].Offset}, func(_ int, r *client.Record) error {
@@ -153,6 +163,10 @@ func printLife(ctx context.Context, c *cli.Call, cl *client.Client, topic string
 		b.WriteString("\n")
 	}
 	fmt.Fprintf(&b, "%s\n%s", head, record.Timeline(topic, partition, life))
+	for _, name := range slices.Sorted(maps.Keys(fates)) {
+		fate := fates[name]
+		fmt.Fprintf(&b, "dead letter %s of %s: %s\n", fate.Letter, cli.Printable(name), strings.TrimSuffix(fate.State+" to "+fate.Copy, " to "))
+	}
 	_, err := io.WriteString(c.Stdout, b.String())
 	return err
 }

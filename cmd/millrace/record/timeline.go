@@ -133,7 +133,9 @@ func (t *timeline) note(e *protocol.TraceEvent) string {
 		}
 		say("lease %s more", pause(e))
 	case protocol.TraceReleased:
-		say("the attempt does not count")
+		if e.Reason == "" { // an operator's retry has one, and refunds nothing
+			say("the attempt does not count")
+		}
 	case protocol.TraceRedriven:
 		say("back from the dead letters")
 	case protocol.TraceRetained:

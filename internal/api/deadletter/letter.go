@@ -2,6 +2,7 @@
 package deadletter
 
 import (
+	"bytes"
 	"regexp"
 	"strconv"
 	"time"
@@ -103,10 +104,24 @@ type Filter struct {
 	Reason *regexp.Regexp // matches Why
 	Since  time.Time      // died then or later
 	Origin string         // the source topic
+
+	Pattern  string // equals the letter's Pattern
+	Contains string // occurs in its error, key, value or a header's value, in any case
 }
 
 // Match reports whether the filter selects a letter.
 func (f *Filter) Match(d *Letter) bool {
 	return (f.Reason == nil || f.Reason.MatchString(d.Why())) && (f.Since.IsZero() || !d.DiedAt().Before(f.Since)) &&
-		(f.Origin == "" || f.Origin == d.Origin.Topic)
+		(f.Origin == "" || f.Origin == d.Origin.Topic) && (f.Contains == "" || d.contains(f.Contains)) && (f.Pattern == "" || f.Pattern == d.Pattern())
+}
+
+func (d *Letter) contains(text string) bool {
+	wanted := bytes.ToLower([]byte(text))
+	in := func(b []byte) bool { return bytes.Contains(bytes.ToLower(b), wanted) }
+	for _, value, rest, ok := d.Record.Headers.Next(); ok; _, value, rest, ok = rest.Next() {
+		if in(value) {
+			return true
+		}
+	}
+	return in([]byte(d.Why())) || in(d.Record.Key) || in(d.Record.Value)
 }

@@ -24,12 +24,16 @@ func (x *exchange) cookieName() string {
 }
 
 // loginCookies returns the cookies that may be this listener's. If Host has no port, that is those of every port.
+// A cluster's login may come from another node on the same host, so its port does not matter.
 func (x *exchange) loginCookies() []*http.Cookie {
 	port := (&url.URL{Host: x.r.Host}).Port()
 	cookies := slices.DeleteFunc(x.r.Cookies(), func(c *http.Cookie) bool {
 		of, ok := strings.CutPrefix(c.Name, cookiePrefix)
-		return !ok || port != "" && of != port
+		return !ok || port != "" && of != port && (x.options.Logins == nil || !strings.HasPrefix(c.Value, sharedPrefix))
 	})
+	if own := slices.IndexFunc(cookies, func(c *http.Cookie) bool { return c.Name == cookiePrefix+port }); own > 0 {
+		cookies[0], cookies[own] = cookies[own], cookies[0] // the login at this address comes first
+	}
 	return cookies[:min(len(cookies), maxCookies)]
 }
 
@@ -37,7 +41,7 @@ func (x *exchange) loginCookies() []*http.Cookie {
 func (x *exchange) cookieLogin() (login *credential, present bool) {
 	cookies := x.loginCookies()
 	for _, cookie := range cookies {
-		if c := x.credentials.valid(secret{cookie: cookie.Value}, x.options.Guard.Table()); c != nil {
+		if c := x.loginOf(cookie.Value); c != nil {
 			return c, true
 		}
 	}

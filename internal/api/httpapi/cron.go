@@ -2,7 +2,11 @@ package httpapi
 
 import (
 	"cmp"
+	"errors"
 	"maps"
+	"net/http"
+	"sort"
+	"strings"
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
@@ -20,6 +24,7 @@ func cronRoutes() []*route {
 		one  = list + "/{name}"
 	)
 	return tagged("recurring schedules",
+		newRoute("GET /v1/cron", "listAllCron", onSomeTopic(protocol.OpCronList), "List the recurring schedules of all topics\nA page ends after 1,000 topics or 2 s, so it can be empty and still have next.", withClient(listAllCron)),
 		newRoute("GET "+list, "listCron", onTopic(protocol.OpCronList), "List the recurring schedules of a topic", withClient(listCron)),
 		newRoute("PUT "+one, "putCron", onTopic(protocol.OpCronPut), "Create or update a recurring schedule\nGive either cron or every. Repeating a definition changes nothing, "+
 			"and an update keeps a pause.", withClient(putCron), bodyLimit(maxCronBytes)),
@@ -97,18 +102,77 @@ type cronList struct {
 }
 
 func listCron(a admin, in *listCronInput) (cronList, error) {
-	out, size := cronList{Schedules: []withContent[cronSchedule]{}}, 0
-	for info, err := range a.CronsAfter(a.ctx, in.Topic, in.After) {
+	out := cronList{Schedules: []withContent[cronSchedule]{}}
+	full, err := a.addCron(&out, in.Topic, in.After, in.Limit)
+	if full {
+		out.Next = out.Schedules[len(out.Schedules)-1].fields.Name
+	}
+	return out, err
+}
+
+// addCron appends a topic's schedules after a name, and reports whether the page ended before they did.
+func (a admin) addCron(out *cronList, topic, after string, limit uint32) (full bool, err error) {
+	size := 0
+	for i := range out.Schedules {
+		size += out.Schedules[i].content.size()
+	}
+	for info, err := range a.CronsAfter(a.ctx, topic, after) {
 		s, err := cronResponse(info, err)
 		if err != nil {
-			return out, err
+			return false, err
 		}
-		if len(out.Schedules) == int(in.Limit) || a.share.ReplyFull(size) {
-			out.Next = out.Schedules[len(out.Schedules)-1].fields.Name
-			break
+		if len(out.Schedules) == int(limit) || a.share.ReplyFull(size) {
+			return true, nil
 		}
 		a.share.Hold(s.content.size())
 		out.Schedules, size = append(out.Schedules, s), size+s.content.size()
+	}
+	return false, nil
+}
+
+type allCronList struct {
+	cronList
+	Unavailable []string `json:"unavailable" doc:"Topics whose schedules could not be read, because partition 0 is not served."`
+}
+
+func (l allCronList) encode() (messageLines, error) { return encodeList(&l, &l.Schedules) }
+
+// listAllCron pages by "topic/schedule", or by "topic" after the last schedule of a topic.
+func listAllCron(a admin, in *page) (allCronList, error) {
+	out := allCronList{cronList{Schedules: []withContent[cronSchedule]{}}, []string{}}
+	host, err := a.currentHost()
+	if err != nil {
+		return out, err
+	}
+	topics, err := a.visibleTopics(host)
+	if err != nil {
+		return out, err
+	}
+	lastTopic, lastName, within := strings.Cut(in.After, "/")
+	asked, began := 0, time.Now()
+	for _, topic := range topics[sort.SearchStrings(topics, lastTopic):] {
+		if topic == lastTopic && !within {
+			continue
+		}
+		if asked++; asked > a.maxNames || asked > 1 && time.Since(began) > scanTime {
+			out.Next = lastTopic
+			break
+		}
+		if topic != lastTopic {
+			lastTopic, lastName = topic, ""
+		}
+		full, err := a.addCron(&out.cronList, topic, lastName, in.Limit)
+		switch {
+		case full:
+			last := &out.Schedules[len(out.Schedules)-1].fields
+			out.Next = last.Topic + "/" + last.Name
+			return out, nil
+		case err == nil, errors.Is(err, protocol.UnknownTopic): // deleted meanwhile
+		case a.ctx.Err() != nil || problemOf(err).Status < http.StatusInternalServerError:
+			return out, err
+		default:
+			out.Unavailable = append(out.Unavailable, topic)
+		}
 	}
 	return out, nil
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"regexp"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
@@ -24,6 +25,9 @@ type letterFilter struct {
 	Until   *moment  `query:"until" json:"until" doc:"Only letters that died at this time or earlier."`
 	Queue   string   `query:"queue" json:"queue" doc:"Only letters of this queue."`
 	Letters []string `query:"letter" json:"letters" range:"1-1000" doc:"Only these, each by its dead_letter or origin address."`
+
+	Contains string `query:"contains" json:"contains" doc:"Only letters with this text in their error, key, value or a header's value, in any case."`
+	Pattern  string `query:"pattern" json:"pattern" long:"yes" doc:"Only letters of this group of the reasons by pattern."`
 }
 
 // letterSelection is a validated filter and the topics that hold the letters.
@@ -37,6 +41,7 @@ type letterSelection struct {
 
 func (a admin) selectLetters(in *letterFilter) (s letterSelection, err error) {
 	s.queue, s.until, s.addresses = in.Queue, in.Until, map[protocol.Address]bool{}
+	s.Contains, s.Pattern = in.Contains, in.Pattern
 	if s.Reason, err = a.compile("reason", in.Reason); err != nil {
 		return s, err
 	}
@@ -152,24 +157,32 @@ type reasonList struct {
 
 type reason struct {
 	Reason  string  `json:"reason" doc:"max-attempts, rejected, expired or poison."`
-	Error   string  `json:"error" doc:"The consumer's last reason."`
+	Error   string  `json:"error" doc:"The consumer's last reason; its pattern if the letters of the group differ."`
 	Count   uint64  `json:"count"`
 	First   instant `json:"first"`
 	Last    instant `json:"last"`
 	Example string  `json:"example" doc:"The address of one letter."`
-	Filter  string  `json:"filter" doc:"The value of the parameter reason that selects these letters."`
+	Filter  string  `json:"filter" doc:"The value of the parameter reason, or with by=pattern of the parameter pattern, that selects these letters."`
 }
 
 func diedAt(d *deadletter.Letter) instant { return instant(max(0, d.DiedAt().Sub(time.Unix(0, 0)))) }
 
-func listReasons(a admin, in *letterFilter) (reasonList, error) {
+type reasonsInput struct {
+	letterFilter
+	By string `query:"by" default:"error" enum:"error,pattern" doc:"pattern joins errors that differ only in IDs: words with a digit, other than status codes, and email addresses."`
+}
+
+func listReasons(a admin, in *reasonsInput) (reasonList, error) {
 	out, places := reasonList{Reasons: []reason{}}, map[string]int{}
-	s, err := a.selectLetters(in)
+	s, err := a.selectLetters(&in.letterFilter)
 	if err != nil {
 		return out, err
 	}
 	err = a.eachLetter(&s, func(d *deadletter.Letter) error {
 		why, died := d.Why(), diedAt(d)
+		if in.By == "pattern" {
+			why = d.Pattern()
+		}
 		i, seen := places[why]
 		if out.Total == maxCountedLetters || !seen && len(out.Reasons) == maxReasons {
 			return errPageFull
@@ -180,6 +193,11 @@ func listReasons(a admin, in *letterFilter) (reasonList, error) {
 			out.Reasons = append(out.Reasons, reason{Reason: d.Reason, Error: d.Error, First: died, Example: d.Address.String(), Filter: "^" + regexp.QuoteMeta(valid) + "$"})
 		}
 		r := &out.Reasons[i]
+		if in.By == "pattern" {
+			if r.Filter = why; r.Error != d.Error {
+				r.Error = strings.TrimPrefix(why, d.Reason+": ")
+			}
+		}
 		out.Total, r.Count, r.First, r.Last = out.Total+1, r.Count+1, min(r.First, died), max(r.Last, died)
 		return nil
 	})
@@ -229,7 +247,7 @@ func drop(a admin, in *dropInput) (movedLetters, error) {
 }
 
 func (a admin) moveLetters(in *dropInput, move func(topic string, filter func(*client.Record) bool, limit uint64) (uint64, error)) (out movedLetters, err error) {
-	if !in.All && !in.Preview && in.Reason == "" && in.Since == nil && in.Until == nil && in.Queue == "" && len(in.Letters) == 0 {
+	if !in.All && !in.Preview && in.Reason+in.Contains+in.Pattern == "" && in.Since == nil && in.Until == nil && in.Queue == "" && len(in.Letters) == 0 {
 		return out, badRequest(`give a filter, or "all":true for every dead letter`)
 	}
 	s, err := a.selectLetters(&in.letterFilter)

@@ -1,9 +1,11 @@
 package httpapi
 
 import (
+	"fmt"
 	"unicode/utf8"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/api/jobs"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -89,6 +91,60 @@ func listDelayed(a admin, in *listDelayedInput) (out delayedList, err error) {
 		}
 	}
 	return out, err
+}
+
+type peekDelayedInput struct {
+	topicPath
+	partitionChoice
+	page
+}
+
+type dueMessageList struct {
+	Messages []withContent[dueMessage] `json:"messages" doc:"The first message of each ticket. Without key, value and headers if the caller may not read the topic."`
+	paged
+}
+
+func (l dueMessageList) encode() (messageLines, error) { return encodeList(&l, &l.Messages) }
+
+type dueMessage struct {
+	Partition uint32  `json:"partition"`
+	Ticket    uint64  `json:"ticket"`
+	Due       instant `json:"due"`
+	Messages  uint32  `json:"messages" doc:"That share the ticket."`
+	Bytes     uint32  `json:"bytes"`
+	Lane      string  `json:"lane,omitzero" enum:"critical,high,low,background"`
+	Truncated bool    `json:"truncated" doc:"The key was cut to 256 bytes or the value to 4,096, or headers of more than 4,096 bytes were left out."`
+}
+
+// peekDelayed pages by "due.partition.ticket".
+func peekDelayed(a admin, in *peekDelayedInput) (dueMessageList, error) {
+	const cursor = "%d.%d.%d"
+	out, size := dueMessageList{Messages: []withContent[dueMessage]{}}, 0
+	var last jobs.DuePosition
+	if _, err := fmt.Sscanf(in.After+"\n", cursor+"\n", &last.Due, &last.Partition, &last.Ticket); err != nil && in.After != "" {
+		return out, badRequest(`"after": %.100q is not the value of next in a page`, in.After)
+	}
+	partitions, err := a.partitions(in.Topic, in.partitionChoice)
+	if err != nil {
+		return out, err
+	}
+	for d, err := range jobs.ByDue(a.ctx, a.Client, in.Topic, partitions, last) {
+		if err != nil {
+			return out, err
+		}
+		if len(out.Messages) == int(in.Limit) || a.share.ReplyFull(size) {
+			out.Next = fmt.Sprintf(cursor, last.Due, last.Partition, last.Ticket)
+			break
+		}
+		m := withContent[dueMessage]{fields: dueMessage{d.Partition, d.Index, instant(d.Due), d.Records, d.Size, laneText(d.Lane), d.Truncated}}
+		if r := d.Record(); d.Records > 0 && a.mayRead(in.Topic) {
+			if m.content, err = a.holdContent(&r); err != nil {
+				return out, err
+			}
+		}
+		out.Messages, size, last = append(out.Messages, m), size+m.content.size(), d.Position()
+	}
+	return out, nil
 }
 
 type ticketPath struct {

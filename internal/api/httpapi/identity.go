@@ -15,6 +15,8 @@ import (
 	"github.com/millrace-mq/millrace/broker/server/gate"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/broker/inproc"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 )
@@ -23,8 +25,7 @@ const (
 	credentialAge = 10 * time.Minute // how long a verified password or token is not verified again
 	recentAge     = time.Hour        // how long after that the throttle knows that it was right
 	loginAge      = 12 * time.Hour
-	maxLogins     = 64 // of one user; a further login ends the oldest
-	maxVerifying  = 2  // passwords that are hashed at a time
+	maxVerifying  = 2 // passwords that are hashed at a time
 
 	maxLoginBytes = 8 << 10 // of a login's body, which takes from the budget for bodies before any authentication
 )
@@ -37,6 +38,8 @@ type credential struct {
 	expires  time.Time
 	login    bool        // it belongs to a cookie
 	removed  atomic.Bool // by a logout, or for a newer login
+	shared   seam.Logins // the cluster, if it stores the login
+	id       string      // of that login
 	checked  atomic.Pointer[checkedView]
 	inflight atomic.Int64 // bytes that its requests have reserved
 }
@@ -54,10 +57,19 @@ func (c *credential) view(t *auth.Table) *auth.View {
 		checked = &checkedView{t, c.identity.View(t)}
 		c.checked.Store(checked)
 	}
-	if time.Now().After(c.expires) || c.removed.Load() || c.identity.Expired(t, c.now()) {
+	if time.Now().After(c.expires) || c.removed.Load() || c.withdrawn() || c.identity.Expired(t, c.now()) {
 		return nil
 	}
 	return checked.view
+}
+
+// withdrawn reports whether the cluster has stored the login and no longer does.
+func (c *credential) withdrawn() bool {
+	if c.shared == nil {
+		return false
+	}
+	_, stored := c.shared.Login(c.id)
+	return !stored
 }
 
 // secret is what a client presents. At most one of password, token, commonName and cookie is set.
@@ -103,18 +115,18 @@ func (all *credentials) put(s secret, c *credential) {
 	hash := all.hash(s)
 	all.mu.Lock()
 	defer all.mu.Unlock()
-	if all.byHash[hash] = c; !c.login {
+	if all.byHash[hash] = c; !c.login || c.shared != nil {
 		return
 	}
 	logins, oldest := 0, hash
 	for h, other := range all.byHash {
-		if other.login && other.identity.User == c.identity.User {
+		if other.login && other.shared == nil && other.identity.User == c.identity.User {
 			if logins++; h != hash && !other.expires.After(all.byHash[oldest].expires) {
 				oldest = h
 			}
 		}
 	}
-	if logins > maxLogins {
+	if logins > meta.MaxUserLogins {
 		all.remove(oldest)
 	}
 }
@@ -137,7 +149,7 @@ func (all *credentials) forget(s secret) {
 func (all *credentials) sweep(now time.Time) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
-	maps.DeleteFunc(all.byHash, func(_ [sha256.Size]byte, c *credential) bool { return now.Sub(c.expires) > recentAge })
+	maps.DeleteFunc(all.byHash, func(_ [sha256.Size]byte, c *credential) bool { return now.Sub(c.expires) > recentAge || c.withdrawn() })
 }
 
 func unauthenticated(detail string) error {
@@ -169,6 +181,9 @@ func (x *exchange) authenticate() (err error) {
 	scheme, token, _ := strings.Cut(header, " ")
 	user, password, basic := x.r.BasicAuth()
 	loggedIn, hasCookie := x.cookieLogin()
+	if header == "" && loggedIn == nil && x.awaitLogins(x.loginCookies()) {
+		loggedIn, hasCookie = x.cookieLogin()
+	}
 	switch {
 	case basic:
 		x.credential, err = x.verify(secret{user: user, password: password})
@@ -214,42 +229,6 @@ func (x *exchange) logIn(s secret) (*credential, error) {
 	verified := &credential{now: x.options.Now, identity: from.Identity.Load(), expires: time.Now().Add(credentialAge)}
 	x.credentials.put(s, verified)
 	return verified, c.Close()
-}
-
-type loginInput struct {
-	User     string `json:"user"`
-	Password string `json:"password"`
-	Token    string `json:"token" doc:"Instead of user and password."`
-}
-
-func login(x *exchange, in *loginInput) (caller, error) {
-	if x.options.Guard == nil {
-		return getCaller(x, &callerInput{})
-	}
-	if (in.Token == "") == (in.User == "" && in.Password == "") {
-		return caller{}, badRequest(`give either "user" and "password", or "token"`)
-	}
-	verified, err := x.verify(secret{user: in.User, password: in.Password, token: in.Token})
-	if err != nil {
-		return caller{}, err
-	}
-	x.credential = verified
-	if err := x.welcome(); err != nil {
-		return caller{}, err
-	}
-	cookie := rand.Text()
-	x.credential = &credential{now: x.options.Now, identity: verified.identity, expires: time.Now().Add(loginAge), login: true}
-	x.credentials.put(secret{cookie: cookie}, x.credential)
-	x.setCookie(cookie, int(loginAge/time.Second))
-	return getCaller(x, &callerInput{})
-}
-
-func logout(x *exchange, _ *struct{}) (noContent, error) {
-	for _, cookie := range x.loginCookies() {
-		x.credentials.forget(secret{cookie: cookie.Value})
-	}
-	x.setCookie("", -1)
-	return noContent{}, nil
 }
 
 type callerInput struct {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/api/deadletter"
+	"github.com/millrace-mq/millrace/internal/api/jobs"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -206,6 +207,7 @@ type queuedMessage struct {
 	Attempts  uint16  `json:"attempts" doc:"Deliveries so far."`
 	Until     instant `json:"until,omitzero" doc:"The end of the lease, or the time of the next attempt."`
 	Holder    string  `json:"holder,omitzero"`
+	Error     string  `json:"error,omitzero" doc:"Of the last failed attempt, cut to 256 bytes. It is kept for 10,000 messages of each partition; the trace has it for all."`
 }
 
 type queuedMessageList struct {
@@ -254,12 +256,16 @@ func peek(a admin, in *peekInput) (queuedMessageList, error) {
 			}
 		}
 		from.Offset = 0
-		err := deadletter.ReadAt(a.ctx, a.Client, in.Topic, n, offsets, func(i int, r *client.Record) error {
+		lastErrors, err := jobs.LastErrors(a.ctx, a.Client, in.Topic, n, in.Queue, items)
+		if err != nil {
+			return out, err
+		}
+		err = deadletter.ReadAt(a.ctx, a.Client, in.Topic, n, offsets, func(i int, r *client.Record) error {
 			if len(out.Messages) == int(in.Limit) || a.share.ReplyFull(size) {
 				return errPageFull
 			}
 			it := &items[i]
-			m := withContent[queuedMessage]{fields: queuedMessage{Topic: in.Topic, Partition: n, Offset: it.Offset, State: it.State.String(), Attempts: it.Attempts, Until: instant(it.At), Holder: it.Holder}}
+			m := withContent[queuedMessage]{fields: queuedMessage{Topic: in.Topic, Partition: n, Offset: it.Offset, State: it.State.String(), Attempts: it.Attempts, Until: instant(it.At), Holder: it.Holder, Error: lastErrors[it.Offset]}}
 			if r != nil {
 				content, err := a.holdContent(&r.Record)
 				if err != nil {

@@ -67,6 +67,8 @@ func routes() []*route {
 				"Its messages have at most 4 MiB together.", withSession(publishAtomic), bodyLimit(maxBatchBytes)),
 			newRoute("GET "+topic+"/messages", "read", onTopic(protocol.OpSubscribe), "Read, search or follow messages\nAnswers JSON Lines, ordered within each partition. With Accept: text/event-stream it follows "+
 				"the topic and resumes from Last-Event-ID.", withSession(read), describedBy(describeRead)),
+			newRoute("GET /v1/search", "searchKey", onSomeTopic(protocol.OpTrace), "Find a key in all topics that the caller may read\nIt examines the newest messages and the delayed ones, and returns at most 20 "+
+				"of each partition. A page ends after 1,000 partitions or 2 s, so it can be empty and still have next.", withClient(search)),
 			newRoute("GET "+topic+"/trace", "trace", onTopic(protocol.OpTrace), "Show what happened to messages\nGive one of offset, ticket, key and header.", withClient(trace))),
 		tagged("queues",
 			newRoute("POST "+queue+"/receive", "receive", queueReader, "Lease messages\nEach message is hidden from other consumers until it is settled or its visibility ends.", withSession(receive)),
@@ -100,11 +102,13 @@ func routes() []*route {
 			newRoute("GET /v1/settings", "listSettings", anyUser, "Describe the settings of topics and queues", listSettings)),
 		tagged("delayed messages",
 			newRoute("GET "+topic+"/delayed", "listDelayed", onTopic(protocol.OpScheduleList), "List delayed messages by partition and ticket", withClient(listDelayed)),
+			newRoute("GET "+topic+"/delayed/messages", "peekDelayed", onTopic(protocol.OpSchedulePeek), "List delayed messages by due time, with their content", withClient(peekDelayed)),
 			newRoute("PATCH "+delay, "moveDelayed", onTopic(protocol.OpScheduleMove), "Change when a delayed message is due", withClient(moveDelayed)),
 			newRoute("DELETE "+delay, "cancelDelayed", onTopic(protocol.OpScheduleCancel), "Cancel a delayed message", withClient(cancelDelayed)),
 			newRoute("POST "+delay+"/deliver", "deliverDelayed", onTopic(protocol.OpScheduleFireNow), "Deliver a delayed message now", withClient(deliverDelayed))),
 		cronRoutes(),
 		schemaRoutes(),
+		jobRoutes(),
 		tagged("dead letters",
 			newRoute("GET "+topic+"/dead-letters", "listDeadLetters", onDeadLetters, "List dead letters\nThe topic is the source of the messages, or a dead-letter topic. "+
 				"A page examines at most 100,000 letters or 64 MiB, so it can be empty and still have next.", withClient(listDeadLetters)),
@@ -122,9 +126,9 @@ func routes() []*route {
 			newRoute("GET /v1/cluster", "getCluster", onCluster(protocol.OpClusterStatus), "Show nodes, leaders and replicas", withClient(getCluster)),
 			newRoute("POST /v1/cluster/transfer", "transferLeadership", onCluster(protocol.OpClusterTransfer), "Make another replica the leader of a partition", withClient(transferLeadership)),
 			newRoute("GET /v1/me", "getCaller", anyUser, "Show the caller's user and rights", getCaller),
-			newRoute("POST /v1/login", "login", anybody, "Log in with a cookie\nFor browsers, whose EventSource cannot send an Authorization header. The cookie is valid on this node "+
-				"for 12 hours, until the broker restarts, or until the password or token changes.", login, bodyLimit(maxLoginBytes)),
-			newRoute("POST /v1/logout", "logout", anybody, "End the login of the cookie", logout),
+			newRoute("POST /v1/login", "login", anybody, "Log in with a cookie\nFor browsers, whose EventSource cannot send an Authorization header. The cookie is valid for 12 hours, or until the password or token "+
+				"changes. A cluster accepts it on every node. On a standalone broker, or while a cluster has no quorum or an older node, it holds on one node until that restarts.", login, bodyLimit(maxLoginBytes)),
+			newRoute("POST /v1/logout", "logout", anybody, "End the login of the cookie on every node", logout),
 			newRoute("GET /v1/openapi.json", "getOpenAPI", anybody, "Get this document", getOpenAPI, describedBy(describeOpenAPI))),
 	)
 }

@@ -32,6 +32,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/api/lease"
 	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/internal/broker/inproc"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -56,6 +57,7 @@ type Options struct {
 
 	Upgraded func() bool // whether no node of the cluster runs 0.2.0; nil = standalone
 	InMemory bool        // the broker keeps its data in memory
+	Logins   seam.Logins // nil = standalone
 
 	Connections   int   // HTTP connections at a time; default 10,000
 	Strangers     int   // of those, without an authenticated request; default Connections

@@ -1,10 +1,10 @@
 package httpapi
 
 import (
+	"strings"
 	"time"
 
-	"strings"
-
+	"github.com/millrace-mq/millrace/internal/api/deadletter"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -35,6 +35,16 @@ type traceEvent struct {
 	Until     instant `json:"until,omitzero" doc:"The due time, the end of the lease, the next attempt or the end of retention."`
 	Actor     string  `json:"actor,omitzero"`
 	Reason    string  `json:"reason,omitzero"`
+
+	Ticket uint64      `json:"ticket,omitzero" doc:"While a delayed message has no offset."`
+	Letter *letterFate `json:"letter,omitzero" doc:"With DEAD in a trace by offset or ticket, if the caller may read the dead letter."`
+}
+
+type letterFate struct {
+	Address string  `json:"address"`
+	State   string  `json:"state" enum:"waiting,redriven,dropped,settled" doc:"settled: it was purged, expired, or acked by other means, such as a client of version 0.2.0."`
+	At      instant `json:"at,omitzero" doc:"When it stopped waiting."`
+	Copy    string  `json:"copy,omitzero" doc:"The address of the redriven message."`
 }
 
 // request builds the TRACE request from the one selector that the input must have.
@@ -81,12 +91,26 @@ func trace(a admin, in *traceInput) (traceEvents, error) {
 	if len(partitions) > 1 && (in.Offset != nil || in.Ticket != nil) {
 		return out, badRequest(`"partition": required, because topic %s has %d`, in.Topic, len(partitions))
 	}
+	var life []protocol.TraceEvent // of the one message that an offset or a ticket names
 	for _, m.Partition = range partitions {
 		for e, err := range a.Trace(a.ctx, in.Topic, m) {
 			if out.Truncated = len(out.Events) == int(in.Limit); err != nil || out.Truncated {
 				return out, err
 			}
-			out.Events = append(out.Events, traceEvent{e.Kind.String(), m.Partition, known(e.Offset), instant(e.At), e.Subscription, e.Attempt, instant(e.Until), e.Actor, e.Reason})
+			event := traceEvent{Event: e.Kind.String(), Partition: m.Partition, Offset: known(e.Offset), At: instant(e.At), Queue: e.Subscription,
+				Attempt: e.Attempt, Until: instant(e.Until), Actor: e.Actor, Reason: e.Reason}
+			if e.Offset == protocol.NoStop {
+				event.Ticket = e.Lease
+			}
+			if out.Events = append(out.Events, event); m.Kind < protocol.TraceKey {
+				life = append(life, e)
+			}
+		}
+	}
+	fates := deadletter.Fates(a.ctx, a.Client, in.Topic, m.Partition, life, a.mayRead)
+	for i, e := range life {
+		if f, found := fates[e.Subscription]; found && e.Kind == protocol.TraceDead {
+			out.Events[i].Letter = &letterFate{f.Letter.String(), f.State, instant(f.At), f.Copy}
 		}
 	}
 	return out, err

@@ -39,6 +39,12 @@ var merges = map[protocol.Opcode]func(*request) (Result, error){
 	protocol.OpSubscriptionList:   (*request).subscriptionList,
 }
 
+// Versioned is a Cluster whose members may run different versions.
+type Versioned interface {
+	// CheckRequest refuses a request that a reachable member does not know. With auth = on that member would deny it.
+	CheckRequest(protocol.Opcode) error
+}
+
 // Routes reports whether a request must go through Execute.
 func Routes(op protocol.Opcode) bool { return operation.Of(op).Route >= operation.Refreshed }
 
@@ -47,6 +53,11 @@ func Routes(op protocol.Opcode) bool { return operation.Of(op).Route >= operatio
 // Errors: the request's own; NO_QUORUM after Patience without a leader; UNKNOWN_OUTCOME if a leader went down during
 // a write, and it is not safe to repeat or no other leader confirmed it within Patience.
 func (s *Session) Execute(ctx context.Context, e Execution, local Local) (Result, error) {
+	if cluster, ok := s.router.cluster.(Versioned); ok {
+		if err := cluster.CheckRequest(e.Opcode); err != nil {
+			return Result{}, err
+		}
+	}
 	q := &request{Router: s.router, Execution: e, session: s, ctx: ctx, local: local}
 	row, repeat := operation.Of(e.Opcode), leadercall.Once
 	if row.RepeatableWrite() {

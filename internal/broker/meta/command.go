@@ -26,7 +26,9 @@ type Command struct {
 	LabelSubscription  *LabelSubscription  `json:"label_subscription,omitempty"`
 	DeleteSubscription *DeleteSubscription `json:"delete_subscription,omitempty"`
 	SetAccess          *SetAccess          `json:"set_access,omitempty"`
-	PutNode            *Node               `json:"put_node,omitempty"` // replaces a member's addresses and zone
+	AddLogin           *AddLogin           `json:"add_login,omitempty"`
+	RemoveLogin        string              `json:"remove_login,omitempty"` // its ID
+	PutNode            *Node               `json:"put_node,omitempty"`     // replaces a member's addresses and zone
 	AddNode            *AddNode            `json:"add_node,omitempty"`
 	RemoveNode         *RemoveNode         `json:"remove_node,omitempty"`
 	ForgetNode         *ForgetNode         `json:"forget_node,omitempty"`

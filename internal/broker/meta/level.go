@@ -14,6 +14,8 @@ const (
 	LevelEventIDs  Level = 2 // no new command: the HTTP API accepts event ids that name a topic or a time
 	LevelFreeIDs   Level = 2 // no new command: leaders apply CANCEL records that free message IDs
 	LevelPurge     Level = 2 // no new command: leaders serve SUBSCRIPTION_PURGE
+	LevelMessages  Level = 2 // no new command: leaders serve the MESSAGE requests and SCHEDULE_PEEK
+	LevelLogins    Level = 2 // logins of browsers
 	LevelLabels    Level = 2 // labels of subscriptions
 	LevelSchemas   Level = 2 // schemas of topics
 	CurrentLevel         = LevelArchives
@@ -26,6 +28,8 @@ func (c *Command) Level() Level {
 	switch {
 	case c.SetSchema != nil:
 		return LevelSchemas
+	case c.AddLogin != nil, c.RemoveLogin != "":
+		return LevelLogins
 	case c.LabelSubscription != nil:
 		return LevelLabels
 	case c.AlterTopic != nil && c.AlterTopic.Moves != nil:

@@ -19,6 +19,8 @@ type snapshot struct {
 	Access     Access      `json:"access"`
 	Tombstones []Tombstone `json:"tombstones,omitempty"` // oldest first
 	Requests   []uint64    `json:"requests,omitempty"`   // likewise
+
+	Logins []Login `json:"logins,omitempty"`
 }
 
 // Tombstones returns the deleted topics that are remembered, oldest first.
@@ -32,7 +34,7 @@ func (s *State) Tombstones() (list []Tombstone) {
 // Snapshot returns the stored form of the state, which replaces the commands applied so far.
 func (s *State) Snapshot() []byte {
 	b, err := json.Marshal(snapshot{Nodes: s.nodes, Removed: s.removed, Group: s.group, Topics: s.Topics(), Spent: s.spent,
-		Generation: s.generation, Access: s.access, Tombstones: s.Tombstones(), Requests: s.requests.order})
+		Generation: s.generation, Access: s.access, Tombstones: s.Tombstones(), Requests: s.requests.order, Logins: s.logins})
 	if err != nil {
 		panic(err) // a State holds only strings, numbers and slices
 	}
@@ -53,6 +55,7 @@ func FromSnapshot(b []byte) (*State, error) {
 	}
 	s := New(Genesis{Nodes: stored.Nodes, Topics: stored.Topics, Spent: stored.Spent})
 	s.removed, s.group, s.generation, s.access = stored.Removed, stored.Group, stored.Generation, stored.Access
+	s.logins = stored.Logins
 	for _, t := range stored.Tombstones {
 		s.tombstones.add(t.ID, t)
 	}

@@ -34,6 +34,7 @@ type State struct {
 	spent      uint32
 	generation uint32 // highest of all deleted topics
 	access     Access
+	logins     []Login // oldest first
 	tombstones recent[Tombstone]
 	requests   recent[struct{}]
 }
@@ -125,6 +126,7 @@ type Change struct {
 	spent   uint32
 	group   *Partition
 	removed NodeID
+	logins  *[]Login
 }
 
 // Check returns the error that Apply would return, and changes nothing.
@@ -157,6 +159,8 @@ func (s *State) Apply(c *Command) (Change, error) {
 		s.tombstones.add(t.ID, Tombstone{Name: t.Name, ID: t.ID})
 	case change.Access != nil:
 		s.access = *change.Access
+	case change.logins != nil:
+		s.logins = *change.logins
 	case change.Nodes != nil:
 		s.nodes = change.Nodes
 	}
@@ -213,6 +217,10 @@ func (s *State) plan(c *Command) (Change, error) {
 			return Change{}, refuse(protocol.Fenced, "users and rules were changed at the same time through another node")
 		}
 		return Change{Access: &Access{Version: s.access.Version + 1, Table: c.SetAccess.Table}}, nil
+	case c.AddLogin != nil:
+		return s.addLogin(c.AddLogin)
+	case c.RemoveLogin != "":
+		return s.removeLogin(c.RemoveLogin), nil
 	case c.PutNode != nil:
 		i := s.nodeIndex(c.PutNode.ID)
 		if i < 0 {

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/millrace-mq/millrace/broker/schedule"
 	"github.com/millrace-mq/millrace/broker/trace"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
@@ -21,7 +22,7 @@ func (p *Partition) Trace(ctx context.Context, m *protocol.Trace) (reply protoco
 		return reply, err
 	}
 	s := TraceSource{Log: log, Retention: p.topic.Settings().Retention, Resolve: p.Resolve, ResolveStop: p.ResolveStop,
-		Name: p.topic.SubscriptionName, holders: p.writer.Holders,
+		Name: p.topic.SubscriptionName, holders: p.writer.Holders, waiting: p.eachTicket,
 		NoTicket: func(index uint64) error {
 			end := log.Written().Index
 			return &protocol.Error{Code: protocol.OffsetOutOfRange, Actual: index, To: end + 1,
@@ -44,6 +45,8 @@ type TraceSource struct {
 	NoTicket    func(index uint64) error // the error for an unknown ticket
 
 	holders func(index uint64) []string // the nodes that store a frame; may be nil
+
+	waiting func(context.Context, func(schedule.Ticket) bool) error // lists the delayed batches; may be nil
 }
 
 const (
@@ -98,10 +101,15 @@ func (s *TraceSource) Trace(ctx context.Context, m *protocol.Trace) (reply proto
 		for first := reply.Events[0].Offset; len(reply.Events) > 0 && cut > first && reply.Events[len(reply.Events)-1].Offset == cut; {
 			reply.Events = reply.Events[:len(reply.Events)-1]
 		}
-		if cut == reply.Events[0].Offset { // unless they do not fit on any page
+		if cut == reply.Events[0].Offset && cut != protocol.NoStop { // unless they do not fit on any page
 			cut++
 		}
 		more = true
+	}
+	if searches := m.Kind >= protocol.TraceKey; more && searches && cut == protocol.NoStop && len(reply.Events) > 0 {
+		if last := reply.Events[len(reply.Events)-1].Offset; last != protocol.NoStop { // the delayed messages get the next page
+			cut = last + 1
+		}
 	}
 	if more {
 		next = min(next, cut)
@@ -172,7 +180,11 @@ func (s *TraceSource) watch(ctx context.Context, f *trace.Finder, m *protocol.Tr
 		}
 		return frame.Index() - 1, math.MaxUint64, nil
 	case protocol.TraceKey, protocol.TraceHeader:
-		return s.watchMatches(ctx, r, f, m)
+		from, next, err = s.watchMatches(ctx, r, f, m)
+		if err == nil && next == math.MaxUint64 && m.To == protocol.End && s.waiting != nil {
+			from, err = s.watchDelayed(ctx, r, f, m, from)
+		}
+		return from, next, err
 	}
 	return 0, 0, &protocol.Error{Code: protocol.BadRequest, Detail: "unknown trace kind", Actual: uint64(m.Kind), Limit: uint64(protocol.TraceHeader), Setting: "kind"}
 }
@@ -229,6 +241,23 @@ func (s *TraceSource) watchMatches(ctx context.Context, r *storage.FrameReader, 
 	return from, math.MaxUint64, nil
 }
 
+// watchDelayed looks for the first maxTraced waiting batches with a key or header, and lowers from to replay them.
+func (s *TraceSource) watchDelayed(ctx context.Context, r *storage.FrameReader, f *trace.Finder, m *protocol.Trace, from uint64) (uint64, error) {
+	left := maxTraced
+	err := s.waiting(ctx, func(t schedule.Ticket) bool {
+		frame, err := readScheduled(r, t)
+		if err != nil { // the scheduler reports the loss
+			return true
+		}
+		if found, err := trace.Match(nil, frame, m.Kind, m.Name, m.Value); err == nil && len(found) > 0 {
+			f.WatchTicket(t.Index)
+			from, left = min(from, t.Place()-1), left-1
+		}
+		return left > 0
+	})
+	return from, err
+}
+
 // feedTickets feeds f the SCHEDULE records of the fired messages that it found. If retention removed one, it searches
 // for the relocated copy.
 func (s *TraceSource) feedTickets(ctx context.Context, f *trace.Finder) error {
@@ -266,6 +295,9 @@ func (s *TraceSource) tellReplicas(reply *protocol.TraceReply, e *protocol.Trace
 		return true
 	}
 	nodes := strings.Join(s.holders(e.Index), ", ")
-	return nodes == "" || reply.AddIfFits(protocol.TraceEvent{Kind: protocol.TraceReplicated, At: e.At, Index: e.Index, Offset: e.Offset,
-		Reason: nodes[:min(len(nodes), protocol.MaxReason)]})
+	replicated := protocol.TraceEvent{Kind: protocol.TraceReplicated, At: e.At, Index: e.Index, Offset: e.Offset, Reason: nodes[:min(len(nodes), protocol.MaxReason)]}
+	if e.Offset == protocol.NoStop { // only the ticket tells delayed messages apart
+		replicated.Lease = e.Lease
+	}
+	return nodes == "" || reply.AddIfFits(replicated)
 }

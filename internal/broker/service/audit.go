@@ -7,6 +7,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/server/gate"
 	"github.com/millrace-mq/millrace/broker/server/operator"
 	"github.com/millrace-mq/millrace/internal/message/cronwire"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/protocol/operation"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -20,11 +21,7 @@ func (s Session) Audit(r Request, reply Reply, peer func() string) {
 	if !audited || s.Guard == nil || hadNoEffect(r, reply) {
 		return
 	}
-	user := ""
-	if s.gate != nil {
-		user = s.gate.User()
-	}
-	s.Guard.Audit(guard.Event{Kind: kind, User: user, Peer: peer(), What: action(r), On: Printable(gate.Subject(r.Opcode, r.Key, r.Args))})
+	s.Guard.Audit(guard.Event{Kind: kind, User: s.user(), Peer: peer(), What: action(r), On: Printable(gate.Subject(r.Opcode, r.Key, r.Args))})
 }
 
 // hadNoEffect reports whether a request that was answered with OK was a preview, or its reply reports a failure.
@@ -43,6 +40,9 @@ func hadNoEffect(r Request, reply Reply) bool {
 	case r.Opcode == protocol.OpScheduleCancel:
 		var m protocol.ScheduleReply
 		return decode(&m) && !m.Done
+	case r.Opcode == protocol.OpMessageRetry, r.Opcode == protocol.OpMessageDead, r.Opcode == protocol.OpMessagePurge:
+		var m jobwire.Report
+		return decode(&m) && !slices.ContainsFunc(m.Items, func(it jobwire.Item) bool { return it.Done })
 	case r.Opcode == protocol.OpConfig:
 		var m operate.ConfigReply
 		return decode(&m) && len(m.Problems) > 0

@@ -34,11 +34,7 @@ var _ = serve(protocol.OpCronPut, func(c *call, m *cronwire.Spec) (Reply, error)
 	if err != nil {
 		return nil, err
 	}
-	user := ""
-	if c.gate != nil {
-		user = c.gate.User()
-	}
-	reply, err := partition.PutCronAs(c.ctx, p, m, user)
+	reply, err := partition.PutCronAs(c.ctx, p, m, c.user())
 	if err != nil {
 		return nil, Interrupted(c.ctx, err)
 	}

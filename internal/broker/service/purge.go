@@ -14,11 +14,6 @@ var _ = serve(protocol.OpSubscriptionPurge, func(c *call, m *protocol.Subscripti
 	if err := protocol.ValidGroup(m.Name); err != nil {
 		return nil, err
 	}
-	if cluster, ok := c.Cluster.(interface{ CheckPurge() error }); ok {
-		if err := cluster.CheckPurge(); err != nil {
-			return nil, err
-		}
-	}
 	parts, err := c.partitions(m.Partition)
 	if err != nil {
 		return nil, err

@@ -6,6 +6,14 @@ import (
 	"github.com/millrace-mq/millrace/protocol/access"
 )
 
+// user is empty with auth = off.
+func (s Session) user() string {
+	if s.gate == nil {
+		return ""
+	}
+	return s.gate.User()
+}
+
 // may reports whether the user has a right.
 func (s Session) may(right protocol.Right, on access.Resource, name string) bool {
 	return s.gate == nil || s.gate.View().Allows(on, name, right)

@@ -6,7 +6,9 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/access"
 )
 
 // ticketPartition validates a ticket request and returns its partition. Only SCHEDULE_MOVE carries a due time.
@@ -76,4 +78,16 @@ var _ = serve(protocol.OpScheduleList, func(c *call, m *protocol.ScheduleList) (
 		}
 	}
 	return Counted{&reply, len(reply.Items)}, nil
+})
+
+var _ = serve(protocol.OpSchedulePeek, func(c *call, m *jobwire.DelayedPeek) (Reply, error) {
+	p, err := c.partition(m.Partition)
+	if err != nil {
+		return nil, err
+	}
+	page, err := partition.PeekDelayed(c.ctx, partition.Core(p), m, c.may(protocol.RightRead, access.ResourceTopic, c.key))
+	if err != nil {
+		return nil, Interrupted(c.ctx, err)
+	}
+	return Counted{&page, len(page.Items)}, nil
 })

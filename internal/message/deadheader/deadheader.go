@@ -37,6 +37,12 @@ const (
 // Redriven is the header that a redrive appends; it counts the redrives of a message.
 const Redriven = "x-redriven"
 
+// The reasons with which a letter is acked. A trace reads them.
+const (
+	AckRedriven = "redriven to " // followed by the address of the copy
+	AckDropped  = "dropped"
+)
+
 var names = []string{OriginTopic, OriginPartition, OriginOffset, Subscription, Generation, Attempts,
 	FirstDelivery, LastDelivery, LastHolder, DeadReason, DeadError, Incomplete, DeadAt}
 

@@ -20,7 +20,7 @@ func Serve(n *node.Node, l net.Listener, hosts ...string) {
 		o.Guard = from.Guard
 	}
 	if m := n.Options.Member; m != nil {
-		o.Upgraded = m.AcceptsEventIDs
+		o.Upgraded, o.Logins = m.AcceptsEventIDs, m
 	}
 	n.StopAPI = httpapi.Start(l, o).Shutdown
 }

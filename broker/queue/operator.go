@@ -1,0 +1,83 @@
+package queue
+
+import "github.com/millrace-mq/millrace/protocol"
+
+// State returns the state of a message: ready, leased, retrying, StateDead while it waits for its dead letter,
+// StateSettled, or StateAny if the offset is not in the queue.
+func (q *Queue) State(offset uint64) protocol.MessageState {
+	if offset < q.start || offset >= q.end {
+		return protocol.StateAny
+	}
+	found := q.gather(offset, offset+1, anything)
+	switch {
+	case len(found) == 0:
+		return protocol.StateSettled
+	case found[0].state == stateDeath:
+		return protocol.StateDead
+	}
+	return found[0].peek(offset).State
+}
+
+// RetryNow ends the retry delay of a message, and reports whether it had one. Its attempts stay as they are.
+func (q *Queue) RetryNow(offset uint64, reason string, now int64, rec *protocol.SettleRecord) bool {
+	return q.settleOne(offset, statePause, protocol.Settled{Verb: protocol.SettledReleased, At: uint64(now), Reason: cut(reason)}, rec)
+}
+
+// Reject gives up a message that is ready or retrying, as SettleDead does with a leased one, and reports whether it was.
+func (q *Queue) Reject(offset uint64, reason string, rec *protocol.SettleRecord) bool {
+	var s protocol.Settled
+	q.dies(&s, ReasonRejected+reason)
+	return q.settleOne(offset, stateReady|statePause, s, rec)
+}
+
+// Discard counts a message that is ready or retrying as expired, without a dead letter, and reports whether it was.
+func (q *Queue) Discard(offset uint64, reason string, now int64, rec *protocol.SettleRecord) bool {
+	return q.settleOne(offset, stateReady|statePause, protocol.Settled{Verb: protocol.SettledExpired, At: uint64(now), Reason: cut(reason)}, rec)
+}
+
+// settleOne applies s to the message at offset if it is in one of the states, which are states without a lease.
+func (q *Queue) settleOne(offset uint64, states pieceState, s protocol.Settled, rec *protocol.SettleRecord) bool {
+	if offset >= q.end {
+		return false
+	}
+	found := q.gather(offset, offset+1, states)
+	if len(found) == 0 {
+		return false
+	}
+	s.Base, s.Records, s.Attempts = offset, 1, found[0].attempts
+	rec.Generation = q.generation
+	q.change(&s)
+	note(rec, &s)
+	return true
+}
+
+// Failure is the last failed attempt of a message.
+type Failure struct {
+	Attempt   uint16
+	Delivered int64  // ns since 1970
+	Error     string // its start; see Known
+	Known     bool   // false after Restore, because a snapshot has no errors; the SETTLE record has it
+}
+
+// LastFailure returns the last failed attempt of an unsettled message. It is kept for at most 10,000 messages.
+func (q *Queue) LastFailure(offset uint64) (Failure, bool) {
+	old, ok := q.history[offset]
+	if !ok {
+		return Failure{}, false
+	}
+	f := Failure{Delivered: old.last, Error: old.reason, Known: old.known}
+	for _, p := range q.gather(offset, offset+1, anything) {
+		if f.Attempt = p.attempts; p.state == stateLease {
+			f.Attempt--
+		}
+	}
+	return f, true
+}
+
+// RecallError supplies the error of a Failure that is not Known. It has no effect if the message has failed again.
+func (q *Queue) RecallError(offset uint64, text string) {
+	if old, ok := q.history[offset]; ok && !old.known {
+		old.reason, old.known = cutTo(text, maxError), true
+		q.history[offset] = old
+	}
+}

@@ -1,0 +1,72 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/cmd/millrace/queues"
+	"github.com/millrace-mq/millrace/cmd/millrace/record"
+	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/internal/api/jobs"
+	"github.com/millrace-mq/millrace/internal/api/recordjson"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+var delayPeekCommand = cli.Command{
+	Name:    "delay peek",
+	Args:    "TOPIC",
+	MinArgs: 1, MaxArgs: 1,
+	Summary: "Show the next delayed messages with their values",
+	Help: `They are listed by due time, over all partitions. With -o json, one line each: {"ticket","due","truncated","key","value","headers"}. ` +
+		"A key is cut to 256 bytes and a value to 4,096. Both are null if the user may not read the topic.",
+	Prepare:  threeDelayed,
+	Examples: "millrace delay peek emails -n 2 # the two that are due first",
+	Setup: func(fs *flag.FlagSet) cli.RunFunc {
+		var most int64
+		cli.CountVar(fs, &most, "count-max", 20, "show `N` messages, at most 10,000")
+		cli.Alias(fs, "n", "count-max")
+		return func(ctx context.Context, c *cli.Call) error {
+			if most < 1 || most > 10_000 { // the broker examines all tickets for each page
+				return cli.Usagef("delay peek: -n must be from 1 to 10,000; delay ls lists all tickets")
+			}
+			return verb.WithClient(ctx, c, func(cl *client.Client) error { return peekDelayed(ctx, c, cl, most) })
+		}
+	},
+}
+
+func peekDelayed(ctx context.Context, c *cli.Call, cl *client.Client, most int64) error {
+	topic := c.Args[0]
+	info, err := cl.DescribeTopic(ctx, topic)
+	if err != nil {
+		return err
+	}
+	partitions := make([]uint32, len(info.Partitions))
+	for n := range partitions {
+		partitions[n] = uint32(n)
+	}
+	cell := func(b []byte) string {
+		if c.Output != cli.OutputCSV {
+			b = jobwire.Prefix(b, 60)
+		}
+		text, base := record.TextOrBase64(b)
+		return text + base
+	}
+	out := c.Rows("ticket", "due", "key", "value")
+	for d, err := range jobs.ByDue(ctx, cl, topic, partitions, jobs.DuePosition{}) {
+		ticket, r := protocol.Ticket{Topic: topic, Partition: d.Partition, Index: d.Index}.String(), d.Record()
+		if err == nil && c.Output == cli.OutputJSON {
+			_, err = fmt.Fprintf(c.Stdout, `{"ticket":%q,"due":%q,"truncated":%t,%s}`+"\n", ticket, queues.TimeText(d.Due), d.Truncated, recordjson.AppendContent(nil, &r))
+		} else if err == nil {
+			out.Add(ticket, queues.TimeText(d.Due), cell(r.Key), cell(r.Value))
+		}
+		if most--; err != nil || most == 0 {
+			return errors.Join(err, out.Flush())
+		}
+	}
+	return out.Flush()
+}

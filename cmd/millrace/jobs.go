@@ -1,0 +1,100 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/internal/api/jobs"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+const (
+	twoJobs    = `millrace produce emails hi ho -q; millrace subs create emails mailer`
+	failingJob = `millrace produce emails hi -q; millrace subs create emails mailer backoff_min=1h backoff_max=1h; ` +
+		`millrace consume emails --queue mailer --exec 'exit 1' -n 1 -q > failed 2>&1 || true`
+)
+
+var (
+	jobsRetryCommand = jobsCommand("retry", protocol.OpMessageRetry, "Retry messages of a queue now",
+		"Ends the retry delay of each message. Its count of attempts stays.", failingJob,
+		"millrace jobs retry mailer emails/0@0 # do not wait for the backoff")
+	jobsDeadLetterCommand = jobsCommand("dead-letter", protocol.OpMessageDead, "Move messages of a queue to the dead letters",
+		"Each ready or retrying message gets a dead letter with the reason rejected, the user and its last error.", twoJobs,
+		"millrace jobs dead-letter mailer emails/0@0 emails/0@1 # dlq redrive brings them back")
+	jobsPurgeCommand = jobsCommand("purge", protocol.OpMessagePurge, "Discard messages of a queue",
+		"Each ready or retrying message counts as expired and gets no dead letter. It stays in the topic and in other queues. "+
+			"Asks for the queue's name on standard input, unless --yes is given.", twoJobs,
+		"millrace jobs purge mailer emails/0@1 --yes # subs purge discards all of them")
+)
+
+func jobsCommand(name string, op protocol.Opcode, summary, help, prepare, examples string) cli.Command {
+	return cli.Command{
+		Name:    "jobs " + name,
+		Args:    "QUEUE ADDRESS ...",
+		MinArgs: 2, MaxArgs: -1,
+		Summary: summary,
+		Help: help + "\npeek prints the addresses, which must be of one topic. Leased and settled messages are left alone, so the command can be repeated. " +
+			`With -o json, one line each: {"message","outcome"}. The outcome is done, ready (it had no delay to end), leased, settled, missing or failed. ` +
+			"The exit code is 3 if a message was leased, settled or missing.",
+		Prepare:  prepare,
+		Examples: examples,
+		Setup: func(fs *flag.FlagSet) cli.RunFunc {
+			var agree *verb.Consent
+			if op == protocol.OpMessagePurge {
+				agree = verb.ConsentFlags(fs, "purged")
+			}
+			return func(ctx context.Context, c *cli.Call) (err error) {
+				queue, addresses := c.Args[0], make([]protocol.Address, len(c.Args)-1)
+				for i, text := range c.Args[1:] {
+					if addresses[i], err = protocol.ParseAddress(text); err != nil {
+						return cli.Usagef("jobs %s: %w", name, err)
+					}
+				}
+				topic, op := addresses[0].Topic, op
+				if agree != nil {
+					ok, err := agree.Ask(c, queue, fmt.Sprintf("This discards %s of the queue %s of %s.", cli.Plural(len(addresses), "message"), queue, topic))
+					if err != nil {
+						return err
+					}
+					if !ok {
+						op = protocol.OpMessageInspect
+					}
+				}
+				named := *c
+				named.Args = []string{topic}
+				return verb.WithClient(ctx, &named, func(cl *client.Client) error {
+					results, err := jobs.Act(ctx, cl, op, topic, queue, addresses)
+					if err != nil {
+						return verb.AdviseSubscription(topic, queue, err)
+					}
+					return printOutcomes(c, results, op == protocol.OpMessageInspect)
+				})
+			}
+		},
+	}
+}
+
+func printOutcomes(c *cli.Call, results []jobs.Result, dry bool) error {
+	out, skipped := c.Rows("message", "outcome"), 0
+	var failed error
+	for _, r := range results {
+		switch {
+		case r.Outcome == jobs.Ready && dry:
+			r.Outcome = "would be purged"
+		case r.Outcome == jobs.Failed && failed == nil:
+			failed = fmt.Errorf("partition %d: %w", r.Address.Partition, r.Err)
+		case r.Outcome == jobs.Leased, r.Outcome == jobs.Settled, r.Outcome == jobs.Missing:
+			skipped++
+		}
+		out.Add(r.Address.String(), string(r.Outcome))
+	}
+	if failed == nil && skipped > 0 {
+		failed = cli.WithCode(cli.ExitNotFound, fmt.Errorf("left alone: %s of %d", cli.Plural(skipped, "message"), len(results)))
+	}
+	return errors.Join(failed, out.Flush())
+}

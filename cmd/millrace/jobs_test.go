@@ -1,0 +1,58 @@
+package main
+
+import (
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/testenv"
+)
+
+func TestJobsAreRetriedDeadLetteredAndPurged(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		must(t, b, "", "subs", "create", "emails", "mailer")
+		must(t, b, "a\nb\nc\n", "produce", "emails")
+		q, err := b.Client().Queue("emails", "mailer")
+		require.NoError(t, err)
+		for d, err := range q.Deliveries(t.Context()) {
+			require.NoError(t, errors.Join(err, d.NackIn(t.Context(), time.Hour, "no user "+d.String())))
+			if d.Offset == 2 {
+				break
+			}
+		}
+		require.Regexp(t, `retrying .* no user emails/0@1\n`, must(t, b, "", "peek", "emails", "--queue", "mailer"))
+		require.Equal(t, "no user emails/0@0", parsed(t, must(t, b, "", "peek", "emails", "--queue", "mailer", "-n", "1", "-o", "json"))["error"])
+		require.Regexp(t, `emails/0@0 +done`, must(t, b, "", "jobs", "retry", "mailer", "emails/0@0"))
+		require.Contains(t, must(t, b, "", "jobs", "purge", "mailer", "emails/0@0", "--dry-run"), "would be purged")
+		require.Contains(t, talk(b, "", "jobs", "purge", "mailer", "emails/0@0").stderr, "nothing was done")
+		require.Regexp(t, `emails/0@0 +done`, must(t, b, "mailer\n", "jobs", "purge", "mailer", "emails/0@0"))
+		got := talk(b, "", "jobs", "dead-letter", "mailer", "emails/0@0", "emails/0@1", "emails/0@2", "-o", "csv")
+		require.Equal(t, cli.ExitNotFound, got.code)
+		require.Equal(t, "message,outcome\nemails/0@0,settled\nemails/0@1,done\nemails/0@2,done\n", got.stdout)
+
+		testenv.Sleep(time.Second)
+		group := parsed(t, must(t, b, "", "dlq", "ls", "emails", "--group-by", "pattern", "-o", "json"))
+		require.Equal(t, []any{2.0, "rejected: moved by an operator: no user emails/<id>"}, []any{group["count"], group["pattern"]})
+		require.Contains(t, must(t, b, "", "dlq", "redrive", "emails", "--pattern", group["pattern"].(string), "--contains", "0@2", "--yes"), "put back 1 dead letter")
+		require.Contains(t, must(t, b, "", "trace", "emails/0@2"), "of mailer: redriven to emails/0@3\n")
+	})
+}
+
+func TestSearchAndDelayPeekShowDelayedMessages(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		must(t, b, "", "produce", "orders", "paid", "-k", "o-1")
+		must(t, b, "", "produce", "emails", "second", "-k", "o-1", "--delay", "2h")
+		must(t, b, "", "produce", "emails", "first", "-k", "o-2", "--delay", "1h")
+		require.Regexp(t, `\nemails/0#\d+ .* delayed\norders/0@0 `, must(t, b, "", "search", "o-1"))
+		require.Equal(t, cli.ExitNotFound, talk(b, "", "search", "o").code)
+		require.Regexp(t, `o-2 +first\n.*o-1 +second\n$`, must(t, b, "", "delay", "peek", "emails"))
+		require.Equal(t, "first", parsed(t, must(t, b, "", "delay", "peek", "emails", "-n", "1", "-o", "json"))["value"])
+		require.Contains(t, must(t, b, "", "trace", "emails", "--key", "o-2"), "SCHEDULED")
+	})
+}

@@ -1,0 +1,79 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"strings"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/cmd/millrace/queues"
+	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/internal/api/jobs"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+var searchCommand = cli.Command{
+	Name:    "search",
+	Args:    "KEY",
+	MinArgs: 1, MaxArgs: 1,
+	Summary: "Find a key in all topics",
+	Help: "Examines the newest messages and the delayed messages of every topic that the user may describe and read, and prints at most 20 matches of " +
+		"each partition. trace TOPIC --key KEY has no such limits.\n" +
+		`With -o json, one line each: {"message","at","state"}. message is an address or a ticket, at is when it was published or is due, ` +
+		"and state names each queue that has leased or settled it. The exit code is 3 if there is no match.",
+	Prepare:  `millrace produce orders paid -k o-1 -q; millrace produce emails reminder -k o-1 --delay 1h -q`,
+	Examples: "millrace search o-1 # an order and its delayed reminder",
+	Setup: func(fs *flag.FlagSet) cli.RunFunc {
+		var depth int64
+		cli.CountVar(fs, &depth, "depth", jobs.DefaultDepth, "examine the newest `N` messages of each partition")
+		return func(ctx context.Context, c *cli.Call) error {
+			if depth == 0 {
+				return cli.Usagef("search: --depth must be at least 1")
+			}
+			return verb.WithClient(ctx, c, func(cl *client.Client) error { return searchKey(ctx, c, cl, uint64(depth)) })
+		}
+	},
+}
+
+func searchKey(ctx context.Context, c *cli.Call, cl *client.Client, depth uint64) error {
+	out, found := c.Rows("message", "at", "state"), false
+	var failed []error
+	for t, err := range cl.Topics(ctx) {
+		if err != nil {
+			return err
+		}
+		for n := range t.Partitions {
+			matches, more, err := jobs.Search(ctx, cl, t.Name, n, c.Args[0], depth)
+			if errors.Is(err, protocol.Denied) || errors.Is(err, protocol.UnknownTopic) {
+				break
+			}
+			if ctx.Err() != nil {
+				return err
+			}
+			if err != nil {
+				failed = append(failed, fmt.Errorf("%s/%d was not searched: %w", t.Name, n, err))
+			}
+			for _, m := range matches {
+				name, states := protocol.Address{Topic: t.Name, Partition: n, Offset: m.Offset}.String(), []string{}
+				if m.Offset == protocol.NoStop {
+					name, states = protocol.Ticket{Topic: t.Name, Partition: n, Index: m.Ticket}.String(), []string{"delayed"}
+				}
+				for _, q := range m.Queues {
+					states = append(states, q.State+" in "+q.Queue)
+				}
+				out.Add(name, queues.TimeText(m.At), strings.Join(states, ", "))
+				found = true
+			}
+			if more {
+				c.Notice("%s/%d has more matches; trace --key lists all", t.Name, n)
+			}
+		}
+	}
+	if !found && len(failed) == 0 {
+		return cli.WithCode(cli.ExitNotFound, fmt.Errorf("no message with the key %q among the newest %d of each partition", c.Args[0], depth))
+	}
+	return errors.Join(append(failed, out.Flush())...)
+}

@@ -1,0 +1,97 @@
+package deadletter
+
+import (
+	"context"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/message/deadheader"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Fate is what has become of a dead letter.
+type Fate struct {
+	Letter protocol.Address
+	State  string // waiting, redriven, dropped, or settled if it was not said how
+	At     uint64 // when it stopped waiting, ns since 1970
+	Copy   string // the address of the redriven message
+}
+
+// clockSkew widens the search for a letter, which another node may have stamped.
+const clockSkew = time.Minute
+
+// Fates finds the dead letters that the trace of one message mentions, by subscription. It omits those that it cannot
+// read, whatever the reason, so that the message can be traced without them. mayRead spares requests that would be denied.
+func Fates(ctx context.Context, cl *client.Client, topic string, partition uint32, life []protocol.TraceEvent, mayRead func(topic string) bool) map[string]Fate {
+	fates, dying := map[string]Fate{}, map[string]uint64{}
+	for _, e := range life {
+		if e.Kind == protocol.TraceDying {
+			dying[e.Subscription] = e.At
+		}
+		since, died := dying[e.Subscription]
+		if e.Kind != protocol.TraceDead || !died {
+			continue
+		}
+		holder := topic + protocol.DeadLetterSuffix
+		if info, err := cl.DescribeSubscription(ctx, topic, e.Subscription); err == nil && info.Spec.DeadLetter != "" && info.Spec.DeadLetter != protocol.NoDeadLetter {
+			holder = info.Spec.DeadLetter
+		}
+		if !mayRead(holder) {
+			continue
+		}
+		ask := protocol.Trace{Kind: protocol.TraceHeader, Name: deadheader.OriginOffset, Value: strconv.FormatUint(e.Offset, 10),
+			From: protocol.Since(time.Unix(0, int64(since)).Add(-clockSkew)), To: protocol.Since(time.Unix(0, int64(e.At)).Add(clockSkew))}
+		origin := protocol.Address{Topic: topic, Partition: partition, Offset: e.Offset}
+		if fate, err := findFate(ctx, cl, holder, ask, origin, e.Subscription); err == nil && fate.State != "" {
+			fates[e.Subscription] = fate
+		}
+	}
+	return fates
+}
+
+// findFate traces the candidates that ask selects, and returns the newest one that is the letter of origin.
+func findFate(ctx context.Context, cl *client.Client, holder string, ask protocol.Trace, origin protocol.Address, subscription string) (fate Fate, err error) {
+	info, err := cl.DescribeTopic(ctx, holder)
+	for ask.Partition = 0; err == nil && fate.State == "" && int(ask.Partition) < len(info.Partitions); ask.Partition++ {
+		var offsets []uint64
+		ends := map[uint64]protocol.TraceEvent{}
+		for e, err := range cl.Trace(ctx, holder, ask) {
+			switch {
+			case err != nil:
+				return fate, err
+			case e.Kind == protocol.TracePublished:
+				offsets = append(offsets, e.Offset)
+			case e.Subscription == client.DeadLetterSubscription && (e.Kind == protocol.TraceAcked || e.Kind == protocol.TraceExpired || e.Kind == protocol.TraceDead):
+				ends[e.Offset] = e
+			}
+		}
+		err = ReadAt(ctx, cl, holder, ask.Partition, offsets, func(i int, r *client.Record) error {
+			if r == nil {
+				return nil
+			}
+			if d := Of(r); d.Origin == origin && d.Subscription == subscription {
+				fate = fateOf(d.Address, ends[offsets[i]])
+			}
+			return nil
+		})
+	}
+	return fate, err
+}
+
+// fateOf reads the event that settled a letter; the zero event means none.
+func fateOf(letter protocol.Address, end protocol.TraceEvent) Fate {
+	fate := Fate{Letter: letter, State: "settled", At: end.At}
+	address, redriven := strings.CutPrefix(end.Reason, deadheader.AckRedriven)
+	_, invalid := protocol.ParseAddress(address)
+	switch {
+	case end.At == 0:
+		fate.State = "waiting"
+	case end.Reason == deadheader.AckDropped:
+		fate.State = "dropped"
+	case redriven && invalid == nil:
+		fate.State, fate.Copy = "redriven", address
+	}
+	return fate
+}

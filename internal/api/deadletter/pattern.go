@@ -1,0 +1,49 @@
+package deadletter
+
+import (
+	"regexp"
+	"slices"
+	"strings"
+	"unicode"
+)
+
+// Placeholder stands for an ID in a pattern.
+const Placeholder = "<id>"
+
+var (
+	word      = regexp.MustCompile(`[[:alnum:]]+(?:[-_.:@+][[:alnum:]]+)*`)
+	prefix    = regexp.MustCompile(`^(?:[A-Fa-f]*[G-Zg-z][A-Za-z]*[-_:])+`) // as in order-17; never the start of a UUID
+	shortName = regexp.MustCompile(`^[A-Za-z]{1,3}[0-9]{1,3}$`)             // such as s3, utf8 and x509
+
+	beforeCode = []string{"code", "errno", "error", "exit", "got", "http", "response", "returned", "signal", "smtp", "sqlstate", "status"}
+)
+
+const maxCode = 5 // characters of a status code
+
+// Pattern is Why with a Placeholder for each email address and each word with a digit. Status codes and short names
+// stay, because they tell one cause from another.
+func (d *Letter) Pattern() string {
+	why := d.Why()
+	first, isCode := true, false
+	text := word.ReplaceAllStringFunc(why[len(d.Reason):], func(w string) string {
+		expectsCode := isCode || first && len(w) == 3
+		first = false
+		if strings.Contains(w, "@") {
+			isCode = false
+			return Placeholder
+		}
+		if !strings.ContainsFunc(w, unicode.IsDigit) {
+			isCode = slices.Contains(beforeCode, strings.ToLower(w))
+			return w
+		}
+		name := prefix.FindString(w)
+		if name != "" {
+			expectsCode = slices.Contains(beforeCode, strings.ToLower(name[:len(name)-1]))
+		}
+		if isCode = expectsCode && len(w)-len(name) <= maxCode; isCode || shortName.MatchString(w) {
+			return w
+		}
+		return name + Placeholder
+	})
+	return strings.ToValidUTF8(d.Reason+text, "\uFFFD")
+}

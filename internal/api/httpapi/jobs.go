@@ -1,0 +1,69 @@
+package httpapi
+
+import (
+	"github.com/millrace-mq/millrace/internal/api/jobs"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+func jobRoutes() []*route {
+	const (
+		messages = "POST /v1/topics/{topic}/queues/{queue}/messages/"
+		rule     = " Leased and settled messages are left alone, so repeating the request loses and duplicates nothing."
+	)
+	return tagged("queues",
+		newRoute(messages+"retry", "retryMessages", onQueue(protocol.OpMessageRetry, protocol.RightCreate),
+			"End the retry delay of some messages\nThey become ready, and keep their count of attempts."+rule, actOn(protocol.OpMessageRetry)),
+		newRoute(messages+"dead-letter", "deadLetterMessages", onQueue(protocol.OpMessageDead, protocol.RightDelete),
+			"Move some ready or retrying messages to the dead letters\nA queue without a dead-letter topic refuses it."+rule, actOn(protocol.OpMessageDead)),
+		newRoute(messages+"purge", "purgeMessages", onQueue(protocol.OpMessagePurge, protocol.RightDelete),
+			"Discard some ready or retrying messages\nThey count as expired, and stay in the topic and in other queues."+rule, actOn(protocol.OpMessagePurge)))
+}
+
+type selectionInput struct {
+	queuePath
+	Messages []string `json:"messages" required:"yes" range:"1-1000" doc:"Addresses, such as emails/0@17."`
+}
+
+type messageOutcomes struct {
+	Done     int              `json:"done" doc:"Messages that were changed."`
+	Messages []messageOutcome `json:"messages" doc:"One for each distinct address, by partition and offset."`
+}
+
+type messageOutcome struct {
+	Message string `json:"message"`
+	Outcome string `json:"outcome" enum:"done,ready,leased,settled,missing,failed" doc:"done, or the state that prevented it."`
+	Code    string `json:"code,omitzero" doc:"Why it failed. With UNKNOWN_OUTCOME it may have taken effect."`
+	Detail  string `json:"detail,omitzero"`
+}
+
+func (o messageOutcomes) failures() (n int) {
+	for _, m := range o.Messages {
+		if m.Code != "" {
+			n++
+		}
+	}
+	return n
+}
+
+func actOn(op protocol.Opcode) func(*exchange, *selectionInput) (messageOutcomes, error) {
+	return withClient(func(a admin, in *selectionInput) (out messageOutcomes, err error) {
+		addresses := make([]protocol.Address, len(in.Messages))
+		for i, text := range in.Messages {
+			if addresses[i], err = protocol.ParseAddress(text); err != nil {
+				return out, err
+			}
+		}
+		results, err := jobs.Act(a.ctx, a.Client, op, in.Topic, in.Queue, addresses)
+		for _, r := range results {
+			m := messageOutcome{Message: r.Address.String(), Outcome: string(r.Outcome)}
+			if r.Outcome == jobs.Done {
+				out.Done++
+			} else if r.Err != nil {
+				p := problemOf(r.Err)
+				m.Code, m.Detail = p.Code, p.Detail
+			}
+			out.Messages = append(out.Messages, m)
+		}
+		return out, err
+	})
+}

@@ -1,0 +1,136 @@
+package httpapi
+
+import (
+	"context"
+	"crypto/rand"
+	"crypto/sha256"
+	"encoding/hex"
+	"net/http"
+	"strings"
+	"time"
+
+	"github.com/millrace-mq/millrace/broker/server/gate"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+const (
+	// sharedPrefix begins the cookie of a login that the cluster stores. Other logins are in one node's memory.
+	sharedPrefix = "cluster."
+
+	shareTimeout = 3 * time.Second // for the cluster to store a login or its end
+)
+
+type loginInput struct {
+	User     string `json:"user"`
+	Password string `json:"password"`
+	Token    string `json:"token" doc:"Instead of user and password."`
+}
+
+func login(x *exchange, in *loginInput) (caller, error) {
+	if x.options.Guard == nil {
+		return getCaller(x, &callerInput{})
+	}
+	if (in.Token == "") == (in.User == "" && in.Password == "") {
+		return caller{}, badRequest(`give either "user" and "password", or "token"`)
+	}
+	verified, err := x.verify(secret{user: in.User, password: in.Password, token: in.Token})
+	if err != nil {
+		return caller{}, err
+	}
+	x.credential = verified
+	if err := x.welcome(); err != nil {
+		return caller{}, err
+	}
+	cookie, shared := x.shareLogin(verified.identity)
+	if !shared {
+		cookie = rand.Text()
+		x.credential = &credential{now: x.options.Now, identity: verified.identity, expires: time.Now().Add(loginAge), login: true}
+		x.credentials.put(secret{cookie: cookie}, x.credential)
+	}
+	x.setCookie(cookie, int(loginAge/time.Second))
+	return getCaller(x, &callerInput{})
+}
+
+// shareLogin stores a login in the cluster. A failure is not the user's: the console is needed most during an upgrade
+// or without a quorum, so the login then holds on this node only.
+func (x *exchange) shareLogin(identity *gate.Identity) (cookie string, shared bool) {
+	if x.options.Logins == nil {
+		return "", false
+	}
+	ctx, cancel := context.WithTimeout(x.r.Context(), shareTimeout)
+	defer cancel()
+	cookie, now := sharedPrefix+rand.Text(), x.options.Now()
+	err := x.options.Logins.AddLogin(ctx, meta.Login{ID: loginID(cookie), User: identity.User, Credential: identity.Fingerprint(), Expires: now + int64(loginAge)}, now)
+	if err != nil {
+		x.options.Log.Info("a login holds on this node only", "user", identity.User, "error", err)
+	}
+	return cookie, err == nil
+}
+
+func loginID(cookie string) string {
+	hash := sha256.Sum256([]byte(cookie))
+	return hex.EncodeToString(hash[:])
+}
+
+// loginOf returns the valid login of a cookie, or nil.
+func (x *exchange) loginOf(cookie string) *credential {
+	s, table := secret{cookie: cookie}, x.options.Guard.Table()
+	c := x.credentials.lookUp(x.credentials.hash(s))
+	if c == nil {
+		stored, ok := x.storedLogin(cookie)
+		identity := gate.IdentityOf(table, stored.User, stored.Credential)
+		if !ok || identity == nil {
+			return nil
+		}
+		c = &credential{now: x.options.Now, identity: identity, expires: time.Now().Add(time.Duration(stored.Expires - x.options.Now())), login: true,
+			shared: x.options.Logins, id: stored.ID}
+		x.credentials.put(s, c)
+	}
+	if c.view(table) == nil {
+		return nil
+	}
+	return c
+}
+
+func (x *exchange) storedLogin(cookie string) (meta.Login, bool) {
+	if x.options.Logins == nil || !strings.HasPrefix(cookie, sharedPrefix) {
+		return meta.Login{}, false
+	}
+	return x.options.Logins.Login(loginID(cookie))
+}
+
+// awaitLogins catches up with the cluster if a cookie may be newer than this node's metadata, and reports whether it did.
+func (x *exchange) awaitLogins(cookies []*http.Cookie) bool {
+	for _, c := range cookies {
+		if _, ok := x.storedLogin(c.Value); !ok && x.options.Logins != nil && strings.HasPrefix(c.Value, sharedPrefix) {
+			_, err := x.currentHost()
+			return err == nil
+		}
+	}
+	return false
+}
+
+// logout deletes the browser's cookie and ends the login on this node even if the cluster cannot be told.
+func logout(x *exchange, _ *struct{}) (_ noContent, err error) {
+	x.setCookie("", -1)
+	if x.options.Guard == nil {
+		return noContent{}, nil
+	}
+	cookies := x.loginCookies()
+	x.awaitLogins(cookies)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(x.r.Context()), shareTimeout)
+	defer cancel()
+	for _, cookie := range cookies {
+		if c := x.loginOf(cookie.Value); c != nil && c.shared != nil {
+			c.removed.Store(true) // it stays in the table, so that it is not made again
+		} else if !strings.HasPrefix(cookie.Value, sharedPrefix) {
+			x.credentials.forget(secret{cookie: cookie.Value})
+		}
+		if stored, ok := x.storedLogin(cookie.Value); ok && x.options.Logins.RemoveLogin(ctx, stored.ID) != nil {
+			err = &protocol.Error{Code: protocol.NoQuorum, Detail: "the login has ended on this node, but the other nodes could not be told",
+				Hint: "changing the password or revoking the token ends it everywhere"}
+		}
+	}
+	return noContent{}, err
+}

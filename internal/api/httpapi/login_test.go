@@ -1,0 +1,134 @@
+package httpapi_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/broker/server"
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/api/httpapi"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/cluster"
+	"github.com/millrace-mq/millrace/internal/cluster/peer"
+	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
+	"github.com/millrace-mq/millrace/protocol/access"
+	"github.com/millrace-mq/millrace/storage/vfs"
+)
+
+const viewerLogin = `{"user":"viewer","password":"` + password + `"}`
+
+// loginCluster is three nodes with the users of secured.
+type loginCluster struct {
+	*clustertest.Cluster
+	t  *testing.T
+	on [3]*api
+}
+
+func runLoginCluster(t *testing.T, options clustertest.Options, test func(*testing.T, *loginCluster)) {
+	testenv.Run(t, func(t *testing.T) {
+		options.Prepare, options.Server = func(disk vfs.FS) { openUsers(t, disk, nil) }, func(o *server.Options) { o.Auth = true }
+		c := &loginCluster{Cluster: clustertest.Start(t, options), t: t}
+		for _, n := range c.Nodes {
+			c.serve(n)
+		}
+		test(t, c)
+	})
+}
+
+func (c *loginCluster) serve(n *clustertest.Node) {
+	c.on[n.Index] = serveWith(c.t, httpapi.Options{Serve: n.Server.Serve, Guard: n.Process.Options.Server.Guard, Logins: n.Member})
+}
+
+func (c *loginCluster) logIn(node int, body string) (cookie string) {
+	set := c.on[node].ok("POST /v1/login", body).Cookies()[0]
+	return set.Name + "=" + set.Value
+}
+
+// expect checks the status with which each node answers a cookie.
+func (c *loginCluster) expect(cookie string, want ...int) {
+	c.t.Helper()
+	var got []int
+	for _, a := range c.on {
+		got = append(got, a.with("Cookie", cookie).do("GET /v1/me").StatusCode)
+	}
+	require.Equal(c.t, want, got)
+}
+
+func TestLoginHoldsAndEndsOnEveryNode(t *testing.T) {
+	runLoginCluster(t, clustertest.Options{}, func(t *testing.T, c *loginCluster) {
+		c.on[0].as("root", password).topic("t", 1)
+		cookie, other := c.logIn(0, viewerLogin), c.logIn(1, viewerLogin)
+		c.expect(cookie, 200, 200, 200)
+		c.on[2].with("Cookie", cookie).do("DELETE /v1/topics/t").problem(403, "DENIED", "viewer")
+		c.expect(cookie+"x", 401, 401, 401)
+
+		c.Nodes[0].Kill()
+		c.Nodes[0].Start()
+		c.serve(c.Nodes[0])
+		c.Settle()
+		c.expect(cookie, 200, 200, 200)
+		stream := c.on[2].with("Cookie", cookie).follow("GET /v1/topics/t/messages")
+		c.on[1].with("Cookie", cookie).ok("POST /v1/logout")
+		c.expect(cookie, 401, 401, 401)
+		c.on[0].as("root", password).ok("POST /v1/topics/t/messages", "x")
+		require.Contains(t, stream.next(), "the login has ended")
+		c.expect(other, 200, 200, 200)
+
+		for range meta.MaxUserLogins {
+			cookie = c.logIn(2, viewerLogin)
+		}
+		c.expect(other, 401, 401, 401)
+		c.expect(cookie, 200, 200, 200)
+	})
+}
+
+func TestLoginEndsWithItsCredentialOnEveryNode(t *testing.T) {
+	runLoginCluster(t, clustertest.Options{}, func(t *testing.T, c *loginCluster) {
+		admin := c.Client(client.User("root", password))
+		token, id, err := admin.NewToken(t.Context(), "viewer", time.Time{})
+		require.NoError(t, err)
+		byToken, seen, unseen := c.logIn(0, `{"token":"`+token+`"}`), c.logIn(0, viewerLogin), c.logIn(0, viewerLogin)
+		c.expect(seen, 200, 200, 200)
+		_, err = admin.PutUser(t.Context(), "viewer", access.UserChange{Password: new("another long password")})
+		require.NoError(t, err)
+		c.expect(seen, 401, 401, 401)
+		c.expect(unseen, 401, 401, 401)
+		c.expect(byToken, 200, 200, 200)
+		require.NoError(t, admin.DeleteToken(t.Context(), "viewer", id))
+		c.expect(byToken, 401, 401, 401)
+
+		late := c.logIn(0, `{"user":"root","password":"`+password+`"}`)
+		c.on[1] = serveWith(t, httpapi.Options{Serve: c.Nodes[1].Server.Serve, Guard: c.Nodes[1].Process.Options.Server.Guard, Logins: c.Nodes[1].Member,
+			Now: func() int64 { return time.Now().Add(12*time.Hour + time.Second).UnixNano() }})
+		c.expect(late, 200, 401, 200)
+	})
+}
+
+func TestLoginWorksOnOneNodeWithoutAQuorum(t *testing.T) {
+	runLoginCluster(t, clustertest.Options{}, func(t *testing.T, c *loginCluster) {
+		before := c.logIn(1, viewerLogin)
+		c.Nodes[0].Isolate()
+		testenv.Sleep(5 * time.Second)
+		c.expect(before, 200, 200, 200)
+		c.expect(c.logIn(0, viewerLogin), 200, 401, 401)
+		r := c.on[0].with("Cookie", before).do("POST /v1/logout").problem(503, "NO_QUORUM", "other nodes could not be told")
+		require.Negative(t, r.Cookies()[0].MaxAge)
+		c.expect(before, 401, 200, 200)
+	})
+}
+
+func TestLoginIsNotStoredBesideAnOldNode(t *testing.T) {
+	runLoginCluster(t, clustertest.Options{Cluster: func(n *clustertest.Node, o *cluster.Options) {
+		if n.Index == 2 {
+			o.Build = peer.Build{Release: "0.2.0", Level: meta.LevelMoves}
+		}
+	}}, func(t *testing.T, c *loginCluster) {
+		c.expect(c.logIn(0, viewerLogin), 200, 401, 401)
+		c.Nodes[2].Stop()
+		testenv.Sleep(5 * time.Second)
+		c.on[1].with("Cookie", c.logIn(0, viewerLogin)).do("GET /v1/me").problem(401, "UNAUTHENTICATED", "")
+	})
+}

@@ -1,0 +1,119 @@
+package httpapi
+
+import (
+	"errors"
+	"fmt"
+	"sort"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/api/deadletter"
+	"github.com/millrace-mq/millrace/internal/api/jobs"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/access"
+)
+
+const (
+	scanTime       = 2 * time.Second // after which a page over many topics starts no further request
+	maxSearchValue = 1024            // bytes of a value that a match shows
+)
+
+type searchInput struct {
+	page
+	Key   string `query:"key" required:"yes" long:"yes"`
+	Depth uint64 `query:"depth" default:"100000" range:"1-10000000" doc:"How many of the newest messages of each partition are examined."`
+}
+
+type keyMatches struct {
+	Matches    []withContent[keyMatch] `json:"matches" doc:"With the first 1,024 bytes of each value and no headers. Delayed messages have no content."`
+	Partitions int                     `json:"partitions" doc:"The number that this page searched."`
+	Incomplete []incompletePartition   `json:"incomplete" doc:"Partitions that may hold further matches."`
+	paged
+}
+
+func (l keyMatches) encode() (messageLines, error) { return encodeList(&l, &l.Matches) }
+
+type keyMatch struct {
+	Topic     string            `json:"topic"`
+	Partition uint32            `json:"partition"`
+	Offset    *uint64           `json:"offset,omitzero" doc:"Absent while the message is delayed."`
+	Ticket    uint64            `json:"ticket,omitzero" doc:"While it is delayed."`
+	At        instant           `json:"at" doc:"When it was published, or is due."`
+	Queues    []jobs.QueueState `json:"queues" doc:"Its last recorded state in each queue that has leased or settled it."`
+}
+
+type incompletePartition struct {
+	Topic     string `json:"topic"`
+	Partition uint32 `json:"partition"`
+	Error     string `json:"error,omitzero" doc:"Why it could not be searched. Without an error, it has more than 20 matches."`
+}
+
+// mayRead reports whether the caller has the right to read a topic.
+func (x *exchange) mayRead(topic string) bool {
+	view, err := x.view()
+	return err == nil && (view == nil || view.Allows(access.ResourceTopic, topic, protocol.RightRead))
+}
+
+// search pages by "topic/partition".
+func search(a admin, in *searchInput) (keyMatches, error) {
+	out := keyMatches{Matches: []withContent[keyMatch]{}, Incomplete: []incompletePartition{}}
+	lastTopic, number, _ := strings.Cut(in.After, "/")
+	lastPartition, err := strconv.ParseUint(number, 10, 31)
+	if err != nil && in.After != "" {
+		return out, badRequest(`"after": %.100q is not the value of next in a page`, in.After)
+	}
+	host, err := a.currentHost()
+	if err != nil {
+		return out, err
+	}
+	topics, began, done := host.TopicNames(), time.Now(), ""
+	for _, topic := range topics[sort.SearchStrings(topics, lastTopic):] {
+		if !a.mayRead(topic) {
+			continue
+		}
+		for n := range host.Topic(topic).Partitions {
+			if topic == lastTopic && n <= uint32(lastPartition) {
+				continue
+			}
+			if len(out.Matches) >= int(in.Limit) || out.Partitions == a.maxNames || time.Since(began) > scanTime && done != "" {
+				out.Next = done
+				return out, nil
+			}
+			more, err := a.searchPartition(&out, topic, n, in)
+			if a.ctx.Err() != nil {
+				return out, a.ctx.Err()
+			}
+			if err != nil && !errors.Is(err, protocol.UnknownTopic) { // deleted meanwhile
+				out.Incomplete = append(out.Incomplete, incompletePartition{topic, n, problemOf(err).Detail})
+			} else if more {
+				out.Incomplete = append(out.Incomplete, incompletePartition{Topic: topic, Partition: n})
+			}
+			out.Partitions, done = out.Partitions+1, fmt.Sprintf("%s/%d", topic, n)
+		}
+	}
+	return out, nil
+}
+
+func (a admin) searchPartition(out *keyMatches, topic string, partition uint32, in *searchInput) (more bool, err error) {
+	matches, more, err := jobs.Search(a.ctx, a.Client, topic, partition, in.Key, in.Depth)
+	if err != nil {
+		return false, err
+	}
+	first := len(out.Matches)
+	var offsets []uint64 // delayed messages come last
+	for _, m := range matches {
+		out.Matches = append(out.Matches, withContent[keyMatch]{fields: keyMatch{topic, partition, known(m.Offset), m.Ticket, instant(m.At), m.Queues}})
+		if m.Offset != protocol.NoStop {
+			offsets = append(offsets, m.Offset)
+		}
+	}
+	return more, deadletter.ReadAt(a.ctx, a.Client, topic, partition, offsets, func(i int, r *client.Record) (err error) {
+		if r != nil {
+			out.Matches[first+i].content, err = a.holdContent(&protocol.Record{Key: r.Key, Value: jobwire.Prefix(r.Value, maxSearchValue)})
+		}
+		return err
+	})
+}

@@ -1,0 +1,116 @@
+// Package jobs inspects, changes and finds single messages through a client, for the command line and the HTTP API.
+package jobs
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Outcome is what became of one message: Done, or why not.
+type Outcome string
+
+// The outcomes.
+const (
+	Done    Outcome = "done"
+	Ready   Outcome = "ready" // so there was no retry delay to end
+	Leased  Outcome = "leased"
+	Settled Outcome = "settled" // or on its way to the dead letters
+	Missing Outcome = "missing" // the queue has no such offset
+	Failed  Outcome = "failed"  // the request for its partition; it may have taken effect
+)
+
+// Result is the outcome for one message.
+type Result struct {
+	Address protocol.Address
+	Outcome Outcome
+	Err     error // with Failed
+}
+
+// Act sends MESSAGE_RETRY, MESSAGE_DEAD or MESSAGE_PURGE for messages of a queue, and returns one result for each
+// distinct address, sorted. Partitions succeed or fail separately. With OpMessageInspect it changes nothing.
+//
+// Errors: protocol.BadRequest for an address in another topic; the first failure, if every request failed.
+func Act(ctx context.Context, cl *client.Client, op protocol.Opcode, topic, queue string, addresses []protocol.Address) (results []Result, err error) {
+	byPartition := map[uint32][]uint64{}
+	for _, a := range addresses {
+		if a.Topic != topic {
+			return nil, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("%s is not a message of topic %s", a, topic)}
+		}
+		byPartition[a.Partition] = append(byPartition[a.Partition], a.Offset)
+	}
+	for _, n := range slices.Sorted(maps.Keys(byPartition)) {
+		var failed error
+		for offsets := range slices.Chunk(slices.Compact(slices.Sorted(slices.Values(byPartition[n]))), jobwire.MaxSelected) {
+			var items []jobwire.Item
+			if failed == nil {
+				items, failed = ask(ctx, cl, op, topic, &jobwire.Selection{Partition: n, Name: queue, Offsets: offsets})
+			}
+			for i, offset := range offsets {
+				r := Result{protocol.Address{Topic: topic, Partition: n, Offset: offset}, Failed, failed}
+				if failed == nil {
+					r.Outcome = outcomeOf(items[i])
+				}
+				results = append(results, r)
+			}
+		}
+	}
+	if len(results) > 0 && !slices.ContainsFunc(results, func(r Result) bool { return r.Err == nil }) {
+		unknown := slices.IndexFunc(results, func(r Result) bool { return errors.Is(r.Err, protocol.UnknownOutcome) })
+		return nil, results[max(unknown, 0)].Err
+	}
+	return results, nil
+}
+
+func outcomeOf(it jobwire.Item) Outcome {
+	switch {
+	case it.Done:
+		return Done
+	case it.State == protocol.StateAny:
+		return Missing
+	case it.State == protocol.StateLeased:
+		return Leased
+	case it.State == protocol.StateReady, it.State == protocol.StateRetrying:
+		return Ready
+	}
+	return Settled
+}
+
+func ask(ctx context.Context, cl *client.Client, op protocol.Opcode, topic string, m *jobwire.Selection) ([]jobwire.Item, error) {
+	var report jobwire.Report
+	err := cl.Ask(ctx, op, topic, m, &report)
+	if err == nil && len(report.Items) != len(m.Offsets) {
+		err = &protocol.Error{Code: protocol.BadFrame, Detail: fmt.Sprintf("%s: %d results for %d messages", op, len(report.Items), len(m.Offsets))}
+	}
+	return report.Items, err
+}
+
+// LastErrors returns, by offset, why the messages that Peek listed failed last. A broker of version 0.2.0 reports none.
+func LastErrors(ctx context.Context, cl *client.Client, topic string, partition uint32, queue string, peeked []protocol.PeekItem) (map[uint64]string, error) {
+	var failed []uint64
+	for _, it := range peeked {
+		if it.Attempts > 1 || it.Attempts == 1 && it.State != protocol.StateLeased {
+			failed = append(failed, it.Offset)
+		}
+	}
+	texts := map[uint64]string{}
+	for offsets := range slices.Chunk(failed, jobwire.MaxSelected) {
+		items, err := ask(ctx, cl, protocol.OpMessageInspect, topic, &jobwire.Selection{Partition: partition, Name: queue, Offsets: offsets})
+		if errors.Is(err, protocol.Unsupported) || errors.Is(err, protocol.Denied) { // it needs the rights of PEEK, so the opcode is unknown
+			break
+		}
+		if err != nil {
+			return nil, err
+		}
+		for i, it := range items {
+			texts[offsets[i]] = it.Error
+		}
+	}
+	return texts, nil
+}

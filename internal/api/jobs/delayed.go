@@ -1,0 +1,100 @@
+package jobs
+
+import (
+	"cmp"
+	"context"
+	"iter"
+	"math"
+	"slices"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// DuePosition is the place of a delayed batch among those of its topic. The zero value precedes all.
+type DuePosition struct {
+	Due       uint64 // ns since 1970
+	Partition uint32
+	Ticket    uint64
+}
+
+func (a DuePosition) compare(b DuePosition) int {
+	return cmp.Or(cmp.Compare(a.Due, b.Due), cmp.Compare(a.Partition, b.Partition), cmp.Compare(a.Ticket, b.Ticket))
+}
+
+// Delayed is a delayed batch of a partition.
+type Delayed struct {
+	jobwire.Delayed
+	Partition uint32
+}
+
+// Position returns the batch's place in the order of ByDue.
+func (d *Delayed) Position() DuePosition { return DuePosition{d.Due, d.Partition, d.Index} }
+
+// Record returns the first message, which is incomplete if the batch is Truncated.
+func (d *Delayed) Record() (r protocol.Record) {
+	if r.Headers = protocol.Headers(d.Headers); d.HasKey {
+		r.Key = []byte(d.Key)
+	}
+	if d.HasValue {
+		r.Value = []byte(d.Value)
+	}
+	return r
+}
+
+// dueCursor is the unread part of one partition's page.
+type dueCursor struct {
+	next jobwire.DelayedPeek
+	page jobwire.DelayedPage
+}
+
+func (c *dueCursor) head() Delayed { return Delayed{c.page.Items[0], c.next.Partition} }
+
+// ByDue lists the delayed batches of some partitions after a position, the earliest first.
+func ByDue(ctx context.Context, cl *client.Client, topic string, partitions []uint32, after DuePosition) iter.Seq2[Delayed, error] {
+	return func(yield func(Delayed, error) bool) {
+		var cursors []*dueCursor // sorted by their heads
+		add := func(c *dueCursor) error {
+			if len(c.page.Items) == 0 && c.page.More {
+				if err := cl.Ask(ctx, protocol.OpSchedulePeek, topic, &c.next, &c.page); err != nil {
+					return err
+				}
+			}
+			if len(c.page.Items) > 0 {
+				at, _ := slices.BinarySearchFunc(cursors, c, func(a, b *dueCursor) int {
+					x, y := a.head(), b.head()
+					return x.Position().compare(y.Position())
+				})
+				cursors = slices.Insert(cursors, at, c)
+			}
+			return nil
+		}
+		for _, n := range partitions {
+			// Small first pages bound the memory for a topic with many partitions.
+			next := jobwire.DelayedPeek{Partition: n, Due: after.Due, Limit: uint32(min(1+400/len(partitions), jobwire.MaxDelayed))}
+			if n < after.Partition {
+				next.Index = math.MaxUint64
+			} else if n == after.Partition {
+				next.Index = after.Ticket
+			}
+			if err := add(&dueCursor{next, jobwire.DelayedPage{More: true}}); err != nil {
+				yield(Delayed{}, err)
+				return
+			}
+		}
+		for len(cursors) > 0 {
+			c := cursors[0]
+			d := c.head()
+			if !yield(d, nil) {
+				return
+			}
+			cursors, c.page.Items = cursors[1:], c.page.Items[1:]
+			c.next.Due, c.next.Index, c.next.Limit = d.Due, d.Index, jobwire.MaxDelayed
+			if err := add(c); err != nil {
+				yield(Delayed{}, err)
+				return
+			}
+		}
+	}
+}

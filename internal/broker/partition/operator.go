@@ -1,0 +1,80 @@
+package partition
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	"github.com/millrace-mq/millrace/broker/queue"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Act executes MESSAGE_RETRY, MESSAGE_DEAD or MESSAGE_PURGE and waits for the commit. It leaves leased messages to
+// their consumers. The records are those that a queue writes by itself, with the user in their reason.
+func Act(ctx context.Context, p *Partition, op protocol.Opcode, m *jobwire.Selection, user string) (report jobwire.Report, err error) {
+	log, err := p.ready()
+	if err != nil {
+		return report, err
+	}
+	if p.Replicated() && p.Barrier(ctx) != nil { // a former leader would report states that are out of date
+		return report, seam.ErrNotLeader
+	}
+	if op == protocol.OpMessageDead {
+		if err := p.recallErrors(ctx, log, m); err != nil {
+			return report, err
+		}
+	}
+	st, err := p.openStateForChange(log)
+	if err != nil {
+		return report, err
+	}
+	q := st.queueNamed(m.Name)
+	switch {
+	case q == nil:
+		err = NoSubscription(p.topic.Name(), m.Name)
+	case op == protocol.OpMessageDead && q.spec.DeadLetter == protocol.NoDeadLetter:
+		err = &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("subscription %q of %s keeps no dead letters", m.Name, p.topic.Name()),
+			Hint: "purge the messages to discard them"}
+	}
+	if err != nil {
+		p.unlockState()
+		return report, err
+	}
+	q.advanceAndExpire(log, st.now)
+	st.collect()
+	by, done := " by an operator", uint64(0)
+	if user != "" {
+		by = " by " + user
+	}
+	for _, offset := range m.Offsets {
+		it := jobwire.Item{State: q.machine.State(offset)}
+		switch op {
+		case protocol.OpMessageRetry:
+			it.Done = q.machine.RetryNow(offset, "retried"+by, st.now, &st.record)
+		case protocol.OpMessageDead:
+			last, _ := q.machine.LastFailure(offset)
+			it.Done = q.machine.Reject(offset, strings.TrimSuffix("moved"+by+": "+last.Error, ": "), &st.record)
+		case protocol.OpMessagePurge:
+			it.Done = q.machine.Discard(offset, queue.ReasonPurged+by, st.now, &st.record)
+		}
+		if report.Items = append(report.Items, it); it.Done {
+			done++
+		}
+	}
+	index, ready, err := p.appendSettled(log, q)
+	p.unlockState(q)
+	if err != nil {
+		return report, err
+	}
+	if op == protocol.OpMessagePurge {
+		p.rt.Counts.Purged.Add(done)
+	}
+	q.refresh(ready) // a retried message is ready, and the others have freed their keys
+	if index == 0 {
+		return report, nil
+	}
+	log.RequestSync()
+	return report, p.WaitDurable(ctx, index)
+}

@@ -1,0 +1,15 @@
+package seam
+
+import (
+	"context"
+
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+)
+
+// Logins are the logins that hold on every node. When a change returns, the nodes that this one reaches have it.
+type Logins interface {
+	// AddLogin fails with protocol.Unsupported unless every member is known to have a version that stores logins.
+	AddLogin(ctx context.Context, l meta.Login, now int64) error
+	RemoveLogin(ctx context.Context, id string) error
+	Login(id string) (meta.Login, bool) // from this node's copy; it does not wait
+}

@@ -1,0 +1,33 @@
+package service
+
+import (
+	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// selected serves the requests about single messages of a subscription.
+func (c *call) selected(m *jobwire.Selection) (Reply, error) {
+	if err := protocol.ValidGroup(m.Name); err != nil {
+		return nil, err
+	}
+	p, err := c.partition(m.Partition)
+	if err != nil {
+		return nil, err
+	}
+	var report jobwire.Report
+	if c.opcode == protocol.OpMessageInspect {
+		report, err = partition.InspectMessages(c.ctx, partition.Core(p), m)
+	} else {
+		report, err = partition.Act(c.ctx, partition.Core(p), c.opcode, m, c.user())
+	}
+	if err != nil {
+		return nil, Interrupted(c.ctx, err)
+	}
+	return Counted{&report, len(report.Items)}, nil
+}
+
+var (
+	_, _ = serve(protocol.OpMessageRetry, (*call).selected), serve(protocol.OpMessageDead, (*call).selected)
+	_, _ = serve(protocol.OpMessagePurge, (*call).selected), serve(protocol.OpMessageInspect, (*call).selected)
+)

@@ -1,0 +1,42 @@
+package cluster
+
+import (
+	"context"
+
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// AddLogin implements seam.Logins. Unlike a change that an admin asks for, a login must not stop an old member that
+// is down at the moment.
+func (n *Node) AddLogin(ctx context.Context, l meta.Login, now int64) error {
+	if !n.allAtLevel(meta.LevelLogins) && !n.hasLogins() {
+		return &protocol.Error{Code: protocol.Unsupported, Detail: "not every node is known to run a version that stores logins"}
+	}
+	return n.proposeEverywhere(ctx, meta.Command{AddLogin: &meta.AddLogin{Login: l, Now: now}})
+}
+
+// hasLogins reports whether the metadata already needs meta.LevelLogins, whatever this node knows of its peers.
+func (n *Node) hasLogins() (has bool) {
+	n.read(func(s *meta.State) { has = s.HasLogins() })
+	return has
+}
+
+// RemoveLogin implements seam.Logins.
+func (n *Node) RemoveLogin(ctx context.Context, id string) error {
+	return n.proposeEverywhere(ctx, meta.Command{RemoveLogin: id})
+}
+
+// Login implements seam.Logins.
+func (n *Node) Login(id string) (l meta.Login, ok bool) {
+	n.read(func(s *meta.State) { l, ok = s.Login(id) })
+	return l, ok
+}
+
+func (n *Node) proposeEverywhere(ctx context.Context, c meta.Command) error {
+	err := n.Propose(ctx, c)
+	if err == nil {
+		n.awaitEverywhere(ctx, n.catalog.applied.Load(), n.options.ElectionTimeout)
+	}
+	return err
+}
