@@ -7,6 +7,8 @@ import { deadLettersPage } from './pages/dead-letters.js';
 import { groupPage, groupsPage } from './pages/groups.js';
 import { overviewPage } from './pages/overview.js';
 import { queuePage, queuesPage } from './pages/queues.js';
+import { schedulesPage } from './pages/schedules.js';
+import { searchPage } from './pages/search.js';
 import { topicPage, topicsPage } from './pages/topics.js';
 import { tracePage } from './pages/trace.js';
 import { View } from './view.js';
@@ -21,6 +23,8 @@ const routes = [
   [/^\/groups$/, groupsPage, '/groups'],
   [/^\/groups\/([^/]+)$/, groupPage, '/groups'],
   [/^\/dead-letters(?:\/([^/]+))?$/, deadLettersPage, '/dead-letters'],
+  [/^\/schedules$/, schedulesPage, '/schedules'],
+  [/^\/search$/, searchPage],
   [/^\/trace$/, tracePage, '/trace'],
   [/^\/cluster$/, clusterPage, '/cluster'],
 ];
@@ -29,7 +33,11 @@ const main = document.querySelector('main');
 const element = id => document.getElementById(id);
 let current;
 
+// On a narrow screen the sidebar is a bar whose button opens the rest.
+const showMenu = open => element('menu').setAttribute('aria-expanded', String(open));
+
 function leave() {
+  showMenu(false);
   current?.close();
   document.querySelectorAll('dialog').forEach(dialog => dialog.close());
 }
@@ -61,7 +69,7 @@ async function show() {
 function showAccount({ auth, user, version }) {
   fill(element('account'), h('span', {}, `Version ${version}`),
     h('span', {}, auth ? `Logged in as ${user}` : 'Authentication is off'),
-    auth && button('Log out', () => send('POST', '/logout').then(show), { kind: 'small' }));
+    auth && button('Log out', () => send('POST', '/logout').finally(show), { kind: 'small' }));
 }
 
 function showLogin() {
@@ -85,8 +93,11 @@ element('search').addEventListener('submit', event => {
   event.preventDefault();
   const text = formValues(event.target).text.trim();
   event.target.reset();
-  current.go(parseAddress(text) ? withQuery('/trace', parseAddress(text)) : withQuery('/topics', { contains: text }));
+  current.go(parseAddress(text) ? withQuery('/trace', parseAddress(text)) : withQuery('/search', { text }));
 });
+
+element('menu').addEventListener('click', event => showMenu(event.target.ariaExpanded !== 'true'));
+document.querySelector('aside nav').addEventListener('click', () => showMenu(false));
 
 addEventListener('keydown', event => {
   if (event.key !== '/' || event.target.matches('input, textarea, select')) return;

@@ -109,7 +109,6 @@ func failedJob(t *testing.T, b *browser, server *broker) {
 	b.click("dialog button", "Drop")
 	b.see("h2", "2 dead letters")
 	b.click("main button", "Redrive all")
-	b.enter("to", "failed")
 	b.click("dialog button", "Redrive")
 	b.see("main", "There are no dead letters.")
 
@@ -306,7 +305,7 @@ func keyboard(_ *testing.T, b *browser, _ *broker) {
 	b.call("Input.insertText", params{"text": "inventory"}, nil)
 	b.press("Enter", "\r", 13)
 	b.see("h2", "1 topic")
-	for range 5 { // create, name, sort, search, the topic
+	for range 4 { // text, depth, search, the topic
 		b.press("Tab", "", 9)
 	}
 	b.press("Enter", "\r", 13)
@@ -371,7 +370,7 @@ func TestLoginAndReadOnlyUser(t *testing.T) {
 	logIn("viewer", "correct horse")
 	b.see("#account", "Logged in as viewer")
 	b.see("h1", "emails")
-	for _, page := range []string{"/topics", "/topics/emails/settings", "/topics/emails/delayed", "/topics/emails/queues/mailer/settings"} {
+	for _, page := range []string{"/topics", "/topics/emails/dead-letters", "/topics/emails/settings", "/topics/emails/delayed", "/topics/emails/queues/mailer/settings"} {
 		b.open(page)
 		b.see("tbody tr", "")
 		enabled := b.until(`[...document.querySelectorAll('main button[type=button]:enabled')].map(e => e.textContent)`)

@@ -3,6 +3,7 @@ import { getAll, path, send } from '../api.js';
 import { actions, ask, badge, button, card, field, heading, link, mono, note, notify, table } from '../dom.js';
 import { count, plural, relative, time } from '../format.js';
 import { content, preview, traceLink } from '../message.js';
+import { Selection } from '../selection.js';
 import { holdsDeadLetters, unsettled } from './queues.js';
 
 const verbs = {
@@ -17,10 +18,14 @@ export async function moveLetters(view, topic, verb, filter) {
   const target = path`/topics/${topic}/dead-letters/${verb}`;
   const { selected, newest } = await send('POST', target, { ...filter, preview: true });
   if (selected === 0) return notify('No such dead letter is waiting. It may have been redriven or dropped.', 'warn');
+  const denied = verb === 'redrive' && (await view.rights({ topic: topic.replace(/\.dlq$/, '') }))('topic', 'alter');
+  const destinations = [['failed', filter.queue ? `Only ${filter.queue}, which failed them` : 'Only the queue that failed each'], ['all', 'Every queue of the topic']];
   const result = await ask({
     title: `${confirm} dead letters`, confirm, danger: true,
     body: [note(`${plural(selected, 'dead letter')} of ${topic} ${effect}.`, 'warn'),
-      verb === 'redrive' && field('Deliver to', 'to', { choices: [['all', 'Every queue of the topic'], ['failed', 'Only the queue that failed each']] })],
+      verb === 'redrive' && field('Deliver to', 'to', { choices: destinations.slice(denied ? 1 : 0),
+        help: denied ? 'Queues that have processed these messages will get them again. To spare them, you need the right "alter" on the topic.'
+          : 'Stream readers and consumer groups see the copies either way.' })],
     submit: ({ to }) => send('POST', target, { ...filter, all: true, until: newest, limit: selected, only_failed: to === 'failed' || undefined }),
   });
   if (!result) return;
@@ -35,22 +40,28 @@ const letterDetail = d => content(d, [['Error', d.error && mono(d.error)], ['Ori
 // deadLetterList shows the dead letters of a topic, or of one of its queues.
 export function deadLetterList(view, topic, lacks, queue) {
   const target = path`/topics/${topic}/dead-letters`;
-  const { reason, after } = view.query;
+  const { pattern, contains, after } = view.query;
   const denied = lacks('topic', 'write');
+  const selection = new Selection(d => d.dead_letter);
   const buttons = (filter, suffix = '') => actions(
-    button(`Redrive${suffix}`, () => moveLetters(view, topic, 'redrive', { queue, ...filter }), { denied }),
-    button(`Drop${suffix}`, () => moveLetters(view, topic, 'drop', { queue, ...filter }), { kind: 'danger', denied }));
+    button(`Redrive${suffix}`, () => moveLetters(view, topic, 'redrive', { queue, contains, ...filter() }), { denied }),
+    button(`Drop${suffix}`, () => moveLetters(view, topic, 'drop', { queue, contains, ...filter() }), { kind: 'danger', denied }));
   const reasons = [['Count', r => count(r.count), 'number'], ['Reason', r => badge(r.reason, 'bad')],
-    ['Error', r => link(view.href({ reason: r.filter, after: undefined }), mono(r.error || 'none given')), 'wide'],
-    ['First', r => relative(r.first)], ['Last', r => relative(r.last)], ['', r => buttons({ reason: r.filter })]];
+    ['Error', r => link(view.href({ pattern: r.filter, after: undefined }), mono(r.error || 'none given')), 'wide'],
+    ['First', r => relative(r.first)], ['Last', r => relative(r.last)], ['', r => buttons(() => ({ pattern: r.filter }))]];
   const letters = [['Message', d => traceLink(d.origin)], ['Queue', d => d.subscription], ['Attempts', d => d.attempts, 'number'], ['Died', d => relative(d.died)],
-    ['Key', d => preview(d, 'key', 40)], ['Error', d => mono(d.error || d.reason), 'wide'], ['', d => buttons({ letters: [d.dead_letter] })]];
+    ['Key', d => preview(d, 'key', 40)], ['Error', d => mono(d.error || d.reason), 'wide']];
   return [
-    view.live(30, () => view.get(`${target}/reasons`, { queue }), list =>
-      card(`${plural(list.total, 'dead letter')}${list.truncated ? ' or more' : ''}`, table(reasons, list.reasons, 'There are no dead letters.'), list.total > 0 && buttons({}, ' all'))),
-    view.live(30, () => view.get(target, { queue, reason, after, limit: 50 }), list => (list.dead_letters.length > 0 || reason || after) &&
-      card(reason ? 'Messages with the selected error' : 'Messages', table(letters, list.dead_letters, 'No dead letter matches.', letterDetail),
-        reason && link(view.href({ reason: undefined, after: undefined }), 'Show all'), view.pager(list.next))),
+    view.filters('Search', field('Error, key or value contains', 'contains', { value: contains })),
+    view.live(30, () => view.get(`${target}/reasons`, { queue, contains, by: 'pattern' }), list =>
+      card(`${plural(list.total, contains ? 'matching dead letter' : 'dead letter')}${list.truncated ? ' or more' : ''}`,
+        table(reasons, list.reasons, contains ? 'No dead letter matches.' : 'There are no dead letters.'), list.total > 0 && buttons(() => ({}), contains ? ' all matches' : ' all'))),
+    view.live(30, () => view.get(target, { queue, pattern, contains, after, limit: 50 }), ({ dead_letters: list, next }) => {
+      const shown = table([selection.column(list), ...letters], list, next ? 'No match among these letters. The next page continues the search.' : 'No dead letter matches.', letterDetail);
+      return Boolean(list.length > 0 || pattern || after || next) &&
+        card(pattern ? 'Messages with the selected error' : 'Messages', [list.length > 0 && selection.bar(buttons(() => ({ letters: selection.ids }), ' selected')), shown],
+          pattern && link(view.href({ pattern: undefined, after: undefined }), 'Show all'), view.pager(next));
+    }),
   ];
 }
 

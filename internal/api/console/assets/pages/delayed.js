@@ -2,7 +2,7 @@
 import { path, send, withQuery } from '../api.js';
 import { actions, ask, button, card, h, link, note, notify, table } from '../dom.js';
 import { bytes, count, duration, plural, relative, time } from '../format.js';
-import { laneBadge, preview } from '../message.js';
+import { content, laneBadge, preview } from '../message.js';
 
 const spanName = seconds => (seconds === undefined ? 'later' : seconds === 0 ? 'due now' : `within ${duration(seconds)}`);
 
@@ -31,11 +31,23 @@ export function delayedList(view, topic, lacks) {
   const denied = lacks('topic', 'write');
   const columns = [['Due', m => time(m.due)], ['', m => relative(m.due)], ['Partition', m => m.partition, 'number'],
     ['Ticket', m => link(withQuery('/trace', { topic, partition: m.partition, ticket: m.ticket }), m.ticket), 'number'],
-    ['Key', m => [laneBadge(m.lane), ' ', preview(m, 'key')], 'wide'], ['Messages', m => count(m.messages), 'number'],
+    ['Key', m => preview(m, 'key', 40)], ['Value', m => [laneBadge(m.lane), ' ', m.messages > 1 && `first of ${count(m.messages)}: `, preview(m, 'value')], 'wide'],
     ['', m => actions(button('Deliver now', () => change(m, 'Deliver now', 'will be delivered now', 'POST', '/deliver'), { denied }),
       button('Cancel', () => change(m, 'Cancel the message', 'will never be delivered', 'DELETE'), { kind: 'danger', denied }))]];
-  return view.live(5, () => view.get(target, { after: view.query.after, limit: 50 }), list => [
-    list.waiting > 0 && card(`${count(list.waiting)} waiting, ${bytes(list.bytes)}`, dueAxis(list.histogram), `Next due ${relative(list.next_due)}`),
-    card('Delayed messages', table(columns, list.delayed, 'No message is waiting.'), view.pager(list.next)),
+  const { after } = view.query;
+  // A cluster with a node of version 0.2.0 can only list tickets, in their own order.
+  const tickets = async () => {
+    const { delayed, next } = await view.get(target, { after, limit: 50 });
+    return { messages: delayed, next, unsorted: true };
+  };
+  const load = async () => ({
+    totals: await view.get(target, { limit: 1 }),
+    ...(await view.get(`${target}/messages`, { after, limit: 50 }).catch(error => (error.code === 'UNSUPPORTED' ? tickets() : Promise.reject(error)))),
+  });
+  const detail = m => content(m, [['Size', bytes(m.bytes)], ['Incomplete', m.truncated && 'Only the start of the message is shown.']]);
+  return view.live(10, load, ({ totals, messages, next, unsorted }) => [
+    totals.waiting > 0 && card(`${count(totals.waiting)} waiting, ${bytes(totals.bytes)}`, dueAxis(totals.histogram), `Next due ${relative(totals.next_due)}`),
+    unsorted && note('Values and the order by due time are available once all nodes are upgraded.'),
+    card('Delayed messages', table(columns, messages, 'No message is waiting.', detail), view.pager(next)),
   ]);
 }

@@ -2,10 +2,10 @@
 import { getAll, path, send } from '../api.js';
 import { Chart } from '../chart.js';
 import { actions, ask, badge, button, card, field, heading, link, muted, note, stack, table, tabs, tiles } from '../dom.js';
-import { address, compact, count, plural, relative } from '../format.js';
-import { content, laneBadge, preview, traceLink } from '../message.js';
+import { compact, count, plural } from '../format.js';
 import { deadLetterList } from './dead-letters.js';
 import { delayedList } from './delayed.js';
+import { jobList } from './jobs.js';
 import { settingsTable } from './settings.js';
 
 const shownQueues = 200;
@@ -37,18 +37,6 @@ export function queueList(view, target) {
 export const queuesPage = view =>
   [heading('Queues'), view.filters('Search', field('Name contains', 'contains', { value: view.query.contains })), queueList(view, '/queues')];
 
-function unsettledMessages(view, target) {
-  const { state, after } = view.query;
-  const tones = { ready: 'accent', leased: 'violet', retrying: 'warn' };
-  const columns = [['Message', m => traceLink(address(m))], ['State', m => badge(m.state, tones[m.state])], ['Attempts', m => m.attempts, 'number'],
-    ['Until', m => relative(m.until)], ['Holder', m => m.holder], ['Key', m => preview(m, 'key', 40)], ['Value', m => [laneBadge(m.lane), ' ', preview(m, 'value')], 'wide']];
-  return [
-    view.filters('Show', field('State', 'state', { value: state, choices: ['any', 'ready', 'leased', 'retrying'] })),
-    view.live(5, () => view.get(`${target}/messages`, { state, after, limit: 50 }), list =>
-      card('Unsettled messages', table(columns, list.messages, 'No message is in this state.', content), view.pager(list.next))),
-  ];
-}
-
 async function deleteQueue(view, target) {
   const queue = await view.get(target);
   const done = await ask({
@@ -74,7 +62,7 @@ export async function queuePage(view, topic, name, tab = '') {
   const lacks = await view.rights({ topic, group: name });
   const partitions = [['Partition', p => p.partition], ['Consumers', p => count(p.consumers), 'number'], ['Oldest unsettled', p => count(p.floor), 'number'], ...countColumns];
   const views = [
-    ['', 'Messages', () => unsettledMessages(view, target)],
+    ['', 'Messages', () => jobList(view, target, lacks)],
     ['partitions', 'Partitions', () => view.live(3, () => view.get(target), q => card('', table(partitions, q.partitions)))],
     ['delayed', 'Delayed', () => delayedList(view, topic, lacks)],
     ['dead-letters', 'Dead letters', () => deadLetterList(view, topic, lacks, name)],

@@ -1,5 +1,5 @@
 // The timeline of a message.
-import { path, readMessages } from '../api.js';
+import { path, readMessages, withQuery } from '../api.js';
 import { button, card, empty, field, h, heading, link, mono, muted, note } from '../dom.js';
 import { address, duration, time } from '../format.js';
 import { content, traceLink } from '../message.js';
@@ -13,15 +13,23 @@ const events = {
   DYING: ['Given up', 'bad'], DEAD: ['Dead-lettered', 'bad'], EXPIRED: ['Expired', 'bad'], REDRIVEN: ['Redriven', 'good'], RETAINED: ['Retained', '', 'until'],
 };
 
+const fates = { redriven: ['Redriven', 'good'], dropped: ['Dead letter dropped', ''], settled: ['Dead letter settled', ''] };
+
+// fate is the entry for what has become of a dead letter.
+function fate({ state, at, copy }) {
+  const [label, tone] = fates[state];
+  return h(`li.${tone}`, {}, h('div', {}, h('b', {}, label), copy && [' as ', traceLink(copy)]), h('div', {}, muted(time(at))));
+}
+
 function timeline(topic, list) {
   const start = new Date(list.find(e => e.at)?.at);
   return h('ol.timeline', {}, list.map(e => {
     const [label = e.event, tone = '', until = 'until'] = events[e.event] ?? [];
     const elapsed = (new Date(e.at) - start) / 1000;
     const when = [e.at && time(e.at), elapsed > 0 && `+${duration(elapsed)}`, e.actor, e.until && `${until} ${time(e.until)}`];
-    return h(`li.${tone}`, {},
+    return [h(`li.${tone}`, {},
       h('div', {}, h('b', {}, label), e.queue && [' in ', link(path`/topics/${topic}/queues/${e.queue}`, e.queue)], e.attempt && `, attempt ${e.attempt}`),
-      h('div', {}, muted(when.filter(Boolean).join(' · '))), e.reason && mono(e.reason));
+      h('div', {}, muted(when.filter(Boolean).join(' · '))), e.reason && mono(e.reason)), fates[e.letter?.state] && fate(e.letter)];
   }));
 }
 
@@ -31,12 +39,13 @@ async function result(view) {
   const lacks = await view.rights({ topic });
   const messageAt = async () => (await readMessages(topic, { partition, from: offset, to: Number(offset) + 1, limit: 1 }, view.signal)).messages[0];
   const trace = view.live(offset || ticket ? 5 : 0, () => view.get(path`/topics/${topic}/trace`, { partition, offset, ticket, key, header }), ({ events, truncated }) => {
-    const byMessage = Map.groupBy(events, e => (ticket || offset ? 0 : `${e.partition}@${e.offset}`));
+    const byMessage = Map.groupBy(events, e => (ticket || offset ? 0 : `${e.partition}@${e.offset}#${e.ticket}`));
     const cards = [...byMessage.values()].map(list => {
       const placed = list.findLast(e => e.offset !== undefined);
       const name = placed && address({ topic, ...placed });
-      const dead = list.some(e => e.event === 'DEAD');
-      return card(placed ? traceLink(name) : 'Delayed message', timeline(topic, list),
+      const dead = list.some(e => e.event === 'DEAD' && !fates[e.letter?.state]);
+      const [first] = list;
+      return card(placed ? traceLink(name) : link(withQuery('/trace', { topic, partition: first.partition, ticket: first.ticket }), `Delayed message ${topic}/${first.partition}#${first.ticket}`), timeline(topic, list),
         dead && button('Redrive', () => moveLetters(view, topic, 'redrive', { letters: [name] }), { kind: 'primary', denied: lacks('topic', 'write') }));
     });
     return [truncated && note('There are more events than are shown. Narrow the search.', 'warn'), cards.length > 0 ? cards : card('', empty('No such message was found.'))];

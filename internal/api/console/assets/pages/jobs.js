@@ -1,0 +1,74 @@
+// The unsettled messages of a queue, and the actions on them.
+import { send } from '../api.js';
+import { ask, badge, button, card, field, h, mono, note, notify, table } from '../dom.js';
+import { address, count, plural, relative, time } from '../format.js';
+import { content, laneBadge, preview, traceLink } from '../message.js';
+import { Selection } from '../selection.js';
+
+export const stateTones = { ready: 'accent', leased: 'violet', retrying: 'warn', acked: 'good', dead: 'bad' };
+
+// Each action has a label, the right on the queue that it needs, its result, and the effect that the user must confirm.
+const verbs = {
+  retry: ['Retry now', 'create', 'made ready'],
+  'dead-letter': ['Move to dead letters', 'delete', 'moved to the dead letters', 'will be moved to the dead letters, from where they can be redriven'],
+  purge: ['Purge', 'delete', 'purged', 'will be discarded from this queue, without a dead letter'],
+};
+
+const skipped = { ready: 'already ready', leased: 'leased by a worker', settled: 'already finished', missing: 'no longer in the queue' };
+
+function report({ done, messages }, past) {
+  const others = Map.groupBy(messages.filter(m => m.outcome !== 'done'), m => m.outcome);
+  const notes = [...others].map(([outcome, list]) =>
+    (outcome === 'failed' ? `${count(list.length)} not confirmed: ${list[0].detail}.` : `${count(list.length)} left alone: ${skipped[outcome]}.`));
+  notify([`${plural(done, 'message')} ${past}.`, ...notes].join(' '), others.has('failed') ? 'bad' : others.size > 0 ? 'warn' : 'good');
+}
+
+async function act(view, target, selection, verb) {
+  const [confirm, , past, effect] = verbs[verb];
+  const messages = selection.ids;
+  const submit = () => send('POST', `${target}/messages/${verb}`, { messages });
+  const result = await (effect
+    ? ask({ title: confirm, confirm, danger: true, submit, body: note(`${plural(messages.length, 'message')} ${effect}. Those that a worker holds are left alone.`, 'warn') })
+    : submit());
+  if (!result) return;
+  report(result, past);
+  selection.clear();
+  view.refresh();
+}
+
+async function purgeAll(view, target) {
+  const { name, counts } = await view.get(target);
+  const result = await ask({
+    title: `Purge ${name}`, confirm: 'Purge all', danger: true,
+    body: [note(`This discards ${count(counts.ready)} ready, ${count(counts.leased)} leased and ${count(counts.retrying)} retrying messages, and any that arrive before you confirm. They stay in the topic and in other queues.`, 'warn'),
+      field("Type the queue's name to confirm", 'name', { required: true })],
+    submit: typed => (typed.name === name ? send('POST', `${target}/purge`, {}) : Promise.reject(new Error('The name does not match.'))),
+  });
+  if (!result) return;
+  notify(`${plural(result.purged, 'message')} purged.`);
+  view.refresh();
+}
+
+const columns = [['Message', m => traceLink(address(m))], ['State', m => badge(m.state, stateTones[m.state])], ['Attempts', m => m.attempts, 'number'],
+  ['Until', m => relative(m.until)], ['Holder', m => m.holder], ['Key', m => preview(m, 'key', 40)], ['Value', m => [laneBadge(m.lane), ' ', preview(m, 'value')], 'wide']];
+
+const errorColumn = ['Last error', m => m.error && h('span.mono.error', { title: m.error }, m.error)];
+
+const detail = m => content(m, [['Last error', m.error && mono(m.error)], [m.state === 'leased' ? 'Leased until' : 'Next attempt', m.until && time(m.until)]]);
+
+export function jobList(view, target, lacks) {
+  const { state, after } = view.query;
+  const selection = new Selection(address);
+  const buttons = () => Object.entries(verbs).map(([verb, [label, right, , effect]]) =>
+    button(label, () => act(view, target, selection, verb), { kind: effect && 'danger', denied: lacks('group', right) }));
+  return [
+    view.filters('Show', field('State', 'state', { value: state, choices: ['any', 'ready', 'leased', 'retrying'] })),
+    view.live(5, () => view.get(`${target}/messages`, { state, after, limit: 50 }), ({ messages, next }) => {
+      const shown = [selection.column(messages), ...columns.toSpliced(4, 0, ...(messages.some(m => m.error) ? [errorColumn] : []))];
+      const bar = selection.bar(buttons());
+      bar.hidden = messages.length === 0;
+      return card('Unsettled messages', [bar, table(shown, messages, 'No message is in this state.', detail)], view.pager(next),
+        button('Purge all', () => purgeAll(view, target), { kind: 'danger', denied: lacks('group', 'delete') }));
+    }),
+  ];
+}
