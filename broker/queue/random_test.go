@@ -28,6 +28,8 @@ type run struct {
 	backlog   uint64
 	busy      map[uint64]uint64 // ordered: key → the message that is held
 	what      string            // the last operation
+
+	dyingAtRestart []uint64 // they hold their keys, even if they were never leased
 }
 
 func (r *run) record(l logged) {
@@ -208,6 +210,9 @@ func (r *run) granted(rec *protocol.LeaseRecord, consumer uint64) (got int) {
 // blocked tells whether the key of x is held.
 func (r *run) blocked(x *modelMessage) bool {
 	_, busy := r.busy[x.key]
+	for _, offset := range r.dyingAtRestart {
+		busy = busy || offset >= r.m.floor && r.m.at(offset).held() && r.m.at(offset).key == x.key
+	}
 	return r.q.c.Ordered && x.key != 0 && busy
 }
 
@@ -497,7 +502,11 @@ func (r *run) restart(replay bool) {
 	if string(q.AppendSnapshot(nil)) != string(r.q.AppendSnapshot(nil)) {
 		r.fatalf("restarted (replay: %v) it is another machine", replay)
 	}
+	r.dyingAtRestart = nil
 	q.Holding(func(offset uint64) {
+		if r.m.at(offset).dying {
+			r.dyingAtRestart = append(r.dyingAtRestart, offset)
+		}
 		if key := r.m.at(offset).key; key != 0 {
 			q.Lock(offset, key)
 		}
