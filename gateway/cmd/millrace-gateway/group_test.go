@@ -19,7 +19,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/testenv/system"
-	"github.com/millrace-mq/millrace/protocol"
+	wire "github.com/millrace-mq/millrace/protocol"
 )
 
 // threeNodes runs a cluster with two gateways, and returns the addresses of the nodes and of the gateways.
@@ -141,17 +141,17 @@ func mixedGroup(t *testing.T, nodes string, gateways []string) {
 		}
 	})
 
-	var info protocol.GroupInfo
+	var info wire.GroupInfo
 	describe := func() {
 		info, err = native.DescribeGroup(t.Context(), name)
 		require.NoError(t, err)
 	}
 	for _, partitions := range []int{3, 6} {
-		_, err = native.AlterTopic(t.Context(), "orders", protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: uint64(partitions)}})
+		_, err = native.AlterTopic(t.Context(), "orders", wire.TopicSettings{{ID: wire.SettingPartitions, Value: uint64(partitions)}})
 		require.NoError(t, err)
 		await(t, "three members with their shares", func() bool {
 			describe()
-			return len(info.Members) == 3 && info.Summary.Phase == protocol.GroupStable && int(info.Summary.Partitions) == partitions
+			return len(info.Members) == 3 && info.Summary.Phase == wire.GroupStable && int(info.Summary.Partitions) == partitions
 		})
 		producer, err := sarama.NewSyncProducer(gateways, config)
 		require.NoError(t, err)
@@ -175,7 +175,7 @@ func mixedGroup(t *testing.T, nodes string, gateways []string) {
 	}
 	await(t, "the commits", func() bool {
 		describe()
-		return !slices.ContainsFunc(info.Partitions, func(p protocol.GroupOwnership) bool { return p.Lag > 0 })
+		return !slices.ContainsFunc(info.Partitions, func(p wire.GroupOwnership) bool { return p.Lag > 0 })
 	})
 	stop()
 	running.Wait()
