@@ -68,7 +68,12 @@ const (
 	OpCronPause  Opcode = 0x6A
 	OpCronDelete Opcode = 0x6B
 
-	OpTrace        Opcode = 0x70
+	OpTrace                Opcode = 0x70
+	OpSubscriptionActivity Opcode = 0x71
+	OpSubscriptionHistory  Opcode = 0x72
+	OpOverview             Opcode = 0x73
+	OpOverviewHistory      Opcode = 0x74
+
 	OpProducerInit Opcode = 0x78
 	OpTransact     Opcode = 0x7C
 

@@ -58,6 +58,14 @@ func operateVectors() []vector {
 		{"subscription-label-reply", "success without payload", response{Opcode: OpSubscriptionLabel, Correlation: 7}},
 		{"subscription-labels", "of one subscription", request{Opcode: OpSubscriptionLabels, Correlation: 8, Key: "orders", Message: &SubscriptionName{Name: "q"}}},
 		{"subscription-labels-reply", "it has one", answer(OpSubscriptionLabels, 8, &labels.Reply{Created: 1_700_000_000_000_000_000, Labels: labels.Set{"team": "a"}})},
+		{"subscription-activity", "of one subscription", request{Opcode: OpSubscriptionActivity, Correlation: 14, Key: "orders", Message: &SubscriptionName{Name: "q"}}},
+		{"subscription-activity-reply", "shortened", answer(OpSubscriptionActivity, 14, &clusterinfo.StatusReply{JSON: `{"state":"idle","workers":[]}`})},
+		{"subscription-history", "of one subscription", request{Opcode: OpSubscriptionHistory, Correlation: 15, Key: "orders", Message: &SubscriptionName{Name: "q"}}},
+		{"subscription-history-reply", "no sample yet", answer(OpSubscriptionHistory, 15, &clusterinfo.StatusReply{JSON: `{"points":[]}`})},
+		{"overview", "no arguments", call(OpOverview, 16, nil)},
+		{"overview-reply", "shortened", answer(OpOverview, 16, &clusterinfo.StatusReply{JSON: `{"problems":[],"queues":[]}`})},
+		{"overview-history", "no arguments", call(OpOverviewHistory, 17, nil)},
+		{"overview-history-reply", "no sample yet", answer(OpOverviewHistory, 17, &clusterinfo.StatusReply{JSON: `{"points":[]}`})},
 		{"cluster-backup", "of one topic and the users", call(OpClusterBackup, 20, &clusterinfo.BackupRequest{Users: true, Topics: []string{"orders"}})},
 		{"cluster-backup-reply", "two nodes hold files", answer(OpClusterBackup, 20, &clusterinfo.Backup{ID: 7, Cluster: 1, Cut: 1_700_000_000_000_000_000, Nodes: []uint64{1, 2}})},
 		{"backup-read", "the list of files of node 2", call(OpBackupRead, 21, &clusterinfo.BackupRead{Backup: 7, Node: 2})},
@@ -94,6 +102,7 @@ func operateSamples() map[string]message {
 		"MessageSelection": &jobwire.Selection{Partition: 1, Name: "q", Offsets: []uint64{2}}, "MessageReport": &jobwire.Report{Items: []jobwire.Item{{State: StateReady, Done: true, Error: "e"}}},
 		"DelayedPeek": &jobwire.DelayedPeek{Partition: 1, Due: 2, Index: 3, Limit: 4}, "DelayedPage": &jobwire.DelayedPage{More: true, Items: []jobwire.Delayed{{Index: 1, HasKey: true, Key: "k", HasValue: true, Value: "v"}}},
 		"LabelChange": &labels.Change{Name: "q", Remove: []string{"r"}, Set: labels.Set{"a": "b"}}, "LabelsReply": &labels.Reply{Created: 1, Labels: labels.Set{"a": "b"}},
+		"JSONReply":    &clusterinfo.StatusReply{JSON: "{}"},
 		"TransactPart": &txn.Part{Total: 3, Position: 1, Data: []byte("d")},
 		"HealthReply":  &operate.HealthReply{More: true, Problems: []operate.HealthProblem{{Check: "c", Topic: "t", Text: "x"}}, Topics: []operate.TopicHealth{{Topic: "t", State: "s"}}},
 	}
@@ -112,6 +121,7 @@ func operateDecoders() map[string]message {
 		"ClusterChange": new(clusterinfo.Change), "ClusterChangeReply": new(clusterinfo.ChangeReply),
 		"MessageSelection": new(jobwire.Selection), "MessageReport": new(jobwire.Report), "DelayedPeek": new(jobwire.DelayedPeek), "DelayedPage": new(jobwire.DelayedPage),
 		"LabelChange": new(labels.Change), "LabelsReply": new(labels.Reply),
+		"JSONReply":    new(clusterinfo.StatusReply),
 		"TransactPart": new(txn.Part),
 		"LogLines":     new(operate.LogLines), "LogLinesReply": new(operate.LogLinesReply), "Health": new(operate.Health), "HealthReply": new(operate.HealthReply),
 	}
@@ -130,6 +140,7 @@ func FuzzLogLevel(f *testing.F)      { fuzzMessage(f, "LogLevel") }
 func FuzzLogLevelReply(f *testing.F) { fuzzMessage(f, "LogLevelReply") }
 func FuzzLogLines(f *testing.F)      { fuzzMessage(f, "LogLines") }
 func FuzzLogLinesReply(f *testing.F) { fuzzMessage(f, "LogLinesReply") }
+func FuzzJSONReply(f *testing.F)     { fuzzMessage(f, "JSONReply") }
 func FuzzHealth(f *testing.F)        { fuzzMessage(f, "Health") }
 func FuzzHealthReply(f *testing.F)   { fuzzMessage(f, "HealthReply") }
 

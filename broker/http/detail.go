@@ -10,6 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/coordinator"
 	"github.com/millrace-mq/millrace/internal/base/safetext"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -28,6 +29,7 @@ type detail struct {
 	hidden  func(topic string) bool // topics that have no row of their own; nil = none
 	topics  []topicRow              // memory of rows beyond the length is used again
 	members []memberRow
+	figures []activity.NamedQueue
 	series  int   // of the rows
 	dropped int   // series that there was no room for
 	skipped int   // partitions whose queues could not be looked at

@@ -338,7 +338,7 @@ func TestSeriesOfATopicAreCountedRight(t *testing.T) {
 				}
 			}
 		}
-		require.Equal(t, want, seriesOfTopic+seriesOfQueue)
+		require.Equal(t, want, seriesOfTopic+seriesOfQueue+seriesOfActivity-1, "its time to drain is not known yet")
 	})
 }
 

@@ -5,6 +5,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/metrics"
 	"github.com/millrace-mq/millrace/broker/process"
+	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -143,6 +144,20 @@ var sources = map[*metrics.Family]source{
 		sc.w.Float(q.used.Age, t.name, q.name, "age")
 		sc.w.Float(q.used.Size, t.name, q.name, "size")
 	}),
+
+	metrics.QueueState: perFigures(func(sc *scrape, f *activity.Figures, topic, queue string) {
+		sc.w.Uint(1, topic, queue, string(f.State))
+	}),
+	metrics.QueueRate: perFigures(func(sc *scrape, f *activity.Figures, topic, queue string) {
+		sc.w.Float(f.Published, topic, queue, "published")
+		sc.w.Float(f.Acked, topic, queue, "acked")
+		sc.w.Float(f.Failed, topic, queue, "failed")
+	}),
+	metrics.QueueWorkers: perFigures(func(sc *scrape, f *activity.Figures, topic, queue string) {
+		sc.w.Uint(uint64(f.WorkerCount), topic, queue)
+	}),
+	metrics.QueueHandler: optionalFigure(func(f *activity.Figures) *float64 { return f.Handler }),
+	metrics.QueueDrain:   optionalFigure(func(f *activity.Figures) *float64 { return f.Drain }),
 
 	metrics.GoInfo:        {true, func(sc *scrape) { sc.w.Uint(1, sc.server.options.GoVersion) }},
 	metrics.GoGoroutines:  {true, func(sc *scrape) { sc.w.Uint(sc.process.Runtime(process.Goroutines)) }},

@@ -97,8 +97,8 @@ func (c *conn) readOrigin() (origin forward.Origin, err error) {
 
 // assume makes a gate that of a user whom another node has authenticated.
 func (s *Server) assume(ctx context.Context, g *gate.Gate, user string) error {
-	if g.Assume(user) == nil {
-		return nil
+	if err := g.Assume(user); err == nil || s.options.Cluster == nil {
+		return err
 	}
 	forward.Refresh(ctx, s.options.Cluster)
 	return g.Assume(user)

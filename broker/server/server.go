@@ -106,6 +106,7 @@ func either[T comparable](v, otherwise T) T {
 // Ownership: safe for concurrent use. The broker is the caller's and is closed after the server.
 type Server struct {
 	// immutable
+	monitorHandle
 	broker   *broker.Broker
 	inMemory int64 // Broker.InMemory
 	groups   *coordinator.Groups
@@ -166,6 +167,7 @@ func New(b *broker.Broker, o Options) *Server {
 	s.setTick()
 	s.followOrigins()
 	s.service.StartCron(o.Auth)
+	s.startMonitor()
 	s.joined.Add(1)
 	go s.watch()
 	return s

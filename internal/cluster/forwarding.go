@@ -2,12 +2,15 @@ package cluster
 
 import (
 	"context"
+	"fmt"
 	"net"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker/forward"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/monitor"
 	"github.com/millrace-mq/millrace/internal/cluster/replica"
+	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -58,6 +61,24 @@ func (f forwarding) Call(ctx context.Context, node uint64, op protocol.Opcode, r
 func (f forwarding) Handle(op protocol.Opcode, handler func(ctx context.Context, request []byte) ([]byte, error)) {
 	f.n.net.Handle(op, func(ctx context.Context, _ meta.NodeID, request []byte) ([]byte, error) { return handler(ctx, request) })
 }
+
+// Members implements monitor.Cluster.
+func (f forwarding) Members() (list []monitor.Member) {
+	n, leader := f.n, f.MetaLeader()
+	for _, m := range n.peers() {
+		node := activity.Node{ID: m.ID.String(), Client: m.Client, Peer: m.Peer, Zone: m.Zone, Self: m.ID == n.self, MetadataLeader: uint64(m.ID) == leader, Up: n.net.Up(m.ID)}
+		if b, ok := n.net.Build(m.ID); ok {
+			node.Version = b.Release
+		}
+		if err := n.net.Why(m.ID); err != nil {
+			node.Error = fmt.Sprintf("%.4000s", err)
+		}
+		list = append(list, monitor.Member{ID: uint64(m.ID), Node: node})
+	}
+	return list
+}
+
+var _ monitor.Cluster = forwarding{}
 
 // Fitness implements forward.Monitor.
 func (f forwarding) Fitness() forward.Fitness {

@@ -69,6 +69,8 @@ var operateMessages = []MessageSpec{
 		{"from", "u32", "", "first partition of the page", nil}}},
 	{"ClusterStatusReply", "one page of the status", []MessageField{
 		{"json", "str", "", "the object that millrace cluster status -o json prints; later versions may add fields", nil}}},
+	{"JSONReply", "the object that a route of the HTTP API returns", []MessageField{
+		{"json", "str", "", "the OpenAPI document describes it; later versions may add fields", nil}}},
 	{"ClusterTransfer", "moves the leadership of a partition of the key's topic or, without a key, of the metadata group", []MessageField{
 		{"partition", "u32", "", "", nil},
 		{"to", "str", "", "a node's client address, peer address, id, or the start of its id", nil}}},

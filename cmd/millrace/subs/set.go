@@ -47,7 +47,7 @@ var Create = cli.Command{
 				if errors.Is(before, protocol.UnknownTopic) {
 					c.Notice("created topic %s", c.Args[0])
 				}
-				return printSubscription(c, c.Args[0], info)
+				return printSubscription(c, c.Args[0], info, nil)
 			})
 		}
 	},

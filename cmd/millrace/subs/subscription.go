@@ -12,6 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/status"
 	"github.com/millrace-mq/millrace/cmd/millrace/queues"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -52,9 +53,10 @@ var Show = cli.Command{
 	Name:    "subs show",
 	Args:    "TOPIC QUEUE",
 	MinArgs: 2, MaxArgs: 2,
-	Summary: "Show a subscription's counters, settings and partitions",
+	Summary: "Show a subscription's diagnosis, rates, workers, counters and settings",
 	Help: "With -o json: {\"accepted\",\"ready\",\"leased\",\"retrying\",\"acked\",\"dead\",\"expired\",\"topic\",\"subscription\",\"kind\",\"generation\"," +
-		"\"created\",\"consumers\",\"paused\",\"dead_letters\",\"settings\":{…},\"partitions\":[{\"partition\",\"consumers\",\"start\",\"floor\",\"end\",\"accepted\",…}]}. " +
+		"\"created\",\"consumers\",\"paused\",\"dead_letters\",\"settings\":{…},\"partitions\":[{\"partition\",\"consumers\",\"start\",\"floor\",\"end\",\"accepted\",…}],\"activity\":{…}}. " +
+		"activity is what GET /v1/topics/TOPIC/queues/QUEUE/activity returns: state, diagnosis, rates and workers. " +
 		"accepted is always the sum of the six others. Below floor everything is settled.",
 	Prepare:  `millrace topics create emails; millrace subs create emails mailer`,
 	Examples: `millrace subs show emails mailer # accepted = ready + leased + retrying + acked + dead + expired`,
@@ -65,7 +67,11 @@ var Show = cli.Command{
 				if err != nil {
 					return verb.AdviseSubscription(c.Args[0], c.Args[1], err)
 				}
-				if err := printSubscription(c, c.Args[0], info); err != nil {
+				explained, err := askActivity(ctx, cl, c.Args[0], c.Args[1])
+				if err != nil {
+					return verb.AdviseSubscription(c.Args[0], c.Args[1], err)
+				}
+				if err := printSubscription(c, c.Args[0], info, explained); err != nil {
 					return err
 				}
 				return status.Warn(ctx, c, cl, c.Args[0])
@@ -98,6 +104,7 @@ type subscriptionFacts struct {
 	DeadLetters  string              `json:"dead_letters"` // topic; empty = none
 	Settings     map[string]uint64   `json:"settings"`     // times in milliseconds
 	Partitions   []subscriptionPlace `json:"partitions"`
+	Activity     *activity.Queue     `json:"activity,omitempty"`
 }
 
 // subscriptionPlace is a subscription in one partition.
@@ -135,9 +142,10 @@ func subscriptionFactsOf(topic string, info protocol.SubscriptionInfo) subscript
 	return f
 }
 
-// printSubscription shows a subscription in every form; CSV has a row for each partition.
-func printSubscription(c *cli.Call, topic string, info protocol.SubscriptionInfo) error {
+// printSubscription shows a subscription in every form; CSV has a row for each partition. explained may be nil.
+func printSubscription(c *cli.Call, topic string, info protocol.SubscriptionInfo, explained *activity.Queue) error {
 	facts := subscriptionFactsOf(topic, info)
+	facts.Activity = explained
 	if c.Output == cli.OutputCSV {
 		return placeRows(c, facts.Partitions)
 	}
@@ -149,6 +157,9 @@ func printSubscription(c *cli.Call, topic string, info protocol.SubscriptionInfo
 		}
 		fmt.Fprintf(w, "%d accepted = %d ready + %d leased + %d retrying + %d acked + %d dead + %d expired\n\n",
 			n.Accepted, n.Ready, n.Leased, n.Retrying, n.Acked, n.Dead, n.Expired)
+		if explained != nil {
+			printActivity(w, explained)
+		}
 		settings := cli.NewTextTable()
 		for i := range protocol.QueueSettings {
 			spec := &protocol.QueueSettings[i]

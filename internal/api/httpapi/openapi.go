@@ -9,7 +9,9 @@ import (
 	"reflect"
 	"strconv"
 	"strings"
+	"time"
 
+	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 )
 
@@ -76,15 +78,16 @@ var anyJSON = []string{"string", "object", "array", "number", "boolean", "null"}
 
 // textSchemas describes the types whose JSON form differs from their Go kind.
 var textSchemas = map[reflect.Type]schema{
-	reflect.TypeFor[duration](): {Type: "string", Examples: []string{"30s", "1h30m"}},
-	reflect.TypeFor[moment]():   {Type: "string", Examples: []string{"2026-11-30T10:00:00Z", "@1796000000"}},
-	reflect.TypeFor[position](): {Type: []string{"string", "integer"}, Examples: []string{"start", "end", "45678", "-100", "-15m", "2026-11-30T10:00:00Z"}},
-	reflect.TypeFor[scalar]():   {Type: []string{"string", "number", "boolean"}},
-	reflect.TypeFor[instant]():  {Type: "string", Format: "date-time"},
-	reflect.TypeFor[id]():       {Type: "string"},
-	reflect.TypeFor[literal]():  {Type: anyJSON},
-	reflect.TypeFor[encoded]():  {Type: "string", ContentEncoding: "base64"},
-	reflect.TypeFor[[]byte]():   {Type: "string", ContentEncoding: "base64"},
+	reflect.TypeFor[duration]():  {Type: "string", Examples: []string{"30s", "1h30m"}},
+	reflect.TypeFor[moment]():    {Type: "string", Examples: []string{"2026-11-30T10:00:00Z", "@1796000000"}},
+	reflect.TypeFor[position]():  {Type: []string{"string", "integer"}, Examples: []string{"start", "end", "45678", "-100", "-15m", "2026-11-30T10:00:00Z"}},
+	reflect.TypeFor[scalar]():    {Type: []string{"string", "number", "boolean"}},
+	reflect.TypeFor[instant]():   {Type: "string", Format: "date-time"},
+	reflect.TypeFor[time.Time](): {Type: "string", Format: "date-time"},
+	reflect.TypeFor[id]():        {Type: "string"},
+	reflect.TypeFor[literal]():   {Type: anyJSON},
+	reflect.TypeFor[encoded]():   {Type: "string", ContentEncoding: "base64"},
+	reflect.TypeFor[[]byte]():    {Type: "string", ContentEncoding: "base64"},
 }
 
 // described is a type that builds its own schema.
@@ -114,6 +117,9 @@ func (g *generator) schemaOf(t reflect.Type) *schema {
 	case reflect.Struct:
 		if t.PkgPath() == reflect.TypeFor[clusterinfo.Status]().PkgPath() { // its names would collide with this package's
 			return g.named("Cluster"+t.Name(), g.object(t))
+		}
+		if t.PkgPath() == reflect.TypeFor[activity.Queue]().PkgPath() {
+			return g.named("Activity"+t.Name(), g.object(t))
 		}
 		return g.named(t.Name(), g.object(t))
 	}

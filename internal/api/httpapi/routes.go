@@ -109,6 +109,7 @@ func routes() []*route {
 		cronRoutes(),
 		schemaRoutes(),
 		jobRoutes(),
+		activityRoutes(),
 		tagged("dead letters",
 			newRoute("GET "+topic+"/dead-letters", "listDeadLetters", onDeadLetters, "List dead letters\nThe topic is the source of the messages, or a dead-letter topic. "+
 				"A page examines at most 100,000 letters or 64 MiB, so it can be empty and still have next.", withClient(listDeadLetters)),

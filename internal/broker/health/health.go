@@ -153,6 +153,11 @@ func (r *Report) general() (list []Problem) {
 	return list
 }
 
+// Only returns the findings in the topics that named accepts, and nothing about the broker as a whole.
+func Only(r *Report, named func(topic string) bool) Report {
+	return Report{Findings: slices.DeleteFunc(slices.Clone(r.Findings), func(f Finding) bool { return !named(f.Topic) })}
+}
+
 // Problems puts the report into words. Findings in topics that named rejects are only counted; nil names all.
 //
 // Bounds: MaxNamed + 1 lines for each kind, and ten about the broker and its cluster.

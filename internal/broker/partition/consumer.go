@@ -49,6 +49,7 @@ type Consumer struct {
 	queue   *queueState
 	options ConsumerOptions
 	turn    wait.Turn // in the waiting list
+	worker  *worker   // may be nil; its fields are guarded by state.mu
 
 	// guarded by state.mu
 	next uint64        // where an ascending consumer continues
@@ -71,7 +72,7 @@ func (p *Partition) Consume(generation uint32, spec *protocol.SubscriptionSpec, 
 		return nil, reply, &protocol.Error{Code: protocol.Quota, Detail: "consumers of subscription " + spec.Name,
 			Actual: maxConsumers + 1, Limit: maxConsumers, Setting: "consumers"}
 	}
-	c := &Consumer{queue: q, options: o, turn: wait.Turn{Wake: o.Wake}, next: spec.From.Value}
+	c := &Consumer{queue: q, options: o, turn: wait.Turn{Wake: o.Wake}, next: spec.From.Value, worker: q.joinWorker(&o)}
 	q.consumers[c] = struct{}{}
 	q.numbers[o.Consumer]++
 	p.topic.SubscriptionUsed(generation)
@@ -195,15 +196,18 @@ func (c *Consumer) Settle(items []protocol.SettleItem, reply *protocol.SettleRep
 	now, timed := st.now, st.meters != nil && p.rt.Counts.Settles.Load()%timedOneOf == 0
 	st.record.Generation = q.generation
 	q.machine.Mark = p.deadLetterMark(q)
+	leased := int64(0)
 	for i := range items {
-		leased := int64(0)
-		if timed && items[i].Verb == protocol.SettleAck {
+		if i == 0 || items[i].Lease != items[i-1].Lease {
 			leased = q.machine.LeasedAt(items[i].Lease)
 		}
 		if err := c.settle(&items[i], now); err != nil {
 			e := code.CodeOf(err)
 			reply.Refuse(uint32(i), e.Code, e.Text())
-		} else if leased > 0 {
+			continue
+		}
+		c.measure(&items[i], leased, now)
+		if timed && leased > 0 && items[i].Verb == protocol.SettleAck {
 			st.meters.QueueProcessing.ObserveMany(now-leased, uint64(items[i].Records))
 		}
 	}
@@ -226,6 +230,22 @@ func (c *Consumer) settle(it *protocol.SettleItem, now int64) error {
 		return nil
 	}
 	return err
+}
+
+// measure counts a settlement for the consumer's worker. leased is 0 for a late ack. state.mu is held.
+func (c *Consumer) measure(it *protocol.SettleItem, leased, now int64) {
+	if c.worker == nil || it.Verb == protocol.SettleExtend || it.Verb == protocol.SettleRelease {
+		return
+	}
+	n := uint64(it.Records)
+	if it.Verb == protocol.SettleAck {
+		c.worker.acked += n
+	} else {
+		c.worker.failed += n
+	}
+	if t := &c.queue.meter.current; leased > 0 {
+		t.handled, t.handlerNanos = t.handled+n, t.handlerNanos+float64(n)*float64(age(leased, now))
+	}
 }
 
 // appendSettled appends the decisions in state.record, starts dead-lettering if they require it, and reports whether q
@@ -338,6 +358,7 @@ func (q *queueState) refresh(ready bool) {
 // forget removes c and reports whether another connection has the same consumer number. state.mu is held.
 func (q *queueState) forget(c *Consumer) (more bool) {
 	delete(q.consumers, c)
+	q.workers.leave(c.worker, c.options.Detached, q.part.state.now)
 	number := c.options.Consumer
 	if q.numbers[number]--; q.numbers[number] == 0 {
 		delete(q.numbers, number)

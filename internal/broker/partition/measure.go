@@ -78,6 +78,14 @@ func appendedAt(log *storage.Log, offset uint64) int64 {
 	return int64(h.Timestamp())
 }
 
+// oldestReady is the append time of the oldest ready message; 0 if there is none, or for dead letters. state.mu is held.
+func (q *queueState) oldestReady(log *storage.Log) int64 {
+	if at, ok := q.machine.OldestReady(); ok && q.spec.Name != DeadLetterSubscription {
+		return appendedAt(log, at)
+	}
+	return 0
+}
+
 // EachQueue calls f with each queue's counts. It calls wait instead of blocking on state.mu.
 func (p *Partition) EachQueue(wait func() bool, f func(subscription string, c protocol.QueueCounts, oldest int64)) (delayed int, ok bool) {
 	log, err := p.ready()
@@ -85,10 +93,8 @@ func (p *Partition) EachQueue(wait func() bool, f func(subscription string, c pr
 		return 0, true
 	}
 	st := &p.state
-	for !st.mu.TryLock() {
-		if !wait() {
-			return 0, false
-		}
+	if !p.tryLockState(wait) {
+		return 0, false
 	}
 	defer p.unlockState()
 	if st.broken != nil {
@@ -97,11 +103,7 @@ func (p *Partition) EachQueue(wait func() bool, f func(subscription string, c pr
 	end := log.Visible().Offset
 	for _, q := range st.queues {
 		q.machine.Extend(end)
-		oldest := int64(0)
-		if at, ok := q.machine.OldestReady(); ok && q.spec.Name != DeadLetterSubscription {
-			oldest = appendedAt(log, at)
-		}
-		f(q.spec.Name, q.machine.Counts(), oldest)
+		f(q.spec.Name, q.machine.Counts(), q.oldestReady(log))
 	}
 	return st.delays.Len(), true
 }

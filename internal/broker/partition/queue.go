@@ -30,6 +30,8 @@ type queueState struct {
 	whole     uint64         // compaction gaps below this offset have been recorded
 	uncounted uint64         // messages that were removed with their segments and are not in Counts yet
 	notifier  notifier
+	meter     meter
+	workers   workers
 
 	lettersMayExist atomic.Bool // an earlier attempt may have written the letters of pending messages
 

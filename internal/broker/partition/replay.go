@@ -71,6 +71,7 @@ func (p *Partition) finishReplay(log *storage.Log) {
 	for _, q := range st.queues {
 		q.machine.Extend(log.Visible().Offset)
 		q.machine.Trim(p.Start())
+		q.meter.begin(log.Visible().Offset, st.now)
 		p.lockKeys(log, q)
 		if len(q.machine.Dying(1, nil)) > 0 {
 			q.lettersMayExist.Store(true)

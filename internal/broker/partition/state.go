@@ -69,8 +69,13 @@ type savedState struct {
 
 // lockState takes state.mu and reads the clock.
 func (p *Partition) lockState() *state {
+	p.state.mu.Lock()
+	return p.readClock()
+}
+
+// readClock sets state.now. state.mu is held.
+func (p *Partition) readClock() *state {
 	st := &p.state
-	st.mu.Lock()
 	now, offset := p.rt.Clock.Read()
 	st.now = now
 	if by := offset - st.offset; wall.WasSet(by) {
@@ -85,6 +90,8 @@ func (p *Partition) lockState() *state {
 func (st *state) shift(by int64) {
 	for _, q := range st.queues {
 		q.machine.Shift(by)
+		q.meter.shift(by)
+		q.workers.shift(by)
 	}
 }
 
@@ -174,6 +181,9 @@ func (st *state) collect() {
 		return
 	}
 	st.outcomes.add(st.record.Items)
+	if q := st.queues[st.record.Generation]; q != nil {
+		q.meter.count(st.record.Items, st.now)
+	}
 	for i := range st.record.Items {
 		st.dying = st.dying || st.record.Items[i].Verb == protocol.SettledDying
 	}

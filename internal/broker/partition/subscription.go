@@ -60,6 +60,7 @@ func (p *Partition) applySubscription(log *storage.Log, r *protocol.Subscription
 	case r.Action == protocol.SubscriptionCreated && q == nil:
 		q = p.newQueue(r)
 		q.machine = queue.New(r.Generation, r.Start, config)
+		q.meter.begin(log.Visible().Offset, st.now)
 		st.queues[r.Generation] = q
 		return nil, p.backfill(log, q, r.Start, index)
 	}

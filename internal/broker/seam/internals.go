@@ -37,6 +37,12 @@ type Internals interface {
 	LocalTopic(name string) LocalTopic
 	// Growths counts how often an existing topic has got more partitions on this node.
 	Growths() uint64
+	// HasSubscription reports whether the topic with that id has a subscription of that generation. It takes no lock.
+	HasSubscription(topic uint64, generation uint32) bool
+	// Generations returns those of the subscriptions of the topic with that id, by name. It takes no lock.
+	Generations(topic uint64) map[string]uint32
+	// Space returns the size of the disk in bytes.
+	Space() (free, total uint64, err error)
 }
 
 // LocalTopic is a topic in a node's own copy of the metadata.

@@ -1,6 +1,7 @@
 package service
 
 import (
+	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 )
@@ -57,16 +58,20 @@ var _ = serve(protocol.OpSubscriptionList, func(c *call, m *protocol.Subscriptio
 })
 
 var _ = serve(protocol.OpSubscriptionShow, func(c *call, m *protocol.SubscriptionName) (Reply, error) {
-	if err := protocol.ValidGroup(m.Name); err != nil {
-		return nil, err
-	}
-	t, err := c.topic()
-	if err != nil {
-		return nil, err
-	}
-	info, err := t.Subscription(m)
+	_, info, err := c.subscription(m)
 	if err != nil {
 		return nil, err
 	}
 	return &info, nil
 })
+
+// subscription describes a subscription of the request's topic, in the partitions that this node leads.
+func (c *call) subscription(m *protocol.SubscriptionName) (t *broker.Topic, info protocol.SubscriptionInfo, err error) {
+	if err = protocol.ValidGroup(m.Name); err == nil {
+		t, err = c.topic()
+	}
+	if err == nil {
+		info, err = t.Subscription(m)
+	}
+	return t, info, err
+}

@@ -20,6 +20,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/server/gate"
 	"github.com/millrace-mq/millrace/broker/server/operator"
 	"github.com/millrace-mq/millrace/internal/broker/health"
+	"github.com/millrace-mq/millrace/internal/broker/monitor"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -31,6 +32,7 @@ type Service struct {
 	Guard   *guard.Guard      // users, rules and the audit log; nil = nothing is audited
 	Process operator.Process  // nil when the broker is embedded in another program
 	Cluster clusterinfo.Admin // nil on a standalone broker
+	Monitor *monitor.Monitor
 
 	Health        func() health.Report
 	Stats         func() []protocol.Stat

@@ -1,8 +1,6 @@
 package service
 
 import (
-	"slices"
-
 	"github.com/millrace-mq/millrace/broker/server/operator"
 	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/protocol"
@@ -19,7 +17,7 @@ var _ = serve(protocol.OpHealth, func(c *call, m *operate.Health) (Reply, error)
 	}
 	report := c.Health()
 	if m.Topic != "" || !c.may(protocol.RightDescribe, access.ResourceCluster, "") {
-		report = health.Report{Findings: slices.DeleteFunc(report.Findings, func(f health.Finding) bool { return !named(f.Topic) })}
+		report = health.Only(&report, named)
 	}
 	reply := &operate.HealthReply{}
 	if m.After == "" {

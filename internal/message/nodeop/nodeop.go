@@ -16,7 +16,7 @@ const (
 // OnLink reports whether only forwarding links carry an opcode.
 func OnLink(op protocol.Opcode) bool { return op >= Attach && op <= Quiesce }
 
-// The opcodes of the peer connections, 0xC4 to 0xDF. 0xDE is free.
+// The opcodes of the peer connections, 0xC4 to 0xDF.
 const (
 	Hello      protocol.Opcode = 0xC4 // handshake
 	Proof      protocol.Opcode = 0xC5 // handshake
@@ -44,5 +44,6 @@ const (
 	Follower   protocol.Opcode = 0xDB // to a leader: a forward.LogQuery; the reply is []forward.LogState
 	BackupRead protocol.Opcode = 0xDC // a clusterinfo.BackupRead; the reply is the data
 	Clock      protocol.Opcode = 0xDD // the reply is a clockReport. Release 0.2.0 answers UNSUPPORTED
+	Activity   protocol.Opcode = 0xDE // a query of package monitor. Release 0.2.0 answers UNSUPPORTED
 	Archive    protocol.Opcode = 0xDF // an archiveRequest: the node copies what its replica lacks of another node's archive
 )

@@ -1,10 +1,14 @@
 // View is the lifetime of one page: its URL, requests and timers.
 import { get, withQuery } from './api.js';
-import { actions, fill, formValues, h, link, note, stack } from './dom.js';
+import { actions, button, fill, formValues, h, link, muted, note, stack } from './dom.js';
+
+// Lists that the broker makes by reading all topics refresh by themselves only up to this many topics.
+const maxScannedTopics = 100;
 
 export class View {
   #controller = new AbortController();
   #loaders = [];
+  #manyTopics;
 
   constructor(hash) {
     const at = hash.includes('?') ? hash.indexOf('?') : hash.length;
@@ -34,7 +38,8 @@ export class View {
 
   // live returns a region that shows render(await load()). It loads again every so many seconds while the tab is
   // visible, or with seconds = 0 only after an error or refresh. It is not redrawn while a row's details are open.
-  // With scans, a slow load makes the pause longer, so that a tab keeps the broker busy for at most 1% of the time.
+  // With scans, a slow load makes the pause longer, so that a tab keeps the broker busy for at most 1% of the time,
+  // and a broker with many topics is read again only on request.
   live(seconds, load, render, { scans = false } = {}) {
     const region = stack(h('p.empty', { 'aria-busy': 'true' }, 'Loading…'));
     let shown, timer, latest = 0;
@@ -45,12 +50,13 @@ export class View {
       try {
         if (forced || !document.hidden) {
           const began = performance.now();
-          const data = await load();
-          if (scans) pause = Math.max(pause, (performance.now() - began) / 10);
-          const text = JSON.stringify(data);
+          const [data, manual] = await Promise.all([load(), scans && this.#hasManyTopics()]);
+          if (scans) pause = manual ? 0 : Math.max(pause, (performance.now() - began) / 10);
+          const asOf = manual && new Date().toLocaleTimeString();
+          const text = JSON.stringify([data, asOf]);
           if (turn === latest && text !== shown && (forced || !region.querySelector('.detail'))) {
             shown = text;
-            fill(region, render(data));
+            fill(region, asOf && actions(muted(`As of ${asOf}`), button('Refresh', () => run(true), { kind: 'small' })), render(data));
           }
         } else pause ||= 2;
       } catch (error) {
@@ -65,6 +71,10 @@ export class View {
     this.#loaders.push(run);
     run(true);
     return region;
+  }
+
+  #hasManyTopics() {
+    return (this.#manyTopics ??= this.get('/topics', { limit: 1 }).then(list => list.total > maxScannedTopics, () => false));
   }
 
   // refresh reloads every live region, after a change.

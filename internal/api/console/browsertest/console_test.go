@@ -63,9 +63,10 @@ func overview(t *testing.T, b *browser, server *broker) {
 	defer trickle(t, server.Client)()
 	b.open("/")
 	b.see(".tiles", "Healthy")
-	b.see("tr", "Dead lettersemails.dlq5 messages failed")
-	b.see("tr", "Queue backlogemails / mailer40 ready, 0 retrying, 0 consumers")
-	b.see("tr", "Group lagbilling")
+	b.see("li", "Dead lettersemails.dlq5 messages failed")
+	b.see("li", "No workeremails / mailerNo worker for")
+	b.see("li", "40 jobs wait")
+	b.see("li", "Group lagbilling")
 	b.until(`/Published [1-9]/.test(find('.legend', 'Published').textContent) && /p99 \d/.test(find('.legend', 'p99').textContent)`)
 	if os.Getenv("TEST_SCREENSHOTS") != "" {
 		b.until(`document.querySelector('.plot polyline').points.length > 5`)

@@ -265,7 +265,9 @@ func TestEveryOperationMatchesTheDocument(t *testing.T) {
 
 	c.call(200, "POST"+topic+"/trim", `{"before":"end","preview":true}`)
 	c.call(200, "POST"+topic+"/compact")
-	for _, path := range []string{"health", "stats", "settings", "me?topic=t", "openapi.json"} {
+	c.call(200, "GET"+queue+"/activity")
+	c.call(200, "GET"+queue+"/history")
+	for _, path := range []string{"overview", "overview/history", "health", "stats", "settings", "me?topic=t", "openapi.json"} {
 		c.call(200, "GET /v1/"+path)
 	}
 	c.call(200, "POST /v1/login", `{"user":"u","password":"p"}`)

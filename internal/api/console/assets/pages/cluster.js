@@ -1,7 +1,8 @@
 // The nodes of a cluster, and the leaders and replicas of its partitions.
 import { path, send } from '../api.js';
-import { actions, ask, badge, button, card, empty, field, heading, link, mono, muted, note, notify, table, tiles } from '../dom.js';
-import { count } from '../format.js';
+import { actions, ask, badge, button, card, empty, field, h, heading, link, mono, muted, note, notify, table, tiles } from '../dom.js';
+import { bytes, compact, count } from '../format.js';
+import { findingList } from './overview.js';
 
 const shownPartitions = 200;
 
@@ -20,24 +21,46 @@ async function transfer(view, p) {
   view.refresh();
 }
 
-function clusterStatus(view, status, denied) {
-  const nodes = [['Node', n => [mono(n.id), ' ', n.id === status.node && badge('this node', 'accent')]], ['State', n => (n.up ? badge('up', 'good') : badge('down', 'bad'))],
-    ['Clients', n => n.client], ['Peers', n => n.peer], ['Zone', n => n.zone], ['', n => muted(n.error), 'wide'],
-    ['Leaders', n => count(n.leaders), 'number'], ['Replicas', n => count(n.replicas), 'number']];
+function disk({ disk_free_bytes: free, disk_total_bytes: total }) {
+  const used = total - free;
+  return total > 0 && h('div.usage', {}, `${bytes(free)} free of ${bytes(total)}`,
+    h('meter', { max: total, value: used, low: 0.8 * total, high: 0.95 * total, optimum: 0, 'aria-label': 'Disk used' }));
+}
+
+function nodeTable({ clustered, nodes }) {
+  const usage = show => n => (n.usage ? show(n.usage) : '–');
+  const identity = [['Node', n => [h('div', {}, n.client, ' ', n.self && badge('this node', 'accent'), ' ', n.metadata_leader && badge('metadata leader', 'violet')),
+    muted([mono(n.id), ` · peers ${n.peer}`, n.zone && ` · zone ${n.zone}`])]], ['State', n => (n.up ? badge('up', 'good') : badge('down', 'bad'))], ['Version', n => n.version]];
+  const resources = [['Disk', usage(disk)], ['Memory', usage(u => bytes(u.memory_bytes)), 'number'], ['Connections', usage(u => count(u.connections)), 'number'],
+    ['Published/s', usage(u => compact(u.published_per_second)), 'number']];
+  const partitions = [['Leaders', usage(u => count(u.leaders)), 'number'], ['Replicas', usage(u => count(u.replicas)), 'number']];
+  return card(clustered ? 'Nodes' : 'This broker', table(clustered ? [...identity, ...resources, ...partitions] : resources, nodes));
+}
+
+function nodeStatus({ cluster, problems }) {
+  if (!cluster) return note('You need the right "describe" on the cluster.');
+  const errors = [...cluster.nodes.filter(n => n.error).map(n => ({ node: n.client, check: n.up ? 'not measured' : 'down', text: n.error })), ...problems];
+  const up = cluster.nodes.filter(n => n.up).length;
+  return [
+    cluster.clustered
+      ? tiles(['Nodes up', `${up} of ${cluster.nodes.length}`, up < cluster.nodes.length ? 'bad' : 'good'], ['Partitions', count(cluster.partitions)],
+        ['Without a leader', count(cluster.partitions_without_leader), cluster.partitions_without_leader && 'bad'],
+        ['Under-replicated', count(cluster.partitions_under_replicated), cluster.partitions_under_replicated && 'warn'])
+      : card('', empty(['This broker is standalone: each partition has one copy. To try a cluster, run ', mono('millrace dev --nodes 3'), '.'])),
+    nodeTable(cluster),
+    errors.length > 0 && card('Errors', findingList(errors.map(p => ['bad', p.check, p.node ?? 'Broker', p.text]))),
+  ];
+}
+
+function partitionStatus(view, status, denied) {
   const replica = r => [badge([r.client, !healthy(r) && ` ${r.state}`, r.lag > 0 && `, ${count(r.lag)} behind`], r.state === 'leader' ? 'accent' : healthy(r) ? 'good' : 'bad'), ' '];
+  const problems = p => p.replicas.filter(r => r.problem).map(r => h('div.muted', {}, `${r.client}: ${r.problem}`));
   const partitions = [['Topic', p => link(path`/topics/${p.topic}`, p.topic)], ['Partition', p => p.partition, 'number'], ['Leader', p => p.leader || badge('none', 'bad')],
-    ['Term', p => p.term, 'number'], ['Replicas', p => p.replicas.map(replica), 'wide.wrap'],
+    ['Term', p => p.term, 'number'], ['Replicas', p => [p.replicas.map(replica), problems(p)], 'wide.wrap'],
     ['', p => p.leader && p.replicas.length > 1 && actions(button('Transfer', () => transfer(view, p), { denied }))]];
   const shown = status.partitions.toSorted((a, b) => troubled(b) - troubled(a)).slice(0, shownPartitions);
-  const up = status.nodes.filter(n => n.up).length;
-  return [
-    tiles(['Nodes up', `${up} of ${status.nodes.length}`, up < status.nodes.length ? 'bad' : 'good'], ['Partitions', count(status.partitions_total)],
-      ['Without a leader', count(status.partitions_without_leader), status.partitions_without_leader && 'bad'],
-      ['Under-replicated', count(status.partitions_under_replicated), status.partitions_under_replicated && 'warn']),
-    card('Nodes', table(nodes, status.nodes), muted(`Metadata leader: ${status.metadata.leader || 'none'}`)),
-    card(view.query.topic ? 'Partitions' : 'Partitions that need attention', table(partitions, shown, 'All partitions are in sync. Name a topic to see its leaders and replicas.'),
-      (status.more || shown.length < status.partitions.length) && muted(`The first ${shown.length}`)),
-  ];
+  return card(view.query.topic ? 'Partitions' : 'Partitions that need attention', table(partitions, shown, 'All partitions are in sync. Name a topic to see its leaders and replicas.'),
+    (status.more || shown.length < status.partitions.length) && muted(`The first ${shown.length}`));
 }
 
 export async function clusterPage(view) {
@@ -45,7 +68,8 @@ export async function clusterPage(view) {
   const lacks = await view.rights();
   return [
     heading('Cluster', [], view.filters('Show', field('Topic', 'topic', { value: topic, placeholder: 'name' }))),
-    view.live(3, () => view.get('/cluster', { topic }), ({ clustered, status }) => (clustered ? clusterStatus(view, status, lacks('cluster', 'admin'))
-      : card('', empty(['This broker is standalone: each partition has one copy. To try a cluster, run ', mono('millrace dev --nodes 3'), '.'])))),
+    view.live(3, () => view.get('/overview'), nodeStatus),
+    !lacks('cluster', 'describe') &&
+      view.live(3, () => view.get('/cluster', { topic }), ({ status }) => status && partitionStatus(view, status, lacks('cluster', 'admin')), { scans: true }),
   ];
 }

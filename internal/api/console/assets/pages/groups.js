@@ -11,7 +11,7 @@ export function groupList(view, filter) {
     ['Topics', g => g.topics.map((t, i) => [i > 0 && ', ', link(path`/topics/${t}`, t)]), 'wide'], ['Members', g => count(g.member_count), 'number'],
     ['Lag', g => count(g.lag), 'number'], ['Lag in time', g => duration(g.lag_seconds), 'number']];
   return view.live(5, () => view.get('/groups', { ...filter, after: view.query.after, limit: 50 }), list =>
-    card(plural(list.groups.length, 'group'), table(columns, list.groups, 'There are no consumer groups.'), view.pager(list.next)));
+    card(plural(list.groups.length, 'group'), table(columns, list.groups, 'There are no consumer groups.'), view.pager(list.next)), { scans: true });
 }
 
 export function groupsPage(view) {
@@ -60,13 +60,13 @@ function groupDetails(g) {
 
 export async function groupPage(view, name) {
   const lacks = await view.rights({ group: name });
-  const messages = new Chart('Lag in messages', [['Lag', 'accent']], compact);
-  const seconds = new Chart('Lag in time', [['Lag', 'warn']], duration);
+  const messages = new Chart('Lag in messages', [['Lag', 'accent', g => g.lag]], compact);
+  const seconds = new Chart('Lag in time', [['Lag', 'warn', g => g.lag_seconds]], duration);
   const charts = h('div.columns', {}, messages.element, seconds.element);
   const sample = async () => {
     const group = await view.get(path`/groups/${name}`);
-    messages.add(group.lag);
-    seconds.add(group.lag_seconds);
+    messages.add(group);
+    seconds.add(group);
     return group;
   };
   return [

@@ -1,11 +1,11 @@
 // The list of queues, and one queue with its tabs.
 import { getAll, path, send } from '../api.js';
-import { Chart } from '../chart.js';
-import { actions, ask, badge, button, card, field, heading, link, muted, note, stack, table, tabs, tiles } from '../dom.js';
-import { compact, count, plural } from '../format.js';
+import { actions, ask, badge, button, card, field, heading, link, muted, note, stack, table, tabs } from '../dom.js';
+import { count, plural } from '../format.js';
 import { deadLetterList } from './dead-letters.js';
 import { delayedList } from './delayed.js';
 import { jobList } from './jobs.js';
+import { queueActivity } from './queue-activity.js';
 import { settingsTable } from './settings.js';
 
 const shownQueues = 200;
@@ -69,19 +69,11 @@ export async function queuePage(view, topic, name, tab = '') {
     ['settings', 'Settings', () => settingsTable(view, 'queue', target, lacks('group', 'create'))],
   ];
   const body = await (views.find(([id]) => id === tab) ?? views[0])[2]();
-  const chart = new Chart('Backlog', [['Ready', 'accent'], ['Leased', 'violet'], ['Retrying', 'warn']], compact);
-  const sample = async () => {
-    const { counts, consumers } = await view.get(target);
-    chart.add(counts.ready, counts.leased, counts.retrying);
-    return { ...counts, consumers };
-  };
   return [
     heading(name, [link('/queues', 'Queues'), link(path`/topics/${topic}`, topic)],
       pauseSwitch(view, target, lacks('group', 'create')),
       button('Delete', () => deleteQueue(view, target), { kind: 'danger', denied: lacks('group', 'delete') })),
-    view.live(2, sample, c => tiles(['Ready', count(c.ready)], ['Leased', count(c.leased)], ['Retrying', count(c.retrying), c.retrying && 'warn'],
-      ['Acked', count(c.acked)], ['Dead', link(`${target}/dead-letters`, count(c.dead))], ['Expired', count(c.expired)], ['Consumers', count(c.consumers)])),
-    chart.element,
+    queueActivity(view, topic, target),
     tabs(views.map(([id, label]) => [label, id ? `${target}/${id}` : target, id === tab])),
     stack(body),
   ];

@@ -30,7 +30,7 @@ export async function topicsPage(view) {
     view.filters('Search', field('Name contains', 'contains', { value: contains }),
       field('Sort by', 'sort', { value: sort, choices: [['name', 'Name'], ['messages', 'Messages'], ['bytes', 'Size']] })),
     view.live(10, () => view.get('/topics', { contains, sort, after, limit: 50 }), list =>
-      card(plural(list.total, 'topic'), table(columns, list.topics, contains ? 'No topic matches.' : 'There are no topics yet.'), view.pager(list.next))),
+      card(plural(list.total, 'topic'), table(columns, list.topics, contains ? 'No topic matches.' : 'There are no topics yet.'), view.pager(list.next)), { scans: true }),
   ];
 }
 

@@ -1,0 +1,50 @@
+package http
+
+import (
+	"context"
+
+	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/internal/base/safetext"
+	"github.com/millrace-mq/millrace/internal/broker/monitor"
+	"github.com/millrace-mq/millrace/internal/message/activity"
+)
+
+// seriesOfActivity is the most series that the figures of one queue have.
+const seriesOfActivity = 7
+
+// activity adds the figures of whole queues. They get only the room that all other series leave.
+func (d *detail) activity(b *broker.Broker, m *monitor.Monitor) {
+	if m == nil || !d.want.detail {
+		return
+	}
+	var topics []*broker.Topic
+	for i := range d.topics {
+		row := &d.topics[i]
+		t, err := b.Topic(row.name)
+		if n := seriesOfActivity * len(row.queues); d.series+n > d.want.series {
+			d.dropped += n
+		} else if err == nil && n > 0 {
+			topics, d.series = append(topics, t), d.series+n
+		}
+	}
+	d.figures = m.Exported(context.Background(), topics)
+}
+
+// perFigures is a source that writes something for each queue whose figures this node exports.
+func perFigures(write func(sc *scrape, f *activity.Figures, topic, queue string)) source {
+	return source{write: func(sc *scrape) {
+		for i := range sc.detail.figures {
+			q := &sc.detail.figures[i]
+			write(sc, &q.Figures, q.Topic, safetext.Escape(q.Name))
+		}
+	}}
+}
+
+// optionalFigure is a source for a figure that may be unknown.
+func optionalFigure(value func(*activity.Figures) *float64) source {
+	return perFigures(func(sc *scrape, f *activity.Figures, topic, queue string) {
+		if v := value(f); v != nil {
+			sc.w.Float(*v, topic, queue)
+		}
+	})
+}

@@ -1,0 +1,18 @@
+package broker
+
+func (b internals) Space() (free, total uint64, err error) { return b.options.FS.Space() }
+
+func (b internals) HasSubscription(topic uint64, generation uint32) bool {
+	t := b.topics.withID(topic)
+	return t != nil && t.subscriptionOf(generation) != nil
+}
+
+func (b internals) Generations(topic uint64) map[string]uint32 {
+	generations := map[string]uint32{}
+	if t := b.topics.withID(topic); t != nil {
+		for _, s := range t.subs.byGen.Range {
+			generations[s.(*subscription).name] = s.(*subscription).generation
+		}
+	}
+	return generations
+}

@@ -1,0 +1,16 @@
+package queue
+
+// Holder returns the display name of a consumer; false if it holds no lease.
+func (q *Queue) Holder(consumer uint64) (name string, ok bool) {
+	if k := q.consumers[consumer]; k != nil {
+		return k.holder, true
+	}
+	return "", false
+}
+
+// EachLease calls f for each lease, in no order, with its first offset and when it was granted, in ns since 1970.
+func (q *Queue) EachLease(f func(holder string, first uint64, messages int, since int64)) {
+	for _, h := range q.leases {
+		f(h.consumer.holder, h.base, int(h.left), h.since)
+	}
+}

@@ -1,0 +1,31 @@
+package server
+
+import (
+	"context"
+
+	"github.com/millrace-mq/millrace/broker/server/gate"
+	"github.com/millrace-mq/millrace/internal/broker/monitor"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/access"
+)
+
+type monitorHandle = monitor.Handle // an alias, so that the embedded field is not exported
+
+func (s *Server) startMonitor() {
+	cluster, _ := s.options.Cluster.(monitor.Cluster)
+	m := monitor.New(monitor.Options{Broker: s.broker, Cluster: cluster, Stats: s.Stats, Health: s.health, Visible: s.visibleTo})
+	s.service.Monitor, s.monitorHandle = m, monitor.HandleOf(m)
+	s.joined.Go(func() { m.Run(s.life) })
+}
+
+// visibleTo returns what a user may describe, whom this node or another one has authenticated.
+func (s *Server) visibleTo(ctx context.Context, user string) (monitor.Visible, error) {
+	if !s.options.Auth {
+		return func(access.Resource, string) bool { return true }, nil
+	}
+	g := gate.New(s.options.Guard, remoteSite{s}, &s.counts.authHashes)
+	if err := s.assume(ctx, g, user); err != nil {
+		return nil, err
+	}
+	return func(on access.Resource, name string) bool { return g.View().Allows(on, name, protocol.RightDescribe) }, nil
+}

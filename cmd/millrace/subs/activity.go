@@ -1,0 +1,60 @@
+package subs
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"strconv"
+	"time"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/base/safetext"
+	"github.com/millrace-mq/millrace/internal/message/activity"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// askActivity returns nil if the broker is of a release without SUBSCRIPTION_ACTIVITY.
+func askActivity(ctx context.Context, cl *client.Client, topic, name string) (*activity.Queue, error) {
+	q := new(activity.Queue)
+	err := cl.Ask(ctx, protocol.OpSubscriptionActivity, topic, &protocol.SubscriptionName{Name: name}, q)
+	if errors.Is(err, protocol.Unsupported) {
+		return nil, nil
+	}
+	return q, err
+}
+
+func printActivity(w io.Writer, q *activity.Queue) {
+	span := func(seconds *float64) string {
+		if seconds == nil {
+			return "-"
+		}
+		return cli.HumanSpan(time.Duration(min(*seconds, 1e9) * float64(time.Second)))
+	}
+	figures := cli.NewTextTable()
+	figures.Add([]string{"  per second", fmt.Sprintf("%s published, %s acked, %s failed", plain(q.Published), plain(q.Acked), plain(q.Failed))})
+	figures.Add([]string{"  oldest ready job", span(q.OldestReady)})
+	figures.Add([]string{"  time in handler", span(q.Handler)})
+	figures.Add([]string{"  time to drain", span(q.Drain)})
+	fmt.Fprintf(w, "%s\n\n%s\n", q.Diagnosis, figures)
+	if len(q.Workers) == 0 {
+		return
+	}
+	workers := cli.NewTextTable()
+	workers.Add([]string{"  WORKER", "STATE", "LAST SEEN", "ACKED", "FAILED", "HOLDS", "OLDEST LEASE"})
+	for _, k := range q.Workers {
+		seen, oldest := "now", "-"
+		if k.LastSeen > 0 {
+			seen = span(&k.LastSeen) + " ago"
+		}
+		if l := k.Oldest; l != nil {
+			oldest = fmt.Sprintf("%d@%d for %s", l.Partition, l.Offset, span(&l.Age))
+		}
+		workers.Add([]string{"  " + safetext.Escape(k.Name), string(k.State), seen, fmt.Sprint(k.Acked), fmt.Sprint(k.Failed), fmt.Sprint(k.Held), oldest})
+	}
+	fmt.Fprintf(w, "%s\n", workers)
+}
+
+// plain has no exponent.
+func plain(v float64) string { return strconv.FormatFloat(v, 'f', -1, 64) }

@@ -1,0 +1,39 @@
+package httpapi
+
+import (
+	"github.com/millrace-mq/millrace/internal/message/activity"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+func activityRoutes() []*route {
+	const queue = "/v1/topics/{topic}/queues/{queue}"
+	return tagged("activity",
+		newRoute("GET "+queue+"/activity", "getQueueActivity", onQueue(protocol.OpSubscriptionActivity, protocol.RightDescribe),
+			"Explain a queue's backlog\nThe diagnosis, rates, waiting times and workers of all partitions.", withClient(getQueueActivity)),
+		newRoute("GET "+queue+"/history", "getQueueHistory", onQueue(protocol.OpSubscriptionHistory, protocol.RightDescribe),
+			"Show a queue's last hour\nThe nodes keep it in memory.", withClient(getQueueHistory)),
+		newRoute("GET /v1/overview", "getOverview", anyUser,
+			"List what needs attention on all nodes\nIts cost does not depend on the number of topics. A new backlog or problem appears within 10 s.", withClient(getOverview)),
+		newRoute("GET /v1/overview/history", "getOverviewHistory", onCluster(protocol.OpOverviewHistory),
+			"Show the last hour of all nodes together\nThe nodes keep it in memory.", withClient(getOverviewHistory)))
+}
+
+func getQueueActivity(a admin, in *queuePath) (out activity.Queue, err error) {
+	err = a.Ask(a.ctx, protocol.OpSubscriptionActivity, in.Topic, &protocol.SubscriptionName{Name: in.Queue}, &out)
+	return out, err
+}
+
+func getQueueHistory(a admin, in *queuePath) (out activity.QueueHistory, err error) {
+	err = a.Ask(a.ctx, protocol.OpSubscriptionHistory, in.Topic, &protocol.SubscriptionName{Name: in.Queue}, &out)
+	return out, err
+}
+
+func getOverview(a admin, _ *struct{}) (out activity.Overview, err error) {
+	err = a.Ask(a.ctx, protocol.OpOverview, "", nil, &out)
+	return out, err
+}
+
+func getOverviewHistory(a admin, _ *struct{}) (out activity.History, err error) {
+	err = a.Ask(a.ctx, protocol.OpOverviewHistory, "", nil, &out)
+	return out, err
+}

@@ -1,0 +1,177 @@
+package monitor
+
+import (
+	"context"
+	"encoding/json"
+	"slices"
+	"strings"
+
+	"github.com/millrace-mq/millrace/internal/base/parallel"
+	"github.com/millrace-mq/millrace/internal/broker/forward"
+	"github.com/millrace-mq/millrace/internal/broker/health"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/message/activity"
+	"github.com/millrace-mq/millrace/internal/message/nodeop"
+	"github.com/millrace-mq/millrace/protocol/access"
+)
+
+// ref names a queue.
+type ref struct {
+	ID          queueID
+	Topic, Name string
+}
+
+// query is the request of nodeop.Activity. Each field that is set asks for the field of the same name in answer.
+type query struct {
+	Readings []queuePart `json:",omitempty"`
+	History  *queueID    `json:",omitempty"`
+	Loads    bool        `json:",omitempty"`
+	Summary  *string     `json:",omitempty"` // the user whose rights filter it
+}
+
+// queuePart is a queue in the partitions that the asking node believes the other to lead. Because one node decides
+// that, no partition is counted twice during a failover.
+type queuePart struct {
+	ref
+	Partitions []uint32
+}
+
+type answer struct {
+	Readings []activity.Reading `json:",omitempty"`
+	History  history            `json:",omitzero"`
+	Loads    []activity.Load    `json:",omitempty"`
+	Summary  *summary           `json:",omitempty"`
+}
+
+// summary is what one user may see of a sample.
+type summary struct {
+	Node                        nodeFacts
+	Problems                    []health.Problem
+	Backlogs, DeadLetters, Lags []ranked
+}
+
+// listed is the length of the lists of an overview. A node offers more, because the largest in one node need not be the
+// largest in the cluster, and a large backlog may be healthy.
+const listed, offered = 10, 20
+
+func (m *Monitor) answer(ctx context.Context, q *query) (a answer, err error) {
+	var p patience
+	for i := range q.Readings {
+		a.Readings = append(a.Readings, m.read(&q.Readings[i], &p))
+	}
+	if q.Summary != nil {
+		visible, err := m.options.Visible(ctx, *q.Summary)
+		if err != nil {
+			return a, err
+		}
+		a.Summary = m.current().summary(visible)
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if q.History != nil {
+		if h := m.queues.byID[*q.History]; h != nil {
+			a.History = history{slices.Clone(h.Runs), h.Last}
+		}
+	}
+	if q.Loads {
+		a.Loads = slices.Clone(m.loads)
+	}
+	return a, nil
+}
+
+// read leaves out the partitions that this node cannot read.
+func (m *Monitor) read(q *queuePart, p *patience) (sum activity.Reading) {
+	t, err := m.options.Broker.Topic(q.Topic)
+	if err != nil || t.ID() != q.ID.Topic {
+		return sum
+	}
+	parts := t.Partitions()
+	for _, n := range q.Partitions {
+		if int(n) < len(parts) {
+			sum.Add(new(partition.ReadQueue(partition.Core(parts[n]), q.ID.Generation, p.next())))
+		}
+	}
+	return sum
+}
+
+func (s *sample) summary(visible Visible) *summary {
+	named := func(topic string) bool { return visible(access.ResourceTopic, topic) }
+	first := func(list []ranked) (shown []ranked) {
+		for i := 0; i < len(list) && len(shown) < offered; i++ {
+			if named(list[i].Topic) && visible(access.ResourceGroup, list[i].Name) {
+				shown = append(shown, list[i])
+				shown[len(shown)-1].Name = strings.ToValidUTF8(list[i].Name, "\uFFFD") // the same from every node
+			}
+		}
+		return shown
+	}
+	report := s.health
+	if !visible(access.ResourceCluster, "") {
+		report = health.Only(&report, named)
+	}
+	return &summary{s.node, report.Problems(named), first(s.backlogs), first(s.deadLetters), first(s.lags)}
+}
+
+// reply is a node's answer, or why there is none.
+type reply struct {
+	answer
+	err error
+}
+
+// ask sends each node its query, concurrently. A node of release 0.2.0 answers UNSUPPORTED.
+func (m *Monitor) ask(ctx context.Context, nodes []uint64, queryFor func(node uint64) *query) []reply {
+	ctx, cancel := context.WithTimeout(ctx, forward.Patience)
+	defer cancel()
+	replies := make([]reply, len(nodes))
+	parallel.Range(len(nodes), len(nodes), func(i int) {
+		replies[i].answer, replies[i].err = m.askOne(ctx, nodes[i], queryFor(nodes[i]))
+	})
+	return replies
+}
+
+func (m *Monitor) askOne(ctx context.Context, node uint64, q *query) (a answer, err error) {
+	if node == m.self() {
+		return m.answer(ctx, q)
+	}
+	request, err := json.Marshal(q)
+	if err != nil {
+		return a, err
+	}
+	text, err := m.options.Cluster.Call(ctx, node, nodeop.Activity, request)
+	if err != nil {
+		return a, err
+	}
+	err = json.Unmarshal(text, &a)
+	return a, err
+}
+
+// askAll sends every member the same query.
+func (m *Monitor) askAll(ctx context.Context, q *query) ([]Member, []reply) {
+	members := []Member{{standalone, activity.Node{Self: true, Up: true}}}
+	if c := m.options.Cluster; c != nil {
+		members = c.Members()
+	}
+	nodes := make([]uint64, len(members))
+	for i := range members {
+		nodes[i] = members[i].ID
+	}
+	return members, m.ask(ctx, nodes, func(uint64) *query { return q })
+}
+
+// standalone is the node id of a broker without a cluster.
+const standalone = 1
+
+func (m *Monitor) self() uint64 {
+	if c := m.options.Cluster; c != nil {
+		return c.Self()
+	}
+	return standalone
+}
+
+// leader returns the node that serves a partition, or 0 if this node can reach none.
+func leader(c Cluster, topic uint64, partition uint32) uint64 {
+	if node := c.Leader(topic, partition); node != 0 && c.Reachable(node) {
+		return node
+	}
+	return 0
+}

@@ -1,0 +1,127 @@
+package monitor
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/message/activity"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Queue explains the backlog of one queue.
+func (m *Monitor) Queue(ctx context.Context, t *broker.Topic, generation uint32) activity.Queue {
+	q := m.explain(ctx, []ref{{ID: queueID{t.ID(), generation}, Topic: t.Name()}})[0]
+	q.Time = time.Unix(0, m.options.Broker.Now()).UTC()
+	return q
+}
+
+// QueueHistory returns the last hour of one queue.
+func (m *Monitor) QueueHistory(ctx context.Context, t *broker.Topic, generation uint32) activity.QueueHistory {
+	_, replies := m.askAll(ctx, &query{History: &queueID{t.ID(), generation}})
+	var list []history
+	for _, r := range replies {
+		list = append(list, r.History)
+	}
+	return activity.QueueHistory{Points: join(list, m.settledSlot())}
+}
+
+// settledSlot is the newest slot for which all nodes have had the time to take their sample.
+func (m *Monitor) settledSlot() slot {
+	now := time.Unix(0, m.options.Broker.Now())
+	if m.options.Cluster != nil {
+		now = now.Add(-maxPatience)
+	}
+	return slotOf(now)
+}
+
+// Exported returns the figures of the queues of those topics whose first available partition this node leads. In a
+// cluster, one node therefore has the metrics of each queue.
+func (m *Monitor) Exported(ctx context.Context, topics []*broker.Topic) []activity.NamedQueue {
+	var refs []ref
+	for _, t := range topics {
+		first := uint64(0)
+		for i := 0; first == 0 && i < len(t.Partitions()); i++ {
+			first = m.leaderOf(t, t.Partitions()[i])
+		}
+		if first == m.self() {
+			generations := seam.Of(m.options.Broker).Generations(t.ID())
+			for _, name := range slices.Sorted(maps.Keys(generations)) {
+				refs = append(refs, ref{queueID{t.ID(), generations[name]}, t.Name(), name})
+			}
+		}
+	}
+	return m.explainNamed(ctx, refs)
+}
+
+func (m *Monitor) explainNamed(ctx context.Context, refs []ref) []activity.NamedQueue {
+	list := make([]activity.NamedQueue, len(refs))
+	for i, q := range m.explain(ctx, refs) {
+		list[i] = activity.NamedQueue{Topic: refs[i].Topic, Name: refs[i].Name, Figures: q.Figures}
+	}
+	return list
+}
+
+// leaderOf returns 0 for a partition that is unavailable.
+func (m *Monitor) leaderOf(t *broker.Topic, p *broker.Partition) uint64 {
+	switch {
+	case m.options.Cluster != nil:
+		return leader(m.options.Cluster, t.ID(), p.Number())
+	case p.Unavailable() != nil:
+		return 0
+	}
+	return standalone
+}
+
+// explain reads any number of queues with one query to each of their leaders.
+func (m *Monitor) explain(ctx context.Context, refs []ref) []activity.Queue {
+	type share struct {
+		query
+		refs []int // for each of its readings
+	}
+	shares := map[uint64]*share{}
+	sums, coverage := make([]activity.Reading, len(refs)), make([]activity.Coverage, len(refs))
+	for i, r := range refs {
+		t, err := m.options.Broker.Topic(r.Topic)
+		if err != nil { // deleted meanwhile
+			continue
+		}
+		for _, p := range t.Partitions() {
+			coverage[i].Partitions++
+			node := m.leaderOf(t, p)
+			if node == 0 {
+				coverage[i].Unavailable++
+				continue
+			}
+			if shares[node] == nil {
+				shares[node] = new(share)
+			}
+			s := shares[node]
+			if n := len(s.refs); n == 0 || s.refs[n-1] != i {
+				s.refs, s.Readings = append(s.refs, i), append(s.Readings, queuePart{ref: r})
+			}
+			last := &s.Readings[len(s.Readings)-1]
+			last.Partitions = append(last.Partitions, p.Number())
+		}
+	}
+	nodes := slices.Sorted(maps.Keys(shares))
+	for n, r := range m.ask(ctx, nodes, func(node uint64) *query { return &shares[node].query }) {
+		s := shares[nodes[n]]
+		for k, i := range s.refs {
+			if errors.Is(r.err, protocol.Unsupported) {
+				coverage[i].Outdated += len(s.Readings[k].Partitions)
+			} else if r.err == nil && k < len(r.Readings) {
+				sums[i].Add(&r.Readings[k])
+			}
+		}
+	}
+	list := make([]activity.Queue, len(refs))
+	for i := range list {
+		list[i] = activity.Explain(&sums[i], coverage[i])
+	}
+	return list
+}

@@ -1,0 +1,214 @@
+package monitor
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/metrics"
+	"github.com/millrace-mq/millrace/internal/broker/health"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/message/activity"
+)
+
+// sample is a node at one time. It is immutable. Overviews are made from it, so that their cost does not depend on
+// the number of topics.
+type sample struct {
+	node   nodeFacts
+	health health.Report
+
+	// of the partitions that this node leads, the largest first
+	backlogs, deadLetters, lags []ranked
+}
+
+type nodeFacts struct {
+	Usage                             activity.Usage
+	Topics, Partitions, WithoutLeader uint64
+}
+
+// ranked is a queue with its backlog, or a group with its lag in a topic.
+type ranked struct {
+	ref
+	Size uint64
+}
+
+func bySize(a, b ranked) int {
+	return cmp.Or(cmp.Compare(b.Size, a.Size), cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Name, b.Name))
+}
+
+// current returns the latest sample. If Run has taken none yet, it takes the first.
+func (m *Monitor) current() *sample {
+	latest := func() *sample {
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		return m.latest
+	}
+	if s := latest(); s != nil {
+		return s
+	}
+	m.sampling <- struct{}{}
+	defer func() { <-m.sampling }()
+	if latest() == nil {
+		m.sample(false)
+	}
+	return latest()
+}
+
+// sample takes a sample, and adds a scheduled one to the histories at each activity.Step. m.sampling is held.
+func (m *Monitor) sample(scheduled bool) {
+	now := time.Unix(0, m.options.Broker.Now()).UTC()
+	at := now.Round(activity.Interval)
+	recorded := scheduled && at.Equal(at.Truncate(activity.Step))
+	s, counters := &sample{health: m.options.Health()}, m.readNode()
+	s.node = counters.facts(&m.counters, now)
+
+	t := topicSampler{sample: s, queues: map[uint32]queueSum{}, groups: map[string]bool{}}
+	for _, topic := range m.options.Broker.Topics() {
+		t.read(topic)
+		for _, p := range topic.Partitions() {
+			if c := m.options.Cluster; c != nil && leader(c, topic.ID(), p.Number()) == 0 {
+				s.node.WithoutLeader++
+			}
+		}
+		if recorded && len(t.queues) > 0 {
+			m.mu.Lock()
+			for generation, q := range t.queues {
+				m.queues.add(queueID{topic.ID(), generation}, slotOf(at), q.point(len(topic.Partitions())))
+			}
+			m.mu.Unlock()
+		}
+	}
+	for _, list := range [][]ranked{s.backlogs, s.deadLetters, s.lags} {
+		slices.SortFunc(list, bySize)
+	}
+
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if recorded {
+		m.queues.prune(slotOf(at), m.exists())
+		m.loads = slices.DeleteFunc(m.loads, func(l activity.Load) bool { return !l.Time.Before(at) || at.Sub(l.Time) >= time.Hour })
+		m.loads = append(m.loads, counters.facts(&m.stepCounters, at).Usage.Load)
+		m.stepCounters = counters
+	}
+	m.latest, m.counters = s, counters
+}
+
+// exists returns a test for queues that have not been deleted.
+func (m *Monitor) exists() func(queueID) bool {
+	internals := seam.Of(m.options.Broker)
+	return func(id queueID) bool { return internals.HasSubscription(id.Topic, id.Generation) }
+}
+
+// topicSampler adds up the partitions of one topic at a time.
+type topicSampler struct {
+	*sample
+	patience patience
+	scratch  []partition.QueueSample
+	queues   map[uint32]queueSum // by generation
+	groups   map[string]bool
+}
+
+type queueSum struct {
+	partition.QueueSample
+	partitions int
+}
+
+func (t *topicSampler) read(topic *broker.Topic) {
+	clear(t.queues)
+	clear(t.groups)
+	for _, p := range topic.Partitions() {
+		core := partition.Core(p)
+		t.scratch = partition.SampleQueues(core, t.scratch[:0], t.patience.next())
+		for _, q := range t.scratch {
+			sum := t.queues[q.Generation]
+			q.Counts.Add(sum.Counts)
+			q.Rates.Add(sum.Rates)
+			t.queues[q.Generation] = queueSum{q, sum.partitions + 1}
+		}
+		if p.Unavailable() == nil {
+			for _, e := range core.Groups() {
+				if core.Knows(e.Group()) {
+					t.groups[e.Group()] = true
+				}
+			}
+		}
+	}
+	for generation, q := range t.queues {
+		list, size := &t.backlogs, q.Counts.Ready+q.Counts.Retrying
+		if q.Name == partition.DeadLetterSubscription {
+			list, size = &t.deadLetters, size+q.Counts.Leased
+		}
+		if size > 0 || q.Rates.Failed > 0 {
+			*list = append(*list, ranked{ref{queueID{topic.ID(), generation}, topic.Name(), q.Name}, size})
+		}
+	}
+	for group := range t.groups {
+		if lag := lagOf(topic, group); lag > 0 {
+			t.lags = append(t.lags, ranked{ref{Topic: topic.Name(), Name: group}, lag})
+		}
+	}
+}
+
+// lagOf counts offsets, so that it reads nothing from the disk.
+func lagOf(topic *broker.Topic, group string) (lag uint64) {
+	for _, p := range topic.Partitions() {
+		if p.Unavailable() == nil {
+			committed, _ := p.Committed(group)
+			end := p.Visible().Offset
+			lag += end - min(end, max(committed, p.Start()))
+		}
+	}
+	return lag
+}
+
+// counters are a node's numbers at one time.
+type counters struct {
+	at                  int64 // by Broker.Steady
+	stats               map[string]uint64
+	flushes             metrics.Snapshot
+	diskFree, diskTotal uint64
+}
+
+func (m *Monitor) readNode() counters {
+	b := m.options.Broker
+	c := counters{at: b.Steady(), stats: map[string]uint64{}}
+	for _, s := range m.options.Stats() {
+		c.stats[s.Name] = s.Value
+	}
+	if meters := b.Meters(); meters != nil {
+		meters.Fsync.Snapshot(&c.flushes)
+	}
+	if free, total, err := seam.Of(b).Space(); err == nil { // the health report has a disk that fails
+		c.diskFree, c.diskTotal = free, total
+	}
+	return c
+}
+
+// facts has the rates since an earlier reading.
+func (c *counters) facts(before *counters, now time.Time) nodeFacts {
+	seconds := max(time.Duration(c.at-before.at), time.Second).Seconds()
+	rate := func(name string) float64 { return activity.Round(float64(c.stats[name]-before.stats[name]) / seconds) }
+	load := activity.Load{Time: now, Published: rate("records_appended"), Delivered: rate("records_sent"), Acked: rate("messages_acked"),
+		BytesIn: rate("bytes_appended"), BytesOut: rate("bytes_sent"), FlushMedian: quantile(&before.flushes, &c.flushes, 0.5), FlushP99: quantile(&before.flushes, &c.flushes, 0.99),
+		DiskFree: c.diskFree, DiskTotal: c.diskTotal, Memory: c.stats["rss_bytes"], Connections: c.stats["connections"]}
+	return nodeFacts{Topics: c.stats["topics"], Partitions: c.stats["partitions"], Usage: activity.Usage{Load: load, Leaders: c.stats["cluster_leaders"],
+		Replicas: c.stats["cluster_replicas"], UnderReplicated: c.stats["cluster_partitions_under_replicated"], InMemory: c.stats["in_memory_bytes"]}}
+}
+
+// quantile interpolates within the buckets of what was observed between two snapshots. It is 0 if nothing was.
+func quantile(before, after *metrics.Snapshot, q float64) float64 {
+	rank, low := q*float64(after.Count-before.Count), 0.0
+	for i := range after.Scale.Count {
+		n, high := float64(after.Buckets[i]-before.Buckets[i]), float64(after.Scale.Bound(i))/after.Scale.Per
+		if n > 0 && rank <= n {
+			return activity.Round(low + (high-low)*rank/n)
+		}
+		rank, low = rank-n, high
+	}
+	if rank > 0 {
+		return low
+	}
+	return 0
+}

@@ -1,0 +1,74 @@
+package partition
+
+import (
+	"github.com/millrace-mq/millrace/internal/message/activity"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// tryLockState is lockState that calls wait instead of blocking, because an append may hold the lock while the disk
+// hangs. It returns false, without the lock, if wait gives up.
+func (p *Partition) tryLockState(wait func() bool) bool {
+	for !p.state.mu.TryLock() {
+		if !wait() {
+			return false
+		}
+	}
+	p.readClock()
+	return true
+}
+
+// QueueSample is a queue in one partition at the end of an interval.
+type QueueSample struct {
+	Generation uint32
+	Name       string
+	Counts     protocol.QueueCounts
+	Rates      activity.Rates // of the last activity.Step
+}
+
+// SampleQueues ends the current interval of each queue's meter, and appends the queues to dst. It reads nothing from the
+// disk. It calls wait instead of blocking on state.mu.
+func SampleQueues(p *Partition, dst []QueueSample, wait func() bool) []QueueSample {
+	log, err := p.ready()
+	if err != nil || !p.tryLockState(wait) {
+		return dst
+	}
+	defer p.unlockState()
+	st, end := &p.state, log.Visible().Offset
+	if st.broken != nil {
+		return dst
+	}
+	for _, q := range st.queues {
+		q.machine.Extend(end)
+		step := q.meter.last(int(activity.Step/activity.Interval)-1, end, st.now)
+		dst = append(dst, QueueSample{q.generation, q.spec.Name, q.machine.Counts(), step.rates()})
+		q.meter.rotate(end, st.now)
+		q.workers.forget(st.now - int64(workerMemory))
+	}
+	return dst
+}
+
+// ReadQueue returns the activity of a queue, with no partitions if it cannot be read. It calls wait instead of blocking
+// on state.mu.
+func ReadQueue(p *Partition, generation uint32, wait func() bool) (r activity.Reading) {
+	log, err := p.ready()
+	if err != nil || !p.tryLockState(wait) {
+		return r
+	}
+	defer p.unlockState()
+	q, now, end := p.state.queues[generation], p.state.now, log.Visible().Offset
+	if q == nil || p.state.broken != nil {
+		return r
+	}
+	q.machine.Extend(end)
+	counts, settings, window := q.machine.Counts(), q.spec.Settings, q.meter.last(pastIntervals, end, now)
+	r = activity.Reading{Partitions: 1, Ready: counts.Ready, Leased: counts.Leased, Retrying: counts.Retrying,
+		Measured: window.length, Rates: window.rates(), Recent: q.meter.last(1, end, now).rates(), Handled: window.handled, HandlerSeconds: window.handlerNanos / 1e9,
+		LastFinish: q.meter.ago(q.meter.finished, now), LastWorker: q.meter.ago(q.workers.left, now),
+		Paused: settings.Paused(), Ordered: settings.Get(protocol.SettingOrdered) != 0, DeadLetters: q.spec.Name == DeadLetterSubscription,
+		Limited: counts.Leased >= settings.Get(protocol.SettingMaxInFlight)}
+	if at := q.oldestReady(log); at != 0 {
+		r.Oldest = age(at, now)
+	}
+	q.readWorkers(&r, now)
+	return r
+}

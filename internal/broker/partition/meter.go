@@ -1,0 +1,136 @@
+package partition
+
+import (
+	"strings"
+	"time"
+
+	"github.com/millrace-mq/millrace/broker/queue"
+	"github.com/millrace-mq/millrace/internal/message/activity"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// meter measures one queue in one partition. It is not logged, so a new leader starts a new one. Times are ns since
+// 1970. It is guarded by state.mu.
+type meter struct {
+	began    int64
+	rotated  int64  // when current began
+	end      uint64 // the visible offset at that time
+	finished int64  // when a message was last acked or rejected; 0 = never
+	current  tally
+	past     *[pastIntervals]interval // the newest first; nil = nothing happened in them
+}
+
+const pastIntervals = int(activity.Window/activity.Interval) - 1
+
+// tally counts messages.
+type tally struct {
+	published, acked, dead, failed, lost, handled uint64
+	handlerNanos                                  float64
+}
+
+type interval struct {
+	tally
+	length time.Duration
+}
+
+// begin starts the meter unless it runs already. Messages before end do not count as published.
+func (m *meter) begin(end uint64, now int64) {
+	if m.began == 0 {
+		*m = meter{began: now, rotated: now, end: end}
+	}
+}
+
+// count adds the outcomes of a SETTLE record.
+func (m *meter) count(items []protocol.Settled, now int64) {
+	t := &m.current
+	for i := range items {
+		it := &items[i]
+		n := uint64(it.Records)
+		switch it.Verb {
+		case protocol.SettledAcked:
+			t.acked, m.finished = t.acked+n, now
+		case protocol.SettledRetry:
+			t.failed += n
+		case protocol.SettledLost:
+			t.failed, t.lost = t.failed+n, t.lost+n
+		case protocol.SettledDying, protocol.SettledDead:
+			if it.Lease == 0 { // no attempt ended: it expired, or its dead letter was written
+				continue
+			}
+			t.failed, t.dead, m.finished = t.failed+n, t.dead+n, now
+			if strings.HasSuffix(it.Reason, queue.ReasonLost) {
+				t.lost += n
+			}
+		}
+	}
+}
+
+// rotate ends the current interval.
+func (m *meter) rotate(end uint64, now int64) {
+	ended := m.running(end, now)
+	m.current, m.end, m.rotated = tally{}, end, now
+	if m.past == nil && ended.tally == (tally{}) {
+		return
+	}
+	if m.past == nil {
+		m.past = new([pastIntervals]interval)
+		for i := range m.past {
+			m.past[i].length = activity.Interval
+		}
+	}
+	copy(m.past[1:], m.past[:])
+	m.past[0] = ended
+	for i := range m.past {
+		if m.past[i].tally != (tally{}) {
+			return
+		}
+	}
+	m.past = nil
+}
+
+// running returns the current interval.
+func (m *meter) running(end uint64, now int64) interval {
+	i := interval{m.current, age(m.rotated, now)}
+	i.published = end - min(end, m.end)
+	return i
+}
+
+// last returns the sum of the current interval and the n before it.
+func (m *meter) last(n int, end uint64, now int64) interval {
+	sum := m.running(end, now)
+	for i := range n {
+		if m.past == nil {
+			sum.length += activity.Interval
+			continue
+		}
+		p := &m.past[i]
+		sum = interval{tally{sum.published + p.published, sum.acked + p.acked, sum.dead + p.dead, sum.failed + p.failed, sum.lost + p.lost,
+			sum.handled + p.handled, sum.handlerNanos + p.handlerNanos}, sum.length + p.length}
+	}
+	sum.length = min(sum.length, age(m.began, now))
+	return sum
+}
+
+func (i interval) rates() activity.Rates {
+	seconds := max(i.length, time.Second).Seconds()
+	return activity.Rates{Published: float64(i.published) / seconds, Acked: float64(i.acked) / seconds, Dead: float64(i.dead) / seconds,
+		Failed: float64(i.failed) / seconds, Lost: float64(i.lost) / seconds}
+}
+
+// ago returns the time since an event, which is 0 if the meter has not seen it.
+func (m *meter) ago(event, now int64) activity.Ago {
+	if event == 0 {
+		return activity.Ago{Time: age(m.began, now)}
+	}
+	return activity.Ago{Time: age(event, now), Known: true}
+}
+
+// shift follows a clock step.
+func (m *meter) shift(by int64) {
+	m.began, m.rotated = m.began+by, m.rotated+by
+	if m.finished != 0 {
+		m.finished += by
+	}
+}
+
+func age(since, now int64) time.Duration { return time.Duration(max(0, now-since)) }

@@ -1,0 +1,124 @@
+package partition
+
+import (
+	"maps"
+	"strings"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/message/activity"
+)
+
+const (
+	workerMemory = 15 * time.Minute // how long a worker without a connection is remembered
+	maxAbsent    = 256              // such workers of one queue in one partition
+)
+
+// workers are the consumers of one queue in one partition, by display name. An HTTP or gateway worker has a new
+// consumer number for each receive, so only its name identifies it. It is guarded by state.mu.
+type workers struct {
+	byName map[string]*worker
+	absent int   // entries without a connection
+	left   int64 // when a consumer last left, ns since 1970; 0 = never
+}
+
+type worker struct {
+	name              string
+	attached, polling int  // connections without and with ConsumerOptions.Detached
+	polls             bool // its last connection was detached
+	left              int64
+	acked, failed     uint64
+}
+
+func (w *worker) connected() bool { return w.attached+w.polling > 0 }
+
+func (w *worker) connections(detached bool) *int {
+	if detached {
+		return &w.polling
+	}
+	return &w.attached
+}
+
+// joinWorker returns the worker of a new consumer, or nil if it is none.
+func (q *queueState) joinWorker(o *ConsumerOptions) *worker {
+	name, named := o.Holder, true
+	if o.Detached && name == "" { // it only settles what a receive has leased
+		name, named = q.machine.Holder(o.Consumer)
+	}
+	if !named || o.Ascending { // a tool that acts on chosen messages
+		return nil
+	}
+	all := &q.workers
+	w := all.byName[name]
+	if w == nil {
+		if all.byName == nil {
+			all.byName = make(map[string]*worker)
+		}
+		w = &worker{name: name}
+		all.byName[name] = w
+	} else if !w.connected() {
+		all.absent--
+	}
+	*w.connections(o.Detached)++
+	w.polls = o.Detached
+	return w
+}
+
+// leave ends a connection of w, which may be nil.
+func (all *workers) leave(w *worker, detached bool, now int64) {
+	if w == nil {
+		return
+	}
+	*w.connections(detached)--
+	w.left, all.left = now, now
+	if w.connected() {
+		return
+	}
+	if all.absent++; all.absent > maxAbsent {
+		all.forget(all.meanLeft())
+	}
+}
+
+// meanLeft is the mean time at which the workers without a connection left.
+func (all *workers) meanLeft() int64 {
+	var mean time.Duration
+	for _, w := range all.byName {
+		if !w.connected() {
+			mean += age(w.left, all.left) / time.Duration(all.absent)
+		}
+	}
+	return all.left - int64(mean)
+}
+
+// forget removes the workers that left no later than until.
+func (all *workers) forget(until int64) {
+	before := len(all.byName)
+	maps.DeleteFunc(all.byName, func(_ string, w *worker) bool { return !w.connected() && w.left <= until })
+	if all.absent -= before - len(all.byName); len(all.byName) == 0 {
+		all.byName = nil
+	}
+}
+
+// shift follows a clock step.
+func (all *workers) shift(by int64) {
+	if all.left != 0 {
+		all.left += by
+	}
+	for _, w := range all.byName {
+		w.left += by
+	}
+}
+
+// readWorkers adds the workers to r. The holder of a lease is listed even if it has not connected to this leader.
+func (q *queueState) readWorkers(r *activity.Reading, now int64) {
+	text := func(name string) string { return strings.ToValidUTF8(name, "\uFFFD") } // as it would arrive from another node
+	for name, w := range q.workers.byName {
+		reading := activity.WorkerReading{Connected: w.attached > 0, Polls: w.polls, Acked: w.acked, Failed: w.failed}
+		if !w.connected() {
+			reading.Seen = age(w.left, now)
+		}
+		r.AddWorker(text(name), reading)
+	}
+	q.machine.EachLease(func(holder string, first uint64, messages int, since int64) {
+		r.AddWorker(text(holder), activity.WorkerReading{Seen: age(since, now), Held: uint64(messages), HeldFor: age(since, now), Partition: q.part.number, Offset: first})
+	})
+}

@@ -1,0 +1,185 @@
+package activity
+
+import (
+	"fmt"
+	"math"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/base/plural"
+)
+
+// State is the kind of a diagnosis.
+type State string
+
+// The states of a queue.
+const (
+	Idle          State = "idle"
+	Healthy       State = "healthy"
+	Measuring     State = "measuring"
+	Draining      State = "draining"
+	Behind        State = "behind"
+	FallingBehind State = "falling_behind"
+	Stalled       State = "stalled"
+	Failing       State = "failing"
+	NoWorker      State = "no_worker"
+	Paused        State = "paused"
+	DeadLetters   State = "dead_letters"
+	Unavailable   State = "unavailable"
+	Unknown       State = "unknown"
+)
+
+// NeedsAttention reports whether the overview lists a queue in this state.
+func (s State) NeedsAttention() bool { return s != Idle && s != Healthy }
+
+const (
+	promptWait   = 5 * time.Second // a queue is healthy while no ready job is older
+	failingShare = 0.25            // of attempts
+	margin       = 1.1             // rates that differ by less count as equal
+	enoughJobs   = 10              // per Interval, for a recent rate to be more than chance
+)
+
+// evidence is a Reading with what Explain has counted of its workers.
+type evidence struct {
+	*Reading
+	workers, holders int
+	longestLease     time.Duration
+}
+
+// diagnose never calls a queue healthy unless all of its partitions were measured.
+func (e *evidence) diagnose(c Coverage) (State, string) {
+	if n := c.Unavailable; n > 0 {
+		return Unavailable, fmt.Sprintf("%d of %s %s unavailable, so %s jobs are not delivered.",
+			n, plural.Count(c.Partitions, "partition"), plural.Choose(n, "is", "are"), plural.Choose(n, "its", "their"))
+	}
+	state, sentence := e.cause()
+	missing := c.Partitions - e.Partitions
+	if missing <= 0 {
+		return state, sentence + "."
+	}
+	why := "a node did not answer in time"
+	if c.Outdated > 0 {
+		why = "a node runs an older release"
+	}
+	gap := fmt.Sprintf("%d of %s %s not measured, because %s", missing, plural.Count(c.Partitions, "partition"), plural.Choose(missing, "is", "are"), why)
+	if !state.NeedsAttention() {
+		return Unknown, gap + "."
+	}
+	return state, sentence + " (" + gap + ")."
+}
+
+// cause returns the first rule that applies.
+func (e *evidence) cause() (State, string) {
+	rates := e.Rates
+	attempts := rates.Acked + rates.Failed
+	switch {
+	case e.DeadLetters && e.backlog() > 0:
+		return DeadLetters, waiting(e.backlog(), "dead letter") + " to be redriven or dropped"
+	case e.Paused:
+		return Paused, "The queue is paused, and " + waiting(e.Ready+e.Retrying, "job")
+	case e.workers == 0 && e.backlog() > 0:
+		return NoWorker, fmt.Sprintf("No worker for %s, and %s", e.LastWorker, waiting(e.backlog(), "job"))
+	case rates.Failed > 0 && rates.Failed >= failingShare*attempts:
+		sentence := fmt.Sprintf("%.0f%% of attempts fail", 100*rates.Failed/attempts)
+		if rates.Lost > rates.Failed/2 {
+			sentence += ", mostly because their leases expire: workers crash, or take longer than the visibility"
+		}
+		return Failing, sentence
+	case e.Retrying > e.Ready+e.Leased && rates.Acked == 0:
+		return Failing, waiting(e.Retrying, "failed job") + " for the next attempt"
+	case e.backlog() == 0 && rates == Rates{}:
+		return Idle, "The queue is empty"
+	case e.Ready == 0:
+		return Healthy, "Workers keep up: no job waits for one"
+	case e.Oldest < promptWait:
+		return Healthy, "Workers keep up: no job has waited for more than " + span(promptWait.Seconds())
+	case e.Measured < Interval || rates.finished() == 0 && e.Leased > 0 && e.longestLease < Interval:
+		return Measuring, waiting(e.Ready, "job") + ", and it is too early to tell how fast workers finish them"
+	case rates.finished() == 0 && e.Leased > 0:
+		return Stalled, fmt.Sprintf("%s %s %s, the oldest for %s, and %s finished none for %s", plural.Count(e.holders, "worker"), plural.Choose(e.holders, "holds", "hold"),
+			count(e.Leased, "job"), span(e.longestLease.Seconds()), plural.Choose(e.holders, "has", "have"), e.LastFinish)
+	case rates.finished() == 0:
+		return Stalled, fmt.Sprintf("%s, but %s %s none%s", waiting(e.Ready, "job"), plural.Count(e.workers, "worker"), plural.Choose(e.workers, "takes", "take"), e.limit())
+	}
+	switch in, out := e.trend(); {
+	case out > margin*in && in < rates.Published:
+		return Draining, fmt.Sprintf("A burst has ended, and its backlog of %s will drain in about %s", count(e.backlog(), "job"), span(e.drainSeconds()))
+	case out > margin*in:
+		return Draining, fmt.Sprintf("Workers are catching up, and the backlog of %s will drain in about %s", count(e.backlog(), "job"), span(e.drainSeconds()))
+	case rates.Published > margin*rates.finished():
+		return FallingBehind, fmt.Sprintf("Jobs arrive %s times as fast as they finish%s", factor(rates.Published/rates.finished()), e.limit())
+	}
+	return Behind, fmt.Sprintf("Jobs finish only as fast as they arrive, so they wait for %s%s", span(e.Oldest.Seconds()), e.limit())
+}
+
+// trend returns the rates at which jobs arrive and finish. It uses a recent rate only after a marked change for the
+// better, such as the end of a burst or the start of more workers, which the mean of a minute would hide.
+func (e *evidence) trend() (in, out float64) {
+	in, out = e.Rates.Published, e.Rates.finished()
+	if recent := e.Recent.Published; recent < in/2 && in*Interval.Seconds() >= enoughJobs {
+		in = recent
+	}
+	if recent := e.Recent.finished(); recent > 2*out && recent*Interval.Seconds() >= enoughJobs {
+		out = recent
+	}
+	return in, out
+}
+
+// drainSeconds is valid in the state Draining.
+func (e *evidence) drainSeconds() float64 {
+	in, out := e.trend()
+	return float64(e.backlog()) / (out - in)
+}
+
+// limit names a setting that may keep workers from taking more jobs.
+func (e *evidence) limit() string {
+	switch {
+	case e.Limited:
+		return "; max_in_flight is reached"
+	case e.Ordered:
+		return "; the jobs of one key run one at a time"
+	}
+	return ""
+}
+
+// String is the time in words.
+func (a Ago) String() string {
+	if !a.Known {
+		return "at least " + span(a.Time.Seconds())
+	}
+	return span(a.Time.Seconds())
+}
+
+// span names a time in the largest unit of which it has at least two.
+func span(seconds float64) string {
+	for _, unit := range []struct {
+		seconds float64
+		name    string
+	}{{86400, "day"}, {3600, "hour"}, {60, "minute"}} {
+		if seconds >= 2*unit.seconds {
+			return count(uint64(math.Round(seconds/unit.seconds)), unit.name)
+		}
+	}
+	return count(uint64(math.Round(seconds)), "second")
+}
+
+func factor(f float64) string {
+	if f >= 10 {
+		return strconv.FormatFloat(f, 'f', 0, 64)
+	}
+	return strings.TrimSuffix(strconv.FormatFloat(f, 'f', 1, 64), ".0")
+}
+
+// count is plural.Count with thousands separators.
+func count(n uint64, noun string) string {
+	digits := strconv.FormatUint(n, 10)
+	for i := len(digits) - 3; i > 0; i -= 3 {
+		digits = digits[:i] + "," + digits[i:]
+	}
+	return digits + " " + plural.Choose(n, noun, noun+"s")
+}
+
+func waiting(n uint64, noun string) string {
+	return count(n, noun) + plural.Choose(n, " waits", " wait")
+}

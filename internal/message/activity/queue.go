@@ -1,0 +1,177 @@
+package activity
+
+import (
+	"cmp"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Queue is the reply to SUBSCRIPTION_ACTIVITY.
+type Queue struct {
+	Time time.Time `json:"time" doc:"By the broker's clock."`
+	Figures
+	Workers []Worker `json:"workers" doc:"At most 100: first those that are present, then by the age of their oldest lease."`
+}
+
+// Figures explain the backlog of a queue.
+type Figures struct {
+	State     State  `json:"state" doc:"The kind of diagnosis: idle, healthy, measuring, draining, behind, falling_behind, stalled, failing, no_worker, paused, dead_letters, unavailable or unknown."`
+	Diagnosis string `json:"diagnosis" doc:"One sentence for people."`
+
+	Ready    uint64 `json:"ready"`
+	Leased   uint64 `json:"leased"`
+	Retrying uint64 `json:"retrying"`
+
+	Published float64 `json:"published_per_second" doc:"Like the other rates, the mean of the last minute."`
+	Acked     float64 `json:"acked_per_second"`
+	Failed    float64 `json:"failed_per_second" doc:"Attempts that were nacked or rejected, or whose lease expired."`
+
+	OldestReady *float64 `json:"oldest_ready_seconds,omitzero" doc:"Since the oldest ready message was appended. Absent if none is ready."`
+	Handler     *float64 `json:"handler_seconds,omitzero" doc:"The mean time from lease to ack or failure, including the wait in a worker's prefetch buffer. Absent if workers settled nothing in the last minute."`
+	Drain       *float64 `json:"drain_seconds,omitzero" doc:"The estimated time until no job waits. Absent if the backlog does not shrink."`
+
+	WorkerCount int `json:"worker_count" doc:"Workers that are not gone."`
+
+	Partitions int `json:"partitions"`
+	Measured   int `json:"partitions_measured" doc:"Those that the figures cover. The diagnosis says why others are missing."`
+}
+
+// Worker is the consumers of a queue that share a name.
+type Worker struct {
+	Name     string      `json:"name"`
+	State    WorkerState `json:"state" enum:"connected,polling,silent,gone" doc:"polling: an HTTP or gateway worker that made a request within 30 s. silent: it holds jobs, but is neither connected nor polling."`
+	LastSeen float64     `json:"last_seen_seconds" doc:"0 while it is connected or waits in a receive."`
+	Acked    uint64      `json:"acked" doc:"Since the partitions' current leaders first saw it."`
+	Failed   uint64      `json:"failed" doc:"Nacked or rejected, in the same time."`
+	Held     uint64      `json:"held" doc:"Messages that it has leased."`
+	Oldest   *Lease      `json:"oldest_lease,omitzero"`
+}
+
+// Lease is the message that a worker has held longest.
+type Lease struct {
+	Partition uint32  `json:"partition"`
+	Offset    uint64  `json:"offset"`
+	Age       float64 `json:"age_seconds"`
+}
+
+// WorkerState says whether a worker is present.
+type WorkerState string
+
+// The states of a worker.
+const (
+	Connected WorkerState = "connected"
+	Polling   WorkerState = "polling"
+	Silent    WorkerState = "silent"
+	Gone      WorkerState = "gone"
+)
+
+const (
+	maxWorkers = 100
+	pollGap    = 30 * time.Second // the longest pause of a worker that polls
+)
+
+func (w *WorkerReading) state() WorkerState {
+	switch {
+	case w.Connected:
+		return Connected
+	case w.Polls && w.Seen <= pollGap:
+		return Polling
+	case w.Held > 0:
+		return Silent
+	}
+	return Gone
+}
+
+// Explain computes the figures and the diagnosis of a queue.
+func Explain(r *Reading, c Coverage) Queue {
+	q := Queue{Workers: []Worker{}, Figures: Figures{Ready: r.Ready, Leased: r.Leased, Retrying: r.Retrying, Partitions: c.Partitions, Measured: r.Partitions,
+		Published: Round(r.Rates.Published), Acked: Round(r.Rates.Acked), Failed: Round(r.Rates.Failed)}}
+	if r.Ready > 0 && !r.DeadLetters {
+		q.OldestReady = new(Round(r.Oldest.Seconds()))
+	}
+	if r.Handled > 0 {
+		q.Handler = new(Round(r.HandlerSeconds / float64(r.Handled)))
+	}
+	e := evidence{Reading: r}
+	for name, w := range r.Workers {
+		worker := Worker{Name: name, State: w.state(), LastSeen: Round(w.Seen.Seconds()), Acked: w.Acked, Failed: w.Failed, Held: w.Held}
+		if w.Held > 0 {
+			worker.Oldest, e.longestLease = &Lease{w.Partition, w.Offset, Round(w.HeldFor.Seconds())}, max(e.longestLease, w.HeldFor)
+			e.holders++
+		}
+		if worker.State != Gone {
+			e.workers++
+		}
+		q.Workers = append(q.Workers, worker)
+	}
+	slices.SortFunc(q.Workers, func(a, b Worker) int { return cmp.Or(cmp.Compare(b.rank(), a.rank()), cmp.Compare(a.Name, b.Name)) })
+	q.Workers, q.WorkerCount = q.Workers[:min(len(q.Workers), maxWorkers)], e.workers
+
+	q.State, q.Diagnosis = e.diagnose(c)
+	switch {
+	case r.Partitions < c.Partitions:
+	case q.State == Draining:
+		q.Drain = new(Round(e.drainSeconds()))
+	case q.State == Idle || q.State == Healthy:
+		q.Drain = new(0.0)
+	}
+	return q
+}
+
+// rank is higher for workers that are listed earlier.
+func (w *Worker) rank() float64 {
+	switch {
+	case w.State == Gone:
+		return -2 - w.LastSeen
+	case w.Oldest == nil:
+		return -1
+	}
+	return w.Oldest.Age
+}
+
+// Round keeps four significant digits, and all digits before the point.
+func Round(v float64) float64 {
+	if v <= 0 {
+		return 0
+	}
+	scale := math.Pow10(max(0, 3-int(math.Floor(math.Log10(v)))))
+	return math.Round(v*scale) / scale
+}
+
+// AppendTo appends the message to dst. It leaves out the last workers if their names are too long for one frame.
+func (m *Queue) AppendTo(dst []byte) []byte {
+	for fit := *m; ; fit.Workers = fit.Workers[:len(fit.Workers)/2] {
+		if text := encode(&fit); len(text) <= maxReply {
+			return protocol.AppendStr(dst, text)
+		}
+	}
+}
+
+// Decode reads the message from src.
+func (m *Queue) Decode(src []byte) error { return decode(src, m) }
+
+// QueueHistory is the reply to SUBSCRIPTION_HISTORY.
+type QueueHistory struct {
+	Points []QueuePoint `json:"points" doc:"One every 30 s for the last hour, the oldest first. Times at which no node took a sample are missing."`
+}
+
+// QueuePoint is a queue at one time. Its values are accurate to 0.5%.
+type QueuePoint struct {
+	Time      time.Time `json:"time"`
+	Ready     float64   `json:"ready"`
+	Leased    float64   `json:"leased"`
+	Retrying  float64   `json:"retrying"`
+	Published float64   `json:"published_per_second"`
+	Acked     float64   `json:"acked_per_second"`
+	Failed    float64   `json:"failed_per_second"`
+	Partial   bool      `json:"partial,omitzero" doc:"It lacks partitions that had no leader, or whose leader is down, has restarted or runs an older release."`
+}
+
+// AppendTo appends the message to dst.
+func (m *QueueHistory) AppendTo(dst []byte) []byte { return protocol.AppendStr(dst, encode(m)) }
+
+// Decode reads the message from src.
+func (m *QueueHistory) Decode(src []byte) error { return decode(src, m) }

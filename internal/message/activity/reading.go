@@ -1,0 +1,134 @@
+// Package activity explains a queue's backlog. Leaders take a Reading of their partitions, and Explain turns the sum
+// into the figures and the diagnosis that every interface shows. The package also has the replies of
+// SUBSCRIPTION_ACTIVITY, SUBSCRIPTION_HISTORY, OVERVIEW and OVERVIEW_HISTORY.
+package activity
+
+import "time"
+
+const (
+	// Interval is the time between two samples of a node.
+	Interval = 10 * time.Second
+	// Window is the longest time over which a rate is measured.
+	Window = time.Minute
+	// Step is the time between two points of a history.
+	Step = 30 * time.Second
+	// Points is the length of a history.
+	Points = int(time.Hour / Step)
+)
+
+// Rates are messages per second.
+type Rates struct {
+	Published, Acked, Dead float64
+	Failed                 float64 // attempts that were nacked or rejected, or whose lease expired
+	Lost                   float64 // of Failed, those whose lease expired
+}
+
+// Add adds the rates of another partition.
+func (r *Rates) Add(o Rates) {
+	*r = Rates{r.Published + o.Published, r.Acked + o.Acked, r.Dead + o.Dead, r.Failed + o.Failed, r.Lost + o.Lost}
+}
+
+func (r Rates) finished() float64 { return r.Acked + r.Dead }
+
+// Ago is the time since an event, or a lower bound of it.
+type Ago struct {
+	Time  time.Duration
+	Known bool // false: the event has not happened during Time
+}
+
+// latest returns the later of two events.
+func latest(a, b Ago) Ago {
+	switch {
+	case a.Known && b.Known:
+		return Ago{min(a.Time, b.Time), true}
+	case a.Known:
+		return a
+	case b.Known:
+		return b
+	}
+	return Ago{Time: max(a.Time, b.Time)}
+}
+
+// Reading is a queue in some of its partitions. It holds ages, not times, so that the clocks of nodes need not agree.
+type Reading struct {
+	Partitions              int
+	Ready, Leased, Retrying uint64
+	Oldest                  time.Duration // since the oldest ready message was appended
+
+	Measured       time.Duration // the shortest window of a partition
+	Rates          Rates         // within Window
+	Recent         Rates         // within the last one or two Intervals
+	Handled        uint64        // messages that workers settled within Window
+	HandlerSeconds float64       // the sum of their times from lease to settlement
+
+	LastFinish, LastWorker Ago
+	Workers                map[string]WorkerReading `json:",omitempty"` // by name
+
+	Paused, Ordered, DeadLetters bool
+	Limited                      bool // max_in_flight is reached in a partition
+}
+
+// WorkerReading is the consumers that share a name.
+type WorkerReading struct {
+	Connected     bool // a consumer that keeps its connection
+	Polls         bool // a consumer that connects for each request
+	Seen          time.Duration
+	Acked, Failed uint64
+
+	Held      uint64
+	HeldFor   time.Duration // the age of its oldest lease
+	Partition uint32        // of that lease
+	Offset    uint64
+}
+
+// Add adds the reading of other partitions.
+func (r *Reading) Add(o *Reading) {
+	if o.Partitions == 0 {
+		return
+	}
+	if r.Partitions == 0 {
+		r.Measured = o.Measured
+	}
+	r.Partitions += o.Partitions
+	r.Ready, r.Leased, r.Retrying = r.Ready+o.Ready, r.Leased+o.Leased, r.Retrying+o.Retrying
+	r.Oldest, r.Measured = max(r.Oldest, o.Oldest), min(r.Measured, o.Measured)
+	r.Rates.Add(o.Rates)
+	r.Recent.Add(o.Recent)
+	r.Handled, r.HandlerSeconds = r.Handled+o.Handled, r.HandlerSeconds+o.HandlerSeconds
+	r.LastFinish, r.LastWorker = latest(r.LastFinish, o.LastFinish), latest(r.LastWorker, o.LastWorker)
+	r.Paused, r.Ordered, r.DeadLetters, r.Limited = r.Paused || o.Paused, r.Ordered || o.Ordered, r.DeadLetters || o.DeadLetters, r.Limited || o.Limited
+	for name, w := range o.Workers {
+		r.AddWorker(name, w)
+	}
+}
+
+// AddWorker merges w into the worker of that name.
+func (r *Reading) AddWorker(name string, w WorkerReading) {
+	if old, ok := r.Workers[name]; ok {
+		if old.Held > 0 && (w.Held == 0 || old.holdsLonger(&w)) {
+			w.HeldFor, w.Partition, w.Offset = old.HeldFor, old.Partition, old.Offset
+		}
+		w.Connected, w.Polls, w.Seen = w.Connected || old.Connected, w.Polls || old.Polls, min(w.Seen, old.Seen)
+		w.Acked, w.Failed, w.Held = w.Acked+old.Acked, w.Failed+old.Failed, w.Held+old.Held
+	}
+	if r.Workers == nil {
+		r.Workers = make(map[string]WorkerReading)
+	}
+	r.Workers[name] = w
+}
+
+func (w *WorkerReading) holdsLonger(o *WorkerReading) bool {
+	if w.HeldFor != o.HeldFor {
+		return w.HeldFor > o.HeldFor
+	}
+	return w.Partition < o.Partition || w.Partition == o.Partition && w.Offset < o.Offset
+}
+
+func (r *Reading) backlog() uint64 { return r.Ready + r.Leased + r.Retrying }
+
+// Coverage says why a Reading lacks some partitions of its queue.
+type Coverage struct {
+	Partitions  int // of the topic
+	Unavailable int // have no leader, or are not served
+	Outdated    int // are led by a release that takes no readings
+}
