@@ -1,0 +1,94 @@
+package browsertest
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/client"
+)
+
+// wholePage checks that the page fits a phone, and saves all of it at both widths.
+func (b *browser) wholePage(name string) {
+	for _, width := range []int{390, 1440} {
+		b.call("Emulation.setDeviceMetricsOverride", params{"width": width, "height": 1300 + 900*(1440-width)/1050, "deviceScaleFactor": 1, "mobile": false}, nil)
+		b.until(`document.documentElement.scrollWidth <= innerWidth`)
+		b.screenshot(fmt.Sprint(name, "-", width))
+	}
+	b.resize(900)
+}
+
+// slowWorker finishes about 20 orders a second, and fails one in twenty.
+func slowWorker(t *testing.T, c *client.Client) (stop func()) {
+	q, err := c.Queue("orders", "shipping", client.Holder("shipping@worker-1:4711"))
+	require.NoError(t, err)
+	ctx, cancel := context.WithCancel(t.Context())
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		assert.NoError(t, q.Work(ctx, 4, func(_ context.Context, d *client.Delivery) error {
+			if time.Sleep(200 * time.Millisecond); d.Offset%20 == 7 && d.Attempt == 1 {
+				return errors.New("the carrier's API timed out")
+			}
+			return nil
+		}))
+	})
+	return func() { cancel(); wg.Wait() }
+}
+
+func TestActivityOfAClusterIsExplained(t *testing.T) {
+	c, url := startCluster(t)
+	ensureTopic(t, c, "orders", client.TopicPartitions(6))
+	defer trickle(t, c)()
+	defer slowWorker(t, c)()
+	response, err := http.Post(url+"v1/topics/orders/queues/shipping/receive?consumer=labels.py&visibility=1h&wait=20s&create=true", "", nil)
+	require.NoError(t, err)
+	require.NoError(t, response.Body.Close())
+
+	b := startBrowser(t, url)
+	b.open("/")
+	b.see(".tiles", "Nodes up3 of 3")
+	b.see("li", "Falling behindorders / shippingJobs arrive")
+	b.click("li a", "orders / shipping")
+	b.see(".diagnosis", "times as fast as they finish")
+	b.until(`/Published.s[1-9].*Acked.s[1-9].*Oldest ready job\d.*Time in handler\d/.test(find('.tiles', 'Published').textContent)`)
+	b.see("tr", "shipping@worker-1:4711connectednow")
+	b.until(`/ago1orders.\d@\d+ for \d/.test(find('tr', 'labels.py')?.textContent)`)
+	b.see("tr", "labels.pysilent") // after 30 s, so the history has a point
+
+	b.navigate("about:blank")
+	b.navigate(url + "#/topics/orders/queues/shipping")
+	b.see(".diagnosis", "")
+	b.until(`fetch('v1/topics/orders/queues/shipping/history').then(r => r.json()).then(h => h.points.length > 0 || Promise.reject(new Error('no history')))`)
+	b.until(`document.querySelector('.plot polyline')?.points.length > 1`)
+	b.wholePage("backlog")
+	b.open("/")
+	b.until(`document.querySelector('.plot polyline')?.points.length > 1`)
+	b.wholePage("cluster-overview")
+	b.open("/cluster")
+	b.until(`[...document.querySelectorAll('tr')].filter(r => /up.* free of .*iB.*MiB/.test(r.textContent)).length === 3`)
+	b.wholePage("nodes")
+}
+
+func TestListsOfManyTopicsRefreshOnRequest(t *testing.T) {
+	server := startBroker(t, t.TempDir(), nil)
+	for i := range 101 {
+		ensureTopic(t, server.Client, fmt.Sprint("topic-", i))
+	}
+	b := startBrowser(t, server.url())
+	b.open("/topics")
+	b.see("h2", "101 topics")
+	ensureTopic(t, server.Client, "another")
+	b.click("main button", "Refresh")
+	b.see("h2", "102 topics")
+	for _, page := range []string{"/queues", "/groups", "/dead-letters"} {
+		b.open(page)
+		b.see("main button", "Refresh")
+	}
+}
