@@ -110,7 +110,7 @@ func deadLetters(t *testing.T, b *browser, c *client.Client) {
 	b.check("order-7100")
 	b.check("order-7101")
 	b.click("main button", "Redrive selected")
-	b.see("dialog option:checked", "Only charge, which failed them")
+	b.until(`find("dialog select", "")?.selectedOptions[0]?.text === %s`, "Only charge, which failed them")
 	b.screenshots("redrive")
 	b.click("dialog button", "Redrive")
 	b.see("#notices", "Redrove 2 dead letters.")
