@@ -194,7 +194,7 @@ func TestIdleWorkerOnlyPingsAndStillFindsNewPartitions(t *testing.T) {
 			_ = work.Work(t.Context(), 1, func(context.Context, *client.Delivery) error { jobs.Add(1); return nil })
 		})
 		t.Cleanup(done.Wait)
-		testenv.Sleep(time.Second)
+		testenv.Sleep(21 * time.Second)
 		writes.Store(0)
 		testenv.Sleep(time.Minute)
 		require.LessOrEqual(t, writes.Load(), int64(2*6), "a ping in 10 s on the shared connection and on the worker's")

@@ -10,7 +10,7 @@ import (
 const LookEvery = 5 * time.Second
 
 // A broker with FeatureGrowth announces that some topic has grown. Consumers then poll more than once, because another
-// node may answer that has not heard of the change yet, and otherwise only rarely.
+// node may answer that has not heard of the change yet. They do the same after connecting, and otherwise poll rarely.
 const (
 	pollsPerGrowth = 3
 	rarePoll       = 2 * time.Minute
@@ -25,7 +25,7 @@ type Growth struct {
 }
 
 // NewGrowth is for a connection over which the partitions were learned just now.
-func NewGrowth(now int64) Growth { return Growth{asked: now} }
+func NewGrowth(now int64) Growth { return Growth{asked: now, owed: pollsPerGrowth} }
 
 // Partitions returns how many there are when an answer has come since it was called last, else 0. It
 // never waits. An answer signals Inbox.Wake of the connection.
