@@ -88,6 +88,9 @@ func TestOnlyContinuingAppendsAreJoined(t *testing.T) {
 		change(next)
 		require.False(t, first.join(next), name)
 	}
+	repeat := appendAfter(10, "ab")
+	repeat.commit++
+	require.False(t, repeat.join(appendAfter(12, "cd")))
 	require.True(t, first.join(appendAfter(12, "cd")))
 	require.Equal(t, "abcd", string(first.body.b))
 	require.EqualValues(t, 4, first.count)

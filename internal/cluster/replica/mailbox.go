@@ -78,6 +78,7 @@ func (g *Group) deliver(m message) {
 // the body of next, and reports whether it did.
 func (m *message) join(next *message) bool {
 	if m.kind != kindAppend || next.kind != kindAppend || m.body == nil || next.body == nil ||
+		m.index < m.commit || // it may be a repeat, which Raft ignores whole
 		m.from != next.from || m.term != next.term || m.flags != next.flags ||
 		next.index != m.index+uint64(m.count) || uint64(next.logTerm) != m.extra || next.extra != m.extra ||
 		len(m.body.b)+len(next.body.b) > inlineBytes {
