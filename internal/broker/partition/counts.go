@@ -1,6 +1,7 @@
 package partition
 
 import (
+	"strings"
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/broker/queue"
@@ -76,7 +77,7 @@ type outcomes [protocol.SettledLost + 1]atomic.Uint64
 func (o *outcomes) add(items []protocol.Settled) {
 	var n [protocol.SettledLost + 1]uint64
 	for i := range items {
-		if v := items[i].Verb; v <= protocol.SettledLost && (v != protocol.SettledExpired || items[i].Reason != queue.ReasonPurged) {
+		if v := items[i].Verb; v <= protocol.SettledLost && (v != protocol.SettledExpired || !strings.HasPrefix(items[i].Reason, queue.ReasonPurged)) {
 			n[v] += uint64(items[i].Records)
 		}
 	}
