@@ -18,7 +18,7 @@ export async function moveLetters(view, topic, verb, filter) {
   const target = path`/topics/${topic}/dead-letters/${verb}`;
   const { selected, newest } = await send('POST', target, { ...filter, preview: true });
   if (selected === 0) return notify('No such dead letter is waiting. It may have been redriven or dropped.', 'warn');
-  const denied = verb === 'redrive' && (await view.rights({ topic: topic.replace(/\.dlq$/, '') }))('topic', 'alter');
+  const denied = verb === 'redrive' && topic.endsWith('.dlq') && (await view.rights({ topic: topic.replace(/\.dlq$/, '') }))('topic', 'alter');
   const destinations = [['failed', filter.queue ? `Only ${filter.queue}, which failed them` : 'Only the queue that failed each'], ['all', 'Every queue of the topic']];
   const result = await ask({
     title: `${confirm} dead letters`, confirm, danger: true,
