@@ -118,16 +118,19 @@ func logout(x *exchange, _ *struct{}) (_ noContent, err error) {
 		return noContent{}, nil
 	}
 	cookies := x.loginCookies()
-	x.awaitLogins(cookies)
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(x.r.Context()), shareTimeout)
 	defer cancel()
 	for _, cookie := range cookies {
+		told := true
+		if _, ok := x.storedLogin(cookie.Value); !ok && x.options.Logins != nil && strings.HasPrefix(cookie.Value, sharedPrefix) {
+			told = x.options.Logins.Sync(ctx) == nil // otherwise the login may be newer than this node's metadata
+		}
 		if c := x.loginOf(cookie.Value); c != nil && c.shared != nil {
 			c.removed.Store(true) // it stays in the table, so that it is not made again
 		} else if !strings.HasPrefix(cookie.Value, sharedPrefix) {
 			x.credentials.forget(secret{cookie: cookie.Value})
 		}
-		if stored, ok := x.storedLogin(cookie.Value); ok && x.options.Logins.RemoveLogin(ctx, stored.ID) != nil {
+		if stored, ok := x.storedLogin(cookie.Value); !told || ok && x.options.Logins.RemoveLogin(ctx, stored.ID) != nil {
 			err = &protocol.Error{Code: protocol.NoQuorum, Detail: "the login has ended on this node, but the other nodes could not be told",
 				Hint: "changing the password or revoking the token ends it everywhere"}
 		}

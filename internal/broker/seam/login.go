@@ -11,5 +11,7 @@ type Logins interface {
 	// AddLogin fails with protocol.Unsupported unless every member is known to have a version that stores logins.
 	AddLogin(ctx context.Context, l meta.Login, now int64) error
 	RemoveLogin(ctx context.Context, id string) error
+	// Sync brings this node's copy up to date.
+	Sync(ctx context.Context) error
 	Login(id string) (meta.Login, bool) // from this node's copy; it does not wait
 }
