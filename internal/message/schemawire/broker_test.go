@@ -298,3 +298,14 @@ func TestSchemaIsInMetadataSnapshots(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, s.Topic("t").Schemas, restored.Topic("t").Schemas)
 }
+
+func TestSchemaRefusalDoesNotHoldBackTheNextMessage(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c := testenv.Start(t).Client()
+		create(t, c, client.TopicPartitions(1))
+		set(t, c, integers, client.SchemaEnforce)
+		p := producer(t, c, client.DeliveryTimeout(time.Second))
+		require.ErrorIs(t, send(t, p, client.Message{Topic: "t", ID: "a", Value: []byte("x")}), protocol.SchemaViolation)
+		require.NoError(t, send(t, p, client.Message{Topic: "t", ID: "b", Value: []byte("1")}))
+	})
+}
