@@ -169,7 +169,7 @@ func (e *sendEntry) prepare(q *queue, now time.Time) (m outgoing) {
 	return m
 }
 
-// send stores the valid entries, with one run for each partition.
+// send stores the valid entries, with one run for the immediate and one for the delayed messages of each partition.
 func (x *exchange) send(in queueInput, entries []sendEntry) ([]outgoing, error) {
 	q, err := x.cachedQueue(in)
 	if err != nil {
@@ -177,6 +177,7 @@ func (x *exchange) send(in queueInput, entries []sendEntry) ([]outgoing, error) 
 	}
 	type run struct {
 		partition uint32
+		delayed   bool
 		messages  []*outgoing
 	}
 	var runs []run
@@ -193,9 +194,9 @@ func (x *exchange) send(in queueInput, entries []sendEntry) ([]outgoing, error) 
 		if m.key != nil {
 			partition = protocol.PartitionOf(m.key, q.topic.Partitions)
 		}
-		at := slices.IndexFunc(runs, func(r run) bool { return r.partition == partition })
+		at := slices.IndexFunc(runs, func(r run) bool { return r.partition == partition && r.delayed == (m.delay > 0) })
 		if at < 0 {
-			at, runs = len(runs), append(runs, run{partition: partition})
+			at, runs = len(runs), append(runs, run{partition: partition, delayed: m.delay > 0})
 		}
 		runs[at].messages = append(runs[at].messages, m)
 	}
@@ -231,7 +232,7 @@ func (x *exchange) store(ctx context.Context, q *queue, partition uint32, messag
 
 // produce appends messages to one partition. A delayed message has a frame of its own, so that it is counted as one.
 func (x *exchange) produce(ctx context.Context, q *queue, partition uint32, messages []*outgoing, now time.Time) error {
-	endsFrame := func(i int) bool { return i+1 == len(messages) || messages[i].delay+messages[i+1].delay > 0 }
+	endsFrame := func(i int) bool { return i+1 == len(messages) || messages[i].delay > 0 }
 	var frames []byte
 	var batch protocol.Batch
 	for i, m := range messages {
