@@ -5,6 +5,7 @@
 package hostile
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -275,7 +276,7 @@ func (r *run) cases(ctx context.Context) error {
 			continue
 		}
 		for m := range b.variants {
-			if r.o.Every > 1 && r.rnd.IntN(r.o.Every) != 0 {
+			if r.o.Every > 1 && r.rnd.IntN(r.o.Every) != 0 || disrupts(m.Bytes) {
 				continue
 			}
 			if err := ctx.Err(); err != nil {
@@ -294,6 +295,17 @@ func (r *run) cases(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// disrupts reports whether a case could be a valid request to stop the broker or to close another client's connection.
+// A broker without authentication would obey it.
+func disrupts(frame []byte) bool {
+	if len(frame) <= protocol.HeaderSize {
+		return false
+	}
+	h := protocol.HeaderOf(frame)
+	return h.Magic() == protocol.MagicRequest && (h.Opcode() == protocol.OpDrain || h.Opcode() == protocol.OpKill) &&
+		len(bytes.Trim(frame[protocol.HeaderSize:], "\x00")) > 0
 }
 
 func contains(list []string, name string) bool {
