@@ -73,7 +73,7 @@ func TestInMemoryFillsAndRecovers(t *testing.T) {
 					}
 					_, err = p.Send(t.Context(), m)
 				}
-				require.ErrorIs(t, err, protocol.NoSpace)
+				require.ErrorContains(t, err, "NO_SPACE") // the timeout may fall into a retry, whose outcome is then unknown
 				require.Greater(t, stored, config.MinInMemory/2)
 				require.Less(t, stored, config.MinInMemory*7/8, "half of the reserve is left")
 				if m.Delay > 0 { // a trim keeps what waits

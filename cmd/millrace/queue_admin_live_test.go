@@ -109,7 +109,7 @@ func TestPeekShowsWhatWaitsAndTouchesNothing(t *testing.T) {
 		must(t, b, "4\n", "produce", "t", "-", "-q")
 		for range 2 {
 			out := must(t, b, "", "peek", "t", "--queue", "g")
-			require.Regexp(t, `(?s)t/0@1 +retrying +1 +(1h|59m\d+s) +key +2\n.*t/0@2 +retrying.*t/0@3 +ready +0 +4\n`, out)
+			require.Regexp(t, `(?s)t/0@1 +retrying +1 +(1h|59m\d+s) +key +2 +exit status 1\n.*t/0@2 +retrying.*t/0@3 +ready +0 +4\n`, out)
 			require.NotContains(t, out, "t/0@0")
 			require.Equal(t, "1 ready 2 retrying 1 acked", account(t, b, "t", "g"))
 		}
