@@ -22,6 +22,7 @@ func fullState(t *testing.T) *State {
 		{DeleteTopic: &DeleteTopic{ID: 6, Spent: 40}},
 		{SetAccess: &SetAccess{Table: []byte("users")}},
 		{AddNode: &AddNode{Node: Node{ID: 4}}},
+		{AddLogin: &AddLogin{Login: Login{ID: "hash", User: "alice", Credential: "password", Expires: 9}}},
 		{Reassign: []Move{{PartitionID: PartitionID{Topic: 7}, Nodes: []NodeID{1, 2, 4}}}},
 	} {
 		c.Request = uint64(100 - i)
