@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"path"
+	"strings"
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
@@ -47,7 +48,7 @@ func list(ctx context.Context, c *cli.Call, cl *client.Client, pattern string) e
 		if err != nil {
 			return err
 		}
-		if ok, err := path.Match(pattern, g.Name); err == nil && ok {
+		if ok, err := path.Match(hideSlashes(pattern), hideSlashes(g.Name)); err == nil && ok {
 			out.Add(g.Name, phaseName(g.Phase), g.Members, g.Epoch, g.Topics, g.Partitions)
 		}
 	}
@@ -187,3 +188,6 @@ func partitionRows(c *cli.Call, list []PartitionFacts, rates bool) error {
 	}
 	return out.Flush()
 }
+
+// hideSlashes lets the wildcards of path.Match match a slash, which is an ordinary character in a group's name.
+func hideSlashes(s string) string { return strings.ReplaceAll(s, "/", "\x00") }
