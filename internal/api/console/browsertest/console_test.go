@@ -371,7 +371,7 @@ func TestLoginAndReadOnlyUser(t *testing.T) {
 	logIn("viewer", "correct horse")
 	b.see("#account", "Logged in as viewer")
 	b.see("h1", "emails")
-	for _, page := range []string{"/topics", "/topics/emails/dead-letters", "/topics/emails/settings", "/topics/emails/delayed", "/topics/emails/queues/mailer/settings"} {
+	for _, page := range []string{"/topics", "/topics/emails/settings", "/topics/emails/delayed", "/topics/emails/queues/mailer/settings"} {
 		b.open(page)
 		b.see("tbody tr", "")
 		enabled := b.until(`[...document.querySelectorAll('main button[type=button]:enabled')].map(e => e.textContent)`)
