@@ -141,7 +141,7 @@ var goClient = driver{
 	},
 }
 
-var kafkaSubject = driver{
+var franzClient = driver{
 	func(b *testbed, topic string) func(from, to int) {
 		c, promise := b.franz(), func(_ *kgo.Record, err error) { b.check(err) }
 		return func(from, to int) {
@@ -174,7 +174,7 @@ func (b *testbed) compare(messages int, prepare func(driver) func()) {
 	var rates [2][]float64
 	var cpu []time.Duration
 	for range turns {
-		for i, d := range []driver{goClient, kafkaSubject} {
+		for i, d := range []driver{goClient, franzClient} {
 			work := prepare(d)
 			before, began := b.usage(), time.Now()
 			work()
@@ -231,7 +231,7 @@ func BenchmarkKafkaCatchUp(b *testing.B) {
 	const messages = 3_000_000
 	onTestbeds(b, func(b *testbed) {
 		var topics [2]string
-		for i, d := range []driver{goClient, kafkaSubject} {
+		for i, d := range []driver{goClient, franzClient} {
 			topics[i] = b.newTopic()
 			d.producer(b, topics[i])(0, messages)
 		}
@@ -249,7 +249,7 @@ func BenchmarkKafkaLatency(b *testing.B) {
 	onTestbeds(b, func(b *testbed) {
 		var times [2][]time.Duration
 		for range turns {
-			for i, d := range []driver{goClient, kafkaSubject} {
+			for i, d := range []driver{goClient, franzClient} {
 				topic := b.newTopic()
 				publish, consume := d.producer(b, topic), d.consumer(b, topic)
 				publish(0, 100)
@@ -275,7 +275,7 @@ func BenchmarkKafkaIdleConsumers(b *testing.B) {
 	const consumers, together = 1000, 50
 	onTestbeds(b, func(b *testbed) {
 		topic := b.newTopic()
-		kafkaSubject.producer(b, topic)(0, 100)
+		franzClient.producer(b, topic)(0, 100)
 		for i := 0; i < consumers; i += together {
 			var starting []*kgo.Client
 			for j := range together {
