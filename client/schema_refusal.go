@@ -26,6 +26,12 @@ func (l *pipeline) refusedValues(r *run, e *protocol.Error, cause error) bool {
 	if numbered := r.batches[0].numbered; numbered && len(l.failed) > 0 {
 		l.sendAgain(r) // the run before it may be in the log, so the numbers must stay
 		return true
+	} else if first := r.batches[0]; numbered && first.unknown && e.From >= uint64(first.records) {
+		for _, b := range r.batches { // the batches before the bad one may be in the log, and are settled under their numbers
+			b.alone = true
+		}
+		l.sendAgain(r)
+		return true
 	} else if numbered {
 		l.num.gap, l.num.void = true, true
 	}
