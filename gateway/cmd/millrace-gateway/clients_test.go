@@ -156,7 +156,7 @@ func TestClientsShareMessagesWithAGoWorker(t *testing.T) {
 	require.ElementsMatch(t, sent, jobs)
 
 	_, trace := get(t, g.API, "/v1/topics/orders/trace?partition=0&offset=0")
-	for _, word := range []string{"published", "workers", "acked"} {
+	for _, word := range []string{"PUBLISHED", "workers", "ACKED"} {
 		require.Contains(t, trace, word)
 	}
 	var group struct{ Lag int }
