@@ -18,7 +18,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/testenv/system"
 )
 
-// The three configurations are those in which the adapter runs the suite against Kafka. No failure is expected. The suite
+// The three configurations are those in which the adapter runs the suite against Kafka. The suite
 // skips what a configuration lacks, and TestReconnect, which needs a command that restarts the broker.
 func TestWatermill(t *testing.T) {
 	byKey := kafka.NewWithPartitioningMarshaler(func(_ string, m *message.Message) (string, error) { return m.Metadata.Get("partition_key"), nil })
