@@ -102,15 +102,6 @@ func (all *credentials) lookUp(hash [sha256.Size]byte) *credential {
 	return all.byHash[hash]
 }
 
-// valid returns the credential of a secret if it is known and still valid.
-func (all *credentials) valid(s secret, t *auth.Table) *credential {
-	c := all.lookUp(all.hash(s))
-	if c == nil || c.view(t) == nil {
-		return nil
-	}
-	return c
-}
-
 func (all *credentials) put(s secret, c *credential) {
 	hash := all.hash(s)
 	all.mu.Lock()
