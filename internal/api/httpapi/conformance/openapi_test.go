@@ -199,6 +199,7 @@ func TestEveryOperationMatchesTheDocument(t *testing.T) {
 	}
 	c.call(200, "PATCH"+delayed(), `{"delay":"2h"}`)
 	c.list("GET"+topic+"/delayed", "delayed")
+	c.call(200, "GET"+topic+"/delayed/messages")
 	c.call(200, "DELETE"+delayed())
 	c.call(200, "POST"+delayed()+"/deliver")
 	c.call(200, "POST /v1/topics/forms/publish", `{"text":"shipped"}`)
@@ -207,6 +208,7 @@ func TestEveryOperationMatchesTheDocument(t *testing.T) {
 	c.call(200, "PUT /v1/topics/forms/cron/report", `{"every":"24h","value":{"total":12},"headers":{"h":"v"}}`)
 	c.call(200, "PUT"+topic+"/cron/nightly", `{"cron":"0 3 * * *","zone":"Europe/Berlin","key":"k","headers":[{"name":"h","value":"v"}]}`)
 	c.list("GET"+topic+"/cron", "schedules")
+	c.list("GET /v1/cron", "schedules")
 	c.call(200, "GET"+topic+"/cron/nightly?times=2")
 	c.call(200, "POST"+topic+"/cron/nightly/pause")
 	c.call(200, "POST"+topic+"/cron/nightly/resume")
@@ -240,6 +242,10 @@ func TestEveryOperationMatchesTheDocument(t *testing.T) {
 	c.list("GET"+topic+"/queues", "queues")
 	c.list("GET /v1/queues?limit=1", "queues")
 	c.list("GET"+topic+"/trace?key=k", "events")
+	c.list("GET /v1/search?key=k", "matches")
+	for _, action := range []string{"retry", "dead-letter", "purge"} {
+		c.call(200, "POST"+queue+"/messages/"+action, `{"messages":["t/0@999"]}`)
+	}
 
 	for deadline := time.Now().Add(time.Minute); c.call(200, "GET"+topic+"/dead-letters/reasons")["total"] != 2.0; {
 		require.True(t, time.Now().Before(deadline), "the dead letters did not arrive")
