@@ -460,7 +460,7 @@ func (l *pipeline) answered(answered *wire.Run) *run {
 func (l *pipeline) settle(r *run) {
 	r.reset()
 	l.runs.Push(r)
-	if l.flight.Len() == 0 && (len(l.failed) > 0 || l.num.gap || l.num.anew || l.held && l.runRecords > 0) {
+	if l.flight.Len() == 0 && (len(l.failed) > 0 || l.num.gap || l.num.anew || l.held) {
 		l.requeue()
 	}
 	l.leave()
