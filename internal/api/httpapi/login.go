@@ -111,7 +111,7 @@ func (x *exchange) awaitLogins(cookies []*http.Cookie) bool {
 	return false
 }
 
-// logout deletes the browser's cookie and ends the login on this node even if the cluster cannot be told.
+// logout deletes the browser's cookie. It ends a login that this node knows even if the cluster cannot be told.
 func logout(x *exchange, _ *struct{}) (_ noContent, err error) {
 	x.setCookie("", -1)
 	if x.options.Guard == nil {
@@ -121,19 +121,23 @@ func logout(x *exchange, _ *struct{}) (_ noContent, err error) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(x.r.Context()), shareTimeout)
 	defer cancel()
 	for _, cookie := range cookies {
-		told := true
 		if _, ok := x.storedLogin(cookie.Value); !ok && x.options.Logins != nil && strings.HasPrefix(cookie.Value, sharedPrefix) {
-			told = x.options.Logins.Sync(ctx) == nil // otherwise the login may be newer than this node's metadata
+			if x.options.Logins.Sync(ctx) != nil { // the login may be newer than this node's metadata
+				err = logoutFailed("the login could not be ended, because this node cannot reach the others")
+			}
 		}
 		if c := x.loginOf(cookie.Value); c != nil && c.shared != nil {
 			c.removed.Store(true) // it stays in the table, so that it is not made again
 		} else if !strings.HasPrefix(cookie.Value, sharedPrefix) {
 			x.credentials.forget(secret{cookie: cookie.Value})
 		}
-		if stored, ok := x.storedLogin(cookie.Value); !told || ok && x.options.Logins.RemoveLogin(ctx, stored.ID) != nil {
-			err = &protocol.Error{Code: protocol.NoQuorum, Detail: "the login has ended on this node, but the other nodes could not be told",
-				Hint: "changing the password or revoking the token ends it everywhere"}
+		if stored, ok := x.storedLogin(cookie.Value); ok && x.options.Logins.RemoveLogin(ctx, stored.ID) != nil {
+			err = logoutFailed("the login has ended on this node, but the other nodes could not be told")
 		}
 	}
 	return noContent{}, err
+}
+
+func logoutFailed(detail string) error {
+	return &protocol.Error{Code: protocol.NoQuorum, Detail: detail, Hint: "changing the password or revoking the token ends it everywhere"}
 }

@@ -118,7 +118,7 @@ func TestLoginWorksOnOneNodeWithoutAQuorum(t *testing.T) {
 		require.Negative(t, r.Cookies()[0].MaxAge)
 		c.expect(before, 401, 200, 200)
 		unheardOf := c.logIn(1, viewerLogin)
-		c.on[0].with("Cookie", unheardOf).do("POST /v1/logout").problem(503, "NO_QUORUM", "other nodes could not be told")
+		c.on[0].with("Cookie", unheardOf).do("POST /v1/logout").problem(503, "NO_QUORUM", "could not be ended")
 	})
 }
 
