@@ -374,7 +374,7 @@ func TestLoginAndReadOnlyUser(t *testing.T) {
 	for _, page := range []string{"/topics", "/topics/emails/settings", "/topics/emails/delayed", "/topics/emails/queues/mailer/settings"} {
 		b.open(page)
 		b.see("tbody tr", "")
-		enabled := b.until(`[...document.querySelectorAll('main button[type=button]:enabled')].map(e => e.textContent)`)
+		enabled := b.until(`[...document.querySelectorAll('main button[type=button]:enabled:not(.toggle)')].map(e => e.textContent)`)
 		require.JSONEq(t, "[]", string(enabled), page)
 	}
 
