@@ -168,7 +168,7 @@ func (b *broker) idle(p peer.Pool, base Result, n int) error {
 		return err
 	}
 	window := b.scaled(idleWindow)
-	time.Sleep(window / 2) // the workers subscribe
+	time.Sleep(2 * window) // the workers subscribe, and a new client polls more often for its first 15 s
 	_, err = b.measure(base, func(r *Result) error {
 		before, err := b.process.Usage()
 		began := time.Now()

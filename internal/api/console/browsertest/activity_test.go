@@ -42,6 +42,9 @@ func slowWorker(t *testing.T, c *client.Client) (stop func()) {
 	return func() { cancel(); wg.Wait() }
 }
 
+// anyLine holds when a chart has a line. A series can start with a single point, if that point lacks a node's share.
+const anyLine = `[...document.querySelectorAll('.plot polyline')].some(line => line.points.length > 1)`
+
 func TestActivityOfAClusterIsExplained(t *testing.T) {
 	c, url := startCluster(t)
 	ensureTopic(t, c, "orders", client.TopicPartitions(6))
@@ -66,10 +69,10 @@ func TestActivityOfAClusterIsExplained(t *testing.T) {
 	b.navigate(url + "#/topics/orders/queues/shipping")
 	b.see(".diagnosis", "")
 	b.until(`fetch('v1/topics/orders/queues/shipping/history').then(r => r.json()).then(h => h.points.length > 0 || Promise.reject(new Error('no history')))`)
-	b.until(`document.querySelector('.plot polyline')?.points.length > 1`)
+	b.until(anyLine)
 	b.wholePage("backlog")
 	b.open("/")
-	b.until(`document.querySelector('.plot polyline')?.points.length > 1`)
+	b.until(anyLine)
 	b.wholePage("cluster-overview")
 	b.open("/cluster")
 	b.until(`[...document.querySelectorAll('tr')].filter(r => /up.* free of .*iB.*MiB/.test(r.textContent)).length === 3`)
