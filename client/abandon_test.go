@@ -9,9 +9,9 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// TestMessagesAfterALateAnswerGetTheirOwn: a batch that timed out in flight and its copy for the callbacks are both
+// TestProducerLateAckDoesNotAffectLaterMessages: a batch that timed out in flight and its copy for the callbacks are both
 // used again, and share no memory.
-func TestMessagesAfterALateAnswerGetTheirOwn(t *testing.T) {
+func TestProducerLateAckDoesNotAffectLaterMessages(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, c := dial(t, s)

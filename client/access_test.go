@@ -54,7 +54,7 @@ func guardedOptions(t *testing.T, config *tls.Config) brokertest.Options {
 	}}
 }
 
-func TestClientsShowWhoTheyAre(t *testing.T) {
+func TestAuthIdentifiesClients(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := guarded(t)
 		ctx := context.Background()
@@ -122,7 +122,7 @@ func TestClientsShowWhoTheyAre(t *testing.T) {
 	})
 }
 
-func TestSecretsThatCannotBeAreRefusedBeforeAnythingIsSent(t *testing.T) {
+func TestAuthInvalidSecretsAreRefusedLocally(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		empty := filepath.Join(t.TempDir(), "empty")
 		require.NoError(t, os.WriteFile(empty, []byte("\nx"), 0o600))
@@ -146,7 +146,7 @@ type farConn struct{ net.Conn }
 
 func (farConn) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(192, 0, 2, 1), Port: 7654} }
 
-func TestTokensDoNotTravelWhereOthersCanReadThem(t *testing.T) {
+func TestAuthTokenIsNotSentUnencrypted(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := guarded(t)
 		root := open(t, b.Addr(), client.User("root", "root's"))
@@ -179,7 +179,7 @@ func selfSigned(t *testing.T, name string) (tls.Certificate, *x509.CertPool) {
 	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key, Leaf: cert}, pool
 }
 
-func TestClientsSpeakTLS(t *testing.T) {
+func TestTLSConnects(t *testing.T) {
 	system.Test(t)
 	cert, pool := selfSigned(t, "broker")
 	b := brokertest.Start(t, guardedOptions(t, &tls.Config{Certificates: []tls.Certificate{cert}, MinVersion: tls.VersionTLS13}))
@@ -218,9 +218,9 @@ func TestClientsSpeakTLS(t *testing.T) {
 	require.NoError(t, p.Close(ctx))
 }
 
-// TestClientsNoticeABrokerThatDoesNotKnowThePassword: one that has only half of what is kept of it believes everybody, and is
+// TestAuthDetectsABrokerThatDoesNotKnowThePassword: one that has only half of what is kept of it believes everybody, and is
 // not believed.
-func TestClientsNoticeABrokerThatDoesNotKnowThePassword(t *testing.T) {
+func TestAuthDetectsABrokerThatDoesNotKnowThePassword(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := guarded(t)
 		root := open(t, b.Addr(), client.User("root", "root's"))

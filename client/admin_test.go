@@ -70,7 +70,7 @@ func TestTopicsAreManaged(t *testing.T) {
 	})
 }
 
-func TestTopicsComeInPages(t *testing.T) {
+func TestTopicsArePaged(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := open(t, testenv.Start(t).Addr())
 		for i := range 250 {
@@ -130,7 +130,7 @@ func ask[T any](call func() (T, error)) func() (T, error) {
 	}
 }
 
-func TestRepeatableRequestsOutliveAConnection(t *testing.T) {
+func TestRequestIsRetriedAfterALostConnection(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, c := dial(t, s)
@@ -146,7 +146,7 @@ func TestRepeatableRequestsOutliveAConnection(t *testing.T) {
 	})
 }
 
-func TestRequestsThatAreNotRepeatableReportUnknownOutcome(t *testing.T) {
+func TestRequestUnsafeToRepeatReportsUnknownOutcome(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, c := dial(t, s)
@@ -179,7 +179,7 @@ func TestRequestsEndByTheirDeadline(t *testing.T) {
 	})
 }
 
-func TestResponsesThatComeLateOrUnaskedAreDropped(t *testing.T) {
+func TestRequestDropsLateAndUnsolicitedResponses(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, c := dial(t, s)
@@ -192,7 +192,7 @@ func TestResponsesThatComeLateOrUnaskedAreDropped(t *testing.T) {
 	})
 }
 
-func TestMalformedResponsesAreErrors(t *testing.T) {
+func TestRequestFailsOnAMalformedResponse(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, c := dial(t, s)

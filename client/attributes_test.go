@@ -74,7 +74,7 @@ func with(value string, change func(*client.Message)) client.Message {
 	return m
 }
 
-func TestMessageWithoutAttributesTravelsAsEver(t *testing.T) {
+func TestAttributesAreAbsentFromAPlainMessage(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		runs := gather(t, newLedger(), []client.Message{message("a"), {Topic: "t", Lane: client.Normal, Value: []byte("b")}})
 		require.Equal(t, [][]string{{"a", "b"}}, contents(runs))
@@ -84,7 +84,7 @@ func TestMessageWithoutAttributesTravelsAsEver(t *testing.T) {
 	})
 }
 
-func TestEachLaneHasItsNumberOnTheWire(t *testing.T) {
+func TestLaneHasItsWireValue(t *testing.T) {
 	for lane, number := range map[client.Lane]protocol.Lane{client.Critical: protocol.LaneCritical, client.High: protocol.LaneHigh,
 		client.Normal: protocol.LaneNormal, client.Low: protocol.LaneLow, client.Background: protocol.LaneBackground} {
 		runSubtest(t, lane.String(), func(t *testing.T) {
@@ -103,7 +103,7 @@ func TestEachLaneHasItsNumberOnTheWire(t *testing.T) {
 	require.Equal(t, client.Normal, lane, "a lane that cannot be read is not the highest")
 }
 
-func TestMessagesOfDifferentLanesShareARunAndNoFrame(t *testing.T) {
+func TestLanesShareARunButNotAFrame(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		high := func(m *client.Message) { m.Lane = client.High }
 		l := newLedger()
@@ -116,7 +116,7 @@ func TestMessagesOfDifferentLanesShareARunAndNoFrame(t *testing.T) {
 	})
 }
 
-func TestScheduledAndOrdinaryMessagesNeverShareARun(t *testing.T) {
+func TestDelayedAndPlainMessagesNeverShareARun(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		later := func(m *client.Message) { m.Delay = time.Hour }
 		l := newLedger()
@@ -136,9 +136,9 @@ func TestScheduledAndOrdinaryMessagesNeverShareARun(t *testing.T) {
 	})
 }
 
-// TestEachScheduledMessageHasATicketOfItsOwn: messages that are due at the same instant may have come
+// TestDelayedMessageHasItsOwnTicket: messages that are due at the same instant may have come
 // from different callers, so each has a ticket of its own.
-func TestEachScheduledMessageHasATicketOfItsOwn(t *testing.T) {
+func TestDelayedMessageHasItsOwnTicket(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		noon := func(m *client.Message) { m.DeliverAt = time.Now().Add(time.Hour).Truncate(time.Hour) }
 		l := newLedger()
@@ -148,7 +148,7 @@ func TestEachScheduledMessageHasATicketOfItsOwn(t *testing.T) {
 	})
 }
 
-func TestSharedTicketsHoldMessagesOfOneTime(t *testing.T) {
+func TestDelayedMessagesWithOneDueTimeCanShareATicket(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		at := time.Now().Add(time.Hour)
 		noon := func(m *client.Message) { m.DeliverAt = at }
@@ -207,7 +207,7 @@ func TestDeliverAtInThePastIsDueAtOnce(t *testing.T) {
 	})
 }
 
-func TestTimeToLiveBeginsWhenTheMessageIsDue(t *testing.T) {
+func TestTTLStartsWhenTheMessageIsDue(t *testing.T) {
 	start := time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC) // of every bubble
 	for i, m := range []client.Message{
 		{Topic: "t", Value: []byte("a"), TTL: time.Nanosecond},
@@ -232,7 +232,7 @@ func TestTimeToLiveBeginsWhenTheMessageIsDue(t *testing.T) {
 	}
 }
 
-func TestNeighboursWithOneTimeToLiveShareFrames(t *testing.T) {
+func TestTTLLetsConsecutiveMessagesShareAFrame(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, c := dial(t, s)
@@ -262,7 +262,7 @@ func TestNeighboursWithOneTimeToLiveShareFrames(t *testing.T) {
 	})
 }
 
-func TestAttributesThatCannotBeAreRefusedAtOnce(t *testing.T) {
+func TestAttributesAreValidatedImmediately(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := open(t, testenv.Start(t).Addr())
 		p := producer(t, c)
@@ -297,9 +297,9 @@ func TestAttributesThatCannotBeAreRefusedAtOnce(t *testing.T) {
 	})
 }
 
-// TestUsedMemoryForgetsAttributes: the batch of a scheduled message is filled again, by the
+// TestAttributesAreClearedInReusedBatches: the batch of a scheduled message is filled again, by the
 // producer and, exchanged, by the caller.
-func TestUsedMemoryForgetsAttributes(t *testing.T) {
+func TestAttributesAreClearedInReusedBatches(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, c := dial(t, s)
@@ -330,7 +330,7 @@ func TestUsedMemoryForgetsAttributes(t *testing.T) {
 	})
 }
 
-func TestWithdrawnMessageLeavesItsNeighboursTheirAttributes(t *testing.T) {
+func TestAttributesSurviveWithdrawalOfAnotherMessage(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, c := dial(t, s)
@@ -359,7 +359,7 @@ func TestWithdrawnMessageLeavesItsNeighboursTheirAttributes(t *testing.T) {
 	})
 }
 
-func TestLostConnectionResendsScheduledRunsAsTheyWere(t *testing.T) {
+func TestDelayedRunsAreResentUnchanged(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, c := dial(t, s)
@@ -381,9 +381,9 @@ func TestLostConnectionResendsScheduledRunsAsTheyWere(t *testing.T) {
 	})
 }
 
-// TestOneBadAttributeDoesNotFailItsRun: the broker's clock may be behind, so that it takes a delay
+// TestAttributesOfOneBadMessageDoNotFailItsRun: the broker's clock may be behind, so that it takes a delay
 // for too long which the client allowed.
-func TestOneBadAttributeDoesNotFailItsRun(t *testing.T) {
+func TestAttributesOfOneBadMessageDoNotFailItsRun(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, c := dial(t, s)
@@ -413,7 +413,7 @@ func TestOneBadAttributeDoesNotFailItsRun(t *testing.T) {
 	})
 }
 
-func TestTicketThatCannotBeEndsTheConnection(t *testing.T) {
+func TestDelayedAckWithAnInvalidTicketEndsTheConnection(t *testing.T) {
 	for _, bad := range []struct {
 		what  string
 		delay time.Duration
@@ -440,7 +440,7 @@ func TestTicketThatCannotBeEndsTheConnection(t *testing.T) {
 	}
 }
 
-func TestScheduledMessageOfLevelNoneHasNoTicket(t *testing.T) {
+func TestDelayedMessageOfLevelNoneHasNoTicket(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := open(t, testenv.Start(t).Addr())
 		_, err := c.CreateTopic(within(t), "t", protocol.TopicSettings{{ID: protocol.SettingDurability, Value: uint64(protocol.LevelNone)}}, false)

@@ -17,7 +17,7 @@ import (
 // errOf returns the error of a call with two results.
 func errOf[T any](_ T, err error) error { return err }
 
-func TestBadArgumentsAreRefusedBeforeAnythingIsSent(t *testing.T) {
+func TestRequestWithBadArgumentsIsRefusedLocally(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, c := dial(t, s)

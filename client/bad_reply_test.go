@@ -16,7 +16,7 @@ type truncatedReply struct{}
 
 func (truncatedReply) AppendTo(dst []byte) []byte { return append(dst, 1) }
 
-func TestTruncatedRepliesAreErrors(t *testing.T) {
+func TestRequestFailsOnATruncatedResponse(t *testing.T) {
 	runSubtest(t, "HELLO", func(t *testing.T) {
 		s := listenScript(t)
 		opened := ask(func() (*client.Client, error) { return client.Open(t.Context(), s.Addr(), onMemnet) })
@@ -52,7 +52,7 @@ func TestTruncatedRepliesAreErrors(t *testing.T) {
 	})
 }
 
-func TestMemberRejoinsAfterAMissingPush(t *testing.T) {
+func TestGroupMemberRejoinsAfterAMissingPush(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, m := enter(t, s)

@@ -64,7 +64,7 @@ func TestSendBatchReportsRefusalOnce(t *testing.T) {
 	})
 }
 
-func TestCancelledSendBatchIsWithdrawnWhole(t *testing.T) {
+func TestSendBatchIsWithdrawnWholeWhenCancelled(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := open(t, testenv.Start(t).Addr())
 		p := producer(t, c, client.Linger(time.Minute)) // sends nothing by itself

@@ -10,7 +10,7 @@ import (
 )
 
 // A channel that outlives its bubble crashes the process when the next bubble uses it.
-func TestAcksWorkInSuccessiveBubbles(t *testing.T) {
+func TestQueueAcksWorkInSuccessiveSynctestBubbles(t *testing.T) {
 	for range 3 {
 		testenv.Run(t, func(t *testing.T) {
 			c := testenv.Start(t).Client()

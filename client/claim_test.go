@@ -10,7 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-func TestAClaimFencesInEveryPartitionBeforeAnythingIsSent(t *testing.T) {
+func TestClaimFencesInEveryPartitionBeforeAnythingIsSent(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		ctx := within(t)

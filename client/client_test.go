@@ -72,8 +72,8 @@ func TestOpenReturnsTheRefusalOfHello(t *testing.T) {
 	})
 }
 
-// TestOpenComesAgainToABrokerThatIsReplaced: the listener may be a service manager's, and the broker behind it another one.
-func TestOpenComesAgainToABrokerThatIsReplaced(t *testing.T) {
+// TestOpenRetriesWhileTheBrokerIsReplaced: the listener may be a service manager's, and the broker behind it another one.
+func TestOpenRetriesWhileTheBrokerIsReplaced(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		result := make(chan error, 1)
@@ -110,7 +110,7 @@ func TestOpenRefusesAnotherProtocol(t *testing.T) {
 	})
 }
 
-func TestOpenGivesUpOnABrokerThatSaysNothing(t *testing.T) {
+func TestOpenTimesOutOnASilentBroker(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		_, err := client.Open(within(t), s.Addr(), onMemnet)
@@ -126,7 +126,7 @@ func TestOpenGivesUpOnABrokerThatSaysNothing(t *testing.T) {
 	})
 }
 
-func TestOpenJoinsWhatOptionsRefuse(t *testing.T) {
+func TestOpenJoinsOptionErrors(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		_, err := client.Open(within(t), "127.0.0.1:1", client.DialTimeout(-1), client.Name(strings.Repeat("n", 201)))
 		require.ErrorIs(t, err, protocol.BadRequest)
@@ -138,7 +138,7 @@ func TestOpenJoinsWhatOptionsRefuse(t *testing.T) {
 	})
 }
 
-func TestOpenTakesTheDefaultAddressAndRefusesWhatIsNone(t *testing.T) {
+func TestOpenUsesTheDefaultAddressAndRefusesMalformedOnes(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		var dialled string
 		_, err := client.Open(within(t), "", client.Dialer(func(_ context.Context, _, addr string) (net.Conn, error) {

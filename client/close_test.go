@@ -26,7 +26,7 @@ func allocated() uint64 {
 	return m.TotalAlloc
 }
 
-func TestCloseDeliversWhatNobodyWaitsFor(t *testing.T) {
+func TestCloseDeliversMessagesWithoutCallbacks(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := open(t, testenv.Start(t).Addr())
 		p := producer(t, c, client.Linger(time.Minute))
@@ -80,7 +80,7 @@ func TestCloseWithAStoppedBrokerResolvesEverythingOnce(t *testing.T) {
 	})
 }
 
-func TestCloseSendsThoseAwayWhoWaitForRoom(t *testing.T) {
+func TestCloseUnblocksSendersWaitingForRoom(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, c := dial(t, s)
@@ -103,7 +103,7 @@ func TestCloseSendsThoseAwayWhoWaitForRoom(t *testing.T) {
 	})
 }
 
-func TestClientCloseResolvesWhatProducersHold(t *testing.T) {
+func TestCloseOfTheClientResolvesBufferedMessages(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, c := dial(t, s)
@@ -144,7 +144,7 @@ func TestCloseWhileDisconnectedReturns(t *testing.T) {
 	})
 }
 
-func TestFailuresWithoutCallbackAreReported(t *testing.T) {
+func TestProducerReportsFailuresWithoutACallback(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, c := dial(t, s)
@@ -167,7 +167,7 @@ func TestFailuresWithoutCallbackAreReported(t *testing.T) {
 	})
 }
 
-func TestAsyncFromManyDuringCloseIsToldExactlyOnce(t *testing.T) {
+func TestCloseDuringConcurrentAsyncCallsEachCallbackOnce(t *testing.T) {
 	for round := range 10 {
 		runSubtest(t, fmt.Sprint(round), func(t *testing.T) {
 			b := testenv.Start(t)
@@ -210,9 +210,9 @@ func TestAsyncFromManyDuringCloseIsToldExactlyOnce(t *testing.T) {
 	}
 }
 
-// TestContextsThatEndWhileTheBufferIsFull: senders queue up for room in a small buffer, give up
+// TestBufferLosesNoSpaceToCancelledSends: senders queue up for room in a small buffer, give up
 // at random, and the connection comes and goes. Nothing hangs, and no room is lost.
-func TestContextsThatEndWhileTheBufferIsFull(t *testing.T) {
+func TestBufferLosesNoSpaceToCancelledSends(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		c := open(t, b.Addr())
@@ -300,7 +300,7 @@ func TestAsyncBatchAllocatesNothingPerRecord(t *testing.T) {
 	})
 }
 
-func TestPartitionsThatTakeTurnsShareTheMemoryOfBatches(t *testing.T) {
+func TestProducerPartitionsShareSpareBatches(t *testing.T) {
 	system.Isolated(t, func(t *testing.T) {
 		const partitions, size = 100, 40 << 10
 		c := sink(t, partitions)
@@ -321,7 +321,7 @@ func TestPartitionsThatTakeTurnsShareTheMemoryOfBatches(t *testing.T) {
 	})
 }
 
-func TestPartitionsThatFinishLastHoardNoBatches(t *testing.T) {
+func TestProducerPartitionsDoNotHoardSpareBatches(t *testing.T) {
 	system.Isolated(t, func(t *testing.T) {
 		const slow, rounds, size = 16, 400, 40 << 10
 		c := sink(t, slow+1)
@@ -347,8 +347,8 @@ func liveHeap() int64 {
 	return int64(m.HeapAlloc)
 }
 
-// TestWaitsThatAreGivenUpLeaveNothing: neither goroutines nor places in the buffer.
-func TestWaitsThatAreGivenUpLeaveNothing(t *testing.T) {
+// TestBufferWaitLeaksNothingWhenCancelled: neither goroutines nor places in the buffer.
+func TestBufferWaitLeaksNothingWhenCancelled(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := open(t, testenv.Start(t).Addr())
 		p := producer(t, c, client.MaxBuffered(1, 1<<20), client.DeliveryTimeout(time.Hour))

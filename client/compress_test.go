@@ -157,7 +157,7 @@ func TestCompressedTopicIsReadEveryWay(t *testing.T) {
 	})
 }
 
-func TestProducerFollowsTheCompressSetting(t *testing.T) {
+func TestCompressSettingIsFollowedByProducers(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		j := newJSONTopic(t, testenv.Start(t).Client())
 		require.False(t, j.send(0, 0, 20, 1))
@@ -177,7 +177,7 @@ func TestProducerFollowsTheCompressSetting(t *testing.T) {
 	})
 }
 
-func TestOrderedKeysAndDeadLettersOfCompressedBatches(t *testing.T) {
+func TestCompressedBatchesSupportOrderedKeysAndDeadLetters(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		j := newJSONTopic(t, testenv.Start(t).Client(), client.TopicCompress(true))
 		require.True(t, j.send(0, 0, 40, 2))
@@ -191,7 +191,7 @@ func TestOrderedKeysAndDeadLettersOfCompressedBatches(t *testing.T) {
 	})
 }
 
-func TestDelayAndPriorityOfCompressedBatches(t *testing.T) {
+func TestCompressedBatchesSupportDelayAndPriority(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		j := newJSONTopic(t, testenv.Start(t).Client(), client.TopicCompress(true))
 		require.True(t, j.send(0, 0, 20, 1))
@@ -210,7 +210,7 @@ func TestDelayAndPriorityOfCompressedBatches(t *testing.T) {
 	})
 }
 
-func TestCompactionOfCompressedBatches(t *testing.T) {
+func TestCompressedBatchesAreCompacted(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		j := newJSONTopic(t, testenv.Start(t).Client(), client.TopicCompress(true), client.TopicCleanup(protocol.CleanupCompact), client.TopicSegmentAge(time.Second))
 		require.True(t, j.send(0, 0, 100, 100))
@@ -228,7 +228,7 @@ func TestCompactionOfCompressedBatches(t *testing.T) {
 	})
 }
 
-func TestMessageIDsAndTargetedRedriveOfCompressedBatches(t *testing.T) {
+func TestCompressedBatchesSupportIDsAndTargetedRedrive(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		j := newJSONTopic(t, b.Client(), client.TopicCompress(true))

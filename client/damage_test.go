@@ -17,9 +17,9 @@ func miscounted(f protocol.Frame, bit int) protocol.Frame {
 	return f
 }
 
-// TestDamagedCountTakesNoMessageAlong has a frame say that it holds 3 or 262,145 records: those behind it are there all
+// TestReadLosesNoRecordAfterADamagedCount has a frame say that it holds 3 or 262,145 records: those behind it are there all
 // the same, however the bytes arrive, and so is what is published when it was the last one.
-func TestDamagedCountTakesNoMessageAlong(t *testing.T) {
+func TestReadLosesNoRecordAfterADamagedCount(t *testing.T) {
 	for _, bit := range []int{1, 18} {
 		for _, slow := range []bool{false, true} {
 			runSubtest(t, fmt.Sprintf("bit %d, slow %v", bit, slow), func(t *testing.T) {
@@ -67,7 +67,7 @@ func TestDamagedCountTakesNoMessageAlong(t *testing.T) {
 	}
 }
 
-func TestDamagedCountTakesNoMessageOfAGroupAlong(t *testing.T) {
+func TestGroupLosesNoRecordAfterADamagedCount(t *testing.T) {
 	for _, slow := range []bool{false, true} {
 		runSubtest(t, fmt.Sprint("slow ", slow), func(t *testing.T) {
 			conn, m := enter(t, listenScript(t))

@@ -66,7 +66,7 @@ func TestDeliveryTimeoutSaysWhetherItWasSent(t *testing.T) {
 	})
 }
 
-func TestRefusedUntilTheDeadlineWasNotAppended(t *testing.T) {
+func TestDeliveryTimeoutAfterRefusalsReportsNotStored(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, c := dial(t, s, client.Backoff(time.Hour, time.Hour)) // so that the deadline comes before the next attempt
@@ -82,7 +82,7 @@ func TestRefusedUntilTheDeadlineWasNotAppended(t *testing.T) {
 	})
 }
 
-func TestMessagesForAnUnreachableTopicTimeOut(t *testing.T) {
+func TestDeliveryTimeoutAppliesToAnUnreachableTopic(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, c := dial(t, s)
@@ -97,7 +97,7 @@ func TestMessagesForAnUnreachableTopicTimeOut(t *testing.T) {
 	})
 }
 
-func TestCancelledSendIsWithdrawnIfItWasNotSent(t *testing.T) {
+func TestSendIsWithdrawnIfCancelledBeforeItIsSent(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, c := dial(t, s)
@@ -136,7 +136,7 @@ func TestCancelledSendIsWithdrawnIfItWasNotSent(t *testing.T) {
 	})
 }
 
-func TestCancelledSendLeavesNoEmptyBatch(t *testing.T) {
+func TestSendLeavesNoEmptyBatchWhenCancelled(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, c := dial(t, s)
@@ -160,7 +160,7 @@ func TestCancelledSendLeavesNoEmptyBatch(t *testing.T) {
 	})
 }
 
-func TestFullBufferFailsAtOnceWhenAsked(t *testing.T) {
+func TestBufferFullFailsImmediatelyWithFailWhenFull(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		_, c := dial(t, s)
@@ -175,7 +175,7 @@ func TestFullBufferFailsAtOnceWhenAsked(t *testing.T) {
 	})
 }
 
-func TestMessageLargerThanTheBufferGoesAndTheNextOneWaits(t *testing.T) {
+func TestBufferAcceptsOneOversizedMessageAndBlocksTheNext(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		_, c := dial(t, s)
@@ -188,7 +188,7 @@ func TestMessageLargerThanTheBufferGoesAndTheNextOneWaits(t *testing.T) {
 	})
 }
 
-func TestFullBufferWaitsNoLongerThanTheDeliveryTimeout(t *testing.T) {
+func TestBufferWaitEndsWithTheDeliveryTimeout(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		_, c := dial(t, s)

@@ -59,7 +59,7 @@ func (c slowToClose) Close() error {
 	return c.Conn.Close()
 }
 
-func TestARequestThatWasNeverSentIsRepeated(t *testing.T) {
+func TestFailoverRetriesAnUnsentRequest(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		c := open(t, b.Addr(), client.Dialer(func(ctx context.Context, network, addr string) (net.Conn, error) {
@@ -80,7 +80,7 @@ func TestOpenChecksEveryAddress(t *testing.T) {
 	}
 }
 
-func TestNoFailoverToAnUnrelatedBroker(t *testing.T) {
+func TestFailoverRefusesAnUnrelatedBroker(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		a, other := testenv.Start(t), testenv.Start(t)
 		c, err := client.Open(t.Context(), a.Addr()+","+other.Addr(), client.Dialer(memnet.Dial))

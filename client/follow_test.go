@@ -92,7 +92,7 @@ func TestProducerFollowsItsTopic(t *testing.T) {
 	}
 }
 
-func TestMessagesWithoutAKeyUseAllPartitionsOfASmallerTopic(t *testing.T) {
+func TestProducerSpreadsKeylessMessagesOverASmallerTopic(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := testenv.Start(t).Client()
 		p := producer(t, c)
@@ -160,7 +160,7 @@ func TestProducerWithoutAcksFollowsItsTopic(t *testing.T) {
 	})
 }
 
-func TestDefaultProducerIsAcknowledgedOnATopicOfLevelNone(t *testing.T) {
+func TestProducerGetsAcksByDefaultOnATopicOfLevelNone(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := testenv.Start(t).Client()
 		running := producer(t, c)
@@ -200,7 +200,7 @@ func TestProducerFollowsManyTopics(t *testing.T) {
 }
 
 // The producer forgets a missing topic at the same instants at which these messages are given.
-func TestMessagesRaceWithForgettingTheirTopic(t *testing.T) {
+func TestProducerSendRacesWithRetiringItsTopic(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.AutoCreate = func(string) bool { return false } }}).Client()
 		p := producer(t, c)
@@ -248,7 +248,7 @@ func TestProducerReleasesItsHandles(t *testing.T) {
 	})
 }
 
-func TestBoundedReadHoldsOneHandle(t *testing.T) {
+func TestReadWithUntilHoldsOneHandle(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := testenv.Start(t).Client()
 		createFilled(t, c, 5, 1, "")
@@ -386,7 +386,7 @@ func TestConsumersNoticeThatTheirTopicIsDeleted(t *testing.T) {
 	}
 }
 
-func TestMemberReleasesTheHandlesOfPartitionsThatMove(t *testing.T) {
+func TestGroupMemberReleasesTheHandlesOfMovedPartitions(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := testenv.Start(t).Client()
 		createFilled(t, c, 6, 1, "")

@@ -12,10 +12,10 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// TestControlRecordsBehindAGapHideItFromNobody has compaction take the messages of a segment that ends
+// TestCompactionGapBeforeControlRecordsIsNotDamage has compaction take the messages of a segment that ends
 // in control records, and a whole one of them follows: what comes behind them is
 // no damage.
-func TestControlRecordsBehindAGapHideItFromNobody(t *testing.T) {
+func TestCompactionGapBeforeControlRecordsIsNotDamage(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := open(t, testenv.Start(t).Addr())
 		_, err := c.CreateTopic(within(t), "t", protocol.TopicSettings{{ID: protocol.SettingCleanup, Value: uint64(protocol.CleanupCompact)},

@@ -330,9 +330,9 @@ func TestGroupLosesNothingWhileMembersComeAndGo(t *testing.T) {
 	})
 }
 
-// TestZombieOfAGroupIsFenced: the connection of a member stands still while a partition of it is taken by force. What
+// TestGroupFencesAZombie: the connection of a member stands still while a partition of it is taken by force. What
 // it commits for that one is refused, and what it still owns goes on.
-func TestZombieOfAGroupIsFenced(t *testing.T) {
+func TestGroupFencesAZombie(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		admin := open(t, b.Addr())
@@ -390,7 +390,7 @@ func TestZombieOfAGroupIsFenced(t *testing.T) {
 	})
 }
 
-func TestMemberWhoseConnectionsEndKeepsItsPartitions(t *testing.T) {
+func TestGroupMemberKeepsItsPartitionsAcrossReconnects(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		admin := open(t, b.Addr())
@@ -429,7 +429,7 @@ func TestMemberWhoseConnectionsEndKeepsItsPartitions(t *testing.T) {
 	})
 }
 
-func TestAnInstanceComesBackToItsPartitions(t *testing.T) {
+func TestGroupInstanceGetsItsPartitionsBack(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		admin := open(t, b.Addr())
@@ -458,7 +458,7 @@ func TestAnInstanceComesBackToItsPartitions(t *testing.T) {
 	})
 }
 
-func TestAGroupSurvivesARestartOfTheBroker(t *testing.T) {
+func TestGroupSurvivesABrokerRestart(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		c := open(t, b.Addr())
@@ -489,7 +489,7 @@ func TestAGroupSurvivesARestartOfTheBroker(t *testing.T) {
 	})
 }
 
-func TestGroupsAreListedDescribedMovedAndCommittedAlone(t *testing.T) {
+func TestGroupAdminListsDescribesSeeksAndCommits(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := open(t, testenv.Start(t).Addr())
 		topicOf(t, c, 2)
@@ -542,7 +542,7 @@ func TestGroupsAreListedDescribedMovedAndCommittedAlone(t *testing.T) {
 	})
 }
 
-func TestGroupTakesNoAllocationForARecord(t *testing.T) {
+func TestGroupAllocatesNothingPerRecord(t *testing.T) {
 	system.Isolated(t, func(t *testing.T) {
 		_, c := openTCP(t)
 		topicOf(t, c, 1)

@@ -13,9 +13,9 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// TestACommitOfABatchFromBeforeASeekIsFenced: the group is moved while the loop has a batch, and the member gets the
+// TestGroupCommitFromBeforeASeekIsFenced: the group is moved while the loop has a batch, and the member gets the
 // partition back at once. What is committed for the batch is of the time before.
-func TestACommitOfABatchFromBeforeASeekIsFenced(t *testing.T) {
+func TestGroupCommitFromBeforeASeekIsFenced(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		c := open(t, b.Addr())
@@ -50,8 +50,8 @@ func TestACommitOfABatchFromBeforeASeekIsFenced(t *testing.T) {
 	})
 }
 
-// TestABatchIsCommittedBesideItsRecords: with the race detector, Commit while Records shortens the batch.
-func TestABatchIsCommittedBesideItsRecords(t *testing.T) {
+// TestGroupCommitIsSafeConcurrentlyWithRecords: with the race detector, Commit while Records shortens the batch.
+func TestGroupCommitIsSafeConcurrentlyWithRecords(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		c := open(t, b.Addr())
@@ -86,7 +86,7 @@ func TestABatchIsCommittedBesideItsRecords(t *testing.T) {
 }
 
 // Other commits are monotonic, so the member must know where its predecessor stopped.
-func TestFirstCommitOfANewOwnerCanMoveBack(t *testing.T) {
+func TestGroupFirstCommitOfANewOwnerCanMoveBack(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := open(t, testenv.Start(t).Addr())
 		topicOf(t, c, 1)

@@ -45,7 +45,7 @@ func committedOffsets(t *testing.T, c *client.Client) (list []uint64) {
 	return list
 }
 
-func TestOnlyRecordsThatWereHandedOutAreCommitted(t *testing.T) {
+func TestGroupCommitsOnlyYieldedRecords(t *testing.T) {
 	three := func(b *client.GroupBatch, then func()) {
 		for rec := range b.Records() {
 			if rec.Offset == 2 {
@@ -102,7 +102,7 @@ func TestOnlyRecordsThatWereHandedOutAreCommitted(t *testing.T) {
 	}
 }
 
-func TestRecordsLeftInABatchAreTheNextBatch(t *testing.T) {
+func TestGroupYieldsUnreadRecordsAsTheNextBatch(t *testing.T) {
 	for name, opts := range map[string][]client.GroupOption{"automatic": nil, "manual": {client.ManualCommit()}} {
 		t.Run(name, func(t *testing.T) {
 			testenv.Run(t, func(t *testing.T) {
@@ -145,7 +145,7 @@ func TestRecordsLeftInABatchAreTheNextBatch(t *testing.T) {
 	}
 }
 
-func TestLoopThatTakesNoRecordIsWarnedOnce(t *testing.T) {
+func TestGroupWarnsOnceOfALoopThatTakesNoRecord(t *testing.T) {
 	for name, tc := range map[string]struct {
 		body     func(*testing.T, *client.GroupBatch)
 		warnings int

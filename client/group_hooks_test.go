@@ -10,9 +10,9 @@ import (
 	"github.com/millrace-mq/millrace/internal/testenv"
 )
 
-// TestAHookThatCommitsOutlivesItsConnection: the connection ends while a hook commits; the member makes another one
+// TestGroupHookCommitSurvivesAReconnect: the connection ends while a hook commits; the member makes another one
 // meanwhile, and the commit takes effect.
-func TestAHookThatCommitsOutlivesItsConnection(t *testing.T) {
+func TestGroupHookCommitSurvivesAReconnect(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		c := open(t, b.Addr())
@@ -40,8 +40,8 @@ func TestAHookThatCommitsOutlivesItsConnection(t *testing.T) {
 	})
 }
 
-// TestAHookThatCommitsEndsWithItsMember: there is no broker any more.
-func TestAHookThatCommitsEndsWithItsMember(t *testing.T) {
+// TestGroupHookCommitEndsWithItsMember: there is no broker any more.
+func TestGroupHookCommitEndsWithItsMember(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		c := open(t, b.Addr())
@@ -63,8 +63,8 @@ func TestAHookThatCommitsEndsWithItsMember(t *testing.T) {
 	})
 }
 
-// TestHooksMayChangeWhatTheyAreGiven: the lists of partitions are the caller's, and no part of what the member knows.
-func TestHooksMayChangeWhatTheyAreGiven(t *testing.T) {
+// TestGroupHooksMayModifyTheirArguments: the lists of partitions are the caller's, and no part of what the member knows.
+func TestGroupHooksMayModifyTheirArguments(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		c := open(t, b.Addr())

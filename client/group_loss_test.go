@@ -20,9 +20,9 @@ import (
 
 // What users of other brokers lost in groups.
 
-// TestWhatAKilledMemberHadInHandComesAgain: commits are made by themselves, and the process ends in the middle of a
+// TestGroupRedeliversTheBatchOfAKilledMember: commits are made by themselves, and the process ends in the middle of a
 // batch. What was fetched and not finished is not committed.
-func TestWhatAKilledMemberHadInHandComesAgain(t *testing.T) {
+func TestGroupRedeliversTheBatchOfAKilledMember(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		admin := open(t, b.Addr())
@@ -65,9 +65,9 @@ func TestWhatAKilledMemberHadInHandComesAgain(t *testing.T) {
 	})
 }
 
-// TestACommitBehindAMoveIsFenced: a member whose handler takes longer than the hand-over commits when the partition is
+// TestGroupCommitAfterReassignmentIsFenced: a member whose handler takes longer than the hand-over commits when the partition is
 // somebody else's: by its batch, by the group, and under no epoch at all. What the new owner committed stands.
-func TestACommitBehindAMoveIsFenced(t *testing.T) {
+func TestGroupCommitAfterReassignmentIsFenced(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		admin := open(t, b.Addr())
@@ -114,9 +114,9 @@ func TestACommitBehindAMoveIsFenced(t *testing.T) {
 	})
 }
 
-// TestAPowerCutNeverLeavesAGroupBehindTheEnd: whatever the disk keeps of what was not durable, a group never stands
+// TestGroupOffsetIsNeverPastTheEndAfterAPowerCut: whatever the disk keeps of what was not durable, a group never stands
 // behind the end of the log, what comes next is delivered at once, and of what was committed nothing comes again.
-func TestAPowerCutNeverLeavesAGroupBehindTheEnd(t *testing.T) {
+func TestGroupOffsetIsNeverPastTheEndAfterAPowerCut(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		disk := vfs.NewMem()
 		b := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) {
@@ -230,9 +230,9 @@ func (w *crowd) sent() (n int64) {
 	return n
 }
 
-// TestMembersWithoutPartitionsWaitAndTakeOver: five members on two partitions, then on eight, then fewer and fewer: those
+// TestGroupMembersWithoutPartitionsWaitAndTakeOver: five members on two partitions, then on eight, then fewer and fewer: those
 // that have nothing wait, each message is seen once, and what a killed one had is taken over within its session and a second.
-func TestMembersWithoutPartitionsWaitAndTakeOver(t *testing.T) {
+func TestGroupMembersWithoutPartitionsWaitAndTakeOver(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		admin := open(t, b.Addr())

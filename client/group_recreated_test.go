@@ -103,7 +103,7 @@ func committed(t *testing.T, c *client.Client, want uint64) {
 }
 
 // A member that has no connection while its topic is deleted and made again begins at the start of the new one.
-func TestMemberThatWasCutOffReadsATopicThatWasMadeAgainFromItsStart(t *testing.T) {
+func TestGroupDisconnectedMemberReadsARecreatedTopicFromItsStart(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		c := open(t, b.Addr())
@@ -127,7 +127,7 @@ func TestMemberThatWasCutOffReadsATopicThatWasMadeAgainFromItsStart(t *testing.T
 
 // A member that runs goes on when its topic is deleted and made again: it asks for the new one, and gives it up at the
 // end like any other.
-func TestMemberThatRunsGoesOnInATopicThatIsMadeAgain(t *testing.T) {
+func TestGroupRunningMemberContinuesInARecreatedTopic(t *testing.T) {
 	for _, create := range []bool{false, true} {
 		runSubtest(t, fmt.Sprint("auto_create=", create), func(t *testing.T) {
 			b := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.AutoCreate = func(string) bool { return create } }})
@@ -154,7 +154,7 @@ func TestMemberThatRunsGoesOnInATopicThatIsMadeAgain(t *testing.T) {
 
 // A broker that lost its data directory, or another one under the same address: what a member held, and has yet to
 // commit, is of other topics, though their names, partitions and epochs are the same.
-func TestMemberHoldsNothingOfABrokerWithAnotherDataDirectory(t *testing.T) {
+func TestGroupMemberDropsItsStateForAnotherDataDirectory(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		first, second := testenv.Start(t), testenv.Start(t)
 		c, d := open(t, first.Addr()), another(t, second.Addr())
@@ -196,7 +196,7 @@ func TestMemberHoldsNothingOfABrokerWithAnotherDataDirectory(t *testing.T) {
 
 // One of its topics is deleted, and its connection breaks: a member goes on with the others, does not make the topic
 // again, and gets it when somebody does.
-func TestMemberGoesOnWithoutATopicThatIsGoneAndGetsItBack(t *testing.T) {
+func TestGroupMemberSurvivesADeletedTopicAndGetsItBack(t *testing.T) {
 	for _, create := range []bool{true, false} {
 		runSubtest(t, fmt.Sprint("auto_create=", create), func(t *testing.T) {
 			b := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.AutoCreate = func(string) bool { return create } }})
@@ -229,7 +229,7 @@ func TestMemberGoesOnWithoutATopicThatIsGoneAndGetsItBack(t *testing.T) {
 }
 
 // A group that begins at the end, and is away while its topic gets more partitions, finds all that came into them.
-func TestGroupFromTheEndSkipsNothingOfPartitionsThatCameLater(t *testing.T) {
+func TestGroupFromTheEndSkipsNothingInNewPartitions(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := open(t, testenv.Start(t).Addr())
 		topicOf(t, c, 1)

@@ -11,8 +11,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// TestAGroupGoesOnBehindWhatATrimRemoved: its loop is told the range, and not that something was damaged.
-func TestAGroupGoesOnBehindWhatATrimRemoved(t *testing.T) {
+// TestGroupContinuesAfterTrimmedRecords: its loop is told the range, and not that something was damaged.
+func TestGroupContinuesAfterTrimmedRecords(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		c := open(t, b.Addr())
@@ -40,8 +40,8 @@ func TestAGroupGoesOnBehindWhatATrimRemoved(t *testing.T) {
 	})
 }
 
-// TestTheAgeOfALagGrowsThoughNothingComes: one record is not committed, and nobody writes.
-func TestTheAgeOfALagGrowsThoughNothingComes(t *testing.T) {
+// TestGroupLagAgeGrowsWithoutNewMessages: one record is not committed, and nobody writes.
+func TestGroupLagAgeGrowsWithoutNewMessages(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := open(t, testenv.Start(t).Addr())
 		topicOf(t, c, 1)

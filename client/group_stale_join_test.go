@@ -13,7 +13,7 @@ import (
 )
 
 // A node that was frozen or cut off can pass on a GROUP_JOIN long after the member has joined through another node.
-func TestMemberSurvivesItsOwnLateJoin(t *testing.T) {
+func TestGroupMemberSurvivesItsOwnLateJoin(t *testing.T) {
 	for _, instance := range []string{"", "one"} {
 		testenv.Run(t, func(t *testing.T) {
 			b := testenv.Start(t)

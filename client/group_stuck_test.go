@@ -12,9 +12,9 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// TestLoopThatIsStuckGivesItsPartitionsUp: a member whose loop does not come back answers all heartbeats, and would
+// TestGroupStuckLoopLosesItsPartitions: a member whose loop does not come back answers all heartbeats, and would
 // keep its partitions for ever.
-func TestLoopThatIsStuckGivesItsPartitionsUp(t *testing.T) {
+func TestGroupStuckLoopLosesItsPartitions(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		admin := open(t, b.Addr())
@@ -44,7 +44,7 @@ func TestLoopThatIsStuckGivesItsPartitionsUp(t *testing.T) {
 	})
 }
 
-func TestReadingEndsWhereItIsTold(t *testing.T) {
+func TestGroupStopsAtTheStopAtOffsets(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		c := open(t, b.Addr())
@@ -73,7 +73,7 @@ func TestReadingEndsWhereItIsTold(t *testing.T) {
 	})
 }
 
-func TestDeletedGroupsBeginAnew(t *testing.T) {
+func TestGroupStartsFreshAfterDeletion(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		c := open(t, b.Addr())

@@ -16,7 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-func TestMemberReadsFromWhereTheGroupStandsAndCommitsWhatIsFinished(t *testing.T) {
+func TestGroupMemberResumesAtTheCommitAndCommitsFinishedBatches(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		conn, m := enter(t, listenScript(t))
 		require.NotZero(t, conn.joined.Member)
@@ -45,7 +45,7 @@ func TestMemberReadsFromWhereTheGroupStandsAndCommitsWhatIsFinished(t *testing.T
 	})
 }
 
-func TestEndOfTheContextFinishesCommitsAndLeaves(t *testing.T) {
+func TestGroupCancellationFinishesCommitsAndLeaves(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		conn, m := enter(t, listenScript(t))
 		p := assigned(start(0, 1, 0))
@@ -70,7 +70,7 @@ func TestEndOfTheContextFinishesCommitsAndLeaves(t *testing.T) {
 	})
 }
 
-func TestRevokedPartitionIsReleasedWhenItsBatchIsFinishedAndCommitted(t *testing.T) {
+func TestGroupRevokedPartitionIsReleasedWhenItsBatchIsFinishedAndCommitted(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		conn, m := enter(t, listenScript(t))
 		conn.tell(assigned(start(0, 1, 0), start(1, 1, 0)))
@@ -121,7 +121,7 @@ func TestRevokedPartitionIsReleasedWhenItsBatchIsFinishedAndCommitted(t *testing
 	})
 }
 
-func TestBatchThatIsNotFinishedInTimeIsAbandoned(t *testing.T) {
+func TestGroupAbandonsABatchThatIsNotFinishedInTime(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		conn, m := enter(t, listenScript(t))
 		conn.tell(assigned(start(0, 1, 0)))
@@ -143,7 +143,7 @@ func TestBatchThatIsNotFinishedInTimeIsAbandoned(t *testing.T) {
 	})
 }
 
-func TestLostPartitionIsDroppedAtOnce(t *testing.T) {
+func TestGroupLostPartitionIsDroppedAtOnce(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		conn, m := enter(t, listenScript(t), client.ManualCommit())
 		conn.tell(assigned(start(0, 2, 0), start(1, 2, 0)))
@@ -174,7 +174,7 @@ func TestLostPartitionIsDroppedAtOnce(t *testing.T) {
 	})
 }
 
-func TestToldAgainChangesNothing(t *testing.T) {
+func TestGroupRepeatedAssignmentChangesNothing(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		conn, m := enter(t, listenScript(t))
 		conn.tell(assigned(start(0, 2, 0)))
@@ -192,7 +192,7 @@ func TestToldAgainChangesNothing(t *testing.T) {
 	})
 }
 
-func TestFencedCommitDropsThePartition(t *testing.T) {
+func TestGroupFencedCommitDropsThePartition(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		conn, m := enter(t, listenScript(t))
 		conn.tell(assigned(start(0, 2, 0), start(1, 2, 0)))
@@ -222,7 +222,7 @@ func TestFencedCommitDropsThePartition(t *testing.T) {
 	})
 }
 
-func TestSubscriptionThatEndsFencedDropsThePartition(t *testing.T) {
+func TestGroupSubscriptionThatEndsFencedDropsThePartition(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		conn, m := enter(t, listenScript(t))
 		conn.tell(assigned(start(0, 2, 0)))
@@ -236,7 +236,7 @@ func TestSubscriptionThatEndsFencedDropsThePartition(t *testing.T) {
 	})
 }
 
-func TestMemberComesBackWithWhatItHolds(t *testing.T) {
+func TestGroupMemberRejoinsWithItsPartitions(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, m := enter(t, s)
@@ -276,7 +276,7 @@ func TestMemberComesBackWithWhatItHolds(t *testing.T) {
 	})
 }
 
-func TestExpelledMemberJoinsAgainOnTheSameConnection(t *testing.T) {
+func TestGroupExpelledMemberJoinsAgainOnTheSameConnection(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		conn, m := enter(t, listenScript(t))
 		conn.tell(assigned(start(0, 1, 0)))
@@ -296,7 +296,7 @@ func TestExpelledMemberJoinsAgainOnTheSameConnection(t *testing.T) {
 	})
 }
 
-func TestInstanceThatIsTakenEndsTheLoop(t *testing.T) {
+func TestGroupInstanceNameInUseEndsTheLoop(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		conn, m := enter(t, listenScript(t), client.Instance("one"), client.Patient())
 		require.Equal(t, "one", conn.joined.Instance)
@@ -308,7 +308,7 @@ func TestInstanceThatIsTakenEndsTheLoop(t *testing.T) {
 	})
 }
 
-func TestHeartbeatsTellWhatIsHeld(t *testing.T) {
+func TestGroupHeartbeatsListOwnedPartitions(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		conn, m := enter(t, listenScript(t))
 		p := assigned(start(0, 1, 0))
@@ -332,7 +332,7 @@ func TestHeartbeatsTellWhatIsHeld(t *testing.T) {
 	})
 }
 
-func TestMemberWhoseHeartbeatsAreNotAnsweredConnectsAgain(t *testing.T) {
+func TestGroupMemberReconnectsAfterUnansweredHeartbeats(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, _ := enter(t, s)
@@ -346,7 +346,7 @@ func TestMemberWhoseHeartbeatsAreNotAnsweredConnectsAgain(t *testing.T) {
 	})
 }
 
-func TestInitialPositionIsCommittedBeforeAnythingIsRead(t *testing.T) {
+func TestGroupInitialPositionIsCommittedBeforeAnythingIsRead(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		conn, m := enter(t, listenScript(t), client.InitialPosition(protocol.End), client.ManualCommit())
 		conn.tell(assigned(start(0, 1, protocol.NoStop), start(1, 1, 7)))
@@ -357,7 +357,7 @@ func TestInitialPositionIsCommittedBeforeAnythingIsRead(t *testing.T) {
 	})
 }
 
-func TestCommitsGatherWhileOthersAreUnderWay(t *testing.T) {
+func TestGroupCommitsAreBatchedWhileOthersAreInFlight(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		conn, m := enter(t, listenScript(t))
 		conn.tell(assigned(start(0, 1, 0)))
@@ -382,7 +382,7 @@ func TestCommitsGatherWhileOthersAreUnderWay(t *testing.T) {
 	})
 }
 
-func TestCommitThatIsRefusedForNowIsSentAgain(t *testing.T) {
+func TestGroupCommitIsRetriedAfterATransientRefusal(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		conn, m := enter(t, listenScript(t))
 		conn.tell(assigned(start(0, 1, 0)))
@@ -398,7 +398,7 @@ func TestCommitThatIsRefusedForNowIsSentAgain(t *testing.T) {
 	})
 }
 
-func TestDamagedRecordsOfAGroupAreAskedForTwiceAndThenTold(t *testing.T) {
+func TestGroupRefetchesDamagedRecordsOnceAndThenReportsThem(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		conn, m := enter(t, listenScript(t))
 		conn.tell(assigned(start(0, 1, 0)))
@@ -423,7 +423,7 @@ func TestDamagedRecordsOfAGroupAreAskedForTwiceAndThenTold(t *testing.T) {
 	})
 }
 
-func TestMissingRecordsAreDamageUnlessTheyWereCompacted(t *testing.T) {
+func TestGroupMissingRecordsAreDamageUnlessTheyWereCompacted(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		conn, m := enter(t, listenScript(t))
 		conn.tell(assigned(start(0, 1, 0)))
@@ -450,7 +450,7 @@ func TestMissingRecordsAreDamageUnlessTheyWereCompacted(t *testing.T) {
 	})
 }
 
-func TestRecordsThatRetentionTookAreToldAndPassed(t *testing.T) {
+func TestGroupReportsAndSkipsRecordsRemovedByRetention(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		conn, m := enter(t, listenScript(t))
 		conn.refuse["subscribe t/0:1 2"] = &protocol.Error{Code: protocol.OffsetOutOfRange, Actual: 2, From: 50, To: 60}

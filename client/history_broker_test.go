@@ -16,9 +16,9 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// TestDeletedRecordsAreReadFromTheArchiveAndThenTheLog publishes, compacts, lets retention take, follows, and
+// TestArchiveIsReadBeforeTheLog publishes, compacts, lets retention take, follows, and
 // restarts the broker under the loop.
-func TestDeletedRecordsAreReadFromTheArchiveAndThenTheLog(t *testing.T) {
+func TestArchiveIsReadBeforeTheLog(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		var clock atomic.Int64
 		clock.Store(time.Date(2026, 11, 20, 12, 0, 0, 0, time.UTC).UnixNano())

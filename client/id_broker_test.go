@@ -94,7 +94,7 @@ func (x *idTopic) stored(topic string) string {
 	return strings.Join(list, " ")
 }
 
-func TestEachMessageOfABatchWithIDsHasItsOwnOutcome(t *testing.T) {
+func TestIDsInOneBatchHaveSeparateOutcomes(t *testing.T) {
 	runIDs(t, func(x *idTopic) {
 		require.Equal(x, "t/0@0 t/0@1", x.send("a=1 b=2"))
 		require.Equal(x, "t/0@2 =t/0@0 =t/0@1 =t/0@2 b!t/0@1 c!t/0@2 t/0@3 t/0@4 t/0@5 =t/0@3",
@@ -138,7 +138,7 @@ func TestIDsSurviveRestartsAndTrimsUntilTheirWindowEnds(t *testing.T) {
 	}, client.TopicIDWindow(time.Minute))
 }
 
-func TestSettingTheClockForwardForgetsNoID(t *testing.T) {
+func TestIDsSurviveAClockSetForward(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		var step atomic.Int64
 		x := newIDTopic(t, testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) {
@@ -151,7 +151,7 @@ func TestSettingTheClockForwardForgetsNoID(t *testing.T) {
 	})
 }
 
-func TestAClockThatWasSetBackDuringAShutdownForgetsNoID(t *testing.T) {
+func TestIDsSurviveAClockSetBackDuringShutdown(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		var step atomic.Int64
 		x := newIDTopic(t, testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) {
@@ -167,7 +167,7 @@ func TestAClockThatWasSetBackDuringAShutdownForgetsNoID(t *testing.T) {
 	})
 }
 
-func TestAFullIDTableRefusesNewIDsAndForgetsNone(t *testing.T) {
+func TestIDTableWhenFullRefusesNewIDsAndForgetsNone(t *testing.T) {
 	runIDs(t, func(x *idTopic) {
 		require.Equal(x, "t/0@0", x.send("a=1"))
 		require.Equal(x, "QUOTA QUOTA", x.send("b=2 c=3"))
@@ -179,7 +179,7 @@ func TestAFullIDTableRefusesNewIDsAndForgetsNone(t *testing.T) {
 	}, client.TopicMaxIDs(2), client.TopicIDWindow(time.Minute))
 }
 
-func TestAFailedAppendDoesNotUseUpAnID(t *testing.T) {
+func TestIDIsNotUsedUpByAFailedAppend(t *testing.T) {
 	runIDs(t, func(x *idTopic) {
 		require.Equal(x, "NO_DESTINATION", x.send("a=1"))
 		require.NoError(x, x.set(client.TopicRequireSubscription(false)))
@@ -187,7 +187,7 @@ func TestAFailedAppendDoesNotUseUpAnID(t *testing.T) {
 	}, client.TopicRequireSubscription(true))
 }
 
-func TestARepeatOfADelayedMessageGetsItsTicket(t *testing.T) {
+func TestIDRepeatOfADelayedMessageGetsItsTicket(t *testing.T) {
 	for name, options := range map[string][]client.ProducerOption{"own tickets": nil, "shared tickets": {client.ShareTickets()}} {
 		t.Run(name, func(t *testing.T) {
 			runIDs(t, func(x *idTopic) {
@@ -216,7 +216,7 @@ func TestARepeatOfADelayedMessageGetsItsTicket(t *testing.T) {
 	}
 }
 
-func TestMessagesWithAndWithoutIDsKeepTheirOrderAcrossLostAnswersAndRefusals(t *testing.T) {
+func TestIDAndPlainMessagesKeepTheirOrderAcrossRetries(t *testing.T) {
 	runIDs(t, func(x *idTopic) {
 		rng, p := rand.New(rand.NewPCG(3, 4)), producer(x.T, x.c, client.BatchBytes(2048))
 		var want []string
@@ -276,7 +276,7 @@ func TestIDsAreRoutedAndKeepATopicFromGainingPartitions(t *testing.T) {
 	}, client.TopicPartitions(4), client.TopicIDWindow(time.Minute))
 }
 
-func TestCopiesOfAMessageWithAnIDAreNotRepeats(t *testing.T) {
+func TestIDIsNotARepeatInCopiesOfAMessage(t *testing.T) {
 	runIDs(t, func(x *idTopic) {
 		x.send("a=1")
 		q, err := x.c.Queue("t", "workers")
@@ -300,7 +300,7 @@ func TestCopiesOfAMessageWithAnIDAreNotRepeats(t *testing.T) {
 	})
 }
 
-func TestIDsThatCannotBeSentAreRefusedAtOnce(t *testing.T) {
+func TestIDsAreValidatedImmediately(t *testing.T) {
 	runIDs(t, func(x *idTopic) {
 		long := strings.Repeat("x", protocol.MaxID)
 		require.Equal(x, "t/0@0", x.send(long+"=1"))
@@ -331,7 +331,7 @@ func TestIDsAreCheckedInCompressedBatches(t *testing.T) {
 	}, client.TopicCompress(true))
 }
 
-func TestARepeatIsAnsweredWhileTheBacklogIsFull(t *testing.T) {
+func TestIDRepeatIsAnsweredWhileTheBacklogIsFull(t *testing.T) {
 	runIDs(t, func(x *idTopic) {
 		q, err := x.c.Queue("t", "workers")
 		require.NoError(x, err)
@@ -343,7 +343,7 @@ func TestARepeatIsAnsweredWhileTheBacklogIsFull(t *testing.T) {
 	}, client.TopicMaxBacklog(1))
 }
 
-func TestARepeatIsNotDurableBeforeTheFirstMessageIs(t *testing.T) {
+func TestIDRepeatIsNotDurableBeforeTheOriginal(t *testing.T) {
 	runIDs(t, func(x *idTopic) {
 		written, durable := producer(x.T, x.c), producer(x.T, x.c, client.Durable(protocol.LevelDurable))
 		_, err := durable.Send(x.Context(), withID("first=0"))
@@ -361,7 +361,7 @@ func TestARepeatIsNotDurableBeforeTheFirstMessageIs(t *testing.T) {
 	}, client.TopicDurability(protocol.LevelWritten))
 }
 
-func TestABrokerWithoutIDsRefusesThem(t *testing.T) {
+func TestIDsAreRefusedByAnOldBroker(t *testing.T) {
 	old, err := clienttest.StartMemory(clienttest.MemoryOptions{})
 	require.NoError(t, err)
 	defer old.Close()
@@ -377,7 +377,7 @@ func TestABrokerWithoutIDsRefusesThem(t *testing.T) {
 	require.Zero(t, ack.Offset)
 }
 
-func TestAnIDIsNotRoutedByThePartitionsOfADeletedTopic(t *testing.T) {
+func TestIDIsNotRoutedByThePartitionsOfADeletedTopic(t *testing.T) {
 	runIDs(t, func(x *idTopic) {
 		m := withID("a=1")
 		for i := 0; protocol.PartitionOf([]byte(m.ID), 3) != 0 || protocol.PartitionOf([]byte(m.ID), 2) != 1; i++ {

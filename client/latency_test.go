@@ -151,7 +151,7 @@ func TestPrefetchedJobsAreReleasedBehindASlowJobOnASlowLink(t *testing.T) {
 	})
 }
 
-func TestConnectPublishAndCloseTakeFourRoundTrips(t *testing.T) {
+func TestProducerConnectsPublishesAndClosesInFourRoundTrips(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		const roundTrip = 100 * time.Millisecond
 		q := newJobQueue(t, 4)
@@ -179,7 +179,7 @@ func (c countingConn) Write(b []byte) (int, error) {
 	return c.Conn.Write(b)
 }
 
-func TestIdleWorkerOnlyPingsAndStillFindsNewPartitions(t *testing.T) {
+func TestWorkOnlyPingsWhenIdleAndStillFindsNewPartitions(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		q := newJobQueue(t, 2)
 		var writes, jobs atomic.Int64

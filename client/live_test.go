@@ -12,8 +12,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// TestScheduledMessagesAreManagedByTheirTickets on the real broker.
-func TestScheduledMessagesAreManagedByTheirTickets(t *testing.T) {
+// TestDelayedMessagesAreManagedByTheirTickets on the real broker.
+func TestDelayedMessagesAreManagedByTheirTickets(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		c := open(t, b.Addr())
@@ -77,9 +77,9 @@ func TestScheduledMessagesAreManagedByTheirTickets(t *testing.T) {
 	})
 }
 
-// TestScheduledMessagesAreNeverEarly, and ordinary ones that are sent beside them are not kept
+// TestDelayedMessagesAreNeverEarly, and ordinary ones that are sent beside them are not kept
 // waiting: each comes when it is due, in queues and in the stream.
-func TestScheduledMessagesAreNeverEarly(t *testing.T) {
+func TestDelayedMessagesAreNeverEarly(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		c := open(t, b.Addr())
@@ -153,7 +153,7 @@ func TestSubscriptionsAreManagedOnTheRealBroker(t *testing.T) {
 	})
 }
 
-func TestHigherLanesComeFirstAndTimeToLiveEnds(t *testing.T) {
+func TestLanesAreDeliveredByPriorityAndTTLExpires(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		c := open(t, b.Addr())
@@ -188,9 +188,9 @@ func TestHigherLanesComeFirstAndTimeToLiveEnds(t *testing.T) {
 	})
 }
 
-// TestDelayedMessageReachesThoseWhoWerePastIt: a reader and a group that have read what was published after a delayed
+// TestDelayedMessageReachesConsumersOfLaterMessages: a reader and a group that have read what was published after a delayed
 // message get that one all the same, once it is due.
-func TestDelayedMessageReachesThoseWhoWerePastIt(t *testing.T) {
+func TestDelayedMessageReachesConsumersOfLaterMessages(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		c := open(t, b.Addr())

@@ -18,8 +18,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// TestSendTellsTheOffsetWhereTheMessageIs looks at runs of many batches whose memory is given back as they are answered.
-func TestSendTellsTheOffsetWhereTheMessageIs(t *testing.T) {
+// TestSendReturnsTheStoredOffset looks at runs of many batches whose memory is given back as they are answered.
+func TestSendReturnsTheStoredOffset(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := open(t, testenv.Start(t).Addr())
 		topicOf(t, c, 1)
@@ -49,8 +49,8 @@ func TestSendTellsTheOffsetWhereTheMessageIs(t *testing.T) {
 	})
 }
 
-// TestANamedProducerDoesNotFenceItself loses the answer to its second PRODUCER_INIT.
-func TestANamedProducerDoesNotFenceItself(t *testing.T) {
+// TestProducerNameDoesNotFenceItself loses the answer to its second PRODUCER_INIT.
+func TestProducerNameDoesNotFenceItself(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		admin := open(t, b.Addr())
@@ -103,8 +103,8 @@ func (c *cutter) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// TestAnEarlierProducerOfANameEndsAndTheLaterOneGoesOn publishes where only the other one was before, too.
-func TestAnEarlierProducerOfANameEndsAndTheLaterOneGoesOn(t *testing.T) {
+// TestProducerNameStopsTheEarlierProducerOnly publishes where only the other one was before, too.
+func TestProducerNameStopsTheEarlierProducerOnly(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		c := open(t, b.Addr())

@@ -83,7 +83,7 @@ func numbered(t *testing.T, s *clienttest.Script, l *ledger, values []string, op
 	return conn, c, p, runs
 }
 
-func TestBatchesAreSentAgainAsTheyWent(t *testing.T) {
+func TestNumberingResendsBatchesInTheirOriginalRuns(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s, l := knowing(t), newLedger()
 		conn, c, p, runs := numbered(t, s, l, []string{"a", "b", "c", "d", "e"})
@@ -115,9 +115,9 @@ func TestBatchesAreSentAgainAsTheyWent(t *testing.T) {
 	})
 }
 
-// TestRunThatWasThereInPart: a run of three frames is answered part by part; that it is sent again in
+// TestNumberingHandlesAPartlyDuplicateRun: a run of three frames is answered part by part; that it is sent again in
 // the same runs keeps the broker's memory of it together.
-func TestRunThatWasThereInPart(t *testing.T) {
+func TestNumberingHandlesAPartlyDuplicateRun(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s, l := knowing(t), newLedger()
 		conn, c := dial(t, s)
@@ -156,7 +156,7 @@ func TestRunThatWasThereInPart(t *testing.T) {
 	})
 }
 
-func TestAnswersThatStandForNoWholeFramesEndTheConnection(t *testing.T) {
+func TestNumberingAckOfPartialFramesEndsTheConnection(t *testing.T) {
 	for _, part := range []struct {
 		flags   uint8
 		records uint32
@@ -182,8 +182,8 @@ func TestAnswersThatStandForNoWholeFramesEndTheConnection(t *testing.T) {
 	}
 }
 
-// TestBatchThatWasSealedUnderAnotherNumberIsSealedAgain: a message before it was withdrawn.
-func TestBatchThatWasSealedUnderAnotherNumberIsSealedAgain(t *testing.T) {
+// TestNumberingResealsAMispredictedBatch: a message before it was withdrawn.
+func TestNumberingResealsAMispredictedBatch(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s, l := knowing(t), newLedger()
 		conn, c := dial(t, s)
@@ -219,9 +219,9 @@ func TestBatchThatWasSealedUnderAnotherNumberIsSealedAgain(t *testing.T) {
 	})
 }
 
-// TestNumbersOfWhatWasRefusedAreGivenAgain: what was sent behind a run that is refused for good is
+// TestNumberingReusesTheNumbersOfRefusedBatches: what was sent behind a run that is refused for good is
 // refused as well, and goes again under the numbers that the broker expects, without a pause.
-func TestNumbersOfWhatWasRefusedAreGivenAgain(t *testing.T) {
+func TestNumberingReusesTheNumbersOfRefusedBatches(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s, l := knowing(t), newLedger()
 		conn, c, _, runs := numbered(t, s, l, []string{"a", "b", "c"})
@@ -241,9 +241,9 @@ func TestNumbersOfWhatWasRefusedAreGivenAgain(t *testing.T) {
 	})
 }
 
-// TestWhatMayBeThereKeepsItsNumber: after a failed disk nobody knows what a restart will find, so the
+// TestNumberingKeepsTheNumberOfAPossiblyStoredBatch: after a failed disk nobody knows what a restart will find, so the
 // next messages begin an epoch.
-func TestWhatMayBeThereKeepsItsNumber(t *testing.T) {
+func TestNumberingKeepsTheNumberOfAPossiblyStoredBatch(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s, l := knowing(t), newLedger()
 		conn, _, p, runs := numbered(t, s, l, []string{"a"})
@@ -258,7 +258,7 @@ func TestWhatMayBeThereKeepsItsNumber(t *testing.T) {
 	})
 }
 
-func TestUnknownOutcomeBeginsAnEpoch(t *testing.T) {
+func TestNumberingStartsAnEpochAfterAnUnknownOutcome(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s, l := knowing(t), newLedger()
 		conn, _, p, runs := numbered(t, s, l, []string{"a", "b"})
@@ -284,9 +284,9 @@ func TestUnknownOutcomeBeginsAnEpoch(t *testing.T) {
 	})
 }
 
-// TestWhatNobodyWaitsForGoesBeforeWhatFollowsIt: b may be in the log, and so may c behind it. c can
+// TestNumberingResendsAnAbandonedBatchBeforeLaterOnes: b may be in the log, and so may c behind it. c can
 // only be sent again behind b, though the time of b is over.
-func TestWhatNobodyWaitsForGoesBeforeWhatFollowsIt(t *testing.T) {
+func TestNumberingResendsAnAbandonedBatchBeforeLaterOnes(t *testing.T) {
 	for name, silent := range map[string]bool{"over when it is lost": false, "over while it is in flight": true} {
 		runSubtest(t, name, func(t *testing.T) { outliveWhatFollows(t, silent) })
 	}
@@ -320,9 +320,9 @@ func outliveWhatFollows(t *testing.T, silent bool) {
 	l.await(t, 1)
 }
 
-// TestBrokerThatForgotTheProducer: what it certainly does not have is numbered anew, without an
+// TestNumberingRestartsWhenTheBrokerForgotTheProducer: what it certainly does not have is numbered anew, without an
 // error; of what was sent before nobody can tell.
-func TestBrokerThatForgotTheProducer(t *testing.T) {
+func TestNumberingRestartsWhenTheBrokerForgotTheProducer(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s, l := knowing(t), newLedger()
 		conn, _, p, runs := numbered(t, s, l, []string{"a"})
@@ -358,8 +358,8 @@ func TestBrokerThatForgotTheProducer(t *testing.T) {
 	})
 }
 
-// TestConnectionThatEndsBetweenRefusals: what was sent behind a run that was refused is not there either.
-func TestConnectionThatEndsBetweenRefusals(t *testing.T) {
+// TestNumberingSurvivesADisconnectBetweenRefusals: what was sent behind a run that was refused is not there either.
+func TestNumberingSurvivesADisconnectBetweenRefusals(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s, l := knowing(t), newLedger()
 		conn, c, _, runs := numbered(t, s, l, []string{"a", "b", "c"})
@@ -380,9 +380,9 @@ func TestConnectionThatEndsBetweenRefusals(t *testing.T) {
 	})
 }
 
-// TestSuffixThatThePowerTook: a and b were acknowledged and are gone; c, which was sent behind them
+// TestNumberingRestartsAfterALostSuffix: a and b were acknowledged and are gone; c, which was sent behind them
 // twice, is not there for certain.
-func TestSuffixThatThePowerTook(t *testing.T) {
+func TestNumberingRestartsAfterALostSuffix(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s, l := knowing(t), newLedger()
 		conn, _, _, runs := numbered(t, s, l, []string{"a", "b", "c"})
@@ -401,7 +401,7 @@ func TestSuffixThatThePowerTook(t *testing.T) {
 	})
 }
 
-func TestFencedProducerEnds(t *testing.T) {
+func TestProducerStopsWhenFenced(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s, l := knowing(t), newLedger()
 		conn, c := dial(t, s)
@@ -440,8 +440,8 @@ func TestFencedProducerEnds(t *testing.T) {
 	})
 }
 
-// TestNamedProducerAsksForAnEpochAboveItsOwn, so that a newer one of its name is not fenced by it.
-func TestNamedProducerAsksForAnEpochAboveItsOwn(t *testing.T) {
+// TestProducerNameRequestsAHigherEpoch, so that a newer one of its name is not fenced by it.
+func TestProducerNameRequestsAHigherEpoch(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s, l := knowing(t), newLedger()
 		conn, c := dial(t, s)
@@ -466,7 +466,7 @@ func TestNamedProducerAsksForAnEpochAboveItsOwn(t *testing.T) {
 	})
 }
 
-func TestNumbersAreLeftOutWhereTheyAreOfNoUse(t *testing.T) {
+func TestNumberingIsOffWhereItIsUseless(t *testing.T) {
 	for name, o := range map[string]client.ProducerOption{"unnumbered": client.Unnumbered(), "no retry": client.NoRetry()} {
 		runSubtest(t, name, func(t *testing.T) {
 			s, l := knowing(t), newLedger()

@@ -133,10 +133,10 @@ func besides(t *testing.T, c *client.Client, partitions uint32) (enough func()) 
 	}
 }
 
-// TestEveryMessageIsThereOnceWhateverIsCut publishes over connections that are cut again and again, at
+// TestIdempotenceStoresMessagesOnceAcrossDisconnects publishes over connections that are cut again and again, at
 // any byte, before and after the broker has appended, and over restarts of the broker, clean ones and
 // such that find what a killed process left.
-func TestEveryMessageIsThereOnceWhateverIsCut(t *testing.T) {
+func TestIdempotenceStoresMessagesOnceAcrossDisconnects(t *testing.T) {
 	for _, level := range []protocol.Level{protocol.LevelWritten, protocol.LevelDurable} {
 		runSubtest(t, level.String(), func(t *testing.T) {
 			b := testenv.Start(t)
@@ -169,8 +169,8 @@ func TestEveryMessageIsThereOnceWhateverIsCut(t *testing.T) {
 	}
 }
 
-// TestScheduledMessagesAreThereOnceWhateverIsCut: each has one ticket.
-func TestScheduledMessagesAreThereOnceWhateverIsCut(t *testing.T) {
+// TestIdempotenceStoresDelayedMessagesOnceAcrossDisconnects: each has one ticket.
+func TestIdempotenceStoresDelayedMessagesOnceAcrossDisconnects(t *testing.T) {
 	for _, share := range []bool{false, true} {
 		runSubtest(t, fmt.Sprint("share ", share), func(t *testing.T) {
 			b := testenv.Start(t)
@@ -224,7 +224,7 @@ func TestScheduledMessagesAreThereOnceWhateverIsCut(t *testing.T) {
 	}
 }
 
-func TestNewerProducerOfTheNameFencesTheOlder(t *testing.T) {
+func TestProducerNameFencesTheOlderProducer(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		ctx := within(t)
@@ -262,9 +262,9 @@ func valuesOf(t *testing.T, c *client.Client, topic string) (values []string) {
 	return values
 }
 
-// TestTopicThatIsMadeAnewDoesNotKnowTheProducer, and its messages come through, the first one as well, which
+// TestIdempotenceRestartsInARecreatedTopic, and its messages come through, the first one as well, which
 // meets the handle of the topic that is gone.
-func TestTopicThatIsMadeAnewDoesNotKnowTheProducer(t *testing.T) {
+func TestIdempotenceRestartsInARecreatedTopic(t *testing.T) {
 	for name, opts := range map[string][]client.ProducerOption{"no name": nil, "named": {client.ProducerName("billing")}} {
 		runSubtest(t, name, func(t *testing.T) {
 			c := open(t, testenv.Start(t).Addr())
@@ -283,9 +283,9 @@ func TestTopicThatIsMadeAnewDoesNotKnowTheProducer(t *testing.T) {
 	}
 }
 
-// TestPartitionGoesOnAfterAnUnknownOutcome on the real broker: what was given up is there at most
+// TestIdempotenceContinuesAfterAnUnknownOutcome on the real broker: what was given up is there at most
 // once, and what follows is there once.
-func TestPartitionGoesOnAfterAnUnknownOutcome(t *testing.T) {
+func TestIdempotenceContinuesAfterAnUnknownOutcome(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		c := open(t, b.Addr())

@@ -196,7 +196,7 @@ func maxAttempts(n uint64) protocol.Setting {
 
 var strictLanes = protocol.Setting{ID: protocol.SettingStrictLanes, Value: 1}
 
-func TestAJobThatKillsItsWorkerTakesNoOtherJobAlong(t *testing.T) {
+func TestPoolJobThatKillsItsWorkerSparesOtherJobs(t *testing.T) {
 	for name, c := range map[string]struct {
 		healthy  int // jobs in each partition, before and after the fatal one
 		attempts uint64
@@ -241,7 +241,7 @@ func TestAJobThatKillsItsWorkerTakesNoOtherJobAlong(t *testing.T) {
 
 // Jobs that were lost with a worker come back together. Here the fatal one always kills the process before the
 // goroutines of the others get to run.
-func TestJobsThatWereLostTogetherGetTheirLastAttemptsOneByOne(t *testing.T) {
+func TestPoolJobsThatWereLostTogetherGetTheirLastAttemptsOneByOne(t *testing.T) {
 	for _, partitions := range []int{1, 4} {
 		runSubtest(t, strconv.Itoa(partitions), func(t *testing.T) {
 			q := newJobQueue(t, partitions)
@@ -270,7 +270,7 @@ func TestJobsThatWereLostTogetherGetTheirLastAttemptsOneByOne(t *testing.T) {
 	}
 }
 
-func TestABusyWorkerLeavesTheOtherJobsToIdleOnes(t *testing.T) {
+func TestPoolBusyWorkerLeavesJobsToIdleOnes(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		q := newJobQueue(t, 4)
 		for p := range 4 {
@@ -286,7 +286,7 @@ func TestABusyWorkerLeavesTheOtherJobsToIdleOnes(t *testing.T) {
 	})
 }
 
-func TestJobsOfOnePartitionKeepAllWorkersBusy(t *testing.T) {
+func TestPoolJobsOfOnePartitionKeepAllWorkersBusy(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		q := newJobQueue(t, 4)
 		q.add(2, 5, client.Normal, "slow")
@@ -299,7 +299,7 @@ func TestJobsOfOnePartitionKeepAllWorkersBusy(t *testing.T) {
 }
 
 // Busy workers are told of the job first, since they have waited longest; a suspended one does not even decline.
-func TestANewJobFindsTheIdleWorker(t *testing.T) {
+func TestPoolNewJobFindsTheIdleWorker(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		q := newJobQueue(t, 4)
 		var log jobLog
@@ -319,7 +319,7 @@ func TestANewJobFindsTheIdleWorker(t *testing.T) {
 	})
 }
 
-func TestStrictLanesHoldAcrossPartitions(t *testing.T) {
+func TestPoolStrictLanesHoldAcrossPartitions(t *testing.T) {
 	for name, job := range map[string]time.Duration{"slow": time.Second, "prefetched": 0} {
 		runSubtest(t, name, func(t *testing.T) {
 			q := newJobQueue(t, 4, strictLanes)
@@ -339,7 +339,7 @@ func TestStrictLanesHoldAcrossPartitions(t *testing.T) {
 	}
 }
 
-func TestACriticalJobIsNextWhicheverPartitionGetsIt(t *testing.T) {
+func TestPoolCriticalJobIsNextInAnyPartition(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		q := newJobQueue(t, 8, strictLanes)
 		for p := range 8 {
@@ -360,7 +360,7 @@ func TestACriticalJobIsNextWhicheverPartitionGetsIt(t *testing.T) {
 	})
 }
 
-func TestLanesShareByWeightAcrossPartitions(t *testing.T) {
+func TestPoolLanesShareByWeightAcrossPartitions(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		q := newJobQueue(t, 4)
 		q.add(3, 200, client.Critical, "")
@@ -382,7 +382,7 @@ func TestLanesShareByWeightAcrossPartitions(t *testing.T) {
 
 // A request that meets a last attempt leases nothing and has to be repeated with other flags. Requests for another lane
 // of the same partition come in between.
-func TestALastAttemptDoesNotWaitForTheBacklogOfAnotherLane(t *testing.T) {
+func TestPoolLastAttemptDoesNotWaitForAnotherLane(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		q := newJobQueue(t, 2, maxAttempts(2))
 		q.add(0, 1, client.Low, "")
@@ -404,7 +404,7 @@ func TestALastAttemptDoesNotWaitForTheBacklogOfAnotherLane(t *testing.T) {
 	})
 }
 
-func TestPrefetchFollowsTheHandler(t *testing.T) {
+func TestPoolPrefetchFollowsTheHandler(t *testing.T) {
 	for _, partitions := range []int{1, 4} {
 		runSubtest(t, strconv.Itoa(partitions), func(t *testing.T) {
 			q := newJobQueue(t, partitions)
@@ -437,7 +437,7 @@ func TestPrefetchFollowsTheHandler(t *testing.T) {
 	}
 }
 
-func TestACutConnectionCostsUnstartedJobsNoAttempt(t *testing.T) {
+func TestPoolDisconnectCostsUnstartedJobsNoAttempt(t *testing.T) {
 	for name, c := range map[string]struct {
 		attempts uint64
 		outage   time.Duration
@@ -470,7 +470,7 @@ func TestACutConnectionCostsUnstartedJobsNoAttempt(t *testing.T) {
 	}
 }
 
-func TestAWorkerFollowsNewPartitionsWhileItsRequestWaits(t *testing.T) {
+func TestPoolFollowsNewPartitionsWhileARequestWaits(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		q := newJobQueue(t, 1)
 		var log jobLog
@@ -488,7 +488,7 @@ func TestAWorkerFollowsNewPartitionsWhileItsRequestWaits(t *testing.T) {
 }
 
 // The broker examines 10,000 waiting messages in one step.
-func TestOtherKeysFlowPastAHotKey(t *testing.T) {
+func TestPoolOtherKeysFlowPastAHotKey(t *testing.T) {
 	for _, partitions := range []int{1, 2} {
 		runSubtest(t, strconv.Itoa(partitions), func(t *testing.T) {
 			q := newJobQueue(t, partitions, protocol.Setting{ID: protocol.SettingOrdered, Value: 1})
@@ -509,7 +509,7 @@ func TestOtherKeysFlowPastAHotKey(t *testing.T) {
 }
 
 // Workers fail, stall and lose their connections at random.
-func TestNoJobRunsTooOftenOrDiesUnseen(t *testing.T) {
+func TestPoolNoJobExceedsItsAttemptsOrDiesUndelivered(t *testing.T) {
 	for seed := range uint64(4) {
 		runSubtest(t, strconv.FormatUint(seed, 10), func(t *testing.T) {
 			const jobs = 600

@@ -11,7 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/testenv"
 )
 
-func TestWorkHoldsOneMessageForEachWorkerAndALoopSixteen(t *testing.T) {
+func TestPrefetchDefaultsToOnePerWorkerAndSixteenPerLoop(t *testing.T) {
 	for _, c := range []struct {
 		workers, prefetch int
 		want              uint32
@@ -44,9 +44,9 @@ func TestWorkHoldsOneMessageForEachWorkerAndALoopSixteen(t *testing.T) {
 	}
 }
 
-// TestCriticalMessageIsTheNextOneOfAWorkerThatGetsFree: two consumers of one worker each, 64 low
+// TestPrefetchGivesACriticalMessageToTheNextFreeWorker: two consumers of one worker each, 64 low
 // messages, and a critical one that comes last.
-func TestCriticalMessageIsTheNextOneOfAWorkerThatGetsFree(t *testing.T) {
+func TestPrefetchGivesACriticalMessageToTheNextFreeWorker(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := open(t, testenv.Start(t).Addr())
 		p := producer(t, c)

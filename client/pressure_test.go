@@ -101,7 +101,7 @@ func (p pressed) backlog() protocol.Backlog {
 
 func everyValue(string) bool { return true }
 
-func TestAFullTopicHoldsProducersBackInOrder(t *testing.T) {
+func TestBacklogLimitBlocksProducersInOrder(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		p := pressedTopic(t, testenv.Start(t).Client(), client.TopicMaxBacklog(10))
 		p.queue("q")
@@ -123,7 +123,7 @@ func TestAFullTopicHoldsProducersBackInOrder(t *testing.T) {
 	})
 }
 
-func TestWhatCountsAsBacklog(t *testing.T) {
+func TestBacklogCountingRules(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p := pressedTopic(t, b.Client(), client.TopicPartitions(2))
@@ -160,7 +160,7 @@ func TestWhatCountsAsBacklog(t *testing.T) {
 	})
 }
 
-func TestExpiredMessagesLeaveTheBacklogWithoutAConsumer(t *testing.T) {
+func TestBacklogDropsExpiredMessagesWithoutAConsumer(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		p := pressedTopic(t, testenv.Start(t).Client(), client.TopicMaxBacklog(1))
 		p.queue("q")
@@ -171,7 +171,7 @@ func TestExpiredMessagesLeaveTheBacklogWithoutAConsumer(t *testing.T) {
 	})
 }
 
-func TestWhatAFullTopicNeverRefuses(t *testing.T) {
+func TestBacklogLimitExemptions(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p := pressedTopic(t, b.Client(), client.TopicMaxBacklog(2))
@@ -196,7 +196,7 @@ func TestWhatAFullTopicNeverRefuses(t *testing.T) {
 	})
 }
 
-func TestAWorkerThatFillsItsOwnTopicIsToldWhy(t *testing.T) {
+func TestBacklogLimitIsReportedToAWorkerThatFillsItsOwnTopic(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		p := pressedTopic(t, testenv.Start(t).Client(), client.TopicMaxBacklog(1))
 		p.mustSend(0, "a")
@@ -218,7 +218,7 @@ func TestAWorkerThatFillsItsOwnTopicIsToldWhy(t *testing.T) {
 	})
 }
 
-func TestAPauseLastsUntilResume(t *testing.T) {
+func TestPauseLastsUntilResume(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p := pressedTopic(t, b.Client())
@@ -269,7 +269,7 @@ func (p pressed) redriveFailed() (uint64, error) {
 	return stats.Redriven, err
 }
 
-func TestOnlyFailedReachesOneSubscription(t *testing.T) {
+func TestRedriveOnlyFailedReachesOneSubscription(t *testing.T) {
 	for _, restart := range []string{"none", "crash", "clean"} {
 		t.Run(restart, func(t *testing.T) {
 			testenv.Run(t, func(t *testing.T) {

@@ -91,7 +91,7 @@ func dial(t *testing.T, s *clienttest.Script, opts ...client.Option) (*clienttes
 	return conn, r.c
 }
 
-func TestMessagesGatherWhileARunIsInFlight(t *testing.T) {
+func TestProducerBatchesWhileARunIsInFlight(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, c := dial(t, s)
@@ -113,7 +113,7 @@ func TestMessagesGatherWhileARunIsInFlight(t *testing.T) {
 	})
 }
 
-func TestLostConnectionResendsInOrder(t *testing.T) {
+func TestProducerResendsInOrderAfterALostConnection(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, c := dial(t, s)
@@ -144,9 +144,9 @@ func TestLostConnectionResendsInOrder(t *testing.T) {
 	})
 }
 
-// TestRefusalInAPipelineKeepsOrder: with four runs in flight the second and those behind it are
+// TestProducerKeepsOrderAfterARefusal: with four runs in flight the second and those behind it are
 // refused; nothing new goes out before all are answered, and then they go in their order.
-func TestRefusalInAPipelineKeepsOrder(t *testing.T) {
+func TestProducerKeepsOrderAfterARefusal(t *testing.T) {
 	for _, code := range []protocol.Code{protocol.Throttled, protocol.NoSpace, protocol.ShuttingDown, protocol.BadChecksum} {
 		runSubtest(t, code.Name(), func(t *testing.T) { refuseInAPipeline(t, code) })
 	}
@@ -193,7 +193,7 @@ func settle(t *testing.T, conn *clienttest.Conn, c *client.Client) {
 	require.NoError(t, <-done)
 }
 
-func TestRefusedChecksumIsSentOnceMore(t *testing.T) {
+func TestProducerRetriesABadChecksumOnce(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, c := dial(t, s)
@@ -207,7 +207,7 @@ func TestRefusedChecksumIsSentOnceMore(t *testing.T) {
 	})
 }
 
-func TestFinalRefusalIsReported(t *testing.T) {
+func TestProducerReportsAPermanentRefusal(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, c := dial(t, s)
@@ -225,9 +225,9 @@ func TestFinalRefusalIsReported(t *testing.T) {
 	})
 }
 
-// TestOneBadFrameDoesNotFailItsRun: a run of several frames is refused whole; the frames are
+// TestProducerIsolatesABadFrameFromItsRun: a run of several frames is refused whole; the frames are
 // sent again alone, and only the guilty one fails.
-func TestOneBadFrameDoesNotFailItsRun(t *testing.T) {
+func TestProducerIsolatesABadFrameFromItsRun(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, c := dial(t, s)
@@ -259,7 +259,7 @@ func TestOneBadFrameDoesNotFailItsRun(t *testing.T) {
 	})
 }
 
-func TestUnknownHandleIsOpenedAgain(t *testing.T) {
+func TestProducerReopensAnUnknownHandle(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, c := dial(t, s)
@@ -274,7 +274,7 @@ func TestUnknownHandleIsOpenedAgain(t *testing.T) {
 	})
 }
 
-func TestHandleIsOpenedAgainOnlyAfterTheAnswersOfTheOld(t *testing.T) {
+func TestProducerReopensOnlyAfterTheOldHandleIsAnswered(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, c := dial(t, s)
@@ -300,7 +300,7 @@ func TestHandleIsOpenedAgainOnlyAfterTheAnswersOfTheOld(t *testing.T) {
 	})
 }
 
-func TestRefusedOpenFailsItsMessagesAndIsTriedAgain(t *testing.T) {
+func TestProducerFailsMessagesOnARefusedOpenAndOpensAgain(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, c := dial(t, s)
@@ -320,7 +320,7 @@ func TestRefusedOpenFailsItsMessagesAndIsTriedAgain(t *testing.T) {
 	})
 }
 
-func TestGoAwayIsFollowedAfterWhatIsInFlight(t *testing.T) {
+func TestGoAwayWaitsForRunsInFlight(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, c := dial(t, s)
@@ -378,7 +378,7 @@ func hostile() map[string][]byte {
 	}
 }
 
-func TestHostileBytesEndTheConnectionAndNothingElse(t *testing.T) { hostileBytesToAProducer(t, false) }
+func TestConnectionAloneEndsOnMalformedInput(t *testing.T) { hostileBytesToAProducer(t, false) }
 
 func hostileBytesToAProducer(t *testing.T, checkMemory bool) {
 	for name, bytes := range hostile() {
@@ -404,7 +404,7 @@ func hostileBytesToAProducer(t *testing.T, checkMemory bool) {
 	}
 }
 
-func TestHostileInputTakesNoMemory(t *testing.T) {
+func TestConnectionAllocatesNothingForMalformedInput(t *testing.T) {
 	system.Isolated(t, func(t *testing.T) {
 		t.Run("producer", func(t *testing.T) { hostileBytesToAProducer(t, true) })
 		t.Run("reader", func(t *testing.T) { hostileBytesToAReader(t, true) })
@@ -412,7 +412,7 @@ func TestHostileInputTakesNoMemory(t *testing.T) {
 	})
 }
 
-func TestSingleBytesMakeFrames(t *testing.T) {
+func TestConnectionAssemblesFramesFromSingleBytes(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, c := dial(t, s)
@@ -428,7 +428,7 @@ func TestSingleBytesMakeFrames(t *testing.T) {
 	})
 }
 
-func TestSilentPeerIsGivenUp(t *testing.T) {
+func TestConnectionToASilentPeerIsClosed(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		s.Hello.PingMillis = 10_000
@@ -448,7 +448,7 @@ func TestSilentPeerIsGivenUp(t *testing.T) {
 	})
 }
 
-func TestPingsKeepAnIdleConnection(t *testing.T) {
+func TestConnectionIsKeptAliveByPings(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		s.Hello.PingMillis = 10_000
@@ -467,7 +467,7 @@ func TestPingsKeepAnIdleConnection(t *testing.T) {
 	})
 }
 
-func TestLingerGathersUntilFlush(t *testing.T) {
+func TestLingerBatchesUntilFlush(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, c := dial(t, s)
@@ -490,7 +490,7 @@ func TestLingerGathersUntilFlush(t *testing.T) {
 	})
 }
 
-func TestLingerEndsByItself(t *testing.T) {
+func TestLingerExpires(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := open(t, testenv.Start(t).Addr())
 		p := producer(t, c, client.Linger(5*time.Millisecond))
@@ -499,7 +499,7 @@ func TestLingerEndsByItself(t *testing.T) {
 	})
 }
 
-func TestKeylessMessagesGoRoundByBatches(t *testing.T) {
+func TestProducerRotatesKeylessMessagesPerBatch(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := open(t, testenv.Start(t).Addr())
 		topicOf(t, c, 4)
@@ -519,7 +519,7 @@ func TestKeylessMessagesGoRoundByBatches(t *testing.T) {
 	})
 }
 
-func TestAsyncBatchHandsItsMemoryOver(t *testing.T) {
+func TestAsyncBatchExchangesBuffers(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, c := dial(t, s)
@@ -540,7 +540,7 @@ func TestAsyncBatchHandsItsMemoryOver(t *testing.T) {
 	})
 }
 
-func TestLevelNoneIsDoneWhenItIsWritten(t *testing.T) {
+func TestLevelNoneCompletesWhenWritten(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := open(t, testenv.Start(t).Addr())
 		_, err := c.CreateTopic(within(t), "t", protocol.TopicSettings{{ID: protocol.SettingDurability, Value: uint64(protocol.LevelNone)}}, false)
@@ -570,7 +570,7 @@ func TestLevelNoneWaitsForTheFloor(t *testing.T) {
 	})
 }
 
-func TestMessagesAreCheckedBeforeTheyAreTaken(t *testing.T) {
+func TestProducerValidatesMessagesBeforeAcceptingThem(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := open(t, testenv.Start(t).Addr())
 		p := producer(t, c)
@@ -598,7 +598,7 @@ func TestMessagesAreCheckedBeforeTheyAreTaken(t *testing.T) {
 	})
 }
 
-func TestHookHearsOfRefusalsThatMayPass(t *testing.T) {
+func TestProducerReportsTransientRefusalsToTheHook(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		heard := make(chan error, 10)

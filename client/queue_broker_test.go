@@ -36,7 +36,7 @@ func subscriptionOf(t testing.TB, c *client.Client, topic string) protocol.Queue
 	return protocol.QueueCounts{}
 }
 
-func TestNackedMessageComesAgainFromTheBroker(t *testing.T) {
+func TestQueueRedeliversANackedMessage(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		c := open(t, b.Addr())
@@ -64,7 +64,7 @@ func TestNackedMessageComesAgainFromTheBroker(t *testing.T) {
 	})
 }
 
-func TestDeadMessagesComeToTheDeadLetters(t *testing.T) {
+func TestQueueDeadLettersDeadMessages(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := open(t, testenv.Start(t).Addr())
 		fill(t, c, 3)
@@ -100,7 +100,7 @@ func TestDeadMessagesComeToTheDeadLetters(t *testing.T) {
 	})
 }
 
-func TestReleasedMessageComesAgainAndNoDeadLettersDropsIt(t *testing.T) {
+func TestQueueRedeliversReleasedAndDropsDeadWithNoDeadLetters(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := open(t, testenv.Start(t).Addr())
 		fill(t, c, 1)
@@ -128,7 +128,7 @@ func deadLetters(t *testing.T, c *client.Client) *client.Queue {
 	return q
 }
 
-func TestDrainedMessagesKeepTheirAttempt(t *testing.T) {
+func TestQueueDrainedMessagesKeepTheirAttempt(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := open(t, testenv.Start(t).Addr())
 		fill(t, c, 50)
@@ -157,7 +157,7 @@ func TestDrainedMessagesKeepTheirAttempt(t *testing.T) {
 	})
 }
 
-func TestLeasesOutliveARestartOfTheBroker(t *testing.T) {
+func TestQueueLeasesSurviveABrokerRestart(t *testing.T) {
 	for _, clean := range []bool{true, false} {
 		runSubtest(t, fmt.Sprint("clean=", clean), func(t *testing.T) {
 			b := testenv.Start(t, brokertest.Options{Drain: 50 * time.Millisecond}) // of which the loop uses all
@@ -183,7 +183,7 @@ func TestLeasesOutliveARestartOfTheBroker(t *testing.T) {
 
 // Settings that are changed while somebody consumes do not end him when his connection is lost, days later; who
 // begins with others is told.
-func TestChangedSubscriptionIsTakenAsItIsAfterALostConnection(t *testing.T) {
+func TestQueueAcceptsAChangedSubscriptionAfterAReconnect(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		c := open(t, b.Addr())
@@ -220,7 +220,7 @@ func TestChangedSubscriptionIsTakenAsItIsAfterALostConnection(t *testing.T) {
 }
 
 // Partitions that a topic gets are consumed by whoever works on it, without a new connection: what is in hand stays.
-func TestNewPartitionsAreConsumedByThoseWhoWork(t *testing.T) {
+func TestQueueConsumesNewPartitions(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		c := b.Client()
@@ -273,7 +273,7 @@ func TestNewPartitionsAreConsumedByThoseWhoWork(t *testing.T) {
 	})
 }
 
-func TestNewPartitionsAreReadByThoseWhoFollow(t *testing.T) {
+func TestReadFollowsNewPartitions(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := testenv.Start(t).Client()
 		p, err := c.NewProducer()
@@ -300,7 +300,7 @@ func TestNewPartitionsAreReadByThoseWhoFollow(t *testing.T) {
 	})
 }
 
-func TestRemovedSubscriptionEndsItsConsumers(t *testing.T) {
+func TestQueueRemovedSubscriptionEndsItsConsumers(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := open(t, testenv.Start(t).Addr())
 		fill(t, c, 1)
@@ -316,10 +316,10 @@ func TestRemovedSubscriptionEndsItsConsumers(t *testing.T) {
 	})
 }
 
-// TestEveryMessageIsHandledWhileConsumersComeAndGo: three partitions, consumers that leave in the
+// TestQueueHandlesEveryMessageWhileConsumersComeAndGo: three partitions, consumers that leave in the
 // middle, handlers that fail; in the end every message is acked, and none that was acked for sure
 // was handled again.
-func TestEveryMessageIsHandledWhileConsumersComeAndGo(t *testing.T) {
+func TestQueueHandlesEveryMessageWhileConsumersComeAndGo(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := open(t, testenv.Start(t).Addr())
 		_, err := c.CreateTopic(within(t), "t", protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 3}}, false)
@@ -369,7 +369,7 @@ func TestEveryMessageIsHandledWhileConsumersComeAndGo(t *testing.T) {
 	})
 }
 
-func TestDeliveryTakesTwoAllocations(t *testing.T) {
+func TestQueueDeliveryTakesTwoAllocations(t *testing.T) {
 	system.Isolated(t, func(t *testing.T) {
 		_, c := openTCP(t)
 		const n = 20_000
@@ -449,7 +449,7 @@ func BenchmarkQueueNotBatched(b *testing.B) {
 }
 
 // A topic may have 1,024 partitions, and more may wait in them than a client holds before it was answered for the last.
-func TestATopicOfTheMostPartitionsIsReadOverOneConnection(t *testing.T) {
+func TestConsumersReadTheMaximumOfPartitionsOverOneConnection(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		c := open(t, b.Addr())

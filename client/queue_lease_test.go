@@ -46,7 +46,7 @@ func leasedTogether(t *testing.T, options ...client.QueueOption) (a, b *client.D
 	return next(), next(), next
 }
 
-func TestShorteningOneDeliveryLeavesTheOthersAlone(t *testing.T) {
+func TestLeaseShorteningAffectsOneDelivery(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		a, b, next := leasedTogether(t, client.AutoExtend(0))
 		require.NoError(t, a.Extend(t.Context(), time.Second))
@@ -59,7 +59,7 @@ func TestShorteningOneDeliveryLeavesTheOthersAlone(t *testing.T) {
 	})
 }
 
-func TestProlongingOneDeliveryLeavesTheOthersAlone(t *testing.T) {
+func TestLeaseExtensionAffectsOneDelivery(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		a, b, next := leasedTogether(t, client.AutoExtend(0))
 		require.NoError(t, a.Extend(t.Context(), time.Hour))

@@ -19,7 +19,7 @@ import (
 )
 
 // Nobody repeats these settlements. The message must return after the visibility, not after AutoExtend.
-func TestMessageWhoseSettlementWasRefusedIsDeliveredAgain(t *testing.T) {
+func TestSettleRefusalLeadsToRedelivery(t *testing.T) {
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
 	out := client.Message{Topic: "out"}
@@ -102,7 +102,7 @@ func oneJob(t *testing.T, options ...brokertest.Options) (*brokertest.Broker, *c
 	return b, cl, q
 }
 
-func TestRunningHandlerKeepsItsLeaseAfterARefusedSettlement(t *testing.T) {
+func TestSettleRefusalKeepsTheLeaseOfARunningHandler(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b, _, q := oneJob(t)
 		b.Fail("SETTLE", 1, protocol.NoSpace)
@@ -117,7 +117,7 @@ func TestRunningHandlerKeepsItsLeaseAfterARefusedSettlement(t *testing.T) {
 	})
 }
 
-func TestLoopKeepsItsLeaseWhileItRepeatsARefusedSettlement(t *testing.T) {
+func TestSettleRetriesKeepTheLease(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b, cl, q := oneJob(t)
 		p := producer(t, cl)
@@ -135,7 +135,7 @@ func TestLoopKeepsItsLeaseWhileItRepeatsARefusedSettlement(t *testing.T) {
 	})
 }
 
-func TestRepeatedAckAndSendKeepsItsLeaseWhileItPublishes(t *testing.T) {
+func TestAckAndSendRetryKeepsItsLeaseWhileItPublishes(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b, cl, q := oneJob(t)
 		p := producer(t, cl, client.DeliveryTimeout(time.Hour))
@@ -151,7 +151,7 @@ func TestRepeatedAckAndSendKeepsItsLeaseWhileItPublishes(t *testing.T) {
 	})
 }
 
-func TestRefusalAfterTheLeaseWasLostEndsTheDelivery(t *testing.T) {
+func TestSettleRefusalAfterALostLeaseEndsTheDelivery(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		lost := make(chan string, 1)
 		conn, m, r := consume(t, listenScript(t), client.AutoExtend(0),

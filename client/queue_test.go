@@ -160,7 +160,7 @@ func TestQueueChecksNamesAndOptionsWithoutTheBroker(t *testing.T) {
 	})
 }
 
-func TestQueueAsksForTheSubscriptionThatTheOptionsSay(t *testing.T) {
+func TestQueueSubscribesWithItsOptions(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		_, c := dial(t, s)
@@ -197,7 +197,7 @@ func TestQueueAsksForTheSubscriptionThatTheOptionsSay(t *testing.T) {
 	})
 }
 
-func TestOnlyWhatTheLeaseTableNamesIsDelivered(t *testing.T) {
+func TestQueueDeliversOnlyMessagesInTheLeaseTable(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, m, r := consume(t, s)
@@ -212,7 +212,7 @@ func TestOnlyWhatTheLeaseTableNamesIsDelivered(t *testing.T) {
 	})
 }
 
-func TestEachVerbSaysItselfAndWaitsForTheAnswer(t *testing.T) {
+func TestSettleSendsEachVerbAndWaitsForTheResponse(t *testing.T) {
 	ctx := context.Background()
 	for want, settle := range map[protocol.SettleItem]func(d *client.Delivery) error{
 		{Verb: protocol.SettleAck, Records: 1}:                                                 func(d *client.Delivery) error { return d.Ack(ctx) },
@@ -249,7 +249,7 @@ func TestEachVerbSaysItselfAndWaitsForTheAnswer(t *testing.T) {
 	}
 }
 
-func TestLostLeaseIsSaidBySettle(t *testing.T) {
+func TestSettleReportsALostLease(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		lost := make(chan string, 1)
@@ -267,7 +267,7 @@ func TestLostLeaseIsSaidBySettle(t *testing.T) {
 	})
 }
 
-func TestRefusalThatMayPassLeavesTheDeliveryOpen(t *testing.T) {
+func TestSettleCanBeRepeatedAfterATransientRefusal(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, m, r := consume(t, s)
@@ -286,7 +286,7 @@ func TestRefusalThatMayPassLeavesTheDeliveryOpen(t *testing.T) {
 	})
 }
 
-func TestReconnectKeepsLeasesAndSettlesAgain(t *testing.T) {
+func TestQueueReconnectKeepsLeasesAndSettlesAgain(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, m, r := consume(t, s)
@@ -316,7 +316,7 @@ func TestReconnectKeepsLeasesAndSettlesAgain(t *testing.T) {
 	})
 }
 
-func TestLeasesThatDidNotOutliveTheConnectionAreLost(t *testing.T) {
+func TestQueueReportsLeasesLostWithTheConnection(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		lost := make(chan string, 10)
@@ -339,7 +339,7 @@ func TestLeasesThatDidNotOutliveTheConnectionAreLost(t *testing.T) {
 	})
 }
 
-func TestWhatWasLeasedAndDidNotArriveIsReleased(t *testing.T) {
+func TestQueueReleasesLeasedMessagesThatNeverArrived(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, m, r := consume(t, s)
@@ -353,7 +353,7 @@ func TestWhatWasLeasedAndDidNotArriveIsReleased(t *testing.T) {
 	})
 }
 
-func TestEndOfTheLoopReleasesWhatNobodySaw(t *testing.T) {
+func TestQueueReleasesUndeliveredMessagesWhenTheLoopEnds(t *testing.T) {
 	for _, name := range []string{"break", "cancel"} {
 		runSubtest(t, name, func(t *testing.T) {
 			s := listenScript(t)
@@ -411,7 +411,7 @@ func TestEndOfTheLoopReleasesWhatNobodySaw(t *testing.T) {
 	}
 }
 
-func TestEndOfTheLoopWaitsForSettlesNoLongerThanTheDrainTime(t *testing.T) {
+func TestQueueWaitsForSettlementsUpToDrainTimeout(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		_, c := dial(t, s)
@@ -439,7 +439,7 @@ func TestEndOfTheLoopWaitsForSettlesNoLongerThanTheDrainTime(t *testing.T) {
 	})
 }
 
-func TestFinalRefusalsEndTheLoop(t *testing.T) {
+func TestQueuePermanentRefusalsEndTheLoop(t *testing.T) {
 	for _, code := range []protocol.Code{protocol.UnknownSubscription, protocol.Exists} {
 		runSubtest(t, code.Name(), func(t *testing.T) {
 			s := listenScript(t)
@@ -456,7 +456,7 @@ func TestFinalRefusalsEndTheLoop(t *testing.T) {
 	}
 }
 
-func TestFinalRefusalOfARunningConsumerEndsTheLoop(t *testing.T) {
+func TestQueuePermanentRefusalEndsARunningConsumer(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		_, c := dial(t, s)
@@ -479,7 +479,7 @@ func TestFinalRefusalOfARunningConsumerEndsTheLoop(t *testing.T) {
 	})
 }
 
-func TestDamagedFrameIsNackedAndReportedAndTheLoopGoesOn(t *testing.T) {
+func TestQueueNacksAndReportsADamagedFrameAndContinues(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, m, r := consume(t, s)
@@ -501,7 +501,7 @@ func TestDamagedFrameIsNackedAndReportedAndTheLoopGoesOn(t *testing.T) {
 	})
 }
 
-func TestOpaqueFrameIsOneDeliveryOfItsWholeGrant(t *testing.T) {
+func TestQueueOpaqueFrameIsOneDeliveryOfItsWholeGrant(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, m, r := consume(t, s)
@@ -518,7 +518,7 @@ func TestOpaqueFrameIsOneDeliveryOfItsWholeGrant(t *testing.T) {
 	})
 }
 
-func TestNeighboursOfALeaseAreSettledInOneItem(t *testing.T) {
+func TestSettleMergesAdjacentMessagesOfALease(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, m, r := consume(t, s)
@@ -558,7 +558,7 @@ func TestNeighboursOfALeaseAreSettledInOneItem(t *testing.T) {
 	})
 }
 
-func TestNoSettleBatchingSendsEachByItself(t *testing.T) {
+func TestSettleIsSentSinglyWithNoSettleBatching(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, m, r := consume(t, s, client.NoSettleBatching())
@@ -573,7 +573,7 @@ func TestNoSettleBatchingSendsEachByItself(t *testing.T) {
 	})
 }
 
-func TestDeliveriesKeepTheirBytes(t *testing.T) {
+func TestQueueDeliveriesKeepTheirBytes(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, m, r := consume(t, s, client.Prefetch(1000))

@@ -80,7 +80,7 @@ func read(t *testing.T, s *clienttest.Script, opts ...client.ReadOption) (*clien
 	return conn, r
 }
 
-func TestReadGoesOnAfterALostConnectionWithoutGapOrRepetition(t *testing.T) {
+func TestReadResumesAfterALostConnectionWithoutGapsOrDuplicates(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, r := read(t, s, client.From(protocol.Last(10)))
@@ -141,7 +141,7 @@ func TestReadEndsWhenTheBrokerSaysDone(t *testing.T) {
 	})
 }
 
-func TestBoundedReadTakesOnePartitionAfterTheOther(t *testing.T) {
+func TestReadWithUntilTakesPartitionsInTurn(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		_, c := dial(t, s)
@@ -158,7 +158,7 @@ func TestBoundedReadTakesOnePartitionAfterTheOther(t *testing.T) {
 	})
 }
 
-func TestFollowedPartitionsComeTogether(t *testing.T) {
+func TestReadFollowsPartitionsConcurrently(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		_, c := dial(t, s)
@@ -207,7 +207,7 @@ func flip(f protocol.Frame) protocol.Frame {
 	return f
 }
 
-func TestFrameAlteredOnTheWayIsAskedForAgain(t *testing.T) {
+func TestReadRefetchesAFrameCorruptedInTransit(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, r := read(t, s)
@@ -223,7 +223,7 @@ func TestFrameAlteredOnTheWayIsAskedForAgain(t *testing.T) {
 	})
 }
 
-func TestDamageIsReportedAndCanBeSkipped(t *testing.T) {
+func TestReadReportsAndCanSkipDamage(t *testing.T) {
 	for _, skip := range []bool{false, true} {
 		runSubtest(t, fmt.Sprint("skip=", skip), func(t *testing.T) {
 			s := listenScript(t)
@@ -255,7 +255,7 @@ func TestDamageIsReportedAndCanBeSkipped(t *testing.T) {
 	}
 }
 
-func TestDamageThatTheBrokerKnowsIsSkipped(t *testing.T) {
+func TestReadSkipsDamageThatTheBrokerReports(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, r := read(t, s, client.SkipCorrupt())
@@ -273,7 +273,7 @@ func TestDamageThatTheBrokerKnowsIsSkipped(t *testing.T) {
 	})
 }
 
-func TestMissingRecordsAreNotPassedOver(t *testing.T) {
+func TestReadDoesNotSkipMissingRecords(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, r := read(t, s, client.SkipCorrupt())
@@ -284,7 +284,7 @@ func TestMissingRecordsAreNotPassedOver(t *testing.T) {
 	})
 }
 
-func TestFinalErrorsOfASubscriptionEndTheLoop(t *testing.T) {
+func TestReadEndsOnPermanentErrors(t *testing.T) {
 	for _, e := range []*protocol.Error{
 		{Code: protocol.OffsetOutOfRange, From: 100, To: 200},
 		{Code: protocol.LostSuffix, To: 50, Epoch: 2},
@@ -315,7 +315,7 @@ func TestFinalErrorsOfASubscriptionEndTheLoop(t *testing.T) {
 	}
 }
 
-func TestPassingRefusalsAreRetriedInside(t *testing.T) {
+func TestReadRetriesTransientRefusals(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, r := read(t, s)
@@ -342,7 +342,7 @@ func TestPassingRefusalsAreRetriedInside(t *testing.T) {
 	})
 }
 
-func TestHostileBytesOnlyInterruptARead(t *testing.T) { hostileBytesToAReader(t, false) }
+func TestReadSurvivesMalformedInput(t *testing.T) { hostileBytesToAReader(t, false) }
 
 func hostileBytesToAReader(t *testing.T, checkMemory bool) {
 	cases := hostile()
@@ -370,7 +370,7 @@ func hostileBytesToAReader(t *testing.T, checkMemory bool) {
 	}
 }
 
-func TestAnnouncedFrameTakesNoMemoryBeforeItsBytesCome(t *testing.T) {
+func TestReadAllocatesNoMemoryForAnAnnouncedFrame(t *testing.T) {
 	system.Isolated(t, func(t *testing.T) {
 		testenv.Run(t, func(t *testing.T) {
 			s := listenScript(t)
@@ -390,7 +390,7 @@ func TestAnnouncedFrameTakesNoMemoryBeforeItsBytesCome(t *testing.T) {
 	})
 }
 
-func TestCreditIsGivenBackByHalves(t *testing.T) {
+func TestReadReturnsCreditInHalves(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, r := read(t, s, client.CreditBytes(64<<10))
@@ -408,7 +408,7 @@ func TestCreditIsGivenBackByHalves(t *testing.T) {
 	})
 }
 
-func TestOpaqueFramesAreOneRecordAndControlRecordsNone(t *testing.T) {
+func TestReadYieldsOpaqueFramesAsOneRecordAndOmitsControlRecords(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, r := read(t, s)
@@ -425,7 +425,7 @@ func TestOpaqueFramesAreOneRecordAndControlRecordsNone(t *testing.T) {
 	})
 }
 
-func TestReadOfWhatItCannotDecodeSaysSo(t *testing.T) {
+func TestReadReportsUndecodableFrames(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, r := read(t, s)
@@ -457,7 +457,7 @@ func TestReadCreatesNoTopic(t *testing.T) {
 	})
 }
 
-func TestSlowLoopDelaysNothingElse(t *testing.T) {
+func TestReadWithASlowLoopDelaysNothingElse(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := open(t, testenv.Start(t).Addr())
 		stream(t, c, 100)
@@ -476,7 +476,7 @@ func TestSlowLoopDelaysNothingElse(t *testing.T) {
 	})
 }
 
-func TestSilentPeerOfAReaderIsGivenUp(t *testing.T) {
+func TestReadClosesTheConnectionToASilentPeer(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		_, c := dial(t, s)
@@ -496,7 +496,7 @@ func TestSilentPeerOfAReaderIsGivenUp(t *testing.T) {
 	})
 }
 
-func TestBrokenOffLoopsEndTheirConnections(t *testing.T) {
+func TestReadClosesItsConnectionOnBreak(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		c := open(t, b.Addr())
@@ -518,7 +518,7 @@ func TestBrokenOffLoopsEndTheirConnections(t *testing.T) {
 	})
 }
 
-func TestCloseEndsLoops(t *testing.T) {
+func TestReadEndsOnClose(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		_, c := dial(t, s)
@@ -536,7 +536,7 @@ func TestCloseEndsLoops(t *testing.T) {
 	})
 }
 
-func TestRecordsStayWhenCloned(t *testing.T) {
+func TestReadRecordsStayValidWhenCloned(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := open(t, testenv.Start(t).Addr())
 		p := producer(t, c)

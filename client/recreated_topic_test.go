@@ -226,7 +226,7 @@ func TestGroupWithDefaultOptionsReadsARecreatedTopicFromItsStart(t *testing.T) {
 	})
 }
 
-func TestQueueConsumerSettlesNothingOfARecreatedTopicAndGetsAllOfIt(t *testing.T) {
+func TestQueueSettlesNothingOfARecreatedTopicAndGetsAllOfIt(t *testing.T) {
 	eachRecreation(t, func(t *testing.T, r *recreation) {
 		q, err := r.client.Queue("t", "q", client.BeginAt(protocol.At(3)))
 		require.NoError(t, err)
@@ -256,7 +256,7 @@ func TestQueueConsumerSettlesNothingOfARecreatedTopicAndGetsAllOfIt(t *testing.T
 	})
 }
 
-func TestProducerGoesOnInARecreatedTopic(t *testing.T) {
+func TestProducerContinuesInARecreatedTopic(t *testing.T) {
 	eachRecreation(t, func(t *testing.T, r *recreation) {
 		p, err := r.client.NewProducer()
 		require.NoError(t, err)

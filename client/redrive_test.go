@@ -75,7 +75,7 @@ func requireReady(t *testing.T, c *client.Client, want uint64) {
 	require.Equal(t, want, info.Counts.Ready)
 }
 
-func TestRedrivePutsMessagesBackAsTheyWere(t *testing.T) {
+func TestRedriveRepublishesMessagesUnchanged(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := graveyard(t, 4)
 		stats, err := c.Redrive(within(t), "t.dlq", client.RedriveOptions{})
@@ -112,7 +112,7 @@ func TestRedrivePutsMessagesBackAsTheyWere(t *testing.T) {
 	})
 }
 
-func TestRedriveGivesBackWhatTheFilterLeavesOut(t *testing.T) {
+func TestRedriveReleasesFilteredLetters(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := graveyard(t, 6)
 		stats, err := c.Redrive(within(t), "t.dlq", client.RedriveOptions{Filter: func(r *client.Record) bool { return string(r.Value) >= "v4" }})
@@ -155,8 +155,8 @@ func TestRedriveIntoAnotherTopic(t *testing.T) {
 	})
 }
 
-// TestRedriveKeepsWhatItCannotPutBack: the source is gone, and does not come back for it.
-func TestRedriveKeepsWhatItCannotPutBack(t *testing.T) {
+// TestRedriveKeepsLettersThatItCannotRepublish: the source is gone, and does not come back for it.
+func TestRedriveKeepsLettersThatItCannotRepublish(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := graveyard(t, 2)
 		require.NoError(t, c.DeleteTopic(within(t), "t"))
@@ -200,7 +200,7 @@ func TestRedriveEndsWithItsContext(t *testing.T) {
 	})
 }
 
-func TestRedriveOfWhatIsNoDeadLetterTopic(t *testing.T) {
+func TestRedriveRefusesAnOrdinaryTopic(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		c := open(t, b.Addr())

@@ -37,7 +37,7 @@ func (j *journal) String() string {
 	return j.buf.String()
 }
 
-func TestFailedHandlersAreLoggedAndToldWithTheirVerdict(t *testing.T) {
+func TestWorkReportsFailedHandlersWithTheirVerdict(t *testing.T) {
 	boom := errors.New("boom")
 	for name, c := range map[string]struct {
 		h       handler
@@ -88,10 +88,10 @@ func TestFailedHandlersAreLoggedAndToldWithTheirVerdict(t *testing.T) {
 	}
 }
 
-// TestDrainingConsumerGetsNothingBack: one handler is slow when Work is told to end, another one
+// TestWorkGetsNoRedeliveriesWhileDraining: one handler is slow when Work is told to end, another one
 // gives its message back, and so does the client with what no handler saw. All of that is somebody
 // else's, without a bounce to the consumer that drains.
-func TestDrainingConsumerGetsNothingBack(t *testing.T) {
+func TestWorkGetsNoRedeliveriesWhileDraining(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		c := open(t, b.Addr())
@@ -151,9 +151,9 @@ func TestDrainingConsumerGetsNothingBack(t *testing.T) {
 	})
 }
 
-// TestLeasesThatNothingExtendsAreConfirmedAfterAReconnect: the broker keeps what a lost connection
+// TestLeasesWithoutAutoExtendAreConfirmedAfterAReconnect: the broker keeps what a lost connection
 // had for some seconds only; the time that such a lease still had is asked for, not more.
-func TestLeasesThatNothingExtendsAreConfirmedAfterAReconnect(t *testing.T) {
+func TestLeasesWithoutAutoExtendAreConfirmedAfterAReconnect(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, m, r := consume(t, s, client.AutoExtend(0))
@@ -175,9 +175,9 @@ func TestLeasesThatNothingExtendsAreConfirmedAfterAReconnect(t *testing.T) {
 	})
 }
 
-// TestSettleThatMayHaveEndedItsLeaseIsNoLostLease: it was sent, the connection ended, and sent
+// TestSettleOfUnknownOutcomeIsNotReportedAsALostLease: it was sent, the connection ended, and sent
 // again it finds no lease.
-func TestSettleThatMayHaveEndedItsLeaseIsNoLostLease(t *testing.T) {
+func TestSettleOfUnknownOutcomeIsNotReportedAsALostLease(t *testing.T) {
 	for _, wait := range []bool{true, false} {
 		runSubtest(t, fmt.Sprint("wait=", wait), func(t *testing.T) {
 			s := listenScript(t)
@@ -209,7 +209,7 @@ func TestSettleThatMayHaveEndedItsLeaseIsNoLostLease(t *testing.T) {
 	}
 }
 
-func TestQueueOptionsTellOfEverythingTheyRefuse(t *testing.T) {
+func TestQueueOptionsReportAllErrors(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		_, c := dial(t, s)

@@ -32,7 +32,7 @@ func (d delayedAnswers) Read(b []byte) (int, error) {
 }
 
 // With routing, each leader's connection answers OPEN on its own goroutine.
-func TestConcurrentAnswersToOpenKeepTheOrderOfWaitingMessages(t *testing.T) {
+func TestProducerKeepsOrderWithConcurrentOpenResponses(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		hold, answer := make(chan struct{}), make(chan struct{})
 		c := open(t, testenv.Start(t).Addr(), client.Dialer(func(ctx context.Context, network, addr string) (net.Conn, error) {

@@ -22,7 +22,7 @@ func aboutTickets(c *client.Client, due time.Time) map[protocol.Opcode]func() (b
 	}
 }
 
-func TestRequestsAboutTicketsTellWhetherTheyTookEffect(t *testing.T) {
+func TestTicketRequestsReportWhetherTheyTookEffect(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, c := dial(t, s)
@@ -48,9 +48,9 @@ func TestRequestsAboutTicketsTellWhetherTheyTookEffect(t *testing.T) {
 	})
 }
 
-// TestRepeatNeverDeniesWhatTheFirstRequestDid: the answer to the first request was lost; a second
+// TestTicketRetryNeverDeniesTheFirstRequestsEffect: the answer to the first request was lost; a second
 // one that finds nothing must not say that the message will be delivered.
-func TestRepeatNeverDeniesWhatTheFirstRequestDid(t *testing.T) {
+func TestTicketRetryNeverDeniesTheFirstRequestsEffect(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, c := dial(t, s)
@@ -74,7 +74,7 @@ func TestRepeatNeverDeniesWhatTheFirstRequestDid(t *testing.T) {
 	})
 }
 
-func TestRefusalAfterALostAnswerLeavesTheOutcomeUnknown(t *testing.T) {
+func TestTicketRefusalAfterALostResponseIsAnUnknownOutcome(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, c := dial(t, s)
@@ -89,7 +89,7 @@ func TestRefusalAfterALostAnswerLeavesTheOutcomeUnknown(t *testing.T) {
 	})
 }
 
-func TestTicketsAndTimesThatCannotBeAreNotAskedAbout(t *testing.T) {
+func TestTicketsAndTimesAreValidatedLocally(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, c := dial(t, s)
@@ -112,7 +112,7 @@ func TestTicketsAndTimesThatCannotBeAreNotAskedAbout(t *testing.T) {
 	})
 }
 
-func TestScheduledBatchesComeInPages(t *testing.T) {
+func TestScheduledBatchesArePaged(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, c := dial(t, s)

@@ -34,7 +34,7 @@ func TestTopicOptionsHaveUnitsAndEnsureTopicCreatesOrUpdates(t *testing.T) {
 	})
 }
 
-func TestEveryTopicSettingHasATypedOption(t *testing.T) {
+func TestTopicOptionsCoverEverySetting(t *testing.T) {
 	settings, err := client.TopicSettings(client.TopicPartitions(2), client.TopicReplicas(3), client.TopicRetention(time.Hour),
 		client.TopicRetentionBytes(1<<30), client.TopicRetentionPolicy(protocol.RetainInterest), client.TopicSegmentBytes(1<<20),
 		client.TopicSegmentAge(time.Hour), client.TopicDurability(protocol.LevelWritten), client.TopicMaxMessageBytes(1<<20),
@@ -49,7 +49,7 @@ func TestEveryTopicSettingHasATypedOption(t *testing.T) {
 	}
 }
 
-func TestEnsureCreatesOrUpdatesAQueue(t *testing.T) {
+func TestQueueEnsureCreatesOrUpdates(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := testenv.Start(t).Client()
 		_, err := queue(t, c, client.NoCreate()).Ensure(t.Context())
@@ -72,7 +72,7 @@ func TestEnsureCreatesOrUpdatesAQueue(t *testing.T) {
 	})
 }
 
-func TestAdvanceDoesNotShortenLaterDelays(t *testing.T) {
+func TestDelayIsNotShortenedByAnEarlierAdvance(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		c := b.Client()

@@ -74,7 +74,7 @@ func (c endsNow) Err() error {
 	return c.Context.Err()
 }
 
-func TestContextThatEndsWhileASettleBeginsSaysWhy(t *testing.T) {
+func TestSettleReportsTheCauseOfAnEndedContext(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, m, r := consume(t, s)
@@ -88,8 +88,8 @@ func TestContextThatEndsWhileASettleBeginsSaysWhy(t *testing.T) {
 	})
 }
 
-// TestConsumerThatLostItsLeasesGetsOthersAtOnce: what it holds is worth nothing any more, and takes no place.
-func TestConsumerThatLostItsLeasesGetsOthersAtOnce(t *testing.T) {
+// TestQueueConsumerGetsNewLeasesImmediatelyAfterLosingItsOwn: what it holds is worth nothing any more, and takes no place.
+func TestQueueConsumerGetsNewLeasesImmediatelyAfterLosingItsOwn(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		var away atomic.Bool

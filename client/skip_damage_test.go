@@ -215,7 +215,7 @@ const (
 	atBody   = 40
 )
 
-func TestSkippingDamageLosesExactlyTheDamagedFrame(t *testing.T) {
+func TestSkipCorruptLosesExactlyTheDamagedFrame(t *testing.T) {
 	for name, k := range map[string]skipCase{
 		"message found by recovery":        {state: "killed", frame: 9, at: atBody, bit: 1},
 		"last message":                     {state: "killed", frame: skipFrames - 1, at: atBody, bit: 1},

@@ -70,7 +70,7 @@ func TestSubscriptionsAreCreatedAsAsked(t *testing.T) {
 	})
 }
 
-func TestBadSubscriptionsAreRefusedBeforeTheyAreAskedFor(t *testing.T) {
+func TestSubscriptionsAreValidatedLocally(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, c := dial(t, s)
@@ -85,8 +85,8 @@ func TestBadSubscriptionsAreRefusedBeforeTheyAreAskedFor(t *testing.T) {
 	})
 }
 
-// TestCreatingIsRepeatedOnlyWhereThatIsHarmless, when the connection ends before the answer.
-func TestCreatingIsRepeatedOnlyWhereThatIsHarmless(t *testing.T) {
+// TestSubscriptionCreationIsRetriedOnlyWhenSafe, when the connection ends before the answer.
+func TestSubscriptionCreationIsRetriedOnlyWhenSafe(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, c := dial(t, s)
@@ -123,7 +123,7 @@ func TestCreatingIsRepeatedOnlyWhereThatIsHarmless(t *testing.T) {
 	})
 }
 
-func TestSubscriptionsComeInPages(t *testing.T) {
+func TestSubscriptionsArePaged(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, c := dial(t, s)
@@ -167,7 +167,7 @@ func show(t *testing.T, conn *clienttest.Conn, from uint32, info protocol.Subscr
 	conn.Reply(r, &info)
 }
 
-func TestDescribeSubscriptionTellsAllPartitions(t *testing.T) {
+func TestSubscriptionDescriptionHasAllPartitions(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, c := dial(t, s)
@@ -255,8 +255,8 @@ func loops(c *client.Client) map[protocol.Opcode]func(context.Context) error {
 	return calls
 }
 
-// TestPagesThatDoNotLeadOnEndTheLoop: a broker that says the same for ever keeps nobody for ever.
-func TestPagesThatDoNotLeadOnEndTheLoop(t *testing.T) {
+// TestPagingFailsIfAPageDoesNotAdvance: a broker that says the same for ever keeps nobody for ever.
+func TestPagingFailsIfAPageDoesNotAdvance(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, c := dial(t, s)
@@ -289,8 +289,8 @@ func TestPagesThatDoNotLeadOnEndTheLoop(t *testing.T) {
 	})
 }
 
-// TestLoopsOutliveAConnection: what only asks is asked again.
-func TestLoopsOutliveAConnection(t *testing.T) {
+// TestPagingSurvivesALostConnection: what only asks is asked again.
+func TestPagingSurvivesALostConnection(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, c := dial(t, s)
@@ -313,7 +313,7 @@ func TestLoopsOutliveAConnection(t *testing.T) {
 	})
 }
 
-func TestLoopsThatBreakOffAskNoMore(t *testing.T) {
+func TestPagingStopsOnBreak(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, c := dial(t, s)

@@ -13,7 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-func TestCompactionIsWaitedForAlsoOverARestart(t *testing.T) {
+func TestCompactionIsAwaitedAcrossARestart(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		rate := int64(1) // a byte a second, in the first life
 		b := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.CompactRate, rate = rate, 0 }})
@@ -57,7 +57,7 @@ func TestCompactionIsWaitedForAlsoOverARestart(t *testing.T) {
 	})
 }
 
-func TestTrimIsTriedBeforeItIsDone(t *testing.T) {
+func TestTrimCanBePreviewed(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		c := open(t, b.Addr())

@@ -10,7 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-func TestTraceByKeyGoesOnWhereAPageEnded(t *testing.T) {
+func TestTraceByKeyContinuesAcrossPages(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, c := dial(t, s)

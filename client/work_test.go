@@ -58,7 +58,7 @@ func (w *working) ends(t *testing.T) {
 	require.NoError(t, w.wait())
 }
 
-func TestWhatAHandlerReturnsSettles(t *testing.T) {
+func TestWorkSettlesByTheHandlersResult(t *testing.T) {
 	boom := errors.New("boom")
 	for name, c := range map[string]struct {
 		h    handler
@@ -93,7 +93,7 @@ func TestWhatAHandlerReturnsSettles(t *testing.T) {
 
 func explode() { panic("out of cheese") }
 
-func TestPanicNacksWithItsStackAndTheWorkerGoesOn(t *testing.T) {
+func TestWorkNacksAPanicWithItsStackAndContinues(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		w := work(t, s, 1, func(_ context.Context, d *client.Delivery) error {
@@ -113,7 +113,7 @@ func TestPanicNacksWithItsStackAndTheWorkerGoesOn(t *testing.T) {
 	})
 }
 
-func TestHandlerThatEndsItsGoroutineIsNoSilentDeath(t *testing.T) {
+func TestWorkReportsAHandlerThatCallsGoexit(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		w := work(t, s, 1, func(context.Context, *client.Delivery) error {
@@ -127,7 +127,7 @@ func TestHandlerThatEndsItsGoroutineIsNoSilentDeath(t *testing.T) {
 	})
 }
 
-func TestLostLeaseCancelsTheHandlerAndCallsTheHook(t *testing.T) {
+func TestWorkLostLeaseCancelsTheHandlerAndCallsTheHook(t *testing.T) {
 	runSubtest(t, "somebody else has it", func(t *testing.T) {
 		lostLease(t, func(conn *clienttest.Conn, extend clienttest.Request) {
 			conn.Reply(extend, &protocol.SettleReply{Refused: []protocol.SettleRefusal{{Item: 0, Status: protocol.LeaseLost}}})
@@ -185,7 +185,7 @@ func lostLease(t *testing.T, refuse func(conn *clienttest.Conn, extend clienttes
 	require.Empty(t, lost, "it is told once")
 }
 
-func TestLeasesAreExtendedAtHalfOfTheirVisibility(t *testing.T) {
+func TestWorkLeasesAreExtendedAtHalfOfTheirVisibility(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		_, c := dial(t, s)
@@ -205,7 +205,7 @@ func TestLeasesAreExtendedAtHalfOfTheirVisibility(t *testing.T) {
 	})
 }
 
-func TestLeasesAreNotExtendedLongerThanAsked(t *testing.T) {
+func TestWorkLeasesAreNotExtendedLongerThanAsked(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		lost := make(chan string, 1)
@@ -223,7 +223,7 @@ func TestLeasesAreNotExtendedLongerThanAsked(t *testing.T) {
 	})
 }
 
-func TestDrainLetsHandlersFinishAndReleasesWhatNoneSaw(t *testing.T) {
+func TestWorkDrainFinishesHandlersAndReleasesUnstartedMessages(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		begun, finish := make(chan struct{}), make(chan struct{})
@@ -246,7 +246,7 @@ func TestDrainLetsHandlersFinishAndReleasesWhatNoneSaw(t *testing.T) {
 	})
 }
 
-func TestDrainTimeCancelsHandlersAndReleasesWhatTheyDoNotFinish(t *testing.T) {
+func TestWorkDrainTimeoutCancelsHandlersAndReleasesTheirMessages(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		begun := make(chan struct{})
@@ -269,7 +269,7 @@ func TestDrainTimeCancelsHandlersAndReleasesWhatTheyDoNotFinish(t *testing.T) {
 	})
 }
 
-func TestWorkNamesWhatWasNotSettledInTime(t *testing.T) {
+func TestWorkListsUnfinishedDeliveries(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		w := work(t, s, 1, func(context.Context, *client.Delivery) error { return nil })
@@ -280,7 +280,7 @@ func TestWorkNamesWhatWasNotSettledInTime(t *testing.T) {
 	})
 }
 
-func TestWorkRefusesNonsense(t *testing.T) {
+func TestWorkRefusesInvalidArguments(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		_, c := dial(t, s)
@@ -289,9 +289,9 @@ func TestWorkRefusesNonsense(t *testing.T) {
 	})
 }
 
-// TestHostileLeasesOnlyInterruptAConsumer: whatever a broker says, nothing panics, no memory is
+// TestWorkSurvivesMalformedLeases: whatever a broker says, nothing panics, no memory is
 // taken for what it announces, and the consumer goes on with the next connection.
-func TestHostileLeasesOnlyInterruptAConsumer(t *testing.T) { hostileLeasesToAConsumer(t, false) }
+func TestWorkSurvivesMalformedLeases(t *testing.T) { hostileLeasesToAConsumer(t, false) }
 
 func hostileLeasesToAConsumer(t *testing.T, checkMemory bool) {
 	run := func(grants ...protocol.Grant) []byte {
@@ -343,7 +343,7 @@ func hostileLeasesToAConsumer(t *testing.T, checkMemory bool) {
 	}
 }
 
-func TestGrantsWithoutFramesAreNackedAndFramesWithoutGrantsIgnored(t *testing.T) {
+func TestWorkGrantsWithoutFramesAreNackedAndFramesWithoutGrantsIgnored(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
 		conn, m, r := consume(t, s, client.Prefetch(64))
@@ -360,7 +360,7 @@ func TestGrantsWithoutFramesAreNackedAndFramesWithoutGrantsIgnored(t *testing.T)
 	})
 }
 
-func TestSettleAnsweredWithNonsenseIsAskedAgain(t *testing.T) {
+func TestSettleIsRetriedAfterAMalformedResponse(t *testing.T) {
 	for name, reply := range map[string]protocol.SettleReply{
 		"item that was not sent": {Refused: []protocol.SettleRefusal{{Item: 1, Status: protocol.LeaseLost}}},
 		"refusal without a code": {Refused: []protocol.SettleRefusal{{Item: 0}}},
@@ -394,7 +394,7 @@ func fill(t testing.TB, c *client.Client, n int) {
 	require.NoError(t, p.Close(within(t)))
 }
 
-func TestNackedMessageComesBackWithTheNextAttempt(t *testing.T) {
+func TestWorkRedeliversANackedMessageWithTheNextAttempt(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := open(t, testenv.Start(t).Addr())
 		fill(t, c, 1)
@@ -412,7 +412,7 @@ func TestNackedMessageComesBackWithTheNextAttempt(t *testing.T) {
 	})
 }
 
-func TestWorkersHandleEverythingWhateverHappens(t *testing.T) {
+func TestWorkHandlesEveryMessageDespiteFaults(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		c := open(t, b.Addr())
@@ -440,7 +440,7 @@ func TestWorkersHandleEverythingWhateverHappens(t *testing.T) {
 	})
 }
 
-func TestHundredGoroutinesSettlingDuringTheEnd(t *testing.T) {
+func TestSettleFromManyGoroutinesDuringShutdown(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := open(t, testenv.Start(t).Addr())
 		fill(t, c, 20_000)
@@ -480,7 +480,7 @@ func TestHundredGoroutinesSettlingDuringTheEnd(t *testing.T) {
 	})
 }
 
-func TestNoGoroutineIsLeftBehind(t *testing.T) {
+func TestWorkLeaksNoGoroutine(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := open(t, testenv.Start(t).Addr())
 		fill(t, c, 10)

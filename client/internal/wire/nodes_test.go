@@ -21,7 +21,7 @@ func candidatesAt(n *nodes, now time.Duration) []string {
 	return addrs
 }
 
-func TestLoopbackAddressesOfAnotherMachineAreIgnored(t *testing.T) {
+func TestNodesIgnoreLoopbackAddressesOfAnotherMachine(t *testing.T) {
 	n := &nodes{given: []string{"a:1"}}
 	list := advertising("127.0.0.1:1", "[::1]:1", "0.0.0.0:1", "LocalHost:1", ":1", "", "b:1")
 	n.learn(list, false)
@@ -30,7 +30,7 @@ func TestLoopbackAddressesOfAnotherMachineAreIgnored(t *testing.T) {
 	require.Equal(t, []string{"a:1", "127.0.0.1:1"}, candidatesAt(n, 0))
 }
 
-func TestCandidatesRotateAndSkipAddressesThatHang(t *testing.T) {
+func TestNodesRotateAndSkipAddressesThatTimedOut(t *testing.T) {
 	n := &nodes{given: []string{"a:1"}}
 	n.chosen("a:1", 7)
 	n.learn(advertising("a:1", "b:1", "c:1", "d:1", "e:1"), false)
@@ -48,7 +48,7 @@ func TestCandidatesRotateAndSkipAddressesThatHang(t *testing.T) {
 	require.True(t, n.alternative(1))
 }
 
-func TestOnlyAGivenAddressMayLeadToAnotherCluster(t *testing.T) {
+func TestNodesLetOnlyAGivenAddressChangeCluster(t *testing.T) {
 	n := &nodes{given: []string{"a:1"}}
 	n.chosen("a:1", 7)
 	n.learn(advertising("a:1", "b:1"), false)
@@ -59,7 +59,7 @@ func TestOnlyAGivenAddressMayLeadToAnotherCluster(t *testing.T) {
 	require.Equal(t, []string{"a:1"}, candidatesAt(n, 0))
 }
 
-func TestOlderRoutesDoNotReplaceNewerOnes(t *testing.T) {
+func TestRoutesAreNotReplacedByOlderOnes(t *testing.T) {
 	var routes topicRoutes
 	merge := func(topic uint64, nodes int, p clusterinfo.Route) uint64 {
 		routes.merge(&clusterinfo.Routes{Topic: topic, Nodes: advertising("a:1", "b:1")[:nodes], Partitions: []clusterinfo.Route{p}})

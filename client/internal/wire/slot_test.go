@@ -6,7 +6,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestAListLeavesItsSlotEmptyWhenItGrows(t *testing.T) {
+func TestSlotIsClearedWhenItsListGrows(t *testing.T) {
 	var s Slot[string]
 	list := s.Append(nil, "a")
 	list = s.Append(list[:0], "b")
@@ -25,7 +25,7 @@ func TestSparesAreBoundedAndTheNewestComesFirst(t *testing.T) {
 	require.Equal(t, []int{3, 2, 1, 0}, []int{s.Take(), s.Take(), s.Take(), s.Take()})
 }
 
-func TestFlightsKeepHandlesApart(t *testing.T) {
+func TestInFlightRunsKeepHandlesApart(t *testing.T) {
 	var f flights
 	runs := []*Run{{Handle: 7}, {Handle: 2}, {Handle: 7}, {Handle: 2}}
 	for _, r := range runs {

@@ -39,7 +39,7 @@ func watched(t *testing.T, in *Inbox) (option func(name int) int) {
 	}
 }
 
-func TestKernelHasRoomForWhatAnInboxTakes(t *testing.T) {
+func TestReceiveWindowFitsTheInbox(t *testing.T) {
 	system.Test(t)
 	text, err := os.ReadFile("/proc/sys/net/ipv4/tcp_rmem")
 	require.NoError(t, err)
