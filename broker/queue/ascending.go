@@ -23,12 +23,12 @@ func (q *Queue) grantAscending(g *grant) {
 	}
 }
 
-// open reports whether the call may lease more.
+// canLease reports whether the call may lease more.
 func (g *grant) open(q *Queue) bool {
 	return g.left > 0 && len(g.rec.Grants) < protocol.MaxGrants && len(g.settled.Items) < RecordItems && q.holds < MaxHolds
 }
 
-// expireStale shortens p to the messages that expire together, and expires them if their time has come.
+// expireStale shortens p to the messages that share one expiry time, and expires them if that time has passed.
 func (q *Queue) expireStale(g *grant, p *piece) (expired bool) {
 	if g.Fresh == nil {
 		return false

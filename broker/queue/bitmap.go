@@ -15,7 +15,7 @@ const (
 // bitmap has one bit for each offset of a chunk.
 type bitmap [chunkWords]uint64
 
-// word returns the bits of word w that lie in [from, to).
+// wordMask returns the mask of the bits of word w that lie in [from, to).
 func word(w, from, to int) uint64 {
 	m := ^uint64(0)
 	if from > w*64 {
@@ -64,30 +64,30 @@ func (b *bitmap) count(from, to int) int {
 	return n
 }
 
-// aside is the place behind the lanes in chunk.back.
+// asideRow is the index in chunk.returned, after the lanes, of the messages that wait for their keys.
 const aside = int(protocol.Lanes)
 
-// chunk is what is known of 4,096 offsets: of settled ones, of ready ones that are not fresh, and of those that somebody
-// holds. Attempts of the ready ones are the same for the whole chunk, or else bit planes: bit i of plane p is bit p of the
-// attempts of offset i. All bitmaps are taken when they are needed and given up when they are empty.
+// chunk holds the state of 4,096 offsets: which are settled, which are ready but not fresh, and which are held. The
+// attempt count of the returned messages is one number if they all have the same, and otherwise a set of bit planes:
+// bit i of plane p is bit p of the count of offset i. Bitmaps are allocated on demand and recycled when empty.
 //
-//	done     0 1 0 1 1 …
-//	back[l]  1 0 0 0 0 …   ready again, in lane l; back[aside]: waits for its key
-//	planes   0 …           bit 0 of the attempts of what is in back
-//	         1 …           bit 1
-//	holds ──▶ lease ──▶ pause ──▶ …    those that begin in the chunk
+//	done         0 1 0 1 1 …   settled
+//	returned[l]  1 0 0 0 0 …   ready again in lane l; returned[asideRow]: waits for its key
+//	planes       0 …           bit 0 of the attempt counts
+//	             1 …           bit 1
+//	holds ──▶ lease ──▶ delay ──▶ …    the holds that begin in this chunk
 type chunk struct {
 	done     *bitmap
 	back     [protocol.Lanes + 1]*bitmap
 	planes   []*bitmap
 	holds    *hold
-	settled  uint16 // bits in done
-	ready    uint16 // bits in back
-	attempts uint16 // of what is in back, unless mixed
-	mixed    bool   // attempts are in planes
+	settled  uint16 // number of bits set in done
+	ready    uint16 // number of bits set in returned
+	attempts uint16 // attempt count of every returned message, unless mixed
+	mixed    bool   // the attempt counts differ, and are in planes
 }
 
-// full stands for every chunk whose offsets are all settled. Nobody writes to it.
+// fullChunk is shared by all chunks whose offsets are all settled. It is read-only.
 var full = func() *chunk {
 	c := &chunk{done: new(bitmap), settled: chunkSize}
 	c.done.set(0, chunkSize)
@@ -99,14 +99,14 @@ const (
 	pageChunks = 1 << pageShift // 262,144 offsets
 )
 
-// page is a stretch of chunks; nil where nothing is known. One message that stays unsettled with a thousand million settled
-// ones behind it costs 8 bytes a page.
+// page is a group of consecutive chunks; a chunk without state is nil. When one old message stays unsettled, the
+// settled messages after it, even a billion, cost only 8 bytes per page.
 type page struct {
 	chunks [pageChunks]*chunk
-	full   uint8
+	full   uint8 // number of chunks that were set to fullChunk
 }
 
-// fullPage stands for every page whose chunks are all full.
+// fullPage is shared by all pages whose chunks are all full. It is read-only.
 var fullPage = func() *page {
 	p := &page{full: pageChunks}
 	for i := range p.chunks {
@@ -115,7 +115,7 @@ var fullPage = func() *page {
 	return p
 }()
 
-// spare keeps what was given up for whoever needs one next, at most maxSpare of each.
+// freeLists holds objects for reuse, at most maxSpare of each type.
 type spare struct {
 	pages   []*page
 	chunks  []*chunk
@@ -123,7 +123,7 @@ type spare struct {
 	holds   []*hold
 	gaps    []*gaps
 	people  []*consumer
-	pieces  []piece
+	pieces  []piece // scratch buffer of piecesIn
 }
 
 const maxSpare = 64
@@ -137,14 +137,14 @@ func takeSpare[T any](list *[]*T) *T {
 	return new(T)
 }
 
-// keepSpare takes x, which must be zero.
+// keepSpare adds x, which must be zeroed, to the free list if there is room.
 func keepSpare[T any](list *[]*T, x *T) {
 	if len(*list) < maxSpare {
 		*list = append(*list, x)
 	}
 }
 
-// spares is where given-up memory is.
+// spares returns the free lists, allocating them first if necessary.
 func (q *Queue) spares() *spare {
 	if q.spare == nil {
 		q.spare = new(spare)
@@ -157,10 +157,10 @@ func (q *Queue) dropBitmap(b *bitmap) {
 	keepSpare(&q.spares().bitmaps, b)
 }
 
-// pageOf returns the index of the page of a chunk number in pages.
+// pageOf returns the index in q.pages of the page that contains the chunk with that number.
 func (q *Queue) pageOf(number uint64) uint64 { return number>>pageShift - q.firstChunk>>pageShift }
 
-// chunkOf returns the chunk of offset, nil if nothing is known of it. The offset is not below the floor.
+// chunkOf returns the chunk of offset, or nil if the chunk has no state. offset must not be below the floor.
 func (q *Queue) chunkOf(offset uint64) *chunk {
 	number := offset >> chunkShift
 	if i := q.pageOf(number); i < uint64(len(q.pages)) && q.pages[i] != nil {
@@ -169,7 +169,7 @@ func (q *Queue) chunkOf(offset uint64) *chunk {
 	return nil
 }
 
-// makeChunk is chunkOf for somebody who wants to write to it.
+// makeChunk returns the chunk of offset, allocating it first if necessary.
 func (q *Queue) makeChunk(offset uint64) *chunk {
 	number := offset >> chunkShift
 	c := &q.makePage(number).chunks[number%pageChunks]
@@ -190,7 +190,7 @@ func (q *Queue) makePage(number uint64) *page {
 	return q.pages[i]
 }
 
-// fill notes that the chunk of a number is full.
+// markFull records that every offset of the chunk with that number is settled.
 func (q *Queue) fill(number uint64) {
 	p := q.makePage(number)
 	p.chunks[number%pageChunks] = full
@@ -201,7 +201,7 @@ func (q *Queue) fill(number uint64) {
 	}
 }
 
-// nextChunk returns the first chunk from a number on of which something is known and that is not full; nil if there is none.
+// nextChunk returns the first chunk from number on that has state and is not full, or nil if there is none.
 func (q *Queue) nextChunk(number uint64) (uint64, *chunk) {
 	for i := q.pageOf(number); i < uint64(len(q.pages)); i = q.pageOf(number) {
 		if p := q.pages[i]; p != nil && p != fullPage {
@@ -216,14 +216,15 @@ func (q *Queue) nextChunk(number uint64) (uint64, *chunk) {
 	return number, nil
 }
 
-// window cuts [base, end) at the end of base's chunk: its first chunk-relative bits.
+// clipToChunk cuts [base, end) at the end of base's chunk. It returns the result as bit positions [from, to) in that
+// chunk, and the offset next at which the remainder begins.
 func window(base, end uint64) (from, to int, next uint64) {
 	next = min(end, (base>>chunkShift+1)<<chunkShift)
 	from = int(base % chunkSize)
 	return from, from + int(next-base), next
 }
 
-// finish settles [base, end), whose messages have left what held them.
+// markSettled marks the detached messages [base, end) as settled, and unlocks their keys.
 func (q *Queue) finish(base, end uint64) {
 	if q.ordered != nil {
 		q.unlock(base, end)
@@ -248,7 +249,7 @@ func (q *Queue) finish(base, end uint64) {
 	}
 }
 
-// rise lifts the floor over what is settled, and gives up the chunks below it.
+// raiseFloor advances the floor past settled messages, and frees the chunks below it.
 func (q *Queue) rise() {
 	for q.floor < q.end {
 		if i := q.pageOf(q.floor >> chunkShift); i < uint64(len(q.pages)) && q.pages[i] == fullPage {
@@ -271,7 +272,7 @@ func (q *Queue) rise() {
 	}
 }
 
-// dropBelow gives up the chunks below a number, and the pages that lie below with all they have.
+// dropBelow frees the chunks numbered below first, and the pages that lie entirely below it.
 func (q *Queue) dropBelow(first uint64) {
 	gone := min(q.pageOf(first), uint64(len(q.pages)))
 	for i, p := range q.pages {
@@ -297,7 +298,7 @@ func (q *Queue) dropBelow(first uint64) {
 	q.firstChunk = first
 }
 
-// dropChunk gives up a chunk in which nothing is pending.
+// dropChunk recycles a chunk, which must have no returned messages and no holds.
 func (q *Queue) dropChunk(c *chunk) {
 	if c == nil || c == full {
 		return
@@ -312,7 +313,7 @@ func (q *Queue) dropChunk(c *chunk) {
 	keepSpare(&q.spares().chunks, c)
 }
 
-// addBack makes the offsets from..to of a chunk ready in row: a lane, or aside.
+// addReturned marks positions [from, to) of c as returned in row, which is a lane or asideRow.
 func (q *Queue) addBack(c *chunk, row, from, to int, attempts uint16) {
 	if c.ready == 0 {
 		c.attempts = attempts
@@ -331,7 +332,7 @@ func (q *Queue) addBack(c *chunk, row, from, to int, attempts uint16) {
 	}
 }
 
-// plane returns plane p of a chunk whose attempts are mixed.
+// plane returns bit plane p of a chunk with mixed attempt counts, allocating it first if necessary.
 func (q *Queue) plane(c *chunk, p int) *bitmap {
 	for len(c.planes) <= p {
 		c.planes = append(c.planes, nil)
@@ -342,7 +343,7 @@ func (q *Queue) plane(c *chunk, p int) *bitmap {
 	return c.planes[p]
 }
 
-// spread writes the attempts that are the same for the whole chunk to planes.
+// splitIntoPlanes converts the chunk's single attempt count to bit planes.
 func (q *Queue) spread(c *chunk) {
 	c.mixed = true
 	for p := 0; c.attempts>>p != 0; p++ {
@@ -358,7 +359,7 @@ func (q *Queue) spread(c *chunk) {
 	}
 }
 
-// takeBack takes the offsets from..to, which are all ready in row, out of it.
+// removeReturned clears positions [from, to), which must all be set, in a row of c.returned.
 func (q *Queue) takeBack(c *chunk, row, from, to int) {
 	c.back[row].clear(from, to)
 	c.ready -= uint16(to - from)
@@ -381,7 +382,7 @@ func (q *Queue) takeBack(c *chunk, row, from, to int) {
 	}
 }
 
-// attemptsOf returns the deliveries so far of offset i, which is in back.
+// attemptsOf returns the attempt count of the returned message at position i.
 func (c *chunk) attemptsOf(i int) uint16 {
 	if !c.mixed {
 		return c.attempts
@@ -395,7 +396,7 @@ func (c *chunk) attemptsOf(i int) uint16 {
 	return n
 }
 
-// same cuts [from, to) where the attempts become others than those of from.
+// sameAttemptsEnd returns the first position in [from, to) whose attempt count differs from that of from, or to.
 func (c *chunk) same(from, to int) int {
 	for _, plane := range c.planes {
 		if plane != nil {

@@ -8,13 +8,13 @@ import (
 
 // Config is a subscription's settings in the form that its state machine uses.
 type Config struct {
-	Visibility       int64  // ns that a lease lasts
-	BackoffMin       int64  // ns before the second delivery; it doubles with each further one; 0 = at once
-	BackoffMax       int64  // ns, the longest such pause
-	Seed             uint64 // of the jitter
-	MaxInFlight      int    // messages leased at a time
-	ConsumerInFlight int    // messages leased to one consumer at a time
-	Jitter           uint32 // percent by which a pause is shortened at random, 0 to 100
+	Visibility       int64  // lease duration, ns
+	BackoffMin       int64  // delay before the second delivery, ns; doubles with each further one; 0 = no delay
+	BackoffMax       int64  // longest retry delay, ns
+	Seed             uint64 // seed of the jitter
+	MaxInFlight      int    // limit on leased messages
+	ConsumerInFlight int    // limit on the messages leased to one consumer
+	Jitter           uint32 // percent by which a retry delay may be shortened at random, 0 to 100
 	MaxAttempts      uint16 // deliveries before a message dies; 0 = no limit
 	Ordered          bool   // at most one message of a key is leased, retrying or dying at a time
 	Strict           bool   // a lower lane waits while a higher one has messages
@@ -23,7 +23,7 @@ type Config struct {
 	Paused           bool   // nothing is leased
 }
 
-// ConfigOf reads the settings of a subscription. deadLetters tells whether it has a dead-letter topic.
+// ConfigOf converts the settings of a subscription. deadLetters says whether it has a dead-letter topic.
 func ConfigOf(s protocol.SubscriptionSettings, deadLetters bool) Config {
 	ms := func(id protocol.SettingID) int64 { return int64(s.Get(id)) * int64(time.Millisecond) }
 	return Config{
@@ -35,11 +35,11 @@ func ConfigOf(s protocol.SubscriptionSettings, deadLetters bool) Config {
 	}
 }
 
-// LongestBackoff is the pause in ns after the n-th delivery of a message, n from 1, without jitter:
+// LongestBackoff returns the retry delay in ns after the n-th delivery of a message, n from 1, without jitter:
 // min(BackoffMin·2^(n−1), BackoffMax).
 func (c *Config) LongestBackoff(n uint16) int64 {
 	pause, double := c.BackoffMax, uint(max(n, 1)-1)
-	if c.BackoffMin <= c.BackoffMax>>double { // and not the other way round, which overflows
+	if c.BackoffMin <= c.BackoffMax>>double { // shifting BackoffMin left could overflow
 		pause = c.BackoffMin << double
 	}
 	if c.BackoffMin <= 0 || pause <= 0 {
@@ -48,8 +48,8 @@ func (c *Config) LongestBackoff(n uint16) int64 {
 	return pause
 }
 
-// backoff is LongestBackoff shortened by up to Jitter percent. The jitter is a function of
-// seed, offset and n: the machine draws no numbers, and needs no state for them.
+// backoff is LongestBackoff shortened by up to Jitter percent. The jitter is a hash of the seed, offset and n, so the
+// queue needs no random number generator.
 func (c *Config) backoff(n uint16, offset uint64) int64 {
 	pause := c.LongestBackoff(n)
 	percent := int64(min(c.Jitter, 100))

@@ -11,9 +11,13 @@
 //	   ▼            ▼                                            ▼
 //	───┴────────────┴────────────────────────────────────────────┴──▶ offsets
 //
-// Memory is used per range or per bit, not per message. Everything below the floor is settled and takes none. The
-// fresh messages of a priority are those after its cursor. Settled and returned messages above the floor are bits in
-// chunks of 4,096 offsets. A lease, a retry delay or a pending dead letter is one object for a range of messages.
+// A message is fresh until it is first leased, and returned when it is ready again after that. A dying message has
+// failed for good, but its dead letter is not yet durable; it is counted as retrying.
+//
+// Memory is used per range or per bit, not per message. Everything below the floor is settled and takes none. The fresh
+// messages of a lane (a priority) are those after its cursor. Settled and returned messages above the floor are bits in
+// chunks of 4,096 offsets. A lease, a retry delay or a pending dead letter is one object, a hold, for a range of
+// messages.
 //
 // At all times accepted = ready + leased + retrying + acked + dead + expired, and each of these is a counter.
 package queue

@@ -4,21 +4,21 @@ import "github.com/millrace-mq/millrace/protocol"
 
 const (
 	maxHistory = 10_000 // messages whose first delivery and last error are remembered
-	maxError   = 256    // bytes of such an error
+	maxError   = 256    // bytes kept of each such error
 )
 
-// past is what is remembered of a message with a failed attempt.
+// failureInfo describes the failed deliveries of an unsettled message.
 type past struct {
-	first, last int64 // deliveries, ns; 0 = not known
-	holder      string
+	first, last int64  // times of the first and last delivery, ns; 0 = not known
+	holder      string // display name of the last consumer
 
 	// not in snapshots
-	reason string // of the last failure
+	reason string // error of the last failure
 	known  bool   // reason is set
 	lost   bool   // the last attempt ended with a lost lease
 }
 
-// remember notes the failed attempt of p, which was leased.
+// recordFailure adds the failed attempt of the leased piece p to the history. Messages that do not fit are not tracked.
 func (q *Queue) remember(p *piece, s *protocol.Settled) {
 	reason := cutTo(s.Reason, maxError)
 	for o := p.base; o < p.end; o++ {
@@ -38,7 +38,7 @@ func (q *Queue) remember(p *piece, s *protocol.Settled) {
 	}
 }
 
-// forget drops what is remembered of [base, end).
+// forgetFailures deletes the history of [base, end).
 func (q *Queue) forget(base, end uint64) {
 	if end-base > uint64(len(q.history)) {
 		for o := range q.history {
@@ -53,15 +53,15 @@ func (q *Queue) forget(base, end uint64) {
 	}
 }
 
-// death is why the messages of a hold die, in a list by when that was decided.
+// dyingEntry records why the messages of a hold are dying. Entries are linked in the order in which they started dying.
 type death struct {
 	hold       *hold
 	prev, next *death
 	reason     string
 	holder     string
-	mark       uint64
-	since      int64 // of the lease that was the last; 0 = it did not end a lease
-	first      bool  // it was the first attempt
+	mark       uint64 // Queue.Mark when the messages started dying
+	since      int64  // when the last lease was granted, ns; 0 = the messages were not leased
+	first      bool   // that lease was the first attempt
 }
 
 // Dying is a message that waits to be dead-lettered.
@@ -69,13 +69,13 @@ type Dying struct {
 	Offset        uint64
 	Attempts      uint16
 	Reason        string
-	Holder        string // of the last lease; empty = not known
+	Holder        string // display name of the last lease's consumer; empty = not known
 	FirstDelivery int64  // ns since 1970; 0 = not known
 	LastDelivery  int64  // ns since 1970; 0 = not known
 	Mark          uint64 // the end of the dead-letter partition when the message started dying
 }
 
-// die puts the detached messages of p on the way to the dead letters.
+// startDying puts the detached messages of p into dying holds, at the end of the dying list.
 func (q *Queue) die(s *protocol.Settled, p *piece) {
 	for base := p.base; base < p.end; {
 		end := min(p.end, base+MaxLease)
@@ -96,7 +96,7 @@ func (q *Queue) die(s *protocol.Settled, p *piece) {
 	}
 }
 
-// bury takes d out of the list.
+// unlinkDying removes d from the dying list.
 func (q *Queue) bury(d *death) {
 	if d.prev == nil {
 		q.firstDeath = d.next

@@ -6,39 +6,40 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// MaxLease bounds the messages of one lease, and so of one pause.
+// MaxLease limits the messages of one lease, and therefore of one retry timer.
 const MaxLease = 1024
 
 // MaxHolds limits a queue's leases, retry timers and dying ranges together. At the limit, nothing is leased until
 // one of them ends. Retrying messages share timers, so there can be far more of them.
 const MaxHolds = 1_000_000
 
-// holdKind says what holds messages.
+// holdKind says why the messages of a hold are not ready. The order matches stateLease, stateDelay and stateDying.
 type holdKind uint8
 
 const (
-	holdLease holdKind = iota // a consumer
-	holdPause                 // their next attempt is not due
-	holdDeath                 // their dead letters are not durable
+	holdLease holdKind = iota // leased to a consumer
+	holdPause                 // waiting for a retry delay to end
+	holdDeath                 // waiting for their dead letters to become durable
 )
 
-// hold is a stretch of at most MaxLease messages that are leased, retrying or dying together, in a list of the chunk in
-// which it begins. A lease that lost messages in its middle has gaps, and so may a shared pause; others are split.
+// hold is a range of at most MaxLease messages that are leased, retrying or dying together. It is linked into the list
+// of the chunk that contains base. When messages leave its middle, a lease records a gap, and so does a shared delay
+// that already has gaps. Other holds are split.
 type hold struct {
-	base       uint64 // the first that it still has
-	due        int64  // lease: when it ends; pause: when it ends; ns
-	id         uint64 // lease
-	origin     uint64 // its first message when it was made; of a pause that may be shared, the start of its block
-	deadline   int64  // lease: its end by the log; due is earlier while its consumer is away
+	base       uint64 // first message that is still held
+	due        int64  // lease, delay: when the timer fires, ns
+	id         uint64 // lease: its id
+	origin     uint64 // base at creation; for a delay that may be shared, the start of its block
+	deadline   int64  // lease: the logged deadline; due may be earlier while the consumer is disconnected
 	since      int64  // lease: when it was granted, ns
 	consumer   *consumer
 	gaps       *gaps
 	death      *death
 	prev, next *hold
-	position   int32  // in timers
-	records    uint16 // behind base, to the last that it still has
-	left       uint16 // of these, without gaps
-	size       uint16 // lease: messages when it was granted
+	position   int32  // index in the timer heap
+	records    uint16 // length of the range from base to the last message still held, including gaps
+	left       uint16 // number of messages still held
+	size       uint16 // lease: number of messages granted
 	attempts   uint16 // deliveries so far, this lease included
 	lane       protocol.Lane
 	kind       holdKind
@@ -46,12 +47,12 @@ type hold struct {
 
 func (h *hold) end() uint64 { return h.base + uint64(h.records) }
 
-// gaps has a bit for each message of a lease, from its origin, that left it before its neighbours.
+// gaps has one bit per offset, counted from hold.origin. A set bit marks a message that the hold does not contain.
 type gaps [MaxLease / 64]uint64
 
 func (g *gaps) has(i uint64) bool { return g[i/64]>>(i%64)&1 != 0 }
 
-// run returns the first stretch in [base, end) that h still has; end if there is none.
+// nextRange returns the first contiguous range in [base, end) that h still holds. The range is empty if there is none.
 func (h *hold) run(base, end uint64) (uint64, uint64) {
 	base, end = max(base, h.base), min(end, h.end())
 	if h.gaps == nil || base >= end {
@@ -67,7 +68,7 @@ func (h *hold) run(base, end uint64) (uint64, uint64) {
 	return base, stop
 }
 
-// has reports whether h still has all of [base, end).
+// has reports whether h still holds all of [base, end).
 func (h *hold) has(base, end uint64) bool {
 	if base < h.base || end > h.end() || base >= end {
 		return false
@@ -76,14 +77,14 @@ func (h *hold) has(base, end uint64) bool {
 	return b == base && e == end
 }
 
-// consumer is somebody who holds leases.
+// consumer is a consumer that holds at least one lease, or is being granted one.
 type consumer struct {
 	id     uint64
-	holder string
-	held   int // messages
+	holder string // display name
+	held   int    // number of messages leased
 }
 
-// link puts h into the list of its chunk.
+// link adds h to the list of its chunk.
 func (q *Queue) link(h *hold) {
 	q.holds++
 	c := q.makeChunk(h.base)
@@ -108,7 +109,7 @@ func (q *Queue) unlink(h *hold) {
 	h.prev, h.next = nil, nil
 }
 
-// rebase moves the beginning of h, which is in its chunk's list.
+// rebase advances h.base, and relinks h if the new base is in another chunk.
 func (q *Queue) rebase(h *hold, base uint64) {
 	moved := base - h.base
 	if base>>chunkShift == h.base>>chunkShift {
@@ -121,7 +122,8 @@ func (q *Queue) rebase(h *hold, base uint64) {
 	h.records -= uint16(moved)
 }
 
-// leave takes [base, end), all of which h has, out of it. h ends when it has nothing left; it may not be used then.
+// removeRange removes [base, end) from h, which must hold all of it. If h becomes empty it is freed, and the caller
+// must not use it again.
 func (q *Queue) leave(h *hold, base, end uint64) {
 	n := end - base
 	h.left -= uint16(n)
@@ -150,7 +152,7 @@ func (q *Queue) leave(h *hold, base, end uint64) {
 	}
 }
 
-// markGap notes that h does not have [base, end), which may be empty.
+// markGap marks [base, end), which may be empty, as not held by h.
 func (q *Queue) markGap(h *hold, base, end uint64) {
 	if base < end && h.gaps == nil {
 		h.gaps = takeSpare(&q.spares().gaps)
@@ -161,7 +163,8 @@ func (q *Queue) markGap(h *hold, base, end uint64) {
 	}
 }
 
-// split makes two of h, a pause or a death: what it has below base, and what it has from end on. left is that of both.
+// split removes [base, end) from the middle of a delay or dying hold without gaps. h keeps the messages below base, and
+// a new hold takes those from end on.
 func (q *Queue) split(h *hold, base, end uint64) {
 	rest := takeSpare(&q.spares().holds)
 	*rest = hold{base: end, origin: end, due: h.due, attempts: h.attempts, lane: h.lane, kind: h.kind,
@@ -184,7 +187,7 @@ func (q *Queue) split(h *hold, base, end uint64) {
 	}
 }
 
-// drop ends h.
+// freeHold removes h from every index and recycles it.
 func (q *Queue) drop(h *hold) {
 	q.unlink(h)
 	switch h.kind {
@@ -205,7 +208,7 @@ func (q *Queue) drop(h *hold) {
 	keepSpare(&q.spares().holds, h)
 }
 
-// meet returns the consumer, who has no lease and no name yet if it is new.
+// ensureConsumer returns the consumer with the id, and creates it if necessary.
 func (q *Queue) meet(id uint64) *consumer {
 	k := q.consumers[id]
 	if k == nil {
@@ -219,7 +222,7 @@ func (q *Queue) meet(id uint64) *consumer {
 	return k
 }
 
-// part forgets a consumer who holds nothing.
+// dropIfIdle forgets the consumer if it holds no messages.
 func (q *Queue) part(k *consumer) {
 	if k.held != 0 {
 		return
@@ -229,8 +232,8 @@ func (q *Queue) part(k *consumer) {
 	keepSpare(&q.spares().people, k)
 }
 
-// timers orders holds by due, and holds of one time by where they began: a binary heap in which each one knows its place.
-// A nil heap is empty.
+// timers is a binary min-heap of holds, ordered by due and then by origin. Each hold stores its index in position. A
+// nil heap is empty.
 type timers []*hold
 
 func (t *timers) next() int64 {
@@ -240,10 +243,10 @@ func (t *timers) next() int64 {
 	return (*t)[0].due
 }
 
-// ended reports whether the first one's time has come.
+// anyDue reports whether the earliest timer is due.
 func (t *timers) ended(now int64) bool { return t != nil && len(*t) > 0 && (*t)[0].due <= now }
 
-// add puts h into the heap, which *owner points to and is made if there is none.
+// add inserts h. owner is the field that points to t; if t is nil, add allocates a heap and stores it there.
 func (t *timers) add(owner **timers, h *hold) {
 	if t == nil {
 		t = new(timers)
@@ -265,7 +268,7 @@ func (t *timers) remove(h *hold) {
 	}
 }
 
-// move finds the place of h after its due has changed.
+// fix restores the heap order after h.due has changed.
 func (t *timers) move(h *hold) {
 	t.up(int(h.position))
 	t.down(int(h.position))

@@ -7,21 +7,21 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// progress is how far a lane is.
+// laneState holds the cursors and counts of one lane.
 //
 //	     low         top     scan                  end
 //	──────┼───────────┼───────┼─────────────────────┼──▶
 //	      │ returned, │  set  │ fresh               │
 //	      │ leased …  │ aside │                     │
 //
-// top is what records tell; between top and scan lies what an ordered queue set aside or offers again since then, which a
-// machine that replays the records takes for fresh.
+// Only top can be derived from the log. The messages between top and scan were set aside by an ordered queue, and may
+// have been offered since. A queue that replays the log treats them as fresh.
 type progress struct {
-	top   uint64 // behind the highest message that was ever handed out
-	scan  uint64 // nothing below is fresh
-	low   uint64 // nothing below is in back
-	fresh uint64 // messages
-	back  uint64 // messages
+	top   uint64 // one past the highest message that was ever leased or dying
+	scan  uint64 // no fresh message is below this offset
+	low   uint64 // no returned message is below this offset
+	fresh uint64 // number of fresh messages
+	back  uint64 // number of returned messages
 }
 
 func (p *progress) available() uint64 { return p.fresh + p.back }
@@ -30,7 +30,7 @@ func (p *progress) available() uint64 { return p.fresh + p.back }
 // total.
 const MaxSpans = 1 << 20
 
-// span is a stretch of messages of a lane other than normal. Spans ascend, and neighbours of one lane are merged.
+// span is a range of messages in a lane other than normal. Adjacent spans of one lane are merged.
 type span struct {
 	base, end uint64
 	lane      protocol.Lane
@@ -50,7 +50,7 @@ func (q *Queue) Lane(base, end uint64, lane protocol.Lane) bool {
 		return true
 	}
 	if n := len(q.spans); n == cap(q.spans) || n >= MaxSpans {
-		if q.crowded > 0 { // what pruning costs is paid by many that found no room
+		if q.crowded > 0 { // amortize pruning over many refused calls
 			q.crowded--
 			return false
 		}
@@ -58,7 +58,7 @@ func (q *Queue) Lane(base, end uint64, lane protocol.Lane) bool {
 			q.crowded = MaxSpans/16 - 1
 			return false
 		}
-		if len(q.spans) > n/2 { // the next time is far enough away to pay for this one
+		if len(q.spans) > n/2 { // little was freed: grow, to amortize the next pruning
 			q.spans = slices.Grow(q.spans, min(n+8, MaxSpans-len(q.spans)))
 		}
 	}
@@ -66,8 +66,8 @@ func (q *Queue) Lane(base, end uint64, lane protocol.Lane) bool {
 	return true
 }
 
-// settledSpan returns the offset below which nobody asks for the lane of what s covers: neither its lane nor the normal
-// one has anything fresh there.
+// spanNeededFrom returns the offset below which s is no longer needed, because neither its lane nor the normal lane has
+// fresh messages there.
 func (q *Queue) settledSpan(s *span) uint64 {
 	return max(q.floor, min(q.lanes[s.lane].top, q.lanes[protocol.LaneNormal].top))
 }
@@ -82,7 +82,7 @@ func (q *Queue) pruneSpans() {
 	q.spans = kept
 }
 
-// spanAt returns the index of the first span that ends behind offset.
+// spanAt returns the index of the first span that ends after offset.
 func (q *Queue) spanAt(offset uint64) int {
 	if len(q.spans) == 0 {
 		return 0
@@ -90,7 +90,7 @@ func (q *Queue) spanAt(offset uint64) int {
 	return sort.Search(len(q.spans), func(i int) bool { return q.spans[i].end > offset })
 }
 
-// laneOf returns the lane of offset, which is fresh, and where in [offset, limit) it ends.
+// laneOf returns the lane of the fresh message at offset, and the end of that lane's range, at most limit.
 func (q *Queue) laneOf(offset, limit uint64) (protocol.Lane, uint64) {
 	i := q.spanAt(offset)
 	switch {
@@ -111,7 +111,7 @@ func (q *Queue) countFresh(base, end uint64) {
 	}
 }
 
-// nextOf returns the first stretch of the lane in [offset, end), fresh or not.
+// nextInLane returns the lane's first range in [offset, end), whatever its state, or (end, end) if there is none.
 func (q *Queue) nextOf(lane protocol.Lane, offset, end uint64) (uint64, uint64) {
 	i := q.spanAt(offset)
 	if lane != protocol.LaneNormal {
@@ -134,7 +134,8 @@ func (q *Queue) nextOf(lane protocol.Lane, offset, end uint64) (uint64, uint64) 
 	return offset, end
 }
 
-// freshIn returns the first stretch of fresh messages of the lane in [offset, end) and in one chunk; end if there is none.
+// nextFresh returns the lane's first range of fresh messages in [offset, end), cut at the end of its chunk, or (end,
+// end) if there is none.
 func (q *Queue) freshIn(lane protocol.Lane, offset, end uint64) (uint64, uint64) {
 	offset = max(offset, q.lanes[lane].scan, q.floor)
 	for offset < end {
@@ -156,7 +157,7 @@ func (q *Queue) freshIn(lane protocol.Lane, offset, end uint64) (uint64, uint64)
 	return end, end
 }
 
-// pass moves the cursor of the lane to end; what is fresh below base becomes ready again without an attempt.
+// advanceCursor moves the lane's cursor to end. Fresh messages below base become returned, with zero attempts.
 func (q *Queue) pass(lane protocol.Lane, base, end uint64) {
 	p := &q.lanes[lane]
 	for p.fresh > 0 && p.scan < base {
@@ -171,7 +172,7 @@ func (q *Queue) pass(lane protocol.Lane, base, end uint64) {
 	p.scan, p.top = max(p.scan, end), max(p.top, end)
 }
 
-// giveBack makes [base, end), which nobody holds, ready again in its lane, and frees the keys.
+// requeue makes the detached messages [base, end) ready again in their lane, and unlocks their keys.
 func (q *Queue) giveBack(lane protocol.Lane, base, end uint64, attempts uint16) {
 	p := &q.lanes[lane]
 	p.low = min(p.low, base)
@@ -187,7 +188,8 @@ func (q *Queue) giveBack(lane protocol.Lane, base, end uint64, attempts uint16) 
 	}
 }
 
-// backIn returns the first stretch from offset on that is ready again in the lane: of one chunk, of equal attempts.
+// nextReturned returns the lane's first range of returned messages from offset on. The range lies in one chunk and has
+// one attempt count. It is empty if there is none.
 func (q *Queue) backIn(lane protocol.Lane, offset uint64) (base, end uint64, attempts uint16) {
 	offset = max(offset, q.lanes[lane].low, q.floor)
 	if q.lanes[lane].back == 0 {

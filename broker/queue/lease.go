@@ -16,9 +16,9 @@ const Vanished = math.MinInt64
 // LeaseRequest describes what a consumer can accept.
 type LeaseRequest struct {
 	Consumer uint64 // not 0
-	Holder   string // its display name
-	Credit   int    // messages
-	Term     uint32 // of the partition; its lower 16 bits are in the ids of leases
+	Holder   string // the consumer's display name
+	Credit   int    // most messages to lease
+	Term     uint32 // the partition's term; its lower 16 bits become part of each lease id
 
 	// Fresh returns the expiry of the message at offset, in ns since 1970, 0 for none, or Vanished. The same applies to
 	// the following messages up to end. It is called only for ranges that are about to be leased; nil = nothing expires.
@@ -31,20 +31,20 @@ type LeaseRequest struct {
 	From      uint64
 }
 
-// grant is one call of Lease.
+// leaseCall is the state of one call of LeaseFiltered.
 type grant struct {
 	LeaseRequest
 	now      int64
-	left     int // messages
+	left     int // messages that the call may still lease
 	consumer *consumer
 	rec      *protocol.LeaseRecord
 	settled  *protocol.SettleRecord
-	latest   [protocol.Lanes]*hold // that may still grow
-	entry    [protocol.Lanes]int   // of it in rec.Grants
-	blocked  [protocol.Lanes]bool  // nothing more to be had in this call
-	skip     [protocol.Lanes]uint64
+	latest   [protocol.Lanes]*hold  // the lane's last lease of this call, which may still grow
+	entry    [protocol.Lanes]int    // index of that lease in rec.Grants
+	blocked  [protocol.Lanes]bool   // the lane has nothing more for this call
+	skip     [protocol.Lanes]uint64 // offset at which the search for returned messages resumes
 	filter   Filter
-	setAside int // messages
+	setAside int // number of messages set aside
 	met      Outcome
 }
 
@@ -87,9 +87,9 @@ func (q *Queue) LeaseFiltered(r LeaseRequest, f Filter, now int64, rec *protocol
 	return g.met
 }
 
-// pick returns the lane whose turn it is and how many messages it may take: the highest one with something to hand out
-// that has share left in this round. When none has, the next round begins. A lane that is alone takes what it wants, through
-// as many rounds as that needs.
+// pickLane returns the lane to serve next and how many messages it may lease, or protocol.Lanes if no lane has any. It
+// picks the highest lane that has messages and share left in this round, and starts a new round if there is none.
+// Shares do not apply if the queue is strict or only one lane has messages.
 func (q *Queue) pick(g *grant) (protocol.Lane, int) {
 	first, turn, waiting := protocol.Lanes, protocol.Lanes, 0
 	for l := range protocol.Lanes {
@@ -113,14 +113,14 @@ func (q *Queue) pick(g *grant) (protocol.Lane, int) {
 	return turn, min(g.left, int(q.share[turn]))
 }
 
-// round gives every lane its share.
+// startRound resets each lane's share to its weight.
 func (q *Queue) round() {
 	for l, w := range protocol.LaneWeights {
 		q.share[l] = uint8(w)
 	}
 }
 
-// spend counts n messages of a lane.
+// spendShare charges n messages to the lane's share, and starts as many new rounds as that takes.
 func (q *Queue) spend(lane protocol.Lane, n int) {
 	share := int(q.share[lane])
 	if n > share {
@@ -131,7 +131,8 @@ func (q *Queue) spend(lane protocol.Lane, n int) {
 	q.share[lane] = uint8(share - n)
 }
 
-// grantFrom hands out the next stretch of the lane, or finds out why not.
+// grantFrom processes the lane's next ready range: it leases up to most messages, expires them, sets one aside, or
+// marks the lane as blocked.
 func (q *Queue) grantFrom(g *grant, lane protocol.Lane, most int) {
 	base, end, attempts := q.backIn(lane, g.skip[lane])
 	fresh := base == end
@@ -163,7 +164,7 @@ func (q *Queue) grantFrom(g *grant, lane protocol.Lane, most int) {
 	q.hand(g, &p)
 }
 
-// hand leases p to the consumer, as part of a lease of this call if it goes on there.
+// grantPiece leases p to the consumer. It extends the lane's last lease of this call if p continues that lease.
 func (q *Queue) hand(g *grant, p *piece) {
 	n := p.end - p.base
 	q.detach(p)
@@ -192,7 +193,7 @@ func (q *Queue) hand(g *grant, p *piece) {
 	g.rec.Grants = append(g.rec.Grants, protocol.Grant{Lease: id, Base: p.base, Records: uint32(n), Attempt: attempts})
 }
 
-// newLease makes a lease of n messages, which are counted already.
+// newLease creates a lease of n messages from base. The caller updates the message counts.
 func (q *Queue) newLease(id, base, n uint64, k *consumer) *hold {
 	h := takeSpare(&q.spares().holds)
 	*h = hold{base: base, origin: base, id: id, consumer: k, kind: holdLease,
@@ -205,13 +206,13 @@ func (q *Queue) newLease(id, base, n uint64, k *consumer) *hold {
 	return h
 }
 
-// await puts a new lease among the deadlines.
+// addDeadline starts the timer of a new lease.
 func (q *Queue) await(h *hold, deadline int64) {
 	h.due, h.deadline = deadline, deadline
 	q.deadlines.add(&q.deadlines, h)
 }
 
-// prolong moves the end of a lease.
+// setDeadline changes the deadline of a lease.
 func (q *Queue) prolong(h *hold, deadline int64) {
 	h.due, h.deadline = deadline, deadline
 	q.deadlines.move(h)

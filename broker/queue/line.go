@@ -6,8 +6,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// line is the messages of one key and lane that wait for the key, in offset order. Inserting and removing move the
-// shorter side, so both take constant time at either end.
+// waitList holds the offsets of the messages of one key and lane that wait for the key, in ascending order. insert and
+// remove shift the shorter side, so both take constant time at either end.
 type line struct {
 	hash    uint64
 	offsets []uint64 // those before head are unused
@@ -38,6 +38,6 @@ func (l *line) remove(offset uint64) {
 	}
 	copy(list[1:], list[:i])
 	if l.head++; l.head > 64 && l.head > len(list) {
-		l.offsets, l.head = slices.Clone(l.offsets[l.head-1:]), 1 // one free place, for an offer that comes back
+		l.offsets, l.head = slices.Clone(l.offsets[l.head-1:]), 1 // keep a free slot in case an offered message is set aside again
 	}
 }

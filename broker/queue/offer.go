@@ -2,12 +2,12 @@ package queue
 
 import "github.com/millrace-mq/millrace/protocol"
 
-// Filter narrows what LeaseFiltered hands out. The zero value allows everything.
+// Filter restricts the messages that LeaseFiltered leases. The zero value allows all of them.
 type Filter struct {
-	Skip     [protocol.Lanes]bool // lanes to leave alone
+	Skip     [protocol.Lanes]bool // lanes not to lease from
 	Prefetch bool                 // the messages may wait in the consumer: stop at the first one that is on its last attempt
-	// NoSuspects stops at the first message that is on its last attempt after a lost lease: it may be what kills its
-	// consumers, or have been lost together with such a message.
+	// NoSuspects stops at the first message that is on its last attempt after a lost lease. Such a message may be
+	// crashing its consumers, or may have been lost together with one that is.
 	NoSuspects bool
 	// Detached gives each message a lease of its own. It also exempts first deliveries from Prefetch: with one attempt,
 	// a consumer that cannot say how many workers are idle would otherwise never get a batch.
@@ -29,7 +29,7 @@ const (
 	MetPause                                // Config.Paused
 )
 
-// limits returns the limits that keep the consumer from leasing anything.
+// limitsReached returns the limits that keep the consumer from leasing anything.
 func (q *Queue) limits(consumer uint64) (met Outcome) {
 	if q.c.Paused {
 		return MetPause
@@ -60,12 +60,12 @@ func (q *Queue) Leasable(consumer uint64) (ready [protocol.Lanes]uint64, met Out
 	return ready, met
 }
 
-// lastAttempt reports whether the next delivery of a message that has had so many is its last.
+// nextIsLastAttempt reports whether a message with that many attempts so far has only one left.
 func (q *Queue) lastAttempt(attempts uint16) bool {
 	return q.c.MaxAttempts > 0 && attempts >= q.c.MaxAttempts-1
 }
 
-// admit reports whether the filter lets p, which it may shorten, be leased. If not, the call ends.
+// admit reports whether the filter allows p to be leased, and may shorten p. A refusal ends the call.
 func (q *Queue) admit(g *grant, p *piece) bool {
 	if g.filter.Detached {
 		p.end = p.base + 1

@@ -1,6 +1,6 @@
 package queue
 
-// OldestReady returns the lowest offset that is ready; false when nothing is.
+// OldestReady returns the lowest ready offset. ok is false if no message is ready.
 //
 // Bounds: it skips leased and retrying messages below that offset 4,096 at a time.
 func (q *Queue) OldestReady() (offset uint64, ok bool) {
@@ -8,7 +8,7 @@ func (q *Queue) OldestReady() (offset uint64, ok bool) {
 		return 0, false
 	}
 	if q.leased == 0 && q.retrying == 0 {
-		return q.floor, true // nothing below it is unsettled, and what is unsettled is ready
+		return q.floor, true // the floor is the oldest unsettled message, and all unsettled messages are ready
 	}
 	for base, stop := q.stride(q.floor, q.end, stateReady); base < q.end; base, stop = q.stride(stop, q.end, stateReady) {
 		for _, p := range q.gather(base, stop, stateReady) {

@@ -23,19 +23,22 @@ func (q *Queue) RetryNow(offset uint64, reason string, now int64, rec *protocol.
 	return q.settleOne(offset, statePause, protocol.Settled{Verb: protocol.SettledReleased, At: uint64(now), Reason: cut(reason)}, rec)
 }
 
-// Reject gives up a message that is ready or retrying, as SettleDead does with a leased one, and reports whether it was.
+// Reject treats a ready or retrying message as SettleDead treats a leased one. It returns false if the message is in
+// another state.
 func (q *Queue) Reject(offset uint64, reason string, rec *protocol.SettleRecord) bool {
 	var s protocol.Settled
 	q.dies(&s, ReasonRejected+reason)
 	return q.settleOne(offset, stateReady|statePause, s, rec)
 }
 
-// Discard counts a message that is ready or retrying as expired, without a dead letter, and reports whether it was.
+// Discard counts a ready or retrying message as expired, without a dead letter. It returns false if the message is in
+// another state.
 func (q *Queue) Discard(offset uint64, reason string, now int64, rec *protocol.SettleRecord) bool {
 	return q.settleOne(offset, stateReady|statePause, protocol.Settled{Verb: protocol.SettledExpired, At: uint64(now), Reason: cut(reason)}, rec)
 }
 
-// settleOne applies s to the message at offset if it is in one of the states, which are states without a lease.
+// settleOne applies s to the message at offset if the message is in one of the states, which must not include
+// stateLease.
 func (q *Queue) settleOne(offset uint64, states pieceState, s protocol.Settled, rec *protocol.SettleRecord) bool {
 	if offset >= q.end {
 		return false
@@ -55,8 +58,8 @@ func (q *Queue) settleOne(offset uint64, states pieceState, s protocol.Settled, 
 type Failure struct {
 	Attempt   uint16
 	Delivered int64  // ns since 1970
-	Error     string // its start; see Known
-	Known     bool   // false after Restore, because a snapshot has no errors; the SETTLE record has it
+	Error     string // the first 256 bytes; valid only if Known
+	Known     bool   // false after Restore: the error is in the SETTLE record, but not in snapshots
 }
 
 // LastFailure returns the last failed attempt of an unsettled message. It is kept for at most 10,000 messages.

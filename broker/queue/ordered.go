@@ -10,20 +10,21 @@ const MaxAside = 10_000
 // lane stops at the first fresh message whose key is locked.
 const maxWaiting = 2_000_000
 
-// ordered is what an ordered queue knows of keys. All of it is volatile: after a replay the owner tells the keys of what is
-// held, and the rest is found again.
+// ordered tracks the keys of an ordered queue. All of it is volatile: after a replay the owner supplies the keys of
+// held messages through Lock, and leasing sets the waiting messages aside again.
 //
-//	keys[hash] ──▶ locks (held messages of the key) · lines: offsets set aside, one line for each lane
-//	locks[offset], offered[offset] ──▶ hash      aside[offset] ──▶ line
+//	keys[hash] ──▶ locks (held messages of the key) · waitLists (offsets set aside, one list per lane)
+//	locks[offset], offered[offset] ──▶ hash      aside[offset] ──▶ waitList
 type ordered struct {
 	limit   int   // maxWaiting
 	lanes   uint8 // a bit for each lane that has had a message in aside since it was last empty
 	keys    map[uint64]*key
-	locks   map[uint64]uint64 // leased, retrying or dying
-	aside   map[uint64]*line  // ready, but its key is locked
-	offered map[uint64]uint64 // was set aside; its key has been free since then
+	locks   map[uint64]uint64 // leased, retrying or dying messages
+	aside   map[uint64]*line  // ready messages that wait for their keys
+	offered map[uint64]uint64 // messages that were set aside, and became leasable when their key was unlocked
 }
 
+// keyState is the state of one key hash. The key is locked while locks > 0.
 type key struct {
 	locks int
 	lines []*line // none is empty
@@ -49,7 +50,7 @@ func (o *ordered) key(hash uint64) *key {
 	return k
 }
 
-// lock notes that somebody holds offset.
+// lock records that the message at offset holds its key. Repeated calls have no effect.
 func (o *ordered) lock(offset, hash uint64) {
 	if _, twice := o.locks[offset]; !twice {
 		o.locks[offset] = hash
@@ -76,7 +77,8 @@ func (q *Queue) Lock(offset, hash uint64) {
 	}
 }
 
-// turn cuts p to its first message and locks its key. If the key is locked it sets the message aside and returns false.
+// acquireKey shortens p to its first message, locks the message's key, and reports whether p may be leased. If the key
+// is already locked, the message is set aside, unless too many are waiting.
 func (q *Queue) turn(g *grant, p *piece) bool {
 	o := q.ordered
 	p.end = p.base + 1
@@ -108,7 +110,7 @@ func (q *Queue) turn(g *grant, p *piece) bool {
 	return false
 }
 
-// setAside puts p, one message, to those that wait for its key.
+// setAside moves p, a single message, to the wait list of its key.
 func (q *Queue) setAside(p *piece, hash uint64) {
 	q.detach(p)
 	q.lanes[p.lane].scan = max(q.lanes[p.lane].scan, p.end)
@@ -129,7 +131,7 @@ func (q *Queue) setAside(p *piece, hash uint64) {
 	q.ordered.aside[p.base] = k.lines[i]
 }
 
-// offer makes a message that was set aside in l available again. The caller takes it out of l.
+// offer makes a message that waited in l leasable again. The caller removes it from l.
 func (q *Queue) offer(offset uint64, l *line) {
 	delete(q.ordered.aside, offset)
 	q.ordered.offered[offset] = l.hash
@@ -143,15 +145,15 @@ func (q *Queue) offer(offset uint64, l *line) {
 	p.back++
 }
 
-// offerAll offers everything: the queue is not ordered any more.
+// offerAll offers every waiting message, when ordering is turned off.
 func (q *Queue) offerAll() {
 	for offset, l := range q.ordered.aside {
 		q.offer(offset, l)
 	}
 }
 
-// unlock reports that nobody holds [base, end) any more: of each key that is free with that, the first message of each lane
-// that waits is offered. A message that was offered and leaves otherwise passes the offer on.
+// unlock removes [base, end) from the key tables. For each key that becomes free, it offers the first waiting message
+// of each lane. If an offered message is removed without having been leased, the next waiting messages are offered.
 func (q *Queue) unlock(base, end uint64) {
 	o := q.ordered
 	if len(o.locks)+len(o.aside)+len(o.offered) == 0 {
@@ -191,7 +193,7 @@ func (q *Queue) offerFirst(hash uint64, k *key) {
 	q.ordered.release(hash, k)
 }
 
-// release forgets the empty lines of a key, and the key if no message holds it or waits for it.
+// prune drops the empty wait lists of a key, and the key itself if no message holds it or waits for it.
 func (o *ordered) release(hash uint64, k *key) {
 	k.lines = slices.DeleteFunc(k.lines, func(l *line) bool { return len(l.waiting()) == 0 })
 	if k.locks == 0 && len(k.lines) == 0 {

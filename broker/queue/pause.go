@@ -6,20 +6,20 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// A retrying message normally has a timer of its own. In a queue with many of them, pauses end at rounded times, and
-// messages of one block of MaxLease offsets that have the same lane, attempts and end share one hold. So the number of
-// holds grows with the span of the offsets, not with the number of messages.
+// A retrying message normally has a timer of its own. In a queue with many timers, retry delays end at rounded times,
+// and messages of one block of MaxLease offsets that have the same lane, attempts and due time share one hold. The
+// number of holds then grows with the range of the offsets, not with the number of messages.
 
 const (
-	// exactPauses is the number of pauses from which on new ones are rounded and shared.
+	// maxExactDelays is the number of retry timers at which new delays start to be rounded and shared.
 	exactPauses = 10_000
-	// pauseSearch bounds the holds that are examined to find one to share. The newest come first.
+	// maxShareSearch limits the holds that are examined to find one to share. The newest are examined first.
 	pauseSearch = 512
 )
 
 func (q *Queue) sharesPauses() bool { return q.pauses != nil && len(*q.pauses) >= exactPauses }
 
-// pauseEnd is when a pause that begins now ends: never early, and at most 1/32 of its length late.
+// delayEnd returns when a retry delay that begins now ends: never early, and at most 1/32 of its length late.
 func (q *Queue) pauseEnd(now, pause int64) int64 {
 	end := max(later(now, pause), 1)
 	if q.sharesPauses() && pause >= 32 {
@@ -29,7 +29,7 @@ func (q *Queue) pauseEnd(now, pause int64) int64 {
 	return end
 }
 
-// pause keeps p until s.At.
+// startDelay makes the detached messages of p wait for a retry until s.At.
 func (q *Queue) pause(s *protocol.Settled, p *piece) {
 	n := p.end - p.base
 	q.retrying += n
@@ -54,7 +54,7 @@ func (q *Queue) pause(s *protocol.Settled, p *piece) {
 // blockOf is the first offset of the block of MaxLease offsets that contains offset. A block lies in one chunk.
 func blockOf(offset uint64) uint64 { return offset &^ (MaxLease - 1) }
 
-// join adds [base, end), which lies in the block of h, to the pause h.
+// joinDelay adds [base, end), which lies in the block of h, to the shared delay h.
 func (q *Queue) join(h *hold, base, end uint64) {
 	q.markGap(h, end, h.base)
 	q.markGap(h, h.end(), base)
@@ -66,7 +66,7 @@ func (q *Queue) join(h *hold, base, end uint64) {
 	h.left += uint16(end - base)
 }
 
-// ripen makes messages ready whose pauses ended.
+// endDueDelays requeues the messages of up to most retry timers that are due.
 func (q *Queue) ripen(now int64, most int) {
 	for ; most > 0 && q.pauses.ended(now); most-- {
 		h := (*q.pauses)[0]

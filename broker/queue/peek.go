@@ -50,7 +50,7 @@ func (p *piece) peek(offset uint64) protocol.PeekItem {
 	return it
 }
 
-// holdsByOffset returns all leases, pauses and deaths.
+// holdsByOffset returns all holds, sorted by their first offset.
 func (q *Queue) holdsByOffset() []*hold {
 	var list []*hold
 	for _, h := range q.leases {

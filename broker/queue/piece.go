@@ -7,11 +7,11 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// pieceState says where the messages of a piece are; as a mask, where to look.
+// pieceState is the state of a piece's messages. Several states can be combined into a mask for searching.
 type pieceState uint8
 
 const (
-	stateFresh pieceState = 1 << iota // never handed out
+	stateFresh pieceState = 1 << iota // never leased
 	stateBack                         // ready again
 	stateAside                        // ready, waits for its key
 	stateLease
@@ -22,19 +22,19 @@ const (
 	anything   = stateReady | stateLease | statePause | stateDeath
 )
 
-// piece is a stretch of unsettled messages of one lane, state and number of attempts, in one chunk.
+// piece is a range of unsettled messages in one chunk that have the same lane, state and attempt count.
 type piece struct {
 	base, end uint64
-	hold      *hold  // of a lease, pause or death
-	since     int64  // of a lease: when it was granted
-	holder    string // of a lease
+	hold      *hold  // nil if the messages are ready
+	since     int64  // lease: when it was granted, ns
+	holder    string // lease: the consumer's display name
 	attempts  uint16
 	lane      protocol.Lane
 	state     pieceState
 }
 
-// stride returns the first stretch of [base, end) in one chunk that can hold messages in one of the states, without looking
-// at pages that are full, or of which nothing is known; end if there is none.
+// nextWindow returns the first part of [base, end), within one chunk, that may contain messages in one of the states,
+// or (end, end) if there is none. It skips full pages, and pages without state unless fresh messages are wanted.
 func (q *Queue) stride(base, end uint64, states pieceState) (uint64, uint64) {
 	base = max(base, q.floor)
 	for base < end {
@@ -43,7 +43,7 @@ func (q *Queue) stride(base, end uint64, states pieceState) (uint64, uint64) {
 		unknown := i >= uint64(len(q.pages)) || q.pages[i] == nil
 		switch {
 		case !unknown && q.pages[i] == fullPage,
-			unknown && states&stateFresh == 0 && number%pageChunks != 0: // what is held may reach into a page's first chunk
+			unknown && states&stateFresh == 0 && number%pageChunks != 0: // a hold may extend into an empty page's first chunk
 			base = (number>>pageShift + 1) << (pageShift + chunkShift)
 		default:
 			_, _, next := window(base, end)
@@ -53,8 +53,8 @@ func (q *Queue) stride(base, end uint64, states pieceState) (uint64, uint64) {
 	return end, end
 }
 
-// gather returns the unsettled messages of [base, end), which lies in one chunk, that are in one of the states, by offset.
-// The list is valid until the next call.
+// piecesIn returns the pieces of [base, end) that are in one of the states, sorted by offset. The range must lie in one
+// chunk. The result is valid until the next call.
 func (q *Queue) gather(base, end uint64, states pieceState) []piece {
 	s := q.spares()
 	list := s.pieces[:0]
@@ -78,7 +78,7 @@ func (q *Queue) gather(base, end uint64, states pieceState) []piece {
 	}
 	if states&^stateReady != 0 {
 		list = gatherHolds(list, c, base, end, states)
-		if base>>chunkShift > q.firstChunk { // no hold is longer than a chunk
+		if base>>chunkShift > q.firstChunk { // a hold may begin in the previous chunk, but no earlier
 			list = gatherHolds(list, q.chunkOf(base-chunkSize), base, end, states)
 		}
 	}
@@ -101,7 +101,7 @@ func (q *Queue) gatherBack(list []piece, c *chunk, base, end uint64, states piec
 		for i := b.next(from, to, true); i < to; {
 			stop := c.same(i, b.next(i, to, false))
 			p := piece{base: first + uint64(i), end: first + uint64(stop), lane: protocol.Lane(row), attempts: c.attemptsOf(i), state: state}
-			if row == aside { // one by one: they may be of several lanes
+			if row == aside { // one piece per message, because their lanes may differ
 				stop = i + 1
 				p.end, p.lane = p.base+1, q.ordered.aside[p.base].lane
 			}
@@ -127,7 +127,7 @@ func gatherHolds(list []piece, c *chunk, base, end uint64, states pieceState) []
 	return list
 }
 
-// piece is [base, end) of h.
+// piece returns the part [base, end) of h as a piece.
 func (h *hold) piece(base, end uint64) piece {
 	p := piece{base: base, end: end, hold: h, lane: h.lane, attempts: h.attempts, state: stateLease << h.kind}
 	if h.kind == holdLease {
@@ -136,11 +136,12 @@ func (h *hold) piece(base, end uint64) piece {
 	return p
 }
 
-// detach takes the messages of p from where they are: they are counted nowhere until they have become something else.
+// detach removes the messages of p from their current state. They are in no count until the caller gives them a new
+// state, usually with transition.
 func (q *Queue) detach(p *piece) {
 	n := p.end - p.base
 	if p.state == stateAside {
-		if _, waits := q.ordered.aside[p.base]; !waits { // it was offered while those before it in the list were looked after
+		if _, waits := q.ordered.aside[p.base]; !waits { // offered while earlier pieces of the same list were processed
 			p.state = stateBack
 		}
 	}
@@ -166,7 +167,7 @@ func (q *Queue) detach(p *piece) {
 	}
 }
 
-// become makes the detached messages of p what s says, and counts them.
+// transition moves the detached messages of p to the state that s specifies, and updates the counts.
 func (q *Queue) become(s *protocol.Settled, p *piece) {
 	n := p.end - p.base
 	switch s.Verb {
@@ -179,7 +180,7 @@ func (q *Queue) become(s *protocol.Settled, p *piece) {
 	case protocol.SettledDying:
 		q.pass(p.lane, p.base, p.end)
 		if q.ordered != nil && p.state&stateReady != 0 {
-			q.unlock(p.base, p.end) // it does not wait for its key any more
+			q.unlock(p.base, p.end) // a dying message no longer waits for its key
 		}
 		q.die(s, p)
 		return
@@ -195,14 +196,14 @@ func (q *Queue) become(s *protocol.Settled, p *piece) {
 		}
 		return
 	}
-	if len(q.history) > 0 { // also at a first attempt, which may follow one that was refunded
+	if len(q.history) > 0 { // even a first attempt may have a history, if an earlier one was refunded
 		q.forget(p.base, p.end)
 	}
 	q.finish(p.base, p.end)
 }
 
-// note appends s to rec, to its last item if it goes on there. What makes a pause or a death stays one item, so that a
-// replay makes the same ones.
+// appendItem appends s to rec, merging it into the last item if it continues that item. Items that create a delay or a
+// dying hold are never merged, so that replay creates the same holds.
 func note(rec *protocol.SettleRecord, s *protocol.Settled) {
 	joins := s.Verb == protocol.SettledAcked || s.Verb == protocol.SettledDead || s.Verb == protocol.SettledExpired || s.Verb == protocol.SettledReleased
 	if n := len(rec.Items); n > 0 && joins {

@@ -27,33 +27,33 @@ type Queue struct {
 	start      uint64
 	generation uint32
 
-	holds   uint32                // leases, pauses and deaths
-	crowded uint16                // stretches of lanes to pass over before room is looked for again
-	share   [protocol.Lanes]uint8 // of each lane in this round, messages; volatile
+	holds   uint32                // number of leases, retry timers and dying ranges
+	crowded uint16                // calls of Lane to refuse before spans is pruned again
+	share   [protocol.Lanes]uint8 // messages that each lane may still lease in this round; volatile
 	c       Config
 
-	// the account; what is retrying includes what is dying
+	// offsets and message counts; retrying includes dying messages
 	end, floor              uint64
 	acked, dead, expired    uint64
 	ready, leased, retrying uint64
 
-	// lanes, and what is fresh of each
-	told uint64 // end of the highest stretch whose lane was told
+	// lanes
+	told uint64 // end of the highest range passed to Lane
 
 	lanes [protocol.Lanes]progress
-	spans []span
+	spans []span // ascending
 
-	// what is known of offsets above the floor
-	firstChunk uint64 // floor / 4096: its page is pages[0]
+	// state of the offsets above the floor
+	firstChunk uint64 // number of the floor's chunk, which is in pages[0]
 	pages      []*page
 
-	// who holds what; nil = nothing
-	sequence              uint64 // of the next lease
-	leases                map[uint64]*hold
-	consumers             map[uint64]*consumer
-	history               map[uint64]past
-	deadlines, pauses     *timers
-	firstDeath, lastDeath *death
+	// leased, retrying and dying messages; each container is nil until it is needed
+	sequence              uint64               // sequence number of the next lease
+	leases                map[uint64]*hold     // by lease id
+	consumers             map[uint64]*consumer // by id; only those that hold a lease
+	history               map[uint64]past      // by offset; at most maxHistory
+	deadlines, pauses     *timers              // timers of leases, and of retry delays
+	firstDeath, lastDeath *death               // list of dying ranges, oldest first
 
 	rare    *rare    // nil = both lists are empty
 	ordered *ordered // nil = not ordered
@@ -100,7 +100,7 @@ func (q *Queue) SetConfig(c Config) {
 	}
 }
 
-// Generation returns what New was given.
+// Generation returns the generation that was passed to New.
 func (q *Queue) Generation() uint32 { return q.generation }
 
 // Start returns the first offset that the subscription sees.
@@ -109,10 +109,10 @@ func (q *Queue) Start() uint64 { return q.start }
 // End returns the end that Extend has set.
 func (q *Queue) End() uint64 { return q.end }
 
-// Floor returns the offset below which everything is settled. It is the oldest unsettled message, or End if there is none.
+// Floor returns the offset of the oldest unsettled message, or End if there is none.
 func (q *Queue) Floor() uint64 { return q.floor }
 
-// Ready returns how many messages are ready, with those that wait for their keys.
+// Ready returns the number of ready messages, including those that wait for their keys.
 func (q *Queue) Ready() uint64 { return q.ready }
 
 // InFlight returns how many messages the consumer holds.
@@ -132,7 +132,7 @@ func (q *Queue) Counts() protocol.QueueCounts {
 		Acked: q.acked, Dead: q.dead, Expired: q.expired}
 }
 
-// Next returns when Tick has something to do, in ns since 1970; math.MaxInt64 for never.
+// Next returns the time at which Tick next has work, in ns since 1970, or math.MaxInt64 if no timer is set.
 func (q *Queue) Next() int64 { return min(q.deadlines.next(), q.pauses.next()) }
 
 // Extend makes the messages up to end available. The end never decreases.

@@ -13,17 +13,17 @@ import (
 // ErrSnapshot is wrapped by every error of Restore.
 var ErrSnapshot = errors.New("queue: invalid snapshot")
 
-// maxSections bounds the chunks behind the floor of a snapshot: 2^40 messages.
+// maxSections limits the chunks above the floor of a snapshot: 2^40 messages.
 const maxSections = 1 << 28
 
-// restorer reads a snapshot. The first thing that cannot be sets err, and everything read after that is zero.
+// restorer decodes a snapshot. The first invalid value sets err, and every later read returns zero.
 type restorer struct {
 	b     []byte
 	size  int
 	err   error
 	q     *Queue
 	done  uint64             // settled messages above the floor
-	taken map[uint64]*bitmap // by chunk: what is settled, ready or held so far
+	taken map[uint64]*bitmap // by chunk number: the offsets decoded so far as settled, returned or held
 }
 
 // Restore rebuilds the queue that AppendSnapshot wrote, with the settings c. The owner of an ordered queue then
@@ -76,7 +76,7 @@ func (r *restorer) byte() byte {
 	return v
 }
 
-// number reads a uvarint of at most most.
+// number reads a uvarint, and fails if it exceeds most.
 func (r *restorer) number(most uint64) uint64 {
 	v, n := binary.Uvarint(r.b)
 	if n <= 0 || v > most {
@@ -157,7 +157,7 @@ func (r *restorer) spans() {
 	}
 }
 
-// settled takes [base, end), which is settled, from the fresh messages.
+// settled counts [base, end) as settled, and subtracts it from the lanes' fresh messages.
 func (r *restorer) settled(base, end uint64) {
 	q := r.q
 	r.done += end - base
@@ -206,8 +206,8 @@ func (r *restorer) sections() {
 	}
 }
 
-// chunk reads the chunk of a number: what it tells lies above the floor and below the end, is told once, and is below the
-// cursor of its lane if it is ready.
+// chunk decodes the chunk with that number. It checks that each offset lies between the floor and the end, has only one
+// state and, if returned, is below its lane's cursor.
 func (r *restorer) chunk(number uint64) {
 	q, first := r.q, number<<chunkShift
 	used := r.byte()
@@ -249,7 +249,7 @@ func (r *restorer) chunk(number uint64) {
 	}
 }
 
-// keep puts what was read of a chunk into the machine.
+// installChunk stores a decoded chunk in the queue.
 func (r *restorer) keep(number uint64, rows *[1 + protocol.Lanes]bitmap, planes []bitmap, same uint16) {
 	q, first := r.q, number<<chunkShift
 	c := q.makeChunk(first)
@@ -318,7 +318,7 @@ func (r *restorer) set() (b bitmap) {
 	return b
 }
 
-// bits returns what is taken in a chunk.
+// takenIn returns the bitmap of the offsets in a chunk that already have a state.
 func (r *restorer) bits(number uint64) *bitmap {
 	b := r.taken[number]
 	if b == nil {
@@ -331,7 +331,8 @@ func (r *restorer) bits(number uint64) *bitmap {
 	return b
 }
 
-// take notes that somebody holds [base, end), which was handed out, and nobody else.
+// claim marks [base, end) as held. It fails unless the range lies between the floor and the lane's cursor and has no
+// other state.
 func (r *restorer) take(base, end uint64, lane protocol.Lane) bool {
 	q := r.q
 	if r.err != nil || lane >= protocol.Lanes || base < q.floor || end > q.lanes[lane].top || base >= end {
@@ -389,7 +390,7 @@ func (r *restorer) leases() {
 	}
 }
 
-// gaps reads what h lost, and takes what it has.
+// gaps decodes the gaps of h, and claims the ranges between them.
 func (r *restorer) gaps(h *hold) bool {
 	base := h.base
 	for range r.count(2) {
@@ -415,7 +416,7 @@ func (r *restorer) gaps(h *hold) bool {
 	return r.take(base, h.end(), h.lane)
 }
 
-// held reads what a pause and a death have in common.
+// hold decodes the fields that delays and dying ranges have in common.
 func (r *restorer) held(kind holdKind) *hold {
 	h := &hold{kind: kind, base: r.q.floor + r.number(r.q.end-r.q.floor), records: uint16(r.number(MaxLease))}
 	h.origin, h.left = h.base, h.records
@@ -476,7 +477,7 @@ func (r *restorer) history() {
 			r.fail("invalid history")
 			return
 		}
-		if last < q.floor || last >= q.end { // of a settled message, which some versions did not forget
+		if last < q.floor || last >= q.end { // some versions kept the history of settled messages
 			continue
 		}
 		p.holder = texts[who]
@@ -490,7 +491,7 @@ func (r *restorer) history() {
 	}
 }
 
-// balance looks whether every message has one state.
+// checkCounts computes the ready count, and verifies that the counts balance and that the floor is unsettled.
 func (r *restorer) balance() {
 	q := r.q
 	for l := range q.lanes {

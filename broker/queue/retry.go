@@ -13,7 +13,8 @@ import (
 // if that was its last attempt; both are appended to rec. The end of a delay is not logged: the first Tick after a
 // replay repeats it.
 //
-// Bounds: most delays, most leases, and RecordItems; more reports that others are due.
+// Bounds: a call ends up to most delays and up to most leases, and stops at RecordItems; more reports that others are
+// due.
 func (q *Queue) Tick(now int64, most int, rec *protocol.SettleRecord) (more bool) {
 	rec.Generation = q.generation
 	q.ripen(now, most)
@@ -33,13 +34,13 @@ func (q *Queue) Shift(by int64) {
 		if t == nil {
 			continue
 		}
-		for _, h := range *t { // all alike: their order stays
+		for _, h := range *t { // every timer moves equally, so the heap stays ordered
 			h.due, h.deadline = moved(h.due, by), moved(h.deadline, by)
 		}
 	}
 }
 
-// moved is t+by, within what a time may be.
+// shiftTime returns t+by, clamped to the range of int64.
 func moved(t, by int64) int64 {
 	if by < 0 {
 		return max(t, math.MinInt64-by) + by
@@ -47,7 +48,7 @@ func moved(t, by int64) int64 {
 	return later(t, by)
 }
 
-// lose ends a lease whose deadline has come.
+// expireLease ends a lease whose deadline has passed. Its messages count a failed attempt.
 func (q *Queue) lose(h *hold, now int64, rec *protocol.SettleRecord) {
 	for n := h.left; n > 0; {
 		base, end := h.run(h.base, h.end())
@@ -81,12 +82,13 @@ func (q *Queue) DisconnectWithGrace(consumer uint64, now, grace, lastGrace int64
 	return q.InFlight(consumer)
 }
 
-// resumeFor is how long a lease lasts at least when its consumer is back, in ns: time to extend it.
+// minResumedLease is the least time that a lease has left after its consumer reconnects, in ns, so that the consumer
+// can extend it.
 const resumeFor = int64(5 * time.Second)
 
-// Resume reports that the consumer is back. Its leases get their original deadlines, but last at least resumeFor, or
-// the visibility timeout if that is shorter. They do not get a full timeout again, because a consumer that keeps
-// losing its connection would then hold messages that never arrived. It returns how many messages the consumer
+// Resume reports that the consumer has reconnected. Its leases get their original deadlines, but last at least 5
+// seconds, or the visibility timeout if that is shorter. They do not get a full timeout again, because a consumer that
+// keeps losing its connection would then hold messages that never arrived. It returns how many messages the consumer
 // holds.
 func (q *Queue) Resume(consumer uint64, now int64, rec *protocol.SettleRecord) int {
 	rec.Generation = q.generation
@@ -94,7 +96,7 @@ func (q *Queue) Resume(consumer uint64, now int64, rec *protocol.SettleRecord) i
 		before := h.deadline
 		q.prolong(h, max(before, later(now, min(q.c.Visibility, resumeFor))))
 		if h.deadline == before {
-			continue // the log says so
+			continue // this deadline is already logged
 		}
 		rec.Items = append(rec.Items, protocol.Settled{Verb: protocol.SettledExtended, Lease: h.id, Base: h.base,
 			Records: uint32(h.records), Attempts: h.attempts, At: uint64(h.deadline)})

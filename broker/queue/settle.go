@@ -19,7 +19,7 @@ const (
 	ReasonLost        = "lease lost"
 )
 
-// maxExtend is how long from now a lease may be made to last, in ms.
+// maxExtend is the longest lease extension, in ms from now.
 var maxExtend = protocol.SettingVisibility.Spec().Max
 
 // Settle applies a consumer's settlement of leased messages, and appends the outcome to rec.
@@ -78,7 +78,7 @@ func (q *Queue) AckUnleased(offset uint64, now int64, rec *protocol.SettleRecord
 	return true
 }
 
-// LeasedAt is when a lease was granted, ns; 0 when it is not known any more.
+// LeasedAt returns when a lease was granted, in ns since 1970, or 0 if the lease has ended.
 func (q *Queue) LeasedAt(lease uint64) int64 {
 	if h := q.leases[lease]; h != nil {
 		return h.since
@@ -86,7 +86,7 @@ func (q *Queue) LeasedAt(lease uint64) int64 {
 	return 0
 }
 
-// held returns the lease that the item speaks of, if the consumer may settle it so.
+// leaseFor validates a settlement by the consumer, and returns the lease that it refers to.
 func (q *Queue) held(consumer uint64, it *protocol.SettleItem) (*hold, error) {
 	if err := it.Check(); err != nil {
 		return nil, err
@@ -115,13 +115,13 @@ func (q *Queue) held(consumer uint64, it *protocol.SettleItem) (*hold, error) {
 	return h, nil
 }
 
-// refuse names lease and messages of an item.
+// settleError returns an error that names the item's lease and messages.
 func refuse(code protocol.Code, it *protocol.SettleItem, why string) error {
 	return &protocol.Error{Code: code, Detail: fmt.Sprintf("%s of %s from %d of lease %d-%d: %s",
 		it.Verb, plural.Count(it.Records, "message"), it.Base, it.Lease>>48, it.Lease&(1<<48-1), why)}
 }
 
-// fails makes s what becomes of a failed attempt: another one behind the pause, or none.
+// markFailed sets s to the outcome of a failed attempt: a retry after the delay, or death if it was the last attempt.
 func (q *Queue) fails(s *protocol.Settled, verb protocol.SettledVerb, reason string, now, pause int64) {
 	if q.c.MaxAttempts > 0 && s.Attempts >= q.c.MaxAttempts {
 		q.dies(s, ReasonMaxAttempts+reason)
@@ -133,7 +133,7 @@ func (q *Queue) fails(s *protocol.Settled, verb protocol.SettledVerb, reason str
 	}
 }
 
-// later is now+wait, or the end of time. No wait is negative.
+// addSaturating returns now+wait, or math.MaxInt64 on overflow. wait must not be negative.
 func later(now, wait int64) int64 {
 	if now > math.MaxInt64-wait {
 		return math.MaxInt64
@@ -141,7 +141,7 @@ func later(now, wait int64) int64 {
 	return now + wait
 }
 
-// dies makes s a death.
+// markDead sets the verb of s to dying if the subscription has a dead-letter topic, and otherwise to dead.
 func (q *Queue) dies(s *protocol.Settled, reason string) {
 	s.Verb, s.Reason = protocol.SettledDead, cut(reason)
 	if q.c.DeadLetters {
@@ -149,7 +149,7 @@ func (q *Queue) dies(s *protocol.Settled, reason string) {
 	}
 }
 
-// cut shortens a reason to protocol.MaxReason bytes, at a character.
+// truncateReason shortens a reason to at most protocol.MaxReason bytes, at a UTF-8 character boundary.
 func cut(reason string) string { return cutTo(reason, protocol.MaxReason) }
 
 func cutTo(reason string, n int) string {
@@ -170,7 +170,7 @@ func (q *Queue) ApplySettle(rec *protocol.SettleRecord, at int64) {
 	}
 }
 
-// change does what s says: the one place where live machine and replay change messages that somebody held.
+// apply carries out one item of a SETTLE record. Live settlements and replay share it, so they reach the same state.
 func (q *Queue) change(s *protocol.Settled) {
 	h := q.leases[s.Lease]
 	if s.Lease == 0 || h == nil {
@@ -194,8 +194,8 @@ func (q *Queue) change(s *protocol.Settled) {
 	}
 }
 
-// changeUnleased is change for messages without a lease. One that names a lease which is not known any more settles what it
-// says all the same, if nobody holds the messages.
+// applyUnleased is apply for an item without a lease, or whose lease has ended. It changes only messages that are not
+// leased.
 func (q *Queue) changeUnleased(s *protocol.Settled) {
 	var states pieceState
 	switch s.Verb {
@@ -207,7 +207,7 @@ func (q *Queue) changeUnleased(s *protocol.Settled) {
 		if s.Lease != 0 {
 			return
 		}
-		states = stateReady | statePause // the attempt of a lost lease was taken back
+		states = stateReady | statePause // the attempt of a lost lease was refunded, or RetryNow ended a delay
 	default:
 		return
 	}
@@ -273,7 +273,8 @@ func (q *Queue) Bury(base, end uint64, reason string, rec *protocol.SettleRecord
 	})
 }
 
-// sweep calls f for the pieces of [base, end) in one of the states, and returns where it stopped.
+// sweep calls f for each piece of [base, end) in one of the states, until rec has RecordItems. It returns the offset at
+// which to continue, or end.
 func (q *Queue) sweep(base, end uint64, states pieceState, rec *protocol.SettleRecord, f func(*piece)) uint64 {
 	rec.Generation = q.generation
 	stop := min(end, q.end)

@@ -10,9 +10,9 @@ import (
 // skip is a range of messages beyond the queue's end that are meant for another subscription.
 type skip struct{ base, end uint64 }
 
-// Skip says that [base, end) is meant for another subscription: the messages count as acked as soon as Extend covers
-// them. Like Lane, it is called before that, in ascending order, and may be repeated. It is not logged, because the
-// messages' frame says it again on replay.
+// Skip reports that [base, end) is meant for another subscription: the messages count as acked as soon as Extend covers
+// them. Like Lane, it is called before Extend, in ascending order, and may be repeated. It is not logged, because
+// replay reads the same information from the messages' frame.
 func (q *Queue) Skip(base, end uint64) {
 	base = max(base, q.end)
 	if !q.hasSkips() {

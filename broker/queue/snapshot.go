@@ -10,10 +10,10 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// The versions of a snapshot, its first byte. The lowest one that can describe the machine is written.
+// The snapshot versions, stored in the first byte. AppendSnapshot writes the lowest one that can represent the queue.
 const (
 	snapshotVersion = 1
-	snapshotGaps    = 2 // each pause is followed by its gaps
+	snapshotGaps    = 2 // each retry delay is followed by its gaps
 	snapshotSkips   = 3 // like 2, and the ranges to skip follow the history
 )
 
@@ -22,13 +22,13 @@ const (
 //
 // Numbers are uvarints, times are varints; lists begin with their count.
 //
-//	version u8 | generation | start | end−start | floor−start | told | acked | dead | expired | sequence |
+//	version u8 | generation | start | end−start | floor−start | spansEnd | acked | dead | expired | sequence |
 //	5 × ( cursor of the lane − floor ) |
-//	spans × ( gap behind the last one | length | lane ) |
+//	spans × ( gap after the previous one | length | lane ) |
 //	sections × ( chunks skipped | full chunks, or 0 and a chunk ) |
-//	consumers × ( id | holder ) | leases | pauses | deaths | strings × ( text ) | history × ( gap | first | last | string )
+//	consumers × ( id | holder ) | leases | delays | dying | strings × ( text ) | history × ( gap | first | last | string )
 //
-//	chunk: rows in use, a bit each: done, back by lane | their sets | planes | attempts, or planes × set
+//	chunk: rows in use, a bit each: done, returned by lane | their sets | planes | attempts, or planes × set
 //	set:   0 and 512 bytes, or the number of runs × ( gap | length )
 func (q *Queue) AppendSnapshot(dst []byte) []byte {
 	version := byte(snapshotVersion)
@@ -54,7 +54,7 @@ func (q *Queue) AppendSnapshot(dst []byte) []byte {
 	return q.appendSkips(q.appendHistory(dst))
 }
 
-// cursor is where the fresh messages of a lane begin, by the records.
+// cursor returns the offset at which the lane's fresh messages begin, according to the log.
 func (q *Queue) cursor(lane protocol.Lane) uint64 { return max(q.lanes[lane].top, q.floor) }
 
 func (q *Queue) appendSpans(dst []byte) []byte {
@@ -74,8 +74,8 @@ func (q *Queue) appendSpans(dst []byte) []byte {
 	return dst
 }
 
-// appendSections writes the chunks from the floor's on: stretches of full ones, and others one by one. Those of which
-// nothing is to be told are skipped.
+// appendSections writes the chunks from the floor on: consecutive full chunks as a count, and others one by one. Chunks
+// with nothing to store are skipped.
 func (q *Queue) appendSections(dst []byte) []byte {
 	var list []byte
 	count, skipped, filled := uint64(0), uint64(0), uint64(0)
@@ -115,15 +115,16 @@ func (q *Queue) appendSections(dst []byte) []byte {
 	return append(binary.AppendUvarint(dst, count), list...)
 }
 
-// snapshotChunk is a chunk as a snapshot tells it: without what lies below the floor, or above the cursor of a lane.
+// snapshotChunk is a chunk as a snapshot stores it: without offsets below the floor, and without returned messages at
+// or above their lane's cursor.
 type snapshotChunk struct {
-	rows   [1 + protocol.Lanes]bitmap // done, back by lane
-	used   uint8
+	rows   [1 + protocol.Lanes]bitmap // done, then returned by lane
+	used   uint8                      // a bit for each row that is not empty
 	planes []bitmap
-	same   uint16 // the attempts, where there are no planes
+	same   uint16 // the attempt count, if there are no planes
 }
 
-// read reports whether there is anything to tell.
+// read fills s from c, and reports whether there is anything to store.
 func (s *snapshotChunk) read(q *Queue, c *chunk, number uint64) bool {
 	first := number << chunkShift
 	from := 0
@@ -157,7 +158,7 @@ func (s *snapshotChunk) read(q *Queue, c *chunk, number uint64) bool {
 
 // readAside adds the messages that wait for their keys to the rows of their lanes.
 func (s *snapshotChunk) readAside(o *ordered, waiting *bitmap, first uint64) {
-	if bits.OnesCount8(o.lanes) == 1 { // no lookup for each message
+	if bits.OnesCount8(o.lanes) == 1 { // all are in one lane, so no lookup per message is needed
 		row := &s.rows[1+bits.TrailingZeros8(o.lanes)]
 		for w := range waiting {
 			row[w] |= waiting[w]
@@ -169,7 +170,7 @@ func (s *snapshotChunk) readAside(o *ordered, waiting *bitmap, first uint64) {
 	}
 }
 
-// readAttempts finds out whether all have the same, and if not, makes planes.
+// readAttempts sets s.same if all returned messages in s have the same attempt count, and otherwise builds s.planes.
 func (s *snapshotChunk) readAttempts(c *chunk) {
 	if !c.mixed {
 		if s.used > 1 {
@@ -222,7 +223,7 @@ func (s *snapshotChunk) append(dst []byte) []byte {
 	return dst
 }
 
-// append writes the runs of b, or b as it is if that is shorter.
+// append writes b run-length encoded, or as raw words if that is shorter.
 func (b *bitmap) append(dst []byte) []byte {
 	var runs []byte
 	count, last := uint64(0), 0
@@ -249,7 +250,7 @@ func appendText(dst []byte, s string) []byte {
 // appendLeases writes consumers and leases.
 //
 //	lease: id | origin−floor… as varint | size | base−origin | records | attempts | lane u8 | deadline | since | consumer |
-//	       gaps, from base on, as runs × ( length of a stretch that it has | length of a gap )
+//	       gaps, from base on, as runs × ( length of a held range | length of a gap )
 func (q *Queue) appendLeases(dst []byte) []byte {
 	ids := slices.Sorted(maps.Keys(q.consumers))
 	index := make(map[uint64]uint64, len(ids))
@@ -286,9 +287,9 @@ func (h *hold) appendGaps(dst []byte) []byte {
 	return append(binary.AppendUvarint(dst, count), runs...)
 }
 
-// appendPauses writes the pauses.
+// appendDelays writes the retry delays.
 //
-//	pause: base−floor | records | attempts | lane | due | in version 2: gaps, as those of a lease
+//	delay: base−floor | records | attempts | lane | due | from version 2: gaps, as those of a lease
 func (q *Queue) appendPauses(dst []byte, version byte) []byte {
 	var list []*hold
 	if q.pauses != nil {
@@ -310,9 +311,9 @@ func (q *Queue) appendHold(dst []byte, h *hold) []byte {
 	return binary.AppendUvarint(binary.AppendUvarint(dst, uint64(h.attempts)), uint64(h.lane))
 }
 
-// appendDeaths writes the deaths, oldest first.
+// appendDying writes the dying ranges, oldest first.
 //
-//	death: base−floor | records | attempts | lane | mark | since | first | reason | holder
+//	dying: base−floor | records | attempts | lane | mark | since | first | reason | holder
 func (q *Queue) appendDeaths(dst []byte) []byte {
 	count := uint64(0)
 	var list []byte

@@ -6,18 +6,18 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// maxLost bounds the stretches of lost leases that a queue remembers for ReleaseAfter. The older half is forgotten at
-// the bound.
+// maxLost limits the ranges of lost leases that a queue remembers for ReleaseAfter. At the limit, the older half is
+// dropped.
 const maxLost = 4096
 
-// lostRun is a stretch of messages whose lease ran out.
+// lostRange is a range of messages whose lease expired.
 type lostRun struct {
 	consumer, lease uint64
 	base, end       uint64
 	attempts        uint16
 }
 
-// rememberLost notes a stretch of a lease that ran out. The list is volatile.
+// rememberLost records a range of an expired lease. The list is volatile.
 func (q *Queue) rememberLost(consumer uint64, s *protocol.Settled) {
 	r := q.needRare()
 	if len(r.lost) >= maxLost {
@@ -42,7 +42,7 @@ func (q *Queue) ReleaseAfter(consumer, lease, offset uint64, now int64, rec *pro
 		return base
 	}
 	for _, h := range q.leasesOf(consumer) {
-		held := *h // h ends with its last message
+		held := *h // a copy, because h is recycled when its last message leaves
 		for from := unstarted(h.id, h.base, h.end()); q.leases[held.id] != nil; {
 			base, end := h.run(from, held.end())
 			if base >= end {
@@ -65,7 +65,7 @@ func (q *Queue) ReleaseAfter(consumer, lease, offset uint64, now int64, rec *pro
 	})
 }
 
-// refund takes one attempt back from the ready or retrying messages of [base, end) that have had so many.
+// refund takes one attempt back from each ready or retrying message in [base, end) that has exactly that many attempts.
 func (q *Queue) refund(base, end uint64, attempts uint16, now int64, rec *protocol.SettleRecord) {
 	for base < end {
 		_, _, next := window(base, end)
