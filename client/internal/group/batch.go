@@ -13,7 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// Batch is a stretch of one partition that the loop has in its hands. Package client explains it.
+// Batch is a range of records of one partition that the loop is processing. See client.GroupBatch.
 //
 // Ownership: the loop's, and valid until it asks for the next one.
 type Batch struct {
@@ -24,17 +24,17 @@ type Batch struct {
 	size  int64
 
 	// atomic, written by the loop
-	end atomic.Uint64 // behind the last offset that it gets
+	end atomic.Uint64 // one past the batch's last offset
 
 	// owned by the loop
 	data   []byte // whole frames that were verified
-	spare  uint64 // offsets of data that cut left for later batches
+	spare  uint64 // number of offsets in data that cut left for later batches
 	limit  int    // for cut, in decompressed bytes
 	bytes  int    // what cut counted toward the limit
-	first  uint64 // first offset that is the loop's; never changed
+	first  uint64 // the batch's first offset; never changed
 	handed uint64 // Records has handed out every record before this offset
 	rec    wire.Record
-	damage error // found while records were read
+	damage error // found while iterating over the records
 	over   bool
 
 	explicitOnly bool // owned by the loop: a transaction was attempted, so only explicit commits count
@@ -54,10 +54,10 @@ func (b *Batch) Epoch() uint32 { return b.claim.epoch }
 // First is the first offset of the batch.
 func (b *Batch) First() uint64 { return b.first }
 
-// End is the offset behind the batch.
+// End is one past the last offset of the batch.
 func (b *Batch) End() uint64 { return b.end.Load() }
 
-// Held tells whether the partition is still the member's, and nobody wants it.
+// Held reports whether the member still owns the partition and has not started to give it up.
 func (b *Batch) Held() bool { return !b.claim.quit.Load() }
 
 // Commit commits the end of the batch.
@@ -72,8 +72,8 @@ func (b *Batch) CommitAt(ctx context.Context, offset uint64) error {
 	return b.claim.commit(ctx, offset)
 }
 
-// Records iterates over the records. When the partition is to be given up, it ends before the next one, and the
-// batch with it.
+// Records iterates over the records. If the partition is revoked or lost, the iteration stops before the next record,
+// and the batch ends there.
 func (b *Batch) Records() iter.Seq[*wire.Record] {
 	return func(yield func(*wire.Record) bool) {
 		rec := &b.rec
@@ -113,8 +113,8 @@ func (b *Batch) Records() iter.Seq[*wire.Record] {
 	}
 }
 
-// decompressed returns f, or what it holds if it is compressed. Each frame gets memory of its own, because the loop
-// may keep the bytes of records until the batch ends.
+// decompressed returns f, decompressed if necessary. Each frame gets its own buffer, because the loop may keep the
+// bytes of records until the batch ends.
 func (b *Batch) decompressed(f protocol.Frame) protocol.Frame {
 	if !f.Compressed() {
 		return f
@@ -147,9 +147,10 @@ func (b *Batch) remainder(offset uint64) *Batch {
 // untouchedPause delays the return of a batch from which the loop took nothing, so that such a loop does not spin.
 const untouchedPause = 50 * time.Millisecond
 
-// take finishes the batch that the loop had, and waits for the next one. A *wire.CorruptError is no end, nor a *wire.RemovedError.
+// take finishes the loop's current batch, and waits for the next one. The member continues after a *wire.CorruptError
+// or *wire.RemovedError.
 //
-// Errors: the context's; *wire.CorruptError, *wire.RemovedError; why the member is over.
+// Errors: the context's; *wire.CorruptError, *wire.RemovedError; the error that ended the member.
 func (m *Member) take(ctx context.Context) (*Batch, error) {
 	if err := m.finish(); err != nil {
 		return nil, err
@@ -192,8 +193,8 @@ func (m *Member) take(ctx context.Context) (*Batch, error) {
 	}
 }
 
-// pop takes what is next for the claim whose turn it is: its fault, the remainder of its last batch, or a piece.
-// When there is nothing, wait is the time until a remainder is due; 0 = none is waiting.
+// pop returns the next item of the claims, in round-robin order: a fault, the remainder of a batch, or a piece. If
+// there is none, wait is the time until a remainder is due, or 0 if no remainder is waiting.
 func (m *Member) pop() (b *Batch, wait time.Duration, err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -233,8 +234,8 @@ func (m *Member) pop() (b *Batch, wait time.Duration, err error) {
 	return nil, wait, nil
 }
 
-// prepare verifies the frames of a batch, up to the first one that is not as it should be: what follows is asked
-// for again. some is false when there is nothing for the loop.
+// prepare verifies the frames of a batch, and ends the batch at the first bad frame or gap. The data from there on is
+// requested again. some is false if the batch has no records for the loop.
 //
 // Errors: protocol.Unsupported.
 func (m *Member) prepare(b *Batch) (some bool, err error) {
@@ -244,7 +245,7 @@ func (m *Member) prepare(b *Batch) (some bool, err error) {
 	for rest := b.piece.Data; len(rest) > 0; rest = b.piece.Data[at:] {
 		n, bad := protocol.CheckStored(rest, protocol.MaxDataFrame)
 		if bad != nil {
-			if some { // it comes again, at the very start
+			if some { // the bad frame comes first in the new subscription
 				c.damage.Doubt(upTo)
 				m.again(c, b, upTo)
 				break
@@ -264,7 +265,7 @@ func (m *Member) prepare(b *Batch) (some bool, err error) {
 				m.again(c, b, upTo)
 				break
 			}
-			c.damage.Doubt(base) // it comes again when it claims to hold that, too
+			c.damage.Doubt(base) // the damaged frame is sent again if its header also covers base
 			m.missing(c, b, base, cmp.Or(passed, errMissing))
 			return false, nil
 		}
@@ -287,7 +288,7 @@ func (m *Member) prepare(b *Batch) (some bool, err error) {
 
 var errMissing = errors.New("the records are missing")
 
-// missing goes on behind records that are not there, or were damaged.
+// skipMissing moves a claim past missing or damaged records, up to base, and resubscribes.
 func (m *Member) missing(c *claim, b *Batch, base uint64, why error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -297,7 +298,7 @@ func (m *Member) missing(c *claim, b *Batch, base uint64, why error) {
 	}
 }
 
-// again has the broker send anew what follows the batch.
+// refetch makes the broker resend the data from upTo on.
 func (m *Member) again(c *claim, b *Batch, upTo uint64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -305,8 +306,8 @@ func (m *Member) again(c *claim, b *Batch, upTo uint64) {
 	m.resubscribe(c, b.sub)
 }
 
-// damaged handles a frame at the start of rest whose check does not hold. It is passed over by n bytes, or what follows
-// is asked for anew.
+// handleDamage handles a frame at the start of rest that fails verification. It returns the number of bytes to skip, or
+// 0 if it has resubscribed.
 func (m *Member) damaged(b *Batch, rest []byte, cause error) (n int) {
 	c := b.claim
 	m.mu.Lock()
@@ -322,7 +323,7 @@ func (m *Member) damaged(b *Batch, rest []byte, cause error) (n int) {
 	return 0
 }
 
-// resubscribe ends subscription sub of a claim, if it is the present one, and begins anew. With mu.
+// resubscribe replaces subscription sub of a claim with a new one, if sub is still current. The caller holds mu.
 func (m *Member) resubscribe(c *claim, sub uint32) {
 	if c.draining { // drop subscribes again
 		m.unsubscribed(c)
@@ -337,7 +338,8 @@ func (m *Member) resubscribe(c *claim, sub uint32) {
 	wire.Signal(m.wake)
 }
 
-// pass commits the end of the damage that the loop was told of last: by asking for more, it has accepted the loss.
+// commitSkipped commits the end of the damage that was last reported to the loop. By asking for more, the loop has
+// accepted the loss.
 func (m *Member) pass() {
 	c := m.skipped
 	if c == nil {
@@ -350,17 +352,18 @@ func (m *Member) pass() {
 	m.send()
 }
 
-// advance has an offset committed automatically, unless the program commits by itself. With mu; send follows.
+// autoCommit queues a commit of offset, unless the application commits manually. The caller holds mu, and calls send
+// afterwards.
 func (m *Member) advance(c *claim, offset uint64) {
 	if !m.cfg.Manual && c.phase < settling && !(c.wants && c.want == offset) {
 		m.enqueue(c, offset, nil)
 	}
 }
 
-// finish ends the batch in hand. The records that the loop was handed are committed. Those that it was not handed
-// and did not commit explicitly become the partition's next batch, so that no later commit skips them.
+// finish ends the current batch. The records that the loop received are committed. Those that it neither received nor
+// committed explicitly become the partition's next batch, so that no later commit skips them.
 //
-// Errors: the damage that was found in it.
+// Errors: the damage that was found in the batch.
 func (m *Member) finish() error {
 	m.pass()
 	b := m.batch
@@ -372,7 +375,7 @@ func (m *Member) finish() error {
 	c, end := b.claim, b.end.Load()
 	m.mu.Lock()
 	done := min(max(b.first, b.handed, c.explicit), end)
-	if m.cfg.Manual && b.handed == 0 { // it took no record: the program may commit the batch later, from anywhere
+	if m.cfg.Manual && b.handed == 0 { // the loop took no record: the application may commit the batch later, from any goroutine
 		done = end
 	}
 	if b.explicitOnly {
@@ -402,7 +405,7 @@ func (m *Member) finish() error {
 	return b.damage
 }
 
-// drop gives the batch in hand back, with its bytes and the credit for them.
+// drop discards the current batch, frees its bytes, and returns their credit to the broker.
 func (m *Member) drop() {
 	b := m.batch
 	if b == nil {

@@ -10,13 +10,13 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// phase says how far a claim is on its way to its end.
+// phase is the stage of a claim's life.
 type phase uint8
 
 const (
 	held     phase = iota // the loop gets its records
-	revoking              // no further ones; what is in the loop's hands may be finished
-	settling              // nothing is committed any more, but for what is under way
+	revoking              // no new batches; the current one may be finished
+	settling              // no new commits; pending ones are awaited
 	gone                  // released, or lost
 )
 
@@ -27,52 +27,52 @@ type claim struct {
 	topic     string
 	partition uint32
 	epoch     uint32
-	stop      uint64 // first offset that is not wanted; protocol.NoStop = all are
+	stop      uint64 // offset at which reading stops; protocol.NoStop = never
 
 	// atomic, published with mu held
-	quit atomic.Bool // the loop is to come to an end with it: it is not held any more
+	quit atomic.Bool // the phase is no longer held, so the loop must end its batch
 
 	// owned by the loop
 	damage wire.Damage
 
 	// guarded by the member's mu
 	phase   phase
-	grace   int64             // revoking: what is in hand is abandoned then
-	from    protocol.Position // unless started
+	grace   int64             // while revoking: when the current batch is abandoned
+	from    protocol.Position // where to start, until started is set
 	started bool              // next is known
-	next    uint64            // first offset that the loop has not got
-	inHand  bool              // the loop has a batch
-	sub     uint32            // subscription on the present connection; 0 = none
+	next    uint64            // first offset not yet passed to the loop
+	inHand  bool              // the loop has a batch of this claim
+	sub     uint32            // subscription id on the current connection; 0 = none
 	retryAt int64             // when to subscribe
-	pause   wire.Backoff      // between attempts
+	pause   wire.Backoff      // between attempts to subscribe
 	pieces  wire.Fifo[wire.Piece]
 	credit  int64 // bytes that the broker may still send
-	unread  int64 // bytes that came and are not consumed
-	known   bool  // the hook is told that it is to be released
-	told    bool  // the hook heard that it is the member's: it may be read
-	notices int   // what hooks are to be told of it, and have not returned from
-	closed  bool  // the member was over before it
+	unread  int64 // bytes received and not consumed
+	known   bool  // the Revoking hook has been queued
+	told    bool  // the Assigned hook has returned, so the partition may be read
+	notices int   // hook calls for this claim that are queued or running
+	closed  bool  // the member ended while it had the claim
 
-	// guarded by the member's mu. The loop gets fault, rest and pieces in this order, which is that of the log.
-	fault    error  // records before next that cannot be read; nil = none
-	rest     *Batch // what the loop left of its last batch; it ends at next. nil = nothing
-	restAt   int64  // rest is not handed out before
-	draining bool   // the subscription is over; the next one begins when the loop has taken everything
-	explicit uint64 // highest offset that the program committed since the loop got its batch
+	// guarded by the member's mu. The loop gets fault, rest and pieces in this order, which is log order.
+	fault    error  // reports unreadable records before next; nil = none
+	rest     *Batch // unprocessed remainder of the last batch, which ends at next; nil = none
+	restAt   int64  // earliest time to hand out rest
+	draining bool   // the subscription has ended; resubscribe when the loop has taken everything
+	explicit uint64 // highest offset that the application committed since the loop got its batch
 
-	wants     bool // something was ever to be committed
-	want      uint64
-	highest   uint64 // no commit that was sent is higher, nor is the position that the claim began at
+	wants     bool   // want is set
+	want      uint64 // offset of the latest commit requested
+	highest   uint64 // maximum of the initial committed offset and all commits sent
 	queued    bool   // in dirty
 	flights   int    // unanswered commits
 	committed uint64
-	waits     []chan error // of those who wait for the next commit
+	waits     []chan error // waiters for the next commit
 }
 
-// name is the partition's, for people.
+// name returns topic/partition, for logs and errors.
 func (c *claim) name() string { return fmt.Sprintf("%s/%d", c.topic, c.partition) }
 
-// unsubscribed forgets the subscription of a claim, and what it brought. With mu.
+// clearSubscription forgets the subscription of a claim, and drops its unread data. The caller holds mu.
 func (m *Member) unsubscribed(c *claim) {
 	if c.sub != 0 {
 		delete(m.bySub, c.sub)
@@ -85,19 +85,19 @@ func (m *Member) unsubscribed(c *claim) {
 	c.sub, c.credit = 0, 0
 }
 
-// pending tells whether the loop has yet to take or finish something of the claim. With mu.
+// pending reports whether the loop has yet to take or finish something of the claim. The caller holds mu.
 func (c *claim) pending() bool {
 	return c.inHand || c.fault != nil || c.rest != nil || c.pieces.Len() > 0
 }
 
-// drain ends the subscription of a claim and keeps what it brought for the loop. The next subscription begins after
-// that, so it meets the same damage once no sound record precedes it. With mu.
+// drain ends the subscription of a claim, but keeps its data for the loop. The next subscription starts after that
+// data, so it meets the same damage only when no intact record precedes it. The caller holds mu.
 func (m *Member) drain(c *claim) {
 	delete(m.bySub, c.sub)
 	c.sub, c.credit, c.draining = 0, 0, true
 }
 
-// resume has a claim subscribed again once it is drained. With mu.
+// resume schedules a new subscription for a claim that has finished draining. The caller holds mu.
 func (m *Member) resume(c *claim) {
 	if c.draining && !c.pending() {
 		c.draining = false
@@ -106,7 +106,7 @@ func (m *Member) resume(c *claim) {
 	}
 }
 
-// stop ends the reading of a claim. With mu; unsubscribe follows with the returned number.
+// stop stops reading a claim, and returns the subscription id that the caller must unsubscribe. The caller holds mu.
 func (m *Member) stop(c *claim) (sub uint32) {
 	sub = c.sub
 	m.unsubscribed(c)
@@ -114,7 +114,7 @@ func (m *Member) stop(c *claim) (sub uint32) {
 	return sub
 }
 
-// revoke begins to give a claim up: until grace what is in hand may be finished. With mu.
+// revoke starts giving up a claim. The loop may finish its current batch until the time grace. The caller holds mu.
 func (m *Member) revoke(c *claim, grace int64) {
 	if c.phase != held {
 		return
@@ -124,7 +124,7 @@ func (m *Member) revoke(c *claim, grace int64) {
 	m.ending = append(m.ending, c)
 }
 
-// over ends a claim for good. With mu.
+// markGone ends a claim permanently. The caller holds mu.
 func (c *claim) over() {
 	c.phase = gone
 	c.quit.Store(true)
@@ -135,7 +135,7 @@ func (c *claim) over() {
 	}
 }
 
-// remove takes a claim out of the tables. With mu.
+// remove ends a claim and deletes it from the member's tables. The caller holds mu.
 func (m *Member) remove(c *claim) {
 	c.over()
 	at := place{c.topic, c.partition}
@@ -149,7 +149,7 @@ func (m *Member) remove(c *claim) {
 	m.wanted = slices.DeleteFunc(m.wanted, same)
 }
 
-// dropHandle releases the handle of a partition, if there is one. With mu.
+// dropHandle releases the handle of a partition, if there is one. The caller holds mu.
 func (m *Member) dropHandle(at place) {
 	if m.line != nil {
 		m.line.Release(m.handles[at])
@@ -157,8 +157,8 @@ func (m *Member) dropHandle(at place) {
 	delete(m.handles, at)
 }
 
-// lose drops a claim that somebody else owns or will own: the hook is told by run. cause is what told, nil =
-// a push. With mu.
+// lose drops a claim that another member owns or will own; run then queues the Lost hook. cause is the error that
+// revealed the loss, or nil for a push. The caller holds mu.
 func (m *Member) lose(c *claim, cause error) {
 	if c.phase == gone {
 		return
@@ -166,14 +166,14 @@ func (m *Member) lose(c *claim, cause error) {
 	m.remove(c)
 	m.peer.Log.Info("partition lost", "group", m.cfg.Group, "partition", c.name(), "epoch", c.epoch, "cause", cause)
 	m.losses = append(m.losses, c)
-	for _, w := range c.waits { // each has room for its answer
+	for _, w := range c.waits { // buffered, so this does not block
 		w <- fencedBy(cause)
 	}
 	c.waits = nil
 	wire.Signal(m.wake)
 }
 
-// fencedBy is ErrFenced with what the broker said of it.
+// fencedBy returns ErrFenced, wrapped together with cause if there is one.
 func fencedBy(cause error) error {
 	if cause == nil {
 		return ErrFenced
@@ -181,7 +181,7 @@ func fencedBy(cause error) error {
 	return fmt.Errorf("%w (%w)", ErrFenced, cause)
 }
 
-// giveUp takes claims that are revoked through their phases, and tells when one is due.
+// advanceRevoked moves revoked claims through their phases, and returns when the next grace period ends.
 func (m *Member) giveUp(now int64) (due int64) {
 	due = 1 << 62
 	m.mu.Lock()
@@ -223,8 +223,8 @@ func (m *Member) giveUp(now int64) (due int64) {
 	return due
 }
 
-// release says that the member has stopped, and that its commits are answered. One who does not hear of it
-// finds it missing in what the member holds.
+// release sends GROUP_RELEASED: the member has stopped reading the claims, and their commits are answered. If the
+// request is lost, the coordinator notices that the member no longer lists them.
 func (m *Member) release(list []*claim) {
 	for len(list) > 0 {
 		msg := protocol.GroupReleased{Member: m.id}
@@ -243,7 +243,7 @@ func (m *Member) release(list []*claim) {
 		}
 		list = list[n:]
 		k := &wire.Call{Then: func(k *wire.Call) {
-			if k.Err != nil { // with the next heartbeat or JOIN the broker knows
+			if k.Err != nil { // the next heartbeat or JOIN informs the broker
 				m.peer.Log.Debug("group released", "group", m.cfg.Group, "err", k.Err)
 			}
 		}}
@@ -251,7 +251,8 @@ func (m *Member) release(list []*claim) {
 	}
 }
 
-// subscribe opens and subscribes what is to be read and is due. What the hook was not told of comes when it was.
+// subscribe opens and subscribes to the claims in toSubscribe that are due. A claim whose Assigned hook has not
+// returned is skipped, and afterHook adds it again.
 func (m *Member) subscribe(now int64) {
 	m.mu.Lock()
 	var list []*claim
@@ -277,7 +278,7 @@ func (m *Member) subscribe(now int64) {
 	}
 }
 
-// opened takes the answer to OPEN, on the goroutine of the connection.
+// handleOpened processes the response to OPEN, on the connection's goroutine.
 func (m *Member) opened(conn *wire.Conn, c *claim, k *wire.Call) {
 	reply, err := k.Opened()
 	if err != nil {
@@ -296,7 +297,7 @@ func (m *Member) opened(conn *wire.Conn, c *claim, k *wire.Call) {
 	m.claim(conn, c, handle)
 }
 
-// claim sends GROUP_SUBSCRIBE.
+// sendSubscribe sends GROUP_SUBSCRIBE.
 func (m *Member) claim(conn *wire.Conn, c *claim, handle uint32) {
 	m.mu.Lock()
 	if m.line != conn || c.phase != held || c.sub != 0 || c.draining {
@@ -320,11 +321,11 @@ func (m *Member) claim(conn *wire.Conn, c *claim, handle uint32) {
 	conn.SubscribeGroup(k, sub, handle, msg.AppendTo(nil))
 }
 
-// window is how much the broker may send ahead of the loop in each partition. With mu.
+// window returns how many bytes the broker may send ahead of the loop in each partition. The caller holds mu.
 func (m *Member) window() int64 { return max(int64(m.cfg.Credit/max(len(m.order), 1)), MinCredit) }
 
-// subscribed takes the answer to GROUP_SUBSCRIBE, on the goroutine of the connection. Where the group had never
-// committed, the position that it begins at is committed, so that whoever owns the partition next begins there.
+// handleSubscribed processes the response to GROUP_SUBSCRIBE, on the connection's goroutine. If the group has no
+// committed offset, it commits the start position, so that the partition's next owner starts there too.
 func (m *Member) subscribed(conn *wire.Conn, c *claim, sub uint32, k *wire.Call) {
 	var reply protocol.SubscribeReply
 	err := k.Err
@@ -358,7 +359,7 @@ func (m *Member) subscribed(conn *wire.Conn, c *claim, sub uint32, k *wire.Call)
 	}
 }
 
-// ended handles the broker's end of a subscription.
+// handleEnd handles the error with which the broker ended a subscription.
 //
 // Errors: those that end the member.
 func (m *Member) ended(p *wire.Piece) error {
@@ -382,24 +383,25 @@ func (m *Member) ended(p *wire.Piece) error {
 	return nil
 }
 
-// isGap tells whether the broker reports records that are damaged or gone, which moves a claim's position.
+// isGap reports whether err is about damaged or removed records, which moves a claim's position.
 func isGap(err error) bool {
 	return errors.Is(err, protocol.Corrupt) || errors.Is(err, protocol.OffsetOutOfRange) || errors.Is(err, protocol.LostSuffix)
 }
 
-// unreadable handles why a claim cannot be read as it should be.
+// handleReadError handles an error from opening or reading a claim: it retries, skips records, drops the claim, or ends
+// the member.
 func (m *Member) unreadable(conn *wire.Conn, c *claim, err error) {
 	var e *protocol.Error
 	refused := errors.As(err, &e)
 	fatal := false
 	m.mu.Lock()
 	switch {
-	case c.phase != held || m.line != conn: // with the next connection it is subscribed anew
+	case c.phase != held || m.line != conn: // the next connection resubscribes, if the claim is still held
 	case errors.Is(err, wire.ErrDisconnected):
 	case !refused:
 		fatal = true
 	case (e.Code == protocol.UnknownTopic || e.Code == protocol.UnknownPartition) && m.handles[place{c.topic, c.partition}] != 0:
-		m.dropHandle(place{c.topic, c.partition}) // its topic was deleted; there may be another one of the name
+		m.dropHandle(place{c.topic, c.partition}) // the topic was deleted, but may have been created again
 		m.wanted = append(m.wanted, c)
 	case e.Code == protocol.UnknownTopic || e.Code == protocol.UnknownPartition:
 		m.peer.Log.Warn("topic was deleted; the member continues when it is created again", "group", m.cfg.Group, "partition", c.name())
@@ -416,7 +418,7 @@ func (m *Member) unreadable(conn *wire.Conn, c *claim, err error) {
 		}
 		m.wanted = append(m.wanted, c)
 	case (e.Code == protocol.OffsetOutOfRange || e.Code == protocol.LostSuffix) && c.started && c.next < e.From:
-		m.fault(c, &wire.RemovedError{Topic: c.topic, Partition: c.partition, From: c.next, To: e.From, Err: err}) // retention was faster
+		m.fault(c, &wire.RemovedError{Topic: c.topic, Partition: c.partition, From: c.next, To: e.From, Err: err}) // retention removed unread records
 		c.next = e.From
 		m.wanted = append(m.wanted, c)
 	case (e.Code == protocol.OffsetOutOfRange || e.Code == protocol.LostSuffix) && c.started && c.next > e.To && e.To >= e.From:
@@ -438,7 +440,7 @@ func (m *Member) unreadable(conn *wire.Conn, c *claim, err error) {
 	wire.Signal(m.wake)
 }
 
-// skip goes on behind damage in [from, to), and tells the loop. With mu.
+// skip moves a claim past the damage in [from, to), and reports the damage to the loop. The caller holds mu.
 func (m *Member) skip(c *claim, from, to uint64, why error) {
 	if from < c.stop {
 		m.fault(c, &wire.CorruptError{Topic: c.topic, Partition: c.partition, From: from, To: min(to, c.stop), Err: why})
@@ -446,7 +448,7 @@ func (m *Member) skip(c *claim, from, to uint64, why error) {
 	c.started, c.next = true, to
 }
 
-// fault has an error wait for the loop. With mu.
+// fault queues an error for the loop. The caller holds mu.
 func (m *Member) fault(c *claim, err error) {
 	m.peer.Log.Warn("records cannot be read", "group", m.cfg.Group, "err", err)
 	c.fault = err

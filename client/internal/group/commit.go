@@ -9,44 +9,44 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// commitFlights bounds the unanswered COMMITs of a member; what comes meanwhile gathers for the next one.
+// commitFlights limits the unanswered COMMITs of a member. Further commits are batched meanwhile.
 const commitFlights = 4
 
 // commitRequest is a COMMIT: positions of partitions of one topic.
 //
-// Ownership: it is used again when its answer was handled.
+// Ownership: the request is reused after its response has been handled.
 type commitRequest struct {
 	wire.Call
 	line  *wire.Conn
 	msg   protocol.Commit
 	buf   []byte
-	list  []*claim // of the items
-	waits []waits  // of the items that somebody waits for
+	list  []*claim // the claim of each item
+	waits []waits  // only for items that have waiters
 	reply protocol.SettleReply
-	bad   []int // index + 1 in reply.Refused of the items; 0 = stored
+	bad   []int // for each item: its index in reply.Refused + 1, or 0 if it was stored
 	outs  []outcome
 }
 
-// waits is who waits for an item.
+// itemWaiters is the channels that wait for one item of a COMMIT.
 type waits struct {
 	item int
 	list []chan error
 }
 
-// outcome is what somebody who waits is to be told.
+// outcome is the result of a commit, and the channel of the goroutine that waits for it.
 type outcome struct {
 	to  chan error
 	err error
 }
 
-// tellAll tells those who wait; each has room for its answer.
+// sendOutcomes sends the outcomes to their waiters. The channels are buffered, so it does not block.
 func tellAll(outs []outcome) {
 	for _, o := range outs {
 		o.to <- o.err
 	}
 }
 
-// resolve ends the waits of a claim's next commit. With mu.
+// resolve appends an outcome with err for each waiter of the claim's next commit. The caller holds mu.
 func (c *claim) resolve(outs []outcome, err error) []outcome {
 	for _, w := range c.waits {
 		outs = append(outs, outcome{w, err})
@@ -55,7 +55,8 @@ func (c *claim) resolve(outs []outcome, err error) []outcome {
 	return outs
 }
 
-// enqueue has a position committed: what is not sent yet is replaced. With mu; send follows.
+// enqueue queues a commit of offset, which replaces one that is not yet sent. The caller holds mu, and calls send
+// afterwards.
 func (m *Member) enqueue(c *claim, offset uint64, wait chan error) {
 	c.wants, c.want = true, offset
 	if wait != nil {
@@ -75,15 +76,15 @@ func (m *Member) Owns(topic string, partition uint32) bool {
 	return c != nil && c.phase < settling
 }
 
-// Commit commits a position in a partition that the member owns, and waits for the answer. While the loop has a batch of
-// the partition in its hands, that batch's ownership counts.
+// Commit commits a position in a partition that the member owns, and waits for the response. While the loop has a batch
+// of the partition, the commit uses that batch's claim.
 //
 // Errors: *CommitError.
 func (m *Member) Commit(ctx context.Context, topic string, partition uint32, offset uint64) error {
 	m.mu.Lock()
 	c := m.claims[place{topic, partition}]
 	if h := m.hand; h != nil && h != c && h.topic == topic && h.partition == partition {
-		c = h // lost, and perhaps owned again: the position is from before that
+		c = h // the partition was lost and perhaps reassigned; the position belongs to the old claim
 	}
 	m.mu.Unlock()
 	if c == nil {
@@ -92,7 +93,7 @@ func (m *Member) Commit(ctx context.Context, topic string, partition uint32, off
 	return c.commit(ctx, offset)
 }
 
-// commit commits a position under the claim and waits for the answer.
+// commit commits a position under the claim and waits for the response.
 func (c *claim) commit(ctx context.Context, offset uint64) error {
 	m := c.m
 	failed := func(sent bool, err error) error {
@@ -109,7 +110,7 @@ func (c *claim) commit(ctx context.Context, offset uint64) error {
 		return failed(false, ErrFenced)
 	}
 	m.enqueue(c, offset, wait)
-	if offset <= c.next { // one beyond what was read may be refused
+	if offset <= c.next { // an offset beyond what was read may be refused
 		c.explicit = max(c.explicit, offset)
 	}
 	m.mu.Unlock()
@@ -128,7 +129,7 @@ func (c *claim) commit(ctx context.Context, offset uint64) error {
 	}
 }
 
-// send starts requests while there is something to commit and room for one.
+// send starts COMMIT requests while commits are pending and the in-flight limit allows.
 func (m *Member) send() {
 	for {
 		m.mu.Lock()
@@ -141,7 +142,7 @@ func (m *Member) send() {
 	}
 }
 
-// nextRequest makes the next COMMIT; nil when there is nothing to be sent now. With mu.
+// nextRequest builds the next COMMIT, or returns nil if none can be sent now. The caller holds mu.
 func (m *Member) nextRequest() *commitRequest {
 	if m.line == nil || m.flights >= commitFlights || m.dirty.Len() == 0 || m.commitAt > m.now() {
 		return nil
@@ -169,7 +170,7 @@ func (m *Member) nextRequest() *commitRequest {
 		r.list = append(r.list, c)
 		r.msg.Items = append(r.msg.Items, protocol.GroupStart{Partition: c.partition, Epoch: c.epoch, Committed: c.want})
 	}
-	if len(r.list) == 0 { // all of them are gone
+	if len(r.list) == 0 { // all of the claims are gone
 		m.spare = append(m.spare, r)
 		return m.nextRequest()
 	}
@@ -178,8 +179,8 @@ func (m *Member) nextRequest() *commitRequest {
 	return r
 }
 
-// commitFlags makes a claim's next commit monotonic, unless the program moves back. A COMMIT that a node forwards
-// long after its connection was lost still has the right epoch, and would otherwise undo later ones. With mu.
+// commitFlags makes a claim's next commit monotonic, unless the program moves back. A COMMIT that a node forwards long
+// after its connection was lost still has the right epoch, and would otherwise undo later ones. The caller holds mu.
 func (m *Member) commitFlags(c *claim) uint16 {
 	if c.want >= c.highest && m.line.Hello.Features&protocol.FeatureMonotonicCommit != 0 {
 		return protocol.CommitMonotonic
@@ -187,7 +188,7 @@ func (m *Member) commitFlags(c *claim) uint16 {
 	return 0
 }
 
-// newRequest takes a request that is used again, or makes one. With mu.
+// newRequest returns a recycled or new request. The caller holds mu.
 func (m *Member) newRequest() *commitRequest {
 	var r *commitRequest
 	if n := len(m.spare); n > 0 {
@@ -202,7 +203,7 @@ func (m *Member) newRequest() *commitRequest {
 	return r
 }
 
-// read decodes the answer. What cannot be one counts as a lost connection.
+// read decodes the response. A malformed response counts as a lost connection.
 func (r *commitRequest) read() error {
 	r.bad = append(r.bad[:0], make([]int, len(r.list))...)
 	if r.Err != nil {
@@ -222,11 +223,11 @@ func (r *commitRequest) read() error {
 	return nil
 }
 
-// committed takes the answer of a request, on the goroutine of the connection that read it, or of whoever found
-// it dead. What may pass is sent again: the newest position of the partition by then.
+// handleCommitResponse processes the response to a request. It runs on the connection's reader, or on the goroutine
+// that found the connection dead. After a retriable error, the partition's latest position is sent again.
 func (m *Member) committed(r *commitRequest) {
 	err := r.read()
-	broken := r.Err == nil && err != nil // what came is no answer
+	broken := r.Err == nil && err != nil // the response is malformed
 	m.mu.Lock()
 	again := false
 	for i, c := range r.list {
@@ -249,7 +250,7 @@ func (m *Member) committed(r *commitRequest) {
 		m.commitWait.Reset()
 	}
 	if errors.Is(err, wire.ErrDisconnected) && m.line == r.line {
-		m.line = nil // until there is a new one
+		m.line = nil // until the member has reconnected
 	}
 	if m.flights--; m.flights == 0 {
 		m.idle.Broadcast()
@@ -268,7 +269,7 @@ func (m *Member) committed(r *commitRequest) {
 	m.send()
 }
 
-// settled takes the outcome of one item; true when it is to be sent again. With mu.
+// completeItem applies the outcome of one item, and reports whether it is to be sent again. The caller holds mu.
 func (m *Member) settled(c *claim, r *commitRequest, item int, waiting []chan error, cause error) (again bool) {
 	tell := func(err error) {
 		for _, w := range waiting {
@@ -296,7 +297,7 @@ func (m *Member) settled(c *claim, r *commitRequest, item int, waiting []chan er
 	return false
 }
 
-// recycle keeps a request for the next one.
+// recycle keeps a request for reuse.
 func (m *Member) recycle(r *commitRequest) {
 	clear(r.list)
 	clear(r.outs)

@@ -15,7 +15,7 @@ func (b *Batch) cut() {
 	b.end.Store(end)
 }
 
-// fitting returns the first offset that does not fit the limit, or whole, and counts the bytes before it.
+// fitting returns the first offset that exceeds the limit, or whole, and counts the bytes before it in b.bytes.
 func (b *Batch) fitting(whole uint64) uint64 {
 	for rest := b.data; len(rest) > 0; {
 		f := protocol.Frame(rest[:protocol.HeaderOf(rest).FrameSize()])

@@ -13,36 +13,36 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// Config says of what a member is one, and how.
+// Config configures a group member.
 type Config struct {
 	Group    string
 	Topics   []string
-	From     protocol.Position   // where partitions begin in which the group never committed
+	From     protocol.Position   // start of partitions without a committed offset
 	Instance string              // static membership; empty = none
-	Patient  bool                // partitions are not taken from it before it released them
-	Manual   bool                // nothing is committed by itself
-	Credit   int                 // bytes that the broker sends ahead
-	Drain    time.Duration       // bounds the end
-	Session  time.Duration       // what the broker is asked for; 0 = its own
-	Hold     time.Duration       // how long the loop may do nothing with a batch; 0 = forever
-	Stops    map[string][]uint64 // of topics, by partition: offsets at which the reading ends
+	Patient  bool                // the coordinator waits for the member to release a partition
+	Manual   bool                // no automatic commits
+	Credit   int                 // bytes that the broker may send ahead
+	Drain    time.Duration       // time limit for leaving
+	Session  time.Duration       // requested session timeout; 0 = the broker's default
+	Hold     time.Duration       // how long the loop may hold a batch without progress; 0 = forever
+	Stops    map[string][]uint64 // by topic and partition: the offsets at which reading stops
 
-	// What GroupHooks of package client is; nil = nobody is told.
+	// The GroupHooks of package client. Each may be nil.
 	Assigned func(topic string, partitions []uint32)
 	Revoking func(topic string, partitions []uint32)
 	Lost     func(topic string, partitions []uint32)
 }
 
-// MinCredit is the least window of a partition, in bytes.
+// MinCredit is the smallest credit window of a partition, in bytes.
 const MinCredit = 64 << 10
 
-// ErrFenced says that a partition is not the member's any more. It matches protocol.Fenced.
+// ErrFenced reports that the member no longer owns a partition. It matches protocol.Fenced.
 var ErrFenced = fmt.Errorf("client: the member no longer owns the partition: %w", protocol.Fenced)
 
-// ErrStuck says that the loop held a batch for too long without taking a record of it: the member left its group.
+// ErrStuck reports that the member left its group, because the loop held a batch too long without taking a record.
 var ErrStuck = errors.New("client: the loop held a batch for longer than MaxHold, so its member left the group")
 
-// stop is the offset at which the reading of a partition ends; protocol.NoStop = it does not.
+// stop returns the offset at which reading a partition stops, or protocol.NoStop.
 func (c *Config) stop(topic string, partition uint32) uint64 {
 	if list := c.Stops[topic]; uint64(partition) < uint64(len(list)) {
 		return list[partition]
@@ -50,18 +50,17 @@ func (c *Config) stop(topic string, partition uint32) uint64 {
 	return protocol.NoStop
 }
 
-// CommitError says that a commit did not take effect, or that it is not known whether it did. Package client
-// explains it.
+// CommitError reports that a commit did not take effect, or that its outcome is unknown. Package client documents it.
 type CommitError struct {
 	Topic     string
 	Partition uint32
-	Epoch     uint32 // under which the member owned it; 0 = it does not own it
+	Epoch     uint32 // the member's owner epoch; 0 = the member does not own the partition
 	Offset    uint64
-	Sent      bool  // outcome unknown; false = it certainly had no effect
+	Sent      bool  // true = the outcome is unknown; false = the commit had no effect
 	Err       error // ErrFenced, another refusal, the context's error, or ErrClosed
 }
 
-// Error names the place and what was wrong.
+// Error names the position and the cause.
 func (e *CommitError) Error() string {
 	what := "not committed"
 	if e.Sent {
@@ -78,8 +77,8 @@ func (e *CommitError) Is(target error) bool {
 // Unwrap returns the cause.
 func (e *CommitError) Unwrap() error { return e.Err }
 
-// Batches iterates over what a member of its own gets, as client.Group.Batches says. entered is told of the
-// member before it begins, left when it is over.
+// Batches starts a member and iterates over its batches; see client.Group.Batches. It calls entered before the first
+// batch, and left after the member has ended.
 func Batches(ctx context.Context, peer *wire.Peer, cfg *Config, entered, left func(*Member)) iter.Seq2[*Batch, error] {
 	return func(yield func(*Batch, error) bool) {
 		if err := ctx.Err(); err != nil {
@@ -99,7 +98,7 @@ func Batches(ctx context.Context, peer *wire.Peer, cfg *Config, entered, left fu
 	}
 }
 
-// isDamage tells a *wire.CorruptError and a *wire.RemovedError from the errors that end a member.
+// isDamage reports whether err is a *wire.CorruptError or *wire.RemovedError, which do not end the member.
 func isDamage(err error) bool {
 	var damage *wire.CorruptError
 	var removed *wire.RemovedError

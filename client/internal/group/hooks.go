@@ -6,10 +6,11 @@ import (
 	"github.com/millrace-mq/millrace/client/internal/wire"
 )
 
-// Hooks are told in their order, one at a time, by a goroutine that is there while there is something to be told:
-// they may take long, and commit, which needs a connection that run keeps up meanwhile.
+// Hooks are called in order, one at a time, on a goroutine that exists while calls are queued. They cannot be called
+// from run: a hook may be slow, and may commit, which needs run to maintain the connection.
 
-// note has a hook told of claims: one call for each topic. What follows on it, follows when it returned.
+// queueHook queues one call of hook for each topic among the claims. afterHook advances the claims when the call
+// returns.
 func (m *Member) note(hook func(string, []uint32), list []*claim) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -36,7 +37,7 @@ func (m *Member) note(hook func(string, []uint32), list []*claim) {
 	}
 }
 
-// tell tells hooks what they are to be told, with no lock held, until there is nothing left.
+// runHooks makes the queued hook calls, with no lock held, until none is left.
 func (m *Member) tell() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -56,8 +57,8 @@ func (m *Member) tell() {
 	wire.Signal(m.wake)
 }
 
-// heard does what waited for a hook: claims that are the member's are read, those that are to be released settle. With
-// mu.
+// afterHook advances claims whose hook has returned: held claims are subscribed to, and revoked ones start settling.
+// The caller holds mu.
 func (m *Member) heard(list []*claim) {
 	for _, c := range list {
 		c.notices--
@@ -71,7 +72,7 @@ func (m *Member) heard(list []*claim) {
 	}
 }
 
-// tellHooks has hooks told of what was lost.
+// reportLosses queues the Lost hook for the claims in m.losses.
 func (m *Member) tellHooks() {
 	m.mu.Lock()
 	losses := m.losses

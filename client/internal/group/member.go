@@ -25,30 +25,30 @@ var (
 	errOtherNode = errors.New("the broker has a different data directory, with different topics")
 )
 
-// Member is one running Batches. Its goroutine, run, keeps connection and membership up, follows pushes and
-// takes what comes to the claims; the loop takes it from there. Commits are sent by whoever asks for them, and
-// the connection that reads the answer tells him.
+// Member is one running Batches. Its goroutine, run, maintains the connection and the membership, applies the
+// coordinator's pushes, and queues incoming data on the claims. The application's loop ("the loop") takes batches from
+// there. A goroutine that commits sends the request itself, and the connection's reader passes it the response.
 //
-//	         pushes ──▶ run ──▶ claim: held ──▶ revoking ──▶ settling ──▶ over
-//	inbox ──┤            │        │ pieces         │ batch in hand   │ commits answered
+//	         pushes ──▶ run ──▶ claim: held ──▶ revoking ──▶ settling ──▶ gone
+//	inbox ──┤            │        │ pieces         │ current batch   │ commits answered
 //	         data   ──▶ run       ▼                ▼                 ▼
 //	                             take ─▶ loop   Revoking          GROUP_RELEASED
 //
-// A claim is a partition under one owner epoch: another epoch is another claim, so no batch spans two of them.
+// A claim is a partition under one owner epoch. A new epoch makes a new claim, so no batch spans two epochs.
 type Member struct {
 	// immutable
 	peer *wire.Peer
 	cfg  *Config
-	id   uint64 // over all connections
+	id   uint64 // the same on all connections
 	life context.Context
 	end  context.CancelFunc
-	wake chan struct{} // capacity 1: run has something to look at
-	some chan struct{} // capacity 1: there is something to take
-	over chan struct{} // closed when run returned
+	wake chan struct{} // capacity 1: wakes run
+	some chan struct{} // capacity 1: wakes take
+	over chan struct{} // closed when run returns
 
 	// atomic, published by the loop
-	busy  atomic.Bool   // it has a batch in its hands
-	steps atomic.Uint64 // records and batches that it took
+	busy  atomic.Bool   // the loop has a batch
+	steps atomic.Uint64 // number of records and batches that the loop has taken
 
 	// owned by run
 	conn     *wire.Conn // nil = not connected
@@ -56,71 +56,71 @@ type Member struct {
 	pieces   []wire.Piece
 	pause    wire.Backoff
 	joins    uint32 // number of the newest GROUP_JOIN
-	sequence uint64 // of the last push followed; 0 = none of this JOIN
-	joined   bool   // that JOIN is answered and not over
-	entered  bool   // some JOIN was answered
-	node     uint64 // whose data directory the claims are of; 0 = there was none
+	sequence uint64 // sequence number of the last push applied; 0 = none since that JOIN
+	joined   bool   // that JOIN was accepted, and the membership has not ended
+	entered  bool   // some JOIN was accepted
+	node     uint64 // id of the node whose data the claims refer to; 0 = not yet known
 	joinAt   int64  // when to join, if not joined
 	times    protocol.GroupPush
 	beatAt   int64                  // next heartbeat
 	topics   map[string]memberTopic // by name
 	parting  bool                   // GROUP_LEAVE was sent
-	seen     uint64                 // of steps
-	seenAt   int64                  // when they were fewer, or the loop had no batch
+	seen     uint64                 // steps at the last check
+	seenAt   int64                  // when the loop last made progress or had no batch
 
 	// owned by the loop
-	batch     *Batch // in its hands; nil = none
-	skipped   *claim // the loop was told of damage in it and has not asked for more yet; nil = none
-	skippedTo uint64 // where that damage ends
-	warned    bool   // of a batch from which it took no record
+	batch     *Batch // the current batch; nil = none
+	skipped   *claim // claim whose damage was just reported to the loop; nil = none
+	skippedTo uint64 // end of that damage
+	warned    bool   // the warning about an untouched batch was logged
 
 	// guarded by mu
 	mu         sync.Mutex
-	idle       sync.Cond // flights, or the telling, ended
-	line       *wire.Conn
+	idle       sync.Cond  // signaled when flights reaches 0 or runHooks ends
+	line       *wire.Conn // conn while requests can be sent, otherwise nil
 	claims     map[place]*claim
-	hand       *claim   // of the batch in the loop's hands; nil = none
-	order      []*claim // those of claims
-	turn       int      // the claim that is taken from next
+	hand       *claim   // claim of the current batch; nil = none
+	order      []*claim // the values of claims, in order of assignment
+	turn       int      // round-robin position in order
 	bySub      map[uint32]*claim
-	handles    map[place]uint32 // on line
+	handles    map[place]uint32 // open handles on sendConn
 	lastSub    uint32
-	wanted     []*claim // to be subscribed
-	ending     []*claim // revoking and settling
-	stale      []uint32 // subscriptions to be ended
-	released   []*claim // GROUP_RELEASED is to be sent
-	losses     []*claim // the hook is to be told
-	notice     []told   // hooks are to be told
-	telling    bool     // the goroutine that tells hooks is there
-	dirty      wire.Fifo[*claim]
-	flights    int   // unanswered COMMIT requests
-	commitAt   int64 // not before: a refusal that passes
-	asked      int64 // when what is not answered was sent first, GROUP_JOIN or a heartbeat; 0 = all is answered
-	heartless  bool  // a heartbeat was refused: join again
-	leaving    bool  // the loop is over
-	away       bool  // the broker said GOAWAY on this connection
-	left       bool  // GROUP_LEAVE was answered
-	closed     bool  // commits are refused
-	err        error // why it is over
+	wanted     []*claim          // claims to subscribe to
+	ending     []*claim          // claims that are revoking or settling
+	stale      []uint32          // subscriptions to end
+	released   []*claim          // claims for the next GROUP_RELEASED
+	losses     []*claim          // claims for the next call of the Lost hook
+	notice     []told            // queued hook calls
+	telling    bool              // the runHooks goroutine is running
+	dirty      wire.Fifo[*claim] // claims with a commit to send
+	flights    int               // unanswered COMMIT requests
+	commitAt   int64             // earliest time for the next COMMIT, after a retriable refusal
+	asked      int64             // when the oldest unanswered GROUP_JOIN or heartbeat was sent; 0 = none
+	heartless  bool              // a heartbeat was fenced, so the member must rejoin
+	leaving    bool              // the loop has ended or is stuck
+	away       bool              // the broker sent GOAWAY on this connection
+	left       bool              // GROUP_LEAVE was answered, or is not needed
+	closed     bool              // commits are refused
+	err        error             // the error that ended the member
 	spare      []*commitRequest
 	commitWait wire.Backoff
 }
 
-// place names a partition.
+// topicPartition identifies a partition.
 type place struct {
 	topic     string
 	partition uint32
 }
 
-// told is what a hook is to be told.
+// hookCall is a queued call of a hook.
 type told struct {
 	hook       func(string, []uint32)
 	topic      string
 	partitions []uint32
-	claims     []*claim // of them
+	claims     []*claim // the claims of those partitions
 }
 
-// start begins a member. leave ends and joins it.
+// start starts a member. shutdown stops it and waits for its goroutine.
 func start(peer *wire.Peer, cfg *Config) *Member {
 	m := &Member{
 		peer: peer, cfg: cfg, id: rand.Uint64N(math.MaxUint64-1) + 1,
@@ -137,8 +137,8 @@ func start(peer *wire.Peer, cfg *Config) *Member {
 
 func (m *Member) now() int64 { return m.peer.Now() }
 
-// leave ends the member when what is finished is committed and GROUP_LEAVE answered, or its drain time is over,
-// and joins run. A batch that the loop broke off is not finished.
+// shutdown ends the member once finished batches are committed and GROUP_LEAVE is answered, or the drain time has
+// passed, and waits for run to return. A batch during which the application left the loop is not finished.
 func (m *Member) leave() {
 	m.drop()
 	m.mu.Lock()
@@ -149,7 +149,7 @@ func (m *Member) leave() {
 	idle := m.line == nil && m.dirty.Len() == 0 && !m.telling
 	m.mu.Unlock()
 	if idle {
-		m.end() // a dial or a pause may be under way, and there is nothing to be said
+		m.end() // nothing is left to send: interrupt a dial or a backoff
 	}
 	defer time.AfterFunc(m.cfg.Drain, m.end).Stop()
 	wire.Signal(m.wake)
@@ -197,14 +197,15 @@ func (m *Member) run() {
 	m.close()
 }
 
-// finished reports that nothing is left to be done: the group was left, or nothing is to be told to anybody.
+// finished reports whether run can return: the member has left the group, or is leaving while disconnected, with no
+// commit or hook pending.
 func (m *Member) finished() bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.left || m.leaving && m.line == nil && m.dirty.Len() == 0 && !m.telling
 }
 
-// fail says why the member is over. The first reason counts.
+// fail records the error that ends the member. The first error wins.
 func (m *Member) fail(err error) {
 	m.mu.Lock()
 	if m.err == nil {
@@ -214,9 +215,9 @@ func (m *Member) fail(err error) {
 	wire.Signal(m.some)
 }
 
-// connect makes the member's connection and joins the group on it. After a failure that passes it pauses.
+// connect opens the member's connection and joins the group. After a retriable failure it backs off and returns nil.
 //
-// Errors: those that do not pass.
+// Errors: those that a retry cannot fix.
 func (m *Member) connect() error {
 	m.inbox = wire.NewInbox(2 * protocol.MaxDeliver)
 	conn, err := m.peer.Stream(m.life, m.inbox)
@@ -256,7 +257,7 @@ func (m *Member) connect() error {
 	return nil
 }
 
-// lost drops the connection, which failed with err, and pauses.
+// dropAndWait drops the connection, which failed with err, and waits before the next attempt.
 func (m *Member) lost(err error) {
 	m.disconnect()
 	if m.life.Err() != nil || m.finished() {
@@ -267,8 +268,8 @@ func (m *Member) lost(err error) {
 	m.peer.Pause(m.life, d)
 }
 
-// disconnect ends the connection and drops what it brought and the loop does not have. The claims stay: until
-// somebody tells otherwise the partitions are the member's.
+// disconnect ends the connection and drops its unread data, except that of draining claims. The claims remain: the
+// member owns its partitions until the broker says otherwise.
 func (m *Member) disconnect() {
 	if m.conn == nil {
 		return
@@ -283,17 +284,17 @@ func (m *Member) disconnect() {
 	clear(m.handles)
 	m.mu.Unlock()
 	m.peer.EndStream(m.conn)
-	pieces, _ := m.inbox.Take(nil) // why it ended is known
+	pieces, _ := m.inbox.Take(nil) // the error is already known
 	for i := range pieces {
 		m.inbox.Done(&pieces[i])
 	}
 	m.conn, m.inbox, m.joined = nil, nil, false
 }
 
-// close refuses all further commits and resolves those that are left.
+// close refuses all further commits and fails the pending ones.
 func (m *Member) close() {
 	m.mu.Lock()
-	for m.flights > 0 { // the connection is dead, so each of them is being told
+	for m.flights > 0 { // the connection is closed, so each request is about to fail
 		m.idle.Wait()
 	}
 	reason := m.err
@@ -301,7 +302,7 @@ func (m *Member) close() {
 		reason = wire.ErrClosed
 	}
 	m.closed = true
-	var cut []*claim // no push and no hook ended them
+	var cut []*claim // claims that were not passed to the Revoking hook
 	for _, c := range m.order {
 		if !c.known {
 			cut = append(cut, c)
@@ -318,14 +319,14 @@ func (m *Member) close() {
 	m.tellHooks()
 	m.note(m.cfg.Lost, cut)
 	m.mu.Lock()
-	for m.telling { // what they commit is refused, so that they return
+	for m.telling { // commits from hooks are now refused, so they cannot block
 		m.idle.Wait()
 	}
 	m.mu.Unlock()
 	wire.Signal(m.some)
 }
 
-// receive handles what the inbox has.
+// receive processes the pieces in the inbox, and reports whether anything happened.
 //
 // Errors: those that end the member.
 func (m *Member) receive() (some bool, err error) {
@@ -371,7 +372,7 @@ func (m *Member) drainAll() {
 	}
 }
 
-// arrived gives data to the claim that it is for.
+// handleData queues a piece of data on its claim.
 func (m *Member) arrived(p *wire.Piece) {
 	m.mu.Lock()
 	c := m.bySub[p.Sub]
@@ -395,7 +396,7 @@ func (m *Member) arrived(p *wire.Piece) {
 	wire.Signal(m.some)
 }
 
-// step does what is due and tells when something is due next.
+// step does the work that is due, and returns when it should run next.
 func (m *Member) step() (due int64) {
 	now := m.now()
 	m.watch(now)
@@ -445,8 +446,8 @@ func (m *Member) step() (due int64) {
 	return due
 }
 
-// retreat follows a GOAWAY: nothing further is handed out, and when what the loop has in hand is finished and
-// committed the connection ends. The partitions stay the member's; it goes on with them when the broker is back.
+// handleGoAway stops handing out batches after a GOAWAY. The connection ends once the current batch is finished and
+// committed. The member keeps its partitions, and continues when the broker is back.
 func (m *Member) retreat() {
 	m.mu.Lock()
 	m.away, m.wanted = true, m.wanted[:0]
@@ -462,8 +463,8 @@ func (m *Member) retreat() {
 	}
 }
 
-// watch gives everything up when the loop has done nothing with its batch for longer than it may: whoever would go on
-// with its partitions waits. The loop is told when it comes back. It is looked at with each heartbeat.
+// checkStuck gives up all partitions if the loop has made no progress with its batch for Config.Hold, because other
+// members may be waiting for them. The loop gets ErrStuck when it returns. The check runs at least once per heartbeat.
 func (m *Member) watch(now int64) {
 	steps := m.steps.Load()
 	if !m.busy.Load() || steps != m.seen {
@@ -486,8 +487,8 @@ func (m *Member) watch(now int64) {
 	}
 }
 
-// part says GROUP_LEAVE when the loop is over and its commits are answered. An instance leaves without a word: its
-// partitions wait for it to come back.
+// leaveGroup sends GROUP_LEAVE once the loop has ended and its commits are answered. A static member sends nothing, so
+// that its partitions are kept for its return.
 func (m *Member) part() {
 	m.mu.Lock()
 	ready := m.leaving && !m.parting && len(m.claims) == 0 && m.dirty.Len() == 0 && m.flights == 0

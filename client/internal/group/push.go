@@ -11,9 +11,9 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// How a member joins its group and follows what it is told.
+// This file joins the group, sends heartbeats, and applies the coordinator's pushes.
 
-// join sends GROUP_JOIN with what the member holds.
+// join sends GROUP_JOIN with the partitions that the member holds.
 func (m *Member) join() {
 	m.joins++
 	m.joined, m.sequence, m.joinAt = false, 0, 1<<62
@@ -36,14 +36,14 @@ func (m *Member) join() {
 	m.conn.Enter(m.joins, m.cfg.Group, msg.AppendTo(nil))
 }
 
-// rejoin joins again on the same connection, after a pause: the membership is over.
+// rejoin schedules a new JOIN on the same connection, after a backoff, because the membership has ended.
 func (m *Member) rejoin(now int64) {
 	m.joined = false
 	m.joinAt = now + int64(m.pause.Next())
 }
 
-// holds lists what the member owns, with what it was told to revoke and has not released. all is false where
-// that is more than a message holds. With mu.
+// heldPartitions lists the member's partitions, including revoked ones that are not yet released. all is false if they
+// do not fit into one message. The caller holds mu.
 func (m *Member) holds() (list []protocol.GroupHeld, all bool) {
 	if len(m.order) > protocol.MaxGroupHeld {
 		return nil, false
@@ -62,7 +62,7 @@ func (m *Member) holds() (list []protocol.GroupHeld, all bool) {
 	return list, len(list) <= protocol.MaxGroupTopics
 }
 
-// beat sends GROUP_HEARTBEAT.
+// sendHeartbeat sends GROUP_HEARTBEAT.
 func (m *Member) beat(now int64) {
 	m.beatAt = now + int64(m.times.HeartbeatMillis)*1e6
 	if !m.joined || m.parting {
@@ -82,8 +82,8 @@ func (m *Member) beat(now int64) {
 	m.conn.Start(k, protocol.OpGroupHeartbeat, 0, m.cfg.Group, msg.AppendTo(nil))
 }
 
-// beaten takes the answer to a heartbeat, on the goroutine of the connection. A refusal that says that the
-// membership is over comes to the JOIN too, unless the broker does not know of it at all.
+// handleHeartbeat processes the response to a heartbeat, on the connection's goroutine. The end of a membership is also
+// reported on the JOIN, unless the broker does not know that JOIN at all.
 func (m *Member) beaten(k *wire.Call) {
 	m.mu.Lock()
 	if k.Err == nil {
@@ -97,11 +97,11 @@ func (m *Member) beaten(k *wire.Call) {
 	}
 }
 
-// answered handles a response to a GROUP_JOIN.
+// handleJoinResponse handles a response to GROUP_JOIN: the acceptance, a push, or an error.
 //
 // Errors: those that end the member.
 func (m *Member) answered(p *wire.Piece) error {
-	if p.Join != m.joins || m.parting { // not the newest one
+	if p.Join != m.joins || m.parting { // an earlier JOIN, or the member is leaving
 		return nil
 	}
 	if p.Err != nil {
@@ -137,9 +137,9 @@ func (m *Member) answered(p *wire.Piece) error {
 	return nil
 }
 
-// expelled handles the end of the membership. FENCED: the member was silent for too long, or is not known.
+// handleExpulsion handles the end of the membership. FENCED means that the session expired or the member is unknown.
 //
-// Errors: those that end the member: EXISTS, and what else would be refused again.
+// Errors: those that end the member: EXISTS, and other refusals that a retry cannot fix.
 func (m *Member) expelled(err error) error {
 	switch {
 	case errors.Is(err, protocol.Fenced):
@@ -160,7 +160,7 @@ func displacedByItself(err error) bool {
 	return errors.As(err, &e) && e.Code == protocol.Exists && strings.HasSuffix(e.Detail, "joined on another connection")
 }
 
-// follow does what a push says, in its order.
+// applyPush applies a push: first the losses, then the revocations, then the assignments.
 func (m *Member) follow(p *protocol.GroupPush) {
 	now := m.now()
 	m.mu.Lock()
@@ -174,7 +174,7 @@ func (m *Member) follow(p *protocol.GroupPush) {
 	for _, l := range p.Revoke {
 		for _, it := range l.Items {
 			c := m.claims[place{l.Topic, it.Partition}]
-			if c == nil || c.epoch != it.Epoch { // it has stopped already
+			if c == nil || c.epoch != it.Epoch { // already given up
 				m.released = append(m.released, &claim{topic: l.Topic, partition: it.Partition, epoch: it.Epoch})
 				continue
 			}
@@ -197,7 +197,7 @@ func (m *Member) follow(p *protocol.GroupPush) {
 	}
 }
 
-// assign makes claims of what the member gets, and returns those that are new.
+// assign creates claims for the assigned partitions, and returns the new ones.
 func (m *Member) assign(list []protocol.GroupAssigned) (fresh []*claim) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -208,7 +208,7 @@ func (m *Member) assign(list []protocol.GroupAssigned) (fresh []*claim) {
 		for _, it := range a.Items {
 			at := place{a.Topic, it.Partition}
 			if c := m.claims[at]; c != nil {
-				if c.epoch == it.Epoch { // told again
+				if c.epoch == it.Epoch { // a repeated assignment
 					continue
 				}
 				m.lose(c, nil)

@@ -38,7 +38,7 @@ func (b *Batch) Transact(ctx context.Context, offset uint64, send func(txn.Input
 		failed.Err = fencedBy(err)
 	case !unknown && errors.Is(err, protocol.TooLarge):
 		b.shrink(offset-from, protocol.AsError(err))
-	case unknown, errors.Is(err, protocol.OutOfSequence): // only a new member learns where the group is
+	case unknown, errors.Is(err, protocol.OutOfSequence): // only a new member can learn the group's committed offset
 		m.fail(failed)
 	}
 	return failed

@@ -11,34 +11,34 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// errStopped is what take returns when nothing more is to be handed out.
+// errStopped is returned by take once the consumer is stopping.
 var errStopped = errors.New("client: consumer was stopped")
 
 const (
 	tickMin      = 10 * time.Millisecond
 	tickMax      = 5 * time.Second
-	maxFaults    = 100 // errors that wait for the loop
+	maxFaults    = 100 // errors that may be queued for the application
 	leaveMin     = time.Second
-	movePatience = 5 * time.Second // for the answers to settles, before a consumer goes to other leaders
+	movePatience = 5 * time.Second // wait for responses to settles before switching to new leaders
 )
 
-// consumer is one running Deliveries or Work. Its goroutine, run, keeps the connection up, cuts
-// what comes into deliveries and extends leases; whoever settles sends the request himself, and
-// the connection that reads the answer tells him.
+// consumer is one running Deliveries or Work. Its goroutine, run, maintains the connection, splits incoming frames into
+// deliveries, and extends leases. A goroutine that settles a delivery sends the request itself, and the connection's
+// reader passes it the response.
 //
 //	inbox → run → ready → take → loop or worker → settle → pending → request → broker
-//	                                                  ↑ refused for now ↓        ↓
-//	                                                  pending ← lost ← answered ←┘
+//	                                                         ↑                   │
+//	                                                         └─ retriable error ─┘
 type consumer struct {
 	// immutable
 	peer   *wire.Peer
 	cfg    *Config
-	number uint64 // of the consumer, over all its connections
-	limit  int    // messages leased and unsettled, where the broker has no pools
+	number uint64 // the consumer's id, the same on all its connections
+	limit  int    // limit on leased, unsettled messages if the broker has no pools
 	life   context.Context
 	end    context.CancelFunc
-	wake   chan struct{} // capacity 1: run has something to look at
-	over   chan struct{} // closed when run returned
+	wake   chan struct{} // capacity 1: wakes run
+	over   chan struct{} // closed when run returns
 
 	waiters sync.Pool // see waiter
 
@@ -48,51 +48,51 @@ type consumer struct {
 	inbox     *wire.Inbox
 	pieces    []wire.Piece
 	granted   []grantRun   // by wire.Piece.Via
-	parked    []*wire.Conn // earlier connections that keep the leases until the consumer has subscribed again
+	parked    []*wire.Conn // earlier connections, kept open to preserve the leases until the consumer has resubscribed
 	lastSub   uint32
 	pause     wire.Backoff
-	told      []telling
+	told      []telling // the previous callbacks slice, for reuse
 	growth    wire.Growth
 	topic     wire.Identity
 	recreated bool // the topic was created after the consumer began
-	begun     bool // it was subscribed once
+	begun     bool // the consumer has subscribed at least once
 	partial   bool // the last attempt met a partition without a leader, so the next does not wait for such partitions
-	asItIs    bool // the next subscribe names no settings, as those of the subscription are others by now
+	asItIs    bool // the next subscribe sends no settings, because the subscription's have been changed
 
 	// guarded by mu
 	mu         sync.Mutex
-	some       sync.Cond  // there is something to take, or the reason why not
-	line       *wire.Conn // conn, while settles and credit can be sent; else nil
+	some       sync.Cond  // signaled when ready grows, the consumer stops, or the last request on a dead connection ends
+	line       *wire.Conn // conn while settles and credit can be sent, otherwise nil
 	parts      []*queuePart
 	pool       pool
 	window     window
 	busy       int         // workers that have a message
-	timer      *time.Timer // of returnWaiting
-	timing     bool        // it is running
-	urgent     bool        // pending settles do not wait for the answers to earlier ones
-	unsent     int         // pending settles
-	turn       int         // the part that settles next
+	timer      *time.Timer // runs returnWaiting
+	timing     bool        // timer is running
+	urgent     bool        // send pending settles without waiting for earlier responses
+	unsent     int         // number of pending settles
+	turn       int         // round-robin position in parts, for settles
 	ready      wire.Fifo[arrival]
-	faults     int         // errors in ready
-	held       []*Delivery // not freed
-	leases     []*lease    // of those
+	faults     int         // number of errors in ready
+	held       []*Delivery // deliveries that are not freed
+	leases     []*lease    // leases of the deliveries in held
 	flights    int         // unanswered SETTLE requests
-	flying     int         // bytes of those
+	flying     int         // size of those requests
 	spare      []*settleRequest
-	open       int // settles that are not through
-	asked      int // of those, the ones that somebody asked for
-	tells      []telling
-	unfinished []*Delivery // settles of Work that had no answer at the end
-	progress   int64       // when something was handed over last
+	open       int         // settles without an outcome
+	asked      int         // how many of those the application requested
+	tells      []telling   // queued for run to call
+	unfinished []*Delivery // deliveries of Work whose settles were unanswered at close
+	progress   int64       // when a delivery was last handed to the application
 	stopped    int64       // when stopping began
-	stopping   bool        // nothing is handed out any more
-	left       bool        // and UNSUBSCRIBE was said: what nobody saw is given back
-	leaving    bool        // nobody will settle any more
-	away       bool        // the broker said GOAWAY on this connection
-	deposed    error       // a partition's leader changed on this connection, which ends when the settles are answered
-	impatient  *time.Timer // ends the connection if those answers do not come
+	stopping   bool        // no more deliveries are handed to the application
+	left       bool        // stop has sent UNSUBSCRIBE; unseen deliveries are now released
+	leaving    bool        // the application will not settle any more
+	away       bool        // the broker sent GOAWAY on this connection
+	deposed    error       // set when a partition's leader changed; the connection ends once the settles are answered
+	impatient  *time.Timer // ends the connection if those responses do not arrive
 	closed     bool        // settles are refused
-	err        error       // why it is over
+	err        error       // the error that ended the consumer
 }
 
 // queuePart is one partition of a consumer.
@@ -104,44 +104,44 @@ type queuePart struct {
 
 	// guarded by the consumer's mu
 	poolPart
-	lastLease  uint64     // of the last grant that came
+	lastLease  uint64     // id of the last lease received
 	started    position   // after the last message that was handed over
-	conn       *wire.Conn // of sub
-	sub        uint32     // subscription on the present connection; 0 = none
+	conn       *wire.Conn // the connection that carries sub
+	sub        uint32     // subscription id on the current connection; 0 = none
 	visibility time.Duration
 	window     int64              // messages that may be unsettled, without a pool
 	unsettled  int64              // messages leased and not freed
 	credit     int64              // messages that the broker may still lease
-	deleted    bool               // with its topic: nothing is sent for it
-	idle       bool               // sub is there for settling alone
-	leave      *wire.Call         // the UNSUBSCRIBE of sub; nil = not said
-	pending    wire.Fifo[*settle] // not sent
+	deleted    bool               // the topic was deleted, so nothing is sent for this partition
+	idle       bool               // sub exists only to settle earlier deliveries
+	leave      *wire.Call         // the UNSUBSCRIBE of sub; nil = not sent
+	pending    wire.Fifo[*settle] // settles not yet sent
 	flights    int                // unanswered SETTLE requests
 }
 
-// arrival is what the loop takes: a delivery or an error.
+// arrival is an entry of the ready queue: a delivery or an error.
 type arrival struct {
 	d   *Delivery
 	err error
-	at  int64 // when it came
+	at  int64 // when it was received
 }
 
 // worker is the state of one caller of take.
 type worker struct {
 	busy  bool
 	since int64
-	bytes int // of its message
+	bytes int // size of its message
 }
 
-// telling is what run has to tell somebody with no lock held.
+// callback is a notification that run delivers to the application with no lock held.
 type telling struct {
 	d      *Delivery
 	err    error
-	then   func(error)             // nil = the hook
-	cancel context.CancelCauseFunc // of the handler, before
+	then   func(error)             // nil = log err and call Config.Lost
+	cancel context.CancelCauseFunc // if not nil, cancels the handler's context first
 }
 
-// start begins a consumer. leave ends and joins it.
+// start starts a consumer. shutdown stops it and waits for its goroutine.
 func start(peer *wire.Peer, cfg *Config, w window) *consumer {
 	c := &consumer{
 		peer: peer, cfg: cfg, number: rand.Uint64() | 1, limit: max(w.size, w.limit), window: w,
@@ -156,9 +156,9 @@ func start(peer *wire.Peer, cfg *Config, w window) *consumer {
 
 func (c *consumer) now() int64 { return c.peer.Now() }
 
-// take ends the job of w and waits for its next delivery. A *wire.CorruptError is no end.
+// take records the end of w's job and waits for its next delivery. The consumer continues after a *wire.CorruptError.
 //
-// Errors: errStopped; *wire.CorruptError; why the consumer is over.
+// Errors: errStopped; *wire.CorruptError; the error that ended the consumer.
 func (c *consumer) take(w *worker) (*Delivery, error) {
 	var scratch [4]credit
 	now := c.now()
@@ -198,7 +198,7 @@ func (c *consumer) take(w *worker) (*Delivery, error) {
 	}
 }
 
-// handOver gives a to w, unless its lease was lost meanwhile. With mu.
+// handOver assigns a to w, unless its lease has been lost. The caller holds mu.
 func (c *consumer) handOver(a *arrival, w *worker, now int64) {
 	switch d := a.d; {
 	case d == nil:
@@ -215,8 +215,8 @@ func (c *consumer) handOver(a *arrival, w *worker, now int64) {
 	c.busy++
 }
 
-// stop ends the handing out: what nobody saw is released, but before that UNSUBSCRIBE is said, for
-// else it could come back here. Any goroutine may call it, again too.
+// stop stops handing out deliveries and releases the unseen ones. It sends UNSUBSCRIBE first, because otherwise the
+// broker could lease them to this consumer again. It is idempotent, and any goroutine may call it.
 func (c *consumer) stop() {
 	c.mu.Lock()
 	if c.stopping {
@@ -225,7 +225,7 @@ func (c *consumer) stop() {
 	}
 	c.stopping, c.stopped = true, c.now()
 	var list []departure
-	if c.line != nil { // else begin says it
+	if c.line != nil { // otherwise activate sends it
 		list = c.departures()
 	}
 	c.some.Broadcast()
@@ -243,7 +243,7 @@ func (c *consumer) stop() {
 	wire.Signal(c.wake)
 }
 
-// leave ends the consumer when its settles are answered or its drain time is over, and joins run.
+// shutdown ends the consumer once its settles are answered or the drain time has passed, and waits for run to return.
 func (c *consumer) leave() {
 	c.stop()
 	c.mu.Lock()
@@ -252,7 +252,7 @@ func (c *consumer) leave() {
 	idle := c.asked == 0 && c.line == nil
 	c.mu.Unlock()
 	if idle {
-		c.end() // a dial or a pause may be under way
+		c.end() // interrupt a dial or a backoff
 	}
 	defer time.AfterFunc(left, c.end).Stop()
 	wire.Signal(c.wake)
@@ -274,7 +274,7 @@ func (c *consumer) run() {
 		}
 		if last {
 			unsubscribed = true
-			c.departed() // and then look at what had come before
+			c.departed() // the next pass handles deliveries that arrived before the responses
 		}
 		if c.conn == nil && !unsubscribed {
 			if err := c.prepare(); err != nil {
@@ -287,7 +287,7 @@ func (c *consumer) run() {
 		if c.conn == nil {
 			break
 		}
-		away := c.fan.Leaving() // then all that it delivered is in the inbox
+		away := c.fan.Leaving() // if so, everything that the broker delivered is already in the inbox
 		some, err := c.receive()
 		if err != nil {
 			c.fail(err)
@@ -317,7 +317,7 @@ func (c *consumer) run() {
 	c.tell()
 }
 
-// receive handles what the inbox has.
+// receive processes the pieces in the inbox, and reports whether anything happened.
 //
 // Errors: those that end the consumer.
 func (c *consumer) receive() (some bool, err error) {
@@ -328,7 +328,7 @@ func (c *consumer) receive() (some bool, err error) {
 		return true, nil
 	}
 	for i := range pieces {
-		if c.inbox == nil { // disconnected meanwhile; the rest was never looked at
+		if c.inbox == nil { // an earlier piece caused a disconnect; drop the rest
 			pieces[i].Drop()
 			continue
 		}
@@ -342,7 +342,7 @@ func (c *consumer) receive() (some bool, err error) {
 			c.mu.Lock()
 			c.depose(err)
 			c.mu.Unlock()
-		} else if err != nil { // what a broker cannot say: with the next connection it may be well
+		} else if err != nil { // a protocol violation or a retriable error: try a new connection
 			c.lost(err)
 		}
 	}
@@ -353,8 +353,8 @@ func (c *consumer) receive() (some bool, err error) {
 	return len(pieces) > 0, nil
 }
 
-// retreat gives back what nobody saw, behind a GOAWAY: the broker may be gone for longer than the leases last.
-// What is in hand may still be settled; then the connection ends.
+// handleGoAway releases the unseen deliveries after a GOAWAY, because the broker may be down for longer than the leases
+// last. The application may still settle its deliveries; then the connection ends.
 func (c *consumer) retreat() {
 	c.mu.Lock()
 	c.away = true
@@ -367,15 +367,15 @@ func (c *consumer) retreat() {
 	}
 }
 
-// finished tells that nothing is left to wait for. Without a connection only what somebody asked
-// for is worth one.
+// finished reports whether shutdown has nothing left to wait for. A disconnected consumer reconnects only for settles
+// that the application requested.
 func (c *consumer) finished() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.leaving && c.left && (c.open == 0 || c.line == nil && c.asked == 0)
 }
 
-// fail says why the consumer is over. The first reason counts.
+// fail records the error that ends the consumer. The first error wins.
 func (c *consumer) fail(err error) {
 	c.mu.Lock()
 	if c.err == nil {
@@ -384,10 +384,10 @@ func (c *consumer) fail(err error) {
 	c.mu.Unlock()
 }
 
-// close refuses all further settles and resolves those that are left.
+// close refuses all further settles and fails the pending ones.
 func (c *consumer) close() {
 	c.mu.Lock()
-	for c.flights > 0 { // the connection is dead, so each of them is being told
+	for c.flights > 0 { // the connection is closed, so each request is about to fail
 		c.some.Wait()
 	}
 	reason := c.err
@@ -418,7 +418,7 @@ func (c *consumer) close() {
 	c.resolve(outs)
 }
 
-// tell calls callbacks and hooks.
+// runCallbacks runs the queued callbacks and hooks.
 func (c *consumer) tell() {
 	c.mu.Lock()
 	c.told, c.tells = c.tells, c.told[:0]
@@ -442,8 +442,8 @@ func (c *consumer) tell() {
 	}
 }
 
-// tick is how often leases are looked at: often enough that one is extended soon after half of
-// its visibility.
+// tickInterval returns how often leases are checked: often enough to extend one soon after half of its visibility
+// timeout.
 func (c *consumer) tick() time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()

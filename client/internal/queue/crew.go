@@ -14,20 +14,20 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// verdict is an error that says what is to become of the message.
+// verdict is a handler's error that specifies how to settle the message.
 type verdict struct {
 	verb   protocol.SettleVerb
 	millis uint32
 	err    error
 }
 
-// Verdict is what a handler returns for a message that is to be settled by a verb: a nack with its
-// own pause, in ms, or with the reason that err says.
+// Verdict returns an error that makes Work settle the message with verb. millis is the retry delay of a nack, and err
+// supplies the reason.
 func Verdict(verb protocol.SettleVerb, millis uint32, err error) error {
 	return &verdict{verb: verb, millis: millis, err: err}
 }
 
-// Error is the text of the error inside.
+// Error returns the text of the wrapped error, or the verb if there is none.
 func (v *verdict) Error() string {
 	if v.err == nil {
 		return v.verb.String()
@@ -35,7 +35,7 @@ func (v *verdict) Error() string {
 	return v.err.Error()
 }
 
-// Unwrap returns the error inside.
+// Unwrap returns the wrapped error.
 func (v *verdict) Unwrap() error { return v.err }
 
 var (
@@ -46,12 +46,12 @@ var (
 // Handler handles one delivery.
 type Handler func(ctx context.Context, d *Delivery) error
 
-// crew is one running Work.
+// workerGroup is the workers of one call of Work.
 type crew struct {
 	// immutable
 	c       *consumer
 	handler Handler
-	base    context.Context // of all handlers
+	base    context.Context // parent of the handlers' contexts
 	cancel  context.CancelCauseFunc
 
 	// guarded by mu
@@ -60,10 +60,10 @@ type crew struct {
 	exited     bool
 }
 
-// Work runs n workers until ctx ends, as client.Queue.Work says, and returns what they could not
-// settle in time.
+// Work runs n workers until ctx ends, and returns the deliveries that they could not settle in time. See
+// client.Queue.Work.
 //
-// Errors: those that end a consumer; that a handler ended its goroutine.
+// Errors: those that end a consumer; an error if a handler called runtime.Goexit.
 func Work(ctx context.Context, peer *wire.Peer, cfg *Config, n int, handler Handler) (unfinished []*Delivery, err error) {
 	if ctx.Err() != nil {
 		return nil, nil
@@ -90,7 +90,7 @@ func Work(ctx context.Context, peer *wire.Peer, cfg *Config, n int, handler Hand
 	return w.result()
 }
 
-// result is what Work returns, after everything ended.
+// result returns the results of Work, after the workers and the consumer have ended.
 func (w *crew) result() (unfinished []*Delivery, err error) {
 	w.c.mu.Lock()
 	err, left := w.c.err, append(w.unfinished, w.c.unfinished...)
@@ -101,7 +101,7 @@ func (w *crew) result() (unfinished []*Delivery, err error) {
 	return left, err
 }
 
-// work is one worker.
+// work is the loop of one worker.
 func (w *crew) work(ctx context.Context) {
 	var state worker
 	for {
@@ -136,7 +136,7 @@ func (w *crew) handle(d *Delivery) {
 	err = w.call(ctx, d)
 }
 
-// call turns a panic of the handler into an error.
+// call runs the handler and converts a panic into an error.
 func (w *crew) call(ctx context.Context, d *Delivery) (err error) {
 	defer func() {
 		if p := recover(); p != nil {
@@ -146,11 +146,12 @@ func (w *crew) call(ctx context.Context, d *Delivery) (err error) {
 	return w.handler(ctx, d)
 }
 
-// panicStack is the stack from where it panicked on: what comes before would fill the reason.
+// panicStack returns the stack from the panicking function on. The frames of the recovery would use up the limited
+// space of a nack's reason.
 func panicStack() string {
 	s := string(debug.Stack())
 	if _, behind, ok := strings.Cut(s, "\npanic("); ok {
-		lines := strings.SplitN(behind, "\n", 3) // its arguments, its place, the rest
+		lines := strings.SplitN(behind, "\n", 3) // panic's arguments, its file and line, the rest
 		s = lines[len(lines)-1]
 	}
 	return s
@@ -181,7 +182,7 @@ func (c *consumer) unwatch(d *Delivery) {
 	}
 }
 
-// conclude settles a delivery by what its handler returned.
+// settleByResult settles a delivery according to the error that its handler returned.
 func (w *crew) conclude(d *Delivery, err error) {
 	v := &verdict{verb: protocol.SettleNack, millis: protocol.BackoffMillis, err: err}
 	switch late := errors.Is(context.Cause(w.base), errDrainOver); {
@@ -211,8 +212,8 @@ func (w *crew) conclude(d *Delivery, err error) {
 	}
 }
 
-// report tells log and hook of a handler that failed with err. What a handler returns that settled
-// its message itself does not matter, but that it panicked does.
+// report logs a handler's error and calls Config.Failed. If the handler settled the delivery itself, only a panic is
+// reported.
 func (w *crew) report(d *Delivery, verb protocol.SettleVerb, err error) {
 	if err == nil {
 		return

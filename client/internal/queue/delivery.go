@@ -9,12 +9,12 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// Delivery is one message that is leased to a consumer until it is settled. Users know it as
-// client.Delivery, which explains it; fields and methods here are what that one is made of.
+// Delivery is one message that is leased to a consumer until it is settled. It implements client.Delivery, which
+// documents the behavior.
 //
 // Ownership: a Delivery owns its bytes. Its methods are safe for concurrent use.
 type Delivery struct {
-	*wire.Record     // in Public
+	*wire.Record     // points into Public
 	Attempt      int // 1 = first delivery
 
 	Public fmt.Stringer // the *client.Delivery that contains this one
@@ -22,30 +22,31 @@ type Delivery struct {
 	// immutable
 	from  *consumer
 	lease *lease
-	base  uint64 // what is settled: base up to base + n
+	base  uint64 // a settle covers [base, base+n)
 	n     uint32
 
-	own lease  // what lease points to, of the first delivery of a grant
-	act settle // what was said about it
+	own lease  // storage for *lease, in the first delivery of a grant
+	act settle // storage for the delivery's settle
 
 	// guarded by from.mu
 	state     deliveryState
-	freed     bool                    // takes no place in the window any more
-	abandoned bool                    // nobody is known to settle it; see reopen
+	freed     bool                    // no longer counts against the window
+	abandoned bool                    // a settle failed, and no handler is running to repeat it; see reopen
 	expired   bool                    // its own deadline passed before that of its lease
 	at        int                     // index in from.held, while it is not freed
-	cancel    context.CancelCauseFunc // of its handler's context; nil = no handler is running
+	cancel    context.CancelCauseFunc // cancels the handler's context; nil = no handler is running
 
 	// guarded by from.mu; times are ns of the client's clock
-	deadline int64 // its own; see lease
-	handed   int64 // when it was handed over
-	failed   int64 // when a settlement failed last, while it is abandoned
+	deadline int64 // the delivery's own deadline; see lease
+	handed   int64 // when the application received it
+	failed   int64 // when a settle last failed; valid while abandoned
 }
 
-// deliveryState is how far a delivery got.
+// deliveryState is the progress of a delivery.
 type deliveryState uint8
 
-// The states. unseen → seen → settling → settled; a refusal that may pass leads back to seen.
+// A delivery is unseen until the application receives it: unseen → seen → settling → settled. A failed settle that may
+// be repeated leads back to seen.
 const (
 	unseen deliveryState = iota
 	seen
@@ -62,10 +63,10 @@ func (c *consumer) waiter() chan error {
 	return make(chan error, 1)
 }
 
-// String is the message's address: topic/partition@offset.
+// String returns the message's address: topic/partition@offset.
 func (d *Delivery) String() string { return fmt.Sprintf("%s/%d@%d", d.Topic, d.Partition, d.Offset) }
 
-// Deadline is when the lease ends unless it is extended.
+// Deadline returns when the lease ends unless it is extended.
 func (d *Delivery) Deadline() time.Time {
 	d.from.mu.Lock()
 	left := time.Duration(min(d.deadline, d.lease.deadline) - d.from.now())
@@ -73,9 +74,9 @@ func (d *Delivery) Deadline() time.Time {
 	return time.Now().Add(left)
 }
 
-// Extend keeps the lease for so many ms from now; 0 = the subscription's visibility.
+// Extend keeps the lease for millis ms from now; 0 = the subscription's visibility timeout.
 //
-// Errors: as of Settle.
+// Errors: those of Settle.
 func (d *Delivery) Extend(ctx context.Context, millis uint32) error {
 	if err := ended(ctx); err != nil {
 		return err
@@ -97,8 +98,8 @@ func (d *Delivery) Extend(ctx context.Context, millis uint32) error {
 	return d.await(ctx, w, protocol.SettleExtend)
 }
 
-// Settle says what becomes of the message and waits until that is durable. millis is the pause of a
-// nack; the reason is cut to protocol.MaxReason bytes.
+// Settle settles the message with verb, and waits until that is durable. millis is the retry delay of a nack. The
+// reason is truncated to protocol.MaxReason bytes.
 //
 // Errors: *SettleError, ErrSettled, the context's with its cause.
 func (d *Delivery) Settle(ctx context.Context, verb protocol.SettleVerb, millis uint32, reason string) error {
@@ -114,7 +115,7 @@ func (d *Delivery) Settle(ctx context.Context, verb protocol.SettleVerb, millis 
 	return d.await(ctx, w, verb)
 }
 
-// Attempting reports that an attempt to settle the delivery begins with other work. Settle or Failed follows.
+// Attempting reports the start of a settlement that must do other work first. The caller then calls Settle or Failed.
 func (d *Delivery) Attempting() {
 	d.from.mu.Lock()
 	defer d.from.mu.Unlock()
@@ -130,7 +131,7 @@ func (d *Delivery) Failed() {
 	}
 }
 
-// await waits for the outcome. A channel that was given up on is not used again.
+// await waits for the outcome on w. If ctx ends first, w is not reused, because the outcome may still arrive on it.
 func (d *Delivery) await(ctx context.Context, w chan error, verb protocol.SettleVerb) error {
 	select {
 	case err := <-w:
@@ -147,11 +148,11 @@ func (d *Delivery) await(ctx context.Context, w chan error, verb protocol.Settle
 	}
 }
 
-// ended is the context's error with its cause: a handler's context ends because its lease is lost,
-// and who settles with it has to learn that.
+// contextError returns the context's error together with its cause. A handler's context is cancelled when its lease is
+// lost, and a settle with that context must report this.
 func ended(ctx context.Context) error {
 	err := ctx.Err()
-	if err == nil { // it may end now: what it ended with is told by the next one who asks
+	if err == nil { // if ctx ends just now, the next check reports it
 		return nil
 	}
 	if cause := context.Cause(ctx); cause != err {
@@ -160,15 +161,15 @@ func ended(ctx context.Context) error {
 	return err
 }
 
-// Submit is Settle without waiting. done, if not nil, is called exactly once with the outcome, on
-// the goroutine of the consumer; without it, what fails is told to Config.Lost.
+// Submit is Settle without waiting. done, if not nil, is called exactly once with the outcome, on the consumer's
+// goroutine. If done is nil, a failure is reported to Config.Lost.
 //
 // Errors, each meaning that done will not be called: ErrSettled, *SettleError with ErrClosed.
 func (d *Delivery) Submit(verb protocol.SettleVerb, millis uint32, reason string, done func(error)) error {
 	return d.submit(verb, millis, reason, nil, done)
 }
 
-// submit enters the settle of a delivery.
+// submit queues the delivery's settle and sends it if possible.
 func (d *Delivery) submit(verb protocol.SettleVerb, millis uint32, reason string, w chan error, then func(error)) error {
 	c := d.from
 	c.mu.Lock()
@@ -188,7 +189,7 @@ func (d *Delivery) failure(verb protocol.SettleVerb, sent bool, err error) error
 	return &SettleError{Topic: d.Topic, Partition: d.Partition, Offset: d.Offset, Verb: verb, Sent: sent, Err: err}
 }
 
-// clipReason cuts a reason, at a character.
+// clipReason truncates a reason to at most protocol.MaxReason bytes, at a UTF-8 character boundary.
 func clipReason(s string) string {
 	if len(s) <= protocol.MaxReason {
 		return s
@@ -200,7 +201,7 @@ func clipReason(s string) string {
 	return s[:n]
 }
 
-// hand copies a record's bytes into the delivery, in one piece.
+// copyRecord copies a record into the delivery, with one allocation.
 func (d *Delivery) hand(r *protocol.Record) {
 	d.Record.Record = *r
 	buf := make([]byte, 0, len(r.Key)+len(r.Headers)+len(r.Value))

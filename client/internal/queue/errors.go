@@ -10,31 +10,29 @@ import (
 // PanicError is a handler's panic.
 type PanicError struct {
 	Value any
-	Stack string // from where it panicked on
+	Stack string // the stack from the panicking function on
 }
 
-// Error is value and stack, as the reason of a nack has them.
+// Error returns the value and the stack, as they appear in the reason of the nack.
 func (e *PanicError) Error() string { return fmt.Sprintf("panic: %v\n%s", e.Value, e.Stack) }
 
 // ErrSettled is returned by a second settle of a delivery.
 var ErrSettled = errors.New("client: delivery was already settled")
 
-// SettleError says that a settle of a delivery did not take effect, or that it is not known
-// whether it did.
+// SettleError reports that a settle of a delivery did not take effect, or that its outcome is unknown.
 //
-// errors.Is(err, protocol.UnknownOutcome) holds when it was sent and its answer did not come: it
-// may have taken effect. With protocol.LeaseLost in the chain the message is handed out again
-// unless that was so.
+// errors.Is(err, protocol.UnknownOutcome) holds if the settle was sent but not answered, so it may have taken effect.
+// If the error also matches protocol.LeaseLost, the message is delivered again unless the settle took effect.
 type SettleError struct {
 	Topic     string
 	Partition uint32
 	Offset    uint64
 	Verb      protocol.SettleVerb
-	Sent      bool  // outcome unknown; false = it certainly had no effect
-	Err       error // refusal, the context's error, or ErrClosed
+	Sent      bool  // true = the outcome is unknown; false = the settle had no effect
+	Err       error // the broker's refusal, the context's error, or ErrClosed
 }
 
-// Error names the message and what was tried.
+// Error names the message and the verb.
 func (e *SettleError) Error() string {
 	what := e.Verb.String()
 	if e.Sent {

@@ -10,44 +10,43 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// grantRun cuts the DELIVER runs of a queue into deliveries. The lease table in front of a run
-// says which messages of its frames are for this consumer:
+// grantRun splits the DELIVER runs of a queue into deliveries. The lease table before a run says which messages in its
+// frames are leased to this consumer:
 //
 //	table   grant [10,12) lease 7   grant [15,16) lease 8
 //	frames  [8 9 10 11]  [12 13 14 15]
 //	              └──┴─ lease 7     └─ lease 8
 //
-// What the frames lack of a grant, because their check fails or because they are not there, is
-// nacked.
+// Granted messages that are missing from the frames, or whose frame fails verification, are nacked.
 //
-// Ownership: run. A run may come in several pieces.
+// Ownership: the consumer's goroutine. A run may arrive in several pieces.
 type grantRun struct {
 	part    *queuePart
 	grants  []granted // by base, without overlap
-	at      int       // the grant that was looked at last
-	born    int64     // when the table came
-	damage  error     // of a frame of the run
+	at      int       // index of the grant that matched last
+	born    int64     // when the lease table arrived
+	damage  error     // error of a damaged frame in the run
 	overrun bool      // the size of a frame reaches beyond the run, so the frames after it were not seen
-	on      bool      // the end of the run did not come yet
+	on      bool      // the run's last piece has not arrived yet
 
 	scratch []protocol.Grant
 	fresh   []*Delivery // not yet published
-	absent  []*settle   // likewise: what the run lacks
+	absent  []*settle   // settles for missing messages, not yet published
 	faults  []error
 }
 
-// granted is a grant and how far it was found.
+// granted is a grant and the progress of matching records to it.
 type granted struct {
 	protocol.Grant
-	next  uint64 // first offset that was not found yet
+	next  uint64 // first offset that has not been matched
 	lease *lease
 }
 
 var errMissing = errors.New("the records are missing")
 
-// digest handles one piece of the inbox.
+// processPiece handles one piece from the inbox.
 //
-// Errors: BadFrame for what no sound broker sends; why the subscription ended.
+// Errors: BadFrame for a protocol violation; the error that ended the subscription.
 func (c *consumer) digest(pc *wire.Piece) error {
 	if pc.Err != nil {
 		if wire.Retriable(pc.Err) {
@@ -64,9 +63,9 @@ func (c *consumer) digest(pc *wire.Piece) error {
 	return err
 }
 
-// take adds a piece of a run.
+// take processes the next piece of a run.
 //
-// Errors: BadFrame; then nothing of the run was taken.
+// Errors: BadFrame, in which case the run produced no deliveries.
 func (r *grantRun) take(c *consumer, pc *wire.Piece) error {
 	if !r.on {
 		if err := r.begin(c, pc); err != nil {
@@ -86,8 +85,7 @@ func (r *grantRun) take(c *consumer, pc *wire.Piece) error {
 	return nil
 }
 
-// begin reads the lease table. A broker that leases more than it has credit for, or a message
-// twice, is not believed at all.
+// begin reads the lease table. It rejects the whole table if the grants exceed the credit or overlap.
 func (r *grantRun) begin(c *consumer, pc *wire.Piece) error {
 	r.grants, r.at, r.born, r.damage, r.overrun = r.grants[:0], 0, c.now(), nil, false
 	if len(pc.Table) == 0 {
@@ -125,7 +123,7 @@ func (r *grantRun) begin(c *consumer, pc *wire.Piece) error {
 	return nil
 }
 
-// partOf finds the partition of a subscription on the present connection. With mu.
+// partOf returns the partition of a subscription on the current connection, or nil. The caller holds mu.
 func (c *consumer) partOf(sub uint32) *queuePart {
 	for _, p := range c.parts {
 		if p.sub == sub {
@@ -135,14 +133,14 @@ func (c *consumer) partOf(sub uint32) *queuePart {
 	return nil
 }
 
-// frames looks through whole frames.
+// frames verifies the whole frames in b and processes their records.
 func (r *grantRun) frames(c *consumer, b []byte) {
 	for len(b) >= protocol.HeaderSize {
 		n, err := protocol.CheckStored(b, protocol.MaxDataFrame)
 		if err != nil {
 			size := protocol.HeaderOf(b).FrameSize()
 			r.damage, r.overrun = err, r.overrun || size > uint64(len(b))
-			b = b[min(size, uint64(len(b))):] // as it was cut from the stream
+			b = b[min(size, uint64(len(b))):] // skip by the size that was used to split the stream
 			continue
 		}
 		f := protocol.Frame(b[:n])
@@ -166,7 +164,7 @@ func (r *grantRun) frames(c *consumer, b []byte) {
 	}
 }
 
-// record makes a delivery for each grant that the record lies in: mostly one, or none.
+// record creates a delivery for each grant that the record overlaps, usually one or none.
 func (r *grantRun) record(c *consumer, rec *protocol.Record, lane wire.Lane) {
 	from, to := rec.Offset, rec.Offset+uint64(rec.Span)
 	if r.at >= len(r.grants) || r.grants[r.at].Base > from || r.grants[r.at].End() <= from {
@@ -180,7 +178,7 @@ func (r *grantRun) record(c *consumer, rec *protocol.Record, lane wire.Lane) {
 	for i := r.at; i < len(r.grants) && r.grants[i].Base < to; i++ {
 		g := &r.grants[i]
 		base, end := max(from, g.next), min(to, g.End())
-		if base >= end { // came twice
+		if base >= end { // a duplicate
 			continue
 		}
 		r.lack(c, g, base, errMissing)
@@ -198,7 +196,7 @@ func (r *grantRun) record(c *consumer, rec *protocol.Record, lane wire.Lane) {
 	}
 }
 
-// lack nacks what a grant lacks below an offset.
+// nackMissing nacks the unmatched messages of g below an offset, and reports them as damaged.
 func (r *grantRun) lack(c *consumer, g *granted, below uint64, why error) {
 	if g.next >= below {
 		return
@@ -213,7 +211,7 @@ func (r *grantRun) lack(c *consumer, g *granted, below uint64, why error) {
 	g.next = below
 }
 
-// finish ends a run.
+// finish ends a run, and nacks the granted messages that it did not contain.
 func (r *grantRun) finish(c *consumer) {
 	for i := range r.grants {
 		g := &r.grants[i]
@@ -223,7 +221,7 @@ func (r *grantRun) finish(c *consumer) {
 	r.grants, r.damage = r.grants[:0], nil
 }
 
-// cut ends a run whose rest will not come, because its connection ended: nobody saw it.
+// abort ends a run that was cut off by the end of its connection. The messages that did not arrive are released.
 func (r *grantRun) cut(c *consumer) {
 	if !r.on {
 		return
@@ -233,7 +231,7 @@ func (r *grantRun) cut(c *consumer) {
 	c.publish(r)
 }
 
-// release gives back what was not found of the grants, without counting the attempt.
+// release releases the unmatched messages of the grants, so their attempt does not count.
 func (r *grantRun) release() {
 	for i := range r.grants {
 		if g := &r.grants[i]; g.next < g.End() {
@@ -244,7 +242,7 @@ func (r *grantRun) release() {
 	r.grants = r.grants[:0]
 }
 
-// publish hands out what the run made.
+// publish moves the run's deliveries and errors to the ready queue, and sends its settles.
 func (c *consumer) publish(r *grantRun) {
 	if len(r.fresh)+len(r.absent)+len(r.faults) == 0 {
 		return

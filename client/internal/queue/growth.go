@@ -7,8 +7,8 @@ import (
 	"github.com/millrace-mq/millrace/client/internal/wire"
 )
 
-// grow subscribes partitions that the topic got since, on the connection that there is: what is in
-// hand stays.
+// grow subscribes to partitions that were added to the topic. It uses the current connection, so existing deliveries
+// are kept.
 func (c *consumer) grow() {
 	if c.cfg.One || c.conn == nil || c.fan.Leaving() || c.fan.Misrouted() {
 		return
@@ -18,12 +18,12 @@ func (c *consumer) grow() {
 		return
 	}
 	if err := c.include(uint32(n)); err != nil && c.conn != nil {
-		c.lost(fmt.Errorf("new partitions of %s: %w", c.cfg.Topic, err)) // they come with the next connection
+		c.lost(fmt.Errorf("new partitions of %s: %w", c.cfg.Topic, err)) // the next connection subscribes to them
 	}
 }
 
-// include subscribes the partitions behind the last one, up to n. They become parts when the broker
-// has them all, and get credit only then.
+// addPartitions subscribes to the partitions after the last known one, up to n. They join c.parts, and get credit, only
+// after the broker has accepted all of them.
 func (c *consumer) include(n uint32) error {
 	ctx, cancel := context.WithTimeout(c.life, c.peer.RequestTimeout)
 	defer cancel()
@@ -71,11 +71,11 @@ func (c *consumer) include(n uint32) error {
 	return nil
 }
 
-// share is what the consumer may hold of one partition where the broker has no pools. With mu.
+// share returns the limit on unsettled messages per partition if the broker has no pools. The caller holds mu.
 func (c *consumer) share() int64 { return int64((c.limit + len(c.parts) - 1) / len(c.parts)) }
 
-// await waits for the answer to k, and takes what is delivered meanwhile: the answer may lie behind
-// more than the inbox holds. It also ends with ctx and with the connection. False: the consumer is over.
+// await waits for the response to k, or until ctx or the connection ends. It processes deliveries meanwhile, because
+// more of them may precede the response than the inbox holds. It returns false if the consumer has failed.
 func (c *consumer) await(ctx context.Context, k *wire.Call) bool {
 	for c.conn != nil {
 		select {

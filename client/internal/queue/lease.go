@@ -9,7 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// lease is a lease of which deliveries are unsettled.
+// lease is a lease that has unsettled deliveries.
 //
 // The broker has one deadline for all messages of a lease, and each delivery has one of its own. The consumer keeps the
 // lease until the latest of these, and fails a delivery whose own deadline passes earlier. So no delivery is shortened
@@ -23,13 +23,14 @@ type lease struct {
 	// guarded by the consumer's mu
 	deadline  int64 // ns of the client's clock, an estimate
 	needed    int64 // the latest deadline of its deliveries, as of the last call of renew
-	all       int   // deliveries that are not freed
+	all       int   // number of deliveries that are not freed
 	at        int   // index in consumer.leases
 	extending bool
 	lost      bool
 }
 
-// continued returns the lease of a grant whose first messages came with the previous run, or nil. With mu.
+// continuedLease returns the lease of a grant whose first messages came with the previous run, or nil. The caller holds
+// mu.
 func (c *consumer) continued(p *queuePart, id uint64) *lease {
 	if id != p.lastLease {
 		return nil
@@ -42,12 +43,12 @@ func (c *consumer) continued(p *queuePart, id uint64) *lease {
 	return nil
 }
 
-// upkeep extends the leases that are due, and gives up the leases and deliveries that are over.
+// maintainLeases extends the leases that are due, and gives up expired leases and deliveries.
 func (c *consumer) upkeep() {
 	c.mu.Lock()
 	now := c.now()
 	c.renew(now, false)
-	for i := len(c.leases) - 1; i >= 0; i-- { // backwards: a lost one may leave the list
+	for i := len(c.leases) - 1; i >= 0; i-- { // backwards, because lose may remove the lease
 		l := c.leases[i]
 		switch {
 		case l.lost:
@@ -72,8 +73,8 @@ func errNotExtended(l *lease) error {
 	return &protocol.Error{Code: protocol.LeaseLost, Detail: fmt.Sprintf("not extended within %v", l.part.visibility)}
 }
 
-// renew gives a full visibility to the deliveries that AutoExtend keeps, if half of it is over or early is set, and
-// notes how long each lease is needed. With mu.
+// renew gives a full visibility timeout to each delivery that AutoExtend keeps, if half of the timeout has passed or
+// early is set. It also computes how long each lease is needed. The caller holds mu.
 func (c *consumer) renew(now int64, early bool) {
 	for _, l := range c.leases {
 		l.needed = 0
@@ -87,7 +88,7 @@ func (c *consumer) renew(now int64, early bool) {
 	}
 }
 
-// wanted reports whether AutoExtend keeps a delivery. With mu.
+// autoExtends reports whether AutoExtend keeps a delivery. The caller holds mu.
 func (c *consumer) wanted(d *Delivery, now int64) bool {
 	limit := int64(c.cfg.Extend)
 	if d.state == unseen {
@@ -96,7 +97,7 @@ func (c *consumer) wanted(d *Delivery, now int64) bool {
 	return (!d.abandoned || now-d.failed < int64(d.lease.part.visibility)/2) && now-d.handed < limit
 }
 
-// keep asks the broker to keep a lease as long as it is needed. With mu; send follows.
+// requestExtension asks the broker to extend l until l.needed. The caller holds mu, and calls send afterwards.
 func (c *consumer) keep(l *lease, now int64) {
 	s := &settle{part: l.part, verb: protocol.SettleExtend, lease: l.id, base: l.base, extends: l}
 	if left := l.needed - now; left != int64(l.part.visibility) {
@@ -111,8 +112,8 @@ func millisOf(ns int64) uint32 {
 	return uint32((ns + int64(time.Millisecond) - 1) / int64(time.Millisecond))
 }
 
-// extend makes d last for millis, where 0 is the visibility, and keeps its lease for as long as other deliveries need
-// it. With mu; send follows.
+// extend moves the deadline of d to millis ms from now; 0 = the visibility timeout. The lease is extended further if
+// its other deliveries need that. The caller holds mu, and calls send afterwards.
 func (c *consumer) extend(d *Delivery, millis uint32, w chan error) {
 	l, now := d.lease, c.now()
 	s := &settle{part: l.part, verb: protocol.SettleExtend, lease: l.id, base: d.base, millis: millis, extends: l, d: d, wait: w, asked: true}
@@ -130,7 +131,8 @@ func (c *consumer) extend(d *Delivery, millis uint32, w chan error) {
 	c.enqueue(s)
 }
 
-// expire fails a delivery whose deadline has passed while its lease goes on for others. With mu; send follows.
+// expire fails a delivery whose deadline has passed while its lease continues for others. The caller holds mu, and
+// calls send afterwards.
 func (c *consumer) expire(d *Delivery) {
 	if d.state == unseen {
 		c.giveBack(d)
@@ -144,12 +146,12 @@ func (c *consumer) expire(d *Delivery) {
 	c.free(d)
 }
 
-// lost reports whether the consumer has given the delivery up. With the consumer's mu.
+// lost reports whether the consumer has given the delivery up. The caller holds the consumer's mu.
 func (d *Delivery) lost() bool { return d.expired || d.lease.lost }
 
 // reopen lets the program settle a delivery again after a settlement failed. Only a running handler is certain to do
-// so. Without one the delivery is abandoned: it keeps its lease only while further attempts follow, and the broker
-// then delivers it again. With mu.
+// so. Without one the delivery is abandoned: it keeps its lease only while further attempts follow, and the broker then
+// delivers it again. The caller holds mu.
 func (c *consumer) reopen(d *Delivery) {
 	d.state = seen
 	if d.cancel == nil && !d.freed {
@@ -157,8 +159,8 @@ func (c *consumer) reopen(d *Delivery) {
 	}
 }
 
-// lose gives up a lease: its deliveries free their places, those that nobody saw are forgotten,
-// and the others are told. With mu.
+// lose gives up a lease. Its deliveries are freed: unseen ones are dropped, and the application is notified of the
+// others. The caller holds mu.
 func (c *consumer) lose(l *lease, err error) {
 	if l.lost {
 		return
@@ -166,7 +168,7 @@ func (c *consumer) lose(l *lease, err error) {
 	l.lost = true
 	for i := len(c.held) - 1; i >= 0; i-- {
 		d := c.held[i]
-		if d.lease != l || d.state == settling { // those get an answer of their own
+		if d.lease != l || d.state == settling { // a settle in progress gets its own response
 			continue
 		}
 		if d.state == seen {
@@ -179,7 +181,7 @@ func (c *consumer) lose(l *lease, err error) {
 	wire.Signal(c.wake)
 }
 
-// hold enters a new delivery. With mu.
+// hold adds a new delivery to c.held, and its lease to c.leases. The caller holds mu.
 func (c *consumer) hold(d *Delivery) {
 	l := d.lease
 	if l.all == 0 {
@@ -191,7 +193,7 @@ func (c *consumer) hold(d *Delivery) {
 	c.held = append(c.held, d)
 }
 
-// free takes a delivery out of the window, once. With mu.
+// free removes a delivery from the window. It is idempotent. The caller holds mu.
 func (c *consumer) free(d *Delivery) {
 	if d.freed {
 		return

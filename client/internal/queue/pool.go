@@ -19,8 +19,8 @@ import (
 //
 // A consumer of one partition has nothing to choose, so its request waits in the broker when nothing is ready.
 //
-// A request is immediate when an idle worker is set aside for each of its messages. Only those get messages on their
-// last attempt, and while one is unanswered the window is one message for each worker.
+// A request is immediate when an idle worker is reserved for each of its messages. Only immediate requests get messages
+// on their last attempt, and while one is unanswered the window is one message for each worker.
 //
 // A suspect is a message on its last attempt after a lost lease. Messages that were lost with one process come back
 // together, and the one that killed it could do so again before the others start. So suspects are requested singly,
@@ -28,35 +28,35 @@ import (
 //
 // Ownership: guarded by the consumer's mu.
 type pool struct {
-	on        bool // the connection has protocol.FeaturePool; if not, each partition has a fixed share of credit
+	on        bool // the connection has protocol.FeaturePool; otherwise each partition has a fixed share of credit
 	strict    bool
 	blocked   bool  // no request is possible until the next status
 	requested int   // credit of unanswered requests
 	immediate int   // unanswered immediate requests
 	unknown   int   // partitions whose first status is due
 	suspect   bool  // a request with protocol.CreditSuspect is unanswered
-	suspectAt int64 // when the last suspect came, plus lanes.SuspectGap
+	suspectAt int64 // earliest time for the next suspect: the last one's arrival plus lanes.SuspectGap
 	turns     []*queuePart
-	probes    []*queuePart // whose hints are to be refreshed
+	probes    []*queuePart // partitions whose ready counts need refreshing
 
-	next  [protocol.Lanes]int // the partition that is tried first
+	next  [protocol.Lanes]int // per lane, the partition to try first
 	lanes lanes.Scheduler
 }
 
-// poolPart is what the pool knows of one partition on the present connection.
+// poolPart is the pool's state for one partition on the current connection.
 type poolPart struct {
-	ready   [protocol.Lanes]uint32   // hint
-	heard   int64                    // when it came
-	heads   [protocol.Lanes + 1]head // by the lane of a request
+	ready   [protocol.Lanes]uint32   // ready messages by lane; only a hint
+	heard   int64                    // when the last status arrived
+	heads   [protocol.Lanes + 1]head // indexed by the lane of a request
 	unknown bool                     // it has not reported since the set of partitions changed
 	asking  bool
-	request request // while asking
+	request request // valid while asking
 }
 
-// head is what the last request for a lane found out about its next message.
+// head describes a lane's next message, according to the response to the last request for that lane.
 type head struct {
-	last    bool // it is probably on its last attempt
-	suspect bool // and a suspect
+	last    bool // probably on its last attempt
+	suspect bool // also a suspect
 }
 
 // request is a CREDIT of the pool.
@@ -65,7 +65,7 @@ type request struct {
 	flags uint32
 	lane  protocol.Lane // protocol.Lanes = any
 	sent  int64
-	first bool // its answer makes the partition known
+	first bool // the response clears poolPart.unknown
 }
 
 func (r *request) immediate() bool { return r.n > 0 && r.flags&protocol.CreditPrefetch == 0 }
@@ -73,18 +73,18 @@ func (r *request) immediate() bool { return r.n > 0 && r.flags&protocol.CreditPr
 // position is a place in the order in which a partition leased messages to the consumer.
 type position struct{ lease, offset uint64 }
 
-// survey has every partition report before anything more is requested. With mu.
+// requireStatuses suspends requests for messages until every partition has reported its status. The caller holds mu.
 func (c *consumer) survey() {
 	c.pool.unknown = 0
 	for _, p := range c.parts {
-		if p.sub != 0 { // else it has no leader
+		if p.sub != 0 { // otherwise the partition has no leader
 			c.pool.unknown++
 			p.unknown, p.request.first = true, false
 		}
 	}
 }
 
-// plan appends the requests that are due. With mu.
+// plan appends the requests that are due. The caller holds mu.
 func (c *consumer) plan(list []credit) []credit {
 	o := &c.pool
 	if c.line == nil || c.stopping || c.away {
@@ -116,7 +116,7 @@ func (c *consumer) plan(list []credit) []credit {
 	return list
 }
 
-// askUnknown asks for the reports that survey wants. With mu.
+// askUnknown requests the statuses that requireStatuses waits for. The caller holds mu.
 func (c *consumer) askUnknown(list []credit) []credit {
 	for _, p := range c.parts {
 		switch {
@@ -131,12 +131,13 @@ func (c *consumer) askUnknown(list []credit) []credit {
 	return list
 }
 
-// room is how many messages may be requested under a window of that size. With mu.
+// room returns how many messages may be requested under a window of that size. The caller holds mu.
 func (c *consumer) room(size int) int {
 	return min(size-c.busy-c.ready.Len(), c.window.unconfirmed()-len(c.held)) - c.pool.requested
 }
 
-// choose returns the next request, or one for no messages. With mu.
+// choose returns the next request and its partition. n is not positive if nothing can be requested. The caller holds
+// mu.
 func (c *consumer) choose() (*queuePart, request) {
 	o, w := &c.pool, &c.window
 	if room := c.room(w.size); room <= 0 || c.ready.Len() > 0 && room < (w.size-w.workers)/2 {
@@ -185,7 +186,7 @@ func (c *consumer) choose() (*queuePart, request) {
 
 // pick returns the lane whose turn it is and the next partition that can be asked for it, nil if there is none. alone
 // reports that no other lane has messages. With strict lanes a lane also keeps its turn while a request for it is
-// unanswered, since that answer could be overtaken. With mu.
+// unanswered, since that answer could be overtaken. The caller holds mu.
 func (c *consumer) pick() (_ *queuePart, lane protocol.Lane, alone bool) {
 	o := &c.pool
 	var present [protocol.Lanes + 1]bool
@@ -206,7 +207,7 @@ func (c *consumer) pick() (_ *queuePart, lane protocol.Lane, alone bool) {
 	return nil, lane, alone
 }
 
-// ask makes r the request of p. With mu.
+// ask records r as the request of p, and appends its CREDIT to list. The caller holds mu.
 func (c *consumer) ask(list []credit, p *queuePart, r request) []credit {
 	if len(c.parts) > 1 {
 		r.flags |= protocol.CreditWatch
@@ -221,7 +222,7 @@ func (c *consumer) ask(list []credit, p *queuePart, r request) []credit {
 	return append(list, credit{conn: p.conn, sub: p.sub, n: uint32(r.n), flags: r.flags})
 }
 
-// status takes a protocol.PoolStatus. The runs before it have been published.
+// handleStatus processes a protocol.PoolStatus. The runs before it have been published.
 //
 // Errors: BadFrame.
 func (c *consumer) status(pc *wire.Piece) error {
@@ -246,7 +247,7 @@ func (c *consumer) status(pc *wire.Piece) error {
 	return nil
 }
 
-// endRequest accounts for the answer to p's request. With mu.
+// endRequest accounts for the answer to p's request. The caller holds mu.
 func (c *consumer) endRequest(p *queuePart, last, suspect bool) {
 	o, r := &c.pool, &p.request
 	leased := r.n - int(p.credit)
@@ -285,7 +286,7 @@ func (c *consumer) endRequest(p *queuePart, last, suspect bool) {
 	}
 }
 
-// watchWaiting starts the timer that gives back messages that wait too long for a worker. With mu.
+// watchWaiting starts the timer that releases messages that wait too long for a worker. The caller holds mu.
 func (c *consumer) watchWaiting(d time.Duration) {
 	if c.timing || !c.pool.on || !c.window.adaptive || c.ready.Len() <= c.window.workers-c.busy {
 		return
@@ -298,7 +299,7 @@ func (c *consumer) watchWaiting(d time.Duration) {
 	}
 }
 
-// returnWaiting gives back all unstarted messages if the oldest has waited for the window's waitLimit.
+// returnWaiting releases all unseen deliveries if the oldest has waited for the window's waitLimit.
 func (c *consumer) returnWaiting() {
 	c.mu.Lock()
 	c.timing = false
@@ -316,7 +317,7 @@ func (c *consumer) returnWaiting() {
 	c.refill()
 }
 
-// giveBackUnseen releases the deliveries that wait for a worker. With mu; send follows.
+// releaseUnseen releases the deliveries that wait for a worker. The caller holds mu, and calls send afterwards.
 func (c *consumer) giveBackUnseen() {
 	for range c.ready.Len() {
 		switch a := c.ready.Pop(); {

@@ -13,40 +13,37 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// MaxPrefetch bounds Config.Prefetch: what the subscription setting consumer_in_flight can be
-// raised to.
+// MaxPrefetch limits Config.Prefetch. It is the largest value of the subscription setting consumer_in_flight.
 const MaxPrefetch = 100_000
 
 // DefaultPrefetch bounds the unsettled messages of Deliveries unless Config.Prefetch is set.
 const DefaultPrefetch = 16
 
-// Config says what a consumer consumes, and how.
+// Config configures a consumer.
 type Config struct {
 	Topic     string
 	Spec      protocol.SubscriptionSpec
-	NoCreate  bool   // of topic and subscription
-	Holder    string // how the consumer calls itself
-	Prefetch  int    // messages leased and not settled; 0 = adaptive
+	NoCreate  bool   // do not create the topic or the subscription
+	Holder    string // the consumer's display name
+	Prefetch  int    // limit on leased, unsettled messages; 0 = adaptive
 	Partition uint32
 	One       bool          // only Partition; false = all
-	Extend    time.Duration // how long leases are extended; 0 = not
-	Drain     time.Duration // bounds the end
+	Extend    time.Duration // how long leases are extended automatically; 0 = never
+	Drain     time.Duration // time limit for stopping
 	Ascending bool          // protocol.QueueAscending, from Spec.From on; needs NoCreate
 	Single    bool          // one SETTLE for each message
 
-	// Wrap makes a delivery inside the client.Delivery that the application sees, so that both take
-	// one allocation, and returns the inner one.
+	// Wrap allocates a client.Delivery and returns the Delivery inside it, so that both take one allocation.
 	Wrap func(attempt int) *Delivery
 
-	// Failed is told what QueueHooks.Failed of package client is; nil = nobody is.
+	// Failed is QueueHooks.Failed of package client. It may be nil.
 	Failed func(d *Delivery, err error, verdict protocol.SettleVerb)
 
-	// Lost is told what QueueHooks.LeaseLost of package client is; nil = nobody is.
+	// Lost is QueueHooks.LeaseLost of package client. It may be nil.
 	Lost func(d *Delivery, err error)
 }
 
-// Deliveries iterates over messages as they are leased to a consumer of its own, as
-// client.Queue.Deliveries says.
+// Deliveries starts a consumer and iterates over the messages leased to it. See client.Queue.Deliveries.
 func Deliveries(ctx context.Context, peer *wire.Peer, cfg *Config) iter.Seq2[*Delivery, error] {
 	return func(yield func(*Delivery, error) bool) {
 		if err := ctx.Err(); err != nil {
@@ -69,7 +66,7 @@ func Deliveries(ctx context.Context, peer *wire.Peer, cfg *Config) iter.Seq2[*De
 	}
 }
 
-// isDamage tells a *wire.CorruptError from the errors that end a consumer.
+// isDamage reports whether err is a *wire.CorruptError, which does not end the consumer.
 func isDamage(err error) bool {
 	var damage *wire.CorruptError
 	return errors.As(err, &damage)

@@ -27,13 +27,13 @@ func (c *consumer) noteRecreated(ctx context.Context) (changed bool, err error) 
 		}
 	}
 	c.parts = nil
-	for i := len(c.leases) - 1; i >= 0; i-- { // backwards: a lost one may leave the list
+	for i := len(c.leases) - 1; i >= 0; i-- { // backwards, because lose may remove the lease
 		c.lose(c.leases[i], c.errDeleted())
 	}
 	return true, nil
 }
 
-// discard fails a settle for a deleted topic without sending it. With mu.
+// discard fails a settle for a deleted topic without sending it. The caller holds mu.
 func (c *consumer) discard(s *settle) {
 	c.resolve(c.through(nil, s, s.failure(c.errDeleted())))
 	wire.Signal(c.wake)

@@ -9,7 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// Bounds of the connections that a consumer keeps open while it subscribes again.
+// Limits on the connections that a consumer keeps open while it resubscribes.
 const (
 	parkFor   = 5 * time.Second
 	maxParked = 4
@@ -17,10 +17,11 @@ const (
 
 var errParked = errors.New("the consumer has moved to other connections")
 
-// How a consumer goes to other leaders. It lets its connections answer the settles first: the repeat of a settle whose
-// answer was lost is refused, and its outcome stays unknown.
+// Before a consumer switches to new leaders, it waits for the responses to its settles. If a response were lost, the
+// repeated settle would be refused, and its outcome would stay unknown.
 
-// depose stops sending on the present connection, because the leader of a partition has changed. With mu.
+// noteLeaderChange stops sending on the current connection, because the leader of a partition has changed. The caller
+// holds mu.
 func (c *consumer) depose(cause error) {
 	if line := c.line; line != nil {
 		c.impatient = time.AfterFunc(movePatience, func() { line.Fail(cause) })
@@ -54,9 +55,9 @@ func leaderChanged(err error) bool {
 		(errors.Is(err, protocol.NotLeader) || errors.Is(err, protocol.UnknownHandle) || errors.Is(err, protocol.NoQuorum))
 }
 
-// park makes the disconnect that follows leave the connection open and unread. A broker ends leases a second after their
-// connection, which would take those of all partitions whenever one is slow to move. The next POOL_SUBSCRIBE replaces the
-// parked subscription, and gives back what was delivered to it.
+// park makes the next disconnect leave the connection open and unread. A broker ends leases one second after their
+// connection closes, so one slow leader change would otherwise cost the leases of all partitions. The next
+// POOL_SUBSCRIBE replaces the parked subscription, and releases what was delivered to it.
 func (c *consumer) park() {
 	c.mu.Lock()
 	holds := c.pool.on && slices.ContainsFunc(c.parts, func(p *queuePart) bool { return p.sub != 0 })

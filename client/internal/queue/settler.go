@@ -11,16 +11,16 @@ import (
 )
 
 const (
-	settleFlights = 2         // unanswered SETTLE requests of a partition; while they are out, settles gather. More of them carry less each
-	maxFlights    = 1000      // of a consumer; with NoSettleBatching of a partition, too
-	settleBytes   = 48 << 10  // of one request; a control frame holds 64 KiB
-	flightBytes   = 512 << 10 // of unanswered requests; a connection that cannot write 1 MiB of control frames is given up
+	settleFlights = 2         // unanswered SETTLE requests per partition; further settles are batched meanwhile
+	maxFlights    = 1000      // the same per consumer, and per partition with NoSettleBatching
+	settleBytes   = 48 << 10  // size of one request; a control frame holds 64 KiB
+	flightBytes   = 512 << 10 // size of all unanswered requests; a connection fails at 1 MiB of unwritten control frames
 	settleItem    = 27        // bytes of an item without its reason
 )
 
-// settle is one thing to be said about a stretch of messages.
+// settle is one ack, nack, release, rejection or extension of a range of messages.
 //
-// Ownership: guarded by the consumer's mu until it is sent, and again from its answer on.
+// Ownership: guarded by the consumer's mu, except while its request is in flight.
 type settle struct {
 	part    *queuePart
 	verb    protocol.SettleVerb
@@ -30,16 +30,16 @@ type settle struct {
 	millis  uint32
 	reason  string
 
-	d       *Delivery // whose it is; nil = of messages that never became one
-	before  int64     // of an extend that the program asked for: the deadline that d had
-	extends *lease    // of an extend
-	asked   bool      // somebody asked for it
+	d       *Delivery // nil for an automatic extension, or for messages without a live Delivery
+	before  int64     // extension by the application: the previous deadline of d
+	extends *lease    // extension: the lease
+	asked   bool      // requested by the application
 	wait    chan error
 	then    func(error)
 
-	sent    int64 // when
-	unknown bool  // its answer was lost with a connection
-	alone   bool  // it was refused as a part of a range: in doubt each is asked for by itself
+	sent    int64 // when it was last sent
+	unknown bool  // the response to an earlier send was lost with its connection
+	alone   bool  // it was refused as part of a merged range, so it is resent as an item of its own
 }
 
 func (s *settle) failure(err error) error {
@@ -49,21 +49,21 @@ func (s *settle) failure(err error) error {
 	return s.d.failure(s.verb, s.unknown, err)
 }
 
-// continues reports whether b can be part of the same item as a, behind it.
+// continues reports whether b can be merged into the item that ends with a.
 func (b *settle) continues(a *settle) bool {
 	return !a.alone && !b.alone && a.verb != protocol.SettleExtend && a.verb == b.verb && a.lease == b.lease &&
 		a.base+uint64(a.records) == b.base && a.millis == b.millis && a.reason == b.reason
 }
 
-// settleRequest is one SETTLE on its way.
+// settleRequest is one SETTLE request in flight.
 type settleRequest struct {
 	wire.Call
-	line  *wire.Conn // the consumer's, when the request was made
-	conn  *wire.Conn // the partition's
+	line  *wire.Conn // the consumer's sendConn when the request was made
+	conn  *wire.Conn // the partition's connection
 	part  *queuePart
-	list  []*settle // sorted as the items
+	list  []*settle // in the order of the items
 	ends  []int     // where item i ends in list
-	bad   []int     // item i: 0, or its place among the refusals + 1
+	bad   []int     // for item i: its index in reply.Refused + 1, or 0 if it was accepted
 	msg   protocol.Settle
 	reply protocol.SettleReply
 	buf   []byte
@@ -72,13 +72,13 @@ type settleRequest struct {
 	credits []credit
 }
 
-// settleOutcome is what somebody waits for.
+// settleOutcome is the result of a settle, and the channel of the goroutine that waits for it.
 type settleOutcome struct {
 	wait chan error // capacity 1
 	err  error
 }
 
-// refuse says why a delivery cannot be settled. With mu.
+// checkSettle returns an error if the delivery cannot be settled. The caller holds mu.
 func (c *consumer) refuse(d *Delivery) error {
 	switch {
 	case d.state >= settling:
@@ -89,7 +89,7 @@ func (c *consumer) refuse(d *Delivery) error {
 	return nil
 }
 
-// enter queues what was said about a delivery. With mu.
+// enqueueDelivery marks d as settling, and queues d.act. The caller holds mu.
 func (c *consumer) enter(d *Delivery) {
 	d.state = settling
 	d.abandoned = false
@@ -98,13 +98,13 @@ func (c *consumer) enter(d *Delivery) {
 	c.enqueue(s)
 }
 
-// giveBack releases a delivery that nobody saw. With mu.
+// releaseDelivery releases an unseen delivery. The caller holds mu.
 func (c *consumer) giveBack(d *Delivery) {
 	d.act = settle{verb: protocol.SettleRelease}
 	c.enter(d)
 }
 
-// enqueue queues a settle. With mu; send follows.
+// enqueue queues a settle. The caller holds mu, and calls send afterwards.
 func (c *consumer) enqueue(s *settle) {
 	c.open++
 	if s.asked {
@@ -113,7 +113,7 @@ func (c *consumer) enqueue(s *settle) {
 	c.pend(s)
 }
 
-// pend adds a settle to those that are to be sent. With mu.
+// pushPending adds a settle to its partition's send queue, or fails it if the topic was deleted. The caller holds mu.
 func (c *consumer) pend(s *settle) {
 	if s.part.deleted {
 		c.discard(s)
@@ -123,13 +123,13 @@ func (c *consumer) pend(s *settle) {
 	c.unsent++
 }
 
-// popPending takes the first pending settle of p. With mu.
+// popPending takes the first pending settle of p. The caller holds mu.
 func (c *consumer) popPending(p *queuePart) *settle {
 	c.unsent--
 	return p.pending.Pop()
 }
 
-// send starts requests while there is something to say and room for one.
+// send starts SETTLE requests while settles are pending and the in-flight limits allow.
 func (c *consumer) send() {
 	for {
 		c.mu.Lock()
@@ -142,7 +142,7 @@ func (c *consumer) send() {
 	}
 }
 
-// nextRequest makes the next SETTLE; nil when there is nothing to be sent now. With mu.
+// nextRequest builds the next SETTLE, or returns nil if none can be sent now. The caller holds mu.
 func (c *consumer) nextRequest() *settleRequest {
 	flights, most := settleFlights, protocol.MaxSettleItems
 	if c.cfg.Single {
@@ -186,7 +186,7 @@ func (c *consumer) nextRequest() *settleRequest {
 	return r
 }
 
-// newRequest takes a request that is used again, or makes one. With mu.
+// newRequest returns a recycled or new request. The caller holds mu.
 func (c *consumer) newRequest(p *queuePart) *settleRequest {
 	var r *settleRequest
 	if n := len(c.spare); n > 0 {
@@ -202,7 +202,7 @@ func (c *consumer) newRequest(p *queuePart) *settleRequest {
 	return r
 }
 
-// pack makes items of the settles: neighbours of one lease become one.
+// pack encodes the settles as items, and merges adjacent ones of the same lease.
 func (r *settleRequest) pack() {
 	if len(r.list) > 1 {
 		slices.SortFunc(r.list, func(a, b *settle) int {
@@ -222,7 +222,7 @@ func (r *settleRequest) pack() {
 	r.buf = r.msg.AppendTo(r.buf[:0])
 }
 
-// read decodes the answer. What cannot be one counts as a lost connection.
+// read decodes the response. A malformed response counts as a lost connection.
 func (r *settleRequest) read() error {
 	if r.Err != nil {
 		return r.Err
@@ -243,17 +243,17 @@ func (r *settleRequest) read() error {
 	return nil
 }
 
-// passes reports whether a settle that met err is to be sent again, on a new connection.
+// resendable reports whether a settle that failed with err is sent again on a new connection.
 func passes(err error) bool {
 	return errors.Is(err, wire.ErrDisconnected) || errors.Is(err, protocol.ShuttingDown) || errors.Is(err, protocol.NotLeader) ||
 		errors.Is(err, protocol.Throttled) || errors.Is(err, protocol.BadChecksum)
 }
 
-// answered takes the answer of a request, on the goroutine of the connection that read it, or of
-// whoever found it dead.
+// handleResponse processes the response to a request. It runs on the connection's reader, or on the goroutine that
+// found the connection dead.
 func (c *consumer) answered(r *settleRequest) {
 	err := r.read()
-	unknown := errors.Is(err, wire.ErrDisconnected) && r.Sent() // it was sent
+	unknown := errors.Is(err, wire.ErrDisconnected) && r.Sent() // sent, but not answered
 	c.mu.Lock()
 	from, broken := 0, error(nil)
 	for i, end := range r.ends {
@@ -285,7 +285,7 @@ func (c *consumer) answered(r *settleRequest) {
 		}
 		broken = nil
 	} else if broken != nil && c.line == r.line {
-		c.line = nil // until there is a new one
+		c.line = nil // until the consumer has reconnected
 	}
 	r.credits = c.credits(r.credits[:0])
 	if !c.pool.on {
@@ -295,7 +295,7 @@ func (c *consumer) answered(r *settleRequest) {
 	r.part.flights--
 	c.flying -= len(r.buf)
 	if c.flights--; c.flights == 0 && line == nil {
-		c.some.Broadcast() // run may wait for that
+		c.some.Broadcast() // close may be waiting for this
 	}
 	c.mu.Unlock()
 	c.post(line, r.credits)
@@ -310,7 +310,7 @@ func (c *consumer) answered(r *settleRequest) {
 	c.send()
 }
 
-// recycle keeps a request for the next one.
+// recycle keeps a request for reuse.
 func (c *consumer) recycle(r *settleRequest) {
 	clear(r.list)
 	clear(r.outs)
@@ -322,14 +322,15 @@ func (c *consumer) recycle(r *settleRequest) {
 	c.mu.Unlock()
 }
 
-// resolve tells those who wait.
+// resolve sends the outcomes to their waiters.
 func (c *consumer) resolve(outs []settleOutcome) {
 	for _, o := range outs {
 		o.wait <- o.err
 	}
 }
 
-// through ends a settle with its outcome. With mu.
+// complete applies the outcome of a settle. If a goroutine waits for it, the outcome is appended to outs. The caller
+// holds mu.
 func (c *consumer) through(outs []settleOutcome, s *settle, err error) []settleOutcome {
 	c.open--
 	if s.asked {
@@ -354,12 +355,13 @@ func (c *consumer) through(outs []settleOutcome, s *settle, err error) []settleO
 	return outs
 }
 
-// isOver reports whether a refusal means that the lease is over: it alone, or its queue.
+// isLeaseGone reports whether a refusal means that the lease, or its whole queue, no longer exists.
 func isOver(err error) bool {
 	return errors.Is(err, protocol.LeaseLost) || errors.Is(err, protocol.UnknownSubscription) || errors.Is(err, protocol.UnknownTopic)
 }
 
-// explain makes the failure of a settlement match protocol.LeaseLost if the lease was lost meanwhile. With mu.
+// explain makes the failure of a settlement match protocol.LeaseLost if the lease was lost meanwhile. The caller holds
+// mu.
 func (d *Delivery) explain(err error) error {
 	if err == nil || !d.lost() || isOver(err) {
 		return err
@@ -367,10 +369,10 @@ func (d *Delivery) explain(err error) error {
 	return fmt.Errorf("%w; %w", err, protocol.LeaseLost)
 }
 
-// extended takes the outcome of an extend. With mu.
+// completeExtend applies the outcome of an extension. The caller holds mu.
 func (c *consumer) extended(s *settle, err error) {
 	l := s.extends
-	l.extending = l.extending && s.asked // one that the program asked for is another one
+	l.extending = l.extending && s.asked // only an automatic extension clears the flag
 	if err != nil && s.d != nil {
 		s.d.deadline = s.before
 	}
@@ -387,7 +389,7 @@ func (c *consumer) extended(s *settle, err error) {
 	}
 }
 
-// settled takes the outcome of a settle of a delivery. With mu.
+// completeSettle applies the outcome of a delivery's settle. The caller holds mu.
 func (c *consumer) settled(s *settle, err error) {
 	d := s.d
 	over := isOver(err)
@@ -395,7 +397,7 @@ func (c *consumer) settled(s *settle, err error) {
 	if s.asked && err != nil && (quiet || over) && !(over && d.freed) && !c.closed {
 		c.tells = append(c.tells, telling{d: d, err: err, cancel: d.cancel})
 	}
-	if err != nil && !over && !quiet && s.asked { // it can be tried again
+	if err != nil && !over && !quiet && s.asked { // the application may try again
 		c.reopen(d)
 		return
 	}

@@ -11,7 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// How a consumer of a queue gets its connection and its subscriptions, and gets them again.
+// This file connects and subscribes a consumer, at the start and after a lost connection.
 
 // credit is a CREDIT frame to be posted.
 type credit struct {
@@ -35,8 +35,8 @@ func (c *consumer) post(cn *wire.Conn, credits []credit) {
 	}
 }
 
-// credits appends the CREDIT frames that are due. Without a pool that is all that is owed, once a worker waits or
-// soon will. With mu.
+// credits appends the CREDIT frames that are due. Without a pool, it grants all outstanding credit once the ready queue
+// is empty. The caller holds mu.
 func (c *consumer) credits(list []credit) []credit {
 	if c.pool.on {
 		return c.plan(list)
@@ -47,7 +47,7 @@ func (c *consumer) credits(list []credit) []credit {
 	return list
 }
 
-// creditOf adds what the broker may lease more in p, if that is at least enough. With mu.
+// creditOf appends a CREDIT that fills the window of p, if that is at least enough messages. The caller holds mu.
 func (c *consumer) creditOf(list []credit, p *queuePart, enough int64) []credit {
 	due := p.window - p.unsettled - p.credit
 	if due < enough || c.stopping || c.away || c.line == nil || p.sub == 0 {
@@ -57,7 +57,7 @@ func (c *consumer) creditOf(list []credit, p *queuePart, enough int64) []credit 
 	return append(list, credit{conn: p.conn, sub: p.sub, n: uint32(due)})
 }
 
-// refill gives credit for places that became free without a settle.
+// refill sends the credit that is due, such as for slots that became free without a settle.
 func (c *consumer) refill() {
 	var scratch [4]credit
 	c.mu.Lock()
@@ -66,7 +66,7 @@ func (c *consumer) refill() {
 	c.post(line, credits)
 }
 
-// prepare connects and subscribes. After a failure that passes it pauses, and returns nil too.
+// prepare connects and subscribes. After a retriable failure it backs off and returns nil.
 func (c *consumer) prepare() error {
 	err := c.connect()
 	final := err != nil && wire.Hopeless(err)
@@ -77,7 +77,7 @@ func (c *consumer) prepare() error {
 		var refused *protocol.Error
 		final = errors.As(err, &refused) && !wire.Retriable(err) && !c.asItIs
 	}
-	if c.asItIs { // its settings were changed since: that ends nobody who consumes
+	if c.asItIs { // a change of the subscription's settings must not end a running consumer
 		err = fmt.Errorf("subscription %s of %s is used with its current settings: %w", c.cfg.Spec.Name, c.cfg.Topic, err)
 	}
 	switch {
@@ -90,7 +90,7 @@ func (c *consumer) prepare() error {
 	return nil
 }
 
-// lost drops the connection, which failed with err, and pauses.
+// dropAndWait drops the connection, which failed with err, and waits before the next attempt.
 func (c *consumer) lost(err error) {
 	if leaderChanged(err) {
 		c.park()
@@ -106,7 +106,7 @@ func (c *consumer) lost(err error) {
 	c.upkeep()
 }
 
-// connect makes the consumer's connection.
+// connect opens the consumer's connection.
 func (c *consumer) connect() error {
 	c.inbox = wire.NewInbox(2 * protocol.MaxDeliver)
 	c.growth = wire.NewGrowth(c.now())
@@ -121,13 +121,13 @@ func (c *consumer) connect() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.pool = pool{on: c.conn.Hello.Features&protocol.FeaturePool != 0 && !c.cfg.Ascending}
-	if c.pool.on { // POOL_SUBSCRIBE gives back what has not started
+	if c.pool.on { // POOL_SUBSCRIBE releases the messages that were not started
 		c.giveBackUnseen()
 	}
 	return nil
 }
 
-// disconnect ends the connection. What was leased and did not arrive is released on the next one.
+// disconnect ends the connection. Messages that were leased but did not arrive are released on the next one.
 func (c *consumer) disconnect() {
 	if c.conn == nil {
 		return
@@ -140,7 +140,7 @@ func (c *consumer) disconnect() {
 		c.peer.EndStream(c.conn)
 	}
 	for !parked {
-		pieces, err := c.inbox.Take(nil) // whole runs among them are as good as others
+		pieces, err := c.inbox.Take(nil) // runs that already arrived are still valid
 		for i := range pieces {
 			run := &c.granted[pieces[i].Via]
 			if len(pieces[i].Data)+len(pieces[i].Table) > 0 && pieces[i].Flags&protocol.DeliverStatus == 0 && run.take(c, &pieces[i]) == nil {
@@ -164,14 +164,14 @@ func (c *consumer) disconnect() {
 	for _, p := range c.parts {
 		p.sub, p.credit, p.leave, p.poolPart = 0, 0, nil, poolPart{}
 	}
-	if c.pool.on { // the broker may hand them to another consumer before this one is back
+	if c.pool.on { // the broker may lease them to another consumer before this one is back
 		c.giveBackUnseen()
 		c.window.reset()
 	}
 	c.mu.Unlock()
 }
 
-// subscribe opens and subscribes the partitions. From then on settles are sent.
+// subscribe opens and subscribes to the partitions, and then enables settles.
 func (c *consumer) subscribe() error {
 	ctx, cancel := context.WithTimeout(c.life, c.peer.RequestTimeout)
 	defer cancel()
@@ -192,7 +192,7 @@ func (c *consumer) subscribe() error {
 	switch changed, err := c.noteRecreated(ctx); {
 	case err != nil:
 		return err
-	case changed: // it may have other partitions
+	case changed: // the new topic may have other partitions
 		return c.subscribe()
 	}
 	for i, p := range parts {
@@ -225,12 +225,12 @@ func (c *consumer) numbers() []uint32 {
 	return list
 }
 
-// begin makes the connection the one that takes settles, and asks which leases are left: for those
-// that a consumer holds from before, the broker waits a few seconds and no longer. Leases that
-// AutoExtend does not keep get the time that they had.
+// activate starts sending settles on the connection, and extends the leases from earlier connections: the broker keeps
+// those for only a few seconds, and a refusal reveals the lost ones. Leases that AutoExtend does not keep get their
+// previous deadlines.
 func (c *consumer) begin() {
 	c.mu.Lock()
-	for list := c.departures(); len(list) > 0; list = c.departures() { // stopping began when there was no line
+	for list := c.departures(); len(list) > 0; list = c.departures() { // stop was called while there was no sendConn
 		c.mu.Unlock()
 		depart(list)
 		c.mu.Lock()
@@ -249,7 +249,7 @@ func (c *consumer) begin() {
 	c.refill()
 }
 
-// learnParts makes the list of partitions, and on a new connection adds those that are new.
+// learnParts builds the list of partitions, and on a new connection adds the new ones.
 func (c *consumer) learnParts(ctx context.Context) error {
 	number, n := c.cfg.Partition, uint32(1)
 	if !c.cfg.One {
@@ -280,8 +280,8 @@ func (c *consumer) startOpen(cn *wire.Conn, partition uint32) *wire.Call {
 	return cn.Open(wire.NewCall(), c.cfg.Topic, m)
 }
 
-// startSubscribe subscribes a partition. Where there are several they get their credit from refill, when all were
-// answered: else what comes for the first could fill the inbox, and the answers behind it would never be read.
+// startSubscribe subscribes to a partition. If there are several, they get their credit from refill after all responses
+// have arrived. Otherwise deliveries for the first could fill the inbox, and later responses would never be read.
 func (c *consumer) startSubscribe(p *queuePart) *wire.Call {
 	c.lastSub++
 	m := protocol.QueueSubscribe{Subscription: c.lastSub, Consumer: c.number, Holder: c.cfg.Holder, Spec: c.cfg.Spec}
@@ -313,7 +313,8 @@ func (c *consumer) startSubscribe(p *queuePart) *wire.Call {
 	return p.conn.Subscribe(protocol.OpQueueSubscribe, m.Subscription, p.handle, m.AppendTo(nil))
 }
 
-// subscribed takes the answer to QUEUE_SUBSCRIBE.
+// awaitSubscribed waits for the response to a subscribe. If the broker resumed no leases, the partition's leases are
+// lost.
 func (c *consumer) subscribed(ctx context.Context, p *queuePart, k *wire.Call) error {
 	payload, _, err := k.Wait(ctx)
 	if err != nil {
@@ -337,15 +338,16 @@ func (c *consumer) subscribed(ctx context.Context, p *queuePart, k *wire.Call) e
 	return nil
 }
 
-// departure is an UNSUBSCRIBE that is to be sent.
+// unsubscribeRequest is an UNSUBSCRIBE that is to be sent.
 type departure struct {
 	conn *wire.Conn
 	call *wire.Call
 	sub  uint32
 }
 
-// departures lists the subscriptions that were made to get messages, once stopping began, and counts
-// them as left: depart follows, and before it no settle that gives something back. With mu.
+// takeUnsubscribes returns, once the consumer is stopping, an UNSUBSCRIBE for each subscription that can still receive
+// messages, and marks it as sent. The caller must call sendUnsubscribes before it releases any delivery. The caller
+// holds mu.
 func (c *consumer) departures() (list []departure) {
 	if !c.stopping {
 		return nil
@@ -359,15 +361,15 @@ func (c *consumer) departures() (list []departure) {
 	return list
 }
 
-// depart asks the broker to lease no more. What it leased before can still be settled, under the
-// number of the subscription that is over.
+// sendUnsubscribes asks the broker to stop leasing. Earlier leases can still be settled under the id of the ended
+// subscription.
 func depart(list []departure) {
 	for _, d := range list {
 		d.conn.Unsubscribe(d.call, d.sub)
 	}
 }
 
-// departed waits until the broker leases no more: whatever it leased before is here then.
+// awaitUnsubscribed waits for the responses to UNSUBSCRIBE. Every delivery leased before then has arrived when they do.
 func (c *consumer) departed() {
 	ctx, cancel := context.WithTimeout(c.life, leaveMin)
 	defer cancel()

@@ -10,7 +10,7 @@ const (
 	// minWaitLimit and maxWaitLimit bound waitLimit. The minimum leaves 10 ms of the promised 50 for the way to the broker.
 	minWaitLimit = 40 * time.Millisecond
 	maxWaitLimit = 300 * time.Millisecond
-	// longJob is the number of round trips from which a job is so long that prefetching would gain less than 2 %.
+	// longJob is the job duration, in round trips, beyond which prefetching would gain less than 2 %.
 	longJob = 50
 	// unconfirmedWindows bounds, in windows, the messages of Work that are unsettled or whose settles are unanswered.
 	unconfirmedWindows = 8
@@ -21,7 +21,7 @@ const (
 type window struct {
 	workers  int
 	size     int
-	limit    int // of messages whose settles are not answered; 0 = unconfirmedWindows times size
+	limit    int // limit on messages whose settles are not answered; 0 = unconfirmedWindows times size
 	adaptive bool
 
 	roundTrip time.Duration // moving average
@@ -32,7 +32,7 @@ type window struct {
 	bytes int
 }
 
-// newWindow returns the window for so many workers. prefetch is the fixed size, 0 for an adaptive one.
+// newWindow returns the window for that many workers. prefetch is the fixed size, or 0 for an adaptive window.
 func newWindow(workers, prefetch, limit int) window {
 	return window{workers: workers, size: max(workers, prefetch), limit: limit, adaptive: prefetch == 0}
 }
@@ -45,12 +45,12 @@ func (w *window) unconfirmed() int {
 	return unconfirmedWindows * w.size
 }
 
-// finished notes a job.
+// recordJob records the duration and message size of a finished job.
 func (w *window) finished(took time.Duration, bytes int) {
 	w.jobs, w.spent, w.bytes = w.jobs+1, w.spent+took, w.bytes+bytes
 }
 
-// measured notes how long the broker took to answer.
+// recordRoundTrip adds a response time of the broker to the moving average.
 func (w *window) measured(roundTrip time.Duration) {
 	if w.roundTrip == 0 {
 		w.roundTrip = roundTrip

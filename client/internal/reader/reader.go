@@ -16,26 +16,26 @@ import (
 
 var errMissing = errors.New("the records are missing")
 
-// MinCredit is the least window of a partition, in bytes.
+// MinCredit is the smallest credit window of a partition, in bytes.
 const MinCredit = 64 << 10
 
-// Config says what is read, and how.
+// Config configures a read.
 type Config struct {
 	Topic       string
 	From        protocol.Position
 	To          protocol.Position
-	Bounded     bool // up to To; false = for ever
+	Bounded     bool // stop at To; false = follow the topic
 	Partition   uint32
 	One         bool   // only Partition; false = all
-	Credit      int    // bytes that the broker sends ahead
-	MaxRecords  uint64 // 0 = no bound
-	SkipCorrupt bool   // go on behind damage
-	History     bool   // with the archive
-	Follower    bool   // from the replicas of the node that it connects to
+	Credit      int    // bytes that the broker may send ahead
+	MaxRecords  uint64 // 0 = no limit
+	SkipCorrupt bool   // continue after damaged records
+	History     bool   // include the archive
+	Follower    bool   // read from the replicas on the connected node
 }
 
-// Records iterates over records, as client.Client.Read says. It yields the same *R each time, and decodes into
-// the wire.Record that view returns for it, so that the application's type costs nothing per record.
+// Records iterates over records; see client.Client.Read. It yields the same *R each time, and decodes into the
+// wire.Record that view returns for it, so that the application's type costs nothing per record.
 func Records[R any](ctx context.Context, peer *wire.Peer, cfg *Config, view func(*R) *wire.Record) iter.Seq2[*R, error] {
 	return func(yield func(*R, error) bool) {
 		r := &reader{peer: peer, ctx: ctx, cfg: cfg, pause: peer.NewBackoff()}
@@ -59,9 +59,9 @@ func Records[R any](ctx context.Context, peer *wire.Peer, cfg *Config, view func
 	}
 }
 
-// records yields what frame f has for the reader.
+// yieldRecords yields the records of f that lie between p.next and p.stop.
 //
-// Errors: io.EOF when the reader is through: the loop broke off, or MaxRecords is reached.
+// Errors: io.EOF if the application left the loop or MaxRecords is reached; *wire.CorruptError.
 func records[R any](r *reader, p *part, f protocol.Frame, rec *wire.Record, out *R, yield func(*R, error) bool) error {
 	rec.Partition, rec.Lane = p.number, wire.LaneIn(f)
 	_, end := f.Span()
@@ -88,7 +88,7 @@ func records[R any](r *reader, p *part, f protocol.Frame, rec *wire.Record, out 
 	return nil
 }
 
-// Frames iterates over the frames of one partition, as client.Client.Frames says.
+// Frames iterates over the frames of one partition; see client.Client.Frames.
 func Frames(ctx context.Context, peer *wire.Peer, cfg *Config) iter.Seq2[protocol.Frame, error] {
 	return func(yield func(protocol.Frame, error) bool) {
 		r := &reader{peer: peer, ctx: ctx, cfg: cfg, raw: true, pause: peer.NewBackoff()}
@@ -115,26 +115,26 @@ func Frames(ctx context.Context, peer *wire.Peer, cfg *Config) iter.Seq2[protoco
 // part is one partition of a read.
 type part struct {
 	number  uint32
-	conn    *wire.Conn // of handle and sub
+	conn    *wire.Conn // the connection that carries handle and sub
 	handle  uint32
-	sub     uint32 // subscription on the present connection; 0 = none
+	sub     uint32 // subscription id on the current connection; 0 = none
 	from    protocol.Position
 	started bool   // next and stop were resolved
 	next    uint64 // first offset not yet read
 	stop    uint64 // protocol.NoStop = follow
-	window  uint64 // bytes
+	window  uint64 // credit window, bytes
 	owed    uint64 // bytes consumed and not yet credited
 	damage  wire.Damage
 	done    bool
 
-	epoch    uint32 // of the log when it was last subscribed
+	epoch    uint32 // the log's epoch at the last subscribe
 	lastEnd  uint64 // offset after the last frame received; 0 = none
 	lastTime uint64 // append time of that frame, ns since 1970
 }
 
 // reader is one running Read or Frames.
 //
-// Ownership: the goroutine of the loop.
+// Ownership: the goroutine that runs the application's loop.
 type reader struct {
 	peer *wire.Peer
 	ctx  context.Context
@@ -145,31 +145,31 @@ type reader struct {
 	fan   *wire.Fan  // conn, and the connections to other leaders
 	inbox *wire.Inbox
 	parts []*part          // nil = not known yet
-	subs  map[uint32]*part // by their subscription on the present connection
-	read  uint64           // records
+	subs  map[uint32]*part // by subscription id on the current connection
+	read  uint64           // number of records read
 	pause wire.Backoff
 
 	topic  wire.Identity
 	growth wire.Growth
-	look   <-chan time.Time // wakes a reader that follows, to look at growth
+	look   <-chan time.Time // wakes a following reader to check for new partitions
 
 	pieces  []wire.Piece // taken from the inbox
-	at      int          // the piece in hand
-	part    *part        // that it is for
-	pos     int          // bytes of it that were consumed
+	at      int          // index of the current piece
+	part    *part        // partition of the current piece
+	pos     int          // bytes consumed of the current piece
 	lastSub uint32
 
 	plain []byte // the last frame that was decompressed
 }
 
-// goesOn tells whether the reader can continue after it yielded err.
+// canContinue reports whether the reader continues after it has yielded err.
 func (r *reader) goesOn(err error) bool {
 	var damage *wire.CorruptError
 	return r.cfg.SkipCorrupt && errors.As(err, &damage) && r.ctx.Err() == nil
 }
 
-// next returns the next frame of messages that has something for the reader, and its partition.
-// The caller moves the partition's next.
+// next returns the next data frame with records to read, and its partition. The caller advances the partition's next
+// offset.
 //
 // Errors: io.EOF at the end; those of Read.
 func (r *reader) next() (*part, protocol.Frame, error) {
@@ -185,7 +185,7 @@ func (r *reader) next() (*part, protocol.Frame, error) {
 			r.part = r.subs[pc.Sub]
 		}
 		p := r.part
-		if p == nil || p.done { // of a subscription that is over
+		if p == nil || p.done { // the piece belongs to an ended subscription
 			r.finish(pc, p)
 			continue
 		}
@@ -210,7 +210,7 @@ func (r *reader) next() (*part, protocol.Frame, error) {
 	}
 }
 
-// frame verifies the next frame of a piece; nil when it has nothing for the reader.
+// frame verifies and returns the next frame of a piece, or nil if that frame has no records to read.
 func (r *reader) frame(p *part, pc *wire.Piece) (protocol.Frame, error) {
 	b := pc.Data[r.pos:]
 	n, err := protocol.CheckStored(b, protocol.MaxDataFrame)
@@ -221,7 +221,7 @@ func (r *reader) frame(p *part, pc *wire.Piece) (protocol.Frame, error) {
 			return nil, nil
 		}
 		defer r.disconnect()
-		if to == 0 { // it is asked for again
+		if to == 0 { // request the frame again
 			return nil, nil
 		}
 		damage := &wire.CorruptError{Topic: r.cfg.Topic, Partition: p.number, From: p.next, To: to, Err: err}
@@ -234,7 +234,7 @@ func (r *reader) frame(p *part, pc *wire.Piece) (protocol.Frame, error) {
 	if base > p.next && p.next < p.stop && (passed != nil || pc.Flags&protocol.DeliverGaps == 0) {
 		missing := &wire.CorruptError{Topic: r.cfg.Topic, Partition: p.number, From: p.next, To: min(base, p.stop), Err: cmp.Or(passed, errMissing)}
 		p.next = missing.To
-		return nil, missing // the frame itself comes next, if the reader goes on
+		return nil, missing // if the reader continues, it gets this frame next
 	}
 	r.pos += n
 	if f.Opcode() != 0 || end <= p.next || base >= p.stop {
@@ -267,7 +267,8 @@ func (r *reader) decode(p *part, f protocol.Frame) (_ protocol.Frame, err error)
 	return r.plain, nil
 }
 
-// ended handles the broker's end of a subscription with an error; nil when it passes.
+// handleEnd handles the error with which the broker ended a subscription. It returns nil if the reader will
+// resubscribe.
 func (r *reader) ended(p *part, err error) error {
 	var e *protocol.Error
 	if errors.As(err, &e) && e.Code == protocol.Corrupt {
@@ -287,7 +288,7 @@ func (r *reader) ended(p *part, err error) error {
 	return fmt.Errorf("client: read %s/%d: %w", r.cfg.Topic, p.number, err)
 }
 
-// finish gives a consumed piece back and returns credit by halves of the window.
+// finish returns a consumed piece to the inbox, and sends credit whenever half of the window has been consumed.
 func (r *reader) finish(pc *wire.Piece, p *part) {
 	if r.at == len(r.pieces) { // disconnected meanwhile
 		return

@@ -11,9 +11,9 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// How a reader gets its connection and its subscriptions, and gets them again.
+// This file connects and subscribes a reader, at the start and after a lost connection.
 
-// more waits until there are pieces, connecting and subscribing as needed.
+// fetchPieces waits for more pieces, connecting and subscribing as needed.
 //
 // Errors: io.EOF when every partition is read to its end; those of Read.
 func (r *reader) more() error {
@@ -32,7 +32,7 @@ func (r *reader) more() error {
 			continue
 		}
 		if r.follows() && r.growth.Partitions(r.conn, r.cfg.Topic, r.peer.Now()) > len(r.parts) {
-			r.disconnect() // with the next connection they are read, too
+			r.disconnect() // the next connection includes the new partitions
 			continue
 		}
 		pieces, err := r.inbox.Take(r.pieces)
@@ -54,7 +54,7 @@ func (r *reader) more() error {
 	}
 }
 
-// over is the error of a reader that must not go on; io.EOF when everything is read.
+// stopError returns the reason to stop reading, or nil. It is io.EOF if every partition has been read to its end.
 func (r *reader) over() error {
 	if err := r.ctx.Err(); err != nil {
 		return err
@@ -76,11 +76,10 @@ func (r *reader) over() error {
 	return io.EOF
 }
 
-// follows tells that partitions which the topic gets are read, too.
+// follows reports whether the reader also reads partitions that are added to the topic.
 func (r *reader) follows() bool { return !r.cfg.One && !r.cfg.Bounded }
 
-// idle tells that nothing is subscribed although something is left: the next partition of a
-// bounded read is due.
+// idle reports whether no unfinished partition is subscribed. A bounded read then moves to its next partition.
 func (r *reader) idle() bool {
 	for _, p := range r.parts {
 		if p.sub != 0 && !p.done {
@@ -90,7 +89,7 @@ func (r *reader) idle() bool {
 	return true
 }
 
-// active lists the partitions to be subscribed: all that are left, or with Until the next one.
+// active returns the partitions to subscribe to: all unfinished ones, or only the first of them in a bounded read.
 func (r *reader) active() (list []*part) {
 	for _, p := range r.parts {
 		if p.done {
@@ -104,7 +103,7 @@ func (r *reader) active() (list []*part) {
 	return list
 }
 
-// prepare connects and subscribes. After a failure that passes it pauses, and returns nil too.
+// prepare connects and subscribes. After a retriable failure it backs off and returns nil.
 func (r *reader) prepare() error {
 	var err error
 	final := false
@@ -131,7 +130,7 @@ func (r *reader) prepare() error {
 	return nil
 }
 
-// lost drops the connection, which failed with err, and pauses.
+// dropAndWait drops the connection, which failed with err, and waits before the next attempt.
 func (r *reader) lost(err error) {
 	r.disconnect()
 	d := r.pause.Next()
@@ -139,7 +138,7 @@ func (r *reader) lost(err error) {
 	r.peer.Pause(r.ctx, d)
 }
 
-// connect makes the reader's connection.
+// connect opens the reader's connection.
 func (r *reader) connect() error {
 	r.inbox = wire.NewInbox(r.cfg.Credit + 2*protocol.MaxDeliver)
 	r.subs = make(map[uint32]*part)
@@ -155,8 +154,7 @@ func (r *reader) connect() error {
 	return err
 }
 
-// disconnect ends the connection and drops what it brought; every partition is to be subscribed
-// again where its next offset says.
+// disconnect ends the connection and drops its unread data. Each partition is later resubscribed at its next offset.
 func (r *reader) disconnect() {
 	if r.conn == nil {
 		return
@@ -169,7 +167,7 @@ func (r *reader) disconnect() {
 	}
 }
 
-// subscribe opens and subscribes the active partitions.
+// subscribe opens and subscribes to the active partitions.
 func (r *reader) subscribe() error {
 	ctx, cancel := context.WithTimeout(r.ctx, r.peer.RequestTimeout)
 	defer cancel()
@@ -230,7 +228,7 @@ func unfinished(parts []*part) (numbers []uint32) {
 	return numbers
 }
 
-// learnParts makes the list of partitions, and on a new connection adds those that are new.
+// learnParts builds the list of partitions, and on a new connection adds the new ones.
 func (r *reader) learnParts(ctx context.Context) error {
 	if r.cfg.One {
 		if r.parts == nil {
@@ -261,8 +259,8 @@ func (r *reader) startOpen(c *wire.Conn, partition uint32) *wire.Call {
 	return c.Open(wire.NewCall(), r.cfg.Topic, m)
 }
 
-// startSubscribe subscribes a partition. Where there are several it gets its credit when all were answered: else what
-// comes for the first could fill the inbox, and the answers behind it would never be read.
+// startSubscribe subscribes to one of sharers partitions. If there are several, they get their credit after all
+// responses have arrived. Otherwise data for the first could fill the inbox, and later responses would never be read.
 func (r *reader) startSubscribe(p *part, sharers int) *wire.Call {
 	r.lastSub++
 	p.sub, p.owed = r.lastSub, 0
@@ -287,7 +285,7 @@ func (r *reader) startSubscribe(p *part, sharers int) *wire.Call {
 	return p.conn.Subscribe(protocol.OpSubscribe, p.sub, p.handle, m.AppendTo(nil))
 }
 
-// subscribed takes the answer to SUBSCRIBE. The first one resolves the positions for good.
+// subscribed waits for the response to SUBSCRIBE. The first response fixes the partition's start and stop offsets.
 func (p *part) subscribed(ctx context.Context, k *wire.Call) error {
 	reply, err := awaitSubscribed(ctx, k)
 	if err == nil && !p.started {
@@ -296,7 +294,7 @@ func (p *part) subscribed(ctx context.Context, k *wire.Call) error {
 	return err
 }
 
-// awaitSubscribed waits for the answer to SUBSCRIBE.
+// awaitSubscribed waits for the response to SUBSCRIBE and decodes it.
 func awaitSubscribed(ctx context.Context, k *wire.Call) (reply protocol.SubscribeReply, err error) {
 	payload, _, err := k.Wait(ctx)
 	if err == nil {
