@@ -39,7 +39,7 @@ func (w *worker) work(t testing.TB, size, step int, reverse bool) {
 	}
 }
 
-func TestLeaseAndAckTakeNoMemory(t *testing.T) {
+func TestLeaseAndAckDoNotAllocate(t *testing.T) {
 	for name, do := range map[string]func(w *worker){
 		"one by one":             func(w *worker) { w.work(t, 1, 1, false) },
 		"in ranges":              func(w *worker) { w.work(t, 100, 100, false) },

@@ -63,7 +63,7 @@ func FuzzRestore(f *testing.F) {
 }
 
 // The counts of this snapshot balance, but one of its ready messages lies in a word of the bitmap beyond the end.
-func TestRestoreRefusesAReadyMessageBeyondTheEnd(t *testing.T) {
+func TestSnapshotWithReadyMessageBeyondEndIsRefused(t *testing.T) {
 	src := every2nd(t, 2048, protocol.SettleNack).AppendSnapshot(nil)
 	ready := bytes.Index(src, bytes.Repeat([]byte{0x55}, 256))
 	require.Positive(t, ready)

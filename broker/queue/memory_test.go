@@ -54,7 +54,7 @@ func every2nd(t testing.TB, n uint64, verb protocol.SettleVerb) *Queue {
 	return q
 }
 
-func TestTenMillionMessagesWithEverySecondOneAckedTakeFourMiB(t *testing.T) {
+func TestMemoryOfTenMillionHalfAckedMessagesIsFourMiB(t *testing.T) {
 	system.Isolated(t, func(t *testing.T) {
 		if raceEnabled {
 			t.Skip("the race detector has memory of its own")
@@ -71,7 +71,7 @@ func TestTenMillionMessagesWithEverySecondOneAckedTakeFourMiB(t *testing.T) {
 	})
 }
 
-func TestAnIdleQueueTakesAtMost512Bytes(t *testing.T) {
+func TestMemoryOfIdleQueueIsAtMost512Bytes(t *testing.T) {
 	system.Isolated(t, func(t *testing.T) {
 		require.LessOrEqual(t, unsafe.Sizeof(Queue{}), uintptr(512))
 		if raceEnabled {

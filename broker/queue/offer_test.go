@@ -13,7 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-func TestOtherKeysFlowPastAHotKey(t *testing.T) {
+func TestOrderedKeysFlowPastHotKey(t *testing.T) {
 	c := wide()
 	c.Ordered = true
 	q := New(1, 0, c)
@@ -47,7 +47,7 @@ func TestOtherKeysFlowPastAHotKey(t *testing.T) {
 	}
 }
 
-func TestLineStaysSorted(t *testing.T) {
+func TestOrderedWaitListStaysSorted(t *testing.T) {
 	r := rand.New(rand.NewPCG(modeltest.Seed(t), 3))
 	var l line
 	want := []uint64{}
@@ -90,7 +90,7 @@ func TestPrefetchStopsAtALastAttempt(t *testing.T) {
 	}
 }
 
-func TestUnstartedMessagesGetTheirAttemptBack(t *testing.T) {
+func TestRefundCoversUnstartedMessages(t *testing.T) {
 	for name, away := range map[string]int64{"leased": 0, "retrying": 3 * second / 2, "ready": 10 * second} {
 		t.Run(name, func(t *testing.T) {
 			q := New(1, 0, plain())
@@ -143,7 +143,7 @@ func TestSnapshotRestoresAfterARefundedMessageIsAcked(t *testing.T) {
 	require.Equal(t, want, restored.AppendSnapshot(nil))
 }
 
-func TestAnAttemptIsTakenBackOnce(t *testing.T) {
+func TestRefundHappensOnce(t *testing.T) {
 	q := New(1, 0, plain())
 	q.Extend(1)
 	take(q, 1, 1, 0)

@@ -14,7 +14,7 @@ import (
 
 const hour = 3600 * second
 
-func TestReadyMessagesFlowPastAMillionRetryingOnes(t *testing.T) {
+func TestRetryOfMillionMessagesDoesNotBlockReadyOnes(t *testing.T) {
 	if raceEnabled {
 		t.Skip("one goroutine")
 	}
@@ -55,7 +55,7 @@ func sharing(t *testing.T) (*Queue, []protocol.Grant) {
 }
 
 // Shared pauses are built in random order, cut by expiry, saved and restored; each message keeps its own state and time.
-func TestSharedPausesKeepEachMessagesTime(t *testing.T) {
+func TestRetrySharedDelaysKeepEachDueTime(t *testing.T) {
 	r := rand.New(rand.NewPCG(modeltest.Seed(t), 2))
 	q, grants := sharing(t)
 	var singles []protocol.Grant
@@ -109,7 +109,7 @@ func TestSharedPausesKeepEachMessagesTime(t *testing.T) {
 	}
 }
 
-func TestStoredSnapshotWithSharedPausesOpens(t *testing.T) {
+func TestSnapshotFixtureWithSharedDelaysOpens(t *testing.T) {
 	body, err := os.ReadFile("testdata/snapshot-v2.bin")
 	require.NoError(t, err)
 	require.EqualValues(t, snapshotGaps, body[0])

@@ -75,7 +75,7 @@ func TestPrioritiesLoseNothing(t *testing.T) {
 }
 
 // N2: two consumers, and two subscriptions, of the same messages do not see each other's leases.
-func TestSubscriptionsHaveLeasesOfTheirOwn(t *testing.T) {
+func TestLeasesAreSeparatePerSubscription(t *testing.T) {
 	a, b := New(1, 0, plain()), New(2, 0, plain())
 	a.Extend(3)
 	b.Extend(3)
@@ -90,7 +90,7 @@ func TestSubscriptionsHaveLeasesOfTheirOwn(t *testing.T) {
 }
 
 // N3: after its backoff a nacked message goes to somebody, with the next attempt and a new lease.
-func TestNackedMessageComesBackAfterItsBackoff(t *testing.T) {
+func TestRetryFollowsNackAfterBackoff(t *testing.T) {
 	q := New(1, 0, plain())
 	q.Extend(1)
 	first := take(q, 1, 1, 0)[0]
@@ -107,7 +107,7 @@ func TestNackedMessageComesBackAfterItsBackoff(t *testing.T) {
 }
 
 // N4: a message that was rejected, durably, does not hold up the floor.
-func TestRejectedMessageIsSettled(t *testing.T) {
+func TestRejectSettlesMessage(t *testing.T) {
 	q := New(1, 0, plain())
 	q.Extend(5)
 	g := take(q, 1, 5, 0)[0]
@@ -143,7 +143,7 @@ func TestInFlightIsExactThroughRetries(t *testing.T) {
 }
 
 // N9: a long pause does not hold up a short one behind it.
-func TestAShortPauseDoesNotWaitForALongOne(t *testing.T) {
+func TestRetryShortDelayDoesNotWaitForLongOne(t *testing.T) {
 	q := New(1, 0, plain())
 	q.Extend(1000)
 	var rec protocol.SettleRecord
@@ -183,7 +183,7 @@ func TestBackoffNeverOverflows(t *testing.T) {
 	require.Zero(t, (&Config{BackoffMax: second}).backoff(3, 0))
 }
 
-func TestJitterShortensAPauseByItsPercentAtMost(t *testing.T) {
+func TestBackoffJitterStaysWithinItsPercent(t *testing.T) {
 	c := Config{BackoffMin: 100, BackoffMax: 100, Jitter: 30, Seed: 4}
 	low, high := int64(math.MaxInt64), int64(0)
 	for o := range uint64(5000) {
@@ -194,7 +194,7 @@ func TestJitterShortensAPauseByItsPercentAtMost(t *testing.T) {
 }
 
 // A1: retention takes what is in flight; the places are free again and the consumer goes on.
-func TestRetentionFreesThePlacesOfWhatItRemoves(t *testing.T) {
+func TestRetentionFreesInFlightSlots(t *testing.T) {
 	c := plain()
 	c.MaxInFlight = 10
 	q := New(1, 0, c)
@@ -214,7 +214,7 @@ func TestRetentionFreesThePlacesOfWhatItRemoves(t *testing.T) {
 }
 
 // A2: a message may be lost as often as attempts allow, and dies with exactly as many.
-func TestMessageDiesAtItsLastAttemptAndNotBefore(t *testing.T) {
+func TestMaxAttemptsKillsMessageAtLastAttempt(t *testing.T) {
 	q := New(1, 0, plain())
 	q.Extend(2)
 	now := int64(0)
@@ -240,7 +240,7 @@ func TestMessageDiesAtItsLastAttemptAndNotBefore(t *testing.T) {
 }
 
 // A5: a hundred thousand messages of which every second one is acked survive a restart exactly.
-func TestEverySecondAckSurvivesARestart(t *testing.T) {
+func TestSnapshotKeepsAlternatingAcks(t *testing.T) {
 	q := every2nd(t, 100_352, protocol.SettleNack)
 	body := q.AppendSnapshot(nil)
 	t.Logf("%d bytes", len(body))
@@ -258,7 +258,7 @@ func TestEverySecondAckSurvivesARestart(t *testing.T) {
 }
 
 // One message that nobody settles, with a thousand million settled ones behind it, stays cheap.
-func TestAStuckMessageStaysCheap(t *testing.T) {
+func TestMemoryStaysSmallWithStuckMessage(t *testing.T) {
 	system.Isolated(t, func(t *testing.T) {
 		const many = 1_000_000_000
 		size, q := heapOf(func() *Queue {
@@ -282,7 +282,7 @@ func TestAStuckMessageStaysCheap(t *testing.T) {
 }
 
 // P1: what is high takes the next place that is free, and what is low gets its share all the same.
-func TestHighTakesTheNextPlaceAndLowItsShare(t *testing.T) {
+func TestPrioritiesServeHighFirstAndLowItsShare(t *testing.T) {
 	c := plain()
 	c.MaxInFlight = 10
 	q := New(1, 0, c)
@@ -307,7 +307,7 @@ func TestHighTakesTheNextPlaceAndLowItsShare(t *testing.T) {
 	require.Equal(t, 3*5, low)
 }
 
-func TestRoundsOfALaneThatIsAloneAreCountedOneByOne(t *testing.T) {
+func TestPrioritiesChargeBatchLikeSingleMessages(t *testing.T) {
 	for n := range 200 {
 		once, many := New(1, 0, plain()), New(1, 0, plain())
 		for range n {
@@ -320,7 +320,7 @@ func TestRoundsOfALaneThatIsAloneAreCountedOneByOne(t *testing.T) {
 	}
 }
 
-func TestReplayedLeaseIsNeverGivenAgain(t *testing.T) {
+func TestLeaseIDIsNotReusedAfterReplay(t *testing.T) {
 	q := New(1, 0, plain())
 	q.Extend(10)
 	var rec protocol.LeaseRecord
@@ -333,7 +333,7 @@ func TestReplayedLeaseIsNeverGivenAgain(t *testing.T) {
 	require.Greater(t, again[0].Lease<<16, rec.Grants[0].Lease<<16)
 }
 
-func TestLongReasonIsCutAtACharacter(t *testing.T) {
+func TestReasonIsTruncatedAtCharacterBoundary(t *testing.T) {
 	q := New(1, 0, plain())
 	q.Extend(1)
 	g := take(q, 1, 1, 0)[0]
@@ -345,7 +345,7 @@ func TestLongReasonIsCutAtACharacter(t *testing.T) {
 	require.ErrorIs(t, q.Settle(1, &it, 0, &rec), protocol.TooLarge)
 }
 
-func TestTrimBehindTheEndCountsWhatItNeverSaw(t *testing.T) {
+func TestTrimBeyondEndCountsUnseenMessagesAsExpired(t *testing.T) {
 	q := New(1, 5, plain())
 	q.Extend(10)
 	q.Trim(20)
@@ -353,7 +353,7 @@ func TestTrimBehindTheEndCountsWhatItNeverSaw(t *testing.T) {
 	require.Equal(t, uint64(20), q.Floor())
 }
 
-func TestPeekFindsALeaseThatReachesWhereNothingElseIs(t *testing.T) {
+func TestPeekFindsLeaseThatExtendsIntoEmptyPage(t *testing.T) {
 	q := New(1, 1<<18-5, plain())
 	q.Extend(1<<18 + 1_000_000)
 	take(q, 1, 10, 0)
@@ -399,7 +399,7 @@ func TestHistoryIsBounded(t *testing.T) {
 	require.Empty(t, q.history)
 }
 
-func TestFirstDeliveryThatWasForgottenIsNotMadeUp(t *testing.T) {
+func TestHistoryOverflowLeavesFirstDeliveryUnknown(t *testing.T) {
 	q := New(1, 0, wide())
 	q.Extend(maxHistory + 1)
 	for _, g := range take(q, 1, maxHistory+1, 9) {
@@ -420,7 +420,7 @@ func TestFirstDeliveryThatWasForgottenIsNotMadeUp(t *testing.T) {
 	require.Equal(t, []int64{0, 11}, []int64{dying[0].FirstDelivery, dying[0].LastDelivery})
 }
 
-func TestOneRecordFitsIntoAFrame(t *testing.T) {
+func TestSettleRecordFitsIntoFrame(t *testing.T) {
 	c := wide()
 	c.ConsumerInFlight, c.MaxAttempts = 1_000_000, 1
 	fits := func(rec *protocol.SettleRecord) {
@@ -460,7 +460,7 @@ func TestOneRecordFitsIntoAFrame(t *testing.T) {
 	require.Equal(t, uint64(5120), q.Counts().Dead)
 }
 
-func TestNothingIsLeasedWhileTooMuchIsHeld(t *testing.T) {
+func TestLeaseStopsAtMaxHolds(t *testing.T) {
 	q := New(1, 0, wide())
 	q.Extend(10)
 	g := take(q, 1, 1, 0)[0]
@@ -470,7 +470,7 @@ func TestNothingIsLeasedWhileTooMuchIsHeld(t *testing.T) {
 	require.Len(t, take(q, 1, 9, 0), 1)
 }
 
-func TestAsideIsBounded(t *testing.T) {
+func TestOrderedWaitingMessagesAreBounded(t *testing.T) {
 	c := wide()
 	c.Ordered = true
 	q := New(1, 0, c)
@@ -493,7 +493,7 @@ func TestAsideIsBounded(t *testing.T) {
 }
 
 // Whatever is cut or flipped in a snapshot is refused, or makes a machine that balances; it never makes a panic.
-func TestDamagedSnapshotIsRefused(t *testing.T) {
+func TestSnapshotDamageIsRefused(t *testing.T) {
 	q := New(1, 4000, wide())
 	q.Lane(4010, 4020, protocol.LaneHigh)
 	q.Extend(4200)
@@ -520,7 +520,7 @@ func TestDamagedSnapshotIsRefused(t *testing.T) {
 }
 
 // A connection that is lost over and over does not keep what never arrived: the lease ends when it would have.
-func TestConsumerThatComesBackOverAndOverHoldsNothingForEver(t *testing.T) {
+func TestResumeRepeatedlyDoesNotKeepLeaseForever(t *testing.T) {
 	for _, visibility := range []int64{30 * second, 3 * second} {
 		c := plain()
 		c.Visibility = visibility
@@ -550,7 +550,7 @@ func TestConsumerThatComesBackOverAndOverHoldsNothingForEver(t *testing.T) {
 	}
 }
 
-func TestConsumerThatComesBackHasTimeToGoOn(t *testing.T) {
+func TestResumeLeavesTimeToExtendLease(t *testing.T) {
 	q := New(1, 0, plain())
 	q.Extend(1)
 	g := take(q, 1, 1, 0)

@@ -556,9 +556,9 @@ func (r *run) check(step int) {
 	}
 }
 
-// TestTheMachineDoesWhatAMessageByMessageModelDoes lets random operations loose on the machine, the naive model, and a
+// TestQueueMatchesPerMessageModel lets random operations loose on the machine, the naive model, and a
 // machine that is told the records alone: all three agree at every step.
-func TestTheMachineDoesWhatAMessageByMessageModelDoes(t *testing.T) {
+func TestQueueMatchesPerMessageModel(t *testing.T) {
 	base := Config{Visibility: 60, BackoffMin: 10, BackoffMax: 40, Jitter: 50, Seed: 1, MaxAttempts: 3, MaxInFlight: 100, ConsumerInFlight: 60, DeadLetters: true}
 	kinds := map[string]func(c *Config){
 		"usual":        func(*Config) {},

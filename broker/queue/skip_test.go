@@ -21,7 +21,7 @@ func offsetsOf(grants []protocol.Grant) (offsets []uint64) {
 // skipsSnapshot is a stored snapshot of version 3.
 const skipsSnapshot = "03010003000602000081808080100000000000010303010100000101010200000000000000000200010102"
 
-func TestSkippedMessagesAreAckedAndSurviveASnapshot(t *testing.T) {
+func TestSkipAcksMessagesAndSurvivesSnapshot(t *testing.T) {
 	q := New(1, 0, plain())
 	q.Lane(3, 6, protocol.LaneHigh)
 	q.Skip(1, 2)
@@ -44,7 +44,7 @@ func TestSkippedMessagesAreAckedAndSurviveASnapshot(t *testing.T) {
 	}
 }
 
-func TestAPausedQueueLeasesNothing(t *testing.T) {
+func TestPauseStopsLeasing(t *testing.T) {
 	q := New(1, 0, plain())
 	q.Extend(2)
 	held := take(q, 1, 1, 0)

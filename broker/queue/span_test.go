@@ -8,9 +8,9 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// TestStretchesOfLanesAreBounded: what finds no room is of the normal lane, nothing is lost, and when others are
+// TestPrioritySpansAreBounded: what finds no room is of the normal lane, nothing is lost, and when others are
 // settled there is room again. A machine that is restored in between and replays has the same account.
-func TestStretchesOfLanesAreBounded(t *testing.T) {
+func TestPrioritySpansAreBounded(t *testing.T) {
 	c := Config{Visibility: 1e9, MaxInFlight: 1 << 30, ConsumerInFlight: 1 << 30}
 	q := New(1, 0, c)
 	end := uint64(0)

@@ -29,7 +29,7 @@ func look(m *Member, do func(), seconds ...int64) {
 	}
 }
 
-func TestLoopThatDoesNothingWithItsBatchIsStuck(t *testing.T) {
+func TestGroupMaxHoldDetectsStuckLoop(t *testing.T) {
 	m := idler(10 * time.Second)
 	look(m, func() {}, 1, 50, 100)
 	require.NoError(t, m.err, "it waits for a batch")
@@ -59,7 +59,7 @@ func TestLoopThatDoesNothingWithItsBatchIsStuck(t *testing.T) {
 	require.NoError(t, m.err, "0 is no bound")
 }
 
-func TestEveryRecordOfABatchIsASignOfLife(t *testing.T) {
+func TestGroupMaxHoldCountsEachRecordAsProgress(t *testing.T) {
 	m := idler(time.Second)
 	frame := clienttest.Stored(0, "a", "b", "c")
 	b := &Batch{claim: m.order[0], data: frame}
