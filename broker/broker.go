@@ -154,7 +154,7 @@ func Open(o Options) (*Broker, error) {
 		CompactRate: func() int64 { return b.live.Load().CompactRate }, OnFail: b.storageFailed, Held: b.held, DiskFull: store.Full, RaiseFormat: store.RaiseFormat})
 	b.Reconfigure(Live{Topic: o.Topic, AutoCreate: o.AutoCreate, Topics: o.Topics, Partitions: o.Partitions, CompactRate: o.CompactRate})
 	if b.catalog = (standalone{b}); o.Cluster != nil {
-		b.catalog = &member{Broker: b, cluster: o.Cluster}
+		b.catalog = &clusterNode{Broker: b, cluster: o.Cluster}
 	}
 	if err := b.load(); err != nil {
 		return nil, errors.Join(err, b.closeAll())

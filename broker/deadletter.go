@@ -19,7 +19,7 @@ func (t topicHooks) DeadLetterMark(target string, from uint32) uint64 {
 	return t.broker.catalog.letterMark(parts[partition.LetterPartition(from, len(parts))])
 }
 
-func (m *member) letterMark(p *Partition) uint64 {
+func (m *clusterNode) letterMark(p *Partition) uint64 {
 	end, _ := p.topic.letterEnds.Load(p.number)
 	offset, _ := end.(uint64)
 	return partition.LetterMark(p.topic.id, p.number, max(offset, p.Visible().Offset))
@@ -64,7 +64,9 @@ func (t topicHooks) DeadLetterTopic(ctx context.Context, name string) (partition
 	return b.catalog.letters(to), nil
 }
 
-func (m *member) letters(t *Topic) partition.DeadLetterTopic { return clusterLetters{t, t.meta.Load()} }
+func (m *clusterNode) letters(t *Topic) partition.DeadLetterTopic {
+	return clusterLetters{t, t.meta.Load()}
+}
 func (standalone) letters(t *Topic) partition.DeadLetterTopic {
 	return localLetters{t.id, t.Partitions()}
 }

@@ -60,7 +60,7 @@ func (t *Topic) mayHaveRelayed() bool {
 	return !t.broker.catalog.marksRelays() || len(t.missingOrigins([]string{relayMark})) == 0
 }
 
-func (m *member) marksRelays() bool {
+func (m *clusterNode) marksRelays() bool {
 	c, ok := m.cluster.(seam.RelayMarker)
 	return ok && c.MarksRelays()
 }
@@ -130,7 +130,7 @@ func firstOf(err error) *protocol.Error {
 
 // deleteTopic asks the leaders twice. The first round can be refused without any effect, but its
 // holds end with a change of leader. The mark in the metadata binds every later leader, and cannot be undone.
-func (m *member) deleteTopic(name string, force bool) error {
+func (m *clusterNode) deleteTopic(name string, force bool) error {
 	ctx := context.Background()
 	t, err := m.current(ctx, name)
 	if err != nil {
@@ -157,7 +157,7 @@ func (m *member) deleteTopic(name string, force bool) error {
 }
 
 // halfDeleted is the error of a deletion that failed after the topic was marked.
-func (m *member) halfDeleted(t *Topic, err error) error {
+func (m *clusterNode) halfDeleted(t *Topic, err error) error {
 	if !m.cluster.HasTopic(t.id) { // through another request
 		return atTopic(t.name, ErrUnknownTopic)
 	}
@@ -169,7 +169,7 @@ func (m *member) halfDeleted(t *Topic, err error) error {
 
 // holdLeaders has the leaders hold transactions back, and checks that none is pending. It returns the owner epoch
 // that those of a later topic must exceed.
-func (m *member) holdLeaders(ctx context.Context, t *Topic, force bool) (spent uint32, err error) {
+func (m *clusterNode) holdLeaders(ctx context.Context, t *Topic, force bool) (spent uint32, err error) {
 	replies, silent := m.callAll(ctx, t, &leaderRequest{Op: opOwnerEpoch, Confirm: !force && t.mayHaveRelayed()})
 	var waiting *txn.Target
 	if i := slices.IndexFunc(replies, func(r leaderReply) bool { return r.Waiting != nil }); i >= 0 {

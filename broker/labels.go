@@ -55,7 +55,7 @@ func (b standalone) labelSubscription(_ context.Context, t *Topic, c *labels.Cha
 	return nil
 }
 
-func (m *member) labelSubscription(ctx context.Context, t *Topic, c *labels.Change) error {
+func (m *clusterNode) labelSubscription(ctx context.Context, t *Topic, c *labels.Change) error {
 	s := m.subscription(t, c.Name)
 	if s == nil {
 		return partition.NoSubscription(t.name, c.Name)

@@ -99,7 +99,7 @@ func (t *Topic) noteOrigin(source *Topic) (added bool, err error) {
 	return t.broker.catalog.addOrigins(t, append(source.originTopics(), source.name))
 }
 
-func (m *member) addOrigins(t *Topic, names []string) (added bool, err error) {
+func (m *clusterNode) addOrigins(t *Topic, names []string) (added bool, err error) {
 	missing := t.missingOrigins(names)
 	if len(missing) == 0 {
 		return false, nil

@@ -57,7 +57,7 @@ func (t *Topic) completePause(ctx context.Context, s *subscription, has map[*Par
 	return t.record(ctx, running, protocol.SubscriptionRecord{Action: protocol.SubscriptionAltered, Generation: s.generation, At: s.created, Spec: s.spec})
 }
 
-func (m *member) pauseSubscription(ctx context.Context, t *Topic, s *subscription, paused bool) error {
+func (m *clusterNode) pauseSubscription(ctx context.Context, t *Topic, s *subscription, paused bool) error {
 	return m.commitChange(ctx, t, meta.Command{PauseSubscription: &meta.PauseSubscription{Topic: t.id, Generation: s.generation, Paused: paused}})
 }
 

@@ -87,7 +87,7 @@ func (b standalone) setSchema(_ context.Context, t *Topic, v *schemawire.Version
 	return nil
 }
 
-func (m *member) setSchema(ctx context.Context, t *Topic, v *schemawire.Version) error {
+func (m *clusterNode) setSchema(ctx context.Context, t *Topic, v *schemawire.Version) error {
 	return m.propose(ctx, t.name, meta.Command{SetSchema: &meta.SetSchema{Topic: t.id, Version: v}})
 }
 

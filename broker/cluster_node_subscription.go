@@ -90,7 +90,7 @@ func (p *Partition) finishReconciling(ctx context.Context) error {
 	return p.reconcile(true)
 }
 
-func (m *member) Reconcile(ctx context.Context, id meta.PartitionID) error {
+func (m *clusterNode) Reconcile(ctx context.Context, id meta.PartitionID) error {
 	t := m.topicByID(id.Topic)
 	if t == nil || int(id.Partition) >= len(t.Partitions()) {
 		return seam.ErrNotLeader
@@ -98,7 +98,7 @@ func (m *member) Reconcile(ctx context.Context, id meta.PartitionID) error {
 	return t.Partitions()[id.Partition].finishReconciling(ctx)
 }
 
-func (m *member) edit(t *Topic, change, read func() error) error {
+func (m *clusterNode) edit(t *Topic, change, read func() error) error {
 	if err := change(); err != nil || read == nil {
 		return err
 	}
@@ -111,14 +111,14 @@ func subscriptionFrom(s *meta.Subscription) *subscription {
 	return &subscription{generation: s.Generation, name: s.Spec.Name, created: s.Created, spec: s.Spec}
 }
 
-func (m *member) subscription(t *Topic, name string) *subscription {
+func (m *clusterNode) subscription(t *Topic, name string) *subscription {
 	if s := t.meta.Load().Subscription(name); s != nil {
 		return subscriptionFrom(s)
 	}
 	return nil
 }
 
-func (m *member) subscriptions(t *Topic) iter.Seq[*subscription] {
+func (m *clusterNode) subscriptions(t *Topic) iter.Seq[*subscription] {
 	return func(yield func(*subscription) bool) {
 		for _, s := range t.meta.Load().Subscriptions {
 			if !yield(subscriptionFrom(&s)) {
@@ -129,7 +129,7 @@ func (m *member) subscriptions(t *Topic) iter.Seq[*subscription] {
 }
 
 // createSubscription resolves the start at each leader, commits the subscription and has the leaders append it.
-func (m *member) createSubscription(ctx context.Context, t *Topic, full protocol.SubscriptionSpec) error {
+func (m *clusterNode) createSubscription(ctx context.Context, t *Topic, full protocol.SubscriptionSpec) error {
 	c := meta.CreateSubscription{Topic: t.id, Created: uint64(m.Now()), Spec: full}
 	if full.From.Kind != protocol.PositionStart {
 		replies, err := m.callAll(ctx, t, &leaderRequest{Op: opResolve, Position: full.From})
@@ -150,14 +150,14 @@ func (m *member) createSubscription(ctx context.Context, t *Topic, full protocol
 
 // awaitLeaders waits until the leaders have committed a change of the subscriptions. The change is already in the
 // metadata, so a partition without a leader is not an error: its next leader appends the record.
-func (m *member) awaitLeaders(ctx context.Context, t *Topic, r *leaderRequest) {
+func (m *clusterNode) awaitLeaders(ctx context.Context, t *Topic, r *leaderRequest) {
 	if _, err := m.callAll(ctx, t, r); err != nil && ctx.Err() == nil {
 		m.log.Warn("a change of subscriptions has not reached every partition yet", "topic", t.name, "error", CodeOf(err))
 	}
 }
 
 // commitChange commits a change of an existing subscription, and has the leaders append it.
-func (m *member) commitChange(ctx context.Context, t *Topic, c meta.Command) error {
+func (m *clusterNode) commitChange(ctx context.Context, t *Topic, c meta.Command) error {
 	err := m.propose(ctx, t.name, c)
 	if err == nil {
 		m.awaitLeaders(ctx, t, &leaderRequest{Op: opReconcile, Sync: true})
@@ -165,11 +165,11 @@ func (m *member) commitChange(ctx context.Context, t *Topic, c meta.Command) err
 	return err
 }
 
-func (m *member) alterSubscription(ctx context.Context, t *Topic, s *subscription, full protocol.SubscriptionSpec) error {
+func (m *clusterNode) alterSubscription(ctx context.Context, t *Topic, s *subscription, full protocol.SubscriptionSpec) error {
 	return m.commitChange(ctx, t, meta.Command{AlterSubscription: &meta.AlterSubscription{Topic: t.id, Generation: s.generation, Spec: full}})
 }
 
-func (m *member) dropSubscription(ctx context.Context, t *Topic, s *subscription) error {
+func (m *clusterNode) dropSubscription(ctx context.Context, t *Topic, s *subscription) error {
 	err := m.commitChange(ctx, t, meta.Command{DeleteSubscription: &meta.DeleteSubscription{Topic: t.id, Generation: s.generation}})
 	if err == nil {
 		m.log.Info("subscription removed", "topic", t.name, "subscription", s.name, "generation", s.generation)
@@ -178,7 +178,7 @@ func (m *member) dropSubscription(ctx context.Context, t *Topic, s *subscription
 }
 
 // idle is true only on the metadata leader, and only if the leader of every partition reports s idle.
-func (m *member) idle(ctx context.Context, t *Topic, s *subscription, limit time.Duration) (bool, error) {
+func (m *clusterNode) idle(ctx context.Context, t *Topic, s *subscription, limit time.Duration) (bool, error) {
 	if !m.cluster.Coordinates() {
 		return false, nil
 	}

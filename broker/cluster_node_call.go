@@ -73,7 +73,7 @@ type leaderReply struct {
 }
 
 // call looks for a leader until ctx ends. A request that is sent once does so for a second, because its client retries.
-func (m *member) call(ctx context.Context, t *Topic, n uint32, r *leaderRequest) (reply leaderReply, err error) {
+func (m *clusterNode) call(ctx context.Context, t *Topic, n uint32, r *leaderRequest) (reply leaderReply, err error) {
 	policy := leadercall.Policy{GiveUp: func(error) error {
 		return &protocol.Error{Code: protocol.NoQuorum, Hint: "see millrace cluster status",
 			Detail: fmt.Sprintf("partition %d of topic %s has no leader that this node can reach", n, t.name)}
@@ -101,7 +101,7 @@ func (standalone) call(ctx context.Context, t *Topic, n uint32, r *leaderRequest
 
 // callAll sends r to the leaders of all partitions, within clusterTimeout. After an error, some replies are
 // missing, and their zero values say nothing about their partitions.
-func (m *member) callAll(ctx context.Context, t *Topic, r *leaderRequest) ([]leaderReply, error) {
+func (m *clusterNode) callAll(ctx context.Context, t *Topic, r *leaderRequest) ([]leaderReply, error) {
 	ctx, cancel := context.WithTimeout(ctx, clusterTimeout)
 	defer cancel()
 	parts := t.Partitions()
@@ -112,7 +112,7 @@ func (m *member) callAll(ctx context.Context, t *Topic, r *leaderRequest) ([]lea
 	})
 }
 
-func (m *member) Serve(ctx context.Context, id meta.PartitionID, request []byte) ([]byte, error) {
+func (m *clusterNode) Serve(ctx context.Context, id meta.PartitionID, request []byte) ([]byte, error) {
 	return leadercall.Handler(func(ctx context.Context, r *leaderRequest, frames []byte) (reply leaderReply, err error) {
 		t := m.topicByID(id.Topic)
 		if t == nil {

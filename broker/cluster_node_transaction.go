@@ -10,7 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-func (m *member) relay(ctx context.Context, to txn.Target, d *txn.Delivery) error {
+func (m *clusterNode) relay(ctx context.Context, to txn.Target, d *txn.Delivery) error {
 	err := m.deliver(ctx, to, d)
 	if source := m.topicByID(d.Source.Topic); err != nil && to.ID != d.Source.Topic && source != nil {
 		_ = source.markRelaying() // version 0.2.0 may have decided them; the next attempt tries again
@@ -20,7 +20,7 @@ func (m *member) relay(ctx context.Context, to txn.Target, d *txn.Delivery) erro
 
 // deliver passes shares to their target. Only the committed metadata can tell that a topic is deleted: this node may
 // not have applied its creation.
-func (m *member) deliver(ctx context.Context, to txn.Target, d *txn.Delivery) error {
+func (m *clusterNode) deliver(ctx context.Context, to txn.Target, d *txn.Delivery) error {
 	t := m.topicByID(to.ID)
 	if t == nil || !m.cluster.HasTopic(to.ID) {
 		if err := m.sync(ctx); err != nil {
@@ -42,7 +42,7 @@ func (m *member) deliver(ctx context.Context, to txn.Target, d *txn.Delivery) er
 	return err
 }
 
-func (m *member) deletedTopics(ctx context.Context, ids map[uint64]bool) map[uint64]bool {
+func (m *clusterNode) deletedTopics(ctx context.Context, ids map[uint64]bool) map[uint64]bool {
 	if m.sync(ctx) != nil {
 		return nil
 	}

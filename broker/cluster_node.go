@@ -23,30 +23,30 @@ import (
 // clusterTimeout bounds how long a request waits for the metadata group and for the leaders of partitions.
 const clusterTimeout = 5 * time.Second
 
-// member is the part of a broker that only a cluster's node has. It implements topicCatalog and seam.Host.
+// clusterNode is the part of a broker that only a cluster's node has. It implements topicCatalog and seam.Host.
 //
 // Every node has every topic. A partition that it does not lead is a placeholder that refuses with NOT_LEADER, and
 // each term of leadership gets a new Partition. Topic.parts is replaced under subscriptions.mu, so that a new leader
 // cannot miss a change of the subscriptions. No lock of the broker is held while waiting for the cluster.
-type member struct {
+type clusterNode struct {
 	*Broker
 	cluster seam.Cluster
 	byID    sync.Map // topic id → *Topic; written under admin
 }
 
-func (m *member) Store() *storage.Store { return m.store }
-func (m *member) start()                { m.cluster.Attach(m) }
-func (m *member) shutDown()             {}
-func (m *member) replicated() bool      { return true }
+func (m *clusterNode) Store() *storage.Store { return m.store }
+func (m *clusterNode) start()                { m.cluster.Attach(m) }
+func (m *clusterNode) shutDown()             {}
+func (m *clusterNode) replicated() bool      { return true }
 
 // topicByID returns a topic that this node has applied, or nil.
-func (m *member) topicByID(id uint64) *Topic {
+func (m *clusterNode) topicByID(id uint64) *Topic {
 	v, _ := m.byID.Load(id)
 	t, _ := v.(*Topic)
 	return t
 }
 
-func (m *member) ApplyTopic(mt *meta.Topic) error {
+func (m *clusterNode) ApplyTopic(mt *meta.Topic) error {
 	s, err := catalog.SettingsOf(mt.Settings, nil)
 	if err != nil {
 		return atTopic(mt.Name, err)
@@ -60,7 +60,7 @@ func (m *member) ApplyTopic(mt *meta.Topic) error {
 	return err
 }
 
-func (m *member) applyTopic(mt *meta.Topic, s *Settings) (newOrigins bool, err error) {
+func (m *clusterNode) applyTopic(mt *meta.Topic, s *Settings) (newOrigins bool, err error) {
 	m.admin.Lock()
 	defer m.admin.Unlock()
 	if m.closed.Load() {
@@ -95,7 +95,7 @@ func (m *member) applyTopic(mt *meta.Topic, s *Settings) (newOrigins bool, err e
 }
 
 // saveTopic makes the topic's directory and keeps its TOPIC file current, for the tools that read a data directory.
-func (m *member) saveTopic(mt *meta.Topic, s *Settings) error {
+func (m *clusterNode) saveTopic(mt *meta.Topic, s *Settings) error {
 	disk, dir := m.store.FS(), catalog.Dir(mt.Name, mt.ID)
 	want := catalog.Topic{Name: mt.Name, ID: mt.ID, Epochs: mt.Epochs, Origins: strings.Join(mt.Origins, " "), Settings: *s,
 		Labels: labels.Table(mt.Labels).Text(), Schemas: schemawire.History(mt.Schemas).Text()}
@@ -156,7 +156,7 @@ func (t *Topic) replace(p *Partition) (old *Partition) {
 	return old
 }
 
-func (m *member) TopicDeleted(id uint64) {
+func (m *clusterNode) TopicDeleted(id uint64) {
 	if t := m.topicByID(id); t != nil {
 		for _, p := range t.Partitions() {
 			p.core.Reject(ErrDeleted)
@@ -164,7 +164,7 @@ func (m *member) TopicDeleted(id uint64) {
 	}
 }
 
-func (m *member) DropTopic(name string, id uint64) error {
+func (m *clusterNode) DropTopic(name string, id uint64) error {
 	t := m.topicByID(id)
 	defer m.forgetOrigins(t) // after admin is released
 	m.admin.Lock()
@@ -186,7 +186,7 @@ func (m *member) DropTopic(name string, id uint64) error {
 	return m.removeDir(dir)
 }
 
-func (m *member) Lead(id meta.PartitionID, log *storage.Log, w seam.Writer) error {
+func (m *clusterNode) Lead(id meta.PartitionID, log *storage.Log, w seam.Writer) error {
 	t := m.topicByID(id.Topic)
 	if t == nil || int(id.Partition) >= len(t.Partitions()) {
 		return fmt.Errorf("%w: %s", ErrUnknownPartition, id)
@@ -209,7 +209,7 @@ func (m *member) Lead(id meta.PartitionID, log *storage.Log, w seam.Writer) erro
 	return nil
 }
 
-func (m *member) Resign(id meta.PartitionID) {
+func (m *clusterNode) Resign(id meta.PartitionID) {
 	if t := m.topicByID(id.Topic); t != nil && int(id.Partition) < len(t.Partitions()) {
 		t.resign(id.Partition, seam.ErrNotLeader)
 	}
@@ -226,14 +226,14 @@ func (t *Topic) resign(n uint32, why error) {
 	}
 }
 
-func (m *member) sync(ctx context.Context) error {
+func (m *clusterNode) sync(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, clusterTimeout)
 	defer cancel()
 	return m.cluster.Sync(ctx)
 }
 
 // propose commits a change of a topic. Its refusals are those of a standalone broker.
-func (m *member) propose(ctx context.Context, topic string, c meta.Command) error {
+func (m *clusterNode) propose(ctx context.Context, topic string, c meta.Command) error {
 	ctx, cancel := context.WithTimeout(ctx, clusterTimeout)
 	defer cancel()
 	err := m.cluster.Propose(ctx, c)
@@ -249,7 +249,7 @@ func (m *member) propose(ctx context.Context, topic string, c meta.Command) erro
 	return err
 }
 
-func (m *member) createTopic(name string, s *Settings) (*Topic, error) {
+func (m *clusterNode) createTopic(name string, s *Settings) (*Topic, error) {
 	live := m.live.Load()
 	c := meta.CreateTopic{Name: name, ID: randomID(), Settings: s.List(), MaxTopics: live.Topics, MaxPartitions: live.Partitions}
 	if err := m.propose(context.Background(), name, meta.Command{CreateTopic: &c}); err != nil {
@@ -260,14 +260,14 @@ func (m *member) createTopic(name string, s *Settings) (*Topic, error) {
 	return m.Topic(name)
 }
 
-func (m *member) current(ctx context.Context, name string) (*Topic, error) {
+func (m *clusterNode) current(ctx context.Context, name string) (*Topic, error) {
 	if err := m.sync(ctx); err != nil {
 		return nil, err
 	}
 	return m.find(name)
 }
 
-func (m *member) alterTopic(name string, settings protocol.TopicSettings) (*Topic, error) {
+func (m *clusterNode) alterTopic(name string, settings protocol.TopicSettings) (*Topic, error) {
 	ctx := context.Background()
 	t, err := m.current(ctx, name)
 	if err != nil {
