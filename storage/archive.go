@@ -48,8 +48,8 @@ func (l *Log) isArchived(s *segment) bool {
 	return i < len(list) && list[i] == s
 }
 
-// covered reports whether the archive has a part of the range of s.
-func (l *Log) covered(s *segment) bool {
+// overlapsArchive reports whether the archive has a part of the range of s.
+func (l *Log) overlapsArchive(s *segment) bool {
 	list := l.inArchive()
 	i := sort.Search(len(list), func(i int) bool { return list[i].sealed.Load().Index >= s.firstIndex })
 	return i < len(list) && list[i].firstIndex <= s.sealed.Load().Index
@@ -66,11 +66,11 @@ func (l *Log) Archived() (bytes int64, segments int) {
 
 // writeArchive writes ARCHIVE; mu is held.
 func (l *Log) writeArchive() error {
-	if slices.ContainsFunc(l.leaving, (*segment).isRemoved) {
+	if slices.ContainsFunc(l.archiveDeleting, (*segment).isRemoved) {
 		if err := l.fs.SyncDir(archiveDir); err != nil {
 			return err
 		}
-		l.leaving = slices.DeleteFunc(l.leaving, (*segment).isRemoved)
+		l.archiveDeleting = slices.DeleteFunc(l.archiveDeleting, (*segment).isRemoved)
 	}
 	var a manifest.Archive
 	version := Version
@@ -81,7 +81,7 @@ func (l *Log) writeArchive() error {
 		a.Segments = append(a.Segments, entryOf(s))
 		a.Damage = append(a.Damage, s.damaged()...)
 	}
-	a.Removing = idsOf(l.leaving)
+	a.Removing = idsOf(l.archiveDeleting)
 	body, err := json.Marshal(&a)
 	if err != nil {
 		return err
@@ -96,9 +96,9 @@ func idsOf(list []*segment) (ids []uint64) {
 	return ids
 }
 
-// save has ARCHIVE name those of list that the archive is to hold, step 1; mu is held. The caller has
+// listInArchive has ARCHIVE name those of list that the archive is to hold, step 1; mu is held. The caller has
 // MANIFEST forget them, and carries them then.
-func (l *Log) save(list []*segment) (saved []*segment, err error) {
+func (l *Log) listInArchive(list []*segment) (saved []*segment, err error) {
 	o := l.opts.Load()
 	now := l.now()
 	old := l.inArchive()
@@ -109,7 +109,7 @@ func (l *Log) save(list []*segment) (saved []*segment, err error) {
 			saved = append(saved, s)
 			continue
 		}
-		if !o.Archive || s.archived || e.size == 0 || l.aged(e, now, o.ArchiveAge) || l.covered(s) {
+		if !o.Archive || s.archived || e.size == 0 || l.olderThan(e, now, o.ArchiveAge) || l.overlapsArchive(s) {
 			continue
 		}
 		saved = append(saved, s)
@@ -130,21 +130,21 @@ func (l *Log) save(list []*segment) (saved []*segment, err error) {
 	return saved, nil
 }
 
-// aged reports whether the newest frame before e is older than age.
-func (l *Log) aged(e *sealedEnd, now uint64, age time.Duration) bool {
+// olderThan reports whether the newest frame before e is older than age.
+func (l *Log) olderThan(e *sealedEnd, now uint64, age time.Duration) bool {
 	return age > 0 && e.lastTS > 0 && now > e.lastTS && time.Duration(now-e.lastTS) > age && !l.store.agePaused()
 }
 
-// carry moves the files of segments that MANIFEST forgot into the archive, step 3; mu is held. What
+// moveToArchive moves the files of segments that MANIFEST forgot into the archive, step 3; mu is held. What
 // cannot be moved stays where it is, readable, until the next try.
-func (l *Log) carry(list []*segment) {
+func (l *Log) moveToArchive(list []*segment) {
 	if len(list) == 0 {
 		return
 	}
 	var err error
 	for _, s := range list {
 		s.mu.Lock()
-		s.left = true
+		s.archiveOnly = true
 		merr := s.move()
 		s.mu.Unlock()
 		if merr != nil {
@@ -193,14 +193,14 @@ func (l *Log) RetainArchive() (removed int, err error) {
 	}
 	if again := l.unmoved; len(again) > 0 {
 		l.unmoved = nil
-		l.carry(again)
+		l.moveToArchive(again)
 	}
 	o, now, n := l.opts.Load(), l.now(), 0
 	list := l.inArchive()
 	total, _ := l.Archived()
 	for _, s := range list {
 		e := s.sealed.Load()
-		if !l.aged(e, now, o.ArchiveAge) && (o.ArchiveBytes <= 0 || total <= o.ArchiveBytes) && len(list)-n <= maxArchived {
+		if !l.olderThan(e, now, o.ArchiveAge) && (o.ArchiveBytes <= 0 || total <= o.ArchiveBytes) && len(list)-n <= maxArchived {
 			break
 		}
 		total -= e.size
@@ -213,7 +213,7 @@ func (l *Log) RetainArchive() (removed int, err error) {
 func (l *Log) dropArchived(n int) (int, error) {
 	old := l.inArchive()
 	for i, s := range old[:n] { // one whose step 2 failed is the log's still
-		if !s.left {
+		if !s.archiveOnly {
 			n = i
 			break
 		}
@@ -223,11 +223,11 @@ func (l *Log) dropArchived(n int) (int, error) {
 	}
 	kept := old[n:len(old):len(old)]
 	l.archived.Store(&kept)
-	before := l.leaving
-	l.leaving = append(before[:len(before):len(before)], old[:n]...)
+	before := l.archiveDeleting
+	l.archiveDeleting = append(before[:len(before):len(before)], old[:n]...)
 	if err := l.writeArchive(); err != nil {
 		l.archived.Store(&old)
-		l.leaving = before
+		l.archiveDeleting = before
 		return 0, err
 	}
 	l.unmoved = slices.DeleteFunc(l.unmoved, func(s *segment) bool { return slices.Contains(old[:n], s) })

@@ -29,7 +29,7 @@ func (r *recovery) archivedFiles(list []vfs.Entry) error {
 	r.inArchive = make(map[string]int64, len(files))
 	for _, e := range files {
 		r.inArchive[e.Name] = e.Size
-		if path.Ext(e.Name) == walSuffix && len(r.archive.Segments) == 0 && r.archiveWhy == "" && !r.names(archiveName) {
+		if path.Ext(e.Name) == walSuffix && len(r.archive.Segments) == 0 && r.archiveWhy == "" && !r.hasFileOrPrev(archiveName) {
 			r.archiveWhy = archiveName + " is missing" // a copy of the directory may be without it
 		}
 	}
@@ -41,8 +41,8 @@ func (r *recovery) archivedFiles(list []vfs.Entry) error {
 	return nil
 }
 
-// names tells whether the directory has a file of that name, or the one before it.
-func (r *recovery) names(name string) bool {
+// hasFileOrPrev tells whether the directory has a file of that name, or the one before it.
+func (r *recovery) hasFileOrPrev(name string) bool {
 	_, ok := r.files[name]
 	_, prev := r.files[name+".prev"]
 	return ok || prev
@@ -68,7 +68,7 @@ func (r *recovery) restoreArchive() error {
 			continue
 		}
 		s := l.segmentOf(e)
-		s.left = true
+		s.archiveOnly = true
 		s.moved.Store(there || !beside)
 		switch {
 		case there && size < e.Size:
@@ -92,15 +92,15 @@ func (r *recovery) restoreArchive() error {
 	if l.readOnly != "" { // the next start must find what this one found
 		return nil
 	}
-	l.carry(moving)
-	if err := r.removing(); err != nil {
+	l.moveToArchive(moving)
+	if err := r.finishDeletions(); err != nil {
 		return err
 	}
 	adopted, err := r.strayArchived()
 	if err != nil || !dirty && !adopted {
 		return err
 	}
-	return r.tolerate(l.writeArchive())
+	return r.ignoreNoSpace(l.writeArchive())
 }
 
 // damageArchived adds d to what is known of s and to the report.
@@ -111,8 +111,8 @@ func (r *recovery) damageArchived(s *segment, d Damage) {
 	r.damage(s, d)
 }
 
-// removing ends the removals that were under way.
-func (r *recovery) removing() error {
+// finishDeletions ends the removals that were under way.
+func (r *recovery) finishDeletions() error {
 	going := map[uint64]bool{}
 	for _, id := range slices.Concat(r.log.manifest.Removing, r.archive.Removing) {
 		going[id] = true
@@ -175,7 +175,7 @@ func (r *recovery) strayArchived() (adopted bool, err error) {
 			}
 		}
 		if s == nil {
-			if err := r.putAside(path.Join(archiveDir, name)); err != nil {
+			if err := r.quarantine(path.Join(archiveDir, name)); err != nil {
 				return adopted, err
 			}
 			continue
@@ -190,7 +190,7 @@ func (r *recovery) strayArchived() (adopted bool, err error) {
 
 // adoptArchived scans a file of the archive; nil when it is not whole, or covers what another one holds.
 func (r *recovery) adoptArchived(base, id uint64, size int64) (s *segment, err error) {
-	s = &segment{log: r.log, id: id, base: base, firstIndex: 1, left: true, gaps: true}
+	s = &segment{log: r.log, id: id, base: base, firstIndex: 1, archiveOnly: true, gaps: true}
 	s.moved.Store(true)
 	f, err := r.log.fs.Open(s.walName())
 	if err != nil {

@@ -14,7 +14,7 @@ const (
 	bufferBytes  = 64 << 10 // most bytes in the buffer of one segment
 	bufferBudget = 8 << 20  // most bytes of all buffers of a store
 
-	noneWaits = math.MaxInt64 // bufferedFile.from of an empty buffer
+	emptyBuffer = math.MaxInt64 // bufferedFile.from of an empty buffer
 )
 
 // pagePool is the memory of all write buffers of a store.
@@ -78,7 +78,7 @@ type bufferedFile struct {
 
 func newBufferedFile(f vfs.File, pool *pagePool) *bufferedFile {
 	b := &bufferedFile{File: f, pool: pool}
-	b.from.Store(noneWaits)
+	b.from.Store(emptyBuffer)
 	return b
 }
 
@@ -110,7 +110,7 @@ func (f *bufferedFile) add(bufs [][]byte, pos int64, size int) bool {
 
 // drain writes what waits. After an error it still waits.
 func (f *bufferedFile) drain() error {
-	if f.from.Load() == noneWaits {
+	if f.from.Load() == emptyBuffer {
 		return nil
 	}
 	f.mu.Lock()
@@ -129,7 +129,7 @@ func (f *bufferedFile) drain() error {
 func (f *bufferedFile) empty() {
 	f.pool.give(f.pages)
 	f.pages, f.size = f.pages[:0], 0
-	f.from.Store(noneWaits)
+	f.from.Store(emptyBuffer)
 }
 
 func (f *bufferedFile) ReadAt(p []byte, pos int64) (int, error) {

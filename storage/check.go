@@ -88,7 +88,7 @@ func Check(fsys vfs.FS, dir string, progress func(bytes int64)) (CheckReport, er
 	if err != nil {
 		return c.r, err
 	}
-	return c.r, c.strangers(a)
+	return c.r, c.checkOtherFiles(a)
 }
 
 // archived scans the segments of the archive.
@@ -263,8 +263,8 @@ func (c *checker) index(e *segmentEntry, b *index.Builder) error {
 	return nil
 }
 
-// strangers notes files that no manifest names and checks checkpoints.
-func (c *checker) strangers(a manifest.Archive) error {
+// checkOtherFiles notes files that no manifest names and checks checkpoints.
+func (c *checker) checkOtherFiles(a manifest.Archive) error {
 	list, err := c.fs.ReadDir(".")
 	if err != nil {
 		return err

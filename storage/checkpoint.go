@@ -26,7 +26,7 @@ func (l *Log) SaveCheckpoint(index uint64, body []byte) error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.listed.Store(nil)
+	l.knownCheckpoints.Store(nil)
 	if err := state.Write(l.fs, l.dir, index, body); err != nil {
 		return err
 	}
@@ -52,7 +52,7 @@ func (l *Log) pruneCheckpoints() error {
 
 // checkpoints lists the indexes of the checkpoints, newest first. A start reads each directory only once.
 func (l *Log) checkpoints() ([]uint64, error) {
-	if list := l.listed.Load(); list != nil {
+	if list := l.knownCheckpoints.Load(); list != nil {
 		return *list, nil
 	}
 	return state.List(l.fs)
@@ -104,8 +104,8 @@ func (l *Log) RejectCheckpoint(index uint64) error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.listed.Store(nil)
-	return (&recovery{log: l}).putAside(state.Name(index))
+	l.knownCheckpoints.Store(nil)
+	return (&recovery{log: l}).quarantine(state.Name(index))
 }
 
 // newestCheckpoint finds the highest index of a checkpoint that can be used: it was written when all up to
@@ -119,7 +119,7 @@ func (r *recovery) newestCheckpoint() error {
 	}
 	slices.Sort(list)
 	slices.Reverse(list)
-	r.log.listed.Store(&list)
+	r.log.knownCheckpoints.Store(&list)
 	for _, index := range list {
 		_, err := state.Read(r.log.fs, r.log.dir, state.Name(index))
 		var damaged *SealedError
@@ -130,7 +130,7 @@ func (r *recovery) newestCheckpoint() error {
 		case errors.Is(err, ErrNewer):
 			return err
 		case errors.As(err, &damaged):
-			r.useless = append(r.useless, damaged)
+			r.badCheckpoints = append(r.badCheckpoints, damaged)
 		}
 	}
 	return nil
@@ -138,9 +138,9 @@ func (r *recovery) newestCheckpoint() error {
 
 // dropCheckpoints puts aside those that cannot be used, so that the newest two are two that can.
 func (r *recovery) dropCheckpoints() error {
-	for _, bad := range r.useless {
-		r.log.listed.Store(nil)
-		if err := r.putAside(bad.Path); err != nil {
+	for _, bad := range r.badCheckpoints {
+		r.log.knownCheckpoints.Store(nil)
+		if err := r.quarantine(bad.Path); err != nil {
 			return err
 		}
 		r.report.SetAside[len(r.report.SetAside)-1] += fmt.Sprintf(": %v; its state is rebuilt from the remaining data", bad.Err)

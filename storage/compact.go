@@ -72,7 +72,7 @@ func (l *Log) Ripe(now int64, grace time.Duration, pin uint64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	c := compaction{log: l, o: CompactOptions{Now: now, DeleteRetention: grace, Pin: pin}}
-	return slices.ContainsFunc(*l.segments.Load(), c.ripe)
+	return slices.ContainsFunc(*l.segments.Load(), c.hasExpiredTombstones)
 }
 
 // Compact keeps of the sealed segments the latest record of each key. Offsets and indexes stay; what
@@ -134,13 +134,13 @@ type compaction struct {
 	paced  window.Pace // for Rate
 
 	// of the round
-	list    []*segment         // that are judged
-	r       latest.Range       // of them
-	life    uint64             // of the log, when it began
-	waiting map[*segment]int64 // tombstones of the segments that stay as they are
-	damaged bool               // something was left alone
-	done    int64              // bytes
-	total   int64
+	list        []*segment         // that are judged
+	r           latest.Range       // of them
+	truncations uint64             // of the log, when it began
+	tombstones  map[*segment]int64 // tombstones of the segments that stay as they are
+	damaged     bool               // something was left alone
+	done        int64              // bytes
+	total       int64
 }
 
 // round does one window; full tells that the map could not take all keys and another one is due.
@@ -148,7 +148,7 @@ func (c *compaction) round(ctx context.Context) (full bool, err error) {
 	if err := c.begin(); err != nil || len(c.list) == 0 {
 		return false, err
 	}
-	if c.r.Clean >= c.r.End && !slices.ContainsFunc(c.list, func(s *segment) bool { return s.cleanSince == 0 || c.ripe(s) }) {
+	if c.r.Clean >= c.r.End && !slices.ContainsFunc(c.list, func(s *segment) bool { return s.cleanSince == 0 || c.hasExpiredTombstones(s) }) {
 		return false, nil
 	}
 	c.report.Rounds++
@@ -161,17 +161,17 @@ func (c *compaction) round(ctx context.Context) (full bool, err error) {
 			full = !c.judge.Learn(f)
 			return !full, nil
 		})
-		if err = c.leave(err); err != nil {
+		if err = c.ignoreSegmentError(err); err != nil {
 			return false, err
 		}
 	}
 	c.report.Keys += int64(c.judge.Keys())
-	c.waiting, c.judge.Blind = map[*segment]int64{}, false
+	c.tombstones, c.judge.Blind = map[*segment]int64{}, false
 	for _, s := range c.list {
 		if s.base > c.judge.To() { // at it may lie one of control records alone
 			break
 		}
-		if err := c.sweep(ctx, s); err != nil {
+		if err := c.compactSegment(ctx, s); err != nil {
 			return false, err
 		}
 	}
@@ -183,10 +183,10 @@ func (c *compaction) round(ctx context.Context) (full bool, err error) {
 func (c *compaction) begin() error {
 	l := c.log
 	l.mu.Lock()
-	err := l.takes()
+	err := l.checkWritable()
 	l.endMu.Lock()
 	written, synced := l.written.seg, l.synced.seg
-	c.life = l.life
+	c.truncations = l.truncations
 	l.endMu.Unlock()
 	list := *l.segments.Load()
 	l.mu.Unlock()
@@ -198,7 +198,7 @@ func (c *compaction) begin() error {
 		}
 		end := e.End
 		if e.Index >= c.o.Pin { // the pin lies in it
-			m, err := l.placeOf(s, c.o.Pin)
+			m, err := l.markBefore(s, c.o.Pin)
 			if err != nil { // gone or damaged: the range ends before it
 				break
 			}
@@ -214,8 +214,8 @@ func (c *compaction) begin() error {
 	return err
 }
 
-// ripe reports whether s has tombstones that may go.
-func (c *compaction) ripe(s *segment) bool { return s.tombstones > 0 && c.graceOver(s) }
+// hasExpiredTombstones reports whether s has tombstones that may go.
+func (c *compaction) hasExpiredTombstones(s *segment) bool { return s.tombstones > 0 && c.graceOver(s) }
 
 // graceOver reports whether the tombstones of s may go. Only one compaction at a time changes what it
 // looks at.
@@ -224,9 +224,9 @@ func (c *compaction) graceOver(s *segment) bool {
 		time.Duration(uint64(c.o.Now)-s.cleanSince) > c.o.DeleteRetention && !c.agePaused && !c.log.store.agePaused()
 }
 
-// leave takes an error that concerns one segment only, which is left alone then: it is damaged,
+// ignoreSegmentError takes an error that concerns one segment only, which is left alone then: it is damaged,
 // missing, or was removed.
-func (c *compaction) leave(err error) error {
+func (c *compaction) ignoreSegmentError(err error) error {
 	switch {
 	case errors.Is(err, errGone):
 		return nil
@@ -307,7 +307,7 @@ func (c *compaction) finish() error {
 		return ErrClosed
 	}
 	l.endMu.Lock()
-	same := l.life == c.life
+	same := l.truncations == c.truncations
 	l.endMu.Unlock()
 	if same { // else a suffix was cut off: the next call looks again
 		l.clean.Store(max(l.clean.Load(), c.judge.To()))
@@ -322,7 +322,7 @@ func (c *compaction) finish() error {
 		since = neverClean
 	}
 	for _, s := range *l.segments.Load() {
-		if n, ok := c.waiting[s]; ok {
+		if n, ok := c.tombstones[s]; ok {
 			s.tombstones = n
 		}
 		if e := s.sealed.Load(); e != nil && s.cleanSince == 0 && (e.Offset <= upto || never && s.base < upto) {

@@ -223,10 +223,10 @@ func TestGapIsLegalOnlyWhereTheManifestSaysSo(t *testing.T) {
 	frames := rawFrames(t, l)
 	i := slices.IndexFunc(frames, func(f protocol.Frame) bool { return f.Index() >= seg.firstIndex }) + 1
 	require.Less(t, frames[i].Index(), seg.sealed.Load().Index)
-	at, err := l.placeOf(seg, frames[i].Index())
+	at, err := l.markBefore(seg, frames[i].Index())
 	require.NoError(t, err)
 	name, size, cut := seg.path(), seg.sealed.Load().size, int64(len(frames[i]))
-	last, err := l.placeOf(seg, seg.sealed.Load().Index)
+	last, err := l.markBefore(seg, seg.sealed.Load().Index)
 	require.NoError(t, err)
 	require.NoError(t, l.Close())
 	require.NoError(t, s.Close())

@@ -56,9 +56,9 @@ func (l *Log) takeSlot() {
 func (l *Log) recordEnd(end End) {
 	err := l.slot.Set(ends.End(end))
 	if err == nil {
-		l.unrecorded = false
-	} else if !l.unrecorded {
-		l.unrecorded = true
+		l.slotFailed = false
+	} else if !l.slotFailed {
+		l.slotFailed = true
 		l.store.noteError(fmt.Errorf("storage: the end of %s is not recorded in %s: %w", l.dir, ends.Name, err))
 	}
 }

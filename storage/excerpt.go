@@ -29,9 +29,9 @@ const (
 
 // frameKey names a frame by its place. Truncation changes life, so a key is never reused for another frame.
 type frameKey struct {
-	seg  *segment
-	pos  int64
-	life uint64
+	seg         *segment
+	pos         int64
+	truncations uint64
 }
 
 // frameMap locates the records of one verified frame. It is immutable.
@@ -164,7 +164,7 @@ func (c *frameMaps) insert(m *frameMap, budget int) {
 		c.byKey = make(map[frameKey]*frameMap)
 	}
 	log := key.seg.log
-	log.mapped.Store(true) // before shut is read: either Close sees this, or this sees Close
+	log.hasFrameMaps.Store(true) // before shut is read: either Close sees this, or this sees Close
 	if c.byKey[key] != nil || log.shut.Load() {
 		return
 	}
@@ -178,7 +178,7 @@ func (c *frameMaps) insert(m *frameMap, budget int) {
 
 // forget drops the maps of a log that is shut. They would keep it and its owner in memory.
 func (c *frameMaps) forget(l *Log) {
-	if !l.mapped.Load() {
+	if !l.hasFrameMaps.Load() {
 		return
 	}
 	c.mu.Lock()
@@ -201,7 +201,7 @@ func (c *frameMaps) forget(l *Log) {
 // Errors: *CorruptError if the frame is damaged; those of the disk.
 func (s *Section) Excerpt(from, to uint64, buf []byte) (protocol.Frame, error) {
 	log := s.seg.log
-	key := frameKey{s.seg, s.pos, log.visibleMark().life}
+	key := frameKey{s.seg, s.pos, log.visibleMark().truncations}
 	if m := log.store.frameMaps.get(key); m != nil {
 		if f := m.excerpt(from, to, buf); f != nil {
 			return f, nil

@@ -25,8 +25,8 @@ func (r *recovery) damage(s *segment, d Damage) {
 	r.report.Damage = append(r.report.Damage, d)
 }
 
-// forget drops what earlier lives noted of s.
-func (r *recovery) forget(s *segment) {
+// clearDamage drops what earlier lives noted of s.
+func (r *recovery) clearDamage(s *segment) {
 	s.damage.Store(nil)
 	r.report.Damage = slices.DeleteFunc(r.report.Damage, func(d Damage) bool { return d.Segment == s.id })
 }

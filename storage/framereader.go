@@ -34,10 +34,10 @@ type FrameReader struct {
 	end mark     // how far frames may be read in the call under way
 
 	// the place: a frame of seg
-	pos    int64
-	index  uint64
-	offset uint64
-	lost   bool // the place is the start of seg for want of a better one: the index has to be asked
+	pos         int64
+	index       uint64
+	offset      uint64
+	needsLookup bool // the place is the start of seg for want of a better one: the index has to be asked
 
 	at  int64  // file position of buf[0]
 	buf []byte // bytes of seg below a published end: they do not change
@@ -115,7 +115,7 @@ func (r *FrameReader) Offset(offset uint64) (protocol.Frame, error) {
 		if offset < r.log.Start() || offset >= end.Offset {
 			return nil, r.log.outOfRange(offset)
 		}
-		seg := holding(*r.log.segments.Load(), offset)
+		seg := segmentForOffset(*r.log.segments.Load(), offset)
 		if seg == nil {
 			return nil, r.log.outOfRange(offset)
 		}
@@ -129,7 +129,7 @@ func (r *FrameReader) Offset(offset uint64) (protocol.Frame, error) {
 // Excerpt is Offset for a caller that needs one record. The frame that it returns is verified and holds that
 // record, but may be only a small part of the stored frame. It is never Compressed, and must not be changed.
 func (r *FrameReader) Excerpt(offset uint64) (protocol.Frame, error) {
-	if len(r.excerpt) > 0 && offset >= r.log.Start() && r.end.life == r.log.visibleMark().life {
+	if len(r.excerpt) > 0 && offset >= r.log.Start() && r.end.truncations == r.log.visibleMark().truncations {
 		if base, end := r.excerpt.Span(); base <= offset && offset < end {
 			return r.excerpt, nil
 		}
@@ -140,7 +140,7 @@ func (r *FrameReader) Excerpt(offset uint64) (protocol.Frame, error) {
 	if err != nil || !f.Compressed() {
 		return f, err
 	}
-	key, maps := frameKey{r.seg, r.pos, r.end.life}, &r.log.store.decompressed
+	key, maps := frameKey{r.seg, r.pos, r.end.truncations}, &r.log.store.decompressed
 	m := maps.get(key)
 	if m == nil {
 		if m, err = maps.addCompressed(key, f); err != nil {
@@ -177,7 +177,7 @@ func (r *FrameReader) Head(offset uint64) (end uint64, p protocol.Prelude, err e
 
 // read returns the frame of s that v names.
 func (r *FrameReader) read(s *segment, end mark, by index.Column, v uint64) (protocol.Frame, error) {
-	if r.seg != s || r.end.life != end.life {
+	if r.seg != s || r.end.truncations != end.truncations {
 		if err := r.move(s); err != nil {
 			return nil, err
 		}
@@ -186,13 +186,13 @@ func (r *FrameReader) read(s *segment, end mark, by index.Column, v uint64) (pro
 	if r.key(by) > v {
 		r.restart()
 	}
-	lost := r.lost
+	lost := r.needsLookup
 	f, err := r.find(by, v)
 	if err != nil && !lost && isCorrupt(err) { // what lies on the way is damaged: the index may lead around it
 		r.restart()
 		f, err = r.find(by, v)
 	}
-	for r.noted(err) {
+	for r.recordDamage(err) {
 		r.restart()
 		f, err = r.find(by, v)
 	}
@@ -203,11 +203,11 @@ func (r *FrameReader) read(s *segment, end mark, by index.Column, v uint64) (pro
 	return f, nil
 }
 
-// noted records the damage that err reports, and tells whether it was new. The header of a damaged frame cannot be
+// recordDamage records the damage that err reports, and tells whether it was new. The header of a damaged frame cannot be
 // trusted, so the extent comes from the sound frames around it.
-func (r *FrameReader) noted(err error) bool {
+func (r *FrameReader) recordDamage(err error) bool {
 	bad, ok := errors.AsType[*CorruptError](err)
-	return ok && isCorrupt(r.seg.met(&oddFrame{bad.Pos, bad.Pos, bad.Err}, r.end))
+	return ok && isCorrupt(r.seg.recordDamage(&badFrameError{bad.Pos, bad.Pos, bad.Err}, r.end))
 }
 
 func isCorrupt(err error) bool {
@@ -217,8 +217,8 @@ func isCorrupt(err error) bool {
 
 // restart takes the start of the segment for the place.
 func (r *FrameReader) restart() {
-	r.place(index.Entry{Offset: r.seg.base, Index: r.seg.firstIndex})
-	r.lost = true
+	r.setPosition(index.Entry{Offset: r.seg.base, Index: r.seg.firstIndex})
+	r.needsLookup = true
 }
 
 // move takes s in place of the segment that is held.
@@ -237,7 +237,7 @@ func (r *FrameReader) move(s *segment) error {
 	return nil
 }
 
-func (r *FrameReader) place(e index.Entry) { r.pos, r.index, r.offset = e.Pos, e.Index, e.Offset }
+func (r *FrameReader) setPosition(e index.Entry) { r.pos, r.index, r.offset = e.Pos, e.Index, e.Offset }
 
 func (r *FrameReader) key(by index.Column) uint64 {
 	if by == index.ByIndex {
@@ -250,17 +250,17 @@ func (r *FrameReader) key(by index.Column) uint64 {
 func (r *FrameReader) find(by index.Column, v uint64) (protocol.Frame, error) {
 	limit := r.seg.limit(r.end)
 	for {
-		if r.lost || r.pos < r.at || r.pos+protocol.HeaderSize > r.at+int64(len(r.buf)) {
+		if r.needsLookup || r.pos < r.at || r.pos+protocol.HeaderSize > r.at+int64(len(r.buf)) {
 			e, at, err := r.seg.floor(by, v)
 			if err != nil {
 				return nil, err
 			}
 			if at >= 0 && e.Pos > r.pos {
-				r.place(e)
+				r.setPosition(e)
 			}
-			r.lost = false
+			r.needsLookup = false
 		}
-		if err := r.passDamage(limit, by, v); err != nil {
+		if err := r.skipDamage(limit, by, v); err != nil {
 			return nil, err
 		}
 		if r.pos >= limit {
@@ -280,7 +280,7 @@ func (r *FrameReader) find(by index.Column, v uint64) (protocol.Frame, error) {
 		h := protocol.HeaderOf(b)
 		base, next := h.Offset(), h.Offset()+uint64(h.RecordCount())
 		if r.seg.gaps {
-			if err := r.overGap(n, limit, base); err != nil {
+			if err := r.crossGap(n, limit, base); err != nil {
 				return nil, err
 			}
 		}
@@ -290,7 +290,7 @@ func (r *FrameReader) find(by index.Column, v uint64) (protocol.Frame, error) {
 		case by == index.ByIndex && (r.index == v || r.seg.gaps && r.index > v), by == index.ByOffset && next > v:
 			r.offset = base
 			if r.extent != wholeFrame && n > minExcerptedFrame && base <= v && h.KeySize() == 0 {
-				return r.part(n, limit, next, v)
+				return r.readPart(n, limit, next, v)
 			}
 			return r.frame(n, limit, next, by, v)
 		}
@@ -298,9 +298,9 @@ func (r *FrameReader) find(by index.Column, v uint64) (protocol.Frame, error) {
 	}
 }
 
-// overGap takes index and offset of the place from the frame of n bytes there: those of a compacted
+// crossGap takes index and offset of the place from the frame of n bytes there: those of a compacted
 // segment do not follow from the frame before.
-func (r *FrameReader) overGap(n int, limit int64, base uint64) error {
+func (r *FrameReader) crossGap(n int, limit int64, base uint64) error {
 	index, err := uint64(0), error(nil)
 	if tail := r.pos + int64(n) - protocol.TailSize - r.at; tail+8 <= int64(len(r.buf)) {
 		index = binary.BigEndian.Uint64(r.buf[tail:])
@@ -314,8 +314,8 @@ func (r *FrameReader) overGap(n int, limit int64, base uint64) error {
 	return nil
 }
 
-// passDamage moves the place behind damage that is known to lie there.
-func (r *FrameReader) passDamage(limit int64, by index.Column, v uint64) error {
+// skipDamage moves the place behind damage that is known to lie there.
+func (r *FrameReader) skipDamage(limit int64, by index.Column, v uint64) error {
 	for _, d := range r.seg.damaged() {
 		if r.pos < d.Pos || r.pos >= d.EndPos {
 			continue
@@ -334,7 +334,7 @@ func (r *FrameReader) passDamage(limit int64, by index.Column, v uint64) error {
 		if err != nil {
 			return err
 		}
-		r.place(index.Entry{Offset: h.Offset(), Index: at, Pos: r.pos})
+		r.setPosition(index.Entry{Offset: h.Offset(), Index: at, Pos: r.pos})
 		if r.key(by) > v {
 			return bad
 		}
@@ -342,12 +342,12 @@ func (r *FrameReader) passDamage(limit int64, by index.Column, v uint64) error {
 	return nil
 }
 
-// part reads what the call needs of the large frame of n bytes at the place, which holds offset.
-func (r *FrameReader) part(n int, limit int64, next, offset uint64) (protocol.Frame, error) {
+// readPart reads what the call needs of the large frame of n bytes at the place, which holds offset.
+func (r *FrameReader) readPart(n int, limit int64, next, offset uint64) (protocol.Frame, error) {
 	if r.extent == headOnly {
 		return r.bytes(headBytes, limit) // enough for Span and Prelude
 	}
-	key, maps := frameKey{r.seg, r.pos, r.end.life}, &r.log.store.frameMaps
+	key, maps := frameKey{r.seg, r.pos, r.end.truncations}, &r.log.store.frameMaps
 	if m := maps.get(key); m != nil {
 		if r.excerpt = m.excerpt(offset, offset+1, r.excerpt); r.excerpt != nil {
 			return r.excerpt, nil
@@ -407,7 +407,7 @@ func (r *FrameReader) bytes(n int, limit int64) ([]byte, error) {
 	}
 	want := headBytes
 	if r.pos >= r.at && r.pos <= r.at+int64(len(r.buf))+index.BlockBytes && len(r.buf) > 0 { // it goes forward
-		want = min(max(hopBytes, 4*len(r.buf)), frameWindow)
+		want = min(max(walkBytes, 4*len(r.buf)), frameWindow)
 		if r.extent == headOnly { // read ahead only as far as small frames continue
 			want = max(headBytes, min(2*len(r.buf)-int(r.pos-r.at)/2, frameWindow))
 		}

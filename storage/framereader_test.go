@@ -205,7 +205,7 @@ func TestFrameReaderTellsOfDamageAndReadsTheRest(t *testing.T) {
 			s, l, _ := testLog(t, m, c, o)
 			all := fill(t, l, rng, kindsOf(rng, 1200, [9]int{plain: 5, opaque: 1, commit: 1, scheduled: 1}))
 			end := l.Written()
-			at, err := l.placeOf(l.segmentWith(t, all[hit].frame.Index()), all[hit].frame.Index())
+			at, err := l.markBefore(l.segmentWith(t, all[hit].frame.Index()), all[hit].frame.Index())
 			require.NoError(t, err)
 			name := at.seg.path()
 			e, _, err := at.seg.floor(index.ByIndex, all[hit].frame.Index())

@@ -27,8 +27,8 @@ type groupFlusher struct {
 	workers sync.WaitGroup
 }
 
-// member is a log of a group, and the end that the flush makes durable.
-type member struct {
+// flushTarget is a log of a group, and the end that the flush makes durable.
+type flushTarget struct {
 	log *Log
 	end mark
 }
@@ -72,13 +72,13 @@ func (g *groupFlusher) start() {
 }
 
 func (g *groupFlusher) run() {
-	var group []member
+	var group []flushTarget
 	for g.takeTurn() {
 		runtime.Gosched() // appends that are ready to run join this group
 		g.mu.Lock()
 		for _, l := range g.waiting {
 			l.grouped = false
-			group = append(group, member{log: l})
+			group = append(group, flushTarget{log: l})
 		}
 		clear(g.waiting)
 		g.waiting, g.now = g.waiting[:0], false
@@ -114,11 +114,11 @@ func (g *groupFlusher) endTurn() {
 
 // flush flushes the journal and publishes the durable ends of all logs of the group. It returns the logs whose
 // owners are to be told.
-func (g *groupFlusher) flush(all []member) []member {
+func (g *groupFlusher) flush(all []flushTarget) []flushTarget {
 	s, group := g.store, all[:0]
 	for _, m := range all {
 		if end, ok := m.log.beginSharedFlush(); ok {
-			group = append(group, member{m.log, end})
+			group = append(group, flushTarget{m.log, end})
 		}
 	}
 	if len(group) == 0 {
@@ -134,7 +134,7 @@ func (g *groupFlusher) flush(all []member) []member {
 	}
 	if g.stalled = stalled; err != nil {
 		for _, m := range group {
-			_ = s.journal.judge(m.log, err) // a log that stops reports it
+			_ = s.journal.failIfFatal(m.log, err) // a log that stops reports it
 			s.sync.want(m.log, true)
 		}
 		return nil
@@ -167,7 +167,7 @@ func (l *Log) beginSharedFlush() (end mark, ok bool) {
 func (l *Log) advanceDurable(m mark) (frames uint64) {
 	l.endMu.Lock()
 	defer l.endMu.Unlock()
-	if l.failed == nil && m.life == l.life && m.Index > l.synced.Index {
+	if l.failed == nil && m.truncations == l.truncations && m.Index > l.synced.Index {
 		frames, l.synced = m.Index-l.synced.Index, m
 	}
 	return frames

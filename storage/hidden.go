@@ -15,13 +15,13 @@ import "github.com/millrace-mq/millrace/storage/index"
 // to the other, however much lies between. Small control records at the front of a stretch are
 // left out with the hidden ones.
 
-// visible tells how far a stretch at c can reach that holds no hidden record, as position and
+// visibleEnd tells how far a stretch at c can reach that holds no hidden record, as position and
 // offset behind it; here and endOffset are how far c's segment can be read. When a hidden record
 // lies at c it moves c instead; a stretch of no bytes then means that the place of c has to be
 // looked at anew.
 //
 // Bounds: two lookups in the index, the flags of limit bytes, the headers of one block.
-func (s *segment) visible(c *Cursor, here int64, endOffset uint64, limit int64) (int64, uint64, error) {
+func (s *segment) visibleEnd(c *Cursor, here int64, endOffset uint64, limit int64) (int64, uint64, error) {
 	want := here
 	if limit < here-c.pos {
 		want = c.pos + max(limit, 1)
@@ -42,14 +42,14 @@ func (s *segment) visible(c *Cursor, here int64, endOffset uint64, limit int64) 
 		c.pos = min(last.Pos, here)
 		return c.pos, c.Offset, nil
 	}
-	return s.passHidden(c, min(end, here))
+	return s.skipHidden(c, min(end, here))
 }
 
-// passHidden moves c over the control records at c and returns where the next hidden one lies
+// skipHidden moves c over the control records at c and returns where the next hidden one lies
 // behind them, or limit.
-func (s *segment) passHidden(c *Cursor, limit int64) (int64, uint64, error) {
-	h := hopper{file: s.file, pos: c.pos, limit: limit, follows: !s.gaps, offset: c.Offset}
-	defer h.done()
+func (s *segment) skipHidden(c *Cursor, limit int64) (int64, uint64, error) {
+	h := headerWalker{file: s.file, pos: c.pos, limit: limit, contiguous: !s.gaps, offset: c.Offset}
+	defer h.release()
 	pos, offset := c.pos, c.Offset
 	for h.next() {
 		if h.head.RecordCount() == 0 {

@@ -27,8 +27,8 @@ func (h History) Seek(offset uint64) (Cursor, error) { return h.log.seek(offset,
 // SeekTime is Log.SeekTime.
 func (h History) SeekTime(ns int64) (uint64, error) { return h.log.atTime(ns, true) }
 
-// union is the list of a history, and what it was made from.
-type union struct {
+// historyCache is the list of a history, and what it was made from.
+type historyCache struct {
 	kept, archived *[]*segment
 	list           []*segment
 }
@@ -40,10 +40,10 @@ func (l *Log) list(history bool) []*segment {
 	if !history || len(*archived) == 0 {
 		return *kept
 	}
-	if u := l.union.Load(); u != nil && u.kept == kept && u.archived == archived {
+	if u := l.historyCache.Load(); u != nil && u.kept == kept && u.archived == archived {
 		return u.list
 	}
-	u := &union{kept: kept, archived: archived, list: make([]*segment, 0, len(*kept)+len(*archived))}
+	u := &historyCache{kept: kept, archived: archived, list: make([]*segment, 0, len(*kept)+len(*archived))}
 	rest := *archived
 	for _, s := range *kept {
 		end := s.firstIndex // of one that is empty, or active
@@ -59,7 +59,7 @@ func (l *Log) list(history bool) []*segment {
 		u.list = append(u.list, s)
 	}
 	u.list = append(u.list, rest...)
-	l.union.Store(u)
+	l.historyCache.Store(u)
 	return u.list
 }
 
@@ -72,8 +72,8 @@ func (l *Log) startOf(list []*segment) uint64 {
 	return start
 }
 
-// following returns the segment of a history's list behind s; nil when s is the last.
-func following(list []*segment, s *segment) *segment {
+// nextInHistory returns the segment of a history's list behind s; nil when s is the last.
+func nextInHistory(list []*segment, s *segment) *segment {
 	e := s.sealed.Load()
 	if e == nil {
 		return nil

@@ -10,21 +10,21 @@ import (
 	"github.com/millrace-mq/millrace/storage/sealed"
 )
 
-// holes are the sealed segments whose files are missing, in a log that is read-only for no other reason.
-type holes struct {
+// missingSegments are the sealed segments whose files are missing, in a log that is read-only for no other reason.
+type missingSegments struct {
 	segments []*segment     // ascending
 	finish   []func() error // the steps that recovery left undone because the log is read-only
 }
 
 // before tells whether there are holes and all of them end at or before offset.
-func (h *holes) before(offset uint64) bool {
+func (h *missingSegments) before(offset uint64) bool {
 	return h != nil && h.segments[len(h.segments)-1].sealed.Load().Offset <= offset
 }
 
-// fillHoles gives the missing segments up and makes the log writable; mu is held. Each one is replaced by
+// replaceMissing gives the missing segments up and makes the log writable; mu is held. Each one is replaced by
 // what compaction would leave of it, because a trim cannot always remove it at once.
-func (l *Log) fillHoles() error {
-	h := l.holes
+func (l *Log) replaceMissing() error {
+	h := l.missing
 	for len(h.finish) > 0 {
 		if err := h.finish[0](); err != nil {
 			return err
@@ -34,7 +34,7 @@ func (l *Log) fillHoles() error {
 	old := *l.segments.Load()
 	list := slices.Clone(old)
 	for _, s := range h.segments {
-		filler, err := l.filler(s)
+		filler, err := l.placeholderSegment(s)
 		if err != nil {
 			return err
 		}
@@ -53,7 +53,7 @@ func (l *Log) fillHoles() error {
 	l.takeSlot()
 	l.flushMu.Unlock()
 	l.endMu.Lock()
-	l.readOnly, l.holes = "", nil
+	l.readOnly, l.missing = "", nil
 	l.endMu.Unlock()
 	var err error
 	for _, s := range h.segments {
@@ -62,9 +62,9 @@ func (l *Log) fillHoles() error {
 	return err
 }
 
-// filler writes a segment that covers the range of s with one frame and no message. Recovery takes it for the
+// placeholderSegment writes a segment that covers the range of s with one frame and no message. Recovery takes it for the
 // successor of s, so a crash before the manifest names it does no harm.
-func (l *Log) filler(s *segment) (*segment, error) {
+func (l *Log) placeholderSegment(s *segment) (*segment, error) {
 	end := *s.sealed.Load()
 	frame, err := latest.Placeholder(s.base, protocol.Stamp{Offset: end.Offset, Index: end.Index, Timestamp: end.lastTS, Term: 1})
 	if err != nil {

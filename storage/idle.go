@@ -21,12 +21,12 @@ const (
 //
 // Ownership: the goroutine that closes idle logs.
 type idleState struct {
-	end      End           // when it was last looked at
-	appended time.Duration // when that had changed
-	read     time.Duration // when a segment had been acquired
-	after    time.Duration // 0 = idleAfter
-	rested   time.Duration // when it became idle; 0 = it is not
-	marked   bool          // that wrote its end into the manifest
+	end       End           // when it was last looked at
+	appended  time.Duration // when that had changed
+	read      time.Duration // when a segment had been acquired
+	after     time.Duration // 0 = idleAfter
+	idleSince time.Duration // when it became idle; 0 = it is not
+	marked    bool          // that wrote its end into the manifest
 }
 
 // wake notes that l has open files.
@@ -56,7 +56,7 @@ func (s *Store) closeIdle(passed <-chan time.Duration) {
 			now += d
 		}
 		idle := slices.DeleteFunc(s.awakeLogs(), func(l *Log) bool { return !l.isIdle(now) })
-		s.inParallel(idle, func(l *Log) { l.rest(now) })
+		s.inParallel(idle, func(l *Log) { l.makeIdle(now) })
 	}
 }
 
@@ -64,30 +64,30 @@ func (s *Store) closeIdle(passed <-chan time.Duration) {
 func (l *Log) isIdle(now time.Duration) bool {
 	st := &l.idle
 	if end := l.Written(); end != st.end || st.after == 0 {
-		if st.after == 0 || st.marked && now-st.rested >= maxIdleAfter {
+		if st.after == 0 || st.marked && now-st.idleSince >= maxIdleAfter {
 			st.after = idleAfter
 		} else if st.marked {
 			st.after = min(4*st.after, maxIdleAfter)
 		}
-		st.end, st.appended, st.rested, st.marked = end, now, 0, false
+		st.end, st.appended, st.idleSince, st.marked = end, now, 0, false
 	}
 	if l.acquired.Swap(false) {
 		st.read = now
 	}
-	return now-st.appended >= st.after && (st.rested == 0 || now-st.read >= idleAfter)
+	return now-st.appended >= st.after && (st.idleSince == 0 || now-st.read >= idleAfter)
 }
 
-// rest leaves the log as Close does, so that a start need not scan it, but open for use. Files that were read
+// makeIdle leaves the log as Close does, so that a start need not scan it, but open for use. Files that were read
 // lately stay open.
-func (l *Log) rest(now time.Duration) {
+func (l *Log) makeIdle(now time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	st, s := &l.idle, l.store
 	if l.closed || l.Written() != st.end {
 		return
 	}
-	if st.rested == 0 {
-		st.rested, st.marked = now, l.active != nil
+	if st.idleSince == 0 {
+		st.idleSince, st.marked = now, l.active != nil
 	}
 	if state, _ := l.State(); state == protocol.PartitionOK {
 		if err := l.markClean(); err != nil {
@@ -120,7 +120,7 @@ func (l *Log) markClean() error {
 	if err := l.syncLocked(); err != nil {
 		return err
 	}
-	if err := l.open(); err != nil {
+	if err := l.openActive(); err != nil {
 		return err
 	}
 	if err := l.flushTail(false); err != nil {

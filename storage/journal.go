@@ -39,9 +39,9 @@ type sharedJournal struct {
 	streak   atomic.Int32 // appends to last in a row, up to soloAfter
 	after    int32        // journalAfter, but in tests
 
-	createMu sync.Mutex
-	onDisk   bool        // guarded by createMu: there may be files, and NODE may say so
-	refused  atomic.Bool // creating it failed; not tried again before the next checkpointAfter
+	createMu     sync.Mutex
+	onDisk       bool        // guarded by createMu: there may be files, and NODE may say so
+	createFailed atomic.Bool // creating it failed; not tried again before the next checkpointAfter
 
 	due chan struct{} // a checkpoint is wanted now
 
@@ -71,9 +71,9 @@ func (s *Store) replayJournal() error {
 	return nil
 }
 
-// shared notes a small append to l and tells whether it should go into the journal. A log that is alone gains
+// shouldUse notes a small append to l and tells whether it should go into the journal. A log that is alone gains
 // nothing from the journal, and would write its bytes twice.
-func (j *sharedJournal) shared(l *Log) bool {
+func (j *sharedJournal) shouldUse(l *Log) bool {
 	if j.store.writesThrough() {
 		return false
 	}
@@ -91,16 +91,16 @@ func (j *sharedJournal) shared(l *Log) bool {
 
 // inUse tells whether small appends go into the journal now.
 func (j *sharedJournal) inUse() bool {
-	return j.switches.Load() >= j.after && j.open.Load() != nil && !j.store.tight.Load()
+	return j.switches.Load() >= j.after && j.open.Load() != nil && !j.store.lowSpace.Load()
 }
 
 // create makes the files, and then marks the data directory as one that needs them. Other appends do not wait for it.
 func (j *sharedJournal) create() bool {
-	if j.refused.Load() || !j.createMu.TryLock() {
+	if j.createFailed.Load() || !j.createMu.TryLock() {
 		return false
 	}
 	defer j.createMu.Unlock()
-	if j.open.Load() != nil || j.refused.Load() {
+	if j.open.Load() != nil || j.createFailed.Load() {
 		return j.open.Load() != nil
 	}
 	s := j.store
@@ -112,7 +112,7 @@ func (j *sharedJournal) create() bool {
 		}
 	}
 	if err != nil {
-		j.refused.Store(true)
+		j.createFailed.Store(true)
 		s.noteError(fmt.Errorf("storage: cannot create the journal, so each partition is flushed separately: %w", err))
 		return false
 	}
@@ -145,16 +145,16 @@ func (j *sharedJournal) wantCheckpoint() {
 	}
 }
 
-// judge stops l if err, of a flush of the journal that l waited for, is final.
-func (j *sharedJournal) judge(l *Log, err error) error {
+// failIfFatal stops l if err, of a flush of the journal that l waited for, is final.
+func (j *sharedJournal) failIfFatal(l *Log, err error) error {
 	if err == nil || errors.Is(err, redo.ErrStalled) {
 		return err
 	}
 	return l.fail(err)
 }
 
-// keep empties write buffers and the journal in the background. passed receives the time since its last value.
-func (j *sharedJournal) keep(passed <-chan time.Duration) {
+// maintain empties write buffers and the journal in the background. passed receives the time since its last value.
+func (j *sharedJournal) maintain(passed <-chan time.Duration) {
 	var age time.Duration
 	for {
 		select {
@@ -166,7 +166,7 @@ func (j *sharedJournal) keep(passed <-chan time.Duration) {
 			if age += d; age < checkpointAfter && !j.stats().Stalled {
 				continue
 			}
-			j.refused.Store(false)
+			j.createFailed.Store(false)
 		}
 		age = 0
 		j.store.noteError(j.checkpoint())
@@ -193,7 +193,7 @@ func (j *sharedJournal) checkpoint() error {
 	if !ok {
 		return nil
 	}
-	if !s.inParallel(s.awakeLogs(), (*Log).checkpoint) || s.failed.Load() {
+	if !s.inParallel(s.awakeLogs(), (*Log).flushJournaled) || s.failed.Load() {
 		return nil
 	}
 	if err := open.Release(g); err != nil {
@@ -236,8 +236,8 @@ func (j *sharedJournal) noteClosed(l *Log) {
 	j.closed[l.dir] = l.generation
 }
 
-// admits refuses to open a log whose files a replay could still change.
-func (j *sharedJournal) admits(dir string) error {
+// checkReopen refuses to open a log whose files a replay could still change.
+func (j *sharedJournal) checkReopen(dir string) error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if g, ok := j.closed[dir]; ok && j.open.Load().Holds(g) {
@@ -259,7 +259,7 @@ func (j *sharedJournal) close() (onDisk bool, err error) {
 	j.group.close()
 	j.createMu.Lock()
 	defer j.createMu.Unlock()
-	j.refused.Store(true)
+	j.createFailed.Store(true)
 	if open := j.open.Load(); open != nil {
 		err = open.Close()
 	}

@@ -9,25 +9,25 @@ import (
 	"github.com/millrace-mq/millrace/storage/scan"
 )
 
-// oddFrame says that no frame begins where one must.
-type oddFrame struct {
+// badFrameError says that no frame begins where one must.
+type badFrameError struct {
 	pos    int64
 	before int64 // the frame whose header led to pos, which may be the damaged one; pos = none
 	why    error
 }
 
-func (e *oddFrame) Error() string { return fmt.Sprintf("storage: at %d: %v", e.pos, e.why) }
+func (e *badFrameError) Error() string { return fmt.Sprintf("storage: at %d: %v", e.pos, e.why) }
 
-func (e *oddFrame) Unwrap() error { return e.why }
+func (e *badFrameError) Unwrap() error { return e.why }
 
-// met makes of an oddFrame that a reader met in s, which sees end, the damage that it is: everything that
+// recordDamage makes of an oddFrame that a reader recordDamage in s, which sees end, the damage that it is: everything that
 // is no good frame is noted from the last index entry in front of the frame before it to the next one behind it, so that
 // this reader and all others find each good frame around it. Other errors stay what they are. s is
 // acquired.
 //
 // Errors: *CorruptError, whose damage is known from now on; those of the disk.
-func (s *segment) met(err error, end mark) error {
-	odd, ok := errors.AsType[*oddFrame](err)
+func (s *segment) recordDamage(err error, end mark) error {
+	odd, ok := errors.AsType[*badFrameError](err)
 	if !ok || s.damageAt(odd.pos) != nil {
 		return err
 	}
@@ -53,11 +53,11 @@ func (s *segment) met(err error, end mark) error {
 	if serr := sc.Run(); serr != nil {
 		return errors.Join(err, serr)
 	}
-	found := s.holes(sc, to.Pos, to.Offset)
+	found := s.damageOf(sc, to.Pos, to.Offset)
 	if n := len(found); sc.Last.Pos < to.Pos && (n == 0 || found[n-1].EndPos != to.Pos) {
 		found = append(found, Damage{Segment: s.id, Pos: sc.Last.Pos, EndPos: to.Pos, From: sc.Last.Offset, To: to.Offset, Kind: odd.why.Error()})
 	}
-	if len(found) == 0 || !s.note(from.Pos, to.Pos, found) {
+	if len(found) == 0 || !s.replaceDamage(from.Pos, to.Pos, found) {
 		return err
 	}
 	d := found[0] // what leads to the place: a wrong length, perhaps
@@ -73,8 +73,8 @@ func (s *segment) met(err error, end mark) error {
 	return err
 }
 
-// holes are the bad places of a scan that was to reach end.
-func (s *segment) holes(sc *scan.Scan, end int64, offset uint64) (found []Damage) {
+// damageOf are the bad places of a scan that was to reach end.
+func (s *segment) damageOf(sc *scan.Scan, end int64, offset uint64) (found []Damage) {
 	for _, h := range sc.Holes {
 		d := Damage{Segment: s.id, Pos: h.Pos, EndPos: h.End, From: h.Before.Offset, To: h.Next, Kind: h.Why.Error()}
 		if h.Tail {
@@ -85,8 +85,8 @@ func (s *segment) holes(sc *scan.Scan, end int64, offset uint64) (found []Damage
 	return found
 }
 
-// note replaces what is known to be damaged in [from, to), and tells whether that is news.
-func (s *segment) note(from, to int64, found []Damage) bool {
+// replaceDamage replaces what is known to be damaged in [from, to), and tells whether that is news.
+func (s *segment) replaceDamage(from, to int64, found []Damage) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	known := s.damaged()

@@ -50,72 +50,72 @@ type Log struct {
 	maxSegments int // maxSegments, but in tests
 
 	// atomic
-	opts         atomic.Pointer[LogOptions]
-	segmentBytes atomic.Int64
-	durable      atomic.Bool                // LogOptions.Durable
-	segments     atomic.Pointer[[]*segment] // ascending; replaced under mu
-	archived     atomic.Pointer[[]*segment] // likewise: the archive
-	union        atomic.Pointer[union]      // of both, made when it is asked for
-	zeroQueued   atomic.Bool
-	shut         atomic.Bool // closed: files close with their last reader
-	term         atomic.Uint32
-	epoch        atomic.Uint32
-	start        atomic.Uint64 // first offset kept
-	gaps         atomic.Uint64 // offset behind the last segment in which frames may be missing
-	clean        atomic.Uint64 // offset up to which the log was compacted; changed under mu
-	compacting   atomic.Bool
-	flushing     atomic.Int64 // when the flush under way began, ns; 0 = none is
-	dropped      atomic.Int64 // bytes of segments that were removed
-	acquired     atomic.Bool  // a segment was acquired since idle last looked
-	mapped       atomic.Bool  // the store may have frame maps of it
+	opts           atomic.Pointer[LogOptions]
+	segmentBytes   atomic.Int64
+	durable        atomic.Bool                  // LogOptions.Durable
+	segments       atomic.Pointer[[]*segment]   // ascending; replaced under mu
+	archived       atomic.Pointer[[]*segment]   // likewise: the archive
+	historyCache   atomic.Pointer[historyCache] // of both, made when it is asked for
+	preallocQueued atomic.Bool
+	shut           atomic.Bool // closed: files close with their last reader
+	term           atomic.Uint32
+	epoch          atomic.Uint32
+	start          atomic.Uint64 // first offset kept
+	gaps           atomic.Uint64 // offset behind the last segment in which frames may be missing
+	clean          atomic.Uint64 // offset up to which the log was compacted; changed under mu
+	compacting     atomic.Bool
+	flushing       atomic.Int64 // when the flush under way began, ns; 0 = none is
+	dropped        atomic.Int64 // bytes of segments that were removed
+	acquired       atomic.Bool  // a segment was acquired since idle last looked
+	hasFrameMaps   atomic.Bool  // the store may have frame maps of it
 
-	listed atomic.Pointer[[]uint64]     // the checkpoints that recovery found, newest first; nil once they have changed
-	buffer atomic.Pointer[bufferedFile] // that an append was last staged in; set under mu
+	knownCheckpoints atomic.Pointer[[]uint64]     // the checkpoints that recovery found, newest first; nil once they have changed
+	buffer           atomic.Pointer[bufferedFile] // that an append was last staged in; set under mu
 
-	endMu    sync.Mutex // the ends, for a few loads and stores
-	written  mark
-	synced   mark // durable end
-	failed   error
-	unsynced int64  // bytes appended since the last flush began
-	life     uint64 // counts truncations: a flush that began before one proves nothing after it
-	readOnly string // why appends are refused; empty = they are not
+	endMu       sync.Mutex // the ends, for a few loads and stores
+	written     mark
+	synced      mark // durable end
+	failed      error
+	unsynced    int64  // bytes appended since the last flush began
+	truncations uint64 // counts truncations: a flush that began before one proves nothing after it
+	readOnly    string // why appends are refused; empty = they are not
 
 	// guarded by endMu: indexes of the last frame that went into the journal, of the last one that did not, and
 	// of the last one that a flush of the segment covered
 	journaled, bypassed, stored uint64
 
-	mu        sync.Mutex // the append lock: owner of the tail, the manifest and the segment list; held across disk I/O
-	active    *segment   // acquired; nil until the first append
-	manifest  manifest.Manifest
-	grown     uint64 // 1 + id of the segment of which crowded told last
-	unwritten bool   // recovery could not write the manifest
-	holes     *holes // of a read-only log that a trim can make writable
-	ceiling   uint64 // that the manifest on disk is known to have; 0 = none
-	closed    bool
-	bufs      [][]byte
-	pending   []index.Entry // index entries of the append under way
-	oldFlags  uint32        // flags for the block before them
+	mu            sync.Mutex // the append lock: owner of the tail, the manifest and the segment list; held across disk I/O
+	active        *segment   // acquired; nil until the first append
+	manifest      manifest.Manifest
+	warnedSegment uint64           // 1 + id of the segment of which crowded told last
+	manifestDirty bool             // recovery could not write the manifest
+	missing       *missingSegments // of a read-only log that a trim can make writable
+	ceiling       uint64           // that the manifest on disk is known to have; 0 = none
+	closed        bool
+	bufs          [][]byte
+	pending       []index.Entry // index entries of the append under way
+	oldFlags      uint32        // flags for the block before them
 
 	staging    bool            // the append under way may stay in memory
-	recorded   bool            // the append under way went into the journal
+	inJournal  bool            // the append under way went into the journal
 	generation redo.Generation // of the log's last record in the journal; 0 = none
 
 	// Files that compaction made and a manifest may name that could not be written to its end.
 	// They go when one is written that does not.
-	unsure []*segment
+	maybeListed []*segment
 
 	// Segments that no list has any more and whose files are to go: MANIFEST names them, or ARCHIVE,
 	// until their removal is durable, so that a start ends it.
-	going, leaving []*segment
-	unmoved        []*segment // of the archive: their files lie beside MANIFEST still
+	deleting, archiveDeleting []*segment
+	unmoved                   []*segment // of the archive: their files lie beside MANIFEST still
 
 	// One flush at a time: the kernel tells a failed write-back to one caller, and another one
 	// that ran beside it would believe its own nil. Taken inside mu or alone; held across disk I/O.
 	flushMu    sync.Mutex
 	slot       *ends.Slot // guarded by flushMu: its place in ENDS; nil = it has none
-	unrecorded bool       // guarded by flushMu: the last write to it failed
+	slotFailed bool       // guarded by flushMu: the last write to it failed
 
-	tellMu sync.Mutex // one call of OnDurable at a time
+	onDurableMu sync.Mutex // one call of OnDurable at a time
 
 	sync    syncState // guarded by the syncer's mu
 	grouped bool      // guarded by the group flusher's mu: it waits there
@@ -210,7 +210,7 @@ func (l *Log) Size() (bytes int64, segments int) {
 func (l *Log) SizeAround(offset uint64) (segment, later int64) {
 	list := *l.segments.Load()
 	for i := len(list) - 1; i >= 0; i-- {
-		segment, later = l.openEnd(list[i]).size, later+segment
+		segment, later = l.segmentEnd(list[i]).size, later+segment
 		if list[i].base <= offset {
 			break
 		}
@@ -239,8 +239,8 @@ func (l *Log) State() (protocol.PartitionState, error) {
 	return protocol.PartitionOK, nil
 }
 
-// takes tells why the log takes no changes; mu is held.
-func (l *Log) takes() error {
+// checkWritable tells why the log checkWritable no changes; mu is held.
+func (l *Log) checkWritable() error {
 	if l.closed {
 		return ErrClosed
 	}
@@ -301,7 +301,7 @@ func (l *Log) flushOnce() error {
 		if errors.Is(err, errGone) { // retention or truncation took it, with all it had
 			return nil
 		}
-		return l.flushed(m, err)
+		return l.finishFlush(m, err)
 	}
 	start := l.store.opts.Now()
 	l.flushing.Store(max(1, start))
@@ -312,19 +312,19 @@ func (l *Log) flushOnce() error {
 		l.store.flushedFrames(frames, l.store.opts.Now()-start)
 	}
 	m.seg.release()
-	return l.flushed(m, err)
+	return l.finishFlush(m, err)
 }
 
-// flushed publishes a durable end, or the failure to get there; flushMu is held. Every segment
+// finishFlush publishes a durable end, or the failure to get there; flushMu is held. Every segment
 // before m's is durable already: roll saw to it.
-func (l *Log) flushed(m mark, err error) error {
+func (l *Log) finishFlush(m mark, err error) error {
 	if err != nil {
 		return l.fail(fmt.Errorf("sync: %w", err))
 	}
 	l.recordEnd(m.End) // before anything is acknowledged
 	l.endMu.Lock()
 	defer l.endMu.Unlock()
-	if l.failed == nil && m.life == l.life {
+	if l.failed == nil && m.truncations == l.truncations {
 		if l.stored = m.Index; m.Index > l.synced.Index {
 			l.synced = m
 		}
@@ -338,8 +338,8 @@ func (l *Log) reportDurable() {
 		l.replica.onFlush()
 	}
 	if f := l.opts.Load().OnDurable; f != nil {
-		l.tellMu.Lock()
-		defer l.tellMu.Unlock()
+		l.onDurableMu.Lock()
+		defer l.onDurableMu.Unlock()
 		f(l.Durable())
 	}
 }
@@ -383,7 +383,7 @@ func (l *Log) Close() error {
 	}
 	err := l.syncLocked()
 	if state, _ := l.State(); err == nil && state == protocol.PartitionOK && l.active == nil && l.unclean() {
-		err = l.open() // recovered and not appended to: the next start need not scan it again
+		err = l.openActive() // recovered and not appended to: the next start need not scan it again
 	}
 	l.closed = true
 	if err == nil && l.active != nil {
@@ -399,7 +399,7 @@ func (l *Log) Close() error {
 		l.active = nil
 	}
 	l.shut.Store(true)
-	l.store.leave(l)
+	l.store.unregister(l)
 	l.store.frameMaps.forget(l)
 	l.store.decompressed.forget(l)
 	all := slices.Concat(*l.segments.Load(), l.inArchive())

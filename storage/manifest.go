@@ -84,17 +84,17 @@ func (l *Log) writeManifestOf(segments []*segment, records uint64) error {
 		m.Damage = append(m.Damage, s.damaged()...)
 	}
 	removed := make(map[*segment]bool) // before the directory is synced with the manifest
-	for _, s := range l.going {
+	for _, s := range l.deleting {
 		removed[s] = s.isRemoved()
 	}
-	m.Removing = idsOf(l.going)
+	m.Removing = idsOf(l.deleting)
 	body, err := json.MarshalIndent(m, "", " ")
 	if err == nil {
 		err = WriteSealed(l.fs, manifestName, "manifest", version, append(body, '\n'))
 	}
 	if err == nil {
 		l.ceiling = m.Ceiling
-		l.going = slices.DeleteFunc(l.going, func(s *segment) bool { return removed[s] })
+		l.deleting = slices.DeleteFunc(l.deleting, func(s *segment) bool { return removed[s] })
 	}
 	return err
 }

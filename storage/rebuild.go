@@ -16,8 +16,8 @@ import (
 // Damage is passed over, and known from then on. mu is held.
 func rebuildIndex(s *segment, f vfs.File, size int64) (*index.Index, error) {
 	b, err := buildIndex(s, f, size)
-	if _, odd := errors.AsType[*oddFrame](err); odd { // that nobody has met yet
-		if _, err = s.verify(f, s.log.openEnd(s)); err == nil {
+	if _, odd := errors.AsType[*badFrameError](err); odd { // that nobody has met yet
+		if _, err = s.verify(f, s.log.segmentEnd(s)); err == nil {
 			b, err = buildIndex(s, f, size)
 		}
 	}
@@ -31,8 +31,8 @@ func buildIndex(s *segment, f vfs.File, size int64) (*index.Builder, error) {
 	b := index.NewBuilder(s.place())
 	next, pos := s.firstIndex, int64(0)
 	stretch := func(limit int64) error {
-		h := hopper{file: f, pos: pos, limit: limit}
-		defer h.done()
+		h := headerWalker{file: f, pos: pos, limit: limit}
+		defer h.release()
 		for h.next() {
 			if s.gaps || h.pos == pos && pos > 0 { // behind damage, or a gap: the frame knows its index
 				i, err := h.index()
@@ -87,8 +87,8 @@ func checkIndexAgainst(f vfs.File, x *index.Index, size int64, damage []Damage) 
 	if err != nil {
 		return err
 	}
-	h := hopper{file: f, pos: e.Pos, limit: size, damage: damage}
-	defer h.done()
+	h := headerWalker{file: f, pos: e.Pos, limit: size, damage: damage}
+	defer h.release()
 	if !h.next() || h.head.Offset() != e.Offset || h.head.Timestamp() != e.TS {
 		return errors.Join(fmt.Errorf("%w: last entry points to %d", index.ErrOdd, e.Pos), h.err)
 	}
@@ -140,7 +140,7 @@ func (l *Log) reindex(s *segment, why error) error {
 	if err := index.Guard(func() { s.index.Touch() }); err == nil {
 		return nil // somebody else did it
 	}
-	return l.reindexLocked(s, l.openEnd(s).size, why)
+	return l.reindexLocked(s, l.segmentEnd(s).size, why)
 }
 
 // reindexLocked replaces the index of s by one of its first size bytes; mu is held.
@@ -155,8 +155,8 @@ func (l *Log) reindexLocked(s *segment, size int64, why error) error {
 	return nil
 }
 
-// openEnd is where the frames of s end.
-func (l *Log) openEnd(s *segment) *sealedEnd {
+// segmentEnd is where the frames of s end.
+func (l *Log) segmentEnd(s *segment) *sealedEnd {
 	if end := s.sealed.Load(); end != nil {
 		return end
 	}

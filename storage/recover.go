@@ -26,7 +26,7 @@ import (
 // Errors: those of the disk, ErrNewer. A log with missing data opens read-only, and the report gives the reason.
 func (s *Store) OpenLog(dir string, o LogOptions) (*Log, Report, error) {
 	start := s.opts.Now()
-	if err := s.journal.admits(dir); err != nil {
+	if err := s.journal.checkReopen(dir); err != nil {
 		return nil, Report{}, err
 	}
 	if err := vfs.MakeDir(s.fs, dir); err != nil {
@@ -40,7 +40,7 @@ func (s *Store) OpenLog(dir string, o LogOptions) (*Log, Report, error) {
 	r := recovery{log: l}
 	err := r.run()
 	if err == nil {
-		err = s.enter(l)
+		err = s.register(l)
 	}
 	if err != nil {
 		for _, seg := range slices.Concat(*l.segments.Load(), l.inArchive()) {
@@ -71,16 +71,16 @@ type recovery struct {
 	dirty  bool                // it must be written
 	cutTo  *int64              // as the manifest had it
 
-	reasons int   // why the log is read-only, counted
-	holes   holes // those of them that a trim can clear
+	reasons int             // why the log is read-only, counted
+	missing missingSegments // those of them that a trim can clear
 
 	archive    manifest.Archive // as ARCHIVE has it
 	archiveWhy string           // the newest could not be read
 	inArchive  map[string]int64 // files of the archive, with sizes; nil = there is none
 	archived   map[uint64]bool  // segments that ARCHIVE names, and whether the archive has their files
 
-	checkpoint uint64         // index that a checkpoint shows to have been durable
-	useless    []*SealedError // newer checkpoints that cannot be used
+	checkpoint     uint64         // index that a checkpoint shows to have been durable
+	badCheckpoints []*SealedError // newer checkpoints that cannot be used
 }
 
 func (r *recovery) run() error {
@@ -118,7 +118,7 @@ func (r *recovery) run() error {
 	for id := range r.archived {
 		l.manifest.NextSegment = max(l.manifest.NextSegment, id+1)
 	}
-	if err := r.tail(); err != nil {
+	if err := r.findEnd(); err != nil {
 		return err
 	}
 	if r.checkpoint > l.written.Index {
@@ -131,26 +131,26 @@ func (r *recovery) run() error {
 		l.start.Store(list[0].base)
 	}
 	if l.readOnly != "" { // the next start must find what this one found
-		if r.reasons == len(r.holes.segments) && r.holes.segments[r.reasons-1] != l.written.seg {
-			r.holes.finish = append(r.holes.finish, r.dropCheckpoints)
-			l.holes = &r.holes
+		if r.reasons == len(r.missing.segments) && r.missing.segments[r.reasons-1] != l.written.seg {
+			r.missing.finish = append(r.missing.finish, r.dropCheckpoints)
+			l.missing = &r.missing
 		}
 		return nil
 	}
-	if err := r.tolerate(r.dropCheckpoints()); err != nil || !r.dirty {
+	if err := r.ignoreNoSpace(r.dropCheckpoints()); err != nil || !r.dirty {
 		return err
 	}
-	return r.tolerate(l.writeManifest())
+	return r.ignoreNoSpace(l.writeManifest())
 }
 
-// tolerate lets a log open on a full disk: what could not be written is found again by the next
+// ignoreNoSpace lets a log open on a full disk: what could not be written is found again by the next
 // start, and the first append writes it.
-func (r *recovery) tolerate(err error) error {
+func (r *recovery) ignoreNoSpace(err error) error {
 	if !vfs.NoSpace(err) {
 		return err
 	}
 	r.log.store.noteError(fmt.Errorf("storage: %s was opened without saving the result of recovery: %w", r.log.dir, err))
-	r.log.unwritten = true
+	r.log.manifestDirty = true
 	return nil
 }
 
@@ -178,13 +178,13 @@ func (r *recovery) load() error {
 			r.readOnly("segment %s, offsets [%d, %d), is missing", s.walName(), e.Base, e.EndOffset)
 			r.damage(s, Damage{Segment: e.ID, EndPos: e.Size, From: e.Base, To: e.EndOffset, Kind: "file is missing"})
 			if e.EndIndex >= e.FirstIndex {
-				r.holes.segments = append(r.holes.segments, s)
+				r.missing.segments = append(r.missing.segments, s)
 			}
 		case !ok:
 			r.readOnly("segment %s is missing", s.walName())
 			continue
 		case e.Sealed && size < e.Size:
-			if err := r.shortened(s, size); err != nil {
+			if err := r.recordShortFile(s, size); err != nil {
 				return err
 			}
 		}
@@ -206,7 +206,7 @@ func (r *recovery) load() error {
 	if err := r.restoreArchive(); err != nil {
 		return err
 	}
-	return r.strangers()
+	return r.resolveUnlisted()
 }
 
 // lastIndexFile makes a log without a manifest read-only if an index file shows that a segment after its last
@@ -225,8 +225,8 @@ func (r *recovery) lastIndexFile() {
 	}
 }
 
-// shortened finds what is left of a sealed segment whose file is shorter than it was.
-func (r *recovery) shortened(s *segment, size int64) (err error) {
+// recordShortFile finds what is left of a sealed segment whose file is shorter than it was.
+func (r *recovery) recordShortFile(s *segment, size int64) (err error) {
 	f, err := r.log.fs.Open(s.walName())
 	if err != nil {
 		return err
@@ -247,10 +247,10 @@ func (r *recovery) shortened(s *segment, size int64) (err error) {
 	return nil
 }
 
-// strangers looks at the log files that the manifest does not name. One with an id that the
+// resolveUnlisted looks at the log files that the manifest does not name. One with an id that the
 // manifest had not given yet is newer than the manifest: it is adopted if it follows. Any
 // other is what a removal or rewrite left behind: it is put aside, never deleted.
-func (r *recovery) strangers() error {
+func (r *recovery) resolveUnlisted() error {
 	l := r.log
 	named := map[string]bool{}
 	list := *l.segments.Load()
@@ -298,7 +298,7 @@ func (r *recovery) strangers() error {
 		return nil
 	}
 	for _, f := range old {
-		if err := r.putAside(f.name); err != nil {
+		if err := r.quarantine(f.name); err != nil {
 			return err
 		}
 	}
@@ -385,8 +385,8 @@ func (r *recovery) sealAt(s *segment, offset, index uint64, known bool) error {
 	return nil
 }
 
-// putAside moves a file, and its index if it has one, into quarantine/.
-func (r *recovery) putAside(name string) error {
+// quarantine moves a file, and its index if it has one, into quarantine/.
+func (r *recovery) quarantine(name string) error {
 	if err := vfs.MakeDir(r.log.fs, quarantineDir); err != nil {
 		return err
 	}
@@ -460,12 +460,12 @@ func (r *recovery) reindex(s *segment, size int64) (err error) {
 // builds it, in memory if need be.
 func (r *recovery) writeIndex(s *segment, b *index.Builder) {
 	err := b.Write(false)
-	s.stale = err != nil
+	s.indexStale = err != nil
 	r.log.store.noteError(err)
 }
 
-// tail finds the end of the log: in the last segment, or behind the last sealed one.
-func (r *recovery) tail() error {
+// findEnd finds the end of the log: in the last segment, or behind the last sealed one.
+func (r *recovery) findEnd() error {
 	l := r.log
 	list := *l.segments.Load()
 	if len(list) == 0 {
@@ -486,7 +486,7 @@ func (r *recovery) tail() error {
 		r.report.Clean = true
 		return nil
 	}
-	if err := r.finishCut(s); err != nil {
+	if err := r.finishTruncation(s); err != nil {
 		return err
 	}
 	return r.scanTail(s)
@@ -500,12 +500,12 @@ func (r *recovery) scanTail(s *segment) error {
 	if err != nil {
 		return err
 	}
-	r.forget(s) // the scan knows better
+	r.clearDamage(s) // the scan knows better
 	settled := max(sc.Settled, s.firstIndex-1, r.checkpoint, l.store.ends.Of(l.dir).Index)
 	if c := l.manifest.Closed; c != nil && r.files[s.walName()] < c.Size {
 		settled = max(settled, c.Index)
 	}
-	keep, torn := r.judge(s, sc, settled)
+	keep, torn := r.classifyHoles(s, sc, settled)
 	if sc.GaveUp || torn != nil && sc.Claims > torn.Before.Index {
 		r.readOnly("%s is damaged after %d, and the data that follows may or may not belong to the log", s.walName(), keep.pos)
 	}
@@ -516,18 +516,18 @@ func (r *recovery) scanTail(s *segment) error {
 	s.firstTS = sc.First
 	l.written, l.synced = keep, keep
 	if l.readOnly != "" {
-		r.holes.finish = append(r.holes.finish, func() error { // readers may have the index open by then, and have checked it
+		r.missing.finish = append(r.missing.finish, func() error { // readers may have the index open by then, and have checked it
 			if torn != nil {
-				if err := r.keepTail(s, sc, *torn); err != nil {
+				if err := r.quarantineTail(s, sc, *torn); err != nil {
 					return err
 				}
 			}
-			return r.settle(s, keep, torn != nil)
+			return r.syncTail(s, keep, torn != nil)
 		})
 		return nil
 	}
 	if torn != nil {
-		err := r.keepTail(s, sc, *torn)
+		err := r.quarantineTail(s, sc, *torn)
 		if err == nil {
 			err = r.cutIndex(s, torn.Pos)
 		}
@@ -543,12 +543,12 @@ func (r *recovery) scanTail(s *segment) error {
 			return err
 		}
 	}
-	return r.settle(s, keep, torn != nil)
+	return r.syncTail(s, keep, torn != nil)
 }
 
-// judge decides what the holes of the scan are. The first one above the settled index is a torn
+// classifyHoles decides what the holes of the scan are. The first one above the settled index is a torn
 // tail, and everything behind it goes with it; those before are damage.
-func (r *recovery) judge(s *segment, sc *scan.Scan, settled uint64) (keep mark, torn *scan.Hole) {
+func (r *recovery) classifyHoles(s *segment, sc *scan.Scan, settled uint64) (keep mark, torn *scan.Hole) {
 	keep = mark{End: End{s.base, s.firstIndex - 1}}
 	if sc.Frames > 0 {
 		keep = mark{End: End{sc.Last.Offset, sc.Last.Index}, pos: sc.Last.Pos, ts: sc.Last.TS}
@@ -570,8 +570,8 @@ func (r *recovery) judge(s *segment, sc *scan.Scan, settled uint64) (keep mark, 
 	return keep, nil
 }
 
-// settle makes the recovered tail durable, and raises the epoch if a suffix may be lost.
-func (r *recovery) settle(s *segment, keep mark, torn bool) (err error) {
+// syncTail makes the recovered tail durable, and raises the epoch if a suffix may be lost.
+func (r *recovery) syncTail(s *segment, keep mark, torn bool) (err error) {
 	l := r.log
 	// A manifest without a ceiling is from a version that kept no ENDS: after its crash an empty segment may have been emptied.
 	unproven := !l.store.WasClean() && r.found && l.manifest.Ceiling == 0 && l.manifest.Closed == nil && keep.pos == 0
@@ -602,9 +602,9 @@ func (r *recovery) settle(s *segment, keep mark, torn bool) (err error) {
 	return nil
 }
 
-// keepTail copies what lies from the hole to the last byte that is not zero into quarantine/;
+// quarantineTail copies what lies from the hole to the last byte that is not zero into quarantine/;
 // settle truncates there. Frames behind the hole go too: none of them was known settled.
-func (r *recovery) keepTail(s *segment, sc *scan.Scan, h scan.Hole) (err error) {
+func (r *recovery) quarantineTail(s *segment, sc *scan.Scan, h scan.Hole) (err error) {
 	f, err := r.log.fs.Open(s.walName())
 	if err != nil {
 		return err

@@ -29,7 +29,7 @@ func (l *Log) ReplayProducers(from uint64, f func(protocol.Frame) error) error {
 func (l *Log) replay(from uint64, marks uint32, f func(protocol.Frame) error) error {
 	end := l.writtenMark()
 	for done := from; done < end.Index; {
-		s := l.holds(done + 1)
+		s := l.segmentForIndex(done + 1)
 		if s == nil || s.firstIndex > end.Index {
 			return nil
 		}
@@ -55,8 +55,8 @@ func (l *Log) replay(from uint64, marks uint32, f func(protocol.Frame) error) er
 	return nil
 }
 
-// holds returns the segment with that index, or the first one behind; nil when there is none.
-func (l *Log) holds(index uint64) *segment {
+// segmentForIndex returns the segment with that index, or the first one behind; nil when there is none.
+func (l *Log) segmentForIndex(index uint64) *segment {
 	list := *l.segments.Load()
 	i := sort.Search(len(list), func(i int) bool {
 		e := list[i].sealed.Load()
@@ -90,7 +90,7 @@ func (r *replay) run(limit int64) error {
 		}
 		to = min(to, limit)
 		if r.w.Size < to {
-			if r.w.Size, err = r.stretch(to, limit); err != nil {
+			if r.w.Size, err = r.markedEnd(to, limit); err != nil {
 				return err
 			}
 		}
@@ -102,9 +102,9 @@ func (r *replay) run(limit int64) error {
 	return nil
 }
 
-// stretch returns where the marked blocks end that follow each other from pos on, after so much
+// markedEnd returns where the marked blocks end that follow each other from pos on, after so much
 // as is read at once.
-func (r *replay) stretch(pos, limit int64) (int64, error) {
+func (r *replay) markedEnd(pos, limit int64) (int64, error) {
 	for end := pos + window.Step; pos < min(end, limit); {
 		e, to, ok, err := r.seg.flagged(r.marks, pos, limit)
 		if err != nil {
@@ -130,7 +130,7 @@ func (r *replay) block(e index.Entry, to int64) error {
 		if pos >= to {
 			return nil
 		}
-		h, wanted, why, err := r.look(pos, to)
+		h, wanted, why, err := r.peek(pos, to)
 		if err != nil {
 			return err
 		}
@@ -148,8 +148,8 @@ func (r *replay) block(e index.Entry, to int64) error {
 	}
 }
 
-// look returns the header of the frame at pos, and whether it is one to be told of.
-func (r *replay) look(pos, to int64) (h protocol.Header, wanted bool, why, err error) {
+// peek returns the header of the frame at pos, and whether it is one to be told of.
+func (r *replay) peek(pos, to int64) (h protocol.Header, wanted bool, why, err error) {
 	b, err := r.w.Bytes(pos, protocol.MinFrame)
 	if err != nil {
 		return h, false, nil, err

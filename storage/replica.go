@@ -39,12 +39,12 @@ type Replica struct {
 	ends    []mark      // ends of the appends after visible, ascending
 	terms   []termStart // ascending
 
-	first atomic.Pointer[firstIndex]
-	keeps uint64 // guarded by log.mu: the last index that a truncation in progress keeps; otherwise the maximum
+	first        atomic.Pointer[firstIndex]
+	truncatingTo uint64 // guarded by log.mu: the last index that a truncation in progress keeps; otherwise the maximum
 
-	incoming atomic.Uint64                 // index of a copied checkpoint that is not installed yet; 0 = none
-	accepts  func(checkpoint []byte) error // see CheckCheckpoints
-	staged   *listing                      // the snapshot that Stage completed
+	incoming        atomic.Uint64                 // index of a copied checkpoint that is not installed yet; 0 = none
+	checkCheckpoint func(checkpoint []byte) error // see CheckCheckpoints
+	staged          *listing                      // the snapshot that Stage completed
 }
 
 // firstIndex caches Replica.First for one segment list.
@@ -62,7 +62,7 @@ func (s *Store) OpenReplica(dir string, o LogOptions, onFlush func()) (*Replica,
 	if err != nil {
 		return nil, report, err
 	}
-	r := &Replica{log: l, onFlush: onFlush, keeps: math.MaxUint64}
+	r := &Replica{log: l, onFlush: onFlush, truncatingTo: math.MaxUint64}
 	r.hold.Store(math.MaxUint64 - 1)
 	if err := r.load(); err != nil {
 		return nil, report, fmt.Errorf("storage: open %s: %w", dir, errors.Join(err, l.Close()))
@@ -105,7 +105,7 @@ func (r *Replica) load() error {
 
 // RemoveReplica durably deletes the log in dir, which must not be open, so that an empty one can take its place.
 func (s *Store) RemoveReplica(dir string) error {
-	if err := s.journal.admits(dir); err != nil {
+	if err := s.journal.checkReopen(dir); err != nil {
 		return err
 	}
 	if s.ends != nil {
@@ -203,7 +203,7 @@ func (r *Replica) appended(from uint64, next mark, term uint32) {
 
 // truncated forgets what lay after m, whose segment replaces old; mu and endMu are held.
 func (r *Replica) truncated(m mark, old *segment) {
-	r.terms, r.keeps = r.terms[:r.termsUpTo(m.Index)], math.MaxUint64
+	r.terms, r.truncatingTo = r.terms[:r.termsUpTo(m.Index)], math.MaxUint64
 	r.ends = append(slices.DeleteFunc(r.ends, func(e mark) bool { return e.Index >= m.Index }), m)
 	for i := range r.ends {
 		if r.ends[i].seg == old {
@@ -248,10 +248,10 @@ func (r *Replica) Append(frames []byte, sync bool) error {
 	l := r.log
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if err := l.takes(); err != nil {
+	if err := l.checkWritable(); err != nil {
 		return err
 	}
-	if err := l.open(); err != nil {
+	if err := l.openActive(); err != nil {
 		return l.refused(err)
 	}
 	r.bulk.Store(len(frames) >= ahead.Folio)
@@ -334,17 +334,17 @@ func (r *Replica) alignSegment(f protocol.Frame) error {
 		return fmt.Errorf("storage: %s: %v continues a segment that was removed or compacted", l.dir, f)
 	}
 	e := list[n].sealed.Load()
-	return l.cutTo(list, n, mark{End: e.End, pos: e.size, ts: e.lastTS})
+	return l.truncateTo(list, n, mark{End: e.End, pos: e.size, ts: e.lastTS})
 }
 
 // Estimate returns the last index, and the size, of about limit bytes of frames from index from on. It goes by the
 // average frame size of their segment and does no I/O.
 func (r *Replica) Estimate(from uint64, limit int64) (last uint64, size int64) {
-	s := r.log.holds(from)
+	s := r.log.segmentForIndex(from)
 	if s == nil {
 		return from, 0
 	}
-	end := r.log.openEnd(s)
+	end := r.log.segmentEnd(s)
 	if end.Index < max(from, s.firstIndex) {
 		return from, 0
 	}
@@ -355,7 +355,7 @@ func (r *Replica) Estimate(from uint64, limit int64) (last uint64, size int64) {
 
 // Cold reports whether reading the frame at index would first verify its whole segment, which can take seconds.
 func (r *Replica) Cold(index uint64) bool {
-	s := r.log.holds(index)
+	s := r.log.segmentForIndex(index)
 	return s != nil && s.cold.Load()
 }
 
@@ -366,7 +366,7 @@ func (r *Replica) Cold(index uint64) bool {
 // Errors: ErrNoFrame before First or after the written end; *CorruptError; those of the disk.
 func (r *Replica) Range(from, to uint64, limit int64) (Section, uint64, error) {
 	l := r.log
-	s := l.holds(from)
+	s := l.segmentForIndex(from)
 	if s == nil || s.gaps || from < s.firstIndex || from > to || to > l.Written().Index {
 		return Section{}, 0, fmt.Errorf("%w: indexes %d to %d of %s", ErrNoFrame, from, to, l.dir)
 	}
@@ -376,7 +376,7 @@ func (r *Replica) Range(from, to uint64, limit int64) (Section, uint64, error) {
 		return Section{}, 0, err
 	}
 	s.cold.Store(false)
-	section, last, err := r.rangeIn(s, from, min(to, l.openEnd(s).Index), limit)
+	section, last, err := r.rangeIn(s, from, min(to, l.segmentEnd(s).Index), limit)
 	if err != nil {
 		s.release()
 	}
@@ -427,6 +427,6 @@ func (r *Replica) positionAfter(s *segment, index uint64) (int64, error) {
 	if m.Index == index && m.seg == s {
 		return m.pos, nil
 	}
-	m, err := r.log.placeOf(s, index+1)
-	return m.pos, s.met(err, r.log.writtenMark())
+	m, err := r.log.markBefore(s, index+1)
+	return m.pos, s.recordDamage(err, r.log.writtenMark())
 }

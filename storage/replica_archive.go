@@ -19,17 +19,19 @@ const (
 	archiveBatchBytes = 256 << 20
 )
 
-// offered is an archived segment of another replica.
-type offered struct {
+// remoteSegment is an archived segment of another replica.
+type remoteSegment struct {
 	segmentEntry
 	damage []Damage
 }
 
 // part is where its copy waits. Mirror and Stage clear incomingDir, so it is not there.
-func (o *offered) part() string { return path.Join(archiveDir, path.Base(partName(&o.segmentEntry))) }
+func (o *remoteSegment) part() string {
+	return path.Join(archiveDir, path.Base(partName(&o.segmentEntry)))
+}
 
 // betterThan reports whether o is a fuller version of s. Versions with other boundaries are not comparable.
-func (o *offered) betterThan(s *segment) bool {
+func (o *remoteSegment) betterThan(s *segment) bool {
 	end := s.sealed.Load()
 	switch {
 	case end == nil || s.firstIndex != o.FirstIndex || end.Index != o.EndIndex || len(o.damage) > 0:
@@ -59,7 +61,7 @@ func (r *Replica) ArchiveLack(ask func(request []byte) (reply []byte, err error)
 // Durability: a segment enters the archive whole and durably, and a later call continues an interrupted copy.
 func (r *Replica) CopyArchive(ask func(request []byte) (reply []byte, err error)) (left int64, err error) {
 	for again := true; again && err == nil; {
-		var list []offered
+		var list []remoteSegment
 		if list, err = r.lacking(ask); err != nil {
 			break
 		}
@@ -83,7 +85,7 @@ func (r *Replica) CopyArchive(ask func(request []byte) (reply []byte, err error)
 func (r *Replica) firstOpen() uint64 { return max(r.Committed(), r.First()) }
 
 // fetchArchive gets the list of another replica's archive, and the offset of the last trim that it knows.
-func (r *Replica) fetchArchive(ask func([]byte) ([]byte, error)) (list []offered, trimmed uint64, err error) {
+func (r *Replica) fetchArchive(ask func([]byte) ([]byte, error)) (list []remoteSegment, trimmed uint64, err error) {
 	for from := uint64(0); len(list) <= 2*maxArchived; {
 		reply, err := ask(fileRequest(requestArchive, from, 0))
 		if err != nil {
@@ -98,7 +100,7 @@ func (r *Replica) fetchArchive(ask func([]byte) ([]byte, error)) (list []offered
 			damage[d.Segment] = append(damage[d.Segment], d)
 		}
 		for _, e := range page.Segments {
-			list, from = append(list, offered{e, damage[e.ID]}), e.EndIndex+1
+			list, from = append(list, remoteSegment{e, damage[e.ID]}), e.EndIndex+1
 		}
 		if len(page.Segments) < archivePage {
 			return list, binary.BigEndian.Uint64(reply), nil
@@ -108,7 +110,7 @@ func (r *Replica) fetchArchive(ask func([]byte) ([]byte, error)) (list []offered
 }
 
 // lacking returns the other replica's archived segments that this archive should have, newest first.
-func (r *Replica) lacking(ask func([]byte) ([]byte, error)) ([]offered, error) {
+func (r *Replica) lacking(ask func([]byte) ([]byte, error)) ([]remoteSegment, error) {
 	l := r.log
 	list, trimmed, err := r.fetchArchive(ask)
 	if err != nil || len(list) == 0 {
@@ -119,7 +121,7 @@ func (r *Replica) lacking(ask func([]byte) ([]byte, error)) ([]offered, error) {
 	r.noteTrim(trimmed)
 	slices.Reverse(list)
 	limit, own := l.opts.Load().ArchiveBytes, l.inArchive()
-	var wanted []offered
+	var wanted []remoteSegment
 	total, count := int64(0), 0 // of the archive from the candidate on, as RetainArchive would find it
 	for i := range list {
 		o := &list[i]
@@ -141,17 +143,17 @@ func (r *Replica) lacking(ask func([]byte) ([]byte, error)) ([]offered, error) {
 }
 
 // wants reports whether o adds to the history, and which archived segment it replaces, if any; mu is held.
-func (r *Replica) wants(o *offered) (replaced *segment, ok bool) {
+func (r *Replica) wants(o *remoteSegment) (replaced *segment, ok bool) {
 	l := r.log
 	options := l.opts.Load()
-	if o.EndOffset <= r.trimmed.Load() && r.trimmed.Load() > 0 || l.aged(&sealedEnd{lastTS: o.LastTS}, l.now(), options.ArchiveAge) {
+	if o.EndOffset <= r.trimmed.Load() && r.trimmed.Load() > 0 || l.olderThan(&sealedEnd{lastTS: o.LastTS}, l.now(), options.ArchiveAge) {
 		return nil, false
 	}
 	list := l.inArchive()
 	if i := sort.Search(len(list), func(i int) bool { return list[i].sealed.Load().Index >= o.FirstIndex }); i < len(list) && list[i].firstIndex <= o.EndIndex {
-		return list[i], list[i].left && o.betterThan(list[i])
+		return list[i], list[i].archiveOnly && o.betterThan(list[i])
 	}
-	s := l.holds(o.FirstIndex)
+	s := l.segmentForIndex(o.FirstIndex)
 	if s == nil || s.firstIndex > o.EndIndex || o.EndIndex >= r.firstOpen() {
 		return nil, true
 	}
@@ -164,7 +166,7 @@ func (r *Replica) wants(o *offered) (replaced *segment, ok bool) {
 
 // copyBatch copies segments and adds them to the archive. If one fails, it adds those before it. relist means that the
 // source has found that one damaged.
-func (r *Replica) copyBatch(ask func([]byte) ([]byte, error), batch []offered) (relist bool, err error) {
+func (r *Replica) copyBatch(ask func([]byte) ([]byte, error), batch []remoteSegment) (relist bool, err error) {
 	l := r.log
 	files, err := l.fs.ReadDir(archiveDir)
 	if ignoreMissing(err) != nil {
@@ -172,7 +174,7 @@ func (r *Replica) copyBatch(ask func([]byte) ([]byte, error), batch []offered) (
 	}
 	for _, f := range files { // left by an interrupted copy that is not continued
 		name := path.Join(archiveDir, f.Name)
-		if path.Ext(name) == ".part" && !slices.ContainsFunc(batch, func(o offered) bool { return o.part() == name }) {
+		if path.Ext(name) == ".part" && !slices.ContainsFunc(batch, func(o remoteSegment) bool { return o.part() == name }) {
 			if err := l.fs.Remove(name); err != nil {
 				return false, err
 			}
@@ -199,7 +201,7 @@ func (r *Replica) copyBatch(ask func([]byte) ([]byte, error), batch []offered) (
 }
 
 // addToArchive adds the copies of segments to the archive, and builds their indexes.
-func (r *Replica) addToArchive(batch []offered) error {
+func (r *Replica) addToArchive(batch []remoteSegment) error {
 	r.log.mu.Lock()
 	added, err := r.enterArchive(batch)
 	r.log.mu.Unlock()
@@ -215,9 +217,9 @@ func (r *Replica) addToArchive(batch []offered) error {
 
 // enterArchive gives copied segments ids and names, and has ARCHIVE list them; mu is held. Until it does, MANIFEST lists
 // them as being removed, so that recovery deletes their files.
-func (r *Replica) enterArchive(batch []offered) (added []*segment, err error) {
+func (r *Replica) enterArchive(batch []remoteSegment) (added []*segment, err error) {
 	l := r.log
-	if err := l.takes(); err != nil || len(batch) == 0 {
+	if err := l.checkWritable(); err != nil || len(batch) == 0 {
 		return nil, err
 	}
 	var replaced []*segment
@@ -241,12 +243,12 @@ func (r *Replica) enterArchive(batch []offered) (added []*segment, err error) {
 			damage[i].Segment = e.ID
 		}
 		s := l.segmentOf(&e)
-		s.left, s.verified = true, len(damage) == 0
+		s.archiveOnly, s.verified = true, len(damage) == 0
 		s.moved.Store(true)
 		s.damage.Store(&damage)
 		added, parts = append(added, s), append(parts, o.part())
 	}
-	l.going = slices.Concat(l.going, added)
+	l.deleting = slices.Concat(l.deleting, added)
 	err = l.writeManifest()
 	for i := 0; err == nil && i < len(added); i++ {
 		err = l.fs.Rename(parts[i], added[i].walName())
@@ -259,14 +261,14 @@ func (r *Replica) enterArchive(batch []offered) (added []*segment, err error) {
 	}
 	next := slices.DeleteFunc(slices.Concat(l.inArchive(), added), func(s *segment) bool { return slices.Contains(replaced, s) })
 	slices.SortFunc(next, func(a, b *segment) int { return cmp.Compare(a.firstIndex, b.firstIndex) })
-	before, leaving := l.archived.Swap(&next), l.leaving
-	l.leaving = slices.Concat(leaving, replaced)
+	before, leaving := l.archived.Swap(&next), l.archiveDeleting
+	l.archiveDeleting = slices.Concat(leaving, replaced)
 	if err := l.writeArchive(); err != nil { // it may be on disk all the same: the files stay until the next start
 		l.archived.Store(before)
-		l.leaving = leaving
+		l.archiveDeleting = leaving
 		return nil, err
 	}
-	l.going = slices.DeleteFunc(l.going, func(s *segment) bool { return slices.Contains(added, s) })
+	l.deleting = slices.DeleteFunc(l.deleting, func(s *segment) bool { return slices.Contains(added, s) })
 	l.unmoved = slices.DeleteFunc(l.unmoved, func(s *segment) bool { return slices.Contains(replaced, s) })
 	for _, s := range replaced {
 		l.store.noteError(ignoreMissing(s.drop()))

@@ -34,10 +34,10 @@ func (r *Replica) ContinueAlone(term uint32) error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if err := l.takes(); err != nil {
+	if err := l.checkWritable(); err != nil {
 		return err
 	}
-	if err := l.open(); err != nil { // the active segment is empty
+	if err := l.openActive(); err != nil { // the active segment is empty
 		return err
 	}
 	if err := l.leaveJournal(); err != nil {
@@ -71,16 +71,16 @@ func (r *Replica) ContinueAlone(term uint32) error {
 	empty.release()
 	l.active = nil
 	l.segments.Store(&list)
-	l.going = append(l.going, empty)
+	l.deleting = append(l.deleting, empty)
 	l.gaps.Store(end.Offset)
 	l.SetTerm(term)
 	l.endMu.Lock()
-	l.written = mark{End: End{end.Offset, stamp.Index}, seg: gap, pos: e.Size, ts: stamp.Timestamp, life: l.life}
+	l.written = mark{End: End{end.Offset, stamp.Index}, seg: gap, pos: e.Size, ts: stamp.Timestamp, truncations: l.truncations}
 	l.synced = l.written
 	r.terms, r.ends = append(r.terms, termStart{Index: stamp.Index, Term: term}), nil
 	r.commit, r.visible = stamp.Index, l.written
 	l.endMu.Unlock()
-	if err := l.create(); err != nil {
+	if err := l.createSegment(); err != nil {
 		return l.fail(err)
 	}
 	return errors.Join(empty.drop(), l.fs.Remove(incomingDir))

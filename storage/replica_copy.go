@@ -43,14 +43,14 @@ func (r *Replica) Mirror(ask func(request []byte) (reply []byte, err error)) (re
 		// On a full disk the log cannot reach the checkpoint before segments are removed. That is safe, as after
 		// Restore, because the checkpoint is installed before this replica leads.
 		if r.log.store.full.Load() {
-			err = r.removeLike(files, commit)
+			err = r.mirrorRemovals(files, commit)
 		}
 		return waiting, err
 	}
-	if err := r.removeLike(files, commit); err != nil {
+	if err := r.mirrorRemovals(files, commit); err != nil {
 		return 0, err
 	}
-	if err := r.compactLike(ask, files, commit); err != nil {
+	if err := r.mirrorCompaction(ask, files, commit); err != nil {
 		return 0, err
 	}
 	if files.End.Index > 0 && commit <= files.End.Index {
@@ -62,7 +62,7 @@ func (r *Replica) Mirror(ask func(request []byte) (reply []byte, err error)) (re
 
 // CheckCheckpoints sets a further check of the checkpoints that Mirror and Stage copy. They fail if it does. It must be
 // called before them.
-func (r *Replica) CheckCheckpoints(check func(body []byte) error) { r.accepts = check }
+func (r *Replica) CheckCheckpoints(check func(body []byte) error) { r.checkCheckpoint = check }
 
 // fetchListing gets the other replica's listing, and its checkpoint if that is newer than any here.
 func (r *Replica) fetchListing(ask func([]byte) ([]byte, error)) (*listing, error) {
@@ -82,8 +82,8 @@ func (r *Replica) fetchListing(ask func([]byte) ([]byte, error)) (*listing, erro
 	name := path.Join(incomingDir, state.Name(files.Checkpoint))
 	err = r.fetch(ask, requestCheckpoint, files.Checkpoint, name+".part", files.CheckpointSize, func(vfs.File) error {
 		body, err := state.Read(l.fs, l.dir, name+".part")
-		if err == nil && r.accepts != nil {
-			err = r.accepts(body)
+		if err == nil && r.checkCheckpoint != nil {
+			err = r.checkCheckpoint(body)
 		}
 		return err
 	})
@@ -217,7 +217,7 @@ func (r *Replica) InstallCheckpoint() error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.listed.Store(nil)
+	l.knownCheckpoints.Store(nil)
 	if err := l.fs.Rename(path.Join(incomingDir, state.Name(index)), state.Name(index)); err != nil {
 		return err
 	}
@@ -228,11 +228,11 @@ func (r *Replica) InstallCheckpoint() error {
 	return l.pruneCheckpoints()
 }
 
-// removeLike removes or archives the segments that the leader no longer has, and applies its trims to the archive.
-func (r *Replica) removeLike(files *listing, commit uint64) error {
+// mirrorRemovals removes or archives the segments that the leader no longer has, and applies its trims to the archive.
+func (r *Replica) mirrorRemovals(files *listing, commit uint64) error {
 	l := r.log
 	l.mu.Lock()
-	err := l.takes()
+	err := l.checkWritable()
 	if err == nil {
 		r.noteTrim(files.Trimmed)
 		keep, trimmed := min(files.start(), commit), r.trimmed.Load()
@@ -261,8 +261,8 @@ func leading(list []*segment, ok func(End) bool) (n int) {
 	return n
 }
 
-// compactLike replaces segments with the leader's compacted versions, unless this log was compacted further.
-func (r *Replica) compactLike(ask func([]byte) ([]byte, error), files *listing, commit uint64) error {
+// mirrorCompaction replaces segments with the leader's compacted versions, unless this log was compacted further.
+func (r *Replica) mirrorCompaction(ask func([]byte) ([]byte, error), files *listing, commit uint64) error {
 	l := r.log
 	if files.Clean < l.clean.Load() {
 		return nil
@@ -272,7 +272,7 @@ func (r *Replica) compactLike(ask func([]byte) ([]byte, error), files *listing, 
 		if e.EndIndex >= commit {
 			return nil
 		}
-		old := l.holds(e.FirstIndex)
+		old := l.segmentForIndex(e.FirstIndex)
 		if old.firstIndex > e.EndIndex || !e.Gaps {
 			continue
 		}
@@ -324,7 +324,7 @@ func (r *Replica) adopt(old *segment, e *manifest.Segment, clean uint64) error {
 // It first reserves their ids and spare more, so that recovery sets the files aside instead of appending them.
 func (r *Replica) moveIn(entries []manifest.Segment, spare uint64) ([]*segment, error) {
 	l := r.log
-	if err := l.takes(); err != nil {
+	if err := l.checkWritable(); err != nil {
 		return nil, err
 	}
 	id := l.manifest.NextSegment
@@ -389,10 +389,10 @@ func (r *Replica) Restore() error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if err := l.takes(); err != nil {
+	if err := l.checkWritable(); err != nil {
 		return err
 	}
-	if err := l.open(); err != nil {
+	if err := l.openActive(); err != nil {
 		return l.refused(err)
 	}
 	if err := l.leaveJournal(); err != nil {
@@ -411,19 +411,19 @@ func (r *Replica) Restore() error {
 	l.active.release()
 	l.active = nil
 	l.segments.Store(&list)
-	l.going = append(l.going, slices.DeleteFunc(slices.Clone(old), l.isArchived)...)
+	l.deleting = append(l.deleting, slices.DeleteFunc(slices.Clone(old), l.isArchived)...)
 	l.clean.Store(min(files.Clean, files.End.Offset))
 	l.SetTerm(files.Term)
 	r.noteTrim(files.Trimmed)
 	l.endMu.Lock()
-	l.life++
-	l.written = mark{End: files.End, life: l.life}
+	l.truncations++
+	l.written = mark{End: files.End, truncations: l.truncations}
 	l.synced = l.written
 	l.journaled, l.bypassed, l.stored = 0, 0, 0
 	r.terms, r.ends = []termStart{{Index: files.End.Index, Term: files.Term}}, nil
 	l.endMu.Unlock()
 	l.manifest.NextSegment-- // the spare id
-	if err := l.create(); err != nil {
+	if err := l.createSegment(); err != nil {
 		return l.fail(fmt.Errorf("restore a snapshot: %w", err))
 	}
 	l.start.Store((*l.segments.Load())[0].base)

@@ -112,7 +112,7 @@ func (m *Image) Files(epoch uint32) ([]ImageFile, error) {
 		e := last.sealed.Load()
 		var next *segment
 		if e != nil {
-			next = l.holds(e.Index + 1)
+			next = l.segmentForIndex(e.Index + 1)
 		}
 		if next == nil || next.firstIndex != e.Index+1 || next.gaps {
 			return nil, fmt.Errorf("storage: %s: %w", l.dir, errGone)

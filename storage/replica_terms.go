@@ -31,7 +31,7 @@ func (r *Replica) termsUpTo(index uint64) int {
 func (r *Replica) saved() *manifest.Replica {
 	r.log.endMu.Lock()
 	defer r.log.endMu.Unlock()
-	upTo := min(r.log.synced.Index, r.keeps)
+	upTo := min(r.log.synced.Index, r.truncatingTo)
 	terms := r.terms[:r.termsUpTo(upTo)]
 	terms = terms[max(0, r.termsUpTo(min(upTo, r.First()-1))-1):]
 	return &manifest.Replica{Terms: slices.Clone(terms), UpTo: upTo, Trimmed: r.trimmed.Load()}

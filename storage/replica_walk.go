@@ -32,7 +32,7 @@ func (r *Replica) Walk(from, to uint64, visit func(protocol.Frame) bool) (last u
 	frames := l.FrameReader()
 	defer frames.Close()
 	for err = errGone; errors.Is(err, errGone); { // compaction replaced the segment
-		s := l.holds(from)
+		s := l.segmentForIndex(from)
 		if s == nil || from < s.firstIndex || from > l.Written().Index {
 			return 0, 0, ErrNoFrame
 		}

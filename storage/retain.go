@@ -55,7 +55,7 @@ func (l *Log) OverdueKeeping(age time.Duration, bytes, least int64) (end End, si
 func (l *Log) overdue(age time.Duration, bytes, least int64, keep uint64) (n int, last End, size int64) {
 	list, total, now := *l.segments.Load(), int64(0), l.now()
 	for _, s := range list {
-		total += l.openEnd(s).size
+		total += l.segmentEnd(s).size
 	}
 	for ; n < len(list)-1; n++ {
 		end := list[n].sealed.Load()
@@ -90,11 +90,11 @@ type Trimmed struct {
 func (l *Log) Seal() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	err := l.takes()
+	err := l.checkWritable()
 	if err != nil || l.writtenMark().pos == 0 {
 		return err
 	}
-	if err = l.open(); err == nil && l.writtenMark().pos > 0 {
+	if err = l.openActive(); err == nil && l.writtenMark().pos > 0 {
 		err = l.roll()
 	}
 	return l.refused(err)
@@ -113,9 +113,9 @@ func (l *Log) Trim(offset, keep uint64, look bool) (t Trimmed, err error) {
 	defer l.mu.Unlock()
 	t.Start = l.start.Load()
 	before := t.Start
-	if err = l.takes(); errors.Is(err, ErrReadOnly) && l.holes.before(offset) {
+	if err = l.checkWritable(); errors.Is(err, ErrReadOnly) && l.missing.before(offset) {
 		if err = nil; !look {
-			err = l.fillHoles()
+			err = l.replaceMissing()
 		}
 	}
 	if err != nil {
@@ -187,7 +187,7 @@ func (l *Log) rollAged(now uint64, age time.Duration) error {
 	if age <= 0 || first == 0 || now <= first || time.Duration(now-first) <= age {
 		return nil
 	}
-	if err := l.open(); err != nil {
+	if err := l.openActive(); err != nil {
 		return l.refused(err)
 	}
 	return l.refused(l.roll())
@@ -205,7 +205,7 @@ func (l *Log) dropFront(n int, save bool) (removed int, err error) {
 		return 0, nil
 	}
 	if save {
-		if _, err := l.save(old[:n]); err != nil {
+		if _, err := l.listInArchive(old[:n]); err != nil {
 			return 0, err
 		}
 	}
@@ -217,10 +217,10 @@ func (l *Log) dropFront(n int, save bool) (removed int, err error) {
 			gone = append(gone, s)
 		}
 	}
-	kept, going := old[n:len(old):len(old)], l.going
-	l.going = append(going[:len(going):len(going)], gone...)
+	kept, going := old[n:len(old):len(old)], l.deleting
+	l.deleting = append(going[:len(going):len(going)], gone...)
 	if err := l.writeManifestOf(kept, 0); err != nil {
-		l.going = going
+		l.deleting = going
 		return 0, err
 	}
 	l.start.Store(kept[0].base) // first, or seek would take the removed offsets for a hole and skip them
@@ -230,7 +230,7 @@ func (l *Log) dropFront(n int, save bool) (removed int, err error) {
 			l.dropped.Add(e.size)
 		}
 	}
-	l.carry(saved)
+	l.moveToArchive(saved)
 	for _, s := range gone {
 		err = errors.Join(err, s.drop())
 	}

@@ -13,8 +13,8 @@ import (
 	"github.com/millrace-mq/millrace/storage/window"
 )
 
-// sweep takes out of s what is superseded, if there is anything.
-func (c *compaction) sweep(ctx context.Context, s *segment) error {
+// compactSegment takes out of s what is superseded, if there is anything.
+func (c *compaction) compactSegment(ctx context.Context, s *segment) error {
 	c.judge.Segment(s.sealed.Load().Index, c.graceOver(s))
 	kept, changed := int64(0), false // bytes in front of the first change
 	err := c.walk(ctx, s, func(f protocol.Frame) (bool, error) {
@@ -36,9 +36,9 @@ func (c *compaction) sweep(ctx context.Context, s *segment) error {
 	if err == nil && changed {
 		err = c.rewrite(ctx, s, kept)
 	} else if err == nil {
-		c.waiting[s] = c.judge.Tally.Waiting
+		c.tombstones[s] = c.judge.Tally.Waiting
 	}
-	return c.leave(err)
+	return c.ignoreSegmentError(err)
 }
 
 // rewrite writes what stays of s into a new file and puts that in its place. Nothing changes in the
@@ -112,7 +112,7 @@ func (c *compaction) create(s *segment) (*successor, error) {
 	if need := s.sealed.Load().size + l.store.opts.Reserve; free < uint64(need) {
 		return nil, fmt.Errorf("%w: %d bytes free, rewriting %s may take %d", ErrNoSpace, free, s.walName(), need)
 	}
-	if err := c.reserve(); err != nil {
+	if err := c.reserveID(); err != nil {
 		return nil, err
 	}
 	n := &segment{log: l, id: c.ids.next, base: s.base, firstIndex: s.firstIndex, firstTS: s.firstTS, gaps: true, verified: true}
@@ -124,8 +124,8 @@ func (c *compaction) create(s *segment) (*successor, error) {
 	return &successor{seg: n, file: f, index: index.NewBuilder(n.place()), buf: c.out[:0]}, nil
 }
 
-// reserve sees to it that there is an id for a new file.
-func (c *compaction) reserve() error {
+// reserveID sees to it that there is an id for a new file.
+func (c *compaction) reserveID() error {
 	l := c.log
 	if c.ids.next < c.ids.end {
 		return nil
@@ -138,19 +138,19 @@ func (c *compaction) reserve() error {
 	c.ids.next = l.manifest.NextSegment
 	c.ids.end = c.ids.next + uint64(len(c.list))
 	l.manifest.NextSegment = c.ids.end
-	going := l.going
-	l.going = append(going[:len(going):len(going)], l.unsure...)
+	going := l.deleting
+	l.deleting = append(going[:len(going):len(going)], l.maybeListed...)
 	if err := l.writeManifest(); err != nil {
-		c.ids.end, l.going = c.ids.next, going
+		c.ids.end, l.deleting = c.ids.next, going
 		return err
 	}
-	for _, s := range l.unsure {
+	for _, s := range l.maybeListed {
 		s.mu.Lock()
-		s.kept = false
+		s.keepFiles = false
 		s.mu.Unlock()
 		l.store.noteError(s.drop())
 	}
-	l.unsure = nil
+	l.maybeListed = nil
 	return nil
 }
 
@@ -211,11 +211,11 @@ func (l *Log) replace(old, by *segment) (bool, error) {
 	defer l.mu.Unlock()
 	list := *l.segments.Load()
 	i := slices.Index(list, old)
-	if err := l.takes(); err != nil || i < 0 {
+	if err := l.checkWritable(); err != nil || i < 0 {
 		l.store.noteError(by.remove())
 		return false, err
 	}
-	saved, err := l.save(list[i : i+1])
+	saved, err := l.listInArchive(list[i : i+1])
 	if err != nil {
 		return false, errors.Join(err, by.remove())
 	}
@@ -223,16 +223,16 @@ func (l *Log) replace(old, by *segment) (bool, error) {
 	next := slices.Clone(list)
 	next[i] = by
 	l.segments.Store(&next)
-	going := l.going
+	going := l.deleting
 	if len(saved) == 0 {
-		l.going = append(going[:len(going):len(going)], old)
+		l.deleting = append(going[:len(going):len(going)], old)
 	}
 	if err := l.writeManifest(); err != nil { // it may be on disk all the same: both files stay
 		l.segments.Store(&list)
-		l.unsure, l.going = append(l.unsure, by), going
+		l.maybeListed, l.deleting = append(l.maybeListed, by), going
 		return false, errors.Join(err, by.retire())
 	}
-	l.carry(saved)
+	l.moveToArchive(saved)
 	l.gaps.Store(max(l.gaps.Load(), by.sealed.Load().Offset))
 	l.store.count.compacted.Add(1)
 	l.store.count.compactedBytes.Add(uint64(max(0, old.sealed.Load().size-by.sealed.Load().size)))

@@ -66,12 +66,12 @@ func (l *Log) seek(offset uint64, history bool) (Cursor, error) {
 			start = l.startOf(list)
 		}
 		if offset < start || offset > end.Offset {
-			return Cursor{}, l.outside(offset, start)
+			return Cursor{}, l.rangeError(offset, start)
 		}
 		if offset == end.Offset {
 			return Cursor{Offset: offset, seg: end.seg, pos: end.pos, history: history}, nil
 		}
-		seg := holding(list, offset)
+		seg := segmentForOffset(list, offset)
 		if seg == nil {
 			return Cursor{}, fmt.Errorf("storage: %s: no segment holds offset %d", l.dir, offset)
 		}
@@ -83,15 +83,15 @@ func (l *Log) seek(offset uint64, history bool) (Cursor, error) {
 	}
 }
 
-func (l *Log) outOfRange(offset uint64) error { return l.outside(offset, l.Start()) }
+func (l *Log) outOfRange(offset uint64) error { return l.rangeError(offset, l.Start()) }
 
-func (l *Log) outside(offset, start uint64) error {
+func (l *Log) rangeError(offset, start uint64) error {
 	end, epoch := l.Visible().Offset, l.Epoch()
 	return &RangeError{Offset: offset, Start: start, End: end, Epoch: epoch, Lost: offset > end && epoch > 0}
 }
 
-// holding returns the last segment whose base is at most offset.
-func holding(list []*segment, offset uint64) *segment {
+// segmentForOffset returns the last segment whose base is at most offset.
+func segmentForOffset(list []*segment, offset uint64) *segment {
 	i := sort.Search(len(list), func(i int) bool { return list[i].base > offset })
 	if i == 0 {
 		if len(list) == 0 {
@@ -121,8 +121,8 @@ func (l *Log) seekIn(seg *segment, offset uint64, end mark, history bool) (Curso
 	if c, ok := seg.damagedAt(offset); ok { // found when the segment was opened
 		return c, nil
 	}
-	h := hopper{file: seg.file, pos: e.Pos, limit: seg.limit(end), damage: seg.damaged(), follows: !seg.gaps, offset: e.Offset, single: true}
-	defer h.done()
+	h := headerWalker{file: seg.file, pos: e.Pos, limit: seg.limit(end), damage: seg.damaged(), contiguous: !seg.gaps, offset: e.Offset, single: true}
+	defer h.release()
 	base := e.Offset
 	for h.next() {
 		base = h.head.Offset()
@@ -131,7 +131,7 @@ func (l *Log) seekIn(seg *segment, offset uint64, end mark, history bool) (Curso
 		}
 		base += uint64(h.head.RecordCount())
 	}
-	err = seg.met(h.err, end)
+	err = seg.recordDamage(h.err, end)
 	if isCorrupt(err) { // it is known now, and stepped over
 		return l.seekIn(seg, offset, end, history)
 	}
@@ -202,8 +202,8 @@ func (l *Log) seekTime(ts uint64, history bool) (uint64, error) {
 			return max(seg.base, start), err
 		}
 	}
-	h := hopper{file: seg.file, pos: e.Pos, limit: seg.limit(end), damage: seg.damaged()}
-	defer h.done()
+	h := headerWalker{file: seg.file, pos: e.Pos, limit: seg.limit(end), damage: seg.damaged()}
+	defer h.release()
 	for h.next() {
 		if h.head.Timestamp() < ts {
 			continue
@@ -215,11 +215,11 @@ func (l *Log) seekTime(ts uint64, history bool) (uint64, error) {
 		if e, _, err := seg.floor(index.ByOffset, h.head.Offset()); err != nil {
 			return 0, err
 		} else if e.Pos > h.pos {
-			h.leap(e.Pos)
+			h.skipTo(e.Pos)
 		}
 	}
 	if seg == end.seg || h.err != nil {
-		return end.Offset, seg.met(h.err, end)
+		return end.Offset, seg.recordDamage(h.err, end)
 	}
 	return seg.sealed.Load().Offset, nil
 }
@@ -266,7 +266,7 @@ func (l *Log) Next(c *Cursor, stop uint64, limit int64) (Section, error) {
 		}
 		here := c.seg.limit(end)
 		if c.pos >= here {
-			next := l.after(c)
+			next := l.nextSegment(c)
 			if c.seg == end.seg || next == nil || next.firstIndex > end.Index+1 {
 				return Section{}, nil
 			}
@@ -277,7 +277,7 @@ func (l *Log) Next(c *Cursor, stop uint64, limit int64) (Section, error) {
 			c.seg, c.pos, c.Offset = next, 0, max(c.Offset, next.base)
 			continue
 		}
-		s, err := l.cut(c, end, here, stop, limit)
+		s, err := l.sectionAt(c, end, here, stop, limit)
 		if err == nil && s.Size == 0 { // c moved over hidden records
 			continue
 		}
@@ -288,7 +288,7 @@ func (l *Log) Next(c *Cursor, stop uint64, limit int64) (Section, error) {
 			continue
 		}
 		if errors.Is(err, errGone) {
-			if err = l.replaced(c); err == nil {
+			if err = l.reseek(c); err == nil {
 				continue
 			}
 		}
@@ -307,11 +307,11 @@ func (c *Cursor) skipEmptyDamage() bool {
 	return false
 }
 
-// replaced moves c, whose segment is in no list any more, to the same offset in the one that compaction
+// reseek moves c, whose segment is in no list any more, to the same offset in the one that compaction
 // put in its place.
 //
 // Errors: *RangeError when it was removed instead, or cut off; those of Seek.
-func (l *Log) replaced(c *Cursor) error {
+func (l *Log) reseek(c *Cursor) error {
 	if c.history {
 		at, err := l.seek(c.Offset, true)
 		if err == nil {
@@ -319,7 +319,7 @@ func (l *Log) replaced(c *Cursor) error {
 		}
 		return err
 	}
-	now := l.holds(c.seg.firstIndex)
+	now := l.segmentForIndex(c.seg.firstIndex)
 	if now == nil || !now.gaps || now.firstIndex != c.seg.firstIndex {
 		return l.outOfRange(c.Offset)
 	}
@@ -331,11 +331,11 @@ func (l *Log) replaced(c *Cursor) error {
 	return err
 }
 
-// after returns the segment behind c's, nil when that is the last or in no list any more.
-func (l *Log) after(c *Cursor) *segment {
+// nextSegment returns the segment behind c's, nil when that is the last or in no list any more.
+func (l *Log) nextSegment(c *Cursor) *segment {
 	list, s := l.list(c.history), c.seg
 	if c.history {
-		return following(list, s)
+		return nextInHistory(list, s)
 	}
 	i := sort.Search(len(list), func(i int) bool { return list[i].firstIndex >= s.firstIndex })
 	for i < len(list) && (list[i] == s || list[i].firstIndex <= s.firstIndex && list[i].id <= s.id || list[i].gaps && list[i].firstIndex == s.firstIndex) {
@@ -347,9 +347,9 @@ func (l *Log) after(c *Cursor) *segment {
 	return list[i]
 }
 
-// cut makes the section at c, in a segment that is readable up to here. One of size 0 means that c
+// sectionAt makes the section at c, in a segment that is readable up to here. One of size 0 means that c
 // moved over hidden records.
-func (l *Log) cut(c *Cursor, end mark, here int64, stop uint64, limit int64) (Section, error) {
+func (l *Log) sectionAt(c *Cursor, end mark, here int64, stop uint64, limit int64) (Section, error) {
 	seg := c.seg
 	if err := seg.damageAt(c.pos); err != nil {
 		return Section{}, err
@@ -372,14 +372,14 @@ func (l *Log) cut(c *Cursor, end mark, here int64, stop uint64, limit int64) (Se
 	}
 	var err error
 	if seg.index.Has(index.Hidden) {
-		here, endOffset, err = seg.visible(c, here, endOffset, limit)
+		here, endOffset, err = seg.visibleEnd(c, here, endOffset, limit)
 	}
 	pos, offset := here, endOffset
 	if err == nil && here > c.pos && (here-c.pos > limit || endOffset > stop) {
 		pos, offset, err = seg.boundary(c, here, endOffset, stop, limit)
 	}
 	if err != nil || pos == c.pos {
-		err = seg.met(err, end)
+		err = seg.recordDamage(err, end)
 		seg.release()
 		return Section{}, err
 	}
@@ -403,8 +403,8 @@ func (s *segment) boundary(c *Cursor, here int64, endOffset, stop uint64, limit 
 	if at >= 0 && e.Pos > c.pos && e.Offset <= stop {
 		return e.Pos, e.Offset, nil
 	}
-	h := hopper{file: s.file, pos: c.pos, limit: here, follows: !s.gaps, offset: c.Offset, single: limit <= 1}
-	defer h.done()
+	h := headerWalker{file: s.file, pos: c.pos, limit: here, contiguous: !s.gaps, offset: c.Offset, single: limit <= 1}
+	defer h.release()
 	pos, offset := c.pos, c.Offset
 	for h.next() {
 		if h.head.Offset() >= stop && s.gaps && pos == c.pos { // what began before stop is gone
@@ -416,8 +416,8 @@ func (s *segment) boundary(c *Cursor, here int64, endOffset, stop uint64, limit 
 		}
 		pos, offset = h.end(), h.head.Offset()+uint64(h.head.RecordCount())
 	}
-	if h.err == nil && h.follows && pos == here && offset != endOffset { // no frame follows that could contradict its count
-		h.err = &oddFrame{here - 1, c.pos, fmt.Errorf("frames end at offset %d instead of %d", offset, endOffset)}
+	if h.err == nil && h.contiguous && pos == here && offset != endOffset { // no frame follows that could contradict its count
+		h.err = &badFrameError{here - 1, c.pos, fmt.Errorf("frames end at offset %d instead of %d", offset, endOffset)}
 	}
 	if h.err == nil && pos == c.pos {
 		h.err = fmt.Errorf("storage: %s: no frame at %d", s.path(), c.pos)
@@ -425,44 +425,44 @@ func (s *segment) boundary(c *Cursor, here int64, endOffset, stop uint64, limit 
 	return pos, offset, h.err
 }
 
-// hopBytes is how much a hopper reads at a time: a block and the header behind it.
-const hopBytes = index.BlockBytes + 2*protocol.HeaderSize
+// walkBytes is how much a hopper reads at a time: a block and the header behind it.
+const walkBytes = index.BlockBytes + 2*protocol.HeaderSize
 
 // headBytes is read instead where the frame may be large, so that the next header would not be in the block.
 // It holds a header, the longest prelude and a tail.
 const headBytes = 256
 
-// hopBuffer is the memory of a hopper: what it read, and a prelude that lies elsewhere.
-type hopBuffer struct {
-	bytes   [hopBytes]byte
+// walkBuffer is the memory of a hopper: what it read, and a prelude that lies elsewhere.
+type walkBuffer struct {
+	bytes   [walkBytes]byte
 	prelude [protocol.PreludeSize]byte
 }
 
-var hopBuffers = sync.Pool{New: func() any { return new(hopBuffer) }}
+var walkBuffers = sync.Pool{New: func() any { return new(walkBuffer) }}
 
-// hopper walks frames by their headers.
-type hopper struct {
-	file    vfs.File
-	pos     int64 // of the frame that head describes; after the last one, where the next would be
-	limit   int64
-	damage  []Damage // known: stepped over
-	head    *protocol.Header
-	err     error
-	follows bool   // each frame begins with the offset behind the one before
-	offset  uint64 // of the next one
-	single  bool   // the first frame may be the only one needed
+// headerWalker walks frames by their headers.
+type headerWalker struct {
+	file       vfs.File
+	pos        int64 // of the frame that head describes; after the last one, where the next would be
+	limit      int64
+	damage     []Damage // known: stepped over
+	head       *protocol.Header
+	err        error
+	contiguous bool   // each frame begins with the offset behind the one before
+	offset     uint64 // of the next one
+	single     bool   // the first frame may be the only one needed
 
-	buf     *hopBuffer
+	buf     *walkBuffer
 	at      int64 // file position of buf.bytes[0]
 	have    int
 	started bool
 }
 
 // end is the position behind the current frame.
-func (h *hopper) end() int64 { return h.pos + int64(h.head.FrameSize()) }
+func (h *headerWalker) end() int64 { return h.pos + int64(h.head.FrameSize()) }
 
 // next moves to the next frame below limit.
-func (h *hopper) next() bool {
+func (h *headerWalker) next() bool {
 	if h.err != nil {
 		return false
 	}
@@ -480,15 +480,15 @@ func (h *hopper) next() bool {
 		return false
 	}
 	if h.buf == nil {
-		h.buf = hopBuffers.Get().(*hopBuffer)
+		h.buf = walkBuffers.Get().(*walkBuffer)
 	}
 	if h.pos < h.at || h.pos+protocol.HeaderSize > h.at+int64(h.have) {
-		n := min(int64(hopBytes), h.limit-h.pos)
+		n := min(int64(walkBytes), h.limit-h.pos)
 		if h.single && h.have == 0 || h.pos-before > index.BlockBytes {
 			n = min(n, headBytes)
 		}
 		if n < protocol.HeaderSize {
-			h.err = &oddFrame{h.pos, before, fmt.Errorf("%d bytes are too few for a frame", n)}
+			h.err = &badFrameError{h.pos, before, fmt.Errorf("%d bytes are too few for a frame", n)}
 			return false
 		}
 		if _, err := h.file.ReadAt(h.buf.bytes[:n], h.pos); err != nil && !errors.Is(err, io.EOF) {
@@ -500,23 +500,23 @@ func (h *hopper) next() bool {
 	h.head = protocol.HeaderOf(h.buf.bytes[h.pos-h.at:])
 	size, err := protocol.SizeStored(h.head[:], protocol.MaxDataFrame)
 	if err != nil || h.pos+int64(size) > h.limit {
-		h.err = &oddFrame{h.pos, before, fmt.Errorf("frame of %d bytes, readable up to %d: %w", size, h.limit, errors.Join(err, index.ErrOdd))}
+		h.err = &badFrameError{h.pos, before, fmt.Errorf("frame of %d bytes, readable up to %d: %w", size, h.limit, errors.Join(err, index.ErrOdd))}
 		return false
 	}
-	if h.follows && h.head.Offset() != h.offset {
-		h.err = &oddFrame{h.pos, before, fmt.Errorf("frame has offset %d, expected %d: %w", h.head.Offset(), h.offset, index.ErrOdd)}
+	if h.contiguous && h.head.Offset() != h.offset {
+		h.err = &badFrameError{h.pos, before, fmt.Errorf("frame has offset %d, expected %d: %w", h.head.Offset(), h.offset, index.ErrOdd)}
 		return false
 	}
 	h.offset = h.head.Offset() + uint64(h.head.RecordCount())
 	return true
 }
 
-// leap makes the frame at pos, which lies ahead, the one that next moves to.
-func (h *hopper) leap(pos int64) { h.pos, h.started = pos, false }
+// skipTo makes the frame at pos, which lies ahead, the one that next moves to.
+func (h *headerWalker) skipTo(pos int64) { h.pos, h.started = pos, false }
 
 // flags returns what the current frame gives to its block's flags. Where its prelude lies outside
 // what was read, it is read alone: a key can be 64 KiB.
-func (h *hopper) flags() (uint32, error) {
+func (h *headerWalker) flags() (uint32, error) {
 	at := h.pos + protocol.HeaderSize + int64(h.head.KeySize())
 	if at+protocol.PreludeSize <= h.at+int64(h.have) {
 		return index.Flags(h.head, h.buf.bytes[at-h.at:][:protocol.PreludeSize]), nil
@@ -528,17 +528,17 @@ func (h *hopper) flags() (uint32, error) {
 }
 
 // index reads the index of the current frame out of its tail.
-func (h *hopper) index() (uint64, error) {
+func (h *headerWalker) index() (uint64, error) {
 	if at := h.end() - protocol.TailSize; at >= h.at && at+8 <= h.at+int64(h.have) {
 		return binary.BigEndian.Uint64(h.buf.bytes[at-h.at:]), nil
 	}
 	return indexAt(h.file, h.pos, h.end())
 }
 
-// done gives the buffer back.
-func (h *hopper) done() {
+// release gives the buffer back.
+func (h *headerWalker) release() {
 	if h.buf != nil {
-		hopBuffers.Put(h.buf)
+		walkBuffers.Put(h.buf)
 		h.buf = nil
 	}
 }

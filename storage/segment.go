@@ -18,10 +18,10 @@ import (
 // mark is a place in a log: behind the frame with that index.
 type mark struct {
 	End
-	seg  *segment // nil in an empty log
-	pos  int64
-	ts   uint64 // append time of the frame before it, ns
-	life uint64 // Log.life when it was taken
+	seg         *segment // nil in an empty log
+	pos         int64
+	ts          uint64 // append time of the frame before it, ns
+	truncations uint64 // Log.life when it was taken
 }
 
 // sealedEnd is where a sealed segment ends; it never changes.
@@ -48,18 +48,18 @@ type segment struct {
 	damage atomic.Pointer[[]Damage]  // ascending by Pos; replaced under the append lock
 
 	// guarded by mu
-	mu       sync.Mutex // opening, closing and counting users of the files
-	refs     int
-	verified bool // scanned in this life, or written in it
-	stale    bool // the file of its index could not be made anew, and is not believed
-	gone     bool // removed from the log: nobody acquires it any more
-	left     bool // of the archive: only readers of the history acquire it
-	removed  bool // its files are gone
-	kept     bool // gone, but the files are another segment's now
-	file     vfs.File
-	index    *index.Index
+	mu          sync.Mutex // opening, closing and counting users of the files
+	refs        int
+	verified    bool // scanned in this life, or written in it
+	indexStale  bool // the file of its index could not be made anew, and is not believed
+	dropped     bool // removed from the log: nobody acquires it any more
+	archiveOnly bool // of the archive: only readers of the history acquire it
+	removed     bool // its files are gone
+	keepFiles   bool // gone, but the files are another segment's now
+	file        vfs.File
+	index       *index.Index
 
-	ticket uint64 // guarded by the file cache's mu: its place among idle ones; 0 = none
+	lruSeq uint64 // guarded by the file cache's mu: its place among idle ones; 0 = none
 
 	// owned by the append lock while the segment is active
 	firstTS   uint64
@@ -117,7 +117,7 @@ func (s *segment) acquire() error { return s.acquireFor(false) }
 func (s *segment) acquireFor(history bool) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.gone || s.left && !history {
+	if s.dropped || s.archiveOnly && !history {
 		return errGone
 	}
 	if s.file == nil {
@@ -136,7 +136,7 @@ func (s *segment) acquireFor(history bool) error {
 func (s *segment) acquireOpen() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.gone || s.file == nil {
+	if s.dropped || s.file == nil {
 		return false
 	}
 	s.refs++
@@ -155,7 +155,7 @@ func (s *segment) open() error {
 	if err != nil {
 		return err
 	}
-	size := s.log.openEnd(s).size
+	size := s.log.segmentEnd(s).size
 	var seen *index.Index
 	if end != nil && !s.verified {
 		if seen, err = s.verify(f, end); err != nil {
@@ -163,7 +163,7 @@ func (s *segment) open() error {
 		}
 	}
 	var x *index.Index
-	if err = index.ErrOdd; !s.stale {
+	if err = index.ErrOdd; !s.indexStale {
 		x, err = s.place().Open(size, end == nil)
 	}
 	if err == nil {
@@ -177,7 +177,7 @@ func (s *segment) open() error {
 	}
 	if err != nil {
 		if seen == nil { // one of the two is wrong, and it may be the log
-			_, err = s.verify(f, s.log.openEnd(s))
+			_, err = s.verify(f, s.log.segmentEnd(s))
 		} else {
 			err = nil
 		}
@@ -194,12 +194,12 @@ func (s *segment) open() error {
 	if end == nil {
 		f = newBufferedFile(f, &s.log.store.pages)
 	}
-	s.use(f, x)
+	s.setFiles(f, x)
 	return nil
 }
 
-// use takes the open files; mu is held, or nobody else knows s.
-func (s *segment) use(f vfs.File, x *index.Index) {
+// setFiles takes the open files; mu is held, or nobody else knows s.
+func (s *segment) setFiles(f vfs.File, x *index.Index) {
 	s.file, s.index = f, x
 	s.log.store.count.openSegments.Add(1)
 	s.log.store.wake(s.log)
@@ -235,7 +235,7 @@ func (s *segment) verify(f vfs.File, end *sealedEnd) (*index.Index, error) {
 	if err := sc.Run(); err != nil {
 		return nil, err
 	}
-	found := s.holes(sc, end.size, end.Offset)
+	found := s.damageOf(sc, end.size, end.Offset)
 	if n := len(found); (sc.Last.Index != end.Index || sc.Last.Pos != end.size) && (n == 0 || found[n-1].EndPos != end.size) {
 		pos := sc.Last.Pos
 		found = append(found, Damage{Segment: s.id, Pos: pos, EndPos: end.size, From: sc.Last.Offset, To: end.Offset,
@@ -256,7 +256,7 @@ func (s *segment) release() {
 		panic("storage: segment released more often than acquired")
 	}
 	idle := s.refs == 0 && s.file != nil
-	remove := s.refs == 0 && s.gone && !s.kept
+	remove := s.refs == 0 && s.dropped && !s.keepFiles
 	s.mu.Unlock()
 	switch {
 	case remove:
@@ -281,7 +281,7 @@ func (s *segment) closeIfIdle() error {
 // closeFiles closes log and index; mu is held and nobody is inside.
 func (s *segment) closeFiles() error {
 	err := errors.Join(s.index.Close(), s.file.Close())
-	s.stale = s.index.InMemory() || err != nil
+	s.indexStale = s.index.InMemory() || err != nil
 	s.file, s.index = nil, nil
 	s.log.store.count.openSegments.Add(-1)
 	return err
@@ -290,7 +290,7 @@ func (s *segment) closeFiles() error {
 // drop marks a segment that is in no list any more; its files go now or with the last user.
 func (s *segment) drop() error {
 	s.mu.Lock()
-	s.gone = true
+	s.dropped = true
 	busy := s.refs > 0
 	s.mu.Unlock()
 	s.log.store.files.forget(s)
@@ -303,7 +303,7 @@ func (s *segment) drop() error {
 // retire takes s out of use and leaves its files to the segment that replaced it.
 func (s *segment) retire() error {
 	s.mu.Lock()
-	s.gone, s.kept = true, true
+	s.dropped, s.keepFiles = true, true
 	s.mu.Unlock()
 	s.log.store.files.forget(s)
 	return s.closeIfIdle()
@@ -337,38 +337,38 @@ type fileCache struct {
 	limit int
 
 	mu     sync.Mutex // the queue and the tickets of all segments
-	queue  []idlePlace
-	ticket uint64
+	queue  []lruEntry
+	lruSeq uint64
 	live   int // segments with a ticket
 }
 
-type idlePlace struct {
+type lruEntry struct {
 	seg    *segment
-	ticket uint64
+	lruSeq uint64
 }
 
 // idle notes that s has no user; it may close the files of an older one.
 func (c *fileCache) idle(s *segment) {
 	var victim *segment
 	c.mu.Lock()
-	if s.ticket == 0 {
+	if s.lruSeq == 0 {
 		c.live++
 	}
-	c.ticket++
-	s.ticket = c.ticket
-	c.queue = append(c.queue, idlePlace{s, s.ticket})
+	c.lruSeq++
+	s.lruSeq = c.lruSeq
+	c.queue = append(c.queue, lruEntry{s, s.lruSeq})
 	if c.live > c.limit {
 		for victim == nil {
-			if p := c.queue[0]; p.seg.ticket == p.ticket {
+			if p := c.queue[0]; p.seg.lruSeq == p.lruSeq {
 				victim = p.seg
-				victim.ticket = 0
+				victim.lruSeq = 0
 				c.live--
 			}
 			c.queue = c.queue[1:]
 		}
 	}
 	if len(c.queue) > 64+4*c.live {
-		c.queue = slices.DeleteFunc(c.queue, func(p idlePlace) bool { return p.seg.ticket != p.ticket })
+		c.queue = slices.DeleteFunc(c.queue, func(p lruEntry) bool { return p.seg.lruSeq != p.lruSeq })
 	}
 	c.mu.Unlock()
 	if victim != nil {
@@ -381,10 +381,10 @@ func (c *fileCache) forget(list ...*segment) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, s := range list {
-		if s.ticket != 0 {
-			s.ticket = 0
+		if s.lruSeq != 0 {
+			s.lruSeq = 0
 			c.live--
 		}
 	}
-	c.queue = slices.DeleteFunc(c.queue, func(p idlePlace) bool { return p.seg.ticket != p.ticket })
+	c.queue = slices.DeleteFunc(c.queue, func(p lruEntry) bool { return p.seg.lruSeq != p.lruSeq })
 }

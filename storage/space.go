@@ -57,7 +57,7 @@ func (s *Store) checkSpace() {
 		s.noteError(err)
 		return
 	}
-	s.tight.Store(free < uint64(s.opts.Reserve)+2*uint64(max(s.opts.JournalBytes, bufferBudget)))
+	s.lowSpace.Store(free < uint64(s.opts.Reserve)+2*uint64(max(s.opts.JournalBytes, bufferBudget)))
 	s.exhausted.Store(free < uint64(s.opts.Reserve)/64)
 	full := free < uint64(s.opts.Reserve)
 	if s.full.Swap(full) != full && s.opts.OnSpace != nil {

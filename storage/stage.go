@@ -33,7 +33,7 @@ func (l *Log) WriteStaged() error {
 	if f == nil {
 		return nil
 	}
-	if from := f.from.Load(); from != noneWaits {
+	if from := f.from.Load(); from != emptyBuffer {
 		seq := redo.Seq(f.record.Load()) // 0 also while an append is between hold and record
 		if seq != 0 && from >= f.unjournaled.Load() && l.store.journal.write(seq) == nil {
 			return nil
@@ -49,10 +49,10 @@ func (l *Log) WriteStaged() error {
 	return nil
 }
 
-// hold keeps the size bytes of the append under way in the buffer of the active segment, and tells whether it did.
+// bufferAppend keeps the size bytes of the append under way in the buffer of the active segment, and tells whether it did.
 // It does so only in prepared space, where their write does not meet a full disk. Every append to a Replica may be held,
 // because nothing of it is acknowledged before a flush. mu is held.
-func (l *Log) hold(pos, size int64) bool {
+func (l *Log) bufferAppend(pos, size int64) bool {
 	s := l.active
 	if !l.staging && l.replica == nil || size > smallAppend || l.store.writesThrough() || !s.space.Covers(pos+size) {
 		return false
@@ -66,20 +66,20 @@ func (l *Log) hold(pos, size int64) bool {
 }
 
 // writesThrough tells that neither write buffers nor the journal are used.
-func (s *Store) writesThrough() bool { return s.opts.JournalBytes < 0 || s.tight.Load() }
+func (s *Store) writesThrough() bool { return s.opts.JournalBytes < 0 || s.lowSpace.Load() }
 
-// record copies the append under way, which has succeeded, into the journal if that is worth it. mu is held.
-func (l *Log) record(pos, size int64, held bool) {
+// journalAppend copies the append under way, which has succeeded, into the journal if that is worth it. mu is held.
+func (l *Log) journalAppend(pos, size int64, held bool) {
 	s, j := l.active, &l.store.journal
 	var r redo.Receipt
-	if l.recorded = size <= smallAppend && j.shared(l); l.recorded {
+	if l.inJournal = size <= smallAppend && j.shouldUse(l); l.inJournal {
 		if s.journaled.Path == "" {
 			s.journaled.Path = s.path()
 		}
-		r, l.recorded = j.add(&s.journaled, pos, l.bufs, int(size))
+		r, l.inJournal = j.add(&s.journaled, pos, l.bufs, int(size))
 	}
 	l.generation = max(l.generation, r.Generation)
-	if f := s.file.(*bufferedFile); held && l.recorded {
+	if f := s.file.(*bufferedFile); held && l.inJournal {
 		f.record.Store(uint64(r.Seq))
 	} else if held {
 		f.unjournaled.Store(pos + size)
@@ -117,15 +117,15 @@ func (l *Log) leaveJournal() error {
 	if err := l.syncLocked(); err != nil {
 		return err
 	}
-	if err := l.store.journal.judge(l, j.Forget(l.dir)); err != nil {
+	if err := l.store.journal.failIfFatal(l, j.Forget(l.dir)); err != nil {
 		return l.refused(err)
 	}
 	l.generation = 0
 	return nil
 }
 
-// checkpoint flushes the segment if it has frames that are durable only in the journal.
-func (l *Log) checkpoint() {
+// flushJournaled flushes the segment if it has frames that are durable only in the journal.
+func (l *Log) flushJournaled() {
 	l.mu.Lock() // an append that has added its record has published its end
 	l.endMu.Lock()
 	needed, before := l.journaled > l.stored, l.synced.End

@@ -77,15 +77,15 @@ func setDefault[T comparable](p *T, v T) {
 // Ownership: safe for concurrent use. Logs are closed before the store.
 type Store struct {
 	// immutable
-	fs     vfs.FS
-	opts   StoreOptions
-	opened int64 // Now − Elapsed when it was opened
-	lock   io.Closer
-	node   nodefile.Node
-	clean  bool
-	sync   *syncer
-	zero   *zeroer
-	files  fileCache
+	fs       vfs.FS
+	opts     StoreOptions
+	opened   int64 // Now − Elapsed when it was opened
+	lock     io.Closer
+	node     nodefile.Node
+	clean    bool
+	sync     *syncer
+	prealloc *preallocator
+	files    fileCache
 
 	reserve *reserveFS // the same as fs; nil without HoldReserve
 	memory  memoryBudget
@@ -104,11 +104,11 @@ type Store struct {
 
 	lockMissing bool // owned by the ticker: the LOCK file could not be renewed
 
-	count  counters
-	raised atomic.Bool // NODE has format 4
-	failed atomic.Bool // a log stopped: the end of this life is not clean
-	full   atomic.Bool // the disk has less than Reserve bytes free
-	tight  atomic.Bool // it has so few that every append is written at once, and so can be refused
+	count    counters
+	raised   atomic.Bool // NODE has format 4
+	failed   atomic.Bool // a log stopped: the end of this life is not clean
+	full     atomic.Bool // the disk has less than Reserve bytes free
+	lowSpace atomic.Bool // it has so few that every append is written at once, and so can be refused
 
 	exhausted atomic.Bool // next to nothing is left of the reserve
 
@@ -204,10 +204,10 @@ func OpenStore(fsys vfs.FS, o StoreOptions) (*Store, error) {
 	s.watchSpace()
 	s.journal.group = newGroupFlusher(s)
 	s.sync = newSyncer(s)
-	s.zero = newZeroer(s)
+	s.prealloc = newPreallocator(s)
 	journal, idle := make(chan time.Duration, 1), make(chan time.Duration, 1)
 	s.ticker.Go(func() { s.tick(journal, idle) })
-	s.ticker.Go(func() { s.journal.keep(journal) })
+	s.ticker.Go(func() { s.journal.maintain(journal) })
 	s.ticker.Go(func() { s.closeIdle(idle) })
 	return s, nil
 }
@@ -412,7 +412,7 @@ func (s *Store) Close() error {
 	s.mu.Unlock()
 	close(s.stop)
 	s.ticker.Wait()
-	s.zero.close()
+	s.prealloc.close()
 	journaled, err := s.journal.close()
 	s.sync.close()
 	switch {
@@ -429,7 +429,7 @@ func (s *Store) Close() error {
 	return errors.Join(err, s.unlock())
 }
 
-func (s *Store) enter(l *Log) error {
+func (s *Store) register(l *Log) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {
@@ -439,7 +439,7 @@ func (s *Store) enter(l *Log) error {
 	return nil
 }
 
-func (s *Store) leave(l *Log) {
+func (s *Store) unregister(l *Log) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.logs, l)

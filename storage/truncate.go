@@ -17,7 +17,7 @@ import (
 func (l *Log) TruncateFrom(index uint64) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if err := l.takes(); err != nil {
+	if err := l.checkWritable(); err != nil {
 		return err
 	}
 	list := *l.segments.Load()
@@ -33,7 +33,7 @@ func (l *Log) TruncateFrom(index uint64) error {
 	if a := l.inArchive(); len(a) > 0 && a[len(a)-1].sealed.Load().Index >= index { // compacted, so settled
 		return fmt.Errorf("storage: %s: truncate from index %d, archived up to %d", l.dir, index, a[len(a)-1].sealed.Load().Index)
 	}
-	if err := l.open(); err != nil {
+	if err := l.openActive(); err != nil {
 		return l.refused(err)
 	}
 	list = *l.segments.Load()
@@ -44,16 +44,16 @@ func (l *Log) TruncateFrom(index uint64) error {
 	if list[n].gaps && index > list[n].firstIndex { // compacted, so settled
 		return fmt.Errorf("storage: %s: truncate from index %d, compacted up to %d", l.dir, index, list[n].sealed.Load().Index)
 	}
-	at, err := l.placeOf(list[n], index)
+	at, err := l.markBefore(list[n], index)
 	if err != nil {
 		return err
 	}
-	return l.cutTo(list, n, at)
+	return l.truncateTo(list, n, at)
 }
 
-// placeOf returns the mark in front of the frame with that index, or of the first one behind when it
+// markBefore returns the mark in front of the frame with that index, or of the first one behind when it
 // was compacted away.
-func (l *Log) placeOf(s *segment, want uint64) (m mark, err error) {
+func (l *Log) markBefore(s *segment, want uint64) (m mark, err error) {
 	if err := s.acquire(); err != nil {
 		return m, err
 	}
@@ -66,8 +66,8 @@ func (l *Log) placeOf(s *segment, want uint64) (m mark, err error) {
 	if at >= 0 {
 		m.Offset, m.Index, m.pos = e.Offset, e.Index-1, e.Pos
 	}
-	h := hopper{file: s.file, pos: m.pos, limit: l.openEnd(s).size, damage: s.damaged()}
-	defer h.done()
+	h := headerWalker{file: s.file, pos: m.pos, limit: l.segmentEnd(s).size, damage: s.damaged()}
+	defer h.release()
 	for m.Index+1 < want && h.next() {
 		i := m.Index + 1
 		if s.gaps {
@@ -88,8 +88,8 @@ func (l *Log) placeOf(s *segment, want uint64) (m mark, err error) {
 	return m, h.err
 }
 
-// cutTo makes list[n] the active segment and cuts it at m; later segments go first, whole.
-func (l *Log) cutTo(list []*segment, n int, m mark) error {
+// truncateTo makes list[n] the active segment and cuts it at m; later segments go first, whole.
+func (l *Log) truncateTo(list []*segment, n int, m mark) error {
 	if err := l.leaveJournal(); err != nil {
 		return err
 	}
@@ -110,15 +110,15 @@ func (l *Log) cutTo(list []*segment, n int, m mark) error {
 	kept := list[: n+1 : n+1]
 	again := &segment{log: l, id: s.id, base: s.base, firstIndex: s.firstIndex, firstTS: s.firstTS}
 	if e := s.sealed.Load(); e != nil {
-		again.firstTS, again.stale = e.firstTS, true // the index of a sealed one may not have been compared with its frames
+		again.firstTS, again.indexStale = e.firstTS, true // the index of a sealed one may not have been compared with its frames
 		kept = append(list[:n:n], again)
 	} else {
 		again = s
 	}
 	l.segments.Store(&kept)
-	l.going = append(l.going, list[n+1:]...)
+	l.deleting = append(l.deleting, list[n+1:]...)
 	if l.replica != nil {
-		l.replica.keeps = m.Index
+		l.replica.truncatingTo = m.Index
 	}
 	l.manifest.CutTo = &m.pos
 	if err := l.writeManifest(); err != nil {
@@ -136,8 +136,8 @@ func (l *Log) cutTo(list []*segment, n int, m mark) error {
 	}
 	m.seg = again
 	l.endMu.Lock()
-	l.life++
-	m.life = l.life
+	l.truncations++
+	m.truncations = l.truncations
 	l.written = m
 	l.journaled, l.bypassed, l.stored = 0, m.Index, 0 // only the flush below makes what stays durable
 	if l.synced.Index > m.Index {
@@ -147,7 +147,7 @@ func (l *Log) cutTo(list []*segment, n int, m mark) error {
 		l.replica.truncated(m, s)
 	}
 	l.endMu.Unlock()
-	if err := l.open(); err != nil {
+	if err := l.openActive(); err != nil {
 		return l.fail(err)
 	}
 	err := again.space.Cut(m.pos, false, func() error {
@@ -171,8 +171,8 @@ func (l *Log) cutTo(list []*segment, n int, m mark) error {
 	return nil
 }
 
-// finishCut completes a truncation of s, the last segment, that a crash interrupted.
-func (r *recovery) finishCut(s *segment) (err error) {
+// finishTruncation completes a truncation of s, the last segment, that a crash interrupted.
+func (r *recovery) finishTruncation(s *segment) (err error) {
 	l, size := r.log, r.cutTo
 	named := l.manifest.Segments
 	if size == nil || *size < 0 || r.files[s.walName()] <= *size || len(named) == 0 || s.id != named[len(named)-1].ID {

@@ -61,7 +61,7 @@ func (l *Log) append(entries []Entry, sync, mixed bool) (End, error) {
 		l.bufs = append(l.bufs, r.Bytes)
 	}
 	now := uint64(max(0, l.store.opts.Now()))
-	end, err := l.tail(size, records, now)
+	end, err := l.prepareTail(size, records, now)
 	if err != nil {
 		return End{}, err
 	}
@@ -105,7 +105,7 @@ func (l *Log) put(entries []Entry, end mark, size int64, how stamping, sync bool
 		l.replica.appended(end.Index+1, next, how.term)
 	}
 	l.unsynced += size
-	if l.recorded {
+	if l.inJournal {
 		l.journaled = next.Index
 	} else {
 		l.bypassed = next.Index
@@ -118,15 +118,15 @@ func (l *Log) put(entries []Entry, end mark, size int64, how stamping, sync bool
 	return next.End, nil
 }
 
-// tail makes the active segment ready for size more bytes and returns the place for them.
-func (l *Log) tail(size, records int64, now uint64) (mark, error) {
+// prepareTail makes the active segment ready for size more bytes and returns the place for them.
+func (l *Log) prepareTail(size, records int64, now uint64) (mark, error) {
 	if l.closed {
 		return mark{}, ErrClosed
 	}
 	if _, err := l.State(); err != nil {
 		return mark{}, err
 	}
-	if err := l.open(); err != nil {
+	if err := l.openActive(); err != nil {
 		return mark{}, l.refused(err)
 	}
 	end := l.writtenMark()
@@ -138,7 +138,7 @@ func (l *Log) tail(size, records int64, now uint64) (mark, error) {
 		return mark{}, l.fail(errors.New("tail is not in the active segment"))
 	case end.pos == 0:
 		return end, nil
-	case due && !l.crowded(), end.pos+size > MaxSegmentBytes, end.Offset-l.active.base+uint64(records) > math.MaxUint32:
+	case due && !l.atSegmentLimit(), end.pos+size > MaxSegmentBytes, end.Offset-l.active.base+uint64(records) > math.MaxUint32:
 		if err := l.roll(); err != nil {
 			return mark{}, l.refused(err)
 		}
@@ -151,14 +151,14 @@ func (l *Log) tail(size, records int64, now uint64) (mark, error) {
 // begins. One that has so many makes larger ones, of up to MaxSegmentBytes.
 const maxSegments = 100_000
 
-// crowded reports that the active segment is to grow beyond its settings, and says so once for each.
-func (l *Log) crowded() bool {
+// atSegmentLimit reports that the active segment is to grow beyond its settings, and says so once for each.
+func (l *Log) atSegmentLimit() bool {
 	n := len(*l.segments.Load())
 	if n < l.maxSegments {
 		return false
 	}
-	if l.grown != l.active.id+1 {
-		l.grown = l.active.id + 1
+	if l.warnedSegment != l.active.id+1 {
+		l.warnedSegment = l.active.id + 1
 		l.store.noteError(fmt.Errorf("storage: %s has %d segments, and segment_bytes and segment_age apply only up to %d: the last segment grows up to %d bytes; raise segment_bytes, or remove segments with retention or a trim", l.dir, n, l.maxSegments, int64(MaxSegmentBytes)))
 	}
 	return true
@@ -175,25 +175,25 @@ func (l *Log) refused(err error) error {
 	return fmt.Errorf("%w: %s: %w", ErrRefused, l.dir, err)
 }
 
-// open readies the log for its first append in this life: the manifest loses its clean end,
+// openActive readies the log for its first append in this life: the manifest loses its clean end,
 // the first segment is created, the active segment's files are opened, the term is restored.
-func (l *Log) open() error {
+func (l *Log) openActive() error {
 	if l.active != nil {
 		return nil
 	}
 	l.SetTerm(l.manifest.Term)
-	if l.manifest.Closed != nil || l.unwritten {
+	if l.manifest.Closed != nil || l.manifestDirty {
 		keep := l.manifest.Closed
 		l.manifest.Closed = nil
 		if err := l.writeManifest(); err != nil {
 			l.manifest.Closed = keep
 			return err
 		}
-		l.unwritten = false
+		l.manifestDirty = false
 	}
 	end := l.writtenMark()
 	if end.seg == nil || end.seg.sealed.Load() != nil {
-		return l.create()
+		return l.createSegment()
 	}
 	if err := end.seg.acquire(); err != nil {
 		return err
@@ -209,10 +209,10 @@ func (l *Log) open() error {
 	return nil
 }
 
-// create makes a new active segment behind the written end. Files first, durably, then the manifest:
+// createSegment makes a new active segment behind the written end. Files first, durably, then the manifest:
 // one that named a file whose creation a power cut took would leave a log that has lost a segment. A
 // file that no manifest names is put aside at start.
-func (l *Log) create() error {
+func (l *Log) createSegment() error {
 	end := l.writtenMark()
 	s := &segment{log: l, id: l.manifest.NextSegment, base: end.Offset, firstIndex: end.Index + 1, verified: true}
 	f, err := l.createWal(s.walName())
@@ -223,7 +223,7 @@ func (l *Log) create() error {
 	if err != nil {
 		return errors.Join(err, f.Close(), l.fs.Remove(s.walName()))
 	}
-	s.use(newBufferedFile(f, &l.store.pages), x)
+	s.setFiles(newBufferedFile(f, &l.store.pages), x)
 	if err := l.fs.SyncDir("."); err != nil { // the next attempt makes them anew
 		return errors.Join(err, s.remove())
 	}
@@ -282,7 +282,7 @@ func (l *Log) roll() error {
 		return l.fail(fmt.Errorf("seal %s: %w", s.path(), err))
 	}
 	s.sealed.Store(&sealedEnd{End: end.End, size: end.pos, firstTS: s.firstTS, lastTS: end.ts})
-	if err := l.create(); err != nil {
+	if err := l.createSegment(); err != nil {
 		l.active = nil // the next append creates it
 		s.release()
 		return err
@@ -358,7 +358,7 @@ func (l *Log) write(end mark, size int64) error {
 	if err := s.index.Reserve(len(l.pending)); err != nil {
 		return l.refused(err)
 	}
-	held, unflushed := l.hold(end.pos, size), int64(0)
+	held, unflushed := l.bufferAppend(end.pos, size), int64(0)
 	if !held {
 		if err := s.file.(*bufferedFile).drain(); err != nil {
 			return l.refused(fmt.Errorf("write %s: %w", s.walName(), err))
@@ -373,9 +373,9 @@ func (l *Log) write(end mark, size int64) error {
 			return err
 		}
 	}
-	l.record(end.pos, size, held)
+	l.journalAppend(end.pos, size, held)
 	if due {
-		l.store.zero.want(l)
+		l.store.prealloc.want(l)
 	}
 	return nil
 }

@@ -7,8 +7,8 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-// zeroer prepares segments in the background, one at a time.
-type zeroer struct {
+// preallocator prepares segments in the background, one at a time.
+type preallocator struct {
 	store *Store
 
 	mu     sync.Mutex // queue
@@ -19,8 +19,8 @@ type zeroer struct {
 	worker sync.WaitGroup
 }
 
-func newZeroer(s *Store) *zeroer {
-	z := &zeroer{store: s}
+func newPreallocator(s *Store) *preallocator {
+	z := &preallocator{store: s}
 	z.work = sync.NewCond(&z.mu)
 	z.worker.Go(z.run)
 	return z
@@ -28,8 +28,8 @@ func newZeroer(s *Store) *zeroer {
 
 // want queues l, whose active segment should be prepared further; l.zeroQueued keeps it from
 // standing there twice.
-func (z *zeroer) want(l *Log) {
-	if z.store.opts.ParallelSyncs < 0 || !l.zeroQueued.CompareAndSwap(false, true) {
+func (z *preallocator) want(l *Log) {
+	if z.store.opts.ParallelSyncs < 0 || !l.preallocQueued.CompareAndSwap(false, true) {
 		return
 	}
 	z.mu.Lock()
@@ -38,7 +38,7 @@ func (z *zeroer) want(l *Log) {
 	z.mu.Unlock()
 }
 
-func (z *zeroer) run() {
+func (z *preallocator) run() {
 	for {
 		z.mu.Lock()
 		for len(z.queue) == 0 && !z.closed {
@@ -51,14 +51,14 @@ func (z *zeroer) run() {
 		l := z.queue[0]
 		z.queue = z.queue[:copy(z.queue, z.queue[1:])]
 		z.mu.Unlock()
-		l.zeroQueued.Store(false)
-		if err := l.prepare(); err != nil && !vfs.NoSpace(err) {
+		l.preallocQueued.Store(false)
+		if err := l.preallocate(); err != nil && !vfs.NoSpace(err) {
 			z.store.noteError(err)
 		}
 	}
 }
 
-func (z *zeroer) close() {
+func (z *preallocator) close() {
 	z.mu.Lock()
 	z.closed = true
 	z.work.Broadcast()
@@ -66,9 +66,9 @@ func (z *zeroer) close() {
 	z.worker.Wait()
 }
 
-// prepare takes one step ahead of the appends of the active segment. A full disk is no error:
+// preallocate takes one step ahead of the appends of the active segment. A full disk is no error:
 // the appends will meet it, or not.
-func (l *Log) prepare() error {
+func (l *Log) preallocate() error {
 	end := l.writtenMark()
 	seg := end.seg
 	if seg == nil || seg.sealed.Load() != nil {

@@ -63,16 +63,16 @@ type Judge struct {
 	// see that, so the range that this round cleaned keeps its tombstones permanently.
 	Stuck bool
 
-	spent func(protocol.Frame) bool
-	hash  *keyHash
-	keys  keyTable
-	ahead []keySlot // records of a frame on their way into the table
-	r     Range
-	to    uint64
+	spent   func(protocol.Frame) bool
+	hash    *keyHash
+	keys    keyTable
+	pending []keySlot // records of a frame on their way into the table
+	r       Range
+	to      uint64
 
 	// of the segment
-	last uint64 // index of its last frame
-	over bool   // its tombstones and spent control records may go
+	last      uint64 // index of its last frame
+	graceOver bool   // its tombstones and spent control records may go
 
 	live []bool // of the frame judged last: which of its records stay
 	next int
@@ -86,7 +86,7 @@ func NewJudge(spent func(protocol.Frame) bool) (*Judge, error) {
 		spent = func(protocol.Frame) bool { return false }
 	}
 	h, err := newKeyHash()
-	return &Judge{spent: spent, hash: h, ahead: make([]keySlot, 0, 64)}, err
+	return &Judge{spent: spent, hash: h, pending: make([]keySlot, 0, 64)}, err
 }
 
 // Begin starts a round.
@@ -113,8 +113,8 @@ func (j *Judge) Learn(f protocol.Frame) bool {
 		if r.Key == nil || r.Offset < j.r.Clean {
 			continue
 		}
-		j.ahead = append(j.ahead, keySlot{j.hash.sum(r.Key), r.Offset + 1})
-		if len(j.ahead) == cap(j.ahead) && !j.put() {
+		j.pending = append(j.pending, keySlot{j.hash.sum(r.Key), r.Offset + 1})
+		if len(j.pending) == cap(j.pending) && !j.put() {
 			return false
 		}
 	}
@@ -123,9 +123,9 @@ func (j *Judge) Learn(f protocol.Frame) bool {
 
 // put takes the keys that are ahead into the table; false when the window ends before one of them.
 func (j *Judge) put() bool {
-	list := j.ahead
-	j.ahead = list[:0]
-	j.keys.fetch(list)
+	list := j.pending
+	j.pending = list[:0]
+	j.keys.prefetch(list)
 	for i := range list {
 		if offset := list[i].next - 1; !j.keys.put(list[i].keySum, offset) {
 			j.to = offset
@@ -137,7 +137,7 @@ func (j *Judge) put() bool {
 
 // Segment starts a segment. last is the index of its last frame, which leaves at least a placeholder. over means
 // that the grace period of its tombstones and control records has passed.
-func (j *Judge) Segment(last uint64, over bool) { j.last, j.over, j.Tally = last, over, Tally{} }
+func (j *Judge) Segment(last uint64, over bool) { j.last, j.graceOver, j.Tally = last, over, Tally{} }
 
 // Look decides what to keep of f and counts the rest. A frame with a ticket leaves a placeholder while a record of
 // that ticket may exist, so that replay sees that it was released.
@@ -169,7 +169,7 @@ func (j *Judge) Look(f protocol.Frame) Verdict {
 	case p.Codec != 0 && !f.Compressed() || it.Err() != nil:
 		j.Blind, j.Tally = true, before
 		return Whole
-	case n == 0 && f.Index() != j.last && (p.Flags&protocol.FlagTicket == 0 || j.goes(f)):
+	case n == 0 && f.Index() != j.last && (p.Flags&protocol.FlagTicket == 0 || j.removable(f)):
 		j.Tally.Frames++
 		return Gone
 	case n < len(j.live):
@@ -181,7 +181,7 @@ func (j *Judge) Look(f protocol.Frame) Verdict {
 // control decides about a control record. Of the last frame of a segment the place stays.
 func (j *Judge) control(f protocol.Frame) Verdict {
 	last := f.Index() == j.last
-	if last && f.Opcode() == protocol.ControlNoop || !j.goes(f) {
+	if last && f.Opcode() == protocol.ControlNoop || !j.removable(f) {
 		return Whole
 	}
 	j.Tally.Controls++
@@ -191,15 +191,15 @@ func (j *Judge) control(f protocol.Frame) Verdict {
 	return Gone
 }
 
-// goes reports whether f is spent and its grace is over.
-func (j *Judge) goes(f protocol.Frame) bool {
+// removable reports whether f is spent and its grace is over.
+func (j *Judge) removable(f protocol.Frame) bool {
 	if !j.spent(f) {
 		return false
 	}
-	if !j.over {
+	if !j.graceOver {
 		j.Tally.Waiting++
 	}
-	return j.over
+	return j.graceOver
 }
 
 // keep reports whether a record stays.
@@ -211,7 +211,7 @@ func (j *Judge) keep(r *protocol.Record) bool {
 		return false
 	case r.Value != nil || j.Blind:
 		return true
-	case j.over && r.Offset < j.r.Clean:
+	case j.graceOver && r.Offset < j.r.Clean:
 		return false
 	}
 	j.Tally.Waiting++

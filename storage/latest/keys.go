@@ -133,9 +133,9 @@ func (t *keyTable) slot(k keySum) int {
 	return int(at)
 }
 
-// fetch reads the slots of all keys in list. None of the reads waits for another one, so the table's memory is
+// prefetch reads the slots of all keys in list. None of the reads waits for another one, so the table's memory is
 // waited for once and not for each key.
-func (t *keyTable) fetch(list []keySlot) {
+func (t *keyTable) prefetch(list []keySlot) {
 	for i := range list {
 		t.fetched |= t.slots[t.slot(list[i].keySum)].next
 	}

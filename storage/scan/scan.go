@@ -45,7 +45,7 @@ type Scan struct {
 	w    *window.Window
 	file vfs.File
 	at   framescan.Cursor // Pos and Last, with the term
-	plan []link           // chains after the holes that were found
+	plan []frameChain     // chains after the holes that were found
 }
 
 // Mark is a place after a frame.
@@ -92,7 +92,7 @@ func (s *Scan) Run() error {
 			why = s.at.Check(f, false)
 		}
 		if why == nil {
-			if err := s.take(f); err != nil {
+			if err := s.accept(f); err != nil {
 				return err
 			}
 			continue
@@ -105,8 +105,8 @@ func (s *Scan) Run() error {
 	return nil
 }
 
-// take accepts the frame at pos.
-func (s *Scan) take(f protocol.Frame) error {
+// accept accepts the frame at pos.
+func (s *Scan) accept(f protocol.Frame) error {
 	if s.Frames == 0 {
 		s.First = f.Header().Timestamp()
 	}
@@ -152,30 +152,30 @@ func (s *Scan) skipHole(why error) (more bool, err error) {
 	h.Next = f.Header().Offset()
 	s.Holes = append(s.Holes, h)
 	s.Pos, s.at.Pos = next, next
-	return true, s.take(f)
+	return true, s.accept(f)
 }
 
-// link is a chain of good frames after a hole.
-type link struct {
+// frameChain is a chain of good frames after a hole.
+type frameChain struct {
 	at, end     int64
 	first, last Mark // of its first frame, and after its last one
 	term        [2]uint32
 	settled     uint64 // highest index that its frames say was durable
-	whole       bool   // it reaches the end of the data
+	reachesEnd  bool   // it reaches the end of the data
 }
 
 // precedes reports whether b can come after a in one log.
-func (a *link) precedes(b *link) bool {
+func (a *frameChain) precedes(b *frameChain) bool {
 	return a.last.Index < b.first.Index && a.last.Offset <= b.first.Offset && a.last.TS <= b.first.TS && a.term[1] <= b.term[0]
 }
 
-// maxLinks bounds how many chains a search keeps; a file with more is not judged.
-const maxLinks = 4096
+// maxChains bounds how many chains a search keeps; a file with more is not judged.
+const maxChains = 4096
 
 // resync finds the frame at which the log goes on after the bad spot at pos; −1 when there is
 // none. data is the position of the last byte that is not zero from pos on; −1 when all are.
 func (s *Scan) resync(pos int64) (next, data int64, err error) {
-	next, err = s.announced(pos)
+	next, err = s.resyncByHeader(pos)
 	if err != nil || next >= 0 {
 		return next, next, err
 	}
@@ -187,8 +187,8 @@ func (s *Scan) resync(pos int64) (next, data int64, err error) {
 	if err != nil || s.GaveUp || len(chains) == 0 {
 		return -1, data, err
 	}
-	best, size := agreeing(chains)
-	if !best[len(best)-1].whole && size <= protocol.MaxDataFrame {
+	best, size := bestChains(chains)
+	if !best[len(best)-1].reachesEnd && size <= protocol.MaxDataFrame {
 		for i := range chains {
 			s.Claims = max(s.Claims, chains[i].settled)
 		}
@@ -198,9 +198,9 @@ func (s *Scan) resync(pos int64) (next, data int64, err error) {
 	return best[0].at, data, nil
 }
 
-// announced returns the position after the damaged frame at pos, as its header tells it, when
+// resyncByHeader returns the position after the damaged frame at pos, as its header tells it, when
 // the frame after its successor's place in the order begins there; else −1.
-func (s *Scan) announced(pos int64) (int64, error) {
+func (s *Scan) resyncByHeader(pos int64) (int64, error) {
 	b, err := s.w.Bytes(pos, protocol.HeaderSize)
 	if err != nil {
 		return -1, err
@@ -217,9 +217,9 @@ func (s *Scan) announced(pos int64) (int64, error) {
 }
 
 // search collects the chains after pos.
-func (s *Scan) search(pos int64) (chains []link, data int64, err error) {
+func (s *Scan) search(pos int64) (chains []frameChain, data int64, err error) {
 	search := framescan.Search{Window: s.w, File: s.file, Budget: s.Budget}
-	for len(chains) <= maxLinks {
+	for len(chains) <= maxChains {
 		at, f, err := search.Next(&s.at, pos)
 		if err != nil {
 			return nil, -1, err
@@ -227,19 +227,19 @@ func (s *Scan) search(pos int64) (chains []link, data int64, err error) {
 		if f == nil {
 			break
 		}
-		l, err := s.chain(at, f, &search)
+		l, err := s.followChain(at, f, &search)
 		if err != nil {
 			return nil, -1, err
 		}
 		chains, pos = append(chains, l), l.end
 		search.DataEnd = max(search.DataEnd, l.end)
 	}
-	s.Budget, s.GaveUp = search.Budget, s.GaveUp || search.Budget < 0 || len(chains) > maxLinks
+	s.Budget, s.GaveUp = search.Budget, s.GaveUp || search.Budget < 0 || len(chains) > maxChains
 	return chains, search.DataEnd - 1, nil
 }
 
-// agreeing returns the chains of one order that have most bytes together.
-func agreeing(chains []link) (best []link, size int64) {
+// bestChains returns the chains of one order that have most bytes together.
+func bestChains(chains []frameChain) (best []frameChain, size int64) {
 	type way struct {
 		size int64
 		from int
@@ -265,9 +265,9 @@ func agreeing(chains []link) (best []link, size int64) {
 	return best, ways[end].size
 }
 
-// chain follows the frames from f, which the search found at a position, for as long as they are intact and in order.
-func (s *Scan) chain(at int64, f protocol.Frame, search *framescan.Search) (l link, err error) {
-	l = link{at: at, first: Mark{Offset: f.Header().Offset(), Index: f.Index(), TS: f.Header().Timestamp()}}
+// followChain follows the frames from f, which the search found at a position, for as long as they are intact and in order.
+func (s *Scan) followChain(at int64, f protocol.Frame, search *framescan.Search) (l frameChain, err error) {
+	l = frameChain{at: at, first: Mark{Offset: f.Header().Offset(), Index: f.Index(), TS: f.Header().Timestamp()}}
 	l.term[0] = f.Term()
 	c := s.at
 	c.Pos = at
@@ -275,11 +275,11 @@ func (s *Scan) chain(at int64, f protocol.Frame, search *framescan.Search) (l li
 		l.settled = max(l.settled, f.Settled())
 		c.Advance(f)
 		if f, err = s.successor(&c, search); err != nil {
-			return link{}, err
+			return frameChain{}, err
 		}
 	}
 	l.end, l.last, l.term[1] = c.Pos, Mark{Offset: c.Offset, Index: c.Index, Pos: c.Pos, TS: c.Time}, c.Term
-	l.whole, err = s.w.Zeros(c.Pos)
+	l.reachesEnd, err = s.w.Zeros(c.Pos)
 	return l, err
 }
 

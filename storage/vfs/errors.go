@@ -59,8 +59,8 @@ func locked(name, holder string) error {
 	return pathError("lock", name, fmt.Errorf("%w by %s", ErrLocked, holder))
 }
 
-// both returns the errors there are of two.
-func both(a, b error) error {
+// joinErrors returns the errors there are of two.
+func joinErrors(a, b error) error {
 	if a != nil && b != nil {
 		return errors.Join(a, b)
 	}

@@ -290,7 +290,7 @@ func (t *faultFS) Sub(name string) (FS, error) {
 }
 
 func (t *faultFS) Close() error {
-	return both(t.check(OpCloseFS, "."), t.fsys.Close())
+	return joinErrors(t.check(OpCloseFS, "."), t.fsys.Close())
 }
 
 // faultLock is a lock whose Close is checked.
@@ -301,5 +301,5 @@ type faultLock struct {
 }
 
 func (l *faultLock) Close() error {
-	return both(l.faults.check(Op{Kind: OpUnlock, Name: l.name}), l.lock.Close())
+	return joinErrors(l.faults.check(Op{Kind: OpUnlock, Name: l.name}), l.lock.Close())
 }

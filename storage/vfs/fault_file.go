@@ -23,7 +23,7 @@ func (f *faultFile) ReadAt(p []byte, pos int64) (int, error) {
 func (f *faultFile) WriteAt(p []byte, pos int64) (int, error) {
 	if err := f.check(OpWrite, pos, int64(len(p))); err != nil {
 		n, wrote := f.File.WriteAt(p[:shortened(err, len(p))], pos)
-		return n, both(err, wrote)
+		return n, joinErrors(err, wrote)
 	}
 	return f.File.WriteAt(p, pos)
 }
@@ -42,7 +42,7 @@ func (f *faultFile) WritevAt(bufs [][]byte, pos int64) (int, error) {
 			some = append(some, b)
 		}
 		n, wrote := f.File.WritevAt(some, pos)
-		return n, both(err, wrote)
+		return n, joinErrors(err, wrote)
 	}
 	return f.File.WritevAt(bufs, pos)
 }
@@ -121,5 +121,5 @@ func (f *faultFile) Map(size int64, writable bool) (Mapping, error) {
 }
 
 func (f *faultFile) Close() error {
-	return both(f.check(OpClose, 0, 0), f.File.Close())
+	return joinErrors(f.check(OpClose, 0, 0), f.File.Close())
 }

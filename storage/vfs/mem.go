@@ -391,7 +391,7 @@ func (t *memTree) SyncAll() error {
 func (t *memTree) failSyncAll() {
 	t.disk.mu.Lock()
 	defer t.disk.mu.Unlock()
-	t.disk.root.walk(func(n *memNode) { n.forget() })
+	t.disk.root.walk(func(n *memNode) { n.loseDirty() })
 }
 
 func (t *memTree) Space() (free, total uint64, err error) {

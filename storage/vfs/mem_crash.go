@@ -57,8 +57,8 @@ func (c *crash) chance() float64 {
 	}
 }
 
-// place is a name of a directory.
-type place struct {
+// dirEntry is a name of a directory.
+type dirEntry struct {
 	dir  *memNode
 	name string
 }
@@ -67,7 +67,7 @@ type place struct {
 // are the later ones of that name.
 func (c *crash) replay(pending []*change) {
 	chance := c.chance()
-	lost := make(map[place]bool)
+	lost := make(map[dirEntry]bool)
 	second := make(map[*change]bool)
 	for _, p := range pending {
 		if second[p] {
@@ -80,7 +80,7 @@ func (c *crash) replay(pending []*change) {
 		}
 		keep := c.rng.Float64() < chance
 		for _, h := range both {
-			keep = keep && !lost[place{h.dir, h.name}]
+			keep = keep && !lost[dirEntry{h.dir, h.name}]
 		}
 		if len(both) == 2 && p.node.dir && p.dir != p.pair.dir {
 			// Directories change their parents in order, as else two could end up
@@ -95,7 +95,7 @@ func (c *crash) replay(pending []*change) {
 			if keep {
 				h.apply(c.dir(h.dir))
 			} else {
-				lost[place{h.dir, h.name}] = true
+				lost[dirEntry{h.dir, h.name}] = true
 			}
 		}
 	}

@@ -114,7 +114,7 @@ func (f *memFile) Sync() error {
 func (f *memFile) failSync() {
 	f.disk.mu.Lock()
 	defer f.disk.mu.Unlock()
-	f.node.forget()
+	f.node.loseDirty()
 }
 
 func (f *memFile) Truncate(size int64) error {

@@ -71,7 +71,7 @@ func (n *memNode) freeze(size int) []byte {
 // thaw gives data an array of its own, before it is stored to.
 func (n *memNode) thaw() {
 	if n.dataFrozen {
-		n.move(len(n.data))
+		n.realloc(len(n.data))
 	}
 }
 
@@ -102,14 +102,14 @@ func (n *memNode) resize(size int) {
 		n.lost.unset(size, old)
 	}
 	if size > cap(n.data) {
-		n.move(max(size, 2*cap(n.data)))
+		n.realloc(max(size, 2*cap(n.data)))
 	}
 	n.data = n.data[:size]
 	n.low, n.high = min(n.low, size), max(n.high, size)
 }
 
-// move gives the content an array of another capacity.
-func (n *memNode) move(capacity int) {
+// realloc gives the content an array of another capacity.
+func (n *memNode) realloc(capacity int) {
 	n.data, n.dataFrozen = append(make([]byte, 0, capacity), n.data...), false
 }
 
@@ -136,9 +136,9 @@ func (n *memNode) sync() {
 	n.low, n.high = len(n.data), len(n.data)
 }
 
-// forget is a sync that failed: the sectors it was for stay readable and are
+// loseDirty is a sync that failed: the sectors it was for stay readable and are
 // never written, unless somebody writes them again.
-func (n *memNode) forget() { n.lost = slices.Clone(n.dirty) }
+func (n *memNode) loseDirty() { n.lost = slices.Clone(n.dirty) }
 
 // dropLost takes the bytes that were synced for those that a failed sync has lost: their pages count as
 // clean, and a cache may drop them.

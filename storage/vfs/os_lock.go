@@ -44,7 +44,7 @@ func (o *osFS) Lock(name, holder string) (io.Closer, error) {
 		l.f, err = l.lockFile()
 	}
 	if err != nil {
-		return nil, both(err, unlock(l.dir))
+		return nil, joinErrors(err, unlock(l.dir))
 	}
 	return l, nil
 }
@@ -59,18 +59,18 @@ func (l *osLock) lockDir() error {
 	case nil:
 		l.dir = dir
 	case unix.EWOULDBLOCK:
-		return both(l.taken(0), dir.Close())
+		return joinErrors(l.heldError(0), dir.Close())
 	default: // NFS, for one, locks only what is open for writing
 		return l.tree.err("lock", l.name, dir.Close())
 	}
 	if pid := fileLockHolder(dir); pid != 0 {
-		return l.taken(pid)
+		return l.heldError(pid)
 	}
 	return nil
 }
 
-// taken is the error for a directory that another process holds; pid is 0 if it is not known.
-func (l *osLock) taken(pid int) error {
+// heldError is the error for a directory that another process holds; pid is 0 if it is not known.
+func (l *osLock) heldError(pid int) error {
 	holder := ""
 	if f, err := l.tree.root.Open(l.name); err == nil {
 		holder, err = readHolder(f)
@@ -98,7 +98,7 @@ func (l *osLock) lockFile() (*os.File, error) {
 	if err == unix.EWOULDBLOCK {
 		var holder string
 		if holder, err = readHolder(f); err == nil {
-			return nil, both(locked(l.tree.path(l.name), holder), f.Close())
+			return nil, joinErrors(locked(l.tree.path(l.name), holder), f.Close())
 		}
 	}
 	if err == nil {
@@ -110,7 +110,7 @@ func (l *osLock) lockFile() (*os.File, error) {
 		}
 	}
 	if err != nil {
-		return nil, both(l.tree.err("lock", l.name, err), f.Close())
+		return nil, joinErrors(l.tree.err("lock", l.name, err), f.Close())
 	}
 	return f, nil
 }
@@ -149,7 +149,7 @@ func unlock(f *os.File) error {
 	if f == nil {
 		return nil
 	}
-	return both(flock(f, unix.LOCK_UN), f.Close())
+	return joinErrors(flock(f, unix.LOCK_UN), f.Close())
 }
 
 func flock(f *os.File, how int) error {

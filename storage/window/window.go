@@ -28,22 +28,22 @@ type Window struct {
 	buf  []byte
 }
 
-// spare is the memory of windows that were released, each a *[]byte of at most Step: a start reads
+// bufferPool is the memory of windows that were released, each a *[]byte of at most Step: a start reads
 // one file after the other.
-var spare sync.Pool
+var bufferPool sync.Pool
 
 // Release makes the window's memory available to other windows. Calling it is optional, and the window can be used
 // again.
 func (w *Window) Release() {
 	if buf := w.buf[:0]; cap(buf) > 0 && cap(buf) <= Step {
-		spare.Put(&buf)
+		bufferPool.Put(&buf)
 	}
 	w.buf = nil
 }
 
-// memory returns room for size bytes, with anything in it.
-func memory(size int) []byte {
-	if buf, ok := spare.Get().(*[]byte); ok && cap(*buf) >= size {
+// getBuffer returns room for size bytes, with anything in it.
+func getBuffer(size int) []byte {
+	if buf, ok := bufferPool.Get().(*[]byte); ok && cap(*buf) >= size {
 		return *buf
 	}
 	return make([]byte, 0, size)
@@ -68,7 +68,7 @@ func (w *Window) Bytes(pos int64, n int) ([]byte, error) {
 	}
 	want := int(min(int64(max(n, Step)), w.Size-pos))
 	if cap(w.buf) < want {
-		w.buf = memory(want)
+		w.buf = getBuffer(want)
 	}
 	w.buf = w.buf[:want]
 	w.at = pos
