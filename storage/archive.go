@@ -15,30 +15,30 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-// The archive holds whole segments that retention or compaction took out of the log, each in the
-// fullest version that there was:
+// The archive holds whole segments that retention or compaction removed from the log, each in its most complete
+// version:
 //
 //	MANIFEST                  ARCHIVE                 archive/
-//	S1 S2 S3 S4               –                                     S1 is to go
-//	S1 S2 S3 S4               S1                                    1  ARCHIVE names it
-//	S2 S3 S4                  S1                                    2  MANIFEST forgets it
+//	S1 S2 S3 S4               –                                     S1 is to be archived
+//	S1 S2 S3 S4               S1                                    1  ARCHIVE lists it
+//	S2 S3 S4                  S1                                    2  MANIFEST drops it
 //	S2 S3 S4                  S1                      S1.wal .idx   3  its files move, both directories are synced
-//	S2 S3′ S4                 S1 S3                   S1.wal S3.wal the same with a successor: 2 puts S3′ in its place
+//	S2 S3′ S4                 S1 S3                   S1.wal S3.wal compaction: step 2 replaces S3 with S3′
 //
-// A start that finds a segment in both files takes it for one of the log: 2 did not happen. One that
-// ARCHIVE alone names and that lies beside MANIFEST is moved then. S3′ is marked: its range was
-// archived, and what a later compaction or retention takes of it is no more than that.
+// If both files list a segment, step 2 did not happen, and recovery keeps the segment in the log. If only ARCHIVE lists
+// it and its files are still in the log's directory, recovery moves them. S3′ is marked as archived, so it is not
+// archived again by a later compaction or retention: S3 holds everything that it does.
 const (
 	archiveName = manifest.ArchiveName
 	archiveDir  = "archive"
 )
 
-// maxArchived bounds the archive of a log; the oldest segments beyond go. It bounds the file ARCHIVE,
-// which is read as a whole.
+// maxArchived limits the segments in a log's archive, because ARCHIVE is read whole. The oldest segments beyond the
+// limit are removed.
 const maxArchived = 100_000
 
-// inArchive is the archive's list. Load the log's own before it: a segment is in this one before it
-// leaves the other.
+// inArchive returns the archive's segments. A caller that needs both lists must load l.segments first, because a
+// segment enters the archive before it leaves the log.
 func (l *Log) inArchive() []*segment { return *l.archived.Load() }
 
 // isArchived reports whether the archive has s.
@@ -48,7 +48,7 @@ func (l *Log) isArchived(s *segment) bool {
 	return i < len(list) && list[i] == s
 }
 
-// overlapsArchive reports whether the archive has a part of the range of s.
+// overlapsArchive reports whether the archive holds any part of the index range of s.
 func (l *Log) overlapsArchive(s *segment) bool {
 	list := l.inArchive()
 	i := sort.Search(len(list), func(i int) bool { return list[i].sealed.Load().Index >= s.firstIndex })
@@ -96,8 +96,8 @@ func idsOf(list []*segment) (ids []uint64) {
 	return ids
 }
 
-// listInArchive has ARCHIVE name those of list that the archive is to hold, step 1; mu is held. The caller has
-// MANIFEST forget them, and carries them then.
+// listInArchive is step 1: it adds to ARCHIVE the segments of list that should be archived, and returns them; mu is
+// held. The caller then drops them from MANIFEST and calls moveToArchive.
 func (l *Log) listInArchive(list []*segment) (saved []*segment, err error) {
 	o := l.opts.Load()
 	now := l.now()
@@ -123,20 +123,20 @@ func (l *Log) listInArchive(list []*segment) (saved []*segment, err error) {
 		return nil, err
 	}
 	l.archived.Store(&next)
-	if err := l.writeArchive(); err != nil { // MANIFEST names them, whatever is on disk
+	if err := l.writeArchive(); err != nil { // MANIFEST still lists them, so either version of ARCHIVE is safe
 		l.archived.Store(&old)
 		return nil, err
 	}
 	return saved, nil
 }
 
-// olderThan reports whether the newest frame before e is older than age.
+// olderThan reports whether the newest frame before e is older than age. It is false while removal by age is paused.
 func (l *Log) olderThan(e *sealedEnd, now uint64, age time.Duration) bool {
 	return age > 0 && e.lastTS > 0 && now > e.lastTS && time.Duration(now-e.lastTS) > age && !l.store.agePaused()
 }
 
-// moveToArchive moves the files of segments that MANIFEST forgot into the archive, step 3; mu is held. What
-// cannot be moved stays where it is, readable, until the next try.
+// moveToArchive is step 3: it moves the files of segments that MANIFEST has dropped; mu is held. A segment that cannot
+// be moved stays readable where it is, and is retried later.
 func (l *Log) moveToArchive(list []*segment) {
 	if len(list) == 0 {
 		return
@@ -161,13 +161,13 @@ func (l *Log) moveToArchive(list []*segment) {
 	}
 }
 
-// move moves the files of s; its mu is held. Those who have them open do not notice.
+// move moves the files of s into the archive's directory; s.mu is held. Open descriptors stay valid.
 func (s *segment) move() error {
 	if s.moved.Load() {
 		return nil
 	}
 	from, idx := s.walName(), s.idxName()
-	if err := ignoreMissing(s.log.fs.Rename(idx, path.Join(archiveDir, idx))); err != nil { // derived, and first: a retry finds the rest
+	if err := ignoreMissing(s.log.fs.Rename(idx, path.Join(archiveDir, idx))); err != nil { // the index moves first and may be missing, so that a retry works
 		return err
 	}
 	if err := s.log.fs.Rename(from, path.Join(archiveDir, from)); err != nil {
@@ -212,7 +212,7 @@ func (l *Log) RetainArchive() (removed int, err error) {
 // dropArchived removes the first n segments of the archive; mu is held.
 func (l *Log) dropArchived(n int) (int, error) {
 	old := l.inArchive()
-	for i, s := range old[:n] { // one whose step 2 failed is the log's still
+	for i, s := range old[:n] { // a segment whose step 2 failed still belongs to the log
 		if !s.archiveOnly {
 			n = i
 			break
@@ -242,7 +242,7 @@ func (l *Log) dropArchived(n int) (int, error) {
 	return n, err
 }
 
-// readArchive reads ARCHIVE, or what was there before it. why tells that the newest was unreadable.
+// readArchive reads ARCHIVE, or else ARCHIVE.prev. why is the reason if a version was damaged.
 func (l *Log) readArchive() (a manifest.Archive, why string, err error) {
 	for _, name := range []string{archiveName, archiveName + ".prev"} {
 		body, _, err := sealed.Read(l.fs, name, "archive", manifestVersion)

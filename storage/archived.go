@@ -30,7 +30,7 @@ func (r *recovery) archivedFiles(list []vfs.Entry) error {
 	for _, e := range files {
 		r.inArchive[e.Name] = e.Size
 		if path.Ext(e.Name) == walSuffix && len(r.archive.Segments) == 0 && r.archiveWhy == "" && !r.hasFileOrPrev(archiveName) {
-			r.archiveWhy = archiveName + " is missing" // a copy of the directory may be without it
+			r.archiveWhy = archiveName + " is missing" // for example, a copy of the directory omitted it
 		}
 	}
 	r.archived = make(map[uint64]bool, len(r.archive.Segments))
@@ -41,15 +41,15 @@ func (r *recovery) archivedFiles(list []vfs.Entry) error {
 	return nil
 }
 
-// hasFileOrPrev tells whether the directory has a file of that name, or the one before it.
+// hasFileOrPrev reports whether the log's directory has name or name.prev.
 func (r *recovery) hasFileOrPrev(name string) bool {
 	_, ok := r.files[name]
 	_, prev := r.files[name+".prev"]
 	return ok || prev
 }
 
-// restoreArchive makes the archive's list, ends moves that were interrupted, and looks at what nobody names.
-// It works on the segments of the log when these are known.
+// restoreArchive builds the archive's segment list, finishes interrupted moves and deletions, and handles unlisted
+// files. The log's own segment list must be loaded first.
 func (r *recovery) restoreArchive() error {
 	l := r.log
 	dirty := r.archiveWhy != ""
@@ -63,7 +63,7 @@ func (r *recovery) restoreArchive() error {
 		name := stem(e.Base, e.ID) + walSuffix
 		_, beside := r.files[name]
 		size, there := r.inArchive[name]
-		if kept[e.ID] || !there && !r.found { // it was to move, and did not; without a manifest nobody knows
+		if kept[e.ID] || !there && !r.found { // archiving did not complete; without a manifest, a file in the log's directory is assumed to be the log's
 			dirty = true
 			continue
 		}
@@ -73,7 +73,7 @@ func (r *recovery) restoreArchive() error {
 		switch {
 		case there && size < e.Size:
 			r.damageArchived(s, Damage{Segment: e.ID, Pos: size, EndPos: e.Size, From: e.Base, To: e.EndOffset, Kind: fmt.Sprintf("file has %d bytes of %d", size, e.Size)})
-		case there && beside: // its new name was durable before the old one was gone
+		case there && beside: // the rename's new entry became durable before the old one was removed
 			r.archive.Removing = append(r.archive.Removing, e.ID)
 		case beside:
 			moving = append(moving, s)
@@ -89,7 +89,7 @@ func (r *recovery) restoreArchive() error {
 		}
 	}
 	l.archived.Store(&list)
-	if l.readOnly != "" { // the next start must find what this one found
+	if l.readOnly != "" { // change nothing, so that the next start finds the same state
 		return nil
 	}
 	l.moveToArchive(moving)
@@ -103,7 +103,7 @@ func (r *recovery) restoreArchive() error {
 	return r.ignoreNoSpace(l.writeArchive())
 }
 
-// damageArchived adds d to what is known of s and to the report.
+// damageArchived is damage, unless a known damaged range of s already covers d.
 func (r *recovery) damageArchived(s *segment, d Damage) {
 	if d.EndPos > 0 && slices.ContainsFunc(s.damaged(), func(old Damage) bool { return old.Pos <= d.Pos && d.EndPos <= old.EndPos }) {
 		return
@@ -111,7 +111,7 @@ func (r *recovery) damageArchived(s *segment, d Damage) {
 	r.damage(s, d)
 }
 
-// finishDeletions ends the removals that were under way.
+// finishDeletions completes the deletions that MANIFEST and ARCHIVE record, and removes orphaned index files.
 func (r *recovery) finishDeletions() error {
 	going := map[uint64]bool{}
 	for _, id := range slices.Concat(r.log.manifest.Removing, r.archive.Removing) {
@@ -129,7 +129,7 @@ func (r *recovery) finishDeletions() error {
 				base, id, idx = parseStem(name, idxSuffix)
 			}
 			_, has := files[stem(base, id)+walSuffix]
-			if !(wal || idx) || named(id) || !going[id] && (wal || has) { // an index without its log is of no use
+			if !(wal || idx) || named(id) || !going[id] && (wal || has) { // an index without its log file is removed too
 				continue
 			}
 			if err := ignoreMissing(r.log.fs.Remove(path.Join(dir, name))); err != nil {
@@ -156,8 +156,8 @@ func (r *recovery) finishDeletions() error {
 	return remove(r.inArchive, archiveDir, func(id uint64) bool { return archived[id] })
 }
 
-// strayArchived looks at files of the archive that ARCHIVE does not name. Where that could not be read they
-// are taken for what it named, if they are whole; else they are put aside.
+// strayArchived handles files in the archive that ARCHIVE does not list. If ARCHIVE was unreadable, intact files are
+// adopted. All others are quarantined.
 func (r *recovery) strayArchived() (adopted bool, err error) {
 	named := map[string]bool{}
 	for _, s := range r.log.inArchive() {
@@ -188,7 +188,8 @@ func (r *recovery) strayArchived() (adopted bool, err error) {
 	return adopted, nil
 }
 
-// adoptArchived scans a file of the archive; nil when it is not whole, or covers what another one holds.
+// adoptArchived scans a file of the archive and returns its segment, or nil if the file is damaged or overlaps another
+// segment.
 func (r *recovery) adoptArchived(base, id uint64, size int64) (s *segment, err error) {
 	s = &segment{log: r.log, id: id, base: base, firstIndex: 1, archiveOnly: true, gaps: true}
 	s.moved.Store(true)
@@ -211,7 +212,7 @@ func (r *recovery) adoptArchived(base, id uint64, size int64) (s *segment, err e
 	s.gaps = uint64(sc.Frames) != sc.Last.Index+1-s.firstIndex || uint64(sc.Records) != sc.Last.Offset-base
 	s.sealed.Store(&sealedEnd{End: End{sc.Last.Offset, sc.Last.Index}, size: size, firstTS: sc.First, lastTS: sc.Last.TS})
 	for _, other := range *r.log.segments.Load() {
-		if other.id == id { // it was copied while it moved
+		if other.id == id { // the directory was copied while the segment was being moved
 			return nil, nil
 		}
 	}

@@ -40,7 +40,7 @@ func (p *pagePool) take(list [][]byte, n int) (_ [][]byte, ok bool) {
 	return list, true
 }
 
-// give takes pages back.
+// give returns pages to the pool.
 func (p *pagePool) give(list [][]byte) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -57,19 +57,19 @@ func (p *pagePool) used() int64 {
 	return int64(p.taken) * pageBytes
 }
 
-// bufferedFile is the file of a segment that is not sealed. Its last bytes may wait in memory; every call that
-// could notice writes them first, so readers and sendfile see an ordinary file.
+// bufferedFile is the file of an unsealed segment. Its last bytes may be buffered in memory. Every call that could
+// observe them writes them first, so readers and sendfile see an ordinary file.
 //
-// Ownership: add belongs to the log's append lock; the rest is safe for concurrent use.
+// Ownership: add requires the log's append lock; the other methods are safe for concurrent use.
 type bufferedFile struct {
 	vfs.File
 	pool *pagePool
-	from atomic.Int64 // position of the first byte that waits, or noneWaits; changed under mu
+	from atomic.Int64 // file position of the first buffered byte, or emptyBuffer; changed under mu
 	lost atomic.Bool  // Close dropped bytes
 
 	// set under the append lock
-	record      atomic.Uint64 // redo.Seq of the last bytes that were added and are in the journal
-	unjournaled atomic.Int64  // end of the last bytes that were added and are not
+	record      atomic.Uint64 // redo.Seq of the last buffered append that was journaled
+	unjournaled atomic.Int64  // end position of the last buffered append that was not
 
 	mu    sync.Mutex // held across the write
 	pages [][]byte
@@ -82,7 +82,8 @@ func newBufferedFile(f vfs.File, pool *pagePool) *bufferedFile {
 	return b
 }
 
-// add keeps the size bytes of bufs, which go at pos, right after those that wait. It is false when there is no room.
+// add buffers the size bytes of bufs, which belong at pos, directly after the bytes already buffered. It returns false
+// if there is no room.
 func (f *bufferedFile) add(bufs [][]byte, pos int64, size int) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -108,7 +109,7 @@ func (f *bufferedFile) add(bufs [][]byte, pos int64, size int) bool {
 	return true
 }
 
-// drain writes what waits. After an error it still waits.
+// drain writes the buffered bytes to the file. After an error they stay buffered.
 func (f *bufferedFile) drain() error {
 	if f.from.Load() == emptyBuffer {
 		return nil
@@ -125,7 +126,7 @@ func (f *bufferedFile) drain() error {
 	return nil
 }
 
-// empty gives the pages back; mu is held.
+// empty returns the pages to the pool; mu is held.
 func (f *bufferedFile) empty() {
 	f.pool.give(f.pages)
 	f.pages, f.size = f.pages[:0], 0
@@ -141,7 +142,8 @@ func (f *bufferedFile) ReadAt(p []byte, pos int64) (int, error) {
 	return f.File.ReadAt(p, pos)
 }
 
-// Fd has no descriptor to give while bytes cannot be written: the caller then reads, and gets the error.
+// Fd returns no descriptor if the buffer cannot be drained. The caller then falls back to ReadAt, which returns the
+// error.
 func (f *bufferedFile) Fd() (uintptr, bool) {
 	if f.drain() != nil {
 		return 0, false
@@ -163,7 +165,7 @@ func (f *bufferedFile) Truncate(size int64) error {
 	return f.File.Truncate(size)
 }
 
-// Close drops what cannot be written. Only a log that has failed gets here with bytes that wait.
+// Close discards buffered bytes that cannot be written. Only a failed log closes a file with buffered bytes.
 func (f *bufferedFile) Close() error {
 	err := f.drain()
 	f.mu.Lock()

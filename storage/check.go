@@ -112,7 +112,7 @@ func (c *checker) archived() (a manifest.Archive, err error) {
 		e := &a.Segments[i]
 		name := stem(e.Base, e.ID) + walSuffix
 		if slices.ContainsFunc(c.m.Segments, func(s segmentEntry) bool { return s.ID == e.ID }) {
-			continue // it was to move, and did not yet
+			continue // it is still in the log: archiving has not completed
 		}
 		c.r.Archived++
 		if _, err := c.fs.Stat(name); err == nil {
@@ -131,9 +131,9 @@ func (c *checker) archived() (a manifest.Archive, err error) {
 type checker struct {
 	fs       vfs.FS
 	dir      string
-	sub      string // of the segments that are looked at
+	sub      string // subdirectory of the segment being checked
 	m        manifest.Manifest
-	proven   End            // that ENDS and checkpoints show the log to have reached
+	proven   End            // the end that ENDS and checkpoints show the log to have reached
 	durable  End            // proven, if the manifest's last segment is open and no file is newer
 	newer    []segmentEntry // files that are newer than the manifest, by id
 	last     *scan.Scan     // of the segment that was scanned last
@@ -188,14 +188,13 @@ func (c *checker) segment(e *segmentEntry) (err error) {
 	c.last = sc
 	c.holes(e, name, sc)
 	c.end(e, name, size, sc)
-	if !e.Sealed && c.m.Closed == nil { // its index lacks the last entries, and the next start makes it anew
+	if !e.Sealed && c.m.Closed == nil { // its index lacks the last entries, and the next start rebuilds it
 		return nil
 	}
 	return c.index(e, b)
 }
 
-// holes turns what the scan could not read into damage or, at a tail that was never settled,
-// into a note.
+// holes reports the holes of the scan as damage or, after the last committed frame, as a note.
 func (c *checker) holes(e *segmentEntry, name string, sc *scan.Scan) {
 	settled := max(sc.Settled, e.FirstIndex-1, c.durable.Index)
 	if e.Sealed {
@@ -247,8 +246,8 @@ func (c *checker) end(e *segmentEntry, name string, size int64, sc *scan.Scan) {
 	}
 }
 
-// index compares the index file with one made from the scan. A start rebuilds an odd one, so
-// it is a note.
+// index compares the index file with the one built from the scan. A mismatch is only a note, because the broker
+// rebuilds the index.
 func (c *checker) index(e *segmentEntry, b *index.Builder) error {
 	name := path.Join(c.sub, stem(e.Base, e.ID)+idxSuffix)
 	got, err := sealed.ReadFile(c.fs, name)
@@ -263,7 +262,7 @@ func (c *checker) index(e *segmentEntry, b *index.Builder) error {
 	return nil
 }
 
-// checkOtherFiles notes files that no manifest names and checks checkpoints.
+// checkOtherFiles adds notes for unlisted segment files, unusable checkpoints and quarantine/.
 func (c *checker) checkOtherFiles(a manifest.Archive) error {
 	list, err := c.fs.ReadDir(".")
 	if err != nil {

@@ -25,7 +25,7 @@ func (c *checker) readDurable(root vfs.FS) (err error) {
 			c.newer = append(c.newer, segmentEntry{ID: id, Base: base})
 		}
 		if index, ok := state.Index(f.Name); ok && index > c.proven.Index {
-			if _, err := state.Read(c.fs, c.dir, f.Name); err == nil { // strangers reports the others
+			if _, err := state.Read(c.fs, c.dir, f.Name); err == nil { // checkOtherFiles reports unusable checkpoints
 				c.proven.Index = index
 			}
 		}
@@ -37,8 +37,9 @@ func (c *checker) readDurable(root vfs.FS) (err error) {
 	return err
 }
 
-// tail reports why a start would make a log read-only although the segments of its manifest are sound: a newer
-// file does not follow them, or the log ends before an end that was durable. Older copies of files leave both states.
+// tail reports damage that would make the log read-only at startup although the manifest's segments are intact: a newer
+// file does not follow them, or the log ends before an end that was durable. Restoring older copies of files can cause
+// either.
 func (c *checker) tail() error {
 	if !c.r.OK() {
 		return nil
@@ -83,7 +84,7 @@ func (c *checker) tail() error {
 	return nil
 }
 
-// scanWhole scans the file of an open segment to its end. first is the place of its first sound frame.
+// scanWhole scans the file of an unsealed segment to its end. first is the position of its first intact frame.
 func (c *checker) scanWhole(e *segmentEntry) (sc *scan.Scan, first index.Entry, err error) {
 	f, err := c.fs.Open(stem(e.Base, e.ID) + walSuffix)
 	if err != nil {

@@ -108,8 +108,8 @@ func (l *Log) RejectCheckpoint(index uint64) error {
 	return (&recovery{log: l}).quarantine(state.Name(index))
 }
 
-// newestCheckpoint finds the highest index of a checkpoint that can be used: it was written when all up to
-// there was durable. Newer ones that are damaged, or not of this log, are noted.
+// newestCheckpoint finds the newest usable checkpoint, which proves that the log was durable up to its index. Newer
+// ones that are damaged or belong to another log are added to r.badCheckpoints.
 func (r *recovery) newestCheckpoint() error {
 	var list []uint64
 	for name := range r.files {
@@ -136,7 +136,7 @@ func (r *recovery) newestCheckpoint() error {
 	return nil
 }
 
-// dropCheckpoints puts aside those that cannot be used, so that the newest two are two that can.
+// dropCheckpoints quarantines the unusable checkpoints, so that they do not count among the two that are kept.
 func (r *recovery) dropCheckpoints() error {
 	for _, bad := range r.badCheckpoints {
 		r.log.knownCheckpoints.Store(nil)

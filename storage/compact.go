@@ -59,7 +59,7 @@ func (l *Log) Dirty(pin uint64) (dirty, sealed int64) {
 	for _, s := range *l.segments.Load() {
 		if e := s.sealed.Load(); e != nil && e.Index < pin {
 			sealed += e.size
-			if e.Offset > clean || s.cleanSince == 0 && e.size >= 4<<10 { // control records alone, and more of them than compactions append themselves
+			if e.Offset > clean || s.cleanSince == 0 && e.size >= 4<<10 { // only control records, and more of them than compaction itself appends
 				dirty += e.size
 			}
 		}
@@ -67,7 +67,8 @@ func (l *Log) Dirty(pin uint64) (dirty, sealed int64) {
 	return dirty, sealed
 }
 
-// Ripe reports whether Compact would remove tombstones that no unreadable data retains.
+// Ripe reports whether Compact would remove expired tombstones. Tombstones kept because of unreadable data do not
+// count.
 func (l *Log) Ripe(now int64, grace time.Duration, pin uint64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -75,10 +76,10 @@ func (l *Log) Ripe(now int64, grace time.Duration, pin uint64) bool {
 	return slices.ContainsFunc(*l.segments.Load(), c.hasExpiredTombstones)
 }
 
-// Compact keeps of the sealed segments the latest record of each key. Offsets and indexes stay; what
-// is missing leaves gaps. These stay whole: records without a key, control records that are not Spent, frames
-// with an application's codec, whose keys the broker cannot read, the last record of what is sealed, and frames
-// with a ticket, of which the place stays.
+// Compact rewrites the sealed segments so that only the latest record of each key remains. Offsets and indexes do not
+// change, so removed records leave gaps. It keeps records without a key, control records that are not Spent, frames
+// with an application's codec, whose keys the broker cannot read, and the last sealed record. A frame with a ticket
+// leaves at least a placeholder.
 //
 //	         ┌──── clean: no key twice ────┐┌── window: keys in the map ──┐┌─ active ─┐
 //	round 1  │ a1 b1 c1 d1                 ││ b2 a2 e1 b3                 ││          │
@@ -96,7 +97,7 @@ func (l *Log) Ripe(now int64, grace time.Duration, pin uint64) bool {
 // ErrReadOnly, ErrFailed, ErrNoSpace, and those of the disk, the context and Wait; completed work is kept. A damaged
 // segment is skipped without an error. Ownership: the caller must cancel ctx before it closes the log.
 func (l *Log) Compact(ctx context.Context, o CompactOptions) (CompactReport, error) {
-	paused := l.store.agePaused() // the time that is read next stays in use after the clock is corrected
+	paused := l.store.agePaused() // read first: o.Now stays in use even if the clock is corrected later
 	o.setDefaults(l.store.opts.Now)
 	if !l.compacting.CompareAndSwap(false, true) {
 		return CompactReport{}, ErrBusy
@@ -119,9 +120,9 @@ func (l *Log) Compact(ctx context.Context, o CompactOptions) (CompactReport, err
 	return c.report, err
 }
 
-// compaction is one Compact.
+// compaction is the state of one call of Compact.
 type compaction struct {
-	agePaused bool // when o.Now was read
+	agePaused bool // removal by age was paused when o.Now was read
 
 	log    *Log
 	o      CompactOptions
@@ -129,21 +130,21 @@ type compaction struct {
 	report CompactReport
 	ids    struct{ next, end uint64 } // reserved for new files
 	w      window.Window
-	sparse []byte      // a frame
-	out    []byte      // what is not written yet
+	sparse []byte      // buffer for one sparse frame
+	out    []byte      // output buffer, reused for each new file
 	paced  window.Pace // for Rate
 
-	// of the round
-	list        []*segment         // that are judged
-	r           latest.Range       // of them
-	truncations uint64             // of the log, when it began
-	tombstones  map[*segment]int64 // tombstones of the segments that stay as they are
-	damaged     bool               // something was left alone
+	// state of the current round
+	list        []*segment         // the segments to compact
+	r           latest.Range       // their range
+	truncations uint64             // Log.truncations when the round began
+	tombstones  map[*segment]int64 // tombstone counts of the segments that are not rewritten
+	damaged     bool               // a damaged or missing segment was skipped
 	done        int64              // bytes
 	total       int64
 }
 
-// round does one window; full tells that the map could not take all keys and another one is due.
+// round compacts one window. full reports that the key map filled up, so another round is needed.
 func (c *compaction) round(ctx context.Context) (full bool, err error) {
 	if err := c.begin(); err != nil || len(c.list) == 0 {
 		return false, err
@@ -168,7 +169,7 @@ func (c *compaction) round(ctx context.Context) (full bool, err error) {
 	c.report.Keys += int64(c.judge.Keys())
 	c.tombstones, c.judge.Blind = map[*segment]int64{}, false
 	for _, s := range c.list {
-		if s.base > c.judge.To() { // at it may lie one of control records alone
+		if s.base > c.judge.To() { // a segment that starts exactly at To may hold only control records, and is included
 			break
 		}
 		if err := c.compactSegment(ctx, s); err != nil {
@@ -179,7 +180,7 @@ func (c *compaction) round(ctx context.Context) (full bool, err error) {
 	return full, c.finish()
 }
 
-// begin takes the segments that are sealed and not pinned for the range.
+// begin starts a round by selecting the sealed segments before the pin.
 func (c *compaction) begin() error {
 	l := c.log
 	l.mu.Lock()
@@ -197,7 +198,7 @@ func (c *compaction) begin() error {
 			break
 		}
 		end := e.End
-		if e.Index >= c.o.Pin { // the pin lies in it
+		if e.Index >= c.o.Pin { // the pin lies in this segment
 			m, err := l.markBefore(s, c.o.Pin)
 			if err != nil { // gone or damaged: the range ends before it
 				break
@@ -214,30 +215,30 @@ func (c *compaction) begin() error {
 	return err
 }
 
-// hasExpiredTombstones reports whether s has tombstones that may go.
+// hasExpiredTombstones reports whether s has tombstones that may be removed.
 func (c *compaction) hasExpiredTombstones(s *segment) bool { return s.tombstones > 0 && c.graceOver(s) }
 
-// graceOver reports whether the tombstones of s may go. Only one compaction at a time changes what it
-// looks at.
+// graceOver reports whether DeleteRetention has passed for the tombstones of s. The fields that it reads are changed
+// only by compaction, of which one runs at a time.
 func (c *compaction) graceOver(s *segment) bool {
 	return s.cleanSince > 0 && s.sealed.Load().Index < c.o.Pin && uint64(c.o.Now) > s.cleanSince &&
 		time.Duration(uint64(c.o.Now)-s.cleanSince) > c.o.DeleteRetention && !c.agePaused && !c.log.store.agePaused()
 }
 
-// ignoreSegmentError takes an error that concerns one segment only, which is left alone then: it is damaged,
-// missing, or was removed.
+// ignoreSegmentError returns nil for an error that only makes compaction skip one segment: the segment is damaged,
+// missing or removed. It returns other errors unchanged.
 func (c *compaction) ignoreSegmentError(err error) error {
 	switch {
 	case errors.Is(err, errGone):
 		return nil
 	case isCorrupt(err) || errors.Is(err, fs.ErrNotExist):
-		c.damaged, c.judge.Blind = true, true // what it hides may be what later tombstones supersede
+		c.damaged, c.judge.Blind = true, true // the unreadable part may hold values that later tombstones supersede
 		return nil
 	}
 	return err
 }
 
-// walk calls f for the frames of s, each verified, until it wants no more.
+// walk calls f for each verified frame of s, until f returns false.
 //
 // Errors: *CorruptError at the first damage; those of f, the disk, the context and Wait.
 func (c *compaction) walk(ctx context.Context, s *segment, f func(protocol.Frame) (bool, error)) error {
@@ -278,7 +279,7 @@ func (c *compaction) walk(ctx context.Context, s *segment, f func(protocol.Frame
 	return nil
 }
 
-// pace is told of n bytes of input.
+// pace counts n bytes of input, reports progress, and waits to enforce Rate.
 func (c *compaction) pace(ctx context.Context, n int64) error {
 	c.report.Read += n
 	c.done += n
@@ -293,12 +294,12 @@ func (c *compaction) pace(ctx context.Context, n int64) error {
 	return nil
 }
 
-// neverClean is what segments have for the time since which they are clean of which a part became so in a
-// round that met damage, or a frame without a sparse form. A value that their tombstones supersede may have
-// been left there; they have to be there as long as it can be read, now or again.
+// neverClean is the cleanSince of segments whose tombstones must never expire. It is set if part of the segment became
+// clean in a round that met damage, or a frame without a sparse form. A superseded value may remain there, and removing
+// its tombstone would bring it back, now or once it is readable again.
 const neverClean = math.MaxUint64
 
-// finish notes how far the log is clean now.
+// finish records in the manifest how far the log is now clean.
 func (c *compaction) finish() error {
 	l := c.log
 	l.mu.Lock()
@@ -309,16 +310,16 @@ func (c *compaction) finish() error {
 	l.endMu.Lock()
 	same := l.truncations == c.truncations
 	l.endMu.Unlock()
-	if same { // else a suffix was cut off: the next call looks again
+	if same { // otherwise the log was truncated, and the next call compacts the range again
 		l.clean.Store(max(l.clean.Load(), c.judge.To()))
 	}
 	since := uint64(max(0, c.o.Now, l.store.opts.Now()))
 	if c.damaged {
 		c.report.Damaged++
 	}
-	upto := l.clean.Load() // segments that end before it
+	upto := l.clean.Load() // segments that end at or before it become clean
 	never := c.damaged || c.judge.Stuck
-	if never { // and those that begin before it
+	if never { // this also marks segments that only begin before upto
 		since = neverClean
 	}
 	for _, s := range *l.segments.Load() {

@@ -8,6 +8,7 @@
 //
 //	DIR/LOCK                     flock: a second broker refuses to start and names the holder
 //	DIR/NODE                     node id, clean-shutdown marker
+//	DIR/ENDS                     the durable end of each open log
 //	DIR/JOURNAL.0  JOURNAL.1     copies of small appends to all logs; absent after a clean stop
 //	DIR/…/<partition>/
 //	    MANIFEST                 the segments, the ends of the sealed ones, damage, epoch

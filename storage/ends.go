@@ -9,7 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-// openEnds opens the ENDS file, and makes it if it is missing. On a full disk the store goes without.
+// openEnds opens the ENDS file, creating it if it is missing. On a full disk the store runs without it.
 func (s *Store) openEnds() error {
 	f, err := s.fs.OpenWrite(ends.Name)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -29,7 +29,7 @@ func (s *Store) openEnds() error {
 	return nil
 }
 
-// unlock closes what the store itself holds, the lock last.
+// unlock closes the ENDS file and then releases the directory's lock.
 func (s *Store) unlock() (err error) {
 	if s.endsFile != nil {
 		err = s.endsFile.Close()
@@ -37,7 +37,7 @@ func (s *Store) unlock() (err error) {
 	return errors.Join(err, s.lock.Close())
 }
 
-// takeSlot gives a writable log its place in ENDS. An end that recovery has made durable is recorded at once.
+// takeSlot gives a writable log its slot in ENDS. An end that recovery has made durable is recorded at once.
 func (l *Log) takeSlot() {
 	if l.store.ends == nil {
 		return
@@ -51,8 +51,8 @@ func (l *Log) takeSlot() {
 	}
 }
 
-// recordEnd notes an end that is durable; flushMu is held. A failure costs no message, so it is reported,
-// once until a write succeeds again, and the log goes on.
+// recordEnd writes a durable end to ENDS; flushMu is held. A failure loses no message, so the log continues. Only the
+// first failure of a series is reported.
 func (l *Log) recordEnd(end End) {
 	err := l.slot.Set(ends.End(end))
 	if err == nil {
@@ -63,7 +63,8 @@ func (l *Log) recordEnd(end End) {
 	}
 }
 
-// lowerEnd durably takes back a recorded end before the frames behind end are removed on purpose; flushMu is held.
+// lowerEnd durably lowers the end recorded in ENDS, before the frames after end are deliberately removed; flushMu is
+// held.
 func (l *Log) lowerEnd(end End) error {
 	if l.slot == nil {
 		return nil
@@ -77,7 +78,7 @@ func (l *Log) lowerEnd(end End) error {
 	return l.store.endsFile.Sync()
 }
 
-// releaseSlot frees the place in ENDS of a log that was closed in order.
+// releaseSlot frees the ENDS slot of a log that was closed cleanly.
 func (l *Log) releaseSlot() {
 	l.flushMu.Lock()
 	defer l.flushMu.Unlock()

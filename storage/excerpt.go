@@ -27,7 +27,8 @@ const (
 	decompressedBudget = 32 << 20
 )
 
-// frameKey names a frame by its place. Truncation changes life, so a key is never reused for another frame.
+// frameKey identifies a frame by its position. The truncation count ensures that a key is never reused for another
+// frame.
 type frameKey struct {
 	seg         *segment
 	pos         int64
@@ -42,7 +43,7 @@ type frameMap struct {
 	body    int64         // file position of the first record
 	blocks  []recordBlock // the last one marks the end
 
-	plain protocol.Frame // of a compressed frame, which has no blocks if it cannot be split
+	plain protocol.Frame // the decompressed form of a compressed frame; blocks is nil if it cannot be split
 }
 
 // recordBlock is a range of whole records in a frame's body.
@@ -176,7 +177,7 @@ func (c *frameMaps) insert(m *frameMap, budget int) {
 	}
 }
 
-// forget drops the maps of a log that is shut. They would keep it and its owner in memory.
+// forget drops the maps of a closed log, which would otherwise keep the log and its owner in memory.
 func (c *frameMaps) forget(l *Log) {
 	if !l.hasFrameMaps.Load() {
 		return

@@ -5,7 +5,7 @@ import (
 	"slices"
 )
 
-// readOnly notes the first reason why the log takes no appends.
+// readOnly makes the log read-only. It keeps the first reason and counts all of them.
 func (r *recovery) readOnly(format string, args ...any) {
 	r.reasons++
 	if r.log.readOnly == "" {
@@ -14,7 +14,7 @@ func (r *recovery) readOnly(format string, args ...any) {
 	}
 }
 
-// damage adds d to what is known of s and to the report.
+// damage adds d to the known damage of s and to the report.
 func (r *recovery) damage(s *segment, d Damage) {
 	if slices.Contains(s.damaged(), d) {
 		return
@@ -25,7 +25,7 @@ func (r *recovery) damage(s *segment, d Damage) {
 	r.report.Damage = append(r.report.Damage, d)
 }
 
-// clearDamage drops what earlier lives noted of s.
+// clearDamage discards the damage that earlier runs recorded for s.
 func (r *recovery) clearDamage(s *segment) {
 	s.damage.Store(nil)
 	r.report.Damage = slices.DeleteFunc(r.report.Damage, func(d Damage) bool { return d.Segment == s.id })

@@ -14,8 +14,8 @@ import (
 // is written.
 const Version = 1
 
-// manifestVersion is that of a manifest which names a compacted segment: what knows of no gaps would
-// take them for damage.
+// manifestVersion is the version of a manifest that lists a compacted segment. Software without compaction refuses it,
+// instead of mistaking the gaps for damage.
 const manifestVersion = manifest.Version
 
 const (
@@ -34,8 +34,8 @@ const MaxSegmentBytes = protocol.MaxSegmentBytes
 // MaxSegmentID bounds the ids of segments.
 const MaxSegmentID = manifest.MaxID
 
-// stem is a segment's name without suffix: base offset and id. The id is unique in the log for
-// ever, so a file that replaces another one never has its name.
+// stem is a segment's file name without the suffix: base offset and id. Ids are never reused in a log, so a replacement
+// file never has the name of the file that it replaces.
 func stem(base, id uint64) string { return fmt.Sprintf("%020d-%d", base, id) }
 
 // parseStem reads base and id back from a file name.

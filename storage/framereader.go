@@ -13,7 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/storage/index"
 )
 
-// frameWindow is how much a FrameReader that goes forward reads at a time.
+// frameWindow is how many bytes a FrameReader reads at a time when it reads sequentially.
 const frameWindow = 64 << 10
 
 // FrameReader reads single frames, by index or by offset. It remembers its position, so frames requested in
@@ -30,20 +30,20 @@ const frameWindow = 64 << 10
 // is larger.
 type FrameReader struct {
 	log *Log
-	seg *segment // acquired; nil = none, and there is no place
-	end mark     // how far frames may be read in the call under way
+	seg *segment // acquired; nil = none, and the position below is invalid
+	end mark     // how far the current call may read
 
-	// the place: a frame of seg
+	// the position: a frame of seg
 	pos         int64
 	index       uint64
 	offset      uint64
-	needsLookup bool // the place is the start of seg for want of a better one: the index has to be asked
+	needsLookup bool // the position was reset to the start of seg, so the next search must consult the index
 
 	at  int64  // file position of buf[0]
-	buf []byte // bytes of seg below a published end: they do not change
+	buf []byte // bytes of seg below a published end, which never change
 	big []byte // a frame larger than the window
 
-	extent  extent         // of the call under way
+	extent  extent         // of the current call
 	excerpt protocol.Frame // the last one; empty after the reader has moved to another segment
 }
 
@@ -175,7 +175,7 @@ func (r *FrameReader) Head(offset uint64) (end uint64, p protocol.Prelude, err e
 	return end, f.Prelude(), nil
 }
 
-// read returns the frame of s that v names.
+// read returns the frame of s with the index or offset v.
 func (r *FrameReader) read(s *segment, end mark, by index.Column, v uint64) (protocol.Frame, error) {
 	if r.seg != s || r.end.truncations != end.truncations {
 		if err := r.move(s); err != nil {
@@ -188,7 +188,7 @@ func (r *FrameReader) read(s *segment, end mark, by index.Column, v uint64) (pro
 	}
 	lost := r.needsLookup
 	f, err := r.find(by, v)
-	if err != nil && !lost && isCorrupt(err) { // what lies on the way is damaged: the index may lead around it
+	if err != nil && !lost && isCorrupt(err) { // a frame before the target is damaged; an index lookup may get past it
 		r.restart()
 		f, err = r.find(by, v)
 	}
@@ -203,8 +203,8 @@ func (r *FrameReader) read(s *segment, end mark, by index.Column, v uint64) (pro
 	return f, nil
 }
 
-// recordDamage records the damage that err reports, and tells whether it was new. The header of a damaged frame cannot be
-// trusted, so the extent comes from the sound frames around it.
+// recordDamage records the damage that err reports, and reports whether it was new. The header of a damaged frame
+// cannot be trusted, so the extent comes from the intact frames around it.
 func (r *FrameReader) recordDamage(err error) bool {
 	bad, ok := errors.AsType[*CorruptError](err)
 	return ok && isCorrupt(r.seg.recordDamage(&badFrameError{bad.Pos, bad.Pos, bad.Err}, r.end))
@@ -215,19 +215,19 @@ func isCorrupt(err error) bool {
 	return ok
 }
 
-// restart takes the start of the segment for the place.
+// restart resets the position to the start of the segment.
 func (r *FrameReader) restart() {
 	r.setPosition(index.Entry{Offset: r.seg.base, Index: r.seg.firstIndex})
 	r.needsLookup = true
 }
 
-// move takes s in place of the segment that is held.
+// move releases the current segment and acquires s.
 func (r *FrameReader) move(s *segment) error {
 	big := r.big
 	r.Close()
 	r.big = big
 	if err := s.acquire(); err != nil {
-		if errors.Is(err, fs.ErrNotExist) && s.damageAt(0) != nil { // missing, and known to be
+		if errors.Is(err, fs.ErrNotExist) && s.damageAt(0) != nil { // recovery already recorded the missing file as damage
 			return s.damageAt(0)
 		}
 		return err
@@ -246,7 +246,7 @@ func (r *FrameReader) key(by index.Column) uint64 {
 	return r.offset
 }
 
-// find goes forward to the frame that v names.
+// find advances to the frame with the index or offset v.
 func (r *FrameReader) find(by index.Column, v uint64) (protocol.Frame, error) {
 	limit := r.seg.limit(r.end)
 	for {
@@ -298,8 +298,8 @@ func (r *FrameReader) find(by index.Column, v uint64) (protocol.Frame, error) {
 	}
 }
 
-// crossGap takes index and offset of the place from the frame of n bytes there: those of a compacted
-// segment do not follow from the frame before.
+// crossGap reads the position's index and offset from the frame of n bytes there. In a compacted segment they do not
+// follow from the previous frame.
 func (r *FrameReader) crossGap(n int, limit int64, base uint64) error {
 	index, err := uint64(0), error(nil)
 	if tail := r.pos + int64(n) - protocol.TailSize - r.at; tail+8 <= int64(len(r.buf)) {
@@ -314,7 +314,7 @@ func (r *FrameReader) crossGap(n int, limit int64, base uint64) error {
 	return nil
 }
 
-// skipDamage moves the place behind damage that is known to lie there.
+// skipDamage moves the position past known damage. It returns the damage if that covers v.
 func (r *FrameReader) skipDamage(limit int64, by index.Column, v uint64) error {
 	for _, d := range r.seg.damaged() {
 		if r.pos < d.Pos || r.pos >= d.EndPos {
@@ -330,7 +330,7 @@ func (r *FrameReader) skipDamage(limit int64, by index.Column, v uint64) error {
 			return err
 		}
 		h := *protocol.HeaderOf(b)
-		at, err := indexAt(r.seg.file, r.pos, r.pos+int64(h.FrameSize())) // the frame knows its index
+		at, err := indexAt(r.seg.file, r.pos, r.pos+int64(h.FrameSize())) // the frame's tail holds its index
 		if err != nil {
 			return err
 		}
@@ -342,7 +342,7 @@ func (r *FrameReader) skipDamage(limit int64, by index.Column, v uint64) error {
 	return nil
 }
 
-// readPart reads what the call needs of the large frame of n bytes at the place, which holds offset.
+// readPart reads as much as r.extent requires of the large frame of n bytes at the position, which holds offset.
 func (r *FrameReader) readPart(n int, limit int64, next, offset uint64) (protocol.Frame, error) {
 	if r.extent == headOnly {
 		return r.bytes(headBytes, limit) // enough for Span and Prelude
@@ -363,7 +363,7 @@ func (r *FrameReader) readPart(n int, limit int64, next, offset uint64) (protoco
 	return f, err
 }
 
-// frame reads and verifies the frame of n bytes at the place.
+// frame reads and verifies the frame of n bytes at the position.
 func (r *FrameReader) frame(n int, limit int64, next uint64, by index.Column, v uint64) (protocol.Frame, error) {
 	b, err := r.bytes(n, limit)
 	if err != nil {
@@ -382,7 +382,7 @@ func (r *FrameReader) frame(n int, limit int64, next uint64, by index.Column, v 
 	case by == index.ByIndex && f.Index() != v:
 		return nil, r.corrupt(next, fmt.Errorf("found %v, expected index %d", f, v))
 	case by == index.ByOffset && base > v:
-		return nil, r.log.outOfRange(v) // what held it was removed
+		return nil, r.log.outOfRange(v) // the frame that held v was removed
 	case by == index.ByOffset && end <= v:
 		return nil, r.corrupt(next, fmt.Errorf("found %v, expected offset %d", f, v))
 	}
@@ -390,8 +390,7 @@ func (r *FrameReader) frame(n int, limit int64, next uint64, by index.Column, v 
 	return f, nil
 }
 
-// bytes returns n bytes from the place on. A frame that is larger than the window is read into
-// memory of its size.
+// bytes returns n bytes from the position. A frame larger than the window is read into r.big.
 func (r *FrameReader) bytes(n int, limit int64) ([]byte, error) {
 	if r.pos >= r.at && r.pos+int64(n) <= r.at+int64(len(r.buf)) {
 		return r.buf[r.pos-r.at:][:n:n], nil
@@ -406,7 +405,7 @@ func (r *FrameReader) bytes(n int, limit int64) ([]byte, error) {
 		return r.big[:n:n], r.readAt(r.big[:n])
 	}
 	want := headBytes
-	if r.pos >= r.at && r.pos <= r.at+int64(len(r.buf))+index.BlockBytes && len(r.buf) > 0 { // it goes forward
+	if r.pos >= r.at && r.pos <= r.at+int64(len(r.buf))+index.BlockBytes && len(r.buf) > 0 { // sequential access
 		want = min(max(walkBytes, 4*len(r.buf)), frameWindow)
 		if r.extent == headOnly { // read ahead only as far as small frames continue
 			want = max(headBytes, min(2*len(r.buf)-int(r.pos-r.at)/2, frameWindow))
@@ -424,7 +423,7 @@ func (r *FrameReader) bytes(n int, limit int64) ([]byte, error) {
 	return r.buf[:n:n], nil
 }
 
-// readAt fills b from the place on.
+// readAt fills b from the position.
 func (r *FrameReader) readAt(b []byte) error {
 	n, err := r.seg.file.ReadAt(b, r.pos)
 	if errors.Is(err, io.EOF) && n < len(b) {
@@ -436,8 +435,8 @@ func (r *FrameReader) readAt(b []byte) error {
 	return err
 }
 
-// corrupt is the error of damage at the place that nobody had met yet; to is the first offset
-// behind it as far as the header of the frame tells.
+// corrupt returns the error for newly found damage at the position. to is the first offset after the damage, as far as
+// the frame's header shows.
 func (r *FrameReader) corrupt(to uint64, why error) error {
 	return &CorruptError{Path: r.seg.path(), Pos: r.pos, From: r.offset, To: max(r.offset, to), Err: why}
 }

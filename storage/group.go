@@ -10,24 +10,24 @@ import (
 	"github.com/millrace-mq/millrace/internal/format/redo"
 )
 
-// groupFlusher makes logs durable by flushing the journal. Two workers take turns: while one tells the owners of
-// a group, the other flushes the next.
+// groupFlusher makes a group of logs durable with one flush of the journal. Two workers take turns: while one runs the
+// callbacks of a group, the other flushes the next.
 type groupFlusher struct {
 	store    *Store
-	flushing atomic.Int64 // when the flush under way began, ns; 0 = none is
-	stalled  bool         // owned by the worker whose turn it is: a failed write was reported
+	flushing atomic.Int64 // start time of the running flush, ns; 0 = none
+	stalled  bool         // owned by the flushing worker: a failed journal write has been reported
 
-	mu      sync.Mutex // the fields below, and Log.grouped
+	mu      sync.Mutex // guards the fields below and Log.grouped
 	work    *sync.Cond
 	waiting []*Log
-	now     bool // the next flush is wanted
-	busy    bool // a worker flushes
+	now     bool // a flush is requested
+	busy    bool // a worker is flushing
 	closed  bool
 
 	workers sync.WaitGroup
 }
 
-// flushTarget is a log of a group, and the end that the flush makes durable.
+// flushTarget is one log of a group flush, and the end that the flush makes durable.
 type flushTarget struct {
 	log *Log
 	end mark
@@ -55,14 +55,14 @@ func (g *groupFlusher) want(l *Log, now bool) {
 	}
 }
 
-// promote flushes the logs that wait.
+// promote requests a flush of the waiting logs.
 func (g *groupFlusher) promote() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.start()
 }
 
-// start wakes a worker if there is work and none has its turn; mu is held.
+// start requests a flush if logs are waiting, and wakes a worker unless one is flushing; mu is held.
 func (g *groupFlusher) start() {
 	if !g.now && len(g.waiting) > 0 {
 		if g.now = true; !g.busy {
@@ -93,7 +93,7 @@ func (g *groupFlusher) run() {
 	}
 }
 
-// takeTurn waits until a flush is wanted and none runs. It is false when the store closes.
+// takeTurn waits until a flush is requested and none is running. It returns false when the store closes.
 func (g *groupFlusher) takeTurn() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -112,8 +112,8 @@ func (g *groupFlusher) endTurn() {
 	}
 }
 
-// flush flushes the journal and publishes the durable ends of all logs of the group. It returns the logs whose
-// owners are to be told.
+// flush flushes the journal and publishes the durable ends of the group's logs. It returns the logs for which to call
+// reportDurable.
 func (g *groupFlusher) flush(all []flushTarget) []flushTarget {
 	s, group := g.store, all[:0]
 	for _, m := range all {
@@ -147,8 +147,8 @@ func (g *groupFlusher) flush(all []flushTarget) []flushTarget {
 	return group
 }
 
-// beginSharedFlush takes the end that a flush of the journal will make durable. If frames bypassed the journal,
-// it asks for a flush of the segment instead.
+// beginSharedFlush returns the end that a flush of the journal will make durable. If frames bypassed the journal, it
+// schedules a flush of the segment instead.
 func (l *Log) beginSharedFlush() (end mark, ok bool) {
 	l.endMu.Lock()
 	end, ok = l.written, l.journalSuffices()
@@ -173,7 +173,7 @@ func (l *Log) advanceDurable(m mark) (frames uint64) {
 	return frames
 }
 
-// close joins the workers. Logs that still wait were not closed, and get no acknowledgement.
+// close joins the workers. Logs that are still waiting were not closed, and their appends are not acknowledged.
 func (g *groupFlusher) close() {
 	g.mu.Lock()
 	g.closed = true

@@ -2,23 +2,21 @@ package storage
 
 import "github.com/millrace-mq/millrace/storage/index"
 
-// Readers of the stream never get the bytes of hidden records: SCHEDULE records, which hold
-// messages that are not due, TXN records, which hold messages for other topics, and other control records of index.HiddenBytes and more. A stretch ends in
-// front of one and begins behind it. M is a message, c a small control record, H a hidden one:
+// Readers of the stream never get the bytes of hidden records: SCHEDULE records, which hold messages that are not due,
+// TXN records, which hold messages for other topics, and other control records of index.HiddenBytes or more. A section
+// ends before a hidden record, and the next starts after it. M is a message, c a small control record, H a hidden one:
 //
 //	 block without the flag   flagged                no message in it         flagged
 //	│M M c M M M M M M M M M│M M c M H c H H M c H│H c H H H c H H c H H│H c H M M M M M M│
 //	 └───────── 1 ─────────┘ └─ 2 ─┘         └3┘                             └──── 4 ────┘
 //
-// 1 is found by the flags of the index alone, and nothing is read. For the others the headers of
-// one block are walked. Between 3 and 4 the offset stands still, so that the index leads from one
-// to the other, however much lies between. Small control records at the front of a stretch are
-// left out with the hidden ones.
+// Section 1 is found from the index flags alone, without reading the log. For the others, the headers of one block are
+// walked. The offset does not advance between 3 and 4, so one index lookup skips any amount of data. Small control
+// records at the start of a section are skipped with the hidden ones.
 
-// visibleEnd tells how far a stretch at c can reach that holds no hidden record, as position and
-// offset behind it; here and endOffset are how far c's segment can be read. When a hidden record
-// lies at c it moves c instead; a stretch of no bytes then means that the place of c has to be
-// looked at anew.
+// visibleEnd returns the end position and offset of the range at c that holds no hidden record. here and endOffset are
+// how far c's segment can be read. If c is at a hidden record, it advances c. An empty range then means that the caller
+// must examine c's new position.
 //
 // Bounds: two lookups in the index, the flags of limit bytes, the headers of one block.
 func (s *segment) visibleEnd(c *Cursor, here int64, endOffset uint64, limit int64) (int64, uint64, error) {
@@ -45,8 +43,8 @@ func (s *segment) visibleEnd(c *Cursor, here int64, endOffset uint64, limit int6
 	return s.skipHidden(c, min(end, here))
 }
 
-// skipHidden moves c over the control records at c and returns where the next hidden one lies
-// behind them, or limit.
+// skipHidden advances c past the control records at c. It returns the position and offset of the next hidden record, or
+// of limit.
 func (s *segment) skipHidden(c *Cursor, limit int64) (int64, uint64, error) {
 	h := headerWalker{file: s.file, pos: c.pos, limit: limit, contiguous: !s.gaps, offset: c.Offset}
 	defer h.release()

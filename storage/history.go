@@ -27,16 +27,16 @@ func (h History) Seek(offset uint64) (Cursor, error) { return h.log.seek(offset,
 // SeekTime is Log.SeekTime.
 func (h History) SeekTime(ns int64) (uint64, error) { return h.log.atTime(ns, true) }
 
-// historyCache is the list of a history, and what it was made from.
+// historyCache is the merged segment list of a History, and the two lists that it was built from.
 type historyCache struct {
 	kept, archived *[]*segment
 	list           []*segment
 }
 
-// list returns the segments of the log, or of its history: ascending.
+// list returns the segments of the log, or of its History, in ascending order.
 func (l *Log) list(history bool) []*segment {
 	kept := l.segments.Load()
-	archived := l.archived.Load() // behind the other, see inArchive
+	archived := l.archived.Load() // loaded second; see inArchive
 	if !history || len(*archived) == 0 {
 		return *kept
 	}
@@ -46,7 +46,7 @@ func (l *Log) list(history bool) []*segment {
 	u := &historyCache{kept: kept, archived: archived, list: make([]*segment, 0, len(*kept)+len(*archived))}
 	rest := *archived
 	for _, s := range *kept {
-		end := s.firstIndex // of one that is empty, or active
+		end := s.firstIndex // for an empty or active segment
 		if e := s.sealed.Load(); e != nil {
 			end = max(end, e.Index)
 		}
@@ -72,7 +72,7 @@ func (l *Log) startOf(list []*segment) uint64 {
 	return start
 }
 
-// nextInHistory returns the segment of a history's list behind s; nil when s is the last.
+// nextInHistory returns the segment after s in the list of a History, or nil if s is the last.
 func nextInHistory(list []*segment, s *segment) *segment {
 	e := s.sealed.Load()
 	if e == nil {

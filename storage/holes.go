@@ -16,13 +16,13 @@ type missingSegments struct {
 	finish   []func() error // the steps that recovery left undone because the log is read-only
 }
 
-// before tells whether there are holes and all of them end at or before offset.
+// before reports whether segments are missing and all of them end at or before offset.
 func (h *missingSegments) before(offset uint64) bool {
 	return h != nil && h.segments[len(h.segments)-1].sealed.Load().Offset <= offset
 }
 
-// replaceMissing gives the missing segments up and makes the log writable; mu is held. Each one is replaced by
-// what compaction would leave of it, because a trim cannot always remove it at once.
+// replaceMissing accepts the loss of the missing segments and makes the log writable; mu is held. Each is replaced by a
+// placeholder segment, because a trim cannot always remove it at once.
 func (l *Log) replaceMissing() error {
 	h := l.missing
 	for len(h.finish) > 0 {
@@ -62,8 +62,8 @@ func (l *Log) replaceMissing() error {
 	return err
 }
 
-// placeholderSegment writes a segment that covers the range of s with one frame and no message. Recovery takes it for the
-// successor of s, so a crash before the manifest names it does no harm.
+// placeholderSegment writes a compacted segment that covers the range of s with one frame and no message. Recovery
+// accepts it as the successor of s, so a crash before the manifest lists it is harmless.
 func (l *Log) placeholderSegment(s *segment) (*segment, error) {
 	end := *s.sealed.Load()
 	frame, err := latest.Placeholder(s.base, protocol.Stamp{Offset: end.Offset, Index: end.Index, Timestamp: end.lastTS, Term: 1})

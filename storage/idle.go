@@ -10,26 +10,26 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-// A log is idle after idleAfter without an append. Closing and reopening it costs several flushes, so the wait
-// grows fourfold each time that an append follows sooner than maxIdleAfter, up to that.
+// A log is idle after idleAfter without an append. Closing and reopening a log costs several flushes, so its threshold
+// is multiplied by four, up to maxIdleAfter, each time it is reopened within maxIdleAfter.
 const (
 	idleAfter    = 10 * time.Second
 	maxIdleAfter = 640 * time.Second
 )
 
-// idleState is what the store knows of a log's activity. Times count from the opening of the store.
+// idleState tracks a log's activity. Times count from the opening of the store.
 //
 // Ownership: the goroutine that closes idle logs.
 type idleState struct {
-	end       End           // when it was last looked at
-	appended  time.Duration // when that had changed
-	read      time.Duration // when a segment had been acquired
-	after     time.Duration // 0 = idleAfter
-	idleSince time.Duration // when it became idle; 0 = it is not
-	marked    bool          // that wrote its end into the manifest
+	end       End           // the written end at the last check
+	appended  time.Duration // when end was last seen to change
+	read      time.Duration // when a segment was last seen to be acquired
+	after     time.Duration // the idle threshold; 0 = idleAfter
+	idleSince time.Duration // 0 = the log is not idle
+	marked    bool          // becoming idle wrote the log's end into the manifest
 }
 
-// wake notes that l has open files.
+// wake records that l has open files.
 func (s *Store) wake(l *Log) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -38,14 +38,14 @@ func (s *Store) wake(l *Log) {
 	}
 }
 
-// awakeLogs lists the logs that may have open files, buffered bytes or frames that only the journal has durably.
+// awakeLogs lists the logs that may have open files, buffered bytes, or frames that are durable only in the journal.
 func (s *Store) awakeLogs() []*Log {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return slices.Collect(maps.Keys(s.awake))
 }
 
-// closeIdle closes the files of idle logs. passed receives the time since its last value.
+// closeIdle closes the files of idle logs. passed delivers the time elapsed since its previous value.
 func (s *Store) closeIdle(passed <-chan time.Duration) {
 	var now time.Duration
 	for {
@@ -60,7 +60,7 @@ func (s *Store) closeIdle(passed <-chan time.Duration) {
 	}
 }
 
-// isIdle notes the log's activity, and tells whether there is something to close.
+// isIdle samples the log's activity, and reports whether makeIdle has work to do.
 func (l *Log) isIdle(now time.Duration) bool {
 	st := &l.idle
 	if end := l.Written(); end != st.end || st.after == 0 {
@@ -77,8 +77,8 @@ func (l *Log) isIdle(now time.Duration) bool {
 	return now-st.appended >= st.after && (st.idleSince == 0 || now-st.read >= idleAfter)
 }
 
-// makeIdle leaves the log as Close does, so that a start need not scan it, but open for use. Files that were read
-// lately stay open.
+// makeIdle records a clean end as Close does, so that a start need not scan the log, but leaves the log usable. It
+// closes the files unless they were read recently.
 func (l *Log) makeIdle(now time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -91,7 +91,7 @@ func (l *Log) makeIdle(now time.Duration) {
 	}
 	if state, _ := l.State(); state == protocol.PartitionOK {
 		if err := l.markClean(); err != nil {
-			st.appended = now // it is tried again later
+			st.appended = now // retry later
 			if !vfs.NoSpace(err) {
 				s.noteError(fmt.Errorf("storage: close idle %s: %w", l.dir, err))
 			}
@@ -112,7 +112,7 @@ func (l *Log) makeIdle(now time.Duration) {
 	}
 }
 
-// markClean writes the end of the log into its manifest and gives up the active segment; mu is held.
+// markClean writes the end of the log into its manifest and releases the active segment; mu is held.
 func (l *Log) markClean() error {
 	if l.active == nil && !l.unclean() {
 		return nil
@@ -129,7 +129,7 @@ func (l *Log) markClean() error {
 		}
 		return l.fail(err)
 	}
-	err := l.writeClosed() // even if it fails, the manifest may say so: the next append writes it again
+	err := l.writeClosed() // even after an error the manifest may be on disk, so the next append rewrites it
 	l.active.release()
 	l.active = nil
 	l.buffer.Store(nil)

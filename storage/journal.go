@@ -24,31 +24,31 @@ const (
 	checkpointAfter = 30 * time.Second
 )
 
-// sharedJournal decides when the store uses its journal, and keeps that small.
+// sharedJournal decides when the store uses its journal, and checkpoints the journal to keep it small.
 //
-// A record is added after its append has succeeded, so the journal never holds a refused frame. It is released
-// only after its segment was flushed, and a log leaves the journal before its files are cut or closed.
+// A record is added after its append has succeeded, so the journal never holds a refused frame. A record is released
+// only after its segment was flushed, and a log leaves the journal before its files are truncated or closed.
 type sharedJournal struct {
 	store *Store
 	group *groupFlusher
 	open  atomic.Pointer[redo.Journal] // nil until it is first needed
 
-	// which logs small appends go to
+	// the recent pattern of small appends
 	last     atomic.Pointer[Log]
-	switches atomic.Int32 // from one log to another, up to after
-	streak   atomic.Int32 // appends to last in a row, up to soloAfter
-	after    int32        // journalAfter, but in tests
+	switches atomic.Int32 // changes from one log to another; stops counting at after
+	streak   atomic.Int32 // consecutive appends to last; stops counting at soloAfter
+	after    int32        // the constant journalAfter, except in tests
 
 	createMu     sync.Mutex
-	onDisk       bool        // guarded by createMu: there may be files, and NODE may say so
-	createFailed atomic.Bool // creating it failed; not tried again before the next checkpointAfter
+	onDisk       bool        // guarded by createMu: journal files may exist, and NODE may record that
+	createFailed atomic.Bool // create is not retried before the next checkpointAfter interval
 
-	due chan struct{} // a checkpoint is wanted now
+	due chan struct{} // requests an immediate checkpoint
 
 	mu     sync.Mutex
 	closed map[string]redo.Generation // directories of logs that were closed without leaving the journal
 
-	replayed              int64 // bytes, by OpenStore
+	replayed              int64 // bytes that OpenStore replayed
 	checkpoints, overflow atomic.Uint64
 }
 
@@ -71,8 +71,8 @@ func (s *Store) replayJournal() error {
 	return nil
 }
 
-// shouldUse notes a small append to l and tells whether it should go into the journal. A log that is alone gains
-// nothing from the journal, and would write its bytes twice.
+// shouldUse counts a small append to l and reports whether to journal it. A single busy log gains nothing from the
+// journal, and would write its bytes twice.
 func (j *sharedJournal) shouldUse(l *Log) bool {
 	if j.store.writesThrough() {
 		return false
@@ -89,12 +89,13 @@ func (j *sharedJournal) shouldUse(l *Log) bool {
 	return j.switches.Load() >= j.after && (j.open.Load() != nil || j.create())
 }
 
-// inUse tells whether small appends go into the journal now.
+// inUse reports whether small appends currently go into the journal.
 func (j *sharedJournal) inUse() bool {
 	return j.switches.Load() >= j.after && j.open.Load() != nil && !j.store.lowSpace.Load()
 }
 
-// create makes the files, and then marks the data directory as one that needs them. Other appends do not wait for it.
+// create creates the journal files and then records them in NODE. It reports whether the journal is open. Concurrent
+// appends do not wait for it.
 func (j *sharedJournal) create() bool {
 	if j.createFailed.Load() || !j.createMu.TryLock() {
 		return false
@@ -130,7 +131,7 @@ func (j *sharedJournal) add(s *redo.Segment, pos int64, bufs [][]byte, size int)
 		j.overflow.Add(1)
 	}
 	if r.Write {
-		_ = j.write(r.Seq) // the flush that follows meets the same error
+		_ = j.write(r.Seq) // the next flush gets the same error
 	}
 	return r, ok
 }
@@ -145,7 +146,7 @@ func (j *sharedJournal) wantCheckpoint() {
 	}
 }
 
-// failIfFatal stops l if err, of a flush of the journal that l waited for, is final.
+// failIfFatal handles the result of a journal flush that l waited for. Any error but redo.ErrStalled fails the log.
 func (j *sharedJournal) failIfFatal(l *Log, err error) error {
 	if err == nil || errors.Is(err, redo.ErrStalled) {
 		return err
@@ -153,7 +154,8 @@ func (j *sharedJournal) failIfFatal(l *Log, err error) error {
 	return l.fail(err)
 }
 
-// maintain empties write buffers and the journal in the background. passed receives the time since its last value.
+// maintain drains write buffers and checkpoints the journal in the background. passed delivers the time elapsed since
+// its previous value.
 func (j *sharedJournal) maintain(passed <-chan time.Duration) {
 	var age time.Duration
 	for {
@@ -173,7 +175,7 @@ func (j *sharedJournal) maintain(passed <-chan time.Duration) {
 	}
 }
 
-// drainBuffers gives the budget back that logs hold which have gone quiet.
+// drainBuffers writes all write buffers, so that quiet logs return their pages to the pool.
 func (s *Store) drainBuffers() {
 	for _, l := range s.awakeLogs() {
 		if f := l.buffer.Load(); f != nil {
@@ -201,13 +203,13 @@ func (j *sharedJournal) checkpoint() error {
 	}
 	j.checkpoints.Add(1)
 	select {
-	case <-j.due: // asked for while the released file was filling; an append asks again if this one is
+	case <-j.due: // requested while the released file was filling; an append requests it again if the current file fills
 	default:
 	}
 	return nil
 }
 
-// inParallel calls f for the logs, on half as many goroutines as flush. It is false if the store closed first.
+// inParallel calls f for each log, on half of ParallelSyncs goroutines. It returns false if the store closed first.
 func (s *Store) inParallel(logs []*Log, f func(*Log)) bool {
 	parallel.Each(logs, (s.opts.ParallelSyncs+1)/2, func(l *Log) {
 		if !s.stopped() {
@@ -236,7 +238,7 @@ func (j *sharedJournal) noteClosed(l *Log) {
 	j.closed[l.dir] = l.generation
 }
 
-// checkReopen refuses to open a log whose files a replay could still change.
+// checkReopen returns an error if a replay could still change the files of the log in dir.
 func (j *sharedJournal) checkReopen(dir string) error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -254,7 +256,7 @@ func (j *sharedJournal) stats() redo.Stats {
 	return redo.Stats{}
 }
 
-// close closes the files, and tells whether there are any. No journal is created afterwards.
+// close closes the journal, and reports whether its files may exist. No journal is created afterwards.
 func (j *sharedJournal) close() (onDisk bool, err error) {
 	j.group.close()
 	j.createMu.Lock()

@@ -9,10 +9,10 @@ import (
 	"github.com/millrace-mq/millrace/storage/scan"
 )
 
-// badFrameError says that no frame begins where one must.
+// badFrameError reports that no valid frame begins where one must.
 type badFrameError struct {
 	pos    int64
-	before int64 // the frame whose header led to pos, which may be the damaged one; pos = none
+	before int64 // position of the previous frame, whose header led to pos and may be the damaged one; pos = none
 	why    error
 }
 
@@ -20,12 +20,12 @@ func (e *badFrameError) Error() string { return fmt.Sprintf("storage: at %d: %v"
 
 func (e *badFrameError) Unwrap() error { return e.why }
 
-// recordDamage makes of an oddFrame that a reader recordDamage in s, which sees end, the damage that it is: everything that
-// is no good frame is noted from the last index entry in front of the frame before it to the next one behind it, so that
-// this reader and all others find each good frame around it. Other errors stay what they are. s is
-// acquired.
+// recordDamage turns a badFrameError into recorded damage, and returns other errors unchanged. s is acquired, and end
+// is the reader's view of the log. It scans from the index entry before the previous frame to the entry after the bad
+// position, and records every range that is not an intact frame, so that all readers can find the intact frames around
+// it.
 //
-// Errors: *CorruptError, whose damage is known from now on; those of the disk.
+// Errors: *CorruptError, whose damage is now recorded; those of the disk.
 func (s *segment) recordDamage(err error, end mark) error {
 	odd, ok := errors.AsType[*badFrameError](err)
 	if !ok || s.damageAt(odd.pos) != nil {
@@ -60,7 +60,7 @@ func (s *segment) recordDamage(err error, end mark) error {
 	if len(found) == 0 || !s.replaceDamage(from.Pos, to.Pos, found) {
 		return err
 	}
-	d := found[0] // what leads to the place: a wrong length, perhaps
+	d := found[0] // the last damage at or before the bad position, such as a wrong length that led there
 	for _, f := range found {
 		if f.Pos <= odd.pos {
 			d = f
@@ -73,7 +73,7 @@ func (s *segment) recordDamage(err error, end mark) error {
 	return err
 }
 
-// damageOf are the bad places of a scan that was to reach end.
+// damageOf converts the holes of a scan to damage. A hole at the tail extends to the given end and offset.
 func (s *segment) damageOf(sc *scan.Scan, end int64, offset uint64) (found []Damage) {
 	for _, h := range sc.Holes {
 		d := Damage{Segment: s.id, Pos: h.Pos, EndPos: h.End, From: h.Before.Offset, To: h.Next, Kind: h.Why.Error()}
@@ -85,7 +85,7 @@ func (s *segment) damageOf(sc *scan.Scan, end int64, offset uint64) (found []Dam
 	return found
 }
 
-// replaceDamage replaces what is known to be damaged in [from, to), and tells whether that is news.
+// replaceDamage replaces the known damage in [from, to) with found, and reports whether anything changed.
 func (s *segment) replaceDamage(from, to int64, found []Damage) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -9,8 +9,8 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-// renewLock puts the LOCK file back if it was removed or replaced. The lock on the directory keeps this version
-// out without it, but an older one looks only at the file. If such a process got in meanwhile, every log stops.
+// renewLock recreates the LOCK file if it was removed or replaced. The lock on the directory excludes other processes
+// of this version, but an older version checks only the file. If such a process has taken the lock, every log fails.
 func (s *Store) renewLock() {
 	lock, ok := s.lock.(interface{ Renew() error })
 	if !ok {

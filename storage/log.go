@@ -42,83 +42,83 @@ type End struct {
 type Log struct {
 	// immutable
 	store *Store
-	dir   string // below the store's directory
-	fs    vfs.FS // of the directory
+	dir   string // relative to the store's directory
+	fs    vfs.FS // rooted at dir
 
 	replica *Replica // nil = the log is not replicated
 
-	maxSegments int // maxSegments, but in tests
+	maxSegments int // the constant maxSegments; lower in tests
 
 	// atomic
 	opts           atomic.Pointer[LogOptions]
 	segmentBytes   atomic.Int64
 	durable        atomic.Bool                  // LogOptions.Durable
 	segments       atomic.Pointer[[]*segment]   // ascending; replaced under mu
-	archived       atomic.Pointer[[]*segment]   // likewise: the archive
-	historyCache   atomic.Pointer[historyCache] // of both, made when it is asked for
+	archived       atomic.Pointer[[]*segment]   // the archive's segments, ascending; replaced under mu
+	historyCache   atomic.Pointer[historyCache] // both lists merged; built on demand
 	preallocQueued atomic.Bool
-	shut           atomic.Bool // closed: files close with their last reader
+	shut           atomic.Bool // the log is closed: each segment's last reader closes its files
 	term           atomic.Uint32
 	epoch          atomic.Uint32
 	start          atomic.Uint64 // first offset kept
-	gaps           atomic.Uint64 // offset behind the last segment in which frames may be missing
+	gaps           atomic.Uint64 // end offset of the last segment in which frames may be missing
 	clean          atomic.Uint64 // offset up to which the log was compacted; changed under mu
 	compacting     atomic.Bool
-	flushing       atomic.Int64 // when the flush under way began, ns; 0 = none is
+	flushing       atomic.Int64 // start time of the running flush, ns; 0 = none
 	dropped        atomic.Int64 // bytes of segments that were removed
-	acquired       atomic.Bool  // a segment was acquired since idle last looked
-	hasFrameMaps   atomic.Bool  // the store may have frame maps of it
+	acquired       atomic.Bool  // a segment was acquired since isIdle last ran
+	hasFrameMaps   atomic.Bool  // the store may cache frame maps of this log
 
 	knownCheckpoints atomic.Pointer[[]uint64]     // the checkpoints that recovery found, newest first; nil once they have changed
-	buffer           atomic.Pointer[bufferedFile] // that an append was last staged in; set under mu
+	buffer           atomic.Pointer[bufferedFile] // the file in which an append was last buffered; set under mu
 
-	endMu       sync.Mutex // the ends, for a few loads and stores
+	endMu       sync.Mutex // guards the ends and the fields below; held only briefly
 	written     mark
 	synced      mark // durable end
 	failed      error
 	unsynced    int64  // bytes appended since the last flush began
-	truncations uint64 // counts truncations: a flush that began before one proves nothing after it
+	truncations uint64 // incremented by each truncation, which invalidates the marks of flushes that began earlier
 	readOnly    string // why appends are refused; empty = they are not
 
-	// guarded by endMu: indexes of the last frame that went into the journal, of the last one that did not, and
-	// of the last one that a flush of the segment covered
+	// guarded by endMu: indexes of the last frame that was journaled, of the last one that bypassed the journal, and of
+	// the last one that a flush of the segment covered
 	journaled, bypassed, stored uint64
 
 	mu            sync.Mutex // the append lock: owner of the tail, the manifest and the segment list; held across disk I/O
 	active        *segment   // acquired; nil until the first append
 	manifest      manifest.Manifest
-	warnedSegment uint64           // 1 + id of the segment of which crowded told last
+	warnedSegment uint64           // 1 + id of the last segment that atSegmentLimit warned about
 	manifestDirty bool             // recovery could not write the manifest
-	missing       *missingSegments // of a read-only log that a trim can make writable
-	ceiling       uint64           // that the manifest on disk is known to have; 0 = none
+	missing       *missingSegments // set if the log is read-only and a trim can make it writable
+	ceiling       uint64           // Manifest.Ceiling as it is known to be on disk; 0 = none
 	closed        bool
 	bufs          [][]byte
-	pending       []index.Entry // index entries of the append under way
-	oldFlags      uint32        // flags for the block before them
+	pending       []index.Entry // index entries of the current append
+	oldFlags      uint32        // flags that the current append adds to the last existing block
 
-	staging    bool            // the append under way may stay in memory
-	inJournal  bool            // the append under way went into the journal
+	staging    bool            // the current append may stay in a write buffer
+	inJournal  bool            // the current append was copied into the journal
 	generation redo.Generation // of the log's last record in the journal; 0 = none
 
-	// Files that compaction made and a manifest may name that could not be written to its end.
-	// They go when one is written that does not.
+	// Compaction outputs that the manifest on disk may list, because writing it failed partway. They are deleted once a
+	// manifest without them is written.
 	maybeListed []*segment
 
-	// Segments that no list has any more and whose files are to go: MANIFEST names them, or ARCHIVE,
-	// until their removal is durable, so that a start ends it.
+	// Segments that have left the log or the archive and whose files are being deleted. MANIFEST or ARCHIVE records
+	// them until the deletion is durable, so that recovery can finish it.
 	deleting, archiveDeleting []*segment
-	unmoved                   []*segment // of the archive: their files lie beside MANIFEST still
+	unmoved                   []*segment // archived segments whose files are still in the log's directory
 
-	// One flush at a time: the kernel tells a failed write-back to one caller, and another one
-	// that ran beside it would believe its own nil. Taken inside mu or alone; held across disk I/O.
+	// flushMu serializes flushes: the kernel reports a failed write-back to only one caller, so a concurrent fsync
+	// would wrongly succeed. It is taken inside mu or alone, and held across disk I/O.
 	flushMu    sync.Mutex
-	slot       *ends.Slot // guarded by flushMu: its place in ENDS; nil = it has none
-	slotFailed bool       // guarded by flushMu: the last write to it failed
+	slot       *ends.Slot // guarded by flushMu: the log's slot in ENDS; nil = none
+	slotFailed bool       // guarded by flushMu: the last write to slot failed
 
-	onDurableMu sync.Mutex // one call of OnDurable at a time
+	onDurableMu sync.Mutex // serializes calls of OnDurable
 
 	sync    syncState // guarded by the syncer's mu
-	grouped bool      // guarded by the group flusher's mu: it waits there
+	grouped bool      // guarded by the group flusher's mu: the log is in groupFlusher.waiting
 	idle    idleState
 }
 
@@ -239,7 +239,7 @@ func (l *Log) State() (protocol.PartitionState, error) {
 	return protocol.PartitionOK, nil
 }
 
-// checkWritable tells why the log checkWritable no changes; mu is held.
+// checkWritable returns the reason why the log accepts no changes, or nil; mu is held.
 func (l *Log) checkWritable() error {
 	if l.closed {
 		return ErrClosed
@@ -248,7 +248,7 @@ func (l *Log) checkWritable() error {
 	return err
 }
 
-// fail stops the log for good: nothing is acknowledged any more.
+// fail stops the log permanently: no later append is acknowledged. It returns the log's first failure.
 func (l *Log) fail(err error) error {
 	err = fmt.Errorf("%w: %s: %w", ErrFailed, l.dir, err)
 	l.store.failed.Store(true) // first: a checkpoint that finds the log failed must not release the journal
@@ -269,15 +269,14 @@ func (l *Log) fail(err error) error {
 	return err
 }
 
-// flush makes what was written so far durable. It runs on a worker of the syncer, once at a
-// time per log.
+// flush makes the written end durable and reports it. It runs on a syncer worker, never twice at once for one log.
 func (l *Log) flush() {
 	_ = l.flushOnce() // a failure stops the log, which reports it
 	l.reportDurable()
 }
 
-// beginFlush takes the end that a flush will make durable. frames of it are not durable yet; due tells that
-// the segment has something to flush, which may be durable in the journal already.
+// beginFlush returns the end that a flush will make durable, and how many frames before it are not durable yet. due
+// reports that the segment has unflushed frames, even if they are already durable in the journal.
 func (l *Log) beginFlush() (end mark, frames uint64, due bool) {
 	l.endMu.Lock()
 	defer l.endMu.Unlock()
@@ -286,7 +285,7 @@ func (l *Log) beginFlush() (end mark, frames uint64, due bool) {
 	return l.written, frames, frames > 0 || l.journaled > l.stored
 }
 
-// flushOnce makes what was written when it began durable.
+// flushOnce makes durable everything that was written before the call.
 func (l *Log) flushOnce() error {
 	l.flushMu.Lock()
 	defer l.flushMu.Unlock()
@@ -298,7 +297,7 @@ func (l *Log) flushOnce() error {
 		return nil
 	}
 	if err := m.seg.acquire(); err != nil {
-		if errors.Is(err, errGone) { // retention or truncation took it, with all it had
+		if errors.Is(err, errGone) { // retention or truncation removed the segment, so nothing is left to flush
 			return nil
 		}
 		return l.finishFlush(m, err)
@@ -315,8 +314,8 @@ func (l *Log) flushOnce() error {
 	return l.finishFlush(m, err)
 }
 
-// finishFlush publishes a durable end, or the failure to get there; flushMu is held. Every segment
-// before m's is durable already: roll saw to it.
+// finishFlush publishes m as the durable end, or fails the log if err is set; flushMu is held. The segments before m's
+// are already durable, because roll flushed them.
 func (l *Log) finishFlush(m mark, err error) error {
 	if err != nil {
 		return l.fail(fmt.Errorf("sync: %w", err))
@@ -332,7 +331,8 @@ func (l *Log) finishFlush(m mark, err error) error {
 	return l.failed
 }
 
-// reportDurable tells the owner the durable end. Roll may have moved it without telling.
+// reportDurable passes the durable end to the callbacks. It does so unconditionally, because roll may have advanced the
+// end without reporting it.
 func (l *Log) reportDurable() {
 	if l.replica != nil {
 		l.replica.onFlush()
@@ -359,14 +359,14 @@ func (l *Log) Sync(ctx context.Context) error {
 	return l.syncLocked()
 }
 
-// syncLocked flushes on the caller's goroutine; mu is held, so the tail stands still.
+// syncLocked flushes on the caller's goroutine; mu is held, so the written end cannot move.
 func (l *Log) syncLocked() error {
 	before := l.Durable()
 	if err := l.flushOnce(); err != nil {
 		return err
 	}
 	if l.Durable() != before {
-		l.store.sync.want(l, true) // a worker tells the owner
+		l.store.sync.want(l, true) // a worker calls OnDurable, with no lock held
 	}
 	return nil
 }
@@ -410,14 +410,14 @@ func (l *Log) Close() error {
 	return err
 }
 
-// unclean reports whether the manifest does not say where the log ends.
+// unclean reports whether the last segment is unsealed and the manifest does not record its end.
 func (l *Log) unclean() bool {
 	end := l.writtenMark()
 	return l.manifest.Closed == nil && end.seg != nil && end.seg.sealed.Load() == nil
 }
 
-// sealCleanly cuts the prepared space behind the last frame, makes the index durable and writes the
-// clean end into the manifest, so that the next start need not scan.
+// sealCleanly truncates the preallocated space, makes the index durable and records the end in the manifest, so that
+// the next start need not scan.
 func (l *Log) sealCleanly() error {
 	if err := l.flushTail(true); err != nil {
 		return err
@@ -425,7 +425,8 @@ func (l *Log) sealCleanly() error {
 	return l.writeClosed()
 }
 
-// flushTail cuts the prepared space of the active segment, for good with seal, and makes it and its index durable.
+// flushTail truncates the active segment's preallocated space, and makes the segment and its index durable. With seal,
+// no more space is preallocated.
 func (l *Log) flushTail(seal bool) error {
 	end := l.writtenMark()
 	err := l.active.space.Cut(end.pos, seal, func() error {
@@ -434,7 +435,7 @@ func (l *Log) flushTail(seal bool) error {
 		}
 		return l.active.file.Sync()
 	})
-	if err == nil { // the next start takes its flags as they are
+	if err == nil { // the next start trusts the index's flags
 		err = l.syncIndex(end.pos)
 	}
 	return err

@@ -40,7 +40,7 @@ func (l *Log) headroom(end uint64) uint64 {
 	return max(minHeadroom, 2*used)
 }
 
-// makeHeadroom raises the ceiling, durably, if so many more records would pass it; mu is held.
+// makeHeadroom durably raises the ceiling if the given number of new records would pass it; mu is held.
 func (l *Log) makeHeadroom(records uint64) error {
 	if l.Written().Offset+records <= l.ceiling {
 		return nil
@@ -51,7 +51,7 @@ func (l *Log) makeHeadroom(records uint64) error {
 // writeManifest writes the manifest of the present segment list; mu is held.
 func (l *Log) writeManifest() error { return l.writeManifestFor(0) }
 
-// writeManifestFor is writeManifest with a ceiling that leaves room for so many more records.
+// writeManifestFor is writeManifest with a ceiling that leaves room for the given number of new records.
 func (l *Log) writeManifestFor(records uint64) error {
 	return l.writeManifestOf(*l.segments.Load(), records)
 }
@@ -83,7 +83,7 @@ func (l *Log) writeManifestOf(segments []*segment, records uint64) error {
 		m.Segments = append(m.Segments, entryOf(s))
 		m.Damage = append(m.Damage, s.damaged()...)
 	}
-	removed := make(map[*segment]bool) // before the directory is synced with the manifest
+	removed := make(map[*segment]bool) // sampled first: the manifest's directory sync makes only earlier deletions durable
 	for _, s := range l.deleting {
 		removed[s] = s.isRemoved()
 	}
@@ -99,8 +99,8 @@ func (l *Log) writeManifestOf(segments []*segment, records uint64) error {
 	return err
 }
 
-// readManifest reads MANIFEST, or what was there before it. found is false in a new directory.
-// why tells that the newest was unreadable, so that the caller looks harder at the files.
+// readManifest reads MANIFEST, or else MANIFEST.prev. found is false if neither is usable, as in a new directory. why
+// is the reason if MANIFEST was damaged.
 func (l *Log) readManifest() (found bool, why string, err error) {
 	body, _, err := sealed.Read(l.fs, manifestName, "manifest", manifestVersion)
 	if errors.Is(err, ErrNewer) {
@@ -121,7 +121,7 @@ func (l *Log) readManifest() (found bool, why string, err error) {
 	}
 	body, _, err = sealed.Read(l.fs, manifestName+".prev", "manifest", manifestVersion)
 	if err == nil && l.manifest.Decode(body) == nil {
-		l.manifest.Closed = nil // of an earlier life, perhaps: the log is scanned
+		l.manifest.Closed = nil // it may be from an earlier run, so the log is scanned
 		l.manifest.CutTo = nil  // frames may have been appended since
 		if r, list := l.manifest.Replica, l.manifest.Segments; r != nil && len(list) > 0 {
 			r.UpTo = min(r.UpTo, list[len(list)-1].FirstIndex-1) // the last segment may have been truncated since

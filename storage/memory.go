@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 )
 
-// memoryBudget is what a store on vfs.Volatile needs beyond one on a disk.
+// memoryBudget is the additional state of a store on vfs.Volatile.
 type memoryBudget struct {
 	size      int64        // of the file system; 0 on a disk
 	appending atomic.Int64 // bytes of messages that are admitted and may not be written yet
@@ -18,7 +18,7 @@ func (o *StoreOptions) fitMemory(size int64) {
 	setDefault(&o.Reserve, min(size/4, 16<<20))
 }
 
-// segmentLimit keeps segments small against the memory, since only whole segments are removed.
+// segmentLimit keeps segments small relative to the memory, because only whole segments are removed.
 func (m *memoryBudget) segmentLimit(bytes int64) int64 {
 	if m.size == 0 {
 		return bytes

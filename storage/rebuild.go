@@ -11,12 +11,12 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-// rebuildIndex makes the index of s from the first size bytes of its log. Headers are followed,
-// checks are not computed: the bytes below a published end were checked when they came in.
-// Damage is passed over, and known from then on. mu is held.
+// rebuildIndex builds the index of s from the first size bytes of its log file; s.mu is held. It follows headers
+// without verifying checksums, because bytes below a published end were verified when they were appended. Damage is
+// recorded and skipped.
 func rebuildIndex(s *segment, f vfs.File, size int64) (*index.Index, error) {
 	b, err := buildIndex(s, f, size)
-	if _, odd := errors.AsType[*badFrameError](err); odd { // that nobody has met yet
+	if _, odd := errors.AsType[*badFrameError](err); odd { // damage that is not recorded yet
 		if _, err = s.verify(f, s.log.segmentEnd(s)); err == nil {
 			b, err = buildIndex(s, f, size)
 		}
@@ -30,11 +30,11 @@ func rebuildIndex(s *segment, f vfs.File, size int64) (*index.Index, error) {
 func buildIndex(s *segment, f vfs.File, size int64) (*index.Builder, error) {
 	b := index.NewBuilder(s.place())
 	next, pos := s.firstIndex, int64(0)
-	stretch := func(limit int64) error {
+	indexRange := func(limit int64) error {
 		h := headerWalker{file: f, pos: pos, limit: limit}
 		defer h.release()
 		for h.next() {
-			if s.gaps || h.pos == pos && pos > 0 { // behind damage, or a gap: the frame knows its index
+			if s.gaps || h.pos == pos && pos > 0 { // after damage or a gap, read the index from the frame
 				i, err := h.index()
 				if err != nil {
 					return err
@@ -57,13 +57,13 @@ func buildIndex(s *segment, f vfs.File, size int64) (*index.Builder, error) {
 		if d.Pos >= size {
 			break
 		}
-		if err := stretch(d.Pos); err != nil {
+		if err := indexRange(d.Pos); err != nil {
 			return nil, err
 		}
 		pos = d.EndPos
 	}
 	if pos < size {
-		return b, stretch(size)
+		return b, indexRange(size)
 	}
 	return b, nil
 }
@@ -77,8 +77,7 @@ func indexAt(f vfs.File, pos, end int64) (uint64, error) {
 	return binary.BigEndian.Uint64(tail[:]), nil
 }
 
-// checkIndexAgainst compares the last entry of x with the log, and that no entry is missing
-// behind it.
+// checkIndexAgainst checks that the last entry of x matches the log file, and that no entry is missing after it.
 func checkIndexAgainst(f vfs.File, x *index.Index, size int64, damage []Damage) error {
 	if size == 0 {
 		return nil
@@ -103,8 +102,8 @@ func checkIndexAgainst(f vfs.File, x *index.Index, size int64, damage []Damage) 
 	return h.err
 }
 
-// floor is index.floor for readers, who do not hold the append lock: an index whose pages
-// cannot be accessed any more is replaced and asked again.
+// floor is Index.Floor for readers, which do not hold the append lock. If the index's pages are inaccessible, it
+// rebuilds the index and repeats the lookup.
 func (s *segment) floor(c index.Column, v uint64) (index.Entry, int, error) {
 	e, at, err := s.index.Floor(c, v)
 	if at >= 0 {
@@ -121,7 +120,7 @@ func (s *segment) floor(c index.Column, v uint64) (index.Entry, int, error) {
 	return s.index.Floor(c, v)
 }
 
-// flagged is index.flagged for readers, likewise.
+// flagged is Index.Flagged for readers, with the same retry as floor.
 func (s *segment) flagged(flag uint32, from, to int64) (index.Entry, int64, bool, error) {
 	e, end, ok, err := s.index.Flagged(flag, from, to)
 	if !errors.Is(err, index.ErrFault) {
@@ -133,17 +132,17 @@ func (s *segment) flagged(flag uint32, from, to int64) (index.Entry, int64, bool
 	return s.index.Flagged(flag, from, to)
 }
 
-// reindex replaces, for a reader, an index whose mapped pages cannot be accessed by one in memory.
+// reindex replaces an index whose mapped pages are inaccessible with one in memory. It takes the append lock.
 func (l *Log) reindex(s *segment, why error) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if err := index.Guard(func() { s.index.Touch() }); err == nil {
-		return nil // somebody else did it
+		return nil // another goroutine has replaced it
 	}
 	return l.reindexLocked(s, l.segmentEnd(s).size, why)
 }
 
-// reindexLocked replaces the index of s by one of its first size bytes; mu is held.
+// reindexLocked replaces the index of s with one built in memory from its first size bytes; mu is held.
 func (l *Log) reindexLocked(s *segment, size int64, why error) error {
 	l.store.noteError(fmt.Errorf("storage: index of %s is rebuilt: %w", s.path(), why))
 	l.store.count.indexRebuilds.Add(1)
@@ -155,7 +154,7 @@ func (l *Log) reindexLocked(s *segment, size int64, why error) error {
 	return nil
 }
 
-// segmentEnd is where the frames of s end.
+// segmentEnd returns where the frames of s end, whether s is sealed or active.
 func (l *Log) segmentEnd(s *segment) *sealedEnd {
 	if end := s.sealed.Load(); end != nil {
 		return end

@@ -61,23 +61,23 @@ func (s *Store) OpenLog(dir string, o LogOptions) (*Log, Report, error) {
 	return l, r.report, nil
 }
 
-// recovery is one opening of a log.
+// recovery is the state of one call of OpenLog.
 type recovery struct {
 	log    *Log
 	report Report
-	files  map[string]int64    // of the directory, with sizes
-	byBase map[uint64][]string // log files, by base; made when one is missing
+	files  map[string]int64    // sizes of the files in the log's directory
+	byBase map[uint64][]string // log files by base offset; built when one is missing
 	found  bool                // there was a manifest
-	dirty  bool                // it must be written
-	cutTo  *int64              // as the manifest had it
+	dirty  bool                // the manifest must be rewritten
+	cutTo  *int64              // Manifest.CutTo as it was read
 
-	reasons int             // why the log is read-only, counted
-	missing missingSegments // those of them that a trim can clear
+	reasons int             // number of reasons why the log is read-only
+	missing missingSegments // the reasons that a trim can clear
 
-	archive    manifest.Archive // as ARCHIVE has it
-	archiveWhy string           // the newest could not be read
-	inArchive  map[string]int64 // files of the archive, with sizes; nil = there is none
-	archived   map[uint64]bool  // segments that ARCHIVE names, and whether the archive has their files
+	archive    manifest.Archive // the content of ARCHIVE
+	archiveWhy string           // why ARCHIVE could not be read; empty if it could
+	inArchive  map[string]int64 // sizes of the files in the archive's directory; nil = no archive
+	archived   map[uint64]bool  // ids that ARCHIVE lists, and whether the archive's directory has their files
 
 	checkpoint     uint64         // index that a checkpoint shows to have been durable
 	badCheckpoints []*SealedError // newer checkpoints that cannot be used
@@ -130,7 +130,7 @@ func (r *recovery) run() error {
 	if list := *l.segments.Load(); len(list) > 0 {
 		l.start.Store(list[0].base)
 	}
-	if l.readOnly != "" { // the next start must find what this one found
+	if l.readOnly != "" { // change nothing, so that the next start finds the same state
 		if r.reasons == len(r.missing.segments) && r.missing.segments[r.reasons-1] != l.written.seg {
 			r.missing.finish = append(r.missing.finish, r.dropCheckpoints)
 			l.missing = &r.missing
@@ -143,8 +143,8 @@ func (r *recovery) run() error {
 	return r.ignoreNoSpace(l.writeManifest())
 }
 
-// ignoreNoSpace lets a log open on a full disk: what could not be written is found again by the next
-// start, and the first append writes it.
+// ignoreNoSpace lets a log open on a full disk. The first append writes the manifest; otherwise the next start repeats
+// the recovery.
 func (r *recovery) ignoreNoSpace(err error) error {
 	if !vfs.NoSpace(err) {
 		return err
@@ -154,7 +154,7 @@ func (r *recovery) ignoreNoSpace(err error) error {
 	return nil
 }
 
-// load makes the segment list of the manifest, adopts newer files, puts strangers aside.
+// load builds the segment list from the manifest, adopts newer files and quarantines other unlisted ones.
 func (r *recovery) load() error {
 	l := r.log
 	var list []*segment
@@ -209,8 +209,8 @@ func (r *recovery) load() error {
 	return r.resolveUnlisted()
 }
 
-// lastIndexFile makes a log without a manifest read-only if an index file shows that a segment after its last
-// one is gone. The index of a segment at offset 0 alone shows nothing: a crash can leave it of a new log.
+// lastIndexFile makes a log without a manifest read-only if an index file shows that a later segment is missing. A lone
+// index at offset 0 proves nothing, because a crash can leave one in a new log.
 func (r *recovery) lastIndexFile() {
 	var wal, idx uint64
 	for name := range r.files {
@@ -225,7 +225,7 @@ func (r *recovery) lastIndexFile() {
 	}
 }
 
-// recordShortFile finds what is left of a sealed segment whose file is shorter than it was.
+// recordShortFile scans a sealed segment whose file is too short, and records the missing part as damage.
 func (r *recovery) recordShortFile(s *segment, size int64) (err error) {
 	f, err := r.log.fs.Open(s.walName())
 	if err != nil {
@@ -247,9 +247,9 @@ func (r *recovery) recordShortFile(s *segment, size int64) (err error) {
 	return nil
 }
 
-// resolveUnlisted looks at the log files that the manifest does not name. One with an id that the
-// manifest had not given yet is newer than the manifest: it is adopted if it follows. Any
-// other is what a removal or rewrite left behind: it is put aside, never deleted.
+// resolveUnlisted handles the log files that the manifest does not list. A file whose id the manifest had not assigned
+// yet is newer than the manifest, and is adopted if it continues the log. Any other was left by a removal or rewrite,
+// and is quarantined, never deleted.
 func (r *recovery) resolveUnlisted() error {
 	l := r.log
 	named := map[string]bool{}
@@ -294,7 +294,7 @@ func (r *recovery) resolveUnlisted() error {
 			old = append(old, f)
 		}
 	}
-	if l.readOnly != "" { // nothing is moved: the next start must find what this one found
+	if l.readOnly != "" { // move nothing, so that the next start finds the same state
 		return nil
 	}
 	for _, f := range old {
@@ -305,16 +305,15 @@ func (r *recovery) resolveUnlisted() error {
 	return nil
 }
 
-// leftover reports that a file with that base follows nothing, because the segment that it was to
-// replace is there.
+// leftover reports whether a file with that base is an unfinished replacement of a segment that is still in the log.
 func (r *recovery) leftover(base uint64) bool {
 	list := *r.log.segments.Load()
 	_, found := slices.BinarySearchFunc(list, base, func(s *segment, base uint64) int { return cmp.Compare(s.base, base) })
 	return found && base < list[len(list)-1].base
 }
 
-// adopt appends the file to the segment list if its frames follow what is there. The segment
-// that was last is sealed at its last good frame.
+// adopt appends the file to the segment list if its frames continue the log. The previous last segment is sealed at its
+// last intact frame.
 func (r *recovery) adopt(base, id uint64) (bool, error) {
 	l := r.log
 	list := *l.segments.Load()
@@ -344,7 +343,7 @@ func (r *recovery) adopt(base, id uint64) (bool, error) {
 		}
 		end := last.sealed.Load()
 		if frame == nil {
-			if last.firstIndex == end.Index+1 { // two empty ones: steps that failed left them
+			if last.firstIndex == end.Index+1 { // both segments are empty, left by failed attempts to create one
 				last.sealed.Store(nil)
 				return false, nil
 			}
@@ -358,7 +357,7 @@ func (r *recovery) adopt(base, id uint64) (bool, error) {
 		r.readOnly("%s is damaged at its start, and no manifest gives its position", s.walName())
 		return false, nil
 	}
-	list = append(list, s) // nobody else has it yet, and there may be very many
+	list = append(list, s) // no copy: the list is not shared yet, and may be very long
 	l.segments.Store(&list)
 	return true, nil
 }
@@ -385,14 +384,14 @@ func (r *recovery) sealAt(s *segment, offset, index uint64, known bool) error {
 	return nil
 }
 
-// quarantine moves a file, and its index if it has one, into quarantine/.
+// quarantine moves a file into quarantine/, and deletes its index if it has one.
 func (r *recovery) quarantine(name string) error {
 	if err := vfs.MakeDir(r.log.fs, quarantineDir); err != nil {
 		return err
 	}
 	first := path.Join(quarantineDir, path.Base(name))
 	to := first
-	for n := 1; ; n++ { // what is there already stays
+	for n := 1; ; n++ { // never overwrite a quarantined file
 		if _, err := r.log.fs.Stat(to); errors.Is(err, fs.ErrNotExist) {
 			break
 		} else if err != nil {
@@ -420,7 +419,7 @@ func (r *recovery) scanSegment(s *segment) (sc *scan.Scan, err error) {
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, f.Close()) }()
-	if err := f.DropCache(); err != nil { // judge the disk, not what the cache pretends
+	if err := f.DropCache(); err != nil { // verify the disk's content, not the page cache's
 		return nil, err
 	}
 	size, err := f.Size()
@@ -441,7 +440,7 @@ func (r *recovery) scanSegment(s *segment) (sc *scan.Scan, err error) {
 	return sc, err
 }
 
-// reindex makes the index of the first size bytes of s.
+// reindex rebuilds the index from the first size bytes of s.
 func (r *recovery) reindex(s *segment, size int64) (err error) {
 	f, err := r.log.fs.Open(s.walName())
 	if err != nil {
@@ -456,15 +455,14 @@ func (r *recovery) reindex(s *segment, size int64) (err error) {
 	return nil
 }
 
-// writeIndex puts what was built in the place of the index of s. It is derived: where that fails the first reader
-// builds it, in memory if need be.
+// writeIndex replaces the index file of s. If that fails, the first reader rebuilds the index, in memory if necessary.
 func (r *recovery) writeIndex(s *segment, b *index.Builder) {
 	err := b.Write(false)
 	s.indexStale = err != nil
 	r.log.store.noteError(err)
 }
 
-// findEnd finds the end of the log: in the last segment, or behind the last sealed one.
+// findEnd finds the end of the log: in the last segment, or after it if it is sealed.
 func (r *recovery) findEnd() error {
 	l := r.log
 	list := *l.segments.Load()
@@ -492,15 +490,15 @@ func (r *recovery) findEnd() error {
 	return r.scanTail(s)
 }
 
-// scanTail recovers the active segment. It looks first and changes the file afterwards, and only
-// when the log can go on: a log that is read-only is left as it was found.
+// scanTail recovers the active segment. It changes the file only after the scan, and only if the log is writable: a
+// read-only log is left as it was found.
 func (r *recovery) scanTail(s *segment) error {
 	l := r.log
 	sc, err := r.scanSegment(s)
 	if err != nil {
 		return err
 	}
-	r.clearDamage(s) // the scan knows better
+	r.clearDamage(s) // the scan supersedes it
 	settled := max(sc.Settled, s.firstIndex-1, r.checkpoint, l.store.ends.Of(l.dir).Index)
 	if c := l.manifest.Closed; c != nil && r.files[s.walName()] < c.Size {
 		settled = max(settled, c.Index)
@@ -536,7 +534,7 @@ func (r *recovery) scanTail(s *segment) error {
 			r.report.TornBytes, r.report.TornFrames = 0, 0
 			return nil
 		}
-		if err == nil && r.report.TornFrames > 0 { // its flags tell of frames that go
+		if err == nil && r.report.TornFrames > 0 { // the block flags include those of the removed frames
 			err = r.reindex(s, keep.pos)
 		}
 		if err != nil {
@@ -546,8 +544,8 @@ func (r *recovery) scanTail(s *segment) error {
 	return r.syncTail(s, keep, torn != nil)
 }
 
-// classifyHoles decides what the holes of the scan are. The first one above the settled index is a torn
-// tail, and everything behind it goes with it; those before are damage.
+// classifyHoles records the holes at or below the settled index as damage. The first hole above it starts the torn
+// tail, which includes everything after it. keep is the end of the frames that remain.
 func (r *recovery) classifyHoles(s *segment, sc *scan.Scan, settled uint64) (keep mark, torn *scan.Hole) {
 	keep = mark{End: End{s.base, s.firstIndex - 1}}
 	if sc.Frames > 0 {
@@ -570,7 +568,7 @@ func (r *recovery) classifyHoles(s *segment, sc *scan.Scan, settled uint64) (kee
 	return keep, nil
 }
 
-// syncTail makes the recovered tail durable, and raises the epoch if a suffix may be lost.
+// syncTail truncates a torn tail, makes the segment durable, and raises the epoch if a suffix may be lost.
 func (r *recovery) syncTail(s *segment, keep mark, torn bool) (err error) {
 	l := r.log
 	// A manifest without a ceiling is from a version that kept no ENDS: after its crash an empty segment may have been emptied.
@@ -602,8 +600,8 @@ func (r *recovery) syncTail(s *segment, keep mark, torn bool) (err error) {
 	return nil
 }
 
-// quarantineTail copies what lies from the hole to the last byte that is not zero into quarantine/;
-// settle truncates there. Frames behind the hole go too: none of them was known settled.
+// quarantineTail copies the bytes from the hole to the last nonzero byte into quarantine/; syncTail then truncates
+// them. That includes intact frames after the hole, none of which is known to be committed.
 func (r *recovery) quarantineTail(s *segment, sc *scan.Scan, h scan.Hole) (err error) {
 	f, err := r.log.fs.Open(s.walName())
 	if err != nil {
@@ -623,7 +621,7 @@ func (r *recovery) quarantineTail(s *segment, sc *scan.Scan, h scan.Hole) (err e
 		return err
 	}
 	name := path.Join(quarantineDir, fmt.Sprintf("%s.%d.torn", s.walName(), h.Pos))
-	if err := ignoreMissing(r.log.fs.Remove(name)); err != nil { // of a recovery that did not finish
+	if err := ignoreMissing(r.log.fs.Remove(name)); err != nil { // left by an interrupted recovery
 		return err
 	}
 	if err := vfs.CopyRange(r.log.fs, f, h.Pos, end-h.Pos, name); err != nil {

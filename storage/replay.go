@@ -25,7 +25,7 @@ func (l *Log) ReplayProducers(from uint64, f func(protocol.Frame) error) error {
 	return l.replay(from, index.Marked|index.Producer, f)
 }
 
-// replay is Replay for the blocks, and of them the frames, that have one of the marks.
+// replay is Replay for the blocks and frames that have one of the index flags in marks.
 func (l *Log) replay(from uint64, marks uint32, f func(protocol.Frame) error) error {
 	end := l.writtenMark()
 	for done := from; done < end.Index; {
@@ -33,7 +33,7 @@ func (l *Log) replay(from uint64, marks uint32, f func(protocol.Frame) error) er
 		if s == nil || s.firstIndex > end.Index {
 			return nil
 		}
-		if err := s.acquire(); errors.Is(err, errGone) { // removed, or replaced by what compaction left of it
+		if err := s.acquire(); errors.Is(err, errGone) { // removed, or replaced by compaction
 			continue
 		} else if err == nil {
 			r := replay{seg: s, from: from, marks: marks, f: f, w: window.New(s.file, 0)}
@@ -43,7 +43,7 @@ func (l *Log) replay(from uint64, marks uint32, f func(protocol.Frame) error) er
 			if err != nil {
 				return err
 			}
-		} else if !errors.Is(err, fs.ErrNotExist) { // missing, and known to be
+		} else if !errors.Is(err, fs.ErrNotExist) { // a missing file was already reported by recovery
 			return err
 		}
 		e := s.sealed.Load()
@@ -55,7 +55,7 @@ func (l *Log) replay(from uint64, marks uint32, f func(protocol.Frame) error) er
 	return nil
 }
 
-// segmentForIndex returns the segment with that index, or the first one behind; nil when there is none.
+// segmentForIndex returns the segment that holds index, or else the first later one; nil if there is none.
 func (l *Log) segmentForIndex(index uint64) *segment {
 	list := *l.segments.Load()
 	i := sort.Search(len(list), func(i int) bool {
@@ -71,13 +71,13 @@ func (l *Log) segmentForIndex(index uint64) *segment {
 // replay walks the marked blocks of one segment.
 type replay struct {
 	seg   *segment
-	from  uint64 // indexes up to this one are passed over
+	from  uint64 // indexes up to this one are skipped
 	marks uint32 // flags of the blocks that are read
 	f     func(protocol.Frame) error
-	w     *window.Window // its size is the end of a stretch of marked blocks, so that nothing behind is read
+	w     *window.Window // its Size is the end of the current range of marked blocks, so that nothing after it is read
 }
 
-// run walks what lies before limit.
+// run replays the marked blocks before limit.
 func (r *replay) run(limit int64) error {
 	e, _, err := r.seg.floor(index.ByIndex, r.from)
 	if err != nil {
@@ -102,8 +102,7 @@ func (r *replay) run(limit int64) error {
 	return nil
 }
 
-// markedEnd returns where the marked blocks end that follow each other from pos on, after so much
-// as is read at once.
+// markedEnd returns the end of the consecutive marked blocks from pos on. It stops after about window.Step bytes.
 func (r *replay) markedEnd(pos, limit int64) (int64, error) {
 	for end := pos + window.Step; pos < min(end, limit); {
 		e, to, ok, err := r.seg.flagged(r.marks, pos, limit)
@@ -118,8 +117,7 @@ func (r *replay) markedEnd(pos, limit int64) (int64, error) {
 	return pos, nil
 }
 
-// block walks the frames of the block of e, which ends at to. Of frames that nobody asked for only
-// header and prelude are looked at.
+// block replays the frames of e's block, which ends at to. Of unmarked frames it examines only the header and prelude.
 func (r *replay) block(e index.Entry, to int64) error {
 	for pos, offset := e.Pos, e.Offset; ; {
 		for _, d := range r.seg.damaged() {
@@ -134,7 +132,7 @@ func (r *replay) block(e index.Entry, to int64) error {
 		if err != nil {
 			return err
 		}
-		if why != nil { // damage that nobody had met yet; what follows in the block is unreachable
+		if why != nil { // new damage; the rest of the block is unreachable
 			r.damaged(pos, offset, why)
 			return nil
 		}
@@ -148,7 +146,7 @@ func (r *replay) block(e index.Entry, to int64) error {
 	}
 }
 
-// peek returns the header of the frame at pos, and whether it is one to be told of.
+// peek returns the header of the frame at pos, and whether the frame is marked.
 func (r *replay) peek(pos, to int64) (h protocol.Header, wanted bool, why, err error) {
 	b, err := r.w.Bytes(pos, protocol.MinFrame)
 	if err != nil {
@@ -171,7 +169,7 @@ func (r *replay) peek(pos, to int64) (h protocol.Header, wanted bool, why, err e
 	return h, index.Flags(&h, prelude)&r.marks != 0, nil, nil
 }
 
-// frame tells of the frame at pos.
+// frame verifies the frame at pos and passes it to r.f.
 func (r *replay) frame(pos int64, offset uint64) error {
 	frame, why, err := r.w.FrameAt(pos)
 	if err != nil {

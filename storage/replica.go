@@ -21,8 +21,8 @@ import (
 // trims and compaction leave a segment alone until a frame after it is committed, so they only ever touch segments
 // whose boundaries all replicas agree on.
 //
-// Ownership: safe for concurrent use. Mirror, Stage, Restore and InstallCheckpoint exclude each other by the
-// caller's arrangement.
+// Ownership: safe for concurrent use, except that the caller must not run Mirror, Stage, Restore and InstallCheckpoint
+// concurrently with each other.
 type Replica struct {
 	log     *Log
 	onFlush func()
@@ -83,7 +83,7 @@ func (r *Replica) load() error {
 	if err != nil {
 		return err
 	}
-	l.mu.Lock() // the store looks at its idle logs
+	l.mu.Lock() // excludes the goroutine that closes idle logs
 	l.endMu.Lock()
 	list := *l.segments.Load()
 	for _, s := range list {
@@ -201,7 +201,7 @@ func (r *Replica) appended(from uint64, next mark, term uint32) {
 	}
 }
 
-// truncated forgets what lay after m, whose segment replaces old; mu and endMu are held.
+// truncated discards the terms and ends after m, whose segment replaces old; mu and endMu are held.
 func (r *Replica) truncated(m mark, old *segment) {
 	r.terms, r.truncatingTo = r.terms[:r.termsUpTo(m.Index)], math.MaxUint64
 	r.ends = append(slices.DeleteFunc(r.ends, func(e mark) bool { return e.Index >= m.Index }), m)
@@ -295,8 +295,8 @@ func frameAt(b []byte) protocol.Frame { return protocol.Frame(b[:protocol.Header
 
 func startsSegment(f protocol.Frame) bool { return f.StampFlags()&protocol.StampSegmentStart != 0 }
 
-// nextRun measures the frames at the start of b that have one term and belong to one segment. It refuses any that
-// recovery would cut off.
+// nextRun measures the frames at the start of b that have one term and belong to one segment. It refuses out-of-order
+// frames, which recovery would truncate.
 func (r *Replica) nextRun(b []byte) (size int, records uint64, err error) {
 	end := r.log.writtenMark()
 	first, before := frameAt(b), r.TermAt(end.Index)

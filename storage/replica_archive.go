@@ -25,12 +25,12 @@ type remoteSegment struct {
 	damage []Damage
 }
 
-// part is where its copy waits. Mirror and Stage clear incomingDir, so it is not there.
+// part is the temporary name of the segment's copy. It is not in incomingDir, which Mirror and Stage clear.
 func (o *remoteSegment) part() string {
 	return path.Join(archiveDir, path.Base(partName(&o.segmentEntry)))
 }
 
-// betterThan reports whether o is a fuller version of s. Versions with other boundaries are not comparable.
+// betterThan reports whether o is a more complete version of s. Versions with different boundaries are not comparable.
 func (o *remoteSegment) betterThan(s *segment) bool {
 	end := s.sealed.Load()
 	switch {
@@ -55,7 +55,7 @@ func (r *Replica) ArchiveLack(ask func(request []byte) (reply []byte, err error)
 // version, newest first. ask is as for Mirror. It leaves out what a trim or the archive's limits remove. Every frame
 // is verified; a segment that is damaged at the source is copied as it is, if there is no other version here.
 //
-// It returns the size of the segments that it left because the log is not committed beyond them yet.
+// It returns the size of the segments that it skipped because the log is not committed beyond them yet.
 //
 // Ownership: one call at a time, which may overlap with any other method but must end before the log is closed.
 // Durability: a segment enters the archive whole and durably, and a later call continues an interrupted copy.
@@ -215,8 +215,8 @@ func (r *Replica) addToArchive(batch []remoteSegment) error {
 	return err
 }
 
-// enterArchive gives copied segments ids and names, and has ARCHIVE list them; mu is held. Until it does, MANIFEST lists
-// them as being removed, so that recovery deletes their files.
+// enterArchive assigns ids and file names to copied segments, and adds them to ARCHIVE; mu is held. Until then MANIFEST
+// lists them as being removed, so that recovery deletes their files.
 func (r *Replica) enterArchive(batch []remoteSegment) (added []*segment, err error) {
 	l := r.log
 	if err := l.checkWritable(); err != nil || len(batch) == 0 {
@@ -263,7 +263,7 @@ func (r *Replica) enterArchive(batch []remoteSegment) (added []*segment, err err
 	slices.SortFunc(next, func(a, b *segment) int { return cmp.Compare(a.firstIndex, b.firstIndex) })
 	before, leaving := l.archived.Swap(&next), l.archiveDeleting
 	l.archiveDeleting = slices.Concat(leaving, replaced)
-	if err := l.writeArchive(); err != nil { // it may be on disk all the same: the files stay until the next start
+	if err := l.writeArchive(); err != nil { // ARCHIVE may be on disk anyway, so the files stay until the next start
 		l.archived.Store(before)
 		l.archiveDeleting = leaving
 		return nil, err

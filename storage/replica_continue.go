@@ -28,7 +28,7 @@ func (r *Replica) ContinueAlone(term uint32) error {
 	if err := r.InstallCheckpoint(); err != nil {
 		return err
 	}
-	r.incoming.Store(0) // one that is left describes frames that this log never got
+	r.incoming.Store(0) // a checkpoint that is still not installed covers frames that this log never got
 	if err := errors.Join(l.fs.RemoveAll(incomingDir), l.fs.SyncDir("."), l.Seal()); err != nil {
 		return err
 	}

@@ -146,7 +146,7 @@ func (r *Replica) fetch(ask func([]byte) ([]byte, error), kind byte, file uint64
 	} else if err = f.Sync(); err == nil {
 		err = verify(f)
 	}
-	if err != nil && resumed { // a power cut may have torn the earlier part
+	if err != nil && resumed { // a power loss may have torn the earlier part
 		if err := l.fs.Remove(name); err != nil {
 			return err
 		}
@@ -169,7 +169,7 @@ func (r *Replica) hasRoom(kind byte, size int64) bool {
 	return kind == requestCheckpoint && err == nil && uint64(size) <= free/2
 }
 
-// partName is where the copy of a segment waits.
+// partName is the temporary name of a segment's copy.
 func partName(e *manifest.Segment) string {
 	return path.Join(incomingDir, fmt.Sprintf("%020d-%d.part", e.FirstIndex, e.Size))
 }
@@ -293,7 +293,7 @@ func (r *Replica) mirrorCompaction(ask func([]byte) ([]byte, error), files *list
 	return nil
 }
 
-// adopt puts the copy of e in the place of old. The log is then compacted up to offset clean.
+// adopt replaces old with the copy of e. The log is then compacted up to offset clean.
 func (r *Replica) adopt(old *segment, e *manifest.Segment, clean uint64) error {
 	l := r.log
 	l.mu.Lock()
@@ -320,8 +320,9 @@ func (r *Replica) adopt(old *segment, e *manifest.Segment, clean uint64) error {
 	return nil
 }
 
-// moveIn gives copied segments new ids and moves them next to the manifest, which does not name them yet; mu is held.
-// It first reserves their ids and spare more, so that recovery sets the files aside instead of appending them.
+// moveIn gives copied segments new ids and moves them into the log's directory; mu is held. The manifest does not list
+// them yet. It first reserves their ids, plus spare more, so that recovery quarantines the files instead of adopting
+// them.
 func (r *Replica) moveIn(entries []manifest.Segment, spare uint64) ([]*segment, error) {
 	l := r.log
 	if err := l.checkWritable(); err != nil {

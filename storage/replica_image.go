@@ -145,7 +145,7 @@ func (m *Image) Files(epoch uint32) ([]ImageFile, error) {
 	return list, err
 }
 
-// flush writes the frames before the cut that still wait in the segment's buffer. Reading does that.
+// flush drains the write buffer of the frames before the cut, by reading their last byte.
 func (m *Image) flush() error {
 	s := m.end.seg
 	if m.end.pos == 0 || !s.acquireOpen() {

@@ -30,7 +30,7 @@ func fileRequest(kind byte, file uint64, pos int64) []byte {
 	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64([]byte{kind}, file), uint64(pos))
 }
 
-// listing describes the files of a log that its frames from Replica.First on cannot replace.
+// listing describes the files that a replica cannot rebuild from the frames from Replica.First on.
 type listing struct {
 	Checkpoint     uint64             `json:"checkpoint"` // index of the newest; 0 = none
 	CheckpointSize int64              `json:"checkpoint_size"`
@@ -106,7 +106,7 @@ func readChunk(f vfs.File, pos, size int64) ([]byte, error) {
 	return chunk, err
 }
 
-// list takes a listing. The append lock keeps checkpoint and segments consistent with each other.
+// list builds the log's listing. The append lock keeps checkpoint and segments consistent with each other.
 func (r *Replica) list() (*listing, error) {
 	l := r.log
 	l.mu.Lock()

@@ -26,8 +26,8 @@ func (r *Replica) termsUpTo(index uint64) int {
 	return sort.Search(len(r.terms), func(i int) bool { return r.terms[i].Index > index })
 }
 
-// saved returns the replica's part of the manifest. It lists the terms of durable frames only, because a power cut
-// can take the others and another leader can reuse their indexes.
+// saved returns the replica's part of the manifest. It lists the terms of durable frames only, because a power loss can
+// remove the others and another leader can reuse their indexes.
 func (r *Replica) saved() *manifest.Replica {
 	r.log.endMu.Lock()
 	defer r.log.endMu.Unlock()

@@ -27,7 +27,7 @@ type reserveFS struct {
 	size      int64       // of the complete file
 	onRelease func(error) // called after each attempt to shrink it
 
-	held atomic.Int64 // its present size; changed under mu
+	held atomic.Int64 // current size of the file; changed under mu
 
 	mu      sync.Mutex // held while the file is resized
 	failing bool       // the last attempt to extend it failed
@@ -40,7 +40,8 @@ func (r *reserveFS) load() error {
 	return ignoreMissing(err)
 }
 
-// refill completes the file if that leaves half of its size free. It returns only the first error of a series.
+// refill grows the file to its full size, if half of that size then remains free. It returns only the first error of a
+// series.
 func (r *reserveFS) refill() error {
 	if r.held.Load() >= r.size {
 		return nil
@@ -124,7 +125,7 @@ func (r *reserveFS) Rename(from, to string) error {
 	return r.retry(0, func() error { return r.FS.Rename(from, to) })
 }
 
-// reserveFile is a writable file of a reserveFS. Its writes name their position, so they can be repeated.
+// reserveFile is a writable file of a reserveFS. Its writes have explicit positions, so they can be retried.
 type reserveFile struct {
 	vfs.File
 	fs *reserveFS

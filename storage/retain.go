@@ -51,7 +51,7 @@ func (l *Log) OverdueKeeping(age time.Duration, bytes, least int64) (end End, si
 	return end, size
 }
 
-// overdue counts the segments that the rules take: where they end, and their bytes.
+// overdue returns the number, end and total size of the segments that the retention limits would remove.
 func (l *Log) overdue(age time.Duration, bytes, least int64, keep uint64) (n int, last End, size int64) {
 	list, total, now := *l.segments.Load(), int64(0), l.now()
 	for _, s := range list {
@@ -196,8 +196,8 @@ func (l *Log) rollAged(now uint64, age time.Duration) error {
 // Dropped is how many bytes of segments Retain and Trim have removed since the log was opened.
 func (l *Log) Dropped() int64 { return l.dropped.Load() }
 
-// dropFront removes the first n segments, all sealed; the last of a log stays. With save they go into
-// the archive.
+// dropFront removes the first n segments, which are sealed, but never the last segment; mu is held. With save it
+// archives them, if the log has an archive.
 func (l *Log) dropFront(n int, save bool) (removed int, err error) {
 	old := *l.segments.Load()
 	n = min(n, len(old)-1)

@@ -13,21 +13,21 @@ import (
 	"github.com/millrace-mq/millrace/storage/window"
 )
 
-// compactSegment takes out of s what is superseded, if there is anything.
+// compactSegment rewrites s without its superseded records, if it has any.
 func (c *compaction) compactSegment(ctx context.Context, s *segment) error {
 	c.judge.Segment(s.sealed.Load().Index, c.graceOver(s))
-	kept, changed := int64(0), false // bytes in front of the first change
+	kept, changed := int64(0), false // kept counts the bytes before the first change
 	err := c.walk(ctx, s, func(f protocol.Frame) (bool, error) {
 		before := c.judge.Tally
 		verdict := c.judge.Look(f)
 		if verdict == latest.Thin {
 			var err error
 			if c.sparse, err = c.judge.AppendThin(c.sparse[:0], f, before); err != nil {
-				verdict = latest.Whole // not a reason to write the segment anew
+				verdict = latest.Whole // a frame without a sparse form is no reason to rewrite the segment
 			}
 		}
 		if changed = verdict != latest.Whole; changed {
-			c.judge.Tally = before // it is judged again
+			c.judge.Tally = before // rewrite counts this frame again
 		} else {
 			kept += int64(len(f))
 		}
@@ -41,8 +41,8 @@ func (c *compaction) compactSegment(ctx context.Context, s *segment) error {
 	return c.ignoreSegmentError(err)
 }
 
-// rewrite writes what stays of s into a new file and puts that in its place. Nothing changes in the
-// first kept bytes, which the judge has seen.
+// rewrite writes the surviving records of s to a new file, which then replaces s. The first kept bytes were already
+// examined, and are copied unchanged.
 func (c *compaction) rewrite(ctx context.Context, s *segment, kept int64) error {
 	out, err := c.create(s)
 	if err != nil {
@@ -88,21 +88,21 @@ func (c *compaction) rewrite(ctx context.Context, s *segment, kept int64) error 
 	return nil
 }
 
-// successor is the file that takes the place of a segment.
+// successor is the new file that will replace a compacted segment.
 type successor struct {
 	seg   *segment
 	file  vfs.File // nil = closed
 	index *index.Builder
 	buf   []byte
-	pos   int64 // of buf
-	begun int64 // up to here the disk was asked to write
+	pos   int64 // file position of buf[0]
+	begun int64 // write-back has been started up to here
 }
 
-// writebackBytes is how much is handed to the disk at a time, so that the sync at the end is short.
+// writebackBytes is the step in which write-back is started, so that the final fsync is short.
 const writebackBytes = 8 << 20
 
-// create makes the file that is to take the place of s. Its id was given in a manifest before, so that
-// a start which finds it unnamed does not take it for a segment newer than the manifest.
+// create creates the file that will replace s. Its id is first reserved in the manifest, so that recovery does not
+// mistake the unlisted file for a segment newer than the manifest.
 func (c *compaction) create(s *segment) (*successor, error) {
 	l := c.log
 	free, err := l.store.freeSpace()
@@ -124,7 +124,8 @@ func (c *compaction) create(s *segment) (*successor, error) {
 	return &successor{seg: n, file: f, index: index.NewBuilder(n.place()), buf: c.out[:0]}, nil
 }
 
-// reserveID sees to it that there is an id for a new file.
+// reserveID ensures that an id is reserved for a new file. Once it has written the manifest, it deletes
+// Log.maybeListed.
 func (c *compaction) reserveID() error {
 	l := c.log
 	if c.ids.next < c.ids.end {
@@ -178,7 +179,7 @@ func (n *successor) flush() error {
 	return err
 }
 
-// finish makes file, index and their names durable.
+// finish makes the file, its index and their directory entries durable.
 func (n *successor) finish(old *sealedEnd) error {
 	err := n.flush()
 	if err == nil {
@@ -205,7 +206,7 @@ func (n *successor) discard() error {
 	return errors.Join(err, n.seg.remove())
 }
 
-// replace puts by in the place of old; false when old is not of the log any more.
+// replace replaces the segment old with by. It returns false after an error, or if old is no longer in the log.
 func (l *Log) replace(old, by *segment) (bool, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -227,7 +228,7 @@ func (l *Log) replace(old, by *segment) (bool, error) {
 	if len(saved) == 0 {
 		l.deleting = append(going[:len(going):len(going)], old)
 	}
-	if err := l.writeManifest(); err != nil { // it may be on disk all the same: both files stay
+	if err := l.writeManifest(); err != nil { // the manifest may be on disk anyway, so both files stay
 		l.segments.Store(&list)
 		l.maybeListed, l.deleting = append(l.maybeListed, by), going
 		return false, errors.Join(err, by.retire())
@@ -242,10 +243,10 @@ func (l *Log) replace(old, by *segment) (bool, error) {
 	return true, nil
 }
 
-// successor looks for the file that compaction put in the place of s, whose own is missing: an older
-// manifest names s. It is that only when all its bytes are good frames, up to the last one of s.
+// successor looks for the compacted replacement of s, whose own file is missing because the manifest that lists s is
+// outdated. A file qualifies only if it consists entirely of intact frames and ends with the last frame of s.
 func (r *recovery) successor(s *segment, end *sealedEnd) (found *segment, err error) {
-	if r.byBase == nil { // very many may be missing
+	if r.byBase == nil { // built once, because very many files may be missing
 		r.byBase = make(map[uint64][]string, len(r.files))
 		for name := range r.files {
 			if base, _, ok := parseStem(name, walSuffix); ok {

@@ -21,7 +21,7 @@ type Cursor struct {
 	pos    int64
 
 	history bool // reads the archive, too
-	gaps    bool // the segment that it left last has gaps, at its end perhaps
+	gaps    bool // the previous segment has gaps, possibly at its end
 }
 
 // Section is a range of complete frames in one file.
@@ -97,12 +97,12 @@ func segmentForOffset(list []*segment, offset uint64) *segment {
 		if len(list) == 0 {
 			return nil
 		}
-		return list[0] // a hole at the front: the next offset that exists
+		return list[0] // offset precedes the first segment: use the next offset that exists
 	}
 	return list[i-1]
 }
 
-// seekIn finds the frame with offset in seg by its index and at most a block of headers.
+// seekIn finds the frame of seg that holds offset, with one index lookup and at most one block of headers.
 func (l *Log) seekIn(seg *segment, offset uint64, end mark, history bool) (Cursor, error) {
 	if c, ok := seg.damagedAt(offset); ok { // the file may be missing altogether
 		return c, nil
@@ -132,7 +132,7 @@ func (l *Log) seekIn(seg *segment, offset uint64, end mark, history bool) (Curso
 		base += uint64(h.head.RecordCount())
 	}
 	err = seg.recordDamage(h.err, end)
-	if isCorrupt(err) { // it is known now, and stepped over
+	if isCorrupt(err) { // the damage is now recorded, so the retry skips it
 		return l.seekIn(seg, offset, end, history)
 	}
 	return Cursor{Offset: base, seg: seg, pos: h.pos}, err
@@ -166,7 +166,7 @@ func (l *Log) atTime(ns int64, history bool) (uint64, error) {
 	ts := uint64(max(0, ns))
 	for {
 		off, err := l.seekTime(ts, history)
-		if !errors.Is(err, errGone) && !isCorrupt(err) { // damage is known now, and stepped over
+		if !errors.Is(err, errGone) && !isCorrupt(err) { // damage is now recorded, so the retry skips it
 			return off, err
 		}
 	}
@@ -224,7 +224,7 @@ func (l *Log) seekTime(ts uint64, history bool) (uint64, error) {
 	return seg.sealed.Load().Offset, nil
 }
 
-// limit is how far a reader that sees end may read in s.
+// limit returns the position up to which s is readable, for a reader whose view of the log ends at end.
 func (s *segment) limit(end mark) int64 {
 	if s == end.seg {
 		return end.pos
@@ -253,7 +253,7 @@ func (l *Log) Next(c *Cursor, stop uint64, limit int64) (Section, error) {
 			return Section{}, nil
 		}
 		end := l.visibleMark()
-		if c.seg == nil { // was sought in an empty log
+		if c.seg == nil { // Seek found an empty log
 			list := l.list(c.history)
 			if len(list) == 0 {
 				return Section{}, nil
@@ -271,7 +271,7 @@ func (l *Log) Next(c *Cursor, stop uint64, limit int64) (Section, error) {
 				return Section{}, nil
 			}
 			if e := c.seg.sealed.Load(); !c.history && (e == nil || next.firstIndex != e.Index+1) {
-				return Section{}, l.outOfRange(c.Offset) // what lay between was removed
+				return Section{}, l.outOfRange(c.Offset) // the segments between them were removed
 			}
 			c.gaps = c.gaps || c.seg.gaps
 			c.seg, c.pos, c.Offset = next, 0, max(c.Offset, next.base)
@@ -281,7 +281,7 @@ func (l *Log) Next(c *Cursor, stop uint64, limit int64) (Section, error) {
 		if err == nil && s.Size == 0 { // c moved over hidden records
 			continue
 		}
-		if bad, ok := errors.AsType[*CorruptError](err); ok && bad.Pos > c.pos { // first what lies in front of it
+		if bad, ok := errors.AsType[*CorruptError](err); ok && bad.Pos > c.pos { // return the frames before the damage first
 			continue
 		}
 		if isCorrupt(err) && c.skipEmptyDamage() {
@@ -307,10 +307,9 @@ func (c *Cursor) skipEmptyDamage() bool {
 	return false
 }
 
-// reseek moves c, whose segment is in no list any more, to the same offset in the one that compaction
-// put in its place.
+// reseek moves c, whose segment was dropped, to the same offset in the segment's compacted replacement.
 //
-// Errors: *RangeError when it was removed instead, or cut off; those of Seek.
+// Errors: *RangeError if the segment was removed or truncated instead; those of Seek.
 func (l *Log) reseek(c *Cursor) error {
 	if c.history {
 		at, err := l.seek(c.Offset, true)
@@ -331,7 +330,7 @@ func (l *Log) reseek(c *Cursor) error {
 	return err
 }
 
-// nextSegment returns the segment behind c's, nil when that is the last or in no list any more.
+// nextSegment returns the segment after c's, or nil if there is none.
 func (l *Log) nextSegment(c *Cursor) *segment {
 	list, s := l.list(c.history), c.seg
 	if c.history {
@@ -347,8 +346,8 @@ func (l *Log) nextSegment(c *Cursor) *segment {
 	return list[i]
 }
 
-// sectionAt makes the section at c, in a segment that is readable up to here. One of size 0 means that c
-// moved over hidden records.
+// sectionAt returns the section at c, whose segment is readable up to position here, and advances c. A section of size
+// 0 means that c skipped hidden records.
 func (l *Log) sectionAt(c *Cursor, end mark, here int64, stop uint64, limit int64) (Section, error) {
 	seg := c.seg
 	if err := seg.damageAt(c.pos); err != nil {
@@ -388,9 +387,9 @@ func (l *Log) sectionAt(c *Cursor, end mark, here int64, stop uint64, limit int6
 	return s, nil
 }
 
-// boundary finds where a section at c must end that may not reach here: the last index entry
-// within limit bytes and below stop, or, when none lies behind c, the last frame boundary that
-// fits, found by hopping over headers, and one frame at least.
+// boundary returns the end position and offset of a section at c that limit or stop ends before here. That is the last
+// index entry within limit bytes and not past stop. If there is no such entry after c, it walks the headers to the last
+// frame boundary that fits, and includes at least one frame.
 func (s *segment) boundary(c *Cursor, here int64, endOffset, stop uint64, limit int64) (int64, uint64, error) {
 	want := min(here, c.pos+max(limit, 1))
 	e, at, err := s.floor(index.ByPos, uint64(want))
@@ -407,7 +406,7 @@ func (s *segment) boundary(c *Cursor, here int64, endOffset, stop uint64, limit 
 	defer h.release()
 	pos, offset := c.pos, c.Offset
 	for h.next() {
-		if h.head.Offset() >= stop && s.gaps && pos == c.pos { // what began before stop is gone
+		if h.head.Offset() >= stop && s.gaps && pos == c.pos { // compaction removed the frames before stop
 			c.Offset = h.head.Offset()
 			return pos, c.Offset, nil
 		}
@@ -416,7 +415,7 @@ func (s *segment) boundary(c *Cursor, here int64, endOffset, stop uint64, limit 
 		}
 		pos, offset = h.end(), h.head.Offset()+uint64(h.head.RecordCount())
 	}
-	if h.err == nil && h.contiguous && pos == here && offset != endOffset { // no frame follows that could contradict its count
+	if h.err == nil && h.contiguous && pos == here && offset != endOffset { // no later header can expose a wrong record count in the last frame
 		h.err = &badFrameError{here - 1, c.pos, fmt.Errorf("frames end at offset %d instead of %d", offset, endOffset)}
 	}
 	if h.err == nil && pos == c.pos {
@@ -425,14 +424,14 @@ func (s *segment) boundary(c *Cursor, here int64, endOffset, stop uint64, limit 
 	return pos, offset, h.err
 }
 
-// walkBytes is how much a hopper reads at a time: a block and the header behind it.
+// walkBytes is how much a headerWalker reads at a time: one block and the header after it.
 const walkBytes = index.BlockBytes + 2*protocol.HeaderSize
 
 // headBytes is read instead where the frame may be large, so that the next header would not be in the block.
 // It holds a header, the longest prelude and a tail.
 const headBytes = 256
 
-// walkBuffer is the memory of a hopper: what it read, and a prelude that lies elsewhere.
+// walkBuffer is the memory of a headerWalker: the bytes that it read, and room for a prelude outside them.
 type walkBuffer struct {
 	bytes   [walkBytes]byte
 	prelude [protocol.PreludeSize]byte
@@ -440,16 +439,16 @@ type walkBuffer struct {
 
 var walkBuffers = sync.Pool{New: func() any { return new(walkBuffer) }}
 
-// headerWalker walks frames by their headers.
+// headerWalker iterates over frames by their headers, without verifying checksums.
 type headerWalker struct {
 	file       vfs.File
 	pos        int64 // of the frame that head describes; after the last one, where the next would be
 	limit      int64
-	damage     []Damage // known: stepped over
+	damage     []Damage // known damage, which is skipped
 	head       *protocol.Header
 	err        error
-	contiguous bool   // each frame begins with the offset behind the one before
-	offset     uint64 // of the next one
+	contiguous bool   // check that each frame's offset follows from the previous frame
+	offset     uint64 // expected offset of the next frame
 	single     bool   // the first frame may be the only one needed
 
 	buf     *walkBuffer
@@ -458,7 +457,7 @@ type headerWalker struct {
 	started bool
 }
 
-// end is the position behind the current frame.
+// end is the position after the current frame.
 func (h *headerWalker) end() int64 { return h.pos + int64(h.head.FrameSize()) }
 
 // next moves to the next frame below limit.
@@ -511,11 +510,11 @@ func (h *headerWalker) next() bool {
 	return true
 }
 
-// skipTo makes the frame at pos, which lies ahead, the one that next moves to.
+// skipTo makes next continue at the frame at pos, which lies ahead.
 func (h *headerWalker) skipTo(pos int64) { h.pos, h.started = pos, false }
 
-// flags returns what the current frame gives to its block's flags. Where its prelude lies outside
-// what was read, it is read alone: a key can be 64 KiB.
+// flags returns the block flags of the current frame. A key can be 64 KiB, so the prelude may lie outside the buffer
+// and need its own read.
 func (h *headerWalker) flags() (uint32, error) {
 	at := h.pos + protocol.HeaderSize + int64(h.head.KeySize())
 	if at+protocol.PreludeSize <= h.at+int64(h.have) {
@@ -535,7 +534,7 @@ func (h *headerWalker) index() (uint64, error) {
 	return indexAt(h.file, h.pos, h.end())
 }
 
-// release gives the buffer back.
+// release returns the buffer to the pool.
 func (h *headerWalker) release() {
 	if h.buf != nil {
 		walkBuffers.Put(h.buf)

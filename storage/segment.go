@@ -15,13 +15,13 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-// mark is a place in a log: behind the frame with that index.
+// mark is a position in a log: just after the frame with index End.Index.
 type mark struct {
 	End
 	seg         *segment // nil in an empty log
 	pos         int64
 	ts          uint64 // append time of the frame before it, ns
-	truncations uint64 // Log.life when it was taken
+	truncations uint64 // Log.truncations when the mark was taken
 }
 
 // sealedEnd is where a sealed segment ends; it never changes.
@@ -33,40 +33,40 @@ type sealedEnd struct {
 
 // segment is one .wal file and its index.
 //
-// Its files open when somebody acquires it and stay open until nobody holds it and the store's
-// cache of open files closes it, or it is removed from the log. So the number of descriptors
-// does not grow with the number of segments, and no reader ever meets a closed file.
+// The files are opened by the first acquire. They stay open until the segment has no references and the store's
+// fileCache evicts it, or it is removed from the log. The number of descriptors therefore does not grow with the number
+// of segments, and no reader sees a closed file.
 type segment struct {
 	// immutable
 	log        *Log
 	id         uint64
 	base       uint64 // first offset
-	firstIndex uint64 // of the first frame; with gaps of the first one that there was
-	gaps       bool   // compacted: frames may be missing between those that are there
+	firstIndex uint64 // index of the first frame, even if compaction has removed that frame
+	gaps       bool   // compacted: frames may be missing
 
-	sealed atomic.Pointer[sealedEnd] // set once, by the append lock; nil = active
+	sealed atomic.Pointer[sealedEnd] // set once, under the append lock; nil = active
 	damage atomic.Pointer[[]Damage]  // ascending by Pos; replaced under the append lock
 
 	// guarded by mu
-	mu          sync.Mutex // opening, closing and counting users of the files
+	mu          sync.Mutex // held while the files are opened or closed
 	refs        int
-	verified    bool // scanned in this life, or written in it
-	indexStale  bool // the file of its index could not be made anew, and is not believed
-	dropped     bool // removed from the log: nobody acquires it any more
-	archiveOnly bool // of the archive: only readers of the history acquire it
-	removed     bool // its files are gone
-	keepFiles   bool // gone, but the files are another segment's now
+	verified    bool // scanned or written since the log was opened
+	indexStale  bool // the index file could not be kept up to date, and must be rebuilt
+	dropped     bool // removed from the log: acquire fails
+	archiveOnly bool // only readers of the History can acquire it
+	removed     bool // its files are deleted
+	keepFiles   bool // dropped, but its files now belong to another segment
 	file        vfs.File
 	index       *index.Index
 
-	lruSeq uint64 // guarded by the file cache's mu: its place among idle ones; 0 = none
+	lruSeq uint64 // guarded by fileCache.mu: identifies its current entry in the queue; 0 = none
 
 	// owned by the append lock while the segment is active
 	firstTS   uint64
 	lastEntry int64 // pos of the last index entry
 	journaled redo.Segment
 
-	// owned by the append lock: what compaction knows, as in segmentEntry
+	// owned by the append lock: compaction state, as in segmentEntry
 	tombstones int64
 	cleanSince uint64
 
@@ -77,7 +77,7 @@ type segment struct {
 	space ahead.Space
 }
 
-// segmentOf is what a list says of a segment.
+// segmentOf builds a segment from its entry in MANIFEST or ARCHIVE.
 func (l *Log) segmentOf(e *segmentEntry) *segment {
 	s := &segment{log: l, id: e.ID, base: e.Base, firstIndex: e.FirstIndex, firstTS: e.FirstTS, gaps: e.Gaps, tombstones: e.Tombstones, cleanSince: e.CleanSince, archived: e.Archived}
 	if e.Sealed {
@@ -110,10 +110,10 @@ func (s *segment) damaged() []Damage {
 
 // acquire opens the files if need be and keeps them open until release.
 //
-// Errors: errGone when the segment was removed meanwhile; those of the disk.
+// Errors: errGone if the segment was removed; those of the disk.
 func (s *segment) acquire() error { return s.acquireFor(false) }
 
-// acquireFor is acquire, for a reader of the history also of an archived segment.
+// acquireFor is acquire. With history it also accepts a segment that is only in the archive.
 func (s *segment) acquireFor(history bool) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -132,7 +132,7 @@ func (s *segment) acquireFor(history bool) error {
 	return nil
 }
 
-// acquireOpen is acquire for background work: it never opens anything.
+// acquireOpen is acquire for background work: it fails if the files are not already open.
 func (s *segment) acquireOpen() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -143,8 +143,7 @@ func (s *segment) acquireOpen() bool {
 	return true
 }
 
-// open opens log and index; mu is held. A sealed segment's index that is missing or odd is
-// rebuilt from the log.
+// open opens the log file and its index; mu is held. A missing or inconsistent index is rebuilt from the log file.
 func (s *segment) open() error {
 	end := s.sealed.Load()
 	open := s.log.fs.OpenWrite
@@ -176,7 +175,7 @@ func (s *segment) open() error {
 		}
 	}
 	if err != nil {
-		if seen == nil { // one of the two is wrong, and it may be the log
+		if seen == nil { // index and log file disagree, and the log file may be the damaged one
 			_, err = s.verify(f, s.log.segmentEnd(s))
 		} else {
 			err = nil
@@ -198,7 +197,7 @@ func (s *segment) open() error {
 	return nil
 }
 
-// setFiles takes the open files; mu is held, or nobody else knows s.
+// setFiles installs the open files; mu is held, or s is not shared yet.
 func (s *segment) setFiles(f vfs.File, x *index.Index) {
 	s.file, s.index = f, x
 	s.log.store.count.openSegments.Add(1)
@@ -211,7 +210,7 @@ func (s *segment) isOpen() bool {
 	return s.file != nil
 }
 
-// scan returns a scan of the segment's first size bytes.
+// scanner returns a scan of the segment's first size bytes.
 func (s *segment) scanner(f vfs.File, size int64) *scan.Scan {
 	sc := scan.New(f, size, s.base, s.firstIndex)
 	if end := s.sealed.Load(); s.gaps {
@@ -220,10 +219,9 @@ func (s *segment) scanner(f vfs.File, size int64) *scan.Scan {
 	return sc
 }
 
-// verify scans a segment that was sealed in an earlier life, before anything of it is served for
-// the first time: sealed segments are not scanned at the start, and what is damaged in them
-// must be an answer and not bytes that a reader cannot make sense of. It costs one pass, which
-// brings the file into the cache. It returns the index that the frames seen make. mu is held.
+// verify scans a segment and records its damage; mu is held. Recovery does not scan sealed segments, so each is
+// verified before it is first read, and readers get an error instead of damaged bytes. The scan also loads the file
+// into the page cache. It returns the index built from the intact frames.
 func (s *segment) verify(f vfs.File, end *sealedEnd) (*index.Index, error) {
 	size, err := f.Size()
 	if err != nil {
@@ -249,7 +247,7 @@ func (s *segment) verify(f vfs.File, end *sealedEnd) (*index.Index, error) {
 	return b.Built(), nil
 }
 
-// release gives back what acquire took.
+// release drops the reference that acquire took.
 func (s *segment) release() {
 	s.mu.Lock()
 	if s.refs--; s.refs < 0 {
@@ -268,7 +266,7 @@ func (s *segment) release() {
 	}
 }
 
-// closeIfIdle closes the files when nobody holds them.
+// closeIfIdle closes the files if the segment has no references.
 func (s *segment) closeIfIdle() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -278,7 +276,7 @@ func (s *segment) closeIfIdle() error {
 	return s.closeFiles()
 }
 
-// closeFiles closes log and index; mu is held and nobody is inside.
+// closeFiles closes the log file and its index; mu is held and the segment has no references.
 func (s *segment) closeFiles() error {
 	err := errors.Join(s.index.Close(), s.file.Close())
 	s.indexStale = s.index.InMemory() || err != nil
@@ -287,7 +285,7 @@ func (s *segment) closeFiles() error {
 	return err
 }
 
-// drop marks a segment that is in no list any more; its files go now or with the last user.
+// drop marks a segment that no list holds any more. Its files are deleted now, or by the last release.
 func (s *segment) drop() error {
 	s.mu.Lock()
 	s.dropped = true
@@ -309,7 +307,7 @@ func (s *segment) retire() error {
 	return s.closeIfIdle()
 }
 
-// remove deletes the files of a segment that nobody holds and no manifest names.
+// remove deletes the files of a segment that has no references and that no manifest lists.
 func (s *segment) remove() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -322,24 +320,23 @@ func (s *segment) remove() error {
 	return err
 }
 
-// isRemoved tells whether the files are gone, durably once their directory is synced.
+// isRemoved reports whether the files are deleted. The deletion is durable once their directory is synced.
 func (s *segment) isRemoved() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.removed
 }
 
-// fileCache bounds how many idle segments keep their files open: the one that has been
-// idle longest is closed first.
+// fileCache limits how many unreferenced segments keep their files open. It closes the least recently used first.
 //
-//	queue: (a,1) (b,2) (a,7) (c,8)     a was used again: its first place, whose ticket is not a's any more, counts for nothing
+//	queue: (a,1) (b,2) (a,7) (c,8)     a was used again, so (a,1) is stale: 1 is no longer its lruSeq
 type fileCache struct {
 	limit int
 
-	mu     sync.Mutex // the queue and the tickets of all segments
+	mu     sync.Mutex // guards the fields below and segment.lruSeq
 	queue  []lruEntry
 	lruSeq uint64
-	live   int // segments with a ticket
+	live   int // segments with a current entry
 }
 
 type lruEntry struct {
@@ -347,7 +344,7 @@ type lruEntry struct {
 	lruSeq uint64
 }
 
-// idle notes that s has no user; it may close the files of an older one.
+// idle records that s has no references. It may close the files of the least recently used segment.
 func (c *fileCache) idle(s *segment) {
 	var victim *segment
 	c.mu.Lock()

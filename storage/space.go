@@ -2,7 +2,7 @@ package storage
 
 import "math"
 
-// assumedSpare is how many bytes one step may prepare ahead of appends when the free space is unknown.
+// assumedSpare is how many bytes one step may preallocate when the free space is unknown.
 const assumedSpare = 4 << 20
 
 // unknownSpace is what freeSpace returns for a file system that reports no size, as some FUSE and network
@@ -65,8 +65,8 @@ func (s *Store) checkSpace() {
 	}
 }
 
-// spare is how many bytes may be taken ahead of appends: a part of what is free beyond twice the
-// reserve, so that preparing never makes a disk full. The disk is asked each time, for the step before took some.
+// spare returns how many bytes one step may preallocate: an eighth of the free space above twice the reserve, so that
+// preallocation never fills the disk. It queries the disk each time, because the previous step used space.
 func (s *Store) spare() int64 {
 	if s.memory.size > 0 { // preallocation gains nothing there
 		return 0

@@ -34,7 +34,7 @@ func (l *Log) WriteStaged() error {
 		return nil
 	}
 	if from := f.from.Load(); from != emptyBuffer {
-		seq := redo.Seq(f.record.Load()) // 0 also while an append is between hold and record
+		seq := redo.Seq(f.record.Load()) // also 0 while an append is between bufferAppend and journalAppend
 		if seq != 0 && from >= f.unjournaled.Load() && l.store.journal.write(seq) == nil {
 			return nil
 		}
@@ -49,9 +49,9 @@ func (l *Log) WriteStaged() error {
 	return nil
 }
 
-// bufferAppend keeps the size bytes of the append under way in the buffer of the active segment, and tells whether it did.
-// It does so only in prepared space, where their write does not meet a full disk. Every append to a Replica may be held,
-// because nothing of it is acknowledged before a flush. mu is held.
+// bufferAppend copies the current append into the active segment's write buffer, and reports whether it did; mu is
+// held. It buffers only within preallocated space, where the later write cannot hit a full disk. Any append to a
+// Replica may be buffered, because a replica acknowledges nothing before a flush.
 func (l *Log) bufferAppend(pos, size int64) bool {
 	s := l.active
 	if !l.staging && l.replica == nil || size > smallAppend || l.store.writesThrough() || !s.space.Covers(pos+size) {
@@ -65,10 +65,11 @@ func (l *Log) bufferAppend(pos, size int64) bool {
 	return true
 }
 
-// writesThrough tells that neither write buffers nor the journal are used.
+// writesThrough reports whether write buffers and the journal are both disabled.
 func (s *Store) writesThrough() bool { return s.opts.JournalBytes < 0 || s.lowSpace.Load() }
 
-// journalAppend copies the append under way, which has succeeded, into the journal if that is worth it. mu is held.
+// journalAppend copies the current append, which has succeeded, into the journal if it is small and the journal is in
+// use; mu is held.
 func (l *Log) journalAppend(pos, size int64, held bool) {
 	s, j := l.active, &l.store.journal
 	var r redo.Receipt
@@ -86,8 +87,8 @@ func (l *Log) journalAppend(pos, size int64, held bool) {
 	}
 }
 
-// wantFlush asks for what was appended to become durable, now or within the write-behind interval: by the
-// journal where that holds all of it, else by a flush of the segment.
+// wantFlush schedules a flush, now or within the write-behind interval. It flushes the journal if that holds all frames
+// that are not durable, and otherwise the segment.
 func (l *Log) wantFlush(now bool) {
 	l.endMu.Lock()
 	shared := l.journalSuffices()
@@ -99,14 +100,13 @@ func (l *Log) wantFlush(now bool) {
 	}
 }
 
-// journalSuffices tells that there are frames which are not durable and that all of them went into the journal;
-// endMu is held.
+// journalSuffices reports whether some frames are not durable and all of those are in the journal; endMu is held.
 func (l *Log) journalSuffices() bool {
 	return l.bypassed <= l.synced.Index && l.synced.Index < l.written.Index
 }
 
-// leaveJournal makes the log independent of the journal, so that its files may be cut or replaced without a
-// replay undoing that. mu is held and flushMu is not.
+// leaveJournal flushes the log and voids its journal records, so that a replay cannot undo a truncation or replacement
+// of its files. mu is held and flushMu is not.
 //
 // Errors: ErrRefused, ErrNoSpace, ErrFailed; records of the log may still be replayed then.
 func (l *Log) leaveJournal() error {
@@ -126,7 +126,7 @@ func (l *Log) leaveJournal() error {
 
 // flushJournaled flushes the segment if it has frames that are durable only in the journal.
 func (l *Log) flushJournaled() {
-	l.mu.Lock() // an append that has added its record has published its end
+	l.mu.Lock() // waits for an append that has added its journal record to publish its end
 	l.endMu.Lock()
 	needed, before := l.journaled > l.stored, l.synced.End
 	l.endMu.Unlock()

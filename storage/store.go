@@ -79,7 +79,7 @@ type Store struct {
 	// immutable
 	fs       vfs.FS
 	opts     StoreOptions
-	opened   int64 // Now − Elapsed when it was opened
+	opened   int64 // Now − Elapsed when the store was opened
 	lock     io.Closer
 	node     nodefile.Node
 	clean    bool
@@ -100,21 +100,21 @@ type Store struct {
 	pages   pagePool
 
 	endsFile vfs.File    // nil = the disk was too full to create it
-	ends     *ends.Table // its content
+	ends     *ends.Table // the parsed content of endsFile
 
 	lockMissing bool // owned by the ticker: the LOCK file could not be renewed
 
 	count    counters
 	raised   atomic.Bool // NODE has format 4
-	failed   atomic.Bool // a log stopped: the end of this life is not clean
+	failed   atomic.Bool // a log has failed, so Close must not record a clean shutdown
 	full     atomic.Bool // the disk has less than Reserve bytes free
-	lowSpace atomic.Bool // it has so few that every append is written at once, and so can be refused
+	lowSpace atomic.Bool // free space is so low that appends are not buffered or journaled, and can therefore be refused
 
-	exhausted atomic.Bool // next to nothing is left of the reserve
+	exhausted atomic.Bool // less than 1/64 of the reserve is left
 
-	mu     sync.Mutex // the set of open logs
+	mu     sync.Mutex // guards the fields below
 	logs   map[*Log]struct{}
-	awake  map[*Log]struct{} // those of them that are not idle
+	awake  map[*Log]struct{} // the open logs that are not idle
 	closed bool
 }
 
@@ -141,7 +141,7 @@ type StoreStats struct {
 	SegmentsRolled  uint64
 	SegmentsRemoved uint64
 	Compacted       uint64 // segments that key compaction rewrote
-	CompactedBytes  uint64 // that it removed from them
+	CompactedBytes  uint64 // bytes that it removed from them
 	Archived        uint64 // segments moved to archives
 	ArchivedBytes   uint64 // of those segments
 	Unarchived      uint64 // segments removed from archives
@@ -161,7 +161,7 @@ type StoreStats struct {
 
 	JournalUsed        int64  // bytes that are not released, of StoreOptions.JournalBytes
 	JournalWrites      uint64 // write calls
-	JournalBytes       uint64 // that they wrote
+	JournalBytes       uint64 // bytes that those calls wrote
 	JournalSyncs       uint64 // fdatasync calls
 	JournalCheckpoints uint64 // releases of one of its two files
 	JournalOverflows   uint64 // appends that bypassed it because it was full or had failed
@@ -242,7 +242,7 @@ func (s *Store) readNode() error {
 	}
 	journaled := s.node.Journal
 	err = s.writeNode(false, false)
-	if vfs.NoSpace(err) && found { // logs know by themselves whether they were closed
+	if vfs.NoSpace(err) && found { // each log's manifest records whether it was closed cleanly
 		s.journal.onDisk = journaled
 		s.noteError(fmt.Errorf("storage: opened on a full disk: %w", err))
 		return nil
@@ -251,8 +251,8 @@ func (s *Store) readNode() error {
 	return err
 }
 
-// writeNode writes NODE. While a journal comes or goes it does so twice, because a start falls back on the
-// previous copy.
+// writeNode writes NODE. While a journal is being created or removed it writes twice, because startup can fall back on
+// the previous copy.
 func (s *Store) writeNode(clean, journal bool) error {
 	twice := s.node.Journal || s.journal.onDisk
 	s.node.Clean, s.node.Journal = clean, journal
@@ -315,8 +315,8 @@ func (s *Store) Stats() StoreStats {
 		Errors: c.errors.Load(), FreeBytes: free, Full: s.full.Load(), ClockAhead: s.clockAhead()}
 }
 
-// unflushed adds up what open logs have not begun to flush, and tells how long the flush that began first
-// of those under way takes already, ns.
+// unflushed returns the bytes of all logs whose flush has not started, and how long the oldest running flush has taken,
+// in ns.
 func (s *Store) unflushed() (bytes, running int64) {
 	now, first := s.opts.Now(), int64(math.MaxInt64)
 	if began := s.journal.group.flushing.Load(); began != 0 {
@@ -335,7 +335,7 @@ func (s *Store) unflushed() (bytes, running int64) {
 	return bytes, max(0, now-first)
 }
 
-// flushedFrames tells whoever wants to know of a flush that took so many ns.
+// flushedFrames counts a successful flush that lasted took ns, and reports it to OnFlush.
 func (s *Store) flushedFrames(frames uint64, took int64) {
 	s.count.syncNanos.Add(uint64(max(0, took)))
 	if s.opts.OnFlush != nil {
@@ -352,8 +352,8 @@ func (s *Store) noteError(err error) {
 	s.opts.OnError(err)
 }
 
-// tick flushes what has waited long enough and watches the free space and the lock. About once a second it
-// tells each of the channels how much time has passed since its last value.
+// tick starts the write-behind flushes and checks the free space and the lock. About once a second it sends each
+// channel the time elapsed since the previous send.
 func (s *Store) tick(seconds ...chan<- time.Duration) {
 	passed := make([]time.Duration, len(seconds))
 	t := time.NewTicker(s.opts.WriteBehindInterval)
@@ -382,12 +382,12 @@ func (s *Store) tick(seconds ...chan<- time.Duration) {
 	}
 }
 
-// maxClockJump is how far the clock may run ahead of the time that passed before retention by
-// age stops believing it: a wrong clock must not remove what a right one would keep.
+// maxClockJump is how far the wall clock may run ahead of the monotonic clock before retention by age pauses. A wrong
+// clock must not remove data that a correct one would keep.
 const maxClockJump = time.Hour
 
-// clockAhead reports whether the clock jumped ahead since the store was opened. It counts again
-// when it was set back, and from then on when the store is opened with it.
+// clockAhead reports whether the wall clock has jumped ahead since the store was opened. The clock is trusted again
+// once it is set back, or the store is reopened.
 func (s *Store) clockAhead() bool {
 	return s.opts.Elapsed != nil && s.opts.Now()-s.opts.Elapsed()-s.opened > int64(maxClockJump)
 }

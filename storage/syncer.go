@@ -10,30 +10,30 @@ import (
 //	            want(log)                     promote, every interval
 //	appends ───────────────▶ queue ◀──────────────────────── waiting
 //	                           │
-//	                     n workers: take a log, flush it, tell its owner
+//	                     n workers: take a log, flush it, call OnDurable
 //
-// A log stands in the queue at most once. What is appended while its flush runs is flushed by
-// the next one: that is the group. Work is per log, so a slow file delays nobody else.
+// A log is in the queue at most once. Everything appended during a flush is covered by the next one, which is group
+// commit. Each job is one log, so a slow file does not delay the others.
 type syncer struct {
 	store *Store
 
-	mu      sync.Mutex // the fields below, and the syncState of every log
+	mu      sync.Mutex // guards the fields below and the syncState of every log
 	work    *sync.Cond
 	head    *Log   // of the queue: logs to flush now, linked by syncState.next
 	tail    *Log   // of the queue
-	waiting []*Log // have unflushed bytes that nobody waits for yet
+	waiting []*Log // logs with unflushed bytes, to be queued at the next interval
 	closed  bool
 
 	workers sync.WaitGroup
 }
 
-// syncState is what the syncer knows of a log; guarded by syncer.mu.
+// syncState is the syncer's state for one log; guarded by syncer.mu.
 type syncState struct {
 	next    *Log // in the queue
 	queued  bool // in the queue
 	waiting bool // in waiting
-	running bool // a worker flushes it
-	again   bool // wanted while running
+	running bool // a worker is flushing the log
+	again   bool // another flush was requested during the running one
 }
 
 func newSyncer(s *Store) *syncer {
@@ -45,7 +45,7 @@ func newSyncer(s *Store) *syncer {
 	return y
 }
 
-// want asks for a flush of l: now, or (soon) at the end of the write-behind interval.
+// want schedules a flush of l, now or at the end of the write-behind interval.
 func (y *syncer) want(l *Log, now bool) {
 	y.mu.Lock()
 	defer y.mu.Unlock()
@@ -85,7 +85,7 @@ func (y *syncer) pop() *Log {
 	return l
 }
 
-// promote queues every log that waits.
+// promote queues every waiting log.
 func (y *syncer) promote() {
 	y.mu.Lock()
 	defer y.mu.Unlock()

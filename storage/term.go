@@ -5,9 +5,9 @@ import (
 	"github.com/millrace-mq/millrace/storage/window"
 )
 
-// restoreTerm raises the term to that of the last sound frame in the first size bytes of s, which is acquired.
-// Recovery cuts a frame whose term is lower than its predecessor's, and the manifest may be older than that frame.
-// It reads from the last index entry on; the whole segment only when that block is damaged.
+// restoreTerm raises the term to that of the last intact frame in the first size bytes of s, which is acquired. The
+// manifest may be older than that frame, and recovery truncates a frame whose term is lower than its predecessor's. It
+// reads from the last index entry on, or the whole segment if that block is damaged.
 func (l *Log) restoreTerm(s *segment, size int64) error {
 	w := window.New(s.file, size)
 	defer w.Release()

@@ -30,7 +30,7 @@ func (l *Log) TruncateFrom(index uint64) error {
 	if index < list[0].firstIndex {
 		return fmt.Errorf("storage: %s: truncate from index %d, the log begins at %d", l.dir, index, list[0].firstIndex)
 	}
-	if a := l.inArchive(); len(a) > 0 && a[len(a)-1].sealed.Load().Index >= index { // compacted, so settled
+	if a := l.inArchive(); len(a) > 0 && a[len(a)-1].sealed.Load().Index >= index { // only committed frames are archived
 		return fmt.Errorf("storage: %s: truncate from index %d, archived up to %d", l.dir, index, a[len(a)-1].sealed.Load().Index)
 	}
 	if err := l.openActive(); err != nil {
@@ -41,7 +41,7 @@ func (l *Log) TruncateFrom(index uint64) error {
 	for list[n].firstIndex > index {
 		n--
 	}
-	if list[n].gaps && index > list[n].firstIndex { // compacted, so settled
+	if list[n].gaps && index > list[n].firstIndex { // only committed frames are compacted
 		return fmt.Errorf("storage: %s: truncate from index %d, compacted up to %d", l.dir, index, list[n].sealed.Load().Index)
 	}
 	at, err := l.markBefore(list[n], index)
@@ -51,8 +51,8 @@ func (l *Log) TruncateFrom(index uint64) error {
 	return l.truncateTo(list, n, at)
 }
 
-// markBefore returns the mark in front of the frame with that index, or of the first one behind when it
-// was compacted away.
+// markBefore returns the mark before the frame with index want or, if compaction removed that frame, before the next
+// one.
 func (l *Log) markBefore(s *segment, want uint64) (m mark, err error) {
 	if err := s.acquire(); err != nil {
 		return m, err
@@ -88,7 +88,7 @@ func (l *Log) markBefore(s *segment, want uint64) (m mark, err error) {
 	return m, h.err
 }
 
-// truncateTo makes list[n] the active segment and cuts it at m; later segments go first, whole.
+// truncateTo makes list[n] the active segment and truncates it at m, after deleting all later segments; mu is held.
 func (l *Log) truncateTo(list []*segment, n int, m mark) error {
 	if err := l.leaveJournal(); err != nil {
 		return err
@@ -99,7 +99,7 @@ func (l *Log) truncateTo(list []*segment, n int, m mark) error {
 			m.ts = list[n-1].sealed.Load().lastTS
 		}
 	}
-	l.flushMu.Lock() // no flush records an end that is about to go
+	l.flushMu.Lock() // keeps a flush from recording an end that is about to be removed
 	defer l.flushMu.Unlock()
 	if err := l.lowerEnd(m.End); err != nil {
 		return l.fail(err)
@@ -110,7 +110,7 @@ func (l *Log) truncateTo(list []*segment, n int, m mark) error {
 	kept := list[: n+1 : n+1]
 	again := &segment{log: l, id: s.id, base: s.base, firstIndex: s.firstIndex, firstTS: s.firstTS}
 	if e := s.sealed.Load(); e != nil {
-		again.firstTS, again.indexStale = e.firstTS, true // the index of a sealed one may not have been compared with its frames
+		again.firstTS, again.indexStale = e.firstTS, true // the index of a sealed segment may not have been compared with its frames
 		kept = append(list[:n:n], again)
 	} else {
 		again = s
@@ -139,7 +139,7 @@ func (l *Log) truncateTo(list []*segment, n int, m mark) error {
 	l.truncations++
 	m.truncations = l.truncations
 	l.written = m
-	l.journaled, l.bypassed, l.stored = 0, m.Index, 0 // only the flush below makes what stays durable
+	l.journaled, l.bypassed, l.stored = 0, m.Index, 0 // only the flush below makes the remaining frames durable
 	if l.synced.Index > m.Index {
 		l.synced = m
 	}

@@ -42,7 +42,7 @@ func (l *Log) AppendMixed(entries []Entry, sync bool) (End, error) {
 	return l.append(entries, sync, true)
 }
 
-// noSpace is the refusal that keeps the reserve.
+// noSpace returns the error for an append that is refused to protect the reserve.
 func (l *Log) noSpace() error {
 	free, _, err := l.store.fs.Space()
 	if err != nil {
@@ -118,7 +118,8 @@ func (l *Log) put(entries []Entry, end mark, size int64, how stamping, sync bool
 	return next.End, nil
 }
 
-// prepareTail makes the active segment ready for size more bytes and returns the place for them.
+// prepareTail makes the active segment ready for size more bytes, rolling it if necessary, and returns the position at
+// which to write them.
 func (l *Log) prepareTail(size, records int64, now uint64) (mark, error) {
 	if l.closed {
 		return mark{}, ErrClosed
@@ -134,7 +135,7 @@ func (l *Log) prepareTail(size, records int64, now uint64) (mark, error) {
 	due := end.pos+size > l.segmentBytes.Load() ||
 		age > 0 && now > l.active.firstTS && time.Duration(now-l.active.firstTS) >= age
 	switch {
-	case end.seg != l.active: // the first append behind a sealed segment
+	case end.seg != l.active: // openActive must have created the segment that follows a sealed one
 		return mark{}, l.fail(errors.New("tail is not in the active segment"))
 	case end.pos == 0:
 		return end, nil
@@ -147,11 +148,11 @@ func (l *Log) prepareTail(size, records int64, now uint64) (mark, error) {
 	return end, nil
 }
 
-// maxSegments bounds the segments of a log, for the manifest names all of them and is written whenever one
-// begins. One that has so many makes larger ones, of up to MaxSegmentBytes.
+// maxSegments limits the segments of a log, because the manifest lists all of them and is rewritten for each new one.
+// At the limit, segments grow up to MaxSegmentBytes.
 const maxSegments = 100_000
 
-// atSegmentLimit reports that the active segment is to grow beyond its settings, and says so once for each.
+// atSegmentLimit reports whether the log has too many segments to roll. It warns once per segment.
 func (l *Log) atSegmentLimit() bool {
 	n := len(*l.segments.Load())
 	if n < l.maxSegments {
@@ -164,7 +165,8 @@ func (l *Log) atSegmentLimit() bool {
 	return true
 }
 
-// refused names the failure of a step that changed nothing of the log.
+// refused wraps the error of a step that left the log unchanged in ErrNoSpace or ErrRefused. It returns nil and
+// ErrFailed as they are.
 func (l *Log) refused(err error) error {
 	if vfs.NoSpace(err) {
 		return fmt.Errorf("%w: %s: %w", ErrNoSpace, l.dir, err)
@@ -175,8 +177,8 @@ func (l *Log) refused(err error) error {
 	return fmt.Errorf("%w: %s: %w", ErrRefused, l.dir, err)
 }
 
-// openActive readies the log for its first append in this life: the manifest loses its clean end,
-// the first segment is created, the active segment's files are opened, the term is restored.
+// openActive prepares the log for appends, if it has no active segment. It clears the manifest's clean-close record,
+// creates or opens the last segment, and restores the term.
 func (l *Log) openActive() error {
 	if l.active != nil {
 		return nil
@@ -209,9 +211,8 @@ func (l *Log) openActive() error {
 	return nil
 }
 
-// createSegment makes a new active segment behind the written end. Files first, durably, then the manifest:
-// one that named a file whose creation a power cut took would leave a log that has lost a segment. A
-// file that no manifest names is put aside at start.
+// createSegment starts a new active segment at the written end. The files are made durable before the manifest lists
+// them; otherwise a power loss could leave a log with a missing segment. Recovery handles files that no manifest lists.
 func (l *Log) createSegment() error {
 	end := l.writtenMark()
 	s := &segment{log: l, id: l.manifest.NextSegment, base: end.Offset, firstIndex: end.Index + 1, verified: true}
@@ -224,7 +225,7 @@ func (l *Log) createSegment() error {
 		return errors.Join(err, f.Close(), l.fs.Remove(s.walName()))
 	}
 	s.setFiles(newBufferedFile(f, &l.store.pages), x)
-	if err := l.fs.SyncDir("."); err != nil { // the next attempt makes them anew
+	if err := l.fs.SyncDir("."); err != nil { // the next attempt creates the files again
 		return errors.Join(err, s.remove())
 	}
 	s.refs = 1
@@ -232,8 +233,8 @@ func (l *Log) createSegment() error {
 	list := append(old[:len(old):len(old)], s)
 	l.segments.Store(&list)
 	l.manifest.NextSegment++
-	if err := l.writeManifest(); err != nil { // it may be on disk all the same: the files stay
-		l.manifest.NextSegment-- // and the next attempt takes them
+	if err := l.writeManifest(); err != nil { // the manifest may be on disk anyway, so the files stay
+		l.manifest.NextSegment-- // the next attempt reuses them
 		l.segments.Store(&old)
 		s.release()
 		return errors.Join(err, s.retire())
@@ -248,8 +249,8 @@ func (l *Log) createSegment() error {
 	return nil
 }
 
-// createWal makes the log file of a new segment, or takes the one that a failed attempt left; no
-// frame was ever written to that.
+// createWal creates the log file of a new segment, or reuses the one that a failed attempt left, which never held a
+// frame.
 func (l *Log) createWal(name string) (vfs.File, error) {
 	f, err := l.fs.Create(name)
 	if !errors.Is(err, fs.ErrExist) {
@@ -264,8 +265,7 @@ func (l *Log) createWal(name string) (vfs.File, error) {
 	return f, nil
 }
 
-// roll seals the active segment and begins the next one. The old one is durable before the new
-// one takes a frame.
+// roll seals the active segment and starts the next one. The old one is durable before the new one gets a frame.
 func (l *Log) roll() error {
 	if err := l.syncLocked(); err != nil {
 		return err
@@ -295,14 +295,15 @@ func (l *Log) roll() error {
 	return nil
 }
 
-// lacksDescriptors tells an error of an open, never of a sync: the step may be tried again.
+// lacksDescriptors reports whether err means too many open files. Only an open fails that way, never an fsync, so the
+// step can be retried.
 func lacksDescriptors(err error) bool {
 	return errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE)
 }
 
-// stamp gives every frame its place from end on and collects the index entries that are due.
-// A run of messages tells by its flags whether single frames have to be looked at; mixed ones are
-// looked at in any case.
+// stamp assigns offsets and indexes to the frames, starting at end, and collects their index entries in l.pending. It
+// returns the new end. Block flags are computed for control records, for mixed runs, and for runs whose Flags call for
+// it.
 func (l *Log) stamp(entries []Entry, end mark, how stamping) mark {
 	settled := l.Durable().Index
 	st := protocol.Stamp{Timestamp: how.ts, Offset: end.Offset, Index: end.Index, Term: how.term}
@@ -341,8 +342,8 @@ func (l *Log) stamp(entries []Entry, end mark, how stamping) mark {
 	return end
 }
 
-// flagBlock sets flags of the block that the frame being stamped lies in: one that this append
-// begins, or the last one before it.
+// flagBlock adds flags to the block of the frame being stamped: a block that this append starts, or else the last
+// existing one.
 func (l *Log) flagBlock(flags uint32) {
 	if n := len(l.pending); n > 0 {
 		l.pending[n-1].Flags |= flags
@@ -351,7 +352,7 @@ func (l *Log) flagBlock(flags uint32) {
 	}
 }
 
-// write puts the bytes of the append after end, in the file or its buffer, and then in the journal.
+// write puts the current append at end, in the file or its write buffer, and then in the journal.
 func (l *Log) write(end mark, size int64) error {
 	defer func() { clear(l.bufs) }()
 	s := l.active
@@ -380,8 +381,8 @@ func (l *Log) write(end mark, size int64) error {
 	return nil
 }
 
-// writeFile writes the bytes of the append, and pad after them. A failed or short write leaves no trace: the
-// file is cut back, durably, so that frames which were refused cannot appear after a crash.
+// writeFile writes the current append, followed by pad. After a failed or short write it durably truncates the file, so
+// that refused frames cannot appear after a crash.
 func (l *Log) writeFile(end mark, pad []byte) error {
 	s, n := l.active, len(l.bufs)
 	if len(pad) > 0 {
@@ -403,10 +404,9 @@ func (l *Log) writeFile(end mark, pad []byte) error {
 	return l.refused(fmt.Errorf("write %s at %d: %w", s.walName(), end.pos, err))
 }
 
-// addEntries puts the collected entries into the index, before the new end, size, is published:
-// readers rely on the flags of every block that they see. An index that cannot be written any
-// more is replaced by one in memory: it is derived, and no reason to refuse an append. Only when
-// the log cannot be read either does it stop.
+// addEntries adds l.pending to the index. It must run before the new end, size, is published, because readers rely on
+// the flags of every block that they see. An index is derived data, so one that cannot be written is replaced by one in
+// memory. The log fails only if the segment cannot be read either.
 func (l *Log) addEntries(size int64) error {
 	s := l.active
 	err := index.Guard(func() {

@@ -7,11 +7,11 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-// preallocator prepares segments in the background, one at a time.
+// preallocator preallocates space for active segments in the background, one at a time.
 type preallocator struct {
 	store *Store
 
-	mu     sync.Mutex // queue
+	mu     sync.Mutex // guards queue and closed
 	work   *sync.Cond
 	queue  []*Log
 	closed bool
@@ -26,8 +26,7 @@ func newPreallocator(s *Store) *preallocator {
 	return z
 }
 
-// want queues l, whose active segment should be prepared further; l.zeroQueued keeps it from
-// standing there twice.
+// want queues l for another preallocation step. l.preallocQueued keeps it from being queued twice.
 func (z *preallocator) want(l *Log) {
 	if z.store.opts.ParallelSyncs < 0 || !l.preallocQueued.CompareAndSwap(false, true) {
 		return
@@ -66,8 +65,8 @@ func (z *preallocator) close() {
 	z.worker.Wait()
 }
 
-// preallocate takes one step ahead of the appends of the active segment. A full disk is no error:
-// the appends will meet it, or not.
+// preallocate takes one preallocation step in the active segment. The caller ignores a full disk, which an append
+// reports if it is affected.
 func (l *Log) preallocate() error {
 	end := l.writtenMark()
 	seg := end.seg

@@ -19,22 +19,21 @@ import (
 )
 
 const (
-	// Space is taken in steps that double, so that a busy file is prepared far ahead and an idle one costs little.
+	// Steps double, so that a busy file is preallocated far ahead and an idle one costs little.
 	firstStep   = 64 << 10 // bytes
 	largestStep = 64 << 20 // bytes
 
-	// largestFast bounds the step of a file that gets more than largestStep in a second, in bytes. Appends stand
-	// still while blocks are allocated, and when the file system has to read a bitmap for that, it waits behind
-	// the flush that keeps the disk busy (measured: 15 times 26 ms in a GiB, a third of the time).
+	// largestFast limits the step, in bytes, of a file that grows by more than largestStep per second. Appends block
+	// during an allocation, and if the file system must read a bitmap for it, that read queues behind the running flush
+	// (measured: 15 stalls of 26 ms per GiB, a third of the time).
 	largestFast = 256 << 20
 
-	// largestZeros bounds a step of zeros, in bytes: the next flush waits until the disk has them all.
+	// largestZeros limits a step of zeros, in bytes, because the next flush has to write all of them.
 	largestZeros = 4 << 20
 
-	// zeroRate is how fast, in bytes a second, appends may come for zeros to be worth writing.
-	// Above it flushes are so large that their metadata does not matter and the zeros are one
-	// more copy (measured, flushes waited for: 10 producers in lockstep 2.5 M msg/s with zeros
-	// against 1.7 M allocated; pipelined 10.6 M against 15.8 M).
+	// zeroRate is the append rate, in bytes per second, up to which writing zeros pays off. Above it, flushes are so
+	// large that their metadata does not matter, and the zeros are an extra copy (measured with producers that wait for
+	// flushes: 10 in lockstep reach 2.5 M msg/s with zeros and 1.7 M with allocation; pipelined, 10.6 M and 15.8 M).
 	zeroRate = 512 << 20
 
 	// Folio is the intended size in bytes of a file's page cache folios. Linux sizes a folio by the first write that
@@ -50,13 +49,13 @@ var zeros [Folio]byte
 // Ownership: one goroutine at a time appends or truncates, and another may call Step concurrently. Durability: none;
 // any preallocated space that survives a crash reads as zeros.
 type Space struct {
-	mu     sync.Mutex // the prepared range against the appends that reach it
-	end    int64      // prepared up to here; appends beyond move it
-	filled int64      // end of what was written last in front, frames or zeros; at most end
+	mu     sync.Mutex // orders preallocation against appends that reach the same range
+	end    int64      // end of the preallocated space; appends beyond it advance it
+	filled int64      // end of the bytes written so far, frames or zeros; at most end
 	step   int64      // bytes of the next step
-	sealed bool       // the file takes no more
+	sealed bool       // nothing more is preallocated
 
-	// owned by who calls Step: where the appends were at the step before, and when
+	// owned by the caller of Step: the append position and the time at the previous step
 	seenPos  int64
 	seenTime int64
 }
@@ -141,7 +140,7 @@ func (s *Space) Step(f vfs.File, a Appends) (zeroed int64, err error) {
 	}
 }
 
-// rate tells how fast appends came since the step before, in bytes a second; 0 when that is not known.
+// rate returns the append rate since the previous step, in bytes per second; 0 if it is unknown.
 func (s *Space) rate(pos, now int64) float64 {
 	moved, took := pos-s.seenPos, now-s.seenTime
 	first := s.seenTime == 0
@@ -152,7 +151,8 @@ func (s *Space) rate(pos, now int64) float64 {
 	return float64(moved) * 1e9 / float64(max(took, 1))
 }
 
-// zero writes zeros to the end of the next folio, below to; 0 bytes when there is nothing to do, or it failed.
+// zero writes zeros up to the next folio boundary, but not past to. It returns 0 if there is nothing to write or the
+// write failed.
 func (s *Space) zero(f vfs.File, to int64) (int64, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -5,12 +5,12 @@ import (
 	"path"
 )
 
-// How what was stored comes into the file:
+// How changes to the view reach the file:
 //
 //	0           dirtyFrom   page of the last entry   dirtyTo
 //	│ the file's │── WritePages ──▶│──── Write ──────▶│ zeros
 
-// dirty notes that the entries from ordinal from on, up to to, were changed.
+// dirty records that the entries [from, to) have changed.
 func (x *Index) dirty(from, to int) {
 	if from >= to {
 		return
@@ -28,13 +28,13 @@ func (x *Index) dirty(from, to int) {
 // an inaccessible page; the caller then replaces the view.
 func (x *Index) WritePages() error {
 	pages := Size(x.Len()-1) &^ (pageSize - 1)
-	return x.write(Size(int(pages-HeaderSize+EntrySize-1) / EntrySize)) // with the entry that lies across their end
+	return x.write(Size(int(pages-HeaderSize+EntrySize-1) / EntrySize)) // including the entry that straddles the page boundary
 }
 
 // Write writes everything that the file lacks. Durability and Errors: as for WritePages.
 func (x *Index) Write() error { return x.write(x.dirtyTo) }
 
-// write writes what is dirty below to, and gives up the copies of pages that the file has then.
+// write writes the dirty bytes below to, and releases the private copies of the pages that the file then has.
 func (x *Index) write(to int64) error {
 	from, view := x.dirtyFrom, *x.view.Load()
 	if to = min(to, x.dirtyTo); to <= from || x.InMemory() {

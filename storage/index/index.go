@@ -67,7 +67,7 @@ func Flags(h *protocol.Header, prelude []byte) uint32 {
 	return Marked
 }
 
-// messageFlags are those of a message frame by the flags of its prelude.
+// messageFlags maps the prelude flags of a message frame to its block flags.
 var messageFlags = func() (t [256]uint32) {
 	for i := range t {
 		if i&int(protocol.FlagsMarked) != 0 {
@@ -125,8 +125,8 @@ type Index struct {
 
 	// owned by the append lock
 	file vfs.File      // nil = in memory only
-	maps []vfs.Mapping // all views ever mapped: readers may still be inside an old one
-	heap bool          // the view is in memory because the file cannot be written, or its pages not be accessed
+	maps []vfs.Mapping // all views ever mapped: readers may still use an old one
+	heap bool          // the view is on the heap, because the file cannot be written or its pages are inaccessible
 
 	// owned by the append lock: the bytes of the view that the file does not have; both 0 = none
 	dirtyFrom, dirtyTo int64
@@ -194,7 +194,7 @@ func (p Place) Open(size int64, writable bool) (*Index, error) {
 	return x, nil
 }
 
-// remove removes the file that has the name.
+// remove deletes the index file, if it exists.
 func (p Place) remove() error {
 	if err := p.FS.Remove(p.Name); !errors.Is(err, fs.ErrNotExist) {
 		return err
@@ -260,8 +260,8 @@ func (x *Index) mapSize(n int64) error {
 	return nil
 }
 
-// grow takes real blocks for n bytes, so that writing them does not meet a full disk,
-// and maps them. The old mapping stays for readers that are inside it.
+// grow allocates disk blocks for n bytes, so that writing them cannot hit a full disk, and maps them. The old mapping
+// stays valid for readers that still use it.
 func (x *Index) grow(n int64) error {
 	if x.InMemory() {
 		b := make([]byte, n)
@@ -331,8 +331,8 @@ func (x *Index) noteFlags(flags uint32) {
 	}
 }
 
-// storeFlags and loadFlags access the one word that changes under readers. The word lies at a
-// multiple of 4 of a page-aligned mapping.
+// storeFlags and loadFlags atomically access the flags, the only word that changes while readers run. It is 4-byte
+// aligned, because the mapping is page-aligned.
 func storeFlags(p []byte, v uint32) {
 	var t [4]byte
 	binary.BigEndian.PutUint32(t[:], v)
@@ -488,7 +488,7 @@ func Guard(f func()) (err error) {
 	return nil
 }
 
-// recoverFault turns the panic of a faulting access into an error; other panics go on.
+// recoverFault turns the panic of a memory fault into an error, and re-raises other panics.
 func recoverFault(err *error) {
 	r := recover()
 	if r == nil {

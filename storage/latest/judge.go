@@ -29,7 +29,7 @@ type Report struct {
 	Blind      bool  // tombstones are kept, because earlier frames have keys that cannot be read or removed
 }
 
-// Tally counts what was judged.
+// Tally counts what the verdicts on one segment remove or defer.
 type Tally struct {
 	Records    int64 // removed, including tombstones
 	Tombstones int64 // removed
@@ -66,15 +66,15 @@ type Judge struct {
 	spent   func(protocol.Frame) bool
 	hash    *keyHash
 	keys    keyTable
-	pending []keySlot // records of a frame on their way into the table
+	pending []keySlot // fingerprints that are batched for insertion into keys
 	r       Range
 	to      uint64
 
-	// of the segment
+	// state of the current segment
 	last      uint64 // index of its last frame
-	graceOver bool   // its tombstones and spent control records may go
+	graceOver bool   // its tombstones and spent control records may be removed
 
-	live []bool // of the frame judged last: which of its records stay
+	live []bool // which records of the last judged frame are kept
 	next int
 }
 
@@ -121,7 +121,8 @@ func (j *Judge) Learn(f protocol.Frame) bool {
 	return j.put()
 }
 
-// put takes the keys that are ahead into the table; false when the window ends before one of them.
+// put inserts the pending keys into the table. It returns false if one does not fit, and the window then ends before
+// it.
 func (j *Judge) put() bool {
 	list := j.pending
 	j.pending = list[:0]
@@ -178,7 +179,7 @@ func (j *Judge) Look(f protocol.Frame) Verdict {
 	return Whole
 }
 
-// control decides about a control record. Of the last frame of a segment the place stays.
+// control judges a control record. The last frame of a segment leaves at least a placeholder.
 func (j *Judge) control(f protocol.Frame) Verdict {
 	last := f.Index() == j.last
 	if last && f.Opcode() == protocol.ControlNoop || !j.removable(f) {
@@ -191,7 +192,8 @@ func (j *Judge) control(f protocol.Frame) Verdict {
 	return Gone
 }
 
-// removable reports whether f is spent and its grace is over.
+// removable reports whether f is spent and its grace period has passed. A spent frame that must wait is counted in
+// Tally.Waiting.
 func (j *Judge) removable(f protocol.Frame) bool {
 	if !j.spent(f) {
 		return false
@@ -202,7 +204,7 @@ func (j *Judge) removable(f protocol.Frame) bool {
 	return j.graceOver
 }
 
-// keep reports whether a record stays.
+// keep reports whether a record is kept.
 func (j *Judge) keep(r *protocol.Record) bool {
 	switch {
 	case r.Key == nil || r.Offset+uint64(r.Span) == j.r.End:
@@ -218,7 +220,7 @@ func (j *Judge) keep(r *protocol.Record) bool {
 	return true
 }
 
-// superseded reports whether the window has a later record of the key of r, which lies in front of its end.
+// superseded reports whether the window has a later record with the key of r. r must lie before the window's end.
 func (j *Judge) superseded(r *protocol.Record) bool {
 	if r.Offset >= j.r.Clean {
 		return j.keys.supersededIn(r.Offset)

@@ -13,16 +13,15 @@ import (
 // keySum is a fingerprint of 128 bits.
 type keySum struct{ hi, lo uint64 }
 
-// keyHash makes fingerprints of keys by CBC-MAC over AES-128 under a random secret of the pass. The
-// length leads, so no message is the beginning of another, and for such messages CBC-MAC is a
-// pseudorandom function (Petrank and Rackoff, "CBC MAC for Real-Time Data Sources", 2000): whoever
-// chooses the keys, two of n keys of b blocks have one fingerprint with a probability of about
-// n²b²/2^128. That is 2^-70 for 2^27 keys of up to 43 bytes, which is more than the largest map of
-// 4 GiB holds: less than that a disk returns a wrong block whose check fits.
+// keyHash computes key fingerprints by CBC-MAC over AES-128, with a random secret for each compaction. The length comes
+// first, so no input is a prefix of another, and for such inputs CBC-MAC is a pseudorandom function (Petrank and
+// Rackoff, "CBC MAC for Real-Time Data Sources", 2000). Even for chosen keys, the probability of a collision among n
+// keys of b blocks is about n²b²/2^128. That is 2^-70 for 2^27 keys of up to 43 bytes, more keys than the largest map
+// of 4 GiB holds. An undetected disk error is more likely.
 //
-//	len u8 | key, zeros behind                     one block for keys up to 15 bytes
+//	len u8 | key, zero-padded                      one block for keys up to 15 bytes
 //	16 u8 | len u32 | key, first 11 bytes          a longer one begins with this block
-//	key, 16 bytes each, zeros behind               and has one for each further 16
+//	key, 16 bytes each, zero-padded                and has one for each further 16
 type keyHash struct {
 	block cipher.Block
 	state [aes.BlockSize]byte
@@ -63,21 +62,21 @@ func (h *keyHash) sum(key []byte) keySum {
 	return keySum{binary.BigEndian.Uint64(s[:]), binary.BigEndian.Uint64(s[8:])}
 }
 
-// keyTable is the latest offset of each key of a window: open addressing with linear probing. Offsets that a
-// later one took the place of are marked, so that the records of the window need no second look at their keys.
+// keyTable maps each key of a window to its latest offset, using open addressing with linear probing. Superseded
+// offsets are marked in a bitmap, so that the window's keys need not be hashed a second time.
 //
-//	slots  │ sum, offset+1 │ – │ sum, offset+1 │ sum, offset+1 │ – │      24 bytes each, four fifths used at most
+//	slots  │ sum, offset+1 │ – │ sum, offset+1 │ sum, offset+1 │ – │      24 bytes each, at most 80% used
 //	older  │ 0 │ 1 │ 1 │ 0 │ 1 │ 0 │ …                                    a bit for each offset from first on
 type keyTable struct {
 	slots []keySlot
 	used  int
-	limit int // slots at most
+	limit int // maximum number of slots
 
-	fetched uint64 // without a meaning: so that reads by fetch are not left out
+	fetched uint64 // keeps the compiler from removing the loads of prefetch
 
 	older   []uint64
-	first   uint64 // offset of the first bit, the first that was put
-	offsets uint64 // bits at most
+	first   uint64 // the first offset inserted, which is bit 0 of older
+	offsets uint64 // maximum number of bits in older
 }
 
 type keySlot struct {
@@ -89,11 +88,11 @@ const (
 	keySlotBytes = 24
 	leastSlots   = 64
 	firstSlots   = 4096
-	markShare    = 8 // this part of the memory is for marks
+	markShare    = 8 // the bitmap gets 1/markShare of the memory
 )
 
-// reset empties the table. It and its marks grow by themselves as far as an old and a new one of each fit into that many
-// bytes, the new table of twice the size: a small one is faster than one for all the records that there could be.
+// reset empties the table and limits its memory to bytes. Slots and bitmap start small, which is faster, and grow on
+// demand. The limit covers the old and the new array during growth; the slots double each time.
 func (t *keyTable) reset(bytes int64) {
 	marks := bytes / markShare
 	t.limit = int(max(leastSlots, (bytes-marks)/keySlotBytes/3*2))
@@ -109,7 +108,7 @@ func (t *keyTable) reset(bytes int64) {
 	t.used = 0
 }
 
-// full makes room for one more key; true when there can be none.
+// full grows the table if one more key needs it, and reports whether the limit prevents that.
 func (t *keyTable) full() bool {
 	if t.used < len(t.slots)/5*4 {
 		return false
@@ -133,8 +132,7 @@ func (t *keyTable) slot(k keySum) int {
 	return int(at)
 }
 
-// prefetch reads the slots of all keys in list. None of the reads waits for another one, so the table's memory is
-// waited for once and not for each key.
+// prefetch loads the slots of all keys in list. The loads are independent, so their cache misses overlap.
 func (t *keyTable) prefetch(list []keySlot) {
 	for i := range list {
 		t.fetched |= t.slots[t.slot(list[i].keySum)].next
@@ -153,8 +151,7 @@ func (t *keyTable) find(k keySum) *keySlot {
 	}
 }
 
-// put notes that the latest record of k so far is at offset, which is above all before; false when there is no
-// room for it.
+// put records offset as the latest of k. Offsets must ascend. It returns false if there is no room.
 func (t *keyTable) put(k keySum, offset uint64) bool {
 	if t.used == 0 {
 		t.first = offset
@@ -177,7 +174,7 @@ func (t *keyTable) put(k keySum, offset uint64) bool {
 	return true
 }
 
-// mark notes that the record at offset, which was put, is not the latest of its key.
+// mark records that the inserted record at offset is superseded.
 func (t *keyTable) mark(offset uint64) {
 	at := offset - t.first
 	if n := int(at/64) + 1; n > len(t.older) {
@@ -188,11 +185,11 @@ func (t *keyTable) mark(offset uint64) {
 	t.older[at/64] |= 1 << (at % 64)
 }
 
-// supersededIn tells whether the window has a later record of the key that it has at offset.
+// supersededIn reports whether the window's record at offset is superseded.
 func (t *keyTable) supersededIn(offset uint64) bool {
 	at := offset - t.first
 	return at/64 < uint64(len(t.older)) && t.older[at/64]>>(at%64)&1 != 0
 }
 
-// superseded tells whether the window has a record of k behind offset.
+// superseded reports whether the window has a record of k after offset.
 func (t *keyTable) superseded(k keySum, offset uint64) bool { return t.find(k).next > offset+1 }

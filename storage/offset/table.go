@@ -20,7 +20,7 @@ import (
 // None as State.Committed means that the group has never committed in the partition.
 const None = ^uint64(0)
 
-// shards is how many locks there are. A power of two.
+// shards is the number of locks; a power of two.
 const shards = 256
 
 // Table holds all groups in all partitions of a broker. Entries have this key:
@@ -37,7 +37,7 @@ type Table struct {
 	shards [shards]shard
 
 	mu     sync.Mutex
-	names  map[string][]topicEntries // guarded by mu: of each group, sorted by topic
+	names  map[string][]topicEntries // guarded by mu: each group's entry counts, sorted by topic
 	sorted []string                  // guarded by mu: the keys of names; nil after they have changed
 }
 
@@ -47,7 +47,7 @@ type topicEntries struct {
 	n     int
 }
 
-// shard is the entries whose keys have one low byte of the hash.
+// shard holds the entries whose key hashes have the same low byte.
 type shard struct {
 	mu      sync.Mutex
 	entries map[string]*Entry // guarded by mu; nil before the first
@@ -59,7 +59,7 @@ func NewTable() *Table {
 	return &Table{names: make(map[string][]topicEntries)}
 }
 
-// State is what is known of a group in a partition.
+// State is a group's committed offset and owner in one partition.
 type State struct {
 	Committed uint64 // the group's next offset to read, or None
 	Epoch     uint32 // owner epoch under which that was committed
@@ -79,7 +79,7 @@ type Entry struct {
 	shard *shard
 	key   string
 
-	next *Entry // guarded by the partition's mu; kept by one that was removed
+	next *Entry // guarded by the partition's mu; a removed entry keeps its value
 
 	state State // guarded by the shard's mu
 }
@@ -87,7 +87,7 @@ type Entry struct {
 // Group is the name of the group.
 func (e *Entry) Group() string { return e.key[2 : 2+int(binary.BigEndian.Uint16([]byte(e.key[:2])))] }
 
-// State returns what is known.
+// State returns the entry's current state.
 func (e *Entry) State() State {
 	e.shard.mu.Lock()
 	defer e.shard.mu.Unlock()
@@ -121,7 +121,7 @@ type Partition struct {
 	n     int    // guarded by mu
 }
 
-// Partition returns the groups of a partition that has none yet.
+// Partition returns a new, empty set of groups for a partition.
 func (t *Table) Partition(topic uint64, number uint32) *Partition {
 	p := &Partition{table: t}
 	binary.BigEndian.PutUint64(p.id[:], topic)
@@ -129,7 +129,7 @@ func (t *Table) Partition(topic uint64, number uint32) *Partition {
 	return p
 }
 
-// maxKey is how long a key may be; longer names of groups are a defect of the caller.
+// maxKey is the maximum key length. A longer group name is a bug in the caller.
 const maxKey = 2 + 255 + 12
 
 // key writes the key of a group into buf.
@@ -142,7 +142,7 @@ func (p *Partition) key(buf *[maxKey]byte, group string) []byte {
 	return buf[:n+copy(buf[n:], p.id[:])]
 }
 
-// Get returns what is known of a group.
+// Get returns a group's state.
 //
 // Bounds: no allocation.
 func (p *Partition) Get(group string) State {
@@ -215,7 +215,7 @@ func (p *Partition) count(group string, n int) {
 	if len(topics) == 0 {
 		delete(t.names, group)
 	} else {
-		t.names[strings.Clone(group)] = topics // a name of its own: group is part of an entry's key
+		t.names[strings.Clone(group)] = topics // cloned, so that the map does not keep the entry's key in memory
 	}
 }
 
@@ -272,7 +272,8 @@ func (p *Partition) Drop() {
 // Groups lists the names of all groups, sorted.
 func (t *Table) Groups() []string { return t.GroupsAfter("", math.MaxInt) }
 
-// GroupsAfter lists, sorted, the first n names of groups that follow after. It sorts only if a group has come or gone.
+// GroupsAfter lists, sorted, the first n names of groups that follow after. It sorts only if a group was added or
+// removed.
 func (t *Table) GroupsAfter(after string, n int) []string {
 	t.mu.Lock()
 	defer t.mu.Unlock()

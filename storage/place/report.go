@@ -18,7 +18,7 @@ type Damage struct {
 	EndPos  int64  `json:"end_pos"`
 	From    uint64 `json:"from"` // first offset
 	To      uint64 `json:"to"`   // first offset after it
-	Kind    string `json:"kind"` // what was seen
+	Kind    string `json:"kind"` // description of the damage
 }
 
 // Report is what opening a log found and did.

@@ -17,7 +17,7 @@ import (
 //
 // A hole is a range without intact frames. If the header at the start of a hole still gives the frame's
 // size, and the frame with the index after next begins there, the log continues at that frame. Otherwise
-// the rest of the file is searched for chains of intact frames that can follow the last good one.
+// the rest of the file is searched for chains of intact frames that can follow the last intact one.
 //
 // A message body can contain such a chain, and damage to that message's header exposes it. The scan
 // therefore takes the largest set of chains that are in order with each other, and accepts it only if it
@@ -28,7 +28,7 @@ import (
 // or the largest frame, 4,096 chains, and hashing of four times the file plus 256 MiB.
 type Scan struct {
 	Pos     int64  // of the next frame
-	Last    Mark   // after the last good frame
+	Last    Mark   // after the last intact frame
 	First   uint64 // append time of the first frame, ns since 1970
 	Frames  int64
 	Records int64
@@ -45,10 +45,10 @@ type Scan struct {
 	w    *window.Window
 	file vfs.File
 	at   framescan.Cursor // Pos and Last, with the term
-	plan []frameChain     // chains after the holes that were found
+	plan []frameChain     // the accepted chains, for the current hole and later ones
 }
 
-// Mark is a place after a frame.
+// Mark is the position after a frame.
 type Mark struct {
 	Offset uint64 // the next one
 	Index  uint64 // of the frame
@@ -59,8 +59,8 @@ type Mark struct {
 // Hole is a range without intact frames. It ends at an intact frame or at the end of the file.
 type Hole struct {
 	Pos, End int64
-	Before   Mark   // after the last good frame
-	Next     uint64 // base offset of the first good frame after; 0 with Tail
+	Before   Mark   // after the last intact frame
+	Next     uint64 // base offset of the first intact frame after; 0 with Tail
 	Why      error
 	Tail     bool // no intact frame follows
 }
@@ -105,7 +105,7 @@ func (s *Scan) Run() error {
 	return nil
 }
 
-// accept accepts the frame at pos.
+// accept adds f, the frame at s.Pos, to the scan's results and advances past it.
 func (s *Scan) accept(f protocol.Frame) error {
 	if s.Frames == 0 {
 		s.First = f.Header().Timestamp()
@@ -129,8 +129,8 @@ func (s *Scan) accept(f protocol.Frame) error {
 	return nil
 }
 
-// skipHole notes the bad spot at pos and moves to the next frame that can follow. more is
-// false when there is none.
+// skipHole records the hole at s.Pos and moves to the next frame that can continue the log. more is false if there is
+// none.
 func (s *Scan) skipHole(why error) (more bool, err error) {
 	next, data, err := s.resync(s.Pos)
 	if err != nil {
@@ -138,7 +138,7 @@ func (s *Scan) skipHole(why error) (more bool, err error) {
 	}
 	h := Hole{Pos: s.Pos, End: next, Before: s.Last, Why: why}
 	if next < 0 {
-		if data < 0 { // only zeros: the prepared space after the last frame
+		if data < 0 { // only zeros: the preallocated space after the last frame
 			return false, nil
 		}
 		h.End, h.Tail = data+1, true
@@ -155,7 +155,7 @@ func (s *Scan) skipHole(why error) (more bool, err error) {
 	return true, s.accept(f)
 }
 
-// frameChain is a chain of good frames after a hole.
+// frameChain is a sequence of adjacent, intact and ordered frames after a hole.
 type frameChain struct {
 	at, end     int64
 	first, last Mark // of its first frame, and after its last one
@@ -169,11 +169,11 @@ func (a *frameChain) precedes(b *frameChain) bool {
 	return a.last.Index < b.first.Index && a.last.Offset <= b.first.Offset && a.last.TS <= b.first.TS && a.term[1] <= b.term[0]
 }
 
-// maxChains bounds how many chains a search keeps; a file with more is not judged.
+// maxChains limits the chains of one search. The scan gives up on a file with more.
 const maxChains = 4096
 
-// resync finds the frame at which the log goes on after the bad spot at pos; −1 when there is
-// none. data is the position of the last byte that is not zero from pos on; −1 when all are.
+// resync returns the position of the frame at which the log continues after the hole at pos, or −1. If there is none,
+// data is the position of the last nonzero byte from pos on, or −1 if all are zero.
 func (s *Scan) resync(pos int64) (next, data int64, err error) {
 	next, err = s.resyncByHeader(pos)
 	if err != nil || next >= 0 {
@@ -198,8 +198,8 @@ func (s *Scan) resync(pos int64) (next, data int64, err error) {
 	return best[0].at, data, nil
 }
 
-// resyncByHeader returns the position after the damaged frame at pos, as its header tells it, when
-// the frame after its successor's place in the order begins there; else −1.
+// resyncByHeader returns the end of the damaged frame at pos according to its own header, provided that the frame
+// expected after it begins there. Otherwise it returns −1.
 func (s *Scan) resyncByHeader(pos int64) (int64, error) {
 	b, err := s.w.Bytes(pos, protocol.HeaderSize)
 	if err != nil {
@@ -238,7 +238,7 @@ func (s *Scan) search(pos int64) (chains []frameChain, data int64, err error) {
 	return chains, search.DataEnd - 1, nil
 }
 
-// bestChains returns the chains of one order that have most bytes together.
+// bestChains returns the mutually ordered subset of chains with the most bytes, and that size.
 func bestChains(chains []frameChain) (best []frameChain, size int64) {
 	type way struct {
 		size int64
@@ -265,7 +265,7 @@ func bestChains(chains []frameChain) (best []frameChain, size int64) {
 	return best, ways[end].size
 }
 
-// followChain follows the frames from f, which the search found at a position, for as long as they are intact and in order.
+// followChain follows the frames from f, which is at position at, for as long as they are intact and in order.
 func (s *Scan) followChain(at int64, f protocol.Frame, search *framescan.Search) (l frameChain, err error) {
 	l = frameChain{at: at, first: Mark{Offset: f.Header().Offset(), Index: f.Index(), TS: f.Header().Timestamp()}}
 	l.term[0] = f.Term()

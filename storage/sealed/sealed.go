@@ -23,7 +23,8 @@ import (
 // ErrNewer means that a file was written by a later version. Nothing was changed.
 var ErrNewer = errors.New("storage: written by a newer version")
 
-// maxBytes bounds what is read into memory, and so what is written; a manifest of a million segments is below.
+// maxBytes limits the files that are read into memory, and therefore those that are written. A manifest of a million
+// segments fits.
 const maxBytes = 256 << 20 // bytes
 
 // Error reports a sealed file that cannot be used.
@@ -68,7 +69,7 @@ func Write(fsys vfs.FS, name, kind string, version int, parts ...[]byte) error {
 	return fsys.SyncDir(path.Dir(name))
 }
 
-// head is the line in front of a body that is made of the parts.
+// head returns the header line for the body that consists of parts.
 func head(kind string, version int, parts ...[]byte) []byte {
 	var sum xxhash.Digest
 	sum.Reset()

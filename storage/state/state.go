@@ -4,7 +4,7 @@
 //
 //	millrace state 2 <bytes of body> <xxhash64 of body>\n
 //	topics/orders.00c5…/0\n
-//	what the owner of the log gave
+//	the caller's state
 //
 // Format 1 has no such line and is accepted without that check.
 //
@@ -34,7 +34,7 @@ const Suffix = ".state"
 // Name is the name of the checkpoint at an index.
 func Name(index uint64) string { return fmt.Sprintf("%020d%s", index, Suffix) }
 
-// Index reads the index back from a name; ok tells that it is the name of a checkpoint.
+// Index parses the index from a file name; ok reports whether it is the name of a checkpoint.
 func Index(name string) (index uint64, ok bool) {
 	s, ok := strings.CutSuffix(name, Suffix)
 	if !ok || len(s) != 20 {
@@ -75,7 +75,8 @@ func Read(log vfs.FS, dir, name string) (body []byte, err error) {
 	return Decode(dir, name, all)
 }
 
-// Decode returns what all, the bytes of the checkpoint name, holds for the log in dir.
+// Decode returns the body of all, the bytes of the checkpoint file name, after checking that it belongs to the log in
+// dir.
 //
 // Ownership: the body aliases all. Errors: those of Read, except fs.ErrNotExist.
 func Decode(dir, name string, all []byte) (body []byte, err error) {

@@ -15,12 +15,12 @@ var ErrLocked = errors.New("vfs: locked")
 // maxHolder is the most bytes of a lock file that are written or read.
 const maxHolder = 256
 
-// NoSpace tells whether err means that the disk or the quota is full.
+// NoSpace reports whether err means that the disk or the quota is full.
 func NoSpace(err error) bool {
 	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
 }
 
-// pathError names the operation and the path in err, once.
+// pathError wraps err in an fs.PathError, replacing any such wrapper that it has.
 func pathError(op, name string, err error) error {
 	if err == nil {
 		return nil
@@ -43,7 +43,7 @@ func renameError(from, to string, err error) error {
 	return &fs.PathError{Op: "rename", Path: from + " to " + to, Err: err}
 }
 
-// checkName refuses names that are not in the one form FS takes.
+// checkName refuses names that are not in the canonical form that FS requires.
 func checkName(op, name string) error {
 	if !fs.ValidPath(name) || strings.IndexByte(name, 0) >= 0 {
 		return &fs.PathError{Op: op, Path: name, Err: fs.ErrInvalid}
@@ -51,7 +51,7 @@ func checkName(op, name string) error {
 	return nil
 }
 
-// locked is the refusal of a lock that somebody else has.
+// locked returns the error for a lock that holder has.
 func locked(name, holder string) error {
 	if holder == "" {
 		return pathError("lock", name, ErrLocked)
@@ -59,7 +59,7 @@ func locked(name, holder string) error {
 	return pathError("lock", name, fmt.Errorf("%w by %s", ErrLocked, holder))
 }
 
-// joinErrors returns the errors there are of two.
+// joinErrors is errors.Join, except that a single error is returned unwrapped.
 func joinErrors(a, b error) error {
 	if a != nil && b != nil {
 		return errors.Join(a, b)

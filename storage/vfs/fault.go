@@ -75,9 +75,8 @@ func (o Op) String() string {
 	return fmt.Sprintf("#%d %s %s pos %d size %d", o.N, o.Kind, name, o.Pos, o.Size)
 }
 
-// ShortWrite is what a decide function returns to have a WriteAt or WritevAt
-// write N bytes and then fail with Err. Of other operations it is a plain
-// failure.
+// ShortWrite is an error that a decide function returns to make a WriteAt or WritevAt write N bytes and then fail with
+// Err. For other operations it is an ordinary failure.
 type ShortWrite struct {
 	N   int
 	Err error // nil means io.ErrShortWrite
@@ -139,8 +138,7 @@ func (c *Counter) Decide(op Op) error {
 	return nil
 }
 
-// N returns how many operations of the kinds given there were, or of all if
-// none is.
+// N returns the number of operations of the given kinds, or of all kinds if none is given.
 func (c *Counter) N(kinds ...OpKind) int {
 	n := int64(0)
 	for k := range c.counts {
@@ -151,7 +149,7 @@ func (c *Counter) N(kinds ...OpKind) int {
 	return int(n)
 }
 
-// faults is what a Fault, its Subs and files share.
+// faults is the state that a Fault shares with its Subs and files.
 type faults struct {
 	decide func(Op) error // immutable
 	n      atomic.Int64   // operations so far
@@ -253,7 +251,7 @@ func (t *faultFS) SyncAll() error {
 	return t.fsys.SyncAll()
 }
 
-// failSyncAll tells a Mem below that a SyncAll failed.
+// failSyncAll tells an underlying Mem that a SyncAll failed.
 func (t *faultFS) failSyncAll() {
 	if m, ok := t.fsys.(interface{ failSyncAll() }); ok {
 		m.failSyncAll()

@@ -47,7 +47,7 @@ func (f *faultFile) WritevAt(bufs [][]byte, pos int64) (int, error) {
 	return f.File.WritevAt(bufs, pos)
 }
 
-// shortened returns how many bytes of size a write that fails with err writes.
+// shortened returns how many of size bytes a write that fails with err still writes.
 func shortened(err error, size int) int {
 	var short ShortWrite
 	if errors.As(err, &short) {
@@ -64,7 +64,7 @@ func (f *faultFile) Sync() error {
 	return f.File.Sync()
 }
 
-// failSync tells a file of a Mem below that a Sync failed.
+// failSync tells an underlying Mem file that a Sync failed.
 func (f *faultFile) failSync() {
 	if m, ok := f.File.(interface{ failSync() }); ok {
 		m.failSync()

@@ -15,37 +15,28 @@ import (
 //
 // # The crash model
 //
-// Crash returns what a power cut at this moment could have left. It takes, at
-// random:
+// Crash returns a state that a power loss at this moment could leave. It chooses at random:
 //
-//   - per 512-byte sector written since the last Sync of its file: the synced
-//     bytes, the written bytes, or seldom a torn mix of the two (cut at a byte,
-//     or byte by byte). Sectors are independent of each other.
-//   - per file the synced size, the present size, or any size between the least
-//     and the greatest it had since its last Sync. Bytes that were never written
-//     are zeros, allocated or not.
-//   - per create, rename, or removal since the last SyncDir of its directory:
-//     it happened or it did not. Operations on one name keep their order, those
-//     on different names do not. A rename takes both names or none, also across
-//     directories; after SyncDir of the directory it went to alone, the old name
-//     may still be there too. A directory whose own creation is lost takes all
-//     below it along, whatever was synced there, except what was durable
-//     elsewhere and moved into it: that stays where it was.
+//   - for each 512-byte sector written since the last Sync of its file, independently: the synced bytes, the written
+//     bytes, or rarely a torn mix of the two (split at one byte, or byte by byte).
+//   - for each file: the synced size, the current size, or any size between the smallest and the largest that it has
+//     had since its last Sync. Bytes that were never written are zeros, allocated or not.
+//   - for each create, rename or removal since the last SyncDir of its directory: whether it happened. Operations on
+//     one name keep their order; those on different names do not. A rename is atomic, also across directories, but if
+//     only the target directory was synced, the old name may remain too. If the creation of a directory is lost, so is
+//     everything below it, synced or not, except that a durable file moved into it stays where it was.
 //
 // SyncAll and StartWriteback change none of this.
 //
-// What was synced is never lost, and the image is itself fully durable. A Sync
-// that Fault made fail loses what it should have synced for good: it stays
-// readable, a later Sync does not make it durable unless it is written again,
-// as with a kernel that marks the pages clean, and DropCache brings back what
-// the disk has.
+// Synced data is never lost, and the image is itself fully durable. When Fault fails a Sync, the unsynced bytes are
+// lost permanently, as with a kernel that marks the pages clean: they stay readable, a later Sync does not make them
+// durable unless they are written again, and DropCache replaces them with the disk's content.
 //
 // Not covered: intermediate versions of a sector written more than once between
 // two syncs; bytes that are neither the old nor the new ones; decay of synced
 // sectors; a drive that lies about a sync.
 //
-// CrashClean returns what the end of the process alone leaves: everything
-// written, with what was synced and what not as it was.
+// CrashClean returns the state after a process crash: everything written is kept, and unsynced data stays unsynced.
 //
 // The idea of the strict model is that of ALICE (Pillai et al., "All File
 // Systems Are Not Created Equal", OSDI 2014) and of the strict MemFS of Pebble.
@@ -78,7 +69,7 @@ func (m *Mem) SetSpace(free, total uint64) {
 	m.disk.free, m.disk.total = free, total
 }
 
-// memDisk is what the trees of one Mem share.
+// memDisk is the state that the trees of one Mem share.
 type memDisk struct {
 	// atomic
 	hook atomic.Pointer[func(op, name string)]
@@ -119,7 +110,7 @@ type memTree struct {
 	closed bool
 }
 
-// path returns the path below the root of a name that enter has let pass.
+// path returns the path from the root of a name that enter has validated.
 func (t *memTree) path(name string) string {
 	if t.name == "" {
 		return name
@@ -131,7 +122,7 @@ func (t *memTree) err(op, name string, err error) error {
 	return pathError(op, t.path(name), err)
 }
 
-// enter begins an operation; t.disk.mu.Unlock ends it if the result is nil.
+// enter validates the names and locks t.disk.mu. The caller must unlock it if the result is nil.
 func (t *memTree) enter(op string, names ...string) error {
 	for _, name := range names {
 		if err := checkName(op, name); err != nil {
@@ -387,7 +378,7 @@ func (t *memTree) SyncAll() error {
 	return nil
 }
 
-// failSyncAll is SyncAll of a disk that fails: see memNode.forget.
+// failSyncAll simulates a failed SyncAll; see memNode.loseDirty.
 func (t *memTree) failSyncAll() {
 	t.disk.mu.Lock()
 	defer t.disk.mu.Unlock()

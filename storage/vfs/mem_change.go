@@ -2,20 +2,19 @@ package vfs
 
 import "maps"
 
-// change is what an operation did to one name of a directory.
+// change is the effect of an operation on one directory entry.
 type change struct {
 	// immutable
 	dir  *memNode
 	name string
-	node *memNode // what the name leads to; nil: it is gone
-	pair *change  // the other half of a rename, which has just before it the link and then the unlink
+	node *memNode // the entry's new target; nil = the entry is removed
+	pair *change  // the other half of a rename; the link directly precedes the unlink in memDisk.pending
 
 	// guarded by the disk's mu
 	done bool // it is durable
 }
 
-// link returns the half of a rename that makes the new name, nil for other
-// changes.
+// link returns the half of a rename that creates the new name, or nil if c is not part of a rename.
 func (c *change) link() *change {
 	if c.pair != nil && c.node != nil {
 		return c
@@ -81,10 +80,9 @@ func (d *memDisk) commitDir(dir *memNode) {
 	d.prune()
 }
 
-// commit makes one change durable after those before it on the same name. The
-// name a file is moved away from goes only when the one it is moved to is
-// durable, with the directories above it if it is in another directory; a moved
-// directory never has two names.
+// commit makes a change durable, after the earlier changes of the same name. A rename removes the old name only once
+// the new one is durable, along with its ancestors if it is in another directory. A renamed directory never has two
+// names.
 func (d *memDisk) commit(c *change) {
 	if c.done {
 		return

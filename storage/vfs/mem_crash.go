@@ -6,9 +6,8 @@ import (
 	"slices"
 )
 
-// Crash returns what a power cut could leave of the tree, chosen by rng, under
-// the model Mem describes. The same history and the same rng give the same
-// image.
+// Crash returns a state that a power loss could leave, chosen by rng under the model that Mem describes. The same
+// history and the same rng give the same image.
 func (m *Mem) Crash(rng *rand.Rand) *Mem {
 	m.disk.mu.Lock()
 	defer m.disk.mu.Unlock()
@@ -22,9 +21,8 @@ func (m *Mem) Crash(rng *rand.Rand) *Mem {
 	return newMem(&memDisk{root: c.node(m.disk.root), free: m.disk.free, total: m.disk.total})
 }
 
-// CrashClean returns what the end of the process leaves of the tree: all that
-// was written. What was synced and what was not stays as it is, so that a later
-// Crash of the image may still lose it.
+// CrashClean returns the state after a process crash: everything that was written. Unsynced data stays unsynced, so a
+// later Crash of the image may still lose it.
 func (m *Mem) CrashClean() *Mem {
 	m.disk.mu.Lock()
 	defer m.disk.mu.Unlock()
@@ -36,16 +34,16 @@ func (m *Mem) CrashClean() *Mem {
 	return newMem(d)
 }
 
-// crash makes one image.
+// crash builds one crash image.
 type crash struct {
 	rng   *rand.Rand
 	root  *memNode
-	names map[*memNode]map[string]*memNode // directories the changes kept differ in
+	names map[*memNode]map[string]*memNode // entries of the directories that surviving changes have modified
 	image map[*memNode]*memNode
 }
 
-// chance returns how probably each of many things is kept. None and all are as
-// likely as everything between, as real crashes leave them often.
+// chance returns the probability with which each of many writes survives. It is often exactly 0 or 1, as in real
+// crashes.
 func (c *crash) chance() float64 {
 	switch c.rng.IntN(4) {
 	case 0:
@@ -57,14 +55,13 @@ func (c *crash) chance() float64 {
 	}
 }
 
-// dirEntry is a name of a directory.
+// dirEntry identifies a name in a directory.
 type dirEntry struct {
 	dir  *memNode
 	name string
 }
 
-// replay decides which of the pending changes happened. Once one was lost, so
-// are the later ones of that name.
+// replay decides which of the pending changes survive. Once one is lost, so are the later changes of that name.
 func (c *crash) replay(pending []*change) {
 	chance := c.chance()
 	lost := make(map[dirEntry]bool)
@@ -83,12 +80,11 @@ func (c *crash) replay(pending []*change) {
 			keep = keep && !lost[dirEntry{h.dir, h.name}]
 		}
 		if len(both) == 2 && p.node.dir && p.dir != p.pair.dir {
-			// Directories change their parents in order, as else two could end up
-			// inside each other.
+			// Directory moves survive only in order; otherwise two directories could end up inside each other.
 			keep = keep && len(lost) == 0
 		}
 		if link := p.link(); link != nil {
-			// What was elsewhere does not vanish into a directory that was not made.
+			// A rename into a directory whose creation was lost is lost too.
 			keep = keep && c.reaches(c.root, link.dir)
 		}
 		for _, h := range both {
@@ -101,7 +97,7 @@ func (c *crash) replay(pending []*change) {
 	}
 }
 
-// reaches tells whether the directory to is from or below it in the image.
+// reaches reports whether the directory to is from, or lies below it, in the image.
 func (c *crash) reaches(from, to *memNode) bool {
 	if from == to {
 		return true
@@ -199,7 +195,7 @@ func (c *crash) tear(sector, written []byte) {
 	}
 }
 
-// clone copies a tree with all that is known of it.
+// clone copies a tree, including its unsynced state.
 type clone struct {
 	nodes   map[*memNode]*memNode
 	changes map[*change]*change

@@ -25,7 +25,7 @@ type memFile struct {
 
 func (f *memFile) err(op string, err error) error { return pathError(op, f.path, err) }
 
-// enter begins an operation; f.disk.mu.Unlock ends it if the result is nil.
+// enter validates the operation and locks f.disk.mu. The caller must unlock it if the result is nil.
 func (f *memFile) enter(op string, pos, n int64, write bool) error {
 	if pos < 0 || n < 0 || pos > math.MaxInt64-n {
 		return f.err(op, fs.ErrInvalid)
@@ -110,7 +110,7 @@ func (f *memFile) Sync() error {
 	return nil
 }
 
-// failSync is Sync of a disk that fails: see memNode.forget.
+// failSync simulates a failed Sync; see memNode.loseDirty.
 func (f *memFile) failSync() {
 	f.disk.mu.Lock()
 	defer f.disk.mu.Unlock()
@@ -156,7 +156,7 @@ func (f *memFile) hint(op string, pos, n int64) error {
 
 func (f *memFile) StartWriteback(pos, n int64) error { return f.hint("writeback", pos, n) }
 
-// DropCache shows what the disk has in place of what a failed Sync has lost.
+// DropCache replaces the bytes that a failed Sync lost with the disk's content.
 func (f *memFile) DropCache() error {
 	if err := f.enter("dropcache", 0, 0, false); err != nil {
 		return err
@@ -199,8 +199,8 @@ func (m *memMapping) Bytes() []byte {
 	return m.mem
 }
 
-// Forget shows the file again, so that bytes which were not written to it are lost. The holder may load at the
-// same time; the race detector is not to blame it for what the tree does in the place of the kernel.
+// Forget reloads the pages from the file, discarding bytes that were not written to it. Readers may load concurrently.
+// This code stands in for the kernel, so the race detector must ignore it.
 //
 //go:norace
 func (m *memMapping) Forget(from, to int64) {
@@ -209,7 +209,7 @@ func (m *memMapping) Forget(from, to int64) {
 	from, to = wholePages(from, to, int64(len(m.mem)), memPage)
 	for to = min(to, m.node.size()); from < to; from += memPage {
 		page := m.disk.from(m.node, from)
-		for i := range min(int64(len(page)), memPage, to-from) { // the detector watches the built-in copy all the same
+		for i := range min(int64(len(page)), memPage, to-from) { // the race detector instruments the built-in copy despite go:norace
 			m.mem[from+i] = page[i]
 		}
 	}

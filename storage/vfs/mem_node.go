@@ -6,35 +6,33 @@ import (
 	"slices"
 )
 
-// sectorSize is what a disk writes whole or not at all, mostly.
+// sectorSize is the unit that a disk usually writes atomically.
 const sectorSize = 512
 
-// memNode is a file or a directory of a Mem. Everything of it is guarded by
-// the mutex of its memDisk.
+// memNode is a file or a directory of a Mem. All its fields are guarded by the mutex of its memDisk.
 //
 //	file       synced  ──Sync── data        the two differ only in sectors that
 //	                                        are dirty
 //	directory  durable ──SyncDir── names    the two differ only by the pending
 //	                                        changes of the disk
 //
-// An image has arrays in common with the disk it was taken of, as most files
-// are never written again. Such an array is frozen: nobody stores to it ever
-// after, and who wants to change it takes a copy.
+// A crash image shares arrays with the disk that it was taken from, because most files are never written again. A
+// shared array is frozen: it is never modified, and a writer copies it first.
 type memNode struct {
 	// immutable
 	dir bool
 
 	// of a directory
 	names   map[string]*memNode // as seen now
-	durable map[string]*memNode // as a power cut leaves it
-	placed  *change             // the last that gave the directory its name; nil for a root
-	removed bool                // nothing can be made in it any more
+	durable map[string]*memNode // as a power loss leaves it
+	placed  *change             // the last change that gave the directory its name; nil for a root
+	removed bool                // no entry can be created in it any more
 
 	// of a file
 	data   []byte // as read now; zeros from its length to its capacity
 	synced []byte // as of the last Sync
 	dirty  sectorSet
-	lost   sectorSet // dirty sectors that Sync passes over: see forget
+	lost   sectorSet // dirty sectors that Sync skips; see loseDirty
 	low    int       // the least size since the last Sync
 	high   int       // the greatest size since the last Sync
 
@@ -68,7 +66,7 @@ func (n *memNode) freeze(size int) []byte {
 	return n.synced[:size:size]
 }
 
-// thaw gives data an array of its own, before it is stored to.
+// thaw copies data if it is frozen, so that it can be modified.
 func (n *memNode) thaw() {
 	if n.dataFrozen {
 		n.realloc(len(n.data))
@@ -108,7 +106,7 @@ func (n *memNode) resize(size int) {
 	n.low, n.high = min(n.low, size), max(n.high, size)
 }
 
-// realloc gives the content an array of another capacity.
+// realloc copies data into a new array of the given capacity.
 func (n *memNode) realloc(capacity int) {
 	n.data, n.dataFrozen = append(make([]byte, 0, capacity), n.data...), false
 }
@@ -126,7 +124,7 @@ func (n *memNode) sync() {
 		end := min(pos+sectorSize, len(n.data))
 		if n.syncedFrozen {
 			if bytes.Equal(n.synced[pos:end], n.data[pos:end]) {
-				continue // as the last sector of a file that was only cut
+				continue // for example the last sector of a file that was only truncated
 			}
 			n.synced, n.syncedFrozen = bytes.Clone(n.synced), false
 		}
@@ -136,12 +134,12 @@ func (n *memNode) sync() {
 	n.low, n.high = len(n.data), len(n.data)
 }
 
-// loseDirty is a sync that failed: the sectors it was for stay readable and are
-// never written, unless somebody writes them again.
+// loseDirty simulates a failed sync: the dirty sectors stay readable, but never reach the disk unless they are written
+// again.
 func (n *memNode) loseDirty() { n.lost = slices.Clone(n.dirty) }
 
-// dropLost takes the bytes that were synced for those that a failed sync has lost: their pages count as
-// clean, and a cache may drop them.
+// dropLost reverts the sectors that a failed sync lost to their synced content. Their pages count as clean, so a cache
+// may drop them.
 func (n *memNode) dropLost() {
 	for pos := 0; pos < len(n.data); pos += sectorSize {
 		if !n.lost.has(pos) {
@@ -182,7 +180,7 @@ func (s *sectorSet) set(pos, end int) {
 	}
 }
 
-// unset takes the sectors from pos up to end out.
+// unset removes the sectors from pos up to end.
 func (s sectorSet) unset(pos, end int) {
 	if pos >= end {
 		return

@@ -68,8 +68,8 @@ func makeDir(dir string) error {
 type osFS struct {
 	// immutable
 	root *os.Root
-	dir  string // where the tree lay when it was opened, for errors
-	disk *disk  // shared with the trees this one was taken from
+	dir  string // the tree's path when it was opened, for errors
+	disk *disk  // shared with the tree that this one is a Sub of
 	top  bool   // disk.dir is the root of this tree
 
 	// atomic
@@ -78,8 +78,8 @@ type osFS struct {
 
 // disk is the file system a tree lies on. Trees of one file system share it.
 //
-// The descriptor stays open for its whole life because the kernel reports a
-// failed write to syncfs only if it came after the descriptor was opened.
+// The descriptor stays open for the disk's lifetime, because syncfs reports only the write errors that occurred after
+// its descriptor was opened.
 type disk struct {
 	// immutable
 	dir *os.File
@@ -88,7 +88,7 @@ type disk struct {
 	// guarded by mu
 	mu     sync.Mutex
 	refs   int
-	failed error // what SyncAll failed with; final
+	failed error // the first error of SyncAll; permanent
 }
 
 func openDisk(root *os.Root, dir string) (*disk, error) {
@@ -140,7 +140,7 @@ func (o *osFS) Create(name string) (File, error) {
 	return o.open("create", name, os.O_RDWR|os.O_CREATE|os.O_EXCL)
 }
 
-// openFile is os.Root.OpenFile, by a shorter way where there is one.
+// openFile is os.Root.OpenFile, with fewer system calls where possible.
 func (o *osFS) openFile(name string, flag int) (*os.File, error) {
 	if o.top && flag&os.O_CREATE == 0 && !o.closed.Load() {
 		if f, ok, err := openBeneath(o.disk.dir, name, flag); ok {
@@ -150,7 +150,7 @@ func (o *osFS) openFile(name string, flag int) (*os.File, error) {
 	return o.root.OpenFile(name, flag, 0o600)
 }
 
-// stat is os.Root.Stat, likewise.
+// stat is os.Root.Stat, with fewer system calls where possible.
 func (o *osFS) stat(name string) (fs.FileInfo, error) {
 	if o.top && !o.closed.Load() {
 		if fi, ok, err := statBeneath(o.disk.dir, name); ok {
@@ -292,8 +292,8 @@ func (o *osFS) SyncDir(name string) error {
 	return o.err("syncdir", name, errors.Join(dirsync.Sync(f), f.Close()))
 }
 
-// SyncAll is final once it failed: the kernel tells a failure one time only,
-// and the trees of one file system share the descriptor it is told to.
+// SyncAll keeps returning its first error. The kernel reports a failure only once per descriptor, and the trees of one
+// file system share that descriptor.
 func (o *osFS) SyncAll() error {
 	o.disk.mu.Lock()
 	defer o.disk.mu.Unlock()

@@ -24,15 +24,14 @@ type osFile struct {
 	fd   int
 	path string
 
-	// mu is held for reading by every call that uses fd, and for writing by
-	// Close, so that no call can reach a descriptor that has been given to
-	// another file. guarded by mu
+	// mu guards closed. It is held for reading by every call that uses fd, and for writing by Close, so that no call
+	// uses a descriptor that has been reused for another file.
 	mu     sync.RWMutex
 	closed bool
 
 	// guarded by syncMu
 	syncMu sync.Mutex
-	failed error // what Sync failed with; final
+	failed error // the first error of Sync; permanent
 }
 
 func newOSFile(f *os.File, path string) *osFile {
@@ -41,8 +40,7 @@ func newOSFile(f *os.File, path string) *osFile {
 
 func (f *osFile) err(op string, err error) error { return pathError(op, f.path, err) }
 
-// enter begins a call that uses the descriptor; f.mu.RUnlock ends it if the
-// result is nil.
+// enter validates the arguments and read-locks f.mu. The caller must unlock it if the result is nil.
 func (f *osFile) enter(op string, pos, n int64) error {
 	if pos < 0 || n < 0 || pos+n < 0 {
 		return f.err(op, fs.ErrInvalid)
@@ -78,8 +76,7 @@ func (f *osFile) WriteAt(p []byte, pos int64) (int, error) {
 	return n, f.err("write", err)
 }
 
-// write writes all of p. os.File.WriteAt does not count what a write did before
-// it failed. The caller holds f.mu.
+// write writes all of p; the caller holds f.mu. Unlike os.File.WriteAt, it counts the bytes written before a failure.
 func (f *osFile) write(p []byte, pos int64) (int, error) {
 	total := 0
 	for total < len(p) {
@@ -106,8 +103,8 @@ func (f *osFile) WritevAt(bufs [][]byte, pos int64) (int, error) {
 	return n, f.err("write", err)
 }
 
-// Sync is final once it failed: the kernel tells a failure one time only and
-// may have dropped the bytes, so a later success would be a lie.
+// Sync keeps returning its first error. The kernel reports a failure only once and may have dropped the dirty pages, so
+// a later success would not mean that they are durable.
 func (f *osFile) Sync() error {
 	if err := f.enter("sync", 0, 0); err != nil {
 		return err
@@ -149,9 +146,8 @@ func (f *osFile) Allocate(pos, n int64) error {
 	return f.err("allocate", err)
 }
 
-// zeroTo writes zeros from the end of the file to size, where the file system
-// cannot allocate. It keeps writers out, whose bytes it could overwrite. Holes
-// below the end stay holes.
+// zeroTo writes zeros from the end of the file to size, on file systems that cannot allocate. It excludes writers,
+// whose bytes it could overwrite. Holes below the end are not filled.
 func (f *osFile) zeroTo(size int64) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -250,7 +246,7 @@ func (m *osMapping) Bytes() []byte { return m.m }
 
 func (m *osMapping) Forget(from, to int64) {
 	if from, to = wholePages(from, to, int64(len(m.m)), int64(os.Getpagesize())); from < to {
-		_ = unix.Madvise(m.m[from:to], unix.MADV_DONTNEED) // copies that stay have the bytes of the file
+		_ = unix.Madvise(m.m[from:to], unix.MADV_DONTNEED) // only a hint: pages that stay already match the file
 	}
 }
 

@@ -17,7 +17,7 @@ const maxVectors = 1024
 // vector is a list of buffers in the form the kernel takes.
 type vector struct{ iov []unix.Iovec }
 
-// vectors keeps lists for reuse. A list in it holds no pointers.
+// vectors is a pool of buffer lists. A pooled list holds no pointers.
 var vectors = sync.Pool{New: func() any { return &vector{iov: make([]unix.Iovec, 0, 64)} }}
 
 // fill lists the buffers from skip bytes into bufs[0] on, up to maxVectors.
@@ -61,7 +61,7 @@ func (f *osFile) writev(bufs [][]byte, pos int64) (int, error) {
 	return total, err
 }
 
-// pwritev is one system call. unix.Pwritev builds its list anew every time.
+// pwritev makes the system call directly, because unix.Pwritev rebuilds its iovec list on every call.
 func pwritev(fd int, iov []unix.Iovec, pos int64) (int, error) {
 	lo := uintptr(pos)
 	hi := uintptr(uint64(pos) >> (8*unix.SizeofLong - 1) >> 1) // 0 where a word holds pos
@@ -78,7 +78,7 @@ func pwritev(fd int, iov []unix.Iovec, pos int64) (int, error) {
 	}
 }
 
-// datasync loops by hand for want of a closure that would be allocated.
+// datasync does not use retry, whose closure would be allocated.
 func (f *osFile) datasync() error {
 	for {
 		if err := unix.Fdatasync(f.fd); err != unix.EINTR {

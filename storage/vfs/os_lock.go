@@ -18,8 +18,8 @@ import (
 // second holder; Lock of this name therefore locks the directory too.
 const dirLockName = "LOCK"
 
-// osLock holds locks of flock(2), which the kernel ties to the open file: they
-// end with the process, and a second open of this process counts as another.
+// osLock holds flock(2) locks, which the kernel ties to the open file: they end with the process, and conflict with a
+// second open in the same process.
 type osLock struct {
 	tree   *osFS
 	name   string
@@ -49,7 +49,7 @@ func (o *osFS) Lock(name, holder string) (io.Closer, error) {
 	return l, nil
 }
 
-// lockDir locks the directory of the lock file, where the file system can.
+// lockDir locks the directory of the lock file, if the file system supports that.
 func (l *osLock) lockDir() error {
 	dir, err := l.tree.root.Open(path.Dir(l.name))
 	if err != nil {
@@ -115,10 +115,10 @@ func (l *osLock) lockFile() (*os.File, error) {
 	return f, nil
 }
 
-// Renew locks the file again if it was removed or replaced, for the sake of
-// programs that lock only the file. It must not run beside Close.
+// Renew locks the file again if it was removed or replaced, to exclude programs that lock only the file. It must not
+// run concurrently with Close.
 //
-// *Errors*: ErrLocked if such a program was faster; those of the disk.
+// *Errors*: ErrLocked if such a program took the lock first; those of the disk.
 func (l *osLock) Renew() error {
 	held, err := l.f.Stat()
 	if err != nil {
@@ -138,7 +138,7 @@ func (l *osLock) Renew() error {
 	return l.tree.err("unlock", l.name, unlock(f))
 }
 
-// Close empties the file and gives the locks up.
+// Close empties the file and releases the locks.
 func (l *osLock) Close() error {
 	return l.tree.err("unlock", l.name, errors.Join(l.f.Truncate(0), unlock(l.f), unlock(l.dir)))
 }

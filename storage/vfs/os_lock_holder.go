@@ -39,8 +39,8 @@ func fileLockHolder(dir *os.File) (pid int) {
 // earlyDescriptors bounds the search: a broker takes its lock before it opens logs or accepts clients.
 const earlyDescriptors = 32
 
-// holdsLockFile tells whether a process has locked a file in dir, whose path is
-// where, with a name that begins with LOCK. A removed file reads "LOCK (deleted)".
+// holdsLockFile reports whether a process has locked a file in dir whose name begins with LOCK. where is the path of
+// dir. A removed file appears as "LOCK (deleted)".
 func holdsLockFile(pid int, dir *os.File, where string) bool {
 	proc := "/proc/" + strconv.Itoa(pid)
 	for fd := range earlyDescriptors {

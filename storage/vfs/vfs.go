@@ -4,10 +4,9 @@
 //
 // Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
 //
-// There are four implementations. OS is a real directory. Mem keeps a tree in
-// memory, remembers what was synced, and can produce what a power cut would
-// have left. Volatile is the same tree with a size and no such history. Fault
-// wraps another FS and fails the operations it is told to.
+// There are four implementations. OS is a real directory. Mem keeps a tree in memory, remembers what was synced, and
+// can simulate a power loss. Volatile is the same tree with a size limit and no such history. Fault wraps another FS
+// and injects failures.
 //
 // # Durability
 //
@@ -25,10 +24,8 @@ import "io"
 
 // FS is one directory tree.
 //
-// Names are slash-separated and relative, in the form fs.ValidPath accepts
-// ("." is the root of the tree); others are refused with fs.ErrInvalid before
-// the disk is asked. A name never leads out of the tree, not even through a
-// symbolic link planted in it.
+// Names are slash-separated and relative, in the form fs.ValidPath accepts ("." is the root of the tree); others are
+// refused with fs.ErrInvalid without any I/O. A name never leads out of the tree, not even through a symbolic link.
 //
 // *Ownership*: an FS is safe for concurrent use. Files opened from it outlive
 // its Close.
@@ -51,9 +48,8 @@ type FS interface {
 	// that exists already is no error.
 	MkdirAll(name string) error
 
-	// Rename gives from the name to and replaces the file that had it. A
-	// directory is not replaced: fs.ErrExist. *Durability*: after a power cut before SyncDir, to is the old or the new
-	// file, whole.
+	// Rename renames from to to, replacing an existing file. A directory is not replaced: fs.ErrExist. *Durability*:
+	// after a power loss before SyncDir, to is the complete old or new file.
 	Rename(from, to string) error
 
 	// Remove removes a file or an empty directory. Open handles keep working.
@@ -106,8 +102,8 @@ type Entry struct {
 
 // File is an open file, read and written at explicit positions.
 //
-// *Ownership*: safe for concurrent use, except that Close must not run beside
-// another call. Buffers passed in are not kept and not modified.
+// *Ownership*: safe for concurrent use, except that Close must not run concurrently with another call. Buffers passed
+// in are not kept and not modified.
 //
 // *Errors*: fs.ErrClosed after Close. A write to a file from FS.Open fails.
 type File interface {
@@ -157,8 +153,8 @@ type File interface {
 	// before that. Where the file cannot be mapped the result is a copy.
 	Map(size int64, writable bool) (Mapping, error)
 
-	// Fd returns the descriptor for sendfile and the like, valid until Close.
-	// ok is false where there is none, then callers copy.
+	// Fd returns the descriptor for sendfile and similar calls, valid until Close. If there is none, ok is false and
+	// the caller must copy.
 	Fd() (fd uintptr, ok bool)
 }
 
@@ -178,7 +174,7 @@ type Mapping interface {
 	Close() error
 }
 
-// wholePages is the range that Mapping.Forget means, of a mapping of size bytes.
+// wholePages returns the byte range that Mapping.Forget affects in a mapping of size bytes.
 func wholePages(from, to, size, page int64) (int64, int64) {
 	if from >= size {
 		return 0, 0

@@ -53,7 +53,7 @@ func (t *volatileTree) Close() error {
 type pagePool struct {
 	memory mmap.MMap // nil once closed
 	fresh  int       // the first page that was never used
-	unused []uint32  // pages that files gave back
+	unused []uint32  // pages that files have freed
 }
 
 func (p *pagePool) free() int { return max(0, len(p.memory)/memPage-p.fresh+len(p.unused)) }
@@ -67,7 +67,7 @@ type pagedContent struct {
 	handles int
 }
 
-// resize takes all the pages that it needs, or none.
+// resize sets the size of c. It allocates all the pages that it needs, or none.
 func (p *pagePool) resize(c *pagedContent, size int64) error {
 	want := int((size + memPage - 1) / memPage)
 	if want-len(c.pages) > p.free() {

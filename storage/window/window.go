@@ -28,8 +28,8 @@ type Window struct {
 	buf  []byte
 }
 
-// bufferPool is the memory of windows that were released, each a *[]byte of at most Step: a start reads
-// one file after the other.
+// bufferPool holds the buffers of released windows, each a *[]byte of at most Step bytes. Startup reads many files in
+// sequence.
 var bufferPool sync.Pool
 
 // Release makes the window's memory available to other windows. Calling it is optional, and the window can be used
@@ -41,7 +41,7 @@ func (w *Window) Release() {
 	w.buf = nil
 }
 
-// getBuffer returns room for size bytes, with anything in it.
+// getBuffer returns a buffer with a capacity of at least size bytes. It is not zeroed.
 func getBuffer(size int) []byte {
 	if buf, ok := bufferPool.Get().(*[]byte); ok && cap(*buf) >= size {
 		return *buf
