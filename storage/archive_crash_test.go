@@ -56,7 +56,7 @@ func (k *keyedLog) survived(t *testing.T, img *vfs.Mem, c *clock, start, end uin
 	}
 }
 
-func TestPowerCutAtAnySyncOfArchivingLosesNothingAndLeavesNothing(t *testing.T) {
+func TestArchiveSurvivesPowerLossAtEverySync(t *testing.T) {
 	soak.Exhaustive(t)
 	images := 0
 	for seed := uint64(0); seed < 3; seed += uint64(soak.Step(3)) {
@@ -115,7 +115,7 @@ func TestPowerCutAtAnySyncOfArchivingLosesNothingAndLeavesNothing(t *testing.T) 
 	t.Logf("%d images", images)
 }
 
-func TestEveryFailingOperationOfArchivingIsSurvived(t *testing.T) {
+func TestArchiveSurvivesEveryFailingOperation(t *testing.T) {
 	soak.Exhaustive(t)
 	faults := map[string]error{"EIO": syscall.EIO, "ENOSPC": syscall.ENOSPC}
 	for first, what := range slices.Sorted(maps.Keys(faults)) {

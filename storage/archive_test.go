@@ -98,7 +98,7 @@ func requireGoes(t testing.TB, fsys vfs.FS, name, note string) {
 	}, 2*time.Minute, time.Millisecond, "%s: %s", name, note)
 }
 
-func TestHistoryIsAllThatWasEverPublished(t *testing.T) {
+func TestHistoryHoldsEveryPublishedMessage(t *testing.T) {
 	for seed := uint64(0); seed < 4; seed += uint64(soak.Step(4)) {
 		rng := rand.New(rand.NewPCG(seed, 17))
 		c := newClock()
@@ -157,7 +157,7 @@ func TestHistoryIsAllThatWasEverPublished(t *testing.T) {
 	}
 }
 
-func TestReadersOfTheHistorySeeEachOffsetOnceWhileSegmentsMove(t *testing.T) {
+func TestHistoryReadersSeeEachOffsetOnceWhileSegmentsMove(t *testing.T) {
 	_, l, _ := testLog(t, vfs.NewMem(), newClock(), LogOptions{SegmentBytes: 12 << 10, Archive: true})
 	k := newKeyedLog(7, 25)
 	k.fill(t, l, 300)
@@ -277,7 +277,7 @@ func TestArchiveHasARetentionOfItsOwn(t *testing.T) {
 	noOrphans(t, m, l, "")
 }
 
-func TestRangeIsArchivedOnceInItsFullestVersion(t *testing.T) {
+func TestArchiveHoldsEachRangeOnceInItsMostCompleteVersion(t *testing.T) {
 	c := newClock()
 	m := vfs.NewMem()
 	s, l, _ := testLog(t, m, c, archiving)
@@ -345,7 +345,7 @@ func TestArchiveOffArchivesNothingAndKeepsWhatIsThere(t *testing.T) {
 	noOrphans(t, m, l, "")
 }
 
-func TestDamagedArchiveListIsReplacedByTheOneBeforeOrTheFiles(t *testing.T) {
+func TestArchiveListIsRestoredFromPreviousVersionOrFiles(t *testing.T) {
 	c := newClock()
 	m := vfs.NewMem()
 	_, l, _ := testLog(t, m, c, archiving)
@@ -382,7 +382,7 @@ func TestDamagedArchiveListIsReplacedByTheOneBeforeOrTheFiles(t *testing.T) {
 	}
 }
 
-func TestManifestOlderThanTheArchiveKnowsWhereItsSegmentsAre(t *testing.T) {
+func TestArchiveIsRecoveredWithAnOlderManifest(t *testing.T) {
 	c := newClock()
 	m := vfs.NewMem()
 	_, l, _ := testLog(t, m, c, archiving)
@@ -402,7 +402,7 @@ func TestManifestOlderThanTheArchiveKnowsWhereItsSegmentsAre(t *testing.T) {
 	require.NoError(t, s.Close())
 }
 
-func TestArchivedFileThatIsMissingOrDamagedIsAnAnswer(t *testing.T) {
+func TestArchiveReportsMissingOrDamagedFilesToReaders(t *testing.T) {
 	c := newClock()
 	m := vfs.NewMem()
 	_, l, _ := testLog(t, m, c, LogOptions{SegmentBytes: 64 << 10, Archive: true})
@@ -461,7 +461,7 @@ func TestArchivedFileThatIsMissingOrDamagedIsAnAnswer(t *testing.T) {
 	}
 }
 
-func TestReaderOfAnArchivedSegmentThatGoesReadsOnInTheLog(t *testing.T) {
+func TestHistoryReaderContinuesInTheLogAfterItsSegmentIsRemoved(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		_, l, _ := testLog(t, vfs.NewMem(), newClock(), LogOptions{SegmentBytes: 12 << 10, Archive: true})
 		k := newKeyedLog(3, 15)
@@ -563,7 +563,7 @@ func TestArchivedSegmentsHoldNoFilesOpen(t *testing.T) {
 	})
 }
 
-func TestTimeInTheHistoryIsThatOfALinearScan(t *testing.T) {
+func TestHistorySeekTimeMatchesALinearScan(t *testing.T) {
 	m := vfs.NewMem()
 	l, now, passed := aged(t, m, LogOptions{SegmentBytes: 64 << 10, Archive: true})
 	type at struct {

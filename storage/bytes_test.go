@@ -68,8 +68,8 @@ func onlyMissing(t testing.TB, img *vfs.Mem, c *clock, want map[uint64]string, l
 	}
 }
 
-// TestEveryFlippedByteCostsItsFrameAndNoOther flips a bit of each byte of a log, one after the other.
-func TestEveryFlippedByteCostsItsFrameAndNoOther(t *testing.T) {
+// TestDamageOfAnyByteAffectsOnlyItsFrame flips a bit of each byte of a log, one after the other.
+func TestDamageOfAnyByteAffectsOnlyItsFrame(t *testing.T) {
 	soak.Exhaustive(t)
 	c := newClock()
 	m, want, frames := threeSegments(t, c)
@@ -82,9 +82,9 @@ func TestEveryFlippedByteCostsItsFrameAndNoOther(t *testing.T) {
 	}
 }
 
-// TestSegmentTornAtAnyByteOfItsLastFrameLosesThatFrameOnly cuts a segment that was sealed, or leaves it
+// TestTornTailInTheLastFrameLosesOnlyThatFrame cuts a segment that was sealed, or leaves it
 // with zeros from there on. What follows it is served, and never taken for its end.
-func TestSegmentTornAtAnyByteOfItsLastFrameLosesThatFrameOnly(t *testing.T) {
+func TestTornTailInTheLastFrameLosesOnlyThatFrame(t *testing.T) {
 	soak.Exhaustive(t)
 	c := newClock()
 	m, want, frames := threeSegments(t, c)
@@ -102,9 +102,9 @@ func TestSegmentTornAtAnyByteOfItsLastFrameLosesThatFrameOnly(t *testing.T) {
 	}
 }
 
-// TestOffsetsOfATornLogAreFoundEachByItself cuts a log in half below an index that knows all of it, and
+// TestTornTailLeavesEveryOtherOffsetSeekable cuts a log in half below an index that knows all of it, and
 // appends: what the index said of the other half leads nobody astray.
-func TestOffsetsOfATornLogAreFoundEachByItself(t *testing.T) {
+func TestTornTailLeavesEveryOtherOffsetSeekable(t *testing.T) {
 	const message = index.BlockBytes / 4 // so that the index has entries in both halves
 	c := newClock()
 	m := vfs.NewMem()

@@ -52,7 +52,7 @@ func (k *keyedLog) reopened(t testing.TB, img *vfs.Mem, c *clock, note string) {
 	require.NoError(t, s.Close())
 }
 
-func TestPowerCutAtAnySyncOfACompactionLeavesOldOrNew(t *testing.T) {
+func TestCompactionSurvivesPowerLossAtEverySync(t *testing.T) {
 	soak.Exhaustive(t)
 	images := 0
 	for seed := range uint64(3) {
@@ -86,7 +86,7 @@ func TestPowerCutAtAnySyncOfACompactionLeavesOldOrNew(t *testing.T) {
 	t.Logf("%d images", images)
 }
 
-func TestEveryFailingOperationOfACompactionIsSurvived(t *testing.T) {
+func TestCompactionSurvivesEveryFailingOperation(t *testing.T) {
 	soak.Exhaustive(t)
 	faults := map[string]error{"EIO": syscall.EIO, "ENOSPC": syscall.ENOSPC, "short": vfs.ShortWrite{N: 700, Err: syscall.EIO}}
 	for first, what := range slices.Sorted(maps.Keys(faults)) {
@@ -148,7 +148,7 @@ func TestEveryFailingOperationOfACompactionIsSurvived(t *testing.T) {
 	}
 }
 
-func TestStaleManifestFindsTheCompactedFiles(t *testing.T) {
+func TestCompactedFilesAreFoundWithAStaleManifest(t *testing.T) {
 	c := newClock()
 	m := vfs.NewMem()
 	_, l, _ := testLog(t, m, c, smallSegments)
@@ -167,7 +167,7 @@ func TestStaleManifestFindsTheCompactedFiles(t *testing.T) {
 	}
 }
 
-func TestAnyFlippedBitOfACompactedSegmentIsFound(t *testing.T) {
+func TestCompactedSegmentDetectsAnyFlippedBit(t *testing.T) {
 	soak.Exhaustive(t)
 	c := newClock()
 	m := vfs.NewMem()
@@ -212,7 +212,7 @@ func TestAnyFlippedBitOfACompactedSegmentIsFound(t *testing.T) {
 	}
 }
 
-func TestGapIsLegalOnlyWhereTheManifestSaysSo(t *testing.T) {
+func TestCompactionGapsAreValidOnlyInMarkedSegments(t *testing.T) {
 	c := newClock()
 	m := vfs.NewMem()
 	s, l, _ := testLog(t, m, c, smallSegments)
@@ -315,7 +315,7 @@ func TestCompactionEndsWithItsContextAndKeepsToItsRate(t *testing.T) {
 	require.ErrorIs(t, err, boom)
 }
 
-func TestReaderInsideASegmentGoesOnInWhatTookItsPlace(t *testing.T) {
+func TestCompactionMovesReadersToTheReplacementSegment(t *testing.T) {
 	for skip := 1; skip < 60; skip += 3 {
 		_, l, _ := testLog(t, vfs.NewMem(), newClock(), smallSegments)
 		l.durable.Store(false)
@@ -341,7 +341,7 @@ func TestReaderInsideASegmentGoesOnInWhatTookItsPlace(t *testing.T) {
 	}
 }
 
-func TestReplayGoesOnBesideCompaction(t *testing.T) {
+func TestCompactionRunsConcurrentlyWithReplay(t *testing.T) {
 	_, l, _ := testLog(t, vfs.NewMem(), newClock(), smallSegments)
 	k := newKeyedLog(3, 40)
 	k.fill(t, l, 400)
@@ -394,7 +394,7 @@ func readAgain(t *testing.T, l *Log, limit int64, stop, done chan struct{}) {
 	}
 }
 
-func TestReadersAppendsAndRetentionGoOnBesideCompaction(t *testing.T) {
+func TestCompactionRunsConcurrentlyWithReadsAppendsAndRetention(t *testing.T) {
 	m := vfs.NewMem()
 	s, l, _ := testLog(t, m, newClock(), LogOptions{SegmentBytes: 24 << 10})
 	k := newKeyedLog(7, 25)

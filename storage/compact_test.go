@@ -365,7 +365,7 @@ func TestCompactionKeepsTheLatestOfEachKeyAtItsOffset(t *testing.T) {
 	}
 }
 
-func TestMapSmallerThanTheKeysTakesMoreRounds(t *testing.T) {
+func TestCompactionWithASmallKeyMapTakesMoreRounds(t *testing.T) {
 	_, l, _ := testLog(t, vfs.NewMem(), newClock(), LogOptions{SegmentBytes: 64 << 10})
 	k := newKeyedLog(1, 400)
 	k.fill(t, l, 1500)
@@ -381,7 +381,7 @@ func TestMapSmallerThanTheKeysTakesMoreRounds(t *testing.T) {
 	lookups(t, l, 3)
 }
 
-func TestTombstonesGoAfterTheirGraceAndNothingComesBack(t *testing.T) {
+func TestTombstonesExpireWithoutRevivingValues(t *testing.T) {
 	m := vfs.NewMem()
 	l, now, passed := aged(t, m, LogOptions{SegmentBytes: 20 << 10})
 	put := func(key string, value []byte) {
@@ -428,7 +428,7 @@ func TestTombstonesGoAfterTheirGraceAndNothingComesBack(t *testing.T) {
 	require.Zero(t, compact(t, l, CompactOptions{}))
 }
 
-func TestTombstonesStayBehindWhatCompactionCannotRead(t *testing.T) {
+func TestTombstonesAreKeptAfterUnreadableFrames(t *testing.T) {
 	for _, what := range []string{"nothing", "codec", "damage", "healed"} {
 		m := vfs.NewMem()
 		l, now, passed := aged(t, m, LogOptions{SegmentBytes: 20 << 10})
@@ -479,7 +479,7 @@ func TestTombstonesStayBehindWhatCompactionCannotRead(t *testing.T) {
 	}
 }
 
-func TestPinnedFramesAreLeftAloneAndSupersedeNothing(t *testing.T) {
+func TestCompactionIgnoresPinnedFrames(t *testing.T) {
 	_, l, _ := testLog(t, vfs.NewMem(), newClock(), LogOptions{SegmentBytes: 64 << 10})
 	k := newKeyedLog(5, 40)
 	k.fill(t, l, 1000)
@@ -504,7 +504,7 @@ func TestPinnedFramesAreLeftAloneAndSupersedeNothing(t *testing.T) {
 	lookups(t, l, 5)
 }
 
-func TestReplayStillTellsOfEveryControlRecordAndTicket(t *testing.T) {
+func TestCompactionKeepsControlRecordsAndTicketsForReplay(t *testing.T) {
 	_, l, _ := testLog(t, vfs.NewMem(), newClock(), LogOptions{SegmentBytes: 64 << 10})
 	k := newKeyedLog(6, 20)
 	k.fill(t, l, 1000)
@@ -553,7 +553,7 @@ func TestCompactedLogIsReadBackFromEveryDisk(t *testing.T) {
 	})
 }
 
-func TestTruncationNeverReachesIntoWhatWasCompacted(t *testing.T) {
+func TestTruncationRefusesCompactedRanges(t *testing.T) {
 	_, l, _ := testLog(t, vfs.NewMem(), newClock(), LogOptions{SegmentBytes: 20 << 10})
 	k := newKeyedLog(9, 50)
 	k.fill(t, l, 300)

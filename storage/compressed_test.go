@@ -9,7 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-func TestACompressedFrameIsDecompressedOnceForAllExcerpts(t *testing.T) {
+func TestExcerptsDecompressAFrameOnce(t *testing.T) {
 	plain, err := newBatchLog(t, 1).ReadFrame(1, nil)
 	require.NoError(t, err)
 	compressed, ok := protocol.AppendCompressed(nil, plain)
@@ -36,7 +36,7 @@ func TestACompressedFrameIsDecompressedOnceForAllExcerpts(t *testing.T) {
 	require.Less(t, l.read.Load(), int64(len(compressed)), "the frame was read again")
 }
 
-func TestDecompressedFramesStayWithinTheirBudget(t *testing.T) {
+func TestExcerptCacheOfDecompressedFramesStaysWithinItsBudget(t *testing.T) {
 	var b protocol.Batch
 	require.NoError(t, b.Add(nil, make([]byte, protocol.MaxDecompressed-8), nil))
 	f, ok := protocol.AppendCompressed(nil, b.Seal())

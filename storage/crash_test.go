@@ -204,7 +204,7 @@ func (j *journal) scenario(t testing.TB, fsys vfs.FS, c *clock, o LogOptions, se
 	}
 }
 
-func TestAckedSurvivesPowerCutAtEverySync(t *testing.T) {
+func TestLogKeepsAcknowledgedFramesAtEveryPowerLoss(t *testing.T) {
 	images := 0
 	for seed := uint64(0); seed < 12; seed += uint64(soak.Step(3)) {
 		c := newClock()
@@ -236,7 +236,7 @@ func TestAckedSurvivesPowerCutAtEverySync(t *testing.T) {
 	t.Logf("%d crash images", images)
 }
 
-func TestEveryFailingOperationIsSurvived(t *testing.T) {
+func TestLogSurvivesEveryFailingOperation(t *testing.T) {
 	o := LogOptions{SegmentBytes: 64 << 10, Durable: true}
 	faults := map[string]error{
 		"EIO":    syscall.EIO,
@@ -279,7 +279,7 @@ func TestEveryFailingOperationIsSurvived(t *testing.T) {
 	}
 }
 
-func TestNothingIsAcknowledgedAfterAFailedSync(t *testing.T) {
+func TestFlushFailureStopsAcknowledgements(t *testing.T) {
 	c := newClock()
 	m := vfs.NewMem()
 	var fail atomic.Bool
@@ -310,7 +310,7 @@ func TestNothingIsAcknowledgedAfterAFailedSync(t *testing.T) {
 	require.Len(t, readAll(t, l, 0, 1<<20), 5, "reads go on up to the durable end")
 }
 
-func TestStaleSuffixIsNeverAdopted(t *testing.T) {
+func TestRecoveryNeverAdoptsAStaleSuffix(t *testing.T) {
 	lost := 0
 	for seed := range uint64(300) {
 		rng := rand.New(rand.NewPCG(seed, 1))
@@ -346,7 +346,7 @@ func TestStaleSuffixIsNeverAdopted(t *testing.T) {
 	require.Positive(t, lost, "no image lost anything: the test shows nothing")
 }
 
-func TestTruncateFromAnyIndexThenAppendAndReopen(t *testing.T) {
+func TestTruncationAtAnyIndexSurvivesAppendAndReopen(t *testing.T) {
 	for from := uint64(1); from <= 62; from += 3 {
 		c := newClock()
 		m := vfs.NewMem()

@@ -12,10 +12,10 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-// TestHeaderDamageThatIsMetLiveIsAnAnswer damages headers of frames below an open log: a reader that has to
+// TestDamageToAHeaderOfAnOpenLogIsReportedToReaders damages headers of frames below an open log: a reader that has to
 // look at them is told CORRUPT with the range, every other record is served, to a reader of few bytes at a
 // time as to one of many, and a start finds no other damage than that.
-func TestHeaderDamageThatIsMetLiveIsAnAnswer(t *testing.T) {
+func TestDamageToAHeaderOfAnOpenLogIsReportedToReaders(t *testing.T) {
 	const sealed, active = "sealed", "active"
 	for _, where := range []string{sealed, active} {
 		for _, field := range []int64{0, 1, 20, 22} { // magic, flags, lengths

@@ -63,7 +63,7 @@ func placeOfFrame(t testing.TB, l *Log, offset uint64) int64 {
 	return c.pos
 }
 
-func TestEveryGoodRecordBetweenDamagedPlacesIsReadable(t *testing.T) {
+func TestDamageLeavesEveryIntactRecordReadable(t *testing.T) {
 	for _, field := range []int64{0, 20, 22, 26, 60} {
 		for _, places := range [][]uint64{{5, 30}, {0, 38}, {3, 4, 9, 20}, {10, 12}} {
 			c := newClock()
@@ -85,7 +85,7 @@ func TestEveryGoodRecordBetweenDamagedPlacesIsReadable(t *testing.T) {
 	}
 }
 
-func TestDamageThatGrowsIsFoundAnew(t *testing.T) {
+func TestDamageThatGrowsIsDetectedAgain(t *testing.T) {
 	c := newClock()
 	m := vfs.NewMem()
 	_, l, _ := testLog(t, m, c, LogOptions{Durable: true})
@@ -102,7 +102,7 @@ func TestDamageThatGrowsIsFoundAnew(t *testing.T) {
 	}
 }
 
-func TestForgedFramesInTheLastMessageAreNotTakenForTheLog(t *testing.T) {
+func TestRecoveryIgnoresForgedFramesInTheLastMessage(t *testing.T) {
 	for _, behind := range []int{0, 2} {
 		c := newClock()
 		m := vfs.NewMem()
@@ -140,7 +140,7 @@ func TestForgedFramesInTheLastMessageAreNotTakenForTheLog(t *testing.T) {
 	}
 }
 
-func TestDamageInASealedSegmentIsAnAnswer(t *testing.T) {
+func TestDamageInASealedSegmentIsReportedToReaders(t *testing.T) {
 	for _, field := range []int64{0, 20, 22, 26, 60} {
 		for _, index := range []bool{true, false} {
 			c := newClock()
@@ -167,7 +167,7 @@ func TestDamageInASealedSegmentIsAnAnswer(t *testing.T) {
 	}
 }
 
-func TestMissingSegmentIsDamageAndTheRestIsServed(t *testing.T) {
+func TestDamageCoversAMissingSegmentAndTheRestIsServed(t *testing.T) {
 	c := newClock()
 	m := vfs.NewMem()
 	_, l, _ := testLog(t, m, c, LogOptions{SegmentBytes: 64 << 10})
@@ -192,7 +192,7 @@ func TestMissingSegmentIsDamageAndTheRestIsServed(t *testing.T) {
 	}
 }
 
-func TestRefusedRollsLeaveOneFileAndHideNothing(t *testing.T) {
+func TestRollFailuresLeaveOneFileAndHideNoFrames(t *testing.T) {
 	for _, refusals := range []int{1, 2, 5} {
 		c := newClock()
 		m := vfs.NewMem()
@@ -236,7 +236,7 @@ func TestRefusedRollsLeaveOneFileAndHideNothing(t *testing.T) {
 	}
 }
 
-func TestFilesThatDoNotFollowStayWhereTheyAre(t *testing.T) {
+func TestRecoveryLeavesNonConsecutiveFilesInPlace(t *testing.T) {
 	c := newClock()
 	m := vfs.NewMem()
 	_, l, _ := testLog(t, m, c, LogOptions{SegmentBytes: 64 << 10, Durable: true})

@@ -18,7 +18,7 @@ func withoutEnds(t testing.TB, m *vfs.Mem) *vfs.Mem {
 	return img
 }
 
-func TestDurableFramesCutOffAfterACrashMakeTheLogReadOnly(t *testing.T) {
+func TestRecoveryMakesALogReadOnlyIfDurableFramesAreMissing(t *testing.T) {
 	c, m := newClock(), vfs.NewMem()
 	_, l, _ := testLog(t, m, c, LogOptions{Durable: true})
 	durably(t, l, 2)
@@ -42,7 +42,7 @@ func TestDurableFramesCutOffAfterACrashMakeTheLogReadOnly(t *testing.T) {
 	}
 }
 
-func TestEmptySegmentAfterACrashOfAnOlderVersionRaisesTheEpoch(t *testing.T) {
+func TestEpochRisesForAnEmptySegmentAfterAnOlderVersionCrashed(t *testing.T) {
 	c, m := newClock(), vfs.NewMem()
 	_, l, _ := testLog(t, m, c, LogOptions{Durable: true})
 	durably(t, l, 3)

@@ -77,7 +77,7 @@ func (l *batchLog) excerpt(t *testing.T, from, to uint64) (protocol.Frame, error
 	return s.Excerpt(from, to, make([]byte, s.Size))
 }
 
-func TestOneRecordOfALargeFrameCostsASmallRead(t *testing.T) {
+func TestExcerptOfALargeFrameCostsASmallRead(t *testing.T) {
 	const frames, reads = 5, 200
 	l, random := newBatchLog(t, frames), rand.New(rand.NewPCG(1, 1))
 	r := l.FrameReader()
@@ -107,7 +107,7 @@ func TestOneRecordOfALargeFrameCostsASmallRead(t *testing.T) {
 	}
 }
 
-func TestHeadReadsNoBody(t *testing.T) {
+func TestFrameReaderHeadReadsNoBody(t *testing.T) {
 	l := newBatchLog(t, 5)
 	r := l.FrameReader()
 	defer r.Close()
@@ -152,7 +152,7 @@ func TestFrameMapsStayWithinTheirBudget(t *testing.T) {
 }
 
 // A map points to its log, and through the log's callbacks to all that its owner holds.
-func TestAClosedLogLeavesNoFrameMaps(t *testing.T) {
+func TestFrameMapsAreDroppedWhenTheLogCloses(t *testing.T) {
 	l := newBatchLog(t, 2)
 	maps := &l.store.frameMaps
 	_, err := l.excerpt(t, 0, 1)

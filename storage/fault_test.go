@@ -19,10 +19,10 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-// TestIndexThatIsCutWhileItIsMappedIsReplaced takes the pages away from under the mappings of a
+// TestIndexTruncatedWhileMappedIsReplaced takes the pages away from under the mappings of a
 // log that appends and reads. That is a fault of the processor, which must end in a rebuilt
 // index and not in the end of the process.
-func TestIndexThatIsCutWhileItIsMappedIsReplaced(t *testing.T) {
+func TestIndexTruncatedWhileMappedIsReplaced(t *testing.T) {
 	dir := t.TempDir()
 	fsys, err := vfs.OS(dir)
 	require.NoError(t, err)
@@ -59,7 +59,7 @@ func TestIndexThatIsCutWhileItIsMappedIsReplaced(t *testing.T) {
 }
 
 // The flag of the last block is all that the file of the index lacks, and no start could see that.
-func TestIndexThatLacksAFlagIsNeverBelieved(t *testing.T) {
+func TestIndexThatLacksAFlagIsNeverTrusted(t *testing.T) {
 	for _, kinds := range [][]vfs.OpKind{{vfs.OpWrite}, {vfs.OpRemove}, {vfs.OpCreate}, {vfs.OpMap}, {vfs.OpWrite, vfs.OpRemove}} {
 		for _, killed := range []bool{false, true} {
 			t.Run(fmt.Sprint(kinds, " killed ", killed), func(t *testing.T) {
@@ -121,7 +121,7 @@ func TestTruncationDoesNotReviveAnIndexThatCouldNotBeReplaced(t *testing.T) {
 }
 
 // To seal a segment whose index is in memory takes a descriptor, for the directory.
-func TestLackOfDescriptorsRefusesARollAndFailsNothing(t *testing.T) {
+func TestRollWithoutDescriptorsIsRefusedWithoutFailingTheLog(t *testing.T) {
 	m, c := vfs.NewMem(), newClock()
 	o := LogOptions{SegmentBytes: 12 << 10}
 	s, l, _ := testLog(t, m, c, o)
@@ -149,7 +149,7 @@ func TestLackOfDescriptorsRefusesARollAndFailsNothing(t *testing.T) {
 	require.Len(t, readAll(t, l, 0, 1<<20), 4)
 }
 
-func TestOnlyTheLastIndexOfAKilledLogLacksEntries(t *testing.T) {
+func TestIndexLacksEntriesAfterAKillOnlyInTheLastSegment(t *testing.T) {
 	m := vfs.NewMem()
 	_, l, _ := testLog(t, m, newClock(), LogOptions{SegmentBytes: 64 << 10})
 	for i := range uint64(10) {
@@ -161,7 +161,7 @@ func TestOnlyTheLastIndexOfAKilledLogLacksEntries(t *testing.T) {
 	require.Empty(t, slices.DeleteFunc(report.Notes, func(note string) bool { return !strings.Contains(note, idxSuffix) }))
 }
 
-func TestAppendsGoOnWhenAPageOfTheIndexCannotBeWritten(t *testing.T) {
+func TestIndexWriteFailureDoesNotStopAppends(t *testing.T) {
 	disk, refuse := refusingIndex(vfs.NewMem(), vfs.OpWrite)
 	s, l, _ := testLog(t, disk, newClock(), LogOptions{})
 	appendRun(t, l, runOf(t, 1, 1, index.BlockBytes, 0))

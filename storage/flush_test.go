@@ -14,7 +14,7 @@ import (
 )
 
 // A group commit is told with all frames that it made durable, and each frame once.
-func TestFlushesAreToldWithTheFramesThatTheyMadeDurable(t *testing.T) {
+func TestFlushReportsTheFramesThatItMadeDurable(t *testing.T) {
 	var mu sync.Mutex
 	var frames []uint64
 	var now atomic.Int64
@@ -75,7 +75,7 @@ func (f *stuckFile) Sync() error {
 	return f.File.Sync()
 }
 
-func TestFlushThatDoesNotEndIsTold(t *testing.T) {
+func TestFlushThatHangsShowsInStats(t *testing.T) {
 	disk := &stuckDisk{Mem: vfs.NewMem(), begun: make(chan struct{}), free: make(chan struct{})}
 	var now atomic.Int64
 	now.Store(1)
@@ -99,7 +99,7 @@ func TestFlushThatDoesNotEndIsTold(t *testing.T) {
 	require.NoError(t, s.Close())
 }
 
-func TestWhatNobodyAsksToBeFlushedIsFlushedInTime(t *testing.T) {
+func TestFlushHappensWithoutARequest(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, err := tryStore(t, vfs.NewMem(), StoreOptions{Now: newClock().now})
 		require.NoError(t, err)

@@ -24,7 +24,7 @@ func requireFrame(t testing.TB, want, got protocol.Frame, err error) {
 	}
 }
 
-func TestFramesAreFoundByIndexAndOffsetInAnyOrder(t *testing.T) {
+func TestFrameReaderFindsIndexesAndOffsetsInAnyOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for what, kinds := range layouts() {
 			rng := rand.New(rand.NewPCG(2, 2))
@@ -84,7 +84,7 @@ func TestFramesAreFoundByIndexAndOffsetInAnyOrder(t *testing.T) {
 	})
 }
 
-func TestEveryOffsetOfABatchLeadsToItsFrame(t *testing.T) {
+func TestFrameReaderFindsEveryOffsetOfABatch(t *testing.T) {
 	_, l, _ := testLog(t, vfs.NewMem(), newClock(), LogOptions{SegmentBytes: 100 << 10})
 	for i := range 100 {
 		appendRun(t, l, runOf(t, 2, 7, 100, uint64(i)))
@@ -99,7 +99,7 @@ func TestEveryOffsetOfABatchLeadsToItsFrame(t *testing.T) {
 	}
 }
 
-func TestFrameGoesIntoTheBufferThatFits(t *testing.T) {
+func TestReadFrameUsesTheCallersBufferIfItFits(t *testing.T) {
 	_, l, _ := testLog(t, vfs.NewMem(), newClock(), LogOptions{})
 	large := runOf(t, 1, 1, 300<<10, 1)
 	appendRun(t, l, runOf(t, 1, 1, 100, 1))
@@ -150,7 +150,7 @@ func TestFrameReaderFollowsTheEnd(t *testing.T) {
 	}
 }
 
-func TestFrameReaderNeverGivesWhatWasTruncated(t *testing.T) {
+func TestFrameReaderNeverReturnsTruncatedFrames(t *testing.T) {
 	_, l, _ := testLog(t, vfs.NewMem(), newClock(), LogOptions{SegmentBytes: 20 << 10})
 	rng := rand.New(rand.NewPCG(4, 4))
 	r := l.FrameReader()
@@ -195,7 +195,7 @@ func TestFrameReaderOutlivesRetention(t *testing.T) {
 	}
 }
 
-func TestFrameReaderTellsOfDamageAndReadsTheRest(t *testing.T) {
+func TestFrameReaderReportsDamageAndReadsTheRest(t *testing.T) {
 	for _, field := range []int64{0, 5, 12, 18, 22, 28, 45} { // magic, time, offset, key size, payload size, count, body
 		for _, hit := range []int{0, 400, 801, 1199} {
 			rng := rand.New(rand.NewPCG(9, 9))
@@ -274,7 +274,7 @@ func (l *Log) segmentWith(t testing.TB, index uint64) *segment {
 	return list[i]
 }
 
-func TestReadingSingleFramesAllocatesNothing(t *testing.T) {
+func TestFrameReaderAllocatesNothing(t *testing.T) {
 	if raceEnabled {
 		t.Skip("pools forget under the race detector")
 	}
@@ -297,7 +297,7 @@ func TestReadingSingleFramesAllocatesNothing(t *testing.T) {
 	}))
 }
 
-func TestAscendingFramesCostOneReadForEachWindow(t *testing.T) {
+func TestFrameReaderReadsOncePerWindowInAscendingOrder(t *testing.T) {
 	fsys, calls, size := countReads(vfs.NewMem())
 	_, l, _ := testLog(t, fsys, newClock(), LogOptions{SegmentBytes: 64 << 20})
 	fill(t, l, rand.New(rand.NewPCG(1, 1)), many(plain, 10_000))

@@ -11,7 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-func TestReaderTellsWhereTheLogGoesOnBehindAGap(t *testing.T) {
+func TestGapErrorGivesTheNextOffset(t *testing.T) {
 	m := vfs.NewMem()
 	c := newClock()
 	s, l, _ := testLog(t, m, c, LogOptions{SegmentBytes: 64 << 10})
@@ -48,7 +48,7 @@ func TestReaderTellsWhereTheLogGoesOnBehindAGap(t *testing.T) {
 	require.Equal(t, gapsEnd, l.Gaps())
 }
 
-func TestDirtyCountsNothingFromThePinOn(t *testing.T) {
+func TestCompactionDirtyBytesExcludePinnedSegments(t *testing.T) {
 	_, l, _ := testLog(t, vfs.NewMem(), newClock(), LogOptions{SegmentBytes: 64 << 10})
 	k := newKeyedLog(1, 20)
 	k.fill(t, l, 800)
@@ -78,10 +78,10 @@ func TestTombstonesAreRipeWhenTheirGraceIsOver(t *testing.T) {
 	require.False(t, l.Ripe(now.Load(), time.Hour, ^uint64(0)), "they are gone")
 }
 
-// TestASectionBehindMissingOffsetsSaysSo has compaction take every message of a segment that ends in
+// TestGapIsReportedByTheNextSection has compaction take every message of a segment that ends in
 // a hidden record: nobody is handed anything of it, and what follows, in a segment without gaps of
 // its own, has some in front.
-func TestASectionBehindMissingOffsetsSaysSo(t *testing.T) {
+func TestGapIsReportedByTheNextSection(t *testing.T) {
 	_, l, _ := testLog(t, vfs.NewMem(), newClock(), LogOptions{SegmentBytes: 64 << 10})
 	add := func(key string) {
 		var b protocol.Batch

@@ -43,8 +43,8 @@ func goldenLog(t *testing.T, fsys vfs.FS) (*Store, *Log) {
 	return s, l
 }
 
-// TestDataOfVersion1OpensForEver opens data directories that the first release wrote.
-func TestDataOfVersion1OpensForEver(t *testing.T) {
+// TestFormatVersion1StillOpens opens data directories that the first release wrote.
+func TestFormatVersion1StillOpens(t *testing.T) {
 	clean, torn := filepath.Join(goldenDir, "v1"), filepath.Join(goldenDir, "torn")
 	if *update {
 		writeGolden(t, clean, torn)

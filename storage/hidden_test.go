@@ -117,7 +117,7 @@ func layouts() map[string][]kind {
 	}
 }
 
-func TestReadersGetAllMessagesAndNoHiddenRecord(t *testing.T) {
+func TestHiddenRecordsAreSkippedAndAllMessagesAreRead(t *testing.T) {
 	soak.Exhaustive(t)
 	for what, kinds := range layouts() {
 		for _, segmentBytes := range []int64{40 << 10, 1 << 20} {
@@ -162,9 +162,9 @@ func requireAllStreams(t *testing.T, l *Log, all []made, rng *rand.Rand) {
 	}
 }
 
-// TestReadersOfAGrowingLogGetNoHiddenRecord reads at both ends while kinds of all sorts come and
+// TestHiddenRecordsAreSkippedInAGrowingLog reads at both ends while kinds of all sorts come and
 // become durable.
-func TestReadersOfAGrowingLogGetNoHiddenRecord(t *testing.T) {
+func TestHiddenRecordsAreSkippedInAGrowingLog(t *testing.T) {
 	for _, durable := range []bool{false, true} {
 		for seed := range uint64(4) {
 			rng := rand.New(rand.NewPCG(seed, 8))
@@ -192,7 +192,7 @@ func TestReadersOfAGrowingLogGetNoHiddenRecord(t *testing.T) {
 	}
 }
 
-func TestReaderAtTheEndIsNotGivenWhatIsHidden(t *testing.T) {
+func TestHiddenRecordsAreSkippedAtTheEndOfTheLog(t *testing.T) {
 	_, l, _ := testLog(t, vfs.NewMem(), newClock(), LogOptions{SegmentBytes: 100 << 10})
 	rng := rand.New(rand.NewPCG(1, 1))
 	fill(t, l, rng, many(plain, 3))
@@ -223,7 +223,7 @@ func countReads(fsys vfs.FS) (counted vfs.FS, calls, size *atomic.Int64) {
 	}), calls, size
 }
 
-func TestTenThousandHiddenRecordsCostAReaderAFewReads(t *testing.T) {
+func TestHiddenRecordsAreSkippedWithFewReads(t *testing.T) {
 	fsys, calls, _ := countReads(vfs.NewMem())
 	_, l, _ := testLog(t, fsys, newClock(), LogOptions{SegmentBytes: 64 << 20})
 	rng := rand.New(rand.NewPCG(1, 1))
@@ -253,7 +253,7 @@ func TestTenThousandHiddenRecordsCostAReaderAFewReads(t *testing.T) {
 	require.LessOrEqual(t, calls.Load(), int64(3*3))
 }
 
-func TestTimeIsFoundBesideHiddenRecords(t *testing.T) {
+func TestSeekTimeWorksAroundHiddenRecords(t *testing.T) {
 	for what, kinds := range layouts() {
 		rng := rand.New(rand.NewPCG(7, 7))
 		_, l, _ := testLog(t, vfs.NewMem(), newClock(), LogOptions{SegmentBytes: 100 << 10})
@@ -274,7 +274,7 @@ func TestTimeIsFoundBesideHiddenRecords(t *testing.T) {
 	}
 }
 
-func TestBlocksWithoutHiddenRecordsAreSentUnread(t *testing.T) {
+func TestHiddenRecordsCostNoReadsInOtherBlocks(t *testing.T) {
 	fsys, calls, _ := countReads(vfs.NewMem())
 	_, l, _ := testLog(t, fsys, newClock(), LogOptions{SegmentBytes: 64 << 20})
 	rng := rand.New(rand.NewPCG(1, 1))
@@ -299,7 +299,7 @@ func TestBlocksWithoutHiddenRecordsAreSentUnread(t *testing.T) {
 	requireStream(t, l, all, 0, protocol.NoStop, 1<<20)
 }
 
-func TestReadingAroundHiddenRecordsAllocatesNothing(t *testing.T) {
+func TestHiddenRecordsAreSkippedWithoutAllocation(t *testing.T) {
 	l := osLog(t, LogOptions{})
 	fill(t, l, rand.New(rand.NewPCG(1, 1)), slices.Repeat([]kind{plain, scheduled, plain, opaque, commit}, 300))
 	c, err := l.Seek(0)

@@ -32,7 +32,7 @@ func twoLives(t *testing.T, c *clock) (m *vfs.Mem, between []byte) {
 	return m.CrashClean(), between
 }
 
-func TestManifestOfAnEarlierLifeLosesNothing(t *testing.T) {
+func TestManifestFromAnEarlierRunLosesNothing(t *testing.T) {
 	c := newClock()
 	m, between := twoLives(t, c)
 	for what, spoil := range map[string]func(img *vfs.Mem){
@@ -56,7 +56,7 @@ func TestManifestOfAnEarlierLifeLosesNothing(t *testing.T) {
 	}
 }
 
-func TestReadOnlyIsFoundAgainAtEveryStart(t *testing.T) {
+func TestRecoveryKeepsALogReadOnlyAtEveryStart(t *testing.T) {
 	c := newClock()
 	m := vfs.NewMem()
 	s, l, _ := testLog(t, m, c, LogOptions{Durable: true})
@@ -105,7 +105,7 @@ func forged(t *testing.T, l *Log, c *clock, ahead uint64) protocol.Frame {
 	return f
 }
 
-func TestFrameInsideADamagedMessageIsNotTakenForTheLog(t *testing.T) {
+func TestRecoveryIgnoresAFrameInsideADamagedMessage(t *testing.T) {
 	c := newClock()
 	m := vfs.NewMem()
 	_, l, _ := testLog(t, m, c, LogOptions{Durable: true})
@@ -137,7 +137,7 @@ func TestFrameInsideADamagedMessageIsNotTakenForTheLog(t *testing.T) {
 	}
 }
 
-func TestSearchBehindDamageHashesNoMoreThanItsBudget(t *testing.T) {
+func TestRecoverySearchAfterDamageStaysWithinItsBudget(t *testing.T) {
 	c := newClock()
 	m := vfs.NewMem()
 	_, l, _ := testLog(t, m, c, LogOptions{})
@@ -195,7 +195,7 @@ func TestTornTailRaisesTheEpochEvenWithoutWholeFrames(t *testing.T) {
 	require.True(t, r.Lost)
 }
 
-func TestTimesAndControlRecordsAreFoundAroundDamage(t *testing.T) {
+func TestDamageDoesNotBlockSeekTimeOrReplay(t *testing.T) {
 	c := newClock()
 	m := vfs.NewMem()
 	_, l, _ := testLog(t, m, c, LogOptions{Durable: true})
@@ -231,7 +231,7 @@ func TestTimesAndControlRecordsAreFoundAroundDamage(t *testing.T) {
 	}
 }
 
-func TestSegmentWhoseIndexCannotBeWrittenIsRolledAllTheSame(t *testing.T) {
+func TestRollSucceedsIfTheIndexCannotBeWritten(t *testing.T) {
 	c := newClock()
 	m := vfs.NewMem()
 	s, l, _ := testLog(t, m, c, LogOptions{SegmentBytes: 64 << 10})

@@ -101,7 +101,7 @@ func (b *busyStore) requireAll(img *vfs.Mem) *Store {
 
 func (b *busyStore) powerCut() *vfs.Mem { return b.disk.Crash(rand.New(rand.NewPCG(1, 18))) }
 
-func TestOneWriteAndOneFlushServeAllLogs(t *testing.T) {
+func TestJournalServesAllLogsWithOneWriteAndOneFlush(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBusyStore(t, 40, StoreOptions{})
 		var ops []string
@@ -132,7 +132,7 @@ func TestOneWriteAndOneFlushServeAllLogs(t *testing.T) {
 	})
 }
 
-func TestBulkDataASingleLogAndANearlyFullDiskBypassTheJournal(t *testing.T) {
+func TestJournalIsBypassedForBulkDataASingleLogOrANearlyFullDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBusyStore(t, 2, StoreOptions{})
 		bypassed := func(f func()) bool {
@@ -200,7 +200,7 @@ func TestJournalAndBuffersStayWithinTheirBounds(t *testing.T) {
 	})
 }
 
-func TestFailedJournalWriteFallsBackOnTheSegments(t *testing.T) {
+func TestJournalWriteFailureFallsBackOnTheSegments(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBusyStore(t, 3, StoreOptions{})
 		b.fail(vfs.OpWritev)
@@ -220,7 +220,7 @@ func TestFailedJournalWriteFallsBackOnTheSegments(t *testing.T) {
 	})
 }
 
-func TestFailedJournalFlushStopsTheLogsThatWaitedForIt(t *testing.T) {
+func TestJournalFlushFailureStopsTheWaitingLogs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBusyStore(t, 3, StoreOptions{})
 		l, durable := b.logs[0], b.logs[0].Durable()
@@ -241,7 +241,7 @@ func TestFailedJournalFlushStopsTheLogsThatWaitedForIt(t *testing.T) {
 	})
 }
 
-func TestReplayUndoesNoCompaction(t *testing.T) {
+func TestJournalReplayUndoesNoCompaction(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBusyStore(t, 2, StoreOptions{})
 		l := b.logs[0]
@@ -255,7 +255,7 @@ func TestReplayUndoesNoCompaction(t *testing.T) {
 	})
 }
 
-func TestOlderVersionsRefuseADirectoryOnlyWhileItHasAJournal(t *testing.T) {
+func TestJournalExcludesOlderVersionsOnlyWhileItExists(t *testing.T) {
 	requireOld := func(disk vfs.FS, want error) {
 		t.Helper()
 		for _, name := range []string{nodeName, nodeName + ".prev"} {
@@ -278,7 +278,7 @@ func TestOlderVersionsRefuseADirectoryOnlyWhileItHasAJournal(t *testing.T) {
 	})
 }
 
-func TestDamagedJournalIsNeverTakenForAShorterOne(t *testing.T) {
+func TestJournalDamageIsNeverMistakenForItsEnd(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBusyStore(t, 2, StoreOptions{})
 		name, end := redo.Names[1], 8192+int64(b.Stats().JournalBytes)
@@ -306,7 +306,7 @@ func TestDamagedJournalIsNeverTakenForAShorterOne(t *testing.T) {
 	})
 }
 
-func TestStartOnAFullDiskReplaysTheJournal(t *testing.T) {
+func TestJournalIsReplayedOnAFullDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBusyStore(t, 2, StoreOptions{})
 		img := b.disk.CrashClean()
@@ -316,7 +316,7 @@ func TestStartOnAFullDiskReplaysTheJournal(t *testing.T) {
 	})
 }
 
-func TestStartCompletesAnInterruptedTruncation(t *testing.T) {
+func TestRecoveryCompletesAnInterruptedTruncation(t *testing.T) {
 	m, c := vfs.NewMem(), newClock()
 	var img *vfs.Mem
 	var cut vfs.Op
@@ -338,7 +338,7 @@ func TestStartCompletesAnInterruptedTruncation(t *testing.T) {
 }
 
 // Appenders, readers, flushes and checkpoints run at once.
-func TestConcurrentAppendsShareTheJournal(t *testing.T) {
+func TestJournalIsSharedByConcurrentAppends(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBusyStore(t, 4, StoreOptions{JournalBytes: 2 * redo.MinBytes})
 		var all sync.WaitGroup
@@ -368,7 +368,7 @@ func TestConcurrentAppendsShareTheJournal(t *testing.T) {
 	})
 }
 
-func TestAppendsOfManyCallersToOneLogShareAWrite(t *testing.T) {
+func TestStagingSharesOneWriteAmongCallersOfALog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBusyStore(t, 1, StoreOptions{})
 		l := b.logs[0]
@@ -452,7 +452,7 @@ func TestIdleLogsHoldNoFilesAndNeedNoScan(t *testing.T) {
 	})
 }
 
-func TestOpeningALogListsItsDirectoryOnce(t *testing.T) {
+func TestRecoveryListsTheDirectoryOnce(t *testing.T) {
 	m, c := vfs.NewMem(), newClock()
 	s, l, _ := testLog(t, m, c, LogOptions{})
 	for index := range uint64(2) {

@@ -30,7 +30,7 @@ func lockFileOnly(t *testing.T, name string) error {
 	return syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
 }
 
-func TestRemovedOrReplacedLockFileAdmitsNoSecondStore(t *testing.T) {
+func TestLockExcludesASecondStoreAfterItsFileIsRemovedOrReplaced(t *testing.T) {
 	dir := t.TempDir()
 	lock := filepath.Join(dir, lockName)
 	s, err := lockedStore(t, dir)
@@ -53,7 +53,7 @@ func TestRemovedOrReplacedLockFileAdmitsNoSecondStore(t *testing.T) {
 	require.NoError(t, s.Close())
 }
 
-func TestLogsStopWhenAnOlderVersionTookTheLockFile(t *testing.T) {
+func TestLockTakenByAnOlderVersionStopsTheLogs(t *testing.T) {
 	dir := t.TempDir()
 	s, err := lockedStore(t, dir)
 	require.NoError(t, err)

@@ -123,7 +123,7 @@ func eachFS(t *testing.T, f func(t *testing.T, fsys vfs.FS)) {
 	t.Run("mem", func(t *testing.T) { f(t, vfs.NewMem()) })
 }
 
-func TestAppendedIsReadBackAfterRollsAndReopen(t *testing.T) {
+func TestLogIsReadBackAfterRollsAndReopen(t *testing.T) {
 	eachFS(t, func(t *testing.T, fsys vfs.FS) {
 		c := newClock()
 		s := openStore(t, fsys, c)

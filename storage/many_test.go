@@ -10,7 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-func TestLogOfVeryManySegmentsMakesLargerOnesAndSaysSo(t *testing.T) {
+func TestSegmentLimitMakesSegmentsLargerAndWarns(t *testing.T) {
 	c := newClock()
 	var said []string
 	s, err := tryStore(t, vfs.NewMem(), StoreOptions{Now: c.now, OnError: func(err error) { said = append(said, err.Error()) }})
@@ -40,7 +40,7 @@ func TestLogOfVeryManySegmentsMakesLargerOnesAndSaysSo(t *testing.T) {
 }
 
 // The segments that a start finds without a manifest are adopted in the order of their ids.
-func TestLogOfManySegmentsIsFoundAgainWithoutItsManifest(t *testing.T) {
+func TestRecoveryFindsManySegmentsWithoutAManifest(t *testing.T) {
 	m, c := vfs.NewMem(), newClock()
 	s, l, _ := testLog(t, m, c, LogOptions{SegmentBytes: 1 << 10})
 	for range 300 {

@@ -13,7 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-func TestSegmentWhoseIndexCannotBeMovedIsMovedWithItLater(t *testing.T) {
+func TestArchiveRetriesASegmentWhoseIndexCannotBeMoved(t *testing.T) {
 	m, c := vfs.NewMem(), newClock()
 	boom, broken := errors.New("boom"), true
 	fsys := vfs.Fault(m, func(op vfs.Op) error {

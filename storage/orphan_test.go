@@ -15,9 +15,9 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-// TestPowerCutDuringRetentionLeavesNoOrphan: what retention removes is off the disk after the next start,
+// TestRetentionLeavesNoOrphanAfterPowerLoss: what retention removes is off the disk after the next start,
 // wherever the power was cut, and nothing of it is put aside.
-func TestPowerCutDuringRetentionLeavesNoOrphan(t *testing.T) {
+func TestRetentionLeavesNoOrphanAfterPowerLoss(t *testing.T) {
 	images := 0
 	for seed := range uint64(6) {
 		rng := rand.New(rand.NewPCG(seed, 5))

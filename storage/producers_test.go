@@ -10,9 +10,9 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-// TestProducersAreReplayedAndViewsPassThemOver fills whole blocks with batches of producers: the
+// TestReplayIncludesProducerFramesOnlyOnRequest fills whole blocks with batches of producers: the
 // table of producers sees each of them, and who rebuilds anything else reads none of those blocks.
-func TestProducersAreReplayedAndViewsPassThemOver(t *testing.T) {
+func TestReplayIncludesProducerFramesOnlyOnRequest(t *testing.T) {
 	const frames, every = 400, 100
 	mem, c := vfs.NewMem(), newClock()
 	s := openStore(t, mem, c)

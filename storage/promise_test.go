@@ -20,9 +20,9 @@ import (
 
 // The tests of this file are bug reports of other brokers' users, on real files where these matter.
 
-// TestAgeIsThatOfRecordsWhateverHappensToFiles: segments were deleted at a start because the times of their
+// TestRetentionUsesRecordTimesNotFileTimes: segments were deleted at a start because the times of their
 // files or of a lost index were taken for those of the records.
-func TestAgeIsThatOfRecordsWhateverHappensToFiles(t *testing.T) {
+func TestRetentionUsesRecordTimesNotFileTimes(t *testing.T) {
 	dir := t.TempDir()
 	c := newClock()
 	o := LogOptions{SegmentBytes: 64 << 10}
@@ -103,9 +103,9 @@ func dated(t testing.TB, l *Log, at time.Duration, key string, value []byte) uin
 	return appendRun(t, l, run)
 }
 
-// TestTombstoneStaysForItsGraceWhateverTimesProducersSend: the horizon of a tombstone came from another record,
+// TestTombstoneGraceIgnoresProducerTimestamps: the horizon of a tombstone came from another record,
 // and a slow reader never saw the key being deleted.
-func TestTombstoneStaysForItsGraceWhateverTimesProducersSend(t *testing.T) {
+func TestTombstoneGraceIgnoresProducerTimestamps(t *testing.T) {
 	l, now, passed := aged(t, vfs.NewMem(), LogOptions{SegmentBytes: 20 << 10})
 	fill := func() {
 		for range 60 {
@@ -142,9 +142,9 @@ func TestTombstoneStaysForItsGraceWhateverTimesProducersSend(t *testing.T) {
 	require.Equal(t, [2]int{0, 0}, [2]int{values, tombstones}, "and then it goes, and the key does not return")
 }
 
-// TestCrashAfterEveryStepOfACompactionToNothing: a rewrite in place lost messages, and a log of which nothing
+// TestCompactionToNothingSurvivesACrashAtEveryStep: a rewrite in place lost messages, and a log of which nothing
 // was left forgot where it was.
-func TestCrashAfterEveryStepOfACompactionToNothing(t *testing.T) {
+func TestCompactionToNothingSurvivesACrashAtEveryStep(t *testing.T) {
 	c := newClock()
 	m := vfs.NewMem()
 	o := LogOptions{SegmentBytes: 12 << 10, Durable: true}
@@ -201,9 +201,9 @@ func TestCrashAfterEveryStepOfACompactionToNothing(t *testing.T) {
 	}
 }
 
-// TestProducersOnHotKeysKeepTheirLatestWhileCompactionLoops: a message that was published during a compaction
+// TestCompactionKeepsTheLatestOfHotKeysDuringAppends: a message that was published during a compaction
 // was purged, because the lock was dropped between the decision and the deed.
-func TestProducersOnHotKeysKeepTheirLatestWhileCompactionLoops(t *testing.T) {
+func TestCompactionKeepsTheLatestOfHotKeysDuringAppends(t *testing.T) {
 	s, l, _ := testLog(t, vfs.NewMem(), newClock(), LogOptions{SegmentBytes: 32 << 10})
 	const producers, keys, each = 8, 50, 600
 	type put struct {
@@ -253,8 +253,8 @@ func TestProducersOnHotKeysKeepTheirLatestWhileCompactionLoops(t *testing.T) {
 	require.NoError(t, s.Close())
 }
 
-// TestRecordsExpireByTheTimeOfTheBroker: a client whose clock was a year ahead kept its data for ever.
-func TestRecordsExpireByTheTimeOfTheBroker(t *testing.T) {
+// TestRetentionUsesBrokerTime: a client whose clock was a year ahead kept its data for ever.
+func TestRetentionUsesBrokerTime(t *testing.T) {
 	for _, at := range []time.Duration{365 * 24 * time.Hour, -50 * 365 * 24 * time.Hour} {
 		l, now, passed := aged(t, vfs.NewMem(), LogOptions{SegmentBytes: 12 << 10})
 		for range 60 {
@@ -272,9 +272,9 @@ func TestRecordsExpireByTheTimeOfTheBroker(t *testing.T) {
 	}
 }
 
-// TestTimeOfShuffledProducersIsThatOfALinearScan: a search by time went wrong where times were not in order. They
+// TestSeekTimeMatchesALinearScanWithShuffledProducers: a search by time went wrong where times were not in order. They
 // are, whatever producers send, before and after a start and when the index was built anew.
-func TestTimeOfShuffledProducersIsThatOfALinearScan(t *testing.T) {
+func TestSeekTimeMatchesALinearScanWithShuffledProducers(t *testing.T) {
 	dir := t.TempDir()
 	fsys, err := vfs.OS(dir)
 	require.NoError(t, err)

@@ -105,7 +105,7 @@ func TestTornTailIsCutAtEveryByteAndNothingBeforeIt(t *testing.T) {
 	}
 }
 
-func TestAnyFlippedBitInTheLastGroupNeverReachesAReader(t *testing.T) {
+func TestDamageInTheLastGroupCommitNeverReachesAReader(t *testing.T) {
 	c := newClock()
 	m := vfs.NewMem()
 	_, l, _ := testLog(t, m, c, LogOptions{Durable: true})
@@ -258,7 +258,7 @@ func TestIndexIsRebuiltWhateverHappenedToIt(t *testing.T) {
 	}
 }
 
-func TestStaleOrMissingManifestLosesNothing(t *testing.T) {
+func TestManifestThatIsStaleOrMissingLosesNothing(t *testing.T) {
 	c := newClock()
 	m := vfs.NewMem()
 	_, l, _ := testLog(t, m, c, LogOptions{SegmentBytes: 64 << 10})
@@ -290,7 +290,7 @@ func TestStaleOrMissingManifestLosesNothing(t *testing.T) {
 	}
 }
 
-func TestMissingOrShortSealedSegmentIsReadOnlyOrDamageNeverAnEmptyLog(t *testing.T) {
+func TestRecoveryNeverTreatsAMissingOrShortSegmentAsEmpty(t *testing.T) {
 	c := newClock()
 	m := vfs.NewMem()
 	_, l, _ := testLog(t, m, c, LogOptions{SegmentBytes: 64 << 10})
@@ -346,7 +346,7 @@ func TestMissingOrShortSealedSegmentIsReadOnlyOrDamageNeverAnEmptyLog(t *testing
 	require.Less(t, lost, uint64(100)) // the rest of one segment, not more
 }
 
-func TestLostSuffixRaisesTheEpochAndNamesThePosition(t *testing.T) {
+func TestEpochRisesAfterALostSuffixAndTheErrorGivesThePosition(t *testing.T) {
 	c := newClock()
 	m := vfs.NewMem()
 	_, l, _ := testLog(t, m, c, LogOptions{})
@@ -365,7 +365,7 @@ func TestLostSuffixRaisesTheEpochAndNamesThePosition(t *testing.T) {
 	require.Equal(t, uint64(5), r.End)
 }
 
-func TestNewerFormatIsRefusedWithoutWriting(t *testing.T) {
+func TestFormatOfANewerVersionIsRefusedWithoutWriting(t *testing.T) {
 	c := newClock()
 	m := vfs.NewMem()
 	s, l, _ := testLog(t, m, c, LogOptions{})
@@ -382,7 +382,7 @@ func TestNewerFormatIsRefusedWithoutWriting(t *testing.T) {
 }
 
 // A torn tail is cut by a version that knows all of the directory.
-func TestNewerCheckpointIsRefusedWithoutWriting(t *testing.T) {
+func TestCheckpointOfANewerVersionIsRefusedWithoutWriting(t *testing.T) {
 	c := newClock()
 	m := vfs.NewMem()
 	_, l, _ := testLog(t, m, c, LogOptions{Durable: true})
@@ -404,7 +404,7 @@ func TestNewerCheckpointIsRefusedWithoutWriting(t *testing.T) {
 	require.Equal(t, before, after)
 }
 
-func TestSecondStoreIsRefusedAndNamesTheHolder(t *testing.T) {
+func TestLockRefusesASecondStoreAndNamesTheHolder(t *testing.T) {
 	m := vfs.NewMem()
 	c := newClock()
 	s := openStore(t, m, c)
@@ -415,7 +415,7 @@ func TestSecondStoreIsRefusedAndNamesTheHolder(t *testing.T) {
 	require.NoError(t, openStore(t, m, c).Close())
 }
 
-func TestFilesOfNoManifestArePutAsideNeverDeleted(t *testing.T) {
+func TestRecoveryQuarantinesUnlistedFiles(t *testing.T) {
 	c := newClock()
 	m := vfs.NewMem()
 	s, l, _ := testLog(t, m, c, LogOptions{SegmentBytes: 64 << 10})

@@ -158,7 +158,7 @@ func requireReplayed(t testing.TB, all []made, from uint64, got []protocol.Frame
 	require.Empty(t, got)
 }
 
-func TestReplayTellsOfEveryMarkedFrameInOrderAndOfNoOther(t *testing.T) {
+func TestReplayVisitsExactlyTheMarkedFramesInOrder(t *testing.T) {
 	for i, weights := range [][9]int{allKinds, {laned: 1, plain: 300}, {fired: 1, plain: 300}, {scheduled: 1, opaque: 300}} {
 		rng := rand.New(rand.NewPCG(uint64(i), 1))
 		_, l, _ := testLog(t, vfs.NewMem(), newClock(), LogOptions{SegmentBytes: 200 << 10})
@@ -171,7 +171,7 @@ func TestReplayTellsOfEveryMarkedFrameInOrderAndOfNoOther(t *testing.T) {
 	}
 }
 
-func TestReplayPassesOverMessagesUnread(t *testing.T) {
+func TestReplaySkipsMessagesWithoutReadingThem(t *testing.T) {
 	m := vfs.NewMem()
 	var read atomic.Int64
 	fsys := vfs.Fault(m, func(op vfs.Op) error {
@@ -198,7 +198,7 @@ func TestReplayStopsWithTheErrorOfItsCaller(t *testing.T) {
 	require.Equal(t, 1, n)
 }
 
-func TestReplayGoesOnBehindDamage(t *testing.T) {
+func TestReplayContinuesAfterDamage(t *testing.T) {
 	for _, field := range []int64{0, 22, 40} { // magic, payload size, body
 		rng := rand.New(rand.NewPCG(9, 9))
 		c := newClock()
@@ -256,9 +256,9 @@ func indexesOf(t testing.TB, fsys vfs.FS) map[string][]byte {
 	return found
 }
 
-// TestRebuiltIndexHasTheFlagsOfTheAppendedOne compares, byte for byte, what appends made with what
+// TestIndexFlagsAreTheSameAfterARebuild compares, byte for byte, what appends made with what
 // readers build from headers and what a recovery builds from its scan.
-func TestRebuiltIndexHasTheFlagsOfTheAppendedOne(t *testing.T) {
+func TestIndexFlagsAreTheSameAfterARebuild(t *testing.T) {
 	rng := rand.New(rand.NewPCG(5, 5))
 	c := newClock()
 	m := vfs.NewMem()
@@ -298,7 +298,7 @@ func TestRebuiltIndexHasTheFlagsOfTheAppendedOne(t *testing.T) {
 	require.Empty(t, r.Notes)
 }
 
-func TestFlagThatTheDiskLostIsFoundBeforeASealedSegmentIsReplayed(t *testing.T) {
+func TestIndexFlagLossIsDetectedBeforeASealedSegmentIsReplayed(t *testing.T) {
 	rng := rand.New(rand.NewPCG(5, 5))
 	c := newClock()
 	m := vfs.NewMem()
@@ -328,7 +328,7 @@ func TestFlagThatTheDiskLostIsFoundBeforeASealedSegmentIsReplayed(t *testing.T) 
 	require.Equal(t, want, indexesOf(t, m))
 }
 
-func TestFlagsOfALogThatWasClosedSurviveAPowerCut(t *testing.T) {
+func TestIndexFlagsOfAClosedLogSurvivePowerLoss(t *testing.T) {
 	for seed := range uint64(30) {
 		c := newClock()
 		m := vfs.NewMem()
@@ -375,7 +375,7 @@ func TestRetentionKeepsSegmentsFromThePinnedIndexOn(t *testing.T) {
 	require.Equal(t, len(list)-4, n)
 }
 
-func TestMixedAppendIsOneWriteAndMayUseTheReserve(t *testing.T) {
+func TestAppendMixedIsOneWriteAndMayUseTheReserve(t *testing.T) {
 	m := vfs.NewMem()
 	var writes atomic.Int64
 	fsys := vfs.Fault(m, func(op vfs.Op) error {

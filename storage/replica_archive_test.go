@@ -141,7 +141,7 @@ func TestArchiveCopyWaitsForTheLog(t *testing.T) {
 	require.Empty(t, empty.log.inArchive())
 }
 
-func TestDamagedArchiveIsCopiedUntilAnIntactOneIsFound(t *testing.T) {
+func TestArchiveCopyKeepsADamagedVersionUntilAnIntactOneIsFound(t *testing.T) {
 	leader, follower := archivingPair(t)
 	intact := openTestReplica(t, leader.mem.CrashClean(), 1500)
 	leader.flipArchived(0)

@@ -297,7 +297,7 @@ func TestReplicaRestoresASnapshotThroughPowerCuts(t *testing.T) {
 	}
 }
 
-func TestRemoveReplicaLeavesRoomForAnEmptyLog(t *testing.T) {
+func TestReplicaRemovalLeavesRoomForAnEmptyLog(t *testing.T) {
 	r := openTestReplica(t, vfs.NewMem(), 0)
 	r.lead(2, 3)
 	require.NoError(t, r.log.Sync(context.Background()))

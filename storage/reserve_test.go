@@ -12,7 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-func TestTheReserveFileServesSmallWritesOnAFullDiskAndGrowsBack(t *testing.T) {
+func TestReserveFileServesSmallWritesOnAFullDiskAndGrowsBack(t *testing.T) {
 	const reserve, file = 1 << 20, 512 << 10
 	m := vfs.NewMem()
 	var full atomic.Bool // until the file shrinks
@@ -59,7 +59,7 @@ func TestTheReserveFileServesSmallWritesOnAFullDiskAndGrowsBack(t *testing.T) {
 	require.NoError(t, s.Close())
 }
 
-func TestAppendsSucceedAtOnceAfterATrimFreedSpace(t *testing.T) {
+func TestFullDiskAcceptsAppendsRightAfterATrim(t *testing.T) {
 	m := vfs.NewMem()
 	s, err := OpenStore(m, StoreOptions{Now: func() int64 { return 1 }, WriteBehindInterval: time.Hour})
 	require.NoError(t, err)

@@ -76,7 +76,7 @@ func TestRetentionByBytesKeepsTheNewest(t *testing.T) {
 	require.Greater(t, size, int64(50<<10))
 }
 
-func TestForwardClockJumpRemovesNothing(t *testing.T) {
+func TestClockJumpForwardRemovesNothing(t *testing.T) {
 	l, now, passed := aged(t, vfs.NewMem(), LogOptions{SegmentBytes: 64 << 10})
 	for i := range 30 {
 		appendRun(t, l, runOf(t, 2, 5, 500, uint64(i)))
@@ -94,7 +94,7 @@ func TestForwardClockJumpRemovesNothing(t *testing.T) {
 	require.Positive(t, n)
 }
 
-func TestBackwardClockKeepsTimesAscending(t *testing.T) {
+func TestClockJumpBackwardKeepsTimesAscending(t *testing.T) {
 	l, now, _ := aged(t, vfs.NewMem(), LogOptions{})
 	last := l.Newest()
 	for i := range 20 {
@@ -105,7 +105,7 @@ func TestBackwardClockKeepsTimesAscending(t *testing.T) {
 	}
 }
 
-func TestTimeFindsTheFirstRecordOfThatTime(t *testing.T) {
+func TestSeekTimeFindsTheFirstRecordOfThatTime(t *testing.T) {
 	l, now, passed := aged(t, vfs.NewMem(), LogOptions{SegmentBytes: 100 << 10})
 	type at struct {
 		ts  int64
@@ -165,7 +165,7 @@ func TestReaderOutlivesTheRemovalOfItsSegment(t *testing.T) {
 	})
 }
 
-func TestCheckpointsAreKeptAndDamagedOnesPassedOver(t *testing.T) {
+func TestCheckpointsAreKeptAndDamagedOnesSkipped(t *testing.T) {
 	c := newClock()
 	m := vfs.NewMem()
 	s, l, _ := testLog(t, m, c, LogOptions{})
@@ -189,7 +189,7 @@ func TestCheckpointsAreKeptAndDamagedOnesPassedOver(t *testing.T) {
 	require.NoError(t, s.Close())
 }
 
-func TestCheckpointThatCannotBeUsedIsPutAsideAndTheOneBeforeItCounts(t *testing.T) {
+func TestCheckpointThatIsUnusableIsQuarantinedAndThePreviousOneIsUsed(t *testing.T) {
 	for what, spoil := range map[string]func(disk vfs.FS, own, foreign string) error{
 		"damaged": func(disk vfs.FS, own, _ string) error {
 			flip(t, disk.(*vfs.Mem), own, 50, 1)
@@ -233,7 +233,7 @@ func TestCheckpointThatCannotBeUsedIsPutAsideAndTheOneBeforeItCounts(t *testing.
 	}
 }
 
-func TestControlRecordsAreFoundWithoutReadingMessages(t *testing.T) {
+func TestReplayFindsControlRecordsWithoutReadingMessages(t *testing.T) {
 	c := newClock()
 	_, l, _ := testLog(t, vfs.NewMem(), c, LogOptions{SegmentBytes: 100 << 10})
 	want := map[uint64]bool{}
@@ -279,7 +279,7 @@ func TestFullDiskRefusesMessagesAndKeepsRoomForControlRecords(t *testing.T) {
 	require.Len(t, readAll(t, l, 0, 1<<20), 2)
 }
 
-func TestOverdueIsWhatRetainTakesWhenItKeepsNothing(t *testing.T) {
+func TestRetentionOverdueMatchesRetainWithoutAPin(t *testing.T) {
 	l, now, passed := aged(t, vfs.NewMem(), LogOptions{SegmentBytes: 64 << 10})
 	for i := range 40 {
 		appendRun(t, l, runOf(t, 2, 5, 500, uint64(i)))

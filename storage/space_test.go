@@ -8,7 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-func TestFileSystemWithoutSizeIsNotFull(t *testing.T) {
+func TestFullDiskIsNotAssumedIfTheSizeIsUnknown(t *testing.T) {
 	m := vfs.NewMem()
 	m.SetSpace(0, 0)
 	s, l, _ := testLog(t, m, newClock(), LogOptions{SegmentBytes: 12 << 10})

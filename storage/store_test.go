@@ -12,7 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-func TestDamagedNodeFileIsReplacedByTheOneBefore(t *testing.T) {
+func TestNodeFileDamageFallsBackOnThePreviousCopy(t *testing.T) {
 	c := newClock()
 	m := vfs.NewMem()
 	s := openStore(t, m, c)
@@ -35,7 +35,7 @@ func TestDamagedNodeFileIsReplacedByTheOneBefore(t *testing.T) {
 }
 
 // Logs of the other tests of crashes are flushed before they are busy enough to be padded.
-func TestPaddedAppendsSurvivePowerCuts(t *testing.T) {
+func TestPreallocationPaddingSurvivesPowerLoss(t *testing.T) {
 	c, m := newClock(), vfs.NewMem()
 	var padded atomic.Int32
 	s, err := tryStore(t, vfs.Fault(m, func(op vfs.Op) error {
@@ -72,7 +72,7 @@ func TestPaddedAppendsSurvivePowerCuts(t *testing.T) {
 	require.GreaterOrEqual(t, padded.Load(), int32(4))
 }
 
-func TestPreparingSpaceLeavesTheReserveAlone(t *testing.T) {
+func TestPreallocationLeavesTheReserveAlone(t *testing.T) {
 	c := newClock()
 	m := vfs.NewMem()
 	var on, off atomic.Int32
@@ -105,7 +105,7 @@ func TestPreparingSpaceLeavesTheReserveAlone(t *testing.T) {
 	require.Equal(t, [2]int32{1, 1}, [2]int32{on.Load(), off.Load()})
 }
 
-func TestSpareSpaceIsThatOfNowAndNotOfTheLastTick(t *testing.T) {
+func TestPreallocationUsesTheCurrentFreeSpace(t *testing.T) {
 	m := vfs.NewMem()
 	s, _, _ := testLog(t, m, newClock(), LogOptions{})
 	for _, beyond := range []int64{8 << 20, 1 << 20, 0} {

@@ -53,7 +53,7 @@ func deleted(t *testing.T, l *Log) (yes bool) {
 	return yes
 }
 
-func TestDeletedKeyStaysDeletedBehindAFrameThatHasNoSparseForm(t *testing.T) {
+func TestTombstoneIsKeptAfterAFrameWithoutASparseForm(t *testing.T) {
 	soak.Exhaustive(t)
 	for name, keys := range map[string]int{"one round": 0, "the tombstone's segment becomes clean in a later round": 200} {
 		t.Run(name, func(t *testing.T) {

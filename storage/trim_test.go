@@ -9,7 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-func TestTrimRemovesWholeSegmentsInFrontOfAnOffset(t *testing.T) {
+func TestTrimRemovesWholeSegmentsBeforeAnOffset(t *testing.T) {
 	m := vfs.NewMem()
 	l, _, _ := aged(t, m, LogOptions{SegmentBytes: 64 << 10, Durable: true})
 	for i := range 60 {
@@ -73,7 +73,7 @@ func TestTrimToTheEndLeavesNothing(t *testing.T) {
 	require.Equal(t, end.Offset, l.Start())
 }
 
-func TestTrimTakesTheArchiveWithIt(t *testing.T) {
+func TestTrimAlsoRemovesArchivedSegments(t *testing.T) {
 	m := vfs.NewMem()
 	_, l, _ := testLog(t, m, newClock(), archiving)
 	k := newKeyedLog(3, 15)

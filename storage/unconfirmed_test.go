@@ -12,7 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-func TestUnconfirmedClockRemovesNothingAndStampsNoNoop(t *testing.T) {
+func TestClockThatIsUnconfirmedRemovesNothingAndStampsNoNoop(t *testing.T) {
 	var now atomic.Int64
 	var unconfirmed atomic.Bool
 	now.Store(int64(time.Hour))

@@ -12,7 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-func TestABusyFileIsPaddedOnceForEachFolioAndWithinItsSize(t *testing.T) {
+func TestPreallocationPadsABusyFileOncePerFolioWithinItsSize(t *testing.T) {
 	var s Space
 	s.Found(3*Folio + 100)
 	for _, c := range []struct {
@@ -34,7 +34,7 @@ func TestABusyFileIsPaddedOnceForEachFolioAndWithinItsSize(t *testing.T) {
 	require.Empty(t, pad, "what was prepared is cut off")
 }
 
-func TestStepsOfZerosDoubleUpToTheirBound(t *testing.T) {
+func TestPreallocationStepsOfZerosDoubleUpToTheirLimit(t *testing.T) {
 	f, err := vfs.NewMem().Create("f")
 	require.NoError(t, err)
 	var s Space
@@ -56,7 +56,7 @@ func (f *lastAllocation) Allocate(_, size int64) error {
 	return nil
 }
 
-func TestOnlyAFastFileIsAllocatedFarAhead(t *testing.T) {
+func TestPreallocationTakesLargeStepsOnlyForFastFiles(t *testing.T) {
 	var s Space
 	var f lastAllocation
 	a := Appends{Limit: 1 << 40}
@@ -78,7 +78,7 @@ func TestOnlyAFastFileIsAllocatedFarAhead(t *testing.T) {
 	}
 }
 
-func TestZerosNeverLandOnWhatWasAppended(t *testing.T) {
+func TestPreallocationNeverOverwritesAppends(t *testing.T) {
 	const limit = 8 << 20
 	f, err := vfs.NewMem().Create("f")
 	require.NoError(t, err)

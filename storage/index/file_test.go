@@ -41,7 +41,7 @@ func add(t *testing.T, x *Index, ts uint64) {
 	x.Add(Entry{Offset: uint64(n), Index: uint64(n + 1), Pos: int64(n) * BlockBytes, TS: ts, Flags: Producer})
 }
 
-func TestGrowingIndexIsWrittenAPageAtATime(t *testing.T) {
+func TestIndexIsWrittenAPageAtATime(t *testing.T) {
 	onEachDisk(t, func(t *testing.T, _ Place, x *Index, filed func() []byte) {
 		writes, had := 0, HeaderSize
 		for range 1000 {
@@ -96,7 +96,7 @@ func TestIndexAndItsFileAgreeWithOneInMemory(t *testing.T) {
 }
 
 // A copy that the process kept would hide what somebody else writes to the file.
-func TestPagesThatWereWrittenAreTheFilesAgain(t *testing.T) {
+func TestIndexReleasesPrivateCopiesOfWrittenPages(t *testing.T) {
 	if runtime.GOOS != "linux" || os.Getpagesize() != pageSize {
 		t.Skip("copies may stay here, or are larger than the pages of an index")
 	}

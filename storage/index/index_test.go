@@ -9,7 +9,7 @@ import (
 )
 
 // A mapping that is read-only faults where a writable one would get a dirty page.
-func TestFlagsThatABlockHasDirtyNoPage(t *testing.T) {
+func TestIndexDirtiesNoPageForUnchangedFlags(t *testing.T) {
 	disk, err := vfs.OS(t.TempDir())
 	require.NoError(t, err)
 	defer func() { require.NoError(t, disk.Close()) }()

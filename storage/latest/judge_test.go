@@ -56,7 +56,7 @@ func left(t testing.TB, j *Judge, frames []protocol.Frame) (list []string) {
 	return list
 }
 
-func TestLatestRecordOfEachKeyStays(t *testing.T) {
+func TestJudgeKeepsTheLatestRecordOfEachKey(t *testing.T) {
 	none := protocol.Prelude{}
 	frames := []protocol.Frame{
 		frameOf(t, 0, 1, none, "a=1", "b=1", "=x", "a=2"),
@@ -88,7 +88,7 @@ func TestLatestRecordOfEachKeyStays(t *testing.T) {
 	}
 }
 
-func TestTombstoneGoesOnlyWhenItIsCleanAndItsGraceIsOver(t *testing.T) {
+func TestJudgeRemovesATombstoneOnlyWhenCleanAndExpired(t *testing.T) {
 	frames := []protocol.Frame{frameOf(t, 0, 1, protocol.Prelude{}, "a", "=x"), frameOf(t, 2, 2, protocol.Prelude{}, "b", "=y"), frameOf(t, 4, 3, protocol.Prelude{}, "=z", "c")}
 	for _, over := range []bool{false, true} {
 		j, err := NewJudge(nil)
@@ -109,7 +109,7 @@ func TestTombstoneGoesOnlyWhenItIsCleanAndItsGraceIsOver(t *testing.T) {
 	}
 }
 
-func TestWindowEndsBeforeTheKeyThatFindsNoRoom(t *testing.T) {
+func TestWindowEndsBeforeTheKeyThatDoesNotFit(t *testing.T) {
 	j, err := NewJudge(nil)
 	require.NoError(t, err)
 	j.Begin(Range{End: 1000, Index: 1000}, 0)
@@ -142,7 +142,7 @@ func TestWindowEndsBeforeAnOffsetThatLiesTooFarAhead(t *testing.T) {
 	require.Equal(t, []string{fmt.Sprintf("#2 %d:a=3 %d:b=1 %d:=x", far, far+1, far+2)}, left(t, j, frames))
 }
 
-func TestTableFindsEveryKeyWhileItGrows(t *testing.T) {
+func TestKeyTableFindsEveryKeyWhileItGrows(t *testing.T) {
 	h, err := newKeyHash()
 	require.NoError(t, err)
 	var k keyTable
@@ -185,7 +185,7 @@ func TestFingerprintsTellKeysApart(t *testing.T) {
 	require.Zero(t, testing.AllocsPerRun(100, func() { h.sum(buf) }))
 }
 
-func TestControlRecordsGoWhenTheyAreSpentAndTheirGraceIsOver(t *testing.T) {
+func TestJudgeRemovesControlRecordsWhenSpentAndExpired(t *testing.T) {
 	control := func(op protocol.ControlOpcode, offset, index uint64) protocol.Frame {
 		f := protocol.Frame(protocol.AppendControl(nil, op, nil, []byte("body")))
 		stamp := protocol.Stamp{Timestamp: 7, Offset: offset, Index: index, Term: 3}

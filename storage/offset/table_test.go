@@ -14,7 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/testenv/system"
 )
 
-func TestNamesThatRunIntoEachOtherHaveEntriesOfTheirOwn(t *testing.T) {
+func TestTableKeysAreUnambiguous(t *testing.T) {
 	table := NewTable()
 	p, q := table.Partition(1, 2), table.Partition(1, 0x61<<24)
 	for i, name := range []string{"g", "g\x00", "gg", strings.Repeat("g", 255), "a:1", "a", ":1"} {
@@ -29,7 +29,7 @@ func TestNamesThatRunIntoEachOtherHaveEntriesOfTheirOwn(t *testing.T) {
 	require.Panics(t, func() { p.Get(strings.Repeat("g", 256)) })
 }
 
-func TestAGroupThatIsNowhereCostsNothing(t *testing.T) {
+func TestTableStoresNothingForAnUnknownGroup(t *testing.T) {
 	table := NewTable()
 	p, q := table.Partition(1, 0), table.Partition(1, 1)
 	require.Equal(t, State{Committed: None}, p.Get("g"))
@@ -61,7 +61,7 @@ func TestAGroupThatIsNowhereCostsNothing(t *testing.T) {
 	}
 }
 
-func TestRemovedGroupsGiveTheirPlaceBack(t *testing.T) {
+func TestTableFreesRemovedGroups(t *testing.T) {
 	table := NewTable()
 	p, q := table.Partition(1, 0), table.Partition(1, 1)
 	for _, name := range []string{"a", "b", "c"} {
@@ -128,7 +128,7 @@ func TestTableAgreesWithAMap(t *testing.T) {
 	}
 }
 
-func TestEverybodyAtOnce(t *testing.T) {
+func TestTableIsSafeForConcurrentUse(t *testing.T) {
 	table := NewTable()
 	parts := []*Partition{table.Partition(1, 0), table.Partition(1, 1)}
 	var joined sync.WaitGroup
@@ -146,7 +146,7 @@ func TestEverybodyAtOnce(t *testing.T) {
 	require.Len(t, table.Groups(), 37)
 }
 
-func TestCommitsAllocateNothing(t *testing.T) {
+func TestTableCommitsAllocateNothing(t *testing.T) {
 	p := NewTable().Partition(1, 0)
 	p.Obtain("billing", 10)
 	require.Zero(t, testing.AllocsPerRun(100, func() {
@@ -178,7 +178,7 @@ func heap() uint64 {
 	return m.HeapAlloc
 }
 
-func TestMemoryOfAnEntryIsBounded(t *testing.T) {
+func TestTableMemoryPerEntryIsBounded(t *testing.T) {
 	system.Isolated(t, func(t *testing.T) {
 		const groups, partitions = 1000, 100
 		before := heap()

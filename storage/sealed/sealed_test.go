@@ -8,7 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-func TestWhatCouldNotBeReadAgainIsNotWritten(t *testing.T) {
+func TestWriteRefusesAFileTooLargeToRead(t *testing.T) {
 	m := vfs.NewMem()
 	require.NoError(t, Write(m, "F", "kind", 1, []byte("old")))
 	var refused *Error

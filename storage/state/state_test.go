@@ -9,7 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-func TestACheckpointIsThatOfOneLog(t *testing.T) {
+func TestCheckpointBelongsToOneLog(t *testing.T) {
 	m := vfs.NewMem()
 	require.NoError(t, Write(m, "topics/a.1/0", 7, []byte("body\nof two lines")))
 	body, err := Read(m, "topics/a.1/0", Name(7))
@@ -22,7 +22,7 @@ func TestACheckpointIsThatOfOneLog(t *testing.T) {
 	}
 }
 
-func TestWhoLooksAtAPartOfADataDirectoryKnowsTheEndOfThePath(t *testing.T) {
+func TestCheckpointIsAcceptedByAPathSuffix(t *testing.T) {
 	m := vfs.NewMem()
 	require.NoError(t, Write(m, "topics/a.1/0", 7, []byte("body")))
 	for dir, own := range map[string]bool{".": true, "0": true, "a.1/0": true, "1/0": false, "10": false} {
@@ -51,7 +51,7 @@ func TestCheckpointsMoveWithTheirLog(t *testing.T) {
 	require.ErrorIs(t, Move(m, "topics/a.1/0", "topics/c.3/0"), sealed.ErrNewer)
 }
 
-func TestCheckpointsOfTheFirstFormatAreBelieved(t *testing.T) {
+func TestCheckpointsOfFormat1AreAccepted(t *testing.T) {
 	body, err := Decode("topics/a.1/0", Name(7), sealed.Encode(kind, 1, []byte("body")))
 	require.NoError(t, err)
 	require.Equal(t, "body", string(body))
@@ -59,7 +59,7 @@ func TestCheckpointsOfTheFirstFormatAreBelieved(t *testing.T) {
 	require.ErrorIs(t, err, sealed.ErrNewer)
 }
 
-func TestOnlyNamesOfCheckpointsAreTaken(t *testing.T) {
+func TestCheckpointNamesAreParsedStrictly(t *testing.T) {
 	m := vfs.NewMem()
 	for _, name := range []string{Name(3), Name(20), "3.state", Name(3) + ".prev", Name(4) + ".tmp", "00000000000000000001-0.wal"} {
 		require.NoError(t, sealed.WriteFile(m, name))

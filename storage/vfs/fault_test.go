@@ -69,7 +69,7 @@ func files(fsys FS) error {
 		f.DropCache(), f.ReadAhead(3, 4), f.Close())
 }
 
-func TestEveryOperationOfEveryKindCanFail(t *testing.T) {
+func TestFaultCanFailEveryKindOfOperation(t *testing.T) {
 	var c Counter
 	require.NoError(t, everything(Fault(NewMem(), c.Decide)))
 	require.Greater(t, c.N(), len(opNames))
@@ -104,7 +104,7 @@ func TestEveryOperationOfEveryKindCanFail(t *testing.T) {
 	require.Equal(t, c.N(OpOpen)+c.N(OpSync), c.N(OpOpen, OpSync))
 }
 
-func TestOpsAreNumberedAndNamed(t *testing.T) {
+func TestFaultNumbersAndNamesOperations(t *testing.T) {
 	var ops []Op
 	require.NoError(t, everything(Fault(NewMem(), func(op Op) error {
 		ops = append(ops, op)
@@ -135,7 +135,7 @@ func TestOpsAreNumberedAndNamed(t *testing.T) {
 	require.Equal(t, "OpKind(200)", OpKind(200).String())
 }
 
-func TestFailedOperationIsNotDone(t *testing.T) {
+func TestFaultPreventsTheFailedOperation(t *testing.T) {
 	m := NewMem()
 	create(t, m, "f", "content")
 	faulty := Fault(m, FailFrom(1, syscall.EIO, OpRename, OpRemove, OpRemoveAll, OpWrite, OpWritev, OpTruncate, OpAllocate, OpMkdirAll, OpCreate))
@@ -159,7 +159,7 @@ func TestFailedOperationIsNotDone(t *testing.T) {
 	require.Equal(t, "f", names(t, m, "f", "g", "h", "d"))
 }
 
-func TestShortWriteWritesItsBytesAndFails(t *testing.T) {
+func TestFaultShortWriteWritesItsBytesAndFails(t *testing.T) {
 	for _, n := range []int{-1, 0, 1, 4, 7, 100} {
 		m := NewMem()
 		faulty := Fault(m, FailFrom(1, ShortWrite{N: n, Err: syscall.ENOSPC}, OpWrite, OpWritev))
@@ -186,7 +186,7 @@ func TestShortWriteWritesItsBytesAndFails(t *testing.T) {
 	require.ErrorIs(t, ShortWrite{N: 1}, io.ErrShortWrite)
 }
 
-func TestFailFromFailsForEver(t *testing.T) {
+func TestFaultFailFromFailsAllLaterOperations(t *testing.T) {
 	faulty := Fault(NewMem(), FailFrom(3, syscall.EIO, OpStat))
 	for i := range 6 {
 		_, err := faulty.Stat(".")
@@ -194,7 +194,7 @@ func TestFailFromFailsForEver(t *testing.T) {
 	}
 }
 
-func TestFailedCloseStillCloses(t *testing.T) {
+func TestFaultInCloseStillCloses(t *testing.T) {
 	m := NewMem()
 	faulty := Fault(m, FailFrom(1, syscall.EIO, OpClose, OpUnlock, OpCloseFS))
 	f, err := faulty.Create("f")
@@ -212,7 +212,7 @@ func TestFailedCloseStillCloses(t *testing.T) {
 	require.ErrorIs(t, err, fs.ErrClosed)
 }
 
-func TestNoSpaceKnowsItsErrors(t *testing.T) {
+func TestNoSpaceRecognizesItsErrors(t *testing.T) {
 	require.True(t, NoSpace(&fs.PathError{Op: "write", Path: "f", Err: syscall.ENOSPC}))
 	require.True(t, NoSpace(fmt.Errorf("quota: %w", syscall.EDQUOT)))
 	require.False(t, NoSpace(syscall.EIO))

@@ -36,9 +36,9 @@ func alter(t *testing.T, m *Mem, seed uint64) *Mem {
 	return nil
 }
 
-// TestImagesThatShareBytesAreAsCopies does the same to two families of a disk, its images and theirs.
+// TestCrashImagesThatShareBytesBehaveAsCopies does the same to two families of a disk, its images and theirs.
 // In the second one every file is given arrays of its own after each step.
-func TestImagesThatShareBytesAreAsCopies(t *testing.T) {
+func TestCrashImagesThatShareBytesBehaveAsCopies(t *testing.T) {
 	soak.Exhaustive(t)
 	first := func() []*Mem {
 		m := NewMem()
@@ -66,7 +66,7 @@ func TestImagesThatShareBytesAreAsCopies(t *testing.T) {
 	}
 }
 
-func TestImageDoesNotCopyASyncedFile(t *testing.T) {
+func TestCrashImageDoesNotCopyASyncedFile(t *testing.T) {
 	m := NewMem()
 	create(t, m, "f", "synced")
 	syncEverything(m)

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestCreateWithoutSyncDirMayBeLost(t *testing.T) {
+func TestCrashMayLoseACreateWithoutSyncDir(t *testing.T) {
 	m := NewMem()
 	f := create(t, m, "f", "content")
 	require.NoError(t, f.Sync())
@@ -105,7 +105,7 @@ func TestRenameIntoALostDirectoryDoesNotLoseTheFile(t *testing.T) {
 	}
 }
 
-func TestDirectoriesNeverEndUpInsideEachOther(t *testing.T) {
+func TestCrashNeverCreatesADirectoryCycle(t *testing.T) {
 	m := NewMem()
 	require.NoError(t, m.MkdirAll("a"))
 	require.NoError(t, m.MkdirAll("b"))
@@ -124,7 +124,7 @@ func TestDirectoriesNeverEndUpInsideEachOther(t *testing.T) {
 	}
 }
 
-func TestOperationsOnOneNameKeepTheirOrder(t *testing.T) {
+func TestCrashKeepsTheOrderOfOperationsOnOneName(t *testing.T) {
 	m := NewMem()
 	create(t, m, "f", "1")
 	syncEverything(m)
@@ -143,7 +143,7 @@ func TestOperationsOnOneNameKeepTheirOrder(t *testing.T) {
 	require.ElementsMatch(t, []string{"1", "gone", "2", "3"}, keys(seen))
 }
 
-func TestOperationsOnDifferentNamesHaveNoOrder(t *testing.T) {
+func TestCrashMayReorderOperationsOnDifferentNames(t *testing.T) {
 	m := NewMem()
 	create(t, m, "old", "")
 	syncEverything(m)
@@ -154,7 +154,7 @@ func TestOperationsOnDifferentNamesHaveNoOrder(t *testing.T) {
 	require.ElementsMatch(t, []string{"", "a", "b", "a b", "old", "a old", "b old", "a b old"}, keys(seen))
 }
 
-func TestRemovedMayComeBackUntilSyncDir(t *testing.T) {
+func TestCrashMayUndoARemovalUntilSyncDir(t *testing.T) {
 	m := NewMem()
 	require.NoError(t, m.MkdirAll("d/e"))
 	create(t, m, "d/e/f", "x")
@@ -169,7 +169,7 @@ func TestRemovedMayComeBackUntilSyncDir(t *testing.T) {
 	require.Equal(t, map[string]int{"": seeds}, outcomes(m, see))
 }
 
-func TestLostDirectoryTakesItsFilesAlong(t *testing.T) {
+func TestCrashLosesTheFilesOfALostDirectory(t *testing.T) {
 	m := NewMem()
 	require.NoError(t, m.MkdirAll("d"))
 	f := create(t, m, "d/f", "x")

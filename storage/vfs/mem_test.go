@@ -60,7 +60,7 @@ func syncEverything(m *Mem) {
 	m.disk.prune()
 }
 
-func TestSyncedSurvivesEveryPowerCut(t *testing.T) {
+func TestCrashKeepsSyncedData(t *testing.T) {
 	m := NewMem()
 	require.NoError(t, m.MkdirAll("a/b"))
 	want := strings.Repeat("synced bytes ", 1000)
@@ -93,7 +93,7 @@ func TestSyncAllAndWritebackMakeNothingDurable(t *testing.T) {
 	require.NotZero(t, seen["old f"], "%v", seen)
 }
 
-func TestUnsyncedSectorsAreKeptOrLostEachByItself(t *testing.T) {
+func TestCrashKeepsOrLosesUnsyncedSectorsIndependently(t *testing.T) {
 	m := NewMem()
 	f := create(t, m, "f", strings.Repeat("-", 3*sectorSize))
 	syncEverything(m)
@@ -123,7 +123,7 @@ func TestUnsyncedSectorsAreKeptOrLostEachByItself(t *testing.T) {
 	require.Greater(t, seen["---"]+seen["+++"], seen["???"], "torn sectors are seldom")
 }
 
-func TestUnsyncedSizeIsAnyBetween(t *testing.T) {
+func TestCrashMayLeaveAnyIntermediateSize(t *testing.T) {
 	m := NewMem()
 	f := create(t, m, "f", "0123456789")
 	syncEverything(m)
@@ -141,7 +141,7 @@ func TestUnsyncedSizeIsAnyBetween(t *testing.T) {
 	require.Len(t, seen, 13)
 }
 
-func TestTruncatedBytesDoNotComeBackAfterSync(t *testing.T) {
+func TestCrashDoesNotUndoASyncedTruncation(t *testing.T) {
 	m := NewMem()
 	f := create(t, m, "f", strings.Repeat("x", 2000))
 	syncEverything(m)
@@ -181,7 +181,7 @@ func TestCrashIsTheSameForTheSameSeed(t *testing.T) {
 	}
 }
 
-func TestCrashIsAWorldOfItsOwn(t *testing.T) {
+func TestCrashImageIsIndependentOfItsSource(t *testing.T) {
 	m := NewMem()
 	f := create(t, m, "f", "before")
 	_, err := m.Lock("LOCK", "old")
@@ -218,7 +218,7 @@ func TestCrashImageIsDurable(t *testing.T) {
 	require.Equal(t, map[string]int{all(image): seeds}, outcomes(image, all))
 }
 
-func TestProcessEndKeepsEverythingButMakesNothingDurable(t *testing.T) {
+func TestCrashCleanKeepsEverythingButMakesNothingDurable(t *testing.T) {
 	m := NewMem()
 	require.NoError(t, m.MkdirAll("d"))
 	create(t, m, "d/f", "synced")
@@ -243,7 +243,7 @@ func TestProcessEndKeepsEverythingButMakesNothingDurable(t *testing.T) {
 	}
 }
 
-func TestHookSeesEverySyncAndMayCrash(t *testing.T) {
+func TestMemHookSeesEverySyncAndMayCrash(t *testing.T) {
 	m := NewMem()
 	var calls []string
 	m.OnSync(func(op, name string) {
@@ -268,7 +268,7 @@ func TestHookSeesEverySyncAndMayCrash(t *testing.T) {
 	require.Contains(t, calls[1], "Sync d/f")
 }
 
-func TestFailedSyncLosesItsBytesForGood(t *testing.T) {
+func TestMemFailedSyncLosesItsBytesPermanently(t *testing.T) {
 	m := NewMem()
 	f := create(t, m, "f", strings.Repeat("-", 1024))
 	syncEverything(m)
@@ -313,7 +313,7 @@ func TestFailedSyncLosesItsBytesForGood(t *testing.T) {
 	}
 }
 
-func TestSpaceIsWhatWasSet(t *testing.T) {
+func TestMemReportsTheSpaceThatWasSet(t *testing.T) {
 	m := NewMem()
 	m.SetSpace(3, 10)
 	free, total, err := m.Space()
@@ -324,7 +324,7 @@ func TestSpaceIsWhatWasSet(t *testing.T) {
 	require.EqualValues(t, 3, free)
 }
 
-func TestRemovedDirectoryTakesNoNames(t *testing.T) {
+func TestMemRefusesEntriesInARemovedDirectory(t *testing.T) {
 	for _, open := range []func(t *testing.T) FS{
 		func(*testing.T) FS { return NewMem() },
 		func(t *testing.T) FS { fsys, _ := openOS(t); return fsys },
@@ -350,7 +350,7 @@ func TestMemRefusesAFileThatWouldNotFit(t *testing.T) {
 	require.ErrorIs(t, f.Allocate(0, 1<<50), syscall.EFBIG)
 }
 
-func TestMemIsUsedByManyAtOnce(t *testing.T) {
+func TestMemIsSafeForConcurrentUse(t *testing.T) {
 	m := NewMem()
 	var wg sync.WaitGroup
 	for i := range 8 {

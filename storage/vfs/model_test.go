@@ -77,8 +77,8 @@ func randomOp(rng *rand.Rand, fsys FS) (string, bool) {
 	})
 }
 
-// TestMemDoesWhatTheRealDiskDoes compares them after each of many operations.
-func TestMemDoesWhatTheRealDiskDoes(t *testing.T) {
+// TestMemMatchesTheRealDisk compares them after each of many operations.
+func TestMemMatchesTheRealDisk(t *testing.T) {
 	for seed := range uint64(20) {
 		real, _ := openOS(t)
 		mem := NewMem()

@@ -7,14 +7,14 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestRefusedHintsAreNoErrors(t *testing.T) {
+func TestOSIgnoresRefusedHints(t *testing.T) {
 	for _, errno := range []syscall.Errno{syscall.EINVAL, syscall.EPERM, syscall.ESPIPE} {
 		require.NoError(t, hint(errno))
 	}
 	require.ErrorIs(t, hint(syscall.ENOSPC), syscall.ENOSPC)
 }
 
-func TestCopyInPlaceOfAMappingIsPrivate(t *testing.T) {
+func TestOSCopiedMappingIsPrivate(t *testing.T) {
 	fsys, _ := openOS(t)
 	f := create(t, fsys, "f", "0123456789")
 	m, err := f.(*osFile).copyMapping(8)

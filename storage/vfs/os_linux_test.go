@@ -22,7 +22,7 @@ func writeCalls(t *testing.T) int {
 	return syscw
 }
 
-func TestWritevIsOneSystemCall(t *testing.T) {
+func TestOSWritevIsOneSystemCall(t *testing.T) {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	fsys, _ := openOS(t)
@@ -45,7 +45,7 @@ func TestWritevIsOneSystemCall(t *testing.T) {
 	}
 }
 
-func TestShortWriteIsToldWithItsBytes(t *testing.T) {
+func TestOSShortWriteReportsItsBytes(t *testing.T) {
 	fsys, _ := openOS(t)
 	f, err := fsys.Create("f")
 	require.NoError(t, err)
@@ -75,13 +75,13 @@ func TestShortWriteIsToldWithItsBytes(t *testing.T) {
 	require.Equal(t, byte(1), read(t, f, 100+512, 1)[0])
 }
 
-func TestHintsThatAreUnknownAreNoErrors(t *testing.T) {
+func TestOSIgnoresUnsupportedHints(t *testing.T) {
 	require.NoError(t, hint(syscall.ENOSYS))
 	require.NoError(t, hint(syscall.EOPNOTSUPP))
 	require.ErrorIs(t, hint(syscall.EIO), syscall.EIO)
 }
 
-func TestInterruptedCallsAreRepeated(t *testing.T) {
+func TestOSRetriesInterruptedCalls(t *testing.T) {
 	left := 3
 	require.NoError(t, retry(func() error {
 		if left--; left > 0 {

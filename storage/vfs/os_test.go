@@ -95,7 +95,7 @@ func TestLockHoldsBetweenTwoTreesOfOneProcess(t *testing.T) {
 	require.NoError(t, l.Close())
 }
 
-func TestModesKeepOthersOut(t *testing.T) {
+func TestOSFileModesExcludeOtherUsers(t *testing.T) {
 	fsys, dir := openOS(t)
 	require.NoError(t, fsys.MkdirAll("a/b"))
 	create(t, fsys, "a/b/f", "")
@@ -106,7 +106,7 @@ func TestModesKeepOthersOut(t *testing.T) {
 	}
 }
 
-func TestSymlinksDoNotLeadOut(t *testing.T) {
+func TestOSSymlinksCannotLeaveTheTree(t *testing.T) {
 	fsys, dir := openOS(t)
 	outside := t.TempDir()
 	secret := filepath.Join(outside, "secret")
@@ -148,7 +148,7 @@ func TestSymlinksDoNotLeadOut(t *testing.T) {
 	require.Len(t, entries, 1)
 }
 
-func TestWritesDoNotAllocate(t *testing.T) {
+func TestOSWritesDoNotAllocate(t *testing.T) {
 	fsys, _ := openOS(t)
 	f, err := fsys.Create("f")
 	require.NoError(t, err)
@@ -175,7 +175,7 @@ func TestWritesDoNotAllocate(t *testing.T) {
 	}))
 }
 
-func TestAllocateTakesBlocks(t *testing.T) {
+func TestOSAllocateTakesBlocks(t *testing.T) {
 	fsys, dir := openOS(t)
 	f, err := fsys.Create("f")
 	require.NoError(t, err)
@@ -187,7 +187,7 @@ func TestAllocateTakesBlocks(t *testing.T) {
 	require.GreaterOrEqual(t, fi.Sys().(*syscall.Stat_t).Blocks*512, int64(1<<20))
 }
 
-func TestZeroToLeavesTheContent(t *testing.T) {
+func TestOSZeroToKeepsTheContent(t *testing.T) {
 	fsys, _ := openOS(t)
 	f, err := fsys.Create("f")
 	require.NoError(t, err)
@@ -203,7 +203,7 @@ func TestZeroToLeavesTheContent(t *testing.T) {
 	require.Equal(t, "content\x00", string(read(t, f, 0, 8)))
 }
 
-func TestCallsAfterCloseDoNotReachAnotherFile(t *testing.T) {
+func TestOSCallsAfterCloseDoNotReachAnotherFile(t *testing.T) {
 	fsys, _ := openOS(t)
 	f, err := fsys.Create("old")
 	require.NoError(t, err)
@@ -221,7 +221,7 @@ func TestCallsAfterCloseDoNotReachAnotherFile(t *testing.T) {
 	require.Zero(t, size)
 }
 
-func TestFailedSyncIsFinal(t *testing.T) {
+func TestOSFailedSyncIsPermanent(t *testing.T) {
 	fsys, _ := openOS(t)
 	f, err := fsys.Create("f")
 	require.NoError(t, err)
@@ -242,7 +242,7 @@ func TestFailedSyncIsFinal(t *testing.T) {
 	require.NoError(t, err, "the disk outlives the Sub")
 }
 
-func TestFdIsTheFile(t *testing.T) {
+func TestOSFdRefersToTheFile(t *testing.T) {
 	fsys, dir := openOS(t)
 	f := create(t, fsys, "f", "content")
 	fd, ok := f.Fd()

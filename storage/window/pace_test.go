@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestPaceKeepsToItsRateAndMakesUpForNoPause(t *testing.T) {
+func TestPaceKeepsItsRateAndGivesNoCreditForIdleTime(t *testing.T) {
 	var p Pace
 	const start = int64(time.Hour)
 	now := start

@@ -17,7 +17,7 @@ func TestTrimZerosKeepsTheLastByteWhereverItIs(t *testing.T) {
 	}
 }
 
-func TestReleasedWindowShowsNothingOfAnotherFile(t *testing.T) {
+func TestWindowShowsNothingOfAnotherFileAfterRelease(t *testing.T) {
 	shows := func(w *Window, want string) {
 		got, err := w.Rest(0)
 		require.NoError(t, err)
