@@ -37,8 +37,8 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-// secured is a gateway in front of a broker with authentication. Each user has an access key of the same name.
-type secured struct {
+// authFixture is a gateway in front of a broker with authentication. Each user has an access key of the same name.
+type authFixture struct {
 	endpoint
 	admin *client.Client
 	audit *system.Output
@@ -58,9 +58,9 @@ func (l remoteListener) Accept() (net.Conn, error) {
 	return remoteConn{c}, err
 }
 
-func runSecured(t *testing.T, test func(*testing.T, secured)) {
+func withAuthentication(t *testing.T, test func(*testing.T, authFixture)) {
 	testenv.Run(t, func(t *testing.T) {
-		s := secured{audit: &system.Output{}, keys: filepath.Join(t.TempDir(), "keys")}
+		s := authFixture{audit: &system.Output{}, keys: filepath.Join(t.TempDir(), "keys")}
 		g := must(guard.Open(vfs.NewMem(), func() int64 { return time.Now().UnixNano() }, slog.New(slog.NewTextHandler(s.audit, nil))))
 		root := must((&access.UserChange{New: true, Roles: new(access.RoleAdmin)}).Request(nil))
 		v := must(scram.Derive(secret, []byte("0123456789abcdef"), scram.MinIterations))
@@ -119,7 +119,7 @@ func (change tampering) Do(r *http.Request) (*http.Response, error) {
 }
 
 func TestBadCredentialsGetTheErrorsOfSQS(t *testing.T) {
-	runSecured(t, func(t *testing.T, s secured) {
+	withAuthentication(t, func(t *testing.T, s authFixture) {
 		owner := s.as("owner", secret)
 		q := owner.create("jobs", nil)
 		send := func(e endpoint, options ...func(*sdk.Options)) string {
@@ -147,7 +147,7 @@ func TestBadCredentialsGetTheErrorsOfSQS(t *testing.T) {
 }
 
 func TestRightsAreThoseOfTheKeysUserAndAreAudited(t *testing.T) {
-	runSecured(t, func(t *testing.T, s secured) {
+	withAuthentication(t, func(t *testing.T, s authFixture) {
 		const denied = "403 AccessDenied"
 		ctx, owner, sender, worker := t.Context(), s.as("owner", secret), s.as("sender", secret), s.as("worker", secret)
 		q := owner.create("jobs", nil)
