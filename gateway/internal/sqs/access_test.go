@@ -11,6 +11,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -198,5 +199,25 @@ func TestSignaturesAndReloadedKeys(t *testing.T) {
 		write("NEW " + secret + " token")
 		testenv.Sleep(3 * time.Second)
 		require.Equal(t, []string{"InvalidClientTokenId", ""}, []string{list(e), list(e.as("NEW", secret))})
+	})
+}
+
+func TestNewTokenOfAKeyDoesNotFailItsWaitingReceives(t *testing.T) {
+	withAuthentication(t, func(t *testing.T, s authFixture) {
+		owner := s.as("owner", secret)
+		q := owner.create("jobs", nil)
+		received := make(chan string)
+		go func() {
+			out, err := s.as("worker", secret).ReceiveMessage(t.Context(), &sdk.ReceiveMessageInput{QueueUrl: q, WaitTimeSeconds: 20})
+			received <- errorCode(out, err)
+		}()
+		token, _, err := s.admin.NewToken(t.Context(), "worker", time.Time{})
+		require.NoError(t, err)
+		keys := regexp.MustCompile(`(?m)^worker .*`).ReplaceAllLiteral(must(os.ReadFile(s.keys)), []byte("worker "+secret+" "+token))
+		require.NoError(t, os.WriteFile(s.keys, keys, 0o600))
+		testenv.Sleep(3 * time.Second)
+		owner.send(q, "a")
+		require.Empty(t, <-received)
+		require.Equal(t, "0 1 0", owner.counts(q))
 	})
 }

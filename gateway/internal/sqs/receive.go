@@ -51,10 +51,16 @@ type receiveResponse struct {
 // Full reports that the response takes no further message.
 func (r *receiveResponse) Full() bool { return r.dropped != nil || r.share.ReplyFull(r.size) }
 
-// Check withholds the messages from a key that was removed during the wait.
+// Check withholds the messages from a key that was removed or changed during the wait.
 func (r *receiveResponse) Check() error {
-	if r.key != nil && r.options.Keys.find(r.key.id) != r.key {
+	if r.key == nil {
+		return r.dropped
+	}
+	switch current := r.options.Keys.find(r.key.id); {
+	case current == nil:
 		return unknownKey()
+	case current != r.key: // clients repeat the request, which is then judged by the new secret and token
+		return serviceUnavailable.errorf("The access key has changed during the request.")
 	}
 	return r.dropped
 }
