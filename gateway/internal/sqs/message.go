@@ -2,6 +2,7 @@ package sqs
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/md5"
 	"crypto/rand"
 	"crypto/sha256"
@@ -183,6 +184,7 @@ type stored struct {
 
 	sent       uint64 // ms since 1970
 	source     string // the queue that gave it up, if it is a dead letter
+	received   int    // how often in earlier queues
 	encoded    bool   // the body is base64
 	attributes named[attribute]
 }
@@ -195,9 +197,16 @@ func decodeRecord(topic string, partition uint32, r *protocol.Record) (m stored)
 		m.group = group
 	}
 	headers := r.Headers
-	if name, origin, _, _ := headers.Next(); string(name) == deadheader.OriginTopic && protocol.ValidTopic(string(origin)) == nil {
-		m.source = string(origin)
-		_, headers = deadheader.Split(headers)
+	for { // each dead-letter queue has put its headers first
+		name, origin, _, _ := headers.Next()
+		if string(name) != deadheader.OriginTopic || protocol.ValidTopic(string(origin)) != nil {
+			break
+		}
+		var letter protocol.Headers
+		letter, headers = deadheader.Split(headers)
+		text, _ := letter.Get(deadheader.Attempts)
+		attempts, _ := strconv.ParseUint(string(text), 10, 16) // 0 if it is missing
+		m.source, m.received = cmp.Or(m.source, string(origin)), m.received+int(attempts)
 	}
 	var types map[string]string
 	if text, ok := headers.Get(typesHeader); ok && json.Unmarshal(text, &types) != nil {

@@ -28,7 +28,7 @@ func TestMessageKeepsItsIDAndAttributesThroughDelayAndDeadLettering(t *testing.T
 		for i, from := range []*string{q, q, dead} {
 			m := e.one(from)
 			require.Equal(t, []any{sent.MessageId, "<😀>\r\n", attributes, sent.MD5OfMessageAttributes}, []any{m.MessageId, *m.Body, m.MessageAttributes, m.MD5OfMessageAttributes})
-			require.Equal(t, []string{at, fmt.Sprint(i%2 + 1)}, []string{m.Attributes["SentTimestamp"], m.Attributes["ApproximateReceiveCount"]})
+			require.Equal(t, []string{at, fmt.Sprint(i + 1)}, []string{m.Attributes["SentTimestamp"], m.Attributes["ApproximateReceiveCount"]})
 			require.Empty(t, e.hide(from, m, 0))
 		}
 		require.Equal(t, []string{*q}, must(e.ListDeadLetterSourceQueues(t.Context(), &sdk.ListDeadLetterSourceQueuesInput{QueueUrl: dead})).QueueUrls)
@@ -122,5 +122,24 @@ func TestQueryProtocol(t *testing.T) {
 		require.Contains(t, e.post(path, "Action=PurgeQueue", "Origin", "http://localhost:1"), "<Code>AccessDenied<")
 		require.Contains(t, e.post(path, strings.Repeat("a", 8<<20+1), "Expect", "100-continue"), "<Code>InvalidParameterValue<")
 		require.Contains(t, e.post(path, `{"MessageBody":"\ud800"}`, "X-Amz-Target", "AmazonSQS.SendMessage"), "#InvalidMessageContents")
+	})
+}
+
+func redriveTo(queue string, receives int) string {
+	return fmt.Sprintf(`{"deadLetterTargetArn":"arn:aws:sqs:eu-west-1:000000000000:%s","maxReceiveCount":%d}`, queue, receives)
+}
+
+func TestMessageKeepsItsAttributesAndReceiveCountThroughTwoDeadLetterQueues(t *testing.T) {
+	standalone(t, func(t *testing.T, e endpoint, _ *client.Client) {
+		dead := e.create("dead", nil)
+		slow := e.create("slow", map[string]string{"RedrivePolicy": redriveTo("dead", 1)})
+		q := e.create("jobs", map[string]string{"RedrivePolicy": redriveTo("slow", 2)})
+		e.send(q, "a")
+		for _, from := range []*string{q, q, slow} {
+			require.Empty(t, e.hide(from, e.one(from), 0))
+		}
+		m := e.one(dead)
+		require.Empty(t, m.MessageAttributes)
+		require.Equal(t, []string{"4", "arn:aws:sqs:eu-west-1:000000000000:slow"}, []string{m.Attributes["ApproximateReceiveCount"], m.Attributes["DeadLetterQueueSourceArn"]})
 	})
 }
