@@ -49,6 +49,10 @@ type attribute struct {
 	DataType    string
 	StringValue string `json:",omitempty" xml:",omitempty"`
 	BinaryValue blob   `json:",omitempty" xml:",omitempty"`
+
+	// SQS reserves these, and some SDKs send them empty.
+	StringListValues []string `json:",omitempty" xml:"-" form:"StringListValue"`
+	BinaryListValues []blob   `json:",omitempty" xml:"-" form:"BinaryListValue"`
 }
 
 func (a attribute) binary() bool { return strings.HasPrefix(a.DataType, "Binary") }
@@ -70,6 +74,8 @@ func (a attribute) check(name string) error {
 		problem = "has an invalid name: use up to 255 letters, digits, hyphens, underscores and single inner periods, without the prefix AWS. or Amazon"
 	case base != "String" && base != "Number" && base != "Binary" || len(a.DataType) > 256 || !isText(a.DataType):
 		problem = "must have the type String, Number or Binary, with an optional label after a period"
+	case len(a.StringListValues)+len(a.BinaryListValues) > 0:
+		problem = "has list values, which are not supported"
 	case a.binary() == (len(a.BinaryValue) == 0) || a.binary() != (a.StringValue == ""):
 		problem = "must have one value that is not empty: BinaryValue for the type Binary, and otherwise StringValue"
 	case !isText(a.StringValue):

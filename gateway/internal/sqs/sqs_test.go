@@ -143,3 +143,16 @@ func TestMessageKeepsItsAttributesAndReceiveCountThroughTwoDeadLetterQueues(t *t
 		require.Equal(t, []string{"4", "arn:aws:sqs:eu-west-1:000000000000:slow"}, []string{m.Attributes["ApproximateReceiveCount"], m.Attributes["DeadLetterQueueSourceArn"]})
 	})
 }
+
+func TestListValuesOfAnAttributeAreRefused(t *testing.T) {
+	standalone(t, func(t *testing.T, e endpoint, _ *client.Client) {
+		q := e.create("jobs", nil)
+		send := func(list []string) string {
+			return errorCode(e.SendMessage(t.Context(), &sdk.SendMessageInput{QueueUrl: q, MessageBody: new("a"),
+				MessageAttributes: map[string]types.MessageAttributeValue{"a": {DataType: new("String"), StringValue: new("v"), StringListValues: list}}}))
+		}
+		require.Equal(t, []string{"InvalidParameterValue", ""}, []string{send([]string{"w"}), send([]string{})})
+		require.Contains(t, e.post("/jobs", "Action=SendMessage&MessageBody=a&MessageAttribute.1.Name=a&MessageAttribute.1.Value.DataType=String"+
+			"&MessageAttribute.1.Value.StringValue=v&MessageAttribute.1.Value.BinaryListValue.1=AA%3D%3D"), "has list values")
+	})
+}
