@@ -256,17 +256,38 @@ func getQueueAttributes(x *exchange, in *getAttributesInput) (out attributesResu
 		return slices.Contains(in.AttributeNames, name) || slices.Contains(in.AttributeNames, "All")
 	}
 	if maps.DeleteFunc(all, func(name, _ string) bool { return !wanted(name) }); wanted(delayed) {
-		var waiting uint64
-		for p := range partitions {
-			var page protocol.ScheduleListReply
-			if err := x.ask(protocol.OpScheduleList, 0, name, &protocol.ScheduleList{Partition: uint32(p), Flags: protocol.ScheduleCountsOnly}, &page); err != nil {
-				return out, err
-			}
-			waiting += page.Waiting
+		waiting, err := x.countDelayed(name, partitions)
+		if err != nil {
+			return out, err
 		}
 		all[delayed] = strconv.FormatUint(waiting, 10)
 	}
 	return attributesResult{all}, nil
+}
+
+// countDelayed returns the number of delayed messages in the first partitions of a topic.
+func (x *exchange) countDelayed(topic string, partitions int) (waiting uint64, err error) {
+	for p := range partitions {
+		var page protocol.ScheduleListReply
+		if err := x.ask(protocol.OpScheduleList, 0, topic, &protocol.ScheduleList{Partition: uint32(p), Flags: protocol.ScheduleCountsOnly}, &page); err != nil {
+			return 0, err
+		}
+		waiting += page.Waiting
+	}
+	return waiting, nil
+}
+
+// checkDelay refuses a change after which new messages of a FIFO queue would overtake the delayed ones.
+func (x *exchange) checkDelay(q *queue, c *queueChange) error {
+	seconds, err := strconv.Atoi(c.given[delaySeconds.name])
+	if err != nil || !q.fifo() || seconds >= q.number(delaySeconds) {
+		return nil
+	}
+	waiting, err := x.countDelayed(q.name, 1)
+	if err == nil && waiting > 0 {
+		return unsupportedOperation.errorf("New messages would overtake %d delayed ones. Stop the senders of a FIFO queue, and lower its DelaySeconds when no message is delayed.", waiting)
+	}
+	return err
 }
 
 type setAttributesInput struct {
@@ -286,8 +307,12 @@ func setQueueAttributes(x *exchange, in *setAttributesInput) (none, error) {
 	if err == nil {
 		err = x.checkTarget(c)
 	}
+	var stored labels.Reply
 	if err == nil {
-		_, err = x.labelsOf(name) // altering a missing subscription would create it
+		stored, err = x.labelsOf(name) // altering a missing subscription would create it
+	}
+	if err == nil {
+		err = x.checkDelay(&queue{name: name, labels: stored.Labels}, c)
 	}
 	if err != nil {
 		return none{}, err

@@ -191,7 +191,9 @@ func (x *exchange) send(in queueInput, entries []sendEntry) ([]outgoing, error) 
 			m.err = invalidParameter.errorf("The message and its headers have %d bytes, and the topic's max_message_bytes is %d.", size, q.topic.MaxMessage)
 			continue
 		}
-		if m.key != nil {
+		if q.fifo() { // order and IDs hold within a partition, and the topic may have gained others
+			partition = 0
+		} else if m.key != nil {
 			partition = protocol.PartitionOf(m.key, q.topic.Partitions)
 		}
 		at := slices.IndexFunc(runs, func(r run) bool { return r.partition == partition && r.delayed == (m.delay > 0) })
@@ -241,7 +243,7 @@ func (x *exchange) produce(ctx context.Context, q *queue, partition uint32, mess
 				batch.Prelude.Flags, batch.Prelude.DeliverAt = protocol.FlagDeliverAt, uint64(now.Add(m.delay).UnixNano())
 			}
 			if q.fifo() {
-				batch.Prelude.MarkIDs(q.topic.Partitions)
+				batch.Prelude.MarkIDs(0)
 			}
 			batch.Grow(protocol.RecordSize(m.key, m.value, m.headers))
 		}
