@@ -107,13 +107,19 @@ func createQueue(x *exchange, in *createInput) (out urlResult, err error) {
 	}
 	defer x.changes.Add(1)
 	stored, err := x.labelsOf(name)
+	labeled := stored.Labels[readyLabel] != ""
 	switch {
 	case isMissing(err):
 		err = x.makeQueue(name, c)
-	case err == nil:
-		err = x.matchQueue(name, c, stored.Labels[readyLabel] != "")
+	case err != nil:
+	case labeled && len(in.Tags) > 0 && !maps.Equal(in.Tags, tagsOf(stored.Labels)):
+		err = queueNameExists.errorf("A queue already exists with the same name and different tags.")
+	default:
+		if err = x.matchQueue(name, c, labeled); err == nil && !labeled && isFIFO(name) {
+			err = x.checkFIFO(name)
+		}
 	}
-	if err == nil && stored.Labels[readyLabel] == "" {
+	if err == nil && !labeled {
 		c.labels[readyLabel] = "true"
 		err = x.label(name, nil, c.labels)
 	}
@@ -135,6 +141,18 @@ func (x *exchange) matchQueue(name string, c *queueChange, labeled bool) error {
 		}
 	}
 	return nil
+}
+
+// checkFIFO refuses a topic and a subscription of another client that would not keep the promises of a FIFO queue.
+func (x *exchange) checkFIFO(name string) error {
+	var sub protocol.SubscriptionInfo
+	if err := x.ask(protocol.OpSubscriptionShow, 0, name, &protocol.SubscriptionName{Name: subscription}, &sub); err != nil {
+		return err
+	}
+	if s := sub.Spec.Settings; s.Get(protocol.SettingOrdered) == 0 || s.Get(protocol.SettingLeaseCommitted) == 0 {
+		return queueNameExists.errorf("The subscription %s of the topic %s exists and does not keep order: a FIFO queue needs ordered and lease_committed.", subscription, name)
+	}
+	return x.makeTopic(name, nil)
 }
 
 func (x *exchange) makeQueue(name string, c *queueChange) error {

@@ -63,6 +63,13 @@ func TestFIFODelayIsNotLoweredWhileMessagesAreDelayed(t *testing.T) {
 	})
 }
 
+func TestFIFOQueueIsNotMadeOfAnUnorderedSubscription(t *testing.T) {
+	standalone(t, func(t *testing.T, e endpoint, c *client.Client) {
+		must(c.CreateSubscription(t.Context(), "jobs.fifo", protocol.SubscriptionSpec{Name: "sqs"}, false))
+		require.Equal(t, "QueueAlreadyExists", errorCode(e.CreateQueue(t.Context(), &sdk.CreateQueueInput{QueueName: new("jobs.fifo"), Attributes: map[string]string{"FifoQueue": "true"}})))
+	})
+}
+
 func TestFIFOQueueKeepsOrderAndIDsThroughAFailover(t *testing.T) {
 	for _, delay := range []string{"0", "15"} {
 		testenv.Run(t, func(t *testing.T) {

@@ -156,3 +156,13 @@ func TestListValuesOfAnAttributeAreRefused(t *testing.T) {
 			"&MessageAttribute.1.Value.StringValue=v&MessageAttribute.1.Value.BinaryListValue.1=AA%3D%3D"), "has list values")
 	})
 }
+
+func TestCreateQueueComparesTheTagsOfAnExistingQueue(t *testing.T) {
+	standalone(t, func(t *testing.T, e endpoint, _ *client.Client) {
+		create := func(tags map[string]string) string {
+			return errorCode(e.CreateQueue(t.Context(), &sdk.CreateQueueInput{QueueName: new("jobs"), Tags: tags}))
+		}
+		first, other := map[string]string{"team": "a"}, map[string]string{"team": "b"}
+		require.Equal(t, []string{"", "", "", "QueueAlreadyExists"}, []string{create(first), create(first), create(nil), create(other)})
+	})
+}
