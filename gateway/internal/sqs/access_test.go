@@ -202,6 +202,19 @@ func TestSignaturesAndReloadedKeys(t *testing.T) {
 	})
 }
 
+func TestEmptyKeysFileCountsOnlyIfItStaysEmpty(t *testing.T) {
+	withAuthentication(t, func(t *testing.T, s authFixture) {
+		list := func() string { return errorCode(s.as("owner", secret).ListQueues(t.Context(), &sdk.ListQueuesInput{})) }
+		require.NoError(t, os.Truncate(s.keys, 0))
+		testenv.Sleep(3 * time.Second)
+		require.Empty(t, list())
+		testenv.Sleep(2 * time.Second)
+		require.Equal(t, "InvalidClientTokenId", list())
+		_, err := sqs.LoadKeys(s.keys)
+		require.ErrorContains(t, err, "has no access keys")
+	})
+}
+
 func TestNewTokenOfAKeyDoesNotFailItsWaitingReceives(t *testing.T) {
 	withAuthentication(t, func(t *testing.T, s authFixture) {
 		owner := s.as("owner", secret)

@@ -14,8 +14,9 @@ const minSecret = 16
 
 // Keys is the file of access keys. It is safe for concurrent use.
 type Keys struct {
-	path string
-	byID atomic.Pointer[map[string]*accessKey]
+	path  string
+	byID  atomic.Pointer[map[string]*accessKey]
+	empty bool // the file had no keys when reload last parsed it
 }
 
 // keyLine is one line of the file.
@@ -34,6 +35,9 @@ func LoadKeys(path string) (*Keys, error) {
 	k.byID.Store(&map[string]*accessKey{})
 	if _, err := k.reload(); err != nil {
 		return nil, err
+	}
+	if k.empty {
+		return nil, fmt.Errorf("%s has no access keys", path)
 	}
 	return k, nil
 }
@@ -73,6 +77,10 @@ func (k *Keys) reload() (changed bool, err error) {
 			changed = true
 		}
 		keys[key.id] = key
+	}
+	wasEmpty := k.empty
+	if k.empty = len(keys) == 0; k.empty && !wasEmpty { // it may be in the middle of being rewritten
+		return false, nil
 	}
 	return len(*k.byID.Swap(&keys)) != len(keys) || changed, nil
 }
