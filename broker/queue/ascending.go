@@ -3,13 +3,13 @@ package queue
 import "github.com/millrace-mq/millrace/protocol"
 
 // grantAscending leases the ready messages from g.From on in offset order, whatever their lanes.
-func (q *Queue) grantAscending(g *grant) {
-	for at := g.From; g.open(q); {
-		base, stop := q.stride(at, q.end, stateReady)
+func (q *Queue) grantAscending(g *leaseCall) {
+	for at := g.From; g.canLease(q); {
+		base, stop := q.nextWindow(at, q.end, stateReady)
 		if base >= q.end {
 			return
 		}
-		ready := q.gather(base, stop, stateReady)
+		ready := q.piecesIn(base, stop, stateReady)
 		if len(ready) == 0 {
 			at = stop
 			continue
@@ -17,19 +17,19 @@ func (q *Queue) grantAscending(g *grant) {
 		p := ready[0]
 		if !q.expireStale(g, &p) && q.admit(g, &p) {
 			p.end = min(p.end, p.base+uint64(min(g.left, MaxLease)))
-			q.hand(g, &p)
+			q.grantPiece(g, &p)
 		}
 		at = p.end
 	}
 }
 
 // canLease reports whether the call may lease more.
-func (g *grant) open(q *Queue) bool {
+func (g *leaseCall) canLease(q *Queue) bool {
 	return g.left > 0 && len(g.rec.Grants) < protocol.MaxGrants && len(g.settled.Items) < RecordItems && q.holds < MaxHolds
 }
 
 // expireStale shortens p to the messages that share one expiry time, and expires them if that time has passed.
-func (q *Queue) expireStale(g *grant, p *piece) (expired bool) {
+func (q *Queue) expireStale(g *leaseCall, p *piece) (expired bool) {
 	if g.Fresh == nil {
 		return false
 	}

@@ -15,8 +15,8 @@ const (
 // bitmap has one bit for each offset of a chunk.
 type bitmap [chunkWords]uint64
 
-// wordMask returns the mask of the bits of word w that lie in [from, to).
-func word(w, from, to int) uint64 {
+// wordMask returns the mask of the bits of wordMask w that lie in [from, to).
+func wordMask(w, from, to int) uint64 {
 	m := ^uint64(0)
 	if from > w*64 {
 		m <<= uint(from - w*64)
@@ -29,13 +29,13 @@ func word(w, from, to int) uint64 {
 
 func (b *bitmap) set(from, to int) {
 	for w := from / 64; w*64 < to; w++ {
-		b[w] |= word(w, from, to)
+		b[w] |= wordMask(w, from, to)
 	}
 }
 
 func (b *bitmap) clear(from, to int) {
 	for w := from / 64; w*64 < to; w++ {
-		b[w] &^= word(w, from, to)
+		b[w] &^= wordMask(w, from, to)
 	}
 }
 
@@ -48,7 +48,7 @@ func (b *bitmap) next(from, to int, value bool) int {
 		flip = ^flip
 	}
 	for w := from / 64; w*64 < to; w++ {
-		if m := (b[w] ^ flip) & word(w, from, to); m != 0 {
+		if m := (b[w] ^ flip) & wordMask(w, from, to); m != 0 {
 			return w*64 + bits.TrailingZeros64(m)
 		}
 	}
@@ -59,13 +59,13 @@ func (b *bitmap) next(from, to int, value bool) int {
 func (b *bitmap) count(from, to int) int {
 	n := 0
 	for w := from / 64; w*64 < to; w++ {
-		n += bits.OnesCount64(b[w] & word(w, from, to))
+		n += bits.OnesCount64(b[w] & wordMask(w, from, to))
 	}
 	return n
 }
 
 // asideRow is the index in chunk.returned, after the lanes, of the messages that wait for their keys.
-const aside = int(protocol.Lanes)
+const asideRow = int(protocol.Lanes)
 
 // chunk holds the state of 4,096 offsets: which are settled, which are ready but not fresh, and which are held. The
 // attempt count of the returned messages is one number if they all have the same, and otherwise a set of bit planes:
@@ -78,7 +78,7 @@ const aside = int(protocol.Lanes)
 //	holds ──▶ lease ──▶ delay ──▶ …    the holds that begin in this chunk
 type chunk struct {
 	done     *bitmap
-	back     [protocol.Lanes + 1]*bitmap
+	returned [protocol.Lanes + 1]*bitmap
 	planes   []*bitmap
 	holds    *hold
 	settled  uint16 // number of bits set in done
@@ -88,7 +88,7 @@ type chunk struct {
 }
 
 // fullChunk is shared by all chunks whose offsets are all settled. It is read-only.
-var full = func() *chunk {
+var fullChunk = func() *chunk {
 	c := &chunk{done: new(bitmap), settled: chunkSize}
 	c.done.set(0, chunkSize)
 	return c
@@ -110,20 +110,20 @@ type page struct {
 var fullPage = func() *page {
 	p := &page{full: pageChunks}
 	for i := range p.chunks {
-		p.chunks[i] = full
+		p.chunks[i] = fullChunk
 	}
 	return p
 }()
 
 // freeLists holds objects for reuse, at most maxSpare of each type.
-type spare struct {
-	pages   []*page
-	chunks  []*chunk
-	bitmaps []*bitmap
-	holds   []*hold
-	gaps    []*gaps
-	people  []*consumer
-	pieces  []piece // scratch buffer of piecesIn
+type freeLists struct {
+	pages     []*page
+	chunks    []*chunk
+	bitmaps   []*bitmap
+	holds     []*hold
+	gaps      []*gaps
+	consumers []*consumer
+	pieces    []piece // scratch buffer of piecesIn
 }
 
 const maxSpare = 64
@@ -145,9 +145,9 @@ func keepSpare[T any](list *[]*T, x *T) {
 }
 
 // spares returns the free lists, allocating them first if necessary.
-func (q *Queue) spares() *spare {
+func (q *Queue) spares() *freeLists {
 	if q.spare == nil {
-		q.spare = new(spare)
+		q.spare = new(freeLists)
 	}
 	return q.spare
 }
@@ -191,9 +191,9 @@ func (q *Queue) makePage(number uint64) *page {
 }
 
 // markFull records that every offset of the chunk with that number is settled.
-func (q *Queue) fill(number uint64) {
+func (q *Queue) markFull(number uint64) {
 	p := q.makePage(number)
-	p.chunks[number%pageChunks] = full
+	p.chunks[number%pageChunks] = fullChunk
 	if p.full++; p.full == pageChunks {
 		q.pages[q.pageOf(number)] = fullPage
 		*p = page{}
@@ -206,7 +206,7 @@ func (q *Queue) nextChunk(number uint64) (uint64, *chunk) {
 	for i := q.pageOf(number); i < uint64(len(q.pages)); i = q.pageOf(number) {
 		if p := q.pages[i]; p != nil && p != fullPage {
 			for n := number % pageChunks; n < pageChunks; n++ {
-				if p.chunks[n] != nil && p.chunks[n] != full {
+				if p.chunks[n] != nil && p.chunks[n] != fullChunk {
 					return number&^(pageChunks-1) | n, p.chunks[n]
 				}
 			}
@@ -218,31 +218,31 @@ func (q *Queue) nextChunk(number uint64) (uint64, *chunk) {
 
 // clipToChunk cuts [base, end) at the end of base's chunk. It returns the result as bit positions [from, to) in that
 // chunk, and the offset next at which the remainder begins.
-func window(base, end uint64) (from, to int, next uint64) {
+func clipToChunk(base, end uint64) (from, to int, next uint64) {
 	next = min(end, (base>>chunkShift+1)<<chunkShift)
 	from = int(base % chunkSize)
 	return from, from + int(next-base), next
 }
 
 // markSettled marks the detached messages [base, end) as settled, and unlocks their keys.
-func (q *Queue) finish(base, end uint64) {
+func (q *Queue) markSettled(base, end uint64) {
 	if q.ordered != nil {
 		q.unlock(base, end)
 	}
 	if base == q.floor {
 		q.floor = end
-		q.rise()
+		q.raiseFloor()
 		return
 	}
 	for base < end {
-		from, to, next := window(base, end)
+		from, to, next := clipToChunk(base, end)
 		c := q.makeChunk(base)
 		if c.done == nil {
 			c.done = takeSpare(&q.spares().bitmaps)
 		}
 		c.done.set(from, to)
 		if c.settled += uint16(to - from); c.settled == chunkSize {
-			q.fill(base >> chunkShift)
+			q.markFull(base >> chunkShift)
 			q.dropChunk(c)
 		}
 		base = next
@@ -250,7 +250,7 @@ func (q *Queue) finish(base, end uint64) {
 }
 
 // raiseFloor advances the floor past settled messages, and frees the chunks below it.
-func (q *Queue) rise() {
+func (q *Queue) raiseFloor() {
 	for q.floor < q.end {
 		if i := q.pageOf(q.floor >> chunkShift); i < uint64(len(q.pages)) && q.pages[i] == fullPage {
 			q.floor = (q.floor>>(chunkShift+pageShift) + 1) << (chunkShift + pageShift)
@@ -300,7 +300,7 @@ func (q *Queue) dropBelow(first uint64) {
 
 // dropChunk recycles a chunk, which must have no returned messages and no holds.
 func (q *Queue) dropChunk(c *chunk) {
-	if c == nil || c == full {
+	if c == nil || c == fullChunk {
 		return
 	}
 	if c.ready != 0 || c.holds != nil {
@@ -314,16 +314,16 @@ func (q *Queue) dropChunk(c *chunk) {
 }
 
 // addReturned marks positions [from, to) of c as returned in row, which is a lane or asideRow.
-func (q *Queue) addBack(c *chunk, row, from, to int, attempts uint16) {
+func (q *Queue) addReturned(c *chunk, row, from, to int, attempts uint16) {
 	if c.ready == 0 {
 		c.attempts = attempts
 	} else if !c.mixed && c.attempts != attempts {
-		q.spread(c)
+		q.splitIntoPlanes(c)
 	}
-	if c.back[row] == nil {
-		c.back[row] = takeSpare(&q.spares().bitmaps)
+	if c.returned[row] == nil {
+		c.returned[row] = takeSpare(&q.spares().bitmaps)
 	}
-	c.back[row].set(from, to)
+	c.returned[row].set(from, to)
 	c.ready += uint16(to - from)
 	for p := 0; c.mixed && attempts>>p != 0; p++ {
 		if attempts>>p&1 != 0 {
@@ -344,14 +344,14 @@ func (q *Queue) plane(c *chunk, p int) *bitmap {
 }
 
 // splitIntoPlanes converts the chunk's single attempt count to bit planes.
-func (q *Queue) spread(c *chunk) {
+func (q *Queue) splitIntoPlanes(c *chunk) {
 	c.mixed = true
 	for p := 0; c.attempts>>p != 0; p++ {
 		if c.attempts>>p&1 == 0 {
 			continue
 		}
 		plane := q.plane(c, p)
-		for _, b := range c.back {
+		for _, b := range c.returned {
 			for w := 0; b != nil && w < chunkWords; w++ {
 				plane[w] |= b[w]
 			}
@@ -360,17 +360,17 @@ func (q *Queue) spread(c *chunk) {
 }
 
 // removeReturned clears positions [from, to), which must all be set, in a row of c.returned.
-func (q *Queue) takeBack(c *chunk, row, from, to int) {
-	c.back[row].clear(from, to)
+func (q *Queue) removeReturned(c *chunk, row, from, to int) {
+	c.returned[row].clear(from, to)
 	c.ready -= uint16(to - from)
 	for _, plane := range c.planes {
 		if plane != nil {
 			plane.clear(from, to)
 		}
 	}
-	if *c.back[row] == (bitmap{}) {
-		q.dropBitmap(c.back[row])
-		c.back[row] = nil
+	if *c.returned[row] == (bitmap{}) {
+		q.dropBitmap(c.returned[row])
+		c.returned[row] = nil
 	}
 	if c.ready == 0 {
 		for _, plane := range c.planes {
@@ -397,7 +397,7 @@ func (c *chunk) attemptsOf(i int) uint16 {
 }
 
 // sameAttemptsEnd returns the first position in [from, to) whose attempt count differs from that of from, or to.
-func (c *chunk) same(from, to int) int {
+func (c *chunk) sameAttemptsEnd(from, to int) int {
 	for _, plane := range c.planes {
 		if plane != nil {
 			to = plane.next(from, to, !plane.has(from))

@@ -38,25 +38,25 @@ func ConfigOf(s protocol.SubscriptionSettings, deadLetters bool) Config {
 // LongestBackoff returns the retry delay in ns after the n-th delivery of a message, n from 1, without jitter:
 // min(BackoffMin·2^(n−1), BackoffMax).
 func (c *Config) LongestBackoff(n uint16) int64 {
-	pause, double := c.BackoffMax, uint(max(n, 1)-1)
+	delay, double := c.BackoffMax, uint(max(n, 1)-1)
 	if c.BackoffMin <= c.BackoffMax>>double { // shifting BackoffMin left could overflow
-		pause = c.BackoffMin << double
+		delay = c.BackoffMin << double
 	}
-	if c.BackoffMin <= 0 || pause <= 0 {
+	if c.BackoffMin <= 0 || delay <= 0 {
 		return 0
 	}
-	return pause
+	return delay
 }
 
 // backoff is LongestBackoff shortened by up to Jitter percent. The jitter is a hash of the seed, offset and n, so the
 // queue needs no random number generator.
 func (c *Config) backoff(n uint16, offset uint64) int64 {
-	pause := c.LongestBackoff(n)
+	delay := c.LongestBackoff(n)
 	percent := int64(min(c.Jitter, 100))
-	if most := pause/100*percent + pause%100*percent/100; most > 0 {
-		pause -= int64(mix(c.Seed^mix(offset)^uint64(n)) % uint64(most+1))
+	if most := delay/100*percent + delay%100*percent/100; most > 0 {
+		delay -= int64(mix(c.Seed^mix(offset)^uint64(n)) % uint64(most+1))
 	}
-	return pause
+	return delay
 }
 
 // mix spreads x over all bits (the finalizer of splitmix64, Steele, Lea, Flood 2014).

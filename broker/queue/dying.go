@@ -8,7 +8,7 @@ const (
 )
 
 // failureInfo describes the failed deliveries of an unsettled message.
-type past struct {
+type failureInfo struct {
 	first, last int64  // times of the first and last delivery, ns; 0 = not known
 	holder      string // display name of the last consumer
 
@@ -19,8 +19,8 @@ type past struct {
 }
 
 // recordFailure adds the failed attempt of the leased piece p to the history. Messages that do not fit are not tracked.
-func (q *Queue) remember(p *piece, s *protocol.Settled) {
-	reason := cutTo(s.Reason, maxError)
+func (q *Queue) recordFailure(p *piece, s *protocol.Settled) {
+	reason := truncate(s.Reason, maxError)
 	for o := p.base; o < p.end; o++ {
 		old, known := q.history[o]
 		if !known {
@@ -32,14 +32,14 @@ func (q *Queue) remember(p *piece, s *protocol.Settled) {
 			}
 		}
 		if q.history == nil {
-			q.history = make(map[uint64]past)
+			q.history = make(map[uint64]failureInfo)
 		}
-		q.history[o] = past{first: old.first, last: p.since, holder: p.holder, reason: reason, known: true, lost: s.Verb == protocol.SettledLost}
+		q.history[o] = failureInfo{first: old.first, last: p.since, holder: p.holder, reason: reason, known: true, lost: s.Verb == protocol.SettledLost}
 	}
 }
 
 // forgetFailures deletes the history of [base, end).
-func (q *Queue) forget(base, end uint64) {
+func (q *Queue) forgetFailures(base, end uint64) {
 	if end-base > uint64(len(q.history)) {
 		for o := range q.history {
 			if base <= o && o < end {
@@ -54,9 +54,9 @@ func (q *Queue) forget(base, end uint64) {
 }
 
 // dyingEntry records why the messages of a hold are dying. Entries are linked in the order in which they started dying.
-type death struct {
+type dyingEntry struct {
 	hold       *hold
-	prev, next *death
+	prev, next *dyingEntry
 	reason     string
 	holder     string
 	mark       uint64 // Queue.Mark when the messages started dying
@@ -76,20 +76,20 @@ type Dying struct {
 }
 
 // startDying puts the detached messages of p into dying holds, at the end of the dying list.
-func (q *Queue) die(s *protocol.Settled, p *piece) {
+func (q *Queue) startDying(s *protocol.Settled, p *piece) {
 	for base := p.base; base < p.end; {
 		end := min(p.end, base+MaxLease)
 		h := takeSpare(&q.spares().holds)
-		*h = hold{base: base, origin: base, attempts: s.Attempts, lane: p.lane, kind: holdDeath,
+		*h = hold{base: base, origin: base, attempts: s.Attempts, lane: p.lane, kind: holdDying,
 			records: uint16(end - base), left: uint16(end - base)}
-		h.death = &death{hold: h, prev: q.lastDeath, reason: s.Reason, mark: s.At, holder: p.holder, since: p.since,
+		h.dying = &dyingEntry{hold: h, prev: q.lastDying, reason: s.Reason, mark: s.At, holder: p.holder, since: p.since,
 			first: p.state == stateLease && p.attempts == 1}
-		if q.lastDeath == nil {
-			q.firstDeath = h.death
+		if q.lastDying == nil {
+			q.firstDying = h.dying
 		} else {
-			q.lastDeath.next = h.death
+			q.lastDying.next = h.dying
 		}
-		q.lastDeath = h.death
+		q.lastDying = h.dying
 		q.link(h)
 		q.retrying += end - base
 		base = end
@@ -97,14 +97,14 @@ func (q *Queue) die(s *protocol.Settled, p *piece) {
 }
 
 // unlinkDying removes d from the dying list.
-func (q *Queue) bury(d *death) {
+func (q *Queue) unlinkDying(d *dyingEntry) {
 	if d.prev == nil {
-		q.firstDeath = d.next
+		q.firstDying = d.next
 	} else {
 		d.prev.next = d.next
 	}
 	if d.next == nil {
-		q.lastDeath = d.prev
+		q.lastDying = d.prev
 	} else {
 		d.next.prev = d.prev
 	}
@@ -113,7 +113,7 @@ func (q *Queue) bury(d *death) {
 // Dying appends to dst up to most messages that wait to be dead-lettered, oldest first. The owner appends a dead
 // letter for each, and calls Died when it is durable.
 func (q *Queue) Dying(most int, dst []Dying) []Dying {
-	for d := q.firstDeath; d != nil; d = d.next {
+	for d := q.firstDying; d != nil; d = d.next {
 		for o := d.hold.base; o < d.hold.end(); o++ {
 			if most--; most < 0 {
 				return dst
@@ -137,12 +137,12 @@ func (q *Queue) Dying(most int, dst []Dying) []Dying {
 // Died reports that a message's dead letter is durable, which makes the message dead. It returns false, and logs
 // nothing, if the message was not dying.
 func (q *Queue) Died(offset uint64, rec *protocol.SettleRecord) bool {
-	for _, p := range q.gather(offset, offset+1, stateDeath) {
-		s := protocol.Settled{Verb: protocol.SettledDead, Base: offset, Records: 1, Attempts: p.attempts, Reason: p.hold.death.reason}
+	for _, p := range q.piecesIn(offset, offset+1, stateDying) {
+		s := protocol.Settled{Verb: protocol.SettledDead, Base: offset, Records: 1, Attempts: p.attempts, Reason: p.hold.dying.reason}
 		q.detach(&p)
-		q.become(&s, &p)
+		q.transition(&s, &p)
 		rec.Generation = q.generation
-		note(rec, &s)
+		appendItem(rec, &s)
 		return true
 	}
 	return false

@@ -18,8 +18,8 @@ type holdKind uint8
 
 const (
 	holdLease holdKind = iota // leased to a consumer
-	holdPause                 // waiting for a retry delay to end
-	holdDeath                 // waiting for their dead letters to become durable
+	holdDelay                 // waiting for a retry delay to end
+	holdDying                 // waiting for their dead letters to become durable
 )
 
 // hold is a range of at most MaxLease messages that are leased, retrying or dying together. It is linked into the list
@@ -34,7 +34,7 @@ type hold struct {
 	since      int64  // lease: when it was granted, ns
 	consumer   *consumer
 	gaps       *gaps
-	death      *death
+	dying      *dyingEntry
 	prev, next *hold
 	position   int32  // index in the timer heap
 	records    uint16 // length of the range from base to the last message still held, including gaps
@@ -53,7 +53,7 @@ type gaps [MaxLease / 64]uint64
 func (g *gaps) has(i uint64) bool { return g[i/64]>>(i%64)&1 != 0 }
 
 // nextRange returns the first contiguous range in [base, end) that h still holds. The range is empty if there is none.
-func (h *hold) run(base, end uint64) (uint64, uint64) {
+func (h *hold) nextRange(base, end uint64) (uint64, uint64) {
 	base, end = max(base, h.base), min(end, h.end())
 	if h.gaps == nil || base >= end {
 		return base, max(base, end)
@@ -73,7 +73,7 @@ func (h *hold) has(base, end uint64) bool {
 	if base < h.base || end > h.end() || base >= end {
 		return false
 	}
-	b, e := h.run(base, end)
+	b, e := h.nextRange(base, end)
 	return b == base && e == end
 }
 
@@ -124,7 +124,7 @@ func (q *Queue) rebase(h *hold, base uint64) {
 
 // removeRange removes [base, end) from h, which must hold all of it. If h becomes empty it is freed, and the caller
 // must not use it again.
-func (q *Queue) leave(h *hold, base, end uint64) {
+func (q *Queue) removeRange(h *hold, base, end uint64) {
 	n := end - base
 	h.left -= uint16(n)
 	switch h.kind {
@@ -136,9 +136,9 @@ func (q *Queue) leave(h *hold, base, end uint64) {
 	}
 	switch {
 	case h.left == 0:
-		q.drop(h)
+		q.freeHold(h)
 	case base == h.base:
-		b, _ := h.run(end, h.end())
+		b, _ := h.nextRange(end, h.end())
 		q.rebase(h, b)
 	case end == h.end():
 		for h.gaps != nil && h.gaps.has(base-1-h.origin) {
@@ -172,33 +172,33 @@ func (q *Queue) split(h *hold, base, end uint64) {
 	h.records = uint16(base - h.base)
 	h.left = h.records
 	q.link(rest)
-	if h.kind == holdPause {
-		q.pauses.add(&q.pauses, rest)
+	if h.kind == holdDelay {
+		q.delays.add(&q.delays, rest)
 		return
 	}
-	d := *h.death
-	d.hold, rest.death = rest, &d
-	d.prev, d.next = h.death, h.death.next
-	h.death.next = &d
+	d := *h.dying
+	d.hold, rest.dying = rest, &d
+	d.prev, d.next = h.dying, h.dying.next
+	h.dying.next = &d
 	if d.next != nil {
 		d.next.prev = &d
 	} else {
-		q.lastDeath = &d
+		q.lastDying = &d
 	}
 }
 
 // freeHold removes h from every index and recycles it.
-func (q *Queue) drop(h *hold) {
+func (q *Queue) freeHold(h *hold) {
 	q.unlink(h)
 	switch h.kind {
 	case holdLease:
 		q.deadlines.remove(h)
 		delete(q.leases, h.id)
-		q.part(h.consumer)
-	case holdPause:
-		q.pauses.remove(h)
-	case holdDeath:
-		q.bury(h.death)
+		q.dropIfIdle(h.consumer)
+	case holdDelay:
+		q.delays.remove(h)
+	case holdDying:
+		q.unlinkDying(h.dying)
 	}
 	if h.gaps != nil {
 		*h.gaps = gaps{}
@@ -209,13 +209,13 @@ func (q *Queue) drop(h *hold) {
 }
 
 // ensureConsumer returns the consumer with the id, and creates it if necessary.
-func (q *Queue) meet(id uint64) *consumer {
+func (q *Queue) ensureConsumer(id uint64) *consumer {
 	k := q.consumers[id]
 	if k == nil {
 		if q.consumers == nil {
 			q.consumers = make(map[uint64]*consumer)
 		}
-		k = takeSpare(&q.spares().people)
+		k = takeSpare(&q.spares().consumers)
 		k.id = id
 		q.consumers[id] = k
 	}
@@ -223,13 +223,13 @@ func (q *Queue) meet(id uint64) *consumer {
 }
 
 // dropIfIdle forgets the consumer if it holds no messages.
-func (q *Queue) part(k *consumer) {
+func (q *Queue) dropIfIdle(k *consumer) {
 	if k.held != 0 {
 		return
 	}
 	delete(q.consumers, k.id)
 	*k = consumer{}
-	keepSpare(&q.spares().people, k)
+	keepSpare(&q.spares().consumers, k)
 }
 
 // timers is a binary min-heap of holds, ordered by due and then by origin. Each hold stores its index in position. A
@@ -244,7 +244,7 @@ func (t *timers) next() int64 {
 }
 
 // anyDue reports whether the earliest timer is due.
-func (t *timers) ended(now int64) bool { return t != nil && len(*t) > 0 && (*t)[0].due <= now }
+func (t *timers) anyDue(now int64) bool { return t != nil && len(*t) > 0 && (*t)[0].due <= now }
 
 // add inserts h. owner is the field that points to t; if t is nil, add allocates a heap and stores it there.
 func (t *timers) add(owner **timers, h *hold) {
@@ -264,12 +264,12 @@ func (t *timers) remove(h *hold) {
 	(*t)[last] = nil
 	*t = (*t)[:last]
 	if i < last {
-		t.move((*t)[i])
+		t.fix((*t)[i])
 	}
 }
 
 // fix restores the heap order after h.due has changed.
-func (t *timers) move(h *hold) {
+func (t *timers) fix(h *hold) {
 	t.up(int(h.position))
 	t.down(int(h.position))
 }

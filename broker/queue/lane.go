@@ -16,15 +16,15 @@ import (
 //
 // Only top can be derived from the log. The messages between top and scan were set aside by an ordered queue, and may
 // have been offered since. A queue that replays the log treats them as fresh.
-type progress struct {
-	top   uint64 // one past the highest message that was ever leased or dying
-	scan  uint64 // no fresh message is below this offset
-	low   uint64 // no returned message is below this offset
-	fresh uint64 // number of fresh messages
-	back  uint64 // number of returned messages
+type laneState struct {
+	top      uint64 // one past the highest message that was ever leased or dying
+	scan     uint64 // no fresh message is below this offset
+	low      uint64 // no returned message is below this offset
+	fresh    uint64 // number of fresh messages
+	returned uint64 // number of returned messages
 }
 
-func (p *progress) available() uint64 { return p.fresh + p.back }
+func (p *laneState) available() uint64 { return p.fresh + p.returned }
 
 // MaxSpans limits the ranges in lanes other than normal that a queue tracks: 24 bytes each, less than 30 MiB in
 // total.
@@ -40,22 +40,22 @@ type span struct {
 // Offsets below the highest end so far are ignored, so replay may repeat a call. It returns false if MaxSpans is
 // reached; the queue then treats the messages as normal.
 func (q *Queue) Lane(base, end uint64, lane protocol.Lane) bool {
-	base = max(base, q.told, q.end)
+	base = max(base, q.spansEnd, q.end)
 	if lane >= protocol.Lanes || lane == protocol.LaneNormal || base >= end {
 		return true
 	}
-	q.told = end
+	q.spansEnd = end
 	if n := len(q.spans); n > 0 && q.spans[n-1].end == base && q.spans[n-1].lane == lane {
 		q.spans[n-1].end = end
 		return true
 	}
 	if n := len(q.spans); n == cap(q.spans) || n >= MaxSpans {
-		if q.crowded > 0 { // amortize pruning over many refused calls
-			q.crowded--
+		if q.pruneBackoff > 0 { // amortize pruning over many refused calls
+			q.pruneBackoff--
 			return false
 		}
 		if q.pruneSpans(); len(q.spans) >= MaxSpans {
-			q.crowded = MaxSpans/16 - 1
+			q.pruneBackoff = MaxSpans/16 - 1
 			return false
 		}
 		if len(q.spans) > n/2 { // little was freed: grow, to amortize the next pruning
@@ -68,14 +68,14 @@ func (q *Queue) Lane(base, end uint64, lane protocol.Lane) bool {
 
 // spanNeededFrom returns the offset below which s is no longer needed, because neither its lane nor the normal lane has
 // fresh messages there.
-func (q *Queue) settledSpan(s *span) uint64 {
+func (q *Queue) spanNeededFrom(s *span) uint64 {
 	return max(q.floor, min(q.lanes[s.lane].top, q.lanes[protocol.LaneNormal].top))
 }
 
 func (q *Queue) pruneSpans() {
 	kept := q.spans[:0]
 	for _, s := range q.spans {
-		if s.end > q.settledSpan(&s) {
+		if s.end > q.spanNeededFrom(&s) {
 			kept = append(kept, s)
 		}
 	}
@@ -112,7 +112,7 @@ func (q *Queue) countFresh(base, end uint64) {
 }
 
 // nextInLane returns the lane's first range in [offset, end), whatever its state, or (end, end) if there is none.
-func (q *Queue) nextOf(lane protocol.Lane, offset, end uint64) (uint64, uint64) {
+func (q *Queue) nextInLane(lane protocol.Lane, offset, end uint64) (uint64, uint64) {
 	i := q.spanAt(offset)
 	if lane != protocol.LaneNormal {
 		for ; i < len(q.spans) && q.spans[i].base < end && q.spans[i].lane != lane; i++ {
@@ -136,14 +136,14 @@ func (q *Queue) nextOf(lane protocol.Lane, offset, end uint64) (uint64, uint64) 
 
 // nextFresh returns the lane's first range of fresh messages in [offset, end), cut at the end of its chunk, or (end,
 // end) if there is none.
-func (q *Queue) freshIn(lane protocol.Lane, offset, end uint64) (uint64, uint64) {
+func (q *Queue) nextFresh(lane protocol.Lane, offset, end uint64) (uint64, uint64) {
 	offset = max(offset, q.lanes[lane].scan, q.floor)
 	for offset < end {
-		base, stop := q.nextOf(lane, offset, end)
+		base, stop := q.nextInLane(lane, offset, end)
 		if base == end {
 			break
 		}
-		from, to, next := window(base, stop)
+		from, to, next := clipToChunk(base, stop)
 		c := q.chunkOf(base)
 		if c == nil || c.done == nil {
 			return base, next
@@ -158,14 +158,14 @@ func (q *Queue) freshIn(lane protocol.Lane, offset, end uint64) (uint64, uint64)
 }
 
 // advanceCursor moves the lane's cursor to end. Fresh messages below base become returned, with zero attempts.
-func (q *Queue) pass(lane protocol.Lane, base, end uint64) {
+func (q *Queue) advanceCursor(lane protocol.Lane, base, end uint64) {
 	p := &q.lanes[lane]
 	for p.fresh > 0 && p.scan < base {
-		b, e := q.freshIn(lane, p.scan, base)
+		b, e := q.nextFresh(lane, p.scan, base)
 		if b < e {
 			p.fresh -= e - b
 			q.ready -= e - b
-			q.giveBack(lane, b, e, 0)
+			q.requeue(lane, b, e, 0)
 		}
 		p.scan = e
 	}
@@ -173,14 +173,14 @@ func (q *Queue) pass(lane protocol.Lane, base, end uint64) {
 }
 
 // requeue makes the detached messages [base, end) ready again in their lane, and unlocks their keys.
-func (q *Queue) giveBack(lane protocol.Lane, base, end uint64, attempts uint16) {
+func (q *Queue) requeue(lane protocol.Lane, base, end uint64, attempts uint16) {
 	p := &q.lanes[lane]
 	p.low = min(p.low, base)
-	p.back += end - base
+	p.returned += end - base
 	q.ready += end - base
 	for b := base; b < end; {
-		from, to, next := window(b, end)
-		q.addBack(q.makeChunk(b), int(lane), from, to, attempts)
+		from, to, next := clipToChunk(b, end)
+		q.addReturned(q.makeChunk(b), int(lane), from, to, attempts)
 		b = next
 	}
 	if q.ordered != nil {
@@ -190,24 +190,24 @@ func (q *Queue) giveBack(lane protocol.Lane, base, end uint64, attempts uint16) 
 
 // nextReturned returns the lane's first range of returned messages from offset on. The range lies in one chunk and has
 // one attempt count. It is empty if there is none.
-func (q *Queue) backIn(lane protocol.Lane, offset uint64) (base, end uint64, attempts uint16) {
+func (q *Queue) nextReturned(lane protocol.Lane, offset uint64) (base, end uint64, attempts uint16) {
 	offset = max(offset, q.lanes[lane].low, q.floor)
-	if q.lanes[lane].back == 0 {
+	if q.lanes[lane].returned == 0 {
 		return q.end, q.end, 0
 	}
 	for number, c := q.nextChunk(offset >> chunkShift); c != nil; number, c = q.nextChunk(number + 1) {
-		if c.back[lane] == nil {
+		if c.returned[lane] == nil {
 			continue
 		}
 		first, from := number<<chunkShift, 0
 		if offset > first {
 			from = int(offset - first)
 		}
-		n := c.back[lane].next(from, chunkSize, true)
+		n := c.returned[lane].next(from, chunkSize, true)
 		if n == chunkSize {
 			continue
 		}
-		last := c.same(n, c.back[lane].next(n, chunkSize, false))
+		last := c.sameAttemptsEnd(n, c.returned[lane].next(n, chunkSize, false))
 		return first + uint64(n), first + uint64(last), c.attemptsOf(n)
 	}
 	return q.end, q.end, 0

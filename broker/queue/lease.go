@@ -32,7 +32,7 @@ type LeaseRequest struct {
 }
 
 // leaseCall is the state of one call of LeaseFiltered.
-type grant struct {
+type leaseCall struct {
 	LeaseRequest
 	now      int64
 	left     int // messages that the call may still lease
@@ -42,7 +42,7 @@ type grant struct {
 	latest   [protocol.Lanes]*hold  // the lane's last lease of this call, which may still grow
 	entry    [protocol.Lanes]int    // index of that lease in rec.Grants
 	blocked  [protocol.Lanes]bool   // the lane has nothing more for this call
-	skip     [protocol.Lanes]uint64 // offset at which the search for returned messages resumes
+	resumeAt [protocol.Lanes]uint64 // offset at which the search for returned messages resumes
 	filter   Filter
 	setAside int // number of messages set aside
 	met      Outcome
@@ -62,23 +62,23 @@ func (q *Queue) Lease(r LeaseRequest, now int64, rec *protocol.LeaseRecord, sett
 // LeaseFiltered is Lease for the messages that f allows. An ascending request ignores f.Skip.
 func (q *Queue) LeaseFiltered(r LeaseRequest, f Filter, now int64, rec *protocol.LeaseRecord, settled *protocol.SettleRecord) Outcome {
 	*rec = protocol.LeaseRecord{Generation: q.generation, Consumer: r.Consumer, Holder: r.Holder,
-		Deadline: uint64(later(now, q.c.Visibility)), Grants: rec.Grants[:0]}
+		Deadline: uint64(addSaturating(now, q.c.Visibility)), Grants: rec.Grants[:0]}
 	settled.Generation = q.generation
 	n := min(r.Credit, q.c.ConsumerInFlight-q.InFlight(r.Consumer), q.c.MaxInFlight-int(q.leased))
 	if r.Credit <= 0 || q.ready == 0 {
 		return 0
 	}
-	if met := q.limits(r.Consumer); met != 0 {
+	if met := q.limitsReached(r.Consumer); met != 0 {
 		return met
 	}
-	g := grant{LeaseRequest: r, now: now, left: n, consumer: q.meet(r.Consumer), rec: rec, settled: settled, blocked: f.Skip, filter: f}
-	defer q.part(g.consumer)
+	g := leaseCall{LeaseRequest: r, now: now, left: n, consumer: q.ensureConsumer(r.Consumer), rec: rec, settled: settled, blocked: f.Skip, filter: f}
+	defer q.dropIfIdle(g.consumer)
 	if r.Ascending && q.ordered == nil {
 		q.grantAscending(&g)
 		return g.met
 	}
-	for g.open(q) {
-		lane, most := q.pick(&g)
+	for g.canLease(q) {
+		lane, most := q.pickLane(&g)
 		if lane == protocol.Lanes {
 			break
 		}
@@ -90,7 +90,7 @@ func (q *Queue) LeaseFiltered(r LeaseRequest, f Filter, now int64, rec *protocol
 // pickLane returns the lane to serve next and how many messages it may lease, or protocol.Lanes if no lane has any. It
 // picks the highest lane that has messages and share left in this round, and starts a new round if there is none.
 // Shares do not apply if the queue is strict or only one lane has messages.
-func (q *Queue) pick(g *grant) (protocol.Lane, int) {
+func (q *Queue) pickLane(g *leaseCall) (protocol.Lane, int) {
 	first, turn, waiting := protocol.Lanes, protocol.Lanes, 0
 	for l := range protocol.Lanes {
 		if g.blocked[l] || q.lanes[l].available() == 0 {
@@ -107,25 +107,25 @@ func (q *Queue) pick(g *grant) (protocol.Lane, int) {
 		return first, g.left
 	}
 	if turn == protocol.Lanes {
-		q.round()
+		q.startRound()
 		turn = first
 	}
 	return turn, min(g.left, int(q.share[turn]))
 }
 
 // startRound resets each lane's share to its weight.
-func (q *Queue) round() {
+func (q *Queue) startRound() {
 	for l, w := range protocol.LaneWeights {
 		q.share[l] = uint8(w)
 	}
 }
 
 // spendShare charges n messages to the lane's share, and starts as many new rounds as that takes.
-func (q *Queue) spend(lane protocol.Lane, n int) {
+func (q *Queue) spendShare(lane protocol.Lane, n int) {
 	share := int(q.share[lane])
 	if n > share {
 		weight := int(protocol.LaneWeights[lane])
-		q.round()
+		q.startRound()
 		n, share = (n-share-1)%weight+1, weight
 	}
 	q.share[lane] = uint8(share - n)
@@ -133,19 +133,19 @@ func (q *Queue) spend(lane protocol.Lane, n int) {
 
 // grantFrom processes the lane's next ready range: it leases up to most messages, expires them, sets one aside, or
 // marks the lane as blocked.
-func (q *Queue) grantFrom(g *grant, lane protocol.Lane, most int) {
-	base, end, attempts := q.backIn(lane, g.skip[lane])
+func (q *Queue) grantFrom(g *leaseCall, lane protocol.Lane, most int) {
+	base, end, attempts := q.nextReturned(lane, g.resumeAt[lane])
 	fresh := base == end
 	if fresh {
-		if base, end = q.freshIn(lane, 0, q.end); base == end {
+		if base, end = q.nextFresh(lane, 0, q.end); base == end {
 			g.blocked[lane] = true
 			return
 		}
 		q.lanes[lane].scan = base
-	} else if g.skip[lane] == 0 {
+	} else if g.resumeAt[lane] == 0 {
 		q.lanes[lane].low = base
 	}
-	p := piece{base: base, end: end, lane: lane, attempts: attempts, state: stateBack}
+	p := piece{base: base, end: end, lane: lane, attempts: attempts, state: stateReturned}
 	if fresh {
 		p.state = stateFresh
 	}
@@ -154,21 +154,21 @@ func (q *Queue) grantFrom(g *grant, lane protocol.Lane, most int) {
 	}
 	p.end = min(p.end, base+uint64(most))
 	if q.ordered != nil && g.Key != nil {
-		if !q.turn(g, &p) {
+		if !q.acquireKey(g, &p) {
 			return
 		}
 	} else if !q.admit(g, &p) {
 		return
 	}
-	q.spend(lane, int(p.end-p.base))
-	q.hand(g, &p)
+	q.spendShare(lane, int(p.end-p.base))
+	q.grantPiece(g, &p)
 }
 
 // grantPiece leases p to the consumer. It extends the lane's last lease of this call if p continues that lease.
-func (q *Queue) hand(g *grant, p *piece) {
+func (q *Queue) grantPiece(g *leaseCall, p *piece) {
 	n := p.end - p.base
 	q.detach(p)
-	q.pass(p.lane, p.base, p.end)
+	q.advanceCursor(p.lane, p.base, p.end)
 	q.leased += n
 	g.left -= int(n)
 	g.consumer.held += int(n)
@@ -188,7 +188,7 @@ func (q *Queue) hand(g *grant, p *piece) {
 	g.consumer.holder = g.Holder
 	h = q.newLease(id, p.base, n, g.consumer)
 	h.attempts, h.lane, h.since = attempts, p.lane, g.now
-	q.await(h, int64(g.rec.Deadline))
+	q.addDeadline(h, int64(g.rec.Deadline))
 	g.latest[p.lane], g.entry[p.lane] = h, len(g.rec.Grants)
 	g.rec.Grants = append(g.rec.Grants, protocol.Grant{Lease: id, Base: p.base, Records: uint32(n), Attempt: attempts})
 }
@@ -207,25 +207,25 @@ func (q *Queue) newLease(id, base, n uint64, k *consumer) *hold {
 }
 
 // addDeadline starts the timer of a new lease.
-func (q *Queue) await(h *hold, deadline int64) {
+func (q *Queue) addDeadline(h *hold, deadline int64) {
 	h.due, h.deadline = deadline, deadline
 	q.deadlines.add(&q.deadlines, h)
 }
 
 // setDeadline changes the deadline of a lease.
-func (q *Queue) prolong(h *hold, deadline int64) {
+func (q *Queue) setDeadline(h *hold, deadline int64) {
 	h.due, h.deadline = deadline, deadline
-	q.deadlines.move(h)
+	q.deadlines.fix(h)
 }
 
 // ApplyLease replays rec at its append time. It skips messages that are no longer ready because of an earlier Trim.
 func (q *Queue) ApplyLease(rec *protocol.LeaseRecord, at int64) {
-	k := q.meet(rec.Consumer)
+	k := q.ensureConsumer(rec.Consumer)
 	k.holder = rec.Holder
 	for i := range rec.Grants {
 		q.applyGrant(rec, &rec.Grants[i], k, at)
 	}
-	q.part(k)
+	q.dropIfIdle(k)
 }
 
 func (q *Queue) applyGrant(rec *protocol.LeaseRecord, g *protocol.Grant, k *consumer, at int64) {
@@ -237,10 +237,10 @@ func (q *Queue) applyGrant(rec *protocol.LeaseRecord, g *protocol.Grant, k *cons
 	var lane protocol.Lane
 	var got []piece
 	for b := base; b < end; {
-		_, _, next := window(b, end)
-		for _, p := range q.gather(b, next, stateReady|statePause) {
+		_, _, next := clipToChunk(b, end)
+		for _, p := range q.piecesIn(b, next, stateReady|stateDelay) {
 			q.detach(&p)
-			q.pass(p.lane, p.base, p.end)
+			q.advanceCursor(p.lane, p.base, p.end)
 			lane = p.lane
 			got = append(got, p)
 		}
@@ -260,5 +260,5 @@ func (q *Queue) applyGrant(rec *protocol.LeaseRecord, g *protocol.Grant, k *cons
 	}
 	q.leased += uint64(h.left)
 	k.held += int(h.left)
-	q.await(h, int64(rec.Deadline))
+	q.addDeadline(h, int64(rec.Deadline))
 }

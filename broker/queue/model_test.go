@@ -154,7 +154,7 @@ func (m *model) oldestReady() (uint64, bool) {
 }
 
 // checkOldest compares the oldest message that is ready.
-func (r *run) checkOldest(step int) {
+func (r *modelCheck) checkOldest(step int) {
 	oldest, ready := r.q.OldestReady()
 	if at, ok := r.m.oldestReady(); at != oldest || ok != ready {
 		r.fatalf("step %d: oldest ready %d %t, want %d %t", step, oldest, ready, at, ok)

@@ -10,8 +10,8 @@ func (q *Queue) OldestReady() (offset uint64, ok bool) {
 	if q.leased == 0 && q.retrying == 0 {
 		return q.floor, true // the floor is the oldest unsettled message, and all unsettled messages are ready
 	}
-	for base, stop := q.stride(q.floor, q.end, stateReady); base < q.end; base, stop = q.stride(stop, q.end, stateReady) {
-		for _, p := range q.gather(base, stop, stateReady) {
+	for base, stop := q.nextWindow(q.floor, q.end, stateReady); base < q.end; base, stop = q.nextWindow(stop, q.end, stateReady) {
+		for _, p := range q.piecesIn(base, stop, stateReady) {
 			return p.base, true
 		}
 	}

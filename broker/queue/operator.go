@@ -8,11 +8,11 @@ func (q *Queue) State(offset uint64) protocol.MessageState {
 	if offset < q.start || offset >= q.end {
 		return protocol.StateAny
 	}
-	found := q.gather(offset, offset+1, anything)
+	found := q.piecesIn(offset, offset+1, stateUnsettled)
 	switch {
 	case len(found) == 0:
 		return protocol.StateSettled
-	case found[0].state == stateDeath:
+	case found[0].state == stateDying:
 		return protocol.StateDead
 	}
 	return found[0].peek(offset).State
@@ -20,21 +20,21 @@ func (q *Queue) State(offset uint64) protocol.MessageState {
 
 // RetryNow ends the retry delay of a message, and reports whether it had one. Its attempts stay as they are.
 func (q *Queue) RetryNow(offset uint64, reason string, now int64, rec *protocol.SettleRecord) bool {
-	return q.settleOne(offset, statePause, protocol.Settled{Verb: protocol.SettledReleased, At: uint64(now), Reason: cut(reason)}, rec)
+	return q.settleOne(offset, stateDelay, protocol.Settled{Verb: protocol.SettledReleased, At: uint64(now), Reason: truncateReason(reason)}, rec)
 }
 
 // Reject treats a ready or retrying message as SettleDead treats a leased one. It returns false if the message is in
 // another state.
 func (q *Queue) Reject(offset uint64, reason string, rec *protocol.SettleRecord) bool {
 	var s protocol.Settled
-	q.dies(&s, ReasonRejected+reason)
-	return q.settleOne(offset, stateReady|statePause, s, rec)
+	q.markDead(&s, ReasonRejected+reason)
+	return q.settleOne(offset, stateReady|stateDelay, s, rec)
 }
 
 // Discard counts a ready or retrying message as expired, without a dead letter. It returns false if the message is in
 // another state.
 func (q *Queue) Discard(offset uint64, reason string, now int64, rec *protocol.SettleRecord) bool {
-	return q.settleOne(offset, stateReady|statePause, protocol.Settled{Verb: protocol.SettledExpired, At: uint64(now), Reason: cut(reason)}, rec)
+	return q.settleOne(offset, stateReady|stateDelay, protocol.Settled{Verb: protocol.SettledExpired, At: uint64(now), Reason: truncateReason(reason)}, rec)
 }
 
 // settleOne applies s to the message at offset if the message is in one of the states, which must not include
@@ -43,14 +43,14 @@ func (q *Queue) settleOne(offset uint64, states pieceState, s protocol.Settled, 
 	if offset >= q.end {
 		return false
 	}
-	found := q.gather(offset, offset+1, states)
+	found := q.piecesIn(offset, offset+1, states)
 	if len(found) == 0 {
 		return false
 	}
 	s.Base, s.Records, s.Attempts = offset, 1, found[0].attempts
 	rec.Generation = q.generation
-	q.change(&s)
-	note(rec, &s)
+	q.apply(&s)
+	appendItem(rec, &s)
 	return true
 }
 
@@ -69,7 +69,7 @@ func (q *Queue) LastFailure(offset uint64) (Failure, bool) {
 		return Failure{}, false
 	}
 	f := Failure{Delivered: old.last, Error: old.reason, Known: old.known}
-	for _, p := range q.gather(offset, offset+1, anything) {
+	for _, p := range q.piecesIn(offset, offset+1, stateUnsettled) {
 		if f.Attempt = p.attempts; p.state == stateLease {
 			f.Attempt--
 		}
@@ -80,7 +80,7 @@ func (q *Queue) LastFailure(offset uint64) (Failure, bool) {
 // RecallError supplies the error of a Failure that is not Known. It has no effect if the message has failed again.
 func (q *Queue) RecallError(offset uint64, text string) {
 	if old, ok := q.history[offset]; ok && !old.known {
-		old.reason, old.known = cutTo(text, maxError), true
+		old.reason, old.known = truncate(text, maxError), true
 		q.history[offset] = old
 	}
 }

@@ -18,21 +18,21 @@ const maxWaiting = 2_000_000
 type ordered struct {
 	limit   int   // maxWaiting
 	lanes   uint8 // a bit for each lane that has had a message in aside since it was last empty
-	keys    map[uint64]*key
-	locks   map[uint64]uint64 // leased, retrying or dying messages
-	aside   map[uint64]*line  // ready messages that wait for their keys
-	offered map[uint64]uint64 // messages that were set aside, and became leasable when their key was unlocked
+	keys    map[uint64]*keyState
+	locks   map[uint64]uint64    // leased, retrying or dying messages
+	aside   map[uint64]*waitList // ready messages that wait for their keys
+	offered map[uint64]uint64    // messages that were set aside, and became leasable when their key was unlocked
 }
 
-// keyState is the state of one key hash. The key is locked while locks > 0.
-type key struct {
-	locks int
-	lines []*line // none is empty
+// keyState is the state of one keyState hash. The keyState is locked while locks > 0.
+type keyState struct {
+	locks     int
+	waitLists []*waitList // none is empty
 }
 
 func newOrdered() *ordered {
-	return &ordered{limit: maxWaiting, keys: make(map[uint64]*key), locks: make(map[uint64]uint64),
-		aside: make(map[uint64]*line), offered: make(map[uint64]uint64)}
+	return &ordered{limit: maxWaiting, keys: make(map[uint64]*keyState), locks: make(map[uint64]uint64),
+		aside: make(map[uint64]*waitList), offered: make(map[uint64]uint64)}
 }
 
 func (o *ordered) shrink() {
@@ -41,10 +41,10 @@ func (o *ordered) shrink() {
 	}
 }
 
-func (o *ordered) key(hash uint64) *key {
+func (o *ordered) key(hash uint64) *keyState {
 	k := o.keys[hash]
 	if k == nil {
-		k = new(key)
+		k = new(keyState)
 		o.keys[hash] = k
 	}
 	return k
@@ -62,7 +62,7 @@ func (o *ordered) lock(offset, hash uint64) {
 // reads their keys and calls Lock, before the first Lease.
 func (q *Queue) Holding(f func(offset uint64)) {
 	for _, h := range q.holdsByOffset() {
-		for b, e := h.run(h.base, h.end()); b < e; b, e = h.run(e, h.end()) {
+		for b, e := h.nextRange(h.base, h.end()); b < e; b, e = h.nextRange(e, h.end()) {
 			for o := b; o < e; o++ {
 				f(o)
 			}
@@ -79,7 +79,7 @@ func (q *Queue) Lock(offset, hash uint64) {
 
 // acquireKey shortens p to its first message, locks the message's key, and reports whether p may be leased. If the key
 // is already locked, the message is set aside, unless too many are waiting.
-func (q *Queue) turn(g *grant, p *piece) bool {
+func (q *Queue) acquireKey(g *leaseCall, p *piece) bool {
 	o := q.ordered
 	p.end = p.base + 1
 	hash, keyed := g.Key(p.base)
@@ -99,7 +99,7 @@ func (q *Queue) turn(g *grant, p *piece) bool {
 		if p.state == stateFresh {
 			g.blocked[p.lane] = true
 		} else {
-			g.skip[p.lane] = p.end
+			g.resumeAt[p.lane] = p.end
 		}
 		return false
 	}
@@ -114,35 +114,35 @@ func (q *Queue) turn(g *grant, p *piece) bool {
 func (q *Queue) setAside(p *piece, hash uint64) {
 	q.detach(p)
 	q.lanes[p.lane].scan = max(q.lanes[p.lane].scan, p.end)
-	from, to, _ := window(p.base, p.end)
-	q.addBack(q.makeChunk(p.base), aside, from, to, p.attempts)
+	from, to, _ := clipToChunk(p.base, p.end)
+	q.addReturned(q.makeChunk(p.base), asideRow, from, to, p.attempts)
 	q.ready++
 	delete(q.ordered.offered, p.base)
 	k := q.ordered.key(hash)
-	i := slices.IndexFunc(k.lines, func(l *line) bool { return l.lane == p.lane })
+	i := slices.IndexFunc(k.waitLists, func(l *waitList) bool { return l.lane == p.lane })
 	if i < 0 {
-		i, k.lines = len(k.lines), append(k.lines, &line{hash: hash, lane: p.lane})
+		i, k.waitLists = len(k.waitLists), append(k.waitLists, &waitList{hash: hash, lane: p.lane})
 	}
-	k.lines[i].insert(p.base)
+	k.waitLists[i].insert(p.base)
 	if len(q.ordered.aside) == 0 {
 		q.ordered.lanes = 0
 	}
 	q.ordered.lanes |= 1 << p.lane
-	q.ordered.aside[p.base] = k.lines[i]
+	q.ordered.aside[p.base] = k.waitLists[i]
 }
 
 // offer makes a message that waited in l leasable again. The caller removes it from l.
-func (q *Queue) offer(offset uint64, l *line) {
+func (q *Queue) offer(offset uint64, l *waitList) {
 	delete(q.ordered.aside, offset)
 	q.ordered.offered[offset] = l.hash
 	c := q.chunkOf(offset)
 	i := int(offset % chunkSize)
 	attempts := c.attemptsOf(i)
-	q.takeBack(c, aside, i, i+1)
-	q.addBack(c, int(l.lane), i, i+1, attempts)
+	q.removeReturned(c, asideRow, i, i+1)
+	q.addReturned(c, int(l.lane), i, i+1, attempts)
 	p := &q.lanes[l.lane]
 	p.low = min(p.low, offset)
-	p.back++
+	p.returned++
 }
 
 // offerAll offers every waiting message, when ordering is turned off.
@@ -171,7 +171,7 @@ func (q *Queue) unlock(base, end uint64) {
 		if l, waits := o.aside[offset]; waits {
 			delete(o.aside, offset)
 			l.remove(offset)
-			o.release(l.hash, o.keys[l.hash])
+			o.prune(l.hash, o.keys[l.hash])
 			continue
 		}
 		if hash, offered := o.offered[offset]; offered {
@@ -184,19 +184,19 @@ func (q *Queue) unlock(base, end uint64) {
 }
 
 // offerFirst offers the first waiting message of each lane of a key that is free.
-func (q *Queue) offerFirst(hash uint64, k *key) {
-	for _, l := range k.lines {
+func (q *Queue) offerFirst(hash uint64, k *keyState) {
+	for _, l := range k.waitLists {
 		first := l.waiting()[0]
 		l.remove(first)
 		q.offer(first, l)
 	}
-	q.ordered.release(hash, k)
+	q.ordered.prune(hash, k)
 }
 
 // prune drops the empty wait lists of a key, and the key itself if no message holds it or waits for it.
-func (o *ordered) release(hash uint64, k *key) {
-	k.lines = slices.DeleteFunc(k.lines, func(l *line) bool { return len(l.waiting()) == 0 })
-	if k.locks == 0 && len(k.lines) == 0 {
+func (o *ordered) prune(hash uint64, k *keyState) {
+	k.waitLists = slices.DeleteFunc(k.waitLists, func(l *waitList) bool { return len(l.waiting()) == 0 })
+	if k.locks == 0 && len(k.waitLists) == 0 {
 		delete(o.keys, hash)
 	}
 }

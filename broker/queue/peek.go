@@ -14,18 +14,18 @@ func (q *Queue) Peek(state protocol.MessageState, from uint64, limit int, dst []
 	var states pieceState
 	switch state {
 	case protocol.StateAny:
-		states = anything
+		states = stateUnsettled
 	case protocol.StateReady:
 		states = stateReady
 	case protocol.StateLeased:
 		states = stateLease
 	case protocol.StateRetrying:
-		states = statePause | stateDeath
+		states = stateDelay | stateDying
 	default:
 		return dst, protocol.NoStop
 	}
-	for base, stop := q.stride(from, q.end, states); base < q.end; base, stop = q.stride(stop, q.end, states) {
-		for _, p := range q.gather(base, stop, states) {
+	for base, stop := q.nextWindow(from, q.end, states); base < q.end; base, stop = q.nextWindow(stop, q.end, states) {
+		for _, p := range q.piecesIn(base, stop, states) {
 			for o := p.base; o < p.end; o++ {
 				if limit--; limit < 0 {
 					return dst, o
@@ -42,9 +42,9 @@ func (p *piece) peek(offset uint64) protocol.PeekItem {
 	switch p.state {
 	case stateLease:
 		it.State, it.At, it.Lease, it.Holder = protocol.StateLeased, uint64(p.hold.due), p.hold.id, p.holder
-	case statePause:
+	case stateDelay:
 		it.State, it.At = protocol.StateRetrying, uint64(p.hold.due)
-	case stateDeath:
+	case stateDying:
 		it.State = protocol.StateRetrying
 	}
 	return it
@@ -56,10 +56,10 @@ func (q *Queue) holdsByOffset() []*hold {
 	for _, h := range q.leases {
 		list = append(list, h)
 	}
-	if q.pauses != nil {
-		list = append(list, *q.pauses...)
+	if q.delays != nil {
+		list = append(list, *q.delays...)
 	}
-	for d := q.firstDeath; d != nil; d = d.next {
+	for d := q.firstDying; d != nil; d = d.next {
 		list = append(list, d.hold)
 	}
 	slices.SortFunc(list, func(a, b *hold) int { return cmp.Compare(a.base, b.base) })

@@ -11,15 +11,15 @@ import (
 type pieceState uint8
 
 const (
-	stateFresh pieceState = 1 << iota // never leased
-	stateBack                         // ready again
-	stateAside                        // ready, waits for its key
+	stateFresh    pieceState = 1 << iota // never leased
+	stateReturned                        // ready again
+	stateAside                           // ready, waits for its key
 	stateLease
-	statePause
-	stateDeath
+	stateDelay
+	stateDying
 
-	stateReady = stateFresh | stateBack | stateAside
-	anything   = stateReady | stateLease | statePause | stateDeath
+	stateReady     = stateFresh | stateReturned | stateAside
+	stateUnsettled = stateReady | stateLease | stateDelay | stateDying
 )
 
 // piece is a range of unsettled messages in one chunk that have the same lane, state and attempt count.
@@ -35,7 +35,7 @@ type piece struct {
 
 // nextWindow returns the first part of [base, end), within one chunk, that may contain messages in one of the states,
 // or (end, end) if there is none. It skips full pages, and pages without state unless fresh messages are wanted.
-func (q *Queue) stride(base, end uint64, states pieceState) (uint64, uint64) {
+func (q *Queue) nextWindow(base, end uint64, states pieceState) (uint64, uint64) {
 	base = max(base, q.floor)
 	for base < end {
 		number := base >> chunkShift
@@ -46,7 +46,7 @@ func (q *Queue) stride(base, end uint64, states pieceState) (uint64, uint64) {
 			unknown && states&stateFresh == 0 && number%pageChunks != 0: // a hold may extend into an empty page's first chunk
 			base = (number>>pageShift + 1) << (pageShift + chunkShift)
 		default:
-			_, _, next := window(base, end)
+			_, _, next := clipToChunk(base, end)
 			return base, next
 		}
 	}
@@ -55,7 +55,7 @@ func (q *Queue) stride(base, end uint64, states pieceState) (uint64, uint64) {
 
 // piecesIn returns the pieces of [base, end) that are in one of the states, sorted by offset. The range must lie in one
 // chunk. The result is valid until the next call.
-func (q *Queue) gather(base, end uint64, states pieceState) []piece {
+func (q *Queue) piecesIn(base, end uint64, states pieceState) []piece {
 	s := q.spares()
 	list := s.pieces[:0]
 	base, end = max(base, q.floor), min(end, q.end)
@@ -67,19 +67,19 @@ func (q *Queue) gather(base, end uint64, states pieceState) []piece {
 			if q.lanes[l].fresh == 0 {
 				continue
 			}
-			for b, e := q.freshIn(l, base, end); b < e; b, e = q.freshIn(l, e, end) {
+			for b, e := q.nextFresh(l, base, end); b < e; b, e = q.nextFresh(l, e, end) {
 				list = append(list, piece{base: b, end: e, lane: l, state: stateFresh})
 			}
 		}
 	}
 	c := q.chunkOf(base)
-	if c != nil && c != full {
-		list = q.gatherBack(list, c, base, end, states)
+	if c != nil && c != fullChunk {
+		list = q.appendReturnedPieces(list, c, base, end, states)
 	}
 	if states&^stateReady != 0 {
-		list = gatherHolds(list, c, base, end, states)
+		list = appendHeldPieces(list, c, base, end, states)
 		if base>>chunkShift > q.firstChunk { // a hold may begin in the previous chunk, but no earlier
-			list = gatherHolds(list, q.chunkOf(base-chunkSize), base, end, states)
+			list = appendHeldPieces(list, q.chunkOf(base-chunkSize), base, end, states)
 		}
 	}
 	slices.SortFunc(list, func(a, b piece) int { return cmp.Compare(a.base, b.base) })
@@ -87,21 +87,21 @@ func (q *Queue) gather(base, end uint64, states pieceState) []piece {
 	return list
 }
 
-func (q *Queue) gatherBack(list []piece, c *chunk, base, end uint64, states pieceState) []piece {
-	from, to, _ := window(base, end)
+func (q *Queue) appendReturnedPieces(list []piece, c *chunk, base, end uint64, states pieceState) []piece {
+	from, to, _ := clipToChunk(base, end)
 	first := base - uint64(from)
-	for row, b := range c.back {
-		state := stateBack
-		if row == aside {
+	for row, b := range c.returned {
+		state := stateReturned
+		if row == asideRow {
 			state = stateAside
 		}
 		if b == nil || states&state == 0 {
 			continue
 		}
 		for i := b.next(from, to, true); i < to; {
-			stop := c.same(i, b.next(i, to, false))
+			stop := c.sameAttemptsEnd(i, b.next(i, to, false))
 			p := piece{base: first + uint64(i), end: first + uint64(stop), lane: protocol.Lane(row), attempts: c.attemptsOf(i), state: state}
-			if row == aside { // one piece per message, because their lanes may differ
+			if row == asideRow { // one piece per message, because their lanes may differ
 				stop = i + 1
 				p.end, p.lane = p.base+1, q.ordered.aside[p.base].lane
 			}
@@ -112,7 +112,7 @@ func (q *Queue) gatherBack(list []piece, c *chunk, base, end uint64, states piec
 	return list
 }
 
-func gatherHolds(list []piece, c *chunk, base, end uint64, states pieceState) []piece {
+func appendHeldPieces(list []piece, c *chunk, base, end uint64, states pieceState) []piece {
 	if c == nil {
 		return list
 	}
@@ -120,7 +120,7 @@ func gatherHolds(list []piece, c *chunk, base, end uint64, states pieceState) []
 		if states&(stateLease<<h.kind) == 0 {
 			continue
 		}
-		for b, e := h.run(base, end); b < e; b, e = h.run(e, end) {
+		for b, e := h.nextRange(base, end); b < e; b, e = h.nextRange(e, end) {
 			list = append(list, h.piece(b, e))
 		}
 	}
@@ -142,33 +142,33 @@ func (q *Queue) detach(p *piece) {
 	n := p.end - p.base
 	if p.state == stateAside {
 		if _, waits := q.ordered.aside[p.base]; !waits { // offered while earlier pieces of the same list were processed
-			p.state = stateBack
+			p.state = stateReturned
 		}
 	}
 	switch p.state {
 	case stateFresh:
 		q.lanes[p.lane].fresh -= n
 		q.ready -= n
-	case stateBack, stateAside:
+	case stateReturned, stateAside:
 		row := int(p.lane)
 		if p.state == stateAside {
-			row = aside
+			row = asideRow
 		} else {
-			q.lanes[p.lane].back -= n
+			q.lanes[p.lane].returned -= n
 		}
 		for b := p.base; b < p.end; {
-			from, to, next := window(b, p.end)
-			q.takeBack(q.chunkOf(b), row, from, to)
+			from, to, next := clipToChunk(b, p.end)
+			q.removeReturned(q.chunkOf(b), row, from, to)
 			b = next
 		}
 		q.ready -= n
 	default:
-		q.leave(p.hold, p.base, p.end)
+		q.removeRange(p.hold, p.base, p.end)
 	}
 }
 
 // transition moves the detached messages of p to the state that s specifies, and updates the counts.
-func (q *Queue) become(s *protocol.Settled, p *piece) {
+func (q *Queue) transition(s *protocol.Settled, p *piece) {
 	n := p.end - p.base
 	switch s.Verb {
 	case protocol.SettledAcked:
@@ -178,33 +178,33 @@ func (q *Queue) become(s *protocol.Settled, p *piece) {
 	case protocol.SettledExpired:
 		q.expired += n
 	case protocol.SettledDying:
-		q.pass(p.lane, p.base, p.end)
+		q.advanceCursor(p.lane, p.base, p.end)
 		if q.ordered != nil && p.state&stateReady != 0 {
 			q.unlock(p.base, p.end) // a dying message no longer waits for its key
 		}
-		q.die(s, p)
+		q.startDying(s, p)
 		return
 	case protocol.SettledReleased:
-		q.giveBack(p.lane, p.base, p.end, s.Attempts)
+		q.requeue(p.lane, p.base, p.end, s.Attempts)
 		return
 	case protocol.SettledRetry, protocol.SettledLost:
-		q.remember(p, s)
+		q.recordFailure(p, s)
 		if s.At == 0 {
-			q.giveBack(p.lane, p.base, p.end, s.Attempts)
+			q.requeue(p.lane, p.base, p.end, s.Attempts)
 		} else {
-			q.pause(s, p)
+			q.startDelay(s, p)
 		}
 		return
 	}
 	if len(q.history) > 0 { // even a first attempt may have a history, if an earlier one was refunded
-		q.forget(p.base, p.end)
+		q.forgetFailures(p.base, p.end)
 	}
-	q.finish(p.base, p.end)
+	q.markSettled(p.base, p.end)
 }
 
 // appendItem appends s to rec, merging it into the last item if it continues that item. Items that create a delay or a
 // dying hold are never merged, so that replay creates the same holds.
-func note(rec *protocol.SettleRecord, s *protocol.Settled) {
+func appendItem(rec *protocol.SettleRecord, s *protocol.Settled) {
 	joins := s.Verb == protocol.SettledAcked || s.Verb == protocol.SettledDead || s.Verb == protocol.SettledExpired || s.Verb == protocol.SettledReleased
 	if n := len(rec.Items); n > 0 && joins {
 		last := &rec.Items[n-1]

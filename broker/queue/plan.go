@@ -10,11 +10,11 @@ func (q *Queue) PlanAcks(consumer uint64, acks []protocol.SettleItem, now int64,
 	rec.Reset(q.generation)
 	for i := range acks {
 		it := &acks[i]
-		h, err := q.held(consumer, it)
+		h, err := q.leaseFor(consumer, it)
 		if err != nil {
 			return err
 		}
-		note(rec, &protocol.Settled{Verb: protocol.SettledAcked, Lease: it.Lease, Base: it.Base, Records: it.Records, Attempts: h.attempts, At: uint64(now)})
+		appendItem(rec, &protocol.Settled{Verb: protocol.SettledAcked, Lease: it.Lease, Base: it.Base, Records: it.Records, Attempts: h.attempts, At: uint64(now)})
 	}
 	return nil
 }

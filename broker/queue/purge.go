@@ -10,19 +10,19 @@ const ReasonPurged = "purged"
 //
 // Bounds: it stops when rec has RecordItems. The owner calls it again while Floor is below end.
 func (q *Queue) Purge(end uint64, now int64, rec *protocol.SettleRecord) (purged uint64) {
-	q.sweep(q.floor, end, anything, rec, func(p *piece) {
+	q.sweep(q.floor, end, stateUnsettled, rec, func(p *piece) {
 		s := protocol.Settled{Verb: protocol.SettledExpired, Base: p.base, Records: uint32(p.end - p.base), Attempts: p.attempts,
 			At: uint64(now), Reason: ReasonPurged}
 		switch p.state {
 		case stateLease:
 			s.Lease = p.hold.id
-		case stateDeath:
+		case stateDying:
 			s.Verb = protocol.SettledDead
 		}
 		purged += p.end - p.base
 		q.detach(p)
-		q.become(&s, p)
-		note(rec, &s)
+		q.transition(&s, p)
+		appendItem(rec, &s)
 	})
 	return purged
 }

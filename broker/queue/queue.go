@@ -27,10 +27,10 @@ type Queue struct {
 	start      uint64
 	generation uint32
 
-	holds   uint32                // number of leases, retry timers and dying ranges
-	crowded uint16                // calls of Lane to refuse before spans is pruned again
-	share   [protocol.Lanes]uint8 // messages that each lane may still lease in this round; volatile
-	c       Config
+	holds        uint32                // number of leases, retry timers and dying ranges
+	pruneBackoff uint16                // calls of Lane to refuse before spans is pruned again
+	share        [protocol.Lanes]uint8 // messages that each lane may still lease in this round; volatile
+	c            Config
 
 	// offsets and message counts; retrying includes dying messages
 	end, floor              uint64
@@ -38,9 +38,9 @@ type Queue struct {
 	ready, leased, retrying uint64
 
 	// lanes
-	told uint64 // end of the highest range passed to Lane
+	spansEnd uint64 // end of the highest range passed to Lane
 
-	lanes [protocol.Lanes]progress
+	lanes [protocol.Lanes]laneState
 	spans []span // ascending
 
 	// state of the offsets above the floor
@@ -48,22 +48,22 @@ type Queue struct {
 	pages      []*page
 
 	// leased, retrying and dying messages; each container is nil until it is needed
-	sequence              uint64               // sequence number of the next lease
-	leases                map[uint64]*hold     // by lease id
-	consumers             map[uint64]*consumer // by id; only those that hold a lease
-	history               map[uint64]past      // by offset; at most maxHistory
-	deadlines, pauses     *timers              // timers of leases, and of retry delays
-	firstDeath, lastDeath *death               // list of dying ranges, oldest first
+	sequence              uint64                 // sequence number of the next lease
+	leases                map[uint64]*hold       // by lease id
+	consumers             map[uint64]*consumer   // by id; only those that hold a lease
+	history               map[uint64]failureInfo // by offset; at most maxHistory
+	deadlines, delays     *timers                // timers of leases, and of retry delays
+	firstDying, lastDying *dyingEntry            // list of dying ranges, oldest first
 
 	rare    *rare    // nil = both lists are empty
 	ordered *ordered // nil = not ordered
-	spare   *spare
+	spare   *freeLists
 }
 
 // rare holds lists that most queues never need, so that an idle queue stays small.
 type rare struct {
-	lost  []lostRun // oldest first
-	skips []skip    // ascending, at or beyond the queue's end
+	lost  []lostRange // oldest first
+	skips []skip      // ascending, at or beyond the queue's end
 }
 
 // needRare returns q.rare, allocating it first if necessary.
@@ -77,10 +77,10 @@ func (q *Queue) needRare() *rare {
 // New returns the state machine of a subscription that begins at start. Lease ids start at a value that depends on
 // the generation, so a lease of an earlier subscription of the same name is unknown to it.
 func New(generation uint32, start uint64, c Config) *Queue {
-	q := &Queue{generation: generation, start: start, end: start, floor: start, told: start,
+	q := &Queue{generation: generation, start: start, end: start, floor: start, spansEnd: start,
 		sequence: uint64(generation&0xFFFF)<<32 + 1, firstChunk: start >> chunkShift}
 	for l := range q.lanes {
-		q.lanes[l] = progress{top: start, scan: start, low: math.MaxUint64}
+		q.lanes[l] = laneState{top: start, scan: start, low: math.MaxUint64}
 	}
 	q.SetConfig(c)
 	return q
@@ -133,7 +133,7 @@ func (q *Queue) Counts() protocol.QueueCounts {
 }
 
 // Next returns the time at which Tick next has work, in ns since 1970, or math.MaxInt64 if no timer is set.
-func (q *Queue) Next() int64 { return min(q.deadlines.next(), q.pauses.next()) }
+func (q *Queue) Next() int64 { return min(q.deadlines.next(), q.delays.next()) }
 
 // Extend makes the messages up to end available. The end never decreases.
 func (q *Queue) Extend(end uint64) {
@@ -154,12 +154,12 @@ func (q *Queue) Extend(end uint64) {
 func (q *Queue) Trim(start uint64) {
 	q.Extend(start)
 	for q.floor < start {
-		_, _, next := window(q.floor, start)
-		for _, p := range q.gather(q.floor, next, anything) {
+		_, _, next := clipToChunk(q.floor, start)
+		for _, p := range q.piecesIn(q.floor, next, stateUnsettled) {
 			q.detach(&p)
-			q.forget(p.base, p.end)
+			q.forgetFailures(p.base, p.end)
 			q.expired += p.end - p.base
-			q.finish(p.base, p.end)
+			q.markSettled(p.base, p.end)
 		}
 		if q.floor < next {
 			panic("queue: a trim did not raise the floor")
@@ -186,7 +186,7 @@ func (q *Queue) Shrink() {
 		q.spans = nil
 	}
 	q.deadlines.shrink(&q.deadlines)
-	q.pauses.shrink(&q.pauses)
+	q.delays.shrink(&q.delays)
 	if q.ordered != nil {
 		q.ordered.shrink()
 	}

@@ -311,10 +311,10 @@ func TestPrioritiesChargeBatchLikeSingleMessages(t *testing.T) {
 	for n := range 200 {
 		once, many := New(1, 0, plain()), New(1, 0, plain())
 		for range n {
-			once.spend(protocol.LaneHigh, 1)
+			once.spendShare(protocol.LaneHigh, 1)
 		}
 		for left := n; left > 0; left -= min(left, 60) {
-			many.spend(protocol.LaneHigh, min(left, 60))
+			many.spendShare(protocol.LaneHigh, min(left, 60))
 		}
 		require.Equal(t, once.share, many.share, "%d messages", n)
 	}
@@ -369,7 +369,7 @@ func TestSnapshotWithAMessageInTwoStatesIsRefused(t *testing.T) {
 	q := New(1, 0, plain())
 	q.Extend(20)
 	take(q, 1, 10, 0)
-	q.finish(3, 4) // it is leased too
+	q.markSettled(3, 4) // it is leased too
 	_, err := Restore(q.AppendSnapshot(nil), plain())
 	require.ErrorIs(t, err, ErrSnapshot)
 	q.acked++

@@ -17,8 +17,8 @@ import (
 // logged is one thing that a log would tell a machine that is replayed.
 type logged func(q *Queue)
 
-// run is a machine, its model, a machine that lives from the records alone, and all that the log has.
-type run struct {
+// modelCheck holds a queue, its model, a second queue that only replays the records, and the log.
+type modelCheck struct {
 	*testing.T
 	*rand.Rand
 	q, shadow *Queue
@@ -32,17 +32,17 @@ type run struct {
 	dyingAtRestart []uint64 // they hold their keys, even if they were never leased
 }
 
-func (r *run) record(l logged) {
+func (r *modelCheck) record(l logged) {
 	l(r.shadow)
 	r.log = append(r.log, l)
 }
 
-func (r *run) fatalf(format string, args ...any) {
+func (r *modelCheck) fatalf(format string, args ...any) {
 	r.Helper()
 	r.Fatalf("%s: %s", r.what, fmt.Sprintf(format, args...))
 }
 
-func (r *run) settled(rec *protocol.SettleRecord) {
+func (r *modelCheck) settled(rec *protocol.SettleRecord) {
 	if len(rec.Items) == 0 {
 		return
 	}
@@ -58,7 +58,7 @@ func (r *run) settled(rec *protocol.SettleRecord) {
 }
 
 // apply makes the model do what a record says, if each message is in a state that allows it.
-func (r *run) apply(rec *protocol.SettleRecord, allowed func(x *modelMessage, s *protocol.Settled) bool) {
+func (r *modelCheck) apply(rec *protocol.SettleRecord, allowed func(x *modelMessage, s *protocol.Settled) bool) {
 	for i := range rec.Items {
 		s := &rec.Items[i]
 		if s.Verb == protocol.SettledExtended {
@@ -85,7 +85,7 @@ func (x *modelMessage) held() bool {
 	return x.state == protocol.StateLeased || x.state == protocol.StateRetrying
 }
 
-func (r *run) extend() {
+func (r *modelCheck) extend() {
 	n := r.Uint64N(max(20, r.backlog/6))
 	if r.m.end()-r.m.floor+n > r.backlog {
 		return
@@ -121,7 +121,7 @@ func (r *run) extend() {
 	r.record(func(q *Queue) { q.Extend(end) })
 }
 
-func (r *run) lease() {
+func (r *modelCheck) lease() {
 	consumer := 1 + r.Uint64N(4)
 	credit := r.IntN(40 + int(r.backlog/6))
 	request := LeaseRequest{Consumer: consumer, Holder: fmt.Sprint("c", consumer, ".", r.IntN(3)), Credit: credit, Term: 3}
@@ -164,7 +164,7 @@ func (r *run) lease() {
 }
 
 // died returns the At of an item: the mark, if it begins to die.
-func (r *run) died(s *protocol.Settled, at uint64) uint64 {
+func (r *modelCheck) died(s *protocol.Settled, at uint64) uint64 {
 	if s.Verb == protocol.SettledDying {
 		return r.q.Mark
 	}
@@ -172,7 +172,7 @@ func (r *run) died(s *protocol.Settled, at uint64) uint64 {
 }
 
 // granted makes the model hand out what rec says.
-func (r *run) granted(rec *protocol.LeaseRecord, consumer uint64) (got int) {
+func (r *modelCheck) granted(rec *protocol.LeaseRecord, consumer uint64) (got int) {
 	for _, g := range rec.Grants {
 		r.m.holder[consumer] = rec.Holder
 		if r.m.leases[g.Lease] != nil || g.Lease>>48 != 3 || g.Records == 0 || g.Records > MaxLease {
@@ -208,7 +208,7 @@ func (r *run) granted(rec *protocol.LeaseRecord, consumer uint64) (got int) {
 }
 
 // blocked tells whether the key of x is held.
-func (r *run) blocked(x *modelMessage) bool {
+func (r *modelCheck) blocked(x *modelMessage) bool {
 	_, busy := r.busy[x.key]
 	for _, offset := range r.dyingAtRestart {
 		busy = busy || offset >= r.m.floor && r.m.at(offset).held() && r.m.at(offset).key == x.key
@@ -217,7 +217,7 @@ func (r *run) blocked(x *modelMessage) bool {
 }
 
 // left looks at what Lease left: nothing that it could have handed out, and with strict lanes nothing higher.
-func (r *run) left(rec *protocol.LeaseRecord, got, room int) {
+func (r *modelCheck) left(rec *protocol.LeaseRecord, got, room int) {
 	low := protocol.LaneCritical
 	for _, g := range rec.Grants {
 		low = max(low, r.m.at(g.Base).lane)
@@ -230,7 +230,7 @@ func (r *run) left(rec *protocol.LeaseRecord, got, room int) {
 	}
 }
 
-func (r *run) settle() {
+func (r *modelCheck) settle() {
 	id, l := r.m.oneOf(r.Rand)
 	it := protocol.SettleItem{Verb: protocol.SettleVerb(1 + r.IntN(5)), Lease: id, Base: l.base, Records: uint32(l.size)}
 	if r.IntN(2) == 0 {
@@ -283,7 +283,7 @@ func (r *run) settle() {
 }
 
 // outcome tells whether s is what it must be for one message.
-func (r *run) outcome(it *protocol.SettleItem, x *modelMessage, s *protocol.Settled) bool {
+func (r *modelCheck) outcome(it *protocol.SettleItem, x *modelMessage, s *protocol.Settled) bool {
 	fatal := r.m.c.MaxAttempts > 0 && x.attempts >= r.m.c.MaxAttempts
 	death := protocol.SettledDead
 	if r.m.c.DeadLetters {
@@ -308,7 +308,7 @@ func (r *run) outcome(it *protocol.SettleItem, x *modelMessage, s *protocol.Sett
 	return false
 }
 
-func (r *run) tick() {
+func (r *modelCheck) tick() {
 	switch r.IntN(20) {
 	case 0:
 		r.now -= r.Int64N(60)
@@ -326,7 +326,7 @@ func (r *run) tick() {
 		}
 		more = r.q.Tick(r.now, most, &rec)
 		now := r.now
-		r.record(func(q *Queue) { q.ripen(now, most) }) // pauses end unlogged
+		r.record(func(q *Queue) { q.endDueDelays(now, most) }) // pauses end unlogged
 		for o := r.m.floor; o < r.m.end(); o++ {
 			if x := r.m.at(o); !more && x.state == protocol.StateRetrying && !x.dying && x.due <= r.now {
 				r.m.set(o, protocol.StateReady)
@@ -350,12 +350,12 @@ func (r *run) tick() {
 }
 
 // stretch returns some offsets from the floor on.
-func (r *run) stretch() (uint64, uint64) {
+func (r *modelCheck) stretch() (uint64, uint64) {
 	base := r.m.floor + r.Uint64N(r.m.end()-r.m.floor+1)
 	return base, min(r.m.end(), base+r.Uint64N(12+r.backlog/80))
 }
 
-func (r *run) expire() {
+func (r *modelCheck) expire() {
 	base, end := r.stretch()
 	want := 0
 	for o := base; o < end; o++ {
@@ -379,7 +379,7 @@ func (r *run) expire() {
 	})
 }
 
-func (r *run) purge() {
+func (r *modelCheck) purge() {
 	end, before := min(r.m.end(), r.q.Floor()+r.Uint64N(40)), r.q.Counts()
 	var rec protocol.SettleRecord
 	n := r.q.Purge(end, r.now, &rec)
@@ -392,7 +392,7 @@ func (r *run) purge() {
 	}
 }
 
-func (r *run) operate() {
+func (r *modelCheck) operate() {
 	offset := r.m.floor + r.Uint64N(r.m.end()-r.m.floor+1)
 	var x modelMessage
 	if offset < r.m.end() {
@@ -415,7 +415,7 @@ func (r *run) operate() {
 	r.apply(&rec, func(_ *modelMessage, s *protocol.Settled) bool { return s.Base == offset && s.Records == 1 })
 }
 
-func (r *run) buryOrTrim() {
+func (r *modelCheck) buryOrTrim() {
 	if r.IntN(2) == 0 {
 		base, end := r.stretch()
 		var rec protocol.SettleRecord
@@ -445,7 +445,7 @@ func (r *run) buryOrTrim() {
 	}
 }
 
-func (r *run) died1() {
+func (r *modelCheck) died1() {
 	r.q.Mark += r.Uint64N(3)
 	for _, d := range r.q.Dying(1+r.IntN(3), nil) {
 		if x := r.m.at(d.Offset); !x.dying || x.attempts != d.Attempts || d.Reason == "" {
@@ -459,7 +459,7 @@ func (r *run) died1() {
 	}
 }
 
-func (r *run) come() {
+func (r *modelCheck) come() {
 	consumer := 1 + r.Uint64N(4)
 	if r.IntN(2) == 0 {
 		held := r.q.Disconnect(consumer, r.now, 20)
@@ -469,13 +469,13 @@ func (r *run) come() {
 	var rec protocol.SettleRecord
 	held := r.q.Resume(consumer, r.now, &rec)
 	r.leasesOf(consumer, held, func(l *modelLease) {
-		l.deadline = max(l.deadline, r.now+min(r.m.c.Visibility, resumeFor))
+		l.deadline = max(l.deadline, r.now+min(r.m.c.Visibility, minResumedLease))
 		l.due = l.deadline
 	})
 	r.settled(&rec)
 }
 
-func (r *run) leasesOf(consumer uint64, held int, f func(*modelLease)) {
+func (r *modelCheck) leasesOf(consumer uint64, held int, f func(*modelLease)) {
 	for o := r.m.floor; o < r.m.end(); o++ {
 		if x := r.m.at(o); x.state == protocol.StateLeased && r.m.leases[x.lease].consumer == consumer {
 			f(r.m.leases[x.lease])
@@ -488,7 +488,7 @@ func (r *run) leasesOf(consumer uint64, held int, f func(*modelLease)) {
 }
 
 // restart goes on with a machine that was restored, or replayed from the beginning.
-func (r *run) restart(replay bool) {
+func (r *modelCheck) restart(replay bool) {
 	q, err := Restore(r.q.AppendSnapshot(nil), r.q.c)
 	if replay {
 		q = New(r.q.generation, r.q.start, r.q.c)
@@ -518,7 +518,7 @@ func (r *run) restart(replay bool) {
 }
 
 // check compares account, floor, and now and then everything.
-func (r *run) check(step int) {
+func (r *modelCheck) check(step int) {
 	if c := r.q.Counts(); c != r.m.counts() || !c.Balanced() || r.q.Floor() != r.m.floor {
 		r.fatalf("step %d: %+v at %d, want %+v at %d", step, c, r.q.Floor(), r.m.counts(), r.m.floor)
 	}
@@ -590,7 +590,7 @@ func TestQueueMatchesPerMessageModel(t *testing.T) {
 
 func randomRun(t *testing.T, c Config, seed, backlog uint64, steps int) {
 	const start = 1<<18 - 5000 // a page ends soon
-	r := &run{T: t, Rand: rand.New(rand.NewPCG(seed, backlog)), q: New(5, start, c), shadow: New(5, start, c), m: newModel(start, c),
+	r := &modelCheck{T: t, Rand: rand.New(rand.NewPCG(seed, backlog)), q: New(5, start, c), shadow: New(5, start, c), m: newModel(start, c),
 		now: 1000, backlog: backlog, busy: map[uint64]uint64{}}
 	operations := []struct {
 		name string

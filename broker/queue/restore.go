@@ -37,12 +37,12 @@ func Restore(src []byte, c Config) (*Queue, error) {
 	if r.err == nil && (version < snapshotVersion || version > snapshotSkips) {
 		return nil, fmt.Errorf("%w: version %d, not %d to %d", ErrSnapshot, version, snapshotVersion, snapshotSkips)
 	}
-	r.account(c)
+	r.header(c)
 	r.spans()
 	r.sections()
 	r.leases()
-	r.pauses(version)
-	r.deaths()
+	r.delays(version)
+	r.dying()
 	r.history()
 	if version == snapshotSkips {
 		r.skips()
@@ -51,7 +51,7 @@ func Restore(src []byte, c Config) (*Queue, error) {
 		r.fail("trailing bytes")
 	}
 	if r.err == nil {
-		r.balance()
+		r.checkCounts()
 	}
 	if r.err != nil {
 		return nil, r.err
@@ -113,7 +113,7 @@ func (r *restorer) text() string {
 	return s
 }
 
-func (r *restorer) account(c Config) {
+func (r *restorer) header(c Config) {
 	generation := r.number(math.MaxUint32)
 	start := r.number(math.MaxUint64 - 1<<32)
 	q := New(uint32(generation), start, c)
@@ -122,7 +122,7 @@ func (r *restorer) account(c Config) {
 	q.end = start + accepted
 	q.floor = start + r.number(accepted)
 	q.firstChunk = q.floor >> chunkShift
-	q.told = r.number(math.MaxUint64)
+	q.spansEnd = r.number(math.MaxUint64)
 	q.acked, q.dead, q.expired = r.number(accepted), r.number(accepted), r.number(accepted)
 	q.sequence = r.number(math.MaxUint64)
 	for l := range q.lanes {
@@ -139,7 +139,7 @@ func (r *restorer) spans() {
 		base := last + r.number(math.MaxUint64-last)
 		end := base + r.number(math.MaxUint64-base)
 		lane := protocol.Lane(r.byte())
-		if r.err == nil && (base >= end || lane >= protocol.Lanes || lane == protocol.LaneNormal || end > q.told) {
+		if r.err == nil && (base >= end || lane >= protocol.Lanes || lane == protocol.LaneNormal || end > q.spansEnd) {
 			r.fail("invalid lanes")
 		}
 		if r.err != nil {
@@ -200,7 +200,7 @@ func (r *restorer) sections() {
 				number += pageChunks
 				continue
 			}
-			q.fill(number)
+			q.markFull(number)
 			number++
 		}
 	}
@@ -215,7 +215,7 @@ func (r *restorer) chunk(number uint64) {
 		r.fail("an empty chunk")
 		return
 	}
-	taken := r.bits(number)
+	taken := r.takenIn(number)
 	taken.set(0, int(max(q.floor, first)-first))
 	var rows [1 + protocol.Lanes]bitmap
 	for row := range rows {
@@ -229,7 +229,7 @@ func (r *restorer) chunk(number uint64) {
 		}
 		top = max(min(top, first+chunkSize), first) - first
 		for w := range rows[row] {
-			if rows[row][w]&taken[w] != 0 || rows[row][w]&^word(w, 0, int(top)) != 0 {
+			if rows[row][w]&taken[w] != 0 || rows[row][w]&^wordMask(w, 0, int(top)) != 0 {
 				r.fail("a message in two states")
 				return
 			}
@@ -245,12 +245,12 @@ func (r *restorer) chunk(number uint64) {
 		planes[p] = r.set()
 	}
 	if r.err == nil {
-		r.keep(number, &rows, planes, same)
+		r.installChunk(number, &rows, planes, same)
 	}
 }
 
 // installChunk stores a decoded chunk in the queue.
-func (r *restorer) keep(number uint64, rows *[1 + protocol.Lanes]bitmap, planes []bitmap, same uint16) {
+func (r *restorer) installChunk(number uint64, rows *[1 + protocol.Lanes]bitmap, planes []bitmap, same uint16) {
 	q, first := r.q, number<<chunkShift
 	c := q.makeChunk(first)
 	if n := rows[0].count(0, chunkSize); n == chunkSize {
@@ -277,10 +277,10 @@ func (r *restorer) keep(number uint64, rows *[1 + protocol.Lanes]bitmap, planes 
 			continue
 		}
 		b := rows[1+l]
-		c.back[l] = &b
+		c.returned[l] = &b
 		c.ready += uint16(n)
 		p := &q.lanes[l]
-		p.back += uint64(n)
+		p.returned += uint64(n)
 		p.low = min(p.low, first+uint64(b.next(0, chunkSize, true)))
 	}
 	for p := range planes {
@@ -319,12 +319,12 @@ func (r *restorer) set() (b bitmap) {
 }
 
 // takenIn returns the bitmap of the offsets in a chunk that already have a state.
-func (r *restorer) bits(number uint64) *bitmap {
+func (r *restorer) takenIn(number uint64) *bitmap {
 	b := r.taken[number]
 	if b == nil {
 		b = new(bitmap)
-		if c := r.q.chunkOf(number << chunkShift); c == full {
-			*b = *full.done
+		if c := r.q.chunkOf(number << chunkShift); c == fullChunk {
+			*b = *fullChunk.done
 		}
 		r.taken[number] = b
 	}
@@ -333,15 +333,15 @@ func (r *restorer) bits(number uint64) *bitmap {
 
 // claim marks [base, end) as held. It fails unless the range lies between the floor and the lane's cursor and has no
 // other state.
-func (r *restorer) take(base, end uint64, lane protocol.Lane) bool {
+func (r *restorer) claim(base, end uint64, lane protocol.Lane) bool {
 	q := r.q
 	if r.err != nil || lane >= protocol.Lanes || base < q.floor || end > q.lanes[lane].top || base >= end {
 		r.fail("an invalid range of held messages")
 		return false
 	}
 	for base < end {
-		from, to, next := window(base, end)
-		taken := r.bits(base >> chunkShift)
+		from, to, next := clipToChunk(base, end)
+		taken := r.takenIn(base >> chunkShift)
 		if taken.next(from, to, true) != to {
 			r.fail("a message in two states")
 			return false
@@ -354,12 +354,12 @@ func (r *restorer) take(base, end uint64, lane protocol.Lane) bool {
 
 func (r *restorer) leases() {
 	q := r.q
-	var people []*consumer
+	var consumers []*consumer
 	for range r.count(2) {
 		id := r.number(math.MaxUint64)
-		k := q.meet(id)
+		k := q.ensureConsumer(id)
 		k.holder = r.text()
-		people = append(people, k)
+		consumers = append(consumers, k)
 	}
 	for range r.count(10) {
 		h := &hold{kind: holdLease, id: r.number(math.MaxUint64), origin: q.floor + uint64(r.time())}
@@ -368,12 +368,12 @@ func (r *restorer) leases() {
 		h.records = uint16(r.number(MaxLease))
 		h.attempts, h.lane = uint16(r.number(math.MaxUint16)), protocol.Lane(r.number(uint64(protocol.Lanes)-1))
 		h.deadline, h.since = r.time(), r.time()
-		who := r.number(max(uint64(len(people)), 1) - 1)
-		if r.err != nil || len(people) == 0 || h.id == 0 || q.leases[h.id] != nil || h.end() > h.origin+uint64(h.size) || h.origin > h.base || !r.gaps(h) {
+		index := r.number(max(uint64(len(consumers)), 1) - 1)
+		if r.err != nil || len(consumers) == 0 || h.id == 0 || q.leases[h.id] != nil || h.end() > h.origin+uint64(h.size) || h.origin > h.base || !r.gaps(h) {
 			r.fail("invalid lease")
 			return
 		}
-		h.consumer = people[who]
+		h.consumer = consumers[index]
 		h.consumer.held += int(h.left)
 		q.leased += uint64(h.left)
 		q.link(h)
@@ -381,9 +381,9 @@ func (r *restorer) leases() {
 			q.leases = make(map[uint64]*hold)
 		}
 		q.leases[h.id] = h
-		q.await(h, h.deadline)
+		q.addDeadline(h, h.deadline)
 	}
-	for _, k := range people {
+	for _, k := range consumers {
 		if r.err == nil && k.held == 0 {
 			r.fail("a consumer without a lease")
 		}
@@ -396,7 +396,7 @@ func (r *restorer) gaps(h *hold) bool {
 	for range r.count(2) {
 		stop := base + r.number(MaxLease)
 		next := stop + r.number(MaxLease)
-		if next >= h.end() || next > h.origin+MaxLease || base >= stop || stop >= next || !r.take(base, stop, h.lane) {
+		if next >= h.end() || next > h.origin+MaxLease || base >= stop || stop >= next || !r.claim(base, stop, h.lane) {
 			return false
 		}
 		if h.gaps == nil {
@@ -413,52 +413,52 @@ func (r *restorer) gaps(h *hold) bool {
 			h.left -= uint16(bits.OnesCount64(w))
 		}
 	}
-	return r.take(base, h.end(), h.lane)
+	return r.claim(base, h.end(), h.lane)
 }
 
 // hold decodes the fields that delays and dying ranges have in common.
-func (r *restorer) held(kind holdKind) *hold {
+func (r *restorer) hold(kind holdKind) *hold {
 	h := &hold{kind: kind, base: r.q.floor + r.number(r.q.end-r.q.floor), records: uint16(r.number(MaxLease))}
 	h.origin, h.left = h.base, h.records
 	h.attempts, h.lane = uint16(r.number(math.MaxUint16)), protocol.Lane(r.number(uint64(protocol.Lanes)-1))
 	return h
 }
 
-func (r *restorer) pauses(version byte) {
+func (r *restorer) delays(version byte) {
 	for range r.count(5) {
-		h := r.held(holdPause)
+		h := r.hold(holdDelay)
 		h.due = r.time()
 		if version >= snapshotGaps && h.end() <= blockOf(h.base)+MaxLease {
 			h.origin = blockOf(h.base)
 		}
-		if version >= snapshotGaps && !r.gaps(h) || version < snapshotGaps && !r.take(h.base, h.end(), h.lane) {
+		if version >= snapshotGaps && !r.gaps(h) || version < snapshotGaps && !r.claim(h.base, h.end(), h.lane) {
 			r.fail("an invalid pause")
 			return
 		}
 		r.q.retrying += uint64(h.left)
 		r.q.link(h)
-		r.q.pauses.add(&r.q.pauses, h)
+		r.q.delays.add(&r.q.delays, h)
 	}
 }
 
-func (r *restorer) deaths() {
+func (r *restorer) dying() {
 	q := r.q
 	for range r.count(9) {
-		h := r.held(holdDeath)
-		if !r.take(h.base, h.end(), h.lane) {
+		h := r.hold(holdDying)
+		if !r.claim(h.base, h.end(), h.lane) {
 			return
 		}
 		q.retrying += uint64(h.left)
 		q.link(h)
-		d := &death{hold: h, prev: q.lastDeath, mark: r.number(math.MaxUint64), since: r.time(), first: r.byte() != 0}
+		d := &dyingEntry{hold: h, prev: q.lastDying, mark: r.number(math.MaxUint64), since: r.time(), first: r.byte() != 0}
 		d.reason, d.holder = r.text(), r.text()
-		h.death = d
-		if q.lastDeath == nil {
-			q.firstDeath = d
+		h.dying = d
+		if q.lastDying == nil {
+			q.firstDying = d
 		} else {
-			q.lastDeath.next = d
+			q.lastDying.next = d
 		}
-		q.lastDeath = d
+		q.lastDying = d
 	}
 }
 
@@ -471,8 +471,8 @@ func (r *restorer) history() {
 	last := q.floor
 	for range r.count(4) {
 		last += r.number(math.MaxUint64) // wraps around for an entry below the floor
-		p := past{first: r.time(), last: r.time()}
-		who := r.number(max(uint64(len(texts)), 1) - 1)
+		p := failureInfo{first: r.time(), last: r.time()}
+		index := r.number(max(uint64(len(texts)), 1) - 1)
 		if r.err != nil || len(texts) == 0 {
 			r.fail("invalid history")
 			return
@@ -480,9 +480,9 @@ func (r *restorer) history() {
 		if last < q.floor || last >= q.end { // some versions kept the history of settled messages
 			continue
 		}
-		p.holder = texts[who]
+		p.holder = texts[index]
 		if q.history == nil {
-			q.history = make(map[uint64]past)
+			q.history = make(map[uint64]failureInfo)
 		}
 		q.history[last] = p
 	}
@@ -491,8 +491,8 @@ func (r *restorer) history() {
 	}
 }
 
-// checkCounts computes the ready count, and verifies that the counts balance and that the floor is unsettled.
-func (r *restorer) balance() {
+// checkCounts computes the ready count, and verifies that the counts checkCounts and that the floor is unsettled.
+func (r *restorer) checkCounts() {
 	q := r.q
 	for l := range q.lanes {
 		q.ready += q.lanes[l].available()

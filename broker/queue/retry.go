@@ -17,49 +17,49 @@ import (
 // due.
 func (q *Queue) Tick(now int64, most int, rec *protocol.SettleRecord) (more bool) {
 	rec.Generation = q.generation
-	q.ripen(now, most)
-	for ; q.deadlines.ended(now); most-- {
+	q.endDueDelays(now, most)
+	for ; q.deadlines.anyDue(now); most-- {
 		if most <= 0 || len(rec.Items) >= RecordItems {
 			return true
 		}
-		q.lose((*q.deadlines)[0], now, rec)
+		q.expireLease((*q.deadlines)[0], now, rec)
 	}
-	return q.pauses.ended(now)
+	return q.delays.anyDue(now)
 }
 
 // Shift moves the deadlines of leases and retry delays by the given ns after a clock step, so that their durations
 // are preserved.
 func (q *Queue) Shift(by int64) {
-	for _, t := range []*timers{q.deadlines, q.pauses} {
+	for _, t := range []*timers{q.deadlines, q.delays} {
 		if t == nil {
 			continue
 		}
 		for _, h := range *t { // every timer moves equally, so the heap stays ordered
-			h.due, h.deadline = moved(h.due, by), moved(h.deadline, by)
+			h.due, h.deadline = shiftTime(h.due, by), shiftTime(h.deadline, by)
 		}
 	}
 }
 
 // shiftTime returns t+by, clamped to the range of int64.
-func moved(t, by int64) int64 {
+func shiftTime(t, by int64) int64 {
 	if by < 0 {
 		return max(t, math.MinInt64-by) + by
 	}
-	return later(t, by)
+	return addSaturating(t, by)
 }
 
 // expireLease ends a lease whose deadline has passed. Its messages count a failed attempt.
-func (q *Queue) lose(h *hold, now int64, rec *protocol.SettleRecord) {
+func (q *Queue) expireLease(h *hold, now int64, rec *protocol.SettleRecord) {
 	for n := h.left; n > 0; {
-		base, end := h.run(h.base, h.end())
+		base, end := h.nextRange(h.base, h.end())
 		n -= uint16(end - base)
 		s := protocol.Settled{Lease: h.id, Base: base, Records: uint32(end - base), Attempts: h.attempts, At: uint64(now)}
-		q.fails(&s, protocol.SettledLost, ReasonLost, now, q.c.backoff(h.attempts, base))
+		q.markFailed(&s, protocol.SettledLost, ReasonLost, now, q.c.backoff(h.attempts, base))
 		if s.Verb == protocol.SettledLost {
 			q.rememberLost(h.consumer.id, &s)
 		}
-		q.change(&s)
-		note(rec, &s)
+		q.apply(&s)
+		appendItem(rec, &s)
 	}
 }
 
@@ -73,18 +73,18 @@ func (q *Queue) Disconnect(consumer uint64, now, grace int64) int {
 func (q *Queue) DisconnectWithGrace(consumer uint64, now, grace, lastGrace int64) int {
 	for _, h := range q.leasesOf(consumer) {
 		wait := grace
-		if q.lastAttempt(h.attempts - 1) {
+		if q.nextIsLastAttempt(h.attempts - 1) {
 			wait = lastGrace
 		}
-		h.due = min(h.due, later(now, wait))
-		q.deadlines.move(h)
+		h.due = min(h.due, addSaturating(now, wait))
+		q.deadlines.fix(h)
 	}
 	return q.InFlight(consumer)
 }
 
 // minResumedLease is the least time that a lease has left after its consumer reconnects, in ns, so that the consumer
 // can extend it.
-const resumeFor = int64(5 * time.Second)
+const minResumedLease = int64(5 * time.Second)
 
 // Resume reports that the consumer has reconnected. Its leases get their original deadlines, but last at least 5
 // seconds, or the visibility timeout if that is shorter. They do not get a full timeout again, because a consumer that
@@ -94,7 +94,7 @@ func (q *Queue) Resume(consumer uint64, now int64, rec *protocol.SettleRecord) i
 	rec.Generation = q.generation
 	for _, h := range q.leasesOf(consumer) {
 		before := h.deadline
-		q.prolong(h, max(before, later(now, min(q.c.Visibility, resumeFor))))
+		q.setDeadline(h, max(before, addSaturating(now, min(q.c.Visibility, minResumedLease))))
 		if h.deadline == before {
 			continue // this deadline is already logged
 		}

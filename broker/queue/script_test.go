@@ -304,7 +304,7 @@ func (s *script) show(rec *protocol.SettleRecord) {
 	at := int64(s.now)
 	s.record(func(q *Queue) {
 		q.ApplySettle(rec, at)
-		q.ripen(at, math.MaxInt)
+		q.endDueDelays(at, math.MaxInt)
 	})
 }
 

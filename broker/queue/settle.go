@@ -30,7 +30,7 @@ var maxExtend = protocol.SettingVisibility.Spec().Max
 // with an error, not at all. A nack's delay needs no limit, because 32 bits of milliseconds are less than
 // protocol.MaxDelay.
 func (q *Queue) Settle(consumer uint64, it *protocol.SettleItem, now int64, rec *protocol.SettleRecord) error {
-	h, err := q.held(consumer, it)
+	h, err := q.leaseFor(consumer, it)
 	if err != nil {
 		return err
 	}
@@ -43,22 +43,22 @@ func (q *Queue) Settle(consumer uint64, it *protocol.SettleItem, now int64, rec 
 		s.Attempts--
 	case protocol.SettleExtend:
 		s.Verb, s.Base, s.Records = protocol.SettledExtended, h.base, uint32(h.records)
-		s.At = uint64(later(now, q.c.Visibility))
+		s.At = uint64(addSaturating(now, q.c.Visibility))
 		if it.Millis > 0 {
-			s.At = uint64(later(now, int64(it.Millis)*1e6))
+			s.At = uint64(addSaturating(now, int64(it.Millis)*1e6))
 		}
 	case protocol.SettleDead:
-		q.dies(&s, ReasonRejected+it.Reason)
+		q.markDead(&s, ReasonRejected+it.Reason)
 	case protocol.SettleNack:
-		pause := int64(it.Millis) * 1e6
+		delay := int64(it.Millis) * 1e6
 		if it.Millis == protocol.BackoffMillis {
-			pause = q.c.backoff(h.attempts, it.Base)
+			delay = q.c.backoff(h.attempts, it.Base)
 		}
-		q.fails(&s, protocol.SettledRetry, it.Reason, now, pause)
+		q.markFailed(&s, protocol.SettledRetry, it.Reason, now, delay)
 	}
 	rec.Generation = q.generation
-	q.change(&s)
-	note(rec, &s)
+	q.apply(&s)
+	appendItem(rec, &s)
 	return nil
 }
 
@@ -67,14 +67,14 @@ func (q *Queue) AckUnleased(offset uint64, now int64, rec *protocol.SettleRecord
 	if offset >= q.end {
 		return false
 	}
-	found := q.gather(offset, offset+1, anything)
-	if len(found) == 0 || found[0].state&(stateReady|statePause) == 0 {
+	found := q.piecesIn(offset, offset+1, stateUnsettled)
+	if len(found) == 0 || found[0].state&(stateReady|stateDelay) == 0 {
 		return len(found) == 0
 	}
 	s := protocol.Settled{Verb: protocol.SettledAcked, Base: offset, Records: 1, Attempts: found[0].attempts, At: uint64(now)}
 	rec.Generation = q.generation
-	q.change(&s)
-	note(rec, &s)
+	q.apply(&s)
+	appendItem(rec, &s)
 	return true
 }
 
@@ -87,7 +87,7 @@ func (q *Queue) LeasedAt(lease uint64) int64 {
 }
 
 // leaseFor validates a settlement by the consumer, and returns the lease that it refers to.
-func (q *Queue) held(consumer uint64, it *protocol.SettleItem) (*hold, error) {
+func (q *Queue) leaseFor(consumer uint64, it *protocol.SettleItem) (*hold, error) {
 	if err := it.Check(); err != nil {
 		return nil, err
 	}
@@ -97,44 +97,44 @@ func (q *Queue) held(consumer uint64, it *protocol.SettleItem) (*hold, error) {
 	}
 	h := q.leases[it.Lease]
 	if h == nil {
-		return nil, refuse(protocol.LeaseLost, it, "the lease has ended")
+		return nil, settleError(protocol.LeaseLost, it, "the lease has ended")
 	}
 	if h.consumer.id != consumer {
-		return nil, refuse(protocol.LeaseLost, it, "another consumer holds the lease")
+		return nil, settleError(protocol.LeaseLost, it, "another consumer holds the lease")
 	}
 	if it.Records == 0 {
 		return h, nil
 	}
 	end := it.Base + uint64(it.Records)
 	if it.Base < h.origin || end > h.origin+uint64(h.size) {
-		return nil, refuse(protocol.BadRequest, it, fmt.Sprintf("the lease covers %d..%d", h.origin, h.origin+uint64(h.size)-1))
+		return nil, settleError(protocol.BadRequest, it, fmt.Sprintf("the lease covers %d..%d", h.origin, h.origin+uint64(h.size)-1))
 	}
 	if it.Verb != protocol.SettleExtend && !h.has(it.Base, end) {
-		return nil, refuse(protocol.LeaseLost, it, "some of the messages are no longer in the lease")
+		return nil, settleError(protocol.LeaseLost, it, "some of the messages are no longer in the lease")
 	}
 	return h, nil
 }
 
 // settleError returns an error that names the item's lease and messages.
-func refuse(code protocol.Code, it *protocol.SettleItem, why string) error {
+func settleError(code protocol.Code, it *protocol.SettleItem, why string) error {
 	return &protocol.Error{Code: code, Detail: fmt.Sprintf("%s of %s from %d of lease %d-%d: %s",
 		it.Verb, plural.Count(it.Records, "message"), it.Base, it.Lease>>48, it.Lease&(1<<48-1), why)}
 }
 
 // markFailed sets s to the outcome of a failed attempt: a retry after the delay, or death if it was the last attempt.
-func (q *Queue) fails(s *protocol.Settled, verb protocol.SettledVerb, reason string, now, pause int64) {
+func (q *Queue) markFailed(s *protocol.Settled, verb protocol.SettledVerb, reason string, now, delay int64) {
 	if q.c.MaxAttempts > 0 && s.Attempts >= q.c.MaxAttempts {
-		q.dies(s, ReasonMaxAttempts+reason)
+		q.markDead(s, ReasonMaxAttempts+reason)
 		return
 	}
-	s.Verb, s.Reason, s.At = verb, cut(reason), 0
-	if pause > 0 {
-		s.At = uint64(q.pauseEnd(now, pause))
+	s.Verb, s.Reason, s.At = verb, truncateReason(reason), 0
+	if delay > 0 {
+		s.At = uint64(q.delayEnd(now, delay))
 	}
 }
 
 // addSaturating returns now+wait, or math.MaxInt64 on overflow. wait must not be negative.
-func later(now, wait int64) int64 {
+func addSaturating(now, wait int64) int64 {
 	if now > math.MaxInt64-wait {
 		return math.MaxInt64
 	}
@@ -142,17 +142,17 @@ func later(now, wait int64) int64 {
 }
 
 // markDead sets the verb of s to dying if the subscription has a dead-letter topic, and otherwise to dead.
-func (q *Queue) dies(s *protocol.Settled, reason string) {
-	s.Verb, s.Reason = protocol.SettledDead, cut(reason)
+func (q *Queue) markDead(s *protocol.Settled, reason string) {
+	s.Verb, s.Reason = protocol.SettledDead, truncateReason(reason)
 	if q.c.DeadLetters {
 		s.Verb, s.At = protocol.SettledDying, q.Mark
 	}
 }
 
 // truncateReason shortens a reason to at most protocol.MaxReason bytes, at a UTF-8 character boundary.
-func cut(reason string) string { return cutTo(reason, protocol.MaxReason) }
+func truncateReason(reason string) string { return truncate(reason, protocol.MaxReason) }
 
-func cutTo(reason string, n int) string {
+func truncate(reason string, n int) string {
 	if len(reason) <= n {
 		return reason
 	}
@@ -166,56 +166,56 @@ func cutTo(reason string, n int) string {
 // an earlier Trim.
 func (q *Queue) ApplySettle(rec *protocol.SettleRecord, at int64) {
 	for i := range rec.Items {
-		q.change(&rec.Items[i])
+		q.apply(&rec.Items[i])
 	}
 }
 
 // apply carries out one item of a SETTLE record. Live settlements and replay share it, so they reach the same state.
-func (q *Queue) change(s *protocol.Settled) {
+func (q *Queue) apply(s *protocol.Settled) {
 	h := q.leases[s.Lease]
 	if s.Lease == 0 || h == nil {
-		q.changeUnleased(s)
+		q.applyUnleased(s)
 		return
 	}
 	if s.Verb == protocol.SettledExtended {
-		q.prolong(h, int64(s.At))
+		q.setDeadline(h, int64(s.At))
 		return
 	}
-	base, end := h.run(s.Base, s.End())
+	base, end := h.nextRange(s.Base, s.End())
 	for base < end {
 		p := h.piece(base, end)
 		last := uint64(h.left) == end-base
-		q.leave(h, base, end)
-		q.become(s, &p)
+		q.removeRange(h, base, end)
+		q.transition(s, &p)
 		if last {
 			return
 		}
-		base, end = h.run(end, s.End())
+		base, end = h.nextRange(end, s.End())
 	}
 }
 
 // applyUnleased is apply for an item without a lease, or whose lease has ended. It changes only messages that are not
 // leased.
-func (q *Queue) changeUnleased(s *protocol.Settled) {
+func (q *Queue) applyUnleased(s *protocol.Settled) {
 	var states pieceState
 	switch s.Verb {
 	case protocol.SettledAcked, protocol.SettledExpired, protocol.SettledDying:
-		states = stateReady | statePause
+		states = stateReady | stateDelay
 	case protocol.SettledDead:
-		states = stateReady | statePause | stateDeath
+		states = stateReady | stateDelay | stateDying
 	case protocol.SettledReleased:
 		if s.Lease != 0 {
 			return
 		}
-		states = stateReady | statePause // the attempt of a lost lease was refunded, or RetryNow ended a delay
+		states = stateReady | stateDelay // the attempt of a lost lease was refunded, or RetryNow ended a delay
 	default:
 		return
 	}
 	end := min(s.End(), q.end)
-	for base, next := q.stride(s.Base, end, states); base < end; base, next = q.stride(next, end, states) {
-		for _, p := range q.gather(base, next, states) {
+	for base, next := q.nextWindow(s.Base, end, states); base < end; base, next = q.nextWindow(next, end, states) {
+		for _, p := range q.piecesIn(base, next, states) {
 			q.detach(&p)
-			q.become(s, &p)
+			q.transition(s, &p)
 		}
 	}
 }
@@ -226,14 +226,14 @@ func (q *Queue) changeUnleased(s *protocol.Settled) {
 //
 // Bounds: next is end, or where to continue with another record because this one has RecordItems.
 func (q *Queue) Expire(base, end uint64, now int64, rec *protocol.SettleRecord) (next uint64) {
-	return q.sweep(base, end, stateReady|statePause, rec, func(p *piece) { q.expirePiece(p, now, q.c.DeadExpired, ReasonExpired, rec) })
+	return q.sweep(base, end, stateReady|stateDelay, rec, func(p *piece) { q.expirePiece(p, now, q.c.DeadExpired, ReasonExpired, rec) })
 }
 
 // Retire is Expire for messages that retention will remove once their dead letters are written.
 //
 // Bounds: as Expire.
 func (q *Queue) Retire(base, end uint64, now int64, rec *protocol.SettleRecord) (next uint64) {
-	return q.sweep(base, end, stateReady|statePause, rec, func(p *piece) { q.expirePiece(p, now, q.c.DeadExpired, ReasonRetention, rec) })
+	return q.sweep(base, end, stateReady|stateDelay, rec, func(p *piece) { q.expirePiece(p, now, q.c.DeadExpired, ReasonRetention, rec) })
 }
 
 // KeepsExpired reports whether messages that expire become dead letters.
@@ -244,17 +244,17 @@ func (q *Queue) KeepsExpired() bool { return q.c.DeadLetters && q.c.DeadExpired 
 //
 // Bounds: as Expire.
 func (q *Queue) Vanish(base, end uint64, now int64, rec *protocol.SettleRecord) (next uint64) {
-	return q.sweep(base, end, stateReady|statePause, rec, func(p *piece) { q.expirePiece(p, now, false, "", rec) })
+	return q.sweep(base, end, stateReady|stateDelay, rec, func(p *piece) { q.expirePiece(p, now, false, "", rec) })
 }
 
-func (q *Queue) expirePiece(p *piece, now int64, dies bool, reason string, rec *protocol.SettleRecord) {
+func (q *Queue) expirePiece(p *piece, now int64, deadLetter bool, reason string, rec *protocol.SettleRecord) {
 	s := protocol.Settled{Verb: protocol.SettledExpired, Base: p.base, Records: uint32(p.end - p.base), Attempts: p.attempts, At: uint64(now)}
-	if dies {
-		q.dies(&s, reason)
+	if deadLetter {
+		q.markDead(&s, reason)
 	}
 	q.detach(p)
-	q.become(&s, p)
-	note(rec, &s)
+	q.transition(&s, p)
+	appendItem(rec, &s)
 }
 
 // Bury reports that [base, end) is damaged. Every unsettled message there becomes dead, even if it is leased, and
@@ -262,14 +262,14 @@ func (q *Queue) expirePiece(p *piece, now int64, dies bool, reason string, rec *
 //
 // Bounds: as Expire.
 func (q *Queue) Bury(base, end uint64, reason string, rec *protocol.SettleRecord) (next uint64) {
-	return q.sweep(base, end, anything, rec, func(p *piece) {
-		s := protocol.Settled{Verb: protocol.SettledDead, Base: p.base, Records: uint32(p.end - p.base), Attempts: p.attempts, Reason: cut(reason)}
+	return q.sweep(base, end, stateUnsettled, rec, func(p *piece) {
+		s := protocol.Settled{Verb: protocol.SettledDead, Base: p.base, Records: uint32(p.end - p.base), Attempts: p.attempts, Reason: truncateReason(reason)}
 		if p.state == stateLease {
 			s.Lease = p.hold.id
 		}
 		q.detach(p)
-		q.become(&s, p)
-		note(rec, &s)
+		q.transition(&s, p)
+		appendItem(rec, &s)
 	})
 }
 
@@ -278,8 +278,8 @@ func (q *Queue) Bury(base, end uint64, reason string, rec *protocol.SettleRecord
 func (q *Queue) sweep(base, end uint64, states pieceState, rec *protocol.SettleRecord, f func(*piece)) uint64 {
 	rec.Generation = q.generation
 	stop := min(end, q.end)
-	for b, next := q.stride(base, stop, states); b < stop; b, next = q.stride(next, stop, states) {
-		for _, p := range q.gather(b, next, states) {
+	for b, next := q.nextWindow(base, stop, states); b < stop; b, next = q.nextWindow(next, stop, states) {
+		for _, p := range q.piecesIn(b, next, states) {
 			if len(rec.Items) >= RecordItems {
 				return p.base
 			}

@@ -36,7 +36,7 @@ func (q *Queue) settleSkips() {
 	for len(list) > 0 && list[0].base < q.end {
 		s := &list[0]
 		n := min(s.end-s.base, q.end-s.base, math.MaxUint32)
-		q.changeUnleased(&protocol.Settled{Verb: protocol.SettledAcked, Base: s.base, Records: uint32(n)})
+		q.applyUnleased(&protocol.Settled{Verb: protocol.SettledAcked, Base: s.base, Records: uint32(n)})
 		if s.base += n; s.base == s.end {
 			list = list[1:]
 		}

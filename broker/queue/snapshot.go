@@ -32,14 +32,14 @@ const (
 //	set:   0 and 512 bytes, or the number of runs × ( gap | length )
 func (q *Queue) AppendSnapshot(dst []byte) []byte {
 	version := byte(snapshotVersion)
-	if q.pauses != nil && slices.ContainsFunc(*q.pauses, func(h *hold) bool { return h.left != h.records }) {
+	if q.delays != nil && slices.ContainsFunc(*q.delays, func(h *hold) bool { return h.left != h.records }) {
 		version = snapshotGaps
 	}
 	if q.hasSkips() {
 		version = snapshotSkips
 	}
 	dst = append(dst, version)
-	for _, v := range []uint64{uint64(q.generation), q.start, q.end - q.start, q.floor - q.start, q.told,
+	for _, v := range []uint64{uint64(q.generation), q.start, q.end - q.start, q.floor - q.start, q.spansEnd,
 		q.acked, q.dead, q.expired, q.sequence} {
 		dst = binary.AppendUvarint(dst, v)
 	}
@@ -49,8 +49,8 @@ func (q *Queue) AppendSnapshot(dst []byte) []byte {
 	dst = q.appendSpans(dst)
 	dst = q.appendSections(dst)
 	dst = q.appendLeases(dst)
-	dst = q.appendPauses(dst, version)
-	dst = q.appendDeaths(dst)
+	dst = q.appendDelays(dst, version)
+	dst = q.appendDying(dst)
 	return q.appendSkips(q.appendHistory(dst))
 }
 
@@ -60,7 +60,7 @@ func (q *Queue) cursor(lane protocol.Lane) uint64 { return max(q.lanes[lane].top
 func (q *Queue) appendSpans(dst []byte) []byte {
 	var kept []span
 	for _, s := range q.spans {
-		if s.base = max(s.base, q.settledSpan(&s)); s.base < s.end {
+		if s.base = max(s.base, q.spanNeededFrom(&s)); s.base < s.end {
 			kept = append(kept, s)
 		}
 	}
@@ -98,17 +98,17 @@ func (q *Queue) appendSections(dst []byte) []byte {
 			continue
 		}
 		c := p.chunks[number%pageChunks]
-		if number++; c == full {
+		if number++; c == fullChunk {
 			filled++
 			continue
 		}
 		flush()
-		var told snapshotChunk
-		if c == nil || !told.read(q, c, number-1) {
+		var stored snapshotChunk
+		if c == nil || !stored.read(q, c, number-1) {
 			skipped++
 			continue
 		}
-		list = told.append(append(binary.AppendUvarint(list, skipped), 0))
+		list = stored.append(append(binary.AppendUvarint(list, skipped), 0))
 		count, skipped = count+1, 0
 	}
 	flush()
@@ -135,12 +135,12 @@ func (s *snapshotChunk) read(q *Queue, c *chunk, number uint64) bool {
 		s.rows[0] = *c.done
 	}
 	for l := range protocol.Lanes {
-		if c.back[l] != nil {
-			s.rows[1+l] = *c.back[l]
+		if c.returned[l] != nil {
+			s.rows[1+l] = *c.returned[l]
 		}
 	}
-	if c.back[aside] != nil {
-		s.readAside(q.ordered, c.back[aside], first)
+	if c.returned[asideRow] != nil {
+		s.readAside(q.ordered, c.returned[asideRow], first)
 	}
 	for row := range s.rows {
 		s.rows[row].clear(0, from)
@@ -277,9 +277,9 @@ func (q *Queue) appendLeases(dst []byte) []byte {
 func (h *hold) appendGaps(dst []byte) []byte {
 	var runs []byte
 	count := uint64(0)
-	base, end := h.run(h.base, h.end())
+	base, end := h.nextRange(h.base, h.end())
 	for end < h.end() {
-		next, stop := h.run(end, h.end())
+		next, stop := h.nextRange(end, h.end())
 		runs = binary.AppendUvarint(binary.AppendUvarint(runs, end-base), next-end)
 		base, end = next, stop
 		count++
@@ -290,10 +290,10 @@ func (h *hold) appendGaps(dst []byte) []byte {
 // appendDelays writes the retry delays.
 //
 //	delay: base−floor | records | attempts | lane | due | from version 2: gaps, as those of a lease
-func (q *Queue) appendPauses(dst []byte, version byte) []byte {
+func (q *Queue) appendDelays(dst []byte, version byte) []byte {
 	var list []*hold
-	if q.pauses != nil {
-		list = slices.SortedFunc(slices.Values(*q.pauses), func(a, b *hold) int { return cmp.Compare(a.base, b.base) })
+	if q.delays != nil {
+		list = slices.SortedFunc(slices.Values(*q.delays), func(a, b *hold) int { return cmp.Compare(a.base, b.base) })
 	}
 	dst = binary.AppendUvarint(dst, uint64(len(list)))
 	for _, h := range list {
@@ -314,10 +314,10 @@ func (q *Queue) appendHold(dst []byte, h *hold) []byte {
 // appendDying writes the dying ranges, oldest first.
 //
 //	dying: base−floor | records | attempts | lane | mark | since | first | reason | holder
-func (q *Queue) appendDeaths(dst []byte) []byte {
+func (q *Queue) appendDying(dst []byte) []byte {
 	count := uint64(0)
 	var list []byte
-	for d := q.firstDeath; d != nil; d = d.next {
+	for d := q.firstDying; d != nil; d = d.next {
 		list = binary.AppendVarint(binary.AppendUvarint(q.appendHold(list, d.hold), d.mark), d.since)
 		first := byte(0)
 		if d.first {

@@ -56,7 +56,7 @@ func TestPrioritySpansAreBounded(t *testing.T) {
 	counts := q.Counts()
 	require.True(t, counts.Balanced())
 	q.Trim(end)
-	for range q.crowded + 1 {
+	for range q.pruneBackoff + 1 {
 		q.Lane(end, end+1, protocol.LaneHigh)
 		end += 2
 		q.Extend(end)

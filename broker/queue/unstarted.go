@@ -11,7 +11,7 @@ import (
 const maxLost = 4096
 
 // lostRange is a range of messages whose lease expired.
-type lostRun struct {
+type lostRange struct {
 	consumer, lease uint64
 	base, end       uint64
 	attempts        uint16
@@ -23,7 +23,7 @@ func (q *Queue) rememberLost(consumer uint64, s *protocol.Settled) {
 	if len(r.lost) >= maxLost {
 		r.lost = slices.Delete(r.lost, 0, maxLost/2)
 	}
-	r.lost = append(r.lost, lostRun{consumer: consumer, lease: s.Lease, base: s.Base, end: s.End(), attempts: s.Attempts})
+	r.lost = append(r.lost, lostRange{consumer: consumer, lease: s.Lease, base: s.Base, end: s.End(), attempts: s.Attempts})
 }
 
 // ReleaseAfter gives back the messages that the consumer never started, without counting their attempts. A consumer
@@ -44,20 +44,20 @@ func (q *Queue) ReleaseAfter(consumer, lease, offset uint64, now int64, rec *pro
 	for _, h := range q.leasesOf(consumer) {
 		held := *h // a copy, because h is recycled when its last message leaves
 		for from := unstarted(h.id, h.base, h.end()); q.leases[held.id] != nil; {
-			base, end := h.run(from, held.end())
+			base, end := h.nextRange(from, held.end())
 			if base >= end {
 				break
 			}
 			s := protocol.Settled{Verb: protocol.SettledReleased, Lease: held.id, Base: base, Records: uint32(end - base), Attempts: held.attempts - 1, At: uint64(now)}
-			q.change(&s)
-			note(rec, &s)
+			q.apply(&s)
+			appendItem(rec, &s)
 			from = end
 		}
 	}
 	if q.rare == nil {
 		return
 	}
-	q.rare.lost = slices.DeleteFunc(q.rare.lost, func(r lostRun) bool {
+	q.rare.lost = slices.DeleteFunc(q.rare.lost, func(r lostRange) bool {
 		if r.consumer == consumer {
 			q.refund(unstarted(r.lease, r.base, r.end), r.end, r.attempts, now, rec)
 		}
@@ -68,15 +68,15 @@ func (q *Queue) ReleaseAfter(consumer, lease, offset uint64, now int64, rec *pro
 // refund takes one attempt back from each ready or retrying message in [base, end) that has exactly that many attempts.
 func (q *Queue) refund(base, end uint64, attempts uint16, now int64, rec *protocol.SettleRecord) {
 	for base < end {
-		_, _, next := window(base, end)
-		for _, p := range q.gather(base, next, stateBack|stateAside|statePause) {
+		_, _, next := clipToChunk(base, end)
+		for _, p := range q.piecesIn(base, next, stateReturned|stateAside|stateDelay) {
 			if p.attempts != attempts {
 				continue
 			}
 			s := protocol.Settled{Verb: protocol.SettledReleased, Base: p.base, Records: uint32(p.end - p.base), Attempts: attempts - 1, At: uint64(now)}
 			q.detach(&p)
-			q.become(&s, &p)
-			note(rec, &s)
+			q.transition(&s, &p)
+			appendItem(rec, &s)
 		}
 		base = next
 	}

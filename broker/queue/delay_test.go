@@ -47,8 +47,8 @@ func TestRetryOfMillionMessagesDoesNotBlockReadyOnes(t *testing.T) {
 // sharing returns a queue that shares pauses, and the leases of its next 3,000 messages.
 func sharing(t *testing.T) (*Queue, []protocol.Grant) {
 	q := New(1, 0, wide())
-	q.Extend(exactPauses + 3000)
-	for range exactPauses {
+	q.Extend(maxExactDelays + 3000)
+	for range maxExactDelays {
 		say(t, q, 1, protocol.SettleNack, take(q, 1, 1, 0)[0], math.MaxUint32-1, 0)
 	}
 	return q, take(q, 1, 3000, 0)
@@ -67,13 +67,13 @@ func TestRetrySharedDelaysKeepEachDueTime(t *testing.T) {
 	r.Shuffle(len(singles), func(i, j int) { singles[i], singles[j] = singles[j], singles[i] })
 	due := map[uint64]uint64{}
 	check := func(q *Queue) {
-		items, _ := q.Peek(protocol.StateRetrying, exactPauses, math.MaxInt, nil)
+		items, _ := q.Peek(protocol.StateRetrying, maxExactDelays, math.MaxInt, nil)
 		got := map[uint64]uint64{}
 		for _, it := range items {
 			got[it.Offset] = it.At
 		}
 		require.Equal(t, due, got)
-		require.EqualValues(t, exactPauses+len(due), q.Counts().Retrying)
+		require.EqualValues(t, maxExactDelays+len(due), q.Counts().Retrying)
 	}
 	for i, g := range singles {
 		if r.IntN(4) == 0 {
@@ -83,7 +83,7 @@ func TestRetrySharedDelaysKeepEachDueTime(t *testing.T) {
 		due[g.Base] = say(t, q, 1, protocol.SettleNack, g, uint32(1000*(1+r.IntN(3))), 0).At
 		if r.IntN(20) == 0 {
 			var rec protocol.SettleRecord
-			base := exactPauses + r.Uint64N(2990)
+			base := maxExactDelays + r.Uint64N(2990)
 			q.Expire(base, base+10, 0, &rec)
 			for o := base; o < base+10; o++ {
 				delete(due, o)
@@ -97,7 +97,7 @@ func TestRetrySharedDelaysKeepEachDueTime(t *testing.T) {
 			q = restored
 		}
 	}
-	require.Less(t, q.holds, uint32(exactPauses+100))
+	require.Less(t, q.holds, uint32(maxExactDelays+100))
 	for now := second; len(due) > 0; now += second / 2 {
 		tick(q, now)
 		for o, at := range due {

@@ -12,50 +12,50 @@ import (
 
 const (
 	// maxExactDelays is the number of retry timers at which new delays start to be rounded and shared.
-	exactPauses = 10_000
+	maxExactDelays = 10_000
 	// maxShareSearch limits the holds that are examined to find one to share. The newest are examined first.
-	pauseSearch = 512
+	maxShareSearch = 512
 )
 
-func (q *Queue) sharesPauses() bool { return q.pauses != nil && len(*q.pauses) >= exactPauses }
+func (q *Queue) sharesDelays() bool { return q.delays != nil && len(*q.delays) >= maxExactDelays }
 
 // delayEnd returns when a retry delay that begins now ends: never early, and at most 1/32 of its length late.
-func (q *Queue) pauseEnd(now, pause int64) int64 {
-	end := max(later(now, pause), 1)
-	if q.sharesPauses() && pause >= 32 {
-		step := int64(1) << (bits.Len64(uint64(pause/32)) - 1)
-		end = later(end, (step-end%step)%step)
+func (q *Queue) delayEnd(now, delay int64) int64 {
+	end := max(addSaturating(now, delay), 1)
+	if q.sharesDelays() && delay >= 32 {
+		step := int64(1) << (bits.Len64(uint64(delay/32)) - 1)
+		end = addSaturating(end, (step-end%step)%step)
 	}
 	return end
 }
 
 // startDelay makes the detached messages of p wait for a retry until s.At.
-func (q *Queue) pause(s *protocol.Settled, p *piece) {
+func (q *Queue) startDelay(s *protocol.Settled, p *piece) {
 	n := p.end - p.base
 	q.retrying += n
 	origin := p.base
-	if block := blockOf(p.base); q.sharesPauses() && p.end <= block+MaxLease {
+	if block := blockOf(p.base); q.sharesDelays() && p.end <= block+MaxLease {
 		origin = block
 		h := q.makeChunk(p.base).holds
-		for i := 0; h != nil && i < pauseSearch; h, i = h.next, i+1 {
-			if h.kind == holdPause && h.origin == block && h.due == int64(s.At) && h.attempts == s.Attempts && h.lane == p.lane {
-				q.join(h, p.base, p.end)
+		for i := 0; h != nil && i < maxShareSearch; h, i = h.next, i+1 {
+			if h.kind == holdDelay && h.origin == block && h.due == int64(s.At) && h.attempts == s.Attempts && h.lane == p.lane {
+				q.joinDelay(h, p.base, p.end)
 				return
 			}
 		}
 	}
 	h := takeSpare(&q.spares().holds)
-	*h = hold{base: p.base, origin: origin, due: int64(s.At), attempts: s.Attempts, lane: p.lane, kind: holdPause,
+	*h = hold{base: p.base, origin: origin, due: int64(s.At), attempts: s.Attempts, lane: p.lane, kind: holdDelay,
 		records: uint16(n), left: uint16(n)}
 	q.link(h)
-	q.pauses.add(&q.pauses, h)
+	q.delays.add(&q.delays, h)
 }
 
 // blockOf is the first offset of the block of MaxLease offsets that contains offset. A block lies in one chunk.
 func blockOf(offset uint64) uint64 { return offset &^ (MaxLease - 1) }
 
 // joinDelay adds [base, end), which lies in the block of h, to the shared delay h.
-func (q *Queue) join(h *hold, base, end uint64) {
+func (q *Queue) joinDelay(h *hold, base, end uint64) {
 	q.markGap(h, end, h.base)
 	q.markGap(h, h.end(), base)
 	for i := base - h.origin; h.gaps != nil && i < end-h.origin; i++ {
@@ -67,14 +67,14 @@ func (q *Queue) join(h *hold, base, end uint64) {
 }
 
 // endDueDelays requeues the messages of up to most retry timers that are due.
-func (q *Queue) ripen(now int64, most int) {
-	for ; most > 0 && q.pauses.ended(now); most-- {
-		h := (*q.pauses)[0]
+func (q *Queue) endDueDelays(now int64, most int) {
+	for ; most > 0 && q.delays.anyDue(now); most-- {
+		h := (*q.delays)[0]
 		for n := h.left; n > 0; {
-			p := h.piece(h.run(h.base, h.end()))
+			p := h.piece(h.nextRange(h.base, h.end()))
 			n -= uint16(p.end - p.base)
-			q.leave(h, p.base, p.end)
-			q.giveBack(p.lane, p.base, p.end, p.attempts)
+			q.removeRange(h, p.base, p.end)
+			q.requeue(p.lane, p.base, p.end, p.attempts)
 		}
 	}
 }

@@ -29,8 +29,8 @@ const (
 	MetPause                                // Config.Paused
 )
 
-// limitsReached returns the limits that keep the consumer from leasing anything.
-func (q *Queue) limits(consumer uint64) (met Outcome) {
+// limitsReached returns the limitsReached that keep the consumer from leasing anything.
+func (q *Queue) limitsReached(consumer uint64) (met Outcome) {
 	if q.c.Paused {
 		return MetPause
 	}
@@ -52,7 +52,7 @@ func (q *Queue) Leasable(consumer uint64) (ready [protocol.Lanes]uint64, met Out
 	if q.ready == 0 {
 		return ready, 0
 	}
-	if met = q.limits(consumer); met == 0 {
+	if met = q.limitsReached(consumer); met == 0 {
 		for l := range q.lanes {
 			ready[l] = q.lanes[l].available()
 		}
@@ -61,16 +61,16 @@ func (q *Queue) Leasable(consumer uint64) (ready [protocol.Lanes]uint64, met Out
 }
 
 // nextIsLastAttempt reports whether a message with that many attempts so far has only one left.
-func (q *Queue) lastAttempt(attempts uint16) bool {
+func (q *Queue) nextIsLastAttempt(attempts uint16) bool {
 	return q.c.MaxAttempts > 0 && attempts >= q.c.MaxAttempts-1
 }
 
 // admit reports whether the filter allows p to be leased, and may shorten p. A refusal ends the call.
-func (q *Queue) admit(g *grant, p *piece) bool {
+func (q *Queue) admit(g *leaseCall, p *piece) bool {
 	if g.filter.Detached {
 		p.end = p.base + 1
 	}
-	if !q.lastAttempt(p.attempts) || g.filter.Detached && p.attempts == 0 {
+	if !q.nextIsLastAttempt(p.attempts) || g.filter.Detached && p.attempts == 0 {
 		return true
 	}
 	g.met |= MetLastAttempt

@@ -8,16 +8,16 @@ import (
 
 // waitList holds the offsets of the messages of one key and lane that wait for the key, in ascending order. insert and
 // remove shift the shorter side, so both take constant time at either end.
-type line struct {
+type waitList struct {
 	hash    uint64
 	offsets []uint64 // those before head are unused
 	head    int
 	lane    protocol.Lane
 }
 
-func (l *line) waiting() []uint64 { return l.offsets[l.head:] }
+func (l *waitList) waiting() []uint64 { return l.offsets[l.head:] }
 
-func (l *line) insert(offset uint64) {
+func (l *waitList) insert(offset uint64) {
 	list := l.waiting()
 	i, _ := slices.BinarySearch(list, offset)
 	if l.head == 0 || i > len(list)/2 {
@@ -29,7 +29,7 @@ func (l *line) insert(offset uint64) {
 	l.waiting()[i] = offset
 }
 
-func (l *line) remove(offset uint64) {
+func (l *waitList) remove(offset uint64) {
 	list := l.waiting()
 	i, _ := slices.BinarySearch(list, offset)
 	if i > len(list)/2 {

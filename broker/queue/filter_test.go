@@ -49,7 +49,7 @@ func TestOrderedKeysFlowPastHotKey(t *testing.T) {
 
 func TestOrderedWaitListStaysSorted(t *testing.T) {
 	r := rand.New(rand.NewPCG(modeltest.Seed(t), 3))
-	var l line
+	var l waitList
 	want := []uint64{}
 	for step := range uint64(20_000) {
 		offset := step/8 + r.Uint64N(300)
