@@ -170,7 +170,7 @@ func (m *Member) take(ctx context.Context) (*Batch, error) {
 			}
 			select {
 			case <-due:
-			case <-m.some:
+			case <-m.available:
 			case <-ctx.Done():
 			}
 			continue
@@ -214,7 +214,7 @@ func (m *Member) pop() (b *Batch, wait time.Duration, err error) {
 			}
 			m.resume(c)
 			return nil, 0, err
-		case c.rest != nil && (m.line == nil || m.away): // the partition may have another owner by now
+		case c.rest != nil && (m.sendConn == nil || m.goAway): // the partition may have another owner by now
 			continue
 		case c.rest != nil && c.restAt > m.now():
 			wait = untouchedPause
@@ -228,7 +228,7 @@ func (m *Member) pop() (b *Batch, wait time.Duration, err error) {
 		default:
 			continue
 		}
-		c.inHand, c.explicit, m.hand = true, 0, c
+		c.hasBatch, c.explicit, m.batchClaim = true, 0, c
 		return b, 0, nil
 	}
 	return nil, wait, nil
@@ -247,10 +247,10 @@ func (m *Member) prepare(b *Batch) (some bool, err error) {
 		if bad != nil {
 			if some { // the bad frame comes first in the new subscription
 				c.damage.Doubt(upTo)
-				m.again(c, b, upTo)
+				m.refetch(c, b, upTo)
 				break
 			}
-			n := m.damaged(b, rest, bad)
+			n := m.handleDamage(b, rest, bad)
 			if n == 0 {
 				return false, nil
 			}
@@ -262,11 +262,11 @@ func (m *Member) prepare(b *Batch) (some bool, err error) {
 		passed := c.damage.Passed()
 		if base > upTo && (passed != nil || f.Opcode() == 0 && b.piece.Flags&protocol.DeliverGaps == 0) {
 			if some {
-				m.again(c, b, upTo)
+				m.refetch(c, b, upTo)
 				break
 			}
 			c.damage.Doubt(base) // the damaged frame is sent again if its header also covers base
-			m.missing(c, b, base, cmp.Or(passed, errMissing))
+			m.skipMissing(c, b, base, cmp.Or(passed, errMissing))
 			return false, nil
 		}
 		if codec := wire.CodecOf(f); codec != 0 && !f.Compressed() && f.Opcode() == 0 && end > upTo {
@@ -288,8 +288,8 @@ func (m *Member) prepare(b *Batch) (some bool, err error) {
 
 var errMissing = errors.New("the records are missing")
 
-// skipMissing moves a claim past missing or damaged records, up to base, and resubscribes.
-func (m *Member) missing(c *claim, b *Batch, base uint64, why error) {
+// skipMissing moves a claim past skipMissing or damaged records, up to base, and resubscribes.
+func (m *Member) skipMissing(c *claim, b *Batch, base uint64, why error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if c.phase == held && c.next == b.first {
@@ -299,7 +299,7 @@ func (m *Member) missing(c *claim, b *Batch, base uint64, why error) {
 }
 
 // refetch makes the broker resend the data from upTo on.
-func (m *Member) again(c *claim, b *Batch, upTo uint64) {
+func (m *Member) refetch(c *claim, b *Batch, upTo uint64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	c.next = max(c.next, upTo)
@@ -308,7 +308,7 @@ func (m *Member) again(c *claim, b *Batch, upTo uint64) {
 
 // handleDamage handles a frame at the start of rest that fails verification. It returns the number of bytes to skip, or
 // 0 if it has resubscribed.
-func (m *Member) damaged(b *Batch, rest []byte, cause error) (n int) {
+func (m *Member) handleDamage(b *Batch, rest []byte, cause error) (n int) {
 	c := b.claim
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -326,35 +326,35 @@ func (m *Member) damaged(b *Batch, rest []byte, cause error) (n int) {
 // resubscribe replaces subscription sub of a claim with a new one, if sub is still current. The caller holds mu.
 func (m *Member) resubscribe(c *claim, sub uint32) {
 	if c.draining { // drop subscribes again
-		m.unsubscribed(c)
+		m.clearSubscription(c)
 		return
 	}
 	if c.sub != sub || sub == 0 || c.phase != held {
 		return
 	}
-	m.unsubscribed(c)
+	m.clearSubscription(c)
 	m.stale = append(m.stale, sub)
-	m.wanted = append(m.wanted, c)
+	m.toSubscribe = append(m.toSubscribe, c)
 	wire.Signal(m.wake)
 }
 
 // commitSkipped commits the end of the damage that was last reported to the loop. By asking for more, the loop has
 // accepted the loss.
-func (m *Member) pass() {
+func (m *Member) commitSkipped() {
 	c := m.skipped
 	if c == nil {
 		return
 	}
 	m.skipped = nil
 	m.mu.Lock()
-	m.advance(c, m.skippedTo)
+	m.autoCommit(c, m.skippedTo)
 	m.mu.Unlock()
 	m.send()
 }
 
 // autoCommit queues a commit of offset, unless the application commits manually. The caller holds mu, and calls send
 // afterwards.
-func (m *Member) advance(c *claim, offset uint64) {
+func (m *Member) autoCommit(c *claim, offset uint64) {
 	if !m.cfg.Manual && c.phase < settling && !(c.wants && c.want == offset) {
 		m.enqueue(c, offset, nil)
 	}
@@ -365,7 +365,7 @@ func (m *Member) advance(c *claim, offset uint64) {
 //
 // Errors: the damage that was found in the batch.
 func (m *Member) finish() error {
-	m.pass()
+	m.commitSkipped()
 	b := m.batch
 	if b == nil {
 		return nil
@@ -381,7 +381,7 @@ func (m *Member) finish() error {
 	if b.explicitOnly {
 		done = min(max(b.first, c.explicit), end)
 	} else if done > b.first && b.handed >= done {
-		m.advance(c, done)
+		m.autoCommit(c, done)
 	}
 	untouched := false
 	if done < end+b.spare && c.phase == held {
@@ -415,7 +415,7 @@ func (m *Member) drop() {
 	b.over = true
 	c := b.claim
 	m.mu.Lock()
-	c.inHand, m.hand = false, nil
+	c.hasBatch, m.batchClaim = false, nil
 	c.unread -= b.size
 	m.resume(c)
 	due, sub := int64(0), c.sub
@@ -426,7 +426,7 @@ func (m *Member) drop() {
 		}
 		c.credit += due
 	}
-	line, ending := m.line, c.phase == revoking || m.away
+	line, ending := m.sendConn, c.phase == revoking || m.goAway
 	m.mu.Unlock()
 	b.piece.Drop()
 	b.data, b.plain = nil, nil

@@ -36,22 +36,22 @@ type claim struct {
 	damage wire.Damage
 
 	// guarded by the member's mu
-	phase   phase
-	grace   int64             // while revoking: when the current batch is abandoned
-	from    protocol.Position // where to start, until started is set
-	started bool              // next is known
-	next    uint64            // first offset not yet passed to the loop
-	inHand  bool              // the loop has a batch of this claim
-	sub     uint32            // subscription id on the current connection; 0 = none
-	retryAt int64             // when to subscribe
-	pause   wire.Backoff      // between attempts to subscribe
-	pieces  wire.Fifo[wire.Piece]
-	credit  int64 // bytes that the broker may still send
-	unread  int64 // bytes received and not consumed
-	known   bool  // the Revoking hook has been queued
-	told    bool  // the Assigned hook has returned, so the partition may be read
-	notices int   // hook calls for this claim that are queued or running
-	closed  bool  // the member ended while it had the claim
+	phase        phase
+	grace        int64             // while revoking: when the current batch is abandoned
+	from         protocol.Position // where to start, until started is set
+	started      bool              // next is known
+	next         uint64            // first offset not yet passed to the loop
+	hasBatch     bool              // the loop has a batch of this claim
+	sub          uint32            // subscription id on the current connection; 0 = none
+	retryAt      int64             // when to subscribe
+	backoff      wire.Backoff      // between attempts to subscribe
+	pieces       wire.Fifo[wire.Piece]
+	credit       int64 // bytes that the broker may still send
+	unread       int64 // bytes received and not consumed
+	revokeQueued bool  // the Revoking hook has been queued
+	announced    bool  // the Assigned hook has returned, so the partition may be read
+	pendingHooks int   // hook calls for this claim that are queued or running
+	closed       bool  // the member ended while it had the claim
 
 	// guarded by the member's mu. The loop gets fault, rest and pieces in this order, which is log order.
 	fault    error  // reports unreadable records before next; nil = none
@@ -73,7 +73,7 @@ type claim struct {
 func (c *claim) name() string { return fmt.Sprintf("%s/%d", c.topic, c.partition) }
 
 // clearSubscription forgets the subscription of a claim, and drops its unread data. The caller holds mu.
-func (m *Member) unsubscribed(c *claim) {
+func (m *Member) clearSubscription(c *claim) {
 	if c.sub != 0 {
 		delete(m.bySub, c.sub)
 	}
@@ -87,7 +87,7 @@ func (m *Member) unsubscribed(c *claim) {
 
 // pending reports whether the loop has yet to take or finish something of the claim. The caller holds mu.
 func (c *claim) pending() bool {
-	return c.inHand || c.fault != nil || c.rest != nil || c.pieces.Len() > 0
+	return c.hasBatch || c.fault != nil || c.rest != nil || c.pieces.Len() > 0
 }
 
 // drain ends the subscription of a claim, but keeps its data for the loop. The next subscription starts after that
@@ -101,7 +101,7 @@ func (m *Member) drain(c *claim) {
 func (m *Member) resume(c *claim) {
 	if c.draining && !c.pending() {
 		c.draining = false
-		m.wanted = append(m.wanted, c)
+		m.toSubscribe = append(m.toSubscribe, c)
 		wire.Signal(m.wake)
 	}
 }
@@ -109,8 +109,8 @@ func (m *Member) resume(c *claim) {
 // stop stops reading a claim, and returns the subscription id that the caller must unsubscribe. The caller holds mu.
 func (m *Member) stop(c *claim) (sub uint32) {
 	sub = c.sub
-	m.unsubscribed(c)
-	m.wanted = slices.DeleteFunc(m.wanted, func(t *claim) bool { return t == c })
+	m.clearSubscription(c)
+	m.toSubscribe = slices.DeleteFunc(m.toSubscribe, func(t *claim) bool { return t == c })
 	return sub
 }
 
@@ -125,10 +125,10 @@ func (m *Member) revoke(c *claim, grace int64) {
 }
 
 // markGone ends a claim permanently. The caller holds mu.
-func (c *claim) over() {
+func (c *claim) markGone() {
 	c.phase = gone
 	c.quit.Store(true)
-	c.m.unsubscribed(c)
+	c.m.clearSubscription(c)
 	if c.rest != nil {
 		c.rest.piece.Drop()
 		c.rest = nil
@@ -137,8 +137,8 @@ func (c *claim) over() {
 
 // remove ends a claim and deletes it from the member's tables. The caller holds mu.
 func (m *Member) remove(c *claim) {
-	c.over()
-	at := place{c.topic, c.partition}
+	c.markGone()
+	at := topicPartition{c.topic, c.partition}
 	if m.claims[at] == c {
 		delete(m.claims, at)
 		m.dropHandle(at)
@@ -146,13 +146,13 @@ func (m *Member) remove(c *claim) {
 	same := func(t *claim) bool { return t == c }
 	m.order = slices.DeleteFunc(m.order, same)
 	m.ending = slices.DeleteFunc(m.ending, same)
-	m.wanted = slices.DeleteFunc(m.wanted, same)
+	m.toSubscribe = slices.DeleteFunc(m.toSubscribe, same)
 }
 
 // dropHandle releases the handle of a partition, if there is one. The caller holds mu.
-func (m *Member) dropHandle(at place) {
-	if m.line != nil {
-		m.line.Release(m.handles[at])
+func (m *Member) dropHandle(at topicPartition) {
+	if m.sendConn != nil {
+		m.sendConn.Release(m.handles[at])
 	}
 	delete(m.handles, at)
 }
@@ -182,7 +182,7 @@ func fencedBy(cause error) error {
 }
 
 // advanceRevoked moves revoked claims through their phases, and returns when the next grace period ends.
-func (m *Member) giveUp(now int64) (due int64) {
+func (m *Member) advanceRevoked(now int64) (due int64) {
 	due = 1 << 62
 	m.mu.Lock()
 	subs := m.stale
@@ -193,9 +193,9 @@ func (m *Member) giveUp(now int64) (due int64) {
 			subs = append(subs, m.stop(c))
 		}
 		switch {
-		case c.phase != revoking || c.known:
-		case !c.inHand || c.grace <= now:
-			c.known = true
+		case c.phase != revoking || c.revokeQueued:
+		case !c.hasBatch || c.grace <= now:
+			c.revokeQueued = true
 			ready = append(ready, c)
 		default:
 			due = min(due, c.grace)
@@ -205,7 +205,7 @@ func (m *Member) giveUp(now int64) (due int64) {
 	for _, sub := range subs {
 		m.conn.Unsubscribe(&wire.Call{Then: func(*wire.Call) {}}, sub)
 	}
-	m.note(m.cfg.Revoking, ready)
+	m.queueHook(m.cfg.Revoking, ready)
 	m.mu.Lock()
 	for _, c := range slices.Clone(m.ending) {
 		if c.phase == settling && !c.queued && c.flights == 0 {
@@ -256,9 +256,9 @@ func (m *Member) release(list []*claim) {
 func (m *Member) subscribe(now int64) {
 	m.mu.Lock()
 	var list []*claim
-	m.wanted = slices.DeleteFunc(m.wanted, func(c *claim) bool {
+	m.toSubscribe = slices.DeleteFunc(m.toSubscribe, func(c *claim) bool {
 		due := c.retryAt <= now
-		if due && c.told && c.phase == held && c.sub == 0 && !slices.Contains(list, c) {
+		if due && c.announced && c.phase == held && c.sub == 0 && !slices.Contains(list, c) {
 			list = append(list, c)
 		}
 		return due
@@ -266,41 +266,41 @@ func (m *Member) subscribe(now int64) {
 	m.mu.Unlock()
 	for _, c := range list {
 		m.mu.Lock()
-		handle := m.handles[place{c.topic, c.partition}]
+		handle := m.handles[topicPartition{c.topic, c.partition}]
 		m.mu.Unlock()
 		if handle != 0 {
-			m.claim(m.conn, c, handle)
+			m.sendSubscribe(m.conn, c, handle)
 			continue
 		}
 		conn := m.conn
-		k := &wire.Call{Then: func(k *wire.Call) { m.opened(conn, c, k) }}
+		k := &wire.Call{Then: func(k *wire.Call) { m.handleOpened(conn, c, k) }}
 		conn.Open(k, c.topic, protocol.Open{Partition: c.partition, Flags: protocol.OpenNoCreate})
 	}
 }
 
 // handleOpened processes the response to OPEN, on the connection's goroutine.
-func (m *Member) opened(conn *wire.Conn, c *claim, k *wire.Call) {
+func (m *Member) handleOpened(conn *wire.Conn, c *claim, k *wire.Call) {
 	reply, err := k.Opened()
 	if err != nil {
-		m.unreadable(conn, c, err)
+		m.handleReadError(conn, c, err)
 		return
 	}
 	m.mu.Lock()
-	at := place{c.topic, c.partition}
-	if m.line == conn && m.claims[at] == c && m.handles[at] == 0 {
+	at := topicPartition{c.topic, c.partition}
+	if m.sendConn == conn && m.claims[at] == c && m.handles[at] == 0 {
 		m.handles[at] = reply.Handle
 	} else {
 		conn.Release(reply.Handle)
 	}
 	handle := m.handles[at]
 	m.mu.Unlock()
-	m.claim(conn, c, handle)
+	m.sendSubscribe(conn, c, handle)
 }
 
 // sendSubscribe sends GROUP_SUBSCRIBE.
-func (m *Member) claim(conn *wire.Conn, c *claim, handle uint32) {
+func (m *Member) sendSubscribe(conn *wire.Conn, c *claim, handle uint32) {
 	m.mu.Lock()
-	if m.line != conn || c.phase != held || c.sub != 0 || c.draining {
+	if m.sendConn != conn || c.phase != held || c.sub != 0 || c.draining {
 		m.mu.Unlock()
 		return
 	}
@@ -317,7 +317,7 @@ func (m *Member) claim(conn *wire.Conn, c *claim, handle uint32) {
 		msg.Subscribe.HasTo, msg.Subscribe.To = true, protocol.At(c.stop)
 	}
 	m.mu.Unlock()
-	k := &wire.Call{Then: func(k *wire.Call) { m.subscribed(conn, c, sub, k) }}
+	k := &wire.Call{Then: func(k *wire.Call) { m.handleSubscribed(conn, c, sub, k) }}
 	conn.SubscribeGroup(k, sub, handle, msg.AppendTo(nil))
 }
 
@@ -326,7 +326,7 @@ func (m *Member) window() int64 { return max(int64(m.cfg.Credit/max(len(m.order)
 
 // handleSubscribed processes the response to GROUP_SUBSCRIBE, on the connection's goroutine. If the group has no
 // committed offset, it commits the start position, so that the partition's next owner starts there too.
-func (m *Member) subscribed(conn *wire.Conn, c *claim, sub uint32, k *wire.Call) {
+func (m *Member) handleSubscribed(conn *wire.Conn, c *claim, sub uint32, k *wire.Call) {
 	var reply protocol.SubscribeReply
 	err := k.Err
 	if err == nil {
@@ -336,11 +336,11 @@ func (m *Member) subscribed(conn *wire.Conn, c *claim, sub uint32, k *wire.Call)
 		m.mu.Lock()
 		mine := c.sub == sub
 		if mine {
-			m.unsubscribed(c)
+			m.clearSubscription(c)
 		}
 		m.mu.Unlock()
 		if mine {
-			m.unreadable(conn, c, err)
+			m.handleReadError(conn, c, err)
 		}
 		return
 	}
@@ -352,17 +352,17 @@ func (m *Member) subscribed(conn *wire.Conn, c *claim, sub uint32, k *wire.Call)
 			m.enqueue(c, reply.Start, nil)
 		}
 	}
-	c.pause.Reset()
+	c.backoff.Reset()
 	m.mu.Unlock()
 	if first {
 		m.send()
 	}
 }
 
-// handleEnd handles the error with which the broker ended a subscription.
+// handleEnd handles the error with which the broker handleEnd a subscription.
 //
 // Errors: those that end the member.
-func (m *Member) ended(p *wire.Piece) error {
+func (m *Member) handleEnd(p *wire.Piece) error {
 	m.mu.Lock()
 	c := m.bySub[p.Sub]
 	switch {
@@ -371,14 +371,14 @@ func (m *Member) ended(p *wire.Piece) error {
 		m.drain(c)
 		c = nil
 	case errors.Is(p.Err, protocol.UnknownTopic): // without its handle the claim is lost, not retried in a new topic of the name
-		m.dropHandle(place{c.topic, c.partition})
-		m.unsubscribed(c)
+		m.dropHandle(topicPartition{c.topic, c.partition})
+		m.clearSubscription(c)
 	default:
-		m.unsubscribed(c)
+		m.clearSubscription(c)
 	}
 	m.mu.Unlock()
 	if c != nil {
-		m.unreadable(m.conn, c, p.Err)
+		m.handleReadError(m.conn, c, p.Err)
 	}
 	return nil
 }
@@ -390,19 +390,19 @@ func isGap(err error) bool {
 
 // handleReadError handles an error from opening or reading a claim: it retries, skips records, drops the claim, or ends
 // the member.
-func (m *Member) unreadable(conn *wire.Conn, c *claim, err error) {
+func (m *Member) handleReadError(conn *wire.Conn, c *claim, err error) {
 	var e *protocol.Error
 	refused := errors.As(err, &e)
 	fatal := false
 	m.mu.Lock()
 	switch {
-	case c.phase != held || m.line != conn: // the next connection resubscribes, if the claim is still held
+	case c.phase != held || m.sendConn != conn: // the next connection resubscribes, if the claim is still held
 	case errors.Is(err, wire.ErrDisconnected):
 	case !refused:
 		fatal = true
-	case (e.Code == protocol.UnknownTopic || e.Code == protocol.UnknownPartition) && m.handles[place{c.topic, c.partition}] != 0:
-		m.dropHandle(place{c.topic, c.partition}) // the topic was deleted, but may have been created again
-		m.wanted = append(m.wanted, c)
+	case (e.Code == protocol.UnknownTopic || e.Code == protocol.UnknownPartition) && m.handles[topicPartition{c.topic, c.partition}] != 0:
+		m.dropHandle(topicPartition{c.topic, c.partition}) // the topic was deleted, but may have been created again
+		m.toSubscribe = append(m.toSubscribe, c)
 	case e.Code == protocol.UnknownTopic || e.Code == protocol.UnknownPartition:
 		m.peer.Log.Warn("topic was deleted; the member continues when it is created again", "group", m.cfg.Group, "partition", c.name())
 		m.lose(c, err)
@@ -414,21 +414,21 @@ func (m *Member) unreadable(conn *wire.Conn, c *claim, err error) {
 		if from, to := wire.DamagedRange(e, c.next, c.stop); from < to {
 			m.skip(c, from, to, err)
 		} else {
-			c.retryAt = m.now() + int64(c.pause.Next())
+			c.retryAt = m.now() + int64(c.backoff.Next())
 		}
-		m.wanted = append(m.wanted, c)
+		m.toSubscribe = append(m.toSubscribe, c)
 	case (e.Code == protocol.OffsetOutOfRange || e.Code == protocol.LostSuffix) && c.started && c.next < e.From:
 		m.fault(c, &wire.RemovedError{Topic: c.topic, Partition: c.partition, From: c.next, To: e.From, Err: err}) // retention removed unread records
 		c.next = e.From
-		m.wanted = append(m.wanted, c)
+		m.toSubscribe = append(m.toSubscribe, c)
 	case (e.Code == protocol.OffsetOutOfRange || e.Code == protocol.LostSuffix) && c.started && c.next > e.To && e.To >= e.From:
 		m.fault(c, &wire.RemovedError{Topic: c.topic, Partition: c.partition, From: e.To, To: c.next, Lost: true, Err: err})
 		c.next = e.To // the log lost its end
-		m.wanted = append(m.wanted, c)
+		m.toSubscribe = append(m.toSubscribe, c)
 	case e.Code.Retriable() || e.Code == protocol.UnknownHandle || e.Code == protocol.Throttled:
-		m.dropHandle(place{c.topic, c.partition})
-		c.retryAt = m.now() + int64(c.pause.Next())
-		m.wanted = append(m.wanted, c)
+		m.dropHandle(topicPartition{c.topic, c.partition})
+		c.retryAt = m.now() + int64(c.backoff.Next())
+		m.toSubscribe = append(m.toSubscribe, c)
 	default:
 		fatal = true
 	}
@@ -452,5 +452,5 @@ func (m *Member) skip(c *claim, from, to uint64, why error) {
 func (m *Member) fault(c *claim, err error) {
 	m.peer.Log.Warn("records cannot be read", "group", m.cfg.Group, "err", err)
 	c.fault = err
-	wire.Signal(m.some)
+	wire.Signal(m.available)
 }

@@ -17,18 +17,18 @@ const commitFlights = 4
 // Ownership: the request is reused after its response has been handled.
 type commitRequest struct {
 	wire.Call
-	line  *wire.Conn
+	conn  *wire.Conn
 	msg   protocol.Commit
 	buf   []byte
-	list  []*claim // the claim of each item
-	waits []waits  // only for items that have waiters
+	list  []*claim      // the claim of each item
+	waits []itemWaiters // only for items that have waiters
 	reply protocol.SettleReply
 	bad   []int // for each item: its index in reply.Refused + 1, or 0 if it was stored
 	outs  []outcome
 }
 
 // itemWaiters is the channels that wait for one item of a COMMIT.
-type waits struct {
+type itemWaiters struct {
 	item int
 	list []chan error
 }
@@ -40,7 +40,7 @@ type outcome struct {
 }
 
 // sendOutcomes sends the outcomes to their waiters. The channels are buffered, so it does not block.
-func tellAll(outs []outcome) {
+func sendOutcomes(outs []outcome) {
 	for _, o := range outs {
 		o.to <- o.err
 	}
@@ -72,7 +72,7 @@ func (m *Member) enqueue(c *claim, offset uint64, wait chan error) {
 func (m *Member) Owns(topic string, partition uint32) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	c := m.claims[place{topic, partition}]
+	c := m.claims[topicPartition{topic, partition}]
 	return c != nil && c.phase < settling
 }
 
@@ -82,8 +82,8 @@ func (m *Member) Owns(topic string, partition uint32) bool {
 // Errors: *CommitError.
 func (m *Member) Commit(ctx context.Context, topic string, partition uint32, offset uint64) error {
 	m.mu.Lock()
-	c := m.claims[place{topic, partition}]
-	if h := m.hand; h != nil && h != c && h.topic == topic && h.partition == partition {
+	c := m.claims[topicPartition{topic, partition}]
+	if h := m.batchClaim; h != nil && h != c && h.topic == topic && h.partition == partition {
 		c = h // the partition was lost and perhaps reassigned; the position belongs to the old claim
 	}
 	m.mu.Unlock()
@@ -138,13 +138,13 @@ func (m *Member) send() {
 		if r == nil {
 			return
 		}
-		r.line.Start(&r.Call, protocol.OpCommit, 0, r.list[0].topic, r.buf)
+		r.conn.Start(&r.Call, protocol.OpCommit, 0, r.list[0].topic, r.buf)
 	}
 }
 
 // nextRequest builds the next COMMIT, or returns nil if none can be sent now. The caller holds mu.
 func (m *Member) nextRequest() *commitRequest {
-	if m.line == nil || m.flights >= commitFlights || m.dirty.Len() == 0 || m.commitAt > m.now() {
+	if m.sendConn == nil || m.flights >= commitFlights || m.dirty.Len() == 0 || m.commitAt > m.now() {
 		return nil
 	}
 	r := m.newRequest()
@@ -162,7 +162,7 @@ func (m *Member) nextRequest() *commitRequest {
 			continue
 		}
 		if len(c.waits) > 0 {
-			r.waits = append(r.waits, waits{len(r.list), c.waits})
+			r.waits = append(r.waits, itemWaiters{len(r.list), c.waits})
 			c.waits = nil
 		}
 		c.flights++
@@ -182,7 +182,7 @@ func (m *Member) nextRequest() *commitRequest {
 // commitFlags makes a claim's next commit monotonic, unless the program moves back. A COMMIT that a node forwards long
 // after its connection was lost still has the right epoch, and would otherwise undo later ones. The caller holds mu.
 func (m *Member) commitFlags(c *claim) uint16 {
-	if c.want >= c.highest && m.line.Hello.Features&protocol.FeatureMonotonicCommit != 0 {
+	if c.want >= c.highest && m.sendConn.Hello.Features&protocol.FeatureMonotonicCommit != 0 {
 		return protocol.CommitMonotonic
 	}
 	return 0
@@ -196,10 +196,10 @@ func (m *Member) newRequest() *commitRequest {
 		m.spare = m.spare[:n-1]
 	} else {
 		r = &commitRequest{msg: protocol.Commit{Group: m.cfg.Group}}
-		r.Then = func(*wire.Call) { m.committed(r) }
+		r.Then = func(*wire.Call) { m.handleCommitResponse(r) }
 	}
 	r.Call = wire.Call{Then: r.Then}
-	r.line, r.list, r.msg.Items = m.line, r.list[:0], r.msg.Items[:0]
+	r.conn, r.list, r.msg.Items = m.sendConn, r.list[:0], r.msg.Items[:0]
 	return r
 }
 
@@ -225,7 +225,7 @@ func (r *commitRequest) read() error {
 
 // handleCommitResponse processes the response to a request. It runs on the connection's reader, or on the goroutine
 // that found the connection dead. After a retriable error, the partition's latest position is sent again.
-func (m *Member) committed(r *commitRequest) {
+func (m *Member) handleCommitResponse(r *commitRequest) {
 	err := r.read()
 	broken := r.Err == nil && err != nil // the response is malformed
 	m.mu.Lock()
@@ -241,7 +241,7 @@ func (m *Member) committed(r *commitRequest) {
 			r.waits = r.waits[1:]
 		}
 		c.flights--
-		again = m.settled(c, r, i, waiting, cause) || again
+		again = m.completeItem(c, r, i, waiting, cause) || again
 	}
 	switch {
 	case again && !errors.Is(err, wire.ErrDisconnected):
@@ -249,16 +249,16 @@ func (m *Member) committed(r *commitRequest) {
 	case !again:
 		m.commitWait.Reset()
 	}
-	if errors.Is(err, wire.ErrDisconnected) && m.line == r.line {
-		m.line = nil // until the member has reconnected
+	if errors.Is(err, wire.ErrDisconnected) && m.sendConn == r.conn {
+		m.sendConn = nil // until the member has reconnected
 	}
 	if m.flights--; m.flights == 0 {
 		m.idle.Broadcast()
 	}
-	news := again || len(m.ending) > 0 || m.leaving || m.away
-	line := r.line
+	news := again || len(m.ending) > 0 || m.leaving || m.goAway
+	line := r.conn
 	m.mu.Unlock()
-	tellAll(r.outs)
+	sendOutcomes(r.outs)
 	if broken {
 		line.Fail(err)
 	}
@@ -270,7 +270,7 @@ func (m *Member) committed(r *commitRequest) {
 }
 
 // completeItem applies the outcome of one item, and reports whether it is to be sent again. The caller holds mu.
-func (m *Member) settled(c *claim, r *commitRequest, item int, waiting []chan error, cause error) (again bool) {
+func (m *Member) completeItem(c *claim, r *commitRequest, item int, waiting []chan error, cause error) (again bool) {
 	tell := func(err error) {
 		for _, w := range waiting {
 			r.outs = append(r.outs, outcome{w, err})
@@ -301,7 +301,7 @@ func (m *Member) settled(c *claim, r *commitRequest, item int, waiting []chan er
 func (m *Member) recycle(r *commitRequest) {
 	clear(r.list)
 	clear(r.outs)
-	r.outs, r.waits, r.line, r.Payload = r.outs[:0], nil, nil, nil
+	r.outs, r.waits, r.conn, r.Payload = r.outs[:0], nil, nil, nil
 	m.mu.Lock()
 	if len(m.spare) < commitFlights {
 		m.spare = append(m.spare, r)

@@ -88,7 +88,7 @@ func Batches(ctx context.Context, peer *wire.Peer, cfg *Config, entered, left fu
 		m := start(peer, cfg)
 		entered(m)
 		defer left(m)
-		defer m.leave()
+		defer m.shutdown()
 		for {
 			b, err := m.take(ctx)
 			if !yield(b, err) || err != nil && !isDamage(err) {

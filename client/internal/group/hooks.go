@@ -11,72 +11,72 @@ import (
 
 // queueHook queues one call of hook for each topic among the claims. afterHook advances the claims when the call
 // returns.
-func (m *Member) note(hook func(string, []uint32), list []*claim) {
+func (m *Member) queueHook(hook func(string, []uint32), list []*claim) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, c := range list {
-		c.notices++
+		c.pendingHooks++
 	}
-	if hook == nil && !m.telling {
-		m.heard(list)
+	if hook == nil && !m.hooksRunning {
+		m.afterHook(list)
 		return
 	}
-	first := len(m.notice)
+	first := len(m.hookCalls)
 	for _, c := range list {
-		i := first + slices.IndexFunc(m.notice[first:], func(t told) bool { return t.topic == c.topic })
+		i := first + slices.IndexFunc(m.hookCalls[first:], func(t hookCall) bool { return t.topic == c.topic })
 		if i < first {
-			i = len(m.notice)
-			m.notice = append(m.notice, told{hook: hook, topic: c.topic})
+			i = len(m.hookCalls)
+			m.hookCalls = append(m.hookCalls, hookCall{hook: hook, topic: c.topic})
 		}
-		m.notice[i].partitions = append(m.notice[i].partitions, c.partition)
-		m.notice[i].claims = append(m.notice[i].claims, c)
+		m.hookCalls[i].partitions = append(m.hookCalls[i].partitions, c.partition)
+		m.hookCalls[i].claims = append(m.hookCalls[i].claims, c)
 	}
-	if len(m.notice) > 0 && !m.telling {
-		m.telling = true
-		go m.tell()
+	if len(m.hookCalls) > 0 && !m.hooksRunning {
+		m.hooksRunning = true
+		go m.runHooks()
 	}
 }
 
 // runHooks makes the queued hook calls, with no lock held, until none is left.
-func (m *Member) tell() {
+func (m *Member) runHooks() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	for len(m.notice) > 0 {
-		t := m.notice[0]
-		m.notice = slices.Delete(m.notice, 0, 1)
+	for len(m.hookCalls) > 0 {
+		t := m.hookCalls[0]
+		m.hookCalls = slices.Delete(m.hookCalls, 0, 1)
 		m.mu.Unlock()
 		if t.hook != nil {
 			t.hook(t.topic, t.partitions)
 		}
 		m.mu.Lock()
-		m.heard(t.claims)
+		m.afterHook(t.claims)
 		wire.Signal(m.wake)
 	}
-	m.telling = false
+	m.hooksRunning = false
 	m.idle.Broadcast()
 	wire.Signal(m.wake)
 }
 
 // afterHook advances claims whose hook has returned: held claims are subscribed to, and revoked ones start settling.
 // The caller holds mu.
-func (m *Member) heard(list []*claim) {
+func (m *Member) afterHook(list []*claim) {
 	for _, c := range list {
-		c.notices--
-		c.told = true
+		c.pendingHooks--
+		c.announced = true
 		switch {
-		case c.phase == held && c.sub == 0 && m.line != nil && !slices.Contains(m.wanted, c):
-			m.wanted = append(m.wanted, c)
-		case c.phase == revoking && c.known && c.notices == 0:
+		case c.phase == held && c.sub == 0 && m.sendConn != nil && !slices.Contains(m.toSubscribe, c):
+			m.toSubscribe = append(m.toSubscribe, c)
+		case c.phase == revoking && c.revokeQueued && c.pendingHooks == 0:
 			c.phase = settling
 		}
 	}
 }
 
 // reportLosses queues the Lost hook for the claims in m.losses.
-func (m *Member) tellHooks() {
+func (m *Member) reportLosses() {
 	m.mu.Lock()
 	losses := m.losses
 	m.losses = nil
 	m.mu.Unlock()
-	m.note(m.cfg.Lost, losses)
+	m.queueHook(m.cfg.Lost, losses)
 }

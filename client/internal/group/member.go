@@ -21,8 +21,8 @@ const (
 )
 
 var (
-	errUnheard   = errors.New("no heartbeat was answered within the session")
-	errOtherNode = errors.New("the broker has a different data directory, with different topics")
+	errHeartbeatTimeout = errors.New("no heartbeat was answered within the session")
+	errOtherNode        = errors.New("the broker has a different data directory, with different topics")
 )
 
 // Member is one running Batches. Its goroutine, run, maintains the connection and the membership, applies the
@@ -37,36 +37,36 @@ var (
 // A claim is a partition under one owner epoch. A new epoch makes a new claim, so no batch spans two epochs.
 type Member struct {
 	// immutable
-	peer *wire.Peer
-	cfg  *Config
-	id   uint64 // the same on all connections
-	life context.Context
-	end  context.CancelFunc
-	wake chan struct{} // capacity 1: wakes run
-	some chan struct{} // capacity 1: wakes take
-	over chan struct{} // closed when run returns
+	peer      *wire.Peer
+	cfg       *Config
+	id        uint64 // the same on all connections
+	life      context.Context
+	end       context.CancelFunc
+	wake      chan struct{} // capacity 1: wakes run
+	available chan struct{} // capacity 1: wakes take
+	done      chan struct{} // closed when run returns
 
 	// atomic, published by the loop
 	busy  atomic.Bool   // the loop has a batch
 	steps atomic.Uint64 // number of records and batches that the loop has taken
 
 	// owned by run
-	conn     *wire.Conn // nil = not connected
-	inbox    *wire.Inbox
-	pieces   []wire.Piece
-	pause    wire.Backoff
-	joins    uint32 // number of the newest GROUP_JOIN
-	sequence uint64 // sequence number of the last push applied; 0 = none since that JOIN
-	joined   bool   // that JOIN was accepted, and the membership has not ended
-	entered  bool   // some JOIN was accepted
-	node     uint64 // id of the node whose data the claims refer to; 0 = not yet known
-	joinAt   int64  // when to join, if not joined
-	times    protocol.GroupPush
-	beatAt   int64                  // next heartbeat
-	topics   map[string]memberTopic // by name
-	parting  bool                   // GROUP_LEAVE was sent
-	seen     uint64                 // steps at the last check
-	seenAt   int64                  // when the loop last made progress or had no batch
+	conn        *wire.Conn // nil = not connected
+	inbox       *wire.Inbox
+	pieces      []wire.Piece
+	backoff     wire.Backoff
+	joins       uint32 // number of the newest GROUP_JOIN
+	sequence    uint64 // sequence number of the last push applied; 0 = none since that JOIN
+	joined      bool   // that JOIN was accepted, and the membership has not ended
+	everJoined  bool   // some JOIN was accepted
+	node        uint64 // id of the node whose data the claims refer to; 0 = not yet known
+	joinAt      int64  // when to join, if not joined
+	times       protocol.GroupPush
+	heartbeatAt int64                  // next heartbeat
+	topics      map[string]memberTopic // by name
+	leaveSent   bool                   // GROUP_LEAVE was sent
+	lastSteps   uint64                 // steps at the last check
+	progressAt  int64                  // when the loop last made progress or had no batch
 
 	// owned by the loop
 	batch     *Batch // the current batch; nil = none
@@ -75,45 +75,45 @@ type Member struct {
 	warned    bool   // the warning about an untouched batch was logged
 
 	// guarded by mu
-	mu         sync.Mutex
-	idle       sync.Cond  // signaled when flights reaches 0 or runHooks ends
-	line       *wire.Conn // conn while requests can be sent, otherwise nil
-	claims     map[place]*claim
-	hand       *claim   // claim of the current batch; nil = none
-	order      []*claim // the values of claims, in order of assignment
-	turn       int      // round-robin position in order
-	bySub      map[uint32]*claim
-	handles    map[place]uint32 // open handles on sendConn
-	lastSub    uint32
-	wanted     []*claim          // claims to subscribe to
-	ending     []*claim          // claims that are revoking or settling
-	stale      []uint32          // subscriptions to end
-	released   []*claim          // claims for the next GROUP_RELEASED
-	losses     []*claim          // claims for the next call of the Lost hook
-	notice     []told            // queued hook calls
-	telling    bool              // the runHooks goroutine is running
-	dirty      wire.Fifo[*claim] // claims with a commit to send
-	flights    int               // unanswered COMMIT requests
-	commitAt   int64             // earliest time for the next COMMIT, after a retriable refusal
-	asked      int64             // when the oldest unanswered GROUP_JOIN or heartbeat was sent; 0 = none
-	heartless  bool              // a heartbeat was fenced, so the member must rejoin
-	leaving    bool              // the loop has ended or is stuck
-	away       bool              // the broker sent GOAWAY on this connection
-	left       bool              // GROUP_LEAVE was answered, or is not needed
-	closed     bool              // commits are refused
-	err        error             // the error that ended the member
-	spare      []*commitRequest
-	commitWait wire.Backoff
+	mu              sync.Mutex
+	idle            sync.Cond  // signaled when flights reaches 0 or runHooks ends
+	sendConn        *wire.Conn // conn while requests can be sent, otherwise nil
+	claims          map[topicPartition]*claim
+	batchClaim      *claim   // claim of the current batch; nil = none
+	order           []*claim // the values of claims, in order of assignment
+	turn            int      // round-robin position in order
+	bySub           map[uint32]*claim
+	handles         map[topicPartition]uint32 // open handles on sendConn
+	lastSub         uint32
+	toSubscribe     []*claim          // claims to subscribe to
+	ending          []*claim          // claims that are revoking or settling
+	stale           []uint32          // subscriptions to end
+	released        []*claim          // claims for the next GROUP_RELEASED
+	losses          []*claim          // claims for the next call of the Lost hook
+	hookCalls       []hookCall        // queued hook calls
+	hooksRunning    bool              // the runHooks goroutine is running
+	dirty           wire.Fifo[*claim] // claims with a commit to send
+	flights         int               // unanswered COMMIT requests
+	commitAt        int64             // earliest time for the next COMMIT, after a retriable refusal
+	unansweredSince int64             // when the oldest unanswered GROUP_JOIN or heartbeat was sent; 0 = none
+	heartbeatFenced bool              // a heartbeat was fenced, so the member must rejoin
+	leaving         bool              // the loop has ended or is stuck
+	goAway          bool              // the broker sent GOAWAY on this connection
+	left            bool              // GROUP_LEAVE was answered, or is not needed
+	closed          bool              // commits are refused
+	err             error             // the error that ended the member
+	spare           []*commitRequest
+	commitWait      wire.Backoff
 }
 
 // topicPartition identifies a partition.
-type place struct {
+type topicPartition struct {
 	topic     string
 	partition uint32
 }
 
 // hookCall is a queued call of a hook.
-type told struct {
+type hookCall struct {
 	hook       func(string, []uint32)
 	topic      string
 	partitions []uint32
@@ -124,8 +124,8 @@ type told struct {
 func start(peer *wire.Peer, cfg *Config) *Member {
 	m := &Member{
 		peer: peer, cfg: cfg, id: rand.Uint64N(math.MaxUint64-1) + 1,
-		wake: make(chan struct{}, 1), some: make(chan struct{}, 1), over: make(chan struct{}), pause: peer.NewBackoff(), commitWait: peer.NewBackoff(),
-		claims: make(map[place]*claim), bySub: make(map[uint32]*claim), handles: make(map[place]uint32),
+		wake: make(chan struct{}, 1), available: make(chan struct{}, 1), done: make(chan struct{}), backoff: peer.NewBackoff(), commitWait: peer.NewBackoff(),
+		claims: make(map[topicPartition]*claim), bySub: make(map[uint32]*claim), handles: make(map[topicPartition]uint32),
 		topics: make(map[string]memberTopic),
 	}
 	m.idle.L = &m.mu
@@ -139,27 +139,27 @@ func (m *Member) now() int64 { return m.peer.Now() }
 
 // shutdown ends the member once finished batches are committed and GROUP_LEAVE is answered, or the drain time has
 // passed, and waits for run to return. A batch during which the application left the loop is not finished.
-func (m *Member) leave() {
+func (m *Member) shutdown() {
 	m.drop()
 	m.mu.Lock()
 	m.leaving = true
 	for _, c := range m.order {
 		m.revoke(c, 0)
 	}
-	idle := m.line == nil && m.dirty.Len() == 0 && !m.telling
+	idle := m.sendConn == nil && m.dirty.Len() == 0 && !m.hooksRunning
 	m.mu.Unlock()
 	if idle {
 		m.end() // nothing is left to send: interrupt a dial or a backoff
 	}
 	defer time.AfterFunc(m.cfg.Drain, m.end).Stop()
 	wire.Signal(m.wake)
-	<-m.over
+	<-m.done
 	m.end()
 }
 
 // run is the member's goroutine.
 func (m *Member) run() {
-	defer close(m.over)
+	defer close(m.done)
 	timer := time.NewTimer(math.MaxInt64)
 	defer timer.Stop()
 	for m.life.Err() == nil && !m.finished() {
@@ -202,7 +202,7 @@ func (m *Member) run() {
 func (m *Member) finished() bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.left || m.leaving && m.line == nil && m.dirty.Len() == 0 && !m.telling
+	return m.left || m.leaving && m.sendConn == nil && m.dirty.Len() == 0 && !m.hooksRunning
 }
 
 // fail records the error that ends the member. The first error wins.
@@ -212,7 +212,7 @@ func (m *Member) fail(err error) {
 		m.err = err
 	}
 	m.mu.Unlock()
-	wire.Signal(m.some)
+	wire.Signal(m.available)
 }
 
 // connect opens the member's connection and joins the group. After a retriable failure it backs off and returns nil.
@@ -228,12 +228,12 @@ func (m *Member) connect() error {
 	case wire.Hopeless(err):
 		return fmt.Errorf("client: group %s: %w", m.cfg.Group, err)
 	default:
-		m.lost(err)
+		m.dropAndWait(err)
 		return nil
 	}
 	m.conn = conn
 	if err := m.noteRecreated(); err != nil {
-		m.lost(err)
+		m.dropAndWait(err)
 		return nil
 	}
 	conn.Keep(true)
@@ -244,26 +244,26 @@ func (m *Member) connect() error {
 		}
 	}
 	m.node = conn.Hello.NodeID
-	m.line, m.asked, m.heartless = conn, 0, false
+	m.sendConn, m.unansweredSince, m.heartbeatFenced = conn, 0, false
 	for _, c := range m.order {
 		if c.phase == held {
-			m.wanted = append(m.wanted, c)
+			m.toSubscribe = append(m.toSubscribe, c)
 		}
 	}
 	m.mu.Unlock()
-	wire.Signal(m.some) // remainders of batches wait for a connection
+	wire.Signal(m.available) // remainders of batches wait for a connection
 	m.join()
 	m.send()
 	return nil
 }
 
 // dropAndWait drops the connection, which failed with err, and waits before the next attempt.
-func (m *Member) lost(err error) {
+func (m *Member) dropAndWait(err error) {
 	m.disconnect()
 	if m.life.Err() != nil || m.finished() {
 		return
 	}
-	d := m.pause.Next()
+	d := m.backoff.Next()
 	m.peer.Report(err, d)
 	m.peer.Pause(m.life, d)
 }
@@ -275,10 +275,10 @@ func (m *Member) disconnect() {
 		return
 	}
 	m.mu.Lock()
-	m.line, m.away, m.wanted, m.stale = nil, false, m.wanted[:0], nil
+	m.sendConn, m.goAway, m.toSubscribe, m.stale = nil, false, m.toSubscribe[:0], nil
 	for _, c := range m.order {
 		if !c.draining {
-			m.unsubscribed(c)
+			m.clearSubscription(c)
 		}
 	}
 	clear(m.handles)
@@ -304,7 +304,7 @@ func (m *Member) close() {
 	m.closed = true
 	var cut []*claim // claims that were not passed to the Revoking hook
 	for _, c := range m.order {
-		if !c.known {
+		if !c.revokeQueued {
 			cut = append(cut, c)
 		}
 	}
@@ -312,18 +312,18 @@ func (m *Member) close() {
 	for _, c := range m.order {
 		outs = c.resolve(outs, reason)
 		c.closed = true
-		c.over()
+		c.markGone()
 	}
 	m.mu.Unlock()
-	tellAll(outs)
-	m.tellHooks()
-	m.note(m.cfg.Lost, cut)
+	sendOutcomes(outs)
+	m.reportLosses()
+	m.queueHook(m.cfg.Lost, cut)
 	m.mu.Lock()
-	for m.telling { // commits from hooks are now refused, so they cannot block
+	for m.hooksRunning { // commits from hooks are now refused, so they cannot block
 		m.idle.Wait()
 	}
 	m.mu.Unlock()
-	wire.Signal(m.some)
+	wire.Signal(m.available)
 }
 
 // receive processes the pieces in the inbox, and reports whether anything happened.
@@ -336,7 +336,7 @@ func (m *Member) receive() (some bool, err error) {
 		if errors.Is(err, protocol.BadFrame) || errors.Is(err, protocol.TooLarge) || errors.Is(err, protocol.Unsupported) {
 			m.drainAll()
 		}
-		m.lost(err)
+		m.dropAndWait(err)
 		return true, nil
 	}
 	for i := range pieces {
@@ -350,11 +350,11 @@ func (m *Member) receive() (some bool, err error) {
 		case err != nil:
 			p.Drop()
 		case p.Join != 0:
-			err = m.answered(p)
+			err = m.handleJoinResponse(p)
 		case p.Err != nil:
-			err = m.ended(p)
+			err = m.handleEnd(p)
 		default:
-			m.arrived(p)
+			m.handleData(p)
 		}
 	}
 	return len(pieces) > 0, err
@@ -373,7 +373,7 @@ func (m *Member) drainAll() {
 }
 
 // handleData queues a piece of data on its claim.
-func (m *Member) arrived(p *wire.Piece) {
+func (m *Member) handleData(p *wire.Piece) {
 	m.mu.Lock()
 	c := m.bySub[p.Sub]
 	if c == nil || c.phase != held || len(p.Data) == 0 {
@@ -386,37 +386,37 @@ func (m *Member) arrived(p *wire.Piece) {
 	if over := -c.credit; over > protocol.MaxDataFrame { // the last frame may be larger than what was left
 		m.mu.Unlock()
 		p.Drop()
-		m.lost(&protocol.Error{Code: protocol.BadFrame, Detail: "bytes delivered beyond the credit", Actual: uint64(over), Limit: protocol.MaxDataFrame, Setting: "credit"})
+		m.dropAndWait(&protocol.Error{Code: protocol.BadFrame, Detail: "bytes delivered beyond the credit", Actual: uint64(over), Limit: protocol.MaxDataFrame, Setting: "credit"})
 		return
 	}
 	c.unread += n
 	c.pieces.Push(*p)
 	m.mu.Unlock()
-	m.pause.Reset()
-	wire.Signal(m.some)
+	m.backoff.Reset()
+	wire.Signal(m.available)
 }
 
 // step does the work that is due, and returns when it should run next.
 func (m *Member) step() (due int64) {
 	now := m.now()
-	m.watch(now)
+	m.checkStuck(now)
 	away := m.conn.Leaving()
 	if away {
-		m.retreat()
+		m.handleGoAway()
 	}
 	if !away && !m.joined && m.joinAt <= now {
 		m.join()
 	}
-	if now >= m.beatAt {
-		m.beat(now)
+	if now >= m.heartbeatAt {
+		m.sendHeartbeat(now)
 	}
 	m.mu.Lock()
-	heartless, unheard := m.heartless, m.asked != 0 && now-m.asked > int64(m.times.SessionMillis)*1e6
-	m.heartless = false
+	heartless, unheard := m.heartbeatFenced, m.unansweredSince != 0 && now-m.unansweredSince > int64(m.times.SessionMillis)*1e6
+	m.heartbeatFenced = false
 	m.mu.Unlock()
 	switch {
 	case unheard:
-		m.lost(errUnheard)
+		m.dropAndWait(errHeartbeatTimeout)
 		return now
 	case heartless && m.joined:
 		m.rejoin(now)
@@ -425,22 +425,22 @@ func (m *Member) step() (due int64) {
 		m.subscribe(now)
 	}
 	m.send()
-	grace := m.giveUp(now)
-	m.tellHooks()
-	m.part()
-	due = min(m.beatAt, grace)
+	grace := m.advanceRevoked(now)
+	m.reportLosses()
+	m.leaveGroup()
+	due = min(m.heartbeatAt, grace)
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if !m.joined && !away {
 		due = min(due, max(m.joinAt, now+1))
 	}
-	for _, c := range m.wanted {
+	for _, c := range m.toSubscribe {
 		due = min(due, c.retryAt)
 	}
 	if m.dirty.Len() > 0 && m.commitAt > now {
 		due = min(due, m.commitAt)
 	}
-	if m.heartless || len(m.losses) > 0 || len(m.released) > 0 {
+	if m.heartbeatFenced || len(m.losses) > 0 || len(m.released) > 0 {
 		due = now
 	}
 	return due
@@ -448,14 +448,14 @@ func (m *Member) step() (due int64) {
 
 // handleGoAway stops handing out batches after a GOAWAY. The connection ends once the current batch is finished and
 // committed. The member keeps its partitions, and continues when the broker is back.
-func (m *Member) retreat() {
+func (m *Member) handleGoAway() {
 	m.mu.Lock()
-	m.away, m.wanted = true, m.wanted[:0]
+	m.goAway, m.toSubscribe = true, m.toSubscribe[:0]
 	done := m.flights == 0 && m.dirty.Len() == 0
 	for _, c := range m.order {
-		m.unsubscribed(c)
+		m.clearSubscription(c)
 		c.draining = false
-		done = done && !c.inHand
+		done = done && !c.hasBatch
 	}
 	m.mu.Unlock()
 	if done {
@@ -465,13 +465,13 @@ func (m *Member) retreat() {
 
 // checkStuck gives up all partitions if the loop has made no progress with its batch for Config.Hold, because other
 // members may be waiting for them. The loop gets ErrStuck when it returns. The check runs at least once per heartbeat.
-func (m *Member) watch(now int64) {
+func (m *Member) checkStuck(now int64) {
 	steps := m.steps.Load()
-	if !m.busy.Load() || steps != m.seen {
-		m.seen, m.seenAt = steps, now
+	if !m.busy.Load() || steps != m.lastSteps {
+		m.lastSteps, m.progressAt = steps, now
 		return
 	}
-	if m.cfg.Hold <= 0 || now-m.seenAt <= int64(m.cfg.Hold) {
+	if m.cfg.Hold <= 0 || now-m.progressAt <= int64(m.cfg.Hold) {
 		return
 	}
 	m.mu.Lock()
@@ -489,14 +489,14 @@ func (m *Member) watch(now int64) {
 
 // leaveGroup sends GROUP_LEAVE once the loop has ended and its commits are answered. A static member sends nothing, so
 // that its partitions are kept for its return.
-func (m *Member) part() {
+func (m *Member) leaveGroup() {
 	m.mu.Lock()
-	ready := m.leaving && !m.parting && len(m.claims) == 0 && m.dirty.Len() == 0 && m.flights == 0
+	ready := m.leaving && !m.leaveSent && len(m.claims) == 0 && m.dirty.Len() == 0 && m.flights == 0
 	m.mu.Unlock()
 	if !ready || m.conn == nil {
 		return
 	}
-	m.parting = true
+	m.leaveSent = true
 	if m.cfg.Instance != "" {
 		m.mu.Lock()
 		m.left = true

@@ -21,30 +21,30 @@ func (m *Member) join() {
 	if m.cfg.Patient {
 		msg.Flags |= protocol.GroupPatient
 	}
-	if m.entered {
+	if m.everJoined {
 		msg.Flags |= protocol.GroupReturns
 	}
 	m.mu.Lock()
-	if list, all := m.holds(); all {
+	if list, all := m.heldPartitions(); all {
 		msg.Held = list
 	}
-	if m.asked == 0 {
-		m.asked = m.now()
+	if m.unansweredSince == 0 {
+		m.unansweredSince = m.now()
 	}
 	m.mu.Unlock()
-	m.beatAt = m.now() + int64(m.times.HeartbeatMillis)*1e6
+	m.heartbeatAt = m.now() + int64(m.times.HeartbeatMillis)*1e6
 	m.conn.Enter(m.joins, m.cfg.Group, msg.AppendTo(nil))
 }
 
 // rejoin schedules a new JOIN on the same connection, after a backoff, because the membership has ended.
 func (m *Member) rejoin(now int64) {
 	m.joined = false
-	m.joinAt = now + int64(m.pause.Next())
+	m.joinAt = now + int64(m.backoff.Next())
 }
 
 // heldPartitions lists the member's partitions, including revoked ones that are not yet released. all is false if they
-// do not fit into one message. The caller holds mu.
-func (m *Member) holds() (list []protocol.GroupHeld, all bool) {
+// do not fit into one message. The caller heldPartitions mu.
+func (m *Member) heldPartitions() (list []protocol.GroupHeld, all bool) {
 	if len(m.order) > protocol.MaxGroupHeld {
 		return nil, false
 	}
@@ -63,33 +63,33 @@ func (m *Member) holds() (list []protocol.GroupHeld, all bool) {
 }
 
 // sendHeartbeat sends GROUP_HEARTBEAT.
-func (m *Member) beat(now int64) {
-	m.beatAt = now + int64(m.times.HeartbeatMillis)*1e6
-	if !m.joined || m.parting {
+func (m *Member) sendHeartbeat(now int64) {
+	m.heartbeatAt = now + int64(m.times.HeartbeatMillis)*1e6
+	if !m.joined || m.leaveSent {
 		return
 	}
 	msg := protocol.GroupHeartbeat{Member: m.id, Sequence: m.sequence}
 	m.mu.Lock()
-	msg.Held, msg.Told = m.holds()
-	if m.asked == 0 {
-		m.asked = now
+	msg.Held, msg.Told = m.heldPartitions()
+	if m.unansweredSince == 0 {
+		m.unansweredSince = now
 	}
 	m.mu.Unlock()
 	if !msg.Told {
 		msg.Held = nil
 	}
-	k := &wire.Call{Then: m.beaten}
+	k := &wire.Call{Then: m.handleHeartbeat}
 	m.conn.Start(k, protocol.OpGroupHeartbeat, 0, m.cfg.Group, msg.AppendTo(nil))
 }
 
 // handleHeartbeat processes the response to a heartbeat, on the connection's goroutine. The end of a membership is also
 // reported on the JOIN, unless the broker does not know that JOIN at all.
-func (m *Member) beaten(k *wire.Call) {
+func (m *Member) handleHeartbeat(k *wire.Call) {
 	m.mu.Lock()
 	if k.Err == nil {
-		m.asked = 0
+		m.unansweredSince = 0
 	} else {
-		m.heartless = m.heartless || errors.Is(k.Err, protocol.Fenced)
+		m.heartbeatFenced = m.heartbeatFenced || errors.Is(k.Err, protocol.Fenced)
 	}
 	m.mu.Unlock()
 	if k.Err != nil {
@@ -100,12 +100,12 @@ func (m *Member) beaten(k *wire.Call) {
 // handleJoinResponse handles a response to GROUP_JOIN: the acceptance, a push, or an error.
 //
 // Errors: those that end the member.
-func (m *Member) answered(p *wire.Piece) error {
-	if p.Join != m.joins || m.parting { // an earlier JOIN, or the member is leaving
+func (m *Member) handleJoinResponse(p *wire.Piece) error {
+	if p.Join != m.joins || m.leaveSent { // an earlier JOIN, or the member is leaving
 		return nil
 	}
 	if p.Err != nil {
-		return m.expelled(p.Err)
+		return m.handleExpulsion(p.Err)
 	}
 	var push protocol.GroupPush
 	err := push.Decode(p.Push)
@@ -113,7 +113,7 @@ func (m *Member) answered(p *wire.Piece) error {
 		err = &protocol.Error{Code: protocol.BadFrame, Detail: fmt.Sprintf("GROUP_JOIN push %d after %d", push.Sequence, m.sequence)}
 	}
 	if err != nil {
-		m.lost(err)
+		m.dropAndWait(err)
 		return nil
 	}
 	m.times = push
@@ -123,30 +123,30 @@ func (m *Member) answered(p *wire.Piece) error {
 	}
 	m.times.SessionMillis = max(m.times.SessionMillis, m.times.HeartbeatMillis)
 	if !m.joined {
-		m.joined, m.entered = true, true
+		m.joined, m.everJoined = true, true
 		m.mu.Lock()
-		m.asked, m.heartless = 0, false
+		m.unansweredSince, m.heartbeatFenced = 0, false
 		m.mu.Unlock()
-		m.beatAt = m.now() + int64(m.times.HeartbeatMillis)*1e6
+		m.heartbeatAt = m.now() + int64(m.times.HeartbeatMillis)*1e6
 		return nil
 	}
 	m.sequence = push.Sequence
-	m.beatAt = min(m.beatAt, m.now()+int64(m.times.HeartbeatMillis)*1e6)
-	m.pause.Reset()
-	m.follow(&push)
+	m.heartbeatAt = min(m.heartbeatAt, m.now()+int64(m.times.HeartbeatMillis)*1e6)
+	m.backoff.Reset()
+	m.applyPush(&push)
 	return nil
 }
 
 // handleExpulsion handles the end of the membership. FENCED means that the session expired or the member is unknown.
 //
 // Errors: those that end the member: EXISTS, and other refusals that a retry cannot fix.
-func (m *Member) expelled(err error) error {
+func (m *Member) handleExpulsion(err error) error {
 	switch {
 	case errors.Is(err, protocol.Fenced):
 		m.rejoin(m.now())
 		return nil
 	case wire.Retriable(err), displacedByItself(err):
-		m.lost(err)
+		m.dropAndWait(err)
 		return nil
 	}
 	return fmt.Errorf("client: group %s: %w", m.cfg.Group, err)
@@ -161,19 +161,19 @@ func displacedByItself(err error) bool {
 }
 
 // applyPush applies a push: first the losses, then the revocations, then the assignments.
-func (m *Member) follow(p *protocol.GroupPush) {
+func (m *Member) applyPush(p *protocol.GroupPush) {
 	now := m.now()
 	m.mu.Lock()
 	for _, l := range p.Lost {
 		for _, it := range l.Items {
-			if c := m.claims[place{l.Topic, it.Partition}]; c != nil && c.epoch == it.Epoch {
+			if c := m.claims[topicPartition{l.Topic, it.Partition}]; c != nil && c.epoch == it.Epoch {
 				m.lose(c, nil)
 			}
 		}
 	}
 	for _, l := range p.Revoke {
 		for _, it := range l.Items {
-			c := m.claims[place{l.Topic, it.Partition}]
+			c := m.claims[topicPartition{l.Topic, it.Partition}]
 			if c == nil || c.epoch != it.Epoch { // already given up
 				m.released = append(m.released, &claim{topic: l.Topic, partition: it.Partition, epoch: it.Epoch})
 				continue
@@ -182,15 +182,15 @@ func (m *Member) follow(p *protocol.GroupPush) {
 		}
 	}
 	m.mu.Unlock()
-	m.tellHooks()
+	m.reportLosses()
 	if fresh := m.assign(p.Assign); len(fresh) > 0 {
-		m.tellHooks()
-		m.note(m.cfg.Assigned, fresh)
-		m.tellHooks()
+		m.reportLosses()
+		m.queueHook(m.cfg.Assigned, fresh)
+		m.reportLosses()
 		m.mu.Lock()
 		for _, c := range fresh {
 			if c.phase == held {
-				m.wanted = append(m.wanted, c)
+				m.toSubscribe = append(m.toSubscribe, c)
 			}
 		}
 		m.mu.Unlock()
@@ -206,14 +206,14 @@ func (m *Member) assign(list []protocol.GroupAssigned) (fresh []*claim) {
 	}
 	for _, a := range list {
 		for _, it := range a.Items {
-			at := place{a.Topic, it.Partition}
+			at := topicPartition{a.Topic, it.Partition}
 			if c := m.claims[at]; c != nil {
 				if c.epoch == it.Epoch { // a repeated assignment
 					continue
 				}
 				m.lose(c, nil)
 			}
-			c := &claim{m: m, topic: a.Topic, partition: it.Partition, epoch: it.Epoch, from: m.initial(a.Topic), stop: m.cfg.stop(a.Topic, it.Partition), pause: m.peer.NewBackoff()}
+			c := &claim{m: m, topic: a.Topic, partition: it.Partition, epoch: it.Epoch, from: m.initial(a.Topic), stop: m.cfg.stop(a.Topic, it.Partition), backoff: m.peer.NewBackoff()}
 			if it.Committed != protocol.NoStop {
 				c.started, c.next, c.highest = true, it.Committed, it.Committed
 			}

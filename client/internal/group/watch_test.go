@@ -14,9 +14,9 @@ import (
 // idler is a member whose loop does what the test says.
 func idler(hold time.Duration) *Member {
 	m := &Member{cfg: &Config{Group: "g", Hold: hold}, peer: &wire.Peer{Config: wire.Config{Log: slog.New(slog.DiscardHandler)}},
-		wake: make(chan struct{}, 1), some: make(chan struct{}, 1), claims: map[place]*claim{}, bySub: map[uint32]*claim{}}
+		wake: make(chan struct{}, 1), available: make(chan struct{}, 1), claims: map[topicPartition]*claim{}, bySub: map[uint32]*claim{}}
 	c := &claim{m: m, topic: "t"}
-	m.claims[place{"t", 0}] = c
+	m.claims[topicPartition{"t", 0}] = c
 	m.order = []*claim{c}
 	return m
 }
@@ -25,7 +25,7 @@ func idler(hold time.Duration) *Member {
 func look(m *Member, do func(), seconds ...int64) {
 	for _, s := range seconds {
 		do()
-		m.watch(s * int64(time.Second))
+		m.checkStuck(s * int64(time.Second))
 	}
 }
 

@@ -15,11 +15,11 @@ import (
 var errStopped = errors.New("client: consumer was stopped")
 
 const (
-	tickMin      = 10 * time.Millisecond
-	tickMax      = 5 * time.Second
-	maxFaults    = 100 // errors that may be queued for the application
-	leaveMin     = time.Second
-	movePatience = 5 * time.Second // wait for responses to settles before switching to new leaders
+	tickMin          = 10 * time.Millisecond
+	tickMax          = 5 * time.Second
+	maxFaults        = 100 // errors that may be queued for the application
+	minShutdownWait  = time.Second
+	leaderChangeWait = 5 * time.Second // wait for responses to settles before switching to new leaders
 )
 
 // consumer is one running Deliveries or Work. Its goroutine, run, maintains the connection, splits incoming frames into
@@ -31,68 +31,68 @@ const (
 //	                                                         └─ retriable error ─┘
 type consumer struct {
 	// immutable
-	peer   *wire.Peer
-	cfg    *Config
-	number uint64 // the consumer's id, the same on all its connections
-	limit  int    // limit on leased, unsettled messages if the broker has no pools
-	life   context.Context
-	end    context.CancelFunc
-	wake   chan struct{} // capacity 1: wakes run
-	over   chan struct{} // closed when run returns
+	peer  *wire.Peer
+	cfg   *Config
+	id    uint64 // the consumer's id, the same on all its connections
+	limit int    // limit on leased, unsettled messages if the broker has no pools
+	life  context.Context
+	end   context.CancelFunc
+	wake  chan struct{} // capacity 1: wakes run
+	done  chan struct{} // closed when run returns
 
 	waiters sync.Pool // see waiter
 
 	// owned by run
-	conn      *wire.Conn // nil = not connected
-	fan       *wire.Fan  // conn, and the connections to other leaders
-	inbox     *wire.Inbox
-	pieces    []wire.Piece
-	granted   []grantRun   // by wire.Piece.Via
-	parked    []*wire.Conn // earlier connections, kept open to preserve the leases until the consumer has resubscribed
-	lastSub   uint32
-	pause     wire.Backoff
-	told      []telling // the previous callbacks slice, for reuse
-	growth    wire.Growth
-	topic     wire.Identity
-	recreated bool // the topic was created after the consumer began
-	begun     bool // the consumer has subscribed at least once
-	partial   bool // the last attempt met a partition without a leader, so the next does not wait for such partitions
-	asItIs    bool // the next subscribe sends no settings, because the subscription's have been changed
+	conn           *wire.Conn // nil = not connected
+	fan            *wire.Fan  // conn, and the connections to other leaders
+	inbox          *wire.Inbox
+	pieces         []wire.Piece
+	granted        []grantRun   // by wire.Piece.Via
+	parked         []*wire.Conn // earlier connections, kept open to preserve the leases until the consumer has resubscribed
+	lastSub        uint32
+	backoff        wire.Backoff
+	spareCallbacks []callback // the previous callbacks slice, for reuse
+	growth         wire.Growth
+	topic          wire.Identity
+	recreated      bool // the topic was created after the consumer began
+	everSubscribed bool // the consumer has subscribed at least once
+	partial        bool // the last attempt met a partition without a leader, so the next does not wait for such partitions
+	omitSettings   bool // the next subscribe sends no settings, because the subscription's have been changed
 
 	// guarded by mu
-	mu         sync.Mutex
-	some       sync.Cond  // signaled when ready grows, the consumer stops, or the last request on a dead connection ends
-	line       *wire.Conn // conn while settles and credit can be sent, otherwise nil
-	parts      []*queuePart
-	pool       pool
-	window     window
-	busy       int         // workers that have a message
-	timer      *time.Timer // runs returnWaiting
-	timing     bool        // timer is running
-	urgent     bool        // send pending settles without waiting for earlier responses
-	unsent     int         // number of pending settles
-	turn       int         // round-robin position in parts, for settles
-	ready      wire.Fifo[arrival]
-	faults     int         // number of errors in ready
-	held       []*Delivery // deliveries that are not freed
-	leases     []*lease    // leases of the deliveries in held
-	flights    int         // unanswered SETTLE requests
-	flying     int         // size of those requests
-	spare      []*settleRequest
-	open       int         // settles without an outcome
-	asked      int         // how many of those the application requested
-	tells      []telling   // queued for run to call
-	unfinished []*Delivery // deliveries of Work whose settles were unanswered at close
-	progress   int64       // when a delivery was last handed to the application
-	stopped    int64       // when stopping began
-	stopping   bool        // no more deliveries are handed to the application
-	left       bool        // stop has sent UNSUBSCRIBE; unseen deliveries are now released
-	leaving    bool        // the application will not settle any more
-	away       bool        // the broker sent GOAWAY on this connection
-	deposed    error       // set when a partition's leader changed; the connection ends once the settles are answered
-	impatient  *time.Timer // ends the connection if those responses do not arrive
-	closed     bool        // settles are refused
-	err        error       // the error that ended the consumer
+	mu           sync.Mutex
+	changed      sync.Cond  // signaled when ready grows, the consumer stops, or the last request on a dead connection ends
+	sendConn     *wire.Conn // conn while settles and credit can be sent, otherwise nil
+	parts        []*queuePart
+	pool         pool
+	window       window
+	busy         int         // workers that have a message
+	timer        *time.Timer // runs returnWaiting
+	timerSet     bool        // timer is running
+	urgent       bool        // send pending settles without waiting for earlier responses
+	unsent       int         // number of pending settles
+	turn         int         // round-robin position in parts, for settles
+	ready        wire.Fifo[arrival]
+	faults       int         // number of errors in ready
+	held         []*Delivery // deliveries that are not freed
+	leases       []*lease    // leases of the deliveries in held
+	flights      int         // unanswered SETTLE requests
+	flightBytes  int         // size of those requests
+	spare        []*settleRequest
+	openSettles  int         // settles without an outcome
+	appSettles   int         // how many of those the application requested
+	callbacks    []callback  // queued for run to call
+	unfinished   []*Delivery // deliveries of Work whose settles were unanswered at close
+	progress     int64       // when a delivery was last handed to the application
+	stopped      int64       // when stopping began
+	stopping     bool        // no more deliveries are handed to the application
+	unsubscribed bool        // stop has sent UNSUBSCRIBE; unseen deliveries are now released
+	shuttingDown bool        // the application will not settle any more
+	goAway       bool        // the broker sent GOAWAY on this connection
+	leaderErr    error       // set when a partition's leader changed; the connection ends once the settles are answered
+	leaderTimer  *time.Timer // ends the connection if those responses do not arrive
+	closed       bool        // settles are refused
+	err          error       // the error that ended the consumer
 }
 
 // queuePart is one partition of a consumer.
@@ -104,19 +104,19 @@ type queuePart struct {
 
 	// guarded by the consumer's mu
 	poolPart
-	lastLease  uint64     // id of the last lease received
-	started    position   // after the last message that was handed over
-	conn       *wire.Conn // the connection that carries sub
-	sub        uint32     // subscription id on the current connection; 0 = none
-	visibility time.Duration
-	window     int64              // messages that may be unsettled, without a pool
-	unsettled  int64              // messages leased and not freed
-	credit     int64              // messages that the broker may still lease
-	deleted    bool               // the topic was deleted, so nothing is sent for this partition
-	idle       bool               // sub exists only to settle earlier deliveries
-	leave      *wire.Call         // the UNSUBSCRIBE of sub; nil = not sent
-	pending    wire.Fifo[*settle] // settles not yet sent
-	flights    int                // unanswered SETTLE requests
+	lastLease   uint64     // id of the last lease received
+	started     position   // after the last message that was handed over
+	conn        *wire.Conn // the connection that carries sub
+	sub         uint32     // subscription id on the current connection; 0 = none
+	visibility  time.Duration
+	window      int64              // messages that may be unsettled, without a pool
+	unsettled   int64              // messages leased and not freed
+	credit      int64              // messages that the broker may still lease
+	deleted     bool               // the topic was deleted, so nothing is sent for this partition
+	settleOnly  bool               // sub exists only to settle earlier deliveries
+	unsubscribe *wire.Call         // the UNSUBSCRIBE of sub; nil = not sent
+	pending     wire.Fifo[*settle] // settles not yet sent
+	flights     int                // unanswered SETTLE requests
 }
 
 // arrival is an entry of the ready queue: a delivery or an error.
@@ -134,7 +134,7 @@ type worker struct {
 }
 
 // callback is a notification that run delivers to the application with no lock held.
-type telling struct {
+type callback struct {
 	d      *Delivery
 	err    error
 	then   func(error)             // nil = log err and call Config.Lost
@@ -144,10 +144,10 @@ type telling struct {
 // start starts a consumer. shutdown stops it and waits for its goroutine.
 func start(peer *wire.Peer, cfg *Config, w window) *consumer {
 	c := &consumer{
-		peer: peer, cfg: cfg, number: rand.Uint64() | 1, limit: max(w.size, w.limit), window: w,
-		wake: make(chan struct{}, 1), over: make(chan struct{}), pause: peer.NewBackoff(),
+		peer: peer, cfg: cfg, id: rand.Uint64() | 1, limit: max(w.size, w.limit), window: w,
+		wake: make(chan struct{}, 1), done: make(chan struct{}), backoff: peer.NewBackoff(),
 	}
-	c.some.L = &c.mu
+	c.changed.L = &c.mu
 	c.progress = c.now()
 	c.life, c.end = context.WithCancel(peer.Life)
 	go c.run()
@@ -166,7 +166,7 @@ func (c *consumer) take(w *worker) (*Delivery, error) {
 	if w.busy {
 		w.busy = false
 		c.busy--
-		c.window.finished(time.Duration(now-w.since), w.bytes)
+		c.window.recordJob(time.Duration(now-w.since), w.bytes)
 	}
 	for ; ; now = c.now() {
 		switch {
@@ -182,10 +182,10 @@ func (c *consumer) take(w *worker) (*Delivery, error) {
 			a = c.ready.Pop()
 			c.handOver(&a, w, now)
 		}
-		credits, line := c.credits(scratch[:0]), c.line
+		credits, line := c.credits(scratch[:0]), c.sendConn
 		if !w.busy && len(credits) == 0 {
 			if c.ready.Len() == 0 {
-				c.some.Wait()
+				c.changed.Wait()
 			}
 			continue
 		}
@@ -224,18 +224,18 @@ func (c *consumer) stop() {
 		return
 	}
 	c.stopping, c.stopped = true, c.now()
-	var list []departure
-	if c.line != nil { // otherwise activate sends it
-		list = c.departures()
+	var list []unsubscribeRequest
+	if c.sendConn != nil { // otherwise activate sends it
+		list = c.takeUnsubscribes()
 	}
-	c.some.Broadcast()
+	c.changed.Broadcast()
 	c.mu.Unlock()
-	depart(list)
+	sendUnsubscribes(list)
 	c.mu.Lock()
-	c.left = true
+	c.unsubscribed = true
 	for c.ready.Len() > 0 {
 		if a := c.ready.Pop(); a.d != nil && a.d.state == unseen {
-			c.giveBack(a.d)
+			c.releaseDelivery(a.d)
 		}
 	}
 	c.mu.Unlock()
@@ -244,44 +244,44 @@ func (c *consumer) stop() {
 }
 
 // shutdown ends the consumer once its settles are answered or the drain time has passed, and waits for run to return.
-func (c *consumer) leave() {
+func (c *consumer) shutdown() {
 	c.stop()
 	c.mu.Lock()
-	c.leaving = true
-	left := max(time.Duration(c.stopped-c.now())+c.cfg.Drain, leaveMin)
-	idle := c.asked == 0 && c.line == nil
+	c.shuttingDown = true
+	left := max(time.Duration(c.stopped-c.now())+c.cfg.Drain, minShutdownWait)
+	idle := c.appSettles == 0 && c.sendConn == nil
 	c.mu.Unlock()
 	if idle {
 		c.end() // interrupt a dial or a backoff
 	}
 	defer time.AfterFunc(left, c.end).Stop()
 	wire.Signal(c.wake)
-	<-c.over
+	<-c.done
 	c.end()
 }
 
 // run is the consumer's goroutine.
 func (c *consumer) run() {
-	defer close(c.over)
+	defer close(c.done)
 	tick := time.NewTicker(tickMax)
 	defer tick.Stop()
 	unsubscribed := false
 	for c.life.Err() == nil {
-		c.tell()
+		c.runCallbacks()
 		last := c.finished()
 		if last && (unsubscribed || c.conn == nil) {
 			break
 		}
 		if last {
 			unsubscribed = true
-			c.departed() // the next pass handles deliveries that arrived before the responses
+			c.awaitUnsubscribed() // the next pass handles deliveries that arrived before the responses
 		}
 		if c.conn == nil && !unsubscribed {
 			if err := c.prepare(); err != nil {
 				c.fail(err)
 				break
 			}
-			tick.Reset(c.tick())
+			tick.Reset(c.tickInterval())
 			continue
 		}
 		if c.conn == nil {
@@ -294,7 +294,7 @@ func (c *consumer) run() {
 			break
 		}
 		if away && c.conn != nil {
-			c.retreat()
+			c.handleGoAway()
 		}
 		if c.conn != nil && c.reroute(away) || some || last {
 			continue
@@ -303,7 +303,7 @@ func (c *consumer) run() {
 		case <-c.inbox.Wake:
 		case <-c.wake:
 		case <-tick.C:
-			c.upkeep()
+			c.maintainLeases()
 			c.grow()
 		case <-c.life.Done():
 		}
@@ -314,7 +314,7 @@ func (c *consumer) run() {
 		c.fail(wire.ErrClosed)
 	}
 	c.close()
-	c.tell()
+	c.runCallbacks()
 }
 
 // receive processes the pieces in the inbox, and reports whether anything happened.
@@ -324,7 +324,7 @@ func (c *consumer) receive() (some bool, err error) {
 	pieces, err := c.inbox.Take(c.pieces)
 	c.pieces = pieces
 	if err != nil {
-		c.lost(err)
+		c.dropAndWait(err)
 		return true, nil
 	}
 	for i := range pieces {
@@ -333,21 +333,21 @@ func (c *consumer) receive() (some bool, err error) {
 			continue
 		}
 		in, ended := c.inbox, pieces[i].Err != nil
-		err := c.digest(&pieces[i])
+		err := c.processPiece(&pieces[i])
 		in.Done(&pieces[i])
 		if err != nil && ended && !wire.Retriable(err) {
 			return true, err
 		}
 		if ended && errors.Is(err, protocol.NotLeader) {
 			c.mu.Lock()
-			c.depose(err)
+			c.noteLeaderChange(err)
 			c.mu.Unlock()
 		} else if err != nil { // a protocol violation or a retriable error: try a new connection
-			c.lost(err)
+			c.dropAndWait(err)
 		}
 	}
 	if len(pieces) > 0 {
-		c.pause.Reset()
+		c.backoff.Reset()
 		c.refill()
 	}
 	return len(pieces) > 0, nil
@@ -355,11 +355,11 @@ func (c *consumer) receive() (some bool, err error) {
 
 // handleGoAway releases the unseen deliveries after a GOAWAY, because the broker may be down for longer than the leases
 // last. The application may still settle its deliveries; then the connection ends.
-func (c *consumer) retreat() {
+func (c *consumer) handleGoAway() {
 	c.mu.Lock()
-	c.away = true
-	c.giveBackUnseen()
-	done := len(c.held) == 0 && c.open == 0
+	c.goAway = true
+	c.releaseUnseen()
+	done := len(c.held) == 0 && c.openSettles == 0
 	c.mu.Unlock()
 	c.send()
 	if done {
@@ -372,7 +372,7 @@ func (c *consumer) retreat() {
 func (c *consumer) finished() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.leaving && c.left && (c.open == 0 || c.line == nil && c.asked == 0)
+	return c.shuttingDown && c.unsubscribed && (c.openSettles == 0 || c.sendConn == nil && c.appSettles == 0)
 }
 
 // fail records the error that ends the consumer. The first error wins.
@@ -388,7 +388,7 @@ func (c *consumer) fail(err error) {
 func (c *consumer) close() {
 	c.mu.Lock()
 	for c.flights > 0 { // the connection is closed, so each request is about to fail
-		c.some.Wait()
+		c.changed.Wait()
 	}
 	reason := c.err
 	if reason == nil {
@@ -402,29 +402,29 @@ func (c *consumer) close() {
 	for _, p := range c.parts {
 		for p.pending.Len() > 0 {
 			s := c.popPending(p)
-			if s.d != nil && s.extends == nil && s.asked && s.wait == nil && s.then == nil {
+			if s.d != nil && s.extends == nil && s.byApp && s.wait == nil && s.then == nil {
 				c.unfinished = append(c.unfinished, s.d)
 			}
-			outs = c.through(outs, s, s.failure(reason))
+			outs = c.complete(outs, s, s.failure(reason))
 		}
 	}
 	for _, d := range c.held {
 		if d.state == seen && d.cancel != nil && c.err != nil {
-			c.tells = append(c.tells, telling{d: d, err: reason, cancel: d.cancel, then: func(error) {}})
+			c.callbacks = append(c.callbacks, callback{d: d, err: reason, cancel: d.cancel, then: func(error) {}})
 		}
 	}
-	c.some.Broadcast()
+	c.changed.Broadcast()
 	c.mu.Unlock()
 	c.resolve(outs)
 }
 
 // runCallbacks runs the queued callbacks and hooks.
-func (c *consumer) tell() {
+func (c *consumer) runCallbacks() {
 	c.mu.Lock()
-	c.told, c.tells = c.tells, c.told[:0]
+	c.spareCallbacks, c.callbacks = c.callbacks, c.spareCallbacks[:0]
 	c.mu.Unlock()
-	for i := range c.told {
-		t := &c.told[i]
+	for i := range c.spareCallbacks {
+		t := &c.spareCallbacks[i]
 		if t.cancel != nil {
 			t.cancel(t.err)
 		}
@@ -438,13 +438,13 @@ func (c *consumer) tell() {
 				h(t.d, t.err)
 			}
 		}
-		*t = telling{}
+		*t = callback{}
 	}
 }
 
 // tickInterval returns how often leases are checked: often enough to extend one soon after half of its visibility
 // timeout.
-func (c *consumer) tick() time.Duration {
+func (c *consumer) tickInterval() time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	d := tickMax

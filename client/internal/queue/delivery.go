@@ -78,13 +78,13 @@ func (d *Delivery) Deadline() time.Time {
 //
 // Errors: those of Settle.
 func (d *Delivery) Extend(ctx context.Context, millis uint32) error {
-	if err := ended(ctx); err != nil {
+	if err := contextError(ctx); err != nil {
 		return err
 	}
 	w := d.from.waiter()
 	c := d.from
 	c.mu.Lock()
-	err := c.refuse(d)
+	err := c.checkSettle(d)
 	if err == nil && d.expired {
 		err = d.failure(protocol.SettleExtend, false, errNotExtended(d.lease))
 	} else if err == nil {
@@ -103,7 +103,7 @@ func (d *Delivery) Extend(ctx context.Context, millis uint32) error {
 //
 // Errors: *SettleError, ErrSettled, the context's with its cause.
 func (d *Delivery) Settle(ctx context.Context, verb protocol.SettleVerb, millis uint32, reason string) error {
-	if err := ended(ctx); err != nil {
+	if err := contextError(ctx); err != nil {
 		d.Failed()
 		return err
 	}
@@ -144,13 +144,13 @@ func (d *Delivery) await(ctx context.Context, w chan error, verb protocol.Settle
 		d.from.waiters.Put(w)
 		return err
 	default:
-		return d.failure(verb, true, ended(ctx))
+		return d.failure(verb, true, contextError(ctx))
 	}
 }
 
 // contextError returns the context's error together with its cause. A handler's context is cancelled when its lease is
 // lost, and a settle with that context must report this.
-func ended(ctx context.Context) error {
+func contextError(ctx context.Context) error {
 	err := ctx.Err()
 	if err == nil { // if ctx ends just now, the next check reports it
 		return nil
@@ -173,10 +173,10 @@ func (d *Delivery) Submit(verb protocol.SettleVerb, millis uint32, reason string
 func (d *Delivery) submit(verb protocol.SettleVerb, millis uint32, reason string, w chan error, then func(error)) error {
 	c := d.from
 	c.mu.Lock()
-	err := c.refuse(d)
+	err := c.checkSettle(d)
 	if err == nil {
-		d.act = settle{verb: verb, millis: millis, reason: clipReason(reason), wait: w, then: then, asked: true}
-		c.enter(d)
+		d.act = settle{verb: verb, millis: millis, reason: clipReason(reason), wait: w, then: then, byApp: true}
+		c.enqueueDelivery(d)
 	}
 	c.mu.Unlock()
 	if err == nil {
@@ -202,7 +202,7 @@ func clipReason(s string) string {
 }
 
 // copyRecord copies a record into the delivery, with one allocation.
-func (d *Delivery) hand(r *protocol.Record) {
+func (d *Delivery) copyRecord(r *protocol.Record) {
 	d.Record.Record = *r
 	buf := make([]byte, 0, len(r.Key)+len(r.Headers)+len(r.Value))
 	part := func(b []byte) []byte {

@@ -21,13 +21,13 @@ import (
 //
 // Ownership: the consumer's goroutine. A run may arrive in several pieces.
 type grantRun struct {
-	part    *queuePart
-	grants  []granted // by base, without overlap
-	at      int       // index of the grant that matched last
-	born    int64     // when the lease table arrived
-	damage  error     // error of a damaged frame in the run
-	overrun bool      // the size of a frame reaches beyond the run, so the frames after it were not seen
-	on      bool      // the run's last piece has not arrived yet
+	part       *queuePart
+	grants     []granted // by base, without overlap
+	at         int       // index of the grant that matched last
+	received   int64     // when the lease table arrived
+	damage     error     // error of a damaged frame in the run
+	overrun    bool      // the size of a frame reaches beyond the run, so the frames after it were not seen
+	inProgress bool      // the run's last piece has not arrived yet
 
 	scratch []protocol.Grant
 	fresh   []*Delivery // not yet published
@@ -47,7 +47,7 @@ var errMissing = errors.New("the records are missing")
 // processPiece handles one piece from the inbox.
 //
 // Errors: BadFrame for a protocol violation; the error that ended the subscription.
-func (c *consumer) digest(pc *wire.Piece) error {
+func (c *consumer) processPiece(pc *wire.Piece) error {
 	if pc.Err != nil {
 		if wire.Retriable(pc.Err) {
 			return pc.Err
@@ -55,7 +55,7 @@ func (c *consumer) digest(pc *wire.Piece) error {
 		return fmt.Errorf("client: subscription %s of %s: %w", c.cfg.Spec.Name, c.cfg.Topic, pc.Err)
 	}
 	if pc.Flags&protocol.DeliverStatus != 0 {
-		return c.status(pc)
+		return c.handleStatus(pc)
 	}
 	run := &c.granted[pc.Via]
 	err := run.take(c, pc)
@@ -67,7 +67,7 @@ func (c *consumer) digest(pc *wire.Piece) error {
 //
 // Errors: BadFrame, in which case the run produced no deliveries.
 func (r *grantRun) take(c *consumer, pc *wire.Piece) error {
-	if !r.on {
+	if !r.inProgress {
 		if err := r.begin(c, pc); err != nil {
 			return err
 		}
@@ -75,7 +75,7 @@ func (r *grantRun) take(c *consumer, pc *wire.Piece) error {
 	if len(r.grants) > 0 {
 		r.frames(c, pc.Data)
 	}
-	r.on = !pc.Last
+	r.inProgress = !pc.Last
 	if pc.Last {
 		if r.overrun || pc.Short { // the next run begins at the damaged header, where the broker notices it
 			r.release()
@@ -87,7 +87,7 @@ func (r *grantRun) take(c *consumer, pc *wire.Piece) error {
 
 // begin reads the lease table. It rejects the whole table if the grants exceed the credit or overlap.
 func (r *grantRun) begin(c *consumer, pc *wire.Piece) error {
-	r.grants, r.at, r.born, r.damage, r.overrun = r.grants[:0], 0, c.now(), nil, false
+	r.grants, r.at, r.received, r.damage, r.overrun = r.grants[:0], 0, c.now(), nil, false
 	if len(pc.Table) == 0 {
 		return nil
 	}
@@ -117,7 +117,7 @@ func (r *grantRun) begin(c *consumer, pc *wire.Piece) error {
 	r.part.credit -= sum
 	r.part.unsettled += sum
 	for _, g := range r.scratch {
-		r.grants = append(r.grants, granted{Grant: g, next: g.Base, lease: c.continued(r.part, g.Lease)})
+		r.grants = append(r.grants, granted{Grant: g, next: g.Base, lease: c.continuedLease(r.part, g.Lease)})
 		r.part.lastLease = g.Lease
 	}
 	return nil
@@ -181,13 +181,13 @@ func (r *grantRun) record(c *consumer, rec *protocol.Record, lane wire.Lane) {
 		if base >= end { // a duplicate
 			continue
 		}
-		r.lack(c, g, base, errMissing)
+		r.nackMissing(c, g, base, errMissing)
 		g.next = end
 		d := c.cfg.Wrap(int(g.Attempt))
 		d.from, d.base, d.n = c, base, uint32(end-base)
 		d.Topic, d.Partition, d.Lane = c.cfg.Topic, r.part.number, lane
-		d.hand(rec)
-		if d.deadline = r.born + int64(r.part.visibility); g.lease == nil {
+		d.copyRecord(rec)
+		if d.deadline = r.received + int64(r.part.visibility); g.lease == nil {
 			d.own = lease{id: g.Lease, base: g.Base, part: r.part, deadline: d.deadline}
 			g.lease = &d.own
 		}
@@ -197,7 +197,7 @@ func (r *grantRun) record(c *consumer, rec *protocol.Record, lane wire.Lane) {
 }
 
 // nackMissing nacks the unmatched messages of g below an offset, and reports them as damaged.
-func (r *grantRun) lack(c *consumer, g *granted, below uint64, why error) {
+func (r *grantRun) nackMissing(c *consumer, g *granted, below uint64, why error) {
 	if g.next >= below {
 		return
 	}
@@ -215,18 +215,18 @@ func (r *grantRun) lack(c *consumer, g *granted, below uint64, why error) {
 func (r *grantRun) finish(c *consumer) {
 	for i := range r.grants {
 		g := &r.grants[i]
-		r.lack(c, g, g.End(), errMissing)
+		r.nackMissing(c, g, g.End(), errMissing)
 		*g = granted{}
 	}
 	r.grants, r.damage = r.grants[:0], nil
 }
 
-// abort ends a run that was cut off by the end of its connection. The messages that did not arrive are released.
-func (r *grantRun) cut(c *consumer) {
-	if !r.on {
+// abort ends a run that was abort off by the end of its connection. The messages that did not arrive are released.
+func (r *grantRun) abort(c *consumer) {
+	if !r.inProgress {
 		return
 	}
-	r.on = false
+	r.inProgress = false
 	r.release()
 	c.publish(r)
 }
@@ -250,10 +250,10 @@ func (c *consumer) publish(r *grantRun) {
 	c.mu.Lock()
 	for _, d := range r.fresh {
 		c.hold(d)
-		if c.left {
-			c.giveBack(d)
+		if c.unsubscribed {
+			c.releaseDelivery(d)
 		} else {
-			c.ready.Push(arrival{d: d, at: r.born})
+			c.ready.Push(arrival{d: d, at: r.received})
 		}
 	}
 	for _, s := range r.absent {
@@ -263,14 +263,14 @@ func (c *consumer) publish(r *grantRun) {
 		c.peer.Log.Warn("messages cannot be read", "err", err)
 		if c.faults < maxFaults && !c.stopping {
 			c.faults++
-			c.ready.Push(arrival{err: err, at: r.born})
+			c.ready.Push(arrival{err: err, at: r.received})
 		}
 	}
 	c.watchWaiting(c.window.waitLimit())
 	if len(r.fresh) == 1 {
-		c.some.Signal()
+		c.changed.Signal()
 	} else {
-		c.some.Broadcast()
+		c.changed.Broadcast()
 	}
 	c.mu.Unlock()
 	clear(r.fresh)

@@ -17,14 +17,14 @@ func (c *consumer) grow() {
 	if n <= len(c.parts) {
 		return
 	}
-	if err := c.include(uint32(n)); err != nil && c.conn != nil {
-		c.lost(fmt.Errorf("new partitions of %s: %w", c.cfg.Topic, err)) // the next connection subscribes to them
+	if err := c.addPartitions(uint32(n)); err != nil && c.conn != nil {
+		c.dropAndWait(fmt.Errorf("new partitions of %s: %w", c.cfg.Topic, err)) // the next connection subscribes to them
 	}
 }
 
 // addPartitions subscribes to the partitions after the last known one, up to n. They join c.parts, and get credit, only
 // after the broker has accepted all of them.
-func (c *consumer) include(n uint32) error {
+func (c *consumer) addPartitions(n uint32) error {
 	ctx, cancel := context.WithTimeout(c.life, c.peer.RequestTimeout)
 	defer cancel()
 	var more []*queuePart
@@ -55,7 +55,7 @@ func (c *consumer) include(n uint32) error {
 			c.end()
 			return nil
 		}
-		if err := c.subscribed(ctx, p, calls[i]); err != nil {
+		if err := c.awaitSubscribed(ctx, p, calls[i]); err != nil {
 			return err
 		}
 	}
@@ -64,7 +64,7 @@ func (c *consumer) include(n uint32) error {
 	for _, p := range c.parts {
 		p.window = c.share()
 	}
-	c.survey()
+	c.requireStatuses()
 	c.mu.Unlock()
 	c.refill()
 	c.fan.Watch(c.numbers())

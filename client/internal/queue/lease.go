@@ -21,17 +21,17 @@ type lease struct {
 	part *queuePart
 
 	// guarded by the consumer's mu
-	deadline  int64 // ns of the client's clock, an estimate
-	needed    int64 // the latest deadline of its deliveries, as of the last call of renew
-	all       int   // number of deliveries that are not freed
-	at        int   // index in consumer.leases
-	extending bool
-	lost      bool
+	deadline   int64 // ns of the client's clock, an estimate
+	needed     int64 // the latest deadline of its deliveries, as of the last call of renew
+	deliveries int   // number of deliveries that are not freed
+	at         int   // index in consumer.leases
+	extending  bool
+	lost       bool
 }
 
 // continuedLease returns the lease of a grant whose first messages came with the previous run, or nil. The caller holds
 // mu.
-func (c *consumer) continued(p *queuePart, id uint64) *lease {
+func (c *consumer) continuedLease(p *queuePart, id uint64) *lease {
 	if id != p.lastLease {
 		return nil
 	}
@@ -44,7 +44,7 @@ func (c *consumer) continued(p *queuePart, id uint64) *lease {
 }
 
 // maintainLeases extends the leases that are due, and gives up expired leases and deliveries.
-func (c *consumer) upkeep() {
+func (c *consumer) maintainLeases() {
 	c.mu.Lock()
 	now := c.now()
 	c.renew(now, false)
@@ -55,7 +55,7 @@ func (c *consumer) upkeep() {
 		case l.deadline <= now:
 			c.lose(l, errNotExtended(l))
 		case !l.extending && l.deadline-now <= int64(l.part.visibility)/2 && l.needed > l.deadline:
-			c.keep(l, now)
+			c.requestExtension(l, now)
 		}
 	}
 	for i := len(c.held) - 1; i >= 0; i-- {
@@ -66,7 +66,7 @@ func (c *consumer) upkeep() {
 	c.mu.Unlock()
 	c.send()
 	c.refill()
-	c.tell()
+	c.runCallbacks()
 }
 
 func errNotExtended(l *lease) error {
@@ -81,7 +81,7 @@ func (c *consumer) renew(now int64, early bool) {
 	}
 	for _, d := range c.held {
 		l := d.lease
-		if visibility := int64(l.part.visibility); (early || d.deadline-now <= visibility/2) && c.wanted(d, now) {
+		if visibility := int64(l.part.visibility); (early || d.deadline-now <= visibility/2) && c.autoExtends(d, now) {
 			d.deadline = max(d.deadline, now+visibility)
 		}
 		l.needed = max(l.needed, d.deadline)
@@ -89,7 +89,7 @@ func (c *consumer) renew(now int64, early bool) {
 }
 
 // autoExtends reports whether AutoExtend keeps a delivery. The caller holds mu.
-func (c *consumer) wanted(d *Delivery, now int64) bool {
+func (c *consumer) autoExtends(d *Delivery, now int64) bool {
 	limit := int64(c.cfg.Extend)
 	if d.state == unseen {
 		return now-c.progress < limit
@@ -98,7 +98,7 @@ func (c *consumer) wanted(d *Delivery, now int64) bool {
 }
 
 // requestExtension asks the broker to extend l until l.needed. The caller holds mu, and calls send afterwards.
-func (c *consumer) keep(l *lease, now int64) {
+func (c *consumer) requestExtension(l *lease, now int64) {
 	s := &settle{part: l.part, verb: protocol.SettleExtend, lease: l.id, base: l.base, extends: l}
 	if left := l.needed - now; left != int64(l.part.visibility) {
 		s.millis = millisOf(left)
@@ -116,13 +116,13 @@ func millisOf(ns int64) uint32 {
 // its other deliveries need that. The caller holds mu, and calls send afterwards.
 func (c *consumer) extend(d *Delivery, millis uint32, w chan error) {
 	l, now := d.lease, c.now()
-	s := &settle{part: l.part, verb: protocol.SettleExtend, lease: l.id, base: d.base, millis: millis, extends: l, d: d, wait: w, asked: true}
+	s := &settle{part: l.part, verb: protocol.SettleExtend, lease: l.id, base: d.base, millis: millis, extends: l, d: d, wait: w, byApp: true}
 	length := int64(millis) * int64(time.Millisecond)
 	if millis == 0 {
 		length = int64(l.part.visibility)
 	}
 	s.before, d.deadline = d.deadline, now+length
-	for i := 0; l.all > 1 && i < len(c.held); i++ {
+	for i := 0; l.deliveries > 1 && i < len(c.held); i++ {
 		if other := c.held[i]; other.lease == l && other.deadline-now > length {
 			length = other.deadline - now
 			s.millis = millisOf(length)
@@ -135,12 +135,12 @@ func (c *consumer) extend(d *Delivery, millis uint32, w chan error) {
 // calls send afterwards.
 func (c *consumer) expire(d *Delivery) {
 	if d.state == unseen {
-		c.giveBack(d)
+		c.releaseDelivery(d)
 		return
 	}
 	l := d.lease
 	d.expired = true
-	c.tells = append(c.tells, telling{d: d, err: errNotExtended(l), cancel: d.cancel})
+	c.callbacks = append(c.callbacks, callback{d: d, err: errNotExtended(l), cancel: d.cancel})
 	l.part.unsettled += int64(d.n) // until the nack is answered
 	c.enqueue(&settle{part: l.part, verb: protocol.SettleNack, lease: l.id, base: d.base, records: d.n, millis: protocol.BackoffMillis, reason: "lease lost"})
 	c.free(d)
@@ -172,7 +172,7 @@ func (c *consumer) lose(l *lease, err error) {
 			continue
 		}
 		if d.state == seen {
-			c.tells = append(c.tells, telling{d: d, err: err, cancel: d.cancel})
+			c.callbacks = append(c.callbacks, callback{d: d, err: err, cancel: d.cancel})
 		} else {
 			d.state = settled
 		}
@@ -184,11 +184,11 @@ func (c *consumer) lose(l *lease, err error) {
 // hold adds a new delivery to c.held, and its lease to c.leases. The caller holds mu.
 func (c *consumer) hold(d *Delivery) {
 	l := d.lease
-	if l.all == 0 {
+	if l.deliveries == 0 {
 		l.at = len(c.leases)
 		c.leases = append(c.leases, l)
 	}
-	l.all++
+	l.deliveries++
 	d.at = len(c.held)
 	c.held = append(c.held, d)
 }
@@ -206,7 +206,7 @@ func (c *consumer) free(d *Delivery) {
 	c.held[d.at].at = d.at
 	c.held[last] = nil
 	c.held = c.held[:last]
-	if l.all--; l.all == 0 {
+	if l.deliveries--; l.deliveries == 0 {
 		last := len(c.leases) - 1
 		c.leases[l.at] = c.leases[last]
 		c.leases[l.at].at = l.at

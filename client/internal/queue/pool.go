@@ -45,12 +45,12 @@ type pool struct {
 
 // poolPart is the pool's state for one partition on the current connection.
 type poolPart struct {
-	ready   [protocol.Lanes]uint32   // ready messages by lane; only a hint
-	heard   int64                    // when the last status arrived
-	heads   [protocol.Lanes + 1]head // indexed by the lane of a request
-	unknown bool                     // it has not reported since the set of partitions changed
-	asking  bool
-	request request // valid while asking
+	ready    [protocol.Lanes]uint32   // ready messages by lane; only a hint
+	statusAt int64                    // when the last status arrived
+	heads    [protocol.Lanes + 1]head // indexed by the lane of a request
+	unknown  bool                     // it has not reported since the set of partitions changed
+	asking   bool
+	request  request // valid while asking
 }
 
 // head describes a lane's next message, according to the response to the last request for that lane.
@@ -74,7 +74,7 @@ func (r *request) immediate() bool { return r.n > 0 && r.flags&protocol.CreditPr
 type position struct{ lease, offset uint64 }
 
 // requireStatuses suspends requests for messages until every partition has reported its status. The caller holds mu.
-func (c *consumer) survey() {
+func (c *consumer) requireStatuses() {
 	c.pool.unknown = 0
 	for _, p := range c.parts {
 		if p.sub != 0 { // otherwise the partition has no leader
@@ -87,7 +87,7 @@ func (c *consumer) survey() {
 // plan appends the requests that are due. The caller holds mu.
 func (c *consumer) plan(list []credit) []credit {
 	o := &c.pool
-	if c.line == nil || c.stopping || c.away {
+	if c.sendConn == nil || c.stopping || c.goAway {
 		return list
 	}
 	for _, p := range o.probes {
@@ -225,7 +225,7 @@ func (c *consumer) ask(list []credit, p *queuePart, r request) []credit {
 // handleStatus processes a protocol.PoolStatus. The runs before it have been published.
 //
 // Errors: BadFrame.
-func (c *consumer) status(pc *wire.Piece) error {
+func (c *consumer) handleStatus(pc *wire.Piece) error {
 	var m protocol.PoolStatus
 	if err := m.Decode(pc.Table); err != nil {
 		return err
@@ -233,10 +233,10 @@ func (c *consumer) status(pc *wire.Piece) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	o, p, answer := &c.pool, c.partOf(pc.Sub), m.Flags&protocol.PoolAnswer != 0
-	if !o.on || p == nil || answer && !p.asking || c.granted[pc.Via].on {
+	if !o.on || p == nil || answer && !p.asking || c.granted[pc.Via].inProgress {
 		return &protocol.Error{Code: protocol.BadFrame, Detail: fmt.Sprintf("unexpected pool status for subscription %d", pc.Sub)}
 	}
-	p.ready, p.heard = m.Ready, c.now()
+	p.ready, p.statusAt = m.Ready, c.now()
 	o.strict, o.blocked = m.Flags&protocol.PoolStrict != 0, false
 	if m.Flags&protocol.PoolTurn != 0 && !slices.Contains(o.turns, p) {
 		o.turns = append(o.turns, p)
@@ -260,7 +260,7 @@ func (c *consumer) endRequest(p *queuePart, last, suspect bool) {
 		o.suspect = false
 	}
 	if r.flags&protocol.CreditSuspect != 0 && suspect {
-		o.suspectAt = p.heard + int64(lanes.SuspectGap)
+		o.suspectAt = p.statusAt + int64(lanes.SuspectGap)
 		time.AfterFunc(lanes.SuspectGap, c.refill)
 	}
 	if r.first {
@@ -268,7 +268,7 @@ func (c *consumer) endRequest(p *queuePart, last, suspect bool) {
 		o.unknown--
 	}
 	if r.flags&protocol.CreditWait == 0 && r.sent >= 0 {
-		c.window.measured(time.Duration(p.heard - r.sent))
+		c.window.recordRoundTrip(time.Duration(p.statusAt - r.sent))
 	}
 	if last || leased > 0 {
 		p.heads[r.lane] = head{last, suspect}
@@ -280,7 +280,7 @@ func (c *consumer) endRequest(p *queuePart, last, suspect bool) {
 	}
 	// The hint was stale, and older ones probably are too. They are refreshed together instead of one per round trip.
 	for _, other := range c.parts {
-		if other != p && !other.asking && other.heard <= r.sent && other.ready != [protocol.Lanes]uint32{} {
+		if other != p && !other.asking && other.statusAt <= r.sent && other.ready != [protocol.Lanes]uint32{} {
 			o.probes = append(o.probes, other)
 		}
 	}
@@ -288,10 +288,10 @@ func (c *consumer) endRequest(p *queuePart, last, suspect bool) {
 
 // watchWaiting starts the timer that releases messages that wait too long for a worker. The caller holds mu.
 func (c *consumer) watchWaiting(d time.Duration) {
-	if c.timing || !c.pool.on || !c.window.adaptive || c.ready.Len() <= c.window.workers-c.busy {
+	if c.timerSet || !c.pool.on || !c.window.adaptive || c.ready.Len() <= c.window.workers-c.busy {
 		return
 	}
-	c.timing = true
+	c.timerSet = true
 	if c.timer == nil {
 		c.timer = time.AfterFunc(d, c.returnWaiting)
 	} else {
@@ -302,13 +302,13 @@ func (c *consumer) watchWaiting(d time.Duration) {
 // returnWaiting releases all unseen deliveries if the oldest has waited for the window's waitLimit.
 func (c *consumer) returnWaiting() {
 	c.mu.Lock()
-	c.timing = false
+	c.timerSet = false
 	if c.ready.Len() > 0 && !c.closed && !c.stopping {
 		if left := c.window.waitLimit() - time.Duration(c.now()-c.ready.All()[0].at); left > 0 {
 			c.watchWaiting(left)
 		} else {
 			c.window.reset()
-			c.giveBackUnseen()
+			c.releaseUnseen()
 			c.urgent = true
 		}
 	}
@@ -318,13 +318,13 @@ func (c *consumer) returnWaiting() {
 }
 
 // releaseUnseen releases the deliveries that wait for a worker. The caller holds mu, and calls send afterwards.
-func (c *consumer) giveBackUnseen() {
+func (c *consumer) releaseUnseen() {
 	for range c.ready.Len() {
 		switch a := c.ready.Pop(); {
 		case a.d == nil:
 			c.ready.Push(a)
 		case a.d.state == unseen:
-			c.giveBack(a.d)
+			c.releaseDelivery(a.d)
 		}
 	}
 }

@@ -51,7 +51,7 @@ func Deliveries(ctx context.Context, peer *wire.Peer, cfg *Config) iter.Seq2[*De
 			return
 		}
 		c := start(peer, cfg, newWindow(1, cfg.Prefetch, cmp.Or(cfg.Prefetch, DefaultPrefetch)))
-		defer c.leave()
+		defer c.shutdown()
 		defer context.AfterFunc(ctx, c.stop)()
 		var loop worker
 		for {

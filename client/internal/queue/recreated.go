@@ -35,7 +35,7 @@ func (c *consumer) noteRecreated(ctx context.Context) (changed bool, err error) 
 
 // discard fails a settle for a deleted topic without sending it. The caller holds mu.
 func (c *consumer) discard(s *settle) {
-	c.resolve(c.through(nil, s, s.failure(c.errDeleted())))
+	c.resolve(c.complete(nil, s, s.failure(c.errDeleted())))
 	wire.Signal(c.wake)
 }
 

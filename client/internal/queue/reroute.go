@@ -22,26 +22,26 @@ var errParked = errors.New("the consumer has moved to other connections")
 
 // noteLeaderChange stops sending on the current connection, because the leader of a partition has changed. The caller
 // holds mu.
-func (c *consumer) depose(cause error) {
-	if line := c.line; line != nil {
-		c.impatient = time.AfterFunc(movePatience, func() { line.Fail(cause) })
+func (c *consumer) noteLeaderChange(cause error) {
+	if line := c.sendConn; line != nil {
+		c.leaderTimer = time.AfterFunc(leaderChangeWait, func() { line.Fail(cause) })
 	}
-	c.line, c.deposed = nil, cause
+	c.sendConn, c.leaderErr = nil, cause
 }
 
 // reroute disconnects after a change of leader, or if new connections would save forwarding, and reports whether it did.
 // away says that a broker is stopping.
 func (c *consumer) reroute(away bool) bool {
 	c.mu.Lock()
-	deposed := c.deposed
+	deposed := c.leaderErr
 	if c.fan.Misrouted() && !away && !c.stopping {
-		c.line = nil
+		c.sendConn = nil
 	}
-	due := c.line == nil && c.flights == 0 && (deposed != nil || c.fan.Misrouted())
+	due := c.sendConn == nil && c.flights == 0 && (deposed != nil || c.fan.Misrouted())
 	c.mu.Unlock()
 	switch {
 	case due && deposed != nil:
-		c.lost(deposed)
+		c.dropAndWait(deposed)
 	case due:
 		c.park()
 		c.disconnect()

@@ -11,11 +11,11 @@ import (
 )
 
 const (
-	settleFlights = 2         // unanswered SETTLE requests per partition; further settles are batched meanwhile
-	maxFlights    = 1000      // the same per consumer, and per partition with NoSettleBatching
-	settleBytes   = 48 << 10  // size of one request; a control frame holds 64 KiB
-	flightBytes   = 512 << 10 // size of all unanswered requests; a connection fails at 1 MiB of unwritten control frames
-	settleItem    = 27        // bytes of an item without its reason
+	settleFlights  = 2         // unanswered SETTLE requests per partition; further settles are batched meanwhile
+	maxFlights     = 1000      // the same per consumer, and per partition with NoSettleBatching
+	settleBytes    = 48 << 10  // size of one request; a control frame holds 64 KiB
+	maxFlightBytes = 512 << 10 // size of all unanswered requests; a connection fails at 1 MiB of unwritten control frames
+	settleItem     = 27        // bytes of an item without its reason
 )
 
 // settle is one ack, nack, release, rejection or extension of a range of messages.
@@ -33,7 +33,7 @@ type settle struct {
 	d       *Delivery // nil for an automatic extension, or for messages without a live Delivery
 	before  int64     // extension by the application: the previous deadline of d
 	extends *lease    // extension: the lease
-	asked   bool      // requested by the application
+	byApp   bool      // requested by the application
 	wait    chan error
 	then    func(error)
 
@@ -58,15 +58,15 @@ func (b *settle) continues(a *settle) bool {
 // settleRequest is one SETTLE request in flight.
 type settleRequest struct {
 	wire.Call
-	line  *wire.Conn // the consumer's sendConn when the request was made
-	conn  *wire.Conn // the partition's connection
-	part  *queuePart
-	list  []*settle // in the order of the items
-	ends  []int     // where item i ends in list
-	bad   []int     // for item i: its index in reply.Refused + 1, or 0 if it was accepted
-	msg   protocol.Settle
-	reply protocol.SettleReply
-	buf   []byte
+	sendConn *wire.Conn // the consumer's sendConn when the request was made
+	conn     *wire.Conn // the partition's connection
+	part     *queuePart
+	list     []*settle // in the order of the items
+	ends     []int     // where item i ends in list
+	bad      []int     // for item i: its index in reply.Refused + 1, or 0 if it was accepted
+	msg      protocol.Settle
+	reply    protocol.SettleReply
+	buf      []byte
 
 	outs    []settleOutcome
 	credits []credit
@@ -79,18 +79,18 @@ type settleOutcome struct {
 }
 
 // checkSettle returns an error if the delivery cannot be settled. The caller holds mu.
-func (c *consumer) refuse(d *Delivery) error {
+func (c *consumer) checkSettle(d *Delivery) error {
 	switch {
 	case d.state >= settling:
 		return ErrSettled
-	case c.closed || c.leaving:
+	case c.closed || c.shuttingDown:
 		return d.failure(protocol.SettleAck, false, wire.ErrClosed)
 	}
 	return nil
 }
 
 // enqueueDelivery marks d as settling, and queues d.act. The caller holds mu.
-func (c *consumer) enter(d *Delivery) {
+func (c *consumer) enqueueDelivery(d *Delivery) {
 	d.state = settling
 	d.abandoned = false
 	s := &d.act
@@ -99,22 +99,22 @@ func (c *consumer) enter(d *Delivery) {
 }
 
 // releaseDelivery releases an unseen delivery. The caller holds mu.
-func (c *consumer) giveBack(d *Delivery) {
+func (c *consumer) releaseDelivery(d *Delivery) {
 	d.act = settle{verb: protocol.SettleRelease}
-	c.enter(d)
+	c.enqueueDelivery(d)
 }
 
 // enqueue queues a settle. The caller holds mu, and calls send afterwards.
 func (c *consumer) enqueue(s *settle) {
-	c.open++
-	if s.asked {
-		c.asked++
+	c.openSettles++
+	if s.byApp {
+		c.appSettles++
 	}
-	c.pend(s)
+	c.pushPending(s)
 }
 
 // pushPending adds a settle to its partition's send queue, or fails it if the topic was deleted. The caller holds mu.
-func (c *consumer) pend(s *settle) {
+func (c *consumer) pushPending(s *settle) {
 	if s.part.deleted {
 		c.discard(s)
 		return
@@ -151,7 +151,7 @@ func (c *consumer) nextRequest() *settleRequest {
 	if c.urgent = c.urgent && c.unsent > 0; c.urgent {
 		flights = maxFlights
 	}
-	if c.unsent == 0 || c.line == nil || c.flights >= maxFlights || c.flying >= flightBytes {
+	if c.unsent == 0 || c.sendConn == nil || c.flights >= maxFlights || c.flightBytes >= maxFlightBytes {
 		return nil
 	}
 	var p *queuePart
@@ -167,7 +167,7 @@ func (c *consumer) nextRequest() *settleRequest {
 	}
 	r := c.newRequest(p)
 	room := settleBytes
-	if n := int(c.line.Hello.MaxControl); n > 0 {
+	if n := int(c.sendConn.Hello.MaxControl); n > 0 {
 		room = min(room, n-protocol.HeaderSize-8)
 	}
 	now := c.now()
@@ -181,7 +181,7 @@ func (c *consumer) nextRequest() *settleRequest {
 	}
 	r.pack()
 	c.flights++
-	c.flying += len(r.buf)
+	c.flightBytes += len(r.buf)
 	p.flights++
 	return r
 }
@@ -194,10 +194,10 @@ func (c *consumer) newRequest(p *queuePart) *settleRequest {
 		c.spare = c.spare[:n-1]
 	} else {
 		r = new(settleRequest)
-		r.Then = func(*wire.Call) { c.answered(r) }
+		r.Then = func(*wire.Call) { c.handleResponse(r) }
 	}
 	r.Call = wire.Call{Then: r.Then}
-	r.line, r.conn, r.part = c.line, p.conn, p
+	r.sendConn, r.conn, r.part = c.sendConn, p.conn, p
 	r.msg.Subscription = p.sub
 	return r
 }
@@ -244,14 +244,14 @@ func (r *settleRequest) read() error {
 }
 
 // resendable reports whether a settle that failed with err is sent again on a new connection.
-func passes(err error) bool {
+func resendable(err error) bool {
 	return errors.Is(err, wire.ErrDisconnected) || errors.Is(err, protocol.ShuttingDown) || errors.Is(err, protocol.NotLeader) ||
 		errors.Is(err, protocol.Throttled) || errors.Is(err, protocol.BadChecksum)
 }
 
 // handleResponse processes the response to a request. It runs on the connection's reader, or on the goroutine that
 // found the connection dead.
-func (c *consumer) answered(r *settleRequest) {
+func (c *consumer) handleResponse(r *settleRequest) {
 	err := r.read()
 	unknown := errors.Is(err, wire.ErrDisconnected) && r.Sent() // sent, but not answered
 	c.mu.Lock()
@@ -262,40 +262,40 @@ func (c *consumer) answered(r *settleRequest) {
 		if cause == nil && r.bad[i] > 0 {
 			cause = r.reply.Refused[r.bad[i]-1].Err()
 		}
-		again := cause != nil && (passes(cause) || len(list) > 1)
-		if passes(cause) {
+		again := cause != nil && (resendable(cause) || len(list) > 1)
+		if resendable(cause) {
 			broken = cause
 		}
 		for _, s := range list {
 			switch {
 			case again:
-				s.alone = s.alone || len(list) > 1 && !passes(cause)
+				s.alone = s.alone || len(list) > 1 && !resendable(cause)
 				s.unknown = s.unknown || unknown
-				c.pend(s)
+				c.pushPending(s)
 			case cause == nil:
-				r.outs = c.through(r.outs, s, nil)
+				r.outs = c.complete(r.outs, s, nil)
 			default:
-				r.outs = c.through(r.outs, s, s.failure(cause))
+				r.outs = c.complete(r.outs, s, s.failure(cause))
 			}
 		}
 	}
 	if errors.Is(broken, protocol.NotLeader) && !errors.Is(broken, wire.ErrDisconnected) {
-		if c.line == r.line {
-			c.depose(broken)
+		if c.sendConn == r.sendConn {
+			c.noteLeaderChange(broken)
 		}
 		broken = nil
-	} else if broken != nil && c.line == r.line {
-		c.line = nil // until the consumer has reconnected
+	} else if broken != nil && c.sendConn == r.sendConn {
+		c.sendConn = nil // until the consumer has reconnected
 	}
 	r.credits = c.credits(r.credits[:0])
 	if !c.pool.on {
 		r.credits = c.creditOf(r.credits, r.part, max(1, r.part.window/2))
 	}
-	line, news := c.line, len(c.tells) > 0 || c.leaving || c.away || c.line == nil
+	line, news := c.sendConn, len(c.callbacks) > 0 || c.shuttingDown || c.goAway || c.sendConn == nil
 	r.part.flights--
-	c.flying -= len(r.buf)
+	c.flightBytes -= len(r.buf)
 	if c.flights--; c.flights == 0 && line == nil {
-		c.some.Broadcast() // close may be waiting for this
+		c.changed.Broadcast() // close may be waiting for this
 	}
 	c.mu.Unlock()
 	c.post(line, r.credits)
@@ -314,7 +314,7 @@ func (c *consumer) answered(r *settleRequest) {
 func (c *consumer) recycle(r *settleRequest) {
 	clear(r.list)
 	clear(r.outs)
-	r.list, r.outs, r.line, r.conn, r.Payload = r.list[:0], r.outs[:0], nil, nil, nil
+	r.list, r.outs, r.sendConn, r.conn, r.Payload = r.list[:0], r.outs[:0], nil, nil, nil
 	c.mu.Lock()
 	if len(c.spare) < max(settleFlights, c.flights) {
 		c.spare = append(c.spare, r)
@@ -331,17 +331,17 @@ func (c *consumer) resolve(outs []settleOutcome) {
 
 // complete applies the outcome of a settle. If a goroutine waits for it, the outcome is appended to outs. The caller
 // holds mu.
-func (c *consumer) through(outs []settleOutcome, s *settle, err error) []settleOutcome {
-	c.open--
-	if s.asked {
-		c.asked--
+func (c *consumer) complete(outs []settleOutcome, s *settle, err error) []settleOutcome {
+	c.openSettles--
+	if s.byApp {
+		c.appSettles--
 	}
 	switch {
 	case s.extends != nil:
-		c.extended(s, err)
+		c.completeExtend(s, err)
 	case s.d != nil:
 		err = s.d.explain(err)
-		c.settled(s, err)
+		c.completeSettle(s, err)
 	default:
 		s.part.unsettled -= int64(s.records)
 	}
@@ -349,30 +349,30 @@ func (c *consumer) through(outs []settleOutcome, s *settle, err error) []settleO
 	case s.wait != nil:
 		outs = append(outs, settleOutcome{s.wait, err})
 	case s.then != nil:
-		c.tells = append(c.tells, telling{d: s.d, err: err, then: s.then})
+		c.callbacks = append(c.callbacks, callback{d: s.d, err: err, then: s.then})
 	}
 	s.wait, s.then = nil, nil
 	return outs
 }
 
 // isLeaseGone reports whether a refusal means that the lease, or its whole queue, no longer exists.
-func isOver(err error) bool {
+func isLeaseGone(err error) bool {
 	return errors.Is(err, protocol.LeaseLost) || errors.Is(err, protocol.UnknownSubscription) || errors.Is(err, protocol.UnknownTopic)
 }
 
 // explain makes the failure of a settlement match protocol.LeaseLost if the lease was lost meanwhile. The caller holds
 // mu.
 func (d *Delivery) explain(err error) error {
-	if err == nil || !d.lost() || isOver(err) {
+	if err == nil || !d.lost() || isLeaseGone(err) {
 		return err
 	}
 	return fmt.Errorf("%w; %w", err, protocol.LeaseLost)
 }
 
 // completeExtend applies the outcome of an extension. The caller holds mu.
-func (c *consumer) extended(s *settle, err error) {
+func (c *consumer) completeExtend(s *settle, err error) {
 	l := s.extends
-	l.extending = l.extending && s.asked // only an automatic extension clears the flag
+	l.extending = l.extending && s.byApp // only an automatic extension clears the flag
 	if err != nil && s.d != nil {
 		s.d.deadline = s.before
 	}
@@ -381,7 +381,7 @@ func (c *consumer) extended(s *settle, err error) {
 		l.deadline = s.sent + int64(l.part.visibility)
 	case err == nil:
 		l.deadline = s.sent + int64(s.millis)*1e6
-	case isOver(err) && l.all > 0:
+	case isLeaseGone(err) && l.deliveries > 0:
 		if !errors.Is(err, protocol.LeaseLost) {
 			err = &protocol.Error{Code: protocol.LeaseLost, Detail: err.Error()}
 		}
@@ -390,14 +390,14 @@ func (c *consumer) extended(s *settle, err error) {
 }
 
 // completeSettle applies the outcome of a delivery's settle. The caller holds mu.
-func (c *consumer) settled(s *settle, err error) {
+func (c *consumer) completeSettle(s *settle, err error) {
 	d := s.d
-	over := isOver(err)
-	quiet := s.asked && s.wait == nil && s.then == nil
-	if s.asked && err != nil && (quiet || over) && !(over && d.freed) && !c.closed {
-		c.tells = append(c.tells, telling{d: d, err: err, cancel: d.cancel})
+	over := isLeaseGone(err)
+	quiet := s.byApp && s.wait == nil && s.then == nil
+	if s.byApp && err != nil && (quiet || over) && !(over && d.freed) && !c.closed {
+		c.callbacks = append(c.callbacks, callback{d: d, err: err, cancel: d.cancel})
 	}
-	if err != nil && !over && !quiet && s.asked { // the application may try again
+	if err != nil && !over && !quiet && s.byApp { // the application may try again
 		c.reopen(d)
 		return
 	}

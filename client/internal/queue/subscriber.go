@@ -50,7 +50,7 @@ func (c *consumer) credits(list []credit) []credit {
 // creditOf appends a CREDIT that fills the window of p, if that is at least enough messages. The caller holds mu.
 func (c *consumer) creditOf(list []credit, p *queuePart, enough int64) []credit {
 	due := p.window - p.unsettled - p.credit
-	if due < enough || c.stopping || c.away || c.line == nil || p.sub == 0 {
+	if due < enough || c.stopping || c.goAway || c.sendConn == nil || p.sub == 0 {
 		return list
 	}
 	p.credit += due
@@ -61,7 +61,7 @@ func (c *consumer) creditOf(list []credit, p *queuePart, enough int64) []credit 
 func (c *consumer) refill() {
 	var scratch [4]credit
 	c.mu.Lock()
-	credits, line := c.credits(scratch[:0]), c.line
+	credits, line := c.credits(scratch[:0]), c.sendConn
 	c.mu.Unlock()
 	c.post(line, credits)
 }
@@ -73,11 +73,11 @@ func (c *consumer) prepare() error {
 	if err == nil {
 		err = c.subscribe()
 		c.partial = errors.Is(err, protocol.NoQuorum) || c.partial && (err != nil || slices.ContainsFunc(c.numbers(), c.fan.Omitted))
-		c.asItIs = c.begun && !c.asItIs && errors.Is(err, protocol.Exists)
+		c.omitSettings = c.everSubscribed && !c.omitSettings && errors.Is(err, protocol.Exists)
 		var refused *protocol.Error
-		final = errors.As(err, &refused) && !wire.Retriable(err) && !c.asItIs
+		final = errors.As(err, &refused) && !wire.Retriable(err) && !c.omitSettings
 	}
-	if c.asItIs { // a change of the subscription's settings must not end a running consumer
+	if c.omitSettings { // a change of the subscription's settings must not end a running consumer
 		err = fmt.Errorf("subscription %s of %s is used with its current settings: %w", c.cfg.Spec.Name, c.cfg.Topic, err)
 	}
 	switch {
@@ -86,12 +86,12 @@ func (c *consumer) prepare() error {
 	case final:
 		return fmt.Errorf("client: subscription %s of %s: %w", c.cfg.Spec.Name, c.cfg.Topic, err)
 	}
-	c.lost(err)
+	c.dropAndWait(err)
 	return nil
 }
 
 // dropAndWait drops the connection, which failed with err, and waits before the next attempt.
-func (c *consumer) lost(err error) {
+func (c *consumer) dropAndWait(err error) {
 	if leaderChanged(err) {
 		c.park()
 	}
@@ -99,11 +99,11 @@ func (c *consumer) lost(err error) {
 	if c.finished() {
 		return
 	}
-	d := c.pause.Next()
+	d := c.backoff.Next()
 	c.peer.Report(err, d)
-	c.upkeep()
+	c.maintainLeases()
 	c.peer.Pause(c.life, d)
-	c.upkeep()
+	c.maintainLeases()
 }
 
 // connect opens the consumer's connection.
@@ -122,7 +122,7 @@ func (c *consumer) connect() error {
 	defer c.mu.Unlock()
 	c.pool = pool{on: c.conn.Hello.Features&protocol.FeaturePool != 0 && !c.cfg.Ascending}
 	if c.pool.on { // POOL_SUBSCRIBE releases the messages that were not started
-		c.giveBackUnseen()
+		c.releaseUnseen()
 	}
 	return nil
 }
@@ -133,7 +133,7 @@ func (c *consumer) disconnect() {
 		return
 	}
 	c.mu.Lock()
-	c.line = nil
+	c.sendConn = nil
 	c.mu.Unlock()
 	parked := slices.Contains(c.parked, c.conn)
 	if !parked {
@@ -153,19 +153,19 @@ func (c *consumer) disconnect() {
 		}
 	}
 	for i := range c.granted {
-		c.granted[i].cut(c)
+		c.granted[i].abort(c)
 	}
 	c.conn, c.inbox = nil, nil
 	c.mu.Lock()
-	if c.impatient != nil {
-		c.impatient.Stop()
+	if c.leaderTimer != nil {
+		c.leaderTimer.Stop()
 	}
-	c.away, c.deposed, c.impatient = false, nil, nil
+	c.goAway, c.leaderErr, c.leaderTimer = false, nil, nil
 	for _, p := range c.parts {
-		p.sub, p.credit, p.leave, p.poolPart = 0, 0, nil, poolPart{}
+		p.sub, p.credit, p.unsubscribe, p.poolPart = 0, 0, nil, poolPart{}
 	}
 	if c.pool.on { // the broker may lease them to another consumer before this one is back
-		c.giveBackUnseen()
+		c.releaseUnseen()
 		c.window.reset()
 	}
 	c.mu.Unlock()
@@ -206,12 +206,12 @@ func (c *consumer) subscribe() error {
 		calls[i] = c.startSubscribe(p)
 	}
 	for i, p := range parts {
-		if err := c.subscribed(ctx, p, calls[i]); err != nil {
+		if err := c.awaitSubscribed(ctx, p, calls[i]); err != nil {
 			return fmt.Errorf("partition %d: %w", p.number, err)
 		}
 	}
 	c.unpark(0)
-	c.begin()
+	c.activate()
 	c.fan.Watch(c.numbers())
 	return nil
 }
@@ -228,20 +228,20 @@ func (c *consumer) numbers() []uint32 {
 // activate starts sending settles on the connection, and extends the leases from earlier connections: the broker keeps
 // those for only a few seconds, and a refusal reveals the lost ones. Leases that AutoExtend does not keep get their
 // previous deadlines.
-func (c *consumer) begin() {
+func (c *consumer) activate() {
 	c.mu.Lock()
-	for list := c.departures(); len(list) > 0; list = c.departures() { // stop was called while there was no sendConn
+	for list := c.takeUnsubscribes(); len(list) > 0; list = c.takeUnsubscribes() { // stop was called while there was no sendConn
 		c.mu.Unlock()
-		depart(list)
+		sendUnsubscribes(list)
 		c.mu.Lock()
 	}
-	c.line, c.begun = c.conn, true
-	c.survey()
+	c.sendConn, c.everSubscribed = c.conn, true
+	c.requireStatuses()
 	now := c.now()
 	c.renew(now, true)
 	for _, l := range c.leases {
 		if l.extending = false; !l.lost && l.needed > now {
-			c.keep(l, now)
+			c.requestExtension(l, now)
 		}
 	}
 	c.mu.Unlock()
@@ -284,8 +284,8 @@ func (c *consumer) startOpen(cn *wire.Conn, partition uint32) *wire.Call {
 // have arrived. Otherwise deliveries for the first could fill the inbox, and later responses would never be read.
 func (c *consumer) startSubscribe(p *queuePart) *wire.Call {
 	c.lastSub++
-	m := protocol.QueueSubscribe{Subscription: c.lastSub, Consumer: c.number, Holder: c.cfg.Holder, Spec: c.cfg.Spec}
-	if c.cfg.NoCreate || c.asItIs {
+	m := protocol.QueueSubscribe{Subscription: c.lastSub, Consumer: c.id, Holder: c.cfg.Holder, Spec: c.cfg.Spec}
+	if c.cfg.NoCreate || c.omitSettings {
 		m.Flags = protocol.QueueNoCreate
 	}
 	if c.cfg.Ascending {
@@ -294,13 +294,13 @@ func (c *consumer) startSubscribe(p *queuePart) *wire.Call {
 	if c.recreated { // BeginAt was a position in the deleted topic
 		m.Spec.From = protocol.Start
 	}
-	if c.asItIs {
+	if c.omitSettings {
 		m.Spec.Settings, m.Spec.DeadLetter = nil, ""
 	}
 	c.mu.Lock()
 	p.conn, p.sub, p.window = c.fan.Conn(p.number), c.lastSub, c.share()
 	p.credit = max(0, p.window-p.unsettled)
-	if p.idle = c.stopping; p.idle || c.pool.on || len(c.parts) > 1 || c.line != nil {
+	if p.settleOnly = c.stopping; p.settleOnly || c.pool.on || len(c.parts) > 1 || c.sendConn != nil {
 		p.credit = 0
 	}
 	m.Credit = uint32(p.credit)
@@ -315,7 +315,7 @@ func (c *consumer) startSubscribe(p *queuePart) *wire.Call {
 
 // awaitSubscribed waits for the response to a subscribe. If the broker resumed no leases, the partition's leases are
 // lost.
-func (c *consumer) subscribed(ctx context.Context, p *queuePart, k *wire.Call) error {
+func (c *consumer) awaitSubscribed(ctx context.Context, p *queuePart, k *wire.Call) error {
 	payload, _, err := k.Wait(ctx)
 	if err != nil {
 		return err
@@ -339,7 +339,7 @@ func (c *consumer) subscribed(ctx context.Context, p *queuePart, k *wire.Call) e
 }
 
 // unsubscribeRequest is an UNSUBSCRIBE that is to be sent.
-type departure struct {
+type unsubscribeRequest struct {
 	conn *wire.Conn
 	call *wire.Call
 	sub  uint32
@@ -348,14 +348,14 @@ type departure struct {
 // takeUnsubscribes returns, once the consumer is stopping, an UNSUBSCRIBE for each subscription that can still receive
 // messages, and marks it as sent. The caller must call sendUnsubscribes before it releases any delivery. The caller
 // holds mu.
-func (c *consumer) departures() (list []departure) {
+func (c *consumer) takeUnsubscribes() (list []unsubscribeRequest) {
 	if !c.stopping {
 		return nil
 	}
 	for _, p := range c.parts {
-		if p.sub != 0 && !p.idle && p.leave == nil {
-			p.leave = wire.NewCall()
-			list = append(list, departure{p.conn, p.leave, p.sub})
+		if p.sub != 0 && !p.settleOnly && p.unsubscribe == nil {
+			p.unsubscribe = wire.NewCall()
+			list = append(list, unsubscribeRequest{p.conn, p.unsubscribe, p.sub})
 		}
 	}
 	return list
@@ -363,21 +363,21 @@ func (c *consumer) departures() (list []departure) {
 
 // sendUnsubscribes asks the broker to stop leasing. Earlier leases can still be settled under the id of the ended
 // subscription.
-func depart(list []departure) {
+func sendUnsubscribes(list []unsubscribeRequest) {
 	for _, d := range list {
 		d.conn.Unsubscribe(d.call, d.sub)
 	}
 }
 
 // awaitUnsubscribed waits for the responses to UNSUBSCRIBE. Every delivery leased before then has arrived when they do.
-func (c *consumer) departed() {
-	ctx, cancel := context.WithTimeout(c.life, leaveMin)
+func (c *consumer) awaitUnsubscribed() {
+	ctx, cancel := context.WithTimeout(c.life, minShutdownWait)
 	defer cancel()
 	c.mu.Lock()
 	calls := make([]*wire.Call, 0, len(c.parts))
 	for _, p := range c.parts {
-		if p.leave != nil {
-			calls = append(calls, p.leave)
+		if p.unsubscribe != nil {
+			calls = append(calls, p.unsubscribe)
 		}
 	}
 	c.mu.Unlock()

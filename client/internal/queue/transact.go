@@ -20,11 +20,11 @@ func Transact(ctx context.Context, list []*Delivery, send func(in txn.Input, val
 			list[i].Failed()
 		}
 	}()
-	if err := ended(ctx); err != nil {
+	if err := contextError(ctx); err != nil {
 		return err
 	}
 	c, part := list[0].from, list[0].lease.part
-	in := txn.Input{Name: c.cfg.Spec.Name, Consumer: c.number}
+	in := txn.Input{Name: c.cfg.Spec.Name, Consumer: c.id}
 	for _, d := range list {
 		if d.from != c || d.lease.part != part {
 			return &protocol.Error{Code: protocol.BadRequest, Detail: "the deliveries of a transaction must come from one loop and one partition, unlike " +
@@ -56,7 +56,7 @@ func (c *consumer) beginTransaction(list []*Delivery) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for i, d := range list {
-		if err := c.refuse(d); err != nil {
+		if err := c.checkSettle(d); err != nil {
 			for _, d := range list[:i] {
 				d.state = seen
 			}
@@ -67,8 +67,8 @@ func (c *consumer) beginTransaction(list []*Delivery) error {
 	for _, d := range list {
 		d.abandoned = false
 	}
-	c.open++
-	c.asked++
+	c.openSettles++
+	c.appSettles++
 	return nil
 }
 
@@ -78,14 +78,14 @@ func (c *consumer) endTransaction(list []*Delivery, err error) {
 	first := list[0].lease
 	oneLease := !slices.ContainsFunc(list, func(d *Delivery) bool { return d.lease != first })
 	c.mu.Lock()
-	c.open--
-	c.asked--
+	c.openSettles--
+	c.appSettles--
 	for _, d := range list {
 		switch {
 		case err == nil:
 		case d.lost(), oneLease && errors.Is(err, protocol.LeaseLost):
 			if !d.freed && !c.closed {
-				c.tells = append(c.tells, telling{d: d, err: d.explain(err), cancel: d.cancel})
+				c.callbacks = append(c.callbacks, callback{d: d, err: d.explain(err), cancel: d.cancel})
 			}
 		default:
 			c.reopen(d)
@@ -98,7 +98,7 @@ func (c *consumer) endTransaction(list []*Delivery, err error) {
 	if !c.pool.on {
 		credits = c.creditOf(credits, first.part, max(1, first.part.window/2))
 	}
-	line, news := c.line, len(c.tells) > 0 || c.leaving || c.away
+	line, news := c.sendConn, len(c.callbacks) > 0 || c.shuttingDown || c.goAway
 	c.mu.Unlock()
 	c.post(line, credits)
 	if news {

@@ -45,13 +45,13 @@ func (w *window) unconfirmed() int {
 	return unconfirmedWindows * w.size
 }
 
-// recordJob records the duration and message size of a finished job.
-func (w *window) finished(took time.Duration, bytes int) {
+// recordJob records the duration and message size of a recordJob job.
+func (w *window) recordJob(took time.Duration, bytes int) {
 	w.jobs, w.spent, w.bytes = w.jobs+1, w.spent+took, w.bytes+bytes
 }
 
 // recordRoundTrip adds a response time of the broker to the moving average.
-func (w *window) measured(roundTrip time.Duration) {
+func (w *window) recordRoundTrip(roundTrip time.Duration) {
 	if w.roundTrip == 0 {
 		w.roundTrip = roundTrip
 	}

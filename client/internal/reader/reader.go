@@ -38,7 +38,7 @@ type Config struct {
 // wire.Record that view returns for it, so that the application's type costs nothing per record.
 func Records[R any](ctx context.Context, peer *wire.Peer, cfg *Config, view func(*R) *wire.Record) iter.Seq2[*R, error] {
 	return func(yield func(*R, error) bool) {
-		r := &reader{peer: peer, ctx: ctx, cfg: cfg, pause: peer.NewBackoff()}
+		r := &reader{peer: peer, ctx: ctx, cfg: cfg, backoff: peer.NewBackoff()}
 		defer r.disconnect()
 		out := new(R)
 		rec := view(out)
@@ -46,23 +46,23 @@ func Records[R any](ctx context.Context, peer *wire.Peer, cfg *Config, view func
 		for {
 			p, f, err := r.next()
 			if err == nil {
-				err = records(r, p, f, rec, out, yield)
+				err = yieldRecords(r, p, f, rec, out, yield)
 			}
 			switch {
 			case err == nil:
 			case errors.Is(err, io.EOF):
 				return
-			case !yield(nil, err) || !r.goesOn(err):
+			case !yield(nil, err) || !r.canContinue(err):
 				return
 			}
 		}
 	}
 }
 
-// yieldRecords yields the records of f that lie between p.next and p.stop.
+// yieldRecords yields the yieldRecords of f that lie between p.next and p.stop.
 //
 // Errors: io.EOF if the application left the loop or MaxRecords is reached; *wire.CorruptError.
-func records[R any](r *reader, p *part, f protocol.Frame, rec *wire.Record, out *R, yield func(*R, error) bool) error {
+func yieldRecords[R any](r *reader, p *part, f protocol.Frame, rec *wire.Record, out *R, yield func(*R, error) bool) error {
 	rec.Partition, rec.Lane = p.number, wire.LaneIn(f)
 	_, end := f.Span()
 	from, stop := p.next, p.stop
@@ -91,7 +91,7 @@ func records[R any](r *reader, p *part, f protocol.Frame, rec *wire.Record, out 
 // Frames iterates over the frames of one partition; see client.Client.Frames.
 func Frames(ctx context.Context, peer *wire.Peer, cfg *Config) iter.Seq2[protocol.Frame, error] {
 	return func(yield func(protocol.Frame, error) bool) {
-		r := &reader{peer: peer, ctx: ctx, cfg: cfg, raw: true, pause: peer.NewBackoff()}
+		r := &reader{peer: peer, ctx: ctx, cfg: cfg, raw: true, backoff: peer.NewBackoff()}
 		defer r.disconnect()
 		for {
 			p, f, err := r.next()
@@ -105,7 +105,7 @@ func Frames(ctx context.Context, peer *wire.Peer, cfg *Config) iter.Seq2[protoco
 				}
 			case errors.Is(err, io.EOF):
 				return
-			case !yield(nil, err) || !r.goesOn(err):
+			case !yield(nil, err) || !r.canContinue(err):
 				return
 			}
 		}
@@ -141,17 +141,17 @@ type reader struct {
 	cfg  *Config
 	raw  bool // frames are not decoded here
 
-	conn  *wire.Conn // nil = not connected
-	fan   *wire.Fan  // conn, and the connections to other leaders
-	inbox *wire.Inbox
-	parts []*part          // nil = not known yet
-	subs  map[uint32]*part // by subscription id on the current connection
-	read  uint64           // number of records read
-	pause wire.Backoff
+	conn    *wire.Conn // nil = not connected
+	fan     *wire.Fan  // conn, and the connections to other leaders
+	inbox   *wire.Inbox
+	parts   []*part          // nil = not known yet
+	subs    map[uint32]*part // by subscription id on the current connection
+	read    uint64           // number of records read
+	backoff wire.Backoff
 
-	topic  wire.Identity
-	growth wire.Growth
-	look   <-chan time.Time // wakes a following reader to check for new partitions
+	topic      wire.Identity
+	growth     wire.Growth
+	growthTick <-chan time.Time // wakes a following reader to check for new partitions
 
 	pieces  []wire.Piece // taken from the inbox
 	at      int          // index of the current piece
@@ -163,7 +163,7 @@ type reader struct {
 }
 
 // canContinue reports whether the reader continues after it has yielded err.
-func (r *reader) goesOn(err error) bool {
+func (r *reader) canContinue(err error) bool {
 	var damage *wire.CorruptError
 	return r.cfg.SkipCorrupt && errors.As(err, &damage) && r.ctx.Err() == nil
 }
@@ -175,7 +175,7 @@ func (r *reader) goesOn(err error) bool {
 func (r *reader) next() (*part, protocol.Frame, error) {
 	for {
 		if r.at == len(r.pieces) {
-			if err := r.more(); err != nil {
+			if err := r.fetchPieces(); err != nil {
 				return nil, nil, err
 			}
 			continue
@@ -190,7 +190,7 @@ func (r *reader) next() (*part, protocol.Frame, error) {
 			continue
 		}
 		if pc.Err != nil {
-			err := r.ended(p, pc.Err)
+			err := r.handleEnd(p, pc.Err)
 			r.finish(pc, p)
 			if err != nil {
 				return nil, nil, err
@@ -267,15 +267,15 @@ func (r *reader) decode(p *part, f protocol.Frame) (_ protocol.Frame, err error)
 	return r.plain, nil
 }
 
-// handleEnd handles the error with which the broker ended a subscription. It returns nil if the reader will
+// handleEnd handles the error with which the broker handleEnd a subscription. It returns nil if the reader will
 // resubscribe.
-func (r *reader) ended(p *part, err error) error {
+func (r *reader) handleEnd(p *part, err error) error {
 	var e *protocol.Error
 	if errors.As(err, &e) && e.Code == protocol.Corrupt {
 		from, to := wire.DamagedRange(e, p.next, p.stop)
 		p.next = to
 		if from == to {
-			r.lost(err)
+			r.dropAndWait(err)
 			return nil
 		}
 		r.disconnect()

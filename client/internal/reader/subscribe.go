@@ -13,12 +13,12 @@ import (
 
 // This file connects and subscribes a reader, at the start and after a lost connection.
 
-// fetchPieces waits for more pieces, connecting and subscribing as needed.
+// fetchPieces waits for fetchPieces pieces, connecting and subscribing as needed.
 //
 // Errors: io.EOF when every partition is read to its end; those of Read.
-func (r *reader) more() error {
+func (r *reader) fetchPieces() error {
 	for {
-		if err := r.over(); err != nil {
+		if err := r.stopError(); err != nil {
 			return err
 		}
 		if r.conn == nil || r.idle() {
@@ -37,17 +37,17 @@ func (r *reader) more() error {
 		}
 		pieces, err := r.inbox.Take(r.pieces)
 		if err != nil {
-			r.lost(err)
+			r.dropAndWait(err)
 			continue
 		}
 		r.pieces, r.at, r.pos = pieces, 0, 0
 		if len(pieces) > 0 {
-			r.pause.Reset()
+			r.backoff.Reset()
 			return nil
 		}
 		select {
 		case <-r.inbox.Wake:
-		case <-r.look:
+		case <-r.growthTick:
 		case <-r.ctx.Done():
 		case <-r.peer.Life.Done():
 		}
@@ -55,7 +55,7 @@ func (r *reader) more() error {
 }
 
 // stopError returns the reason to stop reading, or nil. It is io.EOF if every partition has been read to its end.
-func (r *reader) over() error {
+func (r *reader) stopError() error {
 	if err := r.ctx.Err(); err != nil {
 		return err
 	}
@@ -126,14 +126,14 @@ func (r *reader) prepare() error {
 	case final:
 		return fmt.Errorf("client: read %s: %w", r.cfg.Topic, err)
 	}
-	r.lost(err)
+	r.dropAndWait(err)
 	return nil
 }
 
 // dropAndWait drops the connection, which failed with err, and waits before the next attempt.
-func (r *reader) lost(err error) {
+func (r *reader) dropAndWait(err error) {
 	r.disconnect()
-	d := r.pause.Next()
+	d := r.backoff.Next()
 	r.peer.Report(err, d)
 	r.peer.Pause(r.ctx, d)
 }
@@ -143,8 +143,8 @@ func (r *reader) connect() error {
 	r.inbox = wire.NewInbox(r.cfg.Credit + 2*protocol.MaxDeliver)
 	r.subs = make(map[uint32]*part)
 	r.growth = wire.NewGrowth(r.peer.Now())
-	if r.follows() && r.look == nil {
-		r.look = time.Tick(wire.LookEvery)
+	if r.follows() && r.growthTick == nil {
+		r.growthTick = time.Tick(wire.LookEvery)
 	}
 	var err error
 	r.conn, err = r.peer.Stream(r.ctx, r.inbox)

@@ -47,7 +47,7 @@ var (
 type Handler func(ctx context.Context, d *Delivery) error
 
 // workerGroup is the workers of one call of Work.
-type crew struct {
+type workerGroup struct {
 	// immutable
 	c       *consumer
 	handler Handler
@@ -72,7 +72,7 @@ func Work(ctx context.Context, peer *wire.Peer, cfg *Config, n int, handler Hand
 	if cfg.Prefetch > 0 {
 		limit = max(cfg.Prefetch, n)
 	}
-	w := &crew{c: start(peer, cfg, newWindow(n, cfg.Prefetch, limit)), handler: handler}
+	w := &workerGroup{c: start(peer, cfg, newWindow(n, cfg.Prefetch, limit)), handler: handler}
 	w.base, w.cancel = context.WithCancelCause(context.WithoutCancel(ctx))
 	defer w.cancel(nil)
 	late := time.AfterFunc(math.MaxInt64, func() { w.cancel(errDrainOver) })
@@ -86,12 +86,12 @@ func Work(ctx context.Context, peer *wire.Peer, cfg *Config, n int, handler Hand
 		workers.Go(func() { w.work(ctx) })
 	}
 	workers.Wait()
-	w.c.leave()
+	w.c.shutdown()
 	return w.result()
 }
 
 // result returns the results of Work, after the workers and the consumer have ended.
-func (w *crew) result() (unfinished []*Delivery, err error) {
+func (w *workerGroup) result() (unfinished []*Delivery, err error) {
 	w.c.mu.Lock()
 	err, left := w.c.err, append(w.unfinished, w.c.unfinished...)
 	w.c.mu.Unlock()
@@ -102,7 +102,7 @@ func (w *crew) result() (unfinished []*Delivery, err error) {
 }
 
 // work is the loop of one worker.
-func (w *crew) work(ctx context.Context) {
+func (w *workerGroup) work(ctx context.Context) {
 	var state worker
 	for {
 		if ctx.Err() != nil { // a handler that ends ctx gets no further message, however late the AfterFunc runs
@@ -120,11 +120,11 @@ func (w *crew) work(ctx context.Context) {
 }
 
 // handle runs the handler and settles the delivery, whatever the handler does.
-func (w *crew) handle(d *Delivery) {
+func (w *workerGroup) handle(d *Delivery) {
 	ctx, cancel := context.WithCancelCause(w.base)
 	err := errExited
 	defer func() {
-		w.conclude(d, err)
+		w.settleByResult(d, err)
 		cancel(nil)
 		if errors.Is(err, errExited) {
 			w.mu.Lock()
@@ -137,7 +137,7 @@ func (w *crew) handle(d *Delivery) {
 }
 
 // call runs the handler and converts a panic into an error.
-func (w *crew) call(ctx context.Context, d *Delivery) (err error) {
+func (w *workerGroup) call(ctx context.Context, d *Delivery) (err error) {
 	defer func() {
 		if p := recover(); p != nil {
 			err = &PanicError{Value: p, Stack: panicStack()}
@@ -183,7 +183,7 @@ func (c *consumer) unwatch(d *Delivery) {
 }
 
 // settleByResult settles a delivery according to the error that its handler returned.
-func (w *crew) conclude(d *Delivery, err error) {
+func (w *workerGroup) settleByResult(d *Delivery, err error) {
 	v := &verdict{verb: protocol.SettleNack, millis: protocol.BackoffMillis, err: err}
 	switch late := errors.Is(context.Cause(w.base), errDrainOver); {
 	case err == nil:
@@ -214,7 +214,7 @@ func (w *crew) conclude(d *Delivery, err error) {
 
 // report logs a handler's error and calls Config.Failed. If the handler settled the delivery itself, only a panic is
 // reported.
-func (w *crew) report(d *Delivery, verb protocol.SettleVerb, err error) {
+func (w *workerGroup) report(d *Delivery, verb protocol.SettleVerb, err error) {
 	if err == nil {
 		return
 	}
