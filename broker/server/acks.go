@@ -8,45 +8,45 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// ackKind is what is answered.
+// ackKind is the kind of frame that an ack answers.
 type ackKind uint8
 
 const (
-	ackRun    ackKind = iota // a run that was appended, or refused
-	ackSettle                // a SETTLE: sequence is its correlation
+	ackRun    ackKind = iota // a run, appended or refused
+	ackSettle                // a SETTLE
 )
 
-// ack is the answer to one run, to a part of one, or to one SETTLE.
+// ack is the reply to one run, to a part of a run, or to one SETTLE.
 type ack struct {
-	target   uint64 // index that must be durable first; 0 = none
-	base     uint64 // offset given, or ticket
-	sequence uint64 // of the run
+	target   uint64 // log index that must be durable before the ack is sent; 0 = none
+	base     uint64 // first offset assigned, or the ticket of a delayed run
+	sequence uint64 // the run's sequence, or the SETTLE's correlation id
 	records  uint32
 	level    protocol.Level
 	kind     ackKind
-	flags    uint8 // of the ACK
-	local    bool  // in a cluster: target need not be committed, only synced on this node
+	flags    uint8 // flags of the ACK frame
+	local    bool  // in a cluster: target only has to be synced on this node, not committed
 	refused  *protocol.Error
-	reply    *protocol.SettleReply // of a SETTLE; nil = all of it took effect
+	reply    *protocol.SettleReply // for a SETTLE; nil = every item took effect
 }
 
-// acks is the answers of one handle that wait for the disk, in the order of their runs and
-// SETTLEs. One that waits for nothing waits behind those before it. Guarded by the outbox's mu.
+// ackQueue is a handle's FIFO of acks that wait for durability. Acks are sent in the order of their runs and SETTLEs,
+// so a ready ack waits for earlier ones. It is guarded by outbox.mu.
 //
-// Bounds: it holds chunks only for what waits; the outbox counts them against the budget.
+// Bounds: an empty queue holds no chunks. The outbox charges chunks to the memory budget.
 type acks struct {
-	one         ack // the first answer, if inline: a flush over many partitions has one for each, and needs no chunks
+	one         ack // the first ack, if inline is set; a flush over many partitions has one ack per handle and needs no chunks
 	inline      bool
 	head, tail  *ackChunk
-	first, last int // of head, the first answer; of tail, behind the last one
+	first, last int // index of the first ack in head, and of the first free slot in tail
 	n           int
-	waiting     bool // somebody waits for the first one's target, or is about to
-	legacy      bool // 9 bytes instead of a frame
+	waiting     bool // sendDue is running, is about to run, or has parked the handle
+	legacy      bool // encode HermitMQ's 9-byte acks instead of frames
 
-	prev, next *handle // in the outbox's list of handles that wait for the disk
+	prev, next *handle // links in the outbox's list of handles that wait for durability
 }
 
-// ackChunk is a stretch of a queue of answers.
+// ackChunk is one block of an ackQueue's linked list.
 type ackChunk struct {
 	list [50]ack
 	next *ackChunk
@@ -54,7 +54,7 @@ type ackChunk struct {
 
 const ackChunkSize = int64(unsafe.Sizeof(ackChunk{})) // bytes
 
-// add answers at once when nothing is before a and it waits for nothing, else queues it.
+// add encodes a at once if the queue is empty and a has no target. Otherwise it queues a.
 func (q *acks) add(o *outbox, d *handle, a ack) {
 	if q.n == 0 && a.target == 0 {
 		q.put(o, d.id, a)
@@ -81,7 +81,7 @@ func (q *acks) add(o *outbox, d *handle, a ack) {
 	q.last++
 }
 
-// peek is the first answer; there is one.
+// peek returns the first ack. The queue must not be empty.
 func (q *acks) peek() *ack {
 	if q.inline {
 		return &q.one
@@ -89,7 +89,7 @@ func (q *acks) peek() *ack {
 	return &q.head.list[q.first]
 }
 
-// pop takes the first answer.
+// pop removes and returns the first ack.
 func (q *acks) pop(o *outbox, s *Server) ack {
 	a := *q.peek()
 	*q.peek() = ack{}
@@ -112,14 +112,14 @@ func (q *acks) pop(o *outbox, s *Server) ack {
 	return a
 }
 
-// dropChunks gives the memory of n chunks back to the budget; mu is held.
+// dropChunks returns the memory of n chunks to the budget; mu is held.
 func (o *outbox) dropChunks(s *Server, n int) {
-	n = min(n, o.chunks) // 0 once the connection ended
+	n = min(n, o.chunks) // o.chunks is 0 after conn.cleanUp
 	o.chunks -= n
 	s.buffers.Charge(-int64(n) * ackChunkSize)
 }
 
-// put writes the answer into what is pending.
+// encode appends a to the outbox's pending frames.
 func (q *acks) put(o *outbox, id uint32, a ack) {
 	switch {
 	case q.legacy:
@@ -131,7 +131,7 @@ func (q *acks) put(o *outbox, id uint32, a ack) {
 	}
 }
 
-// startWaiting is true when the caller has to call sendDue: answers wait and nobody sees to it.
+// startWaiting reports whether the caller must call sendDue: acks are queued, and no other goroutine will send them.
 func (q *acks) startWaiting() bool {
 	if q.n == 0 || q.waiting {
 		return false
@@ -140,7 +140,7 @@ func (q *acks) startWaiting() bool {
 	return true
 }
 
-// putAck appends an ACK frame to what is pending; mu is held.
+// putAck appends an ACK frame to pending; mu is held.
 func (o *outbox) putAck(id uint32, a ack) {
 	if o.closed {
 		return
@@ -159,9 +159,9 @@ func (o *outbox) putAck(id uint32, a ack) {
 	head.SetAckFlags(a.flags & protocol.AckMore)
 }
 
-// sendDue sends every answer whose records are durable and parks for the next one. It runs in
-// the reader after an append, then as the waiter's Wake in the disk's syncer; acks.waiting sees
-// to it that only one of them does.
+// sendDue moves every ack whose records are durable to the pending frames, and parks the handle for the next one. The
+// reader calls it after an append, and the disk's syncer calls it through wake. ackQueue.waiting ensures that only one
+// of them runs it at a time.
 func (d *handle) sendDue() {
 	o := &d.conn.out
 	for {
@@ -172,7 +172,7 @@ func (d *handle) sendDue() {
 				if err == nil {
 					break
 				}
-				if d.conn.member != nil && lostLeadership(err) { // the next leader may commit it: no answer would be true
+				if d.conn.member != nil && lostLeadership(err) { // the next leader may still commit the run, so the outcome is unknown
 					o.mu.Unlock()
 					d.conn.abort(err)
 					return
@@ -202,12 +202,12 @@ func (d *handle) sendDue() {
 	}
 }
 
-// due reports whether an answer may be sent, given the partition's durable index.
+// due reports whether a may be sent, given the partition's durable index.
 func (d *handle) due(a *ack, durable uint64) bool {
 	return a.target <= durable || a.local && a.target <= partition.Core(d.part).FlushedIndex()
 }
 
-// await parks the handle until an answer may be due.
+// await registers the handle's waiter, which is woken when a may be due.
 func (d *handle) await(a *ack) (parked bool, err error) {
 	if a.local {
 		return partition.Core(d.part).AwaitFlushed(&d.waiter, a.target)
@@ -215,8 +215,8 @@ func (d *handle) await(a *ack) (parked bool, err error) {
 	return d.part.AwaitDurable(&d.waiter, a.target)
 }
 
-// wake is the waiter's Wake. One flush wakes the handles of many partitions in turn. While another handle of the
-// connection is due, its wake is certain to follow, so only the last one starts the write.
+// wake is the Wake callback of the handle's waiter. One fsync wakes the handles of many partitions in turn. If another
+// handle of the connection is due, its wake is certain to follow, so only the last one starts the write.
 func (d *handle) wake() {
 	d.sendDue()
 	o := &d.conn.out
@@ -234,7 +234,7 @@ func (d *handle) wake() {
 	}
 }
 
-// list makes d the newest of the handles whose first answer waits; mu is held.
+// addWaiting appends d to the list of handles whose first ack waits for durability; mu is held.
 func (o *outbox) list(d *handle) {
 	if d.acks.prev = o.newest; o.newest == nil {
 		o.oldest = d
@@ -244,7 +244,7 @@ func (o *outbox) list(d *handle) {
 	o.newest = d
 }
 
-// unlist takes d out of that list, if it is in it; mu is held.
+// removeWaiting removes d from that list, if present; mu is held.
 func (o *outbox) unlist(d *handle) {
 	prev, next := d.acks.prev, d.acks.next
 	switch {

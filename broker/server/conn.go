@@ -19,82 +19,82 @@ import (
 )
 
 const (
-	maxReadBuffer = 1 << 20         // bytes; how far a busy connection's buffer grows by itself
-	starveTime    = 5 * time.Second // how long a connection waits for memory
+	maxReadBuffer = 1 << 20         // bytes; the limit of a busy connection's read buffer, unless one frame needs more
+	starveTime    = 5 * time.Second // how long the reader waits for a read buffer
 )
 
 // conn is one client connection.
 //
-// Ownership: the reader's goroutine runs it and ends it; the write side belongs to whoever owns
-// the outbox.
+// Ownership: the reader goroutine serves the connection and cleans it up. The write side belongs to the goroutine that
+// set outbox.owned.
 type conn struct {
 	// immutable
 	server *Server
 	id     uint64
-	born   int64 // tick, ns
+	born   int64 // Server.tick at accept, ns
 
 	sock socket.Socket
 	in   buffer.Input // owned by the reader
 	out  outbox
 
-	gate *gate.Gate // who it is; nil where nobody has to say
+	gate *gate.Gate // the authenticated user and its rights; nil if auth is off
 
 	member *member // nil on a standalone server
 
-	pumps    sync.WaitGroup // the pump, an appender that serves a subscription, and transactions
-	pumpFunc func()         // kept: a new closure for each start would allocate
+	pumps    sync.WaitGroup // counts the pump, an appender in serveInline, and transaction goroutines
+	pumpFunc func()         // c.pump, cached because a method value allocates
 
 	// owned by the reader
-	moved       bool            // it went on in a goroutine of its own behind the greeting
+	moved       bool            // the reader restarted on a new goroutine after the handshake
 	hello       bool            // HELLO was answered
-	legacy      *legacyProducer // set when the first byte said so, and it produces
+	legacy      *legacyProducer // nil unless the peer is a HermitMQ producer
 	handles     map[uint32]*handle
-	producing   *handle // of the last run, mostly that of the next; nil = none
+	producing   *handle // caches the handle of the last run; may be nil
 	nextHandle  uint32
-	touched     []*handle                // with runs of this read that are not appended yet
-	settling    []*subscription          // with SETTLEs of this read that are not applied yet
-	resting     map[uint32]*subscription // queues that were left and may still be settled
-	committing  protocol.Commit          // scratch: the COMMIT at hand
+	touched     []*handle                // handles with runs of the current read that are not appended yet
+	settling    []*subscription          // subscriptions with SETTLEs of the current read that are not applied yet
+	resting     map[uint32]*subscription // queue subscriptions whose leases can still be settled after UNSUBSCRIBE
+	committing  protocol.Commit          // reused to decode each COMMIT
 	transacting transacting
 	memberships map[memberKey]*membership
-	skip        uint64 // bytes of a refused run that are still to come
+	skip        uint64 // bytes of a refused run that remain to be discarded
 	knowsPauses bool   // the client sent protocol.FeaturePressure
 	knowsIDs    bool   // the client sent protocol.FeatureIDs
-	maxFrame    uint32 // largest DATA frame that the client takes, bytes; 0 = any
+	maxFrame    uint32 // largest DATA frame that the client accepts, bytes; 0 = no limit
 
 	// owned by the owner of the write side
-	sendHead protocol.Header // of the run that is being sent
+	sendHead protocol.Header // header of the run that is being sent
 	sending  streamRun
 
 	// atomic, published by the reader
-	greeted     atomic.Bool            // HELLO was answered, AUTH too where it is asked for, or the connection is a legacy one
-	native      atomic.Bool            // speaks the native protocol
-	client      atomic.Pointer[string] // what HELLO said it is
+	greeted     atomic.Bool            // HELLO and any required AUTH succeeded, or the legacy handshake did
+	native      atomic.Bool            // the peer speaks the native protocol
+	client      atomic.Pointer[string] // name and version from HELLO
 	from        atomic.Pointer[netip.AddrPort]
-	lastRun     atomic.Uint64 // sequence of the last run that was answered or will be
-	heard       atomic.Int64  // tick when something last arrived, ns
-	wantsGrowth atomic.Bool   // its HELLO had FeatureGrowth
-	leaves      atomic.Bool   // it hangs up behind a GOAWAY, when it is through
+	lastRun     atomic.Uint64 // sequence of the last run that was or will be answered
+	heard       atomic.Int64  // Server.tick of the last successful read, ns
+	wantsGrowth atomic.Bool   // the client sent protocol.FeatureGrowth
+	leaves      atomic.Bool   // the client disconnects by itself after GOAWAY, once its work is done
 
-	decompresses atomic.Bool // it announced protocol.FeatureCompress
+	decompresses atomic.Bool // the client sent protocol.FeatureCompress
 
-	// atomic, published by whoever changes it
+	// atomic, written by any goroutine
 	asked    atomic.Uint32 // opcode of the last request
-	opened   atomic.Int64  // handles
-	consumes atomic.Int64  // subscriptions to queues, those that rest too
-	joined   atomic.Int64  // memberships of groups
-	observes atomic.Bool   // it watches how the server drains, and stays to the end
+	opened   atomic.Int64  // len(handles)
+	consumes atomic.Int64  // queue subscriptions, including those in unsubscribed
+	joined   atomic.Int64  // len(memberships)
+	observes atomic.Bool   // the client follows the drain's progress, so it is closed last
 
-	why atomic.Uint32 // metrics.Closing: how it ends
+	why atomic.Uint32 // a metrics.Closing; the first reason wins
 
-	// owned by the server's watch
-	pinged    bool
-	wasCut    bool
-	announced bool // GOAWAY was said
-	quiet     int  // looks in a row that found it idle while draining
+	// owned by the watchdog
+	pinged    bool // a PING was sent during the current silence
+	wasCut    bool // the watchdog aborted the connection
+	announced bool // the drain's GOAWAY was queued
+	quiet     int  // consecutive checks that found the connection idle during the drain
 
-	// atomic, published by the reader
-	lingers atomic.Int64 // tick when it began to wait for the peer to hang up, ns; 0 = it does not
+	// atomic, written by any goroutine
+	lingers atomic.Int64 // Server.tick since which the server waits for the peer to disconnect, ns; 0 = not waiting
 }
 
 func newConn(s *Server, nc net.Conn, id uint64) *conn {
@@ -114,10 +114,10 @@ func newConn(s *Server, nc net.Conn, id uint64) *conn {
 	return c
 }
 
-// run serves the connection until it is over. It returns when nothing of it is left, or with moves
-// true when it is to be called again in a fresh goroutine. Whatever ends the connection, runs that
-// were appended are answered first while the peer can be reached.
-func (c *conn) run() (moves bool) {
+// runReader serves the connection until it ends, and then releases its resources. If restart is true, the connection is
+// still open and the caller must call runReader again on a new goroutine. However the connection ends, appended runs
+// are acknowledged first as long as the peer is reachable.
+func (c *conn) run() (restart bool) {
 	err := c.serve()
 	var refusal *protocol.Error
 	switch {
@@ -144,10 +144,10 @@ func (c *conn) run() (moves bool) {
 	return false
 }
 
-// errMoves is how a reader ends that goes on in a fresh goroutine.
+// errRestartReader restarts the read loop on a new goroutine, to release the handshake's stack.
 var errMoves = errors.New("server: the reader moves")
 
-// endsAs notes how the connection ends, unless that is known already, as of one that was cut.
+// setCloseReason records why the connection ends, unless a reason such as a timeout is already recorded.
 func (c *conn) endsAs(how metrics.Closing) {
 	if c.server.draining.Load() {
 		how = metrics.ClosedDrain
@@ -155,7 +155,7 @@ func (c *conn) endsAs(how metrics.Closing) {
 	c.why.CompareAndSwap(uint32(metrics.ClosedUnknown), uint32(how))
 }
 
-// serve finds out which protocol the peer speaks and serves it.
+// serve detects the peer's protocol from its first byte and runs that protocol's read loop.
 func (c *conn) serve() error {
 	if c.moved {
 		return c.serveNative()
@@ -178,14 +178,14 @@ func (c *conn) serve() error {
 	case first >= protocol.LegacyProduce && first <= protocol.LegacyCommit:
 		return fmt.Errorf("%w: legacy = off", errNotSpoken)
 	default:
-		c.native.Store(true) // so that it is told
+		c.native.Store(true) // so that the peer gets a GOAWAY
 		return &protocol.Error{Code: protocol.BadFrame, Detail: fmt.Sprintf("first byte 0x%02x is neither a REQUEST (0x11) nor a legacy handshake", first)}
 	}
 }
 
 var errNotSpoken = errors.New("server: protocol not served")
 
-// goAway says why the connection ends.
+// goAway queues a GOAWAY frame with the error that ends the connection.
 func (c *conn) goAway(e *protocol.Error) {
 	c.server.counts.refusedConns.Add(1)
 	c.log().Info("connection refused", "error", e)
@@ -199,8 +199,8 @@ func (c *conn) goAway(e *protocol.Error) {
 	c.out.mu.Unlock()
 }
 
-// linger throws away what the peer still sends until it hangs up: closing at once would make
-// the kernel drop the answer that is on its way. The watch ends it after lingerTime.
+// linger discards input until the peer disconnects. Closing a socket with unread input would make the kernel drop the
+// response that is still in flight. The watchdog closes the socket after lingerTime.
 func (c *conn) linger() {
 	c.lingers.Store(c.server.tick.Load())
 	c.in.Allow(buffer.Small)
@@ -212,8 +212,8 @@ func (c *conn) linger() {
 	}
 }
 
-// awaitAcks waits until every run that was appended is answered: a peer may stop sending and
-// still read.
+// stopAndAwaitReplies ends the subscriptions and waits until every appended run is acknowledged, because a peer may
+// half-close the connection and keep reading.
 func (c *conn) awaitAcks() {
 	c.dropSubscriptions()
 	if c.relaying() && c.native.Load() {
@@ -222,7 +222,7 @@ func (c *conn) awaitAcks() {
 	c.awaitAnswers()
 }
 
-// awaitAnswers waits until no run, SETTLE or COMMIT of this node is unanswered. The reader calls it.
+// awaitReplies waits until every run, SETTLE and COMMIT that this node handles is answered. Only the reader calls it.
 func (c *conn) awaitAnswers() {
 	o := &c.out
 	o.mu.Lock()
@@ -232,7 +232,7 @@ func (c *conn) awaitAnswers() {
 	}
 }
 
-// abort ends the connection at once. Anybody may call it.
+// abort closes the connection without sending pending frames. Any goroutine may call it.
 func (c *conn) abort(err error) {
 	o := &c.out
 	o.mu.Lock()
@@ -252,27 +252,27 @@ func (c *conn) abort(err error) {
 	c.hangUp()
 }
 
-// hangUp closes the socket, which ends reads and writes that are under way.
+// closeSocket closes the socket, which interrupts reads and writes in progress.
 func (c *conn) hangUp() {
 	if err := c.sock.Close(); err != nil && !errors.Is(err, net.ErrClosed) {
 		c.log().Debug("close", "error", err)
 	}
 }
 
-// over reports whether nothing more will be sent.
+// isClosing reports whether the write side is closed or is sending its last frames.
 func (c *conn) over() bool {
 	c.out.mu.Lock()
 	defer c.out.mu.Unlock()
 	return c.out.closed || c.out.finishing
 }
 
-// end gives back everything that the connection holds.
+// cleanUp releases all resources of the connection.
 func (c *conn) end() {
 	c.dropSubscriptions()
 	if c.member != nil {
 		c.member.Close()
 	}
-	c.pumps.Wait() // what is pending goes out, or the watch cuts it
+	c.pumps.Wait() // until the pending frames are written, or the watchdog closes the socket
 	c.endResting(func(*subscription) bool { return true })
 	o := &c.out
 	o.mu.Lock()
@@ -304,8 +304,8 @@ func (c *conn) log() *slog.Logger {
 	return l
 }
 
-// serveNative reads and processes frames until the connection is over. Behind the greeting it moves: answering
-// grew the stack to 4 KiB and more, and most connections only wait from then on, for which 2 KiB are enough.
+// serveNative is the read loop of the native protocol. After the handshake it returns errRestartReader once: the
+// handshake grew the stack to 4 KiB or more, and most connections are idle from then on, which needs only 2 KiB.
 func (c *conn) serveNative() error {
 	for {
 		err := c.process()
@@ -327,9 +327,9 @@ func (c *conn) serveNative() error {
 	}
 }
 
-// fill reads once.
+// fill reads from the socket once.
 //
-// Errors: io.EOF, those of the socket, protocol.Throttled when there is no memory in time.
+// Errors: io.EOF; socket errors; protocol.Throttled if no buffer is available within memoryTimeout.
 func (c *conn) fill() error {
 	for !c.in.Room() {
 		if !c.server.buffers.Await(c.in.Larger(), time.Now().Add(starveTime), c.over) {
@@ -350,7 +350,7 @@ func (c *conn) fill() error {
 	return err
 }
 
-// afterFinish is how a reader ends whose write side was shut by the drain, or that was cut.
+// exitReader returns the error that ends the read loop after finish or abort. After finish it lingers first.
 func (c *conn) afterFinish() error {
 	c.out.mu.Lock()
 	finishing := c.out.finishing
@@ -361,9 +361,9 @@ func (c *conn) afterFinish() error {
 	return net.ErrClosed
 }
 
-// process handles every whole frame in the input.
+// process handles every complete frame in the read buffer.
 //
-// Errors: framing is lost, or the peer breaks the protocol.
+// Errors: framing errors and protocol violations, which end the connection.
 func (c *conn) process() error {
 	in := &c.in
 	for {
@@ -396,7 +396,7 @@ func (c *conn) process() error {
 	}
 }
 
-// bounds are the largest frames that the peer may send now.
+// bounds returns the peer's frame size limits, which are lower before the handshake.
 func (c *conn) bounds() protocol.Bounds {
 	if !c.greeted.Load() {
 		return protocol.Bounds{Control: protocol.MaxFrameUnauthenticated, Data: protocol.MaxFrameUnauthenticated}
@@ -404,7 +404,7 @@ func (c *conn) bounds() protocol.Bounds {
 	return protocol.Bounds{}
 }
 
-// frame handles one whole frame of any class but PRODUCE.
+// handleFrame handles one complete frame other than PRODUCE.
 func (c *conn) frame(h *protocol.Header, b []byte) error {
 	switch m := h.Magic(); m {
 	case protocol.MagicRequest:
@@ -422,7 +422,7 @@ func (c *conn) frame(h *protocol.Header, b []byte) error {
 			}
 			return c.settle(h.Correlation(), args)
 		}
-		c.apply() // requests see what was sent before them
+		c.apply() // a request must observe the runs and SETTLEs that preceded it
 		return c.request(h, b)
 	case protocol.MagicCredit:
 		if c.relaying() && c.member.Credit(h.Subscription(), b) {
@@ -449,7 +449,7 @@ func (c *conn) frame(h *protocol.Header, b []byte) error {
 	}
 }
 
-// send queues a frame that is only a header.
+// queueHeader queues a frame that has no payload.
 func (c *conn) send(h *protocol.Header) {
 	c.out.mu.Lock()
 	c.out.add(h)

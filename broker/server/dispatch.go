@@ -14,7 +14,7 @@ import (
 
 // request is one REQUEST frame while it is handled.
 //
-// Ownership: key and args view the read buffer and are valid until the handler returns.
+// Ownership: key, args and frame point into the read buffer and are valid until the handler returns.
 type request struct {
 	opcode      protocol.Opcode
 	flags       uint16
@@ -23,12 +23,12 @@ type request struct {
 	handle      uint32
 	key         []byte
 	args        []byte
-	frame       []byte // all of it, for relaying
+	frame       []byte // the whole frame, for relaying
 
-	group string        // that it reads for, where rights are looked at
-	wait  time.Duration // of a refusal with THROTTLED
-	after func()        // run once the response is queued
-	later bool          // the handler, or whom it called, sees to the response
+	group string        // group or subscription that the request reads for; set only with auth
+	wait  time.Duration // backoff to send with a THROTTLED refusal
+	after func()        // called once a successful response is queued
+	later bool          // the handler has arranged to send the response later
 }
 
 // message is the payload of a response.
@@ -62,7 +62,7 @@ var handlers = map[protocol.Opcode]handler{
 	protocol.OpDrain:          doDrain,
 }
 
-// request answers one REQUEST frame.
+// handleRequest dispatches one REQUEST frame and queues its response.
 func (c *conn) request(h *protocol.Header, b []byte) error {
 	key := protocol.HeaderSize + int(h.KeySize())
 	r := request{opcode: h.Opcode(), flags: h.Flags(), timeout: h.TimeoutMillis(), correlation: h.Correlation(),
@@ -97,7 +97,7 @@ func (c *conn) request(h *protocol.Header, b []byte) error {
 	if err == nil {
 		c.session().Audit(r.forService(), reply, c.peer)
 	}
-	if c.gate != nil { // what has begun now was allowed by a table that may be an older one
+	if c.gate != nil { // the access table may have changed since the request was authorized
 		if err := c.review(); err != nil {
 			return err
 		}
@@ -105,7 +105,7 @@ func (c *conn) request(h *protocol.Header, b []byte) error {
 	return c.relieve()
 }
 
-// dispatch finds the handler. What no row of the opcode table serves is refused.
+// dispatch authorizes a request and calls its handler. It refuses opcodes that are not in the operation table.
 func (c *conn) dispatch(r *request) (message, error) {
 	row := operation.Of(r.opcode)
 	if row.Name == "" {
@@ -153,7 +153,7 @@ func (r *request) forService() service.Request {
 	return service.Request{Opcode: r.opcode, Flags: r.flags, Handle: r.handle, Key: r.key, Args: r.args}
 }
 
-// unknownPeer refuses a request of an unauthenticated connection.
+// handshakeRequired returns the error for a frame that arrives before HELLO and any required AUTH.
 func (c *conn) unknownPeer(what string) *protocol.Error {
 	if c.gate != nil {
 		what += " before HELLO and AUTH"
@@ -193,7 +193,7 @@ func (c *conn) respond(r *request, reply message) error {
 	return nil
 }
 
-// open returns the handle that the request names.
+// lookupHandle returns the handle that the request names.
 func (c *conn) open(r *request) (*handle, error) {
 	if d := c.handles[r.handle]; d != nil && c.settleRoute(d) {
 		return d, nil
@@ -201,12 +201,11 @@ func (c *conn) open(r *request) (*handle, error) {
 	return nil, &protocol.Error{Code: protocol.UnknownHandle, Detail: fmt.Sprintf("handle %d", r.handle)}
 }
 
-// maxWait bounds how long a request waits for the disk, or reads a log. The connection's reader
-// does nothing else meanwhile.
+// maxWait limits how long a request may wait for the disk or read a log. It blocks the connection's reader meanwhile.
 const maxWait = 10 * time.Second
 
-// waiting returns a context for a request that waits: it ends with the connection, the server,
-// the request's timeout where it has one, and after maxWait. The caller calls done.
+// waitContext returns the context for a blocking request. The context is cancelled when the connection or the server
+// closes, at the request's timeout, and after maxWait at the latest. The caller must call done.
 func (c *conn) waiting(r *request) (ctx context.Context, done func()) {
 	limit := maxWait
 	if r.timeout != 0 {

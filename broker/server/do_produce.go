@@ -13,7 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/storage"
 )
 
-// handle is one open partition of a connection.
+// handle is a partition that a connection has opened with OPEN.
 type handle struct {
 	// immutable
 	conn   *conn
@@ -22,38 +22,37 @@ type handle struct {
 
 	// owned by the reader, and immutable once part is set
 	part  *broker.Partition
-	route *route // in place of part, in a cluster
+	route *route // set instead of part if another node led the partition at OPEN
 
 	// owned by the reader
-	batch   *batch // runs of this read; nil = none
-	settles int    // SETTLEs of this read, of its queue subscriptions
+	batch   *batch // runs of the current read; nil = none
+	settles int    // unapplied SETTLEs of the current read for this handle's subscriptions
 
-	seen     *auth.Table // by which writable was looked up
+	seen     *auth.Table // the access table from which writable was computed
 	writable bool        // the user may write to the topic
 
-	acks acks // guarded by the outbox's mu
+	acks acks // guarded by outbox.mu
 }
 
-// leave stops waiting for the partition.
+// cancelWait unregisters the handle's durability waiter.
 func (d *handle) leave() {
 	if d.part != nil {
 		d.part.LeaveDurable(&d.waiter)
 	}
 }
 
-// run is what is known of a run until it is answered.
+// producedRun is the state of a PRODUCE run from its arrival until its ack is queued.
 type run struct {
 	sequence uint64
 	level    protocol.Level
 	refused  *protocol.Error
 }
 
-// produce takes the PRODUCE run at the start of b: it verifies the whole run in place and
-// leaves it to be appended with the others of this read. used is how many bytes of b are done
-// with; 0 means that the run is not yet whole.
+// produce verifies the PRODUCE run at the start of b in place, and adds it to the handle's batch for appendRuns. used
+// is the number of bytes of b consumed; 0 means that the run is incomplete.
 //
-// A run that is refused by its header is not waited for: its bytes are thrown away as they
-// come, so that a refusal costs no memory.
+// A run that is refused because of its header is not buffered. Its bytes are discarded as they arrive, so a refusal
+// costs no memory.
 func (c *conn) produce(h *protocol.Header, b []byte) (used int, err error) {
 	if !c.greeted.Load() {
 		return 0, c.unknownPeer("PRODUCE")
@@ -90,7 +89,7 @@ func (c *conn) produce(h *protocol.Header, b []byte) (used int, err error) {
 	if refused == nil && len(b) < total {
 		return 0, nil
 	}
-	if d.settles > 0 { // they came first
+	if d.settles > 0 { // earlier SETTLEs of this handle must take effect first
 		c.apply()
 	}
 	d.touch()
@@ -129,8 +128,8 @@ func (c *conn) produce(h *protocol.Header, b []byte) (used int, err error) {
 	return total, nil
 }
 
-// served is the level at which a run is acknowledged. In a cluster only a commit survives the loss of the leader, so
-// that is the level unless the run may be acknowledged ahead of it.
+// ackLevel returns the level at which a run is acknowledged. In a cluster only a committed run survives the loss of the
+// leader, so the level is raised to quorum unless the run may be acknowledged ahead of its commit.
 func (c *conn) served(level protocol.Level, ahead bool) protocol.Level {
 	if c.member != nil && level != protocol.LevelNone && !ahead {
 		return protocol.LevelQuorum
@@ -138,7 +137,8 @@ func (c *conn) served(level protocol.Level, ahead bool) protocol.Level {
 	return level
 }
 
-// claimed is the level that clients are told. A broker in memory waits like any other, but nothing becomes durable.
+// reportedLevel returns the level that is reported to clients. An in-memory broker waits for flushes like any other,
+// but its data never becomes durable.
 func (c *conn) claimed(level protocol.Level) protocol.Level {
 	if c.server.inMemory > 0 {
 		return min(level, protocol.LevelWritten)
@@ -146,8 +146,8 @@ func (c *conn) claimed(level protocol.Level) protocol.Level {
 	return level
 }
 
-// refuseRun judges a run by its header, and by that of its first frame when the run is longer
-// than runs of several frames may be. more means that this header has not arrived yet.
+// checkRunHeader validates a run's header. A run above protocol.MaxRun must be a single frame, so that frame's header
+// is checked too; more reports that it has not arrived yet.
 func (c *conn) refuseRun(d *handle, h *protocol.Header, b []byte, s *broker.Settings) (refused *protocol.Error, more bool) {
 	size := h.RunBytes()
 	if refused := d.mayWrite(); refused != nil {
@@ -190,10 +190,10 @@ func (c *conn) refuseRun(d *handle, h *protocol.Header, b []byte, s *broker.Sett
 	return nil, false
 }
 
-// frameSlack is what a frame of one message may have beside it: key, headers, prelude, tail.
+// frameSlack is the allowance for the key, headers, prelude and tail in a frame of one message, bytes.
 const frameSlack = protocol.MaxDataFrame - protocol.MaxMessageBytes
 
-// touch makes room for one more run of d in this read.
+// ensureBatch gives d a batch with room for one more run. At maxBatch or maxAppending it first appends all batches.
 func (d *handle) touch() {
 	c := d.conn
 	if d.batch != nil && len(d.batch.runs) >= maxBatch || d.batch == nil && len(c.touched) >= maxAppending {
@@ -205,9 +205,9 @@ func (d *handle) touch() {
 	}
 }
 
-// apply does what this read brought so far: runs, then SETTLEs. Of one handle both take effect in
-// the order in which they came; of different handles a SETTLE takes effect behind every run that
-// came before it, so that a client may publish what it made of a message and then ack that.
+// applyBatches applies the runs of the current read, and then its SETTLEs. Within one handle, both take effect in
+// arrival order. Across handles, a SETTLE takes effect after every earlier run, so that a client can publish the result
+// of a message and then ack the message.
 func (c *conn) apply() {
 	if c.member != nil {
 		c.member.Flush()
@@ -216,8 +216,8 @@ func (c *conn) apply() {
 	c.applySettles()
 }
 
-// appendRuns appends what this read brought, one call per handle where nothing is scheduled, and
-// queues the answers. All appends come first, so that they can share a write and a flush.
+// appendRuns appends the runs of the current read and queues their acks. It makes one call per handle, unless runs are
+// delayed. All appends precede the first ack, so that they can share a write and an fsync.
 func (c *conn) appendRuns() {
 	gather := len(c.touched) > 0 && c.server.open.Load() >= manyConnections
 	stage := gather || len(c.touched) > 1
@@ -227,14 +227,14 @@ func (c *conn) appendRuns() {
 		}
 	}
 	if gather {
-		runtime.Gosched() // connections that are ready to run join this write
+		runtime.Gosched() // let runnable connections stage their appends for the same write
 	}
 	for i, d := range c.touched {
 		if stage {
 			d.writeStaged()
 		}
 		if d.batch.appended {
-			d.part.WakeTail(len(c.touched) == 1) // no other answer waits for a delivery
+			d.part.WakeTail(len(c.touched) == 1) // deliver on this goroutine only if that delays no other handle's acks
 		}
 		if c.member != nil {
 			d.confirmRuns()
@@ -245,14 +245,14 @@ func (c *conn) appendRuns() {
 	c.touched = c.touched[:0]
 }
 
-// manyConnections is the number of connections from which their appends are gathered into shared writes.
+// manyConnections is the number of open connections at which appends start to share writes across connections.
 const manyConnections = 32
 
-// writeStaged hands the runs of this read to the kernel. Runs that wait for a flush need it too: a SETTLE that
-// follows them must not survive the process without them.
+// writeStaged writes the staged runs of the current read to the kernel. This is also needed for runs that wait for an
+// fsync: a later SETTLE must not survive a process crash without them.
 func (d *handle) writeStaged() {
 	if err := d.part.WriteStaged(); err != nil {
-		if d.conn.member != nil && lostLeadership(err) { // the runs are in the log, so no refusal would be true
+		if d.conn.member != nil && lostLeadership(err) { // the runs are in the log and may commit, so they cannot be refused
 			d.conn.abort(err)
 		}
 		for i := range d.batch.outcomes {
@@ -261,7 +261,7 @@ func (d *handle) writeStaged() {
 	}
 }
 
-// answerRuns queues the answers to the runs of this read, after their append.
+// queueAcks queues the acks of the handle's batch after its append, and recycles the batch.
 func (d *handle) answerRuns() {
 	b := d.batch
 	o := &d.conn.out
@@ -284,7 +284,8 @@ func (d *handle) answerRuns() {
 	}
 }
 
-// appendStretch appends the entries up to the next one that is to be scheduled, or schedules one.
+// appendNext appends the batch's remaining entries up to the next delayed one. If the first is delayed, it schedules
+// only that entry.
 func (d *handle) appendStretch(b *batch, stage bool) {
 	rest := b.entries[len(b.outcomes):]
 	n := 0
@@ -301,19 +302,19 @@ func (d *handle) appendStretch(b *batch, stage bool) {
 	}
 }
 
-// delayed reports whether a run is scheduled instead of appended. A run of which only a part has a
-// time of delivery is refused by Schedule.
+// delayed reports whether a run is scheduled instead of appended. Schedule refuses a run in which only some frames have
+// a delivery time.
 func delayed(r *protocol.Run) bool { return r.Flags&protocol.FlagDeliverAt != 0 }
 
-// answer acknowledges a run after the append: once, or part by part where some of it was there
-// already; the outbox's mu is held. next counts the entries that were answered: refused runs have
-// none.
+// queueAck queues the ack of one run, or one ack per part if the run contained duplicates; outbox.mu is held. next is
+// the index of the run's entry in the batch. Runs that were refused before the append have no entry.
 func (d *handle) answer(o *outbox, r *run, next *int, ahead bool) {
 	if r.refused == nil {
 		e, done := &d.batch.entries[*next], &d.batch.outcomes[*next]
 		*next++
 		if done.Err == nil {
-			// A lost ticket would be given to another message, and a repeat is answered from frames that may be lost.
+			// Tickets and duplicates always wait for the commit. A lost ticket would be reassigned to another message,
+			// and a duplicate refers to frames that may still be lost.
 			r.level = d.conn.served(r.level, ahead && !delayed(&e.Run) && !slices.ContainsFunc(done.Parts, repeated))
 			d.accept(o, r, e, done)
 			return
@@ -326,7 +327,7 @@ func (d *handle) answer(o *outbox, r *run, next *int, ahead bool) {
 
 func repeated(p broker.Part) bool { return p.Duplicate || p.Conflict }
 
-// accept acknowledges a run that was not refused.
+// queueAccepted queues the acks of a run that was not refused.
 func (d *handle) accept(o *outbox, r *run, e *storage.Entry, done *broker.Receipt) {
 	if r.level == protocol.LevelNone {
 		return
@@ -363,7 +364,7 @@ func (d *handle) accept(o *outbox, r *run, e *storage.Entry, done *broker.Receip
 	}
 }
 
-// answerUnknown refuses a run whose handle does not exist.
+// refuseRunNow refuses a run without going through an ack queue, because its handle is unknown or remote.
 func (c *conn) answerUnknown(id uint32, r run) {
 	c.server.refusedRun(r.refused.Code)
 	c.out.mu.Lock()
@@ -371,7 +372,7 @@ func (c *conn) answerUnknown(id uint32, r run) {
 	c.out.mu.Unlock()
 }
 
-// refusedRun counts a run that was answered with a code.
+// countRefusedRun records a refused run in the counters and metrics.
 func (s *Server) refusedRun(code protocol.Code) {
 	s.counts.refusedRuns.Add(1)
 	s.options.Meters.Request(metrics.ProduceRuns, code, -1)

@@ -1,21 +1,23 @@
 // Package server connects sockets to the broker. It reads frames, appends runs, sends acknowledgements and delivers
-// stored bytes, for the native protocol and for HermitMQ's on the same port.
+// stored bytes, for the native protocol and for HermitMQ's (the legacy protocol) on the same port. A run is the DATA
+// frames that follow one PRODUCE or DELIVER header.
 //
 // Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
 //
-// Each connection has a reader goroutine. It verifies runs in the read buffer, appends them with one call per
+// Each connection has a reader goroutine. The reader verifies runs in the read buffer, appends them with one call per
 // partition, and answers each read with one write. The write side has one owner at a time: the reader, if no write is
-// in progress; an appender, if only this connection waits for its partition and the socket does not block; or the
-// pump, a goroutine that runs only while there is something to write. An idle connection is one parked goroutine
-// without a buffer.
+// in progress; an appender (a goroutine that has just appended to a partition), if only this connection waits for that
+// partition and the socket does not block; or the pump, a writer goroutine that runs only while there is something to
+// write. An idle connection is one parked goroutine without a buffer. One watchdog goroutine enforces the timeouts of
+// all connections.
 //
 //	socket ─▶ input ─▶ frames ─▶ runs ─▶ Partition.Append ─▶ acknowledgements ─┐
 //	socket ◀─ pump ◀─ outbox ◀──────────────────────────────────────────────────┤
 //	             └──── sendfile ◀─ Section ◀─ subscription ◀─ a waiter was woken ┘
 //
-// A subscription either follows the stream or receives leases from a queue. A queue's run is preceded by a lease
-// table, and a batch of which little is leased is sliced. SETTLE requests are batched like runs, with one call per
-// queue and read, and are answered in order once they are durable.
+// A subscription either follows the stream or receives leases from a queue. A queue's run is preceded by a lease table,
+// and a stored batch is sliced if few of its messages are leased. SETTLE requests are batched like runs, with one call
+// per queue and read, and are answered in order once they are durable.
 //
 //	SETTLE ─▶ settles ─▶ Consumer.Settle ─▶ acks of the handle ─▶ outbox
 //	pump ─▶ Consumer.Lease ─▶ grants ─▶ lease table, whole frames or slices ─▶ socket

@@ -13,18 +13,18 @@ import (
 
 // A server drains in this order:
 //
-//	Shutdown ──▶ no new connection, runs that arrive are refused, nothing more is leased or delivered
-//	watch    ──▶ GOAWAY to each client
-//	client   ──▶ gives back what nobody saw, settles and commits what it has in hand, hangs up
-//	watch    ──▶ ends who has nothing to be answered, unless it said in HELLO that it hangs up
-//	ctx      ──▶ cuts who is left
+//	Shutdown ──▶ refuses new connections and runs, stops leases and deliveries
+//	watchdog ──▶ sends GOAWAY to each client
+//	client   ──▶ releases prefetched messages, settles and commits those in progress, disconnects
+//	watchdog ──▶ closes idle connections, unless their HELLO promised that they disconnect
+//	ctx      ──▶ aborts the remaining connections
 
 const (
-	// quietLooks is how often in a row a draining connection must be found idle: what arrived just
-	// before may not have woken its reader yet.
+	// drainIdleChecks is the number of consecutive checks that must find a connection idle before the drain closes it.
+	// One is not enough, because input that has just arrived may not have woken the reader yet.
 	quietLooks = 5
-	// farewellTime is how long an idle client that said it hangs up has to do so. Whatever it sent before it knew
-	// is answered then. One that may have something in hand has until ctx ends.
+	// goAwayGrace is how long an idle client with closesAfterGoAway has to disconnect. Requests that it sent before it
+	// saw the GOAWAY are answered in this time. A client that may hold messages has until the drain's deadline.
 	farewellTime = time.Second
 )
 
@@ -58,7 +58,7 @@ func (s *Server) Shutdown(ctx context.Context) error {
 	return errors.Join(err, s.Close())
 }
 
-// announceDrain tells a client, once, that the broker is stopping. The watch calls it.
+// announceDrain sends the drain's GOAWAY to a client, once. The watchdog calls it.
 func (c *conn) announceDrain(now int64) {
 	if c.announced || c.observes.Load() || !c.native.Load() {
 		return
@@ -71,13 +71,13 @@ func (c *conn) announceDrain(now int64) {
 	var away protocol.Header
 	away.PutGoAway(protocol.ShuttingDown, left, c.lastRun.Load(), 0)
 	c.out.mu.Lock()
-	c.out.idleSubscriptions() // it may have come while others were told
+	c.out.idleSubscriptions() // the connection may have been accepted while Shutdown stopped the others
 	c.out.add(&away)
 	c.out.mu.Unlock()
 	c.kick()
 }
 
-// endIfDone ends a connection that has nothing left to say while the server drains.
+// closeIfDrained is the watchdog's check during a drain. It closes a connection that is idle and has nothing to send.
 func (c *conn) endIfDone(now int64) {
 	if c.relaying() && !c.member.Quiesce() { // no delivery follows GOAWAY
 		return
@@ -100,7 +100,7 @@ func (c *conn) endIfDone(now int64) {
 	}
 }
 
-// expects reports whether a client that was told to leave is given time to hang up.
+// inDrainGrace reports whether the drain still waits for the client to disconnect by itself.
 func (c *conn) expects(now int64) bool {
 	s := c.server
 	switch {

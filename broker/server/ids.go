@@ -20,15 +20,15 @@ func withoutNewDefaults(op protocol.Opcode, reply message) (message, error) {
 	return &info, err
 }
 
-// amplifies reports whether the answers to a verified run may be far larger than the run. Each repeat of an ID can
-// need an ACK of its own, and compresses to almost nothing.
+// amplifies reports whether the acks of a verified run may be far larger than the run. Each duplicate ID can need its
+// own ACK, and compresses to almost nothing.
 func amplifies(r *protocol.Run) bool {
 	return r.Decompressed != 0 && 8*r.Records > uint64(len(r.Bytes)) && protocol.Frame(r.Bytes).HasIDs()
 }
 
-// answerNow answers the runs so far, and waits while the peer leaves too many answers unread.
+// flushAcks applies and acknowledges the runs read so far, and then applies backpressure.
 //
-// Errors: net.ErrClosed when the connection is over.
+// Errors: net.ErrClosed if the connection is closing.
 func (c *conn) answerNow() error {
 	c.apply()
 	c.flush()

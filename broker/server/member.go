@@ -15,29 +15,29 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// This file holds the rules for a partition whose leadership can end. What is passed on to other nodes is in relay.go,
-// and what other nodes pass to this one is in forwarded.go.
+// This file handles the loss of a partition's leadership. relay.go forwards requests to other nodes, and forwarded.go
+// serves the requests that other nodes forward to this one.
 
-// member is the state that a connection has only when the server is a member of a cluster.
+// clusterConn is the additional state of a connection to a cluster node.
 type member struct {
 	// immutable
 	*forward.Session
-	forwarded bool          // it is another node's link, and nothing is forwarded again
-	turn      chan struct{} // capacity 1: hands the write side to a relay
+	forwarded bool          // the peer is another node, so requests are never forwarded again
+	turn      chan struct{} // capacity 1; hands the write side to a waiting relay
 
 	// owned by the reader
-	opening  []*handle // whose OPEN was answered, or will be, by another goroutine
-	sweepAt  int       // number of handles at which those of former leaders are removed
-	appended bool      // runs were appended here since the last fence
+	opening  []*handle // handles whose OPEN is answered by another goroutine
+	sweepAt  int       // number of handles at which sweepHandles next removes the stale ones
+	appended bool      // runs were appended on this node since the last fence
 	synced   bool      // the metadata was refreshed since the last read
 
-	relays int // guarded by the outbox's mu: relays that wait for the write side
+	relays int // guarded by outbox.mu; relays that wait for the write side
 
-	deposed  atomic.Bool                    // a queue subscription ended because this node lost its partition
-	consumer atomic.Pointer[legacyConsumer] // of a relayed HermitMQ consumer
+	deposed  atomic.Bool                    // a queue subscription ended because this node lost the partition's leadership
+	consumer atomic.Pointer[legacyConsumer] // set for a relayed HermitMQ consumer
 }
 
-// joinCluster makes the server serve the other nodes of its cluster.
+// joinCluster creates the router and registers the handlers for calls from other nodes.
 func (s *Server) joinCluster(c forward.Cluster) {
 	s.router = forward.New(forward.Options{Cluster: c, Serve: s.ServeForwarded, Buffers: s.buffers, Log: s.log,
 		Topic: func(name string) (forward.Topic, error) {
@@ -62,7 +62,7 @@ func topicRef(t *broker.Topic) forward.Topic {
 	return forward.Topic{Name: t.Name(), ID: t.ID(), Partitions: uint32(len(t.Partitions()))}
 }
 
-// relaying reports whether the connection is a client's, on a member.
+// relaying reports whether this is a client's connection to a cluster node, whose requests may be forwarded.
 func (c *conn) relaying() bool { return c.member != nil && !c.member.forwarded }
 
 // lostLeadership reports whether err says that this node does not lead a partition, or no longer does.
@@ -80,7 +80,7 @@ func notLeader(err error) bool { return err != nil && broker.CodeOf(err).Code ==
 var (
 	// errStaleHandle makes clients open the partition again. After NOT_LEADER they would keep the handle.
 	errStaleHandle = &protocol.Error{Code: protocol.UnknownHandle, Detail: "the partition has another leader", Hint: "open it again"}
-	// errLeaderChanged ends a subscription, or refuses what is safe to repeat.
+	// errLeaderChanged ends a subscription, or refuses a request that is safe to retry.
 	errLeaderChanged = &protocol.Error{Code: protocol.NotLeader, Detail: "the partition has another leader"}
 )
 
@@ -121,7 +121,7 @@ func readBarrier(ctx context.Context, p *broker.Partition) (blocked bool, err er
 	return blocked, err
 }
 
-// fromMemory reports whether a refusal makes clients rewind or renumber, and so must not come from a former leader.
+// needsBarrier reports whether err makes clients rewind or renumber. Such a refusal must not come from a former leader.
 func fromMemory(err error) bool {
 	switch broker.CodeOf(err).Code {
 	case protocol.OutOfSequence, protocol.Fenced, protocol.OffsetOutOfRange, protocol.LostSuffix:
@@ -130,8 +130,8 @@ func fromMemory(err error) bool {
 	return false
 }
 
-// confirmRuns checks the outcomes of a read's runs before they are answered. It closes the connection if an answer
-// could be wrong.
+// confirmRuns checks the outcomes of the handle's batch before they are acknowledged. It closes the connection if an
+// ack could be wrong because of a leader change.
 func (d *handle) confirmRuns() {
 	c, doubtful := d.conn, false
 	c.member.appended = true
@@ -153,7 +153,7 @@ func (d *handle) confirmRuns() {
 	}
 }
 
-// confirmRefusal returns what to answer after a request on a local handle failed with err.
+// confirmRefusal returns the error to send after a request on a local handle failed with err.
 func (c *conn) confirmRefusal(d *handle, err error) error {
 	if fromMemory(err) {
 		err = errors.Join(c.barrier(d.part), err)
@@ -164,8 +164,8 @@ func (c *conn) confirmRefusal(d *handle, err error) error {
 	return err
 }
 
-// fence waits until every earlier run of the connection is answered, on whichever node. On a standalone server a
-// request takes effect after those runs anyway; in a cluster they could still be lost.
+// fence waits until every earlier run of the connection is acknowledged, by any node. On a standalone server a request
+// takes effect after those runs anyway; in a cluster they could still be lost.
 func (c *conn) fence() error {
 	m := c.member
 	if !m.Dirty() && !m.appended && len(c.touched) == 0 {
@@ -186,7 +186,8 @@ func (c *conn) fence() error {
 	return nil
 }
 
-// newerRights refreshes the metadata before a right is refused, and reports whether the access table changed.
+// refreshRights refreshes the metadata, at most once per read, before a request is denied. It reports whether the
+// access table changed.
 func (c *conn) newerRights() bool {
 	m := c.member
 	if m == nil || m.synced {
@@ -223,7 +224,7 @@ func (c *conn) sweepHandles() {
 	m.sweepAt = max(2*len(c.handles), 64)
 }
 
-// stale reports whether a handle is of a former leader, and owes no answer.
+// stale reports whether a handle belongs to a former leader and has no outstanding acks.
 func (d *handle) stale() bool {
 	if d.route != nil {
 		return d.route.finished() && d.route.remote != nil && d.route.remote.Retired() && !d.conn.member.Dirty()
@@ -251,13 +252,13 @@ func (c *conn) retire(d *handle) {
 	c.dropHandle(d)
 }
 
-// clusterWatch is what the server's watch remembers of the cluster.
+// clusterWatch is the watchdog's state on a cluster node.
 type clusterWatch struct {
 	leaders   <-chan struct{}
 	dismissal dismissal
 }
 
-// look applies changes of leaders, and of this node's fitness.
+// check reacts to leader changes and to changes of this node's fitness.
 func (w *clusterWatch) look(s *Server, list []*conn, now int64) {
 	w.dismissal.look(s, list, now)
 	changed := true
@@ -276,11 +277,11 @@ func (w *clusterWatch) look(s *Server, list []*conn, now int64) {
 	}
 }
 
-// busyPing is how long the reader may be busy before the watch pings the client in its place. Clients with several
-// addresses, and nodes that forward, take about a second of silence for a failure.
+// busyPing is how long the reader may be busy before the watchdog pings the client on its behalf. Clients with several
+// addresses, and forwarding nodes, treat about a second of silence as a failure.
 const busyPing = 200 * time.Millisecond
 
-// lookAtMember is the watch's look at a connection of a member.
+// checkInCluster is the watchdog's additional check of a connection on a cluster node.
 func (c *conn) lookAtMember(now int64, leadersChanged bool) {
 	if !c.greeted.Load() {
 		return

@@ -9,40 +9,41 @@ import (
 
 const (
 	maxPending = 1 << 20 // bytes of unsent control frames at which the reader stops reading
-	maxUnacked = 16384   // runs and SETTLEs without answer at which the reader stops reading
-	fewUnacked = 64      // the same while the budget is used up
-	crowded    = 1 << 18 // bytes of unsent control frames at which they are written between two requests
+	maxUnacked = 16384   // unanswered runs and SETTLEs at which the reader stops reading
+	fewUnacked = 64      // replaces maxUnacked while the memory budget is exhausted
+	crowded    = 1 << 18 // bytes of unsent control frames at which the reader flushes between two requests
 )
 
-// outbox is what a connection has to say. Its lock is never held while anything is written.
+// outbox holds a connection's outgoing control frames and the subscriptions that are ready to deliver. Its lock is
+// never held during a write.
 //
-// Whoever sets owned owns the write side of the socket and everything that leaves through it,
-// until it gives the ownership up.
+// The goroutine that sets owned has exclusive use of the socket's write side and of the delivery state, until it calls
+// releaseWriteSide or hands over to a relay.
 type outbox struct {
 	spares *spares // immutable
 
 	mu   sync.Mutex
-	room sync.Cond // of mu: there is room again, or it is over
+	room sync.Cond // on mu; signalled when frames or acks leave, the write side is released, or the outbox closes
 
 	// guarded by mu
-	pending        []byte        // whole control frames, in order; memory of spares, nil when there are none
-	ready          *subscription // first of the list of those that may have something to deliver
+	pending        []byte        // complete control frames, in order; a buffer from spares, nil when empty
+	ready          *subscription // FIFO of subscriptions that may have something to deliver
 	last           *subscription
-	oldest, newest *handle // ends of the list of those whose answers wait for the disk
-	unacked        int     // runs that were appended, and SETTLEs, that are not answered
-	chunks         int     // of memory that those take
-	owned          bool
-	draining       bool // no subscription is served any more
-	finishing      bool // what is pending is sent, then the write side is shut
-	closed         bool // nothing is sent any more
+	oldest, newest *handle // ends of the list of handles whose acks wait for durability
+	unacked        int     // unanswered runs, SETTLEs, COMMIT items and transactions
+	chunks         int     // ackChunks charged to the memory budget
+	owned          bool    // a goroutine owns the write side
+	draining       bool    // deliveries have stopped
+	finishing      bool    // send pending, then shut down the write side
+	closed         bool    // nothing more is sent
 	subs           map[uint32]*subscription
 	noSpace        map[uint32]*protocol.Error // queue subscriptions that a full disk ended, for their late SETTLEs; at most Limits.Subscriptions
-	cancel         context.CancelFunc         // of a request that waits; nil = none does
+	cancel         context.CancelFunc         // cancels the request that the reader is blocked in; nil = none
 }
 
 func (o *outbox) init(s *spares) { o.spares, o.room.L = s, &o.mu }
 
-// tail is what is pending, to be appended to; mu is held.
+// pendingBuffer returns pending for the caller to append to, taking a spare buffer if needed; mu is held.
 func (o *outbox) tail() []byte {
 	if o.pending == nil {
 		o.pending = o.spares.frames()
@@ -50,7 +51,7 @@ func (o *outbox) tail() []byte {
 	return o.pending
 }
 
-// add appends one control frame without payload to what is pending.
+// add appends a control frame without payload to pending; mu is held.
 func (o *outbox) add(h *protocol.Header) {
 	if !o.closed {
 		o.pending = append(o.tail(), h[:]...)
@@ -71,7 +72,7 @@ func (o *outbox) enqueue(s *subscription) {
 	o.last = s
 }
 
-// dequeue takes the first of the ready list; mu is held.
+// dequeue removes and returns the head of the ready list, or nil; mu is held.
 func (o *outbox) dequeue() *subscription {
 	s := o.ready
 	if s == nil {
@@ -84,26 +85,26 @@ func (o *outbox) dequeue() *subscription {
 	return s
 }
 
-// work tells whether there is something to write; mu is held.
+// hasWork reports whether there is something to write; mu is held.
 func (o *outbox) work() bool {
 	return !o.closed && (len(o.pending) > 0 || o.ready != nil || o.finishing)
 }
 
-// swap takes what is pending; mu is held. The caller gives it back to spares.
+// takePending detaches the pending frames; mu is held. The caller returns the buffer to spares.
 func (o *outbox) swap() []byte {
 	buf := o.pending
 	o.pending = nil
 	return buf
 }
 
-// kick starts the pump when there is something to write and nobody owns the write side.
+// kick starts the pump if there is something to write and the write side has no owner.
 func (c *conn) kick() {
 	c.out.mu.Lock()
 	c.startPump()
 	c.out.mu.Unlock()
 }
 
-// startPump is kick under mu.
+// startPump is kick for a caller that holds mu.
 func (c *conn) startPump() {
 	if c.out.owned || !c.out.work() && c.sending.sub == nil {
 		return
@@ -114,7 +115,8 @@ func (c *conn) startPump() {
 	go c.pumpFunc()
 }
 
-// disown gives the write side up, to a pump when there is more to write, or else to a relay; mu is held.
+// releaseWriteSide gives up the write side. A pump takes it if there is more to write, otherwise a waiting relay; mu is
+// held.
 func (c *conn) disown() {
 	c.out.owned = false
 	c.out.room.Signal()
@@ -124,8 +126,8 @@ func (c *conn) disown() {
 	}
 }
 
-// flush writes what is pending on the caller's goroutine when nobody owns the write side and
-// no subscription waits for it; otherwise the owner writes it.
+// flush writes the pending frames on the caller's goroutine, if the write side has no owner and no subscription is
+// ready. Otherwise the owner or a new pump writes them.
 func (c *conn) flush() {
 	o := &c.out
 	o.mu.Lock()
@@ -153,8 +155,8 @@ func (c *conn) flush() {
 	}
 }
 
-// pump owns the write side until there is nothing to write: the rest of a run, pending control frames, then
-// one run of the subscription whose turn it is, and again.
+// pump is the connection's writer goroutine. It owns the write side until nothing is left to write. Each iteration
+// sends the rest of a partly written run, the pending control frames, and one run of the next ready subscription.
 func (c *conn) pump() {
 	defer c.pumps.Done()
 	o := &c.out
@@ -195,7 +197,7 @@ func (c *conn) pump() {
 	}
 }
 
-// finishWrites shuts the write side once nothing is pending; the owner calls it.
+// finishWrites shuts down the write side if no frames are pending. Only the owner of the write side calls it.
 func (c *conn) finishWrites() error {
 	o := &c.out
 	o.mu.Lock()
@@ -210,7 +212,7 @@ func (c *conn) finishWrites() error {
 	return c.sock.CloseWrite()
 }
 
-// finish lets what is pending go out and then shuts the write side. Nothing more is delivered.
+// finish starts a graceful close: deliveries stop, the pending frames are sent, and the write side is shut down.
 func (c *conn) finish() {
 	o := &c.out
 	o.mu.Lock()
@@ -220,14 +222,16 @@ func (c *conn) finish() {
 	o.mu.Unlock()
 }
 
-// idleSubscriptions lets none be served any more but the one that is; mu is held.
+// stopDeliveries empties the ready list and keeps it empty. A delivery in progress completes; mu is held.
 func (o *outbox) idleSubscriptions() {
 	o.draining = true
 	o.ready, o.last = nil, nil
 }
 
-// relieve writes what is pending when it is much. A few bytes of requests can ask for many bytes
-// of answers. Errors: net.ErrClosed when the connection is over.
+// flushIfLarge flushes the pending frames once they reach flushThreshold, and applies backpressure. Small requests can
+// have large responses, so one read could otherwise queue too much.
+//
+// Errors: net.ErrClosed if the connection is closing.
 func (c *conn) relieve() error {
 	c.out.mu.Lock()
 	n := len(c.out.pending)
@@ -242,8 +246,8 @@ func (c *conn) relieve() error {
 	return nil
 }
 
-// backpressure waits while the peer leaves too much of what it is owed unread. It is false when
-// the connection is over.
+// awaitRoom applies backpressure: it blocks the reader while too many bytes are unsent or too many acks are
+// outstanding. It returns false if the connection is closing.
 func (c *conn) backpressure() bool {
 	o := &c.out
 	o.mu.Lock()

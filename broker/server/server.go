@@ -46,12 +46,12 @@ type Options struct {
 	TLS     *tls.Config    // nil = plaintext
 	Proxies []netip.Prefix // peers that start each connection with a PROXY protocol version 2 header
 
-	Connections         int   // at a time; default 10,000
-	Strangers           int   // of those, before HELLO and any required AUTH; default 1,000 with TLS or Auth, otherwise no separate limit
-	InflightBytes       int64 // read and not yet appended, all connections; default 256 MiB, of which an eighth is for delivering
-	ConnInflightBytes   int64 // the same for one, raised to one frame where it needs it; default 8 MiB
-	Handles, AllHandles int   // of one connection and of all; default 10,000 and quota.Handles
-	Subscriptions       int   // of one connection; default 1,000
+	Connections         int   // open at one time; default 10,000
+	Strangers           int   // connections that have not completed HELLO and any required AUTH; default 1,000 with TLS or Auth, otherwise no separate limit
+	InflightBytes       int64 // read but not yet appended, over all connections; default 256 MiB, of which an eighth is reserved for deliveries
+	ConnInflightBytes   int64 // the same per connection, exceeded only for a single larger frame; default 8 MiB
+	Handles, AllHandles int   // per connection and in total; default 10,000 and quota.Handles
+	Subscriptions       int   // per connection; default 1,000
 
 	// Legacy serves HermitMQ's protocol on the same port: "auto" (the default), "on" or "off". It is never served with
 	// Auth, because it has no authentication.
@@ -61,13 +61,13 @@ type Options struct {
 	// refuses it. It is for tests, runs on the connections' readers, and may be nil.
 	Refuse func(verb string) error
 
-	// Leasing is held while messages are leased, by several connections at a time. It is for tests that move
-	// the broker's clock. nil = nothing is held.
+	// Leasing is locked around each lease call, possibly by several connections at a time. It is for tests that advance
+	// the broker's clock, and may be nil.
 	Leasing sync.Locker
 
 	Handshake time.Duration // from connect to HELLO; default 5 s
 	Ping      time.Duration // a peer that is silent for this long is pinged, and disconnected after 2.5 times as long; default 10 s
-	Write     time.Duration // a write that makes no progress for so long ends the connection; default 30 s
+	Write     time.Duration // a write that makes no progress for this long ends the connection; default 30 s
 }
 
 func (o *Options) complete() {
@@ -103,7 +103,7 @@ func either[T comparable](v, otherwise T) T {
 
 // Server serves clients of one broker on any number of listeners.
 //
-// Ownership: safe for concurrent use. The broker is the caller's and is closed after the server.
+// Ownership: safe for concurrent use. The caller owns the broker and closes it after the server.
 type Server struct {
 	// immutable
 	monitorHandle
@@ -115,7 +115,7 @@ type Server struct {
 	options  Options
 	log      *slog.Logger
 	buffers  *buffer.Pool
-	maxRead  int             // bytes; how far a read buffer grows by itself
+	maxRead  int             // bytes; the limit of a read buffer, unless one frame needs more
 	life     context.Context // cancelled when the server closes
 	cancel   context.CancelFunc
 	start    time.Time
@@ -123,15 +123,15 @@ type Server struct {
 	limits    atomic.Pointer[Limits] // replaced by Reconfigure
 	spares    spares
 	counts    counts
-	tick      atomic.Int64 // ns since start, as of the last look of the watch; never 0
-	draining  atomic.Bool  // no new runs
-	drainFrom atomic.Int64 // tick since when, ns
-	drainTo   atomic.Int64 // tick when who is left is cut, ns; 0 = when nobody is
-	open      atomic.Int64 // len(conns)
-	strangers atomic.Int64 // connections that are not let in yet
-	observers atomic.Int64 // connections that watch how it drains
-	hurry     chan struct{}
-	wrapTurn  sync.Mutex // held by the legacy producer that wraps beyond the budget, until it appended
+	tick      atomic.Int64  // coarse clock: ns since start at the watchdog's last check; never 0
+	draining  atomic.Bool   // new runs are refused
+	drainFrom atomic.Int64  // tick at which the drain began, ns
+	drainTo   atomic.Int64  // tick at which the remaining connections are closed, ns; 0 = no deadline
+	open      atomic.Int64  // len(conns)
+	strangers atomic.Int64  // connections that have not completed the handshake
+	observers atomic.Int64  // connections that follow the drain's progress
+	hurry     chan struct{} // makes the watchdog switch to drainCheckInterval
+	wrapTurn  sync.Mutex    // held by the one legacy producer that may exceed the memory budget, until it has appended
 
 	transacting atomic.Int64 // bytes charged for the transactions of all connections
 
@@ -139,15 +139,15 @@ type Server struct {
 	conns     map[uint64]*conn
 	listeners map[net.Listener]struct{}
 	next      uint64
-	forwarded int           // of conns, those that other nodes or the HTTP API opened
-	closing   bool          // no new connections
+	forwarded int           // number of conns that other nodes or the HTTP API opened
+	closing   bool          // new connections are refused
 	empty     chan struct{} // closed when closing and the last connection ended
 
-	joined  sync.WaitGroup // accept loops and the watch
-	readers sync.WaitGroup // connections
+	joined  sync.WaitGroup // accept loops, the watchdog and the monitor
+	readers sync.WaitGroup // one per connection
 }
 
-// New returns a server of b. Close it even when it never served.
+// New returns a server for b. The caller must close it, even if Serve is never called.
 func New(b *broker.Broker, o Options) *Server {
 	o.complete()
 	s := &Server{broker: b, options: o, log: o.Log, buffers: buffer.New(o.InflightBytes, minShare), start: time.Now(),
@@ -175,7 +175,7 @@ func New(b *broker.Broker, o Options) *Server {
 
 // Serve accepts connections from l until the server closes. It closes l.
 //
-// Errors: net.ErrClosed after Shutdown or Close; what ended the listener otherwise.
+// Errors: net.ErrClosed after Shutdown or Close; otherwise the error that ended the listener.
 func (s *Server) Serve(l net.Listener) error {
 	s.mu.Lock()
 	if s.closing {
@@ -197,13 +197,13 @@ func (s *Server) Serve(l net.Listener) error {
 	return s.accept(l)
 }
 
-// The pauses after a failed accept: the first, and the longest.
+// Bounds of the exponential backoff after a failed accept.
 const (
 	minAcceptPause = 5 * time.Millisecond
 	maxAcceptPause = time.Second
 )
 
-// accept survives a full table of files: what runs out comes back when clients leave.
+// accept is the accept loop. It retries errors such as EMFILE, because descriptors are freed when clients disconnect.
 func (s *Server) accept(l net.Listener) error {
 	pause := minAcceptPause
 	for {
@@ -260,7 +260,7 @@ func (s *Server) admit(nc net.Conn) {
 	go s.serveConn(c)
 }
 
-// serveConn is a connection's reader, from accept to the end.
+// serveConn is a connection's reader goroutine. It unregisters the connection when that ends.
 func (s *Server) serveConn(c *conn) {
 	if c.run() {
 		go s.serveConn(c)
@@ -286,11 +286,10 @@ func (s *Server) serveConn(c *conn) {
 	s.mu.Unlock()
 }
 
-// turnAway tells a client why it is not served. The answer fits any socket buffer, so it does
-// not wait.
+// reject sends a GOAWAY with e and closes nc. The frame fits any socket buffer, so the write does not block.
 func (s *Server) turnAway(nc net.Conn, e *protocol.Error) {
 	s.counts.refusedConns.Add(1)
-	if s.options.TLS != nil { // he would not understand
+	if s.options.TLS != nil { // a TLS client cannot read a plaintext GOAWAY
 		if err := nc.Close(); err != nil {
 			s.log.Debug("connection rejected", "error", err)
 		}
@@ -322,7 +321,7 @@ func (s *Server) Close() error {
 	return nil
 }
 
-// stopAccepting closes the listeners and returns the connections that there are.
+// stopAccepting closes the listeners and returns the open connections.
 func (s *Server) stopAccepting() []*conn {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -344,13 +343,13 @@ func (s *Server) stopAccepting() []*conn {
 	return list
 }
 
-// Groups are the coordinators of the consumer groups.
+// Groups returns the coordinators of the consumer groups.
 func (s *Server) Groups() *coordinator.Groups { return s.groups }
 
-// Beat is the time since the periodic check of the connections last ran. It runs several times a second.
+// Beat returns the time since the periodic check of the connections last ran. The check runs several times a second.
 func (s *Server) Beat() time.Duration { return time.Since(s.start) - time.Duration(s.tick.Load()) }
 
-// leaving reports that no connection is accepted any more, so a disconnected client cannot reconnect.
+// isClosing reports whether the server has stopped accepting connections, so that a client cannot reconnect.
 func (s *Server) leaving() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -8,17 +8,17 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// maxSettles is how many items of one queue subscription are gathered before they are applied.
+// maxSettles is the number of items at which a subscription's settleBatch is applied early.
 const maxSettles = 1024
 
-// settles is the SETTLEs that one read brought for one queue subscription. They are applied by
-// one call, and answered each for itself.
+// settleBatch holds the SETTLEs of the current read for one queue subscription. They are applied with one call, and
+// answered individually.
 //
-//	asked    | 7 .. 2 | 8 .. 3 | 9 ...... 6 |   correlation .. items up to
-//	items    | a   b  |   c    | d   e   f  |   all given to the consumer together
-//	refused        1                      5     by place among all items, ascending
+//	requests | 7 .. 2 | 8 .. 3 | 9 ...... 6 |   correlation .. end
+//	items    | a   b  |   c    | d   e   f  |   passed to the consumer together
+//	refused        1                      5     indexes into items, ascending
 //
-// Bounds: maxSettles items and those of one SETTLE more.
+// Bounds: maxSettles items, plus those of one more SETTLE.
 type settles struct {
 	items []protocol.SettleItem
 	asked []settleRequest
@@ -28,10 +28,10 @@ type settles struct {
 // settleRequest is one SETTLE of a batch.
 type settleRequest struct {
 	correlation uint64
-	end         int // of its items
+	end         int // index after its last item in settleBatch.items
 }
 
-// settle gathers one SETTLE; apply does what it says.
+// settle adds one SETTLE to its subscription's batch. applyBatches applies it later.
 func (c *conn) settle(correlation uint64, args []byte) error {
 	c.server.counts.requests.Add(1)
 	if refuse := c.server.options.Refuse; refuse != nil {
@@ -56,7 +56,7 @@ func (c *conn) settle(correlation uint64, args []byte) error {
 		c.settling = append(c.settling, s)
 	}
 	b := q.settles
-	m := protocol.Settle{Items: b.items[len(b.items):]} // in place where there is room
+	m := protocol.Settle{Items: b.items[len(b.items):]} // decode into spare capacity, if there is any
 	if err := m.Decode(args); err != nil {
 		return c.refuseSettle(correlation, args)
 	}
@@ -66,7 +66,7 @@ func (c *conn) settle(correlation uint64, args []byte) error {
 	return nil
 }
 
-// queueOf returns the queue subscription that a SETTLE names, nil when there is none.
+// queueOf returns the queue subscription that a SETTLE names, or nil.
 func (c *conn) queueOf(args []byte) *subscription {
 	if len(args) < 4 {
 		return nil
@@ -89,14 +89,13 @@ func (c *conn) queueOf(args []byte) *subscription {
 	return s
 }
 
-// refuseSettle answers a SETTLE that cannot be read, or that is for no queue subscription, behind
-// what was sent before it.
+// refuseSettle refuses a SETTLE that is malformed or names no queue subscription.
 func (c *conn) refuseSettle(correlation uint64, args []byte) error {
 	var m protocol.Settle
 	err := m.Decode(args)
 	if err == nil {
 		err = &protocol.Error{Code: protocol.UnknownSubscription, Detail: fmt.Sprintf("the connection has no queue subscription %d", m.Subscription)}
-		if c.member != nil && (c.member.deposed.Load() || c.member.Deposed()) { // it may have crossed the end of its subscription
+		if c.member != nil && (c.member.deposed.Load() || c.member.Deposed()) { // a leader change may have ended the subscription while the SETTLE was in flight
 			err = errLeaderChanged
 		}
 		c.out.mu.Lock()
@@ -108,7 +107,7 @@ func (c *conn) refuseSettle(correlation uint64, args []byte) error {
 	return c.answerRefused(correlation, err)
 }
 
-// answerRefused refuses a SETTLE behind what came before it.
+// queueSettleError applies the earlier runs and SETTLEs, and then queues an error response to a SETTLE.
 func (c *conn) answerRefused(correlation uint64, err error) error {
 	c.apply()
 	c.server.counts.refusedRequests.Add(1)
@@ -119,7 +118,7 @@ func (c *conn) answerRefused(correlation uint64, err error) error {
 	return c.relieve()
 }
 
-// applySettles applies what this read brought, one call per queue subscription.
+// applySettles applies the SETTLEs of the current read, with one call per queue subscription.
 func (c *conn) applySettles() {
 	for i, s := range c.settling {
 		s.applySettles()
@@ -143,8 +142,8 @@ func (s *subscription) applySettles() {
 		} else if s.conn.member != nil || s.part.Topic().Settings().Durable() {
 			target = index
 		}
-		if failed == nil && len(b.reply.Refused) > 0 { // a former leader would call a valid lease lost
-			if s.conn.barrier(s.part) != nil { // closing the connection would lose the answers to accepted items
+		if failed == nil && len(b.reply.Refused) > 0 { // a former leader would report a valid lease as lost
+			if s.conn.barrier(s.part) != nil { // closing the connection would lose the replies for accepted items
 				for i := range b.reply.Refused {
 					b.reply.Refused[i].Status, b.reply.Refused[i].Detail = protocol.NotLeader, ""
 				}
@@ -161,7 +160,7 @@ func (s *subscription) applySettles() {
 	}
 }
 
-// answerSettles queues the answer of each SETTLE. It is true when the caller has to call sendDue.
+// queueSettleReplies queues the reply to each SETTLE of b. It reports whether the caller must call sendDue.
 func (d *handle) answerSettles(b *settles, target uint64, failed *protocol.Error) bool {
 	o := &d.conn.out
 	o.mu.Lock()
@@ -186,7 +185,7 @@ func (d *handle) answerSettles(b *settles, target uint64, failed *protocol.Error
 	return d.acks.startWaiting()
 }
 
-// replyOf is the reply to a SETTLE whose first item was the first-th of its batch.
+// replyOf builds the reply to a SETTLE whose items start at index first of its batch.
 func replyOf(refused []protocol.SettleRefusal, first int) *protocol.SettleReply {
 	m := &protocol.SettleReply{Refused: make([]protocol.SettleRefusal, 0, len(refused))}
 	for _, r := range refused {
@@ -195,10 +194,10 @@ func replyOf(refused []protocol.SettleRefusal, first int) *protocol.SettleReply 
 	return m
 }
 
-// allSettled is the reply to a SETTLE of which nothing was refused.
+// allSettled is the reply to a SETTLE without refused items.
 var allSettled protocol.SettleReply
 
-// putSettled appends the response to a SETTLE to what is pending; mu is held.
+// putSettled appends the response to a SETTLE to pending; mu is held.
 func (o *outbox) putSettled(a ack) {
 	if a.refused != nil {
 		o.putError(protocol.OpSettle, a.sequence, a.refused)

@@ -7,11 +7,11 @@ import (
 	"github.com/millrace-mq/millrace/storage"
 )
 
-// spares keeps memory that connections use for a moment, so that neither a busy one allocates
-// nor an idle one holds it.
+// spares holds the server's free lists of short-lived objects, so that a busy connection does not allocate and an idle
+// one holds no memory.
 //
-// Bounds: spareChunks chunks, spareBatches batches of at most maxBatch runs and as many of SETTLEs
-// and of grants, spareSmall batches of at most smallBatch runs, spareFrames buffers of at most maxFrames bytes.
+// Bounds: spareChunks ack chunks; spareBatches each of run batches (up to maxBatch runs), settle batches and grant
+// lists; spareSmall batches of up to smallBatch runs; spareFrames buffers of up to maxFrameBuffer bytes.
 type spares struct {
 	chunks  buffer.Spares[*ackChunk]
 	batches buffer.Spares[*batch]
@@ -27,20 +27,20 @@ const (
 	spareFrames  = 256
 	minFrames    = 4 << 10  // bytes
 	maxFrames    = 64 << 10 // bytes
-	maxBatch     = 4096     // runs of one append
+	maxBatch     = 4096     // runs per append
 	maxAppending = 256      // handles with runs that are not appended yet
 	maxTouched   = 64       // queue subscriptions with SETTLEs that are not applied yet
-	smallBatch   = 2        // runs; a flush over many partitions needs such a batch for each
+	smallBatch   = 2        // runs; a flush over many partitions needs one such batch per partition
 	spareSmall   = 2048
-	maxGrants    = 1024 // grants of a spare list
+	maxGrants    = 1024 // largest capacity of a grant list that is kept
 )
 
-// batch is the runs that one read brought for one handle.
+// runBatch holds the runs of the current read for one handle.
 type batch struct {
 	entries  []storage.Entry  // verified runs
-	outcomes []broker.Receipt // of the entries, once they were appended
-	runs     []run            // all runs, in order, refused ones too
-	sync     bool             // one of them must become durable
+	outcomes []broker.Receipt // one per entry, filled by the append
+	runs     []run            // all runs in arrival order, including refused ones
+	sync     bool             // at least one run must become durable
 	appended bool             // the partition's end may have moved
 }
 
@@ -90,7 +90,7 @@ func (s *spares) keepSettles(b *settles) {
 	s.settles.Keep(b, spareBatches)
 }
 
-// grantList is an empty list of grants.
+// grantList returns an empty list of grants.
 func (s *spares) grantList() []protocol.Grant {
 	list, _ := s.grants.Take()
 	return list
@@ -102,7 +102,7 @@ func (s *spares) keepGrants(g []protocol.Grant) {
 	}
 }
 
-// frames is an empty buffer for control frames.
+// frameBuffer returns an empty buffer for control frames.
 func (s *spares) frames() []byte {
 	if b, ok := s.buffers.Take(); ok {
 		return b

@@ -12,15 +12,14 @@ import (
 )
 
 const (
-	lingerTime = time.Second          // how long a refused peer has to hang up
-	drainLook  = 2 * time.Millisecond // between two looks at connections that are to end
+	lingerTime = time.Second          // how long a refused peer has to disconnect
+	drainLook  = 2 * time.Millisecond // replaces the normal interval during a drain
 	minLook    = 2 * time.Millisecond
 	maxLook    = 250 * time.Millisecond
 )
 
-// watch is the one goroutine that knows the time for all connections: it cuts those that say no
-// HELLO, are silent, or do not take what they are sent, and ends those that have nothing left
-// to say while the server drains. No connection needs a timer of its own.
+// watchdog is the goroutine that enforces the timeouts of all connections, so that none needs its own timer. It aborts
+// connections that do not complete the handshake, are silent, or stop reading. During a drain it closes the idle ones.
 func (s *Server) watch() {
 	defer s.joined.Done()
 	look := min(max(min(s.options.Handshake, s.options.Ping, s.options.Write)/20, minLook), maxLook)
@@ -79,7 +78,7 @@ func (s *Server) snapshot(list []*conn) []*conn {
 	return list
 }
 
-// cut ends a connection that the watch gave up, and counts it.
+// abortOnTimeout aborts a connection for the watchdog, and increments count.
 func (c *conn) cut(count *atomic.Uint64, as metrics.Closing, why error) {
 	c.wasCut = true
 	count.Add(1)
@@ -87,9 +86,9 @@ func (c *conn) cut(count *atomic.Uint64, as metrics.Closing, why error) {
 	c.abort(why)
 }
 
-// look judges one connection.
+// checkTimeouts is the watchdog's periodic check of one connection.
 func (c *conn) look(now int64) {
-	if c.wasCut { // it stays in the table until its reader has noticed
+	if c.wasCut { // it stays in Server.conns until its reader exits
 		return
 	}
 	o := &c.server.options
@@ -116,8 +115,8 @@ func (c *conn) look(now int64) {
 	}
 	silent := now - c.heard.Load()
 	switch {
-	case !c.native.Load(): // the legacy protocol has no ping; TCP's keepalive finds dead peers
-	case silent > int64(o.Ping)*5/2 && now-c.sock.Taken() > int64(o.Ping)*5/2: // one that is busy reading lives
+	case !c.native.Load(): // the legacy protocol has no ping; TCP keepalive detects dead peers
+	case silent > int64(o.Ping)*5/2 && now-c.sock.Taken() > int64(o.Ping)*5/2: // a peer that still reads deliveries is alive
 		c.cut(&c.server.counts.cutSilent, metrics.ClosedIdle, fmt.Errorf("server: nothing received for %s", time.Duration(silent)))
 	case silent <= int64(o.Ping):
 		c.pinged = false
@@ -127,20 +126,20 @@ func (c *conn) look(now int64) {
 	}
 }
 
-// ping sends a PING from the watch goroutine.
+// ping sends a PING from the watchdog goroutine.
 func (c *conn) ping(now int64, id uint64) {
 	var h protocol.Header
 	h.PutPing(protocol.MagicPing, uint64(now), id)
 	c.send(&h)
 	c.kick()
-	if int64(time.Since(c.server.start))-now < int64(maxLook) { // a busy machine must not stop the server's clock
-		runtime.Gosched() // it is written before the next one begins: ten thousand at once took 26 MiB
+	if int64(time.Since(c.server.start))-now < int64(maxLook) { // do not yield for so long that Server.tick stops advancing
+		runtime.Gosched() // let this pump finish before the next starts: 10,000 at once took 26 MiB
 	}
 }
 
-// mayStall reports whether a connection stays open although its peer has taken nothing for Options.Write. A slow
-// reader's TCP window can stay shut for hours while it works through its receive buffer, and a legacy consumer
-// has no other way to show progress.
+// mayStall reports whether a connection stays open although its peer has read nothing for Options.Write. A slow
+// reader's TCP window can stay closed for hours while it works through its receive buffer, and a legacy consumer has no
+// other way to show progress.
 func (c *conn) mayStall(now int64) bool {
 	if m := c.member; m != nil && m.consumer.Load() != nil {
 		return !c.server.draining.Load() && !m.consumer.Load().unreachable(c, time.Duration(now))
