@@ -57,7 +57,7 @@ const ackChunkSize = int64(unsafe.Sizeof(ackChunk{})) // bytes
 // add encodes a at once if the queue is empty and a has no target. Otherwise it queues a.
 func (q *acks) add(o *outbox, d *handle, a ack) {
 	if q.n == 0 && a.target == 0 {
-		q.put(o, d.id, a)
+		q.encode(o, d.id, a)
 		return
 	}
 	q.n++
@@ -120,7 +120,7 @@ func (o *outbox) dropChunks(s *Server, n int) {
 }
 
 // encode appends a to the outbox's pending frames.
-func (q *acks) put(o *outbox, id uint32, a ack) {
+func (q *acks) encode(o *outbox, id uint32, a ack) {
 	switch {
 	case q.legacy:
 		o.putLegacyAck(a)
@@ -149,11 +149,11 @@ func (o *outbox) putAck(id uint32, a ack) {
 	if a.refused == nil {
 		h.PutAck(a.level, protocol.OK, id, a.base, a.records, 0)
 		h.SetAckFlags(a.flags)
-		o.pending = append(o.tail(), h[:]...)
+		o.pending = append(o.pendingBuffer(), h[:]...)
 		return
 	}
 	at := len(o.pending)
-	o.pending = a.refused.AppendTo(append(o.tail(), h[:]...))
+	o.pending = a.refused.AppendTo(append(o.pendingBuffer(), h[:]...))
 	head := protocol.HeaderOf(o.pending[at:])
 	head.PutAck(protocol.LevelNone, a.refused.Code, id, a.sequence, 0, len(o.pending)-at-protocol.HeaderSize)
 	head.SetAckFlags(a.flags & protocol.AckMore)
@@ -172,24 +172,24 @@ func (d *handle) sendDue() {
 				if err == nil {
 					break
 				}
-				if d.conn.member != nil && lostLeadership(err) { // the next leader may still commit the run, so the outcome is unknown
+				if d.conn.cluster != nil && lostLeadership(err) { // the next leader may still commit the run, so the outcome is unknown
 					o.mu.Unlock()
 					d.conn.abort(err)
 					return
 				}
 				next.refused = broker.CodeOf(err)
 			}
-			d.acks.put(o, d.id, d.acks.pop(o, d.conn.server))
+			d.acks.encode(o, d.id, d.acks.pop(o, d.conn.server))
 		}
 		o.room.Signal()
-		o.unlist(d)
+		o.removeWaiting(d)
 		if d.acks.n == 0 {
 			d.acks.waiting = false
 			o.mu.Unlock()
 			return
 		}
 		next := *d.acks.peek()
-		o.list(d)
+		o.addWaiting(d)
 		o.mu.Unlock()
 		parked, err := d.await(&next)
 		if err != nil {
@@ -234,8 +234,8 @@ func (d *handle) wake() {
 	}
 }
 
-// addWaiting appends d to the list of handles whose first ack waits for durability; mu is held.
-func (o *outbox) list(d *handle) {
+// addWaiting appends d to the addWaiting of handles whose first ack waits for durability; mu is held.
+func (o *outbox) addWaiting(d *handle) {
 	if d.acks.prev = o.newest; o.newest == nil {
 		o.oldest = d
 	} else {
@@ -245,7 +245,7 @@ func (o *outbox) list(d *handle) {
 }
 
 // removeWaiting removes d from that list, if present; mu is held.
-func (o *outbox) unlist(d *handle) {
+func (o *outbox) removeWaiting(d *handle) {
 	prev, next := d.acks.prev, d.acks.next
 	switch {
 	case prev != nil:

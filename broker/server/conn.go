@@ -29,9 +29,9 @@ const (
 // set outbox.owned.
 type conn struct {
 	// immutable
-	server *Server
-	id     uint64
-	born   int64 // Server.tick at accept, ns
+	server    *Server
+	id        uint64
+	createdAt int64 // Server.tick at accept, ns
 
 	sock socket.Socket
 	in   buffer.Input // owned by the reader
@@ -39,68 +39,68 @@ type conn struct {
 
 	gate *gate.Gate // the authenticated user and its rights; nil if auth is off
 
-	member *member // nil on a standalone server
+	cluster *member // nil on a standalone server
 
 	pumps    sync.WaitGroup // counts the pump, an appender in serveInline, and transaction goroutines
 	pumpFunc func()         // c.pump, cached because a method value allocates
 
 	// owned by the reader
-	moved       bool            // the reader restarted on a new goroutine after the handshake
-	hello       bool            // HELLO was answered
-	legacy      *legacyProducer // nil unless the peer is a HermitMQ producer
-	handles     map[uint32]*handle
-	producing   *handle // caches the handle of the last run; may be nil
-	nextHandle  uint32
-	touched     []*handle                // handles with runs of the current read that are not appended yet
-	settling    []*subscription          // subscriptions with SETTLEs of the current read that are not applied yet
-	resting     map[uint32]*subscription // queue subscriptions whose leases can still be settled after UNSUBSCRIBE
-	committing  protocol.Commit          // reused to decode each COMMIT
-	transacting transacting
-	memberships map[memberKey]*membership
-	skip        uint64 // bytes of a refused run that remain to be discarded
-	knowsPauses bool   // the client sent protocol.FeaturePressure
-	knowsIDs    bool   // the client sent protocol.FeatureIDs
-	maxFrame    uint32 // largest DATA frame that the client accepts, bytes; 0 = no limit
+	restarted     bool            // the reader restarted on a new goroutine after the handshake
+	helloDone     bool            // HELLO was answered
+	legacy        *legacyProducer // nil unless the peer is a HermitMQ producer
+	handles       map[uint32]*handle
+	lastHandle    *handle // caches the handle of the last run; may be nil
+	nextHandle    uint32
+	appending     []*handle                // handles with runs of the current read that are not appended yet
+	settling      []*subscription          // subscriptions with SETTLEs of the current read that are not applied yet
+	unsubscribed  map[uint32]*subscription // queue subscriptions whose leases can still be settled after UNSUBSCRIBE
+	commitScratch protocol.Commit          // reused to decode each COMMIT
+	txns          transacting
+	memberships   map[memberKey]*membership
+	skipBytes     uint64 // bytes of a refused run that remain to be discarded
+	knowsPauses   bool   // the client sent protocol.FeaturePressure
+	knowsIDs      bool   // the client sent protocol.FeatureIDs
+	maxFrame      uint32 // largest DATA frame that the client accepts, bytes; 0 = no limit
 
 	// owned by the owner of the write side
 	sendHead protocol.Header // header of the run that is being sent
 	sending  streamRun
 
 	// atomic, published by the reader
-	greeted     atomic.Bool            // HELLO and any required AUTH succeeded, or the legacy handshake did
-	native      atomic.Bool            // the peer speaks the native protocol
-	client      atomic.Pointer[string] // name and version from HELLO
-	from        atomic.Pointer[netip.AddrPort]
-	lastRun     atomic.Uint64 // sequence of the last run that was or will be answered
-	heard       atomic.Int64  // Server.tick of the last successful read, ns
-	wantsGrowth atomic.Bool   // the client sent protocol.FeatureGrowth
-	leaves      atomic.Bool   // the client disconnects by itself after GOAWAY, once its work is done
+	established       atomic.Bool            // HELLO and any required AUTH succeeded, or the legacy handshake did
+	native            atomic.Bool            // the peer speaks the native protocol
+	clientName        atomic.Pointer[string] // name and version from HELLO
+	remoteAddr        atomic.Pointer[netip.AddrPort]
+	lastRun           atomic.Uint64 // sequence of the last run that was or will be answered
+	lastReadAt        atomic.Int64  // Server.tick of the last successful read, ns
+	wantsGrowth       atomic.Bool   // the client sent protocol.FeatureGrowth
+	closesAfterGoAway atomic.Bool   // the client disconnects by itself after GOAWAY, once its work is done
 
 	decompresses atomic.Bool // the client sent protocol.FeatureCompress
 
 	// atomic, written by any goroutine
-	asked    atomic.Uint32 // opcode of the last request
-	opened   atomic.Int64  // len(handles)
-	consumes atomic.Int64  // queue subscriptions, including those in unsubscribed
-	joined   atomic.Int64  // len(memberships)
-	observes atomic.Bool   // the client follows the drain's progress, so it is closed last
+	lastOpcode     atomic.Uint32 // opcode of the last request
+	numHandles     atomic.Int64  // len(handles)
+	numConsumers   atomic.Int64  // queue subscriptions, including those in unsubscribed
+	numMemberships atomic.Int64  // len(memberships)
+	observesDrain  atomic.Bool   // the client follows the drain's progress, so it is closed last
 
-	why atomic.Uint32 // a metrics.Closing; the first reason wins
+	closeReason atomic.Uint32 // a metrics.Closing; the first reason wins
 
 	// owned by the watchdog
-	pinged    bool // a PING was sent during the current silence
-	wasCut    bool // the watchdog aborted the connection
-	announced bool // the drain's GOAWAY was queued
-	quiet     int  // consecutive checks that found the connection idle during the drain
+	pinged     bool // a PING was sent during the current silence
+	timedOut   bool // the watchdog aborted the connection
+	goAwaySent bool // the drain's GOAWAY was queued
+	idleChecks int  // consecutive checks that found the connection idle during the drain
 
 	// atomic, written by any goroutine
-	lingers atomic.Int64 // Server.tick since which the server waits for the peer to disconnect, ns; 0 = not waiting
+	lingerSince atomic.Int64 // Server.tick since which the server waits for the peer to disconnect, ns; 0 = not waiting
 }
 
 func newConn(s *Server, nc net.Conn, id uint64) *conn {
-	c := &conn{server: s, id: id, born: s.tick.Load()}
-	c.heard.Store(c.born)
-	c.from.Store(socket.AddrOf(nc))
+	c := &conn{server: s, id: id, createdAt: s.tick.Load()}
+	c.lastReadAt.Store(c.createdAt)
+	c.remoteAddr.Store(socket.AddrOf(nc))
 	if s.options.Auth {
 		c.gate = gate.New(s.options.Guard, c, &s.counts.authHashes)
 	}
@@ -109,7 +109,7 @@ func newConn(s *Server, nc net.Conn, id uint64) *conn {
 	c.sock.Init(nc, socket.Options{Input: &c.in, Clock: &s.tick, Out: &s.counts.bytesOut, Sendfile: &s.counts.sendfileBytes, Copied: &s.counts.copyBytes, Wide: &s.counts.wide, Log: c.log})
 	c.pumpFunc = c.pump
 	if s.router != nil {
-		c.member = &member{Session: s.router.NewSession(downstream{c}), turn: make(chan struct{}, 1)}
+		c.cluster = &member{Session: s.router.NewSession(downstream{c}), turn: make(chan struct{}, 1)}
 	}
 	return c
 }
@@ -117,30 +117,30 @@ func newConn(s *Server, nc net.Conn, id uint64) *conn {
 // runReader serves the connection until it ends, and then releases its resources. If restart is true, the connection is
 // still open and the caller must call runReader again on a new goroutine. However the connection ends, appended runs
 // are acknowledged first as long as the peer is reachable.
-func (c *conn) run() (restart bool) {
+func (c *conn) runReader() (restart bool) {
 	err := c.serve()
 	var refusal *protocol.Error
 	switch {
 	case errors.Is(err, errMoves):
 		return true
 	case err == nil, errors.Is(err, io.EOF):
-		c.endsAs(metrics.ClosedEOF)
-		c.awaitAcks()
+		c.setCloseReason(metrics.ClosedEOF)
+		c.stopAndAwaitReplies()
 		c.finish()
 	case errors.As(err, &refusal):
-		c.endsAs(metrics.ClosedProtocol)
+		c.setCloseReason(metrics.ClosedProtocol)
 		c.server.options.Meters.Refuse(refusal.Code)
-		c.awaitAcks()
+		c.stopAndAwaitReplies()
 		if c.native.Load() {
 			c.goAway(refusal)
 		}
 		c.finish()
 		c.linger()
 	default:
-		c.endsAs(metrics.ClosedError)
+		c.setCloseReason(metrics.ClosedError)
 		c.abort(err)
 	}
-	c.end()
+	c.cleanUp()
 	return false
 }
 
@@ -148,22 +148,22 @@ func (c *conn) run() (restart bool) {
 var errMoves = errors.New("server: the reader moves")
 
 // setCloseReason records why the connection ends, unless a reason such as a timeout is already recorded.
-func (c *conn) endsAs(how metrics.Closing) {
+func (c *conn) setCloseReason(how metrics.Closing) {
 	if c.server.draining.Load() {
 		how = metrics.ClosedDrain
 	}
-	c.why.CompareAndSwap(uint32(metrics.ClosedUnknown), uint32(how))
+	c.closeReason.CompareAndSwap(uint32(metrics.ClosedUnknown), uint32(how))
 }
 
 // serve detects the peer's protocol from its first byte and runs that protocol's read loop.
 func (c *conn) serve() error {
-	if c.moved {
+	if c.restarted {
 		return c.serveNative()
 	}
-	if c.member != nil && c.member.forwarded {
+	if c.cluster != nil && c.cluster.forwarded {
 		return c.serveForwarded()
 	}
-	if err := c.shakeHands(); err != nil {
+	if err := c.transportHandshake(); err != nil {
 		return err
 	}
 	if err := c.fill(); err != nil {
@@ -194,7 +194,7 @@ func (c *conn) goAway(e *protocol.Error) {
 	h.PutGoAway(e.Code, 0, c.lastRun.Load(), len(detail))
 	c.out.mu.Lock()
 	if !c.out.closed {
-		c.out.pending = append(append(c.out.tail(), h[:]...), detail...)
+		c.out.pending = append(append(c.out.pendingBuffer(), h[:]...), detail...)
 	}
 	c.out.mu.Unlock()
 }
@@ -202,7 +202,7 @@ func (c *conn) goAway(e *protocol.Error) {
 // linger discards input until the peer disconnects. Closing a socket with unread input would make the kernel drop the
 // response that is still in flight. The watchdog closes the socket after lingerTime.
 func (c *conn) linger() {
-	c.lingers.Store(c.server.tick.Load())
+	c.lingerSince.Store(c.server.tick.Load())
 	c.in.Allow(buffer.Small)
 	for {
 		c.in.Reset()
@@ -214,16 +214,16 @@ func (c *conn) linger() {
 
 // stopAndAwaitReplies ends the subscriptions and waits until every appended run is acknowledged, because a peer may
 // half-close the connection and keep reading.
-func (c *conn) awaitAcks() {
+func (c *conn) stopAndAwaitReplies() {
 	c.dropSubscriptions()
 	if c.relaying() && c.native.Load() {
-		c.member.Finish()
+		c.cluster.Finish()
 	}
-	c.awaitAnswers()
+	c.awaitReplies()
 }
 
 // awaitReplies waits until every run, SETTLE and COMMIT that this node handles is answered. Only the reader calls it.
-func (c *conn) awaitAnswers() {
+func (c *conn) awaitReplies() {
 	o := &c.out
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -243,50 +243,50 @@ func (c *conn) abort(err error) {
 		o.cancel()
 	}
 	o.mu.Unlock()
-	if c.member != nil {
-		c.member.Cancel()
+	if c.cluster != nil {
+		c.cluster.Cancel()
 	}
 	if first && err != nil && !errors.Is(err, net.ErrClosed) {
 		c.log().Debug("connection dropped", "error", err)
 	}
-	c.hangUp()
+	c.closeSocket()
 }
 
 // closeSocket closes the socket, which interrupts reads and writes in progress.
-func (c *conn) hangUp() {
+func (c *conn) closeSocket() {
 	if err := c.sock.Close(); err != nil && !errors.Is(err, net.ErrClosed) {
 		c.log().Debug("close", "error", err)
 	}
 }
 
 // isClosing reports whether the write side is closed or is sending its last frames.
-func (c *conn) over() bool {
+func (c *conn) isClosing() bool {
 	c.out.mu.Lock()
 	defer c.out.mu.Unlock()
 	return c.out.closed || c.out.finishing
 }
 
 // cleanUp releases all resources of the connection.
-func (c *conn) end() {
+func (c *conn) cleanUp() {
 	c.dropSubscriptions()
-	if c.member != nil {
-		c.member.Close()
+	if c.cluster != nil {
+		c.cluster.Close()
 	}
 	c.pumps.Wait() // until the pending frames are written, or the watchdog closes the socket
-	c.endResting(func(*subscription) bool { return true })
+	c.endUnsubscribed(func(*subscription) bool { return true })
 	o := &c.out
 	o.mu.Lock()
 	o.closed = true
 	o.pending = nil
 	o.dropChunks(c.server, o.chunks)
 	o.mu.Unlock()
-	c.hangUp()
+	c.closeSocket()
 	c.server.counts.handles.Add(-int64(len(c.handles)))
 	for _, h := range c.handles {
-		h.leave()
+		h.cancelWait()
 	}
 	if c.legacy != nil {
-		c.legacy.leave()
+		c.legacy.cancelWait()
 		c.legacy.drop()
 	}
 	c.dropParts()
@@ -298,7 +298,7 @@ func (c *conn) end() {
 
 func (c *conn) log() *slog.Logger {
 	l := c.server.log.With("conn", c.id, "peer", c.peer())
-	if name := c.client.Load(); name != nil {
+	if name := c.clientName.Load(); name != nil {
 		l = l.With("client", *name)
 	}
 	return l
@@ -309,16 +309,16 @@ func (c *conn) log() *slog.Logger {
 func (c *conn) serveNative() error {
 	for {
 		err := c.process()
-		c.apply()
+		c.applyBatches()
 		c.flush()
 		if err != nil {
 			return err
 		}
-		if !c.backpressure() {
-			return c.afterFinish()
+		if !c.awaitRoom() {
+			return c.exitReader()
 		}
-		if !c.moved && c.greeted.Load() {
-			c.moved = true
+		if !c.restarted && c.established.Load() {
+			c.restarted = true
 			return errMoves
 		}
 		if err := c.fill(); err != nil {
@@ -332,7 +332,7 @@ func (c *conn) serveNative() error {
 // Errors: io.EOF; socket errors; protocol.Throttled if no buffer is available within memoryTimeout.
 func (c *conn) fill() error {
 	for !c.in.Room() {
-		if !c.server.buffers.Await(c.in.Larger(), time.Now().Add(starveTime), c.over) {
+		if !c.server.buffers.Await(c.in.Larger(), time.Now().Add(starveTime), c.isClosing) {
 			return &protocol.Error{Code: protocol.Throttled, Detail: "no memory for reading (part of the budget is reserved for deliveries)", Actual: uint64(c.server.buffers.Used()),
 				Limit: uint64(c.server.buffers.Limit()), Setting: "limits.inflight_bytes"}
 		}
@@ -340,10 +340,10 @@ func (c *conn) fill() error {
 	n, err := c.sock.Read()
 	if err == nil {
 		c.in.Filled(n)
-		if c.member != nil {
-			c.member.synced = false
+		if c.cluster != nil {
+			c.cluster.synced = false
 		}
-		c.heard.Store(c.server.tick.Load())
+		c.lastReadAt.Store(c.server.tick.Load())
 		c.server.counts.reads.Add(1)
 		c.server.counts.bytesIn.Add(uint64(n))
 	}
@@ -351,7 +351,7 @@ func (c *conn) fill() error {
 }
 
 // exitReader returns the error that ends the read loop after finish or abort. After finish it lingers first.
-func (c *conn) afterFinish() error {
+func (c *conn) exitReader() error {
 	c.out.mu.Lock()
 	finishing := c.out.finishing
 	c.out.mu.Unlock()
@@ -367,10 +367,10 @@ func (c *conn) afterFinish() error {
 func (c *conn) process() error {
 	in := &c.in
 	for {
-		if c.skip > 0 {
-			n := min(c.skip, uint64(len(in.Bytes())))
+		if c.skipBytes > 0 {
+			n := min(c.skipBytes, uint64(len(in.Bytes())))
 			in.Discard(int(n))
-			c.skip -= n
+			c.skipBytes -= n
 		}
 		b := in.Bytes()
 		n, err := c.bounds().Size(b)
@@ -390,7 +390,7 @@ func (c *conn) process() error {
 			continue
 		}
 		in.Discard(n)
-		if err := c.frame(h, b[:n]); err != nil {
+		if err := c.handleFrame(h, b[:n]); err != nil {
 			return err
 		}
 	}
@@ -398,19 +398,19 @@ func (c *conn) process() error {
 
 // bounds returns the peer's frame size limits, which are lower before the handshake.
 func (c *conn) bounds() protocol.Bounds {
-	if !c.greeted.Load() {
+	if !c.established.Load() {
 		return protocol.Bounds{Control: protocol.MaxFrameUnauthenticated, Data: protocol.MaxFrameUnauthenticated}
 	}
 	return protocol.Bounds{}
 }
 
-// handleFrame handles one complete frame other than PRODUCE.
-func (c *conn) frame(h *protocol.Header, b []byte) error {
+// handleFrame handles one complete handleFrame other than PRODUCE.
+func (c *conn) handleFrame(h *protocol.Header, b []byte) error {
 	switch m := h.Magic(); m {
 	case protocol.MagicRequest:
-		if h.Opcode() == protocol.OpSettle && c.greeted.Load() && h.Flags() == 0 {
+		if h.Opcode() == protocol.OpSettle && c.established.Load() && h.Flags() == 0 {
 			if c.gate != nil {
-				if err := c.review(); err != nil {
+				if err := c.reviewRights(); err != nil {
 					return err
 				}
 			}
@@ -422,21 +422,21 @@ func (c *conn) frame(h *protocol.Header, b []byte) error {
 			}
 			return c.settle(h.Correlation(), args)
 		}
-		c.apply() // a request must observe the runs and SETTLEs that preceded it
-		return c.request(h, b)
+		c.applyBatches() // a request must observe the runs and SETTLEs that preceded it
+		return c.handleRequest(h, b)
 	case protocol.MagicCredit:
-		if c.relaying() && c.member.Credit(h.Subscription(), b) {
+		if c.relaying() && c.cluster.Credit(h.Subscription(), b) {
 			return nil
 		}
-		return c.credit(h)
+		return c.handleCredit(h)
 	case protocol.MagicPing:
 		var pong protocol.Header
 		pong.PutPing(protocol.MagicPong, h.Timestamp(), h.Correlation())
-		c.send(&pong)
+		c.queueHeader(&pong)
 		fallthrough
 	case protocol.MagicPong:
 		if c.relaying() {
-			c.member.Alive()
+			c.cluster.Alive()
 		}
 		return nil
 	case protocol.MagicData:
@@ -450,7 +450,7 @@ func (c *conn) frame(h *protocol.Header, b []byte) error {
 }
 
 // queueHeader queues a frame that has no payload.
-func (c *conn) send(h *protocol.Header) {
+func (c *conn) queueHeader(h *protocol.Header) {
 	c.out.mu.Lock()
 	c.out.add(h)
 	c.out.mu.Unlock()

@@ -74,14 +74,14 @@ func (c *conn) deliver(s *subscription) error {
 	case s.cursor.Offset == before: // control records only, which a client has no use for
 		s.gaps = s.gaps || section.Gaps() // what comes next has them in front
 		section.Release()
-		c.again(s)
+		c.requeue(s)
 		return nil
 	}
 	return c.sendRun(s, &section, before, done || s.oneShot)
 }
 
-// again puts s at the end of the ready list.
-func (c *conn) again(s *subscription) {
+// requeue puts s at the end of the ready list.
+func (c *conn) requeue(s *subscription) {
 	c.out.mu.Lock()
 	c.out.enqueue(s)
 	c.out.mu.Unlock()
@@ -95,7 +95,7 @@ func (c *conn) parkSubscription(s *subscription, seen storage.End) {
 		s.endWith(err)
 		return
 	case !parked:
-		c.again(s)
+		c.requeue(s)
 		return
 	}
 	s.parked = true
@@ -256,7 +256,7 @@ func (c *conn) copySection(head []byte, section *storage.Section, skip, size int
 	}
 	buf := c.server.buffers.TakeOut(want)
 	for ; buf == nil; buf = c.server.buffers.TakeOut(want) {
-		if !c.server.buffers.AwaitOut(want, c.over) {
+		if !c.server.buffers.AwaitOut(want, c.isClosing) {
 			return net.ErrClosed
 		}
 	}

@@ -63,12 +63,12 @@ var handlers = map[protocol.Opcode]handler{
 }
 
 // handleRequest dispatches one REQUEST frame and queues its response.
-func (c *conn) request(h *protocol.Header, b []byte) error {
+func (c *conn) handleRequest(h *protocol.Header, b []byte) error {
 	key := protocol.HeaderSize + int(h.KeySize())
 	r := request{opcode: h.Opcode(), flags: h.Flags(), timeout: h.TimeoutMillis(), correlation: h.Correlation(),
 		handle: h.RequestHandle(), key: b[protocol.HeaderSize:key], args: b[key:], frame: b}
 	c.server.counts.requests.Add(1)
-	c.asked.Store(uint32(r.opcode))
+	c.lastOpcode.Store(uint32(r.opcode))
 	began := time.Now()
 	reply, err := c.dispatch(&r)
 	if err == nil && !r.later && !c.knowsPauses {
@@ -84,7 +84,7 @@ func (c *conn) request(h *protocol.Header, b []byte) error {
 	if err != nil {
 		refused := broker.CodeOf(err)
 		code = refused.Code
-		c.discourage(refused)
+		c.stopHTTPRetries(refused)
 		c.server.counts.refusedRequests.Add(1)
 		c.out.mu.Lock()
 		c.out.putRefusal(r.opcode, r.correlation, refused, waitMillis(r.wait))
@@ -98,24 +98,24 @@ func (c *conn) request(h *protocol.Header, b []byte) error {
 		c.session().Audit(r.forService(), reply, c.peer)
 	}
 	if c.gate != nil { // the access table may have changed since the request was authorized
-		if err := c.review(); err != nil {
+		if err := c.reviewRights(); err != nil {
 			return err
 		}
 	}
-	return c.relieve()
+	return c.flushIfLarge()
 }
 
 // dispatch authorizes a request and calls its handler. It refuses opcodes that are not in the operation table.
 func (c *conn) dispatch(r *request) (message, error) {
 	row := operation.Of(r.opcode)
 	if row.Name == "" {
-		if c.member != nil && c.member.forwarded && nodeop.OnLink(r.opcode) {
+		if c.cluster != nil && c.cluster.forwarded && nodeop.OnLink(r.opcode) {
 			return c.linkRequest(r)
 		}
 		return nil, &protocol.Error{Code: protocol.Unsupported, Detail: fmt.Sprintf("unknown opcode 0x%02x", uint16(r.opcode))}
 	}
-	if !c.greeted.Load() && row.Right != operation.None {
-		return nil, c.unknownPeer(row.Name)
+	if !c.established.Load() && row.Right != operation.None {
+		return nil, c.handshakeRequired(row.Name)
 	}
 	do := handler(doService)
 	switch row.Handler {
@@ -135,15 +135,15 @@ func (c *conn) dispatch(r *request) (message, error) {
 			return nil, err
 		}
 	}
-	if c.member != nil {
-		return c.dispatchMember(r, do)
+	if c.cluster != nil {
+		return c.dispatchInCluster(r, do)
 	}
 	return do(c, r)
 }
 
 // doService has the service execute a request that needs no state of the connection.
 func doService(c *conn, r *request) (message, error) {
-	ctx, done := c.waiting(r)
+	ctx, done := c.waitContext(r)
 	defer done()
 	return c.session().Execute(ctx, r.forService())
 }
@@ -154,7 +154,7 @@ func (r *request) forService() service.Request {
 }
 
 // handshakeRequired returns the error for a frame that arrives before HELLO and any required AUTH.
-func (c *conn) unknownPeer(what string) *protocol.Error {
+func (c *conn) handshakeRequired(what string) *protocol.Error {
 	if c.gate != nil {
 		what += " before HELLO and AUTH"
 	} else {
@@ -175,7 +175,7 @@ func (c *conn) respond(r *request, reply message) error {
 	}
 	var h protocol.Header
 	at := len(o.pending)
-	o.pending = append(o.tail(), h[:]...)
+	o.pending = append(o.pendingBuffer(), h[:]...)
 	if reply != nil {
 		o.pending = reply.AppendTo(o.pending)
 	}
@@ -194,8 +194,8 @@ func (c *conn) respond(r *request, reply message) error {
 }
 
 // lookupHandle returns the handle that the request names.
-func (c *conn) open(r *request) (*handle, error) {
-	if d := c.handles[r.handle]; d != nil && c.settleRoute(d) {
+func (c *conn) lookupHandle(r *request) (*handle, error) {
+	if d := c.handles[r.handle]; d != nil && c.awaitRoute(d) {
 		return d, nil
 	}
 	return nil, &protocol.Error{Code: protocol.UnknownHandle, Detail: fmt.Sprintf("handle %d", r.handle)}
@@ -206,7 +206,7 @@ const maxWait = 10 * time.Second
 
 // waitContext returns the context for a blocking request. The context is cancelled when the connection or the server
 // closes, at the request's timeout, and after maxWait at the latest. The caller must call done.
-func (c *conn) waiting(r *request) (ctx context.Context, done func()) {
+func (c *conn) waitContext(r *request) (ctx context.Context, done func()) {
 	limit := maxWait
 	if r.timeout != 0 {
 		limit = min(limit, time.Duration(r.timeout)*time.Millisecond)

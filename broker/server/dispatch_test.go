@@ -22,7 +22,7 @@ func TestEveryOpcodeIsServedOrRefused(t *testing.T) {
 				require.ErrorIs(t, err, protocol.Unauthenticated, "denied before HELLO")
 			}
 			if row.Since == 0 {
-				c.greeted.Store(true)
+				c.established.Store(true)
 				_, err = c.dispatch(&request{opcode: row.Opcode})
 				require.ErrorIs(t, err, protocol.Unsupported)
 			}

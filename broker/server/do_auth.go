@@ -12,9 +12,9 @@ func doAuth(c *conn, r *request) (message, error) {
 	switch {
 	case c.gate == nil:
 		return nil, &protocol.Error{Code: protocol.Unsupported, Detail: "AUTH: this broker does not use authentication (auth = off)"}
-	case !c.hello:
+	case !c.helloDone:
 		return nil, &protocol.Error{Code: protocol.Unauthenticated, Detail: "AUTH before HELLO"}
-	case c.greeted.Load():
+	case c.established.Load():
 		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "AUTH on a connection that is already authenticated as user " + c.gate.User()}
 	}
 	reply, wait, err := c.gate.Authenticate(r.args)
@@ -22,24 +22,24 @@ func doAuth(c *conn, r *request) (message, error) {
 		return nil, err
 	}
 	if reply.Done {
-		c.welcome()
+		c.markEstablished()
 	}
 	return &reply, nil
 }
 
-// welcome ends the time of being a stranger.
-func (c *conn) welcome() {
+// markEstablished ends the time of being a stranger.
+func (c *conn) markEstablished() {
 	if o := c.origin(); o != nil && c.gate != nil {
 		o.Identity.Store(c.gate.Identity())
 	}
-	c.greeted.Store(true)
+	c.established.Store(true)
 	c.in.Allow(c.server.maxRead)
 	c.server.strangers.Add(-1)
 }
 
-// byTransport authenticates the peer by its client certificate, or by the identity that an in-process connection
+// authByTransport authenticates the peer by its client certificate, or by the identity that an in-process connection
 // brings. It returns false if the peer still has to send AUTH.
-func (c *conn) byTransport() (bool, error) {
+func (c *conn) authByTransport() (bool, error) {
 	if o := c.origin(); o != nil {
 		if i := o.Identity.Load(); i != nil {
 			return true, c.gate.Resume(i)
@@ -59,7 +59,7 @@ func (c *conn) byTransport() (bool, error) {
 
 // TopicOf is the topic of an open handle.
 func (c *conn) TopicOf(handle uint32) (string, error) {
-	h, err := c.open(&request{handle: handle})
+	h, err := c.lookupHandle(&request{handle: handle})
 	if err != nil {
 		return "", err
 	}
@@ -80,7 +80,7 @@ func (c *conn) Subscribed(topic, subscription string) bool {
 
 // From is where the connection comes from: the peer of its socket, or what a listed proxy said.
 func (c *conn) From() (netip.Addr, string) {
-	from := c.from.Load()
+	from := c.remoteAddr.Load()
 	if from.IsValid() {
 		return from.Addr(), from.String()
 	}

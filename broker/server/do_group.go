@@ -50,7 +50,7 @@ func doGroupJoin(c *conn, r *request) (message, error) {
 	}
 	key := memberKey{string(r.key), m.Member}
 	old := c.memberships[key]
-	if old == nil && c.membershipsNow() >= maxMemberships {
+	if old == nil && c.countMemberships() >= maxMemberships {
 		return nil, &protocol.Error{Code: protocol.Quota, Detail: "memberships of the connection", Actual: maxMemberships + 1, Limit: maxMemberships, Setting: "memberships"}
 	}
 	k := &membership{conn: c, correlation: r.correlation, topics: m.Topics}
@@ -63,7 +63,7 @@ func doGroupJoin(c *conn, r *request) (message, error) {
 		c.memberships = make(map[memberKey]*membership)
 	}
 	c.memberships[key] = k
-	c.noteMemberships()
+	c.publishMemberships()
 	if old != nil {
 		old.Close()
 	}
@@ -71,20 +71,20 @@ func doGroupJoin(c *conn, r *request) (message, error) {
 	return &reply, nil
 }
 
-// membershipsNow counts the memberships of the connection; when they are many, those that are over
+// countMemberships counts the memberships of the connection; when they are many, those that are over
 // are forgotten first.
-func (c *conn) membershipsNow() int {
+func (c *conn) countMemberships() int {
 	if len(c.memberships) >= maxMemberships {
 		c.out.mu.Lock()
 		maps.DeleteFunc(c.memberships, func(_ memberKey, k *membership) bool { return k.over })
 		c.out.mu.Unlock()
-		c.noteMemberships()
+		c.publishMemberships()
 	}
 	return len(c.memberships)
 }
 
-// noteMemberships publishes how many there are.
-func (c *conn) noteMemberships() { c.joined.Store(int64(len(c.memberships))) }
+// publishMemberships publishes how many there are.
+func (c *conn) publishMemberships() { c.numMemberships.Store(int64(len(c.memberships))) }
 
 // push sends what changed to the member.
 func (k *membership) push(m *protocol.GroupPush) {
@@ -99,7 +99,7 @@ func (k *membership) push(m *protocol.GroupPush) {
 	case !k.begun:
 		k.early = append(k.early, frame...)
 	default:
-		o.pending = append(o.tail(), frame...)
+		o.pending = append(o.pendingBuffer(), frame...)
 		behind = len(o.pending) > 2*maxPending
 		k.conn.startPump()
 	}
@@ -132,7 +132,7 @@ func (k *membership) begin() {
 	defer o.mu.Unlock()
 	k.begun = true
 	if len(k.early) > 0 && !o.closed {
-		o.pending = append(o.tail(), k.early...)
+		o.pending = append(o.pendingBuffer(), k.early...)
 	}
 	k.early = nil
 	if k.why != nil {
@@ -150,7 +150,7 @@ func (c *conn) leaveGroups() {
 		}
 		delete(c.memberships, key)
 	}
-	c.noteMemberships()
+	c.publishMemberships()
 }
 
 // memberOf returns the membership that a request names.
@@ -198,7 +198,7 @@ func doGroupLeave(c *conn, r *request) (message, error) {
 		return nil, err
 	}
 	delete(c.memberships, memberKey{string(r.key), m.Member})
-	c.noteMemberships()
+	c.publishMemberships()
 	c.out.mu.Lock()
 	k.over = true
 	c.out.mu.Unlock()
@@ -225,7 +225,7 @@ var commitCalls = sync.Pool{New: func() any { return new(commitCall) }}
 
 // doCommit starts commits; the answer follows when they are durable.
 func doCommit(c *conn, r *request) (message, error) {
-	m := &c.committing
+	m := &c.commitScratch
 	if err := m.Decode(r.args); err != nil {
 		return nil, err
 	}
@@ -246,11 +246,11 @@ func doCommit(c *conn, r *request) (message, error) {
 	c.out.unacked += k.items
 	c.out.mu.Unlock()
 	r.later = true
-	if c.member != nil {
+	if c.cluster != nil {
 		// Clients retry a member's commit item by item, but one without an owner epoch only as a whole.
 		k.owned = slices.ContainsFunc(m.Items, func(it protocol.GroupStart) bool { return it.Epoch != 0 })
 		k.whole = c.relaying() && !k.owned
-		c.commitOnMember(t, m, k)
+		c.commitInCluster(t, m, k)
 		return nil, nil
 	}
 	for i := range m.Items {
@@ -279,7 +279,7 @@ func (k *commitCall) Committed(item int, err error) {
 	if err != nil {
 		e := broker.CodeOf(err)
 		// Only an owner may repeat a commit that can have taken effect. Another client's could lie between the two.
-		if k.conn.member != nil && lostLeadership(e) && (k.owned || e.Code != protocol.UnknownOutcome) {
+		if k.conn.cluster != nil && lostLeadership(e) && (k.owned || e.Code != protocol.UnknownOutcome) {
 			e = errLeaderChanged
 		}
 		if m := k.conn.server.options.Meters; m != nil && e.Code == protocol.Fenced {
@@ -311,7 +311,7 @@ func (k *commitCall) answer() {
 	} else if !o.closed {
 		var h protocol.Header
 		at := len(o.pending)
-		o.pending = reply.AppendTo(append(o.tail(), h[:]...))
+		o.pending = reply.AppendTo(append(o.pendingBuffer(), h[:]...))
 		protocol.HeaderOf(o.pending[at:]).PutResponse(protocol.OpCommit, protocol.OK, 0, k.correlation, uint32(len(reply.Refused)), len(o.pending)-at-protocol.HeaderSize)
 	}
 	o.room.Signal()

@@ -32,10 +32,10 @@ func doConns(c *conn, r *request) (message, error) {
 func (c *conn) describe() operate.Conn {
 	now := int64(time.Since(c.server.start))
 	kernel := c.sock.Kernel()
-	d := operate.Conn{ID: c.id, Peer: c.peer(), Legacy: c.greeted.Load() && !c.native.Load(), Opcode: protocol.Opcode(c.asked.Load()),
-		AgeMillis: millisSince(now, c.born), IdleMillis: millisSince(now, c.heard.Load()), BytesIn: kernel.In, BytesOut: kernel.Out,
-		Handles: uint32(c.opened.Load()), Consumers: uint32(c.consumes.Load()), Memberships: uint32(c.joined.Load())}
-	if name := c.client.Load(); name != nil {
+	d := operate.Conn{ID: c.id, Peer: c.peer(), Legacy: c.established.Load() && !c.native.Load(), Opcode: protocol.Opcode(c.lastOpcode.Load()),
+		AgeMillis: millisSince(now, c.createdAt), IdleMillis: millisSince(now, c.lastReadAt.Load()), BytesIn: kernel.In, BytesOut: kernel.Out,
+		Handles: uint32(c.numHandles.Load()), Consumers: uint32(c.numConsumers.Load()), Memberships: uint32(c.numMemberships.Load())}
+	if name := c.clientName.Load(); name != nil {
 		d.Client = *name
 	}
 	if c.gate != nil && c.gate.Identity() != nil {
@@ -49,7 +49,7 @@ func (c *conn) describe() operate.Conn {
 	switch {
 	case closing:
 		d.State = operate.ConnClosing
-	case !c.greeted.Load():
+	case !c.established.Load():
 		d.State = operate.ConnGreeting
 	case c.sock.Stalled() != 0 && now-c.sock.Stalled() > int64(time.Second):
 		d.State = operate.ConnStalled
@@ -78,11 +78,11 @@ func doKill(c *conn, r *request) (message, error) {
 
 // kill ends a connection: its client is told why, if it takes that within lingerTime, and may come back.
 func (c *conn) kill() {
-	c.endsAs(metrics.ClosedKilled)
+	c.setCloseReason(metrics.ClosedKilled)
 	if c.native.Load() {
 		c.goAway(&protocol.Error{Code: protocol.ShuttingDown, Detail: "an operator closed the connection"})
 	}
-	c.lingers.Store(c.server.tick.Load())
+	c.lingerSince.Store(c.server.tick.Load())
 	c.finish()
 }
 
@@ -90,12 +90,12 @@ func (c *conn) kill() {
 func (s *Server) Progress() operate.DrainReply {
 	var d operate.DrainReply
 	for _, c := range s.snapshot(nil) {
-		if c.observes.Load() {
+		if c.observesDrain.Load() {
 			continue
 		}
 		d.Connections++
-		d.Consumers += uint32(c.consumes.Load())
-		d.Memberships += uint32(c.joined.Load())
+		d.Consumers += uint32(c.numConsumers.Load())
+		d.Memberships += uint32(c.numMemberships.Load())
 		c.out.mu.Lock()
 		d.Unanswered += uint32(c.out.unacked)
 		c.out.mu.Unlock()
@@ -119,7 +119,7 @@ func doDrain(c *conn, r *request) (message, error) {
 	if err := operator.Known(process, r.opcode); m.Begin && err != nil {
 		return nil, err
 	}
-	if !c.observes.Swap(true) {
+	if !c.observesDrain.Swap(true) {
 		c.server.observers.Add(1)
 	}
 	if m.Begin {

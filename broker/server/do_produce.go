@@ -28,14 +28,14 @@ type handle struct {
 	batch   *batch // runs of the current read; nil = none
 	settles int    // unapplied SETTLEs of the current read for this handle's subscriptions
 
-	seen     *auth.Table // the access table from which writable was computed
-	writable bool        // the user may write to the topic
+	rightsTable *auth.Table // the access table from which writable was computed
+	writable    bool        // the user may write to the topic
 
 	acks acks // guarded by outbox.mu
 }
 
 // cancelWait unregisters the handle's durability waiter.
-func (d *handle) leave() {
+func (d *handle) cancelWait() {
 	if d.part != nil {
 		d.part.LeaveDurable(&d.waiter)
 	}
@@ -54,26 +54,26 @@ type run struct {
 // A run that is refused because of its header is not buffered. Its bytes are discarded as they arrive, so a refusal
 // costs no memory.
 func (c *conn) produce(h *protocol.Header, b []byte) (used int, err error) {
-	if !c.greeted.Load() {
-		return 0, c.unknownPeer("PRODUCE")
+	if !c.established.Load() {
+		return 0, c.handshakeRequired("PRODUCE")
 	}
 	if h.KeySize() != 0 || h.PayloadSize() != 0 {
 		return 0, &protocol.Error{Code: protocol.BadFrame, Detail: "PRODUCE header with key or payload"}
 	}
 	size := h.RunBytes()
-	if c.producing == nil || c.producing.id != h.Handle() {
-		c.producing = c.handles[h.Handle()]
+	if c.lastHandle == nil || c.lastHandle.id != h.Handle() {
+		c.lastHandle = c.handles[h.Handle()]
 	}
-	d := c.producing
+	d := c.lastHandle
 	r := run{sequence: h.Offset(), level: h.Level()}
-	if d == nil || d.route != nil && !c.settleRoute(d) {
+	if d == nil || d.route != nil && !c.awaitRoute(d) {
 		r.refused = &protocol.Error{Code: protocol.UnknownHandle, Detail: fmt.Sprintf("handle %d", h.Handle())}
-		c.answerUnknown(h.Handle(), r)
-		c.skip = uint64(size)
+		c.refuseRunNow(h.Handle(), r)
+		c.skipBytes = uint64(size)
 		return protocol.HeaderSize, nil
 	}
 	if c.gate != nil {
-		if err := c.review(); err != nil {
+		if err := c.reviewRights(); err != nil {
 			return 0, err
 		}
 	}
@@ -81,7 +81,7 @@ func (c *conn) produce(h *protocol.Header, b []byte) (used int, err error) {
 		return c.relayRun(d, h, b)
 	}
 	settings := d.part.Topic().Settings()
-	refused, more := c.refuseRun(d, h, b, settings)
+	refused, more := c.checkRunHeader(d, h, b, settings)
 	if more {
 		return 0, nil
 	}
@@ -90,15 +90,15 @@ func (c *conn) produce(h *protocol.Header, b []byte) (used int, err error) {
 		return 0, nil
 	}
 	if d.settles > 0 { // earlier SETTLEs of this handle must take effect first
-		c.apply()
+		c.applyBatches()
 	}
-	d.touch()
+	d.ensureBatch()
 	c.lastRun.Store(r.sequence)
 	c.server.counts.runs.Add(1)
 	if refused != nil {
 		r.refused = refused
 		d.batch.runs = append(d.batch.runs, r)
-		c.skip = uint64(size)
+		c.skipBytes = uint64(size)
 		return protocol.HeaderSize, nil
 	}
 	check := protocol.CheckRun
@@ -123,15 +123,15 @@ func (c *conn) produce(h *protocol.Header, b []byte) (used int, err error) {
 	}
 	d.batch.runs = append(d.batch.runs, r)
 	if amplified {
-		return total, c.answerNow()
+		return total, c.flushAcks()
 	}
 	return total, nil
 }
 
 // ackLevel returns the level at which a run is acknowledged. In a cluster only a committed run survives the loss of the
 // leader, so the level is raised to quorum unless the run may be acknowledged ahead of its commit.
-func (c *conn) served(level protocol.Level, ahead bool) protocol.Level {
-	if c.member != nil && level != protocol.LevelNone && !ahead {
+func (c *conn) ackLevel(level protocol.Level, ahead bool) protocol.Level {
+	if c.cluster != nil && level != protocol.LevelNone && !ahead {
 		return protocol.LevelQuorum
 	}
 	return level
@@ -139,7 +139,7 @@ func (c *conn) served(level protocol.Level, ahead bool) protocol.Level {
 
 // reportedLevel returns the level that is reported to clients. An in-memory broker waits for flushes like any other,
 // but its data never becomes durable.
-func (c *conn) claimed(level protocol.Level) protocol.Level {
+func (c *conn) reportedLevel(level protocol.Level) protocol.Level {
 	if c.server.inMemory > 0 {
 		return min(level, protocol.LevelWritten)
 	}
@@ -148,7 +148,7 @@ func (c *conn) claimed(level protocol.Level) protocol.Level {
 
 // checkRunHeader validates a run's header. A run above protocol.MaxRun must be a single frame, so that frame's header
 // is checked too; more reports that it has not arrived yet.
-func (c *conn) refuseRun(d *handle, h *protocol.Header, b []byte, s *broker.Settings) (refused *protocol.Error, more bool) {
+func (c *conn) checkRunHeader(d *handle, h *protocol.Header, b []byte, s *broker.Settings) (refused *protocol.Error, more bool) {
 	size := h.RunBytes()
 	if refused := d.mayWrite(); refused != nil {
 		return refused, false
@@ -194,23 +194,23 @@ func (c *conn) refuseRun(d *handle, h *protocol.Header, b []byte, s *broker.Sett
 const frameSlack = protocol.MaxDataFrame - protocol.MaxMessageBytes
 
 // ensureBatch gives d a batch with room for one more run. At maxBatch or maxAppending it first appends all batches.
-func (d *handle) touch() {
+func (d *handle) ensureBatch() {
 	c := d.conn
-	if d.batch != nil && len(d.batch.runs) >= maxBatch || d.batch == nil && len(c.touched) >= maxAppending {
+	if d.batch != nil && len(d.batch.runs) >= maxBatch || d.batch == nil && len(c.appending) >= maxAppending {
 		c.appendRuns()
 	}
 	if d.batch == nil {
 		d.batch = c.server.spares.batch()
-		c.touched = append(c.touched, d)
+		c.appending = append(c.appending, d)
 	}
 }
 
 // applyBatches applies the runs of the current read, and then its SETTLEs. Within one handle, both take effect in
 // arrival order. Across handles, a SETTLE takes effect after every earlier run, so that a client can publish the result
 // of a message and then ack the message.
-func (c *conn) apply() {
-	if c.member != nil {
-		c.member.Flush()
+func (c *conn) applyBatches() {
+	if c.cluster != nil {
+		c.cluster.Flush()
 	}
 	c.appendRuns()
 	c.applySettles()
@@ -219,30 +219,30 @@ func (c *conn) apply() {
 // appendRuns appends the runs of the current read and queues their acks. It makes one call per handle, unless runs are
 // delayed. All appends precede the first ack, so that they can share a write and an fsync.
 func (c *conn) appendRuns() {
-	gather := len(c.touched) > 0 && c.server.open.Load() >= manyConnections
-	stage := gather || len(c.touched) > 1
-	for _, d := range c.touched {
+	gather := len(c.appending) > 0 && c.server.open.Load() >= manyConnections
+	stage := gather || len(c.appending) > 1
+	for _, d := range c.appending {
 		for b := d.batch; len(b.outcomes) < len(b.entries); {
-			d.appendStretch(b, stage)
+			d.appendNext(b, stage)
 		}
 	}
 	if gather {
 		runtime.Gosched() // let runnable connections stage their appends for the same write
 	}
-	for i, d := range c.touched {
+	for i, d := range c.appending {
 		if stage {
 			d.writeStaged()
 		}
 		if d.batch.appended {
-			d.part.WakeTail(len(c.touched) == 1) // deliver on this goroutine only if that delays no other handle's acks
+			d.part.WakeTail(len(c.appending) == 1) // deliver on this goroutine only if that delays no other handle's acks
 		}
-		if c.member != nil {
+		if c.cluster != nil {
 			d.confirmRuns()
 		}
-		d.answerRuns()
-		c.touched[i] = nil
+		d.queueAcks()
+		c.appending[i] = nil
 	}
-	c.touched = c.touched[:0]
+	c.appending = c.appending[:0]
 }
 
 // manyConnections is the number of open connections at which appends start to share writes across connections.
@@ -252,7 +252,7 @@ const manyConnections = 32
 // fsync: a later SETTLE must not survive a process crash without them.
 func (d *handle) writeStaged() {
 	if err := d.part.WriteStaged(); err != nil {
-		if d.conn.member != nil && lostLeadership(err) { // the runs are in the log and may commit, so they cannot be refused
+		if d.conn.cluster != nil && lostLeadership(err) { // the runs are in the log and may commit, so they cannot be refused
 			d.conn.abort(err)
 		}
 		for i := range d.batch.outcomes {
@@ -262,14 +262,14 @@ func (d *handle) writeStaged() {
 }
 
 // queueAcks queues the acks of the handle's batch after its append, and recycles the batch.
-func (d *handle) answerRuns() {
+func (d *handle) queueAcks() {
 	b := d.batch
 	o := &d.conn.out
-	ahead := d.conn.member != nil && partition.Core(d.part).AcksAhead()
+	ahead := d.conn.cluster != nil && partition.Core(d.part).AcksAhead()
 	o.mu.Lock()
 	next, taken := 0, 0
 	for i := range b.runs {
-		d.answer(o, &b.runs[i], &next, ahead)
+		d.queueAck(o, &b.runs[i], &next, ahead)
 		if b.runs[i].refused == nil {
 			taken++
 		}
@@ -286,7 +286,7 @@ func (d *handle) answerRuns() {
 
 // appendNext appends the batch's remaining entries up to the next delayed one. If the first is delayed, it schedules
 // only that entry.
-func (d *handle) appendStretch(b *batch, stage bool) {
+func (d *handle) appendNext(b *batch, stage bool) {
 	rest := b.entries[len(b.outcomes):]
 	n := 0
 	for n < len(rest) && !delayed(&rest[n].Run) {
@@ -308,15 +308,15 @@ func delayed(r *protocol.Run) bool { return r.Flags&protocol.FlagDeliverAt != 0 
 
 // queueAck queues the ack of one run, or one ack per part if the run contained duplicates; outbox.mu is held. next is
 // the index of the run's entry in the batch. Runs that were refused before the append have no entry.
-func (d *handle) answer(o *outbox, r *run, next *int, ahead bool) {
+func (d *handle) queueAck(o *outbox, r *run, next *int, ahead bool) {
 	if r.refused == nil {
 		e, done := &d.batch.entries[*next], &d.batch.outcomes[*next]
 		*next++
 		if done.Err == nil {
 			// Tickets and duplicates always wait for the commit. A lost ticket would be reassigned to another message,
 			// and a duplicate refers to frames that may still be lost.
-			r.level = d.conn.served(r.level, ahead && !delayed(&e.Run) && !slices.ContainsFunc(done.Parts, repeated))
-			d.accept(o, r, e, done)
+			r.level = d.conn.ackLevel(r.level, ahead && !delayed(&e.Run) && !slices.ContainsFunc(done.Parts, repeated))
+			d.queueAccepted(o, r, e, done)
 			return
 		}
 		r.refused = broker.CodeOf(done.Err)
@@ -328,13 +328,13 @@ func (d *handle) answer(o *outbox, r *run, next *int, ahead bool) {
 func repeated(p broker.Part) bool { return p.Duplicate || p.Conflict }
 
 // queueAccepted queues the acks of a run that was not refused.
-func (d *handle) accept(o *outbox, r *run, e *storage.Entry, done *broker.Receipt) {
+func (d *handle) queueAccepted(o *outbox, r *run, e *storage.Entry, done *broker.Receipt) {
 	if r.level == protocol.LevelNone {
 		return
 	}
-	a := ack{base: e.Base, sequence: r.sequence, records: uint32(e.Run.Records), level: d.conn.claimed(r.level)}
+	a := ack{base: e.Base, sequence: r.sequence, records: uint32(e.Run.Records), level: d.conn.reportedLevel(r.level)}
 	if r.level >= protocol.LevelDurable {
-		a.target, a.local = done.Index, d.conn.member != nil && r.level == protocol.LevelDurable
+		a.target, a.local = done.Index, d.conn.cluster != nil && r.level == protocol.LevelDurable
 	}
 	if done.Parts == nil {
 		if delayed(&e.Run) {
@@ -365,7 +365,7 @@ func (d *handle) accept(o *outbox, r *run, e *storage.Entry, done *broker.Receip
 }
 
 // refuseRunNow refuses a run without going through an ack queue, because its handle is unknown or remote.
-func (c *conn) answerUnknown(id uint32, r run) {
+func (c *conn) refuseRunNow(id uint32, r run) {
 	c.server.refusedRun(r.refused.Code)
 	c.out.mu.Lock()
 	c.out.putAck(id, ack{sequence: r.sequence, refused: r.refused})

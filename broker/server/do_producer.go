@@ -13,7 +13,7 @@ func doProducerInit(c *conn, r *request) (message, error) {
 	if err := m.Decode(r.args); err != nil {
 		return nil, err
 	}
-	d, err := c.open(r)
+	d, err := c.lookupHandle(r)
 	if err != nil {
 		return nil, err
 	}
@@ -27,7 +27,7 @@ func doProducerInit(c *conn, r *request) (message, error) {
 		}
 		return &reply, nil
 	}
-	ctx, done := c.waiting(r)
+	ctx, done := c.waitContext(r)
 	defer done()
 	if reply.Epoch, err = d.part.InitProducer(ctx, m); err != nil {
 		return nil, service.Interrupted(ctx, err)

@@ -35,7 +35,7 @@ func doPoolSubscribe(c *conn, r *request) (message, error) {
 
 // subscribeQueue starts a subscription to a queue; pooled is nil for one with standing credit.
 func (c *conn) subscribeQueue(r *request, m *protocol.QueueSubscribe, pooled *protocol.PoolSubscribe) (message, error) {
-	d, err := c.open(r)
+	d, err := c.lookupHandle(r)
 	if err != nil {
 		return nil, err
 	}
@@ -53,7 +53,7 @@ func (c *conn) subscribeQueue(r *request, m *protocol.QueueSubscribe, pooled *pr
 	if pooled != nil {
 		s.queue.pool, wake = &poolFlow{}, s.wakePool
 	}
-	ctx, done := c.waiting(r)
+	ctx, done := c.waitContext(r)
 	defer done()
 	options := broker.ConsumerOptions{
 		Create: m.Flags&protocol.QueueNoCreate == 0, Consumer: m.Consumer, Holder: m.Holder, Ascending: m.Flags&protocol.QueueAscending != 0,
@@ -69,7 +69,7 @@ func (c *conn) subscribeQueue(r *request, m *protocol.QueueSubscribe, pooled *pr
 		}
 	}
 	s.queue.consumer = consumer
-	c.endResting(func(old *subscription) bool { return old.id == s.id })
+	c.endUnsubscribed(func(old *subscription) bool { return old.id == s.id })
 	r.after = func() { s.start(0); c.kick() }
 	if options.LateAcks {
 		return service.Counted{Reply: &reply, Items: int(uint32(d.topic().ID()))}, nil

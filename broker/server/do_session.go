@@ -12,7 +12,7 @@ import (
 
 // doHello agrees on a version and tells the limits.
 func doHello(c *conn, r *request) (message, error) {
-	if c.hello {
+	if c.helloDone {
 		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "HELLO was already sent"}
 	}
 	var m protocol.Hello
@@ -24,29 +24,29 @@ func doHello(c *conn, r *request) (message, error) {
 			Detail: fmt.Sprintf("versions %d to %d requested; this broker supports %d", m.MinVersion, m.MaxVersion, protocol.Version)}
 	}
 	name := service.Printable(m.Client + " " + m.ClientVersion)
-	c.client.Store(&name)
+	c.clientName.Store(&name)
 	c.maxFrame = m.MaxFrame
 	c.knowsPauses = m.Features&protocol.FeaturePressure != 0
 	c.knowsIDs = m.Features&protocol.FeatureIDs != 0
-	c.leaves.Store(m.Features&protocol.FeatureLeave != 0)
+	c.closesAfterGoAway.Store(m.Features&protocol.FeatureLeave != 0)
 	c.decompresses.Store(m.Features&protocol.FeatureCompress != 0)
 	c.wantsGrowth.Store(m.Features&protocol.FeatureGrowth != 0)
-	c.hello = true
-	c.yieldHello(r)
+	c.helloDone = true
+	c.delayHello(r)
 	o := &c.server.options
 	offered := features | m.Features&(protocol.FeatureCompress|protocol.FeatureGrowth)
 	known := c.gate == nil
 	if !known {
-		if c.member != nil { // the user or its password may be newer than this node's table
+		if c.cluster != nil { // the user or its password may be newer than this node's table
 			forward.Refresh(c.server.life, o.Cluster)
 		}
 		var err error
-		if known, err = c.byTransport(); err != nil {
+		if known, err = c.authByTransport(); err != nil {
 			return nil, err
 		}
 	}
 	if known {
-		c.welcome()
+		c.markEstablished()
 	} else {
 		offered |= protocol.FeatureAuth
 	}
@@ -89,7 +89,7 @@ func doOpen(c *conn, r *request) (message, error) {
 	}
 	p, err := t.Partition(m.Partition)
 	if c.relaying() && notLeader(err) {
-		c.openElsewhere(r, t, m.Partition)
+		c.openRemote(r, t, m.Partition)
 		return nil, nil
 	}
 	if err != nil {
@@ -100,7 +100,7 @@ func doOpen(c *conn, r *request) (message, error) {
 
 // mayOpen refuses a handle beyond the limits.
 func (c *conn) mayOpen() error {
-	if c.member != nil {
+	if c.cluster != nil {
 		c.sweepHandles()
 	}
 	return quota.Check("handles", len(c.handles), c.server.limits.Load().Handles, c.server.counts.handles.Load(), int64(c.server.options.AllHandles))
@@ -120,7 +120,7 @@ func (c *conn) addHandle(id uint32, p *broker.Partition) *handle {
 	d := &handle{conn: c, id: id, part: p}
 	d.waiter.Wake = d.wake
 	c.handles[id] = d
-	c.opened.Add(1)
+	c.numHandles.Add(1)
 	c.server.counts.handles.Add(1)
 	return d
 }
@@ -131,15 +131,15 @@ func (c *conn) dropHandle(d *handle) {
 		return
 	}
 	delete(c.handles, d.id)
-	c.producing = nil
-	c.opened.Add(-1)
+	c.lastHandle = nil
+	c.numHandles.Add(-1)
 	c.server.counts.handles.Add(-1)
 }
 
 func (c *conn) openReply(handle uint32, p *broker.Partition) *protocol.OpenReply {
 	t := p.Topic()
 	s := t.Settings()
-	return &protocol.OpenReply{Handle: handle, Partitions: uint32(len(t.Partitions())), Floor: c.claimed(c.served(s.Floor, s.ReplicaAck == protocol.ReplicaAckLeader)), MaxMessage: s.MaxMessageBytes,
+	return &protocol.OpenReply{Handle: handle, Partitions: uint32(len(t.Partitions())), Floor: c.reportedLevel(c.ackLevel(s.Floor, s.ReplicaAck == protocol.ReplicaAckLeader)), MaxMessage: s.MaxMessageBytes,
 		Epoch: p.Epoch(), Start: p.Start(), End: p.Visible().Offset}
 }
 
@@ -148,12 +148,12 @@ func doClose(c *conn, r *request) (message, error) {
 	if err := service.NoArgs(r.opcode, r.args); err != nil {
 		return nil, err
 	}
-	d, err := c.open(r)
+	d, err := c.lookupHandle(r)
 	if err != nil {
 		return nil, err
 	}
 	c.dropMatching(func(s *subscription) bool { return s.handle == d })
-	c.endResting(func(s *subscription) bool { return s.handle == d })
+	c.endUnsubscribed(func(s *subscription) bool { return s.handle == d })
 	c.dropHandle(d)
 	return nil, nil
 }

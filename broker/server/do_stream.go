@@ -23,11 +23,11 @@ func doSubscribe(c *conn, r *request) (message, error) {
 	if err := m.Decode(r.args); err != nil {
 		return nil, err
 	}
-	s, reply, err := c.stream(r, &m)
+	s, reply, err := c.prepareStream(r, &m)
 	if err != nil {
 		return nil, err
 	}
-	c.begin(r, s)
+	c.startAfterResponse(r, s)
 	return reply, nil
 }
 
@@ -40,27 +40,27 @@ func doGroupSubscribe(c *conn, r *request) (message, error) {
 	if err := protocol.ValidGroup(m.Group); err != nil {
 		return nil, err
 	}
-	s, reply, err := c.stream(r, &m.Subscribe)
+	s, reply, err := c.prepareStream(r, &m.Subscribe)
 	if err != nil {
 		return nil, err
 	}
 	if s.claim, err = s.part.Claim(m.Group, m.Epoch, s.fence); err != nil {
 		return nil, err
 	}
-	c.begin(r, s)
+	c.startAfterResponse(r, s)
 	return reply, nil
 }
 
-// begin starts s when its request is answered.
-func (c *conn) begin(r *request, s *subscription) {
+// startAfterResponse starts s when its request is answered.
+func (c *conn) startAfterResponse(r *request, s *subscription) {
 	s.group = r.group
 	timeout := min(time.Duration(r.timeout)*time.Millisecond, maxTimeout)
 	r.after = func() { s.start(timeout); c.kick() }
 }
 
-// stream makes the subscription that m asks for.
-func (c *conn) stream(r *request, m *protocol.Subscribe) (*subscription, *protocol.SubscribeReply, error) {
-	d, err := c.open(r)
+// prepareStream makes the subscription that m asks for.
+func (c *conn) prepareStream(r *request, m *protocol.Subscribe) (*subscription, *protocol.SubscribeReply, error) {
+	d, err := c.lookupHandle(r)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -70,7 +70,7 @@ func (c *conn) stream(r *request, m *protocol.Subscribe) (*subscription, *protoc
 	known := protocol.SubscribeOneShot
 	if r.opcode == protocol.OpSubscribe {
 		known |= protocol.SubscribeHistory
-		if c.member != nil {
+		if c.cluster != nil {
 			known |= protocol.SubscribeFollower
 		}
 	}
@@ -161,36 +161,36 @@ func doUnsubscribe(c *conn, r *request) (message, error) {
 	}
 	c.out.mu.Lock()
 	s := c.out.subs[m.Subscription]
-	keep := s != nil && s.queue != nil && !s.queue.detached && len(c.resting) < c.server.limits.Load().Subscriptions
+	keep := s != nil && s.queue != nil && !s.queue.detached && len(c.unsubscribed) < c.server.limits.Load().Subscriptions
 	if keep {
 		s.queue.resting = true
 	}
 	c.out.mu.Unlock()
 	c.dropMatching(func(s *subscription) bool { return s.id == m.Subscription })
 	if keep {
-		c.endResting(func(old *subscription) bool { return old.id == s.id })
-		if c.resting == nil {
-			c.resting = make(map[uint32]*subscription)
+		c.endUnsubscribed(func(old *subscription) bool { return old.id == s.id })
+		if c.unsubscribed == nil {
+			c.unsubscribed = make(map[uint32]*subscription)
 		}
-		c.resting[s.id] = s
+		c.unsubscribed[s.id] = s
 	}
 	return nil, nil
 }
 
-// endResting ends queue subscriptions that were left and could still be settled.
-func (c *conn) endResting(match func(*subscription) bool) {
-	for id, s := range c.resting {
+// endUnsubscribed ends queue subscriptions that were left and could still be settled.
+func (c *conn) endUnsubscribed(match func(*subscription) bool) {
+	for id, s := range c.unsubscribed {
 		if match(s) {
-			delete(c.resting, id)
+			delete(c.unsubscribed, id)
 			s.endConsumer()
 		}
 	}
 }
 
-// credit adds to a subscription's credit. One that is over already is no error: the two cross.
-func (c *conn) credit(h *protocol.Header) error {
-	if !c.greeted.Load() {
-		return c.unknownPeer("CREDIT")
+// handleCredit adds to a subscription's handleCredit. One that is over already is no error: the two cross.
+func (c *conn) handleCredit(h *protocol.Header) error {
+	if !c.established.Load() {
+		return c.handshakeRequired("CREDIT")
 	}
 	o := &c.out
 	o.mu.Lock()

@@ -31,7 +31,7 @@ type transacting struct {
 // chargeTransaction counts a request of that size against both bounds.
 func (c *conn) chargeTransaction(size int) error {
 	n := int64(size + transactionOverhead)
-	own, all := c.transacting.charged.Add(n), c.server.transacting.Add(n)
+	own, all := c.txns.charged.Add(n), c.server.transacting.Add(n)
 	if own <= maxConnTransactions && all <= maxAllTransactions {
 		return nil
 	}
@@ -43,13 +43,13 @@ func (c *conn) chargeTransaction(size int) error {
 }
 
 func (c *conn) refundTransaction(size int) {
-	c.transacting.charged.Add(-int64(size + transactionOverhead))
+	c.txns.charged.Add(-int64(size + transactionOverhead))
 	c.server.transacting.Add(-int64(size + transactionOverhead))
 }
 
 // dropParts forgets an incomplete request.
 func (c *conn) dropParts() {
-	if x := &c.transacting; x.parts != nil {
+	if x := &c.txns; x.parts != nil {
 		c.refundTransaction(cap(x.parts))
 		x.parts = nil
 	}
@@ -57,7 +57,7 @@ func (c *conn) dropParts() {
 
 // addPart returns the whole request after its last part. The caller then owns its charge.
 func (c *conn) addPart(m *txn.Part) (whole []byte, err error) {
-	x := &c.transacting
+	x := &c.txns
 	if m.Position == 0 {
 		c.dropParts()
 		if x.refused = txn.CheckSize(int(m.Total)); x.refused == nil {
@@ -150,7 +150,7 @@ func (c *conn) admitTransaction(topic string, m *txn.Request, encoded []byte) er
 }
 
 func (c *conn) transactionNeeds(right protocol.Right, on access.Resource, name string) error {
-	if c.gate.View().Allows(on, name, right) || c.newerRights() && c.gate.View().Allows(on, name, right) {
+	if c.gate.View().Allows(on, name, right) || c.refreshRights() && c.gate.View().Allows(on, name, right) {
 		return nil
 	}
 	return c.gate.Denied(protocol.OpTransact.String(), right, on, name)

@@ -42,7 +42,7 @@ func (s *Server) Shutdown(ctx context.Context) error {
 	s.draining.Store(true)
 	for _, c := range s.stopAccepting() {
 		c.out.mu.Lock()
-		c.out.idleSubscriptions()
+		c.out.stopDeliveries()
 		c.out.mu.Unlock()
 	}
 	select {
@@ -60,10 +60,10 @@ func (s *Server) Shutdown(ctx context.Context) error {
 
 // announceDrain sends the drain's GOAWAY to a client, once. The watchdog calls it.
 func (c *conn) announceDrain(now int64) {
-	if c.announced || c.observes.Load() || !c.native.Load() {
+	if c.goAwaySent || c.observesDrain.Load() || !c.native.Load() {
 		return
 	}
-	c.announced = true
+	c.goAwaySent = true
 	left := uint32(0)
 	if to := c.server.drainTo.Load(); to != 0 {
 		left = uint32(min(max(0, (to-now)/int64(time.Millisecond)), math.MaxUint32))
@@ -71,23 +71,23 @@ func (c *conn) announceDrain(now int64) {
 	var away protocol.Header
 	away.PutGoAway(protocol.ShuttingDown, left, c.lastRun.Load(), 0)
 	c.out.mu.Lock()
-	c.out.idleSubscriptions() // the connection may have been accepted while Shutdown stopped the others
+	c.out.stopDeliveries() // the connection may have been accepted while Shutdown stopped the others
 	c.out.add(&away)
 	c.out.mu.Unlock()
 	c.kick()
 }
 
 // closeIfDrained is the watchdog's check during a drain. It closes a connection that is idle and has nothing to send.
-func (c *conn) endIfDone(now int64) {
-	if c.relaying() && !c.member.Quiesce() { // no delivery follows GOAWAY
+func (c *conn) closeIfDrained(now int64) {
+	if c.relaying() && !c.cluster.Quiesce() { // no delivery follows GOAWAY
 		return
 	}
 	c.announceDrain(now)
-	if c.sock.Busy() || c.expects(now) {
-		c.quiet = 0
+	if c.sock.Busy() || c.inDrainGrace(now) {
+		c.idleChecks = 0
 		return
 	}
-	if c.quiet++; c.quiet < quietLooks {
+	if c.idleChecks++; c.idleChecks < quietLooks {
 		return
 	}
 	o := &c.out
@@ -95,22 +95,22 @@ func (c *conn) endIfDone(now int64) {
 	done := o.unacked == 0 && len(o.pending) == 0 && !o.owned && !o.closed && !o.finishing
 	o.mu.Unlock()
 	if done {
-		c.lingers.Store(now)
+		c.lingerSince.Store(now)
 		c.finish()
 	}
 }
 
 // inDrainGrace reports whether the drain still waits for the client to disconnect by itself.
-func (c *conn) expects(now int64) bool {
+func (c *conn) inDrainGrace(now int64) bool {
 	s := c.server
 	switch {
-	case c.observes.Load():
+	case c.observesDrain.Load():
 		return s.connections() > int(s.observers.Load())
-	case c.relaying() && c.member.Settling():
+	case c.relaying() && c.cluster.Settling():
 		return true
-	case !c.leaves.Load():
+	case !c.closesAfterGoAway.Load():
 		return false
-	case c.consumes.Load()+c.joined.Load() > 0, c.relaying() && c.member.Consuming():
+	case c.numConsumers.Load()+c.numMemberships.Load() > 0, c.relaying() && c.cluster.Consuming():
 		return true
 	}
 	return now-s.drainFrom.Load() < int64(farewellTime)

@@ -40,13 +40,13 @@ func (c *conn) subscribeAtFollower(r *request, d *handle) *protocol.SubscribeRep
 		return nil
 	}
 	s := c.newStream(r, &m, d, t.Partitions()[remote.Partition()])
-	reading, cursor, reply := c.member.Read(remote, t.Name(), &m, s.wake)
+	reading, cursor, reply := c.cluster.Read(remote, t.Name(), &m, s.wake)
 	if reading == nil {
 		return nil
 	}
 	s.follower = reading
 	s.place(cursor, reply)
-	c.begin(r, s)
+	c.startAfterResponse(r, s)
 	return reply
 }
 

@@ -32,7 +32,7 @@ func (s *Server) ServeForwarded(nc net.Conn) {
 	s.next++
 	s.forwarded++
 	c := newConn(s, nc, s.next)
-	c.member.forwarded = true
+	c.cluster.forwarded = true
 	s.conns[c.id] = c
 	s.open.Add(1)
 	s.strangers.Add(1)
@@ -48,10 +48,10 @@ func (c *conn) serveForwarded() error {
 		return err
 	}
 	name := service.Printable(origin.Client) + " (forwarded)"
-	c.client.Store(&name)
-	c.from.Store(&origin.Addr)
-	c.hello, c.maxFrame = true, origin.MaxFrame
-	c.leaves.Store(origin.Leaves)
+	c.clientName.Store(&name)
+	c.remoteAddr.Store(&origin.Addr)
+	c.helloDone, c.maxFrame = true, origin.MaxFrame
+	c.closesAfterGoAway.Store(origin.Leaves)
 	c.decompresses.Store(origin.Decompresses)
 	c.native.Store(origin.Legacy == nil)
 	if c.gate != nil {
@@ -59,7 +59,7 @@ func (c *conn) serveForwarded() error {
 			return err
 		}
 	}
-	c.welcome()
+	c.markEstablished()
 	if origin.Legacy == nil {
 		return c.serveNative()
 	}
@@ -111,11 +111,11 @@ func (c *conn) linkRequest(r *request) (message, error) {
 		return c.openForwarded(r)
 	case nodeop.Quiesce:
 		c.out.mu.Lock()
-		c.out.idleSubscriptions()
+		c.out.stopDeliveries()
 		c.out.mu.Unlock()
 	}
 	c.flush()
-	c.awaitAnswers()
+	c.awaitReplies()
 	for ids := r.args; r.opcode == nodeop.Retire && len(ids) >= 4; ids = ids[4:] {
 		if d := c.handles[binary.BigEndian.Uint32(ids)]; d != nil {
 			c.retire(d)

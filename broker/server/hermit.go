@@ -15,13 +15,13 @@ import (
 func (c *conn) serveLegacy() error {
 	c.server.counts.legacyConns.Add(1)
 	err := c.legacySession()
-	if err != nil && !errors.Is(err, io.EOF) && c.out.unclosed() {
+	if err != nil && !errors.Is(err, io.EOF) && c.out.isOpen() {
 		c.log().Info("legacy connection ended", "error", err)
 	}
 	return err
 }
 
-func (o *outbox) unclosed() bool {
+func (o *outbox) isOpen() bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return !o.closed
@@ -33,8 +33,8 @@ func (c *conn) legacySession() error {
 		return err
 	}
 	name := "HermitMQ"
-	c.client.Store(&name)
-	c.welcome()
+	c.clientName.Store(&name)
+	c.markEstablished()
 	obtain := c.server.broker.Obtain
 	if h.Kind == protocol.LegacyCommit {
 		obtain = c.server.broker.Topic // nobody can have read from a topic that is not there
@@ -52,8 +52,8 @@ func (c *conn) legacySession() error {
 			return err
 		}
 	}
-	if c.member != nil {
-		return c.legacyOnMember(t, &h)
+	if c.cluster != nil {
+		return c.serveLegacyInCluster(t, &h)
 	}
 	switch h.Kind {
 	case protocol.LegacyProduce:
@@ -102,8 +102,8 @@ func (c *conn) legacyProduce(l *legacyProducer) error {
 		if err != nil {
 			return err
 		}
-		if !c.backpressure() {
-			return c.afterFinish()
+		if !c.awaitRoom() {
+			return c.exitReader()
 		}
 		if err := c.fill(); err != nil {
 			return err
@@ -243,7 +243,7 @@ func (o *outbox) putLegacyAck(a ack) {
 			b[1+i] = byte(a.base >> (56 - 8*i))
 		}
 	}
-	o.pending = append(o.tail(), b[:]...)
+	o.pending = append(o.pendingBuffer(), b[:]...)
 }
 
 // legacyCommit stores a position and says so with one byte.
@@ -257,6 +257,6 @@ func (c *conn) legacyCommit(p *broker.Partition, h *protocol.LegacyHello) error 
 
 func (c *conn) legacyCommitted() {
 	c.out.mu.Lock()
-	c.out.pending = append(c.out.tail(), protocol.LegacyCommitted)
+	c.out.pending = append(c.out.pendingBuffer(), protocol.LegacyCommitted)
 	c.out.mu.Unlock()
 }

@@ -78,8 +78,8 @@ func (c *conn) legacyConsume(p *broker.Partition, group string, resume *uint64) 
 		} else if err != nil {
 			return err
 		}
-		if c.over() {
-			return c.afterFinish()
+		if c.isClosing() {
+			return c.exitReader()
 		}
 	}
 }
@@ -112,7 +112,7 @@ func (c *conn) serveHalfClosed(s *subscription) {
 	s.legacy.halfClosed.Store(true)
 	s.wake() // a parked subscription has to be counted
 	if err := c.sock.AwaitHangup(); !errors.Is(err, errors.ErrUnsupported) {
-		c.endsAs(metrics.ClosedEOF)
+		c.setCloseReason(metrics.ClosedEOF)
 		c.abort(err)
 	}
 	o := &c.out
@@ -167,7 +167,7 @@ func (c *conn) deliverLegacy(s *subscription) error {
 	}
 	if section.Size == 0 {
 		if !s.legacy.mayWait(c) {
-			c.endsAs(metrics.ClosedEOF)
+			c.setCloseReason(metrics.ClosedEOF)
 			return errors.Join(io.EOF, c.sock.CloseWrite())
 		}
 		c.parkSubscription(s, seen)
@@ -180,14 +180,14 @@ func (c *conn) deliverLegacy(s *subscription) error {
 		if left := errors.Is(err, syscall.EPIPE) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, net.ErrClosed); !left {
 			c.log().Warn("legacy delivery failed", "topic", s.part.Topic().Name(), "partition", s.part.Number(), "group", s.legacy.group, "error", err)
 		}
-		if errors.Is(err, protocol.Unsupported) && c.member != nil && c.member.forwarded { // the relay must not try again
+		if errors.Is(err, protocol.Unsupported) && c.cluster != nil && c.cluster.forwarded { // the relay must not try again
 			c.sendHead.PutGoAway(protocol.Unsupported, 0, 0, 0)
 			err = errors.Join(err, c.sock.Write(c.sendHead[:]))
 		}
 		return err
 	}
 	c.server.counts.delivers.Add(1)
-	c.again(s)
+	c.requeue(s)
 	return nil
 }
 
@@ -195,7 +195,7 @@ func (c *conn) deliverLegacy(s *subscription) error {
 func (c *conn) skipRemoved(s *subscription, from, start uint64) error {
 	cursor, err := s.part.Seek(start)
 	if gone, ok := errors.AsType[*storage.RangeError](err); ok && gone.Start > start { // it moved again
-		c.again(s)
+		c.requeue(s)
 		return nil
 	}
 	if err != nil {
@@ -208,6 +208,6 @@ func (c *conn) skipRemoved(s *subscription, from, start uint64) error {
 	}
 	s.cursor, s.legacy.skipped = cursor, true
 	s.legacy.startAt(c, start)
-	c.again(s)
+	c.requeue(s)
 	return nil
 }

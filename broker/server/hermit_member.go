@@ -17,8 +17,8 @@ import (
 // node. Appends and commits are calls to whichever node leads at the time, and a consumer is relayed by
 // forward.Session.Consume.
 
-// legacyOnMember serves a HermitMQ connection after its handshake.
-func (c *conn) legacyOnMember(t *broker.Topic, h *protocol.LegacyHello) error {
+// serveLegacyInCluster serves a HermitMQ connection after its handshake.
+func (c *conn) serveLegacyInCluster(t *broker.Topic, h *protocol.LegacyHello) error {
 	switch h.Kind {
 	case protocol.LegacyProduce:
 		return c.legacyProduce(&legacyProducer{handle: handle{conn: c, route: &route{topic: t}}, partition: h.Partition})
@@ -37,14 +37,14 @@ func (c *conn) relayLegacyConsumer(t *broker.Topic, h *protocol.LegacyHello) err
 		return err
 	}
 	state := &legacyConsumer{}
-	c.member.consumer.Store(state)
-	c.member.Go(func(ctx context.Context) {
-		err := c.member.Consume(ctx, topicRef(t), *h)
-		if !c.over() {
+	c.cluster.consumer.Store(state)
+	c.cluster.Go(func(ctx context.Context) {
+		err := c.cluster.Consume(ctx, topicRef(t), *h)
+		if !c.isClosing() {
 			c.abort(err)
 		}
 	})
-	for !c.over() {
+	for !c.isClosing() {
 		c.in.Reset()
 		err := c.fill()
 		if errors.Is(err, io.EOF) {
@@ -58,7 +58,7 @@ func (c *conn) relayLegacyConsumer(t *broker.Topic, h *protocol.LegacyHello) err
 			return err
 		}
 	}
-	return c.afterFinish()
+	return c.exitReader()
 }
 
 // legacyCall is the first line of a nodeop.Legacy. For an append the frames follow it.
@@ -82,7 +82,7 @@ func (l *legacyProducer) appendAtLeader(r protocol.Run) (base uint64, err error)
 
 func (c *conn) callLeader(t *broker.Topic, call legacyCall, frames []byte, repeat leadercall.Repeat) (base uint64, err error) {
 	call.Topic, call.ID = t.Name(), t.ID()
-	ctx, done := c.waiting(&request{})
+	ctx, done := c.waitContext(&request{})
 	defer done()
 	cluster := c.server.options.Cluster
 	policy := forward.Policy(cluster)

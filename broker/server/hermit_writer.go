@@ -75,7 +75,7 @@ func (w *legacyWriter) send(section *storage.Section) error {
 		case legacyFailed:
 			return w.err
 		case legacyStarved:
-			if !c.server.buffers.AwaitOut(2*legacyWindow, c.over) {
+			if !c.server.buffers.AwaitOut(2*legacyWindow, c.isClosing) {
 				return net.ErrClosed
 			}
 		case legacyFilled:

@@ -9,18 +9,18 @@ import (
 	"github.com/millrace-mq/millrace/protocol/access"
 )
 
-// review looks whether users or rules changed, and ends what the user may not have any more: one load where
+// reviewRights looks whether users or rules changed, and ends what the user may not have any more: one load where
 // nothing did. The reader calls it before everything that needs a right.
 //
 // Errors: Unauthenticated, when the user is gone; the connection ends.
-func (c *conn) review() error {
+func (c *conn) reviewRights() error {
 	changed, err := c.gate.Review()
 	if err != nil || !changed {
 		return err
 	}
 	v := c.gate.View()
 	c.endForbidden(v)
-	c.endResting(func(s *subscription) bool { return !s.permitted(v) })
+	c.endUnsubscribed(func(s *subscription) bool { return !s.permitted(v) })
 	for key, k := range c.memberships {
 		on, name := access.ResourceGroup, key.group
 		if i := slices.IndexFunc(k.topics, func(t string) bool { return !v.Allows(access.ResourceTopic, t, protocol.RightRead) }); i >= 0 {
@@ -30,7 +30,7 @@ func (c *conn) review() error {
 			continue
 		}
 		delete(c.memberships, key)
-		c.noteMemberships()
+		c.publishMemberships()
 		k.end(gate.Refusal(c.gate.User(), "GROUP_JOIN", protocol.RightRead, on, name))
 		if err := k.Leave(); err != nil {
 			c.log().Debug("cannot leave a group", "error", err)
@@ -76,14 +76,14 @@ func (s *Server) applyRights() {
 			c.endForbidden(v)
 			continue
 		}
-		c.expel(gate.Gone(i.User))
+		c.closeWithError(gate.Gone(i.User))
 	}
 }
 
-// expel tells a client that it is nobody any more, and ends its connection. Anybody may call it.
-func (c *conn) expel(why *protocol.Error) {
+// closeWithError tells a client that it is nobody any more, and ends its connection. Anybody may call it.
+func (c *conn) closeWithError(why *protocol.Error) {
 	c.goAway(why)
-	c.lingers.Store(c.server.tick.Load())
+	c.lingerSince.Store(c.server.tick.Load())
 	c.finish()
 }
 
@@ -91,8 +91,8 @@ func (c *conn) expel(why *protocol.Error) {
 func (s *Server) endExpired(list []*conn) {
 	t, now := s.options.Guard.Table(), s.broker.Now()
 	for _, c := range list {
-		if i := c.gate.Identity(); i != nil && i.Expired(t, now) && c.lingers.Load() == 0 {
-			c.expel(gate.Expired(i.User))
+		if i := c.gate.Identity(); i != nil && i.Expired(t, now) && c.lingerSince.Load() == 0 {
+			c.closeWithError(gate.Expired(i.User))
 		}
 	}
 }

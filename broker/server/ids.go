@@ -29,11 +29,11 @@ func amplifies(r *protocol.Run) bool {
 // flushAcks applies and acknowledges the runs read so far, and then applies backpressure.
 //
 // Errors: net.ErrClosed if the connection is closing.
-func (c *conn) answerNow() error {
-	c.apply()
+func (c *conn) flushAcks() error {
+	c.applyBatches()
 	c.flush()
-	if !c.backpressure() {
-		return c.afterFinish()
+	if !c.awaitRoom() {
+		return c.exitReader()
 	}
 	return nil
 }

@@ -63,7 +63,7 @@ func topicRef(t *broker.Topic) forward.Topic {
 }
 
 // relaying reports whether this is a client's connection to a cluster node, whose requests may be forwarded.
-func (c *conn) relaying() bool { return c.member != nil && !c.member.forwarded }
+func (c *conn) relaying() bool { return c.cluster != nil && !c.cluster.forwarded }
 
 // lostLeadership reports whether err says that this node does not lead a partition, or no longer does.
 func lostLeadership(err error) bool {
@@ -89,10 +89,10 @@ var (
 //
 // Errors: errLeaderChanged.
 func (c *conn) barrier(p *broker.Partition) error {
-	if c.member == nil {
+	if c.cluster == nil {
 		return nil
 	}
-	ctx, done := c.waiting(&request{})
+	ctx, done := c.waitContext(&request{})
 	defer done()
 	return barrier(ctx, p)
 }
@@ -106,10 +106,10 @@ func barrier(ctx context.Context, p *broker.Partition) error {
 
 // readBarrier is barrier for an answer that depends only on the visible log; see partition.ReadBarrier.
 func (c *conn) readBarrier(p *broker.Partition) (blocked bool, err error) {
-	if c.member == nil {
+	if c.cluster == nil {
 		return false, nil
 	}
-	ctx, done := c.waiting(&request{})
+	ctx, done := c.waitContext(&request{})
 	defer done()
 	return readBarrier(ctx, p)
 }
@@ -134,7 +134,7 @@ func fromMemory(err error) bool {
 // ack could be wrong because of a leader change.
 func (d *handle) confirmRuns() {
 	c, doubtful := d.conn, false
-	c.member.appended = true
+	c.cluster.appended = true
 	for i := range d.batch.outcomes {
 		switch done := &d.batch.outcomes[i]; {
 		case done.Err == nil:
@@ -167,47 +167,47 @@ func (c *conn) confirmRefusal(d *handle, err error) error {
 // fence waits until every earlier run of the connection is acknowledged, by any node. On a standalone server a request
 // takes effect after those runs anyway; in a cluster they could still be lost.
 func (c *conn) fence() error {
-	m := c.member
-	if !m.Dirty() && !m.appended && len(c.touched) == 0 {
+	m := c.cluster
+	if !m.Dirty() && !m.appended && len(c.appending) == 0 {
 		return nil
 	}
-	c.apply()
+	c.applyBatches()
 	c.flush()
 	if err := m.Fence(); err != nil {
 		return err
 	}
 	if m.appended {
 		m.appended = false
-		c.awaitAnswers()
+		c.awaitReplies()
 	}
-	if c.over() {
-		return c.afterFinish()
+	if c.isClosing() {
+		return c.exitReader()
 	}
 	return nil
 }
 
 // refreshRights refreshes the metadata, at most once per read, before a request is denied. It reports whether the
 // access table changed.
-func (c *conn) newerRights() bool {
-	m := c.member
+func (c *conn) refreshRights() bool {
+	m := c.cluster
 	if m == nil || m.synced {
 		return false
 	}
 	m.synced = true
 	forward.Refresh(c.server.life, c.server.options.Cluster)
-	return c.server.options.Guard.Table() != c.gate.Table() && c.review() == nil
+	return c.server.options.Guard.Table() != c.gate.Table() && c.reviewRights() == nil
 }
 
 // sweepHandles removes handles that failed to open or whose leader has changed. Clients open the partition again
 // without closing them.
 func (c *conn) sweepHandles() {
-	m := c.member
+	m := c.cluster
 	pending := m.opening[:0]
 	for _, d := range m.opening {
 		if d.route != nil && !d.route.finished() {
 			pending = append(pending, d)
 		} else {
-			c.settleRoute(d)
+			c.awaitRoute(d)
 		}
 	}
 	clear(m.opening[len(pending):])
@@ -227,7 +227,7 @@ func (c *conn) sweepHandles() {
 // stale reports whether a handle belongs to a former leader and has no outstanding acks.
 func (d *handle) stale() bool {
 	if d.route != nil {
-		return d.route.finished() && d.route.remote != nil && d.route.remote.Retired() && !d.conn.member.Dirty()
+		return d.route.finished() && d.route.remote != nil && d.route.remote.Retired() && !d.conn.cluster.Dirty()
 	}
 	d.conn.out.mu.Lock()
 	defer d.conn.out.mu.Unlock()
@@ -244,11 +244,11 @@ func (c *conn) retire(d *handle) {
 		}
 	}
 	c.out.mu.Unlock()
-	c.member.deposed.Store(true)
+	c.cluster.deposed.Store(true)
 	for _, s := range ended {
 		s.endWith(errLeaderChanged)
 	}
-	c.endResting(func(s *subscription) bool { return s.handle == d })
+	c.endUnsubscribed(func(s *subscription) bool { return s.handle == d })
 	c.dropHandle(d)
 }
 
@@ -273,7 +273,7 @@ func (w *clusterWatch) look(s *Server, list []*conn, now int64) {
 		w.leaders = s.options.Cluster.Changed()
 	}
 	for _, c := range list {
-		c.lookAtMember(now, changed)
+		c.checkInCluster(now, changed)
 	}
 }
 
@@ -282,14 +282,14 @@ func (w *clusterWatch) look(s *Server, list []*conn, now int64) {
 const busyPing = 200 * time.Millisecond
 
 // checkInCluster is the watchdog's additional check of a connection on a cluster node.
-func (c *conn) lookAtMember(now int64, leadersChanged bool) {
-	if !c.greeted.Load() {
+func (c *conn) checkInCluster(now int64, leadersChanged bool) {
+	if !c.established.Load() {
 		return
 	}
-	if !c.member.forwarded {
-		c.member.Review(c.server.start.Add(time.Duration(now)), leadersChanged)
+	if !c.cluster.forwarded {
+		c.cluster.Review(c.server.start.Add(time.Duration(now)), leadersChanged)
 	}
-	busy := time.Duration(now - c.heard.Load())
+	busy := time.Duration(now - c.lastReadAt.Load())
 	if c.native.Load() && c.sock.Busy() && c.sock.Stalled() == 0 && busy > busyPing && busy < maxWait+forward.Patience {
 		c.ping(now, 0)
 	}

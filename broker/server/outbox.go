@@ -27,8 +27,8 @@ type outbox struct {
 
 	// guarded by mu
 	pending        []byte        // complete control frames, in order; a buffer from spares, nil when empty
-	ready          *subscription // FIFO of subscriptions that may have something to deliver
-	last           *subscription
+	readyHead      *subscription // FIFO of subscriptions that may have something to deliver
+	readyTail      *subscription
 	oldest, newest *handle // ends of the list of handles whose acks wait for durability
 	unacked        int     // unanswered runs, SETTLEs, COMMIT items and transactions
 	chunks         int     // ackChunks charged to the memory budget
@@ -44,7 +44,7 @@ type outbox struct {
 func (o *outbox) init(s *spares) { o.spares, o.room.L = s, &o.mu }
 
 // pendingBuffer returns pending for the caller to append to, taking a spare buffer if needed; mu is held.
-func (o *outbox) tail() []byte {
+func (o *outbox) pendingBuffer() []byte {
 	if o.pending == nil {
 		o.pending = o.spares.frames()
 	}
@@ -54,7 +54,7 @@ func (o *outbox) tail() []byte {
 // add appends a control frame without payload to pending; mu is held.
 func (o *outbox) add(h *protocol.Header) {
 	if !o.closed {
-		o.pending = append(o.tail(), h[:]...)
+		o.pending = append(o.pendingBuffer(), h[:]...)
 	}
 }
 
@@ -64,34 +64,34 @@ func (o *outbox) enqueue(s *subscription) {
 		return
 	}
 	s.queued, s.next = true, nil
-	if o.last == nil {
-		o.ready = s
+	if o.readyTail == nil {
+		o.readyHead = s
 	} else {
-		o.last.next = s
+		o.readyTail.next = s
 	}
-	o.last = s
+	o.readyTail = s
 }
 
 // dequeue removes and returns the head of the ready list, or nil; mu is held.
 func (o *outbox) dequeue() *subscription {
-	s := o.ready
+	s := o.readyHead
 	if s == nil {
 		return nil
 	}
-	if o.ready = s.next; o.ready == nil {
-		o.last = nil
+	if o.readyHead = s.next; o.readyHead == nil {
+		o.readyTail = nil
 	}
 	s.queued, s.next = false, nil
 	return s
 }
 
 // hasWork reports whether there is something to write; mu is held.
-func (o *outbox) work() bool {
-	return !o.closed && (len(o.pending) > 0 || o.ready != nil || o.finishing)
+func (o *outbox) hasWork() bool {
+	return !o.closed && (len(o.pending) > 0 || o.readyHead != nil || o.finishing)
 }
 
 // takePending detaches the pending frames; mu is held. The caller returns the buffer to spares.
-func (o *outbox) swap() []byte {
+func (o *outbox) takePending() []byte {
 	buf := o.pending
 	o.pending = nil
 	return buf
@@ -106,7 +106,7 @@ func (c *conn) kick() {
 
 // startPump is kick for a caller that holds mu.
 func (c *conn) startPump() {
-	if c.out.owned || !c.out.work() && c.sending.sub == nil {
+	if c.out.owned || !c.out.hasWork() && c.sending.sub == nil {
 		return
 	}
 	c.out.owned = true
@@ -117,12 +117,12 @@ func (c *conn) startPump() {
 
 // releaseWriteSide gives up the write side. A pump takes it if there is more to write, otherwise a waiting relay; mu is
 // held.
-func (c *conn) disown() {
+func (c *conn) releaseWriteSide() {
 	c.out.owned = false
 	c.out.room.Signal()
 	c.startPump()
 	if !c.out.owned {
-		c.out.owned = c.handOver()
+		c.out.owned = c.handOverToRelay()
 	}
 }
 
@@ -131,24 +131,24 @@ func (c *conn) disown() {
 func (c *conn) flush() {
 	o := &c.out
 	o.mu.Lock()
-	if o.owned || !o.work() {
+	if o.owned || !o.hasWork() {
 		o.mu.Unlock()
 		return
 	}
-	if o.ready != nil || o.finishing {
+	if o.readyHead != nil || o.finishing {
 		c.startPump()
 		o.mu.Unlock()
 		return
 	}
 	o.owned = true
-	buf := o.swap()
+	buf := o.takePending()
 	o.mu.Unlock()
 
 	err := c.sock.Write(buf)
 	o.spares.keepFrames(buf)
 
 	o.mu.Lock()
-	c.disown()
+	c.releaseWriteSide()
 	o.mu.Unlock()
 	if err != nil {
 		c.abort(err)
@@ -165,16 +165,16 @@ func (c *conn) pump() {
 			c.abort(err)
 		}
 		o.mu.Lock()
-		if !o.work() {
-			c.disown()
+		if !o.hasWork() {
+			c.releaseWriteSide()
 			o.mu.Unlock()
 			return
 		}
-		if !first && c.handOver() { // relays and the pump take turns
+		if !first && c.handOverToRelay() { // relays and the pump take turns
 			o.mu.Unlock()
 			return
 		}
-		buf := o.swap()
+		buf := o.takePending()
 		finish := o.finishing
 		var s *subscription
 		if !finish {
@@ -217,22 +217,22 @@ func (c *conn) finish() {
 	o := &c.out
 	o.mu.Lock()
 	o.finishing = true
-	o.idleSubscriptions()
+	o.stopDeliveries()
 	c.startPump()
 	o.mu.Unlock()
 }
 
 // stopDeliveries empties the ready list and keeps it empty. A delivery in progress completes; mu is held.
-func (o *outbox) idleSubscriptions() {
+func (o *outbox) stopDeliveries() {
 	o.draining = true
-	o.ready, o.last = nil, nil
+	o.readyHead, o.readyTail = nil, nil
 }
 
 // flushIfLarge flushes the pending frames once they reach flushThreshold, and applies backpressure. Small requests can
 // have large responses, so one read could otherwise queue too much.
 //
 // Errors: net.ErrClosed if the connection is closing.
-func (c *conn) relieve() error {
+func (c *conn) flushIfLarge() error {
 	c.out.mu.Lock()
 	n := len(c.out.pending)
 	c.out.mu.Unlock()
@@ -240,15 +240,15 @@ func (c *conn) relieve() error {
 		return nil
 	}
 	c.flush()
-	if !c.backpressure() {
-		return c.afterFinish()
+	if !c.awaitRoom() {
+		return c.exitReader()
 	}
 	return nil
 }
 
-// awaitRoom applies backpressure: it blocks the reader while too many bytes are unsent or too many acks are
+// awaitRoom applies awaitRoom: it blocks the reader while too many bytes are unsent or too many acks are
 // outstanding. It returns false if the connection is closing.
-func (c *conn) backpressure() bool {
+func (c *conn) awaitRoom() bool {
 	o := &c.out
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -33,7 +33,7 @@ func (d *handle) mayRedrive() *protocol.Error {
 	if g == nil || g.View().Allows(access.ResourceTopic, topic, protocol.RightAlter) {
 		return nil
 	}
-	if d.conn.newerRights() {
+	if d.conn.refreshRights() {
 		return d.mayRedrive()
 	}
 	return protocol.AsError(g.Denied("PRODUCE to one subscription", protocol.RightAlter, access.ResourceTopic, topic))

@@ -148,7 +148,7 @@ func (s *subscription) endConsumer() {
 	} else {
 		s.queue.consumer.Close()
 	}
-	s.conn.consumes.Add(-1)
+	s.conn.numConsumers.Add(-1)
 }
 
 // deliverQueue is deliver for a queue.
@@ -264,7 +264,7 @@ func (s *subscription) leasesDurable() bool {
 	case err != nil:
 		s.endWith(err)
 	case !parked:
-		c.again(s)
+		c.requeue(s)
 	default:
 		s.parked = true
 		c.out.mu.Lock()

@@ -115,6 +115,6 @@ func (s *subscription) putStatus() {
 		f.asked = false
 	}
 	if !s.gone && !o.closed {
-		o.pending = f.status.AppendTo(append(o.tail(), h[:]...))
+		o.pending = f.status.AppendTo(append(o.pendingBuffer(), h[:]...))
 	}
 }

@@ -160,7 +160,7 @@ func (c *conn) sendGrants(s *subscription) error {
 	counts.queueMessages.Add(r.messages)
 	c.sock.NoteTaken()
 	q.advance(r.grants, r.end, &c.server.spares)
-	c.again(s)
+	c.requeue(s)
 	return nil
 }
 

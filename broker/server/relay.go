@@ -40,16 +40,16 @@ func (d *handle) topic() *broker.Topic {
 	return d.part.Topic()
 }
 
-// openElsewhere answers OPEN from another goroutine, so that the wait for a leader does not hold up the connection.
-func (c *conn) openElsewhere(r *request, t *broker.Topic, partition uint32) {
+// openRemote answers OPEN from another goroutine, so that the wait for a leader does not hold up the connection.
+func (c *conn) openRemote(r *request, t *broker.Topic, partition uint32) {
 	d := c.addHandle(c.freeHandle(), nil)
 	to := &route{topic: t, done: make(chan struct{})}
 	d.route, r.later = to, true
-	c.member.opening = append(c.member.opening, d)
+	c.cluster.opening = append(c.cluster.opening, d)
 	answer := request{opcode: r.opcode, correlation: r.correlation}
-	c.member.Go(func(ctx context.Context) {
+	c.cluster.Go(func(ctx context.Context) {
 		var reply message
-		remote, encoded, err := c.member.Open(ctx, d.id, topicRef(t), partition, func() error {
+		remote, encoded, err := c.cluster.Open(ctx, d.id, topicRef(t), partition, func() error {
 			p, err := t.Partition(partition)
 			if err != nil {
 				return broker.CodeOf(err)
@@ -74,8 +74,8 @@ func (c *conn) openElsewhere(r *request, t *broker.Topic, partition uint32) {
 	})
 }
 
-// settleRoute waits for a handle's OPEN to finish. Afterwards the handle is local, remote, or gone: then it returns false.
-func (c *conn) settleRoute(d *handle) bool {
+// awaitRoute waits for a handle's OPEN to finish. Afterwards the handle is local, remote, or gone: then it returns false.
+func (c *conn) awaitRoute(d *handle) bool {
 	to := d.route
 	if to == nil {
 		return true
@@ -93,7 +93,7 @@ func (c *conn) settleRoute(d *handle) bool {
 
 // relayRun is produce for a handle that is open on another node. The leader verifies the run.
 func (c *conn) relayRun(d *handle, h *protocol.Header, b []byte) (used int, err error) {
-	refused, more := c.refuseRun(d, h, b, d.topic().Settings())
+	refused, more := c.checkRunHeader(d, h, b, d.topic().Settings())
 	if refused == nil && d.route.remote.Retired() {
 		refused, more = errStaleHandle, false
 	}
@@ -103,14 +103,14 @@ func (c *conn) relayRun(d *handle, h *protocol.Header, b []byte) (used int, err 
 	}
 	c.lastRun.Store(h.Offset())
 	if refused == nil {
-		c.member.Produce(d.route.remote, b[:total])
+		c.cluster.Produce(d.route.remote, b[:total])
 		return total, nil
 	}
-	if err := c.member.Fence(); err != nil { // the answers of a handle are in order
+	if err := c.cluster.Fence(); err != nil { // the answers of a handle are in order
 		return 0, err
 	}
-	c.answerUnknown(d.id, run{sequence: h.Offset(), refused: refused})
-	c.skip = uint64(h.RunBytes())
+	c.refuseRunNow(d.id, run{sequence: h.Offset(), refused: refused})
+	c.skipBytes = uint64(h.RunBytes())
 	return protocol.HeaderSize, nil
 }
 
@@ -120,7 +120,7 @@ func (c *conn) relaySettle(frame, args []byte) (relayed bool, err error) {
 	if err := c.fence(); err != nil {
 		return false, err
 	}
-	return len(args) >= 4 && c.member.Settle(binary.BigEndian.Uint32(args), frame), nil
+	return len(args) >= 4 && c.cluster.Settle(binary.BigEndian.Uint32(args), frame), nil
 }
 
 // subscriptionOf returns the number of the subscription that a request starts.
@@ -138,9 +138,9 @@ func subscriptionOf(r *request) (id uint32, ok bool) {
 	return 0, false
 }
 
-// dispatchMember runs an authorized request on a member: here with do, or on the nodes that it concerns.
-func (c *conn) dispatchMember(r *request, do handler) (message, error) {
-	m := c.member
+// dispatchInCluster runs an authorized request on a member: here with do, or on the nodes that it concerns.
+func (c *conn) dispatchInCluster(r *request, do handler) (message, error) {
+	m := c.cluster
 	var err error
 	switch op := r.opcode; {
 	case operation.Of(op).Route == operation.ByHandle:
@@ -162,8 +162,8 @@ func (c *conn) dispatchMember(r *request, do handler) (message, error) {
 }
 
 func (c *conn) dispatchByHandle(r *request, do handler) (message, error) {
-	m := c.member
-	d, err := c.open(r)
+	m := c.cluster
+	d, err := c.lookupHandle(r)
 	if err != nil {
 		return nil, err
 	}
@@ -192,7 +192,7 @@ func (c *conn) dispatchByHandle(r *request, do handler) (message, error) {
 		if err := c.maySubscribe(id); err != nil {
 			return nil, err
 		}
-		c.endResting(func(old *subscription) bool { return old.id == id })
+		c.endUnsubscribed(func(old *subscription) bool { return old.id == id })
 		if reply := c.subscribeAtFollower(r, d); reply != nil {
 			return reply, nil
 		}
@@ -206,16 +206,16 @@ func (c *conn) dispatchByHandle(r *request, do handler) (message, error) {
 
 // execute has the router run a request that names a topic or a group.
 func (c *conn) execute(r *request) (message, error) {
-	if err := c.member.Fence(); err != nil { // requests see what was sent before them
+	if err := c.cluster.Fence(); err != nil { // requests see what was sent before them
 		return nil, err
 	}
 	if err := service.CheckArgs(r.forService()); err != nil {
 		return nil, err
 	}
-	ctx, done := c.waiting(r)
+	ctx, done := c.waitContext(r)
 	defer done()
 	e := forward.Execution{User: c.user(), Opcode: r.opcode, Flags: r.flags, Key: r.key, Args: r.args}
-	result, err := c.member.Execute(ctx, e, func() (forward.Result, error) {
+	result, err := c.cluster.Execute(ctx, e, func() (forward.Result, error) {
 		return encodeResult(c.session().Execute(ctx, r.forService()))
 	})
 	if err != nil {
@@ -232,9 +232,9 @@ func (c *conn) user() string {
 	return c.gate.User()
 }
 
-// commitOnMember starts the items of a COMMIT, here and at other leaders. It does not wait for a missing leader,
+// commitInCluster starts the items of a COMMIT, here and at other leaders. It does not wait for a missing leader,
 // because a member's heartbeats share the connection.
-func (c *conn) commitOnMember(t *broker.Topic, m *protocol.Commit, k *commitCall) {
+func (c *conn) commitInCluster(t *broker.Topic, m *protocol.Commit, k *commitCall) {
 	var elsewhere map[uint64][]int // items by node
 	cluster := c.server.options.Cluster
 	for i, it := range m.Items {
@@ -247,7 +247,7 @@ func (c *conn) commitOnMember(t *broker.Topic, m *protocol.Commit, k *commitCall
 			continue
 		}
 		switch node := cluster.Leader(t.ID(), it.Partition); {
-		case !notLeader(err) || c.member.forwarded || node == cluster.Self():
+		case !notLeader(err) || c.cluster.forwarded || node == cluster.Self():
 			k.Committed(i, err)
 		case node == 0:
 			k.Committed(i, forward.Leaderless(topicRef(t), it.Partition))
@@ -262,7 +262,7 @@ func (c *conn) commitOnMember(t *broker.Topic, m *protocol.Commit, k *commitCall
 		for _, i := range items {
 			share.Items = append(share.Items, m.Items[i])
 		}
-		c.member.Commit(node, t.Name(), k.flags, &share, func(reply *protocol.SettleReply, err error) {
+		c.cluster.Commit(node, t.Name(), k.flags, &share, func(reply *protocol.SettleReply, err error) {
 			for at, i := range items {
 				outcome := err
 				if err == nil && len(reply.Refused) > 0 && int(reply.Refused[0].Item) == at {
@@ -289,7 +289,7 @@ type downstream struct{ *conn }
 
 // Origin describes the client to a leader.
 func (c downstream) Origin() forward.Origin {
-	return forward.Origin{User: c.user(), Addr: *c.from.Load(), Client: *c.client.Load(), MaxFrame: c.maxFrame, Leaves: c.leaves.Load(),
+	return forward.Origin{User: c.user(), Addr: *c.remoteAddr.Load(), Client: *c.clientName.Load(), MaxFrame: c.maxFrame, Leaves: c.closesAfterGoAway.Load(),
 		Decompresses: c.decompresses.Load()}
 }
 
@@ -298,18 +298,18 @@ func (c downstream) Acquire() bool {
 	o := &c.out
 	o.mu.Lock()
 	if o.owned {
-		c.member.relays++
+		c.cluster.relays++
 		o.mu.Unlock()
-		<-c.member.turn
+		<-c.cluster.turn
 		o.mu.Lock()
 	}
 	o.owned = true
 	if o.closed || o.finishing {
-		c.disown()
+		c.releaseWriteSide()
 		o.mu.Unlock()
 		return false
 	}
-	buf := o.swap()
+	buf := o.takePending()
 	o.room.Signal()
 	o.mu.Unlock()
 	err := c.sock.Write(buf)
@@ -333,7 +333,7 @@ func (c downstream) Write(b []byte) error {
 // Release gives up the write side.
 func (c downstream) Release() {
 	c.out.mu.Lock()
-	c.disown()
+	c.releaseWriteSide()
 	c.out.mu.Unlock()
 }
 
@@ -345,9 +345,9 @@ func (c downstream) Abort(err error) { c.abort(errors.Join(errRelay, err)) }
 
 var errRelay = errors.New("server: forwarding failed")
 
-// handOver passes the write side, which the caller owns, to a relay that waits for it. The outbox's mu is held.
-func (c *conn) handOver() bool {
-	m := c.member
+// handOverToRelay passes the write side, which the caller owns, to a relay that waits for it. The outbox's mu is held.
+func (c *conn) handOverToRelay() bool {
+	m := c.cluster
 	if m == nil || m.relays == 0 {
 		return false
 	}

@@ -11,14 +11,14 @@ import (
 
 // authorize applies any change of the access table to the connection, then has the service check the request.
 func (c *conn) authorize(r *request) error {
-	if c.gate == nil || c.gate.View() == nil && !c.greeted.Load() {
+	if c.gate == nil || c.gate.View() == nil && !c.established.Load() {
 		return nil // dispatch has refused every request of an unauthenticated connection except HELLO and AUTH
 	}
-	err := c.review()
+	err := c.reviewRights()
 	if err == nil {
 		r.group, err = c.session().Authorize(r.forService())
 	}
-	if errors.Is(err, protocol.Denied) && c.newerRights() {
+	if errors.Is(err, protocol.Denied) && c.refreshRights() {
 		r.group, err = c.session().Authorize(r.forService())
 	}
 	return err
@@ -56,13 +56,13 @@ func (d *handle) mayWrite() *protocol.Error {
 		return nil
 	}
 	topic := d.topic().Name()
-	if t := g.Table(); d.seen != t {
-		d.seen, d.writable = t, g.View().Allows(access.ResourceTopic, topic, protocol.RightWrite)
+	if t := g.Table(); d.rightsTable != t {
+		d.rightsTable, d.writable = t, g.View().Allows(access.ResourceTopic, topic, protocol.RightWrite)
 	}
 	if d.writable {
 		return nil
 	}
-	if d.conn.newerRights() {
+	if d.conn.refreshRights() {
 		return d.mayWrite()
 	}
 	return protocol.AsError(g.Denied("PRODUCE", protocol.RightWrite, access.ResourceTopic, topic))

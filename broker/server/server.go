@@ -262,22 +262,22 @@ func (s *Server) admit(nc net.Conn) {
 
 // serveConn is a connection's reader goroutine. It unregisters the connection when that ends.
 func (s *Server) serveConn(c *conn) {
-	if c.run() {
+	if c.runReader() {
 		go s.serveConn(c)
 		return
 	}
 	defer s.readers.Done()
-	if !c.greeted.Load() {
+	if !c.established.Load() {
 		s.strangers.Add(-1)
 	}
-	s.options.Meters.Close(metrics.Closing(c.why.Load()))
+	s.options.Meters.Close(metrics.Closing(c.closeReason.Load()))
 	s.mu.Lock()
 	delete(s.conns, c.id)
 	s.open.Add(-1)
-	if c.InProcess() || c.member != nil && c.member.forwarded {
+	if c.InProcess() || c.cluster != nil && c.cluster.forwarded {
 		s.forwarded--
 	}
-	if c.observes.Load() {
+	if c.observesDrain.Load() {
 		s.observers.Add(-1)
 	}
 	if s.closing && len(s.conns) == 0 {

@@ -20,9 +20,9 @@ const maxSettles = 1024
 //
 // Bounds: maxSettles items, plus those of one more SETTLE.
 type settles struct {
-	items []protocol.SettleItem
-	asked []settleRequest
-	reply protocol.SettleReply
+	items    []protocol.SettleItem
+	requests []settleRequest
+	reply    protocol.SettleReply
 }
 
 // settleRequest is one SETTLE of a batch.
@@ -36,18 +36,18 @@ func (c *conn) settle(correlation uint64, args []byte) error {
 	c.server.counts.requests.Add(1)
 	if refuse := c.server.options.Refuse; refuse != nil {
 		if err := refuse("SETTLE"); err != nil {
-			return c.answerRefused(correlation, err)
+			return c.queueSettleError(correlation, err)
 		}
 	}
-	c.asked.Store(uint32(protocol.OpSettle))
+	c.lastOpcode.Store(uint32(protocol.OpSettle))
 	s := c.queueOf(args)
 	if s == nil {
 		return c.refuseSettle(correlation, args)
 	}
 	q := s.queue
 	if q.settles != nil && len(q.settles.items) >= maxSettles || q.settles == nil && len(c.settling) >= maxTouched {
-		c.apply()
-		if err := c.relieve(); err != nil {
+		c.applyBatches()
+		if err := c.flushIfLarge(); err != nil {
 			return err
 		}
 	}
@@ -61,7 +61,7 @@ func (c *conn) settle(correlation uint64, args []byte) error {
 		return c.refuseSettle(correlation, args)
 	}
 	b.items = append(b.items, m.Items...)
-	b.asked = append(b.asked, settleRequest{correlation, len(b.items)})
+	b.requests = append(b.requests, settleRequest{correlation, len(b.items)})
 	s.handle.settles++
 	return nil
 }
@@ -81,7 +81,7 @@ func (c *conn) queueOf(args []byte) *subscription {
 	s := c.out.subs[id]
 	c.out.mu.Unlock()
 	if s == nil {
-		return c.resting[id]
+		return c.unsubscribed[id]
 	}
 	if s.queue == nil {
 		return nil
@@ -95,7 +95,7 @@ func (c *conn) refuseSettle(correlation uint64, args []byte) error {
 	err := m.Decode(args)
 	if err == nil {
 		err = &protocol.Error{Code: protocol.UnknownSubscription, Detail: fmt.Sprintf("the connection has no queue subscription %d", m.Subscription)}
-		if c.member != nil && (c.member.deposed.Load() || c.member.Deposed()) { // a leader change may have ended the subscription while the SETTLE was in flight
+		if c.cluster != nil && (c.cluster.deposed.Load() || c.cluster.Deposed()) { // a leader change may have ended the subscription while the SETTLE was in flight
 			err = errLeaderChanged
 		}
 		c.out.mu.Lock()
@@ -104,18 +104,18 @@ func (c *conn) refuseSettle(correlation uint64, args []byte) error {
 		}
 		c.out.mu.Unlock()
 	}
-	return c.answerRefused(correlation, err)
+	return c.queueSettleError(correlation, err)
 }
 
 // queueSettleError applies the earlier runs and SETTLEs, and then queues an error response to a SETTLE.
-func (c *conn) answerRefused(correlation uint64, err error) error {
-	c.apply()
+func (c *conn) queueSettleError(correlation uint64, err error) error {
+	c.applyBatches()
 	c.server.counts.refusedRequests.Add(1)
 	c.server.options.Meters.Request(protocol.OpSettle, broker.CodeOf(err).Code, -1)
 	c.out.mu.Lock()
 	c.out.putError(protocol.OpSettle, correlation, broker.CodeOf(err))
 	c.out.mu.Unlock()
-	return c.relieve()
+	return c.flushIfLarge()
 }
 
 // applySettles applies the SETTLEs of the current read, with one call per queue subscription.
@@ -135,11 +135,11 @@ func (s *subscription) applySettles() {
 	if len(b.items) > 0 {
 		index, err := s.queue.consumer.Settle(b.items, &b.reply)
 		if failed = broker.CodeOf(err); failed != nil {
-			s.conn.server.counts.refusedRequests.Add(uint64(len(b.asked)))
-			for range b.asked {
+			s.conn.server.counts.refusedRequests.Add(uint64(len(b.requests)))
+			for range b.requests {
 				s.conn.server.options.Meters.Request(protocol.OpSettle, failed.Code, -1)
 			}
-		} else if s.conn.member != nil || s.part.Topic().Settings().Durable() {
+		} else if s.conn.cluster != nil || s.part.Topic().Settings().Durable() {
 			target = index
 		}
 		if failed == nil && len(b.reply.Refused) > 0 { // a former leader would report a valid lease as lost
@@ -151,9 +151,9 @@ func (s *subscription) applySettles() {
 		}
 	}
 	if failed == nil {
-		s.conn.server.options.Meters.Answered(protocol.OpSettle, len(b.asked))
+		s.conn.server.options.Meters.Answered(protocol.OpSettle, len(b.requests))
 	}
-	wait := d.answerSettles(b, target, failed)
+	wait := d.queueSettleReplies(b, target, failed)
 	s.conn.server.spares.keepSettles(b)
 	if wait {
 		d.sendDue()
@@ -161,12 +161,12 @@ func (s *subscription) applySettles() {
 }
 
 // queueSettleReplies queues the reply to each SETTLE of b. It reports whether the caller must call sendDue.
-func (d *handle) answerSettles(b *settles, target uint64, failed *protocol.Error) bool {
+func (d *handle) queueSettleReplies(b *settles, target uint64, failed *protocol.Error) bool {
 	o := &d.conn.out
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	first, refused := 0, b.reply.Refused
-	for _, r := range b.asked {
+	for _, r := range b.requests {
 		a := ack{kind: ackSettle, sequence: r.correlation, target: target, refused: failed}
 		n := 0
 		for n < len(refused) && int(refused[n].Item) < r.end {
@@ -212,6 +212,6 @@ func (o *outbox) putSettled(a ack) {
 	}
 	var h protocol.Header
 	at := len(o.pending)
-	o.pending = reply.AppendTo(append(o.tail(), h[:]...))
+	o.pending = reply.AppendTo(append(o.pendingBuffer(), h[:]...))
 	protocol.HeaderOf(o.pending[at:]).PutResponse(protocol.OpSettle, protocol.OK, 0, a.sequence, uint32(len(reply.Refused)), len(o.pending)-at-protocol.HeaderSize)
 }

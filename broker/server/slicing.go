@@ -75,7 +75,7 @@ func (w *slicing) send() (bool, error) {
 			}
 			return false, w.err
 		case sliceStarved:
-			if !c.server.buffers.AwaitOut(int(sliceBuffer(&w.sub.queue.run)), c.over) {
+			if !c.server.buffers.AwaitOut(int(sliceBuffer(&w.sub.queue.run)), c.isClosing) {
 				return false, net.ErrClosed
 			}
 		}

@@ -86,7 +86,7 @@ func (s *spares) settleBatch() *settles {
 func (s *spares) keepSettles(b *settles) {
 	clear(b.items)
 	clear(b.reply.Refused)
-	b.items, b.asked, b.reply.Refused = b.items[:0], b.asked[:0], b.reply.Refused[:0]
+	b.items, b.requests, b.reply.Refused = b.items[:0], b.requests[:0], b.reply.Refused[:0]
 	s.settles.Keep(b, spareBatches)
 }
 

@@ -69,7 +69,7 @@ func (s *subscription) start(timeout time.Duration) {
 	s.conn.server.counts.subscriptions.Add(1)
 	if s.queue != nil {
 		s.conn.server.counts.queueSubscriptions.Add(1)
-		s.conn.consumes.Add(1)
+		s.conn.numConsumers.Add(1)
 	}
 	if fenced != nil {
 		s.endWith(fenced)
@@ -125,14 +125,14 @@ func (s *subscription) serve() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.enqueue(s)
-	if o.owned || !c.hasTurn(s) {
+	if o.owned || !c.isNextToWrite(s) {
 		c.startPump()
 		return
 	}
 	o.owned = true
 	c.pumps.Add(1)
 	defer c.pumps.Done()
-	for turn := 0; turn < 2 && c.hasTurn(s); turn++ {
+	for turn := 0; turn < 2 && c.isNextToWrite(s); turn++ {
 		o.dequeue()
 		o.mu.Unlock()
 		if err := c.deliver(s); err != nil {
@@ -140,12 +140,12 @@ func (s *subscription) serve() {
 		}
 		o.mu.Lock()
 	}
-	c.disown()
+	c.releaseWriteSide()
 }
 
-// hasTurn tells that nothing has to be written before a run of s; mu is held, and nobody else owns the write side.
-func (c *conn) hasTurn(s *subscription) bool {
-	return !c.out.closed && c.out.ready == s && len(c.out.pending) == 0 && c.sending.sub == nil
+// isNextToWrite tells that nothing has to be written before a run of s; mu is held, and nobody else owns the write side.
+func (c *conn) isNextToWrite(s *subscription) bool {
+	return !c.out.closed && c.out.readyHead == s && len(c.out.pending) == 0 && c.sending.sub == nil
 }
 
 // remove takes s out of the connection, once; mu is held. The caller then calls release.
@@ -235,7 +235,7 @@ func (s *subscription) endWith(err error) {
 		return
 	}
 	e := broker.CodeOf(err)
-	if m := s.conn.member; m != nil && s.follower == nil && lostLeadership(err) {
+	if m := s.conn.cluster; m != nil && s.follower == nil && lostLeadership(err) {
 		e = errLeaderChanged
 		m.deposed.Store(true)
 	}
@@ -269,7 +269,7 @@ func (o *outbox) putRefusal(op protocol.Opcode, correlation uint64, e *protocol.
 	}
 	var h protocol.Header
 	at := len(o.pending)
-	o.pending = e.AppendTo(append(o.tail(), h[:]...))
+	o.pending = e.AppendTo(append(o.pendingBuffer(), h[:]...))
 	var throttle uint32
 	if e.Code == protocol.Throttled {
 		throttle = pause

@@ -27,19 +27,19 @@ func (s *Server) tooManyStrangers() *protocol.Error {
 	return &protocol.Error{Code: protocol.Quota, Detail: "unauthenticated connections", Actual: uint64(n) + 1, Limit: uint64(limit), Setting: "limits.strangers"}
 }
 
-// shakeHands does what comes before the first byte of the protocol: the header of a listed proxy, and TLS. The watch
+// transportHandshake does what comes before the first byte of the protocol: the header of a listed proxy, and TLS. The watch
 // bounds how long it takes.
-func (c *conn) shakeHands() error {
+func (c *conn) transportHandshake() error {
 	if c.origin() != nil {
 		return nil
 	}
-	at := c.from.Load().Addr()
+	at := c.remoteAddr.Load().Addr()
 	from, err := socket.ProxiedFrom(c.sock.Under(), at, c.server.options.Proxies)
 	if err != nil {
 		return fmt.Errorf("server: proxy %s: %w", at, err)
 	}
 	if from.IsValid() {
-		c.from.Store(&from)
+		c.remoteAddr.Store(&from)
 	}
 	if err := socket.ShakeHands(c.server.life, c.sock.Net(), c.server.options.Handshake); err != nil {
 		c.server.counts.handshakeErrors.Add(1)

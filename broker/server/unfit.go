@@ -47,34 +47,34 @@ func (d *dismissal) look(s *Server, list []*conn, now int64) {
 
 // dismiss closes a connection that is older than the trouble, or stuck in it.
 func (d *dismissal) dismiss(c *conn, now int64) {
-	earlier, busy := c.born < d.since, c.sock.Busy()
+	earlier, busy := c.createdAt < d.since, c.sock.Busy()
 	switch {
 	case d.state == forward.Stalled:
-		if earlier || busy && c.sock.Stalled() == 0 && time.Duration(now-c.heard.Load()) > stuckTime {
+		if earlier || busy && c.sock.Stalled() == 0 && time.Duration(now-c.lastReadAt.Load()) > stuckTime {
 			c.abort(d.state.Err())
 		}
 	case c.origin() != nil: // the HTTP API has no other node to go to, but its callers have
-		c.member.Hurry()
+		c.cluster.Hurry()
 	case !earlier: // its requests wait as usual, which keeps it from cycling through the nodes
-	case busy && service.Serves(protocol.Opcode(c.asked.Load())) && time.Duration(now-d.since) <= forward.Patience:
-		c.member.Hurry() // closing would leave the outcome of an administrative request unknown
+	case busy && service.Serves(protocol.Opcode(c.lastOpcode.Load())) && time.Duration(now-d.since) <= forward.Patience:
+		c.cluster.Hurry() // closing would leave the outcome of an administrative request unknown
 	default:
 		c.abort(d.state.Err())
 	}
 }
 
-// yieldHello delays the answer to HELLO on an unfit node.
-func (c *conn) yieldHello(r *request) {
+// delayHello delays the answer to HELLO on an unfit node.
+func (c *conn) delayHello(r *request) {
 	if !c.relaying() || c.origin() != nil || c.server.router.Fitness() == forward.Fit {
 		return
 	}
-	ctx, done := c.waiting(r)
+	ctx, done := c.waitContext(r)
 	defer done()
 	_ = sleep.For(ctx, lateHello) // cancellation only shortens the wait
 }
 
-// discourage tells the HTTP API not to repeat a request that an unfit node has refused for want of a leader.
-func (c *conn) discourage(refused *protocol.Error) {
+// stopHTTPRetries tells the HTTP API not to repeat a request that an unfit node has refused for want of a leader.
+func (c *conn) stopHTTPRetries(refused *protocol.Error) {
 	if refused.Code != protocol.NoQuorum || !c.relaying() || c.server.router.Fitness() == forward.Fit {
 		return
 	}

@@ -18,12 +18,12 @@ func lone(t *testing.T) *conn {
 
 func TestRequestsThatWaitEndWithTheirConnection(t *testing.T) {
 	c := lone(t)
-	ctx, done := c.waiting(&request{})
+	ctx, done := c.waitContext(&request{})
 	require.NoError(t, ctx.Err())
 	c.abort(nil)
 	require.ErrorIs(t, ctx.Err(), context.Canceled)
 	done()
-	ctx, done = c.waiting(&request{})
+	ctx, done = c.waitContext(&request{})
 	require.ErrorIs(t, ctx.Err(), context.Canceled, "one that begins afterwards, too")
 	done()
 }

@@ -40,8 +40,8 @@ func (s *Server) watch() {
 		growths := seam.Of(s.broker).Growths() // before the snapshot: a later connection sees the new partitions
 		list = s.snapshot(list[:0])
 		for _, c := range list {
-			c.look(now)
-			if growths != announced && c.wantsGrowth.Load() && c.greeted.Load() {
+			c.checkTimeouts(now)
+			if growths != announced && c.wantsGrowth.Load() && c.established.Load() {
 				c.ping(now, growths)
 			}
 		}
@@ -79,45 +79,45 @@ func (s *Server) snapshot(list []*conn) []*conn {
 }
 
 // abortOnTimeout aborts a connection for the watchdog, and increments count.
-func (c *conn) cut(count *atomic.Uint64, as metrics.Closing, why error) {
-	c.wasCut = true
+func (c *conn) abortOnTimeout(count *atomic.Uint64, as metrics.Closing, why error) {
+	c.timedOut = true
 	count.Add(1)
-	c.endsAs(as)
+	c.setCloseReason(as)
 	c.abort(why)
 }
 
 // checkTimeouts is the watchdog's periodic check of one connection.
-func (c *conn) look(now int64) {
-	if c.wasCut { // it stays in Server.conns until its reader exits
+func (c *conn) checkTimeouts(now int64) {
+	if c.timedOut { // it stays in Server.conns until its reader exits
 		return
 	}
 	o := &c.server.options
 	c.sock.Look()
 	if since := c.sock.Stalled(); since != 0 && now-since > int64(o.Write) && !c.mayStall(now) {
-		c.cut(&c.server.counts.cutStalled, metrics.ClosedSlow, fmt.Errorf("server: the peer read nothing for %s", o.Write))
+		c.abortOnTimeout(&c.server.counts.cutStalled, metrics.ClosedSlow, fmt.Errorf("server: the peer read nothing for %s", o.Write))
 		return
 	}
-	if since := c.lingers.Load(); since != 0 {
+	if since := c.lingerSince.Load(); since != 0 {
 		if now-since > int64(lingerTime) {
-			c.hangUp()
+			c.closeSocket()
 		}
 		return
 	}
 	if c.server.draining.Load() {
-		c.endIfDone(now)
+		c.closeIfDrained(now)
 		return
 	}
-	if !c.greeted.Load() {
-		if now-c.born > int64(o.Handshake) {
-			c.cut(&c.server.counts.cutSilent, metrics.ClosedIdle, fmt.Errorf("server: HELLO or AUTH not completed within %s", o.Handshake))
+	if !c.established.Load() {
+		if now-c.createdAt > int64(o.Handshake) {
+			c.abortOnTimeout(&c.server.counts.cutSilent, metrics.ClosedIdle, fmt.Errorf("server: HELLO or AUTH not completed within %s", o.Handshake))
 		}
 		return
 	}
-	silent := now - c.heard.Load()
+	silent := now - c.lastReadAt.Load()
 	switch {
 	case !c.native.Load(): // the legacy protocol has no ping; TCP keepalive detects dead peers
 	case silent > int64(o.Ping)*5/2 && now-c.sock.Taken() > int64(o.Ping)*5/2: // a peer that still reads deliveries is alive
-		c.cut(&c.server.counts.cutSilent, metrics.ClosedIdle, fmt.Errorf("server: nothing received for %s", time.Duration(silent)))
+		c.abortOnTimeout(&c.server.counts.cutSilent, metrics.ClosedIdle, fmt.Errorf("server: nothing received for %s", time.Duration(silent)))
 	case silent <= int64(o.Ping):
 		c.pinged = false
 	case !c.pinged:
@@ -130,7 +130,7 @@ func (c *conn) look(now int64) {
 func (c *conn) ping(now int64, id uint64) {
 	var h protocol.Header
 	h.PutPing(protocol.MagicPing, uint64(now), id)
-	c.send(&h)
+	c.queueHeader(&h)
 	c.kick()
 	if int64(time.Since(c.server.start))-now < int64(maxLook) { // do not yield for so long that Server.tick stops advancing
 		runtime.Gosched() // let this pump finish before the next starts: 10,000 at once took 26 MiB
@@ -141,7 +141,7 @@ func (c *conn) ping(now int64, id uint64) {
 // reader's TCP window can stay closed for hours while it works through its receive buffer, and a legacy consumer has no
 // other way to show progress.
 func (c *conn) mayStall(now int64) bool {
-	if m := c.member; m != nil && m.consumer.Load() != nil {
+	if m := c.cluster; m != nil && m.consumer.Load() != nil {
 		return !c.server.draining.Load() && !m.consumer.Load().unreachable(c, time.Duration(now))
 	}
 	c.out.mu.Lock()
