@@ -30,11 +30,11 @@ type ack struct {
 	reply    *protocol.SettleReply // for a SETTLE; nil = every item took effect
 }
 
-// ackQueue is a handle's FIFO of acks that wait for durability. Acks are sent in the order of their runs and SETTLEs,
+// ackQueue is a handle's FIFO of ackQueue that wait for durability. Acks are sent in the order of their runs and SETTLEs,
 // so a ready ack waits for earlier ones. It is guarded by outbox.mu.
 //
 // Bounds: an empty queue holds no chunks. The outbox charges chunks to the memory budget.
-type acks struct {
+type ackQueue struct {
 	one         ack // the first ack, if inline is set; a flush over many partitions has one ack per handle and needs no chunks
 	inline      bool
 	head, tail  *ackChunk
@@ -55,7 +55,7 @@ type ackChunk struct {
 const ackChunkSize = int64(unsafe.Sizeof(ackChunk{})) // bytes
 
 // add encodes a at once if the queue is empty and a has no target. Otherwise it queues a.
-func (q *acks) add(o *outbox, d *handle, a ack) {
+func (q *ackQueue) add(o *outbox, d *handle, a ack) {
 	if q.n == 0 && a.target == 0 {
 		q.encode(o, d.id, a)
 		return
@@ -82,7 +82,7 @@ func (q *acks) add(o *outbox, d *handle, a ack) {
 }
 
 // peek returns the first ack. The queue must not be empty.
-func (q *acks) peek() *ack {
+func (q *ackQueue) peek() *ack {
 	if q.inline {
 		return &q.one
 	}
@@ -90,7 +90,7 @@ func (q *acks) peek() *ack {
 }
 
 // pop removes and returns the first ack.
-func (q *acks) pop(o *outbox, s *Server) ack {
+func (q *ackQueue) pop(o *outbox, s *Server) ack {
 	a := *q.peek()
 	*q.peek() = ack{}
 	q.n--
@@ -120,7 +120,7 @@ func (o *outbox) dropChunks(s *Server, n int) {
 }
 
 // encode appends a to the outbox's pending frames.
-func (q *acks) encode(o *outbox, id uint32, a ack) {
+func (q *ackQueue) encode(o *outbox, id uint32, a ack) {
 	switch {
 	case q.legacy:
 		o.putLegacyAck(a)
@@ -132,7 +132,7 @@ func (q *acks) encode(o *outbox, id uint32, a ack) {
 }
 
 // startWaiting reports whether the caller must call sendDue: acks are queued, and no other goroutine will send them.
-func (q *acks) startWaiting() bool {
+func (q *ackQueue) startWaiting() bool {
 	if q.n == 0 || q.waiting {
 		return false
 	}

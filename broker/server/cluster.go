@@ -19,22 +19,22 @@ import (
 // serves the requests that other nodes forward to this one.
 
 // clusterConn is the additional state of a connection to a cluster node.
-type member struct {
+type clusterConn struct {
 	// immutable
 	*forward.Session
 	forwarded bool          // the peer is another node, so requests are never forwarded again
-	turn      chan struct{} // capacity 1; hands the write side to a waiting relay
+	writeTurn chan struct{} // capacity 1; hands the write side to a waiting relay
 
 	// owned by the reader
-	opening  []*handle // handles whose OPEN is answered by another goroutine
-	sweepAt  int       // number of handles at which sweepHandles next removes the stale ones
-	appended bool      // runs were appended on this node since the last fence
-	synced   bool      // the metadata was refreshed since the last read
+	opening   []*handle // handles whose OPEN is answered by another goroutine
+	sweepAt   int       // number of handles at which sweepHandles next removes the stale ones
+	appended  bool      // runs were appended on this node since the last fence
+	refreshed bool      // the metadata was refreshed since the last read
 
-	relays int // guarded by outbox.mu; relays that wait for the write side
+	waitingRelays int // guarded by outbox.mu; relays that wait for the write side
 
-	deposed  atomic.Bool                    // a queue subscription ended because this node lost the partition's leadership
-	consumer atomic.Pointer[legacyConsumer] // set for a relayed HermitMQ consumer
+	lostLeader atomic.Bool                    // a queue subscription ended because this node lost the partition's leadership
+	consumer   atomic.Pointer[legacyConsumer] // set for a relayed HermitMQ consumer
 }
 
 // joinCluster creates the router and registers the handlers for calls from other nodes.
@@ -122,7 +122,7 @@ func readBarrier(ctx context.Context, p *broker.Partition) (blocked bool, err er
 }
 
 // needsBarrier reports whether err makes clients rewind or renumber. Such a refusal must not come from a former leader.
-func fromMemory(err error) bool {
+func needsBarrier(err error) bool {
 	switch broker.CodeOf(err).Code {
 	case protocol.OutOfSequence, protocol.Fenced, protocol.OffsetOutOfRange, protocol.LostSuffix:
 		return true
@@ -143,7 +143,7 @@ func (d *handle) confirmRuns() {
 		case lostLeadership(done.Err):
 			c.abort(done.Err)
 		default:
-			doubtful = doubtful || fromMemory(done.Err)
+			doubtful = doubtful || needsBarrier(done.Err)
 		}
 	}
 	if doubtful {
@@ -155,7 +155,7 @@ func (d *handle) confirmRuns() {
 
 // confirmRefusal returns the error to send after a request on a local handle failed with err.
 func (c *conn) confirmRefusal(d *handle, err error) error {
-	if fromMemory(err) {
+	if needsBarrier(err) {
 		err = errors.Join(c.barrier(d.part), err)
 	}
 	if lostLeadership(err) {
@@ -190,11 +190,11 @@ func (c *conn) fence() error {
 // access table changed.
 func (c *conn) refreshRights() bool {
 	m := c.cluster
-	if m == nil || m.synced {
+	if m == nil || m.refreshed {
 		return false
 	}
-	m.synced = true
-	forward.Refresh(c.server.life, c.server.options.Cluster)
+	m.refreshed = true
+	forward.Refresh(c.server.lifetime, c.server.options.Cluster)
 	return c.server.options.Guard.Table() != c.gate.Table() && c.reviewRights() == nil
 }
 
@@ -244,7 +244,7 @@ func (c *conn) retire(d *handle) {
 		}
 	}
 	c.out.mu.Unlock()
-	c.cluster.deposed.Store(true)
+	c.cluster.lostLeader.Store(true)
 	for _, s := range ended {
 		s.endWith(errLeaderChanged)
 	}
@@ -254,13 +254,13 @@ func (c *conn) retire(d *handle) {
 
 // clusterWatch is the watchdog's state on a cluster node.
 type clusterWatch struct {
-	leaders   <-chan struct{}
-	dismissal dismissal
+	leaders <-chan struct{}
+	shedder clientShedder
 }
 
 // check reacts to leader changes and to changes of this node's fitness.
-func (w *clusterWatch) look(s *Server, list []*conn, now int64) {
-	w.dismissal.look(s, list, now)
+func (w *clusterWatch) check(s *Server, list []*conn, now int64) {
+	w.shedder.check(s, list, now)
 	changed := true
 	if w.leaders != nil {
 		select {

@@ -20,7 +20,7 @@ import (
 
 const (
 	maxReadBuffer = 1 << 20         // bytes; the limit of a busy connection's read buffer, unless one frame needs more
-	starveTime    = 5 * time.Second // how long the reader waits for a read buffer
+	memoryTimeout = 5 * time.Second // how long the reader waits for a read buffer
 )
 
 // conn is one client connection.
@@ -39,7 +39,7 @@ type conn struct {
 
 	gate *gate.Gate // the authenticated user and its rights; nil if auth is off
 
-	cluster *member // nil on a standalone server
+	cluster *clusterConn // nil on a standalone server
 
 	pumps    sync.WaitGroup // counts the pump, an appender in serveInline, and transaction goroutines
 	pumpFunc func()         // c.pump, cached because a method value allocates
@@ -55,7 +55,7 @@ type conn struct {
 	settling      []*subscription          // subscriptions with SETTLEs of the current read that are not applied yet
 	unsubscribed  map[uint32]*subscription // queue subscriptions whose leases can still be settled after UNSUBSCRIBE
 	commitScratch protocol.Commit          // reused to decode each COMMIT
-	txns          transacting
+	txns          connTransactions
 	memberships   map[memberKey]*membership
 	skipBytes     uint64 // bytes of a refused run that remain to be discarded
 	knowsPauses   bool   // the client sent protocol.FeaturePressure
@@ -109,7 +109,7 @@ func newConn(s *Server, nc net.Conn, id uint64) *conn {
 	c.sock.Init(nc, socket.Options{Input: &c.in, Clock: &s.tick, Out: &s.counts.bytesOut, Sendfile: &s.counts.sendfileBytes, Copied: &s.counts.copyBytes, Wide: &s.counts.wide, Log: c.log})
 	c.pumpFunc = c.pump
 	if s.router != nil {
-		c.cluster = &member{Session: s.router.NewSession(downstream{c}), turn: make(chan struct{}, 1)}
+		c.cluster = &clusterConn{Session: s.router.NewSession(downstream{c}), writeTurn: make(chan struct{}, 1)}
 	}
 	return c
 }
@@ -121,7 +121,7 @@ func (c *conn) runReader() (restart bool) {
 	err := c.serve()
 	var refusal *protocol.Error
 	switch {
-	case errors.Is(err, errMoves):
+	case errors.Is(err, errRestartReader):
 		return true
 	case err == nil, errors.Is(err, io.EOF):
 		c.setCloseReason(metrics.ClosedEOF)
@@ -145,7 +145,7 @@ func (c *conn) runReader() (restart bool) {
 }
 
 // errRestartReader restarts the read loop on a new goroutine, to release the handshake's stack.
-var errMoves = errors.New("server: the reader moves")
+var errRestartReader = errors.New("server: the reader moves")
 
 // setCloseReason records why the connection ends, unless a reason such as a timeout is already recorded.
 func (c *conn) setCloseReason(how metrics.Closing) {
@@ -176,14 +176,14 @@ func (c *conn) serve() error {
 	case first >= protocol.LegacyProduce && first <= protocol.LegacyCommit && c.server.options.legacy():
 		return c.serveLegacy()
 	case first >= protocol.LegacyProduce && first <= protocol.LegacyCommit:
-		return fmt.Errorf("%w: legacy = off", errNotSpoken)
+		return fmt.Errorf("%w: legacy = off", errProtocolDisabled)
 	default:
 		c.native.Store(true) // so that the peer gets a GOAWAY
 		return &protocol.Error{Code: protocol.BadFrame, Detail: fmt.Sprintf("first byte 0x%02x is neither a REQUEST (0x11) nor a legacy handshake", first)}
 	}
 }
 
-var errNotSpoken = errors.New("server: protocol not served")
+var errProtocolDisabled = errors.New("server: protocol not served")
 
 // goAway queues a GOAWAY frame with the error that ends the connection.
 func (c *conn) goAway(e *protocol.Error) {
@@ -287,7 +287,7 @@ func (c *conn) cleanUp() {
 	}
 	if c.legacy != nil {
 		c.legacy.cancelWait()
-		c.legacy.drop()
+		c.legacy.releaseBuffer()
 	}
 	c.dropParts()
 	c.in.Drop()
@@ -319,7 +319,7 @@ func (c *conn) serveNative() error {
 		}
 		if !c.restarted && c.established.Load() {
 			c.restarted = true
-			return errMoves
+			return errRestartReader
 		}
 		if err := c.fill(); err != nil {
 			return err
@@ -332,7 +332,7 @@ func (c *conn) serveNative() error {
 // Errors: io.EOF; socket errors; protocol.Throttled if no buffer is available within memoryTimeout.
 func (c *conn) fill() error {
 	for !c.in.Room() {
-		if !c.server.buffers.Await(c.in.Larger(), time.Now().Add(starveTime), c.isClosing) {
+		if !c.server.buffers.Await(c.in.Larger(), time.Now().Add(memoryTimeout), c.isClosing) {
 			return &protocol.Error{Code: protocol.Throttled, Detail: "no memory for reading (part of the budget is reserved for deliveries)", Actual: uint64(c.server.buffers.Used()),
 				Limit: uint64(c.server.buffers.Limit()), Setting: "limits.inflight_bytes"}
 		}
@@ -341,7 +341,7 @@ func (c *conn) fill() error {
 	if err == nil {
 		c.in.Filled(n)
 		if c.cluster != nil {
-			c.cluster.synced = false
+			c.cluster.refreshed = false
 		}
 		c.lastReadAt.Store(c.server.tick.Load())
 		c.server.counts.reads.Add(1)

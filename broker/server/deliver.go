@@ -17,9 +17,9 @@ const copyBelow = 12 << 10
 // copyBuffer is what a short run with its header is copied through, bytes.
 const copyBuffer = 16 << 10
 
-// minShare is the least memory for delivering, bytes: two windows for one that turns records into
+// minDeliveryBudget is the least memory for delivering, bytes: two windows for one that turns records into
 // legacy frames, and some for others.
-const minShare = 4 * legacyWindow
+const minDeliveryBudget = 4 * legacyWindow
 
 // deliver sends at most one run of s; the owner of the write side calls it. Afterwards s is
 // ready again, parked, dry or gone, or sendRest has to follow. For a native subscription to a stream it never waits
@@ -32,9 +32,9 @@ func (c *conn) deliver(s *subscription) error {
 	}
 	o := &c.out
 	o.mu.Lock()
-	credit, expired, gone := s.credit, s.expired, s.gone
+	credit, expired, gone := s.credit, s.expired, s.removed
 	if !gone && credit <= 0 && s.cursor.Offset < s.stop {
-		s.dry = true
+		s.needsCredit = true
 		o.mu.Unlock()
 		return nil
 	}
@@ -100,7 +100,7 @@ func (c *conn) parkSubscription(s *subscription, seen storage.End) {
 	}
 	s.parked = true
 	c.out.mu.Lock()
-	gone := s.gone
+	gone := s.removed
 	c.out.mu.Unlock()
 	if gone { // it was removed while it parked
 		s.source().LeaveVisible(&s.waiter)

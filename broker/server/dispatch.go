@@ -25,10 +25,10 @@ type request struct {
 	args        []byte
 	frame       []byte // the whole frame, for relaying
 
-	group string        // group or subscription that the request reads for; set only with auth
-	wait  time.Duration // backoff to send with a THROTTLED refusal
-	after func()        // called once a successful response is queued
-	later bool          // the handler has arranged to send the response later
+	group         string        // group or subscription that the request reads for; set only with auth
+	retryAfter    time.Duration // backoff to send with a THROTTLED refusal
+	afterResponse func()        // called once a successful response is queued
+	async         bool          // the handler has arranged to send the response later
 }
 
 // message is the payload of a response.
@@ -71,13 +71,13 @@ func (c *conn) handleRequest(h *protocol.Header, b []byte) error {
 	c.lastOpcode.Store(uint32(r.opcode))
 	began := time.Now()
 	reply, err := c.dispatch(&r)
-	if err == nil && !r.later && !c.knowsPauses {
+	if err == nil && !r.async && !c.knowsPauses {
 		reply, err = withoutPauses(r.opcode, reply)
 	}
-	if err == nil && !r.later && !c.knowsIDs {
+	if err == nil && !r.async && !c.knowsIDs {
 		reply, err = withoutNewDefaults(r.opcode, reply)
 	}
-	if err == nil && !r.later {
+	if err == nil && !r.async {
 		err = c.respond(&r, reply)
 	}
 	code := protocol.OK
@@ -87,12 +87,12 @@ func (c *conn) handleRequest(h *protocol.Header, b []byte) error {
 		c.stopHTTPRetries(refused)
 		c.server.counts.refusedRequests.Add(1)
 		c.out.mu.Lock()
-		c.out.putRefusal(r.opcode, r.correlation, refused, waitMillis(r.wait))
+		c.out.putRefusal(r.opcode, r.correlation, refused, waitMillis(r.retryAfter))
 		c.out.mu.Unlock()
 	}
 	c.server.options.Meters.Request(r.opcode, code, int64(time.Since(began)))
-	if r.after != nil && err == nil {
-		r.after()
+	if r.afterResponse != nil && err == nil {
+		r.afterResponse()
 	}
 	if err == nil {
 		c.session().Audit(r.forService(), reply, c.peer)
@@ -211,7 +211,7 @@ func (c *conn) waitContext(r *request) (ctx context.Context, done func()) {
 	if r.timeout != 0 {
 		limit = min(limit, time.Duration(r.timeout)*time.Millisecond)
 	}
-	ctx, cancel := context.WithTimeout(c.server.life, limit)
+	ctx, cancel := context.WithTimeout(c.server.lifetime, limit)
 	o := &c.out
 	o.mu.Lock()
 	o.cancel = cancel

@@ -18,7 +18,7 @@ func doAuth(c *conn, r *request) (message, error) {
 		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "AUTH on a connection that is already authenticated as user " + c.gate.User()}
 	}
 	reply, wait, err := c.gate.Authenticate(r.args)
-	if r.wait = wait; err != nil {
+	if r.retryAfter = wait; err != nil {
 		return nil, err
 	}
 	if reply.Done {

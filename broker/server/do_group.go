@@ -33,10 +33,10 @@ type membership struct {
 	topics      []string // that it reads
 
 	// guarded by the outbox's mu
-	begun bool            // GROUP_JOIN is answered
-	over  bool            // nothing is sent any more
-	early []byte          // pushes that came before the answer, at most those of one group
-	why   *protocol.Error // it ended before the answer
+	started bool            // GROUP_JOIN is answered
+	ended   bool            // nothing is sent any more
+	early   []byte          // pushes that came before the answer, at most those of one group
+	endErr  *protocol.Error // it ended before the answer
 }
 
 // doGroupJoin makes the connection a member of a group. Pushes follow the answer.
@@ -67,7 +67,7 @@ func doGroupJoin(c *conn, r *request) (message, error) {
 	if old != nil {
 		old.Close()
 	}
-	r.after = k.begin
+	r.afterResponse = k.begin
 	return &reply, nil
 }
 
@@ -76,7 +76,7 @@ func doGroupJoin(c *conn, r *request) (message, error) {
 func (c *conn) countMemberships() int {
 	if len(c.memberships) >= maxMemberships {
 		c.out.mu.Lock()
-		maps.DeleteFunc(c.memberships, func(_ memberKey, k *membership) bool { return k.over })
+		maps.DeleteFunc(c.memberships, func(_ memberKey, k *membership) bool { return k.ended })
 		c.out.mu.Unlock()
 		c.publishMemberships()
 	}
@@ -95,8 +95,8 @@ func (k *membership) push(m *protocol.GroupPush) {
 	o.mu.Lock()
 	behind := false
 	switch {
-	case k.over || o.closed:
-	case !k.begun:
+	case k.ended || o.closed:
+	case !k.started:
 		k.early = append(k.early, frame...)
 	default:
 		o.pending = append(o.pendingBuffer(), frame...)
@@ -115,11 +115,11 @@ func (k *membership) end(e *protocol.Error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	switch {
-	case k.over:
-	case !k.begun:
-		k.why = e
+	case k.ended:
+	case !k.started:
+		k.endErr = e
 	default:
-		k.over = true
+		k.ended = true
 		o.putError(protocol.OpGroupJoin, k.correlation, e)
 		k.conn.startPump()
 	}
@@ -130,14 +130,14 @@ func (k *membership) begin() {
 	o := &k.conn.out
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	k.begun = true
+	k.started = true
 	if len(k.early) > 0 && !o.closed {
 		o.pending = append(o.pendingBuffer(), k.early...)
 	}
 	k.early = nil
-	if k.why != nil {
-		k.over = true
-		o.putError(protocol.OpGroupJoin, k.correlation, k.why)
+	if k.endErr != nil {
+		k.ended = true
+		o.putError(protocol.OpGroupJoin, k.correlation, k.endErr)
 	}
 }
 
@@ -200,7 +200,7 @@ func doGroupLeave(c *conn, r *request) (message, error) {
 	delete(c.memberships, memberKey{string(r.key), m.Member})
 	c.publishMemberships()
 	c.out.mu.Lock()
-	k.over = true
+	k.ended = true
 	c.out.mu.Unlock()
 	return nil, k.Leave()
 }
@@ -215,7 +215,7 @@ type commitCall struct {
 	whole       bool // a missing leader refuses the request instead of an item
 	owned       bool // it has an owner epoch, so no other client commits in its partitions
 
-	left atomic.Int64 // items that are not answered
+	remaining atomic.Int64 // items that are not answered
 
 	mu      sync.Mutex
 	refused []protocol.SettleRefusal // guarded by mu
@@ -241,11 +241,11 @@ func doCommit(c *conn, r *request) (message, error) {
 	}
 	k := commitCalls.Get().(*commitCall)
 	k.conn, k.correlation, k.items, k.flags = c, r.correlation, len(m.Items), r.flags
-	k.left.Store(int64(k.items))
+	k.remaining.Store(int64(k.items))
 	c.out.mu.Lock()
 	c.out.unacked += k.items
 	c.out.mu.Unlock()
-	r.later = true
+	r.async = true
 	if c.cluster != nil {
 		// Clients retry a member's commit item by item, but one without an owner epoch only as a whole.
 		k.owned = slices.ContainsFunc(m.Items, func(it protocol.GroupStart) bool { return it.Epoch != 0 })
@@ -289,7 +289,7 @@ func (k *commitCall) Committed(item int, err error) {
 		k.refused = append(k.refused, protocol.SettleRefusal{Item: uint32(item), Status: e.Code, Detail: e.Text()})
 		k.mu.Unlock()
 	}
-	if k.left.Add(-1) == 0 {
+	if k.remaining.Add(-1) == 0 {
 		k.answer()
 	}
 }

@@ -72,7 +72,7 @@ func doKill(c *conn, r *request) (message, error) {
 	if victim == nil {
 		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "no such connection", Actual: m.ID, Setting: "id", Hint: "millrace conns lists the connections"}
 	}
-	r.after = victim.kill
+	r.afterResponse = victim.kill
 	return nil, nil
 }
 
@@ -103,7 +103,7 @@ func (s *Server) Progress() operate.DrainReply {
 	switch p := s.options.Process; {
 	case s.draining.Load():
 		d.State = operate.DrainLeaves
-		d.LeftMillis = millisSince(s.drainTo.Load(), s.tick.Load())
+		d.LeftMillis = millisSince(s.drainDeadline.Load(), s.tick.Load())
 	case p != nil && p.Draining():
 		d.State = operate.DrainAsked
 	}

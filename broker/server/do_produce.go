@@ -31,7 +31,7 @@ type handle struct {
 	rightsTable *auth.Table // the access table from which writable was computed
 	writable    bool        // the user may write to the topic
 
-	acks acks // guarded by outbox.mu
+	acks ackQueue // guarded by outbox.mu
 }
 
 // cancelWait unregisters the handle's durability waiter.
@@ -41,8 +41,8 @@ func (d *handle) cancelWait() {
 	}
 }
 
-// producedRun is the state of a PRODUCE run from its arrival until its ack is queued.
-type run struct {
+// producedRun is the state of a PRODUCE producedRun from its arrival until its ack is queued.
+type producedRun struct {
 	sequence uint64
 	level    protocol.Level
 	refused  *protocol.Error
@@ -65,7 +65,7 @@ func (c *conn) produce(h *protocol.Header, b []byte) (used int, err error) {
 		c.lastHandle = c.handles[h.Handle()]
 	}
 	d := c.lastHandle
-	r := run{sequence: h.Offset(), level: h.Level()}
+	r := producedRun{sequence: h.Offset(), level: h.Level()}
 	if d == nil || d.route != nil && !c.awaitRoute(d) {
 		r.refused = &protocol.Error{Code: protocol.UnknownHandle, Detail: fmt.Sprintf("handle %d", h.Handle())}
 		c.refuseRunNow(h.Handle(), r)
@@ -219,7 +219,7 @@ func (c *conn) applyBatches() {
 // appendRuns appends the runs of the current read and queues their acks. It makes one call per handle, unless runs are
 // delayed. All appends precede the first ack, so that they can share a write and an fsync.
 func (c *conn) appendRuns() {
-	gather := len(c.appending) > 0 && c.server.open.Load() >= manyConnections
+	gather := len(c.appending) > 0 && c.server.numConns.Load() >= manyConnections
 	stage := gather || len(c.appending) > 1
 	for _, d := range c.appending {
 		for b := d.batch; len(b.outcomes) < len(b.entries); {
@@ -308,7 +308,7 @@ func delayed(r *protocol.Run) bool { return r.Flags&protocol.FlagDeliverAt != 0 
 
 // queueAck queues the ack of one run, or one ack per part if the run contained duplicates; outbox.mu is held. next is
 // the index of the run's entry in the batch. Runs that were refused before the append have no entry.
-func (d *handle) queueAck(o *outbox, r *run, next *int, ahead bool) {
+func (d *handle) queueAck(o *outbox, r *producedRun, next *int, ahead bool) {
 	if r.refused == nil {
 		e, done := &d.batch.entries[*next], &d.batch.outcomes[*next]
 		*next++
@@ -321,14 +321,14 @@ func (d *handle) queueAck(o *outbox, r *run, next *int, ahead bool) {
 		}
 		r.refused = broker.CodeOf(done.Err)
 	}
-	d.conn.server.refusedRun(r.refused.Code)
+	d.conn.server.countRefusedRun(r.refused.Code)
 	d.acks.add(o, d, ack{sequence: r.sequence, refused: r.refused})
 }
 
 func repeated(p broker.Part) bool { return p.Duplicate || p.Conflict }
 
 // queueAccepted queues the acks of a run that was not refused.
-func (d *handle) queueAccepted(o *outbox, r *run, e *storage.Entry, done *broker.Receipt) {
+func (d *handle) queueAccepted(o *outbox, r *producedRun, e *storage.Entry, done *broker.Receipt) {
 	if r.level == protocol.LevelNone {
 		return
 	}
@@ -365,15 +365,15 @@ func (d *handle) queueAccepted(o *outbox, r *run, e *storage.Entry, done *broker
 }
 
 // refuseRunNow refuses a run without going through an ack queue, because its handle is unknown or remote.
-func (c *conn) refuseRunNow(id uint32, r run) {
-	c.server.refusedRun(r.refused.Code)
+func (c *conn) refuseRunNow(id uint32, r producedRun) {
+	c.server.countRefusedRun(r.refused.Code)
 	c.out.mu.Lock()
 	c.out.putAck(id, ack{sequence: r.sequence, refused: r.refused})
 	c.out.mu.Unlock()
 }
 
 // countRefusedRun records a refused run in the counters and metrics.
-func (s *Server) refusedRun(code protocol.Code) {
+func (s *Server) countRefusedRun(code protocol.Code) {
 	s.counts.refusedRuns.Add(1)
 	s.options.Meters.Request(metrics.ProduceRuns, code, -1)
 	s.options.Meters.Refuse(code)

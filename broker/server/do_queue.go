@@ -46,12 +46,12 @@ func (c *conn) subscribeQueue(r *request, m *protocol.QueueSubscribe, pooled *pr
 		return nil, err
 	}
 	s := &subscription{conn: c, id: m.Subscription, group: r.group, handle: d, part: d.part, correlation: r.correlation, stop: protocol.NoStop,
-		maxFrame: int64(either(c.maxFrame, math.MaxUint32)), credit: int64(m.Credit), queue: &queueFlow{detached: m.Flags&protocol.QueueDetached != 0}}
+		maxFrame: int64(orDefault(c.maxFrame, math.MaxUint32)), credit: int64(m.Credit), queue: &queueDelivery{detached: m.Flags&protocol.QueueDetached != 0}}
 	s.waiter.Wake = s.wake
-	s.queue.slicing.init(s)
+	s.queue.slicer.init(s)
 	wake := s.wake
 	if pooled != nil {
-		s.queue.pool, wake = &poolFlow{}, s.wakePool
+		s.queue.pool, wake = &poolDelivery{}, s.wakePool
 	}
 	ctx, done := c.waitContext(r)
 	defer done()
@@ -70,7 +70,7 @@ func (c *conn) subscribeQueue(r *request, m *protocol.QueueSubscribe, pooled *pr
 	}
 	s.queue.consumer = consumer
 	c.endUnsubscribed(func(old *subscription) bool { return old.id == s.id })
-	r.after = func() { s.start(0); c.kick() }
+	r.afterResponse = func() { s.start(0); c.kick() }
 	if options.LateAcks {
 		return service.Counted{Reply: &reply, Items: int(uint32(d.topic().ID()))}, nil
 	}

@@ -38,7 +38,7 @@ func doHello(c *conn, r *request) (message, error) {
 	known := c.gate == nil
 	if !known {
 		if c.cluster != nil { // the user or its password may be newer than this node's table
-			forward.Refresh(c.server.life, o.Cluster)
+			forward.Refresh(c.server.lifetime, o.Cluster)
 		}
 		var err error
 		if known, err = c.authByTransport(); err != nil {

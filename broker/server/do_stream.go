@@ -55,7 +55,7 @@ func doGroupSubscribe(c *conn, r *request) (message, error) {
 func (c *conn) startAfterResponse(r *request, s *subscription) {
 	s.group = r.group
 	timeout := min(time.Duration(r.timeout)*time.Millisecond, maxTimeout)
-	r.after = func() { s.start(timeout); c.kick() }
+	r.afterResponse = func() { s.start(timeout); c.kick() }
 }
 
 // prepareStream makes the subscription that m asks for.
@@ -92,7 +92,7 @@ func (c *conn) prepareStream(r *request, m *protocol.Subscribe) (*subscription, 
 		return nil, nil, err
 	}
 	s := c.newStream(r, m, d, d.part)
-	s.place(cursor, &reply)
+	s.setRange(cursor, &reply)
 	return s, &reply, nil
 }
 
@@ -122,19 +122,19 @@ func resolve(p *broker.Partition, m *protocol.Subscribe, barrier func() (blocked
 func (c *conn) newStream(r *request, m *protocol.Subscribe, d *handle, p *broker.Partition) *subscription {
 	s := &subscription{conn: c, id: m.Subscription, handle: d, part: p, correlation: r.correlation,
 		oneShot: m.Flags&protocol.SubscribeOneShot != 0, credit: int64(min(m.Credit, math.MaxInt64))}
-	s.maxFrame = int64(either(c.maxFrame, math.MaxUint32))
+	s.maxFrame = int64(orDefault(c.maxFrame, math.MaxUint32))
 	if s.oneShot {
 		s.credit = max(s.credit, 1)
 	}
 	s.waiter.Wake = s.wake
 	if c.sock.Direct() {
-		s.waiter.Serve = s.serve
+		s.waiter.Serve = s.serveInline
 	}
 	return s
 }
 
-// place gives a new subscription its range.
-func (s *subscription) place(cursor storage.Cursor, reply *protocol.SubscribeReply) {
+// setRange gives a new subscription its range.
+func (s *subscription) setRange(cursor storage.Cursor, reply *protocol.SubscribeReply) {
 	s.cursor, s.stop = cursor, reply.Stop
 	if reply.Start >= reply.Stop {
 		s.cursor.Offset = reply.Stop // nothing is wanted, not even the batch around it
@@ -163,7 +163,7 @@ func doUnsubscribe(c *conn, r *request) (message, error) {
 	s := c.out.subs[m.Subscription]
 	keep := s != nil && s.queue != nil && !s.queue.detached && len(c.unsubscribed) < c.server.limits.Load().Subscriptions
 	if keep {
-		s.queue.resting = true
+		s.queue.unsubscribed = true
 	}
 	c.out.mu.Unlock()
 	c.dropMatching(func(s *subscription) bool { return s.id == m.Subscription })
@@ -210,8 +210,8 @@ func (c *conn) handleCredit(h *protocol.Header) error {
 	} else {
 		s.credit += n
 	}
-	if s.dry && s.credit > 0 {
-		s.dry = false
+	if s.needsCredit && s.credit > 0 {
+		s.needsCredit = false
 		o.enqueue(s)
 		c.startPump()
 	}

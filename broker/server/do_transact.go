@@ -19,8 +19,8 @@ const (
 	transactionOverhead = 16 << 10
 )
 
-// transacting is the transactions of a connection.
-type transacting struct {
+// connTransactions is the transactions of a connection.
+type connTransactions struct {
 	// owned by the reader
 	parts   []byte // of the request that is being received; its capacity is the request's size
 	refused error  // why its earlier parts were dropped
@@ -31,7 +31,7 @@ type transacting struct {
 // chargeTransaction counts a request of that size against both bounds.
 func (c *conn) chargeTransaction(size int) error {
 	n := int64(size + transactionOverhead)
-	own, all := c.txns.charged.Add(n), c.server.transacting.Add(n)
+	own, all := c.txns.charged.Add(n), c.server.txnBytes.Add(n)
 	if own <= maxConnTransactions && all <= maxAllTransactions {
 		return nil
 	}
@@ -44,7 +44,7 @@ func (c *conn) chargeTransaction(size int) error {
 
 func (c *conn) refundTransaction(size int) {
 	c.txns.charged.Add(-int64(size + transactionOverhead))
-	c.server.transacting.Add(-int64(size + transactionOverhead))
+	c.server.txnBytes.Add(-int64(size + transactionOverhead))
 }
 
 // dropParts forgets an incomplete request.
@@ -96,14 +96,14 @@ func doTransact(c *conn, r *request) (message, error) {
 		c.refundTransaction(len(whole))
 		return nil, err
 	}
-	r.later = true
+	r.async = true
 	answer := request{opcode: r.opcode, correlation: r.correlation}
 	o := &c.out
 	o.mu.Lock()
 	o.unacked++
 	o.mu.Unlock()
 	c.pumps.Go(func() {
-		ctx, cancel := context.WithTimeout(c.server.life, maxWait)
+		ctx, cancel := context.WithTimeout(c.server.lifetime, maxWait)
 		defer cancel()
 		err := seam.Of(c.server.broker).Transact(ctx, topic, m, whole)
 		c.refundTransaction(len(whole))

@@ -22,10 +22,10 @@ import (
 const (
 	// drainIdleChecks is the number of consecutive checks that must find a connection idle before the drain closes it.
 	// One is not enough, because input that has just arrived may not have woken the reader yet.
-	quietLooks = 5
+	drainIdleChecks = 5
 	// goAwayGrace is how long an idle client with closesAfterGoAway has to disconnect. Requests that it sent before it
 	// saw the GOAWAY are answered in this time. A client that may hold messages has until the drain's deadline.
-	farewellTime = time.Second
+	goAwayGrace = time.Second
 )
 
 // Shutdown stops the server gracefully. It refuses new connections and runs, and sends GOAWAY to all clients. What
@@ -35,9 +35,9 @@ const (
 //
 // Errors: that of ctx, if connections were closed forcibly.
 func (s *Server) Shutdown(ctx context.Context) error {
-	s.drainFrom.Store(s.tick.Load())
+	s.drainStart.Store(s.tick.Load())
 	if deadline, ok := ctx.Deadline(); ok {
-		s.drainTo.Store(int64(deadline.Sub(s.start)))
+		s.drainDeadline.Store(int64(deadline.Sub(s.start)))
 	}
 	s.draining.Store(true)
 	for _, c := range s.stopAccepting() {
@@ -46,7 +46,7 @@ func (s *Server) Shutdown(ctx context.Context) error {
 		c.out.mu.Unlock()
 	}
 	select {
-	case s.hurry <- struct{}{}:
+	case s.drainStarted <- struct{}{}:
 	default:
 	}
 	var err error
@@ -65,7 +65,7 @@ func (c *conn) announceDrain(now int64) {
 	}
 	c.goAwaySent = true
 	left := uint32(0)
-	if to := c.server.drainTo.Load(); to != 0 {
+	if to := c.server.drainDeadline.Load(); to != 0 {
 		left = uint32(min(max(0, (to-now)/int64(time.Millisecond)), math.MaxUint32))
 	}
 	var away protocol.Header
@@ -87,7 +87,7 @@ func (c *conn) closeIfDrained(now int64) {
 		c.idleChecks = 0
 		return
 	}
-	if c.idleChecks++; c.idleChecks < quietLooks {
+	if c.idleChecks++; c.idleChecks < drainIdleChecks {
 		return
 	}
 	o := &c.out
@@ -113,5 +113,5 @@ func (c *conn) inDrainGrace(now int64) bool {
 	case c.numConsumers.Load()+c.numMemberships.Load() > 0, c.relaying() && c.cluster.Consuming():
 		return true
 	}
-	return now-s.drainFrom.Load() < int64(farewellTime)
+	return now-s.drainStart.Load() < int64(goAwayGrace)
 }

@@ -45,7 +45,7 @@ func (c *conn) subscribeAtFollower(r *request, d *handle) *protocol.SubscribeRep
 		return nil
 	}
 	s.follower = reading
-	s.place(cursor, reply)
+	s.setRange(cursor, reply)
 	c.startAfterResponse(r, s)
 	return reply
 }

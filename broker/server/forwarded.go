@@ -29,12 +29,12 @@ func (s *Server) ServeForwarded(nc net.Conn) {
 		nc.Close()
 		return
 	}
-	s.next++
+	s.lastConnID++
 	s.forwarded++
-	c := newConn(s, nc, s.next)
+	c := newConn(s, nc, s.lastConnID)
 	c.cluster.forwarded = true
 	s.conns[c.id] = c
-	s.open.Add(1)
+	s.numConns.Add(1)
 	s.strangers.Add(1)
 	s.readers.Add(1)
 	s.mu.Unlock()
@@ -55,7 +55,7 @@ func (c *conn) serveForwarded() error {
 	c.decompresses.Store(origin.Decompresses)
 	c.native.Store(origin.Legacy == nil)
 	if c.gate != nil {
-		if err := c.server.assume(c.server.life, c.gate, origin.User); err != nil {
+		if err := c.server.assumeUser(c.server.lifetime, c.gate, origin.User); err != nil {
 			return err
 		}
 	}
@@ -95,8 +95,8 @@ func (c *conn) readOrigin() (origin forward.Origin, err error) {
 	}
 }
 
-// assume makes a gate that of a user whom another node has authenticated.
-func (s *Server) assume(ctx context.Context, g *gate.Gate, user string) error {
+// assumeUser makes a gate that of a user whom another node has authenticated.
+func (s *Server) assumeUser(ctx context.Context, g *gate.Gate, user string) error {
 	if err := g.Assume(user); err == nil || s.options.Cluster == nil {
 		return err
 	}
@@ -137,7 +137,7 @@ func (c *conn) openForwarded(r *request) (message, error) {
 	if err := c.mayOpen(); err != nil {
 		return nil, err
 	}
-	t, err := c.server.topicWithID(c.server.life, string(r.key), m.Topic)
+	t, err := c.server.topicWithID(c.server.lifetime, string(r.key), m.Topic)
 	if err != nil {
 		return nil, err
 	}
@@ -168,14 +168,14 @@ func (s *Server) serveExecution(ctx context.Context, payload []byte) ([]byte, er
 	if err := e.Decode(payload); err != nil {
 		return nil, err
 	}
-	result, err := s.execution(ctx, &e)
+	result, err := s.runExecution(ctx, &e)
 	if err != nil {
 		return nil, broker.CodeOf(service.Interrupted(ctx, err))
 	}
 	return result.Encode(), nil
 }
 
-func (s *Server) execution(ctx context.Context, e *forward.Execution) (result forward.Result, err error) {
+func (s *Server) runExecution(ctx context.Context, e *forward.Execution) (result forward.Result, err error) {
 	if !forward.Routes(e.Opcode) {
 		return result, &protocol.Error{Code: protocol.Unsupported, Detail: e.Opcode.String() + " from another node"}
 	}
@@ -185,7 +185,7 @@ func (s *Server) execution(ctx context.Context, e *forward.Execution) (result fo
 	var g *gate.Gate
 	if s.options.Auth {
 		g = gate.New(s.options.Guard, remoteSite{s}, &s.counts.authHashes)
-		if err := s.assume(ctx, g, e.User); err != nil {
+		if err := s.assumeUser(ctx, g, e.User); err != nil {
 			return result, err
 		}
 	}

@@ -83,10 +83,10 @@ func (c *conn) legacyHello() (protocol.LegacyHello, error) {
 // here, of the client's frames under headers of ours.
 type legacyProducer struct {
 	handle
-	wrapped []byte   // opaque DATA frames of this read; memory of the pool
-	turn    bool     // it holds the server's wrapTurn
-	counts  []uint32 // recordCount of each
-	one     [1]storage.Entry
+	wrapped    []byte   // opaque DATA frames of this read; memory of the pool
+	overBudget bool     // it holds the server's wrapTurn
+	counts     []uint32 // recordCount of each
+	one        [1]storage.Entry
 
 	partition uint32 // with a route
 }
@@ -96,8 +96,8 @@ func (c *conn) legacyProduce(l *legacyProducer) error {
 	l.waiter.Wake = l.wake
 	c.legacy = l
 	for {
-		err := l.take()
-		l.drop()
+		err := l.processInput()
+		l.releaseBuffer()
 		c.flush()
 		if err != nil {
 			return err
@@ -115,8 +115,8 @@ func (c *conn) legacyProduce(l *legacyProducer) error {
 // producer's timestamp and the tail.
 const legacyOverhead = protocol.PreludeSize + 8 + protocol.TailSize
 
-// take wraps and appends every whole frame of the input, many with one append.
-func (l *legacyProducer) take() error {
+// processInput wraps and appends every whole frame of the input, many with one append.
+func (l *legacyProducer) processInput() error {
 	in := &l.conn.in
 	limit := l.topic().Settings().MaxMessageBytes
 	for {
@@ -128,8 +128,8 @@ func (l *legacyProducer) take() error {
 		}
 		if len(l.wrapped)+n+legacyOverhead > cap(l.wrapped) {
 			l.append()
-			l.drop()
-			l.hold(len(b) + buffer.Small)
+			l.releaseBuffer()
+			l.acquireBuffer(len(b) + buffer.Small)
 		}
 		l.wrapped, err = protocol.AppendLegacy(l.wrapped, b[:n])
 		if err != nil {
@@ -204,29 +204,29 @@ func (l *legacyProducer) answerFrames(a ack, counts []uint32) {
 	}
 }
 
-// hold takes a wrapping buffer of n bytes. When the budget is used up, by frames that may all
+// acquireBuffer takes a wrapping buffer of n bytes. When the budget is used up, by frames that may all
 // wait to be wrapped, one producer after the other goes beyond it.
-func (l *legacyProducer) hold(n int) {
+func (l *legacyProducer) acquireBuffer(n int) {
 	s := l.conn.server
 	buf := s.buffers.Take(n)
 	if buf == nil {
-		s.wrapTurn.Lock()
-		l.turn = true
+		s.overBudgetMu.Lock()
+		l.overBudget = true
 		buf = s.buffers.Force(n)
 	}
 	l.wrapped = buf[:0]
 }
 
-// drop gives the wrapping buffer back.
-func (l *legacyProducer) drop() {
+// releaseBuffer gives the wrapping buffer back.
+func (l *legacyProducer) releaseBuffer() {
 	s := l.conn.server
 	if cap(l.wrapped) > 0 {
 		s.buffers.Give(l.wrapped[:cap(l.wrapped)])
 		l.wrapped = nil
 	}
-	if l.turn {
-		l.turn = false
-		s.wrapTurn.Unlock()
+	if l.overBudget {
+		l.overBudget = false
+		s.overBudgetMu.Unlock()
 	}
 }
 
@@ -248,7 +248,7 @@ func (o *outbox) putLegacyAck(a ack) {
 
 // legacyCommit stores a position and says so with one byte.
 func (c *conn) legacyCommit(p *broker.Partition, h *protocol.LegacyHello) error {
-	if err := p.Commit(c.server.life, h.Group, h.Offset); err != nil {
+	if err := p.Commit(c.server.lifetime, h.Group, h.Offset); err != nil {
 		return err
 	}
 	c.legacyCommitted()

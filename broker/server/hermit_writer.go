@@ -50,11 +50,11 @@ type legacyWriter struct {
 type legacyState uint8
 
 const (
-	legacyDone    legacyState = iota // the section is sent
-	legacyBlocked                    // the socket takes no more
-	legacyStarved                    // no buffers
-	legacyLarge                      // piece is to be sent from the file
-	legacyFilled                     // filled bytes of own are to be written
+	legacyDone     legacyState = iota // the section is sent
+	legacyBlocked                     // the socket takes no more
+	legacyNoBuffer                    // no buffers
+	legacyLarge                       // piece is to be sent from the file
+	legacyFilled                      // filled bytes of own are to be written
 	legacyFailed
 )
 
@@ -74,7 +74,7 @@ func (w *legacyWriter) send(section *storage.Section) error {
 			return nil
 		case legacyFailed:
 			return w.err
-		case legacyStarved:
+		case legacyNoBuffer:
 			if !c.server.buffers.AwaitOut(2*legacyWindow, c.isClosing) {
 				return net.ErrClosed
 			}
@@ -93,16 +93,16 @@ func (w *legacyWriter) send(section *storage.Section) error {
 // try is the body of send: true when it has a state to act on, false to be called again when
 // the socket takes bytes.
 func (w *legacyWriter) try(fd uintptr) bool {
-	if w.state = legacyStarved; !w.hold() {
+	if w.state = legacyNoBuffer; !w.acquireBuffers() {
 		return true
 	}
-	w.state, w.err = w.pass(fd)
-	w.release()
+	w.state, w.err = w.writeFrames(fd)
+	w.releaseBuffers()
 	return w.state != legacyBlocked
 }
 
-// hold takes the buffers.
-func (w *legacyWriter) hold() bool {
+// acquireBuffers takes the buffers.
+func (w *legacyWriter) acquireBuffers() bool {
 	pool := w.conn.server.buffers
 	window := pool.TakeOut(legacyWindow)
 	if window == nil {
@@ -118,8 +118,8 @@ func (w *legacyWriter) hold() bool {
 	return true
 }
 
-// release gives the buffers back.
-func (w *legacyWriter) release() {
+// releaseBuffers gives the buffers back.
+func (w *legacyWriter) releaseBuffers() {
 	pool := w.conn.server.buffers
 	pool.GiveOut(w.frames.Drop())
 	if w.conn.sock.Direct() {
@@ -141,8 +141,8 @@ func (w *legacyWriter) writeOwn(n int) error {
 	return w.conn.sock.Write(w.own[:n])
 }
 
-// pass makes and writes one filling of out after the other.
-func (w *legacyWriter) pass(fd uintptr) (legacyState, error) {
+// writeFrames makes and writes one filling of out after the other.
+func (w *legacyWriter) writeFrames(fd uintptr) (legacyState, error) {
 	for {
 		start := w.frames.Place()
 		n, large, err := w.fill()

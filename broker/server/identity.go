@@ -87,8 +87,8 @@ func (c *conn) closeWithError(why *protocol.Error) {
 	c.finish()
 }
 
-// endExpired ends connections whose token is over. The watch calls it, several times a second.
-func (s *Server) endExpired(list []*conn) {
+// closeExpired ends connections whose token is over. The watch calls it, several times a second.
+func (s *Server) closeExpired(list []*conn) {
 	t, now := s.options.Guard.Table(), s.broker.Now()
 	for _, c := range list {
 		if i := c.gate.Identity(); i != nil && i.Expired(t, now) && c.lingerSince.Load() == 0 {

@@ -12,8 +12,8 @@ type Limits struct {
 
 // Reconfigure replaces the limits; 0 is the default of the option.
 func (s *Server) Reconfigure(l Limits) {
-	l.Connections = either(l.Connections, 10_000)
-	l.Handles = either(l.Handles, protocol.MaxHandles)
-	l.Subscriptions = either(l.Subscriptions, protocol.MaxSubscriptions)
+	l.Connections = orDefault(l.Connections, 10_000)
+	l.Handles = orDefault(l.Handles, protocol.MaxHandles)
+	l.Subscriptions = orDefault(l.Subscriptions, protocol.MaxSubscriptions)
 	s.limits.Store(&l)
 }

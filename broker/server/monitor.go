@@ -15,7 +15,7 @@ func (s *Server) startMonitor() {
 	cluster, _ := s.options.Cluster.(monitor.Cluster)
 	m := monitor.New(monitor.Options{Broker: s.broker, Cluster: cluster, Stats: s.Stats, Health: s.health, Visible: s.visibleTo})
 	s.service.Monitor, s.monitorHandle = m, monitor.HandleOf(m)
-	s.joined.Go(func() { m.Run(s.life) })
+	s.background.Go(func() { m.Run(s.lifetime) })
 }
 
 // visibleTo returns what a user may describe, whom this node or another one has authenticated.
@@ -24,7 +24,7 @@ func (s *Server) visibleTo(ctx context.Context, user string) (monitor.Visible, e
 		return func(access.Resource, string) bool { return true }, nil
 	}
 	g := gate.New(s.options.Guard, remoteSite{s}, &s.counts.authHashes)
-	if err := s.assume(ctx, g, user); err != nil {
+	if err := s.assumeUser(ctx, g, user); err != nil {
 		return nil, err
 	}
 	return func(on access.Resource, name string) bool { return g.View().Allows(on, name, protocol.RightDescribe) }, nil

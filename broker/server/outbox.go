@@ -8,10 +8,10 @@ import (
 )
 
 const (
-	maxPending = 1 << 20 // bytes of unsent control frames at which the reader stops reading
-	maxUnacked = 16384   // unanswered runs and SETTLEs at which the reader stops reading
-	fewUnacked = 64      // replaces maxUnacked while the memory budget is exhausted
-	crowded    = 1 << 18 // bytes of unsent control frames at which the reader flushes between two requests
+	maxPending           = 1 << 20 // bytes of unsent control frames at which the reader stops reading
+	maxUnacked           = 16384   // unanswered runs and SETTLEs at which the reader stops reading
+	maxUnackedOverBudget = 64      // replaces maxUnacked while the memory budget is exhausted
+	flushThreshold       = 1 << 18 // bytes of unsent control frames at which the reader flushes between two requests
 )
 
 // outbox holds a connection's outgoing control frames and the subscriptions that are ready to deliver. Its lock is
@@ -46,7 +46,7 @@ func (o *outbox) init(s *spares) { o.spares, o.room.L = s, &o.mu }
 // pendingBuffer returns pending for the caller to append to, taking a spare buffer if needed; mu is held.
 func (o *outbox) pendingBuffer() []byte {
 	if o.pending == nil {
-		o.pending = o.spares.frames()
+		o.pending = o.spares.frameBuffer()
 	}
 	return o.pending
 }
@@ -60,7 +60,7 @@ func (o *outbox) add(h *protocol.Header) {
 
 // enqueue puts s at the end of the ready list; mu is held.
 func (o *outbox) enqueue(s *subscription) {
-	if s.queued || s.gone || o.closed || o.finishing || o.draining {
+	if s.queued || s.removed || o.closed || o.finishing || o.draining {
 		return
 	}
 	s.queued, s.next = true, nil
@@ -145,7 +145,7 @@ func (c *conn) flush() {
 	o.mu.Unlock()
 
 	err := c.sock.Write(buf)
-	o.spares.keepFrames(buf)
+	o.spares.keepFrameBuffer(buf)
 
 	o.mu.Lock()
 	c.releaseWriteSide()
@@ -184,7 +184,7 @@ func (c *conn) pump() {
 		o.mu.Unlock()
 
 		err := c.sock.Write(buf)
-		o.spares.keepFrames(buf)
+		o.spares.keepFrameBuffer(buf)
 		if err == nil && s != nil {
 			err = c.deliver(s)
 		}
@@ -236,7 +236,7 @@ func (c *conn) flushIfLarge() error {
 	c.out.mu.Lock()
 	n := len(c.out.pending)
 	c.out.mu.Unlock()
-	if n < crowded {
+	if n < flushThreshold {
 		return nil
 	}
 	c.flush()
@@ -252,7 +252,7 @@ func (c *conn) awaitRoom() bool {
 	o := &c.out
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	for !o.closed && !o.finishing && (len(o.pending) > maxPending || o.unacked > maxUnacked || o.unacked > fewUnacked && c.server.buffers.Over()) {
+	for !o.closed && !o.finishing && (len(o.pending) > maxPending || o.unacked > maxUnacked || o.unacked > maxUnackedOverBudget && c.server.buffers.Over()) {
 		c.server.counts.throttled.Add(1)
 		o.room.Wait()
 	}

@@ -13,7 +13,7 @@ const (
 	maxTable = 1000  // grants of one run: its lease table fits a control frame
 )
 
-// queueFlow is what a subscription to a queue has beside the fields of every subscription.
+// queueDelivery is what a subscription to a queue has beside the fields of every subscription.
 //
 //	          CREDIT                         one run
 //	dry ───────────────▶ ready ──▶ grants ─────────────▶ ready
@@ -24,34 +24,34 @@ const (
 //
 // Leases whose messages were sent stay with the consumer for a grace when the subscription ends;
 // those whose messages were not are given back at once.
-type queueFlow struct {
+type queueDelivery struct {
 	// immutable
 	consumer *broker.Consumer
-	detached bool      // protocol.QueueDetached
-	pool     *poolFlow // nil = it has standing credit
+	detached bool          // protocol.QueueDetached
+	pool     *poolDelivery // nil = it has standing credit
 
-	settles *settles // owned by the reader: SETTLEs of this read; nil = none
+	settles *settleBatch // owned by the reader: SETTLEs of this read; nil = none
 
 	// owned by the owner of the write side, in the end by who closes
-	grants  []protocol.Grant // memory of spares; nil when there are none
-	at      int              // of grants, the first that is not sent; what was sent of it is cut off
-	wait    uint64           // index that must be durable before they are; 0 = none
-	run     queueRun         // that is being sent
-	slicing slicing
-	head    frameHead // of the frame that nextRun looks at
+	grants      []protocol.Grant // memory of spares; nil when there are none
+	firstUnsent int              // of grants, the first that is not sent; what was sent of it is cut off
+	waitIndex   uint64           // index that must be durable before they are; 0 = none
+	run         queueRun         // that is being sent
+	slicer      sliceWriter
+	head        frameHead // of the frame that nextRun looks at
 
 	// guarded by the outbox's mu
-	resting bool // it was left, and what it holds may still be settled
-	serving bool // the owner of the write side is at it, and closes when it is over meanwhile
-	closed  bool
+	unsubscribed bool // it was left, and what it holds may still be settled
+	delivering   bool // the owner of the write side is at it, and closes when it is over meanwhile
+	closed       bool
 }
 
-// left are the grants that are not sent.
-func (q *queueFlow) left() []protocol.Grant { return q.grants[q.at:] }
+// unsent are the grants that are not sent.
+func (q *queueDelivery) unsent() []protocol.Grant { return q.grants[q.firstUnsent:] }
 
-// stretch is the end of the messages that are granted without a gap from the first grant on.
-func (q *queueFlow) stretch() uint64 {
-	list := q.left()
+// contiguousEnd is the end of the messages that are granted without a gap from the first grant on.
+func (q *queueDelivery) contiguousEnd() uint64 {
+	list := q.unsent()
 	stop := list[0].Base
 	for i := range list[:min(len(list), maxTable)] {
 		if list[i].Base != stop {
@@ -62,10 +62,10 @@ func (q *queueFlow) stretch() uint64 {
 	return stop
 }
 
-// within counts the grants and the messages of them that one run takes which ends at end: those in
+// countWithin counts the grants and the messages of them that one run takes which ends at end: those in
 // the order of their offsets, the last one maybe in part.
-func (q *queueFlow) within(end uint64) (n int, messages uint64) {
-	list := q.left()
+func (q *queueDelivery) countWithin(end uint64) (n int, messages uint64) {
+	list := q.unsent()
 	at := list[0].Base
 	for i := range list[:min(len(list), maxTable)] {
 		g := &list[i]
@@ -80,8 +80,8 @@ func (q *queueFlow) within(end uint64) (n int, messages uint64) {
 }
 
 // appendTable appends the lease table of a run that takes n grants and ends at end.
-func (q *queueFlow) appendTable(dst []byte, n int, end uint64) []byte {
-	for _, g := range q.left()[:n] {
+func (q *queueDelivery) appendTable(dst []byte, n int, end uint64) []byte {
+	for _, g := range q.unsent()[:n] {
 		g.Records = uint32(min(g.End(), end) - g.Base)
 		dst = g.AppendTo(dst)
 	}
@@ -89,8 +89,8 @@ func (q *queueFlow) appendTable(dst []byte, n int, end uint64) []byte {
 }
 
 // advance moves behind what a run took.
-func (q *queueFlow) advance(n int, end uint64, s *spares) {
-	last := &q.left()[n-1]
+func (q *queueDelivery) advance(n int, end uint64, s *spares) {
+	last := &q.unsent()[n-1]
 	if last.End() > end {
 		last.Base, last.Records = end, uint32(last.End()-end)
 		n--
@@ -99,17 +99,17 @@ func (q *queueFlow) advance(n int, end uint64, s *spares) {
 }
 
 // skip moves behind n grants.
-func (q *queueFlow) skip(n int, s *spares) {
-	if q.at += n; q.at == len(q.grants) {
+func (q *queueDelivery) skip(n int, s *spares) {
+	if q.firstUnsent += n; q.firstUnsent == len(q.grants) {
 		s.keepGrants(q.grants)
-		q.grants, q.at, q.wait = nil, 0, 0
+		q.grants, q.firstUnsent, q.waitIndex = nil, 0, 0
 	}
 }
 
-// giveBack releases the first n grants, which were not sent.
-func (q *queueFlow) giveBack(n int, s *spares) error {
-	var b settles
-	for _, g := range q.left()[:n] {
+// releaseGrants releases the first n grants, which were not sent.
+func (q *queueDelivery) releaseGrants(n int, s *spares) error {
+	var b settleBatch
+	for _, g := range q.unsent()[:n] {
 		b.items = append(b.items, protocol.SettleItem{Verb: protocol.SettleRelease, Lease: g.Lease, Base: g.Base, Records: g.Records})
 	}
 	q.skip(n, s)
@@ -121,15 +121,15 @@ func (q *queueFlow) giveBack(n int, s *spares) error {
 func (s *subscription) closeQueue() {
 	q, o := s.queue, &s.conn.out
 	o.mu.Lock()
-	mine := !q.serving && !q.closed
+	mine := !q.delivering && !q.closed
 	q.closed = q.closed || mine
-	resting := q.resting
+	resting := q.unsubscribed
 	o.mu.Unlock()
 	if !mine {
 		return
 	}
-	if n := len(q.left()); n > 0 {
-		if err := q.giveBack(n, &s.conn.server.spares); err != nil { // they come back when their time is over
+	if n := len(q.unsent()); n > 0 {
+		if err := q.releaseGrants(n, &s.conn.server.spares); err != nil { // they come back when their time is over
 			s.conn.log().Debug("cannot release unsent messages", "subscription", s.id, "error", err)
 		}
 	}
@@ -143,7 +143,7 @@ func (s *subscription) closeQueue() {
 // endConsumer ends the consumer. Its leases last for a short grace, or until their deadline if it is detached or the
 // server is stopping.
 func (s *subscription) endConsumer() {
-	if s.conn.server.leaving() {
+	if s.conn.server.isClosing() {
 		s.queue.consumer.Suspend()
 	} else {
 		s.queue.consumer.Close()
@@ -155,16 +155,16 @@ func (s *subscription) endConsumer() {
 func (c *conn) deliverQueue(s *subscription) error {
 	q, o := s.queue, &c.out
 	o.mu.Lock()
-	gone := s.gone
-	q.serving = !gone
+	gone := s.removed
+	q.delivering = !gone
 	o.mu.Unlock()
 	if gone {
 		return nil
 	}
 	err := c.serveQueue(s)
 	o.mu.Lock()
-	q.serving = false
-	gone = s.gone
+	q.delivering = false
+	gone = s.removed
 	o.mu.Unlock()
 	if gone {
 		s.closeQueue()
@@ -183,10 +183,10 @@ func (c *conn) serveQueue(s *subscription) error {
 		s.endWith(err)
 		return nil
 	}
-	if len(q.left()) == 0 && !s.lease() {
+	if len(q.unsent()) == 0 && !s.lease() {
 		return nil
 	}
-	if q.wait != 0 && !s.leasesDurable() {
+	if q.waitIndex != 0 && !s.leasesDurable() {
 		return nil
 	}
 	return c.sendGrants(s)
@@ -201,7 +201,7 @@ func (s *subscription) lease() bool {
 	q, o, spares := s.queue, &s.conn.out, &s.conn.server.spares
 	o.mu.Lock()
 	credit := s.credit
-	s.dry = credit <= 0
+	s.needsCredit = credit <= 0
 	o.mu.Unlock()
 	if credit <= 0 {
 		return false
@@ -231,7 +231,7 @@ func (s *subscription) lease() bool {
 	o.mu.Lock()
 	s.credit -= n
 	o.mu.Unlock()
-	q.grants, q.at, q.wait = grants, 0, wait
+	q.grants, q.firstUnsent, q.waitIndex = grants, 0, wait
 	return true
 }
 
@@ -242,7 +242,7 @@ func (s *subscription) sendDrained() {
 	o := &s.conn.out
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if !s.gone {
+	if !s.removed {
 		o.add(&h)
 	}
 }
@@ -252,13 +252,13 @@ func (s *subscription) sendDrained() {
 func (s *subscription) leasesDurable() bool {
 	q, c := s.queue, s.conn
 	durable, err := s.part.DurableIndex()
-	if durable >= q.wait {
-		q.wait = 0
+	if durable >= q.waitIndex {
+		q.waitIndex = 0
 		return true
 	}
 	parked := false
 	if err == nil {
-		parked, err = s.part.AwaitDurable(&s.waiter, q.wait)
+		parked, err = s.part.AwaitDurable(&s.waiter, q.waitIndex)
 	}
 	switch {
 	case err != nil:
@@ -268,7 +268,7 @@ func (s *subscription) leasesDurable() bool {
 	default:
 		s.parked = true
 		c.out.mu.Lock()
-		gone := s.gone
+		gone := s.removed
 		c.out.mu.Unlock()
 		if gone { // it was removed while it parked
 			s.part.LeaveDurable(&s.waiter)
@@ -277,16 +277,16 @@ func (s *subscription) leasesDurable() bool {
 	return false
 }
 
-// undeliverable gives back grants whose messages cannot be read, and goes on behind them; what
+// skipUnreadable gives back grants whose messages cannot be read, and goes on behind them; what
 // nobody can go on after ends the subscription.
-func (s *subscription) undeliverable(err error) {
+func (s *subscription) skipUnreadable(err error) {
 	q, c, spares := s.queue, s.conn, &s.conn.server.spares
 	n, lost := q.unreadable(err)
 	if n == 0 {
 		s.endWith(err)
 		return
 	}
-	list := q.left()[:n]
+	list := q.unsent()[:n]
 	var messages int64
 	for i := range list {
 		messages += int64(list[i].Records)
@@ -296,7 +296,7 @@ func (s *subscription) undeliverable(err error) {
 		err = q.consumer.Undeliverable(list, err)
 		q.skip(n, spares)
 	} else {
-		err = q.giveBack(n, spares)
+		err = q.releaseGrants(n, spares)
 	}
 	if err != nil {
 		s.endWith(err)
@@ -310,7 +310,7 @@ func (s *subscription) undeliverable(err error) {
 
 // unreadable is how many grants err holds for, 0 when it is none of single messages; lost tells
 // whether they will never be readable.
-func (q *queueFlow) unreadable(err error) (n int, lost bool) {
+func (q *queueDelivery) unreadable(err error) (n int, lost bool) {
 	var corrupt *storage.CorruptError
 	var outside *storage.RangeError
 	var end uint64
@@ -324,7 +324,7 @@ func (q *queueFlow) unreadable(err error) (n int, lost bool) {
 	default:
 		return 0, false
 	}
-	list := q.left()
+	list := q.unsent()
 	for n = 1; n < len(list) && list[n].Base >= list[0].Base && list[n].Base < end; n++ {
 	}
 	return n, true

@@ -11,21 +11,21 @@ import (
 // turnTimeout is how long a pool subscription that was told of new messages may keep other consumers from being told.
 const turnTimeout = 50 * time.Millisecond
 
-// poolFlow is the state of a subscription made by POOL_SUBSCRIBE. It has no standing credit: a CREDIT is a request,
+// poolDelivery is the state of a subscription made by POOL_SUBSCRIBE. It has no standing credit: a CREDIT is a request,
 // which is answered by the runs that it leased and then a status.
-type poolFlow struct {
+type poolDelivery struct {
 	consumer *partition.PoolConsumer // immutable
 
 	// guarded by the outbox's mu
-	asked    bool   // a request is unanswered; the subscription's credit is its size
-	flags    uint32 // of the last request
-	woken    bool
-	declined bool // CreditCancel came
+	requested bool   // a request is unanswered; the subscription's credit is its size
+	flags     uint32 // of the last request
+	woken     bool
+	cancelled bool // CreditCancel came
 
 	// owned by the owner of the write side
-	status protocol.PoolStatus
-	owed   bool        // status is to follow the grants
-	timer  *time.Timer // of turnTimeout
+	status    protocol.PoolStatus
+	statusDue bool        // status is to follow the grants
+	timer     *time.Timer // of turnTimeout
 }
 
 // wakePool is the Wake of a pool subscription.
@@ -44,12 +44,12 @@ func (s *subscription) poolCredit(h *protocol.Header) error {
 	f := s.queue.pool
 	switch {
 	case h.CreditFlags()&protocol.CreditCancel != 0:
-		f.declined = true
+		f.cancelled = true
 		f.flags &^= protocol.CreditWait
-	case f.asked:
+	case f.requested:
 		return &protocol.Error{Code: protocol.BadFrame, Detail: fmt.Sprintf("CREDIT for pool subscription %d, whose last one is unanswered", s.id)}
 	default:
-		f.asked, f.flags, s.credit = true, h.CreditFlags(), int64(h.RecordCount())
+		f.requested, f.flags, s.credit = true, h.CreditFlags(), int64(h.RecordCount())
 	}
 	s.conn.out.enqueue(s)
 	return nil
@@ -58,16 +58,16 @@ func (s *subscription) poolCredit(h *protocol.Header) error {
 // leasePooled is lease for a pool subscription.
 func (s *subscription) leasePooled() bool {
 	q, f, o, spares := s.queue, s.queue.pool, &s.conn.out, &s.conn.server.spares
-	if f.owed {
+	if f.statusDue {
 		s.putStatus()
 	}
 	o.mu.Lock()
-	r := partition.PoolRequest{Asked: f.asked, Flags: f.flags}
-	if f.asked {
+	r := partition.PoolRequest{Asked: f.requested, Flags: f.flags}
+	if f.requested {
 		r.Credit = int(min(s.credit, maxLease))
 	}
-	woken, declined := f.woken, f.declined
-	f.woken, f.declined = false, false
+	woken, declined := f.woken, f.cancelled
+	f.woken, f.cancelled = false, false
 	o.mu.Unlock()
 	if declined {
 		f.consumer.PassTurn()
@@ -81,16 +81,16 @@ func (s *subscription) leasePooled() bool {
 	}
 	list := spares.grantList()
 	result, err := f.consumer.Request(r, list)
-	f.status, f.owed = result.Status, result.Report
+	f.status, f.statusDue = result.Status, result.Report
 	if err == nil && len(result.Grants) > 0 {
-		q.grants, q.at, q.wait = result.Grants, 0, result.Wait
+		q.grants, q.firstUnsent, q.waitIndex = result.Grants, 0, result.Wait
 		return true
 	}
 	spares.keepGrants(list)
 	switch {
 	case err != nil:
 		s.endWith(err)
-	case f.owed:
+	case f.statusDue:
 		s.putStatus()
 	}
 	return false
@@ -99,7 +99,7 @@ func (s *subscription) leasePooled() bool {
 // putStatus queues the status that is owed.
 func (s *subscription) putStatus() {
 	f, o := s.queue.pool, &s.conn.out
-	f.owed = false
+	f.statusDue = false
 	if f.status.Flags&protocol.PoolTurn != 0 {
 		if f.timer == nil {
 			f.timer = time.AfterFunc(turnTimeout, f.consumer.PassTurn)
@@ -112,9 +112,9 @@ func (s *subscription) putStatus() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if f.status.Flags&protocol.PoolAnswer != 0 {
-		f.asked = false
+		f.requested = false
 	}
-	if !s.gone && !o.closed {
+	if !s.removed && !o.closed {
 		o.pending = f.status.AppendTo(append(o.pendingBuffer(), h[:]...))
 	}
 }

@@ -22,20 +22,20 @@ const smallFrame = 4 << 10
 //	2nd run                      └─ 5 .. 8 ─┘             grants [5, 6) and [6, 8): most of the frame
 //	3rd run                                    └ 13 ┘     a slice, or the frame where it is small
 type queueRun struct {
-	section   storage.Section
-	base, end uint64 // offsets of its frames
-	grants    int    // that it takes; the last one may reach behind end
-	messages  uint64 // of them
-	part      bool   // one frame, and little of it is granted or the client needs it decompressed
-	size      int64  // of such a frame, stored or decompressed, whichever is more; bytes
-	inflate   bool   // it is compressed, and the client cannot decompress
+	section    storage.Section
+	base, end  uint64 // offsets of its frames
+	grants     int    // that it takes; the last one may reach behind end
+	messages   uint64 // of them
+	slice      bool   // one frame, and little of it is granted or the client needs it decompressed
+	size       int64  // of such a frame, stored or decompressed, whichever is more; bytes
+	decompress bool   // it is compressed, and the client cannot decompress
 }
 
 // nextRun makes r the run for the first grants.
 //
 // Ownership: the caller releases its section. Errors: those of Partition.Seek and Next.
 func (s *subscription) nextRun(r *queueRun) error {
-	base, stop := s.queue.left()[0].Base, s.queue.stretch()
+	base, stop := s.queue.unsent()[0].Base, s.queue.contiguousEnd()
 	at, err := s.part.Seek(base)
 	if err != nil {
 		return err
@@ -50,13 +50,13 @@ func (s *subscription) nextRun(r *queueRun) error {
 	case err != nil:
 		return err
 	case section.Size == 0:
-		return s.invisible(at.Offset)
+		return s.notVisibleError(at.Offset)
 	case at.Offset == base && cursor.Offset < stop && (decompresses || !compressed):
 		section.Release()
 		return s.wholeFrames(r, at, stop)
 	}
 	*r = queueRun{section: section, base: at.Offset, end: cursor.Offset}
-	if r.grants, r.messages = s.queue.within(r.end); r.grants == 0 {
+	if r.grants, r.messages = s.queue.countWithin(r.end); r.grants == 0 {
 		section.Release()
 		return fmt.Errorf("server: found the frame of offsets [%d, %d) when seeking offset %d", r.base, r.end, base)
 	}
@@ -67,14 +67,14 @@ func (s *subscription) nextRun(r *queueRun) error {
 			return err
 		}
 	}
-	r.size, r.inflate = max(section.Size, plain), plain > 0 && !decompresses
+	r.size, r.decompress = max(section.Size, plain), plain > 0 && !decompresses
 	fits := sliceBuffer(r) <= s.conn.server.buffers.OutLimit()
-	if r.inflate && !fits {
+	if r.decompress && !fits {
 		section.Release()
 		return &protocol.Error{Code: protocol.Unsupported, Setting: "compress", From: r.base, To: r.end,
 			Detail: fmt.Sprintf("the batch at offset %d is compressed and too large to be decompressed for this client; upgrade the client", r.base)}
 	}
-	r.part = r.inflate || fits && r.size > smallFrame && (r.size <= maxSliced || plain > 0) && 2*r.messages < r.end-r.base
+	r.slice = r.decompress || fits && r.size > smallFrame && (r.size <= maxSliced || plain > 0) && 2*r.messages < r.end-r.base
 	return nil
 }
 
@@ -103,7 +103,7 @@ func (s *subscription) wholeFrames(r *queueRun, at storage.Cursor, stop uint64) 
 	case err != nil:
 		return err
 	case section.Size == 0:
-		return s.invisible(at.Offset)
+		return s.notVisibleError(at.Offset)
 	case cursor.Offset > stop || cursor.Offset == at.Offset:
 		section.Release()
 		return fmt.Errorf("server: frames of offsets [%d, %d) were read only up to %d", at.Offset, stop, cursor.Offset)
@@ -111,12 +111,12 @@ func (s *subscription) wholeFrames(r *queueRun, at storage.Cursor, stop uint64) 
 		section.Size = min(section.Size, pos-section.Pos())
 	}
 	*r = queueRun{section: section, base: at.Offset, end: cursor.Offset}
-	r.grants, r.messages = s.queue.within(r.end)
+	r.grants, r.messages = s.queue.countWithin(r.end)
 	return nil
 }
 
-// invisible says that a message cannot be seen that could be when it was leased.
-func (s *subscription) invisible(offset uint64) error {
+// notVisibleError says that a message cannot be seen that could be when it was leased.
+func (s *subscription) notVisibleError(offset uint64) error {
 	return &storage.RangeError{Offset: offset, Start: s.part.Start(), End: s.part.Visible().Offset}
 }
 
@@ -128,7 +128,7 @@ func (c *conn) sendGrants(s *subscription) error {
 	r := &q.run
 	err := s.nextRun(r)
 	if err != nil {
-		s.undeliverable(err)
+		s.skipUnreadable(err)
 		return nil
 	}
 	if r.section.Size > s.maxFrame { // one frame alone, or it would have been cut
@@ -140,8 +140,8 @@ func (c *conn) sendGrants(s *subscription) error {
 	}
 	sliced := false
 	s.part.Sending(r.base, r.end, r.messages, r.section.Size)
-	if r.part {
-		sliced, err = q.slicing.send()
+	if r.slice {
+		sliced, err = q.slicer.send()
 	}
 	if err == nil && !sliced {
 		err = c.sendWhole(s, r)
@@ -149,7 +149,7 @@ func (c *conn) sendGrants(s *subscription) error {
 	r.section.Release()
 	if err != nil {
 		if isDamage(err) { // found before a byte was sent
-			s.undeliverable(err)
+			s.skipUnreadable(err)
 			return nil
 		}
 		return err
@@ -170,15 +170,15 @@ func (c *conn) sendWhole(s *subscription, r *queueRun) error {
 	spares := &c.server.spares
 	c.sendHead.PutDeliver(s.id, 0, uint16(s.part.Epoch()), s.part.Visible().Offset, uint32(r.section.Size))
 	c.sendHead.SetLeases(r.grants * protocol.GrantSize)
-	head := append(spares.frames(), c.sendHead[:]...)
+	head := append(spares.frameBuffer(), c.sendHead[:]...)
 	head = s.queue.appendTable(head, r.grants, r.end)
 	if r.section.Size < copyBelow {
 		err := c.sendSection(head, &r.section, 0, r.section.Size)
-		spares.keepFrames(head)
+		spares.keepFrameBuffer(head)
 		return err
 	}
 	err := c.sock.WriteMore(head)
-	spares.keepFrames(head)
+	spares.keepFrameBuffer(head)
 	if err != nil {
 		return err
 	}

@@ -44,7 +44,7 @@ func (d *handle) topic() *broker.Topic {
 func (c *conn) openRemote(r *request, t *broker.Topic, partition uint32) {
 	d := c.addHandle(c.freeHandle(), nil)
 	to := &route{topic: t, done: make(chan struct{})}
-	d.route, r.later = to, true
+	d.route, r.async = to, true
 	c.cluster.opening = append(c.cluster.opening, d)
 	answer := request{opcode: r.opcode, correlation: r.correlation}
 	c.cluster.Go(func(ctx context.Context) {
@@ -109,7 +109,7 @@ func (c *conn) relayRun(d *handle, h *protocol.Header, b []byte) (used int, err 
 	if err := c.cluster.Fence(); err != nil { // the answers of a handle are in order
 		return 0, err
 	}
-	c.refuseRunNow(d.id, run{sequence: h.Offset(), refused: refused})
+	c.refuseRunNow(d.id, producedRun{sequence: h.Offset(), refused: refused})
 	c.skipBytes = uint64(h.RunBytes())
 	return protocol.HeaderSize, nil
 }
@@ -149,13 +149,13 @@ func (c *conn) dispatchInCluster(r *request, do handler) (message, error) {
 	case forward.Routes(op):
 		return c.execute(r)
 	case op == protocol.OpUnsubscribe:
-		r.later = len(r.args) == 4 && m.Unsubscribe(binary.BigEndian.Uint32(r.args), r.frame)
+		r.async = len(r.args) == 4 && m.Unsubscribe(binary.BigEndian.Uint32(r.args), r.frame)
 	case op == protocol.OpGroupJoin:
-		r.later, err = m.Join(r.frame)
+		r.async, err = m.Join(r.frame)
 	case op == protocol.OpGroupHeartbeat, op == protocol.OpGroupReleased, op == protocol.OpGroupLeave:
-		r.later = m.Member(r.frame)
+		r.async = m.Member(r.frame)
 	}
-	if r.later || err != nil {
+	if r.async || err != nil {
 		return nil, err
 	}
 	return do(c, r)
@@ -200,7 +200,7 @@ func (c *conn) dispatchByHandle(r *request, do handler) (message, error) {
 	default:
 		m.Request(remote, r.frame)
 	}
-	r.later = true
+	r.async = true
 	return nil, nil
 }
 
@@ -298,9 +298,9 @@ func (c downstream) Acquire() bool {
 	o := &c.out
 	o.mu.Lock()
 	if o.owned {
-		c.cluster.relays++
+		c.cluster.waitingRelays++
 		o.mu.Unlock()
-		<-c.cluster.turn
+		<-c.cluster.writeTurn
 		o.mu.Lock()
 	}
 	o.owned = true
@@ -313,7 +313,7 @@ func (c downstream) Acquire() bool {
 	o.room.Signal()
 	o.mu.Unlock()
 	err := c.sock.Write(buf)
-	o.spares.keepFrames(buf)
+	o.spares.keepFrameBuffer(buf)
 	if err != nil {
 		c.abort(err)
 		c.Release()
@@ -348,10 +348,10 @@ var errRelay = errors.New("server: forwarding failed")
 // handOverToRelay passes the write side, which the caller owns, to a relay that waits for it. The outbox's mu is held.
 func (c *conn) handOverToRelay() bool {
 	m := c.cluster
-	if m == nil || m.relays == 0 {
+	if m == nil || m.waitingRelays == 0 {
 		return false
 	}
-	m.relays--
-	m.turn <- struct{}{}
+	m.waitingRelays--
+	m.writeTurn <- struct{}{}
 	return true
 }

@@ -27,9 +27,9 @@ func (c *conn) authorize(r *request) error {
 // session returns the service as the connection's user sees it.
 func (c *conn) session() service.Session { return c.server.service.Session(c.gate) }
 
-// followOrigins keeps the guard's table informed of whose dead letters each topic holds, and ends the
+// watchOrigins keeps the guard's table informed of whose dead letters each topic holds, and ends the
 // subscriptions that a new origin forbids before its first letter is written.
-func (s *Server) followOrigins() {
+func (s *Server) watchOrigins() {
 	if !s.options.Auth || s.options.Guard == nil {
 		return
 	}

@@ -70,30 +70,30 @@ type Options struct {
 	Write     time.Duration // a write that makes no progress for this long ends the connection; default 30 s
 }
 
-func (o *Options) complete() {
-	o.Name = either(o.Name, "millrace")
+func (o *Options) setDefaults() {
+	o.Name = orDefault(o.Name, "millrace")
 	if o.Log == nil {
 		o.Log = slog.New(slog.DiscardHandler)
 	}
-	o.Connections = either(o.Connections, 10_000)
+	o.Connections = orDefault(o.Connections, 10_000)
 	if o.Strangers == 0 && (o.Auth || o.TLS != nil) {
 		o.Strangers = min(1000, o.Connections)
 	}
-	o.Strangers = either(o.Strangers, o.Connections)
-	o.InflightBytes = either(o.InflightBytes, protocol.MaxInflight)
-	o.ConnInflightBytes = either(o.ConnInflightBytes, protocol.MaxConnInflight)
-	o.Handles, o.AllHandles = either(o.Handles, protocol.MaxHandles), either(o.AllHandles, quota.Handles)
-	o.Subscriptions = either(o.Subscriptions, protocol.MaxSubscriptions)
-	o.Legacy = either(o.Legacy, "auto")
-	o.Handshake = either(o.Handshake, 5*time.Second)
-	o.Ping = either(o.Ping, 10*time.Second)
-	o.Write = either(o.Write, 30*time.Second)
+	o.Strangers = orDefault(o.Strangers, o.Connections)
+	o.InflightBytes = orDefault(o.InflightBytes, protocol.MaxInflight)
+	o.ConnInflightBytes = orDefault(o.ConnInflightBytes, protocol.MaxConnInflight)
+	o.Handles, o.AllHandles = orDefault(o.Handles, protocol.MaxHandles), orDefault(o.AllHandles, quota.Handles)
+	o.Subscriptions = orDefault(o.Subscriptions, protocol.MaxSubscriptions)
+	o.Legacy = orDefault(o.Legacy, "auto")
+	o.Handshake = orDefault(o.Handshake, 5*time.Second)
+	o.Ping = orDefault(o.Ping, 10*time.Second)
+	o.Write = orDefault(o.Write, 30*time.Second)
 }
 
 // legacy reports whether the legacy protocol is served.
 func (o *Options) legacy() bool { return o.Legacy != "off" && !o.Auth }
 
-func either[T comparable](v, otherwise T) T {
+func orDefault[T comparable](v, otherwise T) T {
 	var zero T
 	if v == zero {
 		return otherwise
@@ -116,42 +116,42 @@ type Server struct {
 	log      *slog.Logger
 	buffers  *buffer.Pool
 	maxRead  int             // bytes; the limit of a read buffer, unless one frame needs more
-	life     context.Context // cancelled when the server closes
+	lifetime context.Context // cancelled when the server closes
 	cancel   context.CancelFunc
 	start    time.Time
 
-	limits    atomic.Pointer[Limits] // replaced by Reconfigure
-	spares    spares
-	counts    counts
-	tick      atomic.Int64  // coarse clock: ns since start at the watchdog's last check; never 0
-	draining  atomic.Bool   // new runs are refused
-	drainFrom atomic.Int64  // tick at which the drain began, ns
-	drainTo   atomic.Int64  // tick at which the remaining connections are closed, ns; 0 = no deadline
-	open      atomic.Int64  // len(conns)
-	strangers atomic.Int64  // connections that have not completed the handshake
-	observers atomic.Int64  // connections that follow the drain's progress
-	hurry     chan struct{} // makes the watchdog switch to drainCheckInterval
-	wrapTurn  sync.Mutex    // held by the one legacy producer that may exceed the memory budget, until it has appended
+	limits        atomic.Pointer[Limits] // replaced by Reconfigure
+	spares        spares
+	counts        counts
+	tick          atomic.Int64  // coarse clock: ns since start at the watchdog's last check; never 0
+	draining      atomic.Bool   // new runs are refused
+	drainStart    atomic.Int64  // tick at which the drain began, ns
+	drainDeadline atomic.Int64  // tick at which the remaining connections are closed, ns; 0 = no deadline
+	numConns      atomic.Int64  // len(conns)
+	strangers     atomic.Int64  // connections that have not completed the handshake
+	observers     atomic.Int64  // connections that follow the drain's progress
+	drainStarted  chan struct{} // makes the watchdog switch to drainCheckInterval
+	overBudgetMu  sync.Mutex    // held by the one legacy producer that may exceed the memory budget, until it has appended
 
-	transacting atomic.Int64 // bytes charged for the transactions of all connections
+	txnBytes atomic.Int64 // bytes charged for the transactions of all connections
 
-	mu        sync.Mutex
-	conns     map[uint64]*conn
-	listeners map[net.Listener]struct{}
-	next      uint64
-	forwarded int           // number of conns that other nodes or the HTTP API opened
-	closing   bool          // new connections are refused
-	empty     chan struct{} // closed when closing and the last connection ended
+	mu         sync.Mutex
+	conns      map[uint64]*conn
+	listeners  map[net.Listener]struct{}
+	lastConnID uint64
+	forwarded  int           // number of conns that other nodes or the HTTP API opened
+	closing    bool          // new connections are refused
+	empty      chan struct{} // closed when closing and the last connection ended
 
-	joined  sync.WaitGroup // accept loops, the watchdog and the monitor
-	readers sync.WaitGroup // one per connection
+	background sync.WaitGroup // accept loops, the watchdog and the monitor
+	readers    sync.WaitGroup // one per connection
 }
 
 // New returns a server for b. The caller must close it, even if Serve is never called.
 func New(b *broker.Broker, o Options) *Server {
-	o.complete()
-	s := &Server{broker: b, options: o, log: o.Log, buffers: buffer.New(o.InflightBytes, minShare), start: time.Now(),
-		conns: make(map[uint64]*conn), listeners: make(map[net.Listener]struct{}), empty: make(chan struct{}), hurry: make(chan struct{}, 1)}
+	o.setDefaults()
+	s := &Server{broker: b, options: o, log: o.Log, buffers: buffer.New(o.InflightBytes, minDeliveryBudget), start: time.Now(),
+		conns: make(map[uint64]*conn), listeners: make(map[net.Listener]struct{}), empty: make(chan struct{}), drainStarted: make(chan struct{}, 1)}
 	if o.Cluster == nil {
 		s.groups = coordinator.New(b, o.Log)
 	} else {
@@ -163,13 +163,13 @@ func New(b *broker.Broker, o Options) *Server {
 	s.service.Cluster, _ = o.Cluster.(clusterinfo.Admin)
 	s.Reconfigure(Limits{Connections: o.Connections, Handles: o.Handles, Subscriptions: o.Subscriptions})
 	s.maxRead = max(buffer.Busy, buffer.LargestWithin(min(maxReadBuffer, o.ConnInflightBytes)))
-	s.life, s.cancel = context.WithCancel(context.Background())
+	s.lifetime, s.cancel = context.WithCancel(context.Background())
 	s.setTick()
-	s.followOrigins()
+	s.watchOrigins()
 	s.service.StartCron(o.Auth)
 	s.startMonitor()
-	s.joined.Add(1)
-	go s.watch()
+	s.background.Add(1)
+	go s.watchdog()
 	return s
 }
 
@@ -183,9 +183,9 @@ func (s *Server) Serve(l net.Listener) error {
 		return errors.Join(net.ErrClosed, l.Close())
 	}
 	s.listeners[l] = struct{}{}
-	s.joined.Add(1)
+	s.background.Add(1)
 	s.mu.Unlock()
-	defer s.joined.Done()
+	defer s.background.Done()
 	defer func() {
 		s.mu.Lock()
 		delete(s.listeners, l)
@@ -213,12 +213,12 @@ func (s *Server) accept(l net.Listener) error {
 			s.admit(nc)
 			continue
 		}
-		if s.life.Err() != nil || s.draining.Load() || errors.Is(err, net.ErrClosed) {
+		if s.lifetime.Err() != nil || s.draining.Load() || errors.Is(err, net.ErrClosed) {
 			return net.ErrClosed
 		}
 		s.counts.acceptErrors.Add(1)
 		s.log.Warn("accept failed", "error", err, "pause", pause)
-		if sleep.For(s.life, pause) != nil {
+		if sleep.For(s.lifetime, pause) != nil {
 			return net.ErrClosed
 		}
 		pause = min(2*pause, maxAcceptPause)
@@ -232,28 +232,28 @@ func (s *Server) admit(nc net.Conn) {
 	switch {
 	case s.closing:
 		s.mu.Unlock()
-		s.turnAway(nc, &protocol.Error{Code: protocol.ShuttingDown})
+		s.reject(nc, &protocol.Error{Code: protocol.ShuttingDown})
 		return
 	case !local && len(s.conns)-s.forwarded >= s.limits.Load().Connections:
 		n := len(s.conns) - s.forwarded
 		s.mu.Unlock()
-		s.turnAway(nc, &protocol.Error{Code: protocol.Quota, Detail: "connections", Actual: uint64(n) + 1,
+		s.reject(nc, &protocol.Error{Code: protocol.Quota, Detail: "connections", Actual: uint64(n) + 1,
 			Limit: uint64(s.limits.Load().Connections), Setting: "limits.connections"})
 		return
 	}
 	if e := s.tooManyStrangers(); e != nil && !local {
 		s.mu.Unlock()
-		s.turnAway(nc, e)
+		s.reject(nc, e)
 		return
 	}
 	if local {
 		s.forwarded++
 	}
 	s.strangers.Add(1)
-	s.next++
-	c := newConn(s, s.encrypted(nc), s.next)
+	s.lastConnID++
+	c := newConn(s, s.wrapTLS(nc), s.lastConnID)
 	s.conns[c.id] = c
-	s.open.Add(1)
+	s.numConns.Add(1)
 	s.readers.Add(1)
 	s.mu.Unlock()
 	s.counts.accepted.Add(1)
@@ -273,7 +273,7 @@ func (s *Server) serveConn(c *conn) {
 	s.options.Meters.Close(metrics.Closing(c.closeReason.Load()))
 	s.mu.Lock()
 	delete(s.conns, c.id)
-	s.open.Add(-1)
+	s.numConns.Add(-1)
 	if c.InProcess() || c.cluster != nil && c.cluster.forwarded {
 		s.forwarded--
 	}
@@ -287,7 +287,7 @@ func (s *Server) serveConn(c *conn) {
 }
 
 // reject sends a GOAWAY with e and closes nc. The frame fits any socket buffer, so the write does not block.
-func (s *Server) turnAway(nc net.Conn, e *protocol.Error) {
+func (s *Server) reject(nc net.Conn, e *protocol.Error) {
 	s.counts.refusedConns.Add(1)
 	if s.options.TLS != nil { // a TLS client cannot read a plaintext GOAWAY
 		if err := nc.Close(); err != nil {
@@ -316,7 +316,7 @@ func (s *Server) Close() error {
 	s.cancel()
 	s.buffers.Wake()
 	s.readers.Wait()
-	s.joined.Wait()
+	s.background.Wait()
 	s.groups.Close()
 	return nil
 }
@@ -350,7 +350,7 @@ func (s *Server) Groups() *coordinator.Groups { return s.groups }
 func (s *Server) Beat() time.Duration { return time.Since(s.start) - time.Duration(s.tick.Load()) }
 
 // isClosing reports whether the server has stopped accepting connections, so that a client cannot reconnect.
-func (s *Server) leaving() bool {
+func (s *Server) isClosing() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.closing

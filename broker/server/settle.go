@@ -19,7 +19,7 @@ const maxSettles = 1024
 //	refused        1                      5     indexes into items, ascending
 //
 // Bounds: maxSettles items, plus those of one more SETTLE.
-type settles struct {
+type settleBatch struct {
 	items    []protocol.SettleItem
 	requests []settleRequest
 	reply    protocol.SettleReply
@@ -45,7 +45,7 @@ func (c *conn) settle(correlation uint64, args []byte) error {
 		return c.refuseSettle(correlation, args)
 	}
 	q := s.queue
-	if q.settles != nil && len(q.settles.items) >= maxSettles || q.settles == nil && len(c.settling) >= maxTouched {
+	if q.settles != nil && len(q.settles.items) >= maxSettles || q.settles == nil && len(c.settling) >= maxSettling {
 		c.applyBatches()
 		if err := c.flushIfLarge(); err != nil {
 			return err
@@ -95,7 +95,7 @@ func (c *conn) refuseSettle(correlation uint64, args []byte) error {
 	err := m.Decode(args)
 	if err == nil {
 		err = &protocol.Error{Code: protocol.UnknownSubscription, Detail: fmt.Sprintf("the connection has no queue subscription %d", m.Subscription)}
-		if c.cluster != nil && (c.cluster.deposed.Load() || c.cluster.Deposed()) { // a leader change may have ended the subscription while the SETTLE was in flight
+		if c.cluster != nil && (c.cluster.lostLeader.Load() || c.cluster.Deposed()) { // a leader change may have ended the subscription while the SETTLE was in flight
 			err = errLeaderChanged
 		}
 		c.out.mu.Lock()
@@ -161,7 +161,7 @@ func (s *subscription) applySettles() {
 }
 
 // queueSettleReplies queues the reply to each SETTLE of b. It reports whether the caller must call sendDue.
-func (d *handle) queueSettleReplies(b *settles, target uint64, failed *protocol.Error) bool {
+func (d *handle) queueSettleReplies(b *settleBatch, target uint64, failed *protocol.Error) bool {
 	o := &d.conn.out
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -15,21 +15,21 @@ import (
 // better node: then clients return, and stay.
 
 const (
-	// lateHello is the delay of the answer to HELLO. It is below the 500 ms that clients wait for an address that they
+	// helloDelay is the delay of the answer to HELLO. It is below the 500 ms that clients wait for an address that they
 	// have not used before.
-	lateHello = addrlist.Stagger + 150*time.Millisecond
+	helloDelay = addrlist.Stagger + 150*time.Millisecond
 	// stuckTime is how long a reader may be busy on a node whose disk hangs.
 	stuckTime = time.Second
 )
 
-// dismissal is what the server's watch remembers of the node's fitness.
-type dismissal struct {
+// clientShedder is what the server's watch remembers of the node's fitness.
+type clientShedder struct {
 	state forward.Fitness
 	since int64 // tick of the last change of state, ns
 }
 
-// look closes the connections that an unfit node should not keep.
-func (d *dismissal) look(s *Server, list []*conn, now int64) {
+// check closes the connections that an unfit node should not keep.
+func (d *clientShedder) check(s *Server, list []*conn, now int64) {
 	if state := s.router.Assess(s.start.Add(time.Duration(now))); state != d.state {
 		if d.state, d.since = state, now; state != forward.Fit {
 			s.log.Warn("sending clients to other nodes", "reason", protocol.AsError(state.Err()).Detail)
@@ -40,13 +40,13 @@ func (d *dismissal) look(s *Server, list []*conn, now int64) {
 	}
 	for _, c := range list {
 		if c.native.Load() { // HermitMQ's client never reconnects
-			d.dismiss(c, now)
+			d.shed(c, now)
 		}
 	}
 }
 
-// dismiss closes a connection that is older than the trouble, or stuck in it.
-func (d *dismissal) dismiss(c *conn, now int64) {
+// shed closes a connection that is older than the trouble, or stuck in it.
+func (d *clientShedder) shed(c *conn, now int64) {
 	earlier, busy := c.createdAt < d.since, c.sock.Busy()
 	switch {
 	case d.state == forward.Stalled:
@@ -70,7 +70,7 @@ func (c *conn) delayHello(r *request) {
 	}
 	ctx, done := c.waitContext(r)
 	defer done()
-	_ = sleep.For(ctx, lateHello) // cancellation only shortens the wait
+	_ = sleep.For(ctx, helloDelay) // cancellation only shortens the wait
 }
 
 // stopHTTPRetries tells the HTTP API not to repeat a request that an unfit node has refused for want of a leader.

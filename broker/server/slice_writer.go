@@ -17,7 +17,7 @@ const (
 	sliceOverhead = protocol.HeaderSize + 43 + protocol.TailSize
 )
 
-// slicing sends parts of one stored frame as frames of their own. It holds its buffer only while
+// sliceWriter sends parts of one stored frame as frames of their own. It holds its buffer only while
 // the socket takes bytes: what a full socket left of a run is made again later, from the same
 // frame, and the same bytes come out.
 //
@@ -26,7 +26,7 @@ const (
 //
 // Bounds: one buffer, of the share for delivering, for twice a frame of at most maxSliced bytes, or a decompressed one.
 // Ownership: the owner of the write side.
-type slicing struct {
+type sliceWriter struct {
 	sub     *subscription
 	tryFunc func(fd uintptr) bool // kept: a new closure for each run would allocate
 
@@ -42,21 +42,21 @@ type slicing struct {
 type sliceState uint8
 
 const (
-	sliceDone    sliceState = iota // the run is sent
-	sliceBlocked                   // the socket takes no more
-	sliceStarved                   // no buffer
-	sliceWhole                     // the frame is of a kind that goes whole
+	sliceDone     sliceState = iota // the run is sent
+	sliceBlocked                    // the socket takes no more
+	sliceNoBuffer                   // no buffer
+	sliceWhole                      // the frame is of a kind that goes whole
 	sliceFailed
 )
 
-func (w *slicing) init(s *subscription) { w.sub, w.tryFunc = s, w.try }
+func (w *sliceWriter) init(s *subscription) { w.sub, w.tryFunc = s, w.try }
 
 // send sends what the run grants of its frame. It is false, and nothing was sent, when the frame
 // can only go whole.
 //
 // Errors: those of socket and disk; damaged, when the frame is not what was stored: nothing was
 // sent then.
-func (w *slicing) send() (bool, error) {
+func (w *sliceWriter) send() (bool, error) {
 	c, part := w.sub.conn, w.sub.part
 	w.sent, w.watermark, w.epoch = 0, part.Visible().Offset, uint16(part.Epoch())
 	for {
@@ -74,7 +74,7 @@ func (w *slicing) send() (bool, error) {
 				return false, fmt.Errorf("server: in the middle of a run: %v", w.err)
 			}
 			return false, w.err
-		case sliceStarved:
+		case sliceNoBuffer:
 			if !c.server.buffers.AwaitOut(int(sliceBuffer(&w.sub.queue.run)), c.isClosing) {
 				return false, net.ErrClosed
 			}
@@ -89,19 +89,19 @@ func sliceBuffer(r *queueRun) int64 {
 
 // try is the body of send: true when it has a state to act on, false to be called again when the
 // socket takes bytes.
-func (w *slicing) try(fd uintptr) bool {
+func (w *sliceWriter) try(fd uintptr) bool {
 	pool := w.sub.conn.server.buffers
 	buf := pool.TakeOut(int(sliceBuffer(&w.sub.queue.run)))
-	if w.state = sliceStarved; buf == nil {
+	if w.state = sliceNoBuffer; buf == nil {
 		return true
 	}
-	w.state, w.err = w.pass(fd, buf)
+	w.state, w.err = w.writeRun(fd, buf)
 	pool.GiveOut(buf)
 	return w.state != sliceBlocked
 }
 
-// pass makes the run and writes what the socket takes of what it has not.
-func (w *slicing) pass(fd uintptr, buf []byte) (sliceState, error) {
+// writeRun makes the run and writes what the socket takes of what it has not.
+func (w *sliceWriter) writeRun(fd uintptr, buf []byte) (sliceState, error) {
 	b, err := w.build(buf)
 	switch {
 	case err != nil:
@@ -122,7 +122,7 @@ func (w *slicing) pass(fd uintptr, buf []byte) (sliceState, error) {
 }
 
 // write writes what the socket takes of b, all of it where it cannot do so without waiting.
-func (w *slicing) write(fd uintptr, b []byte) (int, error) {
+func (w *sliceWriter) write(fd uintptr, b []byte) (int, error) {
 	c := w.sub.conn
 	if c.sock.Direct() {
 		return c.sock.WriteFd(fd, b)
@@ -132,10 +132,10 @@ func (w *slicing) write(fd uintptr, b []byte) (int, error) {
 
 // build makes the run in buf; nil when the frame can only go whole. A new checksum over damaged
 // bytes would hide the damage, so the slices are cut from a verified excerpt.
-func (w *slicing) build(buf []byte) ([]byte, error) {
+func (w *sliceWriter) build(buf []byte) ([]byte, error) {
 	q := w.sub.queue
 	r := &q.run
-	size, list := int(r.size), q.left()[:r.grants]
+	size, list := int(r.size), q.unsent()[:r.grants]
 	frame, err := r.section.Excerpt(list[0].Base, min(list[len(list)-1].End(), r.end), buf[:size])
 	if corrupt, ok := errors.AsType[*storage.CorruptError](err); ok {
 		return nil, w.damaged(corrupt.Err)
@@ -144,7 +144,7 @@ func (w *slicing) build(buf []byte) ([]byte, error) {
 		return nil, err
 	}
 	slicer, ok := protocol.NewSlicer(frame)
-	if !ok && !r.inflate || len(frame) > size { // larger: this leader has not yet seen that the topic is compressed
+	if !ok && !r.decompress || len(frame) > size { // larger: this leader has not yet seen that the topic is compressed
 		return nil, nil
 	}
 	base := frame.Header().Offset()
@@ -173,7 +173,7 @@ func (w *slicing) build(buf []byte) ([]byte, error) {
 }
 
 // damaged says that the run's frame is not what was stored.
-func (w *slicing) damaged(err error) error {
+func (w *sliceWriter) damaged(err error) error {
 	r, part := &w.sub.queue.run, w.sub.part
 	return &storage.CorruptError{Path: fmt.Sprintf("%s/%d", part.Topic().Name(), part.Number()), Pos: r.section.Pos(), From: r.base, To: r.end, Err: err}
 }

@@ -16,30 +16,30 @@ type spares struct {
 	chunks  buffer.Spares[*ackChunk]
 	batches buffer.Spares[*batch]
 	small   buffer.Spares[*batch]
-	settles buffer.Spares[*settles]
+	settles buffer.Spares[*settleBatch]
 	grants  buffer.Spares[[]protocol.Grant]
 	buffers buffer.Spares[[]byte]
 }
 
 const (
-	spareChunks  = 1024
-	spareBatches = 64
-	spareFrames  = 256
-	minFrames    = 4 << 10  // bytes
-	maxFrames    = 64 << 10 // bytes
-	maxBatch     = 4096     // runs per append
-	maxAppending = 256      // handles with runs that are not appended yet
-	maxTouched   = 64       // queue subscriptions with SETTLEs that are not applied yet
-	smallBatch   = 2        // runs; a flush over many partitions needs one such batch per partition
-	spareSmall   = 2048
-	maxGrants    = 1024 // largest capacity of a grant list that is kept
+	spareChunks    = 1024
+	spareBatches   = 64
+	spareFrames    = 256
+	minFrameBuffer = 4 << 10  // bytes
+	maxFrameBuffer = 64 << 10 // bytes
+	maxBatch       = 4096     // runs per append
+	maxAppending   = 256      // handles with runs that are not appended yet
+	maxSettling    = 64       // queue subscriptions with SETTLEs that are not applied yet
+	smallBatch     = 2        // runs; a flush over many partitions needs one such batch per partition
+	spareSmall     = 2048
+	maxGrants      = 1024 // largest capacity of a grant list that is kept
 )
 
 // runBatch holds the runs of the current read for one handle.
 type batch struct {
 	entries  []storage.Entry  // verified runs
 	outcomes []broker.Receipt // one per entry, filled by the append
-	runs     []run            // all runs in arrival order, including refused ones
+	runs     []producedRun    // all runs in arrival order, including refused ones
 	sync     bool             // at least one run must become durable
 	appended bool             // the partition's end may have moved
 }
@@ -76,14 +76,14 @@ func (s *spares) keepBatch(b *batch) {
 	}
 }
 
-func (s *spares) settleBatch() *settles {
+func (s *spares) settleBatch() *settleBatch {
 	if b, ok := s.settles.Take(); ok {
 		return b
 	}
-	return new(settles)
+	return new(settleBatch)
 }
 
-func (s *spares) keepSettles(b *settles) {
+func (s *spares) keepSettles(b *settleBatch) {
 	clear(b.items)
 	clear(b.reply.Refused)
 	b.items, b.requests, b.reply.Refused = b.items[:0], b.requests[:0], b.reply.Refused[:0]
@@ -102,16 +102,16 @@ func (s *spares) keepGrants(g []protocol.Grant) {
 	}
 }
 
-// frameBuffer returns an empty buffer for control frames.
-func (s *spares) frames() []byte {
+// frameBuffer returns an empty buffer for control frameBuffer.
+func (s *spares) frameBuffer() []byte {
 	if b, ok := s.buffers.Take(); ok {
 		return b
 	}
-	return make([]byte, 0, minFrames)
+	return make([]byte, 0, minFrameBuffer)
 }
 
-func (s *spares) keepFrames(b []byte) {
-	if cap(b) > 0 && cap(b) <= maxFrames {
+func (s *spares) keepFrameBuffer(b []byte) {
+	if cap(b) > 0 && cap(b) <= maxFrameBuffer {
 		s.buffers.Keep(b[:0], spareFrames)
 	}
 }

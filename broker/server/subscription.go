@@ -29,7 +29,7 @@ type subscription struct {
 	maxFrame    int64  // bytes; a larger frame ends the subscription
 	oneShot     bool
 	legacy      *legacyConsumer  // serves the legacy protocol instead
-	queue       *queueFlow       // delivers what a queue hands out instead
+	queue       *queueDelivery   // delivers what a queue hands out instead
 	claim       *broker.Claim    // reads for a group; nil = for itself
 	follower    *forward.Reading // reads this node's replica instead of part, which only names and counts
 	waiter      broker.Waiter
@@ -40,17 +40,17 @@ type subscription struct {
 	parked bool // may be in the partition's list: for the visible end, of a queue for the durable one
 
 	// guarded by the outbox's mu
-	credit  int64 // bytes; one run may exceed it; of a queue: messages
-	dry     bool  // waits for credit
-	expired bool  // one-shot: do not wait any longer
-	gone    bool  // over: nothing is delivered any more
-	begun   bool  // its request is answered
-	fenced  error // why it may not begin
-	queued  bool  // in the ready list
-	next    *subscription
+	credit      int64 // bytes; one run may exceed it; of a queue: messages
+	needsCredit bool  // waits for credit
+	expired     bool  // one-shot: do not wait any longer
+	removed     bool  // over: nothing is delivered any more
+	started     bool  // its request is answered
+	fenceErr    error // why it may not begin
+	queued      bool  // in the ready list
+	next        *subscription
 
-	timer sync.Mutex  // guards clock
-	clock *time.Timer // one-shot: ends the wait
+	timerMu sync.Mutex  // guards clock
+	timer   *time.Timer // one-shot: ends the wait
 }
 
 // start makes s known and ready. With a timeout a one-shot waits so long for something to come.
@@ -62,8 +62,8 @@ func (s *subscription) start(timeout time.Duration) {
 		o.subs = make(map[uint32]*subscription)
 	}
 	o.subs[s.id] = s
-	s.begun = true
-	fenced := s.fenced
+	s.started = true
+	fenced := s.fenceErr
 	o.enqueue(s)
 	o.mu.Unlock()
 	s.conn.server.counts.subscriptions.Add(1)
@@ -77,23 +77,23 @@ func (s *subscription) start(timeout time.Duration) {
 	if !s.oneShot || timeout == 0 {
 		return
 	}
-	s.timer.Lock()
-	s.clock = time.AfterFunc(timeout, s.expire)
-	s.timer.Unlock()
+	s.timerMu.Lock()
+	s.timer = time.AfterFunc(timeout, s.expire)
+	s.timerMu.Unlock()
 	o.mu.Lock()
-	gone := s.gone
+	gone := s.removed
 	o.mu.Unlock()
 	if gone { // served already: release may not have seen the clock
-		s.stopClock()
+		s.stopTimer()
 	}
 }
 
-func (s *subscription) stopClock() {
-	s.timer.Lock()
-	if s.clock != nil {
-		s.clock.Stop()
+func (s *subscription) stopTimer() {
+	s.timerMu.Lock()
+	if s.timer != nil {
+		s.timer.Stop()
 	}
-	s.timer.Unlock()
+	s.timerMu.Unlock()
 }
 
 // expire ends the wait of a one-shot.
@@ -118,9 +118,9 @@ func (s *subscription) wake() {
 	o.mu.Unlock()
 }
 
-// serve is the waiter's Serve: on an idle connection the appender owns the write side for one run and for parking s
+// serveInline is the waiter's Serve: on an idle connection the appender owns the write side for one run and for parking s
 // again. What would make it wait, and whatever comes meanwhile, is left to a pump.
-func (s *subscription) serve() {
+func (s *subscription) serveInline() {
 	c, o := s.conn, &s.conn.out
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -150,10 +150,10 @@ func (c *conn) isNextToWrite(s *subscription) bool {
 
 // remove takes s out of the connection, once; mu is held. The caller then calls release.
 func (s *subscription) remove() bool {
-	if s.gone {
+	if s.removed {
 		return false
 	}
-	s.gone = true
+	s.removed = true
 	delete(s.conn.out.subs, s.id)
 	return true
 }
@@ -175,16 +175,16 @@ func (s *subscription) release() {
 	if s.follower != nil {
 		s.follower.Close()
 	}
-	s.stopClock()
+	s.stopTimer()
 }
 
 // fence ends a subscription whose group gave the partition to somebody else. Anybody may call it.
 func (s *subscription) fence(err error) {
 	o := &s.conn.out
 	o.mu.Lock()
-	begun := s.begun
+	begun := s.started
 	if !begun {
-		s.fenced = err
+		s.fenceErr = err
 	}
 	o.mu.Unlock()
 	if begun {
@@ -237,7 +237,7 @@ func (s *subscription) endWith(err error) {
 	e := broker.CodeOf(err)
 	if m := s.conn.cluster; m != nil && s.follower == nil && lostLeadership(err) {
 		e = errLeaderChanged
-		m.deposed.Store(true)
+		m.lostLeader.Store(true)
 	}
 	o := &s.conn.out
 	o.mu.Lock()

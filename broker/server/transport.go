@@ -10,8 +10,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// encrypted wraps nc in TLS if the server uses it and the connection comes from the network.
-func (s *Server) encrypted(nc net.Conn) net.Conn {
+// wrapTLS wraps nc in TLS if the server uses it and the connection comes from the network.
+func (s *Server) wrapTLS(nc net.Conn) net.Conn {
 	if _, local := nc.(*inproc.Conn); local || s.options.TLS == nil {
 		return nc
 	}
@@ -41,7 +41,7 @@ func (c *conn) transportHandshake() error {
 	if from.IsValid() {
 		c.remoteAddr.Store(&from)
 	}
-	if err := socket.ShakeHands(c.server.life, c.sock.Net(), c.server.options.Handshake); err != nil {
+	if err := socket.ShakeHands(c.server.lifetime, c.sock.Net(), c.server.options.Handshake); err != nil {
 		c.server.counts.handshakeErrors.Add(1)
 		return fmt.Errorf("server: TLS: %w", err)
 	}

@@ -13,7 +13,7 @@ import (
 func lone(t *testing.T) *conn {
 	near, far := net.Pipe()
 	t.Cleanup(func() { near.Close(); far.Close() })
-	return newConn(&Server{life: context.Background(), log: slog.New(slog.DiscardHandler)}, near, 1)
+	return newConn(&Server{lifetime: context.Background(), log: slog.New(slog.DiscardHandler)}, near, 1)
 }
 
 func TestRequestsThatWaitEndWithTheirConnection(t *testing.T) {
@@ -33,7 +33,7 @@ func TestRequestsThatWaitEndWithTheirConnection(t *testing.T) {
 func TestNothingIsDeliveredBeforeTheAnswerThatStartsIt(t *testing.T) {
 	c := lone(t)
 	c.out.owned = true // nobody starts a pump
-	s := &subscription{conn: c, id: 1, queue: &queueFlow{}}
+	s := &subscription{conn: c, id: 1, queue: &queueDelivery{}}
 	s.wake()
 	require.False(t, s.queued)
 	s.start(0)

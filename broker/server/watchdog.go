@@ -12,17 +12,17 @@ import (
 )
 
 const (
-	lingerTime = time.Second          // how long a refused peer has to disconnect
-	drainLook  = 2 * time.Millisecond // replaces the normal interval during a drain
-	minLook    = 2 * time.Millisecond
-	maxLook    = 250 * time.Millisecond
+	lingerTime         = time.Second          // how long a refused peer has to disconnect
+	drainCheckInterval = 2 * time.Millisecond // replaces the normal interval during a drain
+	minCheckInterval   = 2 * time.Millisecond
+	maxCheckInterval   = 250 * time.Millisecond
 )
 
 // watchdog is the goroutine that enforces the timeouts of all connections, so that none needs its own timer. It aborts
 // connections that do not complete the handshake, are silent, or stop reading. During a drain it closes the idle ones.
-func (s *Server) watch() {
-	defer s.joined.Done()
-	look := min(max(min(s.options.Handshake, s.options.Ping, s.options.Write)/20, minLook), maxLook)
+func (s *Server) watchdog() {
+	defer s.background.Done()
+	look := min(max(min(s.options.Handshake, s.options.Ping, s.options.Write)/20, minCheckInterval), maxCheckInterval)
 	tick := time.NewTicker(look)
 	defer tick.Stop()
 	var list []*conn
@@ -30,10 +30,10 @@ func (s *Server) watch() {
 	var announced uint64
 	for {
 		select {
-		case <-s.life.Done():
+		case <-s.lifetime.Done():
 			return
-		case <-s.hurry:
-			tick.Reset(drainLook)
+		case <-s.drainStarted:
+			tick.Reset(drainCheckInterval)
 		case <-tick.C:
 		}
 		now := s.setTick()
@@ -47,10 +47,10 @@ func (s *Server) watch() {
 		}
 		announced = growths
 		if s.router != nil {
-			cluster.look(s, list, now)
+			cluster.check(s, list, now)
 		}
 		if s.options.Auth {
-			s.endExpired(list)
+			s.closeExpired(list)
 		}
 		clear(list)
 		if s.options.Guard != nil {
@@ -132,7 +132,7 @@ func (c *conn) ping(now int64, id uint64) {
 	h.PutPing(protocol.MagicPing, uint64(now), id)
 	c.queueHeader(&h)
 	c.kick()
-	if int64(time.Since(c.server.start))-now < int64(maxLook) { // do not yield for so long that Server.tick stops advancing
+	if int64(time.Since(c.server.start))-now < int64(maxCheckInterval) { // do not yield for so long that Server.tick stops advancing
 		runtime.Gosched() // let this pump finish before the next starts: 10,000 at once took 26 MiB
 	}
 }

@@ -11,19 +11,19 @@ const (
 // fill it, up to the size that Allow sets. Beyond that it grows by size class as the bytes of one large frame
 // arrive. While the reader waits, it holds no buffer, or a small one with a partial frame.
 type Input struct {
-	pool     *Pool
-	buf      []byte
-	pos, end int
-	most     int // bytes; how far it grows by itself
-	want     int // bytes; size of the next buffer
-	short    int // reads in a row that left most of the buffer free
+	pool       *Pool
+	buf        []byte
+	pos, end   int
+	maxSize    int // bytes; how far it grows by itself
+	nextSize   int // bytes; size of the next buffer
+	shortReads int // reads in a row that left most of the buffer free
 }
 
 // Init sets the pool that provides its memory.
 func (in *Input) Init(pool *Pool) { in.pool = pool }
 
 // Allow lets it grow by itself up to most bytes, the size of a class.
-func (in *Input) Allow(most int) { in.most = most }
+func (in *Input) Allow(most int) { in.maxSize = most }
 
 // Bytes returns the unprocessed bytes, valid until the next read is prepared.
 func (in *Input) Bytes() []byte { return in.buf[in.pos:in.end] }
@@ -35,7 +35,7 @@ func (in *Input) Discard(n int) { in.pos += n }
 func (in *Input) Reset() { in.pos, in.end = 0, 0 }
 
 // target is the size of the next buffer.
-func (in *Input) target() int { return max(min(in.want, in.most), Small) }
+func (in *Input) target() int { return max(min(in.nextSize, in.maxSize), Small) }
 
 // Space is where the socket puts what it reads.
 func (in *Input) Space() []byte {
@@ -60,7 +60,7 @@ func (in *Input) Idle() {
 	left := in.end - in.pos
 	if left == 0 {
 		in.Drop()
-		in.short = 0
+		in.shortReads = 0
 		return
 	}
 	if size := Rounded(2 * left); len(in.buf) >= 16*left && size < len(in.buf) {
@@ -93,7 +93,7 @@ func (in *Input) Room() bool {
 	left := in.end - in.pos
 	if left == 0 && len(in.buf) != in.target() {
 		in.Drop()
-		in.short = 0
+		in.shortReads = 0
 		return true
 	}
 	free := len(in.buf) - in.end
@@ -121,14 +121,14 @@ func (in *Input) Filled(n int) {
 	switch {
 	case n == 1: // as a socket that cannot wait without a buffer reads first: it says only that there is more
 	case n == free && n >= len(in.buf)/2:
-		in.want, in.short = min(max(2*len(in.buf), Busy), in.most), 0
-		in.want = Rounded(in.want)
+		in.nextSize, in.shortReads = min(max(2*len(in.buf), Busy), in.maxSize), 0
+		in.nextSize = Rounded(in.nextSize)
 	case n < len(in.buf)/8:
-		if in.short++; in.short >= shrinkAfter {
-			in.want, in.short = in.want/4, 0
+		if in.shortReads++; in.shortReads >= shrinkAfter {
+			in.nextSize, in.shortReads = in.nextSize/4, 0
 		}
 	default:
-		in.short = 0
+		in.shortReads = 0
 	}
 }
 

@@ -13,8 +13,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol/scram"
 )
 
-// errWrong is the answer to everything that shows nothing: it does not tell what was wrong.
-var errWrong = &protocol.Error{Code: protocol.Unauthenticated, Detail: "invalid user, password or token"}
+// errBadCredentials is the answer to everything that shows nothing: it does not tell what was wrong.
+var errBadCredentials = &protocol.Error{Code: protocol.Unauthenticated, Detail: "invalid user, password or token"}
 
 // exchange is an attempt with SCRAM under way.
 type exchange struct {
@@ -22,9 +22,9 @@ type exchange struct {
 	identity *Identity // nil = of nobody
 }
 
-// refusal is a wrong password. It is forgiven if the same user logs in on the same connection right afterwards, as
+// failedLogin is a wrong password. It is forgiven if the same user logs in on the same connection right afterwards, as
 // a client does that tries both forms of a password file with a byte order mark.
-type refusal struct {
+type failedLogin struct {
 	user string
 	at   int64 // ns
 }
@@ -42,7 +42,7 @@ func (g *Gate) Authenticate(args []byte) (reply access.AuthReply, wait time.Dura
 	}
 	var m access.Auth
 	if err := m.Decode(args); err != nil {
-		return reply, 0, g.failed("AUTH", "", err)
+		return reply, 0, g.recordFailure("AUTH", "", err)
 	}
 	switch m.Mechanism {
 	case scram.Mechanism:
@@ -50,7 +50,7 @@ func (g *Gate) Authenticate(args []byte) (reply access.AuthReply, wait time.Dura
 	case access.MechanismToken:
 		reply, err = g.token(m.Data)
 	default:
-		err = &protocol.Error{Code: protocol.Unsupported, Detail: "mechanism " + cut(m.Mechanism), Hint: "supported mechanisms: " + scram.Mechanism + " and " + access.MechanismToken}
+		err = &protocol.Error{Code: protocol.Unsupported, Detail: "mechanism " + sanitize(m.Mechanism), Hint: "supported mechanisms: " + scram.Mechanism + " and " + access.MechanismToken}
 	}
 	return reply, 0, err
 }
@@ -61,8 +61,8 @@ func (g *Gate) inProcess() bool {
 	return ok && site.InProcess()
 }
 
-// failed notes that an attempt showed nothing, and is the answer to it.
-func (g *Gate) failed(how, user string, err error) error {
+// recordFailure notes that an attempt showed nothing, and is the answer to it.
+func (g *Gate) recordFailure(how, user string, err error) error {
 	g.exchange = nil
 	from, peer := g.site.From()
 	if !g.inProcess() {
@@ -73,7 +73,7 @@ func (g *Gate) failed(how, user string, err error) error {
 	if errors.As(err, &wire) {
 		why = wire.Detail
 	}
-	g.guard.Audit(guard.Event{Kind: guard.AuditAuthFailed, User: cut(user), Peer: peer, What: how, Why: why})
+	g.guard.Audit(guard.Event{Kind: guard.AuditAuthFailed, User: sanitize(user), Peer: peer, What: how, Why: why})
 	return err
 }
 
@@ -87,21 +87,21 @@ func (g *Gate) scram(data string) (reply access.AuthReply, err error) {
 	last, ok, err := x.Finish(data)
 	g.hashes.Add(uint64(x.Hashes()))
 	if err != nil {
-		return reply, g.failed(scram.Mechanism, x.User, err)
+		return reply, g.recordFailure(scram.Mechanism, x.User, err)
 	}
 	if !ok || x.identity == nil {
 		if x.identity != nil {
-			g.refused = refusal{x.User, g.site.Clock()}
+			g.lastFailure = failedLogin{x.User, g.site.Clock()}
 		}
-		return reply, g.failed(scram.Mechanism, x.User, errWrong)
+		return reply, g.recordFailure(scram.Mechanism, x.User, errBadCredentials)
 	}
 	if err := g.admit(x.identity, g.guard.Table(), scram.Mechanism); err != nil {
 		return reply, err
 	}
-	if g.refused.user == x.User && time.Duration(g.site.Clock()-g.refused.at) < auth.FailureInterval {
+	if g.lastFailure.user == x.User && time.Duration(g.site.Clock()-g.lastFailure.at) < auth.FailureInterval {
 		from, _ := g.site.From()
 		g.guard.Forgive(from)
-		g.refused = refusal{}
+		g.lastFailure = failedLogin{}
 	}
 	return access.AuthReply{Done: true, Data: last, User: x.User, Roles: g.view.User.Roles}, nil
 }
@@ -122,7 +122,7 @@ func (g *Gate) challenge(data string) (reply access.AuthReply, err error) {
 		return v
 	})
 	if err != nil {
-		return reply, g.failed(scram.Mechanism, "", err)
+		return reply, g.recordFailure(scram.Mechanism, "", err)
 	}
 	g.exchange = x
 	return reply, nil
@@ -133,7 +133,7 @@ func (g *Gate) token(token string) (reply access.AuthReply, err error) {
 	table := g.guard.Table()
 	user, id := table.Token(token, g.site.Clock())
 	if user == nil {
-		return reply, g.failed(access.MechanismToken, "", errWrong)
+		return reply, g.recordFailure(access.MechanismToken, "", errBadCredentials)
 	}
 	if err := g.admit(&Identity{User: user.Name, token: id}, table, access.MechanismToken); err != nil {
 		return reply, err

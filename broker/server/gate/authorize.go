@@ -11,11 +11,11 @@ import (
 
 // checks authorizes the arguments of the operations whose row says operation.Custom.
 var checks = map[protocol.Opcode]func(*Gate, *Request) error{
-	protocol.OpGroupJoin:          joinsTopics,
-	protocol.OpQueueSubscribe:     consumes,
-	protocol.OpPoolSubscribe:      consumesPooled,
-	protocol.OpSubscriptionCreate: createsSubscription,
-	protocol.OpClusterStatus:      describesKey,
+	protocol.OpGroupJoin:          checkGroupJoin,
+	protocol.OpQueueSubscribe:     checkQueueSubscribe,
+	protocol.OpPoolSubscribe:      checkPoolSubscribe,
+	protocol.OpSubscriptionCreate: checkSubscriptionCreate,
+	protocol.OpClusterStatus:      checkDescribeKey,
 }
 
 // groupRights is the right that a request needs on the group or subscription that its arguments name.
@@ -80,13 +80,13 @@ func (g *Gate) Authorize(r *Request) error {
 			e.Detail = strings.Replace(e.Detail, "the right read", "one of the rights read, write and describe", 1)
 			e.Hint = strings.Replace(e.Hint, " read ", " read|write ", 1)
 		}
-		return g.explained(err, protocol.RightRead, string(r.Key))
+		return g.withDenyHint(err, protocol.RightRead, string(r.Key))
 	}
-	if err := g.needs(r, spec.Right, on, name); err != nil {
+	if err := g.require(r, spec.Right, on, name); err != nil {
 		return err
 	}
 	if r.Opcode == protocol.OpSubscriptionPurge && r.Flags&protocol.PurgeDelayed != 0 { // as SCHEDULE_CANCEL
-		if err := g.needs(r, protocol.RightWrite, on, name); err != nil {
+		if err := g.require(r, protocol.RightWrite, on, name); err != nil {
 			return err
 		}
 	}
@@ -101,7 +101,7 @@ func (g *Gate) Authorize(r *Request) error {
 	if right == protocol.RightRead {
 		r.Group = group
 	}
-	return g.needs(r, right, access.ResourceGroup, group)
+	return g.require(r, right, access.ResourceGroup, group)
 }
 
 // nameIn returns the name in a request's arguments. The handler refuses malformed ones.
@@ -113,49 +113,49 @@ func nameIn(row *operation.Row, args []byte) string {
 	return f.Str()
 }
 
-// needs refuses what a request needs.
-func (g *Gate) needs(r *Request, right protocol.Right, on access.Resource, name string) error {
+// require refuses what a request require.
+func (g *Gate) require(r *Request, right protocol.Right, on access.Resource, name string) error {
 	if g.view.Allows(on, name, right) {
 		return nil
 	}
 	err := g.Denied(r.Opcode.String(), right, on, name)
 	if on == access.ResourceTopic {
-		return g.explained(err, right, name)
+		return g.withDenyHint(err, right, name)
 	}
 	return err
 }
 
-// explained corrects the hint of a refusal that a rule causes: allowing the right would not help.
-func (g *Gate) explained(err error, right protocol.Right, topic string) error {
+// withDenyHint corrects the hint of a refusal that a rule causes: allowing the right would not help.
+func (g *Gate) withDenyHint(err error, right protocol.Right, topic string) error {
 	if e := protocol.AsError(err); e != nil && g.view.Denies(topic, right) {
 		e.Hint = fmt.Sprintf("a rule denies it; an admin can find it with: millrace acl check %s %s %s", g.User(), right, aclText(access.ResourceTopic, topic))
 	}
 	return err
 }
 
-// describesKey requires the right to describe the topic in the key, if there is one.
-func describesKey(g *Gate, r *Request) error {
+// checkDescribeKey requires the right to describe the topic in the key, if there is one.
+func checkDescribeKey(g *Gate, r *Request) error {
 	if len(r.Key) == 0 {
 		return nil
 	}
-	return g.needs(r, protocol.RightDescribe, access.ResourceTopic, string(r.Key))
+	return g.require(r, protocol.RightDescribe, access.ResourceTopic, string(r.Key))
 }
 
-// joinsTopics asks for the right to read of every topic that a member wants, and to create those that
+// checkGroupJoin asks for the right to read of every topic that a member wants, and to create those that
 // are not there: joining makes them, unless the member returns.
-func joinsTopics(g *Gate, r *Request) error {
+func checkGroupJoin(g *Gate, r *Request) error {
 	var m protocol.GroupJoin
 	if err := m.Decode(r.Args); err != nil {
 		return err
 	}
 	for _, topic := range m.Topics {
-		if err := g.needs(r, protocol.RightRead, access.ResourceTopic, topic); err != nil {
+		if err := g.require(r, protocol.RightRead, access.ResourceTopic, topic); err != nil {
 			return err
 		}
 		if m.Flags&protocol.GroupReturns != 0 || g.site.Exists(topic) {
 			continue
 		}
-		if err := g.needs(r, protocol.RightCreate, access.ResourceTopic, topic); err != nil {
+		if err := g.require(r, protocol.RightCreate, access.ResourceTopic, topic); err != nil {
 			return err
 		}
 		if g.view.User.Quotas.Topics > 0 {
@@ -165,50 +165,50 @@ func joinsTopics(g *Gate, r *Request) error {
 	return nil
 }
 
-// consumes asks for the right to read of the group, and for what creating it takes where it is not there.
-func consumes(g *Gate, r *Request) error {
+// checkQueueSubscribe asks for the right to read of the group, and for what creating it takes where it is not there.
+func checkQueueSubscribe(g *Gate, r *Request) error {
 	var m protocol.QueueSubscribe
 	if err := m.Decode(r.Args); err != nil {
 		return err
 	}
-	return g.needsForConsumer(r, &m)
+	return g.requireForConsumer(r, &m)
 }
 
-func consumesPooled(g *Gate, r *Request) error {
+func checkPoolSubscribe(g *Gate, r *Request) error {
 	var m protocol.PoolSubscribe
 	if err := m.Decode(r.Args); err != nil {
 		return err
 	}
-	return g.needsForConsumer(r, &m.QueueSubscribe)
+	return g.requireForConsumer(r, &m.QueueSubscribe)
 }
 
-func (g *Gate) needsForConsumer(r *Request, m *protocol.QueueSubscribe) error {
+func (g *Gate) requireForConsumer(r *Request, m *protocol.QueueSubscribe) error {
 	topic, err := g.site.TopicOf(r.Handle)
 	if err != nil {
 		return err
 	}
 	r.Group = m.Spec.Name
-	if err := g.needs(r, protocol.RightRead, access.ResourceGroup, m.Spec.Name); err != nil {
+	if err := g.require(r, protocol.RightRead, access.ResourceGroup, m.Spec.Name); err != nil {
 		return err
 	}
 	if m.Flags&protocol.QueueNoCreate != 0 || g.site.Subscribed(topic, m.Spec.Name) {
 		return nil
 	}
-	return g.needsForSubscription(r, topic, &m.Spec)
+	return g.requireForSubscription(r, topic, &m.Spec)
 }
 
-func createsSubscription(g *Gate, r *Request) error {
+func checkSubscriptionCreate(g *Gate, r *Request) error {
 	var m protocol.SubscriptionSpec
 	if err := m.Decode(r.Args); err != nil {
 		return err
 	}
-	return g.needsForSubscription(r, string(r.Key), &m)
+	return g.requireForSubscription(r, string(r.Key), &m)
 }
 
-// needsForSubscription asks for what a subscription takes: the broker writes its dead letters for it, so
+// requireForSubscription asks for what a subscription takes: the broker writes its dead letters for it, so
 // a user who names their topic must be allowed to write there, and must not be denied creating it if it is missing.
-func (g *Gate) needsForSubscription(r *Request, topic string, spec *protocol.SubscriptionSpec) error {
-	if err := g.needs(r, protocol.RightCreate, access.ResourceGroup, spec.Name); err != nil {
+func (g *Gate) requireForSubscription(r *Request, topic string, spec *protocol.SubscriptionSpec) error {
+	if err := g.require(r, protocol.RightCreate, access.ResourceGroup, spec.Name); err != nil {
 		return err
 	}
 	if spec.DeadLetter == "" || spec.DeadLetter == protocol.NoDeadLetter {

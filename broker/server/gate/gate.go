@@ -39,12 +39,12 @@ type Gate struct {
 	site   Site
 	hashes *atomic.Uint64
 
-	identity atomic.Pointer[Identity] // published by the reader; nil = a stranger
-	exchange *exchange                // under way
-	refused  refusal                  // the last wrong password of an existing user
-	table    *auth.Table              // by which view was made
-	view     *auth.View
-	usage    *guard.Usage
+	identity    atomic.Pointer[Identity] // published by the reader; nil = a stranger
+	exchange    *exchange                // under way
+	lastFailure failedLogin              // the last wrong password of an existing user
+	table       *auth.Table              // by which view was made
+	view        *auth.View
+	usage       *guard.Usage
 }
 
 // New returns the gate of an unauthenticated connection. hashes counts the hash computations of authentication.
@@ -278,7 +278,7 @@ func onText(on access.Resource, name string) string {
 	case name == "":
 		return "any " + on.String()
 	}
-	return on.String() + " " + fmt.Sprintf("%q", cut(name))
+	return on.String() + " " + fmt.Sprintf("%q", sanitize(name))
 }
 
 // aclText is a resource as the command line names it.
@@ -289,11 +289,11 @@ func aclText(on access.Resource, name string) string {
 	case name == "":
 		return on.String() + ":*"
 	}
-	return on.String() + ":" + cut(name)
+	return on.String() + ":" + sanitize(name)
 }
 
-// cut is what a text may be that comes from a client: bounded, and of one line.
-func cut(s string) string {
+// sanitize is what a text may be that comes from a client: bounded, and of one line.
+func sanitize(s string) string {
 	return strings.Map(func(r rune) rune {
 		if r < 0x20 || r == 0x7F {
 			return '?'

@@ -22,9 +22,9 @@ type Reader struct {
 	Piece Piece
 
 	// immutable
-	from    uint64 // records before it are passed over
-	read    func(section *storage.Section, b []byte, pos int64) error
-	leftOut func(offset uint64, codec uint8)
+	from      uint64 // records before it are passed over
+	read      func(section *storage.Section, b []byte, pos int64) error
+	onSkipped func(offset uint64, codec uint8)
 
 	section *storage.Section
 	place   Place // behind Piece
@@ -37,7 +37,7 @@ type Reader struct {
 // NewReader returns a reader of records from an offset on. read fills b from a section's byte pos on; leftOut is told once
 // of a batch with an application's codec.
 func NewReader(from uint64, read func(section *storage.Section, b []byte, pos int64) error, leftOut func(offset uint64, codec uint8)) Reader {
-	return Reader{from: from, read: read, leftOut: leftOut}
+	return Reader{from: from, read: read, onSkipped: leftOut}
 }
 
 // Begin goes to the start of a section, which stays the caller's.
@@ -155,7 +155,7 @@ func (r *Reader) open(p *Place) error {
 	case codec != 0:
 		if !r.warned {
 			r.warned = true
-			r.leftOut(p.head.Offset(), codec)
+			r.onSkipped(p.head.Offset(), codec)
 		}
 	case p.layout == protocol.LayoutOpaque:
 		p.left = 1
@@ -234,14 +234,14 @@ func (r *Reader) record(p *Place) (wanted bool, err error) {
 			p.left = 0
 			return false, nil
 		}
-		b, err := r.inside(p, sparseDelta)
+		b, err := r.viewRecords(p, sparseDelta)
 		if err != nil {
 			return false, err
 		}
 		offset = base + uint64(binary.BigEndian.Uint32(b))
 		p.at += sparseDelta
 	}
-	b, err := r.inside(p, recordLengths)
+	b, err := r.viewRecords(p, recordLengths)
 	if err != nil {
 		return false, err
 	}
@@ -262,8 +262,8 @@ func (r *Reader) record(p *Place) (wanted bool, err error) {
 	return offset >= r.from, nil
 }
 
-// inside is view of n bytes that must lie before the end of the records.
-func (r *Reader) inside(p *Place, n int) ([]byte, error) {
+// viewRecords is view of n bytes that must lie before the end of the records.
+func (r *Reader) viewRecords(p *Place, n int) ([]byte, error) {
 	if p.at+int64(n) > p.end {
 		return nil, r.malformed(p, "records")
 	}

@@ -34,7 +34,7 @@ func newPair(t *testing.T, places *atomic.Int64) *pair {
 	p.Init(nc, Options{Clock: new(atomic.Int64), Out: new(atomic.Uint64), Sendfile: new(atomic.Uint64), Wide: places, Log: slog.Default})
 	p.file, err = os.Create(filepath.Join(t.TempDir(), "file"))
 	require.NoError(t, err)
-	require.NoError(t, p.file.Truncate(earnWide))
+	require.NoError(t, p.file.Truncate(wideThreshold))
 	t.Cleanup(func() { p.peer.Close(); nc.Close(); p.file.Close() })
 	return p
 }
@@ -51,7 +51,7 @@ func (p *pair) carry(n int64) {
 // stall earns the wide backlog and fills it with n bytes that the peer does not read.
 func (p *pair) stall() (n int64) {
 	require.NoError(p.t, p.peer.(*net.TCPConn).SetReadBuffer(128<<10))
-	p.carry(earnWide)
+	p.carry(wideThreshold)
 	written, err := p.WriteNow(make([]byte, 2*wideBacklog))
 	require.NoError(p.t, err)
 	if unsent := p.Kernel().Unsent; unsent <= 4*narrowBacklog {
@@ -72,11 +72,11 @@ func TestTheBacklogIsWideWhileThePeerIsFast(t *testing.T) {
 	var places atomic.Int64
 	p := newPair(t, &places)
 	for range 2 {
-		p.carry(earnWide - 1)
+		p.carry(wideThreshold - 1)
 		require.Equal(t, narrowBacklog, p.bound())
 		p.Look()
 	}
-	p.carry(earnWide)
+	p.carry(wideThreshold)
 	p.Look()
 	require.Equal(t, wideBacklog, p.bound())
 	require.EqualValues(t, 1, places.Load())
@@ -89,8 +89,8 @@ func TestWideBacklogsAreFew(t *testing.T) {
 	var places atomic.Int64
 	places.Store(maxWide - 1)
 	first, second := newPair(t, &places), newPair(t, &places)
-	first.carry(earnWide)
-	second.carry(earnWide)
+	first.carry(wideThreshold)
+	second.carry(wideThreshold)
 	require.Equal(t, []int{wideBacklog, narrowBacklog}, []int{first.bound(), second.bound()})
 	require.NoError(t, first.Close())
 	require.ErrorIs(t, first.Close(), net.ErrClosed)

@@ -48,7 +48,7 @@ func TestSendFileCopiesWhenSendfileIsRefused(t *testing.T) {
 			require.NoError(t, err)
 			require.NoError(t, <-sent)
 			require.True(t, string(content[pos:]) == string(got)+string(rest), "the bytes differ")
-			direct := p.Socket.file.Load()
+			direct := p.Socket.sendfileBytes.Load()
 			require.GreaterOrEqual(t, direct, uint64(before))
 			require.Less(t, direct, uint64(size))
 			require.Equal(t, size-direct, p.copied.Load())

@@ -39,13 +39,13 @@ type Options struct {
 // Ownership: one goroutine reads; one at a time writes.
 type Socket struct {
 	// immutable
-	net    net.Conn
-	raw    syscall.RawConn // nil = only net
-	input  Input
-	clock  *atomic.Int64
-	out    *atomic.Uint64
-	file   *atomic.Uint64
-	copied *atomic.Uint64
+	net           net.Conn
+	raw           syscall.RawConn // nil = only net
+	input         Input
+	clock         *atomic.Int64
+	out           *atomic.Uint64
+	sendfileBytes *atomic.Uint64
+	copied        *atomic.Uint64
 
 	backlog backlog
 
@@ -77,8 +77,8 @@ type Socket struct {
 
 // Init makes s the socket of a connection. It is not copied afterwards.
 func (s *Socket) Init(nc net.Conn, o Options) {
-	s.net, s.input, s.clock, s.out, s.file = nc, o.Input, o.Clock, o.Out, o.Sendfile
-	s.copied, s.backlog.places = o.Copied, o.Wide
+	s.net, s.input, s.clock, s.out, s.sendfileBytes = nc, o.Input, o.Clock, o.Out, o.Sendfile
+	s.copied, s.backlog.slots = o.Copied, o.Wide
 	s.tune(o.Log)
 }
 
@@ -102,11 +102,11 @@ type Kernel struct {
 }
 
 // Close interrupts reads and writes in progress. It does not wait, so a TLS peer gets no close alert.
-func (s *Socket) Close() error { return errors.Join(s.dropBacklog(), s.Under().Close()) }
+func (s *Socket) Close() error { return errors.Join(s.releaseBacklog(), s.Under().Close()) }
 
 // CloseWrite tells the peer that nothing follows. It is a write, and may wait like one.
 func (s *Socket) CloseWrite() error {
-	if err := s.endBacklog(); err != nil {
+	if err := s.drainBacklog(); err != nil {
 		return err
 	}
 	if half, ok := s.net.(interface{ CloseWrite() error }); ok {

@@ -24,7 +24,7 @@ func (s *Socket) tune(log func() *slog.Logger) {
 		return // a closed connection; the first read says so
 	}
 	peer, ok := tcp.RemoteAddr().(*net.TCPAddr)
-	if err := set(raw, ok && peer.IP.IsLoopback()); err != nil {
+	if err := setOptions(raw, ok && peer.IP.IsLoopback()); err != nil {
 		log().Debug("cannot set socket options; using the host's defaults", "error", err)
 	}
 	if encrypted {
@@ -52,13 +52,13 @@ func writable(fd uintptr) bool {
 	}
 }
 
-// set gives a socket the narrow backlog.
+// setOptions gives a socket the narrow backlog.
 //
 // For a peer on this machine it takes the plainest congestion control. Hosts whose
 // default paces (bbr) arm a timer for every burst, which on loopback, where nothing is
 // congested, costs as much as the copying (measured: catch-up 26 to 35 ms of broker CPU per
 // million messages, 16 to 26 without).
-func set(raw interface{ Control(func(uintptr)) error }, local bool) error {
+func setOptions(raw interface{ Control(func(uintptr)) error }, local bool) error {
 	var calm, bound error
 	err := raw.Control(func(fd uintptr) {
 		if local {
@@ -221,8 +221,8 @@ func (s *Socket) SendFile(file uintptr, pos, size int64) error {
 	s.fd, s.filePos, s.fileLeft, s.writeErr = int(file), pos, size, nil
 	s.stalled.Store(s.clock.Load())
 	err := s.raw.Write(s.fileFunc)
-	s.sentFile(size - s.fileLeft)
-	s.file.Add(uint64(size - s.fileLeft))
+	s.countFileBytes(size - s.fileLeft)
+	s.sendfileBytes.Add(uint64(size - s.fileLeft))
 	s.out.Add(uint64(size - s.fileLeft))
 	if err == nil && sendfileRefused(s.writeErr) {
 		if s.writeErr = nil; s.copyFunc == nil {
