@@ -46,7 +46,8 @@ func (c *compiler) pattern(at int) *pattern {
 }
 
 // A translator reads a pattern as ECMA-262 does with the flag u. As without
-// that flag, any punctuation may be escaped, and a lone brace or ] is literal.
+// that flag, anything but an ASCII letter or digit may be escaped, and a lone
+// brace or ] is literal, unless other dialects give it a meaning.
 type translator struct {
 	rest string
 	size *int
@@ -63,10 +64,15 @@ const (
 var (
 	groupStart = regexp.MustCompile(`^\((\?:|\?P?<[\pL_$][\pL\pN_$]*>)?`)
 	property   = regexp.MustCompile(`^(\\[pP]\{)(?:Script=|sc=|General_Category=|gc=)?(\w+\})`)
-	// Escapes that Go reads in the same way.
-	sameEscape = regexp.MustCompile(`^\\([dDwWbBfnrtv]|x[[:xdigit:]]{2}|[[:punct:] ])`)
+	sameEscape = regexp.MustCompile(`^\\([dDwWbBfnrtv]|x[[:xdigit:]]{2})`) // Go reads these in the same way
+	literal    = regexp.MustCompile(`^\\([^[:alnum:]])`)
 	codePoint  = regexp.MustCompile(`^\\u(\{[[:xdigit:]]+\})`)
 	control    = regexp.MustCompile(`^\\(c[A-Za-z]|0\d?)`)
+	repetition = regexp.MustCompile(`^\{0*(\d+)(?:(,)(?:0*(\d+))?)?\}`) // Go takes one with leading zeros for text
+
+	// Python or Rust gives these a meaning. As text, they would refuse the values that their author expects.
+	looseRepetition = regexp.MustCompile(`^\{[ ,]*\d[\d ,]*\}`)
+	posixClass      = regexp.MustCompile(`^\[:\^?[a-z]+:\]`)
 )
 
 func (t *translator) take(prefix string) (ok bool) {
@@ -100,11 +106,15 @@ func (t *translator) compile(depth int) (*pattern, error) {
 		switch c := t.rest[0]; {
 		case c == '\\':
 			next, err = t.escape(inClass)
+		case inClass && t.match(posixClass) != nil:
+			err = errors.New("a POSIX class is not supported; write ranges, such as [a-z]")
 		case inClass && t.take("["):
 			next = `\[`
 		case inClass:
 			inClass = c != ']'
 			next, t.rest = t.rest[:1], t.rest[1:]
+		case c == '{':
+			next, err = t.brace()
 		case t.take("[]"):
 			next = `[^\x00-\x{10ffff}]`
 		case t.take("[^]"):
@@ -135,6 +145,17 @@ func (t *translator) compile(depth int) (*pattern, error) {
 	}
 }
 
+func (t *translator) brace() (string, error) {
+	if m := t.match(repetition); m != nil {
+		return "{" + m[1] + m[2] + m[3] + "}", nil
+	}
+	if m := t.match(looseRepetition); m != nil {
+		return "", fmt.Errorf("the repetition %s is not supported; write {0,5} with its minimum and without spaces", quote(m[0]))
+	}
+	t.take("{")
+	return `\{`, nil
+}
+
 func (t *translator) escape(inClass bool) (string, error) {
 	class := func(ranges string) (string, error) {
 		if inClass {
@@ -152,6 +173,9 @@ func (t *translator) escape(inClass bool) (string, error) {
 	}
 	if m := t.match(sameEscape); m != nil {
 		return m[0], nil
+	}
+	if m := t.match(literal); m != nil {
+		return fmt.Sprintf(`\x{%x}`, []rune(m[1])[0]), nil
 	}
 	if m := t.match(property); m != nil {
 		return m[1] + m[2], nil
