@@ -16,7 +16,6 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/base/plural"
-	"github.com/millrace-mq/millrace/internal/base/textfile"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -99,9 +98,12 @@ func readSchema(ctx context.Context, c *cli.Call, name string) ([]byte, error) {
 	if len(text) > maxSchemaFile {
 		return nil, fmt.Errorf("%s: a schema file has at most %s", name, cli.HumanSize(maxSchemaFile))
 	}
-	document, _, err := schemawire.Compile(textfile.Decode(text))
+	document, schema, err := schemawire.Compile(text)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", name, err)
+	}
+	if schema.Empty() { // such as a sample message, or a schema inside another object
+		c.Notice("warning: %s accepts any JSON value: its top level has no keyword such as type, properties or $ref", name)
 	}
 	return []byte(document), nil
 }

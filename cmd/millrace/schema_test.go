@@ -33,6 +33,8 @@ func TestSchemaSetChecksRecentMessagesFirst(t *testing.T) {
 		require.EqualValues(t, 1, parsed(t, must(t, b, "", "schema", "show", "t", "-o", "json"))["violations"])
 		require.Equal(t, cli.ExitRuntime, talk(b, "", "schema", "check", "t").code)
 		require.Equal(t, "2 messages checked, 0 failed\n", must(t, b, "true", "schema", "check", "t", "-"))
+		require.Contains(t, talk(b, must(t, b, "", "schema", "show", "t", "-o", "json"), "schema", "check", "t", "-").stderr, "accepts any JSON value")
+		require.NotContains(t, talk(b, schema, "schema", "check", "t", "-").stderr, "accepts any JSON value")
 
 		require.Equal(t, cli.ExitRuntime, talk(b, "", "schema", "rm", "t").code)
 		must(t, b, "", "schema", "rm", "t", "--yes")

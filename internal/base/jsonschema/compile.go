@@ -23,7 +23,7 @@ func Compile(document []byte) (*Schema, error) {
 		scopes:   map[int]scope{},
 		patterns: map[string]*pattern{},
 	}
-	if v := c.parse(bytes.Clone(bytes.TrimPrefix(document, []byte("\ufeff")))); v != nil {
+	if v := c.parse(bytes.Clone(document)); v != nil {
 		return nil, fmt.Errorf("%s: %s", v.Path, v.Detail)
 	}
 	base := &url.URL{Scheme: "schema", Path: "/"}

@@ -42,6 +42,9 @@ const (
 // A Schema is a compiled schema. It is safe for concurrent use.
 type Schema struct{ root *node }
 
+// Empty reports whether the schema's root has no keyword that checks anything.
+func (s *Schema) Empty() bool { return len(s.root.checks) == 0 }
+
 // A Violation says why a value is not valid. Its fields are printable and at
 // most a few hundred bytes long.
 type Violation struct {

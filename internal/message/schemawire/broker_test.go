@@ -10,14 +10,17 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/cluster"
 	"github.com/millrace-mq/millrace/internal/cluster/peer"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
 )
 
 const integers = `{"type":"integer"}`
@@ -308,4 +311,109 @@ func TestSchemaRefusalDoesNotHoldBackTheNextMessage(t *testing.T) {
 		require.ErrorIs(t, send(t, p, client.Message{Topic: "t", ID: "a", Value: []byte("x")}), protocol.SchemaViolation)
 		require.NoError(t, send(t, p, client.Message{Topic: "t", ID: "b", Value: []byte("1")}))
 	})
+}
+
+func TestSchemaDocumentMayBeAnyTextFile(t *testing.T) {
+	for _, document := range []string{"\ufeff{\r\n}", "\xff\xfe{\x00}\x00"} {
+		compact, _, err := schemawire.Compile([]byte(document))
+		require.NoError(t, err)
+		require.Equal(t, "{}", compact)
+	}
+}
+
+// The broker stores the first batch of a run, its acknowledgement is lost, and the schema is set. The next attempt has
+// that batch, which now violates the schema, together with new ones.
+func TestSchemaRefusesOnlyTheNewPartOfAPartlyStoredRun(t *testing.T) {
+	for _, ids := range []bool{false, true} {
+		t.Run(fmt.Sprint("IDs ", ids), func(t *testing.T) {
+			testenv.Run(t, func(t *testing.T) {
+				b := testenv.Start(t)
+				c := b.Client()
+				create(t, c, client.TopicPartitions(1))
+				p, results := producer(t, c), map[string]chan error{}
+				async := func(values ...string) {
+					for _, value := range values {
+						m, result := message(value), make(chan error, 1)
+						if results[value] = result; ids {
+							m.ID = value
+						}
+						require.NoError(t, p.Async(m, func(_ client.Ack, err error) { result <- err }))
+					}
+					testenv.Sleep(0)
+				}
+				async("0")
+				b.DropAnswersAfter(0)
+				async("stored")
+				_, err := seam.Of(b.Broker).PutSchema(t.Context(), "t", &schemawire.Put{Document: integers})
+				require.NoError(t, err)
+				require.Empty(t, results["stored"])
+				async("1", "new", "2")
+				for value, result := range results {
+					if err := <-result; value == "new" {
+						require.ErrorIs(t, err, protocol.SchemaViolation)
+						require.NotErrorIs(t, err, protocol.UnknownOutcome)
+					} else {
+						require.NoError(t, err, value)
+					}
+				}
+				require.Equal(t, []string{"0", "stored", "1", "2"}, values(t, c, "t"))
+				s, err := c.DescribeSchema(t.Context(), "t", 0)
+				require.NoError(t, err)
+				require.EqualValues(t, 1, s.Violations)
+			})
+		})
+	}
+}
+
+func TestSchemaRefusesBatchesWithAnApplicationsCodec(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		c := b.Client()
+		create(t, c, client.TopicPartitions(1))
+		topic, err := b.Broker.Topic("t")
+		require.NoError(t, err)
+		publish := func() broker.Receipt {
+			batch := protocol.Batch{Prelude: protocol.Prelude{Codec: 3}}
+			require.NoError(t, batch.Add(nil, []byte("1"), nil))
+			run, err := protocol.CheckRun(batch.Seal(), protocol.DefaultMessageBytes)
+			require.NoError(t, err)
+			return topic.Partitions()[0].AppendOnce([]storage.Entry{{Run: run}}, true, nil)[0]
+		}
+		set(t, c, integers, client.SchemaWarn)
+		require.NoError(t, publish().Err)
+		set(t, c, integers, client.SchemaEnforce)
+		_, rule, _ := client.SchemaViolation(publish().Err)
+		require.Equal(t, "codec", rule)
+
+		testenv.Sleep(time.Second)
+		check, err := c.CheckSchema(t.Context(), "t", []byte(integers), 10)
+		require.NoError(t, err)
+		require.Equal(t, [2]uint64{1, 1}, [2]uint64{check.Checked, check.Failed})
+		require.Equal(t, "codec", check.Failures[0].Rule)
+	})
+}
+
+func TestSchemaCheckReadsCompressedBatches(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c := testenv.Start(t).Client()
+		create(t, c, client.TopicPartitions(1), client.TopicCompress(true))
+		require.NoError(t, send(t, producer(t, c), message(fmt.Sprintf("%5000d", 1))))
+		check, err := c.CheckSchema(t.Context(), "t", []byte(integers), 10)
+		require.NoError(t, err)
+		require.Equal(t, client.SchemaCheck{Checked: 1}, check)
+	})
+}
+
+func TestSchemaBytesOfAClusterAreLimited(t *testing.T) {
+	s := meta.New(meta.Genesis{Nodes: []meta.Node{{ID: 1}}, Topics: []*meta.Topic{{Name: "t", ID: 1},
+		{Name: "large", ID: 2, Schemas: schemawire.History{{Number: 1, Document: strings.Repeat(" ", 16<<20-len("true"))}}}}})
+	apply := func(topic uint64, v *schemawire.Version) error {
+		_, err := s.Apply(&meta.Command{SetSchema: &meta.SetSchema{Topic: topic, Version: v}})
+		return err
+	}
+	require.NoError(t, apply(1, &schemawire.Version{Document: "true"}))
+	require.ErrorIs(t, apply(1, &schemawire.Version{Document: "{}"}), protocol.Quota)
+	require.Len(t, s.Topic("t").Schemas, 1)
+	require.NoError(t, apply(2, nil))
+	require.NoError(t, apply(1, &schemawire.Version{Document: "{}"}))
 }

@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/base/jsonschema"
+	"github.com/millrace-mq/millrace/internal/base/textfile"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -18,10 +19,11 @@ const (
 	MaxClusterBytes = 16 << 20                  // of all versions of all topics of a cluster
 )
 
-// Compile returns a document without white space, and its compiled form.
+// Compile returns a document in UTF-8 without white space, and its compiled form. The document may be any text file.
 //
 // Errors: protocol.BadRequest, TooLarge.
 func Compile(document []byte) (compact string, s *jsonschema.Schema, err error) {
+	document = textfile.Decode(document)
 	var b bytes.Buffer
 	if err := json.Compact(&b, document); err != nil {
 		return "", nil, &protocol.Error{Code: protocol.BadRequest, Detail: "the schema is not JSON: " + describeSyntax(document)}
