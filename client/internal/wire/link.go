@@ -186,6 +186,14 @@ func late(ctx context.Context, last error) error {
 	return fmt.Errorf("%w (last: %w)", ctx.Err(), last)
 }
 
+// withDoubt is the error of a request that ended with err, after an attempt that ended with earlier.
+func withDoubt(earlier, err error) error {
+	if !errors.Is(earlier, protocol.UnknownOutcome) {
+		return err
+	}
+	return fmt.Errorf("%w; then: %w", earlier, err)
+}
+
 // changes reports whether a repeatable request has an effect that its caller must know of.
 func changes(op protocol.Opcode) bool {
 	row := operation.Of(op)
@@ -197,7 +205,7 @@ func changes(op protocol.Opcode) bool {
 // The creation of a topic returns NO_SPACE at once, because a full disk usually needs an operator.
 //
 // Errors: the broker's refusal; UnknownOutcome when the connection ended and a repeat could do harm,
-// or when time ran out after a repeatable write may have taken effect; those of Conn.
+// and beside any other error after an attempt of a repeatable write may have taken effect; those of Conn.
 func (l *Link) Request(ctx context.Context, op protocol.Opcode, flags uint16, topic string, payload []byte) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, l.peer.RequestTimeout)
 	defer cancel()
@@ -205,11 +213,8 @@ func (l *Link) Request(ctx context.Context, op protocol.Opcode, flags uint16, to
 	var last error
 	for {
 		c, done, err := l.connFor(ctx, op)
-		if err != nil && errors.Is(last, protocol.UnknownOutcome) {
-			err = fmt.Errorf("%w (earlier: %w)", err, last)
-		}
 		if err != nil {
-			return nil, fmt.Errorf("client: %v: %w", op, err)
+			return nil, fmt.Errorf("client: %v: %w", op, withDoubt(last, err))
 		}
 		k := NewCall()
 		k.Flags = flags
@@ -226,14 +231,14 @@ func (l *Link) Request(ctx context.Context, op protocol.Opcode, flags uint16, to
 			err = fmt.Errorf("%w: %w", protocol.UnknownOutcome, err)
 		case operation.Of(op).RepeatableWrite() && errors.Is(err, protocol.UnknownOutcome):
 		case !Retriable(err), op == protocol.OpTopicCreate && errors.Is(err, protocol.NoSpace):
-			return nil, fmt.Errorf("client: %v: %w", op, err)
+			return nil, fmt.Errorf("client: %v: %w", op, withDoubt(last, err))
 		}
 		if !errors.Is(last, protocol.UnknownOutcome) { // a later refusal does not mean that the request had no effect
 			last = err
 		}
 		if !l.peer.Pause(ctx, max(pauseFor, pause.Next())) {
 			if l.peer.Life.Err() != nil {
-				return nil, ErrClosed
+				return nil, withDoubt(last, ErrClosed)
 			}
 			return nil, fmt.Errorf("client: %v: %w", op, late(ctx, last))
 		}

@@ -86,8 +86,9 @@ func codeName(err error) string {
 	exit := CodeOf(err)
 	var wire *protocol.Error
 	var code protocol.Code
+	first, _ := errors.AsType[protocol.Code](err)
 	switch {
-	case errors.As(err, &wire):
+	case first != protocol.UnknownOutcome && errors.As(err, &wire): // a refusal of a retry does not settle the first attempt
 		code = wire.Code
 	case errors.Is(err, protocol.UnknownOutcome):
 		code = protocol.UnknownOutcome
