@@ -37,9 +37,10 @@ const (
 type meter struct {
 	cluster bool // the counters of one node do not describe a cluster, and are left out
 	// immutable
-	admin *client.Client
-	pid   int // the broker's process; 0 unless place is PlaceHere
-	place Place
+	admin    *client.Client
+	pid      int // the broker's process; 0 unless place is PlaceHere
+	place    Place
+	inMemory bool // the broker keeps its data in memory
 }
 
 // reading is one look at all counters.
@@ -65,6 +66,7 @@ func newMeter(ctx context.Context, admin *client.Client, pid int) (*meter, error
 	if err != nil {
 		return nil, err
 	}
+	m.inMemory = stats.Get("in_memory_bytes") > 0
 	if m.cluster = stats.Get("cluster_nodes") > 0; m.cluster {
 		return m, nil
 	}

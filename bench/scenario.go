@@ -206,7 +206,11 @@ func (b *Bench) set(ctx context.Context, scenario string, shape Shape, create bo
 	if s.admin, err = b.open(ctx, scenario, func(error) {}); err != nil {
 		return nil, err
 	}
-	if s.meter, err = newMeter(ctx, s.admin, b.PID); err == nil && create {
+	s.meter, err = newMeter(ctx, s.admin, b.PID)
+	if err == nil && s.meter.inMemory && (shape.Level == protocol.LevelDurable || shape.Level == protocol.LevelQuorum) {
+		err = fmt.Errorf("the broker keeps its data in memory, so the level %s cannot be measured; use --durable written", shape.Level)
+	}
+	if err == nil && create {
 		err = s.create(ctx, scenario)
 	}
 	if err != nil {

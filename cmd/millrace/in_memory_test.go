@@ -44,3 +44,14 @@ func TestInMemoryBrokerHasLoginsAndDrains(t *testing.T) {
 	require.NoError(t, err)
 	require.Empty(t, files)
 }
+
+func TestInMemoryBrokerGivesNoBenchmarkOfDurable(t *testing.T) {
+	system.Test(t)
+	t.Parallel()
+	p := launchBroker(t, t.TempDir(), "--in-memory", "8MiB")
+	got := p.ask("bench", "produce", "-n", "10")
+	require.Equal(t, cli.ExitRuntime, got.code, got.stdout)
+	require.Contains(t, got.stderr, "use --durable written")
+	got = p.ask("bench", "produce", "-n", "10", "--durable", "written")
+	require.Equal(t, cli.ExitOK, got.code, got.stderr)
+}
