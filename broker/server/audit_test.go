@@ -9,6 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/broker/server/operator"
 	"github.com/millrace-mq/millrace/internal/message/cronwire"
+	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -52,6 +53,9 @@ func TestAuditLogRecordsWhatHappened(t *testing.T) {
 			{protocol.OpCronPut, "t", &cronwire.Spec{Name: "c", Expression: "@daily"}, `what=CRON_PUT on="t c"`},
 			{protocol.OpCronPause, "t", &cronwire.Pause{Name: "c", Paused: true}, `what=CRON_PAUSE on="t c"`},
 			{protocol.OpCronPause, "t", &cronwire.Pause{Name: "c"}, `what=CRON_RESUME on="t c"`},
+			{protocol.OpSchemaPut, "t", &schemawire.Put{Document: "true"}, "what=SCHEMA_PUT on=t"},
+			{protocol.OpSchemaGet, "t", &schemawire.Get{}, ""},
+			{protocol.OpSchemaDelete, "t", nil, "what=SCHEMA_DELETE on=t"},
 			{protocol.OpTokenPut, "root", &access.TokenPut{ID: "k", Hash: strings.Repeat("h", 32)}, `what=TOKEN_PUT on="root k"`},
 			{protocol.OpTokenPut, "root", &access.TokenPut{ID: "k"}, `what=TOKEN_REVOKE on="root k"`},
 		} {

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
+	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/cluster"
 	"github.com/millrace-mq/millrace/internal/cluster/peer"
@@ -109,6 +110,35 @@ func TestTheMetadataLogIsTrimmedAndNodesContinueFromASnapshot(t *testing.T) {
 }
 
 // The node's next start sees neither the creation of the topic nor its deletion.
+func TestSchemaReachesANodeThroughASnapshot(t *testing.T) {
+	run(t, func(t *testing.T, c *clustertest.Cluster) {
+		cl, lagging := c.Nodes[0].Client(), c.Nodes[2]
+		create(t, cl, "orders", 1)
+		for i, document := range []string{"true", "false"} {
+			_, _, err := cl.SetSchema(t.Context(), "orders", []byte(document), client.SchemaEnforce)
+			require.NoError(t, err)
+			if i == 0 {
+				lagging.Kill()
+				c.Settle()
+			}
+		}
+		growMetadata(t, c.Nodes[0], 4)
+		lagging.Start()
+		c.Settle()
+		require.NotZero(t, (&protocol.Stats{Items: lagging.Member.Stats()}).Get("cluster_snapshots"))
+		for range 2 { // from the leader's snapshot, then from its own
+			c.Transfer("orders", 0, lagging)
+			p, err := lagging.Client().NewProducer()
+			require.NoError(t, err)
+			_, err = p.Send(t.Context(), client.Message{Topic: "orders", Value: []byte("1")})
+			require.ErrorContains(t, err, "does not match version 2 of the schema")
+			lagging.Kill()
+			lagging.Start()
+			c.Settle()
+		}
+	})
+}
+
 func TestANodeThatCrashesWhileItInstallsASnapshotRemovesDeletedTopics(t *testing.T) {
 	var failing atomic.Bool
 	fault := func(n *clustertest.Node, op vfs.Op) error {

@@ -20,6 +20,8 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/coordinator"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -162,6 +164,25 @@ func TestLostSettingsNeverLetRetentionRemoveMessages(t *testing.T) {
 	topic, err := openBroker(t, disk, now).Topic("t")
 	require.NoError(t, err)
 	require.Zero(t, topic.Settings().Retention)
+}
+
+func TestRepairWarnsThatASchemaMayBeLost(t *testing.T) {
+	for _, versions := range [][]string{nil, {"true"}, {"true", "false"}} { // the previous copy has all but the last
+		disk := vfs.NewMem()
+		b := openBroker(t, disk, now)
+		_, err := b.Create("t", nil)
+		require.NoError(t, err)
+		for _, document := range versions {
+			_, err := seam.Of(b).PutSchema(t.Context(), "t", &schemawire.Put{Document: document})
+			require.NoError(t, err)
+		}
+		require.NoError(t, b.Close())
+		f := snapshot(t, disk, ".")
+		f.flip(f.match("TOPIC")[0], 100)
+		findings := planOf(t, f.disk(t)).findings
+		require.Len(t, findings, 1)
+		require.Equal(t, versions != nil, strings.Contains(findings[0].Action, "millrace schema show t"), findings[0].Action)
+	}
 }
 
 // The repair stops at each change to the disk in turn. Then the power may go, and a broker may start, before it runs again.
