@@ -321,8 +321,8 @@ func TestSchemaDocumentMayBeAnyTextFile(t *testing.T) {
 	}
 }
 
-// The broker stores the first batch of a run, its acknowledgement is lost, and the schema is set. The next attempt has
-// that batch, which now violates the schema, together with new ones.
+// The broker stores a message, its acknowledgement is lost, and the schema is set. The producer then sends that message,
+// which now violates the schema, and new ones. With IDs they share a run.
 func TestSchemaRefusesOnlyTheNewPartOfAPartlyStoredRun(t *testing.T) {
 	for _, ids := range []bool{false, true} {
 		t.Run(fmt.Sprint("IDs ", ids), func(t *testing.T) {
