@@ -15,7 +15,7 @@ top() { sed -n -e 's|github.com/millrace-mq/millrace/||' -e 's/ *$//' -e "1,$1p"
 
 case $tool in
 pprof) # by callers, so that each system call has its name; an idle broker adds no samples
-  (trap '' INT; exec curl -sSf -o "$raw" "http://$HTTP/debug/pprof/profile?seconds=4")
+  (trap '' INT; exec curl -sSf -o "$raw" "http://${HTTP:?this broker serves no profiles}/debug/pprof/profile?seconds=4")
   summary() { go tool pprof -top -cum -hide 'gowrap|-fm$|^runtime.goexit|^syscall\.|^internal/|^net\.|^os\.' "$raw" 2> /dev/null | grep -E '^Duration|%' | top 40; }
   ;;
 perf) # by the functions themselves, those of the kernel too
