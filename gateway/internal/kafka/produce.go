@@ -270,7 +270,10 @@ func (p *publication) answer(b *batch) {
 	if p.refusal == nil {
 		p.refusal = b.err
 	}
-	r.ErrorCode, r.ErrorMessage, r.BaseOffset, r.LogStartOffset = errorCode(b.err), errorMessage(b.err), -1, -1
+	r.ErrorCode, r.ErrorMessage, r.BaseOffset = errorCode(b.err), errorMessage(b.err), -1
+	if r.ErrorCode != kerr.UnknownProducerID.Code { // Java's client starts a new epoch only if it is told the log start
+		r.LogStartOffset = -1
+	}
 	if e, ok := errors.AsType[*recordError](b.err); ok {
 		r.ErrorRecords = []kmsg.ProduceResponseTopicPartitionErrorRecord{{RelativeOffset: e.index, ErrorMessage: errorMessage(e.cause)}}
 	}
