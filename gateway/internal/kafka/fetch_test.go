@@ -244,7 +244,6 @@ func TestFetchCrossesTheGapsOfACompactedTopic(t *testing.T) {
 func (s *socket) offsetAt(millis int64) kmsg.ListOffsetsResponseTopicPartition {
 	q := &kmsg.ListOffsetsRequest{Version: 6, Topics: []kmsg.ListOffsetsRequestTopic{{Topic: "orders", Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Timestamp: millis}}}}}
 	r := s.ask(q).(*kmsg.ListOffsetsResponse).Topics[0].Partitions[0]
-	require.NoError(s.t, kerr.ErrorForCode(r.ErrorCode))
 	return r
 }
 
@@ -262,8 +261,10 @@ func TestListOffsetsFindsTheFirstRecordAppendedSinceATime(t *testing.T) {
 			first, second := records[0].Timestamp.UnixMilli(), records[1].Timestamp.UnixMilli()
 			for millis, want := range map[int64][2]int64{-2: {0, -1}, latest: {2, -1}, 0: {0, first}, first: {0, first}, first + 1: {1, second}, second + 1: {-1, -1}, math.MaxInt64: {-1, -1}} {
 				got := s.offsetAt(millis)
+				require.NoError(t, kerr.ErrorForCode(got.ErrorCode))
 				require.Equal(t, want, [2]int64{got.Offset, got.Timestamp}, "at %d", millis)
 			}
+			require.Equal(t, kerr.UnsupportedVersion.Code, s.offsetAt(-3).ErrorCode, "the record with the highest timestamp")
 		})
 	}
 }

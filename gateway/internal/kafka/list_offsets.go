@@ -13,8 +13,11 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// latest is the timestamp with which ListOffsets asks for the end. Any other negative one is the start.
-const latest = -1
+// The timestamps with which ListOffsets asks for the end and the start. Lower ones belong to later versions.
+const (
+	latest   = -1
+	earliest = -2
+)
 
 func (c *conn) listOffsets(ctx context.Context, q *kmsg.ListOffsetsRequest, r *kmsg.ListOffsetsResponse) error {
 	for _, t := range q.Topics {
@@ -26,6 +29,8 @@ func (c *conn) listOffsets(ctx context.Context, q *kmsg.ListOffsetsRequest, r *k
 			*res = kmsg.ListOffsetsResponseTopicPartition{Partition: p.Partition, Timestamp: -1, Offset: -1, LeaderEpoch: -1}
 			switch {
 			case err != nil:
+			case p.Timestamp < earliest:
+				err = kerr.UnsupportedVersion
 			case found[i].Status != protocol.OK:
 				err = found[i].Status
 			case p.Timestamp < 0:
