@@ -142,13 +142,16 @@ func (a *assignment) release() []protocol.GroupHeld {
 	return list
 }
 
-// report notes the partitions that a joining client goes on reading. An eager client has none.
+// report notes the partitions that a joining client goes on reading. An eager client has none. Those that were never
+// granted are left out, so that a client cannot make its member large.
 func (a *assignment) report(kept []kmsg.ConsumerMemberMetadataOwnedPartition) {
 	reading := grants{}
 	for _, t := range kept {
 		for _, n := range t.Partitions {
 			p := partitionName{t.Topic, n}
-			reading[p] = a.reading[p]
+			if began, reads := a.reading[p]; reads || a.owned[p] != noEpoch {
+				reading[p] = began
+			}
 		}
 	}
 	a.reading, a.share = reading, nil

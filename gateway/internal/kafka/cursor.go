@@ -33,8 +33,7 @@ type cursor struct {
 	expanded int               // their bytes after decompression
 	credit   int               // bytes that the broker may still send
 
-	err      error // it follows the queue
-	reported bool
+	err error // it follows the queue
 }
 
 // subscribe starts the subscription without credit.

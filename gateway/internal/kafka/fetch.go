@@ -71,6 +71,12 @@ func (k *consumer) stop(cur *cursor) {
 	cur.stop()
 }
 
+// drop stops a cursor and forgets it.
+func (k *consumer) drop(cur *cursor) {
+	k.stop(cur)
+	delete(k.cursors, cur.name)
+}
+
 // accept passes deliveries to their cursors.
 func (k *consumer) accept(deliveries []native.Delivery) {
 	for _, d := range deliveries {
@@ -124,9 +130,9 @@ func (k *consumer) position(q *kmsg.FetchRequest) (cursors []*cursor, err error)
 				k.cursors[name] = cur
 			}
 			if cur.request == k.fetches || len(cursors) == maxCursors {
-				return nil, refuse(kerr.InvalidRequest, "a Fetch names %v twice, or more than %d partitions", name, maxCursors)
+				return nil, refuse(kerr.InvalidRequest, "a Fetch names %.200s/%d twice, or more than %d partitions", t.Topic, p.Partition, maxCursors)
 			}
-			if cur.next != uint64(p.FetchOffset) || cur.reported {
+			if cur.next != uint64(p.FetchOffset) {
 				k.stop(cur)
 				cur.next = uint64(p.FetchOffset)
 			}
@@ -140,10 +146,9 @@ func (k *consumer) position(q *kmsg.FetchRequest) (cursors []*cursor, err error)
 // dropOmitted drops all cursors that the current Fetch does not name, or those that are idle. Clients leave out the
 // partitions whose records they are still processing.
 func (k *consumer) dropOmitted(all bool) {
-	for name, cur := range k.cursors {
+	for _, cur := range k.cursors {
 		if cur.request != k.fetches && (all || time.Since(cur.used) > cursorIdle) {
-			k.stop(cur)
-			delete(k.cursors, name)
+			k.drop(cur)
 		}
 	}
 }
@@ -293,9 +298,9 @@ func (c *conn) fill(q *kmsg.FetchRequest, r *kmsg.FetchResponse, cursors []*curs
 	return nil
 }
 
-// refuseFetch reports the error of a cursor. A Fetch response has no room for its text.
+// refuseFetch reports the error of a cursor, and drops the cursor. A Fetch response has no room for the error's text.
 func (c *conn) refuseFetch(cur *cursor, res *kmsg.FetchResponseTopicPartition) {
-	cur.reported = true
+	defer c.consumer.drop(cur)
 	res.ErrorCode, res.HighWatermark, res.LastStableOffset, res.LogStartOffset = readErrorCode(cur.err), -1, -1, -1
 	switch e := protocol.AsError(cur.err); {
 	case e.Code == protocol.OffsetOutOfRange:

@@ -30,6 +30,7 @@ const (
 
 	maxSubscription = 128 << 10 // bytes of a member's metadata
 	maxClientName   = 200       // bytes that the coordinator takes
+	maxMemberText   = 255       // bytes of the name of an assignor or an instance
 )
 
 // transient reports whether a request to the broker may succeed when it is repeated.
@@ -151,7 +152,11 @@ func (c *conn) join(ctx context.Context, q *kmsg.JoinGroupRequest, r *kmsg.JoinG
 		}
 		return err
 	}
-	m.locked(func() { m.offer(sub.topics); r.Generation = m.generation })
+	m.locked(func() {
+		m.report(kept) // again, for the partitions that were granted meanwhile
+		m.offer(sub.topics)
+		r.Generation = m.generation
+	})
 	r.ProtocolType, r.Protocol, r.LeaderID, r.MemberID = new(consumerProtocol), &sub.protocol, assignor, id.String()
 	return nil
 }
@@ -162,7 +167,7 @@ func (c *conn) subscriptionOf(q *kmsg.JoinGroupRequest) (sub subscription, kept 
 		return sub, nil, err
 	}
 	if q.ProtocolType != consumerProtocol || len(q.Protocols) == 0 {
-		return sub, nil, refuse(kerr.InconsistentGroupProtocol, "the protocol type is %q, and only groups of consumers are supported", q.ProtocolType)
+		return sub, nil, refuse(kerr.InconsistentGroupProtocol, "the protocol type is %.40q, and only groups of consumers are supported", q.ProtocolType)
 	}
 	if ms := q.SessionTimeoutMillis; ms < protocol.MinSession || ms > protocol.MaxSession {
 		return sub, nil, refuse(kerr.InvalidSessionTimeout, "the session timeout is %d ms, and must be %d to %d", ms, protocol.MinSession, protocol.MaxSession)
@@ -170,6 +175,9 @@ func (c *conn) subscriptionOf(q *kmsg.JoinGroupRequest) (sub subscription, kept 
 	first := q.Protocols[0]
 	if len(first.Metadata) > maxSubscription {
 		return sub, nil, refuse(kerr.InvalidRequest, "the subscription has %d bytes, and the limit is %d", len(first.Metadata), maxSubscription)
+	}
+	if max(len(first.Name), len(*cmp.Or(q.InstanceID, new("")))) > maxMemberText {
+		return sub, nil, refuse(kerr.InvalidRequest, "the name of the assignor or the instance has more than %d bytes", maxMemberText)
 	}
 	var meta kmsg.ConsumerMemberMetadata
 	if err := meta.ReadFrom(first.Metadata); err != nil { // some clients put a higher version on the first layout
@@ -185,7 +193,7 @@ func (c *conn) subscriptionOf(q *kmsg.JoinGroupRequest) (sub subscription, kept 
 	}
 	client := strings.ToValidUTF8(c.clientID[:min(len(c.clientID), maxClientName)], "")
 	client = strings.Join(strings.FieldsFunc(client, unicode.IsControl), " ")
-	return subscription{client, topics, time.Duration(q.SessionTimeoutMillis) * time.Millisecond, first.Name}, meta.OwnedPartitions, nil
+	return subscription{strings.Clone(client), slices.Clone(topics), time.Duration(q.SessionTimeoutMillis) * time.Millisecond, first.Name}, meta.OwnedPartitions, nil
 }
 
 // awaitShare waits while partitions are on their way to a member, which saves its client a rebalance.

@@ -10,6 +10,7 @@ import (
 	"reflect"
 	"runtime"
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -146,7 +147,7 @@ func TestLimitsServeRequestsThatTogetherExceedTheBudget(t *testing.T) {
 		g, peaks := e.gateways[0], make(chan int, clients)
 		g.apis[kmsg.Produce.Int16()] = serve(9, 9, func(c *conn, ctx context.Context, _ *kmsg.ProduceRequest, _ *kmsg.ProduceResponse) error {
 			_, err := c.request.borrow(ctx, 1<<20)
-			time.Sleep(100 * time.Millisecond)
+			time.Sleep(100 * time.Millisecond) // virtual; testenv.Sleep allows only one caller at a time
 			used, _ := g.memory.state()
 			peaks <- used
 			return err
@@ -254,5 +255,63 @@ func fill(v reflect.Value) {
 		v.SetString("orders")
 	case reflect.Int16, reflect.Int32:
 		v.SetInt(1)
+	}
+}
+
+// heapInUse returns the bytes that are reachable once the gateway is idle.
+func heapInUse() int {
+	synctest.Wait()
+	runtime.GC()
+	runtime.GC() // the second empties the pools
+	var stats runtime.MemStats
+	runtime.ReadMemStats(&stats)
+	return int(stats.HeapAlloc)
+}
+
+func TestLimitsDoNotRepeatALongNameForEachPartition(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		s, q := start(t).socket(), batchWith("a").request(100)
+		q.Topics[0].Topic = strings.Repeat("_", 30<<10)
+		s.send(q)
+		require.Less(t, len(s.frame()), 200<<10)
+	})
+}
+
+func TestLimitsKeepNothingOfRefusedFetchesAndLittleOfAJoin(t *testing.T) {
+	const requests = 30
+	join := func(meta kmsg.ConsumerMemberMetadata) kmsg.Request {
+		q := joinRequest("billing", nil)
+		q.Version, q.SessionTimeoutMillis, q.Protocols[0].Metadata = 7, 60_000, meta.AppendTo(nil)
+		return q
+	}
+	claimed := kmsg.ConsumerMemberMetadataOwnedPartition{Topic: "orders"}
+	for i := range int32(20_000) {
+		claimed.Partitions = append(claimed.Partitions, i)
+	}
+	for name, q := range map[string]kmsg.Request{
+		"long topic names":   fetchFrom(0),
+		"claimed partitions": join(kmsg.ConsumerMemberMetadata{Version: 1, Topics: []string{"orders"}, OwnedPartitions: []kmsg.ConsumerMemberMetadataOwnedPartition{claimed}}),
+		"repeated topics":    join(kmsg.ConsumerMemberMetadata{Topics: slices.Repeat([]string{"a"}, 40_000)}),
+	} {
+		t.Run(name, func(t *testing.T) {
+			testenv.Run(t, func(t *testing.T) {
+				s := start(t).socket()
+				s.ask(&kmsg.MetadataRequest{})
+				before := heapInUse()
+				for i := range requests {
+					switch q := q.(type) {
+					case *kmsg.FetchRequest:
+						q.Topics = slices.Repeat(q.Topics[:1], 20)
+						for j := range q.Topics {
+							q.Topics[j].Topic = strings.Repeat("a", 30<<10+20*i+j)
+						}
+					case *kmsg.JoinGroupRequest:
+						q.MemberID = memberID(i + 1).String()
+					}
+					s.ask(q)
+				}
+				require.Less(t, heapInUse()-before, requests*200<<10)
+			})
+		})
 	}
 }

@@ -2,6 +2,7 @@ package kafka
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -94,6 +95,7 @@ func TestGroupRefusesJoinsThatItCannotServe(t *testing.T) {
 			{kerr.InconsistentGroupProtocol, func(q *kmsg.JoinGroupRequest) { q.ProtocolType = "connect" }},
 			{kerr.InconsistentGroupProtocol, func(q *kmsg.JoinGroupRequest) { q.Protocols[0].Metadata = []byte{0, 0, 0x7f, 0, 0, 0} }},
 			{kerr.InvalidSessionTimeout, func(q *kmsg.JoinGroupRequest) { q.SessionTimeoutMillis = 999 }},
+			{kerr.InvalidRequest, func(q *kmsg.JoinGroupRequest) { q.Protocols[0].Name = strings.Repeat("a", 256) }},
 			{kerr.UnknownMemberID, func(q *kmsg.JoinGroupRequest) { q.MemberID = "from another broker" }},
 			{kerr.InvalidRequest, func(q *kmsg.JoinGroupRequest) { *q = *joinRequest(g.name, nil, many...) }},
 		} {

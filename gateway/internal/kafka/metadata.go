@@ -18,7 +18,7 @@ import (
 // checkTopic refuses the names that Kafka clients cannot use.
 func checkTopic(name string) error {
 	if strings.HasPrefix(name, "_") {
-		return refuse(kerr.InvalidTopicException, "topic %q: names that begin with an underscore are reserved", name)
+		return refuse(kerr.InvalidTopicException, "topic %.200q: names that begin with an underscore are reserved", name)
 	}
 	return protocol.ValidTopic(name)
 }
