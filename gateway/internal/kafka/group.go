@@ -125,6 +125,11 @@ func (c *conn) join(ctx context.Context, q *kmsg.JoinGroupRequest, r *kmsg.JoinG
 		r.MemberID = id.String()
 		return kerr.MemberIDRequired
 	}
+	if len(sub.topics) == 0 { // the coordinator does not hear of such a member, and so checks no right
+		if _, err := c.broker.glance(ctx, q.Group, 0); err != nil {
+			return err
+		}
+	}
 	m := c.server.newMember(memberKey{c.user, q.Group, id}, id.String(), sub)
 	if static {
 		m.instance, m.restarts = *q.InstanceID, q.MemberID == ""

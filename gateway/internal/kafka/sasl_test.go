@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -303,5 +304,72 @@ func TestSASLAuditLogNamesTheClientWithTheProxyProtocol(t *testing.T) {
 		require.Error(t, e.produceOne(e.franz(withSCRAM("ann", annsPassword), elsewhere), "secret"))
 		require.Regexp(t, `audit=auth user=ann peer=192\.0\.2\.7:`, e.logged())
 		require.Regexp(t, `audit=denied user=ann peer=192\.0\.2\.7:`, e.logged())
+	})
+}
+
+func (g *guarded) allowGroup(group string) {
+	rule := access.Rule{Name: "ann", Resource: access.ResourceGroup, Pattern: group, Rights: access.RightsOf(protocol.RightRead, protocol.RightDescribe)}
+	require.NoError(g.t, g.native.PutRule(g.t.Context(), rule))
+	g.cluster.Settle()
+}
+
+func (g *guarded) teamOfAnn(login kgo.Opt) *team {
+	g.allowGroup("billing")
+	return &team{env: g.env, name: "billing", partitions: 3, holders: map[int32]string{}, writer: g.franz(login, kgo.RecordPartitioner(kgo.ManualPartitioner()))}
+}
+
+func TestSASLMembersShareAGroupAndSurviveAGatewayRestart(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		relayed, repeated := withSCRAM("ann", annsPassword), withPlain("ann", annsPassword)
+		g := startGuarded(t, false).teamOfAnn(relayed)
+		a := g.join("a", relayed, kgo.DisableAutoCommit())
+		g.flow()
+		g.join("b", repeated, kgo.DisableAutoCommit())
+		g.awaitShares(map[string]int{"a": 2, "b": 1})
+		g.flow()
+		g.gateways[0].restart()
+		testenv.Sleep(10 * time.Second)
+		g.flow()
+		a.Close()
+		g.awaitShares(map[string]int{"b": 3})
+		g.flow()
+	})
+}
+
+func TestSASLGroupRequestsNeedTheUsersRights(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := startGuarded(t, false)
+		e.createTopic("secret", 1)
+		g, one := e.teamOfAnn(withSCRAM("ann", annsPassword)), new("one")
+		g.publish()
+		joined := func(group string, topics ...string) error {
+			return kerr.ErrorForCode(direct[*kmsg.JoinGroupResponse](g, joinRequest(group, one, topics...)).ErrorCode)
+		}
+		require.Equal(t, kerr.GroupAuthorizationFailed, joined("payroll", "orders"))
+		require.Equal(t, kerr.GroupAuthorizationFailed, joined("payroll"), "without topics")
+		require.Equal(t, kerr.TopicAuthorizationFailed, joined("billing", "secret"))
+		require.Empty(t, g.gateways[0].members.byKey)
+
+		require.NoError(t, g.native.CommitGroup(t.Context(), "payroll", "orders", map[uint32]uint64{0: 0}))
+		m := direct[*kmsg.JoinGroupResponse](g, joinRequest("billing", one, "orders"))
+		require.NoError(t, g.commitAs(m, one))
+		admin := kadm.NewClient(g.writer)
+		listed, err := admin.ListGroups(t.Context())
+		require.NoError(t, err)
+		require.Equal(t, []string{"billing"}, listed.Groups())
+		_, err = admin.FetchOffsets(t.Context(), "payroll")
+		require.ErrorIs(t, err, kerr.GroupAuthorizationFailed)
+		_, err = admin.DeleteGroup(t.Context(), "billing")
+		require.ErrorIs(t, err, kerr.GroupAuthorizationFailed)
+		g.name = "payroll"
+		require.Equal(t, kerr.GroupAuthorizationFailed, g.commitAs(&kmsg.JoinGroupResponse{Generation: -1}, nil))
+		g.name = "billing"
+
+		deny := access.Rule{Deny: true, Name: "ann", Resource: access.ResourceGroup, Pattern: "billing", Rights: access.RightsOf(protocol.RightRead)}
+		require.NoError(t, g.native.PutRule(t.Context(), deny))
+		g.cluster.Settle()
+		require.Error(t, g.beatAs(m, one))
+		require.Error(t, g.commitAs(m, one))
+		require.Equal(t, kerr.GroupAuthorizationFailed, joined("billing", "orders"))
 	})
 }
