@@ -14,6 +14,12 @@ const (
 	GroupWaiting     GroupPhase = 6 // of a member: partitions are being moved to it
 )
 
+// Flags of the GROUP_LIST and GROUP_DESCRIBE request headers.
+const (
+	// GroupsComplete refuses with NoQuorum a page that may lack groups or topics because a leader did not answer.
+	GroupsComplete uint16 = 1 << iota
+)
+
 // LagUnreadable as GroupOwnership.Lag means that the partition cannot be read. Committed, End and LagMillis are then
 // meaningless.
 const LagUnreadable = ^uint64(0)

@@ -14,14 +14,25 @@ import (
 // groupPageBytes is how long a page of groups becomes, about: a frame of control has room for it.
 const groupPageBytes = 60_000
 
-// List returns a page of the groups that have members or committed offsets, sorted by name.
-func (s *Groups) List(m *protocol.TopicList) (page protocol.GroupListReply) {
+// errIncomplete names no partition, because the user may have no right to know of it.
+var errIncomplete = &protocol.Error{Code: protocol.NoQuorum, Detail: "the answer would be incomplete, because a partition has no leader that answers",
+	Hint: "see millrace cluster status"}
+
+// List returns a page of the groups that have members or committed offsets, sorted by name. In a cluster it omits groups
+// that are known only in partitions whose leaders do not answer.
+func (s *Groups) List(m *protocol.TopicList) protocol.GroupListReply {
+	page, _ := s.ListComplete(m) // the page is valid with the error too
+	return page
+}
+
+// ListComplete is List that also returns protocol.NoQuorum if the page may lack groups.
+func (s *Groups) ListComplete(m *protocol.TopicList) (page protocol.GroupListReply, err error) {
 	limit, size := pageLimit(m.Limit), 0
 	var names []string
 	if s.leaders == nil {
 		names = seam.Of(s.broker).GroupsAfter(m.After, limit+1)
-	} else {
-		names, _ = s.leaders.names(call{Verb: verbGroups, Group: m.After}) // as with a partition that cannot be read
+	} else if names, err = s.leaders.names(call{Verb: verbGroups, Group: m.After}); err != nil {
+		err = errIncomplete
 	}
 	full := len(names) > limit
 	for _, g := range s.list() {
@@ -42,7 +53,7 @@ func (s *Groups) List(m *protocol.TopicList) (page protocol.GroupListReply) {
 		}
 		page.Items = append(page.Items, line)
 	}
-	return page
+	return page, err
 }
 
 func pageLimit(asked uint32) int {
@@ -99,6 +110,15 @@ func (s *Groups) Conceal(line *protocol.GroupSummary, listed []protocol.GroupMem
 //
 // Errors: protocol.BadName. An unknown group is empty, not an error.
 func (s *Groups) Describe(name string, m *protocol.GroupDescribe, shown func(topic string) bool) (protocol.GroupInfo, error) {
+	return s.describe(name, m, shown, false)
+}
+
+// DescribeComplete is Describe that returns protocol.NoQuorum if the page may lack a topic in which the group has positions.
+func (s *Groups) DescribeComplete(name string, m *protocol.GroupDescribe, shown func(topic string) bool) (protocol.GroupInfo, error) {
+	return s.describe(name, m, shown, true)
+}
+
+func (s *Groups) describe(name string, m *protocol.GroupDescribe, shown func(topic string) bool, complete bool) (protocol.GroupInfo, error) {
 	info := protocol.GroupInfo{Summary: protocol.GroupSummary{Name: name}}
 	if err := protocol.ValidGroup(name); err != nil {
 		return info, err
@@ -130,7 +150,11 @@ func (s *Groups) Describe(name string, m *protocol.GroupDescribe, shown func(top
 				SessionMillis: millis(k.Session), QuietMillis: millis(max(now-k.Heard, 0)), Owned: uint32(k.Owned), Topics: uint32(len(k.Topics))})
 		}
 	}
-	for _, t := range s.topicsToDescribe(name, owned) {
+	topics, err := s.topicsToDescribe(name, owned)
+	if err != nil && complete {
+		return info, errIncomplete
+	}
+	for _, t := range topics {
 		if t.Name() < m.Topic || shown != nil && !shown(t.Name()) {
 			continue
 		}
@@ -138,6 +162,9 @@ func (s *Groups) Describe(name string, m *protocol.GroupDescribe, shown func(top
 		reads := slices.ContainsFunc(states, func(s state) bool { return s.knows() })
 		for n := range uint32(len(states)) {
 			view, known := owned[group.Partition{Topic: t.Name(), Number: n}]
+			if complete && s.leaders != nil && !reads && lagIn(n) == nil {
+				return info, errIncomplete
+			}
 			if t.Name() == m.Topic && n < m.Partition || !known && !reads {
 				continue
 			}
@@ -157,12 +184,13 @@ func (s *Groups) Describe(name string, m *protocol.GroupDescribe, shown func(top
 }
 
 // topicsToDescribe returns the topics that know a group or that its coordinator uses, in the order of their names.
-func (s *Groups) topicsToDescribe(name string, owned map[group.Partition]group.PartitionView) []*broker.Topic {
+// After an error some may be missing.
+func (s *Groups) topicsToDescribe(name string, owned map[group.Partition]group.PartitionView) (topics []*broker.Topic, err error) {
 	var names []string
 	if s.leaders == nil {
 		names = seam.Of(s.broker).TopicsOfGroup(name)
 	} else {
-		names, _ = s.leaders.names(call{Verb: verbTopics, Group: name}) // as with a partition that cannot be read
+		names, err = s.leaders.names(call{Verb: verbTopics, Group: name})
 	}
 	for p := range owned {
 		if p.Number == 0 {
@@ -170,13 +198,12 @@ func (s *Groups) topicsToDescribe(name string, owned map[group.Partition]group.P
 		}
 	}
 	slices.Sort(names)
-	var topics []*broker.Topic
 	for _, topic := range slices.Compact(names) {
 		if t := s.current(topic); t != nil {
 			topics = append(topics, t)
 		}
 	}
-	return topics
+	return topics, err
 }
 
 // lags returns a group's state in each partition of a topic, and a function for its lag there; nil = unreadable.

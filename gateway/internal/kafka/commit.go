@@ -194,7 +194,7 @@ func (c *conn) offsetsOf(ctx context.Context, g kmsg.OffsetFetchRequestGroup) km
 
 // committedTopics lists the partitions in which a group has, or may have, an offset.
 func (b *broker) committedTopics(ctx context.Context, group string) (topics []kmsg.OffsetFetchRequestGroupTopic, err error) {
-	info, err := b.describeGroup(ctx, group)
+	info, err := b.describeGroup(ctx, group, protocol.GroupsComplete)
 	if err != nil {
 		return nil, err
 	}

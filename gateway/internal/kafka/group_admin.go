@@ -14,15 +14,25 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// describeGroup returns all pages of a group's description.
-func (b *broker) describeGroup(ctx context.Context, group string) (*protocol.GroupInfo, error) {
+// askGroups sends GROUP_LIST or GROUP_DESCRIBE. A node of release 0.2.0 knows no flags for them, and is asked without.
+func (b *broker) askGroups(ctx context.Context, op protocol.Opcode, flags uint16, group string, m native.Message, into reply) error {
+	err := b.ask(ctx, op, flags, group, m, into)
+	if errors.Is(err, protocol.Unsupported) {
+		return b.ask(ctx, op, 0, group, m, into)
+	}
+	return err
+}
+
+// describeGroup returns all pages of a group's description. Without protocol.GroupsComplete, it may lack topics that no
+// member reads.
+func (b *broker) describeGroup(ctx context.Context, group string, flags uint16) (*protocol.GroupInfo, error) {
 	if err := checkGroup(group); err != nil {
 		return nil, err
 	}
 	var info protocol.GroupInfo
 	for next := (protocol.GroupDescribe{}); ; {
 		var page protocol.GroupInfo
-		if err := b.ask(ctx, protocol.OpGroupDescribe, 0, group, &next, &page); err != nil {
+		if err := b.askGroups(ctx, protocol.OpGroupDescribe, flags, group, &next, &page); err != nil {
 			return nil, err
 		}
 		info.Summary, info.Members, info.Partitions = page.Summary, append(info.Members, page.Members...), append(info.Partitions, page.Partitions...)
@@ -69,7 +79,7 @@ func (c *conn) listGroups(ctx context.Context, q *kmsg.ListGroupsRequest, r *kms
 	up, self := c.nodes()
 	for after := ""; ; {
 		var page protocol.GroupListReply
-		if err := c.broker.ask(ctx, protocol.OpGroupList, 0, "", &protocol.TopicList{After: after}, &page); err != nil {
+		if err := c.broker.askGroups(ctx, protocol.OpGroupList, protocol.GroupsComplete, "", &protocol.TopicList{After: after}, &page); err != nil {
 			if r.Groups = nil; transient(err) {
 				r.ErrorCode = kerr.CoordinatorNotAvailable.Code
 			} else if !errors.Is(err, protocol.Denied) { // Kafka lists nothing for such a user
@@ -93,7 +103,10 @@ func (c *conn) listGroups(ctx context.Context, q *kmsg.ListGroupsRequest, r *kms
 func (c *conn) describeGroups(ctx context.Context, q *kmsg.DescribeGroupsRequest, r *kmsg.DescribeGroupsResponse) error {
 	for _, name := range slices.Compact(slices.Sorted(slices.Values(q.Groups))) { // repeating a name must not multiply the response
 		out := kmsg.NewDescribeGroupsResponseGroup()
-		info, err := c.broker.describeGroup(ctx, name)
+		info, err := c.broker.describeGroup(ctx, name, 0)
+		if err == nil && len(info.Members)+len(info.Partitions) == 0 { // a group is dead only if every partition says so
+			info, err = c.broker.describeGroup(ctx, name, protocol.GroupsComplete)
+		}
 		switch out.Group, out.ErrorCode = name, groupCode(err); {
 		case err != nil:
 		case len(info.Members)+len(info.Partitions) == 0:

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -132,5 +133,33 @@ func TestGroupClientThatPrefersTheNewProtocolFallsBack(t *testing.T) {
 		g := start(t).team("billing", 2)
 		g.join("a", kgo.ServerSideBalancer())
 		g.flow()
+	})
+}
+
+func TestGroupListsAreCompleteOrRefusedWhileAPartitionHasNoLeader(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := startCluster(t, 1)
+		e.createTopic("orders", 1, client.TopicReplicas(1))
+		e.cluster.Settle()
+		holder := e.cluster.Leader("orders", 0)
+		e.publish(client.Message{})
+		require.NoError(t, e.native.CommitGroup(t.Context(), "billing", "orders", map[uint32]uint64{0: 1}))
+		ask := func() (*kmsg.ListGroupsResponse, *kmsg.OffsetFetchResponse, kmsg.DescribeGroupsResponseGroup) {
+			s := e.socket()
+			return s.ask(&kmsg.ListGroupsRequest{}).(*kmsg.ListGroupsResponse),
+				s.ask(&kmsg.OffsetFetchRequest{Version: 7, Group: "billing"}).(*kmsg.OffsetFetchResponse),
+				s.ask(&kmsg.DescribeGroupsRequest{Groups: []string{"billing"}}).(*kmsg.DescribeGroupsResponse).Groups[0]
+		}
+		holder.Kill()
+		testenv.Sleep(10 * time.Second)
+		list, offsets, group := ask()
+		require.Equal(t, []int16{kerr.CoordinatorNotAvailable.Code, kerr.NotCoordinator.Code, kerr.NotCoordinator.Code},
+			[]int16{list.ErrorCode, offsets.ErrorCode, group.ErrorCode})
+
+		holder.Start()
+		e.cluster.Settle()
+		list, offsets, group = ask()
+		require.Len(t, list.Groups, 1)
+		require.Equal(t, []any{int64(1), "Empty"}, []any{offsets.Topics[0].Partitions[0].Offset, group.State})
 	})
 }

@@ -11,8 +11,12 @@ import (
 )
 
 var _ = serve(protocol.OpGroupList, func(c *call, m *protocol.TopicList) (Reply, error) {
-	reply := c.Groups.List(m)
-	for len(reply.Items) > 0 {
+	list := c.Groups.ListComplete
+	if c.flags&protocol.GroupsComplete == 0 {
+		list = func(m *protocol.TopicList) (protocol.GroupListReply, error) { return c.Groups.List(m), nil }
+	}
+	reply, err := list(m)
+	for err == nil && len(reply.Items) > 0 {
 		m.After = reply.Items[len(reply.Items)-1].Name
 		reply.Items = slices.DeleteFunc(reply.Items, func(g protocol.GroupSummary) bool {
 			return !c.may(protocol.RightDescribe, access.ResourceGroup, g.Name)
@@ -20,7 +24,10 @@ var _ = serve(protocol.OpGroupList, func(c *call, m *protocol.TopicList) (Reply,
 		if len(reply.Items) > 0 || !reply.More {
 			break
 		}
-		reply = c.Groups.List(m) // an empty page would look like the last one
+		reply, err = list(m) // an empty page would look like the last one
+	}
+	if err != nil {
+		return nil, err
 	}
 	for i := range reply.Items {
 		c.conceal(&reply.Items[i], nil)
@@ -36,7 +43,11 @@ func (c *call) conceal(line *protocol.GroupSummary, members []protocol.GroupMemb
 }
 
 var _ = serve(protocol.OpGroupDescribe, func(c *call, m *protocol.GroupDescribe) (Reply, error) {
-	info, err := c.Groups.Describe(c.key, m, c.visible(access.ResourceTopic))
+	describe := c.Groups.Describe
+	if c.flags&protocol.GroupsComplete != 0 {
+		describe = c.Groups.DescribeComplete
+	}
+	info, err := describe(c.key, m, c.visible(access.ResourceTopic))
 	if err != nil {
 		return nil, err
 	}
@@ -73,7 +84,7 @@ func (c *call) mayDeleteGroup(group string) error {
 	if c.gate == nil {
 		return nil
 	}
-	info, err := c.Groups.Describe(group, &protocol.GroupDescribe{Member: math.MaxUint64, Limit: 1},
+	info, err := c.Groups.DescribeComplete(group, &protocol.GroupDescribe{Member: math.MaxUint64, Limit: 1},
 		func(topic string) bool { return c.denied(protocol.RightRead, topic) })
 	if err != nil || len(info.Partitions) == 0 {
 		return err
