@@ -379,3 +379,43 @@ func TestRoutingReachesLeadersDirectlyAndHidesTheirFailure(t *testing.T) {
 		})
 	}
 }
+
+func TestRoutingLeavesALeaderThatHangs(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := startCluster(t, 1)
+		e.createTopic("orders", 1)
+		e.cluster.Transfer("orders", 0, e.cluster.Nodes[1])
+		e.cluster.Settle()
+		writer, reader := e.socket(), e.socket()
+		requireStoredAt(t, 0, writer.produce(batchWith("a").numbered(0)))
+		require.Len(t, reader.fetch(fetchFrom(0)).Records, 1)
+		testenv.Sleep(cursorIdle / 2)
+		e.cluster.Nodes[1].Freeze()
+		defer e.cluster.Heal()
+		waiting := fetchFrom(1)
+		waiting.MaxWaitMillis = 10_000
+		reader.send(waiting)
+		requireStoredAt(t, 1, writer.produce(batchWith("b").numbered(1)))
+		require.Equal(t, []string{"b"}, valuesOf(reader.fetched(waiting)[0].Records))
+	})
+}
+
+func TestRoutingSendsClientsAwayFromAFirstNodeThatHangs(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := startCluster(t, 1)
+		e.createTopic("orders", 1)
+		s := e.socket()
+		quiet := fetchFrom(0)
+		quiet.MaxWaitMillis = 10_000
+		require.NoError(t, s.fetch(quiet).Err)
+		require.False(t, s.closed(), "a node that answers pings is kept")
+
+		e.cluster.Nodes[0].Freeze()
+		defer e.cluster.Heal()
+		began := time.Now()
+		require.Equal(t, kerr.CoordinatorNotAvailable.Code, s.ask(&kmsg.ListGroupsRequest{}).(*kmsg.ListGroupsResponse).ErrorCode)
+		require.Less(t, time.Since(began), requestTimeout/3)
+		require.True(t, s.closed())
+		requireStoredAt(t, 0, e.socket().produce(batchWith("a").numbered(0)))
+	})
+}

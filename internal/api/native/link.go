@@ -82,6 +82,7 @@ type handle struct {
 type Run struct {
 	handle   *handle // of a run from Send, which holds it until Wait
 	sequence uint64
+	size     int // bytes
 	done     chan struct{}
 	earlier  []ackPart // if some of its IDs were known
 	last     ackPart
@@ -96,11 +97,16 @@ func newLink(ctx context.Context, conn net.Conn, client string) (*link, error) {
 	if wrapper, wraps := conn.(interface{ Unwrap() net.Conn }); wraps { // writev needs the socket itself
 		l.conn = wrapper.Unwrap()
 	}
-	l.running.Go(func() { l.fail(l.read()) })
-	l.running.Go(func() { l.fail(l.write()) })
 	if ok {
 		l.hello = greeted.Hello()
-		l.member = l.hello.Features&protocol.FeatureRoutes != 0
+	}
+	var input io.Reader = l.conn
+	if l.member = l.hello.Features&protocol.FeatureRoutes != 0; l.member { // the HTTP API, which is not Greeted, has no other node
+		input = l.watch()
+	}
+	l.running.Go(func() { l.fail(l.read(input)) })
+	l.running.Go(func() { l.fail(l.write()) })
+	if ok {
 		return l, nil
 	}
 	hello := protocol.Hello{MinVersion: protocol.Version, MaxVersion: protocol.Version, Features: protocol.FeatureCompress, Client: client}
@@ -188,8 +194,8 @@ func (l *link) write() error {
 	}
 }
 
-func (l *link) read() error {
-	in := bufio.NewReaderSize(l.conn, readBuffer)
+func (l *link) read(input io.Reader) error {
+	in := bufio.NewReaderSize(input, readBuffer)
 	var h protocol.Header
 	for {
 		frame, err := readFrame(in)
@@ -469,7 +475,7 @@ func (h *handle) leave() {
 
 // produce appends a run of frames and waits for its acknowledgement.
 func (h *handle) produce(ctx context.Context, level protocol.Level, frames []byte) (*Run, error) {
-	l, r := h.link, &Run{done: make(chan struct{})}
+	l, r := h.link, &Run{size: len(frames), done: make(chan struct{})}
 	l.mu.Lock()
 	if err := l.err; err != nil {
 		l.mu.Unlock()

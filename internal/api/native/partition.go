@@ -134,7 +134,7 @@ func (l *link) sendRuns(ctx context.Context, runs []*Outgoing) {
 			continue
 		}
 		h.users++
-		if o.Run = (&Run{handle: h, sequence: l.nextSequence(), done: make(chan struct{}), err: unsent}); unsent != nil {
+		if o.Run = (&Run{handle: h, sequence: l.nextSequence(), size: len(o.Bytes), done: make(chan struct{}), err: unsent}); unsent != nil {
 			close(o.Run.done)
 			continue
 		}

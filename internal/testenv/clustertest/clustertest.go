@@ -267,6 +267,13 @@ func (n *Node) Isolate() {
 	}
 }
 
+// Freeze is Isolate that also cuts the clients off. To all others the node hangs without closing its connections.
+func (n *Node) Freeze() {
+	n.Isolate()
+	n.cluster.fabric.Cut(n.Index, clientHost)
+	n.cluster.fabric.Cut(clientHost, n.Index)
+}
+
 // Heal ends all cuts.
 func (c *Cluster) Heal() { c.fabric.Heal() }
 

@@ -1,0 +1,72 @@
+package native
+
+import (
+	"errors"
+	"io"
+	"sync/atomic"
+	"time"
+
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+const (
+	silenceStep  = time.Second
+	silenceLimit = 3       // steps without input after which a link ends; the first one sends a ping
+	slowUpload   = 1 << 20 // bytes of an unanswered run that allow one more step
+)
+
+var errSilent = errors.New("the node did not answer a ping")
+
+// silence ends a link to a node that hangs without closing its connections, so that another node can take over. It counts
+// steps instead of time, so that a pause of this process is not blamed on the node.
+type silence struct {
+	link  *link
+	heard atomic.Bool // since the last step
+
+	// guarded by the link's mu
+	timer *time.Timer
+	steps int
+}
+
+// watch returns the link's input, and ends the link if that is silent while a request or a subscription depends on it.
+func (l *link) watch() io.Reader {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	s := &silence{link: l}
+	s.timer = time.AfterFunc(silenceStep, func() {
+		if s.step() {
+			l.fail(errSilent)
+		}
+	})
+	return s
+}
+
+func (s *silence) Read(p []byte) (int, error) {
+	defer s.heard.Store(true)
+	return s.link.conn.Read(p)
+}
+
+// step reports whether the node has been silent for too long.
+func (s *silence) step() bool {
+	l := s.link
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.err != nil {
+		return false
+	}
+	s.timer.Reset(silenceStep)
+	largest := 0
+	for _, h := range l.byID {
+		for _, r := range h.runs {
+			largest = max(largest, r.size)
+		}
+	}
+	if s.heard.Swap(false) || len(l.calls) == 0 && largest == 0 {
+		s.steps = 0
+	} else if s.steps++; s.steps == 1 {
+		var ping protocol.Header
+		ping.PutPing(protocol.MagicPing, 0, 0)
+		l.send(&ping, nil)
+	}
+	return s.steps >= silenceLimit+largest/slowUpload
+}
