@@ -120,10 +120,13 @@ func (c *conn) run() (err error) {
 	return err
 }
 
+// halfCloser is a connection that can stop sending and go on receiving.
+type halfCloser interface{ CloseWrite() error }
+
 // linger discards what the client still sends. Closing a socket with unread bytes resets it, and the client would lose
 // the responses that it has not read.
 func (c *conn) linger() {
-	half, ok := c.nc.(interface{ CloseWrite() error })
+	half, ok := c.nc.(halfCloser)
 	if ok && half.CloseWrite() == nil && c.nc.SetReadDeadline(time.Now().Add(lingerTime)) == nil {
 		_, _ = io.Copy(io.Discard, c.in) // ends with the client's close or the deadline
 	}

@@ -1,8 +1,10 @@
 package kafka
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"io"
 	"log/slog"
 	"net"
 	"slices"
@@ -98,6 +100,8 @@ func (g *gateways) check(ctx context.Context, other *gateway) {
 	}
 }
 
+// probe ends its half of a new connection, and waits for the other half to end. The kernel accepts connections also for a
+// process that hangs. A request would need TLS and perhaps a client certificate.
 func (g *gateways) probe(ctx context.Context, addr string) error {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
@@ -105,7 +109,15 @@ func (g *gateways) probe(ctx context.Context, addr string) error {
 	if err != nil {
 		return err
 	}
-	return nc.Close()
+	defer nc.Close()
+	defer context.AfterFunc(ctx, func() { _ = nc.Close() })() // Read reports it
+	if err := nc.(halfCloser).CloseWrite(); err != nil {
+		return err
+	}
+	if _, err := nc.Read(make([]byte, 1)); err != io.EOF {
+		return cmp.Or(ctx.Err(), err)
+	}
+	return nil
 }
 
 // nodes is a list of gateways that is not empty.

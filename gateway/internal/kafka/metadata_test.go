@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/internal/testenv/memnet"
 )
 
 func TestMetadataSpreadsPartitionsOverGatewaysThatAreUp(t *testing.T) {
@@ -126,4 +127,24 @@ func TestMetadataLetsRunningClientsUseAddedPartitions(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestMetadataOmitsAGatewayThatHangs(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := startCluster(t, 2)
+		e.gateways[1].kill()
+		hung, err := memnet.Listen(e.gateways[1].addr) // connections succeed, and nobody serves them
+		require.NoError(t, err)
+		testenv.Sleep(2 * (probeInterval + probeTimeout))
+		brokers := func() int { return len(e.socket().ask(&kmsg.MetadataRequest{}).(*kmsg.MetadataResponse).Brokers) }
+		require.Equal(t, 1, brokers())
+
+		require.NoError(t, hung.Close())
+		e.gateways[0], e.gateways[1] = e.gateways[1], e.gateways[0]
+		e.encrypt()
+		e.gateways[0], e.gateways[1] = e.gateways[1], e.gateways[0]
+		testenv.Sleep(2 * (probeInterval + probeTimeout))
+		require.Equal(t, 2, brokers())
+		require.Zero(t, e.gateways[1].counters.failed.Load(), "a probe is no failure, also with TLS")
+	})
 }

@@ -36,7 +36,7 @@ type Config struct {
 	// same list, in any order. Empty = only this one.
 	Gateways []string
 
-	// DialGateway connects to another gateway to see whether it is up. Nil = TCP.
+	// DialGateway connects to another gateway to see whether it is up. The connection must have CloseWrite. Nil = TCP.
 	DialGateway func(ctx context.Context, addr string) (net.Conn, error)
 
 	MaxConnections int          // 0 = DefaultMaxConnections
