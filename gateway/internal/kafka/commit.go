@@ -20,7 +20,7 @@ type commit struct {
 }
 
 func (c *conn) offsetCommit(ctx context.Context, q *kmsg.OffsetCommitRequest, r *kmsg.OffsetCommitResponse) error {
-	var m *member
+	var m *kafkaMember
 	refused := checkGroup(q.Group)
 	if q.Generation >= 0 || q.MemberID != "" {
 		m, refused = c.memberOf(ctx, q.Group, q.MemberID, q.InstanceID, q.Generation)
@@ -46,7 +46,7 @@ func (c *conn) offsetCommit(ctx context.Context, q *kmsg.OffsetCommitRequest, r 
 }
 
 // commitAsMember commits under the epochs at which the client began to read, so that the broker refuses a former owner.
-func (c *conn) commitAsMember(ctx context.Context, m *member, generation int32, topic string, all []*commit) {
+func (c *conn) commitAsMember(ctx context.Context, m *kafkaMember, generation int32, topic string, all []*commit) {
 	m.locked(func() {
 		for _, k := range all {
 			if k.Epoch = m.reading[partitionName{topic, int32(k.Partition)}]; k.Epoch == noEpoch || generation != m.generation {

@@ -202,7 +202,7 @@ func (c *conn) subscriptionOf(q *kmsg.JoinGroupRequest) (sub subscription, kept 
 }
 
 // awaitShare waits while partitions are on their way to a member, which saves its client a rebalance.
-func (c *conn) awaitShare(ctx context.Context, m *member, limit time.Duration) {
+func (c *conn) awaitShare(ctx context.Context, m *kafkaMember, limit time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	defer context.AfterFunc(c.closing, cancel)()
@@ -226,7 +226,7 @@ func (c *conn) awaitShare(ctx context.Context, m *member, limit time.Duration) {
 }
 
 // memberOf returns the member that a request names by its ID, its instance or both.
-func (c *conn) memberOf(ctx context.Context, group, name string, instanceID *string, generation int32) (*member, error) {
+func (c *conn) memberOf(ctx context.Context, group, name string, instanceID *string, generation int32) (*kafkaMember, error) {
 	if err := checkGroup(group); err != nil {
 		return nil, err
 	}

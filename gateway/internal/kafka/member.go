@@ -46,17 +46,17 @@ type memberKey struct {
 // connections. The zero value is empty.
 type members struct {
 	mu    sync.Mutex
-	byKey map[memberKey]*member
+	byKey map[memberKey]*kafkaMember
 }
 
-func (t *members) find(key memberKey) *member {
+func (t *members) find(key memberKey) *kafkaMember {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.byKey[key]
 }
 
 // addMember starts m and returns it, or returns the member that already has its key.
-func (s *Server) addMember(m *member) (*member, error) {
+func (s *Server) addMember(m *kafkaMember) (*kafkaMember, error) {
 	t := &s.members
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -67,7 +67,7 @@ func (s *Server) addMember(m *member) (*member, error) {
 		return nil, refuse(kerr.GroupMaxSizeReached, "the gateway has %d members of groups, its limit", len(t.byKey))
 	}
 	if t.byKey == nil {
-		t.byKey = map[memberKey]*member{}
+		t.byKey = map[memberKey]*kafkaMember{}
 	}
 	t.byKey[m.key] = m
 	s.running.Go(m.run)
@@ -82,8 +82,8 @@ type subscription struct {
 	protocol string // the name of its first assignor
 }
 
-// member is a Kafka consumer as a member of a native group (decision 125).
-type member struct {
+// kafkaMember is a Kafka consumer as a member of a native group (decision 125).
+type kafkaMember struct {
 	// immutable
 	server   *Server
 	key      memberKey
@@ -109,8 +109,8 @@ type member struct {
 
 // newMember returns a member for addMember. Every member has an instance name, because the coordinator then keeps its
 // partitions for its whole session when a gateway or a node fails.
-func (s *Server) newMember(key memberKey, instance string, sub subscription) *member {
-	return &member{server: s, key: key, instance: instance, subscription: sub, assignment: newAssignment(), heard: time.Now(),
+func (s *Server) newMember(key memberKey, instance string, sub subscription) *kafkaMember {
+	return &kafkaMember{server: s, key: key, instance: instance, subscription: sub, assignment: newAssignment(), heard: time.Now(),
 		wake: make(chan struct{}, 1), pushed: make(chan struct{}, 1), turn: make(chan struct{}, 1)}
 }
 
@@ -122,14 +122,14 @@ func notify(c chan struct{}) {
 }
 
 // locked calls f under mu.
-func (m *member) locked(f func()) {
+func (m *kafkaMember) locked(f func()) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	f()
 }
 
 // inTurn calls f with the turn.
-func (m *member) inTurn(ctx context.Context, f func() error) error {
+func (m *kafkaMember) inTurn(ctx context.Context, f func() error) error {
 	select {
 	case m.turn <- struct{}{}:
 		defer func() { <-m.turn }()
@@ -141,7 +141,7 @@ func (m *member) inTurn(ctx context.Context, f func() error) error {
 
 // end takes the member out of the table; mu is held. The client's next request finds out from the coordinator where it
 // stands.
-func (m *member) end(why error) {
+func (m *kafkaMember) end(why error) {
 	if m.gone != nil {
 		return
 	}
@@ -154,7 +154,7 @@ func (m *member) end(why error) {
 }
 
 // run does what cannot wait for the client's next request, and ends the member after its session.
-func (m *member) run() {
+func (m *kafkaMember) run() {
 	life := m.server.ctx
 	defer func() {
 		m.turn <- struct{}{}
@@ -194,7 +194,7 @@ func (m *member) run() {
 
 // do calls f with the turn once the coordinator has the member, through b if the member has no broker connection. It
 // repeats both during a failover, for at most half a session.
-func (m *member) do(ctx context.Context, b *broker, f func(context.Context) error) error {
+func (m *kafkaMember) do(ctx context.Context, b *broker, f func(context.Context) error) error {
 	var session time.Duration
 	m.locked(func() { m.heard, session = time.Now(), m.session })
 	ctx, cancel := context.WithTimeout(ctx, session/2)
@@ -222,7 +222,7 @@ func isRetired(b *broker) bool {
 }
 
 // disconnect gives up the broker connection; the turn is held. The coordinator keeps the member for its session.
-func (m *member) disconnect() {
+func (m *kafkaMember) disconnect() {
 	m.stopPushes()
 	if m.broker != nil {
 		m.broker.release()
@@ -230,7 +230,7 @@ func (m *member) disconnect() {
 	}
 }
 
-func (m *member) stopPushes() {
+func (m *kafkaMember) stopPushes() {
 	if m.unfollow != nil {
 		m.unfollow()
 		m.unfollow = nil
@@ -239,7 +239,7 @@ func (m *member) stopPushes() {
 }
 
 // reconcile joins if necessary, and releases what the client has stopped reading; the turn is held. spare may be nil.
-func (m *member) reconcile(ctx context.Context, spare *broker) (err error) {
+func (m *kafkaMember) reconcile(ctx context.Context, spare *broker) (err error) {
 	if m.broker != nil && isRetired(m.broker) {
 		m.disconnect()
 	}
@@ -277,7 +277,7 @@ var errNoBroker = &protocol.Error{Code: protocol.ShuttingDown, Detail: "the memb
 
 // tell sends a request of a joined member; the turn is held. After an error the member joins again, which settles whatever
 // the request was about.
-func (m *member) tell(ctx context.Context, op protocol.Opcode, request native.Message) error {
+func (m *kafkaMember) tell(ctx context.Context, op protocol.Opcode, request native.Message) error {
 	err := m.broker.ask(ctx, op, 0, m.key.group, request, nil)
 	if err != nil {
 		m.locked(func() { m.joined = false })
@@ -291,7 +291,7 @@ func (m *member) tell(ctx context.Context, op protocol.Opcode, request native.Me
 // join makes the member known to the coordinator; the turn is held. GroupReturns keeps the join from creating topics, and
 // from replacing another process of the instance. A restarted static member must do just that, so it first joins without
 // the flag, with the topics that exist.
-func (m *member) join(ctx context.Context, sub subscription) error {
+func (m *kafkaMember) join(ctx context.Context, sub subscription) error {
 	err := m.follow(ctx, sub, protocol.GroupReturns)
 	if errors.Is(err, protocol.Exists) && m.restarts {
 		existing := sub
@@ -313,7 +313,7 @@ func (m *member) join(ctx context.Context, sub subscription) error {
 }
 
 // follow sends GROUP_JOIN and waits for the first push; the turn is held.
-func (m *member) follow(ctx context.Context, sub subscription, flags uint16) (err error) {
+func (m *kafkaMember) follow(ctx context.Context, sub subscription, flags uint16) (err error) {
 	m.stopPushes()
 	request := protocol.GroupJoin{Flags: flags | protocol.GroupPatient, Member: uint64(m.key.id), Instance: m.instance,
 		SessionMillis: uint32(sub.session.Milliseconds()), Client: sub.client, Topics: sub.topics}
@@ -359,7 +359,7 @@ func (s subscription) equal(o subscription) bool {
 }
 
 // beat renews the member's session; the turn is held. The coordinator thus hears exactly what the gateway hears.
-func (m *member) beat(ctx context.Context) error {
+func (m *kafkaMember) beat(ctx context.Context) error {
 	if m.unfollow == nil {
 		return nil
 	}
@@ -369,7 +369,7 @@ func (m *member) beat(ctx context.Context) error {
 }
 
 // depart gives up the native membership, if there is one; the turn is held.
-func (m *member) depart(ctx context.Context) error {
+func (m *kafkaMember) depart(ctx context.Context) error {
 	if m.unfollow == nil {
 		return nil
 	}
@@ -379,14 +379,14 @@ func (m *member) depart(ctx context.Context) error {
 }
 
 // leave ends the member; the turn is held. If the coordinator does not hear of it, the session ends there by itself.
-func (m *member) leave(ctx context.Context) error {
+func (m *kafkaMember) leave(ctx context.Context) error {
 	m.locked(func() { m.end(kerr.UnknownMemberID) })
 	return m.depart(ctx)
 }
 
 // resume adds a member that joined through another gateway, or through this one before a restart. The client may commit
 // if its generation shows that it reads what the member owns. It must join again in any case.
-func (c *conn) resume(info *protocol.GroupInfo, known *protocol.GroupMember, generation int32) (*member, error) {
+func (c *conn) resume(info *protocol.GroupInfo, known *protocol.GroupMember, generation int32) (*kafkaMember, error) {
 	m := c.server.newMember(memberKey{c.user, info.Summary.Name, memberID(known.Member)}, known.Instance,
 		subscription{client: known.Client, session: time.Duration(known.SessionMillis) * time.Millisecond})
 	m.owned = ownedBy(info, known.Member)
