@@ -61,6 +61,7 @@ func TestLimitsRefuseFalseSizesAndCounts(t *testing.T) {
 		"an unknown version":      withSize(framed(kmsg.Fetch, 99), maxRequest),
 		"a count beyond the end":  framed(kmsg.Metadata, 9, count(1<<30)),
 		"tags beyond the end":     framed(kmsg.Metadata, 9, count(0), []byte{0, 0, 0}, count(1<<31)),
+		"a name that is too long": framed(kmsg.Metadata, 9, count(1), count(1<<15), make([]byte, 1<<15+5)),
 		"many topics":             framed(kmsg.Metadata, 9, count(maxItems+1), bytes.Repeat([]byte{1, 0}, maxItems+1), make([]byte, 4)),
 		"many topics in Produce":  framed(kmsg.Produce, 9, produce, count(4<<20), make([]byte, 12<<20+1)),
 		"many Produce partitions": framed(kmsg.Produce, 9, produce, count(1), count(0), count(2<<20), make([]byte, 12<<20+2)),

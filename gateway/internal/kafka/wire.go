@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 
 	"github.com/twmb/franz-go/pkg/kbin"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -121,9 +122,11 @@ func (x *exchange) respond() error {
 	if x.r.IsFlexible() && x.r.Key() != kmsg.ApiVersions.Int16() {
 		b = append(b, 0) // no tagged fields
 	}
-	b = x.r.AppendTo(b)
-	binary.BigEndian.PutUint32(b, uint32(len(b)-4))
 	defer out.free()
+	if b = x.r.AppendTo(b); b == nil { // kmsg decodes such a string, and does not encode it
+		return fmt.Errorf("the response to %s would repeat a name of more than %d bytes", kmsg.NameForKey(x.r.Key()), math.MaxInt16)
+	}
+	binary.BigEndian.PutUint32(b, uint32(len(b)-4))
 	c := x.conn
 	c.server.counters.countErrors(x.r)
 	c.server.counters.sent.Add(uint64(len(b)))
