@@ -108,6 +108,18 @@ func (c *cluster) kafkaMetadata(from *container, addr string) string {
 		"-X", "sasl.mechanism=SCRAM-SHA-256", "-X", "sasl.username=admin", "-X", "sasl.password="+strings.TrimSpace(secrets["admin-password"]))
 }
 
+// sqsKeys is the file of access keys for requireSQS.
+var sqsKeys = map[string]string{"sqs-keys": "key a-secret-of-16-bytes app:a-long-password\n"}
+
+// requireSQS creates the user of sqsKeys, and a queue through a gateway, which it calls by one of the gateway's names.
+func (c *cluster) requireSQS(gateway *container, name string) {
+	c.client.mounts = append(c.client.mounts, mount{source: files(c.t, 0, 0o600, map[string]string{"password": "a-long-password"}), target: "/app"})
+	c.cli(c.nodes[0], "user", "add", "app", "--role", "admin", "--new-password", "/app/password")
+	require.Contains(c.t, run(c.t, "nsenter", "--net=/run/netns/"+c.client.netns, system.Tool(c.t, "curl"), "-q", "--noproxy", "*", "-sS",
+		"--aws-sigv4", "aws:amz:us-east-1:sqs", "-u", "key:a-secret-of-16-bytes", "--resolve", name+":9324:"+gateway.addr,
+		"-d", "Action=CreateQueue&QueueName=jobs", "http://"+name+":9324/"), "/jobs</QueueUrl>")
+}
+
 // cli runs a command that knows one node, by its DNS name.
 func (c *cluster) cli(through *container, args ...string) string {
 	c.t.Helper()

@@ -21,7 +21,7 @@ func TestComposeFileRunsACluster(t *testing.T) {
 			Secrets, Volumes    []struct{ Source, Target string }
 		}
 	}
-	decode(t, run(t, "docker-compose", "-f", "../compose/compose.yaml", "config"), &project)
+	decode(t, run(t, "docker-compose", "-f", "../compose/compose.yaml", "-f", "../compose/sqs.yaml", "config"), &project)
 	gateway := project.Services["gateway"]
 	delete(project.Services, "gateway")
 	require.Len(t, project.Services, 3)
@@ -55,9 +55,20 @@ func TestComposeFileRunsACluster(t *testing.T) {
 		return c.answers(n, "http://127.0.0.1:7655/syncz") && c.launch(n, check[1:]...).Wait(t) == 0
 	}
 	g := &container{name: "gateway", hostname: gateway.Hostname, command: slices.Concat(gateway.Entrypoint, gateway.Command), env: im.env, user: owner(im.uid, im.gid)}
+	for _, secret := range gateway.Secrets {
+		g.mounts = append(g.mounts, mount{source: filepath.Join(files(t, 0, 0o644, sqsKeys), filepath.Base(project.Secrets[secret.Source].File)), target: secret.Target})
+	}
 	c.start(g) // before the nodes, as Compose may
 	c.exercise()
 	c.awaitGateways(g)
 	require.Contains(t, c.kafkaMetadata(g, "127.0.0.1:9092"), `topic "orders" with 12 partitions`)
+	c.requireSQS(g, "gateway")
+	c.stop(g)
+
+	decode(t, run(t, "docker-compose", "-f", "../compose/compose.yaml", "config"), &project)
+	gateway = project.Services["gateway"]
+	g.command, g.mounts = slices.Concat(gateway.Entrypoint, gateway.Command), nil
+	c.start(g) // without sqs.yaml
+	c.awaitGateways(g)
 	c.stop(g)
 }

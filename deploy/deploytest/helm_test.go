@@ -187,17 +187,18 @@ func (r release) startGateways(c *cluster, secrets map[string]map[string]string)
 
 func TestChartRunsGateways(t *testing.T) {
 	t.Parallel()
-	r := render(t, "{gateway: {enabled: true}, drain: {graceSeconds: 0}}")
+	r := render(t, "{gateway: {enabled: true, sqs: {enabled: true, secretName: keys}}, drain: {graceSeconds: 0}}")
 	labels := r["StatefulSet/millrace-gateway"].Spec.Template.Metadata.Labels
 	require.Equal(t, labels, r["Service/millrace-gateway"].Spec.Selector)
 	require.NotEqual(t, labels, r["Service/millrace"].Spec.Selector)
 	c := r.cluster(t, map[string]map[string]string{"millrace": secrets})
 	c.found()
-	gateways := r.startGateways(c, nil)
+	gateways := r.startGateways(c, map[string]map[string]string{"keys": sqsKeys})
 	await(t, "one gateway to list both", func() bool {
 		listed := c.kafkaMetadata(c.client, gateways[0].addr+":9092")
 		return strings.Contains(listed, gateways[0].name+":9092") && strings.Contains(listed, gateways[1].name+":9092")
 	})
+	c.requireSQS(gateways[1], "millrace-gateway.queues.svc")
 	c.stop(gateways...)
 }
 

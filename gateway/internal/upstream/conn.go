@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -35,7 +36,7 @@ var ErrLoginLost = errors.New("the authenticated connection to the broker has en
 
 // Credentials are a token, or a user and a password. The zero value suits a broker without authentication.
 type Credentials struct {
-	Token    string
+	Token    string // or USER:PASSWORD, which unlike a token may be used without TLS
 	User     string
 	Password string
 }
@@ -65,6 +66,9 @@ func (c *Conn) Login(ctx context.Context, as Credentials) error {
 
 // LoginThrough is Login for a connection that something else reads, and through which x sends its requests.
 func (c *Conn) LoginThrough(x authn.Exchange, as Credentials) error {
+	if user, password, ok := strings.Cut(as.Token, ":"); ok { // neither a token nor a user's name has a colon
+		as = Credentials{User: user, Password: password}
+	}
 	switch {
 	case !c.NeedsAuth():
 		return nil
