@@ -138,14 +138,7 @@ func (c *conn) connect() (err error) {
 		return err
 	}
 	c.broker.leaders.client = c.nc.RemoteAddr().String()
-	retired := c.broker.Retired()
-	c.server.running.Go(func() {
-		select {
-		case <-retired:
-			c.stopReading()
-		case <-c.closing.Done():
-		}
-	})
+	c.broker.OnRetire(c.stopReading)
 	if c.server.open.Store(c.loggedIn()); c.loggedIn() {
 		c.login.stop()
 	} else {

@@ -29,6 +29,16 @@ func (c *Conn) Close() { c.link.close() }
 // Retired is closed when the connection should get no new work: the broker drains, or the connection has ended.
 func (c *Conn) Retired() <-chan struct{} { return c.link.retire }
 
+// OnRetire calls f once Retired is closed, instead of an earlier f. It runs with the connection's lock held.
+func (c *Conn) OnRetire(f func()) {
+	l := c.link
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.onRetire = f; l.retired {
+		f()
+	}
+}
+
 // Ended is closed when the connection has ended.
 func (c *Conn) Ended() <-chan struct{} { return c.link.ended }
 

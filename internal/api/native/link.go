@@ -33,7 +33,6 @@ type Message interface{ AppendTo([]byte) []byte }
 // The reader never blocks on a request: deliveries are bounded by credit and queued in an inbox.
 type link struct {
 	conn    net.Conn
-	wake    chan struct{} // capacity 1: there is output, or the link ended
 	writing chan struct{} // capacity 1: held during a write
 	running sync.WaitGroup
 	member  bool // the broker is a member of a cluster
@@ -46,8 +45,11 @@ type link struct {
 
 	mu       sync.Mutex
 	out      []byte
-	err      error // why it ended
-	retired  bool  // it takes no new operations
+	spare    []byte // the buffer of the last write
+	flushing bool   // write is running
+	onRetire func() // nil = nothing
+	err      error  // why it ended
+	retired  bool   // it takes no new operations
 	sequence uint64
 	items    uint32            // of the response that an answer is being called with
 	calls    map[uint64]answer // by correlation
@@ -91,7 +93,7 @@ type Run struct {
 }
 
 func newLink(ctx context.Context, conn net.Conn, client string) (*link, error) {
-	l := &link{conn: conn, wake: make(chan struct{}, 1), writing: make(chan struct{}, 1), calls: map[uint64]answer{}, handles: map[partitionName]*handle{},
+	l := &link{conn: conn, writing: make(chan struct{}, 1), calls: map[uint64]answer{}, handles: map[partitionName]*handle{},
 		byID: map[uint32]*handle{}, subs: map[uint32]*Subscription{}, retire: make(chan struct{}), ended: make(chan struct{})}
 	greeted, ok := conn.(Greeted)
 	if wrapper, wraps := conn.(interface{ Unwrap() net.Conn }); wraps { // writev needs the socket itself
@@ -105,7 +107,6 @@ func newLink(ctx context.Context, conn net.Conn, client string) (*link, error) {
 		input = l.watch()
 	}
 	l.running.Go(func() { l.fail(l.read(input)) })
-	l.running.Go(func() { l.fail(l.write()) })
 	if ok {
 		return l, nil
 	}
@@ -149,7 +150,6 @@ func (l *link) fail(cause error) {
 	}
 	clear(l.calls)
 	close(l.ended)
-	l.signal()
 }
 
 // takeNoMore retires the link; mu is held.
@@ -157,6 +157,9 @@ func (l *link) takeNoMore() {
 	if !l.retired {
 		l.retired = true
 		close(l.retire)
+		if l.onRetire != nil {
+			l.onRetire()
+		}
 	}
 }
 
@@ -165,32 +168,28 @@ func unknownOutcome(cause error) error {
 	return &protocol.Error{Code: protocol.UnknownOutcome, Detail: "the request may or may not have taken effect: " + cause.Error()}
 }
 
-func (l *link) signal() {
-	select {
-	case l.wake <- struct{}{}:
-	default:
-	}
-}
-
-// write sends what requests have queued. Everything queued during one write leaves with the next.
-func (l *link) write() error {
-	var spare []byte
-	for {
-		<-l.wake
+// write sends what requests have queued. Everything queued during one write leaves with the next. It returns when nothing
+// is left, so that an idle link has only its reader's stack.
+func (l *link) write() {
+	for more := true; more; {
 		l.writing <- struct{}{}
 		l.mu.Lock()
-		out, err := l.out, l.err
-		l.out = spare[:0]
+		out := l.out
+		l.out, l.spare = l.spare[:0], nil
 		l.mu.Unlock()
-		if err == nil && len(out) > 0 {
-			_, err = l.conn.Write(out)
+		if len(out) > 0 {
+			if _, err := l.conn.Write(out); err != nil {
+				l.fail(err)
+			}
 		}
-		if <-l.writing; err != nil {
-			return err
+		<-l.writing
+		l.mu.Lock()
+		if cap(out) <= maxSpare {
+			l.spare = out
 		}
-		if spare = out; cap(spare) > maxSpare {
-			spare = nil
-		}
+		more = len(l.out) > 0
+		l.flushing = more
+		l.mu.Unlock()
 	}
 }
 
@@ -277,7 +276,10 @@ func refusal(status protocol.Code, payload []byte) error {
 func (l *link) send(h *protocol.Header, rest []byte) {
 	if l.err == nil {
 		l.out = append(append(l.out, h[:]...), rest...)
-		l.signal()
+		if !l.flushing {
+			l.flushing = true
+			l.running.Go(l.write)
+		}
 	}
 }
 
