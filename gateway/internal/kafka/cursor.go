@@ -87,7 +87,7 @@ func (cur *cursor) grant(share int) int {
 
 // accept queues the frames of a delivery up to the first that is damaged.
 func (cur *cursor) accept(d native.Delivery) {
-	cur.end, cur.credit = max(cur.end, d.Watermark), cur.credit-len(d.Frames)
+	cur.end, cur.credit = max(cur.end, d.Watermark), cur.credit-d.Size
 	sound := 0
 	switch {
 	case cur.err != nil:

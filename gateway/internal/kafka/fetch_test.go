@@ -419,3 +419,27 @@ func TestRoutingSendsClientsAwayFromAFirstNodeThatHangs(t *testing.T) {
 		requireStoredAt(t, 0, e.socket().produce(batchWith("a").numbered(0)))
 	})
 }
+
+func TestFetchThatWaitsKeepsNothingOfTheCommitsOfGroups(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		e.createTopic("orders", 1)
+		e.publish(client.Message{})
+		s, q := e.socket(), fetchFrom(1)
+		q.MaxWaitMillis = 10_000
+		s.send(q)
+		synctest.Wait()
+		for i := range 10 {
+			require.NoError(t, e.native.CommitGroup(t.Context(), fmt.Sprint("group", i), "orders", map[uint32]uint64{0: 1}))
+		}
+		e.requireNoMemoryInUse()
+		e.publish(client.Message{Value: []byte("next")})
+		require.Equal(t, []string{"next"}, valuesOf(s.fetched(q)[0].Records))
+		require.Len(t, poll(t, e.franz(kgo.ConsumeTopics("orders")), 2), 2)
+
+		for i := range 10 {
+			require.NoError(t, e.native.CommitGroup(t.Context(), fmt.Sprint("group", i), "orders", map[uint32]uint64{0: 2}))
+		}
+		require.Equal(t, []string{"next"}, valuesOf(e.socket().fetch(fetchFrom(1)).Records), "a message before the commits")
+	})
+}

@@ -36,6 +36,7 @@ type Delivery struct {
 	Grants    []protocol.Grant
 	Status    protocol.PoolStatus // with protocol.DeliverStatus
 	Frames    []byte              // nil if the inbox had no room for them
+	Size      int                 // bytes that it took from the credit
 	Err       error
 
 	free func()
@@ -51,6 +52,7 @@ type Inbox struct {
 
 	// Allocate, if it is set before the first subscription, provides the memory for the frames of a delivery, or nil to
 	// drop them. Delivery.Free calls free. Neither may block. Deliveries that arrive after UnsubscribeAll are freed.
+	// With Allocate, a delivery may lack the control records behind its last message.
 	Allocate func(size int) (frames []byte, free func())
 
 	ready chan struct{} // capacity 1
@@ -122,7 +124,8 @@ func (in *Inbox) Watch(ctx context.Context, timer <-chan time.Time, stop, grown 
 
 // readDelivery reads the frames that follow a DELIVER header and passes them to their subscription.
 func (l *link) readDelivery(h *protocol.Header, payload []byte, in *bufio.Reader) (err error) {
-	d, size := Delivery{Flags: h.DeliverFlags(), Watermark: h.Offset()}, int(h.RunBytes())
+	size := int(h.RunBytes())
+	d := Delivery{Flags: h.DeliverFlags(), Watermark: h.Offset(), Size: size}
 	if d.Flags&protocol.DeliverStatus != 0 {
 		err = d.Status.Decode(payload)
 	} else {
@@ -143,8 +146,8 @@ func (l *link) readDelivery(h *protocol.Header, payload []byte, in *bufio.Reader
 	}
 	if d.Frames == nil {
 		_, err = in.Discard(size)
-	} else {
-		_, err = io.ReadFull(in, d.Frames)
+	} else if _, err = io.ReadFull(in, d.Frames); err == nil && d.free != nil {
+		d.trim()
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -154,6 +157,35 @@ func (l *link) readDelivery(h *protocol.Header, payload []byte, in *bufio.Reader
 		d.Sub.Inbox.put(d)
 	}
 	return err
+}
+
+// trim moves the messages of a delivery to smaller memory if control records behind them are most of it. In a quiet topic
+// with many groups, nearly all frames are their commits.
+func (d *Delivery) trim() {
+	const opcodeEnd = 4 // in a frame's payload
+	end := 0
+	for rest := d.Frames; len(rest) >= protocol.HeaderSize; { // not verified, which would slow down every delivery
+		f := protocol.Frame(rest)
+		size := f.Header().FrameSize()
+		if size > uint64(len(rest)) || f.Header().PayloadSize() < opcodeEnd {
+			return
+		}
+		if rest = rest[size:]; f.Opcode() == 0 {
+			end = len(d.Frames) - len(rest)
+		}
+	}
+	if 2*end > len(d.Frames) || d.EachFrame(func(protocol.Frame) (bool, error) { return true, nil }) != nil {
+		return // the receiver reports damage
+	}
+	frames, free := []byte{}, func() {}
+	if end > 0 {
+		if frames, free = d.Sub.Inbox.Allocate(end); frames == nil {
+			return
+		}
+	}
+	copy(frames, d.Frames)
+	d.Free()
+	d.Frames, d.free = frames, free
 }
 
 // Free returns the frames to Inbox.Allocate.
