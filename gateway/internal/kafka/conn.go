@@ -19,6 +19,7 @@ import (
 const (
 	requestTimeout = 15 * time.Second // for the broker's answers to one request; clients wait for 30 s
 	maxPipelined   = 64               // requests of a connection that have started and are not answered
+	readBuffer     = 512              // bytes; the rest of a larger request is read directly into its own memory
 )
 
 // errLast is returned by a handler or a finish to close the connection after its response. A reason for the log
@@ -71,7 +72,7 @@ type exchange struct {
 }
 
 func (s *Server) serve(nc net.Conn) {
-	c := &conn{server: s, nc: nc, in: bufio.NewReader(nc)}
+	c := &conn{server: s, nc: nc, in: bufio.NewReaderSize(nc, readBuffer)}
 	c.login.conn, c.reading.conn, c.writing.conn = c, c, c
 	c.ctx, c.end = context.WithCancelCause(s.ctx)
 	c.closing, c.stopReading = context.WithCancel(c.ctx)

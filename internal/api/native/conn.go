@@ -13,7 +13,7 @@ type Conn struct{ link *link }
 
 // Connect takes over nc, and sends HELLO unless nc is Greeted. If the reply has FeatureAuth, AUTH must come next.
 func Connect(ctx context.Context, nc net.Conn, client string) (*Conn, error) {
-	l, err := newLink(ctx, nc, client)
+	l, err := newLink(ctx, nc, client, connBuffer)
 	if err != nil {
 		return nil, err
 	}

@@ -17,8 +17,11 @@ import (
 )
 
 const (
-	maxSpare   = 256 << 10 // bytes up to which a link keeps its write buffer
-	readBuffer = 4 << 10   // bytes; deliveries and larger frames are read directly into their own memory
+	maxSpare = 256 << 10 // bytes up to which a link keeps its write buffer
+
+	// Bytes of a link's read buffer. Deliveries and larger frames are read directly into their own memory.
+	sessionBuffer = 4 << 10
+	connBuffer    = 512 // there is a Conn for each client connection, and most are idle
 )
 
 // ErrLinkClosed means that a link ended before a request was sent, or while it waited for something repeatable.
@@ -92,7 +95,7 @@ type Run struct {
 	err      error
 }
 
-func newLink(ctx context.Context, conn net.Conn, client string) (*link, error) {
+func newLink(ctx context.Context, conn net.Conn, client string, readBuffer int) (*link, error) {
 	l := &link{conn: conn, writing: make(chan struct{}, 1), calls: map[uint64]answer{}, handles: map[partitionName]*handle{},
 		byID: map[uint32]*handle{}, subs: map[uint32]*Subscription{}, retire: make(chan struct{}), ended: make(chan struct{})}
 	greeted, ok := conn.(Greeted)
@@ -106,7 +109,7 @@ func newLink(ctx context.Context, conn net.Conn, client string) (*link, error) {
 	if l.member = l.hello.Features&protocol.FeatureRoutes != 0; l.member { // the HTTP API, which is not Greeted, has no other node
 		input = l.watch()
 	}
-	l.running.Go(func() { l.fail(l.read(input)) })
+	l.running.Go(func() { l.fail(l.read(bufio.NewReaderSize(input, readBuffer))) })
 	if ok {
 		return l, nil
 	}
@@ -193,8 +196,7 @@ func (l *link) write() {
 	}
 }
 
-func (l *link) read(input io.Reader) error {
-	in := bufio.NewReaderSize(input, readBuffer)
+func (l *link) read(in *bufio.Reader) error {
 	var h protocol.Header
 	for {
 		frame, err := readFrame(in)

@@ -205,7 +205,7 @@ func (s *Session) acquire(ctx context.Context, name partitionName) (*link, error
 	if err != nil {
 		return nil, err
 	}
-	l, err := newLink(ctx, conn, s.options.Client)
+	l, err := newLink(ctx, conn, s.options.Client, sessionBuffer)
 	if err != nil {
 		return nil, err
 	}
