@@ -18,8 +18,13 @@ import (
 	"github.com/millrace-mq/millrace/internal/testenv/system"
 )
 
-// The three configurations are those in which the adapter runs the suite against Kafka. The suite
-// skips what a configuration lacks, and TestReconnect, which needs a command that restarts the broker.
+// The three configurations are those in which the adapter runs the suite against Kafka. No test is expected to fail.
+// The suite skips these, none of them because of the gateway:
+//
+//   - TestPublishSubscribeInOrder and TestNoAck, except in "ordered", because messages without a key have no order;
+//   - TestNewSubscriberReceivesOldMessages, except in "alone", because a group resumes at its offsets;
+//   - TestConsumerGroups in "alone", which has no group;
+//   - TestReconnect, which needs a command that restarts the broker. `make kafka-proof` covers restarts.
 func TestWatermill(t *testing.T) {
 	byKey := kafka.NewWithPartitioningMarshaler(func(_ string, m *message.Message) (string, error) { return m.Metadata.Get("partition_key"), nil })
 	for _, c := range []struct {
