@@ -30,7 +30,7 @@ type ack struct {
 	reply    *protocol.SettleReply // for a SETTLE; nil = every item took effect
 }
 
-// ackQueue is a handle's FIFO of ackQueue that wait for durability. Acks are sent in the order of their runs and SETTLEs,
+// ackQueue is a handle's FIFO of acks that wait for durability. Acks are sent in the order of their runs and SETTLEs,
 // so a ready ack waits for earlier ones. It is guarded by outbox.mu.
 //
 // Bounds: an empty queue holds no chunks. The outbox charges chunks to the memory budget.
@@ -234,7 +234,7 @@ func (d *handle) wake() {
 	}
 }
 
-// addWaiting appends d to the addWaiting of handles whose first ack waits for durability; mu is held.
+// addWaiting appends d to the list of handles whose first ack waits for durability; mu is held.
 func (o *outbox) addWaiting(d *handle) {
 	if d.acks.prev = o.newest; o.newest == nil {
 		o.oldest = d

@@ -48,7 +48,7 @@ func TestIngestAllocatesNothingPerFrame(t *testing.T) {
 				o := p.open("t", 0)
 				var all []byte
 				for range 10 {
-					all = append(all, run(protocol.LevelTopic, o.Handle, 0, runBatch("a", "b"), runBatch("c"))...)
+					all = append(all, run(protocol.LevelTopic, o.Handle, 0, batch("a", "b"), batch("c"))...)
 				}
 				acks := make([]byte, 10*protocol.HeaderSize)
 				require.Zero(t, allocations(t, func() {
@@ -87,7 +87,7 @@ func TestPushAllocatesNothingPerRun(t *testing.T) {
 		p := connect(t, b)
 		p.create("t", floor(protocol.LevelWritten))
 		o := p.open("t", 0)
-		one := run(protocol.LevelTopic, o.Handle, 0, runBatch("a", "b"))
+		one := run(protocol.LevelTopic, o.Handle, 0, batch("a", "b"))
 		c := connect(t, b)
 		h := c.open("t", 0)
 		c.subscribe(h.Handle, 1, protocol.Subscribe{From: protocol.Start, Credit: 1 << 40})
@@ -140,7 +140,7 @@ func TestAMessageThroughAQueueAllocatesNothing(t *testing.T) {
 				p := connect(t, b)
 				p.create("t", floor(level))
 				o := p.open("t", 0)
-				one := run(protocol.LevelTopic, o.Handle, 0, runBatch("a", "b"))
+				one := run(protocol.LevelTopic, o.Handle, 0, batch("a", "b"))
 				c := connect(t, b)
 				h := c.open("t", 0)
 				c.queueSubscribe(h.Handle, 1, "q", 2)

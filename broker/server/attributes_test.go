@@ -28,10 +28,10 @@ func TestDelayedRunsAreAnsweredWithTickets(t *testing.T) {
 				var all []byte
 				const rounds = 50
 				for range rounds {
-					all = append(all, run(protocol.LevelTopic, h, 0, runBatch("a", "b"))...)
+					all = append(all, run(protocol.LevelTopic, h, 0, batch("a", "b"))...)
 					all = append(all, run(protocol.LevelTopic, h, 0, later(time.Hour, "c"), later(time.Hour, "d", "e"))...)
 					all = append(all, run(protocol.LevelTopic, h, 0, later(time.Hour, "f"))...)
-					all = append(all, run(protocol.LevelTopic, h, 0, runBatch("g"))...)
+					all = append(all, run(protocol.LevelTopic, h, 0, batch("g"))...)
 				}
 				p.write(all)
 				ticket := uint64(0)
@@ -67,7 +67,7 @@ func TestDelayedRunsAreAnsweredWithTickets(t *testing.T) {
 func TestRunsThatMixDelayedMessagesWithOthersAreRefused(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		_, p, h := queueOn(t)
-		for _, frames := range [][][]byte{{runBatch("a"), later(time.Hour, "b")}, {later(time.Hour, "b"), runBatch("a")}} {
+		for _, frames := range [][][]byte{{batch("a"), later(time.Hour, "b")}, {later(time.Hour, "b"), batch("a")}} {
 			p.write(run(protocol.LevelTopic, h, 31, frames...))
 			head, refused := p.ack(h)
 			require.ErrorIs(t, refused, protocol.BadRequest)

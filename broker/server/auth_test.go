@@ -31,7 +31,7 @@ func TestStrangersMaySayNothingButHelloAndAuth(t *testing.T) {
 			}
 		}
 		for name, b := range map[string][]byte{
-			"PRODUCE": run(protocol.LevelTopic, 1, 1, runBatch("x")),
+			"PRODUCE": run(protocol.LevelTopic, 1, 1, batch("x")),
 			"CREDIT":  func() []byte { var h protocol.Header; h.PutCredit(1, 1); return h[:] }(),
 			"large":   request(protocol.OpAuth, 0, 0, 1, 0, "", &access.Auth{Mechanism: scram.Mechanism, Data: strings.Repeat("x", 5000)}),
 		} {
@@ -282,7 +282,7 @@ func TestIngestOfUsersAllocatesNothingPerFrame(t *testing.T) {
 		o := p.open("t", 0)
 		var all []byte
 		for range 10 {
-			all = append(all, run(protocol.LevelWritten, o.Handle, 0, runBatch("a", "b"), runBatch("c"))...)
+			all = append(all, run(protocol.LevelWritten, o.Handle, 0, batch("a", "b"), batch("c"))...)
 		}
 		acks := make([]byte, 10*protocol.HeaderSize)
 		require.Zero(t, allocations(t, func() {

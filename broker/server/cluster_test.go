@@ -81,7 +81,7 @@ func TestMemberServesPartitionsOfEveryLeader(t *testing.T) {
 			opened := p.open("t", n)
 			require.Equal(t, protocol.LevelQuorum, opened.Floor)
 			large := strings.Repeat("x", 600<<10) // more than a link buffers
-			p.write(append(run(protocol.LevelWritten, opened.Handle, 1, runBatch("a")), run(protocol.LevelTopic, opened.Handle, 2, runBatch(large))...))
+			p.write(append(run(protocol.LevelWritten, opened.Handle, 1, batch("a")), run(protocol.LevelTopic, opened.Handle, 2, batch(large))...))
 			for offset := range uint64(2) {
 				h, refused := p.ack(opened.Handle)
 				require.Nil(t, refused)
@@ -116,7 +116,7 @@ func TestMemberEndsHandlesAndSubscriptionsAfterATransfer(t *testing.T) {
 			require.Equal(t, protocol.NotLeader, p.refused(p.frame()).Code)
 		}
 		for range 2 { // the second time, the forwarding node has retired the handle
-			p.write(run(protocol.LevelTopic, old, 2, runBatch("refused")))
+			p.write(run(protocol.LevelTopic, old, 2, batch("refused")))
 			_, refused := p.ack(old)
 			require.Equal(t, protocol.UnknownHandle, refused.Code)
 			require.Equal(t, protocol.UnknownHandle, p.refused(p.call(protocol.OpProducerInit, 0, old, "", &protocol.ProducerInit{ProducerID: 5})).Code)
@@ -146,7 +146,7 @@ func TestMemberNeverAnswersARunOfUnknownOutcome(t *testing.T) {
 		handle := p.open("t", 0).Handle
 		c.Cut(c.Nodes[0], c.Nodes[1])
 		c.Cut(c.Nodes[2], c.Nodes[1])
-		p.write(run(protocol.LevelTopic, handle, 1, runBatch("a")))
+		p.write(run(protocol.LevelTopic, handle, 1, batch("a")))
 		p.eof()
 	})
 }
@@ -263,7 +263,7 @@ func TestMemberSettlesOnlyAfterEarlierRunsAreAnswered(t *testing.T) {
 				} else { // the run does not arrive
 					c.Cut(c.Nodes[0], c.Nodes[1])
 				}
-				p.write(append(run(protocol.LevelTopic, out, 1, runBatch("result")),
+				p.write(append(run(protocol.LevelTopic, out, 1, batch("result")),
 					request(protocol.OpSettle, 0, 0, 99, 0, "", &protocol.Settle{Subscription: 1, Items: leased.items(protocol.SettleAck)})...))
 				synctest.Wait()
 				require.Equal(t, before, nodeStat(queueLeader, "settles"))
@@ -282,7 +282,7 @@ func TestMemberAnswersForwardedRunsAfterAHalfClose(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		p := joinNode(t, startLed(t, 1).Nodes[0])
 		handle := p.open("t", 0).Handle
-		p.write(run(protocol.LevelTopic, handle, 1, runBatch("a")))
+		p.write(run(protocol.LevelTopic, handle, 1, batch("a")))
 		require.NoError(t, p.nc.(interface{ CloseWrite() error }).CloseWrite())
 		_, refused := p.ack(handle)
 		require.Nil(t, refused)
@@ -337,7 +337,7 @@ func TestDrainingMemberLetsAForwardedConsumerFinish(t *testing.T) {
 		other.publish(other.open("t", 0).Handle, protocol.LevelTopic, "not for the leaving consumer")
 		testenv.Sleep(5 * time.Second)
 
-		p.write(run(protocol.LevelTopic, handle, 2, runBatch("late")))
+		p.write(run(protocol.LevelTopic, handle, 2, batch("late")))
 		h, _ = p.frame()
 		require.Equal(t, protocol.MagicAck, h.Magic())
 		require.Equal(t, protocol.ShuttingDown, h.AckStatus())

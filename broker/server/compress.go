@@ -25,8 +25,8 @@ func (c *conn) withSettings(t *broker.Topic, reply message) message {
 	return service.Counted{Reply: reply, Items: int(items)}
 }
 
-// mayRead refuses a topic with the compress setting to a client that cannot decompress. Such a client would give up
-// in the middle of a stream, and would nack the messages of a queue until they are dead.
+// mayRead refuses a topic with the compress setting to a client that cannot decompress. Such a client would fail in the
+// middle of a stream, and would nack the messages of a queue until they are dead-lettered.
 func (c *conn) mayRead(t *broker.Topic) error {
 	if c.decompresses.Load() || !t.Settings().Compress {
 		return nil

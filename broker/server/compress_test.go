@@ -35,7 +35,7 @@ func (p *peer) setCompress(topic string, value uint64) {
 
 // publishCompressed publishes texts(from, n, 100) as one compressed frame, and returns it.
 func (p *peer) publishCompressed(handle uint32, from, n int) protocol.Frame {
-	f, ok := protocol.AppendCompressed(nil, runBatch(texts(from, n, 100)...))
+	f, ok := protocol.AppendCompressed(nil, batch(texts(from, n, 100)...))
 	require.True(p.t, ok)
 	p.write(run(protocol.LevelTopic, handle, 1, f))
 	_, refused := p.ack(handle)

@@ -404,7 +404,7 @@ func (c *conn) bounds() protocol.Bounds {
 	return protocol.Bounds{}
 }
 
-// handleFrame handles one complete handleFrame other than PRODUCE.
+// handleFrame handles one complete frame other than PRODUCE.
 func (c *conn) handleFrame(h *protocol.Header, b []byte) error {
 	switch m := h.Magic(); m {
 	case protocol.MagicRequest:

@@ -14,18 +14,18 @@ import (
 // its header costs less than sendfile (measured break-even 12 KiB).
 const copyBelow = 12 << 10
 
-// copyBuffer is what a short run with its header is copied through, bytes.
+// copyBuffer is the size in bytes of the buffer through which a short run and its header are copied.
 const copyBuffer = 16 << 10
 
-// minDeliveryBudget is the least memory for delivering, bytes: two windows for one that turns records into
-// legacy frames, and some for others.
+// minDeliveryBudget is the smallest budget for deliveries, in bytes: two windows for one legacyWriter, and as much
+// again for other subscriptions.
 const minDeliveryBudget = 4 * legacyWindow
 
-// deliver sends at most one run of s; the owner of the write side calls it. Afterwards s is
-// ready again, parked, dry or gone, or sendRest has to follow. For a native subscription to a stream it never waits
-// for the peer.
+// deliver sends at most one run of s. Only the owner of the write side calls it. Afterwards s is ready again, parked,
+// out of credit or removed, or the caller must call sendRest. For a native stream subscription, deliver never blocks on
+// the peer.
 //
-// Errors: those of the socket; the stream is broken then.
+// Errors: socket errors, after which the connection is unusable.
 func (c *conn) deliver(s *subscription) error {
 	if s.queue != nil {
 		return c.deliverQueue(s)
@@ -55,7 +55,7 @@ func (c *conn) deliver(s *subscription) error {
 	}
 	seen, before := s.source().Visible(), s.cursor.Offset
 	section, err := s.source().Next(&s.cursor, s.stop, min(credit, protocol.MaxDeliver, s.maxFrame))
-	if err == nil && section.Size > s.maxFrame { // one frame alone, or it would have been cut
+	if err == nil && section.Size > s.maxFrame { // Next exceeds the limit only for a single frame
 		section.Release()
 		err = &protocol.Error{Code: protocol.TooLarge, Detail: "frame at offset " + strconv.FormatUint(before, 10), Actual: uint64(section.Size),
 			Limit: uint64(s.maxFrame), Setting: "maxFrame of HELLO", From: before, To: s.cursor.Offset}
@@ -71,8 +71,8 @@ func (c *conn) deliver(s *subscription) error {
 	case section.Size == 0:
 		c.parkSubscription(s, seen)
 		return nil
-	case s.cursor.Offset == before: // control records only, which a client has no use for
-		s.gaps = s.gaps || section.Gaps() // what comes next has them in front
+	case s.cursor.Offset == before: // only control records, which clients do not need
+		s.gaps = s.gaps || section.Gaps() // report the gap with the next run
 		section.Release()
 		c.requeue(s)
 		return nil
@@ -87,7 +87,7 @@ func (c *conn) requeue(s *subscription) {
 	c.out.mu.Unlock()
 }
 
-// parkSubscription waits for the visible end to move beyond seen.
+// parkSubscription registers s to be woken when the partition's visible end moves beyond seen.
 func (c *conn) parkSubscription(s *subscription, seen storage.End) {
 	parked, err := s.source().AwaitVisible(&s.waiter, seen)
 	switch {
@@ -102,12 +102,12 @@ func (c *conn) parkSubscription(s *subscription, seen storage.End) {
 	c.out.mu.Lock()
 	gone := s.removed
 	c.out.mu.Unlock()
-	if gone { // it was removed while it parked
+	if gone { // a concurrent release may have run before the waiter was registered
 		s.source().LeaveVisible(&s.waiter)
 	}
 }
 
-// sendEmpty tells the client that the subscription is over although nothing is sent.
+// sendEmpty ends the subscription with a DELIVER frame that has no data.
 func (c *conn) sendEmpty(s *subscription, atStop bool) error {
 	end := s.source().Visible().Offset
 	flags := protocol.DeliverDone
@@ -128,16 +128,16 @@ func (c *conn) sendEmpty(s *subscription, atStop bool) error {
 	return nil
 }
 
-// streamRun is a DELIVER run of a stream that the socket has not taken whole. Nothing else is written meanwhile.
+// streamRun is a stream's DELIVER run that is only partly written. Nothing else may be written until it is complete.
 type streamRun struct {
-	sub     *subscription // nil = there is none
+	sub     *subscription // nil = no run is in progress
 	section storage.Section
-	sent    int  // bytes, from the first of the header on
-	removed bool // sub ended with it, and is to be released
+	sent    int  // bytes written, including the header
+	removed bool // this is the last run of sub, which endRun must release
 }
 
-// sendRun makes a DELIVER run of one section, which begins at offset from, and sends it when it is short and the
-// socket takes it at once.
+// sendRun starts a DELIVER run for a section that begins at offset from. It completes the run only if the run is short
+// and the socket accepts it without blocking. Otherwise sendRest must follow.
 func (c *conn) sendRun(s *subscription, section *storage.Section, from uint64, last bool) error {
 	size, end := section.Size, s.source().Visible().Offset
 	var flags protocol.DeliverFlags
@@ -155,7 +155,7 @@ func (c *conn) sendRun(s *subscription, section *storage.Section, from uint64, l
 	s.part.Sending(from, s.cursor.Offset, s.cursor.Offset-from, size)
 	o := &c.out
 	o.mu.Lock()
-	removed := last && s.remove() // the client may use the number again as soon as it reads the end
+	removed := last && s.remove() // the client may reuse the id as soon as it reads the last run
 	o.mu.Unlock()
 	sent, err := c.copyNow(c.sendHead[:], section, 0, size)
 	c.sending = streamRun{sub: s, section: *section, sent: sent, removed: removed}
@@ -165,7 +165,7 @@ func (c *conn) sendRun(s *subscription, section *storage.Section, from uint64, l
 	return c.endRun(err)
 }
 
-// sendRest sends what sendRun left, if anything; it waits for the peer.
+// sendRest completes the run that sendRun started, if any. It may block on the peer.
 func (c *conn) sendRest() error {
 	r := &c.sending
 	if r.sub == nil {
@@ -174,7 +174,7 @@ func (c *conn) sendRest() error {
 	return c.endRun(c.sendFrom(r.sent, c.sendHead[:], &r.section, 0, r.section.Size))
 }
 
-// endRun gives up what the run holds and, unless sending it failed with err, takes its size from the credit.
+// endRun releases the run's section. Unless the write failed with err, it subtracts the run's size from the credit.
 func (c *conn) endRun(err error) error {
 	o, s, size, removed := &c.out, c.sending.sub, c.sending.section.Size, c.sending.removed
 	c.sending.section.Release()
@@ -197,12 +197,12 @@ func (c *conn) endRun(err error) error {
 	return nil
 }
 
-// sendSection sends head and then size bytes of the section from skip on: together from a
-// buffer when they are few, else head first and the bytes straight from the file. While the
-// socket takes nothing no buffer is held, except where there is no file to send from.
+// sendSection sends head and then size bytes of the section, starting at skip. A short range is copied and written
+// together with head; a long one follows head with sendfile. No buffer is held while the socket is full, unless
+// sendfile cannot be used.
 //
-// Ownership: the section stays the caller's. Errors: those of socket and disk; head or a part of
-// the bytes may have gone out, so the connection must not carry anything else.
+// Ownership: the caller keeps the section. Errors: socket and disk errors. A part of the frame may have been sent, so
+// nothing else may be written to the connection.
 func (c *conn) sendSection(head []byte, section *storage.Section, skip, size int64) error {
 	sent, err := c.copyNow(head, section, skip, size)
 	if err != nil || sent == len(head)+int(size) {
@@ -211,7 +211,7 @@ func (c *conn) sendSection(head []byte, section *storage.Section, skip, size int
 	return c.sendFrom(sent, head, section, skip, size)
 }
 
-// sendFrom is sendSection behind the bytes that copyNow sent.
+// sendFrom continues sendSection after the bytes that copyNow sent.
 func (c *conn) sendFrom(sent int, head []byte, section *storage.Section, skip, size int64) error {
 	fd, ok := section.File().Fd()
 	if !ok || !c.sock.Direct() {
@@ -227,8 +227,8 @@ func (c *conn) sendFrom(sent int, head []byte, section *storage.Section, skip, s
 	return c.sock.SendFile(fd, section.Pos()+skip+done, size-done)
 }
 
-// copyNow sends what the socket takes at once of head and size bytes of the section, and tells
-// how much that was: 0 also when they are many, there is no buffer, or the rest could not come from the file.
+// copyNow writes as much of head and the section's range as the socket accepts without blocking, and returns that
+// count. It writes nothing if the range is long, no buffer is free, or the remainder could not be sent with sendfile.
 func (c *conn) copyNow(head []byte, section *storage.Section, skip, size int64) (sent int, err error) {
 	if _, file := section.File().Fd(); !file || !c.sock.Direct() || size >= copyBelow || int64(len(head))+size > copyBuffer {
 		return 0, nil
@@ -248,7 +248,7 @@ func (c *conn) copyNow(head []byte, section *storage.Section, skip, size int64) 
 	return sent, err
 }
 
-// copySection is sendSection where nothing can be sent from the file. It waits for a buffer.
+// copySection is sendSection without sendfile. It waits for a buffer if none is free.
 func (c *conn) copySection(head []byte, section *storage.Section, skip, size int64) error {
 	want := copyBuffer
 	if int64(len(head))+size > copyBuffer {
@@ -278,7 +278,7 @@ func (c *conn) copySection(head []byte, section *storage.Section, skip, size int
 	}
 }
 
-// readSection fills b from the section's byte pos on.
+// readSection fills b from the section, starting at byte pos.
 func readSection(section *storage.Section, b []byte, pos int64) error {
 	if n, err := section.File().ReadAt(b, section.Pos()+pos); n < len(b) {
 		return fmt.Errorf("server: %d of %d bytes of a section at %d: %w", n, len(b), section.Pos()+pos, err)

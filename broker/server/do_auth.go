@@ -7,7 +7,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// doAuth takes one step of authentication.
+// doAuth performs one step of authentication.
 func doAuth(c *conn, r *request) (message, error) {
 	switch {
 	case c.gate == nil:
@@ -27,7 +27,7 @@ func doAuth(c *conn, r *request) (message, error) {
 	return &reply, nil
 }
 
-// markEstablished ends the time of being a stranger.
+// markEstablished completes the handshake, which lifts the limits on unauthenticated connections.
 func (c *conn) markEstablished() {
 	if o := c.origin(); o != nil && c.gate != nil {
 		o.Identity.Store(c.gate.Identity())
@@ -37,8 +37,8 @@ func (c *conn) markEstablished() {
 	c.server.strangers.Add(-1)
 }
 
-// authByTransport authenticates the peer by its client certificate, or by the identity that an in-process connection
-// brings. It returns false if the peer still has to send AUTH.
+// authByTransport authenticates the peer by its client certificate, or by the identity of an in-process connection. It
+// returns false if the peer still has to send AUTH.
 func (c *conn) authByTransport() (bool, error) {
 	if o := c.origin(); o != nil {
 		if i := o.Identity.Load(); i != nil {
@@ -78,7 +78,7 @@ func (c *conn) Subscribed(topic, subscription string) bool {
 	return err == nil
 }
 
-// From is where the connection comes from: the peer of its socket, or what a listed proxy said.
+// From returns the client's address: the socket's peer, or the address in a listed proxy's header.
 func (c *conn) From() (netip.Addr, string) {
 	from := c.remoteAddr.Load()
 	if from.IsValid() {

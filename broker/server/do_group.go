@@ -23,23 +23,23 @@ type memberKey struct {
 	member uint64
 }
 
-// membership is a member of a group on this connection.
+// membership is one member of a consumer group on this connection.
 type membership struct {
 	*coordinator.Membership // owned by the reader
 
 	// immutable
 	conn        *conn
-	correlation uint64   // of its GROUP_JOIN
-	topics      []string // that it reads
+	correlation uint64   // correlation id of its GROUP_JOIN, which pushes reuse
+	topics      []string // the topics that it reads
 
-	// guarded by the outbox's mu
-	started bool            // GROUP_JOIN is answered
-	ended   bool            // nothing is sent any more
-	early   []byte          // pushes that came before the answer, at most those of one group
-	endErr  *protocol.Error // it ended before the answer
+	// guarded by outbox.mu
+	started bool            // the response to GROUP_JOIN is queued
+	ended   bool            // nothing more is sent
+	early   []byte          // pushes that arrived before that response; at most those of one group
+	endErr  *protocol.Error // set if the membership ended before that response
 }
 
-// doGroupJoin makes the connection a member of a group. Pushes follow the answer.
+// doGroupJoin makes the connection a member of a group. Assignments are pushed after the response.
 func doGroupJoin(c *conn, r *request) (message, error) {
 	var m protocol.GroupJoin
 	if err := m.Decode(r.args); err != nil {
@@ -71,8 +71,7 @@ func doGroupJoin(c *conn, r *request) (message, error) {
 	return &reply, nil
 }
 
-// countMemberships counts the memberships of the connection; when they are many, those that are over
-// are forgotten first.
+// countMemberships returns the number of memberships. At the limit, it first removes those that have ended.
 func (c *conn) countMemberships() int {
 	if len(c.memberships) >= maxMemberships {
 		c.out.mu.Lock()
@@ -83,10 +82,10 @@ func (c *conn) countMemberships() int {
 	return len(c.memberships)
 }
 
-// publishMemberships publishes how many there are.
+// publishMemberships updates numMemberships.
 func (c *conn) publishMemberships() { c.numMemberships.Store(int64(len(c.memberships))) }
 
-// push sends what changed to the member.
+// push sends a changed assignment to the member.
 func (k *membership) push(m *protocol.GroupPush) {
 	var h protocol.Header
 	frame := m.AppendTo(h[:])
@@ -109,7 +108,7 @@ func (k *membership) push(m *protocol.GroupPush) {
 	}
 }
 
-// end tells the member that it is none any more.
+// end tells the client that its membership has ended.
 func (k *membership) end(e *protocol.Error) {
 	o := &k.conn.out
 	o.mu.Lock()
@@ -125,7 +124,7 @@ func (k *membership) end(e *protocol.Error) {
 	}
 }
 
-// begin sends what came before GROUP_JOIN was answered.
+// begin queues the pushes, and the error, that arrived before the response to GROUP_JOIN.
 func (k *membership) begin() {
 	o := &k.conn.out
 	o.mu.Lock()
@@ -141,8 +140,8 @@ func (k *membership) begin() {
 	}
 }
 
-// leaveGroups tells the groups of the connection that it has ended. When the broker is stopping they
-// are told nothing: members come back to the next one with what they own.
+// leaveGroups tells the coordinators that the connection has ended. During a drain they are not told, so that members
+// keep their partitions when they reconnect after the restart.
 func (c *conn) leaveGroups() {
 	for key, k := range c.memberships {
 		if !c.server.draining.Load() {
@@ -205,7 +204,7 @@ func doGroupLeave(c *conn, r *request) (message, error) {
 	return nil, k.Leave()
 }
 
-// commitCall is a COMMIT under way. It is answered when the last of its items is.
+// commitCall is a COMMIT in progress. It is answered when its last item completes.
 type commitCall struct {
 	// immutable
 	conn        *conn
@@ -215,7 +214,7 @@ type commitCall struct {
 	whole       bool // a missing leader refuses the request instead of an item
 	owned       bool // it has an owner epoch, so no other client commits in its partitions
 
-	remaining atomic.Int64 // items that are not answered
+	remaining atomic.Int64 // items that have not completed
 
 	mu      sync.Mutex
 	refused []protocol.SettleRefusal // guarded by mu
@@ -223,7 +222,7 @@ type commitCall struct {
 
 var commitCalls = sync.Pool{New: func() any { return new(commitCall) }}
 
-// doCommit starts commits; the answer follows when they are durable.
+// doCommit starts the items of a COMMIT. The response is sent when they are durable.
 func doCommit(c *conn, r *request) (message, error) {
 	m := &c.commitScratch
 	if err := m.Decode(r.args); err != nil {
@@ -247,7 +246,7 @@ func doCommit(c *conn, r *request) (message, error) {
 	c.out.mu.Unlock()
 	r.async = true
 	if c.cluster != nil {
-		// Clients retry a member's commit item by item, but one without an owner epoch only as a whole.
+		// Clients retry a group member's commit item by item, but one without an owner epoch only as a whole.
 		k.owned = slices.ContainsFunc(m.Items, func(it protocol.GroupStart) bool { return it.Epoch != 0 })
 		k.whole = c.relaying() && !k.owned
 		c.commitInCluster(t, m, k)
@@ -274,11 +273,12 @@ func (k *commitCall) start(p *broker.Partition, m *protocol.Commit, item int) {
 	}
 }
 
-// Committed notes what became of an item.
+// Committed records the outcome of an item, and queues the response after the last one.
 func (k *commitCall) Committed(item int, err error) {
 	if err != nil {
 		e := broker.CodeOf(err)
-		// Only an owner may repeat a commit that can have taken effect. Another client's could lie between the two.
+		// Only an owner may retry a commit that may have taken effect. Otherwise the retry could overwrite another
+		// client's commit.
 		if k.conn.cluster != nil && lostLeadership(e) && (k.owned || e.Code != protocol.UnknownOutcome) {
 			e = errLeaderChanged
 		}
@@ -294,7 +294,7 @@ func (k *commitCall) Committed(item int, err error) {
 	}
 }
 
-// answer queues the response. The call is used up.
+// answer queues the response and returns k to the pool.
 func (k *commitCall) answer() {
 	reply := &allSettled
 	if len(k.refused) > 0 {

@@ -27,8 +27,8 @@ func doConns(c *conn, r *request) (message, error) {
 	return service.Counted{Reply: &reply, Items: n}, nil
 }
 
-// describe tells how a connection stands. Nothing of it is counted for that alone but the handles: the bytes are what
-// the kernel knows. Anybody may call it.
+// describe returns the connection's entry for CONNS. The byte counts come from the kernel, so only the handle count is
+// maintained just for this. Any goroutine may call it.
 func (c *conn) describe() operate.Conn {
 	now := int64(time.Since(c.server.start))
 	kernel := c.sock.Kernel()
@@ -76,7 +76,7 @@ func doKill(c *conn, r *request) (message, error) {
 	return nil, nil
 }
 
-// kill ends a connection: its client is told why, if it takes that within lingerTime, and may come back.
+// kill closes a connection for an operator. The client has lingerTime to read the GOAWAY, and may reconnect.
 func (c *conn) kill() {
 	c.setCloseReason(metrics.ClosedKilled)
 	if c.native.Load() {

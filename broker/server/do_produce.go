@@ -25,8 +25,8 @@ type handle struct {
 	route *route // set instead of part if another node led the partition at OPEN
 
 	// owned by the reader
-	batch   *batch // runs of the current read; nil = none
-	settles int    // unapplied SETTLEs of the current read for this handle's subscriptions
+	batch   *runBatch // runs of the current read; nil = none
+	settles int       // unapplied SETTLEs of the current read for this handle's subscriptions
 
 	rightsTable *auth.Table // the access table from which writable was computed
 	writable    bool        // the user may write to the topic
@@ -41,7 +41,7 @@ func (d *handle) cancelWait() {
 	}
 }
 
-// producedRun is the state of a PRODUCE producedRun from its arrival until its ack is queued.
+// producedRun is the state of a PRODUCE run from its arrival until its ack is queued.
 type producedRun struct {
 	sequence uint64
 	level    protocol.Level
@@ -286,7 +286,7 @@ func (d *handle) queueAcks() {
 
 // appendNext appends the batch's remaining entries up to the next delayed one. If the first is delayed, it schedules
 // only that entry.
-func (d *handle) appendNext(b *batch, stage bool) {
+func (d *handle) appendNext(b *runBatch, stage bool) {
 	rest := b.entries[len(b.outcomes):]
 	n := 0
 	for n < len(rest) && !delayed(&rest[n].Run) {

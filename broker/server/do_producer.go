@@ -7,7 +7,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// doProducerInit gives a producer an id of its own, or a newer epoch of the id it names.
+// doProducerInit assigns a new producer id, or starts a new epoch of the id in the request.
 func doProducerInit(c *conn, r *request) (message, error) {
 	var m protocol.ProducerInit
 	if err := m.Decode(r.args); err != nil {

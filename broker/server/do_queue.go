@@ -77,6 +77,6 @@ func (c *conn) subscribeQueue(r *request, m *protocol.QueueSubscribe, pooled *pr
 	return &reply, nil
 }
 
-// doSettle is in the table for its row alone: SETTLEs are gathered where frames are told apart,
-// and what dispatch has to refuse does not come here.
+// doSettle only fills SETTLE's entry in handlers. handleFrame batches valid SETTLEs itself, and dispatch refuses the
+// others before it calls a handler.
 func doSettle(*conn, *request) (message, error) { panic("server: SETTLE was dispatched") }

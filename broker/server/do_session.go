@@ -10,7 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// doHello agrees on a version and tells the limits.
+// doHello negotiates the protocol version and features, and reports the limits.
 func doHello(c *conn, r *request) (message, error) {
 	if c.helloDone {
 		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "HELLO was already sent"}
@@ -64,10 +64,10 @@ func doHello(c *conn, r *request) (message, error) {
 	return reply, nil
 }
 
-// features are what this server serves of what HELLO can name.
+// features are the HELLO features that this server always offers.
 const features = protocol.FeaturePressure | protocol.FeatureProducer | protocol.FeatureDelay | protocol.FeatureExpire | protocol.FeatureLanes | protocol.FeatureQueues | protocol.FeatureGroups | protocol.FeatureLeave | protocol.FeaturePool | protocol.FeatureTransactions | protocol.FeatureIDs | protocol.FeatureMonotonicCommit
 
-// doOpen gives a handle on a partition and creates the topic where policy allows.
+// doOpen opens a handle on a partition, and creates the topic if policy allows.
 func doOpen(c *conn, r *request) (message, error) {
 	var m protocol.Open
 	if err := m.Decode(r.args); err != nil {
@@ -125,7 +125,7 @@ func (c *conn) addHandle(id uint32, p *broker.Partition) *handle {
 	return d
 }
 
-// dropHandle forgets a handle, unless that has been done.
+// dropHandle unregisters a handle. A second call does nothing.
 func (c *conn) dropHandle(d *handle) {
 	if c.handles[d.id] != d {
 		return
@@ -143,7 +143,7 @@ func (c *conn) openReply(handle uint32, p *broker.Partition) *protocol.OpenReply
 		Epoch: p.Epoch(), Start: p.Start(), End: p.Visible().Offset}
 }
 
-// doClose gives a handle up. Its subscriptions end; runs that were appended are still answered.
+// doClose closes a handle. Its subscriptions end, and its appended runs are still acknowledged.
 func doClose(c *conn, r *request) (message, error) {
 	if err := service.NoArgs(r.opcode, r.args); err != nil {
 		return nil, err

@@ -14,10 +14,10 @@ import (
 	"github.com/millrace-mq/millrace/storage"
 )
 
-// maxTimeout bounds how long a one-shot waits.
+// maxTimeout limits how long a one-shot subscription waits.
 const maxTimeout = 5 * time.Minute
 
-// doSubscribe starts a subscription: its positions are resolved now, once.
+// doSubscribe starts a stream subscription. Its positions are resolved to offsets once, here.
 func doSubscribe(c *conn, r *request) (message, error) {
 	var m protocol.Subscribe
 	if err := m.Decode(r.args); err != nil {
@@ -51,14 +51,14 @@ func doGroupSubscribe(c *conn, r *request) (message, error) {
 	return reply, nil
 }
 
-// startAfterResponse starts s when its request is answered.
+// startAfterResponse starts s once the response to r is queued.
 func (c *conn) startAfterResponse(r *request, s *subscription) {
 	s.group = r.group
 	timeout := min(time.Duration(r.timeout)*time.Millisecond, maxTimeout)
 	r.afterResponse = func() { s.start(timeout); c.kick() }
 }
 
-// prepareStream makes the subscription that m asks for.
+// prepareStream validates m and returns its subscription, which is not started yet.
 func (c *conn) prepareStream(r *request, m *protocol.Subscribe) (*subscription, *protocol.SubscribeReply, error) {
 	d, err := c.lookupHandle(r)
 	if err != nil {
@@ -133,15 +133,15 @@ func (c *conn) newStream(r *request, m *protocol.Subscribe, d *handle, p *broker
 	return s
 }
 
-// setRange gives a new subscription its range.
+// setRange sets the cursor and the stop offset of a new subscription.
 func (s *subscription) setRange(cursor storage.Cursor, reply *protocol.SubscribeReply) {
 	s.cursor, s.stop = cursor, reply.Stop
 	if reply.Start >= reply.Stop {
-		s.cursor.Offset = reply.Stop // nothing is wanted, not even the batch around it
+		s.cursor.Offset = reply.Stop // the range is empty, so skip the batch that contains its start too
 	}
 }
 
-// maySubscribe refuses what the connection cannot take.
+// maySubscribe refuses a subscription whose id is in use, or that would exceed a limit.
 func (c *conn) maySubscribe(id uint32) error {
 	c.out.mu.Lock()
 	defer c.out.mu.Unlock()
@@ -151,9 +151,9 @@ func (c *conn) maySubscribe(id uint32) error {
 	return quota.Check("subscriptions", len(c.out.subs), c.server.limits.Load().Subscriptions, c.server.counts.subscriptions.Load(), quota.Subscriptions)
 }
 
-// doUnsubscribe ends a subscription. A run of it that is being sent goes out before the answer,
-// none after. One that is over already is no error: the two may cross. What a queue has handed
-// over can be settled until the connection ends, or the number or the handle is used up.
+// doUnsubscribe ends a subscription. A run in progress is sent before the response, and none after it. An unknown id is
+// not an error, because the subscription may have ended while the request was in flight. Messages that a queue has
+// delivered can still be settled until the connection ends, the id is reused or the handle is closed.
 func doUnsubscribe(c *conn, r *request) (message, error) {
 	var m protocol.Unsubscribe
 	if err := m.Decode(r.args); err != nil {
@@ -177,7 +177,7 @@ func doUnsubscribe(c *conn, r *request) (message, error) {
 	return nil, nil
 }
 
-// endUnsubscribed ends queue subscriptions that were left and could still be settled.
+// endUnsubscribed ends the consumers of the matching subscriptions in c.unsubscribed.
 func (c *conn) endUnsubscribed(match func(*subscription) bool) {
 	for id, s := range c.unsubscribed {
 		if match(s) {
@@ -187,7 +187,8 @@ func (c *conn) endUnsubscribed(match func(*subscription) bool) {
 	}
 }
 
-// handleCredit adds to a subscription's handleCredit. One that is over already is no error: the two cross.
+// handleCredit adds to a subscription's credit. An unknown id is not an error, because the subscription may have ended
+// while the frame was in flight.
 func (c *conn) handleCredit(h *protocol.Header) error {
 	if !c.established.Load() {
 		return c.handshakeRequired("CREDIT")

@@ -15,15 +15,15 @@ import (
 const (
 	maxConnTransactions = 32 << 20
 	maxAllTransactions  = 256 << 20
-	// transactionOverhead is charged for each, so that the bounds also limit goroutines.
+	// transactionOverhead is charged per transaction, so that the bounds also limit goroutines.
 	transactionOverhead = 16 << 10
 )
 
-// connTransactions is the transactions of a connection.
+// connTransactions is the state of a connection's TRANSACT requests.
 type connTransactions struct {
 	// owned by the reader
-	parts   []byte // of the request that is being received; its capacity is the request's size
-	refused error  // why its earlier parts were dropped
+	parts   []byte // the received part of the current request; its capacity is the request's size
+	refused error  // why the current request's earlier parts were dropped
 
 	charged atomic.Int64
 }
@@ -47,7 +47,7 @@ func (c *conn) refundTransaction(size int) {
 	c.server.txnBytes.Add(-int64(size + transactionOverhead))
 }
 
-// dropParts forgets an incomplete request.
+// dropParts discards an incomplete request and refunds its charge.
 func (c *conn) dropParts() {
 	if x := &c.txns; x.parts != nil {
 		c.refundTransaction(cap(x.parts))
@@ -55,7 +55,7 @@ func (c *conn) dropParts() {
 	}
 }
 
-// addPart returns the whole request after its last part. The caller then owns its charge.
+// addPart adds a part, and returns the whole request after the last one. The caller must then refund its charge.
 func (c *conn) addPart(m *txn.Part) (whole []byte, err error) {
 	x := &c.txns
 	if m.Position == 0 {
@@ -129,7 +129,7 @@ func (c *conn) admitTransaction(topic string, m *txn.Request, encoded []byte) er
 	if err != nil {
 		return err
 	}
-	if m.Input.Name == "" && c.server.draining.Load() { // consumers may finish what they hold
+	if m.Input.Name == "" && c.server.draining.Load() { // during a drain, consumers may still finish the messages they hold
 		return &protocol.Error{Code: protocol.ShuttingDown}
 	}
 	if c.gate == nil {

@@ -38,14 +38,14 @@ func TestAckIsRefusedWhenTheDiskFailsUnderIt(t *testing.T) {
 		p.publish(o.Handle, protocol.LevelTopic, "a")
 		p.publish(other.Handle, protocol.LevelTopic, "a")
 		failing.Store(true)
-		p.write(append(run(protocol.LevelTopic, o.Handle, 41, runBatch("b")), run(protocol.LevelTopic, o.Handle, 42, runBatch("c"))...))
+		p.write(append(run(protocol.LevelTopic, o.Handle, 41, batch("b")), run(protocol.LevelTopic, o.Handle, 42, batch("c"))...))
 		for _, sequence := range []uint64{41, 42} {
 			h, refused := p.ack(o.Handle)
 			require.ErrorIs(t, refused, protocol.StorageFailed)
 			require.Equal(t, sequence, h.Offset())
 		}
 		failing.Store(false)
-		p.write(run(protocol.LevelWritten, o.Handle, 43, runBatch("d")))
+		p.write(run(protocol.LevelWritten, o.Handle, 43, batch("d")))
 		_, refused := p.ack(o.Handle)
 		require.ErrorIs(t, refused, protocol.StorageFailed)
 		p.subscribe(o.Handle, 1, protocol.Subscribe{From: protocol.Start, HasTo: true, To: protocol.End, Credit: 1 << 20})
@@ -68,7 +68,7 @@ func TestFullDiskRefusesAndRecoversWithoutRestart(t *testing.T) {
 		o := p.open("t", 0)
 		p.publish(o.Handle, protocol.LevelTopic, "a")
 		full.Store(true)
-		p.write(run(protocol.LevelTopic, o.Handle, 1, runBatch("b")))
+		p.write(run(protocol.LevelTopic, o.Handle, 1, batch("b")))
 		_, refused := p.ack(o.Handle)
 		require.ErrorIs(t, refused, protocol.NoSpace)
 		require.True(t, refused.Retriable())
@@ -107,7 +107,7 @@ func TestDamageIsToldAndCanBeSkipped(t *testing.T) {
 		o := p.open("t", 0)
 		var sizes []int
 		for i := range 10 {
-			f := runBatch(strings.Repeat(string(rune('a'+i)), 1000))
+			f := batch(strings.Repeat(string(rune('a'+i)), 1000))
 			sizes = append(sizes, len(f))
 			p.write(run(protocol.LevelTopic, o.Handle, 1, f))
 			_, refused := p.ack(o.Handle)

@@ -77,7 +77,7 @@ func TestAReadForSeveralPartitionsLeavesDeliveriesToPumps(t *testing.T) {
 	first, second := p.open("t", 0).Handle, p.open("u", 0).Handle
 	pumps := stat(b, "pumps_started")
 	for i := range uint64(50) {
-		p.write(append(run(protocol.LevelTopic, first, 0, runBatch("a")), run(protocol.LevelTopic, second, 0, runBatch("b"))...))
+		p.write(append(run(protocol.LevelTopic, first, 0, batch("a")), run(protocol.LevelTopic, second, 0, batch("b"))...))
 		p.ack(first)
 		p.ack(second)
 		c.collect(i, 1)

@@ -41,7 +41,7 @@ func (s *Server) ServeForwarded(nc net.Conn) {
 	go s.serveConn(c)
 }
 
-// serveForwarded reads who the client is, in place of HELLO and AUTH, and serves it.
+// serveForwarded reads the client's identity, which replaces HELLO and AUTH, and then serves the connection.
 func (c *conn) serveForwarded() error {
 	origin, err := c.readOrigin()
 	if err != nil {
@@ -95,7 +95,8 @@ func (c *conn) readOrigin() (origin forward.Origin, err error) {
 	}
 }
 
-// assumeUser makes a gate that of a user whom another node has authenticated.
+// assumeUser gives g the rights of a user whom another node has authenticated. If the user is unknown, it refreshes the
+// metadata and tries once more.
 func (s *Server) assumeUser(ctx context.Context, g *gate.Gate, user string) error {
 	if err := g.Assume(user); err == nil || s.options.Cluster == nil {
 		return err
@@ -148,8 +149,8 @@ func (c *conn) openForwarded(r *request) (message, error) {
 	return c.openReply(c.addHandle(r.handle, p).id, p), nil
 }
 
-// topicWithID returns the topic that another node means. If the name now belongs to another topic or to none, that
-// node gets NOT_LEADER and looks again.
+// topicWithID returns the topic that another node names. If the name now belongs to another topic or to none, that node
+// gets NOT_LEADER and resolves the name again.
 func (s *Server) topicWithID(ctx context.Context, name string, id uint64) (*broker.Topic, error) {
 	t, err := s.broker.Topic(name)
 	if err == nil && t.ID() != id {
@@ -232,10 +233,10 @@ func (s *Server) runExecution(ctx context.Context, e *forward.Execution) (result
 		return result, forward.Concurrently(led, confirm)
 	default:
 		if row := operation.Of(e.Opcode); row.Route == operation.EachPartition && row.Repeat != operation.Always {
-			break // NOT_LEADER would have it repeated
+			break // NOT_LEADER would cause a retry, which is not safe for this operation
 		}
 		for _, p := range led {
-			if notLeader(p.Gone()) { // the reply may lack its share
+			if notLeader(p.Gone()) { // the reply may lack this partition's data
 				return result, errLeaderChanged
 			}
 		}
@@ -288,7 +289,7 @@ func (remoteSite) TopicOf(uint32) (string, error) { return "", protocol.UnknownH
 // Exists reports whether there is a topic of that name.
 func (r remoteSite) Exists(topic string) bool { return r.server.service.TopicExists(topic) }
 
-// Subscribed is only asked while a request is authorized.
+// Subscribed is needed only to authorize a request, which the other node has done.
 func (remoteSite) Subscribed(_, _ string) bool { return false }
 
 // From is the peer of audit events.

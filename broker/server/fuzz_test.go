@@ -52,7 +52,7 @@ func FuzzConnection(f *testing.F) {
 	hello := request(protocol.OpHello, 0, 0, 1, 0, "", &protocol.Hello{MinVersion: 1, MaxVersion: 1})
 	openT := request(protocol.OpOpen, 0, 0, 2, 0, "t", &protocol.Open{})
 	f.Add([]byte{}, false)
-	f.Add(run(protocol.LevelTopic, 1, 0, runBatch("a", "b"), runBatch("c")), true)
+	f.Add(run(protocol.LevelTopic, 1, 0, batch("a", "b"), batch("c")), true)
 	f.Add(request(protocol.OpSubscribe, 0, 10, 3, 1, "", &protocol.Subscribe{Subscription: 1, Flags: 1, Credit: 1 << 20}), true)
 	f.Add(request(protocol.OpTopicCreate, 0, 0, 3, 0, "u", &protocol.TopicSettings{floor(1)}), true)
 	f.Add(request(protocol.OpTopicList, 0, 0, 3, 0, "", &protocol.TopicList{}), true)
@@ -60,7 +60,7 @@ func FuzzConnection(f *testing.F) {
 	queued := request(protocol.OpQueueSubscribe, 0, 0, 3, 1, "", &protocol.QueueSubscribe{Subscription: 1, Consumer: 1, Credit: 9,
 		Spec: protocol.SubscriptionSpec{Name: "q", From: protocol.Start}})
 	settled := request(protocol.OpSettle, 0, 0, 4, 0, "", &protocol.Settle{Subscription: 1, Items: []protocol.SettleItem{{Verb: protocol.SettleAck, Lease: 1<<32 | 1, Records: 1}}})
-	f.Add(append(append(run(protocol.LevelTopic, 1, 0, runBatch("a", "b")), queued...), settled...), true)
+	f.Add(append(append(run(protocol.LevelTopic, 1, 0, batch("a", "b")), queued...), settled...), true)
 	f.Add(append(append(queued, settled...), settled...), true)
 	for _, c := range hostile(1) {
 		f.Add(c.bytes, true)

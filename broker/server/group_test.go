@@ -126,7 +126,7 @@ func TestAZombieIsFenced(t *testing.T) {
 		require.Equal(t, protocol.Fenced, e.Code)
 		zombie.until(func() bool { return len(zombie.owns) == 1 })
 		require.Nil(t, zombie.commit("t", 1-moved, 1, 2), "what it still owns goes on")
-		reader.write(run(protocol.LevelTopic, reader.open("t", 1-moved).Handle, 1, runBatch("d")))
+		reader.write(run(protocol.LevelTopic, reader.open("t", 1-moved).Handle, 1, batch("d")))
 		for n := 0; n < 2; n++ { // the ACK and the delivery, in whatever order
 			h, _ := reader.frame()
 			if h.Magic() == protocol.MagicDeliver {

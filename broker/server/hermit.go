@@ -10,8 +10,8 @@ import (
 	"github.com/millrace-mq/millrace/storage"
 )
 
-// serveLegacy serves HermitMQ's version 1, which the first byte announced. That protocol has no
-// error frame: what cannot be served is a closed connection.
+// serveLegacy serves HermitMQ's protocol version 1. That protocol has no error frame, so any error closes the
+// connection.
 func (c *conn) serveLegacy() error {
 	c.server.counts.legacyConns.Add(1)
 	err := c.legacySession()
@@ -37,7 +37,7 @@ func (c *conn) legacySession() error {
 	c.markEstablished()
 	obtain := c.server.broker.Obtain
 	if h.Kind == protocol.LegacyCommit {
-		obtain = c.server.broker.Topic // nobody can have read from a topic that is not there
+		obtain = c.server.broker.Topic // a commit must not create the topic
 	}
 	t, err := obtain(h.Topic)
 	if err != nil {
@@ -79,16 +79,16 @@ func (c *conn) legacyHello() (protocol.LegacyHello, error) {
 	}
 }
 
-// legacyProducer is the producing side of a legacy connection: a handle whose runs are made
-// here, of the client's frames under headers of ours.
+// legacyProducer is the handle of a HermitMQ producer. It builds runs by wrapping each of the client's frames in an
+// opaque DATA frame.
 type legacyProducer struct {
 	handle
-	wrapped    []byte   // opaque DATA frames of this read; memory of the pool
-	overBudget bool     // it holds the server's wrapTurn
-	counts     []uint32 // recordCount of each
+	wrapped    []byte   // opaque DATA frames of the current read; a buffer from the pool
+	overBudget bool     // it holds Server.overBudgetMu
+	counts     []uint32 // record count of each frame in wrapped
 	one        [1]storage.Entry
 
-	partition uint32 // with a route
+	partition uint32 // set only with handle.route
 }
 
 func (c *conn) legacyProduce(l *legacyProducer) error {
@@ -111,11 +111,11 @@ func (c *conn) legacyProduce(l *legacyProducer) error {
 	}
 }
 
-// legacyOverhead is what an opaque DATA frame has beside the legacy frame's own bytes: the prelude, the
-// producer's timestamp and the tail.
+// legacyOverhead is the number of bytes that wrapping adds to a legacy frame: the prelude, the producer's timestamp and
+// the tail.
 const legacyOverhead = protocol.PreludeSize + 8 + protocol.TailSize
 
-// processInput wraps and appends every whole frame of the input, many with one append.
+// processInput wraps every complete frame in the read buffer, and appends the frames in batches.
 func (l *legacyProducer) processInput() error {
 	in := &l.conn.in
 	limit := l.topic().Settings().MaxMessageBytes
@@ -141,7 +141,7 @@ func (l *legacyProducer) processInput() error {
 	}
 }
 
-// append appends what is wrapped and queues an answer for each frame.
+// append appends the wrapped frames and queues an ack for each.
 func (l *legacyProducer) append() {
 	if len(l.counts) == 0 {
 		return
@@ -188,7 +188,7 @@ func (l *legacyProducer) appendFrames(frames []byte, counts []uint32) {
 	}
 }
 
-// answerFrames queues an answer for each frame of a run.
+// answerFrames queues an ack for each frame of a run.
 func (l *legacyProducer) answerFrames(a ack, counts []uint32) {
 	o := &l.conn.out
 	o.mu.Lock()
@@ -204,8 +204,8 @@ func (l *legacyProducer) answerFrames(a ack, counts []uint32) {
 	}
 }
 
-// acquireBuffer takes a wrapping buffer of n bytes. When the budget is used up, by frames that may all
-// wait to be wrapped, one producer after the other goes beyond it.
+// acquireBuffer takes a wrapping buffer of n bytes. The budget may be exhausted by input that all waits to be wrapped.
+// To avoid that deadlock, one producer at a time may exceed the budget.
 func (l *legacyProducer) acquireBuffer(n int) {
 	s := l.conn.server
 	buf := s.buffers.Take(n)
@@ -217,7 +217,7 @@ func (l *legacyProducer) acquireBuffer(n int) {
 	l.wrapped = buf[:0]
 }
 
-// releaseBuffer gives the wrapping buffer back.
+// releaseBuffer returns the wrapping buffer to the pool.
 func (l *legacyProducer) releaseBuffer() {
 	s := l.conn.server
 	if cap(l.wrapped) > 0 {
@@ -230,7 +230,7 @@ func (l *legacyProducer) releaseBuffer() {
 	}
 }
 
-// putLegacyAck appends 00 + offset, or FF + 8 zero bytes, to what is pending; mu is held.
+// putLegacyAck appends a HermitMQ ack to pending: 0x00 and the offset, or 0xFF and 8 zero bytes; mu is held.
 func (o *outbox) putLegacyAck(a ack) {
 	if o.closed {
 		return
@@ -246,7 +246,7 @@ func (o *outbox) putLegacyAck(a ack) {
 	o.pending = append(o.pendingBuffer(), b[:]...)
 }
 
-// legacyCommit stores a position and says so with one byte.
+// legacyCommit commits the group's offset and queues the one-byte reply.
 func (c *conn) legacyCommit(p *broker.Partition, h *protocol.LegacyHello) error {
 	if err := p.Commit(c.server.lifetime, h.Group, h.Offset); err != nil {
 		return err

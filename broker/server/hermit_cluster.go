@@ -13,11 +13,10 @@ import (
 	"github.com/millrace-mq/millrace/storage"
 )
 
-// HermitMQ's client never reconnects, so on a member its connection is never bound to one leader, not even to this
-// node. Appends and commits are calls to whichever node leads at the time, and a consumer is relayed by
-// forward.Session.Consume.
+// HermitMQ's client never reconnects, so in a cluster its connection is never bound to one leader, not even to this
+// node. Appends and commits are calls to the current leader, and a consumer is relayed by forward.Session.Consume.
 
-// serveLegacyInCluster serves a HermitMQ connection after its handshake.
+// serveLegacyInCluster serves a HermitMQ connection to a cluster node, after the handshake.
 func (c *conn) serveLegacyInCluster(t *broker.Topic, h *protocol.LegacyHello) error {
 	switch h.Kind {
 	case protocol.LegacyProduce:
@@ -70,12 +69,12 @@ type legacyCall struct {
 	Frames  uint32 `json:"frames,omitempty"`
 	Records uint64 `json:"records,omitempty"`
 
-	Group  string `json:"group,omitempty"` // of a commit
+	Group  string `json:"group,omitempty"` // set for a commit
 	Offset uint64 `json:"offset,omitempty"`
 }
 
-// appendAtLeader appends a run wherever the partition is led, and returns its offset once it is committed. A run with
-// an unknown outcome is not repeated.
+// appendAtLeader appends a run at the partition's leader, and returns its offset once it is committed. A run with an
+// unknown outcome is not retried.
 func (l *legacyProducer) appendAtLeader(r protocol.Run) (base uint64, err error) {
 	return l.conn.callLeader(l.route.topic, legacyCall{Partition: l.partition, Frames: r.Frames, Records: r.Records}, r.Bytes, leadercall.Once)
 }
@@ -86,7 +85,7 @@ func (c *conn) callLeader(t *broker.Topic, call legacyCall, frames []byte, repea
 	defer done()
 	cluster := c.server.options.Cluster
 	policy := forward.Policy(cluster)
-	if repeat == leadercall.Once { // an append, whose producer cannot be told to wait
+	if repeat == leadercall.Once { // retry a throttled append here, because the legacy protocol cannot ask for a backoff
 		policy.NotSent = func(err error) bool { return leadercall.NotSent(err) || errors.Is(err, protocol.Throttled) }
 	}
 	err = policy.Retry(ctx, repeat, func() error {

@@ -16,12 +16,12 @@ import (
 	"github.com/millrace-mq/millrace/storage"
 )
 
-// maxHalfClosed bounds the half-closed legacy consumers that wait for new messages; so does a quarter of
-// limits.connections. Until a keepalive probe fails, a consumer that has closed its socket looks the same.
+// maxHalfClosed limits the half-closed legacy consumers that wait for new messages. A quarter of limits.connections is
+// a second limit. A consumer that has closed its socket looks half-closed until a keepalive probe fails.
 const maxHalfClosed = 1024
 
-// legacyConsumer is what a subscription of the legacy protocol needs beside its cursor. HermitMQ's client never
-// reconnects, so the consumer is served for as long as its host answers, however slowly it reads.
+// legacyConsumer is the additional state of a HermitMQ subscription. HermitMQ's client never reconnects, so the
+// consumer is served for as long as its host answers, however slowly it reads.
 type legacyConsumer struct {
 	// immutable
 	group string
@@ -31,10 +31,10 @@ type legacyConsumer struct {
 
 	// owned by the owner of the write side
 	writer  legacyWriter
-	skipped bool // skipRemoved placed the cursor, and nothing was read from there yet
-	counted bool // among the server's half-closed consumers
+	skipped bool // skipRemoved moved the cursor, and nothing has been read there yet
+	counted bool // included in counts.halfClosed
 
-	// owned by the server's watch
+	// owned by the watchdog
 	checked time.Duration // tick when the kernel was last asked about the peer
 }
 
@@ -53,7 +53,8 @@ func (l *legacyConsumer) startAt(c *conn, from uint64) {
 	})
 }
 
-// legacyConsume pushes frames from the group's position, or from resume if that is not nil, until the peer is gone.
+// legacyConsume streams frames from the group's committed offset, or from resume if that is not nil, until the peer
+// disconnects.
 func (c *conn) legacyConsume(p *broker.Partition, group string, resume *uint64) error {
 	if err := c.mayReadLegacy(p.Topic(), group); err != nil {
 		return err
@@ -84,8 +85,8 @@ func (c *conn) legacyConsume(p *broker.Partition, group string, resume *uint64) 
 	}
 }
 
-// legacyStart is where the group goes on. A position that retention or a lost suffix took away
-// is moved to the nearest that there is, and the log says so.
+// legacyStart returns the offset at which the group resumes. An offset that is outside the log, after retention or a
+// lost suffix, is clamped to the log with a warning.
 func (c *conn) legacyStart(p *broker.Partition, group string, resume *uint64) (uint64, error) {
 	start, err := p.Resolve(protocol.Start)
 	if err != nil {
@@ -107,7 +108,7 @@ func (c *conn) legacyStart(p *broker.Partition, group string, resume *uint64) (u
 	return from, nil
 }
 
-// serveHalfClosed is the reader's part after end of file: it returns when the connection is over.
+// serveHalfClosed blocks the reader after EOF until the connection ends, while deliveries continue.
 func (c *conn) serveHalfClosed(s *subscription) {
 	s.legacy.halfClosed.Store(true)
 	s.wake() // a parked subscription has to be counted
@@ -117,7 +118,7 @@ func (c *conn) serveHalfClosed(s *subscription) {
 	}
 	o := &c.out
 	o.mu.Lock()
-	for !o.closed || o.owned { // where no hangup is detected, the write side ends it behind the backlog
+	for !o.closed || o.owned { // without hangup detection, the write side closes once the consumer has caught up
 		o.room.Wait()
 	}
 	o.mu.Unlock()
@@ -142,7 +143,7 @@ func (l *legacyConsumer) mayWait(c *conn) bool {
 	return l.counted
 }
 
-// unreachable reports whether the host of a consumer that takes nothing has stopped answering. The watch calls it.
+// unreachable reports whether the host of a stalled consumer has stopped answering. The watchdog calls it.
 func (l *legacyConsumer) unreachable(c *conn, now time.Duration) bool {
 	limit := c.server.options.Write
 	if now-l.checked < limit/10 {
@@ -180,7 +181,7 @@ func (c *conn) deliverLegacy(s *subscription) error {
 		if left := errors.Is(err, syscall.EPIPE) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, net.ErrClosed); !left {
 			c.log().Warn("legacy delivery failed", "topic", s.part.Topic().Name(), "partition", s.part.Number(), "group", s.legacy.group, "error", err)
 		}
-		if errors.Is(err, protocol.Unsupported) && c.cluster != nil && c.cluster.forwarded { // the relay must not try again
+		if errors.Is(err, protocol.Unsupported) && c.cluster != nil && c.cluster.forwarded { // tell the relaying node not to retry
 			c.sendHead.PutGoAway(protocol.Unsupported, 0, 0, 0)
 			err = errors.Join(err, c.sock.Write(c.sendHead[:]))
 		}
@@ -194,7 +195,7 @@ func (c *conn) deliverLegacy(s *subscription) error {
 // skipRemoved moves a consumer that retention or a trim overtook to the start of the log, as HermitMQ does.
 func (c *conn) skipRemoved(s *subscription, from, start uint64) error {
 	cursor, err := s.part.Seek(start)
-	if gone, ok := errors.AsType[*storage.RangeError](err); ok && gone.Start > start { // it moved again
+	if gone, ok := errors.AsType[*storage.RangeError](err); ok && gone.Start > start { // the log's start advanced again
 		c.requeue(s)
 		return nil
 	}

@@ -8,42 +8,42 @@ import (
 	"github.com/millrace-mq/millrace/storage"
 )
 
-// legacyWindow is how much of a section is read at a time, and how much of what is made of it
-// is written at a time, bytes. A legacy frame that is larger leaves straight from the file.
+// legacyWindow is the size in bytes of the buffers for reading a section and for writing the converted frames. A larger
+// legacy frame is sent directly from the file.
 const legacyWindow = 64 << 10
 
-// legacyCopy is the size of the buffer that a consumer owns when writes to it can block, bytes: one TLS record.
+// legacyCopy is the size in bytes of a consumer's own buffer, for writes that can block: one TLS record.
 const legacyCopy = 16 << 10
 
-// legacyWriter turns one section of stored frames into legacy frames: an opaque frame is sent as
-// it came, each record of a plain one as a frame of its own.
+// legacyWriter converts a section of stored frames to legacy frames and sends them. An opaque frame is sent as its
+// producer sent it, and each record of a plain frame becomes one legacy frame.
 //
-//	            the socket takes no more: buffers go back, place moves back
+//	            the socket is full: release the buffers, rewind the reader
 //	         ┌──────────────────────────────────────────────────────────────┐
 //	section ─▶ window ─▶ frames, records ─▶ out ─▶ socket ──────────────────┘
 //	                           └─ larger than out ─▶ head, then sendfile
 //
-// It holds its buffers only while the socket takes bytes. What a socket that is full left of
-// out is made again later, from the same place: the same bytes come out.
+// The writer holds pooled buffers only while the socket accepts bytes. Output that a full socket did not accept is
+// rebuilt later from the same position, which yields the same bytes.
 //
-// A consumer may stall for any time, so it never waits for the socket with a shared buffer. Where a write
-// can block (TLS) or sendfile cannot be used, it writes from a buffer of its own.
+// A consumer may stall indefinitely, so the writer never blocks on the socket with a pooled buffer. If a write can
+// block (TLS) or sendfile cannot be used, it writes from its own buffer.
 //
-// Bounds: two buffers of legacyWindow, taken from the share for delivering, and one of legacyCopy.
+// Bounds: two buffers of legacyWindow from the delivery budget, and one of legacyCopy.
 type legacyWriter struct {
 	// immutable
 	conn    *conn
-	tryFunc func(fd uintptr) bool // kept: a new closure for each section would allocate
+	tryFunc func(fd uintptr) bool // w.try, cached because a method value allocates
 
 	section *storage.Section
 	frames  hermit.Reader
-	sent    int         // bytes that the socket took of what is made from where frames is
-	filled  int         // bytes, of legacyFilled
-	state   legacyState // how try ended
-	err     error       // of legacyFailed
+	sent    int         // bytes already sent of the output that starts at the position of frames
+	filled  int         // bytes in own, in state legacyFilled
+	state   legacyState // result of the last try
+	err     error       // set in state legacyFailed
 
-	out []byte // nil while the socket takes nothing
-	own []byte // of legacyCopy bytes; nil until it is needed
+	out []byte // output buffer; nil outside try
+	own []byte // legacyCopy bytes, allocated on first use
 }
 
 // legacyState is why a legacyWriter stopped.
@@ -51,16 +51,16 @@ type legacyState uint8
 
 const (
 	legacyDone     legacyState = iota // the section is sent
-	legacyBlocked                     // the socket takes no more
-	legacyNoBuffer                    // no buffers
-	legacyLarge                       // piece is to be sent from the file
-	legacyFilled                      // filled bytes of own are to be written
+	legacyBlocked                     // the socket is full
+	legacyNoBuffer                    // the delivery budget is exhausted
+	legacyLarge                       // frames.Piece must be sent from the file
+	legacyFilled                      // own[:filled] must be written
 	legacyFailed
 )
 
 // send sends the section.
 //
-// Errors: those of socket and disk, of stored bytes that do not follow the format.
+// Errors: socket and disk errors; malformed stored frames.
 func (w *legacyWriter) send(section *storage.Section) error {
 	w.section, w.sent = section, 0
 	w.frames.Begin(section)
@@ -90,8 +90,8 @@ func (w *legacyWriter) send(section *storage.Section) error {
 	}
 }
 
-// try is the body of send: true when it has a state to act on, false to be called again when
-// the socket takes bytes.
+// try is the WhenWritable callback of send. It returns false to be called again when the socket is writable, and true
+// if send must act on w.state.
 func (w *legacyWriter) try(fd uintptr) bool {
 	if w.state = legacyNoBuffer; !w.acquireBuffers() {
 		return true
@@ -101,7 +101,7 @@ func (w *legacyWriter) try(fd uintptr) bool {
 	return w.state != legacyBlocked
 }
 
-// acquireBuffers takes the buffers.
+// acquireBuffers takes the window and the output buffer, or returns false if the budget does not allow both.
 func (w *legacyWriter) acquireBuffers() bool {
 	pool := w.conn.server.buffers
 	window := pool.TakeOut(legacyWindow)
@@ -118,7 +118,7 @@ func (w *legacyWriter) acquireBuffers() bool {
 	return true
 }
 
-// releaseBuffers gives the buffers back.
+// releaseBuffers returns the pooled buffers.
 func (w *legacyWriter) releaseBuffers() {
 	pool := w.conn.server.buffers
 	pool.GiveOut(w.frames.Drop())
@@ -135,13 +135,13 @@ func (w *legacyWriter) ownBuffer() []byte {
 	return w.own
 }
 
-// writeOwn writes the first n bytes of own; it waits for the peer.
+// writeOwn writes own[:n], and blocks until the socket has accepted it.
 func (w *legacyWriter) writeOwn(n int) error {
 	w.conn.server.counts.copyBytes.Add(uint64(n))
 	return w.conn.sock.Write(w.own[:n])
 }
 
-// writeFrames makes and writes one filling of out after the other.
+// writeFrames fills and writes out repeatedly, and returns the reason why it stopped.
 func (w *legacyWriter) writeFrames(fd uintptr) (legacyState, error) {
 	for {
 		start := w.frames.Place()
@@ -171,13 +171,13 @@ func (w *legacyWriter) writeFrames(fd uintptr) (legacyState, error) {
 	}
 }
 
-// fill puts legacy frames into out, whole ones, as many as fit, and moves place behind them.
-// large tells that the first one does not fit at all.
+// fill puts as many complete legacy frames into out as fit, and advances the reader past them. large reports that the
+// first frame alone does not fit.
 func (w *legacyWriter) fill() (n int, large bool, err error) {
 	for {
 		before := w.frames.Place()
 		more, err := w.frames.Next()
-		if err != nil && n > 0 { // the frames before it are sent first
+		if err != nil && n > 0 { // send the preceding frames before reporting the error
 			w.frames.Back(before)
 			return n, false, nil
 		}
@@ -205,7 +205,7 @@ func (w *legacyWriter) fill() (n int, large bool, err error) {
 	}
 }
 
-// sendLarge sends piece from the file, under a header of the client's protocol.
+// sendLarge sends frames.Piece from the file, after a legacy header.
 func (w *legacyWriter) sendLarge() error {
 	c, p := w.conn, &w.frames.Piece
 	p.Header(&c.sendHead)
@@ -219,7 +219,7 @@ func (w *legacyWriter) sendLarge() error {
 	return w.sendRange(head, p.Value, p.ValueSize)
 }
 
-// sendRange sends head and then size bytes of the section from pos on.
+// sendRange sends head and then size bytes of the section, starting at pos.
 func (w *legacyWriter) sendRange(head []byte, pos, size int64) error {
 	if _, file := w.section.File().Fd(); file && w.conn.sock.Direct() {
 		return w.conn.sendSection(head, w.section, pos, size)

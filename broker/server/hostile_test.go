@@ -65,7 +65,7 @@ type attack = struct {
 func hostile(handle uint32) map[string]attack {
 	type c = attack
 	m := map[string]c{
-		"DATA outside of a run":    {runBatch("v"), protocol.BadFrame},
+		"DATA outside of a run":    {batch("v"), protocol.BadFrame},
 		"RESPONSE from a client":   {header(0x21, 0, 0, 0), protocol.BadFrame},
 		"ACK from a client":        {header(0x41, 0, 0, 0), protocol.BadFrame},
 		"DELIVER from a client":    {header(0x51, 0, 0, 0), protocol.BadFrame},
@@ -109,7 +109,7 @@ func hostile(handle uint32) map[string]attack {
 		m[fmt.Sprintf("run of %d bytes", n)] = c{b, protocol.BadFrame}
 	}
 	for _, n := range []uint32{0, 1, 1 << 16, 1 << 31, 1<<32 - 1} {
-		f := runBatch("v")
+		f := batch("v")
 		binary.BigEndian.PutUint32(f[21:], n)
 		code := protocol.BadFrame
 		if n >= 1<<31 {
@@ -213,7 +213,7 @@ func TestHalfFramesAppendNothing(t *testing.T) {
 		b := startBroker(t)
 		first := connect(t, b)
 		o := first.open("t", 0)
-		whole := run(protocol.LevelTopic, 1, 0, runBatch("a", "b"), runBatch("c"))
+		whole := run(protocol.LevelTopic, 1, 0, batch("a", "b"), batch("c"))
 		for n := range whole {
 			p := connect(t, b)
 			p.open("t", 0)
@@ -234,7 +234,7 @@ func TestBytesOneAtATimeAreUnderstood(t *testing.T) {
 		var all []byte
 		all = append(all, request(protocol.OpHello, 0, 0, 1, 0, "", &hello)...)
 		all = append(all, request(protocol.OpOpen, 0, 0, 2, 0, "t", &protocol.Open{})...)
-		all = append(all, run(protocol.LevelTopic, 1, 0, runBatch("a"))...)
+		all = append(all, run(protocol.LevelTopic, 1, 0, batch("a"))...)
 		for i := range all {
 			p.write(all[i : i+1])
 			synctest.Wait() // the broker reads each byte alone
@@ -260,7 +260,7 @@ func TestStrangersAreHeldShort(t *testing.T) {
 		"frame of 4 GiB":            {header(0x11, 0, 1<<32-1, 0), protocol.TooLarge},
 		"neither protocol":          {[]byte("GET / HTTP/1.1\r\n\r\n"), protocol.BadFrame},
 		"zeros":                     {make([]byte, 100), protocol.BadFrame},
-		"PRODUCE after a bad HELLO": {append(request(protocol.OpStats, 0, 0, 1, 0, "", nil), run(1, 1, 0, runBatch("v"))...), protocol.Unauthenticated},
+		"PRODUCE after a bad HELLO": {append(request(protocol.OpStats, 0, 0, 1, 0, "", nil), run(1, 1, 0, batch("v"))...), protocol.Unauthenticated},
 		"CREDIT after no HELLO":     {append(request(protocol.OpStats, 0, 0, 1, 0, "", nil), header(0x61, 0, 0, 1)...), protocol.Unauthenticated},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -343,7 +343,7 @@ func TestRandomBytesNeverStopTheBroker(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		rng := rand.New(rand.NewPCG(1, 2))
-		valid := append(request(protocol.OpOpen, 0, 0, 1, 0, "r", &protocol.Open{}), run(protocol.LevelTopic, 1, 0, runBatch("a", "b"))...)
+		valid := append(request(protocol.OpOpen, 0, 0, 1, 0, "r", &protocol.Open{}), run(protocol.LevelTopic, 1, 0, batch("a", "b"))...)
 		for range 300 {
 			p := connect(t, b)
 			bad := append([]byte(nil), valid...)

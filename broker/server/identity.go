@@ -9,10 +9,10 @@ import (
 	"github.com/millrace-mq/millrace/protocol/access"
 )
 
-// reviewRights looks whether users or rules changed, and ends what the user may not have any more: one load where
-// nothing did. The reader calls it before everything that needs a right.
+// reviewRights applies changes of users and rules to the connection, and ends the subscriptions and memberships that
+// are no longer allowed. If nothing changed, it costs one atomic load. The reader calls it before every authorization.
 //
-// Errors: Unauthenticated, when the user is gone; the connection ends.
+// Errors: Unauthenticated if the user or its credential was removed; the connection must end.
 func (c *conn) reviewRights() error {
 	changed, err := c.gate.Review()
 	if err != nil || !changed {
@@ -39,13 +39,13 @@ func (c *conn) reviewRights() error {
 	return nil
 }
 
-// permitted reports whether a subscription may go on.
+// permitted reports whether v still allows the subscription.
 func (s *subscription) permitted(v *auth.View) bool {
 	return v.Allows(access.ResourceTopic, s.part.Topic().Name(), protocol.RightRead) &&
 		(s.group == "" || v.Allows(access.ResourceGroup, s.group, protocol.RightRead))
 }
 
-// endForbidden ends the subscriptions that may not go on. Anybody may call it.
+// endForbidden ends the subscriptions that v does not allow. Any goroutine may call it.
 func (c *conn) endForbidden(v *auth.View) {
 	var ended []*subscription
 	c.out.mu.Lock()
@@ -63,8 +63,9 @@ func (c *conn) endForbidden(v *auth.View) {
 	}
 }
 
-// applyRights ends everywhere what a new table does not allow any more: subscriptions, which need no request
-// to go on, and connections of users that are gone. The rest ends with its next request.
+// applyRights enforces a new access table on all connections. It ends forbidden subscriptions, which would otherwise
+// continue without another request, and closes the connections of removed users. Everything else is checked at the
+// connection's next request.
 func (s *Server) applyRights() {
 	t := s.options.Guard.Table()
 	for _, c := range s.snapshot(nil) {
@@ -80,14 +81,14 @@ func (s *Server) applyRights() {
 	}
 }
 
-// closeWithError tells a client that it is nobody any more, and ends its connection. Anybody may call it.
+// closeWithError sends a GOAWAY with the reason and closes the connection gracefully. Any goroutine may call it.
 func (c *conn) closeWithError(why *protocol.Error) {
 	c.goAway(why)
 	c.lingerSince.Store(c.server.tick.Load())
 	c.finish()
 }
 
-// closeExpired ends connections whose token is over. The watch calls it, several times a second.
+// closeExpired closes the connections whose token has expired. The watchdog calls it several times a second.
 func (s *Server) closeExpired(list []*conn) {
 	t, now := s.options.Guard.Table(), s.broker.Now()
 	for _, c := range list {

@@ -38,7 +38,7 @@ func TestAckedSurvivesAKilledBroker(t *testing.T) {
 							if n == 200 {
 								underWay.Wait() // keeps the log short when one producer runs ahead
 							}
-							if _, err := p.nc.Write(run(level, o.Handle, uint64(n), runBatch(fmt.Sprintf("%d/%d", i, n)))); err != nil {
+							if _, err := p.nc.Write(run(level, o.Handle, uint64(n), batch(fmt.Sprintf("%d/%d", i, n)))); err != nil {
 								return
 							}
 						}

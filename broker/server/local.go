@@ -8,7 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// localHost is the server as inproc.Host.
+// localHost implements inproc.Host for the server.
 type localHost struct{ server *Server }
 
 // Refresh catches up with the cluster's metadata.
@@ -34,7 +34,7 @@ func (h localHost) HasSubscriptions(topic string) bool {
 	return err == nil && len(t.Subscriptions(&protocol.SubscriptionList{Limit: 1}, nil).Items) > 0
 }
 
-// Topic returns what this node has applied of a topic.
+// Topic returns this node's view of a topic's metadata.
 func (h localHost) Topic(name string) seam.LocalTopic {
 	return seam.Of(h.server.broker).LocalTopic(name)
 }

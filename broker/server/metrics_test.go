@@ -31,9 +31,9 @@ func TestRequestsAreMeteredByOpcodeAndCode(t *testing.T) {
 		p := connect(t, b)
 		o := p.open("t", 0)
 		p.call(protocol.OpOpen, 0, 0, "..", &protocol.Open{})
-		bad := runBatch("x", "y")
+		bad := batch("x", "y")
 		bad[len(bad)/2] ^= 1
-		p.write(append(append(run(protocol.LevelTopic, o.Handle, 1, runBatch("a")), run(protocol.LevelTopic, o.Handle, 2, bad)...), run(protocol.LevelTopic, 99, 3, runBatch("a"))...))
+		p.write(append(append(run(protocol.LevelTopic, o.Handle, 1, batch("a")), run(protocol.LevelTopic, o.Handle, 2, bad)...), run(protocol.LevelTopic, 99, 3, batch("a"))...))
 		for _, handle := range []uint32{99, o.Handle, o.Handle} {
 			p.ack(handle)
 		}

@@ -18,7 +18,8 @@ func (s *Server) startMonitor() {
 	s.background.Go(func() { m.Run(s.lifetime) })
 }
 
-// visibleTo returns what a user may describe, whom this node or another one has authenticated.
+// visibleTo returns a predicate for the resources that a user may describe. This node or another one has authenticated
+// the user.
 func (s *Server) visibleTo(ctx context.Context, user string) (monitor.Visible, error) {
 	if !s.options.Auth {
 		return func(access.Resource, string) bool { return true }, nil

@@ -246,7 +246,7 @@ func (c *conn) flushIfLarge() error {
 	return nil
 }
 
-// awaitRoom applies awaitRoom: it blocks the reader while too many bytes are unsent or too many acks are
+// awaitRoom applies backpressure: it blocks the reader while too many bytes are unsent or too many acks are
 // outstanding. It returns false if the connection is closing.
 func (c *conn) awaitRoom() bool {
 	o := &c.out

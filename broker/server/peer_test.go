@@ -172,8 +172,8 @@ func floor(l protocol.Level) protocol.Setting {
 	return protocol.Setting{ID: protocol.SettingDurability, Value: uint64(l)}
 }
 
-// runBatch is one sealed DATA frame.
-func runBatch(values ...string) []byte { return attributed(protocol.Prelude{}, values...) }
+// batch is one sealed DATA frame.
+func batch(values ...string) []byte { return attributed(protocol.Prelude{}, values...) }
 
 // attributed is batch with a prelude.
 func attributed(p protocol.Prelude, values ...string) []byte {
@@ -219,7 +219,7 @@ func (p *peer) ack(handle uint32) (*protocol.Header, *protocol.Error) {
 
 // publish appends one batch and waits for the ack; it returns the base offset.
 func (p *peer) publish(handle uint32, level protocol.Level, values ...string) uint64 {
-	p.write(run(level, handle, 1, runBatch(values...)))
+	p.write(run(level, handle, 1, batch(values...)))
 	h, refused := p.ack(handle)
 	require.Nil(p.t, refused)
 	return h.Offset()

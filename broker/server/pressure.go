@@ -6,8 +6,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol/access"
 )
 
-// withoutPauses removes the mark of paused subscriptions from a reply to a client without protocol.FeaturePressure.
-// Such a client would take it for an unknown setting, and refuse to send the settings back.
+// withoutPauses removes the paused flag of subscriptions from a reply to a client without protocol.FeaturePressure.
+// Such a client would treat the flag as an unknown setting, and refuse to send the settings back.
 func withoutPauses(op protocol.Opcode, reply message) (message, error) {
 	switch op {
 	case protocol.OpSubscriptionCreate, protocol.OpSubscriptionShow:

@@ -42,7 +42,7 @@ func TestPipelinedRunsAreAckedInOrder(t *testing.T) {
 		const runs = 500
 		var all []byte
 		for i := range runs {
-			all = append(all, run(protocol.LevelTopic, o.Handle, uint64(i), runBatch(fmt.Sprint(2*i), fmt.Sprint(2*i+1)))...)
+			all = append(all, run(protocol.LevelTopic, o.Handle, uint64(i), batch(fmt.Sprint(2*i), fmt.Sprint(2*i+1)))...)
 		}
 		go func() { _, err := p.nc.Write(all); requireNoError(t, err) }()
 		for i := range runs {
@@ -71,12 +71,12 @@ func TestRefusedRunInTheMiddleLeavesTheOthers(t *testing.T) {
 		b := testenv.Start(t)
 		p := connect(t, b)
 		o := p.open("t", 0)
-		bad := runBatch("x", "y")
+		bad := batch("x", "y")
 		bad[len(bad)/2] ^= 1
 		var all []byte
-		all = append(all, run(protocol.LevelTopic, o.Handle, 10, runBatch("a"))...)
-		all = append(all, run(protocol.LevelTopic, o.Handle, 11, runBatch("lost"), bad, runBatch("lost"))...)
-		all = append(all, run(protocol.LevelTopic, o.Handle, 12, runBatch("b"))...)
+		all = append(all, run(protocol.LevelTopic, o.Handle, 10, batch("a"))...)
+		all = append(all, run(protocol.LevelTopic, o.Handle, 11, batch("lost"), bad, batch("lost"))...)
+		all = append(all, run(protocol.LevelTopic, o.Handle, 12, batch("b"))...)
 		p.write(all)
 		h, refused := p.ack(o.Handle)
 		require.Nil(t, refused)
@@ -106,11 +106,11 @@ func TestRunsAreRefusedWithTheirReason(t *testing.T) {
 
 		flagged := func(flag uint8) []byte { return attributed(protocol.Prelude{Flags: flag}, "v") }
 		control := protocol.AppendControl(nil, protocol.ControlOffset, nil, nil)
-		level := run(9, o.Handle, 1, runBatch("v"))
-		flags := run(protocol.LevelTopic, o.Handle, 1, runBatch("v"))
+		level := run(9, o.Handle, 1, batch("v"))
+		flags := run(protocol.LevelTopic, o.Handle, 1, batch("v"))
 		flags[3] = 1
 		empty := run(protocol.LevelTopic, o.Handle, 1)
-		count := runBatch("v")
+		count := batch("v")
 		protocol.HeaderOf(count).SetRecordCount(2)
 		protocol.Frame(count).Seal()
 		for _, c := range []struct {
@@ -120,7 +120,7 @@ func TestRunsAreRefusedWithTheirReason(t *testing.T) {
 			text string
 		}{
 			{"producer without an id", run(protocol.LevelTopic, o.Handle, 1, flagged(protocol.FlagProducer)), protocol.BadRequest, "producer id is 0"},
-			{"time of delivery 0", run(protocol.LevelTopic, o.Handle, 1, runBatch("v"), flagged(protocol.FlagDeliverAt)), protocol.BadRequest, "deliverAt"},
+			{"time of delivery 0", run(protocol.LevelTopic, o.Handle, 1, batch("v"), flagged(protocol.FlagDeliverAt)), protocol.BadRequest, "deliverAt"},
 			{"expiry 0", run(protocol.LevelTopic, o.Handle, 1, flagged(protocol.FlagExpireAt)), protocol.BadRequest, "expireAt"},
 			{"lane 5", run(protocol.LevelTopic, o.Handle, 1, attributed(protocol.Prelude{Flags: protocol.FlagLane, Lane: protocol.Lanes}, "v")), protocol.BadRequest, "lane"},
 			{"ticket", run(protocol.LevelTopic, o.Handle, 1, flagged(protocol.FlagTicket)), protocol.Denied, "ticket"},
@@ -130,7 +130,7 @@ func TestRunsAreRefusedWithTheirReason(t *testing.T) {
 			{"run flags", flags, protocol.Unsupported, "flags"},
 			{"empty run", empty, protocol.BadFrame, "too short"},
 			{"record count", run(protocol.LevelTopic, o.Handle, 1, count), protocol.BadFrame, "recordCount 2"},
-			{"run of several frames too long", run(protocol.LevelTopic, o.Handle, 1, sized(5000, 900), runBatch("v")), protocol.TooLarge, "run of several frames"},
+			{"run of several frames too long", run(protocol.LevelTopic, o.Handle, 1, sized(5000, 900), batch("v")), protocol.TooLarge, "run of several frames"},
 			{"frame too long", run(protocol.LevelTopic, o.Handle, 1, sized(5000, 900)), protocol.TooLarge, "frame"},
 		} {
 			p.write(c.run)
@@ -152,13 +152,13 @@ func TestUnknownHandleIsRefusedAndItsRunSkipped(t *testing.T) {
 		b := testenv.Start(t)
 		p := connect(t, b)
 		o := p.open("t", 0)
-		p.write(run(protocol.LevelTopic, 77, 5, sized(1000, 500), runBatch("v")))
+		p.write(run(protocol.LevelTopic, 77, 5, sized(1000, 500), batch("v")))
 		h, refused := p.ack(77)
 		require.ErrorIs(t, refused, protocol.UnknownHandle)
 		require.Equal(t, uint64(5), h.Offset())
 		require.Zero(t, p.publish(o.Handle, protocol.LevelTopic, "v"))
 		p.must(p.call(protocol.OpClose, 0, o.Handle, "", nil))
-		p.write(run(protocol.LevelTopic, o.Handle, 6, runBatch("v")))
+		p.write(run(protocol.LevelTopic, o.Handle, 6, batch("v")))
 		_, refused = p.ack(o.Handle)
 		require.ErrorIs(t, refused, protocol.UnknownHandle)
 	})
@@ -175,7 +175,7 @@ func TestAcksOfOneHandleKeepTheirOrderAcrossLevels(t *testing.T) {
 		var all []byte
 		for range rounds {
 			for _, l := range levels {
-				all = append(all, run(l, o.Handle, 0, runBatch("v"))...)
+				all = append(all, run(l, o.Handle, 0, batch("v"))...)
 			}
 		}
 		p.write(all)
@@ -202,7 +202,7 @@ func TestLargeMessagesPassWhole(t *testing.T) {
 		o := p.open("t", 0)
 		big := sized(1, 17<<20)
 		p.write(run(protocol.LevelTopic, o.Handle, 1, big))
-		p.write(run(protocol.LevelTopic, o.Handle, 2, runBatch("small")))
+		p.write(run(protocol.LevelTopic, o.Handle, 2, batch("small")))
 		for i := range 2 {
 			h, refused := p.ack(o.Handle)
 			require.Nil(t, refused)
@@ -239,7 +239,7 @@ func TestProducersToSeveralPartitionsShareAConnection(t *testing.T) {
 		}
 		var all []byte
 		for i := range 30 {
-			all = append(all, run(protocol.LevelTopic, handles[i%3], uint64(i), runBatch(fmt.Sprint(i)))...)
+			all = append(all, run(protocol.LevelTopic, handles[i%3], uint64(i), batch(fmt.Sprint(i)))...)
 		}
 		p.write(all)
 		next := map[uint32]uint64{}
@@ -262,7 +262,7 @@ func TestAPeerThatOnlyShutItsSendingSideGetsItsAcks(t *testing.T) {
 		o := p.open("t", 0)
 		var all []byte
 		for i := range 100 {
-			all = append(all, run(protocol.LevelDurable, o.Handle, uint64(i), runBatch("v"))...)
+			all = append(all, run(protocol.LevelDurable, o.Handle, uint64(i), batch("v"))...)
 		}
 		p.write(all)
 		p.closeWrite()
@@ -282,7 +282,7 @@ func TestRunsForHundredsOfHandlesInOneReadAreAllAcked(t *testing.T) {
 		const runs = 200
 		var all []byte
 		for range runs {
-			all = append(all, run(protocol.LevelTopic, p.open("t", 0).Handle, 0, runBatch("v"))...)
+			all = append(all, run(protocol.LevelTopic, p.open("t", 0).Handle, 0, batch("v"))...)
 		}
 		p.write(all)
 		for i := range uint64(runs) {

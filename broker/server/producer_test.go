@@ -69,7 +69,7 @@ func TestARunThatIsSentAgainOverAnotherConnectionIsThereOnce(t *testing.T) {
 				var all []byte
 				all = append(all, run(protocol.LevelTopic, h, 1, two)...)
 				all = append(all, run(protocol.LevelTopic, h, 2, two, three)...)
-				all = append(all, run(protocol.LevelTopic, h, 3, runBatch("x"))...)
+				all = append(all, run(protocol.LevelTopic, h, 3, batch("x"))...)
 				all = append(all, run(protocol.LevelTopic, h, 4, one, two, three)...)
 				all = append(all, run(protocol.LevelTopic, h, 5, numbered(0, 9, "gap"))...)
 				all = append(all, run(protocol.LevelTopic, h, 6, numbered(0, 5, "f"))...)

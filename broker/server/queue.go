@@ -9,47 +9,47 @@ import (
 )
 
 const (
-	maxLease = 16384 // messages of one Lease
-	maxTable = 1000  // grants of one run: its lease table fits a control frame
+	maxLease = 16384 // messages per call of Lease
+	maxTable = 1000  // grants per run, so that the lease table fits a control frame
 )
 
-// queueDelivery is what a subscription to a queue has beside the fields of every subscription.
+// queueDelivery is the additional state of a queue subscription.
 //
-//	          CREDIT                         one run
-//	dry ───────────────▶ ready ──▶ grants ─────────────▶ ready
-//	 ▲                     │ ▲       │  ▲
-//	 └── credit used up ───┤ │       │  └─ durable ─┐
-//	      nothing to lease ▼ │ Wake  └─▶ parked ────┘  the leases are to be durable first
-//	                     parked in the consumer
+//	                  CREDIT                         one run
+//	needsCredit ───────────────▶ ready ──▶ grants ─────────────▶ ready
+//	         ▲                     │ ▲       │  ▲
+//	         └── credit used up ───┤ │       │  └─ durable ─┐
+//	              nothing to lease ▼ │ Wake  └─▶ parked ────┘  the leases must be durable first
+//	                             parked in the consumer
 //
-// Leases whose messages were sent stay with the consumer for a grace when the subscription ends;
-// those whose messages were not are given back at once.
+// When the subscription ends, the consumer keeps the leases of sent messages for a grace period. The leases of unsent
+// messages are released at once.
 type queueDelivery struct {
 	// immutable
 	consumer *broker.Consumer
 	detached bool          // protocol.QueueDetached
-	pool     *poolDelivery // nil = it has standing credit
+	pool     *poolDelivery // nil unless it was started by POOL_SUBSCRIBE
 
-	settles *settleBatch // owned by the reader: SETTLEs of this read; nil = none
+	settles *settleBatch // owned by the reader; SETTLEs of the current read, nil = none
 
-	// owned by the owner of the write side, in the end by who closes
-	grants      []protocol.Grant // memory of spares; nil when there are none
-	firstUnsent int              // of grants, the first that is not sent; what was sent of it is cut off
-	waitIndex   uint64           // index that must be durable before they are; 0 = none
-	run         queueRun         // that is being sent
+	// owned by the owner of the write side, and finally by closeQueue
+	grants      []protocol.Grant // leased messages; a list from spares, nil when all are sent
+	firstUnsent int              // index in grants; a partly sent grant is trimmed to its unsent part
+	waitIndex   uint64           // log index that must be durable before the grants are sent; 0 = none
+	run         queueRun         // the run that is being sent
 	slicer      sliceWriter
-	head        frameHead // of the frame that nextRun looks at
+	head        frameHead // scratch space for nextRun
 
-	// guarded by the outbox's mu
-	unsubscribed bool // it was left, and what it holds may still be settled
-	delivering   bool // the owner of the write side is at it, and closes when it is over meanwhile
+	// guarded by outbox.mu
+	unsubscribed bool // the client sent UNSUBSCRIBE, but may still settle its leases
+	delivering   bool // deliverQueue is running, and calls closeQueue if the subscription ends meanwhile
 	closed       bool
 }
 
-// unsent are the grants that are not sent.
+// unsent returns the grants that are not sent yet.
 func (q *queueDelivery) unsent() []protocol.Grant { return q.grants[q.firstUnsent:] }
 
-// contiguousEnd is the end of the messages that are granted without a gap from the first grant on.
+// contiguousEnd returns the end offset of the gapless range of messages that starts with the first unsent grant.
 func (q *queueDelivery) contiguousEnd() uint64 {
 	list := q.unsent()
 	stop := list[0].Base
@@ -62,8 +62,8 @@ func (q *queueDelivery) contiguousEnd() uint64 {
 	return stop
 }
 
-// countWithin counts the grants and the messages of them that one run takes which ends at end: those in
-// the order of their offsets, the last one maybe in part.
+// countWithin counts the unsent grants, and their messages, for a run that ends at offset end. It stops at a grant that
+// is out of offset order. The last grant may be covered only in part.
 func (q *queueDelivery) countWithin(end uint64) (n int, messages uint64) {
 	list := q.unsent()
 	at := list[0].Base
@@ -79,7 +79,7 @@ func (q *queueDelivery) countWithin(end uint64) (n int, messages uint64) {
 	return n, messages
 }
 
-// appendTable appends the lease table of a run that takes n grants and ends at end.
+// appendTable appends the lease table of a run that covers n grants and ends at offset end.
 func (q *queueDelivery) appendTable(dst []byte, n int, end uint64) []byte {
 	for _, g := range q.unsent()[:n] {
 		g.Records = uint32(min(g.End(), end) - g.Base)
@@ -88,7 +88,7 @@ func (q *queueDelivery) appendTable(dst []byte, n int, end uint64) []byte {
 	return dst
 }
 
-// advance moves behind what a run took.
+// advance marks n grants as sent, up to offset end.
 func (q *queueDelivery) advance(n int, end uint64, s *spares) {
 	last := &q.unsent()[n-1]
 	if last.End() > end {
@@ -98,7 +98,7 @@ func (q *queueDelivery) advance(n int, end uint64, s *spares) {
 	q.skip(n, s)
 }
 
-// skip moves behind n grants.
+// skip drops the first n unsent grants, and recycles the list once it is empty.
 func (q *queueDelivery) skip(n int, s *spares) {
 	if q.firstUnsent += n; q.firstUnsent == len(q.grants) {
 		s.keepGrants(q.grants)
@@ -106,7 +106,7 @@ func (q *queueDelivery) skip(n int, s *spares) {
 	}
 }
 
-// releaseGrants releases the first n grants, which were not sent.
+// releaseGrants returns the first n unsent grants to the queue.
 func (q *queueDelivery) releaseGrants(n int, s *spares) error {
 	var b settleBatch
 	for _, g := range q.unsent()[:n] {
@@ -117,7 +117,8 @@ func (q *queueDelivery) releaseGrants(n int, s *spares) error {
 	return err
 }
 
-// closeQueue ends the flow, unless somebody is delivering for it, who does so then.
+// closeQueue releases the unsent grants, and ends the consumer unless its leases may still be settled. If a delivery is
+// in progress it does nothing, because deliverQueue calls it again afterwards.
 func (s *subscription) closeQueue() {
 	q, o := s.queue, &s.conn.out
 	o.mu.Lock()
@@ -129,7 +130,7 @@ func (s *subscription) closeQueue() {
 		return
 	}
 	if n := len(q.unsent()); n > 0 {
-		if err := q.releaseGrants(n, &s.conn.server.spares); err != nil { // they come back when their time is over
+		if err := q.releaseGrants(n, &s.conn.server.spares); err != nil { // they are redelivered when their leases expire
 			s.conn.log().Debug("cannot release unsent messages", "subscription", s.id, "error", err)
 		}
 	}
@@ -140,8 +141,8 @@ func (s *subscription) closeQueue() {
 	s.endConsumer()
 }
 
-// endConsumer ends the consumer. Its leases last for a short grace, or until their deadline if it is detached or the
-// server is stopping.
+// endConsumer ends the consumer. Its leases last for a short grace period, or until their deadline if the consumer is
+// detached or the server is stopping.
 func (s *subscription) endConsumer() {
 	if s.conn.server.isClosing() {
 		s.queue.consumer.Suspend()
@@ -172,7 +173,7 @@ func (c *conn) deliverQueue(s *subscription) error {
 	return err
 }
 
-// serveQueue is one turn: messages are leased when none are, and one run of them is sent.
+// serveQueue leases messages if no grants are left, and then sends one run.
 func (c *conn) serveQueue(s *subscription) error {
 	q := s.queue
 	if s.parked {
@@ -192,8 +193,8 @@ func (c *conn) serveQueue(s *subscription) error {
 	return c.sendGrants(s)
 }
 
-// lease fills grants. It is false when there is nothing to deliver: s is dry then, over, or the
-// consumer will wake it.
+// lease leases messages into grants. It returns false if there is nothing to deliver: s is out of credit, has ended, or
+// will be woken by its consumer.
 func (s *subscription) lease() bool {
 	if s.queue.pool != nil {
 		return s.leasePooled()
@@ -247,8 +248,7 @@ func (s *subscription) sendDrained() {
 	}
 }
 
-// leasesDurable reports whether the grants may be handed over. If not, s is parked until they may, or
-// over.
+// leasesDurable reports whether the grants are durable and may be sent. Otherwise it parks, requeues or ends s.
 func (s *subscription) leasesDurable() bool {
 	q, c := s.queue, s.conn
 	durable, err := s.part.DurableIndex()
@@ -270,15 +270,15 @@ func (s *subscription) leasesDurable() bool {
 		c.out.mu.Lock()
 		gone := s.removed
 		c.out.mu.Unlock()
-		if gone { // it was removed while it parked
+		if gone { // a concurrent release may have run before the waiter was registered
 			s.part.LeaveDurable(&s.waiter)
 		}
 	}
 	return false
 }
 
-// skipUnreadable gives back grants whose messages cannot be read, and goes on behind them; what
-// nobody can go on after ends the subscription.
+// skipUnreadable returns the grants whose messages cannot be read to the queue, and continues with the next grant. An
+// error that is not specific to those messages ends the subscription.
 func (s *subscription) skipUnreadable(err error) {
 	q, c, spares := s.queue, s.conn, &s.conn.server.spares
 	n, lost := q.unreadable(err)
@@ -308,8 +308,8 @@ func (s *subscription) skipUnreadable(err error) {
 	c.out.mu.Unlock()
 }
 
-// unreadable is how many grants err holds for, 0 when it is none of single messages; lost tells
-// whether they will never be readable.
+// unreadable returns the number of leading grants that err affects, or 0 if err is not specific to messages. lost
+// reports that those messages will never be readable.
 func (q *queueDelivery) unreadable(err error) (n int, lost bool) {
 	var corrupt *storage.CorruptError
 	var outside *storage.RangeError

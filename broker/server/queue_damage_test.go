@@ -50,7 +50,7 @@ func TestDamagedBytesAreNotSlicedIntoGoodOnes(t *testing.T) {
 		h := p.open("t", 0).Handle
 		p.publishTexts(h, 200, 100, 200)
 		p.publish(h, protocol.LevelDurable, "last")
-		size := int64(len(runBatch(texts(0, 100, 200)...)))
+		size := int64(len(batch(texts(0, 100, 200)...)))
 		overwrite(t, walOf(t, b.Dir()), size/2, "damage")
 		p.queueSubscribe(h, 1, "q", 10)
 		list, _ := p.collectHandouts(10)
@@ -70,7 +70,7 @@ func TestDamageFoundAtTheStartIsPassedOver(t *testing.T) {
 		p := connect(t, b)
 		h := p.open("t", 0).Handle
 		p.publishTexts(h, 10, 1, 1000)
-		size := int64(len(runBatch(texts(0, 1, 1000)...)))
+		size := int64(len(batch(texts(0, 1, 1000)...)))
 		killed := t.TempDir()
 		require.NoError(t, os.CopyFS(killed, os.DirFS(b.Dir())))
 		overwrite(t, walOf(t, killed), 4*size+500, "damage")

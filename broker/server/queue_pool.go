@@ -8,27 +8,28 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// turnTimeout is how long a pool subscription that was told of new messages may keep other consumers from being told.
+// turnTimeout is how long a pool subscription that was notified of new messages has before other consumers are
+// notified.
 const turnTimeout = 50 * time.Millisecond
 
-// poolDelivery is the state of a subscription made by POOL_SUBSCRIBE. It has no standing credit: a CREDIT is a request,
-// which is answered by the runs that it leased and then a status.
+// poolDelivery is the state of a subscription made by POOL_SUBSCRIBE. It has no standing credit: each CREDIT is a
+// request, which is answered by the leased runs and then a status.
 type poolDelivery struct {
 	consumer *partition.PoolConsumer // immutable
 
-	// guarded by the outbox's mu
-	requested bool   // a request is unanswered; the subscription's credit is its size
-	flags     uint32 // of the last request
+	// guarded by outbox.mu
+	requested bool   // a request is unanswered; subscription.credit is its size
+	flags     uint32 // flags of the last request
 	woken     bool
-	cancelled bool // CreditCancel came
+	cancelled bool // a CREDIT with CreditCancel arrived
 
 	// owned by the owner of the write side
 	status    protocol.PoolStatus
-	statusDue bool        // status is to follow the grants
-	timer     *time.Timer // of turnTimeout
+	statusDue bool        // status must be sent after the grants
+	timer     *time.Timer // passes the turn on after turnTimeout
 }
 
-// wakePool is the Wake of a pool subscription.
+// wakePool is the Wake callback of a pool subscription's consumer.
 func (s *subscription) wakePool() {
 	s.conn.out.mu.Lock()
 	s.queue.pool.woken = true
@@ -36,8 +37,8 @@ func (s *subscription) wakePool() {
 	s.wake()
 }
 
-// poolCredit takes a CREDIT; the outbox's mu is held. The reader starts the pump only after it has applied the settles
-// that came with it, so that an ack and the next lease take one round trip.
+// poolCredit handles a CREDIT; outbox.mu is held. The reader starts the pump only after it has applied the SETTLEs of
+// the same read, so that an ack and the next lease take one round trip.
 //
 // Errors: BadFrame.
 func (s *subscription) poolCredit(h *protocol.Header) error {
@@ -96,7 +97,7 @@ func (s *subscription) leasePooled() bool {
 	return false
 }
 
-// putStatus queues the status that is owed.
+// putStatus queues the status that is due.
 func (s *subscription) putStatus() {
 	f, o := s.queue.pool, &s.conn.out
 	f.statusDue = false

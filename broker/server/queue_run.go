@@ -9,12 +9,11 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-// smallFrame is the size of a frame, in bytes, up to which it is sent whole whatever is granted
-// of it.
+// smallFrame is the size in bytes up to which a frame is sent whole, however few of its messages are granted.
 const smallFrame = 4 << 10
 
-// queueRun is what the next run of a queue subscription is made of: whole frames of which all is
-// granted, or one frame of which a part is.
+// queueRun describes the next run of a queue subscription: either frames whose messages are all granted, or one frame
+// that is granted in part.
 //
 //	grants        [2 ........ 6)[6 .. 8)       [13 14)
 //	frames   | 0 .. 1 | 2 .... 4 | 5 .... 8 | 9 ... 20 |
@@ -23,17 +22,17 @@ const smallFrame = 4 << 10
 //	3rd run                                    └ 13 ┘     a slice, or the frame where it is small
 type queueRun struct {
 	section    storage.Section
-	base, end  uint64 // offsets of its frames
-	grants     int    // that it takes; the last one may reach behind end
-	messages   uint64 // of them
-	slice      bool   // one frame, and little of it is granted or the client needs it decompressed
-	size       int64  // of such a frame, stored or decompressed, whichever is more; bytes
-	decompress bool   // it is compressed, and the client cannot decompress
+	base, end  uint64 // offset range of the frames
+	grants     int    // number of grants covered; the last one may extend beyond end
+	messages   uint64 // number of granted messages in the run
+	slice      bool   // a single frame to slice: few of its messages are granted, or it must be decompressed
+	size       int64  // bytes of a single frame: the larger of its stored and decompressed sizes
+	decompress bool   // the frame is compressed, and the client cannot decompress
 }
 
-// nextRun makes r the run for the first grants.
+// nextRun fills r with the run for the first unsent grants.
 //
-// Ownership: the caller releases its section. Errors: those of Partition.Seek and Next.
+// Ownership: the caller releases r.section. Errors: those of Partition.Seek and Next.
 func (s *subscription) nextRun(r *queueRun) error {
 	base, stop := s.queue.unsent()[0].Base, s.queue.contiguousEnd()
 	at, err := s.part.Seek(base)
@@ -78,9 +77,8 @@ func (s *subscription) nextRun(r *queueRun) error {
 	return nil
 }
 
-// wholeFrames makes r of the frames from at on that end at stop or before; all messages up to
-// there are granted. Control records behind the last one are left out: the newest is often that
-// of these very leases.
+// wholeFrames fills r with the frames that start at the cursor and end at or before stop. All their messages are
+// granted. Trailing control records are left out, because the newest is often the record of these same leases.
 func (s *subscription) wholeFrames(r *queueRun, at storage.Cursor, stop uint64) error {
 	cursor, err := s.part.Seek(stop - 1)
 	if err != nil {
@@ -94,7 +92,7 @@ func (s *subscription) wholeFrames(r *queueRun, at storage.Cursor, stop uint64) 
 		file, pos = last.File(), last.Pos()+last.Size
 		last.Release()
 	}
-	if file == nil || cursor.Offset > stop { // it is damaged, or only a part of it is granted: the next turn sees to it
+	if file == nil || cursor.Offset > stop { // the last frame is damaged or only partly granted; leave it to the next run
 		file, stop = nil, base
 	}
 	cursor = at
@@ -115,14 +113,14 @@ func (s *subscription) wholeFrames(r *queueRun, at storage.Cursor, stop uint64) 
 	return nil
 }
 
-// notVisibleError says that a message cannot be seen that could be when it was leased.
+// notVisibleError returns the error for a message that was visible when it was leased, but no longer is.
 func (s *subscription) notVisibleError(offset uint64) error {
 	return &storage.RangeError{Offset: offset, Start: s.part.Start(), End: s.part.Visible().Offset}
 }
 
-// sendGrants sends one run of what is granted.
+// sendGrants sends one run of granted messages.
 //
-// Errors: those of the socket, and of a disk that fails amid a run; the stream is broken then.
+// Errors: socket errors, and disk errors in the middle of a run. The connection is unusable afterwards.
 func (c *conn) sendGrants(s *subscription) error {
 	q := s.queue
 	r := &q.run
@@ -131,7 +129,7 @@ func (c *conn) sendGrants(s *subscription) error {
 		s.skipUnreadable(err)
 		return nil
 	}
-	if r.section.Size > s.maxFrame { // one frame alone, or it would have been cut
+	if r.section.Size > s.maxFrame { // Next exceeds the limit only for a single frame
 		e := &protocol.Error{Code: protocol.TooLarge, Detail: "frame at offset " + strconv.FormatUint(r.base, 10), Actual: uint64(r.section.Size),
 			Limit: uint64(s.maxFrame), Setting: "maxFrame of HELLO", From: r.base, To: r.end}
 		r.section.Release()
@@ -148,7 +146,7 @@ func (c *conn) sendGrants(s *subscription) error {
 	}
 	r.section.Release()
 	if err != nil {
-		if isDamage(err) { // found before a byte was sent
+		if isDamage(err) { // detected before any byte was sent
 			s.skipUnreadable(err)
 			return nil
 		}
@@ -164,8 +162,8 @@ func (c *conn) sendGrants(s *subscription) error {
 	return nil
 }
 
-// sendWhole sends the run's frames as they are stored. The lease table is not kept while the
-// socket takes frames from the file.
+// sendWhole sends the run's frames as they are stored. For a long run, the lease table's buffer is recycled before
+// sendfile, which may block.
 func (c *conn) sendWhole(s *subscription, r *queueRun) error {
 	spares := &c.server.spares
 	c.sendHead.PutDeliver(s.id, 0, uint16(s.part.Epoch()), s.part.Visible().Offset, uint32(r.section.Size))

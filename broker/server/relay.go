@@ -14,13 +14,13 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// route is what a handle has in place of a partition that this node did not lead at OPEN.
+// route replaces handle.part for a partition that this node did not lead at OPEN.
 type route struct {
 	topic *broker.Topic
 	done  chan struct{} // closed when OPEN has finished; the fields below are set before
 
 	remote *forward.Handle   // the partition is open on another node
-	local  *broker.Partition // this node became its leader; with neither, OPEN failed
+	local  *broker.Partition // this node became the leader meanwhile; if both are nil, OPEN failed
 }
 
 func (r *route) finished() bool {
@@ -32,7 +32,7 @@ func (r *route) finished() bool {
 	}
 }
 
-// topic is the handle's topic, wherever its partition is led.
+// topic returns the handle's topic, whichever node leads the partition.
 func (d *handle) topic() *broker.Topic {
 	if d.route != nil {
 		return d.route.topic
@@ -40,7 +40,7 @@ func (d *handle) topic() *broker.Topic {
 	return d.part.Topic()
 }
 
-// openRemote answers OPEN from another goroutine, so that the wait for a leader does not hold up the connection.
+// openRemote answers OPEN on another goroutine, so that waiting for a leader does not block the reader.
 func (c *conn) openRemote(r *request, t *broker.Topic, partition uint32) {
 	d := c.addHandle(c.freeHandle(), nil)
 	to := &route{topic: t, done: make(chan struct{})}
@@ -74,7 +74,8 @@ func (c *conn) openRemote(r *request, t *broker.Topic, partition uint32) {
 	})
 }
 
-// awaitRoute waits for a handle's OPEN to finish. Afterwards the handle is local, remote, or gone: then it returns false.
+// awaitRoute waits until the handle's OPEN has finished, after which the handle is local or remote. If OPEN failed, it
+// drops the handle and returns false.
 func (c *conn) awaitRoute(d *handle) bool {
 	to := d.route
 	if to == nil {
@@ -106,7 +107,7 @@ func (c *conn) relayRun(d *handle, h *protocol.Header, b []byte) (used int, err 
 		c.cluster.Produce(d.route.remote, b[:total])
 		return total, nil
 	}
-	if err := c.cluster.Fence(); err != nil { // the answers of a handle are in order
+	if err := c.cluster.Fence(); err != nil { // keep the handle's acks in order
 		return 0, err
 	}
 	c.refuseRunNow(d.id, producedRun{sequence: h.Offset(), refused: refused})
@@ -114,8 +115,8 @@ func (c *conn) relayRun(d *handle, h *protocol.Header, b []byte) (used int, err 
 	return protocol.HeaderSize, nil
 }
 
-// relaySettle passes SETTLE to the subscription's leader once the earlier runs are answered. It returns false for a
-// subscription of this node.
+// relaySettle forwards a SETTLE to the subscription's leader once the earlier runs are acknowledged. It returns false
+// if the subscription is local.
 func (c *conn) relaySettle(frame, args []byte) (relayed bool, err error) {
 	if err := c.fence(); err != nil {
 		return false, err
@@ -123,7 +124,7 @@ func (c *conn) relaySettle(frame, args []byte) (relayed bool, err error) {
 	return len(args) >= 4 && c.cluster.Settle(binary.BigEndian.Uint32(args), frame), nil
 }
 
-// subscriptionOf returns the number of the subscription that a request starts.
+// subscriptionOf returns the id of the subscription that a request starts.
 func subscriptionOf(r *request) (id uint32, ok bool) {
 	switch r.opcode {
 	case protocol.OpGroupSubscribe:
@@ -138,7 +139,7 @@ func subscriptionOf(r *request) (id uint32, ok bool) {
 	return 0, false
 }
 
-// dispatchInCluster runs an authorized request on a member: here with do, or on the nodes that it concerns.
+// dispatchInCluster runs an authorized request on a cluster node: locally with do, or on the nodes that it concerns.
 func (c *conn) dispatchInCluster(r *request, do handler) (message, error) {
 	m := c.cluster
 	var err error
@@ -180,7 +181,7 @@ func (c *conn) dispatchByHandle(r *request, do handler) (message, error) {
 	}
 	switch remote := d.route.remote; {
 	case r.opcode == protocol.OpClose && len(r.args) == 0:
-		c.dropMatching(func(s *subscription) bool { return s.handle == d }) // those of a follower
+		c.dropMatching(func(s *subscription) bool { return s.handle == d }) // subscriptions that read this node's replica
 		c.dropHandle(d)
 		if remote.Retired() {
 			return nil, nil
@@ -206,7 +207,7 @@ func (c *conn) dispatchByHandle(r *request, do handler) (message, error) {
 
 // execute has the router run a request that names a topic or a group.
 func (c *conn) execute(r *request) (message, error) {
-	if err := c.cluster.Fence(); err != nil { // requests see what was sent before them
+	if err := c.cluster.Fence(); err != nil { // a request must observe the runs that preceded it
 		return nil, err
 	}
 	if err := service.CheckArgs(r.forService()); err != nil {
@@ -224,7 +225,7 @@ func (c *conn) execute(r *request) (message, error) {
 	return service.Counted{Reply: result.Payload, Items: result.Items}, nil
 }
 
-// user is the name of the connection's user; empty with auth = off.
+// user returns the name of the connection's user, or "" with auth = off.
 func (c *conn) user() string {
 	if c.gate == nil {
 		return ""
@@ -232,15 +233,15 @@ func (c *conn) user() string {
 	return c.gate.User()
 }
 
-// commitInCluster starts the items of a COMMIT, here and at other leaders. It does not wait for a missing leader,
-// because a member's heartbeats share the connection.
+// commitInCluster starts the items of a COMMIT, locally and at other leaders. It does not wait for a missing leader,
+// because a group member's heartbeats share the connection.
 func (c *conn) commitInCluster(t *broker.Topic, m *protocol.Commit, k *commitCall) {
 	var elsewhere map[uint64][]int // items by node
 	cluster := c.server.options.Cluster
 	for i, it := range m.Items {
 		p, err := t.Partition(it.Partition)
 		if err == nil && (p.GroupState(m.Group).Owner.Epoch != it.Epoch || it.Committed > p.Visible().Offset) {
-			err = c.barrier(p) // it is about to be refused from memory
+			err = c.barrier(p) // the item will be refused from memory, which must not be stale
 		}
 		if err == nil {
 			k.start(p, m, i)
@@ -274,7 +275,7 @@ func (c *conn) commitInCluster(t *broker.Topic, m *protocol.Commit, k *commitCal
 	}
 }
 
-// leaderless returns the refusal of an item for want of a leader, if there is one.
+// leaderless returns the error of an item that was refused because its partition has no leader, or nil.
 func (k *commitCall) leaderless() *protocol.Error {
 	for i := range k.refused {
 		if e := k.refused[i].Err(); leadercall.NotSent(e) {
@@ -284,7 +285,7 @@ func (k *commitCall) leaderless() *protocol.Error {
 	return nil
 }
 
-// downstream is a client's connection as its forward.Session sees it.
+// downstream adapts a client's connection to its forward.Session.
 type downstream struct{ *conn }
 
 // Origin describes the client to a leader.
@@ -293,7 +294,7 @@ func (c downstream) Origin() forward.Origin {
 		Decompresses: c.decompresses.Load()}
 }
 
-// Acquire waits for the write side and sends what is pending.
+// Acquire waits for the write side and sends the pending frames. It returns false if the connection is closing.
 func (c downstream) Acquire() bool {
 	o := &c.out
 	o.mu.Lock()
@@ -324,7 +325,7 @@ func (c downstream) Acquire() bool {
 // Write sends relayed bytes.
 func (c downstream) Write(b []byte) error {
 	err := c.sock.Write(b)
-	if len(b) > copyBelow { // a client that is busy reading is alive; a relayed ping proves nothing
+	if len(b) > copyBelow { // a client that reads deliveries is alive; a relayed ping does not prove that
 		c.sock.NoteTaken()
 	}
 	return err
@@ -345,7 +346,8 @@ func (c downstream) Abort(err error) { c.abort(errors.Join(errRelay, err)) }
 
 var errRelay = errors.New("server: forwarding failed")
 
-// handOverToRelay passes the write side, which the caller owns, to a relay that waits for it. The outbox's mu is held.
+// handOverToRelay passes the write side from the caller to a waiting relay, and reports whether there was one;
+// outbox.mu is held.
 func (c *conn) handOverToRelay() bool {
 	m := c.cluster
 	if m == nil || m.waitingRelays == 0 {

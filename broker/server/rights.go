@@ -27,8 +27,8 @@ func (c *conn) authorize(r *request) error {
 // session returns the service as the connection's user sees it.
 func (c *conn) session() service.Session { return c.server.service.Session(c.gate) }
 
-// watchOrigins keeps the guard's table informed of whose dead letters each topic holds, and ends the
-// subscriptions that a new origin forbids before its first letter is written.
+// watchOrigins keeps the guard informed of the source topics (origins) of each dead-letter topic. It ends the
+// subscriptions that a new origin forbids, before the first dead letter from that origin is written.
 func (s *Server) watchOrigins() {
 	if !s.options.Auth || s.options.Guard == nil {
 		return
@@ -71,7 +71,7 @@ func (d *handle) mayWrite() *protocol.Error {
 // now is the time in ns since 1970.
 func (s *Server) now() int64 { return int64(s.broker.Now()) }
 
-// waitMillis is a wait as a RESPONSE tells it.
+// waitMillis converts a backoff to the milliseconds of a RESPONSE header, rounding up. Zero selects the default.
 func waitMillis(d time.Duration) uint32 {
 	if d <= 0 {
 		return throttleMillis

@@ -235,7 +235,7 @@ func TestRunsNeedTheRightToWrite(t *testing.T) {
 		p := s.as("app")
 		o := p.open("t", 0)
 		refusal := func() protocol.Code {
-			p.write(run(protocol.LevelTopic, o.Handle, 1, runBatch("x")))
+			p.write(run(protocol.LevelTopic, o.Handle, 1, batch("x")))
 			h, _ := p.ack(o.Handle)
 			return h.AckStatus()
 		}
@@ -449,7 +449,7 @@ func TestQuotasOfUsers(t *testing.T) {
 
 		texts := make([]string, 6000) // the quota of ten minutes
 		p.publish(o.Handle, protocol.LevelTopic, texts...)
-		p.write(run(protocol.LevelTopic, o.Handle, 2, runBatch("x")))
+		p.write(run(protocol.LevelTopic, o.Handle, 2, batch("x")))
 		_, refused := p.ack(o.Handle)
 		require.Equal(t, protocol.Throttled, refused.Code)
 		require.Contains(t, refused.Detail, "user app exceeds the quota of 10 messages per second")
@@ -468,7 +468,7 @@ func TestQuotasOfUsers(t *testing.T) {
 		second := s.as("app")
 		o = second.open("t1", 0)
 		second.publish(o.Handle, protocol.LevelTopic, string(make([]byte, 60_000)))
-		second.write(run(protocol.LevelTopic, o.Handle, 2, runBatch("x")))
+		second.write(run(protocol.LevelTopic, o.Handle, 2, batch("x")))
 		_, refused = second.ack(o.Handle)
 		require.Equal(t, protocol.Throttled, refused.Code)
 		require.Contains(t, refused.Detail, "100 bytes per second")

@@ -148,7 +148,7 @@ func TestAPeerThatLeavesItsAcksUnreadStopsBeingRead(t *testing.T) {
 		c := tiny(t, b)
 		c.create("t", floor(protocol.LevelWritten))
 		o := c.open("t", 0)
-		one := run(protocol.LevelTopic, o.Handle, 0, runBatch("v"))
+		one := run(protocol.LevelTopic, o.Handle, 0, batch("v"))
 		var many []byte
 		for range 1000 {
 			many = append(many, one...)
@@ -230,7 +230,7 @@ func TestShutdownAnswersWhatWasReadAndRefusesTheRest(t *testing.T) {
 		const runs = 200
 		var all []byte
 		for i := range runs {
-			all = append(all, run(protocol.LevelDurable, o.Handle, uint64(i), runBatch("v"))...)
+			all = append(all, run(protocol.LevelDurable, o.Handle, uint64(i), batch("v"))...)
 		}
 		p.write(all)
 		_, refused := p.ack(o.Handle) // it is being served
@@ -342,7 +342,7 @@ func TestRunsBeforeAnErrorAreAnsweredBeforeTheConnectionEnds(t *testing.T) {
 		b := startBroker(t)
 		p := connect(t, b)
 		o := p.open("t", 0)
-		p.write(append(run(protocol.LevelDurable, o.Handle, 9, runBatch("v")), header(0x21, 0, 0, 0)...))
+		p.write(append(run(protocol.LevelDurable, o.Handle, 9, batch("v")), header(0x21, 0, 0, 0)...))
 		_, refused := p.ack(o.Handle)
 		require.Nil(t, refused)
 		h, body := p.frame()
@@ -413,7 +413,7 @@ func (p *peer) churn(level protocol.Level, stop <-chan struct{}, acked chan<- st
 			open = false
 		default:
 		}
-		p.write(run(level, reply.Handle, 1, runBatch("a", "b")))
+		p.write(run(level, reply.Handle, 1, batch("a", "b")))
 		switch code := p.until(protocol.MagicAck, 0); code {
 		case protocol.OK:
 			select {
@@ -457,7 +457,7 @@ func TestARunSentAfterTheDrainEndedItsConnectionIsNotAppended(t *testing.T) {
 		go func() { stopped <- b.Server.Shutdown(t.Context()) }()
 		p.eof()
 		for range 2 {
-			p.write(run(protocol.LevelTopic, h, 1, runBatch("late")))
+			p.write(run(protocol.LevelTopic, h, 1, batch("late")))
 			synctest.Wait()
 		}
 		require.NoError(t, p.nc.Close())

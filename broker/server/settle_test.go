@@ -154,9 +154,9 @@ func TestRunsAndSettlesOfAConnectionKeepTheirOrder(t *testing.T) {
 		g := grants[0]
 		var all []byte
 		for i := range uint32(4) {
-			all = append(all, run(protocol.LevelTopic, results, 1, runBatch("result"))...)
+			all = append(all, run(protocol.LevelTopic, results, 1, batch("result"))...)
 			all = append(all, settleFrame(uint64(i), 1, ackOf(g, i))...)
-			all = append(all, run(protocol.LevelTopic, h, 1, runBatch("follow-up"))...)
+			all = append(all, run(protocol.LevelTopic, h, 1, batch("follow-up"))...)
 		}
 		p.write(all)
 		var index []uint64 // of frames of topic t

@@ -10,25 +10,25 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// A member that is cut off, or whose disk hangs, sends its clients to other nodes. It closes their connections once, and
-// answers HELLO so late that a client's attempt at its next address wins. It refuses nobody, because there may be no
-// better node: then clients return, and stay.
+// A node that is cut off from the cluster, or whose disk hangs, is unfit and sheds its clients. It closes their
+// connections once, and delays its reply to HELLO so that a client's parallel attempt at another address wins. It
+// refuses no client, because there may be no better node: in that case clients reconnect and stay.
 
 const (
-	// helloDelay is the delay of the answer to HELLO. It is below the 500 ms that clients wait for an address that they
+	// helloDelay is the delay of the reply to HELLO. It is below the 500 ms that clients wait for an address that they
 	// have not used before.
 	helloDelay = addrlist.Stagger + 150*time.Millisecond
 	// stuckTime is how long a reader may be busy on a node whose disk hangs.
 	stuckTime = time.Second
 )
 
-// clientShedder is what the server's watch remembers of the node's fitness.
+// clientShedder is the watchdog's record of the node's fitness.
 type clientShedder struct {
 	state forward.Fitness
 	since int64 // tick of the last change of state, ns
 }
 
-// check closes the connections that an unfit node should not keep.
+// check updates the node's fitness, and closes the connections that an unfit node should not keep.
 func (d *clientShedder) check(s *Server, list []*conn, now int64) {
 	if state := s.router.Assess(s.start.Add(time.Duration(now))); state != d.state {
 		if d.state, d.since = state, now; state != forward.Fit {
@@ -45,7 +45,7 @@ func (d *clientShedder) check(s *Server, list []*conn, now int64) {
 	}
 }
 
-// shed closes a connection that is older than the trouble, or stuck in it.
+// shed closes a connection that was opened before the node became unfit, or whose reader is stuck on the disk.
 func (d *clientShedder) shed(c *conn, now int64) {
 	earlier, busy := c.createdAt < d.since, c.sock.Busy()
 	switch {
@@ -53,9 +53,9 @@ func (d *clientShedder) shed(c *conn, now int64) {
 		if earlier || busy && c.sock.Stalled() == 0 && time.Duration(now-c.lastReadAt.Load()) > stuckTime {
 			c.abort(d.state.Err())
 		}
-	case c.origin() != nil: // the HTTP API has no other node to go to, but its callers have
+	case c.origin() != nil: // the HTTP API cannot switch nodes, but its callers can
 		c.cluster.Hurry()
-	case !earlier: // its requests wait as usual, which keeps it from cycling through the nodes
+	case !earlier: // the client reconnected; keeping it stops it from cycling through the nodes
 	case busy && service.Serves(protocol.Opcode(c.lastOpcode.Load())) && time.Duration(now-d.since) <= forward.Patience:
 		c.cluster.Hurry() // closing would leave the outcome of an administrative request unknown
 	default:
@@ -63,7 +63,7 @@ func (d *clientShedder) shed(c *conn, now int64) {
 	}
 }
 
-// delayHello delays the answer to HELLO on an unfit node.
+// delayHello delays the reply to HELLO on an unfit node.
 func (c *conn) delayHello(r *request) {
 	if !c.relaying() || c.origin() != nil || c.server.router.Fitness() == forward.Fit {
 		return
@@ -73,7 +73,7 @@ func (c *conn) delayHello(r *request) {
 	_ = sleep.For(ctx, helloDelay) // cancellation only shortens the wait
 }
 
-// stopHTTPRetries tells the HTTP API not to repeat a request that an unfit node has refused for want of a leader.
+// stopHTTPRetries tells the HTTP API not to retry a request that an unfit node has refused with NO_QUORUM.
 func (c *conn) stopHTTPRetries(refused *protocol.Error) {
 	if refused.Code != protocol.NoQuorum || !c.relaying() || c.server.router.Fitness() == forward.Fit {
 		return

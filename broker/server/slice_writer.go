@@ -11,51 +11,49 @@ import (
 )
 
 const (
-	maxSliced = protocol.MaxDeliver - 128<<10 // bytes; a larger frame goes whole
+	maxSliced = protocol.MaxDeliver - 128<<10 // bytes; a larger frame is sent whole
 
-	// sliceOverhead is what a slice has beside its records at most: header, prelude, tail. Bytes.
+	// sliceOverhead is the maximum size of a slice's header, prelude and tail, in bytes.
 	sliceOverhead = protocol.HeaderSize + 43 + protocol.TailSize
 )
 
-// sliceWriter sends parts of one stored frame as frames of their own. It holds its buffer only while
-// the socket takes bytes: what a full socket left of a run is made again later, from the same
-// frame, and the same bytes come out.
+// sliceWriter sends ranges of one stored frame's records as separate frames, called slices. It holds its buffer only
+// while the socket accepts bytes. Output that a full socket did not accept is rebuilt later from the same frame, which
+// yields the same bytes.
 //
 //	buffer   | frame as stored | (room) header, lease table | slices |
 //	                                   └──────── the run ────────────┘
 //
-// Bounds: one buffer, of the share for delivering, for twice a frame of at most maxSliced bytes, or a decompressed one.
-// Ownership: the owner of the write side.
+// Bounds: one buffer from the delivery budget, for twice the frame. The frame has at most maxSliced bytes unless it is
+// decompressed. Ownership: the owner of the write side.
 type sliceWriter struct {
 	sub     *subscription
-	tryFunc func(fd uintptr) bool // kept: a new closure for each run would allocate
+	tryFunc func(fd uintptr) bool // w.try, cached because a method value allocates
 
 	watermark uint64
 	epoch     uint16
-	sent      int // bytes of the run that the socket took
+	sent      int // bytes of the run that are already written
 	slices    int
-	state     sliceState // how try ended
-	err       error      // of sliceFailed
+	state     sliceState // result of the last try
+	err       error      // set in state sliceFailed
 }
 
-// sliceState is why slicing stopped.
+// sliceState is why a sliceWriter stopped.
 type sliceState uint8
 
 const (
 	sliceDone     sliceState = iota // the run is sent
-	sliceBlocked                    // the socket takes no more
-	sliceNoBuffer                   // no buffer
-	sliceWhole                      // the frame is of a kind that goes whole
+	sliceBlocked                    // the socket is full
+	sliceNoBuffer                   // the delivery budget is exhausted
+	sliceWhole                      // the frame cannot be sliced
 	sliceFailed
 )
 
 func (w *sliceWriter) init(s *subscription) { w.sub, w.tryFunc = s, w.try }
 
-// send sends what the run grants of its frame. It is false, and nothing was sent, when the frame
-// can only go whole.
+// send sends the granted records of the run's frame. It sends nothing and returns false if the frame cannot be sliced.
 //
-// Errors: those of socket and disk; damaged, when the frame is not what was stored: nothing was
-// sent then.
+// Errors: socket and disk errors; storage.CorruptError for a damaged frame, in which case nothing was sent.
 func (w *sliceWriter) send() (bool, error) {
 	c, part := w.sub.conn, w.sub.part
 	w.sent, w.watermark, w.epoch = 0, part.Visible().Offset, uint16(part.Epoch())
@@ -82,13 +80,13 @@ func (w *sliceWriter) send() (bool, error) {
 	}
 }
 
-// sliceBuffer is the size of the buffer for a run, bytes.
+// sliceBuffer returns the buffer size that a run needs, in bytes.
 func sliceBuffer(r *queueRun) int64 {
 	return int64(buffer.Rounded(2*int(r.size) + protocol.HeaderSize + r.grants*(protocol.GrantSize+sliceOverhead)))
 }
 
-// try is the body of send: true when it has a state to act on, false to be called again when the
-// socket takes bytes.
+// try is the WhenWritable callback of send. It returns false to be called again when the socket is writable, and true
+// if send must act on w.state.
 func (w *sliceWriter) try(fd uintptr) bool {
 	pool := w.sub.conn.server.buffers
 	buf := pool.TakeOut(int(sliceBuffer(&w.sub.queue.run)))
@@ -100,7 +98,7 @@ func (w *sliceWriter) try(fd uintptr) bool {
 	return w.state != sliceBlocked
 }
 
-// writeRun makes the run and writes what the socket takes of what it has not.
+// writeRun builds the run and writes as much of its unsent part as the socket accepts.
 func (w *sliceWriter) writeRun(fd uintptr, buf []byte) (sliceState, error) {
 	b, err := w.build(buf)
 	switch {
@@ -121,7 +119,7 @@ func (w *sliceWriter) writeRun(fd uintptr, buf []byte) (sliceState, error) {
 	return sliceDone, nil
 }
 
-// write writes what the socket takes of b, all of it where it cannot do so without waiting.
+// write writes as much of b as the socket accepts. Without non-blocking writes (TLS), it blocks until all is written.
 func (w *sliceWriter) write(fd uintptr, b []byte) (int, error) {
 	c := w.sub.conn
 	if c.sock.Direct() {
@@ -130,8 +128,8 @@ func (w *sliceWriter) write(fd uintptr, b []byte) (int, error) {
 	return len(b), c.sock.Write(b)
 }
 
-// build makes the run in buf; nil when the frame can only go whole. A new checksum over damaged
-// bytes would hide the damage, so the slices are cut from a verified excerpt.
+// build assembles the run in buf, or returns nil if the frame cannot be sliced. A new checksum over damaged bytes would
+// hide the damage, so the slices are cut from a verified excerpt.
 func (w *sliceWriter) build(buf []byte) ([]byte, error) {
 	q := w.sub.queue
 	r := &q.run
@@ -144,7 +142,7 @@ func (w *sliceWriter) build(buf []byte) ([]byte, error) {
 		return nil, err
 	}
 	slicer, ok := protocol.NewSlicer(frame)
-	if !ok && !r.decompress || len(frame) > size { // larger: this leader has not yet seen that the topic is compressed
+	if !ok && !r.decompress || len(frame) > size { // the excerpt is larger if this leader has not yet seen that the topic is compressed
 		return nil, nil
 	}
 	base := frame.Header().Offset()
@@ -172,13 +170,13 @@ func (w *sliceWriter) build(buf []byte) ([]byte, error) {
 	return buf[size : first+len(out)], nil
 }
 
-// damaged says that the run's frame is not what was stored.
+// damaged wraps err in a storage.CorruptError for the run's frame.
 func (w *sliceWriter) damaged(err error) error {
 	r, part := &w.sub.queue.run, w.sub.part
 	return &storage.CorruptError{Path: fmt.Sprintf("%s/%d", part.Topic().Name(), part.Number()), Pos: r.section.Pos(), From: r.base, To: r.end, Err: err}
 }
 
-// isDamage reports whether err says that bytes are damaged.
+// isDamage reports whether err is a storage.CorruptError.
 func isDamage(err error) bool {
 	var corrupt *storage.CorruptError
 	return errors.As(err, &corrupt)

@@ -14,8 +14,8 @@ import (
 // lists; spareSmall batches of up to smallBatch runs; spareFrames buffers of up to maxFrameBuffer bytes.
 type spares struct {
 	chunks  buffer.Spares[*ackChunk]
-	batches buffer.Spares[*batch]
-	small   buffer.Spares[*batch]
+	batches buffer.Spares[*runBatch]
+	small   buffer.Spares[*runBatch]
 	settles buffer.Spares[*settleBatch]
 	grants  buffer.Spares[[]protocol.Grant]
 	buffers buffer.Spares[[]byte]
@@ -36,7 +36,7 @@ const (
 )
 
 // runBatch holds the runs of the current read for one handle.
-type batch struct {
+type runBatch struct {
 	entries  []storage.Entry  // verified runs
 	outcomes []broker.Receipt // one per entry, filled by the append
 	runs     []producedRun    // all runs in arrival order, including refused ones
@@ -53,17 +53,17 @@ func (s *spares) chunk() *ackChunk {
 
 func (s *spares) keepChunk(c *ackChunk) { s.chunks.Keep(c, spareChunks) }
 
-func (s *spares) batch() *batch {
+func (s *spares) batch() *runBatch {
 	if b, ok := s.batches.Take(); ok {
 		return b
 	}
 	if b, ok := s.small.Take(); ok {
 		return b
 	}
-	return new(batch)
+	return new(runBatch)
 }
 
-func (s *spares) keepBatch(b *batch) {
+func (s *spares) keepBatch(b *runBatch) {
 	clear(b.entries)
 	clear(b.outcomes)
 	clear(b.runs)
@@ -102,7 +102,7 @@ func (s *spares) keepGrants(g []protocol.Grant) {
 	}
 }
 
-// frameBuffer returns an empty buffer for control frameBuffer.
+// frameBuffer returns an empty buffer for control frames.
 func (s *spares) frameBuffer() []byte {
 	if b, ok := s.buffers.Take(); ok {
 		return b

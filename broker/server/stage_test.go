@@ -43,7 +43,7 @@ func (s *spread) round(want protocol.Code) {
 	var all []byte
 	for _, handle := range s.handles {
 		s.sequence++
-		all = append(all, run(protocol.LevelWritten, handle, s.sequence, runBatch("a"))...)
+		all = append(all, run(protocol.LevelWritten, handle, s.sequence, batch("a"))...)
 	}
 	s.write(all)
 	for range s.handles {

@@ -24,7 +24,7 @@ func TestWhatIsTheBrokersIsOverwrittenOrRefused(t *testing.T) {
 		p := connect(t, b)
 		p.create("t", floor(protocol.LevelWritten))
 		h := p.open("t", 0).Handle
-		plain := protocol.Frame(runBatch("v"))
+		plain := protocol.Frame(batch("v"))
 		year := uint64(time.Now().Add(365 * 24 * time.Hour).UnixNano())
 		stamps := map[string]protocol.Stamp{
 			"timestamp": {Timestamp: year}, "offset": {Offset: 1 << 40}, "index": {Index: 1 << 40}, "term": {Term: 9},
@@ -32,7 +32,7 @@ func TestWhatIsTheBrokersIsOverwrittenOrRefused(t *testing.T) {
 		}
 		var sent uint64
 		for name, s := range stamps {
-			p.write(run(protocol.LevelTopic, h, sent+1, sealed(runBatch("v"), func(f protocol.Frame) { s.Apply(f) })))
+			p.write(run(protocol.LevelTopic, h, sent+1, sealed(batch("v"), func(f protocol.Frame) { s.Apply(f) })))
 			require.Equal(t, uint64(sent), p.verdict(h).Offset, name)
 			sent++
 		}

@@ -8,24 +8,24 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// counts are the server's counters since it was made.
+// counts holds the server's counters and gauges.
 type counts struct {
 	accepted, refusedConns, legacyConns        atomic.Uint64
-	handshakeErrors                            atomic.Uint64 // of TLS
+	handshakeErrors                            atomic.Uint64 // failed TLS handshakes
 	acceptErrors                               atomic.Uint64
 	cutSilent, cutStalled, throttled           atomic.Uint64
 	reads, bytesIn, bytesOut                   atomic.Uint64
 	authHashes                                 atomic.Uint64 // computed for SCRAM
-	sendfileBytes, copyBytes                   atomic.Uint64 // of delivered runs
+	sendfileBytes, copyBytes                   atomic.Uint64 // bytes of delivered runs
 	runs, refusedRuns                          atomic.Uint64
 	requests, refusedRequests                  atomic.Uint64
 	followerBytes                              atomic.Uint64 // delivered from replicas that this node does not lead
 	delivers, pumps                            atomic.Uint64
 	queueDelivers, queueMessages               atomic.Uint64
-	slices                                     atomic.Uint64 // frames made of a part of a stored one
-	wide                                       atomic.Int64  // sockets with a wide backlog, now
-	halfClosed                                 atomic.Int64  // half-closed legacy consumers that may wait for messages, now
-	subscriptions, queueSubscriptions, handles atomic.Int64  // now; the first counts both kinds
+	slices                                     atomic.Uint64 // frames built from a part of a stored frame
+	wide                                       atomic.Int64  // gauge: sockets with a wide backlog
+	halfClosed                                 atomic.Int64  // gauge: half-closed legacy consumers that may wait for messages
+	subscriptions, queueSubscriptions, handles atomic.Int64  // gauges; subscriptions includes queueSubscriptions
 }
 
 // Stats returns the counters of the process, the broker and the server.

@@ -297,7 +297,7 @@ func TestSubscriptionsAreBounded(t *testing.T) {
 		require.Equal(t, protocol.Exists, e.Code)
 		p.subscribe(o.Handle, 7, protocol.Subscribe{From: protocol.End, Credit: 1})
 		// All of them are served: one record, a thousand runs.
-		p.write(run(protocol.LevelTopic, o.Handle, 1, runBatch("v")))
+		p.write(run(protocol.LevelTopic, o.Handle, 1, batch("v")))
 		seen := map[uint32]bool{}
 		for len(seen) < protocol.MaxSubscriptions {
 			if h, _ := p.frame(); h.Magic() == protocol.MagicDeliver {
@@ -354,7 +354,7 @@ func TestSubscriptionsEndWhenTheirTopicIsDeleted(t *testing.T) {
 		admin.must(admin.call(protocol.OpTopicDelete, 0, 0, "t", nil))
 		e := p.refused(p.response(protocol.OpSubscribe, id))
 		require.Equal(t, protocol.UnknownTopic, e.Code)
-		p.write(run(protocol.LevelTopic, o.Handle, 1, runBatch("v")))
+		p.write(run(protocol.LevelTopic, o.Handle, 1, batch("v")))
 		_, refused := p.ack(o.Handle)
 		require.ErrorIs(t, refused, protocol.UnknownTopic)
 		e = p.refused(p.call(protocol.OpSubscribe, 0, o.Handle, "", &m))

@@ -10,50 +10,50 @@ import (
 	"github.com/millrace-mq/millrace/storage"
 )
 
-// subscription is the flow of one partition to one client: of the stream, or of a queue.
+// subscription delivers one partition to one client, either as a stream or from a queue.
 //
-//	       CREDIT, woken                  nothing visible
-//	dry ──────────────▶ ready ──▶ deliver ───────────────▶ parked in the partition
-//	 ▲                    ▲         │  │                        │
-//	 └─ credit used up ───┼─────────┘  └─ more to send ─▶ ready │
-//	                      └─────────── the end moved ◀──────────┘
+//	               CREDIT, woken                  nothing visible
+//	needsCredit ──────────────▶ ready ──▶ deliver ───────────────▶ parked in the partition
+//	         ▲                    ▲         │  │                        │
+//	         └─ credit used up ───┼─────────┘  └─ more to send ─▶ ready │
+//	                              └─────────── the end moved ◀──────────┘
 type subscription struct {
 	// immutable
 	conn        *conn
 	id          uint32
-	handle      *handle // nil = of the legacy protocol
+	handle      *handle // nil for a legacy consumer
 	part        *broker.Partition
-	group       string // that it reads for, where rights are looked at; empty = none
+	group       string // group or subscription whose read right it needs; empty = none, or auth is off
 	correlation uint64
-	stop        uint64 // first offset that is not wanted
+	stop        uint64 // first offset that is not delivered
 	maxFrame    int64  // bytes; a larger frame ends the subscription
 	oneShot     bool
-	legacy      *legacyConsumer  // serves the legacy protocol instead
-	queue       *queueDelivery   // delivers what a queue hands out instead
-	claim       *broker.Claim    // reads for a group; nil = for itself
-	follower    *forward.Reading // reads this node's replica instead of part, which only names and counts
+	legacy      *legacyConsumer  // set for a HermitMQ consumer
+	queue       *queueDelivery   // set for a queue subscription
+	claim       *broker.Claim    // set for a member of a consumer group
+	follower    *forward.Reading // set if this node's replica is read; part is then used only for names and metrics
 	waiter      broker.Waiter
 
 	// owned by the owner of the write side
 	cursor storage.Cursor
-	gaps   bool // offsets may be missing in front of what is sent next
-	parked bool // may be in the partition's list: for the visible end, of a queue for the durable one
+	gaps   bool // offsets may be missing before the next run
+	parked bool // waiter may be registered: for the visible end (stream) or the durable end (queue)
 
-	// guarded by the outbox's mu
-	credit      int64 // bytes; one run may exceed it; of a queue: messages
-	needsCredit bool  // waits for credit
-	expired     bool  // one-shot: do not wait any longer
-	removed     bool  // over: nothing is delivered any more
-	started     bool  // its request is answered
-	fenceErr    error // why it may not begin
+	// guarded by outbox.mu
+	credit      int64 // bytes for a stream, where one run may exceed it; messages for a queue
+	needsCredit bool  // delivery is paused until a CREDIT arrives
+	expired     bool  // one-shot: the timeout has passed
+	removed     bool  // the subscription has ended
+	started     bool  // the response to its request is queued
+	fenceErr    error // set if it was fenced before it started
 	queued      bool  // in the ready list
 	next        *subscription
 
-	timerMu sync.Mutex  // guards clock
-	timer   *time.Timer // one-shot: ends the wait
+	timerMu sync.Mutex  // guards timer
+	timer   *time.Timer // one-shot: calls expire
 }
 
-// start makes s known and ready. With a timeout a one-shot waits so long for something to come.
+// start registers s with the connection and makes it ready. A one-shot subscription waits up to timeout for data.
 func (s *subscription) start(timeout time.Duration) {
 	o := &s.conn.out
 	s.expired = timeout == 0
@@ -83,7 +83,7 @@ func (s *subscription) start(timeout time.Duration) {
 	o.mu.Lock()
 	gone := s.removed
 	o.mu.Unlock()
-	if gone { // served already: release may not have seen the clock
+	if gone { // a concurrent release may have run before the timer was set
 		s.stopTimer()
 	}
 }
@@ -96,7 +96,7 @@ func (s *subscription) stopTimer() {
 	s.timerMu.Unlock()
 }
 
-// expire ends the wait of a one-shot.
+// expire ends the wait of a one-shot subscription.
 func (s *subscription) expire() {
 	o := &s.conn.out
 	o.mu.Lock()
@@ -106,8 +106,8 @@ func (s *subscription) expire() {
 	o.mu.Unlock()
 }
 
-// wake is the waiter's Wake, and a queue's: there may be something to deliver. A subscription that
-// is not started yet, or over, has nothing to do with it.
+// wake is the Wake callback of the waiter and of a queue's consumer: there may be something to deliver. It does nothing
+// before s has started or after s has ended.
 func (s *subscription) wake() {
 	o := &s.conn.out
 	o.mu.Lock()
@@ -118,8 +118,8 @@ func (s *subscription) wake() {
 	o.mu.Unlock()
 }
 
-// serveInline is the waiter's Serve: on an idle connection the appender owns the write side for one run and for parking s
-// again. What would make it wait, and whatever comes meanwhile, is left to a pump.
+// serveInline is the Serve callback of the waiter. If the connection is idle, the appender's goroutine takes the write
+// side, sends one run and parks s again. Writes that would block, and work that arrives meanwhile, are left to a pump.
 func (s *subscription) serveInline() {
 	c, o := s.conn, &s.conn.out
 	o.mu.Lock()
@@ -143,12 +143,14 @@ func (s *subscription) serveInline() {
 	c.releaseWriteSide()
 }
 
-// isNextToWrite tells that nothing has to be written before a run of s; mu is held, and nobody else owns the write side.
+// isNextToWrite reports whether nothing has to be written before a run of s; mu is held, and no other goroutine owns
+// the write side.
 func (c *conn) isNextToWrite(s *subscription) bool {
 	return !c.out.closed && c.out.readyHead == s && len(c.out.pending) == 0 && c.sending.sub == nil
 }
 
-// remove takes s out of the connection, once; mu is held. The caller then calls release.
+// remove unregisters s from the connection; mu is held. It returns true only for the first call, whose caller must then
+// call release.
 func (s *subscription) remove() bool {
 	if s.removed {
 		return false
@@ -158,8 +160,7 @@ func (s *subscription) remove() bool {
 	return true
 }
 
-// release leaves the partition's list and stops the clock; a queue's flow gives back what it
-// holds.
+// release unregisters the waiter, stops the timer and frees the claim. For a queue it releases the unsent leases.
 func (s *subscription) release() {
 	s.conn.server.counts.subscriptions.Add(-1)
 	if s.queue != nil {
@@ -178,7 +179,7 @@ func (s *subscription) release() {
 	s.stopTimer()
 }
 
-// fence ends a subscription whose group gave the partition to somebody else. Anybody may call it.
+// fence ends a subscription whose group has moved the partition to another member. Any goroutine may call it.
 func (s *subscription) fence(err error) {
 	o := &s.conn.out
 	o.mu.Lock()
@@ -193,7 +194,7 @@ func (s *subscription) fence(err error) {
 	}
 }
 
-// dropSubscriptions ends every subscription and membership of the connection without a word.
+// dropSubscriptions ends all subscriptions and memberships of the connection without notifying the client.
 func (c *conn) dropSubscriptions() {
 	c.dropMatching(func(*subscription) bool { return true })
 	c.leaveGroups()
@@ -214,7 +215,7 @@ func (c *conn) dropMatching(match func(*subscription) bool) {
 	}
 }
 
-// opcode is that of the request that started s.
+// opcode returns the opcode of the request that started s.
 func (s *subscription) opcode() protocol.Opcode {
 	if s.queue != nil && s.queue.pool != nil {
 		return protocol.OpPoolSubscribe
@@ -228,7 +229,7 @@ func (s *subscription) opcode() protocol.Opcode {
 	return protocol.OpSubscribe
 }
 
-// endWith ends s and tells the client why: a second response to its SUBSCRIBE.
+// endWith ends s, and sends err to the client as a second response to its SUBSCRIBE.
 func (s *subscription) endWith(err error) {
 	if s.legacy != nil { // that protocol has no error frame
 		s.conn.abort(err)
@@ -257,12 +258,12 @@ func (s *subscription) endWith(err error) {
 	}
 }
 
-// putError appends a refusing response to what is pending; mu is held.
+// putError appends an error response to pending; mu is held.
 func (o *outbox) putError(op protocol.Opcode, correlation uint64, e *protocol.Error) {
 	o.putRefusal(op, correlation, e, throttleMillis)
 }
 
-// putRefusal is putError with the pause that a throttled client is asked for.
+// putRefusal is putError with an explicit backoff for THROTTLED, in ms.
 func (o *outbox) putRefusal(op protocol.Opcode, correlation uint64, e *protocol.Error, pause uint32) {
 	if o.closed {
 		return
@@ -277,5 +278,5 @@ func (o *outbox) putRefusal(op protocol.Opcode, correlation uint64, e *protocol.
 	protocol.HeaderOf(o.pending[at:]).PutResponse(op, e.Code, throttle, correlation, 0, len(o.pending)-at-protocol.HeaderSize)
 }
 
-// throttleMillis is the pause that a throttled client is asked for.
+// throttleMillis is the default backoff that a throttled client is asked for.
 const throttleMillis = 500

@@ -34,7 +34,7 @@ func BenchmarkCatchUp(b *testing.B) {
 			o := p.open("t", 0)
 			const runs, size = 64, 1 << 20
 			for i := range runs {
-				p.write(run(protocol.LevelWritten, o.Handle, uint64(i), runBatch(string(make([]byte, size-200)))))
+				p.write(run(protocol.LevelWritten, o.Handle, uint64(i), batch(string(make([]byte, size-200)))))
 				_, refused := p.ack(o.Handle)
 				require.Nil(b, refused)
 			}

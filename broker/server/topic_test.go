@@ -47,7 +47,7 @@ func TestTopicsLiveThroughTheirRequests(t *testing.T) {
 		v, _ = info.Settings.Get(protocol.SettingRetention)
 		require.Equal(t, uint64(60_000), v, "what is not named stays")
 		require.Equal(t, protocol.LevelDurable, p.open("t", 3).Floor)
-		p.write(run(protocol.LevelTopic, o.Handle, 1, runBatch("c")))
+		p.write(run(protocol.LevelTopic, o.Handle, 1, batch("c")))
 		h, refused := p.ack(o.Handle)
 		require.Nil(t, refused)
 		require.Equal(t, protocol.LevelDurable, h.Level(), "handles follow the floor")

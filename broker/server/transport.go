@@ -10,7 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// wrapTLS wraps nc in TLS if the server uses it and the connection comes from the network.
+// wrapTLS wraps nc in TLS if the server uses TLS and the connection comes from the network.
 func (s *Server) wrapTLS(nc net.Conn) net.Conn {
 	if _, local := nc.(*inproc.Conn); local || s.options.TLS == nil {
 		return nc
@@ -18,7 +18,7 @@ func (s *Server) wrapTLS(nc net.Conn) net.Conn {
 	return tls.Server(nc, s.options.TLS)
 }
 
-// tooManyStrangers refuses a stranger when there are too many of them. Those who were let in do not count.
+// tooManyStrangers returns an error if the number of connections that have not completed the handshake is at its limit.
 func (s *Server) tooManyStrangers() *protocol.Error {
 	n, limit := s.strangers.Load(), int64(s.options.Strangers)
 	if n < limit {
@@ -27,8 +27,8 @@ func (s *Server) tooManyStrangers() *protocol.Error {
 	return &protocol.Error{Code: protocol.Quota, Detail: "unauthenticated connections", Actual: uint64(n) + 1, Limit: uint64(limit), Setting: "limits.strangers"}
 }
 
-// transportHandshake does what comes before the first byte of the protocol: the header of a listed proxy, and TLS. The watch
-// bounds how long it takes.
+// transportHandshake handles the steps before the protocol's first byte: a listed proxy's header, and the TLS
+// handshake. The watchdog limits its duration.
 func (c *conn) transportHandshake() error {
 	if c.origin() != nil {
 		return nil
@@ -56,7 +56,7 @@ func (c *conn) origin() *inproc.Origin {
 	return nil
 }
 
-// peer is where the connection comes from, for people.
+// peer returns the client's address as text.
 func (c *conn) peer() string {
 	_, text := c.From()
 	return text

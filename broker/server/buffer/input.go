@@ -2,10 +2,10 @@ package buffer
 
 const (
 	Busy        = 64 << 10 // bytes; the size for a connection that has filled a small buffer
-	shrinkAfter = 16       // short reads in a row
+	shrinkAfter = 16       // consecutive short reads after which the buffer shrinks
 )
 
-// Input is what a connection has read and not yet processed: buf[pos:end].
+// Input is a connection's read buffer. buf[pos:end] is read but not yet processed.
 //
 // Ownership: the reading goroutine; call Init first and Drop last. Bounds: it starts at Small and grows while reads
 // fill it, up to the size that Allow sets. Beyond that it grows by size class as the bytes of one large frame
@@ -14,30 +14,30 @@ type Input struct {
 	pool       *Pool
 	buf        []byte
 	pos, end   int
-	maxSize    int // bytes; how far it grows by itself
+	maxSize    int // bytes; the limit of growth, unless one frame needs more
 	nextSize   int // bytes; size of the next buffer
-	shortReads int // reads in a row that left most of the buffer free
+	shortReads int // consecutive reads that left most of the buffer free
 }
 
 // Init sets the pool that provides its memory.
 func (in *Input) Init(pool *Pool) { in.pool = pool }
 
-// Allow lets it grow by itself up to most bytes, the size of a class.
+// Allow lets the buffer grow with the traffic up to most bytes, which must be the size of a class.
 func (in *Input) Allow(most int) { in.maxSize = most }
 
 // Bytes returns the unprocessed bytes, valid until the next read is prepared.
 func (in *Input) Bytes() []byte { return in.buf[in.pos:in.end] }
 
-// Discard says that the first n of Bytes are processed.
+// Discard marks the first n of Bytes as processed.
 func (in *Input) Discard(n int) { in.pos += n }
 
-// Reset throws all of Bytes away, which leaves Space without a call of Room.
+// Reset discards all of Bytes. Space can then be called without Room.
 func (in *Input) Reset() { in.pos, in.end = 0, 0 }
 
 // target is the size of the next buffer.
 func (in *Input) target() int { return max(min(in.nextSize, in.maxSize), Small) }
 
-// Space is where the socket puts what it reads.
+// Space returns the free part of the buffer, and takes a buffer if there is none.
 func (in *Input) Space() []byte {
 	if in.buf == nil {
 		in.buf = in.pool.TakeOrSmall(in.target())
@@ -54,8 +54,8 @@ func (in *Input) Rest() bool {
 	return true
 }
 
-// Idle is called when there is nothing to read: what is left of a frame moves to the smallest
-// buffer that does not have to be copied again soon, and an empty buffer goes back.
+// Idle is called when there is nothing to read. It releases an empty buffer, and moves a partial frame to the smallest
+// buffer that will not have to grow again soon.
 func (in *Input) Idle() {
 	left := in.end - in.pos
 	if left == 0 {
@@ -83,12 +83,12 @@ func (in *Input) Larger() int {
 	return 2 * len(in.buf)
 }
 
-// Room makes free space in the input: at the front, in a larger buffer when all of it is one
-// unfinished frame, or in the next size when reads have been filling this one. It is false when
-// there is no memory for that now.
+// Room makes space for the next read. It moves the unprocessed bytes to the front, and grows the buffer if one
+// incomplete frame fills it or if reads have been filling it. It returns false if there is no space and the budget
+// allows no larger buffer.
 func (in *Input) Room() bool {
 	if in.buf == nil {
-		return true // read takes one when there is something to read
+		return true // Space takes a buffer when there is something to read
 	}
 	left := in.end - in.pos
 	if left == 0 && len(in.buf) != in.target() {
@@ -114,12 +114,12 @@ func (in *Input) Room() bool {
 	return true
 }
 
-// Filled takes the n bytes that a read put into Space and adapts the size of the next buffer.
+// Filled records that a read put n bytes into Space, and adapts the size of the next buffer.
 func (in *Input) Filled(n int) {
 	free := len(in.buf) - in.end
 	in.end += n
 	switch {
-	case n == 1: // as a socket that cannot wait without a buffer reads first: it says only that there is more
+	case n == 1: // the one-byte probe of a socket without raw reads says nothing about the traffic
 	case n == free && n >= len(in.buf)/2:
 		in.nextSize, in.shortReads = min(max(2*len(in.buf), Busy), in.maxSize), 0
 		in.nextSize = Rounded(in.nextSize)
@@ -132,7 +132,7 @@ func (in *Input) Filled(n int) {
 	}
 }
 
-// Drop gives the buffer back.
+// Drop returns the buffer to the pool.
 func (in *Input) Drop() {
 	if in.buf != nil {
 		in.pool.Give(in.buf)

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// The sizes of pooled buffers, and how many free ones of each are kept: 64 MiB in all at most.
+// classes lists the sizes of pooled buffers, and how many free ones of each are kept: at most 64 MiB in total.
 var classes = [...]struct{ size, keep int }{
 	{4 << 10, 1024},
 	{16 << 10, 256},
@@ -22,27 +22,27 @@ var classes = [...]struct{ size, keep int }{
 // Small is the size of the smallest buffers, bytes.
 const Small = 4 << 10
 
-// outShare is the part of the budget that is for delivering: one in so many.
+// outShare reserves 1/outShare of the budget for deliveries.
 const outShare = 8
 
 // Pool allocates memory under one budget for all connections. Part of the budget is reserved for deliveries, so
 // stalled readers cannot starve producers, or the reverse.
 //
-// Bounds: the bytes handed out exceed limit by no more than what Force gives, and never exceed OutLimit; free
-// buffers beyond what a class keeps go to the garbage collector.
+// Bounds: only Force and Charge can exceed Limit, and deliveries never exceed OutLimit. Free buffers beyond a class's
+// count are left to the garbage collector.
 type Pool struct {
 	// immutable, bytes
 	limit    int64 // for reading and appending
 	outLimit int64 // for delivering
 
 	// atomic
-	used    atomic.Int64 // of limit, bytes handed out
-	out     atomic.Int64 // of outLimit, bytes handed out
+	used    atomic.Int64 // bytes in use, counted against limit
+	out     atomic.Int64 // bytes in use, counted against outLimit
 	waiting atomic.Int32 // connections in Await or AwaitOut
 	free    [len(classes)]freeList
 
 	mu    sync.Mutex
-	freed sync.Cond // of mu: bytes came back, or it is time to look at deadlines
+	freed sync.Cond // on mu; broadcast when bytes are returned, and periodically to check deadlines
 }
 
 // freeList is the free buffers of one class.
@@ -51,8 +51,7 @@ type freeList struct {
 	list [][]byte
 }
 
-// New returns a pool with a budget in bytes, of which an eighth, and minShare at least, is for
-// delivering.
+// New returns a pool with a budget in bytes. An eighth of it, and at least minShare, is reserved for deliveries.
 func New(budget, minShare int64) *Pool {
 	share := max(budget/outShare, minShare)
 	b := &Pool{limit: max(budget-share, budget/2), outLimit: share}
@@ -83,7 +82,7 @@ func LargestWithin(limit int64) (size int) {
 	return size
 }
 
-// Rounded is the size that Take gives for n bytes.
+// Rounded returns the size of the buffer that Take returns for n bytes.
 func Rounded(n int) int {
 	if i := class(n); i < len(classes) {
 		return classes[i].size
@@ -120,8 +119,7 @@ func (b *Pool) Limit() int64 { return b.limit }
 // OutLimit is the bytes for delivering.
 func (b *Pool) OutLimit() int64 { return b.outLimit }
 
-// Charge counts n bytes that the caller keeps elsewhere as handed out for reading; a negative n
-// takes back.
+// Charge counts n bytes that the caller allocated elsewhere against Limit. A negative n refunds them.
 func (b *Pool) Charge(n int64) { b.used.Add(n) }
 
 // Waiting reports whether a goroutine is waiting for memory.
@@ -165,13 +163,13 @@ func (b *Pool) make(size int) []byte {
 	return make([]byte, size)
 }
 
-// Give takes back a buffer of Take or Force, whole.
+// Give returns a buffer from Take or Force, which must have its original length.
 func (b *Pool) Give(buf []byte) {
 	b.used.Add(-int64(len(buf)))
 	b.keep(buf)
 }
 
-// GiveOut takes back a buffer of TakeOut, whole.
+// GiveOut returns a buffer from TakeOut, which must have its original length.
 func (b *Pool) GiveOut(buf []byte) {
 	b.out.Add(-int64(len(buf)))
 	b.keep(buf)
@@ -199,8 +197,8 @@ func (b *Pool) Wake() {
 	b.mu.Unlock()
 }
 
-// Await waits until Take(n) may succeed, over is true, or the deadline passed; it is false in
-// the last two cases. The server's watch wakes it regularly, so it needs no timer of its own.
+// Await waits until Take(n) may succeed. It returns false if over returns true or the deadline passes first. The
+// server's watchdog calls Wake regularly, so Await needs no timer.
 func (b *Pool) Await(n int, deadline time.Time, over func() bool) bool {
 	return b.wait(&b.used, b.limit-int64(Rounded(n)), func() bool { return over() || time.Now().After(deadline) })
 }
@@ -211,7 +209,7 @@ func (b *Pool) AwaitOut(n int, over func() bool) bool {
 	return b.wait(&b.out, b.outLimit-int64(n), over)
 }
 
-// wait waits until taken is at most free, or over is true: it is false then.
+// wait blocks until taken is at most free. It returns false if over returns true first.
 func (b *Pool) wait(taken *atomic.Int64, free int64, over func() bool) bool {
 	b.waiting.Add(1)
 	defer b.waiting.Add(-1)

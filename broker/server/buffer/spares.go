@@ -6,8 +6,8 @@ import "sync"
 //
 // Ownership: safe for concurrent use.
 type Spares[T any] struct {
-	mu   sync.Mutex // for a moment
-	list []T        // guarded by mu
+	mu   sync.Mutex
+	list []T // guarded by mu
 }
 
 // Take returns an object, or false if there is none.

@@ -52,7 +52,7 @@ func Subject(op protocol.Opcode, key, args []byte) string {
 	return string(key)
 }
 
-// changeText tells a move from a removal, and both from their cancellation.
+// changeText describes a partition move, a node removal, or the cancellation of either.
 func changeText(topic string, m *clusterinfo.Change) string {
 	switch m.Action {
 	case clusterinfo.Move:

@@ -13,17 +13,17 @@ import (
 	"github.com/millrace-mq/millrace/protocol/scram"
 )
 
-// errBadCredentials is the answer to everything that shows nothing: it does not tell what was wrong.
+// errBadCredentials is the error for every wrong credential. It does not reveal which part was wrong.
 var errBadCredentials = &protocol.Error{Code: protocol.Unauthenticated, Detail: "invalid user, password or token"}
 
-// exchange is an attempt with SCRAM under way.
+// exchange is a SCRAM exchange in progress.
 type exchange struct {
 	*scram.Exchange
-	identity *Identity // nil = of nobody
+	identity *Identity // nil if the user does not exist
 }
 
-// failedLogin is a wrong password. It is forgiven if the same user logs in on the same connection right afterwards, as
-// a client does that tries both forms of a password file with a byte order mark.
+// failedLogin records a wrong password. The throttle forgives it if the same user logs in on the same connection right
+// afterwards, as a client does that tries both forms of a password file with a byte order mark.
 type failedLogin struct {
 	user string
 	at   int64 // ns
@@ -61,7 +61,7 @@ func (g *Gate) inProcess() bool {
 	return ok && site.InProcess()
 }
 
-// recordFailure notes that an attempt showed nothing, and is the answer to it.
+// recordFailure reports a failed attempt to the throttle and the audit log, and returns err.
 func (g *Gate) recordFailure(how, user string, err error) error {
 	g.exchange = nil
 	from, peer := g.site.From()
@@ -77,7 +77,7 @@ func (g *Gate) recordFailure(how, user string, err error) error {
 	return err
 }
 
-// scram takes a message of SCRAM: the first when no exchange is under way, else the final one.
+// scram handles a SCRAM message: client-first if no exchange is in progress, otherwise client-final.
 func (g *Gate) scram(data string) (reply access.AuthReply, err error) {
 	if g.exchange == nil {
 		return g.challenge(data)
@@ -106,7 +106,7 @@ func (g *Gate) scram(data string) (reply access.AuthReply, err error) {
 	return access.AuthReply{Done: true, Data: last, User: x.User, Roles: g.view.User.Roles}, nil
 }
 
-// challenge answers the first message.
+// challenge answers SCRAM's client-first message.
 func (g *Gate) challenge(data string) (reply access.AuthReply, err error) {
 	var nonce [scram.NonceSize]byte
 	if _, err := rand.Read(nonce[:]); err != nil {
@@ -128,7 +128,7 @@ func (g *Gate) challenge(data string) (reply access.AuthReply, err error) {
 	return reply, nil
 }
 
-// token takes a token.
+// token authenticates the connection with a token.
 func (g *Gate) token(token string) (reply access.AuthReply, err error) {
 	table := g.guard.Table()
 	user, id := table.Token(token, g.site.Clock())

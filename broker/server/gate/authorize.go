@@ -32,7 +32,7 @@ type Request struct {
 	Key    []byte
 	Args   []byte
 
-	// Group is set by Authorize: the group, or the subscription, that it reads for; empty = none.
+	// Group is set by Authorize to the group or subscription that the request reads for; empty = none.
 	Group string
 }
 
@@ -70,7 +70,7 @@ func (g *Gate) Authorize(r *Request) error {
 			return nil
 		}
 		return g.Denied(spec.Name, spec.Right, on, "")
-	case operation.OpenTopic: // of a transaction, the server checks input and targets once it has all parts
+	case operation.OpenTopic: // for a transaction, the server checks the input and the targets once it has all parts
 		const any = 1<<protocol.RightRead | 1<<protocol.RightWrite | 1<<protocol.RightDescribe
 		if g.view.Rights(access.ResourceTopic, string(r.Key))&any != 0 {
 			return nil
@@ -113,7 +113,7 @@ func nameIn(row *operation.Row, args []byte) string {
 	return f.Str()
 }
 
-// require refuses what a request require.
+// require returns a Denied error, and audits it, unless the user has the right on the resource.
 func (g *Gate) require(r *Request, right protocol.Right, on access.Resource, name string) error {
 	if g.view.Allows(on, name, right) {
 		return nil
@@ -125,7 +125,7 @@ func (g *Gate) require(r *Request, right protocol.Right, on access.Resource, nam
 	return err
 }
 
-// withDenyHint corrects the hint of a refusal that a rule causes: allowing the right would not help.
+// withDenyHint replaces the hint of a refusal that a deny rule causes, because granting the right would not help.
 func (g *Gate) withDenyHint(err error, right protocol.Right, topic string) error {
 	if e := protocol.AsError(err); e != nil && g.view.Denies(topic, right) {
 		e.Hint = fmt.Sprintf("a rule denies it; an admin can find it with: millrace acl check %s %s %s", g.User(), right, aclText(access.ResourceTopic, topic))
@@ -141,8 +141,8 @@ func checkDescribeKey(g *Gate, r *Request) error {
 	return g.require(r, protocol.RightDescribe, access.ResourceTopic, string(r.Key))
 }
 
-// checkGroupJoin asks for the right to read of every topic that a member wants, and to create those that
-// are not there: joining makes them, unless the member returns.
+// checkGroupJoin requires the right to read each of the member's topics. It also requires the right to create missing
+// ones, because joining creates them unless the member is rejoining.
 func checkGroupJoin(g *Gate, r *Request) error {
 	var m protocol.GroupJoin
 	if err := m.Decode(r.Args); err != nil {
@@ -165,7 +165,7 @@ func checkGroupJoin(g *Gate, r *Request) error {
 	return nil
 }
 
-// checkQueueSubscribe asks for the right to read of the group, and for what creating it takes where it is not there.
+// checkQueueSubscribe requires the right to read the subscription, and the rights to create it if it is missing.
 func checkQueueSubscribe(g *Gate, r *Request) error {
 	var m protocol.QueueSubscribe
 	if err := m.Decode(r.Args); err != nil {
@@ -205,8 +205,9 @@ func checkSubscriptionCreate(g *Gate, r *Request) error {
 	return g.requireForSubscription(r, string(r.Key), &m)
 }
 
-// requireForSubscription asks for what a subscription takes: the broker writes its dead letters for it, so
-// a user who names their topic must be allowed to write there, and must not be denied creating it if it is missing.
+// requireForSubscription requires the rights to create a subscription. The broker writes dead letters on the user's
+// behalf, so a user who names the dead-letter topic must be allowed to write to it, and must not be denied creating it
+// if it is missing.
 func (g *Gate) requireForSubscription(r *Request, topic string, spec *protocol.SubscriptionSpec) error {
 	if err := g.require(r, protocol.RightCreate, access.ResourceGroup, spec.Name); err != nil {
 		return err

@@ -23,14 +23,14 @@ import (
 
 // Site is what a gate needs from the connection and its broker.
 type Site interface {
-	TopicOf(handle uint32) (string, error)      // of an open handle
-	Exists(topic string) bool                   // there is a topic of that name
-	Subscribed(topic, subscription string) bool // the topic has such a subscription
+	TopicOf(handle uint32) (string, error)      // the topic of an open handle
+	Exists(topic string) bool                   // whether the topic exists
+	Subscribed(topic, subscription string) bool // whether the topic has this subscription
 	From() (netip.Addr, string)                 // the connection's origin, for the throttle and for logs
 	Clock() int64                               // ns since 1970
 }
 
-// Gate is the security of one connection.
+// Gate holds the authentication and authorization state of one connection.
 //
 // Ownership: the connection's reader, unless a method says otherwise.
 type Gate struct {
@@ -39,10 +39,10 @@ type Gate struct {
 	site   Site
 	hashes *atomic.Uint64
 
-	identity    atomic.Pointer[Identity] // published by the reader; nil = a stranger
-	exchange    *exchange                // under way
+	identity    atomic.Pointer[Identity] // published by the reader; nil before authentication
+	exchange    *exchange                // the SCRAM exchange in progress; nil = none
 	lastFailure failedLogin              // the last wrong password of an existing user
-	table       *auth.Table              // by which view was made
+	table       *auth.Table              // the table from which view was built
 	view        *auth.View
 	usage       *guard.Usage
 }
@@ -57,8 +57,8 @@ type Identity struct {
 	// User is the user's name.
 	User string
 
-	verifier *scram.Verifier // by a password
-	token    string          // by a token: its id
+	verifier *scram.Verifier // set after a login with a password
+	token    string          // the token's id, after a login with a token
 }
 
 // View returns the connection's rights in a table, or nil if its credential is no longer valid.
@@ -174,7 +174,7 @@ func (g *Gate) Assume(user string) error {
 	return nil
 }
 
-// admit makes the connection that of a user and audits the login.
+// admit authenticates the connection as i and audits the login.
 func (g *Gate) admit(i *Identity, t *auth.Table, how string) error {
 	err := g.enter(i, t)
 	if err == nil {
@@ -198,7 +198,7 @@ func (g *Gate) enter(i *Identity, t *auth.Table) error {
 	return nil
 }
 
-// Close ends the connection's share of the quotas.
+// Close releases the connection's share of the user's quotas.
 func (g *Gate) Close() {
 	if g.usage != nil {
 		g.guard.Leave(g.usage)
@@ -265,7 +265,7 @@ func Refusal(user, what string, right protocol.Right, on access.Resource, name s
 		Hint: fmt.Sprintf("an admin can grant it: millrace acl add %s %s %s", user, right, aclText(on, name))}
 }
 
-// Audit writes what happened on the connection.
+// Audit writes an event of this connection to the audit log.
 func (g *Gate) Audit(kind guard.AuditKind, what, on, why string) {
 	_, peer := g.site.From()
 	g.guard.Audit(guard.Event{Kind: kind, User: g.User(), Peer: peer, What: what, On: on, Why: why})
@@ -292,7 +292,7 @@ func aclText(on access.Resource, name string) string {
 	return on.String() + ":" + sanitize(name)
 }
 
-// sanitize is what a text may be that comes from a client: bounded, and of one line.
+// sanitize truncates a client's text and replaces its control characters, so that it fits on one log line.
 func sanitize(s string) string {
 	return strings.Map(func(r rune) rune {
 		if r < 0x20 || r == 0x7F {

@@ -22,41 +22,41 @@ type Reader struct {
 	Piece Piece
 
 	// immutable
-	from      uint64 // records before it are passed over
+	from      uint64 // records before this offset are skipped
 	read      func(section *storage.Section, b []byte, pos int64) error
 	onSkipped func(offset uint64, codec uint8)
 
 	section *storage.Section
-	place   Place // behind Piece
-	warned  bool  // that something cannot be sent to a legacy consumer
+	place   Place // the position after Piece
+	warned  bool  // onSkipped was called
 
 	window []byte // nil between Drop and Hold
-	lo, hi int64  // stretch of the section that it holds
+	lo, hi int64  // byte range of the section that window holds
 }
 
-// NewReader returns a reader of records from an offset on. read fills b from a section's byte pos on; leftOut is told once
-// of a batch with an application's codec.
-func NewReader(from uint64, read func(section *storage.Section, b []byte, pos int64) error, leftOut func(offset uint64, codec uint8)) Reader {
-	return Reader{from: from, read: read, onSkipped: leftOut}
+// NewReader returns a reader of the records from an offset on. read fills b from a section, starting at byte pos.
+// Batches with an application's codec are skipped, and onSkipped is called for the first one.
+func NewReader(from uint64, read func(section *storage.Section, b []byte, pos int64) error, onSkipped func(offset uint64, codec uint8)) Reader {
+	return Reader{from: from, read: read, onSkipped: onSkipped}
 }
 
-// Begin goes to the start of a section, which stays the caller's.
+// Begin moves to the start of a section. The caller keeps ownership of the section.
 func (r *Reader) Begin(section *storage.Section) { r.section, r.place = section, Place{} }
 
-// Hold lends the window.
+// Hold lends the reader a buffer to use as its window.
 func (r *Reader) Hold(window []byte) { r.window = window }
 
-// Drop takes the window back.
+// Drop returns the window to the caller.
 func (r *Reader) Drop() []byte {
 	b := r.window
 	r.window, r.lo, r.hi = nil, 0, 0
 	return b
 }
 
-// Place is where the reader is; Back goes there again.
+// Place returns the reader's position, for Back.
 func (r *Reader) Place() Place { return r.place }
 
-// Back goes to a place of the section, from which the same pieces come again.
+// Back rewinds to an earlier position in the section. Next then yields the same pieces again.
 func (r *Reader) Back(p Place) { r.place = p }
 
 // Piece is one legacy frame: the positions of its key and payload in the section.
@@ -70,7 +70,7 @@ type Piece struct {
 // Size is the length of the frame, bytes.
 func (p *Piece) Size() int64 { return protocol.HeaderSize + p.KeySize + p.ValueSize }
 
-// Header makes h the frame's header.
+// Header writes the frame's header to h.
 func (p *Piece) Header(h *protocol.Header) {
 	h.PutLegacy(p.Timestamp, p.Offset, uint32(p.KeySize), uint32(p.ValueSize), p.Records)
 }
@@ -78,11 +78,11 @@ func (p *Piece) Header(h *protocol.Header) {
 // Place is a Reader's position in a section, between two frames or two records. All positions are bytes from the
 // section's start.
 type Place struct {
-	pos, size int64 // of the frame; size 0 = it is not opened yet
-	at, end   int64 // of the next record, and of the end of the records
+	pos, size int64 // position and size of the frame; size 0 = not opened yet
+	at, end   int64 // positions of the next record and of the end of the records
 	left      uint32
 	layout    protocol.Layout
-	head      protocol.Header // of the frame
+	head      protocol.Header // the frame's header
 	timestamp uint64          // the producer's where the frame has one, else the append time
 }
 
@@ -108,12 +108,11 @@ func (r *Reader) Next() (bool, error) {
 	}
 }
 
-// knownFlags are those of preludes whose size this version knows.
+// knownFlags are the prelude flags whose fields this version can skip.
 const knownFlags = protocol.FlagProducer | protocol.FlagDeliverAt | protocol.FlagExpireAt | protocol.FlagLane | protocol.FlagTicket
 
-// open looks at the frame at p: it verifies it, a large opaque one excepted, which leaves without
-// being read, and finds its records. A frame with an application's codec has none, and a
-// compressed one is an error.
+// open verifies the frame at p and locates its records. A large opaque frame is not verified, because it is sent
+// without being read. A frame with an application's codec yields no records, and a compressed frame is an error.
 func (r *Reader) open(p *Place) error {
 	b, err := r.View(p.pos, protocol.HeaderSize)
 	if err != nil {
@@ -180,8 +179,7 @@ func (r *Reader) malformed(p *Place, what string) error {
 	return &protocol.Error{Code: protocol.BadFrame, Detail: fmt.Sprintf("%s of the frame at offset %d", what, p.head.Offset())}
 }
 
-// verify compares the check of a frame that the window does not hold whole; protocol.Frame.Sum
-// says what it is made of.
+// verify checks the checksum of a frame that is larger than the window. It must match protocol.Frame.Sum.
 func (r *Reader) verify(p *Place) error {
 	const stamped = 17 // bytes of the header that are hashed with the tail
 	var sum xxhash.Digest
@@ -209,16 +207,16 @@ func (r *Reader) verify(p *Place) error {
 	return nil
 }
 
-// The lengths in front of a record, and what they say for none; protocol.Record draws them.
+// The sizes of a record's length fields, and their values for a missing key or value. See protocol.Record.
 const (
 	recordLengths = 8
-	sparseDelta   = 4 // in front of those of a sparse record: its offset less the frame's
+	sparseDelta   = 4 // precedes the lengths of a sparse record: its offset minus the frame's
 	noKey         = 0xFFFF
 	tombstone     = 0xFFFFFFFF
 )
 
-// record makes the next record of the frame piece and moves p behind it. It is false for one
-// that is before the consumer's first offset, and behind the last.
+// record stores the frame's next record in Piece and advances p past it. It returns false for a record before the
+// consumer's first offset, and after the last record.
 func (r *Reader) record(p *Place) (wanted bool, err error) {
 	base, count := p.head.Offset(), p.head.RecordCount()
 	if p.layout == protocol.LayoutOpaque {
@@ -262,7 +260,7 @@ func (r *Reader) record(p *Place) (wanted bool, err error) {
 	return offset >= r.from, nil
 }
 
-// viewRecords is view of n bytes that must lie before the end of the records.
+// viewRecords is View for n bytes at p.at, which must lie within the frame's records.
 func (r *Reader) viewRecords(p *Place, n int) ([]byte, error) {
 	if p.at+int64(n) > p.end {
 		return nil, r.malformed(p, "records")
@@ -270,7 +268,7 @@ func (r *Reader) viewRecords(p *Place, n int) ([]byte, error) {
 	return r.View(p.at, n)
 }
 
-// View returns the section from pos on as far as the window has it: n bytes or more.
+// View returns at least n bytes of the section, starting at pos. It refills the window if necessary.
 func (r *Reader) View(pos int64, n int) ([]byte, error) {
 	if pos < r.lo || pos+int64(n) > r.hi {
 		b := r.window[:min(int64(len(r.window)), r.section.Size-pos)]

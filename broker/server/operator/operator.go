@@ -23,7 +23,7 @@ type Process interface {
 	LogLines(after uint64) operate.LogLinesReply
 }
 
-// Message is the payload of an answer.
+// Message is the payload of a response.
 type Message interface{ AppendTo([]byte) []byte }
 
 // Ask answers CONFIG, LOG_LEVEL and LOG_LINES; p may be nil. items is the item count for the response header.

@@ -11,8 +11,8 @@ const (
 	Subscriptions = 1 << 17
 )
 
-// Check refuses one more resource if the connection already holds each of them, or all connections together hold
-// most. Concurrent callers may exceed most by one each.
+// Check refuses one more resource if the connection's count, held, has reached the limit each, or the total, all, has
+// reached the limit most. Concurrent callers may each exceed most by one.
 //
 // Errors: protocol.Quota.
 func Check(what string, held, each int, all, most int64) error {

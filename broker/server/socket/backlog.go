@@ -6,36 +6,36 @@ import (
 	"sync/atomic"
 )
 
-// The backlog of a socket is how many bytes that cannot be sent yet the kernel takes for it.
+// A socket's backlog is the number of unsent bytes that the kernel accepts for it (TCP_NOTSENT_LOWAT).
 //
-// The kernel's own bound is 4 MiB for each, so that some hundred peers that read nothing use up the memory for all
-// connections, and nobody is answered any more. But a small one wakes the sender for every half of it, which is a
-// third of what serving a fast reader costs. So a few sockets at a time have a wide one, while they are fast:
+// The kernel's own limit is 4 MiB per socket, so a few hundred peers that stop reading exhaust the TCP memory of all
+// connections, and no client gets a response. A small backlog, however, wakes the sender each time half of it is sent,
+// which is a third of the cost of serving a fast reader. So only a few fast sockets at a time get a wide backlog:
 //
-//	         wideThreshold bytes of files within one look, and a place is free
+//	         wideThreshold file bytes between two Looks, and a slot is free
 //	narrow ─────────────────────────────────────────────────────────────▶ wide
 //	       ◀─────────────────────────────────────────────────────────────
-//	         a look finds less; the place is free when what is unsent fits the narrow one
+//	         Look finds fewer; the slot is freed once the unsent bytes fit narrowBacklog
 const (
 	narrowBacklog = 256 << 10 // bytes
 	wideBacklog   = 4 << 20   // bytes
 	wideThreshold = 8 << 20   // bytes
-	maxWide       = 32        // sockets of a server: 128 MiB, nearly all of it pages of the page cache
+	maxWide       = 32        // sockets per server: 128 MiB, nearly all of it shared with the page cache
 )
 
-// backlog is that of one socket.
+// backlog is the backlog state of one socket.
 type backlog struct {
-	slots *atomic.Int64 // immutable: counts those that are taken, by all sockets
-	sent  atomic.Int64  // bytes of files since the last look
+	slots *atomic.Int64 // immutable; counts the slots in use by all sockets of the server
+	sent  atomic.Int64  // bytes sent with sendfile since the last Look
 
 	// guarded by mu
 	mu      sync.Mutex
 	wide    bool
-	hasSlot bool // it counts among places
+	hasSlot bool // the socket is counted in slots
 	closed  bool
 }
 
-// countFileBytes counts n bytes, and widens the backlog when they earn it.
+// countFileBytes counts n bytes sent with sendfile, and widens the backlog at wideThreshold if a slot is free.
 func (s *Socket) countFileBytes(n int64) {
 	b := &s.backlog
 	if b.sent.Add(n) < wideThreshold {
@@ -69,7 +69,7 @@ func (s *Socket) Look() {
 	}
 }
 
-// drainBacklog waits, as a write would, until what is unsent fits the narrow backlog: then Close loses none of it.
+// drainBacklog blocks like a write until the unsent bytes fit the narrow backlog, so that Close does not discard them.
 func (s *Socket) drainBacklog() error {
 	b := &s.backlog
 	b.mu.Lock()
@@ -84,8 +84,8 @@ func (s *Socket) drainBacklog() error {
 	return s.WhenWritable(writable)
 }
 
-// releaseBacklog gives the place up for good. The kernel would keep what is unsent behind Close, where nobody
-// counts it, so a connection that has more than a narrow one can have is reset.
+// releaseBacklog frees the socket's slot permanently. After Close the kernel would keep the unsent bytes outside any
+// limit, so a connection with more than a narrow backlog can hold is reset.
 func (s *Socket) releaseBacklog() error {
 	b := &s.backlog
 	b.mu.Lock()

@@ -12,7 +12,7 @@ import (
 // unreachable. The kernel sends them at most two minutes apart.
 const lostPackets = 5
 
-// DetectsHangup tells whether AwaitHangup works on this connection.
+// DetectsHangup reports whether AwaitHangup works on this connection.
 func (s *Socket) DetectsHangup() bool {
 	_, ok := s.Under().(*net.TCPConn)
 	return ok
@@ -21,7 +21,7 @@ func (s *Socket) DetectsHangup() bool {
 // AwaitHangup waits, after Read returned io.EOF, until the connection is reset, times out or is shut in both
 // directions. It turns keepalive on, which finds a peer that closed its socket while nothing was sent to it.
 //
-// In any case the input gives its buffer back and Busy becomes false.
+// In every case the input releases its buffer and Busy becomes false.
 //
 // Errors: errors.ErrUnsupported unless DetectsHangup; those of the connection, such as net.ErrClosed.
 func (s *Socket) AwaitHangup() error {
@@ -47,8 +47,8 @@ func (s *Socket) AwaitHangup() error {
 	})
 }
 
-// Unreachable tells whether the peer's kernel has left several packets unanswered and acknowledged nothing for
-// the given time. The kernel of a peer that merely does not read keeps answering.
+// Unreachable reports whether the peer's kernel has left several packets unanswered and acknowledged nothing for the
+// given time. The kernel of a peer that merely does not read keeps answering.
 func (s *Socket) Unreachable(silence time.Duration) bool { return s.unanswered(lostPackets, silence) }
 
 func (s *Socket) unanswered(packets uint8, silence time.Duration) (lost bool) {

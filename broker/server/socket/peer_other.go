@@ -7,15 +7,15 @@ import (
 	"time"
 )
 
-// DetectsHangup is false here.
+// DetectsHangup is false on this platform.
 func (s *Socket) DetectsHangup() bool { return false }
 
-// AwaitHangup cannot wait here. The input gives its buffer back and Busy becomes false.
+// AwaitHangup is not supported on this platform. The input releases its buffer and Busy becomes false.
 func (s *Socket) AwaitHangup() error {
 	s.input.Idle()
 	s.busy.Store(false)
 	return errors.ErrUnsupported
 }
 
-// Unreachable is false here: the kernel's own timeouts end the connection.
+// Unreachable is false on this platform, where the kernel's own timeouts end the connection.
 func (s *Socket) Unreachable(time.Duration) bool { return false }

@@ -13,9 +13,9 @@ import (
 	"syscall"
 )
 
-// Input is where a socket puts what it reads.
+// Input provides the buffer that a socket reads into.
 type Input interface {
-	// Space is where the next bytes go; it is called when there may be some. It is never empty.
+	// Space returns the free part of the buffer, which is never empty. It is called when data may be available.
 	Space() []byte
 	// Idle is called when there is nothing to read, so that only the memory for unprocessed bytes is held.
 	Idle()
@@ -40,7 +40,7 @@ type Options struct {
 type Socket struct {
 	// immutable
 	net           net.Conn
-	raw           syscall.RawConn // nil = only net
+	raw           syscall.RawConn // nil if only net can be used: with TLS, without TCP, or outside Linux
 	input         Input
 	clock         *atomic.Int64
 	out           *atomic.Uint64
@@ -49,43 +49,43 @@ type Socket struct {
 
 	backlog backlog
 
-	// atomic, published by the one that writes
-	stalled atomic.Int64 // time since when a write has made no progress; 0 = none is under way
-	taken   atomic.Int64 // time when the peer last took something
+	// atomic, published by the writer
+	stalled atomic.Int64 // time of the current write's last progress; 0 = no write is in progress
+	taken   atomic.Int64 // time when the peer last accepted data
 
-	// atomic, published by the one that reads
-	busy atomic.Bool // something was read and may not be processed
+	// atomic, published by the reader
+	busy atomic.Bool // input was read and may still be unprocessed
 
-	// owned by the one that reads
+	// owned by the reader
 	readFunc func(fd uintptr) bool
 	readN    int
 	readErr  error
 	first    [1]byte
 	probed   bool // the last read went into first
 
-	// owned by the one that writes
+	// owned by the writer
 	moreFunc func(fd uintptr) bool
 	nowFunc  func(fd uintptr) bool
-	more     []byte // what is left of a header, or of what is written at once
+	more     []byte // unwritten bytes of the current WriteMore or WriteNow
 	fileFunc func(fd uintptr) bool
 	copyFunc func(fd uintptr) bool // made when sendfile is first refused
-	fd       int                   // of the file
+	fd       int                   // descriptor of the file that SendFile sends
 	filePos  int64
 	fileLeft int64
 	writeErr error
 }
 
-// Init makes s the socket of a connection. It is not copied afterwards.
+// Init initializes s for a connection. s must not be copied afterwards.
 func (s *Socket) Init(nc net.Conn, o Options) {
 	s.net, s.input, s.clock, s.out, s.sendfileBytes = nc, o.Input, o.Clock, o.Out, o.Sendfile
 	s.copied, s.backlog.slots = o.Copied, o.Wide
 	s.tune(o.Log)
 }
 
-// Net is the connection.
+// Net returns the connection.
 func (s *Socket) Net() net.Conn { return s.net }
 
-// Under is the connection below TLS, or the connection.
+// Under returns the connection below TLS, or the connection itself without TLS.
 func (s *Socket) Under() net.Conn {
 	if hidden, ok := s.net.(interface{ NetConn() net.Conn }); ok {
 		return hidden.NetConn()
@@ -118,7 +118,7 @@ func (s *Socket) CloseWrite() error {
 // Direct reports whether file ranges can be sent without copying, and bytes written without waiting.
 func (s *Socket) Direct() bool { return s.raw != nil }
 
-// Busy reports whether something was read that may not be processed; it is false while Read waits.
+// Busy reports whether input was read that may still be unprocessed. It is false while Read waits.
 func (s *Socket) Busy() bool { return s.busy.Load() }
 
 // Stalled is the time since which a write has made no progress, ns; 0 = no write is in progress.
@@ -130,7 +130,7 @@ func (s *Socket) Taken() int64 { return s.taken.Load() }
 // NoteTaken records that the peer accepted data now.
 func (s *Socket) NoteTaken() { s.taken.Store(s.clock.Load()) }
 
-// Write sends b, all of it or an error.
+// Write sends all of b, or returns an error.
 func (s *Socket) Write(b []byte) error {
 	if len(b) == 0 {
 		return nil
@@ -142,9 +142,9 @@ func (s *Socket) Write(b []byte) error {
 	return err
 }
 
-// readNet reads once through the net.Conn, which needs memory while it waits: one byte, where nothing
-// is left of what came before. What follows that byte is read next, into the input even if the
-// caller has discarded the byte: otherwise it would discard a whole run one byte per read.
+// readNet reads once through the net.Conn, which needs a buffer while it blocks. If no input is left over, it releases
+// the buffer and reads a single byte. The read after that always uses the full buffer, even if the caller has discarded
+// the byte: otherwise a refused run would be discarded one byte per read.
 func (s *Socket) readNet() (n int, err error) {
 	s.busy.Store(false)
 	s.probed = !s.probed && s.input.Rest()

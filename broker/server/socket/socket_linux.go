@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// tune finds out what the connection can do. The closures are kept: making them anew for
-// every call would allocate.
+// tune sets the socket options and, for plaintext TCP, enables raw system calls. The callbacks are cached because a
+// method value allocates.
 func (s *Socket) tune(log func() *slog.Logger) {
 	_, encrypted := s.net.(*tls.Conn)
 	tcp, ok := s.Under().(*net.TCPConn)
@@ -21,7 +21,7 @@ func (s *Socket) tune(log func() *slog.Logger) {
 	}
 	raw, err := tcp.SyscallConn()
 	if err != nil {
-		return // a closed connection; the first read says so
+		return // the connection is closed, which the first read reports
 	}
 	peer, ok := tcp.RemoteAddr().(*net.TCPAddr)
 	if err := setOptions(raw, ok && peer.IP.IsLoopback()); err != nil {
@@ -34,7 +34,7 @@ func (s *Socket) tune(log func() *slog.Logger) {
 	s.readFunc, s.moreFunc, s.nowFunc, s.fileFunc = s.tryRead, s.tryMore, s.tryNow, s.trySendfile
 }
 
-// setBacklog bounds the bytes that are unsent; what is on its way does not count. Only where Direct is true.
+// setBacklog limits the socket's unsent bytes. Bytes in flight do not count. It requires Direct.
 func (s *Socket) setBacklog(bytes int) error {
 	var refused error
 	err := s.raw.Control(func(fd uintptr) {
@@ -43,7 +43,7 @@ func (s *Socket) setBacklog(bytes int) error {
 	return errors.Join(err, refused)
 }
 
-// writable reports whether a write would not wait. Asking has the kernel report it when that changes.
+// writable reports whether a write would not block. The poll also makes the kernel signal when that changes.
 func writable(fd uintptr) bool {
 	for {
 		if n, err := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLOUT}}, 0); err != unix.EINTR {
@@ -54,10 +54,9 @@ func writable(fd uintptr) bool {
 
 // setOptions gives a socket the narrow backlog.
 //
-// For a peer on this machine it takes the plainest congestion control. Hosts whose
-// default paces (bbr) arm a timer for every burst, which on loopback, where nothing is
-// congested, costs as much as the copying (measured: catch-up 26 to 35 ms of broker CPU per
-// million messages, 16 to 26 without).
+// For a loopback peer it also selects reno congestion control. A default that paces (bbr) arms a timer for every burst,
+// which on loopback costs as much as the copying (measured: a catch-up takes 26 to 35 ms of broker CPU per million
+// messages with pacing, and 16 to 26 without).
 func setOptions(raw interface{ Control(func(uintptr)) error }, local bool) error {
 	var calm, bound error
 	err := raw.Control(func(fd uintptr) {
@@ -103,8 +102,7 @@ func (s *Socket) Read() (int, error) {
 	return s.readN, s.readErr
 }
 
-// tryRead is the body of Read: true when it has a result, false to be called again when the
-// socket is readable.
+// tryRead is the RawConn callback of Read. It returns false to be called again when the socket is readable.
 func (s *Socket) tryRead(fd uintptr) bool {
 	s.readN, s.readErr = 0, nil
 	s.busy.Store(true)
@@ -128,7 +126,7 @@ func (s *Socket) tryRead(fd uintptr) bool {
 	}
 }
 
-// WriteMore sends b knowing that more follows at once: the kernel joins both.
+// WriteMore sends b with MSG_MORE, so that the kernel coalesces it with the write that must follow at once.
 func (s *Socket) WriteMore(b []byte) error {
 	if s.raw == nil {
 		return s.Write(b)
@@ -180,7 +178,7 @@ func (s *Socket) tryNow(fd uintptr) bool {
 	return true
 }
 
-// WriteFd writes what the socket takes of b at once; fd is what WhenWritable gave.
+// WriteFd writes as much of b as the socket accepts without blocking. fd comes from a WhenWritable callback.
 func (s *Socket) WriteFd(fd uintptr, b []byte) (n int, err error) {
 	for n < len(b) && err == nil {
 		var m int
@@ -215,8 +213,8 @@ func (s *Socket) WhenWritable(f func(fd uintptr) bool) error {
 	return err
 }
 
-// SendFile sends size bytes of the file from pos on, all of them or an error. Only where Direct
-// is true. When the kernel refuses sendfile, at the start or midway, the rest is copied.
+// SendFile sends size bytes of the file starting at pos, or returns an error. It requires Direct. If the kernel refuses
+// sendfile, at the start or midway, the rest is copied.
 func (s *Socket) SendFile(file uintptr, pos, size int64) error {
 	s.fd, s.filePos, s.fileLeft, s.writeErr = int(file), pos, size, nil
 	s.stalled.Store(s.clock.Load())

@@ -17,7 +17,7 @@ func (s *Socket) Kernel() Kernel { return Kernel{} }
 // Errors: io.EOF, those of the connection.
 func (s *Socket) Read() (int, error) { return s.readNet() }
 
-// WriteMore sends b knowing that more follows at once.
+// WriteMore is Write on this platform.
 func (s *Socket) WriteMore(b []byte) error { return s.Write(b) }
 
 // WriteNow is not supported on this platform.
