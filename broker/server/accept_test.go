@@ -42,7 +42,7 @@ func (l *pipes) Close() error { l.once.Do(func() { close(l.closed) }); return ni
 
 func (l *pipes) Addr() net.Addr { return &net.TCPAddr{} }
 
-func TestAFullTableOfFilesDoesNotEndTheAcceptLoopAndPipesAreServed(t *testing.T) {
+func TestAcceptSurvivesEMFILEAndServesPipes(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t, brokertest.Options{Dir: t.TempDir()}) // real files, which sendfile could serve
 		l := &pipes{conns: make(chan net.Conn), closed: make(chan struct{})}
@@ -87,7 +87,7 @@ func (c *tardy) Read(b []byte) (int, error) {
 	return n, err
 }
 
-func TestACutConnectionIsCountedOnceHoweverLongItTakesToGo(t *testing.T) {
+func TestTimeoutOfAConnectionIsCountedOnce(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		l := &pipes{conns: make(chan net.Conn), closed: make(chan struct{})}

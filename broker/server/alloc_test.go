@@ -81,7 +81,7 @@ func TestHermitIngestAllocatesNothingPerFrame(t *testing.T) {
 	})
 }
 
-func TestPushAllocatesNothingPerRun(t *testing.T) {
+func TestDeliveryAllocatesNothingPerRun(t *testing.T) {
 	system.Isolated(t, func(t *testing.T) {
 		b := brokertest.Start(t)
 		p := connect(t, b)
@@ -130,8 +130,8 @@ func TestSendfileAllocatesNothingPerRun(t *testing.T) {
 	})
 }
 
-// TestAMessageThroughAQueueAllocatesNothing: published, handed out, acked.
-func TestAMessageThroughAQueueAllocatesNothing(t *testing.T) {
+// TestQueueAllocatesNothingPerMessage: published, handed out, acked.
+func TestQueueAllocatesNothingPerMessage(t *testing.T) {
 	system.Isolated(t, func(t *testing.T) {
 		skipRaced(t)
 		for _, level := range []protocol.Level{protocol.LevelWritten, protocol.LevelDurable} {

@@ -19,9 +19,9 @@ func taken() uint64 {
 	return m.TotalAlloc
 }
 
-// TestAnnouncedSizesCostTheBrokerNothing sends headers that announce the largest sizes there are, allowed and not,
+// TestLimitsAnnouncedFrameSizesReserveNoMemory sends headers that announce the largest sizes there are, allowed and not,
 // in both protocols, and not a byte of what they announce: all of them together take less than 8 MiB, also for a moment.
-func TestAnnouncedSizesCostTheBrokerNothing(t *testing.T) {
+func TestLimitsAnnouncedFrameSizesReserveNoMemory(t *testing.T) {
 	system.Isolated(t, func(t *testing.T) {
 		b := brokertest.Start(t)
 		p := connect(t, b)

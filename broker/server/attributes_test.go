@@ -17,8 +17,8 @@ func later(d time.Duration, values ...string) []byte {
 	return attributed(protocol.Prelude{Flags: protocol.FlagDeliverAt, DeliverAt: uint64(time.Now().Add(d).UnixNano())}, values...)
 }
 
-// TestDelayedRunsAreAnsweredWithTickets: among ordinary runs, in order.
-func TestDelayedRunsAreAnsweredWithTickets(t *testing.T) {
+// TestDelayedRunsAreAckedWithTickets: among ordinary runs, in order.
+func TestDelayedRunsAreAckedWithTickets(t *testing.T) {
 	for _, level := range []protocol.Level{protocol.LevelWritten, protocol.LevelDurable} {
 		t.Run(level.String(), func(t *testing.T) {
 			testenv.Run(t, func(t *testing.T) {
@@ -64,7 +64,7 @@ func TestDelayedRunsAreAnsweredWithTickets(t *testing.T) {
 	}
 }
 
-func TestRunsThatMixDelayedMessagesWithOthersAreRefused(t *testing.T) {
+func TestDelayedAndImmediateMessagesInOneRunAreRefused(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		_, p, h := queueOn(t)
 		for _, frames := range [][][]byte{{batch("a"), later(time.Hour, "b")}, {later(time.Hour, "b"), batch("a")}} {
@@ -80,7 +80,7 @@ func TestRunsThatMixDelayedMessagesWithOthersAreRefused(t *testing.T) {
 	})
 }
 
-func TestDelayedMessagesComeWhenTheyAreDueOrFired(t *testing.T) {
+func TestDelayedMessagesArriveWhenDueOrFired(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b, p, h := queueOn(t)
 		legacy := dialHermit(t, b.Addr(), protocol.LegacyHello{Kind: protocol.LegacyConsume, Group: "g", Topic: "t"})
@@ -134,7 +134,7 @@ func TestDelayedMessagesComeWhenTheyAreDueOrFired(t *testing.T) {
 	})
 }
 
-func TestExpiredMessagesAreAppendedAndNotHandedOut(t *testing.T) {
+func TestExpiredMessagesAreAppendedButNotDelivered(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		_, p, h := queueOn(t)
 		past := attributed(protocol.Prelude{Flags: protocol.FlagExpireAt, ExpireAt: 1}, "old")
@@ -152,7 +152,7 @@ func TestExpiredMessagesAreAppendedAndNotHandedOut(t *testing.T) {
 	})
 }
 
-func TestHigherLanesAreHandedOutFirst(t *testing.T) {
+func TestPriorityLanesAreDeliveredHighestFirst(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		_, p, h := queueOn(t)
 		for i := range 20 {

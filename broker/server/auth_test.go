@@ -17,7 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol/scram"
 )
 
-func TestStrangersMaySayNothingButHelloAndAuth(t *testing.T) {
+func TestAuthAllowsOnlyHelloAndAuthBeforeLogin(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := startSecured(t)
 		for _, o := range protocol.Opcodes {
@@ -51,7 +51,7 @@ func TestStrangersMaySayNothingButHelloAndAuth(t *testing.T) {
 	})
 }
 
-func TestTheLegacyProtocolIsNotServedWhereClientsHaveToSayWhoTheyAre(t *testing.T) {
+func TestAuthDisablesTheLegacyProtocol(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := startSecured(t, func(o *server.Options) { o.Legacy = "on" })
 		c := dialHermit(t, s.Addr(), protocol.LegacyHello{Kind: protocol.LegacyProduce, Topic: "t"})
@@ -61,7 +61,7 @@ func TestTheLegacyProtocolIsNotServedWhereClientsHaveToSayWhoTheyAre(t *testing.
 	})
 }
 
-func TestPasswordsOpenTheDoor(t *testing.T) {
+func TestAuthAcceptsPasswords(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := startSecured(t)
 		p := s.hello()
@@ -78,8 +78,8 @@ func TestPasswordsOpenTheDoor(t *testing.T) {
 	})
 }
 
-// TestWrongAnswersAreAllTheSame: nobody learns whether a user exists, neither from the answer nor from the work.
-func TestWrongAnswersAreAllTheSame(t *testing.T) {
+// TestAuthFailuresAreIndistinguishable: nobody learns whether a user exists, neither from the answer nor from the work.
+func TestAuthFailuresAreIndistinguishable(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := startSecured(t)
 		require.NoError(t, s.guard.Change(func(from *auth.Table) (*auth.Table, error) {
@@ -105,7 +105,7 @@ func TestWrongAnswersAreAllTheSame(t *testing.T) {
 	})
 }
 
-func TestProofsAreGoodForOneExchange(t *testing.T) {
+func TestAuthProofsCannotBeReplayed(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := startSecured(t)
 		c, err := scram.NewClient("root", "root's", "nonce")
@@ -134,8 +134,8 @@ func TestProofsAreGoodForOneExchange(t *testing.T) {
 	})
 }
 
-// TestGuessersAreSlowedDownAndDoNotFloodTheLog sends 10,000 attempts from one address.
-func TestGuessersAreSlowedDownAndDoNotFloodTheLog(t *testing.T) {
+// TestAuthThrottlesGuessingWithoutFloodingTheLog sends 10,000 attempts from one address.
+func TestAuthThrottlesGuessingWithoutFloodingTheLog(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := startSecured(t)
 		p := s.hello()
@@ -176,7 +176,7 @@ func TestGuessersAreSlowedDownAndDoNotFloodTheLog(t *testing.T) {
 	})
 }
 
-func TestTokensOpenTheDoorUntilTheyExpireOrAreTakenAway(t *testing.T) {
+func TestAuthAcceptsTokensUntilExpiredOrRevoked(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := startSecured(t)
 		root := s.as("root")
@@ -206,7 +206,7 @@ func TestTokensOpenTheDoorUntilTheyExpireOrAreTakenAway(t *testing.T) {
 	})
 }
 
-func TestUsersAndRulesAreChangedOverTheWire(t *testing.T) {
+func TestAuthUsersAndRulesAreChangedOverTheWire(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := startSecured(t)
 		root := s.as("root")
@@ -240,7 +240,7 @@ func TestUsersAndRulesAreChangedOverTheWire(t *testing.T) {
 	})
 }
 
-func TestUsersCannotBePlantedWhereNobodySaysWhoHeIs(t *testing.T) {
+func TestAuthOffRefusesUserAdministration(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p := connect(t, b)
@@ -271,8 +271,8 @@ func TestUsersCannotBePlantedWhereNobodySaysWhoHeIs(t *testing.T) {
 	})
 }
 
-// TestIngestOfUsersAllocatesNothingPerFrame: rights and quotas are looked at for every run.
-func TestIngestOfUsersAllocatesNothingPerFrame(t *testing.T) {
+// TestAuthIngestAllocatesNothingPerFrame: rights and quotas are looked at for every run.
+func TestAuthIngestAllocatesNothingPerFrame(t *testing.T) {
 	system.Isolated(t, func(t *testing.T) {
 		s := startSecured(t)
 		s.user("app", access.RoleProducer)

@@ -19,7 +19,7 @@ func (p *peer) cleanup(op protocol.Opcode, flags uint16, topic string, m message
 	return reply.Items
 }
 
-func TestCleanupIsAskedForByPartitionOrForAll(t *testing.T) {
+func TestCleanupTargetsOnePartitionOrAll(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p := connect(t, b)

@@ -64,7 +64,7 @@ func nodeStat(n *clustertest.Node, name string) uint64 {
 	return (&protocol.Stats{Items: n.Server.Stats()}).Get(name)
 }
 
-func TestMemberServesPartitionsOfEveryLeader(t *testing.T) {
+func TestClusterNodeServesPartitionsOfEveryLeader(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := startLed(t, 0, 1, 2)
 		for _, n := range c.Nodes {
@@ -103,7 +103,7 @@ func TestMemberServesPartitionsOfEveryLeader(t *testing.T) {
 	})
 }
 
-func TestMemberEndsHandlesAndSubscriptionsAfterATransfer(t *testing.T) {
+func TestClusterNodeEndsHandlesAndSubscriptionsAfterATransfer(t *testing.T) {
 	viaEach(t, func(t *testing.T, c *clustertest.Cluster, p *peer) {
 		old := p.open("t", 0).Handle
 		p.publish(old, protocol.LevelTopic, "a")
@@ -128,7 +128,7 @@ func TestMemberEndsHandlesAndSubscriptionsAfterATransfer(t *testing.T) {
 	})
 }
 
-func TestMemberKeepsTheClientWhenAFormerLeaderDies(t *testing.T) {
+func TestClusterNodeKeepsTheClientWhenAFormerLeaderDies(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := startLed(t, 1)
 		p := joinNode(t, c.Nodes[0])
@@ -141,7 +141,7 @@ func TestMemberKeepsTheClientWhenAFormerLeaderDies(t *testing.T) {
 }
 
 // A released client would take any refusal for "not appended" and give the sequence number to another message.
-func TestMemberNeverAnswersARunOfUnknownOutcome(t *testing.T) {
+func TestClusterNodeNeverAnswersARunOfUnknownOutcome(t *testing.T) {
 	viaEach(t, func(t *testing.T, c *clustertest.Cluster, p *peer) {
 		handle := p.open("t", 0).Handle
 		c.Cut(c.Nodes[0], c.Nodes[1])
@@ -151,7 +151,7 @@ func TestMemberNeverAnswersARunOfUnknownOutcome(t *testing.T) {
 	})
 }
 
-func TestFormerLeaderDoesNotAnswerFromMemory(t *testing.T) {
+func TestClusterFormerLeaderDoesNotAnswerFromMemory(t *testing.T) {
 	numbered := attributed(protocol.Prelude{Flags: protocol.FlagProducer, ProducerID: 9, FirstSequence: 40}, "a")
 	unanswered := func(t *testing.T, p *peer) { p.eof() }
 	refusedWith := func(codes ...protocol.Code) func(*testing.T, *peer) {
@@ -213,7 +213,7 @@ func TestFormerLeaderDoesNotAnswerFromMemory(t *testing.T) {
 	}
 }
 
-func TestMemberWithoutQuorumRefusesOpenAndStaysResponsive(t *testing.T) {
+func TestClusterNodeWithoutQuorumRefusesOpenAndStaysResponsive(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := startLed(t, 1)
 		earlier := joinNode(t, c.Nodes[0])
@@ -244,7 +244,7 @@ func TestMemberWithoutQuorumRefusesOpenAndStaysResponsive(t *testing.T) {
 }
 
 // A client may publish what it made of a message and ack that message without waiting in between.
-func TestMemberSettlesOnlyAfterEarlierRunsAreAnswered(t *testing.T) {
+func TestClusterNodeSettlesOnlyAfterEarlierRunsAreAnswered(t *testing.T) {
 	for name, leaders := range map[string][]int{"run forwarded": {1, 0}, "settle forwarded": {0, 2}, "both forwarded": {1, 2}} {
 		t.Run(name, func(t *testing.T) {
 			testenv.Run(t, func(t *testing.T) {
@@ -278,7 +278,7 @@ func TestMemberSettlesOnlyAfterEarlierRunsAreAnswered(t *testing.T) {
 	}
 }
 
-func TestMemberAnswersForwardedRunsAfterAHalfClose(t *testing.T) {
+func TestClusterNodeAnswersForwardedRunsAfterAHalfClose(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		p := joinNode(t, startLed(t, 1).Nodes[0])
 		handle := p.open("t", 0).Handle
@@ -291,7 +291,7 @@ func TestMemberAnswersForwardedRunsAfterAHalfClose(t *testing.T) {
 }
 
 // Local and forwarded subscriptions share one connection, and a client that reads nothing costs one buffer per link.
-func TestMemberInterleavesLeadersForASlowReader(t *testing.T) {
+func TestClusterNodeInterleavesLeadersForASlowReader(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		const each = 24
 		c := startLed(t, 0, 1, 2)
@@ -319,7 +319,7 @@ func TestMemberInterleavesLeadersForASlowReader(t *testing.T) {
 	})
 }
 
-func TestDrainingMemberLetsAForwardedConsumerFinish(t *testing.T) {
+func TestClusterDrainLetsAForwardedConsumerFinish(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := startLed(t, 1)
 		p := dial(t, c.Nodes[0].Addr)

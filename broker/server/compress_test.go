@@ -43,7 +43,7 @@ func (p *peer) publishCompressed(handle uint32, from, n int) protocol.Frame {
 	return f
 }
 
-func TestACompressedFrameIsStoredAsItCameOnlyWhereTheTopicAsksForIt(t *testing.T) {
+func TestCompressionIsStoredOnlyIfTheTopicEnablesIt(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p := connectDecompressing(t, b)
@@ -70,7 +70,7 @@ func TestACompressedFrameIsStoredAsItCameOnlyWhereTheTopicAsksForIt(t *testing.T
 
 var listed50 = listed(0, 50, 100)
 
-func TestADamagedStreamIsRefusedAtPublish(t *testing.T) {
+func TestCompressionDamageIsRefusedAtPublish(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		p := connectDecompressing(t, testenv.Start(t))
 		p.create("t", compressOn)
@@ -86,7 +86,7 @@ func TestADamagedStreamIsRefusedAtPublish(t *testing.T) {
 	})
 }
 
-func TestAQueueSlicesCompressedFrames(t *testing.T) {
+func TestCompressionQueueSlicesCompressedFrames(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		p := connectDecompressing(t, testenv.Start(t))
 		p.create("t", compressOn)
@@ -106,7 +106,7 @@ func TestAQueueSlicesCompressedFrames(t *testing.T) {
 	})
 }
 
-func TestOlderClientsAreRefusedWhileATopicIsCompressed(t *testing.T) {
+func TestCompressionRefusesOlderClients(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p, stream, worker := connectDecompressing(t, b), connect(t, b), connect(t, b)
@@ -165,7 +165,7 @@ func (l *compressLog) String() string {
 	return string(l.text)
 }
 
-func TestAHermitConsumerIsClosedAtCompressedData(t *testing.T) {
+func TestCompressionClosesAHermitConsumer(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		var log compressLog
 		b := testenv.Start(t, brokertest.Options{Log: &log})
@@ -191,7 +191,7 @@ func TestAHermitConsumerIsClosedAtCompressedData(t *testing.T) {
 	})
 }
 
-func TestAnOlderWorkerGetsACompactedFrameDecompressed(t *testing.T) {
+func TestCompressionIsRemovedFromACompactedFrameForAnOlderWorker(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p := connectDecompressing(t, b)
@@ -218,7 +218,7 @@ func TestAnOlderWorkerGetsACompactedFrameDecompressed(t *testing.T) {
 	})
 }
 
-func TestOlderClientsOfACompressedTopicOnACluster(t *testing.T) {
+func TestCompressionWithOlderClientsInACluster(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		var log compressLog
 		c := clustertest.Start(t, clustertest.Options{Log: &log})

@@ -93,8 +93,8 @@ func firstRead(ctx context.Context, c *client.Client, topic string) error {
 	return nil
 }
 
-// TestADenyHoldsForEveryOpcode fails for an opcode of protocol.Opcodes until it is classified here.
-func TestADenyHoldsForEveryOpcode(t *testing.T) {
+// TestDenyAppliesToEveryOpcode fails for an opcode of protocol.Opcodes until it is classified here.
+func TestDenyAppliesToEveryOpcode(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		w := newDenyWorld(t)
 		protected := []string{"pay", "pay.dlq", "failed", "failed.again"}
@@ -126,7 +126,7 @@ func TestADenyHoldsForEveryOpcode(t *testing.T) {
 		}
 		filtersFaults := func(protocol.Opcode, string) {} // TestHealthNamesOnlyTopicsThatTheUserMayDescribe
 		reachesNoTopic := func(protocol.Opcode, string) {}
-		needsAnAllowedRequest := func(protocol.Opcode, string) {} // TestWhatWasBegunEndsWithItsRight, TestAMemberLeavesWhenItsTopicIsDenied
+		needsAnAllowedRequest := func(protocol.Opcode, string) {} // TestRightsRevocationEndsRunningOperations, TestDenyRemovesAGroupMember
 		classes := map[protocol.Opcode]probe{
 			protocol.OpOpen: func(op protocol.Opcode, topic string) { refused(op, 0, topic, &protocol.Open{}) },
 			protocol.OpGroupJoin: func(op protocol.Opcode, topic string) {
@@ -194,7 +194,7 @@ func TestADenyHoldsForEveryOpcode(t *testing.T) {
 	})
 }
 
-func TestADenyOutlivesTheSourceAndEndsWithTheLetters(t *testing.T) {
+func TestDenyOnDeadLettersOutlivesTheSourceTopic(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		w := newDenyWorld(t)
 		w.user("eve", 0, allBut("pay", access.AllRights)...)
@@ -218,7 +218,7 @@ func TestADenyOutlivesTheSourceAndEndsWithTheLetters(t *testing.T) {
 	})
 }
 
-func TestAReaderEndsBeforeTheFirstDeniedLetter(t *testing.T) {
+func TestDenyEndsAReaderBeforeTheFirstDeniedDeadLetter(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		w := newDenyWorld(t)
 		w.user("eve", 0, allBut("pay", access.AllRights)...)
@@ -236,7 +236,7 @@ func TestAReaderEndsBeforeTheFirstDeniedLetter(t *testing.T) {
 	})
 }
 
-func TestAMemberLeavesWhenItsTopicIsDenied(t *testing.T) {
+func TestDenyRemovesAGroupMember(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		w := newDenyWorld(t)
 		w.user("eve", access.RoleConsumer)
@@ -255,7 +255,7 @@ func TestAMemberLeavesWhenItsTopicIsDenied(t *testing.T) {
 	})
 }
 
-func TestADenyOfOneRightHoldsWhereAnotherIsAllowed(t *testing.T) {
+func TestDenyOfOneRightHoldsWhereAnotherIsAllowed(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		w := newDenyWorld(t)
 		ctx := t.Context()
@@ -298,7 +298,7 @@ func TestADenyOfOneRightHoldsWhereAnotherIsAllowed(t *testing.T) {
 	})
 }
 
-func TestAConsumerMayCreateItsSubscriptionBeforeTheTopic(t *testing.T) {
+func TestDenyLetsAConsumerCreateItsSubscriptionBeforeTheTopic(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		w := denyWorld{secured: startSecured(t)}
 		w.user("worker", access.RoleConsumer)
@@ -315,7 +315,7 @@ func TestAConsumerMayCreateItsSubscriptionBeforeTheTopic(t *testing.T) {
 func unixNanos() int64 { return time.Now().UnixNano() }
 
 // The first release recorded no origins: they are derived from its subscriptions, and then saved.
-func TestOriginsAreDerivedFromSubscriptionsAtTheStart(t *testing.T) {
+func TestDenyOriginsAreRebuiltFromSubscriptionsAtStartup(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		disk := vfs.NewMem()
 		b, err := broker.Open(broker.Options{FS: disk, Now: unixNanos})
@@ -336,7 +336,7 @@ func TestOriginsAreDerivedFromSubscriptionsAtTheStart(t *testing.T) {
 	})
 }
 
-func TestHTTPEscapesNamesAndLeavesOutTopicsThatEveryoneIsDenied(t *testing.T) {
+func TestDenyForEveryoneHidesTopicsFromHTTPAndNamesAreEscaped(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		g, err := guard.Open(vfs.NewMem(), unixNanos, slog.New(slog.DiscardHandler))
 		require.NoError(t, err)
@@ -381,7 +381,7 @@ func TestHTTPEscapesNamesAndLeavesOutTopicsThatEveryoneIsDenied(t *testing.T) {
 	})
 }
 
-func TestGroupTotalsLeaveOutDeniedTopics(t *testing.T) {
+func TestDenyExcludesTopicsFromGroupTotals(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		w := newDenyWorld(t)
 		w.user("eve", 0, allBut("pay", access.AllRights)...)
@@ -412,7 +412,7 @@ func TestGroupTotalsLeaveOutDeniedTopics(t *testing.T) {
 	})
 }
 
-func TestTheIDOfATopicNeedsOnlyTheRightToOpenIt(t *testing.T) {
+func TestRightsToOpenATopicSufficeForItsID(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		w := newDenyWorld(t)
 		w.user("reader", 0, on(access.ResourceTopic, "mine", protocol.RightRead))

@@ -10,8 +10,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// TestEveryOpcodeIsServedOrRefused compares dispatch with the one table of opcodes.
-func TestEveryOpcodeIsServedOrRefused(t *testing.T) {
+// TestDispatchServesOrRefusesEveryOpcode compares dispatch with the one table of opcodes.
+func TestDispatchServesOrRefusesEveryOpcode(t *testing.T) {
 	for _, row := range protocol.Opcodes {
 		t.Run(row.Name, func(t *testing.T) {
 			require.Equal(t, operation.Of(row.Opcode).Handler == operation.Connection, handlers[row.Opcode] != nil, "handler in the server")

@@ -23,7 +23,7 @@ func faulty(t *testing.T, decide func(vfs.Op) error) *brokertest.Broker {
 	return startBroker(t, brokertest.Options{Broker: func(o *broker.Options) { o.FS = vfs.Fault(o.FS, decide) }})
 }
 
-func TestAckIsRefusedWhenTheDiskFailsUnderIt(t *testing.T) {
+func TestDiskFailureRefusesThePendingAck(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		var failing atomic.Bool
 		b := faulty(t, func(op vfs.Op) error {
@@ -55,7 +55,7 @@ func TestAckIsRefusedWhenTheDiskFailsUnderIt(t *testing.T) {
 	})
 }
 
-func TestFullDiskRefusesAndRecoversWithoutRestart(t *testing.T) {
+func TestDiskFullRefusesAndRecoversWithoutRestart(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		var full atomic.Bool
 		b := faulty(t, func(op vfs.Op) error {
@@ -82,7 +82,7 @@ func TestFullDiskRefusesAndRecoversWithoutRestart(t *testing.T) {
 	})
 }
 
-func TestASettlementAfterAFullDiskEndedItsSubscriptionNamesTheDisk(t *testing.T) {
+func TestDiskFullIsReportedToALateSettle(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b, p, h := queueOn(t)
 		p.publish(h, protocol.LevelTopic, "a")
@@ -100,7 +100,7 @@ func TestASettlementAfterAFullDiskEndedItsSubscriptionNamesTheDisk(t *testing.T)
 	})
 }
 
-func TestDamageIsToldAndCanBeSkipped(t *testing.T) {
+func TestStreamDamageIsReportedAndCanBeSkipped(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t, brokertest.Options{Dir: t.TempDir()})
 		p := connect(t, b)
@@ -149,7 +149,7 @@ func TestDamageIsToldAndCanBeSkipped(t *testing.T) {
 	})
 }
 
-func TestRetentionUnderAReaderIsToldAsAPosition(t *testing.T) {
+func TestStreamOvertakenByRetentionReportsThePosition(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p := connect(t, b)
@@ -183,7 +183,7 @@ func TestRetentionUnderAReaderIsToldAsAPosition(t *testing.T) {
 	})
 }
 
-func TestFramesLargerThanTheClientTakesEndTheSubscription(t *testing.T) {
+func TestStreamEndsAtAFrameAboveTheClientsLimit(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		q := connect(t, b)

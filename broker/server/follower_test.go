@@ -30,7 +30,7 @@ func followed(t *testing.T, m protocol.Subscribe) (b *brokertest.Broker, publish
 	return b, func(value string) { p.publish(handle, protocol.LevelTopic, value) }, c
 }
 
-func TestALoneFollowerIsServedByTheAppender(t *testing.T) {
+func TestTailLoneConsumerIsServedByTheAppender(t *testing.T) {
 	b, publish, c := followed(t, protocol.Subscribe{From: protocol.Start, Credit: 1 << 40})
 	pumps := stat(b, "pumps_started")
 	for i := range uint64(200) {
@@ -42,7 +42,7 @@ func TestALoneFollowerIsServedByTheAppender(t *testing.T) {
 }
 
 // The socket fills up amid a run that the appender began, or the run is too long for him from the start.
-func TestAFollowerThatTakesNothingHoldsUpNoProducer(t *testing.T) {
+func TestTailStalledConsumerBlocksNoProducer(t *testing.T) {
 	system.Test(t)
 	for _, size := range []int{11_111, 100_000} {
 		b, publish, c := followed(t, protocol.Subscribe{From: protocol.Start, Credit: 1 << 40})
@@ -59,7 +59,7 @@ func TestAFollowerThatTakesNothingHoldsUpNoProducer(t *testing.T) {
 	}
 }
 
-func TestTheLastRunEndsItsSubscriptionWhoeverSendsIt(t *testing.T) {
+func TestTailLastRunEndsTheSubscriptionFromAppenderOrPump(t *testing.T) {
 	for _, size := range []int{10, 100_000} {
 		b, publish, c := followed(t, protocol.Subscribe{From: protocol.Start, HasTo: true, To: protocol.At(1), Credit: 1 << 40})
 		publish(strings.Repeat("x", size))
@@ -69,7 +69,7 @@ func TestTheLastRunEndsItsSubscriptionWhoeverSendsIt(t *testing.T) {
 	}
 }
 
-func TestAReadForSeveralPartitionsLeavesDeliveriesToPumps(t *testing.T) {
+func TestTailReadForSeveralPartitionsLeavesDeliveriesToPumps(t *testing.T) {
 	system.Test(t)
 	b, _, c := followed(t, protocol.Subscribe{From: protocol.Start, Credit: 1 << 40})
 	p := connect(t, b)
@@ -86,7 +86,7 @@ func TestAReadForSeveralPartitionsLeavesDeliveriesToPumps(t *testing.T) {
 	require.Greater(t, stat(b, "pumps_started")-pumps, uint64(10))
 }
 
-func TestFollowersLeaveWhileSeveralProducersServeThem(t *testing.T) {
+func TestTailConsumersLeaveWhileSeveralProducersServeThem(t *testing.T) {
 	b := brokertest.Start(t)
 	producers := []*peer{connect(t, b), connect(t, b), connect(t, b)}
 	producers[0].create("t", floor(protocol.LevelWritten))

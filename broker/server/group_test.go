@@ -14,7 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-func TestMembersShareThePartitionsAndOnlyWhatMovesPauses(t *testing.T) {
+func TestGroupRebalancePausesOnlyMovedPartitions(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		admin := connect(t, b)
@@ -43,7 +43,7 @@ func TestMembersShareThePartitionsAndOnlyWhatMovesPauses(t *testing.T) {
 
 func first(h *protocol.Header, _ []byte) *protocol.Header { return h }
 
-func TestAMemberWhoseConnectionIsKilledIsReplaced(t *testing.T) {
+func TestGroupReplacesAMemberWhoseConnectionIsKilled(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		connect(t, b).create("t", partitions(2))
@@ -57,7 +57,7 @@ func TestAMemberWhoseConnectionIsKilledIsReplaced(t *testing.T) {
 	})
 }
 
-func TestAMemberThatComesBackGoesOnWithoutAPause(t *testing.T) {
+func TestGroupMemberReconnectsWithoutAPause(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		connect(t, b).create("t", partitions(2))
@@ -77,9 +77,9 @@ func TestAMemberThatComesBackGoesOnWithoutAPause(t *testing.T) {
 	})
 }
 
-// TestAZombieIsFenced: a member that does not give a partition up loses it, and what it does with
+// TestGroupFencesAZombieMember: a member that does not give a partition up loses it, and what it does with
 // it afterwards is refused.
-func TestAZombieIsFenced(t *testing.T) {
+func TestGroupFencesAZombieMember(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		admin := connect(t, b)
@@ -136,7 +136,7 @@ func TestAZombieIsFenced(t *testing.T) {
 	})
 }
 
-func TestCommitRules(t *testing.T) {
+func TestGroupCommitRules(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p := connect(t, b)
@@ -189,7 +189,7 @@ func TestCommitRules(t *testing.T) {
 	})
 }
 
-func TestAGroupWithMembersIsNoMoreCommittedAlone(t *testing.T) {
+func TestGroupWithMembersRefusesCommitsWithoutAnEpoch(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p := connect(t, b)
@@ -216,7 +216,7 @@ func TestAGroupWithMembersIsNoMoreCommittedAlone(t *testing.T) {
 	})
 }
 
-func TestSeekMovesARunningGroup(t *testing.T) {
+func TestGroupSeekMovesRunningMembers(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p := connect(t, b)
@@ -257,7 +257,7 @@ func TestSeekMovesARunningGroup(t *testing.T) {
 	})
 }
 
-func TestDeletionsOfGroupsThatCannotBeAreRefused(t *testing.T) {
+func TestGroupInvalidDeletionsAreRefused(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p := connect(t, b)
@@ -282,7 +282,7 @@ func TestDeletionsOfGroupsThatCannotBeAreRefused(t *testing.T) {
 	})
 }
 
-func TestGroupsAreListedAndDescribed(t *testing.T) {
+func TestGroupListAndDescribe(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p := connect(t, b)
@@ -322,9 +322,9 @@ func TestGroupsAreListedAndDescribed(t *testing.T) {
 	})
 }
 
-// TestMembersComeBackToTheirPartitionsAfterTheBroker: a broker that ends, in order or not, and
+// TestGroupMembersKeepTheirPartitionsAcrossRestart: a broker that ends, in order or not, and
 // starts again finds owners and positions; members that join in time never pause.
-func TestMembersComeBackToTheirPartitionsAfterTheBroker(t *testing.T) {
+func TestGroupMembersKeepTheirPartitionsAcrossRestart(t *testing.T) {
 	for name, clean := range map[string]bool{"stopped": true, "killed": false} {
 		t.Run(name, func(t *testing.T) {
 			testenv.Run(t, func(t *testing.T) {
@@ -354,7 +354,7 @@ func TestMembersComeBackToTheirPartitionsAfterTheBroker(t *testing.T) {
 	}
 }
 
-func TestATopicThatGrowsOrGoesIsFollowed(t *testing.T) {
+func TestGroupFollowsTopicGrowthAndDeletion(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p := connect(t, b)
@@ -374,7 +374,7 @@ func TestATopicThatGrowsOrGoesIsFollowed(t *testing.T) {
 	})
 }
 
-func TestJoinsThatCannotBeAreRefused(t *testing.T) {
+func TestGroupInvalidJoinsAreRefused(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.AutoCreate = func(name string) bool { return name != "nope" } }})
 		p := connect(t, b)
@@ -396,7 +396,7 @@ func TestJoinsThatCannotBeAreRefused(t *testing.T) {
 	})
 }
 
-func TestMembershipsOfAConnectionAreBounded(t *testing.T) {
+func TestGroupMembershipsPerConnectionAreBounded(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p := connect(t, b)
@@ -414,9 +414,9 @@ func TestMembershipsOfAConnectionAreBounded(t *testing.T) {
 	})
 }
 
-// TestPipelinedCommitsShareRecordsAndFlushes sends many commits at once: each is answered, and far
+// TestGroupPipelinedCommitsShareRecordsAndFlushes sends many commits at once: each is answered, and far
 // fewer records and flushes than commits were made.
-func TestPipelinedCommitsShareRecordsAndFlushes(t *testing.T) {
+func TestGroupPipelinedCommitsShareRecordsAndFlushes(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p := connect(t, b)

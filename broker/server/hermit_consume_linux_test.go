@@ -13,7 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-func TestHalfClosedHermitConsumerGetsNewMessagesUntilItLeaves(t *testing.T) {
+func TestHermitHalfClosedConsumerGetsNewMessagesUntilItLeaves(t *testing.T) {
 	system.Test(t)
 	b := brokertest.Start(t)
 	frames := hermitBacklog(t, b, 30, 100_000)
@@ -36,7 +36,7 @@ func TestHalfClosedHermitConsumerGetsNewMessagesUntilItLeaves(t *testing.T) {
 	require.ErrorIs(t, err, io.EOF)
 }
 
-func TestClosedHermitConsumersTakeAQuarterOfTheConnectionsAtMost(t *testing.T) {
+func TestHermitClosedConsumersTakeAtMostAQuarterOfTheConnections(t *testing.T) {
 	system.Test(t)
 	b := brokertest.Start(t, brokertest.Options{Server: func(o *server.Options) { o.Connections = 20 }})
 	frames := hermitBacklog(t, b, 1, 10)
@@ -53,7 +53,7 @@ func TestClosedHermitConsumersTakeAQuarterOfTheConnectionsAtMost(t *testing.T) {
 	}
 }
 
-func TestStalledHermitConsumerOutlastsANativeOne(t *testing.T) {
+func TestHermitStalledConsumerOutlastsANativeOne(t *testing.T) {
 	system.Test(t)
 	b := brokertest.Start(t, brokertest.Options{Server: func(o *server.Options) { o.Write = 100 * time.Millisecond }})
 	frames := hermitBacklog(t, b, 10, 100_000)

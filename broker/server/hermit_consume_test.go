@@ -45,7 +45,7 @@ func TestHermitConsumerIsServedHoweverSlowlyItReads(t *testing.T) {
 }
 
 // The in-memory network cannot tell when a half-closed peer leaves, so the connection ends behind the backlog.
-func TestHalfClosedHermitConsumerGetsItsBacklog(t *testing.T) {
+func TestHermitHalfClosedConsumerGetsItsBacklog(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		frames := hermitBacklog(t, b, 30, 100_000)
@@ -59,7 +59,7 @@ func TestHalfClosedHermitConsumerGetsItsBacklog(t *testing.T) {
 	})
 }
 
-func TestStalledHermitConsumerDoesNotHoldUpShutdown(t *testing.T) {
+func TestHermitStalledConsumerDoesNotBlockShutdown(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		hermitBacklog(t, b, 3, 100_000)

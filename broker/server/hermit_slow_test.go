@@ -54,9 +54,9 @@ func stalled(t testing.TB, b *brokertest.Broker, n int, budget uint64) {
 	}, patience, tick, "buffers are held for peers that do not read")
 }
 
-// TestConsumersThatDoNotReadHoldNoMemory: the broker keeps no buffer for a socket that is full,
+// TestHermitStalledConsumersHoldNoMemory: the broker keeps no buffer for a socket that is full,
 // however many there are, and a good client is served beside them.
-func TestConsumersThatDoNotReadHoldNoMemory(t *testing.T) {
+func TestHermitStalledConsumersHoldNoMemory(t *testing.T) {
 	const budget, silent = 4 << 20, 60
 	for name, fill := range map[string]func(*peer, uint32){
 		"small batches": func(p *peer, h uint32) {
@@ -104,8 +104,8 @@ func TestConsumersThatDoNotReadHoldNoMemory(t *testing.T) {
 	}
 }
 
-// TestNativeConsumersThatDoNotReadHoldNoMemory is the same for runs that are copied.
-func TestNativeConsumersThatDoNotReadHoldNoMemory(t *testing.T) {
+// TestStreamStalledConsumersHoldNoMemory is the same for runs that are copied.
+func TestStreamStalledConsumersHoldNoMemory(t *testing.T) {
 	system.Test(t)
 	const budget, silent = 4 << 20, 20
 	b := brokertest.Start(t, brokertest.Options{Server: func(o *server.Options) { o.InflightBytes = budget }})
@@ -149,9 +149,9 @@ func readByGroups(t *testing.T, b *brokertest.Broker, want []legacyMessage, at m
 	}
 }
 
-// TestSlowLegacyConsumersGetEveryByteOnce: what a full socket left is made again, from records
+// TestHermitSlowConsumersGetEveryByteOnce: what a full socket left is made again, from records
 // within frames larger and smaller than the window, and nothing is lost or sent twice.
-func TestSlowLegacyConsumersGetEveryByteOnce(t *testing.T) {
+func TestHermitSlowConsumersGetEveryByteOnce(t *testing.T) {
 	onEachNetwork(t, func(t *testing.T) {
 		b := startBroker(t)
 		p := connect(t, b)
@@ -223,7 +223,7 @@ func TestSlowLegacyConsumersGetEveryByteOnce(t *testing.T) {
 	})
 }
 
-func TestADamagedLargeBatchIsNotDeliveredToLegacyConsumers(t *testing.T) {
+func TestHermitConsumersDoNotGetADamagedLargeBatch(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t, brokertest.Options{Dir: t.TempDir()})
 		p := connect(t, b)

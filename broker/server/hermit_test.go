@@ -215,7 +215,7 @@ func TestHermitLoadIsPipelinedAndWholeBatchesComeBack(t *testing.T) {
 	}
 }
 
-func TestLegacyOffClosesLegacyConnections(t *testing.T) {
+func TestHermitConnectionsAreClosedWithLegacyOff(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := startBroker(t, brokertest.Options{Server: func(o *server.Options) { o.Legacy = "off" }})
 		c := dialHermit(t, b.Addr(), produceHello("t", 0))

@@ -8,9 +8,9 @@ import (
 	"github.com/millrace-mq/millrace/broker/server/buffer"
 )
 
-// TestLegacyProducersGoBeyondTheBudgetOneByOne: when what was read fills the budget, frames must
+// TestHermitProducersExceedTheBudgetOneAtATime: when what was read fills the budget, frames must
 // still be wrapped and appended, or nothing would ever come back.
-func TestLegacyProducersGoBeyondTheBudgetOneByOne(t *testing.T) {
+func TestHermitProducersExceedTheBudgetOneAtATime(t *testing.T) {
 	s := &Server{buffers: buffer.New(2<<20, minDeliveryBudget)}
 	for s.buffers.Take(4<<10) != nil {
 	}

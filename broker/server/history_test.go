@@ -11,7 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-func TestHistoryIsAskedForByAFlag(t *testing.T) {
+func TestHistoryIsRequestedByAFlag(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p := connect(t, b)

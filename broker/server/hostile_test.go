@@ -177,7 +177,7 @@ type raw []byte
 
 func (r raw) AppendTo(b []byte) []byte { return append(b, r...) }
 
-func TestHostileBytesAreAnsweredOrHungUpOn(t *testing.T) {
+func TestBadInputIsAnsweredOrDisconnected(t *testing.T) {
 	const handle = 1
 	for name, c := range hostile(handle) {
 		t.Run(name, func(t *testing.T) {
@@ -208,7 +208,7 @@ func TestHostileBytesAreAnsweredOrHungUpOn(t *testing.T) {
 	}
 }
 
-func TestHalfFramesAppendNothing(t *testing.T) {
+func TestBadInputPartialFramesAppendNothing(t *testing.T) {
 	onEachNetwork(t, func(t *testing.T) {
 		b := startBroker(t)
 		first := connect(t, b)
@@ -226,7 +226,7 @@ func TestHalfFramesAppendNothing(t *testing.T) {
 	})
 }
 
-func TestBytesOneAtATimeAreUnderstood(t *testing.T) {
+func TestFramingAcceptsOneByteAtATime(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p := dial(t, b.Addr())
@@ -246,7 +246,7 @@ func TestBytesOneAtATimeAreUnderstood(t *testing.T) {
 	})
 }
 
-func TestStrangersAreHeldShort(t *testing.T) {
+func TestHandshakeRefusesEarlyOrInvalidFrames(t *testing.T) {
 	for name, c := range map[string]struct {
 		bytes []byte
 		code  protocol.Code
@@ -280,7 +280,7 @@ func TestStrangersAreHeldShort(t *testing.T) {
 	}
 }
 
-func TestPingBeforeHelloEndsTheConnection(t *testing.T) {
+func TestHandshakePingBeforeHelloEndsTheConnection(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p := dial(t, b.Addr())
@@ -294,7 +294,7 @@ func TestPingBeforeHelloEndsTheConnection(t *testing.T) {
 	})
 }
 
-func TestSilentStrangersAreCutAndHoldLittle(t *testing.T) {
+func TestHandshakeSilentPeersTimeOutAndHoldLittleMemory(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		var list []*peer
@@ -316,9 +316,9 @@ func TestSilentStrangersAreCutAndHoldLittle(t *testing.T) {
 	})
 }
 
-// TestUnfinishedFramesStayWithinTheBudget: connections that begin large runs and never finish
+// TestLimitsIncompleteFramesStayWithinTheBudget: connections that begin large runs and never finish
 // them hold about what they sent, and when the budget is gone they are told, not served more.
-func TestUnfinishedFramesStayWithinTheBudget(t *testing.T) {
+func TestLimitsIncompleteFramesStayWithinTheBudget(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		const budget = 4 << 20
 		b := testenv.Start(t, brokertest.Options{Server: func(o *server.Options) { o.InflightBytes = budget }})
@@ -339,7 +339,7 @@ func TestUnfinishedFramesStayWithinTheBudget(t *testing.T) {
 	})
 }
 
-func TestRandomBytesNeverStopTheBroker(t *testing.T) {
+func TestBadInputRandomBytesNeverStopTheBroker(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		rng := rand.New(rand.NewPCG(1, 2))
@@ -362,9 +362,9 @@ func TestRandomBytesNeverStopTheBroker(t *testing.T) {
 	})
 }
 
-// TestSmallRequestsForLargeAnswersStayBounded: 29 bytes ask for 50 KiB, many thousand times,
+// TestLimitsSmallRequestsForLargeResponsesStayBounded: 29 bytes ask for 50 KiB, many thousand times,
 // and nobody reads.
-func TestSmallRequestsForLargeAnswersStayBounded(t *testing.T) {
+func TestLimitsSmallRequestsForLargeResponsesStayBounded(t *testing.T) {
 	system.Isolated(t, func(t *testing.T) {
 		testenv.Run(t, func(t *testing.T) {
 			b := testenv.Start(t)
@@ -393,7 +393,7 @@ func TestSmallRequestsForLargeAnswersStayBounded(t *testing.T) {
 }
 
 // Handles are bounded over all connections, and those of a connection that ended are free.
-func TestManyConnectionsHoldNoMoreHandlesThanMayBe(t *testing.T) {
+func TestLimitsHandlesAreBoundedAcrossConnections(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t, brokertest.Options{Server: func(o *server.Options) { o.AllHandles = 5 }})
 		p, q := connect(t, b), connect(t, b)
@@ -417,7 +417,7 @@ func TestManyConnectionsHoldNoMoreHandlesThanMayBe(t *testing.T) {
 }
 
 // On a real socket the broker waits without reading, so it can trade its large buffer for a small one.
-func TestAnUnfinishedFrameAfterALargeRunHoldsASmallBuffer(t *testing.T) {
+func TestLimitsIncompleteFrameAfterALargeRunHoldsASmallBuffer(t *testing.T) {
 	system.Test(t)
 	b := brokertest.Start(t)
 	p := connect(t, b)

@@ -23,7 +23,7 @@ func withIDs(t *testing.T, prelude protocol.Prelude, id string, n int) protocol.
 }
 
 // Version 0.1.0 refuses to pass a setting that it does not know to CreateTopic or AlterTopic.
-func TestAnOlderClientCanCopyTheSettingsOfATopic(t *testing.T) {
+func TestIDsLetAnOlderClientCopyTopicSettings(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p := connect(t, b)
@@ -46,7 +46,7 @@ func TestAnOlderClientCanCopyTheSettingsOfATopic(t *testing.T) {
 }
 
 // Recovery skips frames with a ticket, so it would forget the IDs of such a run.
-func TestARedriveRunWithIDsIsRefused(t *testing.T) {
+func TestIDsInARedriveRunAreRefused(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		p := connect(t, testenv.Start(t))
 		p.create("t")
@@ -64,7 +64,7 @@ func TestARedriveRunWithIDsIsRefused(t *testing.T) {
 }
 
 // A compressed run of a few KiB can ask for MiB of answers, one for each repeat.
-func TestUnreadAnswersToCompressedRepeatsHoldBackTheNextRun(t *testing.T) {
+func TestIDsUnreadAcksOfCompressedDuplicatesBlockTheNextRun(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p, observer := connectDecompressing(t, b), connect(t, b)

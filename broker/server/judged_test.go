@@ -125,9 +125,9 @@ func (l *leaseRace) passes(holder, next int) {
 	}
 }
 
-// TestEveryAnswerAboutALeaseIsThatOfOneTable races consumers that take, ack, nack and come late with the end of
+// TestQueueLeasesAreLinearizable races consumers that take, ack, nack and come late with the end of
 // leases, and searches for an order of one table of leases that explains all that they were told.
-func TestEveryAnswerAboutALeaseIsThatOfOneTable(t *testing.T) {
+func TestQueueLeasesAreLinearizable(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		for seed := range uint64(40) {
@@ -160,9 +160,9 @@ func TestEveryAnswerAboutALeaseIsThatOfOneTable(t *testing.T) {
 	})
 }
 
-// TestEveryAnswerToARepeatedRunIsThatOfOneLog races connections that send the same numbered runs, jump ahead, begin a
+// TestProducerRetriesAreLinearizable races connections that send the same numbered runs, jump ahead, begin a
 // new epoch and are cut before they hear an answer, and searches for an order of one log that explains all answers.
-func TestEveryAnswerToARepeatedRunIsThatOfOneLog(t *testing.T) {
+func TestProducerRetriesAreLinearizable(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		for seed := range uint64(40) {

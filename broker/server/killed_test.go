@@ -13,10 +13,10 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// TestAckedSurvivesAKilledBroker publishes through several connections, pipelined, kills the
+// TestProduceAckedRunsSurviveAKilledBroker publishes through several connections, pipelined, kills the
 // broker in the middle and accounts for every record: what was acknowledged is at its offset
 // with its value, each producer's records are in order, and none is there twice.
-func TestAckedSurvivesAKilledBroker(t *testing.T) {
+func TestProduceAckedRunsSurviveAKilledBroker(t *testing.T) {
 	for _, level := range []protocol.Level{protocol.LevelWritten, protocol.LevelDurable} {
 		t.Run(level.String(), func(t *testing.T) {
 			testenv.Run(t, func(t *testing.T) {

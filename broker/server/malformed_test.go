@@ -43,7 +43,7 @@ func (p *peer) reply(id uint64) *protocol.Header {
 
 // Every opcode of the table with every malformed argument, key and flag: an answer that is no INTERNAL, or the end of
 // the connection; nothing appended, and the next client is let in.
-func TestEveryOpcodeAnswersWhatIsMalformed(t *testing.T) {
+func TestBadInputIsAnsweredForEveryOpcode(t *testing.T) {
 	for _, row := range protocol.Opcodes {
 		t.Run(row.Name, func(t *testing.T) {
 			testenv.Run(t, func(t *testing.T) {

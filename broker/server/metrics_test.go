@@ -25,7 +25,7 @@ func requests(b *brokertest.Broker, op string) map[string]uint64 {
 	return counts
 }
 
-func TestRequestsAreMeteredByOpcodeAndCode(t *testing.T) {
+func TestMetricsCountRequestsByOpcodeAndCode(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p := connect(t, b)
@@ -49,7 +49,7 @@ func TestRequestsAreMeteredByOpcodeAndCode(t *testing.T) {
 	})
 }
 
-func TestSettlesAreMetered(t *testing.T) {
+func TestMetricsCountSettles(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p := connect(t, b)
@@ -61,7 +61,7 @@ func TestSettlesAreMetered(t *testing.T) {
 }
 
 // How a connection ends is counted once, by the first reason.
-func TestEndsOfConnectionsAreMeteredByReason(t *testing.T) {
+func TestMetricsCountClosedConnectionsByReason(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		m := b.Broker.Meters()
@@ -106,7 +106,7 @@ func TestEndsOfConnectionsAreMeteredByReason(t *testing.T) {
 }
 
 // Bytes and records that leave are those of the partition that they came from.
-func TestWhatIsSentIsCountedWhereItComesFrom(t *testing.T) {
+func TestMetricsCountDeliveriesByPartition(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p := connect(t, b)

@@ -9,7 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-func TestAClientWithoutTheFeatureNeitherSeesNorEndsAPause(t *testing.T) {
+func TestPauseIsHiddenFromAndKeptByAnOlderClient(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b, p, _ := queueOn(t)
 		p.must(p.call(protocol.OpSubscriptionCreate, 0, 0, "t", &protocol.SubscriptionSpec{Name: "q"}))
@@ -27,7 +27,7 @@ func TestAClientWithoutTheFeatureNeitherSeesNorEndsAPause(t *testing.T) {
 	})
 }
 
-func TestOnlyARedriveRunAddressesASubscription(t *testing.T) {
+func TestRedriveRunAloneMayAddressASubscription(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p := connect(t, b)
@@ -63,7 +63,7 @@ func TestOnlyARedriveRunAddressesASubscription(t *testing.T) {
 }
 
 // A run with IDs takes another path, which would store a message that no subscription delivers.
-func TestARedriveRunCannotHaveIDs(t *testing.T) {
+func TestRedriveRunCannotHaveIDs(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		p := connect(t, testenv.Start(t))
 		p.create("t")

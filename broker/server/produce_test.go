@@ -12,7 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-func TestPublishedIsDelivered(t *testing.T) {
+func TestProduceIsDelivered(t *testing.T) {
 	for _, level := range []protocol.Level{protocol.LevelNone, protocol.LevelWritten, protocol.LevelDurable, protocol.LevelQuorum} {
 		t.Run(level.String(), func(t *testing.T) {
 			testenv.Run(t, func(t *testing.T) {
@@ -34,7 +34,7 @@ func TestPublishedIsDelivered(t *testing.T) {
 	}
 }
 
-func TestPipelinedRunsAreAckedInOrder(t *testing.T) {
+func TestProducePipelinedRunsAreAckedInOrder(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p := connect(t, b)
@@ -66,7 +66,7 @@ func requireNoError(t testing.TB, err error) {
 	}
 }
 
-func TestRefusedRunInTheMiddleLeavesTheOthers(t *testing.T) {
+func TestProduceRefusedRunDoesNotAffectItsNeighbors(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p := connect(t, b)
@@ -96,7 +96,7 @@ func TestRefusedRunInTheMiddleLeavesTheOthers(t *testing.T) {
 	})
 }
 
-func TestRunsAreRefusedWithTheirReason(t *testing.T) {
+func TestProduceRefusalsNameTheirReason(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p := connect(t, b)
@@ -147,7 +147,7 @@ func TestRunsAreRefusedWithTheirReason(t *testing.T) {
 	})
 }
 
-func TestUnknownHandleIsRefusedAndItsRunSkipped(t *testing.T) {
+func TestProduceToAnUnknownHandleIsRefusedAndSkipped(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p := connect(t, b)
@@ -164,7 +164,7 @@ func TestUnknownHandleIsRefusedAndItsRunSkipped(t *testing.T) {
 	})
 }
 
-func TestAcksOfOneHandleKeepTheirOrderAcrossLevels(t *testing.T) {
+func TestProduceAcksOfOneHandleKeepTheirOrderAcrossLevels(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p := connect(t, b)
@@ -194,7 +194,7 @@ func TestAcksOfOneHandleKeepTheirOrderAcrossLevels(t *testing.T) {
 	})
 }
 
-func TestLargeMessagesPassWhole(t *testing.T) {
+func TestProduceLargeMessagesArriveWhole(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p := connect(t, b)
@@ -226,7 +226,7 @@ func stat(b *brokertest.Broker, name string) uint64 {
 	return s.Get(name)
 }
 
-func TestProducersToSeveralPartitionsShareAConnection(t *testing.T) {
+func TestProduceToSeveralPartitionsSharesAConnection(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p := connect(t, b)
@@ -255,7 +255,7 @@ func TestProducersToSeveralPartitionsShareAConnection(t *testing.T) {
 	})
 }
 
-func TestAPeerThatOnlyShutItsSendingSideGetsItsAcks(t *testing.T) {
+func TestProduceIsAckedAfterAHalfClose(t *testing.T) {
 	onEachNetwork(t, func(t *testing.T) {
 		b := startBroker(t)
 		p := connect(t, b)
@@ -276,7 +276,7 @@ func TestAPeerThatOnlyShutItsSendingSideGetsItsAcks(t *testing.T) {
 }
 
 // One read may bring runs for more handles than the broker collects before it appends.
-func TestRunsForHundredsOfHandlesInOneReadAreAllAcked(t *testing.T) {
+func TestProduceToHundredsOfHandlesInOneReadIsAcked(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		_, p, h := queueOn(t)
 		const runs = 200

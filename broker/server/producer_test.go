@@ -48,7 +48,7 @@ func (p *peer) answer(handle uint32) (s string) {
 	}
 }
 
-func TestARunThatIsSentAgainOverAnotherConnectionIsThereOnce(t *testing.T) {
+func TestProducerRetryOnAnotherConnectionIsStoredOnce(t *testing.T) {
 	for _, level := range []protocol.Level{protocol.LevelWritten, protocol.LevelDurable} {
 		t.Run(level.String(), func(t *testing.T) {
 			testenv.Run(t, func(t *testing.T) {
@@ -88,7 +88,7 @@ func TestARunThatIsSentAgainOverAnotherConnectionIsThereOnce(t *testing.T) {
 	}
 }
 
-func TestProducerIdsAreGivenOnceAndEpochsFence(t *testing.T) {
+func TestProducerIDsAreUniqueAndEpochsFence(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p := connect(t, b)
@@ -130,7 +130,7 @@ func TestProducerIdsAreGivenOnceAndEpochsFence(t *testing.T) {
 	})
 }
 
-func TestDelayedBatchesThatAreSentAgainKeepTheirTickets(t *testing.T) {
+func TestProducerRetriesOfDelayedBatchesKeepTheirTickets(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p := connect(t, b)
@@ -150,7 +150,7 @@ func TestDelayedBatchesThatAreSentAgainKeepTheirTickets(t *testing.T) {
 	})
 }
 
-func TestEveryPartOfARunIsAnsweredWhenTheDiskFails(t *testing.T) {
+func TestProducerGetsEveryPartOfARunAnsweredWhenTheDiskFails(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		var failing atomic.Bool
 		b := faulty(t, func(op vfs.Op) error {
@@ -170,7 +170,7 @@ func TestEveryPartOfARunIsAnsweredWhenTheDiskFails(t *testing.T) {
 	})
 }
 
-func TestIngestOfAProducerAllocatesNothingPerFrame(t *testing.T) {
+func TestProducerIngestAllocatesNothingPerFrame(t *testing.T) {
 	system.Isolated(t, func(t *testing.T) {
 		skipRaced(t)
 		b := brokertest.Start(t)

@@ -40,9 +40,9 @@ func (p *peer) counts(topic, name string) protocol.QueueCounts {
 	return info.Counts
 }
 
-// TestDamagedBytesAreNotSlicedIntoGoodOnes: a slice has a check of its own, so the batch's is
+// TestQueueDoesNotSliceDamagedFrames: a slice has a check of its own, so the batch's is
 // compared before.
-func TestDamagedBytesAreNotSlicedIntoGoodOnes(t *testing.T) {
+func TestQueueDoesNotSliceDamagedFrames(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t, brokertest.Options{Dir: t.TempDir()})
 		p := connect(t, b)
@@ -62,9 +62,9 @@ func TestDamagedBytesAreNotSlicedIntoGoodOnes(t *testing.T) {
 	})
 }
 
-// TestDamageFoundAtTheStartIsPassedOver: what recovery found is dead to the subscription, and what
+// TestQueueSkipsDamageFoundAtStartup: what recovery found is dead to the subscription, and what
 // lies behind it is handed out.
-func TestDamageFoundAtTheStartIsPassedOver(t *testing.T) {
+func TestQueueSkipsDamageFoundAtStartup(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t, brokertest.Options{Dir: t.TempDir()})
 		p := connect(t, b)
@@ -89,9 +89,9 @@ func TestDamageFoundAtTheStartIsPassedOver(t *testing.T) {
 	})
 }
 
-// TestRetentionUnderASlowConsumerLosesNothingElse: of what it leased and was not sent yet,
+// TestQueueRetentionUnderASlowConsumerLosesNothingElse: of what it leased and was not sent yet,
 // retention removes a part. That counts as expired and uses up no credit; everything else comes.
-func TestRetentionUnderASlowConsumerLosesNothingElse(t *testing.T) {
+func TestQueueRetentionUnderASlowConsumerLosesNothingElse(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p := connect(t, b)
@@ -127,7 +127,7 @@ func TestRetentionUnderASlowConsumerLosesNothingElse(t *testing.T) {
 	})
 }
 
-func TestPeekAndTraceTellWhatHappenedToAMessage(t *testing.T) {
+func TestQueuePeekAndTraceShowAMessagesHistory(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		_, p, h := queueOn(t)
 		p.publishTexts(h, 3, 1, 10)
@@ -155,7 +155,7 @@ func TestPeekAndTraceTellWhatHappenedToAMessage(t *testing.T) {
 	})
 }
 
-func TestSubscriptionsLiveThroughTheirRequests(t *testing.T) {
+func TestQueueSubscriptionLifecycle(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		_, p, _ := queueOn(t)
 		spec := protocol.SubscriptionSpec{Name: "q", Settings: protocol.SubscriptionSettings{{ID: protocol.SettingVisibility, Value: 5000}}}
@@ -181,9 +181,9 @@ func TestSubscriptionsLiveThroughTheirRequests(t *testing.T) {
 	})
 }
 
-// TestLeasesOfMessagesThatWereNotSentAreGivenBackAtOnce: the consumer that ends has taken what its
+// TestQueueReleasesUnsentLeasesAtOnce: the consumer that ends has taken what its
 // socket holds and no more.
-func TestLeasesOfMessagesThatWereNotSentAreGivenBackAtOnce(t *testing.T) {
+func TestQueueReleasesUnsentLeasesAtOnce(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b, p, h := queueOn(t)
 		const messages = 3000

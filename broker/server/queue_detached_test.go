@@ -10,7 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-func TestDetachedLeasesOutliveTheirSubscription(t *testing.T) {
+func TestQueueDetachedLeasesOutliveTheirSubscription(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b, p, h := queueOn(t)
 		p.publishTexts(h, 2, 2, 10)

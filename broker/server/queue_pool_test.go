@@ -41,7 +41,7 @@ func (p *peer) requireStatus(flags uint8, normal uint32) {
 	require.Equal(p.t, protocol.PoolStatus{Flags: flags, Ready: [protocol.Lanes]uint32{protocol.LaneNormal: normal}}, m)
 }
 
-func TestPoolConsumersAreToldOfAMessageOneAtATime(t *testing.T) {
+func TestQueuePoolNotifiesOneConsumerAtATime(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b, p, h := queueOn(t)
 		var idle [4]*peer
@@ -67,7 +67,7 @@ func TestPoolConsumersAreToldOfAMessageOneAtATime(t *testing.T) {
 	})
 }
 
-func TestANewPoolSubscriptionEndsTheOneOnAHalfOpenConnection(t *testing.T) {
+func TestQueuePoolSubscriptionReplacesOneOnAHalfOpenConnection(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b, p, h := queueOn(t)
 		p.publish(h, protocol.LevelTopic, "started", "not started")
@@ -93,7 +93,7 @@ func TestANewPoolSubscriptionEndsTheOneOnAHalfOpenConnection(t *testing.T) {
 	})
 }
 
-func TestAPoolConsumerAtItsLimitIsCountedAndToldWhenItHasRoom(t *testing.T) {
+func TestQueuePoolConsumerAtItsLimitIsCountedAndNotifiedOfRoom(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b, p, h := queueOn(t)
 		p.publish(h, protocol.LevelTopic, "a", "b")
@@ -111,7 +111,7 @@ func TestAPoolConsumerAtItsLimitIsCountedAndToldWhenItHasRoom(t *testing.T) {
 	})
 }
 
-func TestMisuseOfThePoolIsRefused(t *testing.T) {
+func TestQueuePoolMisuseIsRefused(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b, p, h := queueOn(t)
 		m := poolSubscription(1, 7)

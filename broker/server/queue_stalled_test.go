@@ -10,9 +10,9 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// TestAConnectionThatTakesNothingDoesNotKeepTheTurnOfAQueue: of two consumers that wait, the first one is
+// TestQueueStalledConnectionDoesNotKeepItsTurn: of two consumers that wait, the first one is
 // on a connection whose socket is full. It is woken and cannot act; the other one gets what comes.
-func TestAConnectionThatTakesNothingDoesNotKeepTheTurnOfAQueue(t *testing.T) {
+func TestQueueStalledConnectionDoesNotKeepItsTurn(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b, p, h := queueOn(t)
 		big := p.open("big", 0).Handle

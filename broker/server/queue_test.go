@@ -28,7 +28,7 @@ func queueOn(t *testing.T, s ...protocol.Setting) (*brokertest.Broker, *peer, ui
 	return b, p, p.open("t", 0).Handle
 }
 
-func TestQueueHandsOutWholeBatchesUnderTheirLeaseTable(t *testing.T) {
+func TestQueueDeliversWholeBatchesAfterTheirLeaseTable(t *testing.T) {
 	for _, level := range []protocol.Level{protocol.LevelWritten, protocol.LevelDurable} {
 		t.Run(level.String(), func(t *testing.T) {
 			testenv.Run(t, func(t *testing.T) {
@@ -72,7 +72,7 @@ func TestQueueSendsWholeBatchesStraightFromTheFile(t *testing.T) {
 	require.Equal(t, before, stat(b, "bytes_copied"), "nothing was copied")
 }
 
-func TestQueueSlicesABatchOfWhichLittleIsGranted(t *testing.T) {
+func TestQueueSlicesABatchWithFewGrantedMessages(t *testing.T) {
 	raceOnEachNetwork(t, func(t *testing.T) {
 		b, p, h := queueOn(t)
 		p.publishTexts(h, 300, 100, 200) // 20 KiB each
@@ -124,7 +124,7 @@ func TestQueueSendsABatchWholeWhenMostOfItIsGrantedOrItIsSmall(t *testing.T) {
 	})
 }
 
-func TestHolesInABatchAreNotHandedOut(t *testing.T) {
+func TestQueueDoesNotDeliverHolesInABatch(t *testing.T) {
 	for _, each := range []int{2, 5} { // the whole batch, and slices
 		t.Run(fmt.Sprint("every ", each), func(t *testing.T) {
 			testenv.Run(t, func(t *testing.T) {
@@ -161,8 +161,8 @@ func TestHolesInABatchAreNotHandedOut(t *testing.T) {
 	}
 }
 
-// TestALongLeaseTableTravelsBeforeASmallBatch: the table is as long as what it announces.
-func TestALongLeaseTableTravelsBeforeASmallBatch(t *testing.T) {
+// TestQueueSendsALongLeaseTableBeforeASmallBatch: the table is as long as what it announces.
+func TestQueueSendsALongLeaseTableBeforeASmallBatch(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		_, p, h := queueOn(t)
 		p.publishTexts(h, 800, 800, 0)
@@ -187,9 +187,9 @@ func TestALongLeaseTableTravelsBeforeASmallBatch(t *testing.T) {
 	})
 }
 
-// TestEveryMessageIsHandedOutUntilItIsSettledOnce: batches of any size in all lanes over many
+// TestQueueRedeliversEveryMessageUntilItIsSettledOnce: batches of any size in all lanes over many
 // segments, credit of any size, and settles at random.
-func TestEveryMessageIsHandedOutUntilItIsSettledOnce(t *testing.T) {
+func TestQueueRedeliversEveryMessageUntilItIsSettledOnce(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		rng := rand.New(rand.NewPCG(5, 6))
 		b, p, h := queueOn(t, protocol.Setting{ID: protocol.SettingSegmentBytes, Value: 64 << 10})
@@ -320,7 +320,7 @@ func TestQueueWakesAConsumerForEveryMessage(t *testing.T) {
 	}
 }
 
-func TestQueueCreditIsMessages(t *testing.T) {
+func TestQueueCreditCountsMessages(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b, p, h := queueOn(t)
 		p.publishTexts(h, 10, 1, 10)
@@ -341,7 +341,7 @@ func TestQueueCreditIsMessages(t *testing.T) {
 	})
 }
 
-func TestQueueSubscriptionsShareIdsWithTheOthers(t *testing.T) {
+func TestQueueSubscriptionsShareIDsWithStreams(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b, p, h := queueOn(t)
 		p.publishTexts(h, 2, 1, 10)
@@ -380,7 +380,7 @@ func TestQueueSubscribeMayDemandThatTheSubscriptionExists(t *testing.T) {
 	})
 }
 
-func TestConsumersAreToldThatTheirSubscriptionWasRemoved(t *testing.T) {
+func TestQueueConsumersAreNotifiedOfARemovedSubscription(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b, p, h := queueOn(t)
 		m := protocol.QueueSubscribe{Subscription: 1, Consumer: 1, Credit: 10, Spec: protocol.SubscriptionSpec{Name: "q"}}
@@ -398,7 +398,7 @@ func TestConsumersAreToldThatTheirSubscriptionWasRemoved(t *testing.T) {
 	})
 }
 
-func TestFrameBeyondTheClientsLimitEndsTheQueueSubscription(t *testing.T) {
+func TestQueueSubscriptionEndsAtAFrameAboveTheClientsLimit(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b, p, h := queueOn(t)
 		p.publishTexts(h, 1, 1, 10)
@@ -421,7 +421,7 @@ func TestFrameBeyondTheClientsLimitEndsTheQueueSubscription(t *testing.T) {
 	})
 }
 
-func TestLeasesThatAreToBeDurableAreHandedOutThen(t *testing.T) {
+func TestQueueDurableLeasesAreDeliveredOnceDurable(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p := connect(t, b)
@@ -438,7 +438,7 @@ func TestLeasesThatAreToBeDurableAreHandedOutThen(t *testing.T) {
 	})
 }
 
-func TestConsumersThatLeaveCostNothing(t *testing.T) {
+func TestQueueConsumersThatLeaveHoldNoResources(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b, p, h := queueOn(t)
 		synctest.Wait()
@@ -467,9 +467,9 @@ func TestConsumersThatLeaveCostNothing(t *testing.T) {
 	})
 }
 
-// TestASlicedRunGoesOnWhereAFullSocketLeftIt: one connection that is slow consumes many queues,
+// TestQueueSlicedRunResumesAfterAFullSocket: one connection that is slow consumes many queues,
 // a part of a large batch of each. While it does not read, the broker holds nothing for it.
-func TestASlicedRunGoesOnWhereAFullSocketLeftIt(t *testing.T) {
+func TestQueueSlicedRunResumesAfterAFullSocket(t *testing.T) {
 	system.Test(t)
 	b, p, h := queueOn(t)
 	const queues, part, size = 20, 100, 2000
@@ -498,7 +498,7 @@ func TestASlicedRunGoesOnWhereAFullSocketLeftIt(t *testing.T) {
 
 // Nobody can come back to a server that stops, so the grace of those who lost their connection is not over before it
 // was started again, however long that takes.
-func TestLeasesDoNotEndWhileNobodyCanComeBack(t *testing.T) {
+func TestQueueLeasesDoNotExpireWhileTheServerIsStopped(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b, p, h := queueOn(t)
 		p.publishTexts(h, 5, 1, 10)

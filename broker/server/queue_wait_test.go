@@ -46,7 +46,7 @@ func (g *gate) set(shut bool) {
 	g.mu.Unlock()
 }
 
-func TestMessagesAreHeldBackUntilTheirLeaseIsDurable(t *testing.T) {
+func TestQueueHoldsMessagesUntilTheirLeaseIsDurable(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b, disk := gated(t)
 		p := connect(t, b)
@@ -74,7 +74,7 @@ func TestMessagesAreHeldBackUntilTheirLeaseIsDurable(t *testing.T) {
 	})
 }
 
-func TestUnsubscribeGivesBackWhatIsHeldBack(t *testing.T) {
+func TestQueueUnsubscribeReleasesHeldMessages(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b, disk := gated(t)
 		p := connect(t, b)
@@ -94,7 +94,7 @@ func TestUnsubscribeGivesBackWhatIsHeldBack(t *testing.T) {
 	})
 }
 
-func TestSettlesAreAnsweredWhenTheyAreAsDurableAsTheTopic(t *testing.T) {
+func TestSettleIsAnsweredAtTheTopicsDurability(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b, disk := gated(t)
 		p := connect(t, b)
@@ -117,8 +117,8 @@ func TestSettlesAreAnsweredWhenTheyAreAsDurableAsTheTopic(t *testing.T) {
 	})
 }
 
-// TestUnansweredSettlesHoldTheReaderBack: what waits for the disk is bounded.
-func TestUnansweredSettlesHoldTheReaderBack(t *testing.T) {
+// TestSettleBacklogBlocksTheReader: what waits for the disk is bounded.
+func TestSettleBacklogBlocksTheReader(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b, disk := gated(t)
 		p := connect(t, b)
@@ -146,7 +146,7 @@ func TestUnansweredSettlesHoldTheReaderBack(t *testing.T) {
 	})
 }
 
-func TestRequestsThatWaitEndAtTheirTimeout(t *testing.T) {
+func TestRequestWaitEndsAtItsTimeout(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b, disk := gated(t)
 		p := connect(t, b)

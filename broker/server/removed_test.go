@@ -45,9 +45,9 @@ func letters(offset uint64) string {
 	return strings.Repeat(string(rune('a'+offset)), size)
 }
 
-// TestRetentionInsideAMessageThatIsSentLeavesItWhole: whoever is sent a message gets all of its bytes, and what
+// TestRetentionDuringASendLeavesTheMessageWhole: whoever is sent a message gets all of its bytes, and what
 // follows them is a frame, whatever happened to the files meanwhile.
-func TestRetentionInsideAMessageThatIsSentLeavesItWhole(t *testing.T) {
+func TestRetentionDuringASendLeavesTheMessageWhole(t *testing.T) {
 	t.Run("stream", func(t *testing.T) {
 		onEachNetwork(t, func(t *testing.T) {
 			var c *peer

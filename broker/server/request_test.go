@@ -9,7 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-func TestUndefinedFlagsOfRequestsAreRefusedByName(t *testing.T) {
+func TestRequestUndefinedFlagsAreRefusedByName(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p := connect(t, b)

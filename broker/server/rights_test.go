@@ -132,9 +132,9 @@ func (s *secured) withToken(name string, rules []access.Rule) *peer {
 	return p
 }
 
-// TestEveryOpcodeNeedsItsRight is made from the opcode table: each request is denied to who has every right but the one
+// TestRightsAreRequiredForEveryOpcode is made from the opcode table: each request is denied to who has every right but the one
 // that it needs, and not denied to who has no right but that.
-func TestEveryOpcodeNeedsItsRight(t *testing.T) {
+func TestRightsAreRequiredForEveryOpcode(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := startSecured(t)
 		root := s.as("root")
@@ -198,7 +198,7 @@ func TestEveryOpcodeNeedsItsRight(t *testing.T) {
 	})
 }
 
-func TestOpenNeedsSomeRightAndCreatingItsOwn(t *testing.T) {
+func TestRightsToOpenAndToCreateAreSeparate(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := startSecured(t)
 		s.as("root").create("t")
@@ -226,7 +226,7 @@ func TestOpenNeedsSomeRightAndCreatingItsOwn(t *testing.T) {
 	})
 }
 
-func TestRunsNeedTheRightToWrite(t *testing.T) {
+func TestRightsToWriteAreRequiredForRuns(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := startSecured(t)
 		root := s.as("root")
@@ -253,7 +253,7 @@ func TestRunsNeedTheRightToWrite(t *testing.T) {
 // openEnd is the end of a topic as root sees it.
 func (p *peer) openEnd(s *secured, topic string) uint64 { return s.as("root").open(topic, 0).End }
 
-func TestWhatWasBegunEndsWithItsRight(t *testing.T) {
+func TestRightsRevocationEndsRunningOperations(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := startSecured(t)
 		root := s.as("root")
@@ -291,7 +291,7 @@ func TestWhatWasBegunEndsWithItsRight(t *testing.T) {
 	})
 }
 
-func TestGroupMemberThatReturnsNeedsNoRightToCreateAMissingTopic(t *testing.T) {
+func TestRightsToCreateAreNotRequiredOfARejoiningMember(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := startSecured(t)
 		s.user("app", 0, on(access.ResourceTopic, "t", protocol.RightRead), on(access.ResourceGroup, "g", protocol.RightRead))
@@ -304,7 +304,7 @@ func TestGroupMemberThatReturnsNeedsNoRightToCreateAMissingTopic(t *testing.T) {
 	})
 }
 
-func TestMembershipsEndWithTheRightToTheGroup(t *testing.T) {
+func TestRightsRevocationEndsGroupMemberships(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := startSecured(t)
 		root := s.as("root")
@@ -330,7 +330,7 @@ func TestMembershipsEndWithTheRightToTheGroup(t *testing.T) {
 	})
 }
 
-func TestConnectionsEndWithTheirUserAndPassword(t *testing.T) {
+func TestAuthConnectionsEndWithTheirUserOrPassword(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := startSecured(t)
 		root := s.as("root")
@@ -351,7 +351,7 @@ func TestConnectionsEndWithTheirUserAndPassword(t *testing.T) {
 	})
 }
 
-func TestListsShowWhatMayBeSeen(t *testing.T) {
+func TestRightsFilterLists(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := startSecured(t)
 		root := s.as("root")
@@ -400,8 +400,8 @@ func TestListsShowWhatMayBeSeen(t *testing.T) {
 	})
 }
 
-// TestAConnectionEndsWithItsToken: nothing is asked on it, and another token opens the door again.
-func TestAConnectionEndsWithItsToken(t *testing.T) {
+// TestAuthConnectionEndsWithItsToken: nothing is asked on it, and another token opens the door again.
+func TestAuthConnectionEndsWithItsToken(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := startSecured(t)
 		s.user("app", access.RoleConsumer)
@@ -475,7 +475,7 @@ func TestQuotasOfUsers(t *testing.T) {
 	})
 }
 
-func TestDestructiveActsAreAudited(t *testing.T) {
+func TestAuditLogRecordsDestructiveRequests(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := startSecured(t)
 		root := s.as("root")

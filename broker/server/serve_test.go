@@ -30,7 +30,7 @@ func (p *peer) load(handle uint32, n int) (size int) {
 	return size
 }
 
-func TestLargeRunsAreSentFromTheFileAndSmallOnesCopied(t *testing.T) {
+func TestDeliveryUsesSendfileForLargeRunsAndCopiesSmallOnes(t *testing.T) {
 	system.Test(t)
 	b := brokertest.Start(t)
 	p := connect(t, b)
@@ -60,7 +60,7 @@ func tiny(t *testing.T, b *brokertest.Broker) *peer {
 	return p
 }
 
-func TestASlowConsumerDelaysNobody(t *testing.T) {
+func TestDeliveryToASlowConsumerDelaysNoOther(t *testing.T) {
 	onEachNetwork(t, func(t *testing.T) {
 		b := startBroker(t)
 		p := connect(t, b)
@@ -91,7 +91,7 @@ func values(d delivery) (list []string) {
 	return list
 }
 
-func TestAPeerThatTakesNothingIsCut(t *testing.T) {
+func TestTimeoutClosesAPeerThatReadsNothing(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p := connect(t, b)
@@ -107,7 +107,7 @@ func TestAPeerThatTakesNothingIsCut(t *testing.T) {
 	})
 }
 
-func TestAPeerThatStallsSendfileIsCut(t *testing.T) {
+func TestTimeoutClosesAPeerThatStallsSendfile(t *testing.T) {
 	system.Test(t)
 	var limit time.Duration // the default while loading: on a busy machine the producer could look stalled
 	b := brokertest.Start(t, brokertest.Options{Server: func(o *server.Options) { o.Write = limit }})
@@ -122,7 +122,7 @@ func TestAPeerThatStallsSendfileIsCut(t *testing.T) {
 	require.Zero(t, stat(b, "subscriptions"))
 }
 
-func TestAClientThatDiesInsideARunLeavesNothingBehind(t *testing.T) {
+func TestProduceInterruptedInsideARunLeavesNothingBehind(t *testing.T) {
 	raceOnEachNetwork(t, func(t *testing.T) {
 		b := startBroker(t)
 		p := connect(t, b)
@@ -142,7 +142,7 @@ func TestAClientThatDiesInsideARunLeavesNothingBehind(t *testing.T) {
 	})
 }
 
-func TestAPeerThatLeavesItsAcksUnreadStopsBeingRead(t *testing.T) {
+func TestBackpressureStopsReadingAPeerWithUnreadAcks(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		c := tiny(t, b)
@@ -173,7 +173,7 @@ func TestAPeerThatLeavesItsAcksUnreadStopsBeingRead(t *testing.T) {
 	})
 }
 
-func TestIdlePeersArePingedAndDeadOnesCut(t *testing.T) {
+func TestTimeoutPingsIdlePeersAndClosesDeadOnes(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		alive, dead := connect(t, b), connect(t, b)
@@ -200,7 +200,7 @@ func TestIdlePeersArePingedAndDeadOnesCut(t *testing.T) {
 	})
 }
 
-func TestOneConnectionTooManyIsTold(t *testing.T) {
+func TestLimitsExcessConnectionIsToldWhy(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t, brokertest.Options{Server: func(o *server.Options) { o.Connections = 2 }})
 		p, q := connect(t, b), connect(t, b)
@@ -268,7 +268,7 @@ func TestShutdownAnswersWhatWasReadAndRefusesTheRest(t *testing.T) {
 	})
 }
 
-func TestShutdownEndsIdleConnectionsAndCutsTheRestInTime(t *testing.T) {
+func TestShutdownClosesIdleConnectionsAndAbortsTheRestInTime(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		for range 20 {
@@ -293,7 +293,7 @@ func TestShutdownEndsIdleConnectionsAndCutsTheRestInTime(t *testing.T) {
 	})
 }
 
-func TestServerMayBeStoppedAgainAndAgain(t *testing.T) {
+func TestShutdownAndCloseAreRepeatable(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		c := connect(t, b)
@@ -337,7 +337,7 @@ func TestShutdownDoesNotWaitForConsumersToCatchUp(t *testing.T) {
 	})
 }
 
-func TestRunsBeforeAnErrorAreAnsweredBeforeTheConnectionEnds(t *testing.T) {
+func TestProduceIsAckedBeforeAnErrorEndsTheConnection(t *testing.T) {
 	onEachNetwork(t, func(t *testing.T) {
 		b := startBroker(t)
 		p := connect(t, b)
@@ -353,7 +353,7 @@ func TestRunsBeforeAnErrorAreAnsweredBeforeTheConnectionEnds(t *testing.T) {
 	})
 }
 
-func TestShutdownDoesNotWaitForStrangers(t *testing.T) {
+func TestShutdownDoesNotWaitForUnauthenticatedPeers(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t, brokertest.Options{Server: func(o *server.Options) { o.Handshake = time.Hour }})
 		dial(t, b.Addr())
@@ -365,9 +365,9 @@ func TestShutdownDoesNotWaitForStrangers(t *testing.T) {
 	})
 }
 
-// TestTopicsComeAndGoUnderLoad deletes and creates a topic while clients write to it and read
+// TestTopicCreationAndDeletionUnderLoad deletes and creates a topic while clients write to it and read
 // from it: every run is answered with success or with the reason.
-func TestTopicsComeAndGoUnderLoad(t *testing.T) {
+func TestTopicCreationAndDeletionUnderLoad(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		admin := connect(t, b)
@@ -450,7 +450,7 @@ func (p *peer) until(m protocol.Magic, correlation uint64) protocol.Code {
 	}
 }
 
-func TestARunSentAfterTheDrainEndedItsConnectionIsNotAppended(t *testing.T) {
+func TestDrainDoesNotAppendARunSentAfterItClosedTheConnection(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b, p, h := queueOn(t)
 		stopped := make(chan error, 1)

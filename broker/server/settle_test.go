@@ -33,9 +33,9 @@ func (p *peer) settleReply(correlation uint64) protocol.SettleReply {
 	return reply
 }
 
-// TestPipelinedSettlesAreAnsweredInOrder: ten thousand SETTLEs of one message in one write, every
+// TestSettlePipelinedRequestsAreAnsweredInOrder: ten thousand SETTLEs of one message in one write, every
 // hundredth of which is for a lease that there is not.
-func TestPipelinedSettlesAreAnsweredInOrder(t *testing.T) {
+func TestSettlePipelinedRequestsAreAnsweredInOrder(t *testing.T) {
 	for _, level := range []protocol.Level{protocol.LevelWritten, protocol.LevelDurable} {
 		t.Run(level.String(), func(t *testing.T) {
 			testenv.Run(t, func(t *testing.T) {
@@ -83,7 +83,7 @@ func TestPipelinedSettlesAreAnsweredInOrder(t *testing.T) {
 	}
 }
 
-func TestEveryRefusedItemIsNamedInItsOwnRequest(t *testing.T) {
+func TestSettleReportsEachRefusedItemInItsOwnRequest(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		_, p, h := queueOn(t)
 		p.publishTexts(h, 10, 10, 10)
@@ -117,8 +117,8 @@ func itemsOf(m protocol.SettleReply) (list []uint32) {
 	return list
 }
 
-// TestReplyOfManyRefusalsFitsAControlFrame: the most items that one SETTLE may have, all refused.
-func TestReplyOfManyRefusalsFitsAControlFrame(t *testing.T) {
+// TestSettleReplyWithManyRefusalsFitsAControlFrame: the most items that one SETTLE may have, all refused.
+func TestSettleReplyWithManyRefusalsFitsAControlFrame(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		_, p, h := queueOn(t)
 		p.queueSubscribe(h, 1, "q", 10)
@@ -137,9 +137,9 @@ func TestReplyOfManyRefusalsFitsAControlFrame(t *testing.T) {
 	})
 }
 
-// TestRunsAndSettlesOfAConnectionKeepTheirOrder: what a worker made of a message is in the log
+// TestSettlesAndRunsOfAConnectionKeepTheirOrder: what a worker made of a message is in the log
 // before the message counts as done, and what it did to one partition happens as it came.
-func TestRunsAndSettlesOfAConnectionKeepTheirOrder(t *testing.T) {
+func TestSettlesAndRunsOfAConnectionKeepTheirOrder(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		_, p, h := queueOn(t)
 		p.create("results", floor(protocol.LevelWritten))
@@ -183,7 +183,7 @@ func TestRunsAndSettlesOfAConnectionKeepTheirOrder(t *testing.T) {
 	})
 }
 
-func TestSettleIsRefusedWhenTheDiskFailsUnderIt(t *testing.T) {
+func TestSettleIsRefusedWhenTheDiskFails(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		var failing atomic.Bool
 		b := faulty(t, func(op vfs.Op) error {
@@ -210,7 +210,7 @@ func TestSettleIsRefusedWhenTheDiskFailsUnderIt(t *testing.T) {
 	})
 }
 
-func TestAPeerThatOnlyShutItsSendingSideGetsItsSettlesAnswered(t *testing.T) {
+func TestSettleIsAnsweredAfterAHalfClose(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b, p, _ := queueOn(t)
 		p.create("u", floor(protocol.LevelDurable))
@@ -232,7 +232,7 @@ func TestAPeerThatOnlyShutItsSendingSideGetsItsSettlesAnswered(t *testing.T) {
 	})
 }
 
-func TestRefusedSettleTellsTheLimitAndItsSetting(t *testing.T) {
+func TestSettleRefusalNamesTheLimitAndItsSetting(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		_, p, h := queueOn(t)
 		p.publishTexts(h, 1, 1, 10)

@@ -13,7 +13,7 @@ import (
 
 // Connections that have said HELLO hold the stack that waiting needs, not the 4 KiB and more that answering
 // grew.
-func TestConnectionsThatWaitHoldSmallStacks(t *testing.T) {
+func TestIdleConnectionsHoldSmallStacks(t *testing.T) {
 	system.Isolated(t, func(t *testing.T) {
 		if raced {
 			t.Skip("the race detector's frames are larger")

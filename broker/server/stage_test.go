@@ -54,7 +54,7 @@ func (s *spread) round(want protocol.Code) {
 }
 
 // No time passes here, so only the appends themselves write.
-func TestRunsOfOneReadAreAcknowledgedAfterOneWrite(t *testing.T) {
+func TestProduceRunsOfOneReadAreAckedAfterOneWrite(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		var writes atomic.Int64
 		var failing atomic.Bool
@@ -74,7 +74,7 @@ func TestRunsOfOneReadAreAcknowledgedAfterOneWrite(t *testing.T) {
 	})
 }
 
-func TestWithoutAJournalAFullDiskRefusesRunsToManyPartitions(t *testing.T) {
+func TestDiskFullWithoutAJournalRefusesRunsToManyPartitions(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.JournalBytes = -1 }})
 		s := newSpread(t, b)

@@ -18,7 +18,7 @@ func sealed(f protocol.Frame, change func(protocol.Frame)) []byte {
 }
 
 // Each field that is the broker's, set by a client by itself: what the broker writes takes its place, or it is refused.
-func TestWhatIsTheBrokersIsOverwrittenOrRefused(t *testing.T) {
+func TestProduceOverwritesOrRefusesBrokerAssignedFields(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p := connect(t, b)

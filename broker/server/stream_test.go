@@ -26,7 +26,7 @@ func clocked(t *testing.T) (*brokertest.Broker, *int64, *sync.Mutex) {
 	return b, &now, &mu
 }
 
-func TestEveryKindOfPositionIsResolved(t *testing.T) {
+func TestStreamResolvesEveryKindOfPosition(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b, now, mu := clocked(t)
 		p := connect(t, b)
@@ -74,7 +74,7 @@ func TestEveryKindOfPositionIsResolved(t *testing.T) {
 	})
 }
 
-func TestRangesEndBeforeTheirStop(t *testing.T) {
+func TestStreamRangesEndBeforeTheirStop(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p := connect(t, b)
@@ -110,7 +110,7 @@ func TestRangesEndBeforeTheirStop(t *testing.T) {
 	})
 }
 
-func TestFollowersOfTheTailGetEveryRecordOnce(t *testing.T) {
+func TestStreamTailConsumersGetEveryRecordOnce(t *testing.T) {
 	for _, level := range []protocol.Level{protocol.LevelWritten, protocol.LevelDurable} {
 		t.Run(level.String(), func(t *testing.T) {
 			raceOnEachNetwork(t, func(t *testing.T) {
@@ -156,7 +156,7 @@ func TestFollowersOfTheTailGetEveryRecordOnce(t *testing.T) {
 	}
 }
 
-func TestLongPollWaitsForOneRun(t *testing.T) {
+func TestStreamLongPollWaitsForOneRun(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p := connect(t, b)
@@ -196,7 +196,7 @@ func TestLongPollWaitsForOneRun(t *testing.T) {
 
 // The head of a run says that the subscription is over, and the client may use its number again while the broker
 // still sends the rest.
-func TestANumberIsFreeOnceTheClientKnowsThatItsSubscriptionIsOver(t *testing.T) {
+func TestStreamIDIsReusableOnceTheClientSeesTheEnd(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p := connect(t, b)
@@ -219,7 +219,7 @@ func TestANumberIsFreeOnceTheClientKnowsThatItsSubscriptionIsOver(t *testing.T) 
 	})
 }
 
-func TestCreditIsRespected(t *testing.T) {
+func TestStreamRespectsCredit(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p := connect(t, b)
@@ -254,7 +254,7 @@ func TestCreditIsRespected(t *testing.T) {
 	})
 }
 
-func TestNothingIsDeliveredAfterUnsubscribe(t *testing.T) {
+func TestStreamDeliversNothingAfterUnsubscribe(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p := connect(t, b)
@@ -281,7 +281,7 @@ func partition(t testing.TB, b *brokertest.Broker, topic string, n uint32) *brok
 	return part
 }
 
-func TestSubscriptionsAreBounded(t *testing.T) {
+func TestStreamSubscriptionsAreBounded(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p := connect(t, b)
@@ -309,7 +309,7 @@ func TestSubscriptionsAreBounded(t *testing.T) {
 	})
 }
 
-func TestWaitingConsumersLeaveWhenTheirClientsLeave(t *testing.T) {
+func TestStreamWaitersAreRemovedWhenClientsDisconnect(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p := connect(t, b)
@@ -342,7 +342,7 @@ func TestWaitingConsumersLeaveWhenTheirClientsLeave(t *testing.T) {
 	})
 }
 
-func TestSubscriptionsEndWhenTheirTopicIsDeleted(t *testing.T) {
+func TestStreamEndsWhenItsTopicIsDeleted(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p := connect(t, b)

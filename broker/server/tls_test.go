@@ -107,7 +107,7 @@ func withTLS(t testing.TB, a *authority, clientCA string) (func(*server.Options)
 	return func(o *server.Options) { o.TLS = c.Config() }, c
 }
 
-func TestBytesTravelEncryptedByTheCopyPath(t *testing.T) {
+func TestTLSEncryptsThroughTheCopyPath(t *testing.T) {
 	onEachNetwork(t, func(t *testing.T) {
 		a := newAuthority(t, "ca")
 		option, _ := withTLS(t, a, "")
@@ -131,7 +131,7 @@ func TestBytesTravelEncryptedByTheCopyPath(t *testing.T) {
 	})
 }
 
-func TestPlainTextOldVersionsAndForeignAuthoritiesEndTheHandshake(t *testing.T) {
+func TestTLSRefusesPlaintextOldVersionsAndUnknownAuthorities(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		a := newAuthority(t, "ca")
 		option, _ := withTLS(t, a, "")
@@ -154,8 +154,8 @@ func TestPlainTextOldVersionsAndForeignAuthoritiesEndTheHandshake(t *testing.T) 
 	})
 }
 
-// TestIdleConnectionsHoldNoBuffersBehindTLS: what waits for its peer holds nothing of the budget.
-func TestIdleConnectionsHoldNoBuffersBehindTLS(t *testing.T) {
+// TestTLSIdleConnectionsHoldNoBuffers: what waits for its peer holds nothing of the budget.
+func TestTLSIdleConnectionsHoldNoBuffers(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		a := newAuthority(t, "ca")
 		option, _ := withTLS(t, a, "")
@@ -171,7 +171,7 @@ func TestIdleConnectionsHoldNoBuffersBehindTLS(t *testing.T) {
 	})
 }
 
-func TestSlowHandshakesAreBoundedInTimeAndNumber(t *testing.T) {
+func TestTLSSlowHandshakesAreBoundedInTimeAndNumber(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		a := newAuthority(t, "ca")
 		option, _ := withTLS(t, a, "")
@@ -201,7 +201,7 @@ func TestSlowHandshakesAreBoundedInTimeAndNumber(t *testing.T) {
 	})
 }
 
-func TestCertificatesSayWhoAClientIs(t *testing.T) {
+func TestTLSClientCertificatesAuthenticate(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		a := newAuthority(t, "ca")
 		option, _ := withTLS(t, a, filepath.Join(a.dir, "ca.pem"))
@@ -234,7 +234,7 @@ func TestCertificatesSayWhoAClientIs(t *testing.T) {
 	})
 }
 
-func TestNewCertificatesAreTakenWithoutDroppingConnections(t *testing.T) {
+func TestTLSCertificatesReloadWithoutDroppingConnections(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		a, later := newAuthority(t, "ca"), newAuthority(t, "later")
 		cert, key := a.sign("broker")
@@ -281,7 +281,7 @@ func TestNewCertificatesAreTakenWithoutDroppingConnections(t *testing.T) {
 // proxied is the header of a proxy that speaks for a client at 203.0.113.7:4000.
 var proxied = []byte("\r\n\r\n\x00\r\nQUIT\n\x21\x11\x00\x0c\xcb\x00\x71\x07\x7f\x00\x00\x01\x0f\xa0\x1d\xe6")
 
-func TestListedProxiesSayWhereTheirClientsAre(t *testing.T) {
+func TestProxyHeaderOfAListedProxySetsTheClientAddress(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		a := newAuthority(t, "ca")
 		option, _ := withTLS(t, a, "")
@@ -299,7 +299,7 @@ func TestListedProxiesSayWhereTheirClientsAre(t *testing.T) {
 	})
 }
 
-func TestOthersAreNotBelievedWhereTheirClientsAre(t *testing.T) {
+func TestProxyHeaderOfAnUnlistedPeerIsNotTrusted(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := startSecured(t, func(o *server.Options) { o.Proxies = []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")} })
 		p := dial(t, s.Addr())
@@ -313,7 +313,7 @@ func TestOthersAreNotBelievedWhereTheirClientsAre(t *testing.T) {
 
 // A TLS connection waits for data by reading one byte. Bytes that the broker discards leave its buffer empty,
 // which must not turn every following read into such a wait.
-func TestARefusedRunIsDiscardedInLargeReadsBehindTLS(t *testing.T) {
+func TestTLSRefusedRunIsDiscardedInLargeReads(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		a := newAuthority(t, "ca")
 		option, _ := withTLS(t, a, "")

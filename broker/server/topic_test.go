@@ -20,7 +20,7 @@ func (p *peer) info(topic string) (info protocol.TopicInfo) {
 	return info
 }
 
-func TestTopicsLiveThroughTheirRequests(t *testing.T) {
+func TestTopicLifecycle(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p := connect(t, b)
@@ -70,7 +70,7 @@ func TestTopicsLiveThroughTheirRequests(t *testing.T) {
 	})
 }
 
-func TestTopicListComesInPages(t *testing.T) {
+func TestTopicListIsPaginated(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p := connect(t, b)
@@ -127,7 +127,7 @@ func TestTopicsAreCreatedOnDemandOnlyWherePolicyAllows(t *testing.T) {
 	})
 }
 
-func TestBadNamesAreRefusedEverywhere(t *testing.T) {
+func TestTopicInvalidNamesAreRefusedEverywhere(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p := connect(t, b)
@@ -182,7 +182,7 @@ func TestRestartKeepsTopicsRecordsAndOffsets(t *testing.T) {
 	}
 }
 
-func TestHandlesAreBounded(t *testing.T) {
+func TestLimitsHandlesPerConnectionAreBounded(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t, brokertest.Options{Server: func(o *server.Options) { o.Handles = 3 }})
 		p := connect(t, b)
@@ -197,7 +197,7 @@ func TestHandlesAreBounded(t *testing.T) {
 	})
 }
 
-func TestStatsTellWhatWasDone(t *testing.T) {
+func TestStatsCountTheWorkDone(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p := connect(t, b)

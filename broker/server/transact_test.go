@@ -61,7 +61,7 @@ func TestTransactionNeedsEveryRight(t *testing.T) {
 	})
 }
 
-func TestPartsOfATransactionMustFit(t *testing.T) {
+func TestTransactionPartsMustFit(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		p := startSecured(t).as("root")
 		p.create("a")

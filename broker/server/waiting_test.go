@@ -16,7 +16,7 @@ func lone(t *testing.T) *conn {
 	return newConn(&Server{lifetime: context.Background(), log: slog.New(slog.DiscardHandler)}, near, 1)
 }
 
-func TestRequestsThatWaitEndWithTheirConnection(t *testing.T) {
+func TestRequestWaitEndsWithItsConnection(t *testing.T) {
 	c := lone(t)
 	ctx, done := c.waitContext(&request{})
 	require.NoError(t, ctx.Err())
@@ -28,9 +28,9 @@ func TestRequestsThatWaitEndWithTheirConnection(t *testing.T) {
 	done()
 }
 
-// TestNothingIsDeliveredBeforeTheAnswerThatStartsIt: a queue may wake a consumer that was not told
+// TestDeliveryStartsOnlyAfterTheSubscribeResponse: a queue may wake a consumer that was not told
 // yet that it is one.
-func TestNothingIsDeliveredBeforeTheAnswerThatStartsIt(t *testing.T) {
+func TestDeliveryStartsOnlyAfterTheSubscribeResponse(t *testing.T) {
 	c := lone(t)
 	c.out.owned = true // nobody starts a pump
 	s := &subscription{conn: c, id: 1, queue: &queueDelivery{}}

@@ -6,7 +6,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestTheReadBufferFollowsWhatIsRead(t *testing.T) {
+func TestInputAdaptsItsSizeToReads(t *testing.T) {
 	var in Input
 	pool := New(64<<20, 0)
 	in.Init(pool)

@@ -10,7 +10,7 @@ import (
 
 const window = 64 << 10
 
-func TestBuffersComeBackAndStayWithinTheirBudget(t *testing.T) {
+func TestPoolReusesBuffersWithinItsBudget(t *testing.T) {
 	b := New(1<<20, 4*window)
 	var all [][]byte
 	for buf := b.Take(64 << 10); buf != nil; buf = b.Take(64 << 10) {
@@ -32,7 +32,7 @@ func TestBuffersComeBackAndStayWithinTheirBudget(t *testing.T) {
 	}
 }
 
-func TestDeliveringAndReadingDoNotTakeEachOthersMemory(t *testing.T) {
+func TestPoolSeparatesReadAndDeliveryBudgets(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const budget = 8 << 20
 		b := New(budget, 4*window)

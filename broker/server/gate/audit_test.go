@@ -9,7 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-func TestAuditLogTellsClusterChangesApart(t *testing.T) {
+func TestAuditLogDistinguishesClusterChanges(t *testing.T) {
 	for want, m := range map[string]clusterinfo.Change{
 		"t move 1 from a to b": {Action: clusterinfo.Move, Partition: 1, Node: "a", To: "b"},
 		"t cancel move 1":      {Action: clusterinfo.CancelMove, Partition: 1},

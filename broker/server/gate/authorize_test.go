@@ -9,7 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-func TestEveryCustomRowHasItsCheck(t *testing.T) {
+func TestAuthorizeHasACheckForEveryCustomOperation(t *testing.T) {
 	for _, row := range operation.Table {
 		require.Equal(t, row.Named == operation.Custom, checks[protocol.Opcode(row.Opcode)] != nil, row.Name)
 	}

@@ -8,7 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-func TestOneMoreIsRefusedAtEitherBound(t *testing.T) {
+func TestQuotaRefusesAtEitherLimit(t *testing.T) {
 	require.NoError(t, Check("handles", 9, 10, 99, 100))
 	err := Check("handles", 10, 10, 0, 100)
 	require.ErrorIs(t, err, protocol.Quota)

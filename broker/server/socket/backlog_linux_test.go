@@ -68,7 +68,7 @@ func (p *pair) bound() (bytes int) {
 	return bytes
 }
 
-func TestTheBacklogIsWideWhileThePeerIsFast(t *testing.T) {
+func TestBacklogIsWideWhileThePeerIsFast(t *testing.T) {
 	var places atomic.Int64
 	p := newPair(t, &places)
 	for range 2 {
@@ -85,7 +85,7 @@ func TestTheBacklogIsWideWhileThePeerIsFast(t *testing.T) {
 	require.Zero(t, places.Load())
 }
 
-func TestWideBacklogsAreFew(t *testing.T) {
+func TestBacklogWideSlotsAreLimited(t *testing.T) {
 	var places atomic.Int64
 	places.Store(maxWide - 1)
 	first, second := newPair(t, &places), newPair(t, &places)
@@ -100,7 +100,7 @@ func TestWideBacklogsAreFew(t *testing.T) {
 }
 
 // Else any number of peers could take a wide backlog one after the other, fill it and stop.
-func TestAPeerThatStopsKeepsItsPlaceWhileTheKernelHoldsItsBytes(t *testing.T) {
+func TestBacklogSlotIsKeptWhileTheKernelHoldsUnsentBytes(t *testing.T) {
 	var places atomic.Int64
 	p := newPair(t, &places)
 	n := p.stall()
@@ -114,7 +114,7 @@ func TestAPeerThatStopsKeepsItsPlaceWhileTheKernelHoldsItsBytes(t *testing.T) {
 	require.Zero(t, places.Load())
 }
 
-func TestAPeerThatIsCutLeavesNoWideBacklogBehind(t *testing.T) {
+func TestBacklogIsDiscardedWhenAPeerIsAborted(t *testing.T) {
 	p := newPair(t, new(atomic.Int64))
 	p.stall()
 	require.NoError(t, p.Close())
@@ -122,7 +122,7 @@ func TestAPeerThatIsCutLeavesNoWideBacklogBehind(t *testing.T) {
 	require.ErrorIs(t, err, unix.ECONNRESET)
 }
 
-func TestAnOrderlyEndDeliversAWideBacklog(t *testing.T) {
+func TestBacklogIsDeliveredOnAGracefulClose(t *testing.T) {
 	p := newPair(t, new(atomic.Int64))
 	n := p.stall()
 	ended := make(chan error, 1)

@@ -57,7 +57,7 @@ func TestSendFileCopiesWhenSendfileIsRefused(t *testing.T) {
 	}
 }
 
-func TestCopyFallbackReportsAShortFile(t *testing.T) {
+func TestSendFileFallbackReportsAShortFile(t *testing.T) {
 	p := newPair(t, new(atomic.Int64))
 	require.NoError(t, p.file.Truncate(100))
 	p.refuseSendfile()

@@ -19,7 +19,7 @@ const (
 	proxyLocal = proxySignature + "\x20\x00\x00\x00"
 )
 
-func TestProxyHeadersAreReadAndNothingBehindThem(t *testing.T) {
+func TestProxyHeaderIsReadAndNothingAfterIt(t *testing.T) {
 	for text, want := range map[string]string{proxyV4: "203.0.113.7:4000", proxyV6: "[2001:db8::1]:4000", proxyLocal: "invalid AddrPort", proxySignature + "\x21\x31\x00\x02ab": "invalid AddrPort"} {
 		r := strings.NewReader(text + "rest")
 		got, err := ReadProxy(r)
@@ -95,7 +95,7 @@ func TestProxyVersionOneIsRefusedByName(t *testing.T) {
 	require.ErrorContains(t, err, "version 1")
 }
 
-func TestLinkLocalProxyMatchesItsPrefix(t *testing.T) {
+func TestProxyLinkLocalAddressMatchesItsPrefix(t *testing.T) {
 	ours, theirs := net.Pipe()
 	defer ours.Close()
 	go theirs.Write([]byte(proxyV4))
