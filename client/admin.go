@@ -108,7 +108,7 @@ func (c *Client) DescribeTopic(ctx context.Context, name string) (protocol.Topic
 	return c.topicInfo(ctx, protocol.OpTopicDescribe, name, nil)
 }
 
-// topicInfo makes a request that is answered with a topic.
+// topicInfo sends a request whose response is a TopicInfo.
 func (c *Client) topicInfo(ctx context.Context, op protocol.Opcode, name string, payload []byte) (info protocol.TopicInfo, err error) {
 	if err := protocol.ValidTopic(name); err != nil {
 		return info, err

@@ -35,17 +35,16 @@ func ParseLane(name string) (Lane, error) {
 	return LaneOf(l), nil
 }
 
-// attributes are what the records of a frame have in common beside their partition; the zero
-// value is that of a plain message.
+// attributes are the properties that all records of a frame share. The zero value describes a plain message.
 type attributes struct {
-	deliverAt uint64 // ns since 1970; 0 = at once
+	deliverAt uint64 // ns since 1970; 0 = immediately
 	expireAt  uint64 // ns since 1970; 0 = never
 	lane      Lane
 	ids       bool   // the records have IDs
-	routed    uint16 // with ids: the partitions among which the producer chose; 0 = the caller chose
+	routed    uint16 // with ids: the number of partitions that the producer chose from; 0 = the caller chose
 }
 
-// prelude announces the attributes in a frame.
+// prelude returns the frame prelude that encodes the attributes.
 func (a *attributes) prelude() (p protocol.Prelude) {
 	if a.deliverAt != 0 {
 		p.Flags, p.DeliverAt = p.Flags|protocol.FlagDeliverAt, a.deliverAt
@@ -62,17 +61,17 @@ func (a *attributes) prelude() (p protocol.Prelude) {
 	return p
 }
 
-// plain tells that a message has no attributes.
+// plain reports whether the message has no attributes.
 func (m *Message) plain() bool {
 	return m.Lane == Normal && m.Delay == 0 && m.TTL == 0 && m.DeliverAt.IsZero() && m.ID == ""
 }
 
-// expiryStep is what times to live are rounded up to, so that messages that are sent one after the
-// other have the same end and share a frame.
+// expiryStep is the unit to which expiry times are rounded up, so that consecutive messages expire together and can
+// share a frame.
 const expiryStep = uint64(time.Millisecond)
 
-// attributes resolves lane and times of a message that is sent now. The broker compares with its
-// wall clock, so monotonic readings do not count.
+// attributes computes the lane, due time and expiry of a message that is sent now. Monotonic clock readings are
+// stripped, because the broker compares with its wall clock.
 func (m *Message) attributes(now time.Time) (a attributes, err error) {
 	now = now.Round(0)
 	at := now
@@ -90,7 +89,7 @@ func (m *Message) attributes(now time.Time) (a attributes, err error) {
 	case m.DeliverAt.Round(0).After(now):
 		at = m.DeliverAt.Round(0)
 	}
-	if err := checkDelay(at.Sub(now)); err != nil { // Sub is cut to the longest Duration
+	if err := checkDelay(at.Sub(now)); err != nil { // Sub saturates instead of overflowing
 		return a, err
 	}
 	a.lane, a.ids = m.Lane, m.ID != ""
@@ -108,7 +107,7 @@ func (m *Message) attributes(now time.Time) (a attributes, err error) {
 	return a, nil
 }
 
-// checkDelay refuses what is longer than MaxDelay.
+// checkDelay refuses a delay longer than MaxDelay.
 func checkDelay(d time.Duration) error {
 	if d <= protocol.MaxDelay {
 		return nil

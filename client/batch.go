@@ -77,7 +77,7 @@ type Ack struct {
 	Level     protocol.Level // the durability level reached
 	Offset    uint64         // for a batch, of its first record; NoOffset with level none; 0 if scheduled
 	Ticket    uint64         // the ID of a scheduled message (the index of its SCHEDULE record), or 0
-	Duplicate bool           // an earlier attempt, or a message with its ID, had stored it; Offset and Ticket are from then
+	Duplicate bool           // an earlier attempt, or a message with the same ID, was stored; Offset and Ticket refer to that
 	Cancelled bool           // with Duplicate: that earlier message was delayed and then cancelled, so nothing will be delivered
 }
 
@@ -118,7 +118,7 @@ func (b *Batch) Add(key, value []byte, headers ...Header) error {
 		return err
 	}
 	if b.frame.Len() == 0 {
-		b.frame.Prelude = protocol.Prelude{Flags: protocol.FlagProducer} // room for its number
+		b.frame.Prelude = protocol.Prelude{Flags: protocol.FlagProducer} // reserves room for the sequence number
 	}
 	return b.frame.Add(key, value, b.headers)
 }
@@ -142,7 +142,7 @@ func appendHeaders(dst protocol.Headers, headers []Header) (protocol.Headers, er
 	return dst, nil
 }
 
-// headersSize is what headers take in a record, in bytes.
+// headersSize returns the encoded size of headers in bytes.
 func headersSize(headers []Header) (n int) {
 	for i := range headers {
 		n += 3 + len(headers[i].Name) + len(headers[i].Value)
@@ -150,7 +150,7 @@ func headersSize(headers []Header) (n int) {
 	return n
 }
 
-// check refuses a message that no frame can carry.
+// check validates a message against the limits of the protocol.
 func (m *Message) check() error {
 	if len(m.Key) > protocol.MaxKey {
 		return &protocol.Error{Code: protocol.TooLarge, Detail: "key", Actual: uint64(len(m.Key)), Limit: protocol.MaxKey, Setting: "key"}
@@ -174,7 +174,7 @@ func badPartition(topic string, n uint32) error {
 		Actual: uint64(n), Limit: protocol.MaxPartitions - 1, Setting: "partitions_per_topic"}
 }
 
-// size is key + headers + value in bytes: what max_message_bytes bounds.
+// size returns the bytes of key, headers and value, which max_message_bytes limits.
 func (m *Message) size() int {
 	n := len(m.Key) + len(m.Value)
 	if len(m.Headers) > 0 {
@@ -190,62 +190,61 @@ func tooLarge(size int, limit uint32) error {
 	return &protocol.Error{Code: protocol.TooLarge, Detail: "message", Actual: uint64(size), Limit: uint64(limit), Setting: "max_message_bytes"}
 }
 
-// recordOverhead is what a record takes beside key, headers and value, in bytes.
+// recordOverhead is the size of a record without its key, headers and value, in bytes.
 var recordOverhead = protocol.RecordSize(nil, nil, nil)
 
-// entry is whom to tell about one record: a callback, a waiting Send, or nobody.
+// entry is the recipient of one record's outcome: a callback, a waiting Send, or neither.
 type entry struct {
 	fn func(Ack, error)
 	w  *waiter
 }
 
-// waiter is a Send that waits.
+// waiter receives the outcome for a blocked Send or SendBatch.
 type waiter struct {
 	result chan outcome // capacity 1
 
-	// Set when the message is withdrawn while its partition waits to retry.
-	heldBy    error
+	// The pipeline's last error and its partition. They are set if the message is withdrawn during a backoff.
+	pausedBy  error
 	partition uint32
 }
 
-const spareWaiters = 4096 // of a producer; more Sends at once allocate
+const maxSpareWaiters = 4096 // per producer; concurrent Sends beyond it allocate
 
 type outcome struct {
 	ack Ack
 	err error
 }
 
-// batch is one DATA frame of a pipeline and whom to tell about it.
-//
-//	open: being filled → queued: complete → in flight: in a run → resolved
+// batch is one DATA frame of a pipeline, with the recipients of its outcome. It is open, queued, in flight and finally
+// resolved; see pipeline.
 //
 // Ownership: the pipeline, under its mu; frame and sealed belong to the connection's write
 // goroutine while the batch is in flight.
 type batch struct {
-	frame   protocol.Batch
-	attr    attributes     // of all records
-	sealed  protocol.Frame // nil = not yet sealed
-	entries []entry        // by record; those behind its end have nobody to tell
-	entry   wire.Slot[entry]
-	whole   func(Ack, error) // of AsyncBatch: one call for all records
-	asks    bool             // a callback is among entries and whole
-	single  bool             // of SendBatch: the one entry stands for all records
-	given   bool             // the application filled it, so it is stored or refused whole
-	records int
-	bytes   int    // of the buffer budget
-	born    int64  // ns of the producer's clock
-	epoch   uint32 // of Flush
-	unknown bool   // it was sent and may be in the log: its connection ended before the answer
-	bad     bool   // it was refused for its check once
-	moved   bool   // it was refused once because its topic is another one now
-	alone   bool   // it makes a run of its own: a refused run of several is looking for the culprit
-	gone    bool   // its entries were told already; only the memory is still in use
-	kept    int    // bytes that it counts among the spare ones
+	frame           protocol.Batch
+	attr            attributes     // common to all records
+	sealed          protocol.Frame // nil = not yet sealed
+	entries         []entry        // by record index; records beyond its length have no recipient
+	entrySlot       wire.Slot[entry]
+	batchFn         func(Ack, error) // the callback of AsyncBatch, called once for all records
+	hasCallback     bool             // batchFn or an entry has a callback
+	oneWaiter       bool             // from SendBatch: the only entry stands for all records
+	userBuilt       bool             // the application filled the batch, so it is stored or refused whole
+	records         int
+	bytes           int    // reserved in the producer's budget
+	created         int64  // ns of the producer's clock
+	flushEpoch      uint32 // parity of the flush epoch
+	maybeStored     bool   // an attempt had an unknown outcome, so the batch may be in the log
+	checksumRetried bool   // it was refused once with BAD_CHECKSUM; a second refusal is final
+	topicRetried    bool   // it was refused once with UNKNOWN_TOPIC; a second refusal is final
+	isolated        bool   // it is sent in its own run, to find the bad batch of a refused run
+	abandoned       bool   // its recipients were given an error; only the frame is still in use
+	spareCost       int    // its share of pipeline.spareBytes while it is spare
 
-	foreseen bool   // it was sealed under the number that it will probably get
-	numbered bool   // it was sent under the number first
-	first    uint32 // sequence of its first record
-	run      uint32 // ordinal of the run in which it was sent first
+	presealed  bool   // sealed has the sequence number that preseal predicted
+	numbered   bool   // firstSeq is assigned
+	firstSeq   uint32 // sequence number of the first record
+	runOrdinal uint32 // identifies the run in which the batch was first sent
 
 	// the result
 	base      uint64
@@ -255,21 +254,21 @@ type batch struct {
 	cancelled bool
 	err       error
 
-	unheard int  // failed records that nobody is told about
-	aborted bool // Close resolved it and counts all of its records
+	unreported int  // failed records without a recipient
+	aborted    bool // Close failed the batch, and counts all of its records as undelivered
 }
 
-// put appends a record that Producer checked.
+// put appends a validated record.
 func (b *batch) put(m *Message, headers protocol.Headers, e entry, bytes int) error {
 	if err := b.frame.Add(m.Key, m.Value, headers); err != nil {
 		return err
 	}
 	if e.fn != nil || e.w != nil {
-		for len(b.entries) < b.records { // those before have nobody to tell
-			b.entries = b.entry.Append(b.entries, entry{})
+		for len(b.entries) < b.records { // earlier records have no recipient
+			b.entries = b.entrySlot.Append(b.entries, entry{})
 		}
-		b.entries = b.entry.Append(b.entries, e)
-		b.asks = b.asks || e.fn != nil
+		b.entries = b.entrySlot.Append(b.entries, e)
+		b.hasCallback = b.hasCallback || e.fn != nil
 	}
 	b.records++
 	b.bytes += bytes
@@ -295,8 +294,8 @@ func (b *batch) seal() {
 	}
 }
 
-// remove rebuilds the frame without the records [from, to), and returns them and their bytes of the budget. The batch
-// is not in flight.
+// remove rebuilds the frame without the records [from, to), and returns those records and their reserved bytes. The
+// batch must not be in flight.
 func (b *batch) remove(from, to int) (removed protocol.Batch, bytes int) {
 	left := protocol.Batch{Prelude: b.frame.Prelude}
 	removed.Prelude = b.frame.Prelude
@@ -326,20 +325,20 @@ func (b *batch) reset() {
 	*b = batch{frame: b.frame, entries: b.entries[:0]}
 }
 
-// run is a stretch of batches that is sent as one. All of them are scheduled, or none is.
-type run struct {
+// produceRun is the consecutive batches that are sent under one PRODUCE header. Either all are scheduled or none is.
+type produceRun struct {
 	wire.Run
-	batches []*batch // whose frames it has
-	batch   wire.Slot[*batch]
+	batches   []*batch // one for each frame of Run
+	batchSlot wire.Slot[*batch]
 
-	compressed *[]byte // holds those of its frames that are compressed; nil = none
+	compressed *[]byte // the buffer for its compressed frames, or nil
 }
 
-// scheduled reports that the run's messages wait until they are due.
-func (r *run) scheduled() bool { return r.batches[0].attr.deliverAt != 0 }
+// scheduled reports whether the run's messages are delayed.
+func (r *produceRun) scheduled() bool { return r.batches[0].attr.deliverAt != 0 }
 
 // reset makes the run ready to be filled again.
-func (r *run) reset() {
+func (r *produceRun) reset() {
 	clear(r.batches)
 	r.batches = r.batches[:0]
 	r.releaseCompressed()

@@ -7,12 +7,12 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// claimsAtOnce is how many partitions a Claim asks at a time.
+// claimsAtOnce is how many partitions Claim initializes concurrently.
 const claimsAtOnce = 64
 
-// claim is the answer that a Claim waits for in one partition.
+// claim is the result of Claim in one partition.
 type claim struct {
-	used bool // somebody published under the name before
+	used bool // the name was used before
 	err  error
 }
 
@@ -45,7 +45,7 @@ func (p *Producer) Claim(ctx context.Context, topic string) (used bool, err erro
 		answers := make(chan claim, n)
 		var asked []*pipeline
 		for i := range n {
-			l := t.line(uint32(first + i))
+			l := t.pipeline(uint32(first + i))
 			if l == nil {
 				answers <- claim{err: ErrClosed}
 				continue
@@ -71,31 +71,31 @@ func (p *Producer) Claim(ctx context.Context, topic string) (used bool, err erro
 	return used, nil
 }
 
-// claim has the pipeline ask for its number although it has nothing to send; answer, which has room for
-// it, gets one claim.
+// claim makes the pipeline send PRODUCER_INIT even if it has no messages. It sends one result to answer, which must
+// have room for it.
 func (l *pipeline) claim(answer chan<- claim) {
 	l.mu.Lock()
-	err := l.refusal()
+	err := l.acceptErr()
 	switch {
 	case err != nil:
 		answer <- claim{err: err}
-	case l.num.begun:
+	case l.num.initialized:
 		answer <- claim{used: l.num.epoch > 1}
 	default:
 		l.claims = append(l.claims, answer)
 	}
-	l.leave()
+	l.unlockAndAct()
 }
 
-// unclaim takes a claim back.
+// unclaim cancels a call of claim.
 func (l *pipeline) unclaim(answer chan<- claim) {
 	l.mu.Lock()
 	l.claims = slices.DeleteFunc(l.claims, func(c chan<- claim) bool { return c == answer })
-	l.leave()
+	l.unlockAndAct()
 }
 
-// claimed answers those who wait for a claim. With mu.
-func (l *pipeline) claimed(err error) {
+// answerClaims sends the result to all waiting Claim calls. The caller holds mu.
+func (l *pipeline) answerClaims(err error) {
 	for _, answer := range l.claims {
 		answer <- claim{used: err == nil && l.num.epoch > 1, err: err}
 	}

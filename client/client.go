@@ -24,7 +24,7 @@ type Client struct {
 	// immutable
 	peer      *wire.Peer
 	link      *wire.Link                                      // shared by producers and requests
-	refusal   func(topic string, partition uint32, err error) // the hook Refused; nil = none
+	onRefused func(topic string, partition uint32, err error) // Hooks.Refused, or nil
 	now       func() time.Time
 	intercept interceptors
 
@@ -60,7 +60,7 @@ func Open(ctx context.Context, addr string, opts ...Option) (*Client, error) {
 			break
 		}
 	}
-	c := &Client{peer: wire.NewPeer(ctx, cfg.Config, addrs...), refusal: cfg.refused, now: cfg.now, intercept: cfg.intercept,
+	c := &Client{peer: wire.NewPeer(ctx, cfg.Config, addrs...), onRefused: cfg.refused, now: cfg.now, intercept: cfg.intercept,
 		producers: make(map[*Producer]struct{})}
 	if c.link, err = connect(ctx, c.peer, cfg.wait); err != nil {
 		c.peer.Close()
@@ -69,16 +69,16 @@ func Open(ctx context.Context, addr string, opts ...Option) (*Client, error) {
 	return c, nil
 }
 
-// connect makes the shared connection, and tries again until patience or ctx ends.
-func connect(ctx context.Context, peer *wire.Peer, patience time.Duration) (*wire.Link, error) {
+// connect makes the shared connection. It retries for up to wait, or until ctx ends.
+func connect(ctx context.Context, peer *wire.Peer, wait time.Duration) (*wire.Link, error) {
 	l, err := peer.Link(ctx)
-	if errors.Is(err, protocol.ShuttingDown) { // it took this connection as its last: whoever follows it may be there
+	if errors.Is(err, protocol.ShuttingDown) { // the broker accepted the connection while stopping; its replacement may be up
 		l, err = peer.Link(ctx)
 	}
-	if err == nil || patience == 0 {
+	if err == nil || wait == 0 {
 		return l, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
 	pause := peer.NewBackoff()
 	for err != nil && !wire.Hopeless(err) {
@@ -89,7 +89,7 @@ func connect(ctx context.Context, peer *wire.Peer, patience time.Duration) (*wir
 		}
 		var again error
 		if l, again = peer.Link(ctx); again == nil || ctx.Err() == nil {
-			err = again // one that the end of the wait cut short says nothing
+			err = again // an attempt that the deadline cut short has no useful error
 		}
 	}
 	return l, err
@@ -143,15 +143,15 @@ func (c *Client) Close() error {
 	return errors.Join(errs...)
 }
 
-// refused tells the hook that messages were refused for a reason that may pass.
-func (c *Client) refused(topic string, partition uint32, err error) {
-	if c.refusal != nil && !errors.Is(err, wire.ErrDisconnected) {
-		c.refusal(topic, partition, err)
+// reportRefusal passes a transient refusal to Hooks.Refused. A lost connection is not a refusal.
+func (c *Client) reportRefusal(topic string, partition uint32, err error) {
+	if c.onRefused != nil && !errors.Is(err, wire.ErrDisconnected) {
+		c.onRefused(topic, partition, err)
 	}
 }
 
-// adopt enters a producer, to be closed with the client.
-func (c *Client) adopt(p *Producer) error {
+// register adds a producer to those that Close closes.
+func (c *Client) register(p *Producer) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.closed {
@@ -161,14 +161,13 @@ func (c *Client) adopt(p *Producer) error {
 	return nil
 }
 
-func (c *Client) disown(p *Producer) {
+func (c *Client) unregister(p *Producer) {
 	c.mu.Lock()
 	delete(c.producers, p)
 	c.mu.Unlock()
 }
 
-// request asks the broker until it answers, ctx ends or RequestTimeout passes. What may be sent
-// again is, after a lost connection or a refusal that says so.
+// request is wire.Link.Request without flags.
 func (c *Client) request(ctx context.Context, op protocol.Opcode, topic string, payload []byte) ([]byte, error) {
 	return c.link.Request(ctx, op, 0, topic, payload)
 }

@@ -13,7 +13,7 @@ var compressedBuffers = sync.Pool{New: func() any { return new([]byte) }}
 // its uncompressed frame, because it may be renumbered and sent again.
 //
 // Ownership: the result is valid until the run is reset.
-func (r *run) compress(f protocol.Frame) protocol.Frame {
+func (r *produceRun) compress(f protocol.Frame) protocol.Frame {
 	if r.compressed == nil {
 		r.compressed = compressedBuffers.Get().(*[]byte)
 	}
@@ -26,7 +26,7 @@ func (r *run) compress(f protocol.Frame) protocol.Frame {
 }
 
 // releaseCompressed returns the run's buffer, if it has one.
-func (r *run) releaseCompressed() {
+func (r *produceRun) releaseCompressed() {
 	if r.compressed != nil {
 		*r.compressed = (*r.compressed)[:0]
 		compressedBuffers.Put(r.compressed)

@@ -75,7 +75,7 @@ func TokenFile(path string) Option {
 	}
 }
 
-// maxSecret bounds a file of a password or token, bytes.
+// maxSecret is the size limit of a password or token file, in bytes.
 const maxSecret = 4096
 
 // readSecret returns the contents of a file whose first line is not empty.

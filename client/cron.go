@@ -20,7 +20,7 @@ const (
 	HeaderCronSkipped = cronwire.HeaderSkipped // occurrences skipped since the previous message; absent if none
 )
 
-// CronMissed says what happens to occurrences that are more than a minute late, for example after downtime.
+// CronMissed is the policy for occurrences that are more than a minute late, for example after downtime.
 type CronMissed uint8
 
 // The policies for missed occurrences.
@@ -40,7 +40,7 @@ type Cron struct {
 	Name  string // unique in the topic; follows the rules of topic names
 
 	Expression string        // five cron fields, as in "0 9 * * MON-FRI", or a shorthand such as "@daily"
-	Zone       string        // of Expression: an IANA name such as "Europe/Berlin"; empty = UTC
+	Zone       string        // the time zone of Expression: an IANA name such as "Europe/Berlin"; empty = UTC
 	Every      time.Duration // whole seconds; occurrences are its multiples since 1970
 	Missed     CronMissed
 
@@ -167,7 +167,7 @@ func (c *Client) CronsAfter(ctx context.Context, topic, after string) iter.Seq2[
 		for page.More {
 			err := c.askCron(ctx, protocol.OpCronList, topic, ask.AppendTo(nil), &page)
 			if err == nil && page.More && (len(page.Items) == 0 || page.Items[len(page.Items)-1].Spec.Name <= ask.After) {
-				err = stuck(protocol.OpCronList)
+				err = pagingStuck(protocol.OpCronList)
 			}
 			if err != nil {
 				yield(CronInfo{}, err)
@@ -236,5 +236,5 @@ func (c *Client) DeleteCron(ctx context.Context, topic, name string) error {
 	if err := cronwire.ValidName(name); err != nil {
 		return err
 	}
-	return c.page(ctx, protocol.OpCronDelete, topic, &cronwire.Delete{Name: name}, nil)
+	return c.askTopic(ctx, protocol.OpCronDelete, topic, &cronwire.Delete{Name: name}, nil)
 }

@@ -10,18 +10,18 @@ import (
 // waiting message for the last partition, until resume is called.
 func ResolveTwice(p *Producer, name string, partitions uint32) (resume func()) {
 	t, _ := p.topic(name)
-	reply, last, first := &protocol.OpenReply{Partitions: partitions}, t.line(partitions-1), make(chan struct{})
+	reply, last, first := &protocol.OpenReply{Partitions: partitions}, t.pipeline(partitions-1), make(chan struct{})
 	last.mu.Lock()
 	go func() {
 		defer close(first)
-		t.resolved(reply)
+		t.setMetadata(reply)
 	}()
 	for taken := false; !taken; runtime.Gosched() {
 		t.mu.Lock()
 		taken = len(t.waiting) == 0
 		t.mu.Unlock()
 	}
-	t.resolved(reply)
+	t.setMetadata(reply)
 	return func() {
 		last.mu.Unlock()
 		<-first

@@ -191,7 +191,7 @@ func (b *GroupBatch) CommitAt(ctx context.Context, offset uint64) error {
 	return b.in().CommitAt(ctx, offset)
 }
 
-// checkGroup refuses what no group can be.
+// checkGroup validates the names of a group and its topics.
 func checkGroup(name string, topics ...string) error {
 	errs := []error{protocol.ValidGroup(name)}
 	for _, t := range topics {

@@ -15,7 +15,7 @@ func (c *Client) Groups(ctx context.Context) iter.Seq2[protocol.GroupSummary, er
 		for page.More {
 			err := c.Ask(ctx, protocol.OpGroupList, "", &ask, &page)
 			if err == nil && page.More && (len(page.Items) == 0 || page.Items[len(page.Items)-1].Name <= ask.After) {
-				err = stuck(protocol.OpGroupList)
+				err = pagingStuck(protocol.OpGroupList)
 			}
 			if err != nil {
 				yield(protocol.GroupSummary{}, err)
@@ -43,21 +43,21 @@ func (c *Client) DescribeGroup(ctx context.Context, name string) (protocol.Group
 		var page protocol.GroupInfo
 		err := c.Ask(ctx, protocol.OpGroupDescribe, name, &ask, &page)
 		if err == nil && page.More && len(page.Members)+len(page.Partitions) == 0 {
-			err = stuck(protocol.OpGroupDescribe)
+			err = pagingStuck(protocol.OpGroupDescribe)
 		}
 		if err != nil {
 			return protocol.GroupInfo{}, err
 		}
 		for i := range page.Members {
 			if page.Members[i].Member <= ask.Member {
-				return protocol.GroupInfo{}, stuck(protocol.OpGroupDescribe)
+				return protocol.GroupInfo{}, pagingStuck(protocol.OpGroupDescribe)
 			}
 			ask.Member = page.Members[i].Member
 		}
 		if n := len(page.Partitions); n > 0 {
 			last := &page.Partitions[n-1]
 			if last.Topic < ask.Topic || last.Topic == ask.Topic && last.Partition < ask.Partition {
-				return protocol.GroupInfo{}, stuck(protocol.OpGroupDescribe)
+				return protocol.GroupInfo{}, pagingStuck(protocol.OpGroupDescribe)
 			}
 			ask.Member, ask.Topic, ask.Partition = protocol.NoStop, last.Topic, last.Partition+1
 		}
@@ -87,7 +87,7 @@ func (c *Client) SeekGroup(ctx context.Context, name, topic string, to []protoco
 		m.Flags = protocol.SeekPreview
 	}
 	var answer protocol.SeekReply
-	err := c.page(ctx, protocol.OpSeek, topic, &m, &answer)
+	err := c.askTopic(ctx, protocol.OpSeek, topic, &m, &answer)
 	return answer.Items, err
 }
 
@@ -116,7 +116,7 @@ func (c *Client) Committed(ctx context.Context, name, topic string, partitions .
 	}
 	m := protocol.Committed{Group: name, Partitions: partitions}
 	var answer protocol.CommittedReply
-	err := c.page(ctx, protocol.OpCommitted, topic, &m, &answer)
+	err := c.askTopic(ctx, protocol.OpCommitted, topic, &m, &answer)
 	return answer.Items, err
 }
 
@@ -140,7 +140,7 @@ func (c *Client) CommitGroup(ctx context.Context, name, topic string, positions 
 	for len(items) > 0 {
 		m := protocol.Commit{Group: name, Items: items[:min(len(items), protocol.MaxSettleItems)]}
 		var answer protocol.SettleReply
-		if err := c.page(ctx, protocol.OpCommit, topic, &m, &answer); err != nil {
+		if err := c.askTopic(ctx, protocol.OpCommit, topic, &m, &answer); err != nil {
 			return err
 		}
 		for _, k := range answer.Refused {

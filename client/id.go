@@ -61,7 +61,7 @@ func (p *Producer) checkID(m *Message) error {
 	return nil
 }
 
-// idSize is what the header with the ID takes in a record.
+// idSize returns the encoded size of the ID header.
 func (m *Message) idSize() int { return 3 + len(protocol.IDHeader) + len(m.ID) }
 
 // appendHeadersWithID encodes the ID and then the headers. The ID replaces one that the headers carry from an
@@ -78,32 +78,32 @@ func appendHeadersWithID(dst protocol.Headers, m *Message) (protocol.Headers, er
 
 // waitsForIDs reports whether the next run must wait for those in flight. A run with IDs has no sequence numbers, so
 // the broker would accept it after refusing its predecessor, and the reverse. To keep the order it is in flight alone.
-// With mu, when the pipeline is not empty.
+// The caller holds mu; the pipeline must not be empty.
 func (l *pipeline) waitsForIDs() bool {
-	if l.flight.Len() == 0 {
+	if l.inFlight.Len() == 0 {
 		return false
 	}
 	next := l.open
 	if l.queue.Len() > 0 {
 		next = l.queue.All()[0]
 	}
-	return next.attr.ids || l.flight.All()[0].IDs
+	return next.attr.ids || l.inFlight.All()[0].IDs
 }
 
-// refusedIDs reacts to the refusal of a run with IDs, and returns the error to report. With mu.
+// refusedIDs handles the refusal of a run with IDs, and returns the error to report. The caller holds mu.
 func (l *pipeline) refusedIDs(cause error) error {
 	switch {
 	case errors.Is(cause, protocol.BadRequest) && l.conn != nil && l.conn.Hello.Features&protocol.FeatureIDs == 0:
-		return errNoIDs // such a broker refuses the mark of a frame with IDs
-	case errors.Is(cause, protocol.UnknownPartition): // the topic has gained partitions, and OPEN tells how many
+		return errNoIDs // an old broker rejects the flag of a frame with IDs
+	case errors.Is(cause, protocol.UnknownPartition): // the topic has gained partitions; OPEN returns the new number
 		l.dropHandle()
 		l.probe = true
 	}
 	return cause
 }
 
-// resolveIDs resolves the batches of a run with IDs, whose parts may begin and end at any record. With mu.
-func (l *pipeline) resolveIDs(r *run) {
+// resolveIDs resolves the batches of a run with IDs, whose parts may begin and end at any record. The caller holds mu.
+func (l *pipeline) resolveIDs(r *produceRun) {
 	parts := r.Parts
 	for _, b := range r.batches {
 		var ids *protocol.RecordIter // read only after a conflict
@@ -132,7 +132,7 @@ func (l *pipeline) resolveIDs(r *run) {
 	}
 }
 
-// conflict returns the error of record i of an unstamped frame, which ids has not reached yet.
+// conflict returns the error for record i of a frame whose offsets start at 0. ids must not have reached record i.
 func (l *pipeline) conflict(ids *protocol.RecordIter, i int, at *wire.Part) error {
 	for ids.Next() && ids.Record.Offset < uint64(i) {
 	}
@@ -144,18 +144,18 @@ func (l *pipeline) conflict(ids *protocol.RecordIter, i int, at *wire.Part) erro
 	return e
 }
 
-// cut takes the first n unresolved records out of b, as a batch that can only be resolved. The last ones stay in b,
-// which holds the bytes of the budget. With mu.
+// cut splits the first n unresolved records off b, as a batch without a frame that can only be resolved. If they are
+// the last, it returns b itself, which keeps all reserved bytes. The caller holds mu.
 func (l *pipeline) cut(b *batch, n int, last bool) *batch {
 	if last {
 		return b
 	}
-	told := min(n, len(b.entries))
-	head := &batch{entries: slices.Clone(b.entries[:told]), asks: b.asks, records: n, epoch: b.epoch, gone: b.gone, aborted: b.aborted}
-	clear(b.entries[:told])
-	b.entries, b.records = b.entries[told:], b.records-n
-	if !b.gone {
-		l.p.enter(b.epoch)
+	entries := min(n, len(b.entries))
+	head := &batch{entries: slices.Clone(b.entries[:entries]), hasCallback: b.hasCallback, records: n, flushEpoch: b.flushEpoch, abandoned: b.abandoned, aborted: b.aborted}
+	clear(b.entries[:entries])
+	b.entries, b.records = b.entries[entries:], b.records-n
+	if !b.abandoned {
+		l.p.addPending(b.flushEpoch)
 	}
 	return head
 }

@@ -16,9 +16,9 @@ import (
 
 // numbering assigns sequence numbers to a pipeline's batches, so that the broker appends none of them twice.
 //
-//	answered          sent, not answered                not sent yet
+//	acknowledged      sent, unanswered                  not sent yet
 //	… ────────┬─────────┬─────────┬─────────┬───────── open, queue
-//	          settled                       next
+//	          acked                         next
 //
 // A batch gets its number when it is first sent, and keeps it until it is answered. After a lost connection,
 // unanswered batches are sent again with the same numbers and in the same runs. The broker remembers the last
@@ -27,28 +27,28 @@ import (
 // numbered batch is abandoned with an unknown outcome, or the broker expects other numbers, numbering restarts at 0
 // in a new epoch, which fences batches of the old epoch that are still in transit.
 //
-// With mu of the pipeline.
+// It is guarded by the pipeline's mu.
 type numbering struct {
-	wanted  bool // by the options, and supported by the broker of this connection
-	begun   bool // id and epoch are known
-	asking  bool // PRODUCER_INIT is under way
-	id      uint64
-	epoch   uint16
-	next    uint32 // sequence of the next batch that gets a number
-	settled uint32 // sequence that the broker expects, by what it has answered
-	tail    uint32 // sequence of the next batch that joins the queue, if nothing comes in between
-	run     uint32 // ordinal of the newest run: a retry keeps the original runs
+	enabled     bool // the options ask for idempotence, and the broker of this connection supports it
+	initialized bool // id and epoch are known
+	initPending bool // a PRODUCER_INIT is unanswered
+	id          uint64
+	epoch       uint16
+	next        uint32 // sequence of the next batch to be numbered
+	acked       uint32 // sequence that the broker expects, according to its ACKs
+	tail        uint32 // predicted sequence of the next batch to be queued; see preseal
+	runOrdinal  uint32 // identifies the newest run; a retry keeps the original runs
 
-	// since nothing was in flight
-	gap    bool // a batch was refused permanently, so later ones are refused too
-	void   bool // likewise, and no unanswered batch is in the log: some lost records, so none may keep its number
-	anew   bool // no batch has the sequence that the broker expects: start a new epoch
-	forgot bool // likewise, and the broker has forgotten the producer
+	// Set while runs are in flight, and handled by renumber when none is.
+	gap         bool // a numbered batch failed permanently, so the broker refuses the later ones
+	renumberAll bool // with gap: no unanswered batch is stored and some had records removed, so all need new numbers
+	needsEpoch  bool // no batch has the sequence that the broker expects
+	forgotten   bool // with needsEpoch: the broker no longer remembers the producer or its runs
 
-	doubt bool // the batch with the newest number was abandoned, and may have been appended
+	lastUnknown bool // the batch with the newest number was given up, and may be stored
 }
 
-// producerID is the id of a producer that has a name; 0 = it has none.
+// producerID derives the id of a named producer. It returns 0 for an empty name.
 func producerID(name string) uint64 {
 	if name == "" {
 		return 0
@@ -57,17 +57,17 @@ func producerID(name string) uint64 {
 	return max(1, binary.BigEndian.Uint64(sum[:]))
 }
 
-// randomProducerID returns the id of a producer without a name. PRODUCER_INIT would return a random number too, and
-// cost a round trip. The source is the system's, which differs between the clones of a process snapshot.
+// randomProducerID returns an id for an unnamed producer, which saves the round trip of PRODUCER_INIT. It uses the
+// system's random source, which differs between clones of a process snapshot.
 func randomProducerID() uint64 {
 	var b [8]byte
 	cryptorand.Read(b[:]) // it never fails
 	return max(1, binary.BigEndian.Uint64(b[:]))
 }
 
-// mayBeThere reports whether a run that was refused with this error may be in the log, now or after the broker
+// mayBeStored reports whether a run that was refused with this code may be in the log, now or after the broker
 // restarts.
-func mayBeThere(code protocol.Code) bool {
+func mayBeStored(code protocol.Code) bool {
 	switch code {
 	case protocol.StorageFailed, protocol.Internal, protocol.Timeout, protocol.UnknownOutcome, protocol.NoQuorum:
 		return true
@@ -75,36 +75,36 @@ func mayBeThere(code protocol.Code) bool {
 	return false
 }
 
-// window is how many runs may be unanswered. With mu.
+// window returns how many runs may be in flight. The caller holds mu.
 func (l *pipeline) window() int {
-	if l.num.wanted {
+	if l.num.enabled {
 		return min(l.p.cfg.maxInFlight, protocol.RememberedBatches)
 	}
 	return l.p.cfg.maxInFlight
 }
 
-// number gives b, which is about to be sent in the newest run, its number if it has none. With mu.
-func (l *pipeline) number(b *batch) {
+// assignSequence numbers b, which is about to be sent in the newest run, unless it has a number. The caller holds mu.
+func (l *pipeline) assignSequence(b *batch) {
 	n := &l.num
 	if b.numbered {
 		return
 	}
-	b.run = n.run
-	if b.attr.ids || b.sealed != nil && !b.foreseen { // it needs none, or was sent without one
+	b.runOrdinal = n.runOrdinal
+	if b.attr.ids || b.sealed != nil && !b.presealed { // b needs no number, or was already sent without one
 		return
 	}
-	if n.wanted {
-		b.numbered, b.first = true, n.next
+	if n.enabled {
+		b.numbered, b.firstSeq = true, n.next
 		n.next += uint32(b.records)
-		if p := &b.frame.Prelude; b.foreseen && p.ProducerID == n.id && p.ProducerEpoch == n.epoch && p.FirstSequence == b.first {
+		if p := &b.frame.Prelude; b.presealed && p.ProducerID == n.id && p.ProducerEpoch == n.epoch && p.FirstSequence == b.firstSeq {
 			return
 		}
-		b.frame.Number(n.id, n.epoch, b.first)
+		b.frame.Number(n.id, n.epoch, b.firstSeq)
 	}
-	b.sealed, b.foreseen = nil, false
+	b.sealed, b.presealed = nil, false
 }
 
-// enqueue adds b to the queue. With mu.
+// enqueue adds b to the queue. The caller holds mu.
 func (l *pipeline) enqueue(b *batch) {
 	if l.queue.Len() == 0 {
 		l.num.tail = l.num.next
@@ -113,10 +113,10 @@ func (l *pipeline) enqueue(b *batch) {
 	l.queue.Push(b)
 }
 
-// seal encodes a frame while it is still in the CPU cache of the goroutine that filled it, with the number that it
-// will get if nothing intervenes; nil if that is unknown. A frame that gets another number is sealed again when it
-// is sent.
-func (l *pipeline) seal(f *protocol.Batch) protocol.Frame {
+// preseal encodes a frame while it is still in the CPU cache of the goroutine that filled it, with its predicted
+// sequence number. It returns nil if there is no prediction. If the prediction is wrong, the frame is sealed again
+// when it is sent.
+func (l *pipeline) preseal(f *protocol.Batch) protocol.Frame {
 	if !l.p.cfg.numbered {
 		return f.SealUnnumbered()
 	}
@@ -129,32 +129,33 @@ func (l *pipeline) seal(f *protocol.Batch) protocol.Frame {
 		n.tail += uint32(l.open.records)
 	}
 	l.mu.Unlock()
-	if !n.wanted || !n.begun {
+	if !n.enabled || !n.initialized {
 		return nil
 	}
 	f.Number(n.id, n.epoch, n.tail)
 	return f.Seal()
 }
 
-// together reports whether b may be sent in the run of first, by their numbers. Scheduled batches of
-// several messages are remembered one by one. With mu.
-func (l *pipeline) together(first, b *batch) bool {
-	run := l.num.run
+// sameRun reports whether numbering allows b in the run that starts with first. A retried batch stays in its original
+// run. A scheduled batch of several messages needs its own run, because the broker remembers it separately. The caller
+// holds mu.
+func (l *pipeline) sameRun(first, b *batch) bool {
+	run := l.num.runOrdinal
 	if b.numbered {
-		run = b.run
+		run = b.runOrdinal
 	}
-	return run == first.run && (!l.num.wanted || b.attr.deliverAt == 0 || b.records == 1 && first.records == 1)
+	return run == first.runOrdinal && (!l.num.enabled || b.attr.deliverAt == 0 || b.records == 1 && first.records == 1)
 }
 
-// unnumber takes back the number of a batch that was not appended.
+// unnumber clears the sequence number of a batch that was not appended.
 func (b *batch) unnumber() {
 	if b.numbered {
-		b.numbered, b.unknown, b.foreseen, b.sealed = false, false, false, nil
+		b.numbered, b.maybeStored, b.presealed, b.sealed = false, false, false, nil
 	}
 }
 
-// sent is how many batches at the head of the queue have numbers. With mu.
-func (l *pipeline) sent() (n int) {
+// numberedPrefix returns how many batches at the head of the queue are numbered. The caller holds mu.
+func (l *pipeline) numberedPrefix() (n int) {
 	for _, b := range l.queue.All() {
 		if !b.numbered {
 			break
@@ -164,45 +165,46 @@ func (l *pipeline) sent() (n int) {
 	return n
 }
 
-// renumber gives the following batches the numbers that the broker expects. With mu, when nothing is in flight and
-// failed is empty.
+// renumber realigns the queue with the sequence that the broker expects. Batches up to the last one that may be stored
+// keep their numbers, and later ones are numbered again when they are sent. If that cannot work, it starts a new
+// epoch. The caller holds mu; inFlight and failed must be empty.
 func (l *pipeline) renumber() {
 	n := &l.num
-	if !n.begun {
+	if !n.initialized {
 		return
 	}
-	sent := l.sent()
+	sent := l.numberedPrefix()
 	fixed, live := 0, false
 	for i, b := range l.queue.All()[:sent] {
-		if live = live || !b.gone; b.unknown {
+		if live = live || !b.abandoned; b.maybeStored {
 			fixed = i + 1
 		}
 	}
 	switch {
-	case n.anew, n.void && fixed > 0:
-		l.beginAnew()
+	case n.needsEpoch, n.renumberAll && fixed > 0:
+		l.newEpoch()
 		return
-	case sent > 0 && !live && !l.named(): // their callers no longer wait
-		n.doubt, fixed = true, 0
-		l.dropSent()
+	case sent > 0 && !live && !l.named(): // all numbered batches are abandoned
+		n.lastUnknown, fixed = true, 0
+		l.dropNumbered()
 		sent = 0
 	}
-	n.gap, n.void = false, false
-	n.next = n.settled
+	n.gap, n.renumberAll = false, false
+	n.next = n.acked
 	if fixed > 0 {
 		last := l.queue.All()[fixed-1]
-		n.next = last.first + uint32(last.records)
+		n.next = last.firstSeq + uint32(last.records)
 	}
 	for _, b := range l.queue.All()[fixed:sent] {
 		b.unnumber()
 	}
-	if fixed == 0 && n.doubt {
-		l.beginAnew()
+	if fixed == 0 && n.lastUnknown {
+		l.newEpoch()
 	}
 }
 
-// dropSent removes the numbered batches, all of which are already gone. With mu.
-func (l *pipeline) dropSent() {
+// dropNumbered removes the numbered batches from the queue. All of them must be abandoned. The caller holds mu.
+func (l *pipeline) dropNumbered() {
 	for l.queue.Len() > 0 && l.queue.All()[0].numbered {
 		b := l.queue.Pop()
 		l.queued -= b.bytes
@@ -210,25 +212,27 @@ func (l *pipeline) dropSent() {
 	}
 }
 
-// beginAnew starts a new epoch, or a new id if no epoch is left. An unnamed producer is the only user of its id, so
-// it raises the epoch itself. With mu, as renumber.
-func (l *pipeline) beginAnew() {
+// newEpoch restarts the sequence at 0. Numbered batches are numbered again, except that abandoned ones are dropped and
+// those that the broker may have stored and forgotten fail. An unnamed producer is the only user of its id, so it
+// raises the epoch itself, and gets a new id when no epoch is left. A named one sends PRODUCER_INIT. The preconditions
+// are those of renumber.
+func (l *pipeline) newEpoch() {
 	n := &l.num
 	for i := 0; i < l.queue.Len() && l.queue.All()[i].numbered; {
 		b := l.queue.All()[i]
-		if !b.gone && !(n.forgot && b.unknown) {
+		if !b.abandoned && !(n.forgotten && b.maybeStored) {
 			b.unnumber()
 			i++
 			continue
 		}
 		l.queue.Remove(i)
 		l.queued -= b.bytes
-		l.resolve(b, wire.Part{}, l.undelivered(b, l.last))
+		l.resolve(b, wire.Part{}, l.undelivered(b, l.lastErr))
 	}
-	*n = numbering{wanted: n.wanted, begun: n.begun, asking: n.asking, id: n.id, epoch: n.epoch, run: n.run}
+	*n = numbering{enabled: n.enabled, initialized: n.initialized, initPending: n.initPending, id: n.id, epoch: n.epoch, runOrdinal: n.runOrdinal}
 	switch {
 	case l.named() || n.epoch == math.MaxUint16:
-		n.begun = false
+		n.initialized = false
 	default:
 		n.epoch++
 	}
@@ -237,41 +241,40 @@ func (l *pipeline) beginAnew() {
 // named reports whether another producer may publish under the same id.
 func (l *pipeline) named() bool { return l.p.cfg.name != "" }
 
-// outOfSequence handles a run that the broker refused for its sequence numbers. It determines which batches must be
-// abandoned because it is unknown whether they were appended. With mu.
+// outOfSequence handles a run that the broker refused for its sequence numbers. It reports whether the run must fail
+// because its outcome can no longer be determined. The caller holds mu.
 //
 //	expected < first: the batches in between were refused or lost with a suffix, and the run is missing too
 //	expected = 0, after others were answered: the broker has forgotten the producer
 //	expected > first: the run was appended, but is no longer remembered
-func (l *pipeline) outOfSequence(r *run, e *protocol.Error) (lost bool) {
+func (l *pipeline) outOfSequence(r *produceRun, e *protocol.Error) (lost bool) {
 	n, expected := &l.num, uint32(e.From)
-	head := r.batches[0].first
+	head := r.batches[0].firstSeq
 	behind := int32(head-expected) < 0
 	if len(l.failed) > 0 {
-		head = l.failed[0].first
+		head = l.failed[0].firstSeq
 	}
 	switch {
-	case expected == 0 && n.settled != 0:
-		n.anew, n.forgot = true, true
+	case expected == 0 && n.acked != 0:
+		n.needsEpoch, n.forgotten = true, true
 		return false
 	case behind:
-		n.anew, n.forgot = true, true
+		n.needsEpoch, n.forgotten = true, true
 		for _, b := range r.batches {
-			b.unknown = true
+			b.maybeStored = true
 		}
 		return true
-	case expected != n.settled && expected != head, expected != head && l.anyUnknown(r):
-		n.anew = true
+	case expected != n.acked && expected != head, expected != head && l.anyMaybeStored(r):
+		n.needsEpoch = true
 	}
 	return false
 }
 
-// anyUnknown reports whether a batch of r, or one that failed before it, was sent on an earlier
-// connection. With mu.
-func (l *pipeline) anyUnknown(r *run) bool {
+// anyMaybeStored reports whether a batch of r, or one that failed before r, may be in the log. The caller holds mu.
+func (l *pipeline) anyMaybeStored(r *produceRun) bool {
 	for _, list := range [][]*batch{l.failed, r.batches} {
 		for _, b := range list {
-			if b.unknown {
+			if b.maybeStored {
 				return true
 			}
 		}
@@ -279,47 +282,47 @@ func (l *pipeline) anyUnknown(r *run) bool {
 	return false
 }
 
-// askNumber sends PRODUCER_INIT.
-func (l *pipeline) askNumber(c *wire.Conn, handle uint32, known uint16) {
+// sendInit sends PRODUCER_INIT. known is the last epoch that the pipeline used.
+func (l *pipeline) sendInit(c *wire.Conn, handle uint32, known uint16) {
 	m := protocol.ProducerInit{ProducerID: producerID(l.p.cfg.name)}
 	if m.ProducerID != 0 {
-		m.Epoch, m.Claim = known, l.p.claimBy(c)
+		m.Epoch, m.Claim = known, l.p.nameClaim(c)
 	}
-	c.Start(&wire.Call{Then: func(k *wire.Call) { l.initialised(c, k) }}, protocol.OpProducerInit, handle, "", m.AppendTo(nil))
+	c.Start(&wire.Call{Then: func(k *wire.Call) { l.onInit(c, k) }}, protocol.OpProducerInit, handle, "", m.AppendTo(nil))
 }
 
-// claimBy returns the producer's claim to its name: approximately the broker's time when the producer was created.
+// nameClaim returns the producer's claim to its name: approximately the broker's time when the producer was created.
 // It never changes, and its low bits are random so that it is unique.
-func (p *Producer) claimBy(c *wire.Conn) uint64 {
-	claim := c.Hello.Clock + uint64(p.began.Sub(c.Greeted))
+func (p *Producer) nameClaim(c *wire.Conn) uint64 {
+	claim := c.Hello.Clock + uint64(p.created.Sub(c.Greeted))
 	p.claim.CompareAndSwap(0, claim&^(1<<claimRandom-1)|rand.Uint64N(1<<claimRandom-1)+1)
 	return p.claim.Load()
 }
 
-// claimRandom are the low bits of a claim, ns, that are random.
+// claimRandom is the number of random low bits in a claim, whose unit is ns.
 const claimRandom = 16
 
-// births orders the producers of a process.
-var births struct {
+// lastCreation is the last result of creationTime. It orders the producers of a process.
+var lastCreation struct {
 	mu   sync.Mutex // held briefly
 	last time.Time  // guarded by mu
 }
 
-// birth returns the creation time of a producer: now, but far enough after that of the previous producer for its
-// claim to be the later one.
-func birth() time.Time {
-	births.mu.Lock()
-	defer births.mu.Unlock()
+// creationTime returns the current time, moved far enough past its previous result for the new producer's claim to be
+// the later one.
+func creationTime() time.Time {
+	lastCreation.mu.Lock()
+	defer lastCreation.mu.Unlock()
 	now := time.Now()
-	if least := births.last.Add(2 << claimRandom); now.Before(least) {
+	if least := lastCreation.last.Add(2 << claimRandom); now.Before(least) {
 		now = least
 	}
-	births.last = now
+	lastCreation.last = now
 	return now
 }
 
-// initialised handles the response to PRODUCER_INIT on c.
-func (l *pipeline) initialised(c *wire.Conn, k *wire.Call) {
+// onInit handles the response to PRODUCER_INIT on c.
+func (l *pipeline) onInit(c *wire.Conn, k *wire.Call) {
 	var reply protocol.ProducerInitReply
 	err := k.Err
 	if err == nil {
@@ -334,49 +337,49 @@ func (l *pipeline) initialised(c *wire.Conn, k *wire.Call) {
 		return
 	}
 	n := &l.num
-	n.asking = false
+	n.initPending = false
 	final := err != nil && !wire.Retriable(err)
 	switch {
 	case err == nil:
-		n.begun, n.id, n.epoch = true, reply.ProducerID, reply.Epoch
+		n.initialized, n.id, n.epoch = true, reply.ProducerID, reply.Epoch
 		l.backoff.Reset()
-		l.claimed(nil)
+		l.answerClaims(nil)
 	case !final:
-		l.last = err
+		l.lastErr = err
 		if protocol.AsError(err).Code == protocol.UnknownHandle {
 			l.handle = 0
 		}
-		l.hold()
-		l.resume = max(l.resume, l.p.now()+int64(k.Pause))
+		l.pause()
+		l.resumeAt = max(l.resumeAt, l.p.now()+int64(k.Pause))
 	default:
 		err = fmt.Errorf("client: initialize the idempotent producer for %s/%d: %w", l.topic.name, l.partition, err)
 		l.failAll(err)
 	}
-	l.leave()
+	l.unlockAndAct()
 	switch {
 	case final && protocol.AsError(err).Code == protocol.Fenced:
 		l.p.fence(err)
 	case err != nil && !final:
-		l.p.c.refused(l.topic.name, l.partition, err)
+		l.p.c.reportRefusal(l.topic.name, l.partition, err)
 	}
 }
 
 // fence stops a producer because a newer one has claimed its name.
 func (p *Producer) fence(why error) {
 	p.fenced.CompareAndSwap(nil, &why)
-	err := *p.fenced.Load() // the first reason stays
+	err := *p.fenced.Load() // the first error wins
 	for _, t := range p.allTopics() {
-		for _, l := range t.all() {
-			l.refuse(err)
+		for _, l := range t.allPipelines() {
+			l.fence(err)
 		}
-		t.failed(err)
+		t.failWaiting(err)
 	}
 }
 
-// refuse stops accepting messages, and fails those that are not in flight.
-func (l *pipeline) refuse(err error) {
+// fence stops accepting messages, and fails those that are not in flight.
+func (l *pipeline) fence(err error) {
 	l.mu.Lock()
 	l.fenced = err
 	l.failAll(err)
-	l.leave()
+	l.unlockAndAct()
 }

@@ -14,12 +14,12 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// config is what the options of a Client say.
+// config holds the options of a Client.
 type config struct {
 	wire.Config
-	anyAddr   bool          // the dialer is the program's own
+	anyAddr   bool          // Dialer is set, so addresses may have any form
 	routing   *bool         // nil = the default
-	wait      time.Duration // for a broker that is not up yet
+	wait      time.Duration // WaitForBroker
 	refused   func(topic string, partition uint32, err error)
 	now       func() time.Time
 	intercept interceptors
@@ -178,7 +178,7 @@ func WithHooks(h Hooks) Option {
 	}
 }
 
-// producerConfig is what the options of a Producer say.
+// producerConfig holds the options of a Producer.
 type producerConfig struct {
 	onLost  *func(topic string, partition uint32, err error) // a pointer keeps the struct comparable, as it was released
 	keyHash *func(key []byte) uint32                         // likewise; nil = protocol.PartitionOf

@@ -10,106 +10,107 @@ import (
 )
 
 const (
-	eagerBytes  = 64 << 10 // bytes that are worth a run although others are in flight
-	maxFrames   = 512      // frames of a run
-	spareBusy   = 16 << 20 // bytes of batches kept for reuse while there is much to do
-	idleAfter   = 1e9      // ns; then memory is given back down to spareIdle
-	spareIdle   = 1 << 20  // likewise when nothing is left to do
-	spareShared = 64 << 10 // bytes of a batch that other pipelines may get, whose messages may be tiny
-	batchCost   = 512      // bytes that a batch takes beside its frame
+	eagerBytes  = 64 << 10 // queued bytes from which a run is sent although others are in flight
+	maxFrames   = 512      // frames per run
+	spareBusy   = 16 << 20 // bytes of spare batches that a busy pipeline keeps
+	idleAfter   = 1e9      // ns after which an idle pipeline trims its spare batches to spareIdle
+	spareIdle   = 1 << 20  // bytes of spare batches that an idle pipeline keeps
+	spareShared = 64 << 10 // capacity of the largest batch that is shared; other pipelines may have tiny messages
+	batchCost   = 512      // bytes of a batch in addition to its frame
 )
 
-// pipeline carries the messages of one producer to one partition, in order.
+// pipeline sends the messages of one producer to one partition, in order.
 //
-//	open ─full→ queue ─take→ flight ─ACK→ done
-//	              ↑            │ refused
-//	              └── failed ←─┘ resent, oldest first, when flight is empty
+//	open ─full→ queue ─Take→ inFlight ─ACK→ done
+//	              ↑             │ refused
+//	              └── failed ←──┘ requeued, oldest first, when nothing is in flight
 //
-// The write goroutine of the connection pulls: what is given while a write is under way, or
-// while runs are in flight and little is there, gathers in open.
+// The connection's writer pulls runs with Take. Messages accumulate in the open batch while a write is in progress, or
+// while runs are in flight and fewer than Producer.eager bytes are queued.
 //
-// It is a wire.Line. Its events come from many goroutines: Send and Async, the connection's read
-// (Acked, Refused, opened) and write (Take, Written), the link's (Rerouted, Lost), the producer's
-// clock (tick). All state is behind mu, which is never held while waiting.
+// pipeline implements wire.Line. Its methods are called by the application (Send, Async), the connection's reader
+// (Acked, Refused, onOpen) and writer (Take, Written), the link (Rerouted, Lost) and the producer's timer (tick). mu
+// is never held while blocking: a method changes the state under mu and ends with unlockAndAct, which starts the I/O
+// that the new state requires. Times are ns of the producer's clock.
 type pipeline struct {
 	// immutable
 	p         *Producer
 	topic     *topic
 	partition uint32
 
-	shunUntil atomic.Int64 // by the producer's clock: the partition has no leader; 0 = it has one
+	leaderlessUntil atomic.Int64 // messages without a key avoid the partition until then; 0 = it has a leader
 
 	mu sync.Mutex
 
-	// guarded by mu: messages, oldest first: failed, flight, queue, open
-	failed  []*batch
-	flight  wire.Fifo[*run]
-	queue   wire.Fifo[*batch]
-	open    *batch
-	queued  int // bytes of queue and open
-	done    []*batch
-	told    []*batch       // the other buffer of done
-	freed   debt           // to be returned once mu is released
-	telling bool           // the producer's teller knows that done is not empty
-	claims  []chan<- claim // who waits for the name to be claimed here
+	// guarded by mu: batches. From oldest to newest they are in failed, inFlight, queue and open.
+	failed          []*batch // to be retried when nothing is in flight
+	inFlight        wire.Fifo[*produceRun]
+	queue           wire.Fifo[*batch]
+	open            *batch          // the batch that is being filled, or nil
+	queued          int             // bytes in queue and open
+	done            []*batch        // resolved, and waiting for the callback goroutine
+	doneSpare       []*batch        // swapped with done; the batches whose callbacks are running
+	freed           deferredRelease // applied when mu is released
+	callbacksQueued bool            // the pipeline is in the callbackQueue, or its callbacks are running
+	claims          []chan<- claim  // Claim calls that wait for PRODUCER_INIT
 
-	// guarded by mu: the way to the broker
-	conn     *wire.Conn // nil = not connected
-	handle   uint32
-	level    protocol.Level // asked for
-	runBytes int            // bytes of a run that the broker takes
-	opening  bool
-	moving   bool  // there is a better connection: nothing more is sent on this one
-	unfenced bool  // runs of level none were written to conn
-	fencing  bool  // a request that follows them is unanswered
-	probe    bool  // the topic wants to know its partitions: OPEN although nothing is queued
-	pulled   bool  // in the connection's ready list
-	used     int64 // when the last batch was begun, by the producer's clock
-	num      numbering
-	exposure exposure
+	// guarded by mu: connection state
+	conn           *wire.Conn     // nil = not connected
+	handle         uint32         // from OPEN; 0 = none
+	level          protocol.Level // the durability that runs request
+	maxRunBytes    int            // the broker's limit
+	opening        bool           // an OPEN is unanswered
+	moving         bool           // the pipeline is changing connections, and sends no more runs on conn
+	needsBarrier   bool           // runs of level none were written to conn; see sendBarrier
+	barrierPending bool           // the request of sendBarrier is unanswered
+	probe          bool           // send OPEN even if nothing is queued, to learn the number of partitions
+	inReadyList    bool           // the connection will call Take
+	lastUsed       int64          // when the last batch was created
+	num            numbering
+	loss           lossDetector
 
-	// guarded by mu: pace
-	backoff wire.Backoff
-	backlog backlogWait
-	held    bool  // nothing is sent before resume, and while failed waits for flight
-	resume  int64 // ns of the producer's clock
-	ripe    bool  // lingered long enough
-	flushed bool  // a Flush waits for what is queued: it goes although runs are in flight
-	last    error // what went wrong last
-	closed  bool  // takes nothing new, delivers what it has
-	aborted bool  // everything was resolved
-	fenced  error // why it takes nothing new and sends nothing; nil = it does
+	// guarded by mu: flow control and errors
+	backoff       wire.Backoff
+	backlog       backlogWait
+	paused        bool  // nothing is sent until resumeAt has passed and nothing is in flight
+	resumeAt      int64 // the end of the backoff
+	lingerExpired bool  // the oldest queued batch has waited for Linger
+	flushed       bool  // a Flush waits for the queued batches, so they are sent although runs are in flight
+	lastErr       error // the most recent refusal or connection error
+	closed        bool  // new messages are refused; accepted ones are still delivered
+	aborted       bool  // all messages were resolved by abort
+	fenced        error // if not nil, the producer was fenced: nothing is accepted or sent
 
-	runRecords int // guarded by mu: the most that a run may have after a SCHEMA_VIOLATION; 0 = no limit
+	maxRunRecords int // guarded by mu: the limit after a SCHEMA_VIOLATION; 0 = no limit
 
-	// guarded by mu: memory
-	headers    protocol.Headers
-	spare      wire.Stack[*batch]
-	spareBytes int
-	usual      int // bytes of the last batch that was filled: the next will be alike
-	runs       wire.Stack[*run]
+	// guarded by mu: reused memory
+	headers       protocol.Headers
+	spare         wire.Stack[*batch]
+	spareBytes    int
+	lastBatchSize int // bytes; the initial capacity of the next batch
+	spareRuns     wire.Stack[*produceRun]
 }
 
-// add appends a message that was checked and paid for.
+// add appends a validated message whose buffer space is reserved.
 func (l *pipeline) add(m *Message, a attributes, e entry, bytes int) error {
 	l.mu.Lock()
-	if err := l.refusal(); err != nil {
+	if err := l.acceptErr(); err != nil {
 		l.mu.Unlock()
 		return err
 	}
-	return l.append(m, a, e, bytes, l.p.epoch.Load()&1)
+	return l.appendAndUnlock(m, a, e, bytes, l.p.flushEpoch.Load()&1)
 }
 
-// refusal is why nothing new is taken; nil = it is. With mu.
-func (l *pipeline) refusal() error {
+// acceptErr returns why the pipeline refuses new messages, or nil. The caller holds mu.
+func (l *pipeline) acceptErr() error {
 	if l.closed {
 		return ErrClosed
 	}
 	return l.fenced
 }
 
-// addWaiting appends a message that waited for its topic: it was taken before, also when the
-// pipeline was closed since.
+// addWaiting appends a message that waited for its topic's metadata. The message was accepted earlier, so it is
+// appended even if the pipeline has been closed since.
 func (l *pipeline) addWaiting(w *waitingMessage) error {
 	l.mu.Lock()
 	if l.aborted || l.fenced != nil {
@@ -120,14 +121,14 @@ func (l *pipeline) addWaiting(w *waitingMessage) error {
 		l.mu.Unlock()
 		return err
 	}
-	if l.open != nil && l.open.epoch != w.epoch {
-		l.complete()
+	if l.open != nil && l.open.flushEpoch != w.flushEpoch {
+		l.closeBatch()
 	}
-	return l.append(&w.m, w.a, w.e, w.bytes, w.epoch)
+	return l.appendAndUnlock(&w.m, w.a, w.e, w.bytes, w.flushEpoch)
 }
 
-// append adds a message to the open batch, and releases mu. epoch is that of a new batch.
-func (l *pipeline) append(m *Message, a attributes, e entry, bytes int, epoch uint32) error {
+// appendAndUnlock adds a message to the open batch and releases mu. epoch is the flush epoch for a new batch.
+func (l *pipeline) appendAndUnlock(m *Message, a attributes, e entry, bytes int, epoch uint32) error {
 	var err error
 	l.headers = l.headers[:0]
 	if a.ids {
@@ -137,12 +138,12 @@ func (l *pipeline) append(m *Message, a attributes, e entry, bytes int, epoch ui
 	}
 	b := l.open
 	if b != nil && (b.frame.Size()+bytes > l.p.cfg.batchBytes || b.attr != a || a.deliverAt != 0 && !l.p.cfg.shareTickets) {
-		l.complete()
+		l.closeBatch()
 		b = nil
 	}
-	begun := b == nil
-	if begun {
-		b = l.begin(epoch)
+	fresh := b == nil
+	if fresh {
+		b = l.newBatch(epoch)
 		b.attr, b.frame.Prelude = a, a.prelude()
 		if to := l.p.cfg.redriveTo; to != 0 {
 			b.frame.Prelude.RedriveTo(to)
@@ -150,74 +151,75 @@ func (l *pipeline) append(m *Message, a attributes, e entry, bytes int, epoch ui
 		if l.p.cfg.numbered {
 			b.frame.Prelude.Flags |= protocol.FlagProducer
 		}
-		b.frame.Grow(max(l.usual, bytes)) // once, where doubling would copy
+		b.frame.Grow(max(l.lastBatchSize, bytes)) // one allocation instead of repeated doubling
 		l.open = b
 	}
 	if err == nil {
 		err = b.put(m, l.headers, e, bytes)
 	}
-	if err != nil { // check lets none through
+	if err != nil { // unreachable after Message.check
 		l.mu.Unlock()
 		return err
 	}
 	l.queued += bytes
 	if b.records >= l.p.cfg.batchRecords || b.frame.Size() >= l.p.cfg.batchBytes {
-		l.complete()
-	} else if !begun && (l.pulled || l.flight.Len() > 0 && l.queued < l.p.eager) {
-		l.mu.Unlock() // the writer or an answer will come for the batch
+		l.closeBatch()
+	} else if !fresh && (l.inReadyList || l.inFlight.Len() > 0 && l.queued < l.p.eager) {
+		l.mu.Unlock() // the pending Take or the next ACK sends the batch
 		return nil
 	}
-	// More messages and a Flush are likely to follow: writing this one now would cost them a second round trip.
-	l.leaveWith(e.w != nil || !l.p.bursts.Load())
+	// A bursty producer is likely to add more messages and Flush. Writing this one inline would cost them a second
+	// round trip.
+	l.unlockAndActWith(e.w != nil || !l.p.bursty.Load())
 	return nil
 }
 
-// addBatch takes over a frame that seal sealed, or could not; the caller gets the memory of another
-// in exchange. e is told about all of its records at once.
+// addBatch queues the frame of from, and gives from an empty buffer in exchange. sealed is the result of preseal, and
+// may be nil. e gets one outcome for all records.
 func (l *pipeline) addBatch(from *Batch, sealed protocol.Frame, e entry, bytes int) error {
 	l.mu.Lock()
-	if err := l.refusal(); err != nil {
+	if err := l.acceptErr(); err != nil {
 		l.mu.Unlock()
 		return err
 	}
-	l.complete()
-	b := l.begin(l.p.epoch.Load() & 1)
+	l.closeBatch()
+	b := l.newBatch(l.p.flushEpoch.Load() & 1)
 	b.frame, from.frame = from.frame, b.frame
-	b.sealed, b.whole, b.asks, b.records, b.bytes = sealed, e.fn, e.fn != nil, b.frame.Len(), bytes
+	b.sealed, b.batchFn, b.hasCallback, b.records, b.bytes = sealed, e.fn, e.fn != nil, b.frame.Len(), bytes
 	if e.w != nil {
-		b.entries, b.single = b.entry.Append(b.entries, e), true
+		b.entries, b.oneWaiter = b.entrySlot.Append(b.entries, e), true
 	}
-	b.given = true
-	b.foreseen = sealed != nil && l.p.cfg.numbered
+	b.userBuilt = true
+	b.presealed = sealed != nil && l.p.cfg.numbered
 	l.enqueue(b)
 	l.queued += bytes
 	from.frame.Reset()
-	l.leave()
+	l.unlockAndAct()
 	return nil
 }
 
-// begin returns an empty batch that counts for an epoch. With mu.
-func (l *pipeline) begin(epoch uint32) *batch {
+// newBatch returns an empty batch, counts it in a flush epoch and sets its timers. The caller holds mu.
+func (l *pipeline) newBatch(epoch uint32) *batch {
 	b := l.emptyBatch()
-	b.born = l.p.now()
-	b.epoch, l.used = epoch, b.born
-	l.p.enter(epoch)
-	l.p.alarm.At(b.born + int64(l.p.cfg.timeout))
+	b.created = l.p.now()
+	b.flushEpoch, l.lastUsed = epoch, b.created
+	l.p.addPending(epoch)
+	l.p.alarm.At(b.created + int64(l.p.cfg.timeout))
 	if l.p.cfg.linger > 0 {
-		l.p.alarm.At(b.born + int64(l.p.cfg.linger))
+		l.p.alarm.At(b.created + int64(l.p.cfg.linger))
 	}
 	return b
 }
 
-// complete moves the open batch to the queue. With mu.
-func (l *pipeline) complete() {
+// closeBatch moves the open batch to the queue. The caller holds mu.
+func (l *pipeline) closeBatch() {
 	if l.open == nil {
 		return
 	}
-	l.topic.turn(l.partition)
-	l.usual = l.open.frame.Size()
+	l.topic.advanceSticky(l.partition)
+	l.lastBatchSize = l.open.frame.Size()
 	if l.open.records == 0 {
-		l.freed.add(0, 0, l.open.epoch)
+		l.freed.add(0, 0, l.open.flushEpoch)
 		l.recycle(l.open)
 	} else {
 		l.enqueue(l.open)
@@ -225,138 +227,138 @@ func (l *pipeline) complete() {
 	l.open = nil
 }
 
-// empty reports that nothing waits to be sent. With mu.
+// empty reports whether no message is in the queue or the open batch. The caller holds mu.
 func (l *pipeline) empty() bool {
 	return l.queue.Len() == 0 && (l.open == nil || l.open.records == 0)
 }
 
-// idle reports that there is nothing to do. With mu.
+// idle reports whether the pipeline has no open, queued, in-flight or failed batch. The caller holds mu.
 func (l *pipeline) idle() bool {
-	return l.open == nil && l.queue.Len() == 0 && l.flight.Len() == 0 && len(l.failed) == 0
+	return l.open == nil && l.queue.Len() == 0 && l.inFlight.Len() == 0 && len(l.failed) == 0
 }
 
-// sendable reports whether a run should be made now. With mu.
+// sendable reports whether a run should be sent now. The caller holds mu.
 func (l *pipeline) sendable() bool {
-	flying := l.flight.Len()
+	inFlight := l.inFlight.Len()
 	switch {
-	case l.handle == 0 || l.held || l.moving || l.empty() || flying >= l.window() || l.num.wanted && !l.num.begun || l.waitsForIDs():
+	case l.handle == 0 || l.paused || l.moving || l.empty() || inFlight >= l.window() || l.num.enabled && !l.num.initialized || l.waitsForIDs():
 		return false
-	case l.runRecords > 0 && flying > 0:
+	case l.maxRunRecords > 0 && inFlight > 0:
 		return false
 	case l.queued >= l.p.eager || l.flushed:
 		return true
-	case flying > 0:
+	case inFlight > 0:
 		return false
 	}
-	return l.p.cfg.linger == 0 || l.ripe || l.p.urgent.Load()
+	return l.p.cfg.linger == 0 || l.lingerExpired || l.p.flushActive.Load()
 }
 
-// deed is what a change of state calls for.
-type deed uint8
+// action is the I/O that a pipeline starts after it releases mu.
+type action uint8
 
 const (
-	deedNone  deed = iota
-	deedOpen       // OPEN
-	deedBegin      // PRODUCER_INIT
-	deedSend       // a word to the write goroutine
-	deedFence      // a request that follows the runs of level none
+	actionNone    action = iota
+	actionOpen           // send OPEN
+	actionInit           // send PRODUCER_INIT
+	actionSend           // join the connection's ready list
+	actionBarrier        // call sendBarrier
 )
 
-// wake returns what there is to do, and on which connection. With mu; the caller acts after it
-// released mu.
-func (l *pipeline) wake() (*wire.Conn, deed) {
+// nextAction returns the action that the state requires and its connection, and marks the action as started. The
+// caller holds mu, and performs the action after releasing it.
+func (l *pipeline) nextAction() (*wire.Conn, action) {
 	if l.moving && l.move() {
-		return l.conn, deedFence
+		return l.conn, actionBarrier
 	}
 	switch {
 	case l.conn == nil || l.moving:
-		return nil, deedNone
-	case l.handle != 0 && l.num.wanted && !l.num.begun:
-		if l.num.asking || l.held || l.empty() && len(l.claims) == 0 || l.flight.Len() > 0 {
-			return nil, deedNone
+		return nil, actionNone
+	case l.handle != 0 && l.num.enabled && !l.num.initialized:
+		if l.num.initPending || l.paused || l.empty() && len(l.claims) == 0 || l.inFlight.Len() > 0 {
+			return nil, actionNone
 		}
-		l.num.asking = true
-		return l.conn, deedBegin
+		l.num.initPending = true
+		return l.conn, actionInit
 	case l.handle != 0:
-		if l.pulled || !l.sendable() {
-			return nil, deedNone
+		if l.inReadyList || !l.sendable() {
+			return nil, actionNone
 		}
-		l.pulled = true
-		return l.conn, deedSend
-	case l.opening || l.held || l.empty() && !l.probe && len(l.claims) == 0:
-		return nil, deedNone
-	case l.flight.Len() > 0: // answers are in order per handle only
-		return nil, deedNone
+		l.inReadyList = true
+		return l.conn, actionSend
+	case l.opening || l.paused || l.empty() && !l.probe && len(l.claims) == 0:
+		return nil, actionNone
+	case l.inFlight.Len() > 0: // ACKs are ordered only within a handle, so wait for those of the old one
+		return nil, actionNone
 	}
 	l.opening = true
-	return l.conn, deedOpen
+	return l.conn, actionOpen
 }
 
-// leave releases mu and does what the change of state calls for.
-func (l *pipeline) leave() { l.leaveWith(true) }
+// unlockAndAct releases mu. It then returns freed buffer space, performs the next action and schedules callbacks.
+func (l *pipeline) unlockAndAct() { l.unlockAndActWith(true) }
 
-// leaveWith is leave. Only with inline may the caller itself write to the socket.
-func (l *pipeline) leaveWith(inline bool) {
-	if l.held && l.flight.Len() == 0 {
-		l.p.alarm.At(l.resume)
+// unlockAndActWith is unlockAndAct. The calling goroutine may write to the socket itself only if inline is true.
+func (l *pipeline) unlockAndActWith(inline bool) {
+	if l.paused && l.inFlight.Len() == 0 {
+		l.p.alarm.At(l.resumeAt)
 	}
 	l.shareSpare()
 	if l.spareBytes > spareIdle && l.idle() {
 		l.p.alarm.At(l.p.now() + idleAfter)
 	}
-	c, next := l.wake()
+	c, next := l.nextAction()
 	handle, known := l.handle, l.num.epoch
-	now := inline && l.level != protocol.LevelNone // its answer tells whether the peer is stuck; else only the write goroutine waits for the socket
-	tell := len(l.done) > 0 && !l.telling
-	l.telling = l.telling || tell
+	now := inline && l.level != protocol.LevelNone // without ACKs a stalled peer goes unnoticed, and the write could block the caller
+	notify := len(l.done) > 0 && !l.callbacksQueued
+	l.callbacksQueued = l.callbacksQueued || notify
 	freed := l.freed
-	l.freed = debt{}
+	l.freed = deferredRelease{}
 	l.mu.Unlock()
-	l.p.free(&freed)
+	l.p.applyRelease(&freed)
 	switch next {
-	case deedOpen:
-		l.askHandle(c)
-	case deedBegin:
-		l.askNumber(c, handle, known)
-	case deedFence:
-		l.askFence(c)
-	case deedSend:
+	case actionOpen:
+		l.sendOpen(c)
+	case actionInit:
+		l.sendInit(c, handle, known)
+	case actionBarrier:
+		l.sendBarrier(c)
+	case actionSend:
 		c.Enqueue(l, now)
 	}
-	if tell {
-		l.p.teller.tell(l)
+	if notify {
+		l.p.callbacks.push(l)
 	}
 }
 
-// Take is of wire.Line. While there is more, l stays in the ready list.
+// Take implements wire.Line. The pipeline stays in the ready list while it has more to send.
 func (l *pipeline) Take(c *wire.Conn, draining bool) (*wire.Run, bool) {
 	l.mu.Lock()
 	if l.conn != c {
 		l.mu.Unlock()
 		return nil, false
 	}
-	l.pulled = false
+	l.inReadyList = false
 	if draining || !l.sendable() {
 		l.mu.Unlock()
 		return nil, false
 	}
-	r := l.runs.Pop()
+	r := l.spareRuns.Pop()
 	if r == nil {
-		r = new(run)
+		r = new(produceRun)
 	}
 	r.Line, r.Handle, r.Level = l, l.handle, l.level
 	if l.p.cfg.redriveTo != 0 {
 		r.Flags = protocol.RunRedrive
 	}
-	l.num.run++
+	l.num.runOrdinal++
 	for l.fits(r) && l.limitRun(r) {
 		if l.queue.Len() == 0 {
-			l.complete()
+			l.closeBatch()
 		}
 		b := l.queue.Pop()
 		l.queued -= b.bytes
-		l.number(b)
-		r.batches = r.batch.Append(r.batches, b)
+		l.assignSequence(b)
+		r.batches = r.batchSlot.Append(r.batches, b)
 		r.Size += b.size()
 		r.Records += b.records
 	}
@@ -364,15 +366,15 @@ func (l *pipeline) Take(c *wire.Conn, draining bool) (*wire.Run, bool) {
 	if r.IDs = r.batches[0].attr.ids; r.IDs && c.Hello.Features&protocol.FeatureIDs == 0 {
 		r.Level = protocol.LevelWritten // the broker refuses the run, and level none would hide that
 	}
-	l.unfenced = l.unfenced || r.Level == protocol.LevelNone
-	l.flight.Push(r)
+	l.needsBarrier = l.needsBarrier || r.Level == protocol.LevelNone
+	l.inFlight.Push(r)
 	if l.empty() {
-		l.ripe, l.flushed = false, false
+		l.lingerExpired, l.flushed = false, false
 	}
 	more := l.sendable()
-	l.pulled = more
+	l.inReadyList = more
 	l.mu.Unlock()
-	r.Size = 0 // up to here the most that it can be
+	r.Size = 0 // it was an upper bound; Add sums the actual sizes
 	compress := l.topic.compress.Load() && c.Hello.Features&protocol.FeatureCompress != 0
 	for _, b := range r.batches {
 		b.seal() // outside mu: hashing takes as long as a hundred messages
@@ -385,8 +387,8 @@ func (l *pipeline) Take(c *wire.Conn, draining bool) (*wire.Run, bool) {
 	return &r.Run, more
 }
 
-// fits reports whether the next batch belongs into r. With mu.
-func (l *pipeline) fits(r *run) bool {
+// fits reports whether the next batch may be added to r. The caller holds mu.
+func (l *pipeline) fits(r *produceRun) bool {
 	b := l.open
 	if l.queue.Len() > 0 {
 		b = l.queue.All()[0]
@@ -398,39 +400,39 @@ func (l *pipeline) fits(r *run) bool {
 		return true
 	}
 	limit := l.p.cfg.batchBytes
-	if b.attr.ids { // it is the only run in flight, so it takes the whole window
+	if b.attr.ids { // a run with IDs is in flight alone, so it may fill the whole window
 		limit *= l.window()
 	}
-	return len(r.batches) < maxFrames && r.Size+b.size() <= min(limit, l.runBytes) && b.attr.ids == r.batches[0].attr.ids &&
-		!b.alone && !r.batches[0].alone && (b.attr.deliverAt != 0) == r.scheduled() && l.together(r.batches[0], b)
+	return len(r.batches) < maxFrames && r.Size+b.size() <= min(limit, l.maxRunBytes) && b.attr.ids == r.batches[0].attr.ids &&
+		!b.isolated && !r.batches[0].isolated && (b.attr.deliverAt != 0) == r.scheduled() && l.sameRun(r.batches[0], b)
 }
 
-// Written is of wire.Line.
+// Written implements wire.Line.
 func (l *pipeline) Written(written *wire.Run) {
 	written.Parts = append(written.Parts[:0], wire.Part{Base: NoOffset, Frames: len(written.Frames), Records: written.Records})
 	l.Acked(written)
 }
 
-// Acked is of wire.Line.
+// Acked implements wire.Line.
 func (l *pipeline) Acked(answered *wire.Run) {
 	l.mu.Lock()
-	r := l.answered(answered)
+	r := l.popInFlight(answered)
 	l.backoff.Reset()
 	l.noteBacklog(nil)
 	l.checkAcked(r)
 	l.widenRuns()
 	if r.IDs {
 		l.resolveIDs(r)
-		l.settle(r)
+		l.finishRunAndUnlock(r)
 		return
 	}
 	if b := r.batches[len(r.batches)-1]; b.numbered {
-		l.num.settled, l.num.doubt = b.first+uint32(b.records), false
+		l.num.acked, l.num.lastUnknown = b.firstSeq+uint32(b.records), false
 	}
 	batches := r.batches
 	for _, part := range r.Parts {
 		for _, b := range batches[:part.Frames] {
-			records := uint64(b.records) // resolve may give b back
+			records := uint64(b.records) // resolve may recycle b
 			l.resolve(b, part, nil)
 			switch {
 			case part.Ticket:
@@ -441,35 +443,37 @@ func (l *pipeline) Acked(answered *wire.Run) {
 		}
 		batches = batches[part.Frames:]
 	}
-	l.settle(r)
+	l.finishRunAndUnlock(r)
 }
 
-// answered takes the oldest run out of flight. With mu.
-func (l *pipeline) answered(answered *wire.Run) *run {
-	if l.flight.Len() == 0 {
+// popInFlight removes and returns the oldest run in flight, which must be the answered one. The caller holds mu.
+func (l *pipeline) popInFlight(answered *wire.Run) *produceRun {
+	if l.inFlight.Len() == 0 {
 		panic("client: received a response while nothing is in flight")
 	}
-	r := l.flight.Pop()
+	r := l.inFlight.Pop()
 	if &r.Run != answered {
 		panic("client: received a response for a run that is not the oldest in flight")
 	}
 	return r
 }
 
-// settle ends an event that took r out of flight, and releases mu.
-func (l *pipeline) settle(r *run) {
+// finishRunAndUnlock recycles a run from popInFlight, requeues the failed batches if it was the last in flight, and
+// calls unlockAndAct.
+func (l *pipeline) finishRunAndUnlock(r *produceRun) {
 	r.reset()
-	l.runs.Push(r)
-	if l.flight.Len() == 0 && (len(l.failed) > 0 || l.num.gap || l.num.anew || l.held) {
+	l.spareRuns.Push(r)
+	if l.inFlight.Len() == 0 && (len(l.failed) > 0 || l.num.gap || l.num.needsEpoch || l.paused) {
 		l.requeue()
 	}
-	l.leave()
+	l.unlockAndAct()
 }
 
-// resolve tells everybody who waits for b, which is at the start of a part or has failed, or has
-// the teller do it where callbacks are to be called. With mu.
+// resolve completes b, which is stored at the start of at or has failed with err. Waiting Sends get their outcome
+// immediately. If b has callbacks or failures to count, it goes to the callback goroutine; otherwise it is recycled.
+// The caller holds mu.
 func (l *pipeline) resolve(b *batch, at wire.Part, err error) {
-	if b.gone {
+	if b.abandoned {
 		l.recycle(b)
 		return
 	}
@@ -477,31 +481,31 @@ func (l *pipeline) resolve(b *batch, at wire.Part, err error) {
 	if at.Ticket {
 		b.base, b.ticket, b.cancelled = 0, at.Base, at.Cancelled
 	}
-	heard := 0
+	recipients := 0
 	for i := range b.entries {
 		if w := b.entries[i].w; w != nil {
 			w.result <- outcome{b.ack(l, i), err}
 			b.entries[i].w = nil
-			heard++
+			recipients++
 		} else if b.entries[i].fn != nil {
-			heard++
+			recipients++
 		}
 	}
-	if b.single && heard > 0 {
-		heard = b.records
+	if b.oneWaiter && recipients > 0 {
+		recipients = b.records
 	}
-	if err != nil && b.whole == nil {
-		b.unheard = b.records - heard
+	if err != nil && b.batchFn == nil {
+		b.unreported = b.records - recipients
 	}
-	if b.asks || b.unheard > 0 || b.aborted {
+	if b.hasCallback || b.unreported > 0 || b.aborted {
 		l.done = append(l.done, b)
 		return
 	}
-	l.freed.add(b.records, b.bytes, b.epoch)
+	l.freed.add(b.records, b.bytes, b.flushEpoch)
 	l.recycle(b)
 }
 
-// ack is the Ack of record i.
+// ack returns the Ack of record i.
 func (b *batch) ack(l *pipeline, i int) Ack {
 	a := Ack{Topic: l.topic.name, Partition: l.partition, Level: b.level}
 	switch {
@@ -518,104 +522,105 @@ func (b *batch) ack(l *pipeline, i int) Ack {
 	return a
 }
 
-// Refused is of wire.Line.
+// Refused implements wire.Line.
 func (l *pipeline) Refused(answered *wire.Run, cause error) {
 	l.mu.Lock()
-	r := l.answered(answered)
+	r := l.popInFlight(answered)
 	if r.IDs {
 		cause = l.refusedIDs(cause)
 	}
 	e := protocol.AsError(cause)
 	l.checkRefused(r, e)
 	l.noteBacklog(cause)
-	if l.refusedValues(r, e, cause) {
-		l.settle(r)
+	if l.handleSchemaViolation(r, e, cause) {
+		l.finishRunAndUnlock(r)
 		return
 	}
-	follows := e.Code == protocol.OutOfSequence && (len(l.failed) > 0 || l.num.gap) // one that was sent before it was refused
+	follows := e.Code == protocol.OutOfSequence && (len(l.failed) > 0 || l.num.gap) // caused by the refusal of an earlier run
 	if !follows {
-		l.last = cause
+		l.lastErr = cause
 	}
 	if (e.Code == protocol.UnknownHandle || e.Code == protocol.UnknownTopic) && r.Handle == l.handle {
-		l.dropHandle() // the topic is gone, perhaps created again
+		l.dropHandle() // the topic was deleted, and may have been created again
 	}
-	again := l.again(r, e, cause)
-	if mayBeThere(e.Code) {
+	retry := l.shouldRetry(r, e, cause)
+	if mayBeStored(e.Code) {
 		for _, b := range r.batches {
-			b.unknown = b.unknown || b.numbered || b.attr.ids
+			b.maybeStored = b.maybeStored || b.numbered || b.attr.ids
 		}
 	}
-	if again {
-		l.sendAgain(r)
+	if retry {
+		l.retryRun(r)
 	} else {
-		l.giveUp(r, fmt.Errorf("client: produce to %s/%d: %w", l.topic.name, l.partition, cause))
+		l.failRun(r, fmt.Errorf("client: produce to %s/%d: %w", l.topic.name, l.partition, cause))
 	}
-	if again && !follows {
-		l.hold()
-	} else if l.num.wanted && !r.IDs { // what is in flight is refused, too
-		l.held = true
+	if retry && !follows {
+		l.pause()
+	} else if l.num.enabled && !r.IDs { // the broker will also refuse the later runs in flight
+		l.paused = true
 	}
-	l.settle(r)
+	l.finishRunAndUnlock(r)
 	switch {
 	case e.Code == protocol.Fenced:
 		l.p.fence(fmt.Errorf("client: produce to %s/%d: %w", l.topic.name, l.partition, cause))
-	case again && !follows:
-		l.p.c.refused(l.topic.name, l.partition, cause)
+	case retry && !follows:
+		l.p.c.reportRefusal(l.topic.name, l.partition, cause)
 	}
 }
 
-// again reports whether a run that was refused is to be sent again. With mu.
-func (l *pipeline) again(r *run, e *protocol.Error, cause error) bool {
-	again := wire.Retriable(cause) && !l.p.cfg.noRetry
+// shouldRetry reports whether to retry a refused run, and marks its batches for the retry. The caller holds mu.
+func (l *pipeline) shouldRetry(r *produceRun, e *protocol.Error, cause error) bool {
+	retry := wire.Retriable(cause) && !l.p.cfg.noRetry
 	switch e.Code {
 	case protocol.BadChecksum:
 		for _, b := range r.batches {
-			again = again && !b.bad
-			b.bad = true
+			retry = retry && !b.checksumRetried
+			b.checksumRetried = true
 		}
-	case protocol.UnknownTopic: // of the handle; whether there is one of the name, OPEN tells
-		again = !l.p.cfg.noRetry
+	case protocol.UnknownTopic: // the handle's topic was deleted; OPEN shows whether it was created again
+		retry = !l.p.cfg.noRetry
 		for _, b := range r.batches {
-			again = again && !b.moved
-			b.moved = true
+			retry = retry && !b.topicRetried
+			b.topicRetried = true
 		}
 	case protocol.Throttled:
-		again = again && !(l.p.cfg.failOnBacklog && IsBacklogFull(cause))
+		retry = retry && !(l.p.cfg.failOnBacklog && IsBacklogFull(cause))
 	case protocol.OutOfSequence:
-		again = r.batches[0].numbered && !l.outOfSequence(r, e)
+		retry = r.batches[0].numbered && !l.outOfSequence(r, e)
 	case protocol.TooLarge, protocol.BadFrame, protocol.BadRequest:
 		if len(r.batches) > 1 {
-			again = true // one of them is at fault: send each alone
+			retry = true // retry each batch in its own run to find the bad one
 			for _, b := range r.batches {
-				b.alone = true
+				b.isolated = true
 			}
 		}
 	}
-	return again
+	return retry
 }
 
-// giveUp resolves a run that was refused for good. With mu.
-func (l *pipeline) giveUp(r *run, err error) {
+// failRun fails the batches of a run that will not be retried. The caller holds mu.
+func (l *pipeline) failRun(r *produceRun, err error) {
 	for _, b := range r.batches {
 		l.num.gap = l.num.gap || b.numbered
-		l.num.doubt = l.num.doubt || b.numbered && b.unknown
-		l.resolve(b, wire.Part{}, l.final(b, err))
+		l.num.lastUnknown = l.num.lastUnknown || b.numbered && b.maybeStored
+		l.resolve(b, wire.Part{}, l.refusalError(b, err))
 	}
 }
 
-// final is the error of a batch that the broker refused with err. With mu.
-func (l *pipeline) final(b *batch, err error) error {
-	if !b.unknown {
+// refusalError returns the error for a batch that the broker refused with err. The outcome is unknown if an earlier
+// attempt may have stored the batch. The caller holds mu.
+func (l *pipeline) refusalError(b *batch, err error) error {
+	if !b.maybeStored {
 		return err
 	}
 	return &DeliveryError{Topic: l.topic.name, Partition: l.partition, Sent: true, Reason: err}
 }
 
-// sendAgain collects the batches of a run to be sent again: also those that nobody waits for any
-// more, where others were sent behind them and may be in the log as they may. With mu.
-func (l *pipeline) sendAgain(r *run) {
+// retryRun moves the batches of a run to failed. An abandoned batch is dropped, unless it is numbered and may be
+// stored: later batches may be stored too, and the broker accepts their numbers only in sequence. The caller holds mu.
+func (l *pipeline) retryRun(r *produceRun) {
 	for _, b := range r.batches {
-		if b.gone && !(b.numbered && b.unknown) {
+		if b.abandoned && !(b.numbered && b.maybeStored) {
 			l.num.gap = l.num.gap || b.numbered
 			l.recycle(b)
 		} else {
@@ -624,8 +629,8 @@ func (l *pipeline) sendAgain(r *run) {
 	}
 }
 
-// hold stops sending for a while. With mu.
-func (l *pipeline) hold() {
-	l.held = true
-	l.resume = l.p.now() + int64(l.backoff.Next())
+// pause stops sending for the next backoff interval. The caller holds mu.
+func (l *pipeline) pause() {
+	l.paused = true
+	l.resumeAt = l.p.now() + int64(l.backoff.Next())
 }

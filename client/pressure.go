@@ -37,11 +37,11 @@ func WaitOnBacklog() ProducerOption {
 
 // backlogWait observes the progress of a full partition for WaitOnBacklog.
 type backlogWait struct {
-	refusal string // the last one, which states the size of the backlog; "" = the partition is not full
-	renewed int64  // when DeliveryTimeout last started again, by the producer's clock
+	refusal string // the detail of the last refusal, which states the backlog's size; "" = the partition is not full
+	renewed int64  // when DeliveryTimeout last restarted, by the producer's clock
 }
 
-// changed notes the answer to a publish, and reports whether it shows that the backlog has changed.
+// changed records the result of a publish, and reports whether it shows that the backlog has changed.
 func (w *backlogWait) changed(err error) bool {
 	before := w.refusal
 	if err == nil {
@@ -52,35 +52,37 @@ func (w *backlogWait) changed(err error) bool {
 	return w.refusal != before
 }
 
-// renewedFor returns what is left of a DeliveryTimeout that started again at a time of the producer's clock; 0 = never.
-func (p *Producer) renewedFor(at int64) time.Duration {
+// timeoutLeft returns the remainder of a DeliveryTimeout that restarted at the given time of the producer's clock. It
+// returns 0 if at is 0, which means no restart.
+func (p *Producer) timeoutLeft(at int64) time.Duration {
 	if at == 0 {
 		return 0
 	}
 	return p.cfg.timeout - time.Duration(p.now()-at)
 }
 
-// noteBacklog applies WaitOnBacklog to the answer to a run. With mu.
+// noteBacklog restarts DeliveryTimeout, with WaitOnBacklog, if a run's result shows that consumers progress. The
+// caller holds mu.
 func (l *pipeline) noteBacklog(err error) {
 	if !l.p.cfg.waitOnBacklog {
 		return
 	}
 	if l.backlog.changed(err) {
 		l.backlog.renewed = l.p.now()
-		l.topic.progress()
-	} else if IsBacklogFull(err) { // the workers may be busy with other partitions
-		l.backlog.renewed = l.topic.progressed.Load()
+		l.topic.noteProgress()
+	} else if IsBacklogFull(err) { // the consumers may be busy with other partitions
+		l.backlog.renewed = l.topic.progressedAt.Load()
 		l.topic.measure()
 	}
 }
 
-func (t *topic) progress() {
+func (t *topic) noteProgress() {
 	now := t.p.now()
-	t.progressed.Store(now)
-	t.p.progressed.Store(now)
+	t.progressedAt.Store(now)
+	t.p.progressedAt.Store(now)
 }
 
-// measure looks for progress in the whole topic, in the background and with one request at a time.
+// measure checks in the background whether the whole topic's backlog has changed. At most one request is in flight.
 func (t *topic) measure() {
 	if !t.measuring.CompareAndSwap(false, true) {
 		return
@@ -88,12 +90,12 @@ func (t *topic) measure() {
 	go func() {
 		defer t.measuring.Store(false)
 		if t.p.backlogChanged(context.Background(), t.name, &t.backlog) {
-			t.progress()
+			t.noteProgress()
 		}
 	}()
 }
 
-// backlogChanged measures a topic's backlog into last, and reports whether that changed it.
+// backlogChanged stores a topic's current backlog in last, and reports whether the value changed.
 func (p *Producer) backlogChanged(ctx context.Context, topic string, last *uint64) bool {
 	b, err := p.c.Backlog(ctx, topic)
 	if err != nil || b.Messages == *last {

@@ -35,51 +35,51 @@ import (
 // toward MaxBuffered until its callback returns.
 type Producer struct {
 	// immutable
-	c     *Client
-	cfg   producerConfig
-	start time.Time
-	eager int // bytes that are sent although runs are in flight
-	sends []SendInterceptor
+	c                *Client
+	cfg              producerConfig
+	start            time.Time
+	eager            int // queued bytes from which a pipeline sends although runs are in flight
+	sendInterceptors []SendInterceptor
 
-	teller     teller
-	refresher  refresher
-	transactor transactor
-	alarm      wire.Alarm
-	last       atomic.Pointer[topic] // the topic used last, mostly the right one
-	budget     wire.Budget
-	progressed atomic.Int64          // the latest topic.progressed
-	fenced     atomic.Pointer[error] // why nothing is taken any more; nil = it is
+	callbacks    callbackQueue
+	refresher    refresher
+	transactor   transactor
+	alarm        wire.Alarm
+	lastTopic    atomic.Pointer[topic] // caches the most recently used topic
+	budget       wire.Budget
+	progressedAt atomic.Int64          // the latest topic.progressedAt of all topics
+	fenced       atomic.Pointer[error] // the error that fenced the producer; nil if it is not fenced
 
-	// atomic: batches and waiting messages of the even and the odd epoch. A Flush begins an
-	// epoch and waits until nothing of the one before is left.
-	epoch   atomic.Uint32
-	urgent  atomic.Bool // a Flush is under way: no lingering
-	pending [2]atomic.Int64
-	bursts  atomic.Bool // the last Flush had several messages to wait for
+	// pending counts the unresolved batches and waiting messages by the parity of their flush epoch. Flush starts a
+	// new epoch and waits until the count of the previous one is 0.
+	flushEpoch  atomic.Uint32
+	flushActive atomic.Bool // a Flush is in progress, so batches do not linger
+	pending     [2]atomic.Int64
+	bursty      atomic.Bool // the last Flush found more than one buffered message
 
-	flushing chan struct{} // capacity 1: held by the one Flush at a time
-	idle     chan struct{} // capacity 1: pending reached 0
-	closing  chan struct{} // closed when Close begins
-	waiters  atomic.Int32  // those who wait for room
+	flushing    chan struct{} // capacity 1: a semaphore that serializes Flush
+	idle        chan struct{} // capacity 1: signaled when a count in pending reaches 0
+	closing     chan struct{} // closed when Close begins
+	roomWaiters atomic.Int32  // goroutines that wait for room in the buffer
 
-	senders wire.Spares[*waiter]
-	batches wire.Spares[*batch] // spare ones of pipelines that have nothing to do: memory follows the load, not the partitions
+	spareWaiters wire.Spares[*waiter]
+	spareBatches wire.Spares[*batch] // shared by idle pipelines, so that memory scales with load, not with partitions
 
 	topicsMu sync.RWMutex
 	topics   map[string]*topic // guarded by topicsMu
 
 	// guarded by mu
-	mu     sync.Mutex
-	room   chan struct{}    // closed and replaced when budget was returned
-	quiet  UndeliveredError // failures without a callback since the last Flush
-	lost   error            // the first loss of acknowledged messages since then, without OnLostSuffix
-	left   UndeliveredError // what Close had to abort
-	closed bool
-	over   chan struct{} // closed when Close is through
-	result error         // of Close
+	mu            sync.Mutex
+	room          chan struct{}    // closed and replaced when buffer space is released
+	unreported    UndeliveredError // failures without a callback since the last Flush
+	lost          error            // the first loss of acknowledged messages since the last Flush, without OnLostSuffix
+	failedAtClose UndeliveredError // messages that Close aborted
+	closed        bool
+	closeDone     chan struct{} // closed when Close has finished
+	closeErr      error         // the result of Close
 
-	began time.Time
-	claim atomic.Uint64 // to its name; 0 = none was made yet
+	created time.Time     // orders the claims to a name; see creationTime
+	claim   atomic.Uint64 // see nameClaim; 0 until it is first needed
 
 	wg sync.WaitGroup
 }
@@ -92,21 +92,21 @@ func (c *Client) NewProducer(opts ...ProducerOption) (*Producer, error) {
 		return nil, err
 	}
 	p := &Producer{
-		c: c, cfg: cfg, start: time.Now(), began: birth(), sends: c.intercept.sends,
+		c: c, cfg: cfg, start: time.Now(), created: creationTime(), sendInterceptors: c.intercept.sends,
 		budget:   wire.Budget{MaxRecords: cfg.maxRecords, MaxBytes: cfg.maxBytes},
 		eager:    min(cfg.batchBytes, eagerBytes),
 		flushing: make(chan struct{}, 1), idle: make(chan struct{}, 1),
-		closing: make(chan struct{}), over: make(chan struct{}), room: make(chan struct{}),
+		closing: make(chan struct{}), closeDone: make(chan struct{}), room: make(chan struct{}),
 		topics: make(map[string]*topic),
 	}
 	p.alarm.Start()
-	p.teller.start()
-	if err := c.adopt(p); err != nil {
+	p.callbacks.start()
+	if err := c.register(p); err != nil {
 		return nil, err
 	}
 	p.wg.Add(2)
-	go p.tell()
-	go p.watch()
+	go p.runCallbacks()
+	go p.runTimers()
 	return p, nil
 }
 
@@ -117,13 +117,13 @@ func (c *Client) NewProducer(opts ...ProducerOption) (*Producer, error) {
 // If Async returns an error, the message was not accepted and done is not called. Errors: ErrClosed,
 // ErrBufferFull, TooLarge, BadName, UnknownPartition, BadRequest (lane, Delay, DeliverAt, TTL), Fenced.
 func (p *Producer) Async(m Message, done func(Ack, error)) error {
-	return p.give(context.Background(), p.cfg.timeout, &m, entry{fn: done})
+	return p.publish(context.Background(), p.cfg.timeout, &m, entry{fn: done})
 }
 
-// AsyncContext is Async with a context. Interceptors see the context, and it limits the wait for room in the
-// buffer. It has no effect on a message that was taken.
+// AsyncContext is Async with a context. Interceptors see the context, and it limits the wait for room in the buffer.
+// It has no effect once the message is accepted.
 func (p *Producer) AsyncContext(ctx context.Context, m Message, done func(Ack, error)) error {
-	return p.give(ctx, p.cfg.timeout, &m, entry{fn: done})
+	return p.publish(ctx, p.cfg.timeout, &m, entry{fn: done})
 }
 
 // Send publishes a copy of a message and waits until it is acknowledged. If ctx ends first, an unsent
@@ -134,44 +134,44 @@ func (p *Producer) Send(ctx context.Context, m Message) (Ack, error) {
 	if err := ctx.Err(); err != nil {
 		return Ack{}, err
 	}
-	w := p.waiter()
-	if err := p.give(ctx, 0, &m, entry{w: w}); err != nil {
-		p.senders.Keep(w, spareWaiters)
+	w := p.getWaiter()
+	if err := p.publish(ctx, 0, &m, entry{w: w}); err != nil {
+		p.spareWaiters.Keep(w, maxSpareWaiters)
 		return Ack{}, err
 	}
 	return p.await(ctx, w, m.Topic, max(m.Partition.n, 1)-1)
 }
 
-// now is the producer's clock in ns; it never jumps, and is not 0, which means "never".
+// now returns the producer's monotonic clock in ns. It is never 0, because 0 means "never".
 func (p *Producer) now() int64 { return 1 + int64(time.Since(p.start)) }
 
-// waiter returns a spare one or a new one.
-func (p *Producer) waiter() *waiter {
-	if w := p.senders.Take(); w != nil {
+// getWaiter returns a spare waiter or a new one.
+func (p *Producer) getWaiter() *waiter {
+	if w := p.spareWaiters.Take(); w != nil {
 		return w
 	}
 	return &waiter{result: make(chan outcome, 1)}
 }
 
-// await waits for the answer to what w was given with, or withdraws that when ctx ends first.
+// await waits for the outcome of w's message. If ctx ends first, it withdraws the message unless that was sent.
 func (p *Producer) await(ctx context.Context, w *waiter, topic string, partition uint32) (Ack, error) {
 	select {
 	case o := <-w.result:
-		p.senders.Keep(w, spareWaiters)
+		p.spareWaiters.Keep(w, maxSpareWaiters)
 		return o.ack, o.err
 	case <-ctx.Done():
 	}
 	t, err := p.topic(topic)
 	sent := err != nil || !t.withdraw(w)
 	select {
-	case o := <-w.result: // the answer came at the same time
+	case o := <-w.result: // the outcome arrived concurrently
 		return o.ack, o.err
 	default:
 	}
-	// w stays with the batch in flight, and is not used again.
+	// A batch in flight may still refer to w, so w is not reused.
 	failed := &DeliveryError{Topic: topic, Partition: partition, Sent: sent, Reason: ctx.Err()}
-	if w.heldBy != nil {
-		failed.Partition, failed.Last = w.partition, w.heldBy
+	if w.pausedBy != nil {
+		failed.Partition, failed.Last = w.partition, w.pausedBy
 	}
 	return Ack{}, failed
 }
@@ -185,7 +185,7 @@ func (p *Producer) await(ctx context.Context, w *waiter, topic string, partition
 // Errors: those of Async; BadRequest for an empty batch. If a message exceeds the topic's size limit or violates its
 // schema, the broker refuses the whole batch.
 func (p *Producer) AsyncBatch(topic string, partition uint32, b *Batch, done func(Ack, error)) error {
-	return p.giveBatch(context.Background(), p.cfg.timeout, topic, partition, b, entry{fn: done})
+	return p.publishBatch(context.Background(), p.cfg.timeout, topic, partition, b, entry{fn: done})
 }
 
 // SendBatch is AsyncBatch that waits for the acknowledgement, which has the offset of the first record.
@@ -196,16 +196,16 @@ func (p *Producer) SendBatch(ctx context.Context, topic string, partition uint32
 	if err := ctx.Err(); err != nil {
 		return Ack{}, err
 	}
-	w := p.waiter()
-	if err := p.giveBatch(ctx, 0, topic, partition, b, entry{w: w}); err != nil {
-		p.senders.Keep(w, spareWaiters)
+	w := p.getWaiter()
+	if err := p.publishBatch(ctx, 0, topic, partition, b, entry{w: w}); err != nil {
+		p.spareWaiters.Keep(w, maxSpareWaiters)
 		return Ack{}, err
 	}
 	return p.await(ctx, w, topic, partition)
 }
 
-// giveBatch checks, pays for and routes a batch, waiting as give says.
-func (p *Producer) giveBatch(ctx context.Context, limit time.Duration, topic string, partition uint32, b *Batch, e entry) error {
+// publishBatch validates a batch, reserves buffer space and queues the batch. It waits for room as publish does.
+func (p *Producer) publishBatch(ctx context.Context, limit time.Duration, topic string, partition uint32, b *Batch, e entry) error {
 	n := b.Len()
 	if n == 0 {
 		return &protocol.Error{Code: protocol.BadRequest, Detail: "empty batch"}
@@ -226,8 +226,8 @@ func (p *Producer) giveBatch(ctx context.Context, limit time.Duration, topic str
 	}
 	for t != nil {
 		err = ErrClosed
-		if l := t.line(partition); l != nil {
-			err = l.addBatch(b, l.seal(&b.frame), e, bytes)
+		if l := t.pipeline(partition); l != nil {
+			err = l.addBatch(b, l.preseal(&b.frame), e, bytes)
 		}
 		if err == nil {
 			return nil
@@ -238,11 +238,11 @@ func (p *Producer) giveBatch(ctx context.Context, limit time.Duration, topic str
 	return err
 }
 
-// give checks, pays for and routes a message. It waits for room until ctx ends, and no longer
-// than limit where that is not 0.
-func (p *Producer) give(ctx context.Context, limit time.Duration, m *Message, e entry) error {
-	if len(p.sends) > 0 {
-		if err := interceptSend(ctx, p.sends, m); err != nil {
+// publish validates a message, reserves buffer space and routes the message to a pipeline. It waits for room until ctx
+// ends, and at most for limit unless that is 0.
+func (p *Producer) publish(ctx context.Context, limit time.Duration, m *Message, e entry) error {
+	if len(p.sendInterceptors) > 0 {
+		if err := interceptSend(ctx, p.sendInterceptors, m); err != nil {
 			return err
 		}
 	}
@@ -283,8 +283,8 @@ func (p *Producer) give(ctx context.Context, limit time.Duration, m *Message, e 
 	return err
 }
 
-// successor returns the topic to try after t refused a message with err: a new one of the name if t was retired,
-// else nil and the error.
+// successor returns the topic to try after t refused a message with err. If t was retired, that is a new topic with
+// the same name. Otherwise it returns nil and err.
 func (p *Producer) successor(t *topic, err error) (*topic, error) {
 	if !t.retired.Load() {
 		return nil, err
@@ -292,16 +292,16 @@ func (p *Producer) successor(t *topic, err error) (*topic, error) {
 	return p.topic(t.name)
 }
 
-// topic returns what is known of a topic, making it when it is new.
+// topic returns the producer's state for a topic, and creates it on first use.
 func (p *Producer) topic(name string) (*topic, error) {
-	if t := p.last.Load(); t != nil && t.name == name && !t.retired.Load() {
+	if t := p.lastTopic.Load(); t != nil && t.name == name && !t.retired.Load() {
 		return t, nil
 	}
 	p.topicsMu.RLock()
 	t := p.topics[name]
 	p.topicsMu.RUnlock()
 	if t != nil {
-		p.last.Store(t)
+		p.lastTopic.Store(t)
 		return t, nil
 	}
 	if err := protocol.ValidClientTopic(name); err != nil {
@@ -350,18 +350,18 @@ func (p *Producer) Buffered() (records, bytes int) { return p.budget.Held() }
 // last Flush; protocol.LostSuffix as OnLostSuffix describes.
 func (p *Producer) Flush(ctx context.Context) error {
 	records, _ := p.budget.Held()
-	p.bursts.Store(records > 1)
+	p.bursty.Store(records > 1)
 	if err := p.drain(ctx); err != nil {
 		return err
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	quiet := p.quiet
-	p.quiet = UndeliveredError{}
-	return p.withLoss(wire.UndeliveredOrNil(&quiet))
+	unreported := p.unreported
+	p.unreported = UndeliveredError{}
+	return p.withLoss(wire.UndeliveredOrNil(&unreported))
 }
 
-// drain waits until everything given before is resolved.
+// drain waits until all messages that were accepted before the call are resolved.
 func (p *Producer) drain(ctx context.Context) error {
 	select {
 	case p.flushing <- struct{}{}:
@@ -369,18 +369,18 @@ func (p *Producer) drain(ctx context.Context) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	defer wire.Signal(p.idle) // an abort may wait for it too
-	p.urgent.Store(true)
-	defer p.urgent.Store(false)
-	// What a Flush before this one gave up waiting for belongs to the epoch that is not
-	// current; then the current one ends.
+	defer wire.Signal(p.idle) // abort may be waiting for the same signal
+	p.flushActive.Store(true)
+	defer p.flushActive.Store(false)
+	// First wait for the previous epoch, which has messages left if an earlier Flush was cancelled. Then end the
+	// current epoch and wait for it.
 	for _, next := range []bool{false, true} {
 		if next {
-			p.epoch.Add(1)
+			p.flushEpoch.Add(1)
 		}
-		old := (p.epoch.Load() + 1) & 1
+		old := (p.flushEpoch.Load() + 1) & 1
 		if p.pending[old].Load() != 0 {
-			p.flushLines()
+			p.flushPipelines()
 		}
 		for p.pending[old].Load() != 0 {
 			select {
@@ -393,12 +393,12 @@ func (p *Producer) drain(ctx context.Context) error {
 	return nil
 }
 
-// flushLines has every pipeline send what it holds.
-func (p *Producer) flushLines() {
+// flushPipelines makes every pipeline send its queued messages.
+func (p *Producer) flushPipelines() {
 	var few [4]*topic
 	for _, t := range p.appendTopics(few[:0]) {
-		if lines := t.lines.Load(); lines != nil {
-			for _, l := range *lines {
+		if pipelines := t.pipelines.Load(); pipelines != nil {
+			for _, l := range *pipelines {
 				if l != nil {
 					l.flush()
 				}
@@ -417,8 +417,8 @@ func (p *Producer) Close(ctx context.Context) error {
 	p.mu.Lock()
 	if p.closed {
 		p.mu.Unlock()
-		<-p.over
-		return p.result
+		<-p.closeDone
+		return p.closeErr
 	}
 	p.closed = true
 	p.mu.Unlock()
@@ -427,7 +427,7 @@ func (p *Producer) Close(ctx context.Context) error {
 	p.topicsMu.Unlock()
 	topics := p.allTopics()
 	for _, t := range topics {
-		t.shut()
+		t.stopAccepting()
 	}
 	if err := p.drain(ctx); err != nil {
 		reason := ErrClosed
@@ -436,42 +436,42 @@ func (p *Producer) Close(ctx context.Context) error {
 		}
 		p.abort(topics, reason)
 	}
-	p.teller.stop()
+	p.callbacks.stop()
 	p.alarm.Stop()
 	p.wg.Wait()
 	for _, t := range topics {
 		t.abort()
-		for _, l := range t.all() {
+		for _, l := range t.allPipelines() {
 			l.detach()
 		}
 	}
-	p.c.disown(p)
+	p.c.unregister(p)
 	p.mu.Lock()
-	wire.MergeUndelivered(&p.left, &p.quiet)
-	p.result = p.withLoss(wire.UndeliveredOrNil(&p.left))
+	wire.MergeUndelivered(&p.failedAtClose, &p.unreported)
+	p.closeErr = p.withLoss(wire.UndeliveredOrNil(&p.failedAtClose))
 	p.mu.Unlock()
-	close(p.over)
-	return p.result
+	close(p.closeDone)
+	return p.closeErr
 }
 
-// abort resolves everything that is left.
+// abort fails all unresolved messages with reason, and waits for their callbacks.
 func (p *Producer) abort(topics []*topic, reason error) {
 	for _, t := range topics {
 		t.abort()
-		for _, l := range t.all() {
+		for _, l := range t.allPipelines() {
 			l.abort(reason)
 		}
 		t.reject(func(*waitingMessage) error {
 			return &DeliveryError{Topic: t.name, Reason: reason, Last: p.c.link.Trouble()}
 		})
 	}
-	for p.pending[0].Load()+p.pending[1].Load() != 0 { // callbacks, and messages on their way to a pipeline
+	for p.pending[0].Load()+p.pending[1].Load() != 0 { // running callbacks, and messages that are being routed
 		<-p.idle
 	}
-	wire.Signal(p.idle) // a Flush may wait for it too
+	wire.Signal(p.idle) // a Flush may be waiting for the same signal
 }
 
-// reserve takes n records of so many bytes from the budget, waiting as give says.
+// reserve takes buffer space for n records with a total of bytes. It waits for room as publish does.
 func (p *Producer) reserve(ctx context.Context, limit time.Duration, n, bytes int) error {
 	if n > p.cfg.maxRecords {
 		return &protocol.Error{Code: protocol.TooLarge, Detail: "records of a batch", Actual: uint64(n), Limit: uint64(p.cfg.maxRecords), Setting: "MaxBuffered"}
@@ -488,7 +488,7 @@ func (p *Producer) reserve(ctx context.Context, limit time.Duration, n, bytes in
 	if limit == 0 {
 		return p.awaitRoom(ctx, n, bytes)
 	}
-	for left := limit; left > 0; left = p.renewedFor(p.progressed.Load()) {
+	for left := limit; left > 0; left = p.timeoutLeft(p.progressedAt.Load()) {
 		wait, cancel := context.WithTimeoutCause(ctx, left, ErrBufferFull)
 		err := p.awaitRoom(wait, n, bytes)
 		cancel()
@@ -500,8 +500,8 @@ func (p *Producer) reserve(ctx context.Context, limit time.Duration, n, bytes in
 }
 
 func (p *Producer) awaitRoom(ctx context.Context, n, bytes int) error {
-	p.waiters.Add(1)
-	defer p.waiters.Add(-1)
+	p.roomWaiters.Add(1)
+	defer p.roomWaiters.Add(-1)
 	for {
 		p.mu.Lock()
 		room := p.room
@@ -522,10 +522,10 @@ func (p *Producer) awaitRoom(ctx context.Context, n, bytes int) error {
 	}
 }
 
-// release returns what reserve took.
+// release returns the buffer space that reserve took, and wakes the goroutines that wait for room.
 func (p *Producer) release(n, bytes int) {
 	p.budget.Give(n, bytes)
-	if p.waiters.Load() == 0 {
+	if p.roomWaiters.Load() == 0 {
 		return
 	}
 	p.mu.Lock()
@@ -534,35 +534,36 @@ func (p *Producer) release(n, bytes int) {
 	p.mu.Unlock()
 }
 
-// debt is what pipelines return to the producer after they released their lock.
-type debt struct {
+// deferredRelease accumulates the buffer space and pending counts that a pipeline frees while it holds its lock. They
+// are returned to the producer after unlocking.
+type deferredRelease struct {
 	records, bytes int
-	exits          [2]int64
+	pending        [2]int64 // resolved batches, by the parity of their flush epoch
 }
 
-func (d *debt) add(records, bytes int, epoch uint32) {
+func (d *deferredRelease) add(records, bytes int, epoch uint32) {
 	d.records += records
 	d.bytes += bytes
-	d.exits[epoch]++
+	d.pending[epoch]++
 }
 
-// free takes a debt back.
-func (p *Producer) free(d *debt) {
+// applyRelease returns the buffer space and pending counts of d to the producer.
+func (p *Producer) applyRelease(d *deferredRelease) {
 	if d.records > 0 {
 		p.release(d.records, d.bytes)
 	}
-	for e, n := range d.exits {
+	for e, n := range d.pending {
 		if n > 0 && p.pending[e].Add(-n) == 0 {
 			wire.Signal(p.idle)
 		}
 	}
 }
 
-// enter counts a batch or waiting message among those that Flush waits for.
-func (p *Producer) enter(epoch uint32) { p.pending[epoch].Add(1) }
+// addPending counts a batch or waiting message that Flush must wait for.
+func (p *Producer) addPending(epoch uint32) { p.pending[epoch].Add(1) }
 
-// exit is its end.
-func (p *Producer) exit(epoch uint32) {
+// donePending undoes addPending.
+func (p *Producer) donePending(epoch uint32) {
 	if p.pending[epoch].Add(-1) == 0 {
 		wire.Signal(p.idle)
 	}

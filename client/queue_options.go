@@ -51,7 +51,7 @@ func newQueueConfig(name string, opts []QueueOption) (queue.Config, error) {
 	return c, errors.Join(errs...)
 }
 
-// checkSpec is protocol.SubscriptionSpec.Check that tells of everything it refuses.
+// checkSpec is protocol.SubscriptionSpec.Check, but reports all invalid names and settings instead of the first.
 func checkSpec(m *protocol.SubscriptionSpec) error {
 	errs := []error{protocol.ValidGroup(m.Name)}
 	if m.DeadLetter != "" && m.DeadLetter != protocol.NoDeadLetter {
@@ -85,7 +85,7 @@ func setting(id protocol.SettingID, value uint64) QueueOption {
 	}
 }
 
-// durationSetting rounds up to milliseconds: a setting of 100 µs is not off.
+// durationSetting rounds up to milliseconds, so that 100 µs does not become 0, which means off.
 func durationSetting(id protocol.SettingID, d time.Duration) QueueOption {
 	if d < 0 {
 		return func(*queue.Config) error {
@@ -104,7 +104,7 @@ func millis(d time.Duration) int64 {
 	return n
 }
 
-// countSetting refuses what is negative; the rest is checked with all settings.
+// countSetting refuses a negative value. checkSpec checks the range.
 func countSetting(id protocol.SettingID, n int) QueueOption {
 	if n < 0 {
 		return func(*queue.Config) error {
@@ -294,7 +294,7 @@ func NoSettleBatching() QueueOption {
 	}
 }
 
-// leaseMillis is a duration of so many hours at most as a settle says it.
+// leaseMillis converts d to the milliseconds of a SETTLE request. It refuses a negative d, or one above hours.
 func leaseMillis(what string, d time.Duration, hours int) (uint32, error) {
 	if d < 0 || d > time.Duration(hours)*time.Hour {
 		return 0, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("%s of %v", what, d), Hint: fmt.Sprintf("0 to %d hours", hours)}

@@ -27,14 +27,13 @@ const (
 	HeaderRedriven        = deadheader.Redriven
 )
 
-// redrivePage is how many dead letters are filtered before the chosen ones among them are moved.
+// redrivePage is how many dead letters are filtered before the selected ones are moved.
 const redrivePage = 10_000
 
-// redriveIdle is how long Redrive waits for a message that was ready when it began and may have
-// gone to somebody else.
+// redriveIdle is how long Redrive waits for a letter that was ready at the start. Another consumer may have leased it.
 const redriveIdle = 3 * time.Second
 
-const maxRedriveErrors = 10 // that are joined; all are counted
+const maxRedriveErrors = 10 // errors that are returned; all are counted
 
 // RedriveOptions select the dead letters to redrive.
 type RedriveOptions struct {
@@ -108,11 +107,11 @@ func (c *Client) moveDead(ctx context.Context, deadLetters string, o RedriveOpti
 	settings := info.Spec.Settings
 	r.window = int(min(settings.Get(protocol.SettingConsumerInFlight), settings.Get(protocol.SettingMaxInFlight), queue.MaxPrefetch))
 	r.ascending = settings.Get(protocol.SettingOrdered) == 0
-	r.through = make(chan struct{}, r.window)
+	r.finished = make(chan struct{}, r.window)
 	r.producers, r.addressees = make(map[uint32]*Producer), make(map[[2]string]addressee)
 	r.begun = c.peer.Now()
 	for i := range info.Partitions {
-		if err = r.partition(ctx, &info.Partitions[i]); err != nil || r.full() {
+		if err = r.partition(ctx, &info.Partitions[i]); err != nil || r.limitReached() {
 			break
 		}
 	}
@@ -125,47 +124,47 @@ func (c *Client) moveDead(ctx context.Context, deadLetters string, o RedriveOpti
 	return r.stats, errors.Join(append(r.errs, err, closed)...)
 }
 
-// redrive is one Redrive.
+// redrive is the state of one Redrive or DropDeadLetters.
 type redrive struct {
 	// immutable
 	c      *Client
 	topic  string
 	o      RedriveOptions
-	drop   bool // letters are acked and not put back
-	window int
+	drop   bool  // letters are acked without being republished
+	window int   // the most letters that may be leased at once
 	begun  int64 // ns of the client's clock
 
 	// owned by the caller of Redrive
-	ascending  bool                     // the broker leases from a given offset on
+	ascending  bool                     // the broker can lease from a given offset
 	targets    map[string]redriveTarget // by topic
 	producers  map[uint32]*Producer     // by the generation that they address; 0 = all subscriptions
 	addressees map[[2]string]addressee  // by topic and subscription
 	sent       uint64
-	held       []*Delivery
-	open       int // sent, and the end not taken from through
+	held       []*Delivery // leased letters that were not moved; releaseHeld releases them
+	inFlight   int         // moves whose completion has not been received from finished
 
-	through chan struct{} // an entry for each message whose end is known; capacity window, as open is at most
+	finished chan struct{} // one entry per completed move; its capacity is window, which also bounds inFlight
 
 	// guarded by mu
-	mu    sync.Mutex
-	stats RedriveStats
-	errs  []error
-	stuck []*Delivery // that could not be put back
+	mu     sync.Mutex
+	stats  RedriveStats
+	errs   []error
+	failed []*Delivery // letters that could not be moved; releaseHeld releases them
 }
 
-// full reports that the limit is reached.
-func (r *redrive) full() bool { return r.o.Limit > 0 && r.sent >= r.o.Limit }
+// limitReached reports whether RedriveOptions.Limit letters were sent.
+func (r *redrive) limitReached() bool { return r.o.Limit > 0 && r.sent >= r.o.Limit }
 
-// redriveTarget is what is known of a topic into which messages are put.
+// redriveTarget describes a destination topic.
 type redriveTarget struct {
 	maxMessage uint64
 	partitions uint64
-	err        error // why nothing can be sent there
+	err        error // why the topic could not be described
 }
 
-// partition puts back what was ready in a partition when it is called, a page at a time.
+// partition redrives the letters of a partition that were ready at the start, a page at a time.
 func (r *redrive) partition(ctx context.Context, part *protocol.SubscriptionPartition) error {
-	for from := part.Start; !r.full(); {
+	for from := part.Start; !r.limitReached(); {
 		var ready []uint64
 		for it, err := range r.c.Peek(ctx, r.topic, part.Partition, DeadLetterSubscription, protocol.StateReady, from) {
 			if err != nil {
@@ -181,7 +180,7 @@ func (r *redrive) partition(ctx context.Context, part *protocol.SubscriptionPart
 		}
 		chosen, next, err := r.choose(ctx, part.Partition, ready)
 		for err == nil && len(chosen) > 0 {
-			n := 1 // as many as leave half of the window to them while the letters between them are held
+			n := 1 // take as many as possible while the skipped letters between them fill at most half of the window
 			for n < len(chosen) && chosen[n]-chosen[0]-n <= r.window/2 {
 				n++
 			}
@@ -196,9 +195,9 @@ func (r *redrive) partition(ctx context.Context, part *protocol.SubscriptionPart
 	return nil
 }
 
-// choose reads the letters at the offsets ready, without leasing them, and returns the indexes of those that the
-// filter takes, up to the limit. next is the offset of the first letter that it did not look at. A DryRun
-// counts them and returns none.
+// choose reads the letters at the offsets in ready without leasing them, and returns the indexes of those that the
+// filter accepts, up to the limit. next is the first offset that it did not examine. With DryRun it counts the letters
+// and returns none.
 func (r *redrive) choose(ctx context.Context, partition uint32, ready []uint64) (chosen []int, next uint64, err error) {
 	end := ready[len(ready)-1] + 1
 	next = ready[0] + 1
@@ -209,7 +208,7 @@ func (r *redrive) choose(ctx context.Context, partition uint32, ready []uint64) 
 			}
 			continue
 		}
-		if errors.Is(err, protocol.OffsetOutOfRange) { // retention took some: the next page starts at what is left
+		if errors.Is(err, protocol.OffsetOutOfRange) { // retention removed some; the next page starts after them
 			return chosen, next, nil
 		}
 		if err != nil {
@@ -250,7 +249,7 @@ func (r *redrive) count(ctx context.Context, rec *Record) {
 	r.stats.Topics[m.Topic]++
 }
 
-// lease consumes and moves the letters whose offsets stand in ready at the indexes chosen.
+// lease consumes and moves the letters at the offsets ready[i], for each i in chosen.
 func (r *redrive) lease(ctx context.Context, partition uint32, ready []uint64, chosen []int) error {
 	left := make(map[uint64]bool, len(chosen))
 	for _, i := range chosen {
@@ -273,7 +272,7 @@ func (r *redrive) lease(ctx context.Context, partition uint32, ready []uint64, c
 	return r.consume(ctx, q, left)
 }
 
-// consume puts back the messages of left, which are consumed with q, and gives back all others.
+// consume moves the letters whose offsets are in left as q delivers them, and releases all others.
 func (r *redrive) consume(ctx context.Context, q *Queue, left map[uint64]bool) (err error) {
 	life, end := context.WithCancel(ctx)
 	defer end()
@@ -289,14 +288,14 @@ func (r *redrive) consume(ctx context.Context, q *Queue, left map[uint64]bool) (
 			if len(left) < before {
 				r.fail(nil, lost)
 			}
-		case lost != nil && life.Err() != nil && ctx.Err() == nil: // nothing came any more
+		case lost != nil && life.Err() != nil && ctx.Err() == nil: // redriveIdle expired
 			if len(r.held) >= r.window {
 				err = &protocol.Error{Code: protocol.TooLarge, Detail: "messages that the filter leaves out", Actual: uint64(len(r.held)) + 1, Limit: uint64(r.window), Setting: "consumer_in_flight"}
 			}
 			left = nil
 		case lost != nil:
 			err, left = lost, nil
-		case !left[d.Offset]: // not chosen, or here again because its lease was lost
+		case !left[d.Offset]: // not selected, or redelivered after a lost lease
 			d.Key, d.Value, d.Headers = nil, nil, nil
 			r.held = append(r.held, d)
 		default:
@@ -305,21 +304,21 @@ func (r *redrive) consume(ctx context.Context, q *Queue, left map[uint64]bool) (
 				left = nil
 			}
 		}
-		if len(left) == 0 || r.full() {
-			return errors.Join(err, r.giveBack(ctx)) // here, because behind the loop no delivery can be settled
+		if len(left) == 0 || r.limitReached() {
+			return errors.Join(err, r.releaseHeld(ctx)) // inside the loop, because deliveries cannot be settled after it
 		}
 		idle.Reset(redriveIdle)
 	}
 	return err
 }
 
-// move puts one message back, or drops it.
+// move starts to republish and ack one letter, or only to ack it with drop.
 //
 // Errors: the context's.
 func (r *redrive) move(ctx context.Context, d *Delivery) error {
-	err := r.await(ctx)
-	for err == nil && r.open == r.window {
-		err = r.wait(ctx)
+	err := r.throttle(ctx)
+	for err == nil && r.inFlight == r.window {
+		err = r.awaitMove(ctx)
 	}
 	if err != nil {
 		r.held = append(r.held, d)
@@ -337,7 +336,7 @@ func (r *redrive) move(ctx context.Context, d *Delivery) error {
 		}
 	}
 	r.sent++
-	r.open++
+	r.inFlight++
 	ack := func(stored Ack, err error) {
 		if err == nil {
 			reason := deadheader.AckDropped
@@ -358,7 +357,7 @@ func (r *redrive) move(ctx context.Context, d *Delivery) error {
 	return ctx.Err()
 }
 
-// moved is the end of one move.
+// moved records the result of one move.
 func (r *redrive) moved(topic string, d *Delivery, err error) {
 	switch {
 	case err != nil && r.drop:
@@ -371,21 +370,21 @@ func (r *redrive) moved(topic string, d *Delivery, err error) {
 		r.stats.Topics[topic]++
 		r.mu.Unlock()
 	}
-	r.through <- struct{}{}
+	r.finished <- struct{}{}
 }
 
-// wait takes the end of one move.
-func (r *redrive) wait(ctx context.Context) error {
+// awaitMove waits for one move to complete.
+func (r *redrive) awaitMove(ctx context.Context) error {
 	select {
-	case <-r.through:
-		r.open--
+	case <-r.finished:
+		r.inFlight--
 		return nil
 	case <-ctx.Done():
 		return ctx.Err()
 	}
 }
 
-// fail counts a message that stays; d, if not nil, is given back at the end.
+// fail counts a letter that could not be moved. If d is not nil, releaseHeld releases it later.
 func (r *redrive) fail(d *Delivery, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -394,12 +393,12 @@ func (r *redrive) fail(d *Delivery, err error) {
 		r.errs = append(r.errs, err)
 	}
 	if d != nil {
-		r.stuck = append(r.stuck, d)
+		r.failed = append(r.failed, d)
 	}
 }
 
-// await keeps the rate.
-func (r *redrive) await(ctx context.Context) error {
+// throttle waits as long as RedriveOptions.Rate requires.
+func (r *redrive) throttle(ctx context.Context) error {
 	if r.o.Rate == 0 {
 		return ctx.Err()
 	}
@@ -410,14 +409,14 @@ func (r *redrive) await(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// giveBack waits for what is on its way and releases what is held. What cannot be released comes
-// back by itself when its lease ends.
-func (r *redrive) giveBack(ctx context.Context) error {
-	for r.open > 0 && r.wait(ctx) == nil {
+// releaseHeld waits for the moves in flight, and releases the held and failed letters. A letter that cannot be
+// released becomes ready when its lease expires.
+func (r *redrive) releaseHeld(ctx context.Context) error {
+	for r.inFlight > 0 && r.awaitMove(ctx) == nil {
 	}
 	r.mu.Lock()
-	list := append(r.held, r.stuck...)
-	r.held, r.stuck = nil, nil
+	list := append(r.held, r.failed...)
+	r.held, r.failed = nil, nil
 	r.mu.Unlock()
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), r.c.peer.RequestTimeout)
 	defer cancel()
@@ -441,9 +440,8 @@ func (r *redrive) giveBack(ctx context.Context) error {
 	return first
 }
 
-// message is what a dead letter was before.
-//
-// Errors: that it does not say whence it comes, that it is incomplete, or that its topic is gone.
+// message reconstructs the original message of a dead letter. It fails if the letter has no origin headers or is
+// incomplete, or if the destination topic does not exist.
 func (r *redrive) message(ctx context.Context, rec *Record) (Message, error) {
 	m := Message{Topic: r.o.Into, Lane: rec.Lane, Key: rec.Key, Value: rec.Value}
 	facts, own := deadheader.Split(rec.Headers)
@@ -482,7 +480,7 @@ func (r *redrive) message(ctx context.Context, rec *Record) (Message, error) {
 	return m, target.err
 }
 
-// originalHeaders reads from its source the headers of a message whose letter had no room for all of them.
+// originalHeaders reads a message's headers from its source topic, for a letter that had no room for all of them.
 func (r *redrive) originalHeaders(ctx context.Context, origin protocol.Address, letter *Record) (protocol.Headers, error) {
 	if err := r.target(ctx, origin.Topic).err; err != nil {
 		return nil, err
@@ -501,7 +499,8 @@ func (r *redrive) originalHeaders(ctx context.Context, origin protocol.Address, 
 	return nil, errors.New("the original is gone")
 }
 
-// target describes a topic, once, so that nothing is put into a topic that only the message brings back.
+// target returns the cached description of a destination topic. Describing the topic first keeps a redrive from
+// automatically recreating a deleted one.
 func (r *redrive) target(ctx context.Context, topic string) redriveTarget {
 	t, known := r.targets[topic]
 	if !known {

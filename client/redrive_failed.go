@@ -8,14 +8,14 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// addressee is the subscription that letters are returned to.
+// addressee is the subscription that gets a redriven message with OnlyFailed.
 type addressee struct {
 	generation uint32
 	err        error
 }
 
-// addressee returns the generation of the only subscription of topic that is to get a letter's message; 0 = all. It
-// goes by the name, so that a subscription which was created again gets the letters of its predecessor.
+// addressee returns the generation of the only subscription of topic that should get a letter's message; 0 = all. The
+// lookup is by name, so a recreated subscription gets the letters of its predecessor.
 func (r *redrive) addressee(ctx context.Context, topic string, letter *Record) (uint32, error) {
 	if !r.o.OnlyFailed {
 		return 0, nil
@@ -51,7 +51,7 @@ func (r *redrive) producer(ctx context.Context, topic string, letter *Record) (*
 	if err != nil {
 		return nil, err
 	}
-	p.sends = nil // dead letters go back unchanged
+	p.sendInterceptors = nil // dead letters are republished unchanged
 	r.producers[generation] = p
 	return p, nil
 }

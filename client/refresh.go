@@ -8,7 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// How a producer follows changes of its topics, and gives back what it no longer needs.
+// This file polls a producer's topics for changes, and releases unused handles and topics.
 
 const (
 	pollsAtOnce = 32 // unanswered polls of one producer
@@ -20,7 +20,7 @@ const (
 
 // refresher is the state of a producer's polling.
 type refresher struct {
-	due int64 // next round, by the producer's clock; owned by watch
+	due int64 // the next round, by the producer's clock; owned by runTimers
 
 	mu      sync.Mutex
 	waiting []*topic // guarded by mu: not polled yet in this round
@@ -44,12 +44,12 @@ func (p *Producer) refresh(now int64, topics []*topic) (next int64) {
 			continue
 		}
 		known = append(known, t)
-		for _, l := range t.all() {
-			l.age(now)
+		for _, l := range t.allPipelines() {
+			l.expireHandle(now)
 		}
 	}
 	r.mu.Lock()
-	if len(r.waiting) == 0 { // else the last round goes on, so that every topic has its turn
+	if len(r.waiting) == 0 { // otherwise the previous round continues, so that no topic starves
 		r.waiting = known
 	}
 	r.mu.Unlock()
@@ -79,9 +79,9 @@ func (p *Producer) pollMore() {
 			if err == nil {
 				t.compress.Store(compress)
 			}
-			t.polled(&reply, err)
+			t.onPoll(&reply, err)
 			r.polled()
-			if err == nil || !wire.Retriable(err) { // a request that was not sent fails at once, and this would recurse
+			if err == nil || !wire.Retriable(err) { // an unsent request fails synchronously, so pollMore would recurse
 				p.pollMore()
 			}
 		})
@@ -94,48 +94,48 @@ func (r *refresher) polled() {
 	r.mu.Unlock()
 }
 
-// conn returns the connection of the topic's pipelines; nil when there is none.
+// conn returns the connection of the topic's first pipeline, or nil.
 func (t *topic) conn() *wire.Conn {
-	lines := t.all()
-	if len(lines) == 0 {
+	pipelines := t.allPipelines()
+	if len(pipelines) == 0 {
 		return nil
 	}
-	lines[0].mu.Lock()
-	defer lines[0].mu.Unlock()
-	return lines[0].conn
+	pipelines[0].mu.Lock()
+	defer pipelines[0].mu.Unlock()
+	return pipelines[0].conn
 }
 
-// polled takes the answer to a poll. A topic that is gone or forbidden is treated as never seen: polling stops, and
-// the next message opens it again.
-func (t *topic) polled(reply *protocol.OpenReply, err error) {
+// onPoll handles the response to a poll. A deleted or forbidden topic is treated as never seen: polling stops, and the
+// next message opens it again.
+func (t *topic) onPoll(reply *protocol.OpenReply, err error) {
 	switch {
 	case err == nil:
-		t.resolved(reply)
+		t.setMetadata(reply)
 	case errors.Is(err, protocol.UnknownTopic), errors.Is(err, protocol.Denied):
 		t.mu.Lock()
 		t.partitions.Store(0)
 		t.known.Store(0)
 		t.maxMessage.Store(0)
 		t.mu.Unlock()
-		for _, l := range t.all() {
+		for _, l := range t.allPipelines() {
 			l.mu.Lock()
 			l.dropHandle()
-			l.leave()
+			l.unlockAndAct()
 		}
 	}
 }
 
-// age releases a handle that was not used for handleIdle. It also renews that of a producer with level none: its runs
-// are not answered, so only an OPEN tells it of a new topic or a higher floor.
-func (l *pipeline) age(now int64) {
+// expireHandle releases a handle that was unused for handleIdle. With level none it always releases the handle: such
+// runs get no ACK, so only a new OPEN reveals a recreated topic or a higher minimum durability.
+func (l *pipeline) expireHandle(now int64) {
 	l.mu.Lock()
-	if l.conn != nil && !l.conn.Scripted() && (l.idle() && now-l.used >= handleIdle || l.p.cfg.level == protocol.LevelNone) {
+	if l.conn != nil && !l.conn.Scripted() && (l.idle() && now-l.lastUsed >= handleIdle || l.p.cfg.level == protocol.LevelNone) {
 		l.dropHandle()
 	}
-	l.leave()
+	l.unlockAndAct()
 }
 
-// dropHandle releases the handle. The next message opens another once nothing is in flight. With mu.
+// dropHandle releases the handle. The next message opens another once nothing is in flight. The caller holds mu.
 func (l *pipeline) dropHandle() {
 	if l.conn != nil {
 		l.conn.Release(l.handle)
@@ -143,7 +143,7 @@ func (l *pipeline) dropHandle() {
 	l.handle = 0
 }
 
-// detach takes the pipeline off the connection for good.
+// detach permanently removes the pipeline from its connection and the link.
 func (l *pipeline) detach() {
 	l.mu.Lock()
 	l.dropHandle()
@@ -152,8 +152,8 @@ func (l *pipeline) detach() {
 	l.p.c.link.Remove(l)
 }
 
-// retire removes a topic that the broker does not have from the producer, unless something is under way for it. A caller
-// that still holds it gets ErrClosed, sees retired and looks the name up again.
+// retire removes a topic that the broker does not have from the producer, unless it has messages, requests or handles
+// outstanding. A caller that still holds t gets ErrClosed, sees retired and looks the name up again.
 //
 // A named producer keeps its topics: it would get the same epoch again, and its new batches would count as duplicates
 // if the topic was only forbidden for a while.
@@ -164,25 +164,25 @@ func (t *topic) retire() {
 	}
 	p.topicsMu.Lock()
 	t.mu.Lock()
-	lines := t.all()
+	pipelines := t.allPipelines()
 	unused := len(t.waiting) == 0 && t.known.Load() == 0
-	for _, l := range lines {
+	for _, l := range pipelines {
 		l.mu.Lock()
-		unused = unused && l.idle() && !l.telling && !l.opening && l.handle == 0
+		unused = unused && l.idle() && !l.callbacksQueued && !l.opening && l.handle == 0
 	}
 	if unused {
 		t.retired.Store(true)
 		t.closed, t.aborted = true, true
 		delete(p.topics, t.name)
 	}
-	for _, l := range lines {
+	for _, l := range pipelines {
 		l.closed = l.closed || unused
 		l.mu.Unlock()
 	}
 	t.mu.Unlock()
 	p.topicsMu.Unlock()
 	if unused {
-		for _, l := range lines {
+		for _, l := range pipelines {
 			l.detach()
 		}
 	}

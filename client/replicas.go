@@ -39,48 +39,49 @@ func OnLostSuffix(f func(topic string, partition uint32, err error)) ProducerOpt
 	}
 }
 
-// exposure is what a pipeline knows about acknowledgements that a change of leader can undo. The pipeline's mu
-// guards it.
-type exposure struct {
-	cluster bool
-	epoch   uint32 // of the partition, at the last OPEN
-	exposed bool   // the last acknowledgement was below quorum
-	suspect bool   // and the epoch has risen since
-	counted bool   // that run had sequence numbers, so the next one shows whether the partition has it
+// lossDetector tracks a pipeline's acknowledgements that a change of leader can undo. The pipeline's mu guards it.
+type lossDetector struct {
+	cluster     bool
+	epoch       uint32 // the partition's epoch at the last OPEN
+	belowQuorum bool   // the last acknowledgement was below quorum
+	suspect     bool   // the epoch has risen since that acknowledgement
+	numbered    bool   // the acknowledged run was numbered, so the next run shows whether it survived
 }
 
-// opened notes the answer to OPEN.
-func (x *exposure) opened(cluster bool, epoch uint32) {
-	x.suspect = x.suspect || x.exposed && epoch > x.epoch
+// opened records the response to OPEN.
+func (x *lossDetector) opened(cluster bool, epoch uint32) {
+	x.suspect = x.suspect || x.belowQuorum && epoch > x.epoch
 	x.cluster, x.epoch = cluster, epoch
 }
 
-// checkAcked looks at a run that was acknowledged. If it continues the sequence of the run before it, the partition
-// has all earlier messages. With mu, before the run is settled.
-func (l *pipeline) checkAcked(r *run) {
-	x := &l.exposure
-	if x.suspect && (!x.counted || !r.batches[0].numbered || l.num.settled == 0) {
+// checkAcked checks an acknowledged run for a possible loss. If the run continues the sequence of the previous one,
+// the partition has all earlier messages. The caller holds mu, and has not yet updated num.acked.
+func (l *pipeline) checkAcked(r *produceRun) {
+	x := &l.loss
+	if x.suspect && (!x.numbered || !r.batches[0].numbered || l.num.acked == 0) {
 		l.reportLoss(r, "messages that were acknowledged before the leader changed may have been lost")
 	}
 	x.suspect = false
 	if n := len(r.Parts); n > 0 && r.Parts[n-1].Level != protocol.LevelNone {
-		x.exposed, x.counted = x.cluster && r.Parts[n-1].Level < protocol.LevelQuorum, r.batches[0].numbered
+		x.belowQuorum, x.numbered = x.cluster && r.Parts[n-1].Level < protocol.LevelQuorum, r.batches[0].numbered
 	}
 }
 
-// checkRefused looks at a refusal. The sequence that the partition expects tells how much it lacks. With mu.
-func (l *pipeline) checkRefused(r *run, e *protocol.Error) {
-	if lacks := int32(l.num.settled - uint32(e.From)); l.exposure.suspect && e.Code == protocol.OutOfSequence && lacks > 0 {
+// checkRefused checks a refusal for a loss. The sequence that the partition expects shows how many messages it lacks.
+// The caller holds mu.
+func (l *pipeline) checkRefused(r *produceRun, e *protocol.Error) {
+	if lacks := int32(l.num.acked - uint32(e.From)); l.loss.suspect && e.Code == protocol.OutOfSequence && lacks > 0 {
 		l.reportLoss(r, fmt.Sprintf("the leader changed, and the last acknowledged messages were lost (at least %d)", lacks))
 	}
 }
 
-// reportLoss has the teller report a loss, before a Flush that waits for r returns. With mu.
-func (l *pipeline) reportLoss(r *run, what string) {
-	l.exposure.suspect, l.exposure.exposed = false, false
+// reportLoss queues a callback that reports a loss. It runs before a Flush that waits for r returns. The caller holds
+// mu.
+func (l *pipeline) reportLoss(r *produceRun, what string) {
+	l.loss.suspect, l.loss.belowQuorum = false, false
 	p := l.p
-	lost := fmt.Errorf("client: produce to %s/%d: %w: %s (epoch %d)", l.topic.name, l.partition, protocol.LostSuffix, what, l.exposure.epoch)
-	tell := func(Ack, error) {
+	lost := fmt.Errorf("client: produce to %s/%d: %w: %s (epoch %d)", l.topic.name, l.partition, protocol.LostSuffix, what, l.loss.epoch)
+	report := func(Ack, error) {
 		p.c.peer.Log.Warn("acknowledged messages may be lost", "err", lost)
 		if p.cfg.onLost != nil {
 			(*p.cfg.onLost)(l.topic.name, l.partition, lost)
@@ -90,12 +91,12 @@ func (l *pipeline) reportLoss(r *run, what string) {
 		defer p.mu.Unlock()
 		p.lost = cmp.Or(p.lost, lost)
 	}
-	epoch := r.batches[0].epoch
-	p.enter(epoch)
-	l.done = append(l.done, &batch{whole: tell, epoch: epoch})
+	epoch := r.batches[0].flushEpoch
+	p.addPending(epoch)
+	l.done = append(l.done, &batch{batchFn: report, flushEpoch: epoch})
 }
 
-// withLoss adds an unreported loss to the result of Flush or Close. p.mu is held.
+// withLoss adds an unreported loss to the result of Flush or Close. The caller holds p.mu.
 func (p *Producer) withLoss(err error) error {
 	lost := p.lost
 	if p.lost = nil; lost == nil {

@@ -19,91 +19,91 @@ func Routing(on bool) Option {
 	}
 }
 
-// Rerouted is of wire.Line.
+// Rerouted implements wire.Line.
 func (l *pipeline) Rerouted() {
 	l.mu.Lock()
 	was := l.moving
-	if l.moving = l.better() != nil; !l.moving && !was {
+	if l.moving = l.betterConn() != nil; !l.moving && !was {
 		l.mu.Unlock()
 		return
 	}
-	l.leaveWith(false)
+	l.unlockAndActWith(false)
 }
 
-// better returns the connection that the pipeline should change to, or nil. With mu.
-func (l *pipeline) better() *wire.Conn {
+// betterConn returns the connection that the pipeline should move to, or nil. The caller holds mu.
+func (l *pipeline) betterConn() *wire.Conn {
 	if c := l.p.c.link.Route(l.topic.name, l.partition); c != l.conn && !l.aborted {
 		return c
 	}
 	return nil
 }
 
-// move changes the connection once the old one has answered everything, so that nothing can be overtaken. It reports
-// whether a fence must be sent first. With mu.
+// move switches connections once nothing is unanswered on the old one, which preserves the order of messages. It
+// reports whether sendBarrier must be called first. The caller holds mu.
 func (l *pipeline) move() (fence bool) {
-	if l.flight.Len() > 0 || l.opening || l.num.asking || l.fencing {
+	if l.inFlight.Len() > 0 || l.opening || l.num.initPending || l.barrierPending {
 		return false
 	}
-	c := l.better()
-	if c != nil && l.unfenced {
-		l.fencing = true
+	c := l.betterConn()
+	if c != nil && l.needsBarrier {
+		l.barrierPending = true
 		return true
 	}
 	if l.moving = false; c == nil {
 		return false
 	}
 	l.dropHandle()
-	l.conn, l.pulled, l.runBytes = c, false, protocol.MaxRun
+	l.conn, l.inReadyList, l.maxRunBytes = c, false, protocol.MaxRun
 	if n := c.Hello.MaxRun; n > 0 {
-		l.runBytes = min(l.runBytes, int(n))
+		l.maxRunBytes = min(l.maxRunBytes, int(n))
 	}
 	return false
 }
 
-// askFence waits for the runs of level none that were written to c, which have no answers. A node executes a request
-// about a topic only after the leaders have taken the runs before it.
-func (l *pipeline) askFence(c *wire.Conn) {
+// sendBarrier sends a request whose response confirms the runs of level none that were written to c, which get no ACK.
+// A node executes a request about a topic only after the leaders have accepted the runs before it.
+func (l *pipeline) sendBarrier(c *wire.Conn) {
 	c.Start(&wire.Call{Flags: protocol.DescribeIdentity, Then: func(*wire.Call) {
 		l.mu.Lock()
 		if l.conn == c {
-			l.fencing, l.unfenced = false, false
+			l.barrierPending, l.needsBarrier = false, false
 		}
-		l.leave()
+		l.unlockAndAct()
 	}}, protocol.OpTopicDescribe, 0, l.topic.name, nil)
 }
 
-// shunFor is how long messages without a key avoid a partition after it was found to have no leader.
-const shunFor = 10 * time.Second
+// avoidLeaderlessFor is how long messages without a key avoid a partition that was found to have no leader.
+const avoidLeaderlessFor = 10 * time.Second
 
-// shun notes that the pipeline's partition has no leader.
-func (l *pipeline) shun() {
-	l.shunUntil.Store(l.p.now() + int64(shunFor))
-	l.topic.turn(l.partition)
+// markLeaderless records that the pipeline's partition has no leader.
+func (l *pipeline) markLeaderless() {
+	l.leaderlessUntil.Store(l.p.now() + int64(avoidLeaderlessFor))
+	l.topic.advanceSticky(l.partition)
 }
 
-// shunned reports whether messages without a key should avoid a partition.
-func (t *topic) shunned(partition uint32) bool {
-	lines := t.lines.Load()
-	if lines == nil || int(partition) >= len(*lines) || (*lines)[partition] == nil {
+// leaderless reports whether a partition was recently found to have no leader.
+func (t *topic) leaderless(partition uint32) bool {
+	pipelines := t.pipelines.Load()
+	if pipelines == nil || int(partition) >= len(*pipelines) || (*pipelines)[partition] == nil {
 		return false
 	}
-	until := (*lines)[partition].shunUntil.Load()
+	until := (*pipelines)[partition].leaderlessUntil.Load()
 	return until != 0 && t.p.now() < until
 }
 
-// nextLed returns the first partition from start on, among n, that is not shunned; start if all are.
-func (t *topic) nextLed(start, n uint32) uint32 {
+// nextWithLeader returns the first of n partitions, from start on, that is not leaderless; start if all are.
+func (t *topic) nextWithLeader(start, n uint32) uint32 {
 	for i := range n {
-		if partition := (start + i) % n; !t.shunned(partition) {
+		if partition := (start + i) % n; !t.leaderless(partition) {
 			return partition
 		}
 	}
 	return start
 }
 
-// probeElsewhere learns the number of partitions from one that c's node can serve, while partition 0 has no leader.
+// probeElsewhere asks for the number of partitions through one that c's node can serve, if partition 0 has no leader.
 func (t *topic) probeElsewhere(c *wire.Conn) {
-	if t.known.Load() != 0 || !t.shunned(0) {
+	if t.known.Load() != 0 || !t.leaderless(0) {
 		return
 	}
 	c.AskLed(t.name, func(led wire.Led) {

@@ -26,9 +26,9 @@ func (c *Client) Scheduled(ctx context.Context, topic string, partition uint32, 
 			ask.Before = unixNanos(f.Before)
 		}
 		for page.More {
-			err := c.page(ctx, protocol.OpScheduleList, topic, &ask, &page)
+			err := c.askTopic(ctx, protocol.OpScheduleList, topic, &ask, &page)
 			if err == nil && page.More && (len(page.Items) == 0 || page.Items[len(page.Items)-1].Index <= ask.After) {
-				err = stuck(protocol.OpScheduleList)
+				err = pagingStuck(protocol.OpScheduleList)
 			}
 			if err != nil {
 				yield(protocol.ScheduleItem{}, err)
@@ -47,9 +47,9 @@ func (c *Client) Scheduled(ctx context.Context, topic string, partition uint32, 
 // ScheduleStats summarizes a topic's delayed messages.
 type ScheduleStats struct {
 	Waiting uint64    // batches; each message is one unless ShareTickets let it join others
-	Bytes   uint64    // of their frames
+	Bytes   uint64    // the total size of their frames
 	Next    time.Time // when the first one is due; zero = nothing waits
-	Bars    []uint64  // due times, by protocol.ScheduleSpans from now, and one for later
+	Bars    []uint64  // histogram of due times: a bucket for each of protocol.ScheduleSpans from now, and one for later
 }
 
 // ScheduleStats counts the delayed messages in all partitions of a topic. Partitions are queried
@@ -63,7 +63,7 @@ func (c *Client) ScheduleStats(ctx context.Context, topic string) (s ScheduleSta
 	for n := range info.Partitions {
 		var page protocol.ScheduleListReply
 		ask := protocol.ScheduleList{Partition: uint32(n), Flags: protocol.ScheduleCountsOnly}
-		if err := c.page(ctx, protocol.OpScheduleList, topic, &ask, &page); err != nil {
+		if err := c.askTopic(ctx, protocol.OpScheduleList, topic, &ask, &page); err != nil {
 			return ScheduleStats{}, err
 		}
 		s.Waiting += page.Waiting
@@ -120,9 +120,8 @@ func (c *Client) MoveScheduled(ctx context.Context, topic string, partition uint
 	return c.reschedule(ctx, protocol.OpScheduleMove, 0, topic, protocol.ScheduleTicket{Partition: partition, Index: index, Due: unixNanos(due)})
 }
 
-// reschedule makes a request about a ticket until it is answered, and does not take the answer to
-// a repeat for that to the first one: done again is not possible, so a repeat that was done is
-// sure, and one that was not is not.
+// reschedule sends a request about a ticket, and retries it after an unknown outcome. A retry that reports Done is
+// conclusive. One that does not leaves the outcome unknown, because the first request may have taken effect.
 func (c *Client) reschedule(ctx context.Context, op protocol.Opcode, flags uint16, topic string, m protocol.ScheduleTicket) (bool, error) {
 	if err := protocol.ValidTopic(topic); err != nil {
 		return false, err
@@ -152,8 +151,7 @@ func (c *Client) reschedule(ctx context.Context, op protocol.Opcode, flags uint1
 	}
 }
 
-// unixNanos is t in ns since 1970; the nearest that can be told of times before 1970 or after 2262,
-// and never 0, which says that there is none.
+// unixNanos returns t in ns since 1970, clamped to the years 1970 to 2262. It never returns 0, which means "no time".
 func unixNanos(t time.Time) uint64 {
 	return max(1, protocol.Since(t).Value)
 }

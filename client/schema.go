@@ -64,7 +64,7 @@ func (c *Client) SetSchema(ctx context.Context, topic string, document []byte, m
 		return s, false, err
 	}
 	var reply schemawire.PutReply
-	if err := c.page(ctx, protocol.OpSchemaPut, topic, &schemawire.Put{Warn: mode == SchemaWarn, Document: compact}, &reply); err != nil {
+	if err := c.askTopic(ctx, protocol.OpSchemaPut, topic, &schemawire.Put{Warn: mode == SchemaWarn, Document: compact}, &reply); err != nil {
 		return s, false, err
 	}
 	return schemaOf(&reply.Info), reply.Changed, nil
@@ -75,7 +75,7 @@ func (c *Client) SetSchema(ctx context.Context, topic string, document []byte, m
 // Errors: protocol.UnknownSchema, protocol.UnknownTopic.
 func (c *Client) DescribeSchema(ctx context.Context, topic string, version uint32) (Schema, error) {
 	var info schemawire.Info
-	if err := c.page(ctx, protocol.OpSchemaGet, topic, &schemawire.Get{Version: version}, &info); err != nil {
+	if err := c.askTopic(ctx, protocol.OpSchemaGet, topic, &schemawire.Get{Version: version}, &info); err != nil {
 		return Schema{}, err
 	}
 	return schemaOf(&info), nil
@@ -92,7 +92,7 @@ func (c *Client) Schemas(ctx context.Context, after string) iter.Seq2[Schema, er
 				err = page.Decode(reply)
 			}
 			if err == nil && page.More && (len(page.Items) == 0 || page.Items[len(page.Items)-1].Topic <= ask.After) {
-				err = stuck(protocol.OpSchemaList)
+				err = pagingStuck(protocol.OpSchemaList)
 			}
 			if err != nil {
 				yield(Schema{}, err)

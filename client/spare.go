@@ -1,47 +1,49 @@
 package client
 
-// shares tells that l uses the producer's spare batches before its own. With mu.
-func (l *pipeline) shares() bool {
+// usesSharedSpares reports whether l prefers the producer's spare batches to its own: it is idle, and its newest spare
+// batch, if any, is small enough to share. The caller holds mu.
+func (l *pipeline) usesSharedSpares() bool {
 	return l.idle() && (l.spare.Len() == 0 || l.spare.Top().frame.Cap() <= spareShared)
 }
 
-// emptyBatch returns a spare batch or a new one. With mu.
+// emptyBatch returns a spare batch or a new one. The caller holds mu.
 func (l *pipeline) emptyBatch() *batch {
-	if l.spare.Len() == 0 || l.shares() {
-		if b := l.p.batches.Take(); b != nil {
+	if l.spare.Len() == 0 || l.usesSharedSpares() {
+		if b := l.p.spareBatches.Take(); b != nil {
 			return b
 		}
 	}
 	if l.spare.Len() == 0 {
 		return new(batch)
 	}
-	return l.fetchSpare()
+	return l.popSpare()
 }
 
-// shareSpare leaves the batch that was used last to other partitions. With mu.
+// shareSpare moves an idle pipeline's newest spare batch to the producer's pool. The caller holds mu.
 func (l *pipeline) shareSpare() {
-	if l.spare.Len() == 0 || !l.shares() {
+	if l.spare.Len() == 0 || !l.usesSharedSpares() {
 		return
 	}
-	// Where there is no room it keeps one at most, else whoever is the last to finish would gain one each time.
-	if b := l.fetchSpare(); !l.p.batches.Keep(b, spareIdle/spareShared) && l.spare.Len() == 0 {
+	// If the pool is full, keep the batch only if l has no other. Otherwise the pipeline that finishes last would gain
+	// a batch in every round.
+	if b := l.popSpare(); !l.p.spareBatches.Keep(b, spareIdle/spareShared) && l.spare.Len() == 0 {
 		l.spare.Push(b)
-		l.spareBytes = b.kept
+		l.spareBytes = b.spareCost
 	}
 }
 
-// fetchSpare takes a batch from the spare ones; there is one. With mu.
-func (l *pipeline) fetchSpare() *batch {
+// popSpare removes and returns the newest spare batch, which must exist. The caller holds mu.
+func (l *pipeline) popSpare() *batch {
 	b := l.spare.Pop()
-	l.spareBytes -= b.kept
+	l.spareBytes -= b.spareCost
 	return b
 }
 
-// recycle keeps the memory of a batch that nobody uses any more. With mu.
+// recycle keeps an unused batch for reuse, up to spareBusy bytes. The caller holds mu.
 func (l *pipeline) recycle(b *batch) {
 	if kept := b.frame.Cap() + batchCost; l.spareBytes+kept <= spareBusy {
 		b.reset()
-		b.kept = kept
+		b.spareCost = kept
 		l.spare.Push(b)
 		l.spareBytes += kept
 	}

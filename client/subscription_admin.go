@@ -43,7 +43,7 @@ func (c *Client) makeSubscription(ctx context.Context, topic string, spec *proto
 	if err != nil {
 		return info, err
 	}
-	if info.More { // the answer tells the first partitions
+	if info.More { // the response has only the first partitions
 		return c.DescribeSubscription(ctx, topic, spec.Name)
 	}
 	return info, nil
@@ -68,9 +68,9 @@ func (c *Client) Subscriptions(ctx context.Context, topic string) iter.Seq2[prot
 	return func(yield func(protocol.SubscriptionInfo, error) bool) {
 		ask, page := protocol.SubscriptionList{}, protocol.SubscriptionListReply{More: true}
 		for page.More {
-			err := c.page(ctx, protocol.OpSubscriptionList, topic, &ask, &page)
+			err := c.askTopic(ctx, protocol.OpSubscriptionList, topic, &ask, &page)
 			if err == nil && page.More && (len(page.Items) == 0 || page.Items[len(page.Items)-1].Spec.Name <= ask.After) {
-				err = stuck(protocol.OpSubscriptionList)
+				err = pagingStuck(protocol.OpSubscriptionList)
 			}
 			if err != nil {
 				yield(protocol.SubscriptionInfo{}, err)
@@ -93,7 +93,7 @@ func (c *Client) Subscriptions(ctx context.Context, topic string) iter.Seq2[prot
 func (c *Client) DescribeSubscription(ctx context.Context, topic, name string) (info protocol.SubscriptionInfo, err error) {
 	ask, page := protocol.SubscriptionName{Name: name}, protocol.SubscriptionInfo{More: true}
 	for page.More {
-		if err := c.page(ctx, protocol.OpSubscriptionShow, topic, &ask, &page); err != nil {
+		if err := c.askTopic(ctx, protocol.OpSubscriptionShow, topic, &ask, &page); err != nil {
 			return protocol.SubscriptionInfo{}, err
 		}
 		for i := range page.Partitions {
@@ -104,7 +104,7 @@ func (c *Client) DescribeSubscription(ctx context.Context, topic, name string) (
 		}
 		switch {
 		case page.More && len(page.Partitions) == 0:
-			return protocol.SubscriptionInfo{}, stuck(protocol.OpSubscriptionShow)
+			return protocol.SubscriptionInfo{}, pagingStuck(protocol.OpSubscriptionShow)
 		case len(info.Partitions) == 0:
 			info = page
 		case page.Generation != info.Generation:
@@ -125,9 +125,9 @@ func (c *Client) Peek(ctx context.Context, topic string, partition uint32, name 
 		ask := protocol.Peek{Partition: partition, Name: name, State: state, From: from}
 		for ask.From != protocol.NoStop {
 			var page protocol.PeekReply
-			err := c.page(ctx, protocol.OpPeek, topic, &ask, &page)
+			err := c.askTopic(ctx, protocol.OpPeek, topic, &ask, &page)
 			if err == nil && page.Next <= ask.From {
-				err = stuck(protocol.OpPeek)
+				err = pagingStuck(protocol.OpPeek)
 			}
 			if err != nil {
 				yield(protocol.PeekItem{}, err)
@@ -143,15 +143,15 @@ func (c *Client) Peek(ctx context.Context, topic string, partition uint32, name 
 	}
 }
 
-// page asks about a topic and reads the answer.
-func (c *Client) page(ctx context.Context, op protocol.Opcode, topic string, ask interface{ AppendTo([]byte) []byte }, answer interface{ Decode([]byte) error }) error {
+// askTopic validates a topic's name and calls Ask.
+func (c *Client) askTopic(ctx context.Context, op protocol.Opcode, topic string, ask interface{ AppendTo([]byte) []byte }, answer interface{ Decode([]byte) error }) error {
 	if err := protocol.ValidTopic(topic); err != nil {
 		return err
 	}
 	return c.Ask(ctx, op, topic, ask, answer)
 }
 
-// stuck is the error of a page that does not lead on although there is more.
-func stuck(op protocol.Opcode) error {
+// pagingStuck returns the error for a page that announces more pages but does not advance.
+func pagingStuck(op protocol.Opcode) error {
 	return &protocol.Error{Code: protocol.BadFrame, Detail: op.String() + ": a page announces more pages but does not advance"}
 }

@@ -26,8 +26,8 @@ func (c *Client) Compaction(ctx context.Context, topic string, partition uint32)
 }
 
 const (
-	firstLook = 20 * time.Millisecond // pause before it is asked how a compaction is
-	lastLook  = time.Second           // the longest one
+	minCompactionPoll = 20 * time.Millisecond // the first interval of AwaitCompaction
+	maxCompactionPoll = time.Second           // the longest interval
 )
 
 // AwaitCompaction waits for the compactions that CompactTopic started and returns their results. It
@@ -39,25 +39,25 @@ func (c *Client) AwaitCompaction(ctx context.Context, topic string, started []pr
 	items := slices.Clone(started)
 	goal := make([]uint32, len(items))
 	for i := range items {
-		goal[i] = goalOf(&items[i])
+		goal[i] = targetRuns(&items[i])
 	}
 	var failed error
 	for i := range items {
-		for look := firstLook; items[i].Status == protocol.OK && items[i].Runs < goal[i]; look = min(2*look, lastLook) {
-			if err := sleep.For(ctx, look); err != nil {
+		for interval := minCompactionPoll; items[i].Status == protocol.OK && items[i].Runs < goal[i]; interval = min(2*interval, maxCompactionPoll) {
+			if err := sleep.For(ctx, interval); err != nil {
 				return items, err
 			}
 			now, err := c.Compaction(ctx, topic, items[i].Partition)
-			if err == nil && now[0].State == protocol.CleanupIdle && (now[0].Runs < goal[i] || now[0].Runs < items[i].Runs) { // another life of the broker
+			if err == nil && now[0].State == protocol.CleanupIdle && (now[0].Runs < goal[i] || now[0].Runs < items[i].Runs) { // the broker has restarted
 				if now, err = c.CompactTopic(ctx, topic, items[i].Partition); err == nil {
-					goal[i] = goalOf(&now[0])
+					goal[i] = targetRuns(&now[0])
 				}
 			}
 			if err != nil {
 				return items, err
 			}
 			if items[i] = now[0]; items[i].Runs < goal[i] {
-				items[i].Status = protocol.OK // of an earlier one
+				items[i].Status = protocol.OK // the status was that of an earlier compaction
 			}
 			if tell != nil {
 				tell(items)
@@ -70,9 +70,9 @@ func (c *Client) AwaitCompaction(ctx context.Context, topic string, started []pr
 	return items, failed
 }
 
-// goalOf is how many compactions have ended when the one that was asked for has: one that is under way
-// began before.
-func goalOf(it *protocol.CleanupItem) uint32 {
+// targetRuns returns the value of Runs at which the requested compaction has finished. A compaction that is already
+// running started before the request, and does not count.
+func targetRuns(it *protocol.CleanupItem) uint32 {
 	if it.State == protocol.CleanupRunning {
 		return it.Runs + 2
 	}
@@ -94,7 +94,7 @@ func (c *Client) TrimTopic(ctx context.Context, topic string, partition uint32, 
 	return c.cleanup(ctx, protocol.OpTopicTrim, flags, topic, &protocol.TopicTrim{Partition: partition, To: to})
 }
 
-// cleanup makes a request that is answered with a CleanupReply.
+// cleanup sends a request whose response is a CleanupReply.
 func (c *Client) cleanup(ctx context.Context, op protocol.Opcode, flags uint16, topic string, ask interface{ AppendTo([]byte) []byte }) ([]protocol.CleanupItem, error) {
 	if err := protocol.ValidTopic(topic); err != nil {
 		return nil, err

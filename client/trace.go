@@ -21,9 +21,9 @@ func (c *Client) Trace(ctx context.Context, topic string, m protocol.Trace) iter
 		}
 		page, last := protocol.TraceReply{More: true}, uint64(0)
 		for first := true; page.More; first = false {
-			err := c.page(ctx, protocol.OpTrace, topic, &m, &page)
+			err := c.askTopic(ctx, protocol.OpTrace, topic, &m, &page)
 			if err == nil && page.More && search && !first && page.Next <= last {
-				err = stuck(protocol.OpTrace)
+				err = pagingStuck(protocol.OpTrace)
 			}
 			if err != nil {
 				yield(protocol.TraceEvent{}, err)

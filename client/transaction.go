@@ -88,24 +88,24 @@ func (b *GroupBatch) CommitAtAndSend(ctx context.Context, p *Producer, offset ui
 
 // transaction is one call of the functions above.
 type transaction struct {
-	topic     string // the source; without input, the first target
+	topic     string // the input's topic; without input, the first target
 	partition uint32
 	input     txn.Input
 	valid     func() error // called before each attempt; may be nil
 	messages  []Message
 	routed    []routed // for each message
 	backlog   backlogWait
-	measured  uint64 // the backlog of the first topic
+	measured  uint64 // the last measured backlog of topic
 }
 
-// routed is how a message of a transaction is sent.
+// routed is the prelude and partition of one message of a transaction.
 type routed struct {
 	prelude   protocol.Prelude
 	partition uint32
 }
 
-// blame adds the index of the message to a SCHEMA_VIOLATION.
-func (t *transaction) blame(err error) error {
+// withMessageIndex adds the index of the offending message to a SCHEMA_VIOLATION.
+func (t *transaction) withMessageIndex(err error) error {
 	target := func(i int) txn.Target {
 		return txn.Target{Topic: t.messages[i].Topic, Partition: t.routed[i].partition}
 	}
@@ -115,32 +115,32 @@ func (t *transaction) blame(err error) error {
 	return err
 }
 
-// transactor is what a producer keeps between transactions.
+// transactor is the state that a producer keeps between transactions.
 type transactor struct {
 	turn atomic.Uint32 // chooses the partition of messages without a key
 
 	mu     sync.Mutex
-	idle   []txnSession          // guarded by mu: as many as there were concurrent transactions
-	topics map[string]topicShape // guarded by mu
-	swept  int64                 // guarded by mu: when old topics were last removed
+	idle   []txnSession             // guarded by mu: as many as there were concurrent transactions
+	topics map[string]topicMetadata // guarded by mu
+	swept  int64                    // guarded by mu: when old topics were last removed
 }
 
-// txnSession numbers transactions that are sent one after the other.
+// txnSession numbers consecutive transactions, so that the broker recognizes a retry.
 type txnSession struct{ id, sequence uint64 }
 
-// topicShape is what routing needs to know of a topic.
-type topicShape struct {
+// topicMetadata is the information needed to route a transaction's messages to a topic.
+type topicMetadata struct {
 	led        wire.Led
 	id         uint64
 	partitions uint32
-	at         int64 // when it was asked for, by the producer's clock
+	at         int64 // when it was requested, by the producer's clock
 }
 
 func (x *transactor) takeSession() txnSession {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if len(x.idle) == 0 {
-		x.turn.Add(rand.Uint32()) // so that short-lived producers spread too
+		x.turn.Add(rand.Uint32()) // so that short-lived producers also spread their messages
 		return txnSession{id: rand.Uint64() | 1}
 	}
 	s := x.idle[len(x.idle)-1]
@@ -175,14 +175,14 @@ func (p *Producer) transact(ctx context.Context, t transaction) error {
 	defer p.release(1, bytes)
 	for left := p.cfg.timeout; ; {
 		err := p.transactWithin(ctx, &t, min(left, txn.MaxRetry))
-		left = p.renewedFor(t.backlog.renewed)
+		left = p.timeoutLeft(t.backlog.renewed)
 		if left <= 0 || ctx.Err() != nil || !errors.Is(err, context.DeadlineExceeded) || errors.Is(err, protocol.UnknownOutcome) {
 			return err
 		}
 	}
 }
 
-// transactWithin sends the transaction until it has an outcome, or limit is over.
+// transactWithin sends the transaction until it has an outcome or limit expires.
 func (p *Producer) transactWithin(ctx context.Context, t *transaction, limit time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
@@ -207,14 +207,14 @@ func (p *Producer) transactWithin(ctx context.Context, t *transaction, limit tim
 
 // prepare intercepts and validates the messages, and returns their size.
 func (p *Producer) prepare(ctx context.Context, t *transaction) (bytes int, err error) {
-	if len(p.sends) > 0 {
+	if len(p.sendInterceptors) > 0 {
 		t.messages = slices.Clone(t.messages)
 	}
 	t.routed = make([]routed, len(t.messages))
 	now := p.c.now()
 	for i := range t.messages {
 		m := &t.messages[i]
-		if err := interceptSend(ctx, p.sends, m); err != nil {
+		if err := interceptSend(ctx, p.sendInterceptors, m); err != nil {
 			return 0, err
 		}
 		if m.ID != "" {
@@ -244,13 +244,13 @@ func (p *Producer) encode(ctx context.Context, t *transaction, s txnSession) (re
 	var (
 		shares  txn.Builder
 		headers protocol.Headers
-		shape   topicShape
+		shape   topicMetadata
 	)
 	turn := p.transactor.turn.Add(1)
 	for i := range t.messages {
 		m := &t.messages[i]
 		if i == 0 || m.Topic != t.messages[i-1].Topic {
-			if shape, err = p.shapeOf(ctx, m.Topic); err != nil {
+			if shape, err = p.metadataOf(ctx, m.Topic); err != nil {
 				return nil, err
 			}
 		}
@@ -275,8 +275,9 @@ func (p *Producer) encode(ctx context.Context, t *transaction, s txnSession) (re
 	return r.Encode()
 }
 
-// shapeOf returns what was recently learned about a topic, or asks. Asking creates the topic if the broker allows.
-func (p *Producer) shapeOf(ctx context.Context, topic string) (shape topicShape, err error) {
+// metadataOf returns a topic's cached metadata if it is recent, and otherwise requests it. The request creates the
+// topic if the broker allows.
+func (p *Producer) metadataOf(ctx context.Context, topic string) (shape topicMetadata, err error) {
 	x := &p.transactor
 	x.mu.Lock()
 	shape, known := x.topics[topic]
@@ -285,7 +286,7 @@ func (p *Producer) shapeOf(ctx context.Context, topic string) (shape topicShape,
 		return shape, nil
 	}
 	shape.at = p.now()
-	_, err = p.persist(ctx, func(c *wire.Conn) (*wire.Call, error) {
+	_, err = p.retry(ctx, func(c *wire.Conn) (*wire.Call, error) {
 		opened, led, err := c.Inspect(ctx, topic)
 		if err != nil {
 			return nil, err
@@ -307,7 +308,7 @@ func (p *Producer) shapeOf(ctx context.Context, topic string) (shape topicShape,
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if x.topics == nil || shape.at-x.swept > int64(txn.MaxRetry) {
-		x.topics, x.swept = make(map[string]topicShape), shape.at
+		x.topics, x.swept = make(map[string]topicMetadata), shape.at
 	}
 	x.topics[topic] = shape
 	return shape, nil
@@ -315,7 +316,7 @@ func (p *Producer) shapeOf(ctx context.Context, topic string) (shape topicShape,
 
 // submit sends the request until it has an outcome.
 func (p *Producer) submit(ctx context.Context, t *transaction, request []byte) error {
-	unknown, err := p.persist(ctx, func(c *wire.Conn) (*wire.Call, error) {
+	unknown, err := p.retry(ctx, func(c *wire.Conn) (*wire.Call, error) {
 		if t.valid != nil {
 			if err := t.valid(); err != nil {
 				return nil, err
@@ -327,7 +328,7 @@ func (p *Producer) submit(ctx context.Context, t *transaction, request []byte) e
 			t.backlog.renewed = p.now()
 		}
 		if errors.Is(err, protocol.Throttled) || errors.Is(err, protocol.NoSpace) {
-			p.c.refused(t.topic, t.partition, err)
+			p.c.reportRefusal(t.topic, t.partition, err)
 		}
 		return k, err
 	})
@@ -337,12 +338,12 @@ func (p *Producer) submit(ctx context.Context, t *transaction, request []byte) e
 	case unknown && !errors.Is(err, protocol.UnknownOutcome):
 		return fmt.Errorf("client: transaction: %w: %w", protocol.UnknownOutcome, err)
 	}
-	return fmt.Errorf("client: transaction: %w", t.blame(err))
+	return fmt.Errorf("client: transaction: %w", t.withMessageIndex(err))
 }
 
-// persist repeats attempt on the shared connection while that may help. attempt returns the call that can take effect,
-// if it made one. unknown reports that such a call was left without a definite answer.
-func (p *Producer) persist(ctx context.Context, attempt func(*wire.Conn) (*wire.Call, error)) (unknown bool, last error) {
+// retry calls attempt on the shared connection until it succeeds, fails permanently or ctx ends. attempt returns the
+// call that can take effect, if it made one. unknown reports that such a call got no definite answer.
+func (p *Producer) retry(ctx context.Context, attempt func(*wire.Conn) (*wire.Call, error)) (unknown bool, last error) {
 	pause := p.c.peer.NewBackoff()
 	for {
 		c, err := p.c.link.Conn(ctx)

@@ -11,7 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// How a client learns the nodes of its cluster, and connects to their advertised addresses.
+// This file learns the nodes of a cluster, and connects to their advertised addresses.
 
 var errNoAddress = errors.New("the node has no usable address")
 
@@ -32,7 +32,7 @@ func (c *Conn) askMembers() error {
 	return err
 }
 
-// learn takes the list of nodes that came over c.
+// learn records a list of nodes that was received on c.
 func (c *Conn) learn(list []clusterinfo.RouteNode) {
 	remote, tcp := c.nc.RemoteAddr().(*net.TCPAddr)
 	c.peer.nodes.learn(list, !tcp || remote.IP.IsLoopback())
@@ -56,9 +56,9 @@ func (c *Conn) askRoutes(topic string, then func(*clusterinfo.Routes, error)) {
 	c.Start(&Call{Then: func(k *Call) { then(c.routesOf(k.Payload, k.Err)) }}, protocol.OpRoutes, 0, topic, nil)
 }
 
-// reach does the handshake with a node at its advertised address, and records the result unless ctx was cancelled.
-func (p *Peer) reach(ctx context.Context, node uint64, in *Inbox) (*Conn, error) {
-	m, ok := p.nodes.member(node)
+// dialNode does the handshake with a node at its advertised address, and records the result unless ctx was cancelled.
+func (p *Peer) dialNode(ctx context.Context, node uint64, in *Inbox) (*Conn, error) {
+	m, ok := p.nodes.lookup(node)
 	if !ok {
 		return nil, errNoAddress
 	}
@@ -76,50 +76,51 @@ func (p *Peer) reach(ctx context.Context, node uint64, in *Inbox) (*Conn, error)
 	return nil, err
 }
 
-// unreachable records a failed attempt to reach a member. That is no error of the client, so no hook is called.
-func (p *Peer) unreachable(m member, err error) {
+// unreachable records a failed attempt to reach a node. The client still works through other nodes, so no hook is
+// called.
+func (p *Peer) unreachable(m clusterNode, err error) {
 	timeout, ok := errors.AsType[net.Error](err)
 	if p.nodes.failed(m.ID, ok && timeout.Timeout(), p.Now()) {
 		p.Log.Info("node is unreachable at its advertised address; another node forwards to it", "addr", m.Client, "err", err)
 	}
 }
 
-// patience is how long a caller waits for a handshake with a member before it does without. It grows with the handshakes
-// that were measured, so that a distant cluster is not taken for an unreachable one.
-func (p *Peer) patience(m member, least time.Duration) time.Duration {
+// handshakeWait returns how long to wait for a handshake with a node before continuing without it. It grows with the
+// measured handshake times, so that a distant cluster is not mistaken for an unreachable one.
+func (p *Peer) handshakeWait(m clusterNode, least time.Duration) time.Duration {
 	return max(least, 3*max(m.took, time.Duration(p.took.Load())))
 }
 
 // fallBack is an attempt of Connect at an advertised address. Its error never ends Connect unless the cluster itself has
 // refused the credentials.
-func (p *Peer) fallBack(ctx context.Context, m member, in *Inbox) (*Conn, error) {
+func (p *Peer) fallBack(ctx context.Context, m clusterNode, in *Inbox) (*Conn, error) {
 	if !m.proven { // the given addresses are not tried again before this attempt ends
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, p.patience(m, fallbackPatience))
+		ctx, cancel = context.WithTimeout(ctx, p.handshakeWait(m, minFallbackWait))
 		defer cancel()
 	}
-	c, err := p.reach(ctx, m.ID, in)
+	c, err := p.dialNode(ctx, m.ID, in)
 	if err != nil && !errors.Is(err, protocol.Unauthenticated) {
 		err = errors.New(err.Error())
 	}
 	return c, err
 }
 
-// fallbackPatience is the least patience of Connect with an address that has never worked.
-const fallbackPatience = 500 * time.Millisecond
+// minFallbackWait is the shortest time that Connect waits for an address that has never worked.
+const minFallbackWait = 500 * time.Millisecond
 
-// reachAside calls reach on a goroutine that ends within DialTimeout, and passes the connection, or nil, to then. It
-// returns false, and does nothing, after Close.
-func (p *Peer) reachAside(node uint64, in *Inbox, then func(*Conn)) bool {
+// dialNodeAsync calls dialNode on a goroutine that ends within DialTimeout, and passes the connection, or nil, to
+// then. After Close it does nothing and returns false.
+func (p *Peer) dialNodeAsync(node uint64, in *Inbox, then func(*Conn)) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.closed {
 		return false
 	}
-	p.reaching.Add(1)
+	p.dialing.Add(1)
 	go func() {
-		defer p.reaching.Done()
-		c, _ := p.reach(p.Life, node, in) // reach has recorded the error
+		defer p.dialing.Done()
+		c, _ := p.dialNode(p.Life, node, in) // dialNode has recorded the error
 		then(c)
 	}()
 	return true
@@ -135,15 +136,15 @@ func discard(c *Conn) {
 // usable reports whether it is worth waiting for a connection to a node. If not, it may test the address in the
 // background.
 func (p *Peer) usable(node uint64) bool {
-	m, ok := p.nodes.member(node)
+	m, ok := p.nodes.lookup(node)
 	now := p.Now()
 	switch {
 	case !ok:
 		return false
-	case m.failures == 0, m.proven && !m.hangs && now >= m.retryAt:
+	case m.failures == 0, m.proven && !m.timedOut && now >= m.retryAt:
 		return true
 	case p.nodes.reserveProbe(node, now, now+int64(p.DialTimeout)):
-		p.reachAside(node, nil, discard)
+		p.dialNodeAsync(node, nil, discard)
 	}
 	return false
 }

@@ -6,16 +6,16 @@ import (
 	"time"
 )
 
-// Alarm wakes a goroutine, that of Run, at the earliest time that somebody asked for.
+// Alarm is a timer that fires at the earliest of the times requested with At.
 //
-// Ownership: Start before all others; At is safe for concurrent use, Stop is called once.
+// Call Start first and Stop once. At is safe for concurrent use.
 type Alarm struct {
 	next atomic.Int64 // ns of the owner's clock
 	wake chan struct{}
 	end  chan struct{}
 }
 
-// Start makes it ready; nothing is due.
+// Start initializes the alarm, with no time set.
 func (a *Alarm) Start() {
 	a.wake, a.end = make(chan struct{}, 1), make(chan struct{})
 	a.next.Store(math.MaxInt64)
@@ -24,7 +24,7 @@ func (a *Alarm) Start() {
 // Stop ends Run.
 func (a *Alarm) Stop() { close(a.end) }
 
-// At asks for a look at time t; 0 = never.
+// At requests a callback at time t or earlier. A t of 0 is ignored.
 func (a *Alarm) At(t int64) {
 	for t != 0 {
 		n := a.next.Load()
@@ -38,8 +38,8 @@ func (a *Alarm) At(t int64) {
 	}
 }
 
-// Run calls look when something is due, until Stop.
-func (a *Alarm) Run(now func() int64, look func(now int64)) {
+// Run calls fire whenever the alarm is due, until Stop. Firing clears all requests, so fire must renew the later ones.
+func (a *Alarm) Run(now func() int64, fire func(now int64)) {
 	timer := time.NewTimer(time.Hour)
 	defer timer.Stop()
 	for {
@@ -60,6 +60,6 @@ func (a *Alarm) Run(now func() int64, look func(now int64)) {
 			continue
 		}
 		a.next.Store(math.MaxInt64)
-		look(t)
+		fire(t)
 	}
 }

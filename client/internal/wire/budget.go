@@ -2,7 +2,7 @@ package wire
 
 import "sync/atomic"
 
-// The largest bounds that a Budget can have.
+// The largest limits that a Budget supports.
 const (
 	BudgetRecords = 1<<(63-budgetShift) - 1
 	BudgetBytes   = 1 << (budgetShift - 1)
@@ -12,15 +12,15 @@ const budgetShift = 40
 
 // Budget counts the records that a producer holds, and their bytes.
 //
-// Ownership: safe for concurrent use; the bounds are set before.
+// Ownership: safe for concurrent use once the limits are set.
 type Budget struct {
 	MaxRecords, MaxBytes int
 
 	held atomic.Uint64 // records in the high bits, bytes in the low ones, so that one operation changes both
 }
 
-// Take counts n records of so many bytes if they fit and less than MaxBytes are held: what comes last may go
-// beyond, so that a large message needs no gap of its size, for which it could wait for ever.
+// Take reserves n records with a total of bytes, and reports whether it did. It succeeds if the records fit and fewer
+// than MaxBytes are held. The last reservation may thus exceed MaxBytes, so that a large message cannot starve.
 func (b *Budget) Take(n, bytes int) bool {
 	for {
 		v := b.held.Load()
@@ -34,10 +34,10 @@ func (b *Budget) Take(n, bytes int) bool {
 	}
 }
 
-// Give returns what Take took.
+// Give releases a reservation of Take.
 func (b *Budget) Give(n, bytes int) { b.held.Add(-(uint64(n)<<budgetShift + uint64(bytes))) }
 
-// Held is what was taken and not given back.
+// Held returns the reserved records and bytes.
 func (b *Budget) Held() (records, bytes int) {
 	v := b.held.Load()
 	return int(v >> budgetShift), int(v & (1<<budgetShift - 1))

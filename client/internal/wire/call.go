@@ -10,21 +10,21 @@ import (
 
 // Call is a request that waits for its response.
 //
-// Ownership: whoever makes it, until it is started; the connection, until it is answered.
+// Ownership: the caller until the call is started, then the connection until it is answered.
 type Call struct {
-	// set before it is started
-	Flags uint16      // of the request's header
-	Then  func(*Call) // called by the connection with the answer, must be quick; nil = somebody waits
+	// set before the call is started
+	Flags uint16      // for the request header
+	Then  func(*Call) // called with the response, and must not block; nil = the caller uses Wait
 
-	// the answer
+	// the response
 	Payload []byte
-	Pause   time.Duration // the broker asks for it before the next request
+	Pause   time.Duration // the delay that the broker requests before the next request
 	Err     error
-	items   uint32 // of the response's header
+	items   uint32 // the record count of the response header
 
-	conn *Conn         // set when it was sent
+	conn *Conn         // set when the request is queued
 	id   uint64        // correlation number
-	done chan struct{} // closed with the answer; nil with Then
+	done chan struct{} // closed on completion; nil with Then
 }
 
 func (k *Call) finish(payload []byte, err error) {
@@ -36,36 +36,36 @@ func (k *Call) finish(payload []byte, err error) {
 	close(k.done)
 }
 
-// Sent tells that the call was given to a connection; one that was refused before was not.
+// Sent reports whether the request was queued on a connection, and so may have reached the broker.
 func (k *Call) Sent() bool { return k.conn != nil }
 
-// Start sends a request and returns k. handle or topic is what it is about; 0 and "" = neither.
+// Start sends a request and returns k. handle or topic is the request's subject; both may be zero.
 //
 // Errors of k: the broker's refusal, Throttled, ErrDisconnected.
 func (c *Conn) Start(k *Call, op protocol.Opcode, handle uint32, topic string, payload []byte) *Call {
 	return c.start(k, op, 0, handle, topic, payload)
 }
 
-// Subscribe is Start of a new call that makes a subscription, SUBSCRIBE or QUEUE_SUBSCRIBE: what
-// the broker says to it later is a Piece.
+// Subscribe starts a call that creates a subscription, such as SUBSCRIBE or QUEUE_SUBSCRIBE. The subscription's later
+// frames arrive in the Inbox as pieces.
 func (c *Conn) Subscribe(op protocol.Opcode, sub, handle uint32, payload []byte) *Call {
 	return c.start(NewCall(), op, subscriptionBit|uint64(sub), handle, "", payload)
 }
 
-// Unsubscribe is Start of k that ends a subscription: no DELIVER of it follows the answer.
+// Unsubscribe starts k as an UNSUBSCRIBE. No DELIVER for the subscription follows the response.
 func (c *Conn) Unsubscribe(k *Call, sub uint32) *Call {
 	m := protocol.Unsubscribe{Subscription: sub}
 	return c.Start(k, protocol.OpUnsubscribe, 0, "", m.AppendTo(nil))
 }
 
-// Open is Start of k as an OPEN, whose answer Opened reads.
+// Open starts k as an OPEN. Call.Opened decodes the response.
 func (c *Conn) Open(k *Call, topic string, m protocol.Open) *Call {
 	return c.Start(k, protocol.OpOpen, 0, topic, m.AppendTo(nil))
 }
 
-// Opened reads the answer to OPEN.
+// Opened decodes the response to OPEN.
 //
-// Errors: that of the call; BadFrame for an answer that no broker gives.
+// Errors: that of the call; BadFrame for an invalid response.
 func (k *Call) Opened() (reply protocol.OpenReply, err error) {
 	if k.Err != nil {
 		return reply, k.Err
@@ -92,7 +92,7 @@ func (k *Call) AwaitOpened(ctx context.Context) (protocol.OpenReply, error) {
 	return k.Opened()
 }
 
-// start sends a request. correlation 0 = the next number.
+// start sends a request. If correlation is 0, it uses the next number.
 func (c *Conn) start(k *Call, op protocol.Opcode, correlation uint64, handle uint32, topic string, payload []byte) *Call {
 	c.mu.Lock()
 	if err := c.refuseCall(); err != nil {
@@ -111,7 +111,7 @@ func (c *Conn) start(k *Call, op protocol.Opcode, correlation uint64, handle uin
 	return k
 }
 
-// refuseCall returns why no request can be sent. With mu.
+// refuseCall returns why no request can be sent, or nil. The caller holds mu.
 func (c *Conn) refuseCall() error {
 	if c.err == nil && len(c.calls) >= maxCalls {
 		return &protocol.Error{Code: protocol.Throttled, Detail: "unanswered requests of a connection", Actual: maxCalls + 1, Limit: maxCalls, Setting: "maxCalls"}
@@ -119,16 +119,16 @@ func (c *Conn) refuseCall() error {
 	return c.err
 }
 
-// nextCall returns a correlation number below those of pings and subscriptions. With mu.
+// nextCall returns a correlation number below those of pings and subscriptions. The caller holds mu.
 func (c *Conn) nextCall() uint64 {
 	c.lastCall = (c.lastCall + 1) & 0x7FFFFFFF
 	return c.lastCall
 }
 
-// NewCall makes one that Wait waits for.
+// NewCall returns a call for use with Wait.
 func NewCall() *Call { return &Call{done: make(chan struct{})} }
 
-// Done is closed when Wait has the response.
+// Done returns a channel that is closed when the call completes.
 func (k *Call) Done() <-chan struct{} { return k.done }
 
 // Wait returns the response. When the context ends first, a late response is dropped.
@@ -138,18 +138,18 @@ func (k *Call) Wait(ctx context.Context) ([]byte, time.Duration, error) {
 	case <-ctx.Done():
 	}
 	select {
-	case <-k.done: // also where both have happened: an answer that is there is not thrown away
+	case <-k.done: // prefer the response if the context has also ended
 		return k.Payload, k.Pause, k.Err
 	default:
 		if k.conn != nil {
-			k.conn.answered(k.id)
+			k.conn.takeCall(k.id)
 			k.conn.maybeDrained()
 		}
 		return nil, 0, ctx.Err()
 	}
 }
 
-// Ping sends a PING and returns the call that its PONG ends.
+// Ping sends a PING, and returns a call that completes with the PONG.
 func (c *Conn) Ping() *Call {
 	k := NewCall()
 	c.mu.Lock()
@@ -166,8 +166,8 @@ func (c *Conn) Ping() *Call {
 	return k
 }
 
-// Correlation numbers: requests count from 1, pings carry pingBit, subscriptions subscriptionBit
-// and their number.
+// Correlation numbers: requests count from 1, pings have pingBit set, and subscriptions use subscriptionBit plus their
+// number.
 const (
 	pingBit         = 1 << 31
 	subscriptionBit = 1 << 32

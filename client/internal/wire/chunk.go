@@ -10,74 +10,73 @@ import (
 )
 
 const (
-	chunkMin = 8 << 10   // bytes; first read buffer of a connection
-	chunkMax = 512 << 10 // bytes; what a steady stream grows it to; one frame may need more
-	chunkLow = 4 << 10   // bytes; with less room a read is not worth its system call
-	maxSpare = 24        // chunks kept for reuse: more than the default credit fills, or a fast reader makes garbage
+	chunkMin = 8 << 10   // bytes; the initial read buffer of a connection
+	chunkMax = 512 << 10 // bytes; the size that a steady stream grows it to; a single frame may need more
+	chunkLow = 4 << 10   // bytes; the least free space that is worth a read system call
+	maxSpare = 24        // chunks kept for reuse; more than the default credit fills, so a fast reader allocates none
 )
 
-// chunk is a buffer that a connection was read into. Frames stay where they were read, so that
-// they reach another goroutine without a copy; the chunk is used again when nobody holds it.
+// chunk is a reference-counted read buffer. Frames stay where they were read, so they reach another goroutine without
+// a copy. The chunk is reused after its last reference is released.
 type chunk struct {
 	buf  []byte
-	refs atomic.Int32 // the cutter, and every piece handed over
-	home *chunks
+	refs atomic.Int32 // one for the frameReader, and one for each Piece
+	pool *chunkPool
 }
 
-// release gives up one hold.
+// release drops one reference.
 func (k *chunk) release() {
 	if k.refs.Add(-1) == 0 {
-		k.home.put(k)
+		k.pool.put(k)
 	}
 }
 
-// chunks keeps a few buffers of one connection for reuse.
-//
-// Bounds: maxSpare buffers; what is held by readers is bounded by their credit.
-type chunks struct{ spare Spares[*chunk] }
+// chunkPool keeps up to maxSpare chunks of one connection for reuse. The consumers' credit bounds the chunks in use.
+type chunkPool struct{ spare Spares[*chunk] }
 
-// get returns a chunk of at least size bytes with one hold.
-func (s *chunks) get(size int) *chunk {
+// get returns a chunk of at least size bytes, with one reference.
+func (s *chunkPool) get(size int) *chunk {
 	k := s.spare.Take()
-	for k != nil && len(k.buf) < size { // smaller ones date from before the stream grew
+	for k != nil && len(k.buf) < size { // discard chunks from before the buffer size grew
 		k = s.spare.Take()
 	}
 	if k == nil {
-		k = &chunk{buf: make([]byte, size), home: s}
+		k = &chunk{buf: make([]byte, size), pool: s}
 	}
 	k.refs.Store(1)
 	return k
 }
 
-func (s *chunks) put(k *chunk) {
+func (s *chunkPool) put(k *chunk) {
 	if len(k.buf) <= chunkMax {
 		s.spare.Keep(k, maxSpare)
 	}
 }
 
-// cutter cuts the byte stream of a connection into frames.
+// frameReader splits the byte stream of a connection into frames.
 //
-//	cur.buf:  … handed out | pos: a frame, or a part of one | end: room
+//	cur.buf:  returned frames | pos: unparsed bytes | end: free space
 //
-// Ownership: one goroutine. A frame is valid until the next fill, or as long as a hold on cur.
-// Bounds: a buffer grows when it is full of one frame's bytes, never because a header announces
-// many.
-type cutter struct {
+// Ownership: one goroutine. A frame is valid until the next fill, or while a reference to its chunk is held.
+//
+// Bounds: a buffer grows beyond chunkMax only when one frame has filled it, never because a header announces a large
+// size.
+type frameReader struct {
 	bounds protocol.Bounds
 
 	r    io.Reader
-	pool chunks
+	pool chunkPool
 	cur  *chunk
 	pos  int
 	end  int
-	size int // of the next chunk
-	full bool
+	size int  // the size of the next chunk
+	full bool // the last read filled the buffer
 }
 
-// cut returns the next frame that was read whole, nil when more must be read first. run is what is left of a run
-// of frames, 0 outside of one: a frame that claims to reach over its end is damaged, and what was read of it is
-// returned for the reader to judge, who else would wait for bytes that nobody sends.
-func (k *cutter) cut(run uint32) ([]byte, error) {
+// next returns the next complete frame, or nil if fill must be called first. run is the remaining bytes of the current
+// DELIVER run, or 0 outside one. A frame that claims to extend past its run is damaged. next then returns the bytes
+// that it has, for the consumer to examine, instead of waiting for bytes that will never arrive.
+func (k *frameReader) next(run uint32) ([]byte, error) {
 	if k.cur == nil {
 		return nil, nil
 	}
@@ -99,7 +98,7 @@ func (k *cutter) cut(run uint32) ([]byte, error) {
 // skip discards the next n bytes.
 //
 // Errors: those of fill.
-func (k *cutter) skip(n int) error {
+func (k *frameReader) skip(n int) error {
 	for {
 		step := min(n, k.end-k.pos)
 		k.pos += step
@@ -115,7 +114,7 @@ func (k *cutter) skip(n int) error {
 // fill reads once, after making room.
 //
 // Errors: io.EOF between frames, io.ErrUnexpectedEOF inside one, those of the stream.
-func (k *cutter) fill() error {
+func (k *frameReader) fill() error {
 	k.makeRoom()
 	room := k.cur.buf[k.end:]
 	n, err := k.r.Read(room)
@@ -133,9 +132,8 @@ func (k *cutter) fill() error {
 	return err
 }
 
-// makeRoom leaves at least chunkLow bytes behind end, moving the start of an unfinished frame
-// when it has to.
-func (k *cutter) makeRoom() {
+// makeRoom ensures at least chunkLow free bytes after end. It moves an incomplete frame if necessary.
+func (k *frameReader) makeRoom() {
 	if k.cur == nil {
 		k.cur = k.pool.get(k.size)
 		return
@@ -156,7 +154,7 @@ func (k *cutter) makeRoom() {
 		return
 	}
 	old := k.cur
-	k.cur = k.pool.get(max(k.size, 2*len(rest))) // more only when one frame has filled it
+	k.cur = k.pool.get(max(k.size, 2*len(rest))) // larger than size only if one frame has filled the buffer
 	k.pos, k.end = 0, copy(k.cur.buf, rest)
 	old.release()
 }

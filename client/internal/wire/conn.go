@@ -23,73 +23,73 @@ const (
 	slowLink      = 200 << 10 // bytes per second that an upload is assumed to reach
 )
 
-// Conn is one TCP connection, from its HELLO to its end. It never reconnects.
+// Conn is one TCP connection to a broker. It never reconnects.
 //
-// Three goroutines belong to it: read cuts what comes in, write writes all that goes out, and
-// keep pings and notices silence. They end with gone; Join waits for them.
+// It runs three goroutines: readLoop, writeLoop and keepAlive. They exit after Fail, and Join waits for them.
 type Conn struct {
-	// Hello is what the broker said of itself.
+	// Hello is the broker's response to HELLO.
 	Hello protocol.HelloReply
-	// Greeted is when it came.
+	// Greeted is when that response arrived.
 	Greeted time.Time
 
 	// immutable
-	nc    net.Conn
-	addr  string
-	peer  *Peer
-	inbox *Inbox // of a reader's connection; nil on the shared one
-	wake  chan struct{}
-	gone  chan struct{}
-	drain chan time.Duration
-	tcp   bool           // the kernel takes a little although nobody reads
-	wg    sync.WaitGroup // the goroutines, and whoever writes at once
+	nc     net.Conn
+	addr   string
+	peer   *Peer
+	inbox  *Inbox             // nil unless the connection belongs to a reader or consumer
+	wake   chan struct{}      // capacity 1: wakes writeLoop
+	closed chan struct{}      // closed by Fail
+	drain  chan time.Duration // passes the drain timeout to keepAlive
+	tcp    bool               // the kernel buffers small writes even if the peer does not read
+	wg     sync.WaitGroup     // the three goroutines, and inline writers
 
 	// immutable after the handshake
 	advertised bool                    // addr came from the cluster
-	node       uint64                  // id of the member at the other end; 0 = no routing
-	members    []clusterinfo.RouteNode // as it listed them
-	took       time.Duration           // of the handshake
+	node       uint64                  // id of the cluster node at the other end; 0 = no routing
+	members    []clusterinfo.RouteNode // the nodes that it listed
+	took       time.Duration           // duration of the handshake
 	via        int                     // position in its Fan
 
-	// owned by read
-	cut     cutter
-	piece   Piece
-	run     protocol.Header // of the DELIVER whose frames come in
-	runLeft uint32          // bytes
-	table   []byte          // its lease table, until it is handed over
+	// owned by readLoop
+	frames  frameReader
+	piece   Piece           // the piece that is being assembled
+	run     protocol.Header // header of the current DELIVER run
+	runLeft uint32          // its remaining bytes
+	table   []byte          // its lease table, until the first piece is emitted
 
-	// owned by keep
+	// owned by keepAlive
 	overdue bool // the prober ended the connection while an answer was due
 
-	// owned by whoever set writing
+	// owned by the goroutine that set writing
 	out outbox
 
-	// atomic: counted so that keep notices silence, published by read and write
+	// atomic: activity of readLoop and the writer, from which keepAlive detects silence
 	reads   atomic.Uint64
 	writes  atomic.Uint64
-	waiting atomic.Bool // read waits for the inbox
+	waiting atomic.Bool // readLoop is blocked on a full inbox
 
 	growths atomic.Uint64 // the id of the last PING that announced new partitions
 
 	// guarded by mu
 	mu       sync.Mutex
 	control  []byte // frames to be written before runs
-	bulk     int    // bytes of control that are transactions, which MaxBuffered bounds
-	ready    []Line
-	writing  bool // somebody owns out: the write goroutine, or whoever writes at once
+	bulk     int    // bytes of transactions in control; MaxBuffered bounds them instead of maxControlOut
+	ready    []Line // lines that have runs to send
+	writing  bool   // writeLoop or an inline writer owns out
 	calls    map[uint64]*Call
-	sent     flights
+	sent     inFlightRuns
 	unacked  int // runs in sent
 	largest  int // bytes of the largest run since unacked was 0
 	lastCall uint64
 	lastRun  uint64
 	draining bool
-	kept     bool  // while draining, too
-	why      error // of draining
-	err      error
+	kept     bool  // stay open while draining; see Keep
+	drainErr error // why the connection is draining
+	err      error // why it ended; nil while it is open
 }
 
-// handshake dials one address, says HELLO and authenticates. It sends credentials only after the id was checked.
+// handshake dials one address, sends HELLO and authenticates. It sends credentials only after checking the broker's
+// id.
 func (p *Peer) handshake(ctx context.Context, addr string, in *Inbox, advertised bool) (*Conn, error) {
 	began := time.Now()
 	ctx, cancel := context.WithTimeout(ctx, p.DialTimeout)
@@ -111,9 +111,9 @@ func (p *Peer) handshake(ctx context.Context, addr string, in *Inbox, advertised
 	}
 	c := &Conn{
 		nc: nc, addr: addr, peer: p, inbox: in, advertised: advertised,
-		wake: make(chan struct{}, 1), gone: make(chan struct{}), drain: make(chan time.Duration, 1),
-		cut:   cutter{r: nc, size: chunkMin},
-		calls: make(map[uint64]*Call),
+		wake: make(chan struct{}, 1), closed: make(chan struct{}), drain: make(chan time.Duration, 1),
+		frames: frameReader{r: nc, size: chunkMin},
+		calls:  make(map[uint64]*Call),
 	}
 	stop := context.AfterFunc(ctx, func() { nc.SetDeadline(time.Unix(1, 0)) })
 	what := "HELLO"
@@ -137,7 +137,7 @@ func (p *Peer) handshake(ctx context.Context, addr string, in *Inbox, advertised
 		return nil, fmt.Errorf("client: %s to %s: %w", what, addr, err)
 	}
 	if c.Hello.MaxControl > 0 {
-		c.cut.bounds.Control = uint64(c.Hello.MaxControl)
+		c.frames.bounds.Control = uint64(c.Hello.MaxControl)
 	}
 	c.ready = c.out.init(nc)
 	c.tcp, c.took = overTCP(nc), time.Since(began)
@@ -161,20 +161,20 @@ func (c *Conn) greet() error {
 	return nil
 }
 
-// ask sends a request and reads its answer, before anything else travels on the connection.
+// ask sends a request and reads its response synchronously. It is used only during the handshake.
 //
-// Ownership: the payload views the cutter's memory, until the next answer is read.
+// Ownership: the result points into the read buffer, and is valid until the next call.
 func (c *Conn) ask(op protocol.Opcode, payload []byte) ([]byte, error) {
 	if _, err := c.nc.Write(appendRequest(nil, op, 0, 0, 0, "", payload)); err != nil {
 		return nil, err
 	}
 	for {
-		f, err := c.cut.cut(0)
+		f, err := c.frames.next(0)
 		if err == nil && f == nil {
-			err = c.cut.fill()
+			err = c.frames.fill()
 		}
 		if err != nil {
-			return nil, c.doubt(err)
+			return nil, c.withHint(err)
 		}
 		if f == nil {
 			continue
@@ -195,12 +195,12 @@ func (c *Conn) ask(op protocol.Opcode, payload []byte) ([]byte, error) {
 	}
 }
 
-// doubt says what may be the matter with a peer that does not answer like a broker.
-func (c *Conn) doubt(err error) error {
+// withHint adds a likely cause to the error of a peer that does not respond like a broker.
+func (c *Conn) withHint(err error) error {
 	_, encrypted := c.nc.(*tls.Conn)
 	var alert *net.OpError
 	switch {
-	case errors.As(err, &alert) && alert.Op == "remote error": // of TLS; it says itself what the broker minds
+	case errors.As(err, &alert) && alert.Op == "remote error": // a TLS alert already states the cause
 		return err
 	case !encrypted && (errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET)):
 		return fmt.Errorf("%w (is it a millrace broker? A broker with TLS closes plaintext connections)", err)
@@ -215,8 +215,8 @@ func (c *Conn) interval() time.Duration {
 	return time.Duration(c.Hello.PingMillis) * time.Millisecond
 }
 
-// Fail ends the connection, once. Every call is answered; unanswered runs are kept by their
-// lines, which take them back after Join.
+// Fail closes the connection and fails all pending calls. Later calls of Fail do nothing. Unanswered runs stay with
+// their lines, which requeue them in Line.Lost after Join.
 func (c *Conn) Fail(err error) {
 	c.mu.Lock()
 	if c.err != nil {
@@ -226,10 +226,10 @@ func (c *Conn) Fail(err error) {
 	c.err = fmt.Errorf("%w: %s: %w", ErrDisconnected, c.addr, err)
 	calls := c.calls
 	c.calls = nil
-	close(c.gone)
+	close(c.closed)
 	c.mu.Unlock()
 	c.nc.Close()
-	c.leftNode(err)
+	c.avoidFailedNode(err)
 	for _, k := range calls {
 		k.finish(nil, c.err)
 	}
@@ -238,12 +238,12 @@ func (c *Conn) Fail(err error) {
 	}
 }
 
-// Join waits for the goroutines of a connection that failed and returns why it did.
+// Join waits until the connection has failed and its goroutines have exited, and returns the cause.
 func (c *Conn) Join() error {
-	<-c.gone
+	<-c.closed
 	c.wg.Wait()
-	if p := &c.piece; p.hold != nil {
-		p.hold.release()
+	if p := &c.piece; p.chunk != nil {
+		p.chunk.release()
 	}
 	return c.err
 }
@@ -256,17 +256,17 @@ func (c *Conn) Post(frames ...[]byte) {
 	}
 	full := len(c.control)-c.bulk > maxControlOut
 	c.mu.Unlock()
-	if full { // the peer sends pings and reads nothing
+	if full { // the peer sends pings but does not read
 		c.Fail(fmt.Errorf("%d bytes of control frames cannot be written", maxControlOut))
 		return
 	}
 	Signal(c.wake)
 }
 
-// keep pings an idle peer and ends the connection when nothing was received for 2.5 intervals.
-// A SilenceTimeout shortens the interval. The broker's own pings are then too rare to rely on, so silence is probed
-// even while this side is writing.
-func (c *Conn) keep() {
+// keepAlive pings an idle peer, and fails the connection when nothing was received for 2.5 ping intervals or the drain
+// timeout expires. A SilenceTimeout shortens the interval. The broker's own pings are then too rare to rely on, so
+// silence is probed even while this side is writing.
+func (c *Conn) keepAlive() {
 	defer c.wg.Done()
 	step := c.interval() / 2
 	probes := c.peer.SilenceTimeout > 0 && c.peer.SilenceTimeout/5 < step
@@ -287,7 +287,7 @@ func (c *Conn) keep() {
 	silent, quiet := 0, 0
 	for {
 		select {
-		case <-c.gone:
+		case <-c.closed:
 			return
 		case d := <-c.drain:
 			t := time.NewTimer(d)
@@ -334,7 +334,7 @@ func appendRequest(dst []byte, op protocol.Opcode, flags uint16, correlation uin
 	return append(dst, payload...)
 }
 
-// refusal is the error that a status and its payload say; nil for success.
+// refusal decodes the error in a status and its payload. It returns nil for OK.
 func refusal(status protocol.Code, payload []byte) error {
 	if status == protocol.OK {
 		return nil

@@ -2,21 +2,21 @@ package wire
 
 import "github.com/millrace-mq/millrace/protocol"
 
-// Damage is what a reader of a partition knows of a damaged frame in front of it. What that says of itself, how many
-// records it holds for instance, may be what is damaged; so the sound frame behind it tells how far it reached:
+// Damage tracks a damaged frame at a reader's position in one partition. The frame's own header, such as its record
+// count, may be the damaged part, so the next intact frame determines the extent:
 //
-//	next ▶ ░░░░░ │ sound      damage from next to where this one begins; none when that was read, or told of
+//	next ▶ ░░░░░ │ intact     the damage reaches from next to the first offset of the intact frame
 //
-// The zero Damage is none.
+// Offsets that were already read or reported do not count. The zero value means no damage.
 //
-// Ownership: that of the partition.
+// Ownership: the goroutine that reads the partition.
 type Damage struct {
-	at    uint64 // offset + 1 where a frame arrived damaged; 0 = none did
-	to    uint64 // how far one reaches that was passed over, as it says itself
-	cause error  // why it is damaged; nil = none was passed over
+	at    uint64 // 1 + the offset at which a damaged frame arrived; 0 = none
+	to    uint64 // the end offset that the skipped frame claims
+	cause error  // the error of the skipped frame; nil = none was skipped
 }
 
-// Doubt notes that a damaged frame arrived where next is to come; false when that was known.
+// Doubt records that a damaged frame arrived at offset next. It returns false if that was already recorded.
 func (d *Damage) Doubt(next uint64) bool {
 	if d.at == next+1 {
 		return false
@@ -25,10 +25,12 @@ func (d *Damage) Doubt(next uint64) bool {
 	return true
 }
 
-// Met judges a frame at the start of b whose check does not hold because of cause: where next is to come, in a run that
-// ends with b if last is true, and in which the broker said that the partition ends at end. It may have been altered on the
-// way, so the first time it is to be asked for again: both results are 0. Then its n bytes are to be passed over, or,
-// where nothing follows that could tell, the records up to offset to are damaged and the reader goes on there.
+// Met decides how to continue after the frame at the start of b failed verification with cause. next is the expected
+// offset, last reports whether the run ends with b, and end is the partition's end according to the broker.
+//
+// The frame may have been corrupted in transit, so the first time both results are 0 and the caller fetches it again.
+// After that, the caller skips n bytes. If no following frame can show the extent, n is 0: the records before offset
+// to are damaged, and reading continues there.
 func (d *Damage) Met(cause error, b []byte, last bool, next, end uint64) (n int, to uint64) {
 	if d.Doubt(next) {
 		return 0, 0
@@ -47,18 +49,18 @@ func (d *Damage) Met(cause error, b []byte, last bool, next, end uint64) (n int,
 		}
 	}
 	to = d.to
-	*d = Damage{at: to + 1} // it comes again when it claims to hold that, too
+	*d = Damage{at: to + 1} // if the broker sends the same frame for that offset, do not fetch it again
 	return 0, to
 }
 
-// Passed returns why the frame is damaged that was passed over in front of a sound one, and forgets it; nil when none was.
+// Passed returns and clears the error of the frame that was skipped before an intact one. It returns nil if none was.
 func (d *Damage) Passed() error {
 	cause := d.cause
 	d.cause = nil
 	return cause
 }
 
-// DamagedRange returns the offsets that a CORRUPT answer takes from a reader that is at next and ends at stop. The
+// DamagedRange returns the offsets that a CORRUPT response covers for a reader that is at next and ends at stop. The
 // range is empty when only control records are damaged: they have no offsets, and a subscription at next begins after
 // them.
 func DamagedRange(e *protocol.Error, next, stop uint64) (from, to uint64) {

@@ -7,12 +7,12 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// Sentinels of every connection. The package client explains them to its users.
+// Sentinel errors. Package client exports and documents them.
 var (
-	// ErrClosed says that the program closed what it now uses.
+	// ErrClosed reports a call on a closed client or producer.
 	ErrClosed = errors.New("client: closed")
 
-	// ErrDisconnected is in the chain of errors whose cause is a connection that ended.
+	// ErrDisconnected is wrapped by errors that a lost connection caused.
 	ErrDisconnected = errors.New("client: connection lost")
 )
 
@@ -21,29 +21,29 @@ var (
 	errDrained = errors.New("broker is going away and its drain timeout has expired")
 )
 
-// Retriable reports whether the same request, sent again, may succeed: a refusal that says so, a
-// handle that a new OPEN replaces, or a connection that ended.
+// Retriable reports whether a retry may succeed: after a lost connection, a refusal with a retriable code, or an
+// unknown handle, which a new OPEN replaces.
 func Retriable(err error) bool {
-	if errors.Is(err, ErrDisconnected) { // whatever was wrong with its bytes
+	if errors.Is(err, ErrDisconnected) { // even if a protocol error ended the connection
 		return true
 	}
 	var e *protocol.Error
 	return errors.As(err, &e) && (e.Code.Retriable() || e.Code == protocol.UnknownHandle)
 }
 
-// Hopeless reports whether another attempt to connect would be refused likewise.
+// Hopeless reports whether a failure to connect is permanent, so that retrying is useless.
 func Hopeless(err error) bool {
 	return errors.Is(err, protocol.Unsupported) || errors.Is(err, protocol.Denied) || errors.Is(err, protocol.Unauthenticated)
 }
 
-// CorruptError reports stored records that cannot be read: their check does not match, or the
-// broker knows that they are damaged or missing. It matches protocol.Corrupt.
+// CorruptError reports stored records that fail their checksum, or that the broker knows to be damaged or missing. It
+// matches protocol.Corrupt.
 type CorruptError struct {
 	Topic     string
 	Partition uint32
 	From      uint64 // first damaged offset
-	To        uint64 // first offset behind the damage, as far as known
-	Err       error  // what was found
+	To        uint64 // first offset after the damage, as far as is known
+	Err       error  // the underlying error
 }
 
 // Error names the range.
@@ -54,18 +54,18 @@ func (e *CorruptError) Error() string {
 // Is matches protocol.Corrupt.
 func (e *CorruptError) Is(target error) bool { return target == error(protocol.Corrupt) }
 
-// Unwrap returns what was found.
+// Unwrap returns Err.
 func (e *CorruptError) Unwrap() error { return e.Err }
 
-// RemovedError says that records that were to be read are gone as they should be, or with the end of a log. Package
-// client explains it.
+// RemovedError reports that records were removed by retention, a trim or the loss of a log's suffix before they were
+// read. Package client documents it.
 type RemovedError struct {
 	Topic     string
 	Partition uint32
-	From      uint64 // first offset that is gone
-	To        uint64 // first offset behind
-	Lost      bool   // the log lost its end; false = retention or a trim removed them
-	Err       error  // what the broker said
+	From      uint64 // first removed offset
+	To        uint64 // first offset after the range
+	Lost      bool   // the log lost a suffix; false = retention or a trim removed the records
+	Err       error  // the broker's error
 }
 
 // Error names the range.
@@ -77,5 +77,5 @@ func (e *RemovedError) Error() string {
 	return fmt.Sprintf("client: %s/%d: records at [%d, %d) were %s", e.Topic, e.Partition, e.From, e.To, why)
 }
 
-// Unwrap returns what the broker said.
+// Unwrap returns Err.
 func (e *RemovedError) Unwrap() error { return e.Err }

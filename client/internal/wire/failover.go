@@ -25,10 +25,10 @@ const (
 
 var errNodeSilent = errors.New("the node did not answer a ping")
 
-// Connect connects to the first node that answers and starts the goroutines of the connection. in takes what comes
-// for subscriptions; nil = there will be none.
+// Connect connects to the first node that answers, and starts the connection's goroutines. in receives the data of
+// subscriptions; it is nil if there will be none.
 //
-// Errors: those of the dialer, the broker's refusal, or what was wrong with its answer; of all addresses, joined.
+// Errors: the dial error, refusal or invalid response of each address, joined.
 func (p *Peer) Connect(ctx context.Context, in *Inbox) (*Conn, error) {
 	addrs, advertised := p.nodes.candidates(p.Now())
 	c, err := p.race(ctx, addrs, advertised, in)
@@ -45,7 +45,7 @@ func (p *Peer) Connect(ctx context.Context, in *Inbox) (*Conn, error) {
 }
 
 // race returns the first handshake that succeeds with one of addrs.
-func (p *Peer) race(ctx context.Context, addrs []string, advertised map[string]member, in *Inbox) (*Conn, error) {
+func (p *Peer) race(ctx context.Context, addrs []string, advertised map[string]clusterNode, in *Inbox) (*Conn, error) {
 	c, _, err := addrlist.Race[*Conn]{
 		Addrs: addrs, Final: Hopeless, Discard: discard,
 		Connect: func(ctx context.Context, addr string) (*Conn, error) {
@@ -64,12 +64,12 @@ func (p *Peer) race(ctx context.Context, addrs []string, advertised map[string]m
 // launch starts the goroutines of a connection after its handshake.
 func (c *Conn) launch() {
 	c.wg.Add(3)
-	go c.read()
-	go c.write()
-	go c.keep()
+	go c.readLoop()
+	go c.writeLoop()
+	go c.keepAlive()
 }
 
-// replaceable reports whether another node can take over from this connection's.
+// replaceable reports whether the client could fail over from this connection's node to another.
 func (c *Conn) replaceable() bool { return c.advertised || c.peer.nodes.alternative(c.node) }
 
 // noQuorum moves on from a node that answered NO_QUORUM, because it may be the one that is cut off. If the shared
@@ -88,21 +88,21 @@ func (c *Conn) noQuorum(cause error) {
 	case idle:
 		c.Fail(cause)
 	case c.peer.nodes.reserveDrain(c.addr, c.peer.Now()):
-		c.leave(cause, drainTime)
+		c.startDrain(cause, drainTime)
 	}
 }
 
-// leftNode makes the next connection start at another node after this one ended with err.
-func (c *Conn) leftNode(err error) {
+// avoidFailedNode makes the next connection start at another node if err shows that this one is silent or stopping.
+func (c *Conn) avoidFailedNode(err error) {
 	if errors.Is(err, errSilent) || errors.Is(err, errNodeSilent) || errors.Is(err, protocol.ShuttingDown) {
 		c.peer.nodes.avoid(c.addr, c.peer.Now())
 	}
 }
 
-// abandon ends the idle connections to the node of c, if c ended because that node was silent while an answer was due.
-// Otherwise the lines of c would move to one of them and wait for the same node again. The silence of an idle
-// connection says less, because a NAT may have dropped it. Call abandon after Join.
-func (l *Link) abandon(c *Conn) {
+// failIdleConns closes the idle connections to the node of c, if c ended because that node was silent while an answer
+// was due. Otherwise the lines of c would move to one of them and wait for the same node again. Silence on an idle
+// connection is weaker evidence, because a NAT may have dropped it. Call it after Join.
+func (l *Link) failIdleConns(c *Conn) {
 	if c.node == 0 || !c.overdue {
 		return
 	}

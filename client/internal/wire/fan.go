@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	branchPatience = 100 * time.Millisecond // the least that Spread waits for other nodes
-	branchLimit    = time.Second            // the most: a consumer's leases wait for it
+	minSpreadWait = 100 * time.Millisecond // the shortest time that Spread waits for other nodes
+	maxSpreadWait = time.Second            // the longest, because a consumer's leases wait meanwhile
 )
 
 var errSibling = errors.New("another connection of the consumer ended")
@@ -33,12 +33,12 @@ type Fan struct {
 
 	// shared with the callbacks of Watch
 	watch     atomic.Uint32 // number of the last Watch
-	detours   atomic.Uint32 // checks in a row that found a forwarded partition, also on earlier fans
-	moves     atomic.Uint32 // fans in a row that were given up in search of a node that knows the omitted leaders
+	detours   atomic.Uint32 // consecutive checks that found a forwarded partition, including on earlier fans
+	moves     atomic.Uint32 // consecutive fans that were given up to find a node that knows the omitted leaders
 	misrouted atomic.Bool
 }
 
-// Fan returns a fan of only c, which is a stream. previous is the consumer's last fan, or nil.
+// Fan returns a fan that contains only c, a connection from Peer.Stream. previous is the consumer's last fan, or nil.
 func (c *Conn) Fan(topic string, previous *Fan) *Fan {
 	f := &Fan{topic: topic, conns: []*Conn{c}}
 	if previous != nil {
@@ -49,7 +49,7 @@ func (c *Conn) Fan(topic string, previous *Fan) *Fan {
 }
 
 // Spread connects to the leaders of partitions, before they are opened. It does nothing without routing, or when
-// called again. It has no error: what fails here fails again in OPEN, or is forwarded.
+// called again. It returns no error: after a failure, the partition is forwarded or its OPEN fails.
 func (f *Fan) Spread(ctx context.Context, partitions []uint32) {
 	first := f.conns[0]
 	if first.node == 0 || f.routes != nil {
@@ -62,7 +62,7 @@ func (f *Fan) Spread(ctx context.Context, partitions []uint32) {
 			nodes = append(nodes, node)
 		}
 	}
-	f.branch(ctx, slices.DeleteFunc(nodes, func(node uint64) bool { return !first.peer.usable(node) }))
+	f.connectTo(ctx, slices.DeleteFunc(nodes, func(node uint64) bool { return !first.peer.usable(node) }))
 }
 
 // ask returns the routes of the topic, which are empty without routing or after an error.
@@ -76,8 +76,8 @@ func (f *Fan) ask(ctx context.Context) *clusterinfo.Routes {
 	return new(clusterinfo.Routes)
 }
 
-// branch connects to nodes concurrently. Attempts that outlast its patience go on, only to record their result.
-func (f *Fan) branch(ctx context.Context, nodes []uint64) {
+// connectTo connects to nodes concurrently. Attempts that outlast the wait continue only to record their result.
+func (f *Fan) connectTo(ctx context.Context, nodes []uint64) {
 	type result struct {
 		node uint64
 		conn *Conn
@@ -85,12 +85,12 @@ func (f *Fan) branch(ctx context.Context, nodes []uint64) {
 	p, in := f.conns[0].peer, f.conns[0].inbox
 	results, over := make(chan result), make(chan struct{})
 	defer close(over)
-	var patience time.Duration
-	pending := make(map[uint64]member)
+	var wait time.Duration
+	pending := make(map[uint64]clusterNode)
 	for _, node := range nodes {
-		m, _ := p.nodes.member(node)
-		patience = max(patience, p.patience(m, branchPatience))
-		if p.reachAside(node, in, func(c *Conn) {
+		m, _ := p.nodes.lookup(node)
+		wait = max(wait, p.handshakeWait(m, minSpreadWait))
+		if p.dialNodeAsync(node, in, func(c *Conn) {
 			select {
 			case results <- result{node, c}:
 			case <-over:
@@ -100,7 +100,7 @@ func (f *Fan) branch(ctx context.Context, nodes []uint64) {
 			pending[node] = m
 		}
 	}
-	timer := time.NewTimer(min(patience, branchLimit))
+	timer := time.NewTimer(min(wait, maxSpreadWait))
 	defer timer.Stop()
 	for len(pending) > 0 {
 		select {
@@ -109,7 +109,7 @@ func (f *Fan) branch(ctx context.Context, nodes []uint64) {
 				r.conn.via = len(f.conns)
 				f.conns = append(f.conns, r.conn)
 				r.conn.launch()
-				in.tie(f.conns[0], r.conn)
+				in.addConn(f.conns[0], r.conn)
 			}
 		case <-timer.C:
 			for _, m := range pending {
@@ -128,14 +128,14 @@ func (f *Fan) Led(ctx context.Context) uint32 {
 	return uint32(max(0, slices.IndexFunc(routes.Partitions, func(p clusterinfo.Route) bool { return p.Leader != 0 })))
 }
 
-// Omit gives up the partitions that had no leader at Spread, unless none had one. Watch reports their return as
-// Misrouted.
+// Omit excludes the partitions that had no leader at Spread, unless none had one. When one gets a leader, Watch
+// reports Misrouted.
 func (f *Fan) Omit(partitions []uint32) {
 	led := func(n uint32) bool { return f.routes.Leader(n) != 0 }
 	f.omits = f.routes != nil && slices.ContainsFunc(partitions, led) && slices.ContainsFunc(partitions, func(n uint32) bool { return !led(n) })
 }
 
-// Omitted reports whether Omit gave up a partition.
+// Omitted reports whether Omit excluded a partition.
 func (f *Fan) Omitted(partition uint32) bool {
 	return f.omits && int(partition) < len(f.routes.Partitions) && f.routes.Leader(partition) == 0
 }
@@ -166,8 +166,8 @@ func (f *Fan) checkLater(partitions []uint32, watch uint32) {
 	if n := f.detours.Load(); n > 0 {
 		pause = min(retryNodeLow<<min(n-1, maxDoublings), retryUnproven)
 	}
-	if f.omits { // its leases wait only a few seconds at a new leader
-		pause = min(pause, branchLimit)
+	if f.omits { // the consumer's leases last only a few seconds at a new leader
+		pause = min(pause, maxSpreadWait)
 	}
 	time.AfterFunc(pause, func() {
 		if f.watch.Load() != watch {
@@ -191,7 +191,7 @@ func (f *Fan) check(partitions []uint32, routes *clusterinfo.Routes) (again bool
 			detour, returned = true, returned || node != 0
 		case node != f.Conn(n).node:
 			detour, leaderless = true, leaderless || node == 0
-			better = better || node == first.node || first.peer.usable(node) && first.peer.prompt(node)
+			better = better || node == first.node || first.peer.usable(node) && first.peer.connectsQuickly(node)
 		}
 	}
 	if !detour {
@@ -200,7 +200,7 @@ func (f *Fan) check(partitions []uint32, routes *clusterinfo.Routes) (again bool
 		return false
 	}
 	f.detours.Add(1)
-	if !returned && (!better || leaderless) && !f.moveOn(routes) { // subscribing again would wait for the missing leader
+	if !returned && (!better || leaderless) && !f.tryNextNode(routes) { // subscribing again would wait for the missing leader
 		return true
 	}
 	f.misrouted.Store(true)
@@ -208,9 +208,9 @@ func (f *Fan) check(partitions []uint32, routes *clusterinfo.Routes) (again bool
 	return false
 }
 
-// moveOn reports whether the next fan should start at another node, which may reach the leaders of the omitted
+// tryNextNode reports whether the next fan should start at another node, which may reach the leaders of the omitted
 // partitions. It tries each node once.
-func (f *Fan) moveOn(routes *clusterinfo.Routes) bool {
+func (f *Fan) tryNextNode(routes *clusterinfo.Routes) bool {
 	first := f.conns[0]
 	if !f.omits || int(f.moves.Load()) >= len(routes.Nodes)-1 || !first.replaceable() ||
 		!slices.ContainsFunc(routes.Nodes, func(n clusterinfo.RouteNode) bool { return !n.Up }) {
@@ -221,20 +221,20 @@ func (f *Fan) moveOn(routes *clusterinfo.Routes) bool {
 	return true
 }
 
-// prompt reports whether a node's last handshake was so fast that Spread can expect the next one in time.
-func (p *Peer) prompt(node uint64) bool {
-	m, _ := p.nodes.member(node)
-	return m.took < branchLimit/2
+// connectsQuickly reports whether a node's last handshake was fast enough for Spread to expect the next one in time.
+func (p *Peer) connectsQuickly(node uint64) bool {
+	m, _ := p.nodes.lookup(node)
+	return m.took < maxSpreadWait/2
 }
 
-// Misrouted reports that a new fan would reach a leader that this one reaches by forwarding, or not at all.
-// Inbox.Wake announces it.
+// Misrouted reports whether a new fan would connect directly to a leader that this one reaches by forwarding, or not
+// at all. Inbox.Wake is signaled when it becomes true.
 func (f *Fan) Misrouted() bool { return f.misrouted.Load() }
 
-// Leaving is Conn.Leaving of any connection.
+// Leaving reports whether any connection is draining; see Conn.Leaving.
 func (f *Fan) Leaving() bool { return slices.ContainsFunc(f.conns, (*Conn).Leaving) }
 
-// Keep is Conn.Keep of all connections.
+// Keep calls Conn.Keep on all connections.
 func (f *Fan) Keep(on bool) {
 	for _, c := range f.conns {
 		c.Keep(on)

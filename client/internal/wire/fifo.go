@@ -1,18 +1,16 @@
 package wire
 
-// Fifo is a queue in one slice that is used again.
-//
-// Ownership: not to be copied once it was used.
+// Fifo is a first-in, first-out queue that reuses one slice. It must not be copied after first use.
 type Fifo[T any] struct {
 	items []T
 	head  int
 	first Slot[T]
 }
 
-// Len is how many are queued.
+// Len returns the number of items.
 func (q *Fifo[T]) Len() int { return len(q.items) - q.head }
 
-// Push adds the newest.
+// Push appends v.
 func (q *Fifo[T]) Push(v T) {
 	if q.head > 0 && q.head >= cap(q.items)/2 && len(q.items) == cap(q.items) {
 		n := copy(q.items, q.items[q.head:])
@@ -33,7 +31,7 @@ func (q *Fifo[T]) Pop() T {
 	return v
 }
 
-// All views what is queued, oldest first.
+// All returns the items, oldest first. The slice shares the queue's memory.
 func (q *Fifo[T]) All() []T { return q.items[q.head:] }
 
 // Prepend puts items before all others, in their order.
@@ -45,7 +43,7 @@ func (q *Fifo[T]) Prepend(items []T) {
 	q.head, q.first = 0, Slot[T]{}
 }
 
-// Remove takes out the item at index i of All.
+// Remove deletes the item at index i of All.
 func (q *Fifo[T]) Remove(i int) {
 	copy(q.items[q.head+i:], q.items[q.head+i+1:])
 	var zero T

@@ -18,30 +18,30 @@ const (
 
 // Growth polls the number of partitions of a topic. It belongs to one goroutine and one connection.
 type Growth struct {
-	answer chan int // of the request under way, capacity 1; nil = there is none
-	asked  int64    // when the last one was sent, by the clock of Peer.Now
-	seen   uint64   // the connection's last announcement
-	owed   int      // successful polls that it still calls for
+	answer    chan int // capacity 1: the result of the poll in flight; nil = none is in flight
+	asked     int64    // when the last poll was sent, by the clock of Peer.Now
+	seen      uint64   // the connection's last announcement
+	pollsLeft int      // successful polls still to be made for that announcement
 }
 
-// NewGrowth is for a connection over which the partitions were learned just now.
-func NewGrowth(now int64) Growth { return Growth{asked: now, owed: pollsPerGrowth} }
+// NewGrowth returns a Growth for a connection on which the number of partitions was just learned.
+func NewGrowth(now int64) Growth { return Growth{asked: now, pollsLeft: pollsPerGrowth} }
 
-// Partitions returns how many there are when an answer has come since it was called last, else 0. It
-// never waits. An answer signals Inbox.Wake of the connection.
+// Partitions returns the number of partitions if a poll was answered since the last call, and otherwise 0. It starts a
+// poll if one is due, and never blocks. A response signals the connection's Inbox.Wake.
 func (g *Growth) Partitions(c *Conn, topic string, now int64) (n int) {
 	select {
 	case n = <-g.answer:
 		if g.answer = nil; n > 0 {
-			g.owed = max(g.owed-1, 0)
+			g.pollsLeft = max(g.pollsLeft-1, 0)
 		}
 	default:
 	}
 	if id := c.growths.Load(); id != g.seen {
-		g.seen, g.owed = id, pollsPerGrowth
+		g.seen, g.pollsLeft = id, pollsPerGrowth
 	}
 	interval := LookEvery
-	if g.owed == 0 && c.Hello.Features&protocol.FeatureGrowth != 0 {
+	if g.pollsLeft == 0 && c.Hello.Features&protocol.FeatureGrowth != 0 {
 		interval = rarePoll
 	}
 	// The margin keeps a caller whose timer has the same period from missing every other turn.
@@ -77,12 +77,12 @@ func (c *Conn) poll(topic string, partition uint32, then func(reply protocol.Ope
 	}}, topic, protocol.Open{Partition: partition, Flags: protocol.OpenNoCreate})
 }
 
-// Scripted tells that the peer has no data directory, so that it is a test double. Such a peer gets no housekeeping
-// requests, which its script would not expect.
+// Scripted reports whether the peer is a test double, which has no data directory and so no node id. Such a peer gets
+// no housekeeping requests, which its script would not expect.
 func (c *Conn) Scripted() bool { return c.Hello.NodeID == 0 }
 
-// Release gives a handle back; 0 is none. Its subscriptions end, and runs that were sent on it are still answered.
-// It neither waits nor calls back, so the caller may hold a lock.
+// Release closes a handle, unless it is 0. Its subscriptions end, and runs that were sent on it are still answered.
+// Release neither blocks nor calls back, so the caller may hold a lock.
 func (c *Conn) Release(handle uint32) {
 	if handle != 0 && !c.Scripted() {
 		c.postClose(handle)

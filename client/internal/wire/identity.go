@@ -17,8 +17,8 @@ type Identity struct {
 	denied bool
 }
 
-// Changed asks for the id of the topic and tells whether it differs from the previous answer. Call it after OPEN and
-// before SUBSCRIBE: if the topic is replaced in between, the handle is refused.
+// Changed requests the topic's id and reports whether it differs from the previous one. Call it after OPEN and before
+// SUBSCRIBE: if the topic is replaced in between, the handle is refused.
 //
 // It is always false for a peer without a data directory, which is a test double, and for a user who may not describe
 // the topic on a broker that does not know protocol.DescribeIdentity.
@@ -52,5 +52,5 @@ func (t *Identity) Changed(ctx context.Context, c *Conn, topic string) (bool, er
 	return changed, nil
 }
 
-// Denied tells that the broker refused to give the id, so that Changed cannot know.
+// Denied reports whether the broker refused to reveal the id, in which case Changed cannot detect a change.
 func (t *Identity) Denied() bool { return t.denied }

@@ -7,57 +7,56 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// Piece is a stretch of a DELIVER run, or what else the broker says to a subscription or a membership.
+// Piece is a part of a DELIVER run, or another event of a subscription or group membership.
 //
-// Ownership: its bytes are valid until Inbox.Done, or until Drop behind Inbox.Hand.
+// Ownership: its bytes are valid until Inbox.Done or, after Inbox.Hand, until Drop.
 type Piece struct {
-	hold  *chunk                // nil = no data
+	chunk *chunk                // the buffer that holds Data; nil = no data
 	Data  []byte                // whole frames, not yet verified
-	Table []byte                // with the first piece of a run of a queue: its lease table; with DeliverStatus: the status
-	Sub   uint32                // subscription of the connection
+	Table []byte                // the lease table, in the first piece of a queue's run; with DeliverStatus, the status
+	Sub   uint32                // the subscription's number on the connection
 	Via   int                   // position of the connection in its Fan; runs of different connections interleave
-	Flags protocol.DeliverFlags // hold behind the last byte of the run
-	End   uint64                // of the partition, as the broker saw it when it sent the run
-	Last  bool                  // the run ends with it
-	Short bool                  // of a run of a queue: it ends early, at a damaged frame header
-	Join  uint32                // number of the GROUP_JOIN that this is a response to; 0 = it is of a subscription
+	Flags protocol.DeliverFlags // they apply after the last byte of the run
+	End   uint64                // the partition's end when the broker sent the run
+	Last  bool                  // this is the last piece of the run
+	Short bool                  // a queue's run ended early, at a damaged frame header
+	Join  uint32                // number of the GROUP_JOIN that this responds to; 0 = the piece belongs to a subscription
 	Push  []byte                // payload of that response
 	Err   error                 // the broker ended the subscription or the membership
 }
 
-// pieceCost is what a piece counts beside its bytes, so that empty ones are bounded too.
+// pieceCost is the overhead that each piece counts toward the limit, so that empty pieces are bounded too.
 const pieceCost = 128 // bytes
 
-// Inbox takes what a connection reads for subscriptions to the loop that consumes it.
+// Inbox passes pieces from a connection's reader to the consumer's loop.
 //
-// Bounds: limit bytes; a broker that sends more than the credit it was given is left waiting in
-// its socket.
+// Bounds: limit bytes. If a broker sends more than its credit, the connection stops reading.
 type Inbox struct {
-	// Wake has an entry when there is something new.
+	// Wake is signaled when there is a new piece or event.
 	Wake chan struct{} // capacity 1
 
 	// immutable
 	limit int
-	room  chan struct{} // capacity 1: something was consumed
+	room  chan struct{} // capacity 1: signaled when bytes are released
 
 	// guarded by mu
 	mu     sync.Mutex
 	pieces []Piece
-	bytes  int     // in pieces and with the consumer
+	bytes  int     // the cost of the queued pieces and of those that the consumer has not released
 	err    error   // why the connection ended
-	conns  []*Conn // of a Fan, which end together; nil = there is only one
+	conns  []*Conn // the connections of a Fan, which end together; nil = there is only one
 }
 
-// NewInbox makes one that holds limit bytes.
+// NewInbox returns an inbox that holds limit bytes.
 func NewInbox(limit int) *Inbox {
 	return &Inbox{limit: limit, Wake: make(chan struct{}, 1), room: make(chan struct{}, 1)}
 }
 
-// cost is what a piece counts.
+// cost returns the bytes that the piece counts toward the limit.
 func (p *Piece) cost() int { return len(p.Data) + len(p.Table) + len(p.Push) + pieceCost }
 
-// put adds a piece. It waits while the inbox is over its limit, until gone is closed, and sets waiting meanwhile.
-func (b *Inbox) put(p Piece, gone <-chan struct{}, waiting *atomic.Bool) {
+// put adds a piece. While the inbox is full, it sets waiting and blocks. It drops the piece if closed is closed first.
+func (b *Inbox) put(p Piece, closed <-chan struct{}, waiting *atomic.Bool) {
 	cost := p.cost()
 	for {
 		b.mu.Lock()
@@ -77,15 +76,15 @@ func (b *Inbox) put(p Piece, gone <-chan struct{}, waiting *atomic.Bool) {
 		select {
 		case <-b.room:
 			waiting.Store(false)
-		case <-gone:
+		case <-closed:
 			p.Drop()
 			return
 		}
 	}
 }
 
-// tie makes a connection end together with the first one and the others.
-func (b *Inbox) tie(first, c *Conn) {
+// addConn adds c to the fan of first, so that all of its connections end together.
+func (b *Inbox) addConn(first, c *Conn) {
 	b.mu.Lock()
 	if b.conns == nil {
 		b.conns = []*Conn{first}
@@ -98,14 +97,14 @@ func (b *Inbox) tie(first, c *Conn) {
 	}
 }
 
-// tied returns the connections that were tied.
-func (b *Inbox) tied() []*Conn {
+// fanConns returns the connections that addConn recorded.
+func (b *Inbox) fanConns() []*Conn {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.conns
 }
 
-// fail says that nothing more will come.
+// fail records the first error, closes the fan's connections and wakes the consumer.
 func (b *Inbox) fail(err error) {
 	b.mu.Lock()
 	if b.err == nil {
@@ -119,8 +118,8 @@ func (b *Inbox) fail(err error) {
 	Signal(b.Wake)
 }
 
-// Take moves all pieces into dst, which it may use up. err is set when the connection ended and
-// nothing is left.
+// Take returns all queued pieces, and keeps dst as the buffer for later ones. err is set only when the connection has
+// ended and no piece is left.
 func (b *Inbox) Take(dst []Piece) (pieces []Piece, err error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -132,15 +131,15 @@ func (b *Inbox) Take(dst []Piece) (pieces []Piece, err error) {
 	return pieces, err
 }
 
-// Drop gives a piece back whose inbox nobody needs any more.
+// Drop releases a piece's buffer without updating the inbox. Use it after Hand, or when the inbox is no longer used.
 func (p *Piece) Drop() {
-	if p.hold != nil {
-		p.hold.release()
+	if p.chunk != nil {
+		p.chunk.release()
 	}
 	*p = Piece{}
 }
 
-// Hand takes a piece off the inbox's account: it is the caller's, who bounds what he holds, and drops it.
+// Hand stops counting a piece toward the limit. The caller must bound the pieces that it holds, and Drop them.
 func (b *Inbox) Hand(p *Piece) {
 	b.mu.Lock()
 	b.bytes -= p.cost()
@@ -148,7 +147,7 @@ func (b *Inbox) Hand(p *Piece) {
 	Signal(b.room)
 }
 
-// Done returns a consumed piece.
+// Done releases a consumed piece.
 func (b *Inbox) Done(p *Piece) {
 	b.mu.Lock()
 	b.bytes -= p.cost()
@@ -157,7 +156,7 @@ func (b *Inbox) Done(p *Piece) {
 	Signal(b.room)
 }
 
-// Signal wakes the reader of a channel of capacity 1.
+// Signal sends on a channel of capacity 1 without blocking.
 func Signal(c chan struct{}) {
 	select {
 	case c <- struct{}{}:

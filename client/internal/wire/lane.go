@@ -6,7 +6,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// Lane is the priority of a message in queues; the zero value is Normal. Package client explains it.
+// Lane is the priority of a message in queues; the zero value is Normal. Package client documents it.
 type Lane uint8
 
 // The lanes; from the highest: Critical, High, Normal, Low, Background.
@@ -16,15 +16,15 @@ const (
 	High
 	Low
 	Background
-	Lanes = iota // how many there are
+	Lanes = iota // the number of lanes
 )
 
-// lanes are their numbers on the wire, where 0 is the highest.
+// lanes maps each Lane to its wire value, where 0 is the highest.
 var lanes = [Lanes]protocol.Lane{
 	Normal: protocol.LaneNormal, Critical: protocol.LaneCritical, High: protocol.LaneHigh, Low: protocol.LaneLow, Background: protocol.LaneBackground,
 }
 
-// LaneOf is the lane of a number on the wire; Normal when it is unknown.
+// LaneOf converts a wire value to a Lane. An unknown value is Normal.
 func LaneOf(l protocol.Lane) Lane {
 	for lane, number := range lanes {
 		if number == l {
@@ -34,7 +34,7 @@ func LaneOf(l protocol.Lane) Lane {
 	return Normal
 }
 
-// Number is the lane as the wire says it. It is one of the lanes above.
+// Number returns the wire value. l must be a valid lane.
 func (l Lane) Number() protocol.Lane { return lanes[l] }
 
 // String names the lane.

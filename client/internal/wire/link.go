@@ -10,14 +10,13 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// Link is the connection that producers and requests share. It is made anew whenever it ends,
-// until Close.
+// Link is the connection that producers and requests share. It reconnects until Close.
 //
 // Ownership: safe for concurrent use.
 type Link struct {
 	// immutable
 	peer *Peer
-	wg   sync.WaitGroup // the goroutines of keepUp, steer and keepDirect
+	wg   sync.WaitGroup // the goroutines of reconnectLoop, routingLoop and keepDirect
 
 	// guarded by mu
 	mu    sync.Mutex
@@ -25,7 +24,7 @@ type Link struct {
 	up    chan struct{} // closed while conn is set
 	last  error         // why there is no connection
 	lines map[Line]struct{}
-	steering
+	routingState
 }
 
 // Link connects for the first time; after that the link reconnects by itself.
@@ -39,11 +38,11 @@ func (p *Peer) Link(ctx context.Context) (*Link, error) {
 	l := &Link{peer: p, up: make(chan struct{}), lines: make(map[Line]struct{})}
 	l.wg.Add(1)
 	l.attach(c)
-	go l.keepUp(c)
+	go l.reconnectLoop(c)
 	return l, nil
 }
 
-// Close ends the link of a peer that was closed.
+// Close closes the link and waits for its goroutines. Call Peer.Close first.
 func (l *Link) Close() {
 	l.mu.Lock()
 	c := l.conn
@@ -54,16 +53,16 @@ func (l *Link) Close() {
 	l.wg.Wait()
 }
 
-// keepUp keeps the shared connection up until Close.
-func (l *Link) keepUp(c *Conn) {
+// reconnectLoop replaces the shared connection whenever it ends, until Close.
+func (l *Link) reconnectLoop(c *Conn) {
 	defer l.wg.Done()
 	pause := l.peer.NewBackoff()
 	for {
 		since := l.peer.Now()
 		err := c.Join()
-		l.abandon(c)
+		l.failIdleConns(c)
 		l.detach(c, err)
-		useful := l.peer.BackoffHigh // a connection that lasts so long ends the backoff
+		useful := l.peer.BackoffHigh // a connection that lasts this long resets the backoff
 		if c.replaceable() {
 			useful = min(useful, 2*l.peer.BackoffLow) // the failure of one node says little about the next
 		}
@@ -83,14 +82,14 @@ func (l *Link) keepUp(c *Conn) {
 				break
 			}
 			l.mu.Lock()
-			if l.last = err; Hopeless(err) { // who waits for a connection need not wait longer
+			if l.last = err; Hopeless(err) { // wake the callers of Conn, so that they fail now
 				close(l.up)
 				l.up = make(chan struct{})
 			}
 			l.mu.Unlock()
 		}
 		l.attach(c)
-		if l.peer.Life.Err() != nil { // Close came when there was no connection to end
+		if l.peer.Life.Err() != nil { // Close ran while there was no connection to close
 			c.Fail(ErrClosed)
 		}
 	}
@@ -101,7 +100,7 @@ func (l *Link) attach(c *Conn) {
 	l.mu.Lock()
 	l.conn, l.last = c, nil
 	close(l.up)
-	l.startSteering(c)
+	l.startRouting(c)
 	lines := l.allLines()
 	l.mu.Unlock()
 	l.peer.Greeted(c)
@@ -110,7 +109,7 @@ func (l *Link) attach(c *Conn) {
 	}
 }
 
-// detach takes the shared connection away after it was joined.
+// detach clears the shared connection after it was joined, and notifies the lines.
 func (l *Link) detach(c *Conn, err error) {
 	l.mu.Lock()
 	l.conn, l.last, l.up = nil, err, make(chan struct{})
@@ -121,7 +120,7 @@ func (l *Link) detach(c *Conn, err error) {
 	}
 }
 
-// allLines lists the lines. With mu.
+// allLines lists the lines. The caller holds mu.
 func (l *Link) allLines() (lines []Line) {
 	for line := range l.lines {
 		lines = append(lines, line)
@@ -129,7 +128,7 @@ func (l *Link) allLines() (lines []Line) {
 	return lines
 }
 
-// Add calls Rerouted of a line, now and whenever connections or routes change.
+// Add registers a line. Its Rerouted is called now, and whenever connections or routes change.
 func (l *Link) Add(line Line) {
 	l.mu.Lock()
 	l.lines[line] = struct{}{}
@@ -137,14 +136,14 @@ func (l *Link) Add(line Line) {
 	line.Rerouted()
 }
 
-// Remove ends what Add began.
+// Remove unregisters a line.
 func (l *Link) Remove(line Line) {
 	l.mu.Lock()
 	delete(l.lines, line)
 	l.mu.Unlock()
 }
 
-// Trouble is why there is no connection; nil while there is one.
+// Trouble returns why there is no connection, or nil while there is one.
 func (l *Link) Trouble() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -153,7 +152,7 @@ func (l *Link) Trouble() error {
 
 // Conn waits for the shared connection.
 //
-// Errors: the context's, with what went wrong last; the refusal of a broker that does not let the client in; ErrClosed.
+// Errors: the context's, with the last connection error; a permanent refusal by the broker; ErrClosed.
 func (l *Link) Conn(ctx context.Context) (*Conn, error) {
 	for {
 		l.mu.Lock()
@@ -173,13 +172,13 @@ func (l *Link) Conn(ctx context.Context) (*Conn, error) {
 		case <-l.peer.Life.Done():
 			return nil, ErrClosed
 		case <-ctx.Done():
-			return nil, late(ctx, l.Trouble())
+			return nil, contextError(ctx, l.Trouble())
 		}
 	}
 }
 
-// late is the error of a call whose context ended, with what went wrong before.
-func late(ctx context.Context, last error) error {
+// contextError returns the error of ctx, together with the last error before it ended.
+func contextError(ctx context.Context, last error) error {
 	if last == nil {
 		return ctx.Err()
 	}
@@ -194,15 +193,15 @@ func withDoubt(earlier, err error) error {
 	return fmt.Errorf("%w; then: %w", earlier, err)
 }
 
-// changes reports whether a repeatable request has an effect that its caller must know of.
-func changes(op protocol.Opcode) bool {
+// hasEffect reports whether a repeatable request changes state, so that an unknown outcome must be reported.
+func hasEffect(op protocol.Opcode) bool {
 	row := operation.Of(op)
 	return row.RepeatableWrite() || row.Audit == operation.Changes || op == protocol.OpSubscriptionCreate
 }
 
-// Request asks the broker until it answers, ctx ends or RequestTimeout passes. What may be sent
-// again is, after a lost connection or a refusal that says so. flags are those of the opcode.
-// The creation of a topic returns NO_SPACE at once, because a full disk usually needs an operator.
+// Request sends a request and returns the response, within ctx and RequestTimeout. It retries after a retriable
+// refusal, and after a lost connection if the request is safe to repeat. flags are specific to the opcode. The
+// creation of a topic returns NO_SPACE at once, because a full disk usually needs an operator.
 //
 // Errors: the broker's refusal; UnknownOutcome when the connection ended and a repeat could do harm,
 // and beside any other error after an attempt of a repeatable write may have taken effect; those of Conn.
@@ -224,10 +223,10 @@ func (l *Link) Request(ctx context.Context, op protocol.Opcode, flags uint16, to
 		case err == nil:
 			return reply, nil
 		case ctx.Err() != nil:
-			return nil, fmt.Errorf("client: %v: %w", op, late(ctx, last))
+			return nil, fmt.Errorf("client: %v: %w", op, contextError(ctx, last))
 		case errors.Is(err, ErrDisconnected) && k.Sent() && !operation.Of(op).Repeatable(flags):
 			return nil, fmt.Errorf("client: %v: %w: %w", op, protocol.UnknownOutcome, err)
-		case errors.Is(err, ErrDisconnected) && k.Sent() && changes(op):
+		case errors.Is(err, ErrDisconnected) && k.Sent() && hasEffect(op):
 			err = fmt.Errorf("%w: %w", protocol.UnknownOutcome, err)
 		case operation.Of(op).RepeatableWrite() && errors.Is(err, protocol.UnknownOutcome):
 		case !Retriable(err), op == protocol.OpTopicCreate && errors.Is(err, protocol.NoSpace):
@@ -240,7 +239,7 @@ func (l *Link) Request(ctx context.Context, op protocol.Opcode, flags uint16, to
 			if l.peer.Life.Err() != nil {
 				return nil, withDoubt(last, ErrClosed)
 			}
-			return nil, fmt.Errorf("client: %v: %w", op, late(ctx, last))
+			return nil, fmt.Errorf("client: %v: %w", op, contextError(ctx, last))
 		}
 	}
 }

@@ -35,29 +35,29 @@ type nodes struct {
 	preferred string // the address that is tried first; empty = the first given one
 	id        uint64 // the node id of the first connection, which all nodes of a cluster share
 	idFrom    string // the given address that reported it; empty = none yet
-	members   []*member
+	members   []*clusterNode
 	drained   map[string]int64 // when an address was last left with runs in flight
 }
 
-// member is a node of the cluster, and the results of connecting to its advertised address.
-type member struct {
+// clusterNode is a member of the cluster, with the results of connecting to its advertised address.
+type clusterNode struct {
 	clusterinfo.RouteNode
 	proven   bool          // a connection has succeeded
-	took     time.Duration // the last handshake that succeeded
-	failures int           // since then
-	hangs    bool          // the last attempt timed out
-	retryAt  int64
+	took     time.Duration // duration of the last successful handshake
+	failures int           // failed attempts since then
+	timedOut bool          // the last attempt timed out
+	retryAt  int64         // the earliest time for the next attempt
 }
 
-// doubtful reports that the address has been tried and has never worked.
-func (m *member) doubtful() bool { return !m.proven && m.failures > 0 }
+// neverReached reports whether the address has been tried and has never worked.
+func (m *clusterNode) neverReached() bool { return !m.proven && m.failures > 0 }
 
 // learn replaces the members. local says that the list came from this machine. Otherwise a loopback address in it means
 // another machine, and is ignored.
 func (n *nodes) learn(list []clusterinfo.RouteNode, local bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	members := make([]*member, 0, len(list))
+	members := make([]*clusterNode, 0, len(list))
 	for _, node := range list {
 		host, _, err := net.SplitHostPort(node.Client)
 		if err != nil || !local && namesThisMachine(host) {
@@ -66,9 +66,9 @@ func (n *nodes) learn(list []clusterinfo.RouteNode, local bool) {
 		m := n.find(node.ID)
 		switch {
 		case m == nil || m.Client != node.Client:
-			m = new(member)
-		case node.Up && !m.Up: // its failures are explained
-			m.failures, m.hangs, m.retryAt = 0, false, 0
+			m = new(clusterNode)
+		case node.Up && !m.Up: // it was down, which explains its failures
+			m.failures, m.timedOut, m.retryAt = 0, false, 0
 		}
 		m.RouteNode = node
 		members = append(members, m)
@@ -84,8 +84,8 @@ func namesThisMachine(host string) bool {
 	return ip.IsLoopback() || ip.Unmap().IsUnspecified()
 }
 
-// find returns a member, or nil. With mu.
-func (n *nodes) find(id uint64) *member {
+// find returns a member, or nil. The caller holds mu.
+func (n *nodes) find(id uint64) *clusterNode {
 	for _, m := range n.members {
 		if m.ID == id {
 			return m
@@ -94,14 +94,14 @@ func (n *nodes) find(id uint64) *member {
 	return nil
 }
 
-// member returns a copy of a member. ok is false if it is unknown or has no usable address.
-func (n *nodes) member(id uint64) (_ member, ok bool) {
+// lookup returns a copy of a member. ok is false if it is unknown or has no usable address.
+func (n *nodes) lookup(id uint64) (_ clusterNode, ok bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if m := n.find(id); m != nil {
 		return *m, true
 	}
-	return member{}, false
+	return clusterNode{}, false
 }
 
 // reached records a successful connection to a member.
@@ -109,7 +109,7 @@ func (n *nodes) reached(id uint64, took time.Duration) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if m := n.find(id); m != nil {
-		*m = member{RouteNode: m.RouteNode, proven: true, took: took}
+		*m = clusterNode{RouteNode: m.RouteNode, proven: true, took: took}
 	}
 }
 
@@ -129,11 +129,11 @@ func (n *nodes) failed(id uint64, timedOut bool, now int64) (first bool) {
 	if timedOut && !m.proven {
 		pause = max(pause, longest/4)
 	}
-	m.failures, m.hangs, m.retryAt = m.failures+1, timedOut, now+int64(pause)
+	m.failures, m.timedOut, m.retryAt = m.failures+1, timedOut, now+int64(pause)
 	return m.failures == 1
 }
 
-// reserveProbe reports whether a member is due for another attempt, and if so puts off the next one until then.
+// reserveProbe reports whether a member is due for another attempt, and if so postpones the next one until then.
 func (n *nodes) reserveProbe(id uint64, now, then int64) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -152,31 +152,31 @@ func (n *nodes) alternative(node uint64) bool {
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return slices.ContainsFunc(n.members, func(m *member) bool { return m.ID != node && !m.doubtful() })
+	return slices.ContainsFunc(n.members, func(m *clusterNode) bool { return m.ID != node && !m.neverReached() })
 }
 
 // candidates returns the addresses that Connect tries, in order, and the members among them by address. Advertised
-// addresses follow the given ones, those with the fewest failures first. One that hangs is left out until it is due.
-func (n *nodes) candidates(now int64) (addrs []string, advertised map[string]member) {
+// addresses follow the given ones, those with the fewest failures first. One that timed out is omitted until retryAt.
+func (n *nodes) candidates(now int64) (addrs []string, advertised map[string]clusterNode) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	list := slices.DeleteFunc(slices.Clone(n.members), func(m *member) bool {
-		return slices.Contains(n.given, m.Client) || m.hangs && now < m.retryAt
+	list := slices.DeleteFunc(slices.Clone(n.members), func(m *clusterNode) bool {
+		return slices.Contains(n.given, m.Client) || m.timedOut && now < m.retryAt
 	})
-	rank := func(m *member) int {
+	rank := func(m *clusterNode) int {
 		if m.Client == n.preferred {
 			return -1
 		}
 		return m.failures
 	}
-	slices.SortStableFunc(list, func(a, b *member) int { return rank(a) - rank(b) })
+	slices.SortStableFunc(list, func(a, b *clusterNode) int { return rank(a) - rank(b) })
 	addrs = slices.Clone(n.given)
 	for _, m := range list {
 		if len(advertised) == maxFallbacks || slices.Contains(addrs, m.Client) {
 			continue
 		}
 		if advertised == nil {
-			advertised = make(map[string]member)
+			advertised = make(map[string]clusterNode)
 		}
 		addrs, advertised[m.Client] = append(addrs, m.Client), *m
 	}
@@ -222,8 +222,8 @@ func (n *nodes) reserveDrain(addr string, now int64) bool {
 	return true
 }
 
-// checkID refuses a broker that does not share its data with the one reached first. That one itself may change its
-// id, as the broker of a single address may, unless the address is dialed because it was advertised.
+// checkID refuses a broker that is not in the same cluster as the one reached first. The first address itself may
+// change its id, as the broker of a single address may, unless it is dialed as an advertised address.
 func (n *nodes) checkID(addr string, id uint64, advertised bool) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()

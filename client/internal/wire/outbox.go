@@ -7,16 +7,15 @@ import (
 )
 
 const (
-	writeSize   = 1 << 20  // bytes of one write; then control frames have their turn
-	scratchSize = 64 << 10 // bytes; small frames are gathered so that they need no iovec each
+	writeSize   = 1 << 20  // bytes after which the outbox is flushed
+	scratchSize = 64 << 10 // bytes; small frames are copied together so that they share an iovec
 	smallFrame  = 2 << 10  // bytes
 	maxVec      = 1024     // buffers of one writev
 )
 
-// outbox gathers what one write sends. Large frames are written from where they lie.
+// outbox collects the buffers of one write. Small frames are copied, and large ones are written in place.
 //
-// Ownership: whoever owns the writing of a connection. What was added must stay unchanged until
-// flush returns.
+// Ownership: the goroutine that set Conn.writing. Added bytes must stay unchanged until flush returns.
 type outbox struct {
 	nc      net.Conn
 	scratch []byte
@@ -25,24 +24,24 @@ type outbox struct {
 	bufs    net.Buffers // a field so that WriteTo does not move it to the heap
 	size    int
 
-	control []byte // the buffer that conn.control was swapped with
-	ready   []Line // likewise
-	none    []*Run // of level none: done when they are written
+	control []byte // swapped with Conn.control
+	ready   []Line // swapped with Conn.ready
+	none    []*Run // runs of level none, which complete when they are written
 
-	first struct { // where the slices begin, for the reason of Slot
+	first struct { // initial storage of the slices; see Slot
 		ready   [2][1]Line
 		vec     Slot[[]byte]
 		scratch [256]byte
 	}
 }
 
-// init makes o the outbox of nc, and returns the buffer that ready is swapped with.
+// init binds o to nc, and returns the initial buffer for Conn.ready.
 func (o *outbox) init(nc net.Conn) []Line {
 	o.nc, o.scratch, o.ready = nc, o.first.scratch[:0], o.first.ready[0][:0]
 	return o.first.ready[1][:0]
 }
 
-// add appends b to what is to be written.
+// add appends b to the next write. It flushes first if the outbox is full.
 func (o *outbox) add(b []byte) error {
 	if len(o.vec) >= maxVec-2 || len(b) <= smallFrame && len(o.scratch)+len(b) > scratchSize {
 		if err := o.flush(); err != nil {
@@ -51,7 +50,7 @@ func (o *outbox) add(b []byte) error {
 	}
 	o.size += len(b)
 	if len(b) <= smallFrame {
-		o.scratch = append(o.scratch, b...) // where it grows, vec keeps the bytes that it has
+		o.scratch = append(o.scratch, b...) // if scratch is reallocated, vec still refers to the old bytes
 		return nil
 	}
 	o.closeScratch()
@@ -59,7 +58,7 @@ func (o *outbox) add(b []byte) error {
 	return nil
 }
 
-// closeScratch makes a buffer of the scratch bytes added since the last one.
+// closeScratch appends to vec the scratch bytes that it does not cover yet.
 func (o *outbox) closeScratch() {
 	if len(o.scratch) > o.tail {
 		o.vec = o.first.vec.Append(o.vec, o.scratch[o.tail:])
@@ -67,7 +66,7 @@ func (o *outbox) closeScratch() {
 	}
 }
 
-// flush writes what was added.
+// flush writes the added bytes.
 func (o *outbox) flush() error {
 	o.closeScratch()
 	if o.size == 0 {
@@ -85,19 +84,18 @@ func (o *outbox) flush() error {
 	return err
 }
 
-// Enqueue marks a line as having something to send. When nothing is unanswered on the
-// connection its socket is empty and takes a run at once: with now, the caller writes it, which
-// saves the way over another goroutine.
+// Enqueue adds a line to the ready list. If now is true and the connection is idle, the caller writes the run inline,
+// which saves a goroutine switch. With no run unanswered, the socket buffer is empty and accepts the run at once.
 func (c *Conn) Enqueue(l Line, now bool) {
 	c.mu.Lock()
 	before := c.ready
 	if c.ready = append(before, l); len(before) == cap(before) {
-		clear(before) // it may lie in the outbox, and would keep its line alive
+		clear(before) // the old array may be part of the outbox, and would keep its line alive
 	}
 	now = now && c.tcp && !c.writing && c.unacked == 0 && len(c.ready) == 1 && len(c.control) == 0 && c.err == nil
 	if now {
 		c.writing = true
-		c.wg.Add(1) // before err is set, so before anybody waits
+		c.wg.Add(1) // err is nil, so Join is not waiting yet
 	}
 	c.mu.Unlock()
 	if !now {
@@ -106,11 +104,12 @@ func (c *Conn) Enqueue(l Line, now bool) {
 	}
 	defer c.wg.Done()
 	_, err := c.writeReady()
-	c.disown(err)
+	c.releaseOutbox(err)
 }
 
-// own takes the outbox; false when somebody has it, who will wake the write goroutine again.
-func (c *Conn) own() bool {
+// acquireOutbox takes ownership of the outbox. It returns false if an inline writer has it; that writer wakes
+// writeLoop again if necessary.
+func (c *Conn) acquireOutbox() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.writing {
@@ -120,8 +119,9 @@ func (c *Conn) own() bool {
 	return true
 }
 
-// disown gives the outbox up and sees to it that what came meanwhile is written.
-func (c *Conn) disown(err error) {
+// releaseOutbox gives up the outbox. It fails the connection if err is not nil, and otherwise wakes writeLoop if more
+// was queued meanwhile.
+func (c *Conn) releaseOutbox(err error) {
 	c.mu.Lock()
 	c.writing = false
 	more := len(c.ready)+len(c.control) > 0
@@ -133,32 +133,31 @@ func (c *Conn) disown(err error) {
 	}
 }
 
-// write sends whatever is there whenever it was woken, until the connection ends. While one
-// write is under way, what comes meanwhile gathers for the next.
-func (c *Conn) write() {
+// writeLoop writes control frames and runs whenever it is woken, until the connection ends. Data that is queued during
+// one write is batched into the next.
+func (c *Conn) writeLoop() {
 	defer c.wg.Done()
 	for {
 		select {
 		case <-c.wake:
-		case <-c.gone:
+		case <-c.closed:
 			return
 		}
-		if !c.own() {
+		if !c.acquireOutbox() {
 			continue
 		}
 		more, err := true, error(nil)
 		for more && err == nil {
 			more, err = c.writeReady()
 		}
-		c.disown(err)
+		c.releaseOutbox(err)
 		if err != nil {
 			return
 		}
 	}
 }
 
-// writeReady writes the control frames and one round of the ready lines; false when there
-// were none.
+// writeReady writes the control frames and one run of each ready line. It returns false if nothing was queued.
 func (c *Conn) writeReady() (bool, error) {
 	o := &c.out
 	c.mu.Lock()
@@ -177,7 +176,7 @@ func (c *Conn) writeReady() (bool, error) {
 	}
 	for _, l := range o.ready {
 		r, more := l.Take(c, draining)
-		if more { // next round, so that control frames and other lines have their turn
+		if more { // in the next round, so that control frames and other lines are not starved
 			c.Enqueue(l, false)
 		}
 		if r == nil {
@@ -192,7 +191,7 @@ func (c *Conn) writeReady() (bool, error) {
 	return true, err
 }
 
-// send enters a run among the unanswered ones of its handle and adds it to the outbox.
+// send adds a run to the outbox, and records it as in flight unless its level is none.
 func (c *Conn) send(r *Run) error {
 	c.mu.Lock()
 	c.lastRun++
@@ -223,7 +222,7 @@ func (c *Conn) send(r *Run) error {
 	return nil
 }
 
-// flush writes the outbox. Runs of level none are done with it.
+// flush writes the outbox, and completes the runs of level none.
 func (c *Conn) flush() error {
 	c.writes.Add(1)
 	if err := c.out.flush(); err != nil {

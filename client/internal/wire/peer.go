@@ -2,7 +2,7 @@
 // messages, and an Inbox receives the data of subscriptions. A Peer holds what all connections to one broker or
 // cluster share.
 //
-//	Call, Line → Link → Conn ⇄ broker   shared, made anew when it ends
+//	Call, Line → Link → Conn ⇄ broker   shared, reconnects automatically
 //	     Inbox ← Stream ← Conn ⇄ broker   one for each reader and consumer
 //
 // With routing, a Link and the Fan of a stream also have a Conn to each other node that leads one of their partitions.
@@ -18,15 +18,15 @@ import (
 	"time"
 )
 
-// Config says how connections are made.
+// Config configures the connections of a Peer.
 type Config struct {
-	Name string // of the program, for the broker's logs
+	Name string // the program's name, for the broker's logs
 	Credentials
 	Dial           func(ctx context.Context, network, addr string) (net.Conn, error)
-	DialTimeout    time.Duration // of one attempt, TLS, HELLO and AUTH included
-	RequestTimeout time.Duration // of one request, repeats included
+	DialTimeout    time.Duration // for one attempt, including TLS, HELLO and AUTH
+	RequestTimeout time.Duration // for one request, including retries
 	SilenceTimeout time.Duration // without input on a connection; 0 = 2.5 ping intervals of the broker
-	BackoffLow     time.Duration // pauses between attempts
+	BackoffLow     time.Duration // the range of delays between attempts
 	BackoffHigh    time.Duration
 	Log            *slog.Logger
 	Routing        bool // connect to the addresses that a cluster advertises
@@ -36,21 +36,21 @@ type Config struct {
 	Disconnected func(addr string, err error, retryIn time.Duration)
 }
 
-// Peer is the broker as all connections to it see it: where it is, how it is reached, and the
-// streams, which are the connections of readers and consumers.
+// Peer is the state that all connections to one broker or cluster share: its addresses, the configuration, and the set
+// of streams. A stream is the connection of a reader or consumer.
 //
 // Ownership: safe for concurrent use.
 type Peer struct {
 	// immutable
 	Config
 	Addr  string          // one address, or a comma-separated list
-	Life  context.Context // ends with Close
+	Life  context.Context // cancelled by Close
 	end   context.CancelFunc
 	start time.Time
 
-	nodes    nodes
-	took     atomic.Int64   // ns that the last handshake of Connect with a cluster took
-	reaching sync.WaitGroup // the goroutines of reachAside
+	nodes   nodes
+	took    atomic.Int64   // ns that the last handshake of Connect with a cluster took
+	dialing sync.WaitGroup // the goroutines of dialNodeAsync
 
 	withoutBOM atomic.Bool // the broker last accepted the password without a byte order mark
 
@@ -60,20 +60,21 @@ type Peer struct {
 	closed  bool
 }
 
-// NewPeer names a broker, or several nodes of a cluster; nothing is sent. ctx lends its values, not its end.
+// NewPeer returns a Peer for a broker or several nodes of a cluster. It does not connect. It keeps the values of ctx
+// but ignores its cancellation.
 func NewPeer(ctx context.Context, cfg Config, addrs ...string) *Peer {
 	p := &Peer{Config: cfg, Addr: strings.Join(addrs, ","), nodes: nodes{given: addrs}, start: time.Now(), streams: make(map[*Conn]struct{})}
 	p.Life, p.end = context.WithCancel(context.WithoutCancel(ctx))
 	return p
 }
 
-// Now is the client's clock in ns: it counts from NewPeer and never jumps.
+// Now returns the client's monotonic clock, in ns since NewPeer.
 func (p *Peer) Now() int64 { return int64(time.Since(p.start)) }
 
-// NewBackoff returns the pauses between attempts.
+// NewBackoff returns a Backoff with the configured range.
 func (p *Peer) NewBackoff() Backoff { return Backoff{low: p.BackoffLow, high: p.BackoffHigh} }
 
-// Close ends what waits for the broker, and the streams, with ErrClosed.
+// Close cancels Life, fails all streams with ErrClosed, and waits for their goroutines.
 func (p *Peer) Close() {
 	p.mu.Lock()
 	p.closed = true
@@ -87,7 +88,7 @@ func (p *Peer) Close() {
 		c.Fail(ErrClosed)
 		c.wg.Wait()
 	}
-	p.reaching.Wait()
+	p.dialing.Wait()
 }
 
 // Stream makes the connection of a reader or a consumer. EndStream ends it.
@@ -118,7 +119,7 @@ func (p *Peer) EndStream(c *Conn) {
 	c.Fail(ErrClosed)
 	c.Join()
 	if c.inbox != nil {
-		for _, other := range c.inbox.tied() {
+		for _, other := range c.inbox.fanConns() {
 			if other != c {
 				other.Fail(ErrClosed)
 				other.Join()
@@ -130,7 +131,7 @@ func (p *Peer) EndStream(c *Conn) {
 	p.mu.Unlock()
 }
 
-// Pause waits; false when ctx or the life of the peer ended.
+// Pause sleeps for d. It returns false if ctx ends or the peer is closed first.
 func (p *Peer) Pause(ctx context.Context, d time.Duration) bool {
 	t := time.NewTimer(d)
 	defer t.Stop()
@@ -143,7 +144,7 @@ func (p *Peer) Pause(ctx context.Context, d time.Duration) bool {
 	return false
 }
 
-// Report tells log and hook about a connection that ended or could not be made.
+// Report logs a lost connection or a failed attempt, and calls the Disconnected hook.
 func (p *Peer) Report(err error, retryIn time.Duration) {
 	p.Log.Warn("not connected", "addr", p.Addr, "err", err, "retry_in", retryIn)
 	if p.Disconnected != nil {
@@ -151,7 +152,7 @@ func (p *Peer) Report(err error, retryIn time.Duration) {
 	}
 }
 
-// Greeted tells log and hook about a new connection.
+// Greeted logs a new connection, and calls the Connected hook.
 func (p *Peer) Greeted(c *Conn) {
 	p.Log.Info("connected", "addr", c.addr, "server", c.Hello.Server, "version", c.Hello.ServerVersion)
 	if p.Connected != nil {

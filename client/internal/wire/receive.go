@@ -8,11 +8,11 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// read cuts frames and hands them to whom they are for, until the connection ends.
-func (c *Conn) read() {
+// readLoop reads and dispatches frames until the connection ends.
+func (c *Conn) readLoop() {
 	defer c.wg.Done()
 	for {
-		f, err := c.cut.cut(c.runLeft)
+		f, err := c.frames.next(c.runLeft)
 		if c.damagedGrant(f, err) {
 			if err = c.skipRun(len(f)); err == nil {
 				continue
@@ -22,20 +22,21 @@ func (c *Conn) read() {
 			err = c.handle(f)
 		}
 		if err == nil && f == nil {
-			c.handOver(false)
-			err = c.cut.fill()
+			c.emitPiece(false)
+			err = c.frames.fill()
 			c.reads.Add(1)
 		}
 		if err != nil {
-			c.handOver(false)
+			c.emitPiece(false)
 			c.Fail(err)
 			return
 		}
 	}
 }
 
-// damagedGrant tells whether, inside a run of a queue, what cut returned shows that no DATA frame begins where one must.
-// The broker has read the first header of such a run itself, so a bad one there is not damage on its disk.
+// damagedGrant reports whether the result of frameReader.next shows that no valid DATA frame starts at this position
+// in a queue's run. The broker has read the run's first header itself, so a bad header there is not damage on its
+// disk.
 func (c *Conn) damagedGrant(f []byte, err error) bool {
 	if c.runLeft == 0 || c.runLeft == c.run.RunBytes() || c.run.DeliverFlags()&protocol.DeliverLeases == 0 {
 		return false
@@ -43,21 +44,20 @@ func (c *Conn) damagedGrant(f []byte, err error) bool {
 	return err != nil || c.runLeft < protocol.HeaderSize || f != nil && (protocol.HeaderOf(f).Magic() != protocol.MagicData || len(f) > int(c.runLeft))
 }
 
-// skipRun discards the rest of a run, beginning with the taken bytes that were cut last. Ending the connection instead
-// would also lose the runs that follow, and each of their messages an attempt.
+// skipRun discards the rest of a run, including the taken bytes that frameReader.next returned last. Closing the
+// connection instead would also lose the following runs, and cost each of their messages an attempt.
 func (c *Conn) skipRun(taken int) error {
-	c.cut.pos -= taken
-	c.handOver(false)
-	if err := c.cut.skip(int(c.runLeft)); err != nil {
+	c.frames.pos -= taken
+	c.emitPiece(false)
+	if err := c.frames.skip(int(c.runLeft)); err != nil {
 		return err
 	}
 	c.runLeft, c.piece.Short = 0, true
-	c.handOver(true)
+	c.emitPiece(true)
 	return nil
 }
 
-// handle takes one frame. Its bytes are valid until the next fill, those of DATA as long as the
-// chunk is held.
+// handle dispatches one frame. Its bytes are valid until the next fill, or for DATA while the chunk is referenced.
 func (c *Conn) handle(f []byte) error {
 	h := protocol.HeaderOf(f)
 	if h.Magic() == protocol.MagicData {
@@ -83,7 +83,7 @@ func (c *Conn) handle(f []byte) error {
 		pong.PutPing(protocol.MagicPong, h.Timestamp(), h.Correlation())
 		c.Post(pong[:])
 	case protocol.MagicPong:
-		if k := c.answered(h.Correlation()); k != nil {
+		if k := c.takeCall(h.Correlation()); k != nil {
 			k.finish(nil, nil)
 		}
 	default:
@@ -94,8 +94,8 @@ func (c *Conn) handle(f []byte) error {
 	return nil
 }
 
-// answered takes the call of a correlation number out of the table; nil when nobody waits.
-func (c *Conn) answered(correlation uint64) *Call {
+// takeCall removes and returns the pending call with a correlation number, or nil.
+func (c *Conn) takeCall(correlation uint64) *Call {
 	c.mu.Lock()
 	k := c.calls[correlation]
 	delete(c.calls, correlation)
@@ -109,11 +109,11 @@ func (c *Conn) response(h *protocol.Header, payload []byte) error {
 		defer c.noQuorum(err)
 	}
 	if c.inbox != nil && h.Opcode() == protocol.OpGroupJoin && h.Correlation()&joinBit != 0 {
-		c.handOver(false)
+		c.emitPiece(false)
 		c.put(Piece{Join: uint32(h.Correlation()), Push: bytes.Clone(payload), Err: err})
 		return nil
 	}
-	if k := c.answered(h.Correlation()); k != nil {
+	if k := c.takeCall(h.Correlation()); k != nil {
 		k.Pause, k.items = time.Duration(h.ThrottleMillis())*time.Millisecond, h.RecordCount()
 		k.finish(append([]byte(nil), payload...), err)
 		c.maybeDrained()
@@ -121,20 +121,20 @@ func (c *Conn) response(h *protocol.Header, payload []byte) error {
 	}
 	subscribed := h.Opcode() == protocol.OpSubscribe || h.Opcode() == protocol.OpQueueSubscribe || h.Opcode() == protocol.OpPoolSubscribe || h.Opcode() == protocol.OpGroupSubscribe
 	if c.inbox != nil && subscribed && h.Correlation()&subscriptionBit != 0 && err != nil {
-		c.handOver(false)
+		c.emitPiece(false)
 		c.put(Piece{Sub: uint32(h.Correlation()), Err: err})
 	}
-	return nil // a response that nobody waits for any more
+	return nil // the caller no longer waits
 }
 
-// ack answers the oldest run of a handle, or a part of it.
+// ack applies an ACK to the oldest run of its handle, and notifies the line after the run's last ACK.
 func (c *Conn) ack(h *protocol.Header, payload []byte) error {
 	more := h.AckFlags()&protocol.AckMore != 0
 	c.mu.Lock()
 	r := c.sent.oldest(h.Handle(), !more)
 	if r == nil {
 		c.mu.Unlock()
-		return nil // for a run of level none, which waits for nothing
+		return nil // for a run of level none, which is not tracked
 	}
 	if !more {
 		c.unacked--
@@ -165,36 +165,35 @@ func (c *Conn) deliver(h *protocol.Header, f []byte) error {
 		c.table = bytes.Clone(f[protocol.HeaderSize+int(h.KeySize()):])
 	}
 	if c.runLeft == 0 {
-		c.handOver(true)
+		c.emitPiece(true)
 	}
 	return nil
 }
 
-// data adds a frame to the piece that is being gathered.
+// data adds a DATA frame to the current piece.
 func (c *Conn) data(f []byte) error {
 	if c.runLeft == 0 {
 		return unexpected(f)
 	}
 	p := &c.piece
-	if p.hold == nil {
-		p.hold = c.cut.cur
-		p.hold.refs.Add(1)
+	if p.chunk == nil {
+		p.chunk = c.frames.cur
+		p.chunk.refs.Add(1)
 		p.Data = f[:len(f):len(f)]
 	} else {
-		end := c.cut.pos
-		p.Data = c.cut.cur.buf[end-len(p.Data)-len(f) : end : end]
+		end := c.frames.pos
+		p.Data = c.frames.cur.buf[end-len(p.Data)-len(f) : end : end]
 	}
 	if c.runLeft -= uint32(len(f)); c.runLeft == 0 {
-		c.handOver(true)
+		c.emitPiece(true)
 	}
 	return nil
 }
 
-// handOver gives what was gathered to the reader. A piece never spans two chunks: it is handed
-// over before more is read.
-func (c *Conn) handOver(last bool) {
+// emitPiece puts the current piece into the inbox. It is called before every fill, so a piece never spans two chunks.
+func (c *Conn) emitPiece(last bool) {
 	p := &c.piece
-	if p.hold == nil && c.table == nil && !last {
+	if p.chunk == nil && c.table == nil && !last {
 		return
 	}
 	p.Table, c.table = c.table, nil
@@ -205,26 +204,25 @@ func (c *Conn) handOver(last bool) {
 
 func (c *Conn) put(p Piece) {
 	p.Via = c.via
-	c.inbox.put(p, c.gone, &c.waiting)
+	c.inbox.put(p, c.closed, &c.waiting)
 }
 
-// goAway stops sending: the connection ends when what is in flight was answered and nobody keeps it, or when
-// the drain time is over.
+// goAway handles GOAWAY by draining the connection.
 func (c *Conn) goAway(f []byte) {
 	h := protocol.HeaderOf(f)
 	why := goAwayError(f)
 	c.peer.Log.Info("broker is going away", "addr", c.addr, "why", why, "drain_ms", h.DrainMillis())
-	c.leave(why, time.Duration(h.DrainMillis())*time.Millisecond)
+	c.startDrain(why, time.Duration(h.DrainMillis())*time.Millisecond)
 }
 
-// leave drains the connection for at most limit.
-func (c *Conn) leave(why error, limit time.Duration) {
+// startDrain stops sending runs. The connection closes when nothing is unanswered and Keep is off, or after limit.
+func (c *Conn) startDrain(why error, limit time.Duration) {
 	c.mu.Lock()
-	c.draining, c.why = true, why
+	c.draining, c.drainErr = true, why
 	c.mu.Unlock()
 	select {
 	case c.drain <- limit:
-	default: // said twice
+	default: // a timeout is already pending
 	}
 	if c.inbox != nil {
 		Signal(c.inbox.Wake)
@@ -232,16 +230,16 @@ func (c *Conn) leave(why error, limit time.Duration) {
 	c.maybeDrained()
 }
 
-// Leaving tells that the broker said GOAWAY: everything that it delivered before was put into the inbox, and
-// nothing follows.
+// Leaving reports whether the broker has sent GOAWAY. All earlier deliveries are then in the inbox, and no more
+// follow.
 func (c *Conn) Leaving() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.draining
 }
 
-// Keep has the connection stay behind a GOAWAY, as long as the drain time allows, until Keep(false): there will be
-// something to say about what was delivered.
+// Keep(true) keeps the connection open after GOAWAY, so that the consumer can still settle or commit its deliveries.
+// That lasts until Keep(false) or the drain timeout.
 func (c *Conn) Keep(on bool) {
 	c.mu.Lock()
 	c.kept = on
@@ -254,7 +252,7 @@ func (c *Conn) Keep(on bool) {
 // maybeDrained ends a draining connection that has nothing left to wait for.
 func (c *Conn) maybeDrained() {
 	c.mu.Lock()
-	over, why := c.draining && !c.kept && c.unacked == 0 && len(c.calls) == 0, c.why
+	over, why := c.draining && !c.kept && c.unacked == 0 && len(c.calls) == 0, c.drainErr
 	c.mu.Unlock()
 	if over {
 		c.Fail(why)

@@ -6,10 +6,9 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// Record is one message as it was read.
+// Record is a message that was read from a topic.
 //
-// Ownership: the record and its bytes are valid until the loop asks for the next one. Clone
-// what is to be kept.
+// Ownership: the record and its bytes are valid until the loop asks for the next one. Use Clone to keep it.
 type Record struct {
 	Topic     string
 	Partition uint32

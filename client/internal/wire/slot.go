@@ -1,20 +1,21 @@
 package wire
 
-// Slot is room for a slice of one element inside the struct that owns the slice. A connection that sends a message
-// now and then finds nothing of its own in the caches, and pays for each object that it touches (decision 0033).
+// Slot is inline storage for a slice of one element, inside the struct that owns the slice. It saves a cache miss: a
+// connection that sends rarely has no data in the CPU caches, and pays for each object that it touches (decision
+// 0033).
 //
-// Ownership: it serves one slice, which is never handed to another owner (clone it), and its struct is not copied
-// to another place once it was used.
+// Ownership: a Slot backs one slice, which must be cloned before it is passed to another owner. The enclosing struct
+// must not be copied after first use.
 type Slot[T any] [1]T
 
-// Append is append for a list that lies in s until it has two elements.
+// Append is like append, but stores the list in s until it has two elements.
 func (s *Slot[T]) Append(list []T, v T) []T {
 	switch {
 	case list == nil:
 		list = s[:0]
 	case len(list) == 1 && &list[0] == &s[0]:
 		list = []T{s[0], v}
-		clear(s[:]) // or it would be kept alive
+		clear(s[:]) // otherwise the slot would keep the element alive
 		return list
 	}
 	return append(list, v)

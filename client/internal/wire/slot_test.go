@@ -26,7 +26,7 @@ func TestSparesAreBoundedAndTheNewestComesFirst(t *testing.T) {
 }
 
 func TestInFlightRunsKeepHandlesApart(t *testing.T) {
-	var f flights
+	var f inFlightRuns
 	runs := []*Run{{Handle: 7}, {Handle: 2}, {Handle: 7}, {Handle: 2}}
 	for _, r := range runs {
 		f.add(r)

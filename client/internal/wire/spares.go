@@ -8,18 +8,18 @@ type Spares[T any] struct {
 	stack Stack[T] // guarded by mu
 }
 
-// Take removes the newest; the zero value when there is none.
+// Take removes and returns the newest item, or the zero value if there is none.
 func (s *Spares[T]) Take() T {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.stack.Pop()
 }
 
-// Keep adds v; false when there are most of them already.
-func (s *Spares[T]) Keep(v T, most int) bool {
+// Keep adds v unless the stack already has limit items, and reports whether it did.
+func (s *Spares[T]) Keep(v T, limit int) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.stack.Len() >= most {
+	if s.stack.Len() >= limit {
 		return false
 	}
 	s.stack.Push(v)

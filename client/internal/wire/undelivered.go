@@ -12,16 +12,16 @@ import (
 // ErrDeadline is the Reason of a message that was not sent within its delivery timeout.
 var ErrDeadline = fmt.Errorf("delivery timeout: %w", context.DeadlineExceeded)
 
-// DeliveryError says what became of a message that was not acknowledged. Package client explains it.
+// DeliveryError describes a message that was not acknowledged. Package client documents it.
 type DeliveryError struct {
 	Topic     string
 	Partition uint32
 	Sent      bool  // outcome unknown; false = certainly not appended
-	Reason    error // what ended the wait
+	Reason    error // why waiting ended
 	Last      error // last refusal or connection error before that; nil = none
 }
 
-// Error says first what the caller must know: sent or not.
+// Error states whether the message was sent, and then the reason.
 func (e *DeliveryError) Error() string {
 	what := "message not sent"
 	if e.Sent {
@@ -43,8 +43,8 @@ func (e *DeliveryError) Is(target error) bool {
 	return e.Sent && code == protocol.UnknownOutcome || !e.Sent && code == protocol.Timeout && errors.Is(e.Reason, ErrDeadline)
 }
 
-// Unwrap returns reason and last error. A message that was sent does not match the code of an
-// earlier refusal: what counts is that its outcome is unknown.
+// Unwrap returns Reason and Last. For a sent message it omits Last, so that an unknown outcome does not match the code
+// of an earlier refusal.
 func (e *DeliveryError) Unwrap() []error {
 	if e.Last == nil || e.Sent {
 		return []error{e.Reason}
@@ -52,7 +52,7 @@ func (e *DeliveryError) Unwrap() []error {
 	return []error{e.Reason, e.Last}
 }
 
-// UndeliveredError counts the messages of a producer that were not acknowledged. Package client explains it.
+// UndeliveredError counts a producer's messages that were not acknowledged. Package client documents it.
 type UndeliveredError struct {
 	NotSent int   // certainly not appended
 	Unknown int   // sent, and no answer came
@@ -98,7 +98,7 @@ func MergeUndelivered(e, o *UndeliveredError) {
 	e.Refused += o.Refused
 }
 
-// UndeliveredOrNil is the error, or nil when it counts nothing.
+// UndeliveredOrNil returns e, or nil if all its counts are 0.
 func UndeliveredOrNil(e *UndeliveredError) error {
 	if e.NotSent+e.Unknown+e.Refused == 0 {
 		return nil

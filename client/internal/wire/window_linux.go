@@ -6,15 +6,15 @@ import (
 	"syscall"
 )
 
-// widenWindow lets the kernel take so many bytes for a TCP connection before they are read; it grants half of the
-// largest net.ipv4.tcp_rmem at most, and takes memory only for what has come.
+// widenWindow lets the kernel buffer up to bytes of unread data for a TCP connection. The kernel grants at most half
+// of the maximum of net.ipv4.tcp_rmem, and allocates memory only for received data.
 //
-// By itself Linux grows a window to what is read in one round trip. From a broker nearby that is far less than
-// a credit, and the broker stands still whenever the reader does (docs/decisions/0035). SO_RCVBUF would end that
-// growth, and most hosts cap it at 208 KiB. A low-water mark that does not fit makes room and leaves it, so one is set
-// and taken back (tcp_set_rcvlowat, since Linux 4.18).
+// Linux autotunes the window to the amount that is read in one round trip. With a nearby broker that is far less than
+// the credit, so the broker stalls whenever the reader does (docs/decisions/0035). SO_RCVBUF would disable autotuning,
+// and most hosts cap it at 208 KiB. Setting a larger SO_RCVLOWAT grows the buffer permanently (tcp_set_rcvlowat, since
+// Linux 4.18), so the mark is set and then reset.
 //
-// Errors: the connection is closed, or the mark stayed; it is of no use then.
+// Errors: the connection is closed, or the mark could not be reset. The connection is unusable in both cases.
 func widenWindow(nc net.Conn, bytes int) error {
 	tcp, ok := nc.(*net.TCPConn)
 	if !ok {
@@ -24,11 +24,11 @@ func widenWindow(nc net.Conn, bytes int) error {
 	if err != nil {
 		return err
 	}
-	var stayed error
+	var resetErr error
 	err = raw.Control(func(fd uintptr) {
-		if syscall.SetsockoptInt(int(fd), syscall.SOL_SOCKET, syscall.SO_RCVLOWAT, bytes) == nil { // else it is only slower
-			stayed = syscall.SetsockoptInt(int(fd), syscall.SOL_SOCKET, syscall.SO_RCVLOWAT, 1)
+		if syscall.SetsockoptInt(int(fd), syscall.SOL_SOCKET, syscall.SO_RCVLOWAT, bytes) == nil { // a failure only costs speed
+			resetErr = syscall.SetsockoptInt(int(fd), syscall.SOL_SOCKET, syscall.SO_RCVLOWAT, 1)
 		}
 	})
-	return errors.Join(err, stayed)
+	return errors.Join(err, resetErr)
 }

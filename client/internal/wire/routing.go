@@ -10,16 +10,15 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// How a Link takes its lines to the leaders of their partitions. Routes only save a hop: a line works on any connection,
-// and uses the shared one whenever there is no better one.
+// This file routes a Link's lines to the leaders of their partitions. Routes only save a hop: a line works on any
+// connection, and uses the shared one whenever there is no better one.
 
-// steering is the routing state of a Link, guarded by its mu. Entries that no line has asked for during two sweeps are
-// removed.
-type steering struct {
+// routingState is guarded by the Link's mu. Entries that no line has asked for during two sweeps are removed.
+type routingState struct {
 	started bool
 	changed chan struct{} // capacity 1: lines should ask for their connection again
 	topics  map[string]*topicRoutes
-	directs map[uint64]*direct // by node
+	directs map[uint64]*directConn // by node
 }
 
 // unusedSweeps is the number of sweeps after which an entry that no line asks for is removed.
@@ -29,11 +28,11 @@ const unusedSweeps = 2
 type topicRoutes struct {
 	id      uint64
 	leaders []leader // by partition
-	unused  int      // sweeps
+	unused  int      // sweeps since the last use
 
-	asking bool
-	stale  bool  // ROUTES is to be sent again
-	via    *Conn // on this connection; nil = the shared one
+	asking bool  // a ROUTES request is unanswered
+	stale  bool  // ROUTES must be sent again
+	via    *Conn // the connection to send it on; nil = the shared one
 }
 
 type leader struct {
@@ -41,8 +40,8 @@ type leader struct {
 	term uint32
 }
 
-// merge takes an answer to ROUTES, and reports whether a leader changed. The answering node may lag or be cut off, so
-// neither an older term nor a missing leader replaces a leader that is still a member.
+// merge applies a response to ROUTES, and reports whether a leader changed. The responding node may lag or be cut off,
+// so neither an older term nor a missing leader replaces a leader that is still a member.
 func (t *topicRoutes) merge(routes *clusterinfo.Routes) (changed bool) {
 	if t.id != routes.Topic {
 		t.id, t.leaders, changed = routes.Topic, nil, true
@@ -59,18 +58,19 @@ func (t *topicRoutes) merge(routes *clusterinfo.Routes) (changed bool) {
 	return changed
 }
 
-// direct is the connection to one node other than that of the shared connection.
-type direct struct {
+// directConn is the connection to a node other than that of the shared connection.
+type directConn struct {
 	conn   *Conn // nil = not connected
 	end    context.CancelFunc
-	unused int // sweeps
+	unused int // sweeps since the last use
 }
 
-// startSteering is called with each new shared connection. With mu.
-func (l *Link) startSteering(c *Conn) {
+// startRouting marks all routes as stale for a new shared connection, and starts routingLoop if necessary. The caller
+// holds mu.
+func (l *Link) startRouting(c *Conn) {
 	for _, t := range l.topics {
 		t.stale = true
-		for i := range t.leaders { // a restored cluster counts its terms anew
+		for i := range t.leaders { // a restored cluster restarts its terms
 			t.leaders[i].term = 0
 		}
 	}
@@ -79,9 +79,9 @@ func (l *Link) startSteering(c *Conn) {
 		return
 	}
 	if !l.started {
-		l.steering = steering{started: true, changed: make(chan struct{}, 1), topics: map[string]*topicRoutes{}, directs: map[uint64]*direct{}}
+		l.routingState = routingState{started: true, changed: make(chan struct{}, 1), topics: map[string]*topicRoutes{}, directs: map[uint64]*directConn{}}
 		l.wg.Add(1)
-		go l.steer()
+		go l.routingLoop()
 	}
 	Signal(l.changed)
 }
@@ -108,7 +108,7 @@ func (l *Link) Route(topic string, partition uint32) *Conn {
 	d := l.directs[node]
 	if d == nil {
 		ctx, end := context.WithCancel(l.peer.Life)
-		d = &direct{end: end}
+		d = &directConn{end: end}
 		l.directs[node] = d
 		l.wg.Add(1)
 		go l.keepDirect(ctx, node, d)
@@ -166,8 +166,8 @@ func (l *Link) ask(topic string, t *topicRoutes) {
 	})
 }
 
-// steer tells the lines of new routes, and sweeps, until Close.
-func (l *Link) steer() {
+// routingLoop notifies the lines of new routes, and sweeps periodically, until Close.
+func (l *Link) routingLoop() {
 	defer l.wg.Done()
 	tick := time.NewTicker(LookEvery)
 	defer tick.Stop()
@@ -196,7 +196,8 @@ func (l *Link) steer() {
 	}
 }
 
-// sweep removes what no line uses, and asks for the nodes, so that even an idle client knows where to fail over.
+// sweep removes unused routes and connections. It also requests the list of nodes, so that even an idle client knows
+// where to fail over.
 func (l *Link) sweep() {
 	l.mu.Lock()
 	for name, t := range l.topics {
@@ -218,14 +219,14 @@ func (l *Link) sweep() {
 }
 
 // keepDirect keeps the connection to a node up until ctx ends.
-func (l *Link) keepDirect(ctx context.Context, node uint64, d *direct) {
+func (l *Link) keepDirect(ctx context.Context, node uint64, d *directConn) {
 	defer l.wg.Done()
 	p := l.peer
 	for ok := true; ok; ok = p.Pause(ctx, retryNodeLow) {
-		if m, known := p.nodes.member(node); !known || p.Now() < m.retryAt {
+		if m, known := p.nodes.lookup(node); !known || p.Now() < m.retryAt {
 			continue
 		}
-		c, err := p.reach(ctx, node, nil)
+		c, err := p.dialNode(ctx, node, nil)
 		if err != nil {
 			continue
 		}
@@ -239,7 +240,7 @@ func (l *Link) keepDirect(ctx context.Context, node uint64, d *direct) {
 
 		err = c.Join()
 		stop()
-		l.abandon(c)
+		l.failIdleConns(c)
 		l.mu.Lock()
 		d.conn = nil
 		lines := l.allLines()
@@ -251,7 +252,7 @@ func (l *Link) keepDirect(ctx context.Context, node uint64, d *direct) {
 	}
 }
 
-// idle reports that no run or request is unanswered.
+// idle reports whether all runs and requests are answered.
 func (c *Conn) idle() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -279,7 +280,7 @@ func (l *Link) connFor(ctx context.Context, op protocol.Opcode) (c *Conn, done f
 			if p.Life.Err() != nil {
 				return nil, nil, ErrClosed
 			}
-			return nil, nil, late(ctx, err)
+			return nil, nil, contextError(ctx, err)
 		}
 	}
 }

@@ -1,0 +1,408 @@
+package client
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/millrace-mq/millrace/client/internal/wire"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// This file handles a pipeline's events other than sends and ACKs: OPEN, lost connections, timeouts, cancellation and
+// Close.
+
+// Lost implements wire.Line. It requeues the runs that were in flight on c, or fails them with NoRetry.
+func (l *pipeline) Lost(c *wire.Conn, err error) {
+	l.mu.Lock()
+	if l.conn != c {
+		l.mu.Unlock()
+		return
+	}
+	l.conn, l.handle, l.opening, l.inReadyList, l.num.initPending = nil, 0, false, false, false
+	l.moving, l.needsBarrier, l.barrierPending = true, false, false
+	l.lastErr = err
+	for l.inFlight.Len() > 0 {
+		r := l.inFlight.Pop()
+		for _, b := range r.batches {
+			b.maybeStored = b.maybeStored || !l.num.needsEpoch // with needsEpoch, b was refused like the runs before it
+		}
+		if l.p.cfg.noRetry {
+			for _, b := range r.batches {
+				l.resolve(b, wire.Part{}, l.undelivered(b, err))
+			}
+		} else {
+			l.retryRun(r)
+		}
+		r.reset()
+		l.spareRuns.Push(r)
+	}
+	l.requeue()
+	l.unlockAndAct()
+}
+
+// requeue moves the failed batches to the front of the queue, and renumbers. The caller holds mu; nothing may be in
+// flight.
+func (l *pipeline) requeue() {
+	l.queue.Prepend(l.failed)
+	for _, b := range l.failed {
+		l.queued += b.bytes
+	}
+	clear(l.failed)
+	l.failed = l.failed[:0]
+	l.renumber()
+	if l.paused && l.resumeAt <= l.p.now() {
+		l.paused = false
+	}
+}
+
+// sendOpen sends OPEN.
+func (l *pipeline) sendOpen(c *wire.Conn) {
+	m := protocol.Open{Partition: l.partition}
+	c.Open(&wire.Call{Then: func(k *wire.Call) { l.onOpen(c, k) }}, l.topic.name, m)
+	if l.partition == 0 {
+		l.topic.probeElsewhere(c)
+	}
+}
+
+// onOpen handles the response to OPEN on c.
+func (l *pipeline) onOpen(c *wire.Conn, k *wire.Call) {
+	reply, err := k.Opened()
+	l.mu.Lock()
+	if l.conn != c {
+		l.mu.Unlock()
+		c.Release(reply.Handle)
+		return
+	}
+	l.opening = false
+	probed := l.probe
+	if err == nil && l.named() && c.Hello.Features&protocol.FeatureProducer == 0 {
+		err = &protocol.Error{Code: protocol.Unsupported, Detail: "the broker does not support idempotent producers, which ProducerName requires"}
+		c.Release(reply.Handle)
+	}
+	final := err != nil && !wire.Retriable(err)
+	if final {
+		err = fmt.Errorf("client: open %s/%d: %w", l.topic.name, l.partition, err)
+	}
+	switch {
+	case err == nil:
+		l.topic.compress.Store(k.Compress())
+		l.loss.opened(c.Hello.Cluster != "", reply.Epoch)
+		l.leaderlessUntil.Store(0)
+		l.handle, l.probe, l.level = reply.Handle, false, l.p.cfg.level
+		switch l.level {
+		case protocol.LevelNone:
+			l.level = reply.Floor // above level none the broker sends ACKs anyway, so wait for them
+		case protocol.LevelTopic:
+			l.level = protocol.LevelWritten // the broker raises it to the topic's floor; a floor of none would get no ACK
+		}
+		l.num.enabled = l.p.cfg.numbered && l.level != protocol.LevelNone && c.Hello.Features&protocol.FeatureProducer != 0
+		if l.num.enabled && !l.num.initialized && !l.named() && !c.Scripted() {
+			l.num.initialized, l.num.id, l.num.epoch = true, randomProducerID(), 0
+		}
+		l.backoff.Reset()
+	case !final:
+		l.lastErr = err
+		l.pause()
+		l.resumeAt = max(l.resumeAt, l.p.now()+int64(k.Pause))
+	default:
+		l.probe = false
+		l.failAll(err)
+	}
+	l.unlockAndAct()
+	switch {
+	case err == nil:
+		l.p.c.link.Refresh(l.topic.name, c) // c's node has just found the leader
+		l.topic.setMetadata(&reply)
+	case !final:
+		if errors.Is(err, protocol.NoQuorum) {
+			l.markLeaderless()
+		}
+		l.p.c.link.Refresh(l.topic.name, nil)
+		l.p.c.reportRefusal(l.topic.name, l.partition, err)
+	case probed:
+		l.topic.failWaiting(err)
+	}
+}
+
+// failAll fails the pending claims and all batches that are not in flight. The caller holds mu.
+func (l *pipeline) failAll(err error) {
+	l.answerClaims(err)
+	l.closeBatch()
+	for _, b := range l.failed {
+		l.num.gap = l.num.gap || b.numbered
+		l.num.lastUnknown = l.num.lastUnknown || b.numbered && b.maybeStored
+		l.resolve(b, wire.Part{}, l.refusalError(b, err))
+	}
+	l.failed = l.failed[:0]
+	for l.queue.Len() > 0 {
+		b := l.queue.Pop()
+		l.num.lastUnknown = l.num.lastUnknown || b.numbered && b.maybeStored
+		l.resolve(b, wire.Part{}, l.refusalError(b, err))
+	}
+	l.queued = 0
+	if l.inFlight.Len() == 0 {
+		l.renumber()
+	}
+}
+
+// undelivered returns the DeliveryError for a batch that is given up for reason. The caller holds mu.
+func (l *pipeline) undelivered(b *batch, reason error) error {
+	e := &DeliveryError{Topic: l.topic.name, Partition: l.partition, Sent: b.maybeStored, Reason: reason}
+	if l.lastErr != reason {
+		e.Last = l.lastErr
+	}
+	return e
+}
+
+// tick handles expired backoff, delivery and linger timers, and trims spare memory. It returns the next deadline, or 0
+// if there is none.
+func (l *pipeline) tick(now int64) (next int64) {
+	l.mu.Lock()
+	if l.paused && l.inFlight.Len() == 0 {
+		if l.resumeAt <= now {
+			l.paused = false
+		} else {
+			next = l.resumeAt
+		}
+	}
+	due := now - int64(l.p.cfg.timeout) // batches created at or before this time have expired
+	if l.backlog.renewed > due {
+		due = 0
+	}
+	l.expireInFlight(due)
+	l.expireFailed(due)
+	l.expireQueue(due)
+	if b := l.open; b != nil && b.created <= due && b.records > 0 {
+		l.open = nil
+		l.queued -= b.bytes
+		l.resolve(b, wire.Part{}, l.undelivered(b, wire.ErrDeadline))
+	}
+	if created := l.oldest(); created != 0 {
+		next = sooner(next, max(created, l.backlog.renewed)+int64(l.p.cfg.timeout))
+	}
+	if linger := int64(l.p.cfg.linger); linger > 0 && !l.lingerExpired && !l.empty() {
+		b := l.open
+		if l.queue.Len() > 0 {
+			b = l.queue.All()[0]
+		}
+		if l.lingerExpired = b.created+linger <= now; !l.lingerExpired {
+			next = sooner(next, b.created+linger)
+		}
+	}
+	for l.spareBytes > spareIdle && l.idle() {
+		l.popSpare()
+	}
+	l.unlockAndAct()
+	return next
+}
+
+// expireInFlight abandons the expired batches in flight. The connection keeps their memory until the ACK arrives or it
+// ends. The caller holds mu.
+func (l *pipeline) expireInFlight(due int64) {
+	for _, r := range l.inFlight.All() {
+		for _, b := range r.batches {
+			if b.created <= due {
+				l.abandon(b, wire.ErrDeadline)
+			}
+		}
+	}
+}
+
+// expireFailed fails the expired batches in failed. The caller holds mu.
+func (l *pipeline) expireFailed(due int64) {
+	kept := l.failed[:0]
+	for _, b := range l.failed {
+		if b.created > due || l.abandonIfMaybeStored(b) {
+			kept = append(kept, b)
+			continue
+		}
+		l.num.gap = l.num.gap || b.numbered
+		l.resolve(b, wire.Part{}, l.undelivered(b, wire.ErrDeadline))
+	}
+	clear(l.failed[len(kept):])
+	l.failed = kept
+}
+
+// expireQueue fails the expired batches in the queue. The caller holds mu.
+func (l *pipeline) expireQueue(due int64) {
+	abandoned := 0
+	for i := 0; i < l.queue.Len(); {
+		b := l.queue.All()[i]
+		if b.created > due {
+			break
+		}
+		if l.abandonIfMaybeStored(b) {
+			i++
+			abandoned++
+			continue
+		}
+		if i == 0 {
+			l.queue.Pop()
+		} else {
+			l.queue.Remove(i)
+		}
+		l.queued -= b.bytes
+		l.num.gap = l.num.gap || b.numbered
+		l.resolve(b, wire.Part{}, l.undelivered(b, wire.ErrDeadline))
+	}
+	if abandoned > 0 && l.inFlight.Len() == 0 {
+		l.renumber()
+	}
+}
+
+// abandonIfMaybeStored abandons an expired batch that is numbered and may be stored, and reports whether it did. Such
+// a batch must stay in the pipeline: later batches may be stored too, and the broker accepts their numbers only in
+// sequence. The caller holds mu.
+func (l *pipeline) abandonIfMaybeStored(b *batch) bool {
+	if !b.numbered || !b.maybeStored {
+		return false
+	}
+	l.abandon(b, wire.ErrDeadline)
+	return true
+}
+
+// abandon reports an unknown outcome to the recipients of b and releases its buffer space. The frame stays in the
+// pipeline. The caller holds mu.
+func (l *pipeline) abandon(b *batch, reason error) {
+	if b.abandoned {
+		return
+	}
+	report := &batch{entries: slices.Clone(b.entries), batchFn: b.batchFn, hasCallback: b.hasCallback, oneWaiter: b.oneWaiter, records: b.records, bytes: b.bytes, flushEpoch: b.flushEpoch, maybeStored: true, aborted: b.aborted}
+	clear(b.entries) // they may be stored in entrySlot
+	b.abandoned, b.entries, b.batchFn, b.hasCallback = true, nil, nil, false
+	l.resolve(report, wire.Part{}, l.undelivered(report, reason))
+}
+
+// oldest returns the creation time of the oldest unresolved batch, or 0 if there is none. The caller holds mu.
+func (l *pipeline) oldest() (created int64) {
+	for _, r := range l.inFlight.All() {
+		for _, b := range r.batches {
+			if !b.abandoned {
+				created = sooner(created, b.created)
+			}
+		}
+	}
+	for _, list := range [][]*batch{l.failed, l.queue.All()} {
+		for _, b := range list {
+			if !b.abandoned {
+				created = sooner(created, b.created)
+				break
+			}
+		}
+	}
+	if l.open != nil && l.open.records > 0 {
+		created = sooner(created, l.open.created)
+	}
+	return created
+}
+
+// sooner returns the earlier of two times, where 0 means never.
+func sooner(a, b int64) int64 {
+	if a == 0 || b != 0 && b < a {
+		return b
+	}
+	return a
+}
+
+// reject fails one message that never reached the queue.
+func (l *pipeline) reject(e entry, bytes int, epoch uint32, err error) {
+	l.mu.Lock()
+	b := &batch{aborted: l.aborted, entries: []entry{e}, hasCallback: e.fn != nil, records: 1, bytes: bytes, flushEpoch: epoch}
+	l.resolve(b, wire.Part{}, err)
+	l.unlockAndAct()
+}
+
+// withdraw removes the message of w if it is unsent, and reports whether it did.
+func (l *pipeline) withdraw(w *waiter) bool {
+	l.mu.Lock()
+	defer l.unlockAndAct()
+	if b := l.open; b != nil && l.withdrawFrom(b, w) {
+		if b.records == 0 {
+			l.open = nil
+		}
+		return true
+	}
+	for n, b := range l.queue.All() {
+		if b.maybeStored || b.numbered || !l.withdrawFrom(b, w) {
+			continue
+		}
+		if b.records == 0 {
+			l.queue.Remove(n)
+		}
+		return true
+	}
+	return false
+}
+
+// withdrawFrom removes the message of w from b, and reports whether it was there. If b becomes empty it is recycled,
+// and the caller must unlink it. The caller holds mu.
+func (l *pipeline) withdrawFrom(b *batch, w *waiter) bool {
+	for i := range b.entries {
+		if b.entries[i].w != w {
+			continue
+		}
+		if l.paused {
+			w.pausedBy, w.partition = l.lastErr, l.partition
+		}
+		bytes, n := b.bytes, 1
+		if b.records == 1 || b.oneWaiter {
+			n = b.records
+			b.entries, b.records = b.entries[:0], 0
+			l.freed.add(0, 0, b.flushEpoch)
+			l.recycle(b)
+			b.records = 0
+		} else {
+			_, bytes = b.remove(i, i+1)
+		}
+		l.queued -= bytes
+		l.freed.records += n
+		l.freed.bytes += bytes
+		return true
+	}
+	return false
+}
+
+// flush sends the queued batches without waiting for Linger or an ACK. The caller has set Producer.flushActive.
+func (l *pipeline) flush() {
+	l.mu.Lock()
+	if l.flushed = !l.empty(); !l.flushed || l.inReadyList {
+		l.mu.Unlock()
+		return
+	}
+	l.unlockAndActWith(false) // not inline, so that other pipelines can join the same write
+}
+
+// stopAccepting makes the pipeline refuse new messages.
+func (l *pipeline) stopAccepting() {
+	l.mu.Lock()
+	l.closed = true
+	l.answerClaims(ErrClosed)
+	l.mu.Unlock()
+}
+
+// abort closes the pipeline and fails all of its batches with reason, including those in flight.
+func (l *pipeline) abort(reason error) {
+	l.mu.Lock()
+	l.closed, l.aborted = true, true
+	l.answerClaims(reason)
+	for _, b := range l.failed {
+		b.aborted = true
+		l.resolve(b, wire.Part{}, l.undelivered(b, reason))
+	}
+	l.failed = l.failed[:0]
+	for _, r := range l.inFlight.All() {
+		for _, b := range r.batches {
+			b.aborted = true
+			l.abandon(b, reason)
+		}
+	}
+	l.closeBatch()
+	for l.queue.Len() > 0 {
+		b := l.queue.Pop()
+		b.aborted = true
+		l.resolve(b, wire.Part{}, l.undelivered(b, reason))
+	}
+	l.queued = 0
+	l.unlockAndAct()
+}

@@ -1,0 +1,325 @@
+package client
+
+import (
+	"errors"
+	"sync"
+	"sync/atomic"
+
+	"github.com/millrace-mq/millrace/client/internal/wire"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// topic is a producer's state for one topic: its pipelines and, after the first response to OPEN, its number of
+// partitions. Until then, messages without an explicit partition wait here.
+type topic struct {
+	// immutable
+	p    *Producer
+	name string
+
+	// atomic, set by setMetadata; 0 = not known yet
+	partitions atomic.Uint32 // set after the waiting messages are routed; new ones then go straight to a pipeline
+	known      atomic.Uint32 // the same number, but set before the waiting messages are routed
+	maxMessage atomic.Uint32 // bytes
+
+	compress atomic.Bool // the topic's setting, as of the last OPEN
+
+	// atomic
+	sticky    atomic.Uint32               // the current partition for messages without a key
+	pipelines atomic.Pointer[[]*pipeline] // by partition, nil = not used yet; replaced under mu
+
+	progressedAt atomic.Int64 // when the backlog last changed while a partition was full, by the producer's clock
+	measuring    atomic.Bool  // a request for the backlog is in flight
+	backlog      uint64       // its last result; owned by the goroutine that set measuring
+
+	retired atomic.Bool // removed from Producer.topics; see retire
+
+	// guarded by mu
+	mu      sync.Mutex
+	waiting []waitingMessage
+	routing bool // a call of setMetadata is moving the waiting messages to pipelines
+	closed  bool // new messages are refused
+	aborted bool // no more pipelines are created
+}
+
+// waitingMessage is a message whose partition cannot be chosen yet.
+type waitingMessage struct {
+	m          Message // a copy
+	a          attributes
+	e          entry
+	bytes      int
+	created    int64
+	flushEpoch uint32
+}
+
+// pipeline returns the pipeline of partition n, and creates it on first use. It returns nil instead of creating one
+// after the topic was aborted.
+func (t *topic) pipeline(n uint32) *pipeline {
+	if pipelines := t.pipelines.Load(); pipelines != nil && n < uint32(len(*pipelines)) {
+		if l := (*pipelines)[n]; l != nil {
+			return l
+		}
+	}
+	return t.addPipeline(n)
+}
+
+func (t *topic) addPipeline(n uint32) *pipeline {
+	t.mu.Lock()
+	var pipelines []*pipeline
+	if old := t.pipelines.Load(); old != nil {
+		pipelines = append(pipelines, *old...)
+	}
+	for uint32(len(pipelines)) <= n {
+		pipelines = append(pipelines, nil)
+	}
+	l := pipelines[n]
+	if l != nil || t.aborted {
+		t.mu.Unlock()
+		return l
+	}
+	l = &pipeline{p: t.p, topic: t, partition: n, backoff: t.p.c.peer.NewBackoff(), closed: t.closed}
+	pipelines[n] = l
+	t.pipelines.Store(&pipelines)
+	t.mu.Unlock()
+	if why := t.p.fenced.Load(); why != nil { // Producer.fence may have listed the pipelines before l was added
+		l.fence(*why)
+	}
+	t.p.c.link.Add(l)
+	return l
+}
+
+// allPipelines returns the pipelines that have been created.
+func (t *topic) allPipelines() (pipelines []*pipeline) {
+	if p := t.pipelines.Load(); p != nil {
+		for _, l := range *p {
+			if l != nil {
+				pipelines = append(pipelines, l)
+			}
+		}
+	}
+	return pipelines
+}
+
+// choose returns the partition for m, out of n. If it chooses for a message with an ID, it records n in a.
+func (t *topic) choose(m *Message, a *attributes, n uint32) uint32 {
+	if m.Partition.n != 0 {
+		return m.Partition.n - 1
+	}
+	if a.ids {
+		a.routed = uint16(n)
+	}
+	if m.Key != nil {
+		return t.p.cfg.partitionOf(m.Key, n)
+	}
+	if a.ids {
+		return protocol.PartitionOf([]byte(m.ID), n)
+	}
+	return t.sticky.Load() % n
+}
+
+// advanceSticky moves messages without a key to the next partition, if they currently go to the given one.
+func (t *topic) advanceSticky(partition uint32) {
+	if n, sticky := t.known.Load(), t.sticky.Load(); n > 1 && sticky%n == partition { // a recreated topic may have fewer partitions
+		t.sticky.CompareAndSwap(sticky, t.nextWithLeader((partition+1)%n, n))
+	}
+}
+
+// add routes a validated message whose buffer space is reserved.
+func (t *topic) add(m *Message, a attributes, e entry, bytes int) error {
+	n := t.partitions.Load()
+	if n == 0 && m.Partition.n == 0 {
+		return t.wait(m, a, e, bytes)
+	}
+	if limit := t.maxMessage.Load(); limit != 0 && m.size() > int(limit) {
+		return tooLarge(m.size(), limit)
+	}
+	l := t.pipeline(t.choose(m, &a, n))
+	if l == nil {
+		return ErrClosed
+	}
+	return l.add(m, a, e, bytes)
+}
+
+// wait keeps a copy of a message until the number of partitions is known.
+func (t *topic) wait(m *Message, a attributes, e entry, bytes int) error {
+	w := waitingMessage{m: m.clone(), a: a, e: e, bytes: bytes, created: t.p.now()}
+	t.mu.Lock()
+	if t.partitions.Load() != 0 { // setMetadata finished meanwhile
+		t.mu.Unlock()
+		return t.add(m, a, e, bytes)
+	}
+	if t.closed {
+		t.mu.Unlock()
+		return ErrClosed
+	}
+	w.flushEpoch = t.p.flushEpoch.Load() & 1
+	t.p.addPending(w.flushEpoch)
+	t.waiting = append(t.waiting, w)
+	first := len(t.waiting) == 1
+	t.mu.Unlock()
+	t.p.alarm.At(w.created + int64(t.p.cfg.timeout))
+	if first {
+		t.probe(0)
+	}
+	return nil
+}
+
+// probe opens a partition, because any response to OPEN has the number of partitions.
+func (t *topic) probe(partition uint32) {
+	if l := t.pipeline(partition); l != nil {
+		l.mu.Lock()
+		l.probe = true
+		l.unlockAndAct()
+	}
+}
+
+// setMetadata applies the response to an OPEN of any partition, and routes the waiting messages. With Routing, several
+// connections call it concurrently.
+func (t *topic) setMetadata(reply *protocol.OpenReply) {
+	t.maxMessage.Store(reply.MaxMessage)
+	t.known.Store(reply.Partitions)
+	if t.partitions.Load() != 0 {
+		t.partitions.Store(reply.Partitions)
+		return
+	}
+	if sticky := t.sticky.Load(); t.leaderless(sticky) {
+		t.sticky.CompareAndSwap(sticky, t.nextWithLeader(sticky%reply.Partitions, reply.Partitions))
+	}
+	t.mu.Lock()
+	other := t.routing // a concurrent call is routing; joining it would reorder the messages
+	t.routing = true
+	t.mu.Unlock()
+	for !other { // partitions is set only when no message waits, so that new ones cannot overtake
+		t.mu.Lock()
+		list := t.waiting
+		t.waiting = nil
+		if len(list) == 0 {
+			t.partitions.Store(reply.Partitions)
+			t.routing = false
+			t.mu.Unlock()
+			return
+		}
+		t.mu.Unlock()
+		for i := range list {
+			t.routeWaiting(&list[i], reply)
+		}
+	}
+}
+
+func (t *topic) routeWaiting(w *waitingMessage, reply *protocol.OpenReply) {
+	n := t.choose(&w.m, &w.a, reply.Partitions)
+	l := t.pipeline(n)
+	err := error(nil)
+	switch {
+	case l == nil:
+		l = t.pipeline(0)
+		err = &DeliveryError{Topic: t.name, Reason: ErrClosed}
+	case reply.MaxMessage != 0 && w.m.size() > int(reply.MaxMessage):
+		err = tooLarge(w.m.size(), reply.MaxMessage)
+	default:
+		if err = l.addWaiting(w); errors.Is(err, ErrClosed) {
+			err = &DeliveryError{Topic: t.name, Partition: n, Reason: ErrClosed}
+		}
+	}
+	if err != nil {
+		l.reject(w.e, w.bytes, w.flushEpoch, err)
+		return
+	}
+	t.p.donePending(w.flushEpoch)
+}
+
+// failWaiting fails all waiting messages with err.
+func (t *topic) failWaiting(err error) {
+	t.reject(func(*waitingMessage) error { return err })
+}
+
+// tick fails the waiting messages whose DeliveryTimeout has expired. It returns the next deadline, or 0 if there is
+// none.
+func (t *topic) tick(now int64) (next int64) {
+	due, last := now-int64(t.p.cfg.timeout), t.lastError()
+	t.reject(func(w *waitingMessage) error {
+		if w.created <= due {
+			return &DeliveryError{Topic: t.name, Reason: wire.ErrDeadline, Last: last}
+		}
+		next = sooner(next, w.created+int64(t.p.cfg.timeout))
+		return nil
+	})
+	return next
+}
+
+// lastError returns why the number of partitions is still unknown: there is no connection, or the probe was refused.
+func (t *topic) lastError() error {
+	err := t.p.c.link.Trouble()
+	if pipelines := t.pipelines.Load(); err == nil && pipelines != nil && len(*pipelines) > 0 && (*pipelines)[0] != nil {
+		l := (*pipelines)[0]
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		return l.lastErr
+	}
+	return err
+}
+
+// reject resolves the waiting messages for which verdict returns an error.
+func (t *topic) reject(verdict func(*waitingMessage) error) {
+	type failure struct {
+		w   waitingMessage
+		err error
+	}
+	var failures []failure
+	t.mu.Lock()
+	kept := t.waiting[:0]
+	for i := range t.waiting {
+		if err := verdict(&t.waiting[i]); err != nil {
+			failures = append(failures, failure{t.waiting[i], err})
+		} else {
+			kept = append(kept, t.waiting[i])
+		}
+	}
+	clear(t.waiting[len(kept):])
+	t.waiting = kept
+	t.mu.Unlock()
+	for i := range failures {
+		f := &failures[i]
+		if l := t.pipeline(0); l != nil { // probe created it
+			l.reject(f.w.e, f.w.bytes, f.w.flushEpoch, f.err)
+		}
+	}
+}
+
+// withdraw removes the message of w if it is unsent, and reports whether it did.
+func (t *topic) withdraw(w *waiter) bool {
+	t.mu.Lock()
+	for i := range t.waiting {
+		if t.waiting[i].e.w == w {
+			found := t.waiting[i]
+			t.waiting = append(t.waiting[:i], t.waiting[i+1:]...)
+			t.mu.Unlock()
+			t.p.release(1, found.bytes)
+			t.p.donePending(found.flushEpoch)
+			return true
+		}
+	}
+	t.mu.Unlock()
+	for _, l := range t.allPipelines() {
+		if l.withdraw(w) {
+			return true
+		}
+	}
+	return false
+}
+
+// abort prevents new pipelines, so that messages that are still being routed to one fail.
+func (t *topic) abort() {
+	t.mu.Lock()
+	t.aborted = true
+	t.mu.Unlock()
+}
+
+// stopAccepting makes the topic and its pipelines refuse new messages.
+func (t *topic) stopAccepting() {
+	t.mu.Lock()
+	t.closed = true
+	t.mu.Unlock()
+	for _, l := range t.allPipelines() {
+		l.stopAccepting()
+	}
+}
