@@ -163,3 +163,13 @@ func TestGroupListsAreCompleteOrRefusedWhileAPartitionHasNoLeader(t *testing.T) 
 		require.Equal(t, []any{int64(1), "Empty"}, []any{offsets.Topics[0].Partitions[0].Offset, group.State})
 	})
 }
+
+func TestGroupListsAskAnOlderBrokerWithoutTheFlag(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		e.createTopic("orders", 1)
+		require.NoError(t, e.native.CommitGroup(t.Context(), "billing", "orders", map[uint32]uint64{0: 0}))
+		e.broker.Fail("GROUP_LIST", 1, protocol.Unsupported)
+		require.Len(t, e.socket().ask(&kmsg.ListGroupsRequest{}).(*kmsg.ListGroupsResponse).Groups, 1)
+	})
+}
