@@ -420,26 +420,19 @@ func TestRoutingSendsClientsAwayFromAFirstNodeThatHangs(t *testing.T) {
 	})
 }
 
-func TestFetchThatWaitsKeepsNothingOfTheCommitsOfGroups(t *testing.T) {
+func TestFetchKeepsNothingOfTheCommitsBehindAMessage(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		e := start(t)
 		e.createTopic("orders", 1)
-		e.publish(client.Message{})
-		s, q := e.socket(), fetchFrom(1)
-		q.MaxWaitMillis = 10_000
-		s.send(q)
-		synctest.Wait()
-		for i := range 10 {
+		e.publish(client.Message{Value: []byte("first")})
+		for i := range 100 {
 			require.NoError(t, e.native.CommitGroup(t.Context(), fmt.Sprint("group", i), "orders", map[uint32]uint64{0: 1}))
 		}
-		e.requireNoMemoryInUse()
+		s, q := e.socket(), fetchFrom(0)
+		q.MinBytes = 1000 // it waits with what it has read
+		s.send(q)
+		require.Equal(t, 1<<sizeClass(1), e.usedMemory())
 		e.publish(client.Message{Value: []byte("next")})
-		require.Equal(t, []string{"next"}, valuesOf(s.fetched(q)[0].Records))
-		require.Len(t, poll(t, e.franz(kgo.ConsumeTopics("orders")), 2), 2)
-
-		for i := range 10 {
-			require.NoError(t, e.native.CommitGroup(t.Context(), fmt.Sprint("group", i), "orders", map[uint32]uint64{0: 2}))
-		}
-		require.Equal(t, []string{"next"}, valuesOf(e.socket().fetch(fetchFrom(1)).Records), "a message before the commits")
+		require.Equal(t, []string{"first", "next"}, valuesOf(s.fetched(q)[0].Records))
 	})
 }
