@@ -426,14 +426,14 @@ func (m *Member) drop() {
 		}
 		c.credit += due
 	}
-	line, ending := m.sendConn, c.phase == revoking || m.goAway
+	conn, ending := m.sendConn, c.phase == revoking || m.goAway
 	m.mu.Unlock()
 	b.piece.Drop()
 	b.data, b.plain = nil, nil
-	if due > 0 && line != nil {
+	if due > 0 && conn != nil {
 		var h protocol.Header
 		h.PutCredit(sub, uint32(min(due, 1<<31)))
-		line.Post(h[:])
+		conn.Post(h[:])
 	}
 	if ending {
 		wire.Signal(m.wake)

@@ -255,14 +255,14 @@ func (m *Member) handleCommitResponse(r *commitRequest) {
 	if m.flights--; m.flights == 0 {
 		m.idle.Broadcast()
 	}
-	news := again || len(m.ending) > 0 || m.leaving || m.goAway
-	line := r.conn
+	wake := again || len(m.ending) > 0 || m.leaving || m.goAway
+	conn := r.conn
 	m.mu.Unlock()
 	sendOutcomes(r.outs)
 	if broken {
-		line.Fail(err)
+		conn.Fail(err)
 	}
-	if news {
+	if wake {
 		wire.Signal(m.wake)
 	}
 	m.recycle(r)

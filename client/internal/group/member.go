@@ -411,14 +411,14 @@ func (m *Member) step() (due int64) {
 		m.sendHeartbeat(now)
 	}
 	m.mu.Lock()
-	heartless, unheard := m.heartbeatFenced, m.unansweredSince != 0 && now-m.unansweredSince > int64(m.times.SessionMillis)*1e6
+	fenced, timedOut := m.heartbeatFenced, m.unansweredSince != 0 && now-m.unansweredSince > int64(m.times.SessionMillis)*1e6
 	m.heartbeatFenced = false
 	m.mu.Unlock()
 	switch {
-	case unheard:
+	case timedOut:
 		m.dropAndWait(errHeartbeatTimeout)
 		return now
-	case heartless && m.joined:
+	case fenced && m.joined:
 		m.rejoin(now)
 	}
 	if !away {

@@ -182,7 +182,7 @@ func (c *consumer) take(w *worker) (*Delivery, error) {
 			a = c.ready.Pop()
 			c.handOver(&a, w, now)
 		}
-		credits, line := c.credits(scratch[:0]), c.sendConn
+		credits, conn := c.credits(scratch[:0]), c.sendConn
 		if !w.busy && len(credits) == 0 {
 			if c.ready.Len() == 0 {
 				c.changed.Wait()
@@ -190,7 +190,7 @@ func (c *consumer) take(w *worker) (*Delivery, error) {
 			continue
 		}
 		c.mu.Unlock()
-		c.post(line, credits)
+		c.post(conn, credits)
 		if w.busy {
 			return a.d, a.err
 		}

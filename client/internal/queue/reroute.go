@@ -23,8 +23,8 @@ var errParked = errors.New("the consumer has moved to other connections")
 // noteLeaderChange stops sending on the current connection, because the leader of a partition has changed. The caller
 // holds mu.
 func (c *consumer) noteLeaderChange(cause error) {
-	if line := c.sendConn; line != nil {
-		c.leaderTimer = time.AfterFunc(leaderChangeWait, func() { line.Fail(cause) })
+	if conn := c.sendConn; conn != nil {
+		c.leaderTimer = time.AfterFunc(leaderChangeWait, func() { conn.Fail(cause) })
 	}
 	c.sendConn, c.leaderErr = nil, cause
 }

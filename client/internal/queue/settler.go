@@ -291,19 +291,19 @@ func (c *consumer) handleResponse(r *settleRequest) {
 	if !c.pool.on {
 		r.credits = c.creditOf(r.credits, r.part, max(1, r.part.window/2))
 	}
-	line, news := c.sendConn, len(c.callbacks) > 0 || c.shuttingDown || c.goAway || c.sendConn == nil
+	conn, wake := c.sendConn, len(c.callbacks) > 0 || c.shuttingDown || c.goAway || c.sendConn == nil
 	r.part.flights--
 	c.flightBytes -= len(r.buf)
-	if c.flights--; c.flights == 0 && line == nil {
+	if c.flights--; c.flights == 0 && conn == nil {
 		c.changed.Broadcast() // close may be waiting for this
 	}
 	c.mu.Unlock()
-	c.post(line, r.credits)
+	c.post(conn, r.credits)
 	c.resolve(r.outs)
 	if broken != nil {
 		r.conn.Fail(broken)
 	}
-	if news {
+	if wake {
 		wire.Signal(c.wake)
 	}
 	c.recycle(r)

@@ -61,9 +61,9 @@ func (c *consumer) creditOf(list []credit, p *queuePart, enough int64) []credit 
 func (c *consumer) refill() {
 	var scratch [4]credit
 	c.mu.Lock()
-	credits, line := c.credits(scratch[:0]), c.sendConn
+	credits, conn := c.credits(scratch[:0]), c.sendConn
 	c.mu.Unlock()
-	c.post(line, credits)
+	c.post(conn, credits)
 }
 
 // prepare connects and subscribes. After a retriable failure it backs off and returns nil.

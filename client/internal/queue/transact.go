@@ -98,10 +98,10 @@ func (c *consumer) endTransaction(list []*Delivery, err error) {
 	if !c.pool.on {
 		credits = c.creditOf(credits, first.part, max(1, first.part.window/2))
 	}
-	line, news := c.sendConn, len(c.callbacks) > 0 || c.shuttingDown || c.goAway
+	conn, wake := c.sendConn, len(c.callbacks) > 0 || c.shuttingDown || c.goAway
 	c.mu.Unlock()
-	c.post(line, credits)
-	if news {
+	c.post(conn, credits)
+	if wake {
 		wire.Signal(c.wake)
 	}
 }

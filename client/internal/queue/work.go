@@ -150,8 +150,8 @@ func (w *workerGroup) call(ctx context.Context, d *Delivery) (err error) {
 // space of a nack's reason.
 func panicStack() string {
 	s := string(debug.Stack())
-	if _, behind, ok := strings.Cut(s, "\npanic("); ok {
-		lines := strings.SplitN(behind, "\n", 3) // panic's arguments, its file and line, the rest
+	if _, after, ok := strings.Cut(s, "\npanic("); ok {
+		lines := strings.SplitN(after, "\n", 3) // panic's arguments, its file and line, the rest
 		s = lines[len(lines)-1]
 	}
 	return s
