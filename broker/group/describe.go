@@ -68,7 +68,7 @@ type PartitionView struct {
 
 // View returns all members by id and all partitions by topic and number.
 func (g *Group) View() ([]MemberView, []PartitionView) {
-	revokes, awaits := make(map[*member]bool), make(map[*member]bool)
+	revokes, awaits := make(map[*memberState]bool), make(map[*memberState]bool)
 	partitions := make([]PartitionView, 0, g.partitions)
 	g.each(func(p *partition) {
 		v := PartitionView{Grant: p.grant(), Moving: p.state.moving()}

@@ -61,7 +61,7 @@ type Push struct {
 }
 
 // push returns what is gathered for a member in this call, nil if nobody is there to be told.
-func (g *Group) push(m *member) *Push {
+func (g *Group) push(m *memberState) *Push {
 	if !m.connected {
 		return nil
 	}
@@ -72,26 +72,26 @@ func (g *Group) push(m *member) *Push {
 	return &m.pending
 }
 
-func (g *Group) pushAssign(m *member, p *partition) {
+func (g *Group) pushAssign(m *memberState, p *partition) {
 	if push := g.push(m); push != nil {
 		push.Assign = append(push.Assign, p.grant())
 	}
 }
 
-func (g *Group) pushRevoke(m *member, p *partition) {
+func (g *Group) pushRevoke(m *memberState, p *partition) {
 	if push := g.push(m); push != nil {
 		push.Revoke = append(push.Revoke, p.grant())
 	}
 }
 
-func (g *Group) pushLost(m *member, lost Grant) {
+func (g *Group) pushLost(m *memberState, lost Grant) {
 	if push := g.push(m); push != nil {
 		push.Lost = append(push.Lost, lost)
 	}
 }
 
 // end tells a member's connection that it is over.
-func (g *Group) end(m *member, err *protocol.Error) {
+func (g *Group) end(m *memberState, err *protocol.Error) {
 	if !m.connected {
 		return
 	}
@@ -101,7 +101,7 @@ func (g *Group) end(m *member, err *protocol.Error) {
 
 // take ends a call: what was gathered for members becomes events, and all events are handed over.
 func (g *Group) take() []Event {
-	slices.SortFunc(g.touched, func(a, b *member) int { return cmp.Compare(a.id, b.id) })
+	slices.SortFunc(g.touched, func(a, b *memberState) int { return cmp.Compare(a.id, b.id) })
 	for _, m := range g.touched {
 		m.touched = false
 		if m.connected {
@@ -117,7 +117,7 @@ func (g *Group) take() []Event {
 }
 
 // cut makes events of the pending Push of a member, with at most MaxPush bytes each.
-func (g *Group) cut(m *member) {
+func (g *Group) cut(m *memberState) {
 	rest := m.pending
 	for first := true; first || len(rest.Lost)+len(rest.Revoke)+len(rest.Assign) > 0; first = false {
 		m.sequence++

@@ -24,10 +24,10 @@ type Group struct {
 	name string
 	c    Config
 
-	members    []*member // by id
-	topics     []*topic  // by name
-	partitions int       // of all topics
-	moving     int       // partitions on their way
+	members    []*memberState // by id
+	topics     []*topic       // by name
+	partitions int            // of all topics
+	moving     int            // partitions on their way
 
 	epoch    uint64 // targets computed so far
 	stale    bool   // the target is older than members and topics
@@ -37,8 +37,8 @@ type Group struct {
 	listing  uint64 // lists of partitions compared so far
 	counts   Counts
 
-	events  []Event   // of the call at hand
-	touched []*member // to whom it tells something
+	events  []Event        // of the call at hand
+	touched []*memberState // to whom it tells something
 }
 
 // Counts are a group's totals since it was created.
@@ -159,7 +159,7 @@ func (g *Group) change(now int64) {
 	}
 	g.stale = true
 	g.due = max(now, g.computed+g.c.Gather)
-	if g.moving == 0 && !slices.ContainsFunc(g.members, func(m *member) bool { return m.holds > 0 }) {
+	if g.moving == 0 && !slices.ContainsFunc(g.members, func(m *memberState) bool { return m.holds > 0 }) {
 		g.due = now + g.c.Gather
 	}
 	g.arm(g.due)
@@ -314,7 +314,7 @@ func (g *Group) restore(now int64, p *partition, o Owner) {
 		if len(g.members) >= MaxMembers || o.Instance != "" && g.instance(o.Instance) != nil {
 			return
 		}
-		m = &member{id: o.Member, instance: o.Instance, since: now, restored: true}
+		m = &memberState{id: o.Member, instance: o.Instance, since: now, restored: true}
 		g.hear(m, now)
 		g.insert(m)
 	}

@@ -40,12 +40,12 @@ type topic struct {
 // partition is a partition and its owner. The epoch is that of the newest OWNER record that was asked for; it only rises.
 type partition struct {
 	topic    *topic
-	owner    *member
-	target   *member // who is to own it; nil = nobody, or not known before the next target
-	deadline int64   // revoking: when it is taken; failed: the next try
-	paused   int64   // when the wait for the next member began; 0 = it does not wait
-	recorded uint64  // member of the newest OWNER record, as far as is known; 0 = nobody
-	listed   uint64  // Group.listing of the last list that it was in
+	owner    *memberState
+	target   *memberState // who is to own it; nil = nobody, or not known before the next target
+	deadline int64        // revoking: when it is taken; failed: the next try
+	paused   int64        // when the wait for the next member began; 0 = it does not wait
+	recorded uint64       // member of the newest OWNER record, as far as is known; 0 = nobody
+	listed   uint64       // Group.listing of the last list that it was in
 	number   uint32
 	epoch    uint32
 	state    state
@@ -109,7 +109,7 @@ func (g *Group) settle(p *partition, now int64) {
 }
 
 // write asks for the OWNER record that gives p to m, nil = nobody, under a new epoch.
-func (g *Group) write(p *partition, m *member) {
+func (g *Group) write(p *partition, m *memberState) {
 	p.epoch++
 	p.owner = m
 	g.ask(p)

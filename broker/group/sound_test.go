@@ -11,7 +11,7 @@ import (
 
 // unsound says what contradicts itself in a group, "" if nothing does.
 func unsound(g *Group) string {
-	holds, subscribers := make(map[*member]int), make(map[string]int)
+	holds, subscribers := make(map[*memberState]int), make(map[string]int)
 	moving, partitions := 0, 0
 	for _, m := range g.members {
 		holds[m] = 0

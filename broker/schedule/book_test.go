@@ -64,7 +64,7 @@ func TestACrowdOfOneTickIsSortedInStepsAndLosesNothing(t *testing.T) {
 				continue
 			}
 			require.LessOrEqual(t, b.Next(), due, "whoever sleeps until Next comes back at once")
-			if sorted++; sorted == 2 { // the first are in the run, the last in the bucket
+			if sorted++; sorted == 2 { // the first are in the due list, the last in the bucket
 				for _, index := range []uint64{1, 3, count, count - 1} {
 					require.True(t, b.Cancel(index))
 				}

@@ -25,7 +25,7 @@ func (w *Wheel) cancel(slot uint32) {
 	e := w.at(slot)
 	switch where := int(e.mark & whereMask); where {
 	case inRun:
-		w.run.cancel(e.prev, e.next)
+		w.dueList.cancel(e.prev, e.next)
 	case inExtra:
 		w.remove(&w.extra, int(e.next))
 	case inOverflow:
@@ -43,7 +43,7 @@ func (w *Wheel) cancel(slot uint32) {
 // rest is called when the wheel got empty. No handle of before can hit an entry of the new
 // slab: insertions go on being counted.
 func (w *Wheel) rest() {
-	w.run.reset()
+	w.dueList.reset()
 	w.draining = 0
 	if w.used <= releaseCap {
 		return

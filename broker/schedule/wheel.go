@@ -14,18 +14,18 @@ import (
 //	buckets            │  64    │  64    │  64    │ 256        = 448
 //	of                 │ 2.91 h │ 2.73 m │ 2.56 s │ 10 ms      = 7.76 days
 //
-//	 run, extra     level 0      level 1      level 2      level 3 (a ring)   overflow
+//	 dueList, extra level 0      level 1      level 2      level 3 (a ring)   overflow
 //	 tick ≤ cursor │ ░░█░░█░░░ │ ░░░█░░░░░ │ ░█░░░░░░░ │ ░░░█░░█░░ │ heap by due
 //	 ◀── earlier ────────────────────────────────────────────────────────────── later ──▶
 //
 // So everything in a level is due before anything in the next, and the first occupied bucket,
 // which bitmaps give at once, is the next one to empty: time is passed over, not counted out.
 // Emptying a bucket sets the cursor to the bucket's first tick and places what it held again,
-// in a lower level or, sorted by the time due, in the run. Level 3 is a ring: bucket (tick>>20)
+// in a lower level or, sorted by the time due, in the due list. Level 3 is a ring: bucket (tick>>20)
 // mod 64, for the 63 that follow the cursor's. Beyond lies the overflow; what comes into reach
 // of level 3 as the cursor moves is taken from it.
 //
-// The run and the extra heap (what was inserted when its tick had been reached) are compared
+// The due list and the extra heap (what was inserted when its tick had been reached) are compared
 // with the time itself, so an entry fires neither early nor up to the next tick late.
 //
 // Lists are doubly linked by slot through the slab; nobody holds a link across a call of fire:
@@ -68,7 +68,7 @@ type entry struct {
 	due   int64
 	value uint64
 	mark  uint64 // number of the insertion << 16 | where it lies; 0 = free
-	next  uint32 // slot; of a free entry the next free one; in a heap or the run its position
+	next  uint32 // slot; of a free entry the next free one; in a heap or the due list its position
 	prev  uint32 // slot
 }
 
@@ -94,8 +94,8 @@ type Wheel struct {
 	heads    *[buckets + 1]uint32 // first slot of each list; 0 = empty
 	level0   [4]uint64            // which lists are not empty
 	levels   [3]uint64            // of level 1, 2, 3
-	draining int                  // bucket + 1 that is being emptied into lower ones and the run, which is not merged yet; 0 = none
-	run      run
+	draining int                  // bucket + 1 that is being emptied into lower ones and the due list, which is not merged yet; 0 = none
+	dueList  dueList
 	extra    []uint32 // heap of slots
 	overflow []uint32 // heap of slots
 }
@@ -190,7 +190,7 @@ func (w *Wheel) Next() int64 {
 	if slot := w.heads[listLate]; slot != 0 {
 		next = math.MinInt64 // fire asks; the list is not sorted
 	}
-	if w.draining != 0 { // nor is the run
+	if w.draining != 0 { // nor is the due list
 		if len(w.extra) != 0 {
 			next = min(next, w.at(w.extra[0]).due)
 		}
@@ -276,9 +276,9 @@ func (w *Wheel) ready(most int) uint32 {
 	}
 }
 
-// front returns the first of run and extra; 0 when both are empty.
+// front returns the first of dueList and extra; 0 when both are empty.
 func (w *Wheel) front() uint32 {
-	slot := w.run.first()
+	slot := w.dueList.first()
 	switch {
 	case len(w.extra) == 0:
 		return slot
@@ -336,11 +336,11 @@ func (w *Wheel) first() (bucket int, start int64) {
 // Nothing is linked to it while the cursor stands in it.
 func (w *Wheel) cascade(b int, start int64) {
 	w.move(start)
-	w.run.reset()
+	w.dueList.reset()
 	w.draining = b + 1
 }
 
-// drain places at most most entries of the bucket that is being emptied, and merges the run behind the
+// drain places at most most entries of the bucket that is being emptied, and merges the due list behind the
 // last one; it is true then.
 func (w *Wheel) drain(most int) bool {
 	b := w.draining - 1
@@ -353,7 +353,7 @@ func (w *Wheel) drain(most int) bool {
 		w.placeRipe(slot)
 	}
 	w.draining = 0
-	w.run.merge(w)
+	w.dueList.merge(w)
 	return true
 }
 
@@ -376,7 +376,7 @@ func (w *Wheel) move(t int64) {
 func (w *Wheel) replace(t int64) {
 	*w.heads, w.draining = [buckets + 1]uint32{}, 0
 	w.level0, w.levels = [4]uint64{}, [3]uint64{}
-	w.run.reset()
+	w.dueList.reset()
 	w.extra, w.overflow = w.extra[:0], w.overflow[:0]
 	w.cursor = t
 	for slot := uint32(1); slot < w.used; slot++ {
@@ -384,14 +384,14 @@ func (w *Wheel) replace(t int64) {
 			w.placeRipe(slot)
 		}
 	}
-	w.run.merge(w)
+	w.dueList.merge(w)
 }
 
-// placeRipe is place for many at once: what the cursor has reached goes to the run, which the caller merges.
+// placeRipe is place for many at once: what the cursor has reached goes to the due list, which the caller merges.
 func (w *Wheel) placeRipe(slot uint32) {
 	if tickOf(w.at(slot).due) > w.cursor {
 		w.place(slot)
 		return
 	}
-	w.run.add(w, slot)
+	w.dueList.add(w, slot)
 }

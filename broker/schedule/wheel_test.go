@@ -331,8 +331,8 @@ func TestWheelReleasesTheMemoryOfABurst(t *testing.T) {
 			}
 		}
 		require.Nil(t, w.chunks)
-		for i, part := range w.run.parts[:cap(w.run.parts)] {
-			require.True(t, i < keptRun || part.list == nil, i)
+		for i, part := range w.dueList.parts[:cap(w.dueList.parts)] {
+			require.True(t, i < keptStretches || part.list == nil, i)
 		}
 		h := w.Insert(somewhere, 1)
 		for _, old := range handles {
@@ -349,7 +349,7 @@ func TestEntryIsSmallAndBucketsTakeTwoKilobytes(t *testing.T) {
 	require.Nil(t, new(Wheel).heads)
 }
 
-// The memory of a run that grew as it was filled was five times that of its entries, all of it garbage a moment later.
+// The memory of a due list that grew as it was filled was five times that of its entries, all of it garbage a moment later.
 func TestABurstTakesTheMemoryOfItsRunOnce(t *testing.T) {
 	system.Isolated(t, func(t *testing.T) {
 		const count = 200_000

@@ -116,8 +116,8 @@ func testReleasedPrograms(t *testing.T, r Release) {
 	})
 }
 
-// member is a node of a cluster of processes.
-type member struct {
+// nodeProcess is a node of a cluster of processes.
+type nodeProcess struct {
 	*server
 	dir   string
 	flags []string
@@ -125,11 +125,11 @@ type member struct {
 
 // startCluster runs three nodes until the test ends, the first one in dir. Each has its own loopback address, so that
 // no other test takes its ports while it restarts.
-func startCluster(t *testing.T, binary, dir string) (nodes []*member) {
+func startCluster(t *testing.T, binary, dir string) (nodes []*nodeProcess) {
 	flags, err := foundCluster(binary, dir)
 	require.NoError(t, err)
 	for i := range 3 {
-		n, anyPort := &member{dir: dir, flags: flags}, fmt.Sprintf("127.0.0.%d:0", 2+i)
+		n, anyPort := &nodeProcess{dir: dir, flags: flags}, fmt.Sprintf("127.0.0.%d:0", 2+i)
 		n.start(t, binary, anyPort, anyPort)
 		if i == 0 {
 			flags = append(flags, "--join", n.Peer)
@@ -139,7 +139,7 @@ func startCluster(t *testing.T, binary, dir string) (nodes []*member) {
 	return nodes
 }
 
-func (n *member) start(t *testing.T, binary, clientAddr, peerAddr string) {
+func (n *nodeProcess) start(t *testing.T, binary, clientAddr, peerAddr string) {
 	s, err := launch(binary, n.dir, slices.Concat(n.flags, []string{"--listen", clientAddr, "--peer", peerAddr})...)
 	require.NoError(t, err)
 	n.server = s

@@ -78,7 +78,7 @@ func upgradeOneNodeAtATime(t *testing.T, old string) {
 }
 
 // leadEverything makes a node the leader of the metadata and of every partition of the load.
-func leadEverything(t *testing.T, c *client.Client, n *member) {
+func leadEverything(t *testing.T, c *client.Client, n *nodeProcess) {
 	require.EventuallyWithT(t, func(try *assert.CollectT) {
 		status, err := clusterinfo.AskStatus(t.Context(), c, loadTopic)
 		require.NoError(try, err)

@@ -40,7 +40,7 @@ var unflushed = Maker{Name: Unflushed, Binary: "millrace",
 const millraceTopic = "bench"
 
 type millracePeer struct {
-	link
+	delayLink
 
 	// immutable
 	env        []string // settings that are not the default
@@ -364,7 +364,7 @@ func (p *millracePeer) Schedule() (func([]byte, time.Time) error, func() error, 
 }
 
 func (p *millracePeer) Close() {
-	p.link.close()
+	p.delayLink.close()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	var closing sync.WaitGroup

@@ -36,7 +36,7 @@ type nullPeer struct {
 
 // connections are closed with their peer.
 type connections struct {
-	link
+	delayLink
 	mu   sync.Mutex
 	list []io.Closer
 }
@@ -49,7 +49,7 @@ func (c *connections) keep(one io.Closer) {
 
 // Close closes them all.
 func (c *connections) Close() {
-	c.link.close()
+	c.delayLink.close()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, one := range c.list {

@@ -46,8 +46,8 @@ func (g *groupOptions) register(fs *flag.FlagSet) {
 	cli.DurationVar(fs, &g.session, "session", 0, "session timeout, a `DURATION` from 1s to 30m; 0 = 6s, or 10s with --instance")
 }
 
-// member is one run of consume with -g.
-type member struct {
+// groupConsumer is one run of consume with -g.
+type groupConsumer struct {
 	// immutable
 	c       *cli.Call // its outputs can be shared by several goroutines
 	o       *consumeOptions
@@ -74,7 +74,7 @@ var errReached = errors.New("all partitions have reached --to")
 
 // consumeGroup is consume with -g.
 func consumeGroup(ctx context.Context, c *cli.Call, o *consumeOptions) error {
-	m := member{c: c, o: o}
+	m := groupConsumer{c: c, o: o}
 	from, to, _, err := o.span(c.Now())
 	if err != nil {
 		return err
@@ -117,7 +117,7 @@ func memberName() string {
 }
 
 // options are the flags as the client takes them.
-func (m *member) options() []client.GroupOption {
+func (m *groupConsumer) options() []client.GroupOption {
 	o := m.o
 	opts := []client.GroupOption{client.WithGroupHooks(m.hooks())}
 	if o.group.instance != "" {
@@ -133,7 +133,7 @@ func (m *member) options() []client.GroupOption {
 }
 
 // prepare waits for the topics where it is told to, finds out where --to is, and says what may surprise.
-func (m *member) prepare(ctx context.Context, to protocol.Position) error {
+func (m *groupConsumer) prepare(ctx context.Context, to protocol.Position) error {
 	r := consumption{c: m.c, o: m.o}
 	committed := ""
 	for _, topic := range m.c.Args {
@@ -172,7 +172,7 @@ func (m *member) prepare(ctx context.Context, to protocol.Position) error {
 
 // positions tells where the group stands in the partitions of a topic. Of one that cannot be read nobody knows: it says
 // so, and the member goes on with the others.
-func (m *member) positions(ctx context.Context, topic string, partitions int) ([]protocol.GroupStart, error) {
+func (m *groupConsumer) positions(ctx context.Context, topic string, partitions int) ([]protocol.GroupStart, error) {
 	all, err := m.client.Committed(ctx, m.o.group.name, topic)
 	if !errors.Is(err, protocol.StorageFailed) {
 		return all, err
@@ -191,7 +191,7 @@ func (m *member) positions(ctx context.Context, topic string, partitions int) ([
 }
 
 // stopsOf resolves --to in the partitions of a topic. An offset may lie behind their ends.
-func (m *member) stopsOf(ctx context.Context, topic string, partitions int, to protocol.Position) ([]uint64, error) {
+func (m *groupConsumer) stopsOf(ctx context.Context, topic string, partitions int, to protocol.Position) ([]uint64, error) {
 	list := make([]uint64, partitions)
 	if to.Kind == protocol.PositionOffset {
 		for n := range list {
@@ -212,7 +212,7 @@ func (m *member) stopsOf(ctx context.Context, topic string, partitions int, to p
 }
 
 // hooks say which partitions come and go.
-func (m *member) hooks() client.GroupHooks {
+func (m *groupConsumer) hooks() client.GroupHooks {
 	tell := func(what string) func(string, []uint32) {
 		return func(topic string, partitions []uint32) {
 			m.c.Notice("group %s: %s %s", m.o.group.name, what, placesText(topic, partitions))
@@ -222,7 +222,7 @@ func (m *member) hooks() client.GroupHooks {
 }
 
 // execute is run with --exec.
-func (m *member) execute(stop context.Context) (err error) {
+func (m *groupConsumer) execute(stop context.Context) (err error) {
 	stdout := m.c.Stdout
 	if m.c.Output == cli.OutputJSON || m.c.Output == cli.OutputCSV {
 		stdout = m.c.Stderr
@@ -242,7 +242,7 @@ func (m *member) execute(stop context.Context) (err error) {
 }
 
 // run reads until there is a reason to end.
-func (m *member) run(parent context.Context) error {
+func (m *groupConsumer) run(parent context.Context) error {
 	state := &monitor{c: m.c, o: m.o, client: m.client}
 	ctx, silence, stop := m.o.listen(parent, m.c, state)
 	defer stop()
@@ -289,7 +289,7 @@ func (m *member) run(parent context.Context) error {
 }
 
 // interrupt has the loop end before the next message.
-func (m *member) interrupt() {
+func (m *groupConsumer) interrupt() {
 	m.interrupted.Store(true)
 	if m.running.Load() {
 		m.c.Notice("waiting for 1 command; press Ctrl-C again to abort")
@@ -299,7 +299,7 @@ func (m *member) interrupt() {
 // take prints a batch, or runs commands for it, and commits what it did not finish whole; the rest is committed
 // when the next batch is asked for. enough tells that the loop must end: asking for another batch would commit a
 // record that was taken and not printed.
-func (m *member) take(parent context.Context, b *client.GroupBatch) (enough bool, err error) {
+func (m *groupConsumer) take(parent context.Context, b *client.GroupBatch) (enough bool, err error) {
 	next, whole := b.First(), true
 	for rec := range b.Records() {
 		if m.interrupted.Load() {
@@ -332,7 +332,7 @@ func (m *member) take(parent context.Context, b *client.GroupBatch) (enough bool
 }
 
 // each prints a message, or runs the command for it and commits.
-func (m *member) each(parent context.Context, b *client.GroupBatch, rec *client.Record) error {
+func (m *groupConsumer) each(parent context.Context, b *client.GroupBatch, rec *client.Record) error {
 	if m.out != nil {
 		return m.out.print(rec)
 	}
@@ -356,7 +356,7 @@ func (m *member) each(parent context.Context, b *client.GroupBatch, rec *client.
 
 // commit commits a position in the partition of a batch. That it belongs to somebody else now is no error: he
 // begins at what was committed before.
-func (m *member) commit(parent context.Context, b *client.GroupBatch, next uint64) error {
+func (m *groupConsumer) commit(parent context.Context, b *client.GroupBatch, next uint64) error {
 	ctx, cancel := m.c.Deadline(context.WithoutCancel(parent))
 	defer cancel()
 	err := b.CommitAt(ctx, min(next, b.End()))
@@ -375,7 +375,7 @@ const (
 )
 
 // watch ends the run when all partitions have come to --to.
-func (m *member) watch(ctx context.Context, end context.CancelCauseFunc) {
+func (m *groupConsumer) watch(ctx context.Context, end context.CancelCauseFunc) {
 	tick := time.NewTicker(lookForEnd)
 	defer tick.Stop()
 	for {
@@ -397,7 +397,7 @@ func (m *member) watch(ctx context.Context, end context.CancelCauseFunc) {
 }
 
 // deleted returns an error if a topic in which --to was resolved is gone: the offsets mean nothing in its successor.
-func (m *member) deleted(ctx context.Context) error {
+func (m *groupConsumer) deleted(ctx context.Context) error {
 	for topic, id := range m.ids {
 		if info, err := m.client.DescribeTopic(ctx, topic); err == nil && info.ID != id || errors.Is(err, protocol.UnknownTopic) {
 			return &protocol.Error{Code: protocol.UnknownTopic, Detail: fmt.Sprintf("topic %s was deleted before group %s reached --to", topic, m.o.group.name)}
@@ -408,7 +408,7 @@ func (m *member) deleted(ctx context.Context) error {
 
 // reached reports whether the group has come to --to in all partitions. Where it has not, and nothing comes, compaction
 // may have left nothing before --to.
-func (m *member) reached(ctx context.Context) bool {
+func (m *groupConsumer) reached(ctx context.Context) bool {
 	for topic, stops := range m.stops {
 		at, err := m.client.Committed(ctx, m.o.group.name, topic)
 		if err != nil {
@@ -428,7 +428,7 @@ func (m *member) reached(ctx context.Context) bool {
 }
 
 // left reports whether there is a message between where the group stands and stop.
-func (m *member) left(ctx context.Context, topic string, s protocol.GroupStart, stop uint64) bool {
+func (m *groupConsumer) left(ctx context.Context, topic string, s protocol.GroupStart, stop uint64) bool {
 	from := protocol.Start
 	if s.Committed != protocol.NoStop {
 		from = protocol.At(s.Committed)
@@ -444,7 +444,7 @@ func (m *member) left(ctx context.Context, topic string, s protocol.GroupStart, 
 }
 
 // reason says why a member ended whose loop ended with failed; nil where that is as it was asked.
-func (m *member) reason(ctx, parent context.Context, timeout time.Duration, failed error) error {
+func (m *groupConsumer) reason(ctx, parent context.Context, timeout time.Duration, failed error) error {
 	cause := context.Cause(ctx)
 	ended := failed == nil || errors.Is(failed, context.Canceled)
 	done := cli.Plural(int(m.done), "message")

@@ -193,7 +193,7 @@ func TestMemberInterruptedBeforeTheFirstRecordOfABatchLeavesTheLoop(t *testing.T
 		f := newFixture(t)
 		g, err := f.client.JoinGroup("g", []string{"t"})
 		require.NoError(t, err)
-		var m member
+		var m groupConsumer
 		m.interrupted.Store(true)
 		for b, err := range g.Batches(t.Context()) {
 			require.NoError(t, err)

@@ -9,7 +9,7 @@ import (
 
 // Conn is one connection to a broker, for a protocol whose clients have connections and log in on them. Unlike a
 // Session it never dials again and repeats nothing. It is safe for concurrent use.
-type Conn struct{ link *link }
+type Conn struct{ link *sharedLink }
 
 // Connect takes over nc, and sends HELLO unless nc is Greeted. If the reply has FeatureAuth, AUTH must come next.
 func Connect(ctx context.Context, nc net.Conn, client string) (*Conn, error) {

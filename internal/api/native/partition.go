@@ -28,7 +28,7 @@ func (c *Conn) Probe(ctx context.Context, topic string, create bool) (protocol.O
 }
 
 // openOwn opens a handle that is not shared, and is therefore closed with its last user.
-func (l *link) openOwn(ctx context.Context, name partitionName, flags uint8) (*Partition, error) {
+func (l *sharedLink) openOwn(ctx context.Context, name partitionName, flags uint8) (*Partition, error) {
 	h := &handle{link: l, name: name, opened: make(chan struct{}), stale: true, users: 2} // the caller and the request
 	p := &Partition{at: time.Now(), handle: h}
 	l.mu.Lock()
@@ -114,7 +114,7 @@ func Send(ctx context.Context, runs []*Outgoing) {
 }
 
 // sendRuns sends those of the runs that belong to this link.
-func (l *link) sendRuns(ctx context.Context, runs []*Outgoing) {
+func (l *sharedLink) sendRuns(ctx context.Context, runs []*Outgoing) {
 	select {
 	case l.writing <- struct{}{}:
 		defer func() { <-l.writing }()

@@ -74,7 +74,7 @@ type Session struct {
 	dialing  chan struct{} // capacity 1: held while a link is opened
 
 	mu     sync.Mutex
-	links  []*link
+	links  []*sharedLink
 	topics map[string]TopicFacts // emptied by each sweep
 	closed bool
 }
@@ -132,7 +132,7 @@ func (all *Sessions[K]) TopicsChanged() { all.topicEpoch.Add(1) }
 
 // Sweep closes the links that were not used since the previous sweep, and drops empty sessions.
 func (all *Sessions[K]) Sweep() {
-	all.closeLinks(func(l *link) bool {
+	all.closeLinks(func(l *sharedLink) bool {
 		idle := l.users == 0 && !l.used
 		l.used = false
 		return idle
@@ -157,19 +157,19 @@ func (all *Sessions[K]) Close() {
 	all.mu.Lock()
 	all.closed = true
 	all.mu.Unlock()
-	all.closeLinks(func(*link) bool { return true })
+	all.closeLinks(func(*sharedLink) bool { return true })
 	all.awaitWork()
 }
 
 // closeLinks closes the links that match, which is called with their session's lock held.
-func (all *Sessions[K]) closeLinks(match func(*link) bool) {
-	var closing []*link
+func (all *Sessions[K]) closeLinks(match func(*sharedLink) bool) {
+	var closing []*sharedLink
 	all.mu.Lock()
 	for key, s := range all.byKey {
 		s.mu.Lock()
 		s.closed = all.closed
 		clear(s.topics)
-		s.links = slices.DeleteFunc(s.links, func(l *link) bool {
+		s.links = slices.DeleteFunc(s.links, func(l *sharedLink) bool {
 			matches := match(l)
 			if matches {
 				closing = append(closing, l)
@@ -188,7 +188,7 @@ func (all *Sessions[K]) closeLinks(match func(*link) bool) {
 }
 
 // acquire returns a link with room for one more operation on a partition. The caller releases it.
-func (s *Session) acquire(ctx context.Context, name partitionName) (*link, error) {
+func (s *Session) acquire(ctx context.Context, name partitionName) (*sharedLink, error) {
 	if l := s.pick(name); l != nil {
 		return l, nil
 	}
@@ -224,7 +224,7 @@ func (s *Session) acquire(ctx context.Context, name partitionName) (*link, error
 }
 
 // pick returns an open link with room, or nil. Each user of a link adds at most one handle and one subscription.
-func (s *Session) pick(name partitionName) *link {
+func (s *Session) pick(name partitionName) *sharedLink {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	o := &s.options
@@ -240,7 +240,7 @@ func (s *Session) pick(name partitionName) *link {
 	return nil
 }
 
-func (s *Session) release(l *link) {
+func (s *Session) release(l *sharedLink) {
 	s.mu.Lock()
 	l.users--
 	s.mu.Unlock()
@@ -270,7 +270,7 @@ func Repeat(ctx context.Context, try func() error) error {
 }
 
 // onLink runs a repeatable request.
-func (s *Session) onLink(ctx context.Context, use func(*link) error) error {
+func (s *Session) onLink(ctx context.Context, use func(*sharedLink) error) error {
 	return Repeat(ctx, func() error {
 		l, err := s.acquire(ctx, partitionName{})
 		if err != nil {
@@ -283,7 +283,7 @@ func (s *Session) onLink(ctx context.Context, use func(*link) error) error {
 
 // Ask sends a request that names no partition and can be repeated, and returns the payload of its response.
 func (s *Session) Ask(ctx context.Context, op protocol.Opcode, flags uint16, key string, m Message) (payload []byte, err error) {
-	err = s.onLink(ctx, func(l *link) (err error) {
+	err = s.onLink(ctx, func(l *sharedLink) (err error) {
 		payload, err = l.ask(ctx, op, flags, key, m)
 		return err
 	})
@@ -292,7 +292,7 @@ func (s *Session) Ask(ctx context.Context, op protocol.Opcode, flags uint16, key
 
 // AskOnce is Ask for a request that must not take effect twice. If the link fails after it was sent, the outcome is unknown.
 func (s *Session) AskOnce(ctx context.Context, op protocol.Opcode, flags uint16, key string, m Message) (payload []byte, err error) {
-	err = s.onLink(ctx, func(l *link) (err error) {
+	err = s.onLink(ctx, func(l *sharedLink) (err error) {
 		if payload, err = l.ask(ctx, op, flags, key, m); errors.Is(err, ErrLinkClosed) {
 			return unknownOutcome(err)
 		}
@@ -303,7 +303,7 @@ func (s *Session) AskOnce(ctx context.Context, op protocol.Opcode, flags uint16,
 
 // Transact sends an encoded transaction. It is not repeated once it may have taken effect.
 func (s *Session) Transact(ctx context.Context, source string, request []byte) error {
-	return s.onLink(ctx, func(l *link) error { return l.transact(ctx, source, request) })
+	return s.onLink(ctx, func(l *sharedLink) error { return l.transact(ctx, source, request) })
 }
 
 // Inspect asks the broker about a topic.
@@ -312,7 +312,7 @@ func (s *Session) Inspect(ctx context.Context, topic string, create bool) (facts
 		return facts, err
 	}
 	facts.at, facts.epoch = time.Now(), s.topicEpoch.Load()
-	err = s.onLink(ctx, func(l *link) error {
+	err = s.onLink(ctx, func(l *sharedLink) error {
 		reply, err := l.inspect(ctx, topic, create)
 		facts.Partitions, facts.MaxMessage, facts.Compress, facts.Led = reply.Partitions, reply.MaxMessage, reply.compress, reply.led
 		return err

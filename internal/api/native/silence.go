@@ -20,7 +20,7 @@ var errSilent = errors.New("the node did not answer a ping")
 // silence ends a link to a node that hangs without closing its connections, so that another node can take over. It counts
 // steps instead of time, so that a pause of this process is not blamed on the node.
 type silence struct {
-	link  *link
+	link  *sharedLink
 	heard atomic.Bool // since the last step
 
 	// guarded by the link's mu
@@ -29,7 +29,7 @@ type silence struct {
 }
 
 // watch returns the link's input, and ends the link if that is silent while a request or a subscription depends on it.
-func (l *link) watch() io.Reader {
+func (l *sharedLink) watch() io.Reader {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	s := &silence{link: l}

@@ -123,7 +123,7 @@ func (in *Inbox) Watch(ctx context.Context, timer <-chan time.Time, stop, grown 
 }
 
 // readDelivery reads the frames that follow a DELIVER header and passes them to their subscription.
-func (l *link) readDelivery(h *protocol.Header, payload []byte, in *bufio.Reader) (err error) {
+func (l *sharedLink) readDelivery(h *protocol.Header, payload []byte, in *bufio.Reader) (err error) {
 	size := int(h.RunBytes())
 	d := Delivery{Flags: h.DeliverFlags(), Watermark: h.Offset(), Size: size}
 	if d.Flags&protocol.DeliverStatus != 0 {

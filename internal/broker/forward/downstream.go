@@ -11,7 +11,7 @@ import (
 // downstream copies what a leader sends to the client. It follows the frame boundaries without buffering frames, so
 // a run of any size passes through one input buffer. While a frame is partly written it keeps the client's write side.
 type downstream struct {
-	link *link
+	link *leaderLink
 
 	rest     uint64 // bytes of the current frame and its run that have not arrived
 	holding  bool   // it owns the client's write side
@@ -19,7 +19,7 @@ type downstream struct {
 }
 
 // read relays until the link ends.
-func (l *link) read() {
+func (l *leaderLink) read() {
 	d := downstream{link: l}
 	err := l.session.router.pipe(l.nc, func(b []byte) (int, error) {
 		l.probe.received()

@@ -66,7 +66,7 @@ func TestDownstreamKeepsFramesWhole(t *testing.T) {
 	for seed := range uint64(200) {
 		random := rand.New(rand.NewPCG(seed, 0))
 		client := &recorder{}
-		l := &link{session: New(Options{}).NewSession(client), calls: make(map[uint64]func([]byte, error))}
+		l := &leaderLink{session: New(Options{}).NewSession(client), calls: make(map[uint64]func([]byte, error))}
 		var stream, want []byte
 		boundaries := map[int]bool{}
 		for id := range uint64(40) {

@@ -72,7 +72,7 @@ func (p *probe) step(now time.Time, timeout time.Duration) (ping, dead bool) {
 }
 
 // silent pings the link if that is due, and reports whether a ping has gone unanswered. The session's mu is held.
-func (l *link) silent(now time.Time) bool {
+func (l *leaderLink) silent(now time.Time) bool {
 	s := l.session
 	ping, dead := l.probe.step(now, s.router.fitness.timeout)
 	if ping && !l.probe.writing {
@@ -82,7 +82,7 @@ func (l *link) silent(now time.Time) bool {
 	return dead
 }
 
-func (l *link) ping() {
+func (l *leaderLink) ping() {
 	l.write.Lock()
 	_, err := l.nc.Write(ping[:])
 	l.write.Unlock()

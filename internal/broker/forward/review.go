@@ -21,7 +21,7 @@ var errUnreachable = errors.New("the node is unreachable")
 // call.
 func (s *Session) Review(now time.Time, changed bool) {
 	c := s.router.cluster
-	var dead, silent []*link
+	var dead, silent []*leaderLink
 	s.mu.Lock()
 	changed, s.recheck = changed || s.recheck, false
 	moved := changed && s.coordinator != nil && c.MetaLeader() != 0 && c.MetaLeader() != s.coordinator.node
@@ -52,7 +52,7 @@ func (s *Session) Review(now time.Time, changed bool) {
 }
 
 // retireMoved starts to retire the handles of l whose partitions have another leader. mu is held.
-func (s *Session) retireMoved(l *link) {
+func (s *Session) retireMoved(l *leaderLink) {
 	var moved []*Handle
 	var payload []byte
 	for id, h := range l.handles {

@@ -48,8 +48,8 @@ type Session struct {
 	cancel context.CancelFunc
 
 	// owned by the client's reader
-	queued []*link       // with frames to flush
-	dirty  []*link       // with runs since the last fence
+	queued []*leaderLink // with frames to flush
+	dirty  []*leaderLink // with runs since the last fence
 	slots  chan struct{} // one element for each goroutine of Go
 	lagged time.Time     // when a subscription last waited for a follower in vain
 
@@ -60,10 +60,10 @@ type Session struct {
 	mu      sync.Mutex
 
 	// guarded by mu
-	links       map[uint64]*link // by node
+	links       map[uint64]*leaderLink // by node
 	subs        map[uint32]subscription
-	coordinator *link // on which the client joined groups
-	recheck     bool  // a handle or the coordinator was added since the last Review
+	coordinator *leaderLink // on which the client joined groups
+	recheck     bool        // a handle or the coordinator was added since the last Review
 	closed      bool
 	quiesce     quiesceState
 	following   following
@@ -75,7 +75,7 @@ type Handle struct {
 	id        uint32
 	topic     uint64
 	partition uint32
-	link      *link
+	link      *leaderLink
 
 	retired  atomic.Bool
 	recalled bool // guarded by the session's mu: it is to be retired although its leader stays
@@ -130,14 +130,14 @@ func (s *Session) spawn(f func()) {
 }
 
 // connect returns the link to a node, and dials if there is none.
-func (s *Session) connect(node uint64) (*link, error) {
+func (s *Session) connect(node uint64) (*leaderLink, error) {
 	s.mu.Lock()
 	l := s.links[node]
 	dial := l == nil
 	if dial {
-		l = &link{session: s, node: node, dialed: make(chan struct{}), calls: make(map[uint64]func([]byte, error)), handles: make(map[uint32]*Handle)}
+		l = &leaderLink{session: s, node: node, dialed: make(chan struct{}), calls: make(map[uint64]func([]byte, error)), handles: make(map[uint32]*Handle)}
 		if s.links == nil {
-			s.links, s.subs = make(map[uint64]*link), make(map[uint32]subscription)
+			s.links, s.subs = make(map[uint64]*leaderLink), make(map[uint32]subscription)
 		}
 		s.links[node] = l
 	}
@@ -154,7 +154,7 @@ func (s *Session) connect(node uint64) (*link, error) {
 	return l, nil
 }
 
-func (s *Session) dial(l *link) {
+func (s *Session) dial(l *leaderLink) {
 	defer close(l.dialed)
 	origin := s.client.Origin()
 	nc, err := s.router.dial(s.life, l.node, &origin)
@@ -177,7 +177,7 @@ func (s *Session) dial(l *link) {
 }
 
 // connected lists the links that have been dialed. mu is held.
-func (s *Session) connected() (list []*link) {
+func (s *Session) connected() (list []*leaderLink) {
 	for _, l := range s.links {
 		if l.nc != nil {
 			list = append(list, l)
@@ -268,7 +268,7 @@ func (s *Session) Commit(node uint64, topic string, flags uint16, m *protocol.Co
 // Errors: NO_QUORUM after Patience without a metadata leader.
 func (s *Session) Join(frame []byte) (relayed bool, err error) {
 	c := s.router.cluster
-	var l *link
+	var l *leaderLink
 	err = s.policy().Retry(s.life, leadercall.Once, func() (err error) {
 		switch node := c.MetaLeader(); node {
 		case 0:
@@ -352,7 +352,7 @@ func (s *Session) Fence() error {
 	return s.fence(list, nodeop.Fence)
 }
 
-func (s *Session) fence(list []*link, op protocol.Opcode) error {
+func (s *Session) fence(list []*leaderLink, op protocol.Opcode) error {
 	for _, l := range list {
 		if _, _, err := l.call(s.life, op, 0, "", nil); err != nil {
 			s.mu.Lock()

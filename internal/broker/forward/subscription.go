@@ -89,7 +89,7 @@ func (s *Session) Unsubscribe(id uint32, frame []byte) bool {
 func (s *Session) Deposed() bool { return s.deposed.Load() }
 
 // completed forgets a subscription whose last run is about to be relayed.
-func (s *Session) completed(l *link, id uint32) {
+func (s *Session) completed(l *leaderLink, id uint32) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if sub, ok := s.subs[id]; ok && sub.handle.link == l {
@@ -98,7 +98,7 @@ func (s *Session) completed(l *link, id uint32) {
 }
 
 // responded notes a response that is about to be relayed. A refusal may end a subscription.
-func (s *Session) responded(l *link, h *protocol.Header) {
+func (s *Session) responded(l *leaderLink, h *protocol.Header) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if h.Opcode() == protocol.OpSettle {

@@ -46,15 +46,15 @@ func (q *queueSum) point(partitions int) point {
 		compactOf(q.Rates.Published), compactOf(q.Rates.Acked), compactOf(q.Rates.Failed), uint16((q.partitions*whole + partitions - 1) / partitions)}
 }
 
-// run is a point that repeats, so that an idle queue needs only one.
-type run struct {
+// pointRun is a point that repeats, so that an idle queue needs only one.
+type pointRun struct {
 	point
 	Slots uint16
 }
 
 // history is the points of one queue, the oldest first.
 type history struct {
-	Runs []run
+	Runs []pointRun
 	Last slot
 }
 
@@ -64,7 +64,7 @@ type histories struct {
 	bytes int // of the runs
 }
 
-const runBytes = int(unsafe.Sizeof(run{}))
+const runBytes = int(unsafe.Sizeof(pointRun{}))
 
 func (all *histories) add(id queueID, at slot, p point) {
 	h := all.byID[id]
@@ -81,14 +81,14 @@ func (all *histories) add(id queueID, at slot, p point) {
 	case skipped < 0 || skipped >= slot(activity.Points): // the clock was set back, or the past is too old
 		h.Runs = h.Runs[:0]
 	case skipped > 0:
-		all.extend(h, run{Slots: uint16(skipped)})
+		all.extend(h, pointRun{Slots: uint16(skipped)})
 	}
-	all.extend(h, run{p, 1})
+	all.extend(h, pointRun{p, 1})
 	h.Last = at
 }
 
 // extend appends r, and drops what is older than an hour or does not fit.
-func (all *histories) extend(h *history, r run) {
+func (all *histories) extend(h *history, r pointRun) {
 	excess := int(r.Slots) - activity.Points
 	for _, old := range h.Runs {
 		excess += int(old.Slots)
@@ -108,7 +108,7 @@ func (all *histories) extend(h *history, r run) {
 	if more := max(n, 1); n == cap(h.Runs) && n > 0 && all.bytes+more*runBytes > historyBytes {
 		h.dropOldest()
 	} else if n == cap(h.Runs) {
-		h.Runs, all.bytes = append(make([]run, 0, n+more), h.Runs...), all.bytes+more*runBytes
+		h.Runs, all.bytes = append(make([]pointRun, 0, n+more), h.Runs...), all.bytes+more*runBytes
 	}
 	h.Runs = append(h.Runs, r)
 }

@@ -94,7 +94,7 @@ type inbound struct {
 
 // receive serves a connection until it ends. It replaces the node's previous connection of the same purpose, and
 // waits for that one's last message, so that messages stay in order.
-func (k *link) receive(nc net.Conn, p purpose) {
+func (k *nodeLink) receive(nc net.Conn, p purpose) {
 	n := k.net
 	ctx, cancel := context.WithCancel(k.life)
 	var running sync.WaitGroup

@@ -36,7 +36,7 @@ type knownCopy struct {
 	last    time.Time
 }
 
-// occupant is the process that a link has admitted. It is guarded by link.mu.
+// occupant is the process that a link has admitted. It is guarded by nodeLink.mu.
 type occupant struct {
 	process string
 	heard   time.Time // when it last connected or sent on its control connection; zero once that is closed
@@ -65,7 +65,7 @@ func duplicate(node meta.NodeID, addr, original string) error {
 // admit decides whether an authenticated process may act as the link's node. addrs are asked for another one first.
 //
 // Errors: protocol.Exists if another process answers; protocol.NoQuorum while another keeps its connections busy.
-func (k *link) admit(ctx context.Context, claim hello, addrs []string) error {
+func (k *nodeLink) admit(ctx context.Context, claim hello, addrs []string) error {
 	k.mu.Lock()
 	known, refusal := k.occupant.process == claim.process(), k.occupant.refusalOf(claim.process(), time.Now())
 	k.mu.Unlock()
@@ -96,7 +96,7 @@ func (k *link) admit(ctx context.Context, claim hello, addrs []string) error {
 }
 
 // occupy admits a process, unless the connections of another one are alive.
-func (k *link) occupy(claim hello) bool {
+func (k *nodeLink) occupy(claim hello) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	o := &k.occupant
@@ -107,7 +107,7 @@ func (k *link) occupy(claim hello) bool {
 	return true
 }
 
-func (k *link) remember(c knownCopy) {
+func (k *nodeLink) remember(c knownCopy) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if o := &k.occupant; o.refusalOf(c.process, c.last) == nil {
@@ -118,7 +118,7 @@ func (k *link) remember(c knownCopy) {
 // heardConn is an accepted control connection. Its pings show that a node lives even if it cannot be dialed.
 type heardConn struct {
 	net.Conn
-	link *link
+	link *nodeLink
 }
 
 func (c heardConn) Read(b []byte) (int, error) {

@@ -117,7 +117,7 @@ type Net struct {
 	joined sync.WaitGroup
 	counts counters
 
-	links       atomic.Pointer[map[meta.NodeID]*link] // replaced under mu
+	links       atomic.Pointer[map[meta.NodeID]*nodeLink] // replaced under mu
 	handshaking atomic.Int32
 	refusalLog  atomic.Int64 // Unix time of the last logged refusal
 
@@ -147,7 +147,7 @@ func New(o Options) *Net {
 	o.complete()
 	n := &Net{options: o, handlers: map[Op]Handler{}, receivers: map[Op]Receiver{}}
 	n.life, n.stop = context.WithCancel(context.Background())
-	n.links.Store(&map[meta.NodeID]*link{})
+	n.links.Store(&map[meta.NodeID]*nodeLink{})
 	n.cleared, n.options.tenure = make(chan struct{}), n.tenure
 	return n
 }
@@ -192,7 +192,7 @@ func (n *Net) Start(l net.Listener) {
 func (n *Net) SetMembers(nodes []meta.Node) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	old, links := maps.Clone(*n.links.Load()), map[meta.NodeID]*link{}
+	old, links := maps.Clone(*n.links.Load()), map[meta.NodeID]*nodeLink{}
 	for _, node := range nodes {
 		if node.ID == n.options.Self {
 			n.recorded = node.Peer
@@ -223,7 +223,7 @@ func (n *Net) Close() {
 	n.joined.Wait()
 }
 
-func (n *Net) link(node meta.NodeID) *link { return (*n.links.Load())[node] }
+func (n *Net) link(node meta.NodeID) *nodeLink { return (*n.links.Load())[node] }
 
 // session returns the connections to a node, or nil while it is down.
 func (n *Net) session(node meta.NodeID) *session {

@@ -60,7 +60,7 @@ func (s *session) works() bool {
 }
 
 // serve runs a session until a connection fails or stalls. The node is up while its own session to this node works too.
-func (k *link) serve(s *session) {
+func (k *nodeLink) serve(s *session) {
 	n := k.net
 	var running sync.WaitGroup
 	k.patience.connected()
@@ -98,7 +98,7 @@ func (k *link) serve(s *session) {
 }
 
 // ping sends the pings of one tick, and returns why the session has failed, if it has.
-func (k *link) ping(s *session) error {
+func (k *nodeLink) ping(s *session) error {
 	interval := k.net.options.Timeout / pingsPerTimeout
 	if unanswered, down := k.patience.ping(); down {
 		return fmt.Errorf("no answer for %s", interval*time.Duration(unanswered))
@@ -126,7 +126,7 @@ func (s *sender) ping(payload []byte) {
 }
 
 // review publishes whether the node is up.
-func (k *link) review(s *session) {
+func (k *nodeLink) review(s *session) {
 	if !s.works() {
 		return
 	}
@@ -141,7 +141,7 @@ func (k *link) review(s *session) {
 }
 
 // down records why the node is down, and publishes that if it was up.
-func (k *link) down(s *session, why error) {
+func (k *nodeLink) down(s *session, why error) {
 	k.fail(s.addr, why)
 	if k.session.Load() == nil {
 		return
@@ -153,7 +153,7 @@ func (k *link) down(s *session, why error) {
 	}
 }
 
-func (k *link) publish(s *session) {
+func (k *nodeLink) publish(s *session) {
 	k.session.Store(s)
 	for _, f := range k.net.watchers {
 		f(k.node, s != nil)

@@ -39,11 +39,11 @@ type scene struct {
 	admin   *client.Client
 
 	mu   sync.Mutex
-	runs []run // guarded by mu
+	runs []startedJob // guarded by mu
 }
 
-// run is a job that a worker has started.
-type run struct {
+// startedJob is a job that a worker has started.
+type startedJob struct {
 	Job
 	at time.Time
 }
@@ -191,7 +191,7 @@ func (s *scene) awaitRuns(n int) {
 	}
 }
 
-func (s *scene) log() []run {
+func (s *scene) log() []startedJob {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return slices.Clone(s.runs)
@@ -205,7 +205,7 @@ func (s *scene) jobs() (jobs []string) {
 	return jobs
 }
 
-func (r run) String() string { return fmt.Sprint(r.Value, "#", r.Attempt) }
+func (r startedJob) String() string { return fmt.Sprint(r.Value, "#", r.Attempt) }
 
 // ran checks the log, in any order.
 func (s *scene) ran(jobs ...string) {

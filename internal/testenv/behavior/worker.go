@@ -32,7 +32,7 @@ func (s *scene) workAs(p *process, w Worker) {
 			return Step{}
 		}
 		s.mu.Lock()
-		s.runs = append(s.runs, run{j, time.Now()})
+		s.runs = append(s.runs, startedJob{j, time.Now()})
 		s.mu.Unlock()
 		if start != nil {
 			step = start(j)
@@ -85,7 +85,7 @@ func (p *process) dead() bool {
 type steps map[string]Step
 
 func (m steps) start(j Job) Step {
-	if step, ok := m[run{Job: j}.String()]; ok {
+	if step, ok := m[startedJob{Job: j}.String()]; ok {
 		return step
 	}
 	return m[j.Value]

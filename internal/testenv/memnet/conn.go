@@ -16,11 +16,11 @@ const DefaultBuffer = 256 << 10
 // Conn is one end of a connection. Like a TCP socket, and unlike net.Pipe, it buffers writes, can be
 // half-closed or reset, and reports the errors that the net package reports.
 type Conn struct {
-	link          *link
+	pair          *pairState
 	peer          *Conn
 	local, remote *net.TCPAddr
 
-	// Guarded by link.mu.
+	// Guarded by pair.mu.
 	unread                      bytes.Buffer
 	capacity                    int
 	closed, writeClosed         bool
@@ -30,26 +30,26 @@ type Conn struct {
 	readDeadline, writeDeadline deadline
 }
 
-// link is the state that both ends share.
-type link struct {
+// pairState is the state that both ends share.
+type pairState struct {
 	mu      sync.Mutex
 	changed sync.Cond
 	reset   bool
 }
 
 func newPair(client, server *net.TCPAddr) (*Conn, *Conn) {
-	l := new(link)
+	l := new(pairState)
 	l.changed.L = &l.mu
-	a := &Conn{link: l, local: client, remote: server, capacity: DefaultBuffer}
-	b := &Conn{link: l, local: server, remote: client, capacity: DefaultBuffer, peer: a}
+	a := &Conn{pair: l, local: client, remote: server, capacity: DefaultBuffer}
+	b := &Conn{pair: l, local: server, remote: client, capacity: DefaultBuffer, peer: a}
 	a.peer = b
 	return a, b
 }
 
 // Read returns buffered bytes first, then io.EOF once the peer has closed its writing side.
 func (c *Conn) Read(p []byte) (int, error) {
-	c.link.mu.Lock()
-	defer c.link.mu.Unlock()
+	c.pair.mu.Lock()
+	defer c.pair.mu.Unlock()
 	for {
 		switch {
 		case c.closed:
@@ -57,10 +57,10 @@ func (c *Conn) Read(p []byte) (int, error) {
 		case c.readDeadline.expired():
 			return 0, c.opError("read", os.ErrDeadlineExceeded)
 		case c.held:
-		case c.link.reset:
+		case c.pair.reset:
 			return 0, c.opError("read", syscall.ECONNRESET)
 		case len(p) == 0 || c.unread.Len() > 0:
-			c.link.changed.Broadcast()
+			c.pair.changed.Broadcast()
 			return c.unread.Read(p)
 		case c.peer.writeClosed:
 			return 0, io.EOF
@@ -72,15 +72,15 @@ func (c *Conn) Read(p []byte) (int, error) {
 // Write blocks while the peer's buffer is full. As with TCP, the first write after the peer has closed
 // cleanly succeeds and is discarded; later writes fail with EPIPE.
 func (c *Conn) Write(p []byte) (n int, err error) {
-	c.link.mu.Lock()
-	defer c.link.mu.Unlock()
+	c.pair.mu.Lock()
+	defer c.pair.mu.Unlock()
 	for c.writing {
-		c.link.changed.Wait()
+		c.pair.changed.Wait()
 	}
 	c.writing = true
 	defer func() {
 		c.writing = false
-		c.link.changed.Broadcast()
+		c.pair.changed.Broadcast()
 	}()
 	for {
 		switch {
@@ -88,9 +88,9 @@ func (c *Conn) Write(p []byte) (n int, err error) {
 			return n, c.opError("write", net.ErrClosed)
 		case c.writeDeadline.expired():
 			return n, c.opError("write", os.ErrDeadlineExceeded)
-		case c.held && !c.writeClosed && (c.link.reset || c.peer.closed): // the refusal cannot arrive
+		case c.held && !c.writeClosed && (c.pair.reset || c.peer.closed): // the refusal cannot arrive
 			return len(p), nil
-		case c.link.reset:
+		case c.pair.reset:
 			return n, c.opError("write", syscall.ECONNRESET)
 		case c.writeClosed, c.peer.closed && (c.refused || c.peer.unread.Len() > 0):
 			return n, c.opError("write", syscall.EPIPE)
@@ -101,7 +101,7 @@ func (c *Conn) Write(p []byte) (n int, err error) {
 		if fits := min(len(p)-n, c.peer.capacity-c.peer.unread.Len()); fits > 0 {
 			c.peer.unread.Write(p[n : n+fits])
 			n += fits
-			c.link.changed.Broadcast()
+			c.pair.changed.Broadcast()
 		}
 		if n == len(p) {
 			return n, nil
@@ -120,7 +120,7 @@ func (c *Conn) CloseWrite() error { return c.update("close", func() { c.writeClo
 
 // Reset closes the connection as a TCP reset does: buffered bytes are lost and the peer gets ECONNRESET.
 func (c *Conn) Reset() error {
-	return c.update("close", func() { c.closed, c.link.reset = true, true })
+	return c.update("close", func() { c.closed, c.pair.reset = true, true })
 }
 
 // SetReadBuffer sets how many unread bytes this end holds before the peer's Write blocks.
@@ -130,8 +130,8 @@ func (c *Conn) SetReadBuffer(size int) error {
 
 // Unread returns the number of bytes that have arrived and were not read yet.
 func (c *Conn) Unread() int {
-	c.link.mu.Lock()
-	defer c.link.mu.Unlock()
+	c.pair.mu.Lock()
+	defer c.pair.mu.Unlock()
 	return c.unread.Len()
 }
 
@@ -158,27 +158,27 @@ func (c *Conn) RemoteAddr() net.Addr { return c.remote }
 
 // update applies a change to an open connection and wakes every blocked call.
 func (c *Conn) update(op string, change func()) error {
-	c.link.mu.Lock()
-	defer c.link.mu.Unlock()
+	c.pair.mu.Lock()
+	defer c.pair.mu.Unlock()
 	if c.closed {
 		return c.opError(op, net.ErrClosed)
 	}
 	change()
-	c.link.changed.Broadcast()
+	c.pair.changed.Broadcast()
 	return nil
 }
 
-// wait blocks until the connection changes or the deadline passes. The caller holds link.mu.
+// wait blocks until the connection changes or the deadline passes. The caller holds pair.mu.
 func (c *Conn) wait(d *deadline) {
 	if !d.at.IsZero() {
 		timer := time.AfterFunc(time.Until(d.at), func() {
-			c.link.mu.Lock()
-			defer c.link.mu.Unlock()
-			c.link.changed.Broadcast()
+			c.pair.mu.Lock()
+			defer c.pair.mu.Unlock()
+			c.pair.changed.Broadcast()
 		})
 		defer timer.Stop()
 	}
-	c.link.changed.Wait()
+	c.pair.changed.Wait()
 }
 
 func (c *Conn) opError(op string, err error) error {

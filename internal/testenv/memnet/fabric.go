@@ -65,8 +65,8 @@ func (f *Fabric) Dial(ctx context.Context, host int, addr string) (net.Conn, err
 }
 
 func (e end) isClosed() bool {
-	e.link.mu.Lock()
-	defer e.link.mu.Unlock()
+	e.pair.mu.Lock()
+	defer e.pair.mu.Unlock()
 	return e.closed
 }
 

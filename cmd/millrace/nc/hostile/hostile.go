@@ -78,8 +78,8 @@ type Result struct {
 	Seconds                                          float64
 }
 
-// run is a running suite.
-type run struct {
+// suiteRun is a running suite.
+type suiteRun struct {
 	o      Options
 	names  names
 	good   *client.Client
@@ -103,7 +103,7 @@ func Run(ctx context.Context, o Options) (Result, error) {
 		o.Growth = 256 << 20
 	}
 	tag := fmt.Sprintf("nc-malform-%08x", rand.Uint32())
-	r := &run{o: o, names: names{topic: tag, other: tag + "-other", group: tag, subscription: "s", user: tag}, rnd: rand.New(rand.NewPCG(o.Seed, 1))}
+	r := &suiteRun{o: o, names: names{topic: tag, other: tag + "-other", group: tag, subscription: "s", user: tag}, rnd: rand.New(rand.NewPCG(o.Seed, 1))}
 	start := time.Now()
 	if err := r.begin(ctx); err != nil {
 		return r.result, err
@@ -114,7 +114,7 @@ func Run(ctx context.Context, o Options) (Result, error) {
 }
 
 // begin makes what the requests are about.
-func (r *run) begin(ctx context.Context) (err error) {
+func (r *suiteRun) begin(ctx context.Context) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, r.o.Patience)
 	defer cancel()
 	r.good, err = client.Open(ctx, r.o.Addr, append([]client.Option{client.Name("nc malform"), client.RequestTimeout(r.o.Patience)}, r.o.Client...)...)
@@ -142,7 +142,7 @@ func (r *run) begin(ctx context.Context) (err error) {
 }
 
 // memory asks how much the broker has.
-func (r *run) memory(ctx context.Context) (uint64, error) {
+func (r *suiteRun) memory(ctx context.Context) (uint64, error) {
 	s, err := r.good.Stats(ctx)
 	if err != nil {
 		return 0, err
@@ -151,7 +151,7 @@ func (r *run) memory(ctx context.Context) (uint64, error) {
 }
 
 // topics lists the names of topics.
-func (r *run) topics(ctx context.Context) (map[string]bool, error) {
+func (r *suiteRun) topics(ctx context.Context) (map[string]bool, error) {
 	names := map[string]bool{}
 	for t, err := range r.good.Topics(ctx) {
 		if err != nil {
@@ -163,7 +163,7 @@ func (r *run) topics(ctx context.Context) (map[string]bool, error) {
 }
 
 // end removes what was made and looks at the memory.
-func (r *run) end(ctx context.Context) error {
+func (r *suiteRun) end(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), r.o.Patience)
 	defer cancel()
 	var err error
@@ -192,7 +192,7 @@ func (r *run) end(ctx context.Context) error {
 }
 
 // forget removes the users and rules that the cases made.
-func (r *run) forget(ctx context.Context) (err error) {
+func (r *suiteRun) forget(ctx context.Context) (err error) {
 	for u, failed := range r.good.Users(ctx) {
 		if failed != nil {
 			return failed
@@ -213,7 +213,7 @@ func (r *run) forget(ctx context.Context) (err error) {
 }
 
 // remember notes the users and rules that there are.
-func (r *run) remember(ctx context.Context) error {
+func (r *suiteRun) remember(ctx context.Context) error {
 	r.known, r.rules = map[string]bool{}, map[access.Rule]bool{}
 	for u, err := range r.good.Users(ctx) {
 		if err != nil {
@@ -230,14 +230,14 @@ func (r *run) remember(ctx context.Context) error {
 	return nil
 }
 
-func (r *run) unhealthy(what string, err error) {
+func (r *suiteRun) unhealthy(what string, err error) {
 	if len(r.result.Unhealthy) < 100 {
 		r.result.Unhealthy = append(r.result.Unhealthy, what+": "+err.Error())
 	}
 }
 
 // healthy has the good client send a message, read it again, and ping.
-func (r *run) healthy(ctx context.Context) error {
+func (r *suiteRun) healthy(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, r.o.Patience)
 	defer cancel()
 	p, err := r.good.NewProducer()
@@ -264,7 +264,7 @@ func (r *run) healthy(ctx context.Context) error {
 }
 
 // cases goes through all bases.
-func (r *run) cases(ctx context.Context) error {
+func (r *suiteRun) cases(ctx context.Context) error {
 	list, err := bases(r.names)
 	if err != nil {
 		return err
@@ -317,7 +317,7 @@ func contains(list []string, name string) bool {
 	return false
 }
 
-func (r *run) count(c Case) {
+func (r *suiteRun) count(c Case) {
 	r.result.Cases++
 	switch c.Verdict {
 	case Refused:
@@ -338,7 +338,7 @@ func (r *run) count(c Case) {
 const pingID = 0x6D616C666F726D
 
 // try sends one case on a connection of its own.
-func (r *run) try(ctx context.Context, b *base, m annotate.Malformed) Case {
+func (r *suiteRun) try(ctx context.Context, b *base, m annotate.Malformed) Case {
 	c := Case{Base: b.name, Field: m.Field, What: m.What, Must: m.Must, Bytes: m.Bytes}
 	start := time.Now()
 	var err error
@@ -371,7 +371,7 @@ func preamble(b *base) (p []byte, err error) {
 }
 
 // send connects, sends, says that this is all, and reads to the end.
-func (r *run) send(ctx context.Context, b *base, m annotate.Malformed) (v Verdict, status string, err error) {
+func (r *suiteRun) send(ctx context.Context, b *base, m annotate.Malformed) (v Verdict, status string, err error) {
 	out, err := preamble(b)
 	if err != nil {
 		return "", "", err

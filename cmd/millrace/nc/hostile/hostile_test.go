@@ -60,7 +60,7 @@ func TestEveryOpcodeAndClassIsSent(t *testing.T) {
 	require.Greater(t, variants, 12_000)
 
 	accepted := map[string]bool{}
-	r := &run{o: Options{Addr: b.Addr(), Patience: 30 * time.Second}, names: names{"t", "u", "g", "s", "n"}}
+	r := &suiteRun{o: Options{Addr: b.Addr(), Patience: 30 * time.Second}, names: names{"t", "u", "g", "s", "n"}}
 	require.NoError(t, r.begin(context.Background()))
 	for i := range list {
 		if list[i].only {
@@ -85,7 +85,7 @@ func TestEveryOpcodeAndClassIsSent(t *testing.T) {
 func TestCasesDoNotAlterTheTopicOfTheWellBehavedClient(t *testing.T) {
 	system.Test(t)
 	b := brokertest.Start(t, brokertest.Options{Memory: true})
-	r := &run{o: Options{Addr: b.Addr(), Patience: 30 * time.Second, Only: []string{"TOPIC_ALTER"}}, names: names{"good", "other", "g", "s", "n"}}
+	r := &suiteRun{o: Options{Addr: b.Addr(), Patience: 30 * time.Second, Only: []string{"TOPIC_ALTER"}}, names: names{"good", "other", "g", "s", "n"}}
 	require.NoError(t, r.begin(t.Context()))
 	settings := func(topic string) protocol.TopicSettings {
 		info, err := r.good.DescribeTopic(t.Context(), topic)
@@ -147,7 +147,7 @@ func TestSuiteSeesBrokersThatAreCareless(t *testing.T) {
 				<-t.Context().Done()
 			}
 		})
-		r := &run{o: Options{Addr: addr, Patience: time.Minute}}
+		r := &suiteRun{o: Options{Addr: addr, Patience: time.Minute}}
 		if name == "silent" { // only there is it waited out
 			r.o.Patience = time.Second
 		}
@@ -159,7 +159,7 @@ func TestSuiteSeesBrokersThatAreCareless(t *testing.T) {
 		}
 		require.Contains(t, c.Failed, want, name)
 	}
-	r := &run{o: Options{Addr: "127.0.0.1:1", Patience: time.Second}}
+	r := &suiteRun{o: Options{Addr: "127.0.0.1:1", Patience: time.Second}}
 	require.Contains(t, r.try(context.Background(), &b, must).Failed, "does not accept connections")
 
 	refusing := brokertest.Start(t)

@@ -44,7 +44,7 @@ func TestARunOfManyStretchesIsInOrder(t *testing.T) {
 			steps++
 		}
 		require.Greater(t, steps, count/1100, "it is emptied in steps")
-		require.Greater(t, len(w.run.order), 4)
+		require.Greater(t, len(w.dueList.order), 4)
 		cancel(1000)
 		slices.SortFunc(left, func(a, b one) int { return cmp.Or(cmp.Compare(a.due, b.due), cmp.Compare(a.value, b.value)) })
 		at := 0

@@ -9,8 +9,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// link is one client's connection to one leader.
-type link struct {
+// leaderLink is one client's connection to one leader.
+type leaderLink struct {
 	// immutable
 	session *Session
 	node    uint64
@@ -38,12 +38,12 @@ type link struct {
 }
 
 // needed reports whether the client would miss the link. The session's mu is held.
-func (l *link) needed() bool {
+func (l *leaderLink) needed() bool {
 	return len(l.handles) > 0 || l.session.coordinator == l || l.flushes != l.answered
 }
 
 // relay queues a frame of the client for the next flush.
-func (l *link) relay(frame []byte) {
+func (l *leaderLink) relay(frame []byte) {
 	l.queued += len(frame)
 	n := len(l.queue)
 	if n == 0 {
@@ -56,7 +56,7 @@ func (l *link) relay(frame []byte) {
 }
 
 // flush writes the queued frames. It blocks while the leader reads nothing, which stops the client's reader too.
-func (l *link) flush() {
+func (l *leaderLink) flush() {
 	s := l.session
 	l.write.Lock()
 	s.mu.Lock()
@@ -78,7 +78,7 @@ func (l *link) flush() {
 
 // start sends a request of the session itself. done is called once, and must not block. start returns the number of
 // flushes that the request follows.
-func (l *link) start(op protocol.Opcode, flags uint16, handle uint32, key string, payload []byte, done func([]byte, error)) (flushes uint64) {
+func (l *leaderLink) start(op protocol.Opcode, flags uint16, handle uint32, key string, payload []byte, done func([]byte, error)) (flushes uint64) {
 	s := l.session
 	l.write.Lock()
 	s.mu.Lock()
@@ -105,7 +105,7 @@ func (l *link) start(op protocol.Opcode, flags uint16, handle uint32, key string
 
 // call is start that waits for the response. When ctx ends first, the leader is taken to be stuck and the link is
 // closed.
-func (l *link) call(ctx context.Context, op protocol.Opcode, handle uint32, key string, payload []byte) (reply []byte, flushes uint64, err error) {
+func (l *leaderLink) call(ctx context.Context, op protocol.Opcode, handle uint32, key string, payload []byte) (reply []byte, flushes uint64, err error) {
 	defer context.AfterFunc(ctx, func() { l.fail(ctx.Err()) })()
 	done := make(chan struct{})
 	flushes = l.start(op, 0, handle, key, payload, func(p []byte, e error) {
@@ -117,12 +117,12 @@ func (l *link) call(ctx context.Context, op protocol.Opcode, handle uint32, key 
 }
 
 // broken is the error of requests on a link that ended.
-func (l *link) broken(cause error) error {
+func (l *leaderLink) broken(cause error) error {
 	return &protocol.Error{Code: protocol.NotLeader, Detail: fmt.Sprintf("the connection to node %016x ended: %v", l.node, cause)}
 }
 
 // fail ends the link, and the client's connection too if the client depends on it.
-func (l *link) fail(cause error) {
+func (l *leaderLink) fail(cause error) {
 	s := l.session
 	s.mu.Lock()
 	if l.err != nil {

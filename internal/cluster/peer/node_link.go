@@ -17,8 +17,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// link is this node's relation to one other member.
-type link struct {
+// nodeLink is this node's relation to one other member.
+type nodeLink struct {
 	net     *Net
 	node    meta.NodeID
 	life    context.Context
@@ -41,14 +41,14 @@ type link struct {
 	inbound                     map[purpose]*inbound // the node's connections to this one
 }
 
-func newLink(n *Net, node meta.NodeID) *link {
-	k := &link{net: n, node: node, abort: func() {}, retry: make(chan struct{}, 1), failure: errors.New("not connected yet"), inbound: map[purpose]*inbound{}}
+func newLink(n *Net, node meta.NodeID) *nodeLink {
+	k := &nodeLink{net: n, node: node, abort: func() {}, retry: make(chan struct{}, 1), failure: errors.New("not connected yet"), inbound: map[purpose]*inbound{}}
 	k.life, k.remove = context.WithCancel(n.life)
 	return k
 }
 
 // setAddr sets one of the link's addresses.
-func (k *link) setAddr(field *string, addr string) {
+func (k *nodeLink) setAddr(field *string, addr string) {
 	k.mu.Lock()
 	changed := *field != addr
 	if addr != "" && !slices.Contains([]string{k.announced, k.probed, k.recorded}, addr) {
@@ -61,11 +61,11 @@ func (k *link) setAddr(field *string, addr string) {
 	}
 }
 
-func (k *link) dialNow() {
+func (k *nodeLink) dialNow() {
 	wake(k.retry)
 }
 
-func (k *link) addrs() []string {
+func (k *nodeLink) addrs() []string {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	var list []string
@@ -78,7 +78,7 @@ func (k *link) addrs() []string {
 }
 
 // keep dials the node, and dials it again whenever it goes down.
-func (k *link) keep() {
+func (k *nodeLink) keep() {
 	<-k.net.cleared
 	for k.life.Err() == nil {
 		if s := k.attempt(); s != nil {
@@ -93,7 +93,7 @@ func (k *link) keep() {
 }
 
 // attempt opens a session, or records why it cannot.
-func (k *link) attempt() *session {
+func (k *nodeLink) attempt() *session {
 	ctx, cancel := context.WithCancel(k.life)
 	defer cancel()
 	k.mu.Lock()
@@ -115,7 +115,7 @@ func (k *link) attempt() *session {
 
 // locate returns the address to dial, or "". Several are probed side by side until the node answers at one or ctx ends,
 // so that a silent address does not hold up the others.
-func (k *link) locate(ctx context.Context, addrs []string) string {
+func (k *nodeLink) locate(ctx context.Context, addrs []string) string {
 	if len(addrs) < 2 {
 		return cmp.Or(addrs...)
 	}
@@ -144,7 +144,7 @@ func (k *link) locate(ctx context.Context, addrs []string) string {
 }
 
 // connect opens one connection to the process that acts as the node.
-func (k *link) connect(ctx context.Context, addr string, p purpose) (net.Conn, hello, error) {
+func (k *nodeLink) connect(ctx context.Context, addr string, p purpose) (net.Conn, hello, error) {
 	nc, remote, err := k.net.options.connect(ctx, addr, p, k.node)
 	if err != nil {
 		return nil, hello{}, err
@@ -157,7 +157,7 @@ func (k *link) connect(ctx context.Context, addr string, p purpose) (net.Conn, h
 }
 
 // fail records why the node is down, and logs a refusal once.
-func (k *link) fail(addr string, err error) {
+func (k *nodeLink) fail(addr string, err error) {
 	k.mu.Lock()
 	repeated := k.failure.Error() == err.Error()
 	k.failure = err
@@ -167,7 +167,7 @@ func (k *link) fail(addr string, err error) {
 	}
 }
 
-func (k *link) open(ctx context.Context, addr string) (*session, error) {
+func (k *nodeLink) open(ctx context.Context, addr string) (*session, error) {
 	n, resolved := k.net, addr
 	var senders []*sender
 	for _, p := range []purpose{forControl, forData, forCalls} {

@@ -30,11 +30,11 @@ var ErrLinkClosed = errors.New("the connection to the broker ended")
 // Message is the payload of a request.
 type Message interface{ AppendTo([]byte) []byte }
 
-// link is a connection to the server that many requests share. Unlike client.Client it repeats nothing and reports
+// sharedLink is a connection to the server that many requests share. Unlike client.Client it repeats nothing and reports
 // every refusal at once, so that an HTTP client sees throttling as 429 instead of as latency.
 //
 // The reader never blocks on a request: deliveries are bounded by credit and queued in an inbox.
-type link struct {
+type sharedLink struct {
 	conn    net.Conn
 	writing chan struct{} // capacity 1: held during a write
 	running sync.WaitGroup
@@ -71,7 +71,7 @@ type partitionName struct {
 
 // handle is an open partition. It is closed when it is stale and has no users.
 type handle struct {
-	link   *link
+	link   *sharedLink
 	name   partitionName
 	opened chan struct{} // closed when id or err is set
 	id     uint32
@@ -95,8 +95,8 @@ type Run struct {
 	err      error
 }
 
-func newLink(ctx context.Context, conn net.Conn, client string, readBuffer int) (*link, error) {
-	l := &link{conn: conn, writing: make(chan struct{}, 1), calls: map[uint64]answer{}, handles: map[partitionName]*handle{},
+func newLink(ctx context.Context, conn net.Conn, client string, readBuffer int) (*sharedLink, error) {
+	l := &sharedLink{conn: conn, writing: make(chan struct{}, 1), calls: map[uint64]answer{}, handles: map[partitionName]*handle{},
 		byID: map[uint32]*handle{}, subs: map[uint32]*Subscription{}, retire: make(chan struct{}), ended: make(chan struct{})}
 	greeted, ok := conn.(Greeted)
 	if wrapper, wraps := conn.(interface{ Unwrap() net.Conn }); wraps { // writev needs the socket itself
@@ -126,13 +126,13 @@ func newLink(ctx context.Context, conn net.Conn, client string, readBuffer int) 
 }
 
 // close ends the link and waits for its goroutines.
-func (l *link) close() {
+func (l *sharedLink) close() {
 	l.fail(net.ErrClosed)
 	l.running.Wait()
 }
 
 // fail ends the link and everything that waits on it.
-func (l *link) fail(cause error) {
+func (l *sharedLink) fail(cause error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.err != nil {
@@ -156,7 +156,7 @@ func (l *link) fail(cause error) {
 }
 
 // takeNoMore retires the link; mu is held.
-func (l *link) takeNoMore() {
+func (l *sharedLink) takeNoMore() {
 	if !l.retired {
 		l.retired = true
 		close(l.retire)
@@ -173,7 +173,7 @@ func unknownOutcome(cause error) error {
 
 // write sends what requests have queued. Everything queued during one write leaves with the next. It returns when nothing
 // is left, so that an idle link has only its reader's stack.
-func (l *link) write() {
+func (l *sharedLink) write() {
 	for more := true; more; {
 		l.writing <- struct{}{}
 		l.mu.Lock()
@@ -196,7 +196,7 @@ func (l *link) write() {
 	}
 }
 
-func (l *link) read(in *bufio.Reader) error {
+func (l *sharedLink) read(in *bufio.Reader) error {
 	var h protocol.Header
 	for {
 		frame, err := readFrame(in)
@@ -235,7 +235,7 @@ func readFrame(in *bufio.Reader) ([]byte, error) {
 	return frame, err
 }
 
-func (l *link) dispatch(h *protocol.Header, payload []byte) error {
+func (l *sharedLink) dispatch(h *protocol.Header, payload []byte) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	switch h.Magic() {
@@ -275,7 +275,7 @@ func refusal(status protocol.Code, payload []byte) error {
 }
 
 // send queues a frame; mu is held.
-func (l *link) send(h *protocol.Header, rest []byte) {
+func (l *sharedLink) send(h *protocol.Header, rest []byte) {
 	if l.err == nil {
 		l.out = append(append(l.out, h[:]...), rest...)
 		if !l.flushing {
@@ -287,7 +287,7 @@ func (l *link) send(h *protocol.Header, rest []byte) {
 
 // nextSequence numbers requests, runs and subscriptions; mu is held. Subscription numbers have 32 bits, so a link
 // retires long before they could repeat.
-func (l *link) nextSequence() uint64 {
+func (l *sharedLink) nextSequence() uint64 {
 	l.sequence++
 	if l.sequence >= 1<<31 {
 		l.takeNoMore()
@@ -296,7 +296,7 @@ func (l *link) nextSequence() uint64 {
 }
 
 // request queues a request; mu is held. then, if not nil, is called exactly once.
-func (l *link) request(correlation uint64, op protocol.Opcode, flags uint16, handle uint32, key string, m Message, then answer) {
+func (l *sharedLink) request(correlation uint64, op protocol.Opcode, flags uint16, handle uint32, key string, m Message, then answer) {
 	if then != nil && l.err != nil {
 		then(nil, l.err)
 		return
@@ -335,7 +335,7 @@ func (p *pending) wait(ctx context.Context) ([]byte, error) {
 }
 
 // ask sends a request that names no handle and waits for its response.
-func (l *link) ask(ctx context.Context, op protocol.Opcode, flags uint16, key string, m Message) ([]byte, error) {
+func (l *sharedLink) ask(ctx context.Context, op protocol.Opcode, flags uint16, key string, m Message) ([]byte, error) {
 	p := &pending{done: make(chan struct{})}
 	l.mu.Lock()
 	l.request(l.nextSequence(), op, flags, 0, key, m, p.answer)
@@ -354,7 +354,7 @@ type openReply struct {
 }
 
 // inspect returns what OPEN reports about a topic, without keeping a handle. Any partition that can be opened tells.
-func (l *link) inspect(ctx context.Context, topic string, create bool) (openReply, error) {
+func (l *sharedLink) inspect(ctx context.Context, topic string, create bool) (openReply, error) {
 	m := protocol.Open{Flags: protocol.OpenNoCreate}
 	if create {
 		m.Flags = 0
@@ -375,7 +375,7 @@ func (l *link) inspect(ctx context.Context, topic string, create bool) (openRepl
 }
 
 // led asks which partitions of a topic this node can serve.
-func (l *link) led(ctx context.Context, topic string) (clusterinfo.Led, error) {
+func (l *sharedLink) led(ctx context.Context, topic string) (clusterinfo.Led, error) {
 	if !l.member {
 		return nil, nil
 	}
@@ -388,7 +388,7 @@ func (l *link) led(ctx context.Context, topic string) (clusterinfo.Led, error) {
 }
 
 // probeAny probes the partitions in led, or all if that is empty, until one has not failed.
-func (l *link) probeAny(ctx context.Context, topic string, m protocol.Open, led clusterinfo.Led) (openReply, error) {
+func (l *sharedLink) probeAny(ctx context.Context, topic string, m protocol.Open, led clusterinfo.Led) (openReply, error) {
 	for i, failed := 0, error(nil); ; i++ {
 		if m.Partition = uint32(i); len(led) > 0 {
 			m.Partition = led[i]
@@ -405,7 +405,7 @@ func (l *link) probeAny(ctx context.Context, topic string, m protocol.Open, led 
 }
 
 // probe opens a partition and closes it again.
-func (l *link) probe(ctx context.Context, topic string, m protocol.Open) (openReply, error) {
+func (l *sharedLink) probe(ctx context.Context, topic string, m protocol.Open) (openReply, error) {
 	p, err := l.openOwn(ctx, partitionName{topic, m.Partition}, m.Flags)
 	if err != nil {
 		return openReply{}, err
@@ -415,7 +415,7 @@ func (l *link) probe(ctx context.Context, topic string, m protocol.Open) (openRe
 }
 
 // open returns the handle of a partition, which the caller releases. cached reports that it was open before.
-func (l *link) open(ctx context.Context, name partitionName) (h *handle, cached bool, err error) {
+func (l *sharedLink) open(ctx context.Context, name partitionName) (h *handle, cached bool, err error) {
 	l.mu.Lock()
 	if h, cached = l.handles[name]; !cached {
 		h = &handle{link: l, name: name, opened: make(chan struct{})}
@@ -544,7 +544,7 @@ func (r *Run) Next(endsFrame bool) (position uint64, flags uint8) {
 }
 
 // transact sends the parts of a transaction together, and waits for the response to the last.
-func (l *link) transact(ctx context.Context, source string, request []byte) error {
+func (l *sharedLink) transact(ctx context.Context, source string, request []byte) error {
 	p := &pending{done: make(chan struct{})}
 	l.mu.Lock()
 	if err := l.err; err != nil {

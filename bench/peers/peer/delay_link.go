@@ -14,10 +14,10 @@ type Linked interface {
 	SetRoundTrip(d time.Duration)
 }
 
-// link is a proxy that delays the bytes between the clients and a broker. A new connection costs one round
+// delayLink is a proxy that delays the bytes between the clients and a broker. A new connection costs one round
 // trip, as the TCP handshake would. Traffic between the nodes of a cluster is not delayed. The zero value connects
 // directly.
-type link struct {
+type delayLink struct {
 	roundTrip time.Duration
 
 	mu      sync.Mutex
@@ -25,14 +25,14 @@ type link struct {
 }
 
 // SetRoundTrip implements Linked.
-func (l *link) SetRoundTrip(d time.Duration) { l.roundTrip = d }
+func (l *delayLink) SetRoundTrip(d time.Duration) { l.roundTrip = d }
 
 // Dial connects to addr over the link.
-func (l *link) Dial(network, addr string) (net.Conn, error) {
+func (l *delayLink) Dial(network, addr string) (net.Conn, error) {
 	return l.dialContext(context.Background(), network, addr)
 }
 
-func (l *link) dialContext(ctx context.Context, network, addr string) (net.Conn, error) {
+func (l *delayLink) dialContext(ctx context.Context, network, addr string) (net.Conn, error) {
 	addr, err := l.via(addr)
 	if err != nil {
 		return nil, err
@@ -41,7 +41,7 @@ func (l *link) dialContext(ctx context.Context, network, addr string) (net.Conn,
 }
 
 // via returns the address that leads to addr over the link.
-func (l *link) via(addr string) (string, error) {
+func (l *delayLink) via(addr string) (string, error) {
 	if l.roundTrip == 0 {
 		return addr, nil
 	}
@@ -61,7 +61,7 @@ func (l *link) via(addr string) (string, error) {
 	return l.proxies[addr].Addr().String(), nil
 }
 
-func (l *link) serve(proxy net.Listener, addr string) {
+func (l *delayLink) serve(proxy net.Listener, addr string) {
 	for {
 		near, err := proxy.Accept()
 		if err != nil {
@@ -84,7 +84,7 @@ func (l *link) serve(proxy net.Listener, addr string) {
 }
 
 // relay copies one direction, and its end, with the delay.
-func (l *link) relay(from, to net.Conn) {
+func (l *delayLink) relay(from, to net.Conn) {
 	type chunk struct {
 		due   time.Time
 		bytes []byte
@@ -109,7 +109,7 @@ func (l *link) relay(from, to net.Conn) {
 }
 
 // close stops accepting. Connections end with their client or broker.
-func (l *link) close() {
+func (l *delayLink) close() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, proxy := range l.proxies {

@@ -8,8 +8,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// member is somebody who owns partitions or waits for some.
-type member struct {
+// memberState is somebody who owns partitions or waits for some.
+type memberState struct {
 	id         uint64
 	instance   string // empty = it does not come back under another id
 	client     string // how it calls itself, for people
@@ -57,7 +57,7 @@ func (g *Group) Join(now int64, j Join) ([]Event, error) {
 	m := g.member(j.Member)
 	switch {
 	case m == nil:
-		m = &member{id: j.Member, instance: j.Instance, since: now}
+		m = &memberState{id: j.Member, instance: j.Instance, since: now}
 		if old := g.instance(j.Instance); old != nil {
 			g.supersede(old, m, now)
 		}
@@ -81,7 +81,7 @@ func (g *Group) Join(now int64, j Join) ([]Event, error) {
 }
 
 // hurry gives a restored member, which turns out not to be patient, the usual time to release what is revoked.
-func (g *Group) hurry(m *member, now int64) {
+func (g *Group) hurry(m *memberState, now int64) {
 	g.each(func(p *partition) {
 		if p.owner == m && p.state == revoking {
 			p.deadline = min(p.deadline, now+g.c.Handoff)
@@ -149,7 +149,7 @@ func checkHeld(held []Grant) error {
 
 // supersede puts m in the place of old, a member of the same instance. The partitions stay with the instance, under new
 // epochs, so that the old process is fenced if it still runs.
-func (g *Group) supersede(old, m *member, now int64) {
+func (g *Group) supersede(old, m *memberState, now int64) {
 	g.end(old, &protocol.Error{Code: protocol.Exists, Detail: fmt.Sprintf("member %d of group %q took over instance %q", m.id, g.name, m.instance)})
 	m.previous = append(old.previous, old.id)
 	m.previous = m.previous[max(len(m.previous)-maxPrevious, 0):]
@@ -163,7 +163,7 @@ func (g *Group) supersede(old, m *member, now int64) {
 }
 
 // subscribe sets the topics of m, which are in order.
-func (g *Group) subscribe(m *member, topics []string, now int64) {
+func (g *Group) subscribe(m *memberState, topics []string, now int64) {
 	slices.Sort(m.topics) // those of a restored one came in any order
 	if slices.Equal(m.topics, topics) {
 		return
@@ -175,7 +175,7 @@ func (g *Group) subscribe(m *member, topics []string, now int64) {
 }
 
 // count adds n to the subscribers of the topics of m.
-func (g *Group) count(m *member, n int) {
+func (g *Group) count(m *memberState, n int) {
 	for _, name := range m.topics {
 		if t := g.topic(name); t != nil {
 			t.subscribers += n
@@ -277,7 +277,7 @@ func (g *Group) Disconnected(now int64, id, connection uint64) []Event {
 }
 
 // present returns the member that is joined on the connection.
-func (g *Group) present(id, connection uint64) (*member, error) {
+func (g *Group) present(id, connection uint64) (*memberState, error) {
 	m := g.member(id)
 	switch {
 	case m == nil:
@@ -289,13 +289,13 @@ func (g *Group) present(id, connection uint64) (*member, error) {
 }
 
 // hear gives m its whole time again.
-func (g *Group) hear(m *member, now int64) {
+func (g *Group) hear(m *memberState, now int64) {
 	m.heard, m.deadline = now, now+g.silence(m)
 	g.arm(m.deadline)
 }
 
 // silence is how long nothing may be heard from m.
-func (g *Group) silence(m *member) int64 {
+func (g *Group) silence(m *memberState) int64 {
 	if m.session != 0 {
 		return m.session
 	}
@@ -306,7 +306,7 @@ func (g *Group) silence(m *member) int64 {
 }
 
 // member returns the member of that number, nil if there is none.
-func (g *Group) member(id uint64) *member {
+func (g *Group) member(id uint64) *memberState {
 	i, ok := slices.BinarySearchFunc(g.members, id, byID)
 	if !ok {
 		return nil
@@ -314,10 +314,10 @@ func (g *Group) member(id uint64) *member {
 	return g.members[i]
 }
 
-func byID(m *member, id uint64) int { return cmp.Compare(m.id, id) }
+func byID(m *memberState, id uint64) int { return cmp.Compare(m.id, id) }
 
 // instance returns the member of that name, nil if there is none.
-func (g *Group) instance(name string) *member {
+func (g *Group) instance(name string) *memberState {
 	if name == "" {
 		return nil
 	}
@@ -329,13 +329,13 @@ func (g *Group) instance(name string) *member {
 	return nil
 }
 
-func (g *Group) insert(m *member) {
+func (g *Group) insert(m *memberState) {
 	i, _ := slices.BinarySearchFunc(g.members, m.id, byID)
 	g.members = slices.Insert(g.members, i, m)
 }
 
 // remove forgets a member, who is told nothing. What it owned goes on.
-func (g *Group) remove(m *member, now int64) {
+func (g *Group) remove(m *memberState, now int64) {
 	i, _ := slices.BinarySearchFunc(g.members, m.id, byID)
 	g.members = slices.Delete(g.members, i, i+1)
 	g.count(m, -1)
@@ -352,7 +352,7 @@ func (g *Group) remove(m *member, now int64) {
 }
 
 // compare makes what a member holds, and what it ought to hold, agree. again tells that it may have missed what it was told.
-func (g *Group) compare(now int64, m *member, held []Grant, again bool) {
+func (g *Group) compare(now int64, m *memberState, held []Grant, again bool) {
 	g.listing++
 	agreed := 0
 	for _, h := range held {

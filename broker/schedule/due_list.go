@@ -3,11 +3,11 @@ package schedule
 import "slices"
 
 const (
-	stretchBits = 13 // entries of a stretch, 8192: sorting one takes 0.1 ms when all are due at once, 1 ms in mixed order
-	keptRun     = 8  // stretches whose memory stays when the run is empty: 1.5 MiB
+	stretchBits   = 13 // entries of a stretch, 8192: sorting one takes 0.1 ms when all are due at once, 1 ms in mixed order
+	keptStretches = 8  // stretches whose memory stays when the due list is empty: 1.5 MiB
 )
 
-// ripe is an entry of the run: sorted, waiting for the time itself.
+// ripe is an entry of the due list: sorted, waiting for the time itself.
 type ripe struct {
 	due  int64
 	tie  uint64
@@ -16,13 +16,13 @@ type ripe struct {
 
 func (r *ripe) before(o *ripe) bool { return r.due < o.due || r.due == o.due && r.tie < o.tie }
 
-// stretch is a part of a run, in the order of time.
+// stretch is a part of a due list, in the order of time.
 type stretch struct {
 	list []ripe // at most 1 << stretchBits
 	head int    // those in front have fired or were cancelled
 }
 
-// run is what a bucket held whose tick has come, in the order of time. A bucket may hold a million entries, and
+// dueList is what a bucket held whose tick has come, in the order of time. A bucket may hold a million entries, and
 // sorting them at once would keep everybody waiting who works on the same processor. So they are sorted stretch by
 // stretch while the bucket is emptied, and merged as they are taken:
 //
@@ -31,13 +31,13 @@ type stretch struct {
 //	                                               └▶ 5 5 9
 //
 // An entry knows its stretch (prev) and its position there (next), which is how it is cancelled.
-type run struct {
+type dueList struct {
 	parts []stretch
 	order []uint32 // numbers of those that are not used up; complete behind merge
 }
 
 // add appends an entry, which merge puts into its place.
-func (r *run) add(w *Wheel, slot uint32) {
+func (r *dueList) add(w *Wheel, slot uint32) {
 	n := len(r.parts)
 	if n == 0 || len(r.parts[n-1].list) == 1<<stretchBits {
 		if n < cap(r.parts) {
@@ -61,7 +61,7 @@ func (r *run) add(w *Wheel, slot uint32) {
 }
 
 // sort puts a stretch into its order and tells the entries their positions.
-func (r *run) sort(w *Wheel, s *stretch) {
+func (r *dueList) sort(w *Wheel, s *stretch) {
 	slices.SortFunc(s.list, func(a, b ripe) int {
 		switch {
 		case a.before(&b):
@@ -77,7 +77,7 @@ func (r *run) sort(w *Wheel, s *stretch) {
 }
 
 // merge is called behind the last add: from then on first tells what fires first.
-func (r *run) merge(w *Wheel) {
+func (r *dueList) merge(w *Wheel) {
 	if n := len(r.parts); n > 0 && len(r.parts[n-1].list) < 1<<stretchBits {
 		r.sort(w, &r.parts[n-1])
 	}
@@ -91,14 +91,14 @@ func (r *run) merge(w *Wheel) {
 }
 
 // first returns the slot of the entry that fires first; 0 when none is left.
-func (r *run) first() uint32 {
+func (r *dueList) first() uint32 {
 	for len(r.order) > 0 {
 		s := &r.parts[r.order[0]]
 		if slot := s.list[s.head].slot; slot != 0 {
 			return slot
 		}
 		if s.head++; s.head == len(s.list) {
-			if r.order[0] >= keptRun {
+			if r.order[0] >= keptStretches {
 				s.list = nil
 			}
 			last := len(r.order) - 1
@@ -111,7 +111,7 @@ func (r *run) first() uint32 {
 }
 
 // down moves the stretch at position i away from the top until its first entry fires before those below.
-func (r *run) down(i int) {
+func (r *dueList) down(i int) {
 	head := func(i int) *ripe {
 		s := &r.parts[r.order[i]]
 		return &s.list[s.head]
@@ -133,11 +133,11 @@ func (r *run) down(i int) {
 }
 
 // cancel takes out an entry that is in part p at position i.
-func (r *run) cancel(p, i uint32) { r.parts[p].list[i].slot = 0 }
+func (r *dueList) cancel(p, i uint32) { r.parts[p].list[i].slot = 0 }
 
-// reset empties the run. Memory for more than keptRun stretches is released.
-func (r *run) reset() {
-	for i := keptRun; i < len(r.parts); i++ {
+// reset empties the due list. Memory for more than keptStretches stretches is released.
+func (r *dueList) reset() {
+	for i := keptStretches; i < len(r.parts); i++ {
 		r.parts[i].list = nil
 	}
 	r.parts, r.order = r.parts[:0], r.order[:0]
