@@ -48,6 +48,11 @@ func upgradeOneNodeAtATime(t *testing.T, old string) {
 		require.Zero(t, got.exit, "%v: %s%s", args, got.stdout, got.stderr)
 		return got.stdout
 	}
+	setSchema := func(addr, topic string) result {
+		got, err := run(system.Binary(t), nodes[0].dir, adminEnv(addr), "false", "schema", "set", topic, "-", "--yes")
+		require.NoError(t, err)
+		return got
+	}
 	l := startLoad(t, c)
 	defer l.stop()
 
@@ -65,6 +70,10 @@ func upgradeOneNodeAtATime(t *testing.T, old string) {
 			topic := fmt.Sprintf("step-%d-%d", i, turn)
 			oldCLI(nodes[(i+turn+2)%len(nodes)].Client, "produce", topic, topic, "--no-routing")
 			topics = append(topics, topic)
+			if i+1 < len(nodes) {
+				require.Contains(t, setSchema(n.Client, topic).stderr, "upgrade all nodes first")
+				require.Contains(t, setSchema(nodes[i+1].Client, topic).stderr, "UNSUPPORTED")
+			}
 		}
 	}
 	l.account(t, c)
@@ -74,6 +83,10 @@ func upgradeOneNodeAtATime(t *testing.T, old string) {
 	for _, n := range nodes {
 		require.NoError(t, n.await("/syncz"))
 	}
+	require.EventuallyWithT(t, func(try *assert.CollectT) { assert.Contains(try, setSchema(all, topics[0]).stdout, "version 1") }, patience, poll)
+	got, err := run(old, nodes[0].dir, adminEnv(all), "", "produce", topics[0], "1")
+	require.NoError(t, err)
+	require.Contains(t, got.stderr, "does not match version 1 of the schema")
 	oldCLI(all, "cluster", "verify")
 }
 
