@@ -328,6 +328,9 @@ func randomID() uint64 {
 // openNew opens the logs of new partitions, all or none, and counts them.
 func (b standalone) openNew(parts []*Partition, s *Settings) error {
 	err := each(parts, func(p *Partition) error { return p.open(b.store, s) })
+	if err == nil && b.InMemory() > 0 && b.store.Full() { // nobody can free memory by other means once the reserve is gone
+		err = &protocol.Error{Code: protocol.NoSpace, Detail: "the broker's memory has no room for more partitions", Hint: "trim or remove a topic"}
+	}
 	if err != nil {
 		return errors.Join(err, each(parts, func(p *Partition) error { return p.core.Close(ErrDeleted) }))
 	}

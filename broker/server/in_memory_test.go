@@ -1,6 +1,7 @@
 package server_test
 
 import (
+	"fmt"
 	"testing"
 	"time"
 
@@ -10,6 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -30,5 +32,30 @@ func TestInMemoryRetentionMakesRoom(t *testing.T) {
 			_, err := p.Send(t.Context(), client.Message{Topic: "t", Value: value})
 			require.NoError(t, err)
 		}
+	})
+}
+
+func TestInMemoryTopicsLeaveTheReserve(t *testing.T) {
+	const size = 4 << 20
+	testenv.Run(t, func(t *testing.T) {
+		disk, err := vfs.Volatile(size)
+		require.NoError(t, err)
+		c := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.FS = disk }}).Client()
+		p, err := c.NewProducer()
+		require.NoError(t, err)
+		_, err = p.Send(t.Context(), client.Message{Topic: "t", Value: make([]byte, 1_000_000)})
+		require.NoError(t, err)
+		for n := 0; err == nil; n++ {
+			_, err = c.CreateTopic(t.Context(), fmt.Sprint("empty", n), nil, false)
+		}
+		require.ErrorIs(t, err, protocol.NoSpace)
+		free, _, err := disk.Space()
+		require.NoError(t, err)
+		require.Greater(t, free, uint64(size/8))
+
+		_, err = c.TrimTopic(t.Context(), "t", 0, protocol.End, false)
+		require.NoError(t, err)
+		_, err = c.CreateTopic(t.Context(), "later", nil, false)
+		require.NoError(t, err)
 	})
 }
