@@ -2,6 +2,7 @@ package client_test
 
 import (
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -16,7 +17,7 @@ func TestSchemaRefusalWithManyRunsInFlightEndsItsPause(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		conn, c := dial(t, listenScript(t))
 		const inFlight = 12
-		p, err := c.NewProducer(client.Unnumbered(), client.MaxInFlight(inFlight), client.BatchBytes(1<<10))
+		p, err := c.NewProducer(client.Unnumbered(), client.MaxInFlight(inFlight), client.BatchBytes(1<<10), client.DeliveryTimeout(time.Second))
 		require.NoError(t, err)
 		results := make(chan error, inFlight+1)
 		for range inFlight + 1 {
