@@ -50,8 +50,8 @@ func (b standalone) eachExpiring(f func(t *Topic, s *subscription, key string, f
 func (b standalone) shutDown() {
 	times := map[string]idleTime{}
 	b.eachExpiring(func(t *Topic, s *subscription, key string, frames uint64) {
-		if idle := b.Steady() - s.used.Load(); idle > 0 && t.describe(s, 0).Consumers == 0 {
-			times[key] = idleTime{time.Duration(idle), frames}
+		if idle := b.unusedFor(t, s); idle > 0 {
+			times[key] = idleTime{idle, frames}
 		}
 	})
 	if len(times) == 0 || b.agePaused() {

@@ -391,7 +391,16 @@ func (t *Topic) dropIdle(ctx context.Context) {
 }
 
 func (b standalone) idle(_ context.Context, t *Topic, s *subscription, limit time.Duration) (bool, error) {
-	return b.Steady()-s.used.Load() >= int64(limit) && t.describe(s, 0).Consumers == 0 && !b.agePaused(), nil
+	return b.Steady()-s.used.Load() >= int64(limit) && b.unusedFor(t, s) >= limit && !b.agePaused(), nil
+}
+
+// unusedFor returns how long a subscription has had no consumer. It counts them first, because the last one to leave
+// restarts the time.
+func (b standalone) unusedFor(t *Topic, s *subscription) time.Duration {
+	if t.describe(s, 0).Consumers > 0 {
+		return 0
+	}
+	return time.Duration(b.Steady() - s.used.Load())
 }
 
 // loadSubscriptions builds the table from the partitions' logs. It completes creations and removals that a crash
