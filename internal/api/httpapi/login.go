@@ -11,7 +11,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/server/gate"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/protocol"
 )
 
 const (
@@ -80,7 +79,7 @@ func (x *exchange) loginOf(cookie string) *credential {
 	if c == nil {
 		stored, ok := x.storedLogin(cookie)
 		identity := gate.IdentityOf(table, stored.User, stored.Credential)
-		if !ok || identity == nil {
+		if !ok || identity == nil || x.logouts.has(stored.ID) {
 			return nil
 		}
 		c = &credential{now: x.options.Now, identity: identity, expires: time.Now().Add(time.Duration(stored.Expires - x.options.Now())), login: true,
@@ -109,35 +108,4 @@ func (x *exchange) awaitLogins(cookies []*http.Cookie) bool {
 		}
 	}
 	return false
-}
-
-// logout deletes the browser's cookie. It ends a login that this node knows even if the cluster cannot be told.
-func logout(x *exchange, _ *struct{}) (_ noContent, err error) {
-	x.setCookie("", -1)
-	if x.options.Guard == nil {
-		return noContent{}, nil
-	}
-	cookies := x.loginCookies()
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(x.r.Context()), shareTimeout)
-	defer cancel()
-	for _, cookie := range cookies {
-		if _, ok := x.storedLogin(cookie.Value); !ok && x.options.Logins != nil && strings.HasPrefix(cookie.Value, sharedPrefix) {
-			if x.options.Logins.Sync(ctx) != nil { // the login may be newer than this node's metadata
-				err = logoutFailed("the login could not be ended, because this node cannot reach the others")
-			}
-		}
-		if c := x.loginOf(cookie.Value); c != nil && c.shared != nil {
-			c.removed.Store(true) // it stays in the table, so that it is not made again
-		} else if !strings.HasPrefix(cookie.Value, sharedPrefix) {
-			x.credentials.forget(secret{cookie: cookie.Value})
-		}
-		if stored, ok := x.storedLogin(cookie.Value); ok && x.options.Logins.RemoveLogin(ctx, stored.ID) != nil {
-			err = logoutFailed("the login has ended on this node, but the other nodes could not be told")
-		}
-	}
-	return noContent{}, err
-}
-
-func logoutFailed(detail string) error {
-	return &protocol.Error{Code: protocol.NoQuorum, Detail: detail, Hint: "changing the password or revoking the token ends it everywhere"}
 }

@@ -118,7 +118,30 @@ func TestLoginWorksOnOneNodeWithoutAQuorum(t *testing.T) {
 		require.Negative(t, r.Cookies()[0].MaxAge)
 		c.expect(before, 401, 200, 200)
 		unheardOf := c.logIn(1, viewerLogin)
-		c.on[0].with("Cookie", unheardOf).do("POST /v1/logout").problem(503, "NO_QUORUM", "could not be ended")
+		c.on[0].with("Cookie", unheardOf).do("POST /v1/logout").problem(503, "NO_QUORUM", "other nodes could not be told")
+	})
+}
+
+func TestLogoutWithoutAQuorumIsRepeated(t *testing.T) {
+	runLoginCluster(t, clustertest.Options{}, func(t *testing.T, c *loginCluster) {
+		known, kept := c.logIn(1, viewerLogin), c.logIn(1, viewerLogin)
+		c.Nodes[0].Isolate()
+		testenv.Sleep(5 * time.Second)
+		unheardOf := c.logIn(1, viewerLogin)
+		for _, cookie := range []string{known, unheardOf} {
+			c.on[0].with("Cookie", cookie).do("POST /v1/logout").problem(503, "NO_QUORUM", "")
+		}
+		testenv.Sleep(time.Minute)
+		c.Heal()
+		testenv.Sleep(20 * time.Second)
+
+		c.Nodes[0].Kill()
+		c.Nodes[0].Start()
+		c.serve(c.Nodes[0])
+		c.Settle()
+		c.expect(known, 401, 401, 401)
+		c.expect(unheardOf, 401, 401, 401)
+		c.expect(kept, 200, 200, 200)
 	})
 }
 

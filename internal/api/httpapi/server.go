@@ -83,6 +83,7 @@ type Server struct {
 
 	connections httplimit.Connections
 	credentials credentials
+	logouts     pendingLogouts
 	throttle    throttle
 	sessions    *native.Sessions[sessionKey]
 	receiver    lease.Receiver
@@ -153,7 +154,7 @@ func (s *Server) Shutdown(ctx context.Context) error {
 	return err
 }
 
-// sweep closes idle links and forgets expired credentials.
+// sweep closes idle links, forgets expired credentials and repeats failed logouts.
 func (s *Server) sweep() {
 	tick := time.NewTicker(sweepInterval)
 	defer tick.Stop()
@@ -165,6 +166,7 @@ func (s *Server) sweep() {
 			s.sessions.Sweep()
 			s.credentials.sweep(now)
 			s.throttle.sweep(now)
+			s.logouts.repeat(s.stopping, s.options.Logins)
 		}
 	}
 }

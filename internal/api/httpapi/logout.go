@@ -1,0 +1,100 @@
+package httpapi
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// logout deletes the browser's cookie. It ends the login on this node even if the cluster cannot be told yet.
+func logout(x *exchange, _ *struct{}) (_ noContent, err error) {
+	x.setCookie("", -1)
+	if x.options.Guard == nil {
+		return noContent{}, nil
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(x.r.Context()), shareTimeout)
+	defer cancel()
+	for _, cookie := range x.loginCookies() {
+		if x.options.Logins == nil || !strings.HasPrefix(cookie.Value, sharedPrefix) {
+			x.credentials.forget(secret{cookie: cookie.Value})
+			continue
+		}
+		if c := x.loginOf(cookie.Value); c != nil {
+			c.removed.Store(true) // it stays in the table, so that it is not made again
+		}
+		id := loginID(cookie.Value)
+		if removeLogin(ctx, x.options.Logins, id) == nil {
+			continue
+		}
+		detail := "the login has ended on this node, but the other nodes could not be told yet; this node keeps trying until it stops"
+		if _, stored := x.options.Logins.Login(id); !x.logouts.add(id, stored) {
+			detail = "the login could not be ended, because this node cannot reach the others"
+		}
+		err = &protocol.Error{Code: protocol.NoQuorum, Detail: detail, Hint: "changing the password or revoking the token ends it everywhere"}
+	}
+	return noContent{}, err
+}
+
+// removeLogin proposes nothing for an ID that the cluster does not store.
+func removeLogin(ctx context.Context, logins seam.Logins, id string) error {
+	if _, stored := logins.Login(id); !stored {
+		if err := logins.Sync(ctx); err != nil { // the login may be newer than this node's metadata
+			return err
+		}
+		if _, stored = logins.Login(id); !stored {
+			return nil
+		}
+	}
+	return logins.RemoveLogin(ctx, id)
+}
+
+// pendingLogouts are the IDs of the logins that have ended on this node, and that the cluster may still store.
+type pendingLogouts struct {
+	mu  sync.Mutex
+	ids map[string]bool
+}
+
+// add reports whether there was room. Anybody can send an unknown cookie, so those cannot take the room of stored
+// logins, of which there are at most meta.MaxLogins.
+func (p *pendingLogouts) add(id string, stored bool) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.ids == nil {
+		p.ids = map[string]bool{}
+	}
+	if stored || len(p.ids) < meta.MaxLogins {
+		p.ids[id] = true
+	}
+	return p.ids[id]
+}
+
+func (p *pendingLogouts) has(id string) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.ids[id]
+}
+
+// repeat tells the cluster of as many logouts as it can within shareTimeout.
+func (p *pendingLogouts) repeat(ctx context.Context, logins seam.Logins) {
+	p.mu.Lock()
+	ids := slices.Collect(maps.Keys(p.ids))
+	p.mu.Unlock()
+	ctx, cancel := context.WithTimeout(ctx, shareTimeout)
+	defer cancel()
+	if len(ids) == 0 || logins.Sync(ctx) != nil {
+		return
+	}
+	for _, id := range ids {
+		if _, stored := logins.Login(id); !stored || logins.RemoveLogin(ctx, id) == nil {
+			p.mu.Lock()
+			delete(p.ids, id)
+			p.mu.Unlock()
+		}
+	}
+}
