@@ -306,6 +306,19 @@ func (b *Book) List(after uint64, before int64, most int, dst []Ticket) []Ticket
 	return dst
 }
 
+// Newest returns the argument after with which List lists only the newest tickets: no more than most, and no more than
+// fit in bytes.
+func (b *Book) Newest(most int, bytes int64) (after uint64) {
+	for i := len(b.rows) - 1; i >= b.head; i-- {
+		if r := &b.rows[i]; r.slot != slotGone {
+			if most, bytes = most-1, bytes-int64(r.size); most < 0 || bytes < 0 {
+				return r.index
+			}
+		}
+	}
+	return 0
+}
+
 // ticket returns what row i stands for.
 func (b *Book) ticket(i int) (Ticket, State) {
 	r := &b.rows[i]

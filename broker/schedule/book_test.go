@@ -480,3 +480,12 @@ func BenchmarkHistogramOfMillion(b *testing.B) {
 		book.Histogram(somewhere)
 	}
 }
+
+func TestBookListsItsNewestTickets(t *testing.T) {
+	var b Book
+	for index := range uint64(5) {
+		b.Add(Ticket{Index: index + 1, Due: 1e9, Size: 10})
+	}
+	b.Cancel(4)
+	require.Equal(t, []uint64{2, 3, 0}, []uint64{b.Newest(2, 100), b.Newest(100, 19), b.Newest(4, 40)})
+}

@@ -208,6 +208,16 @@ func (f *Finder) scheduled(frame protocol.Frame) error {
 	return nil
 }
 
+// FeedWaiting is Feed for the SCHEDULE record of a watched ticket whose later records are not fed. If the ticket is now
+// due at another time, it adds one MOVED event, without a time.
+func (f *Finder) FeedWaiting(frame protocol.Frame, due uint64) error {
+	err, index := f.Feed(frame), protocol.TicketOf(frame)
+	if i, found := f.ticketAt(index); err == nil && found && due != frame.Prelude().DeliverAt {
+		f.add(protocol.TraceEvent{Kind: protocol.TraceMoved, Index: frame.Index(), Offset: f.tickets[i].offset, Lease: index, Until: due})
+	}
+	return err
+}
+
 // cancelled takes the end, or another due time, of a watched ticket from a CANCEL record.
 func (f *Finder) cancelled(frame protocol.Frame) error {
 	var m protocol.CancelRecord

@@ -20,8 +20,8 @@ var searchCommand = cli.Command{
 	Args:    "KEY",
 	MinArgs: 1, MaxArgs: 1,
 	Summary: "Find a key in all topics",
-	Help: "Examines the newest messages and the delayed messages of every topic that the user may describe and read, and prints at most 20 matches of " +
-		"each partition. trace TOPIC --key KEY has no such limits.\n" +
+	Help: "Examines the newest messages and the newest 100,000 or 64 MiB of delayed batches of every topic that the user may describe and read, and prints at most 20 matches of " +
+		"each partition. trace TOPIC --key KEY examines all stored messages.\n" +
 		`With -o json, one line each: {"message","at","state"}. message is an address or a ticket, at is when it was published or is due, ` +
 		"and state names each queue that has leased or settled it. The exit code is 3 if there is no match.",
 	Prepare:  `millrace produce orders paid -k o-1 -q; millrace produce emails reminder -k o-1 --delay 1h -q`,
@@ -43,7 +43,7 @@ func searchKey(ctx context.Context, c *cli.Call, cl *client.Client, depth uint64
 	var failed []error
 	for t, err := range cl.Topics(ctx) {
 		if err != nil {
-			return err
+			return errors.Join(err, out.Flush())
 		}
 		for n := range t.Partitions {
 			matches, more, err := jobs.Search(ctx, cl, t.Name, n, c.Args[0], depth)
@@ -51,7 +51,7 @@ func searchKey(ctx context.Context, c *cli.Call, cl *client.Client, depth uint64
 				break
 			}
 			if ctx.Err() != nil {
-				return err
+				return errors.Join(ctx.Err(), out.Flush())
 			}
 			if err != nil {
 				failed = append(failed, fmt.Errorf("%s/%d was not searched: %w", t.Name, n, err))

@@ -116,7 +116,11 @@ func (t *timeline) note(e *protocol.TraceEvent) string {
 	switch e.Kind {
 	case protocol.TraceScheduled, protocol.TraceMoved:
 		say("%s", protocol.Ticket{Topic: t.topic, Partition: t.partition, Index: e.Lease})
-		say("due in %s", cli.HumanSpan(span(e.At, e.Until)))
+		if e.At == 0 {
+			say("due at %s", RFC3339(e.Until))
+		} else {
+			say("due in %s", cli.HumanSpan(span(e.At, e.Until)))
+		}
 	case protocol.TraceCancelled:
 		say("%s", protocol.Ticket{Topic: t.topic, Partition: t.partition, Index: e.Lease})
 	case protocol.TraceFired:

@@ -72,6 +72,37 @@ func TestTraceByKeyKeepsDelayedMessagesBehindAFullPage(t *testing.T) {
 	})
 }
 
+func TestSearchReadsOnlyTheNewestDelayedMessages(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.topic("t", 1)
+		const publish = "POST /v1/topics/t/messages?delay=1h&key="
+		old := a.ok(publish+"k", "old").get("ticket")
+		fill := func(n int) {
+			for range n {
+				a.ok(publish+"other", strings.Repeat("x", 512<<10))
+			}
+		}
+		fill(127)
+		recent := a.ok(publish+"k", "recent").get("ticket")
+		a.ok("GET /v1/search?key=k").has("matches.*.ticket", old+" "+recent)
+		fill(1) // 64 MiB are newer than the first
+		a.ok("GET /v1/search?key=k").has("matches.*.ticket", recent)
+	})
+}
+
+func TestTraceByKeyDoesNotReplayTheLogAfterADelayedMessage(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.topic("t", 1)
+		ticket := a.ok("POST /v1/topics/t/messages?key=k&delay=1h", "x").get("ticket")
+		for _, at := range []string{"2000-01-03T00:00:00Z", "2000-01-02T00:00:00Z"} {
+			a.ok("PATCH /v1/topics/t/delayed/0/"+ticket, `{"at":"`+at+`"}`)
+		}
+		a.ok("GET /v1/topics/t/trace?ticket="+ticket).has("events.*.event", "SCHEDULED MOVED MOVED")
+		r := a.ok("GET /v1/topics/t/trace?key=k").has("events.*.event", "SCHEDULED MOVED").has("events.1.at", "")
+		require.Contains(t, r.get("events.1.until"), "2000-01-02T00:00:00")
+	})
+}
+
 func TestSearchFindsAKeyInAllTopics(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *clustertest.Cluster, on []*api) {
 		on[0].topic("u", 2)

@@ -15,10 +15,10 @@ import (
 // ticketStep bounds the tickets that eachTicket copies while it holds state.mu.
 const ticketStep = 4096
 
-// eachTicket calls take for the waiting tickets in their order, with no lock held, until it returns false.
-func (p *Partition) eachTicket(ctx context.Context, take func(schedule.Ticket) bool) error {
+// eachTicket calls take for the waiting tickets after an index, in their order, with no lock held, until it returns false.
+func (p *Partition) eachTicket(ctx context.Context, after uint64, take func(schedule.Ticket) bool) error {
 	var list []schedule.Ticket
-	for after := uint64(0); ctx.Err() == nil; after = list[len(list)-1].Index {
+	for ; ctx.Err() == nil; after = list[len(list)-1].Index {
 		st, err := p.openServed()
 		if err != nil {
 			return err
@@ -47,7 +47,7 @@ func PeekDelayed(ctx context.Context, p *Partition, m *jobwire.DelayedPeek, cont
 	limit := int(min(cmp.Or(m.Limit, jobwire.MaxDelayed), jobwire.MaxDelayed))
 	after := schedule.Ticket{Due: int64(min(m.Due, math.MaxInt64)), Index: m.Index}
 	var first []schedule.Ticket // sorted; one more than the page
-	err = p.eachTicket(ctx, func(t schedule.Ticket) bool {
+	err = p.eachTicket(ctx, 0, func(t schedule.Ticket) bool {
 		if byDue(t, after) > 0 && (len(first) <= limit || byDue(t, first[limit]) < 0) {
 			at, _ := slices.BinarySearchFunc(first, t, byDue)
 			first = slices.Insert(first[:min(len(first), limit)], at, t)

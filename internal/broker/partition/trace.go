@@ -22,7 +22,7 @@ func (p *Partition) Trace(ctx context.Context, m *protocol.Trace) (reply protoco
 		return reply, err
 	}
 	s := TraceSource{Log: log, Retention: p.topic.Settings().Retention, Resolve: p.Resolve, ResolveStop: p.ResolveStop,
-		Name: p.topic.SubscriptionName, holders: p.writer.Holders, waiting: p.eachTicket,
+		Name: p.topic.SubscriptionName, holders: p.writer.Holders, waiting: p.eachSearchedTicket,
 		NoTicket: func(index uint64) error {
 			end := log.Written().Index
 			return &protocol.Error{Code: protocol.OffsetOutOfRange, Actual: index, To: end + 1,
@@ -32,6 +32,20 @@ func (p *Partition) Trace(ctx context.Context, m *protocol.Trace) (reply protoco
 		err = p.at(err)
 	}
 	return reply, err
+}
+
+// eachSearchedTicket is eachTicket for the newest tickets, within the limits of a search.
+func (p *Partition) eachSearchedTicket(ctx context.Context, take func(schedule.Ticket) bool) error {
+	st, err := p.openServed()
+	if err != nil {
+		return err
+	}
+	after, left := st.delays.Newest(maxSearchedTickets, maxSearchedTicketBytes), maxSearchedTickets
+	p.unlockState()
+	return p.eachTicket(ctx, after, func(t schedule.Ticket) bool {
+		left-- // more may arrive meanwhile
+		return take(t) && left > 0
+	})
 }
 
 // TraceSource is a log to trace messages in.
@@ -46,7 +60,7 @@ type TraceSource struct {
 
 	holders func(index uint64) []string // the nodes that store a frame; may be nil
 
-	waiting func(context.Context, func(schedule.Ticket) bool) error // lists the delayed batches; may be nil
+	waiting func(context.Context, func(schedule.Ticket) bool) error // lists the delayed batches to search; may be nil
 }
 
 const (
@@ -54,6 +68,8 @@ const (
 	maxTraced = 50
 	// maxTraceFrames bounds the frames that one request searches by key or header.
 	maxTraceFrames = 2_000_000
+	// maxSearchedTickets and maxSearchedTicketBytes bound the delayed batches that it searches.
+	maxSearchedTickets, maxSearchedTicketBytes = 100_000, 64 << 20
 )
 
 // Trace reports what happened to messages, from their frames and the control records after them. It keeps no state, so
@@ -72,25 +88,15 @@ func (s *TraceSource) Trace(ctx context.Context, m *protocol.Trace) (reply proto
 	if err != nil {
 		return reply, err
 	}
-	if from == math.MaxUint64 {
-		return reply, nil
-	}
-	err = s.Log.Replay(from, func(frame protocol.Frame) (err error) {
-		if frame.Opcode() == protocol.ControlTxn {
-			if frame, err = txn.InputOf(frame); err != nil {
-				return err
-			}
+	if from != math.MaxUint64 {
+		if err := s.replay(ctx, f, from); err != nil {
+			return reply, err
 		}
-		if err := f.Feed(frame); err != nil {
-			return err
-		}
-		return ctx.Err()
-	})
-	if err != nil {
-		return reply, err
 	}
-	if err := s.feedTickets(ctx, f); err != nil {
-		return reply, err
+	if _, more := f.More(); m.Kind >= protocol.TraceKey && !more && next == math.MaxUint64 && m.To == protocol.End && s.waiting != nil {
+		if err := s.feedDelayed(ctx, f, m); err != nil {
+			return reply, err
+		}
 	}
 	cut, more := f.More()
 	if m.Kind == protocol.TraceTicket && len(f.Events()) == 0 {
@@ -180,11 +186,7 @@ func (s *TraceSource) watch(ctx context.Context, f *trace.Finder, m *protocol.Tr
 		}
 		return frame.Index() - 1, math.MaxUint64, nil
 	case protocol.TraceKey, protocol.TraceHeader:
-		from, next, err = s.watchMatches(ctx, r, f, m)
-		if err == nil && next == math.MaxUint64 && m.To == protocol.End && s.waiting != nil {
-			from, err = s.watchDelayed(ctx, r, f, m, from)
-		}
-		return from, next, err
+		return s.watchMatches(ctx, r, f, m)
 	}
 	return 0, 0, &protocol.Error{Code: protocol.BadRequest, Detail: "unknown trace kind", Actual: uint64(m.Kind), Limit: uint64(protocol.TraceHeader), Setting: "kind"}
 }
@@ -241,21 +243,48 @@ func (s *TraceSource) watchMatches(ctx context.Context, r *storage.FrameReader, 
 	return from, math.MaxUint64, nil
 }
 
-// watchDelayed looks for the first maxTraced waiting batches with a key or header, and lowers from to replay them.
-func (s *TraceSource) watchDelayed(ctx context.Context, r *storage.FrameReader, f *trace.Finder, m *protocol.Trace, from uint64) (uint64, error) {
-	left := maxTraced
+// feedDelayed feeds f the first maxTraced waiting batches with a key or header. It does not read the log after them,
+// because a batch may have waited for a year.
+func (s *TraceSource) feedDelayed(ctx context.Context, f *trace.Finder, m *protocol.Trace) error {
+	r := s.Log.FrameReader()
+	defer r.Close()
+	var matches []schedule.Ticket
 	err := s.waiting(ctx, func(t schedule.Ticket) bool {
 		frame, err := readScheduled(r, t)
 		if err != nil { // the scheduler reports the loss
 			return true
 		}
 		if found, err := trace.Match(nil, frame, m.Kind, m.Name, m.Value); err == nil && len(found) > 0 {
-			f.WatchTicket(t.Index)
-			from, left = min(from, t.Place()-1), left-1
+			f.WatchTicket(t.Index) // all before any is fed, so that they stay on one page
+			matches = append(matches, t)
 		}
-		return left > 0
+		return len(matches) < maxTraced
 	})
-	return from, err
+	for i := 0; err == nil && i < len(matches); i++ {
+		if frame, gone := r.Read(matches[i].Place()); gone == nil {
+			err = f.FeedWaiting(frame, uint64(matches[i].Due))
+		}
+	}
+	return err
+}
+
+// replay feeds f the log after an index, and the delays of the messages that it finds.
+func (s *TraceSource) replay(ctx context.Context, f *trace.Finder, from uint64) error {
+	err := s.Log.Replay(from, func(frame protocol.Frame) (err error) {
+		if frame.Opcode() == protocol.ControlTxn {
+			if frame, err = txn.InputOf(frame); err != nil {
+				return err
+			}
+		}
+		if err := f.Feed(frame); err != nil {
+			return err
+		}
+		return ctx.Err()
+	})
+	if err != nil {
+		return err
+	}
+	return s.feedTickets(ctx, f)
 }
 
 // feedTickets feeds f the SCHEDULE records of the fired messages that it found. If retention removed one, it searches

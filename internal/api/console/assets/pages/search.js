@@ -33,7 +33,7 @@ function keyMatches(view, key, depth) {
     card(`${plural(matches.length, 'message')} with this key`, table(columns, matches.toSorted((a, b) => new Date(b.at) - new Date(a.at)), 'No message has exactly this key.'),
       next && button('Search further topics', () => view.refresh(), { kind: 'primary' })),
     incomplete.slice(0, 10).map(gap),
-    muted(`Searched the newest ${count(depth)} messages and the delayed messages in each of ${plural(partitions, 'partition')}${next ? ', which are not all' : ''} that you may read.`),
+    muted(`Searched the newest ${count(depth)} messages and the newest 100,000 or 64 MiB of delayed batches in each of ${plural(partitions, 'partition')}${next ? ', which are not all' : ''} that you may read.`),
   ]);
 }
 
