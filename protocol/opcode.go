@@ -82,6 +82,7 @@ const (
 	OpMessagePurge   Opcode = 0x7B
 	OpMessageInspect Opcode = 0x7D
 	OpSchedulePeek   Opcode = 0x7E
+	OpDeadLetterList Opcode = 0x5F
 
 	OpStats    Opcode = 0x80
 	OpConns    Opcode = 0x81

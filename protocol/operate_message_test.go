@@ -51,6 +51,8 @@ func operateVectors() []vector {
 		{"message-purge-reply", "the second was leased", response{Opcode: OpMessagePurge, Correlation: 7, Items: 2, Message: &jobwire.Report{Items: []jobwire.Item{{State: StateRetrying, Done: true}, {State: StateLeased}}}}},
 		{"message-inspect", "one message", request{Opcode: OpMessageInspect, Correlation: 7, Key: "orders", Message: &jobwire.Selection{Name: "q", Offsets: []uint64{4}}}},
 		{"message-inspect-reply", "it has failed", response{Opcode: OpMessageInspect, Correlation: 7, Items: 1, Message: &jobwire.Report{Items: []jobwire.Item{{State: StateRetrying, Error: "timeout"}}}}},
+		{"dead-letter-list", "the first page", request{Opcode: OpDeadLetterList, Correlation: 7, Key: "orders.dlq", Message: &Peek{Name: "dead-letters"}}},
+		{"dead-letter-list-reply", "one letter", response{Opcode: OpDeadLetterList, Correlation: 7, Items: 1, Message: &PeekReply{Next: NoStop, Items: []PeekItem{{Offset: 4}}}}},
 		{"schedule-peek", "the first page", request{Opcode: OpSchedulePeek, Correlation: 7, Key: "orders", Message: &jobwire.DelayedPeek{Limit: 50}}},
 		{"schedule-peek-reply", "one message", response{Opcode: OpSchedulePeek, Correlation: 7, Items: 1, Message: &jobwire.DelayedPage{Items: []jobwire.Delayed{
 			{Index: 17, Due: 1_700_000_000_000_000_000, Records: 1, Size: 80, Lane: LaneNormal, HasKey: true, Key: "k", HasValue: true, Value: "v"}}}}},

@@ -195,7 +195,7 @@ func (s *Server) runExecution(ctx context.Context, e *forward.Execution) (result
 		return result, err
 	}
 	confirm := func(p *broker.Partition) error { return barrier(ctx, p) }
-	if e.Opcode == protocol.OpOffsets || e.Opcode == protocol.OpTrace || e.Opcode == protocol.OpPeek {
+	if e.Opcode == protocol.OpOffsets || e.Opcode == protocol.OpTrace || e.Opcode == protocol.OpPeek || e.Opcode == protocol.OpDeadLetterList {
 		confirm = func(p *broker.Partition) error { _, err := readBarrier(ctx, p); return err }
 	}
 	switch e.Opcode {
@@ -203,7 +203,7 @@ func (s *Server) runExecution(ctx context.Context, e *forward.Execution) (result
 		if err := forward.Concurrently(led, confirm); err != nil {
 			return result, err
 		}
-	case protocol.OpTrace, protocol.OpPeek, protocol.OpSeek: // they may name a message that was just acknowledged
+	case protocol.OpTrace, protocol.OpPeek, protocol.OpDeadLetterList, protocol.OpSeek: // they may name a message that was just acknowledged
 		ahead := slices.DeleteFunc(slices.Clone(led), func(p *broker.Partition) bool { return !partition.Core(p).MayBeAhead() })
 		if err := forward.Concurrently(ahead, confirm); err != nil {
 			return result, err

@@ -67,6 +67,7 @@ func askedOf() map[protocol.Opcode]asked {
 		protocol.OpMessageDead:          {key: "t", args: &jobwire.Selection{Name: "g"}, also: group(protocol.RightDelete)},
 		protocol.OpMessagePurge:         {key: "t", args: &jobwire.Selection{Name: "g"}, also: group(protocol.RightDelete)},
 		protocol.OpMessageInspect:       {key: "t", args: &jobwire.Selection{Name: "g"}, also: group(protocol.RightRead)},
+		protocol.OpDeadLetterList:       {key: "t", args: &protocol.Peek{Name: "g"}, also: group(protocol.RightDescribe)},
 		protocol.OpSchedulePeek:         {key: "t", args: &jobwire.DelayedPeek{}},
 		protocol.OpSubscriptionLabel:    {key: "t", args: &labels.Change{Name: "g"}, also: group(protocol.RightCreate)},
 		protocol.OpSubscriptionLabels:   {key: "t", args: &protocol.SubscriptionName{Name: "g"}},

@@ -61,6 +61,7 @@ var requestLevels = map[protocol.Opcode]meta.Level{
 	protocol.OpMessagePurge:      meta.LevelMessages,
 	protocol.OpMessageInspect:    meta.LevelMessages,
 	protocol.OpSchedulePeek:      meta.LevelMessages,
+	protocol.OpDeadLetterList:    meta.LevelMessages,
 }
 
 // CheckRequest implements forward.Versioned.

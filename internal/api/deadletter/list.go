@@ -85,11 +85,23 @@ func EachFrom(ctx context.Context, cl *client.Client, topic string, partition ui
 		return err
 	}
 	batch := protocol.MaxPeekItems // it grows, so that a caller who stops early has not paid for many more
-	for item, err := range cl.Peek(ctx, topic, partition, client.DeadLetterSubscription, protocol.StateAny, from) {
-		if err != nil {
+	ask := protocol.Peek{Partition: partition, Name: client.DeadLetterSubscription, State: protocol.StateAny, From: from}
+	for op := protocol.OpDeadLetterList; ask.From != protocol.NoStop; {
+		var page protocol.PeekReply
+		err := cl.Ask(ctx, op, topic, &ask, &page)
+		switch {
+		case op != protocol.OpPeek && (errors.Is(err, protocol.Unsupported) || errors.Is(err, protocol.Denied)):
+			op = protocol.OpPeek // for version 0.2.0, and for a user who may read the queue but not describe it
+			continue
+		case err != nil:
 			return err
+		case page.Next <= ask.From:
+			return &protocol.Error{Code: protocol.BadFrame, Detail: op.String() + ": a page does not advance"}
 		}
-		if offsets = append(offsets, item.Offset); len(offsets) == batch {
+		for _, item := range page.Items {
+			offsets = append(offsets, item.Offset)
+		}
+		if ask.From = page.Next; len(offsets) >= batch {
 			batch = min(2*batch, 10*protocol.MaxPeekItems)
 			if err := read(); err != nil {
 				return err

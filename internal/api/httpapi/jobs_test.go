@@ -16,6 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/cluster/peer"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 const slowQueue = `{"name":"q","settings":{"backoff_min":"12h","backoff_max":"12h","visibility":"12h"}}`
@@ -127,6 +128,31 @@ func TestJobActionsAreRefusedBesideAnOldNode(t *testing.T) {
 		}
 		a.do("GET /v1/topics/t/delayed/messages").problem(501, "UNSUPPORTED", "does not support")
 		a.ok("GET"+q+"/messages").has("messages.*.state", "retrying").has("messages.*.error", "")
+		a.fill("t", 1)
+		a.receiveAll(1, "dead")
+		testenv.Sleep(time.Second)
+		a.ok("GET /v1/topics/t/dead-letters").has("dead_letters.*.origin", "t/0@1")
+	})
+}
+
+func TestDeadLettersAreListedForAReader(t *testing.T) {
+	runSecured(t, func(t *testing.T, s secured) {
+		root, viewer := s.as("root", password), s.as("viewer", password)
+		root.topic("t", 1)
+		root.fill("t", 2)
+		root.receiveAll(2, "dead")
+		testenv.Sleep(time.Second)
+		root.ok("POST /v1/topics/t/dead-letters/drop", `{"limit":1,"all":true}`)
+		viewer.ok("GET /v1/topics/t/dead-letters").has("dead_letters.*.origin", "t/0@1")
+		viewer.ok("GET /v1/topics/t/dead-letters/reasons").has("total", "1")
+		require.NotContains(t, s.audit.String(), "denied")
+
+		for _, path := range []string{"t/dead-letters/drop", "t/dead-letters/redrive"} {
+			viewer.do("POST /v1/topics/"+path, `{"all":true}`).problem(403, "DENIED", "read")
+		}
+		viewer.do("GET /v1/topics/t.dlq/queues/dead-letters/messages").problem(403, "DENIED", "read")
+		s.as("app", password).do("GET /v1/topics/t/dead-letters").problem(403, "DENIED", "read")
+		require.ErrorIs(t, s.admin.Ask(t.Context(), protocol.OpDeadLetterList, "t", &protocol.Peek{Name: "q"}, nil), protocol.BadRequest)
 	})
 }
 

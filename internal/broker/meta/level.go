@@ -14,7 +14,7 @@ const (
 	LevelEventIDs  Level = 2 // no new command: the HTTP API accepts event ids that name a topic or a time
 	LevelFreeIDs   Level = 2 // no new command: leaders apply CANCEL records that free message IDs
 	LevelPurge     Level = 2 // no new command: leaders serve SUBSCRIPTION_PURGE
-	LevelMessages  Level = 2 // no new command: leaders serve the MESSAGE requests and SCHEDULE_PEEK
+	LevelMessages  Level = 2 // no new command: leaders serve the MESSAGE requests, SCHEDULE_PEEK and DEAD_LETTER_LIST
 	LevelLogins    Level = 2 // logins of browsers
 	LevelLabels    Level = 2 // labels of subscriptions
 	LevelSchemas   Level = 2 // schemas of topics

@@ -2,6 +2,7 @@ package service
 
 import (
 	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 )
@@ -75,3 +76,22 @@ func (c *call) subscription(m *protocol.SubscriptionName) (t *broker.Topic, info
 	}
 	return t, info, err
 }
+
+// DEAD_LETTER_LIST tells a reader of the topic only what TRACE also does: which letters are unsettled.
+var _ = serve(protocol.OpDeadLetterList, func(c *call, m *protocol.Peek) (Reply, error) {
+	if m.Name != partition.DeadLetterSubscription || m.State != protocol.StateAny {
+		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "DEAD_LETTER_LIST takes only the subscription dead-letters and the state any"}
+	}
+	p, err := c.partition(m.Partition)
+	if err != nil {
+		return nil, err
+	}
+	reply, err := p.Peek(m)
+	if err != nil {
+		return nil, err
+	}
+	for i, it := range reply.Items {
+		reply.Items[i] = protocol.PeekItem{Offset: it.Offset}
+	}
+	return Counted{&reply, len(reply.Items)}, nil
+})

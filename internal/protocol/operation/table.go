@@ -47,6 +47,7 @@ var Table = []Row{
 	{0x5C, "SUBSCRIPTION_PURGE", Service, 0b01, Read, Topic, DeleteGroup, Destroys, EachPartition, Never, "key topic, SubscriptionPurge", "CleanupReply with partition, status and records, when it is durable"},
 	{0x5D, "SUBSCRIPTION_LABEL", Service, 0, Read, Topic, CreateGroup, Changes, Local, Always, "key topic, LabelChange", ""},
 	{0x5E, "SUBSCRIPTION_LABELS", Service, 0, Session, OpenTopic, NoName, Unaudited, Refreshed, Always, "key topic, SubscriptionName", "LabelsReply"},
+	{0x5F, "DEAD_LETTER_LIST", Service, 0, Read, Topic, DescribeGroup, Unaudited, OnePartition, Always, "key topic, Peek of the subscription dead-letters", "PeekReply with only the offsets of the unsettled letters"},
 	{0x60, "SCHEDULE_CANCEL", Service, 0b01, Write, Topic, NoName, Destroys, OnePartition, Never, "key topic, ScheduleTicket", "ScheduleReply"},
 	{0x61, "SCHEDULE_LIST", Service, 0, Describe, Topic, NoName, Unaudited, OnePartition, Always, "key topic, ScheduleList", "ScheduleListReply"},
 	{0x62, "SCHEDULE_FIRE_NOW", Service, 0, Write, Topic, NoName, Unaudited, OnePartition, Never, "key topic, ScheduleTicket", "ScheduleReply"},
