@@ -33,6 +33,9 @@ const redrivePage = 10_000
 // redriveIdle is how long Redrive waits for a letter that was ready at the start. Another consumer may have leased it.
 const redriveIdle = 3 * time.Second
 
+// redriveGrace is how long Redrive goes on, after its context has ended, to ack the letters whose copies were sent.
+const redriveGrace = 3 * time.Second
+
 const maxRedriveErrors = 10 // errors that are returned; all are counted
 
 // RedriveOptions select the dead letters to redrive.
@@ -61,8 +64,9 @@ type RedriveStats struct {
 // and lane. It adds the counter header x-redriven, unless that would make the message too large. If the
 // partition no longer exists, one is chosen as for a new message.
 //
-// A letter is acked only after its copy is durable, so none is lost; after an interruption in between, the
-// next Redrive publishes it again. Letters that arrive meanwhile, or that another consumer holds, are left
+// A letter is acked only after its copy is durable, so none is lost. When ctx ends, Redrive waits up to 3 s
+// for the copies that it has sent, and acks their letters. After a crash between the two, the next Redrive
+// publishes the letter again. Letters that arrive meanwhile, or that another consumer holds, are left
 // for the next call. On a topic at its max_backlog it waits as a producer with WaitOnBacklog does.
 //
 // The filter may skip any number of letters. Those between selected ones are briefly leased and released,
@@ -413,6 +417,10 @@ func (r *redrive) throttle(ctx context.Context) error {
 // released becomes ready when its lease expires.
 func (r *redrive) releaseHeld(ctx context.Context) error {
 	for r.inFlight > 0 && r.awaitMove(ctx) == nil {
+	}
+	grace, end := context.WithTimeout(context.WithoutCancel(ctx), redriveGrace)
+	defer end()
+	for r.inFlight > 0 && r.awaitMove(grace) == nil {
 	}
 	r.mu.Lock()
 	list := append(r.held, r.failed...)

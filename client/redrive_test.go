@@ -5,12 +5,15 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker/brokertest"
+	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
@@ -251,6 +254,41 @@ func TestRedriveWaitsWhileAFullTopicMakesProgress(t *testing.T) {
 	})
 }
 
+func TestRedriveThatIsCancelledAndRepeatedStoresOneCopy(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		const letters = 40
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		var armed atomic.Bool
+		c := open(t, testenv.Start(t, brokertest.Options{Server: func(o *server.Options) {
+			o.Refuse = func(op string) error {
+				if op == "PRODUCE" && armed.Swap(false) { // the first copies have arrived
+					cancel()
+					time.Sleep(time.Second)
+				}
+				return nil
+			}
+		}}).Addr())
+		p := producer(t, c)
+		for range letters {
+			require.NoError(t, p.Async(client.Message{Topic: "t", Value: []byte("job")}, nil))
+		}
+		require.NoError(t, p.Flush(t.Context()))
+		bury(t, c, letters)
+
+		armed.Store(true)
+		first, _ := c.Redrive(ctx, "t.dlq", client.RedriveOptions{Rate: 10}) // its error is the context's
+		require.Less(t, first.Redriven, uint64(letters))
+		testenv.Sleep(time.Minute)
+		second, err := c.Redrive(t.Context(), "t.dlq", client.RedriveOptions{})
+		require.NoError(t, err)
+		info, err := c.DescribeSubscription(t.Context(), "t", "worker")
+		require.NoError(t, err)
+		require.Equal(t, uint64(2*letters), info.Partitions[0].End)
+		require.Equal(t, uint64(letters), first.Redriven+second.Redriven)
+	})
+}
+
 func TestRedriveIntoAFullTopicEndsWithItsContext(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		const letters = 66 // more than the producer's buffer holds
@@ -273,7 +311,7 @@ func TestRedriveIntoAFullTopicEndsWithItsContext(t *testing.T) {
 		began := time.Now()
 		stats, err := c.Redrive(ctx, "t.dlq", client.RedriveOptions{Into: "full"})
 		require.ErrorIs(t, err, context.DeadlineExceeded)
-		require.Less(t, time.Since(began), 6*time.Second)
+		require.Less(t, time.Since(began), 9*time.Second)
 		require.Zero(t, stats.Redriven)
 		requireReady(t, c, letters)
 	})
