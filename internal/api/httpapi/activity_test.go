@@ -109,6 +109,18 @@ func TestActivityDiagnosesTheBacklog(t *testing.T) {
 			require.Zero(t, *got.Drain)
 			require.Equal(t, []activity.Worker{{Name: "w", State: activity.Connected, Acked: 91 * 6}}, got.Workers)
 		}},
+		"acks in transactions": {"", func(t *testing.T, a *api, _ *client.Client) {
+			a.fill("t", 200)
+			for range 70 {
+				leased := a.ok("POST" + q + "/receive?consumer=w")
+				testenv.Sleep(time.Second)
+				a.ok("POST"+q+"/ack-and-publish", leased.receipts(`"messages":[{"topic":"results","value":"x"}]`))
+			}
+		}, activity.Draining, `^Workers are catching up`, func(t *testing.T, got activity.Queue) {
+			require.InEpsilon(t, 1, got.Acked, 0.05)
+			require.InEpsilon(t, 1, *got.Handler, 0.05)
+			require.Equal(t, uint64(70), got.Workers[0].Acked)
+		}},
 		"never a worker": {"", func(_ *testing.T, a *api, _ *client.Client) {
 			a.fill("t", 1500)
 			testenv.Sleep(4 * time.Minute)
@@ -321,7 +333,9 @@ func TestActivityIsTheSameOnEveryNodeAndAfterAFailover(t *testing.T) {
 		check(0, 1, 2)
 
 		c.Transfer("t", 1, c.Nodes[2])
-		testenv.Sleep(time.Minute)
+		testenv.Sleep(2 * time.Second)
+		require.Equal(t, activity.FallingBehind, on[0].activity().State, "one new leader of six does not hide the diagnosis")
+		testenv.Sleep(58 * time.Second)
 		check(0, 1, 2)
 		before := on[0].history()
 		require.GreaterOrEqual(t, len(before), 5)

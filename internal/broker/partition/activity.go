@@ -62,10 +62,13 @@ func ReadQueue(p *Partition, generation uint32, wait func() bool) (r activity.Re
 	q.machine.Extend(end)
 	counts, settings, window := q.machine.Counts(), q.spec.Settings, q.meter.last(pastIntervals, end, now)
 	r = activity.Reading{Partitions: 1, Ready: counts.Ready, Leased: counts.Leased, Retrying: counts.Retrying,
-		Measured: window.length, Rates: window.rates(), Recent: q.meter.last(1, end, now).rates(), Handled: window.handled, HandlerSeconds: window.handlerNanos / 1e9,
+		Rates: window.rates(), Recent: q.meter.last(1, end, now).rates(), Handled: window.handled, HandlerSeconds: window.handlerNanos / 1e9,
 		LastFinish: q.meter.ago(q.meter.finished, now), LastWorker: q.meter.ago(q.workers.left, now),
 		Paused: settings.Paused(), Ordered: settings.Get(protocol.SettingOrdered) != 0, DeadLetters: q.spec.Name == DeadLetterSubscription,
 		Limited: counts.Leased >= settings.Get(protocol.SettingMaxInFlight)}
+	if window.length < activity.Interval {
+		r.Unmeasured = r.Ready
+	}
 	if at := q.oldestReady(log); at != 0 {
 		r.Oldest = age(at, now)
 	}

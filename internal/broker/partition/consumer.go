@@ -206,7 +206,7 @@ func (c *Consumer) Settle(items []protocol.SettleItem, reply *protocol.SettleRep
 			reply.Refuse(uint32(i), e.Code, e.Text())
 			continue
 		}
-		c.measure(&items[i], leased, now)
+		q.measure(c.worker, &items[i], leased, now)
 		if timed && leased > 0 && items[i].Verb == protocol.SettleAck {
 			st.meters.QueueProcessing.ObserveMany(now-leased, uint64(items[i].Records))
 		}
@@ -230,22 +230,6 @@ func (c *Consumer) settle(it *protocol.SettleItem, now int64) error {
 		return nil
 	}
 	return err
-}
-
-// measure counts a settlement for the consumer's worker. leased is 0 for a late ack. state.mu is held.
-func (c *Consumer) measure(it *protocol.SettleItem, leased, now int64) {
-	if c.worker == nil || it.Verb == protocol.SettleExtend || it.Verb == protocol.SettleRelease {
-		return
-	}
-	n := uint64(it.Records)
-	if it.Verb == protocol.SettleAck {
-		c.worker.acked += n
-	} else {
-		c.worker.failed += n
-	}
-	if t := &c.queue.meter.current; leased > 0 {
-		t.handled, t.handlerNanos = t.handled+n, t.handlerNanos+float64(n)*float64(age(leased, now))
-	}
 }
 
 // appendSettled appends the decisions in state.record, starts dead-lettering if they require it, and reports whether q

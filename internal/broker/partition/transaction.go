@@ -152,6 +152,7 @@ func (p *Partition) appendAcking(in *txn.Input, r *txn.Record) (*queueState, err
 		if leased := q.machine.LeasedAt(in.Acks[0].Lease); st.meters != nil && p.rt.Counts.Settles.Load()%timedOneOf == 0 {
 			st.meters.QueueProcessing.ObserveMany(st.now-leased, uint64(in.Acks[0].Records))
 		}
+		q.measureTransaction(in, acks.Items, st.now)
 		q.machine.ApplySettle(&acks, st.now)
 		if q.numbers[in.Consumer] == 0 { // only its leases made it a consumer
 			p.topic.SubscriptionUsed(q.generation)

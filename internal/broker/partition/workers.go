@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/message/activity"
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 const (
@@ -61,6 +63,32 @@ func (q *queueState) joinWorker(o *ConsumerOptions) *worker {
 	*w.connections(o.Detached)++
 	w.polls = o.Detached
 	return w
+}
+
+// measure counts a settlement for its worker, which may be nil. leased is 0 for a late ack. state.mu is held.
+func (q *queueState) measure(w *worker, it *protocol.SettleItem, leased, now int64) {
+	if w == nil || it.Verb == protocol.SettleExtend || it.Verb == protocol.SettleRelease {
+		return
+	}
+	n := uint64(it.Records)
+	if it.Verb == protocol.SettleAck {
+		w.acked += n
+	} else {
+		w.failed += n
+	}
+	if t := &q.meter.current; leased > 0 {
+		t.handled, t.handlerNanos = t.handled+n, t.handlerNanos+float64(n)*float64(age(leased, now))
+	}
+}
+
+// measureTransaction counts the acks of a transaction, before they are applied. state.mu is held.
+func (q *queueState) measureTransaction(in *txn.Input, acks []protocol.Settled, now int64) {
+	q.meter.count(acks, now)
+	name, _ := q.machine.Holder(in.Consumer)
+	for _, it := range in.Acks {
+		it.Verb = protocol.SettleAck
+		q.measure(q.workers.byName[name], &it, q.machine.LeasedAt(it.Lease), now)
+	}
 }
 
 // leave ends a connection of w, which may be nil.

@@ -94,7 +94,7 @@ func (e *evidence) cause() (State, string) {
 		return Healthy, "Workers keep up: no job waits for one"
 	case e.Oldest < promptWait:
 		return Healthy, "Workers keep up: no job has waited for more than " + span(promptWait.Seconds())
-	case e.Measured < Interval || rates.finished() == 0 && e.Leased > 0 && e.longestLease < Interval:
+	case e.Unmeasured > e.Ready/2 || rates.finished() == 0 && e.Leased > 0 && e.longestLease < Interval:
 		return Measuring, waiting(e.Ready, "job") + ", and it is too early to tell how fast workers finish them"
 	case rates.finished() == 0 && e.Leased > 0:
 		return Stalled, fmt.Sprintf("%s %s %s, the oldest for %s, and %s finished none for %s", plural.Count(e.holders, "worker"), plural.Choose(e.holders, "holds", "hold"),

@@ -55,11 +55,11 @@ type Reading struct {
 	Ready, Leased, Retrying uint64
 	Oldest                  time.Duration // since the oldest ready message was appended
 
-	Measured       time.Duration // the shortest window of a partition
-	Rates          Rates         // within Window
-	Recent         Rates         // within the last one or two Intervals
-	Handled        uint64        // messages that workers settled within Window
-	HandlerSeconds float64       // the sum of their times from lease to settlement
+	Unmeasured     uint64  // of Ready, those in partitions that have been measured for less than an Interval
+	Rates          Rates   // within Window
+	Recent         Rates   // within the last one or two Intervals
+	Handled        uint64  // messages that workers settled within Window
+	HandlerSeconds float64 // the sum of their times from lease to settlement
 
 	LastFinish, LastWorker Ago
 	Workers                map[string]WorkerReading `json:",omitempty"` // by name
@@ -86,12 +86,9 @@ func (r *Reading) Add(o *Reading) {
 	if o.Partitions == 0 {
 		return
 	}
-	if r.Partitions == 0 {
-		r.Measured = o.Measured
-	}
 	r.Partitions += o.Partitions
 	r.Ready, r.Leased, r.Retrying = r.Ready+o.Ready, r.Leased+o.Leased, r.Retrying+o.Retrying
-	r.Oldest, r.Measured = max(r.Oldest, o.Oldest), min(r.Measured, o.Measured)
+	r.Oldest, r.Unmeasured = max(r.Oldest, o.Oldest), r.Unmeasured+o.Unmeasured
 	r.Rates.Add(o.Rates)
 	r.Recent.Add(o.Recent)
 	r.Handled, r.HandlerSeconds = r.Handled+o.Handled, r.HandlerSeconds+o.HandlerSeconds
