@@ -50,11 +50,12 @@ func peekDelayed(ctx context.Context, c *cli.Call, cl *client.Client, most int64
 		partitions[n] = uint32(n)
 	}
 	cell := func(b []byte) string {
-		if c.Output != cli.OutputCSV {
-			b = jobwire.Prefix(b, 60)
+		cut := ""
+		if short := jobwire.Prefix(b, 60); c.Output != cli.OutputCSV && len(short) < len(b) {
+			b, cut = short, "…"
 		}
 		text, base := record.TextOrBase64(b)
-		return text + base
+		return text + base + cut
 	}
 	out := c.Rows("ticket", "due", "key", "value")
 	for d, err := range jobs.ByDue(ctx, cl, topic, partitions, jobs.DuePosition{}) {

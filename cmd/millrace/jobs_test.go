@@ -2,6 +2,7 @@ package main
 
 import (
 	"errors"
+	"strings"
 	"testing"
 	"time"
 
@@ -9,6 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 func TestJobsAreRetriedDeadLetteredAndPurged(t *testing.T) {
@@ -53,5 +55,21 @@ func TestSearchAndDelayPeekShowDelayedMessages(t *testing.T) {
 		require.Regexp(t, `o-2 +first\n.*o-1 +second\n$`, must(t, b, "", "delay", "peek", "emails"))
 		require.Equal(t, "first", parsed(t, must(t, b, "", "delay", "peek", "emails", "-n", "1", "-o", "json"))["value"])
 		require.Contains(t, must(t, b, "", "trace", "emails", "--key", "o-2"), "SCHEDULED")
+
+		ticket := parsed(t, must(t, b, "", "delay", "peek", "emails", "-n", "1", "-o", "json"))["ticket"].(string)
+		must(t, b, "", "delay", "move", ticket, "--at", "+3h")
+		require.Regexp(t, `MOVED .* due at 2000-01-01T03:00`, must(t, b, "", "trace", "emails", "--key", "o-2"))
+		must(t, b, "", "produce", "long", "\x1b[2J"+strings.Repeat("x", 100), "--delay", "1h")
+		require.Regexp(t, ` \\u001b\[2Jx{56}…\n$`, must(t, b, "", "delay", "peek", "long"))
+	})
+}
+
+// With auth = on, version 0.2.0 denies a request that it does not know.
+func TestSubsShowWorksWithoutADiagnosis(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		must(t, b, "", "subs", "create", "emails", "mailer")
+		b.Fail("SUBSCRIPTION_ACTIVITY", 1, &protocol.Error{Code: protocol.Denied})
+		require.NotContains(t, must(t, b, "", "subs", "show", "emails", "mailer"), "per second")
 	})
 }

@@ -15,11 +15,12 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// askActivity returns nil if the broker is of a release without SUBSCRIPTION_ACTIVITY.
+// askActivity returns nil if the broker is of a release without SUBSCRIPTION_ACTIVITY. With auth = on, such a broker
+// denies it; the caller has already used the same rights to describe the queue.
 func askActivity(ctx context.Context, cl *client.Client, topic, name string) (*activity.Queue, error) {
 	q := new(activity.Queue)
 	err := cl.Ask(ctx, protocol.OpSubscriptionActivity, topic, &protocol.SubscriptionName{Name: name}, q)
-	if errors.Is(err, protocol.Unsupported) {
+	if errors.Is(err, protocol.Unsupported) || errors.Is(err, protocol.Denied) {
 		return nil, nil
 	}
 	return q, err
