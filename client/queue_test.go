@@ -476,6 +476,9 @@ func TestQueuePermanentRefusalEndsARunningConsumer(t *testing.T) {
 		require.ErrorContains(t, r.fails(t), "it was removed")
 		r.ends(t)
 		require.ErrorIs(t, d.Ack(within(t)), client.ErrClosed)
+		var failed *client.SettleError
+		require.ErrorAs(t, d.Release(within(t)), &failed)
+		require.Equal(t, protocol.SettleRelease, failed.Verb)
 	})
 }
 

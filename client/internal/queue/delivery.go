@@ -84,7 +84,7 @@ func (d *Delivery) Extend(ctx context.Context, millis uint32) error {
 	w := d.from.waiter()
 	c := d.from
 	c.mu.Lock()
-	err := c.checkSettle(d)
+	err := c.checkSettle(d, protocol.SettleExtend)
 	if err == nil && d.expired {
 		err = d.failure(protocol.SettleExtend, false, errNotExtended(d.lease))
 	} else if err == nil {
@@ -173,7 +173,7 @@ func (d *Delivery) Submit(verb protocol.SettleVerb, millis uint32, reason string
 func (d *Delivery) submit(verb protocol.SettleVerb, millis uint32, reason string, w chan error, then func(error)) error {
 	c := d.from
 	c.mu.Lock()
-	err := c.checkSettle(d)
+	err := c.checkSettle(d, verb)
 	if err == nil {
 		d.act = settle{verb: verb, millis: millis, reason: clipReason(reason), wait: w, then: then, byApp: true}
 		c.enqueueDelivery(d)

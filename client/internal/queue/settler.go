@@ -79,12 +79,12 @@ type settleOutcome struct {
 }
 
 // checkSettle returns an error if the delivery cannot be settled. The caller holds mu.
-func (c *consumer) checkSettle(d *Delivery) error {
+func (c *consumer) checkSettle(d *Delivery, verb protocol.SettleVerb) error {
 	switch {
 	case d.state >= settling:
 		return ErrSettled
 	case c.closed || c.shuttingDown:
-		return d.failure(protocol.SettleAck, false, wire.ErrClosed)
+		return d.failure(verb, false, wire.ErrClosed)
 	}
 	return nil
 }

@@ -56,7 +56,7 @@ func (c *consumer) beginTransaction(list []*Delivery) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for i, d := range list {
-		if err := c.checkSettle(d); err != nil {
+		if err := c.checkSettle(d, protocol.SettleAck); err != nil {
 			for _, d := range list[:i] {
 				d.state = seen
 			}
