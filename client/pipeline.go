@@ -121,6 +121,10 @@ func (l *pipeline) addWaiting(w *waitingMessage) error {
 		l.mu.Unlock()
 		return err
 	}
+	if w.batch != nil {
+		l.appendBatchAndUnlock(w.batch, nil, w.e, w.bytes, w.flushEpoch)
+		return nil
+	}
 	if l.open != nil && l.open.flushEpoch != w.flushEpoch {
 		l.closeBatch()
 	}
@@ -182,20 +186,31 @@ func (l *pipeline) addBatch(from *Batch, sealed protocol.Frame, e entry, bytes i
 		l.mu.Unlock()
 		return err
 	}
+	l.appendBatchAndUnlock(from, sealed, e, bytes, l.p.flushEpoch.Load()&1)
+	return nil
+}
+
+// appendBatchAndUnlock does the work of addBatch, and releases mu.
+func (l *pipeline) appendBatchAndUnlock(from *Batch, sealed protocol.Frame, e entry, bytes int, epoch uint32) {
 	l.closeBatch()
-	b := l.newBatch(l.p.flushEpoch.Load() & 1)
+	b := l.newBatch(epoch)
 	b.frame, from.frame = from.frame, b.frame
-	b.sealed, b.batchFn, b.hasCallback, b.records, b.bytes = sealed, e.fn, e.fn != nil, b.frame.Len(), bytes
-	if e.w != nil {
-		b.entries, b.oneWaiter = b.entrySlot.Append(b.entries, e), true
-	}
+	b.sealed, b.records, b.bytes = sealed, b.frame.Len(), bytes
+	b.setRecipient(e)
 	b.userBuilt = true
 	b.presealed = sealed != nil && l.p.cfg.numbered
 	l.enqueue(b)
 	l.queued += bytes
 	from.frame.Reset()
 	l.unlockAndAct()
-	return nil
+}
+
+// setRecipient makes e receive one outcome for all records of b.
+func (b *batch) setRecipient(e entry) {
+	b.batchFn, b.hasCallback = e.fn, e.fn != nil
+	if e.w != nil {
+		b.entries, b.oneWaiter = b.entrySlot.Append(b.entries, e), true
+	}
 }
 
 // newBatch returns an empty batch, counts it in a flush epoch and sets its timers. The caller holds mu.

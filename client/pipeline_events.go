@@ -305,10 +305,11 @@ func sooner(a, b int64) int64 {
 	return a
 }
 
-// reject fails one message that never reached the queue.
-func (l *pipeline) reject(e entry, bytes int, epoch uint32, err error) {
+// reject fails a message or batch that never reached the queue.
+func (l *pipeline) reject(w *waitingMessage, err error) {
 	l.mu.Lock()
-	b := &batch{aborted: l.aborted, entries: []entry{e}, hasCallback: e.fn != nil, records: 1, bytes: bytes, flushEpoch: epoch}
+	b := &batch{aborted: l.aborted, records: w.records(), bytes: w.bytes, flushEpoch: w.flushEpoch}
+	b.setRecipient(w.e)
 	l.resolve(b, wire.Part{}, err)
 	l.unlockAndAct()
 }

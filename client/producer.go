@@ -225,11 +225,7 @@ func (p *Producer) publishBatch(ctx context.Context, limit time.Duration, topic 
 		return err
 	}
 	for t != nil {
-		err = ErrClosed
-		if l := t.pipeline(partition); l != nil {
-			err = l.addBatch(b, l.preseal(&b.frame), e, bytes)
-		}
-		if err == nil {
+		if err = t.addBatch(partition, b, e, bytes); err == nil {
 			return nil
 		}
 		t, err = p.successor(t, err)

@@ -10,7 +10,7 @@ import (
 )
 
 // topic is a producer's state for one topic: its pipelines and, after the first response to OPEN, its number of
-// partitions. Until then, messages without an explicit partition wait here.
+// partitions. Until then, messages without an explicit partition wait here, and so do all that follow one.
 type topic struct {
 	// immutable
 	p    *Producer
@@ -41,14 +41,22 @@ type topic struct {
 	aborted bool // no more pipelines are created
 }
 
-// waitingMessage is a message whose partition cannot be chosen yet.
+// waitingMessage is a message whose partition cannot be chosen yet, or a message or batch that must not overtake one.
 type waitingMessage struct {
-	m          Message // a copy
+	m          Message // a copy; for a batch, only Partition is set
+	batch      *Batch  // the records of AsyncBatch or SendBatch; nil for a single message
 	a          attributes
 	e          entry
 	bytes      int
 	created    int64
 	flushEpoch uint32
+}
+
+func (w *waitingMessage) records() int {
+	if w.batch != nil {
+		return w.batch.Len()
+	}
+	return 1
 }
 
 // pipeline returns the pipeline of partition n, and creates it on first use. It returns nil instead of creating one
@@ -126,8 +134,11 @@ func (t *topic) advanceSticky(partition uint32) {
 // add routes a validated message whose buffer space is reserved.
 func (t *topic) add(m *Message, a attributes, e entry, bytes int) error {
 	n := t.partitions.Load()
-	if n == 0 && m.Partition.n == 0 {
-		return t.wait(m, a, e, bytes)
+	if n == 0 && (m.Partition.n == 0 || t.hasWaiting()) {
+		if waits, err := t.wait(waitingMessage{m: m.clone(), a: a, e: e, bytes: bytes}); waits || err != nil {
+			return err
+		}
+		n = t.partitions.Load()
 	}
 	if limit := t.maxMessage.Load(); limit != 0 && m.size() > int(limit) {
 		return tooLarge(m.size(), limit)
@@ -139,17 +150,42 @@ func (t *topic) add(m *Message, a attributes, e entry, bytes int) error {
 	return l.add(m, a, e, bytes)
 }
 
-// wait keeps a copy of a message until the number of partitions is known.
-func (t *topic) wait(m *Message, a attributes, e entry, bytes int) error {
-	w := waitingMessage{m: m.clone(), a: a, e: e, bytes: bytes, created: t.p.now()}
+// addBatch is add for a whole batch. It empties b unless it returns an error.
+func (t *topic) addBatch(partition uint32, b *Batch, e entry, bytes int) error {
+	if t.partitions.Load() == 0 && t.hasWaiting() {
+		waits, err := t.wait(waitingMessage{m: Message{Partition: Partition(partition)}, batch: &Batch{frame: b.frame}, e: e, bytes: bytes})
+		if waits {
+			b.frame = protocol.Batch{}
+		}
+		if waits || err != nil {
+			return err
+		}
+	}
+	l := t.pipeline(partition)
+	if l == nil {
+		return ErrClosed
+	}
+	return l.addBatch(b, l.preseal(&b.frame), e, bytes)
+}
+
+// hasWaiting reports whether an accepted message has not reached its pipeline yet.
+func (t *topic) hasWaiting() bool {
 	t.mu.Lock()
-	if t.partitions.Load() != 0 { // setMetadata finished meanwhile
+	defer t.mu.Unlock()
+	return len(t.waiting) > 0 || t.routing
+}
+
+// wait keeps w until the number of partitions is known. It returns false if that is known by now, and with an error.
+func (t *topic) wait(w waitingMessage) (bool, error) {
+	w.created = t.p.now()
+	t.mu.Lock()
+	if t.partitions.Load() != 0 {
 		t.mu.Unlock()
-		return t.add(m, a, e, bytes)
+		return false, nil
 	}
 	if t.closed {
 		t.mu.Unlock()
-		return ErrClosed
+		return false, ErrClosed
 	}
 	w.flushEpoch = t.p.flushEpoch.Load() & 1
 	t.p.addPending(w.flushEpoch)
@@ -160,7 +196,7 @@ func (t *topic) wait(m *Message, a attributes, e entry, bytes int) error {
 	if first {
 		t.probe(0)
 	}
-	return nil
+	return true, nil
 }
 
 // probe opens a partition, because any response to OPEN has the number of partitions.
@@ -221,7 +257,7 @@ func (t *topic) routeWaiting(w *waitingMessage, reply *protocol.OpenReply) {
 		}
 	}
 	if err != nil {
-		l.reject(w.e, w.bytes, w.flushEpoch, err)
+		l.reject(w, err)
 		return
 	}
 	t.p.donePending(w.flushEpoch)
@@ -280,7 +316,7 @@ func (t *topic) reject(verdict func(*waitingMessage) error) {
 	for i := range failures {
 		f := &failures[i]
 		if l := t.pipeline(0); l != nil { // probe created it
-			l.reject(f.w.e, f.w.bytes, f.w.flushEpoch, f.err)
+			l.reject(&f.w, f.err)
 		}
 	}
 }
@@ -293,7 +329,7 @@ func (t *topic) withdraw(w *waiter) bool {
 			found := t.waiting[i]
 			t.waiting = append(t.waiting[:i], t.waiting[i+1:]...)
 			t.mu.Unlock()
-			t.p.release(1, found.bytes)
+			t.p.release(found.records(), found.bytes)
 			t.p.donePending(found.flushEpoch)
 			return true
 		}

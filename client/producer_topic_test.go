@@ -2,11 +2,13 @@ package client_test
 
 import (
 	"context"
+	"errors"
 	"net"
 	"strconv"
 	"testing"
 	"testing/synctest"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
@@ -69,5 +71,55 @@ func TestProducerKeepsOrderWithConcurrentOpenResponses(t *testing.T) {
 			}
 		}
 		require.Equal(t, []string{"first", "second"}, got)
+	})
+}
+
+// Until the first response to OPEN, a message without a partition waits for the number of partitions.
+func TestProducerKeepsOrderOfExplicitPartitionsBeforeTheTopicIsOpen(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		hold, answer := make(chan struct{}), make(chan struct{})
+		c := open(t, testenv.Start(t).Addr(), client.Dialer(func(ctx context.Context, network, addr string) (net.Conn, error) {
+			nc, err := memnet.Dial(ctx, network, addr)
+			return delayedAnswers{nc, hold, answer}, err
+		}))
+		p := producer(t, c)
+		offsets := map[string]uint64{}
+		note := func(name string) func(client.Ack, error) {
+			return func(a client.Ack, err error) {
+				assert.NoError(t, err)
+				offsets[name] = a.Offset
+			}
+		}
+		close(hold)
+		var b client.Batch
+		require.NoError(t, errors.Join(b.Add(nil, []byte("a")), b.Add(nil, []byte("b"))))
+		require.NoError(t, p.Async(client.Message{Topic: "t", Key: []byte("k"), Value: []byte("v")}, note("keyed")))
+		require.NoError(t, p.Async(client.Message{Topic: "t", Partition: client.Partition(0), Value: []byte("v")}, note("explicit")))
+		require.NoError(t, p.AsyncBatch("t", 0, &b, note("batch")))
+		require.Zero(t, b.Len())
+		require.NoError(t, b.Add(nil, []byte("c")))
+		require.NoError(t, p.AsyncBatch("t", 0, &b, note("refilled")))
+		close(answer)
+		require.NoError(t, p.Flush(t.Context()))
+		require.Equal(t, map[string]uint64{"keyed": 0, "explicit": 1, "batch": 2, "refilled": 4}, offsets)
+	})
+}
+
+func TestProducerReportsEveryRecordOfAWaitingBatchAtClose(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		_, c := dial(t, listenScript(t)) // the script never answers OPEN
+		p, err := c.NewProducer()
+		require.NoError(t, err)
+		var b client.Batch
+		require.NoError(t, errors.Join(b.Add(nil, []byte("a")), b.Add(nil, []byte("b"))))
+		require.NoError(t, p.Async(message("first"), nil))
+		require.NoError(t, p.AsyncBatch("t", 0, &b, nil))
+		ctx, cancel := context.WithCancel(t.Context())
+		cancel()
+		var undelivered *client.UndeliveredError
+		require.ErrorAs(t, p.Close(ctx), &undelivered)
+		require.Equal(t, 3, undelivered.NotSent)
+		records, bytes := p.Buffered()
+		require.Zero(t, records+bytes)
 	})
 }
