@@ -1,6 +1,7 @@
 package sqs_test
 
 import (
+	"context"
 	"fmt"
 	"sync/atomic"
 	"testing"
@@ -161,6 +162,38 @@ func TestReceiveWhoseLeaseEndsEarlyGoesOnWaiting(t *testing.T) {
 		require.Empty(e.t, must(e.hidden(q, 0)).Messages)
 		before <- stall
 		require.Len(e.t, must(e.hidden(q, 20)).Messages, 1)
+	})
+}
+
+func TestReceiveEndsIfItLosesALeaseThatArrivedAfterItsWait(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		var other endpoint
+		var unsubscribes, settles atomic.Int32
+		q := new("/jobs")
+		b := testenv.Start(t, brokertest.Options{Server: func(o *server.Options) {
+			o.Refuse = func(op string) (err error) {
+				switch {
+				case op == "POOL_SUBSCRIBE": // as version 0.2.0, whose partitions deliver without being asked
+					err = &protocol.Error{Code: protocol.BadRequest}
+				case op == "UNSUBSCRIBE" && unsubscribes.Add(1) == 2: // the first follows the refusal
+					other.send(q, "a")
+					time.Sleep(time.Second)
+				case op == "SETTLE":
+					settles.Add(1)
+					_, err = other.PurgeQueue(t.Context(), &sdk.PurgeQueueInput{QueueUrl: q})
+				}
+				return err
+			}
+		}})
+		config := upstream.Config{Addr: b.Addr(), Dial: b.Dial}
+		other = serve(t, config, nil)
+		other.create("jobs", nil)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+		defer cancel()
+		out, err := serve(t, config, nil).ReceiveMessage(ctx, &sdk.ReceiveMessageInput{QueueUrl: q, VisibilityTimeout: 60, WaitTimeSeconds: 5}, once)
+		require.NoError(t, err)
+		require.Empty(t, out.Messages)
+		require.NotZero(t, settles.Load())
 	})
 }
 

@@ -72,7 +72,7 @@ func Receive[M any](ctx context.Context, all *Receiver, s *native.Session, in Re
 	if err := names.Check(); err != nil {
 		return nil, 0, err
 	}
-	timer := time.NewTimer(in.Wait)
+	until, timer := time.Now().Add(in.Wait), time.NewTimer(in.Wait)
 	defer timer.Stop()
 	for mayCreate, first, pause := in.Create, true, time.Millisecond; ; first, pause = false, min(2*pause, time.Second) {
 		var messages []M
@@ -82,6 +82,7 @@ func Receive[M any](ctx context.Context, all *Receiver, s *native.Session, in Re
 			c.inspect = s.Recent
 		}
 		errs, err := c.finish(ctx, c.collect(ctx, timer.C), out.Check)
+		timer.Reset(time.Until(until)) // collect may have taken its only value
 		kept := messages[:0]
 		for i := range errs { // withholding these because of the others would cost them an attempt
 			if errs[i] == nil {
