@@ -217,7 +217,7 @@ func TestRightsToOpenAndToCreateAreSeparate(t *testing.T) {
 		e := open(none, "t")
 		require.Equal(t, protocol.Denied, e.Code)
 		require.Contains(t, e.Detail, `on topic "t", which user none does not have`)
-		require.Equal(t, "an admin can grant it: millrace acl add none read|write topic:t", e.Hint)
+		require.Equal(t, "an admin can grant it: millrace acl add none RIGHT topic:t", e.Hint)
 		require.Equal(t, protocol.Denied, open(none, "missing").Code, "nobody learns what there is")
 		require.Nil(t, open(writer, "t"))
 		require.Contains(t, open(writer, "new").Detail, "right create")

@@ -78,7 +78,7 @@ func (g *Gate) Authorize(r *Request) error {
 		err := g.Denied(spec.Name, protocol.RightRead, access.ResourceTopic, string(r.Key))
 		if e := protocol.AsError(err); e != nil {
 			e.Detail = strings.Replace(e.Detail, "the right read", "one of the rights read, write and describe", 1)
-			e.Hint = strings.Replace(e.Hint, " read ", " read|write ", 1)
+			e.Hint = strings.Replace(e.Hint, " read ", " RIGHT ", 1)
 		}
 		return g.withDenyHint(err, protocol.RightRead, string(r.Key))
 	}
