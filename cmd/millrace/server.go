@@ -71,6 +71,11 @@ var devCommand = cli.Command{
 		nodes := fs.Int("nodes", 0, "run a cluster of `N` processes instead of one broker")
 		portFile := fs.String("port-file", "", "write the addresses as JSON to `FILE` once ready")
 		load := configFlags(fs, checkForServing)
+		for name, value := range map[string]string{"api": devAPIAddr, "data-dir": "a temporary one"} { // dev has its own defaults
+			f := fs.Lookup(name)
+			text, _, _ := strings.Cut(f.Usage, " (default ")
+			f.Usage = text + " (default " + value + ")"
+		}
 		return func(ctx context.Context, c *cli.Call) error {
 			if err := platform.RequireUnix("running a broker"); err != nil {
 				return err
