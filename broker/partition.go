@@ -90,7 +90,7 @@ func (p *Partition) Consume(ctx context.Context, spec *protocol.SubscriptionSpec
 // Number is the partition's number in its topic, from 0.
 func (p *Partition) Number() uint32 { return p.core.Number() }
 
-// Gone returns why the partition is no longer served (ErrDeleted, ErrClosed), or nil.
+// Gone returns why the partition is no longer served (it was deleted or closed, or has another leader), or nil.
 func (p *Partition) Gone() error { return p.core.Gone() }
 
 // Unavailable returns why the partition cannot be used, or nil.

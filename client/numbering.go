@@ -41,7 +41,7 @@ type numbering struct {
 
 	// Set while runs are in flight, and handled by renumber when none is.
 	gap         bool // a numbered batch failed permanently, so the broker refuses the later ones
-	renumberAll bool // with gap: no unanswered batch is stored and some had records removed, so all need new numbers
+	renumberAll bool // with gap: a schema refused a run, whose invalid records were removed, so every batch needs new numbers
 	needsEpoch  bool // no batch has the sequence that the broker expects
 	forgotten   bool // with needsEpoch: the broker no longer remembers the producer or its runs
 
@@ -138,7 +138,7 @@ func (l *pipeline) preseal(f *protocol.Batch) protocol.Frame {
 
 // sameRun reports whether numbering allows b in the run that starts with first. A retried batch stays in its original
 // run. A scheduled batch of several messages needs its own run, because the broker remembers it separately. The caller
-// holds mu.
+// holds mu, and has checked that both batches are scheduled or neither is.
 func (l *pipeline) sameRun(first, b *batch) bool {
 	run := l.num.runOrdinal
 	if b.numbered {

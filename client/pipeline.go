@@ -57,7 +57,7 @@ type pipeline struct {
 	// guarded by mu: connection state
 	conn           *wire.Conn     // nil = not connected
 	handle         uint32         // from OPEN; 0 = none
-	level          protocol.Level // the durability that runs request
+	level          protocol.Level // the durability level requested for each run
 	maxRunBytes    int            // the broker's limit
 	opening        bool           // an OPEN is unanswered
 	moving         bool           // the pipeline is changing connections, and sends no more runs on conn

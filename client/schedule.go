@@ -17,8 +17,9 @@ type ScheduleFilter struct {
 	Before time.Time // due before; zero = any time
 }
 
-// Scheduled lists a partition's delayed messages in ticket order. Messages that are scheduled or released
-// during the loop may or may not appear. An error is yielded last.
+// Scheduled lists a partition's delayed messages in ticket order. An item is one message, or one batch of a producer
+// with ShareTickets, and its Index is the ticket. Messages that are scheduled or released during the loop may or may
+// not appear. An error is yielded last.
 func (c *Client) Scheduled(ctx context.Context, topic string, partition uint32, f ScheduleFilter) iter.Seq2[protocol.ScheduleItem, error] {
 	return func(yield func(protocol.ScheduleItem, error) bool) {
 		ask, page := protocol.ScheduleList{Partition: partition, After: f.After}, protocol.ScheduleListReply{More: true}

@@ -163,7 +163,7 @@ func (r *recovery) load() error {
 		size, ok := r.files[s.walName()]
 		switch {
 		case !ok && e.Sealed:
-			next, err := r.successor(s, s.sealed.Load())
+			next, err := r.findSuccessor(s, s.sealed.Load())
 			if err != nil {
 				return err
 			}

@@ -122,7 +122,7 @@ func (r *Replica) lacking(ask func([]byte) ([]byte, error)) ([]remoteSegment, er
 	slices.Reverse(list)
 	limit, own := l.opts.Load().ArchiveBytes, l.inArchive()
 	var wanted []remoteSegment
-	total, count := int64(0), 0 // of the archive from the candidate on, as RetainArchive would find it
+	total, count := int64(0), 0 // size of the archive from the candidate on, as RetainArchive would find it
 	for i := range list {
 		o := &list[i]
 		replaced, ok := r.wants(o)
@@ -165,7 +165,7 @@ func (r *Replica) wants(o *remoteSegment) (replaced *segment, ok bool) {
 }
 
 // copyBatch copies segments and adds them to the archive. If one fails, it adds those before it. relist means that the
-// source has found that one damaged.
+// source found the failed segment damaged, so the caller must fetch the list again.
 func (r *Replica) copyBatch(ask func([]byte) ([]byte, error), batch []remoteSegment) (relist bool, err error) {
 	l := r.log
 	files, err := l.fs.ReadDir(archiveDir)

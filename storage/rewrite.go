@@ -124,8 +124,8 @@ func (c *compaction) create(s *segment) (*successor, error) {
 	return &successor{seg: n, file: f, index: index.NewBuilder(n.place()), buf: c.out[:0]}, nil
 }
 
-// reserveID ensures that an id is reserved for a new file. Once it has written the manifest, it deletes
-// Log.maybeListed.
+// reserveID ensures that an id is reserved for a new file. Once it has written the manifest, it deletes the files of
+// the segments in Log.maybeListed.
 func (c *compaction) reserveID() error {
 	l := c.log
 	if c.ids.next < c.ids.end {
@@ -243,9 +243,9 @@ func (l *Log) replace(old, by *segment) (bool, error) {
 	return true, nil
 }
 
-// successor looks for the compacted replacement of s, whose own file is missing because the manifest that lists s is
+// findSuccessor looks for the compacted replacement of s, whose own file is missing because the manifest that lists s is
 // outdated. A file qualifies only if it consists entirely of intact frames and ends with the last frame of s.
-func (r *recovery) successor(s *segment, end *sealedEnd) (found *segment, err error) {
+func (r *recovery) findSuccessor(s *segment, end *sealedEnd) (found *segment, err error) {
 	if r.byBase == nil { // built once, because very many files may be missing
 		r.byBase = make(map[uint64][]string, len(r.files))
 		for name := range r.files {

@@ -180,7 +180,7 @@ var keys = slices.Concat([]Key{
 		Doc:   "Default segment age of new topics: a partition starts a new segment file at this age, so that retention can remove the old one.",
 		field: func(c *Config) any { return &c.Topic.SegmentAge }},
 	{Name: "topic.max_message_bytes", Kind: KindSize, Default: "1MiB", Min: kib, Max: protocol.MaxMessageBytes, Unit: "bytes", Reloadable: true,
-		Doc:   "Default maximum message size of new topics. A batch of smaller messages has the same limit.",
+		Doc:   "Default maximum size of a message (key, headers and value) in new topics.",
 		field: func(c *Config) any { return &c.Topic.MaxMessageBytes }},
 
 	{Name: "limits.connections", Kind: KindInt, Default: "10000", Min: 1, Max: 1_000_000, Unit: "connections", Reloadable: true,

@@ -207,7 +207,7 @@ func (r *restorer) sections() {
 }
 
 // chunk decodes the chunk with that number. It checks that each offset lies between the floor and the end, has only one
-// state and, if returned, is below its lane's cursor.
+// state and, if returned, is below its lane's top.
 func (r *restorer) chunk(number uint64) {
 	q, first := r.q, number<<chunkShift
 	used := r.byte()
@@ -331,7 +331,7 @@ func (r *restorer) takenIn(number uint64) *bitmap {
 	return b
 }
 
-// claim marks [base, end) as held. It fails unless the range lies between the floor and the lane's cursor and has no
+// claim marks [base, end) as held. It fails unless the range lies between the floor and the lane's top and has no
 // other state.
 func (r *restorer) claim(base, end uint64, lane protocol.Lane) bool {
 	q := r.q
@@ -432,7 +432,7 @@ func (r *restorer) delays(version byte) {
 			h.origin = blockOf(h.base)
 		}
 		if version >= snapshotGaps && !r.gaps(h) || version < snapshotGaps && !r.claim(h.base, h.end(), h.lane) {
-			r.fail("an invalid pause")
+			r.fail("an invalid retry delay")
 			return
 		}
 		r.q.retrying += uint64(h.left)
@@ -491,7 +491,7 @@ func (r *restorer) history() {
 	}
 }
 
-// checkCounts computes the ready count, and verifies that the counts checkCounts and that the floor is unsettled.
+// checkCounts computes the ready count, and verifies that the counts add up and that the floor is unsettled.
 func (r *restorer) checkCounts() {
 	q := r.q
 	for l := range q.lanes {

@@ -364,7 +364,7 @@ func (d *handle) queueAccepted(o *outbox, r *producedRun, e *storage.Entry, done
 	}
 }
 
-// refuseRunNow refuses a run without going through an ack queue, because its handle is unknown or remote.
+// refuseRunNow writes a refusal straight to the outbox. It is for an unknown or remote handle, which has no ack queue.
 func (c *conn) refuseRunNow(id uint32, r producedRun) {
 	c.server.countRefusedRun(r.refused.Code)
 	c.out.mu.Lock()

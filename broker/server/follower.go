@@ -36,7 +36,7 @@ func (c *conn) subscribeAtFollower(r *request, d *handle) *protocol.SubscribeRep
 	m.Flags &^= protocol.SubscribeFollower
 	copy(r.args, m.AppendTo(nil))
 	t, remote := d.topic(), d.route.remote
-	if m.Flags&^protocol.SubscribeOneShot != 0 || c.mayRead(t) != nil { // archives are not copied, and the leader refuses the rest
+	if m.Flags&^protocol.SubscribeOneShot != 0 || c.mayRead(t) != nil { // the leader serves history, because a follower's archive may be incomplete, and it reports refusals
 		return nil
 	}
 	s := c.newStream(r, &m, d, t.Partitions()[remote.Partition()])
@@ -50,7 +50,8 @@ func (c *conn) subscribeAtFollower(r *request, d *handle) *protocol.SubscribeRep
 	return reply
 }
 
-// serveLogQuery tells a follower's node about partitions that this node leads.
+// serveLogQuery tells a follower's node about partitions that this node leads. For any other partition, Led stays
+// false.
 func (s *Server) serveLogQuery(ctx context.Context, q *forward.LogQuery, _ []byte) ([]forward.LogState, error) {
 	states := make([]forward.LogState, len(q.Logs))
 	for i, name := range q.Logs {

@@ -163,7 +163,7 @@ func (s *Server) topicWithID(ctx context.Context, name string, id uint64) (*brok
 	return t, err
 }
 
-// serveExecution runs a request that another node has authorized, or this node's share of its own.
+// serveExecution runs a request that another node has authorized, or the local part of one that this node received.
 func (s *Server) serveExecution(ctx context.Context, payload []byte) ([]byte, error) {
 	var e forward.Execution
 	if err := e.Decode(payload); err != nil {
@@ -225,7 +225,7 @@ func (s *Server) runExecution(ctx context.Context, e *forward.Execution) (result
 		return result, err
 	}
 	switch e.Opcode {
-	case protocol.OpScheduleCancel, protocol.OpScheduleMove, protocol.OpScheduleFireNow: // "too late" comes from memory
+	case protocol.OpScheduleCancel, protocol.OpScheduleMove, protocol.OpScheduleFireNow: // "no longer waiting" is answered from local state, so confirm the leadership
 		if forward.Concurrently(led, confirm) != nil {
 			return result, &protocol.Error{Code: protocol.UnknownOutcome, Detail: "the partition's leader changed during the request"}
 		}
