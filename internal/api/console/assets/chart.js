@@ -46,7 +46,7 @@ export class Chart {
     this.#draw();
   }
 
-  // add appends a live point, which is shown until the history reaches its time.
+  // add appends a live point, which replaces the history's points around its time.
   add(point) {
     const sample = this.#sample(point);
     this.#live = [...this.#live.filter(s => s.at < sample.at && s.at > sample.at - spans.at(-1)), sample];
@@ -54,8 +54,8 @@ export class Chart {
   }
 
   #draw() {
-    const recorded = this.#history.at(-1)?.at ?? 0;
-    const all = [...this.#history, ...this.#live.filter(s => s.at > recorded)];
+    const watched = ({ at }) => this.#live.some(s => s.at > at - step * 500 && s.at < at + 1000);
+    const all = [...this.#history.filter(s => !watched(s)), ...this.#live].sort((a, b) => a.at - b.at);
     const last = all.at(-1);
     const samples = all.filter(s => s.at >= last.at - spans.at(-1));
     fill(this.#legend, this.series.map(([label, tone], i) =>

@@ -70,7 +70,7 @@ export function tableRow(columns, item, detail) {
   };
   const row = h('tr', {},
     detail && h('td', {}, h('button.toggle', { type: 'button', 'aria-label': 'Details', 'aria-expanded': 'false', onclick: toggle })),
-    columns.map(([, cell, kind = '']) => h(`td.${kind}`, {}, cell(item))));
+    columns.map(([title, cell, kind = '']) => h(`td.${kind}`, { 'data-label': typeof title === 'string' && title !== '' && title }, cell(item))));
   return row;
 }
 

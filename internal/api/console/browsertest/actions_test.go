@@ -11,12 +11,12 @@ import (
 	"github.com/millrace-mq/millrace/client"
 )
 
-// onPhone runs f at the size of a phone, and requires that the page then fits its width.
+// onPhone runs f at the size of a phone, and requires that the page, its tables and its tabs then fit its width.
 func (b *browser) onPhone(f func()) {
 	b.t.Helper()
 	b.call("Emulation.setDeviceMetricsOverride", params{"width": 390, "height": 844, "deviceScaleFactor": 1, "mobile": false}, nil)
 	f()
-	b.until(`document.documentElement.scrollWidth <= innerWidth`)
+	b.until(`[document.documentElement, ...document.querySelectorAll('.scroll, .tabs')].every(e => e.scrollWidth <= e.clientWidth)`)
 	b.resize(900)
 }
 

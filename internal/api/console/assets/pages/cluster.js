@@ -30,7 +30,7 @@ function disk({ disk_free_bytes: free, disk_total_bytes: total }) {
 function nodeTable({ clustered, nodes }) {
   const usage = show => n => (n.usage ? show(n.usage) : '–');
   const identity = [['Node', n => [h('div', {}, n.client, ' ', n.self && badge('this node', 'accent'), ' ', n.metadata_leader && badge('metadata leader', 'violet')),
-    muted([mono(n.id), ` · peers ${n.peer}`, n.zone && ` · zone ${n.zone}`])]], ['State', n => (n.up ? badge('up', 'good') : badge('down', 'bad'))], ['Version', n => n.version]];
+    h('div', {}, muted([mono(n.id), n.zone && ` · zone ${n.zone}`])), muted(`peer address ${n.peer}`)]], ['State', n => (n.up ? badge('up', 'good') : badge('down', 'bad'))], ['Version', n => n.version]];
   const resources = [['Disk', usage(disk)], ['Memory', usage(u => bytes(u.memory_bytes)), 'number'], ['Connections', usage(u => count(u.connections)), 'number'],
     ['Published/s', usage(u => compact(u.published_per_second)), 'number']];
   const partitions = [['Leaders', usage(u => count(u.leaders)), 'number'], ['Replicas', usage(u => count(u.replicas)), 'number']];

@@ -50,9 +50,10 @@ async function purgeAll(view, target) {
 }
 
 const columns = [['Message', m => traceLink(address(m))], ['State', m => badge(m.state, stateTones[m.state])], ['Attempts', m => m.attempts, 'number'],
-  ['Until', m => relative(m.until)], ['Holder', m => m.holder], ['Key', m => preview(m, 'key', 40)], ['Value', m => [laneBadge(m.lane), ' ', preview(m, 'value')], 'wide']];
+  ['Until', m => relative(m.until)], ['Key', m => preview(m, 'key', 40)], ['Value', m => [laneBadge(m.lane), ' ', preview(m, 'value')], 'wide']];
 
-const errorColumn = ['Last error', m => m.error && h('span.mono.error', { title: m.error }, m.error)];
+// optionalColumns are shown if a message has the field.
+const optionalColumns = { error: ['Last error', m => m.error && h('span.mono.error', { title: m.error }, m.error)], holder: ['Holder', m => m.holder] };
 
 const detail = m => content(m, [['Last error', m.error && mono(m.error)], [m.state === 'leased' ? 'Leased until' : 'Next attempt', m.until && time(m.until)]]);
 
@@ -64,7 +65,8 @@ export function jobList(view, target, lacks) {
   return [
     view.filters('Show', field('State', 'state', { value: state, choices: ['any', 'ready', 'leased', 'retrying'] })),
     view.live(5, () => view.get(`${target}/messages`, { state, after, limit: 50 }), ({ messages, next }) => {
-      const shown = [selection.column(messages), ...columns.toSpliced(4, 0, ...(messages.some(m => m.error) ? [errorColumn] : []))];
+      const optional = Object.keys(optionalColumns).filter(name => messages.some(m => m[name])).map(name => optionalColumns[name]);
+      const shown = [selection.column(messages), ...columns.toSpliced(4, 0, ...optional)];
       const bar = selection.bar(buttons());
       bar.hidden = messages.length === 0;
       return card('Unsettled messages', [bar, table(shown, messages, 'No message is in this state.', detail)], view.pager(next),

@@ -4,13 +4,17 @@ import { badge, button, card, field, heading, link, muted, note, table } from '.
 import { address, count, plural, relative, time } from '../format.js';
 import { preview, traceLink } from '../message.js';
 import { stateTones } from './jobs.js';
+import { holdsDeadLetters } from './queues.js';
 
 const depths = [100_000, 1_000_000, 10_000_000];
 const pagesAtOnce = 5;
 
+const stateBadge = ({ state, queue }) =>
+  (state === 'acked' && holdsDeadLetters({ name: queue }) ? badge('redriven or dropped') : badge(`${state} in ${queue}`, stateTones[state]));
+
 const columns = [
   ['Message', m => (m.ticket ? link(withQuery('/trace', { topic: m.topic, partition: m.partition, ticket: m.ticket }), `${m.topic}/${m.partition}#${m.ticket}`) : traceLink(address(m)))],
-  ['State', m => (m.ticket ? badge('delayed', 'violet') : m.queues.length > 0 ? m.queues.map(q => [badge(`${q.state} in ${q.queue}`, stateTones[q.state]), ' ']) : muted('stored'))],
+  ['State', m => (m.ticket ? badge('delayed', 'violet') : m.queues.length > 0 ? m.queues.map(q => [stateBadge(q), ' ']) : muted('stored'))],
   ['Time', m => time(m.at)], ['Value', m => (m.ticket ? muted(`due ${relative(m.at)}`) : preview(m, 'value')), 'wide']];
 
 function keyMatches(view, key, depth) {
