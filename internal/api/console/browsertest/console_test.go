@@ -347,30 +347,62 @@ func restart(t *testing.T, b *browser, server *broker) {
 	b.see("td", "anew")
 }
 
-func TestLoginAndReadOnlyUser(t *testing.T) {
-	dir, password := t.TempDir(), filepath.Join(t.TempDir(), "password")
+// addUser adds a user with the password "correct horse" to a data directory.
+func addUser(t *testing.T, dir, user, role string) {
+	password := filepath.Join(t.TempDir(), "password")
 	require.NoError(t, os.WriteFile(password, []byte("correct horse"), 0o600))
-	for user, role := range map[string]string{"root": "admin", "viewer": "read-only"} {
-		p := system.Start(t, exec.Command(system.Binary(t), "user", "add", user, "--role", role, "--new-password", password, "--data-dir", dir))
-		require.Zero(t, p.Wait(t), "%s", &p.Stderr)
-	}
+	p := system.Start(t, exec.Command(system.Binary(t), "user", "add", user, "--role", role, "--new-password", password, "--data-dir", dir))
+	require.Zero(t, p.Wait(t), "%s", &p.Stderr)
+}
+
+func (b *browser) logIn(user, password string) {
+	b.t.Helper()
+	b.see("h1", "Log in")
+	b.enter("user", user)
+	b.enter("password", password)
+	b.click("main button", "Log in")
+}
+
+func TestLoginHoldsOnASecondNodeUntilTheLogout(t *testing.T) {
+	dir := t.TempDir()
+	first := filepath.Join(dir, "node1") // the cluster gets its users
+	require.NoError(t, os.Mkdir(first, 0o700))
+	addUser(t, first, "admin", "admin")
+	nodes := startDev(t, "--auth", "on", "--data-dir", dir)
+	ensureTopic(t, connect(t, nodes[0].Client, client.User("admin", "correct horse")), "orders") // there is a quorum
+	b := startBrowser(t, nodes[0].url())
+	b.logIn("admin", "correct horse")
+	b.see("#account", "Logged in as admin")
+	b.navigate(nodes[1].url() + "#/topics")
+	b.see("td", "orders")
+	var jar struct{ Cookies []params }
+	b.call("Network.getAllCookies", nil, &jar)
+	require.Len(t, jar.Cookies, 1)
+
+	b.navigate(nodes[0].url())
+	b.click("#account button", "Log out")
+	b.see("h1", "Log in")
+	b.call("Network.setCookies", params{"cookies": jar.Cookies}, nil) // the node must refuse it, not only the browser forget it
+	b.navigate(nodes[1].url() + "#/topics")
+	b.see("h1", "Log in")
+	require.Contains(t, string(b.until(`fetch('v1/me').then(r => r.text())`)), "the login has ended")
+}
+
+func TestLoginAndReadOnlyUser(t *testing.T) {
+	dir := t.TempDir()
+	addUser(t, dir, "root", "admin")
+	addUser(t, dir, "viewer", "read-only")
 	server := startBroker(t, dir, []string{"--auth", "on"}, client.User("root", "correct horse"))
 	fillShop(t, server.Client)
 
 	b := startBrowser(t, server.url())
-	logIn := func(user, password string) {
-		b.see("h1", "Log in")
-		b.enter("user", user)
-		b.enter("password", password)
-		b.click("main button", "Log in")
-	}
 	b.open("/topics/emails/dead-letters")
-	logIn("viewer", "wrong")
+	b.logIn("viewer", "wrong")
 	b.see("[role=alert]", "")
 	b.screenshot("login")
-	logIn("viewer", "correct horse")
+	b.logIn("viewer", "correct horse")
 	b.see("#account", "Logged in as viewer")
-	b.see("h1", "emails")
+	b.see("h2", "5 dead letters")
 	for _, page := range []string{"/topics", "/topics/emails/settings", "/topics/emails/delayed", "/topics/emails/queues/mailer/settings"} {
 		b.open(page)
 		b.see("tbody tr", "")
@@ -379,7 +411,7 @@ func TestLoginAndReadOnlyUser(t *testing.T) {
 	}
 
 	b.click("#account button", "Log out")
-	logIn("root", "correct horse")
+	b.logIn("root", "correct horse")
 	b.see("main button:enabled", "Change")
 	server.process.Kill()
 	server.start()

@@ -23,8 +23,12 @@ type broker struct {
 	dir     string
 	args    []string
 	process *system.Process
-	ports   struct{ Client, API string }
+	ports   addresses
 }
+
+type addresses struct{ Client, API string }
+
+func (a addresses) url() string { return "http://" + a.API + "/" }
 
 func startBroker(t testing.TB, dir string, args []string, opts ...client.Option) *broker {
 	b := &broker{t: t, dir: dir, args: args}
@@ -49,21 +53,24 @@ func (b *broker) start() {
 	require.True(b.t, b.process.ReadPorts(b.t, file, &b.ports), "%s", &b.process.Stderr)
 }
 
-func (b *broker) url() string { return "http://" + b.ports.API + "/" }
+func (b *broker) url() string { return b.ports.url() }
 
 // startCluster runs three nodes and returns a client and the console's URL.
 func startCluster(t testing.TB) (*client.Client, string) {
+	nodes := startDev(t)
+	return connect(t, nodes[0].Client), nodes[1].url()
+}
+
+func startDev(t testing.TB, args ...string) []addresses {
 	file := filepath.Join(t.TempDir(), "ports")
-	p := system.Start(t, exec.Command(system.Binary(t), "dev", "--nodes", "3", "--listen", "127.0.0.1:0", "--port-file", file))
+	p := system.Start(t, exec.Command(system.Binary(t), append([]string{"dev", "--nodes", "3", "--listen", "127.0.0.1:0", "--port-file", file}, args...)...))
 	t.Cleanup(func() {
 		p.Signal(t, syscall.SIGTERM)
 		p.Wait(t)
 	})
-	var ports struct {
-		Nodes []struct{ Client, API string }
-	}
+	var ports struct{ Nodes []addresses }
 	require.True(t, p.ReadPorts(t, file, &ports), "%s", &p.Stderr)
-	return connect(t, ports.Nodes[0].Client), "http://" + ports.Nodes[1].API + "/"
+	return ports.Nodes
 }
 
 func publish(t testing.TB, c *client.Client, messages ...client.Message) {
