@@ -8,10 +8,13 @@ import (
 	"maps"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/millrace-mq/millrace/client/internal/queue"
+	"github.com/millrace-mq/millrace/internal/base/plural"
 	"github.com/millrace-mq/millrace/internal/message/deadheader"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -72,8 +75,9 @@ type RedriveStats struct {
 // The filter may skip any number of letters. Those between selected ones are briefly leased and released,
 // which uses no attempt.
 //
-// Errors: those of letters that could not be redriven (a deleted topic, no origin, an incomplete letter),
-// together with the counts; protocol.UnknownSubscription; protocol.UnknownTopic; the context's error. If
+// Errors: those of the first ten letters that could not be redriven (a deleted topic, a schema, no origin, an
+// incomplete letter), the number of the others, and that of selected letters that are ready but were not
+// delivered, together with the counts; protocol.UnknownSubscription; protocol.UnknownTopic; the context's error. If
 // the subscription is ordered, or the broker does not know protocol.QueueAscending, a filter that skips
 // more than consumer_in_flight letters causes protocol.TooLarge.
 func (c *Client) Redrive(ctx context.Context, deadLetters string, o RedriveOptions) (RedriveStats, error) {
@@ -125,6 +129,13 @@ func (c *Client) moveDead(ctx context.Context, deadLetters string, o RedriveOpti
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	if more := r.stats.Failed - uint64(len(r.errs)); more > 0 {
+		r.errs = append(r.errs, fmt.Errorf("%s of %s failed; only the first %d errors are shown", plural.Count(more, "more dead letter"), r.topic, maxRedriveErrors))
+	}
+	if r.untried > 0 {
+		r.errs = append(r.errs, fmt.Errorf("did not try %s of %s that the subscription %s withheld: other consumers fill its max_in_flight, or it is ordered and an earlier letter remains",
+			plural.Count(r.untried, "selected dead letter"), r.topic, DeadLetterSubscription))
+	}
 	return r.stats, errors.Join(append(r.errs, err, closed)...)
 }
 
@@ -144,10 +155,12 @@ type redrive struct {
 	producers  map[uint32]*Producer     // by the generation that they address; 0 = all subscriptions
 	addressees map[[2]string]addressee  // by topic and subscription
 	sent       uint64
+	untried    uint64      // selected letters that stayed ready and were not delivered
 	held       []*Delivery // leased letters that were not moved; releaseHeld releases them
 	inFlight   int         // moves whose completion has not been received from finished
 
 	finished chan struct{} // one entry per completed move; its capacity is window, which also bounds inFlight
+	refused  atomic.Uint64 // of sent: copies that the broker refused for good
 
 	// guarded by mu
 	mu     sync.Mutex
@@ -156,8 +169,10 @@ type redrive struct {
 	failed []*Delivery // letters that could not be moved; releaseHeld releases them
 }
 
-// limitReached reports whether RedriveOptions.Limit letters were sent.
-func (r *redrive) limitReached() bool { return r.o.Limit > 0 && r.sent >= r.o.Limit }
+// used is how much of RedriveOptions.Limit is spent. Refused letters do not count, or they would hide those after them.
+func (r *redrive) used() uint64 { return r.sent - r.refused.Load() }
+
+func (r *redrive) limitReached() bool { return r.o.Limit > 0 && r.used() >= r.o.Limit }
 
 // redriveTarget describes a destination topic.
 type redriveTarget struct {
@@ -184,8 +199,10 @@ func (r *redrive) partition(ctx context.Context, part *protocol.SubscriptionPart
 		}
 		chosen, next, err := r.choose(ctx, part.Partition, ready)
 		for err == nil && len(chosen) > 0 {
-			n := 1 // take as many as possible while the skipped letters between them fill at most half of the window
-			for n < len(chosen) && chosen[n]-chosen[0]-n <= r.window/2 {
+			// Skipped and failed letters stay leased until lease returns, so all must fit in the window. The skipped
+			// ones fill at most half of it.
+			n := 1
+			for n < len(chosen) && chosen[n]-chosen[0] < r.window && chosen[n]-chosen[0]-n <= r.window/2 {
 				n++
 			}
 			err = r.lease(ctx, part.Partition, ready, chosen[:n])
@@ -231,7 +248,7 @@ func (r *redrive) choose(ctx context.Context, partition uint32, ready []uint64) 
 		default:
 			chosen = append(chosen, i)
 		}
-		if r.o.Limit > 0 && r.sent+uint64(len(chosen)) >= r.o.Limit {
+		if r.o.Limit > 0 && r.used()+uint64(len(chosen)) >= r.o.Limit {
 			return chosen, next, nil
 		}
 	}
@@ -245,7 +262,7 @@ func (r *redrive) count(ctx context.Context, rec *Record) {
 		_, err = r.addressee(ctx, m.Topic, rec)
 	}
 	if err != nil {
-		r.fail(nil, err)
+		r.fail(nil, letterError(rec, err))
 		return
 	}
 	r.sent++
@@ -268,15 +285,28 @@ func (r *redrive) lease(ctx context.Context, partition uint32, ready []uint64, c
 		from := *q
 		from.cfg.Ascending, from.cfg.Spec.From = true, protocol.At(ready[chosen[0]])
 		from.cfg.Prefetch = min(r.window, chosen[len(chosen)-1]-chosen[0]+1)
-		if err := r.consume(ctx, &from, left); !errors.Is(err, protocol.Unsupported) {
+		err = r.consume(ctx, &from, left)
+		r.ascending = !errors.Is(err, protocol.Unsupported) // an older broker leases from the first ready letter on
+	}
+	if !r.ascending {
+		err = r.consume(ctx, q, left)
+	}
+	if err != nil || len(left) == 0 {
+		return err
+	}
+	for it, err := range r.c.Peek(ctx, r.topic, partition, DeadLetterSubscription, protocol.StateReady, ready[chosen[0]]) {
+		if err != nil || it.Offset > ready[chosen[len(chosen)-1]] {
 			return err
 		}
-		r.ascending = false // an older broker, which leases from the first ready letter on
+		if left[it.Offset] { // no other consumer took it
+			r.untried++
+		}
 	}
-	return r.consume(ctx, q, left)
+	return nil
 }
 
-// consume moves the letters whose offsets are in left as q delivers them, and releases all others.
+// consume moves the letters whose offsets are in left as q delivers them, and releases all others. Those that were
+// not delivered remain in left.
 func (r *redrive) consume(ctx context.Context, q *Queue, left map[uint64]bool) (err error) {
 	life, end := context.WithCancel(ctx)
 	defer end()
@@ -335,7 +365,7 @@ func (r *redrive) move(ctx context.Context, d *Delivery) error {
 			p, err = r.producer(ctx, m.Topic, &d.Record)
 		}
 		if err != nil {
-			r.fail(d, err)
+			r.fail(d, letterError(&d.Record, err))
 			return ctx.Err()
 		}
 	}
@@ -367,6 +397,9 @@ func (r *redrive) moved(topic string, d *Delivery, err error) {
 	case err != nil && r.drop:
 		r.fail(d, fmt.Errorf("drop %v: %w", d, err))
 	case err != nil:
+		if errors.Is(err, protocol.SchemaViolation) || errors.Is(err, protocol.TooLarge) || errors.Is(err, protocol.Denied) {
+			r.refused.Add(1)
+		}
 		r.fail(d, fmt.Errorf("redrive %v to %s: %w", d, topic, err))
 	default:
 		r.mu.Lock()
@@ -375,6 +408,15 @@ func (r *redrive) moved(topic string, d *Delivery, err error) {
 		r.mu.Unlock()
 	}
 	r.finished <- struct{}{}
+}
+
+// letterError adds a letter's address to an error that lacks it.
+func letterError(rec *Record, err error) error {
+	address := protocol.Address{Topic: rec.Topic, Partition: rec.Partition, Offset: rec.Offset}.String()
+	if strings.Contains(err.Error(), address) {
+		return err
+	}
+	return fmt.Errorf("redrive %s: %w", address, err)
 }
 
 // awaitMove waits for one move to complete.

@@ -65,10 +65,9 @@ func MoveDead(ctx context.Context, c *cli.Call, cl *client.Client, m *DeadMove) 
 			return err
 		}
 		for _, topic := range topics {
-			if chosenIn[topic] && result.Moved < expected && err == nil {
-				var n uint64
-				n, err = m.move(ctx, cl, topic, uint64(expected-result.Moved))
-				result.Moved += int64(n)
+			if chosenIn[topic] && result.Moved < expected && (err == nil || ctx.Err() == nil) {
+				n, failed := m.move(ctx, cl, topic, uint64(expected-result.Moved))
+				result.Moved, err = result.Moved+int64(n), errors.Join(err, failed)
 			}
 		}
 	}

@@ -266,16 +266,23 @@ func (a admin) moveLetters(in *dropInput, move func(topic string, filter func(*c
 	if errors.Is(err, errPageFull) {
 		err = nil
 	}
+	if err != nil || in.Preview {
+		return out, err
+	}
 	for _, topic := range s.topics {
-		if err != nil || in.Preview || selected[topic] == 0 {
+		if selected[topic] == 0 || err != nil && a.ctx.Err() != nil {
 			continue
 		}
-		var n uint64
-		n, err = move(topic, func(r *client.Record) bool { d := deadletter.Of(r); return s.selects(&d) }, selected[topic])
-		out.Moved += n
+		n, failed := move(topic, func(r *client.Record) bool { d := deadletter.Of(r); return s.selects(&d) }, selected[topic])
+		out.Moved, err = out.Moved+n, errors.Join(err, failed)
 	}
-	if err != nil && out.Moved > 0 {
-		out.Error, err = err.Error(), nil
+	if err == nil {
+		return out, nil
 	}
-	return out, err
+	if out.Error = err.Error(); out.Moved > 0 {
+		return out, nil
+	}
+	p := problemOf(err)
+	p.Detail = out.Error // names the letters
+	return out, p
 }
