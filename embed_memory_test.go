@@ -74,6 +74,7 @@ func TestInMemoryFillsAndRecovers(t *testing.T) {
 					_, err = p.Send(t.Context(), m)
 				}
 				require.ErrorContains(t, err, "NO_SPACE") // the timeout may fall into a retry, whose outcome is then unknown
+				require.ErrorContains(t, err, "storage.in_memory")
 				require.Greater(t, stored, config.MinInMemory/2)
 				require.Less(t, stored, config.MinInMemory*7/8, "half of the reserve is left")
 				if m.Delay > 0 { // a trim keeps what waits

@@ -138,7 +138,9 @@ func Open(o Options) (*Broker, error) {
 		OnError: func(err error) { o.Log.Error("storage", "error", err) },
 		OnFlush: func(frames uint64, took int64) { o.Meters.Flushed(frames, took, o.Now()) },
 		OnSpace: func(full bool, free uint64) {
-			if full {
+			if full && vfs.VolatileSize(o.FS) > 0 {
+				o.Log.Warn("storage.in_memory is full: messages are refused; the remaining space is reserved for control records", "free_bytes", free)
+			} else if full {
 				o.Log.Warn("disk full: messages are refused; the remaining space is reserved for control records", "free_bytes", free)
 			} else {
 				o.Log.Info("disk has room again: messages are accepted", "free_bytes", free)

@@ -329,7 +329,7 @@ func randomID() uint64 {
 func (b standalone) openNew(parts []*Partition, s *Settings) error {
 	err := each(parts, func(p *Partition) error { return p.open(b.store, s) })
 	if err == nil && b.InMemory() > 0 && b.store.Full() { // nobody can free memory by other means once the reserve is gone
-		err = &protocol.Error{Code: protocol.NoSpace, Detail: "the broker's memory has no room for more partitions", Hint: "trim or remove a topic"}
+		err = &protocol.Error{Code: protocol.NoSpace, Detail: "the broker's memory has no room for more partitions", Hint: "trim or remove a topic, or restart with a larger storage.in_memory, which loses all data"}
 	}
 	if err != nil {
 		return errors.Join(err, each(parts, func(p *Partition) error { return p.core.Close(ErrDeleted) }))

@@ -37,7 +37,7 @@ func (b *Broker) InMemory() int64 { return vfs.VolatileSize(b.options.FS) }
 
 func (b *Broker) health(s storage.StoreStats) health.Report {
 	full, failing := b.rt.DiskTrouble()
-	r := health.Report{FreeBytes: s.FreeBytes, Flush: time.Duration(s.SyncRunning), ClockAhead: s.ClockAhead, DiskFull: s.Full || full, DiskError: failing}
+	r := health.Report{FreeBytes: s.FreeBytes, Flush: time.Duration(s.SyncRunning), ClockAhead: s.ClockAhead, DiskFull: s.Full || full, DiskError: failing, InMemory: b.InMemory() > 0}
 	b.damaged.reasons.Range(func(name, reason any) bool {
 		r.Findings = append(r.Findings, partition.Finding(health.Unserved, name.(string), 0, reason.(error)))
 		return true

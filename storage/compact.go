@@ -112,7 +112,7 @@ func (l *Log) Compact(ctx context.Context, o CompactOptions) (CompactReport, err
 		}
 	}
 	if vfs.NoSpace(err) {
-		err = fmt.Errorf("%w: %w", ErrNoSpace, err)
+		err = fmt.Errorf("%w: %w", l.store.errNoSpace(), err)
 	}
 	if err != nil {
 		err = fmt.Errorf("storage: compact %s: %w", l.dir, err)

@@ -2,6 +2,7 @@ package storage
 
 import (
 	"errors"
+	"fmt"
 
 	"github.com/millrace-mq/millrace/storage/place"
 	"github.com/millrace-mq/millrace/storage/sealed"
@@ -17,6 +18,8 @@ var (
 	ErrRefused = errors.New("storage: disk operation failed")
 	// ErrNoSpace means that the disk is full. Nothing was appended; a later append may succeed.
 	ErrNoSpace = errors.New("storage: no space")
+	// ErrNoMemory is the ErrNoSpace of a store in memory.
+	ErrNoMemory = fmt.Errorf("%w in memory", ErrNoSpace)
 	// ErrReadOnly means that part of the log is missing. The rest can be read.
 	ErrReadOnly = errors.New("storage: read-only")
 	// ErrNewer means that a file was written by a later version. Nothing was changed.

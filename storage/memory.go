@@ -41,7 +41,7 @@ func (l *Log) admit(entries []Entry) (admitted int64, err error) {
 	need := s.memory.appending.Add(admitted) + s.opts.Reserve/2
 	free, err := s.freeSpace()
 	if err == nil && int64(free) < need {
-		err = fmt.Errorf("%w: %d bytes of messages do not fit: %d bytes free, %d are reserved for control records", ErrNoSpace, admitted, free, s.opts.Reserve)
+		err = fmt.Errorf("%w: %d bytes of messages do not fit: %d bytes free, %d are reserved for control records", ErrNoMemory, admitted, free, s.opts.Reserve)
 	}
 	if err != nil {
 		s.memory.release(admitted)
@@ -54,4 +54,12 @@ func (m *memoryBudget) release(admitted int64) {
 	if admitted > 0 {
 		m.appending.Add(-admitted)
 	}
+}
+
+// errNoSpace returns ErrNoSpace, or ErrNoMemory for a store in memory.
+func (s *Store) errNoSpace() error {
+	if s.memory.size > 0 {
+		return ErrNoMemory
+	}
+	return ErrNoSpace
 }

@@ -110,7 +110,7 @@ func (c *compaction) create(s *segment) (*successor, error) {
 		return nil, err
 	}
 	if need := s.sealed.Load().size + l.store.opts.Reserve; free < uint64(need) {
-		return nil, fmt.Errorf("%w: %d bytes free, rewriting %s may take %d", ErrNoSpace, free, s.walName(), need)
+		return nil, fmt.Errorf("%w: %d bytes free, rewriting %s may take %d", l.store.errNoSpace(), free, s.walName(), need)
 	}
 	if err := c.reserveID(); err != nil {
 		return nil, err

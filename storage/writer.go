@@ -48,7 +48,7 @@ func (l *Log) noSpace() error {
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrNoSpace, err)
 	}
-	return fmt.Errorf("%w: %d bytes free, %d are reserved for control records", ErrNoSpace, free, l.store.opts.Reserve)
+	return fmt.Errorf("%w: %d bytes free, %d are reserved for control records", l.store.errNoSpace(), free, l.store.opts.Reserve)
 }
 
 func (l *Log) append(entries []Entry, sync, mixed bool) (End, error) {
@@ -169,7 +169,7 @@ func (l *Log) atSegmentLimit() bool {
 // ErrFailed as they are.
 func (l *Log) refused(err error) error {
 	if vfs.NoSpace(err) {
-		return fmt.Errorf("%w: %s: %w", ErrNoSpace, l.dir, err)
+		return fmt.Errorf("%w: %s: %w", l.store.errNoSpace(), l.dir, err)
 	}
 	if err == nil || errors.Is(err, ErrFailed) {
 		return err

@@ -73,6 +73,7 @@ var codes = []struct {
 	{ErrCommitBeyondEnd, protocol.OffsetOutOfRange, ""},
 	{ErrClosed, protocol.ShuttingDown, ""},
 	{storage.ErrClosed, protocol.ShuttingDown, ""},
+	{storage.ErrNoMemory, protocol.NoSpace, "trim or remove a topic, lower retention, or restart with a larger storage.in_memory, which loses all data; nothing was appended"},
 	{storage.ErrNoSpace, protocol.NoSpace, "free disk space or lower retention; topics show reports what holds up retention; nothing was appended"},
 	{storage.ErrRefused, protocol.StorageFailed, "nothing was appended; see the broker's log"},
 	{storage.ErrFailed, protocol.StorageFailed, "restart the broker to recover the data on disk"},

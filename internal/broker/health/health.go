@@ -96,6 +96,7 @@ func clip(text string) string {
 type Report struct {
 	Findings   []Finding // by topic, then by partition
 	DiskFull   bool
+	InMemory   bool // the disk is storage.in_memory
 	DiskError  bool // an append failed recently for another reason than lack of space
 	FreeBytes  uint64
 	Flush      time.Duration // how long the oldest running flush has taken
@@ -135,7 +136,9 @@ func (r *Report) general() (list []Problem) {
 	if r.Beat > MaxBeat {
 		add("process", Stuck(r.Beat))
 	}
-	if r.DiskFull {
+	if r.DiskFull && r.InMemory {
+		add("disk", fmt.Sprintf("storage.in_memory is full: %d bytes are free and messages are refused; trim or remove a topic, lower retention, or restart with a larger size, which loses all data", r.FreeBytes))
+	} else if r.DiskFull {
 		add("disk", fmt.Sprintf("the disk is full: %d bytes are free and messages are refused; free space, raise the quota or lower retention", r.FreeBytes))
 	}
 	if r.DiskError {
