@@ -32,7 +32,7 @@ var Replay = cli.Command{
 		"reads OTHER first and copies only what is missing. If two replays copy the same source partition into the same " +
 		"topic, the later one stops the earlier. Replays of different partitions run side by side. Duplicates from repeating " +
 		"a replay without --resume are counted as doubled.\n" +
-		`With -o json: {"topic","into","partitions":[{"partition","from","to","copied","there","doubled"}],"records","bytes","there","doubled","damaged","dry_run","seconds"}; ` +
+		`With -o json: {"topic","into","partitions":[{"partition","from","to","copied","there","doubled"}],"records","bytes","there","doubled","damaged","invalid","dry_run","seconds"}; ` +
 		"\"there\" counts the copies that --resume found in OTHER.\n" +
 		"The exit code is 6 if there is damage; --skip-corrupt skips it.",
 	Prepare: `seq 1 9 | millrace produce orders -q`,
@@ -49,6 +49,7 @@ var Replay = cli.Command{
 		fs.BoolVar(&o.dry, "dry-run", false, "read and count, and copy nothing")
 		fs.BoolVar(&o.resume, "resume", false, "continue an interrupted replay, copying only what is missing")
 		fs.BoolVar(&o.skip, "skip-corrupt", false, "skip damaged messages")
+		fs.BoolVar(&o.skipInvalid, "skip-invalid", false, "skip and name the messages that the schema of OTHER refuses")
 		fs.BoolVar(&o.deleted, "include-deleted", false, "also copy the archive of what retention and compaction removed")
 		day := fs.String("from-snapshot", "", "start at the oldest message of a `DAY` (UTC) in the topic or its archive, and include archived messages")
 		return func(ctx context.Context, c *cli.Call) (err error) {

@@ -31,6 +31,7 @@ type options struct {
 	dry         bool
 	resume      bool
 	skip        bool      // damage is passed over
+	skipInvalid bool      // so are messages that the target's schema refuses
 	deleted     bool      // what the archive has is copied, too
 	day         time.Time // that it begins with; zero = from
 }
@@ -72,7 +73,8 @@ type facts struct {
 	Bytes      int64      `json:"bytes"`   // of their keys, headers and values
 	There      int64      `json:"there"`
 	Doubled    int64      `json:"doubled"`
-	Damaged    int        `json:"damaged"` // places
+	Damaged    int        `json:"damaged"`           // places
+	Invalid    int        `json:"invalid,omitempty"` // messages that --skip-invalid skipped
 	DryRun     bool       `json:"dry_run"`
 	Seconds    float64    `json:"seconds"`
 }
@@ -120,7 +122,9 @@ func run(ctx context.Context, c *cli.Call, cl *client.Client, l *verb.Link, o *o
 		r.facts.There += s.There
 		r.facts.Doubled += s.Doubled
 	}
-	if err != nil && !o.dry {
+	if errors.Is(err, protocol.SchemaViolation) {
+		err = fmt.Errorf("the replay is incomplete: %w; repeat the command with --resume --skip-invalid to leave out such messages, or change the schema of %s and repeat it with --resume", err, o.into)
+	} else if err != nil && !o.dry {
 		err = fmt.Errorf("the replay is incomplete; repeat the command with --resume to continue: %w", err)
 	}
 	if err == nil && r.facts.Damaged > 0 {
@@ -145,6 +149,9 @@ func (r *replay) print(w io.Writer) {
 	}
 	if f.Damaged > 0 {
 		fmt.Fprintf(w, "; skipped damage in %s", cli.Plural(f.Damaged, "place"))
+	}
+	if f.Invalid > 0 {
+		fmt.Fprintf(w, "; skipped %s", cli.Plural(f.Invalid, "invalid record"))
 	}
 	fmt.Fprintln(w)
 }
@@ -510,9 +517,10 @@ func (r *replay) send(ctx context.Context, s *stretch, prelude *protocol.Prelude
 		s.Copied++
 		return nil
 	}
+	offset := rec.Offset
 	return r.fenced(s.p.AsyncContext(ctx, m, func(_ client.Ack, err error) {
 		if err != nil {
-			r.fail(r.fenced(err))
+			r.notCopied(protocol.Address{Topic: r.o.topic, Partition: s.Partition, Offset: offset}, err)
 			return
 		}
 		r.link.Accepted()
@@ -521,4 +529,19 @@ func (r *replay) send(ctx context.Context, s *stretch, prelude *protocol.Prelude
 		r.facts.Bytes += int64(size)
 		s.Copied++
 	}))
+}
+
+// notCopied ends the replay, unless --skip-invalid covers the error.
+func (r *replay) notCopied(source protocol.Address, err error) {
+	if errors.Is(err, protocol.SchemaViolation) || errors.Is(err, protocol.TooLarge) {
+		err = fmt.Errorf("%s was refused: %w", source, err)
+	}
+	if !r.o.skipInvalid || !errors.Is(err, protocol.SchemaViolation) {
+		r.fail(r.fenced(err))
+		return
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.facts.Invalid++
+	r.c.Notice("skipped: %s", cli.Printable(cli.ErrorText(err)))
 }
