@@ -14,8 +14,10 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client/internal/queue"
+	"github.com/millrace-mq/millrace/internal/base/jsonschema"
 	"github.com/millrace-mq/millrace/internal/base/plural"
 	"github.com/millrace-mq/millrace/internal/message/deadheader"
+	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -47,7 +49,7 @@ type RedriveOptions struct {
 	Limit  uint64             // messages to redrive; 0 = no limit
 	Filter func(*Record) bool // selects letters; nil = all
 	Into   string             // destination topic; empty = each letter's origin
-	DryRun bool               // only counts
+	DryRun bool               // only counts; letters that the destination's schema would refuse count as failed
 
 	// OnlyFailed returns each message only to the subscription that failed it. The topic's other subscriptions count
 	// the copy as acked; stream readers and groups still see it. It needs the right to alter the topic, and cannot be
@@ -179,6 +181,9 @@ type redriveTarget struct {
 	maxMessage uint64
 	partitions uint64
 	err        error // why the topic could not be described
+
+	schema  *jsonschema.Schema // the enforced one, only for a DryRun
+	version uint32             // of schema
 }
 
 // partition redrives the letters of a partition that were ready at the start, a page at a time.
@@ -260,6 +265,11 @@ func (r *redrive) count(ctx context.Context, rec *Record) {
 	m, err := r.message(ctx, rec)
 	if err == nil {
 		_, err = r.addressee(ctx, m.Topic, rec)
+	}
+	if schema := r.targets[m.Topic].schema; err == nil && schema != nil && m.Value != nil {
+		if v := schema.Validate(m.Value); v != nil {
+			err = schemawire.Refusal{Topic: m.Topic, Version: r.targets[m.Topic].version, To: 1, Violation: *v}.Err()
+		}
 	}
 	if err != nil {
 		r.fail(nil, letterError(rec, err))
@@ -558,6 +568,13 @@ func (r *redrive) target(ctx context.Context, topic string) redriveTarget {
 		info, t.err = r.c.DescribeTopic(ctx, topic)
 		t.maxMessage, _ = info.Settings.Get(protocol.SettingMaxMessageBytes) // absent only with an error
 		t.partitions = uint64(len(info.Partitions))
+		if t.err == nil && r.o.DryRun {
+			s, err := r.c.DescribeSchema(ctx, topic, 0)
+			if err == nil && s.Mode == SchemaEnforce {
+				t.version = s.Version
+				t.schema, t.err = jsonschema.Compile(s.Document)
+			}
+		}
 		r.targets[topic] = t
 	}
 	return t

@@ -40,3 +40,20 @@ func TestRedriveMovesTheLettersAfterRefusedOnes(t *testing.T) {
 		requireReady(t, c, 1500)
 	})
 }
+
+func TestRedriveReportsLettersThatItDidNotTry(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c := halfRefused(t, 4)
+		_, err := c.AlterSubscription(t.Context(), "t.dlq", protocol.SubscriptionSpec{Name: client.DeadLetterSubscription,
+			Settings: protocol.SubscriptionSettings{{ID: protocol.SettingMaxInFlight, Value: 1}}})
+		require.NoError(t, err)
+		q, err := c.Queue("t.dlq", client.DeadLetterSubscription, client.Prefetch(1))
+		require.NoError(t, err)
+		for _, err := range q.Deliveries(t.Context()) { // holds the only lease
+			require.NoError(t, err)
+			_, err = c.Redrive(t.Context(), "t.dlq", client.RedriveOptions{})
+			require.ErrorContains(t, err, "did not try 3 selected dead letters")
+			break
+		}
+	})
+}

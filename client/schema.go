@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"math"
+	"slices"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/base/jsonschema"
@@ -146,7 +148,8 @@ type SchemaFailure struct {
 const maxSchemaFailures = 20
 
 // CheckSchema validates a topic's recent messages and those of its recurring schedules against a schema, and changes
-// nothing. It reads about recent messages: an equal share from the end of each partition that has any.
+// nothing. It reads about recent messages: an equal share from the end of each partition, and more from the
+// larger ones if some have less than their share.
 //
 // Errors: those of SetSchema for the document, and those of Read.
 func (c *Client) CheckSchema(ctx context.Context, topic string, document []byte, recent uint64) (check SchemaCheck, err error) {
@@ -158,17 +161,12 @@ func (c *Client) CheckSchema(ctx context.Context, topic string, document []byte,
 	if err != nil {
 		return check, err
 	}
-	var filled uint64
-	for _, p := range info.Partitions {
-		if p.End > p.Start {
-			filled++
-		}
-	}
+	share := shareOf(recent, info)
 	for n, p := range info.Partitions {
 		if p.End <= p.Start || recent == 0 {
 			continue
 		}
-		from := p.End - min((recent-1)/filled+1, p.End-p.Start)
+		from := p.End - min(share, p.End-p.Start)
 		if err := c.checkPartition(ctx, &check, schema, protocol.Address{Topic: topic, Partition: uint32(n), Offset: from}, p.End); err != nil {
 			return check, err
 		}
@@ -182,6 +180,22 @@ func (c *Client) CheckSchema(ctx context.Context, topic string, document []byte,
 		}
 	}
 	return check, nil
+}
+
+// shareOf returns the most messages to take from one partition so that all partitions together give total.
+func shareOf(total uint64, info protocol.TopicInfo) uint64 {
+	var sizes []uint64
+	for _, p := range info.Partitions {
+		sizes = append(sizes, p.End-min(p.Start, p.End))
+	}
+	slices.Sort(sizes)
+	for i, size := range sizes {
+		if share := (total-1)/uint64(len(sizes)-i) + 1; share <= size {
+			return share
+		}
+		total -= size
+	}
+	return math.MaxUint64
 }
 
 // checkPartition validates the messages from one address up to the offset end.
