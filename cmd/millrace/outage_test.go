@@ -113,7 +113,7 @@ func TestProducerTellsAtOnceThatTheDiskIsFull(t *testing.T) {
 		conn.Run() // again, which nobody answers
 		require.Equal(t, cli.ExitTimeout, <-r.code)
 		require.Equal(t, 1, strings.Count(r.Stderr.String(), "trying again"))
-		require.Regexp(t, `stopped at line 1 of standard input: 0 messages acknowledged, 1 failed: .*\(NO_SPACE since \d\d:\d\d:\d\d\)`, r.Stderr.String())
+		require.Regexp(t, `first failure at line 1 of standard input: 0 messages acknowledged, 1 failed: .*\(NO_SPACE since \d\d:\d\d:\d\d\)`, r.Stderr.String())
 		require.Contains(t, r.Stderr.String(), "1 failed (1 UNKNOWN_OUTCOME)")
 	})
 }
@@ -166,7 +166,7 @@ func TestProduceSaysWhereItStopped(t *testing.T) {
 		must(t, b, "", "topics", "create", "t", "max_message_bytes=1KiB")
 		big := strings.Repeat("x", 2000)
 		got := talk(b, "ok\n"+big+"\n", "produce", "t", "-")
-		require.Contains(t, got.stderr, "stopped at line 2 of standard input: 1 message acknowledged, 1 failed")
+		require.Contains(t, got.stderr, "first failure at line 2 of standard input: 1 message acknowledged, 1 failed")
 		require.Contains(t, got.stderr, "1 failed (1 TOO_LARGE)")
 		require.Contains(t, got.stderr, "raise it with: millrace topics set t max_message_bytes=2KiB")
 		must(t, b, "", "topics", "set", "t", "max_message_bytes=2KiB")

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"strings"
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
@@ -98,6 +99,17 @@ func (t *transaction) add(m client.Message) error {
 	return nil
 }
 
+// fromOne replaces the index in an error of SendAtomic by the number of the given message, from 1.
+func (t *transaction) fromOne(text string) string {
+	var index int64
+	_, named, _ := strings.Cut(text, "transaction: ")
+	if _, err := fmt.Sscanf(named, "messages[%d]:", &index); err != nil {
+		return text
+	}
+	_, rest, _ := strings.Cut(named, ":")
+	return fmt.Sprintf("message %d:%s", index/t.o.count+1, rest)
+}
+
 // send publishes the messages and prints the result.
 func (t *transaction) send(ctx context.Context, c *cli.Call, p *client.Producer) error {
 	began := c.Now()
@@ -105,7 +117,7 @@ func (t *transaction) send(ctx context.Context, c *cli.Call, p *client.Producer)
 	case errors.Is(err, protocol.UnknownOutcome):
 		return verb.Advised("either all messages were stored or none: "+err.Error(), err)
 	case err != nil:
-		return verb.Advised("no message was stored: "+err.Error(), err) // other advice would assume that TOPIC is at fault
+		return verb.Advised("no message was stored: "+t.fromOne(err.Error()), err) // other advice would assume that TOPIC is at fault
 	}
 	facts := transactionFacts{Records: len(t.messages), MS: float64(c.Now().Sub(began).Microseconds()) / 1000}
 	topics := map[string]bool{}

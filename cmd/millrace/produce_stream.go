@@ -171,14 +171,17 @@ func (s *stream) stopped(at int64, lines bool, err error) error {
 	if lines {
 		place = fmt.Sprintf("line %d of standard input", at)
 	}
-	rest := ""
+	event, rest := "stopped", ""
+	if s.first != nil { // later messages were under way, and may be stored
+		event = "first failure"
+	}
 	if !s.readAll {
 		rest = ", and the rest was not sent"
 		if lines {
 			rest = ", and the input was not read to its end"
 		}
 	}
-	return fmt.Errorf("stopped at %s: %s acknowledged, %d failed%s: %w", place, cli.Plural(int(s.acked), "message"), s.failed, rest, err)
+	return fmt.Errorf("%s at %s: %s acknowledged, %d failed%s: %w", event, place, cli.Plural(int(s.acked), "message"), s.failed, rest, err)
 }
 
 // report prints the result: for people on stderr, so that stdout stays empty.

@@ -1,10 +1,13 @@
 package main
 
 import (
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/testenv"
 )
@@ -39,5 +42,54 @@ func TestSchemaSetChecksRecentMessagesFirst(t *testing.T) {
 		require.Equal(t, cli.ExitRuntime, talk(b, "", "schema", "rm", "t").code)
 		must(t, b, "", "schema", "rm", "t", "--yes")
 		must(t, b, "{}\n", "produce", "t")
+	})
+}
+
+func TestSchemaRefusalsAreExplainedByEachCommand(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		must(t, b, "", "topics", "create", "t", "-p", "1")
+		must(t, b, "1\n"+strings.Repeat("0\n", 12)+"1\n", "produce", "t")
+		c, err := client.Open(t.Context(), b.Addr(), client.Dialer(b.Dial))
+		require.NoError(t, err)
+		defer c.Close()
+		q, err := c.Queue("t", "worker")
+		require.NoError(t, err)
+		for d, err := range q.Deliveries(t.Context()) {
+			require.NoError(t, err)
+			require.NoError(t, d.Dead(t.Context(), "rejected"))
+			if d.Offset == 13 {
+				break
+			}
+		}
+		testenv.Sleep(time.Second)
+		must(t, b, "", "topics", "create", "u", "-p", "1")
+		must(t, b, `{"const":1}`, "schema", "set", "u", "-")
+		require.Contains(t, must(t, b, "", "topics", "show", "u"), "schema: version 1, mode enforce")
+
+		require.Contains(t, talk(b, "", "replay", "t", "--into", "u").stderr, "t/0@1 was refused")
+		require.Contains(t, must(t, b, "", "replay", "t", "--into", "u", "--resume", "--skip-invalid"), "skipped 12 invalid records")
+		require.Equal(t, "2 messages checked, 0 failed\n", must(t, b, "", "schema", "check", "u"))
+
+		require.Contains(t, talk(b, "1\n0\n1\n", "produce", "u").stderr, "first failure at line 2 ")
+		require.Contains(t, talk(b, "1\n0\n1\n", "produce", "u", "--atomic").stderr, "stored: message 2: ")
+
+		must(t, b, `{"const":1}`, "schema", "set", "t", "-", "--yes")
+		require.Contains(t, must(t, b, "", "dlq", "redrive", "t", "--dry-run"), "would put back 2 ")
+		got := talk(b, "", "dlq", "redrive", "t", "--yes")
+		require.Equal(t, cli.ExitRuntime, got.code)
+		require.Contains(t, got.stdout, "put back 2 ")
+		require.Equal(t, 10, strings.Count(got.stderr, "millrace: redrive t.dlq/0@"), got.stderr)
+		require.Contains(t, got.stderr, "\nmillrace: 2 more dead letters")
+	})
+}
+
+func TestSchemaCheckFillsItsSampleFromLargePartitions(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		must(t, b, "", "topics", "create", "t", "-p", "3")
+		must(t, b, strings.Repeat("1\n", 3000), "produce", "t", "--partition", "0")
+		must(t, b, "1\n1\n", "produce", "t", "--partition", "2")
+		require.Equal(t, "1000 messages checked, 0 failed\n", strings.Replace(must(t, b, "true", "schema", "check", "t", "-"), "1,000", "1000", 1))
 	})
 }

@@ -8,7 +8,9 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/api/deadletter"
+	"github.com/millrace-mq/millrace/internal/base/safetext"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -58,11 +60,13 @@ func MoveDead(ctx context.Context, c *cli.Call, cl *client.Client, m *DeadMove) 
 	if m.Limit > 0 {
 		expected = min(expected, m.Limit)
 	}
-	if m.Dry {
+	if m.Dry && !m.Back {
 		result.Moved = expected
 	} else if expected > 0 {
-		if ok, err := m.Ask(expected); err != nil || !ok {
-			return err
+		if !m.Dry {
+			if ok, err := m.Ask(expected); err != nil || !ok {
+				return err
+			}
 		}
 		for _, topic := range topics {
 			if chosenIn[topic] && result.Moved < expected && (err == nil || ctx.Err() == nil) {
@@ -71,10 +75,39 @@ func MoveDead(ctx context.Context, c *cli.Call, cl *client.Client, m *DeadMove) 
 			}
 		}
 	}
+	printed := c.Object(result, func(w io.Writer) { fmt.Fprintln(w, m.text(&result)) })
+	list := separate(err)
+	if m.Dry && ctx.Err() == nil && !errors.Is(err, client.ErrDisconnected) { // a prediction is not a failure
+		for _, one := range list {
+			c.Notice("would fail: %s", safetext.Escape(cli.ErrorText(one)))
+		}
+		return printed
+	}
+	if len(list) > 1 && c.Output != cli.OutputJSON { // the caller prints the last
+		for _, one := range list[:len(list)-1] {
+			fmt.Fprintf(c.Stderr, "millrace: %s\n", safetext.Escape(cli.ErrorText(one)))
+		}
+		err = verb.Advised(cli.ErrorText(list[len(list)-1]), err)
+	}
 	if errors.Is(err, protocol.UnknownTopic) { // not c.Args[0], which is what would be said
 		err = cli.WithCode(cli.ExitNotFound, fmt.Errorf("destinations: %s", err))
 	}
-	return errors.Join(c.Object(result, func(w io.Writer) { fmt.Fprintln(w, m.text(&result)) }), err)
+	return errors.Join(printed, err)
+}
+
+// separate returns the errors that errors.Join combined into err.
+func separate(err error) (list []error) {
+	if err == nil {
+		return nil
+	}
+	joined, ok := err.(interface{ Unwrap() []error })
+	if !ok || err.Error() != errors.Join(joined.Unwrap()...).Error() { // fmt.Errorf can wrap several, too
+		return []error{err}
+	}
+	for _, part := range joined.Unwrap() {
+		list = append(list, separate(part)...)
+	}
+	return list
 }
 
 // text says what became of dead letters.
@@ -103,7 +136,7 @@ func (m *DeadMove) move(ctx context.Context, cl *client.Client, topic string, mo
 	}
 	if m.Back {
 		var stats client.RedriveStats
-		stats, err = cl.Redrive(ctx, topic, client.RedriveOptions{Rate: m.Rate, Limit: most, Into: m.Into, OnlyFailed: m.OnlyFailed, Filter: filter})
+		stats, err = cl.Redrive(ctx, topic, client.RedriveOptions{Rate: m.Rate, Limit: most, Into: m.Into, OnlyFailed: m.OnlyFailed, Filter: filter, DryRun: m.Dry})
 		n = stats.Redriven
 	} else {
 		n, err = cl.DropDeadLetters(ctx, topic, filter, most)

@@ -118,7 +118,7 @@ var Show = cli.Command{
 		"a ticket), interest or dead letters, with the subscription, its oldest message, that message's time and the number " +
 		"of consumers. archived counts segments in the archives of all partitions. A topic with max_backlog also has " +
 		`"backlog":{"messages","partition_limit","full_partitions","partition","largest","subscription","group"}, ` +
-		"whose last four fields describe the partition with the largest backlog. Problems of the topic are printed on standard error.",
+		"whose last four fields describe the partition with the largest backlog. A topic with a schema has " + `"schema":{"version","mode"}` + ". Problems of the topic are printed on standard error.",
 	Prepare:  `millrace topics create orders`,
 	Examples: "millrace topics show orders # settings, and each partition's offset range",
 	Setup: func(*flag.FlagSet) cli.RunFunc {
@@ -132,7 +132,13 @@ var Show = cli.Command{
 				if err != nil {
 					c.Notice("the backlog is not known: %v", err)
 				}
-				if err := printTopicWith(c, info, backlog); err != nil {
+				var schema *SchemaFacts
+				if s, err := cl.DescribeSchema(ctx, info.Name, 0); err == nil {
+					schema = &SchemaFacts{Version: s.Version, Mode: s.Mode}
+				} else if !errors.Is(err, protocol.UnknownSchema) && !errors.Is(err, protocol.Unsupported) {
+					c.Notice("the schema is not known: %v", err)
+				}
+				if err := printTopicWith(c, info, backlog, schema); err != nil {
 					return err
 				}
 				return status.Warn(ctx, c, cl, info.Name)
@@ -149,9 +155,16 @@ type Facts struct {
 	Partitions []PartitionFacts `json:"partitions"`
 	Held       []HoldFacts      `json:"held"`
 	Backlog    *BacklogFacts    `json:"backlog,omitempty"` // only with max_backlog
+	Schema     *SchemaFacts     `json:"schema,omitempty"`
 
 	Archived      uint32 `json:"archived"`       // segments
 	ArchivedBytes uint64 `json:"archived_bytes"` // of them
+}
+
+// SchemaFacts is the version of a topic's schema that is in force.
+type SchemaFacts struct {
+	Version uint32            `json:"version"`
+	Mode    client.SchemaMode `json:"mode"`
 }
 
 // PartitionFacts is a partition as JSON shows it.
@@ -197,12 +210,12 @@ func topicFactsOf(info protocol.TopicInfo) Facts {
 }
 
 // printTopic shows a topic in every form; CSV has a row for each partition.
-func printTopic(c *cli.Call, info protocol.TopicInfo) error { return printTopicWith(c, info, nil) }
+func printTopic(c *cli.Call, info protocol.TopicInfo) error { return printTopicWith(c, info, nil, nil) }
 
-// printTopicWith also shows the backlog, unless that is nil.
-func printTopicWith(c *cli.Call, info protocol.TopicInfo, backlog *BacklogFacts) error {
+// printTopicWith also shows the backlog and the schema, unless they are nil.
+func printTopicWith(c *cli.Call, info protocol.TopicInfo, backlog *BacklogFacts, schema *SchemaFacts) error {
 	facts := topicFactsOf(info)
-	facts.Backlog = backlog
+	facts.Backlog, facts.Schema = backlog, schema
 	if c.Output == cli.OutputCSV {
 		return partitionRows(c, facts.Partitions)
 	}
@@ -219,6 +232,9 @@ func printTopicWith(c *cli.Call, info protocol.TopicInfo, backlog *BacklogFacts)
 		_ = partitionRows(inner, facts.Partitions) // w keeps its error
 		if on, _ := info.Settings.Get(protocol.SettingArchive); on != 0 || info.Archived > 0 {
 			fmt.Fprintf(w, "archive: %s, %s\n", cli.Plural(int(info.Archived), "segment"), cli.HumanSize(int64(info.ArchivedBytes)))
+		}
+		if schema != nil {
+			fmt.Fprintf(w, "schema: version %d, mode %s; see millrace schema show %s\n", schema.Version, schema.Mode, info.Name)
 		}
 		printLosses(w, &info)
 		if backlog != nil {
