@@ -243,12 +243,12 @@ func (x *exchange) otherSubscription(topic string) (string, error) {
 func (x *exchange) consumerGroup(topic string) (string, error) {
 	var ask protocol.TopicList
 	for page := (protocol.GroupListReply{More: true}); page.More; page.More = page.More && len(page.Items) > 0 {
-		if err := x.ask(protocol.OpGroupList, 0, "", &ask, &page); err != nil {
+		if err := x.ask(protocol.OpGroupList, protocol.GroupsComplete, "", &ask, &page); err != nil {
 			return "", err
 		}
 		for _, g := range page.Items {
 			var info protocol.GroupInfo
-			if err := x.ask(protocol.OpGroupDescribe, 0, g.Name, &protocol.GroupDescribe{Member: math.MaxUint64, Topic: topic, Limit: 1}, &info); err != nil {
+			if err := x.ask(protocol.OpGroupDescribe, protocol.GroupsComplete, g.Name, &protocol.GroupDescribe{Member: math.MaxUint64, Topic: topic, Limit: 1}, &info); err != nil {
 				return "", err
 			}
 			if ask.After = g.Name; len(info.Partitions) > 0 && info.Partitions[0].Topic == topic {

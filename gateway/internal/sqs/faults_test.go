@@ -248,3 +248,22 @@ func TestTagsAndQueuesWaitUntilEveryNodeIsUpgraded(t *testing.T) {
 		require.Equal(t, create.Tags, must(e.ListQueueTags(t.Context(), &sdk.ListQueueTagsInput{QueueUrl: q})).Tags)
 	})
 }
+
+func TestDeleteQueueFailsWhileAGroupMayBeHidden(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c := clustertest.Start(t)
+		must(c.Client().CreateTopic(t.Context(), "jobs", protocol.TopicSettings{{ID: protocol.SettingReplicas, Value: 1}, {ID: protocol.SettingPartitions, Value: 3}}, false))
+		c.Settle()
+		holder := c.Leader("jobs", 1)
+		e := serve(t, via(c, c.Others(holder)...), nil)
+		q := e.create("jobs", nil)
+		require.NoError(t, c.Client().CommitGroup(t.Context(), "readers", "jobs", map[uint32]uint64{1: 0}))
+		holder.Kill()
+		testenv.Sleep(10 * time.Second)
+		_, err := e.DeleteQueue(t.Context(), &sdk.DeleteQueueInput{QueueUrl: q}, once)
+		require.Error(t, err)
+		holder.Start()
+		c.Settle()
+		must(c.Client().DescribeTopic(t.Context(), "jobs"))
+	})
+}
