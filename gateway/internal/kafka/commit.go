@@ -26,7 +26,7 @@ func (c *conn) offsetCommit(ctx context.Context, q *kmsg.OffsetCommitRequest, r 
 		m, refused = c.memberOf(ctx, q.Group, q.MemberID, q.InstanceID, q.Generation)
 	}
 	r.Topics = make([]kmsg.OffsetCommitResponseTopic, len(q.Topics))
-	return native.Each(len(q.Topics), 1, func(i int) error {
+	err := native.Each(len(q.Topics), 1, func(i int) error {
 		t := q.Topics[i]
 		var all []*commit
 		for _, p := range t.Partitions {
@@ -43,6 +43,14 @@ func (c *conn) offsetCommit(ctx context.Context, q *kmsg.OffsetCommitRequest, r 
 		}
 		return nil
 	})
+	for _, t := range r.Topics {
+		for _, p := range t.Partitions {
+			if m != nil && p.ErrorCode == kerr.RebalanceInProgress.Code {
+				c.doubted = m.key
+			}
+		}
+	}
+	return err
 }
 
 // commitAsMember commits under the epochs at which the client began to read, so that the broker refuses a former owner.

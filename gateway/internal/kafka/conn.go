@@ -51,6 +51,8 @@ type conn struct {
 	pipeline   chan *exchange // started requests, for the goroutine that finishes them; nil before the first
 	unanswered sync.WaitGroup // those requests
 
+	doubted memberKey // the member whose commit was last refused, until it joins again; its client may forget its ID
+
 	producer producer
 	consumer *consumer // nil before the first Fetch
 }

@@ -116,6 +116,7 @@ func (c *conn) join(ctx context.Context, q *kmsg.JoinGroupRequest, r *kmsg.JoinG
 		return err
 	}
 	static := q.InstanceID != nil && *q.InstanceID != ""
+	c.removeAbandoned(ctx, q)
 	id := memberID(1 + rand.Uint64N(math.MaxUint64-1))
 	if q.MemberID != "" {
 		if id, err = parseMemberID(q.MemberID); err != nil {
@@ -164,6 +165,18 @@ func (c *conn) join(ctx context.Context, q *kmsg.JoinGroupRequest, r *kmsg.JoinG
 	})
 	r.ProtocolType, r.Protocol, r.LeaderID, r.MemberID = new(consumerProtocol), &sub.protocol, assignor, id.String()
 	return nil
+}
+
+// removeAbandoned removes the member whose ID the client has forgotten after a refused commit, as kafka-python does.
+// Otherwise that member would keep its partitions for a session. A static member replaces itself.
+func (c *conn) removeAbandoned(ctx context.Context, q *kmsg.JoinGroupRequest) {
+	if c.doubted.group != q.Group {
+		return
+	}
+	if m := c.server.members.find(c.doubted); m != nil && q.MemberID == "" && m.instance == m.key.id.String() {
+		_ = m.do(ctx, c.broker, m.leave) // otherwise its session ends
+	}
+	c.doubted = memberKey{}
 }
 
 // subscriptionOf checks a JoinGroup, and returns also the partitions that a cooperative client goes on reading.

@@ -80,6 +80,29 @@ func TestGroupRefusesACommitFromBeforeASeekAlsoAfterAGatewayRestart(t *testing.T
 	})
 }
 
+func TestGroupRemovesAMemberThatForgetsItsIDAfterARefusedCommit(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		g := start(t).team("billing", 1)
+		g.publish()
+		s := g.socket()
+		join := func() *kmsg.JoinGroupResponse {
+			return s.ask(joinRequest(g.name, nil, "orders")).(*kmsg.JoinGroupResponse)
+		}
+		old := join()
+		_, err := g.native.SeekGroup(t.Context(), g.name, "orders", []protocol.OffsetsItem{{Position: protocol.Start}}, false)
+		require.NoError(t, err)
+		refused := s.ask(&kmsg.OffsetCommitRequest{Version: 2, Group: g.name, MemberID: old.MemberID, Generation: old.Generation,
+			Topics: []kmsg.OffsetCommitRequestTopic{{Topic: "orders", Partitions: []kmsg.OffsetCommitRequestTopicPartition{{Offset: 1}}}}})
+		require.Equal(t, kerr.RebalanceInProgress.Code, refused.(*kmsg.OffsetCommitResponse).Topics[0].Partitions[0].ErrorCode)
+		next := join()
+		require.Len(t, g.describe().Members, 1)
+		require.NoError(t, g.commitAs(next, nil))
+
+		join()
+		require.Len(t, g.describe().Members, 2, "members may share a connection")
+	})
+}
+
 func TestGroupRefusesJoinsThatItCannotServe(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		g := start(t).team("billing", 1)
