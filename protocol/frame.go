@@ -393,12 +393,17 @@ func checkCount(what string, count uint32, size uint64) error {
 	return nil
 }
 
+// RunResume is the flag of a PRODUCE run whose producer may begin at any sequence if the partition does not know it. The
+// sender must know that all its earlier batches were acknowledged.
+const RunResume uint32 = 2
+
 // Run is a sequence of complete frames that CheckRun verified.
 type Run struct {
 	Bytes   []byte
 	Frames  uint32
 	Records uint64
 	Flags   uint8 // all prelude flags seen
+	Resumes bool  // its header has the flag RunResume
 
 	Decompressed uint32 // bytes of records in its compressed frames; 0 = it has none
 }

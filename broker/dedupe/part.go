@@ -50,7 +50,7 @@ func (t *Table) Take(run *protocol.Run, ticket bool, now uint64) (parts []Part, 
 		var there *stretch
 		if !t.follows(f, steps, at) {
 			var why error
-			if there, why = t.judge(f, at); why != nil {
+			if there, why = t.judge(f, at, run.Resumes); why != nil {
 				t.back(steps)
 				t.taken = t.taken[:runs]
 				return nil, atFrame(ordinal, why)

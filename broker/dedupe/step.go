@@ -29,10 +29,10 @@ type spot struct {
 var ErrRepeats = errors.New("dedupe: batch duplicates one that is being appended")
 
 // judge decides about one frame of a run. A batch that was appended before is told by the stretch
-// that holds it; any other one that may be appended becomes a step.
+// that holds it; any other one that may be appended becomes a step. With resumes, an unknown producer may begin anywhere.
 //
 // Errors: protocol.BadRequest, Fenced, OutOfSequence, Quota, Throttled; ErrRepeats.
-func (t *Table) judge(f protocol.Frame, at spot) (*stretch, error) {
+func (t *Table) judge(f protocol.Frame, at spot, resumes bool) (*stretch, error) {
 	id, epoch, first, ok := f.Producer()
 	if !ok {
 		return nil, nil
@@ -42,7 +42,7 @@ func (t *Table) judge(f protocol.Frame, at spot) (*stretch, error) {
 	case p != nil:
 	case id == 0:
 		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "producer id is 0; get one with PRODUCER_INIT"}
-	case first != 0:
+	case first != 0 && !resumes:
 		return nil, outOfSequence(id, place{epoch: epoch}, first, "unknown or expired producer: send PRODUCER_INIT and start with sequence 0")
 	case t.fresh >= MaxFresh && len(t.taken) > 0:
 		return nil, ErrRepeats // the next append has room for it
@@ -52,7 +52,8 @@ func (t *Table) judge(f protocol.Frame, at spot) (*stretch, error) {
 		return nil, &protocol.Error{Code: protocol.Throttled, Detail: "recently active producers of the partition", Actual: uint64(t.Limit) + 1, Limit: uint64(t.Limit),
 			Setting: "producers of a partition", Hint: "reuse producers instead of creating new ones, or use Unnumbered"}
 	default:
-		p = t.obtain(id, epoch)
+		t.step(t.obtain(id, epoch), epoch, first, count, at)
+		return nil, nil
 	}
 	now := p.state
 	if p.pending {

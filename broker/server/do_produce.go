@@ -102,7 +102,7 @@ func (c *conn) produce(h *protocol.Header, b []byte) (used int, err error) {
 		return protocol.HeaderSize, nil
 	}
 	check := protocol.CheckRun
-	if h.RunFlags() == protocol.RunRedrive {
+	if h.RunFlags()&protocol.RunRedrive != 0 {
 		check = protocol.CheckRedriveRun
 	}
 	whole, err := check(b[protocol.HeaderSize:total:total], settings.MaxMessageBytes)
@@ -117,7 +117,7 @@ func (c *conn) produce(h *protocol.Header, b []byte) (used int, err error) {
 	if err != nil {
 		r.refused = protocol.AsError(err)
 	} else {
-		r.level = settings.Effective(r.level)
+		r.level, whole.Resumes = settings.Effective(r.level), h.RunFlags()&protocol.RunResume != 0
 		d.batch.sync = d.batch.sync || r.level >= protocol.LevelDurable
 		d.batch.entries = append(d.batch.entries, storage.Entry{Run: whole})
 	}
@@ -153,7 +153,7 @@ func (c *conn) checkRunHeader(d *handle, h *protocol.Header, b []byte, s *broker
 	if refused := d.mayWrite(); refused != nil {
 		return refused, false
 	}
-	if h.RunFlags() == protocol.RunRedrive {
+	if h.RunFlags()&protocol.RunRedrive != 0 {
 		if refused := d.mayRedrive(); refused != nil {
 			return refused, false
 		}
@@ -168,7 +168,7 @@ func (c *conn) checkRunHeader(d *handle, h *protocol.Header, b []byte, s *broker
 		return &protocol.Error{Code: protocol.ShuttingDown}, false
 	case level > protocol.LevelQuorum && level != protocol.LevelTopic:
 		return &protocol.Error{Code: protocol.BadRequest, Detail: "acks of a run: " + level.String()}, false
-	case h.RunFlags()&^protocol.RunRedrive != 0:
+	case h.RunFlags()&^(protocol.RunRedrive|protocol.RunResume) != 0:
 		return &protocol.Error{Code: protocol.Unsupported, Detail: fmt.Sprintf("flags 0x%06x of a run", h.RunFlags())}, false
 	case size < protocol.MinFrame:
 		return &protocol.Error{Code: protocol.BadFrame, Detail: fmt.Sprintf("run of %d bytes is too short for a frame", size)}, false

@@ -52,12 +52,19 @@ type line struct {
 
 	// These belong to the finisher, and to the reader while no request is in flight.
 	disturbed bool
-	failed    error  // the client will send a batch again after this error
-	next      uint32 // the sequence after the last stored batch
+	failed    error    // the client will send a batch again after this error
+	next      uint32   // the sequence after the last stored batch
+	stored    identity // the producer of that batch
 
 	// An idempotent producer's batch that it will send again. Those that it had sent behind it get the same error.
 	retry         error
 	retrySequence uint32
+}
+
+// identity is an epoch of a producer.
+type identity struct {
+	id    uint64
+	epoch uint16
 }
 
 // batch is the records of one partition in a Produce request.
@@ -71,6 +78,7 @@ type batch struct {
 
 	appendTime   bool // its topic has log_append_time
 	numbering    numbering
+	from         identity
 	first, count uint32 // its native sequence, and its records
 	attempts
 }
@@ -208,6 +216,10 @@ func (p *publication) open(ctx context.Context, batches []*batch) {
 			b.line.partition, err = p.broker.open(ctx, b.name)
 			return err
 		})
+		// A line that is not open has no batch in flight.
+		if l := b.line; b.err != nil && kafkaError(b.err).Retriable && l.retry == nil && l.stored.id != 0 {
+			l.retry, l.retrySequence = b.err, l.next
+		}
 	})
 }
 
@@ -240,6 +252,7 @@ func (p *publication) convert(ctx context.Context, b *batch) error {
 	}
 	b.Partition, b.Bytes, b.first, b.count = l.partition, b.buffer.bytes, number.FirstSequence, uint32(in.NumRecords)
 	b.response.LogStartOffset, b.appendTime = int64(l.partition.Start), l.partition.Items&protocol.OpenedLogAppendTime != 0
+	b.from = identity{number.ProducerID, number.ProducerEpoch}
 	number.FirstSequence += b.count
 	l.unnumbered.Store(b.numbering == unnumbered)
 	return nil

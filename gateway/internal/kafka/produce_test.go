@@ -25,6 +25,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/gateway/internal/upstream"
 	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
@@ -598,9 +599,42 @@ func TestProduceFollowsATopicThatIsCreatedAgain(t *testing.T) {
 		require.Equal(t, kerr.UnknownTopicOrPartition.Code, e.socket().produce(batchWith("lost")).ErrorCode)
 		e.createTopic("orders", 1)
 		requireStoredAt(t, 0, plain.produce(batchWith("new")))
-		require.Equal(t, kerr.UnknownProducerID.Code, idempotent.produce(batchWith("x").numbered(1)).ErrorCode)
+		require.Equal(t, kerr.UnknownProducerID.Code, idempotent.produce(batchWith("gap").numbered(2)).ErrorCode)
 		require.Equal(t, []string{"new"}, e.stored())
 	})
+}
+
+func TestProduceResumesAnIdempotentProducerInATopicThatIsCreatedAgain(t *testing.T) {
+	forwarded := func(t *testing.T) *env {
+		e := startCluster(t, 1)
+		e.gateways[0].config.Broker = upstream.New(upstream.Config{Addr: e.cluster.Nodes[0].Addr, Dial: e.cluster.Dial, NoRouting: true})
+		e.gateways[0].restart()
+		return e
+	}
+	for _, begin := range append(setups, forwarded) {
+		testenv.Run(t, func(t *testing.T) {
+			e := begin(t)
+			e.createTopic("orders", 1)
+			s := e.socket()
+			requireStoredAt(t, 0, s.produce(batchWith("old").numbered(0)))
+			require.NoError(t, e.native.DeleteTopic(t.Context(), "orders"))
+			require.Equal(t, kerr.UnknownTopicOrPartition.Code, s.produce(batchWith("a").numbered(1)).ErrorCode)
+			if e.createTopic("orders", 1); e.cluster != nil {
+				e.cluster.Settle()
+				e.cluster.Transfer("orders", 0, e.cluster.Nodes[2])
+			}
+			require.Equal(t, kerr.UnknownTopicOrPartition.Code, s.produce(batchWith("b").numbered(2)).ErrorCode, "it must not overtake a")
+			for range 2 { // the second time, they are duplicates at a gateway that knows nothing
+				s.send(batchWith("a").numbered(1).request())
+				s.send(batchWith("b").numbered(2).request())
+				requireStoredAt(t, 0, s.produced())
+				requireStoredAt(t, 1, s.produced())
+				require.Equal(t, kerr.OutOfOrderSequenceNumber.Code, s.produce(batchWith("gap").numbered(4)).ErrorCode)
+				s = e.socket()
+			}
+			require.Equal(t, []string{"a", "b"}, e.stored())
+		})
+	}
 }
 
 func TestProduceCompressesForATopicThatAsksForIt(t *testing.T) {

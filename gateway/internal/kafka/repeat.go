@@ -136,6 +136,8 @@ func (b *batch) judge() (again bool) {
 		b.err = b.line.failed
 	case e.Code == protocol.OutOfSequence:
 		return b.judgeSequence(e)
+	case e.Code == protocol.Unsupported && b.Flags == protocol.RunResume:
+		b.err = refuse(kerr.UnknownProducerID, "the partition does not know the producer, and its leader is too old to resume it")
 	case e.Code == protocol.SchemaViolation:
 		b.err = &recordError{int32(e.From), e}
 	case e.Code == protocol.Throttled:
@@ -171,6 +173,11 @@ func (b *batch) judgeStored() (again bool) {
 // judgeSequence takes OUT_OF_SEQUENCE, which names the sequence that the broker expects.
 func (b *batch) judgeSequence(e *protocol.Error) (again bool) {
 	expected := uint32(e.From)
+	// The partition has forgotten a producer whose batches this connection has acknowledged (decision 151).
+	forgotten := expected == 0 && b.numbering == byClient && b.from == b.line.stored && !b.duplicate && b.Flags == 0
+	if forgotten {
+		expected = b.line.next
+	}
 	want := nearest(b.first, expected)
 	switch {
 	case b.numbering == byGateway && !b.repeated: // earlier batches may have been stored since this answer
@@ -185,9 +192,12 @@ func (b *batch) judgeSequence(e *protocol.Error) (again bool) {
 	case want != b.first || !b.repeated:
 		b.renumber(want)
 		return true
+	case forgotten && b.first == expected:
+		b.Flags = protocol.RunResume
+		return true
 	case b.line.retry != nil && expected == b.line.retrySequence && int32(b.first-expected) > 0:
 		b.err = b.line.retry
-	case expected == 0:
+	case e.From == 0:
 		b.err = refuse(kerr.UnknownProducerID, "%v", e)
 	default:
 		b.err = refuse(kerr.OutOfOrderSequenceNumber, "%v", e)
@@ -222,7 +232,7 @@ func (p *publication) settle(b *batch) {
 	b.own.Close()
 	l := b.line
 	if b.err == nil {
-		l.next, l.retry = b.first+b.count, nil
+		l.next, l.stored, l.retry = b.first+b.count, b.from, nil
 	} else if p.disturb(l); kafkaError(b.err).Retriable {
 		if l.retry == nil && b.numbering == byClient {
 			l.retry, l.retrySequence = b.err, b.first

@@ -96,6 +96,7 @@ func (p *Partition) Subscribe(ctx context.Context, in *Inbox, m protocol.Subscri
 type Outgoing struct {
 	Partition *Partition
 	Bytes     []byte // protocol.HeaderSize bytes that Send overwrites, and then the frames
+	Flags     uint32 // such as protocol.RunResume
 	Run       *Run   // set by Send; the caller waits for it once
 }
 
@@ -139,6 +140,7 @@ func (l *sharedLink) sendRuns(ctx context.Context, runs []*Outgoing) {
 			continue
 		}
 		protocol.HeaderOf(o.Bytes).PutProduce(protocol.LevelTopic, h.id, o.Run.sequence, uint32(len(o.Bytes)-protocol.HeaderSize))
+		protocol.HeaderOf(o.Bytes).SetRunFlags(o.Flags)
 		h.runs, out = append(h.runs, o.Run), append(out, o.Bytes)
 	}
 	l.mu.Unlock()
