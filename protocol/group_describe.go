@@ -18,6 +18,9 @@ const (
 const (
 	// GroupsComplete refuses with NoQuorum a page that may lack groups or topics because a leader did not answer.
 	GroupsComplete uint16 = 1 << iota
+	// GroupsRestore in GROUP_DESCRIBE says that a member has returned. A new coordinator then restores the recorded owners
+	// as members, as it does for a GROUP_JOIN.
+	GroupsRestore
 )
 
 // LagUnreadable as GroupOwnership.Lag means that the partition cannot be read. Committed, End and LagMillis are then

@@ -163,6 +163,16 @@ func (s *Groups) deleteRemote(ctx context.Context, name string) (partitions int,
 	return partitions, err
 }
 
+// Restore makes members of a group's recorded owners if this node has taken over from another coordinator, as the first
+// Join does. A standalone broker has done so when it started.
+func (s *Groups) Restore(name string) error {
+	if err := protocol.ValidGroup(name); err != nil || s.leaders == nil {
+		return err
+	}
+	topics, _ := s.topicsToDescribe(name, nil) // an unrelated partition without a leader must not stop the group
+	return s.restoreOwners(name, topics...)
+}
+
 // restoreOwners starts a group's coordinator on the topics. Nothing else removes the owners that died together with the
 // former metadata leader.
 func (s *Groups) restoreOwners(name string, topics ...*broker.Topic) error {
@@ -172,6 +182,9 @@ func (s *Groups) restoreOwners(name string, topics ...*broker.Topic) error {
 		return err
 	}
 	defer g.unlock()
+	if !s.coordinates() { // checked under the lock, so that followLeadership cannot miss this coordinator
+		return errNotCoordinator
+	}
 	for _, t := range topics {
 		if err := g.tell(s.broker.Steady(), t, states, true); err != nil {
 			return err

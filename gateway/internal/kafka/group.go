@@ -254,7 +254,7 @@ func (c *conn) memberOf(ctx context.Context, group, name string, instanceID *str
 		}
 		return m, nil
 	}
-	info, err := c.broker.describeGroup(ctx, group, 0)
+	info, err := c.broker.describeGroup(ctx, group, protocol.GroupsRestore)
 	if errors.Is(err, protocol.Denied) && name != "" {
 		return nil, kerr.RebalanceInProgress // the client joins with its ID, which needs only the right to read
 	} else if err != nil {

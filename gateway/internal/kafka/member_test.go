@@ -103,6 +103,28 @@ func TestGroupRemovesAMemberThatForgetsItsIDAfterARefusedCommit(t *testing.T) {
 	})
 }
 
+func TestGroupKnowsAMemberAfterItsGatewayAndItsCoordinatorFail(t *testing.T) {
+	for _, begin := range setups {
+		testenv.Run(t, func(t *testing.T) {
+			g := begin(t).team("billing", 1)
+			g.publish()
+			m := g.socket().ask(joinRequest(g.name, nil, "orders")).(*kmsg.JoinGroupResponse)
+			if g.gateways[0].kill(); g.cluster == nil {
+				g.broker.Restart(true)
+			} else {
+				coordinator := g.cluster.Leader("", 0)
+				coordinator.Kill()
+				g.cluster.Leader("", 0)
+				coordinator.Start()
+				g.cluster.Settle()
+			}
+			g.gateways[0].restart()
+			require.Equal(t, kerr.RebalanceInProgress, g.beatAs(m, nil))
+			require.NoError(t, g.commitAs(m, nil))
+		})
+	}
+}
+
 func TestGroupRefusesJoinsThatItCannotServe(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		g := start(t).team("billing", 1)

@@ -43,6 +43,11 @@ func (c *call) conceal(line *protocol.GroupSummary, members []protocol.GroupMemb
 }
 
 var _ = serve(protocol.OpGroupDescribe, func(c *call, m *protocol.GroupDescribe) (Reply, error) {
+	if c.flags&protocol.GroupsRestore != 0 {
+		if err := c.Groups.Restore(c.key); err != nil {
+			return nil, err
+		}
+	}
 	describe := c.Groups.Describe
 	if c.flags&protocol.GroupsComplete != 0 {
 		describe = c.Groups.DescribeComplete

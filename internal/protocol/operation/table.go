@@ -29,7 +29,7 @@ var Table = []Row{
 	{0x42, "GROUP_RELEASED", Connection, 0, Read, Group, NoName, Unaudited, Local, Never, "key group, GroupReleased", ""},
 	{0x43, "GROUP_LEAVE", Connection, 0, Read, Group, NoName, Unaudited, Local, Never, "key group, GroupReleased without items", ""},
 	{0x44, "GROUP_LIST", Service, 0b01, Describe, AnyGroup, NoName, Unaudited, Coordinator, Always, "TopicList of group names", "GroupListReply"},
-	{0x45, "GROUP_DESCRIBE", Service, 0b01, Describe, Group, NoName, Unaudited, Coordinator, Always, "key group, GroupDescribe", "GroupInfo"},
+	{0x45, "GROUP_DESCRIBE", Service, 0b11, Describe, Group, NoName, Unaudited, Coordinator, Always, "key group, GroupDescribe", "GroupInfo"},
 	{0x46, "GROUP_SUBSCRIBE", Connection, 0, Read, HandleTopic, ReadGroup, Unaudited, ByHandle, Never, "handle, GroupSubscribe", "SubscribeReply, then as SUBSCRIBE"},
 	{0x47, "GROUP_DELETE", Service, 0, Delete, Group, NoName, Destroys, Coordinator, Never, "key group without members", "GroupDeleted"},
 	{0x48, "OFFSET_DELETE", Service, 0, Read, Topic, DeleteGroup, Destroys, Coordinator, Never, "key topic that no member reads, Committed", "GroupDeleted"},
