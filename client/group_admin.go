@@ -2,9 +2,11 @@ package client
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"iter"
 
+	"github.com/millrace-mq/millrace/client/internal/wire"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -29,6 +31,21 @@ func (c *Client) Groups(ctx context.Context) iter.Seq2[protocol.GroupSummary, er
 			}
 		}
 	}
+}
+
+// GroupsIncomplete reports whether Groups and DescribeGroup may now omit groups or topics, because a partition's leader
+// does not answer. It asks once. A broker of release 0.2.0 or older returns protocol.Unsupported.
+func (c *Client) GroupsIncomplete(ctx context.Context) (bool, error) {
+	cn, err := c.link.Conn(ctx)
+	if err != nil {
+		return false, err
+	}
+	k, ask := wire.NewCall(), protocol.TopicList{Limit: 1}
+	k.Flags = protocol.GroupsComplete
+	if _, _, err = cn.Start(k, protocol.OpGroupList, 0, "", ask.AppendTo(nil)).Wait(ctx); errors.Is(err, protocol.NoQuorum) {
+		return true, nil
+	}
+	return false, err
 }
 
 // DescribeGroup returns a group's members, and its committed offset and lag in each partition. An unused

@@ -28,5 +28,10 @@ func TestTopicsLsMarksTopicsWithPartitionsWithoutALeader(t *testing.T) {
 		got := startOnMemnet(t.Context(), c.Others(dead)[0].Addr, nil, "topics", "ls", "--no-routing").wait()
 		require.Regexp(t, `single .* no-leader\ntriple .* ok\n`, got.stdout)
 		require.Contains(t, got.stderr, "records and bytes of single leave out 1 partition without a leader")
+
+		got = startOnMemnet(t.Context(), c.Others(dead)[0].Addr, nil, "groups", "ls", "--no-routing").wait()
+		require.Contains(t, got.stderr, "groups may be missing")
+		got = startOnMemnet(t.Context(), c.Others(dead)[0].Addr, nil, "groups", "show", "billing", "--no-routing").wait()
+		require.Contains(t, got.stderr, "was not found, but a partition's leader does not answer")
 	})
 }

@@ -94,6 +94,9 @@ func Look(ctx context.Context, cl *client.Client, name string) (protocol.GroupIn
 	if err != nil || len(info.Members)+len(info.Partitions) > 0 {
 		return info, err
 	}
+	if incomplete(ctx, cl) {
+		return info, &protocol.Error{Code: protocol.NoQuorum, Detail: fmt.Sprintf("group %q was not found, but a partition's leader does not answer", name)}
+	}
 	var names []string
 	for g, err := range cl.Groups(ctx) {
 		if err != nil {

@@ -207,3 +207,19 @@ func TestCreatingATopicOnFullDisksIsRefusedAtOnce(t *testing.T) {
 		require.Less(t, time.Since(began), time.Second)
 	})
 }
+
+func TestGroupsAreMarkedIncompleteWhileAPartitionHasNoLeader(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c := clustertest.Start(t)
+		_, err := c.Nodes[0].Broker.Create("single", protocol.TopicSettings{{ID: protocol.SettingReplicas, Value: 1}})
+		require.NoError(t, err)
+		c.Settle()
+		dead := c.Leader("single", 0)
+		a := serveWith(t, httpapi.Options{Serve: c.Others(dead)[0].Server.Serve})
+		a.do("GET /v1/groups/billing").problem(404, "UNKNOWN_SUBSCRIPTION", "billing")
+		dead.Kill()
+		testenv.Sleep(10 * time.Second)
+		a.ok("GET /v1/groups").has("incomplete", true)
+		a.do("GET /v1/groups/billing").problem(503, "NO_QUORUM", "leader")
+	})
+}

@@ -21,6 +21,7 @@ type group struct {
 	groupSummary
 	Members    []groupMember    `json:"members"`
 	Partitions []groupPartition `json:"partitions"`
+	Incomplete bool             `json:"incomplete,omitzero" doc:"Topics may be missing, because the leader of a partition does not answer."`
 }
 
 type groupMember struct {
@@ -74,10 +75,21 @@ func noGroup(name string) error {
 
 func getGroup(a admin, in *groupPath) (group, error) {
 	g, err := a.describeGroup(in.Group)
-	if err == nil && len(g.Members) == 0 && len(g.Partitions) == 0 {
-		err = noGroup(in.Group)
+	if err != nil {
+		return g, err
 	}
-	return g, err
+	switch g.Incomplete = a.groupsIncomplete(); {
+	case len(g.Members)+len(g.Partitions) > 0:
+		return g, nil
+	case g.Incomplete:
+		return g, refuse(http.StatusServiceUnavailable, protocol.NoQuorum, "group %q was not found, but a partition's leader does not answer", in.Group)
+	}
+	return g, noGroup(in.Group)
+}
+
+func (a admin) groupsIncomplete() bool {
+	yes, _ := a.GroupsIncomplete(a.ctx) // an older coordinator cannot tell
+	return yes
 }
 
 type listGroupsInput struct {
@@ -87,12 +99,13 @@ type listGroupsInput struct {
 }
 
 type groupList struct {
-	Groups []groupSummary `json:"groups"`
+	Groups     []groupSummary `json:"groups"`
+	Incomplete bool           `json:"incomplete,omitzero" doc:"Groups or their topics may be missing, because the leader of a partition does not answer."`
 	paged
 }
 
 func listGroups(a admin, in *listGroupsInput) (groupList, error) {
-	out := groupList{Groups: []groupSummary{}}
+	out := groupList{Groups: []groupSummary{}, Incomplete: a.groupsIncomplete()}
 	ask, reply := protocol.TopicList{After: in.After}, protocol.GroupListReply{More: true}
 	if in.Contains == "" && in.Topic == "" {
 		ask.Limit = in.Limit + 1 // one more tells whether the page is the last
