@@ -27,7 +27,8 @@ var (
 
 const usage = `millrace-gateway lets unmodified clients of other brokers use millrace.
 
-usage: millrace-gateway --addr BROKER --kafka ADDRESS [flags]
+usage: millrace-gateway [--addr BROKER] [--kafka ADDRESS] [--sqs ADDRESS] [flags]
+                                        serve at least one of the two protocols
        millrace-gateway dev [flags]     run a broker and its console in the same process
        millrace-gateway --version
 

@@ -2,6 +2,7 @@ package kafka
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -95,7 +96,7 @@ func (s *Server) serve(nc net.Conn) {
 	}
 	if err := context.Cause(c.ctx); !errors.Is(err, io.EOF) && !errors.Is(err, context.Canceled) && err != errIdle {
 		s.counters.failed.Add(1)
-		s.log.Info("closed a Kafka connection", "client", nc.RemoteAddr().String(), "client_id", c.clientID, "user", c.user, "error", strings.TrimPrefix(err.Error(), errLast.Error()+"\n"))
+		s.log.Info("closed a Kafka connection", "client", nc.RemoteAddr().String(), "client_id", c.clientID, "user", cmp.Or(c.user, c.sasl.user), "error", strings.TrimPrefix(err.Error(), errLast.Error()+"\n"))
 	}
 }
 

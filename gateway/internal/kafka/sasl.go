@@ -33,7 +33,8 @@ var (
 type login struct {
 	mechanism string    // empty before the handshake
 	bare      bool      // handshake version 0: the messages have only a size, and no header
-	failures  *failures // of the user that the first message named
+	user      string    // that the first message named
+	failures  *failures // of that user
 }
 
 // loggedIn reports whether the client may send requests other than those of a login.
@@ -199,7 +200,8 @@ type failures struct {
 
 // attempt refuses a user who has failed too often from the client's address.
 func (c *conn) attempt(user string) error {
-	f := c.server.failures.Get(applicant{c.from(), strings.Clone(user[:min(len(user), maxLoginName)])}, func(*failures, uint32) {})
+	c.sasl.user = strings.Clone(user[:min(len(user), maxLoginName)])
+	f := c.server.failures.Get(applicant{c.from(), c.sasl.user}, func(*failures, uint32) {})
 	c.sasl.failures = f
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -86,7 +86,7 @@ func startGuarded(t *testing.T, proxy bool) *guarded {
 		if proxy {
 			to.Dial = dialFrom(proxyAddr)
 		}
-		c.Broker = upstream.New(to)
+		c.Broker, c.Log = upstream.New(to), slog.New(slog.NewTextHandler(g, nil))
 	})
 	return g
 }
@@ -295,6 +295,7 @@ func TestSASLClientWithAWrongPasswordLocksNoOtherOut(t *testing.T) {
 		require.ErrorContains(t, corrected.Ping(t.Context()), "too many failed logins")
 		testenv.Sleep(failurePause)
 		require.NoError(t, corrected.Ping(t.Context()))
+		require.Regexp(t, `closed a Kafka connection.* user=ann .*too many failed logins`, e.logged())
 	})
 }
 

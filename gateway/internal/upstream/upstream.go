@@ -148,8 +148,14 @@ func (b *Broker) Connect(ctx context.Context, node string) (*Conn, error) {
 // unreachable wraps the cause as text, so that callers do not take a node's refusal for the answer to their request.
 // The code is that of a node that stops, which every listener reports to its clients as retriable.
 func unreachable(cause error) error {
-	return fmt.Errorf("%w: %w", ErrUnreachable, &protocol.Error{Code: protocol.ShuttingDown, Detail: cause.Error()})
+	return unreachableError{&protocol.Error{Code: protocol.ShuttingDown, Detail: cause.Error()}}
 }
+
+// unreachableError keeps the code out of its text, because the node may never have run.
+type unreachableError struct{ code *protocol.Error }
+
+func (e unreachableError) Error() string   { return ErrUnreachable.Error() + ": " + e.code.Detail }
+func (e unreachableError) Unwrap() []error { return []error{ErrUnreachable, e.code} }
 
 func (b *Broker) connect(ctx context.Context, addr string) (*Conn, error) {
 	transport, err := b.config.Dial(ctx, "tcp", addr)
