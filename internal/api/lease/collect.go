@@ -96,12 +96,30 @@ func (c *collector) collect(ctx context.Context, timer <-chan time.Time) error {
 				continue
 			}
 		}
-		arrived, err := c.inbox.Watch(ctx, timer, c.Stop, c.grown)
+		arrived, err := c.watch(ctx, timer)
 		if arrived == nil {
 			return err
 		}
 		c.take(arrived)
 	}
+}
+
+// watch waits for deliveries, and returns native.ErrGrown if the topic gains partitions. A broker in another process is
+// asked for their number periodically; the receives of a session share its answers.
+func (c *collector) watch(ctx context.Context, timer <-chan time.Time) ([]native.Delivery, error) {
+	for c.grown == nil {
+		interval, cancel := context.WithTimeout(ctx, growthInterval)
+		arrived, err := c.inbox.Wait(interval, timer, c.Stop)
+		if cancel(); err == nil || ctx.Err() != nil {
+			return arrived, err
+		}
+		interval, cancel = context.WithTimeout(ctx, growthInterval)
+		facts, err := c.session.Recent(interval, c.Queue.Topic, false) // the subscriptions report what is wrong with the topic
+		if cancel(); err == nil && int(facts.Partitions) > len(c.parts) {
+			return nil, native.ErrGrown
+		}
+	}
+	return c.inbox.Watch(ctx, timer, c.Stop, c.grown)
 }
 
 // begin learns the partitions and has enough of them report to choose among them.

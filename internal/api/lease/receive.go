@@ -23,6 +23,9 @@ import (
 // brokerTimeout is how long the broker has for one step of a receive.
 const brokerTimeout = 30 * time.Second
 
+// growthInterval is how often a waiting receive in a gateway looks for new partitions.
+const growthInterval = 2 * time.Second
+
 // slack is the share of a lease, as a divisor, that a receive may spend on other partitions, or let pass without
 // renewing the lease.
 const slack = 10
