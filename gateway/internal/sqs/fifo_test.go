@@ -3,7 +3,6 @@ package sqs_test
 import (
 	"fmt"
 	"testing"
-	"time"
 
 	sdk "github.com/aws/aws-sdk-go-v2/service/sqs"
 	"github.com/stretchr/testify/require"
@@ -34,20 +33,19 @@ func (e endpoint) set(q *string, name, value string) string {
 	return errorCode(e.SetQueueAttributes(e.t.Context(), &sdk.SetQueueAttributesInput{QueueUrl: q, Attributes: map[string]string{name: value}}))
 }
 
-func TestFIFOQueueKeepsOrderAndIDsWhenItsTopicGrows(t *testing.T) {
+func TestFIFOQueueOnlyDrainsOnceItsTopicHasGrown(t *testing.T) {
 	standalone(t, func(t *testing.T, e endpoint, c *client.Client) {
-		const groups = 4
 		q := e.create("jobs.fifo", map[string]string{"FifoQueue": "true"})
-		for g := range groups {
-			e.sendInGroup(q, fmt.Sprint(g), fmt.Sprint("first", g))
+		must(c.AlterTopic(t.Context(), "jobs.fifo", protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 4}}))
+		p := must(c.NewProducer())
+		for partition := range uint32(2) {
+			must(p.Send(t.Context(), client.Message{Topic: "jobs.fifo", Partition: client.Partition(partition), Key: fmt.Append(nil, partition), Value: []byte("one")}))
 		}
-		testenv.Sleep(10 * time.Minute) // a topic that remembers IDs cannot grow
-		must(c.AlterTopic(t.Context(), "jobs.fifo", protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 8}}))
-		for g := range groups {
-			e.sendInGroup(q, fmt.Sprint(g), "second")
-		}
-		require.Equal(t, "5 0 0", e.counts(q), "an ID counts in all groups")
-		require.Len(t, e.receive(q, 0), groups, "the second message waits for the first of its group")
+		_, err := e.SendMessage(t.Context(), &sdk.SendMessageInput{QueueUrl: q, MessageBody: new("two"), MessageGroupId: new("1"), MessageDeduplicationId: new("two")})
+		require.ErrorContains(t, err, "has 4 partitions")
+		list := e.receive(q, 0)
+		require.Len(t, list, 2)
+		require.NotEqual(t, list[0].Attributes["SequenceNumber"], list[1].Attributes["SequenceNumber"])
 	})
 }
 

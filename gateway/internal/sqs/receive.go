@@ -115,7 +115,7 @@ func (r *receiveResponse) systemAttributes(m *stored, leased lease.Message) name
 	add("MessageDeduplicationId", m.deduplicationID)
 	add(traceAttribute, m.trace)
 	if r.queue.fifo() {
-		add("SequenceNumber", sequenceNumber(leased.Receipt.Offset))
+		add("SequenceNumber", sequenceNumber(leased.Receipt.Partition, leased.Receipt.Offset))
 	}
 	if m.source != "" {
 		add("DeadLetterQueueSourceArn", r.arn(m.source))

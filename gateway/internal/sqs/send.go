@@ -175,6 +175,10 @@ func (x *exchange) send(in queueInput, entries []sendEntry) ([]outgoing, error) 
 	if err != nil {
 		return nil, err
 	}
+	if q.fifo() && q.topic.Partitions > 1 { // decision 145
+		return nil, unsupportedOperation.errorf("The topic %s has %d partitions, and a FIFO queue keeps order only with one. Receive its remaining messages, then delete the queue and create it again.",
+			q.name, q.topic.Partitions)
+	}
 	type run struct {
 		partition uint32
 		delayed   bool
@@ -191,9 +195,7 @@ func (x *exchange) send(in queueInput, entries []sendEntry) ([]outgoing, error) 
 			m.err = invalidParameter.errorf("The message and its headers have %d bytes, and the topic's max_message_bytes is %d.", size, q.topic.MaxMessage)
 			continue
 		}
-		if q.fifo() { // order and IDs hold within a partition, and the topic may have gained others
-			partition = 0
-		} else if m.key != nil {
+		if m.key != nil {
 			partition = protocol.PartitionOf(m.key, q.topic.Partitions)
 		}
 		at := slices.IndexFunc(runs, func(r run) bool { return r.partition == partition && r.delayed == (m.delay > 0) })
@@ -265,11 +267,13 @@ func (x *exchange) produce(ctx context.Context, q *queue, partition uint32, mess
 	if err == nil && q.fifo() {
 		for i, m := range messages {
 			position, _ := run.Next(endsFrame(i)) // a known ID is a success, even with another body
-			m.result.SequenceNumber = sequenceNumber(position)
+			m.result.SequenceNumber = sequenceNumber(partition, position)
 		}
 	}
 	return err
 }
 
-// sequenceNumber has 20 digits, so that it sorts the same as text and as a number.
-func sequenceNumber(position uint64) string { return fmt.Sprintf("1%019d", position) }
+// sequenceNumber has a fixed length in each partition, so that it sorts the same as text and as a number.
+func sequenceNumber(partition uint32, position uint64) string {
+	return fmt.Sprintf("%d%019d", partition+1, position)
+}
