@@ -33,6 +33,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/memnet"
 	"github.com/millrace-mq/millrace/internal/testenv/system"
+	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/scram"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -232,5 +233,22 @@ func TestNewTokenOfAKeyDoesNotFailItsWaitingReceives(t *testing.T) {
 		owner.send(q, "a")
 		require.Empty(t, <-received)
 		require.Equal(t, "0 1 0", owner.counts(q))
+	})
+}
+
+func TestRefusedCreateQueueLeavesNoTopic(t *testing.T) {
+	withAuthentication(t, func(t *testing.T, s authFixture) {
+		require.Equal(t, "403 AccessDenied", refusal(s.as("sender", secret).CreateQueue(t.Context(), &sdk.CreateQueueInput{QueueName: new("jobs")})))
+		_, err := s.admin.DescribeTopic(t.Context(), "jobs")
+		require.ErrorIs(t, err, protocol.UnknownTopic)
+	})
+}
+
+func TestProducerReadsAttributesWithDescribeOnTheGroup(t *testing.T) {
+	withAuthentication(t, func(t *testing.T, s authFixture) {
+		q, sender := s.as("owner", secret).create("jobs", nil), s.as("sender", secret)
+		require.Equal(t, "403 AccessDenied", refusal(sender.GetQueueAttributes(t.Context(), &sdk.GetQueueAttributesInput{QueueUrl: q})))
+		require.NoError(t, s.admin.PutRule(t.Context(), access.Rule{Name: "sender", Resource: access.ResourceGroup, Pattern: "sqs", Rights: access.RightsOf(protocol.RightDescribe)}))
+		require.Equal(t, "0 0 0", sender.counts(q))
 	})
 }

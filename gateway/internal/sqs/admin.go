@@ -53,6 +53,15 @@ func isMissing(err error) bool {
 	return errors.Is(err, protocol.UnknownTopic) || errors.Is(err, protocol.UnknownSubscription)
 }
 
+// checkRights refuses a user who may not create or change a queue's subscription, before the topic is touched. An empty
+// change of labels needs the same rights, and the broker checks them even if the queue is missing.
+func (x *exchange) checkRights(name string) error {
+	if err := x.label(name, nil, nil); errors.Is(err, protocol.Denied) {
+		return accessDenied.errorf("The user may not create or change this queue: %s", protocol.AsError(err).Text())
+	}
+	return nil
+}
+
 // checkTarget refuses a dead-letter queue that does not exist.
 func (x *exchange) checkTarget(c *queueChange) error {
 	if c.target == "" {
@@ -156,7 +165,7 @@ func (x *exchange) checkFIFO(name string) error {
 }
 
 func (x *exchange) makeQueue(name string, c *queueChange) error {
-	if err := x.checkTarget(c); err != nil {
+	if err := cmp.Or(x.checkRights(name), x.checkTarget(c)); err != nil {
 		return err
 	}
 	if err := x.makeTopic(name, c.topic); err != nil {
@@ -197,10 +206,30 @@ func (x *exchange) makeTopic(name string, given protocol.TopicSettings) error {
 	if window, _ := topic.Settings.Get(protocol.SettingIDWindow); isFIFO(name) && (len(topic.Partitions) > 1 || window == 0) {
 		return invalidParameter.errorf("The topic %s exists and cannot deduplicate: a FIFO queue needs one partition and an id_window.", name)
 	}
-	if slices.ContainsFunc(given, func(s protocol.Setting) bool { return !slices.Contains(topic.Settings, s) }) {
-		return x.ask(protocol.OpTopicAlter, 0, name, given, nil)
+	return x.setRetention(name, topic.Settings, given)
+}
+
+// setRetention changes a topic's ttl and retention, unless another reader would lose messages sooner.
+func (x *exchange) setRetention(name string, current, given protocol.TopicSettings) error {
+	differs, shortens := false, false
+	for _, s := range given {
+		old, _ := current.Get(s.ID) // 0 = unlimited
+		differs, shortens = differs || s.Value != old, shortens || old == 0 || s.Value < old
 	}
-	return nil
+	if !differs {
+		return nil
+	}
+	if shortens {
+		other, err := x.otherReader(name)
+		if err != nil {
+			return err
+		}
+		if other != "" {
+			return unsupportedOperation.errorf("The topic also has %s, which would lose messages sooner. Leave out MessageRetentionPeriod, or first run: millrace topics set %s ttl=%[3]ds retention=%[3]ds",
+				other, name, given[0].Value/1000)
+		}
+	}
+	return x.ask(protocol.OpTopicAlter, 0, name, given, nil)
 }
 
 // deleteQueue deletes the topic, unless another subscription or a consumer group would lose its messages.
@@ -211,10 +240,7 @@ func deleteQueue(x *exchange, in *queueInput) (none, error) {
 	}
 	other := ""
 	if err == nil {
-		other, err = x.otherSubscription(name)
-	}
-	if err == nil && other == "" {
-		other, err = x.consumerGroup(name)
+		other, err = x.otherReader(name)
 	}
 	if err != nil {
 		return none{}, err
@@ -225,6 +251,14 @@ func deleteQueue(x *exchange, in *queueInput) (none, error) {
 	defer x.changes.Add(1)
 	_, err = x.session.AskOnce(x.context(), protocol.OpTopicDelete, 0, name, nil)
 	return none{}, err
+}
+
+// otherReader describes a subscription or a consumer group that shares a topic with its queue, or returns "".
+func (x *exchange) otherReader(topic string) (string, error) {
+	if other, err := x.otherSubscription(topic); other != "" || err != nil {
+		return other, err
+	}
+	return x.consumerGroup(topic)
 }
 
 // otherSubscription describes a subscription of a topic that is no part of its queue, or returns "".

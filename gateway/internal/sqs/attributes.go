@@ -319,7 +319,10 @@ func setQueueAttributes(x *exchange, in *setAttributesInput) (none, error) {
 	}
 	defer x.changes.Add(1)
 	if len(c.topic) > 0 {
-		err = x.ask(protocol.OpTopicAlter, 0, name, c.topic, nil)
+		var topic protocol.TopicInfo
+		if err = cmp.Or(x.checkRights(name), x.ask(protocol.OpTopicDescribe, 0, name, nil, &topic)); err == nil {
+			err = x.setRetention(name, topic.Settings, c.topic)
+		}
 	}
 	if err == nil && len(c.spec.Settings) > 0 {
 		err = x.ask(protocol.OpSubscriptionCreate, protocol.SubscriptionAlter, name, &c.spec, nil)

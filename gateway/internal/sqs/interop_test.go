@@ -121,3 +121,35 @@ func TestSchemaRefusesOnlyTheEntriesThatViolateIt(t *testing.T) {
 		require.Equal(t, "1 0 1", e.counts(q))
 	})
 }
+
+func TestRetentionIsNotShortenedForOtherReaders(t *testing.T) {
+	standalone(t, func(t *testing.T, e endpoint, c *client.Client) {
+		const refused = "AWS.SimpleQueueService.UnsupportedOperation"
+		ctx := t.Context()
+		must(c.CreateSubscription(ctx, "jobs", protocol.SubscriptionSpec{Name: "audit"}, false))
+		before := must(c.DescribeTopic(ctx, "jobs")).Settings
+		require.Equal(t, refused, errorCode(e.CreateQueue(ctx, &sdk.CreateQueueInput{QueueName: new("jobs"), Attributes: map[string]string{"MessageRetentionPeriod": "60"}})))
+		q := e.create("jobs", nil)
+		require.Equal(t, refused, e.set(q, "MessageRetentionPeriod", "60"))
+		require.Equal(t, before, must(c.DescribeTopic(ctx, "jobs")).Settings)
+
+		require.NoError(t, c.DeleteSubscription(ctx, "jobs", "audit"))
+		require.Empty(t, e.set(q, "MessageRetentionPeriod", "120"))
+		require.NoError(t, c.CommitGroup(ctx, "readers", "jobs", map[uint32]uint64{0: 0}))
+		require.Equal(t, refused, e.set(q, "MessageRetentionPeriod", "60"))
+		require.Empty(t, e.set(q, "MessageRetentionPeriod", "180"))
+	})
+}
+
+func TestWaitingReceiveFindsAnAddedPartition(t *testing.T) {
+	standalone(t, func(t *testing.T, e endpoint, c *client.Client) {
+		q, received := e.create("jobs", nil), make(chan []types.Message)
+		go func() { received <- e.receive(q, 20) }()
+		testenv.Sleep(5 * time.Second)
+		must(c.AlterTopic(t.Context(), "jobs", protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 3}}))
+		must(must(c.NewProducer()).Send(t.Context(), client.Message{Topic: "jobs", Partition: client.Partition(2)}))
+		list := <-received
+		require.Len(t, list, 1)
+		require.Equal(t, new(""), list[0].Body, "a message without a value")
+	})
+}
