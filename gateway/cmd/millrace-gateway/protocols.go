@@ -57,7 +57,7 @@ func kafkaFlags(fs *flag.FlagSet) newServer {
 func sqsFlags(fs *flag.FlagSet) newServer {
 	var c sqs.Config
 	var connections int64
-	keys := fs.String("sqs-keys", "", "`FILE` with an access key ID, its secret and a millrace token on each line; without it, any signature is accepted")
+	keys := fs.String("sqs-keys", "", "`FILE` with an access key ID, its secret, and a millrace token or USER:PASSWORD on each line; without it, any signature is accepted")
 	hosts := fs.String("sqs-hosts", "", "comma-separated `LIST` of the names at which SQS clients reach this gateway, besides IP addresses and localhost")
 	cli.SizeVar(fs, &c.Memory, "sqs-memory", sqs.DefaultMemory, "`SIZE` of the bodies of all SQS requests and responses together")
 	cli.CountVar(fs, &connections, "sqs-connections", sqs.DefaultMaxConnections, "maximum `NUMBER` of SQS connections")

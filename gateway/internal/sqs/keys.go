@@ -29,7 +29,8 @@ type accessKey struct {
 	inflight atomic.Int64               // bytes that its requests have reserved
 }
 
-// LoadKeys reads a file with one key on each line: its ID, its secret and a millrace token, separated by white space.
+// LoadKeys reads a file with one key on each line: its ID, its secret, and a millrace token or USER:PASSWORD,
+// separated by white space.
 func LoadKeys(path string) (*Keys, error) {
 	k := &Keys{path: path}
 	k.byID.Store(&map[string]*accessKey{})
@@ -59,7 +60,7 @@ func (k *Keys) reload() (changed bool, err error) {
 		problem := ""
 		switch {
 		case len(fields) < 3 || len(fields) > 3 && fields[3][0] != '#':
-			problem = "write an access key ID, a secret and a token, separated by spaces"
+			problem = "write an access key ID, a secret, and a token or USER:PASSWORD, separated by spaces"
 		case !isToken(fields[0], maxToken, "-_."):
 			problem = "an access key ID has at most 128 letters, digits, hyphens, underscores and periods"
 		case len(fields[1]) < minSecret:
