@@ -141,6 +141,36 @@ func TestClientsOfSQSCelery(t *testing.T) {
 	c.await(20)
 }
 
+// createCeleryQueues creates Celery's default queue with a dead-letter queue.
+func (g sqsGateway) createCeleryQueues(t *testing.T, visibility, attempts string) {
+	admin := sdk.New(sdk.Options{BaseEndpoint: new("http://" + g.SQS), Region: "us-east-1", HTTPClient: &http.Client{Transport: &http.Transport{}},
+		Credentials: credentials.NewStaticCredentialsProvider(accessKey, accessSecret, "")})
+	for _, in := range []sdk.CreateQueueInput{{QueueName: new("dead")}, {QueueName: new("celery"), Attributes: map[string]string{"VisibilityTimeout": visibility,
+		"RedrivePolicy": `{"deadLetterTargetArn":"arn:aws:sqs:us-east-1:000000000000:dead","maxReceiveCount":` + attempts + `}`}}} {
+		_, err := admin.CreateQueue(t.Context(), &in)
+		require.NoError(t, err)
+	}
+}
+
+func TestClientsOfSQSCeleryFailedTaskIsFoundByIDAndName(t *testing.T) {
+	t.Parallel()
+	broker := startBroker(t, "--listen.api", anyPort)
+	g := startSQS(t, "--addr", broker.Client)
+	g.createCeleryQueues(t, "1", "1")
+	c := newCelery(t, g)
+	c.worker()
+	require.Zero(t, c.send(1).Wait(t))
+	found := func(query string) int {
+		var dead struct {
+			Letters []struct{} `json:"dead_letters"`
+		}
+		callAPI(t, broker.API, "/v1/topics/celery/dead-letters"+query, "", &dead)
+		return len(dead.Letters)
+	}
+	await(t, "the dead letter", func() bool { time.Sleep(200 * time.Millisecond); return found("") > 0 })
+	require.Equal(t, []int{1, 1, 0}, []int{found("?contains=task-0"), found("?contains=%22job%22"), found("?contains=task-1")})
+}
+
 // callAPI decodes the answer of the console's API. A body makes the request a POST.
 func callAPI(t *testing.T, addr, path, body string, answer any) {
 	t.Helper()
@@ -189,13 +219,7 @@ func TestCeleryLosesNoTaskWhenALeaderAndAWorkerAreKilled(t *testing.T) {
 		addrs, api = append(addrs, addr), n.API
 	}
 	g := startSQS(t, "--addr", strings.Join(addrs, ","))
-	admin := sdk.New(sdk.Options{BaseEndpoint: new("http://" + g.SQS), Region: "us-east-1", HTTPClient: &http.Client{Transport: &http.Transport{}},
-		Credentials: credentials.NewStaticCredentialsProvider(accessKey, accessSecret, "")})
-	for _, in := range []sdk.CreateQueueInput{{QueueName: new("dead")}, {QueueName: new("celery"), Attributes: map[string]string{"VisibilityTimeout": "15",
-		"RedrivePolicy": `{"deadLetterTargetArn":"arn:aws:sqs:us-east-1:000000000000:dead","maxReceiveCount":4}`}}} {
-		_, err := admin.CreateQueue(t.Context(), &in)
-		require.NoError(t, err)
-	}
+	g.createCeleryQueues(t, "15", "4")
 
 	c := newCelery(t, g)
 	sender, killWorker := c.send(tasks), c.worker()

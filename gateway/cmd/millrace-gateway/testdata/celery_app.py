@@ -1,11 +1,12 @@
-"""A Celery application that knows nothing of its broker but the URL. As a script, it sends the tasks 0 to N-1."""
+"""A Celery application with the settings of the manual. As a script, it sends the tasks 0 to N-1."""
 import os
 import sys
 
 from celery import Celery
 
 app = Celery("celery_app", broker=os.environ["BROKER_URL"])
-app.conf.update(task_acks_late=True, task_acks_on_failure_or_timeout=False)
+app.conf.update(task_acks_late=True, task_acks_on_failure_or_timeout=False,
+                broker_transport_options={"sqs_base64_encoding": False})
 
 
 @app.task(name="job", bind=True)
@@ -20,4 +21,4 @@ def job(self, n):
 
 if __name__ == "__main__":
     for n in range(int(sys.argv[1])):
-        job.apply_async((n,), countdown=2 if n % 10 == 2 else None)
+        job.apply_async((n,), task_id=f"task-{n}", countdown=2 if n % 10 == 2 else None)
