@@ -219,7 +219,7 @@ func TestGroupsAreMarkedIncompleteWhileAPartitionHasNoLeader(t *testing.T) {
 		a.do("GET /v1/groups/billing").problem(404, "UNKNOWN_SUBSCRIPTION", "billing")
 		dead.Kill()
 		testenv.Sleep(10 * time.Second)
-		a.ok("GET /v1/groups").has("incomplete", true)
+		a.ok("GET /v1/groups").has("incomplete", "true")
 		a.do("GET /v1/groups/billing").problem(503, "NO_QUORUM", "leader")
 	})
 }
