@@ -457,8 +457,8 @@ func (p *Producer) abort(topics []*topic, reason error) {
 		for _, l := range t.allPipelines() {
 			l.abort(reason)
 		}
-		t.reject(func(*waitingMessage) error {
-			return &DeliveryError{Topic: t.name, Reason: reason, Last: p.c.link.Trouble()}
+		t.reject(func(w *waitingMessage) error {
+			return &DeliveryError{Topic: t.name, Partition: w.partition(), Reason: reason, Last: p.c.link.Trouble()}
 		})
 	}
 	for p.pending[0].Load()+p.pending[1].Load() != 0 { // running callbacks, and messages that are being routed

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"errors"
 	"sync"
 	"sync/atomic"
@@ -58,6 +59,9 @@ func (w *waitingMessage) records() int {
 	}
 	return 1
 }
+
+// partition returns the explicit partition, or 0 if there is none.
+func (w *waitingMessage) partition() uint32 { return max(w.m.Partition.n, 1) - 1 }
 
 // pipeline returns the pipeline of partition n, and creates it on first use. It returns nil instead of creating one
 // after the topic was aborted.
@@ -248,7 +252,7 @@ func (t *topic) routeWaiting(w *waitingMessage, reply *protocol.OpenReply) {
 	switch {
 	case l == nil:
 		l = t.pipeline(0)
-		err = &DeliveryError{Topic: t.name, Reason: ErrClosed}
+		err = &DeliveryError{Topic: t.name, Partition: n, Reason: ErrClosed}
 	case reply.MaxMessage != 0 && w.m.size() > int(reply.MaxMessage):
 		err = tooLarge(w.m.size(), reply.MaxMessage)
 	default:
@@ -274,7 +278,7 @@ func (t *topic) tick(now int64) (next int64) {
 	due, last := now-int64(t.p.cfg.timeout), t.lastError()
 	t.reject(func(w *waitingMessage) error {
 		if w.created <= due {
-			return &DeliveryError{Topic: t.name, Reason: wire.ErrDeadline, Last: last}
+			return &DeliveryError{Topic: t.name, Partition: w.partition(), Reason: wire.ErrDeadline, Last: last}
 		}
 		next = sooner(next, w.created+int64(t.p.cfg.timeout))
 		return nil
@@ -315,7 +319,7 @@ func (t *topic) reject(verdict func(*waitingMessage) error) {
 	t.mu.Unlock()
 	for i := range failures {
 		f := &failures[i]
-		if l := t.pipeline(0); l != nil { // probe created it
+		if l := cmp.Or(t.pipeline(f.w.partition()), t.pipeline(0)); l != nil { // probe created pipeline 0
 			l.reject(&f.w, f.err)
 		}
 	}

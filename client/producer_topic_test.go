@@ -114,11 +114,14 @@ func TestProducerReportsEveryRecordOfAWaitingBatchAtClose(t *testing.T) {
 		require.NoError(t, errors.Join(b.Add(nil, []byte("a")), b.Add(nil, []byte("b"))))
 		require.NoError(t, p.Async(message("first"), nil))
 		require.NoError(t, p.AsyncBatch("t", 0, &b, nil))
+		var failed *client.DeliveryError
+		require.NoError(t, p.Async(client.Message{Topic: "t", Partition: client.Partition(5)}, func(_ client.Ack, err error) { assert.ErrorAs(t, err, &failed) }))
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
 		var undelivered *client.UndeliveredError
 		require.ErrorAs(t, p.Close(ctx), &undelivered)
-		require.Equal(t, 3, undelivered.NotSent)
+		require.Equal(t, 4, undelivered.NotSent)
+		require.EqualValues(t, 5, failed.Partition)
 		records, bytes := p.Buffered()
 		require.Zero(t, records+bytes)
 	})
