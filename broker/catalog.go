@@ -328,11 +328,18 @@ func randomID() uint64 {
 // openNew opens the logs of new partitions, all or none, and counts them.
 func (b standalone) openNew(parts []*Partition, s *Settings) error {
 	err := each(parts, func(p *Partition) error { return p.open(b.store, s) })
-	if err == nil && b.InMemory() > 0 && b.store.Full() { // nobody can free memory by other means once the reserve is gone
+	inMemory := b.InMemory() > 0
+	if err == nil && inMemory && len(parts) > 0 && b.store.Full() { // nobody can free memory by other means once the reserve is gone
 		err = &protocol.Error{Code: protocol.NoSpace, Detail: "the broker's memory has no room for more partitions", Hint: "trim or remove a topic, or restart with a larger storage.in_memory, which loses all data"}
 	}
 	if err != nil {
-		return errors.Join(err, each(parts, func(p *Partition) error { return p.core.Close(ErrDeleted) }))
+		return errors.Join(err, each(parts, func(p *Partition) error {
+			err := p.core.Close(ErrDeleted)
+			if inMemory { // on a disk, the next attempt reuses the empty logs
+				err = errors.Join(err, b.store.FS().RemoveAll(p.dir))
+			}
+			return err
+		}))
 	}
 	b.counts.partitions.Add(int64(len(parts)))
 	return nil

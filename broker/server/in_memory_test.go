@@ -53,6 +53,16 @@ func TestInMemoryTopicsLeaveTheReserve(t *testing.T) {
 		require.NoError(t, err)
 		require.Greater(t, free, uint64(size/8))
 
+		_, err = c.AlterTopic(t.Context(), "t", protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 20}})
+		require.ErrorIs(t, err, protocol.NoSpace)
+		left, _, err := disk.Space()
+		require.NoError(t, err)
+		require.Equal(t, free, left, "the refused partitions are removed")
+		_, err = p.Send(t.Context(), client.Message{Topic: "t", Value: make([]byte, 100_000)})
+		require.ErrorContains(t, err, "NO_SPACE")
+		_, err = c.AlterTopic(t.Context(), "t", protocol.TopicSettings{{ID: protocol.SettingRetentionBytes, Value: 1 << 30}})
+		require.NoError(t, err, "settings can be changed when the memory is full")
+
 		_, err = c.TrimTopic(t.Context(), "t", 0, protocol.End, false)
 		require.NoError(t, err)
 		_, err = c.CreateTopic(t.Context(), "later", nil, false)
