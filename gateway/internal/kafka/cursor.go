@@ -1,7 +1,6 @@
 package kafka
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -24,9 +23,6 @@ type cursor struct {
 	sub       *native.Subscription // nil before it starts, and if it could not
 	used      time.Time
 	request   uint64 // the number of the last Fetch that named it
-
-	topicID     uint64    // of the topic that next refers to; 0 = unknown
-	pausedUntil time.Time // it does not subscribe before then
 
 	next     uint64 // the offset after the last response
 	received uint64 // the offset after the queue
@@ -63,22 +59,7 @@ func (cur *cursor) stop() {
 	native.UnsubscribeAll([]*native.Subscription{cur.sub})
 	cur.partition.Close()
 	cur.discard()
-	*cur = cursor{name: cur.name, used: cur.used, request: cur.request, next: cur.next, end: cur.end,
-		topicID: cur.topicID, pausedUntil: cur.pausedUntil}
-}
-
-// paused takes the current id of the cursor's topic, or 0, and reports whether the cursor must not subscribe yet. If the
-// topic was created again, an offset other than 0 belongs to the old one, and a member of a group is about to give it up.
-func (cur *cursor) paused(topicID uint64, now time.Time) bool {
-	if topicID != 0 && cur.topicID != 0 && topicID != cur.topicID {
-		cur.pausedUntil = now.Add(recreatedPause)
-	}
-	if cur.topicID = cmp.Or(topicID, cur.topicID); cur.next == 0 || !now.Before(cur.pausedUntil) {
-		cur.pausedUntil = time.Time{}
-		return false
-	}
-	cur.received, cur.end = cur.next, cur.next
-	return true
+	*cur = cursor{name: cur.name, used: cur.used, request: cur.request, next: cur.next, end: cur.end}
 }
 
 func (cur *cursor) discard() {

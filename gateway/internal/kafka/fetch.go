@@ -21,7 +21,6 @@ const (
 	cursorIdle       = 10 * time.Second // how long a cursor is kept without a Fetch that names it
 	startAge         = 30 * time.Second // how old the log start offset of a response may be
 	subscribeTimeout = 5 * time.Second  // how long a partition without a leader holds up a Fetch
-	recreatedPause   = 10 * time.Second // how long offsets of a deleted topic read nothing of its successor; several heartbeats
 )
 
 // consumer is the reading state of a connection: a cursor for each partition, and the frames that arrived for them.
@@ -70,6 +69,12 @@ func (k *consumer) dropAll() {
 func (k *consumer) stop(cur *cursor) {
 	delete(k.bySub, cur.sub)
 	cur.stop()
+}
+
+// drop stops a cursor and forgets it.
+func (k *consumer) drop(cur *cursor) {
+	k.stop(cur)
+	delete(k.cursors, cur.name)
 }
 
 // accept passes deliveries to their cursors.
@@ -143,8 +148,7 @@ func (k *consumer) position(q *kmsg.FetchRequest) (cursors []*cursor, err error)
 func (k *consumer) dropOmitted(all bool) {
 	for _, cur := range k.cursors {
 		if cur.request != k.fetches && (all || time.Since(cur.used) > cursorIdle) {
-			k.stop(cur)
-			delete(k.cursors, cur.name)
+			k.drop(cur)
 		}
 	}
 }
@@ -213,11 +217,10 @@ func (c *conn) subscribe(ctx context.Context, cursors []*cursor) error {
 	patience := c.patience(ctx, int32(subscribeTimeout.Milliseconds()))
 	ctx, cancel := context.WithTimeout(c.ctx, requestTimeout)
 	defer cancel()
-	ids := c.broker.topicIDs(ctx, due)
 	native.InParallel(len(due), 1, func(i int) {
 		if cur := due[i]; cur.sub != nil {
 			cur.partition.Refresh(ctx)
-		} else if !cur.paused(ids[cur.name.topic], time.Now()) {
+		} else {
 			cur.err = patience.repeat(func() error { return cur.subscribe(ctx, c.broker, k.inbox) })
 		}
 	})
@@ -227,21 +230,6 @@ func (c *conn) subscribe(ctx context.Context, cursors []*cursor) error {
 		}
 	}
 	return nil
-}
-
-// topicIDs returns the ids of the topics to which cursors are about to subscribe, as far as the broker tells them at once.
-func (b *broker) topicIDs(ctx context.Context, cursors []*cursor) map[string]uint64 {
-	ctx, cancel := context.WithTimeout(ctx, leaderTimeout)
-	defer cancel()
-	ids := map[string]uint64{}
-	for _, cur := range cursors {
-		if _, asked := ids[cur.name.topic]; !asked && cur.sub == nil && checkTopic(cur.name.topic) == nil {
-			var info protocol.TopicInfo
-			_ = b.ask(ctx, protocol.OpTopicDescribe, protocol.DescribeIdentity, cur.name.topic, nil, &info) // the subscription reports an error
-			ids[cur.name.topic] = info.ID
-		}
-	}
-	return ids
 }
 
 // grant renews the credit of the cursors. Those that are behind take turns at the window, because each delivery has at
@@ -310,9 +298,9 @@ func (c *conn) fill(q *kmsg.FetchRequest, r *kmsg.FetchResponse, cursors []*curs
 	return nil
 }
 
-// refuseFetch reports the error of a cursor, and stops the cursor. A Fetch response has no room for the error's text.
+// refuseFetch reports the error of a cursor, and drops the cursor. A Fetch response has no room for the error's text.
 func (c *conn) refuseFetch(cur *cursor, res *kmsg.FetchResponseTopicPartition) {
-	defer c.consumer.stop(cur)
+	defer c.consumer.drop(cur)
 	res.ErrorCode, res.HighWatermark, res.LastStableOffset, res.LogStartOffset = readErrorCode(cur.err), -1, -1, -1
 	switch e := protocol.AsError(cur.err); {
 	case e.Code == protocol.OffsetOutOfRange:

@@ -323,11 +323,6 @@ func TestFetchReportsADeletedTopicAndReadsItsSuccessor(t *testing.T) {
 			require.Equal(t, kerr.UnknownTopicOrPartition, s.fetch(fetchFrom(2)).Err)
 			e.createTopic("orders", 1)
 			e.publish(client.Message{Value: []byte("new")})
-			require.NoError(t, s.fetch(fetchFrom(2)).Err, "a member would reset its offset, and read again after its rebalance")
-			for range 2 { // without becoming idle
-				testenv.Sleep(recreatedPause / 2)
-				s.fetch(fetchFrom(2))
-			}
 			require.Equal(t, kerr.OffsetOutOfRange, s.fetch(fetchFrom(2)).Err)
 			require.Equal(t, []string{"new"}, valuesOf(s.fetch(fetchFrom(0)).Records))
 		})

@@ -278,7 +278,7 @@ func TestGroupFollowsATopicThatGrowsOrIsCreatedAgain(t *testing.T) {
 		for range 3 {
 			g.publish()
 		}
-		g.flow()
+		g.awaitAll() // until its next heartbeat a member reads the new topic at its old offsets, so some come twice
 	})
 }
 
