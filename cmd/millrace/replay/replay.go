@@ -123,7 +123,7 @@ func run(ctx context.Context, c *cli.Call, cl *client.Client, l *verb.Link, o *o
 		r.facts.Doubled += s.Doubled
 	}
 	if errors.Is(err, protocol.SchemaViolation) {
-		err = fmt.Errorf("the replay is incomplete: %w; repeat the command with --resume --skip-invalid to leave out such messages, or change the schema of %s and repeat it with --resume", err, o.into)
+		err = fmt.Errorf("the replay is incomplete: %w; repeat the command with --resume --skip-invalid to leave out such messages", err)
 	} else if err != nil && !o.dry {
 		err = fmt.Errorf("the replay is incomplete; repeat the command with --resume to continue: %w", err)
 	}
