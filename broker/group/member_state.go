@@ -8,7 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// memberState is somebody who owns partitions or waits for some.
+// memberState is a group member that owns partitions or waits for an assignment.
 type memberState struct {
 	id         uint64
 	instance   string // empty = it does not come back under another id

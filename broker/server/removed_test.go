@@ -45,8 +45,8 @@ func letters(offset uint64) string {
 	return strings.Repeat(string(rune('a'+offset)), size)
 }
 
-// TestRetentionDuringASendLeavesTheMessageWhole: whoever is sent a message gets all of its bytes, and what
-// follows them is a frame, whatever happened to the files meanwhile.
+// TestRetentionDuringASendLeavesTheMessageWhole: a subscriber receives the whole message and then a valid
+// frame, even if retention removes the segment during the send.
 func TestRetentionDuringASendLeavesTheMessageWhole(t *testing.T) {
 	t.Run("stream", func(t *testing.T) {
 		onEachNetwork(t, func(t *testing.T) {
