@@ -22,7 +22,7 @@ func TestEverySentinelHasAWireCode(t *testing.T) {
 		"broker.ErrTopicExists": ErrTopicExists, "broker.ErrUnknownPartition": ErrUnknownPartition,
 		"broker.ErrFewerPartitions": ErrFewerPartitions, "broker.ErrDamagedTopic": ErrDamagedTopic,
 		"broker.ErrUnavailable": ErrUnavailable, "broker.ErrCommitBeyondEnd": ErrCommitBeyondEnd,
-		"storage.ErrClosed": storage.ErrClosed, "storage.ErrFailed": storage.ErrFailed, "storage.ErrNoSpace": storage.ErrNoSpace,
+		"storage.ErrClosed": storage.ErrClosed, "storage.ErrFailed": storage.ErrFailed, "storage.ErrNoSpace": storage.ErrNoSpace, "storage.ErrNoMemory": storage.ErrNoMemory,
 		"storage.ErrRefused": storage.ErrRefused, "storage.ErrReadOnly": storage.ErrReadOnly, "storage.ErrNewer": storage.ErrNewer, "storage.ErrNoFrame": storage.ErrNoFrame, "storage.ErrBusy": storage.ErrBusy,
 	}
 	for pkg, path := range map[string]string{"broker": "errors.go", "storage": "../storage/errors.go"} {

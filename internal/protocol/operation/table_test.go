@@ -56,7 +56,7 @@ func TestFlagsAreThoseOfPackageProtocol(t *testing.T) {
 		protocol.OpOffsets:           protocol.OffsetsHistory, protocol.OpCommit: protocol.CommitMonotonic, protocol.OpTopicTrim: protocol.CleanupPreview,
 		protocol.OpTopicCompact: protocol.CleanupPreview, protocol.OpSubscriptionCreate: protocol.SubscriptionIfMissing | protocol.SubscriptionAlter,
 		protocol.OpCronPut: protocol.CronOwner, protocol.OpCronList: protocol.CronOwner, protocol.OpCronPause: protocol.CronOwner,
-		protocol.OpGroupList: protocol.GroupsComplete, protocol.OpGroupDescribe: protocol.GroupsComplete,
+		protocol.OpGroupList: protocol.GroupsComplete, protocol.OpGroupDescribe: protocol.GroupsComplete | protocol.GroupsRestore,
 	}
 	for _, row := range operation.Table {
 		require.Equal(t, flags[protocol.Opcode(row.Opcode)], row.Flags, row.Name)
