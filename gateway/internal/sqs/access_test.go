@@ -21,6 +21,7 @@ import (
 	sdk "github.com/aws/aws-sdk-go-v2/service/sqs"
 	"github.com/aws/aws-sdk-go-v2/service/sqs/types"
 	smithyhttp "github.com/aws/smithy-go/transport/http"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/auth"
@@ -244,11 +245,49 @@ func TestRefusedCreateQueueLeavesNoTopic(t *testing.T) {
 	})
 }
 
+func TestRefusedRedrivePolicyChangesNothing(t *testing.T) {
+	withAuthentication(t, func(t *testing.T, s authFixture) {
+		ctx, owner, worker := t.Context(), s.as("owner", secret), s.as("worker", secret)
+		allow := func(topic string, rights ...protocol.Right) {
+			require.NoError(t, s.admin.PutRule(ctx, access.Rule{Name: "worker", Resource: access.ResourceTopic, Pattern: topic, Rights: access.RightsOf(rights...)}))
+		}
+		owner.create("dead", nil)
+		q := owner.create("old", nil)
+		allow("new", protocol.RightCreate)
+		allow("old", protocol.RightAlter)
+		attributes := map[string]string{"MessageRetentionPeriod": "60", "RedrivePolicy": `{"deadLetterTargetArn":"arn:aws:sqs:eu-west-1:000000000000:dead"}`}
+		create, set := &sdk.CreateQueueInput{QueueName: new("new"), Attributes: attributes}, &sdk.SetQueueAttributesInput{QueueUrl: q, Attributes: attributes}
+		before := owner.attributes(q)
+
+		require.Equal(t, "403 AccessDenied", refusal(worker.CreateQueue(ctx, create)))
+		_, err := s.admin.DescribeTopic(ctx, "new")
+		assert.ErrorIs(t, err, protocol.UnknownTopic)
+		require.Equal(t, "403 AccessDenied", refusal(worker.SetQueueAttributes(ctx, set)))
+		require.Equal(t, before, owner.attributes(q))
+
+		allow("dead", protocol.RightWrite)
+		must(worker.SetQueueAttributes(ctx, set))
+		require.Equal(t, "345600", worker.attributes(worker.create("new", map[string]string{"RedrivePolicy": attributes["RedrivePolicy"]}))["MessageRetentionPeriod"])
+		require.Len(t, must(owner.ListDeadLetterSourceQueues(ctx, &sdk.ListDeadLetterSourceQueuesInput{QueueUrl: new("/dead")})).QueueUrls, 2)
+	})
+}
+
 func TestProducerReadsAttributesWithDescribeOnTheGroup(t *testing.T) {
 	withAuthentication(t, func(t *testing.T, s authFixture) {
 		q, sender := s.as("owner", secret).create("jobs", nil), s.as("sender", secret)
 		require.Equal(t, "403 AccessDenied", refusal(sender.GetQueueAttributes(t.Context(), &sdk.GetQueueAttributesInput{QueueUrl: q})))
 		require.NoError(t, s.admin.PutRule(t.Context(), access.Rule{Name: "sender", Resource: access.ResourceGroup, Pattern: "sqs", Rights: access.RightsOf(protocol.RightDescribe)}))
 		require.Equal(t, "0 0 0", sender.counts(q))
+	})
+}
+
+func TestOnlyAShorterRetentionNeedsTheRightToDescribeGroups(t *testing.T) {
+	withAuthentication(t, func(t *testing.T, s authFixture) {
+		must(s.admin.CreateTopic(t.Context(), "jobs", nil, false)) // a retention of 7 days, and no ttl
+		q, sender := s.as("owner", secret).create("jobs", nil), s.as("sender", secret)
+		require.NoError(t, s.admin.PutRule(t.Context(), access.Rule{Name: "sender", Resource: access.ResourceTopic, Pattern: "jobs", Rights: access.RightsOf(protocol.RightRead, protocol.RightAlter)}))
+		require.NoError(t, s.admin.PutRule(t.Context(), access.Rule{Name: "sender", Resource: access.ResourceGroup, Pattern: "sqs", Rights: access.RightsOf(protocol.RightCreate)}))
+		require.Equal(t, "AccessDenied", sender.set(q, "MessageRetentionPeriod", "60"))
+		require.Empty(t, sender.set(q, "MessageRetentionPeriod", "700000"))
 	})
 }

@@ -14,6 +14,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/api/lease"
 	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -53,13 +54,34 @@ func isMissing(err error) bool {
 	return errors.Is(err, protocol.UnknownTopic) || errors.Is(err, protocol.UnknownSubscription)
 }
 
-// checkRights refuses a user who may not create or change a queue's subscription, before the topic is touched. An empty
-// change of labels needs the same rights, and the broker checks them even if the queue is missing.
-func (x *exchange) checkRights(name string) error {
-	if err := x.label(name, nil, nil); errors.Is(err, protocol.Denied) {
+// checkRights refuses a change of a queue's subscription that the user may not make, before the topic is touched. The
+// broker has no dry run, but it checks the rights first, even if the queue is missing. So this sends an empty change of
+// labels, and for the dead-letter topic a subscription of an invalid kind.
+func (x *exchange) checkRights(name string, c *queueChange) error {
+	err := x.label(name, nil, nil)
+	if isMissing(err) {
+		err = nil
+	}
+	if err == nil && c.spec.DeadLetter != "" {
+		invalid := &protocol.SubscriptionSpec{Name: subscription, DeadLetter: c.spec.DeadLetter, Kind: math.MaxUint8}
+		if err = x.ask(protocol.OpSubscriptionCreate, protocol.SubscriptionIfMissing, name, invalid, nil); errors.Is(err, protocol.BadRequest) {
+			err = nil
+		}
+	}
+	if errors.Is(err, protocol.Denied) {
 		return accessDenied.errorf("The user may not create or change this queue: %s", protocol.AsError(err).Text())
 	}
-	return nil
+	return err
+}
+
+// checkUpgraded returns protocol.Unsupported while a node runs 0.2.0. A cluster then refuses SCHEDULE_PEEK before it
+// looks for the topic and the partition.
+func (x *exchange) checkUpgraded(name string) error {
+	err := x.ask(protocol.OpSchedulePeek, 0, name, &jobwire.DelayedPeek{Partition: protocol.MaxPartitions}, nil)
+	if isMissing(err) || errors.Is(err, protocol.UnknownPartition) {
+		return nil
+	}
+	return err
 }
 
 // checkTarget refuses a dead-letter queue that does not exist.
@@ -109,7 +131,8 @@ func createQueue(x *exchange, in *createInput) (out urlResult, err error) {
 	}
 	c, err := x.parseAttributes(name, in.Attributes)
 	if err == nil {
-		err = cmp.Or(c.set(name, fifoQueue.name, cmp.Or(in.Attributes[fifoQueue.name], "false")), in.Tags.addTo(c.labels))
+		c.labels[readyLabel] = "true"
+		err = cmp.Or(c.set(name, fifoQueue.name, cmp.Or(in.Attributes[fifoQueue.name], "false")), in.Tags.addTo(c.labels), c.labels.Check())
 	}
 	if err != nil {
 		return out, err
@@ -129,7 +152,6 @@ func createQueue(x *exchange, in *createInput) (out urlResult, err error) {
 		}
 	}
 	if err == nil && !labeled {
-		c.labels[readyLabel] = "true"
 		err = x.label(name, nil, c.labels)
 	}
 	return urlResult{x.queueURL(name)}, err
@@ -165,7 +187,7 @@ func (x *exchange) checkFIFO(name string) error {
 }
 
 func (x *exchange) makeQueue(name string, c *queueChange) error {
-	if err := cmp.Or(x.checkRights(name), x.checkTarget(c)); err != nil {
+	if err := cmp.Or(x.checkTarget(c), x.checkRights(name, c), x.checkUpgraded(name)); err != nil {
 		return err
 	}
 	if err := x.makeTopic(name, c.topic); err != nil {
@@ -209,27 +231,33 @@ func (x *exchange) makeTopic(name string, given protocol.TopicSettings) error {
 	return x.setRetention(name, topic.Settings, given)
 }
 
-// setRetention changes a topic's ttl and retention, unless another reader would lose messages sooner.
+// setRetention changes a topic's ttl and retention. If the topic has another reader it only raises them, and refuses a
+// period that is shorter than the queue's.
 func (x *exchange) setRetention(name string, current, given protocol.TopicSettings) error {
-	differs, shortens := false, false
+	var raised, lowered protocol.TopicSettings
 	for _, s := range given {
-		old, _ := current.Get(s.ID) // 0 = unlimited
-		differs, shortens = differs || s.Value != old, shortens || old == 0 || s.Value < old
-	}
-	if !differs {
-		return nil
-	}
-	if shortens {
-		other, err := x.otherReader(name)
-		if err != nil {
-			return err
+		if old, _ := current.Get(s.ID); old == 0 || s.Value < old { // 0 = unlimited
+			lowered = append(lowered, s)
+		} else if s.Value > old {
+			raised = append(raised, s)
 		}
-		if other != "" {
+	}
+	if len(lowered) > 0 {
+		other, err := x.otherReader(name)
+		switch shorter := given[0].Value < retentionOf(current); {
+		case !shorter && (other != "" || errors.Is(err, protocol.Denied)):
+			lowered = nil
+		case err != nil:
+			return err
+		case other != "":
 			return unsupportedOperation.errorf("The topic also has %s, which would lose messages sooner. Leave out MessageRetentionPeriod, or first run: millrace topics set %s ttl=%[3]ds retention=%[3]ds",
 				other, name, given[0].Value/1000)
 		}
 	}
-	return x.ask(protocol.OpTopicAlter, 0, name, given, nil)
+	if changed := append(raised, lowered...); len(changed) > 0 {
+		return x.ask(protocol.OpTopicAlter, 0, name, changed, nil)
+	}
+	return nil
 }
 
 // deleteQueue deletes the topic, unless another subscription or a consumer group would lose its messages.
@@ -237,6 +265,14 @@ func deleteQueue(x *exchange, in *queueInput) (none, error) {
 	name, err := x.queueName(*in)
 	if err == nil {
 		_, err = x.labelsOf(name)
+	}
+	if err == nil {
+		// A coordinator of 0.2.0 ignores GroupsComplete. Keeping the topic would deliver its messages again to the next
+		// queue of this name.
+		if err = x.checkUpgraded(name); errors.Is(err, protocol.Unsupported) {
+			err = unsupportedOperation.errorf("The topic's consumer groups cannot be checked: %s. Repeat this after the upgrade or, if nothing else reads the topic, run: millrace topics rm %s",
+				protocol.AsError(err).Detail, name)
+		}
 	}
 	other := ""
 	if err == nil {

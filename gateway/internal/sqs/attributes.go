@@ -144,6 +144,13 @@ func retentionSettings(seconds int) protocol.TopicSettings {
 	return protocol.TopicSettings{{ID: protocol.SettingTTL, Value: uint64(seconds) * 1000}, {ID: protocol.SettingRetention, Value: uint64(seconds) * 1000}}
 }
 
+// retentionOf returns the MessageRetentionPeriod of a topic, in milliseconds.
+func retentionOf(settings protocol.TopicSettings) uint64 {
+	ttl, _ := settings.Get(protocol.SettingTTL)
+	retention, _ := settings.Get(protocol.SettingRetention)
+	return cmp.Or(ttl, retention, maxRetentionSeconds*1000) / 1000 * 1000 // SQS reports whole seconds
+}
+
 // parseRedrivePolicy returns zero values for an empty policy, which removes the dead-letter queue.
 func parseRedrivePolicy(queue, text string) (target string, attempts uint64, err error) {
 	if text == "" {
@@ -199,8 +206,6 @@ func (x *exchange) describe(name string) (all named[string], partitions int, err
 	if err := x.ask(protocol.OpSubscriptionShow, 0, name, &protocol.SubscriptionName{Name: subscription}, &sub); err != nil {
 		return nil, 0, err
 	}
-	ttl, _ := topic.Settings.Get(protocol.SettingTTL)
-	retention, _ := topic.Settings.Get(protocol.SettingRetention)
 	text := func(n uint64) string { return strconv.FormatUint(n, 10) }
 	created := text(stored.Created / uint64(time.Second))
 	all = named[string]{
@@ -211,7 +216,7 @@ func (x *exchange) describe(name string) (all named[string], partitions int, err
 		"ApproximateNumberOfMessagesNotVisible": text(sub.Counts.Leased + sub.Counts.Retrying),
 		"SqsManagedSseEnabled":                  "false",
 		visibilityTimeout.name:                  text(sub.Spec.Settings.Get(protocol.SettingVisibility) / 1000),
-		retentionPeriod.name:                    text(cmp.Or(ttl, retention, maxRetentionSeconds*1000) / 1000),
+		retentionPeriod.name:                    text(retentionOf(topic.Settings) / 1000),
 	}
 	if policy := x.formatRedrivePolicy(deadLetterTarget(name, &sub.Spec)); policy != "" {
 		all[redrivePolicy] = policy
@@ -312,15 +317,19 @@ func setQueueAttributes(x *exchange, in *setAttributesInput) (none, error) {
 		stored, err = x.labelsOf(name) // altering a missing subscription would create it
 	}
 	if err == nil {
-		err = x.checkDelay(&queue{name: name, labels: stored.Labels}, c)
+		c.labels[modifiedLabel] = strconv.FormatInt(time.Now().Unix(), 10)
+		after := labels.Set{}
+		maps.Copy(after, stored.Labels)
+		maps.Copy(after, c.labels)
+		err = cmp.Or(after.Check(), x.checkDelay(&queue{name: name, labels: stored.Labels}, c), x.checkRights(name, c))
 	}
 	if err != nil {
 		return none{}, err
 	}
 	defer x.changes.Add(1)
-	if len(c.topic) > 0 {
+	if len(c.topic) > 0 { // first, because only this step can still be refused
 		var topic protocol.TopicInfo
-		if err = cmp.Or(x.checkRights(name), x.ask(protocol.OpTopicDescribe, 0, name, nil, &topic)); err == nil {
+		if err = x.ask(protocol.OpTopicDescribe, 0, name, nil, &topic); err == nil {
 			err = x.setRetention(name, topic.Settings, c.topic)
 		}
 	}
@@ -330,6 +339,5 @@ func setQueueAttributes(x *exchange, in *setAttributesInput) (none, error) {
 	if err != nil {
 		return none{}, err
 	}
-	c.labels[modifiedLabel] = strconv.FormatInt(time.Now().Unix(), 10)
 	return none{}, x.label(name, nil, c.labels)
 }

@@ -233,12 +233,22 @@ func TestTagsAndQueuesWaitUntilEveryNodeIsUpgraded(t *testing.T) {
 		}})
 		e, old := serve(t, via(c, c.Nodes[0]), nil), c.Nodes[2]
 		create := &sdk.CreateQueueInput{QueueName: new("jobs"), Tags: map[string]string{"a": "1"}, Attributes: map[string]string{"DelaySeconds": "5"}}
-		_, createErr := e.CreateQueue(t.Context(), create)
-		_, tagErr := e.TagQueue(t.Context(), &sdk.TagQueueInput{QueueUrl: new("/jobs"), Tags: create.Tags})
-		for _, err := range []error{createErr, tagErr} {
+		ctx, admin, native := t.Context(), c.Client(), new("/native")
+		must(admin.CreateSubscription(ctx, "native", protocol.SubscriptionSpec{Name: "sqs"}, false))
+		c.Settle()
+		before := e.attributes(native)
+		_, createErr := e.CreateQueue(ctx, create)
+		_, tagErr := e.TagQueue(ctx, &sdk.TagQueueInput{QueueUrl: native, Tags: create.Tags})
+		_, setErr := e.SetQueueAttributes(ctx, &sdk.SetQueueAttributesInput{QueueUrl: native, Attributes: map[string]string{"MessageRetentionPeriod": "60", "VisibilityTimeout": "7"}})
+		_, deleteErr := e.DeleteQueue(ctx, &sdk.DeleteQueueInput{QueueUrl: native})
+		for _, err := range []error{createErr, tagErr, setErr, deleteErr} {
 			require.ErrorAs(t, err, new(*types.UnsupportedOperation))
 			require.ErrorContains(t, err, old.Addr)
 		}
+		require.ErrorContains(t, deleteErr, "millrace topics rm native")
+		require.Equal(t, before, e.attributes(native))
+		_, err := admin.DescribeTopic(ctx, "jobs")
+		require.ErrorIs(t, err, protocol.UnknownTopic)
 
 		old.Stop()
 		last = peer.Build{Release: "new", Level: meta.CurrentLevel}
@@ -246,6 +256,8 @@ func TestTagsAndQueuesWaitUntilEveryNodeIsUpgraded(t *testing.T) {
 		c.Settle()
 		q := must(e.CreateQueue(t.Context(), create)).QueueUrl
 		require.Equal(t, create.Tags, must(e.ListQueueTags(t.Context(), &sdk.ListQueueTagsInput{QueueUrl: q})).Tags)
+		must(e.DeleteQueue(ctx, &sdk.DeleteQueueInput{QueueUrl: native}))
+		e.create("source", map[string]string{"RedrivePolicy": `{"deadLetterTargetArn":"arn:aws:sqs:eu-west-1:000000000000:jobs"}`})
 	})
 }
 

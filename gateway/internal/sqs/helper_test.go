@@ -105,9 +105,13 @@ func (e endpoint) hide(q *string, m types.Message, seconds int32) string {
 	return errorCode(e.ChangeMessageVisibility(e.t.Context(), &sdk.ChangeMessageVisibilityInput{QueueUrl: q, ReceiptHandle: m.ReceiptHandle, VisibilityTimeout: seconds}))
 }
 
+func (e endpoint) attributes(q *string) map[string]string {
+	return must(e.GetQueueAttributes(e.t.Context(), &sdk.GetQueueAttributesInput{QueueUrl: q, AttributeNames: []types.QueueAttributeName{"All"}})).Attributes
+}
+
 // counts returns the visible, hidden and delayed messages.
 func (e endpoint) counts(q *string) string {
-	a := must(e.GetQueueAttributes(e.t.Context(), &sdk.GetQueueAttributesInput{QueueUrl: q, AttributeNames: []types.QueueAttributeName{"All"}})).Attributes
+	a := e.attributes(q)
 	return a["ApproximateNumberOfMessages"] + " " + a["ApproximateNumberOfMessagesNotVisible"] + " " + a["ApproximateNumberOfMessagesDelayed"]
 }
 

@@ -141,6 +141,29 @@ func TestRetentionIsNotShortenedForOtherReaders(t *testing.T) {
 	})
 }
 
+func TestSharedTopicTakesAnUnchangedOrLongerRetention(t *testing.T) {
+	const day = 24 * 3600
+	for _, test := range []struct{ ttl, retention, period, wantTTL, wantRetention uint64 }{ // seconds
+		{0, 7 * day, 7 * day, 0, 7 * day},
+		{0, 7 * day, 8 * day, 0, 8 * day},
+		{0, 0, 14 * day, 0, 0},
+		{60, 7 * day, 60, 60, 7 * day},
+		{60, 0, 120, 120, 0},
+	} {
+		standalone(t, func(t *testing.T, e endpoint, c *client.Client) {
+			ctx, period := t.Context(), fmt.Sprint(test.period)
+			must(c.CreateTopic(ctx, "jobs", protocol.TopicSettings{{ID: protocol.SettingTTL, Value: test.ttl * 1000}, {ID: protocol.SettingRetention, Value: test.retention * 1000}}, false))
+			must(c.CreateSubscription(ctx, "jobs", protocol.SubscriptionSpec{Name: "audit"}, false))
+			q := e.create("jobs", map[string]string{"MessageRetentionPeriod": period})
+			require.Empty(t, e.set(q, "MessageRetentionPeriod", period))
+			require.Equal(t, period, e.attributes(q)["MessageRetentionPeriod"])
+			settings := must(c.DescribeTopic(ctx, "jobs")).Settings
+			require.Subset(t, settings, protocol.TopicSettings{{ID: protocol.SettingTTL, Value: test.wantTTL * 1000}, {ID: protocol.SettingRetention, Value: test.wantRetention * 1000}})
+			require.NotEmpty(t, e.set(q, "MessageRetentionPeriod", fmt.Sprint(test.period-1)))
+		})
+	}
+}
+
 func TestWaitingReceiveFindsAnAddedPartition(t *testing.T) {
 	standalone(t, func(t *testing.T, e endpoint, c *client.Client) {
 		q, received := e.create("jobs", nil), make(chan []types.Message)

@@ -9,10 +9,12 @@ import (
 
 	sdk "github.com/aws/aws-sdk-go-v2/service/sqs"
 	"github.com/aws/aws-sdk-go-v2/service/sqs/types"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 func TestMessageKeepsItsIDAndAttributesThroughDelayAndDeadLettering(t *testing.T) {
@@ -164,5 +166,52 @@ func TestCreateQueueComparesTheTagsOfAnExistingQueue(t *testing.T) {
 		}
 		first, other := map[string]string{"team": "a"}, map[string]string{"team": "b"}
 		require.Equal(t, []string{"", "", "", "QueueAlreadyExists"}, []string{create(first), create(first), create(nil), create(other)})
+	})
+}
+
+func TestRequestWhoseLabelsDoNotFitChangesNothing(t *testing.T) {
+	standalone(t, func(t *testing.T, e endpoint, c *client.Client) {
+		ctx, tags := t.Context(), map[string]string{}
+		for key := range 32 { // labels of 1 KiB each
+			tags[fmt.Sprintf("%04d", key)] = strings.Repeat("😀", 254)
+		}
+		create := &sdk.CreateQueueInput{QueueName: new("jobs"), Tags: tags}
+		require.Equal(t, "InvalidParameterValue", errorCode(e.CreateQueue(ctx, create)))
+		_, err := c.DescribeTopic(ctx, "jobs")
+		assert.ErrorIs(t, err, protocol.UnknownTopic)
+
+		tags["0000"] = strings.Repeat("😀", 248)
+		q := must(e.CreateQueue(ctx, create)).QueueUrl
+		before := e.attributes(q)
+		require.Equal(t, "InvalidParameterValue", errorCode(e.SetQueueAttributes(ctx, &sdk.SetQueueAttributesInput{QueueUrl: q, Attributes: map[string]string{"VisibilityTimeout": "7"}})))
+		require.Equal(t, before, e.attributes(q))
+	})
+}
+
+func TestBatchesAreCheckedAsAWholeAndByEntry(t *testing.T) {
+	standalone(t, func(t *testing.T, e endpoint, _ *client.Client) {
+		ctx, q := t.Context(), e.create("jobs", nil)
+		send := func(body string, ids ...string) string {
+			entries := []types.SendMessageBatchRequestEntry{}
+			for _, id := range ids {
+				entries = append(entries, types.SendMessageBatchRequestEntry{Id: &id, MessageBody: &body})
+			}
+			return strings.TrimPrefix(errorCode(e.SendMessageBatch(ctx, &sdk.SendMessageBatchInput{QueueUrl: q, Entries: entries})), "AWS.SimpleQueueService.")
+		}
+		require.Equal(t, "EmptyBatchRequest", send("x"))
+		require.Equal(t, "TooManyEntriesInBatchRequest", send("x", strings.Split("abcdefghijk", "")...))
+		require.Equal(t, "BatchEntryIdsNotDistinct", send("x", "a", "a"))
+		require.Equal(t, "InvalidBatchEntryId", send("x", "a.b"))
+		require.Equal(t, "BatchRequestTooLong", send(strings.Repeat("x", 1<<19+1), "a", "b"))
+		require.Empty(t, send("x", "a", "b"))
+
+		list := e.receive(q, 20)
+		require.Len(t, list, 2)
+		out := must(e.ChangeMessageVisibilityBatch(ctx, &sdk.ChangeMessageVisibilityBatchInput{QueueUrl: q, Entries: []types.ChangeMessageVisibilityBatchRequestEntry{
+			{Id: new("a"), ReceiptHandle: list[0].ReceiptHandle, VisibilityTimeout: 600}, {Id: new("b"), ReceiptHandle: list[1].ReceiptHandle, VisibilityTimeout: 43201}}}))
+		require.Len(t, out.Failed, 1)
+		require.Equal(t, "b InvalidParameterValue", *out.Failed[0].Id+" "+*out.Failed[0].Code)
+		testenv.Sleep(time.Minute)
+		require.Equal(t, list[1].MessageId, e.one(q).MessageId)
 	})
 }
