@@ -9,6 +9,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/code"
@@ -54,7 +55,8 @@ type Policy struct {
 }
 
 // Retry calls attempt until a leader answers, the policy or ctx ends the search, or a request that is sent Once has an
-// unknown outcome. A write that runs out of time fails with UNKNOWN_OUTCOME if any attempt had one.
+// unknown outcome. A write that fails does so with UNKNOWN_OUTCOME if any attempt had one. The error then also matches
+// the refusal that ended the call, for a caller that can act on it.
 func (p Policy) Retry(ctx context.Context, repeat Repeat, attempt func() error) error {
 	if p.NotSent == nil {
 		p.NotSent = NotSent
@@ -69,6 +71,9 @@ func (p Policy) Retry(ctx context.Context, repeat Repeat, attempt func() error) 
 		if repeat != Once && errors.Is(err, protocol.UnknownOutcome) {
 			unknown = err
 		} else if err == nil || !p.NotSent(err) {
+			if err != nil && repeat == Repeatable && unknown != nil {
+				return afterUnknown(err)
+			}
 			return err
 		}
 		if p.Patience != 0 && time.Since(began) >= p.Patience || p.Futile != nil && p.Futile() || !Wait(ctx, changed) {
@@ -81,6 +86,12 @@ func (p Policy) Retry(ctx context.Context, repeat Repeat, attempt func() error) 
 			return err
 		}
 	}
+}
+
+// afterUnknown returns the error of a write that was refused after an attempt with an unknown outcome. Only the first of
+// the two errors reaches a client, so it has the text of both.
+func afterUnknown(refusal error) error {
+	return fmt.Errorf("%w%.0w", &protocol.Error{Code: protocol.UnknownOutcome, Detail: "an attempt may have taken effect, and its repeat failed: " + refusal.Error()}, refusal)
 }
 
 // Wait returns after Pause or when changed is closed. It returns false if ctx has ended.

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -123,4 +124,18 @@ func TestSendKeepsTheEncodingOfRelease020(t *testing.T) {
 	}
 	_, err := handle(t.Context(), []byte("{"))
 	require.ErrorIs(t, err, protocol.BadRequest)
+}
+
+func TestARefusalDoesNotHideAnEarlierUnknownOutcome(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		lost, unsent, fenced := refusal(protocol.UnknownOutcome), refusal(protocol.NoQuorum), refusal(protocol.Fenced)
+		err := Policy{}.Retry(t.Context(), Repeatable, failing(new(int), lost, unsent, fenced))
+		sent := code.CodeOf(err)
+		require.Equal(t, protocol.UnknownOutcome, sent.Code)
+		require.Contains(t, sent.Detail, fenced.Error())
+		require.EqualError(t, err, sent.Error())
+		require.ErrorIs(t, err, protocol.Fenced)
+		require.Same(t, fenced, Policy{}.Retry(t.Context(), Repeatable, failing(new(int), unsent, fenced)))
+		require.Same(t, fenced, Policy{}.Retry(t.Context(), ReadOnly, failing(new(int), lost, fenced)))
+	})
 }
