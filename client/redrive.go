@@ -10,11 +10,9 @@ import (
 	"strconv"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/millrace-mq/millrace/client/internal/queue"
-	"github.com/millrace-mq/millrace/internal/base/jsonschema"
 	"github.com/millrace-mq/millrace/internal/base/plural"
 	"github.com/millrace-mq/millrace/internal/message/deadheader"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
@@ -49,7 +47,7 @@ type RedriveOptions struct {
 	Limit  uint64             // messages to redrive; 0 = no limit
 	Filter func(*Record) bool // selects letters; nil = all
 	Into   string             // destination topic; empty = each letter's origin
-	DryRun bool               // only counts; letters that the destination's schema would refuse count as failed
+	DryRun bool               // only counts; letters that the destination would refuse count as failed
 
 	// OnlyFailed returns each message only to the subscription that failed it. The topic's other subscriptions count
 	// the copy as acked; stream readers and groups still see it. It needs the right to alter the topic, and cannot be
@@ -75,7 +73,8 @@ type RedriveStats struct {
 // for the next call. On a topic at its max_backlog it waits as a producer with WaitOnBacklog does.
 //
 // The filter may skip any number of letters. Those between selected ones are briefly leased and released,
-// which uses no attempt.
+// which uses no attempt. So are letters that cannot be redriven because their destination is gone, or its schema
+// or max_message_bytes would refuse them. Those are not sent, and do not count toward the limit.
 //
 // Errors: those of the first ten letters that could not be redriven (a deleted topic, a schema, no origin, an
 // incomplete letter), the number of the others, and that of selected letters that are ready but were not
@@ -134,6 +133,9 @@ func (c *Client) moveDead(ctx context.Context, deadLetters string, o RedriveOpti
 	if more := r.stats.Failed - uint64(len(r.errs)); more > 0 {
 		r.errs = append(r.errs, fmt.Errorf("%s of %s failed; only the first %d errors are shown", plural.Count(more, "more dead letter"), r.topic, maxRedriveErrors))
 	}
+	for i, e := range r.errs {
+		r.errs[i] = deadheader.Refused{Err: e}
+	}
 	if r.untried > 0 {
 		r.errs = append(r.errs, fmt.Errorf("did not try %s of %s that the subscription %s withheld: other consumers fill its max_in_flight, or it is ordered and an earlier letter remains",
 			plural.Count(r.untried, "selected dead letter"), r.topic, DeadLetterSubscription))
@@ -162,7 +164,6 @@ type redrive struct {
 	inFlight   int         // moves whose completion has not been received from finished
 
 	finished chan struct{} // one entry per completed move; its capacity is window, which also bounds inFlight
-	refused  atomic.Uint64 // of sent: copies that the broker refused for good
 
 	// guarded by mu
 	mu     sync.Mutex
@@ -171,19 +172,14 @@ type redrive struct {
 	failed []*Delivery // letters that could not be moved; releaseHeld releases them
 }
 
-// used is how much of RedriveOptions.Limit is spent. Refused letters do not count, or they would hide those after them.
-func (r *redrive) used() uint64 { return r.sent - r.refused.Load() }
-
-func (r *redrive) limitReached() bool { return r.o.Limit > 0 && r.used() >= r.o.Limit }
+func (r *redrive) limitReached() bool { return r.o.Limit > 0 && r.sent >= r.o.Limit }
 
 // redriveTarget describes a destination topic.
 type redriveTarget struct {
 	maxMessage uint64
 	partitions uint64
+	schema     schemawire.Enforced
 	err        error // why the topic could not be described
-
-	schema  *jsonschema.Schema // the enforced one, only for a DryRun
-	version uint32             // of schema
 }
 
 // partition redrives the letters of a partition that were ready at the start, a page at a time.
@@ -204,14 +200,7 @@ func (r *redrive) partition(ctx context.Context, part *protocol.SubscriptionPart
 		}
 		chosen, next, err := r.choose(ctx, part.Partition, ready)
 		for err == nil && len(chosen) > 0 {
-			// Skipped and failed letters stay leased until lease returns, so all must fit in the window. The skipped
-			// ones fill at most half of it.
-			n := 1
-			for n < len(chosen) && chosen[n]-chosen[0] < r.window && chosen[n]-chosen[0]-n <= r.window/2 {
-				n++
-			}
-			err = r.lease(ctx, part.Partition, ready, chosen[:n])
-			chosen = chosen[n:]
+			chosen, err = r.lease(ctx, part.Partition, ready, chosen)
 		}
 		if err != nil {
 			return err
@@ -222,8 +211,8 @@ func (r *redrive) partition(ctx context.Context, part *protocol.SubscriptionPart
 }
 
 // choose reads the letters at the offsets in ready without leasing them, and returns the indexes of those that the
-// filter accepts, up to the limit. next is the first offset that it did not examine. With DryRun it counts the letters
-// and returns none.
+// filter and check accept, up to the limit. next is the first offset that it did not examine. With DryRun it counts the
+// letters and returns none.
 func (r *redrive) choose(ctx context.Context, partition uint32, ready []uint64) (chosen []int, next uint64, err error) {
 	end := ready[len(ready)-1] + 1
 	next = ready[0] + 1
@@ -248,71 +237,90 @@ func (r *redrive) choose(ctx context.Context, partition uint32, ready []uint64) 
 			r.mu.Lock()
 			r.stats.Left++
 			r.mu.Unlock()
-		case r.o.DryRun:
-			r.count(ctx, rec)
-		default:
+		case r.drop:
 			chosen = append(chosen, i)
+		default:
+			switch topic, err := r.check(ctx, rec); {
+			case err != nil && (ctx.Err() != nil || r.o.DryRun && !isRefusal(err)):
+				return nil, 0, err
+			case err != nil:
+				r.fail(nil, letterError(rec, err))
+			case r.o.DryRun:
+				r.sent++
+				r.stats.Redriven++
+				r.stats.Topics[topic]++
+			default:
+				chosen = append(chosen, i)
+			}
 		}
-		if r.o.Limit > 0 && r.used()+uint64(len(chosen)) >= r.o.Limit {
+		if r.o.Limit > 0 && r.sent+uint64(len(chosen)) >= r.o.Limit {
 			return chosen, next, nil
 		}
 	}
 	return chosen, end, nil
 }
 
-// count is move for a DryRun.
-func (r *redrive) count(ctx context.Context, rec *Record) {
+// check returns a letter's destination, or the error that republishing it is known to cause.
+func (r *redrive) check(ctx context.Context, rec *Record) (topic string, err error) {
 	m, err := r.message(ctx, rec)
 	if err == nil {
 		_, err = r.addressee(ctx, m.Topic, rec)
 	}
-	if schema := r.targets[m.Topic].schema; err == nil && schema != nil && m.Value != nil {
-		if v := schema.Validate(m.Value); v != nil {
-			err = schemawire.Refusal{Topic: m.Topic, Version: r.targets[m.Topic].version, To: 1, Violation: *v}.Err()
-		}
-	}
 	if err != nil {
-		r.fail(nil, letterError(rec, err))
-		return
+		return "", err
 	}
-	r.sent++
-	r.stats.Redriven++
-	r.stats.Topics[m.Topic]++
+	target := r.target(ctx, m.Topic)
+	if uint64(m.size()) > target.maxMessage {
+		return "", tooLarge(m.size(), uint32(target.maxMessage))
+	}
+	return m.Topic, target.schema.Check(m.Value)
 }
 
-// lease consumes and moves the letters at the offsets ready[i], for each i in chosen.
-func (r *redrive) lease(ctx context.Context, partition uint32, ready []uint64, chosen []int) error {
-	left := make(map[uint64]bool, len(chosen))
-	for _, i := range chosen {
-		left[ready[i]] = true
-	}
+// isRefusal reports whether an error is a final answer, rather than a failure to get one.
+func isRefusal(err error) bool {
+	e := protocol.AsError(err)
+	return e.Code != protocol.Internal && !e.Retriable() && !errors.Is(err, ErrDisconnected)
+}
+
+// lease consumes and moves the letters at the offsets ready[i], for the first i in chosen, and returns the rest of chosen.
+func (r *redrive) lease(ctx context.Context, partition uint32, ready []uint64, chosen []int) (rest []int, err error) {
 	q, err := r.c.Queue(r.topic, DeadLetterSubscription, NoCreate(), QueuePartition(partition), Prefetch(r.window),
 		AutoExtend(24*time.Hour), DrainTimeout(r.c.peer.RequestTimeout))
 	if err != nil {
-		return err
+		return nil, err
 	}
+	left := make(map[uint64]bool)
+	n := 0 // of chosen: how many were put into left
 	if r.ascending {
+		// Skipped and failed letters stay leased until consume returns, so all must fit in the window. The skipped
+		// ones fill at most half of it.
+		for ; n < len(chosen) && chosen[n]-chosen[0] < r.window && chosen[n]-chosen[0]-n <= r.window/2; n++ {
+			left[ready[chosen[n]]] = true
+		}
 		from := *q
 		from.cfg.Ascending, from.cfg.Spec.From = true, protocol.At(ready[chosen[0]])
-		from.cfg.Prefetch = min(r.window, chosen[len(chosen)-1]-chosen[0]+1)
+		from.cfg.Prefetch = chosen[n-1] - chosen[0] + 1
 		err = r.consume(ctx, &from, left)
 		r.ascending = !errors.Is(err, protocol.Unsupported) // an older broker leases from the first ready letter on
 	}
-	if !r.ascending {
+	if !r.ascending { // letters arrive by lane, so those kept for a later call could fill the window
+		for ; n < len(chosen); n++ {
+			left[ready[chosen[n]]] = true
+		}
 		err = r.consume(ctx, q, left)
 	}
 	if err != nil || len(left) == 0 {
-		return err
+		return chosen[n:], err
 	}
 	for it, err := range r.c.Peek(ctx, r.topic, partition, DeadLetterSubscription, protocol.StateReady, ready[chosen[0]]) {
-		if err != nil || it.Offset > ready[chosen[len(chosen)-1]] {
-			return err
+		if err != nil || it.Offset > ready[chosen[n-1]] {
+			return chosen[n:], err
 		}
 		if left[it.Offset] { // no other consumer took it
 			r.untried++
 		}
 	}
-	return nil
+	return chosen[n:], nil
 }
 
 // consume moves the letters whose offsets are in left as q delivers them, and releases all others. Those that were
@@ -407,9 +415,6 @@ func (r *redrive) moved(topic string, d *Delivery, err error) {
 	case err != nil && r.drop:
 		r.fail(d, fmt.Errorf("drop %v: %w", d, err))
 	case err != nil:
-		if errors.Is(err, protocol.SchemaViolation) || errors.Is(err, protocol.TooLarge) || errors.Is(err, protocol.Denied) {
-			r.refused.Add(1)
-		}
 		r.fail(d, fmt.Errorf("redrive %v to %s: %w", d, topic, err))
 	default:
 		r.mu.Lock()
@@ -522,7 +527,9 @@ func (r *redrive) message(ctx context.Context, rec *Record) (Message, error) {
 		offset, err := strconv.ParseUint(string(text), 10, 64)
 		origin := protocol.Address{Topic: string(topic), Partition: uint32(partition), Offset: offset}
 		if err == nil && string(lacks) == deadheader.LacksHeaders {
-			own, err = r.originalHeaders(ctx, origin, rec)
+			if own, err = r.originalHeaders(ctx, origin, rec); err != nil && !errors.Is(err, errOriginalGone) && !isRefusal(err) {
+				return m, err
+			}
 		} else {
 			err = errors.New("the broker could not read it")
 		}
@@ -540,6 +547,8 @@ func (r *redrive) message(ctx context.Context, rec *Record) (Message, error) {
 	return m, target.err
 }
 
+var errOriginalGone = errors.New("the original is gone")
+
 // originalHeaders reads a message's headers from its source topic, for a letter that had no room for all of them.
 func (r *redrive) originalHeaders(ctx context.Context, origin protocol.Address, letter *Record) (protocol.Headers, error) {
 	if err := r.target(ctx, origin.Topic).err; err != nil {
@@ -556,7 +565,7 @@ func (r *redrive) originalHeaders(ctx context.Context, origin protocol.Address, 
 			break
 		}
 	}
-	return nil, errors.New("the original is gone")
+	return nil, errOriginalGone
 }
 
 // target returns the cached description of a destination topic. Describing the topic first keeps a redrive from
@@ -568,11 +577,10 @@ func (r *redrive) target(ctx context.Context, topic string) redriveTarget {
 		info, t.err = r.c.DescribeTopic(ctx, topic)
 		t.maxMessage, _ = info.Settings.Get(protocol.SettingMaxMessageBytes) // absent only with an error
 		t.partitions = uint64(len(info.Partitions))
-		if t.err == nil && r.o.DryRun {
-			s, err := r.c.DescribeSchema(ctx, topic, 0)
-			if err == nil && s.Mode == SchemaEnforce {
-				t.version = s.Version
-				t.schema, t.err = jsonschema.Compile(s.Document)
+		if t.err == nil {
+			var err error
+			if t.schema, err = schemawire.FetchEnforced(ctx, r.c, topic); r.o.DryRun { // otherwise the broker still validates
+				t.err = err
 			}
 		}
 		r.targets[topic] = t

@@ -52,7 +52,7 @@ func TestRedriveReportsLettersThatItDidNotTry(t *testing.T) {
 		for _, err := range q.Deliveries(t.Context()) { // holds the only lease
 			require.NoError(t, err)
 			_, err = c.Redrive(t.Context(), "t.dlq", client.RedriveOptions{})
-			require.ErrorContains(t, err, "did not try 3 selected dead letters")
+			require.ErrorContains(t, err, "did not try 2 selected dead letters")
 			break
 		}
 	})

@@ -76,13 +76,14 @@ func MoveDead(ctx context.Context, c *cli.Call, cl *client.Client, m *DeadMove) 
 		}
 	}
 	printed := c.Object(result, func(w io.Writer) { fmt.Fprintln(w, m.text(&result)) })
-	list := separate(err)
-	if m.Dry && ctx.Err() == nil && !errors.Is(err, client.ErrDisconnected) { // a prediction is not a failure
-		for _, one := range list {
+	if m.Dry { // a prediction is not a failure
+		var refusals []error
+		refusals, err = deadletter.Refusals(err)
+		for _, one := range refusals {
 			c.Notice("would fail: %s", safetext.Escape(cli.ErrorText(one)))
 		}
-		return printed
 	}
+	list := deadletter.Separate(err)
 	if len(list) > 1 && c.Output != cli.OutputJSON { // the caller prints the last
 		for _, one := range list[:len(list)-1] {
 			fmt.Fprintf(c.Stderr, "millrace: %s\n", safetext.Escape(cli.ErrorText(one)))
@@ -93,21 +94,6 @@ func MoveDead(ctx context.Context, c *cli.Call, cl *client.Client, m *DeadMove) 
 		err = cli.WithCode(cli.ExitNotFound, fmt.Errorf("destinations: %s", err))
 	}
 	return errors.Join(printed, err)
-}
-
-// separate returns the errors that errors.Join combined into err.
-func separate(err error) (list []error) {
-	if err == nil {
-		return nil
-	}
-	joined, ok := err.(interface{ Unwrap() []error })
-	if !ok || err.Error() != errors.Join(joined.Unwrap()...).Error() { // fmt.Errorf can wrap several, too
-		return []error{err}
-	}
-	for _, part := range joined.Unwrap() {
-		list = append(list, separate(part)...)
-	}
-	return list
 }
 
 // text says what became of dead letters.

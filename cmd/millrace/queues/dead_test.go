@@ -8,11 +8,14 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker/brokertest"
+	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/queues"
@@ -290,5 +293,91 @@ func TestShowDoesNotWaitForALetterThatDoesNotExistYet(t *testing.T) {
 			require.EqualError(t, queues.ShowDead(ctx, cmd, c, a), a.String()+" is not among the dead letters")
 			require.NoError(t, ctx.Err())
 		}
+	})
+}
+
+// refusing starts a broker that asks refuse about each request once armed is set.
+func refusing(t *testing.T, refuse func(op string) error) (c *client.Client, armed *atomic.Bool) {
+	armed = new(atomic.Bool)
+	return testenv.Start(t, brokertest.Options{Server: func(o *server.Options) {
+		o.Refuse = func(op string) error {
+			if !armed.Load() {
+				return nil
+			}
+			return refuse(op)
+		}
+	}}).Client(), armed
+}
+
+func TestADryRunFailsOnlyIfItCannotPredict(t *testing.T) {
+	for op, code := range map[string]protocol.Code{"PEEK": protocol.Denied, "SCHEMA_GET": protocol.Internal} {
+		t.Run(op, func(t *testing.T) {
+			testenv.Run(t, func(t *testing.T) {
+				c, armed := refusing(t, func(asked string) error {
+					if asked == op {
+						return &protocol.Error{Code: code}
+					}
+					return nil
+				})
+				store(t, c, slices.Repeat([]client.Message{letterOf(0, "not JSON")}, 12))
+				_, _, err := c.SetSchema(t.Context(), "t", []byte("true"), client.SchemaEnforce)
+				require.NoError(t, err)
+				mustMove(t, c, 0, queues.DeadMove{Back: true, Dry: true})
+				mustMove(t, c, 0, queues.DeadMove{Back: true, Dry: true, Into: "missing"})
+				armed.Store(true)
+				_, err = move(t, c, queues.DeadMove{Back: true, Dry: true})
+				require.ErrorIs(t, err, code)
+			})
+		})
+	}
+}
+
+func TestALimitBoundsTheCopiesThatAreSent(t *testing.T) {
+	for _, code := range []protocol.Code{protocol.SchemaViolation, protocol.TooLarge, protocol.Denied} {
+		t.Run(code.Name(), func(t *testing.T) {
+			testenv.Run(t, func(t *testing.T) {
+				var runs, peeks atomic.Int32
+				c, armed := refusing(t, func(op string) error {
+					if op == "PEEK" {
+						peeks.Add(1)
+					}
+					if op == "PRODUCE" {
+						runs.Add(1)
+						return &protocol.Error{Code: protocol.Denied}
+					}
+					return nil
+				})
+				store(t, c, slices.Repeat([]client.Message{letterOf(0, strings.Repeat("x", 2000))}, 50))
+				var err error
+				var want int32
+				switch code {
+				case protocol.SchemaViolation:
+					_, _, err = c.SetSchema(t.Context(), "t", []byte("false"), client.SchemaEnforce)
+				case protocol.TooLarge:
+					_, err = c.AlterTopic(t.Context(), "t", protocol.TopicSettings{{ID: protocol.SettingMaxMessageBytes, Value: 1024}})
+				default:
+					want = 1
+				}
+				require.NoError(t, err)
+				armed.Store(true)
+				_, err = move(t, c, queues.DeadMove{Back: true, Limit: 1})
+				require.ErrorIs(t, err, code)
+				require.Equal(t, want, runs.Load())
+				require.Less(t, peeks.Load(), int32(10))
+			})
+		})
+	}
+}
+
+func TestAnOrderedSubscriptionWithSeveralLanesIsRedriven(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c := testenv.Start(t).Client()
+		letters := slices.Repeat([]client.Message{letterOf(0, "any")}, 60)
+		for i := 20; i < len(letters); i++ {
+			letters[i].Lane = client.Critical
+		}
+		store(t, c, letters[:20], protocol.Setting{ID: protocol.SettingOrdered, Value: 1}, protocol.Setting{ID: protocol.SettingConsumerInFlight, Value: 8})
+		publish(t, c, 3, "", letters[20:])
+		mustMove(t, c, len(letters), queues.DeadMove{Back: true})
 	})
 }

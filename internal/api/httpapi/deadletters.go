@@ -212,7 +212,7 @@ type dropInput struct {
 	letterFilter
 	All     bool   `query:"all" json:"all" doc:"Required if there is no filter."`
 	Limit   uint64 `query:"limit" json:"limit" doc:"At most this many letters. Default: no limit."`
-	Preview bool   `query:"preview" json:"preview" doc:"Count without changing anything."`
+	Preview bool   `query:"preview" json:"preview" doc:"Count without changing anything. A redrive also reports the letters that it would refuse."`
 }
 
 type redriveInput struct {
@@ -224,28 +224,49 @@ type redriveInput struct {
 type movedLetters struct {
 	Selected uint64  `json:"selected" doc:"Letters that match, up to limit."`
 	Moved    uint64  `json:"moved" doc:"Letters that were redriven or dropped; 0 in a preview."`
+	Refused  uint64  `json:"refused,omitzero" doc:"Only in the preview of a redrive: letters that would stay, such as those that a schema refuses. They do not count toward limit."`
 	Newest   instant `json:"newest,omitzero" doc:"When the last selected letter died. Pass it as until to leave out letters that die after a preview."`
-	Error    string  `json:"error,omitzero" doc:"Why the others were not moved. They remain dead letters."`
+	Error    string  `json:"error,omitzero" doc:"Why the others were not moved, or would not be. They remain dead letters."`
 }
 
-func (m movedLetters) failures() int { return len(m.Error) }
+func (m movedLetters) failures() int {
+	if m.Refused > 0 { // a prediction is not a failure
+		return 0
+	}
+	return len(m.Error)
+}
 
 func redrive(a admin, in *redriveInput) (movedLetters, error) {
 	if in.OnlyFailed && in.Into != "" {
 		return movedLetters{}, badRequest(`give either "only_failed" or "into"`)
 	}
-	return a.moveLetters(&in.dropInput, func(topic string, filter func(*client.Record) bool, limit uint64) (uint64, error) {
-		stats, err := a.Redrive(a.ctx, topic, client.RedriveOptions{Filter: filter, Limit: limit, Into: in.Into, OnlyFailed: in.OnlyFailed})
-		return stats.Redriven, err
+	var refused uint64
+	var refusals []error
+	out, err := a.moveLetters(&in.dropInput, func(topic string, filter func(*client.Record) bool, limit uint64) (uint64, error) {
+		stats, err := a.Redrive(a.ctx, topic, client.RedriveOptions{Filter: filter, Limit: limit, Into: in.Into, OnlyFailed: in.OnlyFailed, DryRun: in.Preview})
+		if !in.Preview {
+			return stats.Redriven, err
+		}
+		list, err := deadletter.Refusals(err)
+		refused, refusals = refused+stats.Failed, append(refusals, list...)
+		return 0, err
 	})
+	if refused > 0 && err == nil {
+		out.Refused, out.Error = refused, errors.Join(refusals...).Error()
+	}
+	return out, err
 }
 
 func drop(a admin, in *dropInput) (movedLetters, error) {
 	return a.moveLetters(in, func(topic string, filter func(*client.Record) bool, limit uint64) (uint64, error) {
+		if in.Preview {
+			return 0, nil
+		}
 		return a.DropDeadLetters(a.ctx, topic, filter, limit)
 	})
 }
 
+// moveLetters counts the selected letters, and calls move for each topic that has some, also in a preview.
 func (a admin) moveLetters(in *dropInput, move func(topic string, filter func(*client.Record) bool, limit uint64) (uint64, error)) (out movedLetters, err error) {
 	if !in.All && !in.Preview && in.Reason+in.Contains+in.Pattern == "" && in.Since == nil && in.Until == nil && in.Queue == "" && len(in.Letters) == 0 {
 		return out, badRequest(`give a filter, or "all":true for every dead letter`)
@@ -266,7 +287,7 @@ func (a admin) moveLetters(in *dropInput, move func(topic string, filter func(*c
 	if errors.Is(err, errPageFull) {
 		err = nil
 	}
-	if err != nil || in.Preview {
+	if err != nil {
 		return out, err
 	}
 	for _, topic := range s.topics {
