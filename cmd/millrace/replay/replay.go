@@ -18,6 +18,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/base/plural"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -94,6 +95,9 @@ type replay struct {
 
 	topicID, intoID uint64 // of the two topics when it began
 
+	schema  schemawire.Enforced // of the other topic when it began
+	invalid error               // of the message that schema stopped the replay at
+
 	facts    facts
 	progress *cli.Progress
 	headers  []client.Header
@@ -122,9 +126,14 @@ func run(ctx context.Context, c *cli.Call, cl *client.Client, l *verb.Link, o *o
 		r.facts.There += s.There
 		r.facts.Doubled += s.Doubled
 	}
-	if errors.Is(err, protocol.SchemaViolation) {
-		err = fmt.Errorf("the replay is incomplete: %w; repeat the command with --resume --skip-invalid to leave out such messages", err)
-	} else if err != nil && !o.dry {
+	switch {
+	case err == nil && r.invalid != nil && o.dry:
+		err = fmt.Errorf("the replay would stop: %w; --skip-invalid leaves out such messages", r.invalid)
+	case err == nil && r.invalid != nil:
+		err = fmt.Errorf("the replay is incomplete: %w; repeat the command with --resume --skip-invalid to leave out such messages, or change the schema of %s and repeat it with --resume", r.invalid, o.into)
+	case errors.Is(err, protocol.SchemaViolation):
+		err = fmt.Errorf("the replay is incomplete: %w; the schema changed during the replay, and later messages may have been copied; repeat the command with --resume --skip-invalid to leave out such messages", err)
+	case err != nil && !o.dry:
 		err = fmt.Errorf("the replay is incomplete; repeat the command with --resume to continue: %w", err)
 	}
 	if err == nil && r.facts.Damaged > 0 {
@@ -177,8 +186,8 @@ func (r *replay) prepare(ctx context.Context) error {
 			return other(r.o.into, err)
 		}
 	}
-	if !r.o.resume {
-		return nil
+	if err := r.fetchSchema(ctx); err != nil || !r.o.resume {
+		return err
 	}
 	if err := r.dateStretches(ctx); err != nil {
 		return err
@@ -193,6 +202,19 @@ func (r *replay) prepare(ctx context.Context) error {
 			r.o.into, doubled, plural.Choose(doubled, "copy", "copies"), r.o.topic)
 	}
 	return other(r.o.into, err)
+}
+
+// fetchSchema lets send find an invalid message before the broker does. The producer would go on with the messages after
+// it, and --resume would then store it out of order. A replay that skips such messages leaves them to the broker.
+func (r *replay) fetchSchema(ctx context.Context) (err error) {
+	if r.o.skipInvalid && !r.o.dry {
+		return nil
+	}
+	if r.schema, err = schemawire.FetchEnforced(ctx, r.cl, r.o.into); r.o.dry && errors.Is(err, protocol.Denied) {
+		r.c.Notice("messages are not validated: %s", cli.Printable(cli.ErrorText(err)))
+		return nil
+	}
+	return err
 }
 
 // compacted refuses to continue into a topic whose copies compaction takes out: they would be taken for
@@ -336,7 +358,9 @@ func (r *replay) all(parent context.Context) (err error) {
 		}
 	}()
 	for _, s := range r.facts.Partitions {
-		if err := r.stretch(ctx, s); err != nil {
+		if err := r.stretch(ctx, s); r.invalid != nil {
+			break // not a failure of the producers, which still send the messages before it
+		} else if err != nil {
 			r.fail(err)
 			return err
 		}
@@ -485,6 +509,15 @@ func (r *replay) frame(ctx context.Context, s *stretch, f protocol.Frame, at *ui
 
 // send copies a record.
 func (r *replay) send(ctx context.Context, s *stretch, prelude *protocol.Prelude, rec *protocol.Record) error {
+	if err := r.schema.Check(rec.Value); err != nil {
+		source := protocol.Address{Topic: r.o.topic, Partition: s.Partition, Offset: rec.Offset}
+		if r.o.skipInvalid {
+			r.notCopied(source, err)
+			return nil
+		}
+		r.invalid = refused(source, err)
+		return r.invalid
+	}
 	m := client.Message{Topic: r.o.into, Key: rec.Key, Value: rec.Value}
 	if prelude.Flags&protocol.FlagLane != 0 {
 		m.Lane = client.LaneOf(prelude.Lane)
@@ -531,10 +564,14 @@ func (r *replay) send(ctx context.Context, s *stretch, prelude *protocol.Prelude
 	}))
 }
 
+func refused(source protocol.Address, err error) error {
+	return fmt.Errorf("%s was refused: %w", source, err)
+}
+
 // notCopied ends the replay, unless --skip-invalid covers the error.
 func (r *replay) notCopied(source protocol.Address, err error) {
 	if errors.Is(err, protocol.SchemaViolation) || errors.Is(err, protocol.TooLarge) {
-		err = fmt.Errorf("%s was refused: %w", source, err)
+		err = refused(source, err)
 	}
 	if !r.o.skipInvalid || !errors.Is(err, protocol.SchemaViolation) {
 		r.fail(r.fenced(err))
