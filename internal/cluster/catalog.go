@@ -32,6 +32,7 @@ type catalog struct {
 	former []meta.Node // removed nodes, of which the state keeps only the ids
 
 	applied  atomic.Uint64 // index up to which the broker has seen the changes
+	caughtUp atomic.Bool   // a Sync has succeeded
 	progress signal        // applied or the writer changed
 
 	writer   atomic.Pointer[seam.Writer] // nil unless this node leads the metadata group
@@ -138,7 +139,9 @@ func (n *Node) Sync(ctx context.Context) error {
 	if err == nil {
 		err = n.awaitApplied(ctx, index, nil)
 	}
-	if err != nil && !errors.Is(err, protocol.NoQuorum) {
+	if err == nil {
+		n.catalog.caughtUp.Store(true)
+	} else if !errors.Is(err, protocol.NoQuorum) {
 		err = &protocol.Error{Code: protocol.NoQuorum, Detail: "this node cannot bring its metadata up to date: " + protocol.AsError(err).Detail}
 	}
 	return err

@@ -27,6 +27,9 @@ func (n *Node) RemoveLogin(ctx context.Context, id string) error {
 	return n.proposeEverywhere(ctx, meta.Command{RemoveLogin: id})
 }
 
+// CaughtUp implements seam.Logins.
+func (n *Node) CaughtUp() bool { return n.catalog.caughtUp.Load() }
+
 // Login implements seam.Logins.
 func (n *Node) Login(id string) (l meta.Login, ok bool) {
 	n.read(func(s *meta.State) { l, ok = s.Login(id) })

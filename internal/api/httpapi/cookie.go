@@ -29,7 +29,7 @@ func (x *exchange) loginCookies() []*http.Cookie {
 	port := (&url.URL{Host: x.r.Host}).Port()
 	cookies := slices.DeleteFunc(x.r.Cookies(), func(c *http.Cookie) bool {
 		of, ok := strings.CutPrefix(c.Name, cookiePrefix)
-		return !ok || port != "" && of != port && (x.options.Logins == nil || !strings.HasPrefix(c.Value, sharedPrefix))
+		return !ok || port != "" && of != port && !x.isShared(c.Value)
 	})
 	if own := slices.IndexFunc(cookies, func(c *http.Cookie) bool { return c.Name == cookiePrefix+port }); own > 0 {
 		cookies[0], cookies[own] = cookies[own], cookies[0] // the login at this address comes first

@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"cmp"
 	"crypto/rand"
 	"crypto/sha256"
 	"errors"
@@ -172,7 +173,9 @@ func (x *exchange) authenticate() (err error) {
 	scheme, token, _ := strings.Cut(header, " ")
 	user, password, basic := x.r.BasicAuth()
 	loggedIn, hasCookie := x.cookieLogin()
-	if header == "" && loggedIn == nil && x.awaitLogins(x.loginCookies()) {
+	var unchecked error
+	if header == "" && loggedIn == nil {
+		unchecked = x.awaitLogins()
 		loggedIn, hasCookie = x.cookieLogin()
 	}
 	switch {
@@ -184,7 +187,7 @@ func (x *exchange) authenticate() (err error) {
 		return unauthenticated("the Authorization header is neither Bearer with a token nor valid Basic")
 	case hasCookie:
 		if x.credential = loggedIn; loggedIn == nil {
-			return errLoginEnded
+			return cmp.Or(unchecked, errLoginEnded)
 		}
 	case x.r.TLS != nil && len(x.r.TLS.VerifiedChains) > 0:
 		x.credential, err = x.verify(secret{commonName: x.r.TLS.VerifiedChains[0][0].Subject.CommonName})

@@ -6,11 +6,13 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"net/http"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/server/gate"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 const (
@@ -92,20 +94,37 @@ func (x *exchange) loginOf(cookie string) *credential {
 	return c
 }
 
+// isShared reports whether only the cluster can know a cookie.
+func (s *Server) isShared(cookie string) bool {
+	return s.options.Logins != nil && strings.HasPrefix(cookie, sharedPrefix)
+}
+
 func (x *exchange) storedLogin(cookie string) (meta.Login, bool) {
-	if x.options.Logins == nil || !strings.HasPrefix(cookie, sharedPrefix) {
+	if !x.isShared(cookie) || !x.options.Logins.CaughtUp() {
 		return meta.Login{}, false
 	}
 	return x.options.Logins.Login(loginID(cookie))
 }
 
-// awaitLogins catches up with the cluster if a cookie may be newer than this node's metadata, and reports whether it did.
-func (x *exchange) awaitLogins(cookies []*http.Cookie) bool {
-	for _, c := range cookies {
-		if _, ok := x.storedLogin(c.Value); !ok && x.options.Logins != nil && strings.HasPrefix(c.Value, sharedPrefix) {
-			_, err := x.currentHost()
-			return err == nil
-		}
+// awaitLogins catches up with the cluster if a cookie may be newer than this node's metadata. It fails if the node has
+// not caught up since its start, and so cannot tell a valid login from one that ended while it was down.
+func (x *exchange) awaitLogins() error {
+	unknown := func(c *http.Cookie) bool {
+		_, stored := x.storedLogin(c.Value)
+		return x.isShared(c.Value) && !stored
 	}
-	return false
+	if !slices.ContainsFunc(x.loginCookies(), unknown) {
+		return nil
+	}
+	if x.options.Logins.CaughtUp() {
+		_, err := x.currentHost()
+		return err
+	}
+	ctx, cancel := context.WithTimeout(x.r.Context(), shareTimeout)
+	defer cancel()
+	if x.options.Logins.Sync(ctx) != nil {
+		return &protocol.Error{Code: protocol.NoQuorum, Detail: "this node cannot check the login, because it has not caught up with the cluster since it started",
+			Hint: "try again, or log in on this node"}
+	}
+	return nil
 }

@@ -145,6 +145,40 @@ func TestLogoutWithoutAQuorumIsRepeated(t *testing.T) {
 	})
 }
 
+func TestRestartedNodeRefusesALoginThatEndedWhileItWasDown(t *testing.T) {
+	runLoginCluster(t, clustertest.Options{}, func(t *testing.T, c *loginCluster) {
+		ended, kept := c.logIn(1, viewerLogin), c.logIn(1, viewerLogin)
+		c.logIn(1, viewerLogin) // so that node 0 has stored the commit of the others
+		testenv.Sleep(time.Minute)
+		c.Nodes[0].Stop()
+		c.Leader("", 0)
+		c.on[1].with("Cookie", ended).ok("POST /v1/logout")
+
+		c.Nodes[1].Stop()
+		c.Nodes[2].Stop()
+		c.Nodes[0].Start()
+		c.serve(c.Nodes[0])
+		for _, cookie := range []string{ended, kept} {
+			c.on[0].with("Cookie", cookie).do("GET /v1/me").problem(503, "NO_QUORUM", "has not caught up")
+		}
+		c.on[0].with("Cookie", kept+"; "+c.logIn(0, viewerLogin)).ok("GET /v1/me")
+
+		for _, n := range c.Nodes[1:] {
+			n.Start()
+			c.serve(n)
+		}
+		c.Settle()
+		c.expect(ended, 401, 401, 401)
+		c.expect(kept, 200, 200, 200)
+
+		c.Nodes[0].Kill()
+		c.Leader("", 0)
+		c.Nodes[0].Start()
+		c.serve(c.Nodes[0])
+		c.expect(kept, 200, 200, 200) // the first request waits for the node to catch up
+	})
+}
+
 func TestLoginIsNotStoredBesideAnOldNode(t *testing.T) {
 	runLoginCluster(t, clustertest.Options{Cluster: func(n *clustertest.Node, o *cluster.Options) {
 		if n.Index == 2 {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"maps"
 	"slices"
-	"strings"
 	"sync"
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
@@ -21,7 +20,7 @@ func logout(x *exchange, _ *struct{}) (_ noContent, err error) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(x.r.Context()), shareTimeout)
 	defer cancel()
 	for _, cookie := range x.loginCookies() {
-		if x.options.Logins == nil || !strings.HasPrefix(cookie.Value, sharedPrefix) {
+		if !x.isShared(cookie.Value) {
 			x.credentials.forget(secret{cookie: cookie.Value})
 			continue
 		}

@@ -13,5 +13,7 @@ type Logins interface {
 	RemoveLogin(ctx context.Context, id string) error
 	// Sync brings this node's copy up to date.
 	Sync(ctx context.Context) error
+	// CaughtUp reports whether Sync has succeeded since this node started. Until then its copy may hold ended logins.
+	CaughtUp() bool
 	Login(id string) (meta.Login, bool) // from this node's copy; it does not wait
 }

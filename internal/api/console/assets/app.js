@@ -1,6 +1,6 @@
 // The router, the sidebar and the login.
 import { send, withQuery } from './api.js';
-import { button, field, fill, formValues, h, muted, note, stack } from './dom.js';
+import { actions, button, field, fill, formValues, h, muted, note, stack } from './dom.js';
 import { parseAddress } from './format.js';
 import { clusterPage } from './pages/cluster.js';
 import { deadLettersPage } from './pages/dead-letters.js';
@@ -47,8 +47,9 @@ async function show() {
   const view = (current = new View(location.hash));
   const [pattern, page, section] = routes.find(([pattern]) => pattern.test(view.path)) ?? [];
   for (const a of document.querySelectorAll('aside nav a')) a.ariaCurrent = a.hash === `#${section}` ? 'page' : null;
+  let account;
   try {
-    showAccount(await view.get('/me'));
+    showAccount((account = await view.get('/me')));
     const content = page
       ? await page(view, ...pattern.exec(view.path).slice(1).map(part => part && decodeURIComponent(part)))
       : note('There is no such page.', 'bad');
@@ -58,7 +59,8 @@ async function show() {
   } catch (error) {
     if (view.signal.aborted) return;
     if (error.status === undefined) console.error(error);
-    fill(main, note(error.message, 'bad'));
+    // A node without a quorum cannot always check a login of the cluster, but it can give one of its own.
+    fill(main, note(error.message, 'bad'), !account && error.code === 'NO_QUORUM' && actions(button('Log in on this node', showLogin)));
     if (error.status === 0 || error.status >= 500) setTimeout(() => view.signal.aborted || show(), 2000);
   }
   main.dataset.page = view.href();
