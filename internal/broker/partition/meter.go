@@ -14,7 +14,7 @@ import (
 type meter struct {
 	began    int64
 	rotated  int64  // when current began
-	end      uint64 // the visible offset at that time
+	end      uint64 // the visible offset at that time, plus the messages skipped since
 	finished int64  // when a message was last acked or rejected; 0 = never
 	current  tally
 	past     *[pastIntervals]interval // the newest first; nil = nothing happened in them
@@ -65,10 +65,17 @@ func (m *meter) count(items []protocol.Settled, now int64) {
 	}
 }
 
+// skip keeps appended messages that are for another queue from counting as published.
+func (m *meter) skip(base, end uint64) {
+	if base >= m.end { // otherwise they are older than the meter
+		m.end += end - base
+	}
+}
+
 // rotate ends the current interval.
 func (m *meter) rotate(end uint64, now int64) {
 	ended := m.running(end, now)
-	m.current, m.end, m.rotated = tally{}, end, now
+	m.current, m.end, m.rotated = tally{}, max(m.end, end), now
 	if m.past == nil && ended.tally == (tally{}) {
 		return
 	}

@@ -39,5 +39,6 @@ func (p *Partition) checkRedriven(runs []storage.Entry) error {
 func (q *queueState) skipRedriven(f protocol.Frame, prelude *protocol.Prelude) {
 	if generation, ok := prelude.RedrivenTo(); ok && generation != q.generation {
 		q.machine.Skip(f.Span())
+		q.meter.skip(f.Span())
 	}
 }

@@ -45,6 +45,29 @@ type evidence struct {
 	*Reading
 	workers, holders int
 	longestLease     time.Duration
+	unseen, silent   absence // for an Interval, and for pollGap
+}
+
+// absence is the workers that hold jobs and have made no request for some time.
+type absence struct {
+	workers int
+	held    uint64
+	least   time.Duration // since one of them was seen
+}
+
+func (a *absence) add(w *WorkerReading, atLeast time.Duration) {
+	if w.Connected || w.Seen < atLeast {
+		return
+	}
+	if a.workers == 0 || w.Seen < a.least {
+		a.least = w.Seen
+	}
+	a.workers, a.held = a.workers+1, a.held+w.Held
+}
+
+func (a absence) String() string {
+	return fmt.Sprintf("%s that %s %s %s not been seen for %s and may have died", plural.Count(a.workers, "worker"), plural.Choose(a.workers, "holds", "hold"),
+		count(a.held, "job"), plural.Choose(a.workers, "has", "have"), span(a.least.Seconds()))
 }
 
 // diagnose never calls a queue healthy unless all of its partitions were measured.
@@ -54,6 +77,15 @@ func (e *evidence) diagnose(c Coverage) (State, string) {
 			n, plural.Count(c.Partitions, "partition"), plural.Choose(n, "is", "are"), plural.Choose(n, "its", "their"))
 	}
 	state, sentence := e.cause()
+	absent := e.silent
+	if state == Stalled { // a lease often expires before its holder counts as silent
+		absent = e.unseen
+	}
+	if state == Stalled && absent.workers > 0 && absent.workers == e.holders {
+		sentence = absent.String()
+	} else if absent.workers > 0 {
+		sentence += "; " + absent.String()
+	}
 	missing := c.Partitions - e.Partitions
 	if missing <= 0 {
 		return state, sentence + "."

@@ -101,6 +101,8 @@ func Explain(r *Reading, c Coverage) Queue {
 		if w.Held > 0 {
 			worker.Oldest, e.longestLease = &Lease{w.Partition, w.Offset, Round(w.HeldFor.Seconds())}, max(e.longestLease, w.HeldFor)
 			e.holders++
+			e.unseen.add(&w, Interval)
+			e.silent.add(&w, pollGap)
 		}
 		if worker.State != Gone {
 			e.workers++
