@@ -55,6 +55,32 @@ func BenchmarkConsole(b *testing.B) {
 	}
 }
 
+// BenchmarkPublishWithHistory compares publishing with and without the sampler, beside 10,000 queues. A run must span
+// several samples: use -benchtime 30s.
+func BenchmarkPublishWithHistory(b *testing.B) {
+	broker := startWithQueues(b, 10_000)
+	c := broker.Client()
+	_, err := c.EnsureTopic(b.Context(), "load", client.TopicRetentionBytes(64<<20))
+	require.NoError(b, err)
+	for _, history := range []string{"off", "on", "on", "off"} { // so that a drift of the machine cancels out
+		b.Run("history="+history, func(b *testing.B) {
+			if history == "off" {
+				defer monitor.Of(broker.Server).Pause()()
+			}
+			p, err := c.NewProducer()
+			require.NoError(b, err)
+			m := client.Message{Topic: "load", Value: make([]byte, 16)}
+			for b.Loop() {
+				if err := p.Async(m, nil); err != nil {
+					b.Fatal(err)
+				}
+			}
+			require.NoError(b, p.Close(b.Context()))
+			b.ReportMetric(float64(b.N)/b.Elapsed().Seconds()/1e6, "Mmsg/s")
+		})
+	}
+}
+
 func startWithQueues(b *testing.B, topics int) *brokertest.Broker {
 	broker := brokertest.Start(b, brokertest.Options{Memory: true})
 	c := broker.Client()

@@ -6,3 +6,9 @@ func (m *Monitor) Sample() {
 	m.sample(true)
 	<-m.sampling
 }
+
+// Pause keeps Run from taking samples until resume is called.
+func (m *Monitor) Pause() (resume func()) {
+	m.sampling <- struct{}{}
+	return func() { <-m.sampling }
+}
