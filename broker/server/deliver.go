@@ -153,6 +153,9 @@ func (c *conn) sendRun(s *subscription, section *storage.Section, from uint64, l
 	}
 	c.sendHead.PutDeliver(s.id, flags, uint16(s.source().Epoch()), end, uint32(size))
 	s.part.Sending(from, s.cursor.Offset, s.cursor.Offset-from, size)
+	if c.servesConsole() {
+		c.server.counts.consoleRecords.Add(s.cursor.Offset - from)
+	}
 	o := &c.out
 	o.mu.Lock()
 	removed := last && s.remove() // the client may reuse the id as soon as it reads the last run

@@ -2,9 +2,11 @@ package server
 
 import (
 	"context"
+	"strings"
 
 	"github.com/millrace-mq/millrace/broker/server/gate"
 	"github.com/millrace-mq/millrace/internal/broker/monitor"
+	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 )
@@ -13,9 +15,16 @@ type monitorHandle = monitor.Handle // an alias, so that the embedded field is n
 
 func (s *Server) startMonitor() {
 	cluster, _ := s.options.Cluster.(monitor.Cluster)
-	m := monitor.New(monitor.Options{Broker: s.broker, Cluster: cluster, Stats: s.Stats, Health: s.health, Visible: s.visibleTo})
+	m := monitor.New(monitor.Options{Broker: s.broker, Cluster: cluster, Stats: s.Stats, ConsoleRecords: s.counts.consoleRecords.Load,
+		Health: s.health, Visible: s.visibleTo})
 	s.service.Monitor, s.monitorHandle = m, monitor.HandleOf(m)
 	s.background.Go(func() { m.Run(s.lifetime) })
+}
+
+// servesConsole also holds for a connection that another node forwards.
+func (c *conn) servesConsole() bool {
+	name := c.clientName.Load()
+	return name != nil && strings.HasPrefix(*name, activity.ConsoleClient)
 }
 
 // visibleTo returns a predicate for the resources that a user may describe. This node or another one has authenticated

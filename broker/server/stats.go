@@ -20,6 +20,7 @@ type counts struct {
 	runs, refusedRuns                          atomic.Uint64
 	requests, refusedRequests                  atomic.Uint64
 	followerBytes                              atomic.Uint64 // delivered from replicas that this node does not lead
+	consoleRecords                             atomic.Uint64 // sent to activity.ConsoleClient
 	delivers, pumps                            atomic.Uint64
 	queueDelivers, queueMessages               atomic.Uint64
 	slices                                     atomic.Uint64 // frames built from a part of a stored frame

@@ -190,6 +190,24 @@ func TestActivityDiagnosesTheBacklog(t *testing.T) {
 			work(t, c, "w", 2, time.Hour, nil)
 			testenv.Sleep(3 * time.Minute)
 		}, activity.Stalled, `^1 worker holds \d+ jobs, the oldest for 3 minutes, and has finished none for at least 3 minutes\.$`, nil},
+		"a dead HTTP worker": {"", func(_ *testing.T, a *api, _ *client.Client) {
+			a.fill("t", 100)
+			a.ok("POST" + q + "/receive?max=2")
+			testenv.Sleep(20 * time.Second)
+		}, activity.Stalled, `^1 worker that holds 2 jobs has not been seen for 20 seconds and may have died\.$`, nil},
+		"a dead HTTP worker with the last job": {`"visibility":"1h"`, func(_ *testing.T, a *api, _ *client.Client) {
+			a.fill("t", 1)
+			a.ok("POST" + q + "/receive")
+			testenv.Sleep(3 * time.Minute)
+		}, activity.Healthy, `no job waits for one; 1 worker that holds 1 job has not been seen for 3 minutes and may have died\.$`, nil},
+		"a hanging HTTP worker that extends its lease": {"", func(_ *testing.T, a *api, _ *client.Client) {
+			a.fill("t", 100)
+			leased := a.ok("POST" + q + "/receive")
+			for range 9 {
+				testenv.Sleep(20 * time.Second)
+				a.ok("POST"+q+"/extend", leased.receipts())
+			}
+		}, activity.Stalled, `^1 worker holds 1 job, the oldest for 3 minutes, and has finished none for at least 3 minutes\.$`, nil},
 		"paused": {"", func(_ *testing.T, a *api, _ *client.Client) {
 			a.fill("t", 2)
 			a.ok("POST" + q + "/pause")
@@ -219,6 +237,41 @@ func TestActivityOfANewQueueDoesNotCountOldMessagesAsPublished(t *testing.T) {
 		a.ok("GET"+q+"/activity").has("ready", "500").has("published_per_second", "0")
 		a.do("GET /v1/topics/t/queues/other/activity").problem(404, "UNKNOWN_SUBSCRIPTION", "other")
 		a.do("GET /v1/topics/other/queues/q/history").problem(404, "UNKNOWN_TOPIC", "other")
+	})
+}
+
+func TestActivityDoesNotCountARedriveToAnotherQueue(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.fill("t", 10)
+		a.createQueue("t", "other", "")
+		a.ok("POST"+q+"/dead", a.ok("POST"+q+"/receive?max=10").receipts())
+		testenv.Sleep(2 * time.Minute)
+		a.ok("POST /v1/topics/t/dead-letters/redrive", `{"all":true,"only_failed":true}`).has("moved", "10")
+		testenv.Sleep(15 * time.Second)
+		const other = "GET /v1/topics/t/queues/other/activity"
+		a.ok(other).has("published_per_second", "0").has("acked_per_second", "0").has("ready", "10")
+		redriven := a.activity().Published
+		require.Positive(t, redriven)
+		a.fill("t", 10)
+		require.Equal(t, redriven, decoded[activity.Queue](a, other).Published)
+	})
+}
+
+func TestOverviewDoesNotCountTheConsolesReadsAsDelivered(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *clustertest.Cluster, on []*api) {
+		on[0].fill("t", 60)
+		on[0].receiveAll(60, "dead")
+		for requestedWith, counted := range map[string]bool{"millrace-console": false, "other": true} {
+			for _, path := range []string{"messages?from=start", "dead-letters"} {
+				testenv.Sleep(time.Minute)
+				for _, a := range on {
+					a.with("X-Requested-With", requestedWith).ok("GET /v1/topics/t/" + path)
+				}
+				testenv.Sleep(activity.Interval)
+				delivered := decoded[activity.Overview](on[0], "GET /v1/overview").Cluster.Now.Delivered
+				require.Equal(t, counted, delivered > 0, "%s, %s: %v", requestedWith, path, delivered)
+			}
+		}
 	})
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/api/httplimit"
 	"github.com/millrace-mq/millrace/internal/broker/inproc"
+	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -113,11 +114,19 @@ func (x *exchange) currentHost() (inproc.Host, error) {
 // connect opens a client whose connections come from the given origin.
 func (s *Server) connect(ctx context.Context, from *inproc.Origin, options ...client.Option) (*client.Client, error) {
 	dial := func(ctx context.Context, _, _ string) (net.Conn, error) { return s.broker.Dial(ctx, from) }
-	return client.Open(ctx, "", append(options, client.Name(clientName), client.Dialer(dial), client.RequestTimeout(15*time.Second))...)
+	return client.Open(ctx, "", append([]client.Option{client.Name(clientName), client.Dialer(dial), client.RequestTimeout(15 * time.Second)}, options...)...)
 }
 
 // clientName is how the API's connections appear in `millrace conns`.
 const clientName = "http-api"
+
+// clientName names the connections of a request.
+func (x *exchange) clientName() string {
+	if x.r.Header.Get("X-Requested-With") == "millrace-console" {
+		return activity.ConsoleClient
+	}
+	return clientName
+}
 
 // admin is an administrative request with its own connection to the broker.
 type admin struct {
@@ -133,7 +142,7 @@ func withClient[In, Out any](serve func(admin, *In) (Out, error)) func(*exchange
 		defer giveUp(nil)
 		from := x.origin()
 		from.GiveUp = giveUp
-		c, err := x.connect(ctx, from)
+		c, err := x.connect(ctx, from, client.Name(x.clientName()))
 		if err != nil {
 			return out, err
 		}

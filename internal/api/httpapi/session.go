@@ -14,16 +14,17 @@ type session = native.Session
 type sessionKey struct {
 	identity gate.Identity // by value, because each verification of a secret makes a new one; zero with auth = off
 	addr     netip.Addr
+	client   string
 }
 
 // withSession adapts a handler of messages to the route table.
 func withSession[In, Out any](serve func(*exchange, *session, *In) (Out, error)) func(*exchange, *In) (Out, error) {
 	return func(x *exchange, in *In) (Out, error) {
-		key := sessionKey{addr: x.peer.addr.Addr()}
+		key := sessionKey{addr: x.peer.addr.Addr(), client: x.clientName()}
 		if x.credential != nil {
 			key.identity = *x.credential.identity
 		}
-		s := x.sessions.Enter(key, func() native.Dial {
+		s := x.sessions.EnterAs(key, key.client, func() native.Dial {
 			broker, origin := x.broker, x.origin()
 			return func(ctx context.Context) (net.Conn, error) { return broker.Dial(ctx, origin) }
 		})

@@ -69,6 +69,7 @@ func NewSessions[K comparable](o Options) *Sessions[K] {
 // server's limit on handles or subscriptions per connection.
 type Session struct {
 	*shared
+	client   string
 	dial     Dial
 	requests atomic.Int64
 	dialing  chan struct{} // capacity 1: held while a link is opened
@@ -96,11 +97,16 @@ func (f TopicFacts) NextPartition() uint32 { return f.Led.InTurn(f.rotation.Add(
 
 // Enter returns the session of a key for one request, which ends with Leave. origin is called if the session is new.
 func (all *Sessions[K]) Enter(key K, origin func() Dial) *Session {
+	return all.EnterAs(key, all.options.Client, origin)
+}
+
+// EnterAs is Enter with another name for the connections of a new session than Options.Client.
+func (all *Sessions[K]) EnterAs(key K, client string, origin func() Dial) *Session {
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	s := all.byKey[key]
 	if s == nil {
-		s = &Session{shared: &all.shared, dial: origin(), dialing: make(chan struct{}, 1), topics: map[string]TopicFacts{}, closed: all.closed}
+		s = &Session{shared: &all.shared, client: client, dial: origin(), dialing: make(chan struct{}, 1), topics: map[string]TopicFacts{}, closed: all.closed}
 		all.byKey[key] = s
 	}
 	s.requests.Add(1)
@@ -205,7 +211,7 @@ func (s *Session) acquire(ctx context.Context, name partitionName) (*sharedLink,
 	if err != nil {
 		return nil, err
 	}
-	l, err := newLink(ctx, conn, s.options.Client, sessionBuffer)
+	l, err := newLink(ctx, conn, s.client, sessionBuffer)
 	if err != nil {
 		return nil, err
 	}

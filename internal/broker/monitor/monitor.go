@@ -45,6 +45,8 @@ type Options struct {
 	Stats   func() []protocol.Stat
 	Health  func() health.Report
 	Visible func(ctx context.Context, user string) (Visible, error)
+
+	ConsoleRecords func() uint64 // the part of the stat records_sent that the console has read
 }
 
 // Monitor is safe for concurrent use.

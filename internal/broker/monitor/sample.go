@@ -167,13 +167,14 @@ func lagOf(topic *broker.Topic, group string) (lag uint64) {
 type counters struct {
 	at                  int64 // by Broker.Steady
 	stats               map[string]uint64
+	consoleRecords      uint64
 	flushes             metrics.Snapshot
 	diskFree, diskTotal uint64
 }
 
 func (m *Monitor) readNode() counters {
 	b := m.options.Broker
-	c := counters{at: b.Steady(), stats: map[string]uint64{}}
+	c := counters{at: b.Steady(), stats: map[string]uint64{}, consoleRecords: m.options.ConsoleRecords()}
 	for _, s := range m.options.Stats() {
 		c.stats[s.Name] = s.Value
 	}
@@ -190,7 +191,9 @@ func (m *Monitor) readNode() counters {
 func (c *counters) facts(before *counters, now time.Time) nodeFacts {
 	seconds := max(time.Duration(c.at-before.at), time.Second).Seconds()
 	rate := func(name string) float64 { return activity.Round(float64(c.stats[name]-before.stats[name]) / seconds) }
-	load := activity.Load{Time: now, Published: rate("records_appended"), Delivered: rate("records_sent"), Acked: rate("messages_acked"),
+	sent, shown := c.stats["records_sent"]-before.stats["records_sent"], c.consoleRecords-before.consoleRecords
+	delivered := activity.Round(float64(sent-min(sent, shown)) / seconds) // the two counters are not read at the same instant
+	load := activity.Load{Time: now, Published: rate("records_appended"), Delivered: delivered, Acked: rate("messages_acked"),
 		BytesIn: rate("bytes_appended"), BytesOut: rate("bytes_sent"), FlushMedian: quantile(&before.flushes, &c.flushes, 0.5), FlushP99: quantile(&before.flushes, &c.flushes, 0.99),
 		DiskFree: c.diskFree, DiskTotal: c.diskTotal, Memory: c.stats["rss_bytes"], Connections: c.stats["connections"]}
 	return nodeFacts{Topics: c.stats["topics"], Partitions: c.stats["partitions"], Usage: activity.Usage{Load: load, Leaders: c.stats["cluster_leaders"],

@@ -71,6 +71,10 @@ type Usage struct {
 	InMemory        uint64 `json:"in_memory_bytes,omitzero" doc:"The size of a broker that keeps its data in memory."`
 }
 
+// ConsoleClient is the client name of the connections that serve the console's requests. What they read is not in
+// Load.Delivered.
+const ConsoleClient = "http-console"
+
 // Load is one node or the sum of several at one time.
 type Load struct {
 	Time        time.Time `json:"time"`
