@@ -31,6 +31,9 @@ func TestTopicsLsMarksTopicsWithPartitionsWithoutALeader(t *testing.T) {
 
 		got = startOnMemnet(t.Context(), c.Others(dead)[0].Addr, nil, "groups", "ls", "--no-routing").wait()
 		require.Contains(t, got.stderr, "groups may be missing")
+		got = startOnMemnet(t.Context(), c.Others(dead)[0].Addr, nil, "top", "-b", "-n", "1", "--no-routing").wait()
+		require.Contains(t, got.stdout, "groups may be missing", got.stderr)
+		require.Contains(t, got.stdout, "the queues of 1 topic are missing")
 		got = startOnMemnet(t.Context(), c.Others(dead)[0].Addr, nil, "groups", "show", "billing", "--no-routing").wait()
 		require.Contains(t, got.stderr, "was not found, but a partition's leader does not answer")
 	})

@@ -94,7 +94,7 @@ func Look(ctx context.Context, cl *client.Client, name string) (protocol.GroupIn
 	if err != nil || len(info.Members)+len(info.Partitions) > 0 {
 		return info, err
 	}
-	if incomplete(ctx, cl) {
+	if verb.GroupsIncomplete(ctx, cl) {
 		return info, &protocol.Error{Code: protocol.NoQuorum, Detail: fmt.Sprintf("group %q was not found, but a partition's leader does not answer", name)}
 	}
 	var names []string

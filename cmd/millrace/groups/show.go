@@ -52,18 +52,10 @@ func list(ctx context.Context, c *cli.Call, cl *client.Client, pattern string) e
 			out.Add(g.Name, phaseName(g.Phase), g.Members, g.Epoch, g.Topics, g.Partitions)
 		}
 	}
-	if incomplete(ctx, cl) {
-		c.Notice("groups may be missing, because a partition's leader does not answer")
+	if verb.GroupsIncomplete(ctx, cl) {
+		c.Notice(verb.GroupsMissing)
 	}
 	return out.Flush()
-}
-
-// incomplete reports whether the broker says that it may omit groups or their topics.
-func incomplete(ctx context.Context, cl *client.Client) bool {
-	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
-	defer cancel()
-	yes, _ := cl.GroupsIncomplete(ctx) // an older broker cannot tell
-	return yes
 }
 
 // Show is the command groups show.
@@ -101,7 +93,7 @@ func show(ctx context.Context, c *cli.Call, cl *client.Client, over time.Duratio
 	if err != nil {
 		return err
 	}
-	if incomplete(ctx, cl) {
+	if verb.GroupsIncomplete(ctx, cl) {
 		c.Notice("group %s: topics may be missing, because a partition's leader does not answer", info.Summary.Name)
 	}
 	before := info

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/cmd/millrace/internal/status"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -68,30 +69,39 @@ func groups(ctx context.Context, cl *client.Client) (list []Group, cut bool, err
 	return list, cut, nil
 }
 
-// queues are the subscriptions with most to do, the fullest first.
-func queues(ctx context.Context, cl *client.Client) (list []Queue, cut bool, err error) {
-	list = []Queue{}
-	looked := 0
+// queues are the subscriptions with most to do, the fullest first. skipped counts the topics that cannot be asked,
+// because one of their partitions has no leader.
+func queues(ctx context.Context, cl *client.Client) (list []Queue, cut bool, skipped int, err error) {
+	var topics []string
 	for t, err := range cl.Topics(ctx) {
 		if err != nil {
-			return nil, false, err
+			return nil, false, 0, err
 		}
-		if looked == maxLooked {
-			cut = true
+		if cut = len(topics) == maxLooked; cut {
 			break
 		}
-		looked++
-		for s, err := range cl.Subscriptions(ctx, t.Name) {
+		topics = append(topics, t.Name)
+	}
+	leaderless, err := status.CountLeaderless(ctx, cl, topics)
+	if err != nil {
+		return nil, false, 0, err
+	}
+	list = []Queue{}
+	for _, topic := range topics {
+		if leaderless[topic] > 0 {
+			continue
+		}
+		for s, err := range cl.Subscriptions(ctx, topic) {
 			if errors.Is(err, protocol.UnknownTopic) {
 				break // it was removed since it was listed
 			}
 			if err != nil {
-				return nil, false, err
+				return nil, false, 0, err
 			}
 			n := s.Counts
-			list = append(list, Queue{t.Name, s.Spec.Name, uint32(s.Consumers), n.Ready, n.Leased, n.Retrying, n.Dead})
+			list = append(list, Queue{topic, s.Spec.Name, uint32(s.Consumers), n.Ready, n.Leased, n.Retrying, n.Dead})
 		}
 	}
 	slices.SortStableFunc(list, func(a, b Queue) int { return cmp.Compare(b.Ready+b.Leased+b.Retrying, a.Ready+a.Leased+a.Retrying) })
-	return list, cut, nil
+	return list, cut, len(leaderless), nil
 }

@@ -53,15 +53,12 @@ func between(before, now look) Rates {
 		SyncRunning: float64(now.stats["sync_running_nanos"]) / 1e6,
 		Problems:    now.stats["problems"],
 		Restarted:   now.stats["pid"] != before.stats["pid"]}
-	grown := func(names ...string) (sum float64) {
-		for _, name := range names {
-			was := before.stats[name]
-			if r.Restarted || was > now.stats[name] {
-				was = 0
-			}
-			sum += float64(now.stats[name] - was)
+	grown := func(name string) float64 {
+		was := before.stats[name]
+		if r.Restarted || was > now.stats[name] {
+			was = 0
 		}
-		return sum
+		return float64(now.stats[name] - was)
 	}
 	if syncs := grown("syncs"); syncs > 0 {
 		r.SyncMillis = grown("sync_nanos") / syncs / 1e6
@@ -69,7 +66,7 @@ func between(before, now look) Rates {
 	if span <= 0 {
 		return r
 	}
-	r.MessagesIn, r.MessagesOut = grown("records_appended")/span, grown("records_sent", "queue_messages_delivered")/span
+	r.MessagesIn, r.MessagesOut = grown("records_appended")/span, grown("records_sent")/span
 	r.BytesIn, r.BytesOut = grown("bytes_in")/span, grown("bytes_out")/span
 	r.Requests, r.Acks, r.Syncs = grown("requests")/span, grown("messages_acked")/span, grown("syncs")/span
 	r.CPU = grown("cpu_nanos") / span / 1e7

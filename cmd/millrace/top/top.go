@@ -23,10 +23,10 @@ var Top = cli.Command{
 	Help: "On a terminal it uses the full screen until q or Ctrl-C. With -b, or if standard output is not a terminal, it prints one " +
 		"sample after another, up to -n.\n" +
 		"Groups are sorted by lag and queues by backlog. At most 200 groups, and the subscriptions of 200 topics, are " +
-		"queried; a line says when there are more. The first problems that health lists are shown at the top; +? marks a lag " +
+		"queried; a line says when there are more, or when a partition without a leader hides groups or queues. The first problems that health lists are shown at the top; +? marks a lag " +
 		"that leaves out partitions which cannot be read.\n" +
 		"With -o json, one line per sample: " +
-		`{"rates":{…},"groups":[{"group","members","lag","lag_seconds","unreadable"}],"queues":[{"topic","subscription","consumers","ready","leased","retrying","dead"}],"cut","problems"}; ` +
+		`{"rates":{…},"groups":[{"group","members","lag","lag_seconds","unreadable"}],"queues":[{"topic","subscription","consumers","ready","leased","retrying","dead"}],"cut","groups_incomplete","topics_skipped","problems"}; ` +
 		"rates are those of stat.",
 	Prepare: "seq 1 9 | millrace produce orders -q; millrace subs create orders mailer",
 	Examples: `millrace top -b -n 1 -i 200ms # once, for a file
@@ -61,7 +61,9 @@ type Frame struct {
 	Queues []Queue `json:"queues"`
 	Cut    bool    `json:"cut"` // there are more groups or topics than were asked for
 
-	Problems []string `json:"problems"` // as of health
+	GroupsIncomplete bool     `json:"groups_incomplete"` // a partition's leader does not answer
+	TopicsSkipped    int      `json:"topics_skipped"`    // their queues are missing, because a partition has no leader
+	Problems         []string `json:"problems"`          // as of health
 }
 
 func watch(ctx context.Context, c *cli.Call, cl *client.Client, every time.Duration, looks int64, batch bool) (err error) {
@@ -122,7 +124,8 @@ func frame(ctx context.Context, c *cli.Call, cl *client.Client, before look) (no
 	if f.Groups, moreGroups, err = groups(ctx, cl); err != nil {
 		return now, f, err
 	}
-	f.Queues, moreTopics, err = queues(ctx, cl)
+	f.GroupsIncomplete = verb.GroupsIncomplete(ctx, cl)
+	f.Queues, moreTopics, f.TopicsSkipped, err = queues(ctx, cl)
 	f.Cut = moreGroups || moreTopics
 	return now, f, err
 }
@@ -149,6 +152,12 @@ func (f *Frame) lines(addr string, most int) []string {
 	}
 	if f.Cut {
 		list = append(list, fmt.Sprintf("more than %d groups or topics: not all were queried", maxLooked))
+	}
+	if f.GroupsIncomplete {
+		list = append(list, verb.GroupsMissing)
+	}
+	if f.TopicsSkipped > 0 {
+		list = append(list, fmt.Sprintf("the queues of %s are missing, because a partition has no leader", cli.Plural(f.TopicsSkipped, "topic")))
 	}
 	room := max(0, most-len(list)-4) // an empty line and a head for each table
 	forGroups := min(len(f.Groups), max(room/2, room-len(f.Queues)))

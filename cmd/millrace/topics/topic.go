@@ -66,7 +66,7 @@ func listTopics(ctx context.Context, c *cli.Call, cl *client.Client, pattern str
 	if err != nil {
 		return err
 	}
-	leaderless, err := countLeaderless(ctx, cl, slices.Collect(maps.Keys(listed)))
+	leaderless, err := status.CountLeaderless(ctx, cl, slices.Collect(maps.Keys(listed)))
 	if err != nil {
 		return err
 	}

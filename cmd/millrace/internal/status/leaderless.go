@@ -1,4 +1,4 @@
-package topics
+package status
 
 import (
 	"context"
@@ -10,9 +10,9 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// countLeaderless returns, for those of topics that have any, the number of partitions without a leader. That takes a
+// CountLeaderless returns, for those of topics that have any, the number of partitions without a leader. That takes a
 // request per topic, so it asks only while a node of the cluster is down.
-func countLeaderless(ctx context.Context, cl *client.Client, topics []string) (map[string]int, error) {
+func CountLeaderless(ctx context.Context, cl *client.Client, topics []string) (map[string]int, error) {
 	hello, err := cl.Broker(ctx)
 	if err != nil || hello.Features&protocol.FeatureRoutes == 0 {
 		return nil, err
