@@ -4,6 +4,8 @@ import { actions, button, fill, formValues, h, link, muted, note, stack } from '
 
 // Lists that the broker makes by reading all topics refresh by themselves only up to this many topics.
 const maxScannedTopics = 100;
+// In seconds. A load is also slow when the broker waits for a failed node, and then a current list matters most.
+const maxScanPause = 15;
 
 export class View {
   #controller = new AbortController();
@@ -38,7 +40,7 @@ export class View {
 
   // live returns a region that shows render(await load()). It loads again every so many seconds while the tab is
   // visible, or with seconds = 0 only after an error or refresh. It is not redrawn while a row's details are open.
-  // With scans, a slow load makes the pause longer, so that a tab keeps the broker busy for at most 1% of the time,
+  // With scans, a slow load makes the pause longer, to 100 times its duration or maxScanPause,
   // and a broker with many topics is read again only on request.
   live(seconds, load, render, { scans = false } = {}) {
     const region = stack(h('p.empty', { 'aria-busy': 'true' }, 'Loading…'));
@@ -51,7 +53,7 @@ export class View {
         if (forced || !document.hidden) {
           const began = performance.now();
           const [data, manual] = await Promise.all([load(), scans && this.#hasManyTopics()]);
-          if (scans) pause = manual ? 0 : Math.max(pause, (performance.now() - began) / 10);
+          if (scans) pause = manual ? 0 : Math.max(pause, Math.min((performance.now() - began) / 10, maxScanPause));
           const asOf = manual && new Date().toLocaleTimeString();
           const text = JSON.stringify([data, asOf]);
           if (turn === latest && text !== shown && (forced || !region.querySelector('.detail'))) {

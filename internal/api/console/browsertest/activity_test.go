@@ -95,3 +95,39 @@ func TestListsOfManyTopicsRefreshOnRequest(t *testing.T) {
 		b.see("main button", "Refresh")
 	}
 }
+
+// With so many topics, no timer reloads the partitions.
+func TestPagesShowThatANodeFailed(t *testing.T) {
+	nodes := startNodes(t, "127.0.0.1:0")
+	c := connect(t, nodes[0].ports.Client)
+	b := startBrowser(t, nodes[0].url())
+	b.open("/cluster")
+	b.see(".tiles", "Nodes up3 of 3")
+	ensureTopic(t, c, "orders", client.TopicPartitions(3), client.TopicReplicas(1))
+	for i := range 100 {
+		ensureTopic(t, c, fmt.Sprint("topic-", i), client.TopicReplicas(1))
+	}
+	b.call("Emulation.setDeviceMetricsOverride", params{"width": 1280, "height": 900, "deviceScaleFactor": 1, "mobile": false}, nil)
+	b.open("/cluster")
+	b.see("main", "All partitions are in sync")
+	b.see("main button", "Refresh")
+	b.until(`[...document.querySelectorAll('.scroll')].every(e => e.scrollWidth <= e.clientWidth)`)
+
+	nodes[2].process.Kill()
+	b.until(`/^orders\dnone/.test(find('tr', 'orders')?.textContent)`)
+	b.screenshot("node-down")
+	b.open("/groups")
+	b.see(".note", "Groups or their topics may be missing")
+	b.screenshot("groups-incomplete")
+}
+
+func TestNodeThatCannotCheckALoginOffersItsOwn(t *testing.T) {
+	server := startBroker(t, t.TempDir(), nil)
+	b := startBrowser(t, server.url())
+	b.open("/")
+	b.until(`(window.fetch = async () => Response.json({ status: 503, code: 'NO_QUORUM', detail: 'this node cannot check the login' }, { status: 503 }), true)`)
+	b.open("/topics")
+	b.screenshot("login-unchecked")
+	b.click("main button", "Log in on this node")
+	b.see("h1", "Log in")
+}

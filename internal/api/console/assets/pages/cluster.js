@@ -30,11 +30,12 @@ function disk({ disk_free_bytes: free, disk_total_bytes: total }) {
 function nodeTable({ clustered, nodes }) {
   const usage = show => n => (n.usage ? show(n.usage) : '–');
   const identity = [['Node', n => [h('div', {}, n.client, ' ', n.self && badge('this node', 'accent'), ' ', n.metadata_leader && badge('metadata leader', 'violet')),
-    h('div', {}, muted([mono(n.id), n.zone && ` · zone ${n.zone}`])), muted(`peer address ${n.peer}`)]], ['State', n => (n.up ? badge('up', 'good') : badge('down', 'bad'))], ['Version', n => n.version]];
+    h('div', {}, muted([mono(n.id), n.zone && ` · zone ${n.zone}`])), muted(`peer address ${n.peer}`)], 'wide.wrap'],
+    ['State', n => (n.up ? badge('up', 'good') : badge('down', 'bad'))], ['Version', n => n.version, 'version']];
   const resources = [['Disk', usage(disk)], ['Memory', usage(u => bytes(u.memory_bytes)), 'number'], ['Connections', usage(u => count(u.connections)), 'number'],
     ['Published/s', usage(u => compact(u.published_per_second)), 'number']];
   const partitions = [['Leaders', usage(u => count(u.leaders)), 'number'], ['Replicas', usage(u => count(u.replicas)), 'number']];
-  return card(clustered ? 'Nodes' : 'This broker', table(clustered ? [...identity, ...resources, ...partitions] : resources, nodes));
+  return h('div.nodes', {}, card(clustered ? 'Nodes' : 'This broker', table(clustered ? [...identity, ...resources, ...partitions] : resources, nodes)));
 }
 
 function nodeStatus({ cluster, problems }) {
@@ -66,10 +67,20 @@ function partitionStatus(view, status, denied) {
 export async function clusterPage(view) {
   const { topic } = view.query;
   const lacks = await view.rights();
+  // The overview costs little, so it tells when the partitions are worth reading again.
+  let known;
+  const load = async () => {
+    const overview = await view.get('/overview');
+    const { nodes, partitions_without_leader: leaderless, partitions_under_replicated: lagging } = overview.cluster ?? {};
+    const before = known;
+    known = JSON.stringify([leaderless, lagging, nodes?.map(n => n.up)]);
+    if (before && before !== known) view.refresh();
+    return overview;
+  };
   return [
     heading('Cluster', [], view.filters('Show', field('Topic', 'topic', { value: topic, placeholder: 'name' }))),
-    view.live(3, () => view.get('/overview'), nodeStatus),
+    view.live(3, load, nodeStatus),
     !lacks('cluster', 'describe') &&
-      view.live(3, () => view.get('/cluster', { topic }), ({ status }) => status && partitionStatus(view, status, lacks('cluster', 'admin')), { scans: true }),
+      view.live(3, () => view.get('/cluster', { topic }), ({ status }) => status && partitionStatus(view, status, lacks('cluster', 'admin')), { scans: !topic }),
   ];
 }

@@ -6,12 +6,15 @@ import { compact, count, duration, plural, relative, sum } from '../format.js';
 
 const stateBadge = state => badge(state, { stable: 'good', empty: '' }[state] ?? 'warn');
 
+const missing = ({ incomplete }, what) => incomplete && note(`${what} may be missing, because a partition's leader does not answer.`, 'warn');
+
 export function groupList(view, filter) {
   const columns = [['Group', g => link(path`/groups/${g.name}`, g.name)], ['State', g => stateBadge(g.state)],
     ['Topics', g => g.topics.map((t, i) => [i > 0 && ', ', link(path`/topics/${t}`, t)]), 'wide'], ['Members', g => count(g.member_count), 'number'],
     ['Lag', g => count(g.lag), 'number'], ['Lag in time', g => duration(g.lag_seconds), 'number']];
-  return view.live(5, () => view.get('/groups', { ...filter, after: view.query.after, limit: 50 }), list =>
-    card(plural(list.groups.length, 'group'), table(columns, list.groups, 'There are no consumer groups.'), view.pager(list.next)), { scans: true });
+  return view.live(5, () => view.get('/groups', { ...filter, after: view.query.after, limit: 50 }), list => [
+    missing(list, 'Groups or their topics'),
+    card(plural(list.groups.length, 'group'), table(columns, list.groups, list.incomplete ? 'No group was found.' : 'There are no consumer groups.'), view.pager(list.next))], { scans: true });
 }
 
 export function groupsPage(view) {
@@ -72,6 +75,7 @@ export async function groupPage(view, name) {
   return [
     heading(name, [link('/groups', 'Consumer groups')], button('Seek', () => seek(view, name), { denied: lacks('group', 'read') })),
     view.live(2, sample, g => [
+      missing(g, 'Topics'),
       tiles(['State', g.state], ['Members', count(g.member_count)], ['Lag', count(g.lag), g.lag && 'warn'], ['Lag in time', duration(g.lag_seconds)]),
       charts, groupDetails(g)]),
   ];
