@@ -8,6 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/cmd/millrace/internal/status"
 	"github.com/millrace-mq/millrace/cmd/millrace/record"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/protocol"
@@ -94,7 +95,7 @@ func Look(ctx context.Context, cl *client.Client, name string) (protocol.GroupIn
 	if err != nil || len(info.Members)+len(info.Partitions) > 0 {
 		return info, err
 	}
-	if verb.GroupsIncomplete(ctx, cl) {
+	if status.GroupsIncomplete(ctx, cl) {
 		return info, &protocol.Error{Code: protocol.NoQuorum, Detail: fmt.Sprintf("group %q was not found, but a partition's leader does not answer", name)}
 	}
 	var names []string

@@ -11,6 +11,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/cmd/millrace/internal/status"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/protocol"
@@ -52,8 +53,8 @@ func list(ctx context.Context, c *cli.Call, cl *client.Client, pattern string) e
 			out.Add(g.Name, phaseName(g.Phase), g.Members, g.Epoch, g.Topics, g.Partitions)
 		}
 	}
-	if verb.GroupsIncomplete(ctx, cl) {
-		c.Notice(verb.GroupsMissing)
+	if status.GroupsIncomplete(ctx, cl) {
+		c.Notice(status.GroupsMissing)
 	}
 	return out.Flush()
 }
@@ -93,7 +94,7 @@ func show(ctx context.Context, c *cli.Call, cl *client.Client, over time.Duratio
 	if err != nil {
 		return err
 	}
-	if verb.GroupsIncomplete(ctx, cl) {
+	if status.GroupsIncomplete(ctx, cl) {
 		c.Notice("group %s: topics may be missing, because a partition's leader does not answer", info.Summary.Name)
 	}
 	before := info

@@ -124,7 +124,7 @@ func frame(ctx context.Context, c *cli.Call, cl *client.Client, before look) (no
 	if f.Groups, moreGroups, err = groups(ctx, cl); err != nil {
 		return now, f, err
 	}
-	f.GroupsIncomplete = verb.GroupsIncomplete(ctx, cl)
+	f.GroupsIncomplete = status.GroupsIncomplete(ctx, cl)
 	f.Queues, moreTopics, f.TopicsSkipped, err = queues(ctx, cl)
 	f.Cut = moreGroups || moreTopics
 	return now, f, err
@@ -154,7 +154,7 @@ func (f *Frame) lines(addr string, most int) []string {
 		list = append(list, fmt.Sprintf("more than %d groups or topics: not all were queried", maxLooked))
 	}
 	if f.GroupsIncomplete {
-		list = append(list, verb.GroupsMissing)
+		list = append(list, status.GroupsMissing)
 	}
 	if f.TopicsSkipped > 0 {
 		list = append(list, fmt.Sprintf("the queues of %s are missing, because a partition has no leader", cli.Plural(f.TopicsSkipped, "topic")))

@@ -1,4 +1,4 @@
-package verb
+package status
 
 import (
 	"context"
