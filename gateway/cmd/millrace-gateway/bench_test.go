@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"math/rand/v2"
+	"os"
 	"slices"
 	"sync"
 	"testing"
@@ -90,10 +91,10 @@ func (b *testbed) key(i int) []byte {
 	return binary.BigEndian.AppendUint64(nil, uint64(i))
 }
 
-func (b *testbed) usage() gauge.Usage {
-	usage, err := gauge.ReadUsage(b.gateway.Cmd.Process.Pid)
+func (b *testbed) cpu(pid int) time.Duration {
+	usage, err := gauge.ReadUsage(pid)
 	require.NoError(b, err)
-	return usage
+	return usage.CPU
 }
 
 // driver is one of the two clients.
@@ -168,25 +169,36 @@ func median[T float64 | time.Duration](values []T) T {
 	return values[len(values)/2]
 }
 
-// compare reports the rates at which the clients handle a number of messages, their ratio, and the gateway's CPU time.
-// prepare returns the work that is measured.
+// compare reports the rates at which the clients handle a number of messages, their ratio, and the CPU time of the
+// three processes during the turns of franz-go. prepare returns the work that is measured.
 func (b *testbed) compare(messages int, prepare func(driver) func()) {
 	var rates [2][]float64
-	var cpu []time.Duration
+	pids := map[string]int{"client": os.Getpid(), "gateway": b.gateway.Cmd.Process.Pid, "broker": b.broker.Cmd.Process.Pid}
+	cpu := map[string]time.Duration{}
+	addCPU := func(sign time.Duration) {
+		for name, pid := range pids {
+			cpu[name] += sign * b.cpu(pid)
+		}
+	}
 	for range turns {
 		for i, d := range []driver{goClient, franzClient} {
 			work := prepare(d)
-			before, began := b.usage(), time.Now()
+			if i == 1 {
+				addCPU(-1)
+			}
+			began := time.Now()
 			work()
 			if rates[i] = append(rates[i], float64(messages)/time.Since(began).Seconds()); i == 1 {
-				cpu = append(cpu, b.usage().CPU-before.CPU)
+				addCPU(1)
 			}
 		}
 	}
 	b.ReportMetric(median(rates[0]), "go-msg/s")
 	b.ReportMetric(median(rates[1]), "kafka-msg/s")
 	b.ReportMetric(median(rates[1])/median(rates[0]), "ratio")
-	b.ReportMetric(float64(median(cpu))/float64(messages), "gateway-cpu-ns/msg")
+	for name, spent := range cpu {
+		b.ReportMetric(float64(spent)/float64(turns*messages), name+"-cpu-ns/msg")
+	}
 }
 
 // Ten producers each publish 100 messages and flush, again and again.

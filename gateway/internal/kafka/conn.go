@@ -68,6 +68,7 @@ type exchange struct {
 	q           kmsg.Request
 	r           kmsg.Response
 	finish      finish
+	afterwards  func() // runs when the response is written; nil = nothing
 
 	responseSize     int // a handler's estimate of a large response, in bytes
 	allowed, charged int // bytes of the connection's allowance, and of the budget
@@ -220,6 +221,10 @@ func (x *exchange) answer(err error) error {
 	}
 	if failed := x.respond(); failed != nil {
 		return failed
+	}
+	if x.afterwards != nil {
+		x.release()
+		x.afterwards()
 	}
 	return err
 }

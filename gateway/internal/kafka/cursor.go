@@ -23,13 +23,17 @@ type cursor struct {
 	sub       *native.Subscription // nil before it starts, and if it could not
 	used      time.Time
 	request   uint64 // the number of the last Fetch that named it
+	limit     int    // the bytes that this Fetch allowed it
 
 	next     uint64 // the offset after the last response
 	received uint64 // the offset after the queue
 	end      uint64 // of the partition
 
+	converted []byte // Kafka batches from next on, which precede the queue
+	free      func() // returns their memory
+
 	queue    []native.Delivery // verified frames
-	queued   int               // their bytes
+	queued   int               // their bytes, and those of converted
 	expanded int               // their bytes after decompression
 	credit   int               // bytes that the broker may still send
 
@@ -66,7 +70,15 @@ func (cur *cursor) discard() {
 	for i := range cur.queue {
 		cur.queue[i].Free()
 	}
+	cur.freeConverted()
 	cur.queue, cur.queued, cur.expanded = nil, 0, 0
+}
+
+func (cur *cursor) freeConverted() {
+	if cur.free != nil {
+		cur.free()
+	}
+	cur.converted, cur.free = nil, nil
 }
 
 // interrupted reports whether the subscription has ended, and a new one may continue it.
@@ -116,8 +128,35 @@ func (cur *cursor) accept(d native.Delivery) {
 	cur.queue, cur.queued = append(cur.queue, d), cur.queued+sound
 }
 
+// convertAhead converts about limit bytes of the queue, unless it is short or there is no memory.
+func (cur *cursor) convertAhead(memory *readAhead, limit int) {
+	if cur.converted != nil || cur.expanded < frameSize || limit < frameSize {
+		return
+	}
+	size := min(cur.expanded+cur.expanded/16, limit)
+	room, free := memory.allocate(size)
+	if room == nil {
+		return
+	}
+	next := cur.next
+	cur.converted, cur.free = cur.take(room[:1], size)[1:], free // after one byte, no batch is the first of a response
+	cur.next, cur.queued, cur.expanded = next, cur.queued+len(cur.converted), cur.expanded+len(cur.converted)
+	if len(cur.converted) == 0 {
+		cur.freeConverted()
+	}
+}
+
 // take appends batches to out while it stays within limit. The first batch of a response may be larger.
 func (cur *cursor) take(out []byte, limit int) []byte {
+	for len(cur.converted) > 0 {
+		batch, end := firstBatch(cur.converted)
+		if len(out) > 0 && len(out)+len(batch) > limit {
+			return out
+		}
+		out, cur.converted = append(out, batch...), cur.converted[len(batch):]
+		cur.next, cur.queued, cur.expanded = end, cur.queued-len(batch), cur.expanded-len(batch)
+	}
+	cur.freeConverted()
 	told := cur.next // where the batches leave the client
 	for len(cur.queue) > 0 {
 		d := &cur.queue[0]

@@ -114,7 +114,18 @@ func (c *conn) fetch(ctx context.Context, q *kmsg.FetchRequest, r *kmsg.FetchRes
 		k.dropAll()
 	}
 	k.grant(cursors)
+	c.request.afterwards = func() { k.convertAhead(cursors) }
 	return nil
+}
+
+// convertAhead prepares the next response while the client decodes the last one.
+func (k *consumer) convertAhead(cursors []*cursor) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.accept(k.inbox.Take())
+	for _, cur := range cursors {
+		cur.convertAhead(&k.memory, cur.limit)
+	}
 }
 
 // position returns the cursors of a request in its order, each at the requested offset.
@@ -194,10 +205,10 @@ func (c *conn) subscribe(ctx context.Context, cursors []*cursor) error {
 	var due []*cursor
 	starved, empty := false, true
 	for _, cur := range cursors {
-		empty = empty && len(cur.queue) == 0
+		empty = empty && cur.queued == 0
 	}
 	for _, cur := range cursors {
-		if cur.interrupted() && len(cur.queue) == 0 && (empty || cur.err != errNoMemory) {
+		if cur.interrupted() && cur.queued == 0 && (empty || cur.err != errNoMemory) {
 			starved = starved || cur.err == errNoMemory
 			k.stop(cur)
 		}
@@ -278,7 +289,7 @@ func (c *conn) fill(q *kmsg.FetchRequest, r *kmsg.FetchResponse, cursors []*curs
 		for j, p := range t.Partitions {
 			cur, res, at := cursors[0], &r.Topics[i].Partitions[j], len(out)
 			cursors = cursors[1:]
-			out = cur.take(out, min(at+int(p.PartitionMaxBytes), limit))
+			out, cur.limit = cur.take(out, min(at+int(p.PartitionMaxBytes), limit)), min(int(p.PartitionMaxBytes), limit)
 			res.Default()
 			res.Partition, res.HighWatermark, res.LastStableOffset = p.Partition, int64(cur.end), int64(cur.end)
 			if res.RecordBatches = out[at:]; len(out) == at {
@@ -287,7 +298,7 @@ func (c *conn) fill(q *kmsg.FetchRequest, r *kmsg.FetchResponse, cursors []*curs
 			if cur.partition != nil {
 				res.LogStartOffset = int64(cur.partition.Start)
 			}
-			if len(out) == at && len(cur.queue) == 0 && cur.err != nil && !cur.interrupted() {
+			if len(out) == at && cur.queued == 0 && cur.err != nil && !cur.interrupted() {
 				c.refuseFetch(cur, res)
 			}
 			c.request.responseSize += 64

@@ -137,6 +137,43 @@ func TestFetchKeepsItsLimitsExceptForTheFirstBatch(t *testing.T) {
 	})
 }
 
+func TestFetchServesBatchesConvertedAheadAtAnyLimitAndOffset(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		e.createTopic("orders", 1)
+		const messages, size = 60, 40 << 10
+		for i := range messages {
+			e.publish(client.Message{Value: fmt.Appendf(make([]byte, size), "%d", i)})
+		}
+		s, offset := e.socket(), int64(0)
+		read := func(limit int32, want int) {
+			t.Helper()
+			q := fetchFrom(offset)
+			q.MinBytes, q.Topics[0].Partitions[0].PartitionMaxBytes = minShare, limit
+			got := s.fetch(q)
+			require.Len(t, got.Records, want)
+			for _, r := range got.Records {
+				require.Equal(t, offset, r.Offset)
+				require.Equal(t, fmt.Sprint(offset), string(r.Value[size:]))
+				offset++
+			}
+			synctest.Wait()
+		}
+		read(5*size, 4)
+		read(1, 1)      // less than was converted
+		read(6*size, 5) // the rest of it, and more
+		offset = 2
+		read(3*size, 2)
+		offset = messages - 3
+		read(3*size, 2)
+		read(3*size, 1)
+		require.NoError(t, s.Close())
+		synctest.Wait()
+		used, _ := e.gateways[0].memory.state()
+		require.Zero(t, used)
+	})
+}
+
 func TestFetchReportsTheLogStartAndOffsetsOutOfRange(t *testing.T) {
 	for _, begin := range setups {
 		testenv.Run(t, func(t *testing.T) {

@@ -31,6 +31,7 @@ const (
 	lengthEnd = 12
 	magicAt   = 16
 	checkedAt = 21 // its CRC covers the bytes from here
+	lastAt    = 23 // the distance from its first offset to its last
 
 	// Attributes of a Kafka batch.
 	codecBits       = 0x07
@@ -203,6 +204,12 @@ func renumber(run []byte, first uint32) {
 // firstFrame returns the first of frames that were verified.
 func firstFrame(frames []byte) protocol.Frame { return frames[:protocol.HeaderOf(frames).FrameSize()] }
 
+// firstBatch returns the first of the batches that appendBatch has made, and the offset after it.
+func firstBatch(batches []byte) (batch []byte, end uint64) {
+	batch = batches[:lengthEnd+binary.BigEndian.Uint32(batches[lengthEnd-4:])]
+	return batch, binary.BigEndian.Uint64(batch) + uint64(binary.BigEndian.Uint32(batch[lastAt:])) + 1
+}
+
 // appendBatch appends the records of a frame, from an offset on, as one uncompressed batch. It appends nothing if
 // there are none.
 func appendBatch(out []byte, f protocol.Frame, from uint64) ([]byte, error) {
@@ -240,10 +247,12 @@ func appendBatch(out []byte, f protocol.Frame, from uint64) ([]byte, error) {
 		b.MaxTimestamp = max(b.MaxTimestamp, millis)
 		later, offset := millis-b.FirstTimestamp, int32(r.Offset-base)
 		size := 1 + kbin.VarlongLen(later) + kbin.VarintLen(offset) + bytesLen(r.Key) + bytesLen(r.Value) + kbin.VarintLen(count) + len(headers)
-		out = append(kbin.AppendVarint(out, int32(size)), 0) // no attributes
-		out = kbin.AppendVarint(kbin.AppendVarlong(out, later), offset)
-		out = kbin.AppendVarintBytes(kbin.AppendVarintBytes(out, r.Key), r.Value)
-		out = append(kbin.AppendVarint(out, count), headers...)
+		// Kafka's varints are those of package binary, whose functions are inlined.
+		out = append(binary.AppendVarint(out, int64(size)), 0) // no attributes
+		out = binary.AppendVarint(binary.AppendVarint(out, later), int64(offset))
+		out = append(binary.AppendVarint(out, nullableLen(r.Key)), r.Key...)
+		out = append(binary.AppendVarint(out, nullableLen(r.Value)), r.Value...)
+		out = append(binary.AppendVarint(out, int64(count)), headers...)
 	}
 	if err := it.Err(); err != nil || b.NumRecords == 0 {
 		return out[:at], err
@@ -258,6 +267,13 @@ func appendEmptyBatch(out []byte, end uint64) []byte {
 	out = b.AppendTo(out)
 	sealBatch(out[at:], &b)
 	return out
+}
+
+func nullableLen(b []byte) int64 {
+	if b == nil {
+		return -1
+	}
+	return int64(len(b))
 }
 
 func bytesLen(b []byte) int { return kbin.VarintLen(int32(len(b))) + len(b) } // -1 for null is as long as 0
