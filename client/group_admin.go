@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"unicode/utf8"
 
 	"github.com/millrace-mq/millrace/client/internal/wire"
 	"github.com/millrace-mq/millrace/protocol"
@@ -40,7 +41,7 @@ func (c *Client) GroupsIncomplete(ctx context.Context) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	k, ask := wire.NewCall(), protocol.TopicList{Limit: 1}
+	k, ask := wire.NewCall(), protocol.TopicList{After: string(utf8.MaxRune), Limit: 1} // the broker would search for a visible group
 	k.Flags = protocol.GroupsComplete
 	if _, _, err = cn.Start(k, protocol.OpGroupList, 0, "", ask.AppendTo(nil)).Wait(ctx); errors.Is(err, protocol.NoQuorum) {
 		return true, nil
