@@ -127,7 +127,7 @@ func (c *conn) join(ctx context.Context, q *kmsg.JoinGroupRequest, r *kmsg.JoinG
 		return kerr.MemberIDRequired
 	}
 	if len(sub.topics) == 0 { // the coordinator does not hear of such a member, and so checks no right
-		if _, err := c.broker.glance(ctx, q.Group, 0); err != nil {
+		if err := c.broker.mayJoin(ctx, q.Group); err != nil {
 			return err
 		}
 	}
@@ -164,6 +164,14 @@ func (c *conn) join(ctx context.Context, q *kmsg.JoinGroupRequest, r *kmsg.JoinG
 		r.Generation = m.generation
 	})
 	r.ProtocolType, r.Protocol, r.LeaderID, r.MemberID = new(consumerProtocol), &sub.protocol, assignor, id.String()
+	return nil
+}
+
+// mayJoin checks the right to read a group, with a heartbeat of member 0, which no group has.
+func (b *broker) mayJoin(ctx context.Context, group string) error {
+	if err := b.ask(ctx, protocol.OpGroupHeartbeat, 0, group, &protocol.GroupHeartbeat{}, nil); !errors.Is(err, protocol.Fenced) {
+		return err
+	}
 	return nil
 }
 
@@ -248,7 +256,11 @@ func (c *conn) memberOf(ctx context.Context, group, name string, instanceID *str
 	if err != nil && (name != "" || instance == "") {
 		return nil, err
 	}
-	if m := c.server.members.find(memberKey{c.user, group, id}); m != nil {
+	key := memberKey{c.user, group, id}
+	if c.doubted == key { // the client still knows the ID
+		c.doubted = memberKey{}
+	}
+	if m := c.server.members.find(key); m != nil {
 		if instance != "" && instance != m.instance {
 			return nil, kerr.FencedInstanceID
 		}

@@ -103,6 +103,31 @@ func TestGroupRemovesAMemberThatForgetsItsIDAfterARefusedCommit(t *testing.T) {
 	})
 }
 
+func TestGroupKeepsAMemberThatUsesItsIDAfterARefusedCommit(t *testing.T) {
+	for _, heartbeat := range []bool{false, true} {
+		testenv.Run(t, func(t *testing.T) {
+			g := start(t).team("billing", 1)
+			g.publish()
+			s := g.socket()
+			m := s.ask(joinRequest(g.name, nil, "orders")).(*kmsg.JoinGroupResponse)
+			commit := func(partition int32) error {
+				r := s.ask(&kmsg.OffsetCommitRequest{Version: 2, Group: g.name, MemberID: m.MemberID, Generation: m.Generation,
+					Topics: []kmsg.OffsetCommitRequestTopic{{Topic: "orders", Partitions: []kmsg.OffsetCommitRequestTopicPartition{{Partition: partition, Offset: 1}}}}})
+				return kerr.ErrorForCode(r.(*kmsg.OffsetCommitResponse).Topics[0].Partitions[0].ErrorCode)
+			}
+			require.Equal(t, kerr.RebalanceInProgress, commit(1))
+			if heartbeat {
+				r := s.ask(&kmsg.HeartbeatRequest{Group: g.name, MemberID: m.MemberID, Generation: m.Generation})
+				require.Zero(t, r.(*kmsg.HeartbeatResponse).ErrorCode)
+			} else {
+				require.NoError(t, commit(0))
+			}
+			s.ask(joinRequest(g.name, nil, "orders"))
+			require.Len(t, g.describe().Members, 2)
+		})
+	}
+}
+
 func TestGroupKnowsAMemberAfterItsGatewayAndItsCoordinatorFail(t *testing.T) {
 	for _, begin := range setups {
 		testenv.Run(t, func(t *testing.T) {

@@ -337,6 +337,19 @@ func TestSASLMembersShareAGroupAndSurviveAGatewayRestart(t *testing.T) {
 	})
 }
 
+func TestSASLJoinWithoutTopicsNeedsTheRightToRead(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		g := startGuarded(t, false).teamOfAnn(withSCRAM("ann", annsPassword))
+		for right, want := range map[protocol.Right]error{protocol.RightRead: nil, protocol.RightDescribe: kerr.GroupAuthorizationFailed} {
+			rule := access.Rule{Name: "ann", Resource: access.ResourceGroup, Pattern: right.String(), Rights: access.RightsOf(right)}
+			require.NoError(t, g.native.PutRule(t.Context(), rule))
+			g.cluster.Settle()
+			r := direct[*kmsg.JoinGroupResponse](g, joinRequest(rule.Pattern, new("one")))
+			require.Equal(t, want, kerr.ErrorForCode(r.ErrorCode), right)
+		}
+	})
+}
+
 func TestSASLGroupRequestsNeedTheUsersRights(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		e := startGuarded(t, false)
