@@ -296,7 +296,8 @@ func (m *kafkaMember) join(ctx context.Context, sub subscription) error {
 	if errors.Is(err, protocol.Exists) && m.restarts {
 		existing := sub
 		existing.topics = slices.DeleteFunc(slices.Clone(sub.topics), func(topic string) bool {
-			return m.broker.ask(ctx, protocol.OpTopicDescribe, protocol.DescribeIdentity, topic, nil, nil) != nil
+			_, err := m.broker.topicID(ctx, topic)
+			return err != nil
 		})
 		if len(existing.topics) == 0 {
 			return &protocol.Error{Code: protocol.Timeout, Detail: "the session of the instance's previous process has not ended"}

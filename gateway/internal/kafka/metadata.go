@@ -144,20 +144,26 @@ func (c *conn) describeAll(ctx context.Context, visit func(topicShape)) error {
 	return err
 }
 
+// topicID needs any of the rights read, write and describe.
+func (b *broker) topicID(ctx context.Context, name string) (uint64, error) {
+	var info protocol.TopicInfo
+	err := b.ask(ctx, protocol.OpTopicDescribe, protocol.DescribeIdentity, name, nil, &info)
+	return info.ID, err
+}
+
 // lookUp describes a topic to a user with any of the rights read, write and describe. It needs no partition's leader.
 func (c *conn) lookUp(ctx context.Context, name string, create bool) (t topicShape, err error) {
 	t.Name = name
 	if err := checkTopic(name); err != nil {
 		return t, err
 	}
-	var identity protocol.TopicInfo
-	err = c.broker.ask(ctx, protocol.OpTopicDescribe, protocol.DescribeIdentity, name, nil, &identity)
+	t.ID, err = c.broker.topicID(ctx, name)
 	if create && errors.Is(err, protocol.UnknownTopic) {
 		if _, err = c.broker.Probe(ctx, name, true); err == nil {
 			return c.lookUp(ctx, name, false)
 		}
 	}
-	switch t.ID = identity.ID; {
+	switch {
 	case err != nil:
 	case c.broker.clustered():
 		if err = c.broker.ask(ctx, protocol.OpRoutes, 0, name, nil, &t.routes); err == nil {

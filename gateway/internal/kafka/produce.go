@@ -44,6 +44,7 @@ type producer struct {
 type line struct {
 	// These belong to the reader.
 	partition *native.Partition // nil = not open
+	topicID   uint64            // of partition
 	request   uint64            // the number of the last one that named it
 	client    protocol.Prelude  // the number that an idempotent producer's next batch should have
 	own       protocol.Prelude  // the same for another producer, once it has had several batches in flight
@@ -55,6 +56,7 @@ type line struct {
 	failed    error    // the client will send a batch again after this error
 	next      uint32   // the sequence after the last stored batch
 	stored    identity // the producer of that batch
+	storedIn  uint64   // the ID of its topic
 
 	// An idempotent producer's batch that it will send again. Those that it had sent behind it get the same error.
 	retry         error
@@ -76,7 +78,8 @@ type batch struct {
 	buffer   *buffer
 	response *kmsg.ProduceResponseTopicPartition
 
-	appendTime   bool // its topic has log_append_time
+	topicID      uint64 // of Partition
+	appendTime   bool   // its topic has log_append_time
 	numbering    numbering
 	from         identity
 	first, count uint32 // its native sequence, and its records
@@ -213,7 +216,7 @@ func (p *publication) open(ctx context.Context, batches []*batch) {
 			return
 		}
 		b.err = p.patience.repeat(func() (err error) {
-			b.line.partition, err = p.broker.open(ctx, b.name)
+			b.line.partition, b.line.topicID, err = p.broker.openIdentified(ctx, b.name)
 			return err
 		})
 		// A line that is not open has no batch in flight.
@@ -252,7 +255,7 @@ func (p *publication) convert(ctx context.Context, b *batch) error {
 	}
 	b.Partition, b.Bytes, b.first, b.count = l.partition, b.buffer.bytes, number.FirstSequence, uint32(in.NumRecords)
 	b.response.LogStartOffset, b.appendTime = int64(l.partition.Start), l.partition.Items&protocol.OpenedLogAppendTime != 0
-	b.from = identity{number.ProducerID, number.ProducerEpoch}
+	b.from, b.topicID = identity{number.ProducerID, number.ProducerEpoch}, l.topicID
 	number.FirstSequence += b.count
 	l.unnumbered.Store(b.numbering == unnumbered)
 	return nil

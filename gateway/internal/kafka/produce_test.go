@@ -637,6 +637,30 @@ func TestProduceResumesAnIdempotentProducerInATopicThatIsCreatedAgain(t *testing
 	}
 }
 
+func TestProduceDoesNotResumeAProducerThatTheSameTopicHasForgotten(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		e.createTopic("orders", 1)
+		s := e.socket()
+		requireStoredAt(t, 0, s.produce(batchWith("old").numbered(0)))
+		require.NoError(t, e.native.DeleteTopic(t.Context(), "orders"))
+		e.createTopic("orders", 1)
+		requireStoredAt(t, 0, s.produce(batchWith("a").numbered(1)))
+
+		var lost atomic.Int32
+		franz := e.franz(kgo.DefaultProduceTopic("orders"), kgo.ProducerOnDataLossDetected(func(string, int32) { lost.Add(1) }))
+		require.NoError(t, franz.ProduceSync(t.Context(), kgo.StringRecord("b")).FirstErr())
+		for range 8 * 24 { // producers age only while the partition is written
+			e.broker.Advance(time.Hour)
+			e.publish(client.Message{})
+		}
+		require.Equal(t, kerr.UnknownProducerID.Code, s.produce(batchWith("c").numbered(2)).ErrorCode)
+		require.NoError(t, franz.ProduceSync(t.Context(), kgo.StringRecord("d")).FirstErr())
+		require.EqualValues(t, 1, lost.Load())
+		require.Equal(t, "abd", strings.Join(e.stored(), ""))
+	})
+}
+
 func TestProduceCompressesForATopicThatAsksForIt(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		e := start(t)

@@ -105,13 +105,28 @@ func (p *publication) disturb(l *line) {
 	p.producer.disturbed.Store(true)
 }
 
+// openIdentified opens a partition and returns the ID of its topic. The ID is read last: if it is that of a later topic,
+// the partition is deleted and stores nothing.
+func (b *broker) openIdentified(ctx context.Context, name partitionName) (*native.Partition, uint64, error) {
+	partition, err := b.open(ctx, name)
+	if err != nil {
+		return nil, 0, err
+	}
+	id, err := b.topicID(ctx, name.topic)
+	if err != nil {
+		partition.Close()
+		return nil, 0, err
+	}
+	return partition, id, nil
+}
+
 // resend sends batches again. One whose partition cannot be opened gets an error instead of a run.
 func (p *publication) resend(ctx context.Context, batches []*batch) {
 	native.InParallel(len(batches), 1, func(i int) {
 		b := batches[i]
 		if b.Run, b.err, b.repeated = nil, nil, true; b.reopen {
 			b.own.Close()
-			b.own, b.err = p.broker.open(ctx, b.name)
+			b.own, b.topicID, b.err = p.broker.openIdentified(ctx, b.name)
 			b.Partition, b.reopen = b.own, b.err != nil
 		}
 	})
@@ -192,7 +207,7 @@ func (b *batch) judgeSequence(e *protocol.Error) (again bool) {
 	case want != b.first || !b.repeated:
 		b.renumber(want)
 		return true
-	case forgotten && b.first == expected:
+	case forgotten && b.first == expected && b.topicID != b.line.storedIn: // in the same topic, batches may have been lost
 		b.Flags = protocol.RunResume
 		return true
 	case b.line.retry != nil && expected == b.line.retrySequence && int32(b.first-expected) > 0:
@@ -232,7 +247,7 @@ func (p *publication) settle(b *batch) {
 	b.own.Close()
 	l := b.line
 	if b.err == nil {
-		l.next, l.stored, l.retry = b.first+b.count, b.from, nil
+		l.next, l.stored, l.storedIn, l.retry = b.first+b.count, b.from, b.topicID, nil
 	} else if p.disturb(l); kafkaError(b.err).Retriable {
 		if l.retry == nil && b.numbering == byClient {
 			l.retry, l.retrySequence = b.err, b.first
