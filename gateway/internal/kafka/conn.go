@@ -115,6 +115,7 @@ func (c *conn) run() (err error) {
 	if c.pipeline != nil {
 		close(c.pipeline)
 		c.unanswered.Wait()
+		c.server.closedLines.remember(c.producer.lines) // before the client can notice the end
 	}
 	if c.ctx.Err() == nil && !errors.Is(err, io.EOF) {
 		c.linger()

@@ -53,10 +53,8 @@ type line struct {
 
 	// These belong to the finisher, and to the reader while no request is in flight.
 	disturbed bool
-	failed    error    // the client will send a batch again after this error
-	next      uint32   // the sequence after the last stored batch
-	stored    identity // the producer of that batch
-	storedIn  uint64   // the ID of its topic
+	failed    error // the client will send a batch again after this error
+	progress
 
 	// An idempotent producer's batch that it will send again. Those that it had sent behind it get the same error.
 	retry         error
@@ -210,18 +208,10 @@ func (p *publication) open(ctx context.Context, batches []*batch) {
 		}
 	}
 	native.InParallel(len(due), 1, func(i int) {
-		b := due[i]
-		if b.line.partition != nil {
+		if b := due[i]; b.line.partition != nil {
 			b.line.partition.Refresh(ctx)
-			return
-		}
-		b.err = p.patience.repeat(func() (err error) {
-			b.line.partition, b.line.topicID, err = p.broker.openIdentified(ctx, b.name)
-			return err
-		})
-		// A line that is not open has no batch in flight.
-		if l := b.line; b.err != nil && kafkaError(b.err).Retriable && l.retry == nil && l.stored.id != 0 {
-			l.retry, l.retrySequence = b.err, l.next
+		} else {
+			p.openLine(ctx, b)
 		}
 	})
 }

@@ -637,6 +637,38 @@ func TestProduceResumesAnIdempotentProducerInATopicThatIsCreatedAgain(t *testing
 	}
 }
 
+func TestProduceResumesOnANewConnectionInATopicThatIsCreatedAgain(t *testing.T) {
+	for _, missing := range []bool{false, true} {
+		testenv.Run(t, func(t *testing.T) {
+			e := start(t)
+			e.createTopic("orders", 1)
+			s := e.socket()
+			requireStoredAt(t, 0, s.produce(batchWith("old").numbered(0)))
+			require.NoError(t, e.native.DeleteTopic(t.Context(), "orders"))
+			e.broker.DropConnections()
+			require.True(t, s.closed())
+			if s = e.socket(); missing {
+				require.Equal(t, kerr.UnknownTopicOrPartition.Code, s.produce(batchWith("a").numbered(1)).ErrorCode)
+			}
+			e.createTopic("orders", 1)
+			if missing {
+				require.Equal(t, kerr.UnknownTopicOrPartition.Code, s.produce(batchWith("b").numbered(2)).ErrorCode, "it must not overtake a")
+			}
+			requireStoredAt(t, 0, s.produce(batchWith("a").numbered(1)))
+			requireStoredAt(t, 1, s.produce(batchWith("b").numbered(2)))
+		})
+	}
+}
+
+func TestClosedLinesKeepTheMostRecent(t *testing.T) {
+	var table closedLines
+	for id := range uint64(2*keptLines + 1) {
+		table.remember(map[partitionName]*line{{}: {progress: progress{next: 1, stored: identity{id: id + 1}}}})
+	}
+	require.Zero(t, table.find(lineKey{producer: identity{id: keptLines}}))
+	require.NotZero(t, table.find(lineKey{producer: identity{id: keptLines + 1}}))
+}
+
 func TestProduceDoesNotResumeAProducerThatTheSameTopicHasForgotten(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		e := start(t)

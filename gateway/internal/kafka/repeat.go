@@ -105,21 +105,6 @@ func (p *publication) disturb(l *line) {
 	p.producer.disturbed.Store(true)
 }
 
-// openIdentified opens a partition and returns the ID of its topic. The ID is read last: if it is that of a later topic,
-// the partition is deleted and stores nothing.
-func (b *broker) openIdentified(ctx context.Context, name partitionName) (*native.Partition, uint64, error) {
-	partition, err := b.open(ctx, name)
-	if err != nil {
-		return nil, 0, err
-	}
-	id, err := b.topicID(ctx, name.topic)
-	if err != nil {
-		partition.Close()
-		return nil, 0, err
-	}
-	return partition, id, nil
-}
-
 // resend sends batches again. One whose partition cannot be opened gets an error instead of a run.
 func (p *publication) resend(ctx context.Context, batches []*batch) {
 	native.InParallel(len(batches), 1, func(i int) {
@@ -188,7 +173,7 @@ func (b *batch) judgeStored() (again bool) {
 // judgeSequence takes OUT_OF_SEQUENCE, which names the sequence that the broker expects.
 func (b *batch) judgeSequence(e *protocol.Error) (again bool) {
 	expected := uint32(e.From)
-	// The partition has forgotten a producer whose batches this connection has acknowledged (decision 151).
+	// The partition has forgotten a producer whose batches this gateway has acknowledged (decision 151).
 	forgotten := expected == 0 && b.numbering == byClient && b.from == b.line.stored && !b.duplicate && b.Flags == 0
 	if forgotten {
 		expected = b.line.next
@@ -247,7 +232,7 @@ func (p *publication) settle(b *batch) {
 	b.own.Close()
 	l := b.line
 	if b.err == nil {
-		l.next, l.stored, l.storedIn, l.retry = b.first+b.count, b.from, b.topicID, nil
+		l.progress, l.retry = progress{b.first + b.count, b.from, b.topicID}, nil
 	} else if p.disturb(l); kafkaError(b.err).Retriable {
 		if l.retry == nil && b.numbering == byClient {
 			l.retry, l.retrySequence = b.err, b.first

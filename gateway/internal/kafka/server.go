@@ -57,6 +57,7 @@ type Server struct {
 	open     atomic.Bool // the broker asked for no login at the last connection
 
 	unreachable native.Table[string, atomic.Int64] // by a node's address: when to try it again, in Unix ns
+	closedLines closedLines
 
 	converting chan struct{} // one element for each batch that is being decompressed
 
