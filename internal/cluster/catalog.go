@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -164,6 +165,7 @@ func (n *Node) askLeader(ctx context.Context, p meta.PartitionID, op peer.Op, re
 	search, cancel := context.WithTimeout(ctx, leaderPatience*n.options.ElectionTimeout)
 	defer cancel()
 	defer context.AfterFunc(n.life, cancel)()
+	var refusal error
 	err = leadercall.Policy{}.Retry(search, leadercall.Repeatable, func() error {
 		leader, err := n.leaders.await(search, p)
 		if err == nil {
@@ -175,10 +177,24 @@ func (n *Node) askLeader(ctx context.Context, p meta.PartitionID, op peer.Op, re
 		case err == nil, leadercall.NotSent(err):
 		case leadercall.Unanswered(err), errors.Is(err, protocol.Timeout), ctx.Err() != nil:
 			return &protocol.Error{Code: protocol.UnknownOutcome, Detail: "the leader did not confirm the request: " + protocol.AsError(err).Detail}
+		case op == nodeop.Propose && refusesCommand(err):
+			refusal = err
 		}
 		return err
 	})
-	return reply, err
+	return reply, cmp.Or(refusal, err)
+}
+
+// refusesCommand reports whether a leader's answer to a proposal shows that no attempt took effect. servePropose checks
+// a command only after it has found that the command is not applied.
+func refusesCommand(err error) bool {
+	switch protocol.AsError(err).Code {
+	case protocol.Throttled, protocol.Unsupported: // the leader may not have read the command
+		return false
+	case protocol.StorageFailed, protocol.Internal: // it may have written the command
+		return false
+	}
+	return true
 }
 
 // awaitApplied waits until the broker has seen the changes up to an index. With a writer it also ends when that

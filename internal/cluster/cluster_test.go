@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
@@ -200,6 +201,26 @@ func TestProposalTakesEffectOnceWhenTheMetadataLeaderDies(t *testing.T) {
 		leader.Kill()
 		require.NoError(t, <-created)
 	})
+}
+
+func TestARefusalIsDefiniteWhenTheMetadataLeaderDies(t *testing.T) {
+	run(t, func(t *testing.T, c *clustertest.Cluster) {
+		create(t, c.Client(), "first", 1)
+		c.Settle()
+		leader := c.Leader("", 0)
+		proposer := c.Others(leader)[0]
+		c.Cut(leader, proposer) // the reply is lost
+		created := make(chan error)
+		go func() {
+			_, err := proposer.Broker.Create("second", nil)
+			created <- err
+		}()
+		synctest.Wait()
+		leader.Kill()
+		err := <-created
+		require.NotErrorIs(t, err, protocol.UnknownOutcome)
+		require.Equal(t, "limits.topics", protocol.AsError(err).Setting)
+	}, clustertest.Options{Broker: func(o *broker.Options) { o.Topics = 1 }})
 }
 
 func TestFollowerWithABadLinkDoesNotUnseatTheLeader(t *testing.T) {
