@@ -3,6 +3,7 @@ package httpapi
 import (
 	"cmp"
 	"errors"
+	"math"
 	"regexp"
 	"slices"
 	"strings"
@@ -222,7 +223,7 @@ type redriveInput struct {
 }
 
 type movedLetters struct {
-	Selected uint64  `json:"selected" doc:"Letters that match, up to limit."`
+	Selected uint64  `json:"selected" doc:"Letters that match, up to limit. Those that a redrive refuses are included, and do not count toward limit."`
 	Moved    uint64  `json:"moved" doc:"Letters that were redriven or dropped; 0 in a preview."`
 	Refused  uint64  `json:"refused,omitzero" doc:"Only in the preview of a redrive: letters that would stay, such as those that a schema refuses. They do not count toward limit."`
 	Newest   instant `json:"newest,omitzero" doc:"When the last selected letter died. Pass it as until to leave out letters that die after a preview."`
@@ -249,7 +250,7 @@ func redrive(a admin, in *redriveInput) (movedLetters, error) {
 		}
 		list, err := deadletter.Refusals(err)
 		refused, refusals = refused+stats.Failed, append(refusals, list...)
-		return 0, err
+		return stats.Redriven, err
 	})
 	if refused > 0 && err == nil {
 		out.Refused, out.Error = refused, errors.Join(refusals...).Error()
@@ -266,7 +267,8 @@ func drop(a admin, in *dropInput) (movedLetters, error) {
 	})
 }
 
-// moveLetters counts the selected letters, and calls move for each topic that has some, also in a preview.
+// moveLetters counts the selected letters, and calls move for each topic that has some, also in a preview. move
+// returns how many letters it moved or would move, and only those count toward the limit.
 func (a admin) moveLetters(in *dropInput, move func(topic string, filter func(*client.Record) bool, limit uint64) (uint64, error)) (out movedLetters, err error) {
 	if !in.All && !in.Preview && in.Reason+in.Contains+in.Pattern == "" && in.Since == nil && in.Until == nil && in.Queue == "" && len(in.Letters) == 0 {
 		return out, badRequest(`give a filter, or "all":true for every dead letter`)
@@ -275,27 +277,42 @@ func (a admin) moveLetters(in *dropInput, move func(topic string, filter func(*c
 	if err != nil {
 		return out, err
 	}
-	selected := map[string]uint64{}
-	err = a.eachLetter(&s, func(d *deadletter.Letter) error {
-		selected[d.Address.Topic]++
-		out.Newest = max(out.Newest, diedAt(d))
-		if out.Selected++; out.Selected == in.Limit {
-			return errPageFull
+	limit, waiting := cmp.Or(in.Limit, math.MaxUint64), map[string]uint64{}
+	for _, topic := range s.topics { // each up to the limit, because the letters of those before it may be refused
+		one := s
+		one.topics = []string{topic}
+		err := a.eachLetter(&one, func(d *deadletter.Letter) error {
+			if out.Selected < limit {
+				out.Selected, out.Newest = out.Selected+1, max(out.Newest, diedAt(d))
+			}
+			if waiting[topic]++; waiting[topic] == limit {
+				return errPageFull
+			}
+			return nil
+		})
+		if err != nil && !errors.Is(err, errPageFull) {
+			return out, err
 		}
-		return nil
-	})
-	if errors.Is(err, errPageFull) {
-		err = nil
 	}
-	if err != nil {
-		return out, err
+	var reached uint64
+	filter := func(r *client.Record) bool { // after refused letters, move reaches some that were not counted
+		d := deadletter.Of(r)
+		if !s.selects(&d) {
+			return false
+		}
+		reached++
+		out.Selected, out.Newest = max(out.Selected, reached), max(out.Newest, diedAt(&d))
+		return true
 	}
 	for _, topic := range s.topics {
-		if selected[topic] == 0 || err != nil && a.ctx.Err() != nil {
+		if waiting[topic] == 0 || limit == 0 || err != nil && a.ctx.Err() != nil {
 			continue
 		}
-		n, failed := move(topic, func(r *client.Record) bool { d := deadletter.Of(r); return s.selects(&d) }, selected[topic])
-		out.Moved, err = out.Moved+n, errors.Join(err, failed)
+		n, failed := move(topic, filter, min(waiting[topic], limit))
+		limit, err = limit-n, errors.Join(err, failed)
+		if !in.Preview {
+			out.Moved += n
+		}
 	}
 	if err == nil {
 		return out, nil

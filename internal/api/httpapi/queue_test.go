@@ -211,6 +211,36 @@ func TestAReceiveReturnsTheMessagesWhoseVisibilityWasSet(t *testing.T) {
 	})
 }
 
+func TestRefusedLettersDoNotCountTowardTheLimitOfARedrive(t *testing.T) {
+	for name, second := range map[string]string{"one dead-letter topic": "t.dlq", "two": "u.dlq"} {
+		t.Run(name, func(t *testing.T) {
+			run(t, func(t *testing.T, a *api) {
+				const letters = " /v1/topics/t/dead-letters"
+				a.topic("t", 1)
+				a.createQueue("t", "q", "")
+				a.ok("POST /v1/topics/t/queues", fmt.Sprintf(`{"name":"r","dead_letter":%q}`, second))
+				for i := range 7 {
+					a.ok("POST /v1/topics/t/messages", fmt.Sprint(i))
+					dies, works := q, " /v1/topics/t/queues/r"
+					if i >= 3 {
+						dies, works = works, dies
+					}
+					a.ok("POST"+dies+"/dead", a.ok("POST"+dies+"/receive").receipts())
+					a.ok("POST"+works+"/ack", a.ok("POST"+works+"/receive").receipts())
+					testenv.Sleep(time.Second)
+				}
+				a.ok("PUT /v1/topics/t/schema", `{"schema":{"minimum":3}}`)
+				newest := a.ok("POST"+letters+"/drop?preview&limit=6").has("selected", "6").get("newest")
+				a.ok("POST"+letters+"/redrive?preview&limit=3").has("selected", "6").has("refused", "3").has("moved", "0").has("newest", newest)
+				a.do("POST"+letters+"/redrive", fmt.Sprintf(`{"limit":3,"until":%q}`, newest)).has("selected", "6").has("moved", "3")
+				a.ok("GET"+letters).has("dead_letters.*.value", "0 1 2 6")
+				a.ok("POST"+letters+"/drop?all&limit=3").has("selected", "3").has("moved", "3")
+				a.ok("GET"+letters).has("dead_letters.*.value", "6")
+			})
+		})
+	}
+}
+
 func TestDeadLettersThatFollowAPreviewAreLeftAlone(t *testing.T) {
 	run(t, func(t *testing.T, a *api) {
 		const letters = " /v1/topics/t/dead-letters"
