@@ -124,10 +124,12 @@ func frame(ctx context.Context, c *cli.Call, cl *client.Client, before look) (no
 	if f.Groups, moreGroups, err = groups(ctx, cl); err != nil {
 		return now, f, err
 	}
-	f.GroupsIncomplete = status.GroupsIncomplete(ctx, cl)
-	f.Queues, moreTopics, f.TopicsSkipped, err = queues(ctx, cl)
+	if f.Queues, moreTopics, f.TopicsSkipped, err = queues(ctx, cl); err != nil {
+		return now, f, err
+	}
+	f.GroupsIncomplete = f.TopicsSkipped > 0 || status.GroupsIncomplete(ctx, cl) // the broker would first wait for a leader
 	f.Cut = moreGroups || moreTopics
-	return now, f, err
+	return now, f, nil
 }
 
 // lines shows a look in so many lines at most: what is furthest behind is never left out for what is not.

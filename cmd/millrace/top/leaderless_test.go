@@ -1,0 +1,59 @@
+package top
+
+import (
+	"bytes"
+	"context"
+	"net"
+	"sync/atomic"
+	"testing"
+	"time"
+	"unicode/utf8"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
+)
+
+// countingConn counts the requests of client.GroupsIncomplete, which ask for the page after the last possible name.
+type countingConn struct {
+	net.Conn
+	asked *atomic.Int32
+}
+
+func (c countingConn) Write(b []byte) (int, error) {
+	c.asked.Add(int32(bytes.Count(b, []byte(string(utf8.MaxRune)))))
+	return c.Conn.Write(b)
+}
+
+func TestTopDoesNotWaitForALeaderThatItKnowsIsMissing(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c := clustertest.Start(t, clustertest.Options{Nodes: 5})
+		var asked atomic.Int32
+		cl := c.Client(client.Dialer(func(ctx context.Context, network, addr string) (net.Conn, error) {
+			conn, err := c.Dial(ctx, network, addr)
+			return countingConn{conn, &asked}, err
+		}))
+		_, err := cl.CreateTopic(t.Context(), "t", nil, false)
+		require.NoError(t, err)
+		c.Settle()
+		sample := func() Frame {
+			_, f, err := frame(t.Context(), &cli.Call{World: cli.World{Now: time.Now}}, cl, look{})
+			require.NoError(t, err)
+			return f
+		}
+		require.False(t, sample().GroupsIncomplete)
+		require.EqualValues(t, 1, asked.Swap(0))
+
+		for range 2 { // of three replicas
+			c.Leader("t", 0).Kill()
+			testenv.Sleep(10 * time.Second)
+		}
+		f := sample()
+		require.Equal(t, 1, f.TopicsSkipped)
+		require.True(t, f.GroupsIncomplete)
+		require.Zero(t, asked.Load())
+	})
+}
