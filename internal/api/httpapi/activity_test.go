@@ -333,12 +333,13 @@ func TestHistoryHasTheLastHour(t *testing.T) {
 	})
 }
 
-// scrape returns a node's metrics with a series for each queue.
+// scrape returns a node's metrics with a series for each queue. No virtual time passes: the listener stays open until
+// the test ends, because http.Server.Shutdown sleeps if a connection is not yet idle.
 func scrape(t *testing.T, a *api, n *clustertest.Node) promtest.Text {
 	l, err := memnet.Listen("127.0.0.1:0")
 	require.NoError(t, err)
 	s := monitoring.Start(l, monitoring.Options{Detail: true})
-	defer s.Close()
+	t.Cleanup(func() { assert.NoError(t, s.Close()) })
 	s.Attach(n.Broker, n.Server)
 	response, err := a.http.Get("http://" + s.Addr() + "/metrics")
 	require.NoError(t, err)
