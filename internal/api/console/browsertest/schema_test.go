@@ -1,6 +1,7 @@
 package browsertest
 
 import (
+	"errors"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -35,6 +36,38 @@ func TestSchemaTab(t *testing.T) {
 	b.see("main", "accepts any value")
 	_, err = server.DescribeSchema(t.Context(), "t", 0)
 	require.ErrorIs(t, err, protocol.UnknownSchema)
+}
+
+func TestRedriveDialogShowsRefusedLetters(t *testing.T) {
+	server := startBroker(t, t.TempDir(), nil)
+	ensureTopic(t, server.Client, "t", client.TopicPartitions(1))
+	for _, value := range []string{`{}`, `{"<b>id":1}`, `{}`} {
+		publish(t, server.Client, client.Message{Topic: "t", Value: []byte(value)})
+	}
+	work(t, server.Client, "t", "q", 3, func(*client.Delivery) error { return client.Dead(errors.New("no")) })
+	b := startBrowser(t, server.url())
+	b.open("/topics/t/schema")
+	b.click("main button", "Set schema")
+	b.enter("schema", `{"required":["<b>id"]}`)
+	b.click("dialog button", "Check")
+	b.see("dialog .note", "2 failed")
+	b.click("dialog button", "Set")
+	b.see("main h2", "Version 1")
+
+	b.open("/topics/t/dead-letters")
+	b.see("h2", "3 dead letters")
+	b.click("main button", "Redrive all")
+	b.see("dialog .note.warn", "1 dead letter of t will be published")
+	b.see("dialog .note.bad", "2 dead letters cannot be redriven")
+	b.see("dialog pre", "<b>id")
+	b.screenshot("redrive-refused")
+	b.click("dialog button", "Redrive")
+	b.see("#notices", "Redrove 1 dead letter.")
+
+	b.see("h2", "2 dead letters")
+	b.click("main button", "Drop all")
+	b.see("dialog .note", "2 dead letters of t will be discarded")
+	b.seeNo("dialog .note", "cannot")
 }
 
 func TestInMemoryNotice(t *testing.T) {
