@@ -71,3 +71,15 @@ func (f forwarding) CheckRequest(op protocol.Opcode) error {
 	}
 	return nil
 }
+
+// CheckCoordinator implements forward.Versioned.
+func (f forwarding) CheckCoordinator(node uint64, op protocol.Opcode, flags uint16) error {
+	if op != protocol.OpGroupList && op != protocol.OpGroupDescribe || flags&protocol.GroupsComplete == 0 {
+		return nil
+	}
+	if b, seen := f.n.net.Build(meta.NodeID(node)); seen && b.Level < meta.LevelGroups {
+		return &protocol.Error{Code: protocol.Unsupported, Detail: "the metadata leader runs a version that cannot tell whether a list of groups is complete",
+			Hint: "upgrade all nodes first; millrace cluster status shows their versions"}
+	}
+	return nil
+}

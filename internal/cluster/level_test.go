@@ -38,3 +38,30 @@ func TestNewCommandsWaitUntilEveryNodeIsUpgraded(t *testing.T) {
 		awaitMoved(c, "orders")
 	})
 }
+
+func TestOnlyAnOldCoordinatorCannotTellWhetherGroupsAreComplete(t *testing.T) {
+	run(t, func(t *testing.T, c *clustertest.Cluster) {
+		cl := c.Nodes[0].Client()
+		c.Transfer("", 0, c.Nodes[2])
+		c.Settle()
+		_, err := cl.GroupsIncomplete(t.Context())
+		require.ErrorIs(t, err, protocol.Unsupported)
+		for _, err := range cl.Groups(t.Context()) {
+			require.NoError(t, err)
+		}
+		_, err = cl.DescribeGroup(t.Context(), "g")
+		require.NoError(t, err)
+
+		for _, coordinator := range c.Nodes[:2] {
+			c.Transfer("", 0, coordinator)
+			c.Settle()
+			incomplete, err := cl.GroupsIncomplete(t.Context())
+			require.NoError(t, err)
+			require.False(t, incomplete)
+		}
+	}, clustertest.Options{Cluster: func(n *clustertest.Node, o *cluster.Options) {
+		if n.Index == 2 {
+			o.Build = peer.Build{Release: "0.2.0", Level: meta.LevelMoves}
+		}
+	}})
+}

@@ -267,7 +267,7 @@ func deleteQueue(x *exchange, in *queueInput) (none, error) {
 		_, err = x.labelsOf(name)
 	}
 	if err == nil {
-		// A coordinator of 0.2.0 ignores GroupsComplete. Keeping the topic would deliver its messages again to the next
+		// A coordinator of 0.2.0 does not know GroupsComplete. Keeping the topic would deliver its messages again to the next
 		// queue of this name.
 		if err = x.checkUpgraded(name); errors.Is(err, protocol.Unsupported) {
 			err = unsupportedOperation.errorf("The topic's consumer groups cannot be checked: %s. Repeat this after the upgrade or, if nothing else reads the topic, run: millrace topics rm %s",

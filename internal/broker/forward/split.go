@@ -43,6 +43,8 @@ var merges = map[protocol.Opcode]func(*request) (Result, error){
 type Versioned interface {
 	// CheckRequest refuses a request that a reachable member does not know. With auth = on that member would deny it.
 	CheckRequest(protocol.Opcode) error
+	// CheckCoordinator refuses a request with a flag that the coordinator on a node would ignore.
+	CheckCoordinator(node uint64, op protocol.Opcode, flags uint16) error
 }
 
 // Routes reports whether a request must go through Execute.
@@ -131,6 +133,11 @@ func (q *request) askCoordinator(repeat leadercall.Repeat) (result Result, err e
 		node := q.cluster.MetaLeader()
 		if node == 0 {
 			return errNoCoordinator
+		}
+		if cluster, ok := q.cluster.(Versioned); ok {
+			if err := cluster.CheckCoordinator(node, q.Opcode, q.Flags); err != nil {
+				return err
+			}
 		}
 		result, err = q.execute(q.ctx, node, q.Execution)
 		return err

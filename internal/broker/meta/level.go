@@ -15,6 +15,7 @@ const (
 	LevelFreeIDs   Level = 2 // no new command: leaders apply CANCEL records that free message IDs
 	LevelPurge     Level = 2 // no new command: leaders serve SUBSCRIPTION_PURGE
 	LevelMessages  Level = 2 // no new command: leaders serve the MESSAGE requests, SCHEDULE_PEEK and DEAD_LETTER_LIST
+	LevelGroups    Level = 2 // no new command: the coordinator obeys protocol.GroupsComplete
 	LevelLogins    Level = 2 // logins of browsers
 	LevelLabels    Level = 2 // labels of subscriptions
 	LevelSchemas   Level = 2 // schemas of topics
