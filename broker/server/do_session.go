@@ -31,15 +31,17 @@ func doHello(c *conn, r *request) (message, error) {
 	c.closesAfterGoAway.Store(m.Features&protocol.FeatureLeave != 0)
 	c.decompresses.Store(m.Features&protocol.FeatureCompress != 0)
 	c.wantsGrowth.Store(m.Features&protocol.FeatureGrowth != 0)
-	c.helloDone = true
 	c.delayHello(r)
 	o := &c.server.options
+	if c.gate != nil && c.cluster != nil { // the user or its password may be newer than this node's table
+		if err := forward.RefreshForLogin(c.server.lifetime, o.Cluster, c.server.start); err != nil {
+			return nil, err
+		}
+	}
+	c.helloDone = true // AUTH is refused until here
 	offered := features | m.Features&(protocol.FeatureCompress|protocol.FeatureGrowth)
 	known := c.gate == nil
 	if !known {
-		if c.cluster != nil { // the user or its password may be newer than this node's table
-			forward.Refresh(c.server.lifetime, o.Cluster)
-		}
 		var err error
 		if known, err = c.authByTransport(); err != nil {
 			return nil, err

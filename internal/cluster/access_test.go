@@ -1,15 +1,24 @@
 package cluster_test
 
 import (
+	"errors"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/guard"
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -41,4 +50,66 @@ func TestAUserIsRemovedOnANodeThatCannotWriteItsAccessFile(t *testing.T) {
 		full.Store(false)
 		c.Await("the file to be written", func() bool { return !stored() })
 	}, options)
+}
+
+// missRevocations stops node 2, changes a password, revokes a token and a rule, and starts the node again without a link
+// to the others. It returns the old password, the revoked token, and the login of the user who lost the rule.
+func missRevocations(t *testing.T, c *clustertest.Cluster) (password, token, ann client.Option) {
+	ctx, admin, absent := t.Context(), c.Nodes[0].Client(asRoot), c.Nodes[2]
+	create(t, admin, "orders", 1)
+	ann = tokenUser(t, admin, "ann")
+	rule := access.Rule{Name: "ann", Resource: access.ResourceCluster, Rights: access.RightsOf(protocol.RightAdmin)}
+	require.NoError(t, admin.PutRule(ctx, rule))
+	secret, id, err := admin.NewToken(ctx, "root", time.Time{})
+	require.NoError(t, err)
+	absent.Stop()
+	c.Settle()
+	require.NoError(t, admin.DeleteRule(ctx, rule))
+	require.NoError(t, admin.DeleteToken(ctx, "root", id))
+	_, err = c.Nodes[0].Client(tokenAdmin(t, admin)).PutUser(ctx, "root", access.UserChange{Password: new("changed")})
+	require.NoError(t, err)
+	absent.Isolate()
+	absent.Start()
+	testenv.Sleep(time.Second) // a node closes its connections once when it notices that it is cut off
+	return asRoot, client.Token(secret), ann
+}
+
+func tokenAdmin(t *testing.T, admin *client.Client) client.Option {
+	token, _, err := admin.NewToken(t.Context(), "root", time.Time{})
+	require.NoError(t, err)
+	return client.Token(token)
+}
+
+func TestARestartedNodeRefusesWhatWasRevokedWhileItWasDown(t *testing.T) {
+	run(t, func(t *testing.T, c *clustertest.Cluster) {
+		password, token, ann := missRevocations(t, c)
+		var logins sync.WaitGroup
+		for _, login := range []client.Option{password, token} {
+			logins.Go(func() {
+				cl, err := client.Open(t.Context(), c.Nodes[2].Addr, client.Dialer(c.Dial), login)
+				if !assert.ErrorIs(t, err, protocol.Unauthenticated) && err == nil {
+					assert.NoError(t, cl.Close())
+				}
+			})
+		}
+		time.AfterFunc(600*time.Millisecond, c.Heal) // after the delay of HELLO on a node that is cut off
+		_, err := c.Nodes[2].Client(ann).PutUser(t.Context(), "eve", newUser(access.RoleAdmin))
+		logins.Wait()
+		require.ErrorIs(t, err, protocol.Denied)
+	}, withAuth(t))
+}
+
+func TestARestartedNodeWithoutAQuorumUsesItsStoredUsersUntilItCatchesUp(t *testing.T) {
+	run(t, func(t *testing.T, c *clustertest.Cluster) {
+		password, _, _ := missRevocations(t, c)
+		operator := c.Nodes[2].Client(password)
+		_, err := clusterinfo.AskStatus(t.Context(), operator, "")
+		require.NoError(t, err)
+		c.Heal()
+		c.Settle()
+		c.Await("the old password to be refused", func() bool {
+			_, err := clusterinfo.AskStatus(t.Context(), operator, "")
+			return errors.Is(err, protocol.Unauthenticated)
+		})
+	}, withAuth(t))
 }

@@ -52,6 +52,9 @@ func (f forwarding) Dial(ctx context.Context, node uint64) (net.Conn, error) {
 // Sync implements forward.Cluster.
 func (f forwarding) Sync(ctx context.Context) error { return f.n.Sync(ctx) }
 
+// CaughtUp implements forward.Restarting.
+func (f forwarding) CaughtUp() bool { return f.n.CaughtUp() }
+
 // Call implements forward.Cluster.
 func (f forwarding) Call(ctx context.Context, node uint64, op protocol.Opcode, request []byte) ([]byte, error) {
 	return f.n.net.Call(ctx, meta.NodeID(node), op, request)

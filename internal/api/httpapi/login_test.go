@@ -1,6 +1,7 @@
 package httpapi_test
 
 import (
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -9,6 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/api/httpapi"
+	"github.com/millrace-mq/millrace/internal/broker/forward"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/cluster"
 	"github.com/millrace-mq/millrace/internal/cluster/peer"
@@ -189,5 +191,28 @@ func TestLoginIsNotStoredBesideAnOldNode(t *testing.T) {
 		c.Nodes[2].Stop()
 		testenv.Sleep(5 * time.Second)
 		c.on[1].with("Cookie", c.logIn(0, viewerLogin)).do("GET /v1/me").problem(401, "UNAUTHENTICATED", "")
+	})
+}
+
+// lagging is a node that knows the metadata leader and cannot catch up while behind is set.
+type lagging struct {
+	forward.Cluster
+	behind *atomic.Bool
+}
+
+func (l lagging) CaughtUp() bool { return !l.behind.Load() }
+
+func TestANodeThatIsCatchingUpChecksNoPasswordAndCountsNoFailure(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		var behind atomic.Bool
+		c := &loginCluster{t: t, Cluster: clustertest.Start(t, clustertest.Options{Prepare: func(disk vfs.FS) { openUsers(t, disk, nil) },
+			Server: func(o *server.Options) { o.Auth, o.Cluster = true, lagging{o.Cluster, &behind} }})}
+		c.serve(c.Nodes[0])
+		behind.Store(true)
+		for range 20 {
+			c.on[0].do("POST /v1/login", viewerLogin).problem(503, "NO_QUORUM", "has not caught up")
+		}
+		behind.Store(false)
+		c.logIn(0, viewerLogin)
 	})
 }

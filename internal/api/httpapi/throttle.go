@@ -197,7 +197,7 @@ func (x *exchange) endAttempt(s secret, a *attempt) {
 	switch _, counted := t.counted[account]; {
 	case !errors.Is(a.err, protocol.Unauthenticated):
 		delete(t.attempts, x.credentials.hash(s))
-		if s.isPassword() && (a.err == nil || errors.Is(a.err, protocol.Quota)) { // it was right
+		if s.isPassword() && (a.err == nil || errors.Is(a.err, protocol.Quota) || errors.Is(a.err, protocol.NoQuorum)) { // right, or not checked
 			a.count.Forgive(a.account)
 		}
 	case s.token != "":

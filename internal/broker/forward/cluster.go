@@ -7,6 +7,7 @@ import (
 	"net"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/broker/leadercall"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -41,6 +42,9 @@ const (
 	Patience = 2 * time.Second
 	// syncTimeout bounds a Refresh.
 	syncTimeout = 500 * time.Millisecond
+	// startPatience is how long after its start a node makes logins wait for a metadata leader. It covers an election,
+	// and is below the time that a connection has to authenticate.
+	startPatience = 3 * time.Second
 )
 
 // Topic identifies a topic as this node knows it.
@@ -86,4 +90,30 @@ func Refresh(ctx context.Context, c Cluster) {
 	ctx, cancel := context.WithTimeout(ctx, syncTimeout)
 	defer cancel()
 	_ = c.Sync(ctx) // best effort, as documented
+}
+
+// Restarting is a Cluster whose node may have missed changes while it was down.
+type Restarting interface {
+	// CaughtUp reports whether Sync has succeeded since this node started.
+	CaughtUp() bool
+}
+
+// RefreshForLogin is Refresh before a credential is checked. A node that has not caught up since its start may still
+// hold revoked credentials and rights. It uses them only if it reaches no metadata leader within startPatience, so that
+// operators can log in to a cluster without a quorum.
+//
+// Errors: NoQuorum if there is a leader, and this node has not yet caught up with it.
+func RefreshForLogin(ctx context.Context, c Cluster, started time.Time) error {
+	node, ok := c.(Restarting)
+	behind := func() bool { return ok && !node.CaughtUp() }
+	starting, cancel := context.WithDeadline(ctx, started.Add(startPatience))
+	defer cancel()
+	for behind() && starting.Err() == nil && c.Sync(starting) != nil {
+		_ = sleep.For(starting, leadercall.Pause) // the loop checks the context
+	}
+	if Refresh(ctx, c); c.MetaLeader() != 0 && behind() {
+		return &protocol.Error{Code: protocol.NoQuorum, Detail: "this node cannot check credentials, because it has not caught up with the cluster since it started",
+			Hint: "try again, or use another node"}
+	}
+	return nil
 }
