@@ -14,19 +14,19 @@ type Ticket struct {
 	Size    uint32 // bytes of the SCHEDULE record
 }
 
-// Place is the index of the record that holds the batch now.
+// Place returns the index of the record that currently holds the batch.
 func (t *Ticket) Place() uint64 { return max(t.Index, t.Carried) }
 
-// State is what a Ticket waits for.
+// State is the state of a Ticket.
 type State uint8
 
 // The states of a Ticket that is in a Book.
 const (
-	Pending State = iota + 1 // its time
-	Firing                   // Fired or Return, since Take handed it out
+	Pending State = iota + 1 // waits for its due time
+	Firing                   // returned by Take; waits for Fired or Return
 )
 
-// String names the state.
+// String returns the name of the state.
 func (s State) String() string {
 	switch s {
 	case Pending:
@@ -39,7 +39,7 @@ func (s State) String() string {
 
 // Book holds the delayed messages of one partition. The zero Book is empty and ready to use.
 //
-//	rows    sorted by index; a row that is gone stays until half of them are
+//	rows    sorted by index; removed rows stay until they are the majority
 //	        ░░░░██░█████░██████ ◀── Add
 //	            └ head               slot ──▶ Wheel: value = index, due
 //	firing  index ──▶ ticket, between Take and Fired or Return: not in the wheel
@@ -53,22 +53,22 @@ func (s State) String() string {
 // limits Len and Bytes, and limits firing tickets with the argument of Take. A pending ticket takes 48 to 56 bytes,
 // and a firing one about 120. The rows shrink with Len; the wheel keeps its peak memory until no ticket is pending.
 type Book struct {
-	wheel  Wheel
-	rows   []row
-	head   int // nothing is here before it
-	live   int // rows that are pending or firing
-	bytes  int64
-	firing map[uint64]Ticket
-	widest int // the most that firing held since it was made
+	wheel      Wheel
+	rows       []row
+	head       int // all rows before it are removed
+	live       int // rows that are pending or firing
+	bytes      int64
+	firing     map[uint64]Ticket
+	peakFiring int // the largest size of firing since its allocation
 
-	carried int    // rows that are here and were carried
-	oldest  uint64 // least place of all; 0 = has to be looked for
+	carried int    // live rows whose record was carried forward
+	oldest  uint64 // cached result of Oldest; 0 = unknown
 }
 
 // row is one ticket: 16 bytes.
 type row struct {
 	index uint64
-	slot  uint32 // of the wheel; slotGone, slotFiring
+	slot  uint32 // slot in the wheel, slotGone or slotFiring
 	size  uint32
 }
 
@@ -76,9 +76,9 @@ const (
 	slotGone   = 0
 	slotFiring = math.MaxUint32
 
-	compactMin = 1024                  // rows that are gone, before compaction is worth it
-	maxCarried = 1<<(64-whereBits) - 1 // indexes from the first record to another one
-	firingKept = 4096                  // tickets that were firing at once: a larger map is released
+	compactMin = 1024                  // removed rows before compaction starts
+	maxCarried = 1<<(64-whereBits) - 1 // limit on the distance between a ticket's first and current record
+	firingKept = 4096                  // a firing map that grew beyond this is released when it is empty
 )
 
 // Add adds a ticket from a live or replayed SCHEDULE record. An existing ticket is unchanged, except that a carried
@@ -105,18 +105,17 @@ func (b *Book) Add(t Ticket) {
 	b.oldest = min(b.oldest, t.Place())
 }
 
-// insert puts a pending ticket into the wheel. Entries of one time are ordered by their values there, so
-// that the room for the number of an insertion says how far the ticket was carried: 48 bits are more
-// frames than a log gets in MaxDelay.
+// insert puts a pending ticket into the wheel. The wheel orders equal due times by value, so the bits of the insertion
+// number are free to store how far the ticket was carried. 48 bits count more frames than a log receives in MaxDelay.
 func (b *Book) insert(t *Ticket) uint32 {
 	b.wheel.byValue = true
 	slot := b.wheel.insert(t.Due, t.Index)
 	e := b.wheel.at(slot)
-	e.mark = e.mark&whereMask | (t.Place()-t.Index+1)<<whereBits // never 0: that is a free entry
+	e.mark = e.mark&whereMask | (t.Place()-t.Index+1)<<whereBits // never 0, which marks a free entry
 	return slot
 }
 
-// place is the index of the record that holds the ticket of row i.
+// place returns the index of the record that holds the ticket of row i.
 func (b *Book) place(i int) uint64 {
 	r := &b.rows[i]
 	if r.slot == slotFiring {
@@ -126,7 +125,7 @@ func (b *Book) place(i int) uint64 {
 	return r.index + b.wheel.at(r.slot).mark>>whereBits - 1
 }
 
-// carry notes that the record of row i has another place.
+// carry records that the ticket of row i moved to a later record.
 func (b *Book) carry(i int, t *Ticket) {
 	r, old := &b.rows[i], b.place(i)
 	if r.slot == slotFiring || t.Carried <= old {
@@ -144,8 +143,7 @@ func (b *Book) carry(i int, t *Ticket) {
 	r.size = t.Size
 }
 
-// Cancel takes a pending ticket out. True: it never fires. False: it is unknown, has fired, or
-// is firing.
+// Cancel removes a pending ticket, so that it never fires. It returns false if the ticket is unknown, fired or firing.
 func (b *Book) Cancel(index uint64) bool {
 	i, ok := b.pending(index)
 	if ok {
@@ -187,7 +185,7 @@ func (b *Book) Take(now int64, most int, dst []Ticket) []Ticket {
 		b.wheel.cancel(slot)
 		b.rows[i].slot = slotFiring
 		b.firing[t.Index] = t
-		b.widest = max(b.widest, len(b.firing))
+		b.peakFiring = max(b.peakFiring, len(b.firing))
 		dst = append(dst, t)
 	}
 	return dst
@@ -199,7 +197,7 @@ func (b *Book) Sorting() bool { return b.wheel.draining != 0 }
 // Fired removes a pending or firing ticket whose message is in the stream, after a successful append or on replay of
 // a frame with the ticket. It returns false for an unknown ticket, which indicates a duplicate.
 func (b *Book) Fired(index uint64) bool {
-	i, ok := b.here(index)
+	i, ok := b.find(index)
 	if ok {
 		b.drop(i)
 	}
@@ -207,14 +205,14 @@ func (b *Book) Fired(index uint64) bool {
 }
 
 // Return makes a firing ticket pending again because its append failed. It keeps its time, which
-// has passed, so the next Take hands it out again. A ticket that is not firing is left alone.
+// has passed, so the next Take returns it again. Return ignores a ticket that is not firing.
 func (b *Book) Return(index uint64) {
-	i, ok := b.here(index)
+	i, ok := b.find(index)
 	if !ok || b.rows[i].slot != slotFiring {
 		return
 	}
 	t := b.firing[index]
-	b.unfire(index)
+	b.deleteFiring(index)
 	b.rows[i].slot = b.insert(&t)
 }
 
@@ -225,7 +223,7 @@ func (b *Book) Next() int64 { return b.wheel.Next() }
 // Len is the number of tickets, pending and firing.
 func (b *Book) Len() int { return b.live }
 
-// Bytes is the sum of their sizes.
+// Bytes is the total size of pending and firing tickets.
 func (b *Book) Bytes() int64 { return b.bytes }
 
 // Oldest returns the lowest index of the records that hold pending or firing tickets, from which the log must be
@@ -249,7 +247,7 @@ func (b *Book) Oldest() uint64 {
 }
 
 // Within counts the tickets, pending and firing, whose records have an index of at most last, and their
-// bytes. It costs the rows up to last.
+// bytes. It scans the rows up to last.
 func (b *Book) Within(last uint64) (count int, bytes int64) {
 	for i := b.head; i < len(b.rows) && b.rows[i].index <= last; i++ {
 		if r := &b.rows[i]; r.slot != slotGone && b.place(i) <= last {
@@ -277,9 +275,9 @@ func (b *Book) Movable(last, after uint64, most int, dst []Ticket) []Ticket {
 	return dst
 }
 
-// Get returns a ticket and what it waits for; false when it is not here.
+// Get returns a ticket and its state, or false if it is unknown.
 func (b *Book) Get(index uint64) (Ticket, State, bool) {
-	i, ok := b.here(index)
+	i, ok := b.find(index)
 	if !ok {
 		return Ticket{}, 0, false
 	}
@@ -319,7 +317,7 @@ func (b *Book) Newest(most int, bytes int64) (after uint64) {
 	return 0
 }
 
-// ticket returns what row i stands for.
+// ticket returns the ticket and state of row i.
 func (b *Book) ticket(i int) (Ticket, State) {
 	r := &b.rows[i]
 	if r.slot == slotFiring {
@@ -332,7 +330,7 @@ func (b *Book) ticket(i int) (Ticket, State) {
 	return t, Pending
 }
 
-// search returns the position of the first row from head on whose index is not less.
+// search returns the position of the first row at or after head with at least this index.
 func (b *Book) search(index uint64) (int, bool) {
 	i, found := slices.BinarySearchFunc(b.rows[b.head:], index, func(r row, index uint64) int {
 		return cmp.Compare(r.index, index)
@@ -340,28 +338,27 @@ func (b *Book) search(index uint64) (int, bool) {
 	return b.head + i, found
 }
 
-// here returns the row of a ticket that is pending or firing.
-func (b *Book) here(index uint64) (int, bool) {
+// find returns the row of a ticket that is pending or firing.
+func (b *Book) find(index uint64) (int, bool) {
 	i, found := b.search(index)
 	return i, found && b.rows[i].slot != slotGone
 }
 
 // pending returns the row of a ticket that is pending.
 func (b *Book) pending(index uint64) (int, bool) {
-	i, found := b.here(index)
+	i, found := b.find(index)
 	return i, found && b.rows[i].slot != slotFiring
 }
 
-// unfire forgets a firing ticket, and with the last one a map that has become large: maps do
-// not shrink.
-func (b *Book) unfire(index uint64) {
+// deleteFiring removes a ticket from firing. It releases a large map when that is empty, because maps do not shrink.
+func (b *Book) deleteFiring(index uint64) {
 	delete(b.firing, index)
-	if len(b.firing) == 0 && b.widest > firingKept {
-		b.firing, b.widest = nil, 0
+	if len(b.firing) == 0 && b.peakFiring > firingKept {
+		b.firing, b.peakFiring = nil, 0
 	}
 }
 
-// drop takes the ticket of row i out and makes the row gone.
+// drop removes the ticket of row i and marks the row as removed.
 func (b *Book) drop(i int) {
 	r, place := &b.rows[i], b.place(i)
 	if place > r.index {
@@ -371,7 +368,7 @@ func (b *Book) drop(i int) {
 		b.oldest = 0
 	}
 	if r.slot == slotFiring {
-		b.unfire(r.index)
+		b.deleteFiring(r.index)
 	} else {
 		b.wheel.cancel(r.slot)
 	}
@@ -386,7 +383,7 @@ func (b *Book) drop(i int) {
 	}
 }
 
-// compact removes the rows that are gone: each is moved over once or less.
+// compact deletes the removed rows, in amortized constant time per row.
 func (b *Book) compact() {
 	kept := b.rows[:0]
 	if cap(b.rows) > 4*max(b.live, compactMin) {

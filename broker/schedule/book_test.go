@@ -45,7 +45,7 @@ func TestTicketIsTakenWhenDueAndNeverBefore(t *testing.T) {
 }
 
 // What is due in one tick is put into its order in steps, so that live traffic beside them has the processor.
-func TestACrowdOfOneTickIsSortedInStepsAndLosesNothing(t *testing.T) {
+func TestBookSortsABurstInSteps(t *testing.T) {
 	const count = 5*drainStep + 100
 	for _, ahead := range []int64{tick, 300 * tick, 20_000 * tick} { // of level 0, 1 and 2
 		b := bookOf(0)
@@ -306,13 +306,13 @@ func (m bookModel) check(t *testing.T, b *Book) {
 
 // carry gives the ticket another place, or makes one of which that is all that is left.
 func (m bookModel) carry(t *testing.T, b *Book, index, place uint64) {
-	e, here := m[index]
+	e, find := m[index]
 	b.Add(Ticket{Index: index, Carried: place, Due: e.Due, Size: 7})
 	switch {
-	case !here && index == 0:
+	case !find && index == 0:
 		require.True(t, b.Cancel(index))
 		return
-	case !here:
+	case !find:
 		e.Ticket, e.State = Ticket{Index: index}, Pending
 	case e.State == Firing:
 		return
@@ -326,8 +326,8 @@ func TestBookAgreesWithAMap(t *testing.T) {
 	m, b, now, last := bookModel{}, new(Book), somewhere, uint64(0)
 	for n := range modeltest.Steps(t, 20_000) {
 		index := last - min(last, rnd.Uint64N(4000))
-		e, here := m[index]
-		pending := here && e.State == Pending
+		e, find := m[index]
+		pending := find && e.State == Pending
 		due := now + rnd.Int64N(30*sec) - sec
 		switch rnd.IntN(13) {
 		case 12: // its record is carried
@@ -350,11 +350,11 @@ func TestBookAgreesWithAMap(t *testing.T) {
 				m[index] = e
 			}
 		case 7:
-			require.Equal(t, here, b.Fired(index))
+			require.Equal(t, find, b.Fired(index))
 			delete(m, index)
 		case 8:
 			b.Return(index)
-			if here {
+			if find {
 				e.State = Pending
 				m[index] = e
 			}

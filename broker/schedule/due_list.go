@@ -3,66 +3,66 @@ package schedule
 import "slices"
 
 const (
-	stretchBits   = 13 // entries of a stretch, 8192: sorting one takes 0.1 ms when all are due at once, 1 ms in mixed order
-	keptStretches = 8  // stretches whose memory stays when the due list is empty: 1.5 MiB
+	runBits  = 13 // 8,192 entries per run; sorting one takes 0.1 to 1 ms
+	keptRuns = 8  // runs whose memory is kept when the due list is empty: 1.5 MiB
 )
 
-// ripe is an entry of the due list: sorted, waiting for the time itself.
-type ripe struct {
+// dueEntry is an entry whose tick has been reached, and that waits for its exact due time.
+type dueEntry struct {
 	due  int64
 	tie  uint64
 	slot uint32 // 0 = it fired or was cancelled
 }
 
-func (r *ripe) before(o *ripe) bool { return r.due < o.due || r.due == o.due && r.tie < o.tie }
+func (r *dueEntry) before(o *dueEntry) bool { return r.due < o.due || r.due == o.due && r.tie < o.tie }
 
-// stretch is a part of a due list, in the order of time.
-type stretch struct {
-	list []ripe // at most 1 << stretchBits
-	head int    // those in front have fired or were cancelled
+// sortedRun is a part of a due list, sorted by due time.
+type sortedRun struct {
+	list []dueEntry // at most 1 << runBits
+	head int        // earlier entries have fired or were cancelled
 }
 
-// dueList is what a bucket held whose tick has come, in the order of time. A bucket may hold a million entries, and
-// sorting them at once would keep everybody waiting who works on the same processor. So they are sorted stretch by
-// stretch while the bucket is emptied, and merged as they are taken:
+// dueList holds the entries of the current tick in order of due time. A bucket may hold a million entries, and sorting
+// them at once would delay other work. They are therefore sorted in runs while the bucket is drained, and merged as
+// they are taken:
 //
-//	order: a heap of stretches by their first      ┌▶ 3 5 8 9
-//	       entry that is left                  ────┼▶ 4 6 7
+//	order: a heap of runs by their first           ┌▶ 3 5 8 9
+//	       remaining entry                     ────┼▶ 4 6 7
 //	                                               └▶ 5 5 9
 //
-// An entry knows its stretch (prev) and its position there (next), which is how it is cancelled.
+// An entry stores its run in prev and its position in next, so that it can be cancelled.
 type dueList struct {
-	parts []stretch
-	order []uint32 // numbers of those that are not used up; complete behind merge
+	parts []sortedRun
+	order []uint32 // indexes of the parts with entries left; valid after merge
 }
 
-// add appends an entry, which merge puts into its place.
+// add appends an entry, which is in order only after merge.
 func (r *dueList) add(w *Wheel, slot uint32) {
 	n := len(r.parts)
-	if n == 0 || len(r.parts[n-1].list) == 1<<stretchBits {
+	if n == 0 || len(r.parts[n-1].list) == 1<<runBits {
 		if n < cap(r.parts) {
-			r.parts = r.parts[:n+1] // with the memory of one before
+			r.parts = r.parts[:n+1] // reuses the memory of an earlier run
 		} else {
-			r.parts = append(r.parts, stretch{})
+			r.parts = append(r.parts, sortedRun{})
 		}
 		s := &r.parts[n]
-		if s.list, s.head = s.list[:0], 0; n > 0 && s.list == nil { // there are many: growing would leave as much garbage
-			s.list = make([]ripe, 0, 1<<stretchBits)
+		if s.list, s.head = s.list[:0], 0; n > 0 && s.list == nil { // a large list: allocate once instead of growing
+			s.list = make([]dueEntry, 0, 1<<runBits)
 		}
 		n++
 	}
 	s := &r.parts[n-1]
 	e := w.at(slot)
-	e.mark, e.next, e.prev = e.mark&^whereMask|inRun, uint32(len(s.list)), uint32(n-1)
-	s.list = append(s.list, ripe{due: e.due, tie: w.tie(e), slot: slot})
-	if len(s.list) == 1<<stretchBits {
+	e.mark, e.next, e.prev = e.mark&^whereMask|inDueList, uint32(len(s.list)), uint32(n-1)
+	s.list = append(s.list, dueEntry{due: e.due, tie: w.tie(e), slot: slot})
+	if len(s.list) == 1<<runBits {
 		r.sort(w, s)
 	}
 }
 
-// sort puts a stretch into its order and tells the entries their positions.
-func (r *dueList) sort(w *Wheel, s *stretch) {
-	slices.SortFunc(s.list, func(a, b ripe) int {
+// sort sorts a run and stores the new positions in its entries.
+func (r *dueList) sort(w *Wheel, s *sortedRun) {
+	slices.SortFunc(s.list, func(a, b dueEntry) int {
 		switch {
 		case a.before(&b):
 			return -1
@@ -76,9 +76,9 @@ func (r *dueList) sort(w *Wheel, s *stretch) {
 	}
 }
 
-// merge is called behind the last add: from then on first tells what fires first.
+// merge builds the heap of runs. Call it after the last add and before first.
 func (r *dueList) merge(w *Wheel) {
-	if n := len(r.parts); n > 0 && len(r.parts[n-1].list) < 1<<stretchBits {
+	if n := len(r.parts); n > 0 && len(r.parts[n-1].list) < 1<<runBits {
 		r.sort(w, &r.parts[n-1])
 	}
 	r.order = r.order[:0]
@@ -98,7 +98,7 @@ func (r *dueList) first() uint32 {
 			return slot
 		}
 		if s.head++; s.head == len(s.list) {
-			if r.order[0] >= keptStretches {
+			if r.order[0] >= keptRuns {
 				s.list = nil
 			}
 			last := len(r.order) - 1
@@ -110,9 +110,9 @@ func (r *dueList) first() uint32 {
 	return 0
 }
 
-// down moves the stretch at position i away from the top until its first entry fires before those below.
+// down sifts the run at heap position i down.
 func (r *dueList) down(i int) {
-	head := func(i int) *ripe {
+	head := func(i int) *dueEntry {
 		s := &r.parts[r.order[i]]
 		return &s.list[s.head]
 	}
@@ -132,12 +132,12 @@ func (r *dueList) down(i int) {
 	}
 }
 
-// cancel takes out an entry that is in part p at position i.
+// cancel removes the entry at position i of part p.
 func (r *dueList) cancel(p, i uint32) { r.parts[p].list[i].slot = 0 }
 
-// reset empties the due list. Memory for more than keptStretches stretches is released.
+// reset empties the due list. Memory for more than keptRuns runs is released.
 func (r *dueList) reset() {
-	for i := keptStretches; i < len(r.parts); i++ {
+	for i := keptRuns; i < len(r.parts); i++ {
 		r.parts[i].list = nil
 	}
 	r.parts, r.order = r.parts[:0], r.order[:0]

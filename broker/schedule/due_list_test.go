@@ -9,10 +9,10 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A bucket of several stretches, whose entries are cancelled before, while and after it is emptied, fires the
+// A bucket of several runs, whose entries are cancelled before, while and after it is emptied, fires the
 // others in their order.
-func TestARunOfManyStretchesIsInOrder(t *testing.T) {
-	const count = 5<<stretchBits + 100
+func TestDueListMergesRunsInOrder(t *testing.T) {
+	const count = 5<<runBits + 100
 	rng := rand.New(rand.NewPCG(1, 2))
 	for _, spread := range []int64{1, 1000, tick} {
 		w := parked(somewhere)

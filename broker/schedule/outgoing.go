@@ -2,7 +2,7 @@ package schedule
 
 import "slices"
 
-// maxOutgoing bounds what an Outgoing remembers.
+// maxOutgoing is the number of frames that an Outgoing keeps.
 const maxOutgoing = 1024
 
 // Outgoing keeps the due times of released messages until they are first sent, to measure how late they reach a
@@ -28,13 +28,13 @@ func (o *Outgoing) Add(base uint64, due int64) {
 	if n > 0 && o.list[n-1].base >= base {
 		o.list, n = o.list[:0], 0
 	}
-	if n == maxOutgoing { // half of it at once, so that this is rare
+	if n == maxOutgoing { // drop half, so that copying is rare
 		o.list = o.list[:copy(o.list, o.list[n/2:])]
 	}
 	o.list = append(o.list, outgoing{base, due})
 }
 
-// Len is how many frames are remembered.
+// Len is the number of recorded frames.
 func (o *Outgoing) Len() int { return len(o.list) }
 
 // Take calls f with the due time of each frame that begins in [from, to), and forgets it.

@@ -17,7 +17,7 @@ func TestFrameIsTakenWhenItIsSentFirstAndNeverAgain(t *testing.T) {
 	for i := range uint64(10) {
 		o.Add(100+10*i, int64(i))
 	}
-	require.Equal(t, []int64{2, 3}, taken(&o, 111, 140), "frames that begin in the stretch")
+	require.Equal(t, []int64{2, 3}, taken(&o, 111, 140), "frames that begin in the range")
 	require.Empty(t, taken(&o, 111, 140))
 	require.Equal(t, []int64{0, 1, 4}, taken(&o, 0, 150))
 	require.Equal(t, 5, o.Len())

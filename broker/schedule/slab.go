@@ -9,7 +9,7 @@ func (w *Wheel) take() uint32 {
 		w.free = w.at(slot).next
 		return slot
 	}
-	w.used = max(w.used, 1) // slot 0 is nobody's
+	w.used = max(w.used, 1) // slot 0 is reserved
 	if w.used == maxSlots {
 		panic("schedule: more entries than a wheel holds")
 	}
@@ -20,11 +20,11 @@ func (w *Wheel) take() uint32 {
 	return w.used - 1
 }
 
-// cancel takes the entry out of wherever it lies and frees its slot.
+// cancel removes an entry from its list or heap and frees its slot.
 func (w *Wheel) cancel(slot uint32) {
 	e := w.at(slot)
 	switch where := int(e.mark & whereMask); where {
-	case inRun:
+	case inDueList:
 		w.dueList.cancel(e.prev, e.next)
 	case inExtra:
 		w.remove(&w.extra, int(e.next))
@@ -36,13 +36,13 @@ func (w *Wheel) cancel(slot uint32) {
 	*e = entry{next: w.free}
 	w.free = slot
 	if w.count--; w.count == 0 {
-		w.rest()
+		w.reset()
 	}
 }
 
-// rest is called when the wheel got empty. No handle of before can hit an entry of the new
-// slab: insertions go on being counted.
-func (w *Wheel) rest() {
+// reset releases the memory of an empty wheel. Old handles cannot match new entries, because the insertion counter
+// continues.
+func (w *Wheel) reset() {
 	w.dueList.reset()
 	w.draining = 0
 	if w.used <= releaseCap {
@@ -52,7 +52,7 @@ func (w *Wheel) rest() {
 	w.extra, w.overflow = nil, nil
 }
 
-// place puts an entry where its time and the cursor say.
+// place adds an entry to the list or heap for its due time, relative to the cursor.
 func (w *Wheel) place(slot uint32) {
 	t := tickOf(w.at(slot).due)
 	differ := uint64(t ^ w.cursor)
@@ -80,12 +80,12 @@ func (w *Wheel) link(slot uint32, b int) {
 	if e.next != 0 {
 		w.at(e.next).prev = slot
 	} else {
-		w.note(b, true)
+		w.setOccupied(b, true)
 	}
 	w.heads[b] = slot
 }
 
-// unlink takes an entry out of list b.
+// unlink removes an entry from list b.
 func (w *Wheel) unlink(slot uint32, b int) {
 	e := w.at(slot)
 	if e.next != 0 {
@@ -97,12 +97,12 @@ func (w *Wheel) unlink(slot uint32, b int) {
 	}
 	w.heads[b] = e.next
 	if e.next == 0 {
-		w.note(b, false)
+		w.setOccupied(b, false)
 	}
 }
 
-// note remembers whether list b holds anything.
-func (w *Wheel) note(b int, occupied bool) {
+// setOccupied updates the bit of list b in the occupancy bitmaps.
+func (w *Wheel) setOccupied(b int, occupied bool) {
 	if b == listLate {
 		return
 	}
@@ -117,7 +117,7 @@ func (w *Wheel) note(b int, occupied bool) {
 	}
 }
 
-// tie orders entries that are due at one time.
+// tie returns the sort key for entries with equal due times.
 func (w *Wheel) tie(e *entry) uint64 {
 	if w.byValue {
 		return e.value
@@ -125,7 +125,7 @@ func (w *Wheel) tie(e *entry) uint64 {
 	return e.mark >> whereBits
 }
 
-// less is whether the entry of slot a fires before that of slot b.
+// less reports whether the entry of slot a fires before that of slot b.
 func (w *Wheel) less(a, b uint32) bool {
 	x, y := w.at(a), w.at(b)
 	return x.due < y.due || x.due == y.due && w.tie(x) < w.tie(y)
@@ -141,7 +141,7 @@ func (w *Wheel) push(heap *[]uint32, slot uint32, where uint64) {
 	w.up(*heap, len(*heap)-1)
 }
 
-// remove takes the entry at position i out of a heap.
+// remove deletes the entry at position i of a heap.
 func (w *Wheel) remove(heap *[]uint32, i int) {
 	h := *heap
 	last := len(h) - 1
@@ -155,7 +155,7 @@ func (w *Wheel) remove(heap *[]uint32, i int) {
 	w.down(h[:last], int(w.at(moved).next))
 }
 
-// up moves the entry at position i towards the top until its parent fires before it.
+// up sifts the entry at heap position i up.
 func (w *Wheel) up(h []uint32, i int) {
 	slot := h[i]
 	for i > 0 {
@@ -171,7 +171,7 @@ func (w *Wheel) up(h []uint32, i int) {
 	w.at(slot).next = uint32(i)
 }
 
-// down moves the entry at position i away from the top until it fires before its children.
+// down sifts the entry at heap position i down.
 func (w *Wheel) down(h []uint32, i int) {
 	slot := h[i]
 	for {

@@ -13,14 +13,14 @@ import (
 //
 //	version u8 = 2 | count u64 | count × ( index uvarint | carried uvarint | due u64 | size uvarint )
 //
-// index is the difference from the one before, from 0 for the first, and so never 0 after it; carried that of the
-// place from the index, 0 of a ticket that was not carried. Version 1, which is read too, lacks carried.
+// index is the difference from the previous index, or from 0 for the first ticket; only the first can be 0. carried is
+// the ticket's place minus its index. Version 1 lacks carried, and is still read.
 const (
 	snapshotVersion = 2
-	snapshotFirst   = 1  // has no places
+	oldestSnapshot  = 1  // has no carried field
 	snapshotHeader  = 9  // bytes
-	snapshotLeast   = 10 // bytes of one ticket
-	snapshotUsual   = 14 // bytes of one ticket
+	minTicketSize   = 10 // bytes of one ticket
+	usualTicketSize = 14 // bytes of one ticket
 )
 
 // ErrSnapshot is wrapped by every error of Restore.
@@ -30,7 +30,7 @@ var ErrSnapshot = errors.New("schedule: invalid snapshot")
 //
 // Bounds: 9 bytes and 11 to 33 for each ticket, usually 13.
 func (b *Book) AppendSnapshot(dst []byte) []byte {
-	dst = slices.Grow(dst, snapshotHeader+snapshotUsual*b.live)
+	dst = slices.Grow(dst, snapshotHeader+usualTicketSize*b.live)
 	dst = append(dst, snapshotVersion)
 	dst = binary.BigEndian.AppendUint64(dst, uint64(b.live))
 	last := uint64(0)
@@ -48,11 +48,11 @@ func (b *Book) AppendSnapshot(dst []byte) []byte {
 	return dst
 }
 
-// Restore replaces what the book holds by a snapshot; all tickets are pending then.
+// Restore replaces the book's contents with a snapshot, in which all tickets are pending.
 //
-// Ownership: src is not kept. Bounds: lengths and order are checked before memory is taken, so
+// Ownership: src is not kept. Bounds: lengths and order are checked before allocating, so
 // memory is bounded by the length of src. Errors: ErrSnapshot, wrapped with the position; the
-// book is then as it was.
+// book is then unchanged.
 func (b *Book) Restore(src []byte) error {
 	count, first, err := checkSnapshot(src)
 	if err != nil {
@@ -63,7 +63,7 @@ func (b *Book) Restore(src []byte) error {
 		return nil
 	}
 	b.rows = make([]row, 0, count)
-	b.wheel.cursor = tickOf(first) // or all would go through the overflow
+	b.wheel.cursor = tickOf(first) // otherwise all entries would pass through the overflow heap
 	r := snapshotReader{rest: src[snapshotHeader:], version: src[0]}
 	for range count {
 		b.Add(r.ticket())
@@ -71,17 +71,16 @@ func (b *Book) Restore(src []byte) error {
 	return nil
 }
 
-// checkSnapshot reads a snapshot through and returns how many tickets it has, and the least of
-// their times.
+// checkSnapshot validates a snapshot, and returns its number of tickets and their earliest due time.
 func checkSnapshot(src []byte) (count int, first int64, err error) {
 	if len(src) < snapshotHeader {
 		return 0, 0, fmt.Errorf("%w: %d bytes", ErrSnapshot, len(src))
 	}
-	if src[0] < snapshotFirst || src[0] > snapshotVersion {
-		return 0, 0, fmt.Errorf("%w: version %d, supported versions are %d to %d", ErrSnapshot, src[0], snapshotFirst, snapshotVersion)
+	if src[0] < oldestSnapshot || src[0] > snapshotVersion {
+		return 0, 0, fmt.Errorf("%w: version %d, supported versions are %d to %d", ErrSnapshot, src[0], oldestSnapshot, snapshotVersion)
 	}
 	n := binary.BigEndian.Uint64(src[1:])
-	if n > uint64(len(src)-snapshotHeader)/snapshotLeast || n >= maxSlots {
+	if n > uint64(len(src)-snapshotHeader)/minTicketSize || n >= maxSlots {
 		return 0, 0, fmt.Errorf("%w: %d tickets in %d bytes", ErrSnapshot, n, len(src))
 	}
 	r := snapshotReader{rest: src[snapshotHeader:], version: src[0]}
@@ -100,7 +99,7 @@ func checkSnapshot(src []byte) (count int, first int64, err error) {
 	return int(n), first, nil
 }
 
-// snapshotReader cuts tickets off a snapshot. Once it is bad, what it returns means nothing.
+// snapshotReader decodes the tickets of a snapshot. Its results are invalid once bad is set.
 type snapshotReader struct {
 	rest    []byte
 	last    uint64
@@ -110,7 +109,7 @@ type snapshotReader struct {
 
 func (r *snapshotReader) ticket() (t Ticket) {
 	delta, carried := r.uvarint(), uint64(0)
-	if r.version > snapshotFirst {
+	if r.version > oldestSnapshot {
 		carried = r.uvarint()
 	}
 	if len(r.rest) < 8 {
@@ -121,7 +120,7 @@ func (r *snapshotReader) ticket() (t Ticket) {
 	r.rest = r.rest[8:]
 	size := r.uvarint()
 	r.bad = r.bad || size > math.MaxUint32
-	r.last += delta // one that wraps does not ascend
+	r.last += delta // checkSnapshot detects an overflow as a descending index
 	t.Index, t.Size = r.last, uint32(size)
 	if carried != 0 {
 		t.Carried = r.last + carried

@@ -82,7 +82,7 @@ func TestRestoredTicketsLieInTheWheelBeforeItIsToldTheTime(t *testing.T) {
 
 func TestASnapshotOfTheFirstVersionIsRead(t *testing.T) {
 	want := bookOf(100)
-	src := binary.BigEndian.AppendUint64([]byte{snapshotFirst}, 100)
+	src := binary.BigEndian.AppendUint64([]byte{oldestSnapshot}, 100)
 	for _, ticket := range list(want) {
 		src = binary.BigEndian.AppendUint64(binary.AppendUvarint(src, 1), uint64(ticket.Due))
 		src = binary.AppendUvarint(src, uint64(ticket.Size))
@@ -128,7 +128,7 @@ func FuzzRestore(f *testing.F) {
 			require.Zero(t, b.Len())
 			return
 		}
-		require.LessOrEqual(t, cap(b.rows), len(src)/snapshotLeast+1)
+		require.LessOrEqual(t, cap(b.rows), len(src)/minTicketSize+1)
 		c := new(Book)
 		require.NoError(t, c.Restore(b.AppendSnapshot(nil)))
 		require.Equal(t, list(b), list(c))

@@ -6,7 +6,7 @@ import (
 )
 
 // A Wheel sorts entries by the tick in which they are due; a tick is 10 ms. The cursor is the
-// tick up to which buckets are emptied. An entry that is due in a later tick lies in the level
+// tick up to which buckets are emptied. An entry that is due in a later tick is stored in the level
 // of the highest digit in which that tick differs from the cursor:
 //
 //	tick     bits ..26 │ 25..20 │ 19..14 │ 13..8  │ 7..0
@@ -18,17 +18,17 @@ import (
 //	 tick ≤ cursor │ ░░█░░█░░░ │ ░░░█░░░░░ │ ░█░░░░░░░ │ ░░░█░░█░░ │ heap by due
 //	 ◀── earlier ────────────────────────────────────────────────────────────── later ──▶
 //
-// So everything in a level is due before anything in the next, and the first occupied bucket,
-// which bitmaps give at once, is the next one to empty: time is passed over, not counted out.
-// Emptying a bucket sets the cursor to the bucket's first tick and places what it held again,
+// Every entry of a level is therefore due before any entry of the next. Bitmaps locate the first
+// occupied bucket, which is the next one to empty, so empty ticks cost nothing.
+// Emptying a bucket sets the cursor to the bucket's first tick and places its entries again,
 // in a lower level or, sorted by the time due, in the due list. Level 3 is a ring: bucket (tick>>20)
-// mod 64, for the 63 that follow the cursor's. Beyond lies the overflow; what comes into reach
-// of level 3 as the cursor moves is taken from it.
+// mod 64, for the 63 that follow the cursor's. Later entries wait in the overflow heap until
+// the cursor brings them into the range of level 3.
 //
-// The due list and the extra heap (what was inserted when its tick had been reached) are compared
-// with the time itself, so an entry fires neither early nor up to the next tick late.
+// The due list and the extra heap (entries inserted after their tick was reached) are compared
+// with the exact time, so an entry does not fire early or wait for the next tick.
 //
-// Lists are doubly linked by slot through the slab; nobody holds a link across a call of fire:
+// Lists are doubly linked by slot through the slab; no link is held across a call of fire:
 //
 //	heads[b] ──▶ slot ◀──▶ slot ◀──▶ slot ──▶ 0
 //
@@ -43,18 +43,18 @@ const (
 	ringSize   = 1 << levelBits               // buckets of level 3
 	reach      = 1 << (topShift + levelBits)  // ticks
 	buckets    = 1<<level0Bits + 3<<levelBits // of all levels
-	rewindGap  = 1 << level0Bits              // ticks that the clock may be set back without all being placed again
+	rewindGap  = 1 << level0Bits              // ticks that the clock may step back before all entries are placed again
 	scanBound  = 64                           // entries of a bucket that Next looks at
 	drainStep  = 1 << 14                      // entries that a Book places in one Take: half a millisecond
 	releaseCap = 1 << 16                      // entries: memory for more is released when the wheel is empty
 	chunkBits  = 7                            // entries of a chunk of the slab: 128, 4 KiB
 	slotBits   = 28                           // of a Handle
-	maxSlots   = 1 << slotBits                // slot 0 is nobody's
+	maxSlots   = 1 << slotBits                // slot 0 is reserved
 	seqMask    = 1<<(64-slotBits) - 1         // of a Handle
 	whereMask  = 1<<whereBits - 1             // of an entry's mark
 	whereBits  = 16                           // of an entry's mark
 	listLate   = buckets                      // inserted by fire and due already
-	inRun      = buckets + 1                  // prev is the stretch, next the position
+	inDueList  = buckets + 1                  // prev is the run, next the position
 	inExtra    = buckets + 2                  // next is the position
 	inOverflow = buckets + 3                  // next is the position
 )
@@ -67,8 +67,8 @@ type Handle uint64
 type entry struct {
 	due   int64
 	value uint64
-	mark  uint64 // number of the insertion << 16 | where it lies; 0 = free
-	next  uint32 // slot; of a free entry the next free one; in a heap or the due list its position
+	mark  uint64 // insertion number << 16 | its list or heap; 0 = free
+	next  uint32 // next slot in its list or the free list; its position in a heap or the due list
 	prev  uint32 // slot
 }
 
@@ -79,12 +79,12 @@ type entry struct {
 // due but not fired. The buckets take 2 KiB from the first Insert. Insert and Cancel do not allocate once the slab
 // has grown. Peak memory is kept, and released when the wheel empties after holding more than 65536 entries.
 type Wheel struct {
-	cursor int64 // tick; nothing in a level is due in it or before
-	now    int64 // ns; as Advance was last told
+	cursor int64 // tick; every entry in a level is due after it
+	now    int64 // ns; the time of the last Advance
 	seq    uint64
 	count  int
 	firing bool // inside Advance
-	// byValue: of entries due at one time the lesser value comes first, not the earlier insertion.
+	// byValue orders equal due times by value instead of insertion.
 	byValue bool
 
 	chunks []*[1 << chunkBits]entry // the slab
@@ -94,13 +94,13 @@ type Wheel struct {
 	heads    *[buckets + 1]uint32 // first slot of each list; 0 = empty
 	level0   [4]uint64            // which lists are not empty
 	levels   [3]uint64            // of level 1, 2, 3
-	draining int                  // bucket + 1 that is being emptied into lower ones and the due list, which is not merged yet; 0 = none
+	draining int                  // 1 + the bucket that is being emptied; the due list is not merged until that ends; 0 = none
 	dueList  dueList
 	extra    []uint32 // heap of slots
 	overflow []uint32 // heap of slots
 }
 
-// tickOf returns the tick in which the time lies. Times before 1970 count as its first tick.
+// tickOf returns the tick that contains a time. Times before 1970 count as its first tick.
 func tickOf(ns int64) int64 { return max(ns, 0) / tick }
 
 // at returns the entry of a slot.
@@ -108,8 +108,8 @@ func (w *Wheel) at(slot uint32) *entry {
 	return &w.chunks[slot>>chunkBits][slot&(1<<chunkBits-1)]
 }
 
-// Insert adds an entry that fires when the time is due. One that is due already fires at the
-// next Advance; inserted by fire, not in the Advance that called it.
+// Insert adds an entry that fires at due. An entry that is already due fires in the next call of Advance, also if a
+// fire callback inserts it.
 func (w *Wheel) Insert(due int64, value uint64) Handle {
 	slot := w.insert(due, value)
 	return Handle(w.at(slot).mark>>whereBits&seqMask)<<slotBits | Handle(slot)
@@ -129,8 +129,7 @@ func (w *Wheel) insert(due int64, value uint64) uint32 {
 	return slot
 }
 
-// Cancel takes an entry out. It is true when the entry was pending: it never fires then. It is
-// false when the entry has fired, is the one that fire is being called for, or was cancelled.
+// Cancel removes a pending entry, so that it never fires. It returns false if the entry is fired, firing or cancelled.
 func (w *Wheel) Cancel(h Handle) bool {
 	slot, ok := w.find(h)
 	if ok {
@@ -188,9 +187,9 @@ func (w *Wheel) Next() int64 {
 	}
 	next := int64(math.MaxInt64)
 	if slot := w.heads[listLate]; slot != 0 {
-		next = math.MinInt64 // fire asks; the list is not sorted
+		next = math.MinInt64 // called from fire; the list is not sorted
 	}
-	if w.draining != 0 { // nor is the due list
+	if w.draining != 0 { // the due list is not sorted yet
 		if len(w.extra) != 0 {
 			next = min(next, w.at(w.extra[0]).due)
 		}
@@ -226,8 +225,8 @@ func (w *Wheel) find(h Handle) (uint32, bool) {
 	return slot, mark != 0 && mark>>whereBits&seqMask == uint64(h>>slotBits)
 }
 
-// set moves the time. All entries are placed again where that is cheaper than to empty bucket
-// after bucket, or to keep what is inserted from now on in a heap.
+// set updates the time. After a large step it places all entries again, which is cheaper than emptying each bucket
+// (forward) or keeping new entries in the extra heap (backward).
 func (w *Wheel) set(now int64) {
 	w.now = now
 	t := tickOf(now)
@@ -239,7 +238,7 @@ func (w *Wheel) set(now int64) {
 	}
 }
 
-// pop takes out the first entry that is due.
+// pop removes the first entry that is due.
 func (w *Wheel) pop() (value uint64, due int64, ok bool) {
 	slot := w.ready(math.MaxInt)
 	if slot == 0 {
@@ -251,9 +250,9 @@ func (w *Wheel) pop() (value uint64, due int64, ok bool) {
 	return value, due, true
 }
 
-// ready returns the slot of the first entry that is due; 0 when none is. It empties buckets one
-// after the other, so the work of a long pause is spread over as many calls as the firing is. It
-// places at most most entries of one bucket: 0 with draining set means that it has to be called again.
+// ready returns the slot of the first entry that is due, or 0. It empties one bucket at a time, so that the work after
+// a long pause is spread over many calls. It places up to most entries of a bucket; if it returns 0 with draining set,
+// call it again.
 func (w *Wheel) ready(most int) uint32 {
 	if w.count == 0 {
 		return 0
@@ -262,8 +261,7 @@ func (w *Wheel) ready(most int) uint32 {
 		if w.draining != 0 && !w.drain(most) {
 			return 0
 		}
-		// What lies in front is due in the cursor's tick or before, so when it is not due yet,
-		// then nothing else is.
+		// The front entry is the earliest of all, so nothing is due if it is not.
 		if slot := w.front(); slot != 0 {
 			if w.at(slot).due > w.now {
 				return 0
@@ -288,8 +286,8 @@ func (w *Wheel) front() uint32 {
 	return slot
 }
 
-// step empties the first bucket that begins at tick t or before. It is false when there is
-// none: the cursor is then at t, or ahead of it where the clock was set back a little.
+// step empties the first bucket that begins at tick t or before. It returns false if there is
+// none; the cursor is then at t, or ahead of it if the clock stepped back a little.
 func (w *Wheel) step(t int64) bool {
 	if b, start := w.first(); b >= 0 && start <= t {
 		w.cascade(b, start)
@@ -332,16 +330,16 @@ func (w *Wheel) first() (bucket int, start int64) {
 	return -1, 0
 }
 
-// cascade begins to empty bucket b, which begins at tick start and is the first: nothing in front.
-// Nothing is linked to it while the cursor stands in it.
+// cascade starts to empty b, the first occupied bucket, which begins at tick start. The due list and the extra heap
+// must be empty. No entry is added to b while the cursor is in it.
 func (w *Wheel) cascade(b int, start int64) {
 	w.move(start)
 	w.dueList.reset()
 	w.draining = b + 1
 }
 
-// drain places at most most entries of the bucket that is being emptied, and merges the due list behind the
-// last one; it is true then.
+// drain places up to most entries of the bucket that is being emptied. After the last one it merges the due list and
+// returns true.
 func (w *Wheel) drain(most int) bool {
 	b := w.draining - 1
 	for ; w.heads[b] != 0; most-- {
@@ -350,15 +348,15 @@ func (w *Wheel) drain(most int) bool {
 		}
 		slot := w.heads[b]
 		w.unlink(slot, b)
-		w.placeRipe(slot)
+		w.placeOrAppendDue(slot)
 	}
 	w.draining = 0
 	w.dueList.merge(w)
 	return true
 }
 
-// move sets the cursor to a tick before which no bucket begins, and takes from the overflow
-// what came into reach.
+// move sets the cursor to a tick before which no bucket begins, and places the overflow entries
+// that are now in range.
 func (w *Wheel) move(t int64) {
 	passed := t>>topShift != w.cursor>>topShift
 	w.cursor = t
@@ -381,14 +379,14 @@ func (w *Wheel) replace(t int64) {
 	w.cursor = t
 	for slot := uint32(1); slot < w.used; slot++ {
 		if w.at(slot).mark != 0 {
-			w.placeRipe(slot)
+			w.placeOrAppendDue(slot)
 		}
 	}
 	w.dueList.merge(w)
 }
 
-// placeRipe is place for many at once: what the cursor has reached goes to the due list, which the caller merges.
-func (w *Wheel) placeRipe(slot uint32) {
+// placeOrAppendDue is like place, but adds an entry whose tick was reached to the due list. The caller merges that list.
+func (w *Wheel) placeOrAppendDue(slot uint32) {
 	if tickOf(w.at(slot).due) > w.cursor {
 		w.place(slot)
 		return

@@ -332,7 +332,7 @@ func TestWheelReleasesTheMemoryOfABurst(t *testing.T) {
 		}
 		require.Nil(t, w.chunks)
 		for i, part := range w.dueList.parts[:cap(w.dueList.parts)] {
-			require.True(t, i < keptStretches || part.list == nil, i)
+			require.True(t, i < keptRuns || part.list == nil, i)
 		}
 		h := w.Insert(somewhere, 1)
 		for _, old := range handles {
