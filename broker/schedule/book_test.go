@@ -306,13 +306,13 @@ func (m bookModel) check(t *testing.T, b *Book) {
 
 // carry gives the ticket another place, or makes one of which that is all that is left.
 func (m bookModel) carry(t *testing.T, b *Book, index, place uint64) {
-	e, find := m[index]
+	e, here := m[index]
 	b.Add(Ticket{Index: index, Carried: place, Due: e.Due, Size: 7})
 	switch {
-	case !find && index == 0:
+	case !here && index == 0:
 		require.True(t, b.Cancel(index))
 		return
-	case !find:
+	case !here:
 		e.Ticket, e.State = Ticket{Index: index}, Pending
 	case e.State == Firing:
 		return
@@ -326,8 +326,8 @@ func TestBookAgreesWithAMap(t *testing.T) {
 	m, b, now, last := bookModel{}, new(Book), somewhere, uint64(0)
 	for n := range modeltest.Steps(t, 20_000) {
 		index := last - min(last, rnd.Uint64N(4000))
-		e, find := m[index]
-		pending := find && e.State == Pending
+		e, here := m[index]
+		pending := here && e.State == Pending
 		due := now + rnd.Int64N(30*sec) - sec
 		switch rnd.IntN(13) {
 		case 12: // its record is carried
@@ -350,11 +350,11 @@ func TestBookAgreesWithAMap(t *testing.T) {
 				m[index] = e
 			}
 		case 7:
-			require.Equal(t, find, b.Fired(index))
+			require.Equal(t, here, b.Fired(index))
 			delete(m, index)
 		case 8:
 			b.Return(index)
-			if find {
+			if here {
 				e.State = Pending
 				m[index] = e
 			}
