@@ -128,22 +128,25 @@ func (cur *cursor) accept(d native.Delivery) {
 	cur.queue, cur.queued = append(cur.queue, d), cur.queued+sound
 }
 
-// convertAhead converts about limit bytes of the queue, unless it is short or there is no memory.
-func (cur *cursor) convertAhead(memory *readAhead, limit int) {
+// convertAhead converts about limit bytes of the queue, unless it is short or there is no memory. It returns the
+// bytes that it allocated.
+func (cur *cursor) convertAhead(memory *readAhead, limit int) int {
 	if cur.converted != nil || cur.expanded < frameSize || limit < frameSize {
-		return
+		return 0
 	}
 	size := min(cur.expanded+cur.expanded/16, limit)
 	room, free := memory.allocate(size)
 	if room == nil {
-		return
+		return 0
 	}
 	next := cur.next
 	cur.converted, cur.free = cur.take(room[:1], size)[1:], free // after one byte, no batch is the first of a response
 	cur.next, cur.queued, cur.expanded = next, cur.queued+len(cur.converted), cur.expanded+len(cur.converted)
 	if len(cur.converted) == 0 {
 		cur.freeConverted()
+		return 0
 	}
+	return size
 }
 
 // take appends batches to out while it stays within limit. The first batch of a response may be larger.

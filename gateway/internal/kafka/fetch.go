@@ -118,13 +118,17 @@ func (c *conn) fetch(ctx context.Context, q *kmsg.FetchRequest, r *kmsg.FetchRes
 	return nil
 }
 
-// convertAhead prepares the next response while the client decodes the last one.
+// convertAhead prepares the next response while the client decodes the last one. It keeps at most one window converted.
 func (k *consumer) convertAhead(cursors []*cursor) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.accept(k.inbox.Take())
+	room := window
+	for _, cur := range k.cursors {
+		room -= len(cur.converted)
+	}
 	for _, cur := range cursors {
-		cur.convertAhead(&k.memory, cur.limit)
+		room -= cur.convertAhead(&k.memory, min(cur.limit, room))
 	}
 }
 

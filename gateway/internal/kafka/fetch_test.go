@@ -174,6 +174,34 @@ func TestFetchServesBatchesConvertedAheadAtAnyLimitAndOffset(t *testing.T) {
 	})
 }
 
+func TestFetchConvertsOneWindowAheadOverAllPartitions(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		const partitions = 16
+		e := start(t)
+		e.createTopic("orders", partitions, client.TopicCompress(true))
+		p, err := e.native.NewProducer()
+		require.NoError(t, err)
+		for i := range partitions * 200 { // the compressed frames take almost no memory
+			require.NoError(t, p.Async(client.Message{Topic: "orders", Key: fmt.Append(nil, i), Value: make([]byte, 10<<10)}, func(client.Ack, error) {}))
+		}
+		require.NoError(t, p.Close(t.Context()))
+		s, offsets := e.socket(), make([]int64, partitions)
+		var peak int
+		for range 4 {
+			q := fetchFrom(offsets...)
+			s.send(q)
+			for _, f := range s.fetched(q) {
+				require.NoError(t, f.Err)
+				offsets[f.Partition] = f.next
+			}
+			synctest.Wait()
+			used, _ := e.gateways[0].memory.state()
+			peak = max(peak, used)
+		}
+		require.InDelta(t, window, peak, window/2)
+	})
+}
+
 func TestFetchReportsTheLogStartAndOffsetsOutOfRange(t *testing.T) {
 	for _, begin := range setups {
 		testenv.Run(t, func(t *testing.T) {
