@@ -70,6 +70,20 @@ func TestRedriveDialogShowsRefusedLetters(t *testing.T) {
 	b.seeNo("dialog .note", "cannot")
 }
 
+func TestRedriveDialogPreviewsThePreselectedQueue(t *testing.T) {
+	server := startBroker(t, t.TempDir(), nil)
+	ensureTopic(t, server.Client, "t", client.TopicPartitions(1))
+	publish(t, server.Client, client.Message{Topic: "t", Value: []byte("job")})
+	work(t, server.Client, "t", "q", 1, func(*client.Delivery) error { return client.Dead(errors.New("no")) })
+	b := startBrowser(t, server.url())
+	b.open("/topics/t/dead-letters")
+	b.see("h2", "1 dead letter")
+	require.NoError(t, server.Client.DeleteSubscription(t.Context(), "t", "q"))
+	b.click("main button", "Redrive all")
+	b.see("dialog .note.bad", "1 dead letter cannot be redriven to the queue that failed")
+	b.see("dialog select", "Every queue of the topic")
+}
+
 func TestInMemoryNotice(t *testing.T) {
 	server := startBroker(t, t.TempDir(), []string{"--in-memory", "8MiB"})
 	b := startBrowser(t, server.url())

@@ -16,14 +16,15 @@ const verbs = {
 export async function moveLetters(view, topic, verb, filter) {
   const [confirm, effect, past] = verbs[verb];
   const target = path`/topics/${topic}/dead-letters/${verb}`;
-  const { selected, newest, refused = 0, error } = await send('POST', target, { ...filter, preview: true });
-  if (selected === 0) return notify('No such dead letter is waiting. It may have been redriven or dropped.', 'warn');
   const denied = verb === 'redrive' && topic.endsWith('.dlq') && (await view.rights({ topic: topic.replace(/\.dlq$/, '') }))('topic', 'alter');
+  const preselected = (verb === 'redrive' && !denied) || undefined;
+  const { selected, newest, refused = 0, error } = await send('POST', target, { ...filter, preview: true, only_failed: preselected });
+  if (selected === 0) return notify('No such dead letter is waiting. It may have been redriven or dropped.', 'warn');
   const destinations = [['failed', filter.queue ? `Only ${filter.queue}, which failed them` : 'Only the queue that failed each'], ['all', 'Every queue of the topic']];
   const result = await ask({
     title: `${confirm} dead letters`, confirm, danger: true,
     body: [note(`${plural(Math.max(0, selected - refused), 'dead letter')} of ${topic} ${effect}.`, 'warn'),
-      refused > 0 && [note(`${plural(refused, 'dead letter')} cannot be redriven and will stay:`, 'bad'), h('pre', { tabindex: 0 }, error)],
+      refused > 0 && [note(`${plural(refused, 'dead letter')} cannot be redriven${preselected ? ' to the queue that failed' : ''} and will stay:`, 'bad'), h('pre', { tabindex: 0 }, error)],
       verb === 'redrive' && field('Deliver to', 'to', { choices: destinations.slice(denied ? 1 : 0),
         help: denied ? 'Queues that have processed these messages will get them again. To spare them, you need the right "alter" on the topic.'
           : 'Stream readers and consumer groups see the copies either way.' })],
