@@ -113,3 +113,26 @@ func TestARestartedNodeWithoutAQuorumUsesItsStoredUsersUntilItCatchesUp(t *testi
 		})
 	}, withAuth(t))
 }
+
+func TestARestartedNodeWithAFullDiskAcceptsLoginsAfterAWhile(t *testing.T) {
+	var full atomic.Bool
+	options := withAuth(t)
+	options.Fault = func(n *clustertest.Node, op vfs.Op) error {
+		if full.Load() && n.Index == 2 && (op.Kind == vfs.OpWrite || op.Kind == vfs.OpWritev) {
+			return syscall.ENOSPC
+		}
+		return nil
+	}
+	run(t, func(t *testing.T, c *clustertest.Cluster) {
+		missRevocations(t, c)
+		full.Store(true)
+		defer full.Store(false)
+		c.Heal()
+		testenv.Sleep(5 * time.Second)
+		_, err := client.Open(t.Context(), c.Nodes[2].Addr, client.Dialer(c.Dial), asRoot)
+		require.ErrorIs(t, err, protocol.NoQuorum)
+		testenv.Sleep(30 * time.Second)
+		_, err = c.Nodes[2].Client(asRoot).Ping(t.Context())
+		require.NoError(t, err)
+	}, options)
+}

@@ -45,6 +45,8 @@ const (
 	// startPatience is how long after its start a node makes logins wait for a metadata leader. It covers an election,
 	// and is below the time that a connection has to authenticate.
 	startPatience = 3 * time.Second
+	// catchUpPatience is how long after its start a node that has a metadata leader refuses logins until it has caught up.
+	catchUpPatience = 30 * time.Second
 )
 
 // Topic identifies a topic as this node knows it.
@@ -99,13 +101,13 @@ type Restarting interface {
 }
 
 // RefreshForLogin is Refresh before a credential is checked. A node that has not caught up since its start may still
-// hold revoked credentials and rights. It uses them only if it reaches no metadata leader within startPatience, so that
-// operators can log in to a cluster without a quorum.
+// hold revoked credentials and rights. It uses them only if it reaches no metadata leader within startPatience or cannot
+// catch up within catchUpPatience, so that operators can log in without a quorum, and consumers can drain a full disk.
 //
-// Errors: NoQuorum if there is a leader, and this node has not yet caught up with it.
+// Errors: NoQuorum while this node is catching up with a leader.
 func RefreshForLogin(ctx context.Context, c Cluster, started time.Time) error {
 	node, ok := c.(Restarting)
-	behind := func() bool { return ok && !node.CaughtUp() }
+	behind := func() bool { return ok && !node.CaughtUp() && time.Since(started) < catchUpPatience }
 	starting, cancel := context.WithDeadline(ctx, started.Add(startPatience))
 	defer cancel()
 	for behind() && starting.Err() == nil && c.Sync(starting) != nil {
