@@ -102,6 +102,9 @@ func (cur *cursor) accept(d native.Delivery) {
 	cur.end, cur.credit = max(cur.end, d.Watermark), cur.credit-d.Size
 	sound := 0
 	switch {
+	case errors.Is(d.Err, protocol.Denied): // what was read ahead is no longer the user's to read
+		cur.discard()
+		cur.err = d.Err
 	case cur.err != nil:
 	case d.Err != nil:
 		cur.err = d.Err

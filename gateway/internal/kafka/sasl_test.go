@@ -13,6 +13,7 @@ import (
 	"net/netip"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -252,6 +253,30 @@ func TestSASLUserHasOnlyItsOwnRightsAndQuotas(t *testing.T) {
 			}
 		}
 		require.GreaterOrEqual(t, time.Since(began), 10*time.Second, "20 messages passed a quota of one a second")
+	})
+}
+
+func TestSASLReaderGetsNothingThatWasReadAheadOnceItIsDenied(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := startGuarded(t, false)
+		for range 20 {
+			e.publish(client.Message{Key: []byte("k"), Value: make([]byte, 40<<10)})
+		}
+		s := e.socket()
+		s.ask(&kmsg.SASLHandshakeRequest{Version: 1, Mechanism: "PLAIN"})
+		s.ask(&kmsg.SASLAuthenticateRequest{SASLAuthBytes: []byte("\x00ann\x00" + annsPassword)})
+		q := fetchFrom(0)
+		p := &q.Topics[0].Partitions[0]
+		p.Partition, p.PartitionMaxBytes = int32(protocol.PartitionOf([]byte("k"), 3)), 100<<10
+		p.FetchOffset = s.fetch(q).next
+		require.NotZero(t, p.FetchOffset)
+		synctest.Wait()
+
+		require.NoError(t, e.native.PutRule(t.Context(), access.Rule{Name: "ann", Pattern: "orders", Rights: access.RightsOf(protocol.RightRead), Deny: true}))
+		e.cluster.Settle()
+		got := s.fetch(q)
+		require.Empty(t, len(got.Records))
+		require.ErrorIs(t, got.Err, kerr.TopicAuthorizationFailed)
 	})
 }
 
