@@ -69,13 +69,13 @@ func groups(ctx context.Context, cl *client.Client) (list []Group, cut bool, err
 	return list, cut, nil
 }
 
-// queues are the subscriptions with most to do, the fullest first. skipped counts the topics that cannot be asked,
+// queues are the subscriptions with most to do, the fullest first. skipped names the topics that cannot be asked,
 // because one of their partitions has no leader.
-func queues(ctx context.Context, cl *client.Client) (list []Queue, cut bool, skipped int, err error) {
+func queues(ctx context.Context, cl *client.Client) (list []Queue, cut bool, skipped []string, err error) {
 	var topics []string
 	for t, err := range cl.Topics(ctx) {
 		if err != nil {
-			return nil, false, 0, err
+			return nil, false, nil, err
 		}
 		if cut = len(topics) == maxLooked; cut {
 			break
@@ -84,11 +84,12 @@ func queues(ctx context.Context, cl *client.Client) (list []Queue, cut bool, ski
 	}
 	leaderless, err := status.CountLeaderless(ctx, cl, topics)
 	if err != nil {
-		return nil, false, 0, err
+		return nil, false, nil, err
 	}
-	list = []Queue{}
+	list, skipped = []Queue{}, []string{}
 	for _, topic := range topics {
 		if leaderless[topic] > 0 {
+			skipped = append(skipped, topic)
 			continue
 		}
 		for s, err := range cl.Subscriptions(ctx, topic) {
@@ -96,12 +97,12 @@ func queues(ctx context.Context, cl *client.Client) (list []Queue, cut bool, ski
 				break // it was removed since it was listed
 			}
 			if err != nil {
-				return nil, false, 0, err
+				return nil, false, nil, err
 			}
 			n := s.Counts
 			list = append(list, Queue{topic, s.Spec.Name, uint32(s.Consumers), n.Ready, n.Leased, n.Retrying, n.Dead})
 		}
 	}
 	slices.SortStableFunc(list, func(a, b Queue) int { return cmp.Compare(b.Ready+b.Leased+b.Retrying, a.Ready+a.Leased+a.Retrying) })
-	return list, cut, len(leaderless), nil
+	return list, cut, skipped, nil
 }

@@ -52,8 +52,28 @@ func TestTopDoesNotWaitForALeaderThatItKnowsIsMissing(t *testing.T) {
 			testenv.Sleep(10 * time.Second)
 		}
 		f := sample()
-		require.Equal(t, 1, f.TopicsSkipped)
+		require.Equal(t, []string{"t"}, f.TopicsSkipped)
 		require.True(t, f.GroupsIncomplete)
 		require.Zero(t, asked.Load())
 	})
+}
+
+func TestTopShowsProblemsWithoutAQuorum(t *testing.T) {
+	for _, noticed := range []time.Duration{0, 10 * time.Second} {
+		testenv.Run(t, func(t *testing.T) {
+			c := clustertest.Start(t)
+			_, err := c.Client().CreateTopic(t.Context(), "t", nil, false)
+			require.NoError(t, err)
+			c.Settle()
+			alone := c.Others(c.Leader("", 0))[0]
+			cl := alone.Client()
+			alone.Isolate()
+			testenv.Sleep(noticed)
+			_, f, err := frame(t.Context(), &cli.Call{World: cli.World{Now: time.Now}}, cl, look{})
+			require.NoError(t, err)
+			require.True(t, f.NoQuorum)
+			require.Contains(t, f.lines("a", batchLines), "groups and queues are not shown, because this node reaches no metadata leader")
+			require.NotEmpty(t, f.Problems)
+		})
+	}
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/status"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 // Top is the command top.
@@ -23,10 +24,10 @@ var Top = cli.Command{
 	Help: "On a terminal it uses the full screen until q or Ctrl-C. With -b, or if standard output is not a terminal, it prints one " +
 		"sample after another, up to -n.\n" +
 		"Groups are sorted by lag and queues by backlog. At most 200 groups, and the subscriptions of 200 topics, are " +
-		"queried; a line says when there are more, or when a partition without a leader hides groups or queues. The first problems that health lists are shown at the top; +? marks a lag " +
+		"queried; a line says when there are more, or when a missing leader hides groups or queues. The first problems that health lists are shown at the top; +? marks a lag " +
 		"that leaves out partitions which cannot be read.\n" +
 		"With -o json, one line per sample: " +
-		`{"rates":{…},"groups":[{"group","members","lag","lag_seconds","unreadable"}],"queues":[{"topic","subscription","consumers","ready","leased","retrying","dead"}],"cut","groups_incomplete","topics_skipped","problems"}; ` +
+		`{"rates":{…},"groups":[{"group","members","lag","lag_seconds","unreadable"}],"queues":[{"topic","subscription","consumers","ready","leased","retrying","dead"}],"cut","groups_incomplete","topics_skipped","no_quorum","problems"}; ` +
 		"rates are those of stat.",
 	Prepare: "seq 1 9 | millrace produce orders -q; millrace subs create orders mailer",
 	Examples: `millrace top -b -n 1 -i 200ms # once, for a file
@@ -62,7 +63,8 @@ type Frame struct {
 	Cut    bool    `json:"cut"` // there are more groups or topics than were asked for
 
 	GroupsIncomplete bool     `json:"groups_incomplete"` // a partition's leader does not answer
-	TopicsSkipped    int      `json:"topics_skipped"`    // their queues are missing, because a partition has no leader
+	TopicsSkipped    []string `json:"topics_skipped"`    // their queues are missing, because a partition has no leader
+	NoQuorum         bool     `json:"no_quorum"`         // groups and queues are empty, because the node reaches no metadata leader
 	Problems         []string `json:"problems"`          // as of health
 }
 
@@ -112,13 +114,25 @@ const shownProblems = 3
 // batchLines is how many lines a look has at most where no terminal bounds it.
 const batchLines = 60
 
+// frame takes a sample. It starts again if a leader was lost meanwhile, and then leaves out what that one served.
 func frame(ctx context.Context, c *cli.Call, cl *client.Client, before look) (now look, f Frame, err error) {
+	if now, f, err = tryFrame(ctx, c, cl, before); errors.Is(err, protocol.NoQuorum) {
+		return tryFrame(ctx, c, cl, before)
+	}
+	return now, f, err
+}
+
+func tryFrame(ctx context.Context, c *cli.Call, cl *client.Client, before look) (now look, f Frame, err error) {
 	if now, err = lookAt(ctx, cl, c.Now); err != nil {
 		return now, f, err
 	}
 	f.Rates = between(before, now)
 	if f.Problems, err = status.Problems(ctx, cl, now.stats); err != nil {
 		return now, f, err
+	}
+	if led, member := now.stats["cluster_metadata_has_leader"]; member && led == 0 {
+		f.Groups, f.Queues, f.TopicsSkipped, f.GroupsIncomplete, f.NoQuorum = []Group{}, []Queue{}, []string{}, true, true
+		return now, f, nil
 	}
 	var moreGroups, moreTopics bool
 	if f.Groups, moreGroups, err = groups(ctx, cl); err != nil {
@@ -127,7 +141,7 @@ func frame(ctx context.Context, c *cli.Call, cl *client.Client, before look) (no
 	if f.Queues, moreTopics, f.TopicsSkipped, err = queues(ctx, cl); err != nil {
 		return now, f, err
 	}
-	f.GroupsIncomplete = f.TopicsSkipped > 0 || status.GroupsIncomplete(ctx, cl) // the broker would first wait for a leader
+	f.GroupsIncomplete = len(f.TopicsSkipped) > 0 || status.GroupsIncomplete(ctx, cl) // which waits for leaders
 	f.Cut = moreGroups || moreTopics
 	return now, f, nil
 }
@@ -155,11 +169,13 @@ func (f *Frame) lines(addr string, most int) []string {
 	if f.Cut {
 		list = append(list, fmt.Sprintf("more than %d groups or topics: not all were queried", maxLooked))
 	}
-	if f.GroupsIncomplete {
+	if f.NoQuorum {
+		list = append(list, "groups and queues are not shown, because this node reaches no metadata leader")
+	} else if f.GroupsIncomplete {
 		list = append(list, status.GroupsMissing)
 	}
-	if f.TopicsSkipped > 0 {
-		list = append(list, fmt.Sprintf("the queues of %s are missing, because a partition has no leader", cli.Plural(f.TopicsSkipped, "topic")))
+	if n := len(f.TopicsSkipped); n > 0 {
+		list = append(list, fmt.Sprintf("the queues of %s are missing, because a partition has no leader: %s", cli.Plural(n, "topic"), strings.Join(f.TopicsSkipped, ", ")))
 	}
 	room := max(0, most-len(list)-4) // an empty line and a head for each table
 	forGroups := min(len(f.Groups), max(room/2, room-len(f.Queues)))
