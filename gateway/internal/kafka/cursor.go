@@ -30,7 +30,8 @@ type cursor struct {
 	end      uint64 // of the partition
 
 	converted []byte // Kafka batches from next on, which precede the queue
-	free      func() // returns their memory
+	held      int    // bytes of memory that they occupy
+	free      func() // returns that memory
 
 	queue    []native.Delivery // verified frames
 	queued   int               // their bytes, and those of converted
@@ -78,7 +79,7 @@ func (cur *cursor) freeConverted() {
 	if cur.free != nil {
 		cur.free()
 	}
-	cur.converted, cur.free = nil, nil
+	cur.converted, cur.held, cur.free = nil, 0, nil
 }
 
 // interrupted reports whether the subscription has ended, and a new one may continue it.
@@ -149,7 +150,8 @@ func (cur *cursor) convertAhead(memory *readAhead, limit int) int {
 		cur.freeConverted()
 		return 0
 	}
-	return size
+	cur.held = 1 << sizeClass(size)
+	return cur.held
 }
 
 // take appends batches to out while it stays within limit. The first batch of a response may be larger.

@@ -125,7 +125,7 @@ func (k *consumer) convertAhead(cursors []*cursor) {
 	k.accept(k.inbox.Take())
 	room := window
 	for _, cur := range k.cursors {
-		room -= len(cur.converted)
+		room -= cur.held
 	}
 	for _, cur := range cursors {
 		room -= cur.convertAhead(&k.memory, min(cur.limit, room))
@@ -203,7 +203,7 @@ func (c *conn) awaitRecords(ctx context.Context, q *kmsg.FetchRequest, cursors [
 	}
 }
 
-// subscribe starts the cursors that have no subscription, or have come to the end of one that was interrupted.
+// subscribe starts the cursors that have no subscription, or whose subscription was interrupted.
 func (c *conn) subscribe(ctx context.Context, cursors []*cursor) error {
 	k := c.consumer
 	var due []*cursor
@@ -212,7 +212,8 @@ func (c *conn) subscribe(ctx context.Context, cursors []*cursor) error {
 		empty = empty && cur.queued == 0
 	}
 	for _, cur := range cursors {
-		if cur.interrupted() && cur.queued == 0 && (empty || cur.err != errNoMemory) {
+		// After a change of leader the queue is read again, because no subscription would report a revoked right.
+		if cur.interrupted() && (empty || cur.err != errNoMemory) {
 			starved = starved || cur.err == errNoMemory
 			k.stop(cur)
 		}

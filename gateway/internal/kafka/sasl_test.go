@@ -257,6 +257,11 @@ func TestSASLUserHasOnlyItsOwnRightsAndQuotas(t *testing.T) {
 }
 
 func TestSASLReaderGetsNothingThatWasReadAheadOnceItIsDenied(t *testing.T) {
+	t.Run("same leader", func(t *testing.T) { denyReader(t, false) })
+	t.Run("after a change of leader", func(t *testing.T) { denyReader(t, true) })
+}
+
+func denyReader(t *testing.T, transfer bool) {
 	testenv.Run(t, func(t *testing.T) {
 		e := startGuarded(t, false)
 		for range 20 {
@@ -271,6 +276,10 @@ func TestSASLReaderGetsNothingThatWasReadAheadOnceItIsDenied(t *testing.T) {
 		p.FetchOffset = s.fetch(q).next
 		require.NotZero(t, p.FetchOffset)
 		synctest.Wait()
+		if n := uint32(p.Partition); transfer {
+			e.cluster.Transfer("orders", n, e.cluster.Others(e.cluster.Leader("orders", n))[0])
+			testenv.Sleep(time.Second)
+		}
 
 		require.NoError(t, e.native.PutRule(t.Context(), access.Rule{Name: "ann", Pattern: "orders", Rights: access.RightsOf(protocol.RightRead), Deny: true}))
 		e.cluster.Settle()
