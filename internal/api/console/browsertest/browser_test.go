@@ -191,7 +191,7 @@ func (b *browser) click(selector, text string) {
 // enter replaces the value of the field with that name.
 func (b *browser) enter(name, value string) {
 	b.t.Helper()
-	b.until(`(e => e && (e.focus(), e.value = %s, true))(find(%s, ''))`, value, fmt.Sprintf("main [name=%s], dialog [name=%[1]s]", name))
+	b.until(`(e => e && (e.focus(), e.value = %s, e.tagName === 'SELECT' && e.dispatchEvent(new Event('change')), true))(find(%s, ''))`, value, fmt.Sprintf("main [name=%s], dialog [name=%[1]s]", name))
 }
 
 // press sends one key through the browser's input pipeline.

@@ -70,7 +70,7 @@ func TestRedriveDialogShowsRefusedLetters(t *testing.T) {
 	b.seeNo("dialog .note", "cannot")
 }
 
-func TestRedriveDialogPreviewsThePreselectedQueue(t *testing.T) {
+func TestRedriveDialogPreviewsTheChosenDestination(t *testing.T) {
 	server := startBroker(t, t.TempDir(), nil)
 	ensureTopic(t, server.Client, "t", client.TopicPartitions(1))
 	publish(t, server.Client, client.Message{Topic: "t", Value: []byte("job")})
@@ -80,8 +80,12 @@ func TestRedriveDialogPreviewsThePreselectedQueue(t *testing.T) {
 	b.see("h2", "1 dead letter")
 	require.NoError(t, server.Client.DeleteSubscription(t.Context(), "t", "q"))
 	b.click("main button", "Redrive all")
-	b.see("dialog .note.bad", "1 dead letter cannot be redriven to the queue that failed")
-	b.see("dialog select", "Every queue of the topic")
+	b.see("dialog .note.bad", "1 dead letter cannot be redriven")
+	b.enter("to", "all")
+	b.see("dialog .note.warn", "1 dead letter of t will be published")
+	b.seeNo("dialog .note", "cannot")
+	b.click("dialog button", "Redrive")
+	b.see("#notices", "Redrove 1 dead letter.")
 }
 
 func TestInMemoryNotice(t *testing.T) {
