@@ -57,14 +57,32 @@ type Nodes struct {
 
 // prepare makes a directory for each node, and returns two free addresses for each.
 func (n *Nodes) prepare(dir string) (clients, peers [3]string, err error) {
+	var addrs []string
+	for len(addrs) < len(clients)+len(peers) {
+		addr, _, err := freePort()
+		if err != nil {
+			return clients, peers, err
+		}
+		if !slices.Contains(addrs, addr) { // the kernel may choose a released port again
+			addrs = append(addrs, addr)
+		}
+	}
 	for i := range n.dirs {
-		n.dirs[i] = filepath.Join(dir, "node"+strconv.Itoa(i))
-		var errs [2]error
-		clients[i], _, errs[0] = freePort()
-		peers[i], _, errs[1] = freePort()
-		err = errors.Join(err, errs[0], errs[1], os.MkdirAll(n.dirs[i], 0o700))
+		n.dirs[i], clients[i], peers[i] = filepath.Join(dir, "node"+strconv.Itoa(i)), addrs[2*i], addrs[2*i+1]
+		err = errors.Join(err, os.MkdirAll(n.dirs[i], 0o700))
 	}
 	return clients, peers, err
+}
+
+// lastOutput returns the end of each node's log, which is removed with its data.
+func (n *Nodes) lastOutput() (text string) {
+	for i, p := range n.Processes {
+		if p != nil && len(p.logs) > 0 {
+			log, _ := os.ReadFile(p.logs[0].Name()) // only for an error message
+			text += fmt.Sprintf("\nnode %d: %s", i, log[max(0, len(log)-2000):])
+		}
+	}
+	return text
 }
 
 // Start starts a node, or starts it again.
@@ -103,7 +121,10 @@ func AwaitLeader(c Cluster) (leader int, err error) {
 		leader, err = c.Leader()
 		return err
 	})
-	return leader, err
+	if err != nil {
+		return 0, fmt.Errorf("%w%s", err, c.Nodes().lastOutput())
+	}
+	return leader, nil
 }
 
 // retry calls f until it succeeds, for at most a minute.
