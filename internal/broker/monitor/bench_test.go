@@ -58,7 +58,7 @@ func BenchmarkConsole(b *testing.B) {
 // BenchmarkPublishWithHistory compares publishing with and without the sampler, beside 10,000 queues. A run must span
 // several samples: use -benchtime 30s.
 func BenchmarkPublishWithHistory(b *testing.B) {
-	broker := startWithQueues(b, 10_000)
+	broker := startWithQueues(b, 10_000-1) // the default limit on topics, with the one for the load
 	c := broker.Client()
 	_, err := c.EnsureTopic(b.Context(), "load", client.TopicRetentionBytes(64<<20))
 	require.NoError(b, err)
