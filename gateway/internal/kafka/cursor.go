@@ -106,6 +106,8 @@ func (cur *cursor) accept(d native.Delivery) {
 	case errors.Is(d.Err, protocol.Denied): // what was read ahead is no longer the user's to read
 		cur.discard()
 		cur.err = d.Err
+	case cur.err == errNoMemory && leaderless(d.Err): // the subscription has ended, so the queue is read again
+		cur.err = d.Err
 	case cur.err != nil:
 	case d.Err != nil:
 		cur.err = d.Err

@@ -17,6 +17,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/gateway/internal/upstream"
+	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/internal/testenv/memnet"
@@ -200,6 +201,14 @@ func TestFetchConvertsOneWindowAheadOverAllPartitions(t *testing.T) {
 		}
 		require.InDelta(t, window, peak, window/2)
 	})
+}
+
+func TestCursorWithoutMemoryNoticesTheEndOfItsSubscription(t *testing.T) {
+	for _, end := range []error{protocol.NotLeader, protocol.Denied} {
+		cur := cursor{err: errNoMemory}
+		cur.accept(native.Delivery{Err: end})
+		require.ErrorIs(t, cur.err, end)
+	}
 }
 
 func TestFetchReportsTheLogStartAndOffsetsOutOfRange(t *testing.T) {
