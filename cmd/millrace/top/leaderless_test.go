@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 // countingConn counts the requests of client.GroupsIncomplete, which ask for the page after the last possible name.
@@ -74,6 +75,11 @@ func TestTopShowsProblemsWithoutAQuorum(t *testing.T) {
 			require.True(t, f.NoQuorum)
 			require.Contains(t, f.lines("a", batchLines), "groups and queues are not shown, because this node reaches no metadata leader")
 			require.NotEmpty(t, f.Problems)
+
+			var out bytes.Buffer
+			err = watch(t.Context(), &cli.Call{World: cli.World{Now: time.Now, Stdout: &out}}, cl, time.Second, 1, true)
+			require.ErrorIs(t, err, protocol.NoQuorum)
+			require.Contains(t, out.String(), "PROBLEM")
 		})
 	}
 }
