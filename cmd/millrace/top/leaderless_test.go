@@ -79,6 +79,7 @@ func TestTopShowsProblemsWithoutAQuorum(t *testing.T) {
 			var out bytes.Buffer
 			err = watch(t.Context(), &cli.Call{World: cli.World{Now: time.Now, Stdout: &out}}, cl, time.Second, 1, true)
 			require.ErrorIs(t, err, protocol.NoQuorum)
+			require.Equal(t, cli.ExitTimeout, cli.CodeOf(err))
 			require.Contains(t, out.String(), "PROBLEM")
 		})
 	}

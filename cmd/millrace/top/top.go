@@ -24,7 +24,7 @@ var Top = cli.Command{
 	Help: "On a terminal it uses the full screen until q or Ctrl-C. With -b, or if standard output is not a terminal, it prints one " +
 		"sample after another, up to -n.\n" +
 		"Groups are sorted by lag and queues by backlog. At most 200 groups, and the subscriptions of 200 topics, are " +
-		"queried; a line says when there are more, or when a missing leader hides groups or queues. With -n, it fails with NO_QUORUM if the last sample lacks queues for that reason. The first problems that health lists are shown at the top; +? marks a lag " +
+		"queried; a line says when there are more, or when a missing leader hides groups or queues. With -n, it exits 4 if the last sample lacks queues for that reason. The first problems that health lists are shown at the top; +? marks a lag " +
 		"that leaves out partitions which cannot be read.\n" +
 		"With -o json, one line per sample: " +
 		`{"rates":{…},"groups":[{"group","members","lag","lag_seconds","unreadable"}],"queues":[{"topic","subscription","consumers","ready","leased","retrying","dead"}],"cut","groups_incomplete","topics_skipped","no_quorum","problems"}; ` +
@@ -106,7 +106,7 @@ func watch(ctx context.Context, c *cli.Call, cl *client.Client, every time.Durat
 		}
 	}
 	if f.NoQuorum || len(f.TopicsSkipped) > 0 { // a script must not take missing queues for empty ones
-		return &protocol.Error{Code: protocol.NoQuorum, Detail: "the last sample lacks queues, because a leader is missing", Hint: "see millrace cluster status"}
+		return cli.WithCode(cli.ExitTimeout, &protocol.Error{Code: protocol.NoQuorum, Detail: "the last sample lacks queues, because a leader is missing", Hint: "see millrace cluster status"})
 	}
 	return nil
 }
