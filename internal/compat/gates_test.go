@@ -78,6 +78,7 @@ func TestAdditionsToTheGoAPIAreListed(t *testing.T) {
 	got := CheckAdditions(packages, released(t, newest, "api.txt"), listed(t, filepath.Base(file)))
 	reportAny(t, "these additions expose an internal type, and cannot be listed. Unexport them, or use a public type:", got.Exposing)
 	reportAny(t, "the Go API has grown. Unexport what programs do not need, and append the other lines to "+file+":", got.Unlisted)
+	reportAny(t, "applications do not need these packages. Move the additions to an internal package, or end their lines in "+file+` with " // REASON":`, got.Unexplained)
 	reportAny(t, "these are not additions to the Go API. Remove the lines from "+file+":", got.Stale)
 }
 

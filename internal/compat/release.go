@@ -6,10 +6,12 @@ type Release struct {
 	Commit  string
 
 	clustered bool // it has clusters, the HTTP API and the other features that came with them in 0.2.0
+	schemas   bool // it has schemas, the gateway and the other features of 0.3.0
 }
 
 // Releases lists the releases, oldest first.
 var Releases = []Release{
 	{Version: "0.1.0", Commit: "f0bae4d"},
 	{Version: "0.2.0", Commit: "cf56e3e", clustered: true},
+	{Version: "0.3.0", Commit: "e1cedbc", clustered: true, schemas: true},
 }

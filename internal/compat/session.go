@@ -118,6 +118,36 @@ var onlineSince020 = []string{
 	"topics list none -o csv",
 }
 
+// onlineSince030 follows apiRequests, with what 0.3.0 added. The file schema.json holds sessionSchema.
+var onlineSince030 = []string{
+	"topics create invoices --log-append-time -o json",
+	"subs create invoices clerks -o json",
+	"produce invoices 1 2 3 [] -k invoice -o json",
+	"schema check invoices schema.json -o json",
+	"schema set invoices schema.json --mode warn -o json",
+	"schema set invoices schema.json --yes -o json",
+	"produce invoices [] -o json",
+	"schema show invoices -o json",
+	"schema ls -o json",
+	"topics show invoices -o json",
+	"replay jobs --into invoices --skip-invalid -o json",
+	"produce invoices 4 -k invoice --id late --delay 1h -o json",
+	"search invoice -o json",
+	"delay peek invoices -o json",
+	"delay cancel invoices/0#TICKET --free-id -o json",
+	"jobs retry clerks invoices/0@0 -o json",
+	"jobs purge clerks invoices/0@0 --yes -o json",
+	"topics create invoices.dlq -o json",
+	"jobs dead-letter clerks invoices/0@1 -o json",
+	"consume invoices.dlq -n 1 -f %s",
+	"dlq ls invoices --contains 2 -o json",
+	"subs purge invoices clerks --yes -o json",
+	"schema rm invoices --yes -o json",
+	"topics rm invoices --force --yes -o json",
+}
+
+const sessionSchema = `{"type":"number"}`
+
 // cleanup follows the HTTP requests.
 var cleanup = []string{"groups rm billing --yes -o json", "subs rm jobs workers --yes -o json"}
 
@@ -194,6 +224,14 @@ func (s *session) standalone(r Release, brokerBinary, cli string) (err error) {
 	if r.clustered {
 		afterwards = slices.Concat(offline, offlineSince020)
 		if err := errors.Join(s.commands(cli, onlineSince020), s.requests(broker.API, apiRequests), s.describedAPI(broker.API)); err != nil {
+			return err
+		}
+	}
+	if r.schemas {
+		if err := os.WriteFile(filepath.Join(s.dir, "schema.json"), []byte(sessionSchema), 0o600); err != nil {
+			return err
+		}
+		if err := errors.Join(s.commands(cli, onlineSince030), s.requests(broker.API, requestsSince030)); err != nil {
 			return err
 		}
 	}

@@ -9,7 +9,7 @@ import (
 	"strings"
 )
 
-// apiRequests uses every route of the HTTP API of a standalone broker. A line is the method, the path below /v1, and
+// apiRequests uses every HTTP route of a standalone broker of 0.2.0. A line is the method, the path below /v1, and
 // a body. RECEIPT and TICKET stand for the last ones that were returned.
 var apiRequests = []string{
 	`POST /topics {"name":"web","settings":{"partitions":2}}`,
@@ -78,6 +78,33 @@ var apiRequests = []string{
 	`POST /logout`,
 }
 
+// requestsSince030 uses the routes that 0.3.0 added.
+var requestsSince030 = []string{
+	`POST /topics {"name":"bills"}`,
+	`POST /topics/bills/queues {"name":"q"}`,
+	`POST /topics/bills/publish {"text":"1"}`,
+	`POST /topics/bills/messages?key=bill []`,
+	`POST /topics/bills/schema/check {"schema":` + sessionSchema + `}`,
+	`PUT /topics/bills/schema {"schema":` + sessionSchema + `}`,
+	`POST /topics/bills/messages []`,
+	`GET /topics/bills/schema`,
+	`GET /schemas`,
+	`DELETE /topics/bills/schema`,
+	`POST /topics/bills/messages?key=bill&delay=1h 2`,
+	`GET /topics/bills/delayed/messages`,
+	`GET /search?key=bill`,
+	`PUT /topics/bills/cron/leap {"cron":"0 9 29 2 *","value":3}`,
+	`GET /cron`,
+	`GET /topics/bills/queues/q/activity`,
+	`GET /topics/bills/queues/q/history`,
+	`GET /overview`,
+	`GET /overview/history`,
+	`POST /topics/bills/queues/q/messages/retry {"messages":["bills/0@0"]}`,
+	`POST /topics/bills/queues/q/messages/purge {"messages":["bills/0@0"]}`,
+	`POST /topics/bills/queues/q/messages/dead-letter {"messages":["bills/0@1"]}`,
+	`POST /topics/bills/queues/q/purge`,
+}
+
 // memberRequests are the routes that need a cluster. NODE stands for the member's client address.
 var memberRequests = []string{`GET /cluster`, `POST /cluster/transfer {"topic":"replicated","partition":0,"to":"NODE"}`}
 
@@ -103,7 +130,10 @@ func (s *session) requests(addr string, lines []string) error {
 		if m := problemCode.FindStringSubmatch(text); m != nil {
 			s.facts.add("%s: error code %s", source, m[1])
 		}
-		s.documents(source, text)
+		// The fields of these depend on when the broker last took a sample. The OpenAPI document lists them all.
+		if path != "/overview" && !strings.HasSuffix(path, "/history") {
+			s.documents(source, text)
+		}
 	}
 	return nil
 }
