@@ -178,6 +178,7 @@ func (p *publication) list(q *kmsg.ProduceRequest) (batches []*batch) {
 		responses := make([]kmsg.ProduceResponseTopicPartition, len(t.Partitions))
 		p.response.Topics = append(p.response.Topics, kmsg.ProduceResponseTopic{Topic: t.Topic, Partitions: responses})
 		for i, in := range t.Partitions {
+			responses[i].Default() // kmsg would send a zero CurrentLeader, which crashes clients before version 10
 			b := &batch{name: partitionName{t.Topic, in.Partition}, records: in.Records, response: &responses[i]}
 			batches = append(batches, b)
 			if b.err = refusal; b.err == nil {
