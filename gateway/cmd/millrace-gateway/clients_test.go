@@ -31,11 +31,15 @@ type kafkaClient struct {
 	transactions                     bool
 }
 
+// currentPython has a current confluent-kafka. .ci/tools installs it.
+const currentPython = "../../../bin/tools/.confluent/bin/python3"
+
 var (
 	allCodecs = []string{"none", "gzip", "snappy", "lz4", "zstd"}
 
 	kcat        = kafkaClient{"kcat", "kcat", "bash", "kcat.sh", allCodecs, true}
 	confluent   = kafkaClient{"confluent-kafka", "/usr/bin/python3", "/usr/bin/python3", "with_confluent.py", allCodecs, true}
+	current     = kafkaClient{"current-confluent-kafka", currentPython, currentPython, "with_confluent.py", allCodecs, true}
 	kafkaPython = kafkaClient{"kafka-python", "/usr/bin/python3", "/usr/bin/python3", "with_kafka_python.py", allCodecs, false}
 	kafkaJS     = kafkaClient{"kafkajs", "node", "node", "with_kafkajs.js", allCodecs[:2], true} // it has no other codec built in
 )
@@ -72,7 +76,7 @@ func (c kafkaClient) consume(t *testing.T, from target, n int) []string {
 
 func eachClient(t *testing.T, test func(*testing.T, kafkaClient)) {
 	t.Parallel()
-	for _, c := range []kafkaClient{kcat, confluent, kafkaPython, kafkaJS} {
+	for _, c := range []kafkaClient{kcat, confluent, current, kafkaPython, kafkaJS} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
 			test(t, c)
