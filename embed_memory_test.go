@@ -68,7 +68,8 @@ func TestInMemoryFillsAndRecovers(t *testing.T) {
 				require.NoError(t, err)
 				stored := -len(m.Value)
 				for ; err == nil; stored += len(m.Value) {
-					if sent++; m.ID != "" {
+					sent++
+					if m.ID != "" {
 						m.ID = fmt.Sprint(sent)
 					}
 					_, err = p.Send(t.Context(), m)

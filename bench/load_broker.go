@@ -99,7 +99,8 @@ func (b *BrokerProcess) Restart(ctx context.Context, clean bool) (down, up time.
 	if killed && err == nil {
 		err = fmt.Errorf("%s did not exit within %v: %s", b.cmd.Path, brokerStart, b.LogTail())
 	}
-	if down = time.Since(began); err != nil {
+	down = time.Since(began)
+	if err != nil {
 		return down, 0, err
 	}
 	began = time.Now()

@@ -250,7 +250,8 @@ func (w *worker) timed(sent time.Time, err error) {
 	}
 	open := w.crew.want.Load() == math.MaxUint64 // any ack may turn out to be the last one
 	if last := w.crew.settle(1); last || open || !sent.IsZero() {
-		if w.last = time.Now(); !sent.IsZero() {
+		w.last = time.Now()
+		if !sent.IsZero() {
 			w.latency.Record(int64(w.last.Sub(sent)))
 		}
 	}
@@ -308,7 +309,8 @@ func (s *stage) unsubscribe(ctx context.Context, name string, err error) error {
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), unsubscribeTimeout)
 	defer cancel()
-	if failed := s.admin.DeleteSubscription(ctx, s.topic, name); err == nil {
+	failed := s.admin.DeleteSubscription(ctx, s.topic, name)
+	if err == nil {
 		err = failed
 	}
 	return err

@@ -163,7 +163,8 @@ func (p *publisher) send(s *slot, due int64) error {
 	if err := p.make(s); err != nil {
 		return err
 	}
-	if s.sent = due; due < 0 && (p.head-1)%p.every == 0 {
+	s.sent = due
+	if due < 0 && (p.head-1)%p.every == 0 {
 		s.sent = p.now()
 	}
 	partition := uint32(0)

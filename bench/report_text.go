@@ -27,7 +27,8 @@ func (r *Report) Text(w io.Writer) error {
 	}
 	if l := r.LatencyUS; l.Max > 0 {
 		fmt.Fprintf(&b, "latency    %s", l.Text())
-		if s := r.Spread.P50; len(r.Repeats) > 1 {
+		s := r.Spread.P50
+		if len(r.Repeats) > 1 {
 			fmt.Fprintf(&b, "; p50 %s to %s", gauge.MicrosText(s.Min), gauge.MicrosText(s.Max))
 		}
 		fmt.Fprintln(&b)
@@ -97,7 +98,8 @@ func (r *Report) rateText(w io.Writer) {
 		return
 	}
 	fmt.Fprintf(w, "rate       %s msg/s, %sB/s", gauge.CountText(r.Rate), gauge.CountText(r.ByteRate))
-	if s := r.Spread.Rate; len(r.Repeats) > 1 {
+	s := r.Spread.Rate
+	if len(r.Repeats) > 1 {
 		fmt.Fprintf(w, "; %s to %s in %d runs", gauge.CountText(s.Min), gauge.CountText(s.Max), len(r.Repeats))
 	}
 	fmt.Fprintln(w)

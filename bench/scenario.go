@@ -269,7 +269,8 @@ func (s *stage) strike(ctx context.Context, err error) error {
 			err = failed
 		}
 	}
-	if closed := s.admin.Close(); err == nil {
+	closed := s.admin.Close()
+	if err == nil {
 		err = closed
 	}
 	return err

@@ -249,7 +249,8 @@ func (r *delayRun) verify(ctx context.Context) (err error) {
 	}
 	r.run.Verify.add(r.live)
 	held, err := r.admin.ScheduleStats(ctx, r.topic)
-	if r.run.Delay.WaitingAtTheEnd = held.Waiting; err != nil || r.shape.Stream {
+	r.run.Delay.WaitingAtTheEnd = held.Waiting
+	if err != nil || r.shape.Stream {
 		return err
 	}
 	info, err := r.admin.DescribeSubscription(ctx, r.topic, r.subscription)

@@ -91,7 +91,8 @@ func (s *stage) measureBoth(ctx context.Context, payloads *Payloads, run *Run, a
 	}
 	defer func() {
 		// A consumer that was not told the end of its job fails by being stopped.
-		if stopped := p.stop(); err == nil {
+		stopped := p.stop()
+		if err == nil {
 			err = stopped
 		}
 	}()

@@ -138,7 +138,8 @@ func (p *pulse) send(ctx context.Context, cancel context.CancelCauseFunc, phase 
 		return err
 	}
 	defer func() {
-		if closed := c.Close(); err == nil { // what a failure left unanswered is no news
+		closed := c.Close()
+		if err == nil { // what a failure left unanswered is no news
 			err = closed
 		}
 	}()

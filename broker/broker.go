@@ -155,7 +155,8 @@ func Open(o Options) (*Broker, error) {
 	b.rt = partition.NewRuntime(partition.Config{Now: o.Now, Clock: wall.New(o.Now, o.Elapsed), Time: clock, Log: o.Log, Meters: o.Meters,
 		CompactRate: func() int64 { return b.live.Load().CompactRate }, OnFail: b.storageFailed, Held: b.held, DiskFull: store.Full, RaiseFormat: store.RaiseFormat})
 	b.Reconfigure(Live{Topic: o.Topic, AutoCreate: o.AutoCreate, Topics: o.Topics, Partitions: o.Partitions, CompactRate: o.CompactRate})
-	if b.catalog = (standalone{b}); o.Cluster != nil {
+	b.catalog = (standalone{b})
+	if o.Cluster != nil {
 		b.catalog = &clusterNode{Broker: b, cluster: o.Cluster}
 	}
 	if err := b.load(); err != nil {

@@ -182,7 +182,8 @@ func requireState(t *testing.T, b *Broker, acked *state, at string) {
 		}
 	}
 	for name := range acked.topics {
-		if _, err := b.Topic(name); acked.pending != name {
+		_, err := b.Topic(name)
+		if acked.pending != name {
 			require.NoError(t, err, at)
 		}
 	}

@@ -357,7 +357,8 @@ func (m *carryModel) change(what int) {
 		ok, err := m.p.CancelScheduled(ctx, some)
 		require.NoError(m.t, err)
 		m.look()
-		if _, waits := m.due[some]; ok {
+		_, waits := m.due[some]
+		if ok {
 			require.True(m.t, waits)
 			delete(m.due, some)
 		}

@@ -93,7 +93,8 @@ func (b *Broker) load() error {
 	if err != nil {
 		return err
 	}
-	if b.epochs = spent; damaged != nil {
+	b.epochs = spent
+	if damaged != nil {
 		b.log.Error("cannot read the owner epochs of deleted topics", "file", catalog.EpochsFile, "behind", spent.Spent(), "error", damaged)
 	}
 	var parts []*Partition

@@ -218,7 +218,8 @@ func (m *failoverModel) finish() {
 
 	count, sequence := map[string]int{}, uint32(0)
 	for _, value := range m.seen {
-		if count[value]++; m.due[value] == 0 {
+		count[value]++
+		if m.due[value] == 0 {
 			require.Equal(m, fmt.Sprint("7.0.", sequence), value, "each sequence number is stored once, in order")
 			sequence++
 		}

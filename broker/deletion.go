@@ -184,7 +184,8 @@ func (m *clusterNode) holdLeaders(ctx context.Context, t *Topic, force bool) (sp
 		_, _ = m.callAll(ctx, t, &leaderRequest{Op: opRelease}) // see releaseTimeout
 		return 0, err
 	}
-	if spent = t.epochs; silent != nil {
+	spent = t.epochs
+	if silent != nil {
 		spent = catalog.SpentUnread(t.epochs)
 	}
 	for _, r := range replies {

@@ -147,7 +147,8 @@ func (b *Broker) adoptOrigins() {
 					continue // no letter was written there
 				}
 				added, err := t.noteOrigin(source)
-				if again = again || added; err != nil {
+				again = again || added
+				if err != nil {
 					b.log.Warn("the origins of the topic's dead letters cannot be saved", "topic", t.name, "error", err)
 				}
 			}

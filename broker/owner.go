@@ -31,7 +31,8 @@ func (b internals) TopicsOfGroup(group string) (names []string) {
 func (t *Topic) spent() uint32 {
 	spent := t.epochs
 	for _, p := range t.Partitions() {
-		if spent = max(spent, p.core.HighestOwnerEpoch()); p.core.Log() == nil {
+		spent = max(spent, p.core.HighestOwnerEpoch())
+		if p.core.Log() == nil {
 			spent = max(spent, catalog.SpentUnread(t.epochs))
 		}
 	}

@@ -169,8 +169,11 @@ func TestDuplicatesOfConcurrentConnectionsAreThereOnce(t *testing.T) {
 						panic(r.Err)
 					}
 					offsets[s][i] = 1 << 63
-				} else if offsets[s][i] = e[0].Base; r.Parts != nil {
-					offsets[s][i] = r.Parts[0].Base
+				} else {
+					offsets[s][i] = e[0].Base
+					if r.Parts != nil {
+						offsets[s][i] = r.Parts[0].Base
+					}
 				}
 				i++
 			}

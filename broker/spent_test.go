@@ -60,7 +60,8 @@ func (k *busy) work(t testing.TB) {
 		verb := []protocol.SettleVerb{protocol.SettleAck, protocol.SettleAck, protocol.SettleAck, protocol.SettleRelease}[k.rng.IntN(4)]
 		settle(t, k.x, verb, g, 0)
 	}
-	if k.item++; k.rng.IntN(2) == 0 {
+	k.item++
+	if k.rng.IntN(2) == 0 {
 		k.at = k.p.Visible().Offset
 	}
 	start(k.p, k.to, k.item, "g", 0, k.at)

@@ -47,7 +47,8 @@ func (c *Client) Users(ctx context.Context) iter.Seq2[access.UserInfo, error] {
 		for more {
 			var page access.UserListReply
 			err := c.Ask(ctx, protocol.OpUserList, "", &ask, &page)
-			if more = page.More && len(page.Items) > 0; err != nil {
+			more = page.More && len(page.Items) > 0
+			if err != nil {
 				yield(access.UserInfo{}, err)
 				return
 			}
@@ -99,7 +100,8 @@ func (c *Client) Rules(ctx context.Context) iter.Seq2[access.Rule, error] {
 		for more {
 			var page access.RuleListReply
 			err := c.Ask(ctx, protocol.OpACLList, "", &ask, &page)
-			if more = page.More && len(page.Items) > 0; err != nil {
+			more = page.More && len(page.Items) > 0
+			if err != nil {
 				yield(access.Rule{}, err)
 				return
 			}

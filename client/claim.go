@@ -60,7 +60,8 @@ func (p *Producer) Claim(ctx context.Context, topic string) (used bool, err erro
 			case <-ctx.Done():
 				a.err = ctx.Err()
 			}
-			if used = used || a.used; a.err != nil {
+			used = used || a.used
+			if a.err != nil {
 				for _, l := range asked {
 					l.unclaim(answers)
 				}

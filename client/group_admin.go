@@ -79,7 +79,8 @@ func (c *Client) DescribeGroup(ctx context.Context, name string) (protocol.Group
 			}
 			ask.Member, ask.Topic, ask.Partition = protocol.NoStop, last.Topic, last.Partition+1
 		}
-		if more = page.More; first {
+		more = page.More
+		if first {
 			info = page
 			continue
 		}

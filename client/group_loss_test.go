@@ -83,7 +83,8 @@ func TestGroupCommitAfterReassignmentIsFenced(t *testing.T) {
 				if err != nil {
 					return err
 				}
-				if got <- batch; seen {
+				got <- batch
+				if seen {
 					<-moved // its handler takes long
 				}
 				seen = true

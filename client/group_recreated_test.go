@@ -55,7 +55,8 @@ func memberOf(t *testing.T, c *client.Client, topics []string, opts ...client.Gr
 	go func() {
 		defer close(ended)
 		for b, err := range g.Batches(ctx) {
-			if failed = err; err != nil {
+			failed = err
+			if err != nil {
 				return
 			}
 			for rec := range b.Records() {

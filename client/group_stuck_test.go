@@ -23,7 +23,8 @@ func TestGroupStuckLoopLosesItsPartitions(t *testing.T) {
 		var stuck *client.GroupBatch
 		var failed error
 		for batch, err := range joinGroup(t, admin, client.MaxHold(time.Second)).Batches(within(t)) {
-			if failed = err; err != nil {
+			failed = err
+			if err != nil {
 				break
 			}
 			stuck = batch

@@ -22,7 +22,8 @@ func BenchmarkIDs(b *testing.B) {
 			m, id := client.Message{Topic: "t", Value: make([]byte, 100)}, []byte("00000000-0000-0000-0000-000000000000")
 			b.ResetTimer()
 			for i := range int64(b.N) {
-				if m.Key = strconv.AppendInt(m.Key[:0], i, 10); mode == "with" {
+				m.Key = strconv.AppendInt(m.Key[:0], i, 10)
+				if mode == "with" {
 					m.ID = string(strconv.AppendInt(id[:24], 100_000_000_000+i, 10))
 				}
 				if err := p.Async(m, nil); err != nil {

@@ -176,7 +176,8 @@ func (l *pipeline) renumber() {
 	sent := l.numberedPrefix()
 	fixed, live := 0, false
 	for i, b := range l.queue.All()[:sent] {
-		if live = live || !b.abandoned; b.maybeStored {
+		live = live || !b.abandoned
+		if b.maybeStored {
 			fixed = i + 1
 		}
 	}

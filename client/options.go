@@ -61,7 +61,8 @@ func newConfig(opts []Option) (config, error) {
 	for _, o := range opts {
 		errs = append(errs, o(&c))
 	}
-	if c.Routing = !c.anyAddr; c.routing != nil {
+	c.Routing = !c.anyAddr
+	if c.routing != nil {
 		c.Routing = *c.routing
 	}
 	return c, errors.Join(errs...)

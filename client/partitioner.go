@@ -13,7 +13,8 @@ import (
 // Murmur2 agrees with most Kafka clients, and crc32.ChecksumIEEE with librdkafka for keys that are not empty.
 func KeyHash(hash func(key []byte) uint32) ProducerOption {
 	return func(c *producerConfig) error {
-		if c.keyHash = &hash; hash == nil {
+		c.keyHash = &hash
+		if hash == nil {
 			return &protocol.Error{Code: protocol.BadRequest, Detail: "KeyHash needs a function", Setting: "KeyHash"}
 		}
 		return nil

@@ -255,8 +255,11 @@ func TestPoolJobsThatWereLostTogetherGetTheirLastAttemptsOneByOne(t *testing.T) 
 					if string(d.Value) == "fatal" {
 						<-time.After(5 * poolRoundTrip)
 						p.cut()
-					} else if <-time.After(10 * poolRoundTrip); !p.down.Load() {
-						log.add(d)
+					} else {
+						<-time.After(10 * poolRoundTrip)
+						if !p.down.Load() {
+							log.add(d)
+						}
 					}
 					return nil
 				})

@@ -306,7 +306,8 @@ func TestQueueRemovedSubscriptionEndsItsConsumers(t *testing.T) {
 		fill(t, c, 1)
 		var last error
 		for d, err := range queue(t, c).Deliveries(within(t)) {
-			if last = err; err != nil {
+			last = err
+			if err != nil {
 				continue
 			}
 			require.NoError(t, c.DeleteSubscription(within(t), "t", "g"))
@@ -472,7 +473,8 @@ func TestConsumersReadTheMaximumOfPartitionsOverOneConnection(t *testing.T) {
 		for d, err := range queue(t, c, client.BeginAt(protocol.Start), client.Prefetch(protocol.MaxPartitions)).Deliveries(within(t)) {
 			require.NoError(t, err)
 			require.NoError(t, d.AckAsync(nil))
-			if leased[d.Partition] = true; len(leased) == protocol.MaxPartitions {
+			leased[d.Partition] = true
+			if len(leased) == protocol.MaxPartitions {
 				break
 			}
 		}

@@ -69,7 +69,8 @@ func TestSettleRefusalLeadsToRedelivery(t *testing.T) {
 			defer cancel()
 			var attempts []int
 			handle := func(_ context.Context, d *client.Delivery) error {
-				if attempts = append(attempts, d.Attempt); d.Attempt == 1 {
+				attempts = append(attempts, d.Attempt)
+				if d.Attempt == 1 {
 					assert.ErrorIs(t, c.settle(t.Context(), p, d), c.want)
 					return nil
 				}

@@ -400,7 +400,8 @@ func TestQueueReleasesUndeliveredMessagesWhenTheLoopEnds(t *testing.T) {
 			require.Equal(t, []protocol.SettleItem{{Verb: protocol.SettleRelease, Lease: 8, Base: 3, Records: 1}}, said.Items)
 			require.Equal(t, m.Subscription, said.Subscription)
 			conn.ExpectEnd()
-			if err := wait(); name == "cancel" {
+			err := wait()
+			if name == "cancel" {
 				require.ErrorIs(t, err, context.Canceled)
 				require.ErrorIs(t, first.Ack(context.Background()), client.ErrSettled)
 			} else {

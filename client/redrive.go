@@ -579,7 +579,8 @@ func (r *redrive) target(ctx context.Context, topic string) redriveTarget {
 		t.partitions = uint64(len(info.Partitions))
 		if t.err == nil {
 			var err error
-			if t.schema, err = schemawire.FetchEnforced(ctx, r.c, topic); r.o.DryRun { // otherwise the broker still validates
+			t.schema, err = schemawire.FetchEnforced(ctx, r.c, topic)
+			if r.o.DryRun { // otherwise the broker still validates
 				t.err = err
 			}
 		}

@@ -32,7 +32,8 @@ func TopicReplicaAck(a protocol.ReplicaAck) TopicOption {
 // callback of Async. Without it, the next Flush or Close returns err.
 func OnLostSuffix(f func(topic string, partition uint32, err error)) ProducerOption {
 	return func(c *producerConfig) error {
-		if c.onLost = nil; f != nil {
+		c.onLost = nil
+		if f != nil {
 			c.onLost = &f
 		}
 		return nil
@@ -99,7 +100,8 @@ func (l *pipeline) reportLoss(r *produceRun, what string) {
 // withLoss adds an unreported loss to the result of Flush or Close. The caller holds p.mu.
 func (p *Producer) withLoss(err error) error {
 	lost := p.lost
-	if p.lost = nil; lost == nil {
+	p.lost = nil
+	if lost == nil {
 		return err
 	}
 	return errors.Join(err, lost)

@@ -20,7 +20,8 @@ func TestRequestKeepsAnUnknownOutcomeWhenItsRetryIsRefused(t *testing.T) {
 					_, changed, err := c.SetSchema(t.Context(), "t", []byte("true"), client.SchemaEnforce)
 					return changed, err
 				})
-				if first := conn.Request(protocol.OpSchemaPut); lose {
+				first := conn.Request(protocol.OpSchemaPut)
+				if lose {
 					conn.Drop()
 					conn = s.Greet()
 				} else {

@@ -49,7 +49,8 @@ func (l *pipeline) move() (fence bool) {
 		l.barrierPending = true
 		return true
 	}
-	if l.moving = false; c == nil {
+	l.moving = false
+	if c == nil {
 		return false
 	}
 	l.dropHandle()

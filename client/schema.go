@@ -225,10 +225,12 @@ func (c *Client) checkPartition(ctx context.Context, check *SchemaCheck, schema 
 }
 
 func (check *SchemaCheck) add(f SchemaFailure, v *jsonschema.Violation) {
-	if check.Checked++; v == nil {
+	check.Checked++
+	if v == nil {
 		return
 	}
-	if check.Failed++; len(check.Failures) < maxSchemaFailures {
+	check.Failed++
+	if len(check.Failures) < maxSchemaFailures {
 		f.Path, f.Rule, f.Detail = v.Path, v.Rule, v.Detail
 		check.Failures = append(check.Failures, f)
 	}

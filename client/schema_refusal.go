@@ -42,7 +42,8 @@ func (l *pipeline) handleSchemaViolation(r *produceRun, e *protocol.Error, cause
 	start, kept := 0, r.batches[:0]
 	for _, b := range r.batches {
 		from, to := max(int(e.From)-start, 0), min(int(e.To)-start, b.records)
-		if start += b.records; from >= to {
+		start += b.records
+		if from >= to {
 			kept = append(kept, b)
 			continue
 		}

@@ -42,7 +42,8 @@ func (k skipCase) start(t *testing.T) (c *client.Client, from, to uint64) {
 	var disk vfs.FS
 	var flip func()
 	b := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) {
-		if disk = o.FS; flip != nil {
+		disk = o.FS
+		if flip != nil {
 			flip()
 		}
 	}})
@@ -159,7 +160,8 @@ var skipConsumers = map[string]func(context.Context, *testing.T, *client.Client,
 				continue
 			}
 			for rec := range b.Records() {
-				if r.add(rec); rec.Offset%3 == 0 {
+				r.add(rec)
+				if rec.Offset%3 == 0 {
 					break
 				}
 			}

@@ -364,7 +364,8 @@ func (p *Producer) retry(ctx context.Context, attempt func(*wire.Conn) (*wire.Ca
 		doubt := !refused || errors.Is(err, ErrDisconnected) || errors.Is(err, protocol.UnknownOutcome)
 		wait := pause.Next()
 		if k != nil && k.Sent() {
-			if unknown = unknown || doubt; !doubt {
+			unknown = unknown || doubt
+			if !doubt {
 				wait = max(wait, k.Pause)
 			}
 		}

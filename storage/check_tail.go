@@ -95,7 +95,8 @@ func (c *checker) scanWhole(e *segmentEntry) (sc *scan.Scan, first index.Entry, 
 	if err != nil {
 		return nil, first, err
 	}
-	if sc = scan.New(f, size, e.Base, e.FirstIndex); e.Gaps {
+	sc = scan.New(f, size, e.Base, e.FirstIndex)
+	if e.Gaps {
 		sc.AllowGaps(^uint64(0), ^uint64(0))
 	}
 	sc.Entries = func(at index.Entry) error {

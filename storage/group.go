@@ -65,7 +65,8 @@ func (g *groupFlusher) promote() {
 // start requests a flush if logs are waiting, and wakes a worker unless one is flushing; mu is held.
 func (g *groupFlusher) start() {
 	if !g.now && len(g.waiting) > 0 {
-		if g.now = true; !g.busy {
+		g.now = true
+		if !g.busy {
 			g.work.Signal()
 		}
 	}
@@ -107,7 +108,8 @@ func (g *groupFlusher) takeTurn() bool {
 func (g *groupFlusher) endTurn() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if g.busy = false; g.now {
+	g.busy = false
+	if g.now {
 		g.work.Signal()
 	}
 }
@@ -132,7 +134,8 @@ func (g *groupFlusher) flush(all []flushTarget) []flushTarget {
 	if stalled && !g.stalled {
 		s.noteError(fmt.Errorf("storage: each partition is flushed separately for now: %w", err))
 	}
-	if g.stalled = stalled; err != nil {
+	g.stalled = stalled
+	if err != nil {
 		for _, m := range group {
 			_ = s.journal.failIfFatal(m.log, err) // a log that stops reports it
 			s.sync.want(m.log, true)

@@ -249,7 +249,8 @@ func (img crashImage) verify(t *testing.T, c *clock) int64 {
 // verify checks all images, and returns how many of them needed the journal.
 func (r *sharedRun) verify(note string) (replayed int) {
 	for _, img := range r.images {
-		if img.note += note; img.verify(r.t, r.clock) > 0 {
+		img.note += note
+		if img.verify(r.t, r.clock) > 0 {
 			replayed++
 		}
 	}

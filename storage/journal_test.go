@@ -33,7 +33,8 @@ type busyStore struct {
 
 func newBusyStore(t *testing.T, logs int, o StoreOptions) *busyStore {
 	b := &busyStore{t: t, disk: vfs.NewMem()}
-	if o.Now = newClock().now; o.WriteBehindInterval == 0 {
+	o.Now = newClock().now
+	if o.WriteBehindInterval == 0 {
 		o.WriteBehindInterval = time.Hour
 	}
 	var err error
@@ -484,7 +485,8 @@ func TestOpenFilesBoundsLastSegmentsThatAreOnlyRead(t *testing.T) {
 		for i := range 5 {
 			l, _, err := s.OpenLog(fmt.Sprint("l", i), LogOptions{})
 			require.NoError(t, err)
-			if logs = append(logs, l); read {
+			logs = append(logs, l)
+			if read {
 				require.Len(t, readAll(t, l, 0, 1<<20), 1)
 				require.LessOrEqual(t, s.Stats().OpenSegments, int64(2))
 			} else {

@@ -324,7 +324,8 @@ func (l *Log) finishFlush(m mark, err error) error {
 	l.endMu.Lock()
 	defer l.endMu.Unlock()
 	if l.failed == nil && m.truncations == l.truncations {
-		if l.stored = m.Index; m.Index > l.synced.Index {
+		l.stored = m.Index
+		if m.Index > l.synced.Index {
 			l.synced = m
 		}
 	}

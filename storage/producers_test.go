@@ -36,7 +36,8 @@ func TestReplayIncludesProducerFramesOnlyOnRequest(t *testing.T) {
 		require.NoError(t, l.ReplayProducers(from, func(f protocol.Frame) error {
 			next++
 			require.Equal(t, next, f.Index())
-			if _, _, first, ok := f.Producer(); f.Opcode() == protocol.ControlNone {
+			_, _, first, ok := f.Producer()
+			if f.Opcode() == protocol.ControlNone {
 				require.True(t, ok)
 				require.Equal(t, uint32(next-1), first)
 			}

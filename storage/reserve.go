@@ -53,7 +53,8 @@ func (r *reserveFS) refill() error {
 		err = r.resize(func(f vfs.File) error { return f.Allocate(0, r.size) })
 	}
 	repeated := r.failing
-	if r.failing = err != nil; repeated || vfs.NoSpace(err) {
+	r.failing = err != nil
+	if repeated || vfs.NoSpace(err) {
 		return nil
 	}
 	return err

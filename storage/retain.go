@@ -114,7 +114,8 @@ func (l *Log) Trim(offset, keep uint64, look bool) (t Trimmed, err error) {
 	t.Start = l.start.Load()
 	before := t.Start
 	if err = l.checkWritable(); errors.Is(err, ErrReadOnly) && l.missing.before(offset) {
-		if err = nil; !look {
+		err = nil
+		if !look {
 			err = l.replaceMissing()
 		}
 	}

@@ -162,7 +162,8 @@ func (s *segment) open() error {
 		}
 	}
 	var x *index.Index
-	if err = index.ErrOdd; !s.indexStale {
+	err = index.ErrOdd
+	if !s.indexStale {
 		x, err = s.place().Open(size, end == nil)
 	}
 	if err == nil {
@@ -213,7 +214,8 @@ func (s *segment) isOpen() bool {
 // scanner returns a scan of the segment's first size bytes.
 func (s *segment) scanner(f vfs.File, size int64) *scan.Scan {
 	sc := scan.New(f, size, s.base, s.firstIndex)
-	if end := s.sealed.Load(); s.gaps {
+	end := s.sealed.Load()
+	if s.gaps {
 		sc.AllowGaps(end.Offset, end.Index)
 	}
 	return sc

@@ -80,7 +80,8 @@ func (l *Log) journalAppend(pos, size int64, held bool) {
 		r, l.inJournal = j.add(&s.journaled, pos, l.bufs, int(size))
 	}
 	l.generation = max(l.generation, r.Generation)
-	if f := s.file.(*bufferedFile); held && l.inJournal {
+	f := s.file.(*bufferedFile)
+	if held && l.inJournal {
 		f.record.Store(uint64(r.Seq))
 	} else if held {
 		f.unjournaled.Store(pos + size)

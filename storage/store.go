@@ -56,7 +56,8 @@ func (o *StoreOptions) setDefaults() {
 	setDefault(&o.ParallelSyncs, 8)
 	setDefault(&o.OpenFiles, 1024)
 	setDefault(&o.Reserve, 16<<20)
-	if setDefault(&o.JournalBytes, 64<<20); o.JournalBytes > 0 {
+	setDefault(&o.JournalBytes, 64<<20)
+	if o.JournalBytes > 0 {
 		o.JournalBytes = min(max(o.JournalBytes, redo.MinBytes), redo.MaxBytes)
 	}
 	if o.OnError == nil {

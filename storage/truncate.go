@@ -159,7 +159,8 @@ func (l *Log) truncateTo(list []*segment, n int, m mark) error {
 	if err == nil {
 		err = l.cutActiveIndex(m.pos)
 	}
-	if l.manifest.CutTo = nil; err == nil {
+	l.manifest.CutTo = nil
+	if err == nil {
 		err = l.writeManifest()
 	}
 	if err != nil {

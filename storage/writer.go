@@ -389,7 +389,8 @@ func (l *Log) writeFile(end mark, pad []byte) error {
 		l.bufs = append(l.bufs, pad)
 	}
 	_, err := s.file.WritevAt(l.bufs, end.pos)
-	if l.bufs = l.bufs[:n]; err == nil {
+	l.bufs = l.bufs[:n]
+	if err == nil {
 		return nil
 	}
 	cut := s.space.Cut(end.pos, false, func() error {

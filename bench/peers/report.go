@@ -139,7 +139,8 @@ func (r *report) doubts() (list []string) {
 	all, disturbed := 0, 0
 	for _, g := range r.groups {
 		for _, one := range g {
-			if all++; one.Figure == 0 && one.OtherCPU > max(one.BrokerCPU+one.ClientCPU, 0.05) { // it is counted in steps of 10 ms
+			all++
+			if one.Figure == 0 && one.OtherCPU > max(one.BrokerCPU+one.ClientCPU, 0.05) { // it is counted in steps of 10 ms
 				disturbed++
 			}
 		}

@@ -455,7 +455,8 @@ func (b *broker) measure(base Result, f func(*Result) error) (_ Result, err erro
 	r := base
 	select {
 	case o := <-ended:
-		if r = o.result; o.err != nil {
+		r = o.result
+		if o.err != nil {
 			r.Error = o.err.Error()
 		}
 	case <-b.ctx.Done():

@@ -91,7 +91,8 @@ func (r *report) scenarios(w io.Writer) {
 // scenarioSection prints the table of scenarios with its date and versions, or nothing if it has no rows.
 func (r *report) scenarioSection(w io.Writer) {
 	var table bytes.Buffer
-	if r.scenarios(&table); table.Len() == 0 {
+	r.scenarios(&table)
+	if table.Len() == 0 {
 		return
 	}
 	fmt.Fprintf(w, "Measured on %s with %s. Each figure is the median of the repeats, with their range and number. Ratios are computed within each repeat.\n\n",
@@ -135,7 +136,8 @@ func busy(p peer.Pool, r *Result, window time.Duration) error {
 			spent.Add(int64(max(0, min(end, window)-max(start, 0))))
 			jobs.Add(1)
 		})
-		if stop(); err != nil {
+		stop()
+		if err != nil {
 			return err
 		}
 		r.Messages += int(jobs.Load())

@@ -58,7 +58,8 @@ func startCluster(b *testing.B, nodes int, flags ...string) *cluster {
 	c := newCluster(b, append(flags, "--peer", "127.0.0.1:0")...)
 	for i := range nodes {
 		n := &node{dir: b.TempDir()}
-		if c.nodes = append(c.nodes, n); i == 0 {
+		c.nodes = append(c.nodes, n)
+		if i == 0 {
 			out, err := exec.Command(c.binary, "cluster", "init", "--data-dir", filepath.Join(n.dir, "data")).CombinedOutput()
 			require.NoError(b, err, "%s", out)
 		}

@@ -81,7 +81,8 @@ func (s *Groups) Conceal(line *protocol.GroupSummary, listed []protocol.GroupMem
 	var members []group.MemberView
 	var partitions []group.PartitionView
 	if g := s.find(line.Name); g != nil && g.lock() {
-		if visible = g.summary(hidden); len(listed) > 0 {
+		visible = g.summary(hidden)
+		if len(listed) > 0 {
 			members, partitions = g.machine.View()
 		}
 		g.unlock()

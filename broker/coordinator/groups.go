@@ -326,7 +326,8 @@ func (s *Groups) Delete(ctx context.Context, name string) (partitions int, err e
 	var failed error
 	for _, t := range s.broker.Topics() {
 		n, err := t.ForgetGroup(ctx, name)
-		if partitions += n; errors.Is(err, protocol.Exists) {
+		partitions += n
+		if errors.Is(err, protocol.Exists) {
 			return partitions, err
 		}
 		failed = errors.Join(failed, err)

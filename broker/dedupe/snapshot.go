@@ -79,7 +79,8 @@ func (t *Table) Restore(b []byte) error {
 			return ErrSnapshot
 		}
 		p, claim := &producer{id: be.Uint64(b), at: be.Uint64(b[8:])}, uint64(0)
-		if b = b[16:]; claims {
+		b = b[16:]
+		if claims {
 			claim, b = be.Uint64(b), b[8:]
 		}
 		p.state, p.stretches = place{epoch: be.Uint16(b), next: be.Uint32(b[2:])}, b[6]

@@ -68,7 +68,8 @@ func TestMembersOverABadNetworkLeaveNothingOut(t *testing.T) {
 						handled[string(r.Value)]++
 						mu.Unlock()
 					}
-					if end := batch.End(); batch.Commit(working) == nil {
+					end := batch.End()
+					if batch.Commit(working) == nil {
 						mu.Lock()
 						committed[batch.Partition()][batch.Epoch()] = end
 						mu.Unlock()

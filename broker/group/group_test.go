@@ -239,7 +239,8 @@ func TestLongPushesAreCutAndLoseNothing(t *testing.T) {
 		size := 0
 		for _, list := range [][]Grant{e.Push.Lost, e.Push.Revoke, e.Push.Assign} {
 			for i, item := range list {
-				if size += 16; i == 0 || list[i-1].Topic != item.Topic {
+				size += 16
+				if i == 0 || list[i-1].Topic != item.Topic {
 					size += 6 + len(item.Topic)
 				}
 			}

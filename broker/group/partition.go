@@ -84,7 +84,8 @@ func (s state) holds() bool { return s == owned || s == revoking }
 func (g *Group) settle(p *partition, now int64) {
 	switch p.state {
 	case free:
-		if p.paused = cmp.Or(p.paused, now); p.target == nil && !g.stale {
+		p.paused = cmp.Or(p.paused, now)
+		if p.target == nil && !g.stale {
 			p.paused = 0 // nobody is to have it
 		}
 		if p.target != nil {

@@ -141,7 +141,8 @@ func (m *Meters) EachRequest(f func(op, code string, n uint64)) {
 func (m *Meters) EachDuration(f func(op string, s *Snapshot)) {
 	var s Snapshot
 	m.eachOperation(func(o *operation) {
-		if o.took.Snapshot(&s); s.Count > 0 {
+		o.took.Snapshot(&s)
+		if s.Count > 0 {
 			f(o.name, &s)
 		}
 	})

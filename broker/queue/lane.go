@@ -54,7 +54,8 @@ func (q *Queue) Lane(base, end uint64, lane protocol.Lane) bool {
 			q.pruneBackoff--
 			return false
 		}
-		if q.pruneSpans(); len(q.spans) >= MaxSpans {
+		q.pruneSpans()
+		if len(q.spans) >= MaxSpans {
 			q.pruneBackoff = MaxSpans/16 - 1
 			return false
 		}

@@ -70,7 +70,8 @@ func (q *Queue) LastFailure(offset uint64) (Failure, bool) {
 	}
 	f := Failure{Delivered: old.last, Error: old.reason, Known: old.known}
 	for _, p := range q.piecesIn(offset, offset+1, stateUnsettled) {
-		if f.Attempt = p.attempts; p.state == stateLease {
+		f.Attempt = p.attempts
+		if p.state == stateLease {
 			f.Attempt--
 		}
 	}

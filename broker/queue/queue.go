@@ -182,7 +182,8 @@ func (q *Queue) Shrink() {
 			q.rare = nil
 		}
 	}
-	if q.pruneSpans(); len(q.spans) == 0 {
+	q.pruneSpans()
+	if len(q.spans) == 0 {
 		q.spans = nil
 	}
 	q.deadlines.shrink(&q.deadlines)

@@ -409,7 +409,8 @@ func TestHistoryOverflowLeavesFirstDeliveryUnknown(t *testing.T) {
 	for _, g := range take(q, 1, maxHistory+1, 10) {
 		for o := g.Base; o < g.End(); o++ {
 			one := protocol.Grant{Lease: g.Lease, Base: o, Records: 1}
-			if last = one; o < maxHistory {
+			last = one
+			if o < maxHistory {
 				say(t, q, 1, protocol.SettleAck, one, 0, 10)
 			}
 		}

@@ -184,7 +184,8 @@ func (r *modelCheck) granted(rec *protocol.LeaseRecord, consumer uint64) (got in
 			if x.state != protocol.StateReady || x.attempts+1 != g.Attempt || x.lane != r.m.at(g.Base).lane {
 				r.fatalf("offset %d, %+v, is handed out by %+v", o, *x, g)
 			}
-			if holder, busy := r.busy[x.key]; x.key != 0 && r.q.c.Ordered {
+			holder, busy := r.busy[x.key]
+			if x.key != 0 && r.q.c.Ordered {
 				if busy {
 					r.fatalf("offset %d and %d of key %d are both held", o, holder, x.key)
 				}

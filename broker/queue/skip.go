@@ -41,7 +41,8 @@ func (q *Queue) settleSkips() {
 			list = list[1:]
 		}
 	}
-	if q.rare.skips = list; len(list) == 0 {
+	q.rare.skips = list
+	if len(list) == 0 {
 		q.rare.skips = nil
 	}
 }

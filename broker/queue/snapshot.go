@@ -89,7 +89,8 @@ func (q *Queue) appendSections(dst []byte) []byte {
 		p := q.pages[q.pageOf(number)]
 		if p == nil || p == fullPage {
 			n := pageChunks - number%pageChunks
-			if number += n; p == fullPage {
+			number += n
+			if p == fullPage {
 				filled += n
 			} else {
 				flush()
@@ -98,7 +99,8 @@ func (q *Queue) appendSections(dst []byte) []byte {
 			continue
 		}
 		c := p.chunks[number%pageChunks]
-		if number++; c == fullChunk {
+		number++
+		if c == fullChunk {
 			filled++
 			continue
 		}

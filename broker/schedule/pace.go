@@ -26,7 +26,8 @@ type Pace struct {
 
 // End ends a step of the given duration, and returns the pause after it.
 func (p *Pace) End(took time.Duration) time.Duration {
-	if p.row++; p.Crowd {
+	p.row++
+	if p.Crowd {
 		p.row = burstSteps
 	} else if !p.Full {
 		p.row = 0

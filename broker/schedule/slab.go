@@ -110,7 +110,8 @@ func (w *Wheel) setOccupied(b int, occupied bool) {
 	if b >= 1<<level0Bits {
 		m = &w.levels[b>>levelBits-1<<(level0Bits-levelBits)]
 	}
-	if bit := uint64(1) << (b & 63); occupied {
+	bit := uint64(1) << (b & 63)
+	if occupied {
 		*m |= bit
 	} else {
 		*m &^= bit

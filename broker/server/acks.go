@@ -236,7 +236,8 @@ func (d *handle) wake() {
 
 // addWaiting appends d to the list of handles whose first ack waits for durability; mu is held.
 func (o *outbox) addWaiting(d *handle) {
-	if d.acks.prev = o.newest; o.newest == nil {
+	d.acks.prev = o.newest
+	if o.newest == nil {
 		o.oldest = d
 	} else {
 		o.newest.acks.next = d

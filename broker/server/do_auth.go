@@ -18,7 +18,8 @@ func doAuth(c *conn, r *request) (message, error) {
 		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "AUTH on a connection that is already authenticated as user " + c.gate.User()}
 	}
 	reply, wait, err := c.gate.Authenticate(r.args)
-	if r.retryAfter = wait; err != nil {
+	r.retryAfter = wait
+	if err != nil {
 		return nil, err
 	}
 	if reply.Done {

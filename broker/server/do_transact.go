@@ -74,7 +74,8 @@ func (c *conn) addPart(m *txn.Part) (whole []byte, err error) {
 	if x.refused != nil {
 		return nil, x.refused
 	}
-	if x.parts = append(x.parts, m.Data...); m.Last() {
+	x.parts = append(x.parts, m.Data...)
+	if m.Last() {
 		whole, x.parts = x.parts, nil
 	}
 	return whole, nil

@@ -47,7 +47,8 @@ func (c *conn) relayLegacyConsumer(t *broker.Topic, h *protocol.LegacyHello) err
 		c.in.Reset()
 		err := c.fill()
 		if errors.Is(err, io.EOF) {
-			if state.halfClosed.Store(true); state.mayWait(c) {
+			state.halfClosed.Store(true)
+			if state.mayWait(c) {
 				err = errors.Join(err, c.sock.AwaitHangup())
 				c.server.counts.halfClosed.Add(-1)
 			}

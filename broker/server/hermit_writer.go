@@ -93,7 +93,8 @@ func (w *legacyWriter) send(section *storage.Section) error {
 // try is the WhenWritable callback of send. It returns false to be called again when the socket is writable, and true
 // if send must act on w.state.
 func (w *legacyWriter) try(fd uintptr) bool {
-	if w.state = legacyNoBuffer; !w.acquireBuffers() {
+	w.state = legacyNoBuffer
+	if !w.acquireBuffers() {
 		return true
 	}
 	w.state, w.err = w.writeFrames(fd)

@@ -48,7 +48,8 @@ func (l *leaseRace) settles(who int, verb history.LeaseVerb) (hear func()) {
 	if item.Lease == 0 {
 		return func() {}
 	}
-	if item.Verb = protocol.SettleAck; verb == history.Nack {
+	item.Verb = protocol.SettleAck
+	if verb == history.Nack {
 		item.Verb = protocol.SettleNack
 	}
 	op := leaseOp{In: history.LeaseIn{Verb: verb, Lease: item.Lease}, Invoked: l.clock.now(), Known: true}
@@ -120,7 +121,8 @@ func (l *leaseRace) passes(holder, next int) {
 	take.Returned, take.Out.Lease = l.clock.now(), g.Lease
 	l.ops = append(l.ops, take)
 	l.had[next] = protocol.SettleItem{Lease: g.Lease, Base: g.Base, Records: 1}
-	if l.lease = g.Lease; l.spent > take.Invoked { // handed out before that, or behind it
+	l.lease = g.Lease
+	if l.spent > take.Invoked { // handed out before that, or behind it
 		l.mayEnd()
 	}
 }
@@ -145,7 +147,8 @@ func TestQueueLeasesAreLinearizable(t *testing.T) {
 			holder := 2
 			for range 9 {
 				next := (holder + 1 + l.r.IntN(2)) % 3
-				if l.passes(holder, next); l.ending {
+				l.passes(holder, next)
+				if l.ending {
 					break
 				}
 				holder = next

@@ -57,7 +57,8 @@ func (c *conn) openRemote(r *request, t *broker.Topic, partition uint32) {
 			to.local, reply = p, c.openReply(d.id, p)
 			return nil
 		})
-		if to.remote = remote; remote != nil {
+		to.remote = remote
+		if remote != nil {
 			reply = forward.Encoded(encoded)
 		}
 		close(to.done)

@@ -31,7 +31,8 @@ type clientShedder struct {
 // check updates the node's fitness, and closes the connections that an unfit node should not keep.
 func (d *clientShedder) check(s *Server, list []*conn, now int64) {
 	if state := s.router.Assess(s.start.Add(time.Duration(now))); state != d.state {
-		if d.state, d.since = state, now; state != forward.Fit {
+		d.state, d.since = state, now
+		if state != forward.Fit {
 			s.log.Warn("sending clients to other nodes", "reason", protocol.AsError(state.Err()).Detail)
 		}
 	}

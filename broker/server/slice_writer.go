@@ -90,7 +90,8 @@ func sliceBuffer(r *queueRun) int64 {
 func (w *sliceWriter) try(fd uintptr) bool {
 	pool := w.sub.conn.server.buffers
 	buf := pool.TakeOut(int(sliceBuffer(&w.sub.queue.run)))
-	if w.state = sliceNoBuffer; buf == nil {
+	w.state = sliceNoBuffer
+	if buf == nil {
 		return true
 	}
 	w.state, w.err = w.writeRun(fd, buf)

@@ -60,7 +60,8 @@ func TestProduceRunsOfOneReadAreAckedAfterOneWrite(t *testing.T) {
 		var failing atomic.Bool
 		s := newSpread(t, faulty(t, func(op vfs.Op) error {
 			if op.Kind == vfs.OpWritev && (strings.HasSuffix(op.Name, ".wal") || strings.HasPrefix(op.Name, "JOURNAL")) {
-				if writes.Add(1); failing.Load() {
+				writes.Add(1)
+				if failing.Load() {
 					return syscall.EIO
 				}
 			}

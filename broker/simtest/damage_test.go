@@ -63,7 +63,8 @@ func patch(pos, n int64, zero bool) func(testing.TB, frameAt) {
 		_, err = file.ReadAt(b, f.pos+at)
 		require.NoError(t, err)
 		for i := range b {
-			if b[i] ^= 0x10; zero {
+			b[i] ^= 0x10
+			if zero {
 				b[i] = 0
 			}
 		}

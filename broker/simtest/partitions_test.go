@@ -124,7 +124,8 @@ func TestFailedFlushStopsOnlyItsOwnPartitionAmongMany(t *testing.T) {
 		failing.Store(true)
 		release()
 		for i, p := range parts {
-			if err := durable(p, indexes[i]); i == bad {
+			err := durable(p, indexes[i])
+			if i == bad {
 				require.ErrorIs(t, err, syscall.EIO)
 			} else {
 				require.NoError(t, err, "partition %d", i)

@@ -33,7 +33,8 @@ type Turns struct {
 func (w *Turns) Add(c *Turn, full bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if c.full = 0; full {
+	c.full = 0
+	if full {
 		c.full = w.round + 1
 	}
 	if c.waits {

@@ -107,7 +107,8 @@ func printClusterStatus(w io.Writer, s *clusterinfo.Status) {
 	fmt.Fprint(w, "\n\n")
 	add := func(table *cli.TextTable, cells ...string) {
 		for i, cell := range cells {
-			if cells[i] = cli.Printable(cell); cell == "" {
+			cells[i] = cli.Printable(cell)
+			if cell == "" {
 				cells[i] = "-"
 			}
 		}
@@ -170,7 +171,8 @@ func printReplicaProblems(w io.Writer, s *clusterinfo.Status) {
 		for _, r := range slices.Concat(p.Replicas, p.Leaving) {
 			name, text := fmt.Sprintf("%s/%d", p.Topic, p.Partition), r.Problem
 			if i == 0 {
-				if name = "metadata"; text == "" && r.State == clusterinfo.Rebuilding {
+				name = "metadata"
+				if text == "" && r.State == clusterinfo.Rebuilding {
 					text = string(r.State)
 				}
 			}

@@ -187,10 +187,12 @@ func (w changeWatch) run(ctx context.Context, look func(context.Context) (change
 		if state.done {
 			return nil
 		}
-		if seen++; state.obstacle != last.obstacle {
+		seen++
+		if state.obstacle != last.obstacle {
 			seen = 1
 		}
-		if last = state; seen == 3 && state.obstacle != "" {
+		last = state
+		if seen == 3 && state.obstacle != "" {
 			w.call.Notice("waiting: %s; --cancel takes the change back", state.obstacle)
 		}
 		if sleep.For(ctx, pause) != nil {

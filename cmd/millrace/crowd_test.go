@@ -236,7 +236,8 @@ func TestCrowdsLeaveAGoodClientAlone(t *testing.T) {
 				require.NoError(t, err)
 			}
 			var long time.Duration
-			if c.rest = 100 * time.Millisecond; n >= 1000 {
+			c.rest = 100 * time.Millisecond
+			if n >= 1000 {
 				c.rest, long = 2*time.Second, 10*time.Second
 			}
 			r := crowdReceipt{Crowd: name, Peers: n}

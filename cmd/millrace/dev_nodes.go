@@ -168,7 +168,8 @@ func (d *devCluster) addresses() ports {
 		listen.Peer = shift(local, 2)
 	}
 	if d.cfg.Origin("listen.api").Source == config.SourceDefault {
-		if listen.API = devAPIAddr; port == "0" {
+		listen.API = devAPIAddr
+		if port == "0" {
 			listen.API = local
 		}
 	}

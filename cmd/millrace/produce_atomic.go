@@ -49,7 +49,8 @@ func readTransaction(ctx context.Context, c *cli.Call, o *produceOptions, values
 		in = lineReader{longest: recordjson.MaxLine}
 	}
 	err := in.each(c.Input(ctx), func(line []byte) (err error) {
-		if line = append([]byte{}, line...); o.json() {
+		line = append([]byte{}, line...)
+		if o.json() {
 			err = t.addJSON(line)
 		} else {
 			err = t.add(o.message(t.topic, line))

@@ -28,7 +28,8 @@ func (r *lineRanges) add(from, to int64) {
 func (r lineRanges) String() string {
 	parts := make([]string, len(r))
 	for i, span := range r {
-		if parts[i] = fmt.Sprint(span[0]); span[1] > span[0] {
+		parts[i] = fmt.Sprint(span[0])
+		if span[1] > span[0] {
 			parts[i] += fmt.Sprint("-", span[1])
 		}
 	}
@@ -67,7 +68,8 @@ func (f lineFailures) outcomes(given, copies int64, confirmed bool) (o lineOutco
 	next := int64(1)
 	for _, line := range slices.Sorted(maps.Keys(f)) {
 		stored.add(next, line-1)
-		switch next = line + 1; {
+		next = line + 1
+		switch {
 		case f[line].unknown:
 			o.Unknown.add(line, line)
 		case f[line].copies < copies:

@@ -61,7 +61,8 @@ var schemaSetCommand = cli.Command{
 					return err
 				}
 				f := schemaFactsOf(&s)
-				if f.Result = "unchanged"; changed {
+				f.Result = "unchanged"
+				if changed {
 					f.Result = "set"
 				}
 				return c.Object(f, func(w io.Writer) {

@@ -72,7 +72,8 @@ func (o *traceOptions) asks(c *cli.Call) (m protocol.Trace, err error) {
 		if err := protocol.ValidTopic(arg); err != nil {
 			return m, cli.Usagef("trace: with --key and --header a topic is expected: %w", err)
 		}
-		if m.Kind, m.Value = protocol.TraceKey, o.key.text; !o.key.given {
+		m.Kind, m.Value = protocol.TraceKey, o.key.text
+		if !o.key.given {
 			name, value, ok := strings.Cut(o.header, "=")
 			if !ok || name == "" {
 				return m, cli.Usagef("trace: --header %q is not NAME=VALUE", o.header)

@@ -147,7 +147,8 @@ func newSite(t *testing.T, number int, program, installed string) *site {
 		require.NoError(t, os.Symlink(installed, s.path(machine, "millrace")))
 		t.Cleanup(func() {
 			s.kill(machine)
-			if log, _ := os.ReadFile(s.path(machine, "log")); t.Failed() {
+			log, _ := os.ReadFile(s.path(machine, "log"))
+			if t.Failed() {
 				t.Logf("log of mq%d:\n%s", machine, log[max(0, len(log)-8<<10):])
 			}
 		})
@@ -173,7 +174,8 @@ func (s *site) run(script string) {
 	defer output.Close()
 	cmd.Stdout, cmd.Stderr = output, output
 	defer func() {
-		if text, _ := os.ReadFile(output.Name()); s.t.Failed() || testing.Verbose() {
+		text, _ := os.ReadFile(output.Name())
+		if s.t.Failed() || testing.Verbose() {
 			s.t.Logf("%s\n%s", script, text[max(0, len(text)-4<<10):])
 		}
 	}()

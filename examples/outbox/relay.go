@@ -86,7 +86,8 @@ func publish(ctx context.Context, p *client.Producer, batch []outboxRow) ([]erro
 		// For an ID that it already has, the broker stores nothing and returns the first position.
 		m := client.Message{ID: row.ID, Topic: row.Topic, Key: row.Key, Value: row.Value}
 		err := p.AsyncContext(ctx, m, func(ack client.Ack, err error) {
-			if results[i] = err; err == nil {
+			results[i] = err
+			if err == nil {
 				log.Printf("published %s/%d@%d duplicate=%t", ack.Topic, ack.Partition, ack.Offset, ack.Duplicate)
 			}
 		})

@@ -121,9 +121,11 @@ func (n *Node) attemptArchive(id meta.PartitionID, t *archiveTask) {
 	a.mu.Lock()
 	current := a.tasks[id]
 	news := err != nil && current.failure == nil
-	if current.failure = err; current == t {
+	current.failure = err
+	if current == t {
 		t.lacks, t.pause = lacks, min(max(1, 2*t.pause), maxArchivePause)
-		if t.at = time.Now().Add(time.Duration(t.pause) * n.options.ElectionTimeout); !lacks && !again {
+		t.at = time.Now().Add(time.Duration(t.pause) * n.options.ElectionTimeout)
+		if !lacks && !again {
 			delete(a.tasks, id)
 		}
 	}
@@ -146,7 +148,8 @@ func (n *Node) completeArchive(id meta.PartitionID) (lacks, again bool, failure 
 			continue
 		}
 		if !n.net.Up(r.Node) || !n.copiesArchives(r.Node) {
-			if again = true; failure == nil && n.missesArchiveOf(g, r.Node) {
+			again = true
+			if failure == nil && n.missesArchiveOf(g, r.Node) {
 				failure = fmt.Errorf("from node %s: %w", n.member(r.Node).Name(), errOldSource)
 			}
 			continue

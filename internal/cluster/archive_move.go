@@ -169,7 +169,8 @@ func (a *archives) setWait(id meta.PartitionID, w archiveWait) (before archiveWa
 	if a.waits == nil {
 		a.waits = map[meta.PartitionID]archiveWait{}
 	}
-	if before, a.waits[id] = a.waits[id], w; w.text == "" {
+	before, a.waits[id] = a.waits[id], w
+	if w.text == "" {
 		delete(a.waits, id)
 	}
 	return before

@@ -245,7 +245,8 @@ func TestNoArchiveIsDroppedWhileANodeCannotCopyIt(t *testing.T) {
 		awaitMoved(c, "audit")
 		require.Equal(t, auditKeys, historyOn(t, c, to, "audit"))
 	}, clustertest.Options{Cluster: func(n *clustertest.Node, o *cluster.Options) {
-		if slowCopies.Cluster(n, o); old.Load() == n {
+		slowCopies.Cluster(n, o)
+		if old.Load() == n {
 			o.Build = peer.Build{Release: "0.2.0", Level: meta.LevelMoves}
 		}
 	}})

@@ -109,7 +109,8 @@ func (n *Node) backupContent(ctx context.Context, m *clusterinfo.BackupRequest, 
 		return nil, nil, err
 	}
 	n.read(func(s *meta.State) {
-		if topics = s.Topics(); m.Users {
+		topics = s.Topics()
+		if m.Users {
 			access = s.Access().Table
 		}
 	})

@@ -134,7 +134,8 @@ func (t *backups) end(id uint64) {
 	b.expiry.Stop()
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.ended = true; b.resume != nil {
+	b.ended = true
+	if b.resume != nil {
 		b.resume()
 	}
 	for _, image := range b.images {

@@ -80,7 +80,8 @@ func (s *survey) canCopyTo(id meta.PartitionID, node meta.NodeID) bool {
 		if !r.Voter {
 			continue
 		}
-		if voters++; r.Node != node && r.State.Current() && s.silent[r.Node] == nil {
+		voters++
+		if r.Node != node && r.State.Current() && s.silent[r.Node] == nil {
 			current++
 			sound = sound || !slices.Contains(s.damaged[id], r.Node)
 		}
@@ -174,7 +175,8 @@ func planMove(p placed, from, to meta.Node, up, hasSpace func(meta.NodeID) bool)
 		return plan{}, err
 	}
 	var renews meta.NodeID
-	if move.Nodes[at] = to.ID; from == to {
+	move.Nodes[at] = to.ID
+	if from == to {
 		if placement.CheckQuorum(p.String(), func(id meta.NodeID) bool { return id != from.ID && up(id) }) != nil {
 			return badChange(status, "the other replicas of %s that are up are no majority, so discarding this one could lose messages", p)
 		}
@@ -223,8 +225,11 @@ func planRemoval(s *meta.State, m *clusterinfo.Change, former []meta.Node, up, h
 	if m.Action != clusterinfo.CancelRemove {
 		// A removal in progress has had its confirmation.
 		c, err = s.PlanRemoval(node.ID, m.Action == clusterinfo.Shrink || node.Removing, up, hasSpace)
-	} else if what = "removal of a node cancelled"; node.Removing {
-		c, err = s.PlanStay(node.ID, up)
+	} else {
+		what = "removal of a node cancelled"
+		if node.Removing {
+			c, err = s.PlanStay(node.ID, up)
+		}
 	}
 	if c == nil {
 		return plan{node: node.ID}, err

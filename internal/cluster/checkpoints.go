@@ -31,7 +31,8 @@ func acceptCheckpoint(body []byte) error {
 func (n *Node) checkCheckpoints(g *replica.Group) error {
 	id := g.Status().ID
 	var topic *meta.Topic
-	if n.read(func(s *meta.State) { topic = s.TopicByID(id.Topic) }); topic == nil {
+	n.read(func(s *meta.State) { topic = s.TopicByID(id.Topic) })
+	if topic == nil {
 		return nil
 	}
 	faults, _ := partition.CheckpointFaults(n.host.Store().FS(), placed{topic, id.Partition}.dir()) // Group.Scrub judges files that cannot be read
@@ -58,7 +59,8 @@ func (t *takeovers) note(id meta.PartitionID, err error) {
 	if t.failed == nil {
 		t.failed = map[meta.PartitionID]error{}
 	}
-	if t.failed[id] = err; err == nil {
+	t.failed[id] = err
+	if err == nil {
 		delete(t.failed, id)
 	}
 }
@@ -77,7 +79,8 @@ func (n *Node) takeoverProblems() (list []string) {
 			list = append(list, fmt.Sprintf("this node cannot serve %.500s; %s", err, remedy))
 		}
 	}
-	if slices.Sort(list); len(list) > 1 {
+	slices.Sort(list)
+	if len(list) > 1 {
 		return []string{list[0], fmt.Sprintf("this node cannot serve %s", plural.Count(len(list)-1, "other partition"))}
 	}
 	return list

@@ -67,7 +67,8 @@ type clock struct {
 // Clock implements seam.Timekeeper.
 func (n *Node) Clock(wall, elapsed func() int64) seam.Clock {
 	c := &n.clock
-	if c.wall, c.elapsed = wall, elapsed; elapsed == nil {
+	c.wall, c.elapsed = wall, elapsed
+	if elapsed == nil {
 		c.elapsed = wall
 	}
 	c.due = make(chan struct{}, 1)
@@ -207,7 +208,8 @@ func (n *Node) askClocks(members []meta.Node, before map[meta.NodeID]peerClock) 
 		p, err := n.askClock(ctx, m.ID)
 		if err != nil {
 			old, ok := before[m.ID]
-			if p = old; !ok || errors.Is(err, protocol.Unsupported) || time.Duration(n.clock.elapsed())-old.at > clockSampleLife {
+			p = old
+			if !ok || errors.Is(err, protocol.Unsupported) || time.Duration(n.clock.elapsed())-old.at > clockSampleLife {
 				p = peerClock{verdict: clusterinfo.Clock{State: clusterinfo.ClockUnknown}}
 			}
 		}

@@ -102,7 +102,8 @@ func TestPublishingSurvivesTheLossOfTheLeader(t *testing.T) {
 				require.NoError(t, p.Close(t.Context()))
 				require.NotSame(t, leader, c.Leader("orders", 0))
 
-				if c.Heal(); !leader.Running() {
+				c.Heal()
+				if !leader.Running() {
 					leader.Start()
 				}
 				requireOnEveryNode(t, c, "orders", numbers(0, count))

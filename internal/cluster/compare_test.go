@@ -14,7 +14,8 @@ func TestCompareFramesAllowsForRemovalAndCompaction(t *testing.T) {
 	digest := func(client string, compacted int64, frames string) *answer {
 		a := &answer{client: client, digestReply: digestReply{Last: uint64(len(frames)), Compacted: compacted}}
 		for i, b := range frames {
-			if f := (replica.FrameSum{Index: uint64(i + 1), Sum: uint64(b), Size: 100}); b == '*' {
+			f := (replica.FrameSum{Index: uint64(i + 1), Sum: uint64(b), Size: 100})
+			if b == '*' {
 				a.Frames = a.Frames.with(replica.FrameSum{Index: f.Index, Sum: f.Sum})
 			} else if b != '-' {
 				a.Frames = a.Frames.with(f)

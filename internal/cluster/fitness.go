@@ -94,7 +94,8 @@ func (n *Node) receiveFitness(from meta.NodeID, _, body []byte) {
 	a := &n.announced
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.damaged[from] = f.Damaged; len(f.Damaged) == 0 {
+	a.damaged[from] = f.Damaged
+	if len(f.Damaged) == 0 {
 		delete(a.damaged, from)
 	}
 }

@@ -33,7 +33,8 @@ func tailFollower(t *testing.T, cl *client.Client, options ...client.ReadOption)
 	go func() {
 		defer close(r.values)
 		for rec, err := range cl.Read(t.Context(), "t", append(options, client.FromFollower())...) {
-			if r.err = err; err == nil {
+			r.err = err
+			if err == nil {
 				r.values <- string(rec.Value)
 			}
 		}

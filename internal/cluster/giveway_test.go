@@ -152,7 +152,8 @@ func TestLeaderWithABadNetworkGivesWay(t *testing.T) {
 					ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 					defer cancel()
 					require.NoError(t, c.Nodes[1].Member.Sync(ctx), "the metadata has a leader that answers")
-					if require.Contains(t, problemsOf(c.Nodes...), test.cause); test.cause == "" {
+					require.Contains(t, problemsOf(c.Nodes...), test.cause)
+					if test.cause == "" {
 						require.Empty(t, strings.TrimSpace(problemsOf(c.Nodes...)))
 					}
 					network.rule.Store(nil)
@@ -168,7 +169,8 @@ func TestLeaderWithABadNetworkGivesWay(t *testing.T) {
 func TestLeaderThatCommitsNothingGivesWay(t *testing.T) {
 	var lossy atomic.Bool
 	install := func(n *clustertest.Node, o *cluster.Options) {
-		if dial := o.Dial; n.Index == 0 {
+		dial := o.Dial
+		if n.Index == 0 {
 			o.Dial = func(ctx context.Context, addr string) (net.Conn, error) {
 				nc, err := dial(ctx, addr)
 				return appendDropper{nc, &lossy}, err

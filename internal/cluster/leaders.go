@@ -116,7 +116,8 @@ func (l *leaders) announce(p meta.PartitionID, term uint32) {
 	defer l.changed.notify()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.own[p] = term; term == 0 {
+	l.own[p] = term
+	if term == 0 {
 		delete(l.own, p)
 	}
 	l.record(p, claim{l.self, term})

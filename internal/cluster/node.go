@@ -250,7 +250,8 @@ func (n *Node) register(me meta.Node) {
 	for n.life.Err() == nil {
 		err := n.Sync(n.life)
 		recorded := n.member(n.self)
-		if recorded.Removing = false; err == nil && recorded != me {
+		recorded.Removing = false
+		if err == nil && recorded != me {
 			err = n.Propose(n.life, meta.Command{PutNode: &me})
 		}
 		if err == nil {
@@ -314,7 +315,8 @@ func (h partitionHost) Lead(p meta.PartitionID, log *storage.Log, w seam.Writer)
 		return err
 	}
 	err := h.host.Lead(p, log, w)
-	if h.takeovers.note(p, err); err != nil {
+	h.takeovers.note(p, err)
+	if err != nil {
 		return err
 	}
 	h.tenures.begin(p, w)

@@ -52,7 +52,8 @@ func (n *Node) rebuild() {
 				n.log.Warn("a damaged replica is not being rebuilt", "partition", n.nameOf(id), "reason", why)
 			}
 		}
-		if pause = min(2*pause, maxRebuildPause); len(blocked) == 0 || news > 0 {
+		pause = min(2*pause, maxRebuildPause)
+		if len(blocked) == 0 || news > 0 {
 			pause = 1
 		}
 	}
@@ -92,7 +93,8 @@ func (n *Node) renewDamaged() map[meta.PartitionID]string {
 		if err == nil {
 			err = failed
 		}
-		if r, _ := p.On(n.self); err != nil {
+		r, _ := p.On(n.self)
+		if err != nil {
 			blocked[status.ID] = err.Error()
 		} else if r.ID == status.Self && len(moves) < maxRenewals {
 			moves, renewed = append(moves, meta.Move{PartitionID: status.ID, Version: p.Version, Renew: []meta.NodeID{n.self}}), append(renewed, status)

@@ -38,7 +38,8 @@ func replicaDir(c *clustertest.Cluster, topic string) string {
 func filesEnding(disk vfs.FS, dir, suffix string) (names []string) {
 	entries, _ := disk.ReadDir(dir) // a missing directory has none
 	for _, e := range entries {
-		if name := path.Join(dir, e.Name); e.Dir {
+		name := path.Join(dir, e.Name)
+		if e.Dir {
 			names = append(names, filesEnding(disk, name, suffix)...)
 		} else if strings.HasSuffix(name, suffix) {
 			names = append(names, name)
@@ -120,7 +121,8 @@ func TestDamagedReplicaIsRebuilt(t *testing.T) {
 					if when == "at the start" {
 						victim.Stop()
 					}
-					if d.apply(t, victim.Disk, dir); !victim.Running() {
+					d.apply(t, victim.Disk, dir)
+					if !victim.Running() {
 						victim.Start()
 					}
 					awaitRebuilds(t, c, victim, 1)
@@ -438,7 +440,8 @@ func TestNodeThatCannotBeRebuiltRefusesAndKeepsItsData(t *testing.T) {
 						flip(t, n.Disk, file)
 					}
 				}
-				if err := n.TryStart(); tc.advice == "" {
+				err := n.TryStart()
+				if tc.advice == "" {
 					require.NoError(t, err)
 					requireOnEveryNode(t, c, "orders", numbers(0, 5))
 				} else {
@@ -579,7 +582,8 @@ func TestReplicaWithoutAUsableCheckpointIsRebuiltInsteadOfLeading(t *testing.T) 
 				if when == "at the start" {
 					victim.Stop()
 				}
-				if flip(t, victim.Disk, filesEnding(victim.Disk, replicaDir(c, "orders"), ".state")...); victim.Running() {
+				flip(t, victim.Disk, filesEnding(victim.Disk, replicaDir(c, "orders"), ".state")...)
+				if victim.Running() {
 					_ = victim.Member.Transfer(t.Context(), "orders", &clusterinfo.Transfer{To: victim.Member.Self().String()}) // it wins and gives up
 				} else {
 					victim.Start()

@@ -21,7 +21,8 @@ import (
 func TestRebuildsUnderLoad(t *testing.T) {
 	seeds := *workloads
 	if seeds == 0 {
-		if seeds = 1; soak.Enabled() {
+		seeds = 1
+		if soak.Enabled() {
 			seeds = 100
 		}
 	}

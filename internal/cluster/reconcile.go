@@ -176,7 +176,8 @@ func (n *Node) reconcile() {
 			r.end(j)
 			hurry()
 		case err := <-r.proposed:
-			if proposing = false; err != nil {
+			proposing = false
+			if err != nil {
 				n.log.Debug("reporting the progress of moves will be retried", "error", err)
 				proposeAt = time.Now().Add(n.options.ElectionTimeout)
 			}
@@ -244,7 +245,8 @@ func (r *reconciler) plan(id meta.PartitionID) *job {
 	var voters, learners []meta.Replica
 	r.read(func(s *meta.State) {
 		p, _ = s.Placement(id)
-		if voters = p.Replicas; id == meta.Group {
+		voters = p.Replicas
+		if id == meta.Group {
 			voters, learners = s.Voters()
 		}
 	})

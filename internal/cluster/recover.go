@@ -150,7 +150,8 @@ func Recover(ctx context.Context, o RecoverOptions) (r *Recovery, err error) {
 	}
 	r = p.report
 	if len(r.Former) == 0 {
-		if r.Outcome = Alone; resumed {
+		r.Outcome = Alone
+		if resumed {
 			r.Outcome, r.Kept = Recovered, self.founding.keptDir()
 		}
 		return r, nil
@@ -257,7 +258,8 @@ func planRecovery(survivors []*survivor) (*recoveryPlan, error) {
 		if c.end.Index > 0 {
 			kept.From = c.at.Name
 		}
-		if p.kept = append(p.kept, keptCopy{part, c}); c.at != self {
+		p.kept = append(p.kept, keptCopy{part, c})
+		if c.at != self {
 			p.imports[part.dir()] = c.at
 		}
 		ends[part.id()] = meta.LogEnd{Offset: c.end.Offset, Term: c.term}

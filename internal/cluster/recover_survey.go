@@ -123,7 +123,8 @@ func (c *logCopy) read(log vfs.FS) error {
 		}
 	}
 	last := m.Segments[len(m.Segments)-1]
-	if c.end = (scan.Mark{Offset: last.Base, Index: last.FirstIndex - 1}); len(m.Segments) > 1 {
+	c.end = (scan.Mark{Offset: last.Base, Index: last.FirstIndex - 1})
+	if len(m.Segments) > 1 {
 		c.end.TS = m.Segments[len(m.Segments)-2].LastTS
 	}
 	if m.Replica != nil && len(m.Replica.Terms) > 0 {
@@ -193,7 +194,8 @@ func replayMetadata(c logCopy) (state *meta.State, changed uint64, err error) {
 			if f.Index() != applied+1 { // covered by the snapshot, or after a hole
 				return nil
 			}
-			if applied++; f.Opcode() != protocol.ControlNone {
+			applied++
+			if f.Opcode() != protocol.ControlNone {
 				return nil
 			}
 			command, err := meta.Decode(f.Body())

@@ -42,7 +42,8 @@ func filesOf(t *testing.T, disk vfs.FS, dir string, files map[string]string) map
 	entries, err := disk.ReadDir(dir)
 	require.NoError(t, err)
 	for _, e := range entries {
-		if name := path.Join(dir, e.Name); e.Dir {
+		name := path.Join(dir, e.Name)
+		if e.Dir {
 			filesOf(t, disk, name, files)
 		} else if name != "LOCK" {
 			content, err := sealed.ReadFile(disk, name)
@@ -75,7 +76,8 @@ func consume(t *testing.T, cl *client.Client, topic string, n int) (values []str
 			values = append(values, string(r.Value))
 		}
 		require.NoError(t, b.Commit(ctx))
-		if epoch = b.Epoch(); len(values) >= n {
+		epoch = b.Epoch()
+		if len(values) >= n {
 			break
 		}
 	}

@@ -325,7 +325,8 @@ func TestMovesUnderFaults(t *testing.T) {
 							if change(t, cl, topic, m) == nil { // many make no sense, and are refused
 								accepted++
 							}
-							if testenv.Sleep(time.Duration(rng.IntN(150)) * time.Millisecond); rng.IntN(3) == 0 {
+							testenv.Sleep(time.Duration(rng.IntN(150)) * time.Millisecond)
+							if rng.IntN(3) == 0 {
 								_ = change(t, cl, topic, clusterinfo.Change{Action: clusterinfo.CancelMove}) // likewise
 							}
 						}

@@ -69,7 +69,8 @@ func (n *Node) doubters() (addrs []string) {
 		if node.ID == n.self {
 			continue
 		}
-		if others++; n.net.Up(node.ID) {
+		others++
+		if n.net.Up(node.ID) {
 			up++
 		} else if node.Peer != "" && errors.Is(n.net.Why(node.ID), protocol.Denied) {
 			addrs = append(addrs, node.Peer)

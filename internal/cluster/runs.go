@@ -127,7 +127,8 @@ func (r *runs) save() error {
 	dirty, current := r.dirty, r.history.Runs[len(r.history.Runs)-1]
 	var body []byte
 	var err error
-	if r.dirty = false; dirty {
+	r.dirty = false
+	if dirty {
 		body, err = json.Marshal(&r.history)
 	}
 	r.mu.Unlock()

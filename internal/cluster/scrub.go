@@ -27,7 +27,8 @@ func (n *Node) scrub(groups []*replica.Group) {
 		next := time.Now().Add(interval)
 		for _, g := range groups {
 			_ = n.checkCheckpoints(g) // the replica reports it
-			if g.Scrub(n.life, scrubRate); sleep.For(n.life, scrubPause) != nil {
+			g.Scrub(n.life, scrubRate)
+			if sleep.For(n.life, scrubPause) != nil {
 				return
 			}
 		}
@@ -42,7 +43,8 @@ func (n *Node) checkFiles() {
 	interval := min(fileCheckInterval, cmp.Or(n.options.ScrubInterval, fileCheckInterval))
 	for sleep.For(n.life, interval) == nil {
 		for _, g := range n.raft.Groups() {
-			if g.CheckFiles(); sleep.For(n.life, scrubPause) != nil {
+			g.CheckFiles()
+			if sleep.For(n.life, scrubPause) != nil {
 				return
 			}
 		}

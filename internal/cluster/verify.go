@@ -148,7 +148,8 @@ func (n *Node) Verify(ctx context.Context, topic string, m *clusterinfo.VerifyRe
 	if from > c.Commit && c.Difference == nil {
 		compareCheckpoints(c, ask(digestRequest{ID: id, Checkpoints: true}))
 	}
-	if c.Judge(); c.Difference != nil {
+	c.Judge()
+	if c.Difference != nil {
 		n.log.Error("replicas differ", "topic", topic, "partition", id.Partition, "index", c.Difference.Index, "versions", fmt.Sprint(c.Difference.Versions))
 	}
 	return c, ctx.Err()
@@ -222,7 +223,8 @@ func compareFrames(c *clusterinfo.Comparison, answers []*answer) (last uint64) {
 			break
 		}
 		for i, a := range holders {
-			if frames[i] = (replica.FrameSum{}); len(a.Frames) > 0 && a.Frames.first().Index == index {
+			frames[i] = (replica.FrameSum{})
+			if len(a.Frames) > 0 && a.Frames.first().Index == index {
 				frames[i], a.Frames = a.Frames.first(), a.Frames[frameSumSize:]
 			}
 		}

@@ -35,7 +35,8 @@ var workloads = flag.Uint64("workloads", 0, "how many seeds of whole brokers to 
 func TestBrokersUnderFaults(t *testing.T) {
 	seeds := *workloads
 	if seeds == 0 {
-		if seeds = 2; soak.Enabled() {
+		seeds = 2
+		if soak.Enabled() {
 			seeds = 200
 		}
 	}

@@ -156,7 +156,8 @@ func (a *api) object(o types.Object) {
 	case *types.Func:
 		a.add("func %s%s", name, a.signature(o.Signature()))
 	case *types.TypeName:
-		if target := a.text(o.Type()); a.names[definition(o)] != name {
+		target := a.text(o.Type())
+		if a.names[definition(o)] != name {
 			a.add("alias %s = %s", name, target)
 		}
 		a.used = nil // without an alias, the type's own line stands for the name
@@ -311,7 +312,8 @@ func (a *api) signature(s *types.Signature) string {
 	if s.Variadic() {
 		text += "..."
 	}
-	if text += ")"; s.Results().Len() > 0 {
+	text += ")"
+	if s.Results().Len() > 0 {
 		text += " (" + tuple(s.Results()) + ")"
 	}
 	return text

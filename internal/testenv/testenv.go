@@ -49,7 +49,8 @@ func Start(t *testing.T, options ...brokertest.Options) *brokertest.Broker {
 	o.Network = network{}
 	change := o.Broker
 	o.Broker = func(bo *broker.Options) {
-		if bo.JournalBytes = 0; change != nil { // brokertest turns the journal off
+		bo.JournalBytes = 0
+		if change != nil { // brokertest turns the journal off
 			change(bo)
 		}
 	}

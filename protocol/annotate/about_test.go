@@ -96,7 +96,8 @@ func TestMalformChangesEachFieldAndEachByte(t *testing.T) {
 		require.Equal(t, before, string(b), "the frame itself stays")
 		for p := range Explain(b, 4) {
 			require.True(t, !p.Number || p.Wrong || fields[p.Name], "%s: %s is never changed", name, p.Name)
-			if most := ^uint64(0) >> (64 - 8*min(8, len(p.Bytes))); p.Number && !p.Wrong && p.Name != "magic" {
+			most := ^uint64(0) >> (64 - 8*min(8, len(p.Bytes)))
+			if p.Number && !p.Wrong && p.Name != "magic" {
 				for _, v := range []uint64{0, 1, p.Num - 1, p.Num + 1, most, 1 << 31, 1<<32 - 1} {
 					require.True(t, v == p.Num || v > most || values[p.Name][v], "%s: %s is never %d", name, p.Name, v)
 				}

@@ -97,7 +97,8 @@ func TestPreallocationNeverOverwritesAppends(t *testing.T) {
 		pad, due := s.Reserve(pos+int64(len(b)), pos)
 		_, err := f.WritevAt([][]byte{b, pad}, pos)
 		require.NoError(t, err)
-		if pos += int64(len(b)); due {
+		pos += int64(len(b))
+		if due {
 			steps <- Appends{Limit: limit, Spare: 300_000, Durable: r.IntN(2) == 0}
 		}
 	}

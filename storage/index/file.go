@@ -43,7 +43,8 @@ func (x *Index) write(to int64) error {
 	if _, err := x.file.WriteAt(view[from:to], from); err != nil {
 		return err
 	}
-	if x.dirtyFrom = to; to == x.dirtyTo {
+	x.dirtyFrom = to
+	if to == x.dirtyTo {
 		x.dirtyFrom, x.dirtyTo, to = 0, 0, int64(len(view))
 	}
 	for _, m := range x.maps {

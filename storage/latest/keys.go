@@ -41,7 +41,8 @@ func (h *keyHash) sum(key []byte) keySum {
 	s := &h.state
 	clear(s[:])
 	at := 1
-	if s[0] = uint8(min(len(key), aes.BlockSize)); len(key) >= aes.BlockSize {
+	s[0] = uint8(min(len(key), aes.BlockSize))
+	if len(key) >= aes.BlockSize {
 		binary.BigEndian.PutUint32(s[1:], uint32(len(key)))
 		at = 5
 	}

@@ -21,7 +21,8 @@ func everything(fsys FS) (err error) {
 		}
 	}
 	open := func(f File, e error) {
-		if step(e); e == nil {
+		step(e)
+		if e == nil {
 			f.Close()
 		}
 	}
@@ -40,11 +41,13 @@ func everything(fsys FS) (err error) {
 	_, _, e = fsys.Space()
 	step(e)
 	l, e := fsys.Lock("LOCK", "x")
-	if step(e); e == nil {
+	step(e)
+	if e == nil {
 		step(l.Close())
 	}
 	sub, e := fsys.Sub("d")
-	if step(e); e == nil {
+	step(e)
+	if e == nil {
 		step(files(sub))
 		step(sub.Close())
 	}

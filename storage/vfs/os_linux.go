@@ -29,7 +29,8 @@ func (v *vector) fill(bufs [][]byte, skip int) {
 			e.SetLen(len(b))
 			v.iov = append(v.iov, e)
 		}
-		if skip = 0; len(v.iov) == maxVectors {
+		skip = 0
+		if len(v.iov) == maxVectors {
 			return
 		}
 	}

@@ -41,7 +41,8 @@ const batchSize = 1000
 var value = strings.Repeat("x", 100)
 
 func main() {
-	if flag.Parse(); *empty != "" {
+	flag.Parse()
+	if *empty != "" {
 		log.Fatal(http.ListenAndServe(*empty, http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})))
 	}
 	for item := range strings.SplitSeq(*items, ",") {
@@ -176,7 +177,8 @@ func (l *load) rate(connections int) (float64, error) {
 	for i := range errs {
 		all.Go(func() {
 			c, err := net.Dial("tcp", l.addr)
-			if errs[i] = err; err != nil {
+			errs[i] = err
+			if err != nil {
 				return
 			}
 			defer c.Close()

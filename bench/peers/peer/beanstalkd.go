@@ -191,7 +191,8 @@ func (p *beanstalkPeer) Work(workers, n int, see func([]byte)) error {
 				if errors.Is(err, beanstalk.ErrTimeout) {
 					continue
 				}
-				if errs[i] = err; err == nil {
+				errs[i] = err
+				if err == nil {
 					see(b)
 					errs[i] = c.Delete(id)
 					done.Add(1)

@@ -122,7 +122,8 @@ func (p *millracePeer) growBytes(n, segment int) error {
 		if info, err = c.DescribeTopic(ctx, millraceTopic); err != nil {
 			return err
 		}
-		if p.first = info.Partitions[0].End; info.Partitions[0].Bytes >= uint64(n)*uint64(segment) {
+		p.first = info.Partitions[0].End
+		if info.Partitions[0].Bytes >= uint64(n)*uint64(segment) {
 			return nil
 		}
 		for left := segment; left > 0 && err == nil; left -= len(frame[0]) {

@@ -255,7 +255,8 @@ func unescape(s string, label bool) (string, error) {
 // close judges the family that ends.
 func (r *reader) close() {
 	f := r.now
-	if r.now = nil; f == nil {
+	r.now = nil
+	if f == nil {
 		return
 	}
 	suffix := f.Name[strings.LastIndexByte(f.Name, '_')+1:]

@@ -223,7 +223,8 @@ func (s *Socket) SendFile(file uintptr, pos, size int64) error {
 	s.sendfileBytes.Add(uint64(size - s.fileLeft))
 	s.out.Add(uint64(size - s.fileLeft))
 	if err == nil && sendfileRefused(s.writeErr) {
-		if s.writeErr = nil; s.copyFunc == nil {
+		s.writeErr = nil
+		if s.copyFunc == nil {
 			s.copyFunc = s.tryCopy
 		}
 		err = s.raw.Write(s.copyFunc)

@@ -187,7 +187,8 @@ func (r *grantRun) record(c *consumer, rec *protocol.Record, lane wire.Lane) {
 		d.from, d.base, d.n = c, base, uint32(end-base)
 		d.Topic, d.Partition, d.Lane = c.cfg.Topic, r.part.number, lane
 		d.copyRecord(rec)
-		if d.deadline = r.received + int64(r.part.visibility); g.lease == nil {
+		d.deadline = r.received + int64(r.part.visibility)
+		if g.lease == nil {
 			d.own = lease{id: g.Lease, base: g.Base, part: r.part, deadline: d.deadline}
 			g.lease = &d.own
 		}

@@ -240,7 +240,8 @@ func (c *consumer) activate() {
 	now := c.now()
 	c.renew(now, true)
 	for _, l := range c.leases {
-		if l.extending = false; !l.lost && l.needed > now {
+		l.extending = false
+		if !l.lost && l.needed > now {
 			c.requestExtension(l, now)
 		}
 	}

@@ -177,7 +177,8 @@ func (c *consumer) watch(d *Delivery, cancel context.CancelCauseFunc) {
 func (c *consumer) unwatch(d *Delivery) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if d.cancel = nil; d.state == seen {
+	d.cancel = nil
+	if d.state == seen {
 		c.reopen(d)
 	}
 }

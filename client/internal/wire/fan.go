@@ -105,7 +105,8 @@ func (f *Fan) connectTo(ctx context.Context, nodes []uint64) {
 	for len(pending) > 0 {
 		select {
 		case r := <-results:
-			if delete(pending, r.node); r.conn != nil {
+			delete(pending, r.node)
+			if r.conn != nil {
 				r.conn.via = len(f.conns)
 				f.conns = append(f.conns, r.conn)
 				r.conn.launch()

@@ -32,7 +32,8 @@ func NewGrowth(now int64) Growth { return Growth{asked: now, pollsLeft: pollsPer
 func (g *Growth) Partitions(c *Conn, topic string, now int64) (n int) {
 	select {
 	case n = <-g.answer:
-		if g.answer = nil; n > 0 {
+		g.answer = nil
+		if n > 0 {
 			g.pollsLeft = max(g.pollsLeft-1, 0)
 		}
 	default:

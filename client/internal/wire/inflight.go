@@ -40,7 +40,8 @@ func (f *inFlightRuns) add(r *Run) {
 
 // oldest returns the oldest run of a handle, or nil. If remove is true, it also removes the run.
 func (f *inFlightRuns) oldest(handle uint32, remove bool) *Run {
-	if r := f.first.head; f.first.of(handle) {
+	r := f.first.head
+	if f.first.of(handle) {
 		if remove {
 			f.first.head = r.next
 		}

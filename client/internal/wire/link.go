@@ -82,7 +82,8 @@ func (l *Link) reconnectLoop(c *Conn) {
 				break
 			}
 			l.mu.Lock()
-			if l.last = err; Hopeless(err) { // wake the callers of Conn, so that they fail now
+			l.last = err
+			if Hopeless(err) { // wake the callers of Conn, so that they fail now
 				close(l.up)
 				l.up = make(chan struct{})
 			}

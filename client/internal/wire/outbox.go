@@ -89,7 +89,8 @@ func (o *outbox) flush() error {
 func (c *Conn) Enqueue(l Line, now bool) {
 	c.mu.Lock()
 	before := c.ready
-	if c.ready = append(before, l); len(before) == cap(before) {
+	c.ready = append(before, l)
+	if len(before) == cap(before) {
 		clear(before) // the old array may be part of the outbox, and would keep its line alive
 	}
 	now = now && c.tcp && !c.writing && c.unacked == 0 && len(c.ready) == 1 && len(c.control) == 0 && c.err == nil

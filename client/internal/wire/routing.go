@@ -113,7 +113,8 @@ func (l *Link) Route(topic string, partition uint32) *Conn {
 		l.wg.Add(1)
 		go l.keepDirect(ctx, node, d)
 	}
-	if d.unused = 0; d.conn != nil {
+	d.unused = 0
+	if d.conn != nil {
 		return d.conn
 	}
 	return l.conn

@@ -143,7 +143,8 @@ func (p *partition) open(tree vfs.FS, old *partition) (err error) {
 	}
 	if n := len(p.logs); n > 0 && p.logs[n-1].file != nil {
 		end := p.manifest.end()
-		if p.newest = end.LastTS; !end.Sealed {
+		p.newest = end.LastTS
+		if !end.Sealed {
 			p.reach, p.newest, err = newest(p.logs[n-1].file, p.logs[n-1].size)
 		}
 	}

@@ -77,7 +77,8 @@ func decodeManifest(kind string, body []byte, version int) (m manifest, err erro
 	field("epoch", &m.epoch)
 	field("closed", &closed)
 	var next uint64
-	if field("next_segment", &next); next > storage.MaxSegmentID {
+	field("next_segment", &next)
+	if next > storage.MaxSegmentID {
 		return m, fmt.Errorf("next_segment is %d; the limit is %d", next, uint64(storage.MaxSegmentID))
 	}
 	for i, s := range m.segments {

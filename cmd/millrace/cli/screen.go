@@ -48,7 +48,8 @@ func (c *Call) OpenScreen() (*Screen, error) {
 // Close gives the terminal back as it was.
 func (s *Screen) Close() error {
 	_, err := s.out.WriteString(screenLeave)
-	if failed := s.restore(); err == nil {
+	failed := s.restore()
+	if err == nil {
 		err = failed
 	}
 	return err

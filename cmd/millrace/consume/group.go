@@ -273,7 +273,8 @@ func (m *groupConsumer) run(parent context.Context) error {
 		if err == nil {
 			enough, err = m.take(parent, b)
 		}
-		if failed = err; err != nil || enough {
+		failed = err
+		if err != nil || enough {
 			break
 		}
 		m.heard.Store(m.c.Now().UnixNano())

@@ -95,7 +95,8 @@ func (q *quiet) reset() {
 func (q *quiet) hurry(fault error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if q.fault = fault; !q.stopped {
+	q.fault = fault
+	if !q.stopped {
 		q.arm()
 	}
 }

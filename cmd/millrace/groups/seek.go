@@ -211,7 +211,8 @@ func deleteGroup(ctx context.Context, cl *client.Client, name string) (partition
 	defer cancel()
 	for {
 		n, err := cl.DeleteGroup(ctx, name)
-		if partitions += n; !errors.Is(err, protocol.Exists) {
+		partitions += n
+		if !errors.Is(err, protocol.Exists) {
 			return partitions, err
 		}
 		info, derr := cl.DescribeGroup(ctx, name)

@@ -51,7 +51,8 @@ func readSealedFacts(f io.ReaderAt, size int64) (sealedFacts, error) {
 		return sealedFacts{Bytes: n, Check: "not a checksummed file: invalid header"}, nil
 	}
 	facts := sealedFacts{Kind: fields[1], Version: fields[2], Bytes: len(body), Check: checkHolds, Body: string(body)}
-	if sum := fmt.Sprintf("%016x", xxhash.Sum64(body)); fields[3] != strconv.Itoa(len(body)) {
+	sum := fmt.Sprintf("%016x", xxhash.Sum64(body))
+	if fields[3] != strconv.Itoa(len(body)) {
 		facts.Check = "the header says " + fields[3] + " bytes"
 	} else if fields[4] != sum {
 		facts.Check = "mismatch: computed " + sum + ", the header says " + fields[4]

@@ -130,7 +130,8 @@ func (p *peeked) print(topic string, partition uint32, item *protocol.PeekItem, 
 		line = fmt.Appendf(line, `,"lane":%q`, r.Lane)
 	}
 	line = fmt.Appendf(line, `,"state":%q,"attempts":%d,"until":%q,"holder":`, item.State.String(), item.Attempts, TimeText(item.At))
-	if line = record.AppendJSONString(line, []byte(item.Holder)); lastError != "" {
+	line = record.AppendJSONString(line, []byte(item.Holder))
+	if lastError != "" {
 		line = record.AppendJSONString(append(line, `,"error":`...), bytes.ToValidUTF8([]byte(lastError), []byte("\uFFFD")))
 	}
 	line = append(line, "}\n"...)

@@ -176,7 +176,8 @@ func (r *replay) prepare(ctx context.Context) error {
 		if errors.Is(err, protocol.UnknownTopic) {
 			into, err = r.cl.CreateTopic(ctx, r.o.into, protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: uint64(r.to)}}, true)
 		}
-		if r.to, r.intoID = uint32(len(into.Partitions)), into.ID; err == nil {
+		r.to, r.intoID = uint32(len(into.Partitions)), into.ID
+		if err == nil {
 			err = r.compacted(into.Settings)
 		}
 		if err == nil {
@@ -358,7 +359,8 @@ func (r *replay) all(parent context.Context) (err error) {
 		}
 	}()
 	for _, s := range r.facts.Partitions {
-		if err := r.stretch(ctx, s); r.invalid != nil {
+		err := r.stretch(ctx, s)
+		if r.invalid != nil {
 			break // not a failure of the producers, which still send the messages before it
 		} else if err != nil {
 			r.fail(err)

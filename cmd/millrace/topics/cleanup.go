@@ -151,10 +151,13 @@ func trimTopic(ctx context.Context, c *cli.Call, cl *client.Client, partition ui
 	}
 	if did {
 		c.Notice("%s%s", a.Verb("removed", "would be removed"), archived)
-	} else if nothing := a.Verb("nothing was removed", "nothing would be removed"); failed > 0 {
-		c.Notice("%s", nothing)
 	} else {
-		c.Notice("%s: no whole segment lies before the position, or delayed messages hold the first one", nothing)
+		nothing := a.Verb("nothing was removed", "nothing would be removed")
+		if failed > 0 {
+			c.Notice("%s", nothing)
+		} else {
+			c.Notice("%s: no whole segment lies before the position, or delayed messages hold the first one", nothing)
+		}
 	}
 	if failed == 0 {
 		return nil

@@ -122,7 +122,8 @@ var goClient = driver{
 			defer close(done)
 			n := <-wanted
 			for _, err := range c.Read(b.Context(), topic) {
-				if n--; err != nil {
+				n--
+				if err != nil {
 					return
 				} else if n == 0 {
 					done <- struct{}{}
@@ -188,7 +189,8 @@ func (b *testbed) compare(messages int, prepare func(driver) func()) {
 			}
 			began := time.Now()
 			work()
-			if rates[i] = append(rates[i], float64(messages)/time.Since(began).Seconds()); i == 1 {
+			rates[i] = append(rates[i], float64(messages)/time.Since(began).Seconds())
+			if i == 1 {
 				addCPU(1)
 			}
 		}

@@ -92,7 +92,8 @@ func (c celery) start(args ...string) (p *system.Process, kill func()) {
 		}
 	}
 	c.t.Cleanup(func() {
-		if kill(); c.t.Failed() {
+		kill()
+		if c.t.Failed() {
 			c.t.Logf("%s:\n%.4000s", args, &p.Stderr)
 		}
 	})
@@ -201,7 +202,8 @@ func startThreeNodes(t *testing.T) map[string]*process {
 		n := launch(t, system.Binary(t), append([]string{"server", "--data-dir", dir, "--listen", anyPort, "--peer", anyPort, "--listen.api", anyPort, "--http", "off"}, join...)...).awaitReady(t)
 		var ports struct{ Peer string }
 		require.True(t, n.ReadPorts(t, n.portFile, &ports))
-		if nodes[n.Client] = n; i == 0 {
+		nodes[n.Client] = n
+		if i == 0 {
 			join = []string{"--join", ports.Peer}
 		}
 	}

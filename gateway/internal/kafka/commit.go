@@ -105,7 +105,8 @@ func (b *broker) commit(ctx context.Context, group, topic string, all []*commit)
 		}
 		for _, item := range reply.Refused {
 			k := chunk[item.Item]
-			if k.err = (&protocol.Error{Code: item.Status, Detail: item.Detail}); item.Status == protocol.Fenced {
+			k.err = (&protocol.Error{Code: item.Status, Detail: item.Detail})
+			if item.Status == protocol.Fenced {
 				fenced = append(fenced, k)
 			}
 		}

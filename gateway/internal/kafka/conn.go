@@ -145,7 +145,8 @@ func (c *conn) connect() (err error) {
 	}
 	c.broker.leaders.client = c.nc.RemoteAddr().String()
 	c.broker.OnRetire(c.stopReading)
-	if c.server.open.Store(c.loggedIn()); c.loggedIn() {
+	c.server.open.Store(c.loggedIn())
+	if c.loggedIn() {
 		c.login.stop()
 	} else {
 		c.login.set(loginTimeout, errLoginTimeout)
@@ -176,7 +177,8 @@ func (c *conn) next() error {
 	c.request = x
 	x.ctx, x.cancel = context.WithTimeout(c.ctx, requestTimeout)
 	x.finish, err = a.handle(c, x.ctx, x.q, x.r)
-	if c.request = nil; !a.pipelined {
+	c.request = nil
+	if !a.pipelined {
 		return x.answer(err)
 	}
 	if err != nil {

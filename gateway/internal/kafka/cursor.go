@@ -171,7 +171,8 @@ func (cur *cursor) take(out []byte, limit int) []byte {
 	for len(cur.queue) > 0 {
 		d := &cur.queue[0]
 		f := firstFrame(d.Frames)
-		if _, end := f.Span(); f.Opcode() == 0 {
+		_, end := f.Span()
+		if f.Opcode() == 0 {
 			if len(out) > 0 && len(out)+f.DecompressedSize() > limit {
 				break
 			}
@@ -184,7 +185,8 @@ func (cur *cursor) take(out []byte, limit int) []byte {
 			if len(out) > 0 && len(longer) > limit {
 				break
 			}
-			if cur.next, cur.expanded = max(cur.next, end), cur.expanded-f.DecompressedSize(); len(longer) > len(out) {
+			cur.next, cur.expanded = max(cur.next, end), cur.expanded-f.DecompressedSize()
+			if len(longer) > len(out) {
 				out, told = longer, cur.next
 			}
 		}
@@ -235,7 +237,8 @@ func (m *readAhead) allocate(size int) (frames []byte, free func()) {
 		b.free()
 		m.mu.Lock()
 		defer m.mu.Unlock()
-		if *from -= n; from == &m.kept && !m.closed {
+		*from -= n
+		if from == &m.kept && !m.closed {
 			m.conn.unkeep(n)
 		}
 	}

@@ -59,7 +59,8 @@ func (t *deadline) arm(check, d time.Duration, cause error, yields bool) {
 func (t *deadline) stop() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.at = (time.Time{}); t.timer != nil {
+	t.at = (time.Time{})
+	if t.timer != nil {
 		t.timer.Stop()
 	}
 }

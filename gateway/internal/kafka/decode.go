@@ -97,7 +97,8 @@ func countProduce(q *kmsg.ProduceRequest, body []byte) (items int, err error) {
 		})
 		tags()
 	})
-	if tags(); items > maxItems {
+	tags()
+	if items > maxItems {
 		return 0, errTooManyItems
 	}
 	return items, b.Complete()

@@ -98,7 +98,8 @@ func readInto(dst []byte, r io.Reader) ([]byte, error) {
 		if full && n > 0 {
 			return nil, errNoRoom
 		}
-		if dst = dst[:len(dst)+n]; err == io.EOF {
+		dst = dst[:len(dst)+n]
+		if err == io.EOF {
 			return dst, nil
 		} else if err != nil {
 			return nil, err

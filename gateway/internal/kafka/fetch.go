@@ -256,7 +256,8 @@ func (k *consumer) grant(cursors []*cursor) {
 	}
 	fair, room := min(window/len(cursors), maxShare), window
 	for _, cur := range cursors {
-		if room -= cur.queued; cur.received < cur.end && cur.err == nil {
+		room -= cur.queued
+		if cur.received < cur.end && cur.err == nil {
 			room -= max(cur.credit, 0)
 		}
 	}
@@ -297,7 +298,8 @@ func (c *conn) fill(q *kmsg.FetchRequest, r *kmsg.FetchResponse, cursors []*curs
 			out, cur.limit = cur.take(out, min(at+int(p.PartitionMaxBytes), limit)), min(int(p.PartitionMaxBytes), limit)
 			res.Default()
 			res.Partition, res.HighWatermark, res.LastStableOffset = p.Partition, int64(cur.end), int64(cur.end)
-			if res.RecordBatches = out[at:]; len(out) == at {
+			res.RecordBatches = out[at:]
+			if len(out) == at {
 				res.RecordBatches = []byte{} // some clients fail on null
 			}
 			if cur.partition != nil {

@@ -285,7 +285,8 @@ func (c *conn) memberOf(ctx context.Context, group, name string, instanceID *str
 
 func (c *conn) syncGroup(ctx context.Context, q *kmsg.SyncGroupRequest, r *kmsg.SyncGroupResponse) error {
 	m, err := c.memberOf(ctx, q.Group, q.MemberID, q.InstanceID, q.Generation)
-	if r.MemberAssignment = []byte{}; err == nil {
+	r.MemberAssignment = []byte{}
+	if err == nil {
 		m.locked(func() {
 			if m.share == nil || m.generation != q.Generation {
 				err = kerr.RebalanceInProgress

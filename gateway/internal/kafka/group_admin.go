@@ -80,7 +80,8 @@ func (c *conn) listGroups(ctx context.Context, q *kmsg.ListGroupsRequest, r *kms
 	for after := ""; ; {
 		var page protocol.GroupListReply
 		if err := c.broker.askGroups(ctx, protocol.OpGroupList, protocol.GroupsComplete, "", &protocol.TopicList{After: after}, &page); err != nil {
-			if r.Groups = nil; transient(err) {
+			r.Groups = nil
+			if transient(err) {
 				r.ErrorCode = kerr.CoordinatorNotAvailable.Code
 			} else if !errors.Is(err, protocol.Denied) { // Kafka lists nothing for such a user
 				r.ErrorCode = groupCode(err)
@@ -90,7 +91,8 @@ func (c *conn) listGroups(ctx context.Context, q *kmsg.ListGroupsRequest, r *kms
 		for _, g := range page.Items {
 			state := groupState(g)
 			wanted := len(q.StatesFilter) == 0 || slices.ContainsFunc(q.StatesFilter, func(s string) bool { return strings.EqualFold(s, state) })
-			if after = g.Name; wanted && up.choose(g.Name, 0) == self {
+			after = g.Name
+			if wanted && up.choose(g.Name, 0) == self {
 				r.Groups = append(r.Groups, kmsg.ListGroupsResponseGroup{Group: g.Name, ProtocolType: consumerProtocol, GroupState: state})
 			}
 		}
@@ -107,7 +109,8 @@ func (c *conn) describeGroups(ctx context.Context, q *kmsg.DescribeGroupsRequest
 		if err == nil && len(info.Members)+len(info.Partitions) == 0 { // a group is dead only if every partition says so
 			info, err = c.broker.describeGroup(ctx, name, protocol.GroupsComplete)
 		}
-		switch out.Group, out.ErrorCode = name, groupCode(err); {
+		out.Group, out.ErrorCode = name, groupCode(err)
+		switch {
 		case err != nil:
 		case len(info.Members)+len(info.Partitions) == 0:
 			out.State = "Dead"

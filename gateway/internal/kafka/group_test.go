@@ -221,7 +221,8 @@ func TestGroupKeepsItsPartitionsAndPositionsWhenGatewaysRestart(t *testing.T) {
 		g.flow()
 		before := g.describe()
 		for _, gateway := range g.gateways {
-			if gateway.kill(); len(g.gateways) > 1 {
+			gateway.kill()
+			if len(g.gateways) > 1 {
 				testenv.Sleep(10 * time.Second)
 				g.flow()
 			}

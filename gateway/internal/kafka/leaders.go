@@ -75,7 +75,8 @@ func (b *broker) leader(ctx context.Context, name partitionName, age time.Durati
 		return b.Conn, true
 	}
 	if l.topic != name.topic || time.Since(l.asked) >= age {
-		if l.topic, l.asked = name.topic, time.Now(); b.ask(ctx, protocol.OpRoutes, 0, name.topic, nil, &l.routes) != nil {
+		l.topic, l.asked = name.topic, time.Now()
+		if b.ask(ctx, protocol.OpRoutes, 0, name.topic, nil, &l.routes) != nil {
 			l.routes = clusterinfo.Routes{} // OPEN reports the error
 		}
 	}

@@ -166,7 +166,8 @@ func (m *kafkaMember) run() {
 		var left time.Duration
 		var gone error
 		var retired <-chan struct{}
-		if m.locked(func() { left, gone = m.session-time.Since(m.heard), m.gone }); gone != nil {
+		m.locked(func() { left, gone = m.session-time.Since(m.heard), m.gone })
+		if gone != nil {
 			return
 		}
 		ctx, cancel := context.WithTimeout(life, requestTimeout)
@@ -180,7 +181,8 @@ func (m *kafkaMember) run() {
 			}
 			return err
 		})
-		if cancel(); err != nil && retired != nil {
+		cancel()
+		if err != nil && retired != nil {
 			left = min(left, rejoinPause)
 		}
 		select {
@@ -245,7 +247,8 @@ func (m *kafkaMember) reconcile(ctx context.Context, spare *broker) (err error) 
 	}
 	var sub subscription
 	var joined bool
-	if m.locked(func() { sub, joined, err = m.subscription, m.joined, m.gone }); err != nil {
+	m.locked(func() { sub, joined, err = m.subscription, m.joined, m.gone })
+	if err != nil {
 		return err
 	}
 	if m.broker == nil {
@@ -265,7 +268,8 @@ func (m *kafkaMember) reconcile(ctx context.Context, spare *broker) (err error) 
 	}
 	for err == nil {
 		released := protocol.GroupReleased{Member: uint64(m.key.id)}
-		if m.locked(func() { released.Items = m.release() }); len(released.Items) == 0 {
+		m.locked(func() { released.Items = m.release() })
+		if len(released.Items) == 0 {
 			break
 		}
 		err = m.tell(ctx, protocol.OpGroupReleased, &released)
@@ -336,7 +340,8 @@ func (m *kafkaMember) follow(ctx context.Context, sub subscription, flags uint16
 		switch {
 		case !answered:
 			m.joined, answered = err == nil && m.subscription.equal(sub), true
-			if first <- err; err != nil {
+			first <- err
+			if err != nil {
 				return
 			}
 		case transient(err):

@@ -134,7 +134,8 @@ func TestGroupKnowsAMemberAfterItsGatewayAndItsCoordinatorFail(t *testing.T) {
 			g := begin(t).team("billing", 1)
 			g.publish()
 			m := g.socket().ask(joinRequest(g.name, nil, "orders")).(*kmsg.JoinGroupResponse)
-			if g.gateways[0].kill(); g.cluster == nil {
+			g.gateways[0].kill()
+			if g.cluster == nil {
 				g.broker.Restart(true)
 			} else {
 				coordinator := g.cluster.Leader("", 0)

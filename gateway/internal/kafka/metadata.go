@@ -48,7 +48,8 @@ func (c *conn) metadata(ctx context.Context, q *kmsg.MetadataRequest, r *kmsg.Me
 	}
 	add := func(t topicShape, err error) {
 		out := kmsg.NewMetadataResponseTopic()
-		if out.Topic, out.ErrorCode = &t.Name, metadataErrorCode(err); err == nil {
+		out.Topic, out.ErrorCode = &t.Name, metadataErrorCode(err)
+		if err == nil {
 			out.TopicID = topicUUID(t.ID)
 		}
 		for i := range int32(t.Partitions) {
@@ -85,7 +86,8 @@ func (c *conn) metadata(ctx context.Context, q *kmsg.MetadataRequest, r *kmsg.Me
 	})
 	for id := range ids {
 		unknown := kmsg.NewMetadataResponseTopic()
-		if unknown.TopicID, unknown.ErrorCode = id, kerr.UnknownTopicID.Code; q.Version < 12 {
+		unknown.TopicID, unknown.ErrorCode = id, kerr.UnknownTopicID.Code
+		if q.Version < 12 {
 			unknown.Topic = new("") // it cannot be null yet
 		}
 		r.Topics = append(r.Topics, unknown)

@@ -156,7 +156,8 @@ func (c *conn) produce(ctx context.Context, q *kmsg.ProduceRequest, r *kmsg.Prod
 	}
 	send(ctx, ready)
 	return func() error {
-		if p.complete(ctx, ready); q.Acks == 0 { // closing the connection is the only way to tell
+		p.complete(ctx, ready)
+		if q.Acks == 0 { // closing the connection is the only way to tell
 			return p.refusal
 		}
 		return nil
@@ -171,7 +172,8 @@ func (p *publication) list(q *kmsg.ProduceRequest) (batches []*batch) {
 	} else if q.Acks < -1 || q.Acks > 1 {
 		refusal = refuse(kerr.InvalidRequiredAcks, "acks is %d, and must be -1, 0 or 1", q.Acks)
 	}
-	if p.producer.requests++; p.producer.lines == nil {
+	p.producer.requests++
+	if p.producer.lines == nil {
 		p.producer.lines = map[partitionName]*line{}
 	}
 	for _, t := range q.Topics {
@@ -225,7 +227,8 @@ func (p *publication) convert(ctx context.Context, b *batch) error {
 	}
 	l, number := b.line, new(protocol.Prelude)
 	if l.unnumbered.Load() {
-		if p.x.conn.unanswered.Wait(); l.failed != nil {
+		p.x.conn.unanswered.Wait()
+		if l.failed != nil {
 			return l.failed
 		}
 		l.own = numberOf(newProducerID(), 0)

@@ -271,7 +271,8 @@ func TestProduceKeepsTheOrderOfRequestsInFlightWhenOneIsRefused(t *testing.T) {
 					var requests []byte
 					for i := 5 * round; i < 5*round+5; i++ {
 						b := batchWith(values[i])
-						if s.sent++; idempotent {
+						s.sent++
+						if idempotent {
 							b.numbered(int32(i))
 						}
 						requests = append(requests, encodeRequest(b.request(), s.sent)...)
@@ -619,7 +620,8 @@ func TestProduceResumesAnIdempotentProducerInATopicThatIsCreatedAgain(t *testing
 			requireStoredAt(t, 0, s.produce(batchWith("old").numbered(0)))
 			require.NoError(t, e.native.DeleteTopic(t.Context(), "orders"))
 			require.Equal(t, kerr.UnknownTopicOrPartition.Code, s.produce(batchWith("a").numbered(1)).ErrorCode)
-			if e.createTopic("orders", 1); e.cluster != nil {
+			e.createTopic("orders", 1)
+			if e.cluster != nil {
 				e.cluster.Settle()
 				e.cluster.Transfer("orders", 0, e.cluster.Nodes[2])
 			}
@@ -647,7 +649,8 @@ func TestProduceResumesOnANewConnectionInATopicThatIsCreatedAgain(t *testing.T) 
 			require.NoError(t, e.native.DeleteTopic(t.Context(), "orders"))
 			e.broker.DropConnections()
 			require.True(t, s.closed())
-			if s = e.socket(); missing {
+			s = e.socket()
+			if missing {
 				require.Equal(t, kerr.UnknownTopicOrPartition.Code, s.produce(batchWith("a").numbered(1)).ErrorCode)
 			}
 			e.createTopic("orders", 1)

@@ -84,7 +84,8 @@ func (p *publication) complete(ctx context.Context, batches []*batch) {
 				p.settle(b)
 			}
 		}
-		if batches = again; len(again) > 0 && !p.patience.pause(repeats) {
+		batches = again
+		if len(again) > 0 && !p.patience.pause(repeats) {
 			for _, b := range again {
 				b.giveUp()
 				p.settle(b)
@@ -109,7 +110,8 @@ func (p *publication) disturb(l *line) {
 func (p *publication) resend(ctx context.Context, batches []*batch) {
 	native.InParallel(len(batches), 1, func(i int) {
 		b := batches[i]
-		if b.Run, b.err, b.repeated = nil, nil, true; b.reopen {
+		b.Run, b.err, b.repeated = nil, nil, true
+		if b.reopen {
 			b.own.Close()
 			b.own, b.topicID, b.err = p.broker.openIdentified(ctx, b.name)
 			b.Partition, b.reopen = b.own, b.err != nil
@@ -233,12 +235,16 @@ func (p *publication) settle(b *batch) {
 	l := b.line
 	if b.err == nil {
 		l.progress, l.retry = progress{b.first + b.count, b.from, b.topicID}, nil
-	} else if p.disturb(l); kafkaError(b.err).Retriable {
-		if l.retry == nil && b.numbering == byClient {
-			l.retry, l.retrySequence = b.err, b.first
-		}
-		if l.failed = b.err; b.doubtful || b.duplicate { // other codes say that it was not stored
-			b.err = refuse(kerr.RequestTimedOut, "the batch may have been stored: %v", b.err)
+	} else {
+		p.disturb(l)
+		if kafkaError(b.err).Retriable {
+			if l.retry == nil && b.numbering == byClient {
+				l.retry, l.retrySequence = b.err, b.first
+			}
+			l.failed = b.err
+			if b.doubtful || b.duplicate { // other codes say that it was not stored
+				b.err = refuse(kerr.RequestTimedOut, "the batch may have been stored: %v", b.err)
+			}
 		}
 	}
 	if b.err != nil && !kafkaError(b.err).Retriable {

@@ -165,7 +165,8 @@ func (c *conn) checkPlain(ctx context.Context, message string) (reply access.Aut
 		}
 		return payload, err
 	}, as)
-	if reply.Data = ""; err == nil {
+	reply.Data = ""
+	if err == nil {
 		c.broker.route(as)
 	}
 	return reply, err

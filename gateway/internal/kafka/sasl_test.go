@@ -276,7 +276,8 @@ func denyReader(t *testing.T, transfer bool) {
 		p.FetchOffset = s.fetch(q).next
 		require.NotZero(t, p.FetchOffset)
 		synctest.Wait()
-		if n := uint32(p.Partition); transfer {
+		n := uint32(p.Partition)
+		if transfer {
 			e.cluster.Transfer("orders", n, e.cluster.Others(e.cluster.Leader("orders", n))[0])
 			testenv.Sleep(time.Second)
 		}

@@ -57,7 +57,8 @@ func (c *conn) createTopics(ctx context.Context, q *kmsg.CreateTopicsRequest, r 
 		default:
 			err = c.broker.ask(ctx, protocol.OpTopicCreate, 0, t.Topic, &settings, &info)
 		}
-		if out.ErrorCode, out.ErrorMessage = adminError(err); err == nil {
+		out.ErrorCode, out.ErrorMessage = adminError(err)
+		if err == nil {
 			out.NumPartitions, out.ReplicationFactor = int32(settingOf(info.Settings, protocol.SettingPartitions)), int16(c.replicas(info.Settings))
 			if !q.ValidateOnly {
 				out.TopicID = topicUUID(info.ID)

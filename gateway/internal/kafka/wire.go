@@ -70,11 +70,13 @@ func (c *conn) receive(x *exchange) (api, error) {
 	if id := b.Span(max(int(b.Int16()), 0)); string(id) != c.clientID {
 		c.clientID = string(id)
 	}
-	if x.q = kmsg.RequestForKey(key); tooNew {
+	x.q = kmsg.RequestForKey(key)
+	if tooNew {
 		x.r = &kmsg.ApiVersionsResponse{ErrorCode: kerr.UnsupportedVersion.Code}
 		return a, nil
 	}
-	if x.q.SetVersion(version); x.q.IsFlexible() {
+	x.q.SetVersion(version)
+	if x.q.IsFlexible() {
 		kmsg.SkipTags(&b)
 	}
 	x.r = x.q.ResponseKind()
@@ -109,7 +111,8 @@ func (x *exchange) read(size int) ([]byte, error) {
 		if _, err := io.ReadFull(c.in, missing); err != nil {
 			return nil, err
 		}
-		if have.bytes = have.bytes[:room]; room == size {
+		have.bytes = have.bytes[:room]
+		if room == size {
 			return have.bytes, nil
 		}
 	}

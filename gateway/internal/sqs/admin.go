@@ -321,7 +321,8 @@ func (x *exchange) consumerGroup(topic string) (string, error) {
 			if err := x.ask(protocol.OpGroupDescribe, protocol.GroupsComplete, g.Name, &protocol.GroupDescribe{Member: math.MaxUint64, Topic: topic, Limit: 1}, &info); err != nil {
 				return "", err
 			}
-			if ask.After = g.Name; len(info.Partitions) > 0 && info.Partitions[0].Topic == topic {
+			ask.After = g.Name
+			if len(info.Partitions) > 0 && info.Partitions[0].Topic == topic {
 				return fmt.Sprintf("the consumer group %q", g.Name), nil
 			}
 		}
@@ -399,7 +400,8 @@ func (x *exchange) list(in pageInput, prefix string, match func(name string) (bo
 			return out, err
 		}
 		for _, topic := range page.Items {
-			if ask.After = topic.Name; !strings.HasPrefix(topic.Name, prefix) || protocol.ValidClientTopic(topic.Name) != nil {
+			ask.After = topic.Name
+			if !strings.HasPrefix(topic.Name, prefix) || protocol.ValidClientTopic(topic.Name) != nil {
 				continue
 			}
 			matches := false

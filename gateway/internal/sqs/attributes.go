@@ -260,7 +260,8 @@ func getQueueAttributes(x *exchange, in *getAttributesInput) (out attributesResu
 	wanted := func(name string) bool {
 		return slices.Contains(in.AttributeNames, name) || slices.Contains(in.AttributeNames, "All")
 	}
-	if maps.DeleteFunc(all, func(name, _ string) bool { return !wanted(name) }); wanted(delayed) {
+	maps.DeleteFunc(all, func(name, _ string) bool { return !wanted(name) })
+	if wanted(delayed) {
 		waiting, err := x.countDelayed(name, partitions)
 		if err != nil {
 			return out, err

@@ -135,7 +135,8 @@ func (x *exchange) read() (err error) {
 	if r.Method != http.MethodPost && (r.Method != http.MethodGet || authorization == "") { // any page can cause a plain GET
 		return invalidAction.errorf("This is an SQS endpoint. Send a POST request, or a signed GET request.")
 	}
-	if x.signature = parseSignature(authorization); x.options.Keys != nil {
+	x.signature = parseSignature(authorization)
+	if x.options.Keys != nil {
 		if x.key, err = x.signature.admit(r, x.options.Keys, time.Now()); err != nil {
 			return err
 		}
@@ -191,7 +192,8 @@ func (x *exchange) respond(result any, err error) {
 	}
 	if err != nil {
 		e := errorOf(err)
-		if status = e.status; !e.senderFault() {
+		status = e.status
+		if !e.senderFault() {
 			x.options.Log.Debug("SQS request failed", "action", x.action, "error", err)
 		}
 		body.Reset()

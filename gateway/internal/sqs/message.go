@@ -173,7 +173,8 @@ func encodeHeaders(deduplicationID, id, trace string, attributes named[attribute
 	types := map[string]string{}
 	for _, name := range slices.Sorted(maps.Keys(attributes)) {
 		a := attributes[name]
-		if add(name, a.bytes()); a.DataType != "String" {
+		add(name, a.bytes())
+		if a.DataType != "String" {
 			types[name] = a.DataType
 		}
 	}

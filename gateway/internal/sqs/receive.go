@@ -140,7 +140,8 @@ func receiveMessage(x *exchange, in *receiveInput) (out receiveResult, err error
 	}
 	until, system := time.Now().Add(time.Duration(wait)*time.Second), slices.Concat(in.AttributeNames, in.MessageSystemAttributeNames)
 	for granted := false; ; {
-		if request.Wait = max(0, time.Until(until)); granted { // the granted memory must not stay reserved during a wait
+		request.Wait = max(0, time.Until(until))
+		if granted { // the granted memory must not stay reserved during a wait
 			request.Wait = 0
 		}
 		out.Messages, _, err = lease.Receive(x.r.Context(), &x.receiver, x.session, request, &receiveResponse{exchange: x, in: in, queue: q, system: system})

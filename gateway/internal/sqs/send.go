@@ -89,7 +89,8 @@ func sendMessageBatch(x *exchange, in *sendBatchInput) (out sendBatchResult, err
 	}
 	out, errs := sendBatchResult{[]sentEntry{}, []failedEntry{}}, make([]error, len(sent))
 	for i, m := range sent {
-		if errs[i] = m.err; m.err != nil {
+		errs[i] = m.err
+		if m.err != nil {
 			out.Failed = append(out.Failed, failure(in.Entries[i].entryID, m.err))
 		} else {
 			out.Successful = append(out.Successful, sentEntry{in.Entries[i].entryID, m.result})
@@ -148,12 +149,14 @@ func (e *sendEntry) prepare(q *queue, now time.Time) (m outgoing) {
 	if m.err = cmp.Or(err, e.check(q)); m.err != nil {
 		return m
 	}
-	if m.value = []byte(e.MessageBody); e.GroupID != "" {
+	m.value = []byte(e.MessageBody)
+	if e.GroupID != "" {
 		m.key = []byte(e.GroupID)
 	}
 	id := e.DeduplicationID
 	if q.fifo() {
-		if delay = q.number(delaySeconds); id == "" {
+		delay = q.number(delaySeconds)
+		if id == "" {
 			sum := sha256.Sum256(m.value)
 			id = hex.EncodeToString(sum[:])
 		}
@@ -188,7 +191,8 @@ func (x *exchange) send(in queueInput, entries []sendEntry) ([]outgoing, error) 
 	all, now, keyless := make([]outgoing, len(entries)), time.Now(), q.topic.NextPartition()
 	for i := range entries {
 		m, partition := &all[i], keyless
-		if *m = entries[i].prepare(q, now); m.err != nil {
+		*m = entries[i].prepare(q, now)
+		if m.err != nil {
 			continue
 		}
 		if size := len(m.key) + len(m.headers) + len(m.value); size > int(q.topic.MaxMessage) { // it would fail its whole run

@@ -114,7 +114,8 @@ func (s *Server) maintain() {
 			}
 			switch changed, err := s.options.Keys.reload(); {
 			case err == nil:
-				if reported = ""; changed {
+				reported = ""
+				if changed {
 					s.options.Log.Info("the SQS access keys have changed")
 				}
 			case err.Error() != reported:

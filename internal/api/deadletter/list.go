@@ -101,7 +101,8 @@ func EachFrom(ctx context.Context, cl *client.Client, topic string, partition ui
 		for _, item := range page.Items {
 			offsets = append(offsets, item.Offset)
 		}
-		if ask.From = page.Next; len(offsets) >= batch {
+		ask.From = page.Next
+		if len(offsets) >= batch {
 			batch = min(2*batch, 10*protocol.MaxPeekItems)
 			if err := read(); err != nil {
 				return err

@@ -80,7 +80,8 @@ func (a *api) request(ctx context.Context, line, body string) *http.Request {
 	r, err := http.NewRequestWithContext(ctx, method, "http://"+a.server.Addr()+path, strings.NewReader(body))
 	require.NoError(a.t, err)
 	for i := 0; i < len(a.header); i += 2 {
-		if r.Header.Set(a.header[i], a.header[i+1]); a.header[i] == "Host" {
+		r.Header.Set(a.header[i], a.header[i+1])
+		if a.header[i] == "Host" {
 			r.Host = a.header[i+1]
 		}
 	}

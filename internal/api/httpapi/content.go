@@ -15,7 +15,8 @@ type withContent[T any] struct {
 // appendTo joins the two parts.
 func (w *withContent[T]) appendTo(out *messageLines) error {
 	fields, err := json.Marshal(w.fields)
-	if out.text = append(out.text, fields...); err == nil && w.content.size() > 0 {
+	out.text = append(out.text, fields...)
+	if err == nil && w.content.size() > 0 {
 		out.text[len(out.text)-1] = ','
 		out.join(&w.content)
 		out.text = append(out.text, '}')

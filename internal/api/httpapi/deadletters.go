@@ -134,7 +134,8 @@ func listDeadLetters(a admin, in *listLettersInput) (deadLetterList, error) {
 		if examined == a.maxLetters || scanned >= maxScanBytes || selected && (len(out.Letters) == int(in.Limit) || a.share.ReplyFull(size)) {
 			return errPageFull
 		}
-		if last, examined, scanned = d.Address, examined+1, scanned+len(d.Record.Key)+len(d.Record.Value); !selected {
+		last, examined, scanned = d.Address, examined+1, scanned+len(d.Record.Key)+len(d.Record.Value)
+		if !selected {
 			return nil
 		}
 		content, err := a.holdContent(&d.Record)
@@ -195,7 +196,8 @@ func listReasons(a admin, in *reasonsInput) (reasonList, error) {
 		}
 		r := &out.Reasons[i]
 		if in.By == "pattern" {
-			if r.Filter = why; r.Error != d.Error {
+			r.Filter = why
+			if r.Error != d.Error {
 				r.Error = strings.TrimPrefix(why, d.Reason+": ")
 			}
 		}
@@ -317,7 +319,8 @@ func (a admin) moveLetters(in *dropInput, move func(topic string, filter func(*c
 	if err == nil {
 		return out, nil
 	}
-	if out.Error = err.Error(); out.Moved > 0 {
+	out.Error = err.Error()
+	if out.Moved > 0 {
 		return out, nil
 	}
 	p := problemOf(err)

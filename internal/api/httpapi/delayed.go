@@ -57,7 +57,8 @@ func listDelayed(a admin, in *listDelayedInput) (out delayedList, err error) {
 		out.NextDue = instant(stats.Next.UnixNano())
 	}
 	for i, count := range stats.Bars {
-		if out.Histogram[i].Count = count; i < len(protocol.ScheduleSpans) {
+		out.Histogram[i].Count = count
+		if i < len(protocol.ScheduleSpans) {
 			out.Histogram[i].Within = new(protocol.ScheduleSpans[i].Seconds())
 		}
 	}
@@ -137,7 +138,8 @@ func peekDelayed(a admin, in *peekDelayedInput) (dueMessageList, error) {
 			break
 		}
 		m := withContent[dueMessage]{fields: dueMessage{d.Partition, d.Index, instant(d.Due), d.Records, d.Size, laneText(d.Lane), d.Truncated}}
-		if r := d.Record(); d.Records > 0 && a.mayRead(in.Topic) {
+		r := d.Record()
+		if d.Records > 0 && a.mayRead(in.Topic) {
 			if m.content, err = a.holdContent(&r); err != nil {
 				return out, err
 			}

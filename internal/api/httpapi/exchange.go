@@ -60,7 +60,8 @@ func (x *exchange) send(status int, contentType []string, body []byte) (written 
 
 func (x *exchange) sendText(status int, contentType []string, body *messageLines) (written bool) {
 	h := x.w.Header()
-	if h["Content-Type"] = contentType; x.r.Method != http.MethodPost { // responses to POST are not cached anyway
+	h["Content-Type"] = contentType
+	if x.r.Method != http.MethodPost { // responses to POST are not cached anyway
 		h["Cache-Control"] = noStore
 	}
 	if body.size() > 1024 { // net/http sets the length of short bodies

@@ -180,7 +180,8 @@ func seekGroup(a admin, in *seekInput) (seekResult, error) {
 	}
 	to := make([]protocol.OffsetsItem, len(partitions))
 	for i, n := range partitions {
-		if to[i].Partition = n; in.To != nil {
+		to[i].Partition = n
+		if in.To != nil {
 			to[i].Position = in.To.at(a.now())
 		} else {
 			to[i].Position = protocol.At(in.Offsets[i])

@@ -107,13 +107,15 @@ func (all *credentials) put(s secret, c *credential) {
 	hash := all.hash(s)
 	all.mu.Lock()
 	defer all.mu.Unlock()
-	if all.byHash[hash] = c; !c.login || c.shared != nil {
+	all.byHash[hash] = c
+	if !c.login || c.shared != nil {
 		return
 	}
 	logins, oldest := 0, hash
 	for h, other := range all.byHash {
 		if other.login && other.shared == nil && other.identity.User == c.identity.User {
-			if logins++; h != hash && !other.expires.After(all.byHash[oldest].expires) {
+			logins++
+			if h != hash && !other.expires.After(all.byHash[oldest].expires) {
 				oldest = h
 			}
 		}
@@ -186,7 +188,8 @@ func (x *exchange) authenticate() (err error) {
 	case header != "":
 		return unauthenticated("the Authorization header is neither Bearer with a token nor valid Basic")
 	case hasCookie:
-		if x.credential = loggedIn; loggedIn == nil {
+		x.credential = loggedIn
+		if loggedIn == nil {
 			return cmp.Or(unchecked, errLoginEnded)
 		}
 	case x.r.TLS != nil && len(x.r.TLS.VerifiedChains) > 0:
@@ -194,7 +197,8 @@ func (x *exchange) authenticate() (err error) {
 	default:
 		return unauthenticated("this broker requires authentication")
 	}
-	if p.failed = p.failed || err != nil; err == nil {
+	p.failed = p.failed || err != nil
+	if err == nil {
 		p.authorization, p.forwarded, p.credential = header, x.forwardedFor(), x.credential
 	}
 	return err

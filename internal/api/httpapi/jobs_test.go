@@ -43,7 +43,8 @@ func (a *api) receiveAll(n int, verb string, fields ...string) {
 		r := a.ok(fmt.Sprintf("POST%s/receive?max=%d&wait=1m", q, n))
 		got := len(strings.Fields(r.get("messages.*.offset")))
 		require.NotZero(a.t, got)
-		if n -= got; verb != "" {
+		n -= got
+		if verb != "" {
 			a.ok("POST"+q+"/"+verb, r.receipts(fields...))
 		}
 	}
@@ -58,7 +59,8 @@ func TestJobActionsHoldAcrossNodesAndFailovers(t *testing.T) {
 			}
 		}
 		for _, verb := range []string{"ack", "", "nack", "nack", "nack"} { // offsets 0 to 4
-			if add(); verb == "nack" {
+			add()
+			if verb == "nack" {
 				on[1].receiveAll(6, verb, `"reason":"timeout"`)
 			} else {
 				on[1].receiveAll(6, verb)

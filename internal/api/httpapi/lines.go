@@ -52,7 +52,8 @@ func (l *messageLines) appendRecord(record *protocol.Record, encode func([]byte,
 	}
 	v := largeValue{value: bytes.Clone(record.Value), utf8: utf8.Valid(record.Value)}
 	short, placeholder := *record, ""
-	if short.Value = []byte{}; !v.utf8 {
+	short.Value = []byte{}
+	if !v.utf8 {
 		short.Value, placeholder = []byte{0xFF}, "/w=="
 	}
 	start := len(l.text)
@@ -93,7 +94,8 @@ func (v *largeValue) pieces(yield func([]byte) bool) {
 			buffer = base64.StdEncoding.AppendEncode(buffer[:0], rest[:n])
 			piece = buffer
 		}
-		if rest = rest[n:]; !yield(piece) {
+		rest = rest[n:]
+		if !yield(piece) {
 			return
 		}
 	}

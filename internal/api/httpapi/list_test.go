@@ -29,7 +29,8 @@ func TestAPageCostsTheSameInALongerList(t *testing.T) {
 				numbered := func(text string, n int) string { return strings.Replace(text, "%03d", fmt.Sprintf("%03d", n), 1) }
 				var costs []uint64
 				for n := range 100 {
-					if a.ok(numbered(c.create, n), numbered(c.body, n)); n == 9 || n == 99 {
+					a.ok(numbered(c.create, n), numbered(c.body, n))
+					if n == 9 || n == 99 {
 						page := numbered(c.page, n-3)
 						costs = append(costs, uint64(testing.AllocsPerRun(3, func() { a.ok(page) })))
 					}

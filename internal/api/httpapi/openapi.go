@@ -185,7 +185,8 @@ func (g *generator) operation(rt *route) *operation {
 		in := &rt.inputs[i]
 		if name := cmp.Or(in.path, in.query); name != "" {
 			p := parameter{Name: name, In: "query", Required: in.path != "" || in.required && in.json == "", Schema: g.input(in)}
-			if p.Description, p.Schema.Description = p.Schema.Description, ""; in.path != "" {
+			p.Description, p.Schema.Description = p.Schema.Description, ""
+			if in.path != "" {
 				p.In = "path"
 			}
 			if in.Type == reflect.TypeFor[position]() || in.Type == reflect.TypeFor[*position]() {

@@ -58,7 +58,8 @@ func withRoom[In, Out any](serve func(*exchange, *In) (Out, error)) func(*exchan
 
 // transmit writes size bytes of a response and flushes them. Meanwhile a stalled client can be disconnected.
 func (x *exchange) transmit(size int, write func(io.Writer) error) error {
-	if x.share.AllowWrite(size); x.stopping.Err() != nil && x.wantsEvents() {
+	x.share.AllowWrite(size)
+	if x.stopping.Err() != nil && x.wantsEvents() {
 		x.hurry()
 	}
 	return x.share.Transmit(write)

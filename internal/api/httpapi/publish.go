@@ -398,7 +398,8 @@ func (p *publication) storeIn(ctx context.Context, x *exchange, s *session, fact
 		sh, conflict := &shares[i], error(nil)
 		for _, f := range sh.runs {
 			r, err := s.Produce(ctx, p.topic, sh.partition, p.level, f.frames)
-			if sh.err = err; err != nil {
+			sh.err = err
+			if err != nil {
 				sh.fail(f.messages, messages, results)
 				return err
 			}
@@ -421,7 +422,8 @@ func (p *publication) storeIn(ctx context.Context, x *exchange, s *session, fact
 	})
 	out, level := published{Results: results}, protocol.LevelQuorum
 	for i := range shares {
-		if out.Count += shares[i].stored - shares[i].conflicts; shares[i].stored > 0 {
+		out.Count += shares[i].stored - shares[i].conflicts
+		if shares[i].stored > 0 {
 			level = min(level, shares[i].level)
 		}
 	}
@@ -455,7 +457,8 @@ func (sh *share) fail(n int, messages []outgoing, results []result) {
 		from, n, skipped.Detail = int(r.From), int(r.To), "another message of the same partition violates the schema"
 	}
 	for i, index := range sh.indexes[sh.stored:] {
-		if results[index] = refused; i < from || i >= n {
+		results[index] = refused
+		if i < from || i >= n {
 			results[index] = skipped
 		}
 		results[index].Partition, results[index].Line = &sh.partition, messages[index].line

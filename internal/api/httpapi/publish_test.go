@@ -230,7 +230,8 @@ func TestFailuresAfterValidationAreReportedPerLine(t *testing.T) {
 		stored := strings.Fields(a.ok("GET /v1/topics/t/messages").get("*.value"))
 		r.has("count", fmt.Sprint(len(stored))).has("failed", fmt.Sprint(40-len(stored)))
 		for i := range lines {
-			if at := fmt.Sprint("results.", i); slices.Contains(stored, fmt.Sprint(i)) {
+			at := fmt.Sprint("results.", i)
+			if slices.Contains(stored, fmt.Sprint(i)) {
 				r.has(at+".ok", "true")
 			} else {
 				r.has(at+".code", "NO_SPACE").has(at+".line", fmt.Sprint(i+1))

@@ -250,7 +250,8 @@ func (r *reader) scan(limit int) error {
 		if !dropped {
 			return err
 		}
-		if r.more = true; r.count > 0 || r.out.size() > 0 {
+		r.more = true
+		if r.count > 0 || r.out.size() > 0 {
 			return nil
 		}
 		if err := r.share.AwaitRoom(r.r.Context(), need); err != nil {
@@ -364,7 +365,8 @@ func (r *reader) take(in *httplimit.Intake, d *native.Delivery) error {
 				r.appendMessage(p, prelude.EffectiveLane(), record)
 			}
 		}
-		if _, end := f.Span(); complete && records.Err() == nil {
+		_, end := f.Span()
+		if complete && records.Err() == nil {
 			p.next.Value = max(p.next.Value, min(end, p.end))
 		}
 		return complete, records.Err()
@@ -392,7 +394,8 @@ func (r *reader) appendMessage(p *readPart, lane protocol.Lane, record *protocol
 		out.text = append(out.text, '\n')
 	}
 	r.count++
-	if p.quota--; out.memory()-r.counted >= accountStep {
+	p.quota--
+	if out.memory()-r.counted >= accountStep {
 		r.account()
 	}
 }
@@ -439,7 +442,8 @@ func (r *reader) followOnce(timer <-chan time.Time, limit int, step func(expired
 		for i := range arrived {
 			d := &arrived[i]
 			p, size := &r.parts[d.Sub.Slot], len(d.Frames)
-			if p.quota = limit - r.count; r.more {
+			p.quota = limit - r.count
+			if r.more {
 				break
 			}
 			if err := r.take(in, d); err != nil {

@@ -71,7 +71,8 @@ func newRoute[In, Out any](pattern, id string, need need, summary string, serve 
 		if rt.method == http.MethodGet {
 			in.json = ""
 		}
-		if rt.inputs = append(rt.inputs, in); in.json != "" {
+		rt.inputs = append(rt.inputs, in)
+		if in.json != "" {
 			rt.fields = append(rt.fields, in.json)
 		}
 	}
@@ -347,7 +348,8 @@ const maxText = 8 << 10
 
 // checkLength applies maxText to every text that is not tagged long.
 func (in *input) checkLength(field reflect.Value) error {
-	if field = reflect.Indirect(field); in.Tag.Get("long") != "" {
+	field = reflect.Indirect(field)
+	if in.Tag.Get("long") != "" {
 		return nil
 	}
 	if field.Kind() == reflect.String && field.Len() > maxText {

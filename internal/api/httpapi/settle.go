@@ -100,7 +100,8 @@ func (in *settleInput) apply(x *exchange, s *session, how protocol.SettleItem) (
 	errs := lease.Settle(ctx, s, in.name(), receipts, how)
 	out := settled{Results: make([]result, len(errs))}
 	for i, err := range errs {
-		if out.Results[i].OK = err == nil; err != nil {
+		out.Results[i].OK = err == nil
+		if err != nil {
 			out.Results[i], out.Failed = failure(problemOf(err)), out.Failed+1
 		}
 		out.Results[i].Partition, out.Results[i].Offset = &receipts[i].Partition, &receipts[i].Offset

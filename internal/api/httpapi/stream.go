@@ -150,7 +150,8 @@ func (r *reader) identify(cursor string) (offsets string, err error) {
 	if r.topic, err = r.topicID(); err != nil {
 		return "", err
 	}
-	switch r.marked = marked; {
+	r.marked = marked
+	switch {
 	case !marked || was == r.topic:
 		return offsets, nil
 	case !r.events:
@@ -233,7 +234,8 @@ func (r *reader) streamStep(expired bool) (done bool, err error) {
 
 // flush writes the collected events and the cursor, or a comment as a heartbeat.
 func (r *reader) flush() error {
-	if r.appendPosition(); r.out.size() == 0 {
+	r.appendPosition()
+	if r.out.size() == 0 {
 		r.out.text = append(r.out.text, ":\n\n"...)
 	}
 	err := r.transmit(r.out.size(), r.out.writeTo)

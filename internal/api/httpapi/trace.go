@@ -102,7 +102,8 @@ func trace(a admin, in *traceInput) (traceEvents, error) {
 			if e.Offset == protocol.NoStop {
 				event.Ticket = e.Lease
 			}
-			if out.Events = append(out.Events, event); m.Kind < protocol.TraceKey {
+			out.Events = append(out.Events, event)
+			if m.Kind < protocol.TraceKey {
 				life = append(life, e)
 			}
 		}

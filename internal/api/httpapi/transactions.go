@@ -178,7 +178,8 @@ func sendTransaction(ctx context.Context, s *session, source string, r txn.Reque
 		} else if m.key != nil {
 			to.Partition = protocol.PartitionOf(m.key, facts.Partitions)
 		}
-		if targets[i] = to; source == "" {
+		targets[i] = to
+		if source == "" {
 			source, r.Partition = to.Topic, to.Partition
 		}
 		if err := shares.Add(to, m.prelude, m.key, m.value, m.headers); err != nil {

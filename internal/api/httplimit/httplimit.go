@@ -124,7 +124,8 @@ func (x *Share) ReplyFull(size int) bool {
 
 // Reserve is charge that refuses the request if the budget is exhausted.
 func (x *Share) Reserve(n int) error {
-	if x.charge(n); !x.withinAllowance(n) && x.overBudget() {
+	x.charge(n)
+	if !x.withinAllowance(n) && x.overBudget() {
 		return &protocol.Error{Code: protocol.Throttled, Detail: "bytes of HTTP bodies in memory", Actual: uint64(x.inflight.Load()),
 			Limit: uint64(x.Limit), Setting: x.Setting}
 	}

@@ -172,7 +172,8 @@ func (x *Share) Hold(n int) (more bool) {
 	x.outgoing.mu.Lock()
 	defer x.outgoing.mu.Unlock()
 	x.holding.active = true
-	if x.adjust(int64(n)); n < 0 {
+	x.adjust(int64(n))
+	if n < 0 {
 		x.grant()
 	}
 	return x.fits(1)
@@ -296,7 +297,8 @@ func (x *Share) Transmit(write func(io.Writer) error) error {
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if delete(o.writing, x); h.ended {
+	delete(o.writing, x)
+	if h.ended {
 		return os.ErrDeadlineExceeded
 	}
 	return err

@@ -34,7 +34,8 @@ func (d *Delayed) Position() DuePosition { return DuePosition{d.Due, d.Partition
 
 // Record returns the first message, which is incomplete if the batch is Truncated.
 func (d *Delayed) Record() (r protocol.Record) {
-	if r.Headers = protocol.Headers(d.Headers); d.HasKey {
+	r.Headers = protocol.Headers(d.Headers)
+	if d.HasKey {
 		r.Key = []byte(d.Key)
 	}
 	if d.HasValue {

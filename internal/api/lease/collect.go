@@ -86,7 +86,8 @@ func (c *collector) collect(ctx context.Context, timer <-chan time.Time) error {
 		if err = cmp.Or(err, c.failed); err != nil || len(c.taken) > 0 {
 			return err
 		}
-		if c.waited = true; contended {
+		c.waited = true
+		if contended {
 			select {
 			case <-timer:
 				return nil
@@ -110,12 +111,14 @@ func (c *collector) watch(ctx context.Context, timer <-chan time.Time) ([]native
 	for c.grown == nil {
 		interval, cancel := context.WithTimeout(ctx, growthInterval)
 		arrived, err := c.inbox.Wait(interval, timer, c.Stop)
-		if cancel(); err == nil || ctx.Err() != nil {
+		cancel()
+		if err == nil || ctx.Err() != nil {
 			return arrived, err
 		}
 		interval, cancel = context.WithTimeout(ctx, growthInterval)
 		facts, err := c.session.Recent(interval, c.Queue.Topic, false) // the subscriptions report what is wrong with the topic
-		if cancel(); err == nil && int(facts.Partitions) > len(c.parts) {
+		cancel()
+		if err == nil && int(facts.Partitions) > len(c.parts) {
 			return nil, native.ErrGrown
 		}
 	}
@@ -185,7 +188,8 @@ func (c *collector) fill(ctx context.Context) (contended bool, err error) {
 func (c *collector) lease(ctx context.Context, p *part, lane protocol.Lane, alone bool) (contended bool, err error) {
 	n, flags, before := c.missing(), uint32(0), len(c.taken)
 	if len(c.parts) > 1 {
-		if flags = lanes.Only(lane); !alone && !c.strict {
+		flags = lanes.Only(lane)
+		if !alone && !c.strict {
 			n = min(n, lanes.Share(lane, c.Max))
 		}
 	}
@@ -201,7 +205,8 @@ func (c *collector) lease(ctx context.Context, p *part, lane protocol.Lane, alon
 	}
 	if p.met&protocol.PoolSuspect != 0 {
 		if wait := c.turns.claimSuspect(time.Now()); wait > 0 {
-			if time.Sleep(wait); c.turns.claimSuspect(time.Now()) > 0 {
+			time.Sleep(wait)
+			if c.turns.claimSuspect(time.Now()) > 0 {
 				return true, nil
 			}
 		}
@@ -279,7 +284,8 @@ func ofOnePartition(err error) bool {
 // ask requests n messages. Afterwards the partition reports when it has new ones.
 func (c *collector) ask(p *part, n int, flags uint32) {
 	c.setAsking(p, true)
-	if p.met, flags = 0, flags|protocol.CreditWatch; p.standing {
+	p.met, flags = 0, flags|protocol.CreditWatch
+	if p.standing {
 		p.credit, flags = p.credit+n, 0
 	} else {
 		p.credit = n
@@ -387,7 +393,8 @@ func (c *collector) reclaim(ctx context.Context, p *part) {
 	m := protocol.PoolSubscribe{Lease: p.arrived.Lease, Offset: p.arrived.Offset}
 	m.Consumer, m.Holder = c.consumer, c.Holder
 	sub, _, err := join(ctx, c.session, c.Queue, p.number, native.NewInbox(), protocol.OpPoolSubscribe, m)
-	if native.UnsubscribeAll([]*native.Subscription{sub}); err != nil {
+	native.UnsubscribeAll([]*native.Subscription{sub})
+	if err != nil {
 		c.all.Log.Debug("leases that no worker holds may last until their deadline", "error", err)
 	}
 }

@@ -190,7 +190,8 @@ func (c *collector) unsubscribe(request context.Context) {
 	if wait := native.UnsubscribeAll(subs); wait(ctx) != nil && len(c.taken) > 0 && ctx.Err() != nil {
 		c.unfinished = wait
 	}
-	if c.take(c.inbox.Take()); c.turns != nil {
+	c.take(c.inbox.Take())
+	if c.turns != nil {
 		c.turns.end(c.parts)
 	}
 	c.closed = true

@@ -186,7 +186,8 @@ func originOf(sub *native.Subscription, reply protocol.QueueSubscribeReply) Orig
 func join(ctx context.Context, s *native.Session, q Queue, partition uint32, in *native.Inbox, op protocol.Opcode, m protocol.PoolSubscribe) (sub *native.Subscription, reply protocol.QueueSubscribeReply, err error) {
 	m.Flags, m.Spec.Name = m.Flags|protocol.QueueNoCreate|protocol.QueueDetached, q.Name
 	build := func(id uint32) native.Message {
-		if m.Subscription = id; op == protocol.OpPoolSubscribe {
+		m.Subscription = id
+		if op == protocol.OpPoolSubscribe {
 			return &m
 		}
 		return &m.QueueSubscribe

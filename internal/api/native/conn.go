@@ -34,7 +34,8 @@ func (c *Conn) OnRetire(f func()) {
 	l := c.link
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.onRetire = f; l.retired {
+	l.onRetire = f
+	if l.retired {
 		f()
 	}
 }

@@ -33,7 +33,8 @@ func (l *sharedLink) openOwn(ctx context.Context, name partitionName, flags uint
 	p := &Partition{at: time.Now(), handle: h}
 	l.mu.Lock()
 	l.request(l.nextSequence(), protocol.OpOpen, 0, 0, name.topic, &protocol.Open{Partition: name.partition, Flags: flags}, func(payload []byte, err error) {
-		if h.err = err; err == nil {
+		h.err = err
+		if err == nil {
 			h.err = p.Decode(payload)
 		}
 		if h.err == nil {
@@ -135,7 +136,8 @@ func (l *sharedLink) sendRuns(ctx context.Context, runs []*Outgoing) {
 			continue
 		}
 		h.users++
-		if o.Run = (&Run{handle: h, sequence: l.nextSequence(), size: len(o.Bytes), done: make(chan struct{}), err: unsent}); unsent != nil {
+		o.Run = (&Run{handle: h, sequence: l.nextSequence(), size: len(o.Bytes), done: make(chan struct{}), err: unsent})
+		if unsent != nil {
 			close(o.Run.done)
 			continue
 		}

@@ -118,7 +118,8 @@ func newLink(ctx context.Context, conn net.Conn, client string, readBuffer int) 
 	if err == nil {
 		err = l.hello.Decode(payload)
 	}
-	if l.member = l.hello.Features&protocol.FeatureRoutes != 0; err != nil {
+	l.member = l.hello.Features&protocol.FeatureRoutes != 0
+	if err != nil {
 		l.close()
 		return nil, err
 	}
@@ -390,7 +391,8 @@ func (l *sharedLink) led(ctx context.Context, topic string) (clusterinfo.Led, er
 // probeAny probes the partitions in led, or all if that is empty, until one has not failed.
 func (l *sharedLink) probeAny(ctx context.Context, topic string, m protocol.Open, led clusterinfo.Led) (openReply, error) {
 	for i, failed := 0, error(nil); ; i++ {
-		if m.Partition = uint32(i); len(led) > 0 {
+		m.Partition = uint32(i)
+		if len(led) > 0 {
 			m.Partition = led[i]
 		}
 		reply, err := l.probe(ctx, topic, m)
@@ -442,7 +444,8 @@ func (h *handle) answerOpen(payload []byte, err error) {
 	if err == nil {
 		err = reply.Decode(payload)
 	}
-	if h.id, h.err = reply.Handle, err; err == nil {
+	h.id, h.err = reply.Handle, err
+	if err == nil {
 		h.link.byID[h.id] = h
 	} else {
 		delete(h.link.handles, h.name)
@@ -510,7 +513,8 @@ func (h *handle) acknowledge(ack *protocol.Header, payload []byte) {
 	}
 	r := h.runs[i]
 	part := ackPart{ack.Offset(), int(ack.RecordCount()), ack.AckFlags()}
-	if r.err = cmp.Or(r.err, err); part.flags&protocol.AckMore != 0 {
+	r.err = cmp.Or(r.err, err)
+	if part.flags&protocol.AckMore != 0 {
 		r.earlier = append(r.earlier, part)
 		return
 	}

@@ -170,7 +170,8 @@ func (d *Delivery) trim() {
 		if size > uint64(len(rest)) || f.Header().PayloadSize() < opcodeEnd {
 			return
 		}
-		if rest = rest[size:]; f.Opcode() == 0 {
+		rest = rest[size:]
+		if f.Opcode() == 0 {
 			end = len(d.Frames) - len(rest)
 		}
 	}
@@ -228,7 +229,8 @@ func (s *Subscription) start(ctx context.Context, op protocol.Opcode, build func
 	s.id = uint32(correlation)
 	l.subs[s.id] = s
 	l.request(correlation, op, 0, s.handle.id, "", build(s.id), func(payload []byte, err error) {
-		if s.err = err; err == nil && !s.closed {
+		s.err = err
+		if err == nil && !s.closed {
 			l.calls[correlation] = s.ended // a second response ends the subscription
 		}
 		s.Items = l.items

@@ -122,7 +122,8 @@ func (b *builder) properties() {
 			}
 			for j, p := range patterns {
 				if v.matches(p, v.text(child-1)) {
-					if known = true; !v.applyChild("patternProperties", patterned[j], child) {
+					known = true
+					if !v.applyChild("patternProperties", patterned[j], child) {
 						return false
 					}
 				}

@@ -127,7 +127,8 @@ func (b *builder) oneOfValues(rule, detail string, values []int) {
 	}
 	detail += cmp.Or(strings.Join(shown, ", "), "no values")
 	b.add(kindAny, func(v *validator, at int, _ bitset) bool {
-		if v.scratch = v.scratch[:0]; v.is(at, kinds) {
+		v.scratch = v.scratch[:0]
+		if v.is(at, kinds) {
 			v.canonical(at)
 		}
 		return set[string(v.scratch)] || v.fail(at, rule, detail)

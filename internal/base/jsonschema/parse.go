@@ -28,7 +28,8 @@ func (d *document) parse(source []byte) *Violation {
 	if !p.value(0) {
 		return p.violation
 	}
-	if p.skipSpace(); p.pos < len(source) {
+	p.skipSpace()
+	if p.pos < len(source) {
 		p.expected("the end")
 	} else if p.duplicate != 0 {
 		return &Violation{d.path(p.duplicate), ruleJSON, "the name appears twice in its object"}
@@ -140,7 +141,8 @@ func (p *parser) container(k kind, closer byte, depth int) bool {
 }
 
 func (p *parser) name() bool {
-	if p.skipSpace(); p.peek() != '"' {
+	p.skipSpace()
+	if p.peek() != '"' {
 		return p.expected("a name in double quotes")
 	}
 	if !p.string() {

@@ -129,11 +129,13 @@ func (t *translator) compile(depth int) (*pattern, error) {
 		case t.take("(?<=") || t.take("(?<!"):
 			err = errors.New("lookbehind is not supported")
 		case t.match(groupStart) != nil:
-			if open, next = open+1, "(?:"; t.take("?") {
+			open, next = open+1, "(?:"
+			if t.take("?") {
 				err = errors.New("flags and other (? groups are not supported")
 			}
 		default:
-			if inClass = c == '['; c == ')' {
+			inClass = c == '['
+			if c == ')' {
 				open--
 			}
 			next, t.rest = t.rest[:1], t.rest[1:]

@@ -58,7 +58,8 @@ func TestSchemaPublicSuite(t *testing.T) {
 			if filepath.Base(file) == "refRemote.json" {
 				continue
 			}
-			if total += len(g.Tests); err == nil {
+			total += len(g.Tests)
+			if err == nil {
 				ran += len(g.Tests)
 			} else {
 				t.Logf("refused %s: %s: %v", filepath.Base(file), g.Description, err)

@@ -334,7 +334,8 @@ func TestCleanupKeepsSchedulesAndRepeatsNothing(t *testing.T) {
 				b.Advance(2 * time.Hour)
 				var left []int
 				for range 3 {
-					switch b.Advance(2 * time.Minute); cleanup {
+					b.Advance(2 * time.Minute)
+					switch cleanup {
 					case "trim":
 						_, err := c.TrimTopic(ctx, "jobs", protocol.AllPartitions, protocol.End, false)
 						require.NoError(t, err)

@@ -110,7 +110,8 @@ func (s *Schedule) parseFields(words []string) error {
 			*into |= values
 		}
 	}
-	if first := s.minutes.from(0); !strings.Contains(words[0], ",") {
+	first := s.minutes.from(0)
+	if !strings.Contains(words[0], ",") {
 		step, last := s.minutes.from(first+1)-first, bits.Len64(uint64(s.minutes))-1
 		s.periodic = first < last && first < step && last+step > 59 && bits.OnesCount64(uint64(s.minutes)) == (last-first)/step+1
 	}

@@ -113,7 +113,8 @@ func RefreshForLogin(ctx context.Context, c Cluster, started time.Time) error {
 	for behind() && starting.Err() == nil && c.Sync(starting) != nil {
 		_ = sleep.For(starting, leadercall.Pause) // the loop checks the context
 	}
-	if Refresh(ctx, c); c.MetaLeader() != 0 && behind() {
+	Refresh(ctx, c)
+	if c.MetaLeader() != 0 && behind() {
 		return &protocol.Error{Code: protocol.NoQuorum, Detail: "this node cannot check credentials, because it has not caught up with the cluster since it started",
 			Hint: "try again, or use another node"}
 	}

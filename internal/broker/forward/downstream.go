@@ -116,7 +116,8 @@ func (d *downstream) capture(b []byte) {
 	}
 	l, h := d.link, protocol.HeaderOf(d.captured)
 	payload := d.captured[protocol.HeaderSize+int(h.KeySize()):]
-	if d.captured = nil; h.Magic() == protocol.MagicPong {
+	d.captured = nil
+	if h.Magic() == protocol.MagicPong {
 		return
 	}
 	l.session.mu.Lock()

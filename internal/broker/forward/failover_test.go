@@ -231,7 +231,8 @@ func TestAWriteThatReachedItsLeaderDoesNotReportNoQuorum(t *testing.T) {
 			}
 			ctx, cancel := context.WithTimeout(t.Context(), limit)
 			defer cancel()
-			if _, err = cl.PutCron(ctx, cron); recovers {
+			_, err = cl.PutCron(ctx, cron)
+			if recovers {
 				require.NoError(t, err)
 			} else {
 				require.ErrorIs(t, err, protocol.UnknownOutcome)

@@ -308,7 +308,8 @@ func (s *Session) compareStandby(b *standby, leader *LogState) {
 		}
 		view.Release()
 	}
-	if b.owed, b.kept = leader.End, kept; kept == returnAfter {
+	b.owed, b.kept = leader.End, kept
+	if kept == returnAfter {
 		s.mu.Lock()
 		b.handle.recalled, s.recheck = true, true
 		s.mu.Unlock()

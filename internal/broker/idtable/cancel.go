@@ -49,7 +49,8 @@ func (t *Table) Cancel(ticket uint64, free bool) {
 		if e.position&Ticket == 0 || e.position.Number() != ticket {
 			return
 		}
-		if e.position |= Cancelled; free {
+		e.position |= Cancelled
+		if free {
 			t.unindex(n)
 			e.position |= freed
 		}

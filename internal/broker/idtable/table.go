@@ -109,7 +109,8 @@ func (t *Table) Offer(f Fingerprint, next Position) (v Verdict, at Position, pen
 	}
 	n := uint32(t.slots[slot])
 	e := t.entry(n)
-	if v = Repeat; e.content != f.content {
+	v = Repeat
+	if e.content != f.content {
 		v = Conflict
 	}
 	return v, e.position, n-t.head >= t.count-t.pending

@@ -46,7 +46,8 @@ func (s *State) addLogin(c *AddLogin) (Change, error) {
 			count++
 		}
 	}
-	if oldest := slices.IndexFunc(logins, same); count >= MaxUserLogins {
+	oldest := slices.IndexFunc(logins, same)
+	if count >= MaxUserLogins {
 		logins = slices.Delete(logins, oldest, oldest+1)
 	}
 	if len(logins) >= MaxLogins {

@@ -136,7 +136,8 @@ func (s *State) PlanRemoval(node NodeID, shrink bool, up, hasSpace func(NodeID) 
 			}
 			want := len(p.Replicas)
 			if want > len(loads) {
-				if want = odd(len(loads)); !shrink {
+				want = odd(len(loads))
+				if !shrink {
 					return nil, &protocol.Error{Code: protocol.BadRequest, Hint: shrinkHint,
 						Detail: fmt.Sprintf("%s has %s, and without node %s the cluster could hold only %d", what, plural.Count(len(p.Replicas), "replica"), name, want)}
 				}

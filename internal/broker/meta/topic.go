@@ -89,7 +89,8 @@ func (t *Topic) addReplicas(added []Addition, nodes []Node) error {
 			return refuse(protocol.BadRequest, "topic %s has no partition %s", t.Name, a.PartitionID)
 		}
 		p := &t.Partitions[a.Partition]
-		if p.add(a.Node); !validReplicas(p.Replicas, nodes) {
+		p.add(a.Node)
+		if !validReplicas(p.Replicas, nodes) {
 			return refuse(protocol.BadRequest, "topic %s: replicas %v are not on distinct members", t.Name, p.Replicas)
 		}
 	}

@@ -16,7 +16,8 @@ func TestHistoryEqualsAPlainTable(t *testing.T) {
 	var all histories
 	model, now := map[slot]float64{}, slot(1000)
 	for range 3000 {
-		if now++; rng.IntN(20) == 0 {
+		now++
+		if rng.IntN(20) == 0 {
 			now += slot(rng.IntN(130))
 		}
 		model[now] = float64(rng.IntN(2))

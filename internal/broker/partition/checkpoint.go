@@ -30,7 +30,8 @@ func (p *Partition) checkpoint() (body []byte) {
 		body = binary.BigEndian.AppendUint32(body, g)
 	}
 	body = binary.BigEndian.AppendUint32(body, st.newest)
-	if body = append(body, 0); st.expires {
+	body = append(body, 0)
+	if st.expires {
 		body[len(body)-1] = 1
 	}
 	body = AppendCheckpointPart(body, st.delays.AppendSnapshot)

@@ -120,7 +120,8 @@ func ReadCheckpoint(b []byte) (body CheckpointBody, err error) {
 		body.trim = c.part()
 	}
 	if version >= checkpointSectioned {
-		if body.sections = c.sections(); len(body.trim) == 0 {
+		body.sections = c.sections()
+		if len(body.trim) == 0 {
 			body.trim = nil
 		}
 	}

@@ -166,7 +166,8 @@ func newOccurrences(frames []byte, accepted uint64) (run protocol.Run, err error
 		if f.Header().RecordCount() != 1 || !cronwire.IsOccurrence(pre.Ticket) || pre.Ticket <= previous {
 			return run, &protocol.Error{Code: protocol.BadFrame, Detail: fmt.Sprintf("ticket %d is not that of the next occurrence", pre.Ticket)}
 		}
-		if previous = pre.Ticket; pre.Ticket > accepted {
+		previous = pre.Ticket
+		if pre.Ticket > accepted {
 			if run.Frames == 0 {
 				run.Bytes = rest
 			}

@@ -238,7 +238,8 @@ func (s *letterSender) compose(dying []queue.Dying) (frames []byte, n int, err e
 		}
 		if lane != batch.Prelude.EffectiveLane() {
 			seal()
-			if batch.Prelude = (protocol.Prelude{}); lane != protocol.LaneNormal {
+			batch.Prelude = (protocol.Prelude{})
+			if lane != protocol.LaneNormal {
 				batch.Prelude = protocol.Prelude{Flags: protocol.FlagLane, Lane: lane}
 			}
 		}

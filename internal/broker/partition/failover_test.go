@@ -262,7 +262,8 @@ func workUnderFaults(s *site, rng *rand.Rand) {
 		n := s.Nodes[rng.IntN(len(s.Nodes))]
 		[]func(){n.Kill, n.Stop, n.Isolate, func() { n.PowerCut(rng) }}[rng.IntN(4)]()
 		testenv.Sleep(time.Duration(rng.IntN(3000)) * time.Millisecond)
-		if s.Heal(); !n.Running() {
+		s.Heal()
+		if !n.Running() {
 			n.Start()
 		}
 	}
@@ -390,7 +391,8 @@ func TestATraceSpansAFailoverAndNamesTheReplicas(t *testing.T) {
 		var kinds []string
 		for e, err := range s.cl.Trace(s.Context(), "t", protocol.Trace{Kind: protocol.TraceOffset}) {
 			require.NoError(s, err)
-			if kinds = append(kinds, e.Kind.String()); e.Kind == protocol.TraceReplicated {
+			kinds = append(kinds, e.Kind.String())
+			if e.Kind == protocol.TraceReplicated {
 				require.ElementsMatch(s, []string{s.Nodes[0].Addr, s.Nodes[1].Addr, s.Nodes[2].Addr}, strings.Split(e.Reason, ", "))
 			}
 		}

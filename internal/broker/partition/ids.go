@@ -55,7 +55,8 @@ func (m *messageIDs) check(r *idRun, run *protocol.Run) error {
 // offer gives each record of r its verdict, or refuses if the new IDs do not fit. After nil, commit or Rollback follows.
 func (m *messageIDs) offer(r *idRun, delayed bool) error {
 	s, now := m.topic.Settings(), m.expire()
-	if r.fresh = len(r.records); s.IDWindow <= 0 || r.offer(&m.table, delayed, s.MaxIDs) {
+	r.fresh = len(r.records)
+	if s.IDWindow <= 0 || r.offer(&m.table, delayed, s.MaxIDs) {
 		return nil
 	}
 	m.table.Rollback()

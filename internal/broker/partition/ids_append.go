@@ -133,7 +133,8 @@ func (r *idRun) read(run []byte, partitions int) (routed int) {
 // offer passes the records to the table. It returns false as soon as a new ID exceeds the limit.
 func (r *idRun) offer(t *idtable.Table, delayed bool, limit int) bool {
 	next, inFrame := idtable.Position(0), false // inFrame: the current frame has a new record
-	if r.fresh = 0; delayed {
+	r.fresh = 0
+	if delayed {
 		next = idtable.Ticket
 	}
 	for i := range r.records {
@@ -147,7 +148,8 @@ func (r *idRun) offer(t *idtable.Table, delayed bool, limit int) bool {
 		if t.Len() > limit {
 			return false
 		}
-		if r.fresh, inFrame = r.fresh+1, true; !delayed {
+		r.fresh, inFrame = r.fresh+1, true
+		if !delayed {
 			next++
 		}
 	}
@@ -204,7 +206,8 @@ func (r *idRun) parts(base uint64, counts *Counts) (parts []Part) {
 	var verdicts [idtable.Conflict + 1]uint64
 	for i := range r.records {
 		o := &r.records[i]
-		if verdicts[o.verdict]++; o.relative {
+		verdicts[o.verdict]++
+		if o.relative {
 			o.position += idtable.Position(base)
 		}
 		ticket := o.position&idtable.Ticket != 0

@@ -78,7 +78,8 @@ func (a *leaderAcks) save(dst []byte) []byte {
 func (p *Partition) takeOverAcks(w seam.Writer) {
 	a := &p.leaderAcks
 	a.writer, _ = w.(seam.EagerWriter)
-	if a.losses = a.last.losses; a.last.open {
+	a.losses = a.last.losses
+	if a.last.open {
 		a.losses++
 		p.rt.Counts.LossyFailovers.Add(1)
 		p.rt.Log.Warn("acknowledged messages may have been lost: the previous leader stopped without a hand-over, and replica_ack is leader",

@@ -59,7 +59,8 @@ func Act(ctx context.Context, p *Partition, op protocol.Opcode, m *jobwire.Selec
 		case protocol.OpMessagePurge:
 			it.Done = q.machine.Discard(offset, queue.ReasonPurged+by, st.now, &st.record)
 		}
-		if report.Items = append(report.Items, it); it.Done {
+		report.Items = append(report.Items, it)
+		if it.Done {
 			done++
 		}
 	}

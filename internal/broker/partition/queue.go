@@ -66,7 +66,8 @@ func (q *queueState) countConsumers(seen map[uint64]int) uint32 {
 		if q.numbers[number] > 0 {
 			continue
 		}
-		if n++; seen != nil {
+		n++
+		if seen != nil {
 			seen[number] = 1
 		}
 	}

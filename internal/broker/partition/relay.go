@@ -94,7 +94,8 @@ func (l lane) run(ctx context.Context, relay Relay) {
 		p.lockState()
 		d.Parcels = x.next(l.to, p.gone.Load() != nil)
 		decided := x.decided
-		if p.unlockState(); len(d.Parcels) == 0 {
+		p.unlockState()
+		if len(d.Parcels) == 0 {
 			return
 		}
 		began := p.rt.Clock.Steady()
@@ -212,10 +213,12 @@ func (p *Partition) appendMissing(d *txn.Delivery) error {
 func (p *Partition) PruneMarks(deleted func(ids map[uint64]bool) map[uint64]bool) {
 	x := &p.transactions
 	var ids map[uint64]bool
-	if p.lockState(); x.marks.Len() >= max(keptMarks, x.nextPrune) {
+	p.lockState()
+	if x.marks.Len() >= max(keptMarks, x.nextPrune) {
 		ids, x.nextPrune = x.marks.Topics(), 2*x.marks.Len()
 	}
-	if p.unlockState(); ids == nil {
+	p.unlockState()
+	if ids == nil {
 		return
 	}
 	ids = deleted(ids)

@@ -241,7 +241,8 @@ func (p *Partition) rebuildState(log *storage.Log) (err error) {
 		err = log.Replay(index, func(f protocol.Frame) error { return p.replay(log, f) })
 	}
 	p.stateBroken.Store(new(err))
-	if st.broken = err; err != nil {
+	st.broken = err
+	if err != nil {
 		st.queues = old
 		return err
 	}

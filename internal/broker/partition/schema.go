@@ -75,7 +75,8 @@ func eachValue(frames []byte, f func(at recordRange, value []byte, readable bool
 		frame := protocol.Frame(frames[:protocol.HeaderOf(frames).FrameSize()])
 		frames = frames[len(frame):]
 		at, end := next, next+uint64(frame.Header().RecordCount())
-		if next = end; frame.Compressed() {
+		next = end
+		if frame.Compressed() {
 			if buffer == nil {
 				buffer = decompressed.Get().(*[]byte)
 			}
@@ -223,7 +224,8 @@ func (p *Partition) appendValidated(s *Schema, entries []storage.Entry, sync boo
 		if valid < i {
 			receipts = p.appendValid(entries[valid:i], sync, w, receipts)
 		}
-		if valid = i + 1; hasIDs(&e.Run) {
+		valid = i + 1
+		if hasIDs(&e.Run) {
 			receipts = append(receipts, p.appendWithIDs(e, v, false, sync, w))
 		} else {
 			receipts = p.appendOnce(entries[i:valid], v, e.Run.Flags, sync, w, receipts)

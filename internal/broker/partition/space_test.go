@@ -25,7 +25,8 @@ import (
 func used(disk vfs.FS, dir string) (bytes int64) {
 	list, _ := disk.ReadDir(dir) // it may just have been removed
 	for _, e := range list {
-		if bytes += e.Size; e.Dir {
+		bytes += e.Size
+		if e.Dir {
 			bytes += used(disk, path.Join(dir, e.Name))
 		}
 	}

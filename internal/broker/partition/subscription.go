@@ -181,7 +181,8 @@ func (p *Partition) Peek(m *protocol.Peek) (reply protocol.PeekReply, err error)
 		if q.spec.Name != m.Name {
 			continue
 		}
-		if now := p.rt.Now(); p.probe() == nil {
+		now := p.rt.Now()
+		if p.probe() == nil {
 			q.advanceAndExpire(log, now)
 			q.applySweep(sweeps[q], now)
 			if _, _, err := p.appendSettled(log, q); err != nil {

@@ -149,7 +149,8 @@ func (p *Partition) appendAcking(in *txn.Input, r *txn.Record) (*queueState, err
 		if _, err := p.appendDecision(r); err != nil {
 			return nil, err
 		}
-		if leased := q.machine.LeasedAt(in.Acks[0].Lease); st.meters != nil && p.rt.Counts.Settles.Load()%timedOneOf == 0 {
+		leased := q.machine.LeasedAt(in.Acks[0].Lease)
+		if st.meters != nil && p.rt.Counts.Settles.Load()%timedOneOf == 0 {
 			st.meters.QueueProcessing.ObserveMany(st.now-leased, uint64(in.Acks[0].Records))
 		}
 		q.measureTransaction(in, acks.Items, st.now)
@@ -197,7 +198,8 @@ func (p *Partition) appendDecision(r *txn.Record) (index uint64, err error) {
 	end, err := p.write(entries, freeSpace, true)
 	if err != nil {
 		err = p.at(err)
-		if p.appendFailed(err); errors.Is(err, storage.ErrFailed) { // recovery may find the record
+		p.appendFailed(err)
+		if errors.Is(err, storage.ErrFailed) { // recovery may find the record
 			err = undecided(err)
 		}
 		return 0, err

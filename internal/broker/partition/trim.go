@@ -88,7 +88,8 @@ func (p *Partition) Trim(to protocol.Position, look bool) (it protocol.CleanupIt
 // trimOffset resolves the position of a trim. The result also applies to the archives of the other replicas, so it is
 // never moved forward over segments that this one has yet to copy.
 func (p *Partition) trimOffset(log *storage.Log, to protocol.Position) (uint64, error) {
-	if end := log.Visible().Offset; to.Kind == protocol.PositionLast {
+	end := log.Visible().Offset
+	if to.Kind == protocol.PositionLast {
 		return end - min(end, to.Value), nil
 	}
 	offset, err := p.Stretch(to != protocol.Start).Resolve(to) // a position in the archive keeps the rest of it

@@ -76,7 +76,8 @@ func (q *queueState) measure(w *worker, it *protocol.SettleItem, leased, now int
 	} else {
 		w.failed += n
 	}
-	if t := &q.meter.current; leased > 0 {
+	t := &q.meter.current
+	if leased > 0 {
 		t.handled, t.handlerNanos = t.handled+n, t.handlerNanos+float64(n)*float64(age(leased, now))
 	}
 }
@@ -121,7 +122,8 @@ func (all *workers) meanLeft() int64 {
 func (all *workers) forget(until int64) {
 	before := len(all.byName)
 	maps.DeleteFunc(all.byName, func(_ string, w *worker) bool { return !w.connected() && w.left <= until })
-	if all.absent -= before - len(all.byName); len(all.byName) == 0 {
+	all.absent -= before - len(all.byName)
+	if len(all.byName) == 0 {
 		all.byName = nil
 	}
 }

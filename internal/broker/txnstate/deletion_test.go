@@ -80,7 +80,8 @@ func TestDeletingATopicWithALostPartition(t *testing.T) {
 				require.NoError(t, producer(t, cl).SendAtomic(t.Context(), to("lone", "x"), to(test.target, "y")))
 				lone.Kill()
 
-				if err = cl.DeleteTopic(t.Context(), "lone"); test.refused {
+				err = cl.DeleteTopic(t.Context(), "lone")
+				if test.refused {
 					require.ErrorIs(t, err, protocol.BadRequest)
 					require.ErrorContains(t, err, "partition 0 of topic lone has no leader")
 					err = cl.ForceDeleteTopic(t.Context(), "lone")

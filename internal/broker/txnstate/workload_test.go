@@ -132,7 +132,8 @@ func (l *ledger) start(t *testing.T, c *client.Client, n int) (stop func()) {
 			for r := range b.Records() {
 				id := "g" + string(r.Value)
 				err := b.CommitAtAndSend(ctx, p, r.Offset+1, results(id)...)
-				if l.note(id, err); err != nil {
+				l.note(id, err)
+				if err != nil {
 					break
 				}
 			}

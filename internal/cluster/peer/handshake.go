@@ -189,7 +189,8 @@ func answer(nc net.Conn, op Op, f func(request []byte) ([]byte, error)) error {
 		err = denied("%s is the address for other nodes (listen.peer); clients connect to listen.client", nc.LocalAddr())
 	}
 	h, payload := responseHeader(request.Opcode(), request.Correlation(), reply, err)
-	if _, failed := nc.Write(slices.Concat(h[:], payload)); err == nil {
+	_, failed := nc.Write(slices.Concat(h[:], payload))
+	if err == nil {
 		err = failed
 	}
 	return err

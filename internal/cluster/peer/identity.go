@@ -125,7 +125,8 @@ func (c heardConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
 	c.link.mu.Lock()
 	defer c.link.mu.Unlock()
-	if c.link.occupant.heard = (time.Time{}); err == nil {
+	c.link.occupant.heard = (time.Time{})
+	if err == nil {
 		c.link.occupant.heard = time.Now()
 	}
 	return n, err

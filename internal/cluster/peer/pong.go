@@ -26,7 +26,8 @@ func (a *answers) setConnected(connected bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	changed := a.connected != connected
-	if a.connected = connected; changed && a.control != nil {
+	a.connected = connected
+	if changed && a.control != nil {
 		a.put(a.control)
 	}
 }

@@ -200,7 +200,8 @@ func (c *cluster) status(topic string) (s *clusterinfo.Status) {
 func (c *cluster) partition(topic string, partition uint32) (p clusterinfo.Partition) {
 	await(c.t, "a leader", func() error {
 		s := c.status(topic)
-		if p = s.Metadata; topic != "" {
+		p = s.Metadata
+		if topic != "" {
 			p = s.Partitions[partition]
 		}
 		if p.Leader == "" {

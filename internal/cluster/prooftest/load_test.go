@@ -423,11 +423,13 @@ func (l *load) drained() error {
 		}
 		var stored, read uint64
 		for i, p := range ends {
-			if stored += p.End; t == events && committed[i].Committed != p.End {
+			stored += p.End
+			if t == events && committed[i].Committed != p.End {
 				return fmt.Errorf("the group is at %+v, not at %+v", committed[i], p)
 			}
 		}
-		if l.locked(func() { read = uint64(len(*reads)) }); read < stored {
+		l.locked(func() { read = uint64(len(*reads)) })
+		if read < stored {
 			return fmt.Errorf("the reader of %s has %d of %d messages", t.name, read, stored)
 		}
 	}

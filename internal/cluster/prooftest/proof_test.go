@@ -107,7 +107,8 @@ func (r *round) step() {
 	if outlast {
 		hold = longHold
 	}
-	if time.Sleep(hold); outlast && first.trait == masked {
+	time.Sleep(hold)
+	if outlast && first.trait == masked {
 		r.awaitProgress()
 	}
 	r.note("healing")
@@ -121,11 +122,13 @@ func (r *round) step() {
 	for _, n := range r.members() {
 		n.awaitOK("/readyz")
 	}
-	if window.To = r.now(); !overlap && first.trait != disruptive {
+	window.To = r.now()
+	if !overlap && first.trait != disruptive {
 		r.windows = append(r.windows, window)
 	}
 	gap := r.progress.takeGap()
-	if r.note("longest gap between acknowledgements: %v", gap.Round(time.Millisecond)); !overlap {
+	r.note("longest gap between acknowledgements: %v", gap.Round(time.Millisecond))
+	if !overlap {
 		result.gap = gap
 	}
 	if outlast {

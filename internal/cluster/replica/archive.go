@@ -39,7 +39,8 @@ func (a *archiveCopy) run(ctx context.Context, work func(context.Context) error)
 // end cancels the copy in progress and waits for it.
 func (a *archiveCopy) end() {
 	a.mu.Lock()
-	if a.ended = true; a.cancel != nil {
+	a.ended = true
+	if a.cancel != nil {
 		a.cancel()
 	}
 	a.mu.Unlock()

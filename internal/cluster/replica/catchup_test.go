@@ -62,7 +62,8 @@ func TestAReplicaCatchesUpUnderALoadAboveTheCopyRate(t *testing.T) {
 		for i := range 100 { // 2.5 MiB per second
 			end := publish(t, c.node(1).writer(1), backlogFrame)
 			pass(50 * time.Millisecond)
-			if lag := int(end.Offset) - c.held(); i == 10 {
+			lag := int(end.Offset) - c.held()
+			if i == 10 {
 				require.Greater(t, lag, 8)
 			} else if i > 90 {
 				require.Zero(t, lag)

@@ -155,7 +155,8 @@ func (g *Group) campaignIfFirst() {
 func (g *Group) hurry(wait uint64) {
 	t := &g.timing
 	t.campaignAt = g.n.now.Load() + wait
-	if t.hurryUntil = t.campaignAt + electionTicks; wait == 0 {
+	t.hurryUntil = t.campaignAt + electionTicks
+	if wait == 0 {
 		g.campaign()
 	}
 }

@@ -173,7 +173,8 @@ func (g *Group) offerSnapshot(m *message) *pb.Snapshot {
 			index, err = g.replica.Stage(ask)
 			return err
 		}, func() {
-			if f.staged = index; g.active() && g.leader != 0 && g.lead == nil {
+			f.staged = index
+			if g.active() && g.leader != 0 && g.lead == nil {
 				g.transmit(message{kind: kindHeartbeatReply, to: g.leader, term: g.state.Term}, nil, nil) // prompts the next announcement
 			}
 		})

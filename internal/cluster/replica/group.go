@@ -107,7 +107,8 @@ func (g *Group) run() {
 	for i := range in.messages {
 		g.n.discard(&in.messages[i])
 	}
-	if g.spare = in.messages[:0]; g.timing.quiet {
+	g.spare = in.messages[:0]
+	if g.timing.quiet {
 		g.spare = nil
 	}
 	g.publish()

@@ -144,10 +144,12 @@ func (g *Group) advanceLeadership() {
 	if g.lead != l {
 		return
 	}
-	if g.advanceCatchUp(); g.lead != l || !g.established() {
+	g.advanceCatchUp()
+	if g.lead != l || !g.established() {
 		return
 	}
-	if leaving := g.leaveIfUnfit(); g.lead != l {
+	leaving := g.leaveIfUnfit()
+	if g.lead != l {
 		return
 	} else if !leaving && !l.lent && g.job == nil {
 		g.lend()

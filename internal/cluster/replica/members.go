@@ -308,7 +308,8 @@ func (g *Group) nextMembership(goal *goal) (next membership, done bool) {
 		return membership{}, true
 	}
 	r := slices.MinFunc(extra, func(a, b meta.Replica) int { return g.worth(a) - g.worth(b) })
-	if next = have.without(r); want.has(r) {
+	next = have.without(r)
+	if want.has(r) {
 		next.Learners = append(next.Learners, r)
 	}
 	return next, false

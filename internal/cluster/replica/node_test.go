@@ -65,7 +65,8 @@ func (n *testNode) Resign(p meta.PartitionID) {
 }
 
 func (n *testNode) Send(to meta.NodeID, lane peer.Lane, op peer.Op, m peer.Message) bool {
-	if n.sent.Add(1); lane == peer.Data && n.mute.Load() {
+	n.sent.Add(1)
+	if lane == peer.Data && n.mute.Load() {
 		to = 0
 	}
 	return n.net.Send(to, lane, op, m)

@@ -77,14 +77,16 @@ func (g *Group) observe(status *raft.BasicStatus) {
 		g.n.elections.Add(1)
 		g.timing.attempts++
 	}
-	if t := &g.timing; status.Lead != 0 {
+	t := &g.timing
+	if status.Lead != 0 {
 		t.campaignAt, t.hurryUntil, t.votedFor, t.attempts = 0, 0, 0, 0
 	} else if vote := status.GetVote(); vote != 0 && (term != g.state.Term || vote != g.state.Vote) {
 		t.campaignAt, t.hurryUntil, t.votedFor = 0, 0, vote
 	}
 	g.role, g.leader = status.RaftState, status.Lead
 	if l := g.lead; l != nil && (!leads || term != l.term) {
-		if g.stepDown(); term == l.term { // otherwise an election is under way already
+		g.stepDown()
+		if term == l.term { // otherwise an election is under way already
 			g.sayHello()
 		}
 	}
@@ -228,7 +230,8 @@ func (g *Group) openGates() (opened bool) {
 			break
 		}
 		opened = true
-		if g.gated[0] = (gate{}); len(g.gated) == 1 {
+		g.gated[0] = (gate{})
+		if len(g.gated) == 1 {
 			g.gated = g.gated[:0]
 		} else if g.gated = g.gated[1:]; open(g.gated[0]) && supersedes(g.gated[0].message, w.message) {
 			continue

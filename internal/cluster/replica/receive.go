@@ -32,7 +32,8 @@ func (g *Group) receive(m *message) {
 	if _, member := g.state.Members.find(m.from); !member {
 		g.stranger = meta.Replica{ID: m.from, Node: m.node}
 	}
-	if g.notice(m); !g.active() || g.outranks(m) {
+	g.notice(m)
+	if !g.active() || g.outranks(m) {
 		return
 	}
 	g.noticeReaders(m)

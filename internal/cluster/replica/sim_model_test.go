@@ -125,7 +125,8 @@ func (h *simHost) Lead(_ meta.PartitionID, log *storage.Log, w seam.Writer) erro
 
 // Resign implements Host.
 func (h *simHost) Resign(meta.PartitionID) {
-	if s := h.n.s; h.w != nil && h.life.image == nil {
+	s := h.n.s
+	if h.w != nil && h.life.image == nil {
 		h.collect()
 		s.closed = append(s.closed[max(0, len(s.closed)-3):], h.w)
 	}
@@ -246,7 +247,8 @@ func (s *sim) useLeader() {
 		h.catchUp()
 		_ = h.maintain() // it has checked the error
 	case x < 95:
-		if h.catchUp(); h.maintain() == nil {
+		h.catchUp()
+		if h.maintain() == nil {
 			report, err := h.log.Compact(context.Background(), storage.CompactOptions{Pin: h.state.Index + 1, DeleteRetention: 1, MapBytes: 4 << 10})
 			s.count["compacted segments"] += int(report.Rewritten)
 			h.done(err)

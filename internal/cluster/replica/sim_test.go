@@ -176,7 +176,8 @@ func (n *simNode) stopReplica() {
 		n.run()
 		n.runJob(false)
 	}
-	if err := n.g.Stop(); !n.sick {
+	err := n.g.Stop()
+	if !n.sick {
 		must(err)
 	}
 	n.g = nil
@@ -248,7 +249,8 @@ func (n *simNode) runJob(interleave bool) bool {
 
 func (n *simNode) flushLog() {
 	if n.g != nil && n.g.log != nil && n.g.log.Durable() != n.g.log.Written() {
-		if err := n.g.log.Sync(context.Background()); !n.sick {
+		err := n.g.log.Sync(context.Background())
+		if !n.sick {
 			must(err)
 		}
 		n.g.poll()
@@ -256,7 +258,8 @@ func (n *simNode) flushLog() {
 }
 
 func (n *simNode) flushState() {
-	if err := n.node.state.sync(); !n.sick {
+	err := n.node.state.sync()
+	if !n.sick {
 		must(err)
 	}
 	n.node.state.flushed(storage.End{})
@@ -382,7 +385,8 @@ func (s *sim) fault(n *simNode) {
 			n.image = n.mem.Crash(s.rng)
 		}
 	case x < 85:
-		if n.stopReplica(); n.sick {
+		n.stopReplica()
+		if n.sick {
 			n.powerCut()
 		} else {
 			n.startReplica()
@@ -486,7 +490,8 @@ func (s *sim) recover() {
 	s.calm = true
 	clear(s.cut)
 	for _, n := range s.nodes {
-		if n.full, n.fuse = false, 0; n.g != nil && n.g.failure != nil || n.sick {
+		n.full, n.fuse = false, 0
+		if n.g != nil && n.g.failure != nil || n.sick {
 			n.powerCut()
 		}
 	}

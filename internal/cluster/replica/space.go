@@ -65,7 +65,8 @@ func (g *Group) advanceSpace() (blocked bool) {
 			continue
 		}
 		isFull := g.n.Unfit(g.nodeOf(f.id))&FullDisk != 0
-		if anyFull = anyFull || isFull; !g.votes(f.id) {
+		anyFull = anyFull || isFull
+		if !g.votes(f.id) {
 			continue
 		}
 		if isFull {

@@ -164,7 +164,8 @@ func (n *Node) watchDisk() {
 	for i := range n.assigned {
 		a := &n.assigned[i]
 		if g, since := a.group.Load(), a.since.Load(); g != nil && now > since+1 {
-			if busy = append(busy, g); now > since+stalledTicks {
+			busy = append(busy, g)
+			if now > since+stalledTicks {
 				blocked = append(blocked, g)
 			}
 		}

@@ -178,7 +178,8 @@ func (g *Group) begin() {
 		g.n.report(fmt.Errorf("replica: %s: %w", g.cfg.Dir, g.failure))
 		return
 	}
-	if g.checkSuspended(); g.failure != nil {
+	g.checkSuspended()
+	if g.failure != nil {
 		return
 	}
 	g.startRaft()

@@ -107,7 +107,8 @@ func (g *Group) tick() {
 		g.checkDamage()
 	}
 	if g.lead != nil {
-		if g.tickLeader(); g.lead == nil {
+		g.tickLeader()
+		if g.lead == nil {
 			return
 		}
 	}
@@ -143,7 +144,8 @@ func (g *Group) pace() uint64 {
 
 func (g *Group) tickLeader() {
 	l, t, now := g.lead, &g.timing, g.n.now.Load()
-	if g.giveWayIfStuck(); g.lead != l {
+	g.giveWayIfStuck()
+	if g.lead != l {
 		return
 	}
 	if l.serving && l.filesVersion == 0 && now >= l.since+idleTicks {
@@ -184,7 +186,8 @@ func (g *Group) notice(m *message) {
 		if f == nil {
 			return
 		}
-		if f.heard = now; m.kind == kindHeartbeatReply && m.term == l.term && m.index == t.offer {
+		f.heard = now
+		if m.kind == kindHeartbeatReply && m.term == l.term && m.index == t.offer {
 			f.offer = m.index
 			g.quietIfAccepted()
 		} else if m.kind != kindHeartbeatReply || t.quiet {
@@ -211,7 +214,8 @@ func (g *Group) notice(m *message) {
 		}
 	case m.kind == kindHeartbeat || m.kind == kindAppend || m.kind == kindSnapshot:
 		g.wake()
-		if t.heard = now; m.count != 0 && m.kind == kindAppend {
+		t.heard = now
+		if m.count != 0 && m.kind == kindAppend {
 			t.activeUntil = now + activeTicks
 		}
 		if m.kind == kindHeartbeat && m.from == g.leader && m.term == g.state.Term && m.commit == g.last && len(g.gated) == 0 && g.n.reachable(m.node) {
@@ -234,7 +238,8 @@ func (g *Group) sendHeartbeats() {
 	for i := range g.lead.followers {
 		f := &g.lead.followers[i]
 		busy := g.timing.idle == 0 && f.match > f.matchAtBeat
-		if f.matchAtBeat = f.match; !busy && f.id != g.self && g.n.reachable(g.nodeOf(f.id)) {
+		f.matchAtBeat = f.match
+		if !busy && f.id != g.self && g.n.reachable(g.nodeOf(f.id)) {
 			g.sendHeartbeat(f)
 		}
 	}

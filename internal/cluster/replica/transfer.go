@@ -57,7 +57,8 @@ func (g *Group) beginTransfer(to meta.NodeID, candidates []meta.Replica, result 
 		if r.ID == g.self || f == nil || to != 0 && r.Node != to {
 			continue
 		}
-		if found = true; g.responsive(f) && (best == nil || g.succeedsBetter(f, best)) {
+		found = true
+		if g.responsive(f) && (best == nil || g.succeedsBetter(f, best)) {
 			best, target = f, r
 		}
 	}
@@ -85,7 +86,8 @@ func (g *Group) advanceTransfer() {
 		return
 	}
 	finish := func(err error) {
-		if g.transfer = nil; t.result != nil {
+		g.transfer = nil
+		if t.result != nil {
 			t.result <- err
 		}
 	}

@@ -115,7 +115,8 @@ func (g *Group) refusal() *error {
 	voters, spacious, usable := g.state.Members.Voters, 0, 0
 	for _, r := range voters {
 		if g.n.Unfit(r.Node)&FullDisk == 0 {
-			if spacious++; g.n.reachable(r.Node) {
+			spacious++
+			if g.n.reachable(r.Node) {
 				usable++
 			}
 		}

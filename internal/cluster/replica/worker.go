@@ -90,7 +90,8 @@ func (q *runQueue) arm() {
 func (q *runQueue) addWorker() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if q.armed = false; q.head != nil && q.sleeping > 0 {
+	q.armed = false
+	if q.head != nil && q.sleeping > 0 {
 		q.wake()
 		q.arm()
 	}

@@ -172,7 +172,8 @@ func (w *writer) takeBatch() batch {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	b := w.batch
-	if w.batch = (batch{}); b.first != 0 {
+	w.batch = (batch{})
+	if b.first != 0 {
 		w.proposed = append(w.proposed, batch{last: b.last, size: b.size})
 	}
 	return b

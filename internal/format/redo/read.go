@@ -107,7 +107,8 @@ func walkBatch(at int64, b []byte, paths map[uint32]string, each func(Record)) b
 			return false
 		}
 		body := b[recordHead:end:end]
-		switch b = b[end:]; r.Kind {
+		b = b[end:]
+		switch r.Kind {
 		case KindName:
 			if r.Path = string(body); !fs.ValidPath(r.Path) || path.Ext(r.Path) != ".wal" {
 				return false

@@ -25,7 +25,8 @@ type BackupRequest struct {
 
 // AppendTo appends the message to dst.
 func (m *BackupRequest) AppendTo(dst []byte) []byte {
-	if dst = append(dst, 0); m.Users {
+	dst = append(dst, 0)
+	if m.Users {
 		dst[len(dst)-1] = 1
 	}
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Topics)))

@@ -195,7 +195,8 @@ func AskStatus(ctx context.Context, c Asker, topic string) (*Status, error) {
 		if topic == "" {
 			return page, nil
 		}
-		if all = append(all, page.Partitions...); !page.More || len(page.Partitions) == 0 {
+		all = append(all, page.Partitions...)
+		if !page.More || len(page.Partitions) == 0 {
 			page.Partitions = all
 			return page, nil
 		}

@@ -59,12 +59,14 @@ type List[H any] interface {
 // such as one published by hand, every header with a reserved name counts as the broker's.
 func Split[H List[H]](h H) (broker, message H) {
 	for name, _, rest, ok := h.Next(); ok && Reserved(name); name, _, rest, ok = rest.Next() {
-		if n := len(h) - len(rest); string(name) == DeadAt && startsWithOrigin(h) {
+		n := len(h) - len(rest)
+		if string(name) == DeadAt && startsWithOrigin(h) {
 			return h[:n:n], rest
 		}
 	}
 	for name, _, rest, ok := h.Next(); ok; name, _, rest, ok = rest.Next() {
-		if pair := h[:len(h)-len(rest)]; Reserved(name) {
+		pair := h[:len(h)-len(rest)]
+		if Reserved(name) {
 			broker = append(broker, pair...)
 		} else {
 			message = append(message, pair...)

@@ -197,7 +197,8 @@ func (t Table) With(key Key, remove []string, set Set) (Table, error) {
 // Only returns a table with the subscriptions that keep accepts; nil if there are none.
 func (t Table) Only(keep func(Key) bool) Table {
 	next := maps.Clone(t)
-	if maps.DeleteFunc(next, func(key Key, _ map[string]string) bool { return !keep(key) }); len(next) == 0 {
+	maps.DeleteFunc(next, func(key Key, _ map[string]string) bool { return !keep(key) })
+	if len(next) == 0 {
 		return nil
 	}
 	return next

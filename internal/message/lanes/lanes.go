@@ -32,7 +32,8 @@ func (s *Scheduler) Pick(present [protocol.Lanes]bool, strict bool) (lane protoc
 		case lane == protocol.Lanes:
 			lane = l
 		default:
-			if alone = false; !strict && s.served[l]+cost(l) < s.served[lane]+cost(lane) {
+			alone = false
+			if !strict && s.served[l]+cost(l) < s.served[lane]+cost(lane) {
 				lane = l
 			}
 		}

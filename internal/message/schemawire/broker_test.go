@@ -96,7 +96,8 @@ func TestSchemaFailsOnlyBadMessagesAndKeepsTheOrder(t *testing.T) {
 						}
 						results[i] = protocol.Internal
 						require.NoError(t, p.Async(m, func(_ client.Ack, err error) {
-							if results[i] = err; test.cut && i%37 == 0 {
+							results[i] = err
+							if test.cut && i%37 == 0 {
 								b.DropAnswersAfter(i % 400)
 							}
 						}))
@@ -334,7 +335,8 @@ func TestSchemaRefusesOnlyTheNewPartOfAPartlyStoredRun(t *testing.T) {
 				async := func(values ...string) {
 					for _, value := range values {
 						m, result := message(value), make(chan error, 1)
-						if results[value] = result; ids {
+						results[value] = result
+						if ids {
 							m.ID = value
 						}
 						require.NoError(t, p.Async(m, func(_ client.Ack, err error) { result <- err }))
@@ -349,7 +351,8 @@ func TestSchemaRefusesOnlyTheNewPartOfAPartlyStoredRun(t *testing.T) {
 				require.Empty(t, results["stored"])
 				async("1", "new", "2")
 				for value, result := range results {
-					if err := <-result; value == "new" {
+					err := <-result
+					if value == "new" {
 						require.ErrorIs(t, err, protocol.SchemaViolation)
 						require.NotErrorIs(t, err, protocol.UnknownOutcome)
 					} else {

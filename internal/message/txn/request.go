@@ -134,7 +134,8 @@ func Precheck(in *Input, n, size int, target func(i int) (to Target, named bool)
 			return err
 		}
 		if n > MaxShares {
-			if topics[to.Topic] = topics[to.Topic] || named; named {
+			topics[to.Topic] = topics[to.Topic] || named
+			if named {
 				partitions[to] = true
 			}
 		}

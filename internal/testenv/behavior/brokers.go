@@ -126,7 +126,8 @@ func (c cluster) interrupt(kill bool) {
 			c.Settle()
 		}
 	}
-	if leader := c.Leader(Topic, 0); kill {
+	leader := c.Leader(Topic, 0)
+	if kill {
 		leader.Kill()
 	} else {
 		leader.Stop()

@@ -258,7 +258,8 @@ func (httpDriver) Follow(ctx context.Context, e Endpoint, deliver func(Record)) 
 		}
 		event := map[string]string{}
 		for lines := bufio.NewScanner(response.Body); lines.Scan() && err == nil; {
-			if name, value, _ := strings.Cut(lines.Text(), ":"); lines.Text() != "" {
+			name, value, _ := strings.Cut(lines.Text(), ":")
+			if lines.Text() != "" {
 				event[name] = strings.TrimPrefix(value, " ")
 				continue
 			}

@@ -38,7 +38,8 @@ var publishCases = []testCase{
 		want, got := map[string]string{}, map[string]string{}
 		for _, route := range s.in.Routes {
 			for i, value := range awkwardValues {
-				if key := fmt.Sprint(route.Name, "-", i); route.Accepts == nil || route.Accepts(value) {
+				key := fmt.Sprint(route.Name, "-", i)
+				if route.Accepts == nil || route.Accepts(value) {
 					require.NoError(s, route.Send(s.Context(), s.at, key, value), key)
 					want[key] = value
 				}
@@ -87,7 +88,8 @@ var publishCases = []testCase{
 	{"a delayed message comes once and on time, also after a kill", []Feature{Queues, Delays}, func(s *scene) {
 		s.queue("q")
 		began := time.Now()
-		if r := s.publish(Message{Value: "soon", Delay: time.Second}); s.has(Cancelling) {
+		r := s.publish(Message{Value: "soon", Delay: time.Second})
+		if s.has(Cancelling) {
 			require.NotZero(s, r.Ticket)
 		}
 		s.publish(Message{Value: "later", Delay: 8 * time.Second})

@@ -167,7 +167,8 @@ func valuesOf(records []*client.Record) (values []string) {
 func eventually(done func() bool) bool {
 	deadline := time.Now().Add(patience)
 	for pause := time.Millisecond; time.Now().Before(deadline); pause = min(2*pause, moment) {
-		if testenv.Sleep(pause); done() {
+		testenv.Sleep(pause)
+		if done() {
 			return true
 		}
 	}

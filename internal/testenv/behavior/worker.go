@@ -48,7 +48,8 @@ func (s *scene) workAs(p *process, w Worker) {
 		return p.adopt(conn)
 	}}
 	p.stop = s.background(func(ctx context.Context) error {
-		if err := s.in.Driver.Work(ctx, e, w); !p.dead() {
+		err := s.in.Driver.Work(ctx, e, w)
+		if !p.dead() {
 			return err
 		}
 		return nil

@@ -130,7 +130,8 @@ func (r *Runner) EndChildren(of Result) { r.terminate(grace, of.session) }
 func (r *Runner) Close() error {
 	r.mu.Lock()
 	left := r.sessions
-	if r.sessions = nil; r.pruning != nil {
+	r.sessions = nil
+	if r.pruning != nil {
 		r.pruning.Stop()
 	}
 	r.mu.Unlock()
@@ -158,7 +159,8 @@ func (r *Runner) start(cmd *exec.Cmd) error {
 func (r *Runner) prune() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.pruning = nil; len(r.sessions) == 0 {
+	r.pruning = nil
+	if len(r.sessions) == 0 {
 		return
 	}
 	live := liveGroups(r.sessions)

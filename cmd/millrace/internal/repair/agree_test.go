@@ -39,7 +39,8 @@ func TestCheckFindsEveryReadOnlyPartitionAmongOlderCopies(t *testing.T) {
 				if mask>>i&1 == 0 {
 					continue
 				}
-				if f[name] = old[name]; old[name] == nil {
+				f[name] = old[name]
+				if old[name] == nil {
 					delete(f, name)
 				}
 			}

@@ -106,7 +106,8 @@ func (l *partition) commit() error {
 func entries(segments []*segment) (list []manifest.Segment, version int) {
 	list, version = []manifest.Segment{}, storage.Version
 	for _, s := range segments {
-		if list = append(list, s.Segment); s.Gaps {
+		list = append(list, s.Segment)
+		if s.Gaps {
 			version = gapsVersion
 		}
 	}

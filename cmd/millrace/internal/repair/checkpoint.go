@@ -17,7 +17,8 @@ func (p *plan) unrestorable(at finding, caveat string) error {
 	for _, fault := range faults {
 		f := at
 		f.Path, f.Problem, f.Action = path.Join(at.Path, fault.File), fault.Err.Error(), "move it to quarantine; the state is rebuilt from the remaining checkpoint and log"
-		if f.StateLost = fault.Fatal; fault.Fatal {
+		f.StateLost = fault.Fatal
+		if fault.Fatal {
 			f.Action += fmt.Sprintf(", which lack records up to offset %d%s", fault.Before, caveat)
 		}
 		p.add(f, func() error { return setAside(vfs.Folder(p.disk, at.Path), fault.File) })

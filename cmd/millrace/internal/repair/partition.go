@@ -256,7 +256,8 @@ func (l *partition) layOut(ctx context.Context) error {
 				return err
 			}
 		}
-		if used[s.ID] = true; s.source == nil && len(l.segments) == 0 && l.files[path.Join(archiveDir, s.name(walSuffix))] {
+		used[s.ID] = true
+		if s.source == nil && len(l.segments) == 0 && l.files[path.Join(archiveDir, s.name(walSuffix))] {
 			continue // retention archived it after this manifest was written
 		}
 		l.salvage(s)
@@ -289,7 +290,8 @@ func (l *partition) findSuccessor(ctx context.Context, s *segment) error {
 		if err != nil {
 			return err
 		}
-		if next.source, next.Size = src, src.size; src.fills(&next.Segment) {
+		next.source, next.Size = src, src.size
+		if src.fills(&next.Segment) {
 			*s = next
 		}
 	}

@@ -142,7 +142,8 @@ func (p *plan) epochs(fix bool) error {
 	if err != nil {
 		return err
 	}
-	if p.spent = e.Spent(); why == nil || !fix {
+	p.spent = e.Spent()
+	if why == nil || !fix {
 		return nil
 	}
 	p.add(finding{Path: catalog.EpochsFile, Problem: reason(why), Action: "write it again, with an owner epoch above all that were used"}, func() error {

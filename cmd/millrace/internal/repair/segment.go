@@ -73,12 +73,14 @@ func scanFile(ctx context.Context, log vfs.FS, name string, e *manifest.Segment,
 	if e.Sealed {
 		limit = min(limit, e.Size)
 	}
-	if s.Scan = scan.New(f, limit, e.Base, e.FirstIndex); e.Gaps {
+	s.Scan = scan.New(f, limit, e.Base, e.FirstIndex)
+	if e.Gaps {
 		s.AllowGaps(e.EndOffset, e.EndIndex)
 	}
 	var last int64
 	s.Entries = func(at index.Entry) error {
-		if last = at.Pos; s.Frames == 0 {
+		last = at.Pos
+		if s.Frames == 0 {
 			s.first = at
 		}
 		if each != nil {

@@ -37,7 +37,8 @@ func (l *partition) layOutOpen(list []*segment, named bool) error {
 		src, end := s.source, l.reach(last)
 		if src.Frames == 0 { // a crash while a segment is created leaves one
 			l.after = append(l.after, src.name)
-			if begun = max(begun, s.Base); l.manifestLost || !placed || s.Base > end.Offset || len(src.Holes) > 0 {
+			begun = max(begun, s.Base)
+			if l.manifestLost || !placed || s.Base > end.Offset || len(src.Holes) > 0 {
 				l.durable.Offset, l.unreadable = max(l.durable.Offset, s.Base), src
 			}
 			continue
@@ -175,7 +176,8 @@ func (l *partition) finish(last *segment, begun uint64) error {
 		}
 	}
 	if u := l.unreadable; u != nil {
-		if file, problem = u.name, "missing"; u.size >= 0 {
+		file, problem = u.name, "missing"
+		if u.size >= 0 {
 			problem = u.ending()
 		}
 	}

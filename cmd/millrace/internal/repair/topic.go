@@ -75,7 +75,8 @@ func (p *plan) topic(ctx context.Context, name string, entries []vfs.Entry) erro
 		return err == nil
 	}))
 	for i, e := range entries {
-		if dir := path.Join(catalog.Root, e.Name); i != served {
+		dir := path.Join(catalog.Root, e.Name)
+		if i != served {
 			p.add(finding{Path: dir, Topic: name, Problem: "is a second directory of the topic; " + entries[served].Name + " is the one that is served",
 				Action: "move it, with all its messages, to the data directory's quarantine"}, func() error { return setAside(p.disk, dir) })
 		}

@@ -103,7 +103,8 @@ func (r *reader) records(frame []byte) (items []item) {
 		if i != last {
 			offset := base + uint64(i)
 			lease, ok := r.leaseOf(offset)
-			if last, one = i, nil; r.leased && !ok {
+			last, one = i, nil
+			if r.leased && !ok {
 				return
 			}
 			items = append(items, item{key: fmt.Sprintf("subscription %d", r.subscription), what: "a message"})

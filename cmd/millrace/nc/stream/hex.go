@@ -75,7 +75,8 @@ func dumped(rest string) (b []byte) {
 		b = append(b, part...)
 		rest = rest[len(word):]
 		spaces := len(rest) - len(strings.TrimLeft(rest, " "))
-		if rest = rest[spaces:]; spaces > 1 {
+		rest = rest[spaces:]
+		if spaces > 1 {
 			if gaps++; gaps > 1 || spaces > 2 || len(b) != 8 { // hexdump has one behind 8 bytes
 				break
 			}

@@ -157,7 +157,8 @@ func TestLanesDoNotDependOnHowTheBytesCome(t *testing.T) {
 			n := min(step, len(left))
 			m, end, more := l.pass(left[:n])
 			out, notes = append(out, left[:m]...), append(notes, more...)
-			if left = left[n:]; end != goesOn {
+			left = left[n:]
+			if end != goesOn {
 				break
 			}
 		}

@@ -33,7 +33,8 @@ func slowWorker(t *testing.T, c *client.Client) (stop func()) {
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		assert.NoError(t, q.Work(ctx, 4, func(_ context.Context, d *client.Delivery) error {
-			if time.Sleep(200 * time.Millisecond); d.Offset%20 == 7 && d.Attempt == 1 {
+			time.Sleep(200 * time.Millisecond)
+			if d.Offset%20 == 7 && d.Attempt == 1 {
 				return errors.New("the carrier's API timed out")
 			}
 			return nil

@@ -96,8 +96,11 @@ func (f *followers) await(want ...string) {
 			}
 			if len(rest) == 0 {
 				reached[stream] = i
-			} else if state += fmt.Sprintf("\n%s: %q", stream, events); slices.Contains(events, "closed") {
-				began = time.Time{}
+			} else {
+				state += fmt.Sprintf("\n%s: %q", stream, events)
+				if slices.Contains(events, "closed") {
+					began = time.Time{}
+				}
 			}
 		}
 		f.mu.Unlock()
@@ -135,7 +138,8 @@ func startNodes(t *testing.T, api string) (nodes []*broker) {
 	require.NoError(t, os.WriteFile(secret, []byte("0123456789abcdef0123456789"), 0o600))
 	for i := range 3 {
 		b := &broker{t: t, dir: t.TempDir(), args: []string{"--cluster.secret_file", secret, "--peer", freeAddr(t), "--join", first}}
-		if b.ports.Client, b.ports.API = "127.0.0.1:0", "127.0.0.1:0"; i == 0 {
+		b.ports.Client, b.ports.API = "127.0.0.1:0", "127.0.0.1:0"
+		if i == 0 {
 			b.ports.API, b.args = api, []string{"--cluster.secret_file", secret, "--peer", first}
 			p := system.Start(t, exec.Command(system.Binary(t), "cluster", "init", "--data-dir", b.dir))
 			require.Zero(t, p.Wait(t), "%s", &p.Stderr)

@@ -128,7 +128,8 @@ func (c *checker) exchange(status int, r *http.Request) []byte {
 	require.Equal(c.t, status, response.StatusCode, "%s %s: %s", r.Method, r.URL, body)
 	response.Body = io.NopCloser(bytes.NewReader(body))
 	require.Empty(c.t, explain(c.validator.ValidateHttpResponse(r, response)), "%s %s: %s", r.Method, r.URL, body)
-	if _, pattern := c.routes.Handler(r); status < 300 {
+	_, pattern := c.routes.Handler(r)
+	if status < 300 {
 		delete(c.unseen, pattern)
 	}
 	return body

@@ -33,7 +33,8 @@ func (p *program) start() {
 	p.process = system.Start(p.t, exec.Command(p.command[0], slices.Concat(p.command[1:], []string{"--port-file", portFile})...))
 	process := p.process
 	p.t.Cleanup(func() {
-		if log := process.Stderr.String(); p.t.Failed() {
+		log := process.Stderr.String()
+		if p.t.Failed() {
 			p.t.Logf("%s:\n%s", p.name, log[max(0, len(log)-4000):])
 		}
 	})

@@ -82,7 +82,8 @@ func TestKafkaClientsLoseAndRepeatNothingWhenProcessesAreKilled(t *testing.T) {
 		stored += len(values)
 	}
 	for _, b := range l.batches {
-		if read += len(b.Values); b.Committed {
+		read += len(b.Values)
+		if b.Committed {
 			committed++
 		}
 	}
