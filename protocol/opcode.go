@@ -12,6 +12,8 @@ const (
 	OpOpen  Opcode = 0x03
 	OpClose Opcode = 0x04
 
+	OpPreflight Opcode = 0x05
+
 	OpTopicCreate   Opcode = 0x10
 	OpTopicAlter    Opcode = 0x11
 	OpTopicDelete   Opcode = 0x12
@@ -108,7 +110,7 @@ const (
 	OpACLDelete  Opcode = 0x96
 	OpACLCheck   Opcode = 0x97
 
-	// 0xB0 to 0xB4 and 0xC4 to 0xDF are reserved for use between the nodes of a cluster, and never served to clients.
+	// 0xB0 to 0xB4 and 0xC4 to 0xFF are reserved for use between the nodes of a cluster, and never served to clients.
 	OpClusterStatus   Opcode = 0xC0
 	OpClusterTransfer Opcode = 0xC1
 	OpClusterChange   Opcode = 0xC2

@@ -6,6 +6,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/message/labels"
+	"github.com/millrace-mq/millrace/internal/message/preflight"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	. "github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/operate"
@@ -58,6 +59,8 @@ func operateVectors() []vector {
 			{Index: 17, Due: 1_700_000_000_000_000_000, Records: 1, Size: 80, Lane: LaneNormal, HasKey: true, Key: "k", HasValue: true, Value: "v"}}}}},
 		{"subscription-label", "removes one label and sets one", request{Opcode: OpSubscriptionLabel, Correlation: 7, Key: "orders", Message: &labels.Change{Name: "q", Remove: []string{"old"}, Set: labels.Set{"team": "a"}}}},
 		{"subscription-label-reply", "success without payload", response{Opcode: OpSubscriptionLabel, Correlation: 7}},
+		{"preflight", "may the caller delete a topic?", request{Opcode: OpPreflight, Correlation: 8, Key: "orders", Message: &preflight.Request{Opcode: OpTopicDelete, Flags: DeleteForce}}},
+		{"preflight-reply", "it may", answer(OpPreflight, 8, &preflight.Reply{Level: 3})},
 		{"subscription-labels", "of one subscription", request{Opcode: OpSubscriptionLabels, Correlation: 8, Key: "orders", Message: &SubscriptionName{Name: "q"}}},
 		{"subscription-labels-reply", "it has one", answer(OpSubscriptionLabels, 8, &labels.Reply{Created: 1_700_000_000_000_000_000, Labels: labels.Set{"team": "a"}})},
 		{"subscription-activity", "of one subscription", request{Opcode: OpSubscriptionActivity, Correlation: 14, Key: "orders", Message: &SubscriptionName{Name: "q"}}},
@@ -103,6 +106,7 @@ func operateSamples() map[string]message {
 		"ClusterVerify": &clusterinfo.VerifyRequest{Partition: 1, From: 2, To: 3, Wait: true}, "ClusterVerifyReply": &clusterinfo.StatusReply{JSON: "{}"},
 		"MessageSelection": &jobwire.Selection{Partition: 1, Name: "q", Offsets: []uint64{2}}, "MessageReport": &jobwire.Report{Items: []jobwire.Item{{State: StateReady, Done: true, Error: "e"}}},
 		"DelayedPeek": &jobwire.DelayedPeek{Partition: 1, Due: 2, Index: 3, Limit: 4}, "DelayedPage": &jobwire.DelayedPage{More: true, Items: []jobwire.Delayed{{Index: 1, HasKey: true, Key: "k", HasValue: true, Value: "v"}}},
+		"Preflight": &preflight.Request{Opcode: OpPeek, Flags: 1, Args: "a"}, "PreflightReply": &preflight.Reply{Level: 3},
 		"LabelChange": &labels.Change{Name: "q", Remove: []string{"r"}, Set: labels.Set{"a": "b"}}, "LabelsReply": &labels.Reply{Created: 1, Labels: labels.Set{"a": "b"}},
 		"JSONReply":    &clusterinfo.StatusReply{JSON: "{}"},
 		"TransactPart": &txn.Part{Total: 3, Position: 1, Data: []byte("d")},
@@ -122,6 +126,7 @@ func operateDecoders() map[string]message {
 		"RoutesReply":   new(clusterinfo.Routes),
 		"ClusterChange": new(clusterinfo.Change), "ClusterChangeReply": new(clusterinfo.ChangeReply),
 		"MessageSelection": new(jobwire.Selection), "MessageReport": new(jobwire.Report), "DelayedPeek": new(jobwire.DelayedPeek), "DelayedPage": new(jobwire.DelayedPage),
+		"Preflight": new(preflight.Request), "PreflightReply": new(preflight.Reply),
 		"LabelChange": new(labels.Change), "LabelsReply": new(labels.Reply),
 		"JSONReply":    new(clusterinfo.StatusReply),
 		"TransactPart": new(txn.Part),
@@ -165,6 +170,8 @@ func FuzzMessageReport(f *testing.F)      { fuzzMessage(f, "MessageReport") }
 func FuzzDelayedPeek(f *testing.F)        { fuzzMessage(f, "DelayedPeek") }
 func FuzzDelayedPage(f *testing.F)        { fuzzMessage(f, "DelayedPage") }
 func FuzzLabelChange(f *testing.F)        { fuzzMessage(f, "LabelChange") }
+func FuzzPreflight(f *testing.F)          { fuzzMessage(f, "Preflight") }
+func FuzzPreflightReply(f *testing.F)     { fuzzMessage(f, "PreflightReply") }
 func FuzzLabelsReply(f *testing.F)        { fuzzMessage(f, "LabelsReply") }
 func FuzzClusterVerify(f *testing.F)      { fuzzMessage(f, "ClusterVerify") }
 func FuzzClusterVerifyReply(f *testing.F) { fuzzMessage(f, "ClusterVerifyReply") }

@@ -173,7 +173,7 @@ func TestDenyAppliesToEveryOpcode(t *testing.T) {
 		classify(filtersFaults, protocol.OpHealth)
 		classify(byKey, protocol.OpSubscriptionActivity, protocol.OpSubscriptionHistory)
 		classify(filtersFaults, protocol.OpOverview) // TestOverviewShowsOnlyWhatTheUserMayDescribe
-		classify(reachesNoTopic, protocol.OpOverviewHistory)
+		classify(reachesNoTopic, protocol.OpOverviewHistory, protocol.OpPreflight)
 		classify(forAdmins, protocol.OpConns, protocol.OpKill, protocol.OpDrain, protocol.OpConfig, protocol.OpLogLevel, protocol.OpLogLines, protocol.OpUserPut,
 			protocol.OpUserList, protocol.OpUserDelete, protocol.OpTokenPut, protocol.OpACLPut, protocol.OpACLList, protocol.OpACLDelete, protocol.OpACLCheck)
 		classify(reachesNoTopic, protocol.OpHello, protocol.OpAuth, protocol.OpClose, protocol.OpUnsubscribe, protocol.OpGroupLeave)

@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/message/cronwire"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/message/labels"
+	"github.com/millrace-mq/millrace/internal/message/preflight"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
@@ -68,6 +69,7 @@ func askedOf() map[protocol.Opcode]asked {
 		protocol.OpMessagePurge:         {key: "t", args: &jobwire.Selection{Name: "g"}, also: group(protocol.RightDelete)},
 		protocol.OpMessageInspect:       {key: "t", args: &jobwire.Selection{Name: "g"}, also: group(protocol.RightRead)},
 		protocol.OpDeadLetterList:       {key: "t", args: &protocol.Peek{Name: "g"}, also: group(protocol.RightDescribe)},
+		protocol.OpPreflight:            {own: true, args: &preflight.Request{}},
 		protocol.OpSchedulePeek:         {key: "t", args: &jobwire.DelayedPeek{}},
 		protocol.OpSubscriptionLabel:    {key: "t", args: &labels.Change{Name: "g"}, also: group(protocol.RightCreate)},
 		protocol.OpSubscriptionLabels:   {key: "t", args: &protocol.SubscriptionName{Name: "g"}},
@@ -154,6 +156,10 @@ func TestRightsAreRequiredForEveryOpcode(t *testing.T) {
 					handle = p.open("t", 0).Handle
 				}
 				h, _ := p.call(o.Opcode, 0, handle, a.key, a.args)
+				if !a.handle {
+					checked, _ := p.call(protocol.OpPreflight, 0, 0, a.key, preflight.Of(o.Opcode, 0, a.args))
+					require.Equal(t, h.Status() == protocol.Denied, checked.Status() == protocol.Denied, "PREFLIGHT of %s as %s", o.Name, user)
+				}
 				return h.Status()
 			}
 			right := o.Right

@@ -200,7 +200,7 @@ func TestTransferRefusals(t *testing.T) {
 func TestClientsAreRefusedEveryOpcodeOfNodes(t *testing.T) {
 	run(t, func(t *testing.T, c *clustertest.Cluster) {
 		cl := c.Client()
-		for op := protocol.Opcode(0xC4); op <= 0xDF; op++ {
+		for op := protocol.Opcode(0xC4); op <= 0xFF; op++ {
 			require.ErrorIs(t, cl.Ask(t.Context(), op, "", nil, nil), protocol.Unsupported, op)
 		}
 	})

@@ -9,6 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/forward"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/monitor"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/cluster/replica"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
@@ -17,6 +18,21 @@ import (
 
 // Forwarding returns the node as its server needs it. The result is a clusterinfo.Admin too.
 func (n *Node) Forwarding() forward.Cluster { return forwarding{n, n} }
+
+// The broker finds these abilities by type assertion, because released interfaces cannot gain methods. Without these
+// lines, a changed signature would compile and silently turn the ability off.
+var (
+	_ seam.Timekeeper   = (*Node)(nil)
+	_ seam.RelayMarker  = (*Node)(nil)
+	_ seam.Leveler      = (*Node)(nil)
+	_ seam.Leveler      = forwarding{}
+	_ seam.IDFreer      = forwarding{}
+	_ clusterinfo.Admin = forwarding{}
+	_ monitor.Cluster   = forwarding{}
+	_ forward.Monitor   = forwarding{}
+	_ forward.Replicas  = forwarding{}
+	_ forward.Versioned = forwarding{}
+)
 
 type forwarding struct {
 	clusterinfo.Admin
@@ -80,8 +96,6 @@ func (f forwarding) Members() (list []monitor.Member) {
 	}
 	return list
 }
-
-var _ monitor.Cluster = forwarding{}
 
 // Fitness implements forward.Monitor.
 func (f forwarding) Fitness() forward.Fitness {

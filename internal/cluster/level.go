@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/protocol/operation"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -53,20 +54,23 @@ func (n *Node) AcceptsEventIDs() bool { return n.allAtLevel(meta.LevelEventIDs) 
 // CanFreeIDs implements seam.IDFreer.
 func (f forwarding) CanFreeIDs() error { return f.n.requireLevel(meta.LevelFreeIDs) }
 
-// requestLevels has the routed requests that not every version serves.
-var requestLevels = map[protocol.Opcode]meta.Level{
-	protocol.OpSubscriptionPurge: meta.LevelPurge,
-	protocol.OpMessageRetry:      meta.LevelMessages,
-	protocol.OpMessageDead:       meta.LevelMessages,
-	protocol.OpMessagePurge:      meta.LevelMessages,
-	protocol.OpMessageInspect:    meta.LevelMessages,
-	protocol.OpSchedulePeek:      meta.LevelMessages,
-	protocol.OpDeadLetterList:    meta.LevelMessages,
+// Level implements seam.Leveler.
+func (n *Node) Level() meta.Level {
+	lowest := meta.CurrentLevel
+	for _, m := range n.Nodes() {
+		if b, seen := n.net.Build(m.ID); seen {
+			lowest = min(lowest, b.Level)
+		}
+	}
+	return lowest
 }
+
+// Level implements seam.Leveler.
+func (f forwarding) Level() meta.Level { return f.n.Level() }
 
 // CheckRequest implements forward.Versioned.
 func (f forwarding) CheckRequest(op protocol.Opcode) error {
-	if level, ok := requestLevels[op]; ok {
+	if level := meta.Level(operation.Of(op).Level); level > 0 {
 		return f.n.requireLevel(level)
 	}
 	return nil

@@ -8,6 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/cluster"
 	"github.com/millrace-mq/millrace/internal/cluster/peer"
+	"github.com/millrace-mq/millrace/internal/message/preflight"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
@@ -29,10 +30,22 @@ func TestNewCommandsWaitUntilEveryNodeIsUpgraded(t *testing.T) {
 		require.ErrorIs(t, err, protocol.Unsupported)
 		require.ErrorContains(t, err, old.Addr)
 
+		level := func() meta.Level {
+			var reply preflight.Reply
+			require.NoError(t, first.Client().Ask(t.Context(), protocol.OpPreflight, "", &preflight.Request{}, &reply))
+			return meta.Level(reply.Level)
+		}
+		require.Zero(t, level())
+		err = first.Client().Ask(t.Context(), protocol.OpPreflight, "", preflight.Of(protocol.OpTransact, 0, nil), nil)
+		require.ErrorIs(t, err, protocol.BadRequest, "a transaction's rights cannot be checked in advance")
+
 		old.Stop()
+		c.Settle()
+		require.Zero(t, level(), "a node that is down may return with its old version")
 		last = peer.Build{Release: "new", Level: meta.CurrentLevel}
 		old.Start()
 		c.Settle()
+		require.Equal(t, meta.CurrentLevel, level())
 		require.Equal(t, "new", first.Status("").Nodes[2].Version)
 		reassign(t, first, "orders", meta.Move{Nodes: idsOf(first)})
 		awaitMoved(c, "orders")

@@ -329,6 +329,12 @@ var Messages = append([]MessageSpec{
 		{"set", "list", "", "sorted by label; a subscription has at most 128, of 32 KiB together, and a topic 256 KiB", []MessageField{
 			{"label", "str", "", "1 to 1,024 bytes of UTF-8", nil},
 			{"value", "str", "", "UTF-8", nil}}}}},
+	{"Preflight", "checks the caller's rights for a request without executing it; a refusal is that request's DENIED", []MessageField{
+		{"opcode", "u16", "", "of a request without a handle; 0 checks nothing", nil},
+		{"flags", "u16", "", "of that request", nil},
+		{"args", "str", "", "its payload", nil}}},
+	{"PreflightReply", "the caller has the rights", []MessageField{
+		{"level", "u32", "", "the lowest metadata level among the nodes: 1 for release 0.2.0, 2 for 0.3.0, 3 for 0.4.0", nil}}},
 	{"LabelsReply", "the labels of a subscription, which the broker stores and does not interpret", []MessageField{
 		{"created", "u64", "time", "of the subscription", nil},
 		{"labels", "list", "", "sorted by label", []MessageField{

@@ -85,8 +85,8 @@ func (g *Gate) Authorize(r *Request) error {
 	if err := g.require(r, spec.Right, on, name); err != nil {
 		return err
 	}
-	if r.Opcode == protocol.OpSubscriptionPurge && r.Flags&protocol.PurgeDelayed != 0 { // as SCHEDULE_CANCEL
-		if err := g.require(r, protocol.RightWrite, on, name); err != nil {
+	if row.FlagRight != operation.None && r.Flags != 0 {
+		if err := g.require(r, protocol.Right(row.FlagRight-operation.None), on, name); err != nil {
 			return err
 		}
 	}

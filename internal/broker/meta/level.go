@@ -8,20 +8,19 @@ type Level uint32
 
 // The levels. A node that announces none has level 0.
 const (
-	LevelMoves     Level = 1 // moves, removal of nodes, snapshots of the state, and topic settings after compress
-	LevelArchives  Level = 2 // no new command: replicas copy archives, and leaders wait for that before they drop a replica
-	LevelRelayMark Level = 2 // no new command: leaders mark the topics that decide transactions for other topics
-	LevelEventIDs  Level = 2 // no new command: the HTTP API accepts event ids that name a topic or a time
-	LevelFreeIDs   Level = 2 // no new command: leaders apply CANCEL records that free message IDs
-	LevelPurge     Level = 2 // no new command: leaders serve SUBSCRIPTION_PURGE
-	LevelMessages  Level = 2 // no new command: leaders serve the MESSAGE requests, SCHEDULE_PEEK and DEAD_LETTER_LIST
-	LevelGroups    Level = 2 // no new command: the coordinator obeys protocol.GroupsComplete
-	LevelLogins    Level = 2 // logins of browsers
-	LevelLabels    Level = 2 // labels of subscriptions
-	LevelSchemas   Level = 2 // schemas of topics
-	CurrentLevel         = LevelArchives
-
+	LevelMoves         Level = 1 // moves, removal of nodes, snapshots of the state, and topic settings after compress
+	LevelArchives      Level = 2 // no new command: replicas copy archives, and leaders wait for that before they drop a replica
+	LevelRelayMark     Level = 2 // no new command: leaders mark the topics that decide transactions for other topics
+	LevelEventIDs      Level = 2 // no new command: the HTTP API accepts event ids that name a topic or a time
+	LevelFreeIDs       Level = 2 // no new command: leaders apply CANCEL records that free message IDs
+	LevelGroups        Level = 2 // no new command: the coordinator obeys protocol.GroupsComplete
+	LevelLogins        Level = 2 // logins of browsers
+	LevelLabels        Level = 2 // labels of subscriptions
+	LevelSchemas       Level = 2 // schemas of topics
 	LevelLogAppendTime Level = 2 // the topic setting log_append_time
+
+	Level3       Level = 3 // the commands, records and requests that release 0.3.0 lacks
+	CurrentLevel       = Level3
 )
 
 // Level returns the lowest level that can apply a placed command.

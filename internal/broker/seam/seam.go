@@ -104,6 +104,13 @@ type RelayMarker interface {
 	MarksRelays() bool
 }
 
+// Leveler is a cluster that knows how far a rolling upgrade has come.
+type Leveler interface {
+	// Level returns the lowest level among the members. A member that is down counts with the level at which it was
+	// last seen, and not at all if this process has never seen it.
+	Level() meta.Level
+}
+
 // IDFreer is a cluster that knows whether its members can free message IDs.
 type IDFreer interface {
 	// CanFreeIDs refuses while a reachable member lacks meta.LevelFreeIDs.

@@ -105,7 +105,11 @@ func (w *writer) acksAhead() bool {
 	return w.eager.onFlush != nil
 }
 
-var _ seam.SpaceWriter = (*writer)(nil)
+// The partition finds these abilities by type assertion.
+var (
+	_ seam.SpaceWriter = (*writer)(nil)
+	_ seam.EagerWriter = (*writer)(nil)
+)
 
 // FollowerFull implements seam.SpaceWriter.
 func (w *writer) FollowerFull() bool { return w.space.anyFull.Load() }

@@ -16,7 +16,7 @@ const (
 // OnLink reports whether only forwarding links carry an opcode.
 func OnLink(op protocol.Opcode) bool { return op >= Attach && op <= Quiesce }
 
-// The opcodes of the peer connections, 0xC4 to 0xDF.
+// The opcodes of the peer connections, 0xC4 to 0xFF.
 const (
 	Hello      protocol.Opcode = 0xC4 // handshake
 	Proof      protocol.Opcode = 0xC5 // handshake

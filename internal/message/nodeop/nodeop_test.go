@@ -12,7 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-func reserved(op protocol.Opcode) bool { return op >= 0xB0 && op <= 0xB4 || op >= 0xC4 && op <= 0xDF }
+func reserved(op protocol.Opcode) bool { return op >= 0xB0 && op <= 0xB4 || op >= 0xC4 && op <= 0xFF }
 
 func TestClientOpcodesAvoidReservedNumbers(t *testing.T) {
 	for _, spec := range protocol.Opcodes {

@@ -5,18 +5,20 @@ package operation
 // Row describes one opcode. Rows have no field names, so a missing column does not compile, and no enumeration
 // has a valid zero. Arguments begin with the partition if Route needs one, followed by the name if Named has one.
 type Row struct {
-	Opcode  uint16
-	Name    string
-	Handler Handler
-	Flags   uint16 // the bits that the request's flags may have; others are refused
-	Right   Right
-	Scope   Scope
-	Named   Named
-	Audit   Audit
-	Route   Route
-	Repeat  Repeat
-	Args    string // what key and payload hold; a capitalized word is a layout in package annotate
-	Result  string // what the response's payload holds
+	Opcode    uint16
+	Name      string
+	Handler   Handler
+	Flags     uint16 // the bits that the request's flags may have; others are refused
+	Right     Right
+	FlagRight Right // also needed, on the same resource, if any flag is set
+	Scope     Scope
+	Named     Named
+	Audit     Audit
+	Route     Route
+	Repeat    Repeat
+	Level     Level
+	Args      string // what key and payload hold; a capitalized word is a layout in package annotate
+	Result    string // what the response's payload holds
 }
 
 // The enumerated columns.
@@ -29,6 +31,10 @@ type (
 	Route   uint8 // which node of a cluster executes it
 	Repeat  uint8 // whether it may be sent again after an unknown outcome
 )
+
+// Level is the meta.Level that every reachable node needs before a cluster routes the request. It is 0 if every
+// release serves the request, if it is not routed, or if its handler copes with older nodes.
+type Level uint32
 
 // The handlers.
 const (

@@ -1,0 +1,64 @@
+// Package preflight defines PREFLIGHT, with which a gateway learns whether its user may make a request, and how far
+// the cluster is upgraded. The broker runs the request's own authorization, so the gateway needs no copy of the rules,
+// and a refusal is audited. Brokers up to release 0.3.0 answer UNSUPPORTED.
+package preflight
+
+import (
+	"encoding/binary"
+
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Request describes the request to check, whose key is the key of PREFLIGHT. The zero value checks nothing.
+//
+//	opcode u16 | flags u16 | args str
+type Request struct {
+	Opcode protocol.Opcode
+	Flags  uint16
+	Args   string
+}
+
+// Of describes a request. Its args may be nil, and must encode to less than 64 KiB.
+func Of(op protocol.Opcode, flags uint16, args interface{ AppendTo([]byte) []byte }) *Request {
+	m := &Request{Opcode: op, Flags: flags}
+	if args != nil {
+		m.Args = string(args.AppendTo(nil))
+	}
+	return m
+}
+
+// AppendTo appends the message to dst.
+func (m *Request) AppendTo(dst []byte) []byte {
+	dst = binary.BigEndian.AppendUint16(dst, uint16(m.Opcode))
+	dst = binary.BigEndian.AppendUint16(dst, m.Flags)
+	return protocol.AppendStr(dst, m.Args)
+}
+
+// Decode reads the message from src.
+func (m *Request) Decode(src []byte) error {
+	f := protocol.FieldsOf(src)
+	*m = Request{Opcode: protocol.Opcode(f.U16()), Flags: f.U16(), Args: f.Str()}
+	return f.Done("PREFLIGHT")
+}
+
+// Level is a metadata level, as package meta defines it.
+type Level uint32
+
+// Reply is the response to a PREFLIGHT that the user's rights allow.
+//
+//	level u32
+type Reply struct {
+	Level Level // the lowest among the nodes
+}
+
+// AppendTo appends the message to dst.
+func (m *Reply) AppendTo(dst []byte) []byte {
+	return binary.BigEndian.AppendUint32(dst, uint32(m.Level))
+}
+
+// Decode reads the message from src.
+func (m *Reply) Decode(src []byte) error {
+	f := protocol.FieldsOf(src)
+	m.Level = Level(f.U32())
+	return f.Done("PREFLIGHT reply")
+}
