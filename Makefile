@@ -23,7 +23,7 @@ ONLY        ?=
 RUNS        ?= 20
 TIMEOUT     ?= 10m
 CPU         ?= 1
-VERSION     ?= 0.3.0-dev
+VERSION     ?= 0.4.0-dev
 REVISION    ?= $(shell git rev-parse --short=12 HEAD 2>/dev/null)
 LDFLAGS     := -X main.version=$(VERSION) -X main.revision=$(REVISION)
 
@@ -70,8 +70,9 @@ race: ## Run the virtual-time tests under the race detector (needs a C compiler)
 	CGO_ENABLED=1 $(GOTEST) -race -short $$($(GO) list ./... | grep -v -E '$(SERIAL)')
 	cd gateway && CGO_ENABLED=1 $(GOTEST) -race -short ./...
 
-compat: ## Check APIs, stored data, clients and upgrades against releases 0.1.0 and 0.2.0 (needs the git history)
+compat: ## Check APIs, stored data, clients and upgrades against every release (needs the git history)
 	$(GOTEST) -tags compat -skip '$(SKIP)' ./internal/compat/...
+	cd gateway && $(GOTEST) -tags compat -run '^TestCompat' -skip '$(SKIP)' ./cmd/millrace-gateway
 
 api-test: ## Check HTTP requests and responses against the OpenAPI document with an external validator
 	cd internal/api/httpapi/conformance && $(GOTEST) ./...

@@ -57,7 +57,7 @@ func readBuild() buildFacts {
 }
 
 // developmentVersion is the version of a build that is not a release. The Makefile and the Helm chart repeat it.
-const developmentVersion = "0.3.0-dev"
+const developmentVersion = "0.4.0-dev"
 
 // versionOf returns the version to report for the module version that the go command recorded. Only a release tag
 // is kept: "(devel)", a pseudo-version and a tag with "+dirty" do not name a release.
