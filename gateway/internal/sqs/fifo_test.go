@@ -92,7 +92,7 @@ func TestFIFOQueueForgetsItsIDsOnlyWhenItIsDeleted(t *testing.T) {
 		require.Empty(t, e.set(q, "RedrivePolicy", redriveTo("dead.fifo", 1)))
 		e.sendInGroup(q, "g", "a")
 		require.Empty(t, e.hide(q, e.one(q), 0))
-		require.Equal(t, "a", e.one(dead).Attributes["MessageDeduplicationId"])
+		require.Equal(t, "a", *e.one(dead).Body)
 		must(c.Redrive(t.Context(), "dead.fifo", client.RedriveOptions{}))
 		e.sendInGroup(q, "g", "a")
 		e.sendInGroup(q, "h", "a")
@@ -100,6 +100,26 @@ func TestFIFOQueueForgetsItsIDsOnlyWhenItIsDeleted(t *testing.T) {
 
 		must(e.DeleteQueue(t.Context(), &sdk.DeleteQueueInput{QueueUrl: q}))
 		e.sendInGroup(e.create("jobs.fifo", attributes), "g", "a")
+		require.Equal(t, []string{"a"}, e.drain(q))
+	})
+}
+
+func TestFIFODeadLetterThatIsSentBackIsNoDuplicate(t *testing.T) {
+	standalone(t, func(t *testing.T, e endpoint, _ *client.Client) {
+		dead := e.create("dead.fifo", map[string]string{"FifoQueue": "true"})
+		q := e.create("jobs.fifo", map[string]string{"FifoQueue": "true", "DeduplicationScope": "messageGroup", "RedrivePolicy": redriveTo("dead.fifo", 1)})
+		e.sendInGroup(q, "g", "a")
+		id := "a"
+		for range 2 {
+			m := e.one(q)
+			require.Equal(t, id, m.Attributes["MessageDeduplicationId"])
+			require.Empty(t, e.hide(q, m, 0))
+			letter := e.one(dead)
+			id = letter.Attributes["MessageDeduplicationId"]
+			require.Equal(t, *m.MessageId, id)
+			must(e.SendMessage(t.Context(), &sdk.SendMessageInput{QueueUrl: q, MessageBody: letter.Body, MessageGroupId: new("g"), MessageDeduplicationId: &id}))
+			require.Empty(t, e.delete(dead, letter))
+		}
 		require.Equal(t, []string{"a"}, e.drain(q))
 	})
 }

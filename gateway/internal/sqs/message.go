@@ -242,6 +242,9 @@ func decodeRecord(topic string, partition uint32, r *protocol.Record) (m stored)
 		sum := sha256.Sum256(fmt.Appendf(nil, "%s/%d@%d %d", topic, partition, r.Offset, r.Timestamp))
 		m.id, m.sent = formatUUID(sum[:], 8), r.Timestamp/uint64(time.Millisecond)
 	}
+	if m.source != "" && isFIFO(topic) { // as in SQS: with its first ID, a letter that is sent back would count as a duplicate
+		m.deduplicationID = m.id
+	}
 	return m
 }
 
