@@ -3,7 +3,6 @@ package sqs
 import (
 	"cmp"
 	"errors"
-	"fmt"
 	"maps"
 	"math"
 	"slices"
@@ -206,7 +205,7 @@ func (x *exchange) makeQueue(name string, c *queueChange) error {
 	return x.ask(protocol.OpSubscriptionCreate, protocol.SubscriptionIfMissing, name, &c.spec, nil)
 }
 
-// makeTopic creates a queue's topic. An existing topic keeps the settings that the request does not give.
+// makeTopic creates a queue's topic. Of an existing topic it can only raise the retention.
 func (x *exchange) makeTopic(name string, given protocol.TopicSettings) error {
 	settings := slices.Clone(given)
 	if len(given) == 0 {
@@ -228,10 +227,14 @@ func (x *exchange) makeTopic(name string, given protocol.TopicSettings) error {
 	if window, _ := topic.Settings.Get(protocol.SettingIDWindow); isFIFO(name) && (len(topic.Partitions) > 1 || window == 0) {
 		return invalidParameter.errorf("The topic %s exists and cannot deduplicate: a FIFO queue needs one partition and an id_window.", name)
 	}
+	if len(given) > 0 && given[0].Value < retentionOf(topic.Settings) { // tools send the default although the user set nothing
+		return unsupportedOperation.errorf("The topic %s exists, and CreateQueue does not shorten its retention. Leave out MessageRetentionPeriod, or first run: %s",
+			name, retentionCommand(name, given))
+	}
 	return x.setRetention(name, topic.Settings, given)
 }
 
-// setRetention changes a topic's ttl and retention. If the topic has another reader it only raises them, and refuses a
+// setRetention changes a topic's ttl and retention. If the topic has another use it only raises them, and refuses a
 // period that is shorter than the queue's.
 func (x *exchange) setRetention(name string, current, given protocol.TopicSettings) error {
 	var raised, lowered protocol.TopicSettings
@@ -243,15 +246,15 @@ func (x *exchange) setRetention(name string, current, given protocol.TopicSettin
 		}
 	}
 	if len(lowered) > 0 {
-		other, err := x.otherReader(name)
+		other, err := x.otherUse(name, current)
 		switch shorter := given[0].Value < retentionOf(current); {
 		case !shorter && (other != "" || errors.Is(err, protocol.Denied)):
 			lowered = nil
 		case err != nil:
 			return err
 		case other != "":
-			return unsupportedOperation.errorf("The topic also has %s, which would lose messages sooner. Leave out MessageRetentionPeriod, or first run: millrace topics set %s ttl=%[3]ds retention=%[3]ds",
-				other, name, given[0].Value/1000)
+			return unsupportedOperation.errorf("The topic also has %s, which would lose messages sooner. Leave out MessageRetentionPeriod, or first run: %s",
+				other, retentionCommand(name, given))
 		}
 	}
 	if changed := append(raised, lowered...); len(changed) > 0 {
@@ -287,47 +290,6 @@ func deleteQueue(x *exchange, in *queueInput) (none, error) {
 	defer x.changes.Add(1)
 	_, err = x.session.AskOnce(x.context(), protocol.OpTopicDelete, 0, name, nil)
 	return none{}, err
-}
-
-// otherReader describes a subscription or a consumer group that shares a topic with its queue, or returns "".
-func (x *exchange) otherReader(topic string) (string, error) {
-	if other, err := x.otherSubscription(topic); other != "" || err != nil {
-		return other, err
-	}
-	return x.consumerGroup(topic)
-}
-
-// otherSubscription describes a subscription of a topic that is no part of its queue, or returns "".
-func (x *exchange) otherSubscription(topic string) (string, error) {
-	var page protocol.SubscriptionListReply
-	err := x.ask(protocol.OpSubscriptionList, 0, topic, &protocol.SubscriptionList{Limit: 3}, &page)
-	for _, s := range page.Items {
-		if name := s.Spec.Name; name != subscription && name != deadLetterSubscription {
-			return fmt.Sprintf("the subscription %q", name), nil
-		}
-	}
-	return "", err
-}
-
-// consumerGroup describes a group that reads a topic or has a position in it, or returns "".
-func (x *exchange) consumerGroup(topic string) (string, error) {
-	var ask protocol.TopicList
-	for page := (protocol.GroupListReply{More: true}); page.More; page.More = page.More && len(page.Items) > 0 {
-		if err := x.ask(protocol.OpGroupList, protocol.GroupsComplete, "", &ask, &page); err != nil {
-			return "", err
-		}
-		for _, g := range page.Items {
-			var info protocol.GroupInfo
-			if err := x.ask(protocol.OpGroupDescribe, protocol.GroupsComplete, g.Name, &protocol.GroupDescribe{Member: math.MaxUint64, Topic: topic, Limit: 1}, &info); err != nil {
-				return "", err
-			}
-			ask.After = g.Name
-			if len(info.Partitions) > 0 && info.Partitions[0].Topic == topic {
-				return fmt.Sprintf("the consumer group %q", g.Name), nil
-			}
-		}
-	}
-	return "", nil
 }
 
 func purgeQueue(x *exchange, in *queueInput) (none, error) {

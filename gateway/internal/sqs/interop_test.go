@@ -134,8 +134,11 @@ func TestRetentionIsNotShortenedForOtherReaders(t *testing.T) {
 		require.Equal(t, before, must(c.DescribeTopic(ctx, "jobs")).Settings)
 
 		require.NoError(t, c.DeleteSubscription(ctx, "jobs", "audit"))
+		require.Equal(t, refused, e.set(q, "MessageRetentionPeriod", "120"), "the log may be kept for replay")
+
+		q = e.create("own", nil)
 		require.Empty(t, e.set(q, "MessageRetentionPeriod", "120"))
-		require.NoError(t, c.CommitGroup(ctx, "readers", "jobs", map[uint32]uint64{0: 0}))
+		require.NoError(t, c.CommitGroup(ctx, "readers", "own", map[uint32]uint64{0: 0}))
 		require.Equal(t, refused, e.set(q, "MessageRetentionPeriod", "60"))
 		require.Empty(t, e.set(q, "MessageRetentionPeriod", "180"))
 	})
@@ -174,5 +177,15 @@ func TestWaitingReceiveFindsAnAddedPartition(t *testing.T) {
 		list := <-received
 		require.Len(t, list, 1)
 		require.Equal(t, new(""), list[0].Body, "a message without a value")
+	})
+}
+
+func TestCreateQueueKeepsAnUnlimitedRetention(t *testing.T) {
+	standalone(t, func(t *testing.T, e endpoint, c *client.Client) {
+		before := must(c.CreateTopic(t.Context(), "events", protocol.TopicSettings{{ID: protocol.SettingRetention}}, false)).Settings
+		_, err := e.CreateQueue(t.Context(), &sdk.CreateQueueInput{QueueName: new("events"), Attributes: map[string]string{"MessageRetentionPeriod": "345600"}})
+		require.ErrorContains(t, err, "does not shorten")
+		e.create("events", map[string]string{"MessageRetentionPeriod": "1209600"})
+		require.Equal(t, before, must(c.DescribeTopic(t.Context(), "events")).Settings)
 	})
 }
