@@ -292,12 +292,28 @@ func deleteQueue(x *exchange, in *queueInput) (none, error) {
 	return none{}, err
 }
 
+// purgeQueue also cancels the delayed messages. Those belong to the topic, so it refuses if others wait for them too.
 func purgeQueue(x *exchange, in *queueInput) (none, error) {
-	name, err := x.queueName(*in)
+	q, err := x.cachedQueue(*in)
 	if err != nil {
 		return none{}, err
 	}
-	return none{}, lease.PurgeAll(x.context(), x.session, queueNamed(name))
+	other, err := x.otherReader(q.name)
+	if err != nil {
+		return none{}, err
+	}
+	if other == "" && q.topic.MaxMessage == topicMessageBytes { // the part of madeForQueue that needs no right to describe
+		return none{}, lease.Purge(x.context(), x.session, queueNamed(q.name), protocol.PurgeDelayed)
+	}
+	delayed, err := x.countDelayed(q.name, int(q.topic.Partitions))
+	if err != nil {
+		return none{}, err
+	}
+	if delayed > 0 {
+		return none{}, unsupportedOperation.errorf("The topic also has %s, which would lose the delayed messages. Repeat this when none is delayed, or purge the others with: millrace subs purge %s %s",
+			cmp.Or(other, keptLog), q.name, subscription)
+	}
+	return none{}, lease.Purge(x.context(), x.session, queueNamed(q.name), 0)
 }
 
 type pageInput struct {

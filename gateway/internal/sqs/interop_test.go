@@ -189,3 +189,21 @@ func TestCreateQueueKeepsAnUnlimitedRetention(t *testing.T) {
 		require.Equal(t, before, must(c.DescribeTopic(t.Context(), "events")).Settings)
 	})
 }
+
+func TestPurgeQueueSparesTheDelayedMessagesOfOtherReaders(t *testing.T) {
+	standalone(t, func(t *testing.T, e endpoint, c *client.Client) {
+		ctx := t.Context()
+		must(c.CreateTopic(ctx, "log", nil, false))
+		queues := []*string{e.create("jobs", nil), e.create("log", nil)}
+		must(c.CreateSubscription(ctx, "jobs", protocol.SubscriptionSpec{Name: "billing"}, false))
+		for _, q := range queues {
+			must(e.SendMessage(ctx, &sdk.SendMessageInput{QueueUrl: q, MessageBody: new("a"), DelaySeconds: 10}))
+			_, err := e.PurgeQueue(ctx, &sdk.PurgeQueueInput{QueueUrl: q})
+			require.ErrorContains(t, err, "would lose the delayed messages")
+			testenv.Sleep(11 * time.Second)
+			must(e.PurgeQueue(ctx, &sdk.PurgeQueueInput{QueueUrl: q}))
+			require.Equal(t, "0 0 0", e.counts(q))
+		}
+		require.EqualValues(t, 1, must(c.DescribeSubscription(ctx, "jobs", "billing")).Counts.Ready)
+	})
+}

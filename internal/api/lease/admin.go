@@ -33,10 +33,10 @@ func Label(ctx context.Context, s *native.Session, q Queue, remove []string, set
 	return err
 }
 
-// PurgeAll cancels the delayed messages of a queue's topic, for all of its readers, and then discards the queue's
-// unsettled messages. Waiting receives go on. It is not repeated once it may have taken effect.
-func PurgeAll(ctx context.Context, s *native.Session, q Queue) error {
-	payload, err := s.AskOnce(ctx, protocol.OpSubscriptionPurge, protocol.PurgeDelayed, q.Topic, &protocol.SubscriptionPurge{Partition: protocol.AllPartitions, Name: q.Name})
+// Purge discards a queue's unsettled messages. With the flag protocol.PurgeDelayed it first cancels the topic's delayed
+// messages, for all of its readers. Waiting receives go on. It is not repeated once it may have taken effect.
+func Purge(ctx context.Context, s *native.Session, q Queue, flags uint16) error {
+	payload, err := s.AskOnce(ctx, protocol.OpSubscriptionPurge, flags, q.Topic, &protocol.SubscriptionPurge{Partition: protocol.AllPartitions, Name: q.Name})
 	var reply protocol.CleanupReply
 	if err == nil {
 		err = reply.Decode(payload)

@@ -91,14 +91,14 @@ func TestLateAckFinishesOnlyAnUnleasedMessageOfTheSameTopic(t *testing.T) {
 	})
 }
 
-func TestPurgeAllCancelsDelayedMessages(t *testing.T) {
+func TestPurgeCancelsDelayedMessages(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		withSession(t, b, func(s *native.Session) {
 			require.Empty(t, receive(t, s, 0))
 			publish(t, b, client.Message{})
 			publish(t, b, client.Message{DeliverAt: time.Now().Add(5 * time.Second)})
-			require.NoError(t, lease.PurgeAll(t.Context(), s, jobs))
+			require.NoError(t, lease.Purge(t.Context(), s, jobs, protocol.PurgeDelayed))
 			require.Empty(t, receive(t, s, 10*time.Second))
 		})
 	})
