@@ -36,7 +36,7 @@ func (t *task) side(name string) side {
 	return side{t.item, t.level, t.partitions, name, t.cluster, t.roundTrip}
 }
 
-// row is a line of the headline: millrace with default options against a baseline, in the same repeat.
+// row is a line of the headline: millrace with default options against a baseline, in the same turn.
 type row struct {
 	name         string // for -rows
 	text         string
@@ -52,6 +52,25 @@ func async(level peer.Level, partitions int, name string) side {
 	return side{item: Async, level: level, partitions: partitions, peer: name}
 }
 
+func reading(partitions int, name string) side {
+	return side{item: AsyncRead, level: peer.Default, partitions: partitions, peer: name}
+}
+
+// authRow compares a load with authentication on and off.
+func authRow(name, text string, off side) row {
+	on := off
+	on.peer = peer.Authenticated.Name
+	return row{name, text + ", durable, authentication on", on, off, "authentication off", 0.95}
+}
+
+// measure returns what the row's ratio is of.
+func (r row) measure() measure {
+	if r.ours.item == Latency {
+		return p99
+	}
+	return rate
+}
+
 var (
 	redisAlways   = async(peer.Strongest, 1, "redis")
 	redisEverysec = async(peer.Default, 1, "redis")
@@ -59,79 +78,92 @@ var (
 
 var headline = []row{
 	{"durable-1", "1 partition, durable", async(peer.Strongest, 1, "millrace"), redisAlways, "Redis `appendfsync always`", 3.5},
-	{"durable-12", "distinct keys over 12 partitions, durable", async(peer.Strongest, 12, "millrace"), redisAlways, "Redis `appendfsync always`", 2.5},
-	{"durable-120", "distinct keys over 120 partitions, durable", async(peer.Strongest, 120, "millrace"), redisAlways, "Redis `appendfsync always`", 1.5},
+	{"durable-12", "distinct keys over 12 partitions, durable", async(peer.Strongest, 12, "millrace"), redisAlways, "Redis `appendfsync always`", 3},
+	{"durable-120", "distinct keys over 120 partitions, durable", async(peer.Strongest, 120, "millrace"), redisAlways, "Redis `appendfsync always`", 1.6},
+	{"durable-waiting", "64 clients that each send one message and wait, durable", plain(Waiting, peer.Strongest, "millrace"), plain(Waiting, peer.Strongest, "redis"), "Redis `appendfsync always`", 1.35},
+	authRow("auth-12", "12 partitions", async(peer.Strongest, 12, "millrace")),
+	authRow("auth-120", "120 partitions", async(peer.Strongest, 120, "millrace")),
+	authRow("auth-waiting", "64 waiting clients", plain(Waiting, peer.Strongest, "millrace")),
+	{"written-1", "1 partition, `written`", async(peer.Default, 1, "millrace"), async(peer.Default, 1, "hermitmq"), "HermitMQ", 1.15},
 	{"written-120", "distinct keys over 120 partitions, `written`", async(peer.Default, 120, "millrace"), redisEverysec, "Redis `appendfsync everysec`", 1.5},
-	{"read-120", "reading those 120 partitions", side{item: AsyncRead, level: peer.Default, partitions: 120, peer: "millrace"}, side{item: AsyncRead, level: peer.Default, partitions: 1, peer: "millrace"}, "reading 1 partition", 0.4},
+	{"catch-up", "reading those 120 partitions", reading(120, "millrace"), reading(1, "hermitmq"), "HermitMQ, 1 partition", 1.8},
+	{"read-120", "reading those 120 partitions", reading(120, "millrace"), reading(1, "millrace"), "reading 1 partition", 0.4},
 	{"work-written", "four clients, each `Work(ctx, 1, …)`, `written`", plain(Handle, peer.Default, "millrace"), plain(Handle, peer.Default, "redis"), "Redis `everysec`, 100 per read", 2},
 	{"work-durable", "four clients, each `Work(ctx, 1, …)`, durable", plain(Handle, peer.Strongest, "millrace"), plain(Handle, peer.Strongest, "redis"), "Redis `always`, 100 per read", 2},
 	{"connections", "1,000 connections publishing singly, `written`", plain(Crowd, peer.Default, "millrace"), plain(Crowd, peer.Default, "hermitmq"), "HermitMQ", 1},
 	{"latency", "durable latency at 5,000 msg/s", plain(Latency, peer.Strongest, "millrace"), plain(Latency, peer.Strongest, peer.FlushLoop), "a bare write-and-flush loop", 2},
+	{name: "idle", text: "5,000 idle workers", ours: plain(Idle, peer.Strongest, "millrace"), target: 3},
+	{name: "idle-forwarded", text: "the same, forwarded: the sum of three nodes", ours: plain(Idle, peer.Strongest, "millrace").replicated(), target: 11},
 }
 
-// allRows is the value of -rows that selects the headline and the scenarios.
-const allRows = "all"
+// The values of -rows that select both tables, and the headline.
+const (
+	allRows     = "all"
+	allHeadline = "headline"
+)
 
 func rowNames() []string {
-	names := []string{allRows, allScenarios}
+	names := []string{allRows, allHeadline, allScenarios}
 	for _, r := range slices.Concat(headline, scenarios) {
 		names = append(names, r.name)
 	}
 	return names
 }
 
-// needed tells whether one of the rows in a list, separated by commas, needs a task on a peer. An empty list needs everything.
-func needed(rows string, t *task, name string) bool {
-	in := func(table []row, whole bool) bool {
-		return slices.ContainsFunc(table, func(r row) bool {
-			return (whole || chosen(rows, r.name)) && (r.ours.source() == t.side(name) || r.theirs.source() == t.side(name))
+// selected returns the rows in a list, separated by commas. An empty list has all.
+func selected(list string) []row {
+	from := func(table []row, name string) []row {
+		return slices.DeleteFunc(slices.Clone(table), func(r row) bool {
+			return !chosen(list, allRows) && !chosen(list, name) && !chosen(list, r.name)
 		})
 	}
-	all := chosen(rows, allRows)
-	return rows == "" || in(headline, all) || in(scenarios, all || chosen(rows, allScenarios))
+	return append(from(headline, allHeadline), from(scenarios, allScenarios)...)
 }
 
-// source returns the side of the task that measures s.
-func (s side) source() side {
-	if s.item == AsyncRead {
-		s.item = Async
-	}
-	return s
+// needed reports whether a list of rows needs a task of the plan on a peer. An empty list needs all.
+func needed(rows string, t *task, name string) bool {
+	return rows == "" || slices.ContainsFunc(selected(rows), func(r row) bool { return r.baseline == "" && r.ours == t.side(name) })
 }
 
-// side returns the repeats of a measurement, nil where none ended well.
-func (r *report) side(s side) group {
-	for _, g := range r.groups {
-		if s == g[0].side() {
-			return g
+// sides returns the results of a row, nil where none ended well. Results that were not measured in turns count only if
+// the row has no others.
+func (r *report) sides(of row) (ours, theirs group) {
+	find := func(row string, s side) group {
+		if i := slices.IndexFunc(r.groups, func(g group) bool { return g[0].Row == row && g[0].side() == s }); i >= 0 {
+			return r.groups[i]
 		}
+		return nil
 	}
-	return nil
+	if ours := find(of.name, of.ours); ours != nil {
+		return ours, find(of.name, of.theirs)
+	}
+	return find("", of.ours), find("", of.theirs)
 }
 
 // headline prints the rows of which both sides were measured.
 func (r *report) headline(w io.Writer) {
 	said := false
 	for _, row := range headline {
-		ours, theirs := r.side(row.ours), r.side(row.theirs)
-		if ours == nil || theirs == nil {
+		ours, theirs := r.sides(row)
+		if ours == nil || theirs == nil && row.baseline != "" {
 			continue
 		}
 		if !said {
 			said = true
-			fmt.Fprintf(w, "### Default options\n\nTen producers each call `Async` 100 times with 100 bytes and then `Flush`; the other brokers get a batch or pipeline of 100. Handlers are empty. The target for the broker's peak memory is %d MiB.\n\n", peakLimit)
+			fmt.Fprintf(w, "### Default options\n\nTen producers each call `Async` 100 times with 100 bytes and then `Flush`; the other brokers get a batch or pipeline of 100. Handlers are empty. An idle worker is a client that waits in `Work`. The target for the broker's peak memory under load is %d MiB.\n\n", peakLimit)
 			fmt.Fprint(w, "| work | millrace | baseline | its figure | ratio | target | peak MiB | |\n|---|---|---|---|---|---|---|---|\n")
 		}
-		var ratio float64
-		var reached bool
+		if theirs == nil {
+			text, bound, reached := row.judgeFigure(ours)
+			fmt.Fprintf(w, "| %s | %s | | | | %s %g | | %s |\n", row.text, text, bound, row.target, r.verdict(reached, false))
+			continue
+		}
+		ratio := ours.against(theirs, row.measure())
+		reached := ratio >= row.target
 		text, bound := func(g group) string { return g.text(rate, figure) + " msg/s" }, "≥"
 		if row.ours.item == Latency {
 			text, bound = func(g group) string { return "p50 " + micros(g.middle(p50)) + ", p99 " + g.text(p99, micros) }, "≤"
-			ratio = ours.against(theirs, p99)
 			reached = ratio > 0 && ratio <= row.target
-		} else {
-			ratio = ours.against(theirs, rate)
-			reached = ratio >= row.target
 		}
 		_, _, memory := ours.spread(peak)
 		reached = reached && memory < peakLimit && !slices.ContainsFunc(ours, func(one Result) bool { return one.Lost > 0 })

@@ -1,22 +1,23 @@
 // Command peers runs the same workloads on millrace and on comparable brokers, in one session, and reports their
 // results and costs.
 //
-//	peers run -out FILE [-rows LIST] [-items LIST] [-peers LIST] [-growths LIST] [-repeat N] [-scale F] [-link D] [-beside COMMAND]
+//	peers run -out FILE [-rows LIST] [-items LIST] [-peers LIST] [-growths LIST] [-turns N] [-against PATH] [-repeat N] [-scale F] [-link D] [-beside COMMAND]
 //	peers cluster [-rows LIST] [-peers LIST] [-trials N] [-duration D] [-link D] [-dir DIR]
 //	peers report [-docs FILE] [-html FILE] FILE...
 //
 // The headline of the report is millrace with default options. The scenarios add real jobs, delayed links, waiting
-// clients and three nodes. `peers run -rows all` measures and prints both tables, and `-rows scenarios` the second; runs
-// of single rows add up in one receipt.
+// clients and three nodes. `peers run -rows all` measures and prints both tables, `-rows headline` the first and
+// `-rows scenarios` the second; runs of single rows add up in one receipt. Both sides of a row keep running and are
+// loaded in turn for half a second. Its ratio is the median of the ratios within a turn.
 //
 // `peers cluster` measures three nodes of millrace and of NATS JetStream: throughput, the publish gap of a failover,
 // and the cost of idle partitions.
 //
 // Each broker is a separate process on loopback, with fresh data for each run. This program is the client, on the
-// same CPUs, and uses each broker's official Go library where there is one. Repeats are the outermost loop, so that
-// other load on the machine affects all brokers alike. Brokers that are not installed are skipped with a note. `go
-// build -o DIR tool` builds nats-server and nsqd; most distributions package redis-server, beanstalkd and
-// rabbitmq-server.
+// same CPUs, and uses each broker's official Go library where there is one. Outside the rows, repeats are the
+// outermost loop, so that other load on the machine affects all brokers alike. Brokers that are not installed are
+// skipped with a note. `go build -o DIR tool` builds nats-server and nsqd; most distributions package redis-server,
+// beanstalkd and rabbitmq-server.
 package main
 
 import (

@@ -69,7 +69,7 @@ func (r *report) chart(s *section) chart {
 // headlineCharts has a chart for each row of the headline.
 func (r *report) headlineCharts() (charts []chart) {
 	for _, row := range slices.Concat(headline, scenarios) {
-		ours, theirs := r.side(row.ours), r.side(row.theirs)
+		ours, theirs := r.sides(row)
 		if ours == nil || theirs == nil {
 			continue
 		}
@@ -117,7 +117,7 @@ func bars(rows []group, m measure, form func(float64) string) (list []bar) {
 			name = fmt.Sprint(g[0].Amount, " ", g[0].Of)
 		}
 		if g[0].Item == AsyncRead {
-			name = fmt.Sprint("partitions: ", g[0].Partitions)
+			name = fmt.Sprint(name, ", partitions: ", g[0].Partitions)
 		}
 		list = append(list, bar{name, form(middle), middle * scale, float64(i * barHeight), low * scale, high * scale, g[0].Peer == "millrace"})
 	}
@@ -139,7 +139,7 @@ text{font:13px system-ui,sans-serif;fill:currentColor}rect{fill:#a9b8c6}rect.our
 </style>
 <h1>millrace beside other brokers</h1>{{if .Small}}<p><b>Scaled down to {{.Sitting.Scale}} of the messages: not comparable with the targets.</b></p>{{end}}
 <p>Each broker is a process of its own on loopback. The load generator uses each broker's official client and runs on the same {{.Sitting.Machine.Cores}} processors ({{.Sitting.Machine.CPUModel}}), so both ends limit the rates.
-Logs are in the page cache when they are read. Bars show the median of the repeats, and thin lines their range. Levels are those of the table unless a title says otherwise: the default of each peer, and <code>written</code> for millrace, whose topics are durable by default.</p>
+Logs are in the page cache when they are read. Bars show the median of the turns or repeats, and thin lines their range. Levels are those of the table unless a title says otherwise: the default of each peer, and <code>written</code> for millrace, whose topics are durable by default.</p>
 <p><i>null</i> is a minimal broker, not a product: it writes a frame, acknowledges it, and serves it with <code>sendfile</code>, without topics, indexes or checksums. HermitMQ has no checksum and does not parse individual messages. Both are driven through raw sockets, and RabbitMQ's streams over AMQP 0-9-1, not over their own, faster protocol.{{with .Versions}} Versions: {{.}}.{{end}}</p>
 <p>Wide ranges, and the p99 on a busy host, reflect the machine more than the broker. docs/operations/benchmarks.md lists the targets that millrace misses and the limits of these figures.</p>
 {{range .Doubts}}<p><b>{{.}}</b></p>{{end}}

@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -34,7 +35,7 @@ func TestEveryItemRuns(t *testing.T) {
 	dir := t.TempDir()
 	receipt, docs, page := filepath.Join(dir, "r.jsonl"), filepath.Join(dir, "d.md"), filepath.Join(dir, "p.html")
 	var out bytes.Buffer
-	if err := command([]string{"run", "-out", receipt, "-peers", "millrace,millrace unflushed,null,null flushed," + peer.FlushLoop, "-repeat", "1", "-scale", "0.002", "-dir", dir}, &out); err != nil {
+	if err := command([]string{"run", "-out", receipt, "-peers", "millrace,millrace unflushed,null,null flushed," + peer.FlushLoop, "-repeat", "1", "-turns", "1", "-scale", "0.002", "-dir", dir}, &out); err != nil {
 		t.Fatal(err, out.String())
 	}
 	var r report
@@ -52,7 +53,7 @@ func TestEveryItemRuns(t *testing.T) {
 			t.Errorf("%+v", one)
 		}
 	}
-	for _, item := range []Item{Async, AsyncRead, Handle, Waiting, Busy, Connect, Idle, Publish, Read, FanOut, Stream, Latency, Work, Delay, Crowd, Growth, GrowthRead} {
+	for _, item := range []Item{Async, AsyncRead, Waiting, Busy, Connect, Idle, Publish, Read, FanOut, Stream, Latency, Work, Delay, Crowd, Growth, GrowthRead} {
 		if !done[item] {
 			t.Errorf("%s did not run:\n%s", item, &out)
 		}
@@ -67,7 +68,7 @@ func TestEveryItemRuns(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, want := range []string{"before\n", "| handlers busy, round trip of 30 ms |", "| 5,000 idle workers, three nodes, forwarded |", "| reading those 120 partitions |", "| durable latency at 5,000 msg/s |", "| null | A lockstep", "rate, both unflushed |", "D p99, both flushed |", "| H 16 consumers, broker CPU s / GB |", "### J. ", "not judged", "Versions: millrace 0.", "| F lateness, p50, ms |", "1000 partitions", "| J read, 100 GiB |", tablesEnd + "after\n"} {
+	for _, want := range []string{"before\n", "| handlers busy, round trip of 30 ms |", "| the same, forwarded: the sum of three nodes |", "| 120 partitions, durable, authentication on |", "| reading those 120 partitions |", "| durable latency at 5,000 msg/s |", "| null | A lockstep", "rate, both unflushed |", "D p99, both flushed |", "| H 16 consumers, broker CPU s / GB |", "### J. ", "not judged", "Versions: millrace 0.", "| F lateness, p50, ms |", "1000 partitions", "| J read, 100 GiB |", tablesEnd + "after\n"} {
 		if !strings.Contains(string(text), want) {
 			t.Errorf("%q is missing in\n%s", want, text)
 		}
@@ -226,9 +227,9 @@ func TestProfilesNameWhereTheTimeGoes(t *testing.T) {
 	}
 }
 
-func TestEveryRowOfTheHeadlineIsInThePlan(t *testing.T) {
+func TestOnlyRowsWithoutABaselineAreInThePlan(t *testing.T) {
 	for _, row := range slices.Concat(headline, scenarios) {
-		runs, want := 0, 2
+		runs, want := 0, 0
 		if row.baseline == "" {
 			want = 1
 		}
@@ -252,13 +253,14 @@ func TestTheHeadlineJudgesRatioAndMemory(t *testing.T) {
 	}
 	add(redisAlways, 100, 0, 500)
 	add(async(peer.Strongest, 1, "millrace"), 300, 0, 20)
-	add(async(peer.Strongest, 12, "millrace"), 260, 0, 21)
+	add(async(peer.Strongest, 12, "millrace"), 310, 0, 21)
 	add(async(peer.Strongest, 120, "millrace"), 200, 0, 70)
 	add(plain(Latency, peer.Strongest, "millrace"), 0, 900, 22)
 	add(plain(Latency, peer.Strongest, peer.FlushLoop), 0, 300, 0)
+	r.add(Result{Item: Idle, Level: peer.Strongest, Peer: "millrace", Figure: 4})
 	var out bytes.Buffer
 	r.headline(&out)
-	for _, want := range []string{"**3.00** | ≥ 3.5 | 20 | **missed**", "**2.60** | ≥ 2.5 | 21 | reached", "**2.00** | ≥ 1.5 | 70 | **missed**", "**3.00** | ≤ 2 | 22 | **missed**"} {
+	for _, want := range []string{"**4** % of a core | | | | ≤ 3 | | **missed**", "**3.00** | ≥ 3.5 | 20 | **missed**", "**3.10** | ≥ 3 | 21 | reached", "**2.00** | ≥ 1.6 | 70 | **missed**", "**3.00** | ≤ 2 | 22 | **missed**"} {
 		if !strings.Contains(out.String(), want) {
 			t.Errorf("%q is missing in\n%s", want, &out)
 		}
@@ -272,9 +274,7 @@ func TestScenariosAreJudgedAndReplaceOnlyTheirOwnTable(t *testing.T) {
 {"item":"async","peer":"millrace","level":"strongest","partitions":12,"cluster":true,"rate":390}
 {"item":"async","peer":"millrace","level":"strongest","partitions":120,"cluster":true,"rate":170}
 {"item":"busy","peer":"millrace","level":"strongest","figure":95}
-{"item":"busy","peer":"millrace","level":"strongest","round_trip_ns":2000000,"figure":62}
-{"item":"idle","peer":"millrace","level":"strongest","figure":4}
-{"item":"idle","peer":"millrace","level":"strongest","cluster":true,"figure":39}`
+{"item":"busy","peer":"millrace","level":"strongest","round_trip_ns":2000000,"figure":62}`
 	kept := tablesBegin + "kept\n" + tablesEnd
 	if err := errors.Join(os.WriteFile(receipt, []byte(lines), 0o600), os.WriteFile(docs, []byte(kept+scenariosBegin+scenariosEnd), 0o600),
 		command([]string{"report", "-docs", docs, receipt}, io.Discard)); err != nil {
@@ -282,7 +282,7 @@ func TestScenariosAreJudgedAndReplaceOnlyTheirOwnTable(t *testing.T) {
 	}
 	text, _ := os.ReadFile(docs)
 	for _, want := range []string{kept, "**3.90** | ≥ 4 | **missed**", "**1.70** | ≥ 1.6 | reached", "of 0 ms | **95** % | | | ≥ 90 | reached",
-		"of 2 ms | **62** % | | | ≥ 90 | **missed**", "**4** % of a core | | | ≤ 5 | reached", "**39** % of a core | | | ≤ 5 | **missed**"} {
+		"of 2 ms | **62** % | | | ≥ 90 | **missed**"} {
 		if !bytes.Contains(text, []byte(want)) {
 			t.Errorf("%q is missing in\n%s", want, text)
 		}
@@ -312,5 +312,17 @@ func TestEveryClusterRowRuns(t *testing.T) {
 	}
 	if text := out.String(); strings.Count(text, "| millrace |") != 6 || strings.Contains(text, "not installed") {
 		t.Error(text)
+	}
+}
+
+func TestTheSidesOfARowAlternate(t *testing.T) {
+	t.Setenv("PEERS_BIN", "../../bin")
+	dir := t.TempDir()
+	var out bytes.Buffer
+	if err := command([]string{"run", "-out", filepath.Join(dir, "r"), "-rows", "work-written", "-peers", "millrace", "-against", "millrace", "-turns", "2", "-scale", "0.002", "-dir", dir}, &out); err != nil {
+		t.Fatal(err, &out)
+	}
+	if !regexp.MustCompile(`^1 +handle +millrace.*\n1 +handle +other.*\n2 +handle +other.*\n2 +handle +millrace.*\nwork-written against millrace: ratio`).Match(out.Bytes()) {
+		t.Fatal(&out)
 	}
 }

@@ -46,20 +46,12 @@ type task struct {
 	partitions int           // of Async; with more than one, messages have distinct keys
 	cluster    bool          // three nodes instead of one
 	roundTrip  time.Duration // of the clients' link; -link is added to it
-	repeats    repeats
+	once       bool          // it takes long and varies little, so it is not repeated
 }
 
-// repeats is how often a task runs, compared with -repeat.
-type repeats uint8
-
-const (
-	usual     repeats = iota
-	once              // it takes long and varies little
-	threefold         // its sides differ by less than the machine's noise
-)
-
-func (r repeats) of(flag int) int {
-	return [...]int{usual: flag, once: min(flag, 1), threefold: 3 * flag}[r]
+// result returns an empty result of the task on a peer.
+func (t *task) result(name string) Result {
+	return Result{Item: t.item, Peer: name, Level: t.level, Size: t.size, Partitions: t.partitions, Cluster: t.cluster, RoundTrip: t.roundTrip}
 }
 
 // fanOut are the numbers of consumers.
@@ -68,27 +60,14 @@ var fanOut = []int{1, 4, 16}
 // logs are the peers that keep a log which many read.
 var logs = []string{"millrace", peer.Unflushed, "null", peer.Flushed, "hermitmq", "nats", "redis"}
 
-// plan is everything, in the order of the report.
+// plan is everything that is not measured in turns, in the order of the report.
 var plan = []task{
-	{item: Async, level: peer.Default, size: 100, n: 3_000_000, partitions: 1, only: []string{"millrace", "hermitmq"}, repeats: threefold},
-	{item: Async, level: peer.Default, size: 100, n: 3_000_000, partitions: 1, only: []string{"redis"}},
-	{item: Async, level: peer.Default, size: 100, n: 3_000_000, partitions: 120, only: []string{"millrace"}},
-	{item: Async, level: peer.Strongest, size: 100, n: 3_000_000, partitions: 1, only: []string{"millrace", "redis"}},
-	{item: Async, level: peer.Strongest, size: 100, n: 3_000_000, partitions: 12, only: []string{"millrace"}},
-	{item: Async, level: peer.Strongest, size: 100, n: 3_000_000, partitions: 120, only: []string{"millrace"}},
-	{item: Async, level: peer.Strongest, size: 100, n: 1_000_000, partitions: 1, cluster: true, only: []string{"nats"}},
-	{item: Async, level: peer.Strongest, size: 100, n: 1_000_000, partitions: 12, cluster: true, only: []string{"millrace"}},
-	{item: Async, level: peer.Strongest, size: 100, n: 1_000_000, partitions: 120, cluster: true, only: []string{"millrace"}},
-	{item: Waiting, level: peer.Strongest, size: 100, n: 500_000, only: []string{"millrace", "redis"}},
-	{item: Waiting, level: peer.Strongest, size: 100, n: 500_000, cluster: true, only: []string{"millrace", "nats"}},
 	{item: Busy, level: peer.Strongest, size: 100, n: 20_000, only: []string{"millrace"}},
 	{item: Busy, level: peer.Strongest, size: 100, n: 20_000, roundTrip: 2 * time.Millisecond, only: []string{"millrace"}},
 	{item: Busy, level: peer.Strongest, size: 100, n: 20_000, roundTrip: 30 * time.Millisecond, only: []string{"millrace"}},
 	{item: Connect, level: peer.Strongest, size: 100, roundTrip: connectRoundTrip, only: []string{"millrace"}},
-	{item: Idle, level: peer.Strongest, n: 5000, only: []string{"millrace"}, repeats: once},
-	{item: Idle, level: peer.Strongest, n: 5000, cluster: true, only: []string{"millrace"}, repeats: once},
-	{item: Handle, level: peer.Default, size: 100, n: 300_000},
-	{item: Handle, level: peer.Strongest, size: 100, n: 300_000},
+	{item: Idle, level: peer.Strongest, n: 5000, only: []string{"millrace"}, once: true},
+	{item: Idle, level: peer.Strongest, n: 5000, cluster: true, only: []string{"millrace"}, once: true},
 	{item: Publish, level: peer.Default, size: 100, n: 3_000_000},
 	{item: Publish, level: peer.Default, size: 1024, n: 1_000_000, only: logs},
 	{item: Publish, level: peer.Strongest, size: 100, n: 3_000_000},
@@ -101,7 +80,8 @@ var plan = []task{
 	{item: Growth, level: peer.Default, size: 100, n: 3_000_000, only: []string{"millrace"}},
 }
 
-func itemNames() (names []string) {
+func itemNames() []string {
+	names := []string{string(Async), string(AsyncRead), string(Waiting), string(Handle)}
 	for _, t := range plan {
 		names = append(names, string(t.item))
 	}
@@ -150,7 +130,7 @@ func (t *task) takes(m *peer.Maker) bool {
 	}
 	p, ok := m.New(), true
 	switch t.item {
-	case Async, Publish, Crowd:
+	case Publish, Crowd:
 		_, ok = p.(peer.Batcher)
 	case Stream:
 		_, ok = p.(peer.Streamer)
@@ -158,8 +138,6 @@ func (t *task) takes(m *peer.Maker) bool {
 		_, ok = p.(peer.Follower)
 	case Work:
 		_, ok = p.(peer.Worker)
-	case Handle:
-		_, ok = p.(peer.Handler)
 	case Delay:
 		_, ok = p.(peer.Scheduler)
 	}

@@ -160,13 +160,13 @@ func (r *report) peers() []peer.Maker {
 
 // condition is what the repeats of a measurement have in common.
 func (r Result) condition() string {
-	return fmt.Sprint(r.Item, r.Level, r.Size, r.Consumers, r.Of, r.Amount, r.Partitions, r.Cluster, r.RoundTrip, "/", r.Peer)
+	return fmt.Sprint(r.Row, "/", r.Item, r.Level, r.Size, r.Consumers, r.Of, r.Amount, r.Partitions, r.Cluster, r.RoundTrip, "/", r.Peer)
 }
 
 // find returns the repeats of a peer, nil where there are none that ended well.
 func (r *report) find(item Item, level peer.Level, size, consumers int, name string) group {
 	for _, g := range r.groups {
-		if f := g[0]; f.Item == item && f.Level == level && f.Size == size && f.Consumers == consumers && f.Peer == name {
+		if f := g[0]; f.Row == "" && f.Item == item && f.Level == level && f.Size == size && f.Consumers == consumers && f.Peer == name {
 			return g
 		}
 	}
@@ -199,6 +199,9 @@ func p999(r *Result) float64 { return r.LatencyUS.P999 }
 
 // cpu is seconds of the broker for a million messages.
 func cpu(r *Result) float64 { return r.BrokerCPU / float64(max(r.Messages, 1)) * 1e6 }
+
+// clientCPU is seconds of the load generator for a million messages.
+func clientCPU(r *Result) float64 { return r.ClientCPU / float64(max(r.Messages, 1)) * 1e6 }
 
 // cpuByte is seconds of the broker for a gigabyte of messages.
 func cpuByte(r *Result) float64 { return r.BrokerCPU / float64(max(r.Messages*r.Size, 1)) * 1e9 }

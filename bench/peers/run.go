@@ -27,6 +27,7 @@ const patience = 60 * time.Second
 
 // Result is one measurement, a line of a receipt. The names are stable.
 type Result struct {
+	Row        string         `json:"row,omitempty"` // set if it was measured in turns; Repeat is then the turn
 	Item       Item           `json:"item"`
 	Peer       string         `json:"peer"`
 	Level      peer.Level     `json:"level"`
@@ -85,6 +86,8 @@ func (s *Sitting) admits(o *Sitting) error {
 type session struct {
 	dir     string
 	scale   float64
+	turns   int
+	against string          // the program that replaces the baselines; empty = none
 	link    time.Duration   // as the flag says
 	beside  string          // a command of the shell; empty = none
 	growths string          // as the flag says
@@ -101,15 +104,20 @@ func runAll(args []string, out io.Writer) (err error) {
 	items := fs.String("items", "", "`LIST` of items, separated by commas: "+strings.Join(itemNames(), ",")+"; publish includes reading; default all")
 	names := fs.String("peers", "", "`LIST` of peers, separated by commas: "+strings.Join(peerNames(), ",")+"; default all whose program is in PEERS_BIN, this program's directory or PATH")
 	rows := fs.String("rows", "", "measure only what the rows in `LIST` need, separated by commas: "+strings.Join(rowNames(), ",")+"; then print those tables for the whole receipt")
-	repeat := fs.Int("repeat", 3, "measure everything `N` times; idle clients once, and one written partition three times as often")
+	repeat := fs.Int("repeat", 3, "measure `N` times what is not measured in turns; idle clients once")
 	scale := fs.Float64("scale", 1, "scale the message counts by `FACTOR`")
 	parent := fs.String("dir", "", "`DIR` for the data, removed after each run; the disk affects the results (default: the temporary directory)")
 	s := &session{out: out}
 	fs.StringVar(&s.growths, "growths", "", "`LIST` of what the growth item increases, separated by commas: "+strings.Join(growthNames(), ",")+"; default all; GiB writes 100 GiB")
 	fs.StringVar(&s.beside, "beside", "", "run the shell `COMMAND`, such as a profiler, during each measurement and interrupt it afterwards; it gets PID (the broker), HTTP (host:port of millrace's profiles) and NAME (the measurement, with spaces). Example: 'exec bench/peers/profile.sh pprof profiles.txt'")
+	fs.IntVar(&s.turns, "turns", 9, "load each side of a row `N` times for half a second, in alternation")
+	fs.StringVar(&s.against, "against", "", "compare the rows of one node with the millrace broker at the absolute `PATH`, instead of their baselines")
 	fs.DurationVar(&s.link, "link", 0, linkUsage)
 	if err := fs.Parse(args); err != nil {
 		return err
+	}
+	if s.turns < 1 {
+		return errors.New("-turns must be at least 1")
 	}
 	if s.link < 0 {
 		return errors.New("-link must not be negative")
@@ -142,9 +150,12 @@ func runAll(args []string, out io.Writer) (err error) {
 	if err := s.begin(args, makers); err != nil {
 		return err
 	}
-	for r := 1; r <= threefold.of(*repeat); r++ {
+	if err := s.compareRows(*rows, *items, makers); err != nil {
+		return err
+	}
+	for r := 1; r <= *repeat; r++ {
 		for _, t := range plan {
-			if !chosen(*items, string(t.item)) || r > t.repeats.of(*repeat) {
+			if !chosen(*items, string(t.item)) || t.once && r > 1 {
 				continue
 			}
 			for i := range makers {
@@ -224,12 +235,17 @@ func (s *session) run(t *task, m *peer.Maker, repeat int) (err error) {
 	if t.item == Growth {
 		return s.grow(t, repeat)
 	}
+	return s.withBroker(t, m, func(b *broker, p driver) error { return b.do(p, m, repeat) })
+}
+
+// withBroker runs f while the one or three nodes of a task run.
+func (s *session) withBroker(t *task, m *peer.Maker, f func(*broker, driver) error) error {
 	if t.cluster {
 		c := peer.NewCluster(m.Name)
-		return s.withCluster(c, t, func(b *broker) error { return b.do(c, m, repeat) })
+		return s.withCluster(c, t, func(b *broker) error { return f(b, c) })
 	}
 	p := m.New()
-	return s.with(p, t, func(b *broker) error { return b.do(p, m, repeat) })
+	return s.with(p, t, func(b *broker) error { return f(b, p) })
 }
 
 // driver is a peer.Peer or a peer.Cluster. An item asserts the capabilities that it needs.
@@ -342,38 +358,20 @@ func settle(dir string) error {
 // do does the task, and the items that go on with what it left.
 func (b *broker) do(p driver, m *peer.Maker, repeat int) error {
 	n := int(float64(b.n) * b.scale)
-	base := Result{Item: b.item, Peer: m.Name, Level: b.level, Size: b.size, Repeat: repeat, Partitions: b.partitions, Cluster: b.cluster, RoundTrip: b.roundTrip}
+	base := b.result(m.Name)
+	base.Repeat = repeat
 	switch b.item {
-	case Waiting:
-		_, err := b.measure(base, func(r *Result) error { return waiting(p.(peer.Batcher), r, n) })
-		return err
 	case Busy: // the backlog is not scaled, because it must outlast the shortest window
 		if err := publish(p.(peer.Batcher), &Result{Size: b.size}, load{producers: 4, batch: 1000, n: b.n}); err != nil {
 			return err
 		}
-		_, err := b.measure(base, func(r *Result) error { return busy(p.(peer.Pool), r, b.scaled(headlineLimit)) })
+		_, err := b.measure(base, func(r *Result) error { return busy(p.(peer.Pool), r, b.scaled(busyWindow)) })
 		return err
 	case Connect:
 		_, err := b.measure(base, func(r *Result) error { return connect(p.(peer.Pool), r, b.roundTrip+b.link) })
 		return err
 	case Idle:
 		return b.idle(p.(peer.Pool), base, max(n, 1))
-	case Async:
-		done, err := b.measure(base, func(r *Result) error { return publishAsync(p.(peer.Batcher), r, n) })
-		if _, ours := p.(peer.Flusher); err != nil || done.Error != "" || b.level == peer.Strongest || !ours {
-			return err
-		}
-		base.Item = AsyncRead
-		_, err = b.measure(base, func(r *Result) error { return read(p.(peer.Reader), r, 1, done.Messages) })
-		return err
-	case Handle:
-		var filled Result
-		filled.Size = b.size
-		if err := publish(p.(peer.Batcher), &filled, load{producers: 4, batch: 100, n: n}); err != nil {
-			return err
-		}
-		_, err := b.measure(base, func(r *Result) error { return handle(p.(peer.Handler), r, filled.Messages) })
-		return err
 	case Publish:
 		done, err := b.measure(base, func(r *Result) error { return publish(p.(peer.Batcher), r, load{producers: 10, batch: 100, n: n}) })
 		if err != nil || done.Error != "" || b.level == peer.Strongest {
@@ -387,7 +385,11 @@ func (b *broker) do(p driver, m *peer.Maker, repeat int) error {
 		_, err := b.measure(base, func(r *Result) error { return publish(p.(peer.Batcher), r, load{producers: 1000, batch: 1, n: n}) })
 		return err
 	case Latency:
-		_, err := b.measure(base, func(r *Result) error { return latency(p.(peer.Follower), r, n) })
+		run, err := follow(p.(peer.Follower), n, min(latencyRate/2, n/2))
+		if err != nil {
+			return err
+		}
+		_, err = b.measure(base, run)
 		return err
 	case Work:
 		if err := publish(p.(peer.Batcher), &Result{Size: b.size}, load{producers: 4, batch: 100, n: n}); err != nil {

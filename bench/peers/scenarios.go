@@ -33,11 +33,7 @@ var scenarios = []row{
 	{"cluster-12", "three nodes, distinct keys over 12 partitions", async(peer.Strongest, 12, "millrace").replicated(), natsReplicated, "NATS", 4},
 	{"cluster-120", "three nodes, distinct keys over 120 partitions", async(peer.Strongest, 120, "millrace").replicated(), natsReplicated, "NATS", 1.6},
 	{"cluster-waiting", "three nodes, 64 clients that each send one message and wait", plain(Waiting, peer.Strongest, "millrace").replicated(), plain(Waiting, peer.Strongest, "nats").replicated(), "NATS", 2.5},
-	{"durable-waiting", "one node, the same 64 clients, durable", plain(Waiting, peer.Strongest, "millrace"), plain(Waiting, peer.Strongest, "redis"), "Redis", 1.25},
-	{"written-1", "one node, 1 partition, `written`", async(peer.Default, 1, "millrace"), async(peer.Default, 1, "hermitmq"), "HermitMQ", 1},
 	{name: "connect", text: "connect, publish one message and close", ours: side{item: Connect, level: peer.Strongest, peer: "millrace", roundTrip: connectRoundTrip}, target: 4},
-	{name: "idle", text: "5,000 idle workers, one node", ours: plain(Idle, peer.Strongest, "millrace"), target: 5},
-	{name: "idle-forwarded", text: "5,000 idle workers, three nodes, forwarded", ours: plain(Idle, peer.Strongest, "millrace").replicated(), target: 5},
 }
 
 // figures says how the items without a baseline are judged.
@@ -52,16 +48,15 @@ var figures = map[Item]struct {
 
 const scenarioMethod = "All clients use default options. " +
 	"Producers are ten that each call `Async` 100 times with 100 bytes and then `Flush`, unless the row says otherwise; the other brokers get a batch or pipeline of 100. " +
-	"NATS has one stream with three replicas and `sync_interval: always`, and Redis has `appendfsync always`. " +
+	"NATS has one stream with three replicas and `sync_interval: always`. " +
 	"Handlers take 5 ms and have a backlog; the figure is the lower one of one and eight handlers. " +
-	"A proxy delays the link. Round trips include one for each TCP handshake, and are the elapsed time over a link of 100 ms, rounded. " +
-	"An idle worker is a client that waits in `Work`; the CPU time is the sum of all nodes."
+	"A proxy delays the link. Round trips include one for each TCP handshake, and are the elapsed time over a link of 100 ms, rounded."
 
 // scenarios prints the rows of which everything was measured.
 func (r *report) scenarios(w io.Writer) {
 	said := false
 	for _, row := range scenarios {
-		ours, theirs := r.side(row.ours), r.side(row.theirs)
+		ours, theirs := r.sides(row)
 		if ours == nil || theirs == nil && row.baseline != "" {
 			continue
 		}
@@ -75,17 +70,22 @@ func (r *report) scenarios(w io.Writer) {
 				figure(ratio), row.target, r.verdict(ratio >= row.target, false))
 			continue
 		}
-		kind, of := figures[row.ours.item], func(r *Result) float64 { return r.Figure }
-		bound, reached := "≤", ours.middle(of) <= row.target
-		if kind.atLeast {
-			bound, reached = "≥", ours.middle(of) >= row.target
-		}
-		fmt.Fprintf(w, "| %s | %s %s | | | %s %g | %s |\n", row.text, ours.text(of, func(v float64) string { return fmt.Sprintf("%.3g", v) }), kind.unit,
-			bound, row.target, r.verdict(reached, false))
+		text, bound, reached := row.judgeFigure(ours)
+		fmt.Fprintf(w, "| %s | %s | | | %s %g | %s |\n", row.text, text, bound, row.target, r.verdict(reached, false))
 	}
 	if said {
 		fmt.Fprintln(w)
 	}
+}
+
+// judgeFigure formats the result of a row without a baseline, and compares it with the target.
+func (r row) judgeFigure(g group) (text, bound string, reached bool) {
+	kind, of := figures[r.ours.item], func(r *Result) float64 { return r.Figure }
+	text = g.text(of, func(v float64) string { return fmt.Sprintf("%.3g", v) }) + " " + kind.unit
+	if kind.atLeast {
+		return text, "≥", g.middle(of) >= r.target
+	}
+	return text, "≤", g.middle(of) <= r.target
 }
 
 // scenarioSection prints the table of scenarios with its date and versions, or nothing if it has no rows.
@@ -95,7 +95,7 @@ func (r *report) scenarioSection(w io.Writer) {
 	if table.Len() == 0 {
 		return
 	}
-	fmt.Fprintf(w, "Measured on %s with %s. Each figure is the median of the repeats, with their range and number. Ratios are computed within each repeat.\n\n",
+	fmt.Fprintf(w, "Measured on %s with %s. Each figure is the median of the turns or repeats, with their range and number.\n\n",
 		r.sitting.Began.Format(time.DateOnly), strings.Join(r.versions, ", "))
 	r.warnings(w)
 	fmt.Fprint(w, &table)
@@ -103,17 +103,12 @@ func (r *report) scenarioSection(w io.Writer) {
 
 // scenario reports whether a row of the scenarios needs the measurement.
 func (g group) scenario() bool {
-	s := g[0].side().source()
+	s := g[0].side()
 	return slices.ContainsFunc(scenarios, func(r row) bool { return r.ours == s || r.theirs == s })
 }
 
-// waiting has 64 clients each send one message and wait for its acknowledgement.
-func waiting(p peer.Batcher, r *Result, n int) error {
-	if f, ok := p.(peer.Flusher); ok {
-		p = batcher(f.Send)
-	}
-	return publish(p, r, load{producers: 64, batch: 1, n: n, warm: 2, limit: headlineLimit})
-}
+// busyWindow is how long the item Busy is measured.
+const busyWindow = 2 * time.Second
 
 // jobTime is how long a handler of the item Busy takes.
 const jobTime = 5 * time.Millisecond

@@ -87,13 +87,17 @@ func (r *report) of(s *section, name string) group {
 
 func (r *report) markdown(w io.Writer) {
 	m := r.sitting.Machine
-	fmt.Fprintf(w, "Measured on %s: %s, %d CPUs, %s. Figures are medians, with the range and the number of repeats in parentheses. Ratios are computed within each repeat, so that other load on the machine affects both sides, and the median is shown. \"Target\" and \"minimum\" are millrace's own goals; null is a minimal broker in Go. RabbitMQ's streams are driven over AMQP 0-9-1, not their own, faster protocol.\n\n", r.sitting.Began.Format("2006-01-02"), m.CPUModel, m.Cores, m.Kernel)
+	fmt.Fprintf(w, "Measured on %s: %s, %d CPUs, %s. Figures are medians, with the range and the number of turns or repeats in parentheses.\n\n", r.sitting.Began.Format("2006-01-02"), m.CPUModel, m.Cores, m.Kernel)
 	if len(r.versions) > 0 {
 		fmt.Fprintf(w, "Versions: %s.\n\n", strings.Join(r.versions, ", "))
 	}
 	r.warnings(w)
 	r.headline(w)
-	fmt.Fprint(w, "### Hand-built batches and tuned options\n\n")
+	if !slices.ContainsFunc(r.groups, func(g group) bool { return g[0].Row == "" && g[0].Item != Idle && !g.scenario() }) {
+		r.levels(w)
+		return
+	}
+	fmt.Fprint(w, "### Hand-built batches and tuned options\n\nEach repeat has a fresh broker, and a ratio is the median of the ratios within a repeat. \"Target\" and \"minimum\" are millrace's own goals; null is a minimal broker in Go. RabbitMQ's streams are driven over AMQP 0-9-1, not their own, faster protocol.\n\n")
 	r.claims(w)
 	r.bounds(w)
 	r.levels(w)

@@ -20,9 +20,6 @@ import (
 // publishLimit ends the publishing of slow brokers; the rate is that of what was answered.
 const publishLimit = 6 * time.Second
 
-// headlineLimit ends the items Async and Handle, so that the headline takes minutes.
-const headlineLimit = 2 * time.Second
-
 // load is how messages are published.
 type load struct {
 	producers, batch, n int
@@ -35,22 +32,34 @@ func (r *Result) rate(n int, d time.Duration) {
 	r.Messages, r.Seconds, r.Rate = n, d.Seconds(), float64(n)/d.Seconds()
 }
 
-// publish has each producer send its next batch after the answer to the last.
-func publish(p peer.Batcher, r *Result, l load) error {
-	return l.run(r, func(id int) (func([][]byte) error, func() error, error) {
+// connector connects a producer. flush returns when everything that was sent is answered.
+type connector func(id int) (send func([][]byte) error, flush func() error, err error)
+
+// lockstep connects producers that send their next batch after the answer to the last.
+func lockstep(p peer.Batcher) connector {
+	return func(id int) (func([][]byte) error, func() error, error) {
 		send, err := p.Batch(id)
 		return send, func() error { return nil }, err
-	})
+	}
 }
 
-// publishAsync is publish by single messages and a flush where the client has that, else by its batches. The first
-// batches are not timed: they open the partitions.
-func publishAsync(p peer.Batcher, r *Result, n int) error {
-	l := load{producers: 10, batch: 100, n: n, warm: 10, limit: headlineLimit}
+// publish runs a load in lockstep.
+func publish(p peer.Batcher, r *Result, l load) error { return l.run(r, lockstep(p)) }
+
+// flushing publishes by single messages and a flush where the client has that, else by its batches.
+func flushing(p driver) peer.Batcher {
 	if f, ok := p.(peer.Flusher); ok {
-		p = batcher(f.Async)
+		return batcher(f.Async)
 	}
-	return publish(p, r, l)
+	return p.(peer.Batcher)
+}
+
+// sending waits for each message where the client has a call for that, else for its batches.
+func sending(p driver) peer.Batcher {
+	if f, ok := p.(peer.Flusher); ok {
+		return batcher(f.Send)
+	}
+	return p.(peer.Batcher)
 }
 
 // batcher is a function as a peer.Batcher.
@@ -61,29 +70,44 @@ func (f batcher) Batch(id int) (func([][]byte) error, error) { return f(id) }
 // stream has each producer send in the fastest way of its broker.
 func stream(p peer.Streamer, r *Result, l load) error { return l.run(r, p.Stream) }
 
-func (l *load) run(r *Result, connect func(int) (func([][]byte) error, func() error, error)) error {
-	type producer struct {
-		send     func([][]byte) error
-		flush    func() error
-		messages [][]byte
+func (l load) run(r *Result, connect connector) error {
+	run, err := l.connect(r.Size, connect)
+	if err != nil {
+		return err
 	}
+	return run(r)
+}
+
+// producer is a connected client with the messages of its batch.
+type producer struct {
+	send     func([][]byte) error
+	flush    func() error
+	messages [][]byte
+}
+
+// connect connects and warms up the producers. Each call of the result runs the load once.
+func (l load) connect(size int, connect connector) (func(*Result) error, error) {
 	list := make([]producer, l.producers)
 	for i := range list {
 		send, flush, err := connect(i)
 		if err != nil {
-			return err
+			return nil, err
 		}
 		messages := make([][]byte, l.batch)
 		for k := range messages {
-			messages[k] = payload(r.Size, i*1000+k)
+			messages[k] = payload(size, i*1000+k)
 		}
 		for range l.warm {
 			if err := send(messages); err != nil {
-				return err
+				return nil, err
 			}
 		}
 		list[i] = producer{send, flush, messages}
 	}
+	return func(r *Result) error { return l.send(r, list) }, nil
+}
+
+func (l load) send(r *Result, list []producer) error {
 	var sent atomic.Int64
 	var group sync.WaitGroup
 	errs := make([]error, l.producers)
@@ -131,6 +155,17 @@ func read(p peer.Reader, r *Result, consumers, n int) error {
 	return errors.Join(errs...)
 }
 
+// reread reads the same n messages with one new consumer after another, until window has passed.
+func reread(p peer.Reader, r *Result, n int, window time.Duration) error {
+	began := time.Now()
+	for total := n; ; total += n {
+		if err := read(p, r, 1, n); err != nil || time.Since(began) >= window {
+			r.rate(total, time.Since(began))
+			return err
+		}
+	}
+}
+
 // touched keeps the hashing of messages alive.
 var touched atomic.Uint64
 
@@ -142,9 +177,9 @@ func work(p peer.Worker, r *Result, n int) error {
 	return err
 }
 
-// handle is the time until n messages, or as many as headlineLimit allows, are handled and their acks answered.
-func handle(p peer.Handler, r *Result, n int) error {
-	ctx, stop := context.WithTimeout(context.Background(), headlineLimit)
+// handle is the time until n messages, or as many as limit allows, are handled and their acks answered.
+func handle(p peer.Handler, r *Result, n int, limit time.Duration) error {
+	ctx, stop := context.WithTimeout(context.Background(), limit)
 	defer stop()
 	var handled atomic.Int64
 	began := time.Now()
@@ -203,21 +238,28 @@ func (a *arrivals) await(r *Result, patience time.Duration) {
 // latencyRate is how many messages a second the item latency sends.
 const latencyRate = 5000
 
-// latency sends one message after the other at a fixed rate. Each counts from when it was due to be
-// sent, so that whoever stalls is late with all that follow.
-func latency(p peer.Follower, r *Result, n int) error {
-	a := expect(n, min(latencyRate/2, n/2))
-	if err := p.Follow(a.see); err != nil {
-		return err
+// follow connects a producer and a consumer. Each call of the result measures the latency of n messages, of which the
+// first warm do not count.
+func follow(p peer.Follower, n, warm int) (func(*Result) error, error) {
+	var current atomic.Pointer[arrivals]
+	if err := p.Follow(func(b []byte) { current.Load().see(b) }); err != nil {
+		return nil, err
 	}
 	send, err := p.Single()
-	if err != nil {
-		return err
-	}
+	time.Sleep(200 * time.Millisecond) // the consumer subscribes
+	return func(r *Result) error {
+		current.Store(expect(n, warm))
+		return latency(send, current.Load(), r)
+	}, err
+}
+
+// latency sends one message after the other at a fixed rate. Each counts from when it was due to be
+// sent, so that whoever stalls is late with all that follow.
+func latency(send func([]byte) error, a *arrivals, r *Result) error {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
-	due := time.Now().Add(200 * time.Millisecond)
-	for i := range n {
+	due := time.Now()
+	for i := range a.want {
 		sleepUntil(due)
 		b := payload(r.Size, i)
 		setDue(b, due)

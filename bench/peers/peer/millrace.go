@@ -37,12 +37,22 @@ var unflushed = Maker{Name: Unflushed, Binary: "millrace",
 	Levels: map[Level]string{Default: "written to the page cache, fsync every minute or GiB (storage.write_behind, not its default)"},
 }
 
+// OtherBuild is the millrace broker at path, driven by this build's client.
+func OtherBuild(path string) Maker {
+	return Maker{Name: "other build", New: func() Peer {
+		p := newMillrace()
+		p.binary = path
+		return p
+	}}
+}
+
 const millraceTopic = "bench"
 
 type millracePeer struct {
 	delayLink
 
 	// immutable
+	binary     string
 	env        []string // settings that are not the default
 	data       string   // directory that outlives a run; empty = a fresh one
 	partitions int
@@ -51,14 +61,15 @@ type millracePeer struct {
 	// set by Start and Prepare
 	level protocol.Level
 	addr  string
-	first uint64 // offset behind what grow published
+	login client.Option // nil = authentication is off
+	first uint64        // offset behind what grow published
 
 	mu      sync.Mutex
 	clients []*client.Client
 }
 
 func newMillrace() *millracePeer {
-	return &millracePeer{partitions: 1, grow: func(*millracePeer) error { return nil }}
+	return &millracePeer{binary: "millrace", partitions: 1, grow: func(*millracePeer) error { return nil }}
 }
 
 func (p *millracePeer) Start(level Level, dir string) (*Process, error) {
@@ -67,7 +78,7 @@ func (p *millracePeer) Start(level Level, dir string) (*Process, error) {
 		p.level = protocol.LevelDurable
 	}
 	ports := filepath.Join(dir, "ports.json")
-	proc, err := launch(dir, p.env, "millrace", "server", "--data-dir", cmp.Or(p.data, filepath.Join(dir, "data")), "--listen", "127.0.0.1:0", "--listen.http", "127.0.0.1:0", "--port-file", ports)
+	proc, err := launch(dir, p.env, p.binary, "server", "--data-dir", cmp.Or(p.data, filepath.Join(dir, "data")), "--listen", "127.0.0.1:0", "--listen.http", "127.0.0.1:0", "--port-file", ports)
 	if err != nil {
 		return nil, err
 	}
@@ -89,6 +100,9 @@ func (p *millracePeer) open() (*client.Client, error) { return p.openAt(p.addr, 
 
 func (p *millracePeer) openAt(addr string, routing bool) (*client.Client, error) {
 	options := []client.Option{client.Routing(routing)}
+	if p.login != nil {
+		options = append(options, p.login)
+	}
 	if p.roundTrip > 0 {
 		options = append(options, client.Dialer(p.dialContext))
 	}
@@ -202,7 +216,7 @@ func (p *millracePeer) Stream(id int) (func([][]byte) error, func() error, error
 	var failed atomic.Pointer[error]
 	done := func(_ client.Ack, err error) {
 		if err != nil {
-			failed.CompareAndSwap(nil, &err)
+			failed.CompareAndSwap(nil, new(err)) // &err would move err to the heap in every call
 		}
 	}
 	send := func(messages [][]byte) error {

@@ -118,7 +118,7 @@ func (p *redisPeer) Handle(ctx context.Context, clients int, see func([]byte)) e
 // share runs the workers of one consumer group while more is true.
 func (p *redisPeer) share(workers int, see func([]byte), more func(acked int64) bool) error {
 	ctx := context.Background()
-	if err := p.open().XGroupCreateMkStream(ctx, "t", "g", "0").Err(); err != nil {
+	if err := p.open().XGroupCreateMkStream(ctx, "t", "g", "0").Err(); err != nil && !redis.HasErrorPrefix(err, "BUSYGROUP") {
 		return err
 	}
 	var acked atomic.Int64
