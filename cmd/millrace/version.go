@@ -7,9 +7,9 @@ import (
 	"io"
 	"runtime"
 	"runtime/debug"
-	"strings"
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/base/buildversion"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -51,21 +51,9 @@ func readBuild() buildFacts {
 		}
 	}
 	if facts.Version == "" {
-		facts.Version = versionOf(info.Main.Version)
+		facts.Version = buildversion.Read()
 	}
 	return facts
-}
-
-// developmentVersion is the version of a build that is not a release. The Makefile and the Helm chart repeat it.
-const developmentVersion = "0.4.0-dev"
-
-// versionOf returns the version to report for the module version that the go command recorded. Only a release tag
-// is kept: "(devel)", a pseudo-version and a tag with "+dirty" do not name a release.
-func versionOf(module string) string {
-	if strings.HasPrefix(module, "v") && !strings.ContainsAny(module, "-+") {
-		return module
-	}
-	return developmentVersion
 }
 
 // String returns "0.3.0 (a1b2c3d 2026-11-30, go1.26.8 linux/amd64)".

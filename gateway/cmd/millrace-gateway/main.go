@@ -16,12 +16,13 @@ import (
 	"syscall"
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/base/buildversion"
 	"github.com/millrace-mq/millrace/internal/base/safetext"
 )
 
 // Set by the linker (make build).
 var (
-	version  = "devel"
+	version  string
 	revision = "unknown"
 )
 
@@ -36,6 +37,7 @@ flags:
 `
 
 func main() {
+	version = cmp.Or(version, buildversion.Read())
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	context.AfterFunc(ctx, stop) // a second signal ends the process
 	err := run(ctx, os.Args[1:])

@@ -1,4 +1,4 @@
-package main
+package buildversion
 
 import (
 	"os"
@@ -8,13 +8,13 @@ import (
 )
 
 func TestBuildsThatAreNoReleaseShareOneVersion(t *testing.T) {
-	require.Equal(t, "v0.3.0", versionOf("v0.3.0"))
+	require.Equal(t, "v0.3.0", of("v0.3.0"))
 	for _, module := range []string{"", "(devel)", "v0.0.0-20261227071253-cf56e3e98987", "v0.2.0+dirty"} {
-		require.Equal(t, developmentVersion, versionOf(module), module)
+		require.Equal(t, development, of(module), module)
 	}
 	for file, prefix := range map[string]string{"Makefile": "\nVERSION     ?= ", "deploy/helm/millrace/Chart.yaml": "\nversion: "} {
-		text, err := os.ReadFile("../../" + file)
+		text, err := os.ReadFile("../../../" + file)
 		require.NoError(t, err)
-		require.Contains(t, string(text), prefix+developmentVersion+"\n", file)
+		require.Contains(t, string(text), prefix+development+"\n", file)
 	}
 }
