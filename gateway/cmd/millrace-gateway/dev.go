@@ -6,9 +6,12 @@ import (
 	"flag"
 	"fmt"
 	"os"
+	"runtime"
 	"strings"
+	"syscall"
 
 	"github.com/millrace-mq/millrace/broker/config"
+	brokerhttp "github.com/millrace-mq/millrace/broker/http"
 	"github.com/millrace-mq/millrace/broker/metrics"
 	brokerserver "github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/client"
@@ -17,16 +20,26 @@ import (
 	"github.com/millrace-mq/millrace/internal/node/api"
 )
 
+// healthPort is where millrace dev, too, serves health and metrics.
+const healthPort = ":7655"
+
 // devFlags declares the flags of the embedded broker, and returns what runs it with the gateway.
 func devFlags(fs *flag.FlagSet, g *gateway) func(context.Context) error {
 	data := fs.String("data", "", "keep the data in `DIR`; by default it is temporary")
 	listen := fs.String("listen", client.DefaultAddr, "`ADDRESS` of the broker, for Go clients and the command line")
 	console := fs.String("api", "127.0.0.1:7680", "`ADDRESS` of the console and the HTTP API, or off")
+	health := fs.String("broker-http", "127.0.0.1"+healthPort, "`ADDRESS` of the broker's health checks and metrics, or off; if the default is in use, they are off")
 	return func(ctx context.Context) (err error) {
-		others := map[string]*string{"listen": listen, "api": console}
+		others := map[string]*string{"listen": listen, "api": console, "broker-http": health}
 		for _, l := range g.listeners {
 			others[l.name] = &l.addr
 		}
+		optional := !cli.Given(fs, "broker-http")
+		fs.Visit(func(f *flag.Flag) {
+			if optional && strings.HasSuffix(f.Value.String(), healthPort) {
+				*health = off // the flag that names the port gets it
+			}
+		})
 		useFreePorts(fs, others)
 		if !config.Loopback(*listen) || *console != off && !config.Loopback(*console) {
 			return cli.WithCode(cli.ExitConfig, errors.New("--listen and --api must be loopback addresses, because the broker of dev has no authentication"))
@@ -49,10 +62,36 @@ func devFlags(fs *flag.FlagSet, g *gateway) func(context.Context) error {
 			}
 			api.Serve(n, socket)
 		}
+		web, err := serveHealth(g, n, *health, optional)
+		if err != nil {
+			return err
+		}
+		if web != nil {
+			context.AfterFunc(ctx, web.Drain)
+			defer func() { err = errors.Join(err, web.Close()) }()
+		}
 		g.upstream.Addr, g.ports["client"] = n.Addr, n.Addr
 		g.ready = func() { printBanner(g, *data) }
 		return g.serve(ctx)
 	}
+}
+
+// serveHealth serves the broker's health checks and metrics. It returns nil if addr is off, or optional and in use.
+func serveHealth(g *gateway, n *node.Node, addr string, optional bool) (*brokerhttp.Server, error) {
+	if addr == off || addr == "" {
+		return nil, nil
+	}
+	socket, err := g.listen("broker-http", addr)
+	if optional && errors.Is(err, syscall.EADDRINUSE) {
+		g.log.Warn("the broker's health checks and metrics are off", "error", err)
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	web := brokerhttp.Start(socket, brokerhttp.Options{Log: g.log, Meters: n.Options.Server.Meters, Version: version, Revision: revision, GoVersion: runtime.Version()})
+	web.Attach(n.Broker, n.Server)
+	return web, nil
 }
 
 // useFreePorts gives every default address port 0 if one address has it, so that several instances can run.
@@ -76,6 +115,9 @@ func printBanner(g *gateway, data string) {
 	table.Add([]string{"  Go clients", g.ports["client"]})
 	if addr := g.ports["api"]; addr != "" {
 		table.Add([]string{"  console", "http://" + addr + "/"})
+	}
+	if addr := g.ports["broker-http"]; addr != "" {
+		table.Add([]string{"  health, metrics", "http://" + addr + "/"})
 	}
 	table.Add([]string{"  data", data})
 	fmt.Fprintf(os.Stderr, "\nmillrace and its gateway are ready. Ctrl-C stops them.\n\n%s\n", table)
