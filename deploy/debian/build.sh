@@ -4,6 +4,7 @@
 #   deploy/debian/build.sh [DIRECTORY]      writes DIRECTORY/millrace_VERSION_ARCH.deb
 #
 # MILLRACE_BINARY names another binary. The gateway is that name with -gateway appended.
+# For another architecture, set DEB_HOST_ARCH, and NATIVE_BINARY to a millrace of the same version that runs here.
 #
 # Two builds of one commit are the same, byte for byte. Needs dpkg-deb and gzip.
 set -euo pipefail
@@ -12,16 +13,17 @@ umask 022
 root="$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)"
 out="${1:-$root/bin}"
 binary="${MILLRACE_BINARY:-$root/bin/millrace}"
-for program in "$binary" "$binary-gateway"; do
+native="${NATIVE_BINARY:-$binary}"
+for program in "$binary" "$binary-gateway" "$native"; do
   [ -x "$program" ] || { echo "no $program: run make build first" >&2; exit 1; }
 done
 
-version="$("$binary" version -o json | sed -n 's/.*"version":"\([^"]*\)".*/\1/p')"
-[ -n "$version" ] || { echo "$binary does not tell its version" >&2; exit 1; }
+version="$("$native" version -o json | sed -n 's/.*"version":"\([^"]*\)".*/\1/p')"
+[ -n "$version" ] || { echo "$native does not tell its version" >&2; exit 1; }
 # A version such as 0.3.0-dev comes before 0.3.0, which Debian writes with a tilde.
 version="${version//-/\~}"
 version="${version#v}" # go build and go install take the version from git
-arch="$(dpkg --print-architecture)"
+arch="${DEB_HOST_ARCH:-$(dpkg --print-architecture)}"
 SOURCE_DATE_EPOCH="${SOURCE_DATE_EPOCH:-$(git -C "$root" log -1 --format=%ct 2> /dev/null || echo 0)}"
 export SOURCE_DATE_EPOCH
 
@@ -40,9 +42,10 @@ made() {
   esac
 }
 
-# configuration: that of the package, all defaults but for the place of the data.
+# configuration: what postinst copies to /etc on a first installation.
 configuration() {
-  "$binary" config init | sed -e 's|^#* *storage\.data_dir *=.*|storage.data_dir = /var/lib/millrace|'
+  "$native" config init | sed -e 's|^#* *storage\.data_dir *=.*|storage.data_dir = /var/lib/millrace|' \
+    -e 's|^#* *listen\.api *=.*|listen.api = 127.0.0.1:7680|'
 }
 
 put 755 "$binary" /usr/bin/millrace
@@ -53,20 +56,20 @@ put 644 "$root/deploy/systemd/millrace.socket" /usr/lib/systemd/system/millrace.
 put 644 "$root/deploy/systemd/sysusers.conf" /usr/lib/sysusers.d/millrace.conf
 put 644 "$root/deploy/debian/copyright" /usr/share/doc/millrace/copyright
 made /usr/share/doc/millrace/changelog.gz cat "$root/CHANGELOG.md"
-made /usr/share/man/man1/millrace.1.gz "$binary" generate man
-made /usr/share/bash-completion/completions/millrace "$binary" generate completion bash
-made /usr/share/zsh/vendor-completions/_millrace "$binary" generate completion zsh
-made /usr/share/fish/vendor_completions.d/millrace.fish "$binary" generate completion fish
-made /etc/millrace/millrace.conf configuration
+made /usr/share/man/man1/millrace.1.gz "$native" generate man
+made /usr/share/bash-completion/completions/millrace "$native" generate completion bash
+made /usr/share/zsh/vendor-completions/_millrace "$native" generate completion zsh
+made /usr/share/fish/vendor_completions.d/millrace.fish "$native" generate completion fish
+made /usr/share/millrace/millrace.conf configuration
+mkdir -p "$tree/etc/millrace"
 
 mkdir "$tree/DEBIAN"
 for script in preinst postinst prerm postrm; do
   install -m 755 "$root/deploy/debian/$script" "$tree/DEBIAN/$script"
 done
-echo /etc/millrace/millrace.conf > "$tree/DEBIAN/conffiles"
 size="$(find "$tree" -type f -printf '%s\n' | awk '{ kib += int(($1 + 1023) / 1024) } END { print kib }')"
 sed -e "s/@VERSION@/$version/" -e "s/@ARCH@/$arch/" -e "s/@SIZE@/$size/" "$root/deploy/debian/control" > "$tree/DEBIAN/control"
-(cd "$tree" && find usr etc -type f -print0 | LC_ALL=C sort -z | xargs -0 md5sum) > "$tree/DEBIAN/md5sums"
+(cd "$tree" && find usr -type f -print0 | LC_ALL=C sort -z | xargs -0 md5sum) > "$tree/DEBIAN/md5sums"
 
 mkdir -p "$out"
 dpkg-deb --root-owner-group --build "$tree" "$out/millrace_${version}_${arch}.deb" > /dev/null

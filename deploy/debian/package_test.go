@@ -49,8 +49,9 @@ func TestPackageHoldsWhatItsUnitNeeds(t *testing.T) {
 	require.NoError(t, err)
 	assert.Equal(t, sha256.Sum256(first), sha256.Sum256(second), "two builds are the same")
 
-	root := filepath.Join(dir, "root")
-	output(t, nil, dpkg, "-x", deb, root)
+	installed := newScratchRoot(t, deb)
+	installed.dpkg("--force-depends", "--install", deb)
+	root := installed.dir
 	control := filepath.Join(dir, "control")
 	output(t, nil, dpkg, "-e", deb, control)
 	for _, script := range []string{"preinst", "postinst", "prerm", "postrm"} {
@@ -89,6 +90,7 @@ func TestPackageHoldsWhatItsUnitNeeds(t *testing.T) {
 	assert.Contains(t, output(t, nil, filepath.Join(root, "usr/bin/millrace-gateway"), append(flags, "--version")...), "millrace-gateway ", "it knows the flags")
 	config := output(t, nil, filepath.Join(root, "usr/bin/millrace"), "config", "show", "--config", filepath.Join(root, "etc/millrace/millrace.conf"))
 	assert.Contains(t, config, "/var/lib/millrace", "the directory that the unit may write to")
+	assert.Regexp(t, `listen\.api[\s=]+127\.0\.0\.1:7680`, config)
 	page := output(t, nil, "gzip", "-dc", filepath.Join(root, "usr/share/man/man1/millrace.1.gz"))
 	assert.Contains(t, page, ".TH MILLRACE 1")
 	for _, file := range []string{"bash-completion/completions/millrace", "zsh/vendor-completions/_millrace", "fish/vendor_completions.d/millrace.fish", "doc/millrace/copyright", "doc/millrace/changelog.gz"} {

@@ -15,6 +15,10 @@ const (
 	serviceLink = "etc/systemd/system/multi-user.target.wants/millrace.service"
 	gatewayLink = "etc/systemd/system/multi-user.target.wants/millrace-gateway.service"
 	socketLink  = "etc/systemd/system/sockets.target.wants/millrace.socket"
+
+	configFile  = "etc/millrace/millrace.conf"
+	olderConfig = "# listen.api = off\n"
+	firstConfig = "listen.api = 127.0.0.1:7680\n"
 )
 
 // scratchRoot is an empty directory that the real dpkg and deb-systemd-helper install into. No systemd runs
@@ -36,15 +40,19 @@ func read(t *testing.T, path string) string {
 }
 
 // scriptsPackage builds a package of the units and the named maintainer scripts. The scripts' test for a running
-// systemd is made true.
+// systemd is made true. Without scripts it stands for the packages up to 0.3.0, whose configuration was a conffile.
 func scriptsPackage(t *testing.T, scripts ...string) string {
 	tree := filepath.Join(t.TempDir(), "tree")
 	for _, name := range scripts {
 		write(t, filepath.Join(tree, "DEBIAN", name), strings.ReplaceAll(read(t, name), `[ -z "$DPKG_ROOT" ] && [ -d /run/systemd/system ]`, "true"))
 	}
 	write(t, filepath.Join(tree, "DEBIAN/control"), "Package: millrace\nVersion: 1\nArchitecture: all\nMaintainer: test <test@millrace.invalid>\nDescription: test\n")
-	write(t, filepath.Join(tree, "DEBIAN/conffiles"), "/etc/millrace/millrace.conf\n")
-	write(t, filepath.Join(tree, "etc/millrace/millrace.conf"), "")
+	if len(scripts) == 0 {
+		write(t, filepath.Join(tree, "DEBIAN/conffiles"), "/"+configFile+"\n")
+		write(t, filepath.Join(tree, configFile), olderConfig)
+	} else {
+		write(t, filepath.Join(tree, "usr/share/millrace/millrace.conf"), firstConfig)
+	}
 	for _, unit := range []string{"millrace.service", "millrace.socket", "millrace-gateway.service"} {
 		write(t, filepath.Join(tree, "usr/lib/systemd/system", unit), read(t, "../systemd/"+unit))
 	}
@@ -53,6 +61,8 @@ func scriptsPackage(t *testing.T, scripts ...string) string {
 }
 
 func newScratchRoot(t *testing.T, deb string) *scratchRoot {
+	system.Tool(t, "dpkg")
+	system.Tool(t, "deb-systemd-helper")
 	r := &scratchRoot{t: t, dir: t.TempDir(), deb: deb}
 	write(t, r.path("var/lib/dpkg/status"), "")
 	write(t, r.path("fake/systemd-sysusers"), "#!/bin/sh\n")
@@ -84,9 +94,7 @@ func (r *scratchRoot) enable(link string) {
 }
 
 func TestMaintainerScriptsKeepTheServiceState(t *testing.T) {
-	for _, name := range []string{"dpkg", "dpkg-deb", "deb-systemd-helper"} {
-		system.Tool(t, name)
-	}
+	system.Tool(t, "dpkg-deb")
 	deb, older := scriptsPackage(t, "preinst", "postinst", "prerm", "postrm"), scriptsPackage(t)
 	for name, test := range map[string]func(*testing.T, *scratchRoot){
 		"install, upgrade, remove, install, purge": func(t *testing.T, r *scratchRoot) {
@@ -99,6 +107,28 @@ func TestMaintainerScriptsKeepTheServiceState(t *testing.T) {
 			require.Equal(t, "start millrace.socket\nstart millrace.service\nstart millrace-gateway.service\n", r.install())
 			r.dpkg("--purge", "millrace")
 			require.False(t, r.enabled(serviceLink) || r.enabled(socketLink) || r.enabled(gatewayLink))
+		},
+		"only a first installation writes the configuration": func(t *testing.T, r *scratchRoot) {
+			r.dpkg("--install", older)
+			r.install()
+			require.Equal(t, olderConfig, read(t, r.path(configFile)))
+			r.dpkg("--remove", "millrace")
+			r.install()
+			require.Equal(t, olderConfig, read(t, r.path(configFile)))
+			require.NoError(t, os.Remove(r.path(configFile)))
+			r.install()
+			require.NoFileExists(t, r.path(configFile))
+
+			r.dpkg("--purge", "millrace")
+			r.install()
+			require.Equal(t, firstConfig, read(t, r.path(configFile)))
+			r.dpkg("--purge", "millrace")
+			require.NoFileExists(t, r.path(configFile))
+		},
+		"a configuration that precedes the installation is kept": func(t *testing.T, r *scratchRoot) {
+			write(t, r.path(configFile), "auth = on\n")
+			r.install()
+			require.Equal(t, "auth = on\n", read(t, r.path(configFile)))
 		},
 		"a disabled service stays disabled": func(t *testing.T, r *scratchRoot) {
 			r.install()
