@@ -297,7 +297,8 @@ func TestChartRefusesBadValues(t *testing.T) {
 	require.Contains(t, refusal(t, "template", strings.Repeat("a", 50), chart), "choose another release name")
 }
 
-func TestChartRefusesToScaleDown(t *testing.T) {
+// mockKubernetes starts an API server that has the StatefulSet with 5 replicas, and returns its kubeconfig file.
+func mockKubernetes(t *testing.T) string {
 	resources := func(group string, list ...string) string {
 		return fmt.Sprintf(`{"kind":"APIResourceList","groupVersion":%q,"resources":[%s]}`, group, strings.Join(list, ","))
 	}
@@ -322,10 +323,14 @@ func TestChartRefusesToScaleDown(t *testing.T) {
 		w.Header().Set("Content-Type", "application/json")
 		_, _ = io.WriteString(w, page) // helm reports a missing answer
 	}))
-	defer api.Close()
+	t.Cleanup(api.Close)
 	dir := files(t, 0, 0o600, map[string]string{"config": fmt.Sprintf("{current-context: c, contexts: [{name: c, context: {cluster: c}}], clusters: [{name: c, cluster: {server: %q}}]}", api.URL)})
 	t.Setenv("KUBECACHEDIR", dir)
-	args := []string{"template", "millrace", chart, "--kubeconfig", filepath.Join(dir, "config"), "--dry-run=server", "--disable-openapi-validation", "--take-ownership", "--set"}
+	return filepath.Join(dir, "config")
+}
+
+func TestChartRefusesToScaleDown(t *testing.T) {
+	args := []string{"template", "millrace", chart, "--kubeconfig", mockKubernetes(t), "--dry-run=server", "--disable-openapi-validation", "--take-ownership", "--set"}
 	require.Contains(t, refusal(t, append(args, "replicas=3")...), "replicas cannot be lowered from 5 to 3")
 	require.Contains(t, refusal(t, append(args, "replicas=3,removedDownTo=4")...), "set removedDownTo=3")
 	require.Contains(t, run(t, "helm", append(args, "replicas=3,removedDownTo=3")...), "replicas: 3")

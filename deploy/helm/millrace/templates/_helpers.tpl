@@ -27,6 +27,20 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- end -}}
 
+{{/*
+The values below "gateway". helm upgrade --reuse-values replaces values.yaml with that of the installed chart, which
+may predate them, and a template cannot read values.yaml, so the defaults are repeated here. Complete values are left
+alone, so that a resource that was set to null stays unset.
+*/}}
+{{- define "millrace.gateway" -}}
+{{- $values := .Values.gateway | default dict -}}
+{{- if not (and (hasKey $values "replicas") (hasKey $values "args") (hasKey $values "sqs")) -}}
+{{- $resources := dict "requests" (dict "cpu" "250m" "memory" "256Mi") "limits" (dict "memory" "1Gi") -}}
+{{- $values = mergeOverwrite (dict "replicas" 2 "resources" $resources) $values -}}
+{{- end -}}
+{{- mergeOverwrite (dict "sqs" (dict "enabled" false "secretName" "")) $values | toYaml -}}
+{{- end -}}
+
 {{/* What the pods of the brokers and of the gateways share. */}}
 {{- define "millrace.pod" -}}
 securityContext:

@@ -1,4 +1,5 @@
-{{- if .Values.gateway.enabled }}
+{{- $gateway := include "millrace.gateway" . | fromYaml -}}
+{{- if $gateway.enabled }}
 {{- $broker := include "millrace.name" . }}
 {{- $name := printf "%s-gateway" $broker }}
 {{- if gt (len $name) 52 }}
@@ -6,11 +7,11 @@
 {{- end }}
 {{- $domain := printf "%s.%s.svc.%s" $name .Release.Namespace .Values.clusterDomain }}
 {{- $gateways := list }}
-{{- range until (int .Values.gateway.replicas) }}
+{{- range until (int $gateway.replicas) }}
 {{- $gateways = append $gateways (printf "%s-%d.%s:9092" $name . $domain) }}
 {{- end }}
-{{- $keys := ternary .Values.gateway.sqs.secretName "" .Values.gateway.sqs.enabled }}
-{{- if and .Values.gateway.sqs.enabled .Values.auth (not $keys) }}
+{{- $keys := ternary $gateway.sqs.secretName "" $gateway.sqs.enabled }}
+{{- if and $gateway.sqs.enabled .Values.auth (not $keys) }}
 {{- fail "gateway.sqs.enabled needs gateway.sqs.secretName, a Secret with the key sqs-keys" }}
 {{- end }}
 {{- $selector := dict "app.kubernetes.io/name" "millrace-gateway" "app.kubernetes.io/instance" .Release.Name }}
@@ -28,7 +29,7 @@ spec:
     {{- toYaml $selector | nindent 4 }}
   ports:
     - {name: kafka, port: 9092, targetPort: kafka}
-    {{- if .Values.gateway.sqs.enabled }}
+    {{- if $gateway.sqs.enabled }}
     - {name: sqs, port: 9324, targetPort: sqs}
     {{- end }}
     - {name: metrics, port: 7657, targetPort: metrics}
@@ -55,7 +56,7 @@ metadata:
   labels:
     {{- include "millrace.labels" . | nindent 4 }}
 spec:
-  replicas: {{ .Values.gateway.replicas }}
+  replicas: {{ $gateway.replicas }}
   serviceName: {{ $name }}
   podManagementPolicy: Parallel
   selector:
@@ -88,7 +89,7 @@ spec:
             - --kafka=:9092
             - --kafka-advertise=$(POD_NAME).{{ $domain }}:9092
             - --kafka-gateways={{ join "," $gateways }}
-            {{- if .Values.gateway.sqs.enabled }}
+            {{- if $gateway.sqs.enabled }}
             - --sqs=:9324
             - --sqs-hosts={{ $name }},{{ $name }}.{{ .Release.Namespace }},{{ $name }}.{{ .Release.Namespace }}.svc,{{ $domain }}
             {{- end }}
@@ -106,7 +107,7 @@ spec:
             - --listen-cert=/etc/millrace/tls/tls.crt
             - --listen-key=/etc/millrace/tls/tls.key
             {{- end }}
-            {{- range .Values.gateway.args }}
+            {{- range $gateway.args }}
             - {{ . | quote }}
             {{- end }}
           env:
@@ -116,7 +117,7 @@ spec:
                   fieldPath: metadata.name
           ports:
             - {name: kafka, containerPort: 9092}
-            {{- if .Values.gateway.sqs.enabled }}
+            {{- if $gateway.sqs.enabled }}
             - {name: sqs, containerPort: 9324}
             {{- end }}
             - {name: metrics, containerPort: 7657}
@@ -137,7 +138,7 @@ spec:
             capabilities:
               drop: [ALL]
           resources:
-            {{- toYaml .Values.gateway.resources | nindent 12 }}
+            {{- toYaml $gateway.resources | nindent 12 }}
       {{- if or .Values.tls.secretName $keys }}
           volumeMounts:
             {{- if .Values.tls.secretName }}
