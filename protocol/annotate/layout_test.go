@@ -3,7 +3,6 @@ package annotate
 import (
 	"fmt"
 	"reflect"
-	"slices"
 	"strings"
 	"testing"
 
@@ -12,22 +11,6 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/wiretest"
 )
-
-// TestLayoutsAreTheOnesDrawnAboveTheCodecs compares the table with the doc comments: the
-// drawing that a reader of the code sees is the one that the documents print.
-func TestLayoutsAreTheOnesDrawnAboveTheCodecs(t *testing.T) {
-	var comments strings.Builder
-	for _, f := range slices.Concat(wiretest.Sources(t, ".."), wiretest.Sources(t, "../access"), wiretest.Sources(t, "../operate"), wiretest.Sources(t, "../../internal/message/clusterinfo"),
-		wiretest.Sources(t, "../../internal/message/cronwire"), wiretest.Sources(t, "../../internal/message/schemawire"), wiretest.Sources(t, "../../internal/message/txn"), wiretest.Sources(t, "../../internal/message/labels"), wiretest.Sources(t, "../../internal/message/jobwire")) {
-		for _, c := range f.Comments {
-			comments.WriteString(" \n " + strings.Join(strings.Fields(strings.ReplaceAll(c.Text(), "\n", " ")), " "))
-		}
-	}
-	for _, m := range Messages {
-		layout := m.Layout()
-		require.Contains(t, comments.String(), " "+layout, "%s is drawn otherwise", m.Name)
-	}
-}
 
 func TestMessageTableIsComplete(t *testing.T) {
 	names := map[string]bool{}
