@@ -330,8 +330,8 @@ var Messages = append([]MessageSpec{
 			{"label", "str", "", "1 to 1,024 bytes of UTF-8", nil},
 			{"value", "str", "", "UTF-8", nil}}}}},
 	{"Preflight", "checks the caller's rights for a request without executing it; a refusal is that request's DENIED", []MessageField{
-		{"opcode", "u16", "", "of a request without a handle; 0 checks nothing", nil},
-		{"flags", "u16", "", "of that request", nil},
+		{"requestOpcode", "u16", "", "of a request without a handle; 0 checks nothing", nil},
+		{"requestFlags", "u16", "", "of that request", nil},
 		{"args", "str", "", "its payload", nil}}},
 	{"PreflightReply", "the caller has the rights", []MessageField{
 		{"level", "u32", "", "the lowest metadata level among the nodes: 1 for release 0.2.0, 2 for 0.3.0, 3 for 0.4.0", nil}}},

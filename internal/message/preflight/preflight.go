@@ -11,7 +11,7 @@ import (
 
 // Request describes the request to check, whose key is the key of PREFLIGHT. The zero value checks nothing.
 //
-//	opcode u16 | flags u16 | args str
+//	requestOpcode u16 | requestFlags u16 | args str
 type Request struct {
 	Opcode protocol.Opcode
 	Flags  uint16
