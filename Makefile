@@ -60,8 +60,12 @@ GOTEST = $(GO) test -count=1 -vet=off -cpu $(CPU) -timeout $(TIMEOUT) -p $$((2 *
 LONGEST := . ./cmd/millrace ./storage ./broker/crashtest ./internal/cluster ./broker/server ./broker/simtest ./client ./internal/cluster/replica ./broker
 
 test: ## Run the virtual-time and real-system tests
-	$(GOTEST) $(LONGEST) ./...
+	$(GOTEST) -parallel 4 $(LONGEST) ./...
 	cd gateway && $(GOTEST) ./...
+
+.PHONY: quick
+quick: ## Vet and test the packages that differ from BASE (default: the upstream branch), and their importers
+	@.ci/quick '$(BASE)' $(GOTEST)
 
 # Left out: state machines, codecs and source checks, which run on one goroutine.
 SERIAL := mq/millrace$$|/broker/(queue|schedule|group|dedupe|trace|config)$$|/protocol|/internal/(compat|base/parse)$$
