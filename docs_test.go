@@ -95,13 +95,13 @@ func TestEveryCommandOfTheDocumentsWorks(t *testing.T) {
 			ran++
 		}
 		for _, program := range blocks(text, "go") {
-			file, verb := filepath.Join(dir, "main.go"), "run"
+			file, verb := filepath.Join(dir, "main.go"), []string{"run"}
 			if strings.Contains(program, "*testing.T") {
-				file, verb = filepath.Join(dir, "main_test.go"), "test"
+				file, verb = filepath.Join(dir, "main_test.go"), []string{"test", "-vet=off"} // vet would analyze every dependency
 			}
 			require.NoError(t, os.WriteFile(file, []byte(program), 0o600))
 			out, err := bounded(t, func(ctx context.Context) *exec.Cmd {
-				cmd := exec.CommandContext(ctx, "go", verb, file)
+				cmd := exec.CommandContext(ctx, "go", append(verb, file)...)
 				cmd.Env = append(os.Environ(), "MILLRACE_ADDR="+addr)
 				return cmd
 			})

@@ -2,9 +2,11 @@ package millrace_test
 
 import (
 	"encoding/json"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -52,37 +54,51 @@ func TestEveryExampleWorks(t *testing.T) {
 		forms = append(forms, "text")
 	}
 	for _, form := range forms {
-		t.Run(form, func(t *testing.T) {
-			t.Parallel()
-			dir := t.TempDir()
-			program, secret := filepath.Join(dir, "bin", "millrace"), filepath.Join(dir, "secret")
-			build(t, program)
-			require.NoError(t, os.WriteFile(secret, []byte("s3cret\n"), 0o600))
-			out, err := exec.Command(program, "user", "add", "root", "--role", "admin", "--new-password", secret, "--data-dir", filepath.Join(dir, "data")).CombinedOutput()
-			require.NoError(t, err, string(out))
-			addr, _ := startBroker(t, dir, "--auth", "on")
-			c, err := client.Open(t.Context(), addr, client.UserFile("root", secret))
+		for shard := range exampleShards {
+			t.Run(fmt.Sprint(form, shard), func(t *testing.T) {
+				t.Parallel()
+				runExampleShard(t, form, shard)
+			})
+		}
+	}
+}
+
+// exampleShards is the number of brokers over which the commands are spread, because many examples mostly wait.
+const exampleShards = 3
+
+func runExampleShard(t *testing.T, form string, shard int) {
+	dir := t.TempDir()
+	program, secret := filepath.Join(dir, "bin", "millrace"), filepath.Join(dir, "secret")
+	build(t, program)
+	require.NoError(t, os.WriteFile(secret, []byte("s3cret\n"), 0o600))
+	out, err := exec.Command(program, "user", "add", "root", "--role", "admin", "--new-password", secret, "--data-dir", filepath.Join(dir, "data")).CombinedOutput()
+	require.NoError(t, err, string(out))
+	addr, _ := startBroker(t, dir, "--auth", "on")
+	c, err := client.Open(t.Context(), addr, client.UserFile("root", secret))
+	require.NoError(t, err)
+	defer func() { require.NoError(t, c.Close()) }()
+	env := append(os.Environ(), "PATH="+filepath.Join(dir, "bin")+":"+os.Getenv("PATH"), "MILLRACE_ADDR="+addr, "MILLRACE_USER=root",
+		"MILLRACE_PASSWORD_FILE="+secret, "XDG_CONFIG_HOME="+filepath.Join(dir, "config"))
+	text, err := exec.Command(program, "examples", "-o", "json").Output()
+	require.NoError(t, err)
+	if shard == 0 {
+		requireCompletion(t, program, addr, secret)
+	}
+	for i, line := range slices.Collect(strings.Lines(string(text))) {
+		if i%exampleShards != shard {
+			continue
+		}
+		var cmd struct{ Command, Prepare, Examples string }
+		require.NoError(t, json.Unmarshal([]byte(line), &cmd))
+		if !soak.Enabled() && cmd.Command == "bench idle" {
+			continue // it takes 6 s
+		}
+		t.Run(cmd.Command, func(t *testing.T) { runExamples(t, dir, env, form, cmd.Command, cmd.Prepare, cmd.Examples) })
+		for topic, err := range c.Topics(t.Context()) {
 			require.NoError(t, err)
-			defer func() { require.NoError(t, c.Close()) }()
-			env := append(os.Environ(), "PATH="+filepath.Join(dir, "bin")+":"+os.Getenv("PATH"), "MILLRACE_ADDR="+addr, "MILLRACE_USER=root",
-				"MILLRACE_PASSWORD_FILE="+secret, "XDG_CONFIG_HOME="+filepath.Join(dir, "config"))
-			text, err := exec.Command(program, "examples", "-o", "json").Output()
-			require.NoError(t, err)
-			requireCompletion(t, program, addr, secret)
-			for line := range strings.Lines(string(text)) {
-				var cmd struct{ Command, Prepare, Examples string }
-				require.NoError(t, json.Unmarshal([]byte(line), &cmd))
-				if !soak.Enabled() && cmd.Command == "bench idle" {
-					continue // it takes 6 s
-				}
-				t.Run(cmd.Command, func(t *testing.T) { runExamples(t, dir, env, form, cmd.Command, cmd.Prepare, cmd.Examples) })
-				for topic, err := range c.Topics(t.Context()) {
-					require.NoError(t, err)
-					require.NoError(t, c.DeleteTopic(t.Context(), topic.Name))
-				}
-				require.NoError(t, os.RemoveAll(filepath.Join(dir, "config")))
-			}
-		})
+			require.NoError(t, c.DeleteTopic(t.Context(), topic.Name))
+		}
+		require.NoError(t, os.RemoveAll(filepath.Join(dir, "config")))
 	}
 }
 

@@ -48,6 +48,7 @@ func fetchPage(addr, path string) (int, string) {
 }
 
 func TestBenchSurvivesAKillOfTheLeader(t *testing.T) {
+	t.Parallel()
 	program, dir := system.Binary(t), t.TempDir()
 	portFile := filepath.Join(dir, "ports.json")
 	dev := system.Launch(t, exec.Command(program, "dev", "--nodes", "3", "--listen", "127.0.0.1:0", "--data", dir, "--port-file", portFile))
@@ -96,6 +97,7 @@ func TestBenchSurvivesAKillOfTheLeader(t *testing.T) {
 }
 
 func TestStandaloneBrokerGrowsToThreeNodes(t *testing.T) {
+	t.Parallel()
 	program, dir := system.Binary(t), t.TempDir()
 	secret := filepath.Join(dir, "secret")
 	require.NoError(t, os.WriteFile(secret, []byte("sixteen bytes or more\n"), 0o600))

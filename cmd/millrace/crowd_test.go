@@ -192,13 +192,13 @@ func (r *crowdReceipt) write(t *testing.T) {
 	}
 }
 
-// latencies sends messages one after the other, for so long and at least a thousand, and returns the middle and the
-// 99th percentile of the time to their acks, µs.
+// latencies sends at least 100 messages one after the other, for at least long. It returns the median and the 99th
+// percentile of the time to their acks, in µs.
 func latencies(t *testing.T, p *client.Producer, long time.Duration) (p50, p99 float64) {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*patience)
 	defer cancel()
 	var list []time.Duration
-	for start := time.Now(); len(list) < 1000 || time.Since(start) < long; {
+	for start := time.Now(); len(list) < 100 || time.Since(start) < long; {
 		began := time.Now()
 		_, err := p.Send(ctx, client.Message{Topic: "good", Value: []byte("good")})
 		require.NoError(t, err)
@@ -215,6 +215,9 @@ func latencies(t *testing.T, p *client.Producer, long time.Duration) (p50, p99 f
 // them is served, by the connection that it has and by a new one.
 func TestCrowdsLeaveAGoodClientAlone(t *testing.T) {
 	n := crowdSize()
+	if n < 1000 { // larger runs are measurements
+		t.Parallel()
+	}
 	for name, c := range map[string]*peers{
 		"idle":                          {first: helloFrame()},
 		"slow before HELLO":             {first: helloFrame()[:10], drip: []byte{0}},

@@ -16,7 +16,7 @@ import (
 const (
 	twoJobs    = `millrace produce emails hi ho -q; millrace subs create emails mailer`
 	failingJob = `millrace produce emails hi -q; millrace subs create emails mailer backoff_min=1h backoff_max=1h; ` +
-		`millrace consume emails --queue mailer --exec 'exit 1' -n 1 -q > failed 2>&1 || true`
+		`millrace consume emails --queue mailer --exec 'exit 1' -n 1 --idle 1s -q > failed 2>&1 || true`
 )
 
 var (
