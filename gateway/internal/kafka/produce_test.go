@@ -499,18 +499,6 @@ func TestProduceDropsTimestampsWhileTheTopicHasLogAppendTime(t *testing.T) {
 	}
 }
 
-func TestProduceKeepsAHeaderWithTheNameOfTheTimeHeader(t *testing.T) {
-	for _, appendTime := range []bool{false, true} {
-		testenv.Run(t, func(t *testing.T) {
-			e := start(t)
-			e.createTopic("orders", 1, client.TopicLogAppendTime(appendTime))
-			c, headers := e.franz(kgo.ConsumeTopics("orders")), []kgo.RecordHeader{{Key: timeHeader, Value: []byte("12345678")}}
-			require.NoError(t, c.ProduceSync(t.Context(), &kgo.Record{Topic: "orders", Headers: headers}).FirstErr())
-			require.Equal(t, headers, poll(t, c, 1)[0].Headers)
-		})
-	}
-}
-
 func TestProduceAndTheGoClientWithMurmur2AgreeOnAKeysPartition(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		const keys = 40

@@ -19,9 +19,6 @@ import (
 // This file converts between Kafka's record batches and frames.
 
 const (
-	timeHeader     = "x-time" // a record's last header: the producer's time, in ms
-	timeHeaderSize = 3 + len(timeHeader) + 8
-
 	frameSize     = 64 << 10 // bytes at which a frame is complete, as in the Go client
 	frameOverhead = 128      // bytes of a frame beside its records, at most
 	minRecord     = 7        // bytes of a Kafka record
@@ -158,26 +155,16 @@ func appendFrame(run []byte, f protocol.Frame, compress bool) []byte {
 // fillFrame moves records to a frame until it is complete. first is the index of the next record.
 func fillFrame(frame *protocol.Batch, in *kmsg.RecordBatch, records *kbin.Reader, first int32, keepTime bool) error {
 	headers := make(protocol.Headers, 0, 256)
-	var stamp [8]byte
 	for i := first; i < in.NumRecords && frame.Size() < frameSize; i++ {
 		r := kbin.Reader{Src: records.VarintBytes()}
 		r.Int8() // attributes
-		binary.BigEndian.PutUint64(stamp[:], uint64(in.FirstTimestamp+r.Varlong()))
+		millis := in.FirstTimestamp + r.Varlong()
 		r.Varint() // offset delta
 		key, value := r.VarintBytes(), r.VarintBytes()
-		headers = headers[:0]
 		var err error
-		stamped := keepTime
-		for n := r.VarintArrayLen(); n > 0 && err == nil && r.Ok(); n-- {
-			name := r.UnsafeVarintString()
-			headers, err = headers.Append(name, r.VarintBytes())
-			stamped = keepTime || name == timeHeader // Fetch would remove the producer's own last header of this name
-		}
+		headers, err = storeHeaders(headers[:0], &r, millis, keepTime)
 		if err == nil && (!r.Ok() || len(r.Src) > 0) {
 			err = errors.New("its length does not match its fields, or the batch ends before it")
-		}
-		if err == nil && stamped {
-			headers, err = headers.Append(timeHeader, stamp[:])
 		}
 		if err == nil {
 			err = frame.Add(key, value, headers)
@@ -232,14 +219,11 @@ func appendBatch(out []byte, f protocol.Frame, from uint64) ([]byte, error) {
 		if r.Offset < base {
 			continue
 		}
-		millis, count, headers := int64(r.Timestamp/1e6), int32(0), scratch[:0]
-		for name, value, rest, ok := r.Headers.Next(); ok; name, value, rest, ok = rest.Next() {
-			if len(rest) == 0 && len(value) == 8 && string(name) == timeHeader {
-				millis, b.Attributes = int64(binary.BigEndian.Uint64(value)), 0
-				break
-			}
-			headers, count = kbin.AppendVarintBytes(kbin.AppendVarintBytes(headers, name), value), count+1
+		millis, byProducer, stored := timeOf(r)
+		if byProducer {
+			b.Attributes = 0
 		}
+		headers, count := appendHeaders(scratch[:0], stored)
 		scratch = headers
 		if b.NumRecords++; b.NumRecords == 1 {
 			b.FirstTimestamp = millis
