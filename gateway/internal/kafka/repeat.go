@@ -172,7 +172,20 @@ func (b *batch) judgeStored() (again bool) {
 	return false
 }
 
-// judgeSequence takes OUT_OF_SEQUENCE, which names the sequence that the broker expects.
+// judgeSequence takes OUT_OF_SEQUENCE, which names the sequence that the broker expects, or 0 for an unknown producer.
+// The first row that matches decides. Only a repeat is answered after all earlier batches were settled, so a first
+// attempt never fails here. A client's batch keeps its lower 31 bits, by which the broker recognizes a duplicate.
+//
+//	numbered by  state of the batch                          meaning                          outcome
+//	gateway      first attempt                               the answer may be out of date    send again
+//	gateway      ahead of the broker, or unknown producer    it is not stored                 send with the expected sequence
+//	gateway      behind, after an unknown outcome            that attempt stored it           success, without an offset
+//	client       duplicate; the other top bit is far off     the duplicate was real           success, at its offset
+//	either       first attempt, or the wrong top bit         the answer proves nothing        send with the nearest top bit
+//	client       next of a forgotten producer, new topic ID  the topic was created again      send with RunResume
+//	client       follows a batch that the client repeats     it must wait for that batch      that batch's retriable error
+//	client       unknown producer                            earlier batches may be lost      UNKNOWN_PRODUCER_ID
+//	either       any other                                   a gap, or a forgotten duplicate  OUT_OF_ORDER_SEQUENCE_NUMBER
 func (b *batch) judgeSequence(e *protocol.Error) (again bool) {
 	expected := uint32(e.From)
 	// The partition has forgotten a producer whose batches this gateway has acknowledged (decision 151).
