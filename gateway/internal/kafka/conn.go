@@ -30,6 +30,7 @@ var errLast = errors.New("the connection ends after this response")
 // conn is the connection of one client. Its fields belong to the goroutine that reads it, unless they say otherwise.
 type conn struct {
 	server *Server
+	origin *origin
 	nc     net.Conn
 	in     *bufio.Reader
 
@@ -41,6 +42,7 @@ type conn struct {
 	broker   *broker // set before a handler runs
 	user     string  // empty without authentication
 	named    bool    // the client has named its software in ApiVersions
+	stranger bool    // it holds one of origin.strangers
 	sasl     login
 	request  *exchange // the one whose handler runs
 	clientID string    // of that request
@@ -75,8 +77,8 @@ type exchange struct {
 	buffers          []*buffer
 }
 
-func (s *Server) serve(nc net.Conn) {
-	c := &conn{server: s, nc: nc, in: bufio.NewReaderSize(nc, readBuffer)}
+func (s *Server) serve(nc net.Conn, from *origin) {
+	c := &conn{server: s, origin: from, nc: nc, in: bufio.NewReaderSize(nc, readBuffer)}
 	c.login.conn, c.reading.conn, c.writing.conn = c, c, c
 	c.ctx, c.end = context.WithCancelCause(s.ctx)
 	c.closing, c.stopReading = context.WithCancel(c.ctx)
@@ -86,7 +88,6 @@ func (s *Server) serve(nc net.Conn) {
 
 	c.end(c.run())
 	_ = nc.Close() // everything was written, or the reason is known
-	c.login.stop()
 	c.reading.stop()
 	c.producer.close()
 	c.consumer.close()
@@ -95,6 +96,7 @@ func (s *Server) serve(nc net.Conn) {
 		c.broker.leaders.close()
 		c.broker.release()
 	}
+	c.welcome()
 	if err := context.Cause(c.ctx); !errors.Is(err, io.EOF) && !errors.Is(err, context.Canceled) && err != errIdle {
 		s.counters.failed.Add(1)
 		s.log.Info("closed a Kafka connection", "client", nc.RemoteAddr().String(), "client_id", c.clientID, "user", cmp.Or(c.user, c.sasl.user), "error", strings.TrimPrefix(err.Error(), errLast.Error()+"\n"))
@@ -140,6 +142,10 @@ func (c *conn) linger() {
 
 // connect opens the connection to the broker. It waits for the first request, so that a port check costs the broker nothing.
 func (c *conn) connect() (err error) {
+	if err := c.origin.strangers.acquire(c.closing); err != nil {
+		return err
+	}
+	c.stranger = true
 	if c.broker, err = c.server.connect(upstream.ForClient(c.ctx, c.nc.RemoteAddr().String())); err != nil {
 		return err
 	}
@@ -147,7 +153,7 @@ func (c *conn) connect() (err error) {
 	c.broker.OnRetire(c.stopReading)
 	c.server.open.Store(c.loggedIn())
 	if c.loggedIn() {
-		c.login.stop()
+		c.welcome()
 	} else {
 		c.login.set(loginTimeout, errLoginTimeout)
 	}

@@ -9,7 +9,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -35,12 +34,10 @@ func (c *conn) listOffsets(ctx context.Context, q *kmsg.ListOffsetsRequest, r *k
 				err = found[i].Status
 			case p.Timestamp < 0:
 				res.Offset = int64(found[i].Offset)
-			case found[i].Offset < found[i].End:
-				if err = c.firstRecord(ctx, t.Topic, found[i], res); errors.Is(err, protocol.Denied) { // the user may only describe
-					res.Offset, res.Timestamp, err = int64(found[i].Offset), p.Timestamp, nil
-				} else if errors.Is(err, protocol.OffsetOutOfRange) {
-					err = protocol.Timeout // retention has just removed it, so the client should ask again
-				}
+			default:
+				var at timedOffset
+				at, err = c.offsetForTime(ctx, t.Topic, found[i], p.Timestamp)
+				res.Offset, res.Timestamp = at.offset, at.millis
 			}
 			res.ErrorCode = readErrorCode(err)
 		}
@@ -74,33 +71,18 @@ func (c *conn) resolve(ctx context.Context, t kmsg.ListOffsetsRequestTopic) ([]p
 	return reply.Items, err
 }
 
-// firstRecord reads frame by frame from an offset, and puts the offset and append time of the first record into res.
-func (c *conn) firstRecord(ctx context.Context, topic string, from protocol.PartitionOffsets, res *kmsg.ListOffsetsResponseTopicPartition) error {
-	cur, inbox := &cursor{name: partitionName{topic, res.Partition}, next: from.Offset}, native.NewInbox()
-	defer cur.stop()
-	if err := cur.subscribe(ctx, c.broker, inbox); err != nil {
-		return err
+// offsetForTime is searchTime, except that a user who may not read records gets the offset by the time of the append.
+func (c *conn) offsetForTime(ctx context.Context, topic string, at protocol.PartitionOffsets, millis int64) (timedOffset, error) {
+	found, err := c.searchTime(ctx, topic, at, millis)
+	switch {
+	case errors.Is(err, protocol.Denied) && at.Offset < at.End:
+		return timedOffset{int64(at.Offset), millis}, nil
+	case errors.Is(err, protocol.Denied):
+		return noOffset, nil
+	case errors.Is(err, protocol.OffsetOutOfRange):
+		return noOffset, protocol.Timeout // retention has just removed it, so the client should ask again
+	case err != nil:
+		return noOffset, err
 	}
-	for cur.err == nil && cur.received < from.End {
-		cur.grant(1)
-		arrived, err := inbox.Wait(ctx, nil, nil)
-		if err != nil {
-			return err
-		}
-		for _, d := range arrived {
-			cur.accept(d)
-		}
-		for _, d := range cur.queue {
-			for rest := d.Frames; len(rest) > 0; rest = rest[len(firstFrame(rest)):] {
-				for it := protocol.Records(firstFrame(rest)); it.Next(); {
-					if it.Record.Offset >= from.Offset {
-						res.Offset, res.Timestamp = int64(it.Record.Offset), int64(it.Record.Timestamp/1e6)
-						return nil
-					}
-				}
-			}
-		}
-		cur.discard()
-	}
-	return cur.err
+	return found, nil
 }

@@ -11,6 +11,9 @@ import (
 // never wait behind large ones.
 const allowance = 32 << 10
 
+// encodedItemSize is the usual size of an item in an encoded response, without its strings.
+const encodedItemSize = 48
+
 // budget is the memory of all requests and responses.
 //
 // A request grows while it holds memory, so requests that wait for each other could deadlock. The request that takes the
@@ -113,6 +116,14 @@ func (x *exchange) reserve(ctx context.Context, n int) error {
 	return nil
 }
 
+// reserveItems reserves the memory of n items that a handler is about to add to its response, and of their encoding.
+// text is the bytes of their strings. Items that the request names are reserved already.
+func (x *exchange) reserveItems(ctx context.Context, n, text int) error {
+	encoded := n*encodedItemSize + text
+	x.responseSize += encoded
+	return x.reserve(ctx, n*itemSize+text+2*encoded) // a buffer is rounded up to a power of two
+}
+
 // count is reserve for memory that is already allocated. It does not wait.
 func (x *exchange) count(n int) {
 	if x.conn.held.Add(int64(n)) <= allowance {
@@ -160,7 +171,7 @@ func (x *exchange) release() {
 	x.unreserve(x.allowed + x.charged)
 }
 
-// buffer is reusable memory whose capacity is a power of two.
+// buffer is memory that counts as 1<<class bytes. That is its capacity if it is reusable.
 type buffer struct {
 	bytes []byte
 	class int
@@ -173,10 +184,11 @@ func sizeClass(n int) int { return bits.Len(uint(max(n, 512) - 1)) }
 
 func newBuffer(n int) *buffer {
 	class := sizeClass(n)
-	if class < len(buffers) {
-		if b, ok := buffers[class].Get().(*buffer); ok {
-			return b
-		}
+	if class >= len(buffers) {
+		return &buffer{make([]byte, 0, n), class}
+	}
+	if b, ok := buffers[class].Get().(*buffer); ok {
+		return b
 	}
 	return &buffer{make([]byte, 0, 1<<class), class}
 }

@@ -7,10 +7,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net/netip"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -31,10 +29,10 @@ var (
 
 // login is a SASL exchange in progress.
 type login struct {
-	mechanism string    // empty before the handshake
-	bare      bool      // handshake version 0: the messages have only a size, and no header
-	user      string    // that the first message named
-	failures  *failures // of that user
+	mechanism string     // empty before the handshake
+	bare      bool       // handshake version 0: the messages have only a size, and no header
+	user      string     // that the first message named
+	applicant *applicant // nil before that message
 }
 
 // loggedIn reports whether the client may send requests other than those of a login.
@@ -45,15 +43,9 @@ func beforeLogin(key kmsg.Key) bool {
 	return key == kmsg.ApiVersions || key == kmsg.SASLHandshake || key == kmsg.SASLAuthenticate
 }
 
-// from returns the client's IP address.
-func (c *conn) from() netip.Addr {
-	from, _ := netip.ParseAddrPort(c.nc.RemoteAddr().String()) // otherwise zero, which is not loopback
-	return from.Addr().Unmap()
-}
-
 func (c *conn) saslHandshake(_ context.Context, q *kmsg.SASLHandshakeRequest, r *kmsg.SASLHandshakeResponse) error {
 	r.SupportedMechanisms = []string{scram.Mechanism}
-	if _, encrypted := c.nc.(*tls.Conn); encrypted || c.from().IsLoopback() {
+	if _, encrypted := c.nc.(*tls.Conn); encrypted || addrOf(c.nc).IsLoopback() {
 		r.SupportedMechanisms = append(r.SupportedMechanisms, plain)
 	}
 	var err error
@@ -117,29 +109,35 @@ func (c *conn) authenticate(ctx context.Context, message string) (string, error)
 	if c.sasl.mechanism == plain {
 		step = c.checkPlain
 	}
+	if err := c.origin.verifying.acquire(ctx); err != nil {
+		return "", err
+	}
+	defer c.origin.verifying.release()
 	reply, err := step(ctx, message)
 	switch {
 	case errors.Is(err, protocol.Unauthenticated), errors.Is(err, protocol.BadRequest), errors.Is(err, protocol.Denied):
-		c.sasl.failures.add(time.Now())
+		c.server.throttle.failed(*c.sasl.applicant, time.Now())
 		return "", refuse(kerr.SaslAuthenticationFailed, "%s", protocol.AsError(err).Detail)
 	case err != nil:
 		return "", err
 	case reply.Done:
-		c.sasl.failures.forget()
+		c.server.throttle.succeeded(*c.sasl.applicant)
 		c.user, c.sasl.bare = reply.User, false
-		c.login.stop()
+		c.welcome()
 	}
 	return reply.Data, nil
 }
 
 // relaySCRAM passes a message on unchanged, so the gateway learns no password.
 func (c *conn) relaySCRAM(ctx context.Context, message string) (reply access.AuthReply, err error) {
-	if c.sasl.failures == nil {
+	if c.sasl.applicant == nil {
 		_, user, _ := strings.Cut(message, ",n=")
 		user, _, _ = strings.Cut(user, ",")
-		if err := c.attempt(user); err != nil {
-			return reply, err
-		}
+		c.apply(user)
+	}
+	// The proof is checked too, or a client could begin many exchanges before the first one fails.
+	if err := c.server.throttle.admit(*c.sasl.applicant, time.Now()); err != nil {
+		return reply, err
 	}
 	err = c.broker.ask(ctx, protocol.OpAuth, 0, "", &access.Auth{Mechanism: scram.Mechanism, Data: message}, &reply)
 	return reply, err
@@ -151,11 +149,14 @@ func (c *conn) checkPlain(ctx context.Context, message string) (reply access.Aut
 	if len(parts) != 3 || parts[1] == "" || parts[2] == "" || parts[0] != "" && parts[0] != parts[1] {
 		return reply, refuse(kerr.SaslAuthenticationFailed, "PLAIN needs a user name and a password, and no other user to act as")
 	}
-	as, name := upstream.Credentials{User: parts[1], Password: parts[2]}, parts[1]
+	as := upstream.Credentials{User: parts[1], Password: parts[2]}
+	c.apply(as.User)
 	if access.CheckToken(as.Password) == nil {
-		as, name = upstream.Credentials{Token: as.Password}, "token "+access.TokenID(as.Password)
+		as = upstream.Credentials{Token: as.Password}
+		hash := access.HashToken(as.Token)
+		c.sasl.user, c.sasl.applicant = "token "+access.TokenID(as.Token), &applicant{c.origin.host, string(hash[:]), true}
 	}
-	if err := c.attempt(name); err != nil {
+	if err := c.server.throttle.admit(*c.sasl.applicant, time.Now()); err != nil {
 		return reply, err
 	}
 	err = c.broker.transport.LoginThrough(func(op protocol.Opcode, args []byte) ([]byte, error) {
@@ -177,52 +178,8 @@ type encoded []byte
 
 func (m encoded) AppendTo(dst []byte) []byte { return append(dst, m...) }
 
-// The broker throttles all logins from an address after ten failures, and then forgives one in six seconds. Clients
-// share the gateway's address, and repeat a wrong password for ever. So that such a client does not lock the others out,
-// the gateway passes on few of its attempts.
-const (
-	freeFailures = 3
-	failurePause = 30 * time.Second
-	maxLoginName = 128 // bytes of a name that tell users apart
-)
-
-// applicant is who tries to log in.
-type applicant struct {
-	from netip.Addr
-	user string
-}
-
-// failures counts the failed logins of an applicant since the last successful one.
-type failures struct {
-	mu    sync.Mutex
-	count int
-	next  time.Time // of the next attempt, after freeFailures
-}
-
-// attempt refuses a user who has failed too often from the client's address.
-func (c *conn) attempt(user string) error {
+// apply notes the user name of a login with a password.
+func (c *conn) apply(user string) {
 	c.sasl.user = strings.Clone(user[:min(len(user), maxLoginName)])
-	f := c.server.failures.Get(applicant{c.from(), c.sasl.user}, func(*failures, uint32) {})
-	c.sasl.failures = f
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if f.count < freeFailures {
-		return nil
-	}
-	if wait := time.Until(f.next); wait > 0 {
-		return refuse(kerr.SaslAuthenticationFailed, "too many failed logins of this user from this address: check the password, and try again in %v", wait.Truncate(time.Second)+time.Second)
-	}
-	return nil
-}
-
-func (f *failures) add(now time.Time) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.count, f.next = f.count+1, now.Add(failurePause)
-}
-
-func (f *failures) forget() {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.count = 0
+	c.sasl.applicant = &applicant{host: c.origin.host, name: c.sasl.user}
 }

@@ -10,12 +10,14 @@ import (
 	"errors"
 	"log/slog"
 	"net"
+	"net/netip"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/millrace-mq/millrace/gateway/internal/upstream"
 	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/internal/base/hostaddr"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
 )
 
@@ -53,10 +55,11 @@ type Server struct {
 	members  members
 	memory   budget
 	counters counters
-	failures native.Table[applicant, failures]
+	throttle throttle
 	open     atomic.Bool // the broker asked for no login at the last connection
 
-	unreachable native.Table[string, atomic.Int64] // by a node's address: when to try it again, in Unix ns
+	unreachable native.Table[string, atomic.Int64]      // by a node's address: when to try it again, in Unix ns
+	searched    native.Table[timeSearch, atomic.Uint64] // the offset up to which a search has found nothing
 	closedLines closedLines
 
 	converting chan struct{} // one element for each batch that is being decompressed
@@ -68,14 +71,16 @@ type Server struct {
 	running  sync.WaitGroup // every goroutine; those that are not connections end with ctx
 	serving  sync.WaitGroup // connections
 
-	mu    sync.Mutex
-	conns int
+	mu      sync.Mutex
+	conns   int
+	origins map[netip.Addr]*origin // those with connections
 }
 
 // New returns a server, which the caller ends with Shutdown.
 func New(config Config) (*Server, error) {
 	config.MaxConnections = cmp.Or(config.MaxConnections, DefaultMaxConnections)
 	s := &Server{config: config, log: cmp.Or(config.Log, slog.New(slog.DiscardHandler)), apis: map[int16]api{}, converting: make(chan struct{}, 4)}
+	s.origins = map[netip.Addr]*origin{}
 	s.counters.errors = map[errorKind]uint64{}
 	s.memory.limit = int(cmp.Or(config.Memory, DefaultMemory))
 	for _, a := range apis() {
@@ -115,18 +120,29 @@ func (s *Server) Serve(listener net.Listener) error {
 func (s *Server) admit(nc net.Conn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.draining.Err() != nil || s.conns >= s.config.MaxConnections {
-		s.log.Warn("refused a Kafka connection", "client", nc.RemoteAddr().String(), "connections", s.conns, "limit", s.config.MaxConnections)
+	host := hostaddr.Of(addrOf(nc))
+	from := s.origins[host]
+	if from == nil {
+		from = newOrigin(host)
+	}
+	if s.draining.Err() != nil || from.conns >= heldPerFree*(s.config.MaxConnections-s.conns) {
+		s.log.Warn("refused a Kafka connection", "client", nc.RemoteAddr().String(), "connections", s.conns, "of_this_host", from.conns, "limit", s.config.MaxConnections)
 		s.counters.failed.Add(1)
 		_ = nc.Close() // nothing was written
 		return
 	}
 	s.conns++
+	from.conns++
+	s.origins[host] = from
 	s.serving.Go(func() {
-		s.serve(nc)
+		s.serve(nc, from)
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		s.conns--
+		from.conns--
+		if from.conns == 0 {
+			delete(s.origins, host)
+		}
 	})
 }
 

@@ -100,11 +100,16 @@ type refusedLogin struct {
 }
 
 // Open is Connect followed by Conn.Login. For loginPause after a refusal, the same credentials get that refusal without
-// a new attempt, because the broker throttles all logins from an address with too many failures.
+// a new attempt, so that a stale password does not use up the attempts that the broker allows its user.
 func (b *Broker) Open(ctx context.Context, node string, as Credentials) (*Conn, error) {
 	last := b.refusals.Get(as, func(*atomic.Pointer[refusedLogin], uint32) {})
-	if r := last.Load(); r != nil && time.Now().Before(r.until) {
-		return nil, r.err
+	if r := last.Load(); r != nil {
+		// After the pause, one caller tries again and the others still get the refusal.
+		trying := &refusedLogin{r.err, time.Now().Add(loginPause)}
+		if time.Now().Before(r.until) || !last.CompareAndSwap(r, trying) {
+			return nil, r.err
+		}
+		defer last.CompareAndSwap(trying, nil)
 	}
 	c, err := b.Connect(ctx, node)
 	if err != nil {

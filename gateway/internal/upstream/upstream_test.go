@@ -3,6 +3,7 @@ package upstream
 import (
 	"context"
 	"net"
+	"sync"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -72,6 +73,11 @@ func TestUpstreamPausesAfterARefusedLogin(t *testing.T) {
 		require.Equal(t, 1, attempt("revoked"))
 		require.Equal(t, 2, attempt("another"))
 		testenv.Sleep(loginPause)
-		require.Equal(t, 3, attempt("revoked"))
+		var together sync.WaitGroup
+		for range 5 {
+			together.Go(func() { _, _ = b.Open(t.Context(), AnyNode, Credentials{Token: "revoked"}) }) // counted in dials
+		}
+		together.Wait()
+		require.Equal(t, 3, dials)
 	})
 }

@@ -35,3 +35,10 @@ func (t *Table[K, V]) Get(key K, init func(v *V, serial uint32)) *V {
 	t.entries[key], t.made = v, t.made+1
 	return v
 }
+
+// Find returns the entry of a key, or nil.
+func (t *Table[K, V]) Find(key K) *V {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.entries[key]
+}

@@ -1,0 +1,66 @@
+package kafka
+
+import (
+	"math/rand/v2"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/testenv"
+)
+
+// produceTimes publishes records that are about a second apart, not all in order, starting at a distance from now.
+func (e *env) produceTimes(n int, from time.Duration) (sent []*kgo.Record) {
+	random := rand.New(rand.NewPCG(1, 2))
+	for i := range n {
+		at := time.Now().Add(from + time.Duration(i+random.IntN(5))*time.Second)
+		sent = append(sent, &kgo.Record{Topic: "orders", Value: make([]byte, 100), Timestamp: at})
+	}
+	require.NoError(e.t, e.franz().ProduceSync(e.t.Context(), sent...).FirstErr())
+	return sent
+}
+
+func TestListOffsetsFindsRecordsByTheirOwnTimestamps(t *testing.T) {
+	search := func(from time.Duration) func(*testing.T) {
+		return func(t *testing.T) {
+			e := start(t)
+			for _, compress := range []bool{false, true} { // the second topic must not inherit the searches of the first
+				e.createTopic("orders", 1, client.TopicCompress(compress))
+				sent, s := e.produceTimes(4*lookBack, from), e.socket()
+				for seconds := -10; seconds < 5*lookBack; seconds += 499 {
+					at, want := time.Now().Truncate(time.Minute).Add(from.Truncate(time.Hour)+time.Duration(seconds)*time.Second), noOffset
+					if i := slices.IndexFunc(sent, func(r *kgo.Record) bool { return !r.Timestamp.Before(at) }); i >= 0 {
+						want = timedOffset{int64(i), sent[i].Timestamp.UnixMilli()}
+					}
+					got := s.offsetAt(at.UnixMilli())
+					require.NoError(t, kerr.ErrorForCode(got.ErrorCode))
+					require.Equal(t, want, timedOffset{got.Offset, got.Timestamp}, "after %d s", seconds)
+				}
+				require.NoError(t, e.native.DeleteTopic(t.Context(), "orders"))
+				from += 20 * time.Minute
+			}
+			e.requireNoMemoryInUse()
+		}
+	}
+	t.Run("copied history", func(t *testing.T) { testenv.Run(t, search(-630*time.Minute)) })
+	t.Run("a clock that is ahead", func(t *testing.T) { testenv.Run(t, search(time.Hour)) })
+}
+
+func TestListOffsetsContinuesASearchInsteadOfReadingAgain(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		e.createTopic("orders", 1)
+		e.produceTimes(2000, -10*time.Hour)
+		s, at := e.socket(), time.Now().Add(-time.Hour).UnixMilli()
+		require.EqualValues(t, -1, s.offsetAt(at).Offset)
+		first := statOf(t, e.native, "bytes_out")
+		e.produceTimes(1, 0)
+		require.EqualValues(t, 2000, s.offsetAt(at).Offset)
+		require.Less(t, statOf(t, e.native, "bytes_out")-first, first/10)
+	})
+}
