@@ -71,23 +71,34 @@ func TestDataOfTheReleaseBecomesAClusterOfThree(t *testing.T) {
 	})
 }
 
+// openCluster starts the members of an unpacked fixture.
+func openCluster(t *testing.T, dir string) *clustertest.Cluster {
+	c := clustertest.New(t, withAuth)
+	peers, err := fs.Glob(os.DirFS(dir), "*.peer")
+	require.NoError(t, err)
+	for _, peer := range peers {
+		data := filepath.Join(dir, strings.TrimSuffix(peer, ".peer"))
+		nodeWith(t, c, data).Peer = firstLine(t, dir, peer)
+	}
+	for _, n := range c.Nodes {
+		n.Start()
+	}
+	c.Settle()
+	return c
+}
+
 func TestClustersOfTheReleaseOpenWhole(t *testing.T) {
 	for _, f := range clusterFixtures {
 		t.Run(f.name, func(t *testing.T) {
 			testenv.Run(t, func(t *testing.T) {
-				c, dir := clustertest.New(t, withAuth), unpack(t, f.name)
+				dir := unpack(t, f.name)
 				afterStop(t, dir)
-				peers, err := fs.Glob(os.DirFS(dir), "*.peer")
+				nodes, err := filepath.Glob(filepath.Join(dir, "*", "NODE"))
 				require.NoError(t, err)
-				for _, peer := range peers {
-					data := filepath.Join(dir, strings.TrimSuffix(peer, ".peer"))
-					requireSound(t, data, f.format)
-					nodeWith(t, c, data).Peer = firstLine(t, dir, peer)
+				for _, node := range nodes {
+					requireSound(t, filepath.Dir(node), f.format)
 				}
-				for _, n := range c.Nodes {
-					n.Start()
-				}
-				c.Settle()
+				c := openCluster(t, dir)
 				cl := c.Client(admin)
 				for _, n := range c.Nodes { // every node's copy is whole
 					for _, p := range append(n.Status("").Partitions, clusterinfo.Partition{}) {
@@ -96,6 +107,9 @@ func TestClustersOfTheReleaseOpenWhole(t *testing.T) {
 					c.Settle()
 					f.requireWritten(t, cl)
 					requireAccess(t, dir, n.Client)
+					if f.since030 {
+						requireLogins(t, dir, n)
+					}
 				}
 				f.requireUsable(t, cl)
 			})

@@ -1,10 +1,7 @@
 package compat
 
 import (
-	"archive/tar"
-	"compress/gzip"
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"log/slog"
@@ -37,6 +34,7 @@ type fixture struct {
 	format   int  // of its NODE files
 	killed   bool // otherwise stopped
 	features bool // featureclient ran twice
+	since030 bool // so did since030 of the script
 }
 
 var (
@@ -44,34 +42,20 @@ var (
 	killed020  = fixture{name: "0.2.0/killed", format: 4, killed: true, features: true}
 	journal020 = fixture{name: "0.2.0/journal", format: 3, killed: true}
 	cluster020 = fixture{name: "0.2.0/cluster", format: 4, killed: true, features: true}
+	clean030   = fixture{name: "0.3.0/clean", format: 4, features: true, since030: true}
+	killed030  = fixture{name: "0.3.0/killed", format: 4, killed: true, features: true, since030: true}
+	cluster030 = fixture{name: "0.3.0/cluster", format: 4, killed: true, features: true, since030: true}
 
-	standaloneFixtures = []fixture{{name: "0.1.0/clean", format: 1}, killed010, {name: "0.2.0/clean", format: 4, features: true}, killed020, journal020}
-	clusterFixtures    = []fixture{{name: "0.2.0/member", format: 2}, cluster020}
+	standaloneFixtures = []fixture{{name: "0.1.0/clean", format: 1}, killed010, {name: "0.2.0/clean", format: 4, features: true}, killed020, journal020, clean030, killed030}
+	clusterFixtures    = []fixture{{name: "0.2.0/member", format: 2}, cluster020, cluster030}
 )
 
 // unpack extracts an archive in testdata and returns its directory.
 func unpack(t *testing.T, kind string) string {
 	t.Helper()
-	file, err := os.Open(filepath.Join("testdata", kind+".tar.gz"))
-	require.NoError(t, err)
-	defer func() { require.NoError(t, file.Close()) }()
-	plain, err := gzip.NewReader(file)
-	require.NoError(t, err)
-	dir, archive := t.TempDir(), tar.NewReader(plain)
-	for {
-		h, err := archive.Next()
-		if errors.Is(err, io.EOF) {
-			return dir
-		}
-		require.NoError(t, err)
-		if h.Typeflag == tar.TypeDir {
-			require.NoError(t, os.MkdirAll(filepath.Join(dir, h.Name), 0o700))
-			continue
-		}
-		body, err := io.ReadAll(archive)
-		require.NoError(t, err)
-		require.NoError(t, os.WriteFile(filepath.Join(dir, h.Name), body, 0o600))
-	}
+	dir := t.TempDir()
+	require.NoError(t, Unpack(filepath.Join("testdata", kind+".tar.gz"), dir))
+	return dir
 }
 
 func firstLine(t *testing.T, dir, name string) string {
@@ -230,6 +214,9 @@ user app`)
 	if f.features {
 		addFeatures(l)
 	}
+	if f.since030 {
+		maps.Copy(l, writtenSince030)
+	}
 	return l
 }
 
@@ -316,6 +303,9 @@ func (f fixture) requireUsable(t *testing.T, c *client.Client) {
 	if f.features {
 		requireFeaturesUsable(t, c)
 	}
+	if f.since030 {
+		requireSchemaEnforced(t, c)
+	}
 }
 
 // requireTimers lets the lease end, the delays fall due and the schedule fire, and redrives the dead letter.
@@ -355,7 +345,7 @@ func TestDataOfTheReleaseOpensWhole(t *testing.T) {
 }
 
 func TestBackupsOfTheReleaseRestore(t *testing.T) {
-	for f, format := range map[fixture]int{killed020: 2, cluster020: 3} {
+	for f, format := range map[fixture]int{killed020: 2, cluster020: 3, killed030: 2, cluster030: 3} {
 		t.Run(f.name, func(t *testing.T) {
 			testenv.Run(t, func(t *testing.T) {
 				dir := unpack(t, f.name)
@@ -372,7 +362,7 @@ func TestBackupsOfTheReleaseRestore(t *testing.T) {
 				exit := cli.Run(t.Context(), []cli.Command{backup.Restore}, []string{"restore", archive, data}, cli.World{Stdout: &out, Stderr: &out, Now: time.Now})
 				require.Zero(t, exit, out.String())
 				requireSound(t, data, 4)
-				if f != cluster020 { // only the backup of a cluster includes the users
+				if !slices.Contains(clusterFixtures, f) { // only the backup of a cluster includes the users
 					require.NoError(t, os.WriteFile(filepath.Join(data, "ACCESS"), users, 0o600))
 				}
 				b := openFixture(t, dir)

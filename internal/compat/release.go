@@ -9,6 +9,9 @@ type Release struct {
 	schemas   bool // it has schemas, the gateway and the other features of 0.3.0
 }
 
+// HasGateway reports whether the release includes millrace-gateway.
+func (r Release) HasGateway() bool { return r.schemas }
+
 // Releases lists the releases, oldest first.
 var Releases = []Release{
 	{Version: "0.1.0", Commit: "f0bae4d"},

@@ -90,7 +90,7 @@ func testReleasedPrograms(t *testing.T, r Release) {
 		}
 	})
 	if r.clustered {
-		t.Run("rolling upgrade", func(t *testing.T) { upgradeOneNodeAtATime(t, filepath.Join(bin, "millrace")) })
+		t.Run("rolling upgrade", func(t *testing.T) { upgradeOneNodeAtATime(t, r, filepath.Join(bin, "millrace")) })
 	}
 	t.Run("on a cluster", func(t *testing.T) {
 		if !soak.Enabled() {

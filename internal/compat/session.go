@@ -275,7 +275,7 @@ func newSession(dir string) *session {
 func (s *session) connect(broker *server) error {
 	s.env, s.values["NODE"] = adminEnv(broker.Client), broker.Client
 	ports, err := os.ReadFile(filepath.Join(s.dir, "ports.json"))
-	s.documents("port file", string(ports))
+	s.facts.AddFields("port file", string(ports))
 	return err
 }
 
@@ -310,42 +310,42 @@ func (s *session) commands(binary string, lines []string) error {
 			s.facts.add("%s: prints %q", name, got.stdout)
 			continue
 		}
-		s.documents(name, got.stdout)
+		s.facts.AddFields(name, got.stdout)
 		var failure struct{ Code string }
 		if json.Unmarshal([]byte(got.stderr), &failure) == nil {
 			s.facts.add("%s: error code %s", name, failure.Code)
-			s.documents(name+": stderr", got.stderr)
+			s.facts.AddFields(name+": stderr", got.stderr)
 		}
 	}
 	return nil
 }
 
-// documents lists the fields of the JSON documents in text, up to the first thing that is none.
-func (s *session) documents(source, text string) {
+// AddFields adds the fields of the JSON documents in text, up to the first thing that is none.
+func (l Listing) AddFields(source, text string) {
 	for d := json.NewDecoder(strings.NewReader(text)); ; {
 		var v any
 		if d.Decode(&v) != nil {
 			return
 		}
-		s.fields(source, "", v)
+		l.fields(source, "", v)
 	}
 }
 
-func (s *session) fields(source, path string, v any) {
+func (l Listing) fields(source, path string, v any) {
 	switch v := v.(type) {
 	case map[string]any:
 		for name, member := range v {
-			s.fields(source, path+"."+name, member)
+			l.fields(source, path+"."+name, member)
 		}
 	case []any:
-		s.facts.add("%s: %s array", source, path)
+		l.add("%s: %s array", source, path)
 		for _, element := range v {
-			s.fields(source, path+"[]", element)
+			l.fields(source, path+"[]", element)
 		}
 	case nil:
-		s.facts.add("%s: %s null", source, path)
+		l.add("%s: %s null", source, path)
 	default:
-		s.facts.add("%s: %s %T", source, path, v)
+		l.add("%s: %s %T", source, path, v)
 	}
 }
 
@@ -360,7 +360,7 @@ func (s *session) get(prefix, addr string, routes []string) error {
 		s.facts.add("%s: %d %s", source, answer.StatusCode, kind)
 		switch {
 		case strings.HasPrefix(kind, "application/json"):
-			s.documents(source, body)
+			s.facts.AddFields(source, body)
 		case route == "/metrics?detail=topic":
 			s.series(source, body)
 		}

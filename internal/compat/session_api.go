@@ -132,7 +132,7 @@ func (s *session) requests(addr string, lines []string) error {
 		}
 		// The fields of these depend on when the broker last took a sample. The OpenAPI document lists them all.
 		if path != "/overview" && !strings.HasSuffix(path, "/history") {
-			s.documents(source, text)
+			s.facts.AddFields(source, text)
 		}
 	}
 	return nil

@@ -31,7 +31,7 @@ const (
 
 // upgradeOneNodeAtATime follows the runbook in docs/operations/runbooks.md on a cluster of the binary old, under load. After each
 // step the upgraded node and an old one each lead everything in turn.
-func upgradeOneNodeAtATime(t *testing.T, old string) {
+func upgradeOneNodeAtATime(t *testing.T, r Release, old string) {
 	nodes := startCluster(t, old, t.TempDir())
 	var addrs []string
 	for _, n := range nodes {
@@ -53,6 +53,12 @@ func upgradeOneNodeAtATime(t *testing.T, old string) {
 		require.NoError(t, err)
 		return got
 	}
+	requireSchema := func(addr, topic string) {
+		require.EventuallyWithT(t, func(try *assert.CollectT) { assert.Contains(try, setSchema(addr, topic).stdout, "version 1") }, patience, poll)
+		got, err := run(old, nodes[0].dir, adminEnv(all), "", "produce", topic, "1")
+		require.NoError(t, err)
+		require.Contains(t, got.stderr, "does not match version 1 of the schema")
+	}
 	l := startLoad(t, c)
 	defer l.stop()
 
@@ -70,7 +76,9 @@ func upgradeOneNodeAtATime(t *testing.T, old string) {
 			topic := fmt.Sprintf("step-%d-%d", i, turn)
 			oldCLI(nodes[(i+turn+2)%len(nodes)].Client, "produce", topic, topic, "--no-routing")
 			topics = append(topics, topic)
-			if i+1 < len(nodes) {
+			if r.schemas {
+				requireSchema(n.Client, topic)
+			} else if i+1 < len(nodes) {
 				require.Contains(t, setSchema(n.Client, topic).stderr, "upgrade all nodes first")
 				require.Contains(t, setSchema(nodes[i+1].Client, topic).stderr, "UNSUPPORTED")
 			}
@@ -83,10 +91,7 @@ func upgradeOneNodeAtATime(t *testing.T, old string) {
 	for _, n := range nodes {
 		require.NoError(t, n.await("/syncz"))
 	}
-	require.EventuallyWithT(t, func(try *assert.CollectT) { assert.Contains(try, setSchema(all, topics[0]).stdout, "version 1") }, patience, poll)
-	got, err := run(old, nodes[0].dir, adminEnv(all), "", "produce", topics[0], "1")
-	require.NoError(t, err)
-	require.Contains(t, got.stderr, "does not match version 1 of the schema")
+	requireSchema(all, topics[0])
 	oldCLI(all, "cluster", "verify")
 }
 

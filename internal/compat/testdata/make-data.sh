@@ -29,7 +29,7 @@ start() {
 	for dir in $dirs; do
 		own=(--http off)
 		if [ "$members" -gt 0 ]; then
-			own=(--http 127.0.0.1:0 --cluster.secret_file secret --peer "$(cat "$dir.peer" 2>/dev/null || echo 127.0.0.1:0)")
+			own=(--http 127.0.0.1:0 --api 127.0.0.1:0 --cluster.secret_file secret --peer "$(cat "$dir.peer" 2>/dev/null || echo 127.0.0.1:0)")
 			[ "$dir" = data ] || own+=(--join "$(port data peer)")
 		fi
 		rm -f "$dir.ports"
@@ -52,6 +52,38 @@ stop() {
 
 # features ROUND: uses what 0.2.0 added.
 features() { [ "$features" = no ] || "$work/bin/featureclient" "$MILLRACE_ADDR" admin-fixture-password "$1" >/dev/null; }
+
+# sqs ACTION JSON
+sqs() {
+	curl -sS --fail-with-body --aws-sigv4 aws:amz:us-east-1:sqs --user fixture:sixteen-bytes-or-more -H "X-Amz-Target: AmazonSQS.$1" \
+		-H 'Content-Type: application/x-amz-json-1.0' -d "$2" "http://$(port gateway sqs)/"
+}
+
+# since030 ROUND: adds a version of a schema, an SQS message in flight with its receipt in receipt-ROUND, and in a
+# cluster a login with its cookie in cookie-ROUND.
+since030() {
+	[[ $version != 0.[12].0 ]] || return 0
+	[ "$1" = 2 ] || m topics create invoices --log-append-time
+	echo "{\"minimum\":$1}" | m schema set invoices - --yes
+	m produce invoices "$1"
+
+	echo fixture sixteen-bytes-or-more admin:admin-fixture-password >sqs.password
+	"$work/bin/millrace-gateway" --sqs 127.0.0.1:0 --sqs-keys sqs.password --port-file gateway.ports 2>>log &
+	local gateway=$! queue='"QueueUrl":"http://localhost/000000000000/tasks.fifo"'
+	await test -s gateway.ports
+	[ "$1" = 2 ] || sqs CreateQueue '{"QueueName":"tasks.fifo","Attributes":{"FifoQueue":"true","VisibilityTimeout":"3600","MaximumMessageSize":"2048"}}'
+	sqs TagQueue "{$queue,\"Tags\":{\"round-$1\":\"tagged\"}}"
+	for body in "held-$1" "next-$1"; do
+		sqs SendMessage "{$queue,\"MessageBody\":\"$body\",\"MessageGroupId\":\"g$1\",\"MessageDeduplicationId\":\"$body\",
+			\"MessageAttributes\":{\"round\":{\"DataType\":\"Number\",\"StringValue\":\"$1\"}}}"
+	done
+	sqs ReceiveMessage "{$queue,\"WaitTimeSeconds\":20}" | grep -oP '"ReceiptHandle":"\K[^"]+' >"receipt-$1"
+	kill $gateway
+	wait $gateway
+
+	[ "$members" -eq 0 ] || curl -fsSi --json '{"user":"app","password":"app-fixture-password"}' "http://$(port data api)/v1/login" |
+		grep -oP 'Set-Cookie: \K[^;]+=cluster\.[^;]+' >"cookie-$1"
+} >/dev/null
 
 # spread: appends to partitions in turn, which starts the journal. At a kill, part of the last round is in no segment.
 spread() {
@@ -76,9 +108,8 @@ orders() {
 
 export MILLRACE_ADDR MILLRACE_USER=admin MILLRACE_PASSWORD_FILE=admin.password
 
-# store NAME MEMBERS FEATURES SIGNAL [BACKUP_COMMAND...]: writes NAME.tar.gz. With 0 members the broker is standalone.
-store() {
-	local kind=$1 members=$2 features=$3 signal=$4 dirs=data
+# prepare: enters a new directory for the archive $kind, and creates its first data directory.
+prepare() {
 	[ "$members" -lt 3 ] || dirs="data data2 data3"
 	mkdir -p "$work/stored/$kind" && cd "$work/stored/$kind"
 	echo admin-fixture-password >admin.password
@@ -86,6 +117,33 @@ store() {
 	m user add admin --role admin --new-password admin.password --data-dir data
 	echo sixteen bytes or more >secret
 	[ "$members" -eq 0 ] || m cluster init --data-dir data
+}
+
+# pack: writes the archive $kind.
+pack() {
+	date -u +%Y-%m-%dT%H:%M:%S.%NZ >stopped
+	for dir in $dirs; do : >"$dir/LOCK"; done # it names this host
+	rm -f ./*.ports ./*.password secret log
+	tar --sort=name --owner=0 --group=0 --numeric-owner -cf - -- * | gzip -9n >"$out/$kind.tar.gz"
+}
+
+# pending NAME MEMBERS: writes NAME.tar.gz, whose broker crashed between deciding a transaction and delivering it.
+pending() {
+	local kind=$1 members=$2 dirs=data bin=$work/faults/bin/millrace
+	prepare
+	MILLRACE_FAULT=txn-decided start
+	m topics create source
+	m topics create target
+	settle
+	printf '{"topic":"%s","value":"pending"}\n' source target | m produce source --atomic --input json --line-topics --timeout 2s 2>/dev/null || true
+	stop KILL 2>/dev/null || true # at least one has exited
+	pack
+}
+
+# store NAME MEMBERS FEATURES SIGNAL [BACKUP_COMMAND...]: writes NAME.tar.gz. With 0 members the broker is standalone.
+store() {
+	local kind=$1 members=$2 features=$3 signal=$4 dirs=data
+	prepare
 	start
 
 	m user add app --new-password app.password
@@ -111,6 +169,7 @@ store() {
 	m consume jobs --queue workers -n 2
 	m produce jobs later --partition 1 --delay 2h
 	features 1
+	since030 1
 	[ "$members" -lt 3 ] || snapshots
 
 	# What comes before this restart is in checkpoints. In a killed directory, what follows is only in the logs.
@@ -118,6 +177,7 @@ store() {
 	start
 
 	features 2
+	since030 2
 	orders 10 19
 	m groups seek billing orders/1 --to 15 --yes
 	m produce jobs poison --partition 1 -k bad -H trace:7
@@ -144,24 +204,32 @@ store() {
 		echo "the write buffers were flushed before the kill; run this again" >&2
 		exit 1
 	fi
-	date -u +%Y-%m-%dT%H:%M:%S.%NZ >stopped
-	for dir in $dirs; do : >"$dir/LOCK"; done # it names this host
-	rm -f ./*.ports ./*.password secret log
-	tar --sort=name --owner=0 --group=0 --numeric-owner -cf - -- * | gzip -9n >"$out/$kind.tar.gz"
+	pack
 }
 
 mkdir -p "$out"
-if [ "$version" = 0.1.0 ]; then
+small=(--topic.segment_bytes 64KiB --storage.journal_bytes 1MiB) # killed brokers leave preallocated space
+case $version in
+0.1.0)
 	"$here/build-release.sh" "$1" "$work"
 	small=()
 	store clean 0 no TERM
 	store killed 0 no KILL
-else
+	exit
+	;;
+0.2.0)
 	"$here/build-release.sh" "$1" "$work" featureclient
-	small=(--topic.segment_bytes 64KiB --storage.journal_bytes 1MiB) # killed brokers leave preallocated space
 	store member 1 no TERM
 	store journal 0 no KILL
-	store clean 0 yes TERM
-	store killed 0 yes KILL backup data
-	store cluster 3 yes KILL cluster backup
-fi
+	;;
+*)
+	"$here/build-release.sh" "$1" "$work" featureclient gateway
+	mkdir "$work/faults"
+	GOFLAGS=-tags=faults "$here/build-release.sh" "$1" "$work/faults"
+	pending pending 0
+	pending pending-cluster 3
+	;;
+esac
+store clean 0 yes TERM
+store killed 0 yes KILL backup data
+store cluster 3 yes KILL cluster backup

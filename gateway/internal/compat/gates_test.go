@@ -1,0 +1,87 @@
+//go:build compat
+
+// Package compat_test holds the gates that keep the gateway compatible with the releases.
+// docs/contributing/compatibility-gates.md describes them.
+package compat_test
+
+import (
+	"flag"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/internal/compat"
+	"github.com/millrace-mq/millrace/internal/testenv/system"
+)
+
+const testdata = "../../../internal/compat/testdata"
+
+var writeListing = flag.String("write-listing", "", "write gateway.txt for the release with this commit")
+
+// programs are the paths of two binaries.
+type programs struct{ broker, gateway string }
+
+func today(t *testing.T) programs { return programs{system.Binary(t), system.Gateway(t)} }
+
+func build(t *testing.T, r compat.Release) programs {
+	tree := t.TempDir()
+	out, err := exec.CommandContext(t.Context(), filepath.Join(testdata, "build-release.sh"), r.Commit, tree, "gateway").CombinedOutput()
+	require.NoError(t, err, "%s\nThis gate needs git, tar and the commit %s.", out, r.Commit)
+	return programs{filepath.Join(tree, "bin", "millrace"), filepath.Join(tree, "bin", "millrace-gateway")}
+}
+
+func eachRelease(t *testing.T, test func(*testing.T, compat.Release)) {
+	for _, r := range compat.Releases {
+		if r.HasGateway() {
+			t.Run(r.Version, func(t *testing.T) { test(t, r) })
+		}
+	}
+}
+
+func listingFile(r compat.Release) string { return filepath.Join(testdata, r.Version, "gateway.txt") }
+
+func requireKept(t *testing.T, r compat.Release, got compat.Listing) {
+	text, err := os.ReadFile(listingFile(r))
+	require.NoError(t, err)
+	require.NotEmpty(t, text)
+	if missing := compat.Missing(compat.Parse(string(text)), got); len(missing) > 0 {
+		t.Errorf("true of the release, but no longer. Change the code, not the listing:\n%s", strings.Join(missing, "\n"))
+	}
+}
+
+func TestWriteListing(t *testing.T) {
+	if *writeListing == "" {
+		t.Skip("make-listings.sh runs it")
+	}
+	i := slices.IndexFunc(compat.Releases, func(r compat.Release) bool { return r.Commit == *writeListing })
+	require.NotEqual(t, -1, i, "the commit is not in compat.Releases")
+	r := compat.Releases[i]
+	require.NoError(t, os.WriteFile(listingFile(r), []byte(list(t, build(t, r)).String()), 0o644))
+}
+
+func TestInterfacesOfTheReleaseAreKept(t *testing.T) {
+	got := list(t, today(t))
+	eachRelease(t, func(t *testing.T, r compat.Release) { requireKept(t, r, got) })
+}
+
+func TestProgramsOfTheReleaseWorkWithTodays(t *testing.T) {
+	eachRelease(t, func(t *testing.T, r compat.Release) {
+		old, current := build(t, r), today(t)
+		for name, test := range map[string]func(*testing.T){
+			"released gateway":   func(t *testing.T) { requireKept(t, r, list(t, programs{current.broker, old.gateway})) },
+			"released broker":    func(t *testing.T) { requireKept(t, r, list(t, programs{old.broker, current.gateway})) },
+			"standalone upgrade": func(t *testing.T) { upgrade(t, old, current, 1) },
+			"rolling upgrade":    func(t *testing.T) { upgrade(t, old, current, 3) },
+		} {
+			t.Run(name, func(t *testing.T) {
+				t.Parallel()
+				test(t)
+			})
+		}
+	})
+}

@@ -1,0 +1,198 @@
+//go:build compat
+
+package compat_test
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/aws/aws-sdk-go-v2/credentials"
+	"github.com/aws/aws-sdk-go-v2/service/sqs"
+	"github.com/aws/aws-sdk-go-v2/service/sqs/types"
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/sasl/scram"
+
+	"github.com/millrace-mq/millrace/internal/testenv/system"
+)
+
+const (
+	password   = "a-dummy-secret-for-tests" // of the user admin, of its access key and of the cluster
+	topic      = "events"
+	partitions = 3
+)
+
+// upgrade replaces the brokers of a release one at a time, behind a gateway of each version. Before and after each
+// step, each gateway continues a Kafka group and deletes an SQS message where the other one left off.
+func upgrade(t *testing.T, old, current programs, size int) {
+	nodes := startBrokers(t, old.broker, size)
+	released, todays := connect(t, old.gateway, nodes), connect(t, current.gateway, nodes)
+
+	_, err := kadm.NewClient(released.producer).CreateTopic(t.Context(), partitions, -1, nil, topic)
+	require.NoError(t, err)
+	created, err := released.sqs.CreateQueue(t.Context(), &sqs.CreateQueueInput{QueueName: new("tasks"), Attributes: map[string]string{"VisibilityTimeout": "3600"}})
+	require.NoError(t, err)
+	queue := created.QueueUrl
+
+	// The group dormant and the first receipt are not used again until the upgrade is over.
+	values := released.produce("first")
+	released.consume("dormant", values)
+	released.consume("active", values)
+	first, receipt := released.sendAndReceive(queue, "first"), released.sendAndReceive(queue, "second")
+	var unread []string
+	takeTurns := func(step int) {
+		for turn, g := range []clients{todays, released} {
+			name := fmt.Sprintf("step %d, turn %d", step, turn)
+			values := g.produce(name)
+			g.consume("active", values)
+			unread = append(unread, values...)
+			g.settle(queue, receipt)
+			receipt = g.sendAndReceive(queue, name)
+		}
+	}
+	takeTurns(0)
+	for i, n := range nodes {
+		n.Signal(t, syscall.SIGTERM)
+		require.Zero(t, n.Wait(t))
+		n.start(t, current.broker, n.Client, n.Peer)
+		awaitSynced(t, nodes)
+		takeTurns(i + 1)
+	}
+
+	todays.consume("dormant", unread)
+	todays.settle(queue, first)
+	todays.settle(queue, receipt)
+	left, err := todays.sqs.GetQueueAttributes(t.Context(), &sqs.GetQueueAttributesInput{QueueUrl: queue, AttributeNames: []types.QueueAttributeName{"All"}})
+	require.NoError(t, err)
+	require.Subset(t, left.Attributes, map[string]string{"ApproximateNumberOfMessages": "0", "ApproximateNumberOfMessagesNotVisible": "0"})
+}
+
+// node is a broker that can be restarted.
+type node struct {
+	*process
+	flags []string
+}
+
+// start runs the node, as a standalone broker if peer is empty.
+func (n *node) start(t *testing.T, binary, listen, peer string) {
+	args := slices.Concat([]string{"server", "--auth", "on", "--listen", listen}, n.flags)
+	if peer != "" {
+		args = append(args, "--peer", peer)
+	}
+	n.process = start(t, binary, args...)
+}
+
+// startBrokers runs a standalone broker, or a cluster. Each has its own loopback address, so that no other test takes
+// its ports while it restarts.
+func startBrokers(t *testing.T, binary string, size int) (nodes []*node) {
+	secret := writeFile(t, password)
+	for i := range size {
+		dir, listen, peer := t.TempDir(), fmt.Sprintf("127.0.%d.%d:0", size, 1+i), ""
+		n := &node{flags: []string{"--data-dir", dir}}
+		if i == 0 {
+			output(t, binary, "user", "add", "admin", "--role", "admin", "--new-password", secret, "--data-dir", dir)
+		}
+		if size > 1 {
+			peer = listen
+			n.flags = append(n.flags, "--cluster.secret_file", secret)
+			if i == 0 {
+				output(t, binary, "cluster", "init", "--data-dir", dir)
+			} else {
+				n.flags = append(n.flags, "--join", nodes[0].Peer)
+			}
+		}
+		n.start(t, binary, listen, peer)
+		nodes = append(nodes, n)
+	}
+	awaitSynced(t, nodes)
+	return nodes
+}
+
+func awaitSynced(t *testing.T, nodes []*node) {
+	for _, n := range nodes {
+		n.await(t, "/syncz")
+	}
+}
+
+// clients use one gateway, and stay connected during the upgrade.
+type clients struct {
+	t        *testing.T
+	addr     string // of the Kafka listener
+	producer *kgo.Client
+	sqs      *sqs.Client
+}
+
+// connect starts a gateway in front of the nodes.
+func connect(t *testing.T, binary string, nodes []*node) clients {
+	var addrs []string
+	for _, n := range nodes {
+		addrs = append(addrs, n.Client)
+	}
+	keys := writeFile(t, "KEY "+password+" admin:"+password)
+	p := start(t, binary, "--addr", strings.Join(addrs, ","), "--kafka", anyPort, "--sqs", anyPort, "--sqs-keys", keys)
+	c := clients{t: t, addr: p.Kafka}
+	c.sqs = sqs.New(sqs.Options{BaseEndpoint: new("http://" + p.SQS), Region: "us-east-1", HTTPClient: web,
+		Credentials: credentials.NewStaticCredentialsProvider("KEY", password, "")})
+	c.producer = c.kafka(kgo.RecordPartitioner(kgo.ManualPartitioner()))
+	t.Cleanup(c.producer.Close)
+	return c
+}
+
+func (c clients) kafka(options ...kgo.Opt) *kgo.Client {
+	login := kgo.SASL(scram.Auth{User: "admin", Pass: password}.AsSha256Mechanism())
+	k, err := kgo.NewClient(append(options, kgo.SeedBrokers(c.addr), login, kgo.MetadataMinAge(100*time.Millisecond))...)
+	require.NoError(c.t, err)
+	return k
+}
+
+// produce sends a record to each partition, and returns their values.
+func (c clients) produce(name string) (values []string) {
+	ctx, cancel := context.WithTimeout(c.t.Context(), system.Patience)
+	defer cancel()
+	for p := range int32(partitions) {
+		value := fmt.Sprintf("%s, partition %d", name, p)
+		require.NoError(c.t, c.producer.ProduceSync(ctx, &kgo.Record{Topic: topic, Partition: p, Value: []byte(value)}).FirstErr())
+		values = append(values, value)
+	}
+	return values
+}
+
+// consume joins a group, which must get exactly the values in want, and commits.
+func (c clients) consume(group string, want []string) {
+	ctx, cancel := context.WithTimeout(c.t.Context(), system.Patience)
+	defer cancel()
+	member := c.kafka(kgo.ConsumerGroup(group), kgo.ConsumeTopics(topic), kgo.DisableAutoCommit(),
+		kgo.HeartbeatInterval(100*time.Millisecond), kgo.FetchMaxWait(100*time.Millisecond))
+	defer member.Close()
+	var got []string
+	for len(got) < len(want) && ctx.Err() == nil {
+		member.PollFetches(ctx).EachRecord(func(r *kgo.Record) { got = append(got, string(r.Value)) })
+	}
+	require.ElementsMatch(c.t, want, got, "group %s", group)
+	require.NoError(c.t, member.CommitUncommittedOffsets(ctx))
+}
+
+// sendAndReceive returns the receipt of a new message, which must be the only visible one.
+func (c clients) sendAndReceive(queue *string, body string) (receipt *string) {
+	_, err := c.sqs.SendMessage(c.t.Context(), &sqs.SendMessageInput{QueueUrl: queue, MessageBody: &body})
+	require.NoError(c.t, err)
+	got, err := c.sqs.ReceiveMessage(c.t.Context(), &sqs.ReceiveMessageInput{QueueUrl: queue, MaxNumberOfMessages: 10, WaitTimeSeconds: 20})
+	require.NoError(c.t, err)
+	require.Len(c.t, got.Messages, 1, body)
+	require.Equal(c.t, body, *got.Messages[0].Body)
+	return got.Messages[0].ReceiptHandle
+}
+
+// settle extends a receipt and deletes its message. Only the extension would fail for a lease that was lost.
+func (c clients) settle(queue, receipt *string) {
+	_, err := c.sqs.ChangeMessageVisibility(c.t.Context(), &sqs.ChangeMessageVisibilityInput{QueueUrl: queue, ReceiptHandle: receipt, VisibilityTimeout: 3600})
+	require.NoError(c.t, err)
+	_, err = c.sqs.DeleteMessage(c.t.Context(), &sqs.DeleteMessageInput{QueueUrl: queue, ReceiptHandle: receipt})
+	require.NoError(c.t, err)
+}
