@@ -6,6 +6,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
 )
 
@@ -57,6 +58,8 @@ func (b internals) Schema(topic string) (h schemawire.History, violations uint64
 	}
 	return nil, 0
 }
+
+func (b internals) SetValidationBudget(budget seam.Budget) { b.rt.SetValidationBudget(budget) }
 
 // currentTopic is Topic after every change that was committed before the call.
 func (b *Broker) currentTopic(ctx context.Context, name string) (*Topic, error) {

@@ -4,7 +4,9 @@ import (
 	"fmt"
 
 	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/broker/service"
+	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -19,10 +21,22 @@ func (c *conn) withSettings(t *broker.Topic, reply message) message {
 	if t.Settings().LogAppendTime {
 		items |= protocol.OpenedLogAppendTime
 	}
+	if schemas, _ := seam.Of(c.server.broker).Schema(t.Name()); len(schemas) > 0 && !c.hasConnectionQuota() {
+		items |= schemawire.OpenedIsolate
+	}
 	if items == 0 {
 		return reply
 	}
 	return service.Counted{Reply: reply, Items: int(items)}
+}
+
+// hasConnectionQuota does not use the gate's view, which belongs to the reader.
+func (c *conn) hasConnectionQuota() bool {
+	if c.gate == nil {
+		return false
+	}
+	user := c.server.options.Guard.Table().User(c.gate.User())
+	return user != nil && user.Quotas.Connections > 0
 }
 
 // mayRead refuses a topic with the compress setting to a client that cannot decompress. Such a client would fail in the

@@ -21,6 +21,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/broker/forward"
 	"github.com/millrace-mq/millrace/internal/broker/inproc"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/broker/service"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/protocol"
@@ -158,6 +159,7 @@ func New(b *broker.Broker, o Options) *Server {
 		s.groups = coordinator.NewMember(b, o.Log, o.Cluster)
 		s.joinCluster(o.Cluster)
 	}
+	seam.Of(b).SetValidationBudget(s.buffers)
 	s.inMemory = b.InMemory()
 	s.service = service.Service{Broker: b, Groups: s.groups, Guard: o.Guard, Process: o.Process, Health: s.health, Stats: s.Stats, AccessChanged: s.applyRights}
 	s.service.Cluster, _ = o.Cluster.(clusterinfo.Admin)

@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/internal/api/setting"
 	"github.com/millrace-mq/millrace/internal/base/plural"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/protocol"
@@ -103,8 +104,8 @@ func readSchema(ctx context.Context, c *cli.Call, name string) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", name, err)
 	}
-	if schema.Empty() { // such as a sample message, or a schema inside another object
-		c.Notice("warning: %s accepts any JSON value: its top level has no keyword such as type, properties or $ref", name)
+	for _, warning := range schema.Warnings(setting.Suggestion) {
+		c.Notice("warning: %s: %s", name, warning)
 	}
 	return []byte(document), nil
 }

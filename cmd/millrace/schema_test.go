@@ -93,3 +93,14 @@ func TestSchemaCheckFillsItsSampleFromLargePartitions(t *testing.T) {
 		require.Equal(t, "1000 messages checked, 0 failed\n", strings.Replace(must(t, b, "true", "schema", "check", "t", "-"), "1,000", "1000", 1))
 	})
 }
+
+func TestSchemaSetWarnsAboutKeywordsWithoutEffect(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		must(t, b, "", "topics", "create", "t")
+		r := talk(b, `{"requried":["to"],"properties":{"to":{"format":"email"}}}`, "schema", "set", "t", "-")
+		require.Zero(t, r.code)
+		require.Contains(t, r.stderr, `"requried" has no effect; did you mean required?`)
+		require.Contains(t, r.stderr, "$.properties.to.format: format is not enforced")
+	})
+}

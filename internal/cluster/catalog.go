@@ -104,7 +104,7 @@ func (h metaHost) Resign(p meta.PartitionID) {
 // Errors: the command's refusal; protocol.NoQuorum if it had no effect; protocol.UnknownOutcome if it may have.
 func (n *Node) Propose(ctx context.Context, c meta.Command) error {
 	if c.SetSchema != nil { // the metadata leader may be too old to say why it refuses
-		if err := n.requireSchemas(); err != nil {
+		if err := n.requireSchemas(c.SetSchema.Version); err != nil {
 			return err
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/internal/protocol/operation"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -21,9 +22,15 @@ func (n *Node) requireLevel(level meta.Level) error {
 
 // requireSchemas also counts a member that is down and was last seen with an older version: when it returns, it could
 // accept invalid values before it stops.
-func (n *Node) requireSchemas() error {
+func (n *Node) requireSchemas(v *schemawire.Version) error {
+	level := meta.LevelSchemas
+	if v != nil {
+		if _, s, err := schemawire.Compile([]byte(v.Document)); err == nil && s.Extended() {
+			level = meta.Level3 // an older leader would refuse every value
+		}
+	}
 	for _, m := range n.Nodes() {
-		if b, seen := n.net.Build(m.ID); seen && b.Level < meta.LevelSchemas {
+		if b, seen := n.net.Build(m.ID); seen && b.Level < level {
 			return tooOld(m)
 		}
 	}

@@ -2,6 +2,9 @@ package httpapi
 
 import (
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/api/setting"
+	"github.com/millrace-mq/millrace/internal/base/jsonschema"
+	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -84,14 +87,32 @@ type putSchemaInput struct {
 	Mode   string  `json:"mode" enum:"enforce,warn" default:"enforce" doc:"warn counts violations and refuses nothing."`
 }
 
+type schemaWarnings struct {
+	Warnings []string `json:"warnings,omitzero" doc:"About keywords that check nothing, such as format or a misspelled one."`
+}
+
+func warningsOf(document []byte) (schemaWarnings, error) {
+	_, s, err := schemawire.Compile(document)
+	if err != nil {
+		return schemaWarnings{}, err
+	}
+	return schemaWarnings{s.Warnings(setting.Suggestion)}, nil
+}
+
 type schemaChange struct {
 	schemaSummary
+	schemaWarnings
 	Changed bool `json:"changed" doc:"false if the latest version already had this schema and mode."`
 }
 
 func putSchema(a admin, in *putSchemaInput) (schemaChange, error) {
+	warnings, err := warningsOf(in.Schema)
+	if err != nil {
+		return schemaChange{}, err
+	}
+	defer a.sessions.TopicsChanged()
 	s, changed, err := a.SetSchema(a.ctx, in.Topic, in.Schema, client.SchemaMode(in.Mode))
-	return schemaChange{summarizeSchema(&s), changed}, err
+	return schemaChange{summarizeSchema(&s), warnings, changed}, err
 }
 
 type checkSchemaInput struct {
@@ -104,6 +125,7 @@ type schemaCheck struct {
 	Checked  uint64          `json:"checked"`
 	Failed   uint64          `json:"failed"`
 	Failures []schemaFailure `json:"failures" doc:"The first 20."`
+	schemaWarnings
 }
 
 type schemaFailure struct {
@@ -127,8 +149,20 @@ func checkSchema(a admin, in *checkSchemaInput) (schemaCheck, error) {
 	if err := a.awaitListRoom(); err != nil {
 		return schemaCheck{}, err
 	}
+	warnings, err := warningsOf(document)
+	if err != nil {
+		return schemaCheck{}, err
+	}
+	facts, err := a.DescribeTopic(a.ctx, in.Topic)
+	if err != nil {
+		return schemaCheck{}, err
+	}
+	largest, _ := facts.Settings.Get(protocol.SettingMaxMessageBytes)
+	if err := a.share.Reserve(int(min(jsonschema.Memory(int(largest)), a.options.InflightBytes/4))); err != nil {
+		return schemaCheck{}, err
+	}
 	check, err := a.CheckSchema(a.ctx, in.Topic, document, uint64(in.Recent))
-	out := schemaCheck{Checked: check.Checked, Failed: check.Failed, Failures: []schemaFailure{}}
+	out := schemaCheck{Checked: check.Checked, Failed: check.Failed, Failures: []schemaFailure{}, schemaWarnings: warnings}
 	for _, f := range check.Failures {
 		one := schemaFailure{Cron: f.Cron, Path: f.Path, Rule: f.Rule, Detail: f.Detail}
 		if f.Cron == "" {

@@ -1,11 +1,16 @@
 package httpapi_test
 
 import (
+	"strings"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/internal/api/httpapi"
+	"github.com/millrace-mq/millrace/protocol/access"
 )
 
 func TestSchemaIsSetCheckedEnforcedAndRemoved(t *testing.T) {
@@ -35,6 +40,61 @@ func TestSchemaIsSetCheckedEnforcedAndRemoved(t *testing.T) {
 
 		require.Equal(t, 204, a.do("DELETE"+path).StatusCode)
 		a.ok(messages, "oops")
+	})
+}
+
+func TestSchemaResponsesHaveWarnings(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.topic("t", 1)
+		for _, line := range []string{"PUT /v1/topics/t/schema", "POST /v1/topics/t/schema/check"} {
+			a.ok(line, `{"schema":{"type":"object"}}`).has("warnings", "")
+			require.Contains(t, a.ok(line, `{"schema":{"type":"object","requried":[]}}`).get("warnings.0"), "did you mean required?")
+		}
+	})
+}
+
+var largeValue = `"` + strings.Repeat("x", 20_000) + `"`
+
+func TestASlowValueDelaysNoOtherTopic(t *testing.T) {
+	var stall atomic.Pointer[chan struct{}]
+	runSecured(t, func(t *testing.T, s secured) {
+		a := s.as("root", password)
+		for _, topic := range []string{"slow", "other"} {
+			a.topic(topic, 1)
+			a.ok("PUT /v1/topics/"+topic+"/schema", `{"schema":true}`)
+		}
+		resume, slow := make(chan struct{}), make(chan reply, 1)
+		defer close(resume)
+		stall.Store(&resume)
+		go func() { slow <- a.do("POST /v1/topics/slow/messages", largeValue) }()
+		synctest.Wait()
+		for _, topic := range []string{"other", "plain"} {
+			a.ok("POST /v1/topics/"+topic+"/messages", "1")
+			a.ok("POST /v1/topics/"+topic+"/messages", largeValue)
+		}
+		require.Empty(t, slow)
+		resume <- struct{}{}
+		(<-slow).has("offset", "0")
+	}, func(o *server.Options) {
+		o.Refuse = func(request string) error { // stops a connection's reader, as a slow validation does
+			if request == "PRODUCE" && stall.Load() != nil {
+				<-*stall.Swap(nil)
+			}
+			return nil
+		}
+	})
+}
+
+func TestValidationTakesNothingFromAQuotaOfConnections(t *testing.T) {
+	runSecured(t, func(t *testing.T, s secured) {
+		root, app := s.as("root", password), s.as("app", password)
+		root.topic("t", 1)
+		root.ok("PUT /v1/topics/t/schema", `{"schema":true}`)
+		_, err := s.admin.PutUser(t.Context(), "app", access.UserChange{Quotas: &access.Quotas{Connections: 2}})
+		require.NoError(t, err)
+		app.ok("POST /v1/topics/t/messages", largeValue)
+		synctest.Wait()
+		app.ok("GET /v1/topics/t")
 	})
 }
 

@@ -15,12 +15,14 @@ import (
 	"github.com/millrace-mq/millrace/internal/base/parallel"
 	"github.com/millrace-mq/millrace/internal/broker/inproc"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
 const (
 	topicFactsAge = time.Second // how long requests rely on a topic's leaders and message limit
 	fanOut        = 64          // partitions that one request works on at a time
+	maxIsolated   = 8           // links of a session that carry only costly runs
 )
 
 // SubscribeShare is how many subscriptions one goroutine of Each should start.
@@ -66,7 +68,7 @@ func NewSessions[K comparable](o Options) *Sessions[K] {
 }
 
 // Session is the links of one identity at one address. It usually has one, and opens another when that reaches the
-// server's limit on handles or subscriptions per connection.
+// server's limit on handles or subscriptions per connection. Runs that are costly to validate have links apart.
 type Session struct {
 	*shared
 	client   string
@@ -87,6 +89,7 @@ type TopicFacts struct {
 	Compress   bool
 	Led        clusterinfo.Led
 	Grown      <-chan struct{} // closed when the topic may have gained partitions
+	isolate    bool            // schemawire.OpenedIsolate
 	at         time.Time
 	epoch      uint64 // shared.topicEpoch
 	rotation   *atomic.Uint32
@@ -193,9 +196,10 @@ func (all *Sessions[K]) closeLinks(match func(*sharedLink) bool) {
 	}
 }
 
-// acquire returns a link with room for one more operation on a partition. The caller releases it.
-func (s *Session) acquire(ctx context.Context, name partitionName) (*sharedLink, error) {
-	if l := s.pick(name); l != nil {
+// acquire returns a link with room for one more operation on a partition. The caller releases it. only is the
+// topic of a costly run, or empty.
+func (s *Session) acquire(ctx context.Context, name partitionName, only string) (*sharedLink, error) {
+	if l := s.pick(name, only); l != nil {
 		return l, nil
 	}
 	select {
@@ -204,7 +208,7 @@ func (s *Session) acquire(ctx context.Context, name partitionName) (*sharedLink,
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
-	if l := s.pick(name); l != nil {
+	if l := s.pick(name, only); l != nil {
 		return l, nil
 	}
 	conn, err := s.dial(ctx)
@@ -218,7 +222,7 @@ func (s *Session) acquire(ctx context.Context, name partitionName) (*sharedLink,
 	s.mu.Lock()
 	closed := s.closed
 	if !closed {
-		l.users, l.used = 1, true
+		l.users, l.used, l.only = 1, true, only
 		s.links = append(s.links, l)
 	}
 	s.mu.Unlock()
@@ -229,21 +233,35 @@ func (s *Session) acquire(ctx context.Context, name partitionName) (*sharedLink,
 	return l, nil
 }
 
-// pick returns an open link with room, or nil. Each user of a link adds at most one handle and one subscription.
-func (s *Session) pick(name partitionName) *sharedLink {
+// pick returns an open link with room, or nil. Each user of a link adds at most one handle and one subscription. A
+// costly run takes the link of its topic, or else an idle one of another topic, or at maxIsolated the least busy.
+func (s *Session) pick(name partitionName, only string) *sharedLink {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	o := &s.options
+	var best *sharedLink
+	others := 0
 	for _, l := range s.links {
 		l.mu.Lock()
 		fits := !l.retired && l.users < o.Subscriptions && (len(l.handles)+l.users < o.Handles || l.handles[name] != nil)
 		l.mu.Unlock()
-		if fits {
-			l.users, l.used = l.users+1, true
-			return l
+		if !fits || (l.only == "") != (only == "") {
+			continue
+		}
+		if l.only == only {
+			best = l
+			break
+		}
+		others++
+		if best == nil || l.users < best.users {
+			best = l
 		}
 	}
-	return nil
+	if best == nil || best.only != only && best.users > 0 && others < maxIsolated {
+		return nil
+	}
+	best.users, best.used, best.only = best.users+1, true, only
+	return best
 }
 
 func (s *Session) release(l *sharedLink) {
@@ -278,7 +296,7 @@ func Repeat(ctx context.Context, try func() error) error {
 // onLink runs a repeatable request.
 func (s *Session) onLink(ctx context.Context, use func(*sharedLink) error) error {
 	return Repeat(ctx, func() error {
-		l, err := s.acquire(ctx, partitionName{})
+		l, err := s.acquire(ctx, partitionName{}, "")
 		if err != nil {
 			return err
 		}
@@ -321,6 +339,7 @@ func (s *Session) Inspect(ctx context.Context, topic string, create bool) (facts
 	err = s.onLink(ctx, func(l *sharedLink) error {
 		reply, err := l.inspect(ctx, topic, create)
 		facts.Partitions, facts.MaxMessage, facts.Compress, facts.Led = reply.Partitions, reply.MaxMessage, reply.compress, reply.led
+		facts.isolate = reply.isolate
 		return err
 	})
 	if err == nil && s.options.Host != nil {
@@ -377,9 +396,12 @@ func (s *Session) Recent(ctx context.Context, topic string, create bool) (TopicF
 }
 
 // onHandle calls use with the handle of a partition until the outcome is final. use releases the handle and its link.
-func (s *Session) onHandle(ctx context.Context, name partitionName, use func(*handle) error) error {
+func (s *Session) onHandle(ctx context.Context, name partitionName, only string, use func(*handle) error) error {
 	return Repeat(ctx, func() error {
-		l, err := s.acquire(ctx, name)
+		l, err := s.acquire(ctx, name, only)
+		if err != nil && only != "" { // the server may have no room for another connection
+			l, err = s.acquire(ctx, name, "")
+		}
 		if err != nil {
 			return err
 		}
@@ -397,7 +419,13 @@ func (s *Session) onHandle(ctx context.Context, name partitionName, use func(*ha
 
 // Produce appends one run to a partition.
 func (s *Session) Produce(ctx context.Context, topic string, partition uint32, level protocol.Level, frames []byte) (r *Run, err error) {
-	err = s.onHandle(ctx, partitionName{topic, partition}, func(h *handle) (err error) {
+	only := ""
+	if schemawire.Costly(frames) {
+		if facts, err := s.Recent(ctx, topic, false); err == nil && facts.isolate { // the run itself reports an error
+			only = topic
+		}
+	}
+	err = s.onHandle(ctx, partitionName{topic, partition}, only, func(h *handle) (err error) {
 		r, err = h.produce(ctx, level, frames)
 		h.release(err)
 		s.release(h.link)
@@ -408,7 +436,7 @@ func (s *Session) Produce(ctx context.Context, topic string, partition uint32, l
 
 // Subscribe starts a subscription that delivers to in, and returns the payload of the response.
 func (s *Session) Subscribe(ctx context.Context, topic string, partition uint32, in *Inbox, slot int, op protocol.Opcode, build func(id uint32) Message) (sub *Subscription, reply []byte, err error) {
-	err = s.onHandle(ctx, partitionName{topic, partition}, func(h *handle) (err error) {
+	err = s.onHandle(ctx, partitionName{topic, partition}, "", func(h *handle) (err error) {
 		sub = &Subscription{handle: h, session: s, Inbox: in, Slot: slot}
 		if reply, err = sub.start(ctx, op, build); err != nil {
 			sub.unsubscribe()

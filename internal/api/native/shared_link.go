@@ -12,6 +12,7 @@ import (
 	"sync"
 
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -43,8 +44,9 @@ type sharedLink struct {
 	retire  chan struct{} // closed when the broker has sent GOAWAY, or the link has ended
 	ended   chan struct{} // closed when err is set
 
-	users int  // guarded by the session's mu: operations in progress
-	used  bool // guarded by the session's mu: since the last sweep
+	users int    // guarded by the session's mu: operations in progress
+	used  bool   // guarded by the session's mu: since the last sweep
+	only  string // guarded by the session's mu: the topic whose costly runs it carries; empty = it carries everything else
 
 	mu       sync.Mutex
 	out      []byte
@@ -351,6 +353,7 @@ const maxProbes = 16
 type openReply struct {
 	protocol.OpenReply
 	compress bool
+	isolate  bool
 	led      clusterinfo.Led
 }
 
@@ -413,7 +416,7 @@ func (l *sharedLink) probe(ctx context.Context, topic string, m protocol.Open) (
 		return openReply{}, err
 	}
 	p.Close()
-	return openReply{OpenReply: p.OpenReply, compress: p.Items&protocol.OpenedCompress != 0}, nil
+	return openReply{OpenReply: p.OpenReply, compress: p.Items&protocol.OpenedCompress != 0, isolate: p.Items&schemawire.OpenedIsolate != 0}, nil
 }
 
 // open returns the handle of a partition, which the caller releases. cached reports that it was open before.

@@ -21,10 +21,11 @@ func (b *builder) applicators() {
 	b.items()
 	b.contains()
 	for _, n := range b.inPlace(b.schemas("allOf")...) {
+		b.node.all = append(b.node.all, n)
 		b.add(kindAny, n.test)
 	}
-	b.alternatives("anyOf", math.MaxInt)
-	b.alternatives("oneOf", 1)
+	b.choice("anyOf")
+	b.choice("oneOf")
 	if n := b.schema("not"); n != nil {
 		b.inPlace(n)
 		b.add(kindAny, func(v *validator, at int, _ bitset) bool {
@@ -32,6 +33,7 @@ func (b *builder) applicators() {
 		})
 	}
 	if condition, then, otherwise := b.schema("if"), b.schema("then"), b.schema("else"); condition != nil {
+		b.out.alternatives++ // a list of conditions is another way to write a union
 		b.inPlace(condition, then, otherwise)
 		b.add(kindAny, func(v *validator, at int, seen bitset) bool {
 			if v.apply(condition, at, seen) {
@@ -43,6 +45,7 @@ func (b *builder) applicators() {
 	for _, n := range b.inPlace(b.schemasByName("dependentSchemas")...) {
 		b.ifPresent(n.at-1, n.test)
 	}
+	b.dependencies()
 	// These come last, because they depend on what the others evaluated.
 	b.unevaluated("unevaluatedItems", kindArray)
 	b.unevaluated("unevaluatedProperties", kindObject)
@@ -103,7 +106,10 @@ func (v *validator) applyChild(rule string, n *node, child int) bool {
 func (b *builder) properties() {
 	named := map[string]*node{}
 	for _, n := range b.schemasByName("properties") {
-		named[string(b.text(n.at-1))] = n
+		name := string(b.text(n.at - 1))
+		named[name] = n
+		b.out.declared[name] = true
+		b.node.parts = append(b.node.parts, part{place{in: kindObject, name: name}, n})
 	}
 	patterned := b.schemasByName("patternProperties")
 	var patterns []*pattern
@@ -142,14 +148,21 @@ func (b *builder) properties() {
 func (b *builder) items() {
 	prefixRule, restRule := "prefixItems", "items"
 	if at, ok := b.keywords["items"]; ok && b.is(at, kindArray) {
-		if !b.draft7 {
+		if _, both := b.keywords["prefixItems"]; both || b.draft == draft2020 {
 			b.refuse(at, "items takes an array only in draft 7; use prefixItems")
 		}
+		b.out.extended = b.out.extended || b.draft == undeclared
 		prefixRule, restRule = "items", "additionalItems"
-	} else if !b.draft7 {
+	} else if b.draft != draft7 {
 		b.refuseKeywords("has no effect in draft 2020-12; use prefixItems and items", "additionalItems")
 	}
-	prefix, rest := b.schemas(prefixRule), b.schema(restRule)
+	prefix, rest := b.schemasIn(prefixRule, kindArray), b.schema(restRule)
+	if _, given := b.keywords[prefixRule]; given && prefix == nil { // the empty tuple of Zod and TypeBox
+		b.out.extended = true
+	}
+	for i, n := range prefix {
+		b.node.parts = append(b.node.parts, part{place{in: kindArray, position: i}, n})
+	}
 	if prefix == nil && rest == nil {
 		return
 	}
@@ -193,36 +206,23 @@ func (b *builder) contains() {
 	})
 }
 
-// alternatives compiles a keyword that needs from 1 to most of its subschemas
-// to match.
-func (b *builder) alternatives(rule string, most int) {
-	nodes := b.inPlace(b.schemas(rule)...)
-	if nodes == nil {
+// dependencies compiles the keyword of draft 7 that became dependentRequired
+// and dependentSchemas.
+func (b *builder) dependencies() {
+	at, ok := b.keyword("dependencies", kindObject)
+	if !ok {
 		return
 	}
-	none := fmt.Sprintf("matches none of the %d alternatives", len(nodes))
-	b.add(kindAny, func(v *validator, at int, seen bitset) bool {
-		matches, candidates := 0, 0
-		var closest failure
-		for _, n := range nodes {
-			if v.apply(n, at, seen) {
-				if matches++; matches > most {
-					return v.fail(at, rule, "matches more than one alternative")
-				}
-				if seen == nil && most > 1 {
-					break
-				}
-			} else if f := v.failure; f.rule != "const" && (f.rule != "type" || f.at != at) {
-				candidates, closest = candidates+1, f
-			}
+	b.out.extended = true
+	for _, child := range b.children(at) {
+		if b.is(child, kindArray) {
+			b.ifPresent(child-1, b.required("dependencies", child))
+			continue
 		}
-		// If a type or a constant tag rules out all alternatives but one, as in
-		// an optional field or a tagged union, that one's failure says more.
-		if matches == 0 && candidates == 1 {
-			return v.fail(closest.at, closest.rule, closest.detail)
-		}
-		return matches > 0 || v.fail(at, rule, none)
-	})
+		n := b.compile(child, b.scope)
+		b.inPlace(n)
+		b.ifPresent(child-1, n.test)
+	}
 }
 
 func (b *builder) unevaluated(rule string, k kind) {

@@ -3,6 +3,7 @@ package jsonschema
 import (
 	"bytes"
 	"cmp"
+	"maps"
 	"math"
 	"slices"
 	"strconv"
@@ -87,6 +88,10 @@ func (b *builder) types() {
 	if allowed == 0 {
 		b.refuse(at, "must not be empty")
 	}
+	b.node.excluded = ^allowed
+	if allowed&kindInteger != 0 {
+		b.node.excluded &^= kindNumber
+	}
 	detail := "must be of type " + allowed.String()
 	b.add(^allowed, func(v *validator, at int, _ bitset) bool {
 		return allowed&kindInteger != 0 && v.is(at, kindNumber) && v.number(at).isInteger() || v.fail(at, "type", detail)
@@ -125,6 +130,9 @@ func (b *builder) oneOfValues(rule, detail string, values []int) {
 			shown = append(shown, shorten(string(b.text(at))))
 		}
 	}
+	if kinds&(kindArray|kindObject) == 0 {
+		b.node.constants = slices.Collect(maps.Keys(set))
+	}
 	detail += cmp.Or(strings.Join(shown, ", "), "no values")
 	b.add(kindAny, func(v *validator, at int, _ bitset) bool {
 		v.scratch = v.scratch[:0]
@@ -136,13 +144,13 @@ func (b *builder) oneOfValues(rule, detail string, values []int) {
 }
 
 func uniqueItems(v *validator, at int, _ bitset) bool {
-	v.scratch, v.spans = v.scratch[:0], v.spans[:0]
+	v.scratch, v.spans = v.scratch[:0], slices.Grow(v.spans[:0], v.count(at))
 	for _, child := range v.children(at) {
 		from := len(v.scratch)
 		v.canonical(child)
-		v.spans = append(v.spans, [2]int{from, len(v.scratch)})
+		v.spans = append(v.spans, [2]uint32{uint32(from), uint32(len(v.scratch))})
 	}
-	compare := func(a, b [2]int) int { return bytes.Compare(v.scratch[a[0]:a[1]], v.scratch[b[0]:b[1]]) }
+	compare := func(a, b [2]uint32) int { return bytes.Compare(v.scratch[a[0]:a[1]], v.scratch[b[0]:b[1]]) }
 	slices.SortFunc(v.spans, compare)
 	for i := 1; i < len(v.spans); i++ {
 		if compare(v.spans[i-1], v.spans[i]) == 0 {
@@ -217,16 +225,6 @@ func (b *builder) size(suffix string, k kind, unit string) {
 	})
 }
 
-// has reports whether an object has a member.
-func (v *validator) has(at int, name string) bool {
-	for _, child := range v.children(at) {
-		if v.spend(1+len(name)/64) && string(v.text(child-1)) == name {
-			return true
-		}
-	}
-	return false
-}
-
 // lookup finds the name of a member's value in a table.
 func lookup[T any](v *validator, table map[string]T, child int) (T, bool) {
 	v.spend(1 + len(v.text(child-1))/16)
@@ -270,6 +268,9 @@ func (b *builder) required(rule string, at int) test {
 
 // ifPresent adds a test for objects that have the member named by a token.
 func (b *builder) ifPresent(nameAt int, t test) {
-	name := string(b.text(nameAt))
-	b.add(kindObject, func(v *validator, at int, seen bitset) bool { return !v.has(at, name) || t(v, at, seen) })
+	member := place{in: kindObject, name: string(b.text(nameAt))}
+	b.add(kindObject, func(v *validator, at int, seen bitset) bool {
+		_, present := v.find(at, member)
+		return !present || t(v, at, seen)
+	})
 }

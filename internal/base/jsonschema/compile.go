@@ -17,6 +17,7 @@ func Compile(document []byte) (*Schema, error) {
 		return nil, fmt.Errorf("the schema has %d bytes; the limit is %d", len(document), MaxSchemaBytes)
 	}
 	c := compiler{
+		out:      &Schema{declared: map[string]bool{}},
 		nodes:    map[int]*node{},
 		indexes:  map[int]map[string]int{},
 		named:    map[string]int{},
@@ -28,7 +29,7 @@ func Compile(document []byte) (*Schema, error) {
 	}
 	base := &url.URL{Scheme: "schema", Path: "/"}
 	c.named[base.String()] = 0
-	root := c.compile(0, scope{base: base})
+	c.out.root = c.compile(0, scope{base: base})
 	for i := 0; i < len(c.references) && c.err == nil; i++ { // resolving one may add more
 		c.resolve(c.references[i])
 	}
@@ -39,16 +40,25 @@ func Compile(document []byte) (*Schema, error) {
 	if c.err != nil {
 		return nil, c.err
 	}
-	return &Schema{root}, nil
+	var ix indexer
+	for _, choice := range c.choices {
+		choice.index = ix.index(choice.alternatives)
+		if width := choice.width(); width > 2 { // stepsPerByte covers optional fields
+			c.out.alternatives += width
+		}
+	}
+	return c.out, nil
 }
 
 type compiler struct {
 	document
+	out         *Schema
 	err         error                  // the first; compilation goes on, and its result is dropped
 	nodes       map[int]*node          // by token
 	scopes      map[int]scope          // by token
 	indexes     map[int]map[string]int // the children of a token, by name or position
 	named       map[string]int         // the tokens of resources and anchors, by URI
+	choices     []*choice
 	references  []*reference
 	patterns    map[string]*pattern
 	patternSize int
@@ -56,9 +66,20 @@ type compiler struct {
 
 // A scope is what a subschema inherits.
 type scope struct {
-	base   *url.URL
-	draft7 bool
+	base  *url.URL
+	draft draft
 }
+
+// A draft is what $schema names.
+type draft uint8
+
+const (
+	undeclared draft = iota // draft 2020-12, with the tuples and dependencies of draft 7
+	draft7
+	draft2020
+)
+
+var drafts = map[string]draft{"json-schema.org/draft-07/schema": draft7, "json-schema.org/draft/2020-12/schema": draft2020}
 
 type reference struct {
 	at       int
@@ -104,6 +125,7 @@ func (c *compiler) compile(at int, outer scope) *node {
 	case c.is(at, kindObject):
 		b.keywords = c.index(at)
 		b.dialect()
+		b.noteIgnored()
 		b.identifiers()
 		b.assertions()
 		b.reference()
@@ -146,14 +168,16 @@ func (b *builder) refuseKeywords(reason string, names ...string) {
 func (b *builder) dialect() {
 	if at, ok := b.keyword("$schema", kindString); ok {
 		_, uri, _ := strings.Cut(strings.TrimSuffix(string(b.text(at)), "#"), "://")
-		b.draft7 = uri == "json-schema.org/draft-07/schema"
-		if !b.draft7 && uri != "json-schema.org/draft/2020-12/schema" {
+		b.draft = drafts[uri]
+		if b.draft == undeclared {
 			b.refuse(at, "$schema %s is not supported; use draft 2020-12 or draft 7", quote(string(b.text(at))))
 		}
 	}
 	b.refuseKeywords("is not supported; use $ref", "$dynamicRef", "$recursiveRef")
-	b.refuseKeywords("is not supported; use dependentRequired or dependentSchemas of draft 2020-12", "dependencies")
-	if b.draft7 {
+	if b.draft == draft2020 {
+		b.refuseKeywords("has no effect in draft 2020-12; use dependentRequired or dependentSchemas", "dependencies")
+	}
+	if b.draft == draft7 {
 		b.refuseKeywords("has no effect in draft 7; change $schema to draft 2020-12", "prefixItems", "minContains",
 			"maxContains", "dependentRequired", "dependentSchemas", "unevaluatedItems", "unevaluatedProperties")
 	}
@@ -177,8 +201,12 @@ func resource(uri url.URL) string {
 // identifiers records the names by which references can reach this schema.
 func (b *builder) identifiers() {
 	name := func(at int, uri string) {
-		if other, taken := b.named[uri]; taken && other != b.node.at {
-			b.refuse(at, "%s names two schemas", quote(string(b.text(at))))
+		if other, taken := b.named[uri]; taken && other != b.node.at && b.err == nil {
+			// TypeBox repeats a type, with its $id, wherever it is used.
+			b.out.extended = true
+			if !bytes.Equal(b.appendCanonical(nil, other), b.appendCanonical(nil, b.node.at)) {
+				b.refuse(at, "%s names two schemas", quote(string(b.text(at))))
+			}
 		}
 		b.named[uri] = b.node.at
 	}
@@ -186,7 +214,7 @@ func (b *builder) identifiers() {
 		if uri := b.uri(at); uri.Fragment == "" {
 			b.base = uri
 			name(at, resource(*uri))
-		} else if b.draft7 && b.text(at)[0] == '#' {
+		} else if b.draft == draft7 && b.text(at)[0] == '#' {
 			name(at, resource(*uri)+"#"+uri.Fragment)
 		} else {
 			b.refuse(at, "$id must have no fragment; use $anchor")
@@ -208,7 +236,7 @@ func (b *builder) reference() {
 	}
 	r := &reference{at: at, uri: b.uri(at), from: b.node}
 	b.references = append(b.references, r)
-	b.add(kindAny, func(v *validator, at int, seen bitset) bool { return v.apply(r.to, at, seen) })
+	b.add(kindAny, func(v *validator, at int, seen bitset) bool { return v.applyOnce(r.to, at, seen) })
 }
 
 var pointerEscapes = strings.NewReplacer("~1", "/", "~0", "~")
@@ -238,11 +266,12 @@ func (c *compiler) resolve(r *reference) {
 		return
 	}
 	r.to = c.compile(at, outer)
+	r.from.all = append(r.from.all, r.to)
 	r.from.inPlace = append(r.from.inPlace, r.to)
 
 	// Draft 7 ignores the keywords beside $ref, and draft 2020-12 applies them.
 	_, hasID := c.index(r.from.at)["$id"]
-	if c.scopes[r.from.at].draft7 && (len(r.from.checks) > 1 || hasID && r.from.at != 0) {
+	if c.scopes[r.from.at].draft == draft7 && (len(r.from.checks) > 1 || hasID && r.from.at != 0) {
 		c.refuse(r.at, "draft 7 ignores the keywords beside $ref; move $ref into allOf")
 	}
 }

@@ -42,6 +42,7 @@ type document struct {
 	unescaped []byte
 	names     []int // a stack, for sorting members
 	scratch   []byte
+	declared  map[string]bool // the names that a redacted path shows
 }
 
 // text returns a string's content, or another scalar as it is written.
@@ -120,7 +121,13 @@ const (
 var plainName = regexp.MustCompile(`^[A-Za-z_$][\w$]*$`)
 
 // path returns the JSON path of a value, or of the member that a name begins.
-func (d *document) path(target int) string {
+func (d *document) path(target int) string { return d.pathTo(target, false) }
+
+func (d *document) violation(f failure) *Violation {
+	return &Violation{Path: d.path(f.at), Rule: f.rule, Detail: f.detail, Redacted: d.pathTo(f.at, true)}
+}
+
+func (d *document) pathTo(target int, redact bool) string {
 	path := "$"
 	for at := 0; at < target; {
 		step := ""
@@ -130,7 +137,9 @@ func (d *document) path(target int) string {
 			}
 			if d.is(at, kindArray) {
 				step = fmt.Sprintf("[%d]", i)
-			} else if name := d.text(child - 1); len(name) <= maxQuotedBytes && plainName.Match(name) {
+			} else if name := d.text(child - 1); redact && !d.declared[string(name)] {
+				step = ".*"
+			} else if len(name) <= maxQuotedBytes && plainName.Match(name) {
 				step = "." + string(name)
 			} else {
 				step = "[" + quote(string(name)) + "]"

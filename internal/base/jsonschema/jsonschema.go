@@ -7,7 +7,9 @@
 //
 // A schema and a value are both parsed into a flat list of tokens
 // (document.go). Each keyword compiles to one function over the tokens of a
-// value (assertions.go, applicators.go).
+// value (assertions.go, applicators.go). A union looks up its alternatives by
+// their tag (choice.go), and results that may be needed again are remembered
+// (memo.go).
 package jsonschema
 
 import (
@@ -27,6 +29,8 @@ const (
 	// value. A step is one keyword, member, byte or pattern state examined.
 	baseSteps    = 100_000
 	stepsPerByte = 100
+	// Each alternative that may have to be tried adds this to stepsPerByte.
+	stepsPerAlternative = 8
 
 	// A validator that grew for a larger value is not reused.
 	maxPooledBytes = 4 << 20
@@ -40,10 +44,21 @@ const (
 )
 
 // A Schema is a compiled schema. It is safe for concurrent use.
-type Schema struct{ root *node }
+type Schema struct {
+	root         *node
+	alternatives int             // that may have to be tried in turn
+	declared     map[string]bool // the names in properties
+	ignored      []ignored
+	extended     bool
+}
 
-// Empty reports whether the schema's root has no keyword that checks anything.
-func (s *Schema) Empty() bool { return len(s.root.checks) == 0 }
+// Extended reports whether version 0.3.0 would refuse the schema.
+func (s *Schema) Extended() bool { return s.extended }
+
+// Memory estimates the bytes that validating a value of some size needs at
+// most. Its tokens take up to 6 for each byte, and so does the memo or
+// uniqueItems.
+func Memory(size int) int64 { return 16 * int64(size) }
 
 // A Violation says why a value is not valid. Its fields are printable and at
 // most a few hundred bytes long.
@@ -51,6 +66,15 @@ type Violation struct {
 	Path   string // of the offending value, such as $.items[2].price
 	Rule   string // the keyword; "json" for a malformed value, "limit" for one beyond a limit
 	Detail string
+
+	// Redacted is Path with * for each name that the schema does not declare.
+	// Such a name is data, like the key of a map, and must not be logged.
+	Redacted string
+}
+
+// Whole returns a violation by a value as a whole.
+func Whole(rule, detail string) *Violation {
+	return &Violation{Path: "$", Rule: rule, Detail: detail, Redacted: "$"}
 }
 
 func (v *Violation) Error() string { return v.Path + ": " + v.Rule + ": " + v.Detail }
@@ -58,11 +82,12 @@ func (v *Violation) Error() string { return v.Path + ": " + v.Rule + ": " + v.De
 var validators = sync.Pool{New: func() any { return new(validator) }}
 
 // Validate returns a violation of the schema by value, or nil if there is
-// none. It does not allocate for a valid value, once its buffers have grown.
+// none. It does not allocate for an ordinary valid value, once its buffers have
+// grown.
 func (s *Schema) Validate(value []byte) *Violation {
 	v := validators.Get().(*validator)
-	violation := v.validate(s.root, value)
-	v.source = nil
+	violation := v.validate(s, value)
+	v.source, v.declared, v.memo = nil, nil, memo{}
 	if len(value) <= maxPooledBytes {
 		validators.Put(v)
 	}
@@ -75,6 +100,13 @@ type node struct {
 	tracks  bool    // it has an unevaluated keyword
 	inPlace []*node // the subschemas that it applies to the same value
 	at      int     // its token in the schema
+
+	// Some of what checks demands, for the indexer.
+	excluded  kind     // by type
+	constants []string // the canonical forms of const or enum, if all are scalars
+	parts     []part
+	all       []*node // each must match
+	either    []*node // one must match
 }
 
 // A check is one compiled keyword.
@@ -108,28 +140,31 @@ type failure struct {
 type validator struct {
 	document
 	failure failure
+	memo    memo
 	steps   int64 // left; negative once a limit is exceeded
 	nesting int
 	tooDeep bool
-	bits    []uint64 // a stack of bitsets
-	spans   [][2]int // of the items in scratch, for uniqueItems
+	bits    []uint64    // a stack of bitsets
+	spans   [][2]uint32 // of the items in scratch, for uniqueItems
 	threads []*threads
 }
 
-func (v *validator) validate(root *node, value []byte) *Violation {
+func (v *validator) validate(s *Schema, value []byte) *Violation {
+	v.declared = s.declared
 	if violation := v.parse(value); violation != nil {
 		return violation
 	}
-	budget := baseSteps + stepsPerByte*int64(len(value))
+	budget := baseSteps + int64(stepsPerByte+stepsPerAlternative*s.alternatives)*int64(len(value))
+	v.memo = newMemo(len(value), budget)
 	v.steps, v.tooDeep = budget, false
-	valid := v.apply(root, 0, nil)
+	valid := v.apply(s.root, 0, nil)
 	switch {
 	case v.tooDeep:
-		return &Violation{"$", ruleLimit, fmt.Sprintf("validation nests more than %d subschemas", maxNesting)}
+		return Whole(ruleLimit, fmt.Sprintf("validation nests more than %d subschemas", maxNesting))
 	case v.steps < 0: // before valid, because "not" inverts the failure
-		return &Violation{"$", ruleLimit, fmt.Sprintf("validation takes more than %d steps", budget)}
+		return Whole(ruleLimit, fmt.Sprintf("validation takes more than %d steps", budget))
 	case !valid:
-		return &Violation{v.path(v.failure.at), v.failure.rule, v.failure.detail}
+		return v.violation(v.failure)
 	}
 	return nil
 }

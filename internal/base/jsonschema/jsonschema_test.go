@@ -59,7 +59,13 @@ var verdicts = []struct{ schema, value, want string }{ // want is the path and t
 	{`true`, `1e1000000000000000000`, `$ limit`},
 	{`true`, strings.Repeat("[", maxDepth) + strings.Repeat("]", maxDepth), ``},
 	{`true`, strings.Repeat("[", maxDepth+1), `$ limit`},
-	{`{"not":{"$ref":"#/$defs/0"},` + chain(60, `{"allOf":[NEXT,NEXT]}`) + `}`, `1`, `$ limit`},
+	{`{"not":{"$ref":"#/$defs/0"},` + chain(60, `{"allOf":[NEXT,NEXT]}`) + `}`, `1`, `$ not`},
+	{`{"not":{"pattern":"(?=.*x)"}}`, `"` + strings.Repeat("a", 5000) + `"`, `$ limit`},
+	{`{"dependencies":{"a":["b"]}}`, `{"a":1}`, `$ dependencies`},
+	{`{"dependencies":{"a":["b"],"b":{"maxProperties":1}}}`, `{"a":1,"b":1}`, `$ maxProperties`},
+	{`{"dependencies":{"a":["b"],"b":false}}`, `{"c":1}`, ``},
+	{`{"items":[true],"additionalItems":false}`, `[1,2]`, `$[1] additionalItems`},
+	{`{"anyOf":[{"enum":[1,2]},{"type":"null"}]}`, `3`, `$ enum`},
 	{`{"$ref":"#/$defs/0",` + chain(maxNesting, `NEXT`) + `}`, `1`, `$ limit`},
 }
 
@@ -75,13 +81,17 @@ func TestSchemaVerdicts(t *testing.T) {
 
 func TestSchemaRefusals(t *testing.T) {
 	const draft7 = `{"$schema":"http://json-schema.org/draft-07/schema#",`
+	const draft2020 = `{"$schema":"https://json-schema.org/draft/2020-12/schema",`
 	for schema, want := range map[string]string{
 		`{"items":{"$ref":"other.json"}}`:                     `$.items.$ref: $ref "other.json" is remote`,
 		`{"$ref":"#/missing"}`:                                "refers to nothing",
 		`{"$dynamicRef":"#a"}`:                                "$dynamicRef is not supported",
-		`{"dependencies":{}}`:                                 "dependencies is not supported",
+		draft2020 + `"dependencies":{}}`:                      "use dependentRequired",
+		`{"dependencies":{"a":{"$ref":"#"}}}`:                 "leads back",
+		`{"items":[true],"prefixItems":[true]}`:               "use prefixItems",
+		`{"allOf":[{"$id":"a"},{"$id":"a","minimum":1}]}`:     "names two schemas",
 		`{"anyOf":[{"$ref":"#"}]}`:                            "leads back",
-		`{"items":[true]}`:                                    "use prefixItems",
+		draft2020 + `"items":[true]}`:                         "use prefixItems",
 		`{"exclusiveMinimum":true}`:                           "must be of type number",
 		`{"type":"int"}`:                                      "does not exist",
 		`{"pattern":"(?<=a)b"}`:                               "lookbehind",
@@ -102,6 +112,33 @@ func TestSchemaRefusals(t *testing.T) {
 	}
 }
 
+func TestSchemaKnowsWhatEarlierVersionsRefuse(t *testing.T) {
+	for schema, want := range map[string]bool{
+		`{"dependencies":{}}`:                 true,
+		`{"items":[true]}`:                    true,
+		`{"prefixItems":[]}`:                  true,
+		`{"allOf":[{"$id":"a"},{"$id":"a"}]}`: true,
+		orderSchema:                           false,
+		`{"$schema":"http://json-schema.org/draft-07/schema#","items":[true]}`: false,
+	} {
+		assert.Equal(t, want, mustCompile(t, schema).Extended(), schema)
+	}
+}
+
+func TestSchemaWarnsOnceForEachIgnoredKeyword(t *testing.T) {
+	suggest := func(string, []string) string { return "?" }
+	require.Empty(t, mustCompile(t, orderSchema).Warnings(suggest))
+	s := mustCompile(t, `{"requried":[],"x-own":1,"default":{"data":1},"properties":{"format":{"format":"email"},"b":{"format":"uri"}}}`)
+	require.Equal(t, []string{`$.requried: the unknown keyword "requried" has no effect?`,
+		"$.properties.format.format and 1 more: format is not enforced; only a pattern restricts the form of a string"}, s.Warnings(suggest))
+}
+
+func TestSchemaRedactsTheKeysOfMaps(t *testing.T) {
+	s := mustCompile(t, `{"properties":{"users":{"additionalProperties":{"items":{"properties":{"age":false}}}}}}`)
+	require.Equal(t, "$.users.*[0].age", s.Validate([]byte(`{"users":{"a@example.com":[{"age":1}]}}`)).Redacted)
+	require.Equal(t, "$.users.*", s.Validate([]byte(`{"users":{"a":1,"a":1}}`)).Redacted)
+}
+
 const (
 	orderSchema = `{"type":"object","additionalProperties":false,"required":["id","email","items"],"properties":{
 		"id":{"type":"string","pattern":"^ord-[0-9]+$"},"email":{"type":"string","maxLength":100},"paid":{"type":"boolean"},
@@ -114,8 +151,8 @@ const (
 
 func TestSchemaValidValueAllocatesNothing(t *testing.T) {
 	s, value, v := mustCompile(t, orderSchema), []byte(order), new(validator)
-	require.Nil(t, v.validate(s.root, value))
-	require.Zero(t, testing.AllocsPerRun(10, func() { v.validate(s.root, value) }))
+	require.Nil(t, v.validate(s, value))
+	require.Zero(t, testing.AllocsPerRun(10, func() { v.validate(s, value) }))
 }
 
 func FuzzSchema(f *testing.F) {

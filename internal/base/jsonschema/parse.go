@@ -3,6 +3,7 @@ package jsonschema
 import (
 	"bytes"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"unicode/utf16"
@@ -21,9 +22,12 @@ type parser struct {
 
 func (d *document) parse(source []byte) *Violation {
 	if len(source) > maxValueBytes {
-		return &Violation{"$", ruleLimit, fmt.Sprintf("larger than %d bytes", maxValueBytes)}
+		return Whole(ruleLimit, fmt.Sprintf("larger than %d bytes", maxValueBytes))
 	}
 	d.source, d.tokens, d.unescaped = source, d.tokens[:0], d.unescaped[:0]
+	if len(source) > countAbove { // growing the list would leave several times its size as garbage
+		d.tokens = slices.Grow(d.tokens, maxTokens(source))
+	}
 	p := parser{document: d}
 	if !p.value(0) {
 		return p.violation
@@ -32,13 +36,25 @@ func (d *document) parse(source []byte) *Violation {
 	if p.pos < len(source) {
 		p.expected("the end")
 	} else if p.duplicate != 0 {
-		return &Violation{d.path(p.duplicate), ruleJSON, "the name appears twice in its object"}
+		return d.violation(failure{p.duplicate, ruleJSON, "the name appears twice in its object"})
 	}
 	return p.violation
 }
 
+// countAbove is the size of a text beyond which its tokens are counted first.
+const countAbove = 16 << 10
+
+// maxTokens bounds the tokens of a JSON text. Each but the first follows a separator.
+func maxTokens(source []byte) int {
+	n := 0
+	for _, separator := range []byte(",:[{") {
+		n += bytes.Count(source, []byte{separator})
+	}
+	return 1 + min(n, len(source)/2)
+}
+
 func (p *parser) fail(rule, problem string) bool {
-	p.violation = &Violation{"$", rule, fmt.Sprintf("%s at byte %d", problem, p.pos)}
+	p.violation = Whole(rule, fmt.Sprintf("%s at byte %d", problem, p.pos))
 	return false
 }
 

@@ -43,7 +43,7 @@ func PutCronAs(ctx context.Context, p *Partition, spec *cronwire.Spec, user stri
 		if err != nil {
 			return reply, err
 		}
-		v = s.check(frame)
+		v = s.check(p.rt, frame)
 	}
 	owned := cronwire.WithOwner(*spec, user)
 	reply.Info, err = p.changeCron(ctx, spec.Name, func(t *cron.Table, now int64) (r *cronwire.Record, err error) {

@@ -44,6 +44,7 @@ type Runtime struct {
 	urgent      *wait.Pool[*Partition]
 	relays      relays
 	expired     expiredWork
+	validation  atomic.Pointer[validationMemory] // nil = not counted
 
 	noSpace        atomic.Bool  // an append was refused for lack of space, and none has succeeded since
 	refusedAt      atomic.Int64 // steady time at which the file system last reported a lack of space

@@ -24,7 +24,7 @@ func (p *Partition) Schedule(run protocol.Run, sync bool) (ticket uint64, end st
 // ScheduleOnce appends a run of delayed batches as SCHEDULE records, skipping duplicates. A batch's ticket is the
 // index of its record.
 func (p *Partition) ScheduleOnce(e *storage.Entry, sync bool) Receipt {
-	v := p.topic.Schema().check(e.Run.Bytes)
+	v := p.topic.Schema().check(p.rt, e.Run.Bytes)
 	r := p.scheduleOnce(e, v, sync)
 	r.Err = p.conclude(v, r.Err)
 	return r

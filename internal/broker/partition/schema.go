@@ -2,6 +2,7 @@ package partition
 
 import (
 	"errors"
+	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -32,6 +33,9 @@ type Schema struct {
 	compiled   *jsonschema.Schema // nil if this version of the broker cannot compile it
 	unusable   error              // why
 	quietUntil atomic.Int64       // steady time
+
+	slots chan struct{} // one for each costly run being validated; more than there are CPUs would only slow other topics
+	line  longLock      // held while waiting for memory
 }
 
 // NewSchema returns the Schema of a history, or nil if that is empty.
@@ -39,20 +43,23 @@ func NewSchema(h schemawire.History) *Schema {
 	if len(h) == 0 {
 		return nil
 	}
-	s := &Schema{History: h, warn: h.Latest().Warn}
+	s := &Schema{History: h, warn: h.Latest().Warn, slots: make(chan struct{}, runtime.GOMAXPROCS(0)), line: newLongLock()}
 	s.compiled, s.unusable = jsonschema.Compile([]byte(h.Latest().Document))
 	return s
 }
 
-// validate returns the violation of a value. A tombstone has none.
-func (s *Schema) validate(value []byte, readable bool) *jsonschema.Violation {
+// validate returns the violation of a value. A tombstone has none. memory is nil in a broker without a server.
+func (s *Schema) validate(memory *validationMemory, value []byte, readable bool) *jsonschema.Violation {
 	switch {
 	case !readable:
 		return schemawire.OwnCodec()
 	case value == nil:
 		return nil
 	case s.compiled == nil:
-		return &jsonschema.Violation{Path: "$", Rule: "schema", Detail: "cannot be validated; set the schema again: " + s.unusable.Error()}
+		return jsonschema.Whole("schema", "cannot be validated; set the schema again: "+s.unusable.Error())
+	case memory != nil && len(value) > schemawire.CheapBytes:
+		taken := memory.take(s, jsonschema.Memory(len(value)))
+		defer memory.give(s, taken)
 	}
 	return s.compiled.Validate(value)
 }
@@ -62,9 +69,9 @@ type recordRange struct{ from, to uint64 }
 
 var decompressed = sync.Pool{New: func() any { return new([]byte) }}
 
-// eachValue calls f with each value of verified frames until it returns false. A batch with an application's codec is
+// eachValue calls f with each value of verified frames. A batch with an application's codec is
 // passed once, as unreadable.
-func eachValue(frames []byte, f func(at recordRange, value []byte, readable bool) bool) {
+func eachValue(frames []byte, f func(at recordRange, value []byte, readable bool)) {
 	var buffer *[]byte
 	defer func() {
 		if buffer != nil && cap(*buffer) <= protocol.MaxRun {
@@ -85,12 +92,10 @@ func eachValue(frames []byte, f func(at recordRange, value []byte, readable bool
 			}
 		}
 		for it := protocol.Records(frame); it.Next(); at += uint64(it.Record.Span) {
-			if !f(recordRange{at, at + uint64(it.Record.Span)}, it.Record.Value, true) {
-				return
-			}
+			f(recordRange{at, at + uint64(it.Record.Span)}, it.Record.Value, true)
 		}
-		if at < end && !f(recordRange{at, end}, nil, false) {
-			return
+		if at < end {
+			f(recordRange{at, end}, nil, false)
 		}
 	}
 }
@@ -100,24 +105,42 @@ type violations struct {
 	schema *Schema
 	frames []byte
 	ranges []recordRange // in order
+
+	// Only the first violation is kept, because one takes far more memory than a small record.
+	found *jsonschema.Violation
+	same  recordRange // the consecutive records that have it
 }
 
 // check validates verified frames. It allocates nothing if they match.
-func (s *Schema) check(frames []byte) *violations {
+func (s *Schema) check(rt *Runtime, frames []byte) *violations {
 	if s == nil {
 		return nil
 	}
-	var ranges []recordRange
-	eachValue(frames, func(at recordRange, value []byte, readable bool) bool {
-		if s.validate(value, readable) != nil {
-			ranges = append(ranges, at)
-		}
-		return true
-	})
-	if ranges == nil {
-		return nil
+	return s.checkFrom(rt, frames, 0)
+}
+
+// checkFrom is check that skips the records before a number.
+func (s *Schema) checkFrom(rt *Runtime, frames []byte, from uint64) (v *violations) {
+	if schemawire.Costly(frames) {
+		s.slots <- struct{}{}
+		defer func() { <-s.slots }()
 	}
-	return &violations{s, frames, ranges}
+	memory := rt.validation.Load()
+	eachValue(frames, func(at recordRange, value []byte, readable bool) {
+		if at.from < from {
+			return
+		}
+		switch found := s.validate(memory, value, readable); {
+		case found == nil:
+			return
+		case v == nil:
+			v = &violations{schema: s, frames: frames, found: found, same: at}
+		case at.from == v.same.to && *found == *v.found:
+			v.same.to = at.to
+		}
+		v.ranges = append(v.ranges, at)
+	})
+	return v
 }
 
 // errViolates stands for a refusal while locks are held. conclude replaces it.
@@ -147,25 +170,20 @@ func (v *violations) refusesTaken(r *Receipt) error {
 	})
 }
 
-// first returns the first violation, and the consecutive records that have the same one.
-func (v *violations) first() (found *jsonschema.Violation, records recordRange) {
-	rest := v.ranges
-	eachValue(v.frames, func(at recordRange, value []byte, readable bool) bool {
-		if at != rest[0] {
-			return found == nil
+// first returns the first violation that remains, and the consecutive records that have the same one.
+func (v *violations) first(rt *Runtime) (*jsonschema.Violation, recordRange) {
+	records := v.ranges[0]
+	if records.from >= v.same.to { // the violation that was kept is that of a repeat
+		later := v.schema.checkFrom(rt, v.frames, records.from)
+		v.found, v.same = later.found, later.same
+	}
+	for _, at := range v.ranges[1:] {
+		if at.from != records.to || at.to > v.same.to {
+			break
 		}
-		switch this := v.schema.validate(value, readable); {
-		case found == nil:
-			found, records = this, at
-		case *this == *found:
-			records.to = at.to
-		default:
-			return false
-		}
-		rest = rest[1:]
-		return len(rest) > 0
-	})
-	return found, records
+		records.to = at.to
+	}
+	return v.found, records
 }
 
 // conclude counts the violations of a run whose append ended with err, and returns the error for its producer.
@@ -173,7 +191,7 @@ func (p *Partition) conclude(v *violations, err error) error {
 	switch {
 	case v == nil || len(v.ranges) == 0:
 	case errors.Is(err, errViolates):
-		found, records := v.first()
+		found, records := v.first(p.rt)
 		p.countViolations(v.schema, records)
 		return schemawire.Refusal{Topic: p.topic.Name(), Version: v.schema.History.Latest().Number, From: records.from, To: records.to, Violation: *found}.Err()
 	case err == nil:
@@ -197,15 +215,15 @@ func (p *Partition) warn(v *violations) {
 		p.countViolations(s, at)
 	}
 	if now, quiet := p.rt.Clock.Steady(), s.quietUntil.Load(); now >= quiet && s.quietUntil.CompareAndSwap(quiet, now+int64(violationLogEvery)) {
-		found, _ := v.first()
+		found, _ := v.first(p.rt)
 		p.rt.Log.Warn("accepted a value that violates the schema", "topic", p.topic.Name(), "version", s.History.Latest().Number,
-			"path", found.Path, "rule", found.Rule, "violations", s.Violations.Load())
+			"path", found.Redacted, "rule", found.Rule, "violations", s.Violations.Load())
 	}
 }
 
 // checkSchema validates verified frames that no table can know as a repeat.
 func (p *Partition) checkSchema(frames []byte) error {
-	v := p.topic.Schema().check(frames)
+	v := p.topic.Schema().check(p.rt, frames)
 	if v == nil {
 		return nil
 	}
@@ -217,7 +235,7 @@ func (p *Partition) appendValidated(s *Schema, entries []storage.Entry, sync boo
 	valid := 0 // the first entry that has no receipt
 	for i := range entries {
 		e := &entries[i]
-		v := s.check(e.Run.Bytes)
+		v := s.check(p.rt, e.Run.Bytes)
 		if v == nil {
 			continue
 		}

@@ -25,6 +25,8 @@ type Internals interface {
 	DeleteSchema(ctx context.Context, topic string) error
 	// Schema returns the versions that this node has applied, and how many records violated the latest one here.
 	Schema(topic string) (h schemawire.History, violations uint64)
+	// SetValidationBudget sets the budget against which the validation of large values counts.
+	SetValidationBudget(b Budget)
 	// AutoCreates reports whether auto_create matches a topic.
 	AutoCreates(topic string) bool
 	// GroupsAfter returns the first n of GroupNames that follow after.
@@ -43,6 +45,13 @@ type Internals interface {
 	Generations(topic uint64) map[string]uint32
 	// Space returns the size of the disk in bytes.
 	Space() (free, total uint64, err error)
+}
+
+// Budget is the server's share of limits.inflight_bytes for reading and appending.
+type Budget interface {
+	Limit() int64
+	Charge(bytes int64) // negative = refund
+	Wake()              // those who wait for a refund
 }
 
 // LocalTopic is a topic in a node's own copy of the metadata.

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
@@ -19,6 +20,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
+	"github.com/millrace-mq/millrace/internal/testenv/system"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -271,17 +273,28 @@ func TestSchemaVersionsSurviveFailover(t *testing.T) {
 }
 
 func TestSchemaNeedsEveryNodeUpgraded(t *testing.T) {
+	needsUpgrade(t, integers, peer.Build{Release: "0.2.0", Level: meta.LevelMoves})
+}
+
+func TestSchemaThatAnOldNodeCannotCompileNeedsItUpgraded(t *testing.T) {
+	needsUpgrade(t, `{"dependencies":{"a":["b"]}}`, peer.Build{Release: "0.3.0", Level: meta.LevelSchemas})
+}
+
+func needsUpgrade(t *testing.T, document string, old peer.Build) {
 	testenv.Run(t, func(t *testing.T) {
 		var upgraded atomic.Bool
 		c := clustertest.Start(t, clustertest.Options{Cluster: func(n *clustertest.Node, o *cluster.Options) {
 			if n.Index == 2 && !upgraded.Load() {
-				o.Build = peer.Build{Release: "0.2.0", Level: meta.LevelMoves}
+				o.Build = old
 			}
 		}})
 		cl := c.Nodes[0].Client()
 		create(t, cl)
+		if old.Level == meta.LevelSchemas {
+			set(t, cl, integers, client.SchemaEnforce)
+		}
 		for range 2 { // while it is up, and while it is down
-			_, _, err := cl.SetSchema(t.Context(), "t", []byte(integers), client.SchemaEnforce)
+			_, _, err := cl.SetSchema(t.Context(), "t", []byte(document), client.SchemaEnforce)
 			require.ErrorContains(t, err, "upgrade all nodes first")
 			if c.Nodes[2].Running() {
 				c.Nodes[2].Stop()
@@ -292,7 +305,7 @@ func TestSchemaNeedsEveryNodeUpgraded(t *testing.T) {
 		c.Nodes[2].Start()
 		c.Settle()
 		testenv.Sleep(10 * time.Second)
-		set(t, cl, integers, client.SchemaEnforce)
+		set(t, cl, document, client.SchemaEnforce)
 	})
 }
 
@@ -419,4 +432,44 @@ func TestSchemaBytesOfAClusterAreLimited(t *testing.T) {
 	require.Len(t, s.Topic("t").Schemas, 1)
 	require.NoError(t, apply(2, nil))
 	require.NoError(t, apply(1, &schemawire.Version{Document: "{}"}))
+}
+
+func TestSchemaWarningLogsNoKeyOfAMap(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		var log system.Output
+		c := testenv.Start(t, brokertest.Options{Log: &log}).Client()
+		create(t, c)
+		set(t, c, `{"properties":{"users":{"additionalProperties":false}}}`, client.SchemaWarn)
+		require.NoError(t, send(t, producer(t, c), message(`{"users":{"a@example.com":1}}`)))
+		require.Contains(t, log.String(), "$.users.*")
+		require.NotContains(t, log.String(), "example.com")
+	})
+}
+
+// budget records what validation takes.
+type budget struct{ used, takes atomic.Int64 }
+
+func (*budget) Limit() int64 { return 1 << 30 }
+func (*budget) Wake()        {}
+
+func (b *budget) Charge(bytes int64) {
+	if b.used.Add(bytes) > 0 {
+		b.takes.Add(1)
+	}
+}
+
+func TestSchemaChargesALargeValueOnceEvenIfItIsRefused(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b, memory := testenv.Start(t), new(budget)
+		seam.Of(b.Broker).SetValidationBudget(memory)
+		c := b.Client()
+		create(t, c)
+		set(t, c, integers, client.SchemaEnforce)
+		p, digits := producer(t, c), strings.Repeat("1", 20_000)
+		require.NoError(t, send(t, p, message("1")))
+		require.NoError(t, send(t, p, message(digits)))
+		require.ErrorIs(t, send(t, p, message(digits+".5")), protocol.SchemaViolation)
+		require.EqualValues(t, 2, memory.takes.Load())
+		require.Zero(t, memory.used.Load())
+	})
 }

@@ -37,5 +37,5 @@ func RefusalOf(err error) (r Refusal, ok bool) {
 
 // OwnCodec returns the violation of a batch that only its application can decode.
 func OwnCodec() *jsonschema.Violation {
-	return &jsonschema.Violation{Path: "$", Rule: "codec", Detail: "is in a batch with an application's codec, which the broker cannot read"}
+	return jsonschema.Whole("codec", "is in a batch with an application's codec, which the broker cannot read")
 }

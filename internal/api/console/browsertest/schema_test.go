@@ -11,7 +11,7 @@ import (
 )
 
 func TestSchemaTab(t *testing.T) {
-	const schema = `{"title":"<b>x</b>","required":["id"],"maximum":9007199254740993}`
+	const schema = `{"format":"email","title":"<b>x</b>","required":["id"],"maximum":9007199254740993}`
 	server := startBroker(t, t.TempDir(), nil)
 	publish(t, server.Client, client.Message{Topic: "t", Value: []byte("{}")})
 	b := startBrowser(t, server.url())
@@ -22,6 +22,7 @@ func TestSchemaTab(t *testing.T) {
 	b.click("dialog button", "Check")
 	b.see("dialog .note", "1 failed")
 	b.see("dialog td", "required")
+	b.see("dialog .note", "format is not enforced")
 	b.click("dialog button", "Set")
 	b.see("main h2", "Version 1")
 	b.see("main pre", `"title": "<b>x</b>"`)

@@ -33,7 +33,8 @@ async function setSchema(view, name, current) {
   const doubtful = check?.failed !== 0;
   const done = await ask({
     title: `Set the schema of ${name}`, confirm: 'Set', danger: doubtful && values.mode === 'enforce',
-    body: [note(verdict, doubtful ? 'warn' : 'good'), check?.failed > 0 && table(failureColumns, check.failures)],
+    body: [note(verdict, doubtful ? 'warn' : 'good'), ...(check?.warnings ?? []).map(text => note(text, 'warn')),
+      check?.failed > 0 && table(failureColumns, check.failures)],
     submit: () => send('PUT', target, values),
   });
   if (!done) return;

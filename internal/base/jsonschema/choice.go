@@ -1,0 +1,241 @@
+package jsonschema
+
+import (
+	"fmt"
+	"slices"
+)
+
+// maxIndexWork bounds the subschemas and constants that are visited to index
+// the choices of one schema. The choices beyond it try every alternative.
+const maxIndexWork = 250_000
+
+// A choice is an anyOf or a oneOf.
+type choice struct {
+	rule, none   string
+	exclusive    bool
+	alternatives []*node
+	index        *tagIndex // nil = none
+}
+
+// A place is where a tag can be: a member, an item, or, if it is zero, the
+// value itself.
+type place struct {
+	in       kind
+	name     string
+	position int
+}
+
+// A part is the subschema of one member or item.
+type part struct {
+	place
+	schema *node
+}
+
+// A tagIndex finds the alternatives that the scalar at one place allows. It
+// only leaves out alternatives that would fail.
+type tagIndex struct {
+	place
+	byTag    map[string][]*node // by canonical form
+	tagged   map[*node]bool     // the alternatives in byTag
+	kinds    kind               // that those may match
+	longest  int                // of the lists in byTag
+	untagged []*node
+}
+
+func (b *builder) choice(rule string) {
+	nodes := b.inPlace(b.schemas(rule)...)
+	if nodes == nil {
+		return
+	}
+	c := &choice{rule: rule, exclusive: rule == "oneOf", alternatives: nodes,
+		none: fmt.Sprintf("matches none of the %d alternatives", len(nodes))}
+	b.node.either = nodes
+	b.choices = append(b.choices, c)
+	b.add(kindAny, c.test)
+}
+
+func (c *choice) test(v *validator, at int, seen bitset) bool {
+	matches, plausible := 0, 0
+	var closest failure
+	for _, list := range c.candidates(v, at) {
+		for _, n := range list {
+			switch {
+			case !v.apply(n, at, seen):
+				if f := v.failure; f.rule != "const" && (f.rule != "type" || f.at != at) {
+					plausible, closest = plausible+1, f
+				}
+			case c.exclusive && matches == 1:
+				return v.fail(at, c.rule, "matches more than one alternative")
+			case !c.exclusive && seen == nil:
+				return true
+			default:
+				matches++
+			}
+		}
+	}
+	// If a type or a constant tag rules out all alternatives but one, as in an
+	// optional field or a tagged union, that one's failure says more.
+	if matches == 0 && plausible == 1 {
+		return v.fail(closest.at, closest.rule, closest.detail)
+	}
+	return matches > 0 || v.fail(at, c.rule, c.none)
+}
+
+// candidates returns the alternatives that a value may match.
+func (c *choice) candidates(v *validator, at int) [2][]*node {
+	x := c.index
+	if x == nil {
+		return [2][]*node{c.alternatives}
+	}
+	if !v.is(at, x.kinds) {
+		return [2][]*node{x.untagged}
+	}
+	tag, found := v.find(at, x.place)
+	if !found { // a tag with a default may be left out
+		return [2][]*node{c.alternatives}
+	}
+	v.scratch = v.scratch[:0]
+	if !v.is(tag, kindArray|kindObject) {
+		v.canonical(tag)
+	}
+	return [2][]*node{x.byTag[string(v.scratch)], x.untagged}
+}
+
+// find returns the token at a place of a value.
+func (v *validator) find(at int, p place) (int, bool) {
+	if !v.is(at, p.in) {
+		return at, p == place{}
+	}
+	for i, child := range v.children(at) {
+		v.spend(1 + len(p.name)/64)
+		if p.in == kindArray && i == p.position || p.in == kindObject && string(v.text(child-1)) == p.name {
+			return child, true
+		}
+	}
+	return 0, false
+}
+
+// width is the number of alternatives that one value may have to try.
+func (c *choice) width() int {
+	if x := c.index; x != nil && x.place == (place{}) {
+		return x.longest + len(x.untagged)
+	}
+	return len(c.alternatives)
+}
+
+// An indexer reads resolved subschemas without loops. Once its work is used
+// up, it answers that they allow anything.
+type indexer struct{ work int }
+
+func (ix *indexer) spend(work int) bool {
+	ix.work += work
+	return ix.work <= maxIndexWork
+}
+
+// index returns the index that rules out the most alternatives, or nil.
+func (ix *indexer) index(alternatives []*node) *tagIndex {
+	var best *tagIndex
+	byPlace := map[place]*tagIndex{}
+	var all []*tagIndex // in the order of the schema, so that every node picks the same
+	for _, n := range alternatives {
+		for _, p := range ix.appendPlaces([]place{{}}, n) {
+			tags := ix.tags(n, p)
+			if tags == nil {
+				continue
+			}
+			if byPlace[p] == nil {
+				byPlace[p] = &tagIndex{place: p, byTag: map[string][]*node{}, tagged: map[*node]bool{}}
+				all = append(all, byPlace[p])
+			}
+			byPlace[p].add(n, tags, ix.kinds(n))
+		}
+	}
+	most := 0
+	for _, x := range all {
+		if ruledOut := len(x.tagged) - x.longest; ruledOut > most {
+			best, most = x, ruledOut
+		}
+	}
+	if best != nil {
+		best.untagged = slices.DeleteFunc(slices.Clone(alternatives), func(n *node) bool { return best.tagged[n] })
+	}
+	return best
+}
+
+func (x *tagIndex) add(n *node, tags []string, k kind) {
+	x.tagged[n] = true
+	x.kinds |= k
+	for _, tag := range tags {
+		if list := x.byTag[tag]; len(list) == 0 || list[len(list)-1] != n { // oneOf would count it twice
+			x.byTag[tag] = append(list, n)
+			x.longest = max(x.longest, len(list)+1)
+		}
+	}
+}
+
+// appendPlaces appends the members and items at which n may have a tag.
+func (ix *indexer) appendPlaces(places []place, n *node) []place {
+	if !ix.spend(1 + len(n.parts)) {
+		return places
+	}
+	for _, p := range n.parts {
+		if ix.tags(p.schema, place{}) != nil {
+			places = append(places, p.place)
+		}
+	}
+	for _, inner := range n.all {
+		places = ix.appendPlaces(places, inner)
+	}
+	if n.either != nil { // a tag of all alternatives is one of the first
+		places = ix.appendPlaces(places, n.either[0])
+	}
+	return places
+}
+
+// tags returns scalars that include every value that n allows at a place. It
+// returns nil if it finds no such list.
+func (ix *indexer) tags(n *node, at place) (tags []string) {
+	if !ix.spend(1 + len(n.parts) + len(n.constants)) {
+		return nil
+	}
+	if at == (place{}) {
+		tags = n.constants
+	} else if i := slices.IndexFunc(n.parts, func(p part) bool { return p.place == at }); i >= 0 {
+		tags = ix.tags(n.parts[i].schema, place{})
+	}
+	for _, inner := range n.all {
+		if own := ix.tags(inner, at); own != nil && (tags == nil || len(own) < len(tags)) {
+			tags = own
+		}
+	}
+	if tags != nil {
+		return tags
+	}
+	for _, inner := range n.either {
+		own := ix.tags(inner, at)
+		if own == nil || !ix.spend(len(own)) {
+			return nil
+		}
+		tags = append(tags, own...)
+	}
+	return tags
+}
+
+// kinds returns types that include those of every value that n allows.
+func (ix *indexer) kinds(n *node) kind {
+	if !ix.spend(1) {
+		return kindAny
+	}
+	allowed := ^n.excluded
+	for _, inner := range n.all {
+		allowed &= ix.kinds(inner)
+	}
+	if n.either == nil {
+		return allowed
+	}
+	var some kind
+	for _, inner := range n.either {
+		some |= ix.kinds(inner)
+	}
+	return allowed & some
+}

@@ -1,0 +1,56 @@
+package partition
+
+import (
+	"sync"
+
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+)
+
+// validationMemory lets validations use half of the server's budget. It does not wait for that budget itself, which
+// the runs that wait to be validated may have used up; the server reads less instead.
+type validationMemory struct {
+	budget seam.Budget
+
+	mu    sync.Mutex
+	freed sync.Cond
+	used  int64
+	by    map[*Schema]int64
+}
+
+// SetValidationBudget makes the validation of large values count against a budget.
+func (rt *Runtime) SetValidationBudget(b seam.Budget) {
+	m := &validationMemory{budget: b, by: map[*Schema]int64{}}
+	m.freed.L = &m.mu
+	rt.validation.Store(m)
+}
+
+// take waits for memory, and returns the bytes to give back. A topic that already has some may only fill the first
+// half, which leaves the second for other topics. A value that needs more than a half takes a half.
+func (m *validationMemory) take(s *Schema, bytes int64) int64 {
+	half := m.budget.Limit() / 4
+	bytes = min(bytes, half)
+	s.line.Lock() // so that the topic's smaller values cannot starve a larger one
+	defer s.line.Unlock()
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for m.used+bytes > 2*half || m.by[s] > 0 && m.used+bytes > half {
+		m.freed.Wait()
+	}
+	m.used += bytes
+	m.by[s] += bytes
+	m.budget.Charge(bytes)
+	return bytes
+}
+
+func (m *validationMemory) give(s *Schema, bytes int64) {
+	m.budget.Charge(-bytes)
+	m.budget.Wake()
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.used -= bytes
+	m.by[s] -= bytes
+	if m.by[s] == 0 {
+		delete(m.by, s)
+	}
+	m.freed.Broadcast()
+}
