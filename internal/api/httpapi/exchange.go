@@ -46,7 +46,7 @@ func (s *Server) exchange(rt *route, w http.ResponseWriter, r *http.Request) {
 	defer x.share.End()
 	err := x.authorize(&rt.need)
 	if err == nil {
-		err = rt.serve(x)
+		err = x.whileLoggedIn(rt.serve)
 	}
 	if err != nil {
 		x.fail(err)

@@ -152,8 +152,7 @@ func unauthenticated(detail string) error {
 
 var errLoginEnded = unauthenticated("the login has ended")
 
-// checkLogin is for requests that wait. The server ends them when a password or token changes, but it knows nothing
-// of cookies.
+// checkLogin keeps messages from a login that has just ended, which whileLoggedIn notices only later.
 func (x *exchange) checkLogin() error {
 	if c := x.credential; c != nil && c.login && c.view(x.options.Guard.Table()) == nil {
 		return errLoginEnded

@@ -1,10 +1,13 @@
 package httpapi
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"maps"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
@@ -38,6 +41,39 @@ func logout(x *exchange, _ *struct{}) (_ noContent, err error) {
 		err = &protocol.Error{Code: protocol.NoQuorum, Detail: detail, Hint: "changing the password or revoking the token ends it everywhere"}
 	}
 	return noContent{}, err
+}
+
+// loginCheckInterval is how often a running request looks at its login. A login can end on another node, by age or
+// with its password, so there is no single event to wait for.
+const loginCheckInterval = time.Second
+
+// whileLoggedIn serves a request, and cancels it if it belongs to a login that ends.
+func (x *exchange) whileLoggedIn(serve func(*exchange) error) error {
+	login := x.credential
+	if login == nil || !login.login {
+		return serve(x)
+	}
+	ctx, cancel := context.WithCancelCause(x.r.Context())
+	defer cancel(nil)
+	request := x.r
+	x.r = request.WithContext(ctx)
+	defer func() { x.r = request }()
+	guard := x.options.Guard
+	go func() {
+		for login.view(guard.Table()) != nil {
+			select {
+			case <-time.After(loginCheckInterval):
+			case <-ctx.Done():
+				return
+			}
+		}
+		cancel(errLoginEnded)
+	}()
+	err := serve(x)
+	if errors.Is(err, context.Canceled) && !errors.Is(err, protocol.UnknownOutcome) {
+		return cmp.Or(context.Cause(ctx), err)
+	}
+	return err
 }
 
 // removeLogin proposes nothing for an ID that the cluster does not store.

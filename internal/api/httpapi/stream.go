@@ -116,7 +116,8 @@ func (r *reader) stream(from protocol.Position) error {
 			r.more, err = true, nil
 		}
 	}
-	if r.r.Context().Err() == nil {
+	if ended := r.checkLogin(); ended != nil || r.r.Context().Err() == nil {
+		err = cmp.Or(ended, err)
 		r.appendPosition()
 		r.out.text = appendProblem(r.out.text, problemOf(err))
 		r.options.Log.Debug("event stream ended", "error", errors.Join(err, r.flush()))
