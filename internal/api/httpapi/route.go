@@ -140,6 +140,7 @@ func (rt *route) decode(x *exchange, into reflect.Value) error {
 		if string(raw) == "null" {
 			raw = nil
 		}
+		texts, raw = in.withoutRedundant(texts, raw)
 		switch {
 		case in.path != "":
 			err = setText(field, x.r.PathValue(in.path))
@@ -177,6 +178,19 @@ func (rt *route) decode(x *exchange, into reflect.Value) error {
 		}
 	}
 	return nil
+}
+
+// withoutRedundant drops one of the values of an input that is in both the query and the body, if it is the default or
+// repeats the other. Generated clients send the defaults of the OpenAPI document in both places.
+func (in *input) withoutRedundant(texts []string, raw json.RawMessage) ([]string, json.RawMessage) {
+	switch {
+	case len(texts) != 1 || raw == nil || in.preset == "":
+	case strings.EqualFold(texts[0], in.preset): // Python writes True
+		texts = nil
+	case string(raw) == in.preset || strings.EqualFold(texts[0], string(raw)):
+		raw = nil
+	}
+	return texts, raw
 }
 
 func (rt *route) parseQuery(raw string) (url.Values, error) {

@@ -56,7 +56,7 @@ func (in *traceInput) request(now time.Time) (protocol.Trace, error) {
 	if in.To != nil {
 		m.To = in.To.at(now)
 	}
-	if (in.From != nil || in.To != nil) && (in.Offset != nil || in.Ticket != nil) {
+	if (m.From != protocol.Start || m.To != protocol.End) && (in.Offset != nil || in.Ticket != nil) {
 		return m, badRequest(`"from" and "to" limit a search by "key" or "header"; leave them out with "offset" or "ticket"`)
 	}
 	if in.Offset != nil {
