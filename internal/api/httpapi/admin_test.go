@@ -17,6 +17,7 @@ import (
 func (a *api) pages(line, path string) (values []string) {
 	for after := ""; ; {
 		r := a.ok(line + "&after=" + url.QueryEscape(after))
+		require.False(a.t, after != "" && r.get("next") == after, "%s repeats a page", line)
 		if values, after = append(values, strings.Fields(r.get(path))...), r.get("next"); after == "" {
 			return values
 		}

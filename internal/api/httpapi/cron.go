@@ -2,11 +2,8 @@ package httpapi
 
 import (
 	"cmp"
-	"errors"
 	"maps"
 	"net/http"
-	"sort"
-	"strings"
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
@@ -137,44 +134,21 @@ type allCronList struct {
 
 func (l allCronList) encode() (messageLines, error) { return encodeList(&l, &l.Schedules) }
 
-// listAllCron pages by "topic/schedule", or by "topic" after the last schedule of a topic.
-func listAllCron(a admin, in *page) (allCronList, error) {
-	out := allCronList{cronList{Schedules: []withContent[cronSchedule]{}}, []string{}}
-	host, err := a.currentHost()
-	if err != nil {
-		return out, err
-	}
-	topics, err := a.visibleTopics(host)
-	if err != nil {
-		return out, err
-	}
-	lastTopic, lastName, within := strings.Cut(in.After, "/")
-	asked, began := 0, time.Now()
-	for _, topic := range topics[sort.SearchStrings(topics, lastTopic):] {
-		if topic == lastTopic && !within {
-			continue
-		}
-		if asked++; asked > a.maxNames || asked > 1 && time.Since(began) > scanTime {
-			out.Next = lastTopic
-			break
-		}
-		if topic != lastTopic {
-			lastTopic, lastName = topic, ""
-		}
-		full, err := a.addCron(&out.cronList, topic, lastName, in.Limit)
-		switch {
-		case full:
+func listAllCron(a admin, in *page) (out allCronList, err error) {
+	out = allCronList{cronList{Schedules: []withContent[cronSchedule]{}}, []string{}}
+	out.Next, err = a.pageOfTopics(in, everyTopic, func(topic, after string) (string, error) {
+		full, err := a.addCron(&out.cronList, topic, after, in.Limit)
+		if full {
 			last := &out.Schedules[len(out.Schedules)-1].fields
-			out.Next = last.Topic + "/" + last.Name
-			return out, nil
-		case err == nil, errors.Is(err, protocol.UnknownTopic): // deleted meanwhile
-		case a.ctx.Err() != nil || problemOf(err).Status < http.StatusInternalServerError:
-			return out, err
-		default:
-			out.Unavailable = append(out.Unavailable, topic)
+			return last.Topic + "/" + last.Name, nil
 		}
-	}
-	return out, nil
+		if err == nil || a.ctx.Err() != nil || problemOf(err).Status < http.StatusInternalServerError {
+			return "", err
+		}
+		out.Unavailable = append(out.Unavailable, topic)
+		return "", nil
+	})
+	return out, err
 }
 
 // headerList is headers in the form of a message's JSON.

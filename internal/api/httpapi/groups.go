@@ -15,6 +15,7 @@ type groupSummary struct {
 	Topics      []string `json:"topics"`
 	Lag         uint64   `json:"lag" doc:"Messages, in all partitions."`
 	LagSeconds  float64  `json:"lag_seconds" doc:"Of the partition that is furthest behind."`
+	binaryName
 }
 
 type group struct {
@@ -49,7 +50,7 @@ var phaseNames = map[protocol.GroupPhase]string{protocol.GroupEmpty: "empty", pr
 
 func (a admin) describeGroup(name string) (group, error) {
 	info, err := a.DescribeGroup(a.ctx, name)
-	g := group{groupSummary: groupSummary{Name: name, State: phaseNames[info.Summary.Phase], MemberCount: info.Summary.Members, Topics: []string{}},
+	g := group{groupSummary: groupSummary{Name: name, binaryName: binaryNameOf(name), State: phaseNames[info.Summary.Phase], MemberCount: info.Summary.Members, Topics: []string{}},
 		Members: []groupMember{}, Partitions: []groupPartition{}}
 	for _, m := range info.Members {
 		g.Members = append(g.Members, groupMember{id(m.Member), m.Instance, m.Client, phaseNames[m.Phase], instant(m.Since), m.Owned})
@@ -106,7 +107,11 @@ type groupList struct {
 
 func listGroups(a admin, in *listGroupsInput) (groupList, error) {
 	out := groupList{Groups: []groupSummary{}, Incomplete: a.groupsIncomplete()}
-	ask, reply := protocol.TopicList{After: in.After}, protocol.GroupListReply{More: true}
+	after, err := in.afterName()
+	if err != nil {
+		return out, err
+	}
+	ask, reply := protocol.TopicList{After: after}, protocol.GroupListReply{More: true}
 	if in.Contains == "" && in.Topic == "" {
 		ask.Limit = in.Limit + 1 // one more tells whether the page is the last
 	}
@@ -116,7 +121,7 @@ func listGroups(a admin, in *listGroupsInput) (groupList, error) {
 		}
 		reply.More = reply.More && len(reply.Items) > 0
 		for _, line := range reply.Items {
-			out.Next, ask.After = ask.After, line.Name // where the next page starts if this group does not fit
+			out.Next, ask.After = nameCursor(ask.After), line.Name // where the next page starts if this group does not fit
 			if !in.matches(line.Name) {
 				continue
 			}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net/url"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -115,3 +116,52 @@ func TestAPageExaminesABoundedNumberOfGroupsOrTopics(t *testing.T) {
 		require.Equal(t, []string{"a", "b", "c"}, a.pages("GET /v1/queues?limit=9", "queues.*.topic"))
 	})
 }
+
+func TestEveryListPagesThroughEachItemOnce(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		for _, topic := range []string{"t", "t-2", "u"} {
+			a.topic(topic, 2)
+			a.ok("PUT /v1/topics/"+topic+"/schema", `{"schema":true}`)
+			for _, name := range []string{"q", "a/b", "é+ %41", "\ufffd", "\xfe", "\xff", "\xff\xff"} {
+				a.ok("POST /v1/topics/" + topic + "/queues/" + url.PathEscape(name) + "/receive")
+				a.ok("POST /v1/groups/"+url.PathEscape(name+"g")+"/seek", `{"topic":"t","to":0}`)
+			}
+			for _, n := range numbers(3) {
+				a.ok("PUT /v1/topics/"+topic+"/cron/"+n, `{"every":"24h","value":1}`)
+				a.ok("POST /v1/topics/"+topic+"/messages?delay=1h", n)
+			}
+			a.fill(topic, 8)
+		}
+		for range 4 {
+			a.ok("POST"+q+"/dead", a.ok("POST"+q+"/receive").receipts())
+		}
+		testenv.Sleep(time.Second)
+		a.ok("GET /v1/topics/t/queues").has("queues.*.name_base64", "/g== /w== //8=")
+		a.ok("GET /v1/groups").has("groups.*.name_base64", "/mc= /2c= //9n")
+		a.do("GET /v1/queues?after=%7F!").problem(400, "BAD_REQUEST", "after")
+
+		lists := 0
+		for path, methods := range a.document().Paths {
+			if !methods["get"].takes("after") || !methods["get"].takes("limit") {
+				continue
+			}
+			lists++
+			line := "GET " + fillPath(path) + "?"
+			if path == "/v1/search" {
+				line += "key=1&"
+			}
+			all := a.ok(line+"limit=1000").has("next", "")
+			i := slices.IndexFunc(listFields, func(field string) bool { return all.get(field+".2") != "" })
+			require.GreaterOrEqual(t, i, 0, "%s needs three items: %s", line, all.body)
+			items := listFields[i] + ".*"
+			for _, limit := range []string{"1", "2"} {
+				a.ok(line+"limit="+limit).has(listFields[i]+"."+limit, "")
+				require.Equal(t, strings.Fields(all.get(items)), a.pages(line+"limit="+limit, items), line)
+			}
+			a.do(line+"limit=1001").problem(400, "BAD_REQUEST", "limit")
+		}
+		require.GreaterOrEqual(t, lists, 11)
+	})
+}
+
+var listFields = []string{"topics", "queues", "groups", "schemas", "schedules", "messages", "delayed", "dead_letters", "matches"}

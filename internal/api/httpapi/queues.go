@@ -3,12 +3,11 @@ package httpapi
 import (
 	"cmp"
 	"errors"
-	"sort"
-	"strings"
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/api/deadletter"
 	"github.com/millrace-mq/millrace/internal/api/jobs"
+	"github.com/millrace-mq/millrace/internal/broker/inproc"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -37,6 +36,7 @@ type queue struct {
 	Counts     queueCounts       `json:"counts"`
 	Settings   map[string]string `json:"settings"`
 	Partitions []queuePartition  `json:"partitions,omitzero" doc:"Absent in lists."`
+	binaryName
 }
 
 type queuePartition struct {
@@ -48,7 +48,7 @@ type queuePartition struct {
 }
 
 func queueOf(topic string, info *protocol.SubscriptionInfo) queue {
-	q := queue{Topic: topic, Name: info.Spec.Name, Kind: info.Spec.Kind.String(), Created: instant(info.Created), Consumers: info.Consumers,
+	q := queue{Topic: topic, Name: info.Spec.Name, binaryName: binaryNameOf(info.Spec.Name), Kind: info.Spec.Kind.String(), Created: instant(info.Created), Consumers: info.Consumers,
 		Paused: info.Spec.Settings.Paused(), DeadLetter: info.Spec.DeadLetter, Counts: countsOf(info.Counts), Settings: settingTexts(protocol.TopicSettings(info.Spec.Settings))}
 	for _, p := range info.Partitions {
 		q.Partitions = append(q.Partitions, queuePartition{p.Partition, p.Consumers, p.Floor, p.End, countsOf(p.Counts)})
@@ -88,51 +88,27 @@ type listQueuesInput struct {
 
 func listQueues(a admin, in *listQueuesInput) (queueList, error) {
 	out := queueList{Queues: []queue{}}
-	complete, err := a.addQueues(&out, in.Topic, in.After, in.Limit)
+	after, err := in.afterName()
+	if err != nil {
+		return out, err
+	}
+	complete, err := a.addQueues(&out, in.Topic, after, in.Limit)
 	if !complete {
-		out.Next = out.Queues[len(out.Queues)-1].Name
+		out.Next = nameCursor(out.Queues[len(out.Queues)-1].Name)
 	}
 	return out, err
 }
 
-// maxExamined bounds the topics or groups that one page asks about.
-const maxExamined = 1000
-
-// listAllQueues pages by "topic/queue", or by "topic" after the last queue of a topic.
-func listAllQueues(a admin, in *page) (queueList, error) {
-	out := queueList{Queues: []queue{}}
-	host, err := a.currentHost()
-	if err != nil {
-		return out, err
-	}
-	topics, err := a.visibleTopics(host)
-	if err != nil {
-		return out, err
-	}
-	lastTopic, lastQueue, within := strings.Cut(in.After, "/")
-	asked := 0
-	for _, topic := range topics[sort.SearchStrings(topics, lastTopic):] {
-		if topic == lastTopic && !within || !host.HasSubscriptions(topic) {
-			continue
+func listAllQueues(a admin, in *page) (out queueList, err error) {
+	out.Queues = []queue{}
+	out.Next, err = a.pageOfTopics(in, inproc.Host.HasSubscriptions, func(topic, after string) (string, error) {
+		if complete, err := a.addQueues(&out, topic, after, in.Limit); complete {
+			return "", err
 		}
-		if asked++; asked > a.maxNames {
-			out.Next = lastTopic
-			break
-		}
-		if topic != lastTopic {
-			lastTopic, lastQueue = topic, ""
-		}
-		complete, err := a.addQueues(&out, topic, lastQueue, in.Limit)
-		if err != nil && !errors.Is(err, protocol.UnknownTopic) { // deleted meanwhile
-			return out, err
-		}
-		if !complete {
-			last := &out.Queues[len(out.Queues)-1]
-			out.Next = last.Topic + "/" + last.Name
-			break
-		}
-	}
-	return out, nil
+		last := &out.Queues[len(out.Queues)-1]
+		return last.Topic + "/" + last.Name, nil
+	})
+	return out, err
 }
 
 type queueSettings struct {
