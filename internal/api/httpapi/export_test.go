@@ -1,5 +1,7 @@
 package httpapi
 
+import "time"
+
 // Patterns lists the routes as "METHOD /path".
 func Patterns() (list []string) {
 	for _, rt := range routes() {
@@ -13,3 +15,12 @@ func (s *Server) ExamineAtMost(n int) { s.maxLetters, s.maxNames = n, n }
 
 // Outgoing is the memory that responses hold.
 func (s *Server) Outgoing() int64 { return s.budget.Outgoing() }
+
+// AgeCredentials makes the credentials older, while no request is running.
+func (s *Server) AgeCredentials(by time.Duration) {
+	s.credentials.mu.Lock()
+	defer s.credentials.mu.Unlock()
+	for _, c := range s.credentials.byHash {
+		c.expires = c.expires.Add(-by)
+	}
+}

@@ -249,7 +249,7 @@ func TestEveryEndOfACredentialEndsItsWaitingRequests(t *testing.T) {
 				a := s.with("Cookie", cookie.Name+"="+cookie.Value)
 				switch end {
 				case "age":
-					testenv.Sleep(12*time.Hour - 2500*time.Millisecond)
+					s.server.AgeCredentials(12*time.Hour - 2500*time.Millisecond)
 				case "65th login":
 					testenv.Sleep(time.Second)
 					for range 63 {

@@ -131,7 +131,7 @@ func TestBadInputIsNamedAndStoresNothing(t *testing.T) {
 			{"GET /v1/topics/t/trace?offset=0", "", "BAD_REQUEST", `"partition": required`},
 			{"POST /v1/topics/t/queues/q/ack", `{"receipts":"x"}`, "BAD_REQUEST", "not an array of strings"},
 			{"POST /v1/topics/t/queues/q/ack", `{"receipts":[]}`, "BAD_REQUEST", "must have 1 to 1000"},
-			{"POST /v1/topics/t/queues/q/receive?max=1", `{"max":2}`, "BAD_REQUEST", "both"},
+			{"POST /v1/topics/t/queues/q/receive?max=3", `{"max":2}`, "BAD_REQUEST", "both"},
 			{"POST /v1/topics/t/queues/q/receive?create=false", "", "UNKNOWN_SUBSCRIPTION", `"q"`},
 			{"PATCH /v1/topics/t/queues/q", `{"settings":{"max_attempts":1}}`, "UNKNOWN_SUBSCRIPTION", `"q"`},
 			{"PATCH /v1/topics/t", `{"settings":{"retenton":"1d"}}`, "BAD_REQUEST", "did you mean retention?"},
