@@ -136,7 +136,7 @@ func TestBenchPendingRestartsItsBroker(t *testing.T) {
 // A broker that dies in the middle leaves a report of what was acknowledged, and what
 // was acknowledged can be checked for afterwards.
 func TestBenchOfADyingBrokerReportsWhatWasAcked(t *testing.T) {
-	t.Setenv(programVariable, "1")
+	t.Parallel()
 	broker := startTestBroker(t)
 	file := filepath.Join(t.TempDir(), "cut.json")
 	killed := make(chan error, 1)
@@ -167,7 +167,7 @@ func startTestBroker(t *testing.T) *bench.BrokerProcess {
 	t.Helper()
 	system.Test(t)
 	b, err := bench.StartBroker(t.Context(), t.TempDir(), func(dataDir, portFile string) []string {
-		return []string{os.Args[0], "server", "--data-dir", dataDir, "--listen", "127.0.0.1:0", "--port-file", portFile}
+		return []string{system.Binary(t), "server", "--data-dir", dataDir, "--listen", "127.0.0.1:0", "--port-file", portFile}
 	})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, b.Stop()) })
@@ -191,7 +191,7 @@ func (w *watchedBuffer) Write(b []byte) (int, error) {
 }
 
 func TestBenchEndsWithItsSignal(t *testing.T) {
-	t.Setenv(programVariable, "1")
+	t.Parallel()
 	broker := startTestBroker(t)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
@@ -211,7 +211,7 @@ func TestBenchEndsWithItsSignal(t *testing.T) {
 
 // A topic that cannot be deleted is named, with the command that does it.
 func TestBenchOfADyingBrokerNamesTheTopicItLeaves(t *testing.T) {
-	t.Setenv(programVariable, "1")
+	t.Parallel()
 	broker := startTestBroker(t)
 	killed := make(chan error, 1)
 	stderr := &watchedBuffer{onWrite: func(all string) bool { return strings.Contains(all, `"label":"produce"`) }, then: func() { killed <- broker.Kill() }}
@@ -264,7 +264,7 @@ func TestBenchRefusesWhatItCannotRun(t *testing.T) {
 }
 
 func TestBenchConsumeOfAnUnknownTopicIsAnErrorAlone(t *testing.T) {
-	t.Setenv(programVariable, "1")
+	t.Parallel()
 	got := runLine(commands, nil, "bench", "consume", "--topic", "nope", "--addr", startTestBroker(t).Addr())
 	require.Equal(t, cli.ExitNotFound, got.code)
 	require.Empty(t, got.stdout)
