@@ -5,9 +5,21 @@ import (
 	"errors"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/protocol"
 )
+
+var _ seam.Leveler = topicHooks{}
+
+// Level returns the lowest metadata level among the nodes.
+func (t topicHooks) Level() meta.Level {
+	if cluster, ok := t.broker.options.Cluster.(seam.Leveler); ok {
+		return cluster.Level()
+	}
+	return meta.CurrentLevel
+}
 
 // DeadLetterMark returns where the dead letters of partition from end in target; 0 if that topic does not exist.
 func (t topicHooks) DeadLetterMark(target string, from uint32) uint64 {

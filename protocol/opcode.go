@@ -48,6 +48,7 @@ const (
 	OpQueueSubscribe     Opcode = 0x50
 	OpSettle             Opcode = 0x51
 	OpPeek               Opcode = 0x52
+	OpOtherReaders       Opcode = 0x53
 	OpSubscriptionCreate Opcode = 0x54
 	OpSubscriptionDelete Opcode = 0x55
 	OpSubscriptionList   Opcode = 0x56

@@ -48,6 +48,8 @@ func operateVectors() []vector {
 		{"message-retry-reply", "the second was leased", response{Opcode: OpMessageRetry, Correlation: 7, Items: 2, Message: &jobwire.Report{Items: []jobwire.Item{{State: StateRetrying, Done: true}, {State: StateLeased}}}}},
 		{"message-dead", "two messages", request{Opcode: OpMessageDead, Correlation: 7, Key: "orders", Message: &jobwire.Selection{Partition: 1, Name: "q", Offsets: []uint64{4, 9}}}},
 		{"message-dead-reply", "the second was leased", response{Opcode: OpMessageDead, Correlation: 7, Items: 2, Message: &jobwire.Report{Items: []jobwire.Item{{State: StateRetrying, Done: true}, {State: StateLeased}}}}},
+		{"other-readers", "besides one subscription", request{Opcode: OpOtherReaders, Correlation: 7, Key: "orders", Message: &jobwire.OtherReaders{Partition: 1, Name: "q"}}},
+		{"other-readers-reply", "the group's name is hidden", answer(OpOtherReaders, 7, &jobwire.Readers{Subscription: "billing", Group: "?"})},
 		{"message-purge", "two messages", request{Opcode: OpMessagePurge, Correlation: 7, Key: "orders", Message: &jobwire.Selection{Partition: 1, Name: "q", Offsets: []uint64{4, 9}}}},
 		{"message-purge-reply", "the second was leased", response{Opcode: OpMessagePurge, Correlation: 7, Items: 2, Message: &jobwire.Report{Items: []jobwire.Item{{State: StateRetrying, Done: true}, {State: StateLeased}}}}},
 		{"message-inspect", "one message", request{Opcode: OpMessageInspect, Correlation: 7, Key: "orders", Message: &jobwire.Selection{Name: "q", Offsets: []uint64{4}}}},
@@ -104,6 +106,7 @@ func operateSamples() map[string]message {
 		"ClusterBackup": &clusterinfo.BackupRequest{Users: true, Topics: []string{"a"}}, "ClusterBackupReply": &clusterinfo.Backup{ID: 1, Cluster: 2, Cut: 3, Nodes: []uint64{4}},
 		"BackupRead": &clusterinfo.BackupRead{Backup: 1, Action: 2, Node: 3, File: 4, Position: 5}, "BackupReadReply": &clusterinfo.BackupData{Data: "x"},
 		"ClusterVerify": &clusterinfo.VerifyRequest{Partition: 1, From: 2, To: 3, Wait: true}, "ClusterVerifyReply": &clusterinfo.StatusReply{JSON: "{}"},
+		"OtherReaders": &jobwire.OtherReaders{Partition: 1, Name: "q"}, "OtherReadersReply": &jobwire.Readers{Subscription: "s", Group: "g"},
 		"MessageSelection": &jobwire.Selection{Partition: 1, Name: "q", Offsets: []uint64{2}}, "MessageReport": &jobwire.Report{Items: []jobwire.Item{{State: StateReady, Done: true, Error: "e"}}},
 		"DelayedPeek": &jobwire.DelayedPeek{Partition: 1, Due: 2, Index: 3, Limit: 4}, "DelayedPage": &jobwire.DelayedPage{More: true, Items: []jobwire.Delayed{{Index: 1, HasKey: true, Key: "k", HasValue: true, Value: "v"}}},
 		"Preflight": &preflight.Request{Opcode: OpPeek, Flags: 1, Args: "a"}, "PreflightReply": &preflight.Reply{Level: 3},
@@ -125,6 +128,7 @@ func operateDecoders() map[string]message {
 		"ClusterVerify": new(clusterinfo.VerifyRequest), "ClusterVerifyReply": new(clusterinfo.StatusReply),
 		"RoutesReply":   new(clusterinfo.Routes),
 		"ClusterChange": new(clusterinfo.Change), "ClusterChangeReply": new(clusterinfo.ChangeReply),
+		"OtherReaders": new(jobwire.OtherReaders), "OtherReadersReply": new(jobwire.Readers),
 		"MessageSelection": new(jobwire.Selection), "MessageReport": new(jobwire.Report), "DelayedPeek": new(jobwire.DelayedPeek), "DelayedPage": new(jobwire.DelayedPage),
 		"Preflight": new(preflight.Request), "PreflightReply": new(preflight.Reply),
 		"LabelChange": new(labels.Change), "LabelsReply": new(labels.Reply),
@@ -167,6 +171,8 @@ func FuzzBackupRead(f *testing.F)         { fuzzMessage(f, "BackupRead") }
 func FuzzBackupReadReply(f *testing.F)    { fuzzMessage(f, "BackupReadReply") }
 func FuzzMessageSelection(f *testing.F)   { fuzzMessage(f, "MessageSelection") }
 func FuzzMessageReport(f *testing.F)      { fuzzMessage(f, "MessageReport") }
+func FuzzOtherReaders(f *testing.F)       { fuzzMessage(f, "OtherReaders") }
+func FuzzOtherReadersReply(f *testing.F)  { fuzzMessage(f, "OtherReadersReply") }
 func FuzzDelayedPeek(f *testing.F)        { fuzzMessage(f, "DelayedPeek") }
 func FuzzDelayedPage(f *testing.F)        { fuzzMessage(f, "DelayedPage") }
 func FuzzLabelChange(f *testing.F)        { fuzzMessage(f, "LabelChange") }

@@ -22,7 +22,17 @@ const (
 	// compares the generation and the epoch of the reply, and the low 32 bits of the topic's id, which are the
 	// response's item count.
 	QueueLateAcks uint16 = 1 << 5
+
+	// QueueWillExtend announces that the consumer sets the length of each lease with an extension. Its leases start with
+	// at least 5 seconds, so that a short visibility cannot use up an attempt before that.
+	QueueWillExtend uint16 = 1 << 6
 )
+
+// AnyLease is the lease of a SettleItem with which a consumer with QueueLateAcks acks, nacks or extends one message,
+// whoever holds it now. In an ordered subscription, other consumers keep their messages. Extending a ready message
+// leases it without counting an attempt. The answer is LEASE_LOST if nothing changed. Until every node runs 0.4.0, it
+// counts as a lease that has ended.
+const AnyLease uint64 = 1<<64 - 1
 
 // QueueSubscribe makes the connection a consumer of a subscription in the handle's partition. The broker sends
 // DELIVER runs with lease tables while there is credit, counted in messages. A missing subscription is created
@@ -74,7 +84,7 @@ func (m *QueueSubscribe) Check() error {
 			return &Error{Code: BadRequest, Detail: fmt.Sprintf("consumer name %q has a control character at %d", m.Holder, i), Setting: "holder"}
 		}
 	}
-	if unknown := m.Flags &^ (QueueNoCreate | QueueAscending | QueueDetached | QueueLateAcks); unknown != 0 {
+	if unknown := m.Flags &^ (QueueNoCreate | QueueAscending | QueueDetached | QueueLateAcks | QueueWillExtend); unknown != 0 {
 		return &Error{Code: Unsupported, Detail: fmt.Sprintf("undefined flags 0x%04x of QUEUE_SUBSCRIBE's arguments", unknown)}
 	}
 	if m.Flags&QueueAscending != 0 && (m.Flags&QueueNoCreate == 0 || m.Spec.From.Kind != PositionOffset) {

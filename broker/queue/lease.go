@@ -193,6 +193,39 @@ func (q *Queue) grantPiece(g *leaseCall, p *piece) {
 	g.rec.Grants = append(g.rec.Grants, protocol.Grant{Lease: id, Base: p.base, Records: uint32(n), Attempt: attempts})
 }
 
+// Relet leases one ready message again without counting an attempt, for a consumer that is still working on it after its lease
+// has expired. It overwrites rec, and reports whether that has the grant. The limits and key order of Lease apply.
+func (q *Queue) Relet(r LeaseRequest, offset uint64, now int64, rec *protocol.LeaseRecord) bool {
+	*rec = protocol.LeaseRecord{Generation: q.generation, Consumer: r.Consumer, Holder: r.Holder,
+		Deadline: uint64(addSaturating(now, q.c.Visibility)), Grants: rec.Grants[:0]}
+	states := stateReturned
+	if q.ordered == nil {
+		states |= stateFresh // a failover has lost its lease
+	}
+	found := q.piecesIn(offset, offset+1, states)
+	if len(found) == 0 || q.limitsReached(r.Consumer) != 0 {
+		return false
+	}
+	p := found[0]
+	g := leaseCall{LeaseRequest: r, now: now, left: 1, consumer: q.ensureConsumer(r.Consumer), rec: rec}
+	defer q.dropIfIdle(g.consumer)
+	if q.ordered != nil && r.Key != nil && !q.acquireKey(&g, &p) {
+		return false
+	}
+	p.attempts = max(p.attempts, 1) - 1 // grantPiece adds one
+	q.grantPiece(&g, &p)
+	return true
+}
+
+// LeaseOf returns the lease that holds a message and its consumer, or zeros.
+func (q *Queue) LeaseOf(offset uint64) (lease, consumer uint64) {
+	found := q.piecesIn(offset, offset+1, stateLease)
+	if len(found) == 0 {
+		return 0, 0
+	}
+	return found[0].hold.id, found[0].hold.consumer.id
+}
+
 // newLease creates a lease of n messages from base. The caller updates the message counts.
 func (q *Queue) newLease(id, base, n uint64, k *consumer) *hold {
 	h := takeSpare(&q.spares().holds)

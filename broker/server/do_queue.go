@@ -68,6 +68,9 @@ func (c *conn) subscribeQueue(r *request, m *protocol.QueueSubscribe, pooled *pr
 			return nil, err
 		}
 	}
+	if m.Flags&protocol.QueueWillExtend != 0 {
+		partition.ExpectExtensions(consumer, &reply)
+	}
 	s.queue.consumer = consumer
 	c.endUnsubscribed(func(old *subscription) bool { return old.id == s.id })
 	r.afterResponse = func() { s.start(0); c.kick() }

@@ -72,6 +72,7 @@ func askedOf() map[protocol.Opcode]asked {
 		protocol.OpPreflight:            {own: true, args: &preflight.Request{}},
 		protocol.OpSchedulePeek:         {key: "t", args: &jobwire.DelayedPeek{}},
 		protocol.OpSubscriptionLabel:    {key: "t", args: &labels.Change{Name: "g"}, also: group(protocol.RightCreate)},
+		protocol.OpOtherReaders:         {key: "t", args: &jobwire.OtherReaders{Name: "g"}},
 		protocol.OpSubscriptionLabels:   {key: "t", args: &protocol.SubscriptionName{Name: "g"}},
 		protocol.OpSubscriptionActivity: {key: "t", args: &protocol.SubscriptionName{Name: "g"}, also: group(protocol.RightDescribe)},
 		protocol.OpSubscriptionHistory:  {key: "t", args: &protocol.SubscriptionName{Name: "g"}, also: group(protocol.RightDescribe)},
@@ -155,17 +156,17 @@ func TestRightsAreRequiredForEveryOpcode(t *testing.T) {
 				if a.handle {
 					handle = p.open("t", 0).Handle
 				}
+				checked, _ := p.call(protocol.OpPreflight, 0, 0, a.key, preflight.Of(o.Opcode, 0, a.args)) // first: GROUP_JOIN has several responses
 				h, _ := p.call(o.Opcode, 0, handle, a.key, a.args)
 				if !a.handle {
-					checked, _ := p.call(protocol.OpPreflight, 0, 0, a.key, preflight.Of(o.Opcode, 0, a.args))
 					require.Equal(t, h.Status() == protocol.Denied, checked.Status() == protocol.Denied, "PREFLIGHT of %s as %s", o.Name, user)
 				}
 				return h.Status()
 			}
 			right := o.Right
-			if o.Opcode == protocol.OpSubscriptionLabels { // any of these, as for OPEN
-				require.Equal(t, protocol.Denied, call("stranger", everythingBut(access.ResourceTopic, protocol.RightRead, protocol.RightWrite, protocol.RightDescribe)))
-				require.NotEqual(t, protocol.Denied, call("sender", []access.Rule{on(access.ResourceTopic, "t", protocol.RightWrite)}))
+			if o.Opcode == protocol.OpSubscriptionLabels || o.Opcode == protocol.OpOtherReaders { // any of these, as for OPEN
+				require.Equal(t, protocol.Denied, call(fmt.Sprint("stranger-", o.Opcode), everythingBut(access.ResourceTopic, protocol.RightRead, protocol.RightWrite, protocol.RightDescribe)))
+				require.NotEqual(t, protocol.Denied, call(fmt.Sprint("sender-", o.Opcode), []access.Rule{on(access.ResourceTopic, "t", protocol.RightWrite)}))
 				continue
 			}
 			if a.own {

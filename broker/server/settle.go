@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -152,6 +153,9 @@ func (s *subscription) applySettles() {
 	}
 	if failed == nil {
 		s.conn.server.options.Meters.Answered(protocol.OpSettle, len(b.requests))
+		if partition.HoldsLetters(s.queue.consumer) {
+			s.conn.session().AuditLetters(s.part, b.items, b.reply.Refused, s.conn.peer())
+		}
 	}
 	wait := d.queueSettleReplies(b, target, failed)
 	s.conn.server.spares.keepSettles(b)

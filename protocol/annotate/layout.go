@@ -309,6 +309,12 @@ var Messages = append([]MessageSpec{
 			{"at", "u64", "time", "leased: deadline; retrying: next attempt", nil},
 			{"lease", "u64", "", "leased: the lease id", nil},
 			{"holder", "str", "", "leased: the consumer", nil}}}}},
+	{"OtherReaders", "asks who else reads a partition of the topic in the key; any right on the topic allows it", []MessageField{
+		{"partition", "u32", "", "", nil},
+		{"name", "str", "", "the caller's subscription, which is left out, as is dead-letters", nil}}},
+	{"OtherReadersReply", "one reader of each kind; empty = none, ? = the caller may not describe it", []MessageField{
+		{"subscription", "str", "", "", nil},
+		{"group", "str", "", "a consumer group that has owned the partition or has a position in it", nil}}},
 	{"MessageSelection", "names messages of a subscription of the topic in the key. MESSAGE_RETRY changes retrying ones; MESSAGE_DEAD and MESSAGE_PURGE change ready and retrying ones", []MessageField{
 		{"partition", "u32", "", "", nil},
 		{"name", "str", "", "", nil},

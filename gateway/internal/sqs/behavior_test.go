@@ -58,7 +58,8 @@ func TestBehaviorOverSQS(t *testing.T) {
 			behavior.IDs:        "only FIFO queues take them, and they report neither duplicates nor conflicts",
 			behavior.Cancelling: "SQS has no such action",
 			behavior.Rejecting:  "SQS has no such action",
-			behavior.Redriving:  "move tasks are not supported",
+			behavior.Redriving:  "a move task needs a dead-letter topic that is a queue; see move_test.go",
+			behavior.Fencing:    "an old receipt deletes its message",
 			behavior.Releasing:  "every receive counts",
 			behavior.FreeStop:   "every receive counts",
 			behavior.Reasons:    "a change of visibility has no such parameter",
@@ -193,7 +194,7 @@ func jobOf(m types.Message) behavior.Job {
 // runJob abandons the job if drain ends first.
 func runJob(drain context.Context, c *sdk.Client, w behavior.Worker, m types.Message, step behavior.Step, visibility time.Duration) (err error) {
 	outcome := func(_ any, err error) error {
-		if _, lost := errors.AsType[*types.MessageNotInflight](err); lost || drain.Err() != nil {
+		if drain.Err() != nil {
 			return nil
 		}
 		return err

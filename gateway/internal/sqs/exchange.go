@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/gateway/internal/upstream"
 	"github.com/millrace-mq/millrace/internal/api/httplimit"
 	"github.com/millrace-mq/millrace/internal/api/native"
@@ -95,6 +96,21 @@ func (x *exchange) context() context.Context {
 		x.ctx, x.cancel = context.WithTimeout(x.r.Context(), requestTimeout)
 	}
 	return x.ctx
+}
+
+// dialClient returns a Go client of the request's user, for the work that the command line does with one.
+func (x *exchange) dialClient() (*client.Client, error) {
+	token := ""
+	if x.key != nil {
+		token = x.key.token
+	}
+	return x.options.Broker.Client(x.context(), token)
+}
+
+func (s *Server) closeClient(cl *client.Client) {
+	if err := cl.Close(); err != nil {
+		s.options.Log.Debug("cannot close a connection to the broker", "error", err)
+	}
 }
 
 func (s *Server) serve(w http.ResponseWriter, r *http.Request) {

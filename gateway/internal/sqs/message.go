@@ -20,6 +20,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/millrace-mq/millrace/internal/message/deadheader"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -33,7 +34,7 @@ const (
 
 // The headers that the gateway adds. No attribute can have their names, because SQS reserves the prefix.
 const (
-	idHeader    = "aws.message-id"      // a UUID of version 7, which also holds the time of sending
+	idHeader    = jobwire.SQSIDHeader   // a UUID of version 7, which also holds the time of sending
 	typesHeader = "aws.attribute-types" // JSON: the types other than String
 	traceHeader = "aws.trace-header"
 )

@@ -8,12 +8,13 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/api/lease"
 	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
 const (
-	subscription = "sqs" // of the topic that has the queue's name
+	subscription = jobwire.SQSSubscription
 	accountID    = "000000000000"
 
 	queueAge = time.Second // how long sends and receives rely on a queue's attributes

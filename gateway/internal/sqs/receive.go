@@ -2,6 +2,7 @@ package sqs
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"maps"
 	"slices"
@@ -134,7 +135,7 @@ func receiveMessage(x *exchange, in *receiveInput) (out receiveResult, err error
 	if err := cmp.Or(limitErr, waitErr, visibilityErr); err != nil {
 		return out, err
 	}
-	request := lease.Request{Queue: queueNamed(q.name), Max: limit, LateAcks: true, Holder: "sqs " + x.share.Client.Addr.String(), Stop: x.stopping.Done()}
+	request := lease.Request{Queue: queueNamed(q.name), Max: limit, LateAcks: true, Holder: x.holder(), Stop: x.stopping.Done()}
 	if in.VisibilityTimeout != nil {
 		request.Visibility = visibilityOf(visibility)
 	}
@@ -144,7 +145,8 @@ func receiveMessage(x *exchange, in *receiveInput) (out receiveResult, err error
 		if granted { // the granted memory must not stay reserved during a wait
 			request.Wait = 0
 		}
-		out.Messages, _, err = lease.Receive(x.r.Context(), &x.receiver, x.session, request, &receiveResponse{exchange: x, in: in, queue: q, system: system})
+		var hidden time.Duration
+		out.Messages, hidden, err = lease.Receive(x.r.Context(), &x.receiver, x.session, request, &receiveResponse{exchange: x, in: in, queue: q, system: system})
 		need, dropped := errors.AsType[httplimit.NoRoom](err)
 		switch {
 		case dropped:
@@ -153,21 +155,31 @@ func receiveMessage(x *exchange, in *receiveInput) (out receiveResult, err error
 			}
 		case granted && len(out.Messages) == 0 && (err == nil || native.Transient(err)):
 			x.share.Refund()
+		case len(out.Messages) > 0 && hidden == visibilityOf(0):
+			// The next receive must find them. If this fails, their leases end in a moment anyway.
+			ctx, cancel := context.WithTimeout(x.r.Context(), hidden)
+			lease.Settle(ctx, x.session, request.Queue, receiptsOf(out.Messages), settlement{}.item())
+			cancel()
+			return out, err
 		default:
-			x.unsent = func() { x.release(request.Queue, out.Messages) }
+			x.unsent = func() { x.receiver.Release(x.r.Context(), x.session, request.Queue, receiptsOf(out.Messages)) }
 			return out, err
 		}
 		granted = dropped
 	}
 }
 
-// release gives back the messages of a response that could not be sent.
-func (x *exchange) release(q lease.Queue, messages []message) {
+// holder names the worker in traces and dead letters.
+func (x *exchange) holder() string { return holderPrefix + x.share.Client.Addr.String() }
+
+const holderPrefix = "sqs "
+
+func receiptsOf(messages []message) []lease.Receipt {
 	receipts := make([]lease.Receipt, len(messages))
 	for i := range messages {
 		receipts[i] = messages[i].receipt
 	}
-	x.receiver.Release(x.r.Context(), x.session, q, receipts)
+	return receipts
 }
 
 // visibilityOf serves 0 as the shortest lease.

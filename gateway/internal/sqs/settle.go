@@ -115,6 +115,10 @@ func (x *exchange) settle(q lease.Queue, entries []settleEntry, parse func(*sett
 		case entries[i].ReceiptHandle == "":
 			errs[i] = missing("ReceiptHandle")
 		case !ok:
+			if _, err := x.cachedQueue(queueInput{q.Topic}); isMissing(err) {
+				errs[i] = err
+				continue
+			}
 			errs[i] = invalidReceipt.errorf("The input receipt handle %.100q is not a valid receipt handle of this queue.", entries[i].ReceiptHandle)
 		default:
 			g := bySettlement[how]
@@ -127,31 +131,23 @@ func (x *exchange) settle(q lease.Queue, entries []settleEntry, parse func(*sett
 	}
 	ctx := x.context()
 	native.InParallel(len(groups), 1, func(n int) {
-		g, results := groups[n], []error(nil)
-		switch {
-		case g.delete:
-			results = lease.AckLate(ctx, x.session, q, g.receipts)
-		case g.seconds == 0:
-			results = lease.Settle(ctx, x.session, q, g.receipts, protocol.SettleItem{Verb: protocol.SettleNack, Millis: protocol.BackoffMillis, Reason: "visibility timeout set to 0"})
-		default:
-			results = lease.Settle(ctx, x.session, q, g.receipts, protocol.SettleItem{Verb: protocol.SettleExtend, Millis: uint32(g.seconds) * 1000})
-		}
-		for i, err := range results {
-			errs[g.indexes[i]] = g.outcome(q, err)
+		g := groups[n]
+		for i, err := range lease.SettleLate(ctx, x.session, q, g.receipts, g.item(), x.holder()) {
+			if errors.Is(err, protocol.LeaseLost) || errors.Is(err, protocol.UnknownPartition) {
+				err = x.answerStale(q, g.receipts[i], g.settlement, err)
+			}
+			errs[g.indexes[i]] = err
 		}
 	})
 	return errs
 }
 
-// outcome translates the refusal of a stale receipt. One with an unknown partition is from an earlier queue of the name.
-func (s settlement) outcome(q lease.Queue, err error) error {
+func (s settlement) item() protocol.SettleItem {
 	switch {
-	case !errors.Is(err, protocol.LeaseLost) && !errors.Is(err, protocol.UnknownPartition):
-		return err
-	case !s.delete:
-		return messageNotInflight.errorf("Message does not exist or is not available for visibility timeout change.")
-	case isFIFO(q.Topic):
-		return invalidParameter.errorf("Value for parameter ReceiptHandle is invalid. Reason: The receipt handle has expired.")
+	case s.delete:
+		return protocol.SettleItem{Verb: protocol.SettleAck}
+	case s.seconds == 0:
+		return protocol.SettleItem{Verb: protocol.SettleNack, Millis: protocol.BackoffMillis, Reason: "visibility timeout set to 0"}
 	}
-	return nil
+	return protocol.SettleItem{Verb: protocol.SettleExtend, Millis: uint32(s.seconds) * 1000}
 }

@@ -48,7 +48,6 @@ func TestVisibilityIsPerMessageAndALateDeleteCounts(t *testing.T) {
 		require.Empty(t, e.hide(q, list[0], 600))
 		testenv.Sleep(time.Minute)
 		require.Equal(t, "1 1 0", e.counts(q))
-		require.Equal(t, "AWS.SimpleQueueService.MessageNotInflight", e.hide(q, list[1], 5))
 		deleted := must(e.DeleteMessageBatch(t.Context(), &sdk.DeleteMessageBatchInput{QueueUrl: q, Entries: []types.DeleteMessageBatchRequestEntry{
 			{Id: new("a"), ReceiptHandle: list[0].ReceiptHandle}, {Id: new("b"), ReceiptHandle: list[1].ReceiptHandle}, {Id: new("c"), ReceiptHandle: new("x")}}}))
 		require.Equal(t, "ReceiptHandleIsInvalid", *deleted.Failed[0].Code)

@@ -63,20 +63,19 @@ func receive(t *testing.T, s *native.Session, wait time.Duration) []lease.Receip
 	return list
 }
 
-func TestLateAckFinishesOnlyAnUnleasedMessageOfTheSameTopic(t *testing.T) {
+func TestLateAckFinishesOnlyAMessageOfTheSameTopic(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b, ctx := testenv.Start(t), t.Context()
+		ack := protocol.SettleItem{Verb: protocol.SettleAck}
 		var first []lease.Receipt
 		withSession(t, b, func(s *native.Session) {
 			publish(t, b, client.Message{})
 			first = receive(t, s, 0)
 			second := receive(t, s, 5*time.Second)
 			require.Len(t, second, 1, "the lease has the receive's visibility")
-			require.ErrorIs(t, lease.AckLate(ctx, s, jobs, first)[0], protocol.LeaseLost, "it is leased again")
-			time.Sleep(10 * time.Second)
-			require.ErrorIs(t, lease.Settle(ctx, s, jobs, first, protocol.SettleItem{Verb: protocol.SettleAck})[0], protocol.LeaseLost)
-			require.NoError(t, lease.AckLate(ctx, s, jobs, first)[0])
-			require.NoError(t, lease.AckLate(ctx, s, jobs, first)[0], "it can be repeated")
+			require.ErrorIs(t, lease.Settle(ctx, s, jobs, first, ack)[0], protocol.LeaseLost)
+			require.NoError(t, lease.SettleLate(ctx, s, jobs, first, ack, "")[0])
+			require.ErrorIs(t, lease.SettleLate(ctx, s, jobs, second, ack, "")[0], protocol.LeaseLost)
 		})
 		b.Restart(false)
 		withSession(t, b, func(s *native.Session) {
@@ -85,7 +84,7 @@ func TestLateAckFinishesOnlyAnUnleasedMessageOfTheSameTopic(t *testing.T) {
 			require.NoError(t, err)
 			require.Empty(t, receive(t, s, 0))
 			publish(t, b, client.Message{})
-			require.ErrorIs(t, lease.AckLate(ctx, s, jobs, first)[0], protocol.LeaseLost)
+			require.ErrorIs(t, lease.SettleLate(ctx, s, jobs, first, ack, "")[0], lease.ErrOtherLog)
 			require.Len(t, receive(t, s, 0), 1)
 		})
 	})

@@ -18,8 +18,8 @@ import (
 // It is a detached pool consumer: partitions report what is ready, and it asks one at a time for what is missing. So it
 // leases no more than was asked for, also after a wait.
 //
-// Leases start with the queue's visibility. An extend then sets the requested one, which also commits them. So a lease
-// that reaches no response hides its message only for the queue's visibility.
+// Leases start with the queue's visibility, or as protocol.QueueWillExtend says. An extend then sets the requested one,
+// which also commits them. So a lease that reaches no response does not hide its message for the requested time.
 //
 // A leader of version 0.2.0 has no detached pool consumers. Its partitions report nothing and get standing credit in
 // every lane's turn; what they deliver beyond the request is released.
@@ -235,7 +235,7 @@ func (c *collector) open(ctx context.Context, match func(*part) bool) (some bool
 	native.InParallel(len(list), native.SubscribeShare, func(i int) {
 		p, m := list[i], protocol.PoolSubscribe{Lease: math.MaxUint64} // it gives nothing back
 		m.Consumer, m.Holder = c.consumer, c.Holder
-		p.sub, replies[i], errs[i] = join(ctx, c.session, c.Queue, p.number, c.inbox, protocol.OpPoolSubscribe, c.withOptions(m))
+		p.sub, replies[i], errs[i] = c.joinPool(ctx, p, m)
 		if c.LateAcks && errs[i] == nil {
 			p.origin = originOf(p.sub, replies[i])
 		}
@@ -263,12 +263,20 @@ func (c *collector) open(ctx context.Context, match func(*part) bool) (some bool
 	return true, c.await(ctx)
 }
 
-// withOptions adds the parts of the request that a leader of version 0.2.0 refuses.
-func (c *collector) withOptions(m protocol.PoolSubscribe) protocol.PoolSubscribe {
+// joinPool subscribes with the parts of the request that a leader of version 0.2.0 refuses.
+func (c *collector) joinPool(ctx context.Context, p *part, m protocol.PoolSubscribe) (*native.Subscription, protocol.QueueSubscribeReply, error) {
 	if c.LateAcks {
 		m.Flags |= protocol.QueueLateAcks
 	}
-	return m
+	if c.Visibility != 0 {
+		extending := m
+		extending.Flags |= protocol.QueueWillExtend
+		sub, reply, err := join(ctx, c.session, c.Queue, p.number, c.inbox, protocol.OpPoolSubscribe, extending)
+		if !errors.Is(err, protocol.Unsupported) { // the answer of version 0.3.0
+			return sub, reply, err
+		}
+	}
+	return join(ctx, c.session, c.Queue, p.number, c.inbox, protocol.OpPoolSubscribe, m)
 }
 
 // millis is the requested visibility, rounded up.
@@ -383,7 +391,7 @@ func (c *collector) takeGrants(p *part, d *native.Delivery) {
 		return
 	}
 	for _, g := range grants {
-		c.surplus = append(c.surplus, span{Receipt{p.number, c.consumer, g.Lease, g.Base, Origin{}}, g.Records})
+		c.surplus = append(c.surplus, span{Receipt: Receipt{p.number, c.consumer, g.Lease, g.Base, Origin{}}, records: g.Records})
 		c.closed = true
 	}
 }

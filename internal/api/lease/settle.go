@@ -6,7 +6,9 @@ import (
 	"encoding/base64"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"hash/crc32"
+	"math/rand/v2"
 
 	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/protocol"
@@ -70,6 +72,7 @@ func DecodeReceipt(q Queue, text string) (r Receipt, ok bool) {
 type span struct {
 	Receipt
 	records uint32
+	holder  string // names a lease that the settlement creates
 }
 
 // spans omits the origins, so that only the leases count.
@@ -77,7 +80,7 @@ func spans(receipts []Receipt) []span {
 	list := make([]span, len(receipts))
 	for i, r := range receipts {
 		r.Origin = Origin{}
-		list[i] = span{r, 1}
+		list[i] = span{Receipt: r, records: 1}
 	}
 	return list
 }
@@ -118,7 +121,7 @@ func settleGroup(ctx context.Context, s *native.Session, q Queue, list []span, g
 			items[n].Lease, items[n].Base, items[n].Records = list[i].Lease, list[i].Offset, list[i].records
 		}
 		var reply protocol.SettleReply
-		err := settleAs(ctx, s, q, list[left[0]].Receipt, items, &reply)
+		err := settleAs(ctx, s, q, list[left[0]], items, &reply)
 		if errors.Is(err, protocol.UnknownOutcome) {
 			unknown = err
 			return native.ErrLinkClosed
@@ -147,20 +150,51 @@ func settleGroup(ctx context.Context, s *native.Session, q Queue, list []span, g
 	}
 }
 
-// AckLate acks the message of each receipt, even after its lease has ended, provided that the receive asked for
-// LateAcks and the message is ready, retrying or settled. If it is leased again, the error is LEASE_LOST.
-func AckLate(ctx context.Context, s *native.Session, q Queue, receipts []Receipt) []error {
-	list := spans(receipts)
-	for i := range list {
-		list[i].Origin = receipts[i].Origin
+// ErrOtherLog means that a lease has ended, and that the receipt's offset may name another message now.
+var ErrOtherLog = fmt.Errorf("%w: the receipt is from an earlier queue or log", protocol.LeaseLost)
+
+// currentLog is the Origin of an offset that was looked up a moment ago. No subscription has generation 0.
+var currentLog = Origin{Topic: 1}
+
+// SettleLate is Settle for the receipts of a receive with LateAcks. If a lease has ended, it settles the message as
+// protocol.AnyLease describes, with holder as the worker's name.
+//
+// Errors: those of Settle; ErrOtherLog.
+func SettleLate(ctx context.Context, s *native.Session, q Queue, receipts []Receipt, how protocol.SettleItem, holder string) []error {
+	errs := Settle(ctx, s, q, receipts, how)
+	var late []span
+	var indexes []int
+	for i, r := range receipts {
+		ended := errors.Is(errs[i], protocol.LeaseLost)
+		switch {
+		case r.Origin == Origin{}:
+			if ended {
+				errs[i] = ErrOtherLog
+			}
+		case ended, how.Verb == protocol.SettleAck && errors.Is(errs[i], protocol.UnknownOutcome):
+			r.Lease = protocol.AnyLease
+			late, indexes = append(late, span{r, 1, holder}), append(indexes, i)
+		}
 	}
-	return settle(ctx, s, q, list, protocol.SettleItem{Verb: protocol.SettleAck})
+	if len(late) > 0 {
+		how.Reason = cmp.Or(how.Reason, "with an expired receipt")
+		for n, err := range settle(ctx, s, q, late, how) {
+			errs[indexes[n]] = err
+		}
+	}
+	return errs
+}
+
+// AckAt acks a message that the caller has not received, as protocol.AnyLease describes.
+func AckAt(ctx context.Context, s *native.Session, q Queue, partition uint32, offset uint64) error {
+	r := Receipt{Partition: partition, Consumer: rand.Uint64() | 1, Lease: protocol.AnyLease, Offset: offset, Origin: currentLog}
+	return settle(ctx, s, q, []span{{Receipt: r, records: 1}}, protocol.SettleItem{Verb: protocol.SettleAck})[0]
 }
 
 // settleAs subscribes as the receipt's consumer, without credit, for one SETTLE. It asks for late acks if the receipt
-// has an origin and the partition still has the same.
-func settleAs(ctx context.Context, s *native.Session, q Queue, as Receipt, items []protocol.SettleItem, reply *protocol.SettleReply) error {
-	m := protocol.PoolSubscribe{QueueSubscribe: protocol.QueueSubscribe{Consumer: as.Consumer}}
+// has an origin, which the partition must still have.
+func settleAs(ctx context.Context, s *native.Session, q Queue, as span, items []protocol.SettleItem, reply *protocol.SettleReply) error {
+	m := protocol.PoolSubscribe{QueueSubscribe: protocol.QueueSubscribe{Consumer: as.Consumer, Holder: as.holder}}
 	late := as.Origin != Origin{}
 	if late {
 		m.Flags = protocol.QueueLateAcks
@@ -168,9 +202,8 @@ func settleAs(ctx context.Context, s *native.Session, q Queue, as Receipt, items
 	sub, joined, err := join(ctx, s, q, as.Partition, native.NewInbox(), protocol.OpQueueSubscribe, m)
 	defer native.UnsubscribeAll([]*native.Subscription{sub})
 	switch {
-	case late && (err == nil && originOf(sub, joined) != as.Origin || errors.Is(err, protocol.Unsupported)):
-		as.Origin = Origin{}
-		return settleAs(ctx, s, q, as, items, reply)
+	case late && (err == nil && as.Origin != currentLog && originOf(sub, joined) != as.Origin || errors.Is(err, protocol.Unsupported)):
+		return ErrOtherLog
 	case err != nil:
 		return err
 	}

@@ -140,7 +140,7 @@ func (t *topicSampler) read(topic *broker.Topic) {
 		if q.Name == partition.DeadLetterSubscription {
 			list, size = &t.deadLetters, size+q.Counts.Leased
 		}
-		if size > 0 || q.Rates.Failed > 0 {
+		if !q.Twin && (size > 0 || q.Rates.Failed > 0) {
 			*list = append(*list, ranked{ref{queueID{topic.ID(), generation}, topic.Name(), q.Name}, size})
 		}
 	}

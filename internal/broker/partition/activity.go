@@ -23,6 +23,7 @@ type QueueSample struct {
 	Name       string
 	Counts     protocol.QueueCounts
 	Rates      activity.Rates // of the last activity.Step
+	Twin       bool           // its messages are also counted as dead letters
 }
 
 // SampleQueues ends the current interval of each queue's meter, and appends the queues to dst. It reads nothing from the
@@ -37,10 +38,14 @@ func SampleQueues(p *Partition, dst []QueueSample, wait func() bool) []QueueSamp
 	if st.broken != nil {
 		return dst
 	}
+	if st.twins.stale() && st.due.Load() > st.now { // the scheduler reconciles twins that no request looks at
+		st.due.Store(st.now)
+		p.rt.scheduler.armed.Put(p)
+	}
 	for _, q := range st.queues {
 		q.machine.Extend(end)
 		step := q.meter.last(int(activity.Step/activity.Interval)-1, end, st.now)
-		dst = append(dst, QueueSample{q.generation, q.spec.Name, q.machine.Counts(), step.rates()})
+		dst = append(dst, QueueSample{q.generation, q.spec.Name, q.machine.Counts(), step.rates(), q == st.twins.sqs})
 		q.meter.rotate(end, st.now)
 		q.workers.forget(st.now - int64(workerMemory))
 	}
@@ -64,7 +69,7 @@ func ReadQueue(p *Partition, generation uint32, wait func() bool) (r activity.Re
 	r = activity.Reading{Partitions: 1, Ready: counts.Ready, Leased: counts.Leased, Retrying: counts.Retrying,
 		Rates: window.rates(), Recent: q.meter.last(1, end, now).rates(), Handled: window.handled, HandlerSeconds: window.handlerNanos / 1e9,
 		LastFinish: q.meter.ago(q.meter.finished, now), LastWorker: q.meter.ago(q.workers.left, now),
-		Paused: settings.Paused(), Ordered: settings.Get(protocol.SettingOrdered) != 0, DeadLetters: q.spec.Name == DeadLetterSubscription,
+		Paused: settings.Paused(), Ordered: settings.Get(protocol.SettingOrdered) != 0, DeadLetters: q.holdsLetters.Load(),
 		Limited: counts.Leased >= settings.Get(protocol.SettingMaxInFlight)}
 	if window.length < activity.Interval {
 		r.Unmeasured = r.Ready

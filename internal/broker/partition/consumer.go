@@ -54,6 +54,8 @@ type Consumer struct {
 	// guarded by state.mu
 	next uint64        // where an ascending consumer continues
 	pool *PoolConsumer // nil = it has standing credit
+
+	lengthen bool // see ExpectExtensions
 }
 
 // Consume adds a consumer to the queue with that generation.
@@ -156,8 +158,10 @@ func (c *Consumer) lease(log *storage.Log, credit int, filter queue.Filter, dst 
 	}
 	committed := q.spec.Settings.Get(protocol.SettingLeaseCommitted) == 1
 	if len(st.leases.Grants) > 0 {
-		st.body = st.leases.AppendTo(st.body[:0])
-		st.out = protocol.AppendControl(st.out, protocol.ControlLease, nil, st.body)
+		st.collectLeases()
+		if c.lengthen {
+			c.lengthenLeases()
+		}
 	}
 	dying := st.dying
 	index, err := p.appendRecords(log, committed)
@@ -225,8 +229,13 @@ func (c *Consumer) Settle(items []protocol.SettleItem, reply *protocol.SettleRep
 func (c *Consumer) settle(it *protocol.SettleItem, now int64) error {
 	machine, record := c.queue.machine, &c.queue.part.state.record
 	err := machine.Settle(c.options.Consumer, it, now, record)
-	late := c.options.LateAcks && it.Verb == protocol.SettleAck && it.Records == 1 && errors.Is(err, protocol.LeaseLost)
-	if late && machine.AckUnleased(it.Base, now, record) {
+	if !c.options.LateAcks || it.Records != 1 || !errors.Is(err, protocol.LeaseLost) {
+		return err
+	}
+	if it.Lease == protocol.AnyLease && it.Verb != protocol.SettleRelease && it.Verb != protocol.SettleDead && c.queue.part.atLevel3() {
+		return c.settleAnyLease(*it, now)
+	}
+	if it.Verb == protocol.SettleAck && machine.AckUnleased(it.Base, now, record) {
 		return nil
 	}
 	return err

@@ -33,6 +33,7 @@ type queueState struct {
 	meter     meter
 	workers   workers
 
+	holdsLetters    atomic.Bool // it is the subscription dead-letters or its twin
 	lettersMayExist atomic.Bool // an earlier attempt may have written the letters of pending messages
 
 	waiting wait.Turns
@@ -52,6 +53,7 @@ func (q *queueState) advanceAndExpire(log *storage.Log, now int64) (seen storage
 			q.expire(0, q.below, now)
 		}
 	}
+	st.twins.reconcile(q, log)
 	return seen
 }
 

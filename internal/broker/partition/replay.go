@@ -78,6 +78,7 @@ func (p *Partition) finishReplay(log *storage.Log) {
 			p.rt.deadLetters.pending.Put(p)
 		}
 	}
+	st.findTwins()
 	st.closeReader()
 	st.cron.changed(st.now)
 }

@@ -163,7 +163,9 @@ func (p *Partition) endLeases(log *storage.Log, now int64) (ready []*queueState,
 	defer p.unlockStateAll()
 	built := st.built
 	for _, q := range st.queues {
-		if q.machine.Next() > now {
+		if q == st.twins.letters && st.twins.stale() {
+			q.advanceAndExpire(log, now)
+		} else if q.machine.Next() > now {
 			continue
 		}
 		q.machine.Mark = p.deadLetterMark(q)

@@ -33,6 +33,7 @@ type state struct {
 	newest  uint32                 // highest generation that this log has seen
 	delays  delayQueue
 	cron    cronState
+	twins   twins
 	expires bool                  // a message with an expiry was seen
 	frames  *storage.FrameReader  // created on first use
 	record  protocol.SettleRecord // decisions of the queues that collect has not encoded yet
@@ -105,7 +106,7 @@ func (p *Partition) unlockState(touched ...*queueState) {
 		due = min(due, q.machine.Next())
 	}
 	st.due.Store(due)
-	st.mu.Unlock()
+	st.unlock()
 	if due < old {
 		p.rt.scheduler.armed.Put(p)
 	}
@@ -119,10 +120,23 @@ func (p *Partition) unlockStateAll() {
 		due = min(due, q.machine.Next())
 	}
 	st.due.Store(due)
-	st.mu.Unlock()
+	st.unlock()
 	if due != math.MaxInt64 {
 		p.rt.scheduler.armed.Put(p)
 	}
+}
+
+// unlock releases mu, and wakes the consumers whose keys a redrive or drop has freed.
+func (st *state) unlock() {
+	if !st.twins.freedKeys {
+		st.mu.Unlock()
+		return
+	}
+	st.twins.freedKeys = false
+	q := st.twins.sqs
+	ready := q.machine.Ready() > 0
+	st.mu.Unlock()
+	q.refresh(ready)
 }
 
 // appendRecords appends the control records in state.out. After an error the state has been rebuilt without them.
@@ -175,35 +189,49 @@ func (st *state) noteRemoved(g uint32) {
 	}
 }
 
-// collect encodes record into out, in as many SETTLE records as it takes, and empties it.
+// collect encodes record into out, and empties it.
 func (st *state) collect() {
 	if len(st.record.Items) == 0 {
 		return
 	}
-	st.outcomes.add(st.record.Items)
-	if q := st.queues[st.record.Generation]; q != nil {
-		q.meter.count(st.record.Items, st.now)
+	st.encode(&st.record)
+	if st.twins.sqs != nil {
+		st.twins.follow(st.queues[st.record.Generation], st.record.Items)
 	}
-	for i := range st.record.Items {
-		st.dying = st.dying || st.record.Items[i].Verb == protocol.SettledDying
+	st.record.Items = st.record.Items[:0]
+}
+
+// collectLeases encodes leases into out.
+func (st *state) collectLeases() {
+	st.body = st.leases.AppendTo(st.body[:0])
+	st.out = protocol.AppendControl(st.out, protocol.ControlLease, nil, st.body)
+}
+
+// encode counts the decisions of a queue, and encodes them into out in as many SETTLE records as it takes.
+func (st *state) encode(record *protocol.SettleRecord) {
+	st.outcomes.add(record.Items)
+	if q := st.queues[record.Generation]; q != nil {
+		q.meter.count(record.Items, st.now)
 	}
-	st.part.Reset(st.record.Generation)
-	for i := 0; i < len(st.record.Items); {
-		if st.part.AddIfFits(st.record.Items[i]) {
+	for i := range record.Items {
+		st.dying = st.dying || record.Items[i].Verb == protocol.SettledDying
+	}
+	st.part.Reset(record.Generation)
+	for i := 0; i < len(record.Items); {
+		if st.part.AddIfFits(record.Items[i]) {
 			i++
 			continue
 		}
 		st.putPart()
 	}
 	st.putPart()
-	st.record.Items = st.record.Items[:0]
 }
 
 // putPart encodes one SETTLE record into out.
 func (st *state) putPart() {
 	st.body = st.part.AppendTo(st.body[:0])
 	st.out = protocol.AppendControl(st.out, protocol.ControlSettle, nil, st.body)
-	st.part.Reset(st.record.Generation)
+	st.part.Reset(st.part.Generation)
 }
 
 // reader returns the open frame reader; mu is held.

@@ -20,6 +20,7 @@ func (p *Partition) ApplySubscription(r *protocol.SubscriptionRecord) (uint64, e
 	var over *queueState
 	if err == nil {
 		over, err = p.applySubscription(p.log, r, index)
+		st.findTwins()
 	}
 	changed := st.queues[r.Generation]
 	p.unlockStateAll()

@@ -155,6 +155,7 @@ func (p *Partition) appendAcking(in *txn.Input, r *txn.Record) (*queueState, err
 		}
 		q.measureTransaction(in, acks.Items, st.now)
 		q.machine.ApplySettle(&acks, st.now)
+		st.twins.postpone(q, acks.Items)
 		if q.numbers[in.Consumer] == 0 { // only its leases made it a consumer
 			p.topic.SubscriptionUsed(q.generation)
 		}

@@ -1,12 +1,16 @@
 package service
 
 import (
+	"fmt"
 	"slices"
+	"strings"
 
+	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/guard"
 	"github.com/millrace-mq/millrace/broker/server/gate"
 	"github.com/millrace-mq/millrace/broker/server/operator"
 	"github.com/millrace-mq/millrace/internal/message/cronwire"
+	"github.com/millrace-mq/millrace/internal/message/deadheader"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/protocol/operation"
 	"github.com/millrace-mq/millrace/protocol"
@@ -22,6 +26,40 @@ func (s Session) Audit(r Request, reply Reply, peer func() string) {
 		return
 	}
 	s.Guard.Audit(guard.Event{Kind: kind, User: s.user(), Peer: peer(), What: action(r), On: Printable(gate.Subject(r.Opcode, r.Key, r.Args))})
+}
+
+// AuditLetters records the dead letters that a batch of settlements has removed. Redrives and drops have no request of
+// their own: both ack the letter, and a redrive says so in its reason. refused is in the order of the items.
+func (s Session) AuditLetters(p *broker.Partition, items []protocol.SettleItem, refused []protocol.SettleRefusal, peer string) {
+	type tally struct {
+		what           string
+		n, first, last uint64
+	}
+	dropped, redriven := &tally{what: "DEAD_LETTER_DROP"}, &tally{what: "DEAD_LETTER_REDRIVE"}
+	for i, it := range items {
+		if len(refused) > 0 && int(refused[0].Item) == i {
+			refused = refused[1:]
+			continue
+		}
+		if it.Verb != protocol.SettleAck && it.Verb != protocol.SettleDead {
+			continue
+		}
+		t := dropped
+		if strings.HasPrefix(it.Reason, deadheader.AckRedriven) {
+			t = redriven
+		}
+		if t.n == 0 || it.Base < t.first {
+			t.first = it.Base
+		}
+		t.last = max(t.last, it.Base+uint64(it.Records)-1)
+		t.n += uint64(it.Records)
+	}
+	for _, t := range []*tally{dropped, redriven} {
+		if t.n > 0 && s.Guard != nil {
+			on := fmt.Sprintf("%s %d of partition %d within %d..%d", p.Topic().Name(), t.n, p.Number(), t.first, t.last)
+			s.Guard.Audit(guard.Event{Kind: guard.AuditDestroyed, User: s.user(), Peer: peer, What: t.what, On: Printable(on)})
+		}
+	}
 }
 
 // hadNoEffect reports whether a request that was answered with OK was a preview, or its reply reports a failure.

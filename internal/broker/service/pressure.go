@@ -24,10 +24,14 @@ var _ = serveKey(protocol.OpTopicBacklog, func(c *call) (Reply, error) {
 		return nil, err
 	}
 	b := t.Backlog(nil)
-	for _, name := range []*string{&b.Subscription, &b.Group} {
+	c.hideNames(&b.Subscription, &b.Group)
+	return &b, nil
+})
+
+func (c *call) hideNames(names ...*string) {
+	for _, name := range names {
 		if *name != "" && !c.may(protocol.RightDescribe, access.ResourceGroup, *name) {
 			*name = hiddenName
 		}
 	}
-	return &b, nil
-})
+}

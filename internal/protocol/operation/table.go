@@ -37,6 +37,7 @@ var Table = []Row{
 	{0x50, "QUEUE_SUBSCRIBE", Connection, 0, Read, None, HandleTopic, Custom, Unaudited, ByHandle, Never, 0, "handle, QueueSubscribe", "QueueSubscribeReply, then DELIVER runs with lease tables; a second response with a status ends it"},
 	{0x51, "SETTLE", Connection, 0, Read, None, Unscoped, NoName, Unaudited, Local, Never, 0, "Settle", "SettleReply, when the settlements are as durable as the topic requires"},
 	{0x52, "PEEK", Service, 0, Read, None, Topic, ReadGroup, Unaudited, OnePartition, Always, 0, "key topic, Peek", "PeekReply"},
+	{0x53, "OTHER_READERS", Service, 0, Session, None, OpenTopic, NoName, Unaudited, OnePartition, Always, 3, "key topic, OtherReaders", "OtherReadersReply"},
 	{0x54, "SUBSCRIPTION_CREATE", Service, 0b11, Read, None, Topic, Custom, Unaudited, Merged, IfFlagged, 0, "key topic, SubscriptionSpec", "SubscriptionInfo"},
 	{0x55, "SUBSCRIPTION_DELETE", Service, 0, Read, None, Topic, DeleteGroup, Destroys, Local, Never, 0, "key topic, SubscriptionName", ""},
 	{0x56, "SUBSCRIPTION_LIST", Service, 0, Describe, None, Topic, NoName, Unaudited, Merged, Always, 0, "key topic, SubscriptionList", "SubscriptionListReply"},

@@ -76,15 +76,16 @@ type Feature string
 
 // The features.
 const (
-	Queues     Feature = "queues"                  // Driver.Work
-	Streams    Feature = "streams"                 // Driver.Follow and Driver.Resume
-	Priorities Feature = "priorities"              // Message.Lane
-	Delays     Feature = "delays"                  // Message.Delay
-	Cancelling Feature = "cancelling"              // Driver.Cancel
-	TTLs       Feature = "times to live"           // Message.TTL
-	IDs        Feature = "message IDs"             // Message.ID
-	Purging    Feature = "purging"                 // Driver.Purge
-	Redriving  Feature = "redriving"               // Driver.Redrive
+	Queues     Feature = "queues"        // Driver.Work
+	Streams    Feature = "streams"       // Driver.Follow and Driver.Resume
+	Priorities Feature = "priorities"    // Message.Lane
+	Delays     Feature = "delays"        // Message.Delay
+	Cancelling Feature = "cancelling"    // Driver.Cancel
+	TTLs       Feature = "times to live" // Message.TTL
+	IDs        Feature = "message IDs"   // Message.ID
+	Purging    Feature = "purging"       // Driver.Purge
+	Redriving  Feature = "redriving"     // Driver.Redrive
+	Fencing    Feature = "refusing the ack of an earlier delivery"
 	Rejecting  Feature = "dead-lettering a job"    // Dead
 	Releasing  Feature = "releasing a job"         // Release
 	RetryDelay Feature = "a delay for one retry"   // Step.RetryIn

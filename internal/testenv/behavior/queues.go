@@ -63,7 +63,7 @@ var queueCases = []testCase{
 		s.ran("plain#1", "longer#1", "plain#2")
 	}},
 
-	{"an ack after the lease has ended does nothing", []Feature{Queues}, func(s *scene) {
+	{"an ack after the lease has ended does nothing", []Feature{Queues, Fencing}, func(s *scene) {
 		s.queue("q", "visibility=1s", "backoff_min=0")
 		s.put(1, client.Normal, "a")
 		s.work(Worker{NoExtend: true, Start: always(Step{Takes: 2 * time.Second})})

@@ -1,0 +1,134 @@
+package sqs_test
+
+import (
+	"encoding/json"
+	"regexp"
+	"testing"
+	"time"
+
+	sdk "github.com/aws/aws-sdk-go-v2/service/sqs"
+	"github.com/aws/aws-sdk-go-v2/service/sqs/types"
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/gateway/internal/upstream"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/cluster"
+	"github.com/millrace-mq/millrace/internal/cluster/peer"
+	"github.com/millrace-mq/millrace/internal/message/activity"
+	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// withDeadLetters creates the queue jobs, whose messages move to the queue dead after one receive.
+func (e endpoint) withDeadLetters() (dead, jobs *string) {
+	return e.create("dead", nil), e.create("jobs", map[string]string{"RedrivePolicy": redriveTo("dead", 1)})
+}
+
+// fail sends messages and fails each once.
+func (e endpoint) fail(q *string, bodies ...string) {
+	for _, body := range bodies {
+		e.send(q, body)
+		require.Empty(e.t, e.hide(q, e.one(q), 0))
+	}
+	testenv.Sleep(time.Second)
+}
+
+// letters counts the dead letters as the command line and the console do.
+func letters(t *testing.T, c *client.Client, topic string) int {
+	counts := must(c.DescribeSubscription(t.Context(), topic, client.DeadLetterSubscription)).Counts
+	return int(counts.Ready + counts.Leased + counts.Retrying)
+}
+
+func TestRemovedDeadLetterIsGoneEverywhereAndAudited(t *testing.T) {
+	withAuthentication(t, func(t *testing.T, s authFixture) {
+		ctx, e := t.Context(), s.as("owner", secret)
+		dead, q := e.withDeadLetters()
+		e.fail(q, "deleted", "redriven", "dropped", "purged")
+		list := e.receive(dead, 0)
+		require.Empty(t, e.delete(dead, list[0]))
+		require.Empty(t, e.delete(dead, list[0]))
+		must(s.admin.Redrive(ctx, "dead", client.RedriveOptions{Limit: 1}))
+		must(s.admin.DropDeadLetters(ctx, "dead", nil, 1))
+		require.Equal(t, "0 1 0", e.counts(dead))
+		must(e.PurgeQueue(ctx, &sdk.PurgeQueueInput{QueueUrl: dead}))
+		require.Zero(t, letters(t, s.admin, "dead"))
+		require.Equal(t, []string{"redriven"}, e.drain(q))
+
+		var records []string
+		for _, m := range regexp.MustCompile(`user=(\w+) \S+ what=DEAD_LETTER_(.*)`).FindAllStringSubmatch(s.audit.String(), -1) {
+			records = append(records, m[1]+" "+m[2])
+		}
+		require.Equal(t, []string{`owner DROP on="dead 1 of partition 0 within 0..0"`, `root REDRIVE on="dead 1 of partition 0 within 1..1"`,
+			`root DROP on="dead 1 of partition 0 within 2..2"`}, records)
+	})
+}
+
+func TestDropFreesTheGroupOfAFIFODeadLetter(t *testing.T) {
+	standalone(t, func(t *testing.T, e endpoint, c *client.Client) {
+		dead := e.create("dead.fifo", map[string]string{"FifoQueue": "true"})
+		q := e.create("jobs.fifo", map[string]string{"FifoQueue": "true", "RedrivePolicy": redriveTo("dead.fifo", 1)})
+		for _, body := range []string{"a", "b"} {
+			e.sendInGroup(q, "g", body)
+			require.Empty(t, e.hide(q, e.one(q), 0))
+		}
+		e.one(dead)
+		received := make(chan []types.Message)
+		go func() { received <- e.receive(dead, 20) }()
+		testenv.Sleep(time.Second)
+		must(c.DropDeadLetters(t.Context(), "dead.fifo", nil, 1))
+		require.Len(t, <-received, 1)
+	})
+}
+
+func TestMessageThatIsRedrivenToADeadLetterQueueSurvivesARestart(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		e, c := serve(t, upstream.Config{Addr: b.Addr(), Dial: b.Dial}, nil), b.Client()
+		dead, q := e.withDeadLetters()
+		last := e.create("last", nil)
+		require.Empty(t, e.set(dead, "RedrivePolicy", redriveTo("last", 1)))
+		e.fail(q, "a")
+		require.Empty(t, e.hide(dead, e.one(dead), 0))
+		testenv.Sleep(time.Second)
+		require.Zero(t, letters(t, c, "dead"))
+		must(c.Redrive(t.Context(), "last", client.RedriveOptions{OnlyFailed: true}))
+		b.Restart(false)
+		require.Equal(t, []string{"1 0 0", "0 0 0"}, []string{e.counts(dead), e.counts(last)})
+	})
+}
+
+func TestDeadLettersOfAnOlderReleaseGetOneStateAfterTheUpgrade(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		last := peer.Build{Release: "0.3.0", Level: meta.Level3 - 1}
+		c := clustertest.Start(t, clustertest.Options{Cluster: func(n *clustertest.Node, o *cluster.Options) {
+			if n.Index == 2 {
+				o.Build = last
+			}
+		}})
+		ctx, e, admin := t.Context(), serve(t, via(c, c.Nodes[0]), nil), c.Nodes[0].Client()
+		dead, q := e.withDeadLetters()
+		e.fail(q, "dropped", "deleted", "kept")
+		list := e.receive(dead, 0)
+		require.Empty(t, e.delete(dead, list[1])+e.hide(dead, list[0], 0)+e.hide(dead, list[2], 0))
+		must(admin.DropDeadLetters(ctx, "dead", nil, 1))
+		require.Empty(t, e.hide(dead, list[2], 600), "a late change has no effect yet")
+		require.Equal(t, []any{"2 0 0", 2}, []any{e.counts(dead), letters(t, admin, "dead")})
+
+		c.Nodes[2].Stop()
+		last = peer.Build{Release: "new", Level: meta.CurrentLevel}
+		c.Nodes[2].Start()
+		c.Settle()
+		testenv.Sleep(time.Minute)
+		var reply clusterinfo.StatusReply
+		var overview activity.Overview
+		require.NoError(t, admin.Ask(ctx, protocol.OpOverview, "", nil, &reply))
+		require.NoError(t, json.Unmarshal([]byte(reply.JSON), &overview))
+		require.Len(t, overview.DeadLetters, 1)
+		require.EqualValues(t, 1, overview.DeadLetters[0].Ready)
+		require.Empty(t, overview.Queues)
+		require.Equal(t, "kept", *e.one(dead).Body)
+	})
+}

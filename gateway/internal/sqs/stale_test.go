@@ -1,0 +1,106 @@
+package sqs_test
+
+import (
+	"testing"
+	"time"
+
+	sdk "github.com/aws/aws-sdk-go-v2/service/sqs"
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
+)
+
+func TestLateAndOldReceiptsHideAndDelete(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c := clustertest.Start(t)
+		e := serve(t, via(c, c.Nodes...), nil)
+		q := e.create("jobs", map[string]string{"VisibilityTimeout": "1"})
+		e.send(q, "slow")
+		first := e.one(q)
+		testenv.Sleep(2 * time.Second)
+		require.Empty(t, e.hide(q, first, 0))
+		require.Empty(t, e.hide(q, first, 600))
+		c.Leader("jobs", 0).Kill()
+		require.Empty(t, e.receive(q, 20))
+		require.Empty(t, e.hide(q, first, 0))
+
+		second := e.one(q)
+		require.Equal(t, "2", second.Attributes["ApproximateReceiveCount"])
+		require.Empty(t, e.hide(q, first, 600))
+		require.Empty(t, e.receive(q, 3))
+		require.Empty(t, e.delete(q, first))
+		require.Equal(t, "0 0 0", e.counts(q))
+		require.Empty(t, e.delete(q, second))
+		require.Empty(t, e.hide(q, second, 5), "this worker could not know")
+
+		e.send(q, "quick")
+		m := e.one(q)
+		require.Empty(t, e.delete(q, m))
+		require.Equal(t, "InvalidParameterValue", e.hide(q, m, 5))
+	})
+}
+
+func TestLateReceiptsKeepTheOrderOfAGroup(t *testing.T) {
+	standalone(t, func(t *testing.T, e endpoint, _ *client.Client) {
+		q := e.create("jobs.fifo", map[string]string{"FifoQueue": "true"})
+		for _, body := range []string{"a", "b", "c"} {
+			e.sendInGroup(q, "g", body)
+		}
+		a := e.one(q)
+		testenv.Sleep(time.Minute)
+		require.Empty(t, e.hide(q, a, 600))
+		require.Empty(t, e.receive(q, 1))
+		require.Empty(t, e.delete(q, a))
+
+		old := e.one(q)
+		testenv.Sleep(time.Minute)
+		require.Equal(t, "b", *e.one(q).Body)
+		require.Empty(t, e.hide(q, old, 0))
+		require.Empty(t, e.receive(q, 1), "the second worker keeps the group")
+	})
+}
+
+func TestJobThatFinishesAfterItsLastTimeoutLeavesNoDeadLetter(t *testing.T) {
+	withAuthentication(t, func(t *testing.T, s authFixture) {
+		owner, worker := s.as("owner", secret), s.as("worker", secret)
+		dead, q := owner.withDeadLetters()
+		owner.fail(q, "failed")
+		owner.send(q, "slow")
+		m := worker.one(q)
+		testenv.Sleep(time.Minute)
+		require.Equal(t, "2 0 0", owner.counts(dead))
+		require.Empty(t, worker.hide(q, m, 30))
+		require.Empty(t, worker.delete(q, m))
+		require.Empty(t, worker.delete(q, m))
+		require.Equal(t, 1, letters(t, s.admin, "dead"))
+		require.Equal(t, "failed", *owner.one(dead).Body)
+
+		must(owner.DeleteQueue(t.Context(), &sdk.DeleteQueueInput{QueueUrl: q}))
+		owner.withDeadLetters()
+		owner.fail(q, "a", "b")
+		require.Empty(t, worker.delete(q, m))
+		require.Equal(t, 3, letters(t, s.admin, "dead"), "the receipt is of the earlier queue")
+	})
+}
+
+func TestSlowReceiveUsesNoAttemptOfAQueueWithoutVisibilityTimeout(t *testing.T) {
+	refusingSettles(t, func(e endpoint, q *string, before chan<- func() error) {
+		e.create("dead", nil)
+		require.Empty(e.t, e.set(q, "VisibilityTimeout", "0")+e.set(q, "RedrivePolicy", redriveTo("dead", 1)))
+		before <- func() error { time.Sleep(time.Second); return nil }
+		require.Len(e.t, must(e.hidden(q, 0)).Messages, 1)
+	})
+}
+
+func TestVisibilityTimeoutOfZeroHidesNothing(t *testing.T) {
+	standalone(t, func(t *testing.T, e endpoint, _ *client.Client) {
+		q := e.create("jobs", map[string]string{"VisibilityTimeout": "0"})
+		e.send(q, "a")
+		first := e.one(q)
+		require.Len(t, e.receive(q, 0), 1)
+		require.Empty(t, e.delete(q, first))
+		require.Equal(t, "0 0 0", e.counts(q))
+	})
+}

@@ -1,0 +1,64 @@
+package partition
+
+import (
+	"fmt"
+
+	"github.com/millrace-mq/millrace/broker/queue"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// provisionalLease is how long the leases of a consumer with protocol.QueueWillExtend last at least, ms.
+const provisionalLease = 5000
+
+// ExpectExtensions applies protocol.QueueWillExtend to a consumer that has not leased yet, and to its reply.
+func ExpectExtensions(c *Consumer, reply *protocol.QueueSubscribeReply) {
+	c.queue.part.lockState()
+	defer c.queue.part.unlockState()
+	c.lengthen = reply.VisibilityMillis < provisionalLease
+	reply.VisibilityMillis = max(reply.VisibilityMillis, provisionalLease)
+}
+
+// lengthenLeases extends the leases in state.leases to provisionalLease. state.mu is held.
+func (c *Consumer) lengthenLeases() {
+	st := &c.queue.part.state
+	for _, g := range st.leases.Grants {
+		extend := protocol.SettleItem{Verb: protocol.SettleExtend, Lease: g.Lease, Millis: provisionalLease}
+		_ = c.queue.machine.Settle(c.options.Consumer, &extend, st.now, &st.record) // the lease was just granted
+	}
+	st.collect()
+}
+
+// settleAnyLease applies a valid item with protocol.AnyLease. state.mu is held.
+func (c *Consumer) settleAnyLease(it protocol.SettleItem, now int64) error {
+	q := c.queue
+	record := &q.part.state.record
+	if it.Verb == protocol.SettleExtend {
+		c.relet(it.Base, now)
+	}
+	switch q.machine.State(it.Base) {
+	case protocol.StateLeased:
+		lease, holder := q.machine.LeaseOf(it.Base)
+		// In an ordered queue, ending another worker's lease would start the key's next message beside it.
+		if holder == c.options.Consumer || q.spec.Settings.Get(protocol.SettingOrdered) == 0 {
+			it.Lease = lease
+			return q.machine.Settle(holder, &it, now, record)
+		}
+	case protocol.StateReady, protocol.StateRetrying:
+		if it.Verb == protocol.SettleAck && q.machine.AckUnleased(it.Base, now, record) {
+			return nil
+		}
+	}
+	return &protocol.Error{Code: protocol.LeaseLost, Detail: fmt.Sprintf("%s of message %d: the lease has ended", it.Verb, it.Base)}
+}
+
+// relet leases a message to c if it is ready. state.mu is held.
+func (c *Consumer) relet(offset uint64, now int64) {
+	p := c.queue.part
+	st := &p.state
+	defer st.closeReader()
+	r := queue.LeaseRequest{Consumer: c.options.Consumer, Holder: c.options.Holder, Term: p.writer.Term(), Key: c.queue.keys(p.log)}
+	if c.queue.machine.Relet(r, offset, now, &st.leases) {
+		st.collect() // earlier decisions come first in the log
+		st.collectLeases()
+	}
+}

@@ -1,0 +1,154 @@
+package partition
+
+import (
+	"math"
+	"strings"
+
+	"github.com/millrace-mq/millrace/broker/queue"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/message/deadheader"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// twins are the two subscriptions of a dead-letter topic that is also an SQS queue. A letter that one of them removes
+// is acked in the other, with an ordinary SETTLE record in the same append. Decision 171 has the reasons.
+//
+// Ownership: guarded by state.mu.
+type twins struct {
+	letters, sqs *queueState // both nil unless both exist
+
+	// The offsets at which they may disagree: all after a recovery, because release 0.3.0 or a torn append may have
+	// left one behind.
+	staleFrom, staleTo uint64
+
+	freedKeys bool // the consumers of sqs must be woken when state.mu is released
+}
+
+// findTwins is called when queues were added, removed or rebuilt. mu is held.
+func (st *state) findTwins() {
+	letters, sqs := st.queueNamed(DeadLetterSubscription), st.queueNamed(jobwire.SQSSubscription)
+	st.twins = twins{}
+	if letters != nil && sqs != nil {
+		st.twins = twins{letters: letters, sqs: sqs, staleTo: math.MaxUint64}
+	}
+	for _, q := range st.queues {
+		q.holdsLetters.Store(q == letters || q == st.twins.sqs)
+	}
+}
+
+// other returns the twin of q, or nil.
+func (t *twins) other(q *queueState) *queueState {
+	switch q {
+	case t.letters:
+		return t.sqs
+	case t.sqs:
+		return t.letters
+	}
+	return nil
+}
+
+func (t *twins) stale() bool { return t.staleFrom < t.staleTo }
+
+// postpone leaves it to reconcile to follow decisions of q.
+func (t *twins) postpone(q *queueState, items []protocol.Settled) {
+	if t.other(q) == nil {
+		return
+	}
+	for i := range items {
+		if !t.stale() {
+			t.staleFrom = items[i].Base
+		}
+		t.staleFrom, t.staleTo = min(t.staleFrom, items[i].Base), max(t.staleTo, items[i].End())
+	}
+}
+
+// follow acks in the twin of q the letters that the items remove. Each twin applies expiry by itself.
+func (t *twins) follow(q *queueState, items []protocol.Settled) {
+	if t.other(q) == nil {
+		return
+	}
+	if !q.part.atLevel3() {
+		t.postpone(q, items)
+		return
+	}
+	for i := range items {
+		it := &items[i]
+		reason := it.Reason
+		switch {
+		case it.Verb == protocol.SettledAcked && q == t.letters:
+		case it.Verb == protocol.SettledDead && q == t.sqs: // it has moved on to the next dead-letter queue
+		case it.Verb == protocol.SettledAcked, it.Verb == protocol.SettledExpired && strings.HasPrefix(reason, queue.ReasonPurged):
+			reason = deadheader.AckDropped
+		default:
+			continue
+		}
+		t.ackInTwin(q, it.Base, it.End(), reason, func(uint64) bool { return true })
+	}
+}
+
+// reconcile acks the stale letters that only one twin has settled. It is called when the topic's TTL has been applied
+// to q, and leaves its records in state.out.
+func (t *twins) reconcile(q *queueState, log *storage.Log) {
+	if !t.stale() || t.other(q) == nil || !q.part.atLevel3() {
+		return
+	}
+	st := &q.part.state
+	st.collect()
+	defer st.closeReader()
+	for _, from := range []*queueState{t.sqs, t.letters} {
+		if from == t.letters && from.machine.Counts().Dead > 0 {
+			continue // letters whose redrives kept crashing are settled too, but nobody has removed them
+		}
+		t.ackInTwin(from, max(t.staleFrom, q.below), t.staleTo, "", func(offset uint64) bool {
+			if from.machine.State(offset) != protocol.StateSettled {
+				return false
+			}
+			// A message that was redriven to the twin alone counts as settled in every other subscription.
+			_, prelude, err := st.reader(log).Head(offset)
+			_, addressed := prelude.RedrivenTo()
+			return err == nil && !addressed
+		})
+	}
+	t.staleFrom, t.staleTo = 0, 0
+}
+
+// ackInTwin acks the removed ones among the offsets [base, end) in the twin of q, even if they are leased.
+func (t *twins) ackInTwin(q *queueState, base, end uint64, reason string, removed func(offset uint64) bool) {
+	const pageSize = 4096
+	twin, st := t.other(q), &q.part.state
+	twin.machine.Extend(q.machine.End())
+	var page []protocol.PeekItem
+	for base < end {
+		page, base = twin.machine.Peek(protocol.StateAny, base, int(min(end-base, pageSize)), page[:0])
+		acks := protocol.SettleRecord{Generation: twin.generation}
+		for _, m := range page {
+			dying := m.State == protocol.StateRetrying && m.At == 0
+			if m.Offset >= end || dying || !removed(m.Offset) {
+				continue
+			}
+			if n := len(acks.Items) - 1; n >= 0 && acks.Items[n].End() == m.Offset && acks.Items[n].Lease == m.Lease && acks.Items[n].Attempts == m.Attempts {
+				acks.Items[n].Records++
+				continue
+			}
+			acks.Items = append(acks.Items, protocol.Settled{Verb: protocol.SettledAcked, Lease: m.Lease, Base: m.Offset, Records: 1,
+				Attempts: m.Attempts, At: uint64(st.now), Reason: reason})
+		}
+		if len(acks.Items) > 0 {
+			twin.machine.ApplySettle(&acks, st.now)
+			st.encode(&acks)
+			t.freedKeys = t.freedKeys || twin == t.sqs
+		}
+	}
+}
+
+// HoldsLetters reports whether an ack of the consumer removes a dead letter.
+func HoldsLetters(c *Consumer) bool { return c.queue.holdsLetters.Load() }
+
+// atLevel3 reports whether no node of release 0.3.0 is left. It may be called with state.mu held.
+func (s *scope) atLevel3() bool {
+	cluster, ok := s.topic.(seam.Leveler)
+	return !ok || cluster.Level() >= meta.Level3
+}

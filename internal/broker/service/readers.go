@@ -1,0 +1,32 @@
+package service
+
+import (
+	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+var _ = serve(protocol.OpOtherReaders, func(c *call, m *jobwire.OtherReaders) (Reply, error) {
+	p, err := c.partition(m.Partition)
+	if err == nil {
+		err = p.Unavailable()
+	}
+	if err != nil {
+		return nil, err
+	}
+	var readers jobwire.Readers
+	core := partition.Core(p)
+	subscriptions, _, _ := core.Subscriptions()
+	for _, s := range subscriptions {
+		if name := s.Spec.Name; name != m.Name && name != partition.DeadLetterSubscription {
+			readers.Subscription = max(readers.Subscription, name)
+		}
+	}
+	for _, entry := range core.Groups() {
+		if core.Knows(entry.Group()) {
+			readers.Group = max(readers.Group, entry.Group())
+		}
+	}
+	c.hideNames(&readers.Subscription, &readers.Group)
+	return &readers, nil
+})
