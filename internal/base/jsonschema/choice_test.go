@@ -80,6 +80,19 @@ func TestSchemaLongListsWithoutTagsStayWithinTheLimit(t *testing.T) {
 	}
 }
 
+func TestSchemaWideUnionWithoutTagsStaysLinearWhenTheMemoIsFull(t *testing.T) {
+	const width = 10
+	union := `"anyOf":` + list(width+1, func(i int) string { return fmt.Sprintf(`{"$ref":"#/$defs/%d"}`, i) })
+	definitions := `"0":{"type":"integer"}`
+	for i := 1; i <= width; i++ { // only the last matches, and the others fail at the last member
+		definitions += fmt.Sprintf(`,"%d":{"type":"object","properties":{"left":{%s},"right":{%[2]s},"op":%t}}`, i, union, i == width)
+	}
+	s := mustCompile(t, `{`+union+`,"$defs":{`+definitions+`}}`)
+	for _, value := range []string{spine(120, "1", "1"), spine(10, "1", spine(100, "1", "1")), spine(10, "1", spine(10, "1", spine(10, "1", "1")))} {
+		assert.Less(t, cost(t, s, value), 40)
+	}
+}
+
 func TestSchemaIndexOfAHugeExpansionIsBounded(t *testing.T) {
 	s := mustCompile(t, `{"$ref":"#/$defs/0",`+strings.Replace(chain(60, `{"anyOf":[NEXT,NEXT]}`), "true", `{"const":1}`, 1)+`}`)
 	require.Nil(t, s.Validate([]byte("1")))

@@ -1,6 +1,10 @@
 package jsonschema
 
-import "maps"
+import (
+	"cmp"
+	"maps"
+	"slices"
+)
 
 // Alternatives without a tag may each descend into the same member before they
 // fail, which takes time exponential in the depth of a recursive schema. Only a
@@ -15,37 +19,56 @@ const (
 	memoMinCost       = 16 // steps
 )
 
-// A memo holds the results that were the most expensive to get.
+// A memo holds a bounded number of results.
 type memo struct {
-	results map[application]result
-	below   int64 // it is used once fewer steps than this are left
-	limit   int   // of results
-	minCost int64
+	results map[application]failure // zero = valid
+	below   int64                   // it is used once fewer steps than this are left
+	limit   int                     // of results
+	keys    []application           // a buffer of forget
 }
 
 // An application is the tokens of a subschema and of a value.
 type application struct{ schema, value int32 }
 
-type result struct {
-	failure failure // zero = valid
-	cost    int64
-}
-
 func newMemo(size int, budget int64) memo {
-	return memo{below: budget - memoAfterSteps - memoAfterPerByte*int64(size), limit: memoEntries + size/memoBytesPerEntry, minCost: memoMinCost}
+	return memo{below: budget - memoAfterSteps - memoAfterPerByte*int64(size), limit: memoEntries + size/memoBytesPerEntry}
 }
 
-func (m *memo) add(key application, r result) {
-	if r.cost < m.minCost {
-		return
+func (v *validator) remember(key application) {
+	if v.memo.results == nil {
+		v.memo.results = map[application]failure{}
 	}
-	if m.results == nil {
-		m.results = map[application]result{}
+	if len(v.memo.results) == v.memo.limit {
+		v.forget(int(key.value))
 	}
-	m.results[key] = r
-	for len(m.results) > m.limit {
-		m.minCost *= 2
-		maps.DeleteFunc(m.results, func(_ application, r result) bool { return r.cost < m.minCost })
+	v.memo.results[key] = v.failure
+}
+
+// forget empties at least half of the memo. The alternatives still to be tried
+// are those of the current value and the values around it, and they ask only
+// for the outermost results within those.
+func (v *validator) forget(current int) {
+	keys := slices.AppendSeq(v.memo.keys[:0], maps.Keys(v.memo.results))
+	v.memo.keys = keys
+	slices.SortFunc(keys, func(a, b application) int {
+		return cmp.Or(cmp.Compare(a.value, b.value), cmp.Compare(a.schema, b.schema))
+	})
+	kept, from, to := keys[:0], 0, 0
+	for _, key := range keys {
+		at := int(key.value)
+		if from < at && at < to {
+			delete(v.memo.results, key)
+			continue
+		}
+		kept = append(kept, key)
+		if current < at || current >= v.after(at) {
+			from, to = at, v.after(at)
+		}
+	}
+	size := func(key application) int { return v.after(int(key.value)) - int(key.value) }
+	slices.SortFunc(kept, func(a, b application) int { return cmp.Compare(size(b), size(a)) })
+	for _, key := range kept[min(len(kept), v.memo.limit/2):] { // the smallest are the cheapest to validate again
+		delete(v.memo.results, key)
 	}
 }
 
@@ -55,17 +78,17 @@ func (v *validator) applyOnce(n *node, at int, seen bitset) bool {
 		return v.apply(n, at, seen)
 	}
 	key := application{int32(n.at), int32(at)}
-	if r, known := v.memo.results[key]; known {
-		v.failure = r.failure
-		return r.failure.rule == ""
+	if f, known := v.memo.results[key]; known {
+		v.failure = f
+		return f.rule == ""
 	}
 	before := v.steps
 	valid := v.apply(n, at, nil)
 	if valid {
 		v.failure = failure{}
 	}
-	if v.steps < v.memo.below {
-		v.memo.add(key, result{v.failure, before - v.steps})
+	if v.steps < v.memo.below && before-v.steps >= memoMinCost {
+		v.remember(key)
 	}
 	return valid
 }
