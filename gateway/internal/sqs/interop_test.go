@@ -119,6 +119,7 @@ func TestSchemaRefusesOnlyTheEntriesThatViolateIt(t *testing.T) {
 		require.Len(t, out.Failed, 1)
 		require.Equal(t, []any{"bad", "InvalidMessageContents", true}, []any{*out.Failed[0].Id, *out.Failed[0].Code, out.Failed[0].SenderFault})
 		require.Equal(t, "1 0 1", e.counts(q))
+		require.EqualValues(t, 2, must(c.DescribeSchema(t.Context(), "jobs", 0)).Violations, "a refused value is sent once")
 	})
 }
 

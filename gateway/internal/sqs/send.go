@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -219,13 +220,19 @@ func (x *exchange) send(in queueInput, entries []sendEntry) ([]outgoing, error) 
 	return all, nil
 }
 
-// store sets the outcome of each message of one partition. The topic's schema refuses a whole run, so the messages of
-// such a run are sent again one at a time.
+// store sets the outcome of each message of one partition. The topic's schema refuses a whole run, so the other
+// messages of such a run are sent again one at a time.
 func (x *exchange) store(ctx context.Context, q *queue, partition uint32, messages []*outgoing, now time.Time) error {
 	err := x.produce(ctx, q, partition, messages, now)
 	switch {
 	case errors.Is(err, protocol.SchemaViolation) && len(messages) > 1:
-		for i := range messages {
+		refusal := err
+		named, _ := schemawire.RefusalOf(refusal)
+		for i, m := range messages {
+			if named.From <= uint64(i) && uint64(i) < named.To {
+				m.err = refusal
+				continue
+			}
 			err = cmp.Or(x.store(ctx, q, partition, messages[i:i+1], now), err)
 		}
 		return err
