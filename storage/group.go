@@ -11,18 +11,21 @@ import (
 )
 
 // groupFlusher makes a group of logs durable with one flush of the journal. Two workers take turns: while one runs the
-// callbacks of a group, the other flushes the next.
+// callbacks of a group, the other flushes the next. A caller of FlushNow takes a turn like a worker.
 type groupFlusher struct {
 	store    *Store
 	flushing atomic.Int64 // start time of the running flush, ns; 0 = none
-	stalled  bool         // owned by the flushing worker: a failed journal write has been reported
+	stalled  bool         // owned by the turn: a failed journal write has been reported
 
-	mu      sync.Mutex // guards the fields below and Log.grouped
-	work    *sync.Cond
-	waiting []*Log
-	now     bool // a flush is requested
-	busy    bool // a worker is flushing
-	closed  bool
+	mu              sync.Mutex // guards the fields below and Log.grouped
+	work            *sync.Cond
+	ended           *sync.Cond // broadcast at the end of each turn
+	waiting         []*Log
+	spare           [][]flushTarget // one for each turn that has run at the same time as others
+	begun, finished uint64          // turns that have taken the waiting logs; those of them that have ended
+	now             bool            // a flush is requested
+	busy            bool            // a goroutine has the turn
+	closed          bool
 
 	workers sync.WaitGroup
 }
@@ -35,7 +38,7 @@ type flushTarget struct {
 
 func newGroupFlusher(s *Store) *groupFlusher {
 	g := &groupFlusher{store: s}
-	g.work = sync.NewCond(&g.mu)
+	g.work, g.ended = sync.NewCond(&g.mu), sync.NewCond(&g.mu)
 	for range 2 {
 		g.workers.Go(g.run)
 	}
@@ -73,25 +76,78 @@ func (g *groupFlusher) start() {
 }
 
 func (g *groupFlusher) run() {
-	var group []flushTarget
 	for g.takeTurn() {
 		runtime.Gosched() // appends that are ready to run join this group
-		g.mu.Lock()
-		for _, l := range g.waiting {
-			l.grouped = false
-			group = append(group, flushTarget{log: l})
-		}
-		clear(g.waiting)
-		g.waiting, g.now = g.waiting[:0], false
-		g.mu.Unlock()
-		done := g.flush(group)
-		g.endTurn()
-		for _, m := range done {
-			m.log.reportDurable()
-		}
-		clear(group)
-		group = group[:0]
+		g.runTurn()
 	}
+}
+
+// runTurn flushes the waiting logs, ends the caller's turn, and then runs their callbacks.
+func (g *groupFlusher) runTurn() {
+	var group []flushTarget
+	g.mu.Lock()
+	if last := len(g.spare) - 1; last >= 0 {
+		group, g.spare = g.spare[last], g.spare[:last]
+	}
+	for _, l := range g.waiting {
+		l.grouped = false
+		group = append(group, flushTarget{log: l})
+	}
+	clear(g.waiting)
+	g.waiting, g.now = g.waiting[:0], false
+	g.begun++
+	g.mu.Unlock()
+	done := g.flush(group)
+	g.endTurn()
+	for _, m := range done {
+		m.log.reportDurable()
+	}
+	clear(group)
+	g.mu.Lock()
+	g.spare = append(g.spare, group[:0])
+	g.mu.Unlock()
+}
+
+// FlushNow requests a flush of everything that was appended to the logs, which belong to one store. It flushes the
+// journal, or a single log, on the caller's goroutine, which saves two thread switches. Other flushes run in the
+// background, and are requested before it blocks.
+//
+// Durability: none on return; Durable and OnDurable report it.
+func FlushNow(logs []*Log) {
+	var group *groupFlusher
+	for _, l := range logs {
+		l.endMu.Lock()
+		shared, due := l.journalSuffices(), l.synced.Index < l.written.Index
+		l.endMu.Unlock()
+		switch {
+		case shared:
+			group = l.store.journal.group
+			group.want(l, false)
+		case due && len(logs) == 1:
+			l.store.sync.flushNow(l)
+		case due:
+			l.store.sync.want(l, true)
+		}
+	}
+	if group != nil && group.takeNextTurn() {
+		group.runTurn()
+	}
+}
+
+// takeNextTurn waits for the turn that flushes the logs that are waiting now. It returns false if another goroutine has
+// run that turn, or the store closes.
+func (g *groupFlusher) takeNextTurn() bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	next := g.begun + 1
+	for g.busy && g.finished < next {
+		g.ended.Wait()
+	}
+	if g.finished >= next || g.closed {
+		return false
+	}
+	g.busy = true
+	return true
 }
 
 // takeTurn waits until a flush is requested and none is running. It returns false when the store closes.
@@ -101,14 +157,19 @@ func (g *groupFlusher) takeTurn() bool {
 	for (!g.now || g.busy) && !g.closed {
 		g.work.Wait()
 	}
+	if g.closed {
+		return false
+	}
 	g.busy = true
-	return !g.closed
+	return true
 }
 
 func (g *groupFlusher) endTurn() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.busy = false
+	g.finished++
+	g.ended.Broadcast()
 	if g.now {
 		g.work.Signal()
 	}
@@ -176,11 +237,14 @@ func (l *Log) advanceDurable(m mark) (frames uint64) {
 	return frames
 }
 
-// close joins the workers. Logs that are still waiting were not closed, and their appends are not acknowledged.
+// close ends all flushes. Logs that are still waiting were not closed, and their appends are not acknowledged.
 func (g *groupFlusher) close() {
 	g.mu.Lock()
 	g.closed = true
 	g.work.Broadcast()
+	for g.busy {
+		g.ended.Wait()
+	}
 	g.mu.Unlock()
 	g.workers.Wait()
 }

@@ -26,7 +26,7 @@ type LogOptions struct {
 	Archive      bool          // archive what retention and compaction remove
 	ArchiveAge   time.Duration // archived segments are removed at this age; 0 = never
 	ArchiveBytes int64         // the oldest archived segments are removed beyond this size; 0 = no limit
-	OnDurable    func(End)     // called by the syncer, with no lock held, when the durable end advances and after OnFail; must not block
+	OnDurable    func(End)     // called after a flush, with no lock held, when the durable end advances and after OnFail; must not block
 	OnFail       func(error)   // called once, under the log's locks, when it stops; must not block or call the log
 }
 
@@ -269,7 +269,7 @@ func (l *Log) fail(err error) error {
 	return err
 }
 
-// flush makes the written end durable and reports it. It runs on a syncer worker, never twice at once for one log.
+// flush makes the written end durable and reports it. The syncer never runs it twice at once for one log.
 func (l *Log) flush() {
 	_ = l.flushOnce() // a failure stops the log, which reports it
 	l.reportDurable()

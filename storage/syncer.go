@@ -19,9 +19,10 @@ type syncer struct {
 
 	mu      sync.Mutex // guards the fields below and the syncState of every log
 	work    *sync.Cond
-	head    *Log   // of the queue: logs to flush now, linked by syncState.next
-	tail    *Log   // of the queue
-	waiting []*Log // logs with unflushed bytes, to be queued at the next interval
+	ended   *sync.Cond // broadcast at the end of each flush
+	head    *Log       // of the queue: logs to flush now, linked by syncState.next
+	tail    *Log       // of the queue
+	waiting []*Log     // logs with unflushed bytes, to be queued at the next interval
 	closed  bool
 
 	workers sync.WaitGroup
@@ -32,13 +33,13 @@ type syncState struct {
 	next    *Log // in the queue
 	queued  bool // in the queue
 	waiting bool // in waiting
-	running bool // a worker is flushing the log
+	running bool // the log is being flushed
 	again   bool // another flush was requested during the running one
 }
 
 func newSyncer(s *Store) *syncer {
 	y := &syncer{store: s}
-	y.work = sync.NewCond(&y.mu)
+	y.work, y.ended = sync.NewCond(&y.mu), sync.NewCond(&y.mu)
 	for range s.opts.ParallelSyncs {
 		y.workers.Go(y.run)
 	}
@@ -120,11 +121,36 @@ func (y *syncer) run() {
 		runtime.Gosched() // appends that are ready to run join this group
 		l.flush()
 		y.mu.Lock()
-		l.sync.running = false
-		if l.sync.again {
-			l.sync.again = false
-			y.push(l)
+		y.endFlush(l)
+	}
+}
+
+// endFlush queues l again if that was requested during its flush; mu is held.
+func (y *syncer) endFlush(l *Log) {
+	l.sync.running = false
+	y.ended.Broadcast()
+	if l.sync.again {
+		l.sync.again = false
+		y.push(l)
+	}
+}
+
+// flushNow flushes l on the caller's goroutine, unless a flush that was requested earlier covers its written end.
+func (y *syncer) flushNow(l *Log) {
+	end := l.Written().Index
+	y.mu.Lock()
+	defer y.mu.Unlock()
+	for !y.closed && l.Durable().Index < end {
+		if l.sync.running || l.sync.queued {
+			y.ended.Wait()
+			continue
 		}
+		l.sync.running = true
+		y.mu.Unlock()
+		l.flush()
+		y.mu.Lock()
+		y.endFlush(l)
+		return
 	}
 }
 

@@ -7,6 +7,8 @@ import (
 	"sync"
 
 	"github.com/millrace-mq/millrace/client"
+
+	"github.com/millrace-mq/millrace/internal/broker/poll"
 )
 
 // Client opens a client that is closed when the test ends, before the broker. It waits up to 15 s for a restarting
@@ -79,7 +81,7 @@ func (w *wire) drop() {
 	defer w.mu.Unlock()
 	for nc := range w.conns {
 		switch nc := nc.(type) {
-		case *net.TCPConn:
+		case interface{ SetLinger(int) error }:
 			_ = nc.SetLinger(0) // fails only if the connection is closed already
 		case interface{ Reset() error }:
 			_ = nc.Reset() // as above
@@ -153,7 +155,7 @@ type tracked struct {
 }
 
 func (l *tracked) Accept() (net.Conn, error) {
-	nc, err := l.Listener.Accept()
+	nc, err := poll.Accept(l.Listener)
 	if err == nil {
 		l.wire.mu.Lock()
 		l.wire.conns[nc] = struct{}{}

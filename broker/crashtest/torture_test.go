@@ -8,6 +8,7 @@ import (
 	"io"
 	"math/rand/v2"
 	"os"
+	"runtime"
 	"strconv"
 	"sync"
 	"testing"
@@ -113,13 +114,23 @@ func TestNothingIsLostByABrokerThatIsTortured(t *testing.T) {
 
 // live kills the broker again and again.
 func (u *torture) live(t *testing.T, lives int, r *rand.Rand) {
-	for range lives {
+	for life := range lives {
+		if life%16 == 0 { // the other lives may end before any client is back
+			require.True(t, eventually(u.usesLoop), "no publish loop serves the producers")
+		}
 		pass(time.Duration(r.IntN(400)) * time.Millisecond)
 		u.n.kill()
 		began := time.Now()
 		u.n.live("")
 		u.longestStart = max(u.longestStart, time.Since(began))
 	}
+}
+
+// usesLoop reports whether the broker has acknowledged runs from a publish loop, on the platform that has one.
+func (u *torture) usesLoop() bool {
+	var stats protocol.Stats
+	payload, err := u.n.ask(protocol.OpStats, "", nil)
+	return runtime.GOOS != "linux" || err == nil && stats.Decode(payload) == nil && stats.Get("loop_runs") >= 10
 }
 
 // judge compares what everybody noted.

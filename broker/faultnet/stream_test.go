@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -87,7 +88,10 @@ func agreeWithOneLog(t *testing.T, tr transport, b *brokertest.Broker, plan faul
 	for value, n := range l.calls {
 		require.Equal(t, 1, n, value)
 	}
-
+	if runtime.GOOS == "linux" {
+		stats := protocol.Stats{Items: b.Server.Stats()}
+		require.NotZero(t, stats.Get("loop_runs"), "the faults must meet a publish loop")
+	}
 }
 
 // What a network that swallows everything, or one direction, leaves hanging ends by itself: both sides notice within

@@ -130,13 +130,16 @@ func needsBarrier(err error) bool {
 	return false
 }
 
-// confirmRuns checks the outcomes of the handle's batch before they are acknowledged. It closes the connection if an
+// confirmRuns checks the outcomes of a batch before they are acknowledged. It closes the connection if an
 // ack could be wrong because of a leader change.
-func (d *handle) confirmRuns() {
-	c, doubtful := d.conn, false
+func (c *conn) confirmRuns(b *runBatch) {
+	doubtful := false
 	c.cluster.appended = true
-	for i := range d.batch.outcomes {
-		switch done := &d.batch.outcomes[i]; {
+	if lostLeadership(b.writeErr) { // the runs are in the log and may commit, so they cannot be refused
+		c.abort(b.writeErr)
+	}
+	for i := range b.outcomes {
+		switch done := &b.outcomes[i]; {
 		case done.Err == nil:
 		case notLeader(done.Err):
 			done.Err = errStaleHandle
@@ -147,10 +150,11 @@ func (d *handle) confirmRuns() {
 		}
 	}
 	if doubtful {
-		if err := c.barrier(d.part); err != nil {
+		if err := c.barrier(b.part); err != nil {
 			c.abort(err)
 		}
 	}
+	b.ahead = partition.Core(b.part).AcksAhead()
 }
 
 // confirmRefusal returns the error to send after a request on a local handle failed with err.
@@ -168,7 +172,7 @@ func (c *conn) confirmRefusal(d *handle, err error) error {
 // takes effect after those runs anyway; in a cluster they could still be lost.
 func (c *conn) fence() error {
 	m := c.cluster
-	if !m.Dirty() && !m.appended && len(c.appending) == 0 {
+	if !m.Dirty() && !m.appended && len(c.runs) == 0 {
 		return nil
 	}
 	c.applyBatches()

@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/server/buffer"
 	"github.com/millrace-mq/millrace/broker/server/gate"
 	"github.com/millrace-mq/millrace/broker/server/socket"
+	"github.com/millrace-mq/millrace/internal/broker/poll"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -25,8 +26,8 @@ const (
 
 // conn is one client connection.
 //
-// Ownership: the reader goroutine serves the connection and cleans it up. The write side belongs to the goroutine that
-// set outbox.owned.
+// Ownership: the reader goroutine serves the connection and cleans it up, and may lend its part to a publish loop. The
+// write side belongs to the goroutine that set outbox.owned.
 type conn struct {
 	// immutable
 	server    *Server
@@ -36,6 +37,7 @@ type conn struct {
 	sock socket.Socket
 	in   buffer.Input // owned by the reader
 	out  outbox
+	loop loopState
 
 	gate *gate.Gate // the authenticated user and its rights; nil if auth is off
 
@@ -51,7 +53,9 @@ type conn struct {
 	handles       map[uint32]*handle
 	lastHandle    *handle // caches the handle of the last run; may be nil
 	nextHandle    uint32
-	appending     []*handle                // handles with runs of the current read that are not appended yet
+	runs          []producedRun            // runs of the current read that are not answered yet; from spares, nil when empty
+	runBytes      int                      // their size, compressed or not, whichever is larger
+	appendDue     bool                     // they must be appended before the next frame is handled
 	settling      []*subscription          // subscriptions with SETTLEs of the current read that are not applied yet
 	unsubscribed  map[uint32]*subscription // queue subscriptions whose leases can still be settled after UNSUBSCRIBE
 	commitScratch protocol.Commit          // reused to decode each COMMIT
@@ -110,6 +114,8 @@ func newConn(s *Server, nc net.Conn, id uint64) *conn {
 	c.pumpFunc = c.pump
 	if s.router != nil {
 		c.cluster = &clusterConn{Session: s.router.NewSession(downstream{c}), writeTurn: make(chan struct{}, 1)}
+	} else {
+		c.loop.source, _ = nc.(poll.Source)
 	}
 	return c
 }
@@ -307,8 +313,11 @@ func (c *conn) log() *slog.Logger {
 // serveNative is the read loop of the native protocol. After the handshake it returns errRestartReader once: the
 // handshake grew the stack to 4 KiB or more, and most connections are idle from then on, which needs only 2 KiB.
 func (c *conn) serveNative() error {
+	var err error
 	for {
-		err := c.process()
+		if err == nil {
+			err = c.process(anyTraffic)
+		}
 		c.applyBatches()
 		c.flush()
 		if err != nil {
@@ -321,7 +330,9 @@ func (c *conn) serveNative() error {
 			c.restarted = true
 			return errRestartReader
 		}
-		if err := c.fill(); err != nil {
+		if l := c.chooseLoop(); l != nil {
+			err = c.stayIn(l)
+		} else if err := c.fill(); err != nil {
 			return err
 		}
 	}
@@ -339,15 +350,23 @@ func (c *conn) fill() error {
 	}
 	n, err := c.sock.Read()
 	if err == nil {
-		c.in.Filled(n)
-		if c.cluster != nil {
-			c.cluster.refreshed = false
-		}
-		c.lastReadAt.Store(c.server.tick.Load())
-		c.server.counts.reads.Add(1)
-		c.server.counts.bytesIn.Add(uint64(n))
+		c.filled(n)
 	}
 	return err
+}
+
+// filled records a read of n bytes.
+func (c *conn) filled(n int) {
+	c.in.Filled(n)
+	if c.cluster != nil {
+		c.cluster.refreshed = false
+	}
+	if len(c.in.Bytes()) > maxLoopRead {
+		c.loop.seen |= otherTraffic
+	}
+	c.lastReadAt.Store(c.server.tick.Load())
+	c.server.counts.reads.Add(1)
+	c.server.counts.bytesIn.Add(uint64(n))
 }
 
 // exitReader returns the error that ends the read loop after finish or abort. After finish it lingers first.
@@ -361,12 +380,17 @@ func (c *conn) exitReader() error {
 	return net.ErrClosed
 }
 
-// process handles every complete frame in the read buffer.
+// process handles every complete frame in the read buffer. It stops early once the read has traffic that is not allowed.
 //
 // Errors: framing errors and protocol violations, which end the connection.
-func (c *conn) process() error {
+func (c *conn) process(allowed traffic) error {
 	in := &c.in
-	for {
+	for c.loop.seen&^allowed == 0 {
+		if c.appendDue {
+			if err := c.flushAcks(); err != nil {
+				return err
+			}
+		}
 		if c.skipBytes > 0 {
 			n := min(c.skipBytes, uint64(len(in.Bytes())))
 			in.Discard(int(n))
@@ -389,11 +413,16 @@ func (c *conn) process() error {
 			in.Discard(used)
 			continue
 		}
+		c.loop.seen |= otherTraffic
+		if allowed&otherTraffic == 0 {
+			break
+		}
 		in.Discard(n)
 		if err := c.handleFrame(h, b[:n]); err != nil {
 			return err
 		}
 	}
+	return nil
 }
 
 // bounds returns the peer's frame size limits, which are lower before the handshake.

@@ -247,6 +247,9 @@ func (c *conn) copyNow(head []byte, section *storage.Section, skip, size int64) 
 		return 0, err
 	}
 	sent, err = c.sock.WriteNow(buf[:end])
+	if sent > 0 {
+		c.sock.NoteTaken()
+	}
 	c.server.counts.copyBytes.Add(uint64(max(0, sent-n)))
 	return sent, err
 }

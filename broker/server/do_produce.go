@@ -2,7 +2,6 @@ package server
 
 import (
 	"fmt"
-	"runtime"
 	"slices"
 
 	"github.com/millrace-mq/millrace/broker"
@@ -25,8 +24,7 @@ type handle struct {
 	route *route // set instead of part if another node led the partition at OPEN
 
 	// owned by the reader
-	batch   *runBatch // runs of the current read; nil = none
-	settles int       // unapplied SETTLEs of the current read for this handle's subscriptions
+	settles int // unapplied SETTLEs of the current read for this handle's subscriptions
 
 	rightsTable *auth.Table // the access table from which writable was computed
 	writable    bool        // the user may write to the topic
@@ -46,9 +44,15 @@ type producedRun struct {
 	sequence uint64
 	level    protocol.Level
 	refused  *protocol.Error
+	handle   *handle
+	run      protocol.Run // verified, unless refused is set
+
+	batch *runBatch // set by pass.add, unless refused is set
+	entry int       // position in batch
+	waits bool      // its ack is the first in the handle's queue
 }
 
-// produce verifies the PRODUCE run at the start of b in place, and adds it to the handle's batch for appendRuns. used
+// produce verifies the PRODUCE run at the start of b in place, and adds it to conn.runs for the next pass. used
 // is the number of bytes of b consumed; 0 means that the run is incomplete.
 //
 // A run that is refused because of its header is not buffered. Its bytes are discarded as they arrive, so a refusal
@@ -65,7 +69,7 @@ func (c *conn) produce(h *protocol.Header, b []byte) (used int, err error) {
 		c.lastHandle = c.handles[h.Handle()]
 	}
 	d := c.lastHandle
-	r := producedRun{sequence: h.Offset(), level: h.Level()}
+	r := producedRun{sequence: h.Offset(), level: h.Level(), handle: d}
 	if d == nil || d.route != nil && !c.awaitRoute(d) {
 		r.refused = &protocol.Error{Code: protocol.UnknownHandle, Detail: fmt.Sprintf("handle %d", h.Handle())}
 		c.refuseRunNow(h.Handle(), r)
@@ -92,12 +96,11 @@ func (c *conn) produce(h *protocol.Header, b []byte) (used int, err error) {
 	if d.settles > 0 { // earlier SETTLEs of this handle must take effect first
 		c.applyBatches()
 	}
-	d.ensureBatch()
 	c.lastRun.Store(r.sequence)
 	c.server.counts.runs.Add(1)
 	if refused != nil {
 		r.refused = refused
-		d.batch.runs = append(d.batch.runs, r)
+		c.addRun(&r)
 		c.skipBytes = uint64(size)
 		return protocol.HeaderSize, nil
 	}
@@ -109,23 +112,38 @@ func (c *conn) produce(h *protocol.Header, b []byte) (used int, err error) {
 	if err == nil && c.gate != nil {
 		err = c.gate.Spend(uint64(len(whole.Bytes)), whole.Records)
 	}
-	amplified := err == nil && amplifies(&whole)
+	c.appendDue = err == nil && amplifies(&whole)
 	if err == nil && whole.Decompressed != 0 && !settings.Compress {
 		whole, err = decompressRun(whole)
-		defer c.appendRuns() // so that a connection holds one decompressed run at most
+		c.appendDue = true // so that a connection holds one decompressed run at most
 	}
 	if err != nil {
 		r.refused = protocol.AsError(err)
 	} else {
-		r.level, whole.Resumes = settings.Effective(r.level), h.RunFlags()&protocol.RunResume != 0
-		d.batch.sync = d.batch.sync || r.level >= protocol.LevelDurable
-		d.batch.entries = append(d.batch.entries, storage.Entry{Run: whole})
+		r.level, r.run = settings.Effective(r.level), whole
+		r.run.Resumes = h.RunFlags()&protocol.RunResume != 0
 	}
-	d.batch.runs = append(d.batch.runs, r)
-	if amplified {
-		return total, c.flushAcks()
-	}
+	c.addRun(&r)
 	return total, nil
+}
+
+// addRun adds r to the runs of the current read, and notes what kind of traffic it is.
+func (c *conn) addRun(r *producedRun) {
+	if c.runs == nil {
+		c.runs, _ = c.server.spares.runs.take()
+	}
+	c.runs = append(c.runs, *r)
+	c.runBytes += max(len(r.run.Bytes), int(r.run.Decompressed))
+	c.appendDue = c.appendDue || len(c.runs) >= maxRuns
+	switch {
+	case c.appendDue, c.runBytes > maxLoopRead, partition.HasSchema(partition.Core(r.handle.part)):
+		c.loop.seen |= otherTraffic
+	case r.refused != nil:
+	case r.level >= protocol.LevelDurable:
+		c.loop.seen |= durableRuns
+	default:
+		c.loop.seen |= writtenRuns
+	}
 }
 
 // ackLevel returns the level at which a run is acknowledged. In a cluster only a committed run survives the loss of the
@@ -193,18 +211,6 @@ func (c *conn) checkRunHeader(d *handle, h *protocol.Header, b []byte, s *broker
 // frameSlack is the allowance for the key, headers, prelude and tail in a frame of one message, bytes.
 const frameSlack = protocol.MaxDataFrame - protocol.MaxMessageBytes
 
-// ensureBatch gives d a batch with room for one more run. At maxBatch or maxAppending it first appends all batches.
-func (d *handle) ensureBatch() {
-	c := d.conn
-	if d.batch != nil && len(d.batch.runs) >= maxBatch || d.batch == nil && len(c.appending) >= maxAppending {
-		c.appendRuns()
-	}
-	if d.batch == nil {
-		d.batch = c.server.spares.batch()
-		c.appending = append(c.appending, d)
-	}
-}
-
 // applyBatches applies the runs of the current read, and then its SETTLEs. Within one handle, both take effect in
 // arrival order. Across handles, a SETTLE takes effect after every earlier run, so that a client can publish the result
 // of a message and then ack the message.
@@ -216,106 +222,41 @@ func (c *conn) applyBatches() {
 	c.applySettles()
 }
 
-// appendRuns appends the runs of the current read and queues their acks. It makes one call per handle, unless runs are
-// delayed. All appends precede the first ack, so that they can share a write and an fsync.
-func (c *conn) appendRuns() {
-	gather := len(c.appending) > 0 && c.server.numConns.Load() >= manyConnections
-	stage := gather || len(c.appending) > 1
-	for _, d := range c.appending {
-		for b := d.batch; len(b.outcomes) < len(b.entries); {
-			d.appendNext(b, stage)
-		}
+// queueAcks queues the acks of the current read's runs after their pass has stored them.
+func (c *conn) queueAcks() {
+	if len(c.runs) == 0 {
+		return
 	}
-	if gather {
-		runtime.Gosched() // let runnable connections stage their appends for the same write
-	}
-	for i, d := range c.appending {
-		if stage {
-			d.writeStaged()
-		}
-		if d.batch.appended {
-			d.part.WakeTail(len(c.appending) == 1) // deliver on this goroutine only if that delays no other handle's acks
-		}
-		if c.cluster != nil {
-			d.confirmRuns()
-		}
-		d.queueAcks()
-		c.appending[i] = nil
-	}
-	c.appending = c.appending[:0]
-}
-
-// manyConnections is the number of open connections at which appends start to share writes across connections.
-const manyConnections = 32
-
-// writeStaged writes the staged runs of the current read to the kernel. This is also needed for runs that wait for an
-// fsync: a later SETTLE must not survive a process crash without them.
-func (d *handle) writeStaged() {
-	if err := d.part.WriteStaged(); err != nil {
-		if d.conn.cluster != nil && lostLeadership(err) { // the runs are in the log and may commit, so they cannot be refused
-			d.conn.abort(err)
-		}
-		for i := range d.batch.outcomes {
-			d.batch.outcomes[i] = broker.Receipt{Err: err}
-		}
-	}
-}
-
-// queueAcks queues the acks of the handle's batch after its append, and recycles the batch.
-func (d *handle) queueAcks() {
-	b := d.batch
-	o := &d.conn.out
-	ahead := d.conn.cluster != nil && partition.Core(d.part).AcksAhead()
+	o, taken := &c.out, 0
 	o.mu.Lock()
-	next, taken := 0, 0
-	for i := range b.runs {
-		d.queueAck(o, &b.runs[i], &next, ahead)
-		if b.runs[i].refused == nil {
+	for i := range c.runs {
+		r := &c.runs[i]
+		r.handle.queueAck(o, r)
+		r.waits = r.handle.acks.startWaiting()
+		if r.refused == nil {
 			taken++
 		}
 	}
-	wait := d.acks.startWaiting()
 	o.mu.Unlock()
-	d.batch = nil
-	d.conn.server.options.Meters.Answered(metrics.ProduceRuns, taken)
-	d.conn.server.spares.keepBatch(b)
-	if wait {
-		d.sendDue()
+	c.server.options.Meters.Answered(metrics.ProduceRuns, taken)
+	for i := range c.runs {
+		if r := &c.runs[i]; r.waits {
+			r.handle.sendDue()
+		}
 	}
+	clear(c.runs)
+	c.server.spares.runs.keep(c.runs[:0], cap(c.runs))
+	c.runs, c.runBytes, c.appendDue = nil, 0, false
 }
 
-// appendNext appends the batch's remaining entries up to the next delayed one. If the first is delayed, it schedules
-// only that entry.
-func (d *handle) appendNext(b *runBatch, stage bool) {
-	rest := b.entries[len(b.outcomes):]
-	n := 0
-	for n < len(rest) && !delayed(&rest[n].Run) {
-		n++
-	}
-	switch {
-	case n == 0:
-		b.outcomes = append(b.outcomes, d.part.ScheduleOnce(&rest[0], b.sync))
-	case stage:
-		b.outcomes, b.appended = d.part.StageOnce(rest[:n], b.sync, b.outcomes), true
-	default:
-		b.outcomes, b.appended = d.part.AppendOnce(rest[:n], b.sync, b.outcomes), true
-	}
-}
-
-// delayed reports whether a run is scheduled instead of appended. Schedule refuses a run in which only some frames have
-// a delivery time.
-func delayed(r *protocol.Run) bool { return r.Flags&protocol.FlagDeliverAt != 0 }
-
-// queueAck queues the ack of one run, or one ack per part if the run contained duplicates; outbox.mu is held. next is
-// the index of the run's entry in the batch. Runs that were refused before the append have no entry.
-func (d *handle) queueAck(o *outbox, r *producedRun, next *int, ahead bool) {
+// queueAck queues the ack of one run, or one ack per part if the run contained duplicates; outbox.mu is held.
+func (d *handle) queueAck(o *outbox, r *producedRun) {
 	if r.refused == nil {
-		e, done := &d.batch.entries[*next], &d.batch.outcomes[*next]
-		*next++
+		e, done := &r.batch.entries[r.entry], &r.batch.outcomes[r.entry]
 		if done.Err == nil {
 			// Tickets and duplicates always wait for the commit. A lost ticket would be reassigned to another message,
 			// and a duplicate refers to frames that may still be lost.
-			r.level = d.conn.ackLevel(r.level, ahead && !delayed(&e.Run) && !slices.ContainsFunc(done.Parts, repeated))
+			r.level = d.conn.ackLevel(r.level, r.batch.ahead && !delayed(&e.Run) && !slices.ContainsFunc(done.Parts, repeated))
 			d.queueAccepted(o, r, e, done)
 			return
 		}
@@ -333,7 +274,7 @@ func (d *handle) queueAccepted(o *outbox, r *producedRun, e *storage.Entry, done
 		return
 	}
 	a := ack{base: e.Base, sequence: r.sequence, records: uint32(e.Run.Records), level: d.conn.reportedLevel(r.level)}
-	if r.level >= protocol.LevelDurable {
+	if r.level >= protocol.LevelDurable && done.Index > r.batch.durable {
 		a.target, a.local = done.Index, d.conn.cluster != nil && r.level == protocol.LevelDurable
 	}
 	if done.Parts == nil {

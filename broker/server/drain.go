@@ -83,7 +83,7 @@ func (c *conn) closeIfDrained(now int64) {
 		return
 	}
 	c.announceDrain(now)
-	if c.sock.Busy() || c.inDrainGrace(now) {
+	if c.busy() || c.inDrainGrace(now) {
 		c.idleChecks = 0
 		return
 	}

@@ -2,6 +2,7 @@ package server
 
 import (
 	"context"
+	"slices"
 	"sync"
 
 	"github.com/millrace-mq/millrace/protocol"
@@ -155,6 +156,35 @@ func (c *conn) flush() {
 	}
 }
 
+// flushNow is flush for a goroutine that must not wait for the peer. A pump writes what the socket does not accept.
+func (c *conn) flushNow() {
+	o := &c.out
+	o.mu.Lock()
+	if o.owned || !o.hasWork() || o.readyHead != nil || o.finishing || !c.sock.Direct() {
+		c.startPump()
+		o.mu.Unlock()
+		return
+	}
+	o.owned = true
+	c.pumps.Add(1)
+	defer c.pumps.Done()
+	buf := o.takePending()
+	o.mu.Unlock()
+
+	n, err := c.sock.WriteNow(buf)
+	if err != nil {
+		c.abort(err)
+	}
+
+	o.mu.Lock()
+	if n < len(buf) && !o.closed {
+		o.pending = slices.Insert(o.pendingBuffer(), 0, buf[n:]...)
+	}
+	c.releaseWriteSide()
+	o.mu.Unlock()
+	o.spares.keepFrameBuffer(buf)
+}
+
 // pump is the connection's writer goroutine. It owns the write side until nothing is left to write. Each iteration
 // sends the rest of a partly written run, the pending control frames, and one run of the next ready subscription.
 func (c *conn) pump() {
@@ -252,9 +282,23 @@ func (c *conn) awaitRoom() bool {
 	o := &c.out
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	for !o.closed && !o.finishing && (len(o.pending) > maxPending || o.unacked > maxUnacked || o.unacked > maxUnackedOverBudget && c.server.buffers.Over()) {
+	for !o.closed && !o.finishing && c.congested() {
 		c.server.counts.throttled.Add(1)
 		o.room.Wait()
 	}
 	return !o.closed && !o.finishing
+}
+
+// hasRoom reports whether awaitRoom would return true at once.
+func (c *conn) hasRoom() bool {
+	o := &c.out
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return !o.closed && !o.finishing && !c.congested()
+}
+
+// congested reports whether no more input may be read; mu is held.
+func (c *conn) congested() bool {
+	o := &c.out
+	return len(o.pending) > maxPending || o.unacked > maxUnacked || o.unacked > maxUnackedOverBudget && c.server.buffers.Over()
 }

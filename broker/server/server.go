@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -21,6 +22,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/broker/forward"
 	"github.com/millrace-mq/millrace/internal/broker/inproc"
+	"github.com/millrace-mq/millrace/internal/broker/poll"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/broker/service"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
@@ -59,7 +61,7 @@ type Options struct {
 	Legacy string
 
 	// Refuse is called before each request with the name of its opcode, and before each run with PRODUCE. An error
-	// refuses it. It is for tests, runs on the connections' readers, and may be nil.
+	// refuses it. It is for tests, runs on the goroutine that reads the connection, and may be nil.
 	Refuse func(verb string) error
 
 	// Leasing is locked around each lease call, possibly by several connections at a time. It is for tests that advance
@@ -120,6 +122,7 @@ type Server struct {
 	lifetime context.Context // cancelled when the server closes
 	cancel   context.CancelFunc
 	start    time.Time
+	loops    map[traffic][]*publishLoop
 
 	limits        atomic.Pointer[Limits] // replaced by Reconfigure
 	spares        spares
@@ -144,7 +147,7 @@ type Server struct {
 	closing    bool          // new connections are refused
 	empty      chan struct{} // closed when closing and the last connection ended
 
-	background sync.WaitGroup // accept loops, the watchdog and the monitor
+	background sync.WaitGroup // accept loops, publish loops, the watchdog and the monitor
 	readers    sync.WaitGroup // one per connection
 }
 
@@ -160,6 +163,7 @@ func New(b *broker.Broker, o Options) *Server {
 		s.joinCluster(o.Cluster)
 	}
 	seam.Of(b).SetValidationBudget(s.buffers)
+	s.loops = map[traffic][]*publishLoop{writtenRuns: newLoops(s, writtenRuns), durableRuns: newLoops(s, durableRuns)}
 	s.inMemory = b.InMemory()
 	s.service = service.Service{Broker: b, Groups: s.groups, Guard: o.Guard, Process: o.Process, Health: s.health, Stats: s.Stats, AccessChanged: s.applyRights}
 	s.service.Cluster, _ = o.Cluster.(clusterinfo.Admin)
@@ -209,7 +213,7 @@ const (
 func (s *Server) accept(l net.Listener) error {
 	pause := minAcceptPause
 	for {
-		nc, err := l.Accept()
+		nc, err := poll.Accept(l)
 		if err == nil {
 			pause = minAcceptPause
 			s.admit(nc)
@@ -318,6 +322,9 @@ func (s *Server) Close() error {
 	s.cancel()
 	s.buffers.Wake()
 	s.readers.Wait()
+	for _, l := range slices.Concat(s.loops[writtenRuns], s.loops[durableRuns]) {
+		l.close()
+	}
 	s.background.Wait()
 	s.groups.Close()
 	return nil

@@ -1,21 +1,19 @@
 package server
 
 import (
-	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/server/buffer"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/storage"
 )
 
 // spares holds the server's free lists of short-lived objects, so that a busy connection does not allocate and an idle
 // one holds no memory.
 //
-// Bounds: spareChunks ack chunks; spareBatches each of run batches (up to maxBatch runs), settle batches and grant
-// lists; spareSmall batches of up to smallBatch runs; spareFrames buffers of up to maxFrameBuffer bytes.
+// Bounds: spareChunks ack chunks; spareBatches each of settle batches and grant lists; spareFrames buffers of up to
+// maxFrameBuffer bytes; those of runSpares.
 type spares struct {
 	chunks  buffer.Spares[*ackChunk]
-	batches buffer.Spares[*runBatch]
-	small   buffer.Spares[*runBatch]
+	runs    runSpares[[]producedRun]
+	passes  runSpares[*pass]
 	settles buffer.Spares[*settleBatch]
 	grants  buffer.Spares[[]protocol.Grant]
 	buffers buffer.Spares[[]byte]
@@ -27,21 +25,32 @@ const (
 	spareFrames    = 256
 	minFrameBuffer = 4 << 10  // bytes
 	maxFrameBuffer = 64 << 10 // bytes
-	maxBatch       = 4096     // runs per append
-	maxAppending   = 256      // handles with runs that are not appended yet
-	maxSettling    = 64       // queue subscriptions with SETTLEs that are not applied yet
-	smallBatch     = 2        // runs; a flush over many partitions needs one such batch per partition
+	maxRuns        = 4096     // runs of one connection that are not appended yet
+	maxKeptRuns    = 2 * maxRuns
+	maxSettling    = 64 // queue subscriptions with SETTLEs that are not applied yet
+	fewRuns        = 16
 	spareSmall     = 2048
 	maxGrants      = 1024 // largest capacity of a grant list that is kept
 )
 
-// runBatch holds the runs of the current read for one handle.
-type runBatch struct {
-	entries  []storage.Entry  // verified runs
-	outcomes []broker.Receipt // one per entry, filled by the append
-	runs     []producedRun    // all runs in arrival order, including refused ones
-	sync     bool             // at least one run must become durable
-	appended bool             // the partition's end may have moved
+// runSpares is a free list of objects that grow with the number of runs.
+//
+// Bounds: spareSmall objects with room for up to fewRuns, and spareBatches with room for up to maxKeptRuns.
+type runSpares[T any] struct{ small, large buffer.Spares[T] }
+
+func (s *runSpares[T]) take() (T, bool) {
+	if v, ok := s.large.Take(); ok {
+		return v, true
+	}
+	return s.small.Take()
+}
+
+func (s *runSpares[T]) keep(v T, room int) {
+	if room <= fewRuns {
+		s.small.Keep(v, spareSmall)
+	} else if room <= maxKeptRuns {
+		s.large.Keep(v, spareBatches)
+	}
 }
 
 func (s *spares) chunk() *ackChunk {
@@ -53,27 +62,16 @@ func (s *spares) chunk() *ackChunk {
 
 func (s *spares) keepChunk(c *ackChunk) { s.chunks.Keep(c, spareChunks) }
 
-func (s *spares) batch() *runBatch {
-	if b, ok := s.batches.Take(); ok {
-		return b
+func (s *spares) pass() *pass {
+	if p, ok := s.passes.take(); ok {
+		return p
 	}
-	if b, ok := s.small.Take(); ok {
-		return b
-	}
-	return new(runBatch)
+	return new(pass)
 }
 
-func (s *spares) keepBatch(b *runBatch) {
-	clear(b.entries)
-	clear(b.outcomes)
-	clear(b.runs)
-	b.entries, b.outcomes, b.runs, b.sync = b.entries[:0], b.outcomes[:0], b.runs[:0], false
-	b.appended = false
-	if cap(b.runs) <= smallBatch {
-		s.small.Keep(b, spareSmall)
-	} else {
-		s.batches.Keep(b, spareBatches)
-	}
+func (s *spares) keepPass(p *pass) {
+	p.reset()
+	s.passes.keep(p, p.room)
 }
 
 func (s *spares) settleBatch() *settleBatch {

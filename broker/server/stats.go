@@ -18,6 +18,8 @@ type counts struct {
 	authHashes                                 atomic.Uint64 // computed for SCRAM
 	sendfileBytes, copyBytes                   atomic.Uint64 // bytes of delivered runs
 	runs, refusedRuns                          atomic.Uint64
+	loopRuns, loopPasses, loopStalls           atomic.Uint64
+	loopConns                                  atomic.Int64 // gauge: connections in publish loops
 	requests, refusedRequests                  atomic.Uint64
 	followerBytes                              atomic.Uint64 // delivered from replicas that this node does not lead
 	consoleRecords                             atomic.Uint64 // sent to activity.ConsoleClient
@@ -73,6 +75,10 @@ func (s *Server) Stats() []protocol.Stat {
 		protocol.Stat{Name: "bytes_buffered", Value: s.buffers.Total()},
 		protocol.Stat{Name: "runs", Value: c.runs.Load()},
 		protocol.Stat{Name: "runs_refused", Value: c.refusedRuns.Load()},
+		protocol.Stat{Name: "loop_connections", Value: uint64(c.loopConns.Load())},
+		protocol.Stat{Name: "loop_runs", Value: c.loopRuns.Load()},
+		protocol.Stat{Name: "loop_passes", Value: c.loopPasses.Load()},
+		protocol.Stat{Name: "loop_stalls", Value: c.loopStalls.Load()},
 		protocol.Stat{Name: "requests", Value: c.requests.Load()},
 		protocol.Stat{Name: "requests_refused", Value: c.refusedRequests.Load()},
 		protocol.Stat{Name: "delivers", Value: c.delivers.Load()},

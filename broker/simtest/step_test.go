@@ -15,7 +15,8 @@ var steps = []struct {
 	share int
 	do    func(w *world)
 }{
-	{"publish", 18, func(w *world) { w.publish(jobs, true) }},
+	{"crowd", 4, (*world).crowd},
+	{"publish", 14, func(w *world) { w.publish(jobs, true) }},
 	{"number", 8, (*world).numbered},
 	{"write", 12, func(w *world) { w.publish(loose, w.rng.IntN(6) == 0) }},
 	{"put", 12, (*world).put},

@@ -52,6 +52,7 @@ type world struct {
 	fsys    vfs.FS // disk, and what may fail of it
 	clock   atomic.Int64
 	b       *broker.Broker
+	wire    wire
 	j       *journal
 	w       *broker.Consumer
 	values  int
@@ -120,6 +121,7 @@ func (w *world) open() bool {
 		return false
 	}
 	w.b, w.w, w.leased = b, nil, nil
+	w.serve()
 	w.make()
 	return true
 }
@@ -139,6 +141,7 @@ func (w *world) make() {
 // close closes the broker.
 func (w *world) close() {
 	if w.b != nil {
+		w.stopServing()
 		w.fine(w.b.Close())
 		w.b = nil
 	}
@@ -226,7 +229,7 @@ func refusal(err error) bool {
 }
 
 // answered notes what became of values that were appended from base on.
-func (w *world) answered(topic string, p *broker.Partition, base, index uint64, keys, values []string, sync bool, err error) {
+func (w *world) answered(topic string, base uint64, keys, values []string, sync bool, err error) {
 	if !w.fine(err) {
 		if refusal(err) {
 			for _, v := range values {
@@ -242,9 +245,6 @@ func (w *world) answered(topic string, p *broker.Partition, base, index uint64, 
 	}
 	kind := factWritten
 	if sync {
-		if !w.fine(durable(p, index)) {
-			return
-		}
 		kind = factDurable
 	}
 	for i, v := range values {
@@ -256,26 +256,50 @@ func (w *world) answered(topic string, p *broker.Partition, base, index uint64, 
 	}
 }
 
-// publish appends a few messages to a topic.
+// publish sends a few messages to a topic.
 func (w *world) publish(topic string, sync bool) {
-	p := w.part(topic)
-	if p == nil {
-		return
+	level := protocol.LevelWritten
+	if sync {
+		level = protocol.LevelDurable
+	}
+	w.post(linkKey{topic, level, 0}, 1+w.rng.IntN(3))()
+}
+
+// post sends n messages, and returns a function that waits for their answer.
+func (w *world) post(key linkKey, n int) (await func()) {
+	l := w.link(key)
+	if l == nil {
+		return func() {}
 	}
 	var values []string
-	for range 1 + w.rng.IntN(3) {
-		values = append(values, w.value(topic))
-		w.j.note(fact{kind: factSent, topic: topic, value: values[len(values)-1]})
+	for range n {
+		values = append(values, w.value(key.topic))
+		w.j.note(fact{kind: factSent, topic: key.topic, value: values[len(values)-1]})
 	}
-	e := []storage.Entry{{Run: run(w.t, protocol.Prelude{}, nil, values)}}
-	end, err := p.Append(e, sync)
-	w.answered(topic, p, e[0].Base, end.Index, nil, values, sync, err)
+	l.send(run(w.t, protocol.Prelude{}, nil, values))
+	return func() {
+		base, err := l.ack()
+		w.answered(key.topic, base, nil, values, key.level == protocol.LevelDurable, err)
+	}
+}
+
+// crowd has several connections publish to two topics at once, so that they share appends and flushes.
+func (w *world) crowd() {
+	for range 4 {
+		var answers []func()
+		for i, topic := range []string{jobs, loose, jobs} {
+			answers = append(answers, w.post(linkKey{topic, protocol.LevelDurable, i}, 1))
+		}
+		for _, await := range answers {
+			await()
+		}
+	}
 }
 
 // numbered appends the next batch of the numbered producer, and sometimes the one before it again.
 func (w *world) numbered() {
-	p := w.part(jobs)
-	if p == nil {
+	l := w.link(linkKey{jobs, protocol.LevelDurable, 0})
+	if l == nil {
 		return
 	}
 	again := w.numbers > 0 && w.rng.IntN(3) == 0
@@ -286,16 +310,12 @@ func (w *world) numbered() {
 	v := numberedValue(first)
 	w.j.note(fact{kind: factSent, topic: jobs, value: v})
 	pre := protocol.Prelude{Flags: protocol.FlagProducer, ProducerID: producer, FirstSequence: first}
-	e := []storage.Entry{{Run: run(w.t, pre, nil, []string{v})}}
-	r := p.AppendOnce(e, true, nil)[0]
-	base := e[0].Base
-	if r.Parts != nil {
-		base = r.Parts[0].Base
-	}
-	if r.Err != nil && w.failed {
+	l.send(run(w.t, pre, nil, []string{v}))
+	base, err := l.ack()
+	if err != nil && w.failed {
 		return // it may be there; it is sent again
 	}
-	w.answered(jobs, p, base, r.Index, nil, []string{v}, true, r.Err)
+	w.answered(jobs, base, nil, []string{v}, true, err)
 	w.numbers = max(w.numbers, first+1)
 }
 
@@ -318,7 +338,10 @@ func (w *world) put() {
 	}
 	e := []storage.Entry{{Run: run(w.t, protocol.Prelude{}, keys, values)}}
 	end, err := p.Append(e, true)
-	w.answered(table, p, e[0].Base, end.Index, keys, values, true, err)
+	if err == nil && !w.fine(durable(p, end.Index)) {
+		return
+	}
+	w.answered(table, e[0].Base, keys, values, true, err)
 }
 
 // commit moves the group on, up to the end at most.

@@ -1,7 +1,6 @@
 package socket
 
 import (
-	"net"
 	"sync"
 	"sync/atomic"
 )
@@ -96,7 +95,7 @@ func (s *Socket) releaseBacklog() error {
 	}
 	b.hasSlot = false
 	b.slots.Add(-1)
-	if tcp, ok := s.net.(*net.TCPConn); ok && s.Kernel().Unsent > 2*narrowBacklog {
+	if tcp, ok := s.net.(tcpConn); ok && s.Kernel().Unsent > 2*narrowBacklog {
 		return tcp.SetLinger(0)
 	}
 	return nil

@@ -14,7 +14,7 @@ const lostPackets = 5
 
 // DetectsHangup reports whether AwaitHangup works on this connection.
 func (s *Socket) DetectsHangup() bool {
-	_, ok := s.Under().(*net.TCPConn)
+	_, ok := s.Under().(tcpConn)
 	return ok
 }
 
@@ -27,7 +27,7 @@ func (s *Socket) DetectsHangup() bool {
 func (s *Socket) AwaitHangup() error {
 	s.input.Idle()
 	s.busy.Store(false)
-	tcp, ok := s.Under().(*net.TCPConn)
+	tcp, ok := s.Under().(tcpConn)
 	if !ok {
 		return errors.ErrUnsupported
 	}
@@ -52,7 +52,7 @@ func (s *Socket) AwaitHangup() error {
 func (s *Socket) Unreachable(silence time.Duration) bool { return s.unanswered(lostPackets, silence) }
 
 func (s *Socket) unanswered(packets uint8, silence time.Duration) (lost bool) {
-	tcp, ok := s.Under().(*net.TCPConn)
+	tcp, ok := s.Under().(tcpConn)
 	if !ok {
 		return false
 	}

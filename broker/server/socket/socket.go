@@ -34,6 +34,14 @@ type Options struct {
 	Copied   *atomic.Uint64 // counts bytes that SendFile had to copy; nil = they are not counted
 }
 
+// tcpConn is a *net.TCPConn, or a connection from poll.Accept.
+type tcpConn interface {
+	net.Conn
+	syscall.Conn
+	SetLinger(seconds int) error
+	SetKeepAliveConfig(net.KeepAliveConfig) error
+}
+
 // Socket is one connection.
 //
 // Ownership: one goroutine reads; one at a time writes.

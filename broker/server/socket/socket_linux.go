@@ -15,7 +15,7 @@ import (
 // method value allocates.
 func (s *Socket) tune(log func() *slog.Logger) {
 	_, encrypted := s.net.(*tls.Conn)
-	tcp, ok := s.Under().(*net.TCPConn)
+	tcp, ok := s.Under().(tcpConn)
 	if !ok {
 		return
 	}
@@ -70,7 +70,7 @@ func setOptions(raw interface{ Control(func(uintptr)) error }, local bool) error
 
 // Kernel returns the kernel's counters, or zeros for a closed socket.
 func (s *Socket) Kernel() (k Kernel) {
-	tcp, ok := s.Under().(*net.TCPConn)
+	tcp, ok := s.Under().(tcpConn)
 	if !ok {
 		return k
 	}
@@ -161,6 +161,7 @@ func (s *Socket) tryMore(fd uintptr) bool {
 }
 
 // WriteNow writes as much of b as the socket accepts without waiting, and returns that count. It requires Direct.
+// It does not change Taken, because the kernel accepts a ping for a dead peer too.
 func (s *Socket) WriteNow(b []byte) (int, error) {
 	s.more, s.writeErr = b, nil
 	err := s.raw.Write(s.nowFunc)
@@ -173,23 +174,29 @@ func (s *Socket) WriteNow(b []byte) (int, error) {
 }
 
 func (s *Socket) tryNow(fd uintptr) bool {
-	n, err := s.WriteFd(fd, s.more)
+	n, err := s.writeFd(fd, s.more)
 	s.more, s.writeErr = s.more[n:], err
 	return true
 }
 
 // WriteFd writes as much of b as the socket accepts without blocking. fd comes from a WhenWritable callback.
 func (s *Socket) WriteFd(fd uintptr, b []byte) (n int, err error) {
+	n, err = s.writeFd(fd, b)
+	if n > 0 {
+		now := s.clock.Load()
+		s.taken.Store(now)
+		if s.stalled.Load() != 0 {
+			s.stalled.Store(now)
+		}
+	}
+	return n, err
+}
+
+func (s *Socket) writeFd(fd uintptr, b []byte) (n int, err error) {
 	for n < len(b) && err == nil {
 		var m int
-		if m, err = unix.Write(int(fd), b[n:]); m > 0 {
-			n += m
-			now := s.clock.Load()
-			s.taken.Store(now)
-			if s.stalled.Load() != 0 {
-				s.stalled.Store(now)
-			}
-		}
+		m, err = unix.Write(int(fd), b[n:])
+		n += max(m, 0)
 		if err == unix.EINTR {
 			err = nil
 		}

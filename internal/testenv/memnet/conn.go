@@ -28,6 +28,7 @@ type Conn struct {
 	held                        bool // a Fabric holds back what arrives at this end
 	writing                     bool // a Write is in progress; concurrent writes do not interleave
 	readDeadline, writeDeadline deadline
+	ready                       func() // see Notify
 }
 
 // pairState is the state that both ends share.
@@ -50,22 +51,57 @@ func newPair(client, server *net.TCPAddr) (*Conn, *Conn) {
 func (c *Conn) Read(p []byte) (int, error) {
 	c.pair.mu.Lock()
 	defer c.pair.mu.Unlock()
-	for {
-		switch {
-		case c.closed:
-			return 0, c.opError("read", net.ErrClosed)
-		case c.readDeadline.expired():
-			return 0, c.opError("read", os.ErrDeadlineExceeded)
-		case c.held:
-		case c.pair.reset:
-			return 0, c.opError("read", syscall.ECONNRESET)
-		case len(p) == 0 || c.unread.Len() > 0:
-			c.pair.changed.Broadcast()
-			return c.unread.Read(p)
-		case c.peer.writeClosed:
-			return 0, io.EOF
-		}
+	for len(p) > 0 && !c.readable() {
 		c.wait(&c.readDeadline)
+	}
+	return c.read(p)
+}
+
+// ReadNow is Read without waiting. With Notify, it lets a broker's publish loops run in virtual time.
+func (c *Conn) ReadNow(p []byte) (int, error) {
+	c.pair.mu.Lock()
+	defer c.pair.mu.Unlock()
+	return c.read(p)
+}
+
+// Notify sets a function that is called after each change that leaves the connection readable.
+func (c *Conn) Notify(ready func()) {
+	c.pair.mu.Lock()
+	defer c.pair.mu.Unlock()
+	c.ready = ready
+	c.announce()
+}
+
+// readable reports whether Read would not wait. The caller holds pair.mu.
+func (c *Conn) readable() bool {
+	return c.closed || c.readDeadline.expired() || !c.held && (c.pair.reset || c.unread.Len() > 0 || c.peer.writeClosed)
+}
+
+// read is ReadNow for a caller that holds pair.mu.
+func (c *Conn) read(p []byte) (int, error) {
+	switch {
+	case !c.readable():
+		return 0, nil
+	case c.closed:
+		return 0, c.opError("read", net.ErrClosed)
+	case c.readDeadline.expired():
+		return 0, c.opError("read", os.ErrDeadlineExceeded)
+	case c.pair.reset:
+		return 0, c.opError("read", syscall.ECONNRESET)
+	case len(p) == 0 || c.unread.Len() > 0:
+		defer c.announce()
+		return c.unread.Read(p)
+	}
+	return 0, io.EOF
+}
+
+// announce tells everything that waits on either end about a change. The caller holds pair.mu.
+func (c *Conn) announce() {
+	c.pair.changed.Broadcast()
+	for _, end := range [...]*Conn{c, c.peer} {
+		if end.ready != nil && end.readable() {
+			end.ready()
+		}
 	}
 }
 
@@ -80,7 +116,7 @@ func (c *Conn) Write(p []byte) (n int, err error) {
 	c.writing = true
 	defer func() {
 		c.writing = false
-		c.pair.changed.Broadcast()
+		c.announce()
 	}()
 	for {
 		switch {
@@ -101,7 +137,7 @@ func (c *Conn) Write(p []byte) (n int, err error) {
 		if fits := min(len(p)-n, c.peer.capacity-c.peer.unread.Len()); fits > 0 {
 			c.peer.unread.Write(p[n : n+fits])
 			n += fits
-			c.pair.changed.Broadcast()
+			c.announce()
 		}
 		if n == len(p) {
 			return n, nil
@@ -164,7 +200,7 @@ func (c *Conn) update(op string, change func()) error {
 		return c.opError(op, net.ErrClosed)
 	}
 	change()
-	c.pair.changed.Broadcast()
+	c.announce()
 	return nil
 }
 
@@ -174,7 +210,7 @@ func (c *Conn) wait(d *deadline) {
 		timer := time.AfterFunc(time.Until(d.at), func() {
 			c.pair.mu.Lock()
 			defer c.pair.mu.Unlock()
-			c.pair.changed.Broadcast()
+			c.announce()
 		})
 		defer timer.Stop()
 	}

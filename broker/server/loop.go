@@ -1,0 +1,271 @@
+package server
+
+import (
+	"errors"
+	"net"
+	"runtime"
+	"sync"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/broker/poll"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+const (
+	// stallTime is how long a pass may keep its loop from polling.
+	stallTime = 5 * time.Millisecond
+	// A pass takes no further connection once it has this many bytes of runs, or this many runs.
+	maxPassBytes = 1 << 20
+	maxPassRuns  = 2048
+	// maxLoops limits the loops of one kind.
+	maxLoops = 16
+)
+
+// publishLoop serves connections that only publish, in place of their readers. Each pass reads the ready connections
+// once, appends, flushes and writes the acks, all on one goroutine. Input collects in the sockets meanwhile and wakes
+// nobody, which makes a group commit without a timer.
+//
+// Any step before the acks may block on the disk. After stallTime the pass is dissolved: its connections return to
+// their readers, which complete their own parts of it, and a new goroutine continues the loop.
+type publishLoop struct {
+	// immutable
+	server *Server
+	kind   traffic // durableRuns or writtenRuns
+
+	mu      sync.Mutex // never held across disk I/O
+	set     *poll.Set  // nil until the first connection joins
+	ended   bool       // polling has failed, or the server has closed
+	members map[uint64]*conn
+	ready   []uint64 // members that the last poll reported and no pass has read
+
+	// guarded by mu: what the timer needs to dissolve a pass
+	running  *pass // nil while the loop polls or writes acks
+	since    time.Time
+	reading  *conn // the member that running is reading; may be nil
+	flushing bool  // running has been written
+	stalled  int   // goroutines that are still in a dissolved pass
+	timer    *time.Timer
+	timing   bool // timer is set
+}
+
+// newLoops returns the loops of one kind. One loop keeps about one core busy; the rest is left to consumers.
+func newLoops(s *Server, kind traffic) []*publishLoop {
+	loops := make([]*publishLoop, min(max(runtime.GOMAXPROCS(0)/2, 1), maxLoops))
+	for i := range loops {
+		loops[i] = &publishLoop{server: s, kind: kind, members: make(map[uint64]*conn)}
+	}
+	return loops
+}
+
+// join takes over c from its reader, which must then wait for a handBack. After an error the reader keeps it.
+func (l *publishLoop) join(c *conn) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.ended {
+		return net.ErrClosed
+	}
+	if l.set == nil {
+		set, err := poll.NewSet(c.loop.source)
+		if err != nil {
+			return err
+		}
+		l.set = set
+		l.timer = time.AfterFunc(stallTime, l.checkStall)
+		l.server.background.Add(1)
+		go l.run()
+	}
+	if err := l.set.Add(c.loop.source, c.id); err != nil {
+		return err
+	}
+	l.members[c.id] = c
+	l.server.counts.loopConns.Add(1)
+	c.loop.idle.Store(true)
+	return nil
+}
+
+// remove stops polling c; mu is held.
+func (l *publishLoop) remove(c *conn) {
+	l.set.Remove(c.loop.source)
+	delete(l.members, c.id)
+	l.server.counts.loopConns.Add(-1)
+	c.loop.idle.Store(false)
+}
+
+// release returns c to its reader; mu is held.
+func (l *publishLoop) release(c *conn, how handBack) {
+	l.remove(c)
+	c.loop.back <- how
+}
+
+// run is the loop's goroutine. When its pass is dissolved, the successor inherits its count in Server.background, so
+// that a hung flush does not keep the server from closing.
+func (l *publishLoop) run() {
+	var polled []uint64
+	var logs []*storage.Log
+	p := l.server.spares.pass()
+	for {
+		if len(l.ready) == 0 { // only this goroutine changes it between passes
+			var err error
+			if polled, err = l.set.Wait(polled[:0]); err != nil {
+				l.end(err)
+				return
+			}
+			l.ready = polled
+		}
+		if !l.gather(p) {
+			return
+		}
+		p.store(p.batches)
+		if p.flushes && l.startFlush(p) {
+			logs = appendLogs(logs[:0], p.batches)
+			storage.FlushNow(logs)
+			clear(logs)
+		}
+		if !l.endPass(p) {
+			return
+		}
+		l.answer(p)
+		p.reset()
+		if p.room > maxKeptRuns {
+			p = new(pass)
+		}
+	}
+}
+
+// gather starts a pass and adds one read of each ready member. It returns false if the pass was dissolved.
+func (l *publishLoop) gather(p *pass) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	p.flushes = l.kind == durableRuns && l.stalled == 0 // otherwise this pass would wait for the same disk
+	l.running, l.since, l.flushing = p, time.Now(), false
+	if !l.timing {
+		l.timing = true
+		l.timer.Reset(stallTime)
+	}
+	for runs := 0; len(l.ready) > 0 && p.bytes < maxPassBytes && runs < maxPassRuns; {
+		c := l.members[l.ready[0]]
+		l.ready = l.ready[1:]
+		if c == nil || !c.loop.idle.Swap(false) {
+			continue
+		}
+		l.reading = c
+		l.mu.Unlock()
+		stays, err := c.readInLoop(l.kind)
+		l.mu.Lock()
+		if l.running != p {
+			l.stalled--
+			c.loop.back <- handBack{err: err}
+			return false
+		}
+		l.reading = nil
+		if stays {
+			runs += len(c.runs)
+			p.add(c)
+		} else {
+			l.release(c, handBack{err: err})
+		}
+	}
+	return true
+}
+
+// startFlush reports whether the caller must flush p. If p was dissolved, the readers request the flushes.
+func (l *publishLoop) startFlush(p *pass) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.running != p {
+		return false
+	}
+	l.flushing = true
+	return true
+}
+
+// endPass ends the steps that may block. It returns false if the pass was dissolved.
+func (l *publishLoop) endPass(p *pass) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.running != p {
+		l.stalled--
+		return false
+	}
+	l.running = nil
+	return true
+}
+
+// answer writes the acks that are due. The others wait in their handles' queues, as a reader's do.
+func (l *publishLoop) answer(p *pass) {
+	counts := &l.server.counts
+	if len(p.batches) > 0 {
+		counts.loopPasses.Add(1)
+	}
+	for _, b := range p.batches {
+		if b.sync {
+			b.durable, _ = b.part.DurableIndex() // sendDue refuses what a failed log has not flushed
+		}
+	}
+	for _, c := range p.conns {
+		counts.loopRuns.Add(uint64(len(c.runs)))
+		c.queueAcks()
+		c.in.Idle()
+		c.flushNow()
+		if c.hasRoom() {
+			c.loop.idle.Store(true)
+			continue
+		}
+		l.mu.Lock()
+		l.release(c, handBack{})
+		l.mu.Unlock()
+	}
+}
+
+// checkStall is the timer's function. It dissolves a pass that has run for stallTime. The timer is not stopped after
+// each pass, because setting it can wake a thread.
+func (l *publishLoop) checkStall() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	p := l.running
+	left := stallTime - time.Since(l.since)
+	l.timing = p != nil && left > 0
+	if l.timing {
+		l.timer.Reset(left)
+	}
+	if p == nil || left > 0 {
+		return
+	}
+	l.server.counts.loopStalls.Add(1)
+	for _, c := range p.conns {
+		l.release(c, handBack{pass: p, unflushed: p.flushes && !l.flushing})
+	}
+	if l.reading != nil {
+		l.remove(l.reading) // gather hands it back
+	}
+	l.running, l.reading = nil, nil
+	l.stalled++
+	go l.run()
+}
+
+// end returns all members to their readers for good.
+func (l *publishLoop) end(why error) {
+	defer l.server.background.Done()
+	if !errors.Is(why, net.ErrClosed) {
+		l.server.log.Warn("a publish loop cannot poll; its connections are served separately", "error", why)
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.ended = true
+	l.timer.Stop()
+	for _, c := range l.members {
+		l.release(c, handBack{})
+	}
+}
+
+// close ends the loop, after all readers have ended.
+func (l *publishLoop) close() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.set == nil {
+		return
+	}
+	if err := l.set.Close(); err != nil {
+		l.server.log.Warn("cannot close a publish loop", "error", err)
+	}
+}

@@ -1,0 +1,202 @@
+package server
+
+import (
+	"runtime"
+	"slices"
+
+	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+const (
+	// manyConnections is the number of open connections at which readers start to share writes.
+	manyConnections = 32
+	// maxMerged limits an append that merges the runs of several connections, in bytes. A larger one would bypass the
+	// journal, and need a flush of its own.
+	maxMerged = 32 << 10
+)
+
+// pass appends verified runs with one call per partition: those of one read, for a reader, or those of all ready
+// connections, for a publish loop. All appends precede the first ack, so that they can share a write and a flush.
+//
+// Ownership: one goroutine fills it. Any number may then append and write its batches.
+type pass struct {
+	conns   []*conn
+	batches []*runBatch                     // those beyond its length are kept for reuse
+	index   map[*broker.Partition]*runBatch // all batches but the first
+	bytes   int
+	room    int // entries that all batches have capacity for
+
+	shared  bool // other passes may join the write
+	flushes bool // the pass's owner flushes, so the appends request no flush
+}
+
+// runBatch is the runs of a pass for one partition.
+type runBatch struct {
+	part    *broker.Partition
+	entries []storage.Entry
+	sync    bool // at least one run must become durable
+
+	// lock has capacity 1 and guards the fields below until written is set. It is held across disk I/O, and virtual time
+	// would stop for a goroutine that waits for a mutex.
+	lock     chan struct{}
+	outcomes []broker.Receipt // one per appended entry
+	moved    bool             // the partition's end may have moved
+	written  bool
+	writeErr error
+
+	// set before the acks are queued, by a goroutine that has the pass to itself
+	durable uint64 // an index that is known to be durable
+	ahead   bool   // in a cluster: runs may be acknowledged ahead of their commit
+}
+
+// add adds the connection's verified runs.
+func (p *pass) add(c *conn) {
+	p.conns = append(p.conns, c)
+	p.bytes += c.runBytes
+	for i := range c.runs {
+		r := &c.runs[i]
+		if r.refused != nil {
+			continue
+		}
+		b := p.batchOf(r.handle.part)
+		r.batch, r.entry = b, len(b.entries)
+		p.room -= cap(b.entries)
+		b.entries = append(b.entries, storage.Entry{Run: r.run})
+		p.room += cap(b.entries)
+		b.sync = b.sync || r.level >= protocol.LevelDurable
+	}
+}
+
+func (p *pass) batchOf(part *broker.Partition) *runBatch {
+	n := len(p.batches)
+	if n > 0 && p.batches[0].part == part {
+		return p.batches[0]
+	}
+	if b := p.index[part]; b != nil {
+		return b
+	}
+	p.batches = slices.Grow(p.batches, 1)[:n+1]
+	if p.batches[n] == nil {
+		p.batches[n] = &runBatch{lock: make(chan struct{}, 1)}
+	}
+	b := p.batches[n]
+	b.part = part
+	if n > 0 {
+		if p.index == nil {
+			p.index = make(map[*broker.Partition]*runBatch)
+		}
+		p.index[part] = b
+	}
+	return b
+}
+
+// reset empties the pass for reuse.
+func (p *pass) reset() {
+	for _, b := range p.batches {
+		clear(b.entries)
+		clear(b.outcomes)
+		*b = runBatch{entries: b.entries[:0], outcomes: b.outcomes[:0], lock: b.lock}
+	}
+	clear(p.conns)
+	clear(p.index)
+	*p = pass{conns: p.conns[:0], batches: p.batches[:0], index: p.index, room: p.room}
+}
+
+// staged reports whether the appends leave their system calls to write.
+func (p *pass) staged() bool { return p.shared || len(p.batches) > 1 }
+
+// store appends batches of the pass and writes them to the kernel, unless another goroutine has done so.
+func (p *pass) store(batches []*runBatch) {
+	for _, b := range batches {
+		b.lock <- struct{}{}
+		for len(b.outcomes) < len(b.entries) {
+			p.appendNext(b)
+		}
+		<-b.lock
+	}
+	if p.shared {
+		runtime.Gosched() // let runnable readers stage their appends for the same write
+	}
+	for _, b := range batches {
+		b.lock <- struct{}{}
+		if !b.written {
+			p.write(b)
+		}
+		<-b.lock
+	}
+}
+
+// appendNext appends the batch's remaining entries up to the next delayed one. If the first is delayed, it schedules
+// only that entry.
+func (p *pass) appendNext(b *runBatch) {
+	rest := b.entries[len(b.outcomes):]
+	merged := len(p.conns) > 1 && len(p.batches) > 1
+	n, size := 0, 0
+	for ; n < len(rest) && !delayed(&rest[n].Run); n++ {
+		size += len(rest[n].Run.Bytes)
+		if merged && n > 0 && size > maxMerged {
+			break
+		}
+	}
+	sync := b.sync && !p.flushes
+	switch {
+	case n == 0:
+		b.outcomes = append(b.outcomes, b.part.ScheduleOnce(&rest[0], sync))
+	case p.staged():
+		b.outcomes, b.moved = b.part.StageOnce(rest[:n], sync, b.outcomes), true
+	default:
+		b.outcomes, b.moved = b.part.AppendOnce(rest[:n], sync, b.outcomes), true
+	}
+}
+
+// delayed reports whether a run is scheduled instead of appended. Schedule refuses a run in which only some frames have
+// a delivery time.
+func delayed(r *protocol.Run) bool { return r.Flags&protocol.FlagDeliverAt != 0 }
+
+// write hands the staged runs to the kernel, and wakes the partition's consumers. Runs that wait for a flush need the
+// write too: a later SETTLE must not survive a process crash without them.
+func (p *pass) write(b *runBatch) {
+	b.written = true
+	if p.staged() {
+		b.writeErr = b.part.WriteStaged()
+	}
+	if b.writeErr != nil {
+		for i := range b.outcomes {
+			b.outcomes[i] = broker.Receipt{Err: b.writeErr}
+		}
+	}
+	if b.moved {
+		b.part.WakeTail(len(p.batches) == 1) // deliver on this goroutine only if that delays no other partition's acks
+	}
+}
+
+// appendLogs appends the logs of the batches that need a flush.
+func appendLogs(logs []*storage.Log, batches []*runBatch) []*storage.Log {
+	for _, b := range batches {
+		if log := partition.Core(b.part).Log(); log != nil && b.sync {
+			logs = append(logs, log)
+		}
+	}
+	return logs
+}
+
+// appendRuns is the reader's pass. It appends the runs of the current read and queues their acks.
+func (c *conn) appendRuns() {
+	if len(c.runs) == 0 {
+		return
+	}
+	p := c.server.spares.pass()
+	p.shared = c.server.numConns.Load() >= manyConnections
+	p.add(c)
+	p.store(p.batches)
+	if c.cluster != nil {
+		for _, b := range p.batches {
+			c.confirmRuns(b)
+		}
+	}
+	c.queueAcks()
+	c.server.spares.keepPass(p)
+}

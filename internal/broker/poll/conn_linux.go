@@ -1,0 +1,238 @@
+package poll
+
+import (
+	"errors"
+	"io"
+	"net"
+	"os"
+	"sync"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+)
+
+// Accept is l.Accept, but returns a TCP connection as a Source. Connections of other listeners stay as they are,
+// because such a listener may keep them and expect that Close ends them.
+func Accept(l net.Listener) (net.Conn, error) {
+	plain, ok := l.(*net.TCPListener)
+	if !ok {
+		return l.Accept()
+	}
+	tcp, err := plain.AcceptTCP()
+	if err != nil {
+		return nil, err
+	}
+	raw, err := tcp.SyscallConn()
+	if err != nil {
+		return nil, errors.Join(err, tcp.Close())
+	}
+	return &conn{Conn: tcp, file: tcp, raw: raw}, nil
+}
+
+// conn is a TCP connection that leaves Go's poller while it is in a Set. Otherwise every packet would also wake an idle
+// thread of the runtime. Go releases a descriptor only by closing it, so conn continues on a duplicate. The first call
+// that has to wait attaches that to Go's poller again.
+//
+// Deadlines and keepalive can be set only before it is first added to a Set.
+type conn struct {
+	net.Conn // as accepted
+
+	mu      sync.Mutex         // held across system calls that do not wait for the peer
+	file    io.ReadWriteCloser // nil while detached
+	raw     syscall.RawConn    // of file
+	fd      int                // the descriptor while detached
+	waiting int                // calls that use file without mu
+	closed  bool
+	onClose func()
+}
+
+var errWriting = errors.New("poll: a write is in progress")
+
+// detach takes the socket out of Go's poller; mu is held.
+func (c *conn) detach() error {
+	switch {
+	case c.closed:
+		return net.ErrClosed
+	case c.file == nil:
+		return nil
+	case c.waiting > 0:
+		return errWriting
+	}
+	var dupErr error
+	err := c.raw.Control(func(fd uintptr) { c.fd, dupErr = unix.FcntlInt(fd, unix.F_DUPFD_CLOEXEC, 0) })
+	if err = errors.Join(err, dupErr); err != nil {
+		return err
+	}
+	err = c.file.Close()
+	c.file, c.raw = nil, nil
+	return err
+}
+
+// attach prepares a call that may wait in Go's poller. Unless it fails, file and raw are fixed until done is called.
+// The descriptor keeps its number, so a Set goes on watching it.
+func (c *conn) attach() error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.closed {
+		return net.ErrClosed
+	}
+	if c.file == nil {
+		file := os.NewFile(uintptr(c.fd), "socket")
+		raw, err := file.SyscallConn()
+		if err != nil {
+			return err
+		}
+		c.file, c.raw = file, raw
+	}
+	c.waiting++
+	return nil
+}
+
+// done ends a call that attach prepared, and translates its error.
+func (c *conn) done(err error) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.waiting--
+	if err != nil && c.closed {
+		return net.ErrClosed
+	}
+	return err
+}
+
+// tryDetached calls f if the socket is detached, and returns its result.
+func (c *conn) tryDetached(f func(fd uintptr) bool) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.file == nil && !c.closed && f(uintptr(c.fd))
+}
+
+// ReadNow implements Source for a connection that is in a Set.
+func (c *conn) ReadNow(p []byte) (int, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.closed {
+		return 0, net.ErrClosed
+	}
+	n, err := unix.Read(c.fd, p)
+	switch {
+	case err == unix.EAGAIN, err == unix.EINTR:
+		return 0, nil
+	case err != nil:
+		return 0, err
+	case n == 0:
+		return 0, io.EOF
+	}
+	return n, nil
+}
+
+// Notify implements Source. The kernel signals everything but Close.
+func (c *conn) Notify(ready func()) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.onClose = ready
+	if c.closed && ready != nil {
+		ready()
+	}
+}
+
+func (c *conn) Read(p []byte) (int, error) {
+	if err := c.attach(); err != nil {
+		return 0, err
+	}
+	n, err := c.file.Read(p)
+	return n, c.done(err)
+}
+
+func (c *conn) Write(p []byte) (int, error) {
+	sent := 0
+	whole := c.tryDetached(func(fd uintptr) bool {
+		n, _ := unix.Write(int(fd), p) // the write of the rest fails too
+		sent = max(n, 0)
+		return sent == len(p)
+	})
+	if whole {
+		return sent, nil
+	}
+	if err := c.attach(); err != nil {
+		return sent, err
+	}
+	n, err := c.file.Write(p[sent:])
+	return sent + n, c.done(err)
+}
+
+func (c *conn) Close() error {
+	c.mu.Lock()
+	again := c.closed
+	c.closed = true // which fixes file and fd
+	if c.onClose != nil {
+		c.onClose()
+	}
+	c.mu.Unlock()
+	switch {
+	case again:
+		return net.ErrClosed
+	case c.file == nil:
+		return unix.Close(c.fd)
+	}
+	return c.file.Close()
+}
+
+// control makes a system call that does not wait.
+func (c *conn) control(call func(fd int) error) error {
+	var failed error
+	err := rawConn{c}.Control(func(fd uintptr) { failed = call(int(fd)) })
+	return errors.Join(err, failed)
+}
+
+// CloseWrite is that of net.TCPConn.
+func (c *conn) CloseWrite() error {
+	return c.control(func(fd int) error { return unix.Shutdown(fd, unix.SHUT_WR) })
+}
+
+// SetLinger is that of net.TCPConn, for seconds from 0.
+func (c *conn) SetLinger(seconds int) error {
+	return c.control(func(fd int) error {
+		return unix.SetsockoptLinger(fd, unix.SOL_SOCKET, unix.SO_LINGER, &unix.Linger{Onoff: 1, Linger: int32(seconds)})
+	})
+}
+
+// SetKeepAliveConfig is that of net.TCPConn.
+func (c *conn) SetKeepAliveConfig(config net.KeepAliveConfig) error {
+	return c.Conn.(*net.TCPConn).SetKeepAliveConfig(config)
+}
+
+// SyscallConn returns a RawConn that stays valid when the descriptor changes.
+func (c *conn) SyscallConn() (syscall.RawConn, error) { return rawConn{c}, nil }
+
+type rawConn struct{ c *conn }
+
+func (r rawConn) Control(f func(fd uintptr)) error {
+	c := r.c
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	switch {
+	case c.closed:
+		return net.ErrClosed
+	case c.file != nil:
+		return c.raw.Control(f)
+	}
+	f(uintptr(c.fd))
+	return nil
+}
+
+func (r rawConn) Read(f func(fd uintptr) bool) error {
+	if err := r.c.attach(); err != nil {
+		return err
+	}
+	return r.c.done(r.c.raw.Read(f))
+}
+
+func (r rawConn) Write(f func(fd uintptr) bool) error {
+	if r.c.tryDetached(f) {
+		return nil
+	}
+	if err := r.c.attach(); err != nil {
+		return err
+	}
+	return r.c.done(r.c.raw.Write(f))
+}
