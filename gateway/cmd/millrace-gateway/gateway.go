@@ -41,6 +41,7 @@ type gateway struct {
 	log       *slog.Logger
 	broker    *upstream.Broker
 	listeners []*listener
+	budget    int64             // the largest memory budget of a listener, in bytes
 	ports     map[string]string // the content of the port file
 	ready     func()            // called once clients are served; may be nil
 }
@@ -146,6 +147,7 @@ func (g *gateway) serve(ctx context.Context) (err error) {
 		l.server = s
 		l.metrics, _ = s.(measured)
 	}
+	go manageMemory(ctx, g.budget)
 	status, failed := &status{gateway: g}, make(chan error, len(g.listeners)+1)
 	if g.httpAddr != off {
 		socket, err := g.listen("http", g.httpAddr)

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -24,7 +25,8 @@ type protocol struct {
 	flags func(*flag.FlagSet) newServer
 }
 
-// newServer makes the server for the address of a protocol's flag. It may use the gateway's broker, log and insecure.
+// newServer makes the server for the address of a protocol's flag. It may use the gateway's broker, log and insecure,
+// and raises its budget.
 type newServer func(g *gateway, addr string) (server, error)
 
 // server serves one protocol, as http.Server does. The gateway adds TLS to its listener.
@@ -50,6 +52,7 @@ func kafkaFlags(fs *flag.FlagSet) newServer {
 			c.Gateways = addrlist.Split(*list)
 		}
 		c.Broker, c.Log, c.MaxConnections = g.broker, g.log, int(connections)
+		g.budget = max(g.budget, cmp.Or(c.Memory, kafka.DefaultMemory))
 		return kafka.New(c)
 	}
 }
@@ -74,6 +77,7 @@ func sqsFlags(fs *flag.FlagSet) newServer {
 			c.Hosts = addrlist.Split(*hosts)
 		}
 		c.Broker, c.Log, c.MaxConnections = g.broker, g.log, int(connections)
+		g.budget = max(g.budget, cmp.Or(c.Memory, sqs.DefaultMemory))
 		return sqs.New(c), nil
 	}
 }
