@@ -4,6 +4,8 @@ import (
 	"container/list"
 	"net/netip"
 	"time"
+
+	"github.com/millrace-mq/millrace/internal/base/hostaddr"
 )
 
 // The failed attempts allowed per address: a burst, and one more per interval.
@@ -30,22 +32,9 @@ type failures struct {
 	last int64         // ns
 }
 
-// prefixOf is the address that stands for all that one host has.
-func prefixOf(addr netip.Addr) netip.Addr {
-	addr = addr.Unmap().WithZone("")
-	if addr.Is4() || !addr.IsValid() {
-		return addr
-	}
-	p, err := addr.Prefix(64)
-	if err != nil {
-		return addr
-	}
-	return p.Addr()
-}
-
 // Wait is how long an address has to wait before its next attempt; 0 = now.
 func (t *Throttle) Wait(addr netip.Addr, now int64) time.Duration {
-	e := t.by[prefixOf(addr)]
+	e := t.by[hostaddr.Of(addr)]
 	if e == nil {
 		return 0
 	}
@@ -56,7 +45,7 @@ func (t *Throttle) Wait(addr netip.Addr, now int64) time.Duration {
 
 // Failed notes an attempt that failed.
 func (t *Throttle) Failed(addr netip.Addr, now int64) {
-	addr = prefixOf(addr)
+	addr = hostaddr.Of(addr)
 	e := t.by[addr]
 	if e == nil {
 		if t.by == nil {
@@ -76,7 +65,7 @@ func (t *Throttle) Failed(addr netip.Addr, now int64) {
 
 // Forgive takes back one failed attempt.
 func (t *Throttle) Forgive(addr netip.Addr) {
-	if e := t.by[prefixOf(addr)]; e != nil {
+	if e := t.by[hostaddr.Of(addr)]; e != nil {
 		f := e.Value.(*failures)
 		f.owed = max(0, f.owed-FailureInterval)
 	}

@@ -50,12 +50,13 @@ type Guard struct {
 	replicate func(change func(*auth.Table) (*auth.Table, error)) error // nil = standalone
 	installed func()
 
-	mu       sync.Mutex
-	throttle auth.Throttle     // guarded by mu
-	usage    map[string]*Usage // guarded by mu; by user
-	audit    [kinds]meter      // guarded by mu
-	silent   atomic.Int64      // audit events that were not written yet
-	events   [kinds]atomic.Uint64
+	mu        sync.Mutex
+	throttle  auth.Throttle     // guarded by mu; of wrong tokens and malformed attempts
+	passwords passwords         // guarded by mu
+	usage     map[string]*Usage // guarded by mu; by user
+	audit     [kinds]meter      // guarded by mu
+	silent    atomic.Int64      // audit events that were not written yet
+	events    [kinds]atomic.Uint64
 
 	// atomic
 	suppressed atomic.Uint64 // audit events that were not written
@@ -275,17 +276,23 @@ func (g *Guard) PublishOccurrence(user *auth.User, now int64, bytes uint64) erro
 	return nil
 }
 
-// Attempt reports whether an address may try to authenticate now.
+// Attempt reports whether an address has failures left, of those that Failed counts.
 //
 // Errors: Throttled, and how long to wait.
 func (g *Guard) Attempt(from netip.Addr) (wait time.Duration, err error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if wait = g.throttle.Wait(from, g.now()); wait == 0 {
-		return 0, nil
+	wait = g.throttle.Wait(from, g.now())
+	return wait, throttledFor(wait)
+}
+
+// throttledFor returns the refusal of an attempt that has to wait, or nil. It does not say which count is used up.
+func throttledFor(wait time.Duration) error {
+	if wait == 0 {
+		return nil
 	}
 	ms := (wait + time.Millisecond - 1) / time.Millisecond
-	return wait, &protocol.Error{Code: protocol.Throttled, Detail: "too many failed logins from this address", Hint: fmt.Sprintf("retry in %d ms", ms)}
+	return &protocol.Error{Code: protocol.Throttled, Detail: "too many failed logins from this address", Hint: fmt.Sprintf("retry in %d ms", ms)}
 }
 
 // Forgive takes back one failed attempt.

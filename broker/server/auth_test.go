@@ -172,7 +172,7 @@ func TestAuthThrottlesGuessingWithoutFloodingTheLog(t *testing.T) {
 		require.Len(t, s.log.about("auth_failed")[:1], 1)
 		require.Contains(t, s.log.about("auth_failed")[0], "user=root peer=127.0.0.1:")
 		_, refused := s.hello().scram("root", "root's")
-		require.Equal(t, protocol.Throttled, refused.Code, "the address has to wait, whoever asks")
+		require.Equal(t, protocol.Throttled, refused.Code, "the right password has to wait too")
 	})
 }
 

@@ -4,6 +4,7 @@ import (
 	"crypto/rand"
 	"encoding/base64"
 	"errors"
+	"net/netip"
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/auth"
@@ -29,45 +30,54 @@ type failedLogin struct {
 	at   int64 // ns
 }
 
-// Authenticate performs one step. A failure is reported to the throttle, which refuses further attempts from that
-// address without hashing. With Done in the reply, the connection is authenticated.
+// Authenticate performs one step. With Done in the reply, the connection is authenticated. After too many failures a
+// password is refused unchecked. A valid token is never throttled, because tokens cannot be guessed.
 //
 // Errors: Unauthenticated; BadRequest; Quota; Throttled, and how long to wait.
 func (g *Gate) Authenticate(args []byte) (reply access.AuthReply, wait time.Duration, err error) {
-	from, _ := g.site.From()
-	if wait, err := g.guard.Attempt(from); err != nil && !g.inProcess() {
-		g.exchange = nil
-		g.Audit(guard.AuditThrottled, "AUTH", "", "too many failed attempts")
-		return reply, wait, err
-	}
-	var m access.Auth
-	if err := m.Decode(args); err != nil {
-		return reply, 0, g.recordFailure("AUTH", "", err)
-	}
-	switch m.Mechanism {
-	case scram.Mechanism:
-		reply, err = g.scram(m.Data)
-	case access.MechanismToken:
-		reply, err = g.token(m.Data)
-	default:
-		err = &protocol.Error{Code: protocol.Unsupported, Detail: "mechanism " + sanitize(m.Mechanism), Hint: "supported mechanisms: " + scram.Mechanism + " and " + access.MechanismToken}
-	}
-	return reply, 0, err
-}
-
-// inProcess reports whether the connection is made by the HTTP API, which has its own throttle.
-func (g *Gate) inProcess() bool {
-	site, ok := g.site.(interface{ InProcess() bool })
-	return ok && site.InProcess()
-}
-
-// recordFailure reports a failed attempt to the throttle and the audit log, and returns err.
-func (g *Gate) recordFailure(how, user string, err error) error {
+	begun := g.exchange
 	g.exchange = nil
-	from, peer := g.site.From()
-	if !g.inProcess() {
+	var m access.Auth
+	switch err := m.Decode(args); {
+	case err != nil:
+		return g.refuseNameless("AUTH", err)
+	case m.Mechanism == access.MechanismToken:
+		return g.token(m.Data)
+	case m.Mechanism != scram.Mechanism:
+		return reply, 0, &protocol.Error{Code: protocol.Unsupported, Detail: "mechanism " + sanitize(m.Mechanism), Hint: "supported mechanisms: " + scram.Mechanism + " and " + access.MechanismToken}
+	case begun == nil:
+		return g.challenge(m.Data)
+	}
+	return g.verify(begun, m.Data)
+}
+
+// counted returns the address for the throttle. ok is false for a connection of the HTTP API, which has its own.
+func (g *Gate) counted() (from netip.Addr, ok bool) {
+	from, _ = g.site.From()
+	site, local := g.site.(interface{ InProcess() bool })
+	return from, !local || !site.InProcess()
+}
+
+// throttled audits a refusal of the throttle and returns it.
+func (g *Gate) throttled(wait time.Duration, err error) (access.AuthReply, time.Duration, error) {
+	g.Audit(guard.AuditThrottled, "AUTH", "", "too many failed attempts")
+	return access.AuthReply{}, wait, err
+}
+
+// refuseNameless answers a failed attempt that names no user. It counts for its address.
+func (g *Gate) refuseNameless(how string, cause error) (access.AuthReply, time.Duration, error) {
+	if from, ok := g.counted(); ok {
+		if wait, err := g.guard.Attempt(from); err != nil {
+			return g.throttled(wait, err)
+		}
 		g.guard.Failed(from)
 	}
+	return access.AuthReply{}, 0, g.auditFailure(how, "", cause)
+}
+
+// auditFailure reports a failed attempt to the audit log, and returns err.
+func (g *Gate) auditFailure(how, user string, err error) error {
+	_, peer := g.site.From()
 	var wire *protocol.Error
 	why := err.Error()
 	if errors.As(err, &wire) {
@@ -77,40 +87,19 @@ func (g *Gate) recordFailure(how, user string, err error) error {
 	return err
 }
 
-// scram handles a SCRAM message: client-first if no exchange is in progress, otherwise client-final.
-func (g *Gate) scram(data string) (reply access.AuthReply, err error) {
-	if g.exchange == nil {
-		return g.challenge(data)
+// attemptPassword asks the throttle whether the connection may try a user's password.
+func (g *Gate) attemptPassword(user string) (wait time.Duration, err error) {
+	if from, ok := g.counted(); ok {
+		return g.guard.AttemptPassword(from, user)
 	}
-	x := g.exchange
-	g.exchange = nil
-	last, ok, err := x.Finish(data)
-	g.hashes.Add(uint64(x.Hashes()))
-	if err != nil {
-		return reply, g.recordFailure(scram.Mechanism, x.User, err)
-	}
-	if !ok || x.identity == nil {
-		if x.identity != nil {
-			g.lastFailure = failedLogin{x.User, g.site.Clock()}
-		}
-		return reply, g.recordFailure(scram.Mechanism, x.User, errBadCredentials)
-	}
-	if err := g.admit(x.identity, g.guard.Table(), scram.Mechanism); err != nil {
-		return reply, err
-	}
-	if g.lastFailure.user == x.User && time.Duration(g.site.Clock()-g.lastFailure.at) < auth.FailureInterval {
-		from, _ := g.site.From()
-		g.guard.Forgive(from)
-		g.lastFailure = failedLogin{}
-	}
-	return access.AuthReply{Done: true, Data: last, User: x.User, Roles: g.view.User.Roles}, nil
+	return 0, nil
 }
 
 // challenge answers SCRAM's client-first message.
-func (g *Gate) challenge(data string) (reply access.AuthReply, err error) {
+func (g *Gate) challenge(data string) (reply access.AuthReply, wait time.Duration, err error) {
 	var nonce [scram.NonceSize]byte
 	if _, err := rand.Read(nonce[:]); err != nil {
-		return reply, err
+		return reply, 0, err
 	}
 	table := g.guard.Table()
 	x := &exchange{}
@@ -122,21 +111,51 @@ func (g *Gate) challenge(data string) (reply access.AuthReply, err error) {
 		return v
 	})
 	if err != nil {
-		return reply, g.recordFailure(scram.Mechanism, "", err)
+		return g.refuseNameless(scram.Mechanism, err)
+	}
+	if wait, err := g.attemptPassword(x.User); err != nil {
+		return g.throttled(wait, err)
 	}
 	g.exchange = x
-	return reply, nil
+	return reply, 0, nil
+}
+
+// verify answers SCRAM's client-final message.
+func (g *Gate) verify(x *exchange, data string) (reply access.AuthReply, wait time.Duration, err error) {
+	if wait, err := g.attemptPassword(x.User); err != nil { // many exchanges may have begun before the first one failed
+		return g.throttled(wait, err)
+	}
+	last, ok, err := x.Finish(data)
+	g.hashes.Add(uint64(x.Hashes()))
+	if err == nil && (!ok || x.identity == nil) {
+		g.lastFailure, err = failedLogin{x.User, g.site.Clock()}, errBadCredentials
+	}
+	from, counted := g.counted()
+	if err != nil {
+		if counted {
+			g.guard.WrongPassword(from, x.User)
+		}
+		return reply, 0, g.auditFailure(scram.Mechanism, x.User, err)
+	}
+	if err := g.admit(x.identity, g.guard.Table(), scram.Mechanism); err != nil {
+		return reply, 0, err
+	}
+	if counted {
+		secondForm := g.lastFailure.user == x.User && time.Duration(g.site.Clock()-g.lastFailure.at) < auth.FailureInterval
+		g.guard.RightPassword(from, x.User, secondForm)
+	}
+	return access.AuthReply{Done: true, Data: last, User: x.User, Roles: g.view.User.Roles}, 0, nil
 }
 
 // token authenticates the connection with a token.
-func (g *Gate) token(token string) (reply access.AuthReply, err error) {
+func (g *Gate) token(token string) (reply access.AuthReply, wait time.Duration, err error) {
 	table := g.guard.Table()
 	user, id := table.Token(token, g.site.Clock())
 	if user == nil {
-		return reply, g.recordFailure(access.MechanismToken, "", errBadCredentials)
+		return g.refuseNameless(access.MechanismToken, errBadCredentials)
 	}
 	if err := g.admit(&Identity{User: user.Name, token: id}, table, access.MechanismToken); err != nil {
-		return reply, err
+		return reply, 0, err
 	}
-	return access.AuthReply{Done: true, User: user.Name, Roles: user.Roles}, nil
+	return access.AuthReply{Done: true, User: user.Name, Roles: user.Roles}, 0, nil
 }

@@ -41,7 +41,7 @@ type Gate struct {
 
 	identity    atomic.Pointer[Identity] // published by the reader; nil before authentication
 	exchange    *exchange                // the SCRAM exchange in progress; nil = none
-	lastFailure failedLogin              // the last wrong password of an existing user
+	lastFailure failedLogin              // the last wrong password
 	table       *auth.Table              // the table from which view was built
 	view        *auth.View
 	usage       *guard.Usage
