@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/binary"
@@ -16,6 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
+	"github.com/millrace-mq/millrace/internal/message/topicsettings"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -31,8 +33,8 @@ type topicCatalog interface {
 	sync(ctx context.Context) error
 	// current is find after the changes in progress.
 	current(ctx context.Context, name string) (*Topic, error)
-	createTopic(name string, s *Settings) (*Topic, error)
-	alterTopic(name string, changes protocol.TopicSettings) (*Topic, error)
+	createTopic(name string, s *Settings, set labels.Set) (*Topic, error)
+	alterTopic(name string, changes *labels.Definition) (*Topic, error)
 	// deleteTopic with force also discards the messages of transactions that have not reached other topics.
 	deleteTopic(name string, force bool) error
 	// addOrigins records origins durably, and reports whether one was new. They may be in force after an error.
@@ -240,7 +242,11 @@ func (b *Broker) Obtain(name string) (*Topic, error) {
 // Durability: durable when it returns. Errors: protocol.BadName, BadRequest and Quota, ErrTopicExists,
 // ErrDamagedTopic, ErrClosed, those of the disk; nothing is created then.
 func (b *Broker) Create(name string, settings protocol.TopicSettings) (*Topic, error) {
-	if err := protocol.ValidClientTopic(name); err != nil {
+	return b.create(name, settings, nil)
+}
+
+func (b *Broker) create(name string, settings protocol.TopicSettings, set labels.Set) (*Topic, error) {
+	if err := cmp.Or(protocol.ValidClientTopic(name), set.Check(), topicsettings.CheckLags(settings)); err != nil {
 		return nil, err
 	}
 	s, err := catalog.SettingsOf(settings, b.live.Load().Topic)
@@ -248,10 +254,10 @@ func (b *Broker) Create(name string, settings protocol.TopicSettings) (*Topic, e
 		return nil, err
 	}
 	s.EverCompressed = s.Compress
-	return b.catalog.createTopic(name, &s)
+	return b.catalog.createTopic(name, &s, set)
 }
 
-func (b standalone) createTopic(name string, s *Settings) (*Topic, error) {
+func (b standalone) createTopic(name string, s *Settings, set labels.Set) (*Topic, error) {
 	b.admin.Lock()
 	defer b.admin.Unlock()
 	if _, err := b.find(name); err == nil {
@@ -271,6 +277,9 @@ func (b standalone) createTopic(name string, s *Settings) (*Topic, error) {
 	t := &Topic{broker: b.Broker, name: name, id: b.newID(), epochs: b.epochs.Spent()}
 	t.dir = catalog.Dir(name, t.id)
 	t.settings.Store(s)
+	if len(set) > 0 {
+		t.labels.Store(&labels.Table{labels.TopicKey: set})
+	}
 	if err := t.saved(s, 0).Make(b.store.FS(), t.dir); err != nil {
 		return nil, b.undo(t, err)
 	}
@@ -358,17 +367,21 @@ func (b standalone) closeNew(parts []*Partition) error {
 // Durability: the change survives a power cut when it returns. Errors: those of Topic, ErrFewerPartitions,
 // protocol.BadRequest and Quota, those of the disk.
 func (b *Broker) Alter(name string, settings protocol.TopicSettings) (*Topic, error) {
-	if err := protocol.ValidClientTopic(name); err != nil {
+	return b.alter(name, &labels.Definition{Settings: settings})
+}
+
+func (b *Broker) alter(name string, changes *labels.Definition) (*Topic, error) {
+	if err := cmp.Or(protocol.ValidClientTopic(name), changes.Set.Check()); err != nil {
 		return nil, err
 	}
-	t, err := b.catalog.alterTopic(name, settings)
+	t, err := b.catalog.alterTopic(name, changes)
 	if err == nil {
 		b.log.Info("topic altered", "topic", name, "partitions", t.Settings().Partitions, "durability", t.Settings().Floor.String())
 	}
 	return t, err
 }
 
-func (b standalone) alterTopic(name string, settings protocol.TopicSettings) (*Topic, error) {
+func (b standalone) alterTopic(name string, changes *labels.Definition) (*Topic, error) {
 	b.admin.Lock()
 	defer b.admin.Unlock()
 	t, err := b.find(name)
@@ -376,11 +389,15 @@ func (b standalone) alterTopic(name string, settings protocol.TopicSettings) (*T
 		return nil, err
 	}
 	old := t.Settings()
-	s, err := t.altered(settings)
+	s, err := t.altered(changes.Settings)
 	if err != nil {
 		return nil, err
 	}
-	if err := t.CheckRerouting(settings); err != nil {
+	table, err := t.labelTable().With(labels.TopicKey, changes.Remove, changes.Set)
+	if err != nil {
+		return nil, err
+	}
+	if err := t.CheckRerouting(changes.Settings); err != nil {
 		return nil, err
 	}
 	if err := b.room(s.Partitions - old.Partitions); err != nil {
@@ -402,9 +419,13 @@ func (b standalone) alterTopic(name string, settings protocol.TopicSettings) (*T
 	if err := t.extendSubscriptions(more); err != nil {
 		return nil, atTopic(name, errors.Join(err, b.closeNew(more)))
 	}
-	if err := t.save(&s, made); err != nil {
+	file := t.saved(&s, made)
+	file.Labels = table.Text()
+	if err := file.Save(b.store.FS(), t.dir); err != nil {
 		return nil, atTopic(name, errors.Join(err, b.closeNew(more)))
 	}
+	t.made = made
+	t.labels.Store(&table)
 	parts := append(slices.Clone(t.Partitions()), more...)
 	t.settings.Store(&s)
 	t.parts.Store(&parts)
@@ -435,7 +456,7 @@ func (t *Topic) altered(changes protocol.TopicSettings) (Settings, error) {
 		err = atTopic(t.name, fmt.Errorf("%w: %d to %d", ErrFewerPartitions, old.Partitions, s.Partitions))
 	}
 	if err == nil {
-		err = t.schemas().CheckFloor(s.Floor)
+		err = cmp.Or(t.schemas().CheckFloor(s.Floor), topicsettings.CheckLags(s.List()))
 	}
 	return s, err
 }

@@ -249,9 +249,9 @@ func (m *clusterNode) propose(ctx context.Context, topic string, c meta.Command)
 	return err
 }
 
-func (m *clusterNode) createTopic(name string, s *Settings) (*Topic, error) {
+func (m *clusterNode) createTopic(name string, s *Settings, set labels.Set) (*Topic, error) {
 	live := m.live.Load()
-	c := meta.CreateTopic{Name: name, ID: randomID(), Settings: s.List(), MaxTopics: live.Topics, MaxPartitions: live.Partitions}
+	c := meta.CreateTopic{Name: name, ID: randomID(), Settings: s.List(), Labels: set, MaxTopics: live.Topics, MaxPartitions: live.Partitions}
 	if err := m.propose(context.Background(), name, meta.Command{CreateTopic: &c}); err != nil {
 		return nil, err
 	}
@@ -267,8 +267,8 @@ func (m *clusterNode) current(ctx context.Context, name string) (*Topic, error) 
 	return m.find(name)
 }
 
-func (m *clusterNode) alterTopic(name string, settings protocol.TopicSettings) (*Topic, error) {
-	ctx := context.Background()
+func (m *clusterNode) alterTopic(name string, changes *labels.Definition) (*Topic, error) {
+	ctx, settings := context.Background(), changes.Settings
 	t, err := m.current(ctx, name)
 	if err != nil {
 		return nil, err
@@ -280,7 +280,7 @@ func (m *clusterNode) alterTopic(name string, settings protocol.TopicSettings) (
 	if !s.EverCompressed { // listing the setting would mark the topic as one that was compressed
 		settings = slices.DeleteFunc(slices.Clone(settings), func(v protocol.Setting) bool { return v.ID == protocol.SettingCompress })
 	}
-	c := meta.AlterTopic{ID: t.id, Settings: settings, MaxPartitions: m.live.Load().Partitions}
+	c := meta.AlterTopic{ID: t.id, Settings: settings, RemoveLabels: changes.Remove, Labels: changes.Set, MaxPartitions: m.live.Load().Partitions}
 	if err := m.propose(ctx, name, meta.Command{AlterTopic: &c}); err != nil {
 		return nil, err
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"maps"
 
+	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/message/labels"
@@ -84,11 +85,30 @@ func (t *Topic) labelTable() labels.Table {
 	return nil
 }
 
-// liveLabels returns the labels of the subscriptions that exist. subs.mu is held.
+// liveLabels returns the labels of the topic and of the subscriptions that exist. subs.mu is held.
 func (t *Topic) liveLabels() labels.Table {
 	live := make(map[labels.Key]bool, len(t.subs.byName))
 	for _, s := range t.subs.byName {
 		live[s.labelKey()] = true
 	}
-	return t.labelTable().Only(func(key labels.Key) bool { return live[key] })
+	return t.labelTable().Only(func(key labels.Key) bool { return live[key] || key == labels.TopicKey })
+}
+
+func (b internals) Define(topic string, m *labels.Definition) error {
+	_, err := b.create(topic, m.Settings, m.Set)
+	return err
+}
+
+func (b internals) Redefine(topic string, m *labels.Definition) error {
+	_, err := b.alter(topic, m)
+	return err
+}
+
+func (b internals) TopicLabels(topic string) (*labels.TopicReply, error) {
+	t, err := b.Topic(topic)
+	if err != nil {
+		return nil, err
+	}
+	defaults, err := catalog.SettingsOf(nil, b.live.Load().Topic)
+	return &labels.TopicReply{Defaults: defaults.List(), Labels: t.labelTable()[labels.TopicKey]}, err
 }

@@ -41,7 +41,8 @@ func TestTopicOptionsCoverEverySetting(t *testing.T) {
 		client.TopicTTL(time.Minute), client.TopicRequireSubscription(true), client.TopicCleanup(protocol.CleanupCompact),
 		client.TopicDeleteRetention(time.Hour), client.TopicMinDirty(10), client.TopicCompress(true), client.TopicArchive(true),
 		client.TopicMaxBacklog(10), client.TopicArchiveRetention(time.Hour), client.TopicArchiveBytes(1<<30),
-		client.TopicIDWindow(time.Hour), client.TopicMaxIDs(10), client.TopicReplicaAck(protocol.ReplicaAckLeader), client.TopicLogAppendTime(true))
+		client.TopicIDWindow(time.Hour), client.TopicMaxIDs(10), client.TopicReplicaAck(protocol.ReplicaAckLeader), client.TopicLogAppendTime(true),
+		client.TopicMinCompactionLag(time.Minute), client.TopicMaxCompactionLag(time.Hour))
 	require.NoError(t, err)
 	for _, spec := range protocol.Settings {
 		_, ok := settings.Get(spec.ID)

@@ -133,6 +133,16 @@ func TopicDeleteRetention(d time.Duration) TopicOption {
 	return topicDuration(protocol.SettingDeleteRetention, d)
 }
 
+// TopicMinCompactionLag makes compaction keep every message for at least d after its append.
+func TopicMinCompactionLag(d time.Duration) TopicOption {
+	return topicDuration(protocol.SettingMinCompactionLag, d)
+}
+
+// TopicMaxCompactionLag starts a compaction once a message has waited for it for d; 0 means no limit.
+func TopicMaxCompactionLag(d time.Duration) TopicOption {
+	return topicDuration(protocol.SettingMaxCompactionLag, d)
+}
+
 // TopicMinDirty sets the percentage of new data at which a partition is compacted.
 func TopicMinDirty(percent int) TopicOption {
 	return topicCount(protocol.SettingMinDirty, int64(percent))

@@ -21,6 +21,10 @@ const (
 	OpTopicDescribe Opcode = 0x14
 	OpTopicTrim     Opcode = 0x15
 	OpTopicCompact  Opcode = 0x16
+	OpTopicReplicas Opcode = 0x17
+	OpTopicDefine   Opcode = 0x1C
+	OpTopicRedefine Opcode = 0x1D
+	OpTopicLabels   Opcode = 0x1E
 
 	OpSchemaPut    Opcode = 0x18
 	OpSchemaGet    Opcode = 0x19

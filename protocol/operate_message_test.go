@@ -40,6 +40,16 @@ func operateVectors() []vector {
 		{"cluster-status-reply", "shortened", answer(OpClusterStatus, 10, &clusterinfo.StatusReply{JSON: `{"cluster":"0123456789abcdef","partitions":[]}`})},
 		{"cluster-transfer", "of the metadata group", call(OpClusterTransfer, 11, &clusterinfo.Transfer{To: "10.0.0.2:7654"})},
 		{"cluster-transfer-reply", "success without payload", response{Opcode: OpClusterTransfer, Correlation: 11}},
+		{"topic-replicas", "of all topics", call(OpTopicReplicas, 13, &TopicList{})},
+		{"topic-replicas-reply", "one replica lags", answer(OpTopicReplicas, 13, &clusterinfo.ReplicaPage{Topics: []clusterinfo.TopicReplicas{
+			{Name: "orders", ID: 9, Partitions: []clusterinfo.ReplicaCount{{Replicas: 3, Up: 3, InSync: 2}}}}})},
+		{"topic-define", "with one label", request{Opcode: OpTopicDefine, Correlation: 7, Key: "orders", Message: &labels.Definition{Set: labels.Set{"team": "a"}}}},
+		{"topic-define-reply", "the new topic", answer(OpTopicDefine, 7, &TopicInfo{Name: "orders", ID: 9})},
+		{"topic-redefine", "changes a setting and removes a label", request{Opcode: OpTopicRedefine, Correlation: 7, Key: "orders",
+			Message: &labels.Definition{Settings: TopicSettings{{ID: SettingMinDirty, Value: 10}}, Remove: []string{"team"}}}},
+		{"topic-redefine-reply", "success without payload", response{Opcode: OpTopicRedefine, Correlation: 7}},
+		{"topic-labels", "of one topic", request{Opcode: OpTopicLabels, Correlation: 8, Key: "orders"}},
+		{"topic-labels-reply", "it has one", answer(OpTopicLabels, 8, &labels.TopicReply{Labels: labels.Set{"team": "a"}})},
 		{"routes", "the nodes alone", call(OpRoutes, 13, nil)},
 		{"routes-reply", "one node and one partition", answer(OpRoutes, 13, &clusterinfo.Routes{Self: 5, Topic: 9,
 			Nodes:      []clusterinfo.RouteNode{{ID: 5, Client: "10.0.0.2:7654", Zone: "a", Up: true}},
@@ -105,6 +115,10 @@ func operateSamples() map[string]message {
 		"Health":        &operate.Health{Topic: "t", After: "a"},
 		"ClusterBackup": &clusterinfo.BackupRequest{Users: true, Topics: []string{"a"}}, "ClusterBackupReply": &clusterinfo.Backup{ID: 1, Cluster: 2, Cut: 3, Nodes: []uint64{4}},
 		"BackupRead": &clusterinfo.BackupRead{Backup: 1, Action: 2, Node: 3, File: 4, Position: 5}, "BackupReadReply": &clusterinfo.BackupData{Data: "x"},
+		"TopicDefinition":  &labels.Definition{Settings: TopicSettings{{ID: SettingMinDirty, Value: 1}}, Remove: []string{"a"}, Set: labels.Set{"b": "c"}},
+		"TopicLabelsReply": &labels.TopicReply{Defaults: TopicSettings{{ID: SettingMinDirty, Value: 1}}, Labels: labels.Set{"b": "c"}},
+		"ReplicaPage":      &clusterinfo.ReplicaPage{More: true, Topics: []clusterinfo.TopicReplicas{{Name: "t", ID: 1, Partitions: []clusterinfo.ReplicaCount{{Replicas: 3, Up: 2, InSync: 1}}}}},
+
 		"ClusterVerify": &clusterinfo.VerifyRequest{Partition: 1, From: 2, To: 3, Wait: true}, "ClusterVerifyReply": &clusterinfo.StatusReply{JSON: "{}"},
 		"OtherReaders": &jobwire.OtherReaders{Partition: 1, Name: "q"}, "OtherReadersReply": &jobwire.Readers{Subscription: "s", Group: "g"},
 		"MessageSelection": &jobwire.Selection{Partition: 1, Name: "q", Offsets: []uint64{2}}, "MessageReport": &jobwire.Report{Items: []jobwire.Item{{State: StateReady, Done: true, Error: "e"}}},
@@ -131,6 +145,7 @@ func operateDecoders() map[string]message {
 		"OtherReaders": new(jobwire.OtherReaders), "OtherReadersReply": new(jobwire.Readers),
 		"MessageSelection": new(jobwire.Selection), "MessageReport": new(jobwire.Report), "DelayedPeek": new(jobwire.DelayedPeek), "DelayedPage": new(jobwire.DelayedPage),
 		"Preflight": new(preflight.Request), "PreflightReply": new(preflight.Reply),
+		"TopicDefinition": new(labels.Definition), "TopicLabelsReply": new(labels.TopicReply), "ReplicaPage": new(clusterinfo.ReplicaPage),
 		"LabelChange": new(labels.Change), "LabelsReply": new(labels.Reply),
 		"JSONReply":    new(clusterinfo.StatusReply),
 		"TransactPart": new(txn.Part),
@@ -178,6 +193,9 @@ func FuzzDelayedPage(f *testing.F)        { fuzzMessage(f, "DelayedPage") }
 func FuzzLabelChange(f *testing.F)        { fuzzMessage(f, "LabelChange") }
 func FuzzPreflight(f *testing.F)          { fuzzMessage(f, "Preflight") }
 func FuzzPreflightReply(f *testing.F)     { fuzzMessage(f, "PreflightReply") }
+func FuzzTopicDefinition(f *testing.F)    { fuzzMessage(f, "TopicDefinition") }
+func FuzzTopicLabelsReply(f *testing.F)   { fuzzMessage(f, "TopicLabelsReply") }
+func FuzzReplicaPage(f *testing.F)        { fuzzMessage(f, "ReplicaPage") }
 func FuzzLabelsReply(f *testing.F)        { fuzzMessage(f, "LabelsReply") }
 func FuzzClusterVerify(f *testing.F)      { fuzzMessage(f, "ClusterVerify") }
 func FuzzClusterVerifyReply(f *testing.F) { fuzzMessage(f, "ClusterVerifyReply") }

@@ -34,6 +34,9 @@ const (
 	SettingMaxIDs   SettingID = 19
 
 	SettingMaxBacklog SettingID = 20
+
+	SettingMinCompactionLag SettingID = 25
+	SettingMaxCompactionLag SettingID = 26
 )
 
 // SettingSpec is one row of the topic setting table. All values are u64.
@@ -72,6 +75,8 @@ var Settings = []SettingSpec{
 	{SettingCompress, "compress", "count", 0, 0, 1, "off", "producers compress batches with DEFLATE; clients that cannot decompress are refused as consumers"},
 	{SettingReplicaAck, "replica_ack", "replicas", uint64(ReplicaAckQuorum), uint64(ReplicaAckQuorum), uint64(ReplicaAckLeader), "quorum", "in a cluster, quorum: acknowledge when a majority has synced a message; leader: when it has reached the requested level on the leader, so that a failover can lose it"},
 	{SettingLogAppendTime, "log_append_time", "count", 0, 0, 1, "off", "the timestamps of Kafka producers are not stored, so Kafka consumers see the time of the append"},
+	{SettingMinCompactionLag, "min_compaction_lag", "ms", 0, 0, 1 << 53, "none", "compaction keeps every message for at least this long after its append"},
+	{SettingMaxCompactionLag, "max_compaction_lag", "ms", 0, 0, 1 << 53, "no limit", "a partition is compacted, regardless of min_dirty and segment_age, once a message has waited this long for it"},
 }
 
 // Spec returns the setting's row, nil for an unknown id.

@@ -50,6 +50,9 @@ type CompactReport = latest.Report
 // Gaps is the offset after the last range that was ever compacted. Records before it may be missing.
 func (l *Log) Gaps() uint64 { return l.gaps.Load() }
 
+// Compacted is the offset up to which compaction has examined the log.
+func (l *Log) Compacted() uint64 { return l.clean.Load() }
+
 // Dirty returns the bytes of sealed segments that were never compacted, and the bytes of all sealed segments. The
 // caller compacts when the ratio is high. Segments with a frame at or after pin are not counted.
 func (l *Log) Dirty(pin uint64) (dirty, sealed int64) {

@@ -38,6 +38,9 @@ type Settings struct {
 
 	LogAppendTime bool
 
+	MinCompactionLag time.Duration
+	MaxCompactionLag time.Duration // 0 = no limit
+
 	Compress bool
 
 	// EverCompressed is true if Compress is or was on, so that the logs may hold compressed frames. It is stored as the
@@ -87,6 +90,9 @@ func SettingsOf(list, defaults protocol.TopicSettings) (Settings, error) {
 		ReplicaAck: protocol.ReplicaAck(value(protocol.SettingReplicaAck)),
 
 		LogAppendTime: value(protocol.SettingLogAppendTime) != 0,
+
+		MinCompactionLag: Millis(value(protocol.SettingMinCompactionLag)),
+		MaxCompactionLag: Millis(value(protocol.SettingMaxCompactionLag)),
 	}
 	// Only a value that was given is kept, so that versions without clustering can read a standalone broker's TOPIC.
 	if replicas, ok := slices.Concat(list, defaults).Get(protocol.SettingReplicas); ok {
@@ -152,6 +158,12 @@ func (s *Settings) List() protocol.TopicSettings {
 	}
 	if s.LogAppendTime {
 		list = append(list, protocol.Setting{ID: protocol.SettingLogAppendTime, Value: 1})
+	}
+	if s.MinCompactionLag != 0 {
+		list = append(list, protocol.Setting{ID: protocol.SettingMinCompactionLag, Value: uint64(s.MinCompactionLag / time.Millisecond)})
+	}
+	if s.MaxCompactionLag != 0 {
+		list = append(list, protocol.Setting{ID: protocol.SettingMaxCompactionLag, Value: uint64(s.MaxCompactionLag / time.Millisecond)})
 	}
 	return list
 }

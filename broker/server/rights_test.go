@@ -41,6 +41,8 @@ func askedOf() map[protocol.Opcode]asked {
 	const topic, ofGroup, cluster = access.ResourceTopic, access.ResourceGroup, access.ResourceCluster
 	position := []protocol.OffsetsItem{{Partition: 0, Position: protocol.Start}}
 	return map[protocol.Opcode]asked{
+		protocol.OpTopicDefine: {key: "defined", args: &labels.Definition{}}, protocol.OpTopicRedefine: {key: "t", args: &labels.Definition{}},
+		protocol.OpTopicLabels: {key: "t"}, protocol.OpTopicReplicas: {key: "t", args: &protocol.TopicList{}},
 		protocol.OpRoutes: {own: true},
 		protocol.OpHealth: {own: true, args: &operate.Health{}},
 		protocol.OpClose:  {own: true}, protocol.OpUnsubscribe: {own: true, args: &protocol.Unsubscribe{Subscription: 9}}, protocol.OpSettle: {own: true, args: &protocol.Settle{Subscription: 9}},
@@ -164,7 +166,7 @@ func TestRightsAreRequiredForEveryOpcode(t *testing.T) {
 				return h.Status()
 			}
 			right := o.Right
-			if o.Opcode == protocol.OpSubscriptionLabels || o.Opcode == protocol.OpOtherReaders { // any of these, as for OPEN
+			if o.Opcode == protocol.OpSubscriptionLabels || o.Opcode == protocol.OpTopicLabels || o.Opcode == protocol.OpTopicReplicas || o.Opcode == protocol.OpOtherReaders { // any of these, as for OPEN
 				require.Equal(t, protocol.Denied, call(fmt.Sprint("stranger-", o.Opcode), everythingBut(access.ResourceTopic, protocol.RightRead, protocol.RightWrite, protocol.RightDescribe)))
 				require.NotEqual(t, protocol.Denied, call(fmt.Sprint("sender-", o.Opcode), []access.Rule{on(access.ResourceTopic, "t", protocol.RightWrite)}))
 				continue

@@ -104,6 +104,7 @@ type Node struct {
 	rebuilds rebuilds
 	archives archives
 	tenures  tenures
+	laggards laggards
 	clock    clock
 	edited   atomic.Bool // the guard has a table that was edited offline, and is left alone until that is proposed
 	started  atomic.Bool // raft is set and its replicas are open

@@ -72,6 +72,27 @@ var Messages = append([]MessageSpec{
 		{"items", "list", "", "", []MessageField{
 			{"id", "u16", "setting", "", nil},
 			{"value", "u64", "", "", nil}}}}},
+	{"TopicDefinition", "settings and labels of a topic, which change in one step; TOPIC_DEFINE creates the topic", []MessageField{
+		{"settings", "settings", "", "TOPIC_REDEFINE refuses partitions", nil},
+		{"remove", "list", "", "", []MessageField{
+			{"label", "str", "", "", nil}}},
+		{"set", "list", "", "sorted by label, with the limits of a subscription's labels", []MessageField{
+			{"label", "str", "", "", nil},
+			{"value", "str", "", "", nil}}}}},
+	{"TopicLabelsReply", "the labels of a topic, which the broker stores and does not interpret", []MessageField{
+		{"defaults", "settings", "", "that the answering node gives a new topic", nil},
+		{"labels", "list", "", "sorted by label", []MessageField{
+			{"label", "str", "", "", nil},
+			{"value", "str", "", "", nil}}}}},
+	{"ReplicaPage", "the topic in the key, or a page of the topics that the user may describe", []MessageField{
+		{"more", "u8", "bool", "another page follows", nil},
+		{"topics", "list", "", "sorted by name", []MessageField{
+			{"name", "str", "", "", nil},
+			{"id", "u64", "", "", nil},
+			{"partitions", "list", "", "in partition order", []MessageField{
+				{"replicas", "u8", "", "that it should have", nil},
+				{"up", "u8", "", "those on reachable nodes", nil},
+				{"inSync", "u8", "", "up to 5 s old; 0 = it has no leader and cannot elect one", nil}}}}}}},
 	{"TopicInfo", "a topic and its partitions", []MessageField{
 		{"name", "str", "", "", nil},
 		{"id", "u64", "", "never reused: a recreated topic has a new one", nil},

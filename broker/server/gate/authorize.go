@@ -46,7 +46,7 @@ func (g *Gate) Authorize(r *Request) error {
 		return g.Denied(r.Opcode.String(), protocol.RightAdmin, access.ResourceCluster, "")
 	}
 	scope, on, name := row.Scope, access.ResourceTopic, ""
-	if r.Opcode == protocol.OpTopicDescribe && r.Flags&protocol.DescribeIdentity != 0 || r.Opcode == protocol.OpRoutes && len(r.Key) > 0 {
+	if r.Opcode == protocol.OpTopicDescribe && r.Flags&protocol.DescribeIdentity != 0 || (r.Opcode == protocol.OpRoutes || r.Opcode == protocol.OpTopicReplicas) && len(r.Key) > 0 {
 		scope = operation.OpenTopic
 	}
 	if scope == operation.Group || scope == operation.AnyGroup {

@@ -44,9 +44,11 @@ type CreateTopic struct {
 	MaxTopics     int                    `json:"max_topics,omitempty"`     // the proposer's limits.topics; 0 = no limit
 	MaxPartitions int                    `json:"max_partitions,omitempty"` // the proposer's limits.partitions
 	Placement     []Partition            `json:"placement,omitempty"`      // filled in by the metadata leader
+
+	Labels map[string]string `json:"labels,omitempty"`
 }
 
-// AlterTopic changes the settings that it names.
+// AlterTopic changes the settings and labels that it names.
 type AlterTopic struct {
 	ID            uint64                 `json:"id"`
 	Settings      protocol.TopicSettings `json:"settings"`
@@ -54,6 +56,9 @@ type AlterTopic struct {
 	Placement     []Partition            `json:"placement,omitempty"` // of the added partitions; filled in by the metadata leader
 	Added         []Addition             `json:"added,omitempty"`     // to the existing partitions; filled in by the metadata leader
 	Moves         []Move                 `json:"moves,omitempty"`     // that lower the number of replicas; filled in by the metadata leader
+
+	RemoveLabels []string          `json:"remove_labels,omitempty"`
+	Labels       map[string]string `json:"labels,omitempty"`
 }
 
 // Addition gives an existing partition one more replica.

@@ -32,6 +32,9 @@ func (c *Command) Level() Level {
 		return LevelLogins
 	case c.LabelSubscription != nil:
 		return LevelLabels
+	case c.CreateTopic != nil && len(c.CreateTopic.Labels) > 0,
+		c.AlterTopic != nil && len(c.AlterTopic.Labels)+len(c.AlterTopic.RemoveLabels) > 0:
+		return Level3
 	case c.AlterTopic != nil && c.AlterTopic.Moves != nil:
 		return max(LevelMoves, levelOf(c.AlterTopic.Settings))
 	case c.Reassign != nil, c.FinishMoves != nil, c.RemoveNode != nil, c.ForgetNode != nil,
@@ -45,14 +48,16 @@ func (c *Command) Level() Level {
 	return 0
 }
 
-func levelOf(settings protocol.TopicSettings) Level {
-	if _, set := settings.Get(protocol.SettingLogAppendTime); set {
-		return LevelLogAppendTime
-	}
+func levelOf(settings protocol.TopicSettings) (level Level) {
 	for _, s := range settings {
-		if s.ID > protocol.SettingCompress {
-			return LevelMoves
+		switch {
+		case s.ID > protocol.SettingLogAppendTime:
+			level = max(level, Level3)
+		case s.ID == protocol.SettingLogAppendTime:
+			level = max(level, LevelLogAppendTime)
+		case s.ID > protocol.SettingCompress:
+			level = max(level, LevelMoves)
 		}
 	}
-	return 0
+	return level
 }

@@ -54,6 +54,9 @@ func (s *State) createTopic(c *CreateTopic) (Change, error) {
 	}
 	// Dead letters name their source by topic name and generation, so a recreated topic must not repeat a generation.
 	t := &Topic{Name: c.Name, ID: c.ID, Settings: c.Settings, Epochs: s.spent, Generation: s.generation}
+	if len(c.Labels) > 0 {
+		t.Labels = labels.Table{labels.TopicKey: c.Labels}
+	}
 	if err := s.grow(t, c.Placement, c.MaxPartitions); err != nil {
 		return Change{}, err
 	}
@@ -64,7 +67,11 @@ func (s *State) alterTopic(t *Topic, c *AlterTopic) error {
 	if err := c.Settings.Check(); err != nil {
 		return err
 	}
-	t.Settings = Merge(t.Settings, c.Settings)
+	table, err := labels.Table(t.Labels).With(labels.TopicKey, c.RemoveLabels, c.Labels)
+	if err != nil {
+		return err
+	}
+	t.Settings, t.Labels = Merge(t.Settings, c.Settings), table
 	if err := schemawire.History(t.Schemas).CheckFloor(t.floor()); err != nil {
 		return err
 	}

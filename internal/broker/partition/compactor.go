@@ -113,7 +113,7 @@ func (p *Partition) compact(ctx context.Context) {
 	}
 }
 
-// compactLog compacts the sealed segments before compactPin.
+// compactLog compacts the sealed segments before laggedPin.
 func (p *Partition) compactLog(ctx context.Context) (r storage.CompactReport, err error) {
 	log, err := p.ready()
 	if err != nil {
@@ -138,7 +138,7 @@ func (p *Partition) compactLog(ctx context.Context) (r storage.CompactReport, er
 		spent.Upto = 0
 	}
 	p.unlockState()
-	pin, err := p.compactPin(log)
+	pin, err := p.laggedPin(log)
 	if err == nil { // the acks of messages must be committed before the messages are removed
 		err = p.flush(ctx)
 	}
@@ -171,13 +171,13 @@ func (p *Partition) spent(log *storage.Log) (*Spent, error) {
 }
 
 // dirtyEnough reports whether a compaction is due.
-func (p *Partition) dirtyEnough(log *storage.Log, s *catalog.Settings) bool {
-	pin, err := p.compactPin(log)
+func (p *Partition) dirtyEnough(log *storage.Log, s *catalog.Settings, overdue bool) bool {
+	pin, err := p.laggedPin(log)
 	if err != nil {
 		return false // the damage is reported when the message is delivered
 	}
 	dirty, sealed := log.Dirty(pin)
-	return dirty > 0 && dirty >= sealed/100*s.MinDirty || log.Ripe(p.rt.Now(), max(s.DeleteRetention, 1), pin)
+	return dirty > 0 && (overdue || dirty >= sealed/100*s.MinDirty) || log.Ripe(p.rt.Now(), max(s.DeleteRetention, 1), pin)
 }
 
 // Cleanup describes the partition and its last compaction.

@@ -37,11 +37,14 @@ func (p *Partition) Maintain(ctx context.Context) error {
 		return errors.Join(err, p.retention.retainArchive(log))
 	}
 	err = errors.Join(p.retention.enforce(ctx, log, s, age, size), p.retention.retainArchive(log)) // what was just archived may be too old already
-	compacts := s.Cleanup&protocol.CleanupCompact != 0
-	if err == nil && compacts {
+	if err != nil || s.Cleanup&protocol.CleanupCompact == 0 {
+		return err
+	}
+	overdue, err := p.sealOverdue(log, s)
+	if err == nil {
 		err = p.advanceBoth(log, true, 0)
 	}
-	if err == nil && compacts && p.dirtyEnough(log, s) {
+	if err == nil && p.dirtyEnough(log, s, overdue) {
 		p.rt.compactor.want(p, false)
 	}
 	return err

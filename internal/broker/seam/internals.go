@@ -5,6 +5,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/broker/cron"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 )
@@ -17,6 +18,12 @@ type Internals interface {
 	// Transact runs a decoded transaction whose source is a partition of topic, on the node that leads the source.
 	// After an error other than protocol.UnknownOutcome the request had no effect.
 	Transact(ctx context.Context, topic string, m *txn.Request, encoded []byte) error
+	// Define is Create for a topic with labels.
+	Define(topic string, m *labels.Definition) error
+	// Redefine is Alter that changes the topic's labels in the same step.
+	Redefine(topic string, m *labels.Definition) error
+	// TopicLabels returns a topic's labels, which must not be modified, and this node's default settings.
+	TopicLabels(topic string) (*labels.TopicReply, error)
 	// ForceDelete is Delete that also discards the messages of transactions that have not reached other topics.
 	ForceDelete(topic string) error
 	// PutSchema adds a version to a topic's schema, unless the latest has that document and mode. It is durable on return.

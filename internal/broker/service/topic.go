@@ -1,6 +1,7 @@
 package service
 
 import (
+	"cmp"
 	"fmt"
 	"sort"
 
@@ -58,25 +59,33 @@ var _ = serveKey(protocol.OpTopicDelete, func(c *call) (Reply, error) {
 
 // TOPIC_LIST returns one page, which fits a control frame.
 var _ = serve(protocol.OpTopicList, func(c *call, m *protocol.TopicList) (Reply, error) {
-	limit := int(min(m.Limit, protocol.MaxListItems))
-	if limit == 0 {
-		limit = protocol.MaxListItems
-	}
 	page, size := &protocol.TopicListReply{}, 0
+	page.More = c.listTopics(m, func(t *broker.Topic) bool {
+		size += len(t.Name()) + 30
+		if size > listBytes {
+			return false
+		}
+		page.Items = append(page.Items, t.Summary())
+		return true
+	})
+	return Counted{page, len(page.Items)}, nil
+})
+
+// listTopics passes the requested topics that the user may describe to add, until it has no room for one.
+func (c *call) listTopics(m *protocol.TopicList, add func(*broker.Topic) bool) (more bool) {
+	left := min(cmp.Or(m.Limit, protocol.MaxListItems), protocol.MaxListItems)
 	topics := c.Broker.Topics()
 	for _, t := range topics[sort.Search(len(topics), func(i int) bool { return topics[i].Name() > m.After }):] {
 		if !c.may(protocol.RightDescribe, access.ResourceTopic, t.Name()) {
 			continue
 		}
-		size += len(t.Name()) + 30
-		if len(page.Items) == limit || size > listBytes {
-			page.More = true
-			break
+		if left == 0 || !add(t) {
+			return true
 		}
-		page.Items = append(page.Items, t.Summary())
+		left--
 	}
-	return Counted{page, len(page.Items)}, nil
-})
+	return false
+}
 
 var _ = serveKey(protocol.OpTopicDescribe, func(c *call) (Reply, error) {
 	t, err := c.topic()

@@ -112,22 +112,30 @@ func (m *Change) Check() error {
 
 // AppendTo appends the message to dst.
 func (m *Change) AppendTo(dst []byte) []byte {
-	dst = binary.BigEndian.AppendUint32(protocol.AppendStr(dst, m.Name), uint32(len(m.Remove)))
-	for _, name := range m.Remove {
-		dst = protocol.AppendStr(dst, name)
-	}
-	return m.Set.appendTo(dst)
+	return m.Set.appendTo(appendNames(protocol.AppendStr(dst, m.Name), m.Remove))
 }
 
 // Decode reads the message from src.
 func (m *Change) Decode(src []byte) (err error) {
 	f := protocol.FieldsOf(src)
-	*m = Change{Name: f.Str()}
-	for range f.Count(MaxLabels, 2) {
-		m.Remove = append(m.Remove, f.Str())
-	}
+	*m = Change{Name: f.Str(), Remove: readNames(&f)}
 	m.Set, err = readSet(&f, "SUBSCRIPTION_LABEL")
 	return err
+}
+
+func appendNames(dst []byte, names []string) []byte {
+	dst = binary.BigEndian.AppendUint32(dst, uint32(len(names)))
+	for _, name := range names {
+		dst = protocol.AppendStr(dst, name)
+	}
+	return dst
+}
+
+func readNames(f *protocol.Fields) (names []string) {
+	for range f.Count(MaxLabels, 2) {
+		names = append(names, f.Str())
+	}
+	return names
 }
 
 // Reply is the response to SUBSCRIPTION_LABELS.
@@ -158,7 +166,7 @@ type Key = string
 // KeyOf returns the key of a subscription.
 func KeyOf(generation uint32, created uint64) Key { return fmt.Sprint(generation, "@", created) }
 
-// Table is the labels of a topic's subscriptions.
+// Table is the labels of a topic and of its subscriptions.
 //
 // Ownership: immutable, like its sets.
 type Table map[Key]map[string]string

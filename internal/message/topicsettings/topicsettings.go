@@ -1,4 +1,4 @@
-// Package topicsettings compares requested topic settings with those that a broker lists.
+// Package topicsettings has the rules about topic settings that the broker and its clients share.
 package topicsettings
 
 import "github.com/millrace-mq/millrace/protocol"
@@ -8,6 +8,17 @@ import "github.com/millrace-mq/millrace/protocol"
 func Differs(listed protocol.TopicSettings, asked protocol.Setting) (value uint64, differs bool) {
 	value, ok := listed.Get(asked.ID)
 	off := asked.ID == protocol.SettingCompress || asked.ID == protocol.SettingMaxBacklog || asked.ID == protocol.SettingReplicaAck ||
-		asked.ID == protocol.SettingLogAppendTime
+		asked.ID == protocol.SettingLogAppendTime || asked.ID == protocol.SettingMinCompactionLag || asked.ID == protocol.SettingMaxCompactionLag
 	return value, (ok || off) && value != asked.Value
+}
+
+// CheckLags refuses compaction lags that contradict each other.
+func CheckLags(settings protocol.TopicSettings) error {
+	least, _ := settings.Get(protocol.SettingMinCompactionLag)
+	most, _ := settings.Get(protocol.SettingMaxCompactionLag)
+	if most == 0 || least <= most {
+		return nil
+	}
+	return &protocol.Error{Code: protocol.BadRequest, Detail: "min_compaction_lag (ms) must not be more than max_compaction_lag",
+		Actual: least, Limit: most, Setting: "min_compaction_lag"}
 }

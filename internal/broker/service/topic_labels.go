@@ -1,0 +1,33 @@
+package service
+
+import (
+	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/message/labels"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+var _ = serve(protocol.OpTopicDefine, func(c *call, m *labels.Definition) (Reply, error) {
+	t, err := c.createWithinQuota(c.key, func(name string) (*broker.Topic, error) {
+		if err := seam.Of(c.Broker).Define(name, m); err != nil {
+			return nil, err
+		}
+		return c.Broker.Topic(name)
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &protocol.TopicInfo{Name: t.Name(), ID: t.ID(), Settings: t.Settings().List()}, nil
+})
+
+var _ = serve(protocol.OpTopicRedefine, func(c *call, m *labels.Definition) (Reply, error) {
+	// Only the route of TOPIC_ALTER asks the leaders whether message IDs may move to other partitions.
+	if _, set := m.Settings.Get(protocol.SettingPartitions); set {
+		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "TOPIC_REDEFINE cannot add partitions", Setting: "partitions", Hint: "use TOPIC_ALTER"}
+	}
+	return nil, seam.Of(c.Broker).Redefine(c.key, m)
+})
+
+var _ = serveKey(protocol.OpTopicLabels, func(c *call) (Reply, error) {
+	return seam.Of(c.Broker).TopicLabels(c.key)
+})

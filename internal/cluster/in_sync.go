@@ -1,0 +1,89 @@
+package cluster
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+)
+
+// laggardsAge is how long one survey serves TOPIC_REPLICAS, which every Kafka client causes and any user may send.
+const laggardsAge = 5 * time.Second
+
+// laggards caches the replicas that are not in sync, which only their leaders know.
+type laggards struct {
+	mu     sync.Mutex
+	latest *laggardSurvey
+}
+
+type laggardSurvey struct {
+	began   time.Time
+	done    chan struct{}
+	lagging map[replicaOn]bool // immutable once done is closed
+}
+
+// lagging returns the result of a recent survey. Concurrent callers share one, which takes at most an election timeout.
+func (n *Node) lagging(ctx context.Context) map[replicaOn]bool {
+	n.laggards.mu.Lock()
+	s := n.laggards.latest
+	stale := s == nil || time.Since(s.began) >= laggardsAge
+	if stale {
+		s = &laggardSurvey{began: time.Now(), done: make(chan struct{})}
+		n.laggards.latest = s
+	}
+	n.laggards.mu.Unlock()
+	if stale {
+		s.lagging = n.findLagging()
+		close(s.done)
+	}
+	select {
+	case <-s.done:
+		return s.lagging
+	case <-ctx.Done():
+		return nil
+	}
+}
+
+func (n *Node) findLagging() map[replicaOn]bool {
+	ctx, cancel := context.WithTimeout(n.life, n.options.ElectionTimeout)
+	defer cancel()
+	s, lagging := n.survey(ctx, 0), map[replicaOn]bool{}
+	for id := range s.views {
+		if id == meta.Group {
+			continue
+		}
+		placement := n.placementOf(id)
+		spare := 0 // during a move, a replica that is leaving stands in for the one that replaces it
+		for _, r := range s.replicas(id, placement.Leaving, 0) {
+			spare += int(bit(r.State.Current()))
+		}
+		for _, r := range s.replicas(id, placement.Replicas, len(placement.Replicas)) {
+			switch {
+			case r.State.Current():
+			case spare > 0:
+				spare--
+			default:
+				lagging[replicaOn{id, r.Node}] = true
+			}
+		}
+	}
+	return lagging
+}
+
+var _ clusterinfo.ReplicaCounter = forwarding{}
+
+// CountReplicas implements clusterinfo.ReplicaCounter.
+func (f forwarding) CountReplicas(ctx context.Context) func(string) []clusterinfo.ReplicaCount {
+	lagging := f.n.lagging(ctx)
+	return func(topic string) []clusterinfo.ReplicaCount {
+		routes, err := f.n.Routes(topic)
+		if err != nil {
+			return nil
+		}
+		return clusterinfo.CountReplicas(routes, func(partition uint32, node uint64) bool {
+			return lagging[replicaOn{meta.PartitionID{Topic: routes.Topic, Partition: partition}, meta.NodeID(node)}]
+		})
+	}
+}
