@@ -304,7 +304,7 @@ func BenchmarkKafkaIdleConsumers(b *testing.B) {
 			}
 		}
 		var highest int64
-		for range 10 { // two rounds of Fetch and three of heartbeats
+		for range 120 { // Go collects an idle heap only every two minutes
 			time.Sleep(time.Second)
 			resident, err := gauge.ReadResident(b.gateway.Cmd.Process.Pid)
 			require.NoError(b, err)

@@ -41,6 +41,7 @@ func apis() []api {
 		serve(0, 4, (*conn).describeConfigs),
 		serve(0, 2, (*conn).alterConfigs),
 		serve(0, 1, (*conn).incrementalAlterConfigs),
+		serve(0, 4, (*conn).describeLogDirs),
 	}
 }
 

@@ -1,125 +1,30 @@
 package kafka
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/millrace-mq/millrace/internal/message/labels"
+	"github.com/millrace-mq/millrace/internal/message/preflight"
+	"github.com/millrace-mq/millrace/internal/message/topicsettings"
+	"github.com/millrace-mq/millrace/internal/protocol/operation"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// describedSize is the memory of the configs of one topic in a response, in bytes.
-const describedSize = 4 << 10
+const (
+	describedSize = 8 << 10  // bytes of memory for the configs of one topic in a response
+	maxDescribed  = 32 << 20 // bytes of a response to DescribeConfigs, which can name one topic with long labels many times
 
-// topicConfig is a config of Kafka's topics that is a setting of ours.
-type topicConfig struct {
-	name    string
-	setting protocol.SettingID
-	form    configForm
-
-	// brokerDefault says that the broker's configuration has the default, which only an admin may read. The built-in
-	// default is no substitute: it could remove messages that the operator meant to keep.
-	brokerDefault bool
-}
-
-var topicConfigs = []topicConfig{
-	{"cleanup.policy", protocol.SettingCleanup, policyForm, false},
-	{"delete.retention.ms", protocol.SettingDeleteRetention, numberForm, false},
-	{"max.message.bytes", protocol.SettingMaxMessageBytes, numberForm, true},
-	{"message.timestamp.type", protocol.SettingLogAppendTime, timestampForm, false},
-	{"min.cleanable.dirty.ratio", protocol.SettingMinDirty, ratioForm, false},
-	{"retention.bytes", protocol.SettingRetentionBytes, limitForm(-1), true},
-	{"retention.ms", protocol.SettingRetention, limitForm(-1), true},
-	{"segment.bytes", protocol.SettingSegmentBytes, numberForm, true},
-	{"segment.ms", protocol.SettingSegmentAge, limitForm(math.MaxInt64), true},
-}
-
-// fixedConfigs cannot change. They are accepted with the values that say what millrace does, and shown with the first.
-var fixedConfigs = []struct {
-	name   string
-	kind   kmsg.ConfigType
-	values []string
-}{
-	{"compression.type", kmsg.ConfigTypeString, []string{"producer", "uncompressed"}},
-	{"min.compaction.lag.ms", kmsg.ConfigTypeLong, []string{"0"}},
-	{"unclean.leader.election.enable", kmsg.ConfigTypeBoolean, []string{"false"}},
-}
-
-// minInSync is always a majority of the replicas. Any value up to that is accepted, because it asks for no more.
-const minInSync = "min.insync.replicas"
-
-// configForm converts between Kafka's text and our number.
-type configForm struct {
-	kind   kmsg.ConfigType
-	parse  func(string) (uint64, error)
-	format func(uint64) string
-}
-
-var numberForm = configForm{kmsg.ConfigTypeLong, func(text string) (uint64, error) {
-	n, err := strconv.ParseUint(text, 10, 63)
-	if err != nil {
-		return 0, errors.New("expected a whole number that is not negative")
-	}
-	return n, nil
-}, func(n uint64) string { return strconv.FormatUint(n, 10) }}
-
-// limitForm is that of a limit. We write "none" as 0, and Kafka as none; its 0 is the lowest limit.
-func limitForm(none int64) configForm {
-	return configForm{kmsg.ConfigTypeLong, func(text string) (uint64, error) {
-		if text == strconv.FormatInt(none, 10) || text == strconv.FormatInt(math.MaxInt64, 10) {
-			return 0, nil
-		}
-		n, err := numberForm.parse(text)
-		return max(n, 1), err
-	}, func(n uint64) string {
-		if n == 0 {
-			return strconv.FormatInt(none, 10)
-		}
-		return numberForm.format(n)
-	}}
-}
-
-var ratioForm = configForm{kmsg.ConfigTypeDouble, func(text string) (uint64, error) {
-	ratio, err := strconv.ParseFloat(text, 64)
-	if err != nil || !(ratio >= 0 && ratio <= 1) {
-		return 0, errors.New("expected a number from 0 to 1")
-	}
-	return uint64(math.Round(100 * ratio)), nil
-}, func(percent uint64) string { return strconv.FormatFloat(float64(percent)/100, 'f', -1, 64) }}
-
-var timestampTypes = []string{"CreateTime", "LogAppendTime"}
-
-var timestampForm = configForm{kmsg.ConfigTypeString, func(text string) (uint64, error) {
-	if i := slices.Index(timestampTypes, text); i >= 0 {
-		return uint64(i), nil
-	}
-	return 0, errors.New("expected CreateTime or LogAppendTime")
-}, func(on uint64) string { return timestampTypes[min(on, 1)] }}
-
-var policyForm = configForm{kmsg.ConfigTypeList, func(text string) (uint64, error) {
-	var policy protocol.Cleanup
-	for word := range strings.SplitSeq(text, ",") {
-		switch strings.TrimSpace(word) {
-		case "compact":
-			policy |= protocol.CleanupCompact
-		case "delete":
-			policy |= protocol.CleanupDelete
-		default:
-			return 0, errors.New("expected delete, compact or both")
-		}
-	}
-	return uint64(policy), nil
-}, func(n uint64) string {
-	return map[protocol.Cleanup]string{protocol.CleanupDelete: "delete", protocol.CleanupCompact: "compact",
-		protocol.CleanupCompact | protocol.CleanupDelete: "compact,delete"}[protocol.Cleanup(n)]
-}}
+	// labelPrefix and a config's name are the topic's label with the text that was set (decision 168).
+	labelPrefix = "kafka."
+)
 
 // settingOf returns a setting, or its built-in default if the list leaves it out.
 func settingOf(settings protocol.TopicSettings, id protocol.SettingID) uint64 {
@@ -129,32 +34,88 @@ func settingOf(settings protocol.TopicSettings, id protocol.SettingID) uint64 {
 	return id.Spec().Default
 }
 
+// definition is what the broker has stored of a topic's configs.
+type definition struct {
+	settings protocol.TopicSettings
+	labels.TopicReply
+}
+
+func (b *broker) hasTopicLabels() bool { return b.Hello().Features&protocol.FeatureTopicLabels != 0 }
+
+// topicLabels returns nothing from a broker of release 0.3.0.
+func (b *broker) topicLabels(ctx context.Context, topic string) (reply labels.TopicReply, err error) {
+	if b.hasTopicLabels() {
+		err = b.ask(ctx, protocol.OpTopicLabels, 0, topic, nil, &reply)
+	}
+	return reply, err
+}
+
+// mayChange checks the user's right to a request about a topic, and reports whether all nodes can store labels and
+// compaction lags. A broker of release 0.3.0 cannot check it.
+func (b *broker) mayChange(ctx context.Context, op protocol.Opcode, topic string) (upgraded bool, err error) {
+	if !b.hasTopicLabels() {
+		return false, nil
+	}
+	var reply preflight.Reply
+	err = b.ask(ctx, protocol.OpPreflight, 0, topic, preflight.Of(op, 0, nil), &reply)
+	return reply.Level >= preflight.Level(operation.Of(protocol.OpTopicDefine).Level), err
+}
+
+func (c *conn) definitionOf(ctx context.Context, topic string) (d definition, err error) {
+	info, err := c.describeTopic(ctx, topic) // first, because it brings the node's metadata up to date
+	if err != nil {
+		return d, err
+	}
+	d.settings = info.Settings
+	d.TopicReply, err = c.broker.topicLabels(ctx, topic)
+	return d, err
+}
+
 // replicas returns how many copies of a topic the broker is asked to keep.
 func (c *conn) replicas(settings protocol.TopicSettings) uint64 {
-	if c.broker.Hello().Features&protocol.FeatureRoutes == 0 {
+	if _, set := settings.Get(protocol.SettingReplicas); !c.broker.clustered() && !(set && c.broker.hasTopicLabels()) {
 		return 1
 	}
 	return settingOf(settings, protocol.SettingReplicas)
 }
 
-// describeSettings returns the configs of a topic.
-func (c *conn) describeSettings(settings protocol.TopicSettings) (configs []kmsg.DescribeConfigsResponseResourceConfig) {
-	add := func(name, value string, kind kmsg.ConfigType, fixed, isDefault bool) {
-		source := kmsg.ConfigSourceDynamicTopicConfig
-		if isDefault {
-			source = kmsg.ConfigSourceDefaultConfig
-		}
-		configs = append(configs, kmsg.DescribeConfigsResponseResourceConfig{Name: name, Value: &value, ConfigType: kind, ReadOnly: fixed, IsDefault: isDefault, Source: source})
-	}
+// configsOf returns the configs of a topic.
+func (c *conn) configsOf(d definition) (configs []kmsg.DescribeConfigsResponseResourceConfig) {
 	for _, t := range topicConfigs {
-		value := settingOf(settings, t.setting)
-		add(t.name, t.form.format(value), t.form.kind, false, value == t.setting.Spec().Default)
+		text, labeled := d.Labels[labelPrefix+t.name]
+		source := kmsg.ConfigSourceDefaultConfig
+		switch {
+		case t.setting != 0:
+			text, source = d.describeSetting(&t)
+		case labeled:
+			source = kmsg.ConfigSourceDynamicTopicConfig
+		case t.name == minInSync && !c.broker.clustered():
+			text = "1"
+		case t.name == minInSync:
+			text = numberForm.format(c.replicas(d.settings)/2 + 1)
+		case t.implied != nil:
+			text = t.implied[0]
+		default:
+			continue
+		}
+		configs = append(configs, kmsg.DescribeConfigsResponseResourceConfig{Name: t.name, Value: &text, ConfigType: t.form.kind,
+			IsDefault: source != kmsg.ConfigSourceDynamicTopicConfig, Source: source})
 	}
-	for _, f := range fixedConfigs {
-		add(f.name, f.values[0], f.kind, true, true)
-	}
-	add(minInSync, numberForm.format(c.replicas(settings)/2+1), kmsg.ConfigTypeInt, true, true)
 	return configs
+}
+
+// describeSetting returns the text that was set, unless another interface has changed the setting since.
+func (d *definition) describeSetting(t *topicConfig) (string, kmsg.ConfigSource) {
+	value, text := settingOf(d.settings, t.setting), d.Labels[labelPrefix+t.name]
+	switch meant, err := t.parse(text); {
+	case err == nil && meant == value:
+		return text, kmsg.ConfigSourceDynamicTopicConfig
+	case value != settingOf(d.Defaults, t.setting):
+		return t.form.format(value), kmsg.ConfigSourceDynamicTopicConfig
+	case value != t.setting.Spec().Default:
+		return t.form.format(value), kmsg.ConfigSourceStaticBrokerConfig
+	}
+	return t.form.format(value), kmsg.ConfigSourceDefaultConfig
 }
 
 // configChange is one entry of a request that creates or alters a topic.
@@ -164,102 +125,125 @@ type configChange struct {
 	value *string
 }
 
-// changedSettings converts changes to a topic that has the settings now.
-func changedSettings(now protocol.TopicSettings, changes []configChange) (changed protocol.TopicSettings, err error) {
+// revision converts the changes to a topic into a request to the broker.
+type revision struct {
+	labels.Definition
+	now      definition
+	upgraded bool // as mayChange reports it; otherwise only Settings is sent
+}
+
+func revise(now definition, changes []configChange, upgraded bool) (labels.Definition, error) {
+	r := revision{labels.Definition{Set: labels.Set{}}, now, upgraded}
 	for _, change := range changes {
-		var s protocol.TopicSettings
-		if s, err = change.convert(now); err == nil {
-			changed = append(changed, s...)
-			err = changed.Check()
-		}
-		if err != nil {
-			return nil, refuse(kerr.InvalidConfig, "%.100s: %v", change.name, err)
+		if err := r.add(change); err != nil {
+			return r.Definition, refuse(kerr.InvalidConfig, "%.100s: %v", change.name, err)
 		}
 	}
-	return changed, nil
+	if err := cmp.Or(r.Set.Check(), topicsettings.CheckLags(slices.Concat(r.Settings, now.settings))); err != nil {
+		return r.Definition, refuse(kerr.InvalidConfig, "%v", err)
+	}
+	return r.Definition, nil
 }
 
-// convert returns the setting that makes the change, or none if the change asks for what is always so.
-func (change configChange) convert(now protocol.TopicSettings) (protocol.TopicSettings, error) {
-	reset, text := change.op == kmsg.IncrementalAlterConfigOpDelete, ""
-	switch {
-	case reset:
-	case change.value == nil:
-		return nil, errors.New("the value is null")
-	case change.op < 0 || change.op > kmsg.IncrementalAlterConfigOpSubtract:
-		return nil, fmt.Errorf("unknown operation %d", change.op)
-	case change.op != kmsg.IncrementalAlterConfigOpSet && change.name != "cleanup.policy":
-		return nil, errors.New("values can be appended to and subtracted from cleanup.policy only")
-	default:
-		text = strings.TrimSpace(*change.value)
-	}
+func (r *revision) add(change configChange) error {
 	i := slices.IndexFunc(topicConfigs, func(t topicConfig) bool { return t.name == change.name })
-	if i < 0 {
-		return nil, checkFixed(change.name, text, reset, now)
+	switch {
+	case i < 0:
+		return errors.New("millrace does not support this topic config")
+	case change.op == kmsg.IncrementalAlterConfigOpDelete:
+		return r.reset(&topicConfigs[i])
+	case change.value == nil:
+		return errors.New("the value is null")
+	case change.op == kmsg.IncrementalAlterConfigOpSet:
+		return r.set(&topicConfigs[i], strings.TrimSpace(*change.value))
+	case change.op != kmsg.IncrementalAlterConfigOpAppend && change.op != kmsg.IncrementalAlterConfigOpSubtract:
+		return fmt.Errorf("unknown operation %d", change.op)
+	case topicConfigs[i].setting != protocol.SettingCleanup:
+		return errors.New("values can be appended to and subtracted from cleanup.policy only")
 	}
-	t := topicConfigs[i]
-	if reset && t.brokerDefault {
-		return nil, errors.New("the gateway cannot read the broker's default: set a value instead")
-	} else if reset {
-		return protocol.TopicSettings{{ID: t.setting, Value: t.setting.Spec().Default}}, nil
+	named, err := policyForm.parse(*change.value)
+	if err != nil {
+		return err
 	}
-	value, err := t.form.parse(text)
-	switch change.op {
-	case kmsg.IncrementalAlterConfigOpAppend:
-		value |= settingOf(now, t.setting)
-	case kmsg.IncrementalAlterConfigOpSubtract:
-		value = settingOf(now, t.setting) &^ value
+	policy := settingOf(r.now.settings, protocol.SettingCleanup) | named
+	if change.op == kmsg.IncrementalAlterConfigOpSubtract {
+		policy &^= named
 	}
-	return protocol.TopicSettings{{ID: t.setting, Value: value}}, err
+	return r.set(&topicConfigs[i], policyForm.format(policy))
 }
 
-// checkFixed refuses a config that is not a setting, unless it says what millrace does anyway.
-func checkFixed(name, text string, reset bool, now protocol.TopicSettings) error {
-	if name == minInSync {
-		majority := settingOf(now, protocol.SettingReplicas)/2 + 1
-		if n, err := numberForm.parse(text); !reset && (err != nil || n < 1 || n > majority) {
-			return fmt.Errorf("millrace waits for a majority of the replicas, so the value must be 1 to %d", majority)
-		}
+func (r *revision) set(t *topicConfig, text string) error {
+	value, err := t.parse(text)
+	switch majority := settingOf(r.now.settings, protocol.SettingReplicas)/2 + 1; {
+	case err != nil:
+		return err
+	case t.name == minInSync && value > majority:
+		return fmt.Errorf("millrace waits for a majority of the replicas, so the value must be 1 to %d", majority)
+	case r.upgraded:
+		r.Set[labelPrefix+t.name] = text
+	case !r.hasSetting(t) && t.name != minInSync && !slices.Contains(t.implied, text):
+		return errors.New("this value needs a release after 0.3.0 on every node")
+	}
+	return r.setSetting(t, value)
+}
+
+func (r *revision) reset(t *topicConfig) error {
+	if t.brokerDefault && r.now.Defaults == nil {
+		return errors.New("a broker of release 0.3.0 does not tell its default: set a value instead")
+	}
+	r.Remove = append(r.Remove, labelPrefix+t.name)
+	if t.setting == 0 {
 		return nil
 	}
-	for _, f := range fixedConfigs {
-		if f.name == name && (reset || slices.Contains(f.values, text)) {
-			return nil
-		} else if f.name == name {
-			return fmt.Errorf("millrace supports only %s", strings.Join(f.values, " and "))
-		}
+	return r.setSetting(t, settingOf(r.now.Defaults, t.setting))
+}
+
+// hasSetting reports whether the broker has a setting for a config.
+func (r *revision) hasSetting(t *topicConfig) bool {
+	return t.setting != 0 && (r.upgraded || t.setting < protocol.SettingMinCompactionLag)
+}
+
+func (r *revision) setSetting(t *topicConfig, value uint64) error {
+	if r.hasSetting(t) {
+		r.Settings = append(r.Settings, protocol.Setting{ID: t.setting, Value: value})
 	}
-	return errors.New("millrace does not support this topic config")
+	return r.Settings.Check()
 }
 
 var errOnlyTopics = refuse(kerr.InvalidRequest, "millrace has Kafka configs only for topics")
 
 func (c *conn) describeConfigs(ctx context.Context, q *kmsg.DescribeConfigsRequest, r *kmsg.DescribeConfigsResponse) error {
-	if err := c.request.reserve(ctx, len(q.Resources)*describedSize); err != nil {
-		return err
-	}
 	for _, in := range q.Resources {
 		out := kmsg.DescribeConfigsResponseResource{ResourceType: in.ResourceType, ResourceName: in.ResourceName}
 		var err error
 		switch in.ResourceType {
 		case kmsg.ConfigResourceTypeBroker: // it has none, and tools that show a cluster ask first
 		case kmsg.ConfigResourceTypeTopic:
-			var info protocol.TopicInfo
-			if info, err = c.describeTopic(ctx, in.ResourceName); err == nil {
-				out.Configs = slices.DeleteFunc(c.describeSettings(info.Settings), func(d kmsg.DescribeConfigsResponseResourceConfig) bool {
+			var now definition
+			if now, err = c.definitionOf(ctx, in.ResourceName); err == nil {
+				out.Configs = slices.Clone(slices.DeleteFunc(c.configsOf(now), func(d kmsg.DescribeConfigsResponseResourceConfig) bool {
 					return len(in.ConfigNames) > 0 && !slices.Contains(in.ConfigNames, d.Name)
-				})
+				}))
 			}
 		default:
 			err = errOnlyTopics
 		}
 		out.ErrorCode, out.ErrorMessage = errorCode(err), errorMessage(err)
+		text := 0
+		for _, config := range out.Configs {
+			text += len(config.Name) + len(*config.Value)
+		}
+		if c.request.responseSize+text > maxDescribed {
+			out.Configs, out.ErrorCode, out.ErrorMessage = nil, kerr.InvalidRequest.Code, new("the response is too large: describe fewer topics at once")
+		} else if err := c.request.reserveItems(ctx, len(out.Configs), text); err != nil {
+			return err
+		}
 		r.Resources = append(r.Resources, out)
 	}
 	return nil
 }
 
-// alterConfigs leaves the configs that the request omits as they are, while Kafka resets them. See brokerDefault.
+// alterConfigs leaves the settings that the request omits as they are. Kafka resets them, which can remove messages.
 func (c *conn) alterConfigs(ctx context.Context, q *kmsg.AlterConfigsRequest, r *kmsg.AlterConfigsResponse) error {
 	for _, in := range q.Resources {
 		var changes []configChange
@@ -267,7 +251,7 @@ func (c *conn) alterConfigs(ctx context.Context, q *kmsg.AlterConfigsRequest, r 
 			changes = append(changes, configChange{name: config.Name, value: config.Value})
 		}
 		out := kmsg.AlterConfigsResponseResource{ResourceType: in.ResourceType, ResourceName: in.ResourceName}
-		out.ErrorCode, out.ErrorMessage = adminError(c.alter(ctx, in.ResourceType, in.ResourceName, changes, q.ValidateOnly))
+		out.ErrorCode, out.ErrorMessage = adminError(c.alter(ctx, in.ResourceType, in.ResourceName, changes, true, q.ValidateOnly))
 		r.Resources = append(r.Resources, out)
 	}
 	return nil
@@ -280,24 +264,35 @@ func (c *conn) incrementalAlterConfigs(ctx context.Context, q *kmsg.IncrementalA
 			changes = append(changes, configChange{config.Name, config.Op, config.Value})
 		}
 		out := kmsg.IncrementalAlterConfigsResponseResource{ResourceType: in.ResourceType, ResourceName: in.ResourceName}
-		out.ErrorCode, out.ErrorMessage = adminError(c.alter(ctx, in.ResourceType, in.ResourceName, changes, q.ValidateOnly))
+		out.ErrorCode, out.ErrorMessage = adminError(c.alter(ctx, in.ResourceType, in.ResourceName, changes, false, q.ValidateOnly))
 		r.Resources = append(r.Resources, out)
 	}
 	return nil
 }
 
-// alter makes all changes to a topic, or none.
-func (c *conn) alter(ctx context.Context, kind kmsg.ConfigResourceType, topic string, changes []configChange, validateOnly bool) error {
+// alter makes all changes to a topic, or none. With replace, it also removes the labels of the other configs.
+func (c *conn) alter(ctx context.Context, kind kmsg.ConfigResourceType, topic string, changes []configChange, replace, validateOnly bool) error {
 	if kind != kmsg.ConfigResourceTypeTopic {
 		return errOnlyTopics
 	}
-	info, err := c.describeTopic(ctx, topic)
+	now, err := c.definitionOf(ctx, topic)
 	if err != nil {
 		return err
 	}
-	changed, err := changedSettings(info.Settings, changes)
-	if err != nil || validateOnly {
+	upgraded, err := c.broker.mayChange(ctx, protocol.OpTopicAlter, topic)
+	if err != nil {
 		return err
 	}
-	return c.broker.ask(ctx, protocol.OpTopicAlter, 0, topic, &changed, nil)
+	next, err := revise(now, changes, upgraded)
+	switch {
+	case err != nil || validateOnly:
+		return err
+	case !upgraded:
+		return c.broker.ask(ctx, protocol.OpTopicAlter, 0, topic, &next.Settings, nil)
+	case replace:
+		for _, t := range topicConfigs {
+			next.Remove = append(next.Remove, labelPrefix+t.name)
+		}
+	}
+	return c.broker.ask(ctx, protocol.OpTopicRedefine, 0, topic, &next, nil)
 }

@@ -46,24 +46,24 @@ func (c *conn) metadata(ctx context.Context, q *kmsg.MetadataRequest, r *kmsg.Me
 	for _, n := range up {
 		r.Brokers = append(r.Brokers, kmsg.MetadataResponseBroker{NodeID: n.id, Host: n.host, Port: n.port})
 	}
-	add := func(t topicShape, err error) {
+	add := func(t clusterinfo.TopicReplicas, refusal error) error {
+		if err := c.request.reserveItems(c.ctx, 1+len(t.Partitions), len(t.Name)); err != nil {
+			return err
+		}
 		out := kmsg.NewMetadataResponseTopic()
-		out.Topic, out.ErrorCode = &t.Name, metadataErrorCode(err)
-		if err == nil {
+		out.Topic, out.ErrorCode = new(t.Name), metadataErrorCode(refusal)
+		if refusal == nil {
 			out.TopicID = topicUUID(t.ID)
 		}
-		for i := range int32(t.Partitions) {
-			leader := []int32{up.choose(t.Name, i).id}
-			p := kmsg.MetadataResponseTopicPartition{Partition: i, Leader: leader[0], LeaderEpoch: -1, Replicas: leader, ISR: leader}
-			if t.offline(i) { // clients then publish to the other partitions, and do not wait for this one
-				p.ErrorCode, p.Leader, p.ISR = kerr.LeaderNotAvailable.Code, -1, nil
-			}
-			out.Partitions = append(out.Partitions, p)
+		out.Partitions = make([]kmsg.MetadataResponseTopicPartition, len(t.Partitions))
+		for i, count := range t.Partitions {
+			out.Partitions[i] = up.describe(t.Name, int32(i), count)
 		}
 		r.Topics = append(r.Topics, out)
+		return nil
 	}
 	if q.Topics == nil || q.Version == 0 && len(q.Topics) == 0 {
-		return c.describeAll(ctx, func(t topicShape) { add(t, nil) })
+		return c.describeAll(ctx, func(t clusterinfo.TopicReplicas) error { return add(t, nil) })
 	}
 	// A topic that is named twice is answered once, so that a small request cannot ask for a huge response.
 	names, ids := map[string]bool{}, map[[16]byte]bool{}
@@ -72,17 +72,21 @@ func (c *conn) metadata(ctx context.Context, q *kmsg.MetadataRequest, r *kmsg.Me
 			ids[t.TopicID] = true
 		} else if !names[*t.Topic] {
 			names[*t.Topic] = true
-			add(c.lookUp(ctx, *t.Topic, q.Version < 4 || q.AllowAutoTopicCreation))
+			if err := add(c.lookUp(ctx, *t.Topic, q.Version < 4 || q.AllowAutoTopicCreation)); err != nil {
+				return err
+			}
 		}
 	}
 	if len(ids) == 0 {
 		return nil
 	}
-	err := c.describeAll(ctx, func(t topicShape) {
-		if ids[topicUUID(t.ID)] && !names[t.Name] {
-			add(t, nil)
-		}
+	err := c.describeAll(ctx, func(t clusterinfo.TopicReplicas) error {
+		wanted := ids[topicUUID(t.ID)] && !names[t.Name]
 		delete(ids, topicUUID(t.ID))
+		if !wanted {
+			return nil
+		}
+		return add(t, nil)
 	})
 	for id := range ids {
 		unknown := kmsg.NewMetadataResponseTopic()
@@ -103,47 +107,56 @@ func metadataErrorCode(err error) int16 {
 	return kerr.LeaderNotAvailable.Code
 }
 
-// topicShape is what Metadata tells about a topic.
-type topicShape struct {
-	protocol.TopicSummary
-	routes clusterinfo.Routes // empty on a standalone broker
-}
+// firstUnlisted is the lowest ID of a replica for which there is no gateway. No broker of a response has such an ID.
+const firstUnlisted = 1001
 
-// offline reports whether a partition has no leader and too few replicas to elect one. An election is only a pause.
-func (t *topicShape) offline(partition int32) bool {
-	if int(partition) >= len(t.routes.Partitions) {
-		return false
-	}
-	route, up := t.routes.Partitions[partition], 0
-	for _, id := range route.Replicas {
-		if nodeUp(&t.routes, id) {
-			up++
+// describe presents the replicas of a partition with the IDs of gateways, since clients must connect only to those. The
+// counts are true, and the IDs name no node (decision 167). The leader comes first, where tools expect the preferred one.
+func (up nodes) describe(topic string, partition int32, count clusterinfo.ReplicaCount) kmsg.MetadataResponseTopicPartition {
+	leader := up.choose(topic, partition)
+	ids, first := make([]int32, max(count.Replicas, count.Up, count.InSync)), slices.Index(up, leader)
+	for i := range ids {
+		if i < len(up) {
+			ids[i] = up[(first+i)%len(up)].id
+		} else {
+			ids[i] = int32(firstUnlisted + i - len(up))
 		}
 	}
-	return !nodeUp(&t.routes, route.Leader) && 2*up <= len(route.Replicas)
+	p := kmsg.MetadataResponseTopicPartition{Partition: partition, Leader: leader.id, LeaderEpoch: -1,
+		Replicas: ids, ISR: ids[:count.InSync], OfflineReplicas: ids[count.Up:]}
+	if count.InSync == 0 { // clients then publish to the other partitions, and do not wait for this one
+		p.ErrorCode, p.Leader = kerr.LeaderNotAvailable.Code, -1
+	}
+	return p
 }
+
+// pageMemory is what a page of topics from the broker takes, with its decoded form, in bytes.
+const pageMemory = 4 * protocol.MaxControlFrame
 
 // describeAll calls visit for the topics that the user may describe.
-func (c *conn) describeAll(ctx context.Context, visit func(topicShape)) error {
-	var cluster clusterinfo.Routes
-	if c.broker.clustered() {
-		if err := c.broker.ask(ctx, protocol.OpRoutes, 0, "", nil, &cluster); err != nil {
+func (c *conn) describeAll(ctx context.Context, visit func(clusterinfo.TopicReplicas) error) error {
+	if err := c.request.reserve(ctx, pageMemory); err != nil {
+		return err
+	}
+	defer c.request.unreserve(pageMemory)
+	if !c.broker.hasTopicLabels() {
+		return c.broker.describeAllByRoutes(ctx, visit)
+	}
+	for after := ""; ; {
+		var page clusterinfo.ReplicaPage
+		if err := c.broker.ask(ctx, protocol.OpTopicReplicas, 0, "", &protocol.TopicList{After: after}, &page); err != nil {
 			return err
 		}
-	}
-	degraded := slices.ContainsFunc(cluster.Nodes, func(n clusterinfo.RouteNode) bool { return !nodeUp(&cluster, n.ID) })
-	err := c.broker.eachTopic(ctx, func(summary protocol.TopicSummary) error {
-		t := topicShape{TopicSummary: summary}
-		if degraded {
-			_ = c.broker.ask(ctx, protocol.OpRoutes, 0, t.Name, nil, &t.routes) // without routes, no partition is offline
+		for _, t := range page.Topics {
+			if err := visit(t); err != nil {
+				return err
+			}
+			after = t.Name
 		}
-		visit(t)
-		return nil
-	})
-	if errors.Is(err, protocol.Denied) { // the user may describe none
-		return nil
+		if !page.More || len(page.Topics) == 0 {
+			return nil
+		}
 	}
-	return err
 }
 
 // topicID needs any of the rights read, write and describe.
@@ -154,27 +167,29 @@ func (b *broker) topicID(ctx context.Context, name string) (uint64, error) {
 }
 
 // lookUp describes a topic to a user with any of the rights read, write and describe. It needs no partition's leader.
-func (c *conn) lookUp(ctx context.Context, name string, create bool) (t topicShape, err error) {
-	t.Name = name
-	if err := checkTopic(name); err != nil {
-		return t, err
+func (c *conn) lookUp(ctx context.Context, name string, create bool) (t clusterinfo.TopicReplicas, err error) {
+	if err = checkTopic(name); err == nil {
+		t, err = c.broker.describeOne(ctx, name)
 	}
-	t.ID, err = c.broker.topicID(ctx, name)
 	if create && errors.Is(err, protocol.UnknownTopic) {
 		if _, err = c.broker.Probe(ctx, name, true); err == nil {
-			return c.lookUp(ctx, name, false)
+			t, err = c.broker.describeOne(ctx, name)
 		}
 	}
-	switch {
-	case err != nil:
-	case c.broker.clustered():
-		if err = c.broker.ask(ctx, protocol.OpRoutes, 0, name, nil, &t.routes); err == nil {
-			t.ID, t.Partitions = t.routes.Topic, uint32(len(t.routes.Partitions))
-		}
-	default:
-		var opened protocol.OpenReply
-		opened, err = c.broker.Probe(ctx, name, false)
-		t.Partitions = opened.Partitions
-	}
+	t.Name = name
 	return t, err
+}
+
+func (b *broker) describeOne(ctx context.Context, name string) (t clusterinfo.TopicReplicas, err error) {
+	if !b.hasTopicLabels() {
+		return b.describeOneByRoutes(ctx, name)
+	}
+	var page clusterinfo.ReplicaPage
+	if err := b.ask(ctx, protocol.OpTopicReplicas, 0, name, &protocol.TopicList{}, &page); err != nil {
+		return t, err
+	}
+	if len(page.Topics) != 1 || len(page.Topics[0].Partitions) == 0 { // it is being deleted
+		return t, protocol.UnknownTopic
+	}
+	return page.Topics[0], nil
 }

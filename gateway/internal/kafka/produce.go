@@ -45,6 +45,7 @@ type line struct {
 	// These belong to the reader.
 	partition *native.Partition // nil = not open
 	topicID   uint64            // of partition
+	bounds    *timeBounds       // of its topic; nil = none
 	request   uint64            // the number of the last one that named it
 	client    protocol.Prelude  // the number that an idempotent producer's next batch should have
 	own       protocol.Prelude  // the same for another producer, once it has had several batches in flight
@@ -217,6 +218,7 @@ func (p *publication) open(ctx context.Context, batches []*batch) {
 			p.openLine(ctx, b)
 		}
 	})
+	p.renewTimeBounds(ctx, due)
 }
 
 // convert numbers a batch and makes its run.
@@ -244,7 +246,7 @@ func (p *publication) convert(ctx context.Context, b *batch) error {
 	case l.own.ProducerID != 0:
 		b.numbering, number = byGateway, &l.own
 	}
-	if b.buffer, err = p.x.toRun(ctx, &in, *number, l.partition); err != nil {
+	if b.buffer, err = p.x.toRun(ctx, &in, *number, l.partition, l.bounds); err != nil {
 		return err
 	}
 	b.Partition, b.Bytes, b.first, b.count = l.partition, b.buffer.bytes, number.FirstSequence, uint32(in.NumRecords)

@@ -69,7 +69,7 @@ func readBatch(raw []byte) (in kmsg.RecordBatch, err error) {
 
 // toRun converts a batch to the bytes of a native.Outgoing. It is one run, so that the broker stores all records at
 // consecutive offsets or none. The first frame gets the prelude, and the others continue its sequence.
-func (x *exchange) toRun(ctx context.Context, in *kmsg.RecordBatch, prelude protocol.Prelude, to *native.Partition) (*buffer, error) {
+func (x *exchange) toRun(ctx context.Context, in *kmsg.RecordBatch, prelude protocol.Prelude, to *native.Partition, bounds *timeBounds) (*buffer, error) {
 	limit := protocol.MaxRun
 	if in.NumRecords == 1 {
 		limit = max(limit, int(to.MaxMessage)+frameOverhead)
@@ -105,7 +105,7 @@ func (x *exchange) toRun(ctx context.Context, in *kmsg.RecordBatch, prelude prot
 		frame.Reset()
 		frame.Prelude = prelude
 		frame.Prelude.FirstSequence += uint32(done)
-		if err = fillFrame(frame, in, &records, done, to.Items&protocol.OpenedLogAppendTime == 0); err != nil {
+		if err = fillFrame(frame, in, &records, done, to.Items&protocol.OpenedLogAppendTime == 0, bounds); err != nil {
 			break
 		}
 		done += int32(frame.Len())
@@ -153,7 +153,7 @@ func appendFrame(run []byte, f protocol.Frame, compress bool) []byte {
 }
 
 // fillFrame moves records to a frame until it is complete. first is the index of the next record.
-func fillFrame(frame *protocol.Batch, in *kmsg.RecordBatch, records *kbin.Reader, first int32, keepTime bool) error {
+func fillFrame(frame *protocol.Batch, in *kmsg.RecordBatch, records *kbin.Reader, first int32, keepTime bool, bounds *timeBounds) error {
 	headers := make(protocol.Headers, 0, 256)
 	for i := first; i < in.NumRecords && frame.Size() < frameSize; i++ {
 		r := kbin.Reader{Src: records.VarintBytes()}
@@ -171,6 +171,11 @@ func fillFrame(frame *protocol.Batch, in *kmsg.RecordBatch, records *kbin.Reader
 		}
 		if err != nil {
 			return &recordError{i, err}
+		}
+		if keepTime && bounds != nil {
+			if err := bounds.check(millis); err != nil {
+				return err
+			}
 		}
 	}
 	return nil

@@ -44,27 +44,15 @@ func (c *conn) createTopics(ctx context.Context, q *kmsg.CreateTopicsRequest, r 
 	for _, t := range q.Topics {
 		out := kmsg.NewCreateTopicsResponseTopic()
 		out.Topic, out.Configs = t.Topic, []kmsg.CreateTopicsResponseTopicConfig{} // Java's client fails on null
-		settings, err := newTopicSettings(t)
-		info := protocol.TopicInfo{Settings: settings}
-		switch {
-		case err != nil:
-		case q.ValidateOnly:
-			if _, err = c.describeTopic(ctx, t.Topic); err == nil {
-				err = refuse(kerr.TopicAlreadyExists, "topic %s exists", t.Topic)
-			} else if errors.Is(err, protocol.UnknownTopic) {
-				err = nil
-			}
-		default:
-			err = c.broker.ask(ctx, protocol.OpTopicCreate, 0, t.Topic, &settings, &info)
-		}
+		id, d, err := c.createTopic(ctx, t, q.ValidateOnly)
 		out.ErrorCode, out.ErrorMessage = adminError(err)
 		if err == nil {
-			out.NumPartitions, out.ReplicationFactor = int32(settingOf(info.Settings, protocol.SettingPartitions)), int16(c.replicas(info.Settings))
+			out.NumPartitions, out.ReplicationFactor = int32(settingOf(d.settings, protocol.SettingPartitions)), int16(c.replicas(d.settings))
 			if !q.ValidateOnly {
-				out.TopicID = topicUUID(info.ID)
+				out.TopicID = topicUUID(id)
 			}
-			for _, d := range c.describeSettings(info.Settings) {
-				out.Configs = append(out.Configs, kmsg.CreateTopicsResponseTopicConfig{Name: d.Name, Value: d.Value, ReadOnly: d.ReadOnly, Source: int8(d.Source)})
+			for _, config := range c.configsOf(d) {
+				out.Configs = append(out.Configs, kmsg.CreateTopicsResponseTopicConfig{Name: config.Name, Value: config.Value, Source: int8(config.Source)})
 			}
 		}
 		r.Topics = append(r.Topics, out)
@@ -72,7 +60,42 @@ func (c *conn) createTopics(ctx context.Context, q *kmsg.CreateTopicsRequest, r 
 	return nil
 }
 
-// newTopicSettings converts the description of a new topic. -1 leaves a number to the broker.
+func (c *conn) createTopic(ctx context.Context, t kmsg.CreateTopicsRequestTopic, validateOnly bool) (id uint64, d definition, err error) {
+	if d.settings, err = newTopicSettings(t); err != nil {
+		return 0, d, err
+	}
+	upgraded, err := c.broker.mayChange(ctx, protocol.OpTopicCreate, t.Topic)
+	if err != nil {
+		return 0, d, err
+	}
+	var changes []configChange
+	for _, config := range t.Configs {
+		changes = append(changes, configChange{name: config.Name, value: config.Value})
+	}
+	asked, err := revise(d, changes, upgraded)
+	asked.Settings = append(asked.Settings, d.settings...)
+	var info protocol.TopicInfo
+	switch {
+	case err != nil:
+	case validateOnly:
+		if _, err = c.describeTopic(ctx, t.Topic); err == nil {
+			err = refuse(kerr.TopicAlreadyExists, "topic %s exists", t.Topic)
+		} else if errors.Is(err, protocol.UnknownTopic) {
+			err = nil
+		}
+	case len(asked.Set) > 0:
+		err = c.broker.ask(ctx, protocol.OpTopicDefine, 0, t.Topic, &asked, &info)
+	default:
+		err = c.broker.ask(ctx, protocol.OpTopicCreate, 0, t.Topic, &asked.Settings, &info)
+	}
+	d.settings, d.Labels = append(asked.Settings, info.Settings...), asked.Set
+	if upgraded { // what has no label has the broker's default
+		d.Defaults = info.Settings
+	}
+	return info.ID, d, err
+}
+
+// newTopicSettings converts the numbers of partitions and replicas. -1 leaves a number to the broker.
 func newTopicSettings(t kmsg.CreateTopicsRequestTopic) (settings protocol.TopicSettings, err error) {
 	if err := checkTopic(t.Topic); err != nil {
 		return nil, err
@@ -94,12 +117,7 @@ func newTopicSettings(t kmsg.CreateTopicsRequestTopic) (settings protocol.TopicS
 		}
 		settings = append(settings, s)
 	}
-	var changes []configChange
-	for _, config := range t.Configs {
-		changes = append(changes, configChange{name: config.Name, value: config.Value})
-	}
-	more, err := changedSettings(settings, changes)
-	return append(settings, more...), err
+	return settings, nil
 }
 
 func (c *conn) deleteTopics(ctx context.Context, q *kmsg.DeleteTopicsRequest, r *kmsg.DeleteTopicsResponse) error {
@@ -135,7 +153,11 @@ func (c *conn) addPartitions(ctx context.Context, t kmsg.CreatePartitionsRequest
 		return refuse(kerr.InvalidPartitions, "topic %s already has %d partitions, and their number can only be raised", t.Topic, len(info.Partitions))
 	}
 	s, err := checkSetting(kerr.InvalidPartitions, protocol.SettingPartitions, t.Count)
-	if err != nil || validateOnly {
+	if err != nil {
+		return err
+	}
+	if validateOnly {
+		_, err := c.broker.mayChange(ctx, protocol.OpTopicAlter, t.Topic)
 		return err
 	}
 	return c.broker.ask(ctx, protocol.OpTopicAlter, 0, t.Topic, &protocol.TopicSettings{s}, nil)

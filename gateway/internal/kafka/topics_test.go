@@ -83,8 +83,9 @@ func TestAdminRefusesWhatItCannotHonor(t *testing.T) {
 		e := start(t)
 		ctx, admin := t.Context(), kadm.NewClient(e.franz())
 		for name, values := range map[string][]string{
-			"retention.ms": {"", "-2", "1h", "9007199254740993"}, "segment.bytes": {"1"}, "cleanup.policy": {"", "keep"}, "min.cleanable.dirty.ratio": {"NaN", "2"},
-			"message.timestamp.type": {"AppendTime"}, "compression.type": {"zstd"}, "min.insync.replicas": {"3"}, "max.compaction.lag.ms": {"1"},
+			"retention.ms": {"", "-2", "1h", "9223372036854775808"}, "segment.bytes": {"1"}, "cleanup.policy": {"", "keep"}, "min.cleanable.dirty.ratio": {"NaN", "2"},
+			"message.timestamp.type": {"AppendTime"}, "compression.type": {"brotli"}, "min.insync.replicas": {"3"}, "max.compaction.lag.ms": {"-1"},
+			"remote.storage.enable": {"true"}, "preallocate": {"1"}, "flush.messages": {"0"}, "retention.hours": {"1"},
 		} {
 			for _, value := range values {
 				r, err := admin.CreateTopic(ctx, 1, 3, map[string]*string{name: &value}, "orders")
@@ -125,9 +126,8 @@ func TestAdminAltersAllConfigsOfARequestOrNone(t *testing.T) {
 		}
 		before, atOnce := configsOf(t, admin, "orders"), kadm.AlterConfig{Name: "retention.ms", Value: new("0")}
 		require.NoError(t, alter(admin.ValidateAlterTopicConfigs, atOnce))
-		require.ErrorIs(t, alter(admin.AlterTopicConfigs, atOnce, kadm.AlterConfig{Name: "flush.ms", Value: new("1")}), kerr.InvalidConfig)
+		require.ErrorIs(t, alter(admin.AlterTopicConfigs, atOnce, kadm.AlterConfig{Name: "unknown", Value: new("1")}), kerr.InvalidConfig)
 		require.ErrorIs(t, alter(admin.AlterTopicConfigs, atOnce, policy(kadm.SubtractConfig, "delete")), kerr.InvalidConfig)
-		require.ErrorIs(t, alter(admin.AlterTopicConfigs, kadm.AlterConfig{Op: kadm.DeleteConfig, Name: "retention.ms"}), kerr.InvalidConfig)
 		require.NoError(t, alter(admin.AlterTopicConfigs, kadm.AlterConfig{Name: "compression.type", Value: new("producer")}))
 		require.Equal(t, before, configsOf(t, admin, "orders"))
 
@@ -228,11 +228,11 @@ func TestAdminWorksWithSarama(t *testing.T) {
 		require.NoError(t, admin.CreateTopic("orders", &sarama.TopicDetail{NumPartitions: 2, ReplicationFactor: 1, ConfigEntries: map[string]*string{"retention.ms": new("1000")}}, false))
 		require.NoError(t, admin.CreatePartitions("orders", 3, nil, false))
 		require.NoError(t, admin.AlterConfig(sarama.TopicResource, "orders", map[string]*string{"cleanup.policy": new("compact, delete")}, false))
-		require.ErrorContains(t, admin.AlterConfig(sarama.TopicResource, "orders", map[string]*string{"flush.ms": new("1")}, false), "does not support")
+		require.ErrorContains(t, admin.AlterConfig(sarama.TopicResource, "orders", map[string]*string{"unknown": new("1")}, false), "does not support")
 		topics, err := admin.ListTopics()
 		require.NoError(t, err)
 		require.EqualValues(t, 3, topics["orders"].NumPartitions)
-		require.Equal(t, map[string]*string{"retention.ms": new("1000"), "cleanup.policy": new("compact,delete")}, topics["orders"].ConfigEntries)
+		require.Equal(t, map[string]*string{"retention.ms": new("1000"), "cleanup.policy": new("compact, delete")}, topics["orders"].ConfigEntries)
 		require.NoError(t, admin.DeleteRecords("orders", map[int32]int64{0: -1}))
 		require.NoError(t, admin.DeleteTopic("orders"))
 		require.ErrorIs(t, admin.DeleteTopic("orders"), sarama.ErrUnknownTopicOrPartition)

@@ -73,7 +73,12 @@ func (c *Conn) LoginThrough(x authn.Exchange, as Credentials) error {
 	case !c.NeedsAuth():
 		return nil
 	case as.Token != "":
-		return x.Token(c.Conn, func() (string, error) { return as.Token, nil })
+		err := x.Token(c.Conn, func() (string, error) { return as.Token, nil })
+		if errors.Is(err, protocol.Throttled) && c.hello.Features&protocol.FeatureUserThrottle != 0 {
+			// Only a wrong token is throttled, and its client should learn that instead of trying again.
+			return &protocol.Error{Code: protocol.Unauthenticated, Detail: "invalid user, password or token"}
+		}
+		return err
 	case as.User != "" && as.Password != "":
 		return x.Password(as.User, as.Password, new(atomic.Bool))
 	}

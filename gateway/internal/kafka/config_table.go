@@ -1,0 +1,193 @@
+package kafka
+
+import (
+	"errors"
+	"fmt"
+	"math"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// topicConfig is a config of Kafka's topics.
+type topicConfig struct {
+	name    string
+	form    configForm
+	setting protocol.SettingID // 0 = only its label is stored
+
+	// implied are values that say what millrace does without the config. They are accepted even if the broker can store
+	// neither its label nor its setting. An unset config without a setting is shown with the first, or not at all.
+	implied []string
+
+	// brokerDefault says that the broker's configuration has the default. The built-in one is no substitute: it could
+	// remove messages that the operator meant to keep.
+	brokerDefault bool
+}
+
+// minInSync may be anything up to a majority of the replicas, which is what millrace waits for.
+const minInSync = "min.insync.replicas"
+
+var unlimited = []string{strconv.FormatInt(math.MaxInt64, 10)}
+
+var topicConfigs = []topicConfig{
+	{name: "cleanup.policy", form: policyForm, setting: protocol.SettingCleanup},
+	{name: "delete.retention.ms", form: numberForm, setting: protocol.SettingDeleteRetention},
+	{name: "max.compaction.lag.ms", form: limitForm(math.MaxInt64), setting: protocol.SettingMaxCompactionLag, implied: unlimited},
+	{name: "max.message.bytes", form: numberForm, setting: protocol.SettingMaxMessageBytes, brokerDefault: true},
+	{name: "message.timestamp.type", form: wordForm("CreateTime", "LogAppendTime"), setting: protocol.SettingLogAppendTime},
+	{name: "min.cleanable.dirty.ratio", form: ratioForm, setting: protocol.SettingMinDirty},
+	{name: "min.compaction.lag.ms", form: numberForm, setting: protocol.SettingMinCompactionLag, implied: []string{"0"}},
+	{name: "retention.bytes", form: limitForm(-1), setting: protocol.SettingRetentionBytes, brokerDefault: true},
+	{name: "retention.ms", form: limitForm(-1), setting: protocol.SettingRetention, brokerDefault: true},
+	{name: "segment.bytes", form: numberForm, setting: protocol.SettingSegmentBytes, brokerDefault: true},
+	{name: "segment.ms", form: limitForm(math.MaxInt64), setting: protocol.SettingSegmentAge, brokerDefault: true},
+
+	// The gateway checks these.
+	{name: minInSync, form: rangeForm(1, math.MaxInt32)},
+	{name: timeAfter, form: numberForm, implied: unlimited},
+	{name: timeBefore, form: numberForm, implied: unlimited},
+	{name: timeDifference, form: numberForm},
+
+	// These have no effect, and kafka.md lists them.
+	{name: "compression.gzip.level", form: rangeForm(-1, 9)},
+	{name: "compression.lz4.level", form: rangeForm(1, 17)},
+	{name: "compression.type", form: wordForm("producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"), implied: []string{"producer", "uncompressed"}},
+	{name: "compression.zstd.level", form: rangeForm(-131072, 22)},
+	{name: "file.delete.delay.ms", form: numberForm},
+	{name: "flush.messages", form: rangeForm(1, math.MaxInt64)},
+	{name: "flush.ms", form: numberForm},
+	{name: "follower.replication.throttled.replicas", form: replicasForm},
+	{name: "index.interval.bytes", form: rangeForm(0, math.MaxInt32)},
+	{name: "leader.replication.throttled.replicas", form: replicasForm},
+	{name: "local.retention.bytes", form: rangeForm(-2, math.MaxInt64)},
+	{name: "local.retention.ms", form: rangeForm(-2, math.MaxInt64)},
+	{name: "message.downconversion.enable", form: switchForm},
+	{name: "message.format.version", form: patternForm(kmsg.ConfigTypeString, `\d+(\.\d+)+(-IV\d+)?`, "a version of Kafka")},
+	{name: "preallocate", form: switchForm},
+	{name: "remote.log.copy.disable", form: switchForm},
+	{name: "remote.log.delete.on.disable", form: switchForm},
+	{name: "remote.storage.enable", form: patternForm(kmsg.ConfigTypeBoolean, `(?i)false`, "false, because millrace has no tiered storage")},
+	{name: "segment.index.bytes", form: rangeForm(4, math.MaxInt32)},
+	{name: "segment.jitter.ms", form: numberForm},
+	{name: "unclean.leader.election.enable", form: switchForm, implied: []string{"false"}},
+}
+
+// parse returns the value of the config's setting. Kafka allows larger limits and smaller segments, which get our nearest.
+func (t *topicConfig) parse(text string) (uint64, error) {
+	value, err := t.form.parse(text)
+	if err != nil || t.setting == 0 {
+		return value, err
+	}
+	switch spec := t.setting.Spec(); {
+	case spec.Unit == "ms": // the broker keeps a time.Duration
+		return min(value, uint64(math.MaxInt64/time.Millisecond)), nil
+	case t.setting == protocol.SettingSegmentBytes && value >= 14: // the minimum of Kafka 3
+		return min(max(value, spec.Min), spec.Max), nil
+	default:
+		return min(value, spec.Max), nil
+	}
+}
+
+// configForm converts between Kafka's text and our number.
+type configForm struct {
+	kind   kmsg.ConfigType
+	parse  func(string) (uint64, error)
+	format func(uint64) string // needed only with a setting
+}
+
+var numberForm = configForm{kmsg.ConfigTypeLong, func(text string) (uint64, error) {
+	n, err := strconv.ParseUint(text, 10, 63)
+	if err != nil {
+		return 0, errors.New("expected a whole number that is not negative")
+	}
+	return n, nil
+}, func(n uint64) string { return strconv.FormatUint(n, 10) }}
+
+// limitForm is that of a limit. We write "none" as 0, and Kafka as none; its 0 is the lowest limit.
+func limitForm(none int64) configForm {
+	return configForm{kmsg.ConfigTypeLong, func(text string) (uint64, error) {
+		if text == strconv.FormatInt(none, 10) || text == strconv.FormatInt(math.MaxInt64, 10) {
+			return 0, nil
+		}
+		n, err := numberForm.parse(text)
+		return max(n, 1), err
+	}, func(n uint64) string {
+		if n == 0 {
+			return strconv.FormatInt(none, 10)
+		}
+		return numberForm.format(n)
+	}}
+}
+
+var ratioForm = configForm{kmsg.ConfigTypeDouble, func(text string) (uint64, error) {
+	ratio, err := strconv.ParseFloat(text, 64)
+	if err != nil || !(ratio >= 0 && ratio <= 1) {
+		return 0, errors.New("expected a number from 0 to 1")
+	}
+	return uint64(math.Round(100 * ratio)), nil
+}, func(percent uint64) string { return strconv.FormatFloat(float64(percent)/100, 'f', -1, 64) }}
+
+// wordForm is that of one of some words, whose number is its position.
+func wordForm(words ...string) configForm {
+	return configForm{kmsg.ConfigTypeString, func(text string) (uint64, error) {
+		if i := slices.Index(words, text); i >= 0 {
+			return uint64(i), nil
+		}
+		return 0, errors.New("expected one of " + strings.Join(words, ", "))
+	}, func(n uint64) string { return words[min(n, uint64(len(words)-1))] }}
+}
+
+var policyForm = configForm{kmsg.ConfigTypeList, func(text string) (uint64, error) {
+	var policy protocol.Cleanup
+	for word := range strings.SplitSeq(text, ",") {
+		switch strings.TrimSpace(word) {
+		case "compact":
+			policy |= protocol.CleanupCompact
+		case "delete":
+			policy |= protocol.CleanupDelete
+		default:
+			return 0, errors.New("expected delete, compact or both")
+		}
+	}
+	return uint64(policy), nil
+}, func(n uint64) string {
+	return map[protocol.Cleanup]string{protocol.CleanupDelete: "delete", protocol.CleanupCompact: "compact",
+		protocol.CleanupCompact | protocol.CleanupDelete: "compact,delete"}[protocol.Cleanup(n)]
+}}
+
+// rangeForm is that of a number without a setting.
+func rangeForm(lowest, highest int64) configForm {
+	kind := kmsg.ConfigTypeLong
+	if highest <= math.MaxInt32 {
+		kind = kmsg.ConfigTypeInt
+	}
+	return configForm{kind: kind, parse: func(text string) (uint64, error) {
+		n, err := strconv.ParseInt(text, 10, 64)
+		if err != nil || n < lowest || n > highest {
+			return 0, fmt.Errorf("expected a whole number from %d to %d", lowest, highest)
+		}
+		return uint64(n), nil
+	}}
+}
+
+// patternForm is that of a text without a setting.
+func patternForm(kind kmsg.ConfigType, pattern, expected string) configForm {
+	whole := regexp.MustCompile(`^(` + pattern + `)$`)
+	return configForm{kind: kind, parse: func(text string) (uint64, error) {
+		if !whole.MatchString(text) {
+			return 0, errors.New("expected " + expected)
+		}
+		return 0, nil
+	}}
+}
+
+var (
+	switchForm   = patternForm(kmsg.ConfigTypeBoolean, `(?i)true|false`, "true or false")
+	replicasForm = patternForm(kmsg.ConfigTypeList, `|\*|\d+:\d+(\s*,\s*\d+:\d+)*`, "* or a list of PARTITION:BROKER")
+)

@@ -1,0 +1,168 @@
+package kafka
+
+import (
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	core "github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/brokertest"
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/cluster"
+	"github.com/millrace-mq/millrace/internal/cluster/peer"
+	"github.com/millrace-mq/millrace/internal/message/labels"
+	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+func (e *env) define(topic string, given map[string]string, options ...kgo.Opt) error {
+	configs := map[string]*string{}
+	for name, value := range given {
+		configs[name] = &value
+	}
+	_, err := kadm.NewClient(e.franz(options...)).CreateTopic(e.t.Context(), 1, 3, configs, topic)
+	return err
+}
+
+// overrides returns the configs that are set on orders, which Terraform and operators compare with their definition.
+func (e *env) overrides() map[string]string {
+	described, err := kadm.NewClient(e.franz()).DescribeTopicConfigs(e.t.Context(), "orders")
+	require.NoError(e.t, err)
+	require.NoError(e.t, described[0].Err)
+	set := map[string]string{}
+	for _, c := range described[0].Configs {
+		if c.Source == kmsg.ConfigSourceDynamicTopicConfig {
+			set[c.Key] = *c.Value
+		}
+	}
+	return set
+}
+
+func (e *env) alterOrders(changes ...kadm.AlterConfig) error {
+	r, err := kadm.NewClient(e.franz()).AlterTopicConfigs(e.t.Context(), changes, "orders")
+	require.NoError(e.t, err)
+	return r[0].Err
+}
+
+func TestConfigsAreReadBackAsTheyWereSet(t *testing.T) {
+	usual := map[string]string{"cleanup.policy": "delete,compact", "retention.ms": "604800000", "retention.bytes": "0", "segment.bytes": "1024",
+		"delete.retention.ms": "9223372036854775807", "max.message.bytes": "104857600", "min.cleanable.dirty.ratio": "0.001", "min.insync.replicas": "1",
+		"min.compaction.lag.ms": "60000", "max.compaction.lag.ms": "86400000", "compression.type": "lz4", "flush.ms": "1000", "preallocate": "True",
+		"leader.replication.throttled.replicas": "", "local.retention.ms": "-2", "message.format.version": "3.0-IV1", "unclean.leader.election.enable": "true"}
+	for _, begin := range setups {
+		testenv.Run(t, func(t *testing.T) {
+			e, want := begin(t), maps.Clone(usual)
+			require.NoError(t, e.define("orders", want))
+			require.Equal(t, want, e.overrides())
+			require.EqualValues(t, 60_000, e.setting("orders", protocol.SettingMinCompactionLag))
+			require.EqualValues(t, 86_400_000, e.setting("orders", protocol.SettingMaxCompactionLag))
+
+			// A subscription's labels are stored beside those of the topic.
+			queue := &protocol.SubscriptionSpec{Kind: protocol.KindSubscriber, Name: "q", From: protocol.Start}
+			require.NoError(t, e.native.Ask(t.Context(), protocol.OpSubscriptionCreate, "orders", queue, new(protocol.SubscriptionInfo)))
+			require.NoError(t, e.native.Ask(t.Context(), protocol.OpSubscriptionLabel, "orders", &labels.Change{Name: "q", Set: labels.Set{"a": "b"}}, nil))
+			e.createTopic("orders", 2, client.TopicRetention(time.Hour))
+			require.ErrorIs(t, e.alterOrders(kadm.AlterConfig{Name: "max.compaction.lag.ms", Value: new("1")}), kerr.InvalidConfig)
+			require.NoError(t, e.alterOrders(kadm.AlterConfig{Name: "compression.type", Value: new("zstd")},
+				kadm.AlterConfig{Op: kadm.DeleteConfig, Name: "flush.ms"}, kadm.AlterConfig{Op: kadm.DeleteConfig, Name: "min.compaction.lag.ms"}))
+			want["retention.ms"], want["compression.type"] = "3600000", "zstd"
+			delete(want, "flush.ms")
+			delete(want, "min.compaction.lag.ms")
+			if e.cluster == nil {
+				e.broker.Restart(false)
+			} else {
+				e.cluster.Nodes[0].Kill()
+				e.cluster.Settle()
+			}
+			require.Equal(t, want, e.overrides())
+
+			grow := &labels.Definition{Settings: protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 3}}}
+			require.ErrorContains(t, e.native.Ask(t.Context(), protocol.OpTopicRedefine, "orders", grow, nil), "cannot add partitions")
+		})
+	}
+}
+
+func TestConfigsReturnToTheBrokersDefault(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t, brokertest.Options{Broker: func(o *core.Options) { o.Topic = protocol.TopicSettings{{ID: protocol.SettingRetention, Value: 0}} }})
+		require.NoError(t, e.define("orders", map[string]string{"retention.ms": "1000", "flush.ms": "1"}))
+		_, err := kadm.NewClient(e.franz()).AlterTopicConfigsState(t.Context(), nil, "orders")
+		require.NoError(t, err)
+		require.Equal(t, map[string]string{"retention.ms": "1000"}, e.overrides())
+		require.NoError(t, e.alterOrders(kadm.AlterConfig{Op: kadm.DeleteConfig, Name: "retention.ms"}))
+		require.Empty(t, e.overrides())
+		require.Zero(t, e.setting("orders", protocol.SettingRetention))
+	})
+}
+
+func TestConfigsNeedOnlyTheRightToCreate(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e, ann := startGuarded(t, false), withSCRAM("ann", annsPassword)
+		e.allow("new", protocol.RightCreate)
+		require.NoError(t, e.define("new", map[string]string{"compression.type": "lz4"}, ann))
+		checked, err := kadm.NewClient(e.franz(ann)).ValidateAlterTopicConfigs(t.Context(), nil, "orders")
+		require.NoError(t, err)
+		require.ErrorIs(t, checked[0].Err, kerr.TopicAuthorizationFailed)
+	})
+}
+
+func TestNewConfigsWaitUntilEveryNodeIsUpgraded(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := startCluster(t, 1, clustertest.Options{Cluster: func(n *clustertest.Node, o *cluster.Options) {
+			if n.Index == 2 {
+				o.Build = peer.Build{Release: "0.3.0", Level: meta.LevelSchemas}
+			}
+		}})
+		require.NoError(t, e.define("orders", map[string]string{"retention.ms": "1000", "min.compaction.lag.ms": "0", "compression.type": "producer", minInSync: "1"}))
+		require.NoError(t, e.alterOrders(kadm.AlterConfig{Op: kadm.DeleteConfig, Name: "min.compaction.lag.ms"}))
+		require.Equal(t, map[string]string{"retention.ms": "1000"}, e.overrides())
+		for _, name := range []string{"min.compaction.lag.ms", "flush.ms", timeAfter} {
+			require.ErrorIs(t, e.alterOrders(kadm.AlterConfig{Name: name, Value: new("1")}), kerr.InvalidConfig, name)
+		}
+		_, err := e.native.EnsureTopic(t.Context(), "orders", client.TopicMinCompactionLag(time.Hour))
+		require.ErrorIs(t, err, protocol.Unsupported)
+		member := e.cluster.Nodes[0].Member
+		err = member.Propose(t.Context(), meta.Command{AlterTopic: &meta.AlterTopic{ID: member.Topic("orders").ID, Labels: labels.Set{"a": "b"}}})
+		require.ErrorIs(t, err, protocol.Unsupported)
+	})
+}
+
+func TestProduceRefusesTimestampsBeyondTheTopicsBounds(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		require.NoError(t, e.define("orders", map[string]string{timeDifference: "3600000", timeAfter: "60000"}))
+		c := e.franz()
+		produce := func(d time.Duration) error {
+			return c.ProduceSync(t.Context(), &kgo.Record{Topic: "orders", Timestamp: time.Now().Add(d)}).FirstErr()
+		}
+		require.ErrorIs(t, produce(2*time.Minute), kerr.InvalidTimestamp)
+		require.NoError(t, produce(-2*time.Minute))
+		require.ErrorIs(t, produce(-2*time.Hour), kerr.InvalidTimestamp)
+		require.NoError(t, e.alterOrders(kadm.AlterConfig{Op: kadm.DeleteConfig, Name: timeDifference}))
+		testenv.Sleep(2 * settingsAge)
+		require.NoError(t, produce(-2*time.Hour))
+		require.Len(t, e.stored(), 2)
+	})
+}
+
+func TestDescribeConfigsBoundsItsResponse(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		long := strings.Repeat("0:1,", 8000) + "0:1"
+		require.NoError(t, e.define("orders", map[string]string{"leader.replication.throttled.replicas": long}))
+		orders := []kmsg.DescribeConfigsRequestResource{{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: "orders"}}
+		r := e.socket().ask(&kmsg.DescribeConfigsRequest{Resources: slices.Repeat(orders, maxDescribed/len(long))}).(*kmsg.DescribeConfigsResponse)
+		require.Zero(t, r.Resources[0].ErrorCode)
+		require.Equal(t, kerr.InvalidRequest.Code, r.Resources[len(r.Resources)-1].ErrorCode)
+	})
+}

@@ -1,0 +1,57 @@
+package kafka
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// describeLogDirs gives the gateway one directory. It holds the partitions for which Metadata names the gateway as a
+// replica, with the size of the leader's log.
+func (c *conn) describeLogDirs(ctx context.Context, q *kmsg.DescribeLogDirsRequest, r *kmsg.DescribeLogDirsResponse) error {
+	asked := map[partitionName]bool{}
+	for _, t := range q.Topics {
+		for _, p := range t.Partitions {
+			asked[partitionName{t.Topic, p}] = true
+		}
+	}
+	up, self := c.nodes()
+	dir := kmsg.NewDescribeLogDirsResponseDir()
+	dir.Dir = "/millrace"
+	err := c.describeAll(ctx, func(t clusterinfo.TopicReplicas) error {
+		var held []int32
+		for i := range int32(len(t.Partitions)) {
+			if (q.Topics == nil || asked[partitionName{t.Name, i}]) && slices.Contains(up.describe(t.Name, i, t.Partitions[i]).ISR, self.id) {
+				held = append(held, i)
+			}
+		}
+		if len(held) == 0 {
+			return nil
+		}
+		if err := c.request.reserveItems(ctx, 1+len(held), len(t.Name)); err != nil {
+			return err
+		}
+		info, err := c.describeTopic(ctx, t.Name)
+		if errors.Is(err, protocol.UnknownTopic) || err == nil && info.ID != t.ID { // deleted meanwhile
+			return nil
+		} else if err != nil {
+			return err
+		}
+		out := kmsg.DescribeLogDirsResponseDirTopic{Topic: t.Name}
+		for _, i := range held {
+			if int(i) < len(info.Partitions) {
+				out.Partitions = append(out.Partitions, kmsg.DescribeLogDirsResponseDirTopicPartition{Partition: i, Size: int64(info.Partitions[i].Bytes)})
+			}
+		}
+		dir.Topics = append(dir.Topics, out)
+		return nil
+	})
+	dir.ErrorCode = errorCode(err)
+	r.Dirs = append(r.Dirs, dir)
+	return nil
+}

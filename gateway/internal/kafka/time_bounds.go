@@ -1,0 +1,69 @@
+package kafka
+
+import (
+	"cmp"
+	"context"
+	"math"
+	"strconv"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+
+	"github.com/millrace-mq/millrace/internal/message/labels"
+)
+
+// The configs that bound the timestamps of producers. The first is the default of the other two.
+const (
+	timeDifference = "message.timestamp.difference.max.ms"
+	timeBefore     = "message.timestamp.before.max.ms"
+	timeAfter      = "message.timestamp.after.max.ms"
+)
+
+// timeBounds is how far a record's timestamp may be from the gateway's clock, in ms.
+type timeBounds struct{ before, after int64 }
+
+// timeBoundsOf returns nil if a topic has none.
+func timeBoundsOf(set labels.Set) *timeBounds {
+	bound := func(config string) int64 {
+		n, err := strconv.ParseInt(cmp.Or(set[labelPrefix+config], set[labelPrefix+timeDifference]), 10, 64)
+		if err != nil || n < 0 {
+			return math.MaxInt64
+		}
+		return n
+	}
+	b := timeBounds{bound(timeBefore), bound(timeAfter)}
+	if min(b.before, b.after) == math.MaxInt64 {
+		return nil
+	}
+	return &b
+}
+
+// check refuses a timestamp out of bounds. -1 means that the record has no timestamp.
+func (b *timeBounds) check(millis int64) error {
+	if millis == -1 {
+		return nil
+	}
+	if now := time.Now().UnixMilli(); millis < now-b.before || millis > now && millis-now > b.after {
+		return refuse(kerr.InvalidTimestamp, "the timestamp %d is further from the present than the topic's %s or %s allows", millis, timeBefore, timeAfter)
+	}
+	return nil
+}
+
+// renewTimeBounds reads the bounds of the batches' topics. After an error a line keeps those that it had.
+func (p *publication) renewTimeBounds(ctx context.Context, batches []*batch) {
+	var topic string
+	var reply labels.TopicReply
+	var err error
+	for _, b := range batches {
+		if b.err != nil {
+			continue
+		}
+		if b.name.topic != topic {
+			topic = b.name.topic
+			reply, err = p.broker.topicLabels(ctx, topic)
+		}
+		if err == nil {
+			b.line.bounds = timeBoundsOf(reply.Labels)
+		}
+	}
+}
