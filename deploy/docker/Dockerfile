@@ -4,6 +4,7 @@ WORKDIR /src
 COPY . .
 RUN make build && install -d -o 65532 -g 65532 -m 700 /data
 
+# deploy/release/image builds the same image without an engine, and reads its settings from this stage.
 FROM scratch
 COPY --from=build /src/bin/millrace /src/bin/millrace-gateway /
 COPY --from=build --chown=65532:65532 /data /data

@@ -1,0 +1,34 @@
+#!/usr/bin/env bash
+# Writes the files of a release to dist. Run it with make release, which sets VERSION and LDFLAGS and builds bin/millrace.
+set -euo pipefail
+
+cd "$(dirname "${BASH_SOURCE[0]}")/../.."
+if ! [[ ${VERSION:-} =~ ^[0-9]+\.[0-9]+\.[0-9]+(-[0-9A-Za-z.]+)?$ ]]; then
+  echo "VERSION is \"${VERSION:-}\", but must look like 1.2.3 or 1.2.3-rc.1" >&2
+  exit 2
+fi
+for program in goreleaser dpkg-deb; do
+  command -v $program > /dev/null || { echo "$program is missing: see docs/contributing/releasing.md" >&2; exit 1; }
+done
+SOURCE_DATE_EPOCH="${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct 2> /dev/null || echo 0)}"
+SOURCE_DATE="$(date -u -d "@$SOURCE_DATE_EPOCH" +%FT%TZ)"
+export SOURCE_DATE_EPOCH SOURCE_DATE
+
+rm -rf dist
+# A snapshot needs no tag. Two builds at once would both compile the packages that they share.
+goreleaser release --snapshot --clean --parallelism 1 --timeout 2h
+mkdir dist
+mv bin/goreleaser/*.tar.gz bin/goreleaser/*.zip dist
+
+programs="$(mktemp -d)"
+trap 'rm -rf "$programs"' EXIT
+for arch in amd64 arm64; do
+  name="$PWD/dist/millrace_${VERSION}_linux_$arch"
+  tar -xzf "$name.tar.gz" -C "$programs"
+  deb="$(DEB_HOST_ARCH=$arch NATIVE_BINARY=bin/millrace MILLRACE_BINARY="$programs/millrace" deploy/debian/build.sh dist)"
+  mv "$deb" "$name.deb" # GitHub would change the tilde in the name of a prerelease
+  go -C deploy/release run ./image -programs "$programs" -arch $arch -tag "millrace:$VERSION" -created "$SOURCE_DATE" -o "$name.image.tar"
+done
+
+cd dist
+sha256sum millrace_* | tee SHA256SUMS
