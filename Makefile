@@ -32,7 +32,7 @@ export CGO_ENABLED := 0
 export GOFLAGS     += -trimpath
 
 .DEFAULT_GOAL := help
-.PHONY: cross clients-test watermill-test build-broker dev cluster-proof cluster-trials checker-test deploy-test api-test examples-test console-test tools soak stress compat deb corpus crowds models torture powercuts peers peers-scenarios profiles peers-build peers-test help build run test race fmt vet lint fuzz house bench figures check generate clean kafka-proof kafka-bench
+.PHONY: release release-test clients-test watermill-test build-broker dev cluster-proof cluster-trials checker-test deploy-test api-test examples-test console-test tools soak stress compat deb corpus crowds models torture powercuts peers peers-scenarios profiles peers-build peers-test help build run test race fmt vet lint fuzz house bench figures check generate clean kafka-proof kafka-bench
 
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z][a-z-]*:.*## / { printf "  %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -45,6 +45,15 @@ build-broker: ## Build only bin/millrace
 
 deb: build ## Build the Debian package into bin (needs dpkg-deb)
 	deploy/debian/build.sh bin
+
+release: build-broker ## Build archives, Debian packages and images for every platform into dist (needs GoReleaser and dpkg-deb)
+	PATH="$(CURDIR)/bin/tools:$$PATH" VERSION='$(VERSION)' LDFLAGS='$(LDFLAGS)' deploy/release/build.sh
+
+release-test: release ## Test those files, upgrades of the chart, the workflows and go install (needs .ci/tools, and root or sudo)
+	PATH="$(CURDIR)/bin/tools:$$PATH" actionlint .github/workflows/*.yml
+	cd deploy/deploytest && $(GOTEST) -run '^TestRelease' \
+	  -exec "$$([ $$EUID = 0 ] || echo sudo -n) env TEST_REQUIRE_TOOLS=1 'PATH=$(CURDIR)/bin/tools:$$PATH'" . -release '$(VERSION)'
+	cd deploy/release && $(GOTEST) ./...
 
 run: build-broker ## Build, then run a broker ready to use (data in ./data, console at http://127.0.0.1:7680/)
 	bin/millrace dev --data ./data
@@ -155,17 +164,10 @@ fmt: ## Fail when a file is not gofmt-clean
 	@unformatted=$$(gofmt -l .); if [ -n "$$unformatted" ]; then printf 'not gofmt-clean (gofmt -w them):\n%s\n' "$$unformatted" >&2; exit 1; fi
 
 EXAMPLES := examples/otel examples/outbox
-MODULES  := . gateway gateway/watermilltest $(EXAMPLES) bench/peers deploy/deploytest internal/cluster/prooftest internal/api/httpapi/conformance internal/api/console/browsertest
+MODULES  := . gateway gateway/watermilltest $(EXAMPLES) bench/peers deploy/deploytest deploy/release internal/cluster/prooftest internal/api/httpapi/conformance internal/api/console/browsertest
 
 vet: ## Run go vet on every module
 	for module in $(MODULES); do $(GO) -C $$module vet -tags compat,soak,clients ./...; done
-
-cross: ## Compile the command line for Windows, and both programs for macOS and arm64
-	GOOS=windows GOARCH=amd64 $(GO) build -o /dev/null ./cmd/millrace
-	for os in darwin linux; do \
-	  GOOS=$$os GOARCH=arm64 $(GO) build -o /dev/null ./cmd/millrace; \
-	  GOOS=$$os GOARCH=arm64 $(GO) -C gateway build -o /dev/null ./cmd/millrace-gateway; \
-	done
 
 lint: ## Run staticcheck on every module
 	for module in $(MODULES); do $(GO) -C $$module run $(STATICCHECK) -tags compat,soak,clients ./...; done
@@ -249,4 +251,4 @@ generate: ## Regenerate the reference docs in docs/reference
 	$(GO) generate ./...
 
 clean: ## Remove build results (never ./data)
-	rm -rf bin
+	rm -rf bin dist

@@ -13,6 +13,7 @@ done
 SOURCE_DATE_EPOCH="${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct 2> /dev/null || echo 0)}"
 SOURCE_DATE="$(date -u -d "@$SOURCE_DATE_EPOCH" +%FT%TZ)"
 export SOURCE_DATE_EPOCH SOURCE_DATE
+export DPKG_DEB_COMPRESSOR_TYPE=gzip # like the archives; xz is several times slower
 
 rm -rf dist
 # A snapshot needs no tag. Two builds at once would both compile the packages that they share.
