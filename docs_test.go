@@ -23,7 +23,7 @@ import (
 // documents are the texts whose commands, examples and test names are held to be true.
 func documents(t *testing.T) map[string]string {
 	t.Helper()
-	names := []string{"README.md", "CHANGELOG.md"}
+	names := []string{"README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md"}
 	for _, pattern := range []string{"docs/*.md", "docs/*/*.md"} {
 		more, err := filepath.Glob(pattern)
 		require.NoError(t, err)
