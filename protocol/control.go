@@ -27,6 +27,8 @@ const (
 	ControlCronFire ControlOpcode = 16
 
 	ControlLeaderAck ControlOpcode = 17
+
+	ControlOffsetMetadata ControlOpcode = 18
 )
 
 // ControlSpec is one row of the control record table.
@@ -58,6 +60,7 @@ var Controls = []ControlSpec{
 	{ControlCron, "CRON", 1, "a recurring schedule was created, changed, paused, resumed or removed", "CronRecord"},
 	{ControlCronFire, "CRON_FIRE", 1, "an occurrence of a recurring schedule is to be published, or was skipped", "CronFireRecord"},
 	{ControlLeaderAck, "LEADER_ACK", 1, "the leader begins or ends acknowledging messages before their commit; counts the failovers that may have lost some", ""},
+	{ControlOffsetMetadata, "OFFSET_METADATA", 1, "a group's commit with the text that a Kafka client attached; its OFFSET record follows", ""},
 }
 
 // String names the control record.

@@ -235,6 +235,8 @@ func controlVectors() []vector {
 		{"control-trim", "retention removes the offsets before 5,000", control(ControlTrim, &TrimRecord{Start: 5000, Keep: 907})},
 		{"control-leader-ack", "the leader begins to acknowledge before the commit, after two failovers that may have lost messages",
 			data{Timestamp: at, Offset: 5000, Prelude: Prelude{Opcode: ControlLeaderAck}, Body: []byte{1, 0, 0, 0, 2}, Index: 908, Term: 2}},
+		{"control-offset-metadata", "group g commits offset 7 under epoch 2 with the text hi",
+			data{Timestamp: at, Offset: 5000, Prelude: Prelude{Opcode: ControlOffsetMetadata}, Body: []byte{0, 1, 'g', 0, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0, 2, 0, 2, 'h', 'i'}, Index: 908, Term: 2}},
 		{"control-txn", "a transaction without input, with one message for audit/1", data{Timestamp: at, Offset: 5000, Prelude: Prelude{Opcode: ControlTxn},
 			Body: (&txn.Record{Source: 3, Serial: at, Session: 9, Sequence: 1, Shares: []txn.Share{share}}).Frame().Body(), Index: 909, Term: 2}},
 		{"control-txn-done", "audit/1 has committed it", data{Timestamp: at, Offset: 5000, Prelude: Prelude{Opcode: ControlTxnDone}, Body: Frame(done).Body(), Index: 910, Term: 2}},

@@ -17,6 +17,21 @@ const GroupPatient uint16 = 1
 // created or refused. If a newer, live process has taken over its instance name, the join fails with EXISTS.
 const GroupReturns uint16 = 2
 
+// Further flags of GroupJoin. They are refused with UNSUPPORTED until every node has metadata level 3, which PREFLIGHT
+// reports. A group uses the first of the three assignors that any member asks for.
+const (
+	GroupRange      uint16 = 4 << iota // Kafka's assignor range
+	GroupRoundRobin                    // Kafka's assignor roundrobin
+	GroupSticky                        // equal shares of each topic, with few moves
+	GroupPartial                       // the member's topics and assignor are not known yet, so no partition is taken from its owner
+	GroupYields                        // the member will leave when the group can use its own assignor
+	GroupMore                          // a further GROUP_JOIN has more topics and held partitions; the one response is an empty push
+	GroupContinues                     // it continues the connection's last GROUP_JOIN with GroupMore
+)
+
+// MaxGroupTopicsInParts bounds the topics of a member that joins with GroupMore, and the topics of a group.
+const MaxGroupTopicsInParts = 2000
+
 // SeekPreview in Seek.Flags reports the result without changing anything.
 const SeekPreview uint16 = 1
 

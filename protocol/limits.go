@@ -81,6 +81,7 @@ var Limits = []LimitSpec{
 	{"schema_bytes_cluster", 16 << 20, "bytes", "of all versions of all schemas of a cluster; they are part of its metadata"},
 	{"trace_events", MaxTraceEvents, "events", "per page; fewer if their texts are long"},
 	{"member_topics", MaxGroupTopics, "topics", "per group member"},
+	{"group_topics", MaxGroupTopicsInParts, "topics", "per group, and per member that joins in several parts"},
 	{"group_held", MaxGroupHeld, "partitions", "that a member lists as held; a heartbeat may omit them"},
 	{"group_push", MaxGroupPush, "partitions", "per list in a push; the rest follow in further pushes"},
 	{"group_items", MaxGroupItems, "items", "per page; fewer if their names are long"},

@@ -48,6 +48,8 @@ const (
 	OpGroupSubscribe Opcode = 0x46
 	OpGroupDelete    Opcode = 0x47
 	OpOffsetDelete   Opcode = 0x48
+	OpGroupCall      Opcode = 0x49
+	OpGroupInspect   Opcode = 0x4A
 
 	OpQueueSubscribe     Opcode = 0x50
 	OpSettle             Opcode = 0x51

@@ -10,6 +10,8 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/group"
+	"github.com/millrace-mq/millrace/internal/broker/classic"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/offset"
 )
@@ -34,6 +36,7 @@ type coordinator struct {
 
 	// guarded by mu
 	machine *group.Group
+	classic classicGroup
 	topics  map[string]toldTopic     // that the machine was told of
 	members map[uint64]*Membership   // by the number of their JOIN
 	late    map[group.Partition]bool // came to be after the group began in their topics, and were not owned yet
@@ -71,14 +74,15 @@ func (g *coordinator) lock() bool {
 // unlock gives the lock back: events are carried out, the clock is told, and a group that is
 // without members and waits for nothing is forgotten.
 func (g *coordinator) unlock() {
-	due := g.machine.Next()
+	g.tendClassic()
+	due := min(g.machine.Next(), g.classic.Next())
 	earlier := due < g.due.Swap(due)
 	if g.groups.leaders != nil {
 		g.dispatch()
 	} else if !g.busy {
 		g.drain()
 	}
-	idle := !g.busy && len(g.members) == 0 && g.machine.Idle()
+	idle := !g.busy && len(g.members) == 0 && g.machine.Idle() && g.classic.Idle()
 	if idle {
 		g.gone.Store(true)
 	}
@@ -247,7 +251,9 @@ func (g *coordinator) tick() {
 	if !g.lock() {
 		return
 	}
-	g.add(g.machine.Tick(g.groups.broker.Steady()))
+	now := g.groups.broker.Steady()
+	g.add(g.machine.Tick(now))
+	g.classic.Tick(now)
 	g.unlock()
 }
 
@@ -398,6 +404,7 @@ func (g *coordinator) newer(t *broker.Topic, read snapshot) {
 func newCoordinator(s *Groups, name string) *coordinator {
 	g := &coordinator{groups: s, name: name, machine: group.New(name, s.config), topics: make(map[string]toldTopic), members: make(map[uint64]*Membership),
 		late: make(map[group.Partition]bool), awaited: make(map[string]bool)}
+	g.classic.Group = classic.New(0, meta.Roster{})
 	g.due.Store(math.MaxInt64)
 	return g
 }

@@ -1,12 +1,14 @@
 package coordinator
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/group"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/message/groupcall"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/offset"
 )
@@ -66,6 +68,23 @@ func pageLimit(asked uint32) int {
 // summary is the group as a line of a list, without the hidden topics (nil = none); mu is held.
 func (g *coordinator) summary(hidden func(topic string) bool) protocol.GroupSummary {
 	s := protocol.GroupSummary{Name: g.name, Phase: protocol.GroupPhase(g.machine.Phase()), Members: uint32(g.machine.Members()), Epoch: g.machine.Epoch()}
+	if status := g.classic.Status(); status.Members > 0 {
+		s.Phase, s.Members, s.Epoch = protocol.GroupReconciling, s.Members+uint32(status.Members), uint64(status.Generation)
+		if status.State == groupcall.Stable {
+			s.Phase = protocol.GroupStable
+		}
+		topics := make(map[string]bool)
+		for _, m := range g.classic.View() {
+			for name, partitions := range m.Partitions {
+				if hidden == nil || !hidden(name) {
+					topics[name] = true
+					s.Partitions += uint32(len(partitions))
+				}
+			}
+		}
+		s.Topics = uint32(len(topics))
+		return s
+	}
 	for name, told := range g.topics {
 		if g.machine.Knows(name) && (hidden == nil || !hidden(name)) {
 			s.Topics++
@@ -73,6 +92,31 @@ func (g *coordinator) summary(hidden func(topic string) bool) protocol.GroupSumm
 		}
 	}
 	return s
+}
+
+// view is group.Group.View with the classic members, and the partitions that their leader gave them; mu is held.
+func (g *coordinator) view() ([]group.MemberView, []group.PartitionView) {
+	members, partitions := g.machine.View()
+	stable := g.classic.Status().State == groupcall.Stable
+	for _, m := range g.classic.View() {
+		v := group.MemberView{ID: m.ID, Instance: m.Instance, Client: m.Client, Phase: group.PhaseWaiting, Since: m.Since, Heard: m.Heard,
+			Deadline: m.Heard + int64(m.Session), Session: int64(m.Session), Topics: m.Topics}
+		switch {
+		case stable:
+			v.Phase = group.PhaseStable
+		case m.Awaited:
+			v.Phase = group.PhaseRevoking
+		}
+		for topic, numbers := range m.Partitions {
+			v.Owned += len(numbers)
+			for _, n := range numbers {
+				partitions = append(partitions, group.PartitionView{Grant: group.Grant{Partition: group.Partition{Topic: topic, Number: uint32(n)}}, Owner: m.ID, Target: m.ID})
+			}
+		}
+		members = append(members, v)
+	}
+	slices.SortFunc(members, func(a, b group.MemberView) int { return cmp.Compare(a.ID, b.ID) })
+	return members, partitions
 }
 
 // Conceal counts again, without the hidden topics, the topics and partitions of a group and of its listed members.
@@ -83,7 +127,7 @@ func (s *Groups) Conceal(line *protocol.GroupSummary, listed []protocol.GroupMem
 	if g := s.find(line.Name); g != nil && g.lock() {
 		visible = g.summary(hidden)
 		if len(listed) > 0 {
-			members, partitions = g.machine.View()
+			members, partitions = g.view()
 		}
 		g.unlock()
 	}
@@ -128,8 +172,8 @@ func (s *Groups) describe(name string, m *protocol.GroupDescribe, shown func(top
 	now := s.broker.Steady()
 	set := s.broker.Now() - now // what the machine says of the time is as of the start
 	page := groupPage{left: pageLimit(m.Limit), bytes: groupPageBytes - len(name)}
-	if g := s.find(name); g != nil && g.lock() {
-		members, partitions := g.machine.View()
+	if g := s.lockExisting(name); g != nil {
+		members, partitions := g.view()
 		c := g.machine.Counts()
 		info.Summary = g.summary(nil)
 		info.Targets, info.Moves, info.Granted, info.Forced, info.Failed, info.Expired = c.Targets, c.Moves, c.Granted, c.Forced, c.Failed, c.Expired
@@ -194,9 +238,7 @@ func (s *Groups) topicsToDescribe(name string, owned map[group.Partition]group.P
 		names, err = s.leaders.names(call{Verb: verbTopics, Group: name})
 	}
 	for p := range owned {
-		if p.Number == 0 {
-			names = append(names, p.Topic)
-		}
+		names = append(names, p.Topic)
 	}
 	slices.Sort(names)
 	for _, topic := range slices.Compact(names) {

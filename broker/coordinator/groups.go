@@ -13,6 +13,8 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/group"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/message/groupcall"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -41,6 +43,9 @@ type Groups struct {
 	wake   chan struct{} // capacity 1: something happened
 
 	leaders *leaders // nil = standalone: every partition is here
+	rosters seam.RosterStore
+
+	classicBytes atomic.Int64 // the sum of classic.Status.Bytes
 
 	life   context.Context
 	stop   context.CancelFunc // ends life
@@ -68,7 +73,9 @@ type Groups struct {
 // Close it before the broker. A nil log discards.
 func New(b *broker.Broker, log *slog.Logger) *Groups {
 	s := newGroups(b, log)
+	s.rosters = seam.Of(b).OpenRosters()
 	s.restore()
+	s.restoreRosters()
 	s.spawn(s.run)
 	return s
 }
@@ -173,6 +180,7 @@ func (s *Groups) obtain(name string) (*coordinator, error) {
 		}
 		s.mu.Unlock()
 		if g.lock() {
+			g.loadRoster()
 			return g, nil
 		}
 	}
@@ -290,6 +298,9 @@ func (s *Groups) Tick() {
 
 // Seek is broker.Topic.SeekGroup. The owners get the affected partitions again, at the new position.
 func (s *Groups) Seek(ctx context.Context, t *broker.Topic, name string, items []protocol.OffsetsItem, preview bool) ([]protocol.SeekItem, error) {
+	if err := s.checkUnread(name, t.Name()); err != nil && !preview {
+		return nil, err
+	}
 	var moved []protocol.SeekItem
 	var err error
 	if s.leaders == nil {
@@ -312,8 +323,8 @@ func (s *Groups) Delete(ctx context.Context, name string) (partitions int, err e
 		return 0, err
 	}
 	members := 0
-	if g := s.find(name); g != nil && g.lock() {
-		members = g.machine.Members()
+	if g := s.lockExisting(name); g != nil {
+		members = g.machine.Members() + g.classic.Status().Members
 		g.unlock()
 	}
 	if members > 0 {
@@ -350,6 +361,9 @@ func (s *Groups) DeleteOffsets(ctx context.Context, t *broker.Topic, name string
 			return 0, &protocol.Error{Code: protocol.Exists, Detail: fmt.Sprintf("group %q has members that read topic %s", name, t.Name()), Actual: uint64(len(members)),
 				Hint: "stop them, or wait until their sessions expire"}
 		}
+	}
+	if err := s.checkUnread(name, t.Name()); err != nil {
+		return 0, err
 	}
 	if len(partitions) == 0 {
 		partitions = ref(t).All()
@@ -388,6 +402,7 @@ type Membership struct {
 	group   *coordinator
 	member  uint64
 	number  uint64 // of the JOIN: unique, and the machine's name of the connection
+	flags   uint16 // of the JOIN
 	options MemberOptions
 	times   protocol.GroupPush // what each push says of times
 
@@ -463,6 +478,10 @@ func (s *Groups) Join(name string, m *protocol.GroupJoin, o MemberOptions) (*Mem
 	if !s.coordinates() { // checked under the lock, so that followLeadership cannot miss this member
 		return nil, none, errNotCoordinator
 	}
+	if g.classic.Status().Members > 0 {
+		return nil, none, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("group %q has Kafka members that use their own assignor", name),
+			Setting: groupcall.SettingClassic, Hint: "use another group, or stop those members"}
+	}
 	now := s.broker.Steady()
 	for _, t := range topics {
 		if err := g.tell(now, t, read, s.leaders != nil); err != nil {
@@ -472,10 +491,10 @@ func (s *Groups) Join(name string, m *protocol.GroupJoin, o MemberOptions) (*Mem
 	for _, topic := range missing {
 		g.await(topic)
 	}
-	k := &Membership{group: g, member: m.Member, number: s.joins.Add(1), options: o, times: s.timesOf(m)}
+	k := &Membership{group: g, member: m.Member, number: s.joins.Add(1), flags: m.Flags, options: o, times: s.timesOf(m)}
 	g.members[k.number] = k
 	events, err := g.machine.Join(now, group.Join{Member: m.Member, Connection: k.number, Instance: m.Instance, Client: m.Client,
-		Topics: m.Topics, Returns: returns, Session: int64(m.SessionMillis) * int64(time.Millisecond), Patient: m.Flags&protocol.GroupPatient != 0, Held: grantsOf(m.Held)})
+		Topics: m.Topics, Returns: returns, Session: int64(m.SessionMillis) * int64(time.Millisecond), Patient: m.Flags&protocol.GroupPatient != 0, Held: grantsOf(m.Held), Flags: m.Flags})
 	if err != nil {
 		delete(g.members, k.number)
 		return nil, none, err

@@ -11,6 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/internal/broker/forward"
 	"github.com/millrace-mq/millrace/internal/broker/leadercall"
+	"github.com/millrace-mq/millrace/internal/message/groupcall"
 	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/offset"
@@ -44,6 +45,9 @@ const (
 	verbClear  verb = "clear"  // delete the group in the partitions; older nodes take forget for all that they lead
 	verbTopics verb = "topics" // the topics that know the group
 	verbGroups verb = "groups" // one page of group names after Group
+
+	verbCommit  verb = "commit"  // commit Offsets
+	verbOffsets verb = "offsets" // the group's offsets with their metadata
 )
 
 // call is the request of nodeop.Groups.
@@ -58,6 +62,11 @@ type call struct {
 	Owners  []owner                `json:"owners,omitempty"` // one for each partition
 	Items   []protocol.OffsetsItem `json:"items,omitempty"`
 	Preview bool                   `json:"preview,omitempty"`
+
+	// of verbCommit and verbOffsets
+	Name    []byte             `json:"name,omitempty"`    // of the group, which need not be UTF-8
+	Offsets []groupcall.Offset `json:"offsets,omitempty"` // one for each partition
+	Unowned bool               `json:"unowned,omitempty"` // commit under the current epoch of a partition that has no owner
 }
 
 // owner is an OWNER record to be appended.
@@ -75,6 +84,7 @@ type reply struct {
 	Moved     []protocol.SeekItem `json:"moved,omitempty"`
 	Forgotten int                 `json:"forgotten,omitempty"`
 	Names     []string            `json:"names,omitempty"`
+	Offsets   []groupcall.Offset  `json:"offsets,omitempty"`
 }
 
 func (l *leaders) call(ctx context.Context, node uint64, c call) (r reply, err error) {
@@ -83,6 +93,9 @@ func (l *leaders) call(ctx context.Context, node uint64, c call) (r reply, err e
 	r, err = leadercall.Send[reply](ctx, l.send, node, nodeop.Groups, c)
 	if err == nil && (c.Verb == verbStates || c.Verb == verbLags || c.Verb == verbOwn) && (len(r.States) != len(c.Partitions) || len(r.Codes) != len(c.Owners)) {
 		err = fmt.Errorf("coordinator: node %016x answered for %d of %d partitions", node, len(r.States), len(c.Partitions))
+	}
+	if err == nil && len(r.Offsets) != len(c.Offsets) {
+		err = fmt.Errorf("coordinator: node %016x answered for %d of %d offsets", node, len(r.Offsets), len(c.Offsets))
 	}
 	return r, err
 }

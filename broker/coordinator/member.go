@@ -3,11 +3,16 @@ package coordinator
 import (
 	"context"
 	"log/slog"
+	"maps"
+	"slices"
+	"sync"
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/group"
+	"github.com/millrace-mq/millrace/internal/broker/classic"
 	"github.com/millrace-mq/millrace/internal/broker/forward"
 	"github.com/millrace-mq/millrace/internal/broker/leadercall"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -20,6 +25,7 @@ import (
 func NewMember(b *broker.Broker, log *slog.Logger, c forward.Cluster) *Groups {
 	s := newGroups(b, log)
 	s.leaders = &leaders{broker: b, cluster: c, life: s.life, spawn: s.spawn, local: make(chan struct{}, maxLocalCalls)}
+	s.rosters, _ = c.(seam.RosterStore)
 	c.Handle(nodeop.Groups, leadercall.Handler(s.leaders.serve))
 	s.spawn(s.run)
 	s.spawn(s.followLeadership)
@@ -41,6 +47,8 @@ func (s *Groups) followLeadership() {
 			for _, g := range s.list() {
 				g.resign()
 			}
+		} else {
+			s.restoreRosters()
 		}
 		select {
 		case <-changed:
@@ -56,6 +64,7 @@ func (g *coordinator) resign() {
 		return
 	}
 	g.gone.Store(true)
+	g.publishClassic(classic.Status{})
 	g.queue = nil
 	for _, k := range g.members {
 		g.queue = append(g.queue, groupEvent{Event: group.Event{Kind: group.EventEnd, Err: errNotCoordinator}, member: k})
@@ -105,19 +114,26 @@ func (g *coordinator) remoteStarts(list []group.Grant) ([]protocol.GroupAssigned
 		wanted[grant.Topic] = append(wanted[grant.Topic], grant.Number)
 	}
 	states := make(map[string][]state)
-	for name, partitions := range wanted {
+	var mu sync.Mutex
+	err := forward.Concurrently(slices.Sorted(maps.Keys(wanted)), func(name string) error {
 		g.mu.Lock()
 		t := g.topics[name].topic
 		g.mu.Unlock()
 		if t == nil { // deleted; a later push takes its partitions away
-			continue
+			return nil
 		}
-		found, err := s.leaders.states(t, call{Group: g.name}, partitions)
+		found, err := s.leaders.states(t, call{Group: g.name}, wanted[name])
 		if err != nil {
-			return nil, err
+			return err
 		}
+		mu.Lock()
 		states[name] = found
+		mu.Unlock()
 		g.newer(t, func(*broker.Topic) []state { return found }) // a former metadata leader may have written a record late
+		return nil
+	})
+	if err != nil {
+		return nil, err
 	}
 	return startsOf(list, func(topic string, n uint32) uint64 {
 		if found := states[topic]; int(n) < len(found) {

@@ -2,10 +2,12 @@ package coordinator
 
 import (
 	"context"
+	"slices"
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/internal/broker/forward"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/message/groupcall"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -29,6 +31,13 @@ func (l *leaders) serve(ctx context.Context, c *call, _ []byte) (r reply, err er
 	case verbStates, verbLags:
 	case verbOwn:
 		r.Codes, err = appendOwners(ctx, c, parts)
+	case verbCommit, verbOffsets:
+		r, err = serveOffsets(ctx, c, parts)
+		refused := slices.ContainsFunc(r.Offsets, func(o groupcall.Offset) bool { return o.Code != protocol.OK })
+		if err == nil && (refused || c.Verb == verbOffsets) { // those answers come from memory, which must not be stale
+			err = confirm(ctx, parts)
+		}
+		return r, err
 	case verbSeek:
 		if err = confirm(ctx, parts); err == nil {
 			r.Moved, err = t.SeekGroup(ctx, c.Group, c.Items, c.Preview)

@@ -228,11 +228,17 @@ func (s *spread) share() {
 	s.deal(order, room)
 }
 
-// keep gives members what they have, firm before loose, as far as they have room.
+// keep gives members what they have, firm before loose, as far as they have room. They first keep an equal share of each
+// topic, so that a newcomer gets a part of every topic and not all of the last one.
 func (s *spread) keep(room []int32) {
-	for e, m := range s.ofEdge {
-		s.given[e] = min(s.firm[e], room[m])
-		room[m] -= s.given[e]
+	n := len(s.members)
+	for _, extra := range [...]int{0, n - 1, n * MaxPartitions} { // the share rounded down, rounded up, and everything
+		for e, m := range s.ofEdge {
+			share := int32((len(s.topics[s.topicOf[e]].Current) + extra) / n)
+			more := min(min(s.firm[e], share)-s.given[e], room[m])
+			s.given[e] += more
+			room[m] -= more
+		}
 	}
 	for e, m := range s.ofEdge {
 		loose := min(s.held[e]-s.firm[e], room[m])

@@ -17,7 +17,7 @@ import (
 // Durability: none. The OWNER records hold each partition's owner and epoch, and Topic restores them after a
 // restart. Members become known again when they rejoin.
 //
-// Bounds: MaxMembers, MaxTopics, MaxPartitions; calls that would exceed them are refused. A call takes O(members +
+// Bounds: MaxMembers, protocol.MaxGroupTopicsInParts, MaxPartitions; calls that would exceed them are refused. A call takes O(members +
 // partitions), plus the time of Assign if it computes a target.
 type Group struct {
 	// immutable
@@ -36,6 +36,8 @@ type Group struct {
 	next     int64  // no deadline is earlier; it may be earlier than all of them
 	listing  uint64 // lists of partitions compared so far
 	counts   Counts
+
+	postponed bool // the target leaves partitions in place because a member is partial
 
 	events  []Event        // of the call at hand
 	touched []*memberState // to whom it tells something
@@ -176,11 +178,10 @@ func (g *Group) catchUp(now int64) {
 //
 // A partition that is on its way to a member counts as that member's, loosely: it pauses already, so of those that must go
 // it goes first.
+//
+// While a member is partial, nothing is taken from an owner. The target would be computed with the wrong assignor or
+// topics, and a failover would separate partitions that range keeps together.
 func (g *Group) compute(now int64) {
-	subscribers := make([]Subscriber, len(g.members))
-	for i, m := range g.members {
-		subscribers[i] = Subscriber{m.id, m.topics}
-	}
 	topics := make([]Topic, len(g.topics))
 	for i, t := range g.topics {
 		topics[i] = Topic{t.name, make([]Holding, len(t.partitions))}
@@ -194,7 +195,9 @@ func (g *Group) compute(now int64) {
 			}
 		}
 	}
-	target := Assign(subscribers, topics)
+	target := g.assignor().assign(g.subscribers(), topics)
+	partial := slices.ContainsFunc(g.members, (*memberState).partial)
+	g.postponed = false
 	g.epoch++
 	g.counts.Targets++
 	g.stale, g.computed = false, now
@@ -203,6 +206,9 @@ func (g *Group) compute(now int64) {
 			p.target = nil
 			if id := target[i][n]; id != 0 {
 				p.target = g.member(id)
+			}
+			if partial && p.state == owned && p.target != p.owner && slices.Contains(p.owner.topics, t.name) {
+				p.target, g.postponed = p.owner, true
 			}
 			if p.state == owned && p.target != p.owner {
 				g.counts.Moves++
@@ -230,7 +236,7 @@ type Owner struct {
 //
 // A recreated topic is a different topic: do not call Owned or Failed for records of the old one.
 //
-// Errors: QUOTA for MaxTopics and MaxPartitions; the new partitions are then not added.
+// Errors: QUOTA for too many topics or partitions; the new partitions are then not added.
 func (g *Group) Topic(now int64, name string, count int, owners []Owner) ([]Event, error) {
 	if err := protocol.ValidTopic(name); err != nil {
 		return nil, err
@@ -276,9 +282,9 @@ func (g *Group) Topic(now int64, name string, count int, owners []Owner) ([]Even
 
 // room refuses what would exceed the bounds of the group.
 func (g *Group) room(topic bool, partitions int) error {
-	if topic && len(g.topics) >= MaxTopics {
+	if topic && len(g.topics) >= protocol.MaxGroupTopicsInParts {
 		return &protocol.Error{Code: protocol.Quota, Detail: fmt.Sprintf("topics of group %q", g.name),
-			Actual: MaxTopics + 1, Limit: MaxTopics, Setting: "group_topics"}
+			Actual: protocol.MaxGroupTopicsInParts + 1, Limit: protocol.MaxGroupTopicsInParts, Setting: "group_topics"}
 	}
 	if n := g.partitions + partitions; partitions > 0 && n > MaxPartitions {
 		return &protocol.Error{Code: protocol.Quota, Detail: fmt.Sprintf("partitions of group %q", g.name),

@@ -204,7 +204,7 @@ func TestBoundsAreRefusedWithTheirLimits(t *testing.T) {
 	_, err = g.Released(now, Released{Member: 1, Connection: 1, Items: make([]Grant, MaxHeld+1)})
 	require.Equal(t, protocol.TooLarge, code(t, err))
 
-	for i := len(g.topics); i < MaxTopics; i++ {
+	for i := len(g.topics); i < protocol.MaxGroupTopicsInParts; i++ {
 		grow(t, g, now, fmt.Sprint("t", i), 1)
 	}
 	_, err = g.Topic(now, "one-more", 1, nil)

@@ -23,10 +23,17 @@ type memberState struct {
 	sequence   uint64   // of the last Push since its JOIN
 	pending    Push     // of the call at hand
 	holds      int      // partitions that are owned or revoking
+	flags      uint16   // those of assignorFlags
 	connected  bool
 	patient    bool
 	restored   bool // an OWNER record named it, it has not joined
 	touched    bool // in Group.touched
+}
+
+// partial reports whether the member's assignor and some of its topics may be unknown. OWNER records hold neither. Every
+// Kafka member has an instance name.
+func (m *memberState) partial() bool {
+	return m.flags&protocol.GroupPartial != 0 || m.restored && m.instance != ""
 }
 
 // Join is the content of a JOIN.
@@ -40,6 +47,7 @@ type Join struct {
 	Session    int64    // ns of silence until it is removed, also while its instance is absent; 0 = as in Config
 	Patient    bool     // its partitions are not taken before Config.Patient
 	Held       []Grant  // the partitions that it believes it owns
+	Flags      uint16   // of GROUP_JOIN, for the assignor, protocol.GroupPartial and protocol.GroupContinues
 }
 
 // Join adds a member, or lets one rejoin on another connection or with other topics. Its assignment is compared with
@@ -68,7 +76,14 @@ func (g *Group) Join(now int64, j Join) ([]Event, error) {
 	if m.restored && !j.Patient {
 		g.hurry(m, now)
 	}
-	m.connected, m.restored = false, false
+	flags := j.Flags & assignorFlags
+	if flags&protocol.GroupPartial != 0 {
+		flags |= m.flags
+	}
+	if flags != m.flags || g.postponed {
+		g.change(now)
+	}
+	m.connected, m.restored, m.flags = false, false, flags
 	m.client, m.patient, m.session = j.Client, j.Patient, j.Session
 	g.subscribe(m, topics, now)
 	g.hear(m, now)
@@ -95,15 +110,19 @@ func (g *Group) admit(j *Join) ([]string, error) {
 	bad := func(text string) error {
 		return &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("member %d of group %q: %s", j.Member, g.name, text)}
 	}
+	maxTopics, maxHeld := MaxMemberTopics, MaxHeld
+	if j.Flags&protocol.GroupContinues != 0 {
+		maxTopics, maxHeld = protocol.MaxGroupTopicsInParts, MaxPartitions
+	}
 	switch {
 	case j.Member == 0 || j.Member == unknownMember:
 		return nil, bad("the member id is unknown")
 	case len(j.Topics) == 0:
 		return nil, bad("no topics")
-	case len(j.Topics) > MaxMemberTopics:
-		return nil, &protocol.Error{Code: protocol.TooLarge, Detail: "topics of a member", Actual: uint64(len(j.Topics)), Limit: MaxMemberTopics, Setting: "member_topics"}
+	case len(j.Topics) > maxTopics:
+		return nil, &protocol.Error{Code: protocol.TooLarge, Detail: "topics of a member", Actual: uint64(len(j.Topics)), Limit: uint64(maxTopics), Setting: "member_topics"}
 	}
-	if err := cmp.Or(checkName("instance", j.Instance), checkName("client", j.Client), checkHeld(j.Held)); err != nil {
+	if err := cmp.Or(checkName("instance", j.Instance), checkName("client", j.Client), checkHeld(j.Held, maxHeld)); err != nil {
 		return nil, err
 	}
 	topics := slices.Clone(j.Topics)
@@ -140,9 +159,9 @@ func checkName(what, name string) error {
 	return nil
 }
 
-func checkHeld(held []Grant) error {
-	if len(held) > MaxHeld {
-		return &protocol.Error{Code: protocol.TooLarge, Detail: "partitions named by a member", Actual: uint64(len(held)), Limit: MaxHeld, Setting: "group_held"}
+func checkHeld(held []Grant, limit int) error {
+	if len(held) > limit {
+		return &protocol.Error{Code: protocol.TooLarge, Detail: "partitions named by a member", Actual: uint64(len(held)), Limit: uint64(limit), Setting: "group_held"}
 	}
 	return nil
 }
@@ -201,7 +220,7 @@ func (g *Group) Heartbeat(now int64, h Heartbeat) ([]Event, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := checkHeld(h.Held); err != nil {
+	if err := checkHeld(h.Held, MaxHeld); err != nil {
 		return nil, err
 	}
 	g.hear(m, now)
@@ -227,7 +246,7 @@ func (g *Group) Released(now int64, r Released) ([]Event, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := checkHeld(r.Items); err != nil {
+	if err := checkHeld(r.Items, MaxHeld); err != nil {
 		return nil, err
 	}
 	g.hear(m, now)
@@ -254,6 +273,18 @@ func (g *Group) Leave(now int64, id, connection uint64) ([]Event, error) {
 	g.remove(m, now)
 	g.catchUp(now)
 	return g.take(), nil
+}
+
+// Remove ends a membership on behalf of somebody else, as if its session had expired. An unknown id is ignored.
+func (g *Group) Remove(now int64, id uint64) []Event {
+	m := g.member(id)
+	if m == nil {
+		return nil
+	}
+	g.end(m, &protocol.Error{Code: protocol.Fenced, Detail: fmt.Sprintf("member %d was removed from group %q", id, g.name), Hint: "join again"})
+	g.remove(m, now)
+	g.catchUp(now)
+	return g.take()
 }
 
 // Disconnected reports that a connection has ended. The member has Config.Grace to rejoin, or Config.Static with an

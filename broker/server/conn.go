@@ -61,6 +61,7 @@ type conn struct {
 	commitScratch protocol.Commit          // reused to decode each COMMIT
 	txns          connTransactions
 	memberships   map[memberKey]*membership
+	groupParts    groupParts
 	skipBytes     uint64 // bytes of a refused run that remain to be discarded
 	knowsPauses   bool   // the client sent protocol.FeaturePressure
 	knowsIDs      bool   // the client sent protocol.FeatureIDs

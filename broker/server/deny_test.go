@@ -162,6 +162,7 @@ func TestDenyAppliesToEveryOpcode(t *testing.T) {
 		classify(byKey, protocol.OpSchemaPut, protocol.OpSchemaGet, protocol.OpSchemaDelete)
 		classify(filtered, protocol.OpSchemaList)
 		classify(byKey, protocol.OpTopicDefine, protocol.OpTopicRedefine, protocol.OpTopicLabels, protocol.OpTopicReplicas)
+		classify(filtersFaults, protocol.OpGroupCall, protocol.OpGroupInspect) // TestGroupCallNeedsRightsOnTopics
 		classify(byKey, protocol.OpRoutes, protocol.OpSubscriptionLabel, protocol.OpSubscriptionLabels, protocol.OpOtherReaders)
 		classify(byHandle, protocol.OpSubscribe, protocol.OpGroupSubscribe, protocol.OpProducerInit)
 		classify(filtered, protocol.OpTopicList, protocol.OpGroupList, protocol.OpGroupDescribe, protocol.OpStats)

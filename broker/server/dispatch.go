@@ -51,6 +51,8 @@ var handlers = map[protocol.Opcode]handler{
 	protocol.OpSettle:         doSettle,
 	protocol.OpCommit:         doCommit,
 	protocol.OpGroupJoin:      doGroupJoin,
+	protocol.OpGroupCall:      doGroupCall,
+	protocol.OpGroupInspect:   doGroupCall,
 	protocol.OpGroupHeartbeat: doGroupHeartbeat,
 	protocol.OpGroupReleased:  doGroupReleased,
 	protocol.OpGroupLeave:     doGroupLeave,

@@ -45,10 +45,22 @@ func doGroupJoin(c *conn, r *request) (message, error) {
 	if err := m.Decode(r.args); err != nil {
 		return nil, err
 	}
-	if unknown := m.Flags &^ (protocol.GroupPatient | protocol.GroupReturns); unknown != 0 {
+	const inParts = protocol.GroupMore | protocol.GroupContinues
+	const level3 = inParts | protocol.GroupRange | protocol.GroupRoundRobin | protocol.GroupSticky | protocol.GroupPartial | protocol.GroupYields
+	if unknown := m.Flags &^ (protocol.GroupPatient | protocol.GroupReturns | level3); unknown != 0 {
 		return nil, service.UnknownFlags(unknown, "GROUP_JOIN's arguments")
 	}
+	if m.Flags&level3 != 0 {
+		if err := c.requireLevel3(r); err != nil {
+			return nil, err
+		}
+	}
 	key := memberKey{string(r.key), m.Member}
+	if m.Flags&inParts != 0 {
+		if err := c.continueJoin(r, key, &m); err != nil || m.Flags&protocol.GroupMore != 0 {
+			return &protocol.GroupPush{}, err
+		}
+	}
 	old := c.memberships[key]
 	if old == nil && c.countMemberships() >= maxMemberships {
 		return nil, &protocol.Error{Code: protocol.Quota, Detail: "memberships of the connection", Actual: maxMemberships + 1, Limit: maxMemberships, Setting: "memberships"}
@@ -143,6 +155,7 @@ func (k *membership) begin() {
 // leaveGroups tells the coordinators that the connection has ended. During a drain they are not told, so that members
 // keep their partitions when they reconnect after the restart.
 func (c *conn) leaveGroups() {
+	c.dropGroupParts()
 	for key, k := range c.memberships {
 		if !c.server.draining.Load() {
 			k.Close()

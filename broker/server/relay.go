@@ -152,7 +152,7 @@ func (c *conn) dispatchInCluster(r *request, do handler) (message, error) {
 		return c.execute(r)
 	case op == protocol.OpUnsubscribe:
 		r.async = len(r.args) == 4 && m.Unsubscribe(binary.BigEndian.Uint32(r.args), r.frame)
-	case op == protocol.OpGroupJoin:
+	case op == protocol.OpGroupJoin, op == protocol.OpGroupCall, op == protocol.OpGroupInspect:
 		r.async, err = m.Join(r.frame)
 	case op == protocol.OpGroupHeartbeat, op == protocol.OpGroupReleased, op == protocol.OpGroupLeave:
 		r.async = m.Member(r.frame)

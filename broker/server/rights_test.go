@@ -59,6 +59,7 @@ func askedOf() map[protocol.Opcode]asked {
 		protocol.OpGroupHeartbeat: {resource: ofGroup, key: "g", args: &protocol.GroupHeartbeat{Member: 7}}, protocol.OpGroupReleased: {resource: ofGroup, key: "g", args: &protocol.GroupReleased{Member: 7}},
 		protocol.OpGroupLeave: {resource: ofGroup, key: "g", args: &protocol.GroupReleased{Member: 7}}, protocol.OpGroupList: {resource: ofGroup, args: &protocol.TopicList{}},
 		protocol.OpGroupDescribe: {resource: ofGroup, key: "g", args: &protocol.GroupDescribe{}}, protocol.OpGroupDelete: {resource: ofGroup, key: "g"},
+		protocol.OpGroupCall: {resource: ofGroup, key: "g"}, protocol.OpGroupInspect: {resource: ofGroup, key: "g"},
 		protocol.OpGroupSubscribe: {handle: true, args: &protocol.GroupSubscribe{Group: "g", Subscribe: protocol.Subscribe{Subscription: 1}}, also: read},
 		protocol.OpQueueSubscribe: {handle: true, args: &protocol.QueueSubscribe{Subscription: 1, Consumer: 1, Holder: "h", Spec: spec}, also: []access.Rule{on(ofGroup, "g", protocol.RightRead, protocol.RightCreate), letters[1]}},
 		protocol.OpPoolSubscribe:  {handle: true, args: &protocol.PoolSubscribe{QueueSubscribe: protocol.QueueSubscribe{Subscription: 1, Consumer: 1, Holder: "h", Spec: spec}}, also: []access.Rule{on(ofGroup, "g", protocol.RightRead, protocol.RightCreate), letters[1]}},

@@ -149,6 +149,8 @@ type Server struct {
 
 	background sync.WaitGroup // accept loops, publish loops, the watchdog and the monitor
 	readers    sync.WaitGroup // one per connection
+
+	groupPartsBytes atomic.Int64 // held by the groupParts of all connections
 }
 
 // New returns a server for b. The caller must close it, even if Serve is never called.

@@ -26,6 +26,8 @@ const (
 // Level returns the lowest level that can apply a placed command.
 func (c *Command) Level() Level {
 	switch {
+	case c.SetRoster != nil:
+		return Level3
 	case c.SetSchema != nil:
 		return LevelSchemas
 	case c.AddLogin != nil, c.RemoveLogin != "":

@@ -20,7 +20,8 @@ type snapshot struct {
 	Tombstones []Tombstone `json:"tombstones,omitempty"` // oldest first
 	Requests   []uint64    `json:"requests,omitempty"`   // likewise
 
-	Logins []Login `json:"logins,omitempty"`
+	Logins  []Login `json:"logins,omitempty"`
+	Rosters Rosters `json:"rosters,omitempty"`
 }
 
 // Tombstones returns the deleted topics that are remembered, oldest first.
@@ -34,7 +35,7 @@ func (s *State) Tombstones() (list []Tombstone) {
 // Snapshot returns the stored form of the state, which replaces the commands applied so far.
 func (s *State) Snapshot() []byte {
 	b, err := json.Marshal(snapshot{Nodes: s.nodes, Removed: s.removed, Group: s.group, Topics: s.Topics(), Spent: s.spent,
-		Generation: s.generation, Access: s.access, Tombstones: s.Tombstones(), Requests: s.requests.order, Logins: s.logins})
+		Generation: s.generation, Access: s.access, Tombstones: s.Tombstones(), Requests: s.requests.order, Logins: s.logins, Rosters: s.rosters})
 	if err != nil {
 		panic(err) // a State holds only strings, numbers and slices
 	}
@@ -55,7 +56,7 @@ func FromSnapshot(b []byte) (*State, error) {
 	}
 	s := New(Genesis{Nodes: stored.Nodes, Topics: stored.Topics, Spent: stored.Spent})
 	s.removed, s.group, s.generation, s.access = stored.Removed, stored.Group, stored.Generation, stored.Access
-	s.logins = stored.Logins
+	s.logins, s.rosters = stored.Logins, stored.Rosters
 	for _, t := range stored.Tombstones {
 		s.tombstones.add(t.ID, t)
 	}

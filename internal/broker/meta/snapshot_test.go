@@ -23,6 +23,7 @@ func fullState(t *testing.T) *State {
 		{SetAccess: &SetAccess{Table: []byte("users")}},
 		{AddNode: &AddNode{Node: Node{ID: 4}}},
 		{AddLogin: &AddLogin{Login: Login{ID: "hash", User: "alice", Credential: "password", Expires: 9}}},
+		(&SetRoster{"g", Roster{Version: 1, Members: []RosterMember{{ID: 1}}}}).Command(),
 		{Reassign: []Move{{PartitionID: PartitionID{Topic: 7}, Nodes: []NodeID{1, 2, 4}}}},
 	} {
 		c.Request = uint64(100 - i)

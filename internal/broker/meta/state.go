@@ -35,6 +35,7 @@ type State struct {
 	generation uint32 // highest of all deleted topics
 	access     Access
 	logins     []Login // oldest first
+	rosters    Rosters
 	tombstones recent[Tombstone]
 	requests   recent[struct{}]
 }
@@ -127,6 +128,7 @@ type Change struct {
 	group   *Partition
 	removed NodeID
 	logins  *[]Login
+	rosters Rosters
 }
 
 // Check returns the error that Apply would return, and changes nothing.
@@ -159,6 +161,8 @@ func (s *State) Apply(c *Command) (Change, error) {
 		s.tombstones.add(t.ID, Tombstone{Name: t.Name, ID: t.ID})
 	case change.Access != nil:
 		s.access = *change.Access
+	case change.rosters != nil:
+		s.rosters = change.rosters
 	case change.logins != nil:
 		s.logins = *change.logins
 	case change.Nodes != nil:
@@ -217,6 +221,8 @@ func (s *State) plan(c *Command) (Change, error) {
 			return Change{}, refuse(protocol.Fenced, "users and rules were changed at the same time through another node")
 		}
 		return Change{Access: &Access{Version: s.access.Version + 1, Table: c.SetAccess.Table}}, nil
+	case c.SetRoster != nil:
+		return s.setRoster(c.SetRoster)
 	case c.AddLogin != nil:
 		return s.addLogin(c.AddLogin)
 	case c.RemoveLogin != "":

@@ -36,6 +36,9 @@ func (p *Partition) sections() []section {
 
 		// 5: acknowledgements before the commit
 		{5, p.leaderAcks.save, p.leaderAcks.restore},
+
+		// 6: metadata of commits
+		{6, p.commits.saveMetadata, p.commits.restoreMetadata},
 	}
 }
 

@@ -75,6 +75,8 @@ type Commits struct {
 
 	floors map[string]protocol.GroupOffset // guarded by mu: the last transaction of each group
 
+	metadata metadataTable // guarded by mu
+
 	waiter wait.Waiter // parked by drive
 
 	restoring bool // between BeginRestore and EndRestore
@@ -114,6 +116,8 @@ type commitPosition struct {
 	epoch  uint32
 	fenced uint32 // the newer owner epoch that fenced it, or 0
 	gone   bool   // the group was deleted before the batch was sent
+
+	metadata string
 }
 
 // counts reports whether the position is to be written.
@@ -126,7 +130,7 @@ type answer struct {
 }
 
 // add sets the group's position in the batch and queues an answer.
-func (b *commitBatch) add(e *offset.Entry, g *protocol.GroupOffset, to Committer, item int) {
+func (b *commitBatch) add(e *offset.Entry, g *protocol.GroupOffset, metadata string, to Committer, item int) {
 	if b.place == nil {
 		b.place = make(map[*offset.Entry]int)
 	}
@@ -136,7 +140,7 @@ func (b *commitBatch) add(e *offset.Entry, g *protocol.GroupOffset, to Committer
 		b.place[e] = at
 		b.places = append(b.places, commitPosition{entry: e})
 	}
-	b.places[at].offset, b.places[at].epoch = g.Offset, g.Epoch
+	b.places[at].offset, b.places[at].epoch, b.places[at].metadata = g.Offset, g.Epoch, metadata
 	b.answers = append(b.answers, answer{to, item, at})
 }
 
@@ -157,10 +161,10 @@ func (b *commitBatch) reset() {
 // Durability: durable when Committed is called with nil. Bounds: no allocation for a known group. Errors, passed to
 // Committed: protocol.Fenced unless the epoch is the newest (0 without an owner), protocol.Quota, those of the log.
 func (c *Commits) Start(g protocol.GroupOffset, to Committer, item int) {
-	c.start(g, AnyOffset, to, item)
+	c.start(g, "", AnyOffset, to, item)
 }
 
-func (c *Commits) start(g protocol.GroupOffset, mode CommitMode, to Committer, item int) {
+func (c *Commits) start(g protocol.GroupOffset, metadata string, mode CommitMode, to Committer, item int) {
 	c.mu.Lock()
 	e, err := c.enter(g.Group, g.Epoch)
 	if err == nil && mode == Monotonic {
@@ -169,9 +173,12 @@ func (c *Commits) start(g protocol.GroupOffset, mode CommitMode, to Committer, i
 	if err == nil {
 		err = c.checkFloor(&g)
 	}
+	if err == nil && metadata != "" {
+		err = c.metadata.admit(g.Group, metadata)
+	}
 	drive := false
 	if err == nil {
-		c.next.add(e, &g, to, item)
+		c.next.add(e, &g, metadata, to, item)
 		if drive = !c.under; drive {
 			c.send()
 		}
@@ -240,6 +247,7 @@ func (c *Commits) send() {
 		return
 	}
 	c.out = c.out[:0]
+	c.appendMetadata()
 	for rest := c.list; len(rest) > 0; {
 		n, size := 0, 4
 		for n < len(rest) && size+14+len(rest[n].Group) <= protocol.MaxControlBody {
@@ -257,6 +265,7 @@ func (c *Commits) send() {
 	for i := range c.sent.places {
 		if at := &c.sent.places[i]; at.counts() {
 			at.entry.Commit(at.offset, at.epoch)
+			c.metadata.set(at.record())
 		}
 	}
 }
@@ -358,6 +367,7 @@ func (c *Commits) RestoreOffset(g protocol.GroupOffset) {
 		return
 	}
 	c.dropFloor(g.Group, g.Offset)
+	c.metadata.moved(g.Group, g.Offset)
 	if g.Offset == offset.None {
 		c.table.Remove(g.Group)
 		c.spent = max(c.spent, g.Epoch)

@@ -69,7 +69,7 @@ func (b *bench) start(item int, group string, epoch uint32, at uint64) {
 func TestAMonotonicCommitNeverMovesAGroupBack(t *testing.T) {
 	b := ready()
 	monotonic := func(item int, at uint64) {
-		b.Commits.start(protocol.GroupOffset{Group: "g", Offset: at}, Monotonic, b, item)
+		b.Commits.start(protocol.GroupOffset{Group: "g", Offset: at}, "", Monotonic, b, item)
 	}
 	monotonic(0, 5)
 	monotonic(1, 3) // below what is appended

@@ -63,6 +63,10 @@ func (w waitingCommit) Committed(_ int, err error) { w <- err }
 
 // StartCommit validates g and starts its commit; see Commits.Start.
 func (p *Partition) StartCommit(g protocol.GroupOffset, mode CommitMode, to Committer, item int) {
+	p.startCommit(g, "", mode, to, item)
+}
+
+func (p *Partition) startCommit(g protocol.GroupOffset, metadata string, mode CommitMode, to Committer, item int) {
 	log, err := p.ready()
 	if err == nil {
 		err = protocol.ValidGroup(g.Group)
@@ -78,7 +82,7 @@ func (p *Partition) StartCommit(g protocol.GroupOffset, mode CommitMode, to Comm
 		to.Committed(item, err)
 		return
 	}
-	p.commits.start(g, mode, to, item)
+	p.commits.start(g, metadata, mode, to, item)
 }
 
 // Claim is Commits.Claim on a partition that is served.

@@ -115,6 +115,7 @@ func (c *Commits) Own(r *protocol.OwnerRecord, to *uint64) (index uint64, before
 		if to != nil {
 			e.Commit(*to, r.Epoch)
 			c.dropFloor(r.Group, *to)
+			c.metadata.moved(r.Group, *to)
 		}
 	}
 	c.mu.Unlock()
@@ -195,6 +196,7 @@ func (c *Commits) Forget(group string) (index uint64, err error) {
 	if index, err = c.append(); err == nil {
 		c.table.Remove(group)
 		c.dropFloor(group, offset.None)
+		c.metadata.moved(group, offset.None)
 		c.spent = max(c.spent, now.Epoch)
 		if i, gathered := c.next.place[e]; gathered {
 			c.next.places[i].gone = true

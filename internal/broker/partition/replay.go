@@ -154,6 +154,8 @@ func (p *Partition) replay(log *storage.Log, f protocol.Frame) error {
 		st.frame(f)
 	case protocol.ControlOffset, protocol.ControlOwner:
 		return p.replayGroups(f)
+	case protocol.ControlOffsetMetadata:
+		return p.commits.At(f.Index()).replayMetadata(f.Body())
 	case protocol.ControlSubscr:
 		var r protocol.SubscriptionRecord
 		if err := r.Decode(f.Body()); err != nil {

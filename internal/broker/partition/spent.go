@@ -12,7 +12,7 @@ import (
 // Spent identifies the control records that compaction may remove once both checkpoints cover Upto:
 //
 //	OFFSET OWNER    superseded for every group that they name
-//	LEASE SETTLE    always, as are PRODUCER, TRIM, LEADER_ACK and NOOP
+//	LEASE SETTLE    always, as are PRODUCER, TRIM, LEADER_ACK, OFFSET_METADATA and NOOP
 //	SUBSCRIPTION    the subscription is removed
 //	SCHEDULE        the ticket is not waiting, or was relocated
 //	CANCEL, fired   the ticket is not waiting
@@ -48,7 +48,7 @@ func (s *Spent) Record(f protocol.Frame) bool {
 		return !s.waits(f.Prelude().Ticket)
 	case protocol.ControlNoop, protocol.ControlLease, protocol.ControlSettle, protocol.ControlProducer, protocol.ControlTrim:
 		return true
-	case protocol.ControlTxnDone, protocol.ControlTxnRelay, protocol.ControlLeaderAck:
+	case protocol.ControlTxnDone, protocol.ControlTxnRelay, protocol.ControlLeaderAck, protocol.ControlOffsetMetadata:
 		return true
 	case protocol.ControlTxn:
 		var r txn.Record

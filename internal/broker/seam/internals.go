@@ -40,6 +40,8 @@ type Internals interface {
 	GroupsAfter(after string, n int) []string
 	// TopicsOfGroup returns the names of the topics that know a group, in no order.
 	TopicsOfGroup(group string) []string
+	// OpenRosters reads the rosters of a standalone broker. Only one result may be in use.
+	OpenRosters() RosterStore
 	// SetCronOwners sets who applies rights and quotas to recurring schedules. Those with an owner wait for it.
 	SetCronOwners(o cron.Owners)
 	// LocalTopic returns what this node has applied of a topic, without waiting. It is zero for an unknown topic.

@@ -1,0 +1,135 @@
+package coordinator
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"slices"
+
+	"github.com/millrace-mq/millrace/internal/message/groupcall"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Call executes the whole request of a GROUP_CALL or GROUP_INSPECT and returns the whole reply. The caller has checked
+// the right on the group. allow returns an error for a topic that the user may not read or, for GROUP_INSPECT, describe;
+// it is called on the caller's goroutine.
+func (s *Groups) Call(ctx context.Context, op protocol.Opcode, name string, request []byte, allow func(topic string) error) ([]byte, error) {
+	if err := protocol.ValidGroup(name); err != nil {
+		return nil, err
+	}
+	var q groupcall.Request
+	if err := json.Unmarshal(request, &q); err != nil {
+		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("%s: %v", op, err)}
+	}
+	if (q.Verb == groupcall.Describe) != (op == protocol.OpGroupInspect) { // the opcode decides the right
+		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("%s does not take the verb %.20q", op, q.Verb)}
+	}
+	if n := len(q.Offsets); n > groupcall.MaxOffsets {
+		return nil, &protocol.Error{Code: protocol.TooLarge, Detail: "offsets of GROUP_CALL", Actual: uint64(n), Limit: groupcall.MaxOffsets, Setting: "group_call_offsets"}
+	}
+	r, err := s.execute(ctx, name, &q, allow)
+	if err != nil {
+		return nil, err
+	}
+	return json.Marshal(r)
+}
+
+func (s *Groups) execute(ctx context.Context, name string, q *groupcall.Request, allow func(string) error) (r groupcall.Reply, err error) {
+	if q.Caller != (groupcall.Caller{}) {
+		if err := s.confirmCoordinator(ctx); err != nil {
+			return r, err
+		}
+	}
+	decide := func(f func(g *coordinator, now int64) groupcall.Outcome) (groupcall.Reply, error) {
+		return s.poll(ctx, name, func(g *coordinator, now int64) groupcall.Reply { return groupcall.Reply{Outcome: f(g, now)} })
+	}
+	switch q.Verb {
+	case groupcall.Join:
+		if err := s.prepareJoin(name, q, allow); err != nil {
+			return r, err
+		}
+		r, err = decide(func(g *coordinator, now int64) groupcall.Outcome { return g.joinClassic(now, q) })
+		if err != nil || r.Outcome != groupcall.OK {
+			return r, err
+		}
+		fallthrough
+	case groupcall.AwaitJoin:
+		return s.poll(ctx, name, func(g *coordinator, now int64) groupcall.Reply { return g.classic.AwaitJoin(now, q.Caller) })
+	case groupcall.MayJoin:
+		return decide(func(g *coordinator, _ int64) groupcall.Outcome { return g.nativesYield(q.Caller) })
+	case groupcall.Sync:
+		if len(q.Shares) > 0 && s.classicBytes.Load() > maxClassicBytes {
+			return groupcall.Reply{Outcome: groupcall.Full}, nil
+		}
+		return s.poll(ctx, name, func(g *coordinator, now int64) groupcall.Reply { return g.classic.Sync(now, q.Caller, q.Shares) })
+	case groupcall.Heartbeat:
+		return decide(func(g *coordinator, now int64) groupcall.Outcome { return g.classic.Heartbeat(now, q.Caller) })
+	case groupcall.Remove:
+		if err := s.restoreNatives(name); err != nil {
+			return r, err
+		}
+		return decide(func(g *coordinator, now int64) groupcall.Outcome { return g.remove(now, q.Caller) })
+	case groupcall.Commit:
+		return s.commit(ctx, name, q, allow)
+	case groupcall.Offsets:
+		r.Offsets = s.eachOffset(ctx, call{Verb: verbOffsets, Name: []byte(name)}, q.Offsets, allow)
+		return r, nil
+	case groupcall.Describe:
+		hidden := func(topic string) bool { return allow(topic) != nil }
+		return s.poll(ctx, name, func(g *coordinator, _ int64) groupcall.Reply { return g.inspect(hidden) })
+	}
+	return r, &protocol.Error{Code: protocol.Unsupported, Detail: fmt.Sprintf("GROUP_CALL with the verb %.20q", q.Verb)}
+}
+
+func (s *Groups) prepareJoin(name string, q *groupcall.Request, allow func(string) error) error {
+	if err := checkJoining(name, q); err != nil {
+		return err
+	}
+	for _, topic := range q.Joining.Topics {
+		if err := allow(topic); err != nil {
+			return err
+		}
+	}
+	return s.restoreNatives(name)
+}
+
+// restoreNatives is Restore for a group that is not known to be a classic one.
+func (s *Groups) restoreNatives(name string) error {
+	if s.storedRosters()[name].Version != 0 {
+		return nil
+	}
+	return s.Restore(name)
+}
+
+// inspect describes the group for the gateway; mu is held.
+func (g *coordinator) inspect(hidden func(topic string) bool) groupcall.Reply {
+	status := g.classic.Status()
+	r := groupcall.Reply{State: status.State, Type: status.Type, Protocol: status.Protocol}
+	for _, m := range g.classic.View() {
+		concealed := slices.ContainsFunc(m.Topics, hidden)
+		for topic := range m.Partitions {
+			concealed = concealed || hidden(topic)
+		}
+		if concealed { // the names cannot be cut out of the client's bytes
+			m.Metadata, m.Assignment = nil, nil
+		}
+		m.Topics = nil
+		r.Members = append(r.Members, m.Member)
+	}
+	if status.Members > 0 {
+		return r
+	}
+	r.Protocol = g.machine.Assignor()
+	members, _ := g.machine.View()
+	room := groupcall.MaxRequest
+	for _, m := range members {
+		for _, topic := range m.Topics {
+			room -= len(topic) + len(`"",`)
+		}
+		if room < 0 { // the gateway then shows the topics in which the member owns partitions
+			break
+		}
+		r.Members = append(r.Members, groupcall.Member{ID: m.ID, Topics: slices.DeleteFunc(m.Topics, hidden)})
+	}
+	return r
+}

@@ -1,0 +1,293 @@
+package coordinator
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+	"unicode"
+	"unicode/utf8"
+
+	"github.com/millrace-mq/millrace/broker/group"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/broker/classic"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/message/groupcall"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+const (
+	// pollWait is how long a request waits before it is answered with Pending. It blocks its connection meanwhile, and
+	// asking again renews the member's session, so this is half the shortest session.
+	pollWait = protocol.MinSession * time.Millisecond / 2
+
+	maxClassicBytes = 256 << 20 // of the protocols and assignments of all groups
+	maxProtocols    = 32        // of a member
+)
+
+// classicGroup is the classic side of a coordinator. It shares the lock of the native side, which is what keeps the two
+// from giving out partitions at the same time.
+type classicGroup struct {
+	*classic.Group
+	version uint64 // of the stored roster that the machine continues
+	saving  bool   // save is running
+	failure error  // of its last attempt
+
+	status  classic.Status // as of the last unlock
+	changed chan struct{}  // closed when that changes; nil = nobody waits
+}
+
+func (s *Groups) storedRosters() meta.Rosters {
+	if s.rosters == nil {
+		return nil
+	}
+	return s.rosters.Rosters()
+}
+
+// restoreRosters starts the coordinators of classic groups, so that members expire even if none of them returns.
+func (s *Groups) restoreRosters() {
+	for name := range s.storedRosters() {
+		g, err := s.obtain(name)
+		if err != nil {
+			s.log.Warn("cannot restore the members of a group", "group", name, "error", err)
+			continue
+		}
+		g.unlock()
+	}
+}
+
+// loadRoster starts again from the stored roster if another coordinator has written it; mu is held.
+func (g *coordinator) loadRoster() {
+	c := &g.classic
+	if stored := g.groups.storedRosters()[g.name]; !c.saving && stored.Version != c.version {
+		c.Group, c.version, c.failure = classic.New(g.groups.broker.Steady(), stored), stored.Version, nil
+	}
+}
+
+// tendClassic acts on what has changed in the classic machine; mu is held.
+func (g *coordinator) tendClassic() {
+	c := &g.classic
+	c.Block(g.groups.broker.Steady(), g.machine.Members() > 0)
+	if c.Unsaved() && !c.saving {
+		c.saving = true
+		roster, edits := c.Roster()
+		roster.Version = c.version + 1
+		g.groups.spawn(func() { g.save(roster, edits) })
+	}
+	g.publishClassic(c.Status())
+}
+
+// publishClassic accounts for the group's memory and wakes the requests that wait; mu is held.
+func (g *coordinator) publishClassic(status classic.Status) {
+	c := &g.classic
+	if status == c.status {
+		return
+	}
+	g.groups.classicBytes.Add(int64(status.Bytes - c.status.Bytes))
+	c.status = status
+	if c.changed != nil {
+		close(c.changed)
+		c.changed = nil
+	}
+}
+
+// save stores a roster. After a failure, unlock starts it again.
+func (g *coordinator) save(roster meta.Roster, edits uint64) {
+	s := g.groups
+	ctx, cancel := context.WithTimeout(s.life, callTimeout)
+	defer cancel()
+	err := error(errNotCoordinator)
+	if s.coordinates() {
+		err = s.rosters.SetRoster(ctx, &meta.SetRoster{Group: g.name, Roster: roster})
+	}
+	if err != nil && sleep.For(s.life, time.Duration(s.config.Retry)) != nil || !g.lock() {
+		return
+	}
+	defer g.unlock()
+	c := &g.classic
+	if err != nil && c.failure == nil {
+		s.log.Warn("cannot store the members of a group; its rebalance waits", "group", g.name, "error", err)
+	}
+	c.saving, c.failure = false, err
+	if err != nil {
+		g.loadRoster()
+		return
+	}
+	c.Saved(edits)
+	c.version = roster.Version
+	if len(roster.Members) == 0 {
+		c.version = 0
+	}
+}
+
+// confirmCoordinator returns when this node has every committed roster. A deposed metadata leader fails here or learns
+// of its successor, and so cannot tell a member that its generation is still the current one.
+func (s *Groups) confirmCoordinator(ctx context.Context) error {
+	if s.leaders == nil {
+		return nil
+	}
+	return s.leaders.cluster.Sync(ctx)
+}
+
+// step is a part of a request that runs under a coordinator's lock.
+type step func(g *coordinator, now int64) groupcall.Reply
+
+// poll runs a step until its outcome is not Pending, or for pollWait.
+func (s *Groups) poll(ctx context.Context, name string, do step) (groupcall.Reply, error) {
+	ctx, cancel := context.WithTimeout(ctx, pollWait)
+	defer cancel()
+	for {
+		if !s.coordinates() {
+			return groupcall.Reply{}, errNotCoordinator
+		}
+		g, err := s.obtain(name)
+		if err != nil {
+			return groupcall.Reply{}, err
+		}
+		if !s.coordinates() { // followLeadership may have missed this coordinator
+			g.unlock()
+			g.resign()
+			continue
+		}
+		r := do(g, s.broker.Steady())
+		if r.Outcome != groupcall.Pending {
+			g.unlock()
+			return r, nil
+		}
+		if g.classic.changed == nil {
+			g.classic.changed = make(chan struct{})
+		}
+		changed, failure := g.classic.changed, g.classic.failure
+		g.unlock()
+		if failure != nil && !errors.Is(failure, protocol.Fenced) {
+			return r, failure
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return r, nil
+		}
+	}
+}
+
+// checkJoining refuses a join that is malformed or exceeds a limit.
+func checkJoining(name string, q *groupcall.Request) error {
+	j, why := q.Joining, ""
+	switch {
+	case j == nil || q.Member == 0 || q.Member == protocol.NoStop:
+		why = "it has no id or no protocols"
+	case !utf8.ValidString(name):
+		why = "the name of the group is not UTF-8"
+	case len(j.Protocols) > maxProtocols:
+		why = fmt.Sprintf("it has more than %d protocols", maxProtocols)
+	case j.Session < protocol.MinSession*time.Millisecond || j.Session > protocol.MaxSession*time.Millisecond || j.Rebalance > 1<<31*time.Millisecond:
+		why = "a timeout is out of range"
+	case max(len(q.Instance), len(j.Client), len(j.Type)) > group.MaxInstance || strings.ContainsFunc(q.Instance+j.Client, unicode.IsControl):
+		why = fmt.Sprintf("its instance, client or type has a control character or more than %d bytes", group.MaxInstance)
+	default:
+		return nil
+	}
+	return &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("member %d of group %q: %s", q.Member, name, why)}
+}
+
+// joinClassic adds a classic member, in the place of the native member that it was before; mu is held.
+func (g *coordinator) joinClassic(now int64, q *groupcall.Request) groupcall.Outcome {
+	if outcome := g.nativesYield(q.Caller); outcome != groupcall.OK {
+		return outcome
+	}
+	s := g.groups
+	if s.classicBytes.Load() > maxClassicBytes || !q.Joining.Known && s.storedRosters().Members() >= meta.MaxRosterMembers {
+		return groupcall.Full
+	}
+	former, outcome := g.findNative(q.Caller)
+	if outcome == groupcall.FencedInstance && !q.Joining.Restarts {
+		return outcome
+	}
+	outcome = g.classic.Join(now, q.Caller, *q.Joining)
+	if outcome == groupcall.OK {
+		g.add(g.machine.Remove(now, former))
+	}
+	return outcome
+}
+
+// nativesYield says whether the group may become a classic one. As in Kafka's change of assignor, that is when the last
+// member which needs the old one has gone; mu is held.
+func (g *coordinator) nativesYield(c groupcall.Caller) groupcall.Outcome {
+	if g.classic.Status().Members > 0 {
+		return groupcall.OK
+	}
+	self, _ := g.findNative(c)
+	absent := g.machine.Members()
+	if self != 0 {
+		absent--
+	}
+	for _, k := range g.members {
+		switch {
+		case k.member == self || k.flags&protocol.GroupPartial != 0:
+		case k.flags&protocol.GroupYields == 0:
+			return groupcall.Native
+		default:
+			absent--
+		}
+	}
+	if absent > 0 {
+		return groupcall.NativeAbsent
+	}
+	return groupcall.OK
+}
+
+// findNative returns the native member that has the caller's instance name or, without one, its id; mu is held.
+func (g *coordinator) findNative(c groupcall.Caller) (id uint64, _ groupcall.Outcome) {
+	members, _ := g.machine.View()
+	i := slices.IndexFunc(members, func(m group.MemberView) bool {
+		return c.Instance != "" && m.Instance == c.Instance || c.Instance == "" && m.ID == c.Member
+	})
+	switch {
+	case i < 0:
+		return 0, groupcall.UnknownMember
+	case c.Member != 0 && members[i].ID != c.Member:
+		return members[i].ID, groupcall.FencedInstance
+	}
+	return members[i].ID, groupcall.OK
+}
+
+// remove removes a member of either kind; mu is held.
+func (g *coordinator) remove(now int64, c groupcall.Caller) groupcall.Outcome {
+	if outcome := g.classic.Remove(now, c); outcome != groupcall.UnknownMember {
+		return outcome
+	}
+	id, outcome := g.findNative(c)
+	if outcome == groupcall.OK {
+		g.add(g.machine.Remove(now, id))
+	}
+	return outcome
+}
+
+// checkUnread refuses to change a group's offsets in a topic that classic members read. They cannot be made to read the
+// offsets again, and their next commit would undo the change.
+func (s *Groups) checkUnread(name, topic string) error {
+	g := s.lockExisting(name)
+	if g == nil {
+		return nil
+	}
+	defer g.unlock()
+	if n := g.classic.Readers(topic); n > 0 {
+		return &protocol.Error{Code: protocol.Exists, Detail: fmt.Sprintf("group %q has members that read topic %s with their own assignor", name, topic), Actual: uint64(n),
+			Hint: "stop them, or wait until their sessions expire"}
+	}
+	return nil
+}
+
+// lockExisting returns the locked coordinator of a group that has one or has a roster, and otherwise nil.
+func (s *Groups) lockExisting(name string) *coordinator {
+	if s.find(name) == nil && (s.storedRosters()[name].Version == 0 || !s.coordinates()) {
+		return nil
+	}
+	g, err := s.obtain(name)
+	if err != nil { // there is no room for its coordinator, so nobody serves its members either
+		return nil
+	}
+	return g
+}

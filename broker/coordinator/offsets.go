@@ -1,0 +1,174 @@
+package coordinator
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+
+	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/internal/broker/classic"
+	"github.com/millrace-mq/millrace/internal/broker/forward"
+	"github.com/millrace-mq/millrace/internal/broker/leadercall"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/message/groupcall"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// commit stores offsets with their metadata. A classic member owns no epoch that a partition could check, so the
+// coordinator checks its generation, and holds back the next one until the commit has finished.
+func (s *Groups) commit(ctx context.Context, name string, q *groupcall.Request, allow func(string) error) (groupcall.Reply, error) {
+	var holder *coordinator
+	var machine *classic.Group
+	r, err := s.poll(ctx, name, func(g *coordinator, now int64) groupcall.Reply {
+		holder, machine = g, g.classic.Group
+		return groupcall.Reply{Outcome: machine.BeginCommit(now, q.Caller)}
+	})
+	if err != nil || r.Outcome != groupcall.OK {
+		return r, err
+	}
+	// The end of the client's connection does not stop a commit that was sent, so it must not end the wait either.
+	ctx, cancel := context.WithTimeout(s.life, 2*callTimeout)
+	defer cancel()
+	r.Offsets = s.eachOffset(ctx, call{Verb: verbCommit, Name: []byte(name), Unowned: q.Member != 0}, q.Offsets, allow)
+	if holder.lock() {
+		machine.EndCommit()
+		holder.unlock()
+	}
+	for _, o := range r.Offsets {
+		if m := s.broker.Meters(); m != nil && o.Code == protocol.Fenced {
+			m.CommitsFenced.Add(1)
+		}
+	}
+	return r, nil
+}
+
+// eachOffset has the leaders of the offsets' partitions serve a call, and returns one result for each offset. If a
+// partition is named twice, the last entry counts.
+func (s *Groups) eachOffset(ctx context.Context, c call, offsets []groupcall.Offset, allow func(string) error) []groupcall.Offset {
+	asked, results := map[string]offsetTable{}, map[string]offsetTable{}
+	for _, o := range offsets {
+		if asked[o.Topic] == nil {
+			asked[o.Topic], results[o.Topic] = offsetTable{}, offsetTable{}
+		}
+		asked[o.Topic][o.Partition] = o
+	}
+	topics, denied := slices.Sorted(maps.Keys(asked)), map[string]error{}
+	for _, topic := range topics {
+		denied[topic] = allow(topic)
+	}
+	_ = forward.Concurrently(topics, func(topic string) error {
+		err := denied[topic]
+		if err == nil {
+			err = s.askTopic(ctx, c, topic, asked[topic], results[topic])
+		}
+		for n := range asked[topic] {
+			if _, answered := results[topic][n]; !answered {
+				results[topic][n] = failed(err)
+			}
+		}
+		return nil
+	}) // the results have the errors
+	list := make([]groupcall.Offset, len(offsets))
+	for i, o := range offsets {
+		list[i] = results[o.Topic][o.Partition]
+	}
+	return list
+}
+
+// offsetTable holds offsets of one topic by partition.
+type offsetTable map[uint32]groupcall.Offset
+
+func (t offsetTable) list(partitions []uint32) (list []groupcall.Offset) {
+	for _, n := range partitions {
+		list = append(list, t[n])
+	}
+	return list
+}
+
+func failed(err error) groupcall.Offset {
+	if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
+		return groupcall.Offset{Code: protocol.Timeout}
+	}
+	return groupcall.Offset{Code: broker.CodeOf(err).Code}
+}
+
+// askTopic fills in results. Its error applies to the partitions that have none.
+func (s *Groups) askTopic(ctx context.Context, c call, topic string, asked, results offsetTable) error {
+	t, err := s.broker.Topic(topic)
+	if err != nil {
+		return err
+	}
+	var numbers []uint32
+	var parts []*broker.Partition
+	for _, n := range slices.Sorted(maps.Keys(asked)) {
+		p, err := t.Partition(n)
+		if err != nil && (s.leaders == nil || errors.Is(err, broker.ErrUnknownPartition)) {
+			results[n] = failed(err)
+		} else {
+			numbers, parts = append(numbers, n), append(parts, p)
+		}
+	}
+	take := func(led []uint32, r *reply) {
+		for i, o := range r.Offsets {
+			results[led[i]] = o
+		}
+	}
+	if s.leaders == nil || len(numbers) == 0 {
+		c.Offsets = asked.list(numbers)
+		r, err := serveOffsets(ctx, &c, parts)
+		take(numbers, &r)
+		return err
+	}
+	attempt := func() error {
+		return s.leaders.each(ctx, t, numbers, c, func(c *call) { c.Offsets = asked.list(c.Partitions) }, take)
+	}
+	if c.Verb == verbCommit { // like COMMIT, it does not wait for a leader, because heartbeats share the connection
+		return attempt()
+	}
+	return forward.Policy(s.leaders.cluster).Retry(ctx, leadercall.ReadOnly, attempt)
+}
+
+// serveOffsets serves verbCommit and verbOffsets in partitions of this node.
+func serveOffsets(ctx context.Context, c *call, parts []*broker.Partition) (reply, error) {
+	if len(c.Offsets) != len(parts) {
+		return reply{}, protocol.BadRequest
+	}
+	name, results := string(c.Name), make([]groupcall.Offset, len(parts))
+	if c.Verb == verbOffsets {
+		for i, p := range parts {
+			at, metadata := partition.CommittedWithMetadata(partition.Core(p), name)
+			results[i] = groupcall.Offset{Offset: at, Metadata: []byte(metadata)}
+		}
+		return reply{Offsets: results}, nil
+	}
+	done := make(commitResults, len(parts))
+	for i, o := range c.Offsets {
+		if owner := parts[i].GroupState(name).Owner; c.Unowned && owner.Member == 0 {
+			o.Epoch = owner.Epoch
+		}
+		partition.StartCommitWithMetadata(partition.Core(parts[i]), protocol.GroupOffset{Group: name, Offset: o.Offset, Epoch: o.Epoch}, string(o.Metadata), done, i)
+	}
+	for range parts {
+		select {
+		case r := <-done:
+			if r.err != nil {
+				results[r.item] = failed(r.err)
+			}
+		case <-ctx.Done():
+			return reply{}, protocol.UnknownOutcome
+		}
+	}
+	return reply{Offsets: results}, nil
+}
+
+type commitResult struct {
+	item int
+	err  error
+}
+
+// commitResults has room for the result of each item.
+type commitResults chan commitResult
+
+// Committed implements partition.Committer.
+func (c commitResults) Committed(item int, err error) { c <- commitResult{item, err} }

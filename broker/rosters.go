@@ -1,0 +1,69 @@
+package broker
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"io/fs"
+	"sync/atomic"
+
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/vfs"
+)
+
+const (
+	rostersFile    = "ROSTERS"
+	rostersKind    = "rosters"
+	rostersVersion = 1
+)
+
+// rosterFile is the seam.RosterStore of a standalone broker.
+type rosterFile struct {
+	disk    vfs.FS
+	writing chan struct{} // capacity 1: full during a change
+	current atomic.Pointer[meta.Rosters]
+}
+
+// OpenRosters implements seam.Internals. The file holds no offsets or messages, so damage does not stop the broker.
+func (b internals) OpenRosters() seam.RosterStore {
+	f := &rosterFile{disk: b.store.FS(), writing: make(chan struct{}, 1)}
+	var rosters meta.Rosters
+	body, _, err := storage.ReadSealed(f.disk, rostersFile, rostersKind, rostersVersion)
+	if err == nil {
+		err = json.Unmarshal(body, &rosters)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		b.log.Warn("the members of groups with their own assignor are not restored, and will join as new ones", "error", err)
+		rosters = nil
+	}
+	f.current.Store(&rosters)
+	return f
+}
+
+// Rosters implements seam.RosterStore.
+func (f *rosterFile) Rosters() meta.Rosters { return *f.current.Load() }
+
+// SetRoster implements seam.RosterStore.
+func (f *rosterFile) SetRoster(ctx context.Context, c *meta.SetRoster) error {
+	select {
+	case f.writing <- struct{}{}:
+		defer func() { <-f.writing }()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	next, err := f.Rosters().With(c)
+	if err != nil {
+		return err
+	}
+	body, err := json.Marshal(next)
+	if err != nil {
+		return err
+	}
+	if err := storage.WriteSealed(f.disk, rostersFile, rostersKind, rostersVersion, body); err != nil {
+		return err
+	}
+	f.current.Store(&next)
+	return nil
+}

@@ -1,0 +1,158 @@
+package server
+
+import (
+	"github.com/millrace-mq/millrace/broker/group"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/service"
+	"github.com/millrace-mq/millrace/internal/message/groupcall"
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/access"
+)
+
+// maxGroupPartsBytes bounds the groupParts of all connections.
+const maxGroupPartsBytes = 256 << 20
+
+// groupParts holds a group request or reply that spans several frames. A connection has one call and one join at a time.
+// It is owned by the reader.
+type groupParts struct {
+	// A part continues only a call with the same opcode and group, because those decided the right.
+	opcode         protocol.Opcode
+	group          string
+	request, reply []byte
+
+	joining   memberKey
+	join      protocol.GroupJoin // its topics and held partitions so far
+	joinBytes int
+
+	charged int // to Server.groupPartsBytes
+}
+
+// errPartMissing is retriable, because the earlier parts may have gone to the previous coordinator.
+var errPartMissing = &protocol.Error{Code: protocol.NotLeader, Detail: "this node lacks the earlier parts of the request", Hint: "send all parts again"}
+
+// chargeGroupParts accounts for the parts that the connection holds, and drops them if the server has no room.
+func (c *conn) chargeGroupParts() error {
+	p := &c.groupParts
+	growth := len(p.request) + len(p.reply) + p.joinBytes - p.charged
+	p.charged += growth
+	if c.server.groupPartsBytes.Add(int64(growth)) > maxGroupPartsBytes && growth > 0 {
+		c.dropGroupParts()
+		return &protocol.Error{Code: protocol.Throttled, Detail: "too many large group requests are in progress"}
+	}
+	return nil
+}
+
+func (c *conn) dropGroupParts() {
+	c.server.groupPartsBytes.Add(-int64(c.groupParts.charged))
+	c.groupParts = groupParts{}
+}
+
+// requireLevel3 refuses what a node of release 0.3.0 could not continue as the next coordinator or leader.
+func (c *conn) requireLevel3(r *request) error {
+	if c.server.service.Level() < meta.Level3 {
+		return &protocol.Error{Code: protocol.Unsupported, Detail: "a node runs a version that does not support this " + r.opcode.String(),
+			Hint: "upgrade all nodes first; millrace cluster status shows their versions"}
+	}
+	return nil
+}
+
+// allowTopic checks the right that a group request needs on a topic which it names or shows.
+func (c *conn) allowTopic(op protocol.Opcode, topic string) error {
+	switch {
+	case c.gate == nil:
+	case op == protocol.OpGroupInspect:
+		if !c.gate.View().Allows(access.ResourceTopic, topic, protocol.RightDescribe) {
+			return protocol.Denied // the topic is left out, which needs no audit record
+		}
+	case !c.gate.View().Allows(access.ResourceTopic, topic, protocol.RightRead):
+		return c.gate.Denied(op.String(), protocol.RightRead, access.ResourceTopic, topic)
+	}
+	return nil
+}
+
+// doGroupCall serves a part of GROUP_CALL or GROUP_INSPECT.
+func doGroupCall(c *conn, r *request) (message, error) {
+	var part txn.Part
+	if err := part.Decode(r.args); err != nil {
+		return nil, err
+	}
+	if err := c.requireLevel3(r); err != nil {
+		return nil, err
+	}
+	reply, err := c.continueCall(r, &part)
+	if err != nil {
+		c.dropGroupParts()
+		return nil, err
+	}
+	return reply, c.chargeGroupParts()
+}
+
+func (c *conn) continueCall(r *request, part *txn.Part) (*txn.Part, error) {
+	p := &c.groupParts
+	if part.Position == 0 {
+		p.opcode, p.group, p.request, p.reply = r.opcode, string(r.key), nil, nil
+	}
+	switch {
+	case part.Total > groupcall.MaxRequest:
+		return nil, &protocol.Error{Code: protocol.TooLarge, Detail: r.opcode.String(), Actual: uint64(part.Total), Limit: groupcall.MaxRequest, Setting: "group_call"}
+	case p.opcode != r.opcode || p.group != string(r.key):
+		return nil, errPartMissing
+	case part.Total == 0 && int64(part.Position) < int64(len(p.reply)):
+		return p.replyFrom(int(part.Position)), nil
+	case int64(part.Position) != int64(len(p.request)):
+		return nil, errPartMissing
+	case len(p.request)+len(part.Data) > int(part.Total):
+		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "the parts of " + r.opcode.String() + " exceed their total"}
+	}
+	p.request = append(p.request, part.Data...)
+	if !part.Last() {
+		return &txn.Part{}, nil
+	}
+	ctx, done := c.waitContext(r)
+	defer done()
+	op := r.opcode
+	reply, err := c.server.groups.Call(ctx, op, p.group, p.request, func(topic string) error { return c.allowTopic(op, topic) })
+	if err != nil {
+		return nil, service.Interrupted(ctx, err)
+	}
+	p.request, p.reply = nil, reply
+	return p.replyFrom(0), nil
+}
+
+func (p *groupParts) replyFrom(at int) *txn.Part {
+	part := &txn.Part{Total: uint32(len(p.reply)), Position: uint32(at), Data: p.reply[at:min(at+protocol.MaxControlBody, len(p.reply))]}
+	if part.Last() {
+		p.reply = nil
+	}
+	return part
+}
+
+// continueJoin adds the earlier parts of a GROUP_JOIN to m, and keeps the result if more follow.
+func (c *conn) continueJoin(r *request, key memberKey, m *protocol.GroupJoin) error {
+	p := &c.groupParts
+	size := len(r.args)
+	if m.Flags&protocol.GroupContinues != 0 {
+		if p.joining != key {
+			return errPartMissing
+		}
+		m.Topics, m.Held = append(p.join.Topics, m.Topics...), append(p.join.Held, m.Held...)
+		size += p.joinBytes
+		m.Flags |= p.join.Flags & protocol.GroupReturns // such a part was not checked for the right to create its topics
+	}
+	if len(m.Topics) > protocol.MaxGroupTopicsInParts || len(m.Held) > group.MaxPartitions || size > groupcall.MaxRequest {
+		c.dropGroupParts()
+		return &protocol.Error{Code: protocol.TooLarge, Detail: "topics or held partitions of a member", Actual: uint64(len(m.Topics)), Limit: protocol.MaxGroupTopicsInParts, Setting: "member_topics"}
+	}
+	if m.Flags&protocol.GroupMore != 0 {
+		p.joining, p.join, p.joinBytes = key, *m, size
+		return c.chargeGroupParts()
+	}
+	for _, topic := range m.Topics { // a right may have been revoked since its part was authorized
+		if err := c.allowTopic(r.opcode, topic); err != nil {
+			return err
+		}
+	}
+	p.joining, p.join, p.joinBytes = memberKey{}, protocol.GroupJoin{}, 0
+	return c.chargeGroupParts()
+}

@@ -1,0 +1,80 @@
+package server_test
+
+import (
+	"encoding/json"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/internal/message/groupcall"
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/access"
+)
+
+func TestGroupCallNeedsRightsOnTopics(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		s := startSecured(t)
+		root := s.as("root")
+		root.create("t")
+		outsider := s.withToken("outsider", []access.Rule{on(access.ResourceGroup, "g", protocol.RightRead, protocol.RightDescribe)})
+		call := func(p *peer, op protocol.Opcode, q groupcall.Request, want protocol.Code) (r groupcall.Reply) {
+			encoded, err := json.Marshal(q)
+			require.NoError(t, err)
+			part := txn.Part{Total: uint32(len(encoded)), Data: encoded}
+			h, payload := p.call(op, 0, 0, "g", &part)
+			require.Equal(t, want, h.Status())
+			if want == protocol.OK {
+				require.NoError(t, part.Decode(payload))
+				require.NoError(t, json.Unmarshal(part.Data, &r))
+			}
+			return r
+		}
+		for _, verb := range []groupcall.Verb{groupcall.Commit, groupcall.Offsets} {
+			r := call(outsider, protocol.OpGroupCall, groupcall.Request{Verb: verb, Offsets: []groupcall.Offset{{Topic: "t"}}}, protocol.OK)
+			require.Equal(t, protocol.Denied, r.Offsets[0].Code)
+		}
+		join := groupcall.Request{Verb: groupcall.Join, Caller: groupcall.Caller{Member: 1},
+			Joining: &groupcall.Joining{Session: time.Minute, Rebalance: time.Minute, Topics: []string{"t"}, Protocols: []groupcall.Protocol{{Name: "own", Metadata: []byte("t")}}}}
+		call(outsider, protocol.OpGroupCall, join, protocol.Denied)
+		call(root, protocol.OpGroupInspect, join, protocol.BadRequest)
+		call(root, protocol.OpGroupCall, groupcall.Request{Verb: groupcall.Join}, protocol.BadRequest)
+		call(root, protocol.OpGroupCall, join, protocol.OK)
+		testenv.Sleep(time.Second)
+		describe := groupcall.Request{Verb: groupcall.Describe}
+		call(root, protocol.OpGroupCall, describe, protocol.BadRequest)
+		require.NotEmpty(t, call(root, protocol.OpGroupInspect, describe, protocol.OK).Members[0].Metadata)
+		require.Empty(t, call(outsider, protocol.OpGroupInspect, describe, protocol.OK).Members[0].Metadata)
+	})
+}
+
+func TestGroupRequestsInPartsAreBoundedAndComplete(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		s := startSecured(t)
+		p := s.as("root")
+		send := func(want protocol.Code, op protocol.Opcode, group string, m message) {
+			t.Helper()
+			h, _ := p.call(op, 0, 0, group, m)
+			require.Equal(t, want, h.Status())
+		}
+		send(protocol.TooLarge, protocol.OpGroupCall, "g", &txn.Part{Total: groupcall.MaxRequest + 1})
+		send(protocol.BadRequest, protocol.OpGroupCall, "g", &txn.Part{Total: 1, Data: []byte("{}")})
+		send(protocol.OK, protocol.OpGroupInspect, "g", &txn.Part{Total: 2, Data: []byte("{")})
+		send(protocol.NotLeader, protocol.OpGroupCall, "h", &txn.Part{Total: 2, Position: 1, Data: []byte("}")})
+
+		send(protocol.NotLeader, protocol.OpGroupJoin, "g", &protocol.GroupJoin{Member: 1, Flags: protocol.GroupContinues, Topics: []string{"t"}})
+		part := &protocol.GroupJoin{Member: 1, Flags: protocol.GroupMore | protocol.GroupReturns, Topics: make([]string, protocol.MaxGroupTopics)}
+		for range protocol.MaxGroupTopicsInParts / protocol.MaxGroupTopics {
+			send(protocol.OK, protocol.OpGroupJoin, "g", part)
+			part.Flags |= protocol.GroupContinues
+		}
+		send(protocol.TooLarge, protocol.OpGroupJoin, "g", part)
+
+		send(protocol.OK, protocol.OpGroupJoin, "g", &protocol.GroupJoin{Member: 1, Flags: protocol.GroupMore | protocol.GroupReturns, Topics: []string{"unchecked"}})
+		send(protocol.OK, protocol.OpGroupJoin, "g", &protocol.GroupJoin{Member: 1, Flags: protocol.GroupContinues})
+		p = s.as("root") // one without pushes
+		send(protocol.UnknownTopic, protocol.OpTopicDescribe, "unchecked", nil)
+	})
+}

@@ -1,0 +1,226 @@
+// Package classic is the state machine of Kafka's classic group protocol, in which the coordinator gathers the members
+// and one of them, the leader, computes the assignment (decision 164). It has no clock, lock or I/O.
+//
+//	        join               all have joined, or time is up              the leader's Sync
+//	Empty ───────▶ Preparing ────────────────────────────────▶ Completing ───────────────────▶ Stable
+//	                   ▲             generation + 1                │                             │
+//	                   └───────── a member comes, goes or changes ─┴─────────────────────────────┘
+//
+// Nothing is pushed. A request that must wait is answered with groupcall.Pending and asked again.
+package classic
+
+import (
+	"math"
+	"slices"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/message/groupcall"
+)
+
+// The limits of one group.
+const (
+	MaxMembers = 1_000
+	MaxBytes   = 16 << 20 // of the members' protocols and topics
+)
+
+// gather is how long the first round waits for further members, which usually start together.
+const gather = int64(500 * time.Millisecond)
+
+// Group is a classic group. It is not safe for concurrent use, and keeps what it is passed. Times are monotonic ns.
+type Group struct {
+	state      groupcall.State
+	kind       string // the protocol type
+	protocol   string
+	generation int32
+	leader     uint64
+	members    []*member // oldest first
+
+	earliest int64 // Preparing: the round does not end before; 0 = that has passed
+	deadline int64 // Preparing and Completing: when those that the group waits for are removed
+	blocked  bool  // no round ends
+	commits  int   // admitted and not finished
+
+	edits, saved uint64 // changes of the roster, and how many of them are durable
+}
+
+type member struct {
+	groupcall.Joining // without protocols if it was restored and has not joined since
+
+	id           uint64
+	instance     string
+	since, heard int64
+	joined       bool // in this round
+	share        groupcall.Share
+
+	joiningBytes, shareBytes int
+}
+
+// New returns a group with the members of a roster, which may be empty. They can commit under its generation, and the
+// next one waits for them, so that no partition is given away while its reader is unaware of the failover.
+func New(now int64, r meta.Roster) *Group {
+	g := &Group{state: groupcall.Empty, kind: r.Type, generation: r.Generation}
+	for _, m := range r.Members {
+		g.members = append(g.members, &member{id: m.ID, instance: m.Instance, since: now, heard: now,
+			Joining: groupcall.Joining{Session: m.Session, Rebalance: m.Rebalance}})
+	}
+	g.rebalance(now)
+	return g
+}
+
+// Unsaved reports whether the roster has changes that are not durable.
+func (g *Group) Unsaved() bool { return g.saved != g.edits }
+
+// Roster returns the roster without a version, and the argument for Saved.
+func (g *Group) Roster() (r meta.Roster, edits uint64) {
+	r = meta.Roster{Type: g.kind, Generation: g.generation}
+	for _, m := range g.members {
+		r.Members = append(r.Members, meta.RosterMember{ID: m.id, Instance: m.instance, Session: m.Session, Rebalance: m.Rebalance})
+	}
+	return r, g.edits
+}
+
+// Saved reports that a roster is durable.
+func (g *Group) Saved(edits uint64) { g.saved = edits }
+
+// Idle reports whether the group may be discarded.
+func (g *Group) Idle() bool { return len(g.members) == 0 && g.commits == 0 && !g.Unsaved() }
+
+// Block says whether the next generation must wait, because members of another kind still own partitions.
+func (g *Group) Block(now int64, blocked bool) {
+	if g.blocked && !blocked {
+		g.deadline = now + g.patience()
+	}
+	g.blocked = blocked
+	g.complete(now)
+}
+
+// Next returns when Tick has something to do; math.MaxInt64 for never.
+func (g *Group) Next() int64 {
+	next := int64(math.MaxInt64)
+	if g.waits() {
+		next = g.deadline
+	}
+	if g.earliest != 0 {
+		next = min(next, g.earliest)
+	}
+	for _, m := range g.members {
+		next = min(next, m.heard+int64(m.Session))
+	}
+	return next
+}
+
+// waits reports whether the deadline applies.
+func (g *Group) waits() bool {
+	return g.state == groupcall.Completing || g.state == groupcall.Preparing && !g.blocked
+}
+
+// Tick removes the members that were silent for their session or have held up a rebalance for too long.
+func (g *Group) Tick(now int64) {
+	if now >= g.earliest {
+		g.earliest = 0
+	}
+	g.remove(now, func(m *member) bool { return now >= m.heard+int64(m.Session) })
+	switch {
+	case !g.waits() || now < g.deadline:
+	case g.state == groupcall.Completing:
+		g.remove(now, func(m *member) bool { return m.id == g.leader })
+	default:
+		// A static member keeps its place for its session, as long as its protocols are known.
+		g.remove(now, func(m *member) bool { return !m.joined && (m.instance == "" || m.Protocols == nil) })
+		if !slices.ContainsFunc(g.members, hasJoined) {
+			g.deadline = now + g.patience()
+		} else {
+			g.nextGeneration(now)
+		}
+	}
+	g.complete(now)
+}
+
+func hasJoined(m *member) bool { return m.joined }
+
+func (g *Group) remove(now int64, gone func(*member) bool) {
+	before := len(g.members)
+	g.members = slices.DeleteFunc(g.members, gone)
+	if len(g.members) < before {
+		g.edits++
+		g.rebalance(now)
+	}
+}
+
+// rebalance begins a round unless one is under way.
+func (g *Group) rebalance(now int64) {
+	switch {
+	case len(g.members) == 0:
+		g.state = groupcall.Empty
+	case g.state != groupcall.Preparing:
+		g.state, g.deadline = groupcall.Preparing, now+g.patience()
+	}
+}
+
+// patience is the longest rebalance timeout of the members.
+func (g *Group) patience() int64 {
+	longest := time.Second
+	for _, m := range g.members {
+		longest = max(longest, m.Rebalance)
+	}
+	return int64(longest)
+}
+
+// complete ends the round if it waits for nothing.
+func (g *Group) complete(now int64) {
+	missing := func(m *member) bool { return !m.joined }
+	if g.state == groupcall.Preparing && !g.blocked && now >= g.earliest && !slices.ContainsFunc(g.members, missing) {
+		g.nextGeneration(now)
+	}
+}
+
+// nextGeneration ends the round. At least one member has joined it.
+func (g *Group) nextGeneration(now int64) {
+	g.state, g.deadline = groupcall.Completing, now+g.patience()
+	g.generation = g.generation%math.MaxInt32 + 1
+	g.leader = g.members[slices.IndexFunc(g.members, hasJoined)].id
+	g.protocol = g.vote()
+	g.edits++
+	for _, m := range g.members {
+		m.joined, m.share, m.shareBytes = false, groupcall.Share{}, 0
+	}
+}
+
+// vote returns the protocol that most members prefer among those that all support.
+func (g *Group) vote() (winner string) {
+	common := g.common(g.members[0].Protocols, nil)
+	votes := map[string]int{}
+	for _, m := range g.members {
+		name := m.Protocols[slices.IndexFunc(m.Protocols, func(p groupcall.Protocol) bool { return common[p.Name] })].Name
+		votes[name]++
+		if votes[name] > votes[winner] {
+			winner = name
+		}
+	}
+	return winner
+}
+
+// common returns those of the protocols that every member but one supports, as far as is known.
+func (g *Group) common(protocols []groupcall.Protocol, except *member) map[string]bool {
+	names := map[string]bool{}
+	for _, p := range protocols {
+		lacks := func(m *member) bool {
+			_, supported := m.metadata(p.Name)
+			return m != except && m.Protocols != nil && !supported
+		}
+		if !slices.ContainsFunc(g.members, lacks) {
+			names[p.Name] = true
+		}
+	}
+	return names
+}
+
+func (m *member) metadata(protocol string) (metadata []byte, supported bool) {
+	for _, p := range m.Protocols {
+		if p.Name == protocol {
+			return p.Metadata, true
+		}
+	}
+	return nil, false
+}

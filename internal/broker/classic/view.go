@@ -1,0 +1,58 @@
+package classic
+
+import (
+	"slices"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/message/groupcall"
+)
+
+// Status summarizes a group. While it stays the same, a request that is pending stays so.
+type Status struct {
+	State          groupcall.State
+	Type, Protocol string
+	Generation     int32
+	Members        int
+	Bytes          int  // of the members' protocols, topics and shares
+	Busy           bool // with saving the roster, or with commits of the previous generation
+}
+
+// Status returns the group's status.
+func (g *Group) Status() Status {
+	s := Status{State: g.state, Type: g.kind, Protocol: g.protocol, Generation: g.generation, Members: len(g.members),
+		Busy: g.Unsaved() || g.state == groupcall.Completing && g.commits > 0}
+	for _, m := range g.members {
+		s.Bytes += m.joiningBytes + m.shareBytes
+	}
+	return s
+}
+
+// Readers counts the members that subscribe to a topic or, because they were restored, may do so.
+func (g *Group) Readers(topic string) (n int) {
+	for _, m := range g.members {
+		if m.Protocols == nil || slices.Contains(m.Topics, topic) || len(m.share.Partitions[topic]) > 0 {
+			n++
+		}
+	}
+	return n
+}
+
+// MemberView describes a member. Its lists must not be modified.
+type MemberView struct {
+	groupcall.Member
+	Partitions   map[string][]int32
+	Since, Heard int64
+	Session      time.Duration
+	Awaited      bool // the round waits for it
+}
+
+// View returns the members, oldest first.
+func (g *Group) View() (list []MemberView) {
+	for _, m := range g.members {
+		metadata, _ := m.metadata(g.protocol)
+		list = append(list, MemberView{
+			Member:     groupcall.Member{ID: m.id, Instance: m.instance, Client: m.Client, Topics: m.Topics, Metadata: metadata, Assignment: m.share.Assignment},
+			Partitions: m.share.Partitions, Since: m.since, Heard: m.heard, Session: m.Session, Awaited: g.state == groupcall.Preparing && !m.joined})
+	}
+	return list
+}

@@ -1,0 +1,136 @@
+package partition
+
+import (
+	"encoding/binary"
+	"maps"
+	"slices"
+
+	"github.com/millrace-mq/millrace/internal/message/groupcall"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// A Kafka client can attach a text to a commit. An OFFSET_METADATA record holds the whole commit, so that a crash cannot
+// separate the text from its offset. The usual OFFSET record follows, for everything that reads only those. The text
+// lasts until the next OFFSET_METADATA record of the group, or until its offset changes.
+
+// maxMetadataBytes bounds the metadata of all groups in a partition, which every checkpoint holds.
+const maxMetadataBytes = 4 << 20
+
+// metadataRecord is the body of an OFFSET_METADATA record. The checkpoint section is a sequence of them.
+//
+//	group str | offset u64 | epoch u32 | text str
+type metadataRecord struct {
+	protocol.GroupOffset
+	text string
+}
+
+func (r metadataRecord) appendTo(dst []byte) []byte {
+	dst = binary.BigEndian.AppendUint64(protocol.AppendStr(dst, r.Group), r.Offset)
+	return protocol.AppendStr(binary.BigEndian.AppendUint32(dst, r.Epoch), r.text)
+}
+
+func readMetadataRecord(f *protocol.Fields) metadataRecord {
+	return metadataRecord{protocol.GroupOffset{Group: f.Str(), Offset: f.U64(), Epoch: f.U32()}, f.Str()}
+}
+
+// metadataTable has the groups whose last commit has metadata. It is guarded by Commits.mu.
+type metadataTable struct {
+	byGroup map[string]metadataRecord
+	bytes   int
+}
+
+func (t *metadataTable) set(r metadataRecord) {
+	t.bytes += len(r.text) - len(t.byGroup[r.Group].text)
+	if r.text == "" {
+		delete(t.byGroup, r.Group)
+		return
+	}
+	if t.byGroup == nil {
+		t.byGroup = make(map[string]metadataRecord)
+	}
+	t.byGroup[r.Group] = r
+}
+
+// moved drops a group's metadata unless it belongs to the offset.
+func (t *metadataTable) moved(group string, to uint64) {
+	if r, ok := t.byGroup[group]; ok && r.Offset != to {
+		r.text = ""
+		t.set(r)
+	}
+}
+
+// admit refuses a text that exceeds a limit. Commits that are gathered for one record are not counted yet.
+func (t *metadataTable) admit(group, text string) error {
+	if n := len(text); n > groupcall.MaxMetadata {
+		return &protocol.Error{Code: protocol.TooLarge, Detail: "metadata of a commit", Actual: uint64(n), Limit: groupcall.MaxMetadata, Setting: "commit_metadata"}
+	}
+	if n := t.bytes + len(text) - len(t.byGroup[group].text); n > max(t.bytes, maxMetadataBytes) {
+		return &protocol.Error{Code: protocol.TooLarge, Detail: "metadata of the partition's commits", Actual: uint64(n), Limit: maxMetadataBytes, Setting: "commit_metadata"}
+	}
+	return nil
+}
+
+func (p *commitPosition) record() metadataRecord {
+	return metadataRecord{protocol.GroupOffset{Group: p.entry.Group(), Offset: p.offset, Epoch: p.epoch}, p.metadata}
+}
+
+// appendMetadata adds to out a record for each commit of the sent batch that sets or clears metadata; mu is held.
+func (c *Commits) appendMetadata() {
+	for i := range c.sent.places {
+		if at := &c.sent.places[i]; at.counts() && (at.metadata != "" || c.metadata.byGroup[at.entry.Group()].text != "") {
+			c.body = at.record().appendTo(c.body[:0])
+			c.out = protocol.AppendControl(c.out, protocol.ControlOffsetMetadata, nil, c.body)
+		}
+	}
+}
+
+// replayMetadata replays an OFFSET_METADATA record.
+func (c *Commits) replayMetadata(body []byte) error {
+	f := protocol.FieldsOf(body)
+	r := readMetadataRecord(&f)
+	if err := f.Done("OFFSET_METADATA record"); err != nil || !c.restoring {
+		return err
+	}
+	c.RestoreOffset(r.GroupOffset)
+	c.metadata.set(r)
+	return nil
+}
+
+// saveMetadata appends the checkpoint section. Like Snapshot, it may be ahead of the checkpoint's index.
+func (c *Commits) saveMetadata(dst []byte) []byte {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, group := range slices.Sorted(maps.Keys(c.metadata.byGroup)) {
+		dst = c.metadata.byGroup[group].appendTo(dst)
+	}
+	return dst
+}
+
+// restoreMetadata reads the checkpoint section.
+func (c *Commits) restoreMetadata(b []byte) error {
+	f := protocol.FieldsOf(b)
+	for f.More() {
+		r := readMetadataRecord(&f)
+		if c.restoring {
+			c.metadata.set(r)
+		}
+	}
+	return f.Done("metadata of commits")
+}
+
+// StartCommitWithMetadata is StartCommit of any offset with a text. In a cluster, every node must have meta.Level3.
+func StartCommitWithMetadata(p *Partition, g protocol.GroupOffset, metadata string, to Committer, item int) {
+	p.startCommit(g, metadata, AnyOffset, to, item)
+}
+
+// CommittedWithMetadata returns a group's position, or offset.None, and the text that was committed with it.
+func CommittedWithMetadata(p *Partition, group string) (at uint64, metadata string) {
+	c := &p.commits
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	at = c.State(group).Committed
+	if r := c.metadata.byGroup[group]; r.Offset == at {
+		metadata = r.text
+	}
+	return at, metadata
+}

@@ -1,0 +1,34 @@
+package partition
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/internal/message/groupcall"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+func TestCommitMetadataKeepsItsStoredForm(t *testing.T) {
+	stored := []byte("\x00\x01g" + "\x00\x00\x00\x00\x00\x00\x00\x07" + "\x00\x00\x00\x02" + "\x00\x04text")
+	c := Commits{restoring: true}
+	require.NoError(t, c.restoreMetadata(stored))
+	require.Equal(t, metadataRecord{protocol.GroupOffset{Group: "g", Offset: 7, Epoch: 2}, "text"}, c.metadata.byGroup["g"])
+	require.Equal(t, stored, c.saveMetadata(nil))
+	require.Error(t, c.restoreMetadata(stored[:len(stored)-1]))
+}
+
+func TestCommitMetadataIsBounded(t *testing.T) {
+	var table metadataTable
+	text := strings.Repeat("x", groupcall.MaxMetadata)
+	require.ErrorIs(t, table.admit("g", text+"x"), protocol.TooLarge)
+	for i := range maxMetadataBytes / len(text) {
+		table.set(metadataRecord{protocol.GroupOffset{Group: fmt.Sprint(i)}, text})
+	}
+	require.ErrorIs(t, table.admit("g", text), protocol.TooLarge)
+	require.NoError(t, table.admit("0", text))
+	table.moved("0", 1)
+	require.NoError(t, table.admit("g", text))
+}
