@@ -21,7 +21,6 @@ func apis() []api {
 		serve(1, 6, (*conn).listOffsets),
 		serve(0, 1, (*conn).describeCluster),
 
-		// ConsumerGroupHeartbeat (KIP-848) is left out, so that its clients fall back to these or say that it is missing.
 		serve(0, 4, (*conn).findCoordinator),
 		serve(0, 9, (*conn).joinGroup),
 		serve(0, 5, (*conn).syncGroup),
@@ -33,6 +32,7 @@ func apis() []api {
 		serve(0, 5, (*conn).describeGroups),
 		serve(0, 2, (*conn).deleteGroups),
 		serve(0, 0, (*conn).offsetDelete),
+		serve(0, 1, (*conn).consumerGroupHeartbeat), // only to refuse it
 
 		serve(0, 7, (*conn).createTopics),
 		serve(0, 5, (*conn).deleteTopics),

@@ -18,6 +18,9 @@ type grants map[partitionName]uint32
 // noEpoch marks a partition that a client reads under an unknown epoch. No owner has it.
 const noEpoch = 0
 
+// noGeneration is the generation of a client whose assignment is not the coordinator's. No checksum has it.
+const noGeneration = -1
+
 func (g grants) sorted() []partitionName {
 	return slices.SortedFunc(maps.Keys(g), func(a, b partitionName) int {
 		return cmp.Or(cmp.Compare(a.topic, b.topic), cmp.Compare(a.partition, b.partition))
@@ -34,19 +37,19 @@ func (g grants) generation() int32 {
 	return int32(xxhash.Sum64(b)>>33) | 1
 }
 
-// list returns as many of the grants as one native request takes, and deletes the others.
-func (g grants) list() (list []protocol.GroupHeld) {
+// take removes and returns as many of the grants as one native request holds.
+func (g grants) take() (list []protocol.GroupHeld) {
 	for i, p := range g.sorted() {
 		another := len(list) == 0 || list[len(list)-1].Topic != p.topic
 		if i >= protocol.MaxGroupHeld || another && len(list) == protocol.MaxGroupTopics {
-			delete(g, p)
-			continue
+			break
 		}
 		if another {
 			list = append(list, protocol.GroupHeld{Topic: p.topic})
 		}
 		last := &list[len(list)-1]
 		last.Items = append(last.Items, protocol.GroupPartition{Partition: uint32(p.partition), Epoch: g[p]})
+		delete(g, p)
 	}
 	return list
 }
@@ -120,11 +123,17 @@ func (a *assignment) forget(p partitionName) {
 	delete(a.revoked, p)
 }
 
-// claim returns the grants to name in GROUP_JOIN. The coordinator repeats those that do not fit.
-func (a *assignment) claim() []protocol.GroupHeld {
-	list := a.owned.list()
-	maps.DeleteFunc(a.revoked, func(p partitionName, _ bool) bool { return a.owned[p] == noEpoch })
-	return list
+// claim returns the grants to name in GROUP_JOIN. If that cannot have several parts, those that do not fit are forgotten,
+// and the coordinator repeats them.
+func (a *assignment) claim(inParts bool) grants {
+	if !inParts {
+		rest := maps.Clone(a.owned)
+		rest.take()
+		for p := range rest {
+			a.forget(p)
+		}
+	}
+	return maps.Clone(a.owned)
 }
 
 // release forgets revoked partitions that the client does not read, and returns them for GROUP_RELEASED.
@@ -135,9 +144,11 @@ func (a *assignment) release() []protocol.GroupHeld {
 			free[p] = a.owned[p]
 		}
 	}
-	list := free.list()
-	for p := range free {
-		a.forget(p)
+	list := free.take()
+	for _, t := range list {
+		for _, it := range t.Items {
+			a.forget(partitionName{t.Topic, int32(it.Partition)})
+		}
 	}
 	return list
 }
@@ -163,7 +174,8 @@ func (a *assignment) offer(topics []string) {
 	a.share = grants{}
 	for p, epoch := range a.owned {
 		began, reads := a.reading[p]
-		if !a.revoked[p] && (!reads || began == epoch) && slices.Contains(topics, p.topic) {
+		_, subscribed := slices.BinarySearch(topics, p.topic)
+		if !a.revoked[p] && (!reads || began == epoch) && subscribed {
 			a.share[p], a.reading[p] = epoch, epoch
 		}
 	}

@@ -4,218 +4,212 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"maps"
+	"math"
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/internal/message/groupcall"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// commit is the offset of one partition on its way to the broker.
-type commit struct {
-	protocol.GroupStart
+// position is a group's offset in one partition, on its way to or from the broker.
+type position struct {
+	groupcall.Offset
 	err error
 }
 
-func (c *conn) offsetCommit(ctx context.Context, q *kmsg.OffsetCommitRequest, r *kmsg.OffsetCommitResponse) error {
-	var m *kafkaMember
-	refused := checkGroup(q.Group)
-	if q.Generation >= 0 || q.MemberID != "" {
-		m, refused = c.memberOf(ctx, q.Group, q.MemberID, q.InstanceID, q.Generation)
-	}
-	r.Topics = make([]kmsg.OffsetCommitResponseTopic, len(q.Topics))
-	err := native.Each(len(q.Topics), 1, func(i int) error {
-		t := q.Topics[i]
-		var all []*commit
-		for _, p := range t.Partitions {
-			all = append(all, &commit{protocol.GroupStart{Partition: uint32(p.Partition), Committed: uint64(p.Offset)}, cmp.Or(refused, checkTopic(t.Topic))})
-		}
-		if m != nil {
-			c.commitAsMember(ctx, m, q.Generation, t.Topic, all)
-		} else {
-			c.commitWithoutMember(ctx, q.Group, t.Topic, all)
-		}
-		r.Topics[i].Topic = t.Topic
-		for _, k := range all {
-			r.Topics[i].Partitions = append(r.Topics[i].Partitions, kmsg.OffsetCommitResponseTopicPartition{Partition: int32(k.Partition), ErrorCode: groupCode(k.err)})
-		}
-		return nil
-	})
-	for _, t := range r.Topics {
-		for _, p := range t.Partitions {
-			if m != nil && p.ErrorCode == kerr.RebalanceInProgress.Code {
-				c.doubted = m.key
-			}
-		}
-	}
-	return err
+func (p *position) name() partitionName { return partitionName{p.Topic, int32(p.Partition)} }
+
+type positions []*position
+
+// with returns the positions that have the error, which may be nil.
+func (all positions) with(err error) positions {
+	return slices.DeleteFunc(slices.Clone(all), func(p *position) bool { return !errors.Is(p.err, err) })
 }
 
+// fail gives an error, which may be nil, to the positions that have none.
+func (all positions) fail(err error) {
+	for _, p := range all {
+		p.err = cmp.Or(p.err, err)
+	}
+}
+
+func (all positions) partitions() (list []int32) {
+	for _, p := range all {
+		list = append(list, int32(p.Partition))
+	}
+	return list
+}
+
+// eachTopic calls f concurrently with the positions of each topic.
+func (all positions) eachTopic(f func(topic string, list positions)) {
+	byTopic := map[string]positions{}
+	for _, p := range all {
+		byTopic[p.Topic] = append(byTopic[p.Topic], p)
+	}
+	topics := slices.Collect(maps.Keys(byTopic))
+	native.InParallel(len(topics), 1, func(i int) { f(topics[i], byTopic[topics[i]]) })
+}
+
+func (c *conn) offsetCommit(ctx context.Context, q *kmsg.OffsetCommitRequest, r *kmsg.OffsetCommitResponse) error {
+	var all positions
+	for _, t := range q.Topics {
+		for _, p := range t.Partitions {
+			o := groupcall.Offset{Topic: t.Topic, Partition: uint32(p.Partition), Offset: uint64(p.Offset), Metadata: []byte(*cmp.Or(p.Metadata, new("")))}
+			all = append(all, &position{o, cmp.Or(checkGroup(q.Group), checkTopic(t.Topic))})
+		}
+	}
+	switch {
+	case isClassicID(q.MemberID):
+		c.commitAsClassicMember(ctx, q, all)
+	case q.Generation >= 0 || q.MemberID != "":
+		c.commitAsMember(ctx, q, all)
+	default:
+		c.commitWithoutMember(ctx, q.Group, all)
+	}
+	for _, t := range q.Topics {
+		out := kmsg.OffsetCommitResponseTopic{Topic: t.Topic}
+		for i, p := range t.Partitions {
+			out.Partitions = append(out.Partitions, kmsg.OffsetCommitResponseTopicPartition{Partition: p.Partition, ErrorCode: groupCode(all[i].err)})
+		}
+		r.Topics, all = append(r.Topics, out), all[len(t.Partitions):]
+	}
+	return nil
+}
+
+func (c *conn) commitAsClassicMember(ctx context.Context, q *kmsg.OffsetCommitRequest, all positions) {
+	caller, err := callerOf(q.Group, q.MemberID, q.InstanceID, q.Generation)
+	all.fail(err)
+	c.callOffsets(ctx, q.Group, groupcall.Commit, caller, all)
+	for _, p := range all.with(protocol.Fenced) { // the partition is still being taken from a native member
+		p.err = kerr.NotCoordinator
+	}
+}
+
+// impossibleEpoch makes the broker check a commit's rights and partition, and then fence it.
+const impossibleEpoch = math.MaxUint32
+
 // commitAsMember commits under the epochs at which the client began to read, so that the broker refuses a former owner.
-func (c *conn) commitAsMember(ctx context.Context, m *kafkaMember, generation int32, topic string, all []*commit) {
+//
+// Kafka lets a member of the current generation commit any partition, and clients rely on that for a message that they
+// finish after a rebalance. Refusing such a commit ends a kafka-go reader, and storing it could move the new owner's
+// offset back or past its work. So it is acknowledged and dropped (decision 163).
+func (c *conn) commitAsMember(ctx context.Context, q *kmsg.OffsetCommitRequest, all positions) {
+	m, err := c.memberOf(ctx, q.Group, q.MemberID, q.InstanceID, q.Generation)
+	if err != nil {
+		all.fail(err)
+		return
+	}
+	var foreign positions
 	m.locked(func() {
-		for _, k := range all {
-			if k.Epoch = m.reading[partitionName{topic, int32(k.Partition)}]; k.Epoch == noEpoch || generation != m.generation {
-				k.err = cmp.Or(k.err, error(kerr.RebalanceInProgress))
+		for _, p := range all.with(nil) {
+			epoch, reads := m.reading[p.name()]
+			_, subscribed := slices.BinarySearch(m.topics, p.Topic)
+			joining := m.share == nil && m.owned[p.name()] != noEpoch
+			switch {
+			case q.Generation != m.generation || m.generation == noGeneration, epoch == noEpoch && (reads || joining):
+				p.err = kerr.RebalanceInProgress
+			case reads:
+				p.Epoch = epoch
+			case subscribed:
+				p.Epoch, foreign = impossibleEpoch, append(foreign, p)
+			default: // without an epoch, it is stored if no member has ever owned the partition
+				foreign = append(foreign, p)
 			}
 		}
 	})
-	for _, k := range c.broker.commit(ctx, m.key.group, topic, all) {
-		k.err = kerr.RebalanceInProgress
+	if slices.ContainsFunc(all, func(p *position) bool { return len(p.Metadata) > 0 }) {
+		c.commitAtCoordinator(ctx, q.Group, all)
+	} else {
+		c.broker.commit(ctx, q.Group, all)
+	}
+	for _, p := range foreign.with(protocol.Fenced) {
+		p.err = nil
+	}
+	for _, p := range all.with(protocol.Fenced) {
+		p.err = kerr.RebalanceInProgress
+	}
+	if len(all.with(kerr.RebalanceInProgress)) > 0 {
+		c.doubted = m.key
 	}
 }
 
 // commitWithoutMember commits for a client that assigns partitions itself, or for an operator. Partitions that have had an
 // owner need its epoch. That is read before the group is found empty, so a member that joins meanwhile fences the commit.
-func (c *conn) commitWithoutMember(ctx context.Context, group, topic string, all []*commit) {
-	fenced := c.broker.commit(ctx, group, topic, all)
-	for tries := 0; len(fenced) > 0; tries++ {
-		var partitions []int32
-		for _, k := range fenced {
-			partitions = append(partitions, int32(k.Partition))
+func (c *conn) commitWithoutMember(ctx context.Context, group string, all positions) {
+	for range 4 {
+		c.commitAtCoordinator(ctx, group, all)
+		if all = all.with(protocol.Fenced); len(all) == 0 {
+			return
 		}
-		now, err := c.broker.committed(ctx, group, topic, partitions)
-		if err == nil {
-			err = c.broker.checkEmpty(ctx, group, kerr.UnknownMemberID)
-		}
-		if err == nil && tries == 3 {
-			err = kerr.NotCoordinator
-		}
-		for _, k := range fenced {
-			k.Epoch, k.err = now[int32(k.Partition)].Epoch, err
-		}
-		fenced = c.broker.commit(ctx, group, topic, fenced)
-	}
-}
-
-// commit sends the commits that have no error and notes their results. It returns those that were fenced.
-func (b *broker) commit(ctx context.Context, group, topic string, all []*commit) (fenced []*commit) {
-	valid := slices.DeleteFunc(slices.Clone(all), func(k *commit) bool { return k.err != nil })
-	for chunk := range slices.Chunk(valid, protocol.MaxSettleItems) {
-		request := protocol.Commit{Group: group}
-		for _, k := range chunk {
-			request.Items = append(request.Items, k.GroupStart)
-		}
-		var reply protocol.SettleReply
-		err := b.ask(ctx, protocol.OpCommit, 0, topic, &request, &reply)
-		for _, k := range chunk {
-			k.err = err
-		}
-		for _, item := range reply.Refused {
-			k := chunk[item.Item]
-			k.err = (&protocol.Error{Code: item.Status, Detail: item.Detail})
-			if item.Status == protocol.Fenced {
-				fenced = append(fenced, k)
+		all.eachTopic(func(topic string, list positions) {
+			now, err := c.broker.committed(ctx, group, topic, list.partitions())
+			for _, p := range list {
+				p.Epoch, p.err = now[int32(p.Partition)].Epoch, err
 			}
-		}
+		})
+		all.fail(c.broker.checkEmpty(ctx, group, kerr.UnknownMemberID))
 	}
-	return fenced
+	all.fail(kerr.NotCoordinator)
 }
 
-// committed returns a group's positions in those of the partitions that exist.
-func (b *broker) committed(ctx context.Context, group, topic string, partitions []int32) (map[int32]protocol.GroupStart, error) {
-	if checkTopic(topic) != nil {
-		return nil, nil
+// commitAtCoordinator is broker.commit that also stores metadata and is refused by a running classic group, once the
+// cluster has those.
+func (c *conn) commitAtCoordinator(ctx context.Context, group string, all positions) {
+	upgraded, err := c.broker.servesGroupCalls(ctx)
+	all.fail(err)
+	if upgraded {
+		c.callOffsets(ctx, group, groupcall.Commit, groupcall.Caller{}, all)
+	} else {
+		c.broker.commit(ctx, group, all)
 	}
-	request := protocol.Committed{Group: group}
-	if len(partitions) <= protocol.MaxPartitions {
-		for _, n := range partitions {
-			request.Partitions = append(request.Partitions, uint32(n))
-		}
-	}
-	var reply protocol.CommittedReply
-	switch err := b.ask(ctx, protocol.OpCommitted, 0, topic, &request, &reply); {
-	case errors.Is(err, protocol.UnknownPartition) && len(request.Partitions) > 0:
-		return b.committed(ctx, group, topic, nil)
-	case err != nil && !errors.Is(err, protocol.UnknownTopic):
-		return nil, err
-	}
-	positions := map[int32]protocol.GroupStart{}
-	for _, it := range reply.Items {
-		positions[int32(it.Partition)] = it
-	}
-	return positions, nil
 }
 
-func (c *conn) offsetFetch(ctx context.Context, q *kmsg.OffsetFetchRequest, r *kmsg.OffsetFetchResponse) error {
-	whole := map[string]bool{} // asking for all offsets of a group again must not multiply the response
-	for _, g := range q.Groups {
-		if !whole[g.Group] {
-			whole[g.Group] = g.Topics == nil
-			r.Groups = append(r.Groups, c.offsetsOf(ctx, g))
+// callOffsets commits or reads the positions that have no error, and notes the results.
+func (c *conn) callOffsets(ctx context.Context, group string, verb groupcall.Verb, caller groupcall.Caller, all positions) {
+	for chunk := range slices.Chunk(all.with(nil), groupcall.MaxOffsets) {
+		request := groupcall.Request{Verb: verb, Caller: caller}
+		for _, p := range chunk {
+			request.Offsets = append(request.Offsets, p.Offset)
 		}
-	}
-	if q.Version >= 8 {
-		return nil
-	}
-	g := kmsg.OffsetFetchRequestGroup{Group: q.Group}
-	if q.Topics != nil {
-		g.Topics = []kmsg.OffsetFetchRequestGroupTopic{}
-	}
-	for _, t := range q.Topics {
-		g.Topics = append(g.Topics, kmsg.OffsetFetchRequestGroupTopic{Topic: t.Topic, Partitions: t.Partitions})
-	}
-	found := c.offsetsOf(ctx, g)
-	r.ErrorCode = found.ErrorCode
-	for _, t := range found.Topics {
-		out := kmsg.OffsetFetchResponseTopic{Topic: t.Topic}
-		for _, p := range t.Partitions {
-			out.Partitions = append(out.Partitions, kmsg.OffsetFetchResponseTopicPartition(p))
-		}
-		r.Topics = append(r.Topics, out)
-	}
-	return nil
-}
-
-// offsetsOf reports an error for the group and for each partition, because clients look at one or the other. A client that
-// took the offset -1 at its word would reset its position.
-func (c *conn) offsetsOf(ctx context.Context, g kmsg.OffsetFetchRequestGroup) kmsg.OffsetFetchResponseGroup {
-	failed := checkGroup(g.Group)
-	if g.Topics == nil && failed == nil {
-		g.Topics, failed = c.broker.committedTopics(ctx, g.Group)
-	}
-	out := kmsg.OffsetFetchResponseGroup{Group: g.Group}
-	for _, t := range g.Topics {
-		var positions map[int32]protocol.GroupStart
-		err := failed
-		if err == nil {
-			positions, err = c.broker.committed(ctx, g.Group, t.Topic, t.Partitions)
-		}
-		code := groupCode(err)
-		if code != kerr.TopicAuthorizationFailed.Code {
-			failed = err
-		}
-		topic := kmsg.OffsetFetchResponseGroupTopic{Topic: t.Topic}
-		for _, n := range t.Partitions {
-			p := kmsg.OffsetFetchResponseGroupTopicPartition{Partition: n, Offset: -1, LeaderEpoch: -1, Metadata: new(""), ErrorCode: code}
-			if at, ok := positions[n]; ok {
-				p.Offset = int64(at.Committed) // NoStop is -1
-			}
-			topic.Partitions = append(topic.Partitions, p)
-		}
-		out.Topics = append(out.Topics, topic)
-	}
-	out.ErrorCode = groupCode(failed)
-	return out
-}
-
-// committedTopics lists the partitions in which a group has, or may have, an offset.
-func (b *broker) committedTopics(ctx context.Context, group string) (topics []kmsg.OffsetFetchRequestGroupTopic, err error) {
-	info, err := b.describeGroup(ctx, group, protocol.GroupsComplete)
-	if err != nil {
-		return nil, err
-	}
-	for _, p := range info.Partitions {
-		if p.Committed == protocol.NoStop && p.Lag != protocol.LagUnreadable || checkTopic(p.Topic) != nil {
+		reply, err := c.callGroup(ctx, group, request)
+		if err != nil {
+			chunk.fail(err)
 			continue
 		}
-		if len(topics) == 0 || topics[len(topics)-1].Topic != p.Topic {
-			topics = append(topics, kmsg.OffsetFetchRequestGroupTopic{Topic: p.Topic})
+		for i, result := range reply.Offsets {
+			switch p := chunk[i]; {
+			case result.Code == protocol.Denied:
+				p.err = kerr.TopicAuthorizationFailed
+			case result.Code == protocol.TooLarge:
+				p.err = kerr.OffsetMetadataTooLarge
+			case result.Code != protocol.OK:
+				p.err = &protocol.Error{Code: result.Code}
+			case verb == groupcall.Offsets:
+				p.Offset.Offset, p.Metadata = result.Offset, result.Metadata
+			}
 		}
-		last := &topics[len(topics)-1]
-		last.Partitions = append(last.Partitions, int32(p.Partition))
 	}
-	return topics, nil
+}
+
+// commit sends the positions that have no error to their partitions, and notes the results.
+func (b *broker) commit(ctx context.Context, group string, all positions) {
+	all.with(nil).eachTopic(func(topic string, list positions) {
+		for chunk := range slices.Chunk(list, protocol.MaxSettleItems) {
+			request := protocol.Commit{Group: group}
+			for _, p := range chunk {
+				request.Items = append(request.Items, protocol.GroupStart{Partition: p.Partition, Epoch: p.Epoch, Committed: p.Offset.Offset})
+			}
+			var reply protocol.SettleReply
+			err := b.ask(ctx, protocol.OpCommit, 0, topic, &request, &reply)
+			chunk.fail(b.blameTopic(ctx, err, protocol.OpGroupHeartbeat, group))
+			for _, item := range reply.Refused {
+				chunk[item.Item].err = &protocol.Error{Code: item.Status, Detail: item.Detail}
+			}
+		}
+	})
 }

@@ -1,36 +1,23 @@
 package kafka
 
 import (
-	"cmp"
 	"context"
 	"errors"
-	"math"
-	"math/rand/v2"
 	"slices"
-	"strings"
-	"time"
-	"unicode"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/internal/message/groupcall"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
 const (
 	consumerProtocol = "consumer"
 
-	// assignor is the leader and the assignor of every group. No client has this member ID, so none assigns partitions.
+	// assignor is the leader of every native group. No client has this member ID, so none assigns partitions.
 	assignor = "millrace"
-
-	// shareWait bounds how long JoinGroup waits for other members to release partitions. They learn of a change with
-	// their next heartbeat, by default within 3 s.
-	shareWait = 5 * time.Second
-
-	maxSubscription = 128 << 10 // bytes of a member's metadata
-	maxClientName   = 200       // bytes that the coordinator takes
-	maxMemberText   = 255       // bytes of the name of an assignor or an instance
 )
 
 // transient reports whether a request to the broker may succeed when it is repeated.
@@ -47,15 +34,17 @@ func transient(err error) bool {
 
 // groupCode is errorCode for a request about a group.
 func groupCode(err error) int16 {
-	switch e, _ := errors.AsType[*protocol.Error](err); {
+	switch {
 	case transient(err):
 		return kerr.NotCoordinator.Code // the one code after which every client repeats every group request
 	case errors.Is(err, protocol.NoSpace), errors.Is(err, protocol.StorageFailed), errors.Is(err, protocol.ReadOnly):
 		return kerr.NotCoordinator.Code // as in Kafka
-	case e != nil && e.Code == protocol.Denied:
-		if _, resource, _ := strings.Cut(e.Detail, " on "); !strings.HasPrefix(resource, "topic") {
-			return kerr.GroupAuthorizationFailed.Code
-		}
+	case errors.Is(err, protocol.Unsupported): // the coordinator knows of an older node that the gateway's node has not seen
+		return kerr.NotCoordinator.Code
+	case errors.Is(err, protocol.Denied): // blameTopic has replaced the denials of topics
+		return kerr.GroupAuthorizationFailed.Code
+	case isClassicGroup(err): // the client's next JoinGroup makes it a classic member
+		return kerr.RebalanceInProgress.Code
 	}
 	return errorCode(err)
 }
@@ -100,162 +89,14 @@ func (c *conn) findCoordinator(ctx context.Context, q *kmsg.FindCoordinatorReque
 	return nil
 }
 
-func (c *conn) joinGroup(ctx context.Context, q *kmsg.JoinGroupRequest, r *kmsg.JoinGroupResponse) error {
-	r.Generation, r.Protocol, r.MemberID = -1, new(""), q.MemberID
-	err := c.join(ctx, q, r)
-	if r.ErrorCode = groupCode(err); err != nil && !kerr.IsRetriable(kerr.ErrorForCode(r.ErrorCode)) && err != kerr.MemberIDRequired {
-		// The response has no room for a message.
-		c.server.log.Info("refused a member of a Kafka group", "group", q.Group, "client_id", c.clientID, "user", c.user, "error", err)
-	}
-	return nil
-}
-
-func (c *conn) join(ctx context.Context, q *kmsg.JoinGroupRequest, r *kmsg.JoinGroupResponse) error {
-	sub, kept, err := c.subscriptionOf(q)
-	if err != nil {
-		return err
-	}
-	static := q.InstanceID != nil && *q.InstanceID != ""
-	c.removeAbandoned(ctx, q)
-	id := memberID(1 + rand.Uint64N(math.MaxUint64-1))
-	if q.MemberID != "" {
-		if id, err = parseMemberID(q.MemberID); err != nil {
-			return err
-		}
-	} else if !static && q.Version >= 4 { // a join that is repeated then leaves no second member behind
-		r.MemberID = id.String()
-		return kerr.MemberIDRequired
-	}
-	if len(sub.topics) == 0 { // the coordinator does not hear of such a member, and so checks no right
-		if err := c.broker.mayJoin(ctx, q.Group); err != nil {
-			return err
-		}
-	}
-	m := c.server.newMember(memberKey{c.user, q.Group, id}, id.String(), sub)
-	if static {
-		m.instance, m.restarts = *q.InstanceID, q.MemberID == ""
-	}
-	if m, err = c.server.addMember(m); err != nil {
-		return err
-	}
-	if static && m.instance != *q.InstanceID {
-		return kerr.FencedInstanceID
-	}
-	m.locked(func() {
-		m.joined, m.subscription = m.joined && m.subscription.equal(sub), sub
-		m.report(kept)
-	})
-	if err = m.do(ctx, c.broker, m.beat); err == nil && len(kept) == 0 && len(sub.topics) > 0 {
-		c.awaitShare(ctx, m, min(shareWait, sub.session/2))
-		err = m.do(ctx, c.broker, m.beat)
-	}
-	if err != nil {
-		if q.MemberID == "" { // the client does not learn this ID
-			_ = m.inTurn(ctx, func() error { return m.leave(ctx) }) // otherwise its session ends
-		}
-		if errors.Is(err, protocol.Quota) {
-			return refuse(kerr.GroupMaxSizeReached, "%v", err)
-		}
-		return err
-	}
-	m.locked(func() {
-		m.report(kept) // again, for the partitions that were granted meanwhile
-		m.offer(sub.topics)
-		r.Generation = m.generation
-	})
-	r.ProtocolType, r.Protocol, r.LeaderID, r.MemberID = new(consumerProtocol), &sub.protocol, assignor, id.String()
-	return nil
-}
-
-// mayJoin checks the right to read a group, with a heartbeat of member 0, which no group has.
-func (b *broker) mayJoin(ctx context.Context, group string) error {
-	if err := b.ask(ctx, protocol.OpGroupHeartbeat, 0, group, &protocol.GroupHeartbeat{}, nil); !errors.Is(err, protocol.Fenced) {
-		return err
-	}
-	return nil
-}
-
-// removeAbandoned removes the member whose ID the client has forgotten after a refused commit, as kafka-python does.
-// Otherwise that member would keep its partitions for a session. A static member replaces itself.
-func (c *conn) removeAbandoned(ctx context.Context, q *kmsg.JoinGroupRequest) {
-	if c.doubted.group != q.Group {
-		return
-	}
-	if m := c.server.members.find(c.doubted); m != nil && q.MemberID == "" && m.instance == m.key.id.String() {
-		_ = m.do(ctx, c.broker, m.leave) // otherwise its session ends
-	}
-	c.doubted = memberKey{}
-}
-
-// subscriptionOf checks a JoinGroup, and returns also the partitions that a cooperative client goes on reading.
-func (c *conn) subscriptionOf(q *kmsg.JoinGroupRequest) (sub subscription, kept []kmsg.ConsumerMemberMetadataOwnedPartition, err error) {
-	if err := checkGroup(q.Group); err != nil {
-		return sub, nil, err
-	}
-	if q.ProtocolType != consumerProtocol || len(q.Protocols) == 0 {
-		return sub, nil, refuse(kerr.InconsistentGroupProtocol, "the protocol type is %.40q, and only groups of consumers are supported", q.ProtocolType)
-	}
-	if ms := q.SessionTimeoutMillis; ms < protocol.MinSession || ms > protocol.MaxSession {
-		return sub, nil, refuse(kerr.InvalidSessionTimeout, "the session timeout is %d ms, and must be %d to %d", ms, protocol.MinSession, protocol.MaxSession)
-	}
-	first := q.Protocols[0]
-	if len(first.Metadata) > maxSubscription {
-		return sub, nil, refuse(kerr.InvalidRequest, "the subscription has %d bytes, and the limit is %d", len(first.Metadata), maxSubscription)
-	}
-	if max(len(first.Name), len(*cmp.Or(q.InstanceID, new("")))) > maxMemberText {
-		return sub, nil, refuse(kerr.InvalidRequest, "the name of the assignor or the instance has more than %d bytes", maxMemberText)
-	}
-	var meta kmsg.ConsumerMemberMetadata
-	if err := meta.ReadFrom(first.Metadata); err != nil { // some clients put a higher version on the first layout
-		if len(first.Metadata) < 2 || meta.ReadFrom(append([]byte{0, 0}, first.Metadata[2:]...)) != nil {
-			return sub, nil, refuse(kerr.InconsistentGroupProtocol, "the subscription cannot be read: %v", err)
-		}
-		meta.OwnedPartitions = nil
-	}
-	topics := slices.DeleteFunc(meta.Topics, func(name string) bool { return checkTopic(name) != nil }) // Metadata reports those
-	slices.Sort(topics)
-	if topics = slices.Compact(topics); len(topics) > protocol.MaxGroupTopics {
-		return sub, nil, refuse(kerr.InvalidRequest, "the member subscribes to %d topics, and the limit is %d", len(topics), protocol.MaxGroupTopics)
-	}
-	client := strings.ToValidUTF8(c.clientID[:min(len(c.clientID), maxClientName)], "")
-	client = strings.Join(strings.FieldsFunc(client, unicode.IsControl), " ")
-	return subscription{strings.Clone(client), slices.Clone(topics), time.Duration(q.SessionTimeoutMillis) * time.Millisecond, first.Name}, meta.OwnedPartitions, nil
-}
-
-// awaitShare waits while partitions are on their way to a member, which saves its client a rebalance.
-func (c *conn) awaitShare(ctx context.Context, m *kafkaMember, limit time.Duration) {
-	ctx, cancel := context.WithTimeout(ctx, limit)
-	defer cancel()
-	defer context.AfterFunc(c.closing, cancel)()
-	for pause := 50 * time.Millisecond; ; pause = min(2*pause, time.Second) {
-		info, err := c.broker.glance(ctx, m.key.group, m.key.id-1)
-		if err != nil || len(info.Members) == 0 {
-			return // a heartbeat tells the client of the rest
-		}
-		var owned int
-		m.locked(func() { owned = len(m.owned) })
-		if self := info.Members[0]; info.Summary.Phase != protocol.GroupGathering && self.Phase == protocol.GroupStable && int(self.Owned) == owned {
-			return
-		}
-		select {
-		case <-m.pushed:
-		case <-time.After(pause):
-		case <-ctx.Done():
-			return
-		}
-	}
-}
-
-// memberOf returns the member that a request names by its ID, its instance or both.
+// memberOf returns the native member that a request names. One that this gateway does not know is looked up at the
+// coordinator, because UNKNOWN_MEMBER_ID would make its client drop the progress since its last commit.
 func (c *conn) memberOf(ctx context.Context, group, name string, instanceID *string, generation int32) (*kafkaMember, error) {
-	if err := checkGroup(group); err != nil {
+	caller, err := callerOf(group, name, instanceID, generation)
+	if err != nil {
 		return nil, err
 	}
-	instance := *cmp.Or(instanceID, new(""))
-	id, err := parseMemberID(name)
-	if err != nil && (name != "" || instance == "") {
-		return nil, err
-	}
+	id, instance := memberID(caller.Member), caller.Instance
 	key := memberKey{c.user, group, id}
 	if c.doubted == key { // the client still knows the ID
 		c.doubted = memberKey{}
@@ -277,13 +118,17 @@ func (c *conn) memberOf(ctx context.Context, group, name string, instanceID *str
 		case instance != "" && known.Instance == instance && name != "" && memberID(known.Member) != id:
 			return nil, kerr.FencedInstanceID
 		case instance != "" && known.Instance == instance, instance == "" && memberID(known.Member) == id:
-			return c.resume(info, &known, generation)
+			return c.resume(ctx, info, &known, generation)
 		}
 	}
 	return nil, kerr.UnknownMemberID
 }
 
 func (c *conn) syncGroup(ctx context.Context, q *kmsg.SyncGroupRequest, r *kmsg.SyncGroupResponse) error {
+	if isClassicID(q.MemberID) {
+		r.ErrorCode = groupCode(c.syncClassic(ctx, q, r))
+		return nil
+	}
 	m, err := c.memberOf(ctx, q.Group, q.MemberID, q.InstanceID, q.Generation)
 	r.MemberAssignment = []byte{}
 	if err == nil {
@@ -299,39 +144,81 @@ func (c *conn) syncGroup(ctx context.Context, q *kmsg.SyncGroupRequest, r *kmsg.
 	return nil
 }
 
-// heartbeat never answers ILLEGAL_GENERATION. Some clients forget their member ID after it, and the abandoned member would
-// keep its partitions for a session.
 func (c *conn) heartbeat(ctx context.Context, q *kmsg.HeartbeatRequest, r *kmsg.HeartbeatResponse) error {
-	m, err := c.memberOf(ctx, q.Group, q.MemberID, q.InstanceID, q.Generation)
-	if err == nil {
-		err = m.do(ctx, c.broker, m.beat)
+	if isClassicID(q.MemberID) {
+		r.ErrorCode = groupCode(c.tellGroup(ctx, groupcall.Heartbeat, q.Group, q.MemberID, q.InstanceID, q.Generation))
+	} else {
+		r.ErrorCode = groupCode(c.heartbeatNative(ctx, q))
 	}
-	if err == nil {
-		m.locked(func() {
-			if !m.settled() || m.generation != q.Generation {
-				err = kerr.RebalanceInProgress
-			}
-		})
-	}
-	r.ErrorCode = groupCode(err)
 	return nil
 }
 
-func (c *conn) leaveGroup(ctx context.Context, q *kmsg.LeaveGroupRequest, r *kmsg.LeaveGroupResponse) error {
-	leave := func(name string, instance *string) int16 {
-		m, err := c.memberOf(ctx, q.Group, name, instance, -1)
-		if err == nil {
-			err = m.do(ctx, c.broker, m.leave)
-		} else if err == kerr.RebalanceInProgress {
-			err = kerr.GroupAuthorizationFailed
-		}
-		return groupCode(err)
+// heartbeatNative never answers ILLEGAL_GENERATION. Some clients forget their member ID after it, and the abandoned member
+// would keep its partitions for a session.
+func (c *conn) heartbeatNative(ctx context.Context, q *kmsg.HeartbeatRequest) error {
+	m, err := c.memberOf(ctx, q.Group, q.MemberID, q.InstanceID, q.Generation)
+	if err != nil {
+		return err
 	}
+	if err := m.do(ctx, c.broker, m.beat); err != nil {
+		return err
+	}
+	var rejoin bool
+	var flags uint16
+	m.locked(func() { rejoin, flags = !m.settled() || m.generation != q.Generation, m.flags })
+	// A member whose assignor is not in effect rejoins as soon as it can be. After an error, the next heartbeat asks again.
+	switch {
+	case rejoin:
+	case flags == 0:
+		upgraded, err := c.broker.servesGroupCalls(ctx)
+		rejoin = upgraded && err == nil
+	case flags&protocol.GroupYields != 0:
+		rejoin = c.tellGroup(ctx, groupcall.MayJoin, q.Group, q.MemberID, nil, 0) == nil
+	}
+	if rejoin {
+		return kerr.RebalanceInProgress
+	}
+	return nil
+}
+
+// consumerGroupHeartbeat refuses the protocol of KIP-848 as a Kafka broker does that has it switched off. If the API were
+// not advertised, librdkafka would wait for ever without an error.
+func (c *conn) consumerGroupHeartbeat(_ context.Context, _ *kmsg.ConsumerGroupHeartbeatRequest, r *kmsg.ConsumerGroupHeartbeatResponse) error {
+	r.ErrorCode, r.ErrorMessage = kerr.UnsupportedVersion.Code, new("millrace does not support group.protocol=consumer; use group.protocol=classic")
+	return nil
+}
+
+// leave removes a member, for itself or for an operator.
+func (c *conn) leave(ctx context.Context, group, name string, instance *string) error {
+	caller, err := callerOf(group, name, instance, noGeneration)
+	if err != nil {
+		return err
+	}
+	if isClassicID(name) || c.server.members.find(memberKey{c.user, group, memberID(caller.Member)}) == nil {
+		upgraded, err := c.broker.servesGroupCalls(ctx)
+		if upgraded {
+			_, err = c.callGroup(ctx, group, groupcall.Request{Verb: groupcall.Remove, Caller: caller})
+		}
+		if upgraded || err != nil {
+			return err
+		}
+	}
+	// At release 0.3.0 only the member can leave, so the gateway first takes its place. That needs rights on its topics.
+	m, err := c.memberOf(ctx, group, name, instance, noGeneration)
+	if err == kerr.RebalanceInProgress {
+		return kerr.GroupAuthorizationFailed
+	} else if err != nil {
+		return err
+	}
+	return m.do(ctx, c.broker, m.leave)
+}
+
+func (c *conn) leaveGroup(ctx context.Context, q *kmsg.LeaveGroupRequest, r *kmsg.LeaveGroupResponse) error {
 	if q.Version < 3 {
-		r.ErrorCode = leave(q.MemberID, nil)
+		r.ErrorCode = groupCode(c.leave(ctx, q.Group, q.MemberID, nil))
 	}
 	for _, k := range q.Members {
-		code := leave(k.MemberID, k.InstanceID)
+		code := groupCode(c.leave(ctx, q.Group, k.MemberID, k.InstanceID))
 		if code == kerr.NotCoordinator.Code {
 			r.ErrorCode = code
 		}

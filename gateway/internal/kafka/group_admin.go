@@ -1,6 +1,7 @@
 package kafka
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/message/groupcall"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -88,12 +90,20 @@ func (c *conn) listGroups(ctx context.Context, q *kmsg.ListGroupsRequest, r *kms
 			}
 			return nil
 		}
+		if err := c.request.reserveItems(ctx, len(page.Items), len(page.Items)*protocol.MaxGroup); err != nil {
+			return err
+		}
 		for _, g := range page.Items {
 			state := groupState(g)
 			wanted := len(q.StatesFilter) == 0 || slices.ContainsFunc(q.StatesFilter, func(s string) bool { return strings.EqualFold(s, state) })
 			after = g.Name
 			if wanted && up.choose(g.Name, 0) == self {
-				r.Groups = append(r.Groups, kmsg.ListGroupsResponseGroup{Group: g.Name, ProtocolType: consumerProtocol, GroupState: state})
+				kind, err := c.typeOf(ctx, g)
+				if err != nil {
+					r.Groups, r.ErrorCode = nil, kerr.CoordinatorNotAvailable.Code
+					return nil
+				}
+				r.Groups = append(r.Groups, kmsg.ListGroupsResponseGroup{Group: g.Name, ProtocolType: kind, GroupState: state})
 			}
 		}
 		if !page.More || len(page.Items) == 0 {
@@ -105,28 +115,82 @@ func (c *conn) listGroups(ctx context.Context, q *kmsg.ListGroupsRequest, r *kms
 func (c *conn) describeGroups(ctx context.Context, q *kmsg.DescribeGroupsRequest, r *kmsg.DescribeGroupsResponse) error {
 	for _, name := range slices.Compact(slices.Sorted(slices.Values(q.Groups))) { // repeating a name must not multiply the response
 		out := kmsg.NewDescribeGroupsResponseGroup()
-		info, err := c.broker.describeGroup(ctx, name, 0)
-		if err == nil && len(info.Members)+len(info.Partitions) == 0 { // a group is dead only if every partition says so
-			info, err = c.broker.describeGroup(ctx, name, protocol.GroupsComplete)
-		}
-		out.Group, out.ErrorCode = name, groupCode(err)
-		switch {
-		case err != nil:
-		case len(info.Members)+len(info.Partitions) == 0:
-			out.State = "Dead"
-		default:
-			out.State, out.ProtocolType = groupState(info.Summary), consumerProtocol
-			for _, k := range info.Members {
-				out.Protocol, out.Members = assignor, append(out.Members, describeMember(k, ownedBy(info, k.Member)))
-			}
-		}
+		out.Group = name
+		out.ErrorCode = groupCode(c.describe(ctx, &out))
 		r.Groups = append(r.Groups, out)
 	}
 	return nil
 }
 
-func describeMember(k protocol.GroupMember, owned grants) kmsg.DescribeGroupsResponseGroupMember {
-	meta := kmsg.ConsumerMemberMetadata{Topics: owned.topics(), UserData: []byte{}}
+// inspect returns what GROUP_DESCRIBE lacks, or an empty group if the cluster is too old to tell.
+func (c *conn) inspect(ctx context.Context, group string) (groupcall.Reply, error) {
+	upgraded, err := c.broker.servesGroupCalls(ctx)
+	if err = cmp.Or(checkGroup(group), err); err != nil || !upgraded {
+		return groupcall.Reply{State: groupcall.Empty}, err
+	}
+	return c.callGroup(ctx, group, groupcall.Request{Verb: groupcall.Describe})
+}
+
+// typeOf returns the protocol type of a listed group. Only one that has members and no partitions needs a request.
+func (c *conn) typeOf(ctx context.Context, g protocol.GroupSummary) (string, error) {
+	if g.Members == 0 || g.Partitions > 0 {
+		return consumerProtocol, nil
+	}
+	details, err := c.inspect(ctx, g.Name)
+	return cmp.Or(details.Type, consumerProtocol), err
+}
+
+func (c *conn) describe(ctx context.Context, out *kmsg.DescribeGroupsResponseGroup) error {
+	details, err := c.inspect(ctx, out.Group)
+	if err != nil {
+		return err
+	}
+	if details.State != groupcall.Empty {
+		describeClassic(details, out)
+		return nil
+	}
+	info, err := c.broker.describeGroup(ctx, out.Group, 0)
+	if err == nil && len(info.Members)+len(info.Partitions) == 0 { // a group is dead only if every partition says so
+		info, err = c.broker.describeGroup(ctx, out.Group, protocol.GroupsComplete)
+	}
+	if err != nil {
+		return err
+	}
+	if len(info.Members)+len(info.Partitions) == 0 {
+		out.State = "Dead"
+		return nil
+	}
+	if err := c.request.reserveItems(ctx, len(info.Members)+len(info.Partitions), len(info.Members)*2*maxMemberName); err != nil {
+		return err
+	}
+	out.State, out.ProtocolType = groupState(info.Summary), consumerProtocol
+	topics := map[uint64][]string{}
+	for _, m := range details.Members {
+		topics[m.ID] = m.Topics
+	}
+	for _, k := range info.Members {
+		out.Protocol = cmp.Or(details.Protocol, assignor)
+		out.Members = append(out.Members, describeMember(k, topics[k.Member], ownedBy(info, k.Member)))
+	}
+	return nil
+}
+
+func describeClassic(details groupcall.Reply, out *kmsg.DescribeGroupsResponseGroup) {
+	out.State, out.ProtocolType = string(details.State), details.Type
+	for _, m := range details.Members {
+		member := kmsg.DescribeGroupsResponseGroupMember{MemberID: memberID(m.ID).classic(), InstanceID: nullIfEmpty(m.Instance), ClientID: m.Client}
+		if details.State == groupcall.Stable {
+			out.Protocol, member.ProtocolMetadata, member.MemberAssignment = details.Protocol, m.Metadata, m.Assignment
+		}
+		out.Members = append(out.Members, member)
+	}
+}
+
+func describeMember(k protocol.GroupMember, topics []string, owned grants) kmsg.DescribeGroupsResponseGroupMember {
+	if topics == nil {
+		topics = owned.topics()
+	}
+	meta := kmsg.ConsumerMemberMetadata{Topics: topics, UserData: []byte{}}
 	out := kmsg.DescribeGroupsResponseGroupMember{MemberID: memberID(k.Member).String(), ClientID: k.Client,
 		ProtocolMetadata: meta.AppendTo(nil), MemberAssignment: owned.encode()}
 	if k.Instance != "" && k.Instance != out.MemberID {
@@ -185,6 +249,7 @@ func (c *conn) offsetDelete(ctx context.Context, q *kmsg.OffsetDeleteRequest, r 
 		}
 		if len(request.Partitions) > 0 {
 			_, err = c.broker.forget(ctx, protocol.OpOffsetDelete, t.Topic, &request, kerr.GroupSubscribedToTopic)
+			err = c.broker.blameTopic(ctx, err, protocol.OpGroupDelete, q.Group)
 		}
 		code := groupCode(err)
 		if code == kerr.NotCoordinator.Code || code == kerr.GroupAuthorizationFailed.Code {

@@ -3,11 +3,8 @@ package kafka
 import (
 	"context"
 	"errors"
-	"fmt"
 	"maps"
 	"slices"
-	"strconv"
-	"strings"
 	"sync"
 	"time"
 
@@ -20,21 +17,6 @@ import (
 
 // rejoinPause separates the attempts to reach a group's coordinator.
 const rejoinPause = 250 * time.Millisecond
-
-// memberID is the number of a native member. Kafka's member ID is its text, so any gateway can find the member.
-type memberID uint64
-
-const memberPrefix = "kafka-"
-
-func (id memberID) String() string { return fmt.Sprintf("%s%016x", memberPrefix, uint64(id)) }
-
-func parseMemberID(text string) (memberID, error) {
-	n, err := strconv.ParseUint(strings.TrimPrefix(text, memberPrefix), 16, 64)
-	if err != nil || n == 0 || n == protocol.NoStop || memberID(n).String() != text {
-		return 0, kerr.UnknownMemberID
-	}
-	return memberID(n), nil
-}
 
 // memberKey includes the user, because a member acts on the broker connection of the client that joined.
 type memberKey struct {
@@ -79,7 +61,8 @@ type subscription struct {
 	client   string
 	topics   []string // sorted
 	session  time.Duration
-	protocol string // the name of its first assignor
+	protocol string // the name of its assignor
+	flags    uint16 // of GROUP_JOIN; 0 = the cluster was not upgraded when it joined
 }
 
 // kafkaMember is a Kafka consumer as a member of a native group (decision 125).
@@ -286,7 +269,7 @@ func (m *kafkaMember) tell(ctx context.Context, op protocol.Opcode, request nati
 	if err != nil {
 		m.locked(func() { m.joined = false })
 	}
-	if errors.Is(err, protocol.Fenced) {
+	if errors.Is(err, protocol.Fenced) { // joining again cures it, so it becomes an error that do repeats
 		return &protocol.Error{Code: protocol.NotLeader, Detail: err.Error()}
 	}
 	return err
@@ -314,15 +297,28 @@ func (m *kafkaMember) join(ctx context.Context, sub subscription) error {
 		return refuse(kerr.FencedInstanceID, "%v", err)
 	}
 	m.restarts = m.restarts && err != nil
-	return err
+	return m.broker.blameTopic(ctx, err, protocol.OpGroupHeartbeat, m.key.group)
 }
 
 // follow sends GROUP_JOIN and waits for the first push; the turn is held.
 func (m *kafkaMember) follow(ctx context.Context, sub subscription, flags uint16) (err error) {
 	m.stopPushes()
-	request := protocol.GroupJoin{Flags: flags | protocol.GroupPatient, Member: uint64(m.key.id), Instance: m.instance,
-		SessionMillis: uint32(sub.session.Milliseconds()), Client: sub.client, Topics: sub.topics}
-	m.locked(func() { request.Held = m.claim() })
+	request := protocol.GroupJoin{Flags: flags | sub.flags | protocol.GroupPatient, Member: uint64(m.key.id), Instance: m.instance,
+		SessionMillis: uint32(sub.session.Milliseconds()), Client: sub.client}
+	var held grants
+	m.locked(func() { held = m.claim(sub.flags != 0) })
+	for topics := sub.topics; ; request.Flags |= protocol.GroupContinues {
+		n := min(len(topics), protocol.MaxGroupTopics)
+		request.Topics, topics, request.Held = topics[:n], topics[n:], held.take()
+		if len(topics)+len(held) == 0 {
+			break
+		}
+		part := request
+		part.Flags |= protocol.GroupMore
+		if err := m.broker.ask(ctx, protocol.OpGroupJoin, 0, m.key.group, &part, nil); err != nil {
+			return err
+		}
+	}
 	first, answered := make(chan error, 1), false
 	m.unfollow = m.broker.Follow(protocol.OpGroupJoin, 0, m.key.group, &request, func(payload []byte, err error) {
 		var push protocol.GroupPush
@@ -361,7 +357,7 @@ func (m *kafkaMember) follow(ctx context.Context, sub subscription, flags uint16
 }
 
 func (s subscription) equal(o subscription) bool {
-	return s.session == o.session && slices.Equal(s.topics, o.topics)
+	return s.session == o.session && s.flags == o.flags && slices.Equal(s.topics, o.topics)
 }
 
 // beat renews the member's session; the turn is held. The coordinator thus hears exactly what the gateway hears.
@@ -392,15 +388,26 @@ func (m *kafkaMember) leave(ctx context.Context) error {
 
 // resume adds a member that joined through another gateway, or through this one before a restart. The client may commit
 // if its generation shows that it reads what the member owns. It must join again in any case.
-func (c *conn) resume(info *protocol.GroupInfo, known *protocol.GroupMember, generation int32) (*kafkaMember, error) {
+func (c *conn) resume(ctx context.Context, info *protocol.GroupInfo, known *protocol.GroupMember, generation int32) (*kafkaMember, error) {
+	upgraded, err := c.broker.servesGroupCalls(ctx)
+	if err != nil {
+		return nil, err
+	}
 	m := c.server.newMember(memberKey{c.user, info.Summary.Name, memberID(known.Member)}, known.Instance,
 		subscription{client: known.Client, session: time.Duration(known.SessionMillis) * time.Millisecond})
 	m.owned = ownedBy(info, known.Member)
 	if m.topics = m.owned.topics(); len(m.topics) == 0 && len(info.Partitions) > 0 {
 		m.topics = []string{info.Partitions[0].Topic} // any topic serves until the client joins or leaves
 	}
+	if len(m.topics) == 0 { // the user sees none of them, so the gateway cannot act for the member until the client joins
+		return nil, kerr.RebalanceInProgress
+	}
+	if upgraded {
+		m.flags = protocol.GroupPartial
+	}
 	m.reading, m.generation = maps.Clone(m.owned), generation
 	if m.owned.generation() != generation {
+		m.generation = noGeneration
 		for p := range m.reading {
 			m.reading[p] = noEpoch
 		}

@@ -110,9 +110,9 @@ func TestGroupKeepsAMemberThatUsesItsIDAfterARefusedCommit(t *testing.T) {
 			g.publish()
 			s := g.socket()
 			m := s.ask(joinRequest(g.name, nil, "orders")).(*kmsg.JoinGroupResponse)
-			commit := func(partition int32) error {
-				r := s.ask(&kmsg.OffsetCommitRequest{Version: 2, Group: g.name, MemberID: m.MemberID, Generation: m.Generation,
-					Topics: []kmsg.OffsetCommitRequestTopic{{Topic: "orders", Partitions: []kmsg.OffsetCommitRequestTopicPartition{{Partition: partition, Offset: 1}}}}})
+			commit := func(age int32) error {
+				r := s.ask(&kmsg.OffsetCommitRequest{Version: 2, Group: g.name, MemberID: m.MemberID, Generation: m.Generation - age,
+					Topics: []kmsg.OffsetCommitRequestTopic{{Topic: "orders", Partitions: []kmsg.OffsetCommitRequestTopicPartition{{Offset: 1}}}}})
 				return kerr.ErrorForCode(r.(*kmsg.OffsetCommitResponse).Topics[0].Partitions[0].ErrorCode)
 			}
 			require.Equal(t, kerr.RebalanceInProgress, commit(1))
@@ -155,7 +155,7 @@ func TestGroupRefusesJoinsThatItCannotServe(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		g := start(t).team("billing", 1)
 		var many []string
-		for i := range protocol.MaxGroupTopics + 1 {
+		for i := range protocol.MaxGroupTopicsInParts + 1 {
 			many = append(many, fmt.Sprint("t", i))
 		}
 		for _, c := range []struct {
@@ -164,7 +164,9 @@ func TestGroupRefusesJoinsThatItCannotServe(t *testing.T) {
 		}{
 			{kerr.MemberIDRequired, func(*kmsg.JoinGroupRequest) {}},
 			{kerr.InvalidGroupID, func(q *kmsg.JoinGroupRequest) { q.Group = "a\n" }},
-			{kerr.InconsistentGroupProtocol, func(q *kmsg.JoinGroupRequest) { q.ProtocolType = "connect" }},
+			{kerr.InconsistentGroupProtocol, func(q *kmsg.JoinGroupRequest) { q.ProtocolType = "" }},
+			{kerr.InvalidRequest, func(q *kmsg.JoinGroupRequest) { q.InstanceID = new("a\n") }},
+			{kerr.InvalidRequest, func(q *kmsg.JoinGroupRequest) { q.InstanceID = new(strings.Repeat("a", 201)) }},
 			{kerr.InconsistentGroupProtocol, func(q *kmsg.JoinGroupRequest) { q.Protocols[0].Metadata = []byte{0, 0, 0x7f, 0, 0, 0} }},
 			{kerr.InvalidSessionTimeout, func(q *kmsg.JoinGroupRequest) { q.SessionTimeoutMillis = 999 }},
 			{kerr.InvalidRequest, func(q *kmsg.JoinGroupRequest) { q.Protocols[0].Name = strings.Repeat("a", 256) }},

@@ -12,6 +12,7 @@ import (
 	"net"
 	"net/netip"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -46,6 +47,8 @@ type guarded struct {
 	*env
 	mu  sync.Mutex
 	log bytes.Buffer // of the nodes
+
+	lacksPreflight atomic.Bool // the nodes answer PREFLIGHT as release 0.3.0 does
 }
 
 func (g *guarded) Write(p []byte) (int, error) {
@@ -67,7 +70,15 @@ func startGuarded(t *testing.T, proxy bool) *guarded {
 	g := &guarded{env: &env{t: t}}
 	put, token := access.NewToken([8 + access.TokenBytes]byte{1}, time.Time{})
 	g.cluster = clustertest.Start(t, clustertest.Options{Log: g,
-		Server: func(o *server.Options) { o.Auth, o.Proxies = true, []netip.Prefix{netip.PrefixFrom(proxyAddr, 32)} },
+		Server: func(o *server.Options) {
+			o.Auth, o.Proxies = true, []netip.Prefix{netip.PrefixFrom(proxyAddr, 32)}
+			o.Refuse = func(verb string) error {
+				if verb == "PREFLIGHT" && g.lacksPreflight.Load() {
+					return protocol.Unsupported
+				}
+				return nil
+			}
+		},
 		Prepare: func(disk vfs.FS) {
 			users, err := guard.Open(disk, func() int64 { return 1 }, slog.New(slog.DiscardHandler))
 			require.NoError(t, err)

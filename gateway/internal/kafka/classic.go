@@ -1,0 +1,128 @@
+package kafka
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/millrace-mq/millrace/internal/message/groupcall"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// In a classic group a member computes the assignment (decision 164). The broker coordinates it, and the gateway only
+// translates, so each request of a member may go through any gateway.
+
+// isClassicGroup reports whether a native member was refused because its group is a classic one.
+func isClassicGroup(err error) bool {
+	e, ok := errors.AsType[*protocol.Error](err)
+	return ok && e.Setting == groupcall.SettingClassic
+}
+
+// callerOf returns the member that a request names by its ID, its instance or both.
+func callerOf(group, name string, instance *string, generation int32) (groupcall.Caller, error) {
+	id, err := parseMemberID(name)
+	caller := groupcall.Caller{Member: uint64(id), Instance: *cmp.Or(instance, new("")), Generation: generation}
+	if name == "" && caller.Instance != "" {
+		err = nil
+	}
+	return caller, cmp.Or(checkGroup(group), err)
+}
+
+// tellGroup sends a request that has only a verb and a caller.
+func (c *conn) tellGroup(ctx context.Context, verb groupcall.Verb, group, name string, instance *string, generation int32) error {
+	caller, err := callerOf(group, name, instance, generation)
+	if err == nil {
+		_, err = c.callGroup(ctx, group, groupcall.Request{Verb: verb, Caller: caller})
+	}
+	return err
+}
+
+// joinClassic waits for as long as the rebalance takes, which the members' rebalance timeouts bound.
+func (c *conn) joinClassic(ctx context.Context, q *kmsg.JoinGroupRequest, r *kmsg.JoinGroupResponse, id memberID, sub subscription) error {
+	j := &groupcall.Joining{Type: q.ProtocolType, Topics: sub.topics, Client: sub.client, Session: sub.session, Rebalance: sub.session,
+		Restarts: q.MemberID == "", Known: isClassicID(q.MemberID) && !id.issuedWithin(sub.session)}
+	if q.Version > 0 {
+		j.Rebalance = time.Duration(q.RebalanceTimeoutMillis) * time.Millisecond
+	}
+	for _, p := range q.Protocols {
+		j.Protocols = append(j.Protocols, groupcall.Protocol{Name: p.Name, Metadata: p.Metadata})
+	}
+	caller := groupcall.Caller{Member: uint64(id), Instance: *cmp.Or(q.InstanceID, new(""))}
+	join := groupcall.Request{Verb: groupcall.Join, Caller: caller, Joining: j}
+	joined, err := c.callGroup(ctx, q.Group, join)
+	err = c.broker.blameTopic(ctx, err, protocol.OpGroupHeartbeat, q.Group)
+	for joined.Outcome == groupcall.Pending {
+		joined, err = c.callGroup(c.closing, q.Group, groupcall.Request{Verb: groupcall.AwaitJoin, Caller: caller})
+		if joined.Outcome == groupcall.Rebalancing { // a new coordinator lacks the member's protocols
+			joined, err = c.callGroup(c.closing, q.Group, join)
+		}
+	}
+	if err != nil {
+		return err
+	}
+	r.ProtocolType, r.Protocol, r.Generation = &joined.Type, &joined.Protocol, joined.Generation
+	r.LeaderID, r.MemberID = memberID(joined.Leader).classic(), id.classic()
+	for _, m := range joined.Members {
+		r.Members = append(r.Members, kmsg.JoinGroupResponseMember{MemberID: memberID(m.ID).classic(), InstanceID: nullIfEmpty(m.Instance), ProtocolMetadata: m.Metadata})
+	}
+	return nil
+}
+
+func nullIfEmpty(s string) *string {
+	if s == "" {
+		return nil
+	}
+	return &s
+}
+
+func (c *conn) syncClassic(ctx context.Context, q *kmsg.SyncGroupRequest, r *kmsg.SyncGroupResponse) error {
+	caller, err := callerOf(q.Group, q.MemberID, q.InstanceID, q.Generation)
+	if err != nil {
+		return err
+	}
+	request := groupcall.Request{Verb: groupcall.Sync, Caller: caller, Shares: map[uint64]groupcall.Share{}}
+	for _, a := range q.GroupAssignment {
+		id, err := parseMemberID(a.MemberID)
+		if err != nil { // Kafka ignores the share of a stranger too
+			continue
+		}
+		if request.Shares[uint64(id)], err = c.shareOf(ctx, a.MemberAssignment); err != nil {
+			return err
+		}
+	}
+	synced := groupcall.Reply{Outcome: groupcall.Pending}
+	for synced.Outcome == groupcall.Pending {
+		if synced, err = c.callGroup(c.closing, q.Group, request); err != nil {
+			return err
+		}
+		request.Shares = nil // only a follower waits
+	}
+	if *cmp.Or(q.ProtocolType, &synced.Type) != synced.Type || *cmp.Or(q.Protocol, &synced.Protocol) != synced.Protocol {
+		return kerr.InconsistentGroupProtocol
+	}
+	r.ProtocolType, r.Protocol, r.MemberAssignment = &synced.Type, &synced.Protocol, synced.Assignment
+	return nil
+}
+
+// shareOf adds to an assignment the partitions that it names if it is a consumer's, so that operators see the owners.
+func (c *conn) shareOf(ctx context.Context, assignment []byte) (groupcall.Share, error) {
+	share := groupcall.Share{Assignment: assignment, Partitions: map[string][]int32{}}
+	if err := c.request.reserve(ctx, decodeGrowth*len(assignment)); err != nil {
+		return share, err
+	}
+	defer c.request.unreserve(decodeGrowth * len(assignment))
+	var decoded kmsg.ConsumerMemberAssignment
+	if decoded.ReadFrom(assignment) != nil {
+		return share, nil
+	}
+	for _, t := range decoded.Topics {
+		if checkTopic(t.Topic) == nil && len(t.Partitions) > 0 && len(t.Partitions) <= protocol.MaxPartitions {
+			share.Partitions[t.Topic] = t.Partitions
+		}
+	}
+	return share, nil
+}

@@ -1,0 +1,138 @@
+package kafka
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"io"
+	"strings"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+
+	"github.com/millrace-mq/millrace/internal/message/groupcall"
+	"github.com/millrace-mq/millrace/internal/message/preflight"
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// groupCallLevel is the level at which a cluster serves GROUP_CALL and the assignors of GROUP_JOIN.
+const groupCallLevel preflight.Level = 3
+
+// servesGroupCalls reports whether every node has groupCallLevel. Until then, groups work as in release 0.3.0.
+func (b *broker) servesGroupCalls(ctx context.Context) (bool, error) {
+	if !b.hasTopicLabels() { // the node itself is old, and would count a refused request for each heartbeat
+		return false, nil
+	}
+	var r preflight.Reply
+	err := b.ask(ctx, protocol.OpPreflight, 0, "", &preflight.Request{}, &r)
+	if errors.Is(err, protocol.Unsupported) {
+		return false, nil
+	}
+	return r.Level >= groupCallLevel, err
+}
+
+// mayJoin checks the right to read a group, and also answers servesGroupCalls.
+func (b *broker) mayJoin(ctx context.Context, group string) (upgraded bool, err error) {
+	var r preflight.Reply
+	err = b.ask(ctx, protocol.OpPreflight, 0, group, preflight.Of(protocol.OpGroupHeartbeat, 0, nil), &r)
+	if !errors.Is(err, protocol.Unsupported) {
+		return r.Level >= groupCallLevel, err
+	}
+	// Release 0.3.0 checks the right before it finds that no group has a member 0.
+	err = b.ask(ctx, protocol.OpGroupHeartbeat, 0, group, &protocol.GroupHeartbeat{}, nil)
+	if errors.Is(err, protocol.Fenced) {
+		return false, nil
+	}
+	return false, err
+}
+
+// blameTopic turns the denial of a request about a group and a topic into TOPIC_AUTHORIZATION_FAILED if the user may send
+// groupOnly, a request that needs the same right on the group and no other. It returns other errors unchanged.
+func (b *broker) blameTopic(ctx context.Context, err error, groupOnly protocol.Opcode, group string) error {
+	if !errors.Is(err, protocol.Denied) {
+		return err
+	}
+	switch asked := b.ask(ctx, protocol.OpPreflight, 0, group, preflight.Of(groupOnly, 0, nil), nil); {
+	case errors.Is(asked, protocol.Unsupported): // release 0.3.0, whose wording cannot change any more
+		if _, resource, _ := strings.Cut(protocol.AsError(err).Detail, " on "); !strings.HasPrefix(resource, "topic") {
+			return err
+		}
+	case asked != nil:
+		return asked
+	}
+	return refuse(kerr.TopicAuthorizationFailed, "%v", err)
+}
+
+// callGroup sends a request to a group's coordinator. An outcome other than OK and Pending is also returned as an error.
+// Only a handler's own goroutine may call it, because the broker holds the parts of one call for each connection.
+func (c *conn) callGroup(ctx context.Context, group string, q groupcall.Request) (r groupcall.Reply, err error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	op := protocol.OpGroupCall
+	if q.Verb == groupcall.Describe {
+		op = protocol.OpGroupInspect
+	}
+	request, err := json.Marshal(q)
+	if err != nil {
+		return r, err
+	}
+	var part txn.Part
+	for next := range txn.Parts(request) {
+		if err := c.broker.ask(ctx, op, 0, group, next, &part); err != nil {
+			return r, err
+		}
+	}
+	if err := c.request.reserve(ctx, 3*int(part.Total)); err != nil { // the reply, its decoded form, and the response
+		return r, err
+	}
+	encoded := append(make([]byte, 0, part.Total), part.Data...)
+	for !part.Last() {
+		if len(part.Data) == 0 {
+			return r, io.ErrNoProgress
+		}
+		if err := c.broker.ask(ctx, op, 0, group, &txn.Part{Position: uint32(len(encoded))}, &part); err != nil {
+			return r, err
+		}
+		encoded = append(encoded, part.Data...)
+	}
+	if err := json.Unmarshal(encoded, &r); err != nil {
+		return r, err
+	}
+	switch {
+	case r.Outcome == groupcall.Pending:
+		c.request.unreserve(3 * len(encoded))
+	case r.Outcome == groupcall.OK && len(r.Offsets) != len(q.Offsets):
+		return r, refuse(kerr.UnknownServerError, "the broker answered for %d of %d offsets", len(r.Offsets), len(q.Offsets))
+	}
+	return r, outcomeError(r.Outcome)
+}
+
+// The refusals of a classic member by a group whose partitions the broker assigns.
+var (
+	errNativeGroup  = refuse(kerr.InconsistentGroupProtocol, "the group has Go members, or members with a standard assignor")
+	errNativeAbsent = refuse(kerr.CoordinatorLoadInProgress, "the sessions of members with a standard assignor have not ended")
+)
+
+func outcomeError(o groupcall.Outcome) error {
+	switch o {
+	case groupcall.OK, groupcall.Pending:
+		return nil
+	case groupcall.Rebalancing:
+		return kerr.RebalanceInProgress
+	case groupcall.UnknownMember:
+		return kerr.UnknownMemberID
+	case groupcall.OldGeneration:
+		return kerr.IllegalGeneration
+	case groupcall.FencedInstance:
+		return kerr.FencedInstanceID
+	case groupcall.Inconsistent:
+		return kerr.InconsistentGroupProtocol
+	case groupcall.Full:
+		return kerr.GroupMaxSizeReached
+	case groupcall.Native:
+		return errNativeGroup
+	case groupcall.NativeAbsent:
+		return errNativeAbsent
+	}
+	return refuse(kerr.UnknownServerError, "the broker answered %q", o)
+}

@@ -1,0 +1,241 @@
+package kafka
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"time"
+	"unicode"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+const (
+	// shareWait bounds how long JoinGroup waits for other members to release partitions. They learn of a change with
+	// their next heartbeat, by default within 3 s.
+	shareWait = 5 * time.Second
+
+	maxMemberName   = 200    // bytes of a client's or an instance's name that the coordinator takes
+	maxAssignorName = 255    // bytes
+	maxOwnedEntries = 10_000 // in a subscription: one for each partition of the largest group
+
+	// decodeGrowth is the memory that decoding a subscription or an assignment can take for each of its bytes. The
+	// decoder allocates a list as soon as the count does not exceed the remaining bytes.
+	decodeGrowth = 64
+)
+
+// assignorFlag returns the flag with which the broker runs a standard assignor, or 0 for an application's own.
+func assignorFlag(p kmsg.JoinGroupRequestProtocol) uint16 {
+	switch p.Name {
+	case "range":
+		return protocol.GroupRange
+	case "roundrobin", "RoundRobinAssigner": // the second is KafkaJS's
+		return protocol.GroupRoundRobin
+	case "sticky", "cooperative-sticky":
+		return protocol.GroupSticky
+	}
+	return 0
+}
+
+func (c *conn) joinGroup(ctx context.Context, q *kmsg.JoinGroupRequest, r *kmsg.JoinGroupResponse) error {
+	r.Generation, r.Protocol, r.MemberID = -1, new(""), q.MemberID
+	err := c.join(ctx, q, r)
+	if errors.Is(err, protocol.Quota) {
+		err = refuse(kerr.GroupMaxSizeReached, "%v", err)
+	}
+	r.ErrorCode = groupCode(err)
+	if err != nil && !kerr.IsRetriable(kerr.ErrorForCode(r.ErrorCode)) && err != kerr.MemberIDRequired {
+		// The response has no room for a message.
+		c.server.log.Info("refused a member of a Kafka group", "group", q.Group, "client_id", c.clientID, "user", c.user, "error", err)
+	}
+	return nil
+}
+
+// join makes the client the kind of member that its first assignor needs. If the group is of the other kind, the client
+// joins that with another of its assignors, so that an application can change its assignor one process at a time.
+func (c *conn) join(ctx context.Context, q *kmsg.JoinGroupRequest, r *kmsg.JoinGroupResponse) error {
+	if err := checkJoin(q); err != nil {
+		return err
+	}
+	upgraded, err := c.broker.mayJoin(ctx, q.Group)
+	if err != nil {
+		return err
+	}
+	consumer := q.ProtocolType == consumerProtocol
+	if !consumer && !upgraded {
+		return refuse(kerr.InconsistentGroupProtocol, "the protocol type %.40q needs all nodes to be newer than release 0.3.0", q.ProtocolType)
+	}
+	own := upgraded && (!consumer || assignorFlag(q.Protocols[0]) == 0)
+	sub, kept, err := c.subscriptionOf(ctx, q, q.Protocols[0], upgraded)
+	if err != nil && !(own && errors.Is(err, kerr.InconsistentGroupProtocol)) { // an own assignor may have its own format
+		return err
+	}
+	c.removeAbandoned(ctx, q)
+	id := newMemberID()
+	if q.MemberID != "" {
+		if id, err = parseMemberID(q.MemberID); err != nil {
+			return err
+		}
+	} else if !isStatic(q) && q.Version >= 4 { // a join that is repeated then leaves no second member behind
+		r.MemberID = id.String()
+		if own {
+			r.MemberID = id.classic()
+		}
+		return kerr.MemberIDRequired
+	}
+	if !own && !(upgraded && isClassicID(q.MemberID)) {
+		if err := c.joinNative(ctx, q, r, id, sub, kept); !isClassicGroup(err) {
+			return err
+		}
+	}
+	err = c.joinClassic(ctx, q, r, id, sub)
+	if !consumer || err != errNativeGroup && err != errNativeAbsent {
+		return err
+	}
+	// A member that joined before the upgrade may have only its own assignor. It stays until the others are ready too.
+	standard := slices.IndexFunc(q.Protocols, func(p kmsg.JoinGroupRequestProtocol) bool { return assignorFlag(p) != 0 })
+	if standard < 0 && !strings.HasPrefix(q.MemberID, nativePrefix) {
+		return err
+	}
+	if sub, kept, err = c.subscriptionOf(ctx, q, q.Protocols[max(standard, 0)], upgraded); err != nil {
+		return err
+	}
+	if own {
+		sub.flags |= protocol.GroupYields
+	}
+	return c.joinNative(ctx, q, r, id, sub, kept)
+}
+
+func isStatic(q *kmsg.JoinGroupRequest) bool { return q.InstanceID != nil && *q.InstanceID != "" }
+
+func checkJoin(q *kmsg.JoinGroupRequest) error {
+	if err := checkGroup(q.Group); err != nil {
+		return err
+	}
+	instance := *cmp.Or(q.InstanceID, new(""))
+	switch ms := q.SessionTimeoutMillis; {
+	case q.ProtocolType == "" || len(q.Protocols) == 0:
+		return refuse(kerr.InconsistentGroupProtocol, "the member has no protocol")
+	case ms < protocol.MinSession || ms > protocol.MaxSession:
+		return refuse(kerr.InvalidSessionTimeout, "the session timeout is %d ms, and must be %d to %d", ms, protocol.MinSession, protocol.MaxSession)
+	case len(q.Protocols[0].Name) > maxAssignorName:
+		return refuse(kerr.InvalidRequest, "the name of the assignor has more than %d bytes", maxAssignorName)
+	case len(instance) > maxMemberName || strings.ContainsFunc(instance, func(r rune) bool { return r < ' ' || r == 0x7F }):
+		return refuse(kerr.InvalidRequest, "group.instance.id has a control character or more than %d bytes", maxMemberName)
+	}
+	return nil
+}
+
+// subscriptionOf reads one of a member's protocols, and returns also the partitions that a cooperative client goes on
+// reading. After INCONSISTENT_GROUP_PROTOCOL, sub lacks only the topics.
+func (c *conn) subscriptionOf(ctx context.Context, q *kmsg.JoinGroupRequest, p kmsg.JoinGroupRequestProtocol, upgraded bool) (sub subscription, kept []kmsg.ConsumerMemberMetadataOwnedPartition, err error) {
+	client := strings.ToValidUTF8(c.clientID[:min(len(c.clientID), maxMemberName)], "")
+	client = strings.Join(strings.FieldsFunc(client, unicode.IsControl), " ")
+	sub = subscription{client: strings.Clone(client), session: time.Duration(q.SessionTimeoutMillis) * time.Millisecond, protocol: p.Name}
+	limit := protocol.MaxGroupTopics
+	if upgraded {
+		sub.flags, limit = assignorFlag(p), protocol.MaxGroupTopicsInParts
+	}
+	if q.ProtocolType != consumerProtocol {
+		return sub, nil, nil
+	}
+	if err := c.request.reserve(ctx, decodeGrowth*len(p.Metadata)); err != nil {
+		return sub, nil, err
+	}
+	defer c.request.unreserve(decodeGrowth * len(p.Metadata))
+	var meta kmsg.ConsumerMemberMetadata
+	if err := meta.ReadFrom(p.Metadata); err != nil { // some clients put a higher version on the first layout
+		if len(p.Metadata) < 2 || meta.ReadFrom(append([]byte{0, 0}, p.Metadata[2:]...)) != nil {
+			return sub, nil, refuse(kerr.InconsistentGroupProtocol, "the subscription cannot be read: %v", err)
+		}
+		meta.OwnedPartitions = nil
+	}
+	topics := slices.DeleteFunc(meta.Topics, func(name string) bool { return checkTopic(name) != nil }) // Metadata reports those
+	slices.Sort(topics)
+	if topics = slices.Compact(topics); len(topics) > limit {
+		return sub, nil, refuse(kerr.InvalidRequest, "the member subscribes to %d topics, and the limit is %d", len(topics), limit)
+	}
+	if n := len(meta.OwnedPartitions); n > maxOwnedEntries {
+		return sub, nil, refuse(kerr.InvalidRequest, "the member's list of owned partitions has %d entries, and the limit is %d", n, maxOwnedEntries)
+	}
+	sub.topics = slices.Clone(topics)
+	return sub, meta.OwnedPartitions, nil
+}
+
+// joinNative makes the client a member whose partitions the broker assigns.
+func (c *conn) joinNative(ctx context.Context, q *kmsg.JoinGroupRequest, r *kmsg.JoinGroupResponse, id memberID, sub subscription, kept []kmsg.ConsumerMemberMetadataOwnedPartition) (err error) {
+	static := isStatic(q)
+	m := c.server.newMember(memberKey{c.user, q.Group, id}, id.String(), sub)
+	if static {
+		m.instance, m.restarts = *q.InstanceID, q.MemberID == ""
+	}
+	if m, err = c.server.addMember(m); err != nil {
+		return err
+	}
+	if static && m.instance != *q.InstanceID {
+		return kerr.FencedInstanceID
+	}
+	m.locked(func() {
+		m.joined, m.subscription = m.joined && m.subscription.equal(sub), sub
+		m.report(kept)
+	})
+	// A cooperative client that keeps partitions does not wait, because it cannot commit them during a JoinGroup.
+	if err = m.do(ctx, c.broker, m.beat); err == nil && len(kept) == 0 && len(sub.topics) > 0 {
+		c.awaitShare(ctx, m, min(shareWait, sub.session/2))
+		err = m.do(ctx, c.broker, m.beat)
+	}
+	if err != nil {
+		if q.MemberID == "" { // the client does not learn this ID
+			_ = m.inTurn(ctx, func() error { return m.leave(ctx) }) // otherwise its session ends
+		}
+		return err
+	}
+	m.locked(func() {
+		m.report(kept) // again, for the partitions that were granted meanwhile
+		m.offer(sub.topics)
+		r.Generation = m.generation
+	})
+	r.ProtocolType, r.Protocol, r.LeaderID, r.MemberID = new(consumerProtocol), &sub.protocol, assignor, id.String()
+	return nil
+}
+
+// removeAbandoned removes the member whose ID the client has forgotten after a refused commit, as kafka-python does.
+// Otherwise that member would keep its partitions for a session. A static member replaces itself.
+func (c *conn) removeAbandoned(ctx context.Context, q *kmsg.JoinGroupRequest) {
+	if c.doubted.group != q.Group {
+		return
+	}
+	if m := c.server.members.find(c.doubted); m != nil && q.MemberID == "" && m.instance == m.key.id.String() {
+		_ = m.do(ctx, c.broker, m.leave) // otherwise its session ends
+	}
+	c.doubted = memberKey{}
+}
+
+// awaitShare waits while partitions are on their way to a member, which saves its client a rebalance.
+func (c *conn) awaitShare(ctx context.Context, m *kafkaMember, limit time.Duration) {
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	defer context.AfterFunc(c.closing, cancel)()
+	for pause := 50 * time.Millisecond; ; pause = min(2*pause, time.Second) {
+		info, err := c.broker.glance(ctx, m.key.group, m.key.id-1)
+		if err != nil || len(info.Members) == 0 {
+			return // a heartbeat tells the client of the rest
+		}
+		var owned int
+		m.locked(func() { owned = len(m.owned) })
+		if self := info.Members[0]; info.Summary.Phase != protocol.GroupGathering && self.Phase == protocol.GroupStable && int(self.Owned) == owned {
+			return
+		}
+		select {
+		case <-m.pushed:
+		case <-time.After(pause):
+		case <-ctx.Done():
+			return
+		}
+	}
+}

@@ -1,0 +1,122 @@
+package kafka
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// With three partitions, two members cannot have equal totals, so every other assignor would move one.
+func TestRangeKeepsEqualPartitionNumbersTogetherAlsoThroughAFailover(t *testing.T) {
+	for _, begin := range setups {
+		testenv.Run(t, func(t *testing.T) {
+			g := begin(t).team("billing", 3)
+			g.createTopic("payments", 3)
+			for _, name := range []string{"a", "b"} {
+				g.join(name, kgo.InstanceID(name), kgo.Balancers(kgo.RangeBalancer()), kgo.ConsumeTopics("orders", "payments"))
+				testenv.Sleep(10 * time.Second)
+			}
+			g.awaitShares(map[string]int{"a": 2, "b": 1})
+			before := g.describe().Partitions
+			for n := range 3 {
+				require.Equal(t, before[n].Owner, before[3+n].Owner)
+			}
+			g.failOver()
+			for _, gateway := range g.gateways {
+				gateway.restart()
+			}
+			testenv.Sleep(30 * time.Second)
+			require.Equal(t, before, g.describe().Partitions)
+		})
+	}
+}
+
+// The names together are longer than a frame of the native protocol.
+func TestPatternMatchesManyTopics(t *testing.T) {
+	for i, topics := range []int{1000, protocol.MaxGroupTopics + 6} {
+		testenv.Run(t, func(t *testing.T) {
+			g := setups[i](t).team("billing", 1)
+			for n := range topics - 1 {
+				g.createTopic(fmt.Sprint("db.", strings.Repeat("x", 70), n), 1)
+			}
+			g.join("a", kgo.ConsumeRegex(), kgo.ConsumeTopics(`^db\.`, "^orders$"))
+			g.flow()
+			testenv.Sleep(5 * time.Second)
+			before := g.describe()
+			require.EqualValues(t, topics, before.Members[0].Owned)
+			for _, gateway := range g.gateways {
+				gateway.restart()
+			}
+			testenv.Sleep(10 * time.Second)
+			g.flow()
+			require.Equal(t, before.Granted, g.describe().Granted)
+		})
+	}
+}
+
+func TestRemovingAMemberWithoutRightsOnItsTopicsTellsTheTruth(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := startGuarded(t, false)
+		e.allowGroup("billing")
+		e.createTopic("secret", 1)
+		join := &protocol.GroupJoin{Member: 7, Instance: "one", Topics: []string{"secret"}}
+		require.NoError(t, e.native.Ask(t.Context(), protocol.OpGroupJoin, "billing", join, &protocol.GroupPush{}))
+		remove := func() (members int, err error) {
+			left, err := kadm.NewClient(e.franz(withPlain("ann", annsPassword))).LeaveGroup(t.Context(), kadm.LeaveGroup("billing").InstanceIDs("one"))
+			require.NoError(t, err)
+			info, err := e.native.DescribeGroup(t.Context(), "billing")
+			require.NoError(t, err)
+			return len(info.Members), left["one"].Err
+		}
+		e.lacksPreflight.Store(true)
+		members, err := remove()
+		require.Equal(t, []any{1, kerr.GroupAuthorizationFailed}, []any{members, err})
+		e.lacksPreflight.Store(false)
+		members, err = remove()
+		require.Equal(t, []any{0, nil}, []any{members, err})
+	})
+}
+
+func TestDenialsNameTheGroupOrTheTopic(t *testing.T) {
+	for _, old := range []bool{false, true} {
+		testenv.Run(t, func(t *testing.T) {
+			e := startGuarded(t, false)
+			e.allowGroup("billing")
+			e.createTopic("secret", 1)
+			e.lacksPreflight.Store(old)
+			g := &team{env: e.env, writer: e.franz(withPlain("ann", annsPassword))}
+			for group, want := range map[string]*kerr.Error{"billing": kerr.TopicAuthorizationFailed, "other": kerr.GroupAuthorizationFailed} {
+				topic := map[string]string{"billing": "secret", "other": "orders"}[group]
+				for _, name := range []string{"range", "own"} {
+					q := joinRequest(group, new("one"), topic)
+					q.Protocols[0].Name = name
+					require.Equal(t, want.Code, direct[*kmsg.JoinGroupResponse](g, q).ErrorCode)
+				}
+				committed := direct[*kmsg.OffsetCommitResponse](g, &kmsg.OffsetCommitRequest{Group: group, Generation: -1,
+					Topics: []kmsg.OffsetCommitRequestTopic{{Topic: topic, Partitions: []kmsg.OffsetCommitRequestTopicPartition{{}}}}})
+				require.Equal(t, want.Code, committed.Topics[0].Partitions[0].ErrorCode)
+				fetched := direct[*kmsg.OffsetFetchResponse](g, &kmsg.OffsetFetchRequest{Groups: []kmsg.OffsetFetchRequestGroup{{Group: group,
+					Topics: []kmsg.OffsetFetchRequestGroupTopic{{Topic: topic, Partitions: []int32{0}}}}}})
+				require.Equal(t, want.Code, fetched.Groups[0].Topics[0].Partitions[0].ErrorCode)
+			}
+		})
+	}
+}
+
+func TestNewGroupProtocolIsRefusedWithAnError(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		r := start(t).socket().ask(&kmsg.ConsumerGroupHeartbeatRequest{Version: 1, Group: "billing"}).(*kmsg.ConsumerGroupHeartbeatResponse)
+		require.Equal(t, kerr.UnsupportedVersion.Code, r.ErrorCode)
+		require.Contains(t, *r.ErrorMessage, "group.protocol=classic")
+	})
+}

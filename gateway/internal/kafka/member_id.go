@@ -1,0 +1,50 @@
+package kafka
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// memberID is the coordinator's number of a member. Kafka's member ID is its text, so any gateway can find the member.
+// The prefix of the text tells a native member from a classic one, which a Heartbeat or OffsetCommit does not say.
+type memberID uint64
+
+const (
+	nativePrefix  = "kafka-"
+	classicPrefix = "classic-"
+
+	randomBits = 40 // of a new ID; the others are the low bits of the Unix time in seconds
+)
+
+func newMemberID() memberID {
+	return memberID(uint64(time.Now().Unix())<<randomBits + 1 + rand.Uint64N(1<<randomBits-2))
+}
+
+// issuedWithin tells an ID that MEMBER_ID_REQUIRED has just given out from one whose session has expired, without a table
+// of pending members. A wrong "no" only makes the client ask for another ID.
+func (id memberID) issuedWithin(d time.Duration) bool {
+	seconds := (uint64(time.Now().Unix()) - uint64(id)>>randomBits) % (1 << (64 - randomBits))
+	return time.Duration(seconds)*time.Second < d
+}
+
+func (id memberID) String() string  { return fmt.Sprintf("%s%016x", nativePrefix, uint64(id)) }
+func (id memberID) classic() string { return fmt.Sprintf("%s%016x", classicPrefix, uint64(id)) }
+
+func isClassicID(text string) bool { return strings.HasPrefix(text, classicPrefix) }
+
+func parseMemberID(text string) (memberID, error) {
+	_, digits, _ := strings.Cut(text, "-")
+	n, err := strconv.ParseUint(digits, 16, 64)
+	id := memberID(n)
+	if err != nil || n == 0 || n == protocol.NoStop || id.String() != text && id.classic() != text {
+		return 0, kerr.UnknownMemberID
+	}
+	return id, nil
+}

@@ -1,0 +1,157 @@
+package kafka
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/millrace-mq/millrace/internal/message/groupcall"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// committed returns a group's positions in those of the partitions that exist.
+func (b *broker) committed(ctx context.Context, group, topic string, partitions []int32) (map[int32]protocol.GroupStart, error) {
+	if checkTopic(topic) != nil {
+		return nil, nil
+	}
+	request := protocol.Committed{Group: group}
+	if len(partitions) <= protocol.MaxPartitions {
+		for _, n := range partitions {
+			request.Partitions = append(request.Partitions, uint32(n))
+		}
+	}
+	var reply protocol.CommittedReply
+	switch err := b.ask(ctx, protocol.OpCommitted, 0, topic, &request, &reply); {
+	case errors.Is(err, protocol.UnknownPartition) && len(request.Partitions) > 0:
+		return b.committed(ctx, group, topic, nil)
+	case err != nil && !errors.Is(err, protocol.UnknownTopic):
+		return nil, b.blameTopic(ctx, err, protocol.OpGroupHeartbeat, group)
+	}
+	found := map[int32]protocol.GroupStart{}
+	for _, it := range reply.Items {
+		found[int32(it.Partition)] = it
+	}
+	return found, nil
+}
+
+func (c *conn) offsetFetch(ctx context.Context, q *kmsg.OffsetFetchRequest, r *kmsg.OffsetFetchResponse) error {
+	seen := map[groupPartition]bool{}
+	whole := map[string]bool{} // asking for all offsets of a group again must not multiply the response
+	for _, g := range q.Groups {
+		if !whole[g.Group] {
+			whole[g.Group] = g.Topics == nil
+			r.Groups = append(r.Groups, c.offsetsOf(ctx, g, seen))
+		}
+	}
+	if q.Version >= 8 {
+		return nil
+	}
+	g := kmsg.OffsetFetchRequestGroup{Group: q.Group}
+	if q.Topics != nil {
+		g.Topics = []kmsg.OffsetFetchRequestGroupTopic{}
+	}
+	for _, t := range q.Topics {
+		g.Topics = append(g.Topics, kmsg.OffsetFetchRequestGroupTopic{Topic: t.Topic, Partitions: t.Partitions})
+	}
+	found := c.offsetsOf(ctx, g, seen)
+	r.ErrorCode = found.ErrorCode
+	for _, t := range found.Topics {
+		out := kmsg.OffsetFetchResponseTopic{Topic: t.Topic}
+		for _, p := range t.Partitions {
+			out.Partitions = append(out.Partitions, kmsg.OffsetFetchResponseTopicPartition(p))
+		}
+		r.Topics = append(r.Topics, out)
+	}
+	return nil
+}
+
+// offsetsOf reports an error for the group and for each partition, because clients look at one or the other. A client that
+// took the offset -1 at its word would reset its position.
+func (c *conn) offsetsOf(ctx context.Context, g kmsg.OffsetFetchRequestGroup, seen map[groupPartition]bool) kmsg.OffsetFetchResponseGroup {
+	failed := checkGroup(g.Group)
+	if g.Topics == nil && failed == nil {
+		g.Topics, failed = c.broker.committedTopics(ctx, g.Group)
+		for _, t := range g.Topics {
+			failed = cmp.Or(failed, c.request.reserveItems(ctx, 1+len(t.Partitions), len(t.Topic)))
+		}
+	}
+	var all positions
+	for _, t := range g.Topics {
+		for _, n := range t.Partitions {
+			all = append(all, &position{groupcall.Offset{Topic: t.Topic, Partition: uint32(n), Offset: protocol.NoStop}, failed})
+		}
+	}
+	out := kmsg.OffsetFetchResponseGroup{Group: g.Group}
+	// Naming a partition again must not multiply its metadata.
+	all = slices.DeleteFunc(all, func(p *position) bool {
+		key := groupPartition{g.Group, p.name()}
+		again := seen[key]
+		seen[key] = true
+		return again
+	})
+	c.readPositions(ctx, g.Group, slices.DeleteFunc(all.with(nil), func(p *position) bool { return checkTopic(p.Topic) != nil }))
+	for _, p := range all {
+		switch groupCode(p.err) {
+		case kerr.UnknownTopicOrPartition.Code: // it has no offset
+			p.err = nil
+		case kerr.TopicAuthorizationFailed.Code:
+		default:
+			failed = cmp.Or(failed, p.err)
+		}
+		if len(out.Topics) == 0 || out.Topics[len(out.Topics)-1].Topic != p.Topic {
+			out.Topics = append(out.Topics, kmsg.OffsetFetchResponseGroupTopic{Topic: p.Topic})
+		}
+		last := &out.Topics[len(out.Topics)-1]
+		last.Partitions = append(last.Partitions, kmsg.OffsetFetchResponseGroupTopicPartition{Partition: int32(p.Partition),
+			Offset: int64(p.Offset.Offset), LeaderEpoch: -1, Metadata: new(string(p.Metadata)), ErrorCode: groupCode(p.err)}) // NoStop is -1
+	}
+	out.ErrorCode = groupCode(failed)
+	return out
+}
+
+type groupPartition struct {
+	group string
+	partitionName
+}
+
+// readPositions fills in the offsets that the group has, and their metadata.
+func (c *conn) readPositions(ctx context.Context, group string, all positions) {
+	upgraded, err := c.broker.servesGroupCalls(ctx)
+	all.fail(err)
+	if upgraded {
+		c.callOffsets(ctx, group, groupcall.Offsets, groupcall.Caller{}, all)
+		return
+	}
+	all.with(nil).eachTopic(func(topic string, list positions) {
+		found, err := c.broker.committed(ctx, group, topic, list.partitions())
+		list.fail(err)
+		for _, p := range list {
+			if at, ok := found[int32(p.Partition)]; ok {
+				p.Offset.Offset = at.Committed
+			}
+		}
+	})
+}
+
+// committedTopics lists the partitions in which a group has, or may have, an offset.
+func (b *broker) committedTopics(ctx context.Context, group string) (topics []kmsg.OffsetFetchRequestGroupTopic, err error) {
+	info, err := b.describeGroup(ctx, group, protocol.GroupsComplete)
+	if err != nil {
+		return nil, err
+	}
+	for _, p := range info.Partitions {
+		if p.Committed == protocol.NoStop && p.Lag != protocol.LagUnreadable || checkTopic(p.Topic) != nil {
+			continue
+		}
+		if len(topics) == 0 || topics[len(topics)-1].Topic != p.Topic {
+			topics = append(topics, kmsg.OffsetFetchRequestGroupTopic{Topic: p.Topic})
+		}
+		last := &topics[len(topics)-1]
+		last.Partitions = append(last.Partitions, int32(p.Partition))
+	}
+	return topics, nil
+}
