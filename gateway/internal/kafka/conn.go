@@ -223,7 +223,10 @@ func (c *conn) finishAll() {
 
 // answer writes the response unless the handler's error forbids it, and ends the exchange.
 func (x *exchange) answer(err error) error {
-	defer x.release()
+	defer func() {
+		x.release()
+		x.q, x.r, x.finish = nil, nil, nil // they refer to the request's bytes, and the budget remembers its last debtor
+	}()
 	x.cancel()
 	if p, ok := x.q.(*kmsg.ProduceRequest); ok && p.Acks == 0 || x.r == nil || err != nil && !errors.Is(err, errLast) {
 		return err

@@ -4,10 +4,12 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kbin"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 func TestHeadersKeepNullValuesAndTheNamesThatTheGatewayUses(t *testing.T) {
@@ -28,4 +30,13 @@ func TestHeadersKeepNullValuesAndTheNamesThatTheGatewayUses(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestHeadersAreConvertedWithoutAllocating(t *testing.T) {
+	sent := kbin.AppendVarintBytes(kbin.AppendVarintString(kbin.AppendVarint(nil, 1), "name"), nil)
+	require.Zero(t, testing.AllocsPerRun(100, func() {
+		stored, _ := storeHeaders(make(protocol.Headers, 0, 256), &kbin.Reader{Src: sent}, 1, true) // they fit
+		_, _, rest := timeOf(&protocol.Record{Headers: stored})
+		appendHeaders(make([]byte, 0, 256), rest)
+	}))
 }

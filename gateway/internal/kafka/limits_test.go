@@ -316,3 +316,17 @@ func TestLimitsKeepNothingOfRefusedFetchesAndLittleOfAJoin(t *testing.T) {
 		})
 	}
 }
+
+func TestLimitsKeepNothingOfAnAnsweredRequest(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		const size = 17 << 20 // too large for a pooled buffer
+		e := start(t)
+		s, q := e.socket(), batchWith().request()
+		s.ask(q)
+		before := heapInUse()
+		q.Topics[0].Partitions[0].Records = make([]byte, size)
+		s.ask(q)
+		q.Topics = nil
+		require.Less(t, heapInUse()-before, size/2)
+	})
+}

@@ -130,11 +130,32 @@ func (up nodes) describe(topic string, partition int32, count clusterinfo.Replic
 	return p
 }
 
-// pageMemory is what a page of topics from the broker takes, with its decoded form, in bytes.
-const pageMemory = 4 * protocol.MaxControlFrame
+const (
+	pageMemory = 4 * protocol.MaxControlFrame // bytes of a full page of topics from the broker, with its decoded form
+	firstPage  = 8                            // topics; they need no reservation, so that a small response never waits
+)
 
 // describeAll calls visit for the topics that the user may describe.
 func (c *conn) describeAll(ctx context.Context, visit func(clusterinfo.TopicReplicas) error) error {
+	var after string
+	page := func(limit uint32) (more bool, err error) {
+		var reply clusterinfo.ReplicaPage
+		if err := c.broker.ask(ctx, protocol.OpTopicReplicas, 0, "", &protocol.TopicList{After: after, Limit: limit}, &reply); err != nil {
+			return false, err
+		}
+		for _, t := range reply.Topics {
+			if err := visit(t); err != nil {
+				return false, err
+			}
+			after = t.Name
+		}
+		return reply.More && len(reply.Topics) > 0, nil
+	}
+	if c.broker.hasTopicLabels() {
+		if more, err := page(firstPage); !more {
+			return err
+		}
+	}
 	if err := c.request.reserve(ctx, pageMemory); err != nil {
 		return err
 	}
@@ -142,19 +163,9 @@ func (c *conn) describeAll(ctx context.Context, visit func(clusterinfo.TopicRepl
 	if !c.broker.hasTopicLabels() {
 		return c.broker.describeAllByRoutes(ctx, visit)
 	}
-	for after := ""; ; {
-		var page clusterinfo.ReplicaPage
-		if err := c.broker.ask(ctx, protocol.OpTopicReplicas, 0, "", &protocol.TopicList{After: after}, &page); err != nil {
+	for {
+		if more, err := page(protocol.MaxListItems); !more {
 			return err
-		}
-		for _, t := range page.Topics {
-			if err := visit(t); err != nil {
-				return err
-			}
-			after = t.Name
-		}
-		if !page.More || len(page.Topics) == 0 {
-			return nil
 		}
 	}
 }
