@@ -182,6 +182,7 @@ func (c countingConn) Write(b []byte) (int, error) {
 func TestWorkOnlyPingsWhenIdleAndStillFindsNewPartitions(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		q := newJobQueue(t, 2)
+		testenv.Sleep(100 * time.Millisecond) // so that the timers of broker and client never fire together
 		var writes, jobs atomic.Int64
 		c := open(t, q.broker.Addr(), client.Dialer(func(ctx context.Context, network, addr string) (net.Conn, error) {
 			nc, err := memnet.Dial(ctx, network, addr)
@@ -194,10 +195,10 @@ func TestWorkOnlyPingsWhenIdleAndStillFindsNewPartitions(t *testing.T) {
 			_ = work.Work(t.Context(), 1, func(context.Context, *client.Delivery) error { jobs.Add(1); return nil })
 		})
 		t.Cleanup(done.Wait)
-		testenv.Sleep(21 * time.Second)
+		testenv.Sleep(23 * time.Second) // for the polls that follow a new connection
 		writes.Store(0)
 		testenv.Sleep(time.Minute)
-		require.LessOrEqual(t, writes.Load(), int64(2*6), "a ping in 10 s on the shared connection and on the worker's")
+		require.LessOrEqual(t, writes.Load(), int64(2+6), "a ping in 40 s on the shared connection, and one in 10 s on the worker's")
 
 		_, err = open(t, q.broker.Addr()).AlterTopic(t.Context(), "t", protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 3}})
 		require.NoError(t, err)

@@ -24,6 +24,13 @@ const FeaturePressure uint64 = 1 << 12
 // so that the client need not poll for them. A broker that does so repeats the bit.
 const FeatureGrowth uint64 = 1 << 20
 
+// FeatureRest in HELLO multiplies the ping interval by RestFactor while the connection has no handle, no group
+// membership and no unanswered request. A broker that agrees repeats the bit.
+const FeatureRest uint64 = 1 << 21
+
+// RestFactor is the factor of FeatureRest.
+const RestFactor = 4
+
 // FeatureTransactions is the feature bit of TRANSACT.
 const FeatureTransactions uint64 = 1 << 10
 

@@ -31,6 +31,8 @@ type clusterConn struct {
 	appended  bool      // runs were appended on this node since the last fence
 	refreshed bool      // the metadata was refreshed since the last read
 
+	reviewSoon bool // owned by the watchdog; the result of the last Review
+
 	waitingRelays int // guarded by outbox.mu; relays that wait for the write side
 
 	lostLeader atomic.Bool                    // a queue subscription ended because this node lost the partition's leadership
@@ -259,25 +261,30 @@ func (c *conn) retire(d *handle) {
 // clusterWatch is the watchdog's state on a cluster node.
 type clusterWatch struct {
 	leaders <-chan struct{}
+	changed bool // observe found a change of leaders
 	shedder clientShedder
 }
 
-// check reacts to leader changes and to changes of this node's fitness.
-func (w *clusterWatch) check(s *Server, list []*conn, now int64) {
-	w.shedder.check(s, list, now)
-	changed := true
-	if w.leaders != nil {
-		select {
-		case <-w.leaders:
-		default:
-			changed = false
-		}
+// observe looks for changes of leaders and of this node's fitness. It reports whether check needs all connections.
+func (w *clusterWatch) observe(s *Server, now int64) bool {
+	w.shedder.assess(s, now)
+	select {
+	case <-w.leaders:
+		w.changed = true
+	default:
+		w.changed = w.leaders == nil
 	}
-	if changed {
+	if w.changed {
 		w.leaders = s.options.Cluster.Changed()
 	}
+	return w.changed || w.shedder.state != forward.Fit
+}
+
+// check reacts to what observe has found.
+func (w *clusterWatch) check(s *Server, list []*conn, now int64) {
+	w.shedder.check(s, list, now)
 	for _, c := range list {
-		c.checkInCluster(now, changed)
+		c.checkInCluster(now, w.changed)
 	}
 }
 
@@ -291,7 +298,7 @@ func (c *conn) checkInCluster(now int64, leadersChanged bool) {
 		return
 	}
 	if !c.cluster.forwarded {
-		c.cluster.Review(c.server.start.Add(time.Duration(now)), leadersChanged)
+		c.cluster.reviewSoon = c.cluster.Review(c.server.start.Add(time.Duration(now)), leadersChanged)
 	}
 	busy := time.Duration(now - c.lastReadAt.Load())
 	if c.native.Load() && c.sock.Busy() && c.sock.Stalled() == 0 && busy > busyPing && busy < maxWait+forward.Patience {

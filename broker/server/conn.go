@@ -78,6 +78,8 @@ type conn struct {
 	remoteAddr        atomic.Pointer[netip.AddrPort]
 	lastRun           atomic.Uint64 // sequence of the last run that was or will be answered
 	lastReadAt        atomic.Int64  // Server.tick of the last successful read, ns
+	usedAt            atomic.Int64  // the same, not counting pings
+	mayRest           atomic.Bool   // the client sent protocol.FeatureRest
 	wantsGrowth       atomic.Bool   // the client sent protocol.FeatureGrowth
 	closesAfterGoAway atomic.Bool   // the client disconnects by itself after GOAWAY, once its work is done
 
@@ -90,6 +92,7 @@ type conn struct {
 	numMemberships atomic.Int64  // len(memberships)
 	observesDrain  atomic.Bool   // the client follows the drain's progress, so it is closed last
 
+	quiet       atomic.Bool   // it is not in Server.active; changed under Server.mu
 	closeReason atomic.Uint32 // a metrics.Closing; the first reason wins
 
 	// owned by the watchdog
@@ -365,7 +368,11 @@ func (c *conn) filled(n int) {
 	if len(c.in.Bytes()) > maxLoopRead {
 		c.loop.seen |= otherTraffic
 	}
-	c.lastReadAt.Store(c.server.tick.Load())
+	now := c.server.tick.Load()
+	c.lastReadAt.Store(now)
+	if b := c.in.Bytes(); len(b) > protocol.HeaderSize || !protocol.Magic(b[0]).Skippable() { // not just a PING or PONG
+		c.noteUse(now)
+	}
 	c.server.counts.reads.Add(1)
 	c.server.counts.bytesIn.Add(uint64(n))
 }

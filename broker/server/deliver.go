@@ -8,6 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/server/buffer"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/index"
 )
 
 // copyBelow is the size of a run, in bytes, below which reading it and writing it together with
@@ -52,6 +53,11 @@ func (c *conn) deliver(s *subscription) error {
 	if err := c.mayRead(s.part.Topic()); err != nil { // the setting was turned on after SUBSCRIBE
 		s.endWith(err)
 		return nil
+	}
+	if credit >= index.BlockBytes && !s.oneShot {
+		// A section ends at an index entry. Ending at the one before the credit would leave a remainder, which takes
+		// small runs that are found by reading headers.
+		credit = min(credit, protocol.MaxDeliver) + index.BlockBytes
 	}
 	seen, before := s.source().Visible(), s.cursor.Offset
 	section, err := s.source().Next(&s.cursor, s.stop, min(credit, protocol.MaxDeliver, s.maxFrame))

@@ -31,6 +31,7 @@ func doHello(c *conn, r *request) (message, error) {
 	c.closesAfterGoAway.Store(m.Features&protocol.FeatureLeave != 0)
 	c.decompresses.Store(m.Features&protocol.FeatureCompress != 0)
 	c.wantsGrowth.Store(m.Features&protocol.FeatureGrowth != 0)
+	c.mayRest.Store(m.Features&protocol.FeatureRest != 0)
 	c.delayHello(r)
 	o := &c.server.options
 	if c.gate != nil && c.cluster != nil { // the user or its password may be newer than this node's table
@@ -39,7 +40,7 @@ func doHello(c *conn, r *request) (message, error) {
 		}
 	}
 	c.helloDone = true // AUTH is refused until here
-	offered := features | m.Features&(protocol.FeatureCompress|protocol.FeatureGrowth)
+	offered := features | m.Features&(protocol.FeatureCompress|protocol.FeatureGrowth|protocol.FeatureRest)
 	known := c.gate == nil
 	if !known {
 		var err error

@@ -15,6 +15,9 @@
 //	socket ◀─ pump ◀─ outbox ◀──────────────────────────────────────────────────┤
 //	             └──── sendfile ◀─ Section ◀─ subscription ◀─ a waiter was woken ┘
 //
+// A connection that only publishes is served by a publish loop in place of its reader. The loop runs the same steps for
+// many connections at once, and flushes on its own goroutine.
+//
 // A subscription either follows the stream or receives leases from a queue. A queue's run is preceded by a lease table,
 // and a stored batch is sliced if few of its messages are leased. SETTLE requests are batched like runs, with one call
 // per queue and read, and are answered in order once they are durable.

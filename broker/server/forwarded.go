@@ -33,7 +33,7 @@ func (s *Server) ServeForwarded(nc net.Conn) {
 	s.forwarded++
 	c := newConn(s, nc, s.lastConnID)
 	c.cluster.forwarded = true
-	s.conns[c.id] = c
+	s.conns[c.id], s.active[c.id] = c, c
 	s.numConns.Add(1)
 	s.strangers.Add(1)
 	s.readers.Add(1)

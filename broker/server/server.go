@@ -141,6 +141,7 @@ type Server struct {
 
 	mu         sync.Mutex
 	conns      map[uint64]*conn
+	active     map[uint64]*conn // those of conns that are not quiet
 	listeners  map[net.Listener]struct{}
 	lastConnID uint64
 	forwarded  int           // number of conns that other nodes or the HTTP API opened
@@ -157,7 +158,7 @@ type Server struct {
 func New(b *broker.Broker, o Options) *Server {
 	o.setDefaults()
 	s := &Server{broker: b, options: o, log: o.Log, buffers: buffer.New(o.InflightBytes, minDeliveryBudget), start: time.Now(),
-		conns: make(map[uint64]*conn), listeners: make(map[net.Listener]struct{}), empty: make(chan struct{}), drainStarted: make(chan struct{}, 1)}
+		conns: make(map[uint64]*conn), active: make(map[uint64]*conn), listeners: make(map[net.Listener]struct{}), empty: make(chan struct{}), drainStarted: make(chan struct{}, 1)}
 	if o.Cluster == nil {
 		s.groups = coordinator.New(b, o.Log)
 	} else {
@@ -260,7 +261,7 @@ func (s *Server) admit(nc net.Conn) {
 	s.strangers.Add(1)
 	s.lastConnID++
 	c := newConn(s, s.wrapTLS(nc), s.lastConnID)
-	s.conns[c.id] = c
+	s.conns[c.id], s.active[c.id] = c, c
 	s.numConns.Add(1)
 	s.readers.Add(1)
 	s.mu.Unlock()
@@ -281,6 +282,7 @@ func (s *Server) serveConn(c *conn) {
 	s.options.Meters.Close(metrics.Closing(c.closeReason.Load()))
 	s.mu.Lock()
 	delete(s.conns, c.id)
+	delete(s.active, c.id)
 	s.numConns.Add(-1)
 	if c.InProcess() || c.cluster != nil && c.cluster.forwarded {
 		s.forwarded--

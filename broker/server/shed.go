@@ -28,14 +28,18 @@ type clientShedder struct {
 	since int64 // tick of the last change of state, ns
 }
 
-// check updates the node's fitness, and closes the connections that an unfit node should not keep.
-func (d *clientShedder) check(s *Server, list []*conn, now int64) {
+// assess updates the node's fitness.
+func (d *clientShedder) assess(s *Server, now int64) {
 	if state := s.router.Assess(s.start.Add(time.Duration(now))); state != d.state {
 		d.state, d.since = state, now
 		if state != forward.Fit {
 			s.log.Warn("sending clients to other nodes", "reason", protocol.AsError(state.Err()).Detail)
 		}
 	}
+}
+
+// check closes the connections that an unfit node should not keep.
+func (d *clientShedder) check(s *Server, list []*conn, now int64) {
 	if d.state == forward.Fit || s.draining.Load() {
 		return
 	}

@@ -361,3 +361,20 @@ func TestStreamEndsWhenItsTopicIsDeleted(t *testing.T) {
 		require.Equal(t, protocol.UnknownTopic, e.Code)
 	})
 }
+
+func TestStreamUsesUpALargeCreditWithOneRun(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		const credit = 60 << 10
+		p := connect(t, testenv.Start(t))
+		o := p.open("t", 0)
+		for range 100 {
+			p.publish(o.Handle, protocol.LevelTopic, string(make([]byte, 1000)))
+		}
+		p.subscribe(o.Handle, 1, protocol.Subscribe{From: protocol.Start, Credit: credit})
+		size := p.deliver().size
+		require.GreaterOrEqual(t, size, credit)
+		require.LessOrEqual(t, size, credit+16<<10)
+		p.subscribe(o.Handle, 2, protocol.Subscribe{From: protocol.Start, Credit: credit, Flags: protocol.SubscribeOneShot})
+		require.LessOrEqual(t, p.deliver().size, credit, "the credit of a single fetch is its limit")
+	})
+}

@@ -28,6 +28,8 @@ func (s *Server) watchdog() {
 	var list []*conn
 	var cluster clusterWatch
 	var announced uint64
+	var sweptAt int64
+	sweepAfter := int64(min(s.options.Ping/5, maxSweepInterval) - look/2) // ticks are not exact
 	for {
 		select {
 		case <-s.lifetime.Done():
@@ -38,7 +40,13 @@ func (s *Server) watchdog() {
 		}
 		now := s.setTick()
 		growths := seam.Of(s.broker).Growths() // before the snapshot: a later connection sees the new partitions
-		list = s.snapshot(list[:0])
+		unsettled := s.router != nil && cluster.observe(s, now)
+		sweep := now-sweptAt >= sweepAfter || unsettled || growths != announced || s.draining.Load()
+		if sweep {
+			sweptAt, list = now, s.snapshot(list[:0])
+		} else {
+			list = s.appendConns(list[:0], s.active)
+		}
 		for _, c := range list {
 			c.checkTimeouts(now)
 			if growths != announced && c.wantsGrowth.Load() && c.established.Load() {
@@ -51,6 +59,11 @@ func (s *Server) watchdog() {
 		}
 		if s.options.Auth {
 			s.closeExpired(list)
+		}
+		if sweep {
+			for _, c := range list {
+				c.reviewQuiet(now)
+			}
 		}
 		clear(list)
 		if s.options.Guard != nil {
@@ -69,10 +82,13 @@ func (s *Server) setTick() int64 {
 	return now
 }
 
-func (s *Server) snapshot(list []*conn) []*conn {
+func (s *Server) snapshot(list []*conn) []*conn { return s.appendConns(list, s.conns) }
+
+// appendConns appends the connections of a table that mu guards.
+func (s *Server) appendConns(list []*conn, table map[uint64]*conn) []*conn {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, c := range s.conns {
+	for _, c := range table {
 		list = append(list, c)
 	}
 	return list
@@ -113,12 +129,16 @@ func (c *conn) checkTimeouts(now int64) {
 		}
 		return
 	}
-	silent := now - c.lastReadAt.Load()
+	interval := c.pingInterval() // first: the read that ends a rest has updated lastReadAt by then
+	silent, pingAfter := now-c.lastReadAt.Load(), interval
+	if c.busy() { // the client waits for an answer, and does not rest
+		pingAfter = int64(o.Ping)
+	}
 	switch {
 	case !c.native.Load(): // the legacy protocol has no ping; TCP keepalive detects dead peers
-	case silent > int64(o.Ping)*5/2 && now-c.sock.Taken() > int64(o.Ping)*5/2: // a peer that still reads deliveries is alive
+	case silent > interval*5/2 && now-c.sock.Taken() > interval*5/2: // a peer that still reads deliveries is alive
 		c.abortOnTimeout(&c.server.counts.cutSilent, metrics.ClosedIdle, fmt.Errorf("server: nothing received for %s", time.Duration(silent)))
-	case silent <= int64(o.Ping):
+	case silent <= pingAfter-int64(o.Ping)/100: // a sweep that is slightly early must not leave the ping to the next
 		c.pinged = false
 	case !c.pinged:
 		c.pinged = true
@@ -126,13 +146,21 @@ func (c *conn) checkTimeouts(now int64) {
 	}
 }
 
+// pingInterval is the silence after which the peer is pinged, ns.
+func (c *conn) pingInterval() int64 {
+	if c.mayRest.Load() && c.numHandles.Load()+c.numMemberships.Load() == 0 && (!c.relaying() || !c.cluster.Consuming()) {
+		return int64(c.server.options.Ping) * protocol.RestFactor
+	}
+	return int64(c.server.options.Ping)
+}
+
 // ping sends a PING from the watchdog goroutine.
 func (c *conn) ping(now int64, id uint64) {
 	var h protocol.Header
 	h.PutPing(protocol.MagicPing, uint64(now), id)
 	c.queueHeader(&h)
-	c.kick()
-	if int64(time.Since(c.server.start))-now < int64(maxCheckInterval) { // do not yield for so long that Server.tick stops advancing
+	c.flushNow()
+	if !c.sock.Direct() && int64(time.Since(c.server.start))-now < int64(maxCheckInterval) { // do not yield for so long that Server.tick stops advancing
 		runtime.Gosched() // let this pump finish before the next starts: 10,000 at once took 26 MiB
 	}
 }

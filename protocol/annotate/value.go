@@ -187,6 +187,7 @@ var Values = []ValueSpec{
 	{"features", true, protocol.FeaturePressure, "pressure", "pauses, TOPIC_BACKLOG and redrive runs; a client that sends it gets setting 32768 = 1 in the description of a paused subscription"},
 	{"features", true, protocol.FeatureMonotonicCommit, "monotonic", "set by the broker: COMMIT takes the flag monotonic"},
 	{"features", true, protocol.FeatureGrowth, "growth", "a client that sends it gets a PING with an id other than 0 after any topic has got more partitions"},
+	{"features", true, protocol.FeatureRest, "rest", "if both sides send it, the ping interval is four times as long while the connection has no handle, group membership or unanswered request"},
 	{"features", true, protocol.FeatureTopicLabels, "topic-labels", "set by the broker: TOPIC_DEFINE, TOPIC_REDEFINE, TOPIC_LABELS and TOPIC_REPLICAS"},
 	{"features", true, protocol.FeatureUserThrottle, "user-throttle", "set by the broker: failed logins count for each user, and never stop a valid token"},
 	{"features", true, protocol.FeatureRoutes, "routes", "set by a member of a cluster: ROUTES"},

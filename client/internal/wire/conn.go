@@ -147,6 +147,9 @@ func (p *Peer) handshake(ctx context.Context, addr string, in *Inbox, advertised
 // greet sends HELLO and reads its answer.
 func (c *Conn) greet() error {
 	m := protocol.Hello{MinVersion: protocol.Version, MaxVersion: protocol.Version, Features: protocol.FeaturePressure | protocol.FeatureLeave | protocol.FeatureCompress | protocol.FeatureIDs | protocol.FeatureGrowth, Client: c.peer.Name, ClientVersion: "1"}
+	if c.inbox == nil && c.peer.SilenceTimeout == 0 {
+		m.Features |= protocol.FeatureRest
+	}
 	reply, err := c.ask(protocol.OpHello, m.AppendTo(nil))
 	if err != nil {
 		return err
@@ -284,7 +287,7 @@ func (c *Conn) keepAlive() {
 	}
 	var drained <-chan time.Time
 	var reads, writes uint64
-	silent, quiet := 0, 0
+	silent, quiet, ticks := 0, 0, 0
 	for {
 		select {
 		case <-c.closed:
@@ -298,6 +301,10 @@ func (c *Conn) keepAlive() {
 		case <-probeTick:
 			probe.step(c)
 		case <-tick.C:
+			ticks++
+			if ticks%protocol.RestFactor != 0 && c.rests() {
+				continue
+			}
 			silent, quiet = silent+1, quiet+1
 			if n := c.reads.Load(); n != reads || c.waiting.Load() {
 				reads, silent = n, 0
@@ -313,6 +320,14 @@ func (c *Conn) keepAlive() {
 			}
 		}
 	}
+}
+
+// rests reports whether the longer ping interval of protocol.FeatureRest applies. A connection that has published keeps
+// the short one, so that it is replaced before the next message needs it.
+func (c *Conn) rests() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.Hello.Features&protocol.FeatureRest != 0 && c.largest == 0 && len(c.calls) == 0
 }
 
 // uploadTime is how long the largest unanswered run may delay a ping on a slow link, at most 2.5 intervals.

@@ -10,7 +10,8 @@ import (
 // A silent link is therefore pinged. A leader whose reader is busy sends pings in place of the answer.
 
 const (
-	// maxStep is the most silence that one review counts, so that a suspended process does not blame its links.
+	// maxStep is the most silence that one review counts after a ping, so that a suspended process does not blame
+	// its links.
 	maxStep = 300 * time.Millisecond
 	// slowLink is the rate, in bytes per second, at which frames ahead of a ping are assumed to reach the leader.
 	slowLink = 4 << 20
@@ -47,7 +48,10 @@ func (p *probe) received() {
 func (p *probe) step(now time.Time, timeout time.Duration) (ping, dead bool) {
 	var passed time.Duration
 	if !p.reviewed.IsZero() {
-		passed = min(now.Sub(p.reviewed), maxStep)
+		passed = now.Sub(p.reviewed)
+	}
+	if p.pinged {
+		passed = min(passed, maxStep)
 	}
 	p.reviewed, p.idle = now, p.idle+passed
 	if p.used.Swap(false) {

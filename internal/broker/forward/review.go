@@ -18,8 +18,8 @@ var errUnreachable = errors.New("the node is unreachable")
 // Review closes the links that are silent or lead to unreachable nodes, and retires the handles of partitions that have
 // another leader. A former leader ends its handles by itself; this covers one that is frozen, cut off or stuck on its
 // disk. The server calls Review several times a second, with changed set if the leader table has changed since the last
-// call.
-func (s *Session) Review(now time.Time, changed bool) {
+// call. For an idle client it may wait a few seconds, unless soon is set.
+func (s *Session) Review(now time.Time, changed bool) (soon bool) {
 	c := s.router.cluster
 	var dead, silent []*leaderLink
 	s.mu.Lock()
@@ -37,6 +37,7 @@ func (s *Session) Review(now time.Time, changed bool) {
 		case changed:
 			s.retireMoved(l)
 		}
+		soon = soon || s.recheck || l.probe.pinged
 	}
 	s.mu.Unlock()
 	for _, l := range dead {
@@ -49,6 +50,7 @@ func (s *Session) Review(now time.Time, changed bool) {
 	if moved {
 		s.client.Abort(errCoordinatorMoved)
 	}
+	return soon
 }
 
 // retireMoved starts to retire the handles of l whose partitions have another leader. mu is held.

@@ -1,0 +1,59 @@
+package server
+
+import (
+	"math"
+	"time"
+)
+
+// A connection that has exchanged only pings for quietAfter is quiet. The watchdog checks it only in a sweep of all
+// connections, five times per ping interval, because visiting thousands of them costs as much as their pings.
+const (
+	quietAfter       = 5 * time.Second
+	maxSweepInterval = 2 * time.Second
+)
+
+// noteUse records input other than a ping. The reader calls it.
+func (c *conn) noteUse(now int64) {
+	c.usedAt.Store(now)
+	c.setQuiet(false)
+}
+
+// reviewQuiet decides after a check whether the next one can wait for a sweep. The watchdog calls it.
+func (c *conn) reviewQuiet(now int64) {
+	used := c.usedAt.Load()
+	c.setQuiet(now-max(used, c.sock.Taken()) >= int64(quietAfter) && !c.hasDeadline(now))
+	if c.usedAt.Load() != used { // noteUse may have run before setQuiet
+		c.setQuiet(false)
+	}
+}
+
+// hasDeadline reports whether a timeout runs that should not be noticed late.
+func (c *conn) hasDeadline(now int64) bool {
+	switch {
+	case !c.established.Load(), c.lingerSince.Load() != 0, c.sock.Stalled() != 0:
+		return true
+	case c.pinged && now-c.lastReadAt.Load() > c.pingInterval()*3/2:
+		return true
+	case c.cluster != nil && (c.cluster.reviewSoon || c.busy()):
+		return true
+	case c.gate == nil:
+		return false
+	}
+	i := c.gate.Identity()
+	return i != nil && i.Expired(c.server.options.Guard.Table(), math.MaxInt64) // its token expires at some time
+}
+
+func (c *conn) setQuiet(quiet bool) {
+	if c.quiet.Load() == quiet {
+		return
+	}
+	s := c.server
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	c.quiet.Store(quiet)
+	if quiet {
+		delete(s.active, c.id)
+	} else if s.conns[c.id] != nil {
+		s.active[c.id] = c
+	}
+}
