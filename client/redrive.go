@@ -2,6 +2,7 @@ package client
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -35,6 +36,9 @@ const redrivePage = 10_000
 
 // redriveIdle is how long Redrive waits for a letter that was ready at the start. Another consumer may have leased it.
 const redriveIdle = 3 * time.Second
+
+// redrivePoll is how often it looks for such a letter.
+const redrivePoll = 100 * time.Millisecond
 
 // redriveGrace is how long Redrive goes on, after its context has ended, to ack the letters whose copies were sent.
 const redriveGrace = 3 * time.Second
@@ -70,7 +74,8 @@ type RedriveStats struct {
 // A letter is acked only after its copy is durable, so none is lost. When ctx ends, Redrive waits up to 3 s
 // for the copies that it has sent, and acks their letters. After a crash between the two, the next Redrive
 // publishes the letter again. Letters that arrive meanwhile, or that another consumer holds, are left
-// for the next call. On a topic at its max_backlog it waits as a producer with WaitOnBacklog does.
+// for the next call. Several calls at once share the letters. On a topic at its max_backlog it waits
+// as a producer with WaitOnBacklog does.
 //
 // The filter may skip any number of letters. Those between selected ones are briefly leased and released,
 // which uses no attempt. So are letters that cannot be redriven because their destination is gone, or its schema
@@ -199,8 +204,8 @@ func (r *redrive) partition(ctx context.Context, part *protocol.SubscriptionPart
 			break
 		}
 		chosen, next, err := r.choose(ctx, part.Partition, ready)
-		for err == nil && len(chosen) > 0 {
-			chosen, err = r.lease(ctx, part.Partition, ready, chosen)
+		if err == nil {
+			err = r.moveChosen(ctx, part.Partition, ready, chosen)
 		}
 		if err != nil {
 			return err
@@ -282,12 +287,65 @@ func isRefusal(err error) bool {
 	return e.Code != protocol.Internal && !e.Retriable() && !errors.Is(err, ErrDisconnected)
 }
 
-// lease consumes and moves the letters at the offsets ready[i], for the first i in chosen, and returns the rest of chosen.
-func (r *redrive) lease(ctx context.Context, partition uint32, ready []uint64, chosen []int) (rest []int, err error) {
+// moveChosen moves the letters at the offsets ready[i], for each i in chosen. Another redrive may take some of them, and
+// may hold others for a moment and release them. So letters that were not delivered are looked up and tried again, until
+// none of them has been settled for redriveIdle.
+func (r *redrive) moveChosen(ctx context.Context, partition uint32, ready []uint64, chosen []int) (err error) {
+	var busy []int // leased to others
+	for progress := time.Now(); ; {
+		before := len(chosen) + len(busy)
+		var missed []int
+		for len(chosen) > 0 && len(missed) == 0 {
+			if missed, chosen, err = r.lease(ctx, partition, ready, chosen); err != nil {
+				return err
+			}
+		}
+		open := slices.Sorted(slices.Values(slices.Concat(missed, chosen, busy)))
+		if len(open) == 0 {
+			return nil
+		}
+		chosen, busy, err = r.lookUp(ctx, partition, ready, open)
+		switch {
+		case err != nil:
+			return err
+		case len(chosen)+len(busy) < before:
+			progress = time.Now()
+		case time.Since(progress) >= redriveIdle:
+			r.untried += uint64(len(chosen))
+			return nil
+		case !r.c.peer.Pause(ctx, redrivePoll):
+			return cmp.Or(ctx.Err(), ErrClosed)
+		}
+	}
+}
+
+// lookUp splits ascending indexes of ready into those whose letters are still ready and those that another consumer
+// has. It leaves out the settled ones.
+func (r *redrive) lookUp(ctx context.Context, partition uint32, ready []uint64, indexes []int) (free, busy []int, err error) {
+	for it, err := range r.c.Peek(ctx, r.topic, partition, DeadLetterSubscription, protocol.StateAny, ready[indexes[0]]) {
+		for len(indexes) > 0 && ready[indexes[0]] < it.Offset {
+			indexes = indexes[1:]
+		}
+		switch {
+		case err != nil || len(indexes) == 0:
+			return free, busy, err
+		case ready[indexes[0]] != it.Offset:
+		case it.State == protocol.StateReady:
+			free = append(free, indexes[0])
+		default:
+			busy = append(busy, indexes[0])
+		}
+	}
+	return free, busy, nil
+}
+
+// lease consumes and moves the letters at the offsets ready[i], for the first i in chosen. It returns those of them that
+// were not delivered, and the rest of chosen.
+func (r *redrive) lease(ctx context.Context, partition uint32, ready []uint64, chosen []int) (missed, rest []int, err error) {
 	q, err := r.c.Queue(r.topic, DeadLetterSubscription, NoCreate(), QueuePartition(partition), Prefetch(r.window),
 		AutoExtend(24*time.Hour), DrainTimeout(r.c.peer.RequestTimeout))
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	left := make(map[uint64]bool)
 	n := 0 // of chosen: how many were put into left
@@ -295,6 +353,9 @@ func (r *redrive) lease(ctx context.Context, partition uint32, ready []uint64, c
 		// Skipped and failed letters stay leased until consume returns, so all must fit in the window. The skipped
 		// ones fill at most half of it.
 		for ; n < len(chosen) && chosen[n]-chosen[0] < r.window && chosen[n]-chosen[0]-n <= r.window/2; n++ {
+			if r.o.Rate > 0 && float64(n) >= r.o.Rate { // a letter that is leased ahead is sent even if SQS deletes it meanwhile
+				break
+			}
 			left[ready[chosen[n]]] = true
 		}
 		from := *q
@@ -309,18 +370,12 @@ func (r *redrive) lease(ctx context.Context, partition uint32, ready []uint64, c
 		}
 		err = r.consume(ctx, q, left)
 	}
-	if err != nil || len(left) == 0 {
-		return chosen[n:], err
-	}
-	for it, err := range r.c.Peek(ctx, r.topic, partition, DeadLetterSubscription, protocol.StateReady, ready[chosen[0]]) {
-		if err != nil || it.Offset > ready[chosen[n-1]] {
-			return chosen[n:], err
-		}
-		if left[it.Offset] { // no other consumer took it
-			r.untried++
+	for _, i := range chosen[:n] {
+		if left[ready[i]] {
+			missed = append(missed, i)
 		}
 	}
-	return chosen[n:], nil
+	return missed, chosen[n:], err
 }
 
 // consume moves the letters whose offsets are in left as q delivers them, and releases all others. Those that were
@@ -330,6 +385,7 @@ func (r *redrive) consume(ctx context.Context, q *Queue, left map[uint64]bool) (
 	defer end()
 	idle := time.AfterFunc(redriveIdle, end)
 	defer idle.Stop()
+	last := slices.Max(slices.Collect(maps.Keys(left)))
 	for d, lost := range q.Deliveries(life) {
 		idle.Stop()
 		var damage *CorruptError
@@ -341,7 +397,7 @@ func (r *redrive) consume(ctx context.Context, q *Queue, left map[uint64]bool) (
 				r.fail(nil, lost)
 			}
 		case lost != nil && life.Err() != nil && ctx.Err() == nil: // redriveIdle expired
-			if len(r.held) >= r.window {
+			if len(r.held) >= r.window && !r.ascending {
 				err = &protocol.Error{Code: protocol.TooLarge, Detail: "messages that the filter leaves out", Actual: uint64(len(r.held)) + 1, Limit: uint64(r.window), Setting: "consumer_in_flight"}
 			}
 			left = nil
@@ -356,7 +412,8 @@ func (r *redrive) consume(ctx context.Context, q *Queue, left map[uint64]bool) (
 				left = nil
 			}
 		}
-		if len(left) == 0 || r.limitReached() {
+		passed := r.ascending && lost == nil && d.Offset >= last // another consumer had the remaining ones
+		if len(left) == 0 || passed || r.limitReached() {
 			return errors.Join(err, r.releaseHeld(ctx)) // inside the loop, because deliveries cannot be settled after it
 		}
 		idle.Reset(redriveIdle)

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -314,5 +315,31 @@ func TestRedriveIntoAFullTopicEndsWithItsContext(t *testing.T) {
 		require.Less(t, time.Since(began), 9*time.Second)
 		require.Zero(t, stats.Redriven)
 		requireReady(t, c, letters)
+	})
+}
+
+func TestRedrivesAtOnceShareTheLetters(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		const letters = 200
+		c := graveyard(t, letters)
+		_, err := c.AlterSubscription(t.Context(), "t.dlq", protocol.SubscriptionSpec{Name: client.DeadLetterSubscription,
+			Settings: protocol.SubscriptionSettings{{ID: protocol.SettingConsumerInFlight, Value: 10}}})
+		require.NoError(t, err)
+		var moved atomic.Uint64
+		errs := make(chan error)
+		for range 3 {
+			go func() {
+				listed := sync.OnceFunc(func() { time.Sleep(time.Second) }) // all list the letters before one moves any
+				stats, err := c.Redrive(t.Context(), "t.dlq", client.RedriveOptions{Filter: func(*client.Record) bool { listed(); return true }})
+				moved.Add(stats.Redriven)
+				errs <- err
+			}()
+		}
+		require.Equal(t, []error{nil, nil, nil}, []error{<-errs, <-errs, <-errs})
+		require.EqualValues(t, letters, moved.Load())
+		requireReady(t, c, 0)
+		info, err := c.DescribeSubscription(t.Context(), "t", "worker")
+		require.NoError(t, err)
+		require.EqualValues(t, letters, info.Counts.Ready)
 	})
 }
