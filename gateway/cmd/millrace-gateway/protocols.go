@@ -62,6 +62,7 @@ func sqsFlags(fs *flag.FlagSet) newServer {
 	var connections int64
 	keys := fs.String("sqs-keys", "", "`FILE` with an access key ID, its secret, and a millrace token or USER:PASSWORD on each line; without it, any signature is accepted")
 	hosts := fs.String("sqs-hosts", "", "comma-separated `LIST` of the names at which SQS clients reach this gateway, besides IP addresses and localhost")
+	fs.BoolVar(&c.EncryptedDisks, "sqs-encrypted-disks", false, "declare that the broker's disks are encrypted, so that queues may have SqsManagedSseEnabled; millrace encrypts nothing at rest")
 	cli.SizeVar(fs, &c.Memory, "sqs-memory", sqs.DefaultMemory, "`SIZE` of the bodies of all SQS requests and responses together")
 	cli.CountVar(fs, &connections, "sqs-connections", sqs.DefaultMaxConnections, "maximum `NUMBER` of SQS connections")
 	return func(g *gateway, addr string) (_ server, err error) {

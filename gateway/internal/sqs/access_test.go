@@ -2,6 +2,7 @@ package sqs_test
 
 import (
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
@@ -27,6 +28,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/auth"
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/broker/guard"
+	"github.com/millrace-mq/millrace/broker/metrics"
 	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/gateway/internal/sqs"
@@ -90,7 +92,8 @@ func withAuthentication(t *testing.T, test func(*testing.T, authFixture)) {
 			keys += user + " " + secret + " " + token + "\n"
 		}
 		require.NoError(t, os.WriteFile(s.keys, []byte(keys), 0o600))
-		s.endpoint = serveOn(t, remoteListener{must(memnet.Listen("127.0.0.1:0"))}, upstream.Config{Addr: b.Addr(), Dial: b.Dial, Proxy: true}, must(sqs.LoadKeys(s.keys)))
+		s.endpoint = serveOn(t, remoteListener{must(memnet.Listen("127.0.0.1:0"))}, upstream.Config{Addr: b.Addr(), Dial: b.Dial, Proxy: true}, must(sqs.LoadKeys(s.keys)),
+			func(c *sqs.Config) { c.Log = slog.New(slog.NewTextHandler(s.audit, nil)) })
 		test(t, s)
 	})
 }
@@ -146,6 +149,16 @@ func TestBadCredentialsGetTheErrorsOfSQS(t *testing.T) {
 		require.Equal(t, "400 RequestExpired", send(skew(16*time.Minute)))
 		require.Equal(t, "0 0 0", owner.counts(q))
 		require.Empty(t, send(skew(-14*time.Minute)))
+
+		require.Equal(t, 1, strings.Count(s.audit.String(), "error=SignatureDoesNotMatch access_key=owner peer="+clientAddr.String()))
+		var scraped strings.Builder
+		out := metrics.NewWriter(&scraped, nil)
+		s.server.WriteMetrics(out)
+		must(out.Close())
+		require.Contains(t, scraped.String(), `auth_failures_total{error="SignatureDoesNotMatch"} 3`)
+		testenv.Sleep(time.Second)
+		send(s.as(secret, "owner"))
+		require.NotContains(t, s.audit.String(), secret)
 	})
 }
 
@@ -276,18 +289,57 @@ func TestProducerReadsAttributesWithDescribeOnTheGroup(t *testing.T) {
 	withAuthentication(t, func(t *testing.T, s authFixture) {
 		q, sender := s.as("owner", secret).create("jobs", nil), s.as("sender", secret)
 		require.Equal(t, "403 AccessDenied", refusal(sender.GetQueueAttributes(t.Context(), &sdk.GetQueueAttributesInput{QueueUrl: q})))
+		require.Equal(t, "403 AccessDenied", refusal(sender.ListDeadLetterSourceQueues(t.Context(), &sdk.ListDeadLetterSourceQueuesInput{QueueUrl: q})))
 		require.NoError(t, s.admin.PutRule(t.Context(), access.Rule{Name: "sender", Resource: access.ResourceGroup, Pattern: "sqs", Rights: access.RightsOf(protocol.RightDescribe)}))
 		require.Equal(t, "0 0 0", sender.counts(q))
 	})
 }
 
-func TestOnlyAShorterRetentionNeedsTheRightToDescribeGroups(t *testing.T) {
+func TestLongerRetentionNeedsNoRightToDescribeGroups(t *testing.T) {
 	withAuthentication(t, func(t *testing.T, s authFixture) {
 		must(s.admin.CreateTopic(t.Context(), "jobs", nil, false)) // a retention of 7 days, and no ttl
 		q, sender := s.as("owner", secret).create("jobs", nil), s.as("sender", secret)
 		require.NoError(t, s.admin.PutRule(t.Context(), access.Rule{Name: "sender", Resource: access.ResourceTopic, Pattern: "jobs", Rights: access.RightsOf(protocol.RightRead, protocol.RightAlter)}))
 		require.NoError(t, s.admin.PutRule(t.Context(), access.Rule{Name: "sender", Resource: access.ResourceGroup, Pattern: "sqs", Rights: access.RightsOf(protocol.RightCreate)}))
-		require.Equal(t, "AccessDenied", sender.set(q, "MessageRetentionPeriod", "60"))
 		require.Empty(t, sender.set(q, "MessageRetentionPeriod", "700000"))
+	})
+}
+
+func TestActionMustBeSigned(t *testing.T) {
+	withAuthentication(t, func(t *testing.T, s authFixture) {
+		r := must(http.NewRequest(http.MethodPost, s.url+"/", nil))
+		key, hash := aws.Credentials{AccessKeyID: "owner", SecretAccessKey: secret}, fmt.Sprintf("%x", sha256.Sum256(nil))
+		post := func() string {
+			require.NoError(t, v4.NewSigner().SignHTTP(t.Context(), key, r, hash, "sqs", "eu-west-1", time.Now()))
+			return s.post("/", "", "X-Amz-Target", "AmazonSQS.ListQueues", "Authorization", r.Header.Get("Authorization"), "X-Amz-Date", r.Header.Get("X-Amz-Date"))
+		}
+		require.Contains(t, post(), "#IncompleteSignature")
+		r.Header.Set("X-Amz-Target", "AmazonSQS.ListQueues")
+		require.JSONEq(t, "{}", post())
+	})
+}
+
+func TestReadersThatTheUserMayNotSeeAreSpared(t *testing.T) {
+	withAuthentication(t, func(t *testing.T, s authFixture) {
+		ctx, q, sender := t.Context(), s.as("owner", secret).create("jobs", nil), s.as("sender", secret)
+		require.NoError(t, s.admin.PutRule(ctx, access.Rule{Name: "sender", Resource: access.ResourceTopic, Pattern: "jobs", Rights: access.RightsOf(protocol.RightDelete)}))
+		require.NoError(t, s.admin.PutRule(ctx, access.Rule{Name: "sender", Resource: access.ResourceGroup, Pattern: "sqs", Rights: access.RightsOf(protocol.RightDescribe)}))
+		require.NoError(t, s.admin.CommitGroup(ctx, "readers", "jobs", map[uint32]uint64{0: 0}))
+		_, err := sender.DeleteQueue(ctx, &sdk.DeleteQueueInput{QueueUrl: q})
+		require.ErrorContains(t, err, `the consumer group "?"`)
+		must(s.admin.CreateSubscription(ctx, "jobs", protocol.SubscriptionSpec{Name: "billing"}, false))
+		_, err = sender.DeleteQueue(ctx, &sdk.DeleteQueueInput{QueueUrl: q})
+		require.ErrorContains(t, err, `the subscription "?"`)
+	})
+}
+
+func TestSignatureForSTSAllowsOnlyGetCallerIdentity(t *testing.T) {
+	withAuthentication(t, func(t *testing.T, s authFixture) {
+		key, hash := aws.Credentials{AccessKeyID: "owner", SecretAccessKey: secret}, fmt.Sprintf("%x", sha256.Sum256(nil))
+		for path, want := range map[string]string{"/?Action=GetCallerIdentity": "<Arn>arn:aws:iam::000000000000:user/owner<", "/?Action=ListQueues": "<Code>InvalidAction<"} {
+			r := must(http.NewRequest(http.MethodPost, s.url+path, nil))
+			require.NoError(t, v4.NewSigner().SignHTTP(t.Context(), key, r, hash, "sts", "eu-west-1", time.Now()))
+			require.Contains(t, s.post(path, "", "Authorization", r.Header.Get("Authorization"), "X-Amz-Date", r.Header.Get("X-Amz-Date")), want)
+		}
 	})
 }

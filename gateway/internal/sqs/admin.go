@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"maps"
-	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -13,7 +12,6 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/api/lease"
 	"github.com/millrace-mq/millrace/internal/api/native"
-	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -49,50 +47,13 @@ func (x *exchange) label(name string, remove []string, set labels.Set) error {
 	return lease.Label(x.context(), x.session, queueNamed(name), remove, set)
 }
 
+func (x *exchange) showSubscription(topic, name string) (info protocol.SubscriptionInfo, err error) {
+	err = x.ask(protocol.OpSubscriptionShow, 0, topic, &protocol.SubscriptionName{Name: name}, &info)
+	return info, err
+}
+
 func isMissing(err error) bool {
 	return errors.Is(err, protocol.UnknownTopic) || errors.Is(err, protocol.UnknownSubscription)
-}
-
-// checkRights refuses a change of a queue's subscription that the user may not make, before the topic is touched. The
-// broker has no dry run, but it checks the rights first, even if the queue is missing. So this sends an empty change of
-// labels, and for the dead-letter topic a subscription of an invalid kind.
-func (x *exchange) checkRights(name string, c *queueChange) error {
-	err := x.label(name, nil, nil)
-	if isMissing(err) {
-		err = nil
-	}
-	if err == nil && c.spec.DeadLetter != "" {
-		invalid := &protocol.SubscriptionSpec{Name: subscription, DeadLetter: c.spec.DeadLetter, Kind: math.MaxUint8}
-		if err = x.ask(protocol.OpSubscriptionCreate, protocol.SubscriptionIfMissing, name, invalid, nil); errors.Is(err, protocol.BadRequest) {
-			err = nil
-		}
-	}
-	if errors.Is(err, protocol.Denied) {
-		return accessDenied.errorf("The user may not create or change this queue: %s", protocol.AsError(err).Text())
-	}
-	return err
-}
-
-// checkUpgraded returns protocol.Unsupported while a node runs 0.2.0. A cluster then refuses SCHEDULE_PEEK before it
-// looks for the topic and the partition.
-func (x *exchange) checkUpgraded(name string) error {
-	err := x.ask(protocol.OpSchedulePeek, 0, name, &jobwire.DelayedPeek{Partition: protocol.MaxPartitions}, nil)
-	if isMissing(err) || errors.Is(err, protocol.UnknownPartition) {
-		return nil
-	}
-	return err
-}
-
-// checkTarget refuses a dead-letter queue that does not exist.
-func (x *exchange) checkTarget(c *queueChange) error {
-	if c.target == "" {
-		return nil
-	}
-	_, err := x.labelsOf(c.target)
-	if isMissing(err) {
-		return badRedrivePolicy("Dead letter target does not exist")
-	}
-	return err
 }
 
 type nameInput struct{ QueueName string }
@@ -175,8 +136,8 @@ func (x *exchange) matchQueue(name string, c *queueChange, labeled bool) error {
 
 // checkFIFO refuses a topic and a subscription of another client that would not keep the promises of a FIFO queue.
 func (x *exchange) checkFIFO(name string) error {
-	var sub protocol.SubscriptionInfo
-	if err := x.ask(protocol.OpSubscriptionShow, 0, name, &protocol.SubscriptionName{Name: subscription}, &sub); err != nil {
+	sub, err := x.showSubscription(name, subscription)
+	if err != nil {
 		return err
 	}
 	if s := sub.Spec.Settings; s.Get(protocol.SettingOrdered) == 0 || s.Get(protocol.SettingLeaseCommitted) == 0 {
@@ -186,11 +147,18 @@ func (x *exchange) checkFIFO(name string) error {
 }
 
 func (x *exchange) makeQueue(name string, c *queueChange) error {
-	if err := cmp.Or(x.checkTarget(c), x.checkRights(name, c), x.checkUpgraded(name)); err != nil {
+	if err := cmp.Or(x.checkTarget(name, c), x.checkRights(name, c), x.checkUpgraded(name)); err != nil {
 		return err
 	}
 	if err := x.makeTopic(name, c.topic); err != nil {
 		return err
+	}
+	again, err := x.hadQueue(name)
+	if err != nil {
+		return err
+	}
+	if again {
+		c.spec.From = protocol.End
 	}
 	defaults := protocol.SubscriptionSettings{{ID: protocol.SettingMaxAttempts}, {ID: protocol.SettingBackoffMin}, {ID: protocol.SettingBackoffMax},
 		{ID: protocol.SettingMaxInFlight, Value: maxInFlight}}
@@ -263,29 +231,24 @@ func (x *exchange) setRetention(name string, current, given protocol.TopicSettin
 	return nil
 }
 
-// deleteQueue deletes the topic, unless another subscription or a consumer group would lose its messages.
+// deleteQueue deletes the topic, unless others would lose messages.
 func deleteQueue(x *exchange, in *queueInput) (none, error) {
 	name, err := x.queueName(*in)
 	if err == nil {
 		_, err = x.labelsOf(name)
 	}
 	if err == nil {
-		// A coordinator of 0.2.0 does not know GroupsComplete. Keeping the topic would deliver its messages again to the next
-		// queue of this name.
+		// A coordinator of 0.2.0 does not know GroupsComplete.
 		if err = x.checkUpgraded(name); errors.Is(err, protocol.Unsupported) {
 			err = unsupportedOperation.errorf("The topic's consumer groups cannot be checked: %s. Repeat this after the upgrade or, if nothing else reads the topic, run: millrace topics rm %s",
 				protocol.AsError(err).Detail, name)
 		}
 	}
-	other := ""
 	if err == nil {
-		other, err = x.otherReader(name)
+		err = x.checkDeletion(name)
 	}
 	if err != nil {
 		return none{}, err
-	}
-	if other != "" {
-		return none{}, unsupportedOperation.errorf("The topic also has %s. To remove only this queue, run: millrace subs rm %s %s", other, name, subscription)
 	}
 	defer x.changes.Add(1)
 	_, err = x.session.AskOnce(x.context(), protocol.OpTopicDelete, 0, name, nil)
@@ -348,14 +311,13 @@ type sourcesResult struct {
 func listDeadLetterSourceQueues(x *exchange, in *sourcesInput) (sourcesResult, error) {
 	name, err := x.queueName(in.queueInput)
 	if err == nil {
-		_, err = x.labelsOf(name)
+		_, err = x.showSubscription(name, subscription) // without the right for this, every source would be left out
 	}
 	if err != nil {
 		return sourcesResult{}, err
 	}
 	out, err := x.list(in.pageInput, "", func(source string) (bool, error) {
-		var sub protocol.SubscriptionInfo
-		err := x.ask(protocol.OpSubscriptionShow, 0, source, &protocol.SubscriptionName{Name: subscription}, &sub)
+		sub, err := x.showSubscription(source, subscription)
 		target, attempts := deadLetterTarget(source, &sub.Spec)
 		return target == name && attempts > 0, err
 	})

@@ -2,8 +2,6 @@ package sqs
 
 import (
 	"cmp"
-	"encoding/json"
-	"fmt"
 	"maps"
 	"slices"
 	"strconv"
@@ -42,8 +40,9 @@ var (
 	contentBasedDeduplication = &queueAttribute{name: "ContentBasedDeduplication", preset: "false", words: []string{"true", "false"}, fifoOnly: true}
 	deduplicationScope        = &queueAttribute{name: "DeduplicationScope", preset: "queue", words: []string{"queue", "messageGroup"}, fifoOnly: true}
 	fifoThroughputLimit       = &queueAttribute{name: "FifoThroughputLimit", preset: "perQueue", words: []string{"perQueue", "perMessageGroupId"}, fifoOnly: true}
+	managedEncryption         = &queueAttribute{name: "SqsManagedSseEnabled", preset: "true", words: []string{"true", "false"}}
 
-	labelAttributes = []*queueAttribute{delaySeconds, maximumMessageSize, receiveWaitTime, contentBasedDeduplication, deduplicationScope, fifoThroughputLimit}
+	labelAttributes = []*queueAttribute{delaySeconds, maximumMessageSize, receiveWaitTime, contentBasedDeduplication, deduplicationScope, fifoThroughputLimit, managedEncryption}
 )
 
 // The attributes that are settings of the topic or the subscription.
@@ -53,10 +52,8 @@ var (
 	fifoQueue         = &queueAttribute{name: "FifoQueue", words: []string{"true", "false"}}
 )
 
-const redrivePolicy = "RedrivePolicy"
-
 // unsupportedAttributes may be given only with a value that turns them off.
-var unsupportedAttributes = []string{"Policy", "RedriveAllowPolicy", "KmsMasterKeyId", "SqsManagedSseEnabled"}
+var unsupportedAttributes = []string{"Policy", "KmsMasterKeyId"}
 
 // ignoredAttribute has no effect without KmsMasterKeyId.
 const ignoredAttribute = "KmsDataKeyReusePeriodSeconds"
@@ -90,10 +87,15 @@ func (x *exchange) parseAttributes(queue string, attributes named[string]) (*que
 	for _, name := range slices.Sorted(maps.Keys(attributes)) {
 		var err error
 		switch value := attributes[name]; {
-		case name == ignoredAttribute:
+		case name == ignoredAttribute, name == managedEncryption.name && value == "":
+		case name == managedEncryption.name && strings.EqualFold(value, "true") && !x.options.EncryptedDisks:
+			err = unsupportedOperation.errorf("millrace does not encrypt what it stores. Set SqsManagedSseEnabled to false or, if the broker's disks are encrypted, start the gateway with --sqs-encrypted-disks.")
+		case name == redriveAllowPolicy:
+			c.given[name], err = normalizeAllowPolicy(value)
+			c.labels[attributeLabel+name] = c.given[name]
 		case slices.Contains(unsupportedAttributes, name):
 			if value != "" && !strings.EqualFold(value, "false") {
-				err = unsupportedOperation.errorf("The attribute %s is not supported. Use millrace's access rules and an encrypted disk.", name)
+				err = unsupportedOperation.errorf("The attribute %s is not supported. Use millrace's access rules, and SqsManagedSseEnabled with --sqs-encrypted-disks.", name)
 			}
 		case name == redrivePolicy:
 			var attempts uint64
@@ -151,47 +153,6 @@ func retentionOf(settings protocol.TopicSettings) uint64 {
 	return cmp.Or(ttl, retention, maxRetentionSeconds*1000) / 1000 * 1000 // SQS reports whole seconds
 }
 
-// parseRedrivePolicy returns zero values for an empty policy, which removes the dead-letter queue.
-func parseRedrivePolicy(queue, text string) (target string, attempts uint64, err error) {
-	if text == "" {
-		return "", 0, nil
-	}
-	policy := struct {
-		DeadLetterTargetArn string
-		MaxReceiveCount     json.Number // also in quotes
-	}{MaxReceiveCount: "10"}
-	if json.Unmarshal([]byte(text), &policy) != nil {
-		return "", 0, badRedrivePolicy("It must be a JSON object with deadLetterTargetArn and maxReceiveCount")
-	}
-	arn := strings.SplitN(policy.DeadLetterTargetArn, ":", 6)
-	attempts, err = strconv.ParseUint(string(policy.MaxReceiveCount), 10, 64)
-	switch limit := protocol.SettingMaxAttempts.Spec().Max; {
-	case len(arn) != 6 || arn[0] != "arn" || arn[2] != "sqs" || protocol.ValidClientTopic(arn[5]) != nil || arn[5] == protocol.NoDeadLetter:
-		return "", 0, badRedrivePolicy("deadLetterTargetArn must be the ARN of a queue")
-	case err != nil || attempts < 1 || attempts > limit:
-		return "", 0, badRedrivePolicy(fmt.Sprintf("maxReceiveCount must be from 1 to %d", limit))
-	case arn[5] == queue || isFIFO(arn[5]) != isFIFO(queue):
-		return "", 0, badRedrivePolicy("The dead-letter queue must be another queue of the same type")
-	}
-	return arn[5], attempts, nil
-}
-
-func badRedrivePolicy(reason string) error {
-	return invalidParameter.errorf("Value for parameter RedrivePolicy is invalid. Reason: %s.", reason)
-}
-
-func (x *exchange) formatRedrivePolicy(target string, attempts uint64) string {
-	if attempts == 0 || target == protocol.NoDeadLetter {
-		return ""
-	}
-	return fmt.Sprintf(`{"deadLetterTargetArn":%q,"maxReceiveCount":%d}`, x.arn(target), attempts)
-}
-
-// deadLetterTarget returns the topic that gets a subscription's dead letters, and after how many attempts.
-func deadLetterTarget(queue string, spec *protocol.SubscriptionSpec) (string, uint64) {
-	return cmp.Or(spec.DeadLetter, queue+protocol.DeadLetterSuffix), spec.Settings.Get(protocol.SettingMaxAttempts)
-}
-
 // describe returns all attributes of a queue except the number of delayed messages, and its number of partitions.
 func (x *exchange) describe(name string) (all named[string], partitions int, err error) {
 	stored, err := x.labelsOf(name)
@@ -199,11 +160,11 @@ func (x *exchange) describe(name string) (all named[string], partitions int, err
 		return nil, 0, err
 	}
 	var topic protocol.TopicInfo
-	var sub protocol.SubscriptionInfo
 	if err := x.ask(protocol.OpTopicDescribe, 0, name, nil, &topic); err != nil {
 		return nil, 0, err
 	}
-	if err := x.ask(protocol.OpSubscriptionShow, 0, name, &protocol.SubscriptionName{Name: subscription}, &sub); err != nil {
+	sub, err := x.showSubscription(name, subscription)
+	if err != nil {
 		return nil, 0, err
 	}
 	text := func(n uint64) string { return strconv.FormatUint(n, 10) }
@@ -214,7 +175,6 @@ func (x *exchange) describe(name string) (all named[string], partitions int, err
 		"LastModifiedTimestamp":                 cmp.Or(stored.Labels[modifiedLabel], created),
 		"ApproximateNumberOfMessages":           text(sub.Counts.Ready),
 		"ApproximateNumberOfMessagesNotVisible": text(sub.Counts.Leased + sub.Counts.Retrying),
-		"SqsManagedSseEnabled":                  "false",
 		visibilityTimeout.name:                  text(sub.Spec.Settings.Get(protocol.SettingVisibility) / 1000),
 		retentionPeriod.name:                    text(retentionOf(topic.Settings) / 1000),
 	}
@@ -229,6 +189,12 @@ func (x *exchange) describe(name string) (all named[string], partitions int, err
 		if q.fifo() || !a.fifoOnly {
 			all[a.name] = q.attribute(a)
 		}
+	}
+	if !x.options.EncryptedDisks {
+		all[managedEncryption.name] = "false"
+	}
+	if policy := stored.Labels[attributeLabel+redriveAllowPolicy]; policy != "" {
+		all[redriveAllowPolicy] = policy
 	}
 	return all, len(topic.Partitions), nil
 }
@@ -253,7 +219,7 @@ func getQueueAttributes(x *exchange, in *getAttributesInput) (out attributesResu
 		return out, err
 	}
 	for _, asked := range in.AttributeNames {
-		if all[asked] == "" && !slices.Contains(unsupportedAttributes, asked) && !slices.Contains([]string{"All", delayed, redrivePolicy, ignoredAttribute}, asked) {
+		if all[asked] == "" && !slices.Contains(unsupportedAttributes, asked) && !slices.Contains([]string{"All", delayed, redrivePolicy, redriveAllowPolicy, ignoredAttribute}, asked) {
 			return out, invalidAttributeName.errorf("Unknown Attribute %.100s.", asked)
 		}
 	}
@@ -311,7 +277,7 @@ func setQueueAttributes(x *exchange, in *setAttributesInput) (none, error) {
 	}
 	c, err := x.parseAttributes(name, in.Attributes)
 	if err == nil {
-		err = x.checkTarget(c)
+		err = x.checkTarget(name, c)
 	}
 	var stored labels.Reply
 	if err == nil {

@@ -32,6 +32,7 @@ var (
 	invalidAttributeValue  = errorKind{"InvalidAttributeValue", "InvalidAttributeValue", 400}
 	invalidMessageContents = errorKind{"InvalidMessageContents", "InvalidMessageContents", 400}
 	invalidReceipt         = errorKind{"ReceiptHandleIsInvalid", "ReceiptHandleIsInvalid", 404}
+	resourceNotFound       = errorKind{"ResourceNotFoundException", "ResourceNotFoundException", 404}
 	overLimit              = errorKind{"OverLimit", "OverLimit", 403}
 	requestThrottled       = errorKind{"RequestThrottled", "RequestThrottled", 403}
 

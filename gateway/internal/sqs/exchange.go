@@ -64,12 +64,14 @@ var actions = map[string]action{
 	"TagQueue":                   admin(tagQueue),
 	"UntagQueue":                 admin(untagQueue),
 	"ListQueueTags":              admin(listQueueTags),
+	"StartMessageMoveTask":       admin(startMessageMoveTask),
+	"CancelMessageMoveTask":      admin(cancelMessageMoveTask),
+	"ListMessageMoveTasks":       admin(listMessageMoveTasks),
 
-	"AddPermission":         unsupported("millrace acl"),
-	"RemovePermission":      unsupported("millrace acl"),
-	"StartMessageMoveTask":  unsupported("millrace dlq redrive"),
-	"CancelMessageMoveTask": unsupported("millrace dlq redrive"),
-	"ListMessageMoveTasks":  unsupported("millrace dlq redrive"),
+	identityAction: admin(getCallerIdentity),
+
+	"AddPermission":    unsupported("millrace acl"),
+	"RemovePermission": unsupported("millrace acl"),
 }
 
 // exchange is one request and its response.
@@ -123,7 +125,7 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	a, ok := actions[x.action]
-	if !ok {
+	if !ok || x.signature.service() == "sts" && x.action != identityAction {
 		x.respond(nil, invalidAction.errorf("The action %.100q is not valid for this endpoint.", x.action))
 		return
 	}
@@ -209,6 +211,7 @@ func (x *exchange) respond(result any, err error) {
 	if err != nil {
 		e := errorOf(err)
 		status = e.status
+		x.noteRefusal(e)
 		if !e.senderFault() {
 			x.options.Log.Debug("SQS request failed", "action", x.action, "error", err)
 		}

@@ -243,7 +243,7 @@ func TestTagsAndQueuesWaitUntilEveryNodeIsUpgraded(t *testing.T) {
 		_, deleteErr := e.DeleteQueue(ctx, &sdk.DeleteQueueInput{QueueUrl: native})
 		for _, err := range []error{createErr, tagErr, setErr, deleteErr} {
 			require.ErrorAs(t, err, new(*types.UnsupportedOperation))
-			require.ErrorContains(t, err, old.Addr)
+			require.ErrorContains(t, err, "runs a version")
 		}
 		require.ErrorContains(t, deleteErr, "millrace topics rm native")
 		require.Equal(t, before, e.attributes(native))

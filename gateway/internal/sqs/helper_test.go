@@ -33,19 +33,24 @@ var web = &http.Client{Transport: &http.Transport{DialContext: memnet.Dial, Disa
 // endpoint is a gateway and its client, which reads no configuration and no instance metadata.
 type endpoint struct {
 	*sdk.Client
-	t   *testing.T
-	url string
+	t      *testing.T
+	url    string
+	server *sqs.Server
 }
 
-func serve(t *testing.T, broker upstream.Config, keys *sqs.Keys) endpoint {
-	return serveOn(t, must(memnet.Listen("127.0.0.1:0")), broker, keys)
+func serve(t *testing.T, broker upstream.Config, keys *sqs.Keys, options ...func(*sqs.Config)) endpoint {
+	return serveOn(t, must(memnet.Listen("127.0.0.1:0")), broker, keys, options...)
 }
 
-func serveOn(t *testing.T, l net.Listener, broker upstream.Config, keys *sqs.Keys) endpoint {
-	s := sqs.New(sqs.Config{Broker: upstream.New(broker), Keys: keys})
+func serveOn(t *testing.T, l net.Listener, broker upstream.Config, keys *sqs.Keys, options ...func(*sqs.Config)) endpoint {
+	config := sqs.Config{Broker: upstream.New(broker), Keys: keys}
+	for _, change := range options {
+		change(&config)
+	}
+	s := sqs.New(config)
 	go func() { _ = s.Serve(l) }()
 	t.Cleanup(func() { require.NoError(t, s.Shutdown(context.Background())) })
-	return endpoint{t: t, url: "http://" + l.Addr().String()}.as("KEY", secret)
+	return endpoint{t: t, server: s, url: "http://" + l.Addr().String()}.as("KEY", secret)
 }
 
 func (e endpoint) as(id, secret string) endpoint {

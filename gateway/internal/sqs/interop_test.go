@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/gateway/internal/kafka"
 	"github.com/millrace-mq/millrace/gateway/internal/upstream"
+	"github.com/millrace-mq/millrace/internal/api/jobs"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/memnet"
 	"github.com/millrace-mq/millrace/protocol"
@@ -206,5 +207,35 @@ func TestPurgeQueueSparesTheDelayedMessagesOfOtherReaders(t *testing.T) {
 			require.Equal(t, "0 0 0", e.counts(q))
 		}
 		require.EqualValues(t, 1, must(c.DescribeSubscription(ctx, "jobs", "billing")).Counts.Ready)
+	})
+}
+
+func TestLogOutlivesItsQueueAndIsNotDeliveredAgain(t *testing.T) {
+	standalone(t, func(t *testing.T, e endpoint, c *client.Client) {
+		ctx := t.Context()
+		must(must(c.NewProducer()).Send(ctx, client.Message{Topic: "log", Value: []byte("old")}))
+		q := e.create("log", nil)
+		require.Equal(t, []string{"old"}, e.drain(q))
+		_, err := e.DeleteQueue(ctx, &sdk.DeleteQueueInput{QueueUrl: q})
+		require.ErrorContains(t, err, "set up outside SQS")
+
+		e.send(e.create("own", nil), "old")
+		for _, name := range []string{"log", "own"} {
+			require.NoError(t, c.DeleteSubscription(ctx, name, "sqs"))
+			q := e.create(name, nil)
+			e.send(q, "new")
+			require.Equal(t, []string{"new"}, e.drain(q))
+		}
+	})
+}
+
+func TestSearchFindsAMessageID(t *testing.T) {
+	standalone(t, func(t *testing.T, e endpoint, c *client.Client) {
+		q := e.create("jobs", nil)
+		e.send(q, "a")
+		matches, _, err := jobs.Search(t.Context(), c, "jobs", 0, e.send(q, "b"), jobs.DefaultDepth)
+		require.NoError(t, err)
+		require.Len(t, matches, 1)
+		require.EqualValues(t, 1, matches[0].Offset)
 	})
 }

@@ -116,6 +116,10 @@ func TestDeadLettersOfAnOlderReleaseGetOneStateAfterTheUpgrade(t *testing.T) {
 		must(admin.DropDeadLetters(ctx, "dead", nil, 1))
 		require.Empty(t, e.hide(dead, list[2], 600), "a late change has no effect yet")
 		require.Equal(t, []any{"2 0 0", 2}, []any{e.counts(dead), letters(t, admin, "dead")})
+		require.Equal(t, "AWS.SimpleQueueService.UnsupportedOperation", errorCode(e.startMove("", 0)))
+		must(admin.CreateSubscription(ctx, "jobs", protocol.SubscriptionSpec{Name: "billing", From: protocol.End}, false))
+		_, err := e.DeleteQueue(ctx, &sdk.DeleteQueueInput{QueueUrl: q})
+		require.ErrorContains(t, err, "billing")
 
 		c.Nodes[2].Stop()
 		last = peer.Build{Release: "new", Level: meta.CurrentLevel}

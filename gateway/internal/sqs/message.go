@@ -43,6 +43,7 @@ const (
 	traceAttribute    = "AWSTraceHeader"
 	encodingAttribute = "millrace.encoding" // marks a body that had to be encoded
 	kafkaTimeHeader   = "x-time"
+	kafkaNullHeader   = "x-kafka-null"
 )
 
 // attribute is a message attribute.
@@ -229,6 +230,7 @@ func decodeRecord(topic string, partition uint32, r *protocol.Record) (m stored)
 		case name == protocol.IDHeader && m.id == "" && isText(string(value)):
 			m.deduplicationID = string(value)
 		case name == kafkaTimeHeader && m.id == "" && len(rest) == 0:
+		case name == kafkaNullHeader && m.id == "":
 		case len(value) > 0 && isAttributeName(name) && m.attributes[name].DataType == "":
 			if m.attributes == nil {
 				m.attributes = named[attribute]{}

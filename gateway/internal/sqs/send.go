@@ -66,7 +66,11 @@ type outgoing struct {
 }
 
 func sendMessage(x *exchange, in *sendInput) (sendResult, error) {
-	sent, err := x.send(in.queueInput, []sendEntry{in.sendEntry})
+	q, err := x.cachedQueue(in.queueInput)
+	if err != nil {
+		return sendResult{}, err
+	}
+	sent, err := x.send(q, []sendEntry{in.sendEntry})
 	if err != nil {
 		return sendResult{}, err
 	}
@@ -84,7 +88,16 @@ func sendMessageBatch(x *exchange, in *sendBatchInput) (out sendBatchResult, err
 	if size > maxMessageBytes {
 		return out, batchTooLong.errorf("Batch requests cannot be longer than %d bytes. You have sent %d bytes.", maxMessageBytes, size)
 	}
-	sent, err := x.send(in.queueInput, in.Entries)
+	q, err := x.cachedQueue(in.queueInput)
+	if err != nil {
+		return out, err
+	}
+	for i := range in.Entries {
+		if err := in.Entries[i].checkFIFO(q); err != nil { // as in SQS, this fails the request, and always with this code
+			return out, invalidParameter.errorf("%s", errorOf(err).message)
+		}
+	}
+	sent, err := x.send(q, in.Entries)
 	if err != nil {
 		return out, err
 	}
@@ -123,13 +136,6 @@ func (e *sendEntry) check(q *queue) error {
 		return invalidParameter.errorf("MessageGroupId and MessageDeduplicationId have 1 to %d ASCII letters, digits and punctuation marks.", maxToken)
 	case !q.fifo() && e.DeduplicationID != "":
 		return invalidParameter.errorf("The parameter MessageDeduplicationId is valid only for FIFO queues.")
-	case !q.fifo():
-	case e.GroupID == "":
-		return missing("MessageGroupId")
-	case e.DelaySeconds != nil && *e.DelaySeconds != 0:
-		return invalidParameter.errorf("The parameter DelaySeconds is not valid for FIFO queues; set it on the queue.")
-	case e.DeduplicationID == "" && q.attribute(contentBasedDeduplication) != "true":
-		return invalidParameter.errorf("The queue should either have ContentBasedDeduplication enabled or MessageDeduplicationId provided explicitly.")
 	}
 	for name, a := range e.MessageAttributes {
 		if err := a.check(name); err != nil {
@@ -144,10 +150,23 @@ func (e *sendEntry) check(q *queue) error {
 	return nil
 }
 
-// prepare validates an entry and converts it.
-func (e *sendEntry) prepare(q *queue, now time.Time) (m outgoing) {
+func (e *sendEntry) checkFIFO(q *queue) error {
+	switch {
+	case !q.fifo():
+	case e.GroupID == "":
+		return missing("MessageGroupId")
+	case e.DelaySeconds != nil && *e.DelaySeconds != 0:
+		return invalidParameter.errorf("The parameter DelaySeconds is not valid for FIFO queues; set it on the queue.")
+	case e.DeduplicationID == "" && q.attribute(contentBasedDeduplication) != "true":
+		return invalidParameter.errorf("The queue should either have ContentBasedDeduplication enabled or MessageDeduplicationId provided explicitly.")
+	}
+	return nil
+}
+
+// prepare validates an entry and converts it. trace is the default of its AWSTraceHeader.
+func (e *sendEntry) prepare(q *queue, trace string, now time.Time) (m outgoing) {
 	delay, err := bounded("DelaySeconds", e.DelaySeconds, 0, maxDelaySeconds, q.number(delaySeconds))
-	if m.err = cmp.Or(err, e.check(q)); m.err != nil {
+	if m.err = cmp.Or(err, e.check(q), e.checkFIFO(q)); m.err != nil {
 		return m
 	}
 	m.value = []byte(e.MessageBody)
@@ -169,16 +188,21 @@ func (e *sendEntry) prepare(q *queue, now time.Time) (m outgoing) {
 	m.delay = time.Duration(delay) * time.Second
 	m.result = sendResult{MessageID: newID(now), MD5OfMessageBody: md5Hex(m.value),
 		MD5OfMessageAttributes: attributesMD5(e.MessageAttributes), MD5OfMessageSystemAttributes: attributesMD5(e.MessageSystemAttributes)}
-	m.headers, m.err = encodeHeaders(id, m.result.MessageID, e.MessageSystemAttributes[traceAttribute].StringValue, e.MessageAttributes)
+	m.headers, m.err = encodeHeaders(id, m.result.MessageID, cmp.Or(e.MessageSystemAttributes[traceAttribute].StringValue, trace), e.MessageAttributes)
 	return m
 }
 
-// send stores the valid entries, with one run for the immediate and one for the delayed messages of each partition.
-func (x *exchange) send(in queueInput, entries []sendEntry) ([]outgoing, error) {
-	q, err := x.cachedQueue(in)
-	if err != nil {
-		return nil, err
+// traceID returns the request's X-Ray header. Proxies add one too, so a bad one is ignored and fails no send.
+func (x *exchange) traceID() string {
+	const maxTraceID = 1024
+	if id := x.r.Header.Get("X-Amzn-Trace-Id"); len(id) <= maxTraceID && isText(id) {
+		return id
 	}
+	return ""
+}
+
+// send stores the valid entries, with one run for the immediate and one for the delayed messages of each partition.
+func (x *exchange) send(q *queue, entries []sendEntry) ([]outgoing, error) {
 	if q.fifo() && q.topic.Partitions > 1 { // decision 145
 		return nil, unsupportedOperation.errorf("The topic %s has %d partitions, and a FIFO queue keeps order only with one. Receive its remaining messages, then delete the queue and create it again.",
 			q.name, q.topic.Partitions)
@@ -192,7 +216,7 @@ func (x *exchange) send(in queueInput, entries []sendEntry) ([]outgoing, error) 
 	all, now, keyless := make([]outgoing, len(entries)), time.Now(), q.topic.NextPartition()
 	for i := range entries {
 		m, partition := &all[i], keyless
-		*m = entries[i].prepare(q, now)
+		*m = entries[i].prepare(q, x.traceID(), now)
 		if m.err != nil {
 			continue
 		}
@@ -213,7 +237,7 @@ func (x *exchange) send(in queueInput, entries []sendEntry) ([]outgoing, error) 
 		return all, nil
 	}
 	ctx := x.context()
-	err = native.Each(len(runs), 1, func(i int) error { return x.store(ctx, q, runs[i].partition, runs[i].messages, now) })
+	err := native.Each(len(runs), 1, func(i int) error { return x.store(ctx, q, runs[i].partition, runs[i].messages, now) })
 	if err != nil {
 		x.forget(q.name)
 	}

@@ -41,6 +41,8 @@ type Config struct {
 	Hosts  []string // names accepted in Host, besides IP addresses and localhost
 	Log    *slog.Logger
 
+	EncryptedDisks bool // the operator says so, and queues may have SqsManagedSseEnabled
+
 	Memory         int64 // bytes of request and response bodies
 	MaxConnections int
 }
@@ -59,6 +61,8 @@ type Server struct {
 	receiver    lease.Receiver
 	queues      native.Table[cacheKey, atomic.Pointer[queue]]
 	changes     atomic.Uint64 // of queues, through this gateway
+	moves       atomic.Int32  // move tasks that this gateway runs
+	refusals    refusals
 }
 
 // sessionKey gives administration links of its own, because the broker answers a link's requests one at a time.

@@ -1,9 +1,14 @@
 package sqs
 
 import (
+	"cmp"
+	"errors"
 	"fmt"
 	"math"
+	"slices"
+	"strings"
 
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -32,6 +37,31 @@ func (x *exchange) otherUse(topic string, settings protocol.TopicSettings) (stri
 
 // otherReader describes a subscription or a consumer group that shares a topic with its queue, or returns "".
 func (x *exchange) otherReader(topic string) (string, error) {
+	readers, err := x.readersOf(topic)
+	switch {
+	case errors.Is(err, protocol.Unsupported):
+		return x.listedReader(topic)
+	case readers.Subscription != "":
+		return fmt.Sprintf("the subscription %q", readers.Subscription), nil
+	case readers.Group != "":
+		return fmt.Sprintf("the consumer group %q", readers.Group), nil
+	}
+	return "", err
+}
+
+// readersOf returns one other subscription and one group of a topic, even if the user may not describe them.
+func (x *exchange) readersOf(topic string) (all jobwire.Readers, err error) {
+	facts, err := x.session.Inspect(x.context(), topic, false)
+	for p := uint32(0); err == nil && p < facts.Partitions; p++ {
+		var one jobwire.Readers
+		err = x.ask(protocol.OpOtherReaders, 0, topic, &jobwire.OtherReaders{Partition: p, Name: subscription}, &one)
+		all.Subscription, all.Group = cmp.Or(all.Subscription, one.Subscription), cmp.Or(all.Group, one.Group)
+	}
+	return all, err
+}
+
+// listedReader is otherReader for release 0.3.0, which shows only the readers that the user may describe.
+func (x *exchange) listedReader(topic string) (string, error) {
 	if other, err := x.otherSubscription(topic); other != "" || err != nil {
 		return other, err
 	}
@@ -74,4 +104,52 @@ func (x *exchange) consumerGroup(topic string) (string, error) {
 // retentionCommand is how an operator gives a topic the result of retentionSettings.
 func retentionCommand(topic string, settings protocol.TopicSettings) string {
 	return fmt.Sprintf("millrace topics set %s ttl=%[2]ds retention=%[2]ds", topic, settings[0].Value/1000)
+}
+
+// checkDeletion refuses to delete a topic whose messages are not only those of its queue.
+func (x *exchange) checkDeletion(name string) error {
+	var topic protocol.TopicInfo
+	if err := x.ask(protocol.OpTopicDescribe, 0, name, nil, &topic); err != nil {
+		return err
+	}
+	other, err := x.otherUse(name, topic.Settings)
+	if other == "" {
+		return err
+	}
+	stores := topic.Archived > 0 || slices.ContainsFunc(topic.Partitions, func(p protocol.PartitionInfo) bool { return p.Start < p.End })
+	if other == keptLog && !stores {
+		if delayed, err := x.countDelayed(name, len(topic.Partitions)); delayed == 0 {
+			return err
+		}
+	}
+	return unsupportedOperation.errorf("The topic also has %s. Empty the queue with PurgeQueue, remove only the queue with \"millrace subs rm %s %s\", or delete everything with \"millrace topics rm %[2]s\".",
+		other, name, subscription)
+}
+
+// hadQueue reports whether an existing topic has had a queue that was removed: it was made for one, or an SQS worker
+// has received the oldest message of a partition. The next queue must not deliver the finished jobs again.
+func (x *exchange) hadQueue(name string) (bool, error) {
+	var topic protocol.TopicInfo
+	if err := x.ask(protocol.OpTopicDescribe, 0, name, nil, &topic); err != nil {
+		return false, err
+	}
+	for n, p := range topic.Partitions {
+		if p.Start == p.End {
+			continue
+		}
+		if madeForQueue(topic.Settings) {
+			return true, nil
+		}
+		var life protocol.TraceReply
+		err := x.ask(protocol.OpTrace, 0, name, &protocol.Trace{Partition: uint32(n), Offset: p.Start, To: protocol.End}, &life)
+		if err != nil && !errors.Is(err, protocol.OffsetOutOfRange) && !errors.Is(err, protocol.Corrupt) {
+			return false, err
+		}
+		if slices.ContainsFunc(life.Events, func(e protocol.TraceEvent) bool {
+			return e.Kind == protocol.TraceDelivered && strings.HasPrefix(e.Actor, holderPrefix)
+		}) {
+			return true, nil
+		}
+	}
+	return false, nil
 }

@@ -61,6 +61,14 @@ func (s signature) region() string {
 	return "us-east-1"
 }
 
+// service is "sts" for a request that is signed for GetCallerIdentity, and otherwise "sqs".
+func (s signature) service() string {
+	if strings.HasSuffix(s.scope, "/sts/aws4_request") {
+		return "sts"
+	}
+	return "sqs"
+}
+
 // admit checks what needs no body, and returns the key that the request names.
 func (s signature) admit(r *http.Request, keys *Keys, now time.Time) (*accessKey, error) {
 	if r.Header.Get("Authorization") == "" {
@@ -81,7 +89,7 @@ func (s signature) admit(r *http.Request, keys *Keys, now time.Time) (*accessKey
 	if key == nil {
 		return nil, unknownKey()
 	}
-	if want := stamp[:8] + "/" + s.region() + "/sqs/aws4_request"; s.scope != want {
+	if want := stamp[:8] + "/" + s.region() + "/" + s.service() + "/aws4_request"; s.scope != want {
 		return nil, signatureMismatch.errorf("The credential should be scoped to %s.", want)
 	}
 	if now.Sub(date).Abs() > maxSkew {

@@ -13,6 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/gateway/internal/sqs"
+	"github.com/millrace-mq/millrace/gateway/internal/upstream"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -212,5 +214,61 @@ func TestBatchesAreCheckedAsAWholeAndByEntry(t *testing.T) {
 		require.Equal(t, "b InvalidParameterValue", *out.Failed[0].Id+" "+*out.Failed[0].Code)
 		testenv.Sleep(time.Minute)
 		require.Equal(t, list[1].MessageId, e.one(q).MessageId)
+	})
+}
+
+func TestRedriveAllowPolicyIsStoredAndEnforced(t *testing.T) {
+	standalone(t, func(t *testing.T, e endpoint, _ *client.Client) {
+		const name = "RedriveAllowPolicy"
+		policy := `{"sourceQueueArns": ["` + *arn("jobs") + `"], "redrivePermission": "byQueue"}`
+		e.create("dead", map[string]string{name: policy})
+		dead, q := e.withDeadLetters()
+		require.JSONEq(t, policy, e.attributes(dead)[name])
+		require.Equal(t, "InvalidParameterValue", errorCode(e.CreateQueue(t.Context(), &sdk.CreateQueueInput{QueueName: new("other"), Attributes: map[string]string{"RedrivePolicy": redriveTo("dead", 1)}})))
+		for policy, want := range map[string]string{`{"redrivePermission":"denyAll"}`: "InvalidParameterValue", `{"redrivePermission":"allowAll"}`: "", "": ""} {
+			require.Empty(t, e.set(dead, name, policy))
+			require.Equal(t, policy, e.attributes(dead)[name])
+			require.Equal(t, want, e.set(q, "RedrivePolicy", redriveTo("dead", 2)))
+		}
+		for _, bad := range []string{"{", "{}", `{"redrivePermission":"byQueue"}`, `{"redrivePermission":"byQueue","sourceQueueArns":["jobs"]}`} {
+			require.Equal(t, "InvalidAttributeValue", e.set(dead, name, bad))
+		}
+	})
+}
+
+func TestEncryptionIsClaimedOnlyForEncryptedDisks(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		const name = "SqsManagedSseEnabled"
+		b := testenv.Start(t)
+		config, on := upstream.Config{Addr: b.Addr(), Dial: b.Dial}, map[string]string{name: "true"}
+		plain, encrypted := serve(t, config, nil), serve(t, config, nil, func(c *sqs.Config) { c.EncryptedDisks = true })
+		_, err := plain.CreateQueue(t.Context(), &sdk.CreateQueueInput{QueueName: new("jobs"), Attributes: on})
+		require.ErrorContains(t, err, "--sqs-encrypted-disks")
+		q := encrypted.create("jobs", on)
+		require.Equal(t, []string{"true", "false"}, []string{encrypted.attributes(q)[name], plain.attributes(q)[name]})
+		require.Empty(t, encrypted.set(q, name, "false"))
+		require.Equal(t, "false", encrypted.attributes(q)[name])
+	})
+}
+
+func TestTraceHeaderOfTheRequestIsTheDefault(t *testing.T) {
+	standalone(t, func(t *testing.T, e endpoint, _ *client.Client) {
+		q := e.create("jobs", nil)
+		for want, attributes := range map[string]string{"Root=1": "", "Root=2": `"AWSTraceHeader":{"DataType":"String","StringValue":"Root=2"}`} {
+			e.post("/jobs", `{"MessageBody":"a","MessageSystemAttributes":{`+attributes+`}}`, "X-Amz-Target", "AmazonSQS.SendMessage", "X-Amzn-Trace-Id", "Root=1")
+			require.Equal(t, want, e.one(q).Attributes["AWSTraceHeader"])
+		}
+	})
+}
+
+func TestFIFOBatchWithAnIncompleteEntryIsRefused(t *testing.T) {
+	standalone(t, func(t *testing.T, e endpoint, _ *client.Client) {
+		q, text := e.create("jobs.fifo", map[string]string{"FifoQueue": "true"}), new("a")
+		for _, bad := range []types.SendMessageBatchRequestEntry{{MessageGroupId: text}, {MessageDeduplicationId: text}} {
+			bad.Id, bad.MessageBody = new("bad"), text
+			require.Equal(t, "InvalidParameterValue", errorCode(e.SendMessageBatch(t.Context(), &sdk.SendMessageBatchInput{QueueUrl: q,
+				Entries: []types.SendMessageBatchRequestEntry{{Id: text, MessageBody: text, MessageGroupId: text, MessageDeduplicationId: text}, bad}})))
+		}
+		require.Equal(t, "0 0 0", e.counts(q))
 	})
 }

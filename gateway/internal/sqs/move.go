@@ -1,0 +1,253 @@
+package sqs
+
+import (
+	"cmp"
+	"encoding/base64"
+	"encoding/json"
+	"errors"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/message/labels"
+	"github.com/millrace-mq/millrace/internal/message/preflight"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// A move task is a redrive that one gateway runs. Its record is a label of the dead-letter queue, so every gateway can
+// list it. A request to cancel is a second label, so that the record has only one writer.
+const (
+	taskLabel   = "move."   // and the task's ID
+	cancelLabel = "cancel." // and the task's ID
+
+	keptTasks   = 10  // of a queue
+	maxMoves    = 100 // that a gateway runs at once
+	maxMoveRate = 500
+
+	taskTimeout = time.Minute // after which a task without a report counts as failed
+)
+
+type taskStatus string
+
+const (
+	running    taskStatus = "RUNNING"
+	cancelling taskStatus = "CANCELLING"
+	cancelled  taskStatus = "CANCELLED"
+	completed  taskStatus = "COMPLETED"
+	failed     taskStatus = "FAILED"
+)
+
+// taskEntry is a task as ListMessageMoveTasks shows it.
+type taskEntry struct {
+	TaskHandle       string `json:",omitempty" xml:",omitempty"`
+	Status           taskStatus
+	SourceArn        string
+	DestinationArn   string `json:",omitempty" xml:",omitempty"`
+	Rate             int    `json:"MaxNumberOfMessagesPerSecond,omitempty" xml:"MaxNumberOfMessagesPerSecond,omitempty"`
+	Moved            uint64 `json:"ApproximateNumberOfMessagesMoved" xml:"ApproximateNumberOfMessagesMoved"`
+	ToMove           uint64 `json:"ApproximateNumberOfMessagesToMove" xml:"ApproximateNumberOfMessagesToMove"`
+	FailureReason    string `json:",omitempty" xml:",omitempty"`
+	StartedTimestamp int64  // ms since 1970
+}
+
+// task is the stored record.
+type task struct {
+	taskEntry
+	Reported time.Time
+
+	id, source string
+}
+
+func (t task) active() bool { return t.Status == running || t.Status == cancelling }
+
+func (t task) handle() string {
+	return base64.RawURLEncoding.EncodeToString([]byte(t.id + " " + t.source))
+}
+
+// tasksOf returns the tasks of a queue, newest first.
+func (x *exchange) tasksOf(source string) (list []task, err error) {
+	stored, err := x.labelsOf(source)
+	for name, value := range stored.Labels {
+		id, isTask := strings.CutPrefix(name, taskLabel)
+		t := task{id: id, source: source}
+		if !isTask || json.Unmarshal([]byte(value), &t) != nil {
+			continue
+		}
+		switch {
+		case t.Status != running:
+		case time.Since(t.Reported) > taskTimeout:
+			t.Status, t.FailureReason = failed, errGatewayStopped.Error()
+		case stored.Labels[cancelLabel+id] != "":
+			t.Status = cancelling
+		}
+		list = append(list, t)
+	}
+	slices.SortFunc(list, func(a, b task) int { return cmp.Compare(b.id, a.id) }) // an ID begins with its time
+	return list, asResource("SourceArn", err)
+}
+
+func (x *exchange) saveTask(t task, remove []string) error {
+	t.Reported = time.Now()
+	text, err := json.Marshal(t)
+	if err != nil {
+		return err
+	}
+	return x.label(t.source, remove, labels.Set{taskLabel + t.id: string(text)})
+}
+
+// asResource gives a missing queue the error that the move actions have for it.
+func asResource(parameter string, err error) error {
+	if isMissing(err) {
+		return resourceNotFound.errorf("The resource that you specified for the %s parameter doesn't exist.", parameter)
+	}
+	return err
+}
+
+// existingQueue returns the name of the queue that a parameter has the ARN of.
+func (x *exchange) existingQueue(parameter, arn string) (string, error) {
+	name := queueOfARN(arn)
+	if name == "" {
+		return "", invalidParameter.errorf("The parameter %s must be the ARN of a queue.", parameter)
+	}
+	_, err := x.labelsOf(name)
+	return name, asResource(parameter, err)
+}
+
+type startTaskInput struct {
+	SourceArn, DestinationArn    string
+	MaxNumberOfMessagesPerSecond *int
+}
+
+type taskHandle struct{ TaskHandle string }
+
+func startMessageMoveTask(x *exchange, in *startTaskInput) (out taskHandle, err error) {
+	t, err := x.newTask(in)
+	if err != nil {
+		return out, err
+	}
+	// Before release 0.4.0, a redrive leaves its letters in the SQS queue.
+	read := preflight.Of(protocol.OpPeek, 0, &protocol.Peek{Name: deadLetterSubscription})
+	if err := x.preflight(t.source, read, withMoves, withMoves.refusal); err != nil {
+		return out, err
+	}
+	letters, err := x.letterSubscription(t.source)
+	if err != nil {
+		return out, err
+	}
+	if x.moves.Add(1) > maxMoves {
+		err = requestThrottled.errorf("This gateway already runs %d move tasks.", maxMoves)
+	} else {
+		err = x.startMover(t, letters.Counts.Acked)
+	}
+	if err != nil {
+		x.moves.Add(-1)
+	}
+	return taskHandle{t.handle()}, err
+}
+
+// newTask validates the parameters of a task.
+func (x *exchange) newTask(in *startTaskInput) (t task, err error) {
+	now := time.Now()
+	t = task{id: newID(now), taskEntry: taskEntry{Status: running, SourceArn: in.SourceArn, DestinationArn: in.DestinationArn, StartedTimestamp: now.UnixMilli()}}
+	if t.Rate, err = bounded("MaxNumberOfMessagesPerSecond", in.MaxNumberOfMessagesPerSecond, 1, maxMoveRate, 0); err != nil {
+		return t, err
+	}
+	if t.source, err = x.existingQueue("SourceArn", in.SourceArn); err != nil {
+		return t, err
+	}
+	if in.DestinationArn != "" {
+		to, err := x.existingQueue("DestinationArn", in.DestinationArn)
+		if err != nil {
+			return t, err
+		}
+		if to == t.source || isFIFO(to) != isFIFO(t.source) {
+			return t, invalidParameter.errorf("The destination must be another queue of the same type.")
+		}
+	}
+	info, err := x.showSubscription(t.source, subscription)
+	t.ToMove = info.Counts.Ready
+	return t, err
+}
+
+// letterSubscription describes the subscription that a redrive reads. The broker creates it with the first letter, and
+// this does so for a dead-letter queue that has only been sent messages.
+func (x *exchange) letterSubscription(name string) (protocol.SubscriptionInfo, error) {
+	info, err := x.showSubscription(name, deadLetterSubscription)
+	if !isMissing(err) {
+		return info, err
+	}
+	sources, err := listDeadLetterSourceQueues(x, &sourcesInput{queueInput{name}, pageInput{MaxResults: new(1)}})
+	if err != nil {
+		return info, err
+	}
+	if len(sources.QueueURLs) == 0 {
+		return info, invalidParameter.errorf("Source queue must be configured as a Dead Letter Queue.")
+	}
+	spec := &protocol.SubscriptionSpec{Name: deadLetterSubscription, From: protocol.Start, DeadLetter: protocol.NoDeadLetter}
+	err = x.ask(protocol.OpSubscriptionCreate, protocol.SubscriptionIfMissing, name, spec, &info)
+	return info, err
+}
+
+// register stores a new task, unless another is active. Two that start at the same moment may both pass, and then share
+// the letters as any two redrives do.
+func (x *exchange) register(t task) error {
+	earlier, err := x.tasksOf(t.source)
+	if err != nil {
+		return err
+	}
+	if slices.ContainsFunc(earlier, task.active) {
+		return invalidParameter.errorf("There is already a task running. Only one active task is allowed for a source queue arn at a given time.")
+	}
+	var remove []string
+	for _, old := range earlier[min(len(earlier), keptTasks-1):] {
+		if len(remove)+3 <= labels.MaxLabels {
+			remove = append(remove, taskLabel+old.id, cancelLabel+old.id)
+		}
+	}
+	return x.saveTask(t, remove)
+}
+
+type listTasksInput struct {
+	SourceArn  string
+	MaxResults *int
+}
+
+type listTasksResult struct {
+	Results []taskEntry `xml:"ListMessageMoveTasksResultEntry"`
+}
+
+func listMessageMoveTasks(x *exchange, in *listTasksInput) (out listTasksResult, err error) {
+	limit, limitErr := bounded("MaxResults", in.MaxResults, 1, keptTasks, 1)
+	source, err := x.existingQueue("SourceArn", in.SourceArn)
+	if err := cmp.Or(limitErr, err); err != nil {
+		return out, err
+	}
+	list, err := x.tasksOf(source)
+	out.Results = []taskEntry{}
+	for _, t := range list[:min(len(list), limit)] {
+		if t.Status == running {
+			t.TaskHandle = t.handle()
+		}
+		out.Results = append(out.Results, t.taskEntry)
+	}
+	return out, err
+}
+
+type cancelTaskResult struct{ ApproximateNumberOfMessagesMoved uint64 }
+
+func cancelMessageMoveTask(x *exchange, in *taskHandle) (out cancelTaskResult, err error) {
+	text, err := base64.RawURLEncoding.DecodeString(in.TaskHandle)
+	id, source, _ := strings.Cut(string(text), " ")
+	if errors.Join(err, protocol.ValidClientTopic(source)) != nil {
+		return out, invalidParameter.errorf("Value for parameter TaskHandle is invalid.")
+	}
+	list, err := x.tasksOf(source)
+	if err != nil {
+		return out, err
+	}
+	i := slices.IndexFunc(list, func(t task) bool { return t.id == id && t.active() })
+	if i < 0 {
+		return out, resourceNotFound.errorf("Task does not exist or has ended.")
+	}
+	return cancelTaskResult{list[i].Moved}, x.label(source, nil, labels.Set{cancelLabel + id: "true"})
+}

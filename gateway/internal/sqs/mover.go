@@ -1,0 +1,193 @@
+package sqs
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/api/deadletter"
+	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+const (
+	taskPollInterval   = time.Second
+	taskReportInterval = 5 * time.Second // each report changes the cluster's metadata
+)
+
+// Why a task ends early.
+var (
+	errCancelled      = errors.New("the task was cancelled")
+	errGatewayStopped = errors.New("the gateway that ran the task has stopped or lost the broker; start another task for the remaining messages")
+	errKeyRemoved     = errors.New("the access key that started the task was removed")
+)
+
+// mover runs one move task. Its fields do not change.
+type mover struct {
+	server  *Server
+	session *native.Session
+	client  *client.Client
+	key     *accessKey
+	task    task
+	acked   uint64 // letters that had been removed before the task
+}
+
+// startMover registers a task and runs it in the background. Its end frees its place in Server.moves.
+func (x *exchange) startMover(t task, acked uint64) error {
+	cl, err := x.dialClient()
+	if err != nil {
+		return err
+	}
+	if err := x.register(t); err != nil {
+		x.closeClient(cl)
+		return err
+	}
+	m, ctx := &mover{x.Server, x.session, cl, x.key, t, acked}, context.WithoutCancel(x.r.Context())
+	x.session.Go(func() {
+		defer m.server.moves.Add(-1)
+		defer m.server.closeClient(cl)
+		m.run(ctx)
+	})
+	return nil
+}
+
+// step makes requests as the task's user, after the request that started it has ended.
+func (m *mover) step(ctx context.Context, do func(*exchange) error) error {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	return do(&exchange{Server: m.server, session: m.session, ctx: ctx})
+}
+
+func (m *mover) run(ctx context.Context) {
+	moving, stop := context.WithCancelCause(ctx)
+	defer context.AfterFunc(m.server.stopping, func() { stop(errGatewayStopped) })()
+	var watcher sync.WaitGroup
+	watcher.Go(func() { stop(m.watch(ctx, moving.Done())) })
+	moved, err := m.move(moving)
+	if err != nil {
+		err = cmp.Or(context.Cause(moving), err)
+	}
+	stop(nil)
+	watcher.Wait() // its last report must not overwrite the result
+
+	t := m.task
+	t.Moved = moved
+	switch {
+	case err == nil:
+		t.Status = completed
+	case errors.Is(err, errCancelled):
+		t.Status = cancelled
+	default:
+		t.Status, t.FailureReason = failed, fmt.Sprintf("%.400v", deadletter.Separate(err)[0])
+		m.server.options.Log.Warn("an SQS move task failed", "queue", t.source, "moved", moved, "error", err)
+	}
+	if err := m.step(ctx, func(x *exchange) error { return x.saveTask(t, nil) }); err != nil {
+		m.server.options.Log.Warn("cannot store the result of an SQS move task", "queue", t.source, "error", err)
+	}
+}
+
+// watch reports the task's progress until done is closed, or returns why the task must end.
+func (m *mover) watch(ctx context.Context, done <-chan struct{}) error {
+	for confirmed := time.Now(); time.Since(confirmed) < taskTimeout; {
+		select {
+		case <-done:
+			return nil
+		case <-time.After(taskPollInterval):
+		}
+		if m.key != nil && m.server.options.Keys.find(m.key.id) == nil {
+			return errKeyRemoved
+		}
+		switch err := m.step(ctx, m.report); {
+		case err == nil:
+			confirmed = time.Now()
+		case errors.Is(err, errCancelled), errors.Is(err, errGatewayStopped):
+			return err
+		}
+	}
+	return errGatewayStopped
+}
+
+// report checks that the task should go on, and stores its progress when that is due.
+func (m *mover) report(x *exchange) error {
+	list, err := x.tasksOf(m.task.source)
+	i := slices.IndexFunc(list, func(t task) bool { return t.id == m.task.id })
+	switch {
+	case err != nil:
+		return err
+	case i < 0 || list[i].Status == cancelling: // without its record, the queue has been created again
+		return errCancelled
+	case list[i].Status != running: // clients may have seen it fail
+		return errGatewayStopped
+	case time.Since(list[i].Reported) < taskReportInterval:
+		return nil
+	}
+	letters, err := x.showSubscription(m.task.source, deadLetterSubscription)
+	if err != nil {
+		return err
+	}
+	t := list[i]
+	t.Moved = min(max(letters.Counts.Acked, m.acked)-m.acked, t.ToMove)
+	return x.saveTask(t, nil)
+}
+
+// move redrives the letters that no SQS worker holds. One that returns to its own topic goes only to the queue that
+// failed it, because the topic's other queues have had it. In any other topic it is a new message.
+func (m *mover) move(ctx context.Context) (moved uint64, err error) {
+	held, err := m.heldLetters(ctx)
+	if err != nil {
+		return 0, err
+	}
+	destination := queueOfARN(m.task.DestinationArn)
+	returns := func(d deadletter.Letter) bool { return destination == "" || destination == d.Origin.Topic }
+	var refused error
+	verdicts := map[string]error{"": nil} // by topic; Redrive reports the messages without an origin
+	stats, err := m.client.Redrive(ctx, m.task.source, client.RedriveOptions{Rate: float64(m.task.Rate), OnlyFailed: true, Filter: func(r *client.Record) bool {
+		d := deadletter.Of(r)
+		if held[d.Address] || !returns(d) {
+			return false
+		}
+		verdict, known := verdicts[d.Origin.Topic]
+		if !known {
+			verdict = m.step(ctx, func(x *exchange) error { return x.checkReturn(d.Origin.Topic) })
+			verdicts[d.Origin.Topic], refused = verdict, cmp.Or(refused, verdict)
+		}
+		return verdict == nil
+	}})
+	if destination == "" || stats.Left == 0 {
+		return stats.Redriven, errors.Join(refused, err)
+	}
+	others, othersErr := m.client.Redrive(ctx, m.task.source, client.RedriveOptions{Rate: float64(m.task.Rate), Into: destination, Filter: func(r *client.Record) bool {
+		d := deadletter.Of(r)
+		return !held[d.Address] && !returns(d)
+	}})
+	return stats.Redriven + others.Redriven, errors.Join(refused, err, othersErr)
+}
+
+// heldLetters returns the messages that are in flight in the dead-letter queue, at most maxInFlight of a partition.
+func (m *mover) heldLetters(ctx context.Context) (map[protocol.Address]bool, error) {
+	info, err := m.client.DescribeSubscription(ctx, m.task.source, subscription)
+	held := map[protocol.Address]bool{}
+	for _, p := range info.Partitions {
+		for it, err := range m.client.Peek(ctx, m.task.source, p.Partition, subscription, protocol.StateLeased, 0) {
+			if err != nil {
+				return nil, err
+			}
+			held[protocol.Address{Topic: m.task.source, Partition: p.Partition, Offset: it.Offset}] = true
+		}
+	}
+	return held, err
+}
+
+// checkReturn refuses to return letters to a topic with a consumer group, because groups read every copy in the log.
+func (x *exchange) checkReturn(topic string) error {
+	readers, err := x.readersOf(topic)
+	if readers.Group != "" {
+		return fmt.Errorf("the consumer group %q of %s would read the messages again; to accept that, run: millrace dlq redrive %[2]s --only-failed", readers.Group, topic)
+	}
+	return err
+}

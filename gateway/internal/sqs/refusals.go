@@ -1,0 +1,45 @@
+package sqs
+
+import (
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/millrace-mq/millrace/broker/metrics"
+)
+
+// refusalKinds are the errors of requests that fail authentication. The broker sees few of them, so it cannot audit them.
+var refusalKinds = [...]errorKind{incompleteSignature, invalidClientToken, missingAuthentication, requestExpired, signatureMismatch}
+
+// refusals has an entry for each of refusalKinds.
+type refusals [len(refusalKinds)]struct {
+	count  atomic.Uint64
+	logged atomic.Int64 // the second of the last log line
+}
+
+// noteRefusal counts a failed authentication, and logs one of each kind per second.
+func (x *exchange) noteRefusal(e *apiError) {
+	i := slices.Index(refusalKinds[:], e.errorKind)
+	if i < 0 {
+		return
+	}
+	total, second := x.refusals[i].count.Add(1), time.Now().Unix()
+	if x.refusals[i].logged.Swap(second) == second {
+		return
+	}
+	key := x.signature.keyID
+	if x.options.Keys == nil || x.options.Keys.find(key) == nil { // it may be a secret in the wrong place
+		key = fmt.Sprintf("%.8s...", key)
+	}
+	x.options.Log.Warn("SQS authentication failed", "error", e.code, "access_key", key, "peer", x.peer.addr.String(), "total", total)
+}
+
+// WriteMetrics writes the metrics of the SQS listener.
+func (s *Server) WriteMetrics(out *metrics.Writer) {
+	out.Begin(&metrics.Family{Name: "millrace_gateway_sqs_auth_failures_total", Kind: metrics.KindCounter,
+		Help: "Requests that were refused for their access key or signature.", Labels: []string{"error"}})
+	for i, kind := range refusalKinds {
+		out.Uint(s.refusals[i].count.Load(), kind.code)
+	}
+}
