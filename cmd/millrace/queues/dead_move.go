@@ -75,7 +75,15 @@ func MoveDead(ctx context.Context, c *cli.Call, cl *client.Client, m *DeadMove) 
 			}
 		}
 	}
-	printed := c.Object(result, func(w io.Writer) { fmt.Fprintln(w, m.text(&result)) })
+	left := result.Chosen - result.Moved
+	if result.Moved < expected && !m.Dry && err == nil { // another redrive has had some
+		left = 0
+		err = deadletter.Each(ctx, cl, topics, m.Filter.chooses(), func(*deadletter.Letter) error {
+			left++
+			return nil
+		})
+	}
+	printed := c.Object(result, func(w io.Writer) { fmt.Fprintln(w, m.text(&result, left)) })
 	if m.Dry { // a prediction is not a failure
 		var refusals []error
 		refusals, err = deadletter.Refusals(err)
@@ -97,7 +105,7 @@ func MoveDead(ctx context.Context, c *cli.Call, cl *client.Client, m *DeadMove) 
 }
 
 // text says what became of dead letters.
-func (m *DeadMove) text(r *deadMoved) string {
+func (m *DeadMove) text(r *deadMoved, left int64) string {
 	verb := "dropped"
 	switch {
 	case m.Back && m.Dry:
@@ -108,8 +116,8 @@ func (m *DeadMove) text(r *deadMoved) string {
 		verb = "would drop"
 	}
 	text := fmt.Sprintf("%s %s of %s", verb, cli.Plural(int(r.Moved), "dead letter"), r.Topic)
-	if r.Moved < r.Chosen {
-		text += fmt.Sprintf(", %d left", r.Chosen-r.Moved)
+	if left > 0 {
+		text += fmt.Sprintf(", %d left", left)
 	}
 	return text
 }

@@ -83,9 +83,6 @@ type createInput struct {
 // completes one that was interrupted or is still running.
 func createQueue(x *exchange, in *createInput) (out urlResult, err error) {
 	name := in.QueueName
-	if name == "" {
-		return out, missing("QueueName")
-	}
 	if err := protocol.ValidClientTopic(name); err != nil {
 		return out, invalidParameter.errorf("The queue name is invalid: %.300s.", protocol.AsError(err).Text())
 	}
@@ -265,7 +262,15 @@ func purgeQueue(x *exchange, in *queueInput) (none, error) {
 	if err != nil {
 		return none{}, err
 	}
-	if other == "" && q.topic.MaxMessage == topicMessageBytes { // the part of madeForQueue that needs no right to describe
+	var topic protocol.TopicInfo
+	err = x.ask(protocol.OpTopicDescribe, 0, q.name, nil, &topic)
+	own := madeForQueue(topic.Settings)
+	if errors.Is(err, protocol.Denied) { // a purge needs no right to describe, and this setting is known without it
+		own = q.topic.MaxMessage == topicMessageBytes
+	} else if err != nil {
+		return none{}, err
+	}
+	if other == "" && own {
 		return none{}, lease.Purge(x.context(), x.session, queueNamed(q.name), protocol.PurgeDelayed)
 	}
 	delayed, err := x.countDelayed(q.name, int(q.topic.Partitions))
