@@ -1,6 +1,10 @@
 package httpapi
 
-import "time"
+import (
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/api/httplimit"
+)
 
 // Patterns lists the routes as "METHOD /path".
 func Patterns() (list []string) {
@@ -24,3 +28,6 @@ func (s *Server) AgeCredentials(by time.Duration) {
 		c.expires = c.expires.Add(-by)
 	}
 }
+
+// Occupy takes bytes from the budget for good.
+func (s *Server) Occupy(n int) error { return (&httplimit.Share{Budget: &s.budget}).Reserve(n) }

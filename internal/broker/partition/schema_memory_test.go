@@ -60,3 +60,6 @@ func TestOnlyCostlyRunsWaitForASlotOfTheirTopic(t *testing.T) {
 		require.Equal(t, schemawire.CheapBytes, <-done)
 	})
 }
+
+// ValidationLimit is the size of the budget that p's validations count against.
+func ValidationLimit(p *Partition) int64 { return p.rt.validation.Load().budget.Limit() }
