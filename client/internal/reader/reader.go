@@ -48,6 +48,9 @@ func Records[R any](ctx context.Context, peer *wire.Peer, cfg *Config, view func
 			if err == nil {
 				err = yieldRecords(r, p, f, rec, out, yield)
 			}
+			if err == nil {
+				err = yieldOrdinary(r, p, rec, out, yield)
+			}
 			switch {
 			case err == nil:
 			case errors.Is(err, io.EOF):
@@ -59,7 +62,7 @@ func Records[R any](ctx context.Context, peer *wire.Peer, cfg *Config, view func
 	}
 }
 
-// yieldRecords yields the yieldRecords of f that lie between p.next and p.stop.
+// yieldRecords yields the records of f that lie between p.next and p.stop.
 //
 // Errors: io.EOF if the application left the loop or MaxRecords is reached; *wire.CorruptError.
 func yieldRecords[R any](r *reader, p *part, f protocol.Frame, rec *wire.Record, out *R, yield func(*R, error) bool) error {
@@ -267,7 +270,7 @@ func (r *reader) decode(p *part, f protocol.Frame) (_ protocol.Frame, err error)
 	return r.plain, nil
 }
 
-// handleEnd handles the error with which the broker handleEnd a subscription. It returns nil if the reader will
+// handleEnd handles the error with which the broker ended a subscription. It returns nil if the reader will
 // resubscribe.
 func (r *reader) handleEnd(p *part, err error) error {
 	var e *protocol.Error

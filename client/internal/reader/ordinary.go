@@ -1,0 +1,91 @@
+package reader
+
+import (
+	"encoding/binary"
+	"io"
+
+	"github.com/millrace-mq/millrace/client/internal/wire"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// A topic with many partitions has a few records in each frame, so the work for each frame dominates a catch-up. This
+// file reads the ordinary ones in one loop: small, intact, numbered, and without attributes or tombstones. It reports
+// no error in the data, but leaves such a frame to reader.frame.
+
+const (
+	ordinaryRecords = 16                                              // in a larger frame, the second walk costs more than the loop saves
+	ordinaryPrelude = uint32(protocol.FlagProducer) << 16             // plain layout, no codec, no other flag, no opcode
+	ordinaryStart   = protocol.HeaderSize + protocol.PreludeSize + 14 // the producer's id, epoch and sequence
+	lengthsSize     = 8                                               // a record starts with the lengths of key, headers and value
+)
+
+// yieldOrdinary yields the records of the ordinary frames that come next in the current piece.
+//
+// Errors: io.EOF if the application left the loop or MaxRecords is reached.
+func yieldOrdinary[R any](r *reader, p *part, rec *wire.Record, out *R, yield func(*R, error) bool) error {
+	for data := r.pieces[r.at].Data; ; {
+		f := p.ordinaryFrame(data[r.pos:])
+		if f == nil {
+			return nil
+		}
+		offset, end := f.Span()
+		r.pos += len(f)
+		p.next, p.lastEnd, p.lastTime = end, end, f.Header().Timestamp()
+		rec.Partition, rec.Lane = p.number, wire.Normal
+		for b := []byte(f[ordinaryStart:]); offset < end; offset++ {
+			key, headers, value := fieldEnds(b)
+			rec.Offset, rec.Timestamp, rec.Span = offset, p.lastTime, 1
+			rec.Key, rec.Headers, rec.Value = nil, nil, b[headers:value:value]
+			if binary.BigEndian.Uint16(b) != protocol.NoKeyLen {
+				rec.Key = b[lengthsSize:key:key]
+			}
+			if headers > key {
+				rec.Headers = b[key:headers:headers]
+			}
+			b = b[value:]
+			if !yield(out, nil) {
+				return io.EOF
+			}
+			if r.read++; r.read == r.cfg.MaxRecords {
+				return io.EOF
+			}
+		}
+	}
+}
+
+// ordinaryFrame verifies and returns the frame at the start of b if it is ordinary and has exactly the next records to
+// read. Otherwise it returns nil.
+func (p *part) ordinaryFrame(b []byte) protocol.Frame {
+	const least = ordinaryStart + protocol.TailSize
+	if len(b) < least {
+		return nil
+	}
+	h := protocol.HeaderOf(b)
+	size, count := h.FrameSize(), uint64(h.RecordCount())
+	switch {
+	case count == 0 || count > ordinaryRecords || h.Offset() != p.next || p.next+count > p.stop,
+		h.Magic() != protocol.MagicData || h.KeySize() != 0 || size < least || size > uint64(len(b)),
+		binary.BigEndian.Uint32(b[protocol.HeaderSize:]) != ordinaryPrelude:
+		return nil
+	}
+	at, end := uint64(ordinaryStart), size-protocol.TailSize
+	for ; count > 0 && at < end; count-- { // the tail keeps the lengths within b
+		_, _, n := fieldEnds(b[at:])
+		at += n
+	}
+	if f := protocol.Frame(b[:size]); count == 0 && at == end && f.Sum() == f.Check() {
+		return f
+	}
+	return nil
+}
+
+// fieldEnds returns where the fields of the record at the start of b end. A tombstone ends beyond any frame.
+func fieldEnds(b []byte) (key, headers, value uint64) {
+	lengths := binary.BigEndian.Uint64(b)
+	key = lengthsSize
+	if n := lengths >> 48; n != protocol.NoKeyLen {
+		key += n
+	}
+	headers = key + lengths>>32&0xFFFF
+	return key, headers, headers + lengths&0xFFFFFFFF
+}
