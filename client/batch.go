@@ -218,7 +218,7 @@ type outcome struct {
 // batch is one DATA frame of a pipeline, with the recipients of its outcome. It is open, queued, in flight and finally
 // resolved; see pipeline.
 //
-// Ownership: the pipeline, under its mu; frame and sealed belong to the connection's write
+// Ownership: the pipeline, under Producer.mu; frame and sealed belong to the connection's write
 // goroutine while the batch is in flight.
 type batch struct {
 	frame           protocol.Batch
@@ -239,7 +239,6 @@ type batch struct {
 	topicRetried    bool   // it was refused once with UNKNOWN_TOPIC; a second refusal is final
 	isolated        bool   // it is sent in its own run, to find the bad batch of a refused run
 	abandoned       bool   // its recipients were given an error; only the frame is still in use
-	spareCost       int    // its share of pipeline.spareBytes while it is spare
 
 	presealed  bool   // sealed has the sequence number that preseal predicted
 	numbered   bool   // firstSeq is assigned
@@ -331,7 +330,21 @@ type produceRun struct {
 	batches   []*batch // one for each frame of Run
 	batchSlot wire.Slot[*batch]
 
-	compressed *[]byte // the buffer for its compressed frames, or nil
+	compressible bool    // its topic asks for compression
+	compressed   *[]byte // the buffer for its compressed frames, or nil
+}
+
+// seal makes the run's frames ready for c.
+func (r *produceRun) seal(c *wire.Conn) {
+	r.Size = 0
+	for _, b := range r.batches {
+		b.seal()
+		if r.compressible && c.Hello.Features&protocol.FeatureCompress != 0 {
+			r.Add(r.compress(b.sealed))
+		} else {
+			r.Add(b.sealed)
+		}
+	}
 }
 
 // scheduled reports whether the run's messages are delayed.

@@ -1,89 +1,74 @@
 package client
 
-import (
-	"sync"
+import "github.com/millrace-mq/millrace/client/internal/wire"
 
-	"github.com/millrace-mq/millrace/client/internal/wire"
-)
-
-// callbackQueue lists the pipelines that have callbacks to run. Each producer runs them on its own goroutine, so that
+// callbackQueue lists the batches that have callbacks to run. Each producer runs them on its own goroutine, so that
 // a slow callback delays neither other producers nor the connection's reader.
 type callbackQueue struct {
 	wake chan struct{} // capacity 1
-	end  chan struct{}
 
-	mu      sync.Mutex
-	pending []*pipeline // guarded by mu: pipelines with batches in done
-
-	// swapped with pending; owned by runCallbacks
-	spare []*pipeline
+	// guarded by Producer.mu
+	pending []completion
+	stopped bool
 }
 
-func (q *callbackQueue) start() {
-	q.wake, q.end = make(chan struct{}, 1), make(chan struct{})
+// completion is a resolved batch of a pipeline.
+type completion struct {
+	l *pipeline
+	b *batch
 }
 
-func (q *callbackQueue) stop() { close(q.end) }
-
-// push queues a pipeline. The caller has set callbacksQueued, which keeps it from being queued twice.
-func (q *callbackQueue) push(l *pipeline) {
-	q.mu.Lock()
-	q.pending = append(q.pending, l)
-	q.mu.Unlock()
-	wire.Signal(q.wake)
+// queueCallbacks passes a resolved batch to the callback goroutine. The caller holds mu.
+func (l *pipeline) queueCallbacks(b *batch) {
+	q := &l.p.callbacks
+	if q.pending = append(q.pending, completion{l, b}); len(q.pending) == 1 {
+		wire.Signal(q.wake)
+	}
 }
 
-// runCallbacks calls completion callbacks until the queue is stopped and none is pending.
+// stopCallbacks ends runCallbacks after the pending ones.
+func (p *Producer) stopCallbacks() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.callbacks.stopped = true
+	wire.Signal(p.callbacks.wake)
+}
+
+// runCallbacks is the producer's callback goroutine.
 func (p *Producer) runCallbacks() {
 	defer p.wg.Done()
 	q := &p.callbacks
-	for {
-		q.mu.Lock()
-		pipelines := q.pending
-		q.pending, q.spare = q.spare[:0], pipelines
-		q.mu.Unlock()
-		for _, l := range pipelines {
-			p.drainCallbacks(l)
+	var list []completion
+	for stopped := false; !stopped || len(list) > 0; {
+		if !stopped {
+			<-q.wake
 		}
-		clear(pipelines)
-		if len(pipelines) > 0 {
-			continue
+		p.mu.Lock()
+		list, q.pending, stopped = q.pending, list[:0], q.stopped
+		p.mu.Unlock()
+		for rest := list; len(rest) > 0; {
+			rest = p.completeEpoch(rest)
 		}
-		select {
-		case <-q.wake:
-		case <-q.end:
-			q.mu.Lock()
-			left := len(q.pending)
-			q.mu.Unlock()
-			if left == 0 {
-				return
-			}
-		}
+		clear(list)
 	}
 }
 
-// drainCallbacks runs the callbacks of the batches in l.done, and recycles the batches, until done is empty.
-func (p *Producer) drainCallbacks(l *pipeline) {
-	for {
-		l.mu.Lock()
-		l.done, l.doneSpare = l.doneSpare[:0], l.done
-		if len(l.doneSpare) == 0 {
-			l.callbacksQueued = false
-			l.mu.Unlock()
-			return
-		}
-		l.mu.Unlock()
-		for _, b := range l.doneSpare {
-			p.runBatchCallbacks(l, b)
-		}
-		l.mu.Lock()
-		for i, b := range l.doneSpare {
-			l.freed.add(b.records, b.bytes, b.flushEpoch)
-			l.recycle(b)
-			l.doneSpare[i] = nil
-		}
-		l.unlockAndAct()
+// completeEpoch runs the callbacks of the first batches in list, recycles those and returns the rest. It stops where
+// the flush epoch changes, because a Flush must not wait for the callbacks of later messages.
+func (p *Producer) completeEpoch(list []completion) []completion {
+	n, epoch := 0, list[0].b.flushEpoch
+	for ; n < len(list) && list[n].b.flushEpoch == epoch; n++ {
+		c := list[n]
+		p.runBatchCallbacks(c.l, c.b)
+		p.release(c.b.records, c.b.bytes) // the next callback may wait for room
 	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, c := range list[:n] {
+		p.free(0, 0, epoch)
+		c.l.recycle(c.b)
+	}
+	return list[n:]
 }
 
 // runBatchCallbacks calls the callbacks of b, and counts the failures that Flush or Close must report.
@@ -114,6 +99,7 @@ func (p *Producer) runTimers() {
 	p.alarm.Run(p.now, func(now int64) {
 		topics := p.allTopics()
 		p.alarm.At(p.refresh(now, topics))
+		p.alarm.At(p.trimSpares(now))
 		for _, q := range topics {
 			p.alarm.At(q.tick(now))
 			for _, l := range q.allPipelines() {

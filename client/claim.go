@@ -75,7 +75,7 @@ func (p *Producer) Claim(ctx context.Context, topic string) (used bool, err erro
 // claim makes the pipeline send PRODUCER_INIT even if it has no messages. It sends one result to answer, which must
 // have room for it.
 func (l *pipeline) claim(answer chan<- claim) {
-	l.mu.Lock()
+	l.p.mu.Lock()
 	err := l.acceptErr()
 	switch {
 	case err != nil:
@@ -90,7 +90,7 @@ func (l *pipeline) claim(answer chan<- claim) {
 
 // unclaim cancels a call of claim.
 func (l *pipeline) unclaim(answer chan<- claim) {
-	l.mu.Lock()
+	l.p.mu.Lock()
 	l.claims = slices.DeleteFunc(l.claims, func(c chan<- claim) bool { return c == answer })
 	l.unlockAndAct()
 }

@@ -27,7 +27,7 @@ import (
 // numbered batch is abandoned with an unknown outcome, or the broker expects other numbers, numbering restarts at 0
 // in a new epoch, which fences batches of the old epoch that are still in transit.
 //
-// It is guarded by the pipeline's mu.
+// It is guarded by Producer.mu.
 type numbering struct {
 	enabled     bool // the options ask for idempotence, and the broker of this connection supports it
 	initialized bool // id and epoch are known
@@ -120,7 +120,7 @@ func (l *pipeline) preseal(f *protocol.Batch) protocol.Frame {
 	if !l.p.cfg.numbered {
 		return f.SealUnnumbered()
 	}
-	l.mu.Lock()
+	l.p.mu.Lock()
 	n := l.num
 	if l.queue.Len() == 0 {
 		n.tail = n.next
@@ -128,7 +128,7 @@ func (l *pipeline) preseal(f *protocol.Batch) protocol.Frame {
 	if l.open != nil {
 		n.tail += uint32(l.open.records)
 	}
-	l.mu.Unlock()
+	l.p.mu.Unlock()
 	if !n.enabled || !n.initialized {
 		return nil
 	}
@@ -332,9 +332,9 @@ func (l *pipeline) onInit(c *wire.Conn, k *wire.Call) {
 	if err == nil && reply.ProducerID == 0 {
 		err = &protocol.Error{Code: protocol.BadFrame, Detail: "PRODUCER_INIT answered producer 0"}
 	}
-	l.mu.Lock()
+	l.p.mu.Lock()
 	if l.conn != c {
-		l.mu.Unlock()
+		l.p.mu.Unlock()
 		return
 	}
 	n := &l.num
@@ -379,7 +379,7 @@ func (p *Producer) fence(why error) {
 
 // fence stops accepting messages, and fails those that are not in flight.
 func (l *pipeline) fence(err error) {
-	l.mu.Lock()
+	l.p.mu.Lock()
 	l.fenced = err
 	l.failAll(err)
 	l.unlockAndAct()

@@ -2,7 +2,6 @@ package client
 
 import (
 	"fmt"
-	"sync"
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/client/internal/wire"
@@ -12,11 +11,7 @@ import (
 const (
 	eagerBytes  = 64 << 10 // queued bytes from which a run is sent although others are in flight
 	maxFrames   = 512      // frames per run
-	spareBusy   = 16 << 20 // bytes of spare batches that a busy pipeline keeps
-	idleAfter   = 1e9      // ns after which an idle pipeline trims its spare batches to spareIdle
-	spareIdle   = 1 << 20  // bytes of spare batches that an idle pipeline keeps
-	spareShared = 64 << 10 // capacity of the largest batch that is shared; other pipelines may have tiny messages
-	batchCost   = 512      // bytes of a batch in addition to its frame
+	runOverhead = 128      // bytes that a run of one frame adds to its records, rounded up
 )
 
 // pipeline sends the messages of one producer to one partition, in order.
@@ -25,80 +20,74 @@ const (
 //	              ↑             │ refused
 //	              └── failed ←──┘ requeued, oldest first, when nothing is in flight
 //
-// The connection's writer pulls runs with Take. Messages accumulate in the open batch while a write is in progress, or
+// The sender takes one run for each request. Messages accumulate in the open batch while a write is in progress, or
 // while runs are in flight and fewer than Producer.eager bytes are queued.
 //
 // pipeline implements wire.Line. Its methods are called by the application (Send, Async), the connection's reader
-// (Acked, Refused, onOpen) and writer (Take, Written), the link (Rerouted, Lost) and the producer's timer (tick). mu
-// is never held while blocking: a method changes the state under mu and ends with unlockAndAct, which starts the I/O
-// that the new state requires. Times are ns of the producer's clock.
+// (answered, onOpen) and writer (takeRun), the link (Rerouted, Lost) and the producer's timer (tick). All pipelines
+// share Producer.mu, which is never held while blocking: a method changes the state under mu and ends with advance,
+// which schedules the I/O that the new state requires. Times are ns of the producer's clock.
+//
+// The fields that every request uses come first, because it finds few of its pipelines in the CPU cache.
 type pipeline struct {
 	// immutable
 	p         *Producer
 	topic     *topic
 	partition uint32
 
-	leaderlessUntil atomic.Int64 // messages without a key avoid the partition until then; 0 = it has a leader
-
-	mu sync.Mutex
-
-	// guarded by mu: batches. From oldest to newest they are in failed, inFlight, queue and open.
-	failed          []*batch // to be retried when nothing is in flight
-	inFlight        wire.Fifo[*produceRun]
-	queue           wire.Fifo[*batch]
-	open            *batch          // the batch that is being filled, or nil
-	queued          int             // bytes in queue and open
-	done            []*batch        // resolved, and waiting for the callback goroutine
-	doneSpare       []*batch        // swapped with done; the batches whose callbacks are running
-	freed           deferredRelease // applied when mu is released
-	callbacksQueued bool            // the pipeline is in the callbackQueue, or its callbacks are running
-	claims          []chan<- claim  // Claim calls that wait for PRODUCER_INIT
-
 	// guarded by mu: connection state
-	conn           *wire.Conn     // nil = not connected
 	handle         uint32         // from OPEN; 0 = none
+	sender         *sender        // that of conn
+	conn           *wire.Conn     // nil = not connected
 	level          protocol.Level // the durability level requested for each run
-	maxRunBytes    int            // the broker's limit
 	opening        bool           // an OPEN is unanswered
 	moving         bool           // the pipeline is changing connections, and sends no more runs on conn
 	needsBarrier   bool           // runs of level none were written to conn; see sendBarrier
 	barrierPending bool           // the request of sendBarrier is unanswered
 	probe          bool           // send OPEN even if nothing is queued, to learn the number of partitions
-	inReadyList    bool           // the connection will call Take
-	lastUsed       int64          // when the last batch was created
-	num            numbering
-	loss           lossDetector
+	inReadyList    bool           // it is in sender.ready
 
-	// guarded by mu: flow control and errors
-	backoff       wire.Backoff
-	backlog       backlogWait
+	// guarded by mu: flow control
 	paused        bool  // nothing is sent until resumeAt has passed and nothing is in flight
-	resumeAt      int64 // the end of the backoff
 	lingerExpired bool  // the oldest queued batch has waited for Linger
+	unflushed     bool  // it is in Producer.unflushed
 	flushed       bool  // a Flush waits for the queued batches, so they are sent although runs are in flight
-	lastErr       error // the most recent refusal or connection error
 	closed        bool  // new messages are refused; accepted ones are still delivered
 	aborted       bool  // all messages were resolved by abort
+	bulk          bool  // it has recently had a batch above bulkBatch
 	fenced        error // if not nil, the producer was fenced: nothing is accepted or sent
+	maxRunRecords int   // the limit after a SCHEMA_VIOLATION; 0 = no limit
+	lastUsed      int64 // when the last batch was created
+	lastBatchSize int   // bytes; the initial capacity of the next batch
 
-	maxRunRecords int // guarded by mu: the limit after a SCHEMA_VIOLATION; 0 = no limit
+	// guarded by mu: batches, from newest to oldest
+	queued   int    // bytes in open and queue
+	open     *batch // the batch that is being filled, or nil
+	queue    wire.Fifo[*batch]
+	inFlight wire.Fifo[*produceRun]
+	failed   []*batch // to be retried when nothing is in flight
 
-	// guarded by mu: reused memory
-	headers       protocol.Headers
-	spare         wire.Stack[*batch]
-	spareBytes    int
-	lastBatchSize int // bytes; the initial capacity of the next batch
-	spareRuns     wire.Stack[*produceRun]
+	// guarded by mu: numbering and errors
+	num         numbering
+	loss        lossDetector
+	backoff     wire.Backoff
+	resumeAt    int64 // the end of the backoff
+	lastErr     error // the most recent refusal or connection error
+	backlog     backlogWait
+	maxRunBytes int            // the broker's limit
+	claims      []chan<- claim // Claim calls that wait for PRODUCER_INIT
+
+	leaderlessUntil atomic.Int64 // messages without a key avoid the partition until then; 0 = it has a leader
 }
 
 // add appends a validated message whose buffer space is reserved.
 func (l *pipeline) add(m *Message, a attributes, e entry, bytes int) error {
-	l.mu.Lock()
+	l.p.mu.Lock()
 	if err := l.acceptErr(); err != nil {
-		l.mu.Unlock()
+		l.p.mu.Unlock()
 		return err
 	}
-	return l.appendAndUnlock(m, a, e, bytes, l.p.flushEpoch.Load()&1)
+	return l.appendAndUnlock(m, a, e, bytes, l.p.flushEpoch)
 }
 
 // acceptErr returns why the pipeline refuses new messages, or nil. The caller holds mu.
@@ -112,13 +101,13 @@ func (l *pipeline) acceptErr() error {
 // addWaiting appends a message that waited for its topic's metadata. The message was accepted earlier, so it is
 // appended even if the pipeline has been closed since.
 func (l *pipeline) addWaiting(w *waitingMessage) error {
-	l.mu.Lock()
+	l.p.mu.Lock()
 	if l.aborted || l.fenced != nil {
 		err := l.fenced
 		if l.aborted {
 			err = ErrClosed
 		}
-		l.mu.Unlock()
+		l.p.mu.Unlock()
 		return err
 	}
 	if w.batch != nil {
@@ -134,11 +123,11 @@ func (l *pipeline) addWaiting(w *waitingMessage) error {
 // appendAndUnlock adds a message to the open batch and releases mu. epoch is the flush epoch for a new batch.
 func (l *pipeline) appendAndUnlock(m *Message, a attributes, e entry, bytes int, epoch uint32) error {
 	var err error
-	l.headers = l.headers[:0]
+	l.p.headers = l.p.headers[:0]
 	if a.ids {
-		l.headers, err = appendHeadersWithID(l.headers, m)
+		l.p.headers, err = appendHeadersWithID(l.p.headers, m)
 	} else if len(m.Headers) > 0 {
-		l.headers, err = appendHeaders(l.headers, m.Headers)
+		l.p.headers, err = appendHeaders(l.p.headers, m.Headers)
 	}
 	b := l.open
 	if b != nil && (b.frame.Size()+bytes > l.p.cfg.batchBytes || b.attr != a || a.deliverAt != 0 && !l.p.cfg.shareTickets) {
@@ -147,7 +136,8 @@ func (l *pipeline) appendAndUnlock(m *Message, a attributes, e entry, bytes int,
 	}
 	fresh := b == nil
 	if fresh {
-		b = l.newBatch(epoch)
+		size := max(l.lastBatchSize, bytes)
+		b = l.newBatch(epoch, size)
 		b.attr, b.frame.Prelude = a, a.prelude()
 		if to := l.p.cfg.redriveTo; to != 0 {
 			b.frame.Prelude.RedriveTo(to)
@@ -155,45 +145,48 @@ func (l *pipeline) appendAndUnlock(m *Message, a attributes, e entry, bytes int,
 		if l.p.cfg.numbered {
 			b.frame.Prelude.Flags |= protocol.FlagProducer
 		}
-		b.frame.Grow(max(l.lastBatchSize, bytes)) // one allocation instead of repeated doubling
+		b.frame.Grow(size) // one allocation instead of repeated doubling
 		l.open = b
 	}
 	if err == nil {
-		err = b.put(m, l.headers, e, bytes)
+		err = b.put(m, l.p.headers, e, bytes)
 	}
 	if err != nil { // unreachable after Message.check
-		l.mu.Unlock()
+		l.unlockAndAct()
 		return err
 	}
 	l.queued += bytes
 	if b.records >= l.p.cfg.batchRecords || b.frame.Size() >= l.p.cfg.batchBytes {
 		l.closeBatch()
 	} else if !fresh && (l.inReadyList || l.inFlight.Len() > 0 && l.queued < l.p.eager) {
-		l.mu.Unlock() // the pending Take or the next ACK sends the batch
+		l.p.mu.Unlock() // the pending Take or the next ACK sends the batch
 		return nil
 	}
-	// A bursty producer is likely to add more messages and Flush. Writing this one inline would cost them a second
-	// round trip.
-	l.unlockAndActWith(e.w != nil || !l.p.bursty.Load())
+	l.advance()
+	if e.w == nil && l.p.bursty { // more messages and a Flush are likely, and would need a second request
+		l.p.unlock(byWriter)
+	} else {
+		l.p.unlock(byCaller)
+	}
 	return nil
 }
 
 // addBatch queues the frame of from, and gives from an empty buffer in exchange. sealed is the result of preseal, and
 // may be nil. e gets one outcome for all records.
 func (l *pipeline) addBatch(from *Batch, sealed protocol.Frame, e entry, bytes int) error {
-	l.mu.Lock()
+	l.p.mu.Lock()
 	if err := l.acceptErr(); err != nil {
-		l.mu.Unlock()
+		l.p.mu.Unlock()
 		return err
 	}
-	l.appendBatchAndUnlock(from, sealed, e, bytes, l.p.flushEpoch.Load()&1)
+	l.appendBatchAndUnlock(from, sealed, e, bytes, l.p.flushEpoch)
 	return nil
 }
 
 // appendBatchAndUnlock does the work of addBatch, and releases mu.
 func (l *pipeline) appendBatchAndUnlock(from *Batch, sealed protocol.Frame, e entry, bytes int, epoch uint32) {
 	l.closeBatch()
-	b := l.newBatch(epoch)
+	b := l.newBatch(epoch, bytes)
 	b.frame, from.frame = from.frame, b.frame
 	b.sealed, b.records, b.bytes = sealed, b.frame.Len(), bytes
 	b.setRecipient(e)
@@ -213,12 +206,18 @@ func (b *batch) setRecipient(e entry) {
 	}
 }
 
-// newBatch returns an empty batch, counts it in a flush epoch and sets its timers. The caller holds mu.
-func (l *pipeline) newBatch(epoch uint32) *batch {
-	b := l.emptyBatch()
+// newBatch returns an empty batch for about size bytes, counts it in a flush epoch and sets its timers. The caller
+// holds mu.
+func (l *pipeline) newBatch(epoch uint32, size int) *batch {
+	l.bulk = l.bulk || size > bulkBatch
+	b := l.pool().get()
 	b.created = l.p.now()
 	b.flushEpoch, l.lastUsed = epoch, b.created
 	l.p.addPending(epoch)
+	l.markUnflushed()
+	if l.bulk {
+		l.p.lastBulk = b.created
+	}
 	l.p.alarm.At(b.created + int64(l.p.cfg.timeout))
 	if l.p.cfg.linger > 0 {
 		l.p.alarm.At(b.created + int64(l.p.cfg.linger))
@@ -234,7 +233,7 @@ func (l *pipeline) closeBatch() {
 	l.topic.advanceSticky(l.partition)
 	l.lastBatchSize = l.open.frame.Size()
 	if l.open.records == 0 {
-		l.freed.add(0, 0, l.open.flushEpoch)
+		l.p.free(0, 0, l.open.flushEpoch)
 		l.recycle(l.open)
 	} else {
 		l.enqueue(l.open)
@@ -265,99 +264,48 @@ func (l *pipeline) sendable() bool {
 	case inFlight > 0:
 		return false
 	}
-	return l.p.cfg.linger == 0 || l.lingerExpired || l.p.flushActive.Load()
+	return l.p.cfg.linger == 0 || l.lingerExpired || l.p.flushActive
 }
 
-// action is the I/O that a pipeline starts after it releases mu.
-type action uint8
-
-const (
-	actionNone    action = iota
-	actionOpen           // send OPEN
-	actionInit           // send PRODUCER_INIT
-	actionSend           // join the connection's ready list
-	actionBarrier        // call sendBarrier
-)
-
-// nextAction returns the action that the state requires and its connection, and marks the action as started. The
-// caller holds mu, and performs the action after releasing it.
-func (l *pipeline) nextAction() (*wire.Conn, action) {
-	if l.moving && l.move() {
-		return l.conn, actionBarrier
-	}
-	switch {
-	case l.conn == nil || l.moving:
-		return nil, actionNone
-	case l.handle != 0 && l.num.enabled && !l.num.initialized:
-		if l.num.initPending || l.paused || l.empty() && len(l.claims) == 0 || l.inFlight.Len() > 0 {
-			return nil, actionNone
-		}
-		l.num.initPending = true
-		return l.conn, actionInit
-	case l.handle != 0:
-		if l.inReadyList || !l.sendable() {
-			return nil, actionNone
-		}
-		l.inReadyList = true
-		return l.conn, actionSend
-	case l.opening || l.paused || l.empty() && !l.probe && len(l.claims) == 0:
-		return nil, actionNone
-	case l.inFlight.Len() > 0: // ACKs are ordered only within a handle, so wait for those of the old one
-		return nil, actionNone
-	}
-	l.opening = true
-	return l.conn, actionOpen
-}
-
-// unlockAndAct releases mu. It then returns freed buffer space, performs the next action and schedules callbacks.
-func (l *pipeline) unlockAndAct() { l.unlockAndActWith(true) }
-
-// unlockAndActWith is unlockAndAct. The calling goroutine may write to the socket itself only if inline is true.
-func (l *pipeline) unlockAndActWith(inline bool) {
+// advance schedules the I/O and the timer that the state requires. The caller holds mu.
+func (l *pipeline) advance() {
 	if l.paused && l.inFlight.Len() == 0 {
 		l.p.alarm.At(l.resumeAt)
 	}
-	l.shareSpare()
-	if l.spareBytes > spareIdle && l.idle() {
-		l.p.alarm.At(l.p.now() + idleAfter)
-	}
-	c, next := l.nextAction()
-	handle, known := l.handle, l.num.epoch
-	now := inline && l.level != protocol.LevelNone // without ACKs a stalled peer goes unnoticed, and the write could block the caller
-	notify := len(l.done) > 0 && !l.callbacksQueued
-	l.callbacksQueued = l.callbacksQueued || notify
-	freed := l.freed
-	l.freed = deferredRelease{}
-	l.mu.Unlock()
-	l.p.applyRelease(&freed)
-	switch next {
-	case actionOpen:
-		l.sendOpen(c)
-	case actionInit:
-		l.sendInit(c, handle, known)
-	case actionBarrier:
-		l.sendBarrier(c)
-	case actionSend:
-		c.Enqueue(l, now)
-	}
-	if notify {
-		l.p.callbacks.push(l)
+	barrier := l.moving && l.move()
+	switch c := l.conn; {
+	case barrier:
+		l.p.later(func() { l.sendBarrier(c) })
+	case c == nil || l.moving:
+	case l.handle != 0 && l.num.enabled && !l.num.initialized:
+		if l.num.initPending || l.paused || l.empty() && len(l.claims) == 0 || l.inFlight.Len() > 0 {
+			return
+		}
+		l.num.initPending = true
+		handle, known := l.handle, l.num.epoch
+		l.p.later(func() { l.sendInit(c, handle, known) })
+	case l.handle != 0:
+		if !l.inReadyList && l.sendable() {
+			l.sender.add(l)
+		}
+	case l.opening || l.paused || l.empty() && !l.probe && len(l.claims) == 0:
+	case l.inFlight.Len() > 0: // ACKs are ordered only within a handle, so wait for those of the old one
+	default:
+		l.opening = true
+		l.p.later(func() { l.sendOpen(c) })
 	}
 }
 
-// Take implements wire.Line. The pipeline stays in the ready list while it has more to send.
-func (l *pipeline) Take(c *wire.Conn, draining bool) (*wire.Run, bool) {
-	l.mu.Lock()
-	if l.conn != c {
-		l.mu.Unlock()
-		return nil, false
-	}
-	l.inReadyList = false
-	if draining || !l.sendable() {
-		l.mu.Unlock()
-		return nil, false
-	}
-	r := l.spareRuns.Pop()
+// unlockAndAct ends a change of this pipeline alone: it releases mu, and starts the I/O that the state requires.
+func (l *pipeline) unlockAndAct() {
+	l.advance()
+	l.p.unlock(byCaller)
+}
+
+// takeRun puts the next batches in flight. The run's Size is an upper bound until it is sealed. The caller holds mu;
+// the pipeline must be sendable.
+func (l *pipeline) takeRun() *produceRun {
+	r := l.p.spareRuns.Pop()
 	if r == nil {
 		r = new(produceRun)
 	}
@@ -378,7 +326,7 @@ func (l *pipeline) Take(c *wire.Conn, draining bool) (*wire.Run, bool) {
 		r.Records += b.records
 	}
 	r.Scheduled = r.scheduled()
-	if r.IDs = r.batches[0].attr.ids; r.IDs && c.Hello.Features&protocol.FeatureIDs == 0 {
+	if r.IDs = r.batches[0].attr.ids; r.IDs && l.conn.Hello.Features&protocol.FeatureIDs == 0 {
 		r.Level = protocol.LevelWritten // the broker refuses the run, and level none would hide that
 	}
 	l.needsBarrier = l.needsBarrier || r.Level == protocol.LevelNone
@@ -386,20 +334,8 @@ func (l *pipeline) Take(c *wire.Conn, draining bool) (*wire.Run, bool) {
 	if l.empty() {
 		l.lingerExpired, l.flushed = false, false
 	}
-	more := l.sendable()
-	l.inReadyList = more
-	l.mu.Unlock()
-	r.Size = 0 // it was an upper bound; Add sums the actual sizes
-	compress := l.topic.compress.Load() && c.Hello.Features&protocol.FeatureCompress != 0
-	for _, b := range r.batches {
-		b.seal() // outside mu: hashing takes as long as a hundred messages
-		if compress {
-			r.Add(r.compress(b.sealed))
-		} else {
-			r.Add(b.sealed)
-		}
-	}
-	return &r.Run, more
+	r.compressible = l.topic.compress.Load()
+	return r
 }
 
 // fits reports whether the next batch may be added to r. The caller holds mu.
@@ -422,23 +358,32 @@ func (l *pipeline) fits(r *produceRun) bool {
 		!b.isolated && !r.batches[0].isolated && (b.attr.deliverAt != 0) == r.scheduled() && l.sameRun(r.batches[0], b)
 }
 
-// Written implements wire.Line.
-func (l *pipeline) Written(written *wire.Run) {
-	written.Parts = append(written.Parts[:0], wire.Part{Base: NoOffset, Frames: len(written.Frames), Records: written.Records})
-	l.Acked(written)
+// answered applies the result of the oldest run in flight. The caller holds mu.
+func (l *pipeline) answered(result *wire.Run) {
+	r := l.popInFlight(result)
+	if r.Level == protocol.LevelNone {
+		r.Parts = append(r.Parts, wire.Part{Base: NoOffset, Frames: len(r.Frames), Records: r.Records})
+	}
+	if r.Refused == nil {
+		l.acked(r)
+	} else {
+		l.refused(r, r.Refused)
+	}
+	l.p.recycleRun(r)
+	if l.inFlight.Len() == 0 && (len(l.failed) > 0 || l.num.gap || l.num.needsEpoch || l.paused) {
+		l.requeue()
+	}
+	l.advance()
 }
 
-// Acked implements wire.Line.
-func (l *pipeline) Acked(answered *wire.Run) {
-	l.mu.Lock()
-	r := l.popInFlight(answered)
+// acked resolves the batches of a stored run. The caller holds mu.
+func (l *pipeline) acked(r *produceRun) {
 	l.backoff.Reset()
 	l.noteBacklog(nil)
 	l.checkAcked(r)
 	l.widenRuns()
 	if r.IDs {
 		l.resolveIDs(r)
-		l.finishRunAndUnlock(r)
 		return
 	}
 	if b := r.batches[len(r.batches)-1]; b.numbered {
@@ -458,7 +403,6 @@ func (l *pipeline) Acked(answered *wire.Run) {
 		}
 		batches = batches[part.Frames:]
 	}
-	l.finishRunAndUnlock(r)
 }
 
 // popInFlight removes and returns the oldest run in flight, which must be the answered one. The caller holds mu.
@@ -471,17 +415,6 @@ func (l *pipeline) popInFlight(answered *wire.Run) *produceRun {
 		panic("client: received a response for a run that is not the oldest in flight")
 	}
 	return r
-}
-
-// finishRunAndUnlock recycles a run from popInFlight, requeues the failed batches if it was the last in flight, and
-// calls unlockAndAct.
-func (l *pipeline) finishRunAndUnlock(r *produceRun) {
-	r.reset()
-	l.spareRuns.Push(r)
-	if l.inFlight.Len() == 0 && (len(l.failed) > 0 || l.num.gap || l.num.needsEpoch || l.paused) {
-		l.requeue()
-	}
-	l.unlockAndAct()
 }
 
 // resolve completes b, which is stored at the start of at or has failed with err. Waiting Sends get their outcome
@@ -513,10 +446,10 @@ func (l *pipeline) resolve(b *batch, at wire.Part, err error) {
 		b.unreported = b.records - recipients
 	}
 	if b.hasCallback || b.unreported > 0 || b.aborted {
-		l.done = append(l.done, b)
+		l.queueCallbacks(b)
 		return
 	}
-	l.freed.add(b.records, b.bytes, b.flushEpoch)
+	l.p.free(b.records, b.bytes, b.flushEpoch)
 	l.recycle(b)
 }
 
@@ -537,10 +470,8 @@ func (b *batch) ack(l *pipeline, i int) Ack {
 	return a
 }
 
-// Refused implements wire.Line.
-func (l *pipeline) Refused(answered *wire.Run, cause error) {
-	l.mu.Lock()
-	r := l.popInFlight(answered)
+// refused retries or fails the batches of a run that the broker refused, whole or in part. The caller holds mu.
+func (l *pipeline) refused(r *produceRun, cause error) {
 	if r.IDs {
 		cause = l.refusedIDs(cause)
 	}
@@ -548,7 +479,6 @@ func (l *pipeline) Refused(answered *wire.Run, cause error) {
 	l.checkRefused(r, e)
 	l.noteBacklog(cause)
 	if l.handleSchemaViolation(r, e, cause) {
-		l.finishRunAndUnlock(r)
 		return
 	}
 	follows := e.Code == protocol.OutOfSequence && (len(l.failed) > 0 || l.num.gap) // caused by the refusal of an earlier run
@@ -574,12 +504,11 @@ func (l *pipeline) Refused(answered *wire.Run, cause error) {
 	} else if l.num.enabled && !r.IDs { // the broker will also refuse the later runs in flight
 		l.paused = true
 	}
-	l.finishRunAndUnlock(r)
 	switch {
 	case e.Code == protocol.Fenced:
-		l.p.fence(fmt.Errorf("client: produce to %s/%d: %w", l.topic.name, l.partition, cause))
+		l.p.later(func() { l.p.fence(fmt.Errorf("client: produce to %s/%d: %w", l.topic.name, l.partition, cause)) })
 	case retry && !follows:
-		l.p.c.reportRefusal(l.topic.name, l.partition, cause)
+		l.p.later(func() { l.p.c.reportRefusal(l.topic.name, l.partition, cause) })
 	}
 }
 

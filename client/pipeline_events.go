@@ -14,12 +14,13 @@ import (
 
 // Lost implements wire.Line. It requeues the runs that were in flight on c, or fails them with NoRetry.
 func (l *pipeline) Lost(c *wire.Conn, err error) {
-	l.mu.Lock()
+	l.p.mu.Lock()
 	if l.conn != c {
-		l.mu.Unlock()
+		l.p.mu.Unlock()
 		return
 	}
-	l.conn, l.handle, l.opening, l.inReadyList, l.num.initPending = nil, 0, false, false, false
+	l.setConn(nil)
+	l.handle, l.opening, l.num.initPending = 0, false, false
 	l.moving, l.needsBarrier, l.barrierPending = true, false, false
 	l.lastErr = err
 	for l.inFlight.Len() > 0 {
@@ -34,8 +35,7 @@ func (l *pipeline) Lost(c *wire.Conn, err error) {
 		} else {
 			l.retryRun(r)
 		}
-		r.reset()
-		l.spareRuns.Push(r)
+		l.p.recycleRun(r)
 	}
 	l.requeue()
 	l.unlockAndAct()
@@ -47,6 +47,7 @@ func (l *pipeline) requeue() {
 	l.queue.Prepend(l.failed)
 	for _, b := range l.failed {
 		l.queued += b.bytes
+		l.markUnflushed()
 	}
 	clear(l.failed)
 	l.failed = l.failed[:0]
@@ -68,9 +69,9 @@ func (l *pipeline) sendOpen(c *wire.Conn) {
 // onOpen handles the response to OPEN on c.
 func (l *pipeline) onOpen(c *wire.Conn, k *wire.Call) {
 	reply, err := k.Opened()
-	l.mu.Lock()
+	l.p.mu.Lock()
 	if l.conn != c {
-		l.mu.Unlock()
+		l.p.mu.Unlock()
 		c.Release(reply.Handle)
 		return
 	}
@@ -155,10 +156,9 @@ func (l *pipeline) undelivered(b *batch, reason error) error {
 	return e
 }
 
-// tick handles expired backoff, delivery and linger timers, and trims spare memory. It returns the next deadline, or 0
-// if there is none.
+// tick handles expired backoff, delivery and linger timers. It returns the next deadline, or 0 if there is none.
 func (l *pipeline) tick(now int64) (next int64) {
-	l.mu.Lock()
+	l.p.mu.Lock()
 	if l.paused && l.inFlight.Len() == 0 {
 		if l.resumeAt <= now {
 			l.paused = false
@@ -190,9 +190,7 @@ func (l *pipeline) tick(now int64) (next int64) {
 			next = sooner(next, b.created+linger)
 		}
 	}
-	for l.spareBytes > spareIdle && l.idle() {
-		l.popSpare()
-	}
+	l.bulk = l.bulk && now-l.lastUsed < idleAfter
 	l.unlockAndAct()
 	return next
 }
@@ -307,7 +305,7 @@ func sooner(a, b int64) int64 {
 
 // reject fails a message or batch that never reached the queue.
 func (l *pipeline) reject(w *waitingMessage, err error) {
-	l.mu.Lock()
+	l.p.mu.Lock()
 	b := &batch{aborted: l.aborted, records: w.records(), bytes: w.bytes, flushEpoch: w.flushEpoch}
 	b.setRecipient(w.e)
 	l.resolve(b, wire.Part{}, err)
@@ -316,7 +314,7 @@ func (l *pipeline) reject(w *waitingMessage, err error) {
 
 // withdraw removes the message of w if it is unsent, and reports whether it did.
 func (l *pipeline) withdraw(w *waiter) bool {
-	l.mu.Lock()
+	l.p.mu.Lock()
 	defer l.unlockAndAct()
 	if b := l.open; b != nil && l.withdrawFrom(b, w) {
 		if b.records == 0 {
@@ -350,41 +348,39 @@ func (l *pipeline) withdrawFrom(b *batch, w *waiter) bool {
 		if b.records == 1 || b.oneWaiter {
 			n = b.records
 			b.entries, b.records = b.entries[:0], 0
-			l.freed.add(0, 0, b.flushEpoch)
+			l.p.free(0, 0, b.flushEpoch)
 			l.recycle(b)
 			b.records = 0
 		} else {
 			_, bytes = b.remove(i, i+1)
 		}
 		l.queued -= bytes
-		l.freed.records += n
-		l.freed.bytes += bytes
+		l.p.due.records += n
+		l.p.due.bytes += bytes
 		return true
 	}
 	return false
 }
 
-// flush sends the queued batches without waiting for Linger or an ACK. The caller has set Producer.flushActive.
-func (l *pipeline) flush() {
-	l.mu.Lock()
-	if l.flushed = !l.empty(); !l.flushed || l.inReadyList {
-		l.mu.Unlock()
-		return
+// markUnflushed makes the next Flush visit the pipeline. The caller holds mu.
+func (l *pipeline) markUnflushed() {
+	if !l.unflushed {
+		l.unflushed = true
+		l.p.unflushed = append(l.p.unflushed, l)
 	}
-	l.unlockAndActWith(false) // not inline, so that other pipelines can join the same write
 }
 
 // stopAccepting makes the pipeline refuse new messages.
 func (l *pipeline) stopAccepting() {
-	l.mu.Lock()
+	l.p.mu.Lock()
 	l.closed = true
 	l.answerClaims(ErrClosed)
-	l.mu.Unlock()
+	l.p.mu.Unlock()
 }
 
 // abort closes the pipeline and fails all of its batches with reason, including those in flight.
 func (l *pipeline) abort(reason error) {
-	l.mu.Lock()
+	l.p.mu.Lock()
 	l.closed, l.aborted = true, true
 	l.answerClaims(reason)
 	for _, b := range l.failed {

@@ -50,26 +50,38 @@ type Producer struct {
 	progressedAt atomic.Int64          // the latest topic.progressedAt of all topics
 	fenced       atomic.Pointer[error] // the error that fenced the producer; nil if it is not fenced
 
-	// pending counts the unresolved batches and waiting messages by the parity of their flush epoch. Flush starts a
-	// new epoch and waits until the count of the previous one is 0.
-	flushEpoch  atomic.Uint32
-	flushActive atomic.Bool // a Flush is in progress, so batches do not linger
-	pending     [2]atomic.Int64
-	bursty      atomic.Bool // the last Flush found more than one buffered message
-
 	flushing    chan struct{} // capacity 1: a semaphore that serializes Flush
 	idle        chan struct{} // capacity 1: signaled when a count in pending reaches 0
 	closing     chan struct{} // closed when Close begins
 	roomWaiters atomic.Int32  // goroutines that wait for room in the buffer
 
 	spareWaiters wire.Spares[*waiter]
-	spareBatches wire.Spares[*batch] // shared by idle pipelines, so that memory scales with load, not with partitions
 
 	topicsMu sync.RWMutex
 	topics   map[string]*topic // guarded by topicsMu
 
+	// mu guards the fields below, and all pipelines and senders. It is acquired after topicsMu and topic.mu. Whoever
+	// may have added to due releases it with unlock.
+	mu      sync.Mutex
+	due     effects
+	senders []*sender // one for each connection that a pipeline uses
+
+	// guarded by mu: pending counts the unresolved batches and waiting messages by their flush epoch. Flush changes to
+	// the other epoch and waits until the count of the previous one is 0.
+	pending     [2]int
+	flushEpoch  uint32      // 0 or 1
+	flushActive bool        // a Flush is in progress, so batches do not linger
+	bursty      bool        // the last Flush found more than one buffered message
+	unflushed   []*pipeline // those that got a batch since the last Flush
+
+	// guarded by mu: reused memory
+	headers      protocol.Headers
+	smallBatches batchPool
+	bulkBatches  batchPool
+	lastBulk     int64 // when a batch was last taken from bulkBatches
+	spareRuns    wire.Stack[*produceRun]
+
 	// guarded by mu
-	mu            sync.Mutex
 	room          chan struct{}    // closed and replaced when buffer space is released
 	unreported    UndeliveredError // failures without a callback since the last Flush
 	lost          error            // the first loss of acknowledged messages since the last Flush, without OnLostSuffix
@@ -100,7 +112,7 @@ func (c *Client) NewProducer(opts ...ProducerOption) (*Producer, error) {
 		topics: make(map[string]*topic),
 	}
 	p.alarm.Start()
-	p.callbacks.start()
+	p.callbacks.wake = make(chan struct{}, 1)
 	if err := c.register(p); err != nil {
 		return nil, err
 	}
@@ -337,7 +349,11 @@ func (p *Producer) isClosing() bool {
 }
 
 // Buffered returns the number and total size of the messages whose outcome is pending.
-func (p *Producer) Buffered() (records, bytes int) { return p.budget.Held() }
+func (p *Producer) Buffered() (records, bytes int) {
+	p.mu.Lock() // Send gets its outcome under mu, before unlock releases its buffer space
+	defer p.mu.Unlock()
+	return p.budget.Held()
+}
 
 // Flush sends buffered messages immediately, and waits until all earlier messages have an outcome and
 // their callbacks have returned.
@@ -345,8 +361,6 @@ func (p *Producer) Buffered() (records, bytes int) { return p.budget.Held() }
 // Errors: the context's error; an *UndeliveredError for messages without a callback that failed since the
 // last Flush; protocol.LostSuffix as OnLostSuffix describes.
 func (p *Producer) Flush(ctx context.Context) error {
-	records, _ := p.budget.Held()
-	p.bursty.Store(records > 1)
 	if err := p.drain(ctx); err != nil {
 		return err
 	}
@@ -366,41 +380,58 @@ func (p *Producer) drain(ctx context.Context) error {
 		return ctx.Err()
 	}
 	defer wire.Signal(p.idle) // abort may be waiting for the same signal
-	p.flushActive.Store(true)
-	defer p.flushActive.Store(false)
-	// First wait for the previous epoch, which has messages left if an earlier Flush was cancelled. Then end the
-	// current epoch and wait for it.
-	for _, next := range []bool{false, true} {
-		if next {
-			p.flushEpoch.Add(1)
-		}
-		old := (p.flushEpoch.Load() + 1) & 1
-		if p.pending[old].Load() != 0 {
-			p.flushPipelines()
-		}
-		for p.pending[old].Load() != 0 {
-			select {
-			case <-p.idle:
-			case <-ctx.Done():
-				return ctx.Err()
-			}
-		}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	records, _ := p.budget.Held()
+	p.flushActive, p.bursty = true, records > 1
+	defer func() { p.flushActive = false }()
+	if err := p.drainEpoch(ctx, p.flushEpoch^1); err != nil { // it has messages left if an earlier Flush was cancelled
+		return err
 	}
-	return nil
+	p.flushEpoch ^= 1
+	return p.drainEpoch(ctx, p.flushEpoch^1)
 }
 
-// flushPipelines makes every pipeline send its queued messages.
-func (p *Producer) flushPipelines() {
-	var few [4]*topic
-	for _, t := range p.appendTopics(few[:0]) {
-		if pipelines := t.pipelines.Load(); pipelines != nil {
-			for _, l := range *pipelines {
-				if l != nil {
-					l.flush()
-				}
-			}
+// drainEpoch waits until the messages of a flush epoch are resolved. The caller holds mu, which is released meanwhile.
+func (p *Producer) drainEpoch(ctx context.Context, epoch uint32) (err error) {
+	if p.pending[epoch] == 0 {
+		return nil
+	}
+	by := p.flushQueued()
+	for p.pending[epoch] != 0 && err == nil {
+		p.unlock(by)
+		select {
+		case <-p.idle:
+		case <-ctx.Done():
+			err = ctx.Err()
+		}
+		p.mu.Lock()
+	}
+	return err
+}
+
+// flushQueued puts all queued batches into the next request of their connections, without waiting for Linger or an
+// ACK. It returns who should write. The caller holds mu.
+func (p *Producer) flushQueued() writer {
+	for _, s := range p.senders {
+		if s.queued { // the connection's writer was woken, but the caller may be faster
+			p.due.writes = append(p.due.writes, s)
 		}
 	}
+	size := 0
+	for _, l := range p.unflushed {
+		size += l.queued + runOverhead
+		l.unflushed, l.flushed = false, !l.empty()
+		if l.flushed && !l.inReadyList {
+			l.advance()
+		}
+	}
+	clear(p.unflushed)
+	p.unflushed = p.unflushed[:0]
+	if size > wire.InlineSize { // the caller would write only a part
+		return byWriter
+	}
+	return byCaller
 }
 
 // Close stops accepting messages, sends the buffered ones and waits for their outcomes. If ctx ends first,
@@ -432,7 +463,7 @@ func (p *Producer) Close(ctx context.Context) error {
 		}
 		p.abort(topics, reason)
 	}
-	p.callbacks.stop()
+	p.stopCallbacks()
 	p.alarm.Stop()
 	p.wg.Wait()
 	for _, t := range topics {
@@ -461,8 +492,12 @@ func (p *Producer) abort(topics []*topic, reason error) {
 			return &DeliveryError{Topic: t.name, Partition: w.partition(), Reason: reason, Last: p.c.link.Trouble()}
 		})
 	}
-	for p.pending[0].Load()+p.pending[1].Load() != 0 { // running callbacks, and messages that are being routed
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for p.pending != [2]int{} { // running callbacks, and messages that are being routed
+		p.mu.Unlock()
 		<-p.idle
+		p.mu.Lock()
 	}
 	wire.Signal(p.idle) // a Flush may be waiting for the same signal
 }
@@ -479,6 +514,11 @@ func (p *Producer) reserve(ctx context.Context, limit time.Duration, n, bytes in
 		return ErrClosed
 	}
 	if p.cfg.failWhenFull {
+		p.mu.Lock() // see Buffered
+		defer p.mu.Unlock()
+		if p.budget.Take(n, bytes) {
+			return nil
+		}
 		return ErrBufferFull
 	}
 	if limit == 0 {
@@ -525,42 +565,24 @@ func (p *Producer) release(n, bytes int) {
 		return
 	}
 	p.mu.Lock()
-	close(p.room)
-	p.room = make(chan struct{})
+	p.announceRoom()
 	p.mu.Unlock()
 }
 
-// deferredRelease accumulates the buffer space and pending counts that a pipeline frees while it holds its lock. They
-// are returned to the producer after unlocking.
-type deferredRelease struct {
-	records, bytes int
-	pending        [2]int64 // resolved batches, by the parity of their flush epoch
-}
-
-func (d *deferredRelease) add(records, bytes int, epoch uint32) {
-	d.records += records
-	d.bytes += bytes
-	d.pending[epoch]++
-}
-
-// applyRelease returns the buffer space and pending counts of d to the producer.
-func (p *Producer) applyRelease(d *deferredRelease) {
-	if d.records > 0 {
-		p.release(d.records, d.bytes)
-	}
-	for e, n := range d.pending {
-		if n > 0 && p.pending[e].Add(-n) == 0 {
-			wire.Signal(p.idle)
-		}
+// announceRoom wakes the goroutines that wait for room. The caller holds mu.
+func (p *Producer) announceRoom() {
+	if p.roomWaiters.Load() > 0 {
+		close(p.room)
+		p.room = make(chan struct{})
 	}
 }
 
-// addPending counts a batch or waiting message that Flush must wait for.
-func (p *Producer) addPending(epoch uint32) { p.pending[epoch].Add(1) }
+// addPending counts a batch or waiting message that Flush must wait for. The caller holds mu.
+func (p *Producer) addPending(epoch uint32) { p.pending[epoch]++ }
 
-// donePending undoes addPending.
-func (p *Producer) donePending(epoch uint32) {
-	if p.pending[epoch].Add(-1) == 0 {
-		wire.Signal(p.idle)
-	}
+// doneWaiting undoes addPending for a message that no longer waits for its topic.
+func (p *Producer) doneWaiting(epoch uint32) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.free(0, 0, epoch)
 }

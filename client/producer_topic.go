@@ -191,8 +191,10 @@ func (t *topic) wait(w waitingMessage) (bool, error) {
 		t.mu.Unlock()
 		return false, ErrClosed
 	}
-	w.flushEpoch = t.p.flushEpoch.Load() & 1
+	t.p.mu.Lock()
+	w.flushEpoch = t.p.flushEpoch
 	t.p.addPending(w.flushEpoch)
+	t.p.mu.Unlock()
 	t.waiting = append(t.waiting, w)
 	first := len(t.waiting) == 1
 	t.mu.Unlock()
@@ -206,7 +208,7 @@ func (t *topic) wait(w waitingMessage) (bool, error) {
 // probe opens a partition, because any response to OPEN has the number of partitions.
 func (t *topic) probe(partition uint32) {
 	if l := t.pipeline(partition); l != nil {
-		l.mu.Lock()
+		l.p.mu.Lock()
 		l.probe = true
 		l.unlockAndAct()
 	}
@@ -264,7 +266,7 @@ func (t *topic) routeWaiting(w *waitingMessage, reply *protocol.OpenReply) {
 		l.reject(w, err)
 		return
 	}
-	t.p.donePending(w.flushEpoch)
+	t.p.doneWaiting(w.flushEpoch)
 }
 
 // failWaiting fails all waiting messages with err.
@@ -291,8 +293,8 @@ func (t *topic) lastError() error {
 	err := t.p.c.link.Trouble()
 	if pipelines := t.pipelines.Load(); err == nil && pipelines != nil && len(*pipelines) > 0 && (*pipelines)[0] != nil {
 		l := (*pipelines)[0]
-		l.mu.Lock()
-		defer l.mu.Unlock()
+		l.p.mu.Lock()
+		defer l.p.mu.Unlock()
 		return l.lastErr
 	}
 	return err
@@ -334,7 +336,7 @@ func (t *topic) withdraw(w *waiter) bool {
 			t.waiting = append(t.waiting[:i], t.waiting[i+1:]...)
 			t.mu.Unlock()
 			t.p.release(found.records(), found.bytes)
-			t.p.donePending(found.flushEpoch)
+			t.p.doneWaiting(found.flushEpoch)
 			return true
 		}
 	}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"net"
-	"strconv"
 	"testing"
 	"testing/synctest"
 
@@ -43,22 +42,25 @@ func TestProducerKeepsOrderWithConcurrentOpenResponses(t *testing.T) {
 		}))
 		_, err := c.CreateTopic(t.Context(), "t", protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 2}}, false)
 		require.NoError(t, err)
-		var keys [2][]byte
-		for i := 0; keys[0] == nil || keys[1] == nil; i++ {
-			key := []byte(strconv.Itoa(i))
-			keys[protocol.PartitionOf(key, 2)] = key
-		}
-		p := producer(t, c)
+		resume := make(chan struct{})
+		p := producer(t, c, client.KeyHash(func(key []byte) uint32 {
+			if key[0] == 1 { // holds up the first response while it routes the waiting messages
+				<-resume
+			}
+			return uint32(key[0])
+		}))
 		send := func(partition int, value string) error {
-			return p.Async(client.Message{Topic: "t", Key: keys[partition], Value: []byte(value)}, nil)
+			return p.Async(client.Message{Topic: "t", Key: []byte{byte(partition)}, Value: []byte(value)}, nil)
 		}
 		close(hold)
 		require.NoError(t, send(1, "other"))
 		require.NoError(t, send(0, "first"))
 		synctest.Wait()
-		resume := client.ResolveTwice(p, "t", 2)
+		go client.SetPartitions(p, "t", 2)
+		synctest.Wait()
+		client.SetPartitions(p, "t", 2)
 		err = send(0, "second")
-		resume()
+		close(resume)
 		close(answer)
 		require.NoError(t, err)
 		require.NoError(t, p.Flush(t.Context()))

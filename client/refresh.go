@@ -2,6 +2,7 @@ package client
 
 import (
 	"errors"
+	"slices"
 	"sync"
 
 	"github.com/millrace-mq/millrace/client/internal/wire"
@@ -100,8 +101,8 @@ func (t *topic) conn() *wire.Conn {
 	if len(pipelines) == 0 {
 		return nil
 	}
-	pipelines[0].mu.Lock()
-	defer pipelines[0].mu.Unlock()
+	t.p.mu.Lock()
+	defer t.p.mu.Unlock()
 	return pipelines[0].conn
 }
 
@@ -118,7 +119,7 @@ func (t *topic) onPoll(reply *protocol.OpenReply, err error) {
 		t.maxMessage.Store(0)
 		t.mu.Unlock()
 		for _, l := range t.allPipelines() {
-			l.mu.Lock()
+			l.p.mu.Lock()
 			l.dropHandle()
 			l.unlockAndAct()
 		}
@@ -128,7 +129,7 @@ func (t *topic) onPoll(reply *protocol.OpenReply, err error) {
 // expireHandle releases a handle that was unused for handleIdle. With level none it always releases the handle: such
 // runs get no ACK, so only a new OPEN reveals a recreated topic or a higher minimum durability.
 func (l *pipeline) expireHandle(now int64) {
-	l.mu.Lock()
+	l.p.mu.Lock()
 	if l.conn != nil && !l.conn.Scripted() && (l.idle() && now-l.lastUsed >= handleIdle || l.p.cfg.level == protocol.LevelNone) {
 		l.dropHandle()
 	}
@@ -145,10 +146,11 @@ func (l *pipeline) dropHandle() {
 
 // detach permanently removes the pipeline from its connection and the link.
 func (l *pipeline) detach() {
-	l.mu.Lock()
+	l.p.mu.Lock()
 	l.dropHandle()
-	l.conn, l.closed, l.aborted = nil, true, true
-	l.mu.Unlock()
+	l.setConn(nil)
+	l.closed, l.aborted = true, true
+	l.p.mu.Unlock()
 	l.p.c.link.Remove(l)
 }
 
@@ -166,19 +168,20 @@ func (t *topic) retire() {
 	t.mu.Lock()
 	pipelines := t.allPipelines()
 	unused := len(t.waiting) == 0 && t.known.Load() == 0
+	p.mu.Lock()
 	for _, l := range pipelines {
-		l.mu.Lock()
-		unused = unused && l.idle() && !l.callbacksQueued && !l.opening && l.handle == 0
+		unused = unused && l.idle() && !l.opening && l.handle == 0
 	}
 	if unused {
 		t.retired.Store(true)
 		t.closed, t.aborted = true, true
 		delete(p.topics, t.name)
+		p.unflushed = slices.DeleteFunc(p.unflushed, func(l *pipeline) bool { return l.topic == t })
 	}
 	for _, l := range pipelines {
 		l.closed = l.closed || unused
-		l.mu.Unlock()
 	}
+	p.mu.Unlock()
 	t.mu.Unlock()
 	p.topicsMu.Unlock()
 	if unused {

@@ -40,7 +40,7 @@ func OnLostSuffix(f func(topic string, partition uint32, err error)) ProducerOpt
 	}
 }
 
-// lossDetector tracks a pipeline's acknowledgements that a change of leader can undo. The pipeline's mu guards it.
+// lossDetector tracks a pipeline's acknowledgements that a change of leader can undo. Producer.mu guards it.
 type lossDetector struct {
 	cluster     bool
 	epoch       uint32 // the partition's epoch at the last OPEN
@@ -94,7 +94,7 @@ func (l *pipeline) reportLoss(r *produceRun, what string) {
 	}
 	epoch := r.batches[0].flushEpoch
 	p.addPending(epoch)
-	l.done = append(l.done, &batch{batchFn: report, flushEpoch: epoch})
+	l.queueCallbacks(&batch{batchFn: report, flushEpoch: epoch})
 }
 
 // withLoss adds an unreported loss to the result of Flush or Close. The caller holds p.mu.

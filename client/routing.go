@@ -21,13 +21,14 @@ func Routing(on bool) Option {
 
 // Rerouted implements wire.Line.
 func (l *pipeline) Rerouted() {
-	l.mu.Lock()
+	l.p.mu.Lock()
 	was := l.moving
 	if l.moving = l.betterConn() != nil; !l.moving && !was {
-		l.mu.Unlock()
+		l.p.mu.Unlock()
 		return
 	}
-	l.unlockAndActWith(false)
+	l.advance()
+	l.p.unlock(byWriter)
 }
 
 // betterConn returns the connection that the pipeline should move to, or nil. The caller holds mu.
@@ -54,7 +55,8 @@ func (l *pipeline) move() (fence bool) {
 		return false
 	}
 	l.dropHandle()
-	l.conn, l.inReadyList, l.maxRunBytes = c, false, protocol.MaxRun
+	l.setConn(c)
+	l.maxRunBytes = protocol.MaxRun
 	if n := c.Hello.MaxRun; n > 0 {
 		l.maxRunBytes = min(l.maxRunBytes, int(n))
 	}
@@ -65,7 +67,7 @@ func (l *pipeline) move() (fence bool) {
 // A node executes a request about a topic only after the leaders have accepted the runs before it.
 func (l *pipeline) sendBarrier(c *wire.Conn) {
 	c.Start(&wire.Call{Flags: protocol.DescribeIdentity, Then: func(*wire.Call) {
-		l.mu.Lock()
+		l.p.mu.Lock()
 		if l.conn == c {
 			l.barrierPending, l.needsBarrier = false, false
 		}

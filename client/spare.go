@@ -1,50 +1,78 @@
 package client
 
-// usesSharedSpares reports whether l prefers the producer's spare batches to its own: it is idle, and its newest spare
-// batch, if any, is small enough to share. The caller holds mu.
-func (l *pipeline) usesSharedSpares() bool {
-	return l.idle() && (l.spare.Len() == 0 || l.spare.Top().frame.Cap() <= spareShared)
+import "github.com/millrace-mq/millrace/client/internal/wire"
+
+const (
+	spareBusy    = 16 << 20  // bytes that a batchPool keeps
+	spareIdle    = 512 << 10 // bytes that it keeps while the producer is idle
+	idleAfter    = 1e9       // ns after which unused memory is released
+	bulkBatch    = 16 << 10  // capacity in bytes above which a batch is not given to pipelines with tiny messages
+	batchCost    = 512       // bytes of a batch in addition to its frame
+	maxSpareRuns = 4096
+)
+
+// batchPool keeps a producer's unused batches, so that its memory scales with load and not with partitions.
+// Producer.mu guards it.
+type batchPool struct {
+	batches wire.Stack[*batch]
+	bytes   int
 }
 
-// emptyBatch returns a spare batch or a new one. The caller holds mu.
-func (l *pipeline) emptyBatch() *batch {
-	if l.spare.Len() == 0 || l.usesSharedSpares() {
-		if b := l.p.spareBatches.Take(); b != nil {
-			return b
-		}
-	}
-	if l.spare.Len() == 0 {
+// get returns a spare batch or a new one.
+func (s *batchPool) get() *batch {
+	b := s.batches.Pop()
+	if b == nil {
 		return new(batch)
 	}
-	return l.popSpare()
-}
-
-// shareSpare moves an idle pipeline's newest spare batch to the producer's pool. The caller holds mu.
-func (l *pipeline) shareSpare() {
-	if l.spare.Len() == 0 || !l.usesSharedSpares() {
-		return
-	}
-	// If the pool is full, keep the batch only if l has no other. Otherwise the pipeline that finishes last would gain
-	// a batch in every round.
-	if b := l.popSpare(); !l.p.spareBatches.Keep(b, spareIdle/spareShared) && l.spare.Len() == 0 {
-		l.spare.Push(b)
-		l.spareBytes = b.spareCost
-	}
-}
-
-// popSpare removes and returns the newest spare batch, which must exist. The caller holds mu.
-func (l *pipeline) popSpare() *batch {
-	b := l.spare.Pop()
-	l.spareBytes -= b.spareCost
+	s.bytes -= b.frame.Cap() + batchCost
 	return b
 }
 
-// recycle keeps an unused batch for reuse, up to spareBusy bytes. The caller holds mu.
-func (l *pipeline) recycle(b *batch) {
-	if kept := b.frame.Cap() + batchCost; l.spareBytes+kept <= spareBusy {
-		b.reset()
-		b.spareCost = kept
-		l.spare.Push(b)
-		l.spareBytes += kept
+// trim drops the batches beyond spareIdle.
+func (s *batchPool) trim() {
+	for s.bytes > spareIdle {
+		s.get()
 	}
+}
+
+// pool returns the pool that suits the pipeline's batches. The caller holds mu.
+func (l *pipeline) pool() *batchPool {
+	if l.bulk {
+		return &l.p.bulkBatches
+	}
+	return &l.p.smallBatches
+}
+
+// recycle keeps an unused batch for reuse. The caller holds mu.
+func (l *pipeline) recycle(b *batch) {
+	l.bulk = l.bulk || b.frame.Cap() > bulkBatch
+	if s, cost := l.pool(), b.frame.Cap()+batchCost; s.bytes+cost <= spareBusy {
+		b.reset()
+		s.batches.Push(b)
+		s.bytes += cost
+	}
+}
+
+// recycleRun keeps an unused run for reuse. The caller holds mu.
+func (p *Producer) recycleRun(r *produceRun) {
+	r.reset()
+	if p.spareRuns.Len() < maxSpareRuns {
+		p.spareRuns.Push(r)
+	}
+}
+
+// trimSpares releases the memory of an idle producer. It returns when to call it again, or 0.
+func (p *Producer) trimSpares(now int64) (next int64) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if now-p.lastBulk >= idleAfter {
+		p.bulkBatches.trim()
+	}
+	if p.pending == [2]int{} {
+		p.smallBatches.trim()
+	}
+	if p.bulkBatches.bytes > spareIdle {
+		return now + idleAfter
+	}
+	return 0
 }

@@ -95,6 +95,22 @@ func (k *frameReader) next(run uint32) ([]byte, error) {
 	return f, nil
 }
 
+// nextData returns all the complete DATA frames that come next within run bytes, which may be none.
+func (k *frameReader) nextData(run uint32) []byte {
+	b, end := k.cur.buf[k.pos:k.end], 0
+	if uint64(len(b)) > uint64(run) {
+		b = b[:run]
+	}
+	for {
+		n, err := protocol.SizeStored(b[end:], protocol.MaxDataFrame)
+		if err != nil || n == 0 || n > len(b)-end { // next reports the error
+			k.pos += end
+			return b[:end]
+		}
+		end += n
+	}
+}
+
 // skip discards the next n bytes.
 //
 // Errors: those of fill.

@@ -51,11 +51,12 @@ type Conn struct {
 	via        int                     // position in its Fan
 
 	// owned by readLoop
-	frames  frameReader
-	piece   Piece           // the piece that is being assembled
-	run     protocol.Header // header of the current DELIVER run
-	runLeft uint32          // its remaining bytes
-	table   []byte          // its lease table, until the first piece is emitted
+	frames   frameReader
+	piece    Piece           // the piece that is being assembled
+	run      protocol.Header // header of the current DELIVER run
+	runLeft  uint32          // its remaining bytes
+	table    []byte          // its lease table, until the first piece is emitted
+	answered []*Run          // their last ACK was read, and their senders do not know yet
 
 	// owned by keepAlive
 	overdue bool // the prober ended the connection while an answer was due
@@ -71,21 +72,20 @@ type Conn struct {
 	growths atomic.Uint64 // the id of the last PING that announced new partitions
 
 	// guarded by mu
-	mu       sync.Mutex
-	control  []byte // frames to be written before runs
-	bulk     int    // bytes of transactions in control; MaxBuffered bounds them instead of maxControlOut
-	ready    []Line // lines that have runs to send
-	writing  bool   // writeLoop or an inline writer owns out
-	calls    map[uint64]*Call
-	sent     inFlightRuns
-	unacked  int // runs in sent
-	largest  int // bytes of the largest run since unacked was 0
-	lastCall uint64
-	lastRun  uint64
-	draining bool
-	kept     bool  // stay open while draining; see Keep
-	drainErr error // why the connection is draining
-	err      error // why it ended; nil while it is open
+	mu          sync.Mutex
+	control     []byte   // frames to be written before runs
+	bulk        int      // bytes of transactions in control; MaxBuffered bounds them instead of maxControlOut
+	ready       []Sender // those that have runs to send
+	writing     bool     // writeLoop or an inline writer owns out
+	calls       map[uint64]*Call
+	sent        inFlightRuns
+	largest     int  // bytes of the largest run since sent was empty
+	unconfirmed bool // the last run had level none, so it may still be in the socket buffer
+	lastCall    uint64
+	draining    bool
+	kept        bool  // stay open while draining; see Keep
+	drainErr    error // why the connection is draining
+	err         error // why it ended; nil while it is open
 }
 
 // handshake dials one address, sends HELLO and authenticates. It sends credentials only after checking the broker's
@@ -334,7 +334,7 @@ func (c *Conn) rests() bool {
 func (c *Conn) uploadTime() time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.unacked == 0 {
+	if c.sent.runs == 0 {
 		return 0
 	}
 	return min(time.Duration(c.largest)*time.Second/slowLink, c.interval()*5/2)

@@ -81,7 +81,7 @@ func (c *Conn) noQuorum(cause error) {
 	}
 	c.peer.nodes.avoid(c.addr, c.peer.Now())
 	c.mu.Lock()
-	idle := c.unacked == 0
+	idle := c.sent.runs == 0
 	c.mu.Unlock()
 	switch {
 	case c.inbox != nil: // its consumer connects again

@@ -1,59 +1,80 @@
 package wire
 
-// inFlightRuns holds the unanswered runs of a connection by handle, oldest first. A handle without such runs has no
-// entry. A connection that uses one handle at a time never touches the map.
+import "github.com/millrace-mq/millrace/protocol"
+
+// inFlightRuns is a hash table of a connection's unanswered runs by handle. Brokers number handles consecutively, so
+// the low bits are the hash. A map would cost an insertion and a deletion for each partition of each request.
 type inFlightRuns struct {
-	first  runList
-	others map[uint32]runList
+	buckets []runList // a power of two, and no fewer than the runs
+	runs    int
+	loaded  int // keeps the compiler from dropping the loads of prefetch
 }
 
-// runList is the runs of one handle, linked by Run.next.
+// runList is runs that Run.next links, oldest first.
 type runList struct{ head, tail *Run }
 
-func (c runList) of(handle uint32) bool { return c.head != nil && c.head.Handle == handle }
-
-func (c runList) with(r *Run) runList {
-	if c.head == nil {
-		return runList{r, r}
-	}
-	c.tail.next = r
-	return runList{c.head, r}
+func (f *inFlightRuns) bucket(handle uint32) *runList {
+	return &f.buckets[handle&uint32(len(f.buckets)-1)]
 }
 
 // add appends r to the runs of its handle.
 func (f *inFlightRuns) add(r *Run) {
-	r.next = nil
-	if f.first.of(r.Handle) {
-		f.first = f.first.with(r)
-		return
+	if f.runs == len(f.buckets) {
+		f.grow()
 	}
-	c, ok := f.others[r.Handle]
-	if !ok && f.first.head == nil {
-		f.first = runList{r, r}
-		return
+	f.runs++
+	b := f.bucket(r.Handle)
+	if b.tail == nil {
+		b.head = r
+	} else {
+		b.tail.next = r
 	}
-	if f.others == nil {
-		f.others = make(map[uint32]runList)
+	b.tail, r.next = r, nil
+}
+
+func (f *inFlightRuns) grow() {
+	old := f.buckets
+	*f = inFlightRuns{buckets: make([]runList, max(1, 2*len(old)))}
+	for _, b := range old {
+		for b.head != nil {
+			r := b.head
+			b.head = r.next
+			f.add(r)
+		}
 	}
-	f.others[r.Handle] = c.with(r)
 }
 
 // oldest returns the oldest run of a handle, or nil. If remove is true, it also removes the run.
 func (f *inFlightRuns) oldest(handle uint32, remove bool) *Run {
-	r := f.first.head
-	if f.first.of(handle) {
-		if remove {
-			f.first.head = r.next
+	if f.runs == 0 {
+		return nil
+	}
+	b := f.bucket(handle)
+	var before *Run
+	link := &b.head
+	for *link != nil && (*link).Handle != handle {
+		before, link = *link, &(*link).next
+	}
+	r := *link
+	if r != nil && remove {
+		f.runs--
+		*link = r.next
+		if b.tail == r {
+			b.tail = before
 		}
-		return r
 	}
-	c := f.others[handle]
-	switch {
-	case c.head == nil || !remove:
-	case c.head.next == nil:
-		delete(f.others, handle)
-	default:
-		f.others[handle] = runList{c.head.next, c.tail}
+	return r
+}
+
+// prefetch loads the runs of the ACKs at the start of b into the CPU cache, so that their misses overlap.
+func (f *inFlightRuns) prefetch(b []byte) {
+	for n := f.runs; n > 0 && len(b) >= protocol.HeaderSize; n, b = n-1, b[protocol.HeaderSize:] {
+		h := protocol.HeaderOf(b)
+		if h.Magic() != protocol.MagicAck || h.PayloadSize() != 0 {
+			return
+		}
+		if r := f.bucket(h.Handle()).head; r != nil {
+			f.loaded += int(r.Handle) + len(r.Parts) + r.answered + r.part[0].Records
+		}
 	}
-	return c.head
 }

@@ -13,19 +13,32 @@ type Line interface {
 	Rerouted()
 	// Lost signals that c ended with err and was joined. The line owns its unanswered runs again.
 	Lost(c *Conn, err error)
+}
 
-	// Take returns the next run, or nil, and whether another one is ready. The connection's writer calls it after
-	// Conn.Enqueue, one call at a time. If draining is true, the broker accepts no more runs.
-	Take(c *Conn, draining bool) (r *Run, more bool)
+// Sender is the source of one producer's requests on one connection. A request is runs of different lines that are
+// written together. Its methods are called with no lock of the connection held.
+type Sender interface {
+	// Take appends the runs of the next request, and stops once they have limit bytes. The connection's writer calls
+	// it once for each Conn.Enqueue, one call at a time. If draining is true, the broker accepts no more runs.
+	Take(request []*Run, limit int, draining bool) []*Run
 
-	// Acked reports that the oldest run was stored. Its Parts have the positions.
-	Acked(r *Run)
+	// Answered returns runs with their results, those of each line in order. A run of level none gets no ACK, and is
+	// returned without Parts when it is written.
+	Answered(runs []*Run)
+}
 
-	// Refused reports that the broker refused the oldest run, or a part of it.
-	Refused(r *Run, cause error)
-
-	// Written reports that a run of level none, which gets no ACK, was written to the socket.
-	Written(r *Run)
+// complete returns runs to their senders, and returns the emptied list.
+func complete(runs []*Run) []*Run {
+	for rest := runs; len(rest) > 0; {
+		s, n := rest[0].sender, 1
+		for n < len(rest) && rest[n].sender == s {
+			n++
+		}
+		s.Answered(rest[:n])
+		rest = rest[n:]
+	}
+	clear(runs)
+	return runs[:0]
 }
 
 // Part is the result of one ACK: the position of consecutive frames of a run.
@@ -58,12 +71,12 @@ type Run struct {
 	IDs       bool // its messages have IDs
 
 	// the result
-	Parts []Part
+	Parts   []Part
+	Refused error // the first refusal of a part, or nil
 
-	header   protocol.Header
-	next     *Run  // the next unanswered run of the same handle
-	answered int   // frames that Parts covers; records in a run with IDs
-	refused  error // the first refusal of a part, or nil
+	sender   Sender
+	next     *Run // see inFlightRuns
+	answered int  // frames that Parts covers; records in a run with IDs
 
 	frame Slot[protocol.Frame]
 	part  Slot[Part]
@@ -86,8 +99,8 @@ func (r *Run) Reset() {
 // Errors: BadFrame if the ACK does not cover whole frames of the run.
 func (r *Run) answer(h *protocol.Header, refused error) error {
 	if refused != nil {
-		if r.refused == nil {
-			r.refused = refused
+		if r.Refused == nil {
+			r.Refused = refused
 		}
 		return nil
 	}
@@ -103,7 +116,7 @@ func (r *Run) answer(h *protocol.Header, refused error) error {
 		r.answered++
 	}
 	p := Part{Base: h.Offset(), Frames: r.answered - from, Level: h.Level(), Ticket: flags&protocol.AckTicket != 0, Duplicate: flags&protocol.AckDuplicate != 0}
-	over := flags&protocol.AckMore == 0 && r.refused == nil
+	over := flags&protocol.AckMore == 0 && r.Refused == nil
 	if p.Frames == 0 || records != h.RecordCount() || over && r.answered < len(r.Frames) {
 		return &protocol.Error{Code: protocol.BadFrame, Detail: fmt.Sprintf("ACK of %d records for a run of %d", h.RecordCount(), r.Records)}
 	}
@@ -120,7 +133,7 @@ func (r *Run) answerIDs(h *protocol.Header) error {
 	flags := h.AckFlags()
 	p := Part{Base: h.Offset(), Records: int(h.RecordCount()), Level: h.Level(), Ticket: flags&protocol.AckTicket != 0,
 		Duplicate: flags&protocol.AckDuplicate != 0, Conflict: flags&protocol.AckConflict != 0, Cancelled: flags&protocol.AckCancelled != 0}
-	left, over := r.Records-r.answered, flags&protocol.AckMore == 0 && r.refused == nil
+	left, over := r.Records-r.answered, flags&protocol.AckMore == 0 && r.Refused == nil
 	if p.Records <= 0 || p.Records > left || over && p.Records < left || p.Ticket && p.Base == 0 {
 		return &protocol.Error{Code: protocol.BadFrame, Detail: fmt.Sprintf("ACK of %d records at %d for a run of %d", h.RecordCount(), p.Base, r.Records)}
 	}

@@ -7,10 +7,11 @@ import (
 )
 
 const (
-	writeSize   = 1 << 20  // bytes after which the outbox is flushed
-	scratchSize = 64 << 10 // bytes; small frames are copied together so that they share an iovec
-	smallFrame  = 2 << 10  // bytes
-	maxVec      = 1024     // buffers of one writev
+	// InlineSize is how many bytes an empty socket buffer is assumed to accept without blocking.
+	InlineSize = 32 << 10
+
+	writeSize  = 1 << 20 // bytes after which the outbox is flushed
+	smallFrame = 2 << 10 // bytes; frames up to this size are copied together so that they share an iovec
 )
 
 // outbox collects the buffers of one write. Small frames are copied, and large ones are written in place.
@@ -24,38 +25,47 @@ type outbox struct {
 	bufs    net.Buffers // a field so that WriteTo does not move it to the heap
 	size    int
 
-	control []byte // swapped with Conn.control
-	ready   []Line // swapped with Conn.ready
+	control []byte   // swapped with Conn.control
+	ready   []Sender // swapped with Conn.ready
+	request []*Run   // the result of Sender.Take
+	lastRun uint64
 	none    []*Run // runs of level none, which complete when they are written
 
 	first struct { // initial storage of the slices; see Slot
-		ready   [2][1]Line
+		ready   [2][1]Sender
 		vec     Slot[[]byte]
 		scratch [256]byte
 	}
 }
 
 // init binds o to nc, and returns the initial buffer for Conn.ready.
-func (o *outbox) init(nc net.Conn) []Line {
+func (o *outbox) init(nc net.Conn) []Sender {
 	o.nc, o.scratch, o.ready = nc, o.first.scratch[:0], o.first.ready[0][:0]
 	return o.first.ready[1][:0]
 }
 
-// add appends b to the next write. It flushes first if the outbox is full.
-func (o *outbox) add(b []byte) error {
-	if len(o.vec) >= maxVec-2 || len(b) <= smallFrame && len(o.scratch)+len(b) > scratchSize {
-		if err := o.flush(); err != nil {
-			return err
-		}
-	}
+// add appends b to the next write.
+func (o *outbox) add(b []byte) {
 	o.size += len(b)
 	if len(b) <= smallFrame {
 		o.scratch = append(o.scratch, b...) // if scratch is reallocated, vec still refers to the old bytes
-		return nil
+		return
 	}
 	o.closeScratch()
 	o.vec = o.first.vec.Append(o.vec, b)
-	return nil
+}
+
+// addRun appends a run with its PRODUCE header.
+func (o *outbox) addRun(r *Run) {
+	o.lastRun++
+	var h protocol.Header
+	h.PutProduce(r.Level, r.Handle, o.lastRun, uint32(r.Size))
+	h.SetRunFlags(r.Flags)
+	o.scratch = append(o.scratch, h[:]...)
+	o.size += len(h)
+	for _, f := range r.Frames {
+		o.add(f)
+	}
 }
 
 // closeScratch appends to vec the scratch bytes that it does not cover yet.
@@ -84,16 +94,22 @@ func (o *outbox) flush() error {
 	return err
 }
 
-// Enqueue adds a line to the ready list. If now is true and the connection is idle, the caller writes the run inline,
-// which saves a goroutine switch. With no run unanswered, the socket buffer is empty and accepts the run at once.
-func (c *Conn) Enqueue(l Line, now bool) {
+// Enqueue adds a sender to the ready list. Unless it is called by Sender.Take, Send must follow.
+func (c *Conn) Enqueue(s Sender) {
 	c.mu.Lock()
+	defer c.mu.Unlock()
 	before := c.ready
-	c.ready = append(before, l)
+	c.ready = append(before, s)
 	if len(before) == cap(before) {
-		clear(before) // the old array may be part of the outbox, and would keep its line alive
+		clear(before) // the old array may be part of the outbox, and would keep its sender alive
 	}
-	now = now && c.tcp && !c.writing && c.unacked == 0 && len(c.ready) == 1 && len(c.control) == 0 && c.err == nil
+}
+
+// Send has the request of an enqueued sender written. If now is true and the connection is idle, the caller writes it
+// inline. With no run unanswered, the socket buffer is empty and accepts the request at once.
+func (c *Conn) Send(s Sender, now bool) {
+	c.mu.Lock()
+	now = now && c.tcp && !c.writing && c.sent.runs == 0 && !c.unconfirmed && len(c.ready) == 1 && c.ready[0] == s && len(c.control) == 0 && c.err == nil
 	if now {
 		c.writing = true
 		c.wg.Add(1) // err is nil, so Join is not waiting yet
@@ -104,7 +120,7 @@ func (c *Conn) Enqueue(l Line, now bool) {
 		return
 	}
 	defer c.wg.Done()
-	_, err := c.writeReady()
+	_, err := c.writeReady(InlineSize)
 	c.releaseOutbox(err)
 }
 
@@ -149,7 +165,7 @@ func (c *Conn) writeLoop() {
 		}
 		more, err := true, error(nil)
 		for more && err == nil {
-			more, err = c.writeReady()
+			more, err = c.writeReady(writeSize)
 		}
 		c.releaseOutbox(err)
 		if err != nil {
@@ -158,8 +174,9 @@ func (c *Conn) writeLoop() {
 	}
 }
 
-// writeReady writes the control frames and one run of each ready line. It returns false if nothing was queued.
-func (c *Conn) writeReady() (bool, error) {
+// writeReady writes the control frames and one request of each ready sender, of about limit bytes at most. It returns
+// false if nothing was queued.
+func (c *Conn) writeReady(limit int) (bool, error) {
 	o := &c.out
 	c.mu.Lock()
 	if cap(o.control) > maxControlOut { // it held a large transaction
@@ -172,55 +189,40 @@ func (c *Conn) writeReady() (bool, error) {
 	if over || len(o.control)+len(o.ready) == 0 {
 		return false, nil
 	}
-	if err := o.add(o.control); err != nil {
-		return false, err
-	}
-	for _, l := range o.ready {
-		r, more := l.Take(c, draining)
-		if more { // in the next round, so that control frames and other lines are not starved
-			c.Enqueue(l, false)
+	o.add(o.control)
+	for _, s := range o.ready {
+		if o.size >= writeSize {
+			if err := c.flush(); err != nil {
+				return false, err
+			}
 		}
-		if r == nil {
-			continue
-		}
-		if err := c.send(r); err != nil {
-			return false, err
-		}
+		o.request = s.Take(o.request[:0], limit, draining)
+		c.addRequest(s, o.request)
+		clear(o.request)
 	}
 	err := c.flush()
 	clear(o.ready)
 	return true, err
 }
 
-// send adds a run to the outbox, and records it as in flight unless its level is none.
-func (c *Conn) send(r *Run) error {
+// addRequest adds runs to the outbox, and records them as in flight unless their level is none.
+func (c *Conn) addRequest(s Sender, runs []*Run) {
+	for _, r := range runs {
+		r.sender = s
+		c.out.addRun(r)
+	}
 	c.mu.Lock()
-	c.lastRun++
-	if r.Level != protocol.LevelNone {
-		c.sent.add(r)
-		if c.unacked == 0 || r.Size > c.largest {
+	defer c.mu.Unlock()
+	for _, r := range runs {
+		if c.unconfirmed = r.Level == protocol.LevelNone; c.unconfirmed {
+			c.out.none = append(c.out.none, r)
+			continue
+		}
+		if c.sent.runs == 0 || r.Size > c.largest {
 			c.largest = r.Size
 		}
-		c.unacked++
+		c.sent.add(r)
 	}
-	r.header.PutProduce(r.Level, r.Handle, c.lastRun, uint32(r.Size))
-	r.header.SetRunFlags(r.Flags)
-	c.mu.Unlock()
-	if r.Level == protocol.LevelNone {
-		c.out.none = append(c.out.none, r)
-	}
-	if err := c.out.add(r.header[:]); err != nil {
-		return err
-	}
-	for _, f := range r.Frames {
-		if err := c.out.add(f); err != nil {
-			return err
-		}
-	}
-	if c.out.size >= writeSize {
-		return c.flush()
-	}
-	return nil
 }
 
 // flush writes the outbox, and completes the runs of level none.
@@ -229,10 +231,6 @@ func (c *Conn) flush() error {
 	if err := c.out.flush(); err != nil {
 		return err
 	}
-	for _, r := range c.out.none {
-		r.Line.Written(r)
-	}
-	clear(c.out.none)
-	c.out.none = c.out.none[:0]
+	c.out.none = complete(c.out.none)
 	return nil
 }

@@ -12,6 +12,9 @@ import (
 func (c *Conn) readLoop() {
 	defer c.wg.Done()
 	for {
+		if c.runLeft > 0 {
+			c.data(c.frames.nextData(c.runLeft))
+		}
 		f, err := c.frames.next(c.runLeft)
 		if c.damagedGrant(f, err) {
 			if err = c.skipRun(len(f)); err == nil {
@@ -22,11 +25,13 @@ func (c *Conn) readLoop() {
 			err = c.handle(f)
 		}
 		if err == nil && f == nil {
+			c.completeRuns()
 			c.emitPiece(false)
 			err = c.frames.fill()
 			c.reads.Add(1)
 		}
 		if err != nil {
+			c.completeRuns()
 			c.emitPiece(false)
 			c.Fail(err)
 			return
@@ -61,10 +66,17 @@ func (c *Conn) skipRun(taken int) error {
 func (c *Conn) handle(f []byte) error {
 	h := protocol.HeaderOf(f)
 	if h.Magic() == protocol.MagicData {
-		return c.data(f)
+		if c.runLeft == 0 {
+			return unexpected(f)
+		}
+		c.data(f)
+		return nil
 	}
 	if c.runLeft != 0 {
 		return &protocol.Error{Code: protocol.BadFrame, Detail: fmt.Sprintf("%v inside a DELIVER run, %d bytes before its end", h.Magic(), c.runLeft)}
+	}
+	if h.Magic() != protocol.MagicAck {
+		c.completeRuns() // senders see events in the order of the stream
 	}
 	switch h.Magic() {
 	case protocol.MagicResponse:
@@ -127,32 +139,31 @@ func (c *Conn) response(h *protocol.Header, payload []byte) error {
 	return nil // the caller no longer waits
 }
 
-// ack applies an ACK to the oldest run of its handle, and notifies the line after the run's last ACK.
+// ack applies an ACK to the oldest run of its handle.
 func (c *Conn) ack(h *protocol.Header, payload []byte) error {
 	more := h.AckFlags()&protocol.AckMore != 0
 	c.mu.Lock()
+	if len(c.answered) == 0 && !more { // the first of those that arrived together
+		c.sent.prefetch(c.frames.cur.buf[c.frames.pos:c.frames.end])
+	}
 	r := c.sent.oldest(h.Handle(), !more)
+	c.mu.Unlock()
 	if r == nil {
-		c.mu.Unlock()
 		return nil // for a run of level none, which is not tracked
 	}
-	if !more {
-		c.unacked--
-	}
-	draining := c.draining // set by this goroutine only
-	c.mu.Unlock()
 	if err := r.answer(h, refusal(h.AckStatus(), payload)); err != nil || more {
 		return err
 	}
-	if r.refused == nil {
-		r.Line.Acked(r)
-	} else {
-		r.Line.Refused(r, r.refused)
-	}
-	if draining {
+	c.answered = append(c.answered, r)
+	return nil
+}
+
+// completeRuns returns the answered runs to their senders.
+func (c *Conn) completeRuns() {
+	if len(c.answered) > 0 {
+		c.answered = complete(c.answered)
 		c.maybeDrained()
 	}
-	return nil
 }
 
 // deliver begins a run of DATA frames.
@@ -170,10 +181,10 @@ func (c *Conn) deliver(h *protocol.Header, f []byte) error {
 	return nil
 }
 
-// data adds a DATA frame to the current piece.
-func (c *Conn) data(f []byte) error {
-	if c.runLeft == 0 {
-		return unexpected(f)
+// data adds the DATA frames that were read last to the current piece.
+func (c *Conn) data(f []byte) {
+	if len(f) == 0 {
+		return
 	}
 	p := &c.piece
 	if p.chunk == nil {
@@ -187,7 +198,6 @@ func (c *Conn) data(f []byte) error {
 	if c.runLeft -= uint32(len(f)); c.runLeft == 0 {
 		c.emitPiece(true)
 	}
-	return nil
 }
 
 // emitPiece puts the current piece into the inbox. It is called before every fill, so a piece never spans two chunks.
@@ -252,7 +262,7 @@ func (c *Conn) Keep(on bool) {
 // maybeDrained ends a draining connection that has nothing left to wait for.
 func (c *Conn) maybeDrained() {
 	c.mu.Lock()
-	over, why := c.draining && !c.kept && c.unacked == 0 && len(c.calls) == 0, c.drainErr
+	over, why := c.draining && !c.kept && c.sent.runs == 0 && len(c.calls) == 0, c.drainErr
 	c.mu.Unlock()
 	if over {
 		c.Fail(why)

@@ -257,7 +257,7 @@ func (l *Link) keepDirect(ctx context.Context, node uint64, d *directConn) {
 func (c *Conn) idle() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.unacked == 0 && len(c.calls) == 0
+	return c.sent.runs == 0 && len(c.calls) == 0
 }
 
 // connFor returns the connection for a request, and a function to call after the answer. A request that concerns one node

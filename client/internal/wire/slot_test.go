@@ -27,11 +27,11 @@ func TestSparesAreBoundedAndTheNewestComesFirst(t *testing.T) {
 
 func TestInFlightRunsKeepHandlesApart(t *testing.T) {
 	var f inFlightRuns
-	runs := []*Run{{Handle: 7}, {Handle: 2}, {Handle: 7}, {Handle: 2}}
+	runs := []*Run{{Handle: 18}, {Handle: 2}, {Handle: 18}, {Handle: 2}} // they share a bucket
 	for _, r := range runs {
 		f.add(r)
 	}
-	require.Nil(t, f.oldest(3, true))
+	require.Nil(t, f.oldest(34, true))
 	take := func(order ...int) {
 		for _, i := range order {
 			require.Same(t, runs[i], f.oldest(runs[i].Handle, false))
@@ -39,8 +39,8 @@ func TestInFlightRunsKeepHandlesApart(t *testing.T) {
 		}
 	}
 	take(1, 0, 2)
-	f.add(runs[1]) // stays after the other run of its handle, although the first place is free
+	f.add(runs[1]) // stays after the other run of its handle
 	take(3, 1)
 	require.Nil(t, f.oldest(2, true))
-	require.Empty(t, f.others)
+	require.Zero(t, f.runs)
 }

@@ -13,9 +13,6 @@ func (s *Stack[T]) Len() int { return len(s.items) }
 // Push puts v on top.
 func (s *Stack[T]) Push(v T) { s.items = s.first.Append(s.items, v) }
 
-// Top returns the newest item. The stack must not be empty.
-func (s *Stack[T]) Top() T { return s.items[len(s.items)-1] }
-
 // Pop removes and returns the newest item, or the zero value if there is none.
 func (s *Stack[T]) Pop() (v T) {
 	if n := len(s.items) - 1; n >= 0 {

@@ -1,0 +1,116 @@
+package client
+
+import (
+	"slices"
+
+	"github.com/millrace-mq/millrace/client/internal/wire"
+)
+
+// sender builds a producer's requests for one connection. A request has one run of each pipeline that is ready. It is
+// taken under one acquisition of Producer.mu and leaves in one write, and the ACKs that arrive together complete
+// together.
+type sender struct {
+	// immutable
+	p    *Producer
+	conn *wire.Conn
+
+	// guarded by Producer.mu
+	ready  []*pipeline // those that were sendable, oldest first
+	queued bool        // the connection will call Take
+	loaded int         // see prefetch
+	users  int         // pipelines on conn
+
+	taken []*produceRun // owned by the connection's writer
+}
+
+// setConn moves the pipeline to the sender of c, or to none if c is nil. The caller holds mu.
+func (l *pipeline) setConn(c *wire.Conn) {
+	p := l.p
+	if old := l.sender; old != nil {
+		if old.users--; old.users == 0 {
+			p.senders = slices.DeleteFunc(p.senders, func(s *sender) bool { return s == old })
+		}
+	}
+	l.conn, l.sender, l.inReadyList = c, nil, false
+	if c == nil {
+		return
+	}
+	i := slices.IndexFunc(p.senders, func(s *sender) bool { return s.conn == c })
+	if i < 0 {
+		i = len(p.senders)
+		p.senders = append(p.senders, &sender{p: p, conn: c})
+	}
+	l.sender = p.senders[i]
+	l.sender.users++
+}
+
+// add includes a sendable pipeline in the next request. The caller holds mu.
+func (s *sender) add(l *pipeline) {
+	l.inReadyList = true
+	s.ready = append(s.ready, l)
+	if !s.queued {
+		s.queued = true
+		s.conn.Enqueue(s)
+		s.p.due.writes = append(s.p.due.writes, s)
+	}
+}
+
+// Take implements wire.Sender. A pipeline that has more to send goes to the end of the ready list.
+func (s *sender) Take(request []*wire.Run, limit int, draining bool) []*wire.Run {
+	s.p.mu.Lock()
+	visited, size := 0, 0
+	for n := len(s.ready); visited < n && size < limit; visited++ {
+		l := s.ready[visited]
+		if l.sender != s {
+			continue
+		}
+		l.inReadyList = false
+		if draining || !l.sendable() {
+			continue
+		}
+		r := l.takeRun()
+		s.taken = append(s.taken, r)
+		size += r.Size
+		if l.sendable() {
+			s.add(l)
+		}
+	}
+	s.ready = slices.Delete(s.ready, 0, visited)
+	if s.queued = len(s.ready) > 0; s.queued {
+		s.conn.Enqueue(s)
+	}
+	s.p.unlock(byWriter)
+	for _, r := range s.taken { // outside mu: hashing a large frame takes as long as adding a hundred messages
+		r.seal(s.conn)
+		request = append(request, &r.Run)
+	}
+	clear(s.taken)
+	s.taken = s.taken[:0]
+	return request
+}
+
+// Answered implements wire.Sender.
+func (s *sender) Answered(runs []*wire.Run) {
+	s.p.mu.Lock()
+	s.prefetch(runs)
+	for _, r := range runs {
+		r.Line.(*pipeline).answered(r)
+	}
+	s.p.unlock(byCaller)
+}
+
+// prefetch loads the pipelines and batches of runs into the CPU cache, which they have left while the request was in
+// flight. In these short loops the misses overlap; otherwise each run would wait for several in a row. The sum only
+// keeps the compiler from dropping the loads. The caller holds mu.
+func (s *sender) prefetch(runs []*wire.Run) {
+	sum := 0
+	for _, r := range runs {
+		l := r.Line.(*pipeline)
+		sum += int(l.handle) + l.queued + l.inFlight.Len() + len(l.failed) + int(l.loss.epoch) + int(l.resumeAt)
+	}
+	for _, r := range runs {
+		b := r.Line.(*pipeline).inFlight.All()[0].batches[0]
+		sum += int(b.frame.Prelude.Flags) + b.frame.Len() + len(b.entries) + b.records + int(b.base) + b.unreported
+	}
+	s.loaded = sum
+}
