@@ -32,7 +32,7 @@ export CGO_ENABLED := 0
 export GOFLAGS     += -trimpath
 
 .DEFAULT_GOAL := help
-.PHONY: release release-test clients-test watermill-test build-broker dev cluster-proof cluster-trials checker-test deploy-test api-test examples-test console-test tools soak stress compat deb corpus crowds models torture powercuts peers peers-scenarios profiles peers-build peers-test help build run test race fmt vet lint fuzz house bench figures check generate clean kafka-proof kafka-bench
+.PHONY: release release-test clients-test watermill-test build-broker dev cluster-proof cluster-trials checker-test deploy-test api-test examples-test console-test tools soak stress compat deb corpus crowds models torture powercuts peers peers-headline peers-scenarios profiles peers-build peers-test help build run test race fmt vet lint fuzz house bench figures check generate clean kafka-proof kafka-bench
 
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z][a-z-]*:.*## / { printf "  %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -232,7 +232,12 @@ peers: peers-build ## Run the same workloads on millrace and the installed broke
 	bin/peers run -repeat $$((2 * $(REPEAT))) -out bench/receipts/peers.jsonl -items publish,stream,latency,crowd -peers 'millrace,millrace unflushed,null,null flushed,hermitmq'
 	bin/peers report -docs docs/operations/benchmarks.md -html docs/operations/peers.html bench/receipts/peers.jsonl
 
-peers-scenarios: peers-build ## Measure slow handlers, delayed links, idle and waiting clients and three nodes, and update docs/operations/benchmarks.md (a quiet machine)
+peers-headline: peers-build ## Compare one node with Redis and HermitMQ, and update docs/operations/benchmarks.md (five minutes, a quiet machine)
+	rm -f bench/receipts/peers.jsonl
+	bin/peers run -rows headline -turns 7 -out bench/receipts/peers.jsonl
+	bin/peers report -docs docs/operations/benchmarks.md -html docs/operations/peers.html bench/receipts/peers.jsonl
+
+peers-scenarios: peers-build ## Measure slow handlers, delayed links and three nodes, and update docs/operations/benchmarks.md (a quiet machine)
 	rm -f bench/receipts/scenarios.jsonl
 	bin/peers run -rows scenarios -repeat $(REPEAT) -out bench/receipts/scenarios.jsonl
 	bin/peers report -docs docs/operations/benchmarks.md bench/receipts/scenarios.jsonl
