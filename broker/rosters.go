@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"io/fs"
+	"log/slog"
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
@@ -26,16 +27,19 @@ type rosterFile struct {
 	current atomic.Pointer[meta.Rosters]
 }
 
-// OpenRosters implements seam.Internals. The file holds no offsets or messages, so damage does not stop the broker.
-func (b internals) OpenRosters() seam.RosterStore {
-	f := &rosterFile{disk: b.store.FS(), writing: make(chan struct{}, 1)}
+// OpenRosters implements seam.Internals.
+func (b internals) OpenRosters() seam.RosterStore { return openRosters(b.store.FS(), b.log) }
+
+// openRosters reads the file. That holds no offsets or messages, so damage does not stop the broker.
+func openRosters(disk vfs.FS, log *slog.Logger) *rosterFile {
+	f := &rosterFile{disk: disk, writing: make(chan struct{}, 1)}
 	var rosters meta.Rosters
 	body, _, err := storage.ReadSealed(f.disk, rostersFile, rostersKind, rostersVersion)
 	if err == nil {
 		err = json.Unmarshal(body, &rosters)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		b.log.Warn("the members of groups with their own assignor are not restored, and will join as new ones", "error", err)
+		log.Warn("the members of groups with their own assignor are not restored, and will join as new ones", "error", err)
 		rosters = nil
 	}
 	f.current.Store(&rosters)

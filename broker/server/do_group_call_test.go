@@ -78,3 +78,17 @@ func TestGroupRequestsInPartsAreBoundedAndComplete(t *testing.T) {
 		send(protocol.UnknownTopic, protocol.OpTopicDescribe, "unchecked", nil)
 	})
 }
+
+func TestGroupJoinInPartsNeedsItsRightsUntilTheLastPart(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		s := startSecured(t)
+		root, read := s.as("root"), on(access.ResourceTopic, "t", protocol.RightRead)
+		root.create("t")
+		p := s.withToken("reader", []access.Rule{on(access.ResourceGroup, "g", protocol.RightRead), read})
+		p.must(p.call(protocol.OpGroupJoin, 0, 0, "g", &protocol.GroupJoin{Member: 1, Flags: protocol.GroupMore, Topics: []string{"t"}}))
+		read.Name = "reader"
+		root.must(root.call(protocol.OpACLDelete, 0, 0, "", &read))
+		h, _ := p.call(protocol.OpGroupJoin, 0, 0, "g", &protocol.GroupJoin{Member: 1, Flags: protocol.GroupContinues})
+		require.Equal(t, protocol.Denied, h.Status())
+	})
+}

@@ -386,7 +386,7 @@ func TestGroupInvalidJoinsAreRefused(t *testing.T) {
 		require.Equal(t, protocol.UnknownTopic, join(protocol.GroupJoin{Member: 1, Topics: []string{"nope"}}))
 		require.Equal(t, protocol.BadName, join(protocol.GroupJoin{Member: 1, Topics: []string{"a/b"}}))
 		require.Equal(t, protocol.BadName, join(protocol.GroupJoin{Member: 1, Topics: []string{"t"}, Instance: strings.Repeat("i", 201)}))
-		require.Equal(t, protocol.Unsupported, join(protocol.GroupJoin{Flags: 4, Member: 1, Topics: []string{"t"}}))
+		require.Equal(t, protocol.Unsupported, join(protocol.GroupJoin{Flags: 1 << 15, Member: 1, Topics: []string{"t"}}))
 		require.Equal(t, protocol.Fenced, p.refused(p.call(protocol.OpGroupHeartbeat, 0, 0, "g", &protocol.GroupHeartbeat{Member: 1})).Code)
 		require.Equal(t, protocol.Fenced, p.refused(p.call(protocol.OpGroupReleased, 0, 0, "g", &protocol.GroupReleased{Member: 1})).Code)
 		require.Equal(t, protocol.Fenced, p.refused(p.call(protocol.OpGroupLeave, 0, 0, "g", &protocol.GroupReleased{Member: 1})).Code)

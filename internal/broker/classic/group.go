@@ -27,6 +27,10 @@ const (
 // gather is how long the first round waits for further members, which usually start together.
 const gather = int64(500 * time.Millisecond)
 
+// reconnect is added to the first session of a restored member. The failure has probably closed its connection, and
+// kafka-python can need all of its default session to log in again.
+const reconnect = int64(10 * time.Second)
+
 // Group is a classic group. It is not safe for concurrent use, and keeps what it is passed. Times are monotonic ns.
 type Group struct {
 	state      groupcall.State
@@ -61,7 +65,7 @@ type member struct {
 func New(now int64, r meta.Roster) *Group {
 	g := &Group{state: groupcall.Empty, kind: r.Type, generation: r.Generation}
 	for _, m := range r.Members {
-		g.members = append(g.members, &member{id: m.ID, instance: m.Instance, since: now, heard: now,
+		g.members = append(g.members, &member{id: m.ID, instance: m.Instance, since: now, heard: now + reconnect,
 			Joining: groupcall.Joining{Session: m.Session, Rebalance: m.Rebalance}})
 	}
 	g.rebalance(now)

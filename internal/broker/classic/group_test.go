@@ -95,3 +95,12 @@ func TestRefusedJoinsLeaveTheGroupStable(t *testing.T) {
 	require.Equal(t, groupcall.Full, g.Join(second, third, large))
 	require.Equal(t, groupcall.Stable, g.Status().State)
 }
+
+func TestRestoredMembersGetTimeToReconnect(t *testing.T) {
+	g := New(0, meta.Roster{Type: "consumer", Generation: 4, Members: []meta.RosterMember{{ID: 1, Session: 10 * time.Second, Rebalance: time.Minute}}})
+	g.Join(0, groupcall.Caller{Member: 2}, joining("a"))
+	g.Tick(19 * second)
+	require.Equal(t, groupcall.Preparing, g.Status().State)
+	g.Tick(20 * second)
+	require.EqualValues(t, 5, g.Status().Generation)
+}
