@@ -11,7 +11,12 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/cluster"
+	"github.com/millrace-mq/millrace/internal/cluster/peer"
+	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -187,5 +192,34 @@ func TestGroupOfAnotherTypeHasOneCoordinatorForAllGateways(t *testing.T) {
 		require.Equal(t, kerr.IllegalGeneration, g.commitAs(leader, nil))
 		again.MemberID = follower.MemberID
 		require.Equal(t, kerr.UnknownMemberID.Code, g.socket().ask(again).(*kmsg.JoinGroupResponse).ErrorCode)
+	})
+}
+
+func TestGroupsWorkAsBeforeWhileOneNodeIsOld(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		g := startCluster(t, 1, clustertest.Options{Cluster: func(n *clustertest.Node, o *cluster.Options) {
+			if n.Index == 2 {
+				o.Build = peer.Build{Release: "0.3.0", Level: meta.Level3 - 1}
+			}
+		}}).team("billing", 2)
+		g.join("a", kgo.Balancers(wishes{0}))
+		g.flow()
+		require.ErrorIs(t, g.native.Ask(t.Context(), protocol.OpGroupCall, g.name, &txn.Part{Total: 1}, &txn.Part{}), protocol.Unsupported)
+		join := &protocol.GroupJoin{Flags: protocol.GroupRange, Member: 1, Topics: []string{"orders"}}
+		require.ErrorIs(t, g.native.Ask(t.Context(), protocol.OpGroupJoin, g.name, join, &protocol.GroupPush{}), protocol.Unsupported)
+	})
+}
+
+// The node still takes itself for the metadata leader, while the others may already be electing its successor.
+func TestIsolatedCoordinatorConfirmsNoGeneration(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := startCluster(t, 3)
+		coordinator := e.cluster.Leader("", 0)
+		s := (&env{t: t, gateways: e.gateways[coordinator.Index:]}).socket()
+		m := s.ask(workerJoin("workers", nil)).(*kmsg.JoinGroupResponse)
+		beat := &kmsg.HeartbeatRequest{Group: "workers", MemberID: m.MemberID, Generation: m.Generation}
+		require.Zero(t, s.ask(beat).(*kmsg.HeartbeatResponse).ErrorCode)
+		coordinator.Isolate()
+		require.Equal(t, kerr.NotCoordinator.Code, s.ask(beat).(*kmsg.HeartbeatResponse).ErrorCode)
 	})
 }
