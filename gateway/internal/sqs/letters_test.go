@@ -97,6 +97,7 @@ func TestMessageThatIsRedrivenToADeadLetterQueueSurvivesARestart(t *testing.T) {
 		must(c.Redrive(t.Context(), "last", client.RedriveOptions{OnlyFailed: true}))
 		b.Restart(false)
 		require.Equal(t, []string{"1 0 0", "0 0 0"}, []string{e.counts(dead), e.counts(last)})
+		require.Equal(t, "FAILED 0/1", e.move(""))
 	})
 }
 
@@ -134,5 +135,27 @@ func TestDeadLettersOfAnOlderReleaseGetOneStateAfterTheUpgrade(t *testing.T) {
 		require.EqualValues(t, 1, overview.DeadLetters[0].Ready)
 		require.Empty(t, overview.Queues)
 		require.Equal(t, "kept", *e.one(dead).Body)
+	})
+}
+
+func TestNativeWorkerRemovesALetterFromSQSOnlyByAckingIt(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		e := serve(t, upstream.Config{Addr: b.Addr(), Dial: b.Dial}, nil)
+		dead, q := e.withDeadLetters()
+		e.fail(q, "acked", "failed")
+		c := b.Client()
+		for d, err := range must(c.Queue("dead", client.DeadLetterSubscription)).Deliveries(t.Context()) {
+			require.NoError(t, err)
+			if d.Offset == 0 {
+				require.NoError(t, d.AckAndSendAtomic(t.Context(), must(c.NewProducer()), client.Message{Topic: "jobs"}))
+				require.Equal(t, "1 0 0", e.counts(dead))
+				continue
+			}
+			require.NoError(t, d.Dead(t.Context(), "failed"))
+			break
+		}
+		b.Restart(false)
+		require.Equal(t, "1 0 0", e.counts(dead))
 	})
 }

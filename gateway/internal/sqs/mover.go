@@ -69,6 +69,9 @@ func (m *mover) run(ctx context.Context) {
 	var watcher sync.WaitGroup
 	watcher.Go(func() { stop(m.watch(ctx, moving.Done())) })
 	moved, err := m.move(moving)
+	if err == nil {
+		err = m.step(ctx, m.checkNoneHidden)
+	}
 	if err != nil {
 		err = cmp.Or(context.Cause(moving), err)
 	}
@@ -166,6 +169,25 @@ func (m *mover) move(ctx context.Context) (moved uint64, err error) {
 		return !held[d.Address] && !returns(d)
 	}})
 	return stats.Redriven + others.Redriven, errors.Join(refused, err, othersErr)
+}
+
+// checkNoneHidden fails a task that could not see some of the queue's messages, such as those that came back from its own
+// dead-letter queue. The counts only grow, so in this order a concurrent delete causes no false alarm.
+func (m *mover) checkNoneHidden(x *exchange) error {
+	var settled [2]uint64
+	for i, name := range []string{deadLetterSubscription, subscription} {
+		info, err := x.showSubscription(m.task.source, name)
+		if err != nil {
+			return err
+		}
+		for _, p := range info.Partitions {
+			settled[i] += p.End - p.Counts.Ready - p.Counts.Leased - p.Counts.Retrying
+		}
+	}
+	if settled[0] > settled[1] {
+		return fmt.Errorf("a redrive cannot reach %d of the messages; receive them and send them on", settled[0]-settled[1])
+	}
+	return nil
 }
 
 // heldLetters returns the messages that are in flight in the dead-letter queue, at most maxInFlight of a partition.
