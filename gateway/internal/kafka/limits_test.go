@@ -330,3 +330,21 @@ func TestLimitsKeepNothingOfAnAnsweredRequest(t *testing.T) {
 		require.Less(t, heapInUse()-before, size/2)
 	})
 }
+
+func TestLimitsDoNotBlameAClientWhoseRequestWaitsToBeDecoded(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		e.createTopic("orders", 1)
+		s, memory := e.socket(), &e.gateways[0].memory
+		request := encodeRequest(batchWith(string(make([]byte, 2*allowance))).request(), 1)
+		_, err := s.Write(request[:len(request)-1])
+		require.NoError(t, err)
+		synctest.Wait()
+		require.NoError(t, memory.take(t.Context(), new(exchange), DefaultMemory))
+		_, err = s.Write(request[len(request)-1:])
+		require.NoError(t, err)
+		testenv.Sleep(2 * contendedTimeout)
+		memory.add(-DefaultMemory)
+		requireStoredAt(t, 0, s.produced())
+	})
+}

@@ -63,6 +63,7 @@ func (c *conn) receive(x *exchange) (api, error) {
 	if b.Src, err = x.read(int(size)); err != nil {
 		return a, err
 	}
+	c.reading.stop() // decoding may wait for memory
 	c.server.counters.requests[key].Add(1)
 	c.server.counters.received.Add(uint64(4 + size))
 	b.Span(4) // the key and the version
