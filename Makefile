@@ -122,7 +122,7 @@ cluster-proof: ## Inject FAULTS faults into CLUSTERS real clusters at a time und
 kafka-proof: ## Kill nodes and gateways KILLS times under Kafka producers and a group, and check what they saw (default 40; SEED=N)
 	cd internal/cluster/prooftest && $(GO) test -count=1 -vet=off -timeout 2h -v ./kafkatest -kills $(KILLS) -seed $(SEED)
 
-kafka-bench: ## Compare franz-go through the gateway with the Go client (under three minutes, a quiet machine, ulimit -n 20000)
+kafka-bench: ## Compare franz-go through the gateway with the Go client (about seven minutes, a quiet machine, ulimit -n 20000)
 	cd gateway && $(GO) test -vet=off -run '^$$' -bench '^BenchmarkKafka' -benchtime 1x ./cmd/millrace-gateway
 
 cluster-trials: ## Run the directed fault tests on real clusters (needs root and .ci/tools soak)
