@@ -5,7 +5,7 @@ import (
 	"math/bits"
 )
 
-// Bounds of an Accounting.
+// Limits of an Accounting.
 const (
 	maxProducers = 1 << 20
 	maxOrders    = 1 << 22 // producers × partitions
@@ -62,8 +62,8 @@ type Accounting struct {
 	found     Verify // Lost stays 0 until Verify
 }
 
-// NewAccounting makes an empty accounting for producers that each send fewer than
-// limit messages to any of the partitions.
+// NewAccounting creates an empty accounting for producers that each send fewer than limit messages to any of the
+// partitions.
 //
 // Errors: ErrOutOfRange for numbers below 1 or above the bounds of Accounting.
 func NewAccounting(payloads *Payloads, producers, partitions int, limit uint64) (*Accounting, error) {
@@ -175,8 +175,7 @@ func (a *Accounting) Verify() Verify {
 	return v
 }
 
-// bitmap is a set of sequence numbers below a limit, held in pieces that are taken
-// when first touched.
+// bitmap is a set of sequence numbers below a limit. Its chunks are allocated on first use.
 type bitmap struct {
 	pieces [][]uint64
 }
@@ -186,8 +185,7 @@ const (
 	pieceBits  = pieceWords * 64
 )
 
-// piece returns the piece that holds n, n < limit, and takes it if need be. The last
-// piece of a set is only as long as the limit asks for.
+// piece returns the chunk that holds n < limit, and allocates it if necessary. The last chunk may be shorter.
 func (m *bitmap) piece(n, limit uint64) []uint64 {
 	if m.pieces == nil {
 		m.pieces = make([][]uint64, (limit+pieceBits-1)/pieceBits)

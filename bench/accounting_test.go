@@ -59,8 +59,8 @@ func TestCompleteDeliveryIsClean(t *testing.T) {
 
 func TestEachDefectIsCountedExactlyOnce(t *testing.T) {
 	swap := func(all []delivery) []delivery {
-		// Places 300 and 306 of three producers: seq 100 and 102 of producer 0, both in
-		// partition 0, and no other message of that pair between them.
+		// Positions 300 and 306 of three producers: seq 100 and 102 of producer 0, both in partition 0, and no other
+		// message of that pair between them.
 		all[300], all[306] = all[306], all[300]
 		return all
 	}
@@ -105,7 +105,7 @@ func TestEachDefectIsCountedExactlyOnce(t *testing.T) {
 
 func TestOrderIsPerProducerAndPartition(t *testing.T) {
 	all := deliveriesOf(3, 100)
-	// One whole partition after the other, producers one after the other.
+	// One whole partition after the other, producers in sequence.
 	slices.SortStableFunc(all, func(a, b delivery) int {
 		if a.partition != b.partition {
 			return a.partition - b.partition
@@ -128,7 +128,7 @@ func TestUnackedMessageMayBeDeliveredOrNot(t *testing.T) {
 	require.True(t, a.Verify().OK(), "delivered without an ack is no defect")
 }
 
-// reference counts the slow and obvious way.
+// reference is a simple, slow implementation of the accounting.
 func reference(producers int, each uint64, all []delivery) Verify {
 	type pair struct {
 		producer  uint32
@@ -206,7 +206,7 @@ func TestMergeAccountsConsumersOfOneTopic(t *testing.T) {
 		}
 		parts[d.partition].Observe(d.partition, b)
 		if d.producer == 2 && d.seq == 69_999 {
-			parts[1-d.partition].Observe(d.partition, b) // doubled across consumers
+			parts[1-d.partition].Observe(d.partition, b) // duplicated across consumers
 		}
 	}
 	for _, part := range parts {
@@ -310,7 +310,7 @@ func TestHundredMillionMessagesFitInModestMemory(t *testing.T) {
 	require.Equal(t, Verify{Lost: producers*each - touched}, a.Verify())
 }
 
-func TestObserveAllocatesNothingWithinAPiece(t *testing.T) {
+func TestObserveAllocatesNothingWithinAChunk(t *testing.T) {
 	system.Isolated(t, func(t *testing.T) {
 		p := payloadsOf(t, 1, 100)
 		a, err := NewAccounting(p, 1, 1, pieceBits)

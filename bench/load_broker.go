@@ -15,10 +15,10 @@ import (
 	"time"
 )
 
-// brokerStart bounds the wait for a broker to say that it is ready.
+// brokerStart is the timeout for a broker to become ready.
 const brokerStart = 30 * time.Second
 
-// brokerPoll is how often its port file is looked for.
+// brokerPoll is the polling interval of the port file.
 const brokerPoll = 2 * time.Millisecond
 
 // BrokerProcess is a broker that runs as a child process over a temporary directory of
@@ -62,7 +62,7 @@ func StartBroker(ctx context.Context, parent string, argv func(dataDir, portFile
 	return b, nil
 }
 
-// launch starts the process and waits until it is ready; it leaves none when it fails.
+// launch starts the process and waits until it is ready. On failure, no process is left running.
 func (b *BrokerProcess) launch(ctx context.Context) (err error) {
 	cmd := exec.CommandContext(ctx, b.argv[0], b.argv[1:]...)
 	cmd.Stdout, cmd.Stderr = b.log, b.log

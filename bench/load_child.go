@@ -15,9 +15,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// A consumer in a process of its own is given one job and, when everything is
-// published, what must have been delivered; it tells how far it is. All of it is
-// JSON, a value after the other:
+// consumerJob is the first message to a consumer process. The process reports its progress, and after publishing it is
+// sent the spans that it must have received. Both directions are streams of JSON values:
 //
 //	to it:    consumerJob            then consumerEnd
 //	from it:  consumerNews …         the last one has Final
@@ -38,21 +37,21 @@ type consumerEnd struct {
 
 type consumerNews struct {
 	Ready bool          `json:"ready,omitempty"` // connected
-	Read  uint64        `json:"read,omitempty"`  // records since the last news
+	Read  uint64        `json:"read,omitempty"`  // records since the last report
 	Done  bool          `json:"done,omitempty"`  // everything is read
 	Final *consumerWork `json:"final,omitempty"`
 }
 
-// consumerWork is what such a consumer did.
+// consumerWork is the result of a consumer process.
 type consumerWork struct {
 	Records uint64        `json:"records"`
 	Bytes   uint64        `json:"bytes"`
-	Elapsed time.Duration `json:"elapsed_ns"` // from connecting, or following: from the first record, to the last
+	Elapsed time.Duration `json:"elapsed_ns"` // until the last record; from connecting, or with Follow from the first record
 	CPU     time.Duration `json:"cpu_ns"`
 	Verify  Verify        `json:"verify"`
 }
 
-// newsEvery is how many records a consumer reads between news.
+// newsEvery is the number of records between progress reports.
 const newsEvery = 1 << 17
 
 // ConsumerMain is the main function of E2E's consumer process. It reads its job from in and reports to out. It exits
@@ -92,7 +91,7 @@ func ConsumerMain(ctx context.Context, in io.Reader, out io.Writer, options ...c
 	return encoder.Encode(consumerNews{Final: &work})
 }
 
-// run reads what the job says.
+// run executes the job.
 func (j *consumerJob) run(ctx context.Context, news *json.Encoder, login []client.Option) (work consumerWork, account *Accounting, err error) {
 	payloads, err := NewPayloads(j.Seed, j.Size)
 	if err != nil {
@@ -131,7 +130,7 @@ func (j *consumerJob) run(ctx context.Context, news *json.Encoder, login []clien
 	return work, account, errors.Join(err, failed, news.Encode(consumerNews{Read: untold, Done: true}))
 }
 
-// consumerProcess is the other end: a running consumer process.
+// consumerProcess is the parent's handle on a consumer process.
 //
 // Ownership: one goroutine.
 type consumerProcess struct {
@@ -140,7 +139,7 @@ type consumerProcess struct {
 	encoder *json.Encoder
 	ready   chan struct{}     // closed when it is connected
 	done    chan time.Time    // capacity 1: when it had read everything
-	final   chan consumerWork // capacity 1; closed when the process says no more
+	final   chan consumerWork // capacity 1; closed when the output ends
 	failure error             // set before final is closed
 }
 
@@ -171,7 +170,7 @@ func startConsumer(ctx context.Context, argv []string, job consumerJob, add func
 	return p, nil
 }
 
-// listen takes the news until there are no more.
+// listen reads the process's reports until its output ends.
 func (p *consumerProcess) listen(out io.Reader, add func(uint64)) {
 	defer close(p.final)
 	decoder := json.NewDecoder(out)
@@ -197,7 +196,7 @@ func (p *consumerProcess) listen(out io.Reader, add func(uint64)) {
 	}
 }
 
-// connected waits until the process is.
+// connected waits until the process has connected.
 func (p *consumerProcess) connected(ctx context.Context) error {
 	select {
 	case <-p.ready:
@@ -209,8 +208,7 @@ func (p *consumerProcess) connected(ctx context.Context) error {
 	}
 }
 
-// finish tells what must have been delivered and waits for the account, and for when
-// everything was read.
+// finish sends the expected spans, and returns the result and the time at which reading finished.
 func (p *consumerProcess) finish(ctx context.Context, spans []Span) (work consumerWork, at time.Time, err error) {
 	if err := p.encoder.Encode(consumerEnd{spans}); err != nil {
 		return work, at, fmt.Errorf("consumer process: %w", err)

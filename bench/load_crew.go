@@ -15,9 +15,9 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// crew is the consumers of messages that are expected, and knows when all of them are through:
-// workers of a queue, each of which shows its deliveries to see and acks them, or one reader of
-// the stream. An ack whose answer came, or a record that was read, counts as settled.
+// crew is a set of consumers that tracks when all expected messages are settled. It has either queue workers, which
+// pass each delivery to see and ack it, or one stream reader. A message is settled when its ack is confirmed or its
+// record is read.
 //
 //	hire → work ─ workers start → during: publish, expect(n), await → workers end ─ settled, account
 //
@@ -44,7 +44,7 @@ type worker struct {
 	conn  *client.Client
 	queue *client.Queue // nil = reads the stream
 	see   func(partition int, value []byte)
-	every uint64 // one ack of so many is timed
+	every uint64 // sampling interval of ack latencies
 
 	// owned by the goroutine of the loop
 	handed uint64
@@ -52,23 +52,23 @@ type worker struct {
 
 	// guarded by mu: answers come from the goroutine that read them
 	mu      sync.Mutex
-	latency gauge.Histogram // from the call that acks to its answer
-	last    time.Time       // of the last timed ack, and of the one that was the last of all
-	untold  uint64          // of settled, not yet in the progress
+	latency gauge.Histogram // from the call that acks to its response
+	last    time.Time       // of the latest timed ack, or of the final ack
+	untold  uint64          // settled messages not yet reported as progress
 	failure error
 }
 
-// errServed ends the consumers of a crew when everything is through.
+// errServed stops the consumers when all messages are settled.
 var errServed = errors.New("bench: everything is settled")
 
 const (
-	// crewPoll is how often a crew looks whether it still moves.
+	// crewPoll is the interval of checks for progress.
 	crewPoll = 200 * time.Millisecond
-	// crewDrain bounds the wait for answers at the end, which only a run that failed has.
+	// crewDrain limits the final wait for outstanding responses, which only a failed run has.
 	crewDrain = time.Second
 )
 
-// hire connects the workers of a queue. see makes what worker i shows its messages to.
+// hire connects the workers of a queue. see returns the message callback of worker i.
 func (s *stage) hire(ctx context.Context, q *QueueShape, subscription string, see func(i int) (func(int, []byte), error)) (_ *crew, err error) {
 	c := s.newCrew()
 	options := []client.QueueOption{client.NoCreate(), client.Prefetch(q.Prefetch), client.DrainTimeout(crewDrain)}
@@ -119,7 +119,7 @@ func (c *crew) dismiss() (err error) {
 
 func (c *crew) fail(err error) { c.cancel(err) }
 
-// expect says how many messages there are. It is known at the latest when all of them are.
+// expect sets the number of expected messages, which may not be known until publishing ends.
 func (c *crew) expect(n uint64) {
 	c.want.Store(n)
 	c.settle(0)
@@ -137,8 +137,7 @@ func (c *crew) settle(n uint64) (last bool) {
 	return true
 }
 
-// work runs the workers while during does, and ends them then. Acks that were called are waited
-// for.
+// work runs the workers until during returns, then stops them and waits for outstanding acks.
 //
 // Errors: of during, or the first of a worker or of an ack.
 func (c *crew) work(ctx context.Context, during func(context.Context) error) error {
@@ -166,9 +165,9 @@ func (c *crew) work(ctx context.Context, during func(context.Context) error) err
 	return nil
 }
 
-// await waits until everything that is expected is settled and nothing is left, or until nothing
-// moved for too long: what is missing then is lost. from is when something is to move at the
-// latest, left asks how many messages the broker still has for the crew, doubled ones perhaps.
+// await waits until all expected messages are settled and none remain, or until progress stalls, when the missing ones
+// count as lost. from is the time by which progress must start. left returns the number of messages that the broker
+// still holds for the crew, which may be duplicates.
 func (c *crew) await(ctx context.Context, from time.Time, left func(context.Context) (uint64, error)) error {
 	ticker := time.NewTicker(crewPoll)
 	defer ticker.Stop()
@@ -237,7 +236,7 @@ func (w *worker) read(ctx context.Context) error {
 // answered is the callback of an ack.
 func (w *worker) answered(err error) { w.timed(time.Time{}, err) }
 
-// timed is the callback of an ack that was called at a time; zero = nobody looked.
+// timed is the callback of an ack with its start time; zero = not sampled.
 func (w *worker) timed(sent time.Time, err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -261,7 +260,7 @@ func (w *worker) timed(sent time.Time, err error) {
 	}
 }
 
-// span is from the first message that any worker was given to the last answer.
+// span is from the first message that any worker was given to the last response.
 func (c *crew) span() (first, last time.Time) {
 	for _, w := range c.workers {
 		if w.handed > 0 && (first.IsZero() || w.first.Before(first)) {
@@ -300,12 +299,11 @@ func (s *stage) subscribe(ctx context.Context, q *QueueShape) (name string, err 
 	return name, err
 }
 
-// unsubscribe removes the subscription, whatever became of the run and of ctx: a topic that is
-// kept should not collect messages for nobody. What ended the run says more than what failed
-// here, so err wins.
+// unsubscribe removes the subscription even if the run failed or ctx ended, so that a kept topic accumulates no
+// backlog. The run's error, err, takes precedence.
 func (s *stage) unsubscribe(ctx context.Context, name string, err error) error {
 	if s.own {
-		return err // it goes with the topic
+		return err // it is deleted with the topic
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), unsubscribeTimeout)
 	defer cancel()

@@ -12,15 +12,14 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// Names of the broker's numbers that the meter reads by itself.
+// Names of the broker statistics that the meter uses.
 const (
 	statPID = "pid"
 	statCPU = "cpu_nanos"
 	statRSS = "rss_bytes"
 )
 
-// pidSlack bounds how far the CPU time of a process may be from what a broker said of
-// itself a moment before, for the two to be the same.
+// pidSlack is the tolerance when matching a local process's CPU time with that reported by the broker.
 const pidSlack = 2 * time.Second
 
 // Place is where a broker's process runs.
@@ -29,7 +28,7 @@ type Place int
 // The places.
 const (
 	PlaceUnknown   Place = iota // unknown
-	PlaceHere                   // on this machine, where this process sees it
+	PlaceHere                   // on this machine, and visible to this process
 	PlaceElsewhere              // on another machine or in another container
 )
 
@@ -43,7 +42,7 @@ type meter struct {
 	inMemory bool // the broker keeps its data in memory
 }
 
-// reading is one look at all counters.
+// reading is a sample of all counters.
 type reading struct {
 	at     time.Time
 	broker gauge.Usage
@@ -51,9 +50,8 @@ type reading struct {
 	stats  map[string]uint64
 }
 
-// newMeter finds out where the broker runs. A pid that STATS names may belong to
-// another machine or container: it counts when the process here has used the CPU time
-// that the broker says it has.
+// newMeter determines where the broker runs. The PID in STATS may belong to another machine or container, so it is used
+// only if the local process has the CPU time that the broker reports.
 func newMeter(ctx context.Context, admin *client.Client, pid int) (*meter, error) {
 	m := &meter{admin: admin, pid: pid}
 	if pid != 0 {
@@ -83,8 +81,7 @@ func newMeter(ctx context.Context, admin *client.Client, pid int) (*meter, error
 	return m, nil
 }
 
-// read looks at the counters. A broker that does not serve STATS and runs elsewhere
-// leaves its part zero.
+// read samples the counters. Those of a remote broker without STATS are zero.
 func (m *meter) read(ctx context.Context) (r reading, err error) {
 	if m.cluster {
 		err = m.readProcesses(&r)
@@ -103,7 +100,7 @@ func (m *meter) read(ctx context.Context) (r reading, err error) {
 	return r, err
 }
 
-// readProcesses looks at what needs no answer of the broker.
+// readProcesses samples the counters that need no request to the broker.
 func (m *meter) readProcesses(r *reading) (err error) {
 	if m.pid != 0 {
 		if r.broker, err = gauge.ReadUsage(m.pid); err != nil {
@@ -115,14 +112,13 @@ func (m *meter) readProcesses(r *reading) (err error) {
 	return err
 }
 
-// since is what was used from the reading before to r.
+// since returns the usage between before and r.
 func (r *reading) since(before *reading) Spent {
 	return Spent{Broker: r.broker.CPU - before.broker.CPU, RSSPeak: max(r.broker.RSSPeak, before.broker.RSSPeak),
 		Client: r.self - before.self}
 }
 
-// counters are the broker's raw counters that moved from the reading before to r, and
-// its gauges as they stand; names begin with broker_.
+// counters returns the broker's counter deltas between before and r, and its current gauges. Names begin with broker_.
 func (r *reading) counters(before *reading) map[string]int64 {
 	moved := make(map[string]int64)
 	for name, v := range maps.All(r.stats) {

@@ -15,13 +15,13 @@ type pace struct {
 	// immutable
 	began    time.Time
 	interval float64 // ns between batches; 0 = no rate
-	first    float64 // ns: clients take turns
+	first    float64 // ns; staggers the clients
 
 	n float64 // batches so far
 }
 
-// newPace makes the pace of the calling goroutine, whose batches are due each interval
-// (ns; 0 = no rate) from first on.
+// newPace creates the pace of the calling goroutine, whose batches are due each interval (ns; 0 = no rate) from first
+// on.
 func newPace(began time.Time, interval, first float64) *pace {
 	if interval > 0 {
 		runtime.LockOSThread()
@@ -30,8 +30,8 @@ func newPace(began time.Time, interval, first float64) *pace {
 	return &pace{began: began, interval: interval, first: first}
 }
 
-// end gives the thread back. It must not end with its goroutine instead: children that
-// are to die with their parent die with the thread that started them.
+// end unlocks the thread. It must not exit with its goroutine, because that would send the parent-death signal to the
+// children that it started.
 func (c *pace) end() {
 	if c.interval > 0 {
 		bluntTimer()

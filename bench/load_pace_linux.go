@@ -12,9 +12,9 @@ func sharpenTimer() {
 	_ = unix.Prctl(unix.PR_SET_TIMERSLACK, 1, 0, 0, 0) // without it sleeps are only less exact
 }
 
-// bluntTimer takes sharpenTimer back; 0 stands for the default.
+// bluntTimer restores the default timer slack, which 0 selects.
 func bluntTimer() {
-	_ = unix.Prctl(unix.PR_SET_TIMERSLACK, 0, 0, 0, 0) // the thread then only stays sharper than others
+	_ = unix.Prctl(unix.PR_SET_TIMERSLACK, 0, 0, 0, 0) // on failure the thread keeps the lower slack
 }
 
 // nap sleeps for ns by nanosleep(2): the timers of the Go runtime round short waits up

@@ -42,8 +42,7 @@ func (l *load) fail(err error) {
 // now is nanoseconds since the load began.
 func (l *load) now() int64 { return int64(time.Since(l.began)) }
 
-// slot is a place for one batch in flight. Its callback is made once, so that a batch
-// costs no allocation.
+// slot tracks one batch in flight. Its callback is created once, to avoid an allocation per batch.
 type slot struct {
 	seq  uint64 // first message
 	n    uint64
@@ -51,12 +50,11 @@ type slot struct {
 	done func(client.Ack, error)
 }
 
-// Every message of a lockstep or rated load has its latency recorded; of others one
-// batch of at least so many messages, because reading the clock twice costs as much as
-// making a message.
+// Lockstep and rate-limited loads record every latency. Other loads time one batch per this many messages or more,
+// because two clock reads cost as much as building a message.
 const latencyEvery = 32
 
-// every says that one batch of so many is timed.
+// every returns the sampling interval of latencies, in batches.
 func (s *Shape) every() int {
 	if s.Lockstep || s.Rate > 0 {
 		return 1
@@ -64,11 +62,11 @@ func (s *Shape) every() int {
 	return max(1, latencyEvery/s.Batch)
 }
 
-// progressEvery is how many messages are told to the progress at once.
+// progressEvery is the number of messages per progress update.
 const progressEvery = 1 << 12
 
-// publisher is one producing client: its goroutine makes batches and keeps up to a
-// window of them in flight, the callbacks of its producer take the answers.
+// publisher is one producing client. Its goroutine builds batches and keeps up to a window of them in flight; the
+// producer's callbacks handle the responses.
 //
 //	free:  … | slot 3 | slot 0 | slot 2 | …      the ring of slots that are not in flight
 //	           head →             ← tail
@@ -79,7 +77,7 @@ type publisher struct {
 	*load
 	id       uint32
 	n        uint64 // messages to send
-	every    uint64 // a latency is recorded for each such many batches
+	every    uint64 // sampling interval of latencies, in batches
 	interval float64
 	producer *client.Producer
 	slots    []slot
@@ -94,7 +92,7 @@ type publisher struct {
 	latency gauge.Histogram
 	acked   bitmap
 	count   uint64
-	untold  uint64 // of count, not yet in the progress
+	untold  uint64 // messages not yet reported as progress
 
 	free []uint32 // written by the callbacks below tail, read by the goroutine
 
@@ -104,7 +102,7 @@ type publisher struct {
 	want atomic.Uint64
 }
 
-// newPublisher makes client i of a load on a connection.
+// newPublisher creates client i of a load on a connection.
 func newPublisher(conn *client.Client, l *load, i int) (_ *publisher, err error) {
 	s := &l.shape
 	p := &publisher{load: l, id: uint32(i), n: s.share(s.Messages, i), every: uint64(s.every()),
@@ -128,7 +126,7 @@ func newPublisher(conn *client.Client, l *load, i int) (_ *publisher, err error)
 // has failed.
 func (p *publisher) publish(ctx context.Context) {
 	<-p.start
-	pace := newPace(p.began, p.interval, p.interval/float64(p.shape.Clients)*float64(p.id)) // clients take turns
+	pace := newPace(p.began, p.interval, p.interval/float64(p.shape.Clients)*float64(p.id)) // stagger the clients
 	defer pace.end()
 	for seq := uint64(0); seq < p.n; {
 		due := pace.wait(ctx)
@@ -235,8 +233,7 @@ func (p *publisher) answered(k uint32, err error) {
 	}
 }
 
-// close resolves what is left. After a failure nothing is waited for, and what it left
-// unanswered is no news.
+// close flushes and closes the producer. After a failure it does not wait, and ignores unacknowledged messages.
 func (p *publisher) close(ctx context.Context) error {
 	select {
 	case <-p.failed:
@@ -249,7 +246,7 @@ func (p *publisher) close(ctx context.Context) error {
 	}
 }
 
-// published is what a load has done.
+// published is the result of a load.
 type published struct {
 	acked   uint64
 	elapsed time.Duration
@@ -257,8 +254,7 @@ type published struct {
 	spans   []Span
 }
 
-// publish runs all publishers of a load to the topic of the stage. What was
-// acknowledged before a failure is reported beside it.
+// publish runs all publishers of a load on the stage's topic. On failure it also returns what was acknowledged.
 func (s *stage) publish(ctx context.Context, payloads *Payloads) (done published, err error) {
 	add, end := s.phase(ScenarioProduce, s.shape.Messages)
 	defer end()
@@ -271,7 +267,7 @@ func (s *stage) publish(ctx context.Context, payloads *Payloads) (done published
 	for _, p := range publishers {
 		group.Go(func() { p.publish(ctx) })
 	}
-	// The garbage of making the clients is not the load's to collect.
+	// Collect the garbage of the setup before the measurement.
 	runtime.GC()
 	l.began = time.Now()
 	close(l.start)
@@ -302,8 +298,7 @@ func (s *stage) publish(ctx context.Context, payloads *Payloads) (done published
 	}
 }
 
-// gather connects the clients of a load. What there is up to an error is the caller's
-// to close, too.
+// gather connects the clients of a load. The caller must close them, even after an error.
 func (s *stage) gather(ctx context.Context, l *load) (conns []*client.Client, publishers []*publisher, err error) {
 	for i := range cmp.Or(s.shape.Conns, s.shape.Clients) {
 		c, err := s.open(ctx, fmt.Sprintf("producer-%d", i), l.fail)
@@ -322,7 +317,7 @@ func (s *stage) gather(ctx context.Context, l *load) (conns []*client.Client, pu
 	return conns, publishers, nil
 }
 
-// arrivalTimeout bounds the wait for messages that nobody acknowledges.
+// arrivalTimeout limits the wait for messages sent with level none.
 const arrivalTimeout = 30 * time.Second
 
 // arrived waits until the broker has all messages of a load that asked for no
@@ -359,7 +354,7 @@ func (p *publisher) spans() (spans []Span) {
 	return spans
 }
 
-// each calls f for each stretch of numbers in the set, in order.
+// each calls f for each range of consecutive numbers, in order.
 func (m *bitmap) each(f func(from, n uint64)) {
 	from, n := uint64(0), uint64(0)
 	for i, piece := range m.pieces {

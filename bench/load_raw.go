@@ -17,9 +17,8 @@ import (
 // rawWindow is how many runs a raw publisher may have unanswered.
 const rawWindow = 16
 
-// rawPublisher sends runs made beforehand over a connection of its own, without the
-// client: what is measured then is the broker. It is to the broker what PerFrameLoad is
-// to the per-frame method. One goroutine writes runs, another reads answers.
+// rawPublisher sends prebuilt runs on its own connection, bypassing the client so that only the broker is measured. It
+// is the counterpart of PerFrameLoad. One goroutine writes runs, and another reads responses.
 type rawPublisher struct {
 	// immutable
 	conn   net.Conn
@@ -30,14 +29,13 @@ type rawPublisher struct {
 	runs   uint64 // to send
 	window uint64
 	moved  chan struct{} // capacity 1: acked has grown
-	ended  chan struct{} // closed when no more answers will come
+	ended  chan struct{} // closed when no more responses will come
 
 	// atomic, published by the goroutine that reads
 	acked atomic.Uint64 // runs
 }
 
-// newRawPublisher connects and makes the run of one client. Of whole runs at least
-// the messages are sent.
+// newRawPublisher connects and builds one client's run. The message count is rounded up to whole runs.
 func (s *stage) newRawPublisher(ctx context.Context, messages uint64, payloads *Payloads, id uint32) (_ *rawPublisher, err error) {
 	p := &rawPublisher{window: rawWindow, moved: make(chan struct{}, 1), ended: make(chan struct{})}
 	dial := s.Dial
@@ -69,7 +67,7 @@ func (s *stage) newRawPublisher(ctx context.Context, messages uint64, payloads *
 	return p, nil
 }
 
-// rawRun makes a run of so many frames; its header is still to be filled in.
+// rawRun builds a run of frames. The caller fills in its header.
 func rawRun(shape *Shape, payloads *Payloads, id uint32, frames int) ([]byte, error) {
 	run := make([]byte, protocol.HeaderSize)
 	value := make([]byte, shape.Size)
@@ -87,7 +85,7 @@ func rawRun(shape *Shape, payloads *Payloads, id uint32, frames int) ([]byte, er
 	return run, nil
 }
 
-// greet says HELLO, authenticates where that is asked for, and opens partition 0 of the topic.
+// greet sends HELLO, authenticates if required, and opens partition 0 of the topic.
 func (p *rawPublisher) greet(topic string, enter func(net.Conn, *protocol.Reader) error) error {
 	hello := protocol.Hello{MinVersion: protocol.Version, MaxVersion: protocol.Version, Client: "bench-raw"}
 	reply, err := p.ask(protocol.OpHello, "", hello.AppendTo(nil))
@@ -114,7 +112,7 @@ func (p *rawPublisher) greet(topic string, enter func(net.Conn, *protocol.Reader
 	return err
 }
 
-// ask makes a request and waits for the answer.
+// ask makes a request and waits for the response.
 func (p *rawPublisher) ask(op protocol.Opcode, key string, payload []byte) ([]byte, error) {
 	var h protocol.Header
 	h.PutRequest(op, 0, 0, 1, 0, len(key), len(payload))
@@ -154,7 +152,7 @@ func (p *rawPublisher) publish(ctx context.Context) error {
 		defer close(p.ended)
 		err := p.readAcks()
 		if err != nil {
-			closeQuietly(p.conn) // no use in writing on
+			closeQuietly(p.conn) // stops the writer
 		}
 		read <- err
 	}()
@@ -175,7 +173,7 @@ func (p *rawPublisher) writeRuns() error {
 			select {
 			case <-p.moved:
 			case <-p.ended:
-				return nil // the reader knows why
+				return nil // the reader reports the error
 			}
 			continue
 		}
@@ -196,7 +194,7 @@ func (p *rawPublisher) readAcks() error {
 		h := protocol.HeaderOf(f)
 		switch {
 		case h.Magic() == protocol.MagicPing:
-			continue // runs are sign of life enough
+			continue // the runs keep the connection alive
 		case h.Magic() != protocol.MagicAck:
 			return fmt.Errorf("%w: %v instead of an answer to a run", ErrBadFrame, h.Magic())
 		case h.AckStatus() != protocol.OK:

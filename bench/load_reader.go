@@ -11,11 +11,10 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// endKey marks a record that says to a following consumer that its partition ends
-// here. Payloads have no key.
+// endKey marks the end of a partition for a following consumer. Ordinary payloads have no key.
 const endKey = "bench-end"
 
-// reader is one consuming client: it decodes every record and shows it to see.
+// reader is one consuming client: it decodes every record and passes it to see.
 type reader struct {
 	// immutable
 	topic string
@@ -30,7 +29,7 @@ type reader struct {
 	last    time.Time // of the last record
 }
 
-// read reads the topic through a connection of its own until its end.
+// read reads the topic through its own connection until its end.
 //
 // Errors: those of client.Read; the loss of the connection.
 func (r *reader) read(ctx context.Context, b *Bench, name string, opts ...client.ReadOption) (err error) {
@@ -70,9 +69,8 @@ func (r *reader) read(ctx context.Context, b *Bench, name string, opts ...client
 // readCredit is how many bytes a broker may be ahead of a consumer.
 const readCredit = 4 << 20
 
-// arrivals judges the records of a topic that somebody else filled: by payloads that
-// prove themselves, by offsets without gap, and by each producer's sequence numbers.
-// What was acknowledged is not known here, so only gaps count as lost.
+// arrivals verifies a topic that another run filled, by its self-checking payloads, consecutive offsets and producers'
+// sequence numbers. The acknowledgements are unknown, so only gaps count as lost.
 //
 // Ownership: one goroutine.
 //
@@ -80,7 +78,7 @@ const readCredit = 4 << 20
 type arrivals struct {
 	// immutable
 	payloads *Payloads
-	limit    uint64 // messages there are at most
+	limit    uint64 // maximum number of messages
 
 	// owned by the calling goroutine
 	offsets []uint64 // by partition: the next one; 0 = none seen yet
@@ -89,7 +87,7 @@ type arrivals struct {
 	found   Verify
 }
 
-// observe takes one record.
+// observe checks one record.
 func (a *arrivals) observe(partition int, offset uint64, value []byte) {
 	for partition >= len(a.offsets) {
 		a.offsets, a.next = append(a.offsets, 0), append(a.next, nil)

@@ -10,12 +10,11 @@ import (
 	"github.com/millrace-mq/millrace/client"
 )
 
-// lateness is what is known of delayed messages as they come: when each was due follows from its
-// number.
+// lateness measures the arrival of delayed messages, whose due times follow from their sequence numbers.
 //
 //	due(0) = first        due(seq) = first + spread × seq / n
 //
-// Times are those of the wall clock, which the broker goes by, too.
+// Times are those of the wall clock, which the broker also uses.
 //
 // Ownership: one goroutine.
 type lateness struct {
@@ -29,7 +28,7 @@ type lateness struct {
 	account *Accounting
 	late    gauge.Histogram // from due to received
 	early   uint64
-	most    time.Duration // by how much one was early at most
+	most    time.Duration // the most by which a message was early
 	last    int64         // when the last one came, ns since 1970
 }
 
@@ -46,18 +45,18 @@ func (l *lateness) due(seq uint64) int64 {
 // end is when the last message is due.
 func (l *lateness) end() time.Time { return time.Unix(0, l.due(max(l.n, 1)-1)) }
 
-// observe takes one message that came now.
+// observe records a message that arrives now.
 func (l *lateness) observe(partition int, value []byte) {
 	l.receive(time.Now().UnixNano(), partition, value)
 }
 
-// receive takes one message that came at a time, ns since 1970.
+// receive records a message with its arrival time, in ns since 1970.
 func (l *lateness) receive(now int64, partition int, value []byte) {
 	l.account.Observe(partition, value)
 	l.last = now
 	producer, seq, ok := l.payloads.Check(value)
 	if !ok || producer != 0 || seq >= l.n {
-		return // the account knows
+		return // already counted by the accounting
 	}
 	after := now - l.due(seq)
 	if after < 0 {
@@ -67,8 +66,8 @@ func (l *lateness) receive(now int64, partition int, value []byte) {
 	l.late.Record(after)
 }
 
-// verdict is the account, told that all were acknowledged. Messages that are due within one tick
-// of the broker may come in any order, so order is reported beside it.
+// verdict returns the fault counts, assuming that all messages were acknowledged. Reordering is reported separately,
+// because messages due within one broker tick may arrive in any order.
 func (l *lateness) verdict() (v Verify, disorder uint64, err error) {
 	if err := l.account.Acked(0, 0, l.n); err != nil {
 		return v, 0, err
@@ -78,18 +77,18 @@ func (l *lateness) verdict() (v Verify, disorder uint64, err error) {
 	return v, disorder, nil
 }
 
-// scheduled is what became of messages that were given to the broker to hold.
+// scheduled is the result of scheduling messages.
 type scheduled struct {
 	acked   uint64
 	tickets uint64 // of them, those that were given a ticket; the others were due already
 	elapsed time.Duration
-	latency gauge.Histogram // of one message of latencyEvery, from given to acknowledged
+	latency gauge.Histogram // from send to acknowledgement, for one in latencyEvery messages
 }
 
-// schedule sends n messages, each in a frame of its own with the time that due says, and waits
-// for all answers. A message that is due already is sent at once, as a client does it.
+// schedule sends n messages, one per frame, with the times that due returns, and waits for all responses. The client
+// sends overdue messages without a delay.
 //
-// Errors: the first refusal, beside what was acknowledged up to then.
+// Errors: the first refusal, with the partial result.
 func (s *stage) schedule(ctx context.Context, payloads *Payloads, n uint64, due func(seq uint64) int64) (done scheduled, err error) {
 	add, end := s.phase("schedule", n)
 	defer end()

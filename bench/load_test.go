@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestSpansOfABitmapAreItsStretches(t *testing.T) {
+func TestBitmapSpansAreConsecutiveRanges(t *testing.T) {
 	const limit = 3*pieceBits + 17
 	for seed := range uint64(20) {
 		r := rand.New(rand.NewPCG(seed, 1))
@@ -38,7 +38,7 @@ func TestSpansOfABitmapAreItsStretches(t *testing.T) {
 	}
 }
 
-func TestArrivalsJudgeATopicOfUnknownOrigin(t *testing.T) {
+func TestArrivalsVerifyATopicOfUnknownOrigin(t *testing.T) {
 	payloads, err := NewPayloads(3, 50)
 	require.NoError(t, err)
 	value := func(producer uint32, seq uint64) []byte {
@@ -76,8 +76,8 @@ func TestArrivalsJudgeATopicOfUnknownOrigin(t *testing.T) {
 	}
 }
 
-// The time that counts is when a batch was due, however late the one before made it.
-func TestDueTimesFollowTheRateAlone(t *testing.T) {
+// Latency counts from a batch's due time, even if the previous batch delayed it.
+func TestDueTimesDependOnlyOnTheRate(t *testing.T) {
 	p := newPace(time.Now().Add(-time.Hour), float64(time.Millisecond), 250e3)
 	defer p.end()
 	for n := range int64(100) {
@@ -105,9 +105,9 @@ func TestWindowKeepsBytesInFlightBounded(t *testing.T) {
 	require.Equal(t, 9, (&Shape{Batch: 1, Size: 100, Window: 9}).window())
 }
 
-// Answers may come in another order than batches were sent: each slot keeps its own
-// messages, and a slot is not used again before its answer.
-func TestSlotsSurviveAnswersOutOfOrder(t *testing.T) {
+// Answers may come in another order than batches were sent: each slot keeps its own messages, and a slot is not used
+// again before its response.
+func TestSlotsSurviveOutOfOrderResponses(t *testing.T) {
 	const window, batches = 4, 100
 	p := &publisher{load: &load{add: func(uint64) {}, failed: make(chan struct{}), began: time.Now()}, n: batches * 10,
 		slots: make([]slot, window), free: []uint32{0, 1, 2, 3}, moved: make(chan struct{}, 1)}
@@ -135,8 +135,7 @@ func TestSlotsSurviveAnswersOutOfOrder(t *testing.T) {
 	require.True(t, p.await(t.Context(), p.head+window), "all slots are free")
 }
 
-// BenchmarkMakeBatch is what a record costs the load generator before its frame is hashed
-// and sent.
+// BenchmarkMakeBatch measures the load generator's cost per record, without hashing and sending.
 func BenchmarkMakeBatch(b *testing.B) {
 	payloads, err := NewPayloads(1, 100)
 	require.NoError(b, err)
@@ -150,7 +149,7 @@ func BenchmarkMakeBatch(b *testing.B) {
 	}
 }
 
-// BenchmarkJudge is what checking a record costs a consumer.
+// BenchmarkJudge measures a consumer's cost of checking a record.
 func BenchmarkJudge(b *testing.B) {
 	payloads, err := NewPayloads(1, 100)
 	require.NoError(b, err)

@@ -6,8 +6,7 @@ import (
 	"testing"
 )
 
-// First arguments that make the test binary another program: a per-frame broker, and
-// one that claims to be.
+// First arguments that make the test binary act as a working or a broken per-frame broker.
 const (
 	perFrameVerb = "per-frame-broker"
 	impostorVerb = "impostor"

@@ -7,7 +7,7 @@ import (
 	"math/rand/v2"
 )
 
-// Bounds of a self-checking payload, bytes.
+// Limits of a self-checking payload, bytes.
 const (
 	MinPayload = prefixSize
 	MaxPayload = 16 << 20
@@ -24,7 +24,7 @@ const (
 // and its size.
 const (
 	prefixSize = 16
-	poolSpan   = 1 << 16 // places a filler may start at; the pool stays in a core's cache
+	poolSpan   = 1 << 16 // possible start positions of a filler; the pool fits in a core's cache
 )
 
 // Payloads makes and checks payloads of one seed.

@@ -171,7 +171,7 @@ func openPerFrameLog(dir string) (*perFrameLog, error) {
 
 func (l *perFrameLog) close() error { return errors.Join(l.data.Close(), l.index.Close()) }
 
-// release sends consumers that wait at the end away.
+// release disconnects the consumers that wait at the end of the log.
 func (l *perFrameLog) release() {
 	l.mu.Lock()
 	l.freed = true
@@ -198,8 +198,8 @@ func (l *perFrameLog) attend(ctx context.Context, conn net.Conn) error {
 	return nil
 }
 
-// ingest takes frames one by one. The allocations, the copy and the three writes of
-// each are the method, not an oversight.
+// ingest reads frames one by one. The allocations, the copy and the three writes per frame are deliberate: they define
+// the baseline.
 func (l *perFrameLog) ingest(conn net.Conn) error {
 	for {
 		header := make([]byte, perFrameHeader)
@@ -210,7 +210,7 @@ func (l *perFrameLog) ingest(conn net.Conn) error {
 		size, err := perFrameSize(header)
 		if err != nil {
 			ack[0] = 0xff
-			// The peer is hung up on either way; whether it reads the refusal is its affair.
+			// The connection is closed whether or not the peer reads the refusal.
 			if _, err := conn.Write(ack); err != nil {
 				return nil
 			}
@@ -259,14 +259,14 @@ func (l *perFrameLog) append(header, body []byte) (offset uint64, err error) {
 	return offset, nil
 }
 
-// serve sends frames one by one. A section of a file is nothing that sendfile can take,
-// so io.CopyN allocates a buffer and reads and writes: that is the method.
+// serve sends frames one by one. io.CopyN cannot use sendfile for a section of a file, so it allocates a buffer, reads
+// and writes. That is deliberate.
 func (l *perFrameLog) serve(conn net.Conn) error {
 	gone := false // guarded by l.mu
 	watched := make(chan struct{})
 	go func() {
 		defer close(watched)
-		// A consumer has nothing more to say: whatever the read returns, it left.
+		// A consumer sends nothing more, so any result of the read means that it has left.
 		if _, err := conn.Read(make([]byte, 1)); err != nil {
 			closeQuietly(conn)
 		}

@@ -172,7 +172,7 @@ func (p *perFrameProducer) produce(ctx context.Context) error {
 		defer close(p.ended)
 		err := p.readAcks()
 		if err != nil {
-			closeQuietly(p.conn) // no use in writing on
+			closeQuietly(p.conn) // stops the writer
 		}
 		read <- err
 	}()
@@ -198,7 +198,7 @@ func (p *perFrameProducer) writeFrames() error {
 				select {
 				case <-p.moved:
 				case <-p.ended:
-					return nil // the reader knows why
+					return nil // the reader reports the error
 				}
 				continue
 			}

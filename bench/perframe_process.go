@@ -32,7 +32,7 @@ func PerFrameMain(dir string, in io.Reader, out io.Writer) error {
 	ctx, cancel := context.WithCancelCause(context.Background())
 	defer cancel(nil)
 	go func() {
-		// Nothing is said over in; its end is the message, and so is its failure.
+		// in carries no data. EOF or an error is the signal to stop.
 		_, err := io.Copy(io.Discard, in)
 		cancel(err)
 	}()
@@ -90,7 +90,7 @@ func StartPerFrame(ctx context.Context, argv ...string) (_ *PerFrame, err error)
 	return p, nil
 }
 
-// kill ends the process at once. That it has ended already is no error.
+// kill ends the process at once. That it has ended already is not an error.
 func (p *PerFrame) kill() {
 	if err := p.cmd.Process.Kill(); err != nil {
 		return

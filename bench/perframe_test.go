@@ -178,7 +178,7 @@ func TestPerFrameConsumersAtTheEndLeaveWithTheirClient(t *testing.T) {
 	require.NoError(t, stop())
 }
 
-func TestPerFrameDrainGetsFramesYetToCome(t *testing.T) {
+func TestPerFrameDrainWaitsForNewFrames(t *testing.T) {
 	system.Test(t)
 	addr, stop := servePerFrame(t, t.TempDir())
 	type drained struct {
@@ -311,7 +311,7 @@ func TestPerFrameShapeBoundsAreRefused(t *testing.T) {
 	}
 }
 
-func TestPerFrameWillNotMixWithAnOlderLog(t *testing.T) {
+func TestPerFrameRefusesAnExistingLog(t *testing.T) {
 	system.Test(t)
 	dir := t.TempDir()
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "log"), nil, 0o600))
@@ -366,8 +366,8 @@ func (w *addrWriter) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// The yardstick in its two shapes. Compare broker CPU, not wall clock: client and
-// broker share the cores.
+// benchmarkPerFrame measures the baseline. Compare broker CPU time, not elapsed time, because client and broker share
+// the cores.
 func benchmarkPerFrame(b *testing.B, records int) {
 	p := startPerFrame(b, b.TempDir())
 	shape := PerFrameShape{Producers: 10, Frames: int64(b.N), Records: records, Size: 100}

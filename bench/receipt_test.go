@@ -24,7 +24,7 @@ func resultOf() Result {
 	}
 }
 
-// The names and their order are a promise to scripts.
+// Scripts rely on the names and their order.
 const resultText = `{"schema":1,"scenario":"produce","messages":1000000,"acked":999999,"size":100,"clients":10,"batch":100,` +
 	`"level":"durable","seconds":0.5,"rate":1999998,"bytes_per_second":199999800,` +
 	`"latency_us":{"p50":250,"p90":300.5,"p99":900,"p999":2500,"max":4000.25},` +
@@ -44,7 +44,7 @@ func evidenceOf(t *testing.T) Evidence {
 	return e
 }
 
-func TestResultHasTheNamesScriptsReadInOrder(t *testing.T) {
+func TestResultJSONHasStableNamesAndOrder(t *testing.T) {
 	r := resultOf()
 	b, err := json.Marshal(&r)
 	require.NoError(t, err)

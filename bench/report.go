@@ -148,8 +148,7 @@ func NewReport(scenario string, shape Shape, runs []*Run, evidence *Evidence, cu
 	return r
 }
 
-// middleOf returns the run in the middle by rate, or where the rate was given by median
-// latency.
+// middleOf returns the median run by rate, or by median latency if the rate was fixed.
 func middleOf(runs []*Run, rated bool) *Run {
 	sorted := slices.SortedStableFunc(slices.Values(runs), func(a, b *Run) int {
 		if rated {
@@ -269,8 +268,8 @@ func timedText(s *Shape) string {
 	return text
 }
 
-// congestionControl returns the TCP default of this machine, "" where there is no
-// telling. One that paces (bbr) costs the sending side CPU even over loopback.
+// congestionControl returns the TCP default of this machine, or "" if it is unknown. One that paces (bbr) costs the
+// sending side CPU even over loopback.
 func congestionControl() string {
 	b, err := os.ReadFile("/proc/sys/net/ipv4/tcp_congestion_control")
 	if err != nil {

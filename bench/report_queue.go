@@ -72,7 +72,7 @@ type PendingReport struct {
 	KilledRSS   int64   `json:"rss_after_kill_bytes"`
 }
 
-// particularText writes what only some scenarios have.
+// particularText formats the scenario-specific results.
 func (r *Report) particularText(w io.Writer) {
 	if q := r.Queue; q != nil && q.Account != nil {
 		a := q.Account

@@ -35,8 +35,7 @@ const (
 // pair is one repeat of one comparison.
 type pair struct{ perFrame, millrace float64 }
 
-// newRatio makes a comparison of its repeats. less tells that the smaller figure is the
-// better one.
+// newRatio builds a comparison from its repeats. less means that smaller is better.
 func newRatio(name, what, unit string, less bool, pairs []pair) Ratio {
 	var a, b, by []float64
 	for _, p := range pairs {

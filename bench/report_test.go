@@ -45,7 +45,7 @@ func testShape() Shape {
 }
 
 // Scripts rely on the names and their order at the front.
-func TestReportIsTheObjectScriptsRelyOn(t *testing.T) {
+func TestReportJSONIsStable(t *testing.T) {
 	r := NewReport(ScenarioProduce, testShape(), []*Run{testRun(1000, time.Millisecond)}, testEvidence(), nil)
 	r.Harness = []string{"shared cores"}
 	path := filepath.Join(t.TempDir(), "report.json")
@@ -70,7 +70,7 @@ func TestReportIsTheObjectScriptsRelyOn(t *testing.T) {
 	require.Equal(t, 100, size)
 }
 
-func TestReportIsOfTheRunInTheMiddle(t *testing.T) {
+func TestReportUsesTheMedianRun(t *testing.T) {
 	runs := []*Run{testRun(1000, 4*time.Millisecond), testRun(1000, 2*time.Millisecond), testRun(1000, 8*time.Millisecond)}
 	runs[0].Verify = Verify{Lost: 1}
 	runs[2].Verify = Verify{Lost: 2, Altered: 1}
@@ -84,7 +84,7 @@ func TestReportIsOfTheRunInTheMiddle(t *testing.T) {
 	require.InDelta(t, 40, r.Phases[0].Broker, 1e-9, "ms of CPU per million messages")
 }
 
-func TestReportOfARatedLoadIsOfTheMiddleByLatency(t *testing.T) {
+func TestRateLimitedReportUsesTheMedianByLatency(t *testing.T) {
 	shape := testShape()
 	shape.Rate = 5000
 	var runs []*Run
@@ -96,7 +96,7 @@ func TestReportOfARatedLoadIsOfTheMiddleByLatency(t *testing.T) {
 	require.InDelta(t, 5000, NewReport(ScenarioLatency, shape, runs, testEvidence(), nil).LatencyUS.P50, 100)
 }
 
-func TestReportOfACutRunIsOfThatRun(t *testing.T) {
+func TestReportUsesTheInterruptedRun(t *testing.T) {
 	runs := []*Run{testRun(1000, time.Millisecond), testRun(300, time.Millisecond)}
 	r := NewReport(ScenarioProduce, testShape(), runs, testEvidence(), errors.New("connection lost"))
 	require.Equal(t, uint64(300), r.Acked)
@@ -144,7 +144,7 @@ func TestReadSpansRefusesOtherFiles(t *testing.T) {
 	}
 }
 
-func TestReportForPeopleNamesFiguresAndCaveats(t *testing.T) {
+func TestTextReportHasFiguresAndCaveats(t *testing.T) {
 	shape := testShape()
 	runs := []*Run{testRun(1000, 4*time.Millisecond), testRun(1000, 2*time.Millisecond), testRun(1000, 8*time.Millisecond)}
 	runs[0].Phases = append(runs[0].Phases, Phase{Name: ScenarioConsume, Messages: 1000, Elapsed: time.Millisecond})
@@ -195,15 +195,15 @@ func TestCaveatsAreFewAndShort(t *testing.T) {
 	}
 }
 
-// Only a run that looked for the broker's process says that it is not to be seen.
-func TestAnUnknownPlaceIsNoCaveat(t *testing.T) {
+// The caveat about a remote broker appears only if the run looked for its process.
+func TestUnknownBrokerLocationAddsNoCaveat(t *testing.T) {
 	for place, want := range map[Place]bool{PlaceUnknown: false, PlaceHere: false, PlaceElsewhere: true} {
 		text := strings.Join(Caveats(ScenarioProduce, testShape(), "127.0.0.1:7654", place, 2), "\n")
 		require.Equal(t, want, strings.Contains(text, "not visible"), place)
 	}
 }
 
-func TestProcessorTimeIsGivenInTheUnitThatFits(t *testing.T) {
+func TestCPUTimeUsesASuitableUnit(t *testing.T) {
 	require.Equal(t, "81.7 s", cpuText(81_700))
 	require.Equal(t, "131 ms", cpuText(131))
 	require.Equal(t, "-", cpuText(0))
@@ -223,12 +223,12 @@ func TestCheckWritableLeavesNothing(t *testing.T) {
 	require.Equal(t, "old", string(got))
 }
 
-func TestSpreadNamesARun(t *testing.T) {
+func TestSpreadMedianIsAnActualRun(t *testing.T) {
 	require.Equal(t, Spread{Min: 1, Median: 2, Max: 9}, spreadOf([]float64{9, 2, 1, 3}))
 	require.Zero(t, spreadOf(nil))
 }
 
-func TestRatioSaysHowManyTimesBetter(t *testing.T) {
+func TestRatioIsTheImprovementFactor(t *testing.T) {
 	pairs := []pair{{100, 500}, {200, 600}, {100, 400}}
 	require.Equal(t, Spread{Min: 3, Median: 4, Max: 5}, newRatio("ingest", "", "msg/s", false, pairs).Ratio)
 	less := newRatio("cpu", "", "ns/msg", true, []pair{{90, 30}})
@@ -240,7 +240,7 @@ func TestRatioSaysHowManyTimesBetter(t *testing.T) {
 	require.Contains(t, b.String(), "3.0")
 }
 
-func TestFiguresForPeople(t *testing.T) {
+func TestHumanReadableFigures(t *testing.T) {
 	for _, c := range []struct{ want, got string }{
 		{"0", gauge.CountText(0)}, {"999", gauge.CountText(999)}, {"1.00k", gauge.CountText(999.6)}, {"12.5M", gauge.CountText(12_500_000)},
 		{"100 B", gauge.SizeText(100)}, {"1.00 KiB", gauge.SizeText(1024)}, {"2.50 GiB", gauge.SizeText(5 << 29)},

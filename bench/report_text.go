@@ -12,7 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/base/plural"
 )
 
-// Text writes the report for people.
+// Text formats the report as text.
 func (r *Report) Text(w io.Writer) error {
 	var b strings.Builder
 	fmt.Fprintln(&b, r.shapeText())
@@ -144,7 +144,7 @@ func (v Verify) String() string {
 	return text
 }
 
-// Text writes the comparison for people.
+// Text formats the comparison as text.
 func (r *RatioReport) Text(w io.Writer) error {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(t, "\tPER FRAME\tMILLRACE\tTIMES BETTER\tMIN\tMAX\tWHAT")

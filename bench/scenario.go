@@ -31,7 +31,7 @@ const (
 // ErrFlawed reports that what was delivered is not what was sent.
 var ErrFlawed = errors.New("bench: verification failed")
 
-// Bounds of a Shape.
+// Limits of a Shape.
 const (
 	MaxMessages = 1 << 30 // messages of one run: each is accounted for
 	MaxClients  = 10_000  // producers or consumers of one run
@@ -42,7 +42,7 @@ const (
 const (
 	windowBytes   = 1 << 20 // bytes in flight per client from which Window is derived
 	minWindow     = 64      // batches, so that small batches are pipelined too
-	defaultWindow = 1024    // batches at most without being asked for
+	defaultWindow = 1024    // maximum default window, in batches
 )
 
 // frameOverhead bounds what a frame and its records cost beside their values.
@@ -51,7 +51,7 @@ const (
 	recordOverhead = 8  // bytes of each record
 )
 
-// Shape says what a run sends and reads.
+// Shape describes the workload of a run.
 type Shape struct {
 	Messages   uint64         // to send, or at most to read; 0 = to read all there is
 	Size       int            // bytes of a value
@@ -59,14 +59,14 @@ type Shape struct {
 	Conns      int            // connections that producers share; 0 = each has its own
 	Batch      int            // records of a frame
 	Window     int            // batches a producer may have unanswered; 0 = as many as hold 1 MiB, at least 64 and at most 1024
-	Lockstep   bool           // the next batch is sent after the answer to the last: Window 1
+	Lockstep   bool           // the next batch is sent after the response to the last: Window 1
 	Partitions int            // of the topic
 	Level      protocol.Level // floor of the topic and level asked for
 	Linger     time.Duration  // of the producers
 	Unnumbered bool           // batches have no sequence numbers, and are not retried
 	Rate       float64        // messages per second of all producers together; 0 = as fast as they are acknowledged
 	Seed       uint64         // of the payloads
-	Topic      string         // empty = a topic of its own, deleted at the end
+	Topic      string         // empty = a temporary topic, deleted at the end
 	Keep       bool           // do not delete it
 }
 
@@ -148,7 +148,7 @@ func (s *Shape) window() int {
 	return min(max(windowBytes/s.frameSize(), minWindow), defaultWindow)
 }
 
-// producing is how the shape's producers are set up. A lost connection ends a run, numbers or not.
+// producing returns the producer options. A lost connection ends a run, even with numbered batches.
 func (s *Shape) producing() []client.ProducerOption {
 	opts := []client.ProducerOption{client.Durable(s.Level), client.Linger(s.Linger)}
 	if s.Unnumbered {
@@ -166,9 +166,9 @@ func (s *Shape) share(n uint64, i int) uint64 {
 	return k
 }
 
-// open connects one client. lost is told when its connection ends without being closed:
-// a measurement that goes on after a reconnect would measure the pause. With several addresses the client
-// fails over instead, and the pause is part of what is measured.
+// open connects one client. lost is called when its connection ends without being closed: a measurement that continues
+// after a reconnect would measure the pause. With several addresses the client fails over instead, and the pause is
+// part of what is measured.
 func (b *Bench) open(ctx context.Context, name string, lost func(error)) (*client.Client, error) {
 	if strings.Contains(b.Addr, ",") {
 		lost = func(error) {}
@@ -186,8 +186,7 @@ func (b *Bench) phase(name string, total uint64) (add func(uint64), done func())
 	return b.Progress(name, total)
 }
 
-// stage is what a scenario needs beside its load: a connection for requests, the
-// topic, and the meters.
+// stage is a scenario's fixture: an admin connection, the topic and the meters.
 type stage struct {
 	*Bench
 	shape Shape
@@ -214,7 +213,7 @@ func (b *Bench) set(ctx context.Context, scenario string, shape Shape, create bo
 		err = s.create(ctx, scenario)
 	}
 	if err != nil {
-		return nil, s.strike(ctx, err) // a topic whose answer did not come may be there
+		return nil, s.strike(ctx, err) // the topic may exist even though no response arrived
 	}
 	return s, nil
 }
@@ -239,7 +238,7 @@ func (s *stage) create(ctx context.Context, scenario string) error {
 	return err
 }
 
-// newName returns a name that nobody else has.
+// newName returns a unique name.
 func newName(prefix string) (string, error) {
 	var nonce [6]byte
 	if _, err := rand.Read(nonce[:]); err != nil {
@@ -248,12 +247,11 @@ func newName(prefix string) (string, error) {
 	return prefix + hex.EncodeToString(nonce[:]), nil
 }
 
-// strikeTimeout bounds what is left to do for a run whose context has ended.
+// strikeTimeout limits the cleanup after a run's context has ended.
 const strikeTimeout = 5 * time.Second
 
-// strike deletes the topic if it is ours, whatever became of the run and of ctx, and
-// disconnects. What ended the run says more than what failed here, so err wins; of a
-// topic that stays Left is told.
+// strike deletes the run's own topic, even if the run failed or ctx ended, and disconnects. The run's error, err, takes
+// precedence. Left is called if the topic remains.
 func (s *stage) strike(ctx context.Context, err error) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), strikeTimeout)
 	defer cancel()
@@ -276,7 +274,7 @@ func (s *stage) strike(ctx context.Context, err error) error {
 	return err
 }
 
-// loopback reports whether addr leads to this machine by its own word.
+// loopback reports whether addr is a loopback address, without resolving it.
 func loopback(addr string) bool {
 	host, _, err := net.SplitHostPort(addr)
 	if err != nil {

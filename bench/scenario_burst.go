@@ -8,14 +8,14 @@ import (
 	"github.com/millrace-mq/millrace/bench/gauge"
 )
 
-// liveTraffic is a producer and a consumer of a topic of their own, timed from when each message
-// was due to when it was received, while a burst comes due beside them.
+// liveTraffic is a producer and a consumer on a separate topic, which measure latency from scheduled send to receipt
+// during a burst.
 type liveTraffic struct {
 	pulse *pulse
 	run   Run
 	ended chan error // capacity 1: what measuring returned
 
-	// owned by the consumer of the pulse until ended has something
+	// owned by the pulse's consumer until ended receives a value
 	burst          int64 // when the burst is due, ns since the pulse began
 	before, during gauge.Histogram
 }

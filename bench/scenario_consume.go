@@ -109,7 +109,7 @@ func (s *stage) measureConsume(ctx context.Context, payloads *Payloads, expected
 	return failure
 }
 
-// readAll runs the readers, each for so many records, and returns the first error.
+// readAll runs the readers and returns the first error.
 func (s *stage) readAll(ctx context.Context, readers []reader, records uint64) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -129,7 +129,7 @@ func (s *stage) readAll(ctx context.Context, readers []reader, records uint64) e
 	return context.Cause(ctx)
 }
 
-// judge is who looks at the records that one consumer reads.
+// judge verifies the records that one consumer reads.
 type judge interface {
 	observe(partition int, offset uint64, value []byte)
 	verdict() Verify
@@ -143,7 +143,7 @@ type ledger struct{ *Accounting }
 func (l ledger) observe(partition int, _ uint64, value []byte) { l.Observe(partition, value) }
 func (l ledger) verdict() Verify                               { return l.Verify() }
 
-// newJudge makes the strictest judge for what is known.
+// newJudge returns the strictest verifier that the available information allows.
 func newJudge(payloads *Payloads, expected []Span, held extent) (judge, error) {
 	if expected == nil {
 		return &arrivals{payloads: payloads, limit: held.ever}, nil

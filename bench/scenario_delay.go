@@ -13,8 +13,8 @@ import (
 // latencySchedule is the recording of how long scheduling took, by message.
 const latencySchedule = "scheduled"
 
-// DelayShape says what messages are delayed and for how long. They are sent by one producer, each
-// in a frame of its own, so Clients and Batch of the Shape are 1.
+// DelayShape says what messages are delayed and for how long. They are sent by one producer, each in its own frame, so
+// Clients and Batch of the Shape are 1.
 type DelayShape struct {
 	Shape
 	Delay  time.Duration // from when scheduling begins to when the first is due
@@ -25,7 +25,7 @@ type DelayShape struct {
 	Alone    bool    // Burst: nothing is consumed until all messages are in the stream, so that only the broker competes with the live traffic
 }
 
-// Validate refuses what no scenario can do.
+// Validate checks the bounds of the shape.
 //
 // Errors: ErrOutOfRange with the field, its value and the limit.
 func (d *DelayShape) Validate() error {
@@ -62,8 +62,7 @@ func (b *Bench) Delay(ctx context.Context, d DelayShape) (*Run, error) {
 	return b.delayed(ctx, ScenarioDelay, d, nil)
 }
 
-// delayed runs a scenario whose messages come. beside, if not nil, is called with the wait for
-// them.
+// delayed runs a scenario in which the messages become due. beside, if not nil, wraps the wait for them.
 func (b *Bench) delayed(ctx context.Context, scenario string, d DelayShape, beside func(*delayRun, context.Context, func(context.Context) error) error) (_ *Run, err error) {
 	d.Clients, d.Conns, d.Batch = 1, 0, 1
 	if err := d.Validate(); err != nil {
@@ -98,7 +97,7 @@ type delayRun struct {
 	first        time.Time
 	late         *lateness
 	crew         *crew
-	live         Verify // of traffic beside
+	live         Verify // of the live traffic
 }
 
 func (r *delayRun) measure(ctx context.Context) (err error) {
@@ -146,7 +145,7 @@ func (r *delayRun) queueShape() *QueueShape {
 	return &QueueShape{Shape: r.shape.Shape, Workers: 1, Prefetch: DefaultPrefetch}
 }
 
-// recruit makes the consumer.
+// recruit creates the consumer.
 func (r *delayRun) recruit(ctx context.Context) (err error) {
 	if r.shape.Stream {
 		r.crew = r.tail(r.late.observe)
@@ -156,7 +155,7 @@ func (r *delayRun) recruit(ctx context.Context) (err error) {
 	return err
 }
 
-// receive works until everything came.
+// receive consumes until all messages have arrived.
 func (r *delayRun) receive(ctx context.Context) error {
 	var end func()
 	r.crew.add, end = r.phase(r.scenario, r.shape.Messages)
@@ -179,7 +178,7 @@ func (r *delayRun) receive(ctx context.Context) error {
 	})
 }
 
-// firedPoll is how often a burst that nobody receives is looked at.
+// firedPoll is the polling interval of a burst without a consumer.
 const firedPoll = 20 * time.Millisecond
 
 // fired waits until all messages are in the stream. Nobody receives them meanwhile.
@@ -195,7 +194,7 @@ func (r *delayRun) fired(ctx context.Context) error {
 		}
 		if err != nil || seen >= r.shape.Messages || now.After(late) {
 			r.late.last = now.UnixNano()
-			return err // what is missing is found lost
+			return err // missing messages are counted as lost
 		}
 		select {
 		case <-ticker.C:
@@ -219,7 +218,7 @@ func (r *delayRun) left(ctx context.Context) (uint64, error) {
 	return held.Waiting + log.ever - min(log.ever, r.crew.settled.Load()), err
 }
 
-// scheduled adds what became of the scheduling, as a phase.
+// scheduled records the scheduling phase.
 func (r *Run) scheduled(done *scheduled) {
 	r.Phases = append(r.Phases, Phase{Name: "schedule", Messages: done.acked, Elapsed: done.elapsed})
 	r.Latencies = map[string]*gauge.Histogram{latencySchedule: &done.latency}
@@ -227,7 +226,7 @@ func (r *Run) scheduled(done *scheduled) {
 	r.Delay.SentLate = done.acked - done.tickets
 }
 
-// received adds what the consumer got, as a phase.
+// received records the receiving phase.
 func (r *delayRun) received() {
 	first, _ := r.crew.span()
 	phase := Phase{Name: r.scenario, Messages: r.crew.handed()}
@@ -242,7 +241,7 @@ func (r *delayRun) received() {
 	r.run.Phases = append(r.run.Phases, phase)
 }
 
-// verify compares what was scheduled with what came and with the broker's account.
+// verify compares the scheduled messages with those received and with the broker's counts.
 func (r *delayRun) verify(ctx context.Context) (err error) {
 	if r.run.Verify, r.run.Delay.OutOfDueOrder, err = r.late.verdict(); err != nil {
 		return err

@@ -43,7 +43,7 @@ func TestDelayReceivesEveryMessageAndNoneEarly(t *testing.T) {
 }
 
 // The tamperer takes the due time out of the only frame: the broker delivers it at once.
-func TestDelaySeesAMessageThatComesEarly(t *testing.T) {
+func TestDelayDetectsAnEarlyMessage(t *testing.T) {
 	for name, stream := range map[string]bool{"queue": false, "stream": true} {
 		runSubtest(t, name, func(t *testing.T) {
 			b := testenv.Start(t)
@@ -60,7 +60,7 @@ func TestDelaySeesAMessageThatComesEarly(t *testing.T) {
 	}
 }
 
-func TestLatenessCountsEarlyLostAndDoubledMessages(t *testing.T) {
+func TestLatenessCountsEarlyLostAndDuplicatedMessages(t *testing.T) {
 	d := smallDelay()
 	d.Messages, d.Spread = 4, 4*time.Second
 	payloads, err := NewPayloads(1, d.Size)
@@ -88,8 +88,8 @@ func TestLatenessCountsEarlyLostAndDoubledMessages(t *testing.T) {
 	require.Equal(t, first.Add(3*time.Second).UnixNano(), l.last)
 }
 
-// Whatever lies before the instant and behind it, all live messages are in one of the two.
-func TestBurstTimesLiveTrafficBeforeAndMeanwhile(t *testing.T) {
+// Every live message is counted either before or during the burst.
+func TestBurstTimesLiveTrafficBeforeAndDuring(t *testing.T) {
 	system.Test(t)
 	b := brokertest.Start(t)
 	d := smallDelay()
@@ -124,7 +124,7 @@ func TestPendingMessagesOutliveRestarts(t *testing.T) {
 	require.Empty(t, topics(t, b.Addr()))
 }
 
-func TestPendingSeesWhatARestartLosesOrDoubles(t *testing.T) {
+func TestPendingDetectsLossAndDuplicationAfterRestart(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		d := smallDelay()

@@ -80,8 +80,8 @@ func (s *stage) consumed(ctx context.Context, work consumerWork, before *reading
 	return nil
 }
 
-// measureBoth publishes and consumes at the same time. What the broker spent up to the
-// last acknowledgement stands with the publishing, what it spent after with the consuming.
+// measureBoth publishes and consumes concurrently. The broker's usage is attributed to publishing until the last
+// acknowledgement, and to consuming afterwards.
 func (s *stage) measureBoth(ctx context.Context, payloads *Payloads, run *Run, argv []string) (err error) {
 	add, end := s.phase(ScenarioConsume, s.shape.Messages)
 	defer end()
@@ -90,7 +90,7 @@ func (s *stage) measureBoth(ctx context.Context, payloads *Payloads, run *Run, a
 		return err
 	}
 	defer func() {
-		// A consumer that was not told the end of its job fails by being stopped.
+		// A consumer that is stopped before it gets consumerEnd reports an error.
 		stopped := p.stop()
 		if err == nil {
 			err = stopped

@@ -22,8 +22,7 @@ const (
 // dialers bounds the connections that an idle run makes at the same time.
 const dialers = 32
 
-// settleTime is how long a run lets a broker rest before it looks at its memory: what
-// connecting, or a load, took for a moment is given back by then.
+// settleTime is how long a broker idles before its memory is measured, so that temporary allocations are released.
 const settleTime = 3 * time.Second
 
 // Idle opens the shape's clients, which send only HELLO, and measures the growth of the broker's resident memory per
@@ -46,7 +45,7 @@ func (s *stage) measureIdle(ctx context.Context, run *Run) error {
 	if s.meter.pid == 0 {
 		return fmt.Errorf("memory of a broker that does not run on this machine: %w", errors.ErrUnsupported)
 	}
-	if err := s.crowd(ctx, dialers, &Run{}); err != nil { // what the first connections take once
+	if err := s.crowd(ctx, dialers, &Run{}); err != nil { // exclude one-time allocations
 		return err
 	}
 	before, err := gauge.ReadResident(s.meter.pid)
@@ -123,7 +122,7 @@ func (s *stage) crowdThen(ctx context.Context, n int, run *Run, look func() erro
 	return err
 }
 
-// rest is how long a broker rests before its memory is looked at.
+// rest returns how long a broker idles before its memory is measured.
 func (b *Bench) rest() time.Duration {
 	if b.Rest > 0 {
 		return b.Rest

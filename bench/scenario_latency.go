@@ -73,12 +73,11 @@ type pulse struct {
 	late gauge.Histogram
 }
 
-// The greeting is a message of a second producer. When it has come through, the
-// consumer waits at the end of the topic, and all connections have been used.
+// greeter is the producer of the warm-up message. Once that arrives, the consumer is at the end of the topic and all
+// connections have been used.
 const greeter = 1
 
-// arrivalPatience bounds the wait for messages that were acknowledged and have not
-// come: what is missing then is lost.
+// arrivalPatience limits the wait for acknowledged messages. Those still missing count as lost.
 const arrivalPatience = 10 * time.Second
 
 func (s *stage) measureLatency(ctx context.Context, payloads *Payloads, run *Run) error {
@@ -89,7 +88,7 @@ func (s *stage) measureLatency(ctx context.Context, payloads *Payloads, run *Run
 	return p.measure(ctx, run)
 }
 
-// newPulse makes a run. timed is called for each message that was received and is right.
+// newPulse creates a run. timed is called for each message that was received and is right.
 func (s *stage) newPulse(payloads *Payloads, timed func(due, took int64)) (*pulse, error) {
 	account, err := NewAccounting(payloads, greeter+1, 1, max(s.shape.Messages, 1))
 	return &pulse{stage: s, payloads: payloads, interval: float64(time.Second) / s.shape.Rate, timed: timed, account: account,
@@ -139,7 +138,7 @@ func (p *pulse) send(ctx context.Context, cancel context.CancelCauseFunc, phase 
 	}
 	defer func() {
 		closed := c.Close()
-		if err == nil { // what a failure left unanswered is no news
+		if err == nil { // after a failure, unacknowledged messages are expected
 			err = closed
 		}
 	}()
@@ -230,8 +229,7 @@ func (p *pulse) awaitArrivals(cancel context.CancelCauseFunc) {
 	}
 }
 
-// receive reads until all messages have come, or the end mark of a run that was told when it is
-// enough.
+// receive reads until all messages have arrived, or until the end marker of a run that was stopped through enough.
 func (p *pulse) receive(ctx context.Context, add func(uint64)) error {
 	r := reader{topic: p.topic, add: add, see: func(partition int, _ uint64, value []byte) {
 		now := time.Since(p.began)

@@ -45,7 +45,7 @@ func (b *Bench) Pending(ctx context.Context, d DelayShape, child *BrokerProcess)
 
 func (s *stage) measurePending(ctx context.Context, payloads *Payloads, d *DelayShape, child *BrokerProcess, run *Run) (err error) {
 	report := run.Pending
-	// Memory that an earlier run left would be used again, and not grow.
+	// Restart first, because memory reused from an earlier run would hide the growth.
 	if _, _, report.Before, err = s.restart(ctx, child, true); err != nil {
 		return err
 	}
@@ -103,7 +103,7 @@ func (s *stage) memory(ctx context.Context) (resident, heap int64, err error) {
 	return resident, int64(stats.Get("heap_bytes")), err
 }
 
-// holds adds to the account what the broker holds back less or more than it should.
+// holds counts missing pending messages as lost, and extra ones as duplicated.
 func (s *stage) holds(ctx context.Context, run *Run) error {
 	held, err := s.admin.ScheduleStats(ctx, s.topic)
 	if err != nil {

@@ -24,7 +24,7 @@ func (b *Bench) Produce(ctx context.Context, shape Shape) (_ *Run, err error) {
 	return run, s.strike(ctx, err)
 }
 
-// measurePublish runs the load and adds it to run as a phase, whatever becomes of it.
+// measurePublish runs the load and records it as a phase of run, even if it fails.
 func (s *stage) measurePublish(ctx context.Context, payloads *Payloads, run *Run) error {
 	before, err := s.meter.read(ctx)
 	var done published

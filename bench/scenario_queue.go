@@ -23,13 +23,13 @@ const latencyAckPublish = "publish"
 // QueueShape describes the messages and the workers of a queue run. The clients of the Shape are the producers.
 type QueueShape struct {
 	Shape
-	Workers  int  // consumers, each with a client and a connection of its own
+	Workers  int  // consumers, each with its own client and connection
 	Prefetch int  // messages a worker may hold unsettled
 	Single   bool // one SETTLE request for each message, instead of batching while requests are in flight
 	Live     bool // publish while the workers work, instead of before
 }
 
-// Validate refuses what no scenario can do.
+// Validate checks the bounds of the shape.
 //
 // Errors: ErrOutOfRange with the field, its value and the limit.
 func (q *QueueShape) Validate() error {
@@ -172,8 +172,8 @@ func (c *crew) verify(ctx context.Context, run *Run, accounts []*Accounting, pub
 	return nil
 }
 
-// misbooked counts by how many messages an account is not what the consumers saw: of a broker
-// that books right each accepted message was delivered once, and each delivery was acked.
+// misbooked returns the discrepancy between the broker's counts and the consumers'. It is 0 if each accepted message
+// was delivered once and acked.
 func misbooked(counts protocol.QueueCounts, delivered, acked uint64) uint64 {
 	apart := func(a, b uint64) uint64 { return max(a, b) - min(a, b) }
 	n := apart(counts.Accepted, delivered) + apart(counts.Acked, acked) + counts.Dead + counts.Expired

@@ -73,7 +73,7 @@ func TestQueueLeavesNoSubscriptionInATopicThatIsKept(t *testing.T) {
 }
 
 // The tamperer changes messages between producers and broker, and covers it up.
-func TestQueueSeesWhatIsLostDoubledOrAltered(t *testing.T) {
+func TestQueueDetectsLostDuplicatedAndAlteredMessages(t *testing.T) {
 	for name, c := range map[string]struct {
 		tamper func(v [][]byte) [][]byte
 		want   Verify
@@ -87,7 +87,7 @@ func TestQueueSeesWhatIsLostDoubledOrAltered(t *testing.T) {
 			b := testenv.Start(t)
 			p := startTamperer(t, memnet.Listen, b, c.tamper)
 			q := smallQueue()
-			q.Clients, q.Partitions, q.Unnumbered = 1, 1, true // the broker mends some of it by numbers
+			q.Clients, q.Partitions, q.Unnumbered = 1, 1, true // sequence numbers would let the broker correct some faults
 			bench := &Bench{Addr: p.l.Addr().String(), Client: overMemnet}
 
 			run, err := bench.Queue(t.Context(), q)
@@ -98,9 +98,8 @@ func TestQueueSeesWhatIsLostDoubledOrAltered(t *testing.T) {
 	}
 }
 
-// Workers that were given a message twice, or whose ack the broker did not book, are not what
-// the broker's account says.
-func TestAccountThatIsNotWhatWorkersSawIsMisbooked(t *testing.T) {
+// A repeated delivery or an unrecorded ack makes the workers' counts differ from the broker's.
+func TestCountMismatchIsMisbooked(t *testing.T) {
 	for name, c := range map[string]struct {
 		counts           protocol.QueueCounts
 		delivered, acked uint64
@@ -124,8 +123,8 @@ func TestAccountThatIsNotWhatWorkersSawIsMisbooked(t *testing.T) {
 	require.False(t, Verify{Early: 1}.OK())
 }
 
-// A message that two workers were given is a double, whoever of them acked it.
-func TestMessageOfTwoWorkersIsADouble(t *testing.T) {
+// A message delivered to two workers is a duplicate, whichever acked it.
+func TestDeliveryToTwoWorkersIsADuplicate(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		q := smallQueue()
@@ -186,8 +185,8 @@ func TestQueueShapesOutOfBoundsAreRefused(t *testing.T) {
 	}
 }
 
-// A doubled message comes behind as many as were expected.
-func TestCrewWaitsForWhatTheBrokerStillHas(t *testing.T) {
+// A duplicate arrives after the expected number of messages.
+func TestWorkersWaitForTheRemainingBacklog(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := (&stage{Bench: &Bench{}}).newCrew()
 		c.expect(3)
@@ -201,7 +200,7 @@ func TestCrewWaitsForWhatTheBrokerStillHas(t *testing.T) {
 	})
 }
 
-func TestCrewGivesUpWhatDoesNotCome(t *testing.T) {
+func TestWorkersTimeOutOnMissingMessages(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := (&stage{Bench: &Bench{}}).newCrew()
 		c.expect(3)

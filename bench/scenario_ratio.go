@@ -43,7 +43,7 @@ func (b *Bench) Ratios(ctx context.Context, shape Shape, repeats int, dir string
 	}, nil
 }
 
-// race is a comparison under way.
+// race is a comparison in progress.
 type race struct {
 	*Bench
 	shape    Shape
@@ -52,8 +52,7 @@ type race struct {
 	pairs    map[string][]pair
 }
 
-// unbatchedShare is the part of the messages that the per-frame method is given in
-// frames of one record, which take it much longer.
+// unbatchedShare reduces the message count for the baseline with single-record frames, which are much slower.
 const unbatchedShare = 20
 
 func (r *race) repeat(ctx context.Context) error {

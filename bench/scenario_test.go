@@ -109,7 +109,7 @@ func (c slowReader) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// runSubtest runs a subtest in a bubble of its own.
+// runSubtest runs a subtest in its own bubble.
 func runSubtest(t *testing.T, name string, test func(t *testing.T)) {
 	t.Helper()
 	t.Run(name, func(t *testing.T) { testenv.Run(t, test) })
@@ -210,7 +210,7 @@ func TestTopicOfTheCallerIsKept(t *testing.T) {
 	})
 }
 
-func TestConsumeFillsATopicOfItsOwn(t *testing.T) {
+func TestConsumeFillsItsOwnTopic(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		run, err := (&Bench{Addr: b.Addr(), Client: overMemnet}).Consume(t.Context(), small(), nil)
@@ -221,7 +221,7 @@ func TestConsumeFillsATopicOfItsOwn(t *testing.T) {
 	})
 }
 
-func TestConsumeMissesWhatWasAckedElsewhere(t *testing.T) {
+func TestConsumeDetectsMissingAckedMessages(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		shape := small()
@@ -235,7 +235,7 @@ func TestConsumeMissesWhatWasAckedElsewhere(t *testing.T) {
 	})
 }
 
-func TestE2EChecksEveryMessageInAProcessOfItsOwn(t *testing.T) {
+func TestE2EChecksEveryMessageInASeparateProcess(t *testing.T) {
 	b := startBroker(t)
 	for name, simultaneous := range map[string]bool{"in turns": false, "simultaneous": true} {
 		t.Run(name, func(t *testing.T) {
@@ -308,8 +308,7 @@ func TestRatiosCompareBothMethods(t *testing.T) {
 	require.Empty(t, topics(t, b.Addr()))
 }
 
-// A broker that is killed in the middle leaves a run with what was acknowledged, and
-// all of that is there when it is back.
+// If the broker is killed mid-run, the run reports the acknowledged messages, and all of them survive the restart.
 func TestAckedIsReportedAndSurvivesTheBrokersDeath(t *testing.T) {
 	b := startBroker(t)
 	shape := Shape{Messages: 1 << 24, Size: 100, Clients: 3, Batch: 20, Partitions: 2, Level: protocol.LevelDurable, Topic: "dying"}
@@ -376,7 +375,7 @@ func TestInterruptedRunDeletesItsTopic(t *testing.T) {
 	}
 }
 
-func TestTopicThatCannotBeDeletedIsTold(t *testing.T) {
+func TestFailedTopicDeletionIsReported(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		var left []string
@@ -393,7 +392,7 @@ func TestTopicThatCannotBeDeletedIsTold(t *testing.T) {
 	})
 }
 
-func TestTopicThatWasNeverMadeIsNotLeft(t *testing.T) {
+func TestUncreatedTopicIsNotReportedAsLeft(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		bench := &Bench{Addr: b.Addr(), Client: overMemnet, Left: func(topic string, err error) { t.Errorf("%s is left: %v", topic, err) }}
@@ -416,14 +415,14 @@ func TestUnknownTopicLeavesNoRun(t *testing.T) {
 	})
 }
 
-func TestRunSaysWhereTheBrokerIs(t *testing.T) {
+func TestRunReportsBrokerLocation(t *testing.T) {
 	b := startBroker(t)
 	run, err := (&Bench{Addr: b.Addr()}).Produce(t.Context(), small())
 	require.NoError(t, err)
 	require.Equal(t, PlaceHere, run.Place)
 }
 
-// The topic of a run takes its messages, whatever the default of a topic is.
+// A run's topic accepts its message size regardless of the default limit.
 func TestLargeMessagesFitTheTopicOfTheRun(t *testing.T) {
 	for name, shape := range map[string]Shape{
 		"above the default": {Messages: 4, Size: 2 << 20, Clients: 2, Batch: 1},
@@ -440,7 +439,7 @@ func TestLargeMessagesFitTheTopicOfTheRun(t *testing.T) {
 	}
 }
 
-func TestStartBrokerTellsWhyThereIsNone(t *testing.T) {
+func TestStartBrokerReportsWhyItFailed(t *testing.T) {
 	system.Test(t)
 	dir := t.TempDir()
 	_, err := StartBroker(t.Context(), dir, func(_, portFile string) []string {

@@ -170,7 +170,7 @@ func TestVerificationCatchesEachFlawOnce(t *testing.T) {
 			t.Run(name+"/"+mode, func(t *testing.T) {
 				p := startTamperer(t, listenTCP, b, c.tamper)
 				shape := small()
-				shape.Clients, shape.Partitions, shape.Unnumbered = 1, 1, true // the broker mends some of it by numbers
+				shape.Clients, shape.Partitions, shape.Unnumbered = 1, 1, true // sequence numbers would let the broker correct some faults
 				run, err := (&Bench{Addr: p.l.Addr().String()}).E2E(t.Context(), shape, simultaneous, os.Args[0], consumerVerb)
 				require.NoError(t, err)
 				require.Equal(t, shape.Messages, run.Acked)
@@ -180,8 +180,8 @@ func TestVerificationCatchesEachFlawOnce(t *testing.T) {
 	}
 }
 
-// TestRefusedMessagesAreNoFigure: how fast messages are refused is not how fast they are taken.
-func TestRefusedMessagesAreNoFigure(t *testing.T) {
+// The rate of refusals must not be reported as throughput.
+func TestRefusedMessagesDoNotCountAsThroughput(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		b.Fail("PRODUCE", 1<<30, protocol.TooLarge)

@@ -26,8 +26,8 @@ const (
 // DefaultCeilingBudget is the time Ceiling takes when it is given none.
 const DefaultCeilingBudget = 20 * time.Second
 
-// ceilingRepeats is how often each measure is taken. Repeats are outermost, so that
-// something else running for a moment spoils one repeat of each and not one measure.
+// ceilingRepeats is how often each limit is measured. Repeats are the outer loop, so that a brief disturbance cannot
+// affect all repeats of one limit.
 const ceilingRepeats = 3
 
 // Units of a Measure.
@@ -74,9 +74,8 @@ type limit struct {
 	unit string
 	run  func(c *ceiling, slice time.Duration) (work, error)
 
-	// warm asks for a run before each repeat that does not count. A virtual machine
-	// gets memory from its host when it first touches a page, which is several times
-	// slower than a write itself; the repeat finds the pages the run before gave back.
+	// warm adds an unmeasured run before each repeat. In a virtual machine, the first touch of a page is several times
+	// slower than the write itself; the repeat reuses the pages that the warm-up freed.
 	warm bool
 }
 
@@ -106,23 +105,22 @@ var limits = []limit{
 // ceiling is the state of one run of Ceiling. One goroutine owns it.
 type ceiling struct {
 	dir      string   // of this run alone
-	source   *os.File // sourceSize bytes, synced and cached: what is served
-	prezeros *os.File // prezeroSize bytes of zeros, synced: where syncs find no metadata to write
+	source   *os.File // the file to serve: sourceSize bytes, synced and cached
+	prezeros *os.File // prezeroSize synced zero bytes, so that later syncs write no metadata
 	buf      []byte   // 1 MiB
 }
 
-// Ceiling measures what this machine itself can do, by doing it: each limit at least
-// three times, interleaved, for about budget in total (0 means 20 s). dir is a
-// directory on the disk in question; it must exist.
+// Ceiling measures the raw limits of this machine: each limit at least three times, interleaved, for about budget in
+// total (0 means 20 s). dir is a directory on the disk in question; it must exist.
 //
 // Sender and receiver of the network limits are goroutines of this process, so the
 // two share its scheduler, and ping-pong includes two wake-ups of a goroutine.
 //
-// Bounds: takes up to 336 MiB of disk in a directory of its own within dir, which is
-// removed before Ceiling returns; some 2 MiB of memory.
+// Bounds: takes up to 336 MiB of disk in its own directory within dir, which is removed before Ceiling returns; some 2
+// MiB of memory.
 //
-// Errors: ErrOutOfRange for a negative budget; the error of the context when it ends,
-// which is looked at between repeats; the system's errors with the limit's name.
+// Errors: ErrOutOfRange for a negative budget; the error of the context when it ends, which is checked between repeats;
+// the system's errors with the limit's name.
 func Ceiling(ctx context.Context, dir string, budget time.Duration) (measures []Measure, err error) {
 	if budget < 0 {
 		return nil, fmt.Errorf("%w: budget %v, want 0 or more", ErrOutOfRange, budget)

@@ -9,9 +9,8 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
-// Sizes of the files a run keeps or makes, bytes. A new file is as large as freshRate
-// bytes per second of the time given allow, so that two of them, the first into memory
-// not touched before, take about that time.
+// File sizes in bytes. A new file has freshRate bytes per second of the time budget, so that writing two, the first
+// into untouched memory, takes about that time.
 const (
 	sourceSize  = 64 << 20
 	prezeroSize = 16 << 20
@@ -21,8 +20,8 @@ const (
 
 const syncedChunk = 10 << 10
 
-// prepare makes the files that all repeats share. Both are synced, so that no
-// write-back of theirs falls into a measurement.
+// prepare creates the files that all repeats share. It syncs them, so that their write-back does not disturb a
+// measurement.
 func (c *ceiling) prepare() (err error) {
 	if c.prezeros, err = c.filled("prezeroed", prezeroSize); err != nil {
 		return err
@@ -103,8 +102,7 @@ func (c *ceiling) syncPrezeroed(slice time.Duration) (work, error) {
 	return c.synced(c.prezeros, slice, prezeroSize)
 }
 
-// synced writes chunk after chunk, from the start again when size is reached, and
-// times the sync of each alone.
+// synced writes consecutive chunks, wrapping at size, and times only the sync after each.
 func (c *ceiling) synced(f *os.File, slice time.Duration, size int64) (work, error) {
 	w := work{latency: new(Histogram)}
 	pos := int64(0)

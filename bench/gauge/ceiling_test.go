@@ -61,7 +61,7 @@ func TestCeilingStopsWithItsContextAndCleansUp(t *testing.T) {
 	requireEmpty(t, dir)
 }
 
-func TestCeilingRefusesWhatItCannotUse(t *testing.T) {
+func TestCeilingRejectsInvalidArguments(t *testing.T) {
 	_, err := Ceiling(t.Context(), t.TempDir(), -1)
 	require.ErrorIs(t, err, ErrOutOfRange)
 	_, err = Ceiling(t.Context(), filepath.Join(t.TempDir(), "absent"), time.Second)

@@ -7,8 +7,8 @@ import (
 	"math/bits"
 )
 
-// Layout of the counters. A value below 128 has a counter of its own; above, each
-// power of two is cut into 64 counters of equal width:
+// Layout of the counters. A value below 128 has its own counter; above, each power of two is cut into 64 counters of
+// equal width:
 //
 //	counter   0 … 127    128 … 191    192 … 255    …   3648 … 3711
 //	values    0 … 127    128 … 255    256 … 511    …   2^62 … 2^63-1
@@ -90,10 +90,9 @@ func (h *Histogram) Min() int64 { return h.min }
 // Max returns the largest recorded duration, exactly; 0 when empty.
 func (h *Histogram) Max() int64 { return h.max }
 
-// Quantile returns the q-quantile in nanoseconds: the value at place
-// floor((count-1)*q) of the sorted recordings, rounded up to the top of its counter
-// and never above Max. It is at least the exact value and at most 1/64 above it.
-// q below 0 counts as 0, above 1 as 1; an empty histogram answers 0.
+// Quantile returns the q-quantile in nanoseconds: the value at index floor((count-1)*q) of the sorted recordings,
+// rounded up to the top of its counter and never above Max. It is at least the exact value and at most 1/64 above it. q
+// below 0 counts as 0, above 1 as 1; an empty histogram answers 0.
 func (h *Histogram) Quantile(q float64) int64 {
 	if h.n == 0 {
 		return 0
@@ -109,7 +108,7 @@ func (h *Histogram) Quantile(q float64) int64 {
 	panic("gauge: histogram counters sum to less than their count")
 }
 
-// quantilePlace returns the place of the q-quantile among n > 0 sorted values.
+// quantilePlace returns the index of the q-quantile among n > 0 sorted values.
 func quantilePlace(n uint64, q float64) uint64 {
 	if !(q > 0) {
 		return 0

@@ -81,7 +81,7 @@ func TestSmallValuesAreExact(t *testing.T) {
 	}
 }
 
-func TestEmptyHistogramAnswersZero(t *testing.T) {
+func TestEmptyHistogramReturnsZero(t *testing.T) {
 	var h Histogram
 	require.Zero(t, h.Count())
 	require.Zero(t, h.Quantile(0.5))

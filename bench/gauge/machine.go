@@ -9,10 +9,10 @@ import (
 	"runtime/debug"
 )
 
-// Unknown stands where this machine or this build does not say.
+// Unknown is the value of a field that the machine or build does not report.
 const Unknown = "unknown"
 
-// Build says which code produced a figure.
+// Build identifies the code that was measured.
 type Build struct {
 	Commit string `json:"commit"` // revision of the main module, "unknown" in a build without version control data
 	Dirty  bool   `json:"dirty"`  // built from files that differ from Commit
@@ -20,7 +20,7 @@ type Build struct {
 	SHA256 string `json:"binary_sha256"` // of the running executable
 }
 
-// Machine says which machine produced a figure.
+// Machine describes the machine that was measured.
 type Machine struct {
 	Kernel     string `json:"kernel"`
 	CPUModel   string `json:"cpu_model"`
@@ -29,7 +29,7 @@ type Machine struct {
 	Memory     int64  `json:"memory_bytes"`
 }
 
-// Disk says what is under the data directory.
+// Disk describes the storage of the data directory.
 type Disk struct {
 	FileSystem string `json:"file_system"` // name of the statfs(2) magic, in hexadecimal if it has no name here
 	Device     string `json:"device"`      // what is mounted, or its major:minor number

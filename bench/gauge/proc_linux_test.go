@@ -43,7 +43,7 @@ func TestTicksAgreeWithTheClock(t *testing.T) {
 	require.LessOrEqual(t, ticks, self.CPU+20*time.Millisecond)
 }
 
-func TestEndedProcessIsNamed(t *testing.T) {
+func TestExitedProcessIsReported(t *testing.T) {
 	cmd := exec.Command(os.Args[0], "-test.run=^$")
 	require.NoError(t, cmd.Run())
 	_, err := ReadUsage(cmd.Process.Pid)
@@ -57,7 +57,7 @@ func TestEndedProcessIsNamed(t *testing.T) {
 	require.ErrorIs(t, err, ErrOutOfRange)
 }
 
-func TestZombieIsNoProcess(t *testing.T) {
+func TestZombieCountsAsExited(t *testing.T) {
 	_, err := peakOf([]byte("Name:\tx\nState:\tZ (zombie)\n"))
 	require.ErrorIs(t, err, ErrNoProcess)
 }
@@ -77,7 +77,7 @@ func TestCallsCountEveryWrite(t *testing.T) {
 	require.NoError(t, f.Close())
 }
 
-func TestStatIsParsedBehindAHostileCommand(t *testing.T) {
+func TestStatIsParsedDespiteAHostileCommandName(t *testing.T) {
 	tail := " S 1 2 3 4 5 6 7 8 9 10 250 50 0 0 20 0\n"
 	for _, command := range []string{"(millrace)", "(a b)", "(x) S 9 9)", "())"} {
 		cpu, err := ticksOf([]byte("42 " + command + tail))

@@ -31,7 +31,7 @@ func ReadMachine() (Machine, error) {
 	}, nil
 }
 
-// ReadDisk says that the file system that holds dir, which must exist, is unknown.
+// ReadDisk reports that the file system that holds dir, which must exist, is unknown.
 func ReadDisk(dir string) (Disk, error) {
 	if _, err := os.Stat(dir); err != nil {
 		return Disk{}, err
@@ -49,8 +49,7 @@ func ReadCalls(pid int) (Calls, error) {
 	return Calls{}, fmt.Errorf("system calls of pid %d: %w", pid, errors.ErrUnsupported)
 }
 
-// SelfUsage reads the processor time of this process. The peak
-// of its memory is left 0: its unit differs between systems.
+// SelfUsage reads the CPU time of this process. The peak of its memory is left 0: its unit differs between systems.
 func SelfUsage() (Usage, error) {
 	user, system, err := platform.CPUTime()
 	if err != nil {

@@ -35,7 +35,7 @@ func SizeText(n int64) string { return scaled(float64(n), 1024, " B", " KiB", " 
 // CountText writes a number with three digits by powers of 1000: 1.25M.
 func CountText(n float64) string { return scaled(n, 1000, "", "k", "M", "G", "T") }
 
-// scaled writes three digits and the unit that makes them enough.
+// scaled formats a number with three digits and a suitable unit.
 func scaled(n, step float64, units ...string) string {
 	i := 0
 	for ; n >= step-0.5 && i < len(units)-1; i++ {

@@ -10,13 +10,13 @@ import (
 	"time"
 )
 
-// attachTime is what a profiler is given to begin before the clock runs.
+// attachTime is the time that a profiler gets to attach before the measurement.
 const attachTime = 500 * time.Millisecond
 
-// startBeside starts the command of the flag -beside for one measurement. stop interrupts it, with all that it
-// started, and waits for its end, for the time of a measurement at most.
+// startBeside starts the command of -beside for one measurement. stop interrupts it and its children, and waits for at
+// most the timeout of a measurement.
 //
-// Errors: of stop, that the command failed; to die of the interrupt is no failure.
+// Errors: stop fails if the command did, unless the interrupt killed it.
 func (b *broker) startBeside(r *Result) (stop func() error, err error) {
 	if b.beside == "" {
 		return func() error { return nil }, nil

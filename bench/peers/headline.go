@@ -63,7 +63,7 @@ func authRow(name, text string, off side) row {
 	return row{name, text + ", durable, authentication on", on, off, "authentication off", 0.95}
 }
 
-// measure returns what the row's ratio is of.
+// measure returns the metric that the row compares.
 func (r row) measure() measure {
 	if r.ours.item == Latency {
 		return p99
@@ -125,7 +125,7 @@ func needed(rows string, t *task, name string) bool {
 	return rows == "" || slices.ContainsFunc(selected(rows), func(r row) bool { return r.baseline == "" && r.ours == t.side(name) })
 }
 
-// sides returns the results of a row, nil where none ended well. Results that were not measured in turns count only if
+// sides returns the results of a row, nil where none succeeded. Results that were not measured in turns count only if
 // the row has no others.
 func (r *report) sides(of row) (ours, theirs group) {
 	find := func(row string, s side) group {

@@ -103,7 +103,7 @@ func (r *report) growthCharts() (charts []chart) {
 	return charts
 }
 
-// bars makes one for each of rows.
+// bars returns one bar per row.
 func bars(rows []group, m measure, form func(float64) string) (list []bar) {
 	longest := 0.0
 	for _, g := range rows {

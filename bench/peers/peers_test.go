@@ -28,8 +28,8 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// TestEveryItemRuns does everything in small on millrace and the null broker, and reports it. It needs
-// bin/millrace, which make peers-test builds.
+// Every item runs at a small scale on millrace and the null broker. The test needs bin/millrace, which make peers-test
+// builds.
 func TestEveryItemRuns(t *testing.T) {
 	t.Setenv("PEERS_BIN", "../../bin")
 	dir := t.TempDir()
@@ -81,8 +81,8 @@ func TestEveryItemRuns(t *testing.T) {
 	}
 }
 
-// A machine that was twice as slow while all of the first repeat ran changes nothing about who is faster.
-func TestRatiosAreThoseOfEachRepeat(t *testing.T) {
+// A machine that is twice as slow throughout the first repeat does not change the ratio.
+func TestRatiosAreComputedPerRepeat(t *testing.T) {
 	runs := func(rates ...float64) (g group) {
 		for i, v := range rates {
 			g = append(g, Result{Repeat: i%3 + 1, Rate: v})
@@ -106,7 +106,7 @@ func TestRatiosAreThoseOfEachRepeat(t *testing.T) {
 	}
 }
 
-func TestAFailedRepeatIsToldAndInNoFigure(t *testing.T) {
+func TestFailedRepeatIsReportedAndExcluded(t *testing.T) {
 	var r report
 	one := Result{Item: Publish, Peer: "millrace", Level: peer.Default, Size: 100, Repeat: 1, Error: "not done"}
 	r.add(one)
@@ -137,7 +137,7 @@ func TestRunsOfDifferentScalesAreNotMixed(t *testing.T) {
 	}
 }
 
-func TestARunThatWouldSpoilItsReceiptIsRefusedAtOnce(t *testing.T) {
+func TestRunWithIncompatibleReceiptIsRefused(t *testing.T) {
 	name, text := filepath.Join(t.TempDir(), "receipt"), `{"schema":1,"scale":0.001}`+"\n"
 	if err := os.WriteFile(name, []byte(text), 0o644); err != nil {
 		t.Fatal(err)
@@ -150,7 +150,7 @@ func TestARunThatWouldSpoilItsReceiptIsRefusedAtOnce(t *testing.T) {
 	}
 }
 
-func TestABusyMachineIsTold(t *testing.T) {
+func TestBusyMachineIsReported(t *testing.T) {
 	var r report
 	r.add(Result{BrokerCPU: 1, ClientCPU: 1, OtherCPU: 1.5})
 	if got := r.doubts(); got != nil {
@@ -182,7 +182,7 @@ func TestAnInterruptedRunLeavesOnlyItsReceipt(t *testing.T) {
 	}
 }
 
-func TestDurableLatencyIsHeldAgainstTheDefaultOfNATS(t *testing.T) {
+func TestDurableLatencyIsComparedWithDefaultNATS(t *testing.T) {
 	var r report
 	r.add(Result{Item: Latency, Peer: "millrace", Level: peer.Strongest, Size: 100, LatencyUS: &gauge.Latency{P99: 800}})
 	r.add(Result{Item: Latency, Peer: "millrace", Level: peer.Default, Size: 100, LatencyUS: &gauge.Latency{P99: 100}})
@@ -194,7 +194,7 @@ func TestDurableLatencyIsHeldAgainstTheDefaultOfNATS(t *testing.T) {
 	}
 }
 
-// runBeside does the least that has two measurements with a command beside them, and returns what that wrote to $OUT.
+// runBeside runs two minimal measurements with a -beside command, and returns what that wrote to $OUT.
 func runBeside(t *testing.T, beside string) (string, error) {
 	t.Setenv("PEERS_BIN", "../../bin")
 	dir := t.TempDir()
@@ -215,9 +215,9 @@ func TestACommandBesideAMeasurementSeesTheBrokerAndIsInterrupted(t *testing.T) {
 }
 
 // The other tools of the script need programs and rights that not every machine has.
-func TestProfilesNameWhereTheTimeGoes(t *testing.T) {
+func TestProfilesNameHotFunctions(t *testing.T) {
 	system.Tool(t, "curl") // the script fetches profiles with it
-	// Go builds pprof when it is first asked for, which is not to count against the minute that the script has to end.
+	// Go builds pprof on first use, which must not count against the script's one-minute timeout.
 	if out, err := exec.Command("go", "tool", "-n", "pprof").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}

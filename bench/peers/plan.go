@@ -22,11 +22,11 @@ const (
 	Connect   Item = "connect"    // round trips to connect, publish one message and close
 	Idle      Item = "idle"       // the broker's CPU time while 5,000 workers wait
 
-	Publish Item = "publish" // 10 producers, a batch of 100, the next one after its answer
+	Publish Item = "publish" // 10 producers, a batch of 100, the next one after its response
 	Read    Item = "read"    // one consumer reads everything and hashes each message
-	FanOut  Item = "fan-out" // so many consumers at once do that
+	FanOut  Item = "fan-out" // several consumers read concurrently
 	Stream  Item = "stream"  // 10 producers, each broker in its fastest way
-	Latency Item = "latency" // 5,000 messages a second, one at a time, to a waiting consumer
+	Latency Item = "latency" // 5,000 messages per second, one at a time, to a waiting consumer
 	Work    Item = "work"    // four workers ack each message by itself
 	Delay   Item = "delay"   // 50,000 messages that are due 2 to 4 s later
 	Crowd   Item = "crowd"   // 1,000 producers with one connection each, one message at a time
@@ -113,7 +113,7 @@ func chosen(list, name string) bool {
 	return list == "" || slices.Contains(strings.Split(list, ","), name)
 }
 
-// among refuses a list, separated by commas, that has a name which is not known.
+// among refuses a list, separated by commas, that has a name which is unknown.
 func among(list string, known []string) error {
 	for name := range strings.SplitSeq(list, ",") {
 		if list != "" && !slices.Contains(known, name) {

@@ -29,7 +29,7 @@ type group []Result
 // report is what one or more receipts say.
 type report struct {
 	sitting  Sitting // the last one
-	groups   []group // what ended well
+	groups   []group // successful measurements
 	failed   []Result
 	versions []string // of all sittings
 	small    bool     // a sitting was scaled down
@@ -128,7 +128,7 @@ func (r *report) add(one Result) {
 	r.groups[i] = append(r.groups[i], one)
 }
 
-// doubts are what a reader has to know before the figures.
+// doubts returns the caveats to print before the figures.
 func (r *report) doubts() (list []string) {
 	if r.sitting.Beside != "" {
 		list = append(list, "This command ran during each measurement and slowed it: "+r.sitting.Beside)
@@ -163,7 +163,7 @@ func (r Result) condition() string {
 	return fmt.Sprint(r.Row, "/", r.Item, r.Level, r.Size, r.Consumers, r.Of, r.Amount, r.Partitions, r.Cluster, r.RoundTrip, "/", r.Peer)
 }
 
-// find returns the repeats of a peer, nil where there are none that ended well.
+// find returns a peer's successful repeats, or nil.
 func (r *report) find(item Item, level peer.Level, size, consumers int, name string) group {
 	for _, g := range r.groups {
 		if f := g[0]; f.Row == "" && f.Item == item && f.Level == level && f.Size == size && f.Consumers == consumers && f.Peer == name {
@@ -173,8 +173,8 @@ func (r *report) find(item Item, level peer.Level, size, consumers int, name str
 	return nil
 }
 
-// against is the middle of the ratios of g to o, each of one repeat: what the machine did beside changes from one to
-// the next more than within one.
+// against returns the median of the per-repeat ratios of g to o. Background load varies more between repeats than
+// within one.
 func (g group) against(o group, of measure) float64 {
 	var list []float64
 	left := slices.Clone(o)
@@ -189,7 +189,7 @@ func (g group) against(o group, of measure) float64 {
 	return middleOf(list)
 }
 
-// measure is a number that a result has.
+// measure extracts a metric from a result.
 type measure func(*Result) float64
 
 func rate(r *Result) float64 { return r.Rate }
@@ -197,18 +197,18 @@ func p50(r *Result) float64  { return r.LatencyUS.P50 }
 func p99(r *Result) float64  { return r.LatencyUS.P99 }
 func p999(r *Result) float64 { return r.LatencyUS.P999 }
 
-// cpu is seconds of the broker for a million messages.
+// cpu returns the broker's CPU seconds per million messages.
 func cpu(r *Result) float64 { return r.BrokerCPU / float64(max(r.Messages, 1)) * 1e6 }
 
-// clientCPU is seconds of the load generator for a million messages.
+// clientCPU returns the load generator's CPU seconds per million messages.
 func clientCPU(r *Result) float64 { return r.ClientCPU / float64(max(r.Messages, 1)) * 1e6 }
 
-// cpuByte is seconds of the broker for a gigabyte of messages.
+// cpuByte returns the broker's CPU seconds per gigabyte of messages.
 func cpuByte(r *Result) float64 { return r.BrokerCPU / float64(max(r.Messages*r.Size, 1)) * 1e9 }
 
 func peak(r *Result) float64 { return float64(r.Peak) / (1 << 20) }
 
-// spread returns the least, the middle and the largest of a measure.
+// spread returns the minimum, median and maximum of a metric.
 func (g group) spread(m measure) (low, middle, high float64) {
 	values := make([]float64, len(g))
 	for i := range g {
@@ -218,7 +218,7 @@ func (g group) spread(m measure) (low, middle, high float64) {
 	return values[0], middle, values[len(values)-1]
 }
 
-// middleOf sorts values and returns the middle one; 0 when there are none.
+// middleOf sorts values and returns their median, or 0 if there are none.
 func middleOf(values []float64) float64 {
 	n := len(values)
 	if n == 0 {

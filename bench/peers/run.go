@@ -33,7 +33,7 @@ type Result struct {
 	Level      peer.Level     `json:"level"`
 	Size       int            `json:"size"`
 	Repeat     int            `json:"repeat"`
-	Of         string         `json:"of,omitempty"`            // growth: of what there was more
+	Of         string         `json:"of,omitempty"`            // growth: the quantity that was increased
 	Consumers  int            `json:"consumers,omitempty"`     // fan-out
 	Partitions int            `json:"partitions,omitempty"`    // async
 	Cluster    bool           `json:"cluster,omitempty"`       // three nodes
@@ -42,7 +42,7 @@ type Result struct {
 	Amount     int            `json:"amount,omitempty"`        // growth: how much of it
 	Messages   int            `json:"messages"`                // answered or received
 	Seconds    float64        `json:"seconds,omitempty"`       // of publishing or reading
-	Rate       float64        `json:"rate,omitempty"`          // messages a second
+	Rate       float64        `json:"rate,omitempty"`          // messages per second
 	Early      int            `json:"early,omitempty"`         // delivered before they were due
 	Lost       int            `json:"lost,omitempty"`          // not seen in the end
 	BrokerCPU  float64        `json:"broker_cpu_seconds"`      // of all of its processes
@@ -65,10 +65,10 @@ type Sitting struct {
 
 	Link     time.Duration `json:"link_ns,omitempty"`  // round trip added to every client's connection
 	Beside   string        `json:"beside,omitempty"`   // command that ran during each measurement
-	Versions []string      `json:"versions,omitempty"` // as the programs of the brokers say them
+	Versions []string      `json:"versions,omitempty"` // as the brokers report them
 }
 
-// admits tells why the results of another sitting do not belong into one report with those of s; nil when they do.
+// admits returns an error if the results of another run cannot be reported together with those of s.
 func (s *Sitting) admits(o *Sitting) error {
 	switch {
 	case s.Schema == 0:
@@ -131,7 +131,7 @@ func runAll(args []string, out io.Writer) (err error) {
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	context.AfterFunc(ctx, stop) // a second signal does not wait for the tidying up
+	context.AfterFunc(ctx, stop) // a second signal skips the cleanup
 	s.scale, s.ctx = *scale, ctx
 	below, err := filepath.Abs(cmp.Or(*parent, os.TempDir())) // brokers have another working directory
 	if err != nil {
@@ -159,7 +159,7 @@ func runAll(args []string, out io.Writer) (err error) {
 				continue
 			}
 			for i := range makers {
-				m := &makers[(i+r-1)%len(makers)] // another one is the first each time
+				m := &makers[(i+r-1)%len(makers)] // rotate the order
 				if t.takes(m) && needed(*rows, &t, m.Name) {
 					if err := s.run(&t, m, r); err != nil {
 						return err
@@ -230,7 +230,8 @@ func (s *session) begin(args []string, makers []peer.Maker) error {
 	return errors.Join(errors.Join(errs[:]...), s.lines.Encode(head))
 }
 
-// run does a task on a fresh broker. What the broker cannot do is a result, too; an error is one of this program.
+// run runs a task on a fresh broker. A failure of the broker is recorded as a result; only failures of the harness are
+// returned.
 func (s *session) run(t *task, m *peer.Maker, repeat int) (err error) {
 	if t.item == Growth {
 		return s.grow(t, repeat)
@@ -326,11 +327,11 @@ func (s *session) with(p peer.Peer, t *task, f func(*broker) error) (err error) 
 	return f(&broker{s, t, process})
 }
 
-// warm has the machine hold the memory that the files of a run will take. A virtual one gives free memory back
-// to its host after a while, and whoever writes first then waits for each page: publishing 1 KiB messages took
-// twice as long behind a pause of 12 s. It lasts two seconds at most, so it comes last before the clock runs.
+// warm touches the memory that the run's files will use. A virtual machine returns free memory to its host, and the
+// next writer faults on each page: publishing 1 KiB messages took twice as long after a 12 s pause. The effect lasts at
+// most two seconds, so this is the last step before a measurement.
 func (s *session) warm(size int64) (err error) {
-	if err := settle(s.dir); err != nil { // now, so that the measurement's own has nothing to wait for
+	if err := settle(s.dir); err != nil { // so that the measurement's own sync has nothing to wait for
 		return err
 	}
 	name := filepath.Join(s.dir, "warm")
@@ -345,8 +346,8 @@ func (s *session) warm(size int64) (err error) {
 	return errors.Join(err, f.Close(), os.Remove(name))
 }
 
-// settle waits until the disk of dir has what was written so far. Else a reader shares the machine with the writing
-// back of what was published, the more of it the faster that was. The page cache keeps it.
+// settle flushes the file system of dir. Otherwise readers would compete with write-back, which penalizes the faster
+// publishers. The data stays in the page cache.
 func settle(dir string) error {
 	f, err := os.Open(dir)
 	if err != nil {
@@ -355,7 +356,7 @@ func settle(dir string) error {
 	return errors.Join(unix.Syncfs(int(f.Fd())), f.Close())
 }
 
-// do does the task, and the items that go on with what it left.
+// do runs the task, and then the items that use its data.
 func (b *broker) do(p driver, m *peer.Maker, repeat int) error {
 	n := int(float64(b.n) * b.scale)
 	base := b.result(m.Name)
@@ -417,7 +418,7 @@ func (b *broker) read(p driver, base Result, n int) error {
 	}
 	base.Item = FanOut
 	if base.Peer == "nats" || base.Peer == "redis" {
-		n /= 10 // they take so long for all of it
+		n /= 10 // these peers are too slow to read everything
 	}
 	for _, consumers := range fanOut {
 		base.Consumers = consumers
@@ -428,8 +429,8 @@ func (b *broker) read(p driver, base Result, n int) error {
 	return nil
 }
 
-// measure runs f, accounts what broker, client and others used meanwhile, and writes the result down.
-// f sets what it found in the result.
+// measure runs f, which fills in the result, adds the usage of the broker, the client and other processes, and records
+// the result.
 func (b *broker) measure(base Result, f func(*Result) error) (_ Result, err error) {
 	if err := settle(b.dir); err != nil {
 		return base, err
@@ -478,7 +479,7 @@ func (b *broker) measure(base Result, f func(*Result) error) (_ Result, err erro
 	return r, b.lines.Encode(&r)
 }
 
-// usage is processor time so far.
+// usage is CPU time so far.
 type usage struct {
 	broker      gauge.Usage
 	client, all time.Duration
@@ -497,7 +498,7 @@ func (b *broker) usage() (u usage, err error) {
 	return u, err
 }
 
-// grow publishes and reads while there is more and more of something.
+// grow measures publishing and reading as a quantity increases.
 func (s *session) grow(t *task, repeat int) error {
 	n := int(float64(t.n) * s.scale)
 	for _, g := range peer.Growths {
@@ -505,7 +506,7 @@ func (s *session) grow(t *task, repeat int) error {
 			continue
 		}
 		for _, amount := range g.Amounts {
-			if g.Of == peer.Large && repeat == 1 { // every repeat finds it made
+			if g.Of == peer.Large && repeat == 1 { // later repeats reuse the data
 				fmt.Fprintf(s.out, "publishing a topic of %g GiB\n", float64(amount)*min(s.scale, 1))
 				if err := s.with(peer.Grown(g.Of, amount, s.dir, s.scale), t, func(*broker) error { return nil }); err != nil {
 					return err
@@ -554,7 +555,7 @@ func (r *Result) columns() string {
 // name is columns without the padding.
 func (r *Result) name() string { return strings.Join(strings.Fields(r.columns()), " ") }
 
-// line is a result for people who watch.
+// line formats a result for the progress output.
 func (r *Result) line() string {
 	text := fmt.Sprintf("%d  %s", r.Repeat, r.columns())
 	if r.Rate > 0 {

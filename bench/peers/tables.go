@@ -35,7 +35,7 @@ var sections = []section{
 	{Crowd, peer.Default, 100, 0, "I. 1,000 connections, each with one message in flight", false},
 }
 
-// claim is a figure to be reached against a peer, in the same sitting.
+// claim is a target ratio against a peer in the same run.
 type claim struct {
 	text        string
 	section     int // of sections
@@ -135,7 +135,7 @@ func (r *report) claims(w io.Writer) {
 	fmt.Fprintln(w)
 }
 
-// flatness is a row for each thing that grows: the rate with most of it against that with least.
+// flatness has one row per quantity, which compares the rates at its largest and smallest size.
 func (r *report) flatness(w io.Writer, item Item, verb string) {
 	const goal, floor = 0.8, 0.5
 	for _, g := range peer.Growths {
@@ -176,7 +176,7 @@ func (r *report) verdict(goal, floor bool) string {
 	return "**missed**"
 }
 
-// bounds are the figures that millrace is to stay below, whatever others do.
+// bounds are absolute limits for millrace, independent of the peers.
 var bounds = []struct {
 	text        string
 	section     int // of sections
@@ -271,7 +271,7 @@ func compare(a, b float64) int {
 	return 1
 }
 
-// grown returns the repeats with so much of something, nil where there are none that ended well.
+// grown returns the successful repeats for one size of a quantity, or nil.
 func (r *report) grown(item Item, of string, amount int) group {
 	i := slices.IndexFunc(r.groups, func(g group) bool { return g[0].Item == item && g[0].Of == of && g[0].Amount == amount })
 	if i < 0 {
@@ -280,7 +280,7 @@ func (r *report) grown(item Item, of string, amount int) group {
 	return r.groups[i]
 }
 
-// growth shows what more and more of something costs millrace.
+// growth prints the cost to millrace of increasing each quantity.
 func (r *report) growth(w io.Writer) {
 	said := false
 	for _, of := range peer.Growths {

@@ -27,7 +27,7 @@ type load struct {
 	limit               time.Duration // 0 = publishLimit
 }
 
-// rate sets what was done in a time.
+// rate sets the message count, duration and rate.
 func (r *Result) rate(n int, d time.Duration) {
 	r.Messages, r.Seconds, r.Rate = n, d.Seconds(), float64(n)/d.Seconds()
 }
@@ -35,7 +35,7 @@ func (r *Result) rate(n int, d time.Duration) {
 // connector connects a producer. flush returns when everything that was sent is answered.
 type connector func(id int) (send func([][]byte) error, flush func() error, err error)
 
-// lockstep connects producers that send their next batch after the answer to the last.
+// lockstep connects producers that send their next batch after the response to the last.
 func lockstep(p peer.Batcher) connector {
 	return func(id int) (func([][]byte) error, func() error, error) {
 		send, err := p.Batch(id)
@@ -128,7 +128,7 @@ func (l load) send(r *Result, list []producer) error {
 	return errors.Join(errs...)
 }
 
-// read has so many consumers read n messages each, and hash every one.
+// read has each consumer read and hash n messages.
 func read(p peer.Reader, r *Result, consumers, n int) error {
 	var group sync.WaitGroup
 	errs, bytes := make([]error, consumers), make([]int, consumers)
@@ -166,7 +166,7 @@ func reread(p peer.Reader, r *Result, n int, window time.Duration) error {
 	}
 }
 
-// touched keeps the hashing of messages alive.
+// touched keeps the compiler from eliminating the hashing.
 var touched atomic.Uint64
 
 // work is the time until all messages are acked one by one.
@@ -195,7 +195,7 @@ func handle(p peer.Handler, r *Result, n int, limit time.Duration) error {
 // arrivals counts what a consumer got, and how late.
 type arrivals struct {
 	want int
-	warm int // so many at the beginning do not count
+	warm int // initial messages that are not measured
 	all  chan struct{}
 
 	// guarded by mu
@@ -235,7 +235,7 @@ func (a *arrivals) await(r *Result, patience time.Duration) {
 	r.Messages, r.Lost, r.Early, r.LatencyUS = a.seen, a.want-a.seen, a.early, &summary
 }
 
-// latencyRate is how many messages a second the item latency sends.
+// latencyRate is how many messages per second the item latency sends.
 const latencyRate = 5000
 
 // follow connects a producer and a consumer. Each call of the result measures the latency of n messages, of which the
@@ -253,8 +253,8 @@ func follow(p peer.Follower, n, warm int) (func(*Result) error, error) {
 	}, err
 }
 
-// latency sends one message after the other at a fixed rate. Each counts from when it was due to be
-// sent, so that whoever stalls is late with all that follow.
+// latency sends single messages at a fixed rate. Latency counts from the scheduled send time, so a stall also delays
+// the following messages.
 func latency(send func([]byte) error, a *arrivals, r *Result) error {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
@@ -285,7 +285,7 @@ func delay(p peer.Scheduler, r *Result, n int) error {
 	began := time.Now()
 	for i := range n {
 		due := time.Now().Add(2*time.Second + time.Duration(i*7919%2000)*time.Millisecond)
-		if r.Peer == "beanstalkd" { // whole seconds are all it knows
+		if r.Peer == "beanstalkd" { // it supports only whole seconds
 			due = time.Now().Add(time.Duration(2+i%3) * time.Second)
 		}
 		b := payload(r.Size, i)
@@ -306,7 +306,7 @@ func delay(p peer.Scheduler, r *Result, n int) error {
 func sleepUntil(t time.Time) {
 	for d := time.Until(t); d > 0; d = time.Until(t) {
 		ts := unix.NsecToTimespec(int64(d))
-		_ = unix.Nanosleep(&ts, nil) // whatever woke it, the loop looks again
+		_ = unix.Nanosleep(&ts, nil) // the loop handles an early wake-up
 	}
 }
 

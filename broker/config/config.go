@@ -24,7 +24,7 @@ type Config struct {
 	Listen         Listen
 	Security       Security
 	Cluster        Cluster
-	Durability     protocol.Level // floor of topics made from now on; never LevelTopic
+	Durability     protocol.Level // minimum level of new topics; never LevelTopic
 	AutoCreate     TopicPatterns  // topics that a first use may create
 	OnStorageError string         // "exit" or "readonly"
 	Legacy         string         // "auto", "on" or "off"
@@ -119,7 +119,7 @@ type Change struct {
 	Reloadable bool   // a running broker can apply it
 }
 
-// Changes returns what differs, in the order of the table.
+// Changes returns the keys that differ, in table order.
 func Changes(old, next *Config) (list []Change) {
 	for i := range keys {
 		k := &keys[i]

@@ -43,7 +43,7 @@ func TestFileForms(t *testing.T) {
 	}
 }
 
-func TestFileTakesWindowsLinesAndByteOrderMark(t *testing.T) {
+func TestFileAcceptsCRLFAndByteOrderMark(t *testing.T) {
 	var problems Problems
 	entries := parseFile("f", []byte("\xef\xbb\xbfa = 1\r\nb = 2\r\n"), &problems)
 	require.Empty(t, problems)
@@ -52,8 +52,7 @@ func TestFileTakesWindowsLinesAndByteOrderMark(t *testing.T) {
 	require.Equal(t, Origin{Source: SourceFile, Name: "f", Line: 2}, entries[1].origin)
 }
 
-// FuzzFile: no text makes the parser fail, and what it reads is read the same
-// when written again.
+// FuzzFile checks that no input crashes the parser, and that parsed entries survive a round trip.
 func FuzzFile(f *testing.F) {
 	f.Add([]byte("storage.data_dir = /x # y\nlog.level = \"info\"\n"))
 	f.Add([]byte("topic.retention = 7d\n#topic.retention_bytes = 0\nauto_create = logs.*,a # b"))

@@ -36,7 +36,7 @@ type Key struct {
 	Kind       Kind     // type of the value
 	Default    string   // in its text form
 	Min, Max   int64    // bounds of numbers, bytes or nanoseconds, both included
-	Zero       string   // what 0 means; empty = 0 is checked against Min as any value
+	Zero       string   // what 0 means; empty = 0 is checked against Min like any other value
 	Unit       string   // what a number counts
 	Choices    []string // the values of KindChoice; words besides an address
 	Reloadable bool     // a running broker may take a new value
@@ -50,8 +50,8 @@ func (k *Key) Env() string {
 	return envPrefix + strings.ToUpper(strings.ReplaceAll(k.Name, ".", "_"))
 }
 
-// Bounds returns what values the key takes besides those that its kind says:
-// "1 to 256 syncs", "exit, readonly", or empty.
+// Bounds describes the key's range or choices, such as "1 to 256 syncs" or "exit, readonly". It is empty if there are
+// none.
 func (k *Key) Bounds() string {
 	switch {
 	case k.Kind == KindChoice:

@@ -10,7 +10,7 @@ import (
 
 const envPrefix = "MILLRACE_"
 
-// Variables that begin like a key's and are for the command line itself.
+// otherEnv lists the MILLRACE_ variables that configure the command line instead of a key.
 var otherEnv = []string{"MILLRACE_ADDR", "MILLRACE_CONTEXT", "MILLRACE_CONFIG", "MILLRACE_USER", "MILLRACE_PASSWORD_FILE", "MILLRACE_TOKEN_FILE", "MILLRACE_TLS_CA", "MILLRACE_CLIENT_CERT", "MILLRACE_CLIENT_KEY"}
 
 // Sources is what Load reads. Everything in it is optional.
@@ -37,7 +37,7 @@ type Sources struct {
 func Load(src Sources) (*Config, error) {
 	var problems Problems
 	c := defaults()
-	// Weakest source first: each later one overwrites.
+	// Later sources override earlier ones.
 	entries := slices.Concat(parseFile(src.File, src.Text, &problems), envEntries(src.Env, &problems), flagEntries(src.Flags, &problems))
 	unread := len(problems)
 	invalid := make(map[string]bool)
@@ -161,7 +161,7 @@ func envEntries(env []string, problems *Problems) []entry {
 	return entries
 }
 
-// meantVariable says which variable was probably meant: one that is close, or that of the key whose flag has the name.
+// meantVariable suggests a variable with a similar name, or the variable of the key whose flag has this name.
 func meantVariable(name string, byEnv map[string]*Key) string {
 	short := strings.ToLower(strings.ReplaceAll(strings.TrimPrefix(name, envPrefix), "_", "-"))
 	for i := range keys {
@@ -220,7 +220,7 @@ func didYouMean(word string, names []string) string {
 	return ""
 }
 
-// checkTogether checks what no key alone can tell.
+// checkTogether checks the constraints that involve several keys.
 func (c *Config) checkTogether(problems *Problems) {
 	c.checkSecurity(problems)
 	c.checkCluster(problems)

@@ -79,7 +79,7 @@ flag --limits.connections: limits.connections = "0": 0 is out of range: 1 to 100
 flag --listen.client: listen.client = "b:1": given twice (also as --listen)`), err.Error())
 }
 
-func TestProblemsComeInTheOrderOfTheFile(t *testing.T) {
+func TestProblemsAreInFileOrder(t *testing.T) {
 	_, err := Load(Sources{File: "f", Text: []byte("log.level = x\nnonsense\nlog.format = y\n")})
 	var problems Problems
 	require.ErrorAs(t, err, &problems)
@@ -116,7 +116,7 @@ func TestValuesAreCheckedAgainstEachOther(t *testing.T) {
 	require.NoError(t, err)
 }
 
-func TestEachKeyHasOneNameOfEachSort(t *testing.T) {
+func TestKeyFlagAndVariableNamesAreUnique(t *testing.T) {
 	names, envs, flags := map[string]bool{}, map[string]bool{}, map[string]bool{}
 	for _, k := range Keys() {
 		require.False(t, names[k.Name], k.Name)
@@ -136,7 +136,7 @@ func TestEachKeyHasOneNameOfEachSort(t *testing.T) {
 }
 
 // Two keys that wrote one field would pass every other test.
-func TestEachKeySetsAFieldOfItsOwn(t *testing.T) {
+func TestEachKeySetsADistinctField(t *testing.T) {
 	c := Default()
 	owner := map[any]string{}
 	for _, k := range Keys() {
@@ -146,7 +146,7 @@ func TestEachKeySetsAFieldOfItsOwn(t *testing.T) {
 	}
 }
 
-func TestTextOfEveryValueIsReadBackTheSame(t *testing.T) {
+func TestValuesRoundTripThroughText(t *testing.T) {
 	c, err := Load(Sources{Flags: map[string]string{
 		"auto_create": "logs.*, events", "topic.retention": "1w12h", "topic.segment_bytes": "1_000_000", "listen.http": "off",
 		"durability": "written", "limits.connections": "10k",
@@ -175,7 +175,7 @@ func TestLookupKnowsOnlyKeys(t *testing.T) {
 	require.Empty(t, Default().Text("topic"))
 }
 
-func TestDashedFlagsAreAcceptedAndTheDefaultOfHTTPGivesWay(t *testing.T) {
+func TestDashedFlagsAndDefaultHTTPAddress(t *testing.T) {
 	c, err := Load(Sources{Flags: map[string]string{"auto-create": "off", "on-storage-error": "readonly", "listen": "127.0.0.1:7655"}})
 	require.NoError(t, err, "what is not said takes no address")
 	require.Equal(t, "off", c.AutoCreate.String())
@@ -185,7 +185,7 @@ func TestDashedFlagsAreAcceptedAndTheDefaultOfHTTPGivesWay(t *testing.T) {
 	require.Equal(t, "127.0.0.1:1", c.Listen.HTTP)
 }
 
-func TestABrokerThatOthersReachAsksWhoTheyAre(t *testing.T) {
+func TestExposedBrokerRequiresAuthentication(t *testing.T) {
 	load := func(flags map[string]string) error {
 		_, err := Load(Sources{Flags: flags})
 		return err
@@ -217,7 +217,7 @@ func TestABrokerThatOthersReachAsksWhoTheyAre(t *testing.T) {
 	require.Empty(t, (&Security{Proxies: "off"}).ProxyPrefixes())
 }
 
-func TestSuggestionsAreWhatWasMeant(t *testing.T) {
+func TestSuggestionsForMisspelledNames(t *testing.T) {
 	_, err := Load(Sources{Flags: map[string]string{"listen": "17855"}})
 	require.ErrorContains(t, err, `try "127.0.0.1:17855"`)
 	_, err = Load(Sources{Flags: map[string]string{"listen": "broker"}})

@@ -25,8 +25,7 @@ func Nearest(word string, names []string) string {
 	return best
 }
 
-// shared counts the bytes that a and b have in common at their beginning and,
-// behind that, at their end.
+// shared returns the total length of the common prefix and suffix of a and b, without overlap.
 func shared(a, b string) int {
 	n := min(len(a), len(b))
 	front := 0

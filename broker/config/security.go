@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// Security holds the keys auth, tls.* and those of listen.* that are about who may connect.
+// Security holds the keys auth and tls.*, and the listen.* keys that control access.
 type Security struct {
 	Auth     string // "on" or "off"
 	Insecure string // "on" or "off"
@@ -16,7 +16,7 @@ type Security struct {
 	Proxies  string // prefixes of addresses, or "off"
 }
 
-// securityKeys are the rows of the settings table about who may connect.
+// securityKeys are the security rows of the settings table.
 var securityKeys = []Key{
 	{Name: "auth", Flag: "auth", Kind: KindChoice, Default: "off", Choices: []string{"off", "on"},
 		Doc:   "Whether clients must authenticate. With on, they may do only what roles and rules allow. With off, every client may do everything, which suits only a broker on loopback. docs/operations/security.md explains how to create the first admin.",
@@ -92,7 +92,7 @@ func (c *Config) Exposed(address string) string {
 	return "other machines can reach this address without authentication: set auth = on, or listen.insecure = on to give everyone full access"
 }
 
-// checkSecurity checks what the keys about who may connect say together.
+// checkSecurity reports security settings that contradict each other.
 func (c *Config) checkSecurity(problems *Problems) {
 	s := &c.Security
 	add := func(key, message string) { problems.add(c.origins[key], key, c.Text(key), message) }

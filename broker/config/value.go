@@ -202,7 +202,7 @@ func oneOf(text string, choices []string) error {
 	return fmt.Errorf("not one of %s", strings.Join(choices, ", "))
 }
 
-// The levels that a topic's floor can be.
+// levels are the valid minimum durability levels of a topic.
 var levels = [...]protocol.Level{protocol.LevelNone, protocol.LevelWritten, protocol.LevelDurable, protocol.LevelQuorum}
 
 func levelNames() []string {
@@ -256,7 +256,7 @@ func checkAddress(text string) error {
 	return nil
 }
 
-// format writes the value behind a field pointer as assign reads it.
+// format formats the value that a field pointer points to, in the syntax that assign parses.
 func format(field any) string {
 	switch f := field.(type) {
 	case *string:

@@ -84,7 +84,7 @@ func TestTopicPatterns(t *testing.T) {
 	}
 }
 
-func TestZeroIsTakenOnlyWhereItHasAMeaning(t *testing.T) {
+func TestZeroIsAcceptedOnlyWhereDefined(t *testing.T) {
 	for _, k := range Keys() {
 		if k.Max == 0 || k.Min <= 0 {
 			continue
@@ -110,7 +110,7 @@ func TestNearest(t *testing.T) {
 	require.Equal(t, 3, distance("", "abc"))
 }
 
-func TestWordsForYesAndNoAreNoTopicPatterns(t *testing.T) {
+func TestBooleanWordsAreNotTopicPatterns(t *testing.T) {
 	for text, want := range map[string]string{
 		"all": "did you mean on?", "Never": "did you mean off?", "a.*;b.*": "semicolon", "a.* b.*": "space", "a, 'b.*'": "quote", `["a.*"]`: "quote",
 		"maybe": "did you mean on or off?", "logs.*,on": "on cannot be combined", "off, events": "off cannot be combined", "logs.*,true": "did you mean on?",
@@ -128,7 +128,7 @@ func TestWordsForYesAndNoAreNoTopicPatterns(t *testing.T) {
 	require.True(t, p.Match("true"))
 }
 
-func TestNearestOfEqualsSharesMost(t *testing.T) {
+func TestNearestBreaksTiesByPrefixAndSuffix(t *testing.T) {
 	require.Equal(t, "key", Nearest("ky", []string{"H", "k", "key"}))
 	require.Equal(t, "count", Nearest("cout", []string{"coat", "count"}))
 }

@@ -61,7 +61,7 @@ func (r *running) startAPI(dev bool, log *slog.Logger) error {
 	return nil
 }
 
-// apiURL is the address of the API and the console for people.
+// apiURL is the address of the API and the console for display.
 func apiURL(cfg *config.Config, addr string) string {
 	if cfg.Security.TLSOn() {
 		return "https://" + addr + "/"

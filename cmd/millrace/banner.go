@@ -18,7 +18,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// summary says what a broker that is ready works with.
+// summary describes a broker that has started.
 type summary struct {
 	build    buildFacts
 	config   *config.Config
@@ -32,7 +32,7 @@ type summary struct {
 	recovery *recoveryNotes
 }
 
-// tell prints the summary for people, or logs it in one line.
+// tell prints the summary as a banner, or logs it in one line.
 func (s *summary) tell(c *cli.Call, log *slog.Logger, took time.Duration) error {
 	warnings := s.warnings()
 	if s.options.banner {
@@ -71,7 +71,7 @@ var durabilityText = map[protocol.Level]string{
 	protocol.LevelQuorum:  "acknowledged when synced to the disk; on a standalone broker the same as durable",
 }
 
-// banner is the summary for people.
+// banner formats the summary as text.
 func (s *summary) banner(warnings []string, took time.Duration) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "millrace %s\n", s.build)
@@ -127,7 +127,7 @@ func (s *summary) banner(warnings []string, took time.Duration) string {
 	return b.String()
 }
 
-// dataFacts are the data directory and what is known of it, then more.
+// dataFacts describes the data directory, followed by more.
 func (s *summary) dataFacts(more ...string) []string {
 	facts := []string{s.config.Storage.DataDir}
 	if size := s.config.Storage.InMemory; size > 0 {
@@ -158,7 +158,7 @@ func (s *summary) nextSteps() string {
 		"Ctrl-C stops the broker.\n", addr)
 }
 
-// warnings are what somebody should look at.
+// warnings lists the conditions that need an operator's attention.
 func (s *summary) warnings() []string {
 	list := s.config.Warnings()
 	h := &s.host

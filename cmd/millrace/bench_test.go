@@ -49,7 +49,7 @@ func runBenchLine(t *testing.T, args ...string) outcome {
 	return outcome{code, stdout.String(), stderr.String()}
 }
 
-func TestBenchE2EWritesTheObjectScriptsRelyOn(t *testing.T) {
+func TestBenchE2EWritesStableJSON(t *testing.T) {
 	file, receipts := filepath.Join(t.TempDir(), "e2e.json"), filepath.Join(t.TempDir(), "receipts")
 	got := runBenchLine(t, "bench", "e2e", "-n", "2k", "--clients", "3", "--batch", "50", "--verify", "--self", "--seed", "5", "--json", file, "--receipts", receipts, "-q")
 	require.Equal(t, cli.ExitOK, got.code, got.stderr)
@@ -101,7 +101,7 @@ func TestBenchRunsEachScenario(t *testing.T) {
 	}
 }
 
-func TestBenchDelayWritesWhatScriptsLookFor(t *testing.T) {
+func TestBenchDelayWritesStableJSON(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "delay.json")
 	got := runBenchLine(t, "bench", "delay", "-n", "200", "--delay", "200ms", "--spread", "100ms", "--self", "--json", file, "-q", "--verify")
 	require.Equal(t, cli.ExitOK, got.code, got.stderr)
@@ -118,7 +118,7 @@ func TestBenchDelayWritesWhatScriptsLookFor(t *testing.T) {
 	require.Positive(t, object["latency_us"].(map[string]any)["p50"])
 }
 
-// The broker of --self is ended and started again, and its directory is removed nevertheless.
+// The broker of --self is restarted, and its directory must still be removed.
 func TestBenchPendingRestartsItsBroker(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "pending.json")
 	got := runBenchLine(t, "bench", "delay", "--pending", "-n", "200", "--self", "--json", file, "-q", "--verify", "--rest", "1ms")
@@ -133,8 +133,7 @@ func TestBenchPendingRestartsItsBroker(t *testing.T) {
 	require.Positive(t, report.Pending.AfterStop)
 }
 
-// A broker that dies in the middle leaves a report of what was acknowledged, and what
-// was acknowledged can be checked for afterwards.
+// If the broker dies mid-run, the report lists the acknowledged messages so that they can be verified later.
 func TestBenchOfADyingBrokerReportsWhatWasAcked(t *testing.T) {
 	t.Parallel()
 	broker := startTestBroker(t)
@@ -162,7 +161,7 @@ func TestBenchOfADyingBrokerReportsWhatWasAcked(t *testing.T) {
 	require.NotEmpty(t, spans)
 }
 
-// startTestBroker runs a broker in a process of its own.
+// startTestBroker runs a broker in its own process.
 func startTestBroker(t *testing.T) *bench.BrokerProcess {
 	t.Helper()
 	system.Test(t)
@@ -174,7 +173,7 @@ func startTestBroker(t *testing.T) *bench.BrokerProcess {
 	return b
 }
 
-// watchedBuffer calls then once, when onWrite first likes what was written so far.
+// watchedBuffer calls then the first time that onWrite accepts the output so far.
 type watchedBuffer struct {
 	all     strings.Builder
 	onWrite func(all string) bool
@@ -190,7 +189,7 @@ func (w *watchedBuffer) Write(b []byte) (int, error) {
 	return n, err
 }
 
-func TestBenchEndsWithItsSignal(t *testing.T) {
+func TestBenchStopsOnSignal(t *testing.T) {
 	t.Parallel()
 	broker := startTestBroker(t)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -222,7 +221,7 @@ func TestBenchOfADyingBrokerNamesTheTopicItLeaves(t *testing.T) {
 	require.Regexp(t, `to delete it: millrace topics rm bench-produce-[0-9a-f]{12} --yes --addr `+broker.Addr()+"\n", stderr.all.String())
 }
 
-func TestBenchRefusesWhatItCannotRun(t *testing.T) {
+func TestBenchRejectsInvalidOptions(t *testing.T) {
 	for args, want := range map[string]string{
 		"produce --size 3":                "values of 3 bytes, want 16",
 		"produce --clients 0":             "0 clients",
@@ -263,7 +262,7 @@ func TestBenchRefusesWhatItCannotRun(t *testing.T) {
 	require.Equal(t, cli.ExitUnreachable, got.code, got.stderr)
 }
 
-func TestBenchConsumeOfAnUnknownTopicIsAnErrorAlone(t *testing.T) {
+func TestBenchConsumeOfUnknownTopicPrintsOnlyAnError(t *testing.T) {
 	t.Parallel()
 	got := runLine(commands, nil, "bench", "consume", "--topic", "nope", "--addr", startTestBroker(t).Addr())
 	require.Equal(t, cli.ExitNotFound, got.code)
@@ -271,7 +270,7 @@ func TestBenchConsumeOfAnUnknownTopicIsAnErrorAlone(t *testing.T) {
 	require.Equal(t, 1, strings.Count(got.stderr, "\n"), got.stderr)
 }
 
-func TestBenchListsNoInternalVerbs(t *testing.T) {
+func TestBenchHidesInternalCommands(t *testing.T) {
 	for _, line := range [][]string{{"bench"}, {"bench", "foo"}, {"help", "bench"}, {"foo"}} {
 		got := runLine(commands, nil, line...)
 		require.NotContains(t, got.stdout+got.stderr, "per-frame-broker", line)

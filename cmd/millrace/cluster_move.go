@@ -22,7 +22,7 @@ import (
 const (
 	// maxNodeName is the longest address or id that is sent as the name of a node.
 	maxNodeName = 300
-	// A change is asked about after changePoll at first, and then less often, down to once in slowestPoll.
+	// The polling interval of a change grows from changePoll to slowestPoll.
 	changePoll  = 100 * time.Millisecond
 	slowestPoll = 2 * time.Second
 )
@@ -127,7 +127,7 @@ func moveReplica(ctx context.Context, c *cli.Call, cl *client.Client, topic stri
 // isCurrent reports whether the node that gave a status could bring its metadata up to date.
 func isCurrent(s *clusterinfo.Status) bool { return s.Metadata.Leader != "" }
 
-// obstacleOf says what keeps a partition's move from going on, if anything does.
+// obstacleOf returns what blocks a partition's move, if anything.
 func obstacleOf(p *clusterinfo.Partition) string {
 	name := "the metadata group"
 	if p.Topic != "" {
@@ -149,7 +149,7 @@ func obstacleOf(p *clusterinfo.Partition) string {
 	return ""
 }
 
-// changeState is one look at a change in progress.
+// changeState is the status of a change in progress.
 type changeState struct {
 	done     bool
 	left     int64  // units of work

@@ -16,7 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 )
 
-// outcome is what a command line left behind.
+// outcome is the exit code and output of a command.
 type outcome struct {
 	code           cli.ExitCode
 	stdout, stderr string
@@ -29,8 +29,8 @@ func runLine(table []cli.Command, env []string, args ...string) outcome {
 	return outcome{code, stdout.String(), stderr.String()}
 }
 
-// The table itself: every command, those of others too, keeps the rules.
-func TestEveryCommandOfTheTableKeepsTheRules(t *testing.T) {
+// Every row of the command table follows the conventions, including those of subpackages.
+func TestCommandTableFollowsConventions(t *testing.T) {
 	names := map[string]bool{}
 	for _, cmd := range commands {
 		t.Run(cmd.Name, func(t *testing.T) {
@@ -49,7 +49,7 @@ func TestEveryCommandOfTheTableKeepsTheRules(t *testing.T) {
 	}
 }
 
-func TestEveryCommandExplainsItselfInEveryForm(t *testing.T) {
+func TestEveryCommandHasHelpInEveryFormat(t *testing.T) {
 	for _, cmd := range commands {
 		t.Run(cmd.Name, func(t *testing.T) {
 			words := strings.Fields(cmd.Name)
@@ -65,7 +65,7 @@ func TestEveryCommandExplainsItselfInEveryForm(t *testing.T) {
 }
 
 // Commands that need no broker are run: with -o json all of their output is JSON.
-func TestOutputOfOfflineCommandsIsJSONWhereAsked(t *testing.T) {
+func TestOfflineCommandsSupportJSON(t *testing.T) {
 	for _, line := range []string{
 		"version", "help", "help version", "config show", "config show --origin", "config explain durability", "config init",
 		"docs --dir " + t.TempDir(),
@@ -85,7 +85,7 @@ func TestOutputOfOfflineCommandsIsJSONWhereAsked(t *testing.T) {
 	}
 }
 
-func TestBadConfigurationIsListedWholeAndEndsWith78(t *testing.T) {
+func TestBadConfigurationListsAllProblemsAndExits78(t *testing.T) {
 	file := t.TempDir() + "/m.conf"
 	require.NoError(t, os.WriteFile(file, []byte("log.level = inf\nlog.fromat = text\n"), 0o600))
 	got := runLine(commands, []string{"MILLRACE_CONFIG=" + file, "MILLRACE_DRAIN_TIMEOUT=3"}, "config", "show", "--http", "nowhere")
@@ -116,7 +116,7 @@ func TestConfigShowsValuesWithTheirOrigin(t *testing.T) {
 	require.Contains(t, got.stderr, "did you mean storage.data_dir?")
 }
 
-func TestFlagsWithUnderscoresAreAcceptedAndThoseWithDashesOffered(t *testing.T) {
+func TestFlagsAcceptUnderscoresButHelpShowsDashes(t *testing.T) {
 	for _, flags := range []string{"--auto-create off --on-storage-error readonly", "--auto_create off --on_storage_error readonly"} {
 		got := runLine(commands, nil, append([]string{"config", "show", "-o", "csv"}, strings.Fields(flags)...)...)
 		require.Equal(t, cli.ExitOK, got.code, got.stderr)
@@ -127,7 +127,7 @@ func TestFlagsWithUnderscoresAreAcceptedAndThoseWithDashesOffered(t *testing.T) 
 	require.NotContains(t, help, "--auto_create")
 }
 
-func TestCommandsThatAskNoBrokerRefuseItsFlags(t *testing.T) {
+func TestOfflineCommandsRejectConnectionFlags(t *testing.T) {
 	for _, name := range []string{"server", "dev", "verify", "dump", "version", "config show", "config explain", "config init", "help"} {
 		for _, flags := range []string{"-a h:1", "--addr h:1", "--timeout 1s"} {
 			got := runLine(commands, nil, append(strings.Fields(name), strings.Fields(flags)...)...)
@@ -181,7 +181,7 @@ func TestConfigDocumentNamesEveryKey(t *testing.T) {
 	}
 }
 
-func TestDocumentsAreThoseOfTheTables(t *testing.T) {
+func TestGeneratedDocumentsAreCurrent(t *testing.T) {
 	for name, want := range map[string]string{"cli.md": cli.Document(commands, helpTopics...), "config.md": configDoc()} {
 		have, err := os.ReadFile("../../docs/reference/" + name)
 		require.NoError(t, err)
@@ -189,7 +189,7 @@ func TestDocumentsAreThoseOfTheTables(t *testing.T) {
 	}
 }
 
-func TestVersionSaysWhatWasBuilt(t *testing.T) {
+func TestVersionReportsTheBuild(t *testing.T) {
 	facts := buildFacts{Version: "0.1.0", Revision: "a1b2c3d", Time: "2026-11-30T02:00:00Z", Modified: true, Go: "go1.26", Platform: "linux/amd64"}
 	require.Equal(t, "0.1.0 (a1b2c3d+changes 2026-11-30, go1.26 linux/amd64)", facts.String())
 	require.Equal(t, "0.1.0 (go1.26 linux/amd64)", buildFacts{Version: "0.1.0", Go: "go1.26", Platform: "linux/amd64"}.String())

@@ -20,14 +20,13 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/topics"
 )
 
-// commands is the command table: it drives the parser, help, docs/reference/cli.md and
-// the tests. To add a verb, write it in a package beside this one, as topics and
-// subs are,
+// commands is the command table: it drives the parser, help, docs/reference/cli.md and the tests. To add a command,
+// write it in a package beside this one, as topics and subs are,
 //
-//	// Ls is the verb topics ls.
+//	// Ls is the command topics ls.
 //	var Ls = cli.Command{
 //		Name:    "topics ls",
-//		Args:    "[PATTERN]",               // usage of what is no flag
+//		Args:    "[PATTERN]",               // usage of the positional arguments
 //		MinArgs: 0, MaxArgs: 1,             // MaxArgs -1 = any number
 //		Summary: "List topics",
 //		Help:    "…",                       // paragraphs; may be empty
@@ -40,14 +39,11 @@ import (
 //		},
 //	}
 //
-// and add one line here, in the order of help. Setup declares the flags as
-// local variables and returns the function that runs the verb. Of the call c it
-// finds there, c.Addr and c.Timeout come from the global flags; c.Rows and
-// c.Object print in the form that -o asks for; c.StartProgress reports on
-// stderr; verb.WithClient connects; cli.Usagef and cli.WithCode return errors
-// that carry an exit code. Package verb has what verbs share: connections,
-// settings, consent, advice. Verbs that are the program itself (server, config,
-// version) have a file here.
+// and add one line here, in the order of help. Setup declares the flags as local variables and returns the function
+// that runs the command. In that function, c.Addr and c.Timeout come from the global flags; c.Rows and c.Object print
+// in the form that -o asks for; c.StartProgress reports on stderr; verb.WithClient connects; cli.Usagef and
+// cli.WithCode return errors that carry an exit code. Package verb has what commands share: connections, settings,
+// confirmation, advice. Commands about the program itself (server, config, version) have a file here.
 var commands = []cli.Command{
 	serverCommand,
 	devCommand,

@@ -136,13 +136,13 @@ func exampleConfig() string {
 // settingFlag collects the text of one configuration flag for config.Load.
 type settingFlag struct {
 	name     string
-	argument string // what help calls the value
+	argument string // placeholder in help
 	unlisted bool   // another name of a flag
 	choices  []string
 	values   map[string]string
 }
 
-// Set keeps the text; config.Load judges it together with all others.
+// Set stores the text, which config.Load validates later.
 func (s *settingFlag) Set(text string) error {
 	s.values[s.name] = text
 	return nil
@@ -151,10 +151,10 @@ func (s *settingFlag) Set(text string) error {
 // String returns the text that was given.
 func (s *settingFlag) String() string { return s.values[s.name] }
 
-// Argument is what help calls the value.
+// Argument returns the placeholder in help.
 func (s *settingFlag) Argument() string { return s.argument }
 
-// Choices are what a shell completes: all values, or words besides them.
+// Choices returns the values or keywords for shell completion.
 func (s *settingFlag) Choices() []string { return s.choices }
 
 // Unlisted keeps the flag out of help.
@@ -225,7 +225,7 @@ func briefly(doc string) string {
 	return strings.ToLower(clause[:1]) + strings.TrimSuffix(clause[1:], ".")
 }
 
-// valueName is what help calls the value of a key: its choices or its kind.
+// valueName returns a key's placeholder in help: its choices or its kind.
 func valueName(k config.Key) string {
 	switch {
 	case k.Kind == config.KindChoice, k.Kind == config.KindLevel:

@@ -127,8 +127,8 @@ func checkCertificates(file string) error {
 	return nil
 }
 
-// credentials are the files with which a process proves itself and checks others. A handshake notices when they have
-// changed, and keeps the last valid content of a file that has become invalid.
+// credentials are the files with which a process authenticates itself and its peers. A handshake reloads changed files,
+// and keeps the last valid content of one that has become invalid.
 //
 // Ownership: safe for concurrent use.
 type credentials struct {

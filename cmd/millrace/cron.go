@@ -21,7 +21,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// oneSchedule makes what the examples of cron need.
+// oneSchedule sets up the examples of cron.
 const oneSchedule = "millrace topics create reports; millrace cron set reports nightly @daily -q"
 
 var cronSetCommand = cli.Command{
@@ -248,7 +248,7 @@ var cronRmCommand = cli.Command{
 	},
 }
 
-// cronFacts is a schedule as JSON shows it. Times are RFC 3339 in the schedule's zone; empty = none.
+// cronFacts is the JSON form of a schedule. Times are RFC 3339 in the schedule's zone; empty = none.
 type cronFacts struct {
 	Result    string          `json:"result,omitempty"` // what the command did
 	Topic     string          `json:"topic"`

@@ -22,8 +22,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// crowdSize is how many peers stand in the way of a good one: MILLRACE_CROWD, a few by default. crowdReceipts is the
-// file that takes a line for each crowd: MILLRACE_CROWD_RECEIPTS.
+// crowdSize is the number of misbehaving clients: MILLRACE_CROWD, a few by default. crowdReceipts is the file that gets
+// one result line per case: MILLRACE_CROWD_RECEIPTS.
 func crowdSize() int {
 	if n, err := strconv.Atoi(os.Getenv("MILLRACE_CROWD")); err == nil {
 		return n
@@ -31,8 +31,8 @@ func crowdSize() int {
 	return 200
 }
 
-// The bounds of a broker's resident memory, bytes: with 10,000 connections that have said HELLO just now, and with as
-// many that begin frames and do not end them, beside the budget of 256 MiB of the defaults.
+// Limits on the broker's resident memory in bytes: with 10,000 connections that have just sent HELLO, and with as many
+// that send incomplete frames, in addition to the default budget of 256 MiB.
 const (
 	idleMemory  = 80 << 20
 	lorisMemory = 256<<20 + 64<<20
@@ -51,7 +51,7 @@ func (p *process) kilobytes(t *testing.T, name string) int64 {
 	return n << 10
 }
 
-// frames are what the members of crowds say.
+// helloFrame returns an encoded HELLO request.
 func helloFrame() []byte {
 	m := protocol.Hello{MinVersion: protocol.Version, MaxVersion: protocol.Version, Client: "crowd"}
 	return requestFrame(protocol.OpHello, 0, 1, "", m.AppendTo(nil))
@@ -68,7 +68,7 @@ func openFrame() []byte {
 	return requestFrame(protocol.OpOpen, 0, 2, "t", m.AppendTo(nil))
 }
 
-// runFrame announces a run of 4 MiB and brings some of it.
+// runFrame announces a run of 4 MiB and contains only part of it.
 func runFrame() []byte {
 	var h protocol.Header
 	h.PutProduce(protocol.LevelTopic, 1, 1, protocol.MaxRun)
@@ -84,8 +84,8 @@ func subscribeFrame() []byte {
 	return requestFrame(protocol.OpSubscribe, 1, 3, "", m.AppendTo(nil))
 }
 
-// peers are a crowd: each says first when it comes, and then, if there is a drip, a byte of that now and then. Who is
-// cut comes again.
+// peers describes misbehaving clients. Each sends first on connecting, then drip one byte at a time, and reconnects
+// when disconnected.
 type peers struct {
 	addr        string
 	first, drip []byte
@@ -113,7 +113,7 @@ func (c *peers) dial() (net.Conn, error) {
 	return nc, err
 }
 
-// start brings n of them, and keeps them coming.
+// start runs n of the clients.
 func (c *peers) start(t *testing.T, n int) {
 	const hands = 16
 	for h := range hands {
@@ -159,7 +159,7 @@ func (c *peers) end() {
 	c.wg.Wait()
 }
 
-// crowdReceipt is what was seen of one crowd.
+// crowdReceipt is the result of one case.
 type crowdReceipt struct {
 	Crowd       string  `json:"crowd"`
 	Peers       int     `json:"peers"`
@@ -192,8 +192,8 @@ func (r *crowdReceipt) write(t *testing.T) {
 	}
 }
 
-// latencies sends at least 100 messages one after the other, for at least long. It returns the median and the 99th
-// percentile of the time to their acks, in µs.
+// latencies sends at least 100 messages in sequence, for at least long. It returns the median and the 99th percentile
+// of the time to their acks, in µs.
 func latencies(t *testing.T, p *client.Producer, long time.Duration) (p50, p99 float64) {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*patience)
 	defer cancel()
@@ -211,9 +211,9 @@ func latencies(t *testing.T, p *client.Producer, long time.Duration) (p50, p99 f
 	return at(0.5), at(0.99)
 }
 
-// Crowds of peers that mean no good, or nothing: the broker's memory stays within its bound, and a good client beside
-// them is served, by the connection that it has and by a new one.
-func TestCrowdsLeaveAGoodClientAlone(t *testing.T) {
+// With many idle or malicious clients, the broker's memory stays bounded, and it serves a normal client on both an
+// existing and a new connection.
+func TestCrowdsDoNotStarveANormalClient(t *testing.T) {
 	n := crowdSize()
 	if n < 1000 { // larger runs are measurements
 		t.Parallel()

@@ -57,7 +57,7 @@ var delayStatsCommand = cli.Command{
 	},
 }
 
-// threeDelayed makes what examples of delay need.
+// threeDelayed sets up the examples of delay.
 const threeDelayed = "millrace produce emails one two three --delay 1h -q"
 
 const ticketHelp = "A TICKET, such as emails/0#17, is printed by produce --delay and delay ls. The exit code is 3 if the message " +
@@ -127,7 +127,7 @@ var delayMoveCommand = cli.Command{
 	},
 }
 
-// eachTicket does something to the tickets that the arguments name.
+// eachTicket applies an action to the tickets in the arguments.
 func eachTicket(ctx context.Context, c *cli.Call, name string, act queues.TicketAct, done string) error {
 	var tickets []protocol.Ticket
 	for _, arg := range c.Args {
@@ -138,6 +138,6 @@ func eachTicket(ctx context.Context, c *cli.Call, name string, act queues.Ticket
 		tickets = append(tickets, t)
 	}
 	named := *c
-	named.Args = []string{tickets[0].Topic} // for what is said of an unknown topic
+	named.Args = []string{tickets[0].Topic} // for the advice on an unknown topic
 	return verb.WithClient(ctx, &named, func(cl *client.Client) error { return queues.EachTicket(ctx, c, cl, tickets, act, done) })
 }

@@ -33,7 +33,7 @@ import (
 const (
 	maxDevNodes = 9
 	devPortStep = 10                    // between the ports of consecutive nodes
-	devPoll     = 10 * time.Millisecond // between looks at a starting node
+	devPoll     = 10 * time.Millisecond // polling interval for a starting node
 )
 
 // devCluster is the processes of dev --nodes.
@@ -274,7 +274,7 @@ func (d *devCluster) signal(s os.Signal) {
 	}
 }
 
-// stop ends the nodes in order. A further signal kills them.
+// stop stops the nodes gracefully. A further signal kills them.
 func (d *devCluster) stop(signals <-chan os.Signal) (err error) {
 	running := slices.DeleteFunc(slices.Clone(d.nodes), func(n *devNode) bool {
 		select {

@@ -30,7 +30,7 @@ func registerDead(fs *flag.FlagSet) *deadFlags {
 	return &d
 }
 
-// filter is what the flags choose.
+// filter builds the filter from the flags.
 func (d *deadFlags) filter(c *cli.Call) (f queues.DeadFilter, err error) {
 	f.Contains, f.Pattern = d.contains, d.pattern
 	if d.reason != "" {
@@ -114,10 +114,10 @@ var dlqDropCommand = moveDeadCommand("dlq drop", "Drop dead letters",
 	deadHelp+"They are no longer listed or redriven. Their values stay in the log until retention removes them.",
 	"millrace dlq drop emails --limit 1 --yes # drop the first one that dlq ls lists", false)
 
-// twoDead makes what examples of dlq need.
+// twoDead sets up the examples of dlq.
 const twoDead = `millrace produce emails bad worse -q; millrace consume emails --queue mailer --max-attempts 1 --exec 'exit 1' -n 2 -q > failed 2>&1 || true; until test $(millrace dlq ls emails -o csv | wc -l) = 3; do sleep 0.05; done`
 
-// moveDeadCommand is a command that does something to dead letters that cannot be undone.
+// moveDeadCommand builds a command that irreversibly moves or drops dead letters.
 func moveDeadCommand(name, summary, help, examples string, back bool) cli.Command {
 	does, done := "drops", "dropped"
 	if back {
@@ -162,7 +162,7 @@ func moveDeadCommand(name, summary, help, examples string, back bool) cli.Comman
 	}
 }
 
-// parseRate reads 100 or 100/s; empty is no bound.
+// parseRate parses 100 or 100/s; empty means no limit.
 func parseRate(text string) (float64, error) {
 	if text == "" {
 		return 0, nil

@@ -26,7 +26,7 @@ var docsCommand = cli.Command{
 	},
 }
 
-// examplesCommand is what the test that runs all examples asks.
+// examplesCommand lists the examples for the test that runs them.
 var examplesCommand = cli.Command{
 	Name:    "examples",
 	Offline: true,

@@ -15,7 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// launchLimited is launchBroker with at most so many open files.
+// launchLimited is launchBroker with a limit on open files.
 func launchLimited(t *testing.T, files int, dir string, args ...string) *process {
 	t.Helper()
 	ports := filepath.Join(t.TempDir(), "ports")
@@ -25,7 +25,7 @@ func launchLimited(t *testing.T, files int, dir string, args ...string) *process
 	return p
 }
 
-// crowd dials until it has n connections or one of them is not taken; what it is given ends with the test.
+// crowd dials until it has n connections or one fails. They are closed when the test ends.
 func crowd(t *testing.T, addr string, n int) (list []net.Conn) {
 	t.Helper()
 	for range n {
@@ -38,7 +38,7 @@ func crowd(t *testing.T, addr string, n int) (list []net.Conn) {
 	return list
 }
 
-// greet says HELLO and reads its answer.
+// greet sends HELLO and reads the response.
 func greet(nc net.Conn) error {
 	var h protocol.Header
 	m := protocol.Hello{MinVersion: protocol.Version, MaxVersion: protocol.Version, Client: "crowd"}
@@ -51,9 +51,9 @@ func greet(nc net.Conn) error {
 	return err
 }
 
-// A crowd of connections takes every connection that the limit of open files leaves room for. Who is there is served, segments are
-// begun, and when the crowd leaves the next client comes in.
-func TestAFullTableOfFilesKeepsNobodyFromWorking(t *testing.T) {
+// Connections use up their share of the open file limit. Existing clients are still served, segments still roll, and a
+// new client is accepted once the others leave.
+func TestConnectionFloodLeavesDescriptorsForStorage(t *testing.T) {
 	t.Parallel()
 	p := launchLimited(t, 120, t.TempDir(), "--topic.segment_bytes", "64KiB")
 	c, err := client.Open(context.Background(), p.ports.Client)

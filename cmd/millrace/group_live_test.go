@@ -42,7 +42,7 @@ func lines(text string) []string {
 	return list
 }
 
-// standing is where group g stands in each partition of t: committed and lag.
+// standing returns the committed offset and lag of group g in each partition of t.
 func standing(t *testing.T, b *brokertest.Broker) (text string) {
 	t.Helper()
 	for _, p := range parsed(t, must(t, b, "", "groups", "show", "g", "-o", "json"))["partitions"].([]any) {
@@ -75,7 +75,7 @@ func TestGroupPrintsAndCommitsExactlyAsManyAsAskedFor(t *testing.T) {
 	})
 }
 
-func TestMembersShareTheTopicAndTheRestGoesOnWhenOneEnds(t *testing.T) {
+func TestMembersShareATopicAndRebalanceWhenOneExits(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		fill(t, b, 4, 0)
@@ -163,7 +163,7 @@ func TestGroupsAreShownListedAndRemoved(t *testing.T) {
 	})
 }
 
-func TestSeekMovesAGroupThatRuns(t *testing.T) {
+func TestSeekMovesAnActiveGroup(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		fill(t, b, 2, 5)
@@ -196,7 +196,7 @@ func TestSeekMovesAGroupThatRuns(t *testing.T) {
 	})
 }
 
-func TestSeeksThatCannotBeAreRefusedWithWhatThereIs(t *testing.T) {
+func TestInvalidSeeksAreRefusedWithAdvice(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		fill(t, b, 2, 5)
@@ -271,7 +271,7 @@ func TestGroupEndsAtAPositionThatCompactionEmptied(t *testing.T) {
 		got := talk(b, "", "consume", "t", "-g", "g", "--to", "350", "-q")
 		require.Equal(t, cli.ExitOK, got.code, got.stderr)
 		require.Less(t, strings.Count(got.stdout, "\n"), 300, "compaction took what later messages replaced")
-		for at := 0; at < 801; at += 50 { // some lie where there is no frame any more
+		for at := 0; at < 801; at += 50 { // some fall in gaps left by compaction
 			must(t, b, "", "groups", "seek", "g", "t", "--to", fmt.Sprint(at+1), "--yes", "-q")
 			facts := parsed(t, must(t, b, "", "groups", "show", "g", "-o", "json"))
 			require.NotNil(t, facts["lag_seconds"], "how far it is behind at %d is known though the message there is gone", at+1)
@@ -346,8 +346,8 @@ func TestLagIsCheckedAsMonitoringPluginsDo(t *testing.T) {
 	})
 }
 
-// A member that is killed has committed nothing that it did not print: whoever comes next prints what is missing. One that
-// is told to end commits what it printed.
+// A killed member has committed only what it printed, so its successor prints the rest. A terminated member commits all
+// that it printed.
 func TestKilledMemberLosesNothingAndATerminatedOneRepeatsNothing(t *testing.T) {
 	t.Parallel()
 	p := launchBroker(t, t.TempDir())
@@ -384,7 +384,7 @@ func fileThere(name string) bool {
 	return err == nil
 }
 
-// memberNow is what members in this process are called.
+// memberNow returns the name of the members in this process.
 func memberNow() string {
 	host, _ := os.Hostname() // it has one
 	return fmt.Sprintf("%s pid %d", host, os.Getpid())

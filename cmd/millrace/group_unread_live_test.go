@@ -28,14 +28,14 @@ func spoilt(t *testing.T, b *brokertest.Broker, patterns ...string) {
 	b.Restart(true)
 }
 
-// One partition cannot be read: what it keeps from whom is said, and everything else goes on.
-func TestAPartitionThatCannotBeReadIsSaidAndKeepsNoGroupFromTheOthers(t *testing.T) {
+// An unreadable partition is reported, and the other partitions keep working.
+func TestUnreadablePartitionIsReportedAndDoesNotBlockGroups(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t, brokertest.Options{Dir: t.TempDir()})
 		fill(t, b, 2, 10)
 		must(t, b, "x\n", "produce", "other", "-", "-q")
 		must(t, b, "", "consume", "t", "-g", "g", "-n", "20", "-q")
-		must(t, b, "", "groups", "seek", "h", "t", "--to", "end", "--yes") // it had no member who could come back
+		must(t, b, "", "groups", "seek", "h", "t", "--to", "end", "--yes") // it has no member that could reconnect
 		must(t, b, "", "groups", "seek", "g", "t/0", "--to", "-3", "--yes")
 		spoilt(t, b, "other.*/0", "t.*/1")
 

@@ -29,10 +29,10 @@ var healthCommand = cli.Command{
 	},
 }
 
-// healthFacts is what "health" says.
+// healthFacts is the output of health.
 type healthFacts struct {
 	OK      bool    `json:"ok"`
-	Status  string  `json:"status"` // as of /healthz
+	Status  string  `json:"status"` // as in /healthz
 	Addr    string  `json:"addr"`
 	Server  string  `json:"server"`
 	Version string  `json:"version"`

@@ -5,7 +5,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/base/parse"
 )
 
-// helpTopics is what several commands share, for help and the documents.
+// helpTopics are the help topics that apply to several commands.
 var helpTopics = []cli.Topic{
 	{Name: "positions", Summary: "How to write positions in a topic", Text: "" +
 		"--from and --to take a position. Each partition resolves it separately; --to is exclusive.\n" +

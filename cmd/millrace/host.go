@@ -1,24 +1,23 @@
 package main
 
-// hostFacts is what the machine lets a broker do.
+// hostFacts describes the host's resource limits.
 type hostFacts struct {
-	openFiles    uint64 // most open files; 0 = not known
+	openFiles    uint64 // open file limit; 0 = unknown
 	openFilesErr error  // why the limit could not be raised
 	memoryLimit  int64  // of the garbage collector, bytes
-	fileSystem   string // of the data directory; empty = not known
+	fileSystem   string // of the data directory; empty = unknown
 	free, total  uint64 // bytes of the disk
 	spaceErr     error
 }
 
-// enoughFiles is the limit of open files below which a broker warns: a
-// connection and each partition take some.
+// enoughFiles is the open file limit below which a broker warns. Connections and partitions both need descriptors.
 const enoughFiles = 65_536
 
-// leastFiles is how many files are kept for the log at least, of a limit that has twice as many.
+// leastFiles is the minimum number of descriptors reserved for storage, if the limit is at least twice as high.
 const leastFiles = 64
 
-// roomForConnections bounds connections by a limit of open files, 0 = not known: a quarter of it, and leastFiles
-// where it has twice as many, is kept for the log, so that no crowd of clients keeps a segment from being begun.
+// roomForConnections limits connections by the open file limit (0 = unknown). It reserves a quarter for storage, and at
+// least leastFiles if the limit is twice that, so that clients cannot prevent the creation of a segment.
 func roomForConnections(want int, openFiles uint64) int {
 	if openFiles == 0 {
 		return want

@@ -25,7 +25,7 @@ var fileSystems = map[int64]string{
 	unix.V9FS_MAGIC: "9p",
 }
 
-// fileSystem names the file system of dir; empty when it is not known.
+// fileSystem names the file system of dir; empty when it is unknown.
 func fileSystem(dir string) string {
 	var st unix.Statfs_t
 	if err := unix.Statfs(dir, &st); err != nil {
@@ -34,5 +34,5 @@ func fileSystem(dir string) string {
 	return fileSystems[int64(st.Type)]
 }
 
-// checkWritable tells whether this process may make files in dir.
+// checkWritable reports whether this process may make files in dir.
 func checkWritable(dir string) error { return unix.Access(dir, unix.W_OK|unix.X_OK) }

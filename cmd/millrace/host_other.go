@@ -5,8 +5,8 @@ package main
 // raiseOpenFiles leaves it to the Go runtime, which raises the limit at start.
 func raiseOpenFiles() (uint64, error) { return 0, nil }
 
-// fileSystem is not known.
+// fileSystem is not supported on this platform.
 func fileSystem(string) string { return "" }
 
-// checkWritable leaves it to the first write.
+// checkWritable does nothing; the first write reports the error.
 func checkWritable(string) error { return nil }

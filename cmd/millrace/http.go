@@ -13,9 +13,9 @@ import (
 	"github.com/millrace-mq/millrace/broker/metrics"
 )
 
-// startHTTP serves health and metrics, of a broker that is still to be opened; nil when listen.http is off,
-// or when it is the default and taken: a second broker of a machine runs without. A socket that a service
-// manager passed is taken instead of an address.
+// startHTTP serves health and metrics before the broker opens. It returns nil if listen.http is off, or if its default
+// address is in use, so that a second broker on a machine still starts. A socket from the service manager replaces the
+// address.
 func startHTTP(cfg *config.Config, log *slog.Logger, m *metrics.Meters, passed net.Listener) (*http.Server, error) {
 	if passed == nil && cfg.Listen.HTTP == "off" {
 		return nil, nil
@@ -37,7 +37,7 @@ func startHTTP(cfg *config.Config, log *slog.Logger, m *metrics.Meters, passed n
 		Detail: cfg.Metrics.Detail == "topic", MaxSeries: cfg.Metrics.MaxSeries}), nil
 }
 
-// reloaded tells the numbers whether the configuration could be read again.
+// reloaded records the result of a configuration reload in the metrics.
 func (r *running) reloaded(ok bool) {
 	if r.http != nil {
 		r.http.Reloaded(ok)

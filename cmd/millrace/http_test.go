@@ -21,7 +21,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 )
 
-// askHTTP asks a broker over HTTP.
+// askHTTP sends an HTTP request to a broker.
 func askHTTP(t *testing.T, p *process, path string) (int, string) {
 	t.Helper()
 	r, err := http.Get("http://" + p.ports.HTTP + path)
@@ -32,7 +32,7 @@ func askHTTP(t *testing.T, p *process, path string) (int, string) {
 	return r.StatusCode, string(body)
 }
 
-func TestBrokerTellsItsHealthAndNumbersOverHTTP(t *testing.T) {
+func TestBrokerServesHealthAndMetricsOverHTTP(t *testing.T) {
 	t.Parallel()
 	p := launchBroker(t, t.TempDir())
 	require.NotEmpty(t, p.ports.HTTP)
@@ -68,7 +68,7 @@ func TestBrokerTellsItsHealthAndNumbersOverHTTP(t *testing.T) {
 	require.Error(t, err)
 }
 
-func TestAddressForHTTPThatIsTakenIsAnErrorOnlyWhenItWasNamed(t *testing.T) {
+func TestHTTPAddressInUseFailsOnlyIfExplicit(t *testing.T) {
 	t.Parallel()
 	first := launchBroker(t, t.TempDir())
 	second := launch(t, nil, "server", "--data-dir", filepath.Join(t.TempDir(), "data"), "--listen", "127.0.0.1:0", "--http", first.ports.HTTP)
@@ -79,8 +79,8 @@ func TestAddressForHTTPThatIsTakenIsAnErrorOnlyWhenItWasNamed(t *testing.T) {
 	require.Empty(t, off.ports.HTTP)
 }
 
-func TestDefaultAddressForHTTPGivesWay(t *testing.T) {
-	if l, err := net.Listen("tcp", config.Default().Listen.HTTP); err == nil { // else somebody else has it
+func TestDefaultHTTPAddressInUseIsSkipped(t *testing.T) {
+	if l, err := net.Listen("tcp", config.Default().Listen.HTTP); err == nil { // otherwise it is already in use
 		defer l.Close()
 	}
 	var log bytes.Buffer

@@ -45,7 +45,7 @@ func TestInMemoryBrokerHasLoginsAndDrains(t *testing.T) {
 	require.Empty(t, files)
 }
 
-func TestInMemoryBrokerGivesNoBenchmarkOfDurable(t *testing.T) {
+func TestInMemoryBrokerRefusesDurableBenchmark(t *testing.T) {
 	system.Test(t)
 	t.Parallel()
 	p := launchBroker(t, t.TempDir(), "--in-memory", "8MiB")

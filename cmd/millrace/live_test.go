@@ -84,7 +84,7 @@ func TestProduceSendsArgumentsFilesAndHeaders(t *testing.T) {
 		require.NoError(t, json.Unmarshal([]byte(lines[2]), &sent))
 		require.Equal(t, uint64(2), *sent.Offset)
 		require.Equal(t, 10, sent.Bytes)
-		require.Equal(t, "durable", sent.Level) // the topic's floor
+		require.Equal(t, "durable", sent.Level) // the topic's minimum level
 		require.Equal(t, `key|a|x=1,y=z:w;key||x=1,y=z:w;key|two`+"\nlines\xff"+`|x=1,y=z:w;`, must(t, b, "", "consume", "t", "-f", `%k|%s|%h;`))
 	})
 }
@@ -120,7 +120,7 @@ func TestProduceReadsLines(t *testing.T) {
 	})
 }
 
-func TestProduceRefusesWhatMakesNoSense(t *testing.T) {
+func TestProduceRejectsInvalidOptions(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		for line, want := range map[string]string{
@@ -169,7 +169,7 @@ func TestProduceEndsAtTheFirstRefusal(t *testing.T) {
 	})
 }
 
-func TestInterruptedProducerSeesThroughWhatItHasTaken(t *testing.T) {
+func TestInterruptedProducerFlushesAcceptedMessages(t *testing.T) {
 	system.Test(t) // standard input is a real pipe, which the command polls
 	b := brokertest.Start(t)
 	r, w, err := os.Pipe()
@@ -190,7 +190,7 @@ func TestInterruptedProducerSeesThroughWhatItHasTaken(t *testing.T) {
 	require.Equal(t, "a\nb\n", must(t, b, "", "consume", "t"))
 }
 
-func TestTopicsAreNotMadeWhereCreationIsOff(t *testing.T) {
+func TestTopicsAreNotCreatedWithoutAutoCreate(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.AutoCreate = func(string) bool { return false } }})
 		got := talk(b, "", "produce", "t", "a")
@@ -260,7 +260,7 @@ func TestConsumePrintsJSONAndCSV(t *testing.T) {
 	})
 }
 
-func TestConsumeGivesUpAfterSilence(t *testing.T) {
+func TestConsumeTimesOutWhenIdle(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		must(t, b, "", "produce", "t", "a")
@@ -272,7 +272,7 @@ func TestConsumeGivesUpAfterSilence(t *testing.T) {
 	})
 }
 
-// notingWriter tells when something was written.
+// notingWriter signals when it is written to.
 type notingWriter struct {
 	bytes.Buffer
 	wrote chan string
@@ -368,7 +368,7 @@ func TestRemovingATopicAsksForItsName(t *testing.T) {
 	})
 }
 
-func TestHealthTellsABrokerFromNone(t *testing.T) {
+func TestHealthDetectsAnUnreachableBroker(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		var facts healthFacts
@@ -387,7 +387,7 @@ func TestHealthTellsABrokerFromNone(t *testing.T) {
 	})
 }
 
-func TestHealthNamesWhatIsWrong(t *testing.T) {
+func TestHealthListsProblems(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		for name, want := range map[string]string{"storage_failures": "the disk failed under 1 partition", "disk_full": "the disk is full", "partitions_damaged": "1 partition damaged"} {
 			s := clienttest.ListenWith(t, memnet.Listen)
@@ -403,8 +403,8 @@ func TestHealthNamesWhatIsWrong(t *testing.T) {
 	})
 }
 
-// A server that accepts and says nothing is one line, not the two errors of a wait cut short.
-func TestServerThatDoesNotAnswerIsOneLine(t *testing.T) {
+// A server that accepts but never responds causes one error line, not both errors of the interrupted wait.
+func TestUnresponsiveServerCausesOneErrorLine(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		l, err := memnet.Listen("127.0.0.1:0")
 		require.NoError(t, err)
@@ -443,7 +443,7 @@ type frameRow struct {
 	Kind string `json:"kind"`
 }
 
-// dumpRows dumps a log in which everything holds.
+// dumpRows dumps a valid log.
 func dumpRows(t *testing.T, args ...string) []frameRow {
 	t.Helper()
 	got := runLine(commands, nil, append([]string{"dump", "-o", "json"}, args...)...)
@@ -457,7 +457,7 @@ func dumpRows(t *testing.T, args ...string) []frameRow {
 	return rows
 }
 
-func TestDumpRefusesFlagsThatMakeNoSense(t *testing.T) {
+func TestDumpRejectsInvalidFlags(t *testing.T) {
 	for args, want := range map[string]string{"--hex -o json": "requires -o text", "--hex -o csv": "requires -o text", "-n -1": "must not be negative"} {
 		got := runLine(commands, nil, append([]string{"dump", os.DevNull}, strings.Fields(args)...)...)
 		require.Equal(t, cli.ExitUsage, got.code, args)
@@ -563,7 +563,7 @@ func TestVerifyNeedsADataDirectory(t *testing.T) {
 	require.Equal(t, cli.ExitUsage, runLine(commands, nil, "verify", filepath.Join(dir, "f")).code)
 }
 
-func TestConsumeSkipsDamageOnlyWhereItIsTold(t *testing.T) {
+func TestConsumeSkipsDamageOnlyOnRequest(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t, brokertest.Options{Dir: t.TempDir()})
 		for _, v := range []string{"a", "b", "c"} {
@@ -591,7 +591,7 @@ func TestConsumeSkipsDamageOnlyWhereItIsTold(t *testing.T) {
 	})
 }
 
-func TestDumpTakesNoLostEntryForTheEndOfAnIndex(t *testing.T) {
+func TestDumpContinuesPastAZeroedIndexEntry(t *testing.T) {
 	dir, stem := t.TempDir(), "../../testdata/wal/torn/topics/t.1/0/00000000000000000000-0"
 	for _, suffix := range []string{".wal", ".idx"} {
 		b, err := os.ReadFile(stem + suffix)

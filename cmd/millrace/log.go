@@ -16,8 +16,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/base/safetext"
 )
 
-// newLog makes the log of a broker on stderr. While it starts, what the log
-// says about single partitions goes to notes as well, and with banner only there. Its level may be changed, and its last lines asked for.
+// newLog creates the broker's logger on stderr. During startup, records about partitions also go to notes, or only
+// there if banner is set. The level can be changed, and recent lines retrieved.
 func newLog(c *cli.Call, cfg *config.Config, notes *recoveryNotes, banner bool) (*slog.Logger, *journal.Journal) {
 	var level slog.Level
 	if err := level.UnmarshalText([]byte(cfg.Log.Level)); err != nil {
@@ -39,11 +39,11 @@ func newLog(c *cli.Call, cfg *config.Config, notes *recoveryNotes, banner bool) 
 	return slog.New(&recoveryHandler{next: h, notes: notes, only: banner}), j
 }
 
-// recoveryNotes are lines about partitions that were not simply opened.
+// recoveryNotes collects the startup messages about partitions that needed recovery.
 type recoveryNotes struct {
 	mu    sync.Mutex
 	lines []string // guarded by mu, and so is over
-	over  bool     // the start is done
+	over  bool     // startup has finished
 }
 
 // mostNotes bounds the lines of a banner; the log has the others.
@@ -68,8 +68,7 @@ func (n *recoveryNotes) end() []string {
 	return n.lines
 }
 
-// recoveryHandler hands log records on, and those about topics during the
-// start to the notes.
+// recoveryHandler forwards log records, and copies those about topics to the notes during startup.
 type recoveryHandler struct {
 	next  slog.Handler
 	notes *recoveryNotes
@@ -77,12 +76,12 @@ type recoveryHandler struct {
 	attrs []slog.Attr // of the logger, for the notes
 }
 
-// Enabled asks the handler behind.
+// Enabled delegates to the wrapped handler.
 func (h *recoveryHandler) Enabled(ctx context.Context, level slog.Level) bool {
 	return h.next.Enabled(ctx, level)
 }
 
-// Handle takes one record.
+// Handle implements slog.Handler.
 func (h *recoveryHandler) Handle(ctx context.Context, r slog.Record) error {
 	if line := noteOf(h.attrs, r); line != "" && h.notes.add(line) && h.only {
 		return nil
@@ -100,9 +99,8 @@ func (h *recoveryHandler) WithGroup(name string) slog.Handler {
 	return &recoveryHandler{h.next.WithGroup(name), h.notes, h.only, h.attrs}
 }
 
-// noteOf writes a record about a topic as "orders/3: message key=value"; what
-// recovery has found stands in place of the message. Empty for a record about
-// something else.
+// noteOf formats a record about a topic as "orders/3: message key=value". A recovery result replaces the message. It
+// returns "" for other records.
 func noteOf(attrs []slog.Attr, r slog.Record) string {
 	place, partition, message, rest := "", "", r.Message, ""
 	take := func(a slog.Attr) bool {

@@ -25,7 +25,7 @@ func loaded(t *testing.T, flags ...string) *config.Config {
 	return cfg
 }
 
-func TestLogTakesTheFormOfTheConfiguration(t *testing.T) {
+func TestLogUsesTheConfiguredFormat(t *testing.T) {
 	for _, test := range []struct {
 		format   string
 		terminal bool
@@ -42,7 +42,7 @@ func TestLogTakesTheFormOfTheConfiguration(t *testing.T) {
 	}
 }
 
-func TestNotesOfTheStartGoToTheBannerAndLaterOnesToTheLog(t *testing.T) {
+func TestStartupNotesGoToBannerAndLaterOnesToLog(t *testing.T) {
 	var stderr bytes.Buffer
 	notes := &recoveryNotes{}
 	log, _ := newLog(&cli.Call{World: cli.World{Stderr: &stderr}}, loaded(t), notes, true)
@@ -71,7 +71,7 @@ func TestWithoutABannerNotesAreLogged(t *testing.T) {
 	require.Contains(t, stderr.String(), "log recovered")
 }
 
-func TestBrokerWarnsOfWhatEndangersIt(t *testing.T) {
+func TestBrokerWarnsOfUnsafeConditions(t *testing.T) {
 	plenty := hostFacts{openFiles: 1 << 20, fileSystem: "ext4", free: 50, total: 100}
 	warnings := func(host hostFacts, addr string, cfg *config.Config) string {
 		s := summary{host: host, addr: addr, config: cfg}
@@ -98,7 +98,7 @@ func TestBrokerWarnsOfWhatEndangersIt(t *testing.T) {
 	require.Contains(t, strings.Join(open.warnings(), "\n"), "can be read by other machines")
 }
 
-func TestBannerSaysWhatRecoveryFound(t *testing.T) {
+func TestBannerReportsRecovery(t *testing.T) {
 	t.Parallel()
 	dir, file := t.TempDir(), filepath.Join(t.TempDir(), "ports")
 	p := launchBroker(t, dir)

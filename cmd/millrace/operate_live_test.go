@@ -27,7 +27,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol/operate"
 )
 
-// connLines are the connections as programs see them.
+// connLines returns the JSON output of conns.
 func connLines(t *testing.T, text string) (list []map[string]any) {
 	t.Helper()
 	for line := range strings.Lines(text) {
@@ -38,7 +38,7 @@ func connLines(t *testing.T, text string) (list []map[string]any) {
 	return list
 }
 
-func TestConnectionsAreListedAndEnded(t *testing.T) {
+func TestConnectionsAreListedAndKilled(t *testing.T) {
 	system.Test(t) // the byte counts come from the kernel
 	b := brokertest.Start(t)
 	must(t, b, "", "produce", "orders", "a")
@@ -73,12 +73,12 @@ func TestConnectionsAreListedAndEnded(t *testing.T) {
 	}, patience, look)
 }
 
-func TestDrainIsWatchedToItsEnd(t *testing.T) {
+func TestDrainWaitsForBrokerExit(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	p := launchBroker(t, dir, "--drain.grace", "300ms")
 	require.Equal(t, cli.ExitOK, p.ask("produce", "t", "a").code)
-	// Whoever asked before may still be on the broker's list: it learns of the end of a connection from the kernel, not from the client.
+	// The previous command's connection may still be listed, because the broker notices a close asynchronously.
 	idle := `{"state":"serving","connections":0,"unanswered":0,"consumers":0,"memberships":0,"left_seconds":0}` + "\n"
 	require.Eventually(t, func() bool { return p.ask("drain", "--status", "-o", "json").stdout == idle }, patience, look)
 	got := p.ask("drain", "-o", "json")
@@ -91,9 +91,9 @@ func TestDrainIsWatchedToItsEnd(t *testing.T) {
 	require.Equal(t, "a\n", again.ask("consume", "t").stdout)
 }
 
-// TestDrainEndsWellWheneverTheBrokerGoes: right behind its first answer, or over a later question. The end of the
-// connection races its own notice, hence the rounds.
-func TestDrainEndsWellWheneverTheBrokerGoes(t *testing.T) {
+// The broker exits just after its first response, or during a later request. The close races with its notification, so
+// the test repeats.
+func TestDrainSucceedsWheneverTheBrokerExits(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		for round := range 60 {
 			s := clienttest.ListenWith(t, memnet.Listen)
@@ -112,7 +112,7 @@ func TestDrainEndsWellWheneverTheBrokerGoes(t *testing.T) {
 	})
 }
 
-func TestGraceServesOnWithoutBeingReady(t *testing.T) {
+func TestGracePeriodServesButIsNotReady(t *testing.T) {
 	t.Parallel()
 	p := launchBroker(t, t.TempDir(), "--drain.grace", "1h")
 	p.Signal(t, syscall.SIGTERM)
@@ -128,7 +128,7 @@ func TestGraceServesOnWithoutBeingReady(t *testing.T) {
 	require.Equal(t, cli.ExitOK, p.wait(t))
 }
 
-func TestReloadTellsWhatChangedAndWhatIsWrong(t *testing.T) {
+func TestReloadReportsChangesAndProblems(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "millrace.conf")
 	write := func(text string) { require.NoError(t, os.WriteFile(file, []byte(text), 0o600)) }
@@ -162,7 +162,7 @@ func TestReloadTellsWhatChangedAndWhatIsWrong(t *testing.T) {
 	require.Contains(t, got.stderr, "millrace topics set", "topics that there are stay as they are")
 }
 
-func TestLogLevelGoesBackByItself(t *testing.T) {
+func TestTemporaryLogLevelExpires(t *testing.T) {
 	t.Parallel()
 	p := launchBroker(t, t.TempDir())
 	require.Equal(t, "info\n", p.ask("debug", "log-level").stdout)
@@ -179,7 +179,7 @@ func TestLogLevelGoesBackByItself(t *testing.T) {
 	require.Equal(t, 2, strings.Count(p.ask("debug", "log", "-n", "2", "-o", "json").stdout, "\n"))
 }
 
-func TestBundleHoldsWhatAReportNeedsAndNoMessage(t *testing.T) {
+func TestBundleHasDiagnosticsButNoMessages(t *testing.T) {
 	t.Parallel()
 	dir, file := t.TempDir(), filepath.Join(t.TempDir(), "b.zip")
 	p := launchBroker(t, dir)

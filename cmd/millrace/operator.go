@@ -13,17 +13,17 @@ import (
 	"github.com/millrace-mq/millrace/protocol/operate"
 )
 
-// levels are those of the log, as the configuration names them.
+// levels maps the configuration's names to log levels.
 var levels = []string{"debug", "info", "warn", "error"}
 
-// desk is where operators reach a running broker over the wire.
+// desk serves operators' requests to a running broker.
 type desk struct {
 	r     *running
 	log   *slog.Logger
-	again func() (*config.Config, error) // reads the configuration anew
+	again func() (*config.Config, error) // reads the configuration again
 }
 
-// Drain has the broker drain and end.
+// Drain makes the broker drain and exit.
 func (p *desk) Drain() {
 	select {
 	case p.r.asked <- struct{}{}:
@@ -32,10 +32,10 @@ func (p *desk) Drain() {
 	p.r.leaving.Store(true)
 }
 
-// Draining reports that it does, or will.
+// Draining reports whether a drain was requested.
 func (p *desk) Draining() bool { return p.r.leaving.Load() }
 
-// Config tells the configuration, or reads it again.
+// Config returns or reloads the configuration.
 func (p *desk) Config(reload bool) (reply operate.ConfigReply) {
 	if reload {
 		return p.reload()
@@ -65,7 +65,7 @@ func (p *desk) reload() (reply operate.ConfigReply) {
 	return reply
 }
 
-// LogLevel sets the level of the log, or tells it.
+// LogLevel sets or returns the log level.
 func (p *desk) LogLevel(m *operate.LogLevel) (reply operate.LogLevelReply, err error) {
 	j := p.r.journal
 	before, _, _ := j.State()
@@ -97,7 +97,7 @@ func levelName(l slog.Level) string {
 	return "error"
 }
 
-// LogLines tells the last lines of the log.
+// LogLines returns the most recent log lines.
 func (p *desk) LogLines(after uint64) (reply operate.LogLinesReply) {
 	reply.Lines, reply.Last, reply.More = p.r.journal.After(after, operate.MaxLines)
 	return reply

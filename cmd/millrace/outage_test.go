@@ -57,7 +57,7 @@ func (r *runningLine) wait() outcome {
 	return outcome{code, r.Stdout.String(), r.Stderr.String()}
 }
 
-func TestFollowerTellsOnceThatTheBrokerIsGoneAndBack(t *testing.T) {
+func TestFollowerReportsDisconnectAndReconnectOnce(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		for _, quiet := range []bool{false, true} {
 			b := testenv.Start(t)
@@ -87,7 +87,7 @@ func TestFollowerTellsOnceThatTheBrokerIsGoneAndBack(t *testing.T) {
 	})
 }
 
-func TestConsumerThatLostTheBrokerSaysSo(t *testing.T) {
+func TestConsumerReportsALostBroker(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		must(t, b, "", "produce", "t", "a")
@@ -100,7 +100,7 @@ func TestConsumerThatLostTheBrokerSaysSo(t *testing.T) {
 	})
 }
 
-func TestProducerTellsAtOnceThatTheDiskIsFull(t *testing.T) {
+func TestProducerReportsAFullDiskImmediately(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := clienttest.ListenWith(t, memnet.Listen)
 		r := startOnMemnet(context.Background(), s.Addr(), strings.NewReader("a\n"), "produce", "t", "-", "--timeout", "2s")
@@ -160,7 +160,7 @@ func TestOffsetIsCheckedInEveryPartitionBeforeAnythingIsPrinted(t *testing.T) {
 	})
 }
 
-func TestProduceSaysWhereItStopped(t *testing.T) {
+func TestProduceReportsWhereItStopped(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		must(t, b, "", "topics", "create", "t", "max_message_bytes=1KiB")
@@ -187,13 +187,13 @@ func TestProduceSaysWhereItStopped(t *testing.T) {
 	})
 }
 
-// sameLine is an input that says line for ever.
+// sameLine is a reader that repeats line forever.
 type sameLine struct{ line string }
 
 // Read fills p from the line.
 func (e sameLine) Read(p []byte) (int, error) { return copy(p, e.line), nil }
 
-func TestProduceSaysThatTheInputWasNotReadToItsEnd(t *testing.T) {
+func TestProduceReportsUnreadInput(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		must(t, b, "", "topics", "create", "t", "max_message_bytes=1KiB")
@@ -203,7 +203,7 @@ func TestProduceSaysThatTheInputWasNotReadToItsEnd(t *testing.T) {
 	})
 }
 
-func TestProducePrintsTheHeadOfCSVOnce(t *testing.T) {
+func TestProducePrintsCSVHeaderOnce(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		require.Regexp(t, `^topic,partition,offset,bytes,level,ms\nt,0,0,1,durable,[^,]+\nt,0,1,1,durable,[^,]+\nt,0,2,1,durable,[^,]+\n$`,
@@ -229,7 +229,7 @@ func TestBadNamesAndAddressesAreUsageErrors(t *testing.T) {
 	})
 }
 
-func TestInterruptedProducerSaysWhatItWaitsFor(t *testing.T) {
+func TestInterruptedProducerReportsPendingMessages(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		in, feed := io.Pipe()
@@ -255,7 +255,7 @@ func TestInterruptedProducerSaysWhatItWaitsFor(t *testing.T) {
 	})
 }
 
-func TestCommandsThatAreInterruptedWhileTheyConnectBlameNoBroker(t *testing.T) {
+func TestInterruptWhileConnectingIsNotABrokerError(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		ctx, cancel := context.WithCancel(context.Background())

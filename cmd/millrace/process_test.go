@@ -66,13 +66,13 @@ func launchBrokerAt(t *testing.T, addr, dir string, args ...string) *process {
 	return p
 }
 
-// awaitPorts reads the port file as soon as it is there, whole.
+// awaitPorts waits for the port file and reads it.
 func (p *process) awaitPorts(t *testing.T, file string) {
 	t.Helper()
 	p.ReadPorts(t, file, &p.ports)
 	require.False(t, p.Exited(), p.Stderr.String())
 	require.Equal(t, p.Cmd.Process.Pid, p.ports.PID)
-	// what it said before is on its way through a pipe
+	// Earlier output may still be in the pipe.
 	require.Eventually(t, func() bool { return strings.Contains(p.Stderr.String(), "ready") }, patience, look)
 }
 
@@ -87,7 +87,7 @@ func (p *process) ask(args ...string) outcome {
 	return runLine(commands, []string{"MILLRACE_ADDR=" + p.ports.Client}, args...)
 }
 
-func TestTerminatedBrokerEndsCleanAndWithZero(t *testing.T) {
+func TestTerminatedBrokerExitsCleanly(t *testing.T) {
 	t.Parallel()
 	for _, s := range []os.Signal{syscall.SIGTERM, os.Interrupt} {
 		dir := t.TempDir()
@@ -102,7 +102,7 @@ func TestTerminatedBrokerEndsCleanAndWithZero(t *testing.T) {
 	}
 }
 
-func TestPortFileIsThereWhileClientsCanConnect(t *testing.T) {
+func TestPortFileExistsWhileClientsCanConnect(t *testing.T) {
 	t.Parallel()
 	dir, file := t.TempDir(), filepath.Join(t.TempDir(), "ports")
 	require.NoError(t, os.WriteFile(file, []byte(`{"client":"127.0.0.1:1","pid":1}`), 0o600)) // of an earlier run
@@ -121,7 +121,7 @@ func TestPortFileIsThereWhileClientsCanConnect(t *testing.T) {
 	require.NoFileExists(t, file)
 }
 
-func TestSecondBrokerIsRefusedAndToldWhoHoldsTheData(t *testing.T) {
+func TestSecondBrokerReportsTheLockHolder(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	first := launchBroker(t, dir)
@@ -134,7 +134,7 @@ func TestSecondBrokerIsRefusedAndToldWhoHoldsTheData(t *testing.T) {
 	require.Equal(t, cli.ExitOK, first.ask("health").code)
 }
 
-func TestTakenPortIsAnErrorThatLeavesTheDataClean(t *testing.T) {
+func TestPortInUseFailsAndLeavesDataClean(t *testing.T) {
 	t.Parallel()
 	first, dir := launchBroker(t, t.TempDir()), t.TempDir()
 	second := launch(t, nil, "server", "--data-dir", dir, "--listen", first.ports.Client)
@@ -179,7 +179,7 @@ func TestCheckConfigListsEveryProblemAndOpensNothing(t *testing.T) {
 	require.Equal(t, cli.ExitOK, p.wait(t))
 }
 
-func TestDevLeavesNothingBehindUnlessItIsTold(t *testing.T) {
+func TestDevRemovesItsDataByDefault(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "ports")
 	p := launch(t, nil, "dev", "--listen", "127.0.0.1:0", "--port-file", file)
@@ -225,8 +225,8 @@ func (f *lineFeed) Read(p []byte) (int, error) {
 	return size, nil
 }
 
-// A producer goes on over a killed broker: what it was told to be durable is
-// there after the restart, and in the end every line is, once and in its order.
+// The producer continues after the broker is killed. Durably acknowledged lines survive the restart, and every line is
+// finally stored once and in order.
 func TestAckedSurvivesAKilledBroker(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -271,7 +271,7 @@ func (p *process) records() int64 {
 	return int64(facts.Partitions[0].Records)
 }
 
-// heldConn stops reading when it is told, like a client that hangs.
+// heldConn stops reading on demand, like a hung client.
 type heldConn struct {
 	net.Conn
 	left atomic.Int64 // bytes
@@ -289,8 +289,8 @@ func (c *heldConn) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// awaitStuck waits until the broker has filled every buffer between it and a client that does
-// not read: it has sent nothing more at twenty looks in a row.
+// awaitStuck waits until all buffers between the broker and a client that does not read are full: nothing was sent
+// during twenty consecutive polls.
 func awaitStuck(t *testing.T, addr string) {
 	t.Helper()
 	c, err := client.Open(context.Background(), addr)
@@ -309,9 +309,8 @@ func awaitStuck(t *testing.T, addr string) {
 	}, patience, look)
 }
 
-// A client that takes nothing off its connection keeps a draining broker
-// waiting; the second signal does not wait, and what was accepted is safe.
-func TestSecondSignalCutsHangingClientsOffAndSyncs(t *testing.T) {
+// A client that does not read delays a drain. A second signal ends the wait without losing accepted messages.
+func TestSecondSignalDisconnectsHungClientsAndSyncs(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	p := launchBroker(t, dir, "--drain.timeout", "1h", "--durability", "written")
@@ -379,7 +378,7 @@ func inProcess(t *testing.T) (*running, *cli.Call, *system.Output) {
 	return r, c, stderr
 }
 
-func TestFailedDiskEndsTheBrokerWithItsReason(t *testing.T) {
+func TestDiskFailureStopsBrokerWithItsCause(t *testing.T) {
 	r, c, stderr := inProcess(t)
 	disk := errors.New("sync t/0: input/output error")
 	o := brokerOptions(c, config.Default(), nil, r, nil)

@@ -126,10 +126,10 @@ type produceOptions struct {
 // json reports whether standard input has JSON objects.
 func (o *produceOptions) json() bool { return *o.input == "json" }
 
-// scheduled reports that messages may wait until they are due.
+// scheduled reports whether messages may be delayed.
 func (o *produceOptions) scheduled() bool { return o.delay != 0 || o.at != "" }
 
-// textFlag is a text that may be left out, which is not the same as empty.
+// textFlag is a string flag that distinguishes unset from empty.
 type textFlag struct {
 	text  string
 	given bool
@@ -144,7 +144,7 @@ func (t *textFlag) Set(text string) error {
 // String returns the text.
 func (t *textFlag) String() string { return t.text }
 
-// listFlag collects texts.
+// listFlag is a repeatable string flag.
 type listFlag []string
 
 // Set adds a text.
@@ -180,7 +180,7 @@ func (h *headersFlag) String() string { return "" }
 // levelFlag is a durability level.
 type levelFlag protocol.Level
 
-// Set reads the name of a level.
+// Set parses the name of a level.
 func (l *levelFlag) Set(text string) error {
 	level, ok := protocol.ParseLevel(text)
 	if !ok {
@@ -197,7 +197,7 @@ func (l *levelFlag) String() string { return protocol.Level(*l).String() }
 // laneFlag is a priority.
 type laneFlag client.Lane
 
-// Set reads the name of a lane.
+// Set parses the name of a lane.
 func (l *laneFlag) Set(text string) error {
 	lane, err := recordjson.ParseLane(text)
 	if err != nil {
@@ -321,7 +321,7 @@ func (o *produceOptions) silenceTimeout(c *cli.Call) []client.Option {
 	return []client.Option{client.SilenceTimeout(max(c.Patience()/2, minSilence))}
 }
 
-// times reads when messages are due.
+// times parses the due time flags.
 func (o *produceOptions) times(c *cli.Call) (err error) {
 	o.now = c.Now
 	switch {
@@ -342,7 +342,7 @@ func (o *produceOptions) times(c *cli.Call) (err error) {
 	return nil
 }
 
-// read returns the messages of arguments and files, and what to call each.
+// read returns the messages from arguments and files, with a label for each.
 func (o *produceOptions) read(arguments []string) (values [][]byte, names []string, err error) {
 	for n, a := range arguments {
 		values, names = append(values, []byte(a)), append(names, fmt.Sprintf("message %d", n+1))
@@ -378,7 +378,7 @@ func readMessageFile(name string) (b []byte, err error) {
 	return b, err
 }
 
-// message is what is sent for a value.
+// message builds the message for a value.
 func (o *produceOptions) message(topic string, value []byte) client.Message {
 	m := client.Message{Topic: topic, Value: value, Headers: o.headers, Lane: client.Lane(o.lane), DeliverAt: o.due, TTL: o.ttl}
 	if o.delay != 0 {
@@ -407,8 +407,7 @@ func (o *produceOptions) idOf(n int64) string {
 	return o.id.text
 }
 
-// sentFacts is one acknowledged message. Without an acknowledgement there is no offset, nor has
-// a message one that waits until it is due.
+// sentFacts describes one sent message. Unacknowledged and delayed messages have no offset.
 type sentFacts struct {
 	Topic     string   `json:"topic"`
 	Partition uint32   `json:"partition"`
@@ -416,13 +415,13 @@ type sentFacts struct {
 	Bytes     int      `json:"bytes"` // of the value
 	Level     string   `json:"level"`
 	MS        *float64 `json:"ms,omitempty"`        // not in a stream
-	Ticket    string   `json:"ticket,omitempty"`    // of one that waits
+	Ticket    string   `json:"ticket,omitempty"`    // only for a delayed message
 	Due       string   `json:"due,omitempty"`       // when it is due
 	Duplicate bool     `json:"duplicate,omitempty"` // its ID was known, and the position is that of the first message
 	Cancelled bool     `json:"cancelled,omitempty"` // that message was cancelled
 }
 
-// sent describes a message that was acknowledged, and says for people where it is.
+// sent describes an acknowledged message, and returns its location as text.
 func sent(ack client.Ack, m *client.Message, now time.Time) (facts sentFacts, place string) {
 	facts = sentFacts{Topic: ack.Topic, Partition: ack.Partition, Bytes: len(m.Value), Level: ack.Level.String()}
 	place = ack.String()
@@ -456,10 +455,10 @@ type eachSender struct {
 	client   *client.Client
 	producer *client.Producer
 	link     *verb.Link
-	rows     *cli.RowPrinter // for CSV, which has one head
+	rows     *cli.RowPrinter // for CSV, whose header is printed once
 }
 
-// send sends messages, and says of one that fails which it was.
+// send sends messages. An error identifies the one that failed.
 func (e *eachSender) send(ctx context.Context, values [][]byte, names []string) error {
 	if e.c.Output == cli.OutputCSV {
 		columns := []string{"topic", "partition", "offset", "bytes", "level", "ms"}
@@ -524,7 +523,7 @@ func warnCancelled(c *cli.Call, id string, first client.Ack) {
 	fmt.Fprintf(c.Stderr, "warning: nothing will be delivered for ID %q, which belongs to a cancelled message; to use it again: millrace delay cancel --free-id %v\n", id, first)
 }
 
-// withRefusal adds to an error since when the broker has refused messages.
+// withRefusal adds to an error how long the broker has been refusing messages.
 func withRefusal(err error, l *verb.Link) error {
 	if since := l.RefusedSince(); since != "" {
 		return fmt.Errorf("%w (%s)", err, since)

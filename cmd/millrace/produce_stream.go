@@ -28,7 +28,7 @@ type stream struct {
 	producer *client.Producer
 	link     *verb.Link
 	progress *cli.Progress
-	tickets  *cli.LazyWriter // where messages wait until they are due, else nil
+	tickets  *cli.LazyWriter // nil unless messages are delayed
 	halt     func()          // ends the reading of input
 	expire   func()          // ends the wait for acknowledgements soon
 
@@ -57,7 +57,7 @@ type streamFacts struct {
 	Failed  int64            `json:"failed"`
 	Bytes   int64            `json:"bytes"` // of acknowledged values
 	Seconds float64          `json:"seconds"`
-	Rate    float64          `json:"rate"`             // records a second
+	Rate    float64          `json:"rate"`             // records per second
 	Errors  map[string]int64 `json:"errors,omitempty"` // failed messages by code
 
 	Duplicates int64 `json:"duplicates,omitempty"` // of Records: their IDs were known
@@ -66,10 +66,10 @@ type streamFacts struct {
 	lineOutcomes // only if it stopped
 }
 
-// lastAnswers is the longest wait for answers that are under way when a message times out.
+// lastAnswers is the longest wait for answers that are in progress when a message times out.
 const lastAnswers = time.Second
 
-// run sends values, or lines of standard input, and waits for the last answer.
+// run sends values, or lines of standard input, and waits for the last response.
 func (s *stream) run(parent context.Context, values [][]byte, lines bool) error {
 	began := s.c.Now()
 	total := int64(len(values)) * s.o.count
@@ -165,14 +165,14 @@ func (s *stream) lastWait(interrupt context.Context) (context.Context, context.C
 	return end, func() { keep(); expired.Stop(); interrupted.Stop(); ignore() }
 }
 
-// stopped says where a stream ended that did not come to its end. With mu.
+// stopped describes where a stream stopped early. The caller holds mu.
 func (s *stream) stopped(at int64, lines bool, err error) error {
 	place := fmt.Sprintf("message %d", at)
 	if lines {
 		place = fmt.Sprintf("line %d of standard input", at)
 	}
 	event, rest := "stopped", ""
-	if s.first != nil { // later messages were under way, and may be stored
+	if s.first != nil { // later messages were in progress, and may be stored
 		event = "first failure"
 	}
 	if !s.readAll {
@@ -184,7 +184,7 @@ func (s *stream) stopped(at int64, lines bool, err error) error {
 	return fmt.Errorf("%s at %s: %s acknowledged, %d failed%s: %w", event, place, cli.Plural(int(s.acked), "message"), s.failed, rest, err)
 }
 
-// report prints the result: for people on stderr, so that stdout stays empty.
+// report prints the result. Text goes to stderr, so that stdout stays empty.
 func (s *stream) report(facts streamFacts) error {
 	switch s.c.Output {
 	case cli.OutputCSV: // one row, with the columns it always had
@@ -213,7 +213,7 @@ func (s *stream) report(facts streamFacts) error {
 	return nil
 }
 
-// message is what is sent for the next line or value.
+// message builds the message for the next line or value.
 func (s *stream) message(value []byte) client.Message {
 	m := s.o.message(s.c.Args[0], value)
 	m.ID = s.o.idOf(s.given + 1)
@@ -238,7 +238,7 @@ func trimJSONLine(line []byte) []byte {
 	return bytes.TrimSpace(bytes.TrimPrefix(line, []byte("\ufeff")))
 }
 
-// jsonMessage is what is sent for a JSON line that is not blank.
+// jsonMessage builds the message for a JSON line that is not blank.
 func (o *produceOptions) jsonMessage(topic string, line []byte) (m client.Message, blank bool, err error) {
 	if line = trimJSONLine(line); len(line) == 0 {
 		return m, true, nil
@@ -255,8 +255,7 @@ func (o *produceOptions) jsonMessage(topic string, line []byte) (m client.Messag
 	return m, false, nil
 }
 
-// send gives a message to the producer as often as --count says, which waits
-// while its buffer is full.
+// send passes a message to the producer --count times. It blocks while the producer's buffer is full.
 //
 // Errors: also that ctx has ended, which an earlier failure causes.
 func (s *stream) send(ctx context.Context, m client.Message) error {
@@ -288,7 +287,7 @@ func (s *stream) send(ctx context.Context, m client.Message) error {
 	return nil
 }
 
-// ticket prints a message that waits until it is due.
+// ticket prints the ticket of a delayed message.
 func (s *stream) ticket(ack client.Ack, m *client.Message) error {
 	facts, place := sent(ack, m, s.c.Now())
 	line := fmt.Appendf(nil, "%s  %s  %s\n", place, cli.HumanSize(int64(facts.Bytes)), facts.Level)

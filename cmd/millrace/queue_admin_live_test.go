@@ -20,7 +20,7 @@ func parsed(t *testing.T, line string) (facts map[string]any) {
 	return facts
 }
 
-// account is the account of a subscription, checked to be exact.
+// account returns a subscription's message counts, and checks that they add up.
 func account(t *testing.T, b *brokertest.Broker, topic, group string) string {
 	t.Helper()
 	facts := parsed(t, must(t, b, "", "subs", "show", topic, group, "-o", "json"))
@@ -36,7 +36,7 @@ func account(t *testing.T, b *brokertest.Broker, topic, group string) string {
 	return strings.TrimSpace(text)
 }
 
-func TestSubscriptionsAreMadeShownChangedAndRemoved(t *testing.T) {
+func TestSubscriptionsAreCreatedShownChangedAndRemoved(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		must(t, b, "", "topics", "create", "emails", "-p", "2")
@@ -83,7 +83,7 @@ func TestSubscriptionsAreMadeShownChangedAndRemoved(t *testing.T) {
 	})
 }
 
-func TestTopicThatDemandsADestinationSaysHowToMakeOne(t *testing.T) {
+func TestMissingDestinationErrorHasAdvice(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		must(t, b, "", "topics", "create", "d", "--destination", "--ttl", "5m")
@@ -99,7 +99,7 @@ func TestTopicThatDemandsADestinationSaysHowToMakeOne(t *testing.T) {
 	})
 }
 
-func TestPeekShowsWhatWaitsAndTouchesNothing(t *testing.T) {
+func TestPeekDoesNotChangeTheQueue(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		must(t, b, "1\n2\n3\n", "produce", "t", "-", "-q", "-k", "key")
@@ -159,7 +159,7 @@ func TestDelayedMessagesAreListedMovedReleasedAndCancelled(t *testing.T) {
 	})
 }
 
-func TestTraceTellsTheLifeOfAMessage(t *testing.T) {
+func TestTraceShowsMessageHistory(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		ticket, _, _ := strings.Cut(must(t, b, "", "produce", "t", "hello", "--delay", "1h", "-k", "o-1", "-H", "traceparent:00-ab"), " ")

@@ -34,7 +34,7 @@ func TestCommandGetsTheMessageAndItsExitCodeSettlesIt(t *testing.T) {
 	})
 }
 
-func TestCommandHasAProcessGroupOfItsOwn(t *testing.T) {
+func TestCommandHasItsOwnProcessGroup(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		if runtime.GOOS != "linux" {
 			t.Skip("the process group is looked up in /proc, which Linux alone has")
@@ -46,7 +46,7 @@ func TestCommandHasAProcessGroupOfItsOwn(t *testing.T) {
 	})
 }
 
-func TestFailedCommandIsTriedAgainAndDiesInTheEnd(t *testing.T) {
+func TestFailedCommandIsRetriedThenDeadLettered(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		must(t, b, "", "produce", "jobs", "never")
@@ -62,7 +62,7 @@ func TestFailedCommandIsTriedAgainAndDiesInTheEnd(t *testing.T) {
 	})
 }
 
-func TestMessageThatNeverWorksDiesAtOnce(t *testing.T) {
+func TestPermanentFailureIsDeadLetteredImmediately(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		must(t, b, "", "produce", "jobs", "broken")
@@ -93,7 +93,7 @@ func TestWorkersShareTheMessagesAndCountThemExactly(t *testing.T) {
 	})
 }
 
-func TestCommandThatReadsNothingAndLeavesSomethingBehindIsDone(t *testing.T) {
+func TestCommandThatIgnoresStdinAndLeavesAChildSucceeds(t *testing.T) {
 	system.Test(t) // the wait for the pipes of the command runs in real time
 	b := brokertest.Start(t)
 	file := filepath.Join(t.TempDir(), "large")
@@ -104,7 +104,7 @@ func TestCommandThatReadsNothingAndLeavesSomethingBehindIsDone(t *testing.T) {
 	require.Equal(t, "1 acked", account(t, b, "jobs", "w"))
 }
 
-func TestDeadLettersAreListedPutBackDroppedAndExported(t *testing.T) {
+func TestDeadLettersAreListedRedrivenDroppedAndExported(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		require.Equal(t, cli.ExitNotFound, talk(b, "", "dlq", "ls", "jobs").code)
@@ -165,7 +165,7 @@ func TestDeadLettersAreListedPutBackDroppedAndExported(t *testing.T) {
 	})
 }
 
-func TestDeadLettersOfAGroupWithATopicOfItsOwnAreFound(t *testing.T) {
+func TestDeadLettersInACustomTopicAreFound(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		must(t, b, "", "produce", "jobs", "a")

@@ -13,7 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/testenv"
 )
 
-func TestProducePrintsTheTicketOfWhatIsNotYetDue(t *testing.T) {
+func TestProducePrintsTicketsOfDelayedMessages(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		tomorrow := time.Now().Add(24 * time.Hour).UTC().Truncate(time.Second).Format(time.RFC3339)
@@ -56,7 +56,7 @@ func TestWorkerAcksWhatItPrinted(t *testing.T) {
 	})
 }
 
-func TestWorkerThatDoesNotAckGivesEverythingBack(t *testing.T) {
+func TestNoAckWorkerReleasesEverything(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		must(t, b, "1\n2\n3\n", "produce", "t", "-", "-q")
@@ -68,7 +68,7 @@ func TestWorkerThatDoesNotAckGivesEverythingBack(t *testing.T) {
 	})
 }
 
-func TestInterruptedWorkerEndsWellAndLosesNothing(t *testing.T) {
+func TestInterruptedWorkerExitsCleanlyAndLosesNothing(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		must(t, b, "1\n2\n", "produce", "t", "-", "-q")
@@ -82,7 +82,7 @@ func TestInterruptedWorkerEndsWellAndLosesNothing(t *testing.T) {
 	})
 }
 
-func TestWorkerRefusesFlagsThatDoNotFit(t *testing.T) {
+func TestWorkerRejectsIncompatibleFlags(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		for line, want := range map[string]string{

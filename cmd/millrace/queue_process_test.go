@@ -14,9 +14,9 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 )
 
-// A worker goes on over a killed broker: in the end every message was printed and acked, and the
-// account is exact. So does a message that was not yet due.
-func TestWorkerGoesOnOverAKilledBroker(t *testing.T) {
+// The worker continues after the broker is killed. Every message, including a delayed one, is finally printed and
+// acked, and the counts add up.
+func TestWorkerSurvivesAKilledBroker(t *testing.T) {
 	t.Parallel()
 	const total = 600
 	dir := t.TempDir()
@@ -53,8 +53,7 @@ func TestWorkerGoesOnOverAKilledBroker(t *testing.T) {
 	require.Equal(t, 1, strings.Count(r.Stderr.String(), "connection to "+p.ports.Client+" lost"), r.Stderr.String())
 }
 
-// A worker that is told to end lets its commands finish, and what it did not begin comes to
-// others at once, with no attempt counted.
+// A terminated worker lets its commands finish, and releases unstarted messages at once without counting an attempt.
 func TestTerminatedWorkerLetsItsCommandFinish(t *testing.T) {
 	t.Parallel()
 	p := launchBroker(t, t.TempDir())
@@ -80,7 +79,7 @@ func TestTerminatedWorkerLetsItsCommandFinish(t *testing.T) {
 }
 
 // A message that kills its worker process each time costs its attempts and nothing else.
-func TestMessageThatKillsItsWorkerIsADeadLetterInTheEnd(t *testing.T) {
+func TestMessageThatKillsItsWorkerIsDeadLettered(t *testing.T) {
 	t.Parallel()
 	p := launchBroker(t, t.TempDir())
 	for _, line := range []string{"topics create jobs", "subs create jobs w --backoff-min 0s --max-attempts 3", "subs create jobs other", "produce jobs a poison b c"} {
@@ -101,9 +100,9 @@ func TestMessageThatKillsItsWorkerIsADeadLetterInTheEnd(t *testing.T) {
 	require.Contains(t, letters, "max-attempts")
 }
 
-// A worker that was suspended for longer than its lease has lost a message and nothing else: it goes
-// on, also when the command ends in the moment in which the loss is found.
-func TestWorkerGoesOnBehindALostLease(t *testing.T) {
+// A worker suspended beyond its lease loses only that message and continues, even if the command exits just as the loss
+// is detected.
+func TestWorkerContinuesAfterALostLease(t *testing.T) {
 	t.Parallel()
 	p := launchBroker(t, t.TempDir())
 	for _, line := range []string{"topics create t", "subs create t w --visibility 100ms --backoff-min 0s --max-attempts 0", "produce t a b c d e f g h"} {

@@ -11,7 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/testenv"
 )
 
-func TestWhatIsMadeByTheWayIsSaidOnce(t *testing.T) {
+func TestImplicitCreationIsReportedOnce(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		got := talk(b, "", "consume", "slip", "--queue", "w", "--idle", "10ms")
@@ -24,7 +24,7 @@ func TestWhatIsMadeByTheWayIsSaidOnce(t *testing.T) {
 	})
 }
 
-func TestFewerMessagesThanAskedForAreNothingInTime(t *testing.T) {
+func TestTooFewMessagesIsATimeout(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		must(t, b, "1\n2\n3\n", "produce", "t", "-", "-q")
@@ -58,7 +58,7 @@ func TestEachTicketThatWasNotWaitingIsNamed(t *testing.T) {
 	})
 }
 
-func TestFiredMessageSaysInJSONHowLateItWas(t *testing.T) {
+func TestFiredMessageReportsLatenessInJSON(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		ticket, _, _ := strings.Cut(must(t, b, "", "produce", "t", "m", "--delay", "1h"), " ")

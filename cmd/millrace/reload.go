@@ -10,8 +10,8 @@ import (
 	"github.com/millrace-mq/millrace/broker/server"
 )
 
-// readAgain reads the configuration and takes what can change; nothing does where there are problems. It tells what
-// differs, and may be called by several at once.
+// readAgain reloads the configuration, applies the reloadable keys and returns the differences. It applies nothing if
+// there are problems. It is safe for concurrent use.
 func (r *running) readAgain(again func() (*config.Config, error), log *slog.Logger) ([]config.Change, error) {
 	r.reloading.Lock()
 	defer r.reloading.Unlock()
@@ -28,8 +28,8 @@ func (r *running) readAgain(again func() (*config.Config, error), log *slog.Logg
 	return changes, nil
 }
 
-// reload replaces the configuration of a running broker by the next one: keys that can
-// change take effect, the others are named. Both are checked whole before.
+// reload applies the reloadable keys of a new configuration, and reports those that need a restart. Both configurations
+// are already validated.
 func (r *running) reload(next *config.Config, log *slog.Logger) ([]config.Change, error) {
 	runs := r.config.Load()
 	changes, taken := config.Changes(runs, next), runs.Taking(next)
@@ -76,7 +76,7 @@ func (r *running) reload(next *config.Config, log *slog.Logger) ([]config.Change
 	return changes, nil
 }
 
-// serverLimits are the limits of a server that change while it serves.
+// serverLimits returns the server limits that can be reloaded.
 func serverLimits(cfg *config.Config) server.Limits {
 	files, err := raiseOpenFiles()
 	if err != nil {
@@ -85,7 +85,7 @@ func serverLimits(cfg *config.Config) server.Limits {
 	return server.Limits{Connections: roomForConnections(cfg.Limits.Connections, files), Handles: cfg.Limits.Handles, Subscriptions: cfg.Limits.Subscriptions}
 }
 
-// liveOptions are the options of a broker that change while it runs.
+// liveOptions returns the broker options that can be reloaded.
 func liveOptions(cfg *config.Config) broker.Live {
 	l := broker.Live{Topic: topicDefaults(cfg), AutoCreate: cfg.AutoCreate.Match, Topics: cfg.Limits.Topics, Partitions: cfg.Limits.Partitions, CompactRate: cfg.Storage.CompactRate}
 	if l.CompactRate == 0 {

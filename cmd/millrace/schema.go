@@ -22,7 +22,7 @@ import (
 )
 
 const (
-	// oneSchema makes what the examples of schema need.
+	// oneSchema sets up the examples of schema.
 	oneSchema = `millrace topics create invoices; echo '{"type":"object","required":["id"]}' > invoice.json; millrace schema set invoices invoice.json -q`
 	// maxSchemaFile bounds a schema with its white space, in bytes.
 	maxSchemaFile = 4 << 20
@@ -244,7 +244,7 @@ var schemaShowCommand = cli.Command{
 	},
 }
 
-// schemaFacts is a version of a schema as JSON shows it.
+// schemaFacts is the JSON form of a version of a schema.
 type schemaFacts struct {
 	Result     string            `json:"result,omitempty"` // what the command did
 	Topic      string            `json:"topic"`

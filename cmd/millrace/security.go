@@ -13,13 +13,12 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-// secure sets who may connect to a server, and how. The data directory is held by its broker.
+// secure configures a server's authentication and TLS. The broker has locked the data directory.
 //
-// Errors: why the broker must not serve: nobody could ever log in, others could do so without being asked, or what is wrong with
-// the files.
+// Errors: no user could log in; remote clients could connect without authentication; invalid files.
 func secure(o *server.Options, c *cli.Call, cfg *config.Config, files *credentials, disk vfs.FS, at net.Listener, log *slog.Logger) error {
 	_, tcp := at.Addr().(*net.TCPAddr)
-	if why := cfg.Exposed(at.Addr().String()); why != "" && tcp { // of a socket that somebody else opened, too
+	if why := cfg.Exposed(at.Addr().String()); why != "" && tcp { // also applies to an inherited socket
 		return cli.WithCode(cli.ExitConfig, fmt.Errorf("listen.client = %q: %s", at.Addr(), why))
 	}
 	var err error
@@ -43,7 +42,7 @@ func secure(o *server.Options, c *cli.Call, cfg *config.Config, files *credentia
 	return nil
 }
 
-// openCertificate reads the files that tls.* name. failed is told when they cannot be read later.
+// openCertificate reads the files that tls.* name. failed is called when they cannot be read later.
 func openCertificate(cfg *config.Config, failed func(error)) (*guard.Certificate, error) {
 	s := &cfg.Security
 	authorities := s.ClientCA
@@ -63,7 +62,7 @@ func hasAdmin(g *guard.Guard) bool {
 	return false
 }
 
-// securityText says for people how clients connect.
+// securityText describes how clients connect, for the banner.
 func securityText(cfg *config.Config) string {
 	how, who := "plaintext", "no authentication"
 	if cfg.Security.TLSOn() {
@@ -78,7 +77,7 @@ func securityText(cfg *config.Config) string {
 	return how + ", " + who
 }
 
-// exposure is what somebody should know of a broker that other machines reach; empty = nothing.
+// exposure returns a warning for a broker that other machines can reach, or "".
 func exposure(cfg *config.Config, addr string) string {
 	switch {
 	case config.Loopback(addr):

@@ -42,8 +42,8 @@ func selfSigned(t *testing.T, name string) (cert, key string) {
 		writeSecret(t, "key.pem", string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: raw})))
 }
 
-// TestFirstAdminIsMadeBeforeTheBrokerRuns walks the way that docs/operations/security.md describes.
-func TestFirstAdminIsMadeBeforeTheBrokerRuns(t *testing.T) {
+// The steps are those of docs/operations/security.md.
+func TestFirstAdminIsCreatedOffline(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	password := writeSecret(t, "password", "s3cret\n")
@@ -94,7 +94,7 @@ func TestFirstAdminIsMadeBeforeTheBrokerRuns(t *testing.T) {
 	require.Equal(t, 3, strings.Count(got.stdout, "\n"), got.stdout)
 }
 
-func TestABrokerThatOthersReachDoesNotStartUnguarded(t *testing.T) {
+func TestExposedBrokerDoesNotStartUnsecured(t *testing.T) {
 	t.Parallel()
 	p := launch(t, nil, "server", "--data-dir", t.TempDir(), "--listen", "0.0.0.0:0")
 	require.Equal(t, cli.ExitConfig, p.wait(t))
@@ -102,7 +102,7 @@ func TestABrokerThatOthersReachDoesNotStartUnguarded(t *testing.T) {
 	launchBrokerAt(t, "0.0.0.0:0", t.TempDir(), "--listen.insecure", "on")
 }
 
-func TestABrokerThatWantsACertificateIsToldFromOthers(t *testing.T) {
+func TestRequiredClientCertificateIsDiagnosed(t *testing.T) {
 	t.Parallel()
 	cert, key := selfSigned(t, "me")
 	p := launchBroker(t, t.TempDir(), "--tls.cert", cert, "--tls.key", key, "--tls.client_ca", cert)

@@ -33,12 +33,12 @@ import (
 // serveOptions are what the command line adds to a configuration.
 type serveOptions struct {
 	portFile  string
-	banner    bool // a summary for people instead of a log line
+	banner    bool // print a banner instead of a log line
 	dev       bool // with next steps
 	temporary bool // the data is removed afterwards
 	nodes     int  // of dev: processes of a cluster; 0 = one standalone broker
 
-	again func() (*config.Config, error) // reads the configuration anew
+	again func() (*config.Config, error) // reads the configuration again
 }
 
 // serve runs a broker until ctx ends, a signal comes or the disk fails.
@@ -116,18 +116,18 @@ type running struct {
 	apiAddr   string           // empty = no HTTP API
 	peerAddr  string           // empty = standalone
 	journal   *journal.Journal // of the log
-	asked     chan struct{}    // capacity 1: an operator wants it to end
+	asked     chan struct{}    // capacity 1: an operator requested a drain
 	files     *credentials
 	expelled  error                         // why it is not a member, if it did not expect that; set by await
-	leaving   atomic.Bool                   // it drains, or will
+	leaving   atomic.Bool                   // a drain was requested
 	reloading sync.Mutex                    // held while the configuration is read again
-	config    atomic.Pointer[config.Config] // what holds now
+	config    atomic.Pointer[config.Config] // the configuration in effect
 	removed   chan error                    // capacity 3: the node is no longer a member, and why; nil if it expected that
 	failed    context.Context               // done at the first failure of the disk, which is its cause
 	fail      context.CancelCauseFunc       // never blocks: it is called under the locks of a log
 }
 
-// newRunning is a broker that is to be started.
+// newRunning returns a broker that has not started yet.
 func newRunning(cfg *config.Config, lines *journal.Journal) *running {
 	r := &running{removed: make(chan error, 3), asked: make(chan struct{}, 1), meters: metrics.NewMeters(), journal: lines}
 	r.failed, r.fail = context.WithCancelCause(context.Background())
@@ -137,7 +137,7 @@ func newRunning(cfg *config.Config, lines *journal.Journal) *running {
 
 // start opens the data directory and begins to serve.
 //
-// Errors name the directory and, when it is taken, its holder.
+// Errors name the directory and, if it is locked, the lock's holder.
 func (r *running) start(ctx context.Context, c *cli.Call, log *slog.Logger, svc *service, p operator.Process) (err error) {
 	cfg := r.config.Load()
 	if r.files, err = openCredentials(cfg, log); err != nil {
@@ -203,7 +203,7 @@ func (r *running) closeHTTP() error {
 	return r.http.Close()
 }
 
-// listenError says what to do about an address that cannot be listened at.
+// listenError adds advice to a failure to listen.
 func listenError(addr string, err error) error {
 	if errors.Is(err, syscall.EADDRINUSE) {
 		return fmt.Errorf("listen.client: %s is taken (address already in use); another broker may run there: name another address with --listen, "+
@@ -217,7 +217,7 @@ func brokerOptions(c *cli.Call, cfg *config.Config, log *slog.Logger, r *running
 	if err != nil {
 		host = "an unknown host"
 	}
-	began := time.Now() // its monotonic part goes on whatever happens to the clock
+	began := time.Now() // its monotonic reading is unaffected by clock changes
 	o := broker.Options{
 		FS: r.disk, Now: func() int64 { return c.Now().UnixNano() }, Log: log,
 		Elapsed:     func() int64 { return int64(time.Since(began)) },
@@ -234,7 +234,7 @@ func brokerOptions(c *cli.Call, cfg *config.Config, log *slog.Logger, r *running
 	return o
 }
 
-// topicDefaults are the settings of topics that do not say.
+// topicDefaults returns the default topic settings.
 func topicDefaults(cfg *config.Config) protocol.TopicSettings {
 	t := &cfg.Topic
 	defaults := protocol.TopicSettings{
@@ -252,10 +252,10 @@ func topicDefaults(cfg *config.Config) protocol.TopicSettings {
 	return defaults
 }
 
-// signalTwin is how long the first signal may take to come by the second way.
+// signalTwin is how long to wait for the first signal on the channel after it has cancelled the context.
 const signalTwin = 100 * time.Millisecond
 
-// await waits until there is a reason to stop. At a hangup the configuration is read again.
+// await waits for a reason to stop, and reloads the configuration on SIGHUP.
 func (r *running) await(ctx context.Context, signals, hangups <-chan os.Signal, again func() (*config.Config, error), log *slog.Logger) {
 	for {
 		select {
@@ -274,7 +274,7 @@ func (r *running) await(ctx context.Context, signals, hangups <-chan os.Signal, 
 		case <-signals:
 			return
 		case <-ctx.Done():
-			if context.Cause(ctx) != ctx.Err() { // by a signal, which comes to both
+			if context.Cause(ctx) != ctx.Err() { // by a signal, which also arrives on the channel
 				select {
 				case <-signals:
 				case <-time.After(signalTwin):
@@ -288,7 +288,7 @@ func (r *running) await(ctx context.Context, signals, hangups <-chan os.Signal, 
 // failedStopTimeout is how long a broker whose disk failed may take to close before the process exits anyway.
 const failedStopTimeout = 10 * time.Second
 
-// end stops, for the reason that await found. A failure of the disk, before or meanwhile, is its error.
+// end stops the broker after await. It returns any disk failure from before or during the stop.
 func (r *running) end(signals <-chan os.Signal, log *slog.Logger) error {
 	return awaitStop(r.failed, signals, log, func() error { return r.stop(signals, log) })
 }

@@ -160,7 +160,7 @@ func configKey(setting string) string {
 	return "topic." + setting
 }
 
-// checkDataDir tells why dir, or the first parent that exists, cannot take data.
+// checkDataDir checks that dir, or its nearest existing parent, can store data.
 func checkDataDir(dir string) error {
 	dir, err := filepath.Abs(dir)
 	if err != nil {

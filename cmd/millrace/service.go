@@ -15,15 +15,15 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/systemd"
 )
 
-// Bounds of the conversation with a service manager.
+// Timing of notifications to the service manager.
 const (
-	startBeat = 5 * time.Second  // between two words about the start
-	startMore = 30 * time.Second // that each of them asks for
-	stuckTime = 10 * time.Second // without a look at the clock: the process is stuck
+	startBeat = 5 * time.Second  // between notifications during startup
+	startMore = 30 * time.Second // timeout extension that each one requests
+	stuckTime = 10 * time.Second // the process is stuck if it has not read the clock for this long
 )
 
-// service is a broker's conversation with the service manager that started it,
-// if one did. It says that the broker is alive only while that is so.
+// service notifies the service manager that started the broker, if any. It sends watchdog pings only while the broker
+// is responsive.
 type service struct {
 	notify    *systemd.Notifier
 	log       *slog.Logger
@@ -36,12 +36,11 @@ type service struct {
 	joined        sync.WaitGroup
 }
 
-// newService begins the conversation. Errors: those of a manager that cannot be
-// reached, and of sockets that it passed.
+// newService connects to the service manager. It fails if that is unreachable or passed invalid sockets.
 func newService(c *cli.Call, log *slog.Logger) (*service, error) {
 	notify, err := systemd.Dial(c.Getenv, os.Getpid())
 	if err != nil {
-		return nil, cli.WithCode(cli.ExitRuntime, err) // it is no broker that cannot be reached
+		return nil, cli.WithCode(cli.ExitRuntime, err) // not the exit code for an unreachable broker
 	}
 	listeners, err := systemd.Listeners(c.Getenv, os.Getpid())
 	if err != nil {
@@ -70,13 +69,13 @@ func (s *service) listener(name string) net.Listener {
 	return l
 }
 
-// progress notes how far the start is. It is called from several goroutines.
+// progress records the progress of startup. It is safe for concurrent use.
 func (s *service) progress(done, total int) {
 	s.opened.Store(int64(done))
 	s.total.Store(int64(total))
 }
 
-// ready says that clients are served. Sockets that nobody took are an error of the unit, and said.
+// ready reports readiness. It logs unused sockets, which indicate an error in the unit file.
 func (s *service) ready(status string, served *server.Server) {
 	for name := range s.listeners {
 		s.log.Warn("the service manager passed a socket with an unknown name; use client or http", "name", name)
@@ -85,13 +84,13 @@ func (s *service) ready(status string, served *server.Server) {
 	s.tell(s.notify.Ready(status))
 }
 
-// stopping says that the broker drains for at most so long.
+// stopping reports that the broker is draining, and the maximum time that takes.
 func (s *service) stopping(most time.Duration) {
 	s.leaving.Store(true)
 	s.tell(s.notify.Stopping("draining", most+startMore))
 }
 
-// close ends the conversation.
+// close stops the notifications.
 func (s *service) close() {
 	close(s.stop)
 	s.joined.Wait()
@@ -101,7 +100,7 @@ func (s *service) close() {
 	s.tell(s.notify.Close())
 }
 
-// beat speaks at intervals: of the start until the broker is ready, then that it is alive.
+// beat periodically reports startup progress until the broker is ready, and then sends watchdog pings.
 func (s *service) beat() {
 	every := startBeat
 	if w := s.notify.Watchdog(); w > 0 {
@@ -129,7 +128,7 @@ func (s *service) beat() {
 	}
 }
 
-// tell logs that the manager did not get a message.
+// tell logs a failed notification.
 func (s *service) tell(err error) {
 	if err != nil {
 		s.log.Warn("cannot notify the service manager", "error", err)

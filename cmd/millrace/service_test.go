@@ -33,7 +33,7 @@ func manager(t *testing.T) (next func() string) {
 	}
 }
 
-func TestServiceManagerIsToldOfALifeFromStartToEnd(t *testing.T) {
+func TestServiceManagerIsNotifiedFromStartToStop(t *testing.T) {
 	next := manager(t)
 	t.Setenv("WATCHDOG_USEC", "40000")
 	p := launchBroker(t, t.TempDir())
@@ -86,7 +86,7 @@ func TestServiceManagerThatCannotBeReachedIsAnError(t *testing.T) {
 	require.Contains(t, p.Stderr.String(), "NOTIFY_SOCKET")
 }
 
-func TestHangupReadsTheConfigurationAgain(t *testing.T) {
+func TestSIGHUPReloadsTheConfiguration(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "millrace.conf")
 	write := func(text string) { require.NoError(t, os.WriteFile(file, []byte(text), 0o600)) }
@@ -128,8 +128,8 @@ func TestHangupReadsTheConfigurationAgain(t *testing.T) {
 	told("millrace_config_last_reload_successful 1")
 }
 
-// TestJournalIsToldHowMuchALineMatters gives the broker a file for a log and says that journald reads it.
-func TestJournalIsToldHowMuchALineMatters(t *testing.T) {
+// The broker logs to a file that JOURNAL_STREAM identifies as journald's.
+func TestJournaldLinesHavePriorities(t *testing.T) {
 	dir := t.TempDir()
 	log, err := os.Create(filepath.Join(dir, "log"))
 	require.NoError(t, err)

@@ -157,7 +157,7 @@ func TestEverySurfaceReportsTheSameBrokenFiles(t *testing.T) {
 	}
 }
 
-func TestVerifyGoesOnPastAMissingManifest(t *testing.T) {
+func TestVerifyContinuesPastAMissingManifest(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t, brokertest.Options{Dir: t.TempDir()})
 		fill(t, b, 2, 3)

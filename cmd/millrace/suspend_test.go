@@ -26,8 +26,8 @@ func suspension() time.Duration {
 	return 300 * time.Millisecond
 }
 
-// A broker that is suspended, then its producer, then both: each line is there once and in its order, and the consumer of
-// a group, which was suspended too, reads each once.
+// The broker is suspended, then the producer, then both. Each line is stored once and in order, and a group member that
+// was also suspended reads each once.
 func TestSuspendedProcessesLoseAndRepeatNothing(t *testing.T) {
 	t.Parallel()
 	p := launchBroker(t, t.TempDir())
@@ -66,8 +66,8 @@ func TestSuspendedProcessesLoseAndRepeatNothing(t *testing.T) {
 	}
 }
 
-// A broker of many segments, killed, is ready soon, and one under load stops soon. The figures are told; what decides is
-// that it becomes ready, and ends clean with nothing lost.
+// The test logs the time to restart a killed broker with many segments, and to stop one under load. It asserts only
+// that the broker becomes ready and stops cleanly without loss.
 func TestStartWithManySegmentsAndStopUnderLoad(t *testing.T) {
 	t.Parallel()
 	segments, dir := max(30, crowdSize()/10), t.TempDir()

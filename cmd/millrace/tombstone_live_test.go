@@ -42,8 +42,7 @@ func TestATombstoneIsAKeyWithoutAValue(t *testing.T) {
 	})
 }
 
-// TestATrimSaysRemovedOnlyWhenItDid, and nothing else of what it could not do.
-func TestATrimSaysRemovedOnlyWhenItDid(t *testing.T) {
+func TestTrimReportsOnlyActualRemovals(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		must(t, b, "", "topics", "create", "kv", "--partitions", "2")

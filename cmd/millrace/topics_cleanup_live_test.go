@@ -16,7 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/testenv"
 )
 
-// keyedLines are n lines KEY:VALUE of ten keys, and one that is the last of its own.
+// keyedLines returns n KEY:VALUE lines over ten keys, and one whose key is never overwritten.
 func keyedLines(n int) string {
 	var s strings.Builder
 	s.WriteString("once:first\n")
@@ -26,8 +26,8 @@ func keyedLines(n int) string {
 	return s.String()
 }
 
-// produceInParts sends lines in batches of a hundred at most: on a quick machine all of them would be one
-// batch, which no segment parts.
+// produceInParts sends lines in batches of at most 100. On a fast machine they would otherwise form one batch, which
+// cannot span segments.
 func produceInParts(t *testing.T, b *brokertest.Broker, lines, topic string, flags ...string) {
 	t.Helper()
 	for part := range slices.Chunk(strings.SplitAfter(lines, "\n"), 100) {
@@ -82,7 +82,7 @@ func TestCompactedTopicShowsTheLatestOfEachKey(t *testing.T) {
 		require.Equal(t, cli.ExitRuntime, got.code)
 		require.Contains(t, got.stderr, "cleanup = delete")
 
-		b.Stop() // every byte of it is as it should be
+		b.Stop() // the data must pass verification
 		facts := parsed(t, must(t, b, "", "verify", b.Dir(), "-o", "json"))
 		require.Equal(t, true, facts["ok"])
 		require.Equal(t, float64(count), facts["records"])

@@ -57,7 +57,7 @@ type traceOptions struct {
 	partition      verb.Partition
 }
 
-// asks is what the argument and flags ask for; the partition is set where it is known.
+// asks builds the query from the argument and flags, with the partition if it is known.
 func (o *traceOptions) asks(c *cli.Call) (m protocol.Trace, err error) {
 	searching := o.key.given || o.header != ""
 	m = protocol.Trace{From: protocol.Start, To: protocol.End, Partition: o.partition.Number}
@@ -100,7 +100,7 @@ func (o *traceOptions) asks(c *cli.Call) (m protocol.Trace, err error) {
 	return m, nil
 }
 
-// bounds reads where to look.
+// bounds parses the range to search.
 func (o *traceOptions) bounds(c *cli.Call, m *protocol.Trace) (err error) {
 	if o.last != "" {
 		if o.from != "" {

@@ -19,7 +19,7 @@ var (
 	revision string
 )
 
-// buildFacts says what this program is made of.
+// buildFacts describes this build.
 type buildFacts struct {
 	Version  string `json:"version"`
 	Revision string `json:"revision,omitempty"`

@@ -20,7 +20,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// HeaderSize and AckSize are the lengths of a frame's header and of its answer.
+// HeaderSize and AckSize are the lengths of a frame's header and of its response.
 const (
 	HeaderSize = 29
 	AckSize    = 9
@@ -49,13 +49,13 @@ const (
 	Group  Mode = "group"  // acknowledge after one fdatasync shared by all waiting producers
 )
 
-// Behind begins a sync after so long or so many bytes.
+// Behind starts a sync after this time or number of bytes.
 const (
 	behindTime  = 25 * time.Millisecond
 	behindBytes = 8 << 20
 )
 
-// broker is one file and who waits for it.
+// broker is one log file and its waiters.
 type broker struct {
 	file *os.File // written at explicit positions
 	mode Mode
@@ -66,7 +66,7 @@ type broker struct {
 	end    int64 // written
 	begun  int64 // of the last sync that began
 	synced int64
-	failed error // of a sync, for good
+	failed error // of a sync; permanent
 	dirty  chan struct{}
 }
 

@@ -22,7 +22,7 @@ type Cluster interface {
 	Leader() (int, error)
 	// Transfer moves the leadership to another node.
 	Transfer() error
-	// Flusher connects a producer. publish gives it the messages one by one and waits for all answers.
+	// Flusher connects a producer. publish gives it the messages one by one and waits for all responses.
 	Flusher(id int) (publish func([][]byte) error, err error)
 	// Sender connects a producer. send returns when one message is stored once, and retries over a failover.
 	Sender() (send func([]byte) error, err error)

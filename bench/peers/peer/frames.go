@@ -6,7 +6,7 @@ import (
 	"net"
 )
 
-// gathered is the fastest way of a client that waits for each answer: batches of 1,000 messages.
+// gathered sends batches of 1,000 messages, the fastest method for a synchronous client.
 func gathered(p Batcher, id int) (send func([][]byte) error, flush func() error, err error) {
 	publish, err := p.Batch(id)
 	var held [][]byte
@@ -25,7 +25,7 @@ func gathered(p Batcher, id int) (send func([][]byte) error, flush func() error,
 	}, flush, err
 }
 
-// flight is a connection on which frames are sent ahead of their answers, up to a window.
+// flight is a connection that pipelines frames, up to a window.
 type flight struct {
 	conn    net.Conn
 	places  chan struct{} // one for each frame that is not answered
@@ -36,7 +36,7 @@ type flight struct {
 // window is how many frames may be unanswered.
 const window = 64
 
-// newFlight takes the answers of conn, size bytes each; check says what is wrong with one.
+// newFlight reads responses of size bytes from conn, and validates each with check.
 func newFlight(conn net.Conn, size int, check func([]byte) error) *flight {
 	f := &flight{conn: conn, places: make(chan struct{}, window), stopped: make(chan struct{})}
 	go func() {
@@ -55,7 +55,7 @@ func newFlight(conn net.Conn, size int, check func([]byte) error) *flight {
 	return f
 }
 
-// send sends a frame when there is a place for it.
+// send sends a frame when the window has room.
 func (f *flight) send(frame []byte) error {
 	select {
 	case f.places <- struct{}{}:
@@ -66,7 +66,7 @@ func (f *flight) send(frame []byte) error {
 	return err
 }
 
-// flush waits until everything is answered: then all places are free at once.
+// flush waits for all responses by acquiring the whole window.
 func (f *flight) flush() error {
 	for range window {
 		select {

@@ -56,8 +56,8 @@ func Grown(of string, amount int, dir string, scale float64) Peer {
 	return p
 }
 
-// touch sends a message to each partition, so that their files, and the producer's way to them, are there before the
-// clock runs: three million messages are only thirty batches for each of a thousand.
+// touch sends a message to each partition, so that files and handles are open before the measurement. With 1,000
+// partitions, three million messages are only 30 batches each.
 func (p *millracePeer) touch(producer *client.Producer) error {
 	for i := range uint32(p.partitions) {
 		if err := producer.Async(client.Message{Topic: millraceTopic, Partition: client.Partition(i), Value: []byte("hello")}, nil); err != nil {
@@ -70,7 +70,7 @@ func (p *millracePeer) touch(producer *client.Producer) error {
 
 const smallSegment = 64 << 10 // the least that a topic may have
 
-// growSegments seals segments as small as they can be, and has those that follow be of the usual size.
+// growSegments seals segments of the minimum size, and then restores the usual size.
 func (p *millracePeer) growSegments(n int) error {
 	c, err := p.open()
 	if err != nil {

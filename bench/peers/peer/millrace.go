@@ -56,13 +56,13 @@ type millracePeer struct {
 	env        []string // settings that are not the default
 	data       string   // directory that outlives a run; empty = a fresh one
 	partitions int
-	grow       func(*millracePeer) error // makes what is to be there before the load
+	grow       func(*millracePeer) error // creates the initial data
 
 	// set by Start and Prepare
 	level protocol.Level
 	addr  string
 	login client.Option // nil = authentication is off
-	first uint64        // offset behind what grow published
+	first uint64        // offset after what grow published
 
 	mu      sync.Mutex
 	clients []*client.Client
@@ -129,7 +129,7 @@ func (p *millracePeer) Prepare(Use) error {
 	return p.grow(p)
 }
 
-// turns gives the partitions by turns, each producer from another one on.
+// turns assigns partitions round-robin, with a different start for each producer.
 func (p *millracePeer) turns(id int) func() uint32 {
 	turn := id * 7919
 	return func() uint32 {

@@ -198,7 +198,7 @@ func (p *natsPeer) Work(workers, n int, see func([]byte)) error {
 		})
 	}
 	group.Wait()
-	for end := time.Now().Add(10 * time.Second); ; time.Sleep(time.Millisecond) { // acks have no answers
+	for end := time.Now().Add(10 * time.Second); ; time.Sleep(time.Millisecond) { // acks have no responses
 		if i, err := shared.Info(ctx); err == nil && i.NumAckPending == 0 && i.NumPending == 0 {
 			return nil
 		}

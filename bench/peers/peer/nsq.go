@@ -69,7 +69,7 @@ func (p *nsqPeer) Batch(int) (func([][]byte) error, error) {
 	return func(messages [][]byte) error { return w.MultiPublish("t", messages) }, err
 }
 
-// answers makes the channel on which a producer gets its answers, and what waits for all of them.
+// nsqAnswers returns a channel for a producer's responses, and a function that waits for all of them.
 func nsqAnswers(sent *atomic.Int64) (chan *nsq.ProducerTransaction, func() error) {
 	answers := make(chan *nsq.ProducerTransaction, 1000)
 	var answered atomic.Int64
@@ -93,7 +93,7 @@ func nsqAnswers(sent *atomic.Int64) (chan *nsq.ProducerTransaction, func() error
 	}
 }
 
-// Stream gathers batches of 1,000 messages: the broker answers one after the other on a connection.
+// Stream gathers batches of 1,000 messages: the broker answers in sequence on a connection.
 func (p *nsqPeer) Stream(id int) (func([][]byte) error, func() error, error) { return gathered(p, id) }
 
 // consumer starts a consumer. buffer -1 has the broker write each message at once, 0 is its default.

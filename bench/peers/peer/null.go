@@ -122,7 +122,7 @@ func (p *nullPeer) Stream(int) (func([][]byte) error, func() error, error) {
 	}, f.flush, nil
 }
 
-// Read shows each message where it lies in the read buffer.
+// Read passes each message without copying it from the read buffer.
 func (p *nullPeer) Read(n int, see func([]byte)) error {
 	conn, err := p.dial(nullAddr, string(null.Consume))
 	if err != nil {

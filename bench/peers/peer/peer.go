@@ -1,5 +1,5 @@
-// Package peer drives each broker as its users do: as a process of its own on loopback with fresh
-// data, through its official Go client where there is one.
+// Package peer drives each broker as its users do: as its own process on loopback with fresh data, through its official
+// Go client where there is one.
 package peer
 
 import (
@@ -29,7 +29,7 @@ type Level string
 // The levels. Levels says in words what each of them is for a broker.
 const (
 	Default   Level = "default"   // the broker's default; for millrace it is written here, to compare like with like
-	Strongest Level = "strongest" // on the disk before the answer, as far as the broker can
+	Strongest Level = "strongest" // on the disk before the response, as far as the broker can
 )
 
 // Peer is a broker under test. Each run uses a new one. The interfaces below describe its optional capabilities.
@@ -43,7 +43,7 @@ type Peer interface {
 	Close()
 }
 
-// Batcher publishes batches, the next one after the answer to the last.
+// Batcher publishes batches, the next one after the response to the last.
 type Batcher interface {
 	// Batch connects a producer. publish returns when every message of the batch is answered.
 	Batch(id int) (publish func([][]byte) error, err error)
@@ -51,11 +51,11 @@ type Batcher interface {
 
 // Flusher has partitions, and a client that takes single messages and batches them itself.
 type Flusher interface {
-	// SetPartitions is called before Prepare. With more than one, Async gives every message a key of its own.
+	// SetPartitions is called before Prepare. With more than one, Async gives every message its own key.
 	SetPartitions(n int)
 	// Async connects a producer with default options. publish gives it the messages one by one and flushes.
 	Async(id int) (publish func([][]byte) error, err error)
-	// Send connects a producer with default options. publish waits for the answer to each message.
+	// Send connects a producer with default options. publish waits for the response to each message.
 	Send(id int) (publish func([][]byte) error, err error)
 }
 
@@ -70,7 +70,7 @@ type Pool interface {
 	Idle(ctx context.Context, n int) (failure func() error, err error)
 }
 
-// Streamer publishes in the way in which this broker is fastest, without waiting for each answer.
+// Streamer publishes in the way in which this broker is fastest, without waiting for each response.
 type Streamer interface {
 	// Stream connects a producer. flush returns when everything sent is answered.
 	Stream(id int) (send func([][]byte) error, flush func() error, err error)
@@ -78,13 +78,13 @@ type Streamer interface {
 
 // Reader reads what is stored.
 type Reader interface {
-	// Read gives n messages from the first on to see, on one connection. Several may run at once.
+	// Read passes the first n messages to see, on one connection. Several calls may run at once.
 	Read(n int, see func([]byte)) error
 }
 
 // Follower gives new messages to a consumer that waits for them.
 type Follower interface {
-	// Single connects a producer that sends one message at a time, and waits for no answer where the client can.
+	// Single connects a producer that sends one message at a time, and waits for no response where the client can.
 	Single() (send func([]byte) error, err error)
 	// Follow gives new messages to see, until Close. It returns when the consumer waits.
 	Follow(see func([]byte)) error
@@ -92,13 +92,13 @@ type Follower interface {
 
 // Worker gives messages out that are acked one by one.
 type Worker interface {
-	// Work returns when n messages were seen and acked by so many workers, a connection each.
+	// Work returns when the workers, each on its own connection, have received and acked n messages.
 	Work(workers, n int, see func([]byte)) error
 }
 
 // Handler runs a function for each message of a queue, the way its client does by default.
 type Handler interface {
-	// Handle runs so many clients until ctx ends, and returns when the acks of all that see got are answered.
+	// Handle runs the clients until ctx ends, and returns once the acks of all messages passed to see are confirmed.
 	Handle(ctx context.Context, clients int, see func([]byte)) error
 }
 
@@ -109,7 +109,7 @@ type Scheduler interface {
 	Schedule() (put func([]byte, time.Time) error, flush func() error, err error)
 }
 
-// publishing is the part of a peer that its flushes matter for.
+// publishing is the subset of a peer's capabilities that flushing affects.
 type publishing interface {
 	Peer
 	Batcher
@@ -120,20 +120,20 @@ type publishing interface {
 // onlyPublishing hides what else p can do.
 func onlyPublishing(p publishing) Peer { return struct{ publishing }{p} }
 
-// Maker says how a peer is made and what is to be known about it.
+// Maker describes and constructs a peer.
 type Maker struct {
 	Name   string
 	New    func() Peer
-	Binary string            // program without which it is left out
-	Ask    []string          // program and arguments that tell its version; nil = none does
-	Levels map[Level]string  // what an answer means
+	Binary string            // the peer is skipped if this program is missing
+	Ask    []string          // command that prints the version; nil = none
+	Levels map[Level]string  // what a response means
 	Notes  map[string]string // by item: how this broker is driven differently
 }
 
 // All are the peers, in the order of reports.
 var All = []Maker{millrace, unflushed, nullBroker, flushed, hermit, natsServer, redisStreams, rabbitStream, rabbitQuorum, rabbitClassic, nsqd, beanstalkd, flushLoop}
 
-// Missing tells whether a program that a peer needs is not there.
+// Missing reports whether a program that a peer needs is not there.
 func (m *Maker) Missing() bool {
 	_, err := exec.LookPath(program(m.Binary))
 	return m.Binary != "" && err != nil

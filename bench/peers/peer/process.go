@@ -15,7 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/bench/gauge"
 )
 
-// Process is a broker, with the processes that it started and those that it needs beside it.
+// Process is a broker with its child and auxiliary processes.
 type Process struct {
 	HTTP string // address of its profiles; empty = it has none
 
@@ -23,7 +23,7 @@ type Process struct {
 	logs []*os.File
 }
 
-// stopPatience is how long a broker may take to end by itself.
+// stopPatience is the timeout of a graceful stop.
 const stopPatience = 5 * time.Second
 
 // launch starts a program in dir, with its output in dir/NAME.log.
@@ -79,8 +79,8 @@ func (p *Process) Stop() {
 	}
 }
 
-// Usage sums the processor time so far and the highest resident memory of all processes. Those that
-// ended meanwhile are not in it.
+// Usage sums the CPU time so far and the highest resident memory of all processes. Those that ended meanwhile are not
+// in it.
 func (p *Process) Usage() (sum gauge.Usage, err error) {
 	for _, pid := range p.pids() {
 		one, err := gauge.ReadUsage(pid)
@@ -141,7 +141,7 @@ func listening(addr string, patience time.Duration) error {
 	}
 }
 
-// Busy is the processor time of the whole machine that was not idle, in steps of 10 ms.
+// Busy is the CPU time of the whole machine that was not idle, in steps of 10 ms.
 func Busy() (time.Duration, error) {
 	text, err := os.ReadFile("/proc/stat")
 	if err != nil {

@@ -30,7 +30,7 @@ const (
 )
 
 // rabbitVersion shows the directory of the script, which has the version in its name. rabbitmqctl would leave an epmd
-// behind that listens on all addresses.
+// running that listens on all addresses.
 var rabbitVersion = []string{"realpath", rabbitScript}
 
 type rabbitPeer struct {
@@ -88,7 +88,8 @@ func (p *rabbitPeer) Prepare(Use) error {
 // errRefused is a message that was not confirmed.
 var errRefused = errors.New("not confirmed")
 
-// publisher returns what publishes one message, and what waits until at most so many are not confirmed.
+// publisher returns functions that publish one message, and that wait until the unconfirmed messages are within a
+// limit.
 func (p *rabbitPeer) publisher() (publish func([]byte) error, settle func(left int) error, err error) {
 	ch, err := p.channel(0)
 	if err != nil {

@@ -59,7 +59,7 @@ func (p *redisPeer) Batch(int) (func([][]byte) error, error) {
 	}, c.Ping(ctx).Err()
 }
 
-// Stream gathers pipelines of 1,000 commands: the client waits for the answers of each.
+// Stream gathers pipelines of 1,000 commands: the client waits for the responses of each.
 func (p *redisPeer) Stream(id int) (func([][]byte) error, func() error, error) {
 	return gathered(p, id)
 }

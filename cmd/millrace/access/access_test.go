@@ -59,7 +59,7 @@ func TestUsersAreKeptInADataDirectory(t *testing.T) {
 	require.Empty(t, out)
 }
 
-func TestRulesAreReadAsTheyAreShown(t *testing.T) {
+func TestRulesRoundTripThroughOutput(t *testing.T) {
 	dir := t.TempDir()
 	for _, c := range [][]string{{"app", "read", "topic:orders"}, {"app", "all", "topic:orders.*"}, {"role:consumer", "read,describe", "group:*"}, {"everyone", "describe", "cluster"}, {"app", "read", "topic:*.log?"}} {
 		code, _, errs := run(dir, "", append([]string{"acl", "add"}, c...)...)
@@ -90,7 +90,7 @@ func TestRulesAreReadAsTheyAreShown(t *testing.T) {
 	require.JSONEq(t, `{"allowed":true,"reason":"the roles consumer allow it"}`, out)
 }
 
-func TestPasswordFilesThatOthersReadAreToldOf(t *testing.T) {
+func TestExposedPasswordFileIsReported(t *testing.T) {
 	dir := t.TempDir()
 	file := filepath.Join(dir, "password")
 	require.NoError(t, os.WriteFile(file, []byte("s3cret"), 0o600))

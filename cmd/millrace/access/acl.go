@@ -138,7 +138,7 @@ var ACLCheck = cli.Command{
 	},
 }
 
-// answer is what acl check says.
+// answer is the output of acl check.
 type answer struct {
 	Allowed bool   `json:"allowed"`
 	Reason  string `json:"reason"`
@@ -162,7 +162,7 @@ func tellCheck(ctx context.Context, c *cli.Call, b book, ask access.RuleCheck) e
 	return err
 }
 
-// ruleFacts is a rule as it is shown, in the words that acl add takes.
+// ruleFacts is the output form of a rule, in the terms that acl add accepts.
 type ruleFacts struct {
 	Effect   string `json:"effect"`
 	Who      string `json:"who"`
@@ -190,7 +190,7 @@ func factsOf(r *access.Rule) ruleFacts {
 	return f
 }
 
-// ruleOf reads who a rule is about, and what. A single * at the end is a prefix.
+// ruleOf parses the principal and resource of a rule. A single trailing * makes a prefix.
 func ruleOf(who, what string) (r access.Rule, err error) {
 	r.Name = who
 	if role, ok := strings.CutPrefix(who, "role:"); ok {

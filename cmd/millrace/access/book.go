@@ -24,7 +24,7 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-// book is where users and rules are: a broker that is asked, or the data directory of one that is stopped.
+// book is a store of users and rules: a running broker, or the data directory of a stopped one.
 type book interface {
 	PutUser(ctx context.Context, name string, u access.UserChange) (access.UserInfo, error)
 	DeleteUser(ctx context.Context, name string) error
@@ -76,7 +76,7 @@ func with(ctx context.Context, c *cli.Call, dir string, work func(book) error) e
 	return errors.Join(err, lock.Close(), disk.Close())
 }
 
-// offline is the book in a data directory that is held.
+// offline implements book on a locked data directory.
 type offline struct {
 	guard *guard.Guard
 	now   func() int64

@@ -72,7 +72,7 @@ var UserSet = cli.Command{
 				return err
 			}
 			return with(ctx, c, *dir, func(b book) error {
-				if u.Quotas != nil { // what is not named stays
+				if u.Quotas != nil { // omitted quotas keep their values
 					if err := change.fill(ctx, fs, b, c.Args[0], u.Quotas); err != nil {
 						return err
 					}
@@ -219,7 +219,7 @@ func changeFlags(fs *flag.FlagSet) *changes {
 	return &o
 }
 
-// of is the change that the flags ask for.
+// of returns the update that the flags describe.
 func (o *changes) of(fs *flag.FlagSet) (u access.UserChange, err error) {
 	if cli.Given(fs, "role") {
 		roles, err := access.ParseRoles(o.roles)
@@ -240,7 +240,7 @@ func (o *changes) of(fs *flag.FlagSet) (u access.UserChange, err error) {
 	return u, nil
 }
 
-// fill takes the quotas that are not named from what the user has.
+// fill copies omitted quotas from the existing user.
 func (o *changes) fill(ctx context.Context, fs *flag.FlagSet, b book, name string, q *access.Quotas) error {
 	for u, err := range b.Users(ctx) {
 		if err != nil {
@@ -266,7 +266,7 @@ func (o *changes) fill(ctx context.Context, fs *flag.FlagSet, b book, name strin
 	return nil
 }
 
-// userFacts is a user as JSON shows him.
+// userFacts is the JSON form of a user.
 type userFacts struct {
 	User     string        `json:"user"`
 	Roles    string        `json:"roles"`
@@ -300,7 +300,7 @@ func putUser(ctx context.Context, c *cli.Call, b book, u access.UserChange) erro
 	})
 }
 
-// tokens are the ids of a user's tokens, with what becomes of them.
+// tokens lists the ids and status of a user's tokens.
 func tokens(u *access.UserInfo) string {
 	var list []string
 	for _, k := range u.Tokens {

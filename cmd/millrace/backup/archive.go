@@ -23,14 +23,14 @@ type writer struct {
 	tar   *tar.Writer
 	when  time.Time
 	pace  *pace.Pace
-	moved func(n int64) // told of each stretch that was written
+	moved func(n int64) // called after each write
 
 	// of the file being written
 	name string
 	size int64
 	left int64
 	sum  hash.Hash
-	out  *bufio.Writer // in front of sum and tar
+	out  *bufio.Writer // writes to sum and tar
 
 	contents []line
 	total    totalLine
@@ -54,7 +54,7 @@ func (w *writer) begin(name string, size int64) error {
 	return w.tar.WriteHeader(&tar.Header{Typeflag: tar.TypeReg, Name: name, Size: size, Mode: 0o600, ModTime: w.when, Format: tar.FormatPAX})
 }
 
-// Write writes a stretch of the file.
+// Write appends to the current file.
 func (w *writer) Write(p []byte) (int, error) {
 	n, err := w.out.Write(p)
 	w.left -= int64(n)
@@ -62,7 +62,7 @@ func (w *writer) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// end ends the file, which is complete.
+// end completes the current file.
 func (w *writer) end(ctx context.Context) error {
 	if err := w.out.Flush(); err != nil {
 		return err
@@ -88,7 +88,7 @@ func (w *writer) file(ctx context.Context, name string, body []byte) error {
 	return err
 }
 
-// stretch writes n bytes of r as they are.
+// stretch copies n bytes of r unchanged.
 func (w *writer) stretch(ctx context.Context, r io.ReaderAt, pos, n int64) error {
 	buf := make([]byte, min(n, copyBytes))
 	for n > 0 {

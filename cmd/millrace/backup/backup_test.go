@@ -22,13 +22,13 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// Patience of the tests: how long what must happen may take, and how often they look.
+// The timeout and polling interval of the tests.
 const (
 	patience = 2 * time.Minute
 	look     = 5 * time.Millisecond
 )
 
-// outcome is what a command line left behind.
+// outcome is the exit code and output of a command.
 type outcome struct {
 	code           cli.ExitCode
 	stdout, stderr string
@@ -60,7 +60,7 @@ func open(t *testing.T, addr string) *client.Client {
 	return cl
 }
 
-// verified checks every byte of a data directory and that a start finds nothing to put right.
+// verified verifies a data directory and checks that it needs no recovery.
 func verified(t *testing.T, dir string) {
 	t.Helper()
 	c := &cli.Call{World: cli.World{Stderr: io.Discard, Now: time.Now}, Quiet: true}
@@ -70,14 +70,14 @@ func verified(t *testing.T, dir string) {
 	require.Empty(t, facts.Notes)
 }
 
-// made makes a topic.
+// made creates a topic.
 func made(t *testing.T, cl *client.Client, name string, settings ...protocol.Setting) {
 	t.Helper()
 	_, err := cl.CreateTopic(t.Context(), name, settings, false)
 	require.NoError(t, err)
 }
 
-// sent produces messages, one after the other.
+// sent produces messages, in sequence.
 func sent(t *testing.T, cl *client.Client, topic string, values ...string) {
 	t.Helper()
 	p, err := cl.NewProducer()
@@ -98,7 +98,7 @@ func values(t *testing.T, cl *client.Client, topic string) (list []string) {
 	return list
 }
 
-func TestRestoredBrokerGoesOnWhereTheCopyEnded(t *testing.T) {
+func TestRestoredBrokerContinuesFromTheCut(t *testing.T) {
 	for _, running := range []bool{true, false} {
 		t.Run(fmt.Sprintf("running %v", running), func(t *testing.T) { testGoesOn(t, running) })
 	}
@@ -167,8 +167,8 @@ func testGoesOn(t *testing.T, running bool) {
 	}
 }
 
-// TestRestoreSaysThatThereIsNoAdmin: users are not copied, and a broker with auth = on does not start without one.
-func TestRestoreSaysThatThereIsNoAdmin(t *testing.T) {
+// TestRestoreWarnsOfMissingAdmin: users are not copied, and a broker with auth = on does not start without one.
+func TestRestoreWarnsOfMissingAdmin(t *testing.T) {
 	b := brokertest.Start(t)
 	sent(t, open(t, b.Addr()), "a", "1")
 	b.Stop()
@@ -188,7 +188,7 @@ func TestRestoreSaysThatThereIsNoAdmin(t *testing.T) {
 	require.Empty(t, must(t, "restore", plain, filepath.Join(t.TempDir(), "other")).Notes)
 }
 
-func TestBackupTakesWhatIsAskedForAndSaysWhatIsNotThere(t *testing.T) {
+func TestBackupSelectsTopicsAndReportsMissingOnes(t *testing.T) {
 	b := brokertest.Start(t)
 	cl := open(t, b.Addr())
 	sent(t, cl, "a", "1")
@@ -247,7 +247,7 @@ func TestATopicIsRestoredIntoADataDirectoryUnderAnotherName(t *testing.T) {
 	require.NotEqual(t, was.ID, is.ID)
 }
 
-// What became of messages that retention took is in the checkpoints alone, which name the log that they are of.
+// The state of messages that retention removed exists only in checkpoints, which identify their log.
 func TestATopicThatIsRestoredUnderAnotherNameKeepsItsCheckpoints(t *testing.T) {
 	b := brokertest.Start(t)
 	cl := open(t, b.Addr())
@@ -291,7 +291,7 @@ func TestATopicThatIsRestoredUnderAnotherNameKeepsItsCheckpoints(t *testing.T) {
 	}
 }
 
-func TestAnArchiveGoesThroughPipes(t *testing.T) {
+func TestBackupAndRestoreThroughPipes(t *testing.T) {
 	b := brokertest.Start(t)
 	sent(t, open(t, b.Addr()), "a", "1", "2")
 	copied := run(t.Context(), nil, "backup", b.Dir(), "-", "-o", "json")

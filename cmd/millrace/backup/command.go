@@ -115,10 +115,10 @@ var Restore = cli.Command{
 	},
 }
 
-// topicList is a flag that names topics, one at a time.
+// topicList is a repeatable flag of topic names.
 type topicList struct{ names *[]string }
 
-// Set takes a name.
+// Set accepts a name.
 func (l topicList) Set(name string) error {
 	if err := protocol.ValidTopic(name); err != nil {
 		return err
@@ -131,7 +131,7 @@ func (l topicList) Set(name string) error {
 
 // String returns the names.
 func (l topicList) String() string {
-	if l.names == nil { // package flag asks the zero value
+	if l.names == nil { // package flag calls String on the zero value
 		return ""
 	}
 	return strings.Join(*l.names, ",")
@@ -141,7 +141,7 @@ func topicsVar(fs *flag.FlagSet, list *[]string, usage string) {
 	fs.Var(topicList{list}, "topic", usage)
 }
 
-// print tells people what was done.
+// print writes the report as text.
 func (r *Report) print(w io.Writer, what string) {
 	var records, bytes int64
 	for i := range r.Partitions {
@@ -166,10 +166,10 @@ func (r *Report) print(w io.Writer, what string) {
 		r.Cut.UTC().Format(time.RFC3339Nano))
 }
 
-// backupOptions say what is copied.
+// backupOptions specify what is copied.
 type backupOptions struct {
 	topics []string // empty = all
-	rate   int64    // bytes a second; 0 = as fast as it goes
+	rate   int64    // bytes per second; 0 = no limit
 	allow  bool     // damage
 
 	noUsers bool // of a cluster
@@ -232,7 +232,7 @@ func formatOf(tree vfs.FS) int {
 	return format
 }
 
-// nodeID is the id of a data directory, for people who wonder where an archive is from; empty when it cannot be read.
+// nodeID returns the id of a data directory, which records an archive's origin. It is empty if it cannot be read.
 func nodeID(tree vfs.FS) string {
 	body, _, err := sealed.ReadEither(tree, "NODE", "node", nodefile.Version)
 	if err != nil || len(body) > maxHead {
@@ -241,7 +241,7 @@ func nodeID(tree vfs.FS) string {
 	return nodeOf(body)
 }
 
-// write has work write an archive to a file, or to standard output for -.
+// write calls work to write an archive to a file, or to standard output for -.
 func write(c *cli.Call, file string, work func(io.Writer) error) error {
 	if file == "-" {
 		return toStdout(c, work)
@@ -259,8 +259,8 @@ func toStdout(c *cli.Call, work func(io.Writer) error) error {
 	return work(c.Stdout)
 }
 
-// toFile writes a file beside its place, durably, and gives it its place. What is there and no regular file, a named
-// pipe or a device, stays and is written into.
+// toFile writes to a temporary file, syncs it and renames it to name. An existing named pipe or device is written to
+// directly.
 func toFile(name string, work func(io.Writer) error) error {
 	if info, err := os.Stat(name); err == nil && !info.Mode().IsRegular() {
 		return into(name, info.Mode(), work)
@@ -322,7 +322,7 @@ func restoreFile(ctx context.Context, c *cli.Call, o restoreOptions) (report *Re
 		if err != nil {
 			return nil, err
 		}
-		defer func() { _ = f.Close() }() // it was read only
+		defer func() { _ = f.Close() }() // opened read-only
 		if info, err := f.Stat(); err == nil && info.Mode().IsRegular() {
 			size = info.Size()
 		}
@@ -338,13 +338,13 @@ func restoreFile(ctx context.Context, c *cli.Call, o restoreOptions) (report *Re
 	return report, err
 }
 
-// counted tells the progress what is read.
+// counted reports the bytes read as progress.
 type counted struct {
 	r io.Reader
 	p *cli.Progress
 }
 
-// Read reads.
+// Read implements io.Reader.
 func (c *counted) Read(b []byte) (int, error) {
 	n, err := c.r.Read(b)
 	c.p.Add(int64(n))

@@ -25,7 +25,7 @@ import (
 type copier struct {
 	*snapshot
 	w      *writer
-	allow  bool // damage is copied as it is
+	allow  bool // copy damaged data instead of failing
 	report *Report
 }
 
@@ -42,10 +42,10 @@ type Report struct {
 	Seconds    float64         `json:"seconds"`
 }
 
-// add sums up a partition.
+// add adds a partition to the totals.
 func (r *Report) add(p *PartitionCopy) { r.Partitions = append(r.Partitions, *p) }
 
-// note adds what is odd and harmless.
+// note records a harmless anomaly.
 func (r *Report) note(format string, args ...any) {
 	r.Notes = append(r.Notes, fmt.Sprintf(format, args...))
 }
@@ -104,7 +104,7 @@ func (c *copier) copy(ctx context.Context, h head) error {
 	return c.w.finish()
 }
 
-// partition copies one partition and lets go of it.
+// partition copies one partition and closes its files.
 func (c *copier) partition(ctx context.Context, t *topic, p *partition) (err error) {
 	defer func() { err = errors.Join(err, p.release()) }()
 	if p.gone != nil {
@@ -148,7 +148,7 @@ func (c *copier) partition(ctx context.Context, t *topic, p *partition) (err err
 	return c.aside(ctx, path.Join(p.dir, quarantineDir))
 }
 
-// archived copies the archive of a log: what retention and compaction took out of it.
+// archived copies a log's archive: the segments that retention and compaction removed.
 func (c *copier) archived(ctx context.Context, p *partition, facts *PartitionCopy) error {
 	if len(p.archived) == 0 {
 		return nil
@@ -166,7 +166,7 @@ func (c *copier) archived(ctx context.Context, p *partition, facts *PartitionCop
 	return c.w.file(ctx, path.Join(p.dir, archiveName), body)
 }
 
-// states copies the checkpoints. One that cannot be read is left out, as a broker passes over it.
+// states copies the checkpoints. It skips unreadable ones, as a broker does.
 func (c *copier) states(ctx context.Context, p *partition) error {
 	for _, h := range p.states {
 		name := path.Join(p.dir, h.name)
@@ -194,8 +194,8 @@ func (c *copier) states(ctx context.Context, p *partition) error {
 	return nil
 }
 
-// segment copies a segment: a sealed one whole, with its index, the last one up to the cut. The walk says how far it
-// got; nil = the file is missing.
+// segment copies a sealed segment and its index, or the active segment up to the cut. It returns the final state of the
+// walk, or nil if the file is missing.
 func (c *copier) segment(ctx context.Context, p *partition, h *held, s *segment) (*walk, error) {
 	name := path.Join(p.dir, h.name)
 	if h.file == nil {
@@ -226,8 +226,8 @@ func (c *copier) segment(ctx context.Context, p *partition, h *held, s *segment)
 	return k, err
 }
 
-// frames copies the first size bytes of a segment and verifies each frame. With raw it is known already that there
-// is damage; it is copied as it is.
+// frames copies the first size bytes of a segment and verifies each frame. raw means that the segment is known to be
+// damaged, and is copied unchanged.
 func (c *copier) frames(ctx context.Context, name string, h *held, s *segment, size int64, raw bool) (*walk, error) {
 	if err := c.w.begin(name, size); err != nil {
 		return nil, err
@@ -264,8 +264,8 @@ func (c *copier) frames(ctx context.Context, name string, h *held, s *segment, s
 	return k, c.w.end(ctx)
 }
 
-// index copies the index of a sealed segment if it is there: it is derived, and may be cut to its entries at this
-// moment.
+// index copies the index of a sealed segment, if it exists. An index can be rebuilt, and the broker may be truncating
+// it concurrently.
 func (c *copier) index(ctx context.Context, name string) error {
 	h, err := openHeld(c.tree, path.Dir(name), path.Base(name))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -301,7 +301,7 @@ func (c *copier) whole(ctx context.Context, name string, h held) error {
 	return errors.Join(err, h.file.Close())
 }
 
-// aside copies the files of quarantine/, which nothing changes once they are there.
+// aside copies the files of quarantine/, which are immutable.
 func (c *copier) aside(ctx context.Context, dir string) error {
 	list, err := c.tree.ReadDir(dir)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -316,7 +316,7 @@ func (c *copier) aside(ctx context.Context, dir string) error {
 			continue
 		}
 		h, err := openHeld(c.tree, dir, e.Name)
-		if errors.Is(err, fs.ErrNotExist) { // somebody looked at it and removed it
+		if errors.Is(err, fs.ErrNotExist) { // an operator has removed it
 			continue
 		}
 		if err == nil {
@@ -329,17 +329,17 @@ func (c *copier) aside(ctx context.Context, dir string) error {
 	return nil
 }
 
-// How often, and how long apart, a bad place in the last segment is looked at anew: an append may be under way.
+// Retries for an invalid frame in the active segment, where an append may be in progress.
 const (
 	appending      = 5 * time.Millisecond
 	appendingTries = 40
 )
 
-// measure finds how far the last segment of a log is copied: up to the cut, and no further than its frames are whole.
-// What is measured is flushed, so that nothing in the archive can be lost on the disk it comes from.
+// measure finds how much of the active segment to copy: its complete frames up to the cut. It syncs them, so that the
+// archive holds nothing that the source could still lose.
 //
-// A bad place behind which nothing says that it was durable is a torn tail: the log ends in front of it. Else it is
-// damage, and size is that of all data.
+// An invalid frame is a torn tail, and ends the log, unless there is evidence that it was durable. In that case it is
+// damage, and size covers all data.
 func (c *copier) measure(ctx context.Context, p *partition, h *held, s *segment) (size int64, why *Damage, err error) {
 	if h.size, err = h.file.Size(); err != nil {
 		return 0, nil, err
@@ -350,7 +350,7 @@ func (c *copier) measure(ctx context.Context, p *partition, h *held, s *segment)
 		if err == nil && bad == nil {
 			return k.Pos, nil, h.file.Sync()
 		}
-		cut := errors.Is(err, io.EOF) // the segment was sealed at this moment, what was prepared is gone
+		cut := errors.Is(err, io.EOF) // the segment was just sealed, which truncates its preallocated space
 		if err != nil && !cut {
 			return 0, nil, err
 		}
@@ -370,8 +370,8 @@ func (c *copier) measure(ctx context.Context, p *partition, h *held, s *segment)
 	}
 }
 
-// upToCut walks to the cut, to the end, or to a bad place. last tells that nothing but zeros is there: nobody is
-// about to write it.
+// upToCut advances to the cut, the end or an invalid frame. last reports that only zeros follow, so no write is in
+// progress.
 func (c *copier) upToCut(k *walk, p *partition) (bad error, last bool, err error) {
 	for {
 		f, bad, err := k.next()
@@ -397,7 +397,7 @@ func (c *copier) upToCut(k *walk, p *partition) (bad error, last bool, err error
 	}
 }
 
-// judge tells a torn tail from damage at a place that stays bad.
+// judge classifies a frame that remains invalid as a torn tail or as damage.
 func (c *copier) judge(p *partition, h *held, k *walk, bad error) (int64, *Damage, error) {
 	name := path.Join(p.dir, h.name)
 	settled, err := k.durableBeyond()
@@ -428,7 +428,7 @@ func (c *copier) judge(p *partition, h *held, k *walk, bad error) (int64, *Damag
 	return size, &Damage{name, k.Pos, bad.Error()}, h.file.Sync()
 }
 
-// total is how many bytes of logs and checkpoints there are to copy, for the progress.
+// total returns the bytes of logs and checkpoints to copy, for progress reports.
 func (s *snapshot) total() (n int64) {
 	for _, t := range s.topics {
 		for _, p := range t.parts {

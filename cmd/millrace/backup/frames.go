@@ -32,7 +32,7 @@ func (k *walk) next() (f protocol.Frame, why, err error) {
 	return f, why, err
 }
 
-// again makes the next call read the file anew: it may have been written to.
+// again discards buffered data, because the file may have changed.
 func (k *walk) again(size int64) { k.w.Reset(k.file, size) }
 
 // take moves past the frame that next returned.
@@ -43,7 +43,7 @@ func (k *walk) take(f protocol.Frame) {
 	k.records += int64(f.Live())
 }
 
-// empty tells whether nothing but zeros follows.
+// empty reports whether nothing but zeros follows.
 func (k *walk) empty() (bool, error) { return k.w.Zeros(k.Pos) }
 
 // searchBytes bounds the search for frames after damage.
@@ -61,8 +61,8 @@ func (k *walk) durableBeyond() (settled uint64, err error) {
 	}
 }
 
-// newest hops over the frames of a segment by their headers and returns how far they reach and the time of the last
-// one, unverified. A file that is cut at this moment, because the segment is sealed, ends there.
+// newest scans the frame headers of a segment, unverified, and returns the end position and the last timestamp. It
+// stops at the end of a file that is being truncated by sealing.
 func newest(file io.ReaderAt, size int64) (end int64, ts uint64, err error) {
 	w := window.New(file, size)
 	for {

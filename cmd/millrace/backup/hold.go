@@ -12,7 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-// partition is one partition whose files are held open, so that whatever happens to their names they can be copied.
+// partition holds a partition's files open, so that they can be copied even if they are renamed or removed.
 type partition struct {
 	number   int
 	dir      string // below the data directory
@@ -47,15 +47,14 @@ func (p *partition) release() error {
 	return err
 }
 
-// errReplaced means that a checkpoint was listed and is not there any more.
+// errReplaced means that a checkpoint was removed after it was listed.
 var errReplaced = errors.New("checkpoints are being replaced")
 
-// holdTries bounds how often a partition is begun with anew because a segment was removed between the reading of the
-// manifest and the opening of its file.
+// holdTries limits the retries when a segment is removed between reading the manifest and opening the segment.
 const holdTries = 100
 
-// hold opens the files of a partition; what old holds of them is taken over, the rest of it is closed. One of which
-// something is missing for good is held as far as it is there.
+// hold opens the files of a partition. It reuses those that old has open, and closes the rest of old. If files are
+// permanently missing, it opens the remaining ones.
 //
 // Errors: fs.ErrNotExist when the partition is gone; storage.ErrNewer; *storage.SealedError for a damaged manifest;
 // too many open files, with advice.
@@ -72,7 +71,7 @@ func hold(tree vfs.FS, dir string, number int, old *partition) (_ *partition, er
 		switch {
 		case err == nil:
 			return p, nil
-		case errors.Is(err, fs.ErrNotExist) && text == last: // the manifest stands, and the file is not there
+		case errors.Is(err, fs.ErrNotExist) && text == last: // the manifest is unchanged, so the file is really missing
 			return p, nil
 		}
 		again := try < holdTries && (errors.Is(err, fs.ErrNotExist) || errors.Is(err, errReplaced))
@@ -86,7 +85,7 @@ func hold(tree vfs.FS, dir string, number int, old *partition) (_ *partition, er
 	}
 }
 
-// tooMany says what to do when the process may not open so many files.
+// tooMany adds advice to an error caused by the open file limit.
 func tooMany(err error) error {
 	if errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE) {
 		return fmt.Errorf("too many open files: backup holds every segment open until it is copied; raise the limit (ulimit -n), or back up topics separately with --topic: %w", err)
@@ -94,7 +93,7 @@ func tooMany(err error) error {
 	return err
 }
 
-// take returns the open file of that name and keeps it no longer.
+// take transfers ownership of the named open file to the caller.
 func take(list []held, name string) (h held, ok bool) {
 	i := slices.IndexFunc(list, func(h held) bool { return h.name == name && h.file != nil })
 	if i < 0 {
@@ -105,8 +104,8 @@ func take(list []held, name string) (h held, ok bool) {
 	return h, true
 }
 
-// open opens segments and checkpoints, or takes them over. ARCHIVE is read behind MANIFEST: a segment is named there
-// before it is no longer named here.
+// open opens or reuses segments and checkpoints. It reads ARCHIVE after MANIFEST, because a segment is added to ARCHIVE
+// before it is removed from MANIFEST.
 //
 // Errors: fs.ErrNotExist when a segment is missing; all others are open then.
 func (p *partition) open(tree vfs.FS, old *partition) (err error) {
@@ -136,7 +135,7 @@ func (p *partition) open(tree vfs.FS, old *partition) (err error) {
 		if err := keep(&p.archived, old.archived, path.Join(archiveDir, name), name, path.Join(archiveDir, name)); err != nil {
 			return err
 		}
-		p.archived[i].name = path.Join(archiveDir, name) // wherever it was on its way
+		p.archived[i].name = path.Join(archiveDir, name) // even if it has not been moved yet
 	}
 	if err := p.openStates(tree); err != nil {
 		return err
@@ -165,7 +164,7 @@ func (p *partition) openStates(tree vfs.FS) error {
 			continue
 		}
 		h, err := openHeld(tree, p.dir, e.Name)
-		if errors.Is(err, fs.ErrNotExist) { // a newer one took its place
+		if errors.Is(err, fs.ErrNotExist) { // replaced by a newer one
 			return errReplaced
 		}
 		if err != nil {
@@ -203,7 +202,7 @@ func openHeld(tree vfs.FS, dir, name string) (held, error) {
 	return h, nil
 }
 
-// moved tells whether the log went on in a segment that is not held, or was not there when it was held.
+// moved reports whether the log was created, or rolled to a new segment, after its files were opened.
 func (p *partition) moved(tree vfs.FS) (bool, error) {
 	m, err := readManifest(tree, p.dir)
 	if err != nil {

@@ -22,13 +22,13 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 )
 
-// piece is an entry of an archive that a test makes.
+// piece is an entry of a test archive.
 type piece struct {
 	tar.Header
 	body []byte
 }
 
-// pieces takes an archive apart.
+// pieces returns the entries of an archive.
 func pieces(t testing.TB, archive []byte) (list []piece) {
 	t.Helper()
 	r := tar.NewReader(bytes.NewReader(archive))
@@ -44,8 +44,8 @@ func pieces(t testing.TB, archive []byte) (list []piece) {
 	}
 }
 
-// packed makes an archive of pieces. With told its contents say what is in it, so that it is refused for nothing else
-// than what was done to the pieces.
+// packed builds an archive. With told, its contents list matches the pieces, so that only the injected defect can cause
+// a refusal.
 func packed(t testing.TB, list []piece, told bool) []byte {
 	t.Helper()
 	var out, contents bytes.Buffer
@@ -87,7 +87,7 @@ func packed(t testing.TB, list []piece, told bool) []byte {
 	return out.Bytes()
 }
 
-// sound is an archive with nothing wrong.
+// sound returns a valid archive.
 func sound(t *testing.T) []byte {
 	t.Helper()
 	l := startLog(t)
@@ -98,7 +98,7 @@ func sound(t *testing.T) []byte {
 	return archive
 }
 
-// at finds the piece whose name ends so.
+// at finds the piece whose name ends with suffix.
 func at(t *testing.T, list []piece, suffix string) int {
 	t.Helper()
 	for i := range list {
@@ -112,7 +112,7 @@ func at(t *testing.T, list []piece, suffix string) int {
 
 const someTopic = "topics/t.00000000000000aa/"
 
-// hostile is what is done to an archive, and what is said.
+// hostile describes a corruption of an archive and the expected error.
 var hostile = map[string]struct {
 	say    string
 	change func(t *testing.T, list []piece) []piece
@@ -221,7 +221,7 @@ func refusedWith(t *testing.T, say string, archive []byte) {
 	require.Len(t, left, 1, "%v", left)
 }
 
-func TestAnArchiveThatDoesNotHoldWhatItSaysIsRefused(t *testing.T) {
+func TestArchiveWithWrongContentsListIsRefused(t *testing.T) {
 	whole := sound(t)
 	for name, c := range map[string]struct {
 		say    string
@@ -249,7 +249,7 @@ func TestAnArchiveThatDoesNotHoldWhatItSaysIsRefused(t *testing.T) {
 	}
 }
 
-func TestAnArchiveThatIsCutShortAnywhereIsRefused(t *testing.T) {
+func TestTruncatedArchiveIsRefused(t *testing.T) {
 	whole := sound(t)
 	end := bytes.Index(whole, []byte(`{"total"`))
 	for n := 0; n < end; n += 97 {
@@ -272,7 +272,7 @@ func TestASparseFileIsRefused(t *testing.T) {
 	require.ErrorContains(t, err, "is sparse")
 }
 
-func TestTheLayoutTakesEveryFileOfADataDirectory(t *testing.T) {
+func TestLayoutAcceptsEveryDataDirectoryFile(t *testing.T) {
 	for name, k := range map[string]kind{
 		someTopic + "TOPIC":                                          kindTopic,
 		someTopic + "0/MANIFEST":                                     kindManifest,
@@ -290,8 +290,7 @@ func TestTheLayoutTakesEveryFileOfADataDirectory(t *testing.T) {
 	}
 }
 
-// FuzzReadArchive feeds bytes to the reader of archives: it ends, with an error or without, and whatever it hands over
-// lies inside of a data directory, no file twice.
+// FuzzReadArchive checks that the reader terminates on any input, and yields only unique paths inside a data directory.
 func FuzzReadArchive(f *testing.F) {
 	f.Add([]byte{})
 	f.Add(packed(f, []piece{

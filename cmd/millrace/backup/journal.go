@@ -27,8 +27,8 @@ func newestInJournal(tree vfs.FS) (ts uint64, err error) {
 	return ts, nil
 }
 
-// addJournal lays the journal over the last segments that are held. It runs after the cut: what was acknowledged
-// until then is in the journal as it is read now, or in the segments from now on.
+// addJournal overlays the journal on the active segments. It runs after the cut, so every frame acknowledged by then is
+// either in the journal as read now, or already in its segment.
 func (s *snapshot) addJournal() error {
 	c, err := redo.Read(s.tree)
 	if err != nil {
@@ -45,7 +45,7 @@ func (s *snapshot) addJournal() error {
 			}
 		}
 	}
-	for _, name := range redo.Names { // so that nothing in the archive can be lost on the disk it comes from
+	for _, name := range redo.Names { // the archive must hold nothing that the source could still lose
 		f, err := s.tree.Open(name)
 		if err == nil {
 			err = errors.Join(f.Sync(), f.Close())

@@ -14,7 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/storage/state"
 )
 
-// The versions of what an archive holds.
+// Archive format versions.
 const (
 	format       = 1
 	raisedFormat = 2 // the same layout, of a directory that version 0.1.0 must not open
@@ -22,33 +22,33 @@ const (
 	clusterFormat = 3 // raisedFormat with logs that were replicated, and possibly with ACCESS
 )
 
-// The entries of an archive that are not of the data directory.
+// The archive's metadata entries.
 const (
 	headName     = "millrace-backup"
 	contentsName = "millrace-contents"
 )
 
-// Bounds of an archive. One that exceeds them is refused.
+// Limits of an archive. One that exceeds them is refused.
 const (
 	maxFiles    = 1 << 20
 	maxName     = 512       // bytes
 	maxHead     = 64 << 10  // bytes
 	maxLine     = 64 << 10  // bytes, of the contents
 	maxContents = 1 << 30   // bytes; a line for each file, read one by one
-	maxSmall    = 256 << 20 // bytes of a sealed file, as storage has it
-	maxIndex    = 16 << 20  // bytes; of the largest segment it has 6 MiB
+	maxSmall    = 256 << 20 // bytes of a sealed file; the same limit as in storage
+	maxIndex    = 16 << 20  // bytes; the largest segment needs 6 MiB
 )
 
 // head is the first entry.
 type head struct {
 	Format  int       `json:"format"`
 	Created time.Time `json:"created"`
-	Cut     time.Time `json:"cut"`              // what was appended until then is in it
+	Cut     time.Time `json:"cut"`              // everything appended by then is included
 	Node    string    `json:"node,omitempty"`   // id of the data directory
-	Access  bool      `json:"access,omitempty"` // there were users and rules, which are not in it
+	Access  bool      `json:"access,omitempty"` // the source had users and rules, which are omitted
 }
 
-// line is a line of the contents; one of its fields is there.
+// line is a line of the contents list. Exactly one field is set.
 type line struct {
 	File      *fileLine      `json:"file,omitempty"`
 	Partition *PartitionCopy `json:"partition,omitempty"`
@@ -85,17 +85,17 @@ type PartitionCopy struct {
 	Bytes     int64  `json:"bytes"` // of the log
 }
 
-// Damage is bytes of a log, or a file, that cannot be read.
+// Damage is an unreadable file or range of a log.
 type Damage struct {
 	File string `json:"file"` // below the data directory
 	Pos  int64  `json:"pos"`
 	Why  string `json:"why"`
 }
 
-// Error names the place.
+// Error describes the damage and its location.
 func (d *Damage) Error() string { return fmt.Sprintf("%s at %d: %s", d.File, d.Pos, d.Why) }
 
-// kind is what a file of a data directory is.
+// kind is the type of a file in a data directory.
 type kind int
 
 const (
@@ -124,10 +124,9 @@ var (
 	plainName   = regexp.MustCompile(`^[A-Za-z0-9_-][A-Za-z0-9._-]{0,199}$`) // never hidden, never . or ..
 )
 
-// placeOf tells where a file belongs, by its name alone.
+// placeOf parses the name of an archive entry.
 //
-// Errors: a name that no file of a data directory has. Nothing else gets past it: no absolute path, no step
-// upwards, no other directory.
+// Errors: any name that is not valid in a data directory, including absolute paths, ".." and unknown directories.
 func placeOf(name string) (p place, err error) {
 	bad := func(why string) (place, error) { return place{}, fmt.Errorf("%.100q: %s", name, why) }
 	if len(name) > maxName {
@@ -183,7 +182,7 @@ func placeOf(name string) (p place, err error) {
 	return p, nil
 }
 
-// most is how large a file of a kind can be, in bytes.
+// most returns the maximum size of a file of this kind, in bytes.
 func (k kind) most() int64 {
 	switch k {
 	case kindLog, kindAside:

@@ -21,7 +21,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// ledger is what was acknowledged so far.
+// ledger records the acknowledged messages.
 type ledger struct {
 	mu      sync.Mutex
 	stream  [2]map[uint64]string // value by offset, of each partition
@@ -30,7 +30,7 @@ type ledger struct {
 	waiting map[uint64]string    // scheduled, by ticket
 }
 
-// copy is what is acknowledged now.
+// copy returns a snapshot of the ledger.
 func (l *ledger) copy() *ledger {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -116,7 +116,7 @@ func (l *load) produce(ctx context.Context) error {
 	return p.Close(context.WithoutCancel(ctx))
 }
 
-// schedule sends messages that wait, some for long.
+// schedule sends delayed messages, some with long delays.
 func (l *load) schedule(ctx context.Context) error {
 	p, err := l.cl.NewProducer()
 	if err != nil {
@@ -135,7 +135,7 @@ func (l *load) schedule(ctx context.Context) error {
 	return p.Close(context.WithoutCancel(ctx))
 }
 
-// work makes a result of each job, durably, and acks the job then.
+// work publishes a durable result for each job and then acks the job.
 func (l *load) work(ctx context.Context) error {
 	q, err := l.cl.Queue("jobs", "workers")
 	if err != nil {
@@ -163,10 +163,9 @@ func (l *load) stop(t *testing.T, cancel context.CancelFunc) {
 	}
 }
 
-// TestBackupUnderLoadIsOneMomentOfTheBroker copies a broker that seals, removes and compacts segments and saves
-// checkpoints all the time. Each copy holds everything that was acknowledged before it began, and is one moment of
-// the broker: no job is settled whose result is not there.
-func TestBackupUnderLoadIsOneMomentOfTheBroker(t *testing.T) {
+// The broker continuously seals, removes and compacts segments and saves checkpoints. Each backup must hold everything
+// acknowledged before it began, and be consistent: every settled job has its result.
+func TestBackupUnderLoadIsConsistent(t *testing.T) {
 	system.Test(t)
 	b := brokertest.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.Upkeep, o.CompactRate = 5*time.Millisecond, -1 }})
 	cl := open(t, b.Addr())
@@ -186,7 +185,7 @@ func TestBackupUnderLoadIsOneMomentOfTheBroker(t *testing.T) {
 		}
 		return s["segments_removed"] > 5 && s["segments_compacted"] > 2 && c.jobs > 50 && len(c.waiting) > 10
 	}, patience, look)
-	require.Eventually(t, func() bool { // workers go at their own speed, and the first copy is to have acked jobs
+	require.Eventually(t, func() bool { // the first backup must contain acked jobs
 		info, err := cl.DescribeSubscription(t.Context(), "jobs", "workers")
 		return err == nil && info.Counts.Acked > 10
 	}, patience, look)
@@ -207,7 +206,7 @@ func TestBackupUnderLoadIsOneMomentOfTheBroker(t *testing.T) {
 	}
 }
 
-// accounted compares a restored directory with what was acknowledged before it was copied, and ever.
+// accounted compares a restored directory with the messages acknowledged before the backup and over the whole test.
 func accounted(t *testing.T, dir string, before, after *ledger) {
 	t.Helper()
 	r := brokertest.Start(t, brokertest.Options{Dir: dir})
@@ -245,7 +244,7 @@ func accounted(t *testing.T, dir string, before, after *ledger) {
 	waitingAccounted(t, cl, before)
 }
 
-// jobsAccounted compares the queue with the results of what is acked in it.
+// jobsAccounted checks that the queue's acked jobs have results.
 func jobsAccounted(t *testing.T, cl *client.Client, before *ledger) {
 	t.Helper()
 	info, err := cl.DescribeSubscription(t.Context(), "jobs", "workers")
@@ -277,9 +276,9 @@ func jobsAccounted(t *testing.T, cl *client.Client, before *ledger) {
 func waitingAccounted(t *testing.T, cl *client.Client, before *ledger) {
 	t.Helper()
 	there := map[string]int{}
-	all := func() bool { // what was due in between is fired at the start, and seen when that is durable
+	all := func() bool { // overdue messages fire at startup and become visible once durable
 		clear(there)
-		// The stream comes first: else one that is fired between the two looks would be counted in both.
+		// Read the stream first, or a message that fires between the two reads would be counted twice.
 		for _, value := range values(t, cl, "later") {
 			there[value]++
 		}

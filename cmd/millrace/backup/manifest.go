@@ -27,8 +27,8 @@ const (
 // maxManifest is the newest version of a manifest that is understood: 2 names compacted segments.
 const maxManifest = 2
 
-// manifest is what a backup has to know of a MANIFEST, or of an ARCHIVE, which names the segments in archive/. What else
-// is in it stays as it is.
+// manifest has the fields that a backup needs from a MANIFEST, or from an ARCHIVE, which lists the segments in
+// archive/. Other fields are preserved.
 type manifest struct {
 	kind     string // of sealed file
 	version  int
@@ -38,7 +38,7 @@ type manifest struct {
 	settled  uint64 // index up to which it says that the log was durable
 }
 
-// segment is a segment as its manifest has it; what follows Sealed is known of a sealed one.
+// segment is a manifest entry. The fields after Sealed are set only for sealed segments.
 type segment struct {
 	ID         uint64 `json:"id"`
 	Base       uint64 `json:"base"`
@@ -48,7 +48,7 @@ type segment struct {
 	EndOffset  uint64 `json:"end_offset"`
 	EndIndex   uint64 `json:"end_index"`
 	LastTS     uint64 `json:"last_ts"`
-	Gaps       bool   `json:"gaps"` // compacted: frames may be missing between those that are there
+	Gaps       bool   `json:"gaps"` // compacted: frames need not be consecutive
 }
 
 func (s *segment) stem() string { return fmt.Sprintf("%020d-%d", s.Base, s.ID) }
@@ -104,8 +104,8 @@ func (m *manifest) end() *segment {
 	return &m.segments[len(m.segments)-1]
 }
 
-// file is the manifest as a sealed file: without the clean end of a log that goes on and removals that are under way,
-// and under an epoch.
+// file encodes the manifest as a sealed file with the given epoch, without the clean shutdown marker and pending
+// removals.
 func (m *manifest) file(epoch uint32) ([]byte, error) {
 	delete(m.fields, "closed")
 	delete(m.fields, "removing")
@@ -124,7 +124,7 @@ func (m *manifest) file(epoch uint32) ([]byte, error) {
 	return sealed.Encode(m.kind, m.version, append(body, '\n')), nil
 }
 
-// without takes out the segments that another manifest names: they are on their way from there to here.
+// without removes the segments that another manifest also lists, because they are still being moved.
 func (m *manifest) without(other *manifest) error {
 	var raw, kept []json.RawMessage
 	if err := json.Unmarshal(m.fields["segments"], &raw); err != nil || len(raw) != len(m.segments) {
@@ -141,14 +141,14 @@ func (m *manifest) without(other *manifest) error {
 	return err
 }
 
-// How long, and how often, a file is looked for that is being replaced: between two renames nothing has its name.
+// Retries for a file that is being replaced, whose name does not exist between two renames.
 const (
 	replacing      = 2 * time.Millisecond
 	replacingTries = 10
 )
 
-// readReplaced reads a sealed file that a broker may be replacing at this moment, and the one before it where
-// that was interrupted for good.
+// readReplaced reads a sealed file that a broker may be replacing. It falls back on the previous copy if the
+// replacement never completed.
 //
 // Errors: fs.ErrNotExist; those of sealed.Read.
 func readReplaced(tree vfs.FS, name, kind string, newest int) (body []byte, version int, err error) {

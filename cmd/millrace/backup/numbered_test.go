@@ -10,7 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/storage"
 )
 
-// numbered sends the same numbered batch to a broker; again tells that the broker must know it.
+// numbered sends a fixed numbered batch. again means that the broker must recognize it as a duplicate.
 func numbered(t *testing.T, b *brokertest.Broker, again bool) {
 	t.Helper()
 	topic, err := b.Broker.Obtain("numbered")

@@ -31,7 +31,7 @@ func TestArchiveWhoseLogWouldRunOutOfSegmentsIsRefused(t *testing.T) {
 	require.Less(t, uint64(1)<<40, uint64(storage.MaxSegmentID))
 }
 
-func TestBackupIntoAPipeWritesIntoItAndLeavesItThere(t *testing.T) {
+func TestBackupDoesNotReplaceANamedPipe(t *testing.T) {
 	b := brokertest.Start(t)
 	cl := open(t, b.Addr())
 	sent(t, cl, "orders", "one", "two")

@@ -16,8 +16,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/testenv/system"
 )
 
-// killed starts the program and kills it as soon as there is something of the name; it returns what there is.
-// Its standard input gives input and does not end.
+// killed starts the program, kills it once a file matches pattern, and returns the matches. Its standard input delivers
+// input and stays open.
 func killed(t *testing.T, input []byte, pattern string, args ...string) []string {
 	t.Helper()
 	cmd := exec.Command(system.Binary(t), args...)
@@ -37,7 +37,7 @@ func killed(t *testing.T, input []byte, pattern string, args ...string) []string
 	return found
 }
 
-func TestAKilledBackupOrRestoreLeavesItsTargetAsItWas(t *testing.T) {
+func TestKilledBackupOrRestoreLeavesTargetUnchanged(t *testing.T) {
 	b := brokertest.Start(t)
 	cl := open(t, b.Addr())
 	p, err := cl.NewProducer()
@@ -74,7 +74,7 @@ func TestAKilledBackupOrRestoreLeavesItsTargetAsItWas(t *testing.T) {
 	verified(t, target)
 }
 
-func TestAnInterruptedBackupTakesItsFileAway(t *testing.T) {
+func TestInterruptedBackupRemovesItsFile(t *testing.T) {
 	name := system.Binary(t)
 	b := brokertest.Start(t)
 	sent(t, open(t, b.Addr()), "a", strings.Repeat("x", 1<<20-100))

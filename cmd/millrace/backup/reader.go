@@ -16,7 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 )
 
-// contents is what an archive turned out to hold.
+// contents describes an archive that has been read.
 type contents struct {
 	head       head
 	files      []fileLine
@@ -25,13 +25,11 @@ type contents struct {
 	total      totalLine
 }
 
-// readArchive reads an archive to its end and hands every file of the data directory to take, which reads all of body or as
-// much as it wants. Nothing that take was given may be used before readArchive has returned nil: what is wrong may come to light
-// at the end.
+// readArchive reads a whole archive and calls take for each file of the data directory. take need not read all of body.
+// The files must not be used until readArchive returns nil, because corruption may be detected only at the end.
 //
-// Bounds: maxFiles files; memory for their names. A file is at most what its kind allows.
-// Errors: with exit code 6 whatever is not as it was written: truncated, damaged, hostile; a newer format; those of
-// take; the context's.
+// Bounds: maxFiles files, whose names are kept in memory; each kind of file has a size limit. Errors: exit code 6 for a
+// truncated, damaged or malicious archive; a newer format; those of take and of the context.
 func readArchive(ctx context.Context, r io.Reader, take func(p place, name string, size int64, body io.Reader) error) (contents, error) {
 	a := reader{tar: tar.NewReader(r), take: take, names: map[string]bool{}, topics: map[string]string{}}
 	if err := a.begin(); err != nil {
@@ -61,7 +59,7 @@ func readArchive(ctx context.Context, r io.Reader, take func(p place, name strin
 	return a.got, nil
 }
 
-// refuse is what is wrong with an archive.
+// refuse returns the error for an invalid archive.
 func refuse(form string, args ...any) error {
 	return cli.WithCode(cli.ExitDamage, fmt.Errorf("archive refused: "+form, args...))
 }
@@ -77,7 +75,7 @@ type reader struct {
 	topics map[string]string // directory by name
 }
 
-// broken says why a tar file cannot be read on.
+// broken explains an error of the tar reader.
 func broken(err error) error {
 	switch {
 	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
@@ -88,7 +86,7 @@ func broken(err error) error {
 	return err
 }
 
-// next returns the next entry: a regular file whose bytes are all there.
+// next returns the next entry, which must be a regular file and not sparse.
 func (a *reader) next() (*tar.Header, error) {
 	h, err := a.tar.Next()
 	if err != nil {
@@ -111,9 +109,9 @@ func (a *reader) next() (*tar.Header, error) {
 	return h, nil
 }
 
-// begin reads the head.
+// begin reads the header entry.
 //
-// Errors: a newer format; what is no archive of this kind.
+// Errors: a newer format; the input is not a millrace archive.
 func (a *reader) begin() error {
 	h, err := a.next()
 	if err != nil {
@@ -146,7 +144,7 @@ func (a *reader) note(h *tar.Header, sum [sha256.Size]byte) {
 	a.got.total.Bytes += h.Size
 }
 
-// file hands over one file.
+// file passes one file to take.
 func (a *reader) file(h *tar.Header) error {
 	p, err := placeOf(h.Name)
 	switch {
@@ -177,10 +175,10 @@ func (a *reader) file(h *tar.Header) error {
 	return nil
 }
 
-// source is the bytes of a file; its errors are those of the archive.
+// source reads the body of an entry, and reports failures as archive errors.
 type source struct{ r io.Reader }
 
-// Read reads.
+// Read implements io.Reader.
 func (s *source) Read(p []byte) (int, error) {
 	n, err := s.r.Read(p)
 	if err != nil && !errors.Is(err, io.EOF) {
@@ -189,7 +187,7 @@ func (s *source) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// contents compares what was read with what the archive says that it holds.
+// contents checks the files that were read against the contents list.
 func (a *reader) contents() error {
 	lines := bufio.NewScanner(io.LimitReader(a.tar, maxContents))
 	lines.Buffer(make([]byte, 0, 4<<10), maxLine)

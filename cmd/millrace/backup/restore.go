@@ -26,8 +26,7 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-// restorer unpacks an archive below a directory of its own, makes a data directory of it there, and gives it its place
-// with one rename.
+// restorer unpacks an archive into a staging directory, validates it there, and moves it into place with one rename.
 //
 //	DATA_DIR/restore-<8 hex digits>.unfinished/topics/…      until everything is checked and durable
 //	DATA_DIR/topics/…                                        then
@@ -38,9 +37,9 @@ type restorer struct {
 	tree  vfs.FS // of the data directory
 	stage string // below it
 	only  []string
-	as    string // name of the only topic; empty = its own
-	fresh bool   // topics get ids of their own
-	allow bool   // damage that the archive tells of is restored
+	as    string // new name of the only topic; empty = unchanged
+	fresh bool   // topics get new ids
+	allow bool   // accept damage that the archive declares
 	now   func() time.Time
 
 	raised bool   // the archive has at least raisedFormat
@@ -51,11 +50,11 @@ type restorer struct {
 	dirs   map[string]bool           // that were made, below stage
 }
 
-// restored is a topic on its way.
+// restored is a topic being restored.
 type restored struct {
 	was   place  // a file of it in the archive
-	name  string // that it gets
-	id    uint64 // that it gets
+	name  string // after the restore
+	id    uint64 // after the restore
 	dir   string // below stage
 	known catalog.Topic
 	parts map[int]bool // partitions that have a file; true = a manifest
@@ -64,7 +63,7 @@ type restored struct {
 // wanted reports whether a topic is restored.
 func (r *restorer) wanted(name string) bool { return len(r.only) == 0 || slices.Contains(r.only, name) }
 
-// unpack writes what is wanted of an archive below stage.
+// unpack extracts the selected topics into stage.
 //
 // Errors: those of readArchive and of the disk.
 func (r *restorer) unpack(ctx context.Context, from io.Reader) error {
@@ -164,7 +163,7 @@ func (r *restorer) write(ctx context.Context, p *place, size int64, body io.Read
 	return f.Sync()
 }
 
-// mkdir makes a directory below stage, and notes those whose names have to be made durable.
+// mkdir creates a directory in stage, and records the directories that must be synced.
 func (r *restorer) mkdir(dir string) error {
 	if r.dirs[dir] {
 		return nil
@@ -175,10 +174,10 @@ func (r *restorer) mkdir(dir string) error {
 	return r.tree.MkdirAll(dir)
 }
 
-// settle makes a data directory of what was unpacked: every topic complete, every log opened once as a broker does and
-// closed in order, every byte checked, all of it durable.
+// settle turns the unpacked files into a data directory. It checks that each topic is complete, opens and cleanly
+// closes each log, verifies all data and syncs it.
 //
-// Errors: with exit code 6 what is missing or damaged, unless the archive told so and it is allowed.
+// Errors: exit code 6 for missing or damaged data, unless the archive declares the damage and it is allowed.
 func (r *restorer) settle(ctx context.Context) error {
 	var logs []string
 	for _, dir := range slices.Sorted(maps.Keys(r.topics)) {
@@ -233,7 +232,7 @@ func (r *restorer) topic(t *restored) (err error) {
 	return stage.Remove(path.Join(t.dir, catalog.File) + ".prev")
 }
 
-// raise gives a log the next epoch: what its readers and producers saw behind the cut is not in it.
+// raise increments a log's epoch, because readers and producers may have seen frames after the cut.
 func (r *restorer) raise(dir string) error {
 	name := path.Join(dir, manifestName)
 	body, version, err := sealed.Read(r.tree, name, "manifest", maxManifest)
@@ -260,8 +259,7 @@ func (r *restorer) raise(dir string) error {
 	return sealed.WriteFile(r.tree, name, file)
 }
 
-// open opens every log as a broker does at its start, so that the broker finds each closed in order, and checks all
-// of it.
+// open recovers, verifies and closes every log, so that the broker finds a clean shutdown.
 func (r *restorer) open(ctx context.Context, logs []string) (err error) {
 	stage := vfs.Folder(r.tree, r.stage)
 	store, err := storage.OpenStore(stage, storage.StoreOptions{Now: func() int64 { return r.now().UnixNano() }, Holder: "millrace restore"})
@@ -270,7 +268,7 @@ func (r *restorer) open(ctx context.Context, logs []string) (err error) {
 	}
 	defer func() {
 		err = errors.Join(err, store.Close())
-		for _, name := range []string{"NODE", "NODE.prev", "LOCK"} { // another data directory, another identity
+		for _, name := range []string{"NODE", "NODE.prev", "LOCK"} { // the restored directory gets a new identity
 			if rerr := stage.Remove(name); !errors.Is(rerr, fs.ErrNotExist) {
 				err = errors.Join(err, rerr)
 			}
@@ -307,8 +305,7 @@ func (r *restorer) open(ctx context.Context, logs []string) (err error) {
 	return nil
 }
 
-// indexes has the log make the indexes of segments that came without: a segment that retention or compaction took while
-// it was copied has none.
+// indexes rebuilds missing indexes. A segment has none if retention or compaction removed it during the backup.
 func (r *restorer) indexes(log *storage.Log, stage vfs.FS, dir string) error {
 	m, err := readManifest(stage, dir)
 	if err != nil {
@@ -333,8 +330,7 @@ func (r *restorer) indexes(log *storage.Log, stage vfs.FS, dir string) error {
 	return nil
 }
 
-// readOnce reads a little of a segment, so that it is opened. What is damaged there, or gone, is
-// no matter: Check tells.
+// readOnce reads from a segment to make the log open it. It ignores damaged or missing data, which Check reports.
 func readOnce(log *storage.Log, s *segment) error {
 	h := log.History()
 	c, err := h.Seek(s.Base)
@@ -355,7 +351,7 @@ func readOnce(log *storage.Log, s *segment) error {
 	return err
 }
 
-// damaged refuses damage of which the archive did not tell.
+// damaged rejects damage that the archive does not declare.
 func (r *restorer) damaged(d Damage) error {
 	if r.allow && len(r.report.Damage) > 0 {
 		return nil
@@ -377,7 +373,7 @@ func (r *restorer) compare(dir string, end storage.End) error {
 	return nil
 }
 
-// sync makes all names durable.
+// sync syncs all directories.
 func (r *restorer) sync() error {
 	var err error
 	for _, dir := range slices.Sorted(maps.Keys(r.dirs)) {

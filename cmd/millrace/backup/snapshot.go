@@ -19,7 +19,7 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-// snapshot is a data directory whose files are held.
+// snapshot holds the files of a data directory open.
 //
 // Ownership: one goroutine. Bounds: a descriptor for each segment and two for checkpoints of each partition, until it
 // is copied.
@@ -36,7 +36,7 @@ type snapshot struct {
 	access        []byte // the ACCESS file of a cluster; nil = it is not copied
 }
 
-// topic is a topic that is held.
+// topic is a topic of the snapshot.
 type topic struct {
 	catalog.Topic
 	dir   string // below the data directory
@@ -45,13 +45,13 @@ type topic struct {
 	err   error // why its settings cannot be read
 }
 
-// maxPasses bounds the passes over a data directory in which logs begin segments all the time. Each looks at what is
-// new alone, so it is short.
+// maxPasses limits the passes over a data directory whose logs keep rolling. Each pass is short, because it opens only
+// new files.
 const maxPasses = 100
 
-// take holds everything and finds the cut.
+// take opens all files and determines the cut.
 //
-// Errors: cli.ExitNotFound where the directory is none, or a topic of only is not there; those of the disk.
+// Errors: cli.ExitNotFound if the data directory or a selected topic does not exist; those of the disk.
 func (s *snapshot) take(ctx context.Context) error {
 	s.topics = map[string]*topic{}
 	journaled, err := newestInJournal(s.tree)
@@ -75,8 +75,8 @@ func (s *snapshot) take(ctx context.Context) error {
 	return fmt.Errorf("the data directory changed during each of %d passes: a topic, partition or segment was created", maxPasses)
 }
 
-// newest is the time of the last frame of all that were there when they were held. It is behind the cut only where
-// the clock was set back: time in a log does not go back.
+// newest returns the latest frame timestamp seen when the files were opened. It is after the cut only if the clock was
+// set back, because a log's timestamps never decrease.
 func (s *snapshot) newest() (ts uint64) {
 	for _, t := range s.topics {
 		for _, p := range t.parts {
@@ -86,7 +86,7 @@ func (s *snapshot) newest() (ts uint64) {
 	return ts
 }
 
-// found tells which of the topics that were asked for are not there.
+// found reports the selected topics that do not exist.
 func (s *snapshot) found() error {
 	for _, name := range s.only {
 		if !slices.ContainsFunc(s.sorted(), func(t *topic) bool { return t.Name == name }) {
@@ -105,7 +105,7 @@ func (s *snapshot) sorted() []*topic {
 	return list
 }
 
-// release closes what is still held.
+// release closes the remaining files.
 func (s *snapshot) release() error {
 	var err error
 	for _, t := range s.topics {
@@ -122,7 +122,7 @@ func (t *topic) release() error {
 	return err
 }
 
-// pass holds what is not held yet and lets go of what is gone.
+// pass opens new files and closes those of deleted topics.
 func (s *snapshot) pass(ctx context.Context) (changed bool, err error) {
 	entries, err := s.tree.ReadDir(catalog.Root)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -177,7 +177,7 @@ func exists(tree vfs.FS, name string) bool {
 	return !errors.Is(err, fs.ErrNotExist)
 }
 
-// look reads the settings of a topic and holds its partitions, as far as they are new.
+// look reads a topic's settings and opens its new or changed partitions.
 //
 // Errors: fs.ErrNotExist when it is gone; storage.ErrNewer; those of the disk.
 func (t *topic) look(tree vfs.FS) (changed bool, err error) {
@@ -205,7 +205,7 @@ func (t *topic) look(tree vfs.FS) (changed bool, err error) {
 	return changed, nil
 }
 
-// settings reads TOPIC, as it is and what it says.
+// settings reads TOPIC, both raw and decoded.
 func (t *topic) settings(tree vfs.FS) ([]byte, error) {
 	if _, _, err := readReplaced(tree, path.Join(t.dir, catalog.File), catalog.Kind, catalog.NewestVersion); err != nil {
 		return nil, err
@@ -215,7 +215,7 @@ func (t *topic) settings(tree vfs.FS) ([]byte, error) {
 		return nil, err
 	}
 	t.Topic = saved
-	for _, name := range []string{catalog.File, catalog.File + ".prev", catalog.File} { // renamed in between, at most
+	for _, name := range []string{catalog.File, catalog.File + ".prev", catalog.File} { // it may be renamed between attempts
 		if file, err := sealed.ReadFile(tree, path.Join(t.dir, name)); !errors.Is(err, fs.ErrNotExist) {
 			return file, err
 		}
@@ -223,7 +223,7 @@ func (t *topic) settings(tree vfs.FS) ([]byte, error) {
 	return nil, fmt.Errorf("%s: %w", path.Join(t.dir, catalog.File), fs.ErrNotExist)
 }
 
-// lookAt holds partition n where it is not, or its log went on.
+// lookAt opens partition n if it is new or its log has rolled.
 func (t *topic) lookAt(tree vfs.FS, n int, dir string) (changed bool, err error) {
 	old := t.parts[n]
 	if old.gone == nil {

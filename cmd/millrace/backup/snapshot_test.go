@@ -21,7 +21,7 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-// meddler is a tree in which something happens before the nth operation.
+// meddler is a file system that runs a hook before the nth operation.
 type meddler struct {
 	vfs.FS
 	left int
@@ -49,7 +49,7 @@ func (m *meddler) Stat(name string) (vfs.Entry, error) {
 	return m.FS.Stat(name)
 }
 
-// restless is a tree in which something happens before each look at the topics.
+// restless is a file system that runs a hook before each listing of the topics.
 type restless struct {
 	vfs.FS
 	act func()
@@ -92,7 +92,7 @@ func startLog(t *testing.T, archive ...bool) *logged {
 	return l
 }
 
-// now is a clock of its own: it moves with each look.
+// now is a fake clock that advances on each call.
 func (l *logged) now() int64 {
 	return l.clock.Add(1)
 }
@@ -170,9 +170,8 @@ func numbers(t *testing.T, disk vfs.FS, dir string) map[uint64]string {
 	return found
 }
 
-// TestWhateverHappensBetweenTwoStepsTheCopyIsWhole lets a log seal, remove and compact segments and save checkpoints
-// before every single operation of a backup.
-func TestWhateverHappensBetweenTwoStepsTheCopyIsWhole(t *testing.T) {
+// The log seals, removes and compacts segments and saves checkpoints before each file operation of a backup in turn.
+func TestBackupIsCompleteDespiteConcurrentLogChanges(t *testing.T) {
 	acts := map[string]func(l *logged){
 		"retention": func(l *logged) {
 			l.append(20)
@@ -224,7 +223,7 @@ func TestWhateverHappensBetweenTwoStepsTheCopyIsWhole(t *testing.T) {
 					start = 0
 				}
 				for o := start; o < p.End; o++ {
-					if name != "compaction" || o+3 >= p.End { // of each key the latest of the copy is there
+					if name != "compaction" || o+3 >= p.End { // the latest value of each key survives
 						require.Equal(t, fmt.Sprint(o), got[o], "before operation %d", n)
 					}
 				}
@@ -237,12 +236,12 @@ func TestWhateverHappensBetweenTwoStepsTheCopyIsWhole(t *testing.T) {
 	}
 }
 
-func TestACopyEndsAtTheCutAndNotBehindIt(t *testing.T) {
+func TestBackupEndsAtTheCut(t *testing.T) {
 	l := startLog(t)
 	l.append(5)
 	s := &snapshot{tree: l.disk, now: func() time.Time { return time.Unix(0, l.now()) }}
 	require.NoError(t, s.take(t.Context()))
-	l.append(2) // into the segment that is held
+	l.append(2) // into the segment that the backup has open
 	var out bytes.Buffer
 	c := copier{snapshot: s, report: &Report{}, w: newWriter(&out, time.Unix(0, 0), pace.New(0, time.Now), func(int64) {})}
 	require.NoError(t, c.copy(t.Context(), head{Format: format}))
@@ -260,7 +259,7 @@ func TestAClockThatWasSetBackLosesNothing(t *testing.T) {
 	require.NoError(t, err)
 }
 
-func TestALogThatRollsWithoutEndIsGivenUp(t *testing.T) {
+func TestBackupFailsIfALogNeverStopsRolling(t *testing.T) {
 	l := startLog(t)
 	l.append(1)
 	m := &restless{l.disk, func() { l.append(10) }}
@@ -283,7 +282,7 @@ func changed(t *testing.T, disk vfs.FS, name string, change func(b []byte)) {
 	require.NoError(t, errors.Join(err, f.Close()))
 }
 
-func TestDamageIsNamedAndCopiedOnlyWhereThatIsAllowed(t *testing.T) {
+func TestDamageIsReportedAndCopiedOnlyIfAllowed(t *testing.T) {
 	clock := func() time.Time { return time.Unix(0, math.MaxInt64/2) }
 	for name, c := range map[string]struct {
 		file string
@@ -296,7 +295,7 @@ func TestDamageIsNamedAndCopiedOnlyWhereThatIsAllowed(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			l := startLog(t)
 			l.append(28)
-			l.append(2) // which say that the others were durable
+			l.append(2) // these frames prove that the earlier ones were durable
 			file := path.Join(l.dir, c.file)
 			changed(t, l.disk, file, func(b []byte) { b[c.pos] ^= 0x40 })
 			_, _, err := backUp(t, l.disk, clock, false)
@@ -346,7 +345,7 @@ func TestATornTailIsLeftOut(t *testing.T) {
 	l := startLog(t)
 	l.append(28)
 	last := path.Join(l.dir, "00000000000000000024-3.wal")
-	changed(t, l.disk, last, func(b []byte) { // the last frame, of which nothing says that it was durable
+	changed(t, l.disk, last, func(b []byte) { // the last frame, which nothing proves durable
 		end, _, err := newest(bytes.NewReader(b), int64(len(b)))
 		require.NoError(t, err)
 		b[end-1] ^= 1

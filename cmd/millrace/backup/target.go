@@ -22,7 +22,7 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-// A directory of this form holds what is not restored yet.
+// The name of a staging directory.
 const (
 	stagePrefix = "restore-"
 	stageSuffix = ".unfinished"
@@ -34,7 +34,7 @@ const lockName = "LOCK"
 // lostAndFound is what mkfs leaves in the root of a new file system.
 const lostAndFound = "lost+found"
 
-// restoreOptions say what is restored.
+// restoreOptions specify what is restored.
 type restoreOptions struct {
 	topics []string // empty = all
 	as     string   // name for the only topic
@@ -42,11 +42,11 @@ type restoreOptions struct {
 	now    func() time.Time
 }
 
-// restore reads an archive and makes a data directory of it, or adds topics to one.
+// restore creates a data directory from an archive, or adds topics to an existing one.
 //
-// Durability: everything is durable when it returns nil. Errors: whatever they are, the directory is as it was; one
-// that was made is gone. The exceptions are a process that is killed, and several topics that are added to a data
-// directory when it is the disk that fails: those whose turn had come stay, whole.
+// Durability: everything is durable when it returns nil. Errors leave the directory unchanged, or remove it if restore
+// created it. The exceptions are a killed process, and a disk failure while several topics are added: those already
+// added remain, complete.
 func restore(ctx context.Context, from io.Reader, dir string, o restoreOptions) (report *Report, err error) {
 	made, err := missing(dir)
 	if err != nil {
@@ -110,8 +110,8 @@ func missing(dir string) (list []string, err error) {
 	}
 }
 
-// prepare looks at what is there. An empty directory takes everything; a data directory takes topics that it does
-// not have, and its lock is taken, so that no broker runs on it.
+// prepare checks the target. An empty directory accepts everything. A data directory accepts topics that it does not
+// have, and is locked to keep brokers out.
 func prepare(tree vfs.FS, dir string, o *restoreOptions) (lock io.Closer, existing bool, err error) {
 	err = vacant(tree, dir, "")
 	if err == nil || len(o.topics) == 0 || !exists(tree, catalog.Root) {
@@ -132,7 +132,7 @@ func prepare(tree vfs.FS, dir string, o *restoreOptions) (lock io.Closer, existi
 	return lock, true, nil
 }
 
-// vacant tells why a directory cannot become a data directory: there is something in it beside stage, a lock and lost+found.
+// vacant fails if the directory contains anything but stage, a lock and lost+found.
 func vacant(tree vfs.FS, dir, stage string) error {
 	list, err := tree.ReadDir(".")
 	if err != nil {
@@ -150,7 +150,7 @@ func vacant(tree vfs.FS, dir, stage string) error {
 	return nil
 }
 
-// unused reports that there is a topic of that name already.
+// unused fails if a topic of that name exists.
 func unused(tree vfs.FS, name string) error {
 	list, err := tree.ReadDir(catalog.Root)
 	if err != nil {
@@ -164,7 +164,7 @@ func unused(tree vfs.FS, name string) error {
 	return nil
 }
 
-// takeLock keeps brokers away.
+// takeLock locks the data directory against brokers.
 func takeLock(tree vfs.FS, dir string) (io.Closer, error) {
 	lock, err := tree.Lock(lockName, fmt.Sprintf("millrace restore, pid %d", os.Getpid()))
 	if errors.Is(err, vfs.ErrLocked) {
@@ -173,7 +173,7 @@ func takeLock(tree vfs.FS, dir string) (io.Closer, error) {
 	return lock, err
 }
 
-// place makes a data directory of an empty one: one rename, under its lock.
+// place moves the staged topics into an empty directory with one rename, under its lock.
 func (r *restorer) place(dir string) (err error) {
 	lock, err := takeLock(r.tree, dir)
 	if err != nil {

@@ -18,7 +18,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// Revision is the commit of the program, where the linker was told of it; main sets it before a verb runs.
+// Revision is the commit set by the linker, if any. main assigns it before a command runs.
 var Revision string
 
 // benchFlags are the flags that load scenarios share.
@@ -38,10 +38,10 @@ type benchFlags struct {
 	ceiling  bool
 	self     bool
 	selfDir  string
-	check    func() error // of what the scenario has beside the shape; nil = nothing
+	check    func() error // validates scenario-specific flags; may be nil
 }
 
-// register declares the flags; the shape as it is holds the defaults.
+// register declares the flags, with the current shape as defaults.
 func (f *benchFlags) register(fs *flag.FlagSet) {
 	f.set = fs
 	cli.CountVar(fs, &f.messages, "messages", int64(f.shape.Messages), "`N` messages: 1000, 1M")
@@ -67,7 +67,7 @@ func (f *benchFlags) registerLoad(fs *flag.FlagSet) {
 	fs.BoolVar(&f.shape.Keep, "keep", false, "do not delete the topic")
 }
 
-// registerRun declares what every scenario takes.
+// registerRun declares the flags common to all scenarios.
 func (f *benchFlags) registerRun(fs *flag.FlagSet) {
 	fs.IntVar(&f.repeat, "repeat", 1, "`N` measured runs; reports the median run and the range")
 	f.warmUp = cli.ChoiceVar(fs, "warm-up", "auto", "`MODE` of the warm-up run: on, off, or auto (on if --repeat is above 1)", "on", "off")
@@ -115,13 +115,13 @@ func (f *benchFlags) complete() error {
 	return f.checkFiles()
 }
 
-// noMessages says that none were asked for. Of a topic that is read, 0 are all.
+// noMessages reports a request for zero messages. When an existing topic is read, 0 means all.
 func (f *benchFlags) noMessages() bool {
 	return f.messages == 0 && f.set != nil && !(f.reads && f.shape.Topic != "")
 }
 
-// fitBatch limits batches to what a client has to send and a frame holds; one that was
-// asked for and does not fit a frame is refused.
+// fitBatch limits the batch size to a client's share and to one frame. An explicit size that exceeds a frame is an
+// error.
 func (f *benchFlags) fitBatch() error {
 	s := &f.shape
 	most := bench.MaxBatch(s.Size)
@@ -152,13 +152,13 @@ func (f *benchFlags) checkFiles() error {
 	return nil
 }
 
-// warms says that one run comes before those that count.
+// warms reports whether a warm-up run is needed.
 func (f *benchFlags) warms() bool { return *f.warmUp == "on" || *f.warmUp == "auto" && f.repeat > 1 }
 
 // benchTarget is the broker that is measured.
 type benchTarget struct {
 	*bench.Bench
-	child *bench.BrokerProcess // nil = it was there before
+	child *bench.BrokerProcess // nil = an external broker
 	dir   string               // of its data; "" = unknown
 }
 
@@ -194,8 +194,8 @@ func newBenchTarget(ctx context.Context, c *cli.Call, f *benchFlags) (*benchTarg
 	return t, nil
 }
 
-// consumer is the command line of the consumer process, which reaches the broker as this process does: by the names
-// of files, not by what is in them. What is empty is said, too, so that neither the environment nor a context counts.
+// consumer returns the command line of the consumer process, with this process's connection settings. Secrets are
+// passed as file names. Empty settings are passed too, to override the environment and contexts.
 func (t *benchTarget) consumer(c *cli.Call, program string) []string {
 	argv := []string{program, Consumer.Name, "--addr", t.Addr}
 	for _, s := range c.Settings() {
@@ -203,7 +203,7 @@ func (t *benchTarget) consumer(c *cli.Call, program string) []string {
 			continue
 		}
 		if t.child != nil {
-			s.Value = "" // that broker asks nobody
+			s.Value = "" // that broker has no authentication
 		}
 		argv = append(argv, "--"+s.Name+"="+s.Value)
 	}
@@ -294,8 +294,8 @@ func printBench(c *cli.Call, report interface{ Text(io.Writer) error }) error {
 	return errors.Join(err, text)
 }
 
-// benchEvidence describes build, machine and disk, and of whole runs the machine's
-// limits where they are asked for.
+// benchEvidence describes the build, machine and disk. After complete runs it also measures the machine's limits, if
+// requested.
 func benchEvidence(ctx context.Context, f *benchFlags, t *benchTarget, began time.Time, whole bool) (bench.Evidence, error) {
 	evidence, err := newEvidence(f.shape.Seed, t.dir, began)
 	if err != nil || !f.ceiling || !whole {
@@ -309,7 +309,7 @@ func benchEvidence(ctx context.Context, f *benchFlags, t *benchTarget, began tim
 	return evidence, err
 }
 
-// newEvidence adds the commit that the linker was given to what the build info knows.
+// newEvidence adds the linker's commit to the build information.
 func newEvidence(seed uint64, dir string, began time.Time) (bench.Evidence, error) {
 	evidence, err := bench.NewEvidence(os.Args, seed, dir, began)
 	if Revision != "" {

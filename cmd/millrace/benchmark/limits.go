@@ -59,7 +59,7 @@ var Ceiling = cli.Command{
 	},
 }
 
-// ceilingFigure is one figure of a limit: for people with its unit.
+// ceilingFigure is a measured limit, which text output shows with its unit.
 type ceilingFigure struct {
 	of    *gauge.Measure
 	value float64

@@ -80,7 +80,7 @@ func probe(ctx context.Context, c *cli.Call, f *benchFlags, duration time.Durati
 	return errors.Join(err, out.Flush())
 }
 
-// micros is a time in microseconds, which people read with its unit.
+// micros is a duration in microseconds, which text output shows with its unit.
 type micros float64
 
 // Text returns the time in milliseconds.

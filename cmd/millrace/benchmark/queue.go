@@ -91,15 +91,15 @@ func (d *delayFlags) register(fs *flag.FlagSet) {
 	d.check = d.checkDelay
 }
 
-// Until the first message is due all must be scheduled. This is more than it takes.
+// Generous lead times: all messages must be scheduled before the first is due.
 const (
 	delayLead    = time.Second
-	burstLead    = 4 * time.Second // so that there is live traffic before
+	burstLead    = 4 * time.Second // leaves time to measure live traffic before the burst
 	delayEach    = 6 * time.Microsecond
 	pendingDelay = 24 * time.Hour
 )
 
-// checkDelay gives the delay what it is not told.
+// checkDelay validates the flags and fills in the defaults of a delay scenario.
 func (d *delayFlags) checkDelay() error {
 	given := cli.Given(d.set, "delay")
 	if d.pending && !cli.Given(d.set, "spread") {

@@ -68,7 +68,7 @@ func Command(version string) cli.Command {
 	}
 }
 
-// within reads a duration up to a bound.
+// within parses a duration with an upper limit.
 func within(text, name string, most time.Duration) (time.Duration, error) {
 	d, err := config.ParseDuration(text)
 	if err != nil {
@@ -91,7 +91,7 @@ type bundle struct {
 	o       options
 	zip     *zip.Writer
 	names   []string
-	missing []string // what could not be got, and why
+	missing []string // parts that could not be collected, with reasons
 	fatal   error    // of the file
 }
 
@@ -131,7 +131,7 @@ func (b *bundle) add(name string, content []byte) {
 	b.names = append(b.names, name)
 }
 
-// lacks notes that a part could not be got.
+// lacks records that a part could not be collected.
 func (b *bundle) lacks(name string, err error) {
 	line := fmt.Sprintf("%s: %v", name, err)
 	b.missing = append(b.missing, line)
@@ -150,7 +150,7 @@ func (b *bundle) put(name string, v any, err error) {
 	b.lacks(name, err)
 }
 
-// gather fills the file. Nothing that fails ends it.
+// gather collects all parts, and continues after failures.
 func (b *bundle) gather(ctx context.Context) {
 	cl, err := verb.Open(ctx, b.c)
 	if err != nil {
@@ -181,7 +181,7 @@ func (b *bundle) gather(ctx context.Context) {
 	}
 }
 
-// askBroker asks what stays the same while the bundle is made.
+// askBroker collects the broker's static information.
 func (b *bundle) askBroker(ctx context.Context, cl *client.Client, about map[string]any) {
 	if hello, err := cl.Broker(ctx); err != nil {
 		b.lacks("the broker's version", err)
@@ -209,7 +209,7 @@ func (b *bundle) askBroker(ctx context.Context, cl *client.Client, about map[str
 	b.put("conns.json", conns, err)
 }
 
-// sample reads all numbers.
+// sample collects the broker's statistics.
 func (b *bundle) sample(ctx context.Context, cl *client.Client, n int) {
 	at := b.c.Now().UTC().Format(time.RFC3339Nano)
 	if cl != nil {

@@ -18,14 +18,14 @@ import (
 	"github.com/millrace-mq/millrace/internal/base/addrlist"
 )
 
-// Bounds of the parts.
+// Limits of the parts.
 const (
-	maxPart    = 64 << 20 // bytes of an answer over HTTP
+	maxPart    = 64 << 20 // bytes of a response over HTTP
 	maxEntries = 100_000  // of the data directory
-	maxFact    = 64 << 10 // bytes of a file that the kernel makes
+	maxFact    = 64 << 10 // bytes of a kernel pseudo-file
 )
 
-// masked hides a value that could be a secret. Today's keys hold none: secrets are in files of which a key has the name.
+// masked hides a value that could be a secret. No current key holds one: keys only name the files that do.
 func masked(key, value string) string {
 	lower := strings.ToLower(key)
 	for _, word := range []string{"password", "secret", "token", "credential"} {
@@ -36,7 +36,7 @@ func masked(key, value string) string {
 	return value
 }
 
-// profile asks for what net/http/pprof tells, and for health.
+// profile collects the pprof profiles and the health report.
 func (b *bundle) profile(ctx context.Context) {
 	b.get(ctx, "health.json", "/healthz", time.Minute)
 	b.get(ctx, "varz.json", "/varz", time.Minute)
@@ -61,7 +61,7 @@ func (b *bundle) httpAddr() (string, error) {
 	return net.JoinHostPort(host, port), nil
 }
 
-// get writes an answer of the HTTP listener. One that says that the broker is not well is as good as another.
+// get saves a response of the HTTP listener, even one that reports an unhealthy broker.
 func (b *bundle) get(ctx context.Context, name, path string, most time.Duration) {
 	content, err := b.ask(ctx, path, most)
 	if err != nil {
@@ -94,11 +94,11 @@ func (b *bundle) ask(ctx context.Context, path string, most time.Duration) ([]by
 	return content, err
 }
 
-// facts are what the kernel says of this machine, of a process, and of the group that this program is in.
+// facts are the kernel's files about the machine, a process and this program's cgroup.
 var facts = []string{"/proc/version", "/proc/meminfo", "/proc/loadavg", "/proc/pressure/io", "/proc/pressure/memory", "/proc/sys/vm/max_map_count", "/proc/sys/vm/overcommit_memory",
 	"/proc/sys/net/core/somaxconn", "/proc/sys/net/ipv4/tcp_congestion_control", "/proc/self/limits", "/proc/self/cgroup", "/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/cpu.max"}
 
-// host writes what is known of this machine.
+// host collects information about this machine.
 func (b *bundle) host() {
 	var text strings.Builder
 	fmt.Fprintf(&text, "os %s/%s, %d CPUs, go %s\n", runtime.GOOS, runtime.GOARCH, runtime.NumCPU(), runtime.Version())
@@ -122,7 +122,7 @@ func readFact(name string) ([]byte, error) {
 	return content, errors.Join(err, f.Close())
 }
 
-// data lists the data directory: names, sizes and times, never a byte of what is in the files.
+// data lists the names, sizes and times of the files in the data directory, never their contents.
 func (b *bundle) data() {
 	if b.o.dir == "" {
 		b.lacks("data.txt", errors.New("the broker's data directory may not be on this machine; specify it with --data-dir"))
@@ -134,7 +134,7 @@ func (b *bundle) data() {
 	err := filepath.WalkDir(b.o.dir, func(path string, e fs.DirEntry, err error) error {
 		if err != nil {
 			if errors.Is(err, fs.ErrNotExist) && path != b.o.dir {
-				return nil // it went away meanwhile
+				return nil // removed concurrently
 			}
 			return err
 		}

@@ -22,7 +22,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// state is how a check ends, and its exit code.
+// state is the result of a check, and its exit code.
 type state cli.ExitCode
 
 // The states of monitoring plugins.
@@ -70,7 +70,7 @@ var Lag = cli.Command{
 			}
 			if err == nil {
 				own := *c
-				own.Args = nil // a group is no topic
+				own.Args = nil // the argument is a group, not a topic
 				ctx, cancel := c.Deadline(ctx)
 				defer cancel()
 				err = verb.WithClient(ctx, &own, func(cl *client.Client) error { return v.look(ctx, cl) })
@@ -85,7 +85,7 @@ var Lag = cli.Command{
 	},
 }
 
-// count and age are thresholds that may be left open.
+// count and age are optional thresholds.
 type (
 	count struct {
 		n     uint64
@@ -97,7 +97,7 @@ type (
 	}
 )
 
-// Set reads a number.
+// Set parses a number.
 func (t *count) Set(text string) error {
 	n, err := config.ParseCount(text)
 	t.n, t.given = uint64(n), true
@@ -112,7 +112,7 @@ func (t *count) String() string {
 	return strconv.FormatUint(t.n, 10)
 }
 
-// Set reads seconds, or a duration with a unit.
+// Set parses seconds, or a duration with a unit.
 func (t *age) Set(text string) (err error) {
 	t.given = true
 	if s, bad := strconv.ParseFloat(text, 64); bad == nil && s >= 0 && s < 1e9 {
@@ -159,16 +159,16 @@ type verdict struct {
 	Topic      string   `json:"topic"` // empty = all
 	Partitions int      `json:"partitions"`
 	Lag        uint64   `json:"lag"`
-	Age        *float64 `json:"age_seconds"` // the most of all partitions; nil = known of none
+	Age        *float64 `json:"age_seconds"` // maximum over all partitions; nil = unknown
 	Worst      string   `json:"worst"`       // topic/partition; empty = nothing lags
 	Problem    string   `json:"problem"`
 
 	state   state
-	unknown string // a partition that has records, and of which the age is not known
+	unknown string // a partition with records of unknown age
 	unread  string // why one cannot be read
 }
 
-// look asks the broker.
+// look fetches the lag from the broker.
 func (v *verdict) look(ctx context.Context, cl *client.Client) error {
 	info, err := groups.Look(ctx, cl, v.Group)
 	if err != nil {
@@ -210,7 +210,7 @@ func (v *verdict) look(ctx context.Context, cl *client.Client) error {
 	return nil
 }
 
-// judge compares. The worst state counts, and what is not known less than what is bad.
+// judge applies the thresholds. The worst state wins, and a reached threshold outranks an unknown value.
 func (l *limits) judge(v *verdict) {
 	over := func(d age) bool { return d.given && v.Age != nil && *v.Age >= d.d.Seconds() }
 	v.Problem = v.unread
@@ -227,7 +227,7 @@ func (l *limits) judge(v *verdict) {
 	}
 }
 
-// print says it in one line, and returns the exit code.
+// print writes the result in one line and returns the exit code.
 func (v *verdict) print(c *cli.Call, l *limits) error {
 	v.State = v.state.String()
 	err := c.Object(v, func(w io.Writer) { fmt.Fprintf(w, "LAG %s - %s\n", v.state, v.line(l)) })
@@ -240,7 +240,7 @@ func (v *verdict) print(c *cli.Call, l *limits) error {
 // undetermined is the value of performance data that could not be measured in full.
 const undetermined = "U"
 
-// line is what stands behind the state. A bar would begin the figures.
+// line returns the text after the state. It must not contain |, which starts the performance data.
 func (v *verdict) line(l *limits) string {
 	clean := func(text string) string { return strings.ReplaceAll(cli.Printable(text), "|", "/") }
 	name := clean(v.Group)

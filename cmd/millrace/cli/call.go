@@ -15,12 +15,12 @@ import (
 	"github.com/millrace-mq/millrace/internal/base/safetext"
 )
 
-// World is what a command sees of the process around it; tests make their own.
+// World is a command's process environment. Tests supply their own.
 type World struct {
 	Env            []string // as os.Environ returns
 	Stdin          io.Reader
 	Stdout, Stderr io.Writer
-	Terminal       bool // stderr is one: progress may rewrite its line
+	Terminal       bool // stderr is a terminal, so progress may rewrite its line
 	Now            func() time.Time
 
 	// Dialer connects to the broker; nil means TCP.
@@ -40,19 +40,18 @@ func (w *World) Getenv(name, otherwise string) string {
 	return otherwise
 }
 
-// Call is one run of a command: the process around it, what stood on its
-// command line, and ways to print.
+// Call is one invocation of a command: its environment, arguments and output.
 type Call struct {
 	World
 	Commands []Command // the whole table
 	Args     []string  // the positional arguments
 
-	// the global flags; the first three only of commands that ask a broker
+	// global flags; the first three apply only to commands that connect to a broker
 	Addr     string        // of the broker, host:port
-	Timeout  time.Duration // longest wait for an answer of the broker; 0 = none
+	Timeout  time.Duration // longest wait for a response of the broker; 0 = none
 	login    login
-	context  string     // --context or MILLRACE_CONTEXT, then the one that was looked at
-	settings []Setting  // what became of the flags, the environment and the context
+	context  string     // --context or MILLRACE_CONTEXT, and later the context that was used
+	settings []Setting  // resolved from flags, environment and context
 	Output   OutputForm // empty = text
 	Quiet    bool       // no notices, no progress
 	progress progressMode
@@ -69,7 +68,7 @@ func (c *Call) globals(fs *flag.FlagSet) {
 	fs.Var(&c.progress, "progress", "progress on stderr, `MODE`: auto, never or json")
 }
 
-// brokerFlags registers the flags of commands that ask a broker.
+// brokerFlags registers the flags of commands that connect to a broker.
 func (c *Call) brokerFlags(fs *flag.FlagSet) {
 	fs.StringVar(&c.Addr, "addr", c.Getenv("MILLRACE_ADDR", client.DefaultAddr), "`HOST:PORT` of the broker, or a comma-separated list of cluster nodes; the default port is 7654 (environment: MILLRACE_ADDR)")
 	Alias(fs, "a", "addr")
@@ -97,7 +96,7 @@ func (c *Call) Patience() time.Duration {
 	return c.Timeout
 }
 
-// Notice prints a line for people on stderr, unless -q.
+// Notice prints a line on stderr, unless -q is set.
 func (c *Call) Notice(format string, args ...any) {
 	if !c.Quiet {
 		fmt.Fprintln(c.Stderr, safetext.Escape(fmt.Sprintf(format, args...)))

@@ -14,11 +14,9 @@ import (
 
 // Command is one row of the command table.
 //
-// Setup declares the command's flags as variables of its own and returns the
-// function that runs it; it is called for help and documents as well. A
-// flag.Value with a method Argument() string says itself what help calls its
-// value; flags with a dot in their name are configuration keys, which help
-// mentions without listing them.
+// Setup declares the command's flags as local variables and returns the function that runs it; it is called for help
+// and documents as well. A flag.Value with a method Argument() string supplies its own placeholder for help; flags with
+// a dot in their name are configuration keys, which help mentions without listing them.
 type Command struct {
 	Name             string // one word, or group and verb
 	Args             string // usage of the positional arguments
@@ -26,9 +24,9 @@ type Command struct {
 	Summary          string // one line, without a full stop
 	Help             string // paragraphs for --help and the documents
 	Examples         string // lines of shell, each with a comment that says what it does; a test runs them
-	Prepare          string // shell that makes what the examples need, for the test; in no document
+	Prepare          string // shell commands that set up the test of the examples; not shown to users
 	Hidden           bool   // not in help and documents
-	Offline          bool   // asks no broker: --addr and --timeout are refused
+	Offline          bool   // needs no broker: --addr and --timeout are refused
 	Setup            func(fs *flag.FlagSet) RunFunc
 }
 
@@ -62,7 +60,7 @@ func (c *Call) dispatch(ctx context.Context, args []string) error {
 	c.Args, err = parseInterspersed(fs, rest)
 	switch {
 	case errors.Is(err, flag.ErrHelp):
-		_, _ = parseInterspersed(fs, slices.DeleteFunc(rest, isHelpFlag)) // help is the answer in any case
+		_, _ = parseInterspersed(fs, slices.DeleteFunc(rest, isHelpFlag)) // help is printed even if the flags are invalid
 		return c.printHelp(cmd)
 	case err != nil:
 		return Usagef("%s: %w", cmd.Name, err)
@@ -117,8 +115,7 @@ func (c *Call) find(args []string) (Command, []string, error) {
 	return Command{}, nil, Usagef("unknown command %q%s; millrace help lists the commands", word, Suggestion(word, c.firstWords(), ""))
 }
 
-// withoutName answers a command line that has flags at most: with the list of
-// commands where there is nothing at all.
+// withoutName handles a command line without a command name. An empty one prints the list of commands.
 func (c *Call) withoutName(args []string) (Command, []string, error) {
 	help, ok := c.lookup("help")
 	if ok && len(args) == 0 {
@@ -202,7 +199,7 @@ func (c *Call) firstWords() []string {
 // Suggestion returns "; did you mean X?" for a word that is close to one of names, with prefix before the name, and
 // otherwise "".
 func Suggestion(word string, names []string, prefix string) string {
-	if near := config.Nearest(word, names); near != "" && near != word && !slices.Contains(names, word) { // it came meanwhile, or is there in part
+	if near := config.Nearest(word, names); near != "" && near != word && !slices.Contains(names, word) { // the name was created meanwhile, or exists in part
 		return "; did you mean " + prefix + near + "?"
 	}
 	return ""

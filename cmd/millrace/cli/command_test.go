@@ -23,7 +23,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// outcome is what a command line left behind.
+// outcome is the exit code and output of a command.
 type outcome struct {
 	code           ExitCode
 	stdout, stderr string
@@ -76,7 +76,7 @@ var versionCommand = Command{Name: "version", Summary: "Version", Offline: true,
 
 var testTable = append([]Command{sendCommand, Help, versionCommand}, topicsCommands...)
 
-func TestFlagsMayStandAnywhere(t *testing.T) {
+func TestFlagsAreAcceptedInAnyPosition(t *testing.T) {
 	want := `["orders" "hi"] n=1000000 size=1024 wait=1m30s level=none dry=true from=-15m addr=h:1 o=json`
 	groups := [][]string{{"orders"}, {"hi"}, {"-n", "1M"}, {"--size=1KiB", "--wait", "1m30s"}, {"--dry", "-level=none"},
 		{"--from", "-15m"}, {"-o", "json", "-a", "h:1"}}
@@ -108,7 +108,7 @@ func permute(groups [][]string, visit func([][]string)) {
 	step(0)
 }
 
-func TestGlobalFlagsMayStandBeforeTheCommand(t *testing.T) {
+func TestGlobalFlagsMayPrecedeTheCommand(t *testing.T) {
 	for _, line := range []string{
 		"-a h:1 --timeout 3s send orders", "--addr=h:1 -q send orders", "send -a h:1 orders", "-q -a h:1 --progress never send orders",
 	} {
@@ -123,7 +123,7 @@ func TestGlobalFlagsMayStandBeforeTheCommand(t *testing.T) {
 	require.Equal(t, outcome{ExitOK, "", ""}, got)
 }
 
-func TestWhatFollowsTwoDashesIsNoFlag(t *testing.T) {
+func TestDoubleDashEndsFlags(t *testing.T) {
 	got := runLine(testTable, nil, "send", "--dry", "orders", "--", "--size")
 	require.Equal(t, ExitOK, got.code, got.stderr)
 	require.Contains(t, got.stdout, `["orders" "--size"] n=1`)
@@ -186,7 +186,7 @@ func TestHelpIsReachableInEveryWay(t *testing.T) {
 	require.Contains(t, runLine(testTable, nil, "--version").stdout, "millrace 1")
 }
 
-func TestErrorsEndTheProcessWithTheirCode(t *testing.T) {
+func TestErrorsSetTheExitCode(t *testing.T) {
 	for _, test := range []struct {
 		err  error
 		code ExitCode
@@ -213,7 +213,7 @@ func TestErrorsEndTheProcessWithTheirCode(t *testing.T) {
 	require.Equal(t, outcome{ExitDamage, "", ""}, runLine(testTable, nil, "topics", "rm"))
 }
 
-func TestEndOfAWaitIsOneLine(t *testing.T) {
+func TestInterruptedWaitIsOneErrorLine(t *testing.T) {
 	cut := &net.OpError{Op: "read", Net: "tcp", Err: os.ErrDeadlineExceeded}
 	for _, test := range []struct {
 		err  error
@@ -257,7 +257,7 @@ func TestDocumentNamesEveryCommandAndFlag(t *testing.T) {
 	require.Contains(t, document, "| 78 | bad configuration |")
 }
 
-func TestFlagsOfABrokerAreNotOfferedWhereNoneIsAsked(t *testing.T) {
+func TestOfflineCommandsOmitConnectionFlags(t *testing.T) {
 	help := runLine(testTable, nil, "version", "-h")
 	require.NotContains(t, help.stdout, "--addr")
 	require.NotContains(t, help.stdout, "--timeout")
@@ -265,7 +265,7 @@ func TestFlagsOfABrokerAreNotOfferedWhereNoneIsAsked(t *testing.T) {
 	require.Contains(t, runLine(testTable, nil, "send", "-h").stdout, "--timeout")
 }
 
-func TestErrorTextsSayThingsOnceAndWithoutInnerNames(t *testing.T) {
+func TestErrorTextOmitsRepetitionAndInternalNames(t *testing.T) {
 	refused := &net.OpError{Op: "dial", Net: "tcp", Err: os.NewSyscallError("connect", syscall.ECONNREFUSED)}
 	for _, test := range []struct {
 		err  error
@@ -293,7 +293,7 @@ func TestErrorTextsSayThingsOnceAndWithoutInnerNames(t *testing.T) {
 	}
 }
 
-func TestErrorsAreJSONWhereJSONIsAsked(t *testing.T) {
+func TestErrorsAreJSONWithJSONOutput(t *testing.T) {
 	for _, test := range []struct {
 		line, code string
 		exit       ExitCode

@@ -55,8 +55,7 @@ func Complete(table []Command, words []string, names Names) []string {
 	return withPrefix(c.argumentsOf(cmd, fs, rest, names), last)
 }
 
-// completing finds the command that is being typed; rest is what stands behind
-// and around its name.
+// completing finds the command being typed. rest is the words other than its name.
 func (c *Call) completing(words []string) (cmd Command, rest []string, found bool) {
 	first := c.nextWord(words, 0)
 	if first < 0 {
@@ -91,7 +90,7 @@ func (c *Call) Typed(words []string) *Call {
 			}
 			value = words[i]
 		}
-		_ = fs.Set(name, value) // one that is half typed stays as it is
+		_ = fs.Set(name, value) // an incomplete value is ignored
 	}
 	if typed.settle(fs) != nil {
 		return c
@@ -120,17 +119,17 @@ func (c *Call) argumentsOf(cmd Command, fs *flag.FlagSet, rest []string, names N
 	if err != nil || len(given) >= len(kinds) {
 		return nil
 	}
-	kind, _, _ := strings.Cut(strings.Trim(kinds[len(given)], "[]"), "[") // of TOPIC[/PARTITION] the first
+	kind, _, _ := strings.Cut(strings.Trim(kinds[len(given)], "[]"), "[") // TOPIC[/PARTITION] completes as TOPIC
 	if kind == "GROUP" && len(given) > 0 {
 		kind = "QUEUE"
 	}
 	return names(kind, given)
 }
 
-// chooser is a flag that takes one of some words.
+// chooser is a flag with a fixed set of values.
 type chooser interface{ Choices() []string }
 
-// valuesOf lists what a flag may be set to; rest is what stands around it.
+// valuesOf lists the completions of a flag's value. rest is the other words.
 func valuesOf(fs *flag.FlagSet, name string, rest []string, names Names) []string {
 	f := fs.Lookup(strings.TrimLeft(name, "-"))
 	if f == nil {
@@ -141,7 +140,7 @@ func valuesOf(fs *flag.FlagSet, name string, rest []string, names Names) []strin
 	}
 	kind, _ := flag.UnquoteUsage(f)
 	given, err := parseInterspersed(fs, rest)
-	if err != nil || kind != "TOPIC" && kind != "GROUP" && kind != "QUEUE" { // the KEY of a message is none of the configuration
+	if err != nil || kind != "TOPIC" && kind != "GROUP" && kind != "QUEUE" { // a message KEY is not a configuration key
 		return nil
 	}
 	return names(kind, given)

@@ -32,7 +32,7 @@ func completionTable() []Command {
 	}
 }
 
-func TestCompletionOffersWhatMayStandThere(t *testing.T) {
+func TestCompletionCandidates(t *testing.T) {
 	known := func(kind string, given []string) []string {
 		switch kind {
 		case "TOPIC":
@@ -90,8 +90,7 @@ func TestCompletionOffersWhatMayStandThere(t *testing.T) {
 	assert.NotEmpty(t, Complete(completionTable(), nil, nil))
 }
 
-// TestBashCompletesWithTheScript runs the script in bash, with a program in the
-// place of millrace that answers what it was asked.
+// The script runs in bash, with a fake millrace that echoes its arguments.
 func TestBashCompletesWithTheScript(t *testing.T) {
 	bash := system.Tool(t, "bash")
 	run := func(line string, words ...string) string {
@@ -117,9 +116,8 @@ func TestEveryShellHasItsScript(t *testing.T) {
 	assert.Empty(t, CompletionScript("tcsh"))
 }
 
-// TestManPageIsTroffThatManReads checks what could be read as requests, and
-// has groff's own checks look at the rest where it is installed.
-func TestManPageIsTroffThatManReads(t *testing.T) {
+// No text may be read as a troff request. If groff is installed, it checks the rest.
+func TestManPageIsValidTroff(t *testing.T) {
 	page := ManPage(completionTable(), "1.2.3", Topic{Name: "positions", Summary: "Where", Text: "start: the first\n'quoted"})
 	for _, want := range []string{".TH MILLRACE 1", `"millrace topics rm"`, `\&.hidden`, `back\eslash`, `\&'quoted`, `\fB\-\-key\fR \fIKEY\fR`, ".B 78"} {
 		assert.Contains(t, page, want)

@@ -20,7 +20,7 @@ import (
 // errorFacts is an error as -o json prints it on stderr.
 type errorFacts struct {
 	Error    string         `json:"error"`
-	Code     string         `json:"code"` // of the protocol, or what the exit code means
+	Code     string         `json:"code"` // protocol error code, or the name of the exit code
 	Exit     ExitCode       `json:"exit"`
 	Problems []problemFacts `json:"problems,omitempty"` // of a configuration
 }
@@ -33,8 +33,7 @@ type problemFacts struct {
 	Message string `json:"message"`
 }
 
-// printError writes an error on stderr: for people, with the problems of a
-// configuration as a table, or as one JSON object.
+// printError writes an error on stderr, as one JSON object or as text. Text shows configuration problems as a table.
 func (c *Call) printError(err error, asJSON bool) {
 	var own *exitError
 	if errors.As(err, &own) && own.err == nil {
@@ -64,7 +63,7 @@ func (c *Call) printError(err error, asJSON bool) {
 	fmt.Fprintf(c.Stderr, "%smillrace: %s\n", table, safetext.Escape(facts.Error))
 }
 
-// asksJSON tells whether a command line asks for JSON, also one that cannot be read.
+// asksJSON reports whether a command line requests JSON, even if it cannot be parsed.
 func asksJSON(args []string) bool {
 	if i := slices.Index(args, "--"); i >= 0 {
 		args = args[:i]
@@ -81,7 +80,7 @@ func asksJSON(args []string) bool {
 	return false
 }
 
-// codeName is the name of an error for programs.
+// codeName returns the machine-readable name of an error.
 func codeName(err error) string {
 	exit := CodeOf(err)
 	var wire *protocol.Error
@@ -162,8 +161,7 @@ func opcodeNames() []string {
 	return names
 }
 
-// unreachableText is text where its end, a connection that could not be made,
-// says what to do.
+// unreachableText adds advice to a text that ends with a connection failure.
 func unreachableText(err error, text string) string {
 	var dial *net.OpError
 	var undelivered *client.UndeliveredError

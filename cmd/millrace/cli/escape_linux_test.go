@@ -47,7 +47,7 @@ func printTo(w io.Writer, printer, form string) {
 	Run(context.Background(), []Command{command}, []string{"show", "-o", form}, World{Stdout: w, Stderr: w, Now: time.Now})
 }
 
-func TestNothingThatACommandPrintsActsOnATerminal(t *testing.T) {
+func TestTerminalOutputIsEscaped(t *testing.T) {
 	for printer := range printers {
 		for _, form := range []string{"text", "csv", "json"} {
 			master, err := os.OpenFile("/dev/ptmx", os.O_RDWR, 0)

@@ -5,7 +5,7 @@ import (
 	"unicode/utf8"
 )
 
-// Example is a line of shell and what it does.
+// Example is a shell command and its description.
 type Example struct {
 	Line string `json:"line"`
 	What string `json:"what"`
@@ -20,11 +20,11 @@ func (cmd *Command) examples() (list []Example) {
 	return list
 }
 
-// exampleColumn is how far to the right comments are lined up, in characters; longer lines have theirs where
-// they end.
+// exampleColumn is the maximum column at which comments are aligned. Longer commands are followed directly by their
+// comment.
 const exampleColumn = 72
 
-// exampleLines returns examples a line each, their comments below each other.
+// exampleLines formats one example per line, with aligned comments.
 func exampleLines(examples []Example) string {
 	width := 0
 	for _, e := range examples {
@@ -39,7 +39,7 @@ func exampleLines(examples []Example) string {
 	return b.String()
 }
 
-// indented puts prefix in front of each line.
+// indented puts prefix before each line.
 func indented(lines, prefix string) string {
 	var b strings.Builder
 	for line := range strings.Lines(lines) {

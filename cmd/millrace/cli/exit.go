@@ -11,7 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// ExitCode is how the process ends. Scripts rely on the numbers.
+// ExitCode is the exit status of the process. Scripts rely on the numbers.
 type ExitCode int
 
 // The exit codes.
@@ -27,7 +27,7 @@ const (
 	ExitConfig      ExitCode = 78
 )
 
-// exitCodes explains the codes in help and documents, and names them for programs.
+// exitCodes has the description and machine-readable name of each code.
 var exitCodes = []struct {
 	code    ExitCode
 	name    string
@@ -44,14 +44,14 @@ var exitCodes = []struct {
 	{ExitConfig, "CONFIG", "bad configuration"},
 }
 
-// exitError is an error that says how the process ends. Without err nothing is
-// printed: the command has said what there is to say.
+// exitError carries an exit code. If err is nil, nothing is printed, because the command has already reported the
+// failure.
 type exitError struct {
 	code ExitCode
 	err  error
 }
 
-// Error returns the text of the error inside.
+// Error returns the text of the wrapped error.
 func (e *exitError) Error() string {
 	if e.err == nil {
 		return fmt.Sprintf("exit code %d", e.code)
@@ -59,18 +59,18 @@ func (e *exitError) Error() string {
 	return e.err.Error()
 }
 
-// Unwrap returns the error inside.
+// Unwrap returns the wrapped error.
 func (e *exitError) Unwrap() error { return e.err }
 
 // WithCode gives err an exit code. With a nil err the process exits with that code and prints nothing.
 func WithCode(code ExitCode, err error) error { return &exitError{code, err} }
 
-// Usagef is an error of the command line: exit code 2.
+// Usagef returns a usage error, which has exit code 2.
 func Usagef(format string, args ...any) error {
 	return WithCode(ExitUsage, fmt.Errorf(format, args...))
 }
 
-// CodeOf returns the exit code of an error: its own, or what its cause means.
+// CodeOf returns an error's explicit exit code, or derives one from its cause.
 func CodeOf(err error) ExitCode {
 	var own *exitError
 	var problems config.Problems
@@ -89,7 +89,7 @@ func CodeOf(err error) ExitCode {
 		return ExitNotFound
 	case errors.Is(err, protocol.Corrupt):
 		return ExitDamage
-	case errors.As(err, &network) && network.Op == "dial" && !errors.Is(network, context.Canceled): // an interrupted one found out nothing
+	case errors.As(err, &network) && network.Op == "dial" && !errors.Is(network, context.Canceled): // an interrupted dial does not show that the broker is unreachable
 		return ExitUnreachable
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, protocol.Timeout):
 		return ExitTimeout

@@ -9,8 +9,8 @@ import (
 	"strings"
 )
 
-// parseInterspersed reads flags wherever they stand between the positional
-// arguments, which it returns; what follows "--" is positional.
+// parseInterspersed parses flags in any position and returns the positional arguments. Everything after "--" is
+// positional.
 func parseInterspersed(fs *flag.FlagSet, args []string) (positional []string, err error) {
 	fs.VisitAll(useBoolParser)
 	var tail []string
@@ -32,7 +32,7 @@ func parseInterspersed(fs *flag.FlagSet, args []string) (positional []string, er
 // with one dash.
 var namedFlag = regexp.MustCompile(`(for flag|for|argument:) -[^\s:]+`)
 
-// flagError adds what was probably meant to the error of an unknown flag.
+// flagError adds a suggestion to the error for an unknown flag.
 func flagError(fs *flag.FlagSet, err error) error {
 	if errors.Is(err, flag.ErrHelp) {
 		return err
@@ -52,7 +52,7 @@ func flagError(fs *flag.FlagSet, err error) error {
 	return fmt.Errorf("unknown flag %s%s", dashed(name), Suggestion(name, names, "--"))
 }
 
-// dashed writes a flag as people do: -n, --count.
+// dashed adds the conventional dashes to a flag name: -n, --count.
 func dashed(name string) string {
 	if len(name) == 1 {
 		return "-" + name

@@ -9,7 +9,7 @@ import (
 	"strings"
 )
 
-// Topic is something that several commands share and that help explains by its name.
+// Topic is a help topic that applies to several commands.
 type Topic struct {
 	Name, Summary string
 	Text          string // paragraphs
@@ -110,7 +110,7 @@ func (f flagFacts) names() string {
 	return text
 }
 
-// explanation returns the usage with the default behind it.
+// explanation returns the usage followed by the default.
 func (f flagFacts) explanation() string {
 	if f.Default == "" || f.Default == "false" || strings.Contains(f.Usage, "(default") {
 		return f.Usage
@@ -127,7 +127,7 @@ type commandFacts struct {
 	Examples []Example   `json:"examples,omitempty"`
 	Flags    []flagFacts `json:"flags"`
 	Settings bool        `json:"settings"` // every configuration key is a flag, too
-	Offline  bool        `json:"offline"`  // asks no broker
+	Offline  bool        `json:"offline"`  // needs no broker
 }
 
 func factsOf(cmd Command) commandFacts {
@@ -138,14 +138,14 @@ func factsOf(cmd Command) commandFacts {
 	return commandFacts{Command: cmd.Name, Usage: usage, Summary: cmd.Summary, Help: cmd.Help, Examples: cmd.examples(), Flags: flags, Settings: settings, Offline: cmd.Offline}
 }
 
-// argumentNamer is a flag that says itself what help calls its value.
+// argumentNamer is a flag that supplies its own placeholder for help.
 type argumentNamer interface{ Argument() string }
 
-// unlisted is a flag that is accepted and that help does not offer.
+// unlisted is a flag that is hidden from help.
 type unlisted interface{ Unlisted() bool }
 
-// flagFactsOf lists the flags of a set, names of one value together. Flags
-// named like a configuration key are left out; settings says whether there are any.
+// flagFactsOf lists the flags of a set, with aliases grouped. Flags named like a configuration key are left out;
+// settings says whether there are any.
 func flagFactsOf(fs *flag.FlagSet) (facts []flagFacts, settings bool) {
 	facts = []flagFacts{}
 	index := make(map[flag.Value]int)
@@ -175,8 +175,8 @@ func flagFactsOf(fs *flag.FlagSet) (facts []flagFacts, settings bool) {
 	return facts, settings
 }
 
-// globalFacts lists the flags that every command takes, and brokerFacts those of
-// commands that ask a broker, with their plain defaults.
+// globalFacts lists the flags that every command takes, and brokerFacts those of commands that connect to a broker,
+// with their plain defaults.
 func globalFacts() []flagFacts { return factsFrom((&Call{}).globals) }
 
 func brokerFacts() []flagFacts { return factsFrom((&Call{}).brokerFlags) }

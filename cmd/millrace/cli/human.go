@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// ByteSize is a number of bytes: 1.2 MiB for people, a number for programs.
+// ByteSize is a number of bytes: 1.2 MiB in text output, a plain number in JSON and CSV.
 type ByteSize int64
 
 // Text returns the number with its unit.

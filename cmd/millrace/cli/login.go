@@ -10,15 +10,15 @@ import (
 	"github.com/millrace-mq/millrace/internal/base/pemfile"
 )
 
-// login is the flags that say who asks a broker, and how the bytes travel. Secrets are in files: what stands on a
-// command line or in the environment is seen by others.
+// login holds the authentication and TLS flags. Secrets are read from files, because others can see command lines and
+// environments.
 type login struct {
 	user, password, token string
 	ca, cert, key         string
 	noRouting             bool
 }
 
-// SystemCA stands for the authorities of the host.
+// SystemCA selects the host's certificate authorities.
 const SystemCA = pemfile.SystemCA
 
 func (l *login) flags(fs *flag.FlagSet, w *World) {

@@ -5,8 +5,8 @@ import (
 	"strings"
 )
 
-// ManPage returns millrace(1) in the man macros of troff: what Document says, for man.
-// version stands at its foot. See man(7), man-pages(7).
+// ManPage returns the content of Document as millrace(1) in troff, with version in the footer. See man(7) and
+// man-pages(7).
 func ManPage(table []Command, version string, topics ...Topic) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, ".\\\" Made from the table of commands: millrace generate man\n.TH MILLRACE 1 \"\" %s \"millrace manual\"\n", quoted("millrace "+version))

@@ -26,7 +26,7 @@ const (
 	OutputCSV  OutputForm = "csv"
 )
 
-// Set takes text, json or csv.
+// Set accepts text, json or csv.
 func (o *OutputForm) Set(text string) error {
 	switch f := OutputForm(parse.Word(text)); f {
 	case OutputText, OutputJSON, OutputCSV:
@@ -113,7 +113,7 @@ func (r *RowPrinter) Add(values ...any) {
 // Err returns the first error so far, after which nothing is printed.
 func (r *RowPrinter) Err() error { return r.err }
 
-// Flush prints what is left and returns the first error of all.
+// Flush prints the buffered rows and returns the first error.
 func (r *RowPrinter) Flush() error {
 	if r.err != nil {
 		return r.err
@@ -132,9 +132,8 @@ func (r *RowPrinter) Flush() error {
 	return r.out.Flush()
 }
 
-// Object prints one value: as one line of JSON, as a CSV head and row of its
-// top-level fields, or as text writes it. Without text, people get a line for
-// each field. Control characters in what text writes are escaped.
+// Object prints one value: as one line of JSON, as a CSV header and row of its top-level fields, or as text writes it.
+// If text is nil, text output has one line per field. Control characters in what text writes are escaped.
 func (c *Call) Object(v any, text func(w io.Writer)) error {
 	if c.Output != OutputJSON && (c.Output == OutputCSV || text == nil) {
 		return c.fields(v)
@@ -236,7 +235,7 @@ func writeJSONRow(w *bufio.Writer, columns []string, values []any) error {
 	return err
 }
 
-// textCell shows a value to people, in a TextTable.
+// textCell formats a value for a TextTable.
 func textCell(v any) string {
 	if t, ok := v.(Texter); ok {
 		return t.Text()
@@ -254,7 +253,7 @@ func csvCell(column string, v any) string {
 	return cell
 }
 
-// machineCell is a value as text: plain for what is plain, else JSON.
+// machineCell formats simple values as plain text and others as JSON.
 func machineCell(v any) string {
 	if v == nil {
 		return ""
@@ -271,7 +270,7 @@ func machineCell(v any) string {
 	return strings.TrimSuffix(string(line), "\n")
 }
 
-// Printable escapes what a terminal would act on.
+// Printable escapes terminal control characters.
 func Printable(text string) string {
 	if strings.IndexFunc(text, func(r rune) bool { return !unicode.IsPrint(r) || r == utf8.RuneError }) < 0 {
 		return text

@@ -73,7 +73,7 @@ func TestOutputThatCannotBeWrittenIsAnError(t *testing.T) {
 	}
 }
 
-func TestNumbersForPeople(t *testing.T) {
+func TestHumanReadableNumbers(t *testing.T) {
 	for n, want := range map[int64]string{0: "0 B", 1023: "1023 B", 1024: "1.00 KiB", 20480: "20.0 KiB", 300 << 20: "300 MiB", 5 << 40: "5.00 TiB"} {
 		require.Equal(t, want, HumanSize(n))
 	}

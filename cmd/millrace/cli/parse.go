@@ -19,7 +19,7 @@ type quantity[T int64 | time.Duration] struct {
 	format func(T) string
 }
 
-// Set reads the flag's text.
+// Set parses the flag's text.
 func (q *quantity[T]) Set(text string) (err error) {
 	*q.value, err = q.parse(text)
 	return err
@@ -27,25 +27,25 @@ func (q *quantity[T]) Set(text string) (err error) {
 
 // String returns the value as the flag takes it.
 func (q *quantity[T]) String() string {
-	if q.value == nil { // package flag asks the zero value
+	if q.value == nil { // package flag calls String on the zero value
 		return ""
 	}
 	return q.format(*q.value)
 }
 
-// SizeVar registers a flag of bytes: 4096, 64KiB, 1GB.
+// SizeVar registers a size flag: 4096, 64KiB, 1GB.
 func SizeVar(fs *flag.FlagSet, p *int64, name string, value int64, usage string) {
 	*p = value
 	fs.Var(&quantity[int64]{p, config.ParseSize, config.FormatSize}, name, usage)
 }
 
-// CountVar registers a flag of things: 1000, 1_000_000, 1M.
+// CountVar registers a count flag: 1000, 1_000_000, 1M.
 func CountVar(fs *flag.FlagSet, p *int64, name string, value int64, usage string) {
 	*p = value
 	fs.Var(&quantity[int64]{p, config.ParseCount, func(n int64) string { return fmt.Sprint(n) }}, name, usage)
 }
 
-// DurationVar registers a flag of time: 250ms, 30s, 7d, 0.
+// DurationVar registers a duration flag: 250ms, 30s, 7d, 0.
 func DurationVar(fs *flag.FlagSet, p *time.Duration, name string, value time.Duration, usage string) {
 	*p = value
 	fs.Var(&quantity[time.Duration]{p, config.ParseDuration, config.FormatDuration}, name, usage)
@@ -54,7 +54,7 @@ func DurationVar(fs *flag.FlagSet, p *time.Duration, name string, value time.Dur
 // boolFlag is a boolean flag of package flag that also takes yes, no, on and off.
 type boolFlag struct{ flag.Getter }
 
-// Set reads the flag's text.
+// Set parses the flag's text.
 func (b boolFlag) Set(text string) error {
 	on, err := parse.Bool(text)
 	if err != nil {
@@ -76,13 +76,13 @@ func useBoolParser(f *flag.Flag) {
 	}
 }
 
-// choice is a flag that takes one of some words.
+// choice is a flag with a fixed set of values.
 type choice struct {
 	value   string
 	choices []string
 }
 
-// Set takes one of the choices.
+// Set accepts one of the choices.
 func (c *choice) Set(text string) error {
 	i := slices.Index(c.choices, text)
 	if i < 0 {
@@ -101,7 +101,7 @@ func (c *choice) Choices() []string { return c.choices }
 // String returns the word.
 func (c *choice) String() string { return c.value }
 
-// ChoiceVar registers a flag that takes one of some words; value is the first.
+// ChoiceVar registers a flag with a fixed set of values. The first is the default.
 func ChoiceVar(fs *flag.FlagSet, name, value, usage string, others ...string) *string {
 	c := &choice{value, append([]string{value}, others...)}
 	fs.Var(c, name, usage)

@@ -21,7 +21,7 @@ const (
 	progressJSON  progressMode = "json"
 )
 
-// Set takes auto, never or json.
+// Set accepts auto, never or json.
 func (m *progressMode) Set(text string) error {
 	switch mode := progressMode(parse.Word(text)); mode {
 	case progressAuto, progressNever, progressJSON:
@@ -51,8 +51,8 @@ const (
 	jsonEvery     = time.Second
 )
 
-// Progress reports on stderr how far a long work is. The work only adds to a
-// counter; a goroutine prints until Finish.
+// Progress reports the progress of a long task on stderr. The task only increments a counter; a goroutine prints until
+// Finish.
 type Progress struct {
 	// immutable
 	label, unit string
@@ -63,12 +63,12 @@ type Progress struct {
 	now         func() time.Time
 	began       time.Time
 	stop        chan struct{}
-	stopped     chan struct{} // closed when the goroutine is gone
+	stopped     chan struct{} // closed when the goroutine exits
 	once        sync.Once
 
 	done atomic.Int64
 
-	// owned by the goroutine, after it by Finish
+	// owned by the goroutine, and then by Finish
 	window []sample // of the last seconds, for the rate
 	width  int      // of the line on the terminal
 }
@@ -79,8 +79,7 @@ type sample struct {
 	done int64
 }
 
-// StartProgress begins to report on a work of total units (0 = unknown). The
-// caller must call Finish.
+// StartProgress starts reporting on a task of total units (0 = unknown). The caller must call Finish.
 func (c *Call) StartProgress(label, unit string, total int64) *Progress {
 	p := &Progress{label: Printable(label), unit: unit, total: total, mode: c.progress, terminal: c.Terminal, out: safetext.Raw(c.Stderr), now: c.Now,
 		stop: make(chan struct{}), stopped: make(chan struct{})}
@@ -104,8 +103,8 @@ func (c *Call) StartProgress(label, unit string, total int64) *Progress {
 // Add counts n more units; it may be called by many goroutines.
 func (p *Progress) Add(n int64) { p.done.Add(n) }
 
-// Finish ends the reports, on a terminal and as JSON with a last one. Elsewhere
-// the command's own result says the same.
+// Finish stops reporting. It prints a final report on a terminal and in JSON mode; elsewhere that would repeat the
+// command's result.
 func (p *Progress) Finish() {
 	p.once.Do(func() {
 		close(p.stop)
@@ -113,7 +112,7 @@ func (p *Progress) Finish() {
 		if p.mode == progressNever || !p.terminal && p.mode != progressJSON {
 			return
 		}
-		p.window = []sample{{p.began, 0}} // the last rate is that of the whole work
+		p.window = []sample{{p.began, 0}} // the final rate covers the whole task
 		p.print()
 		if p.terminal && p.mode != progressJSON {
 			fmt.Fprintln(p.out)
@@ -141,7 +140,7 @@ type state struct {
 	Unit    string  `json:"unit"`
 	Done    int64   `json:"done"`
 	Total   int64   `json:"total,omitempty"`
-	Rate    float64 `json:"rate"` // units a second: of the last seconds, in the end of all
+	Rate    float64 `json:"rate"` // units per second: recent, or overall in the final report
 	Seconds float64 `json:"seconds"`
 	ETA     float64 `json:"eta_seconds,omitempty"` // 0 = unknown
 }
@@ -149,7 +148,7 @@ type state struct {
 // rateWindow is how many samples the rate spans.
 const rateWindow = 16
 
-// measure takes a sample and says how the work stands.
+// measure takes a sample and returns the current state.
 func (p *Progress) measure() state {
 	now := sample{p.now(), p.done.Load()}
 	first := p.window[0]

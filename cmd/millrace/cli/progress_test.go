@@ -39,7 +39,7 @@ func TestTerminalLineIsRewrittenAtMostFiveTimesASecond(t *testing.T) {
 	require.True(t, strings.HasSuffix(strings.TrimRight(printed, " \n"), "300k of 600k records  50%  9.98k/s  30 s  ETA 30 s"))
 }
 
-func TestElsewhereALineEveryTenSeconds(t *testing.T) {
+func TestProgressWithoutTerminalPrintsEveryTenSeconds(t *testing.T) {
 	lines := strings.Split(strings.TrimSpace(work(t, false, "", false)), "\n")
 	require.InDelta(t, 3, len(lines), 1)
 	require.Regexp(t, `^produce  99\.0k of 600k records  16%  9\.90k/s  10 s  ETA 51 s$`, lines[0])
@@ -74,7 +74,7 @@ func TestProgressWithoutATotalHasNoPercentage(t *testing.T) {
 	require.Contains(t, state{Unit: "bytes", Rate: 553e6}.String(), "553MB/s")
 }
 
-func TestShortWorkSaysNothingOffTheTerminalUnlessAsked(t *testing.T) {
+func TestShortTaskPrintsNoProgressWithoutTerminalByDefault(t *testing.T) {
 	for mode, want := range map[progressMode]int{"": 0, progressJSON: 1} {
 		var stderr bytes.Buffer
 		p := (&Call{World: World{Stderr: &stderr, Now: time.Now}, progress: mode}).StartProgress("scan", "files", 0)

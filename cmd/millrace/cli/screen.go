@@ -8,15 +8,15 @@ import (
 	"github.com/millrace-mq/millrace/internal/base/safetext"
 )
 
-// Screen is a terminal that a command has for itself.
+// Screen is a terminal in full-screen mode.
 //
 // Ownership: one goroutine, which calls Close in any case.
 type Screen struct {
 	in, out *os.File
-	restore func() error // the terminal as it was
+	restore func() error // restores the terminal settings
 }
 
-// Sequences of ECMA-48 and of xterm: the other screen, the cursor, erasing.
+// ECMA-48 and xterm sequences for the alternate screen, the cursor and erasing.
 const (
 	screenEnter = "\x1b[?1049h\x1b[?25l"
 	screenLeave = "\x1b[?25h\x1b[?1049l"
@@ -45,7 +45,7 @@ func (c *Call) OpenScreen() (*Screen, error) {
 	return s, nil
 }
 
-// Close gives the terminal back as it was.
+// Close restores the terminal.
 func (s *Screen) Close() error {
 	_, err := s.out.WriteString(screenLeave)
 	failed := s.restore()
@@ -55,7 +55,7 @@ func (s *Screen) Close() error {
 	return err
 }
 
-// Size is how many columns and lines there are; 80 and 24 where the terminal does not tell.
+// Size returns the columns and lines of the terminal, or 80 and 24 if they are unknown.
 func (s *Screen) Size() (columns, lines int) {
 	if columns, lines = terminalSize(s.out); columns < 1 || lines < 1 {
 		return 80, 24
@@ -63,7 +63,7 @@ func (s *Screen) Size() (columns, lines int) {
 	return columns, lines
 }
 
-// Draw shows lines, as many as there is room for, in place of what is there.
+// Draw replaces the screen's content with as many of the lines as fit.
 func (s *Screen) Draw(lines []string) error {
 	columns, most := s.Size()
 	text := []byte(screenHome)
@@ -78,7 +78,7 @@ func (s *Screen) Draw(lines []string) error {
 	return err
 }
 
-// Key waits so long for a key; 0 = none was pressed, or the context ended.
+// Key waits for a key press. It returns 0 on timeout or when the context ends.
 //
 // Errors: of the terminal.
 func (s *Screen) Key(ctx context.Context, d time.Duration) (byte, error) {

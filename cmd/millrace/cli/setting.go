@@ -22,7 +22,7 @@ const (
 	OriginDefault     = "default"
 )
 
-// way is a setting while it is worked out.
+// way is a setting being resolved.
 type way struct {
 	name, env string
 	value     *string
@@ -42,14 +42,13 @@ func (c *Call) ways() []way {
 	}
 }
 
-// whole are settings that belong together: which of them a stronger source gives takes the others from the
-// weaker ones, so that the token of one broker's user is not shown instead of another's password.
+// whole groups settings that must come from one source. If a source sets one of them, the rest are ignored in sources
+// of lower precedence, so that one broker's token is never sent in place of another's password.
 var whole = [][]string{{"user", "password-file", "token-file"}, {"tls-cert", "tls-key"}}
 
-// settle works out how the broker is reached: flags first, then the environment, the context, the default.
-// A context is for its own broker, and so is what it says who asks: the one in use, or that of MILLRACE_CONTEXT,
-// is set aside whole where --addr or MILLRACE_ADDR names a broker. --context is a flag: with it the environment
-// is set aside.
+// settle resolves the connection settings from flags, the environment, the context and the defaults, in that order. A
+// context's credentials are only for its own broker, so the current context, or that of MILLRACE_CONTEXT, is ignored if
+// --addr or MILLRACE_ADDR is set. --context is a flag, and overrides the environment.
 //
 // Errors: NotFound for a context that is not there; of the file.
 func (c *Call) settle(fs *flag.FlagSet) error {
@@ -90,8 +89,8 @@ func (c *Call) settle(fs *flag.FlagSet) error {
 	return nil
 }
 
-// dropWeaker takes away what the environment says where a context or a flag speaks instead: a token is another
-// way of saying who asks than a user and a password. A name from a flag may have its password from the environment.
+// dropWeaker discards environment settings that a context or flag overrides. A token and a user with a password are
+// alternatives. A user from a flag may still take its password from the environment.
 func (c *Call) dropWeaker(named bool) {
 	user, password, token := &c.settings[1], &c.settings[2], &c.settings[3]
 	byName, byToken := user.Origin == OriginFlag || password.Origin == OriginFlag, token.Origin == OriginFlag
@@ -103,7 +102,7 @@ func (c *Call) dropWeaker(named bool) {
 	}
 }
 
-// applyContext fills in what nothing stronger says.
+// applyContext fills in the settings that are still unset.
 func (c *Call) applyContext(ways []way) error {
 	book, err := c.ReadContexts()
 	if err != nil {
@@ -142,7 +141,7 @@ func (c *Call) applyContext(ways []way) error {
 	return nil
 }
 
-// NoContext is the error of a name that no context has.
+// NoContext returns the error for an unknown context.
 func NoContext(book *contextfile.Book, name string) error {
 	return WithCode(ExitNotFound, fmt.Errorf("there is no context %q%s; millrace context ls lists them", name, Suggestion(name, book.Names(), "")))
 }
@@ -153,7 +152,7 @@ func (c *Call) Settings() []Setting { return c.settings }
 // ContextName is the context that was used; empty = none.
 func (c *Call) ContextName() string { return c.context }
 
-// ContextPath is where the contexts are kept; empty = there is no place for them.
+// ContextPath returns the path of the contexts file, or "" if there is no configuration directory.
 func (c *Call) ContextPath() string { return contextfile.Path(c.Getenv) }
 
 // ReadContexts returns the current user's contexts.

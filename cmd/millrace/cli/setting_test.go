@@ -13,7 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli/contextfile"
 )
 
-// whereCommand prints how the broker is reached, what is empty left out.
+// whereCommand prints the connection settings that are not empty.
 var whereCommand = Command{Name: "where", Summary: "Where", Setup: func(*flag.FlagSet) RunFunc {
 	return func(_ context.Context, c *Call) error {
 		var parts []string
@@ -27,7 +27,7 @@ var whereCommand = Command{Name: "where", Summary: "Where", Setup: func(*flag.Fl
 	}
 }}
 
-func TestFlagsBeatTheEnvironmentBeatsTheContextBeatsTheDefault(t *testing.T) {
+func TestConnectionSettingPrecedence(t *testing.T) {
 	home := t.TempDir()
 	path := filepath.Join(home, "millrace", "contexts.json")
 	book := &contextfile.Book{Current: "prod", Contexts: map[string]contextfile.Context{

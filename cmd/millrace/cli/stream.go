@@ -13,7 +13,7 @@ import (
 type LazyWriter struct {
 	mu    sync.Mutex
 	out   *bufio.Writer // guarded by mu, and so are the others
-	armed bool          // a flush will come
+	armed bool          // a flush is scheduled
 	err   error         // the first one
 	timer *time.Timer
 }
@@ -25,9 +25,9 @@ func NewLazyWriter(w io.Writer) *LazyWriter {
 	return &LazyWriter{out: bufio.NewWriterSize(w, 64<<10)}
 }
 
-// Write takes p.
+// Write buffers p.
 //
-// Errors: the first of all writes and flushes.
+// Errors: the first error of any write or flush.
 func (l *LazyWriter) Write(p []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -47,7 +47,7 @@ func (l *LazyWriter) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// late flushes what was not flushed by being too much.
+// late flushes the buffer when the timer fires.
 func (l *LazyWriter) late() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -57,7 +57,7 @@ func (l *LazyWriter) late() {
 	}
 }
 
-// Flush writes everything and returns the first error of all.
+// Flush writes everything and returns the first error so far.
 func (l *LazyWriter) Flush() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -67,8 +67,7 @@ func (l *LazyWriter) Flush() error {
 	return l.err
 }
 
-// pollEvery is how often a read that waits looks whether the command was
-// interrupted, in milliseconds.
+// pollEvery is how often a blocked read checks for cancellation, in milliseconds.
 const pollEvery = 200
 
 // interruptible reads from a file and gives up when ctx ends.
@@ -95,7 +94,7 @@ func (r interruptible) Read(p []byte) (int, error) {
 	}
 }
 
-// Input is standard input, which ends with the context where that is possible.
+// Input returns standard input. Where possible, cancelling the context interrupts a read.
 func (c *Call) Input(ctx context.Context) io.Reader {
 	if f, ok := c.Stdin.(*os.File); ok {
 		return interruptible{ctx, f}

@@ -19,7 +19,7 @@ type lockedBuffer struct {
 	buf bytes.Buffer // guarded by mu
 }
 
-// Write takes p.
+// Write implements io.Writer.
 func (b *lockedBuffer) Write(p []byte) (int, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -33,7 +33,7 @@ func (b *lockedBuffer) String() string {
 	return b.buf.String()
 }
 
-func TestLazyWriterKeepsNothingForLong(t *testing.T) {
+func TestLazyWriterFlushesPromptly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out lockedBuffer
 		w := NewLazyWriter(&out)

@@ -12,7 +12,7 @@ type TextTable struct{ rows [][]string }
 // NewTextTable returns an empty table.
 func NewTextTable() *TextTable { return &TextTable{} }
 
-// Add adds a row; the first one is the head. Cells are made Printable.
+// Add adds a row; the first one is the header. Cells are made Printable.
 func (t *TextTable) Add(cells []string) {
 	row := make([]string, len(cells))
 	for i, cell := range cells {
@@ -21,8 +21,7 @@ func (t *TextTable) Add(cells []string) {
 	t.rows = append(t.rows, row)
 }
 
-// String returns the table; columns in which all cells but the first are
-// numbers stand to the right.
+// String formats the table. Numeric columns are right-aligned.
 func (t *TextTable) String() string {
 	var widths []int
 	var right []bool
@@ -50,7 +49,7 @@ func (t *TextTable) String() string {
 	return b.String()
 }
 
-// numberCell is a number with a unit at most, or a dash for none.
+// numberCell matches a number with an optional unit, or a dash.
 var numberCell = regexp.MustCompile(`^(\d+(\.\d+)?( ?[a-zA-Zµ/%]{1,5})?|-)$`)
 
 // idCell is the id of a member, topic or node. Ids are random, and one in 800 looks like a number with a unit.

@@ -6,7 +6,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestAnIDStandsToTheLeftWhateverItsDigitsAre(t *testing.T) {
+func TestNumericLookingIDIsLeftAligned(t *testing.T) {
 	for _, id := range []string{"f699030050286ebe", "9699030050286ebe", "9699030050286123"} {
 		table := NewTextTable()
 		table.Add([]string{"MEMBER", "BEHIND"})

@@ -7,7 +7,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/base/safetext"
 )
 
-// IsTerminal tells whether a stream of the command is a terminal.
+// IsTerminal reports whether a stream of the command is a terminal.
 func IsTerminal(stream any) bool {
 	if w, ok := stream.(io.Writer); ok {
 		stream = safetext.Raw(w)

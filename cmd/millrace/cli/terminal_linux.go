@@ -6,14 +6,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// isDevice tells whether f is a terminal. /dev/null is a character device and none.
+// isDevice reports whether f is a terminal. Not every character device is: /dev/null, for example.
 func isDevice(f *os.File) bool {
 	_, err := unix.IoctlGetTermios(int(f.Fd()), unix.TCGETS)
 	return err == nil
 }
 
-// readable waits up to so many milliseconds for f to have something to read or
-// to be at its end.
+// readable waits until f has data or is at EOF. The timeout is in milliseconds.
 func readable(f *os.File, millis int) (bool, error) {
 	n, err := unix.Poll([]unix.PollFd{{Fd: int32(f.Fd()), Events: unix.POLLIN}}, millis)
 	if err == unix.EINTR {
@@ -22,7 +21,7 @@ func readable(f *os.File, millis int) (bool, error) {
 	return n > 0, err
 }
 
-// keysAtOnce lets f give each key when it is pressed, and show none. Ctrl-C stays a signal.
+// keysAtOnce disables line buffering and echo on f. Ctrl-C still sends a signal.
 func keysAtOnce(f *os.File) (restore func() error, err error) {
 	fd := int(f.Fd())
 	before, err := unix.IoctlGetTermios(fd, unix.TCGETS)
@@ -35,7 +34,7 @@ func keysAtOnce(f *os.File) (restore func() error, err error) {
 	return func() error { return unix.IoctlSetTermios(fd, unix.TCSETS, before) }, unix.IoctlSetTermios(fd, unix.TCSETS, &now)
 }
 
-// terminalSize asks a terminal how large it is; 0 where it does not tell.
+// terminalSize returns the size of a terminal, or 0 if it is unknown.
 func terminalSize(f *os.File) (columns, lines int) {
 	size, err := unix.IoctlGetWinsize(int(f.Fd()), unix.TIOCGWINSZ)
 	if err != nil {

@@ -7,8 +7,7 @@ import (
 	"os"
 )
 
-// isDevice tells whether f looks like a terminal: a character device that is not
-// the null device.
+// isDevice reports whether f looks like a terminal: a character device that is not the null device.
 func isDevice(f *os.File) bool {
 	info, err := f.Stat()
 	if err != nil || info.Mode()&os.ModeCharDevice == 0 {
@@ -18,11 +17,11 @@ func isDevice(f *os.File) bool {
 	return err != nil || !os.SameFile(info, null)
 }
 
-// readable lets the read itself wait.
+// readable returns at once, so the read itself blocks.
 func readable(*os.File, int) (bool, error) { return true, nil }
 
-// keysAtOnce is not known here.
+// keysAtOnce is not supported on this platform.
 func keysAtOnce(*os.File) (restore func() error, err error) { return nil, errors.ErrUnsupported }
 
-// terminalSize is not known here.
+// terminalSize is not supported on this platform.
 func terminalSize(*os.File) (columns, lines int) { return 0, 0 }

@@ -102,29 +102,29 @@ type consumeOptions struct {
 	format              string
 	count, follow, skip bool
 	wait                bool
-	waitPatient         bool      // the wait for the broker and the topic has no end
+	waitPatient         bool      // wait indefinitely for the broker and the topic
 	waitingSince        time.Time // when --wait began to wait for the broker; zero if it did not
 	exec                string
 	idle                time.Duration
 	drain               time.Duration // 0 = no limit
-	unhurried           bool          // silence ends nothing
+	unhurried           bool          // no timeout applies when no messages arrive
 	group               groupOptions
 	queue               queueOptions
 	deleted, follower   bool
 	fromSnapshot        string // a day; empty = not given
 }
 
-// The flags that need another one, or do not go with it.
+// Flags that require or exclude other flags.
 var (
 	groupFlags    = []string{"instance", "session"}                                                        // need -g
 	queueFlags    = []string{"workers", "exec-limit", "visibility", "max-attempts", "no-ack", "no-create"} // need --queue
 	sharedFlags   = []string{"exec", "idle"}                                                               // need one of the two
-	notGroupFlags = []string{"follow", "partition", "from-follower"}                                       // do not go with -g
-	notQueueFlags = []string{"to", "follow", "from-follower"}                                              // do not go with --queue
-	notExecFlags  = []string{"format", "f", "count", "no-ack"}                                             // do not go with --exec
+	notGroupFlags = []string{"follow", "partition", "from-follower"}                                       // are incompatible with -g
+	notQueueFlags = []string{"to", "follow", "from-follower"}                                              // are incompatible with --queue
+	notExecFlags  = []string{"format", "f", "count", "no-ack"}                                             // are incompatible with --exec
 )
 
-// mode finds out how the topic is to be read, and refuses flags that do not fit that.
+// mode determines how the topic is consumed, and rejects incompatible flags.
 func (o *consumeOptions) mode(fs *flag.FlagSet, c *cli.Call) (how func(context.Context, *cli.Call, *consumeOptions) error, err error) {
 	var errs []error
 	refuse := func(names []string, why string) {
@@ -182,7 +182,7 @@ func (o *consumeOptions) mode(fs *flag.FlagSet, c *cli.Call) (how func(context.C
 	return how, nil
 }
 
-// span turns --from and --to into positions; bounded tells that the read ends at one.
+// span parses --from and --to. bounded reports that the read has an end position.
 func (o *consumeOptions) span(now time.Time) (from, to protocol.Position, bounded bool, err error) {
 	from, to = protocol.Start, protocol.End
 	if o.follow {
@@ -213,7 +213,7 @@ func (o *consumeOptions) span(now time.Time) (from, to protocol.Position, bounde
 	return from, to, o.to != "" || !o.follow && o.most == 0, nil
 }
 
-// before reports whether a lies before b wherever partitions begin and end.
+// before reports whether a precedes b in every possible partition.
 func before(a, b protocol.Position) bool {
 	switch {
 	case a.Kind == protocol.PositionStart:
@@ -276,7 +276,7 @@ type consumption struct {
 	damages int
 }
 
-// read prints records until there is a reason to end.
+// read prints records until a stop condition is met.
 func (r *consumption) read(parent context.Context, cl *client.Client, state *monitor, opts []client.ReadOption) error {
 	ctx, silence, stop := r.o.listen(parent, r.c, state)
 	defer stop()
@@ -310,15 +310,14 @@ func (r *consumption) read(parent context.Context, cl *client.Client, state *mon
 	case errors.Is(context.Cause(ctx), errSilence):
 		return cli.WithCode(cli.ExitTimeout, fmt.Errorf("%w: %s of silence after %s", errSilence, timeout, cli.Plural(int(r.records), "message")))
 	case parent.Err() != nil && r.o.follow:
-		return nil // whoever follows ends it so
+		return nil // the normal way to stop following
 	case parent.Err() != nil:
 		return fmt.Errorf("interrupted after %s", cli.Plural(int(r.records), "message"))
 	}
 	return failed
 }
 
-// prepare waits for the topic where it is told to, and checks what can be checked
-// before anything is printed. It returns where to begin.
+// prepare waits for the topic if requested, validates the options before any output, and returns the start position.
 //
 // Errors: OFFSET_OUT_OF_RANGE with all partitions that do not have the offset.
 func (r *consumption) prepare(ctx context.Context, cl *client.Client, from protocol.Position) (protocol.Position, error) {
@@ -335,7 +334,7 @@ func (r *consumption) prepare(ctx context.Context, cl *client.Client, from proto
 		return from, r.advise(ctx, cl, r.c.Args[0], err)
 	}
 	if waited && o.from == "" && o.fromSnapshot == "" {
-		from = protocol.Start // what came first must not be missed
+		from = protocol.Start // do not miss the first messages of a new topic
 	} else if o.follow && !o.waitingSince.IsZero() && o.from == "" && o.fromSnapshot == "" {
 		from = protocol.Since(o.waitingSince) // a producer may have reached the broker first
 	}
@@ -363,10 +362,10 @@ func (r *consumption) prepare(ctx context.Context, cl *client.Client, from proto
 		from.Value, strings.Join(outside, ", ")), &protocol.Error{Code: protocol.OffsetOutOfRange})
 }
 
-// lookForTopic is how often --wait looks.
+// lookForTopic is the polling interval of --wait.
 const lookForTopic = 100 * time.Millisecond
 
-// topic describes the topic, with --wait as soon as there is one.
+// topic describes the topic. With --wait, it waits until the topic exists.
 func (r *consumption) topic(ctx context.Context, cl *client.Client, name string) (info protocol.TopicInfo, waited bool, err error) {
 	patience := r.c.Patience()
 	if r.o.waitPatient {
@@ -399,7 +398,7 @@ func (r *consumption) topic(ctx context.Context, cl *client.Client, name string)
 	}
 }
 
-// advise adds to what is said of a topic that does not exist how it comes to be.
+// advise adds a hint on creating the topic to an unknown-topic error.
 func (r *consumption) advise(ctx context.Context, cl *client.Client, topic string, err error) error {
 	if !errors.Is(err, protocol.UnknownTopic) {
 		return err

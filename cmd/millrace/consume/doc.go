@@ -1,4 +1,5 @@
-// Package consume is the verb consume: it reads a topic, alone, as a member of a group, or as a worker of a queue.
+// Package consume implements the consume command: it reads a topic, alone, as a member of a group, or as a worker of a
+// queue.
 //
 // Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
 package consume

@@ -15,8 +15,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// exitData is the exit code of a command of --exec that says that the message will never work:
-// EX_DATAERR of sysexits. 0 is done, every other one, as EX_TEMPFAIL, means another attempt.
+// exitData is EX_DATAERR of sysexits, with which an --exec command rejects a message permanently. 0 means success, and
+// any other code, such as EX_TEMPFAIL, causes a retry.
 const exitData = 65
 
 // executor is one run of consume --exec.
@@ -41,7 +41,7 @@ type executor struct {
 	cut     int // jobs that a stop cut short
 }
 
-// execute runs the command for each message until there is a reason to end.
+// execute runs the command for each message until a stop condition is met.
 func (w *worker) execute(parent context.Context, q *client.Queue) error {
 	ctx, silence, stop := w.o.listen(parent, w.c, w.state)
 	defer stop()
@@ -83,7 +83,7 @@ func (w *worker) execute(parent context.Context, q *client.Queue) error {
 	return w.state.verdict(err, done)
 }
 
-// waits tells whoever interrupted the run that it has not ended.
+// waits tells the user that the interrupted run is still finishing.
 func (x *executor) waits() {
 	x.mu.Lock()
 	n := x.running
@@ -93,11 +93,11 @@ func (x *executor) waits() {
 	}
 }
 
-// errFailed is the cause of an end that is no message's fault.
+// errFailed is the cancellation cause for a failure that no message caused.
 var errFailed = errors.New("consume --exec")
 
-// handle runs the command for a message and settles it by its exit code. run is the context of
-// all, ctx that of the message: it ends when the lease is lost, or the time to drain is over.
+// handle runs the command for a message and settles it by the exit code. run is the context of the whole run. ctx is
+// that of the message, and ends when the lease is lost or the drain times out.
 func (x *executor) handle(run, ctx context.Context, d *client.Delivery) error {
 	if x.slots != nil {
 		select {
@@ -149,7 +149,7 @@ func (x *executor) handle(run, ctx context.Context, d *client.Delivery) error {
 	if exit != 0 && brokenPipe(x.stdout) { // every further command would fail too, and use up its attempts
 		x.cancel(fmt.Errorf("%w: the output of the commands is closed", errFailed))
 	}
-	return serr // of a message that is settled it does not matter
+	return serr // ignored if the message is already settled
 }
 
 // cutShort reports a job that the end of the run interrupted, and returns the result that releases it.
@@ -166,7 +166,7 @@ func (x *executor) cutShort(d *client.Delivery, r job.Result, took time.Duration
 	return client.Release(errors.New(r.Reason))
 }
 
-// begin and end keep silence from counting while a command runs.
+// begin and end suspend the idle timer while a command runs.
 func (x *executor) begin() {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -183,14 +183,14 @@ func (x *executor) end() {
 	}
 }
 
-// free lets another message take the place of one that is not done.
+// free releases the slot of a message that did not complete.
 func (x *executor) free() {
 	if x.slots != nil {
 		<-x.slots
 	}
 }
 
-// settle says what became of a message, and names that.
+// settle settles a message and returns the name of the outcome.
 func (x *executor) settle(ctx context.Context, d *client.Delivery, exit int, reason string) (outcome string, err error) {
 	count, outcome := &x.retried, "retry"
 	switch {
@@ -222,7 +222,7 @@ func (x *executor) settle(ctx context.Context, d *client.Delivery, exit int, rea
 	return outcome, nil
 }
 
-// tell says what became of a message.
+// tell prints the outcome of a message.
 func (x *executor) tell(d *client.Delivery, exit int, outcome, reason string, took time.Duration) error {
 	if x.rows != nil {
 		x.mu.Lock()
@@ -247,7 +247,7 @@ func (x *executor) tell(d *client.Delivery, exit int, outcome, reason string, to
 	return nil
 }
 
-// remember keeps the settings of the queue.
+// remember caches the queue's settings.
 func (w *worker) remember(info protocol.SubscriptionInfo) {
 	config := queue.ConfigOf(info.Spec.Settings, false)
 	w.config.Store(&config)
@@ -268,7 +268,7 @@ func (w *worker) lastAttempt(ctx context.Context, attempt int) bool {
 	return config != nil && config.MaxAttempts > 0 && attempt >= int(config.MaxAttempts)
 }
 
-// pause says how long it is until the next attempt.
+// pause describes the delay until the next attempt.
 func pause(config *queue.Config, attempt int) string {
 	if config == nil {
 		return ""

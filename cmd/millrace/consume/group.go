@@ -19,7 +19,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// groupHelp is what help says of -g.
+// groupHelp is the help text for -g.
 const groupHelp = "With -g GROUP it is a member of a consumer group (millrace groups). The members share the partitions of the " +
 	"topics, and one member reads each partition in order. Printed messages are committed. On an interrupt it finishes " +
 	"the current message, commits and leaves, so that others take over at once. If a member dies, its uncommitted " +
@@ -62,14 +62,14 @@ type groupConsumer struct {
 
 	interrupted atomic.Bool  // no further message
 	running     atomic.Bool  // a command
-	heard       atomic.Int64 // when the last batch was done with, ns
+	heard       atomic.Int64 // when the last batch was finished, ns
 
 	// owned by the loop
 	done    int64
 	damages int
 }
 
-// errReached says that all partitions have come to --to.
+// errReached means that all partitions have reached --to.
 var errReached = errors.New("all partitions have reached --to")
 
 // consumeGroup is consume with -g.
@@ -87,7 +87,7 @@ func consumeGroup(ctx context.Context, c *cli.Call, o *consumeOptions) error {
 	return o.connect(ctx, c, func(cl *client.Client, l *verb.Link) error {
 		m.client, m.link = cl, l
 		opts := append(m.options(), client.InitialPosition(from))
-		if _, err := cl.JoinGroup(o.group.name, c.Args, opts...); err != nil { // before anything is asked for
+		if _, err := cl.JoinGroup(o.group.name, c.Args, opts...); err != nil { // validate before sending any request
 			return cli.WithCode(cli.ExitUsage, err)
 		}
 		if err := m.prepare(ctx, to); err != nil {
@@ -107,7 +107,7 @@ func consumeGroup(ctx context.Context, c *cli.Call, o *consumeOptions) error {
 	}, client.Name(memberName()))
 }
 
-// memberName is what the broker calls the member, for people.
+// memberName is the member's display name.
 func memberName() string {
 	host, err := os.Hostname()
 	if err != nil {
@@ -116,7 +116,7 @@ func memberName() string {
 	return fmt.Sprintf("%.100s pid %d", host, os.Getpid())
 }
 
-// options are the flags as the client takes them.
+// options converts the flags to client options.
 func (m *groupConsumer) options() []client.GroupOption {
 	o := m.o
 	opts := []client.GroupOption{client.WithGroupHooks(m.hooks())}
@@ -126,13 +126,13 @@ func (m *groupConsumer) options() []client.GroupOption {
 	if o.group.session != 0 {
 		opts = append(opts, client.SessionTimeout(o.group.session))
 	}
-	if o.exec != "" { // a command takes its time, and is not to be run twice
+	if o.exec != "" { // commands can be slow, and should not run twice
 		opts = append(opts, client.Patient(), client.MaxHold(0))
 	}
 	return opts
 }
 
-// prepare waits for the topics where it is told to, finds out where --to is, and says what may surprise.
+// prepare waits for the topics if requested, resolves --to, and prints warnings.
 func (m *groupConsumer) prepare(ctx context.Context, to protocol.Position) error {
 	r := consumption{c: m.c, o: m.o}
 	committed := ""
@@ -170,8 +170,8 @@ func (m *groupConsumer) prepare(ctx context.Context, to protocol.Position) error
 	return nil
 }
 
-// positions tells where the group stands in the partitions of a topic. Of one that cannot be read nobody knows: it says
-// so, and the member goes on with the others.
+// positions returns the group's positions in a topic. It warns about unreadable partitions, and the member continues
+// with the others.
 func (m *groupConsumer) positions(ctx context.Context, topic string, partitions int) ([]protocol.GroupStart, error) {
 	all, err := m.client.Committed(ctx, m.o.group.name, topic)
 	if !errors.Is(err, protocol.StorageFailed) {
@@ -190,7 +190,7 @@ func (m *groupConsumer) positions(ctx context.Context, topic string, partitions 
 	return all, nil
 }
 
-// stopsOf resolves --to in the partitions of a topic. An offset may lie behind their ends.
+// stopsOf resolves --to in each partition of a topic. An offset may be beyond the end.
 func (m *groupConsumer) stopsOf(ctx context.Context, topic string, partitions int, to protocol.Position) ([]uint64, error) {
 	list := make([]uint64, partitions)
 	if to.Kind == protocol.PositionOffset {
@@ -211,7 +211,7 @@ func (m *groupConsumer) stopsOf(ctx context.Context, topic string, partitions in
 	return list, err
 }
 
-// hooks say which partitions come and go.
+// hooks report assigned and revoked partitions.
 func (m *groupConsumer) hooks() client.GroupHooks {
 	tell := func(what string) func(string, []uint32) {
 		return func(topic string, partitions []uint32) {
@@ -241,7 +241,7 @@ func (m *groupConsumer) execute(stop context.Context) (err error) {
 	return errors.Join(m.run(stop), m.runner.Close())
 }
 
-// run reads until there is a reason to end.
+// run reads until a stop condition is met.
 func (m *groupConsumer) run(parent context.Context) error {
 	state := &monitor{c: m.c, o: m.o, client: m.client}
 	ctx, silence, stop := m.o.listen(parent, m.c, state)
@@ -289,7 +289,7 @@ func (m *groupConsumer) run(parent context.Context) error {
 	return nil
 }
 
-// interrupt has the loop end before the next message.
+// interrupt stops the loop before the next message.
 func (m *groupConsumer) interrupt() {
 	m.interrupted.Store(true)
 	if m.running.Load() {
@@ -297,9 +297,9 @@ func (m *groupConsumer) interrupt() {
 	}
 }
 
-// take prints a batch, or runs commands for it, and commits what it did not finish whole; the rest is committed
-// when the next batch is asked for. enough tells that the loop must end: asking for another batch would commit a
-// record that was taken and not printed.
+// take prints a batch or runs commands for it. It commits a partly processed batch; a complete one is committed by
+// requesting the next. enough means that the loop must stop, because another request would commit a record that was not
+// printed.
 func (m *groupConsumer) take(parent context.Context, b *client.GroupBatch) (enough bool, err error) {
 	next, whole := b.First(), true
 	for rec := range b.Records() {
@@ -320,7 +320,7 @@ func (m *groupConsumer) take(parent context.Context, b *client.GroupBatch) (enou
 	}
 	if m.out != nil {
 		if err == nil && !m.o.count {
-			err = m.out.flush() // what is committed has left this process
+			err = m.out.flush() // write the output before committing it
 		}
 		if err != nil {
 			return false, err
@@ -355,8 +355,8 @@ func (m *groupConsumer) each(parent context.Context, b *client.GroupBatch, rec *
 	return m.commit(parent, b, rec.Offset+uint64(rec.Span))
 }
 
-// commit commits a position in the partition of a batch. That it belongs to somebody else now is no error: he
-// begins at what was committed before.
+// commit commits a position in the batch's partition. Losing the partition is not an error: its new owner starts at the
+// previous commit.
 func (m *groupConsumer) commit(parent context.Context, b *client.GroupBatch, next uint64) error {
 	ctx, cancel := m.c.Deadline(context.WithoutCancel(parent))
 	defer cancel()
@@ -368,14 +368,13 @@ func (m *groupConsumer) commit(parent context.Context, b *client.GroupBatch, nex
 	return err
 }
 
-// How often it is looked whether all partitions have come to --to, and how long nothing may have come before it is
-// looked whether anything is left at all.
+// The interval of checks for --to, and the idle time after which a check also looks for remaining messages.
 const (
 	lookForEnd = 200 * time.Millisecond
 	lookBehind = 300 * time.Millisecond
 )
 
-// watch ends the run when all partitions have come to --to.
+// watch ends the run when all partitions have reached --to.
 func (m *groupConsumer) watch(ctx context.Context, end context.CancelCauseFunc) {
 	tick := time.NewTicker(lookForEnd)
 	defer tick.Stop()
@@ -407,8 +406,7 @@ func (m *groupConsumer) deleted(ctx context.Context) error {
 	return nil
 }
 
-// reached reports whether the group has come to --to in all partitions. Where it has not, and nothing comes, compaction
-// may have left nothing before --to.
+// reached reports whether the group has reached --to in all partitions.
 func (m *groupConsumer) reached(ctx context.Context) bool {
 	for topic, stops := range m.stops {
 		at, err := m.client.Committed(ctx, m.o.group.name, topic)
@@ -428,14 +426,14 @@ func (m *groupConsumer) reached(ctx context.Context) bool {
 	return true
 }
 
-// left reports whether there is a message between where the group stands and stop.
+// left reports whether a message remains between the group's position and stop.
 func (m *groupConsumer) left(ctx context.Context, topic string, s protocol.GroupStart, stop uint64) bool {
 	from := protocol.Start
 	if s.Committed != protocol.NoStop {
 		from = protocol.At(s.Committed)
 	}
 	for _, err := range m.client.Read(ctx, topic, client.OfPartition(s.Partition), client.From(from), client.Until(protocol.At(stop)), client.MaxRecords(1)) {
-		if errors.Is(err, protocol.OffsetOutOfRange) && from != protocol.Start { // retention took some of it, or all
+		if errors.Is(err, protocol.OffsetOutOfRange) && from != protocol.Start { // retention removed some or all of the range
 			s.Committed = protocol.NoStop
 			return m.left(ctx, topic, s, stop)
 		}
@@ -444,7 +442,7 @@ func (m *groupConsumer) left(ctx context.Context, topic string, s protocol.Group
 	return ctx.Err() != nil
 }
 
-// reason says why a member ended whose loop ended with failed; nil where that is as it was asked.
+// reason converts the loop's error, failed, to the command's result. It returns nil for a requested stop.
 func (m *groupConsumer) reason(ctx, parent context.Context, timeout time.Duration, failed error) error {
 	cause := context.Cause(ctx)
 	ended := failed == nil || errors.Is(failed, context.Canceled)
@@ -471,7 +469,7 @@ func (m *groupConsumer) reason(ctx, parent context.Context, timeout time.Duratio
 	case errors.Is(cause, errSilence):
 		return cli.WithCode(cli.ExitTimeout, fmt.Errorf("%w: %s of silence after %s", errSilence, timeout, done))
 	case parent.Err() != nil && m.o.most == 0 && m.o.to == "":
-		return nil // a member ends so
+		return nil // the normal way to stop a member
 	case parent.Err() != nil:
 		return fmt.Errorf("interrupted after %s", done)
 	}

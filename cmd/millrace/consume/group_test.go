@@ -6,7 +6,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestPartitionsAreNamedShortly(t *testing.T) {
+func TestPartitionsAreFormattedAsRanges(t *testing.T) {
 	for want, partitions := range map[string][]uint32{
 		"t/0": {0}, "t/0-3": {3, 1, 0, 2}, "t/0-1,3,5-7": {7, 5, 6, 3, 0, 1}, "t/": nil,
 	} {

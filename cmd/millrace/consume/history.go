@@ -19,12 +19,12 @@ const historyHelp = "--include-deleted also reads the topic's archive of what re
 	"archive and log. --from-snapshot 2026-11-30 does the same from the oldest message of that day (UTC); if there is " +
 	"none, the error lists days that have messages.\n"
 
-// historyFlags do not go with -g and --queue.
+// historyFlags are incompatible with -g and --queue.
 var historyFlags = []string{"include-deleted", "from-snapshot"}
 
 const dateForm = "2006-01-02"
 
-// snapshot makes --from-snapshot a position.
+// snapshot converts --from-snapshot to a position.
 func (o *consumeOptions) snapshot() (protocol.Position, error) {
 	day, err := parse.Day(o.fromSnapshot)
 	if err != nil {
@@ -40,9 +40,9 @@ func atDay(day time.Time) protocol.Position {
 	return protocol.Position{Kind: protocol.PositionTime, Value: uint64(day.UnixNano())}
 }
 
-// calendar tells on which days messages were appended that a topic or its archive has.
+// calendar finds the days on which a topic or its archive has messages.
 type calendar struct {
-	// before is how many offsets of all partitions together lie before a time: more the later it is.
+	// before sums the offsets of all partitions at a time. The sum never decreases with time.
 	before func(time.Time) (uint64, error)
 }
 
@@ -56,7 +56,7 @@ func (k calendar) has(day time.Time) (bool, error) {
 	return to > from, err
 }
 
-// days lists the first most days with messages, and tells whether there are more.
+// days lists the first most days with messages, and reports whether there are more.
 func (k calendar) days(most int, now time.Time) (list []string, more bool, err error) {
 	day := time.Unix(0, 0).UTC()
 	last := int(now.Sub(day)/(24*time.Hour)) + 2
@@ -122,7 +122,7 @@ func (r *consumption) checkSnapshot(ctx context.Context, cl *client.Client) erro
 		&protocol.Error{Code: protocol.OffsetOutOfRange})
 }
 
-// past looks into the archive where that is read: the partitions begin there, and the day is to have messages.
+// past extends the partitions' ranges to the archive, if that is read, and checks that the snapshot day has messages.
 func (r *consumption) past(ctx context.Context, cl *client.Client, info *protocol.TopicInfo) error {
 	if !r.o.deleted {
 		return nil

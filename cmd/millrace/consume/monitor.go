@@ -24,7 +24,7 @@ const (
 // message, commit or lease, so waiting for it would never end and reaching its end would look like success.
 //
 // For a group it also finds failed partitions, which take no commit either. A restart of the broker may clear those, so
-// a member without --to goes on with the other partitions, and fails when it ends.
+// a member without --to continues with the other partitions, and fails when it ends.
 //
 // Ownership: safe for concurrent use.
 type monitor struct {
@@ -37,11 +37,12 @@ type monitor struct {
 	mu     sync.Mutex
 	found  error       // nil = none was read-only or failed when last asked
 	final  bool        // waiting for the partitions that were found is pointless
-	timer  *time.Timer // of the next look
+	timer  *time.Timer // of the next check
 	denied bool        // the user may not describe the topics
 }
 
-// watch looks now and then periodically until ctx ends. While what it found is final, a short silence ends the run.
+// watch checks at once and then periodically until ctx ends. While the finding is final, a short idle time ends the
+// run.
 func (m *monitor) watch(ctx context.Context, silence *quiet) {
 	before, wasFinal := m.state()
 	m.look(ctx)
@@ -62,7 +63,7 @@ func (m *monitor) watch(ctx context.Context, silence *quiet) {
 	}
 }
 
-// stop cancels the next look.
+// stop cancels the next check.
 func (m *monitor) stop() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -77,7 +78,7 @@ func (m *monitor) state() (found error, final bool) {
 	return m.found, m.final
 }
 
-// look asks the broker for the state of the partitions. Without an answer the last one stands.
+// look fetches the state of the partitions. On failure it keeps the previous result.
 func (m *monitor) look(ctx context.Context) {
 	var all []error
 	final := false

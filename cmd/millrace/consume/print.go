@@ -49,7 +49,7 @@ type textRecords struct {
 	format  *record.Format
 	out     *cli.LazyWriter
 	line    []byte
-	attempt int // of a queue, as of jsonRecords
+	attempt int // as in jsonRecords
 }
 
 func (p *textRecords) print(r *client.Record) error {
@@ -60,7 +60,7 @@ func (p *textRecords) print(r *client.Record) error {
 
 func (p *textRecords) flush() error { return p.out.Flush() }
 
-// jsonRecords prints an object a line.
+// jsonRecords prints one object per line.
 type jsonRecords struct {
 	out     *cli.LazyWriter
 	line    []byte

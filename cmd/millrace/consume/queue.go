@@ -53,7 +53,7 @@ func (q *queueOptions) spec(o *consumeOptions, now time.Time) (s protocol.Subscr
 	return s, nil
 }
 
-// options are the flags as the client takes them.
+// options converts the flags to client options.
 func (q *queueOptions) options(o *consumeOptions, now time.Time) (opts []client.QueueOption, err error) {
 	spec, err := q.spec(o, now)
 	if err != nil {
@@ -84,7 +84,7 @@ const (
 	// maxKept is how many messages --no-ack holds until the end: what the broker leases to a
 	// consumer by default.
 	maxKept = 1000
-	// prefetch is how many messages are on their way while others are printed.
+	// prefetch is how many messages are fetched ahead of printing.
 	prefetch = 256
 )
 
@@ -138,7 +138,7 @@ func (w *worker) makeGroup(ctx context.Context) error {
 	}
 	fresh := errors.Is(err, protocol.UnknownTopic)
 	if w.o.queue.noCreate || !fresh && !errors.Is(err, protocol.UnknownSubscription) {
-		return nil // whoever consumes sees what is wrong
+		return nil // the consumer reports the error
 	}
 	spec, err := w.o.queue.spec(w.o, w.c.Now())
 	if err == nil {
@@ -159,8 +159,8 @@ func (w *worker) makeGroup(ctx context.Context) error {
 	return nil
 }
 
-// window says how many messages may be leased and unsettled; 0 = there is nothing to do. With
-// --no-ack it is no more than are ready, so that what is given back does not come again.
+// window returns the limit of unsettled messages, or 0 if there is nothing to do. With --no-ack it is at most the
+// number of ready messages, so that released ones are not received again.
 func (w *worker) window(ctx context.Context) (int, error) {
 	window := int64(prefetch)
 	if w.o.exec != "" {
@@ -207,7 +207,7 @@ type worker struct {
 	failed error // of the first settle that failed
 }
 
-// print prints messages and acks them until there is a reason to end.
+// print prints messages and acks them until a stop condition is met.
 func (w *worker) print(parent context.Context, q *client.Queue) error {
 	ctx, silence, cancel := w.o.listen(parent, w.c, w.state)
 	defer cancel()
@@ -226,19 +226,19 @@ func (w *worker) print(parent context.Context, q *client.Queue) error {
 			continue
 		case err != nil && !over:
 			failed = err
-		case err == nil && over: // it came before the end was known
+		case err == nil && over: // delivered before the stop took effect
 			w.kept = append(w.kept, d)
 			continue
 		case err == nil:
 			failed = w.take(d)
 			printed++
 		}
-		if err != nil { // the loop ends, and is not over yet
+		if err != nil { // the loop is stopping
 			failed = errors.Join(failed, w.giveBack(parent))
 			break
 		}
 		if over = failed != nil || printed == w.most; over {
-			enough() // nothing comes any more, what is given back neither
+			enough() // stop deliveries, including those of released messages
 		} else {
 			silence.reset()
 		}
@@ -268,7 +268,7 @@ func (w *worker) take(d *client.Delivery) error {
 	}
 	err := w.out.print(&d.Record)
 	if err == nil && !w.o.count {
-		err = w.out.flush() // what is acked has left this process
+		err = w.out.flush() // write the output before acking it
 	}
 	if err != nil || w.o.queue.noAck {
 		w.kept = append(w.kept, d)
@@ -277,7 +277,7 @@ func (w *worker) take(d *client.Delivery) error {
 	return d.AckAsync(func(err error) {
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		doubt := errors.Is(err, protocol.UnknownOutcome) && errors.Is(err, protocol.LeaseLost) // it was sent, and is done or comes again
+		doubt := errors.Is(err, protocol.UnknownOutcome) && errors.Is(err, protocol.LeaseLost) // the ack was sent: it took effect, or the message is redelivered
 		if err == nil {
 			w.acked++
 		} else if w.failed == nil && !doubt {
@@ -286,14 +286,14 @@ func (w *worker) take(d *client.Delivery) error {
 	})
 }
 
-// giveBack releases what was kept.
+// giveBack releases the messages held by --no-ack.
 func (w *worker) giveBack(parent context.Context) error {
 	ctx, cancel := w.c.Deadline(context.WithoutCancel(parent))
 	defer cancel()
 	return queues.ReleaseAll(ctx, w.kept)
 }
 
-// reason says why a worker ended whose loop ended with failed; nil where that is as it was asked.
+// reason converts the loop's error, failed, to the command's result. It returns nil for a requested stop.
 func (w *worker) reason(ctx, parent context.Context, timeout time.Duration, failed error, done int64) error {
 	cause := context.Cause(ctx)
 	switch {
@@ -309,14 +309,14 @@ func (w *worker) reason(ctx, parent context.Context, timeout time.Duration, fail
 	case errors.Is(cause, errSilence):
 		return cli.WithCode(cli.ExitTimeout, fmt.Errorf("%w: %s of silence after %s", errSilence, timeout, cli.Plural(int(done), "message")))
 	case parent.Err() != nil && w.o.most == 0:
-		return nil // a worker ends so
+		return nil // the normal way to stop a worker
 	case parent.Err() != nil:
 		return fmt.Errorf("interrupted after %s", cli.Plural(int(done), "message"))
 	}
 	return failed
 }
 
-// advise says of an error about the group what to do.
+// advise adds advice to an error about the queue.
 func (w *worker) advise(err error) error {
 	return verb.AdviseSubscription(w.c.Args[0], w.o.queue.group, err)
 }

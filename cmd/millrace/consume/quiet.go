@@ -36,7 +36,7 @@ func disconnected(ctx context.Context, cl *client.Client, link *verb.Link) bool 
 	return brokerAbsent(err)
 }
 
-// quiet ends a context when nothing happened for so long, with the reason.
+// quiet is an idle timer that cancels a context with a cause.
 //
 // Ownership: safe for concurrent use.
 type quiet struct {
@@ -52,8 +52,8 @@ type quiet struct {
 	fault   error // ends the context after readOnlyQuiet at the latest; nil = none
 }
 
-// listen returns a context that silence ends: by --idle, by --timeout where that counts, or soon when the monitor finds a
-// read-only partition.
+// listen returns a context that ends when no messages arrive: after --idle, after --timeout if it applies, or soon
+// after the monitor finds a read-only partition.
 func (o *consumeOptions) listen(parent context.Context, c *cli.Call, m *monitor) (context.Context, *quiet, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(parent)
 	q := &quiet{timeout: c.Patience(), reason: errSilence, cancel: cancel}

@@ -18,7 +18,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol/annotate"
 )
 
-// Completion is the command that prints the script a shell completes with.
+// Completion is the command that prints a shell completion script.
 var Completion = cli.Command{
 	Name: "generate completion", Args: "SHELL", MinArgs: 1, MaxArgs: 1, Offline: true,
 	Summary: "Print a completion script for bash, zsh or fish",
@@ -37,14 +37,14 @@ var Completion = cli.Command{
 	},
 }
 
-// namesPatience is how long a shell waits for names that a broker knows.
+// namesPatience is the timeout for fetching names from a broker.
 const namesPatience = 300 * time.Millisecond
 
-// namesMost is how many names a shell gets.
+// namesMost is the maximum number of completions.
 const namesMost = 1000
 
-// Complete is what the scripts call: it prints what may stand in place of the
-// last word, a line each. It is silent about what it cannot find out.
+// Complete is called by the completion scripts. It prints the completions of the last word, one per line, and ignores
+// errors.
 var Complete = cli.Command{
 	Name: "complete", Args: "WORD…", MaxArgs: -1, Hidden: true,
 	Summary: "Print the completions of the last word",
@@ -60,7 +60,7 @@ var Complete = cli.Command{
 	},
 }
 
-// names lists what there is of a kind, by the tables of the binary or the broker that the command line reaches.
+// names lists the names of a kind, from built-in tables or from the broker.
 func names(ctx context.Context, c *cli.Call, kind string, given []string) (list []string) {
 	switch kind {
 	case "KEY":
@@ -80,7 +80,7 @@ func names(ctx context.Context, c *cli.Call, kind string, given []string) (list 
 	return nil
 }
 
-// asked asks the broker for names; nil where there is none.
+// asked fetches names from the broker. It returns nil if that is unreachable.
 func asked(ctx context.Context, c *cli.Call, kind string, given []string) []string {
 	ctx, cancel := context.WithTimeout(ctx, namesPatience)
 	defer cancel()
@@ -104,7 +104,7 @@ func asked(ctx context.Context, c *cli.Call, kind string, given []string) []stri
 	return nil
 }
 
-// first lists names as far as they come.
+// first collects names until an error or the limit.
 func first[T any](all iter.Seq2[T, error], name func(T) string) (list []string) {
 	for one, err := range all {
 		if err != nil || len(list) == namesMost {

@@ -14,18 +14,18 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// Facts is a group as JSON shows it. The names are stable.
+// Facts is the JSON form of a group. The names are stable.
 type Facts struct {
 	Group      string           `json:"group"`
 	State      string           `json:"state"`
 	Generation uint64           `json:"generation"`
 	Lag        uint64           `json:"lag"`         // records, of all partitions that can be read
-	LagSeconds *float64         `json:"lag_seconds"` // the most of all partitions; nil = known of none
+	LagSeconds *float64         `json:"lag_seconds"` // maximum over all partitions; nil = unknown
 	Members    []MemberFacts    `json:"members"`
 	Partitions []PartitionFacts `json:"partitions"`
 }
 
-// MemberFacts is a member as JSON shows it. What it lags is what its partitions do.
+// MemberFacts is the JSON form of a member. Its lag is that of its partitions.
 type MemberFacts struct {
 	Member         string   `json:"member"` // 16 hex digits
 	Client         string   `json:"client"`
@@ -40,17 +40,17 @@ type MemberFacts struct {
 	Rate           *float64 `json:"rate"` // records committed per second; nil = only one sample
 	Mark           string   `json:"mark"`
 
-	before uint64 // lag at the first of two looks
+	before uint64 // lag in the first of two samples
 }
 
-// PartitionFacts is a partition as JSON shows it.
+// PartitionFacts is the JSON form of a partition.
 type PartitionFacts struct {
 	Topic      string   `json:"topic"`
 	Partition  uint32   `json:"partition"`
 	Committed  *uint64  `json:"committed"`   // nil = never
 	End        *uint64  `json:"end"`         // nil = the partition cannot be read
 	Lag        *uint64  `json:"lag"`         // nil as well
-	LagSeconds *float64 `json:"lag_seconds"` // nil = not known
+	LagSeconds *float64 `json:"lag_seconds"` // nil = unknown
 	Owner      *string  `json:"owner"`       // member; nil = none
 	Client     string   `json:"client"`      // of the owner
 	Epoch      uint32   `json:"epoch"`
@@ -61,7 +61,7 @@ type PartitionFacts struct {
 
 func memberName(id uint64) string { return fmt.Sprintf("%016x", id) }
 
-// phaseName is a phase in a word.
+// phaseName returns the name of a phase.
 func phaseName(p protocol.GroupPhase) string {
 	names := [...]string{"empty", "gathering", "reconciling", "stable", "absent", "revoking", "waiting"}
 	if int(p) < len(names) {
@@ -70,7 +70,7 @@ func phaseName(p protocol.GroupPhase) string {
 	return fmt.Sprintf("phase_%d", p)
 }
 
-// seconds is a time as it travels, in seconds; nil where it is not known.
+// seconds converts a wire duration to seconds, or nil if it is unknown.
 func seconds(millis uint64) *float64 {
 	if millis == protocol.LagUnknownMillis {
 		return nil
@@ -79,7 +79,7 @@ func seconds(millis uint64) *float64 {
 	return &s
 }
 
-// most is the greater of two that may not be known.
+// most returns the greater of two optional values.
 func most(a, b *float64) *float64 {
 	if a == nil || b != nil && *b > *a {
 		return b
@@ -111,7 +111,8 @@ func Look(ctx context.Context, cl *client.Client, name string) (protocol.GroupIn
 	return info, cli.WithCode(cli.ExitNotFound, fmt.Errorf("there is no group %q%s; millrace groups ls lists them", name, cli.Suggestion(name, names, "")))
 }
 
-// factsOf shows a group. before is how it stood over earlier; over 0 = it was looked at once.
+// factsOf builds the output for a group. before is an earlier sample, and over the time since then; 0 means that there
+// is only one sample.
 func factsOf(info, before *protocol.GroupInfo, over time.Duration) Facts {
 	s := info.Summary
 	f := Facts{Group: s.Name, State: phaseName(s.Phase), Generation: s.Epoch, Members: []MemberFacts{}, Partitions: []PartitionFacts{}}
@@ -181,7 +182,7 @@ func Problems(ctx context.Context, cl *client.Client, info *protocol.GroupInfo) 
 	return problems
 }
 
-// rate is how many records a second were committed between two looks; less than 0 after a seek.
+// rate returns the records committed per second between two samples. It can be negative after a seek.
 func rate(old, now *protocol.GroupOwnership, over time.Duration) *float64 {
 	from := old.Committed
 	if from == protocol.NoStop {
@@ -202,18 +203,18 @@ func sum(a, b *float64) *float64 {
 // The marks of members, the most serious first.
 const (
 	markAbsent  = "absent"  // without a connection
-	markQuiet   = "quiet"   // silent for more than half of its session: it sends heartbeats in a third of it
-	markGrowing = "growing" // what it lags grew between two looks
-	markSlow    = "slow"    // it lags most, and at least twice as much as the members do on average
+	markQuiet   = "quiet"   // silent for over half its session timeout; heartbeats are due every third
+	markGrowing = "growing" // its lag grew between two samples
+	markSlow    = "slow"    // it has the largest lag, at least twice the average
 )
 
-// markHelp says what they mean.
+// markHelp explains the marks.
 const markHelp = "MARK is the first of these that applies: absent, for a disconnected member, which is removed when its session " +
 	"expires; quiet, for one that has been silent for more than half of its session (heartbeats are sent every third); " +
 	"growing, with --over, if its lag has increased; slow, for the member with the most lag, if that is at least twice " +
 	"the average of the members with partitions."
 
-// mark finds the members that hold their group up.
+// mark flags the members that slow their group down.
 func mark(list []MemberFacts, twice bool) {
 	owners, lag, slow := 0, uint64(0), -1
 	for i := range list {
@@ -242,7 +243,7 @@ func mark(list []MemberFacts, twice bool) {
 	}
 }
 
-// advise says of an error about a group what to do.
+// advise adds advice to an error about a group.
 func advise(ctx context.Context, c *cli.Call, cl *client.Client, topic string, err error) error {
 	if err == nil || topic == "" {
 		return err

@@ -9,7 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// world is a group of members 1, 2, … that own a partition each and lag so much.
+// world returns a group whose members 1, 2, … each own one partition with the given lag.
 func world(lags ...uint64) *protocol.GroupInfo {
 	info := &protocol.GroupInfo{Summary: protocol.GroupSummary{Name: "g", Phase: protocol.GroupStable}}
 	for i, lag := range lags {
@@ -27,7 +27,7 @@ func marks(f Facts) (list []string) {
 	return list
 }
 
-func TestMembersThatHoldTheirGroupUpAreMarked(t *testing.T) {
+func TestLaggingMembersAreMarked(t *testing.T) {
 	once := func(info *protocol.GroupInfo) []string { return marks(factsOf(info, info, 0)) }
 	require.Equal(t, []string{"", "", ""}, once(world(0, 0, 0)))
 	require.Equal(t, []string{"", "", ""}, once(world(10, 10, 12)), "all of them lag")
@@ -48,7 +48,7 @@ func TestMembersThatHoldTheirGroupUpAreMarked(t *testing.T) {
 	require.Equal(t, []string{"", "growing", ""}, marks(factsOf(world(10, 11, 12), before, time.Second)))
 }
 
-func TestRatesAndLagsOfTwoLooks(t *testing.T) {
+func TestRatesAndLagsFromTwoSamples(t *testing.T) {
 	before, now := world(100, 50), world(40, 50)
 	f := factsOf(now, before, 2*time.Second)
 	require.EqualValues(t, 90, f.Lag)
@@ -67,7 +67,7 @@ func TestRatesAndLagsOfTwoLooks(t *testing.T) {
 	require.Zero(t, f.Members[1].Partitions)
 }
 
-func TestPlacesOfASeek(t *testing.T) {
+func TestSeekTargetParsing(t *testing.T) {
 	topic, p, err := parsePlace("orders/3")
 	require.NoError(t, err)
 	require.Equal(t, "orders", topic)

@@ -158,7 +158,7 @@ var Rm = cli.Command{
 				return cli.WithCode(cli.ExitUsage, err)
 			}
 			own := *c
-			own.Args = nil // it is no topic
+			own.Args = nil // it is not a topic
 			return verb.WithClient(ctx, &own, func(cl *client.Client) error { return remove(ctx, c, cl, agree) })
 		}
 	},
@@ -200,7 +200,7 @@ func remove(ctx context.Context, c *cli.Call, cl *client.Client, agree *verb.Con
 	})
 }
 
-// How long, and how often, a deletion is tried while the partitions of members that left are given up.
+// Retries of a deletion while the partitions of departed members are being released.
 const (
 	deletePatience = 2 * time.Second
 	deletePause    = 20 * time.Millisecond

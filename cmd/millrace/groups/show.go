@@ -37,7 +37,7 @@ var Ls = cli.Command{
 				return cli.Usagef("groups ls: pattern %q: %w", pattern, err)
 			}
 			own := *c
-			own.Args = nil // a pattern is no topic
+			own.Args = nil // a pattern is not a topic
 			return verb.WithClient(ctx, &own, func(cl *client.Client) error { return list(ctx, c, cl, pattern) })
 		}
 	},
@@ -83,7 +83,7 @@ var Show = cli.Command{
 				return cli.WithCode(cli.ExitUsage, err)
 			}
 			own := *c
-			own.Args = nil // it is no topic
+			own.Args = nil // it is not a topic
 			return verb.WithClient(ctx, &own, func(cl *client.Client) error { return show(ctx, c, cl, over) })
 		}
 	},
@@ -144,7 +144,7 @@ func behindText(s *float64) string {
 
 func spanText(s float64) string { return cli.HumanSpan(time.Duration(s * float64(time.Second))) }
 
-// cell is a value that may not be there: empty in CSV, a dash for people.
+// cell formats an optional value. A missing one is empty in CSV and a dash in text.
 func cell[T any](c *cli.Call, v *T, text func(T) string) any {
 	switch {
 	case v == nil && c.Output == cli.OutputCSV:

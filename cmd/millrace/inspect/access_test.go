@@ -16,8 +16,8 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-// TestDumpHidesWhatPasswordsCanBeGuessedBy, in every form, of a damaged file too, unless it is asked for.
-func TestDumpHidesWhatPasswordsCanBeGuessedBy(t *testing.T) {
+// Secrets are hidden in every output format, even in a damaged file, unless they are requested.
+func TestDumpHidesPasswordHashes(t *testing.T) {
 	var random [auth.SecretSize]byte
 	copy(random[:], "secretsecretsecretsecretsecretsecret")
 	put := access.UserPut{What: access.UserNew | access.UserPassword, Iterations: 4096, Salt: "saltsaltsaltsalt",

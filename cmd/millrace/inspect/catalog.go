@@ -71,7 +71,7 @@ func (f *Report) checkPartitionExists(tree vfs.FS, dir string) error {
 	return err
 }
 
-// isLogFile tells whether a file makes its directory a partition.
+// isLogFile reports whether a file makes its directory a partition.
 func isLogFile(e vfs.Entry) bool {
 	return !e.Dir && (e.Name == "MANIFEST" || e.Name == "MANIFEST.prev" || path.Ext(e.Name) == logSuffix)
 }

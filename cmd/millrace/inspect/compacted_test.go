@@ -51,7 +51,7 @@ func compactedDir(t *testing.T) (dir string, records int64) {
 	return dir, records
 }
 
-func TestGapsOfACompactedLogAreNoDamage(t *testing.T) {
+func TestCompactionGapsAreNotDamage(t *testing.T) {
 	dir, records := compactedDir(t)
 	c := &cli.Call{World: cli.World{Stdout: new(bytes.Buffer), Stderr: new(bytes.Buffer), Now: time.Now}}
 	report, err := Verify(context.Background(), c, dir)

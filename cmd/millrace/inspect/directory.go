@@ -60,10 +60,11 @@ func readSealedFacts(f io.ReaderAt, size int64) (sealedFacts, error) {
 	return facts, nil
 }
 
-// secret is a value of ACCESS with which somebody could play the broker, or guess at passwords, in a body whole or damaged.
+// secret matches the values of ACCESS that allow impersonating the broker or guessing passwords, even in a damaged
+// file.
 var secret = regexp.MustCompile(`"(secret|salt|stored_key|server_key|hash)"\s*:\s*"[^"]*"?`)
 
-// dumpSealed shows a sealed file, of ACCESS without its secrets unless they are asked for.
+// dumpSealed prints a sealed file. It hides the secrets in ACCESS unless they are requested.
 func dumpSealed(c *cli.Call, f *os.File, size int64, secrets bool) error {
 	facts, err := readSealedFacts(f, size)
 	if err != nil {
@@ -84,7 +85,7 @@ func dumpSealed(c *cli.Call, f *os.File, size int64, secrets bool) error {
 	return err
 }
 
-// dumpDir lists what is below a directory, with a word about each file.
+// dumpDir lists the files below a directory, each with a short description.
 func dumpDir(ctx context.Context, c *cli.Call, dir string) error {
 	out := c.Rows("file", "kind", "bytes", "about")
 	bad := 0
@@ -171,7 +172,7 @@ func describeFile(name string) (facts fileFacts, err error) {
 	return facts, nil
 }
 
-// segmentText says what the name of a segment says: base offset and id.
+// segmentText formats the base offset and id in a segment's file name.
 func segmentText(name, suffix string) string {
 	base, id, ok := strings.Cut(strings.TrimSuffix(filepath.Base(name), suffix), "-")
 	offset, err := strconv.ParseUint(base, 10, 64)

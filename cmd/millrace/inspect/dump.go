@@ -15,17 +15,17 @@ import (
 	"github.com/millrace-mq/millrace/internal/format/redo"
 )
 
-// Options say what Dump shows.
+// Options specify what Dump shows.
 type Options struct {
-	Records bool   // keys, values and headers; of control records what they say
-	Secrets bool   // of ACCESS: the secret of the broker, and what it keeps of passwords and tokens
+	Records bool   // print keys, values, headers and decoded control records
+	Secrets bool   // print the broker's secret and the password and token hashes in ACCESS
 	Hex     bool   // the bytes of each frame, field by field; text output only
 	At      uint64 // begin with the frame that holds this offset
 	Most    int64  // frames or entries; 0 = all
 }
 
-// Dump finds out what name is, a log, an index, a journal file, a sealed file or a directory of
-// them, and prints what is in it. No lock is taken.
+// Dump prints the contents of name, which may be a log, an index, a journal file, a sealed file or a directory. It
+// takes no lock.
 //
 // Errors: a file that is missing, unknown or damaged, with their exit codes; those
 // of reading and printing.
@@ -84,7 +84,7 @@ const (
 	sealedMagic = "millrace "
 )
 
-// kindOfFile tells a kind by the name, or by the first bytes where the name says nothing.
+// kindOfFile detects a file's kind from its name, or else from its first bytes.
 func kindOfFile(name string, head []byte) fileKind {
 	switch base := filepath.Base(name); {
 	case filepath.Ext(base) == logSuffix:

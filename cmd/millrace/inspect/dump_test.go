@@ -22,7 +22,7 @@ import (
 // stamp is 2026-11-30T10:00:00.5Z.
 const stamp = 1796032800_500000000
 
-// outcome is what a dump left behind.
+// outcome is the result of a dump.
 type outcome struct {
 	code           cli.ExitCode
 	stdout, stderr string
@@ -70,7 +70,7 @@ func (l *testLog) append(f protocol.Frame) *testLog {
 	return l
 }
 
-// write makes a file of it, with zeros behind.
+// write writes the log to a file, followed by zeros.
 func (l *testLog) write(t testing.TB, zeros int) string {
 	name := filepath.Join(t.TempDir(), "00000000000000000000-0.wal")
 	require.NoError(t, os.WriteFile(name, append(l.bytes[:len(l.bytes):len(l.bytes)], make([]byte, zeros)...), 0o600))
@@ -135,7 +135,7 @@ func TestDumpShowsEveryFrameOfALog(t *testing.T) {
 	require.Contains(t, got.stderr, "4.00 KiB preallocated")
 }
 
-func TestDumpBeginsAndEndsWhereItIsTold(t *testing.T) {
+func TestDumpHonorsStartAndLimit(t *testing.T) {
 	name := sampleLog(t).write(t, 0)
 	require.Len(t, dumpRows(t, cli.ExitOK, name, Options{Most: 2}), 2)
 	rows := dumpRows(t, cli.ExitOK, name, Options{Most: 1, At: 2})
@@ -155,7 +155,7 @@ func TestDumpExplainsTheBytesOfAFrame(t *testing.T) {
 	require.Contains(t, got.stdout, "check                   holds")
 }
 
-func TestDumpGoesOnBehindDamage(t *testing.T) {
+func TestDumpContinuesAfterDamage(t *testing.T) {
 	for name, test := range map[string]struct {
 		harm  func(l *testLog)
 		code  cli.ExitCode
@@ -205,7 +205,7 @@ func TestDumpGoesOnBehindDamage(t *testing.T) {
 
 // A file that looks like the start of a frame at every byte must not be read
 // again for each of them.
-func TestSearchBehindDamageReadsAFileOnce(t *testing.T) {
+func TestSearchAfterDamageReadsAFileOnce(t *testing.T) {
 	soak.Exhaustive(t)
 	f := &countingFile{Reader: bytes.NewReader(bytes.Repeat([]byte{1}, 8<<20))}
 	k := newWalk(f, f.Size())
@@ -217,7 +217,7 @@ func TestSearchBehindDamageReadsAFileOnce(t *testing.T) {
 }
 
 // A file made so that candidates pass the cheap tests costs a bounded effort.
-func TestSearchBehindDamageGivesUpAtItsBudget(t *testing.T) {
+func TestSearchAfterDamageStopsAtItsBudget(t *testing.T) {
 	l := new(testLog).add(t, "a")
 	good := len(l.bytes)
 	big := new(testLog).add(t, strings.Repeat("x", 4096))
@@ -249,8 +249,8 @@ func (f *countingFile) ReadAt(p []byte, pos int64) (int, error) {
 	return n, err
 }
 
-// FuzzDump: no bytes make a dump fail in another way than by its exit code, and
-// the stretches cover the file without gap.
+// FuzzDump checks that any input fails only with the expected exit code, and that the reported ranges cover the whole
+// file.
 func FuzzDump(f *testing.F) {
 	l := sampleLog(f)
 	f.Add(l.bytes)
@@ -314,7 +314,7 @@ func TestDumpOfAnIndexComparesItWithItsLog(t *testing.T) {
 	require.Contains(t, got.stdout, "the index has no log file")
 }
 
-func TestDumpRefusesWhatItDoesNotKnow(t *testing.T) {
+func TestDumpRejectsUnknownFiles(t *testing.T) {
 	dir := t.TempDir()
 	text := filepath.Join(dir, "notes")
 	require.NoError(t, os.WriteFile(text, []byte("hello"), 0o600))
@@ -325,7 +325,7 @@ func TestDumpRefusesWhatItDoesNotKnow(t *testing.T) {
 	require.Contains(t, got.stderr, "not a regular file")
 }
 
-func TestTimesBeyondTheClockAreNumbers(t *testing.T) {
+func TestOutOfRangeTimesPrintAsNumbers(t *testing.T) {
 	require.Equal(t, "9223372036854775808", record.RFC3339(1<<63))
 	require.Equal(t, time.Unix(0, 1<<63-1).UTC().Format(time.RFC3339Nano), record.RFC3339(1<<63-1))
 }

@@ -147,7 +147,7 @@ type indexedLog struct {
 	size int64
 }
 
-// openLogOf opens the log beside an index; one that is missing is no error.
+// openLogOf opens the log beside an index; one that is missing is not an error.
 func openLogOf(index string) (indexedLog, error) {
 	f, err := os.Open(strings.TrimSuffix(index, indexSuffix) + logSuffix)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -163,7 +163,7 @@ func openLogOf(index string) (indexedLog, error) {
 	return indexedLog{f, info.Size()}, nil
 }
 
-// empty reports that the log begins with no frame.
+// empty reports that there is no frame at the start of the log.
 func (l indexedLog) empty() bool {
 	first := make([]byte, 1)
 	n, err := l.file.ReadAt(first, 0)

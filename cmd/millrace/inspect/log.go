@@ -19,7 +19,7 @@ import (
 type logTotals struct {
 	frames, records  int64
 	bytes            int64
-	damaged, ordered int64 // stretches without frames; frames out of order
+	damaged, ordered int64 // ranges without frames; frames out of order
 	torn, prepared   int64 // bytes
 }
 
@@ -107,7 +107,7 @@ func (t *logTotals) damage() string {
 	return stretches + ", " + cli.Plural(int(t.ordered), "frame") + " out of order"
 }
 
-// framePrinter prints stretches: lines as they come, or rows for programs.
+// framePrinter prints the ranges of a log as streamed text, or as JSON or CSV rows.
 type framePrinter struct {
 	o     Options
 	rows  *cli.RowPrinter // nil for text
@@ -140,7 +140,7 @@ func (p *framePrinter) flush() error {
 	return p.lines.Flush()
 }
 
-// print shows one stretch.
+// print shows one range.
 func (p *framePrinter) print(s stretch) error {
 	kind, check := verdict(s)
 	size := s.end - s.pos
@@ -180,7 +180,7 @@ func (p *framePrinter) print(s stretch) error {
 	return nil
 }
 
-// verdict names a stretch and says whether it is well.
+// verdict returns the kind and status of a range.
 func verdict(s stretch) (kind, check string) {
 	switch {
 	case s.frame != nil && s.why != nil:
@@ -195,8 +195,7 @@ func verdict(s stretch) (kind, check string) {
 	return "damage", "not a frame: " + s.why.Error()
 }
 
-// kindOfFrame is messages, or the name of the control record, and what is
-// special about the layout.
+// kindOfFrame returns "messages" or the name of the control record, with any layout flags.
 func kindOfFrame(f protocol.Frame) string {
 	p := f.Prelude()
 	switch {

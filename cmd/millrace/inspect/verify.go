@@ -27,7 +27,7 @@ type Report struct {
 	OK         bool     `json:"ok"` // no damage
 	Partitions int      `json:"partitions"`
 	Segments   int      `json:"segments"`
-	Archived   int      `json:"archived"` // of them in archives
+	Archived   int      `json:"archived"` // segments that are in archives
 	Frames     int64    `json:"frames"`
 	Records    int64    `json:"records"`
 	Bytes      int64    `json:"bytes"` // of logs
@@ -35,8 +35,7 @@ type Report struct {
 	Notes      []string `json:"notes"` // findings that the next start corrects
 }
 
-// Damage is one damaged place: the offsets [From, To) cannot be read; To = From
-// where the end is not known.
+// Damage is a damaged range: the offsets [From, To) cannot be read; To = From where the end is unknown.
 type Damage struct {
 	File string `json:"file"` // below the directory
 	Pos  int64  `json:"pos"`  // in the file
@@ -143,8 +142,7 @@ func checkCheckpoints(disk vfs.FS, dir string, r *storage.CheckReport) error {
 	return err
 }
 
-// holdDataDir keeps brokers away from a data directory while it is checked. A
-// directory without LOCK and NODE is a part of one.
+// holdDataDir locks a data directory during verification. A directory without LOCK and NODE is taken to be part of one.
 func holdDataDir(c *cli.Call, tree vfs.FS) (io.Closer, error) {
 	_, noLock := tree.Stat("LOCK")
 	if _, noNode := tree.Stat("NODE"); noLock != nil && noNode != nil {
@@ -310,7 +308,7 @@ func (f *Report) add(dir string, r *storage.CheckReport) {
 	}
 }
 
-// Print writes the report for people.
+// Print writes the report as text.
 func (f Report) Print(w io.Writer) {
 	for _, note := range f.Notes {
 		fmt.Fprintf(w, "note    %s\n", cli.Printable(note))

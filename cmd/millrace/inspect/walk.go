@@ -13,15 +13,15 @@ import (
 	"github.com/millrace-mq/millrace/storage/window"
 )
 
-// stretch is a part of a log: a frame, or bytes that are none.
+// stretch is a range of a log: a frame, or bytes that are not a frame.
 type stretch struct {
 	pos, end int64
 	frame    protocol.Frame // nil where there is none; valid until the next stretch
-	why      error          // what is wrong with the bytes, or with the frame's place; nil = all is well
-	tail     bool           // no frame lies behind: torn or being written, when why is not nil, else prepared zeros
+	why      error          // why the bytes are invalid or the frame is out of order; nil = valid
+	tail     bool           // no frame follows: a torn or unfinished write if why is set, otherwise preallocated zeros
 }
 
-// walk goes through a log stretch by stretch.
+// walk iterates over the ranges of a log.
 type walk struct {
 	framescan.Cursor
 	w      *window.Window
@@ -35,11 +35,10 @@ func newWalk(file io.ReaderAt, size int64) *walk {
 	return &walk{Cursor: framescan.Cursor{Unanchored: true}, w: w, search: framescan.Search{Window: w, File: file, Budget: searchBudget}}
 }
 
-// archiveDir is the directory of a partition with what retention and compaction took out; ARCHIVE beside it lists that.
+// archiveDir holds the segments that retention and compaction removed from a partition. The ARCHIVE file lists them.
 const archiveDir = "archive"
 
-// compactedLog tells whether the manifest beside a log says that frames may be missing in it. Without
-// a manifest that can be read, none may.
+// compactedLog reports whether the manifest allows gaps in a log. It is false if the manifest cannot be read.
 func compactedLog(name string) bool {
 	_, id, ok := strings.Cut(strings.TrimSuffix(filepath.Base(name), logSuffix), "-")
 	list := filepath.Join(filepath.Dir(name), "MANIFEST")
@@ -50,7 +49,7 @@ func compactedLog(name string) bool {
 	if !ok || err != nil {
 		return false
 	}
-	defer func() { _ = f.Close() }() // it was read only
+	defer func() { _ = f.Close() }() // opened read-only
 	info, err := f.Stat()
 	if err != nil {
 		return false
@@ -102,9 +101,8 @@ func (k *walk) next() (s stretch, ok bool, err error) {
 	return s, true, nil
 }
 
-// skipTo moves to the frame that holds offset, hopping over headers without a
-// check. beyond tells that the log has whole frames only, or zeros behind them,
-// and that all of them end before the offset.
+// skipTo advances to the frame that holds offset, reading only headers. beyond reports that the log has only complete
+// frames and trailing zeros, and ends before offset.
 func (k *walk) skipTo(offset uint64) (beyond bool, err error) {
 	k.Offset = 0
 	for k.Pos < k.w.Size {
@@ -114,7 +112,7 @@ func (k *walk) skipTo(offset uint64) (beyond bool, err error) {
 		}
 		n, err := protocol.SizeStored(b, protocol.MaxDataFrame)
 		if err != nil || n == 0 || k.Pos+int64(n) > k.w.Size {
-			return k.w.Zeros(k.Pos) // else the walk says what is here
+			return k.w.Zeros(k.Pos) // otherwise the walk reports the damage
 		}
 		_, end := protocol.Frame(b).Span()
 		if end > offset {

@@ -11,27 +11,27 @@ import (
 	"time"
 )
 
-// Bounds of the lines that are kept.
+// Limits of the lines that are kept.
 const (
 	MaxLines = 1000
-	MaxLine  = 1024 // bytes; what is longer is cut
+	MaxLine  = 1024 // bytes; longer lines are truncated
 )
 
-// Journal is a writer for a slog handler, which writes a line at once, and the handler's level.
+// Journal is the writer and the level of a slog handler, which writes one line per call.
 //
-// Ownership: safe for concurrent use. Bounds: MaxLines lines of MaxLine bytes. What is written is written to the next
-// writer first, as it is.
+// Ownership: safe for concurrent use. Bounds: MaxLines lines of MaxLine bytes. Each line is first passed unchanged to
+// the underlying writer.
 type Journal struct {
 	slog.LevelVar
 
 	next io.Writer
 
-	mu         sync.Mutex  // for a moment
-	lines      []string    // guarded by mu, as all that follows: a ring
-	count      uint64      // lines that there ever were; the last one has that number
+	mu         sync.Mutex  // guards the fields below
+	lines      []string    // ring buffer
+	count      uint64      // total lines written, and the number of the last one
 	configured slog.Level  // log.level
-	until      time.Time   // when it holds again; zero = it is not known to
-	timer      *time.Timer // sets it; nil = none does
+	until      time.Time   // when the configured level returns; zero = not scheduled
+	timer      *time.Timer // restores the configured level; may be nil
 	now        func() time.Time
 }
 
@@ -42,7 +42,7 @@ func New(next io.Writer, level slog.Level, now func() time.Time) *Journal {
 	return j
 }
 
-// Write takes one line.
+// Write records one line.
 func (j *Journal) Write(p []byte) (int, error) {
 	line := strings.TrimSuffix(string(p[:min(len(p), MaxLine)]), "\n")
 	j.mu.Lock()
@@ -61,7 +61,7 @@ func (j *Journal) Write(p []byte) (int, error) {
 func (j *Journal) After(number uint64, most int) (lines []string, last uint64, more bool) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	first := j.count - uint64(len(j.lines)) // number of the line in front of the oldest one
+	first := j.count - uint64(len(j.lines)) // number of the line before the oldest one
 	last = min(max(number, first), j.count)
 	for last < j.count && len(lines) < most {
 		lines = append(lines, j.lines[last%MaxLines])
@@ -94,7 +94,7 @@ func (j *Journal) For(level slog.Level, d time.Duration) {
 	j.timer = timer
 }
 
-// over ends what For began, unless something else was set meanwhile.
+// over restores the configured level, unless the level was set again meanwhile.
 func (j *Journal) over(timer *time.Timer) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -104,7 +104,7 @@ func (j *Journal) over(timer *time.Timer) {
 	}
 }
 
-// stop forgets that the level goes back. With mu.
+// stop cancels the timer. The caller holds mu.
 func (j *Journal) stop() {
 	if j.timer != nil {
 		j.timer.Stop()

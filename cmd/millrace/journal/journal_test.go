@@ -43,7 +43,7 @@ func TestTheLastLinesAreKeptAndAllAreWritten(t *testing.T) {
 	require.Contains(t, out.String(), strings.Repeat("x", 2*MaxLine), "it is cut here alone")
 }
 
-func TestALevelGoesBackByItself(t *testing.T) {
+func TestTemporaryLevelExpires(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		j := New(&bytes.Buffer{}, slog.LevelInfo, time.Now)
 		j.For(slog.LevelDebug, time.Minute)
@@ -53,7 +53,7 @@ func TestALevelGoesBackByItself(t *testing.T) {
 		require.Equal(t, time.Minute, left)
 		<-time.After(59 * time.Second)
 		require.Equal(t, slog.LevelDebug, j.Level())
-		j.For(slog.LevelWarn, time.Hour) // the first end is none of it
+		j.For(slog.LevelWarn, time.Hour) // the first timer must not end this level
 		<-time.After(2 * time.Second)
 		require.Equal(t, slog.LevelWarn, j.Level())
 		<-time.After(time.Hour)

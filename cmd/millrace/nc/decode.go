@@ -72,7 +72,7 @@ var Decode = cli.Command{
 				if err != nil {
 					return openError(err)
 				}
-				defer func() { _ = f.Close() }() // it was read only
+				defer func() { _ = f.Close() }() // opened read-only
 				in = f
 			}
 			r := bufio.NewReaderSize(in, 64<<10)
@@ -112,7 +112,7 @@ func openError(err error) error {
 	return err
 }
 
-// sniff finds out what the first bytes begin.
+// sniff detects the input format from its first bytes.
 func sniff(r *bufio.Reader) (string, error) {
 	head, err := r.Peek(sniffedBytes)
 	if err != nil && !errors.Is(err, io.EOF) && !errors.Is(err, bufio.ErrBufferFull) {
@@ -154,7 +154,7 @@ func (d *decoding) run(ctx context.Context, r io.Reader, kind string, port uint1
 	return d.stream(ctx, r)
 }
 
-// finish says what was passed over and gives the result its exit code.
+// finish reports skipped data and sets the exit code.
 func (d *decoding) finish(err error) error {
 	if errors.Is(err, errEnough) {
 		err = nil
@@ -177,7 +177,7 @@ func (d *decoding) stream(ctx context.Context, r io.Reader) error {
 	return d.drain(ctx, s, shown{})
 }
 
-// drain shows the pieces of a scanner until it has none, or none now.
+// drain prints a scanner's pieces until it ends or needs more input.
 func (d *decoding) drain(ctx context.Context, s *stream.Scanner, of shown) error {
 	for ctx.Err() == nil {
 		p, err := s.Next()
@@ -216,7 +216,7 @@ type way struct {
 	direction  string
 }
 
-// give adds bytes of a side and shows the frames that they complete.
+// give adds bytes to one direction and prints the frames that they complete.
 func (t *talks) give(ctx context.Context, of shown, b []byte) error {
 	key := way{of.connection, of.direction}
 	f := t.feeds[key]
@@ -231,7 +231,7 @@ func (t *talks) give(ctx context.Context, of shown, b []byte) error {
 	return t.d.drain(ctx, &f.Scanner, of)
 }
 
-// end shows what a side left unfinished.
+// end prints the incomplete data of one direction.
 func (t *talks) end(ctx context.Context, of shown) error {
 	key := way{of.connection, of.direction}
 	f := t.feeds[key]
@@ -243,7 +243,7 @@ func (t *talks) end(ctx context.Context, of shown) error {
 	return t.d.drain(ctx, &f.Scanner, of)
 }
 
-// rest ends all sides.
+// rest ends all remaining streams.
 func (t *talks) rest(ctx context.Context) error {
 	for _, w := range slices.SortedFunc(maps.Keys(t.feeds), func(a, b way) int {
 		return cmp.Or(cmp.Compare(a.connection, b.connection), strings.Compare(b.direction, a.direction))

@@ -54,7 +54,7 @@ var Explain = cli.Command{
 	},
 }
 
-// explain prints what the tables say about a word.
+// explain looks a word up in the protocol tables and prints the result.
 func explain(c *cli.Call, word string) error {
 	found := annotate.About(word)
 	if len(found) == 0 {

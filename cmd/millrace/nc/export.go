@@ -33,7 +33,7 @@ var Export = cli.Command{
 			if err != nil {
 				return openError(err)
 			}
-			defer func() { _ = in.Close() }() // it was read only
+			defer func() { _ = in.Close() }() // opened read-only
 			s, err := session.NewReader(in)
 			if err != nil {
 				return damaged(err)
@@ -105,7 +105,7 @@ var Wireshark = cli.Command{
 			if *port == 0 || *port > 65535 {
 				return cli.Usagef("generate wireshark: --port %d: 1 to 65535", *port)
 			}
-			return c.Object(map[string]string{"lua": annotate.Dissector(uint16(*port))}, func(w io.Writer) { _, _ = io.WriteString(w, annotate.Dissector(uint16(*port))) }) // the error is that of the flush behind it
+			return c.Object(map[string]string{"lua": annotate.Dissector(uint16(*port))}, func(w io.Writer) { _, _ = io.WriteString(w, annotate.Dissector(uint16(*port))) }) // includes the error of the final flush
 		}
 	},
 }

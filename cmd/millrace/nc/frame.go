@@ -14,7 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol/annotate"
 )
 
-// maxLine bounds a line of words: bytes.
+// maxLine is the maximum length of an input line, in bytes.
 const maxLine = 1 << 20
 
 // Frame is nc frame.
@@ -62,9 +62,9 @@ var Frame = cli.Command{
 	},
 }
 
-// eachLine reads lines of words; empty ones and comments are passed over.
+// eachLine splits each line into words, skipping empty lines and comments.
 //
-// Bounds: 1 MiB of a line.
+// Bounds: 1 MiB per line.
 func eachLine(ctx context.Context, r io.Reader, take func(words []string) error) error {
 	lines := bufio.NewScanner(r)
 	lines.Buffer(nil, maxLine)

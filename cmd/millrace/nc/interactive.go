@@ -51,7 +51,7 @@ printf '%s\n' 'PRODUCE topic=orders key=k value=hi' 'STATS' | millrace nc --head
 		l := lookFlags(fs)
 		return func(ctx context.Context, c *cli.Call) error {
 			open := func() (*line, error) { return dial(ctx, c) }
-			if c.Named() && !*raw { // HELLO and AUTH are said, and not shown
+			if c.Named() && !*raw { // HELLO and AUTH are sent but not printed
 				open = func() (*line, error) { l, _, err := greet(ctx, c); return l, err }
 			}
 			conn, err := open()
@@ -81,9 +81,9 @@ type dialogue struct {
 
 	// mu guards what the receiving side changes.
 	mu    sync.Mutex
-	asked map[string]time.Time // requests without an answer, by the text that the answer has
+	asked map[string]time.Time // pending requests, keyed by the name of their response
 	last  []byte               // the last OPEN reply, for its handle
-	ended error                // of the receiving side; nil = it goes on
+	ended error                // the receiver's error; nil while it runs
 }
 
 func (d *dialogue) run(ctx context.Context, hello bool) (err error) {
@@ -112,7 +112,7 @@ func (d *dialogue) run(ctx context.Context, hello bool) (err error) {
 	return d.result(err)
 }
 
-// result adds what ended the receiving side before its time.
+// result adds the receiver's error, if it stopped early.
 func (d *dialogue) result(err error) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -148,13 +148,13 @@ func (d *dialogue) lines(ctx context.Context) error {
 	return errors.Join(in.Err(), ctx.Err())
 }
 
-// wordError is a line that cannot be understood; the next one may.
+// wordError is a syntax error in one line, which does not end the session.
 type wordError struct{ error }
 
-// Unwrap returns the error inside.
+// Unwrap returns the wrapped error.
 func (e wordError) Unwrap() error { return e.error }
 
-// line does what one line says.
+// line executes one input line.
 func (d *dialogue) line(words []string) error {
 	switch words[0] {
 	case "quit", "exit":
@@ -188,7 +188,7 @@ func (d *dialogue) line(words []string) error {
 	return d.send(words)
 }
 
-// send makes a frame of words, sends and shows it, and waits for its answer.
+// send makes a frame of words, sends and shows it, and waits for its response.
 func (d *dialogue) send(words []string) error {
 	words, err := d.addressed(words)
 	if err != nil {
@@ -230,7 +230,7 @@ func (d *dialogue) send(words []string) error {
 	return nil
 }
 
-// numbered gives a frame that names none the next correlation or sequence.
+// numbered assigns the next correlation id or sequence number to a frame without one.
 func (d *dialogue) numbered(words []string) []string {
 	field := "correlation"
 	switch strings.ToUpper(words[0]) {
@@ -245,7 +245,7 @@ func (d *dialogue) numbered(words []string) []string {
 	return append(slices.Clone(words), fmt.Sprintf("%s=%d", field, d.next+1))
 }
 
-// addressed puts the handle of a partition in the place of topic= and partition=.
+// addressed replaces topic= and partition= with the partition's handle.
 func (d *dialogue) addressed(words []string) ([]string, error) {
 	topic, partition, rest := "", "0", []string{}
 	for _, w := range words {
@@ -278,7 +278,7 @@ func (d *dialogue) addressed(words []string) ([]string, error) {
 	return append(rest, "handle="+strconv.FormatUint(uint64(d.handles[place]), 10)), nil
 }
 
-// answerOf names the answer that a frame of this side will have; empty where there is none.
+// answerOf returns the key of the response to a client frame, or "" if it has none.
 func answerOf(b []byte) string {
 	if len(b) < protocol.HeaderSize {
 		return ""
@@ -296,7 +296,7 @@ func answerOf(b []byte) string {
 	return ""
 }
 
-// answers names what a frame of the broker answers.
+// answers returns the key that matches a broker frame to its request.
 func answers(b []byte) string {
 	switch h := protocol.HeaderOf(b); h.Magic() {
 	case protocol.MagicResponse:
@@ -311,7 +311,7 @@ func answers(b []byte) string {
 	return ""
 }
 
-// receive shows what comes until the connection ends.
+// receive prints incoming frames until the connection closes.
 func (d *dialogue) receive(done chan struct{}) {
 	defer close(done)
 	s := stream.NewScanner(d.conn)
@@ -349,7 +349,7 @@ func (d *dialogue) take(p stream.Piece) {
 		of.after = time.Since(start)
 	}
 	d.mu.Unlock()
-	_ = d.print.print(of) // the first error is told at the end
+	_ = d.print.print(of) // the first error is reported at the end
 	d.mu.Lock()
 	delete(d.asked, key)
 	if p.Frame {
@@ -373,7 +373,7 @@ func (d *dialogue) over() error {
 	return d.ended
 }
 
-// await waits until enough holds, under the lock, or the connection ended, patience at most.
+// await waits until enough, which is called under the lock, returns true, the connection closes, or patience elapses.
 func (d *dialogue) await(patience time.Duration, enough func() bool) {
 	timer := time.NewTimer(patience)
 	defer timer.Stop()

@@ -12,7 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol/annotate"
 )
 
-// line is a connection to a broker without a client between: frames as they are.
+// line is a raw frame connection to a broker.
 type line struct {
 	conn net.Conn
 	r    *protocol.Reader
@@ -50,7 +50,7 @@ func greet(ctx context.Context, c *cli.Call) (*line, *protocol.HelloReply, error
 	return l, reply, nil
 }
 
-// hello introduces this side.
+// hello sends HELLO.
 func (l *line) hello(patience time.Duration) (*protocol.HelloReply, error) {
 	b, err := annotate.Build([]string{"HELLO"}, time.Time{})
 	if err != nil {

@@ -24,7 +24,7 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-// guarded runs a broker that asks its clients who they are, with the admin root.
+// guarded starts a broker with authentication and the admin user root.
 func guarded(t *testing.T) *brokertest.Broker {
 	t.Helper()
 	g, err := guard.Open(vfs.NewMem(), func() int64 { return time.Now().UnixNano() }, slog.New(slog.DiscardHandler))
@@ -39,8 +39,8 @@ func guarded(t *testing.T) *brokertest.Broker {
 	return brokertest.Start(t, brokertest.Options{Server: func(o *server.Options) { o.Auth, o.Guard = true, g }})
 }
 
-// TestToolsShowWhoAsks by password and by token, to a broker that wants to know.
-func TestToolsShowWhoAsks(t *testing.T) {
+// Both passwords and tokens are tested.
+func TestToolsAuthenticate(t *testing.T) {
 	b := guarded(t)
 	secret := func(name, text string) string {
 		file := filepath.Join(t.TempDir(), name)
@@ -87,9 +87,9 @@ func TestToolsShowWhoAsks(t *testing.T) {
 	require.Equal(t, cli.ExitUsage, run(t, "10.0.0.1:7654", "", "nc", "malform").code, "another machine")
 }
 
-// TestASessionHoldsNothingWithWhichSomebodyCouldLogIn: what a tap records and shows of clients that say who they are is
-// played again by somebody who says so himself, and by nobody else.
-func TestASessionHoldsNothingWithWhichSomebodyCouldLogIn(t *testing.T) {
+// A tap neither records nor prints credentials, so replaying an authenticated session requires credentials of one's
+// own.
+func TestRecordedSessionContainsNoCredentials(t *testing.T) {
 	system.Test(t)
 	b := guarded(t)
 	file := filepath.Join(t.TempDir(), "password")
@@ -142,7 +142,7 @@ func TestASessionHoldsNothingWithWhichSomebodyCouldLogIn(t *testing.T) {
 	require.Contains(t, got.stderr, "UNAUTHENTICATED")
 }
 
-// lines is a text that is read while it is written.
+// lines is a buffer that is safe for concurrent use.
 type lines struct {
 	mu sync.Mutex
 	b  strings.Builder

@@ -15,7 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// malformFacts is the sum that nc malform prints.
+// malformFacts is the summary of nc malform.
 type malformFacts struct {
 	Cases     int      `json:"cases"`
 	Refused   int      `json:"refused"`
@@ -101,7 +101,7 @@ var Malform = cli.Command{
 	},
 }
 
-// loopback tells whether an address is this machine's own.
+// loopback reports whether an address is this machine's own.
 func loopback(addr string) bool {
 	host, _, err := net.SplitHostPort(addr)
 	if err != nil {

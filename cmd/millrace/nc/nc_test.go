@@ -47,7 +47,7 @@ func TestDialogueShowsBothDirections(t *testing.T) {
 	require.Equal(t, "c REQUEST b RESPONSE c PING b PONG c CREDIT ", classes)
 }
 
-func TestDialogueTellsWhenTheBrokerHangsUp(t *testing.T) {
+func TestDialogueReportsBrokerDisconnect(t *testing.T) {
 	b := brokertest.Start(t)
 	got := run(t, b.Addr(), "raw hex:7f\nwait 20s\nPING\n", "nc", "--heads")
 	require.Equal(t, cli.ExitRuntime, got.code)
@@ -128,7 +128,7 @@ func TestSessionsAreShownAndExported(t *testing.T) {
 		file := filepath.Join(sessionDir, name+".mrs")
 		shown := run(t, "", "", "nc", "decode", "--heads", file)
 		require.Contains(t, shown.stdout, "1 → REQUEST HELLO")
-		if name != "errors" { // which ends with a byte that is no frame
+		if name != "errors" { // which ends with a byte that is not a frame
 			require.Equal(t, cli.ExitOK, shown.code, shown.stderr)
 		}
 		out := filepath.Join(t.TempDir(), "s.pcap")
@@ -161,7 +161,7 @@ func framesOf(text string) (list []string) {
 	return list
 }
 
-func TestReplayTellsWhatIsNotAsItWas(t *testing.T) {
+func TestReplayReportsDifferences(t *testing.T) {
 	b := brokertest.Start(t)
 	file := filepath.Join(sessionDir, "stream.mrs")
 	got := run(t, b.Addr(), "", "nc", "replay", file, "--expect", "--strict")
@@ -201,7 +201,7 @@ func TestPingMeasures(t *testing.T) {
 	require.Contains(t, f.Server, "millrace")
 	require.Equal(t, cli.ExitUsage, run(t, b.Addr(), "", "nc", "ping", "-n", "0").code)
 
-	l, err := net.Listen("tcp", "127.0.0.1:0") // it takes connections and says nothing
+	l, err := net.Listen("tcp", "127.0.0.1:0") // it accepts connections and never responds
 	require.NoError(t, err)
 	defer func() { require.NoError(t, l.Close()) }()
 	got = run(t, l.Addr().String(), "", "nc", "ping", "--timeout", "50ms")
@@ -224,7 +224,7 @@ func TestExplainReadsTheTables(t *testing.T) {
 	require.Contains(t, got.stderr, "did you mean OUT_OF_SEQUENCE?")
 }
 
-func TestTapNeedsFlagsThatMakeSense(t *testing.T) {
+func TestTapRejectsInvalidFlags(t *testing.T) {
 	for _, line := range []string{"--split 0..7", "--split x", "--delay 2s..1s", "--flip 2", "--only nobody", "--drop 0", "--truncate 9..1"} {
 		got := run(t, "", "", append([]string{"nc", "tap", "--listen", "127.0.0.1:0"}, strings.Fields(line)...)...)
 		require.Equal(t, cli.ExitUsage, got.code, line)
@@ -232,7 +232,6 @@ func TestTapNeedsFlagsThatMakeSense(t *testing.T) {
 	}
 }
 
-// TestDissectorHasTheFieldsOfTheTables, and is Lua.
 func TestDissectorHasTheFieldsOfTheTables(t *testing.T) {
 	got := run(t, "", "", "generate", "wireshark", "--port", "1234")
 	require.Equal(t, cli.ExitOK, got.code)
@@ -292,9 +291,9 @@ func TestDissectorIsAcceptedByLua(t *testing.T) {
 	require.NoError(t, err, string(out))
 }
 
-// TestDissectorSeesWhatDecodeSees runs the dissector, with a Wireshark of a few lines around it, over every vector: each
-// field that nc decode shows it adds to its tree, with the same bytes.
-func TestDissectorSeesWhatDecodeSees(t *testing.T) {
+// The dissector runs on every vector, with a minimal mock of Wireshark. It must add each field that nc decode shows,
+// with the same bytes.
+func TestDissectorAgreesWithDecode(t *testing.T) {
 	lua := system.Tool(t, "lua", "lua5.4", "lua5.3")
 	dir := t.TempDir()
 	script := filepath.Join(dir, "run.lua")
@@ -343,7 +342,7 @@ func wellFormed(b []byte) bool {
 	return true
 }
 
-// TestCaptureIsReadByTshark: every request and answer of a session has its fields there, and no checksum is wrong.
+// tshark must show the fields of every request and response, and no bad checksum.
 func TestCaptureIsReadByTshark(t *testing.T) {
 	tshark := system.Tool(t, "tshark")
 	dir := t.TempDir()
@@ -377,7 +376,7 @@ func TestCaptureIsReadByTshark(t *testing.T) {
 	require.Empty(t, ask("_ws.lua.error || millrace.malformed.expert || tcp.checksum.status == 0 || ip.checksum.status == 0"))
 }
 
-// TestPlainToolsComposeWithTheFilters: nc and xxd of the machine between nc frame and nc decode.
+// The system's nc and xxd run between nc frame and nc decode.
 func TestPlainToolsComposeWithTheFilters(t *testing.T) {
 	plain, xxd := system.Tool(t, "nc"), system.Tool(t, "xxd")
 	b := brokertest.Start(t)
@@ -395,7 +394,7 @@ func TestPlainToolsComposeWithTheFilters(t *testing.T) {
 	require.Contains(t, got.stdout, "RESPONSE OPEN #2 OK")
 }
 
-// TestPlainPipelinesOfTheDocumentWork runs the bash blocks of docs/contributing/debugging.md, in which nc and xxd of the machine stand.
+// The bash blocks of docs/contributing/debugging.md use the system's nc and xxd.
 func TestPlainPipelinesOfTheDocumentWork(t *testing.T) {
 	for _, name := range []string{"bash", "nc", "xxd", "go"} {
 		system.Tool(t, name)

@@ -15,7 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// maxPings bounds what is kept for the percentiles: numbers.
+// maxPings limits the samples kept for percentiles.
 const maxPings = 1_000_000
 
 // pingFacts is what nc ping found.
@@ -72,14 +72,14 @@ var Ping = cli.Command{
 
 func micros(us float64) string { return fmt.Sprintf("%.3f ms", us/1000) }
 
-// pings sends one ping after the other and returns how long each took, those that were answered before an error.
+// pings sends pings in sequence and returns their round-trip times, up to the first error.
 func (l *line) pings(ctx context.Context, c *cli.Call, n int, interval time.Duration) (times []time.Duration, err error) {
 	for i := range n {
 		if i > 0 && interval > 0 {
 			_ = sleep.For(ctx, interval) // cancellation only shortens the wait
 		}
 		if ctx.Err() != nil {
-			return times, nil // what there is is told
+			return times, nil // report the samples so far
 		}
 		took, err := l.ping(uint64(i)+1, c.Patience())
 		if err != nil {
@@ -96,7 +96,7 @@ func (l *line) pings(ctx context.Context, c *cli.Call, n int, interval time.Dura
 	return times, nil
 }
 
-// ping sends one and waits for its answer; pings of the broker are answered.
+// ping sends a PING and waits for the PONG. It answers the broker's own pings meanwhile.
 func (l *line) ping(id uint64, patience time.Duration) (time.Duration, error) {
 	var h protocol.Header
 	start := time.Now()
@@ -125,7 +125,7 @@ func (l *line) ping(id uint64, patience time.Duration) (time.Duration, error) {
 	}
 }
 
-// percentiles of times: the least that so many hundredths do not exceed.
+// percentiles computes nearest-rank percentiles of times.
 func percentiles(times []time.Duration) (f pingFacts) {
 	if len(times) == 0 {
 		return f

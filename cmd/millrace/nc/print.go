@@ -20,7 +20,7 @@ const (
 	toClient = "←"
 )
 
-// look says how frames are shown.
+// look holds the display options for frames.
 type look struct {
 	heads   bool // one line for each
 	words   bool // as words of nc frame
@@ -28,13 +28,13 @@ type look struct {
 	records int  // of a DATA frame, as annotate.Explain has it
 }
 
-// shown is a frame, or bytes that are none, with what is known of its way.
+// shown is a frame or invalid bytes, with its direction, connection and timing.
 type shown struct {
 	stream.Piece
 	direction  string // toBroker, toClient, or empty
 	connection uint32 // 0 = the only one
 	at         time.Time
-	after      time.Duration // since its request; 0 = not known
+	after      time.Duration // since its request; 0 = unknown
 }
 
 // frameFacts is a frame as -o json prints it.
@@ -53,7 +53,7 @@ type frameFacts struct {
 	Wrong      int          `json:"wrong"` // fields that do not follow the format
 	Fields     []fieldFacts `json:"fields,omitempty"`
 	Words      string       `json:"words,omitempty"`
-	Hex        string       `json:"hex,omitempty"` // of what is no frame: its first bytes
+	Hex        string       `json:"hex,omitempty"` // the first bytes of invalid data
 }
 
 // fieldFacts is one field of a frame.
@@ -86,7 +86,7 @@ func newPrinter(c *cli.Call, l look) *printer {
 	return p
 }
 
-// print shows a frame and returns the first error of all.
+// print shows a frame and returns the first error so far.
 func (p *printer) print(s shown) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -169,8 +169,8 @@ func (p *printer) json(s shown, wrong int) error {
 	return err
 }
 
-// text prints a frame for people: its headline behind #, so that what is printed can be read again as
-// hexadecimal text, and a line for each field.
+// text prints a frame's headline and one line per field. The headline is a # comment, so the output can be parsed again
+// as hex.
 func (p *printer) text(s shown) error {
 	var b bytes.Buffer
 	way := ""
@@ -203,12 +203,12 @@ func (p *printer) text(s shown) error {
 	return err
 }
 
-// millis writes a time as people compare it.
+// millis formats a duration in milliseconds.
 func millis(d time.Duration) string {
 	return fmt.Sprintf("%.3f ms", float64(d)/float64(time.Millisecond))
 }
 
-// headline is one line about a frame, or about bytes that are none.
+// headline summarizes a frame or invalid bytes in one line.
 func headline(s shown) string {
 	switch {
 	case s.Frame:
@@ -231,7 +231,7 @@ func joined(words []string) string {
 	return b.String()
 }
 
-// note prints a line that is no frame: a fault, a connection that came or went.
+// note prints an event, such as a fault or an opened or closed connection.
 func (p *printer) note(format string, args ...any) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -43,7 +43,7 @@ var Replay = cli.Command{
 			if err != nil {
 				return openError(err)
 			}
-			defer func() { _ = in.Close() }() // it was read only
+			defer func() { _ = in.Close() }() // opened read-only
 			r, err := replay.Run(ctx, in, replay.Options{Dial: c.Dial, Patience: c.Patience(), Places: *strict, Now: c.Now, Login: c.Authenticate})
 			if err != nil {
 				return damaged(err)

@@ -26,15 +26,15 @@ import (
 // record makes the tests write the sessions that they otherwise play.
 var record = flag.Bool("record", false, "write testdata/sessions")
 
-// sessionDir is where the sessions lie.
+// sessionDir holds the recorded sessions.
 const sessionDir = "../../../testdata/sessions"
 
-// scenes are what the sessions hold: each talks to a broker at addr.
+// scenes are the recorded scenarios. Each runs against the broker at addr.
 var scenes = map[string]func(t *testing.T, addr string){
 	"stream": sceneStream, "queue": sceneQueue, "group": sceneGroup, "delay": sceneDelay, "errors": sceneErrors,
 }
 
-// patience is how long what must happen may take.
+// patience is the timeout of the tests.
 const patience = 2 * time.Minute
 
 func connect(t *testing.T, addr string) (context.Context, *client.Client) {
@@ -184,7 +184,7 @@ func sceneErrors(t *testing.T, addr string) {
 	require.Contains(t, got.stdout, "GOAWAY")
 }
 
-// outcome is what a command line left behind.
+// outcome is the exit code and output of a command.
 type outcome struct {
 	code           cli.ExitCode
 	stdout, stderr string
@@ -228,9 +228,8 @@ func write(t *testing.T, file string, scene func(*testing.T, string)) {
 	require.NoError(t, out.Close())
 }
 
-// TestRecordedSessionsAreAnsweredAsTheyWere: the clients' half of each session in testdata/sessions, sent to
-// a fresh broker, is answered as when it was recorded, down to offsets and counts.
-func TestRecordedSessionsAreAnsweredAsTheyWere(t *testing.T) {
+// A fresh broker must respond to each session in testdata/sessions as recorded, including offsets and counts.
+func TestRecordedSessionsReplayIdentically(t *testing.T) {
 	if *record {
 		require.NoError(t, os.MkdirAll(sessionDir, 0o755))
 		for name, scene := range scenes {

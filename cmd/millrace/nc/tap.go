@@ -221,7 +221,7 @@ func (t *tapping) record(e tap.Event) error {
 				}
 			}
 		}
-		return errors.Join(t.out.Write(c), t.out.Flush()) // what a killed tap leaves ends there
+		return errors.Join(t.out.Write(c), t.out.Flush()) // so that the recording survives a kill of the tap
 	}
 	return t.out.Write(c)
 }
@@ -249,7 +249,7 @@ func (t *tapping) drain(f *stream.Feed, of shown) error {
 	}
 }
 
-// time finds out how long an answer took.
+// time finds out how long a response took.
 func (t *tapping) time(of *shown) {
 	if of.direction == toBroker {
 		if a := answerOf(of.Bytes); a != "" && len(t.asked) < maxAsked {
@@ -266,8 +266,8 @@ func (t *tapping) time(of *shown) {
 	}
 }
 
-// oneSession records what the examples of replay and export need: a client with a token, since what a password proves
-// is never said twice.
+// oneSession records a session for the examples of replay and export. It uses a token, because a password proof cannot
+// be replayed.
 const oneSession = `umask 077; rm -f session.mrs tap.log; millrace user token "$MILLRACE_USER" > token
 millrace nc tap --listen 127.0.0.1:0 --to "$MILLRACE_ADDR" --record session.mrs > tap.txt 2> tap.log &
 until grep -q '127.0.0.1:[0-9]' tap.log; do sleep 0.02; done 2> /dev/null

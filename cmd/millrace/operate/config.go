@@ -39,7 +39,7 @@ var Reload = cli.Command{
 type reloadFacts struct {
 	Now      []changeFacts `json:"now"`        // in effect
 	Later    []changeFacts `json:"next_start"` // in effect at the next start
-	Problems []string      `json:"problems"`   // for which nothing changed
+	Problems []string      `json:"problems"`   // if there are any, nothing was applied
 }
 
 type changeFacts struct {
@@ -75,7 +75,7 @@ func reload(ctx context.Context, c *cli.Call, cl *client.Client) error {
 	return c.Object(facts, facts.print)
 }
 
-// ofNewTopics tells whether topics that there are stay as they are.
+// ofNewTopics reports whether a key affects only new topics.
 func (f changeFacts) ofNewTopics() bool {
 	return f.Key == "durability" || strings.HasPrefix(f.Key, "topic.")
 }
@@ -137,7 +137,7 @@ type levelFacts struct {
 	Level       string  `json:"level"`
 	Before      string  `json:"before"`
 	Configured  string  `json:"configured"`
-	LeftSeconds float64 `json:"left_seconds"` // 0 = it does not go back by itself
+	LeftSeconds float64 `json:"left_seconds"` // 0 = the level does not expire
 }
 
 func logLevel(ctx context.Context, c *cli.Call, cl *client.Client, m *operate.LogLevel) error {

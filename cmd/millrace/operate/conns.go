@@ -39,10 +39,10 @@ var Conns = cli.Command{
 	},
 }
 
-// age is a time in seconds that people read as a duration.
+// age is a number of seconds, shown as a duration in text output.
 type age float64
 
-// Text writes it for people.
+// Text implements cli.Texter.
 func (a age) Text() string {
 	d := time.Duration(float64(a) * float64(time.Second))
 	switch {
@@ -56,10 +56,10 @@ func (a age) Text() string {
 	return d.String()
 }
 
-// size is a number of bytes that people read in units.
+// size is a number of bytes, shown with a unit in text output.
 type size uint64
 
-// Text writes it for people.
+// Text implements cli.Texter.
 func (s size) Text() string { return cli.HumanSize(int64(s)) }
 
 func listConns(ctx context.Context, c *cli.Call, cl *client.Client) error {

@@ -41,14 +41,14 @@ var Drain = cli.Command{
 	},
 }
 
-// drainFacts is how far a drain is, as JSON shows it. The names are stable.
+// drainFacts is the JSON form of a drain's progress. The names are stable.
 type drainFacts struct {
 	State       string  `json:"state"` // serving, grace, draining or gone
 	Connections uint32  `json:"connections"`
 	Unanswered  uint32  `json:"unanswered"`
 	Consumers   uint32  `json:"consumers"`
 	Memberships uint32  `json:"memberships"`
-	LeftSeconds float64 `json:"left_seconds"` // until who is left is cut
+	LeftSeconds float64 `json:"left_seconds"` // until the remaining clients are disconnected
 }
 
 func drainFactsOf(m *operate.DrainReply) drainFacts {
@@ -66,14 +66,14 @@ func drainStatus(ctx context.Context, c *cli.Call, cl *client.Client) error {
 }
 
 const (
-	drainLook = 50 * time.Millisecond // between two questions
+	drainLook = 50 * time.Millisecond // polling interval
 	drainTell = time.Second           // between two lines, unless something changed
 )
 
-// errGone says that the connection ended, which is the broker's last one.
+// errGone means that the broker closed this connection, which it closes last.
 var errGone = errors.New("the broker is gone")
 
-// drain asks the broker to drain and watches until it is gone: its connection is the last one.
+// drain starts a drain and polls until the broker exits. The broker closes this connection last.
 func drain(ctx context.Context, c *cli.Call, cl *client.Client) error {
 	ask := operate.Drain{Begin: true}
 	var last operate.DrainReply
@@ -83,7 +83,7 @@ func drain(ctx context.Context, c *cli.Call, cl *client.Client) error {
 		var now operate.DrainReply
 		err := cl.Ask(ctx, protocol.OpDrain, "", &ask, &now)
 		if err != nil {
-			// A question that is under way learns of the end before the hook does.
+			// A request in flight sees the close before the hook does.
 			if !ask.Begin && (errors.Is(context.Cause(ctx), errGone) || errors.Is(err, protocol.UnknownOutcome)) {
 				break
 			}
@@ -109,7 +109,7 @@ func drain(ctx context.Context, c *cli.Call, cl *client.Client) error {
 	return c.Object(facts, nil)
 }
 
-// forPeople reports whether no form for programs was asked for.
+// forPeople reports whether the output format is text.
 func forPeople(c *cli.Call) bool { return c.Output != cli.OutputJSON && c.Output != cli.OutputCSV }
 
 func drainLine(m *operate.DrainReply) string {

@@ -20,7 +20,7 @@ type Pace struct {
 	now       func() time.Time
 }
 
-// New begins to keep a rate; 0 = none.
+// New returns a limiter for a rate; 0 = no limit.
 func New(perSecond float64, now func() time.Time) *Pace {
 	return &Pace{perSecond: perSecond, began: now(), now: now}
 }

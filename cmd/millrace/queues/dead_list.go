@@ -54,7 +54,7 @@ func ListDead(ctx context.Context, c *cli.Call, cl *client.Client, f *DeadFilter
 
 var errEnough = errors.New("enough")
 
-// ago says how long something is past.
+// ago formats the time since an event.
 func ago(now, t time.Time) string {
 	if t.IsZero() {
 		return ""
@@ -62,7 +62,7 @@ func ago(now, t time.Time) string {
 	return cli.HumanSpan(max(0, now.Sub(t))) + " ago"
 }
 
-// maxGroups bounds the groups of dead letters; what does not fit is counted together.
+// maxGroups limits the groups of dead letters. The remainder is counted as one group.
 const maxGroups = 10_000
 
 // deadGroup is dead letters that have something in common.
@@ -73,8 +73,8 @@ type deadGroup struct {
 	example     string
 }
 
-// GroupDead prints the dead letters of the topic c.Args[0] by what they have in common: reason,
-// pattern, subscription or holder; the most frequent first.
+// GroupDead prints the dead letters of the topic c.Args[0] grouped by reason, pattern, subscription or holder; the most
+// frequent first.
 //
 // Errors: those of the client.
 func GroupDead(ctx context.Context, c *cli.Call, cl *client.Client, f *DeadFilter, by string) error {
@@ -99,7 +99,7 @@ func GroupDead(ctx context.Context, c *cli.Call, cl *client.Client, f *DeadFilte
 			}
 		}
 		g.count++
-		if died := d.DiedAt(); died.Before(g.first) { // partitions are read one after the other
+		if died := d.DiedAt(); died.Before(g.first) { // partitions are read in sequence
 			g.first = died
 		}
 		if died := d.DiedAt(); died.After(g.last) {
@@ -135,7 +135,7 @@ func rfc3339(t time.Time) string {
 	return t.UTC().Format(time.RFC3339Nano)
 }
 
-// ExportDead prints the dead letters of the topic c.Args[0] whole, one JSON object a line.
+// ExportDead prints the complete dead letters of the topic c.Args[0], one JSON object per line.
 //
 // Errors: those of the client and of writing.
 func ExportDead(ctx context.Context, c *cli.Call, cl *client.Client, f *DeadFilter) error {
@@ -161,8 +161,7 @@ func ExportDead(ctx context.Context, c *cli.Call, cl *client.Client, f *DeadFilt
 	return err
 }
 
-// deadJSON is a dead letter as one line: where it is from and why it is dead, then key, value,
-// headers and lane that the message had.
+// deadJSON encodes a dead letter as one line: its origin and reason, then the original key, value, headers and lane.
 func deadJSON(d *deadletter.Letter) ([]byte, error) {
 	line, err := cli.MarshalLine(d.Facts())
 	if err != nil {
@@ -176,8 +175,7 @@ func deadJSON(d *deadletter.Letter) ([]byte, error) {
 	return append(line, "}\n"...), nil
 }
 
-// ShowDead prints one dead letter, by its own address or by that of the message it was, and what
-// happened to that.
+// ShowDead prints a dead letter and the history of its original message. It accepts the address of either.
 //
 // Errors: those of the client; ExitNotFound when there is no such dead letter.
 func ShowDead(ctx context.Context, c *cli.Call, cl *client.Client, a protocol.Address) error {

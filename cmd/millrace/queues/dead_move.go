@@ -14,33 +14,32 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// DeadMove says what is to become of dead letters.
+// DeadMove describes a redrive or drop of dead letters.
 type DeadMove struct {
 	Filter DeadFilter
-	Back   bool    // to where they came from; else they are dropped
-	Into   string  // topic that they are put into instead; only with Back
-	Limit  int64   // of them; 0 = all
-	Rate   float64 // a second; 0 = as fast as it goes; only with Back
+	Back   bool    // redrive them instead of dropping them
+	Into   string  // alternative destination topic; only with Back
+	Limit  int64   // 0 = all
+	Rate   float64 // per second; 0 = no limit; only with Back
 	Dry    bool    // count only
 
 	OnlyFailed bool // only to the subscription that failed each; only with Back
 
-	// Ask is called with the number of dead letters before anything is done to them. When it
-	// is false, nothing is.
+	// Ask is called with the number of dead letters before any is changed. Returning false cancels the operation.
 	Ask func(n int64) (bool, error)
 }
 
-// deadMoved is what became of dead letters, as JSON shows it.
+// deadMoved is the JSON form of the result.
 type deadMoved struct {
 	Topic  string `json:"topic"`
-	Moved  int64  `json:"moved"`  // put back or dropped, or that would be
-	Chosen int64  `json:"chosen"` // by the filter, when it began
+	Moved  int64  `json:"moved"`  // redriven or dropped; predicted in a dry run
+	Chosen int64  `json:"chosen"` // matched the filter at the start
 	DryRun bool   `json:"dry_run"`
 }
 
 // MoveDead redrives or drops dead letters of the topic c.Args[0], and prints how many.
 //
-// Errors: those of the client, beside what was done.
+// Errors: those of the client, after printing the partial result.
 func MoveDead(ctx context.Context, c *cli.Call, cl *client.Client, m *DeadMove) error {
 	result := deadMoved{Topic: c.Args[0], DryRun: m.Dry}
 	topics, err := deadTopics(ctx, cl, result.Topic, &m.Filter)
@@ -76,7 +75,7 @@ func MoveDead(ctx context.Context, c *cli.Call, cl *client.Client, m *DeadMove) 
 		}
 	}
 	left := result.Chosen - result.Moved
-	if result.Moved < expected && !m.Dry && err == nil { // another redrive has had some
+	if result.Moved < expected && !m.Dry && err == nil { // a concurrent redrive took some
 		left = 0
 		err = deadletter.Each(ctx, cl, topics, m.Filter.chooses(), func(*deadletter.Letter) error {
 			left++
@@ -98,13 +97,13 @@ func MoveDead(ctx context.Context, c *cli.Call, cl *client.Client, m *DeadMove) 
 		}
 		err = verb.Advised(cli.ErrorText(list[len(list)-1]), err)
 	}
-	if errors.Is(err, protocol.UnknownTopic) { // not c.Args[0], which is what would be said
+	if errors.Is(err, protocol.UnknownTopic) { // the default advice would blame c.Args[0]
 		err = cli.WithCode(cli.ExitNotFound, fmt.Errorf("destinations: %s", err))
 	}
 	return errors.Join(printed, err)
 }
 
-// text says what became of dead letters.
+// text formats the result.
 func (m *DeadMove) text(r *deadMoved, left int64) string {
 	verb := "dropped"
 	switch {
@@ -122,7 +121,7 @@ func (m *DeadMove) text(r *deadMoved, left int64) string {
 	return text
 }
 
-// move puts back or drops at most most dead letters of one topic.
+// move redrives or drops at most most dead letters of one topic.
 func (m *DeadMove) move(ctx context.Context, cl *client.Client, topic string, most uint64) (n uint64, err error) {
 	filter := func(r *client.Record) bool {
 		d := deadletter.Of(r)

@@ -184,10 +184,10 @@ func TestLettersOfTheReleaseAndHandMadeOnesAreRedriven(t *testing.T) {
 	})
 }
 
-func TestAFilterPassesOverAnyNumberOfLetters(t *testing.T) {
+func TestFilterSkipsAnyNumberOfLetters(t *testing.T) {
 	for name, test := range map[string]struct {
 		letters  [3]int // by partition
-		every    int    // so many letters end with a match
+		every    int    // every nth letter matches
 		settings []protocol.Setting
 	}{
 		"more than max_in_flight before a match": {letters: [3]int{10_500, 0, 0}, every: 10_500},
@@ -227,7 +227,7 @@ func TestAFilterPassesOverAnyNumberOfLetters(t *testing.T) {
 	}
 }
 
-func TestLettersInATopicOfTheirOwnName(t *testing.T) {
+func TestLettersInACustomTopic(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := testenv.Start(t).Client()
 		_, err := c.CreateTopic(t.Context(), "t.dlq", nil, false) // has no letters, and no subscription for them
@@ -249,7 +249,7 @@ func TestLettersInATopicOfTheirOwnName(t *testing.T) {
 	})
 }
 
-func TestRedrivesAtTheSameTimePutEachLetterBackOnce(t *testing.T) {
+func TestConcurrentRedrivesMoveEachLetterOnce(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		c := b.Client()

@@ -14,14 +14,14 @@ import (
 // DeadFilter chooses dead letters.
 type DeadFilter struct {
 	Reason *regexp.Regexp // of reason and error; nil = any
-	Since  time.Time      // died then or later; zero = whenever
+	Since  time.Time      // earliest time of death; zero = any
 	origin string         // topic; empty = any
 
 	Pattern  string // of reason and error, as GroupDead prints it; empty = any
 	Contains string // text in the error, key, value or a header's value, in any case
 }
 
-// Everything tells that the filter chooses all dead letters.
+// Everything reports whether the filter matches all dead letters.
 func (f *DeadFilter) Everything() bool {
 	return f.Reason == nil && f.Since.IsZero() && f.origin+f.Pattern+f.Contains == ""
 }

@@ -13,8 +13,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// ListDelayed prints at most most messages of the topic c.Args[0] that are not yet due, 0 = all;
-// those due before a time where that is not zero.
+// ListDelayed prints up to most (0 = all) delayed messages of the topic c.Args[0]. A nonzero time selects those due
+// before it.
 //
 // Errors: those of the client.
 func ListDelayed(ctx context.Context, c *cli.Call, cl *client.Client, chosen *uint32, before time.Time, most int64) error {
@@ -49,7 +49,7 @@ func ListDelayed(ctx context.Context, c *cli.Call, cl *client.Client, chosen *ui
 	return out.Flush()
 }
 
-// delayFacts is what waits in a topic.
+// delayFacts summarizes the delayed messages of a topic.
 type delayFacts struct {
 	Topic   string     `json:"topic"`
 	Waiting uint64     `json:"waiting"` // tickets
@@ -64,7 +64,7 @@ type delayBar struct {
 	Waiting uint64 `json:"waiting"`
 }
 
-// CountDelayed prints how many messages of the topic c.Args[0] are not yet due, by when they are.
+// CountDelayed prints a histogram of the due times of the delayed messages of the topic c.Args[0].
 //
 // Errors: those of the client.
 func CountDelayed(ctx context.Context, c *cli.Call, cl *client.Client) error {
@@ -108,13 +108,12 @@ func CountDelayed(ctx context.Context, c *cli.Call, cl *client.Client) error {
 	})
 }
 
-// TicketAct does something to a scheduled message, and tells whether it was still waiting.
+// TicketAct acts on a scheduled message, and reports whether it was still pending.
 type TicketAct func(ctx context.Context, cl *client.Client, t protocol.Ticket) (bool, error)
 
-// EachTicket does something to tickets, one after the other, and prints for each whether it was
-// done.
+// EachTicket applies act to each ticket in order and prints the outcomes.
 //
-// Errors: those of act, which end it; in the end, with ExitNotFound, that one was not waiting.
+// Errors: the first error of act; ExitNotFound at the end if a ticket was not pending.
 func EachTicket(ctx context.Context, c *cli.Call, cl *client.Client, tickets []protocol.Ticket, act TicketAct, done string) error {
 	out := c.Rows("ticket", done)
 	var missed []string
@@ -123,7 +122,7 @@ func EachTicket(ctx context.Context, c *cli.Call, cl *client.Client, tickets []p
 		ok, err := act(ctx, cl, t)
 		if err != nil {
 			err = fmt.Errorf("%s: %w", t, err)
-			if rows > 0 { // no head without a table
+			if rows > 0 { // no header without rows
 				err = errors.Join(err, out.Flush())
 			}
 			return err

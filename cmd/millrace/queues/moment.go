@@ -37,10 +37,10 @@ func ParseMoment(text string, now time.Time) (time.Time, error) {
 	return clock(p.Value), nil
 }
 
-// clock is a time in ns since 1970; what an int64 cannot hold is its greatest.
+// clock converts ns since 1970 to a time, clamped to the range of int64.
 func clock(ns uint64) time.Time { return time.Unix(0, int64(min(ns, 1<<63-1))) }
 
-// TimeText writes a time in ns since 1970 for programs; "" for 0.
+// TimeText formats ns since 1970 as RFC 3339, or "" for 0.
 func TimeText(ns uint64) string {
 	if ns == 0 {
 		return ""
@@ -48,14 +48,14 @@ func TimeText(ns uint64) string {
 	return record.RFC3339(ns)
 }
 
-// Until is a time that people read as what is left until then: 8.7s, or "now" when it has
-// passed. Programs get RFC 3339, and nothing for 0.
+// Until is a future time. Text output shows the remaining duration, such as 8.7s, or "now" if it has passed. JSON and
+// CSV use RFC 3339, or an empty string for 0.
 type Until struct {
 	At  uint64 // ns since 1970
 	Now time.Time
 }
 
-// Text returns what is left.
+// Text returns the remaining duration.
 func (u Until) Text() string {
 	switch left := clock(u.At).Sub(u.Now); {
 	case u.At == 0:

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestMomentsAreAheadOrOfTheClock(t *testing.T) {
+func TestMomentsAreRelativeOrAbsolute(t *testing.T) {
 	now := time.Date(2026, 11, 30, 10, 0, 0, 0, time.UTC)
 	for text, want := range map[string]time.Time{
 		"+10m": now.Add(10 * time.Minute), "+1d": now.AddDate(0, 0, 1), "+0": now,
@@ -24,7 +24,7 @@ func TestMomentsAreAheadOrOfTheClock(t *testing.T) {
 	}
 }
 
-func TestTimesToComeArePeoplesAndPrograms(t *testing.T) {
+func TestFutureTimesInTextAndJSON(t *testing.T) {
 	now := time.Unix(1_796_000_000, 0)
 	u := Until{uint64(now.Add(8700 * time.Millisecond).UnixNano()), now}
 	require.Equal(t, "8.7s", u.Text())

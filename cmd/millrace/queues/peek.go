@@ -14,7 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// PeekOptions say what of a queue is shown.
+// PeekOptions select the messages that Peek prints.
 type PeekOptions struct {
 	Group     string
 	State     string // any, ready, leased or retrying
@@ -22,7 +22,7 @@ type PeekOptions struct {
 	Partition *uint32
 }
 
-// peekStates are the states that a message can be asked for.
+// peekStates are the states that can be selected.
 var peekStates = map[string]protocol.MessageState{
 	"any": protocol.StateAny, "ready": protocol.StateReady, "leased": protocol.StateLeased, "retrying": protocol.StateRetrying,
 }
@@ -37,7 +37,7 @@ type peeked struct {
 	queue string
 }
 
-// Peek prints messages of the queue that a group makes of the topic c.Args[0].
+// Peek prints messages from a queue of the topic c.Args[0].
 //
 // Errors: those of the client.
 func Peek(ctx context.Context, c *cli.Call, cl *client.Client, o *PeekOptions) error {
@@ -139,7 +139,7 @@ func (p *peeked) print(topic string, partition uint32, item *protocol.PeekItem, 
 	return err
 }
 
-// shown is a key or value in a cell: whole for programs, its beginning for people.
+// shown formats a key or value for a cell. Only text output truncates it.
 func shown(c *cli.Call, b []byte) string {
 	if c.Output == cli.OutputCSV {
 		text, base := record.TextOrBase64(b)

@@ -17,8 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// Trace prints what happened to messages of the topic c.Args[0] that ask looks for, in the
-// partition chosen or in all.
+// Trace prints the history of the messages of the topic c.Args[0] that match ask, in one partition or all.
 //
 // Errors: those of the client; ExitNotFound where there is no such message.
 func Trace(ctx context.Context, c *cli.Call, cl *client.Client, chosen *uint32, ask protocol.Trace) error {
@@ -75,7 +74,7 @@ func Trace(ctx context.Context, c *cli.Call, cl *client.Client, chosen *uint32, 
 	return nil
 }
 
-// absent says of an error of a trace that there is no such message, or ticket, where it means that.
+// absent rewords a trace error that means that the message or ticket does not exist.
 func absent(topic string, ask *protocol.Trace, err error) error {
 	var outside *protocol.Error
 	if !errors.As(err, &outside) || outside.Code != protocol.OffsetOutOfRange {
@@ -95,8 +94,8 @@ func absent(topic string, ask *protocol.Trace, err error) error {
 	return err
 }
 
-// sameMessage tells whether two events are about one message. Those that have not fired have no
-// offset yet, but a ticket.
+// sameMessage reports whether two events are about one message. Those that have not fired have no offset yet, but a
+// ticket.
 func sameMessage(a, b *protocol.TraceEvent) bool {
 	return a.Offset == b.Offset && (a.Offset != protocol.NoStop || a.Lease == b.Lease)
 }
@@ -122,7 +121,7 @@ func addEvents(rows *cli.RowPrinter, topic string, partition uint32, life []prot
 		case protocol.TraceScheduled, protocol.TraceMoved:
 			due = e.Until
 		case protocol.TraceFired:
-			if due != 0 && e.At >= due { // as the timeline says it
+			if due != 0 && e.At >= due { // matches the timeline
 				reason = strings.TrimSuffix(cli.HumanSpan(time.Duration(e.At-due))+" after it was due, "+reason, ", ")
 			}
 		}
@@ -130,7 +129,7 @@ func addEvents(rows *cli.RowPrinter, topic string, partition uint32, life []prot
 	}
 }
 
-// printLife prints a head and the timeline of one message.
+// printLife prints a heading and the timeline of one message.
 func printLife(ctx context.Context, c *cli.Call, cl *client.Client, topic string, partition uint32, life []protocol.TraceEvent, fates map[string]deadletter.Fate, another bool) error {
 	head := messageName(topic, partition, &life[0])
 	if life[0].Offset != protocol.NoStop {

@@ -16,7 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// Format is a compiled -f text: what it appends for a record.
+// Format is a compiled -f format string.
 type Format struct {
 	// Safe escapes invalid text and control characters, so that a message cannot control the terminal.
 	Safe bool
@@ -42,7 +42,7 @@ const FormatHelp = `%t topic, %p partition, %o offset, %k key, %s or %v value, %
 
 // ParseFormat compiles a format, whose letters FormatHelp explains.
 //
-// Errors: an unknown letter, modifier or escape, with what there is instead.
+// Errors: an unknown letter, modifier or escape, with the valid alternatives.
 func ParseFormat(text string) (*Format, error) {
 	f := &Format{}
 	literal := []byte(nil)
@@ -82,7 +82,7 @@ func ParseFormat(text string) (*Format, error) {
 	return f, nil
 }
 
-// Append appends what the format makes of a record.
+// Append appends a formatted record.
 func (f *Format) Append(dst []byte, p *Placed) []byte {
 	for _, piece := range f.pieces {
 		dst = piece(dst, f, p)
@@ -116,7 +116,7 @@ func unescape(text string) (b byte, n int, err error) {
 	return 0, 0, fmt.Errorf("format: %q is not an escape; use \\n \\t \\r \\0 \\\\ \\xHH", text[:2])
 }
 
-// verbs of a format, by letter: the modifiers they take, the first being the default.
+// formatVerbs lists the modifiers of each format letter. The first is the default.
 var formatVerbs = map[byte][]string{
 	'a': {""}, 't': {""}, 'p': {""}, 'o': {""}, 'K': {""}, 'S': {""},
 	'k': {"", "hex", "base64", "json"}, 's': {"", "hex", "base64", "json"}, 'v': {"", "hex", "base64", "json"},
@@ -237,7 +237,7 @@ func (f *Format) appendBytes(dst, b []byte, modifier string) []byte {
 	return append(dst, b...)
 }
 
-// escapeFrom escapes for a screen what the JSON in b[from:] has left of control characters.
+// escapeFrom escapes the control characters that JSON encoding left in b[from:].
 func (f *Format) escapeFrom(from int, b []byte) []byte {
 	if !f.Safe {
 		return b
@@ -245,9 +245,8 @@ func (f *Format) escapeFrom(from int, b []byte) []byte {
 	return safetext.Append(b[:from], slices.Clone(b[from:]))
 }
 
-// appendSafe writes bytes for a screen: text as it is, other bytes and control
-// characters escaped, so that no message can command the terminal. Line ends
-// and tabs stay; what is no text at all stands in hex.
+// appendSafe escapes invalid bytes and control characters other than newlines and tabs, so that a message cannot
+// control the terminal. Binary data is written in hex.
 func appendSafe(dst, b []byte) []byte {
 	if !utf8.Valid(b) && !mostlyText(b) {
 		dst = append(dst, "0x"...)
@@ -268,8 +267,7 @@ func appendSafe(dst, b []byte) []byte {
 	return dst
 }
 
-// mostlyText tells whether bytes that are no UTF-8 are easier to read as text
-// with escapes than in hex.
+// mostlyText reports whether bytes that are not UTF-8 are easier to read as text with escapes than in hex.
 func mostlyText(b []byte) bool {
 	text := 0
 	for _, c := range b {

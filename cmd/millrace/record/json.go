@@ -12,8 +12,8 @@ import (
 //
 //	{"topic":"t","partition":0,"offset":0,"timestamp":"…","key":…,"value":…,"headers":[{"name":"…","value":"…"}]}
 //
-// Bytes that are no UTF-8 stand in base64 under key_base64 and value_base64. A
-// record without key has key null, a tombstone value null.
+// Bytes that are not UTF-8 are written in base64 under key_base64 and value_base64. A record without key has key null,
+// a tombstone value null.
 func AppendJSON(dst []byte, topic string, partition uint32, r *protocol.Record) []byte {
 	return recordjson.AppendLine(dst, topic, partition, r)
 }
@@ -33,7 +33,7 @@ func AppendJSONString(dst, s []byte) []byte {
 	return recordjson.AppendString(dst, s)
 }
 
-// TextOrBase64 returns bytes as text, or in base64 where they are no UTF-8.
+// TextOrBase64 returns bytes as text, or in base64 where they are not UTF-8.
 func TextOrBase64(b []byte) (text, base string) {
 	if utf8.Valid(b) {
 		return string(b), ""
@@ -41,7 +41,7 @@ func TextOrBase64(b []byte) (text, base string) {
 	return "", base64.StdEncoding.EncodeToString(b)
 }
 
-// RFC3339 writes a time in ns since 1970; what an int64 cannot hold as a number.
+// RFC3339 formats ns since 1970. A value beyond int64 is written as a number.
 func RFC3339(ns uint64) string {
 	return recordjson.RFC3339(ns)
 }

@@ -49,13 +49,13 @@ func TestFormatLetters(t *testing.T) {
 	}
 }
 
-func TestFormatOfWhatIsNotThere(t *testing.T) {
+func TestFormatOfMissingFields(t *testing.T) {
 	f, err := ParseFormat(`[%k][%s][%K][%S][%k{json}][%s{hex}][%h]`)
 	require.NoError(t, err)
 	require.Equal(t, "[][][-1][-1][null][][]", string(f.Append(nil, &Placed{"t", 0, 0, &protocol.Record{}})))
 }
 
-func TestFormatErrorsSayWhatThereIs(t *testing.T) {
+func TestFormatErrorsListAlternatives(t *testing.T) {
 	for format, want := range map[string]string{
 		`%`:         "write %% for a percent sign",
 		`a\`:        `ends in \`,
@@ -103,7 +103,7 @@ func TestRecordAsJSON(t *testing.T) {
 	require.Contains(t, string(AppendJSON(nil, "t", 0, r)), `"timestamp":"9223372036854775808","key":null,"value":null,"headers":[]`)
 }
 
-func TestJSONOfARecordTakesNoMemory(t *testing.T) {
+func TestRecordJSONAllocations(t *testing.T) {
 	r := &protocol.Record{Offset: 7, Timestamp: stamp, Key: []byte("k"), Value: []byte("value \" with escapes\n")}
 	buf := make([]byte, 0, 512)
 	f, err := ParseFormat(`%t/%p@%o %k=%s\n`)
@@ -114,7 +114,7 @@ func TestJSONOfARecordTakesNoMemory(t *testing.T) {
 	require.Zero(t, testing.AllocsPerRun(100, func() { buf = f.Append(buf[:0], placed) }))
 }
 
-// FuzzRecordJSON: whatever bytes a message has, its line is JSON that gives them back.
+// FuzzRecordJSON checks that any message survives a round trip through JSON.
 func FuzzRecordJSON(f *testing.F) {
 	f.Add([]byte("key"), []byte("value"))
 	f.Add([]byte("\x00\x1f\"\\\u2028"), []byte("\xff\xfe"))

@@ -9,7 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// Timeline writes what happened to one message of a partition for people, a line for each event:
+// Timeline formats the history of one message, one line per event:
 //
 //	 0.000s  PUBLISHED                  batch of 12
 //	+0.118s  DELIVERED   mailer/w-1     attempt 1, lease 30s
@@ -33,7 +33,7 @@ func Timeline(topic string, partition uint32, events []protocol.TraceEvent) stri
 	return table.String()
 }
 
-// timeline is what the events so far say.
+// timeline is the state accumulated from earlier events.
 type timeline struct {
 	topic     string
 	partition uint32
@@ -43,7 +43,7 @@ type timeline struct {
 	delivered map[string]uint64 // when it was last handed to a consumer, by subscription
 }
 
-// see takes an event into account for those that follow.
+// see updates the state with an event.
 func (t *timeline) see(e *protocol.TraceEvent) {
 	switch e.Kind {
 	case protocol.TracePublished, protocol.TraceFired:
@@ -59,7 +59,7 @@ func (t *timeline) see(e *protocol.TraceEvent) {
 func (t *timeline) when(e *protocol.TraceEvent) string {
 	switch {
 	case e.At == 0:
-		return "" // it is no event in time, or nobody knows when
+		return "" // the event has no known time
 	case e.At == t.start:
 		return " 0.000s"
 	}
@@ -77,8 +77,7 @@ func seconds(d time.Duration) string {
 	return cli.HumanSpan(d)
 }
 
-// span is the time between two clock readings, 0 where one is not known or they are the wrong
-// way round.
+// span returns the duration between two timestamps, or 0 if one is unknown or they are reversed.
 func span(from, to uint64) time.Duration {
 	if from == 0 || to < from || to-from > 1<<63-1 {
 		return 0
@@ -86,8 +85,7 @@ func span(from, to uint64) time.Duration {
 	return time.Duration(to - from)
 }
 
-// pause is the time from an event until what it announces, without the moment that passed while
-// it was written down.
+// pause returns the delay that an event announces, ignoring the time taken to record the event.
 func pause(e *protocol.TraceEvent) string {
 	d := span(e.At, e.Until)
 	if near := d.Round(10 * time.Millisecond); near > 0 {
@@ -125,7 +123,7 @@ func (t *timeline) note(e *protocol.TraceEvent) string {
 		say("%s", protocol.Ticket{Topic: t.topic, Partition: t.partition, Index: e.Lease})
 	case protocol.TraceFired:
 		say("%s", protocol.Ticket{Topic: t.topic, Partition: t.partition, Index: e.Lease})
-		if t.due != 0 && e.At >= t.due { // else it was moved, which is not told by the message's address
+		if t.due != 0 && e.At >= t.due { // otherwise it was rescheduled, which a trace by address does not show
 			say("%s after it was due", cli.HumanSpan(span(t.due, e.At)))
 		}
 	case protocol.TraceDelivered:

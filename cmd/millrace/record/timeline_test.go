@@ -8,7 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-func TestTimelineTellsTheLifeOfAMessage(t *testing.T) {
+func TestTimelineShowsMessageHistory(t *testing.T) {
 	const ms = uint64(1e6)
 	const s = 1000 * ms
 	at := 1_796_000_000 * s
@@ -39,7 +39,7 @@ func TestTimelineTellsTheLifeOfAMessage(t *testing.T) {
 		"         RETAINED                      forever\n", got)
 }
 
-func TestTimelineOfClocksThatStandWrongHasNoNegativeTimes(t *testing.T) {
+func TestTimelineHasNoNegativeTimesWithClockSkew(t *testing.T) {
 	got := Timeline("t", 0, []protocol.TraceEvent{
 		{Kind: protocol.TraceDelivered, At: 1 << 63, Until: 5},
 		{Kind: protocol.TraceAcked, At: 7},

@@ -83,7 +83,7 @@ var Replay = cli.Command{
 	},
 }
 
-// beginAt begins at a day, of which the archive may have messages.
+// beginAt sets the start to a day, whose messages may be in the archive.
 func (o *options) beginAt(day string, from bool) (err error) {
 	if o.day, err = parse.Day(day); err != nil {
 		return cli.Usagef("replay: --from-snapshot: %q is not a day like 2026-11-30", day)
@@ -95,7 +95,7 @@ func (o *options) beginAt(day string, from bool) (err error) {
 	return nil
 }
 
-// parseRate reads messages or bytes a second; 0 = no limit.
+// parseRate reads messages or bytes per second; 0 = no limit.
 func parseRate(text string) (records, bytes float64, err error) {
 	if text == "" {
 		return 0, 0, nil

@@ -22,55 +22,54 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// options say what is copied.
+// options specify what is copied.
 type options struct {
 	topic, into string
 	from, to    protocol.Position
 	partition   *uint32 // nil = all
-	records     float64 // a second; 0 = no limit
-	bytes       float64 // a second; 0 = no limit
+	records     float64 // per second; 0 = no limit
+	bytes       float64 // per second; 0 = no limit
 	dry         bool
 	resume      bool
-	skip        bool      // damage is passed over
+	skip        bool      // damage is skipped
 	skipInvalid bool      // so are messages that the target's schema refuses
-	deleted     bool      // what the archive has is copied, too
-	day         time.Time // that it begins with; zero = from
+	deleted     bool      // also copy archived messages
+	day         time.Time // start day; zero = use from
 }
 
-// name is what replays of a partition into the same topic have in common, whatever else they copy: of two of them the later
-// one ends the other, which may be what is left of one that was killed.
+// name returns the producer name shared by all replays of a partition into one topic. A later replay thus fences an
+// earlier one, including the requests still in flight from a killed one.
 func (o *options) name(partition uint32) string {
 	return fmt.Sprintf("millrace replay %x", sha256.Sum256(fmt.Appendf(nil, "%s/%d %s", o.topic, partition, o.into)))
 }
 
-// maxClaims bounds the names that a replay claims: each takes a handle of the connection, in each partition of the other
-// topic.
+// maxClaims limits the producer names that a replay claims. Each uses a connection handle per destination partition.
 const maxClaims = protocol.MaxHandles * 4 / 5
 
-// sendFor is how long messages are sent again after a lost connection, or a refusal that may pass: as long as whoever
-// started the replay lets it. Giving up one batch and going on with the next would leave a hole.
+// sendFor is how long messages are retried after a lost connection or a transient error: in effect until the user
+// interrupts. Skipping a failed batch would leave a gap.
 const sendFor = 24 * time.Hour
 
-// stretch is what is copied of one partition.
+// stretch is the range to copy from one partition.
 type stretch struct {
 	Partition uint32 `json:"partition"`
 	From      uint64 `json:"from"`
-	To        uint64 `json:"to"`      // behind the last one
+	To        uint64 `json:"to"`      // exclusive
 	Copied    int64  `json:"copied"`  // messages
-	There     int64  `json:"there"`   // that --resume found
-	Doubled   int64  `json:"doubled"` // copies that --resume found beside the first one of a message
+	There     int64  `json:"there"`   // already copied, as found by --resume
+	Doubled   int64  `json:"doubled"` // duplicate copies found by --resume
 
-	since uint64           // append time of its first message, ns since 1970; 0 = not known
-	seen  *seen            // nil = nothing was looked for
+	since uint64           // append time of its first message, ns since 1970; 0 = unknown
+	seen  *seen            // nil = the destination was not scanned
 	p     *client.Producer // nil with --dry-run
 }
 
-// facts is what a replay did.
+// facts is the result of a replay.
 type facts struct {
 	Topic      string     `json:"topic"`
 	Into       string     `json:"into"`
 	Partitions []*stretch `json:"partitions"`
-	Records    int64      `json:"records"` // copied; with DryRun that would be
+	Records    int64      `json:"records"` // copied; predicted with DryRun
 	Bytes      int64      `json:"bytes"`   // of their keys, headers and values
 	There      int64      `json:"there"`
 	Doubled    int64      `json:"doubled"`
@@ -80,9 +79,9 @@ type facts struct {
 	Seconds    float64    `json:"seconds"`
 }
 
-// replay is one run of the verb.
+// replay is one run of the command.
 //
-// Ownership: the caller's goroutine, but for what is guarded.
+// Ownership: the caller's goroutine, except for the guarded fields.
 type replay struct {
 	// immutable
 	c    *cli.Call
@@ -90,12 +89,12 @@ type replay struct {
 	link *verb.Link
 	o    *options
 	pace *pace.Pace
-	to   uint32 // partitions of the other topic
+	to   uint32 // partitions of the destination topic
 	stop context.CancelFunc
 
 	topicID, intoID uint64 // of the two topics when it began
 
-	schema  schemawire.Enforced // of the other topic when it began
+	schema  schemawire.Enforced // of the destination topic when it began
 	invalid error               // of the message that schema stopped the replay at
 
 	facts    facts
@@ -108,7 +107,7 @@ type replay struct {
 	failed error // the first
 }
 
-// run copies and prints what was done, also when it was not all.
+// run copies the messages and prints the result, even a partial one.
 func run(ctx context.Context, c *cli.Call, cl *client.Client, l *verb.Link, o *options) error {
 	r := &replay{c: c, cl: cl, link: l, o: o, pace: pace.New(cmp.Or(o.records, o.bytes), c.Now),
 		facts: facts{Topic: o.topic, Into: o.into, Partitions: []*stretch{}, DryRun: o.dry}}
@@ -142,7 +141,7 @@ func run(ctx context.Context, c *cli.Call, cl *client.Client, l *verb.Link, o *o
 	return errors.Join(c.Object(&r.facts, r.print), err)
 }
 
-// print tells people what was done.
+// print writes the result as text.
 func (r *replay) print(w io.Writer) {
 	f := &r.facts
 	word := "copied"
@@ -165,8 +164,8 @@ func (r *replay) print(w io.Writer) {
 	fmt.Fprintln(w)
 }
 
-// prepare resolves the positions, makes the other topic, ends whoever copies the same into it, and looks at what is there
-// then.
+// prepare resolves the positions, creates the destination, fences competing replays, and then scans for existing
+// copies.
 func (r *replay) prepare(ctx context.Context) error {
 	if err := r.resolve(ctx); err != nil {
 		return err
@@ -205,8 +204,8 @@ func (r *replay) prepare(ctx context.Context) error {
 	return other(r.o.into, err)
 }
 
-// fetchSchema lets send find an invalid message before the broker does. The producer would go on with the messages after
-// it, and --resume would then store it out of order. A replay that skips such messages leaves them to the broker.
+// fetchSchema lets send find an invalid message before the broker does. The producer would continue with the messages
+// after it, and --resume would then store it out of order. A replay that skips such messages leaves them to the broker.
 func (r *replay) fetchSchema(ctx context.Context) (err error) {
 	if r.o.skipInvalid && !r.o.dry {
 		return nil
@@ -218,8 +217,8 @@ func (r *replay) fetchSchema(ctx context.Context) (err error) {
 	return err
 }
 
-// compacted refuses to continue into a topic whose copies compaction takes out: they would be taken for
-// never copied, and an old value would come behind the newer one of its key.
+// compacted refuses to resume into a compacted topic. Copies that compaction removed would be copied again, which would
+// put an old value after a newer one with the same key.
 func (r *replay) compacted(settings protocol.TopicSettings) error {
 	for _, s := range settings {
 		if r.o.resume && s.ID == protocol.SettingCleanup && protocol.Cleanup(s.Value)&protocol.CleanupCompact != 0 {
@@ -229,8 +228,8 @@ func (r *replay) compacted(settings protocol.TopicSettings) error {
 	return nil
 }
 
-// claim begins a producer for each partition that is copied, under the name of that, in every partition of the other topic:
-// whoever copied the same can append nothing from now on.
+// claim starts a named producer for each source partition, and claims its name in every destination partition. This
+// fences earlier replays of that source.
 //
 //	older replay   copies ──────────┐ fenced
 //	this one               claim ───┴─ durable ── look back, to the end ── copy
@@ -258,7 +257,7 @@ func (r *replay) claim(ctx context.Context) error {
 	return nil
 }
 
-// fenced says who fences.
+// fenced explains a fencing error.
 func (r *replay) fenced(err error) error {
 	if errors.Is(err, protocol.Fenced) {
 		err = fmt.Errorf("another replay of %s into %s has started: %w", r.o.topic, r.o.into, err)
@@ -333,7 +332,7 @@ func (r *replay) same(ctx context.Context, topic string, id uint64) error {
 // askAgain is the pause between two attempts to reach the broker.
 const askAgain = 200 * time.Millisecond
 
-// other names the other topic in an error: whoever reads it thinks of the one that is copied.
+// other adds the destination's name to an error, which would otherwise seem to be about the source.
 func other(topic string, err error) error {
 	if err != nil {
 		err = fmt.Errorf("%s: %w", topic, err)
@@ -341,7 +340,7 @@ func other(topic string, err error) error {
 	return err
 }
 
-// all copies every stretch, one after the other.
+// all copies every range, in sequence.
 func (r *replay) all(parent context.Context) (err error) {
 	ctx, stop := context.WithCancel(parent)
 	defer stop()
@@ -370,8 +369,8 @@ func (r *replay) all(parent context.Context) (err error) {
 	return nil
 }
 
-// close sends what was given and waits for the answers, but not when the replay has failed: what is still to be sent
-// would stand behind a hole. It gives up --timeout after interrupt has ended, or after the target's backlog last changed.
+// close flushes the producers, unless the replay has failed, when the buffered messages would follow a gap. It gives up
+// --timeout after interrupt has ended, or after the target's backlog last changed.
 func (r *replay) close(interrupt context.Context, failed error) (err error) {
 	ctx, cancel := context.WithCancelCause(context.WithoutCancel(interrupt))
 	late := time.AfterFunc(r.c.Patience(), func() { cancel(context.DeadlineExceeded) })
@@ -414,7 +413,7 @@ func (r *replay) failure() error {
 	return r.failed
 }
 
-// frames reads a stretch.
+// frames reads a range.
 func (r *replay) frames(ctx context.Context, s *stretch) iter.Seq2[protocol.Frame, error] {
 	read := []client.ReadOption{client.OfPartition(s.Partition), client.From(protocol.At(s.From)), client.Until(protocol.At(s.To)), client.SkipCorrupt()}
 	if r.o.deleted {
@@ -423,7 +422,7 @@ func (r *replay) frames(ctx context.Context, s *stretch) iter.Seq2[protocol.Fram
 	return r.cl.Frames(ctx, r.o.topic, read...)
 }
 
-// dateStretches notes when each stretch begins. An older copy is of a deleted topic with the same name.
+// dateStretches notes when each range begins. An older copy is of a deleted topic with the same name.
 func (r *replay) dateStretches(ctx context.Context) error {
 	for _, s := range r.facts.Partitions {
 		for f, err := range r.frames(ctx, s) {
@@ -440,7 +439,7 @@ func (r *replay) dateStretches(ctx context.Context) error {
 	return nil
 }
 
-// stretch copies one stretch.
+// stretch copies one range.
 func (r *replay) stretch(ctx context.Context, s *stretch) error {
 	if s.From == s.To {
 		return nil
@@ -472,11 +471,11 @@ func (r *replay) stretch(ctx context.Context, s *stretch) error {
 			return err
 		}
 	}
-	r.came(&at, s.To) // what compaction took out
+	r.came(&at, s.To) // count the offsets that compaction removed
 	return nil
 }
 
-// came tells the progress how far the reading came; at is how far it was.
+// came reports progress. at is the last reported offset.
 func (r *replay) came(at *uint64, to uint64) {
 	if to > *at {
 		r.progress.Add(int64(to - *at))
@@ -484,8 +483,8 @@ func (r *replay) came(at *uint64, to uint64) {
 	}
 }
 
-// frame copies the records of a frame that lie in the stretch. at is how far it came: a frame may hold what takes minutes at
-// the rate that is asked for.
+// frame copies the records of a frame that are within the range. It updates at as it goes, because one frame can take
+// minutes at a low rate.
 func (r *replay) frame(ctx context.Context, s *stretch, f protocol.Frame, at *uint64) error {
 	prelude := f.Prelude()
 	if prelude.Codec != 0 {
@@ -527,7 +526,8 @@ func (r *replay) send(ctx context.Context, s *stretch, prelude *protocol.Prelude
 	if prelude.Flags&protocol.FlagExpireAt != 0 {
 		m.TTL = max(0, time.Unix(0, int64(prelude.ExpireAt)).Sub(r.c.Now()))
 	}
-	// Chosen here for both, or those that a producer still has to route would fall behind the others.
+	// Choose the partition here with or without a key. Records left for the producer to route would be overtaken by the
+	// others.
 	if rec.Key == nil {
 		m.Partition = client.Partition(s.Partition % r.to)
 	} else {

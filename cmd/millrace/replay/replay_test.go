@@ -23,7 +23,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// outcome is what a command line left behind.
+// outcome is the exit code and output of a command.
 type outcome struct {
 	code           cli.ExitCode
 	stdout, stderr string
@@ -83,7 +83,7 @@ func records(t *testing.T, cl *client.Client, topic string) (list []*client.Reco
 	return list
 }
 
-// described is all that a replay keeps of a message, but for its place.
+// described holds the parts of a message that a replay preserves, without its position.
 func described(r *client.Record) string {
 	text := fmt.Sprintf("%q=%q nil %v %v %v", r.Key, r.Value, r.Key == nil, r.Value == nil, r.Lane)
 	for name, value, rest, ok := r.Headers.Next(); ok; name, value, rest, ok = rest.Next() {
@@ -92,7 +92,7 @@ func described(r *client.Record) string {
 	return text
 }
 
-func TestAReplayKeepsMessagesAndSaysWhereTheyAreFrom(t *testing.T) {
+func TestReplayPreservesMessagesAndRecordsTheirOrigin(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		cl := open(t, b)
@@ -138,7 +138,7 @@ func TestAReplayKeepsMessagesAndSaysWhereTheyAreFrom(t *testing.T) {
 	})
 }
 
-// lives looks at the ends of life of what was copied.
+// lives checks the expiry times of the copies.
 func lives(t *testing.T, cl *client.Client) {
 	t.Helper()
 	was, is := map[string]uint64{}, map[string]uint64{}
@@ -164,7 +164,7 @@ func lives(t *testing.T, cl *client.Client) {
 	require.Zero(t, is["high"])
 }
 
-func TestAReplayCopiesTheStretchThatIsAskedFor(t *testing.T) {
+func TestReplayCopiesTheRequestedRange(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		cl := open(t, b)
@@ -223,7 +223,7 @@ func TestRatesAreOfMessagesOrOfBytes(t *testing.T) {
 	})
 }
 
-// exactly compares what is in the other topic with the whole of t: each message once, in order.
+// exactly compares what is in the destination topic with the whole of t: each message once, in order.
 func exactly(t *testing.T, cl *client.Client, into string) {
 	t.Helper()
 	count := map[protocol.Address]int{}
@@ -257,7 +257,7 @@ func filled(t *testing.T, cl *client.Client, n int) {
 	send(t, cl, list...)
 }
 
-func TestAReplayThatIsInterruptedAgainAndAgainCopiesEachMessageOnce(t *testing.T) {
+func TestRepeatedlyInterruptedReplayCopiesEachMessageOnce(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		cl := open(t, b)
@@ -282,7 +282,7 @@ func TestAReplayThatIsInterruptedAgainAndAgainCopiesEachMessageOnce(t *testing.T
 	})
 }
 
-func TestAReplayWhoseBrokerDiesGoesOn(t *testing.T) {
+func TestReplaySurvivesABrokerCrash(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		filled(t, open(t, b), 20_000)
@@ -298,9 +298,9 @@ func TestAReplayWhoseBrokerDiesGoesOn(t *testing.T) {
 	})
 }
 
-// TestOfTwoReplaysTheLaterOneEndsTheOther before it looks at what is there: what the older one copies meanwhile would
-// be copied once more.
-func TestOfTwoReplaysTheLaterOneEndsTheOther(t *testing.T) {
+// The later replay must fence the earlier one before it scans the destination, or messages copied meanwhile would be
+// duplicated.
+func TestLaterReplayFencesEarlierOne(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		cl := open(t, b)
@@ -329,8 +329,8 @@ func TestOfTwoReplaysTheLaterOneEndsTheOther(t *testing.T) {
 	})
 }
 
-// TestAReplayOfAPartitionEndsThatOfTheTopic and the other way round, wherever the messages go.
-func TestAReplayOfAPartitionEndsThatOfTheTopic(t *testing.T) {
+// The reverse holds too, whichever partitions the messages go to.
+func TestPartitionReplayFencesTopicReplay(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		cl := open(t, b)
@@ -352,7 +352,7 @@ func TestAReplayOfAPartitionEndsThatOfTheTopic(t *testing.T) {
 	})
 }
 
-func TestReplaysOfDifferentPartitionsGoSideBySide(t *testing.T) {
+func TestReplaysOfDifferentPartitionsRunConcurrently(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		cl := open(t, b)
@@ -366,7 +366,7 @@ func TestReplaysOfDifferentPartitionsGoSideBySide(t *testing.T) {
 	})
 }
 
-func TestAReplayTellsCopiesThatAreThereMoreThanOnce(t *testing.T) {
+func TestReplayReportsDuplicateCopies(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		cl := open(t, b)
@@ -387,7 +387,7 @@ func TestAReplayTellsCopiesThatAreThereMoreThanOnce(t *testing.T) {
 	})
 }
 
-func TestAReplaySaysWhatThePartitionHas(t *testing.T) {
+func TestReplayReportsThePartitionRange(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		cl := open(t, b)
@@ -398,7 +398,7 @@ func TestAReplaySaysWhatThePartitionHas(t *testing.T) {
 	})
 }
 
-// TestProgressMovesWithinAFrame that takes long at the rate that is asked for.
+// One frame takes a long time at the requested rate.
 func TestProgressMovesWithinAFrame(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
@@ -418,7 +418,7 @@ func TestProgressMovesWithinAFrame(t *testing.T) {
 	})
 }
 
-func TestAReplayTakesWhatWasDeletedFromTheArchive(t *testing.T) {
+func TestReplayReadsDeletedMessagesFromTheArchive(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		cl := open(t, b)
@@ -427,7 +427,7 @@ func TestAReplayTakesWhatWasDeletedFromTheArchive(t *testing.T) {
 		for i := range list {
 			list[i] = client.Message{Topic: "t", Value: []byte(strconv.Itoa(i) + strings.Repeat(".", 100))}
 		}
-		for part := range slices.Chunk(list, 200) { // so that there are many segments, however they are gathered
+		for part := range slices.Chunk(list, 200) { // creates many segments regardless of batching
 			send(t, cl, part...)
 		}
 		_, err := cl.AlterTopic(t.Context(), "t", protocol.TopicSettings{{ID: protocol.SettingRetentionBytes, Value: 64 << 10}})
@@ -456,7 +456,7 @@ func TestACompactedTopicIsReplayedWithItsGaps(t *testing.T) {
 		for i := range list {
 			list[i] = client.Message{Topic: "t", Key: strconv.AppendInt(nil, int64(i%10), 10), Value: bytes.Repeat([]byte("x"), 100)}
 		}
-		for part := range slices.Chunk(list, 500) { // so that there are many segments, however they are gathered
+		for part := range slices.Chunk(list, 500) { // creates many segments regardless of batching
 			send(t, cl, part...)
 		}
 		items, err := cl.CompactTopic(t.Context(), "t", protocol.AllPartitions)
@@ -470,8 +470,8 @@ func TestACompactedTopicIsReplayedWithItsGaps(t *testing.T) {
 	})
 }
 
-// TestNoReplayIsContinuedIntoACompactedTopic, where what is gone looks as if it had never been copied.
-func TestNoReplayIsContinuedIntoACompactedTopic(t *testing.T) {
+// Copies that compaction removed would look as if they had never been made.
+func TestResumeIntoACompactedTopicIsRefused(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		cl := open(t, b)

@@ -10,16 +10,16 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// header names where a message was copied from, topic/partition@offset. Of several the last one counts.
+// header records a copy's origin as topic/partition@offset. If it is repeated, the last one counts.
 const header = "x-replayed-from"
 
-// maxSeen bounds how many offsets of a partition can be told apart, a bit each.
+// maxSeen limits the offsets tracked per partition, at one bit each.
 const maxSeen = 8 << 30 // 1 GiB
 
 // seenBlock is how many bits are allocated at a time.
 const seenBlock = 1 << 18
 
-// seen is which offsets of a partition, in [from, to), were copied already.
+// seen is the set of offsets in [from, to) that were already copied.
 type seen struct {
 	from, to uint64
 	blocks   map[uint64]*[seenBlock / 64]uint64
@@ -54,9 +54,9 @@ func (s *seen) has(offset uint64) bool {
 	return b != nil && b[i%seenBlock/64]&(1<<(i%64)) != 0
 }
 
-// lookBack reads the other topic to its end and notes what is there of each partition.
+// lookBack scans the destination and records the copies from each source partition.
 //
-// Errors: those of the client; a stretch with more than maxSeen offsets.
+// Errors: those of the client; a range with more than maxSeen offsets.
 func lookBack(ctx context.Context, c *cli.Call, cl *client.Client, topic, into string, parts []*stretch) error {
 	byNumber := map[uint32]*stretch{}
 	for _, s := range parts {
@@ -81,7 +81,7 @@ func lookBack(ctx context.Context, c *cli.Call, cl *client.Client, topic, into s
 	defer p.Finish()
 	for r, err := range cl.Read(ctx, into, client.Until(protocol.End), client.SkipCorrupt()) {
 		if _, damaged := errors.AsType[*client.CorruptError](err); damaged {
-			continue // what lay there is copied again
+			continue // the messages in that range are copied again
 		}
 		if err != nil {
 			return err

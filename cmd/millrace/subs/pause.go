@@ -11,7 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 )
 
-// Pause is the verb subs pause.
+// Pause is the command subs pause.
 var Pause = cli.Command{
 	Name:    "subs pause",
 	Args:    "TOPIC QUEUE",
@@ -24,7 +24,7 @@ var Pause = cli.Command{
 	Setup:    func(*flag.FlagSet) cli.RunFunc { return setPaused(true) },
 }
 
-// Resume is the verb subs resume.
+// Resume is the command subs resume.
 var Resume = cli.Command{
 	Name:    "subs resume",
 	Args:    "TOPIC QUEUE",

@@ -11,7 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 )
 
-// Purge is the verb subs purge.
+// Purge is the command subs purge.
 var Purge = cli.Command{
 	Name:    "subs purge",
 	Args:    "TOPIC QUEUE",

@@ -80,7 +80,7 @@ var Show = cli.Command{
 	},
 }
 
-// queueFacts is an account as JSON shows it.
+// queueFacts is the JSON form of a queue's message counts.
 type queueFacts struct {
 	Accepted uint64 `json:"accepted"`
 	Ready    uint64 `json:"ready"`
@@ -91,7 +91,7 @@ type queueFacts struct {
 	Expired  uint64 `json:"expired"`
 }
 
-// subscriptionFacts is a subscription as JSON shows it. The names of the account are stable.
+// subscriptionFacts is the JSON form of a subscription. The names of the counts are stable.
 type subscriptionFacts struct {
 	queueFacts
 	Topic        string              `json:"topic"`

@@ -9,7 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/base/platform"
 )
 
-// ToJournal tells whether journald reads what is written to a file: JOURNAL_STREAM names its device and inode
+// ToJournal reports whether journald reads what is written to a file: JOURNAL_STREAM names its device and inode
 // (systemd.exec(5)).
 func ToJournal(getenv func(name, otherwise string) string, file *os.File) bool {
 	text := getenv("JOURNAL_STREAM", "")
@@ -30,10 +30,10 @@ func Priorities(next io.Writer) io.Writer { return &priorities{next} }
 
 type priorities struct{ next io.Writer }
 
-// priorityOf are the levels as slog writes them, behind the time and in front of anything that somebody else said.
+// priorityOf matches the levels as slog writes them: after the time and before any user-supplied text.
 var priorityOf = []struct{ level, priority string }{{"ERROR", "<3>"}, {"WARN", "<4>"}, {"INFO", "<6>"}, {"DEBUG", "<7>"}}
 
-// Write takes one line.
+// Write writes one line with its priority.
 func (w *priorities) Write(line []byte) (int, error) {
 	_, level, _ := bytes.Cut(line, []byte("level"))
 	level = bytes.TrimLeft(level, `":=`)

@@ -63,7 +63,7 @@ func listenersFrom(getenv func(name, otherwise string) string, pid, first int) (
 	return listeners, nil
 }
 
-// listener makes a listener of a descriptor, which it takes over.
+// listener converts a descriptor to a listener, and takes ownership of it.
 func listener(fd int, name string) (net.Listener, error) {
 	stream, err := platform.AdoptSocket(fd)
 	if err != nil {

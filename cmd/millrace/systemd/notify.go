@@ -66,26 +66,26 @@ func (n *Notifier) Watchdog() time.Duration {
 	return n.watchdog
 }
 
-// Ready says that clients are served, and with what.
+// Ready reports readiness, with a status text.
 func (n *Notifier) Ready(status string) error { return n.send("READY=1", "STATUS="+line(status)) }
 
-// Starting says how far the start is, and asks for as much time from now on.
+// Starting reports startup progress and extends the start timeout.
 func (n *Notifier) Starting(status string, more time.Duration) error {
 	return n.send("STATUS="+line(status), "EXTEND_TIMEOUT_USEC="+strconv.FormatInt(more.Microseconds(), 10))
 }
 
-// Status says in one line what the process is doing.
+// Status sets the one-line status text.
 func (n *Notifier) Status(status string) error { return n.send("STATUS=" + line(status)) }
 
-// Alive says that all is well: that the process need not be killed yet.
+// Alive sends a watchdog ping.
 func (n *Notifier) Alive() error { return n.send("WATCHDOG=1") }
 
-// Stopping says that the process is on its way out and needs at most so long.
+// Stopping reports that the process is shutting down, and how long that may take.
 func (n *Notifier) Stopping(status string, most time.Duration) error {
 	return n.send("STOPPING=1", "STATUS="+line(status), "EXTEND_TIMEOUT_USEC="+strconv.FormatInt(most.Microseconds(), 10))
 }
 
-// sendPatience is how long a manager that reads nothing is waited for.
+// sendPatience is the write timeout of a notification.
 const sendPatience = time.Second
 
 func (n *Notifier) send(lines ...string) error {

@@ -38,7 +38,7 @@ func manager(t *testing.T, name string) (next func() string) {
 	}
 }
 
-func TestManagerIsToldHowTheProcessIs(t *testing.T) {
+func TestNotifyReportsState(t *testing.T) {
 	for _, name := range []string{filepath.Join(t.TempDir(), "notify"), "@millrace-test-" + strconv.Itoa(os.Getpid())} {
 		next := manager(t, name)
 		n, err := Dial(environment(map[string]string{"NOTIFY_SOCKET": name, "WATCHDOG_USEC": "30000000"}), 7)
@@ -59,7 +59,7 @@ func TestManagerIsToldHowTheProcessIs(t *testing.T) {
 	}
 }
 
-func TestWithoutManagerNothingIsSaid(t *testing.T) {
+func TestNotifyWithoutManagerDoesNothing(t *testing.T) {
 	n, err := Dial(environment(nil), 7)
 	require.NoError(t, err)
 	require.Nil(t, n)
@@ -77,7 +77,7 @@ func TestWithoutManagerNothingIsSaid(t *testing.T) {
 	}
 }
 
-func TestWatchdogOfAnotherProcessIsNotOurs(t *testing.T) {
+func TestWatchdogOfAnotherProcessIsIgnored(t *testing.T) {
 	name := filepath.Join(t.TempDir(), "notify")
 	manager(t, name)
 	for pid, want := range map[string]time.Duration{"": time.Second, "7": time.Second, "8": 0} {
@@ -131,7 +131,7 @@ func TestPassedSocketsServe(t *testing.T) {
 	assert.ErrorIs(t, err, unix.EBADF, "the passed descriptor is taken, not copied and left")
 }
 
-func TestSocketsOfOthersAreLeftAlone(t *testing.T) {
+func TestSocketsOfAnotherProcessAreIgnored(t *testing.T) {
 	for _, env := range []map[string]string{{}, {"LISTEN_FDS": "1"}, {"LISTEN_FDS": "1", "LISTEN_PID": "8"}, {"LISTEN_PID": "7"}} {
 		listeners, err := listenersFrom(environment(env), 7, 9999)
 		require.NoError(t, err)
@@ -139,7 +139,7 @@ func TestSocketsOfOthersAreLeftAlone(t *testing.T) {
 	}
 }
 
-func TestWhatIsNoListeningStreamSocketIsRefused(t *testing.T) {
+func TestOnlyListeningStreamSocketsAreAccepted(t *testing.T) {
 	pipe, other, err := os.Pipe()
 	require.NoError(t, err)
 	defer other.Close()

@@ -11,7 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// maxLooked bounds how many groups, and topics, are asked for at each look: one request each.
+// maxLooked limits the groups and topics queried per sample. Each takes one request.
 const maxLooked = 200
 
 // Group is the lag of a consumer group.
@@ -19,7 +19,7 @@ type Group struct {
 	Name       string   `json:"group"`
 	Members    uint32   `json:"members"`
 	Lag        uint64   `json:"lag"`         // records
-	LagSeconds *float64 `json:"lag_seconds"` // of the partition that is furthest behind; nil = not known
+	LagSeconds *float64 `json:"lag_seconds"` // of the partition that is furthest behind; nil = unknown
 	Unreadable int      `json:"unreadable"`  // partitions that cannot be read and are not in the lag
 }
 
@@ -34,7 +34,7 @@ type Queue struct {
 	Dead      uint64 `json:"dead"`
 }
 
-// groups are those that lag most, the worst first; cut says that there are more than were looked at.
+// groups returns the groups by descending lag. cut reports that not all were queried.
 func groups(ctx context.Context, cl *client.Client) (list []Group, cut bool, err error) {
 	list = []Group{}
 	for g, err := range cl.Groups(ctx) {
@@ -69,8 +69,8 @@ func groups(ctx context.Context, cl *client.Client) (list []Group, cut bool, err
 	return list, cut, nil
 }
 
-// queues are the subscriptions with most to do, the fullest first. skipped names the topics that cannot be asked,
-// because one of their partitions has no leader.
+// queues are the subscriptions by descending backlog. skipped names the topics that cannot be asked, because one of
+// their partitions has no leader.
 func queues(ctx context.Context, cl *client.Client) (list []Queue, cut bool, skipped []string, err error) {
 	var topics []string
 	for t, err := range cl.Topics(ctx) {

@@ -7,7 +7,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 )
 
-// look is the broker's numbers at a moment.
+// look is a sample of the broker's statistics.
 type look struct {
 	at    time.Time
 	stats map[string]uint64
@@ -45,7 +45,7 @@ type Rates struct {
 	Problems    uint64  `json:"problems"`  // how many things are wrong; health lists them
 }
 
-// between compares two looks. Counters of a process that is new begin at 0.
+// between computes the rates between two samples. The counters of a restarted process start at 0.
 func between(before, now look) Rates {
 	span := now.at.Sub(before.at).Seconds()
 	r := Rates{Time: now.at.UTC().Format(time.RFC3339), Seconds: span, RSS: now.stats["rss_bytes"], Connections: now.stats["connections"],

@@ -33,7 +33,7 @@ func terminal(t *testing.T) (far, near *os.File) {
 	return far, near
 }
 
-func TestTopHasTheTerminalUntilQ(t *testing.T) {
+func TestTopRunsFullScreenUntilQ(t *testing.T) {
 	system.Test(t)
 	b := brokertest.Start(t)
 	far, near := terminal(t)
@@ -46,7 +46,7 @@ func TestTopHasTheTerminalUntilQ(t *testing.T) {
 	}()
 	shown := ""
 	buf := make([]byte, 4096)
-	for !strings.Contains(shown, "\x1b[J") { // a whole look
+	for !strings.Contains(shown, "\x1b[J") { // a complete screen
 		n, err := far.Read(buf)
 		require.NoError(t, err)
 		shown += string(buf[:n])

@@ -13,7 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/base/sleep"
 )
 
-// minInterval bounds how often a broker is asked.
+// minInterval is the shortest polling interval.
 const minInterval = 50 * time.Millisecond
 
 // Stat is the command stat.
@@ -43,7 +43,7 @@ millrace stat -i 100ms -n 2 -o csv > rates.csv # for a plot`,
 	},
 }
 
-// headEvery is after how many lines the head comes again.
+// headEvery is the number of lines after which the header is repeated.
 const headEvery = 20
 
 func statLines(ctx context.Context, c *cli.Call, cl *client.Client, every time.Duration, lines int64) error {
@@ -80,7 +80,7 @@ func statLines(ctx context.Context, c *cli.Call, cl *client.Client, every time.D
 	return nil
 }
 
-// statPrinter prints lines in the form that is asked for, each at once.
+// statPrinter prints each line immediately, in the selected format.
 func statPrinter(c *cli.Call) func(n int64, r Rates) error {
 	switch c.Output {
 	case cli.OutputJSON:

@@ -65,7 +65,7 @@ type Frame struct {
 	GroupsIncomplete bool     `json:"groups_incomplete"` // a partition's leader does not answer
 	TopicsSkipped    []string `json:"topics_skipped"`    // their queues are missing, because a partition has no leader
 	NoQuorum         bool     `json:"no_quorum"`         // groups and queues are empty, because the node reaches no metadata leader
-	Problems         []string `json:"problems"`          // as of health
+	Problems         []string `json:"problems"`          // as in health
 }
 
 func watch(ctx context.Context, c *cli.Call, cl *client.Client, every time.Duration, looks int64, batch bool) (err error) {
@@ -111,10 +111,10 @@ func watch(ctx context.Context, c *cli.Call, cl *client.Client, every time.Durat
 	return nil
 }
 
-// shownProblems is how many problems a look spells out.
+// shownProblems is the maximum number of problems displayed.
 const shownProblems = 3
 
-// batchLines is how many lines a look has at most where no terminal bounds it.
+// batchLines limits the lines per sample when the output is not a terminal.
 const batchLines = 60
 
 // frame takes a sample. It starts again if a leader was lost meanwhile, and then leaves out what that one served.
@@ -149,7 +149,7 @@ func tryFrame(ctx context.Context, c *cli.Call, cl *client.Client, before look) 
 	return now, f, nil
 }
 
-// lines shows a look in so many lines at most: what is furthest behind is never left out for what is not.
+// lines formats a sample within a line limit, keeping the rows with the largest backlog.
 func (f *Frame) lines(addr string, most int) []string {
 	r := &f.Rates
 	list := []string{
@@ -180,7 +180,7 @@ func (f *Frame) lines(addr string, most int) []string {
 	if n := len(f.TopicsSkipped); n > 0 {
 		list = append(list, fmt.Sprintf("the queues of %s are missing, because a partition has no leader: %s", cli.Plural(n, "topic"), strings.Join(f.TopicsSkipped, ", ")))
 	}
-	room := max(0, most-len(list)-4) // an empty line and a head for each table
+	room := max(0, most-len(list)-4) // a blank line and a header for each table
 	forGroups := min(len(f.Groups), max(room/2, room-len(f.Queues)))
 	if len(f.Groups) > 0 && forGroups > 0 {
 		table := cli.NewTextTable()

@@ -20,7 +20,7 @@ func at(second int, stats map[string]uint64) look {
 	return look{time.Unix(int64(second), 0), stats}
 }
 
-func TestRatesAreOfWhatGrewAndOfARestartedBrokerFromItsStart(t *testing.T) {
+func TestRatesUseDeltasAndHandleRestarts(t *testing.T) {
 	before := at(10, map[string]uint64{"pid": 1, "records_appended": 100, "records_sent": 50, "queue_messages_delivered": 5, "syncs": 10, "sync_nanos": 1e9, "cpu_nanos": 1e9, "bytes_in": 7})
 	now := at(12, map[string]uint64{"pid": 1, "records_appended": 300, "records_sent": 70, "queue_messages_delivered": 15, "syncs": 14, "sync_nanos": 1e9 + 8e6, "cpu_nanos": 2e9, "bytes_in": 27, "connections": 3})
 	r := between(before, now)
@@ -64,7 +64,7 @@ func run(t *testing.T, addr string, line string) string {
 	return stdout.String()
 }
 
-func TestTopAndStatTellWhatABrokerDoes(t *testing.T) {
+func TestTopAndStatReportBrokerActivity(t *testing.T) {
 	b := brokertest.Start(t)
 	c, err := client.Open(t.Context(), b.Addr())
 	require.NoError(t, err)

@@ -10,7 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// BacklogFacts is protocol.Backlog as JSON shows it.
+// BacklogFacts is the JSON form of protocol.Backlog.
 type BacklogFacts struct {
 	Messages     uint64 `json:"messages"`
 	Share        uint64 `json:"partition_limit"`

@@ -8,13 +8,13 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// HoldFacts is why retention leaves segments, as JSON shows it.
+// HoldFacts is the JSON form of the reason why retention keeps segments.
 type HoldFacts struct {
 	Partition    uint32 `json:"partition"`
 	By           string `json:"by"` // delayed messages, interest, dead letters
 	Subscription string `json:"subscription"`
-	Offset       uint64 `json:"offset"` // of delayed messages a ticket
-	Since        string `json:"since"`  // RFC 3339; empty = not known
+	Offset       uint64 `json:"offset"` // a ticket for delayed messages
+	Since        string `json:"since"`  // RFC 3339; empty = unknown
 	Bytes        uint64 `json:"bytes"`
 	Delayed      uint64 `json:"delayed"`
 	Consumers    uint32 `json:"consumers"`
@@ -28,7 +28,7 @@ func holdFactsOf(h *protocol.PartitionHold) HoldFacts {
 	return f
 }
 
-// holdLine says it for people.
+// holdLine formats a hold as text.
 func holdLine(topic string, h *protocol.PartitionHold) string {
 	head := fmt.Sprintf("retention keeps %s in %s/%d: ", cli.HumanSize(int64(h.Bytes)), topic, h.Partition)
 	if h.By == protocol.HeldByDelayed {

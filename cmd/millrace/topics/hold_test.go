@@ -11,7 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-func TestWhatHoldsRetentionIsShown(t *testing.T) {
+func TestRetentionHoldsAreShown(t *testing.T) {
 	info := protocol.TopicInfo{Name: "jobs", Settings: protocol.TopicSettings{{ID: protocol.SettingRetentionPolicy, Value: 1}}, Partitions: make([]protocol.PartitionInfo, 3),
 		Holds: []protocol.PartitionHold{
 			{Partition: 0, By: protocol.HeldByInterest, Subscription: "mailer", Offset: 12, Since: 1_800_000_000_000_000_000, Bytes: 1 << 30},

@@ -117,7 +117,7 @@ func warnOfMovedKeys(c *cli.Call, info protocol.TopicInfo, asked protocol.TopicS
 	}
 }
 
-// tryCreate makes the checks of a creation: the errors are those of the real one.
+// tryCreate validates a creation, with the same errors as a real one.
 func tryCreate(ctx context.Context, c *cli.Call, cl *client.Client, settings protocol.TopicSettings, ifMissing bool) error {
 	name := c.Args[0]
 	info, err := cl.DescribeTopic(ctx, name)
@@ -138,7 +138,7 @@ func tryCreate(ctx context.Context, c *cli.Call, cl *client.Client, settings pro
 	return printTopic(c, info)
 }
 
-// checkAlter makes the checks of a change that the broker would make.
+// checkAlter validates a change as the broker would.
 func checkAlter(name string, have, asked protocol.TopicSettings) error {
 	if err := protocol.ValidClientTopic(name); err != nil {
 		return err

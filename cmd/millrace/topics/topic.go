@@ -147,7 +147,7 @@ var Show = cli.Command{
 	},
 }
 
-// Facts is a topic as JSON shows it.
+// Facts is the JSON form of a topic.
 type Facts struct {
 	Topic      string           `json:"topic"`
 	ID         string           `json:"id"` // 16 hex digits
@@ -167,7 +167,7 @@ type SchemaFacts struct {
 	Mode    client.SchemaMode `json:"mode"`
 }
 
-// PartitionFacts is a partition as JSON shows it.
+// PartitionFacts is the JSON form of a partition.
 type PartitionFacts struct {
 	Partition int    `json:"partition"`
 	State     string `json:"state"`

@@ -67,7 +67,7 @@ func roundedUp(n uint64) int64 {
 	return int64(min((n+unit-1)/unit*unit, protocol.MaxMessageBytes))
 }
 
-// UnknownTopicText says that a topic is not there and what to do.
+// UnknownTopicText describes a missing topic, with advice.
 func UnknownTopicText(ctx context.Context, c *cli.Call, cl *client.Client, topic string) string {
 	text := fmt.Sprintf("UNKNOWN_TOPIC: there is no topic %q", topic)
 	ctx, cancel := c.Deadline(ctx)
@@ -86,7 +86,7 @@ func UnknownTopicText(ctx context.Context, c *cli.Call, cl *client.Client, topic
 	return text
 }
 
-// suggestSubscription adds to an error about a subscription that is not there which name was probably meant.
+// suggestSubscription adds a similar name to the error for an unknown subscription.
 func suggestSubscription(ctx context.Context, c *cli.Call, cl *client.Client, topic, group string, err error) error {
 	ctx, cancel := c.Deadline(ctx)
 	defer cancel()
@@ -103,7 +103,7 @@ func suggestSubscription(ctx context.Context, c *cli.Call, cl *client.Client, to
 	return err
 }
 
-// AdviseSubscription says of an error about a group of a topic what to do.
+// AdviseSubscription adds advice to an error about a subscription.
 func AdviseSubscription(topic, group string, err error) error {
 	var before *advised
 	var wire *protocol.Error

@@ -15,7 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-func TestASubscriptionThatWasMeantIsSuggested(t *testing.T) {
+func TestSimilarSubscriptionIsSuggested(t *testing.T) {
 	b := brokertest.Start(t)
 	show := cli.Command{Name: "show", MinArgs: 2, MaxArgs: 2, Setup: func(*flag.FlagSet) cli.RunFunc {
 		return func(ctx context.Context, c *cli.Call) error {

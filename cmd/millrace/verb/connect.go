@@ -25,8 +25,7 @@ func Open(ctx context.Context, c *cli.Call, opts ...client.Option) (*client.Clie
 	return cl, err
 }
 
-// WithClient runs work with a connection to the broker. Of an error that names
-// the topic of the command it says what to do.
+// WithClient runs work with a connected client, and adds advice to errors about the command's topic.
 func WithClient(ctx context.Context, c *cli.Call, work func(cl *client.Client) error, opts ...client.Option) error {
 	cl, err := Open(ctx, c, opts...)
 	if err != nil {

@@ -12,7 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// Consent is whether a command may do what cannot be undone.
+// Consent handles the confirmation of irreversible actions.
 type Consent struct{ yes, Dry bool }
 
 // ConsentFlags registers --yes and --dry-run; done says what is done, as in "removed".

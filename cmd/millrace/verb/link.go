@@ -21,7 +21,7 @@ type Link struct {
 	c *cli.Call
 
 	// atomic
-	refusing atomic.Bool // refusal is set; looked at for every message
+	refusing atomic.Bool // refusal is set; read for every message
 	patient  atomic.Bool // the producer has client.WaitOnBacklog
 	slowed   atomic.Bool // it has met a full topic
 
@@ -35,10 +35,9 @@ type Link struct {
 	noQuorum time.Time // when a consumer was last refused with NO_QUORUM
 }
 
-// settling is how long after the connection came back another failure belongs to
-// the same outage: the client has a connection for requests and one for each
-// reader, which come back one after the other. It is longer than the client's
-// longest pause between two attempts.
+// settling is how long after the connection came back another failure belongs to the same outage: the client has a
+// connection for requests and one for each reader, which come back in sequence. It is longer than the client's longest
+// pause between two attempts.
 const settling = 3 * time.Second
 
 func (l *Link) hooks() client.Hooks {
@@ -55,7 +54,7 @@ func (l *Link) disconnected(addr string, err error, _ time.Duration) {
 	}
 	var wire *protocol.Error
 	if errors.As(err, &wire) && !errors.Is(err, client.ErrDisconnected) {
-		return // an answer: the connection works
+		return // a response: the connection works
 	}
 	l.mu.Lock()
 	tell := !l.lost && l.c.Now().Sub(l.back) >= settling
@@ -101,10 +100,10 @@ func (l *Link) refused(_ string, _ uint32, err error) {
 	}
 }
 
-// WaitOnBacklog says that the producer has client.WaitOnBacklog, so that a full topic is reported only once.
+// WaitOnBacklog reports that the producer has client.WaitOnBacklog, so that a full topic is reported only once.
 func (l *Link) WaitOnBacklog() { l.patient.Store(true) }
 
-// Accepted says that the broker took messages: an earlier refusal is over.
+// Accepted records that the broker accepted messages, which ends an earlier refusal.
 func (l *Link) Accepted() {
 	if !l.refusing.Load() {
 		return

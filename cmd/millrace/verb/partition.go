@@ -8,13 +8,13 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// Partition is a partition that may be left open.
+// Partition is an optional partition flag.
 type Partition struct {
 	Number uint32
 	Given  bool
 }
 
-// Set reads a number.
+// Set parses a number.
 func (p *Partition) Set(text string) error {
 	n, err := strconv.ParseUint(text, 10, 32)
 	if err != nil {
@@ -35,7 +35,7 @@ func (p *Partition) String() string {
 	return strconv.FormatUint(uint64(p.Number), 10)
 }
 
-// Chosen is the number, nil where it is left open.
+// Chosen returns the number, or nil if the flag is unset.
 func (p *Partition) Chosen() *uint32 {
 	if !p.Given {
 		return nil

@@ -16,7 +16,7 @@ import (
 // LevelNames are the levels that a topic can have.
 var LevelNames = setting.LevelNames
 
-// CleanupNames are the ways to clean up.
+// CleanupNames are the cleanup policies.
 var CleanupNames = setting.CleanupNames
 
 // SettingText writes a value as users type it.
@@ -26,12 +26,12 @@ func SettingText(spec *protocol.SettingSpec, value uint64) string { return setti
 type Settings struct {
 	table []protocol.SettingSpec
 	List  protocol.TopicSettings // those that were given
-	Later bool                   // Arguments tells what flags are refused, all of it at once
-	Texts map[string]*string     // settings beside the table, whose values are kept as they are
+	Later bool                   // defer flag errors, so that Arguments reports them all
+	Texts map[string]*string     // settings outside the table, with unparsed values
 	bad   []error                // those
 }
 
-// NewSettings returns none yet, of a table.
+// NewSettings returns an empty collection for a table.
 func NewSettings(table []protocol.SettingSpec) *Settings { return &Settings{table: table} }
 
 // put adds one; a setting that was given before is an error.
@@ -47,7 +47,7 @@ func (v *Settings) put(spec *protocol.SettingSpec, text string) error {
 	return nil
 }
 
-// Set reads NAME=VALUE.
+// Set parses NAME=VALUE.
 func (v *Settings) Set(text string) error {
 	name, value, ok := strings.Cut(text, "=")
 	if !ok {
@@ -81,7 +81,7 @@ type oneSetting struct {
 	spec *protocol.SettingSpec
 }
 
-// Set reads the value.
+// Set parses the value.
 func (o *oneSetting) Set(text string) error {
 	err := o.all.put(o.spec, text)
 	if err == nil || !o.all.Later {
@@ -129,7 +129,7 @@ func (v *Settings) Flag(fs *flag.FlagSet, spec *protocol.SettingSpec, what strin
 	fs.Var(&oneSetting{v, spec}, strings.ReplaceAll(spec.Name, "_", "-"), usage)
 }
 
-// settingArgument is what help calls a value.
+// settingArgument returns a setting's placeholder in help.
 func settingArgument(spec *protocol.SettingSpec) string {
 	switch spec.Unit {
 	case "level":
@@ -150,7 +150,7 @@ func settingArgument(spec *protocol.SettingSpec) string {
 	return "N"
 }
 
-// SettingLine is a value with what 0 means.
+// SettingLine formats a value and explains the meaning of 0.
 func SettingLine(spec *protocol.SettingSpec, value uint64) string {
 	if value == 0 && spec.Zero != "" && spec.Unit != "level" && setting.Words(spec) == nil {
 		text := SettingText(spec, 0)

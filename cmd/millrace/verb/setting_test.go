@@ -24,7 +24,7 @@ func TestSettingsTakeTheirUnits(t *testing.T) {
 	}
 }
 
-func TestSettingErrorsNameWhatIsPossible(t *testing.T) {
+func TestSettingErrorsListValidValues(t *testing.T) {
 	for text, want := range map[string]string{
 		"retention":         "not NAME=VALUE",
 		"retnetion=7d":      "did you mean retention?",

@@ -45,7 +45,7 @@ type Book struct {
 	Contexts map[string]Context `json:"contexts"`
 }
 
-// Bounds of a file.
+// Limits of a file.
 const (
 	MaxSize     = 1 << 20 // bytes
 	MaxContexts = 1000
@@ -71,8 +71,8 @@ func ValidName(name string) error {
 	return nil
 }
 
-// Path is where the file is: millrace/contexts.json in XDG_CONFIG_HOME, by default .config in HOME (XDG Base
-// Directory Specification 0.8, which has relative paths ignored). Empty = there is no such place.
+// Path returns millrace/contexts.json in XDG_CONFIG_HOME, by default $HOME/.config. Relative paths are ignored, as the
+// XDG Base Directory Specification 0.8 requires. It returns "" if there is no such directory.
 func Path(getenv func(name, otherwise string) string) string {
 	dir := getenv("XDG_CONFIG_HOME", "")
 	if !filepath.IsAbs(dir) {
@@ -85,9 +85,9 @@ func Path(getenv func(name, otherwise string) string) string {
 	return filepath.Join(dir, "millrace", "contexts.json")
 }
 
-// Read returns the contexts of a file; none where there is no file.
+// Read returns the contexts in a file, or none if it does not exist.
 //
-// Errors: ErrExposed for a file that its owner shares; ErrFormat; of the file.
+// Errors: ErrExposed if others can access the file; ErrFormat; those of the file.
 func Read(path string) (*Book, error) {
 	if path == "" {
 		return &Book{}, nil
@@ -99,7 +99,7 @@ func Read(path string) (*Book, error) {
 	if err != nil {
 		return nil, err
 	}
-	defer f.Close() // was only read
+	defer f.Close() // opened read-only
 	info, err := f.Stat()
 	if err != nil {
 		return nil, err
@@ -183,17 +183,17 @@ func (b *Book) Write(path string) (err error) {
 	return errors.Join(dirsync.Sync(d), d.Close())
 }
 
-// Names are those of the contexts, in order.
+// Names returns the sorted context names.
 func (b *Book) Names() []string { return slices.Sorted(maps.Keys(b.Contexts)) }
 
-// Use makes a context the one in use.
+// Use sets the current context.
 func (b *Book) Use(name string) {
 	if name != b.Current {
 		b.Previous, b.Current = b.Current, name
 	}
 }
 
-// Remove forgets a context; it is neither in use nor the one before any more.
+// Remove deletes a context, and clears Current and Previous if they name it.
 func (b *Book) Remove(name string) {
 	delete(b.Contexts, name)
 	if b.Current == name {

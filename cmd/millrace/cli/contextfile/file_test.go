@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestFileIsForItsOwnerAlone(t *testing.T) {
+func TestFileIsPrivateToItsOwner(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "a", "contexts.json")
 	b, err := Read(path)
 	require.NoError(t, err)
@@ -32,7 +32,7 @@ func TestFileIsForItsOwnerAlone(t *testing.T) {
 	require.Empty(t, left)
 }
 
-func TestOnlyFilesOfContextsAreRead(t *testing.T) {
+func TestInvalidContextFilesAreRefused(t *testing.T) {
 	for text, want := range map[string]error{
 		``:                                     ErrFormat,
 		`{} {}`:                                ErrFormat,
@@ -49,7 +49,7 @@ func TestOnlyFilesOfContextsAreRead(t *testing.T) {
 	require.ErrorContains(t, err, "more than")
 }
 
-func TestUseRemembersTheOneBefore(t *testing.T) {
+func TestUseRemembersThePreviousContext(t *testing.T) {
 	b := &Book{Contexts: map[string]Context{"a": {}, "b": {}}}
 	b.Use("a")
 	b.Use("b")

@@ -206,12 +206,12 @@ type tail struct{ b []byte }
 // tailBytes leaves room for the status in a reason, which has 1 KiB.
 const tailBytes = 960
 
-// Write takes p.
+// Write implements io.Writer.
 func (t *tail) Write(p []byte) (int, error) {
 	t.b = append(t.b, p[max(0, len(p)-tailBytes):]...)
 	t.b = t.b[max(0, len(t.b)-tailBytes):]
 	return len(p), nil
 }
 
-// String returns the end, from a character on.
+// String returns the tail, starting at a character boundary.
 func (t *tail) String() string { return strings.TrimSpace(strings.ToValidUTF8(string(t.b), "")) }

@@ -159,7 +159,7 @@ func TestCheckpointOfANewerVersionIsLeftAlone(t *testing.T) {
 	require.FileExists(t, filepath.Join(c.root, c.dir, state.Name(c.existing[0])))
 }
 
-func TestHealthNamesTheRemedyThatRepairIsNot(t *testing.T) {
+func TestHealthNamesRemediesOtherThanRepair(t *testing.T) {
 	for _, file := range []string{"/TOPIC", "/0/MANIFEST"} {
 		c := newCheckpointed(t, false)
 		sound := c.disk

@@ -71,7 +71,8 @@ func (n *topicNames) Set(name string) error {
 // String returns the names.
 func (n *topicNames) String() string { return strings.Join(*n, ",") }
 
-// checkDataDir refuses what is no data directory, and one whose broker could not read the files that this process makes.
+// checkDataDir rejects a path that is not a data directory, or whose broker could not read the files that this process
+// creates.
 func checkDataDir(dir string) error {
 	info, err := os.Stat(filepath.Join(dir, catalog.Root))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -169,7 +170,7 @@ func run(ctx context.Context, c *cli.Call, disk vfs.FS, only []string, consent *
 	return err
 }
 
-// describeLoss sums up the lost offsets, the partitions whose end is not known, and those that lose state.
+// describeLoss sums up the lost offsets, the partitions whose end is unknown, and those that lose state.
 func describeLoss(offsets uint64, unknown, stateless int) string {
 	var parts []string
 	if offsets > 0 {
@@ -187,7 +188,7 @@ func describeLoss(offsets uint64, unknown, stateless int) string {
 	return strings.Join(parts, " and ")
 }
 
-// describe lists the findings for people.
+// describe formats the findings as text.
 func describe(findings []finding) string {
 	var out []byte
 	records := false

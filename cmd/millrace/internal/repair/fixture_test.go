@@ -138,7 +138,7 @@ func fixture(t *testing.T, settings ...protocol.Setting) (stopped, killed files)
 		require.NoError(t, p.Commit(ctx, "g", 0)) // waits until everything is durable
 	}
 	killed = snapshot(t, disk, ".")
-	for name, content := range killed { // without the space that is prepared ahead, which only costs time
+	for name, content := range killed { // drop the preallocated space, which only slows the test
 		if strings.HasSuffix(name, walSuffix) {
 			killed[name] = content[:min(len(content), len(strings.TrimRight(string(content), "\x00"))+100)]
 		}

@@ -42,7 +42,7 @@ type partition struct {
 	manifestLost bool // MANIFEST itself is missing or damaged
 	archive      manifest.Archive
 	durable      storage.End // what ENDS and checkpoints show to have been durable
-	unreadable   *source     // a newest segment that no manifest names and that has no sound frame; size -1 = only its index is left
+	unreadable   *source     // a newest segment that no manifest names and that has no valid frame; size -1 = only its index is left
 
 	findings       []finding
 	segments       []*segment  // of the repaired log
@@ -53,7 +53,7 @@ type partition struct {
 	unfinished     []string // segments of an interrupted repair that only lack their names
 }
 
-// partition examines one log and adds its repair to the plan. made tells that the log existed.
+// partition examines one log and adds its repair to the plan. made reports that the log existed.
 func (p *plan) partition(ctx context.Context, at finding, made bool) error {
 	l := &partition{plan: p, at: at, log: vfs.Folder(p.disk, at.Path), files: map[string]bool{}, durable: storage.End(p.ends.Of(at.Path))}
 	there, err := l.list()
@@ -122,7 +122,7 @@ func (l *partition) lose(file, problem, action string, from, to uint64) *finding
 	return f
 }
 
-// list reads the names of the files, and tells whether the directory exists.
+// list reads the names of the files, and reports whether the directory exists.
 func (l *partition) list() (there bool, err error) {
 	entries, err := l.log.ReadDir(".")
 	if errors.Is(err, fs.ErrNotExist) {
@@ -298,7 +298,7 @@ func (l *partition) findSuccessor(ctx context.Context, s *segment) error {
 	return nil
 }
 
-// salvage has a sealed segment written again if its file is missing or damaged.
+// salvage plans to rewrite a sealed segment whose file is missing or damaged.
 func (l *partition) salvage(s *segment) {
 	src, name := s.source, s.name(walSuffix)
 	if src != nil && src.fills(&s.Segment) {
@@ -322,7 +322,7 @@ func (l *partition) salvage(s *segment) {
 	}
 }
 
-// loseHoles reports the holes of a file that have sound frames after them.
+// loseHoles reports the holes of a file that have valid frames after them.
 func (l *partition) loseHoles(src *source) {
 	for _, h := range src.Holes {
 		if !h.Tail {

@@ -32,7 +32,7 @@ type finding struct {
 	Problem   string `json:"problem"`
 	From      uint64 `json:"from"` // the messages at offsets [From, To) are lost
 	To        uint64 `json:"to"`
-	SkipTo    uint64 `json:"skip_to,omitempty"`    // any in [To, SkipTo) are lost too; how many there were is not known
+	SkipTo    uint64 `json:"skip_to,omitempty"`    // any in [To, SkipTo) are lost too; how many there were is unknown
 	StateLost bool   `json:"state_lost,omitempty"` // the state that a checkpoint held is lost
 	Action    string `json:"action"`
 	Manual    bool   `json:"manual,omitempty"` // repair changes nothing here; Action is for the operator
@@ -155,7 +155,7 @@ func (p *plan) epochs(fix bool) error {
 	return nil
 }
 
-// damaged tells whether err is that of a small file which is there and cannot be used by any version.
+// damaged reports whether err is that of a small file which is there and cannot be used by any version.
 func damaged(err error) bool {
 	_, bad := errors.AsType[*sealed.Error](err)
 	return bad && !errors.Is(err, sealed.ErrNewer)

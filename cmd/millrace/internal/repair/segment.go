@@ -31,7 +31,7 @@ type segment struct {
 	manifest.Segment
 	dir    string  // "." or archiveDir
 	source *source // the file that its frames are in; nil = it has none
-	write  bool    // it gets a new file and id, with the sound frames of source and no others
+	write  bool    // it gets a new file and id, with the valid frames of source and no others
 	sealed bool    // the repair seals it in its own file, which may not be durable yet
 }
 
@@ -54,11 +54,11 @@ type source struct {
 	*scan.Scan
 	name  string
 	size  int64
-	first index.Entry // of the first sound frame
-	term  uint32      // of the last sound frame
+	first index.Entry // of the first valid frame
+	term  uint32      // of the last valid frame
 }
 
-// scanFile checks every frame of the file name, which is to hold the segment e. each is told of the sound ones.
+// scanFile checks every frame of the file name, which should hold segment e, and calls each for the valid ones.
 func scanFile(ctx context.Context, log vfs.FS, name string, e *manifest.Segment, each func(index.Entry) error) (_ *source, err error) {
 	f, err := log.Open(name)
 	if err != nil {
@@ -99,13 +99,13 @@ func scanFile(ctx context.Context, log vfs.FS, name string, e *manifest.Segment,
 	return s, nil
 }
 
-// fills tells whether the file is the sealed segment e, whole.
+// fills reports whether the file is the sealed segment e, whole.
 func (s *source) fills(e *manifest.Segment) bool {
 	return len(s.Holes) == 0 && s.Last.Index == e.EndIndex && s.Last.Offset == e.EndOffset && s.Last.Pos == e.Size
 }
 
 // create writes the segment's file under its temporary name, durably but for the name, and sets its size. The file has
-// the form that compaction gives one: the sound frames, and a placeholder if the last frame is not among them.
+// the form that compaction gives one: the valid frames, and a placeholder if the last frame is not among them.
 func (s *segment) create(log vfs.FS) (err error) {
 	name := s.name(walSuffix + newSuffix)
 	if err := ignoreMissing(log.Remove(name)); err != nil {

@@ -85,7 +85,7 @@ func (l *partition) startAt(start storage.End) {
 	}
 }
 
-// reach is where the log ends with the sound frames of last, which may be nil.
+// reach is where the log ends with the valid frames of last, which may be nil.
 func (l *partition) reach(last *segment) storage.End {
 	if last == nil || last.source == nil || last.source.Frames == 0 {
 		return l.end
@@ -116,7 +116,7 @@ func (l *partition) join(last, next *segment) error {
 
 func (s *source) tailHole() bool { return len(s.Holes) > 0 && s.Holes[len(s.Holes)-1].Tail }
 
-// seal adds s, which may be nil, to the log, ending after its last sound frame. Without one it is left out.
+// seal adds s, which may be nil, to the log, ending after its last valid frame. Without one it is left out.
 func (l *partition) seal(s *segment) {
 	if s == nil || s.source == nil {
 		return
@@ -152,7 +152,8 @@ func (l *partition) gap(to storage.End, ts uint64) error {
 	return nil
 }
 
-// finish decides where the log goes on. last may be nil; begun is the base offset of the newest segment that is known.
+// finish decides where the log continues. last may be nil; begun is the base offset of the newest segment that is
+// known.
 func (l *partition) finish(last *segment, begun uint64) error {
 	closed, end := l.manifest.Closed, l.reach(last)
 	if !l.current {
@@ -212,7 +213,7 @@ func (l *partition) finish(last *segment, begun uint64) error {
 	return nil
 }
 
-// ceiling returns an offset that the log cannot have passed, although its end is not known. It had reached atLeast.
+// ceiling returns an offset that the log cannot have passed, although its end is unknown. It had reached atLeast.
 func (l *partition) ceiling(begun, atLeast uint64) uint64 {
 	switch {
 	case l.manifest.Ceiling >= max(atLeast, 1) && l.unreadable == nil:

@@ -25,39 +25,39 @@ import (
 
 var zero time.Time
 
-// now is for times in requests, which need only lie ahead.
+// now is the base of times in requests, which only need to be in the future.
 func now() time.Time { return time.Now() }
 
-// Options say what is sent.
+// Options specify what is sent.
 type Options struct {
 	Addr   string
 	Dial   func(ctx context.Context) (net.Conn, error) // of each case; nil = TCP to Addr
-	Client []client.Option                             // of the good client
+	Client []client.Option                             // of the well-behaved client
 
 	// Enter authenticates a connection that has sent HELLO, before each case except those for unauthenticated
 	// connections. nil = no authentication.
 	Enter    func(conn net.Conn, answers *protocol.Reader) error
-	Patience time.Duration // how long the broker may be silent; 0 = 5 s
+	Patience time.Duration // response timeout; 0 = 5 s
 	Only     []string      // names of opcodes and classes; nil = all
-	Every    int           // send one of so many variants, drawn by Seed; 0 and 1 = all
+	Every    int           // send one in Every variants, chosen by Seed; 0 and 1 = all
 	Seed     uint64
 	Growth   uint64 // bytes that the broker's memory may grow by; 0 = 256 MiB
 
 	Report func(Case) error // called for each case; may be nil
 }
 
-// Verdict is what became of a case.
+// Verdict is the outcome of a case.
 type Verdict string
 
 // The verdicts. Silent is a failure, and so is Accepted for a malformed frame.
 const (
-	Refused  Verdict = "refused"  // an error as the answer
-	Closed   Verdict = "closed"   // the connection ended without one
-	Accepted Verdict = "accepted" // taken, as some of the values may be
-	Silent   Verdict = "silent"   // neither an answer nor an end within Patience
+	Refused  Verdict = "refused"  // the broker responded with an error
+	Closed   Verdict = "closed"   // the connection closed without a response
+	Accepted Verdict = "accepted" // some mutations are valid
+	Silent   Verdict = "silent"   // no response or close within Patience
 )
 
-// Case is one variant of one frame, and what came of it.
+// Case is one mutation of a frame, and its outcome.
 type Case struct {
 	Base    string  `json:"frame"`
 	Field   string  `json:"field"`
@@ -70,10 +70,10 @@ type Case struct {
 	Bytes   []byte  `json:"-"`                // what was sent
 }
 
-// Result is the sum of a run.
+// Result summarizes a run.
 type Result struct {
 	Cases, Refused, Closed, Accepted, Silent, Failed int
-	Unhealthy                                        []string // what the good client did not get
+	Unhealthy                                        []string // failures of the well-behaved client
 	Before, After                                    uint64   // bytes of the broker's memory
 	Seconds                                          float64
 }
@@ -83,18 +83,18 @@ type suiteRun struct {
 	o      Options
 	names  names
 	good   *client.Client
-	others map[string]bool // topics that were there before
-	known  map[string]bool // users, and rules, that were there before
+	others map[string]bool // topics that already existed
+	known  map[string]bool // users, and rules, that already existed
 	rules  map[access.Rule]bool
-	sent   uint64 // messages of the good client
+	sent   uint64 // messages of the well-behaved client
 	rnd    *rand.Rand
 	result Result
 }
 
-// Run sends all cases, one after the other.
+// Run sends all cases, in sequence.
 //
-// Errors: a broker that cannot be reached, or that the good client cannot work with from the start; those
-// of Report; the end of ctx. What the broker does wrong is in the result.
+// Errors: a broker that cannot be reached, or that the well-behaved client cannot work with from the start; those of
+// Report; the end of ctx. What the broker does wrong is in the result.
 func Run(ctx context.Context, o Options) (Result, error) {
 	if o.Patience == 0 {
 		o.Patience = 5 * time.Second
@@ -113,7 +113,7 @@ func Run(ctx context.Context, o Options) (Result, error) {
 	return r.result, errors.Join(err, r.end(ctx))
 }
 
-// begin makes what the requests are about.
+// begin creates the resources that the requests refer to.
 func (r *suiteRun) begin(ctx context.Context) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, r.o.Patience)
 	defer cancel()
@@ -141,7 +141,7 @@ func (r *suiteRun) begin(ctx context.Context) (err error) {
 	return err
 }
 
-// memory asks how much the broker has.
+// memory returns the broker's memory usage.
 func (r *suiteRun) memory(ctx context.Context) (uint64, error) {
 	s, err := r.good.Stats(ctx)
 	if err != nil {
@@ -162,7 +162,7 @@ func (r *suiteRun) topics(ctx context.Context) (map[string]bool, error) {
 	return names, nil
 }
 
-// end removes what was made and looks at the memory.
+// end removes the created resources and checks the memory usage.
 func (r *suiteRun) end(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), r.o.Patience)
 	defer cancel()
@@ -212,7 +212,7 @@ func (r *suiteRun) forget(ctx context.Context) (err error) {
 	return err
 }
 
-// remember notes the users and rules that there are.
+// remember records the existing users and rules.
 func (r *suiteRun) remember(ctx context.Context) error {
 	r.known, r.rules = map[string]bool{}, map[access.Rule]bool{}
 	for u, err := range r.good.Users(ctx) {
@@ -236,7 +236,7 @@ func (r *suiteRun) unhealthy(what string, err error) {
 	}
 }
 
-// healthy has the good client send a message, read it again, and ping.
+// healthy has the well-behaved client send a message, read it again, and ping.
 func (r *suiteRun) healthy(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, r.o.Patience)
 	defer cancel()
@@ -334,10 +334,10 @@ func (r *suiteRun) count(c Case) {
 	}
 }
 
-// pingID is the correlation of the PING behind a case.
+// pingID is the correlation id of the PING after a case.
 const pingID = 0x6D616C666F726D
 
-// try sends one case on a connection of its own.
+// try sends one case on its own connection.
 func (r *suiteRun) try(ctx context.Context, b *base, m annotate.Malformed) Case {
 	c := Case{Base: b.name, Field: m.Field, What: m.What, Must: m.Must, Bytes: m.Bytes}
 	start := time.Now()
@@ -355,10 +355,10 @@ func (r *suiteRun) try(ctx context.Context, b *base, m annotate.Malformed) Case 
 	return c
 }
 
-// preambleID is the correlation of what stands in front of a case.
+// preambleID is the correlation id of the preamble.
 const preambleID = 0x70726561
 
-// preamble is what stands in front of a case.
+// preamble returns the frames that are sent before a case.
 func preamble(b *base) (p []byte, err error) {
 	for _, words := range b.before {
 		f, err := annotate.Build(append(words, fmt.Sprintf("correlation=%d", preambleID)), zero)
@@ -370,13 +370,13 @@ func preamble(b *base) (p []byte, err error) {
 	return p, nil
 }
 
-// send connects, sends, says that this is all, and reads to the end.
+// send connects, writes the case, half-closes and reads until EOF.
 func (r *suiteRun) send(ctx context.Context, b *base, m annotate.Malformed) (v Verdict, status string, err error) {
 	out, err := preamble(b)
 	if err != nil {
 		return "", "", err
 	}
-	enters := r.o.Enter != nil && len(b.before) > 0 && b.name != "AUTH" && b.name != "DRAIN" && b.name != "KILL" // of an admin these are obeyed
+	enters := r.o.Enter != nil && len(b.before) > 0 && b.name != "AUTH" && b.name != "DRAIN" && b.name != "KILL" // the broker would execute these for an admin
 	dialing, cancel := context.WithTimeout(ctx, r.o.Patience)
 	defer cancel()
 	dial := r.o.Dial
@@ -391,7 +391,7 @@ func (r *suiteRun) send(ctx context.Context, b *base, m annotate.Malformed) (v V
 	}
 	defer func() {
 		if tcp, ok := conn.(*net.TCPConn); ok {
-			_ = tcp.SetLinger(0) // so that thousands of cases leave no ports behind
+			_ = tcp.SetLinger(0) // so that thousands of cases leave no ports in TIME_WAIT
 		}
 		_ = conn.Close() // nothing is expected any more
 	}()
@@ -444,7 +444,7 @@ func readLegacyConsumer(conn net.Conn) (Verdict, string, error) {
 	return v, status, err
 }
 
-// readLegacy reads answers that are no frames: the end of the connection is what counts.
+// readLegacy reads unframed responses. Only the close of the connection matters.
 func readLegacy(conn net.Conn) (Verdict, string, error) {
 	n, err := io.Copy(io.Discard, io.LimitReader(conn, 1<<20))
 	switch {
@@ -456,7 +456,7 @@ func readLegacy(conn net.Conn) (Verdict, string, error) {
 	return Closed, "", nil
 }
 
-// whole reports whether the frames in b end where it ends, so that a PING behind it is one.
+// whole reports whether b ends at a frame boundary, so that a PING after it is parsed as one.
 func whole(b []byte) bool {
 	for len(b) > 0 {
 		if len(b) < protocol.HeaderSize {
@@ -471,7 +471,7 @@ func whole(b []byte) bool {
 	return true
 }
 
-// read takes the answers behind those of the preamble and judges them.
+// read reads and classifies the responses after those to the preamble.
 func read(in *protocol.Reader) (v Verdict, status string, err error) {
 	for {
 		f, err := in.Next()
@@ -507,7 +507,7 @@ func read(in *protocol.Reader) (v Verdict, status string, err error) {
 			code = h.GoAwayStatus()
 		case protocol.MagicPong:
 			if v == "" && h.Correlation() == pingID {
-				v = Accepted // nothing was said against it
+				v = Accepted // no error was returned
 			}
 			continue
 		default:

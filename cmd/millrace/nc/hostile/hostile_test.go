@@ -17,9 +17,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol/annotate"
 )
 
-// TestBrokerRefusesWhatFollowsNoFormat: a part of the cases, another one each time, against the real broker. All of them
-// are sent by millrace nc malform.
-func TestBrokerRefusesWhatFollowsNoFormat(t *testing.T) {
+// Each run sends a different sample of the cases to a real broker. millrace nc malform sends all of them.
+func TestBrokerRefusesMalformedFrames(t *testing.T) {
 	system.Test(t)
 	b := brokertest.Start(t)
 	seed := modeltest.Seed(t)
@@ -39,7 +38,7 @@ func TestBrokerRefusesWhatFollowsNoFormat(t *testing.T) {
 	require.Greater(t, len(seen), 40)
 }
 
-// TestEveryOpcodeAndClassIsSent, and most requests are such that the broker takes them unchanged.
+// The broker must also accept most of the unmodified requests.
 func TestEveryOpcodeAndClassIsSent(t *testing.T) {
 	b := brokertest.Start(t)
 	list, err := bases(names{"t", "u", "g", "s", "n"})
@@ -99,7 +98,7 @@ func TestCasesDoNotAlterTheTopicOfTheWellBehavedClient(t *testing.T) {
 	require.NoError(t, r.end(t.Context()))
 }
 
-// careless is a server that answers bytes of a case in one way, whatever they are.
+// careless is a fake server that responds to every case in the same way.
 func careless(t *testing.T, answer func(c net.Conn)) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -125,8 +124,8 @@ func careless(t *testing.T, answer func(c net.Conn)) string {
 	return l.Addr().String()
 }
 
-// TestSuiteSeesBrokersThatAreCareless: one that takes everything, one that says nothing, one that answers nonsense.
-func TestSuiteSeesBrokersThatAreCareless(t *testing.T) {
+// The fake brokers accept everything, never respond, or respond with garbage.
+func TestSuiteDetectsFaultyBrokers(t *testing.T) {
 	system.Test(t)
 	b := base{name: "OPEN", frame: []byte("x")}
 	must := annotate.Malformed{Bytes: make([]byte, 5), Must: true}
@@ -148,7 +147,7 @@ func TestSuiteSeesBrokersThatAreCareless(t *testing.T) {
 			}
 		})
 		r := &suiteRun{o: Options{Addr: addr, Patience: time.Minute}}
-		if name == "silent" { // only there is it waited out
+		if name == "silent" { // only this case waits for the timeout
 			r.o.Patience = time.Second
 		}
 		c := r.try(context.Background(), &b, must)

@@ -9,27 +9,27 @@ import (
 	"github.com/millrace-mq/millrace/protocol/annotate"
 )
 
-// names are what the requests of a run are about: all of its own.
+// names identifies the resources of a run, which are private to it.
 type names struct {
 	topic, other, group, subscription, user string
 }
 
-// asItIs is what is said of a frame that was not changed.
+// asItIs labels an unmodified frame.
 const asItIs = "as it is"
 
-// base is a frame, or a run, that a client could send: what is changed.
+// base is a client frame or run from which mutations are derived.
 type base struct {
 	name   string
-	before [][]string // frames in front of it, so that it finds what it is about
-	header []byte     // of a run, in front of each variant of frame
+	before [][]string // setup frames that create what it refers to
+	header []byte     // of a run, before each variant of frame
 	frame  []byte
-	only   bool // not changed: it is refused as it is
+	only   bool // not mutated, because it is already invalid
 	legacy bool // of the legacy protocol, whose bytes the tables do not name
 }
 
-// bases makes one frame of each opcode, and of each class, from the tables.
+// bases builds one frame of each opcode and class from the protocol tables.
 //
-// Errors: a row of the tables that cannot be filled, which is a defect of these words.
+// Errors: a message cannot be built, which is a bug in this package.
 func bases(n names) (list []base, err error) {
 	for i := range protocol.Opcodes {
 		b, err := request(&protocol.Opcodes[i], n)
@@ -74,7 +74,7 @@ func bases(n names) (list []base, err error) {
 	return list, nil
 }
 
-// produce makes runs: a header alone, and frames with all that a prelude can have.
+// produce builds runs: a bare header, and frames with every prelude field.
 func produce(n names) (list []base, err error) {
 	for _, words := range [][]string{
 		{"PRODUCE", "handle=1", "key=k", "value=v"},
@@ -130,7 +130,7 @@ func (n names) topicOf(op string) string {
 	return n.topic
 }
 
-// before is what a connection says before a frame, so that there is a handle, a member, a subscription.
+// before returns the setup requests that create the handle, member or subscription that a frame needs.
 func (n names) before(op string) [][]string {
 	if op == "HELLO" {
 		return nil
@@ -149,7 +149,7 @@ func (n names) before(op string) [][]string {
 	return append(list, open)
 }
 
-// sensible are fields whose 0 would be refused at once, so that little behind it would be reached.
+// sensible has values for the fields in which 0 would be rejected before the rest of the request is processed.
 var sensible = map[string]string{
 	"HELLO.minVersion": "1", "HELLO.maxVersion": "1",
 	"SCHEDULE_CANCEL.index": "1", "SCHEDULE_FIRE_NOW.index": "1", "SCHEDULE_MOVE.index": "1", "TRACE.kind": "key",
@@ -158,7 +158,7 @@ var sensible = map[string]string{
 	"items[0].value": "1", "settings.items[0].id": "max_attempts", "settings.items[0].value": "3",
 }
 
-// fill names a value for each field of a message: one item of each list, and names of things that are there.
+// fill assigns each field of a message, with one item per list and the names of existing resources.
 func fill(fields []annotate.MessageField, prefix, op string, n names) (words []string) {
 	for _, f := range fields {
 		name := prefix + f.Name
@@ -204,8 +204,7 @@ func (n names) text(op, field string) string {
 	return "x"
 }
 
-// variants are all that is sent for a base: itself, and the frames that Malform makes of it, behind the header
-// of their run.
+// variants returns a base and its mutations by Malform, each after its run header.
 func (b *base) variants(yield func(annotate.Malformed) bool) {
 	if !yield(annotate.Malformed{Field: "frame", What: asItIs, Bytes: slices.Concat(b.header, b.frame), Must: b.only}) || b.only {
 		return
@@ -220,7 +219,7 @@ func (b *base) variants(yield func(annotate.Malformed) bool) {
 			protocol.HeaderOf(h).SetRecordCount(uint32(len(m.Bytes)))
 			m.Bytes = append(h, m.Bytes...)
 			if len(m.Bytes) == protocol.HeaderSize {
-				m.Must = true // a run of nothing
+				m.Must = true // an empty run
 			}
 		}
 		if !yield(m) {
@@ -229,7 +228,7 @@ func (b *base) variants(yield func(annotate.Malformed) bool) {
 	}
 }
 
-// bytewise cuts at each byte, and puts the ends of its range in the place of each.
+// bytewise truncates at each byte, and replaces each byte with its extreme values.
 func bytewise(frame []byte, yield func(annotate.Malformed) bool) {
 	for at := range frame {
 		if !yield(annotate.Malformed{Field: "frame", What: fmt.Sprintf("truncated to %d of %d bytes", at, len(frame)), Bytes: slices.Clone(frame[:at])}) {

@@ -24,8 +24,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol/annotate"
 )
 
-// meddler stands between a client and a broker and puts bytes in the place of the first frame of a
-// name that the broker sends.
+// meddler is a proxy that replaces the broker's first frame of a given name.
 type meddler struct {
 	l      net.Listener
 	to     string
@@ -91,7 +90,7 @@ func (m *meddler) relay(c net.Conn) {
 	_ = b.Close()
 }
 
-// acts are what a good client does, by the frame of the broker that is changed under it.
+// acts are client operations, keyed by the broker frame that is mutated during each.
 var acts = map[string]func(ctx context.Context, c *client.Client) error{
 	"HELLO": actPing, "PONG": actPing,
 	"OPEN": actSend, "ACK": actSend,
@@ -142,7 +141,7 @@ var acts = map[string]func(ctx context.Context, c *client.Client) error{
 	},
 }
 
-// drain goes through a list to its end; a server must not make it endless.
+// drain iterates over a whole list, which must end whatever the server sends.
 func drain[T any](list func(yield func(T, error) bool)) error {
 	n := 0
 	for _, err := range list {
@@ -156,8 +155,8 @@ func drain[T any](list func(yield func(T, error) bool)) error {
 	return nil
 }
 
-// half is half of the time that an act has left: little under a hostile server, and enough for any flush where the
-// act must succeed.
+// half returns half of an operation's remaining time: short with a hostile server, and long enough for any flush when
+// the operation must succeed.
 func half(ctx context.Context) time.Duration {
 	deadline, _ := ctx.Deadline()
 	return max(time.Until(deadline)/2, time.Millisecond)
@@ -208,7 +207,7 @@ func actJoin(ctx context.Context, c *client.Client) error {
 	return nil
 }
 
-// typed tells whether an error says by its type what happened.
+// typed reports whether an error has a recognizable type.
 func typed(err error) bool {
 	var wire *protocol.Error
 	var code protocol.Code
@@ -219,10 +218,9 @@ func typed(err error) bool {
 		errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, client.ErrClosed) || errors.Is(err, context.DeadlineExceeded)
 }
 
-// TestGoodClientStandsHostileServer: each kind of frame that a broker sends, with one thing wrong, under a client that
-// does what makes the broker send it. The client goes on, or says by a typed error what is wrong; it neither panics nor waits
-// longer than it was told to, and takes no memory that was only announced.
-func TestGoodClientStandsHostileServer(t *testing.T) {
+// Each kind of broker frame is mutated during a client operation that triggers it. The client must continue or return a
+// typed error. It must not panic, miss its deadline, or allocate memory for a size that was only announced.
+func TestClientSurvivesHostileServer(t *testing.T) {
 	system.Isolated(t, func(t *testing.T) {
 		b := brokertest.Start(t)
 		ctx := context.Background()
@@ -256,7 +254,7 @@ func TestGoodClientStandsHostileServer(t *testing.T) {
 				wg.Add(1)
 				go func() {
 					defer func() { <-room; wg.Done() }()
-					for range 5 { // on a busy machine its time may be over before the frame comes
+					for range 5 { // on a busy machine the operation may time out before the frame arrives
 						if meddled(t, b.Addr(), name, i, act, seed) {
 							changed.Add(1)
 							break
@@ -293,7 +291,7 @@ func variantsOf(t *testing.T, addr, name string, act func(context.Context, *clie
 	return n
 }
 
-// meddled acts once over a server that sends variant i of the first frame of a name.
+// meddled runs one operation against a server that sends mutation i of the first frame of a name.
 func meddled(t *testing.T, addr, name string, i int, act func(context.Context, *client.Client) error, seed uint64) bool {
 	var what annotate.Malformed
 	m := meddle(t, addr, name, func(f []byte) []byte {

@@ -10,8 +10,8 @@ import (
 	"time"
 )
 
-// The blocks of a pcapng file that matter here (draft-ietf-opsawg-pcapng): section, interface, packet, packet without
-// a time. Others are passed over.
+// The supported pcapng blocks (draft-ietf-opsawg-pcapng): section, interface, packet, and packet without a timestamp.
+// Others are skipped.
 const (
 	blockSection   = 0x0A0D0D0A // the same in both byte orders
 	blockInterface = 1
@@ -20,17 +20,17 @@ const (
 
 	sectionOrder = 0x1A2B3C4D
 
-	blockHead     = 8                   // type and size; the size stands at the end, too
+	blockHead     = 8                   // type and size; the size is repeated at the end
 	maxBlock      = maxPacket + 64<<10  // of those that are read, bytes
 	maxInterfaces = 1024                // of a section
-	optionTime    = 9                   // what a unit of time is
+	optionTime    = 9                   // timestamp resolution
 	second        = uint64(time.Second) // in ns
 )
 
-// network is where packets of a section were captured.
+// network is a capture interface of a section.
 type network struct {
 	link uint32
-	unit uint64 // of time, in a second
+	unit uint64 // timestamp units per second
 }
 
 // block reads on to the next packet of a pcapng file.
@@ -54,7 +54,7 @@ func (p *Reader) block() ([]byte, time.Time, error) {
 			return body[20 : 20+n], p.networks[i].time(uint64(p.order.Uint32(body[4:]))<<32 | uint64(p.order.Uint32(body[8:]))), nil
 		case kind == blockSimple && len(body) >= 4 && len(p.networks) > 0:
 			p.link = p.networks[0].link
-			n := min(int(p.order.Uint32(body)), len(body)-4) // what was not captured is not there
+			n := min(int(p.order.Uint32(body)), len(body)-4) // the capture may be truncated
 			return body[4 : 4+n], time.Time{}, nil
 		case kind == blockPacket, kind == blockSimple:
 			err = fmt.Errorf("%w: a packet without an interface", ErrFormat)
@@ -65,7 +65,7 @@ func (p *Reader) block() ([]byte, time.Time, error) {
 	}
 }
 
-// nextBlock reads a block. The body of one that does not matter is empty; others are valid until the next.
+// nextBlock reads a block. The body is empty for unsupported blocks, and otherwise valid until the next call.
 func (p *Reader) nextBlock() (kind uint32, body []byte, err error) {
 	h, err := p.r.Peek(blockHead + 4)
 	if len(h) == 0 && errors.Is(err, io.EOF) {
@@ -104,7 +104,7 @@ func (p *Reader) nextBlock() (kind uint32, body []byte, err error) {
 	return kind, p.buf[blockHead : size-4], nil
 }
 
-// addNetwork takes the description of an interface.
+// addNetwork parses an interface description.
 func (p *Reader) addNetwork(body []byte) error {
 	if len(body) < 8 || len(p.networks) == maxInterfaces {
 		return fmt.Errorf("%w: interface %d, described in %d bytes", ErrFormat, len(p.networks), len(body))
@@ -134,7 +134,7 @@ func (p *Reader) addNetwork(body []byte) error {
 	return nil
 }
 
-// time is that of a packet, from its count of units since 1970.
+// time converts a packet's timestamp, in units since 1970.
 func (n network) time(count uint64) time.Time {
 	high, low := bits.Mul64(count%n.unit, second)
 	nanos, _ := bits.Div64(high, low, n.unit)

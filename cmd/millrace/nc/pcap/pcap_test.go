@@ -52,7 +52,7 @@ func read(b []byte) (said map[talk]string, stats Stats, err error) {
 	}
 }
 
-// packets cuts a capture into its head and its packets.
+// packets cuts a capture into its header and its packets.
 func packets(b []byte) (head []byte, list [][]byte) {
 	head, b = b[:fileHead], b[fileHead:]
 	for len(b) > 0 {
@@ -63,7 +63,7 @@ func packets(b []byte) (head []byte, list [][]byte) {
 	return head, list
 }
 
-func TestConversationsComeBack(t *testing.T) {
+func TestCaptureRoundTrip(t *testing.T) {
 	b := sample(t)
 	said, stats, err := read(b)
 	require.NoError(t, err)
@@ -74,7 +74,7 @@ func TestConversationsComeBack(t *testing.T) {
 
 	head, list := packets(b)
 	mixed := bytes.Clone(head)
-	for _, i := range rand.New(rand.NewPCG(1, 2)).Perm(len(list) - 3) { // behind the handshake in any order, and twice
+	for _, i := range rand.New(rand.NewPCG(1, 2)).Perm(len(list) - 3) { // shuffled and duplicated after the handshake
 		mixed = append(append(mixed, list[i+3]...), list[i+3]...)
 	}
 	said, _, err = read(append(append(append([]byte{}, head...), bytes.Join(list[:3], nil)...), mixed[fileHead:]...))
@@ -84,7 +84,7 @@ func TestConversationsComeBack(t *testing.T) {
 
 	lost := bytes.Clone(head)
 	for i, p := range list {
-		if i != 4 { // the first packet of the answer
+		if i != 4 { // the first packet of the response
 			lost = append(lost, p...)
 		}
 	}
@@ -94,8 +94,8 @@ func TestConversationsComeBack(t *testing.T) {
 	require.Equal(t, want[talk{0, false}][segment:], said[talk{0, false}])
 }
 
-// TestChecksumsHold over every packet: the sum over bytes with their checksum is all ones.
-func TestChecksumsHold(t *testing.T) {
+// In every packet, the sum of the bytes and their checksum is all ones.
+func TestChecksumsAreValid(t *testing.T) {
 	_, list := packets(sample(t))
 	for _, p := range list {
 		ip := p[packetHead+ethernetHead:]
@@ -107,8 +107,8 @@ func TestChecksumsHold(t *testing.T) {
 	require.EqualValues(t, 0xddf2, sum(0, []byte{0x00, 0x01, 0xf2, 0x03, 0xf4, 0xf5, 0xf6, 0xf7}), "the example of RFC 1071")
 }
 
-// TestBytesThatWereSentAgainCountOnce, also where only a part of a packet is new.
-func TestBytesThatWereSentAgainCountOnce(t *testing.T) {
+// This includes packets that only partly overlap earlier ones.
+func TestRetransmittedBytesCountOnce(t *testing.T) {
 	var b bytes.Buffer
 	w := NewWriter(&b, 7654)
 	w.Data(1, true, at, []byte("abc"))
@@ -144,13 +144,13 @@ func TestOtherFilesAreRefused(t *testing.T) {
 	require.ErrorIs(t, err, ErrFormat)
 }
 
-// byteOrder is one of the two.
+// byteOrder is big or little endian.
 type byteOrder interface {
 	binary.ByteOrder
 	binary.AppendByteOrder
 }
 
-// inBlocks writes the packets of a capture as pcapng, as Wireshark does: with options, and blocks that say other things.
+// inBlocks converts a capture to pcapng with options and unrelated blocks, as Wireshark writes it.
 func inBlocks(b []byte, order byteOrder) []byte {
 	var out []byte
 	u16, u32 := func(v uint16) { out = order.AppendUint16(out, v) }, func(v uint32) { out = order.AppendUint32(out, v) }
@@ -165,7 +165,7 @@ func inBlocks(b []byte, order byteOrder) []byte {
 		u32(size)
 	}
 	block(blockSection, func() { u32(sectionOrder); u16(1); u16(0); u32(^uint32(0)); u32(^uint32(0)) })
-	block(blockInterface, func() { u16(147); u16(0); u32(0) }) // one that is not known
+	block(blockInterface, func() { u16(147); u16(0); u32(0) }) // one that is unknown
 	block(blockInterface, func() {
 		u16(linkEthernet)
 		u16(0)

@@ -13,21 +13,21 @@ import (
 	"time"
 )
 
-// The bounds of a Reader.
+// Limits of a Reader.
 const (
 	maxPacket = 1 << 18   // bytes
-	maxFlows  = 1024      // connections that are followed; of others nothing is told
-	maxAhead  = 256 << 10 // bytes of a side that came before what is in front of them
-	maxHeld   = 32 << 20  // the same, of all
-	maxWaits  = 256       // packets of a side that wait
+	maxFlows  = 1024      // tracked connections; further ones are ignored
+	maxAhead  = 256 << 10 // out-of-order bytes per direction
+	maxHeld   = 32 << 20  // out-of-order bytes in total
+	maxWaits  = 256       // out-of-order packets per direction
 )
 
-// ErrFormat is a file that is no capture, or does not follow the format.
+// ErrFormat reports a file that is not a valid capture.
 var ErrFormat = errors.New("not a readable pcap file")
 
 // Data is bytes of a side of a connection, in the order in which they were sent.
 //
-// Ownership: valid until the next.
+// Ownership: valid until the next call.
 type Data struct {
 	Connection uint32
 	FromClient bool
@@ -36,7 +36,7 @@ type Data struct {
 	Lost       uint64 // bytes before these that are missing from the capture
 }
 
-// Stats counts what a Reader passed over.
+// Stats counts what a Reader skipped.
 type Stats struct {
 	Packets, Other, Lost uint64 // packets; packets without TCP over IP; bytes that are missing
 	Flows                int
@@ -47,7 +47,7 @@ type Stats struct {
 // Bounds: 1,024 connections, 256 KiB of bytes out of order for each side and 32 MiB in all, packets of
 // 256 KiB.
 type Reader struct {
-	Port  uint16 // of the broker, where a connection does not show by its first packet who began it
+	Port  uint16 // the broker's, for connections whose handshake was not captured
 	Stats Stats
 
 	r     *bufio.Reader
@@ -57,14 +57,14 @@ type Reader struct {
 	buf   []byte
 	flows map[[2]netip.AddrPort]*side
 	next  uint32
-	held  int // bytes ahead, of all sides
+	held  int // out-of-order bytes in total
 	ready []Data
 
 	blocks   bool      // pcapng
 	networks []network // of its section
 }
 
-// side is what one end of a connection sent.
+// side is one direction of a connection.
 type side struct {
 	connection uint32
 	client     bool
@@ -80,7 +80,7 @@ type ahead struct {
 	b   []byte
 }
 
-// NewReader reads the head of a file.
+// NewReader reads the header of a file.
 //
 // Errors: ErrFormat; those of r.
 func NewReader(r io.Reader) (*Reader, error) {
@@ -109,7 +109,7 @@ func NewReader(r io.Reader) (*Reader, error) {
 	return nil, fmt.Errorf("%w: link type %d; supported are Ethernet, raw IP, loopback and Linux cooked", ErrFormat, p.link)
 }
 
-// IsCapture reports whether a file that begins so is a capture.
+// IsCapture reports whether these first bytes of a file are those of a capture.
 func IsCapture(b []byte) bool {
 	if len(b) < 4 {
 		return false
@@ -172,7 +172,7 @@ func (p *Reader) packet() ([]byte, time.Time, error) {
 	return p.buf, time.Unix(int64(p.order.Uint32(h[:])), 0).Add(fraction).UTC(), nil
 }
 
-// strip takes the header of the link off; nil is no packet of IP.
+// strip removes the link-layer header. It returns nil if the packet is not IP.
 func (p *Reader) strip(b []byte) []byte {
 	head, known := map[uint32]int{linkNull: 4, linkEthernet: ethernetHead, linkRaw: 0, linkSLL: 16, linkSLL2: 20}[p.link]
 	if !known || len(b) < head {
@@ -189,7 +189,7 @@ func (p *Reader) strip(b []byte) []byte {
 	return b[head:]
 }
 
-// ip takes one packet of IP; false is one without TCP.
+// ip processes an IP packet, and reports whether it carries TCP.
 func (p *Reader) ip(at time.Time, b []byte) bool {
 	var from, to netip.Addr
 	switch {
@@ -222,7 +222,8 @@ func (p *Reader) ip(at time.Time, b []byte) bool {
 	return true
 }
 
-// sideOf finds who sent a packet, and makes both ends of a connection that is new; nil beyond maxFlows.
+// sideOf returns the direction of a packet, and creates both directions of a new connection. It returns nil beyond
+// maxFlows.
 func (p *Reader) sideOf(from, to netip.AddrPort, seq uint32, flags byte) *side {
 	s := p.flows[[2]netip.AddrPort{from, to}]
 	again := flags&(flagSYN|flagACK) == flagSYN && s != nil && s.known && s.seq != seq+1 // the same ports, another connection
@@ -246,7 +247,7 @@ func (p *Reader) sideOf(from, to netip.AddrPort, seq uint32, flags byte) *side {
 	return s
 }
 
-// tcp takes the bytes of one packet to their place.
+// tcp reassembles the payload of one packet.
 func (p *Reader) tcp(at time.Time, from, to netip.AddrPort, seq uint32, flags byte, b []byte) {
 	s := p.sideOf(from, to, seq, flags)
 	if s == nil {
@@ -262,7 +263,7 @@ func (p *Reader) tcp(at time.Time, from, to netip.AddrPort, seq uint32, flags by
 	if !s.known {
 		s.seq, s.known = seq, true
 	}
-	if int32(seq-s.seq) > 0 { // something is missing in front
+	if int32(seq-s.seq) > 0 { // there is a gap before it
 		for len(s.ahead) > 0 && (len(s.ahead) >= maxWaits || s.held+len(b) > maxAhead || p.held+len(b) > maxHeld) {
 			p.skip(s)
 		}
@@ -277,7 +278,7 @@ func (p *Reader) tcp(at time.Time, from, to netip.AddrPort, seq uint32, flags by
 	p.catchUp(s)
 }
 
-// inOrder hands out what of b is new.
+// inOrder emits the part of b that has not been emitted yet.
 func (p *Reader) inOrder(s *side, at time.Time, seq uint32, b []byte, lost uint64) {
 	old := s.seq - seq
 	if uint64(old) >= uint64(len(b)) {
@@ -288,7 +289,7 @@ func (p *Reader) inOrder(s *side, at time.Time, seq uint32, b []byte, lost uint6
 	p.ready = append(p.ready, Data{s.connection, s.client, at, slices.Clone(b), lost})
 }
 
-// catchUp hands out what waited for its turn.
+// catchUp emits the buffered packets that are now in order.
 func (p *Reader) catchUp(s *side) {
 	for again := true; again; {
 		again = false
@@ -305,7 +306,7 @@ func (p *Reader) catchUp(s *side) {
 	}
 }
 
-// skip gives up on bytes that did not come, and goes on behind them.
+// skip gives up on missing bytes and continues after them.
 func (p *Reader) skip(s *side) {
 	if len(s.ahead) == 0 {
 		return
@@ -327,7 +328,7 @@ func (p *Reader) skip(s *side) {
 	p.catchUp(s)
 }
 
-// drain hands out what still waits at the end of the file.
+// drain emits the packets that are still buffered at the end of the file.
 func (p *Reader) drain() bool {
 	for _, s := range slices.SortedFunc(maps.Values(p.flows), func(a, b *side) int {
 		return cmp.Or(cmp.Compare(a.connection, b.connection), cmp.Compare(a.seq, b.seq))

@@ -45,8 +45,8 @@ const (
 	flagACK
 )
 
-// Writer writes packets that could have carried conversations: Ethernet, IPv4 and TCP with their
-// checksums. One goroutine at a time.
+// Writer writes conversations as synthetic Ethernet, IPv4 and TCP packets with valid checksums. It is not safe for
+// concurrent use.
 type Writer struct {
 	w      *bufio.Writer
 	broker netip.AddrPort
@@ -62,7 +62,7 @@ type flow struct {
 	seq    [2]uint32 // client, broker
 }
 
-// NewWriter writes the head of the file. The broker has the port given.
+// NewWriter writes the header of the file. The broker has the port given.
 func NewWriter(w io.Writer, port uint16) *Writer {
 	p := &Writer{w: bufio.NewWriter(w), broker: netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, 0, 1}), port), flows: map[uint32]*flow{}}
 	h := make([]byte, fileHead)
@@ -75,7 +75,7 @@ func NewWriter(w io.Writer, port uint16) *Writer {
 	return p
 }
 
-// flowOf returns a connection, which begins with the three packets of TCP.
+// flowOf returns a connection, and writes the TCP handshake if it is new.
 func (p *Writer) flowOf(connection uint32, at time.Time) *flow {
 	f := p.flows[connection]
 	if f == nil {
@@ -117,7 +117,7 @@ func (p *Writer) Close(connection uint32, fromClient bool, at time.Time) {
 	p.packet(f, 1-side, flagACK, at, nil)
 }
 
-// Flush writes what is buffered and returns the first error of all.
+// Flush writes what is buffered and returns the first error so far.
 func (p *Writer) Flush() error {
 	if p.err == nil {
 		p.err = p.w.Flush()
@@ -142,7 +142,7 @@ func (p *Writer) packet(f *flow, side int, flags byte, at time.Time, data []byte
 	binary.LittleEndian.PutUint32(b[8:], uint32(size))
 	binary.LittleEndian.PutUint32(b[12:], uint32(size))
 	eth := b[packetHead:]
-	eth[0], eth[5], eth[6], eth[11] = 2, byte(2-side), 2, byte(1+side) // addresses of one's own
+	eth[0], eth[5], eth[6], eth[11] = 2, byte(2-side), 2, byte(1+side) // locally administered addresses
 	binary.BigEndian.PutUint16(eth[12:], 0x0800)
 	ip := eth[ethernetHead:]
 	ip[0], ip[8], ip[9] = 0x45, 64, 6
@@ -171,7 +171,7 @@ func (p *Writer) packet(f *flow, side int, flags byte, at time.Time, data []byte
 	_, p.err = p.w.Write(b)
 }
 
-// pseudoSum is the sum over what TCP checks of the header of IPv4.
+// pseudoSum returns the checksum of the TCP pseudo-header.
 func pseudoSum(ip []byte, size int) uint32 {
 	return uint32(sum(0, ip[12:20])) + 6 + uint32(size)
 }

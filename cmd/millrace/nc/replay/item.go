@@ -9,7 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol/annotate"
 )
 
-// field is one field of an answer as it is compared.
+// field is one field of a response as it is compared.
 type field struct {
 	name    string
 	value   string
@@ -18,8 +18,7 @@ type field struct {
 	number  uint64
 }
 
-// item is one answer, or one message that was delivered. Items of one key come in one order, and are
-// compared one with the other.
+// item is a response or a delivered message. Items with the same key have a fixed order, and are compared pairwise.
 type item struct {
 	key    string
 	what   string // for people
@@ -34,7 +33,7 @@ type reader struct {
 	grants       []protocol.Grant
 }
 
-// ackKey is the key of the answers to runs of a handle.
+// ackKey is the key of the responses to runs of a handle.
 func ackKey(handle uint32) string { return fmt.Sprintf("ack %d", handle) }
 
 // take returns the items of a frame; PING and PONG have none.
@@ -94,7 +93,7 @@ func (r *reader) leaseOf(offset uint64) (lease uint64, ok bool) {
 	return 0, false
 }
 
-// records returns the messages of a frame that was delivered; of control records none.
+// records returns the messages of a delivered frame. Control records have none.
 func (r *reader) records(frame []byte) (items []item) {
 	h := protocol.HeaderOf(frame)
 	base, last := h.Offset(), -1
@@ -137,12 +136,12 @@ func (r *reader) records(frame []byte) (items []item) {
 	return items
 }
 
-// fieldsOf lists the fields of an answer.
+// fieldsOf lists the fields of a response.
 func fieldsOf(frame []byte) (list []field) {
 	name := annotate.NameOf(frame)
 	for p := range annotate.Explain(frame, 0) {
 		if p.Name == "keySize" || p.Name == "payloadSize" || strings.HasSuffix(p.Name, ".size") && len(p.Bytes) == 2 {
-			continue // of what is compared itself
+			continue // its content is compared separately
 		}
 		f := field{name: p.Name, value: string(p.Bytes), freedom: annotate.FreedomOf(name, p), number: p.Num}
 		if p.Number || p.Wrong {
@@ -154,7 +153,7 @@ func fieldsOf(frame []byte) (list []field) {
 	return list
 }
 
-// kindOf tells what kind of number a field holds that one side chose and the other repeats.
+// kindOf classifies a field whose value one side chooses and the other echoes.
 func kindOf(frame []byte, p annotate.Part, freedom annotate.Freedom) string {
 	name := p.Name[strings.LastIndexByte(p.Name, '.')+1:]
 	h := protocol.HeaderOf(frame)

@@ -13,8 +13,8 @@ func authenticates(frame []byte, as protocol.Magic) bool {
 	return h.Magic() == as && h.Opcode() == protocol.OpAuth
 }
 
-// login says who this is in the place of what the session said, once for a connection: a session holds no token and no
-// proof, and proofs are good for one exchange. The answers are neither compared nor missed.
+// login replaces the recorded authentication, once per connection. Sessions contain no tokens or proofs, and a proof is
+// valid for only one exchange. The responses are excluded from the comparison.
 func (p *player) login(w *wire) error {
 	if w.asks {
 		return nil
@@ -26,7 +26,7 @@ func (p *player) login(w *wire) error {
 	return p.o.Login(w.conn, protocol.NewReader(&answers{from: w.auth, patience: p.o.Patience}))
 }
 
-// answers reads frames that somebody else took from the connection.
+// answers reads the frames that the connection's reader forwards.
 type answers struct {
 	from     <-chan []byte
 	patience time.Duration

@@ -46,7 +46,7 @@ func recorded(t testing.TB, lines ...string) []byte {
 	return out.Bytes()
 }
 
-// broker answers what comes, in order, with lines, and returns the frames that came.
+// broker is a fake that responds with the given lines in order, and returns the frames it received.
 func broker(t *testing.T, answers ...string) (addr string, came chan []byte) {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -89,8 +89,8 @@ func play(t *testing.T, b []byte, addr string, places bool) Result {
 	return r
 }
 
-// TestNumbersOfThisRunTakeThePlaceOfTheRecordedOnes: handles, tickets, and times, under a check that holds.
-func TestNumbersOfThisRunTakeThePlaceOfTheRecordedOnes(t *testing.T) {
+// Handles, tickets and times are replaced, and the checksum remains valid.
+func TestRecordedIDsAreTranslated(t *testing.T) {
 	b := recorded(t, "> OPEN key=t", "< RESPONSE opcode=OPEN correlation=1 handle=1 partitions=1 end=5",
 		"> PRODUCE handle=1 value=x deliverAt=+1h", "< ACK handle=1 flags=ticket offset=30 records=1",
 		"> SCHEDULE_MOVE key=t index=30 due=+2h correlation=2", "< RESPONSE opcode=SCHEDULE_MOVE correlation=2 done=true")
@@ -109,7 +109,7 @@ func TestNumbersOfThisRunTakeThePlaceOfTheRecordedOnes(t *testing.T) {
 	require.EqualValues(t, begin.Add(25*time.Hour).UnixNano(), protocol.Frame(f).Prelude().DeliverAt)
 }
 
-func TestFreeFieldsMayDifferAndOthersMayNot(t *testing.T) {
+func TestOnlyMaskedFieldsMayDiffer(t *testing.T) {
 	b := recorded(t, "> OPEN key=t", "< RESPONSE opcode=OPEN correlation=1 handle=1 partitions=1 end=5 maxMessage=9", "> TOPIC_LIST correlation=2", "< RESPONSE opcode=TOPIC_LIST correlation=2 items[0].name=t")
 	answers := []string{"RESPONSE opcode=OPEN correlation=1 handle=1 partitions=1 end=6 maxMessage=9", "RESPONSE opcode=TOPIC_LIST correlation=2 items[0].name=u items[1].name=v"}
 	addr, _ := broker(t, answers...)
@@ -128,8 +128,8 @@ func TestFreeFieldsMayDifferAndOthersMayNot(t *testing.T) {
 	require.Len(t, strict.Differences, len(r.Differences)+1+1, "the end, and records of items[1]")
 }
 
-// TestMessagesAreComparedWhateverTheirFrames: two in one frame are those of two frames.
-func TestMessagesAreComparedWhateverTheirFrames(t *testing.T) {
+// Two messages in one frame equal the same messages in two frames.
+func TestMessageComparisonIgnoresFraming(t *testing.T) {
 	one, two := build(t, "DATA records[0].value=a"), build(t, "DATA records[0].value=b offset=1")
 	both := build(t, "DATA records[0].value=a records[1].value=b")
 	items := func(frames ...[]byte) (list []item) {
@@ -153,8 +153,7 @@ func TestMessagesAreComparedWhateverTheirFrames(t *testing.T) {
 	require.EqualValues(t, 8, got[0].fields[1].number)
 }
 
-// TestBytesThatAreNoFrameKeepTheirPlace between what came before and after.
-func TestBytesThatAreNoFrameKeepTheirPlace(t *testing.T) {
+func TestInvalidBytesKeepTheirOrder(t *testing.T) {
 	rec, err := load(bytes.NewReader(recorded(t, "> OPEN key=t", "> raw hex:7f", "< GOAWAY status=UNSUPPORTED", "> PING")))
 	require.NoError(t, err)
 	var kinds []session.Kind

@@ -17,7 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol/annotate"
 )
 
-// Options say how a session is played.
+// Options specify how a session is played.
 type Options struct {
 	Dial     func(ctx context.Context) (net.Conn, error) // connects to the broker
 	Patience time.Duration                               // how long to wait for a response; 0 = 5 s
@@ -39,23 +39,23 @@ type Difference struct {
 	Got        string `json:"got"`
 }
 
-// Result is what came of it.
+// Result summarizes a replay.
 type Result struct {
 	Connections int `json:"connections"`
 	Sent        int `json:"sent"`     // frames of clients
 	Compared    int `json:"compared"` // answers and messages
-	Masked      int `json:"masked"`   // fields that differ and may
+	Masked      int `json:"masked"`   // fields with permitted differences
 
 	Differences []Difference `json:"-"`
 	Omitted     int          `json:"omitted"` // further differences
 }
 
-// maxDifferences bounds those that are told.
+// maxDifferences limits the reported differences.
 const maxDifferences = 100
 
 // Run plays a session.
 //
-// Errors: session.ErrDamaged; a broker that cannot be reached; the end of ctx. Differences are no error.
+// Errors: session.ErrDamaged; a broker that cannot be reached; the end of ctx. Differences are not errors.
 func Run(ctx context.Context, in io.Reader, o Options) (Result, error) {
 	rec, err := load(in)
 	if err != nil {
@@ -80,7 +80,7 @@ func Run(ctx context.Context, in io.Reader, o Options) (Result, error) {
 
 // id is a number of the recording that the broker chose.
 type id struct {
-	connection uint32 // of handles and leases, which are a connection's own; else 0
+	connection uint32 // for handles and leases, which are per connection; otherwise 0
 	kind       string
 	number     uint64
 }
@@ -105,11 +105,11 @@ type wire struct {
 	conn     net.Conn
 	recorded reader
 	want     map[string][]item
-	order    []string // keys of want as they came first
+	order    []string // keys of want, in order of first appearance
 	got      map[string][]item
-	handles  map[uint32]uint32 // recorded ones, by those of this run
+	handles  map[uint32]uint32 // current handle to recorded handle
 	ended    bool              // the broker closed
-	asks     bool              // it said who it is, or tried
+	asks     bool              // authentication was attempted
 	auth     chan []byte       // answers to AUTH; closed with the connection
 	pongs    int
 }
@@ -222,7 +222,7 @@ func (p *player) read(w *wire) {
 		if ping {
 			var pong protocol.Header
 			pong.PutPing(protocol.MagicPong, h.Timestamp(), h.Correlation())
-			_, _ = w.conn.Write(pong[:]) // the next read tells
+			_, _ = w.conn.Write(pong[:]) // the next read reports any error
 		}
 		p.wake()
 	}
@@ -253,7 +253,7 @@ func (p *player) expect(w *wire, frame []byte) {
 	}
 }
 
-// learn remembers which numbers the broker chose in the place of the recorded ones; mu is held.
+// learn maps recorded ids to those that the broker chose in this run. The caller holds mu.
 func (p *player) learn(w *wire, key string, n int, got item) {
 	if n >= len(w.want[key]) {
 		return
@@ -272,7 +272,7 @@ func (p *player) learn(w *wire, key string, n int, got item) {
 	}
 }
 
-// recordedHandle is the handle in whose place one of this run stands.
+// recordedHandle maps a handle of this run to the recorded one.
 func (w *wire) recordedHandle(h uint32) uint32 {
 	if r, ok := w.handles[h]; ok {
 		return r
@@ -287,7 +287,7 @@ func idOf(connection uint32, kind string, number uint64) id {
 	return id{0, kind, number}
 }
 
-// complete tells whether all recorded answers so far have come; mu is held.
+// complete reports whether all recorded responses so far have come; mu is held.
 func (p *player) complete() bool {
 	for _, w := range p.wires {
 		if w.ended {
@@ -302,7 +302,7 @@ func (p *player) complete() bool {
 	return true
 }
 
-// await waits until enough holds, Patience at most.
+// await waits until enough returns true or Patience elapses.
 //
 // Errors: the end of ctx.
 func (p *player) await(ctx context.Context, enough func() bool) error {
@@ -320,7 +320,7 @@ func (p *player) await(ctx context.Context, enough func() bool) error {
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-timer.C:
-			return nil // the comparison tells what is missing
+			return nil // the comparison reports missing responses
 		}
 	}
 }
@@ -340,13 +340,13 @@ func (p *player) send(w *wire, s step) error {
 	p.result.Sent++
 	if _, err := w.conn.Write(b); err != nil && !errors.Is(err, net.ErrClosed) {
 		p.mu.Lock()
-		w.ended = true // what is missing is told by the comparison
+		w.ended = true // the comparison reports missing responses
 		p.mu.Unlock()
 	}
 	return nil
 }
 
-// translate puts the numbers and times of this run in the place of the recorded ones.
+// translate replaces recorded ids and times with those of this run.
 func (p *player) translate(w *wire, frame []byte) []byte {
 	b := slices.Clone(frame)
 	name := annotate.NameOf(b)
@@ -372,14 +372,14 @@ func (p *player) translate(w *wire, frame []byte) []byte {
 		copy(b[part.Pos:part.Pos+len(part.Bytes)], full[8-len(part.Bytes):])
 	}
 	if protocol.Magic(b[0]) == protocol.MagicData && !slices.Equal(b, frame) {
-		if _, err := protocol.CheckStored(frame, protocol.MaxDataFrame); err == nil { // else it was wrong on purpose
+		if _, err := protocol.CheckStored(frame, protocol.MaxDataFrame); err == nil { // otherwise it was deliberately invalid
 			protocol.Frame(b).Seal()
 		}
 	}
 	return b
 }
 
-// compare holds all answers against the recorded ones.
+// compare compares all responses with the recorded ones.
 func (p *player) compare() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -424,9 +424,9 @@ func (p *player) compareKey(w *wire, key string) {
 	}
 }
 
-// compareField tells of fields that are not equal, unless they may be.
+// compareField reports a field that differs, unless the difference is permitted.
 func (p *player) compareField(w *wire, key, what string, want, got field) {
-	text := want.name == "detail" || want.name == "hint" // which names places
+	text := want.name == "detail" || want.name == "hint" // which may mention offsets
 	switch {
 	case want.freedom == annotate.Same, want.freedom == annotate.Place && p.o.Places && !text:
 		p.differ(Difference{w.number, key, what, want.name, printed(want), printed(got)})

@@ -3,10 +3,10 @@
 //
 // Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
 //
-// Frames are sent in the recorded order, each after the answers that preceded it have arrived. Values that the broker
-// chose and clients repeated (handles, leases, tickets, producer ids, leased offsets) are replaced by the current
-// ones, and times are shifted by the age of the recording. Answers are compared field by field; the mask table of
-// package annotate lists the fields that may differ.
+// Frames are sent in the recorded order, each after the responses that preceded it have arrived. Values that the broker
+// chose and clients repeated (handles, leases, tickets, producer ids, leased offsets) are replaced by the current ones,
+// and times are shifted by the age of the recording. Answers are compared field by field; the mask table of package
+// annotate lists the fields that may differ.
 package replay
 
 import (
@@ -20,7 +20,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/nc/stream"
 )
 
-// The bounds of a session that is played again.
+// Limits of a replayed session.
 const (
 	maxBytes       = 256 << 20 // in all
 	maxConnections = 256
@@ -45,8 +45,8 @@ type side struct {
 	connection uint32
 	kind       session.Kind
 	feed       *stream.Feed
-	waiting    []byte // what is part of no frame yet
-	raw        bool   // behind bytes that are no frame; they go as they came
+	waiting    []byte // bytes of an incomplete frame
+	raw        bool   // after invalid bytes, data is passed on unparsed
 }
 
 // load reads a session whole.
@@ -101,7 +101,7 @@ func load(r io.Reader) (*recording, error) {
 	}
 }
 
-// take adds the frames that b makes whole, and bytes that are none as soon as that is known.
+// take adds the frames that b completes, and invalid bytes as soon as they are recognized.
 func (r *recording) take(d *side, b []byte) error {
 	if d.raw {
 		r.steps = append(r.steps, step{d.kind, d.connection, slices.Clone(b), false})

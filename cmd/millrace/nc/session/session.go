@@ -10,7 +10,7 @@
 //	check of the head  = xxh64 of everything before it
 //	check of a chunk   = xxh64(the preceding check ∥ the chunk without its check)
 //
-// Integers are big-endian. delta counts from the time in the head and never decreases. The chained checksum detects a
+// Integers are big-endian. delta counts from the time in the header and never decreases. The chained checksum detects a
 // missing or misplaced chunk. A chunk holds one read of a socket, so frames may begin and end anywhere.
 package session
 
@@ -32,15 +32,15 @@ const Magic = "MRS1"
 // Version is that of the format.
 const Version = 1
 
-// The bounds of a file.
+// Limits of a file.
 const (
 	MaxHead  = 64 << 10 // bytes of the JSON
 	MaxChunk = 1 << 20  // bytes of a chunk; longer ones are split
 )
 
-const chunkHead = 1 + 4 + 8 + 4 // bytes in front of a chunk's own
+const chunkHead = 1 + 4 + 8 + 4 // size of a chunk's header
 
-// Kind is what a chunk tells.
+// Kind is the type of a chunk.
 type Kind uint8
 
 // The kinds.
@@ -62,7 +62,7 @@ func (k Kind) String() string {
 	return fmt.Sprintf("kind(%d)", uint8(k))
 }
 
-// Head is what a file says of itself.
+// Head is the metadata of a session file.
 type Head struct {
 	Schema  int       `json:"schema"` // 1
 	Program string    `json:"program"`
@@ -74,9 +74,9 @@ type Head struct {
 	Note    string    `json:"note,omitempty"`
 }
 
-// Chunk is one step of a session.
+// Chunk is one event of a session.
 //
-// Ownership: of one that was read, Bytes are valid until the next.
+// Ownership: Bytes from a Reader are valid until the next call.
 type Chunk struct {
 	Kind       Kind
 	Connection uint32
@@ -84,7 +84,7 @@ type Chunk struct {
 	Bytes      []byte
 }
 
-// ErrDamaged is a file whose bytes do not follow the format, or whose check does not hold.
+// ErrDamaged reports a malformed file or a checksum mismatch.
 var ErrDamaged = errors.New("damaged session")
 
 // Writer writes a session. One goroutine at a time.
@@ -96,9 +96,9 @@ type Writer struct {
 	err   error
 }
 
-// NewWriter writes the head.
+// NewWriter writes the header.
 //
-// Errors: a head of more than MaxHead bytes; those of w.
+// Errors: a header of more than MaxHead bytes; those of w.
 func NewWriter(w io.Writer, h Head) (*Writer, error) {
 	h.Schema = 1
 	text, err := json.Marshal(h)
@@ -162,9 +162,9 @@ type Reader struct {
 	at    int64
 }
 
-// NewReader reads the head.
+// NewReader reads the header.
 //
-// Errors: ErrDamaged with what is wrong; a version of later; those of r.
+// Errors: ErrDamaged with what is wrong; a newer version; those of r.
 func NewReader(r io.Reader) (*Reader, error) {
 	s := &Reader{r: bufio.NewReaderSize(r, 64<<10)}
 	b := make([]byte, len(Magic)+2+4)
@@ -224,7 +224,7 @@ func (s *Reader) Next() (c Chunk, err error) {
 	if size > MaxChunk || c.Kind < Opened || c.Kind > Fault || c.Delta < s.last {
 		return c, fmt.Errorf("%w: chunk at byte %d: %v, %d bytes, %v after the start", ErrDamaged, start, c.Kind, size, c.Delta)
 	}
-	for left := int(size) + 8; left > 0; { // as it comes, not as it is announced
+	for left := int(size) + 8; left > 0; { // allocate for the bytes that arrive, not for the announced size
 		n := min(left, 64<<10)
 		b = append(b, make([]byte, n)...)
 		if err := s.fill(b[len(b)-n:]); err != nil {

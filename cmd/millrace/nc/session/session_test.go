@@ -44,7 +44,7 @@ func read(b []byte) (head Head, chunks []Chunk, err error) {
 	}
 }
 
-func TestSessionComesBack(t *testing.T) {
+func TestSessionRoundTrip(t *testing.T) {
 	b, want := sample(t)
 	head, got, err := read(b)
 	require.NoError(t, err)
@@ -69,7 +69,7 @@ func TestLongChunksAreSplit(t *testing.T) {
 	require.Error(t, err)
 }
 
-// TestEveryAlteredByteIsNoticed: each bit flipped, each cut, each chunk left out.
+// Each bit is flipped, the file is truncated at each byte, and each chunk is removed.
 func TestEveryAlteredByteIsNoticed(t *testing.T) {
 	b, want := sample(t)
 	for at := range b {

@@ -9,7 +9,7 @@ import (
 	"strings"
 )
 
-// errNotHex is text that is no hexadecimal.
+// errNotHex reports text that is not hexadecimal.
 var errNotHex = errors.New("neither hexadecimal digits nor a dump of xxd, hexdump -C or nc decode")
 
 // Hex parses bytes from text: digit pairs with or without spaces, or a dump from xxd, hexdump -C, od or this
@@ -77,7 +77,7 @@ func dumped(rest string) (b []byte) {
 		spaces := len(rest) - len(strings.TrimLeft(rest, " "))
 		rest = rest[spaces:]
 		if spaces > 1 {
-			if gaps++; gaps > 1 || spaces > 2 || len(b) != 8 { // hexdump has one behind 8 bytes
+			if gaps++; gaps > 1 || spaces > 2 || len(b) != 8 { // hexdump has one after 8 bytes
 				break
 			}
 		}
@@ -89,7 +89,7 @@ func isHex(s string) bool {
 	return strings.IndexFunc(s, func(r rune) bool { return !strings.ContainsRune("0123456789abcdefABCDEF", r) }) < 0
 }
 
-// LooksLikeHex reports whether a file that begins so is text with hexadecimal digits.
+// LooksLikeHex reports whether these first bytes of a file are hexadecimal text.
 func LooksLikeHex(head []byte) bool {
 	for _, c := range head {
 		if c != '\n' && c != '\r' && c != '\t' && (c < 0x20 || c > 0x7E) {

@@ -15,25 +15,25 @@ import (
 
 // Piece is a frame, or bytes that are not a frame.
 //
-// Ownership: Bytes are valid until the next.
+// Ownership: Bytes are valid until the next call.
 type Piece struct {
 	Pos   int64
 	Size  int64
-	Bytes []byte // of a frame, all; of others the first 64
+	Bytes []byte // a whole frame, or the first 64 invalid bytes
 	Frame bool
 	Zeros bool   // not a frame, and all zero: preallocated space after a log
-	Why   string // of what is no frame
+	Why   string // why the bytes are not a frame
 }
 
 const (
-	keptBytes = 64 // of what is no frame
+	keptBytes = 64 // of invalid data
 	readBytes = 64 << 10
 
-	// strongBytes behind a header that all hold their format are no chance, whatever follows.
+	// strongBytes is how many well-formed bytes after a header rule out a chance match, whatever follows.
 	strongBytes = 12
 
-	// searchBudget is how many bytes candidates that turn out to be no frames may cost, in all: hostile bytes must
-	// not take forever. Beyond it nothing more is searched.
+	// searchBudget limits the total bytes examined for false frame candidates, so that malicious input takes bounded
+	// time. The search stops when it is used up.
 	searchBudget = 1 << 30
 )
 
@@ -43,14 +43,14 @@ const (
 //
 // Bounds: memory of the largest frame, 50 MiB, and only as bytes arrive.
 type Scanner struct {
-	Skipped int64 // bytes that were no frames, without zeros
+	Skipped int64 // invalid bytes, not counting zeros
 
 	r      io.Reader
 	buf    []byte
-	start  int // of what is not yet handed out, in buf
+	start  int // first unconsumed byte in buf
 	pos    int64
 	ended  error  // of r
-	bad    *Piece // no frame, as far as it is known
+	bad    *Piece // the invalid range being scanned
 	budget int64
 }
 
@@ -80,7 +80,7 @@ func (s *Scanner) Next() (Piece, error) {
 	if b := s.buf[s.start:]; protocol.Magic(b[0]) == protocol.MagicData {
 		_, wrong := protocol.CheckStored(b[:n], protocol.MaxDataFrame)
 		if wrong != nil {
-			if err := s.fill(n + protocol.HeaderSize); err != nil && !errors.Is(err, ErrMore) { // what is not there yet tells nothing
+			if err := s.fill(n + protocol.HeaderSize); err != nil && !errors.Is(err, ErrMore) { // decide only once the following bytes have arrived
 				return Piece{}, err
 			}
 			if !mayFollow(s.buf[s.start+n:]) { // its sizes are wrong, too
@@ -98,9 +98,9 @@ func (s *Scanner) advance(n int) {
 	s.pos += int64(n)
 }
 
-// fill reads until n bytes from start on are there, or the input ends.
+// fill reads until n bytes are buffered after start, or the input ends.
 //
-// Errors: those of the reader, io.EOF is none.
+// Errors: those of the reader, except io.EOF.
 func (s *Scanner) fill(n int) error {
 	if len(s.buf)-s.start < n && s.start > 0 {
 		s.buf = s.buf[:copy(s.buf, s.buf[s.start:])]
@@ -134,7 +134,7 @@ func (s *Scanner) size() (n int, why string, err error) {
 	switch {
 	case b[0] == 0:
 		return 0, "0x00 never starts a frame", nil
-	case wrong != nil: // by the first byte, perhaps
+	case wrong != nil: // the first byte may be enough to tell
 		return 0, wrong.Error(), nil
 	case err != nil:
 		return 0, "", err
@@ -150,7 +150,7 @@ func (s *Scanner) size() (n int, why string, err error) {
 	return n, "", nil
 }
 
-// garbage passes over bytes up to the next frame that holds.
+// garbage skips to the next valid frame.
 func (s *Scanner) garbage(why string) (Piece, error) {
 	if s.bad == nil {
 		s.bad = &Piece{Pos: s.pos, Why: why, Zeros: true}
@@ -199,7 +199,7 @@ func (s *Scanner) stride() int {
 	return len(b)
 }
 
-// holds reports whether a frame begins here that nobody would take for chance.
+// holds reports whether a frame starts here that is unlikely to be a chance match.
 //
 // Errors: those of the reader.
 func (s *Scanner) holds() (bool, error) {
@@ -233,7 +233,7 @@ func (s *Scanner) holds() (bool, error) {
 	return n >= protocol.HeaderSize+strongBytes || mayFollow(b[n:]), nil
 }
 
-// mayFollow reports whether what lies behind a frame can: nothing, zeros, or a header that a peer would send.
+// mayFollow reports whether the bytes after a frame are plausible: none, zeros or a valid header.
 func mayFollow(b []byte) bool {
 	b = b[:min(len(b), protocol.HeaderSize)]
 	if len(bytes.TrimLeft(b, "\x00")) == 0 {
@@ -246,7 +246,7 @@ func mayFollow(b []byte) bool {
 	return err == nil && (n == 0 || plausible(protocol.HeaderOf(b)))
 }
 
-// plausible tells by the header alone whether a peer would have sent it.
+// plausible reports whether a peer could have sent this header.
 func plausible(h *protocol.Header) bool {
 	switch h.Magic() {
 	case protocol.MagicRequest:
@@ -278,7 +278,7 @@ func known(c protocol.Code) bool {
 	return false
 }
 
-// Feed is a Scanner of bytes that come piece by piece.
+// Feed is a Scanner whose input is pushed incrementally.
 type Feed struct {
 	Scanner
 	waiting []byte
@@ -295,15 +295,15 @@ func NewFeed() *Feed {
 // Give adds bytes, which are copied. Next must be called until ErrMore before the next Give.
 func (f *Feed) Give(b []byte) { f.waiting = append(f.waiting, b...) }
 
-// Lost reports that the last bytes were no frame, and that none was found since.
+// Lost reports that the last bytes were not a frame, and that none was found since.
 func (f *Feed) Lost() bool { return f.bad != nil }
 
-// End reports that nothing more comes.
+// End marks the end of the input.
 func (f *Feed) End() { f.closed = true }
 
 type feedReader Feed
 
-// Read hands out what was given.
+// Read returns the bytes passed to Give.
 func (f *feedReader) Read(b []byte) (int, error) {
 	if len(f.waiting) == 0 {
 		if f.closed {

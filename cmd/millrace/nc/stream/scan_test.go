@@ -37,7 +37,7 @@ func pieces(t testing.TB, r io.Reader) (list []Piece, skipped int64) {
 	}
 }
 
-// frames are whole ones of every class, in the order of their names.
+// frames returns valid frames of every class, sorted by name.
 func frames(t testing.TB) (list [][]byte) {
 	t.Helper()
 	all := wiretest.Vectors(t)
@@ -63,7 +63,7 @@ func frames(t testing.TB) (list [][]byte) {
 	return list
 }
 
-func TestStreamIsCutIntoItsFrames(t *testing.T) {
+func TestStreamIsSplitIntoFrames(t *testing.T) {
 	want := frames(t)
 	require.Greater(t, len(want), 80)
 	all := bytes.Join(want, nil)
@@ -80,8 +80,8 @@ func TestStreamIsCutIntoItsFrames(t *testing.T) {
 	require.ErrorIs(t, err, io.ErrClosedPipe)
 }
 
-// TestFramesBehindGarbageAreFound whatever the garbage is, and the bytes between are counted.
-func TestFramesBehindGarbageAreFound(t *testing.T) {
+// The skipped bytes must be counted too.
+func TestFramesAfterGarbageAreFound(t *testing.T) {
 	all := frames(t)
 	rnd := rand.New(rand.NewPCG(7, 1))
 	missed := 0
@@ -128,8 +128,8 @@ func TestFramesBehindGarbageAreFound(t *testing.T) {
 	require.Contains(t, got[0].Why, "check")
 }
 
-// TestFeedCutsAsTheScannerDoes however the bytes come.
-func TestFeedCutsAsTheScannerDoes(t *testing.T) {
+// The result must not depend on how the input is split.
+func TestFeedAgreesWithScanner(t *testing.T) {
 	rnd := rand.New(rand.NewPCG(1, 1))
 	all := slices.Concat([]byte{2, 3, 4}, bytes.Join(frames(t), nil), []byte{0x7F, 0x7F}, wiretest.Sealed(t, 2, 9000), make([]byte, 500))
 	want, _ := pieces(t, bytes.NewReader(all))
@@ -155,7 +155,7 @@ func TestFeedCutsAsTheScannerDoes(t *testing.T) {
 	require.Equal(t, want, got)
 }
 
-func TestHexIsReadFromTextOfManyKinds(t *testing.T) {
+func TestHexAcceptsCommonDumpFormats(t *testing.T) {
 	want := wiretest.Vector(t, "hello")
 	for name, text := range map[string]string{
 		"plain":   hex.EncodeToString(want),
@@ -183,7 +183,7 @@ func TestHexIsReadFromTextOfManyKinds(t *testing.T) {
 	require.False(t, LooksLikeHex([]byte("plain text")))
 }
 
-// xxd writes as the program does.
+// xxd formats bytes as xxd(1) does.
 func xxd(b []byte) string {
 	var s strings.Builder
 	for at := 0; at < len(b); at += 16 {

@@ -8,10 +8,10 @@ import (
 	"github.com/millrace-mq/millrace/protocol/access"
 )
 
-// mask stands for each byte of what is hidden.
+// mask replaces each byte of a secret.
 const mask = "*"
 
-// secret tells whether frames of an opcode, requests or answers, hold what somebody could use to be somebody else.
+// secret reports whether an opcode's requests or responses contain credentials.
 func secret(h *protocol.Header) bool {
 	var op protocol.Opcode
 	switch h.Magic() {
@@ -21,8 +21,8 @@ func secret(h *protocol.Header) bool {
 	return op == protocol.OpAuth || h.Magic() == protocol.MagicRequest && (op == protocol.OpUserPut || op == protocol.OpTokenPut)
 }
 
-// Masked returns a whole frame in which tokens, proofs and the keys of passwords are masked byte by byte, and which is
-// the frame of another one otherwise; frame itself where there is nothing to mask.
+// Masked returns a valid copy of frame with each byte of its tokens, proofs and password keys masked. It returns frame
+// itself if there is nothing to mask.
 func Masked(frame []byte) []byte {
 	h := protocol.HeaderOf(frame)
 	if len(frame) < protocol.HeaderSize || !secret(h) || h.Magic() == protocol.MagicResponse && h.Status() != protocol.OK {
@@ -64,7 +64,7 @@ func maskedPayload(h *protocol.Header, payload []byte) ([]byte, bool) {
 	return m.AppendTo(nil), err == nil
 }
 
-// hidden masks all that is behind a place.
+// hidden masks everything after a position.
 func hidden(frame []byte, at int) []byte {
 	return append(bytes.Clone(frame[:at]), strings.Repeat(mask, len(frame)-at)...)
 }
@@ -76,11 +76,11 @@ func hidden(frame []byte, at int) []byte {
 // Bounds: memory of the largest frame.
 type Veil struct {
 	feed *Feed
-	held []byte // from the begin of a frame on
-	told int    // of held, were passed on
+	held []byte // starts at a frame boundary
+	told int    // bytes of held that were already passed on
 }
 
-// NewVeil returns a Veil at the begin of a direction.
+// NewVeil returns a Veil for the start of a stream.
 func NewVeil() *Veil { return &Veil{feed: NewFeed()} }
 
 // Give takes bytes and returns those that can be passed on.
@@ -111,7 +111,7 @@ func (v *Veil) Give(b []byte) (out []byte) {
 	return out
 }
 
-// End returns what was held back, of a frame with a secret that was cut off only the header.
+// End returns the buffered bytes. For a truncated frame with a secret, it returns only the header.
 func (v *Veil) End() []byte {
 	rest := v.held[v.told:]
 	if v.told == 0 && len(rest) >= protocol.HeaderSize && secret(protocol.HeaderOf(rest)) {

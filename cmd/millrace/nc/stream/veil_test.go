@@ -18,9 +18,8 @@ func requestOf(op protocol.Opcode, key string, args interface{ AppendTo([]byte) 
 	return append(h[:], body...)
 }
 
-// TestAVeilMasksSecretsHoweverTheBytesAreCut: what passes is as long as what came, and the frames are the same
-// but for the secrets.
-func TestAVeilMasksSecretsHoweverTheBytesAreCut(t *testing.T) {
+// The output has the length of the input, and differs only in the secrets.
+func TestVeilMasksSecretsAcrossReadBoundaries(t *testing.T) {
 	const secret = "S3CRET"
 	frames := [][]byte{
 		requestOf(protocol.OpHello, "", &protocol.Hello{MinVersion: 1, MaxVersion: 1, Client: "c"}),

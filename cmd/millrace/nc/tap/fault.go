@@ -13,20 +13,19 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// Faults are what a tap does to the bytes that go through it. The zero value does nothing. What happens at
-// which byte depends on the seed, the number of the connection and the direction alone, however the bytes come; the delays on the
-// seed and the writes.
+// Faults are the faults that a tap injects. The zero value injects none. Their byte positions depend only on the seed,
+// the connection number and the direction, not on how reads are split. Delays depend on the seed and the writes.
 type Faults struct {
 	Seed     uint64
 	Delay    [2]time.Duration // before each write, from … to
 	Split    [2]int           // bytes of each write, from … to; 0 = as they were read
-	Flip     float64          // probability of each byte to have a bit flipped
+	Flip     float64          // probability per byte of a bit flip
 	Drop     [2]int64         // bytes of a direction after which the connection is dropped, from … to; 0 = never
-	Truncate [2]int64         // bytes of a direction after which the rest of it is left out and its end told
+	Truncate [2]int64         // bytes after which a direction is half-closed and the rest discarded
 	Only     string           // "client": what clients send; "broker": what the broker sends; empty = both
 }
 
-// Some reports whether anything is done at all.
+// Some reports whether any fault is enabled.
 func (f *Faults) Some() bool {
 	g := *f
 	g.Seed, g.Only = 0, ""
@@ -92,10 +91,10 @@ func ParseDelay(text string) (r [2]time.Duration, err error) {
 	return r, nil
 }
 
-// never is a place that no stream reaches.
+// never is a position that no stream reaches.
 const never = math.MaxInt64
 
-// ending is how a direction ends before its time.
+// ending is the way in which a fault ends a direction.
 type ending int
 
 const (
@@ -104,7 +103,7 @@ const (
 	truncated
 )
 
-// lane is what happens to one direction of a connection.
+// lane is the fault state of one direction of a connection.
 type lane struct {
 	f        *Faults
 	sizes    *rand.Rand
@@ -116,7 +115,7 @@ type lane struct {
 	truncate int64
 }
 
-// newLane draws the places of one direction; idle ones do nothing.
+// newLane chooses the fault positions of one direction. A direction that Only excludes gets none.
 func newLane(f *Faults, connection uint32, fromClient bool) *lane {
 	direction := uint64(connection) << 1
 	if fromClient {
@@ -148,8 +147,8 @@ func (l *lane) gap() int64 {
 	return int64(min(math.Log(1-l.flips.Float64())/math.Log(1-l.f.Flip), 1e18))
 }
 
-// pass changes b as the faults say and returns how much of it goes on, what then ends the
-// direction, and texts about both.
+// pass applies the faults to b. It returns how many bytes to forward, how the direction then ends, and descriptions of
+// the faults.
 func (l *lane) pass(b []byte) (n int, end ending, notes []string) {
 	n = len(b)
 	if stop := min(l.drop, l.truncate); l.at+int64(n) >= stop {

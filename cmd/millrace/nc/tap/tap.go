@@ -30,7 +30,7 @@ type Event struct {
 	At time.Time
 }
 
-// Options are what a tap does.
+// Options configure a tap.
 type Options struct {
 	To     string
 	Faults Faults
@@ -51,7 +51,7 @@ type proxy struct {
 
 // Serve accepts connections of l and relays them until ctx ends, then closes l and all of them.
 //
-// Errors: those of Observe and of the listener; that ctx ended is none.
+// Errors: those of Observe and of the listener; the end of ctx is not an error.
 func Serve(ctx context.Context, l net.Listener, o Options) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -84,7 +84,7 @@ func Serve(ctx context.Context, l net.Listener, o Options) error {
 	}
 }
 
-// tell passes an event on.
+// tell passes an event to Observe.
 func (p *proxy) tell(kind session.Kind, connection uint32, b []byte) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -105,7 +105,7 @@ func (p *proxy) relay(ctx context.Context, id uint32, client net.Conn) {
 			p.tell(session.Fault, id, []byte(err.Error()))
 		}
 		p.tell(session.BrokerClosed, id, nil)
-		_ = client.Close() // nothing was promised to it
+		_ = client.Close() // nothing was written to it
 		return
 	}
 	stop := context.AfterFunc(ctx, func() {
@@ -118,7 +118,7 @@ func (p *proxy) relay(ctx context.Context, id uint32, client net.Conn) {
 	go func() {
 		defer both.Done()
 		p.pump(ctx, id, broker, client, false, func(unheard bool) {
-			if unheard || ctx.Err() != nil { // it is not the broker that hangs up: a replay is not to wait for that
+			if unheard || ctx.Err() != nil { // the broker did not close the connection, so a replay must not wait for that
 				abort(client)
 				abort(broker)
 				<-clientEnded
@@ -134,7 +134,7 @@ func (p *proxy) relay(ctx context.Context, id uint32, client net.Conn) {
 	_ = broker.Close() // the same
 }
 
-// pump carries one direction to its end, which it tells to closed, and whether a write failed.
+// pump forwards one direction until it ends, and then tells closed whether a write failed.
 func (p *proxy) pump(ctx context.Context, id uint32, from, to net.Conn, client bool, closed func(unheard bool)) {
 	kind, name := session.FromBroker, "broker → client"
 	if client {
@@ -171,20 +171,20 @@ func (p *proxy) pump(ctx context.Context, id uint32, from, to net.Conn, client b
 		case truncated:
 			closed(unheard)
 			if half, ok := to.(*net.TCPConn); ok {
-				_ = half.CloseWrite() // the other direction goes on; an error ends it as well
+				_ = half.CloseWrite() // the other direction continues; an error ends it as well
 			}
-			if err == nil { // what still comes is read and left out, so that its sender can go on
-				_, _ = io.Copy(io.Discard, from) // its end is the end
+			if err == nil { // discard further input so that the sender does not block
+				_, _ = io.Copy(io.Discard, from) // any error ends the direction
 			}
 		}
 		return
 	}
 }
 
-// abort ends a connection so that the peer sees a reset, as when a machine goes away.
+// abort closes a connection with a TCP reset.
 func abort(c net.Conn) {
 	if tcp, ok := c.(*net.TCPConn); ok {
-		_ = tcp.SetLinger(0) // else it ends more politely
+		_ = tcp.SetLinger(0) // on failure the close is graceful
 	}
 	_ = c.Close() // by now it may be closed
 }

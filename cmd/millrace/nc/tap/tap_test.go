@@ -15,7 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/nc/session"
 )
 
-// echo answers what it gets until the test ends.
+// echo runs an echo server until the test ends.
 func echo(t *testing.T) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -83,7 +83,7 @@ func said(events []Event, kind session.Kind) (b []byte) {
 	return b
 }
 
-func TestBytesGoThroughAsTheyAre(t *testing.T) {
+func TestBytesAreForwardedUnchanged(t *testing.T) {
 	b := bytes.Repeat([]byte("0123456789"), 10_000)
 	got, events, err := through(t, Faults{}, b)
 	require.NoError(t, err)
@@ -103,7 +103,7 @@ func TestSplitAndDelayChangeNoByte(t *testing.T) {
 	require.Greater(t, time.Since(start), 900/7*time.Microsecond)
 }
 
-func TestFaultsHappenWhereTheSeedSays(t *testing.T) {
+func TestSeedDeterminesFaultPositions(t *testing.T) {
 	b := make([]byte, 5000)
 	f := Faults{Flip: 0.01, Seed: 11, Only: "client"}
 	first, events, err := through(t, f, b)
@@ -136,7 +136,7 @@ func faultsOf(events []Event) (texts []string) {
 	return texts
 }
 
-func TestConnectionsEndWhereTheyAreToldTo(t *testing.T) {
+func TestConnectionsEndAtTheConfiguredByte(t *testing.T) {
 	b := make([]byte, 5000)
 	got, events, err := through(t, Faults{Truncate: [2]int64{100, 100}, Only: "client"}, b)
 	require.NoError(t, err)
@@ -148,8 +148,8 @@ func TestConnectionsEndWhereTheyAreToldTo(t *testing.T) {
 	require.Regexp(t, `^broker → client: connection dropped after [5-9]\d bytes$`, faultsOf(events)[0])
 }
 
-// TestLanesDoNotDependOnHowTheBytesCome: cut anywhere, the same bytes are changed.
-func TestLanesDoNotDependOnHowTheBytesCome(t *testing.T) {
+// The same bytes are changed however the input is split.
+func TestFaultsDoNotDependOnReadBoundaries(t *testing.T) {
 	f := &Faults{Flip: 0.05, Truncate: [2]int64{1, 2000}, Seed: 9}
 	run := func(step int) (out []byte, notes []string) {
 		l := newLane(f, 7, true)
@@ -178,7 +178,7 @@ func TestLanesDoNotDependOnHowTheBytesCome(t *testing.T) {
 	require.NotEqual(t, newLane(f, 7, true).truncate, other.truncate)
 }
 
-func TestFaultsAreWrittenAsTheyAreRead(t *testing.T) {
+func TestFaultsRoundTripThroughText(t *testing.T) {
 	f := Faults{Seed: 4, Flip: 1e-5, Only: "broker"}
 	var err error
 	f.Delay, err = ParseDelay("10ms..1s")
@@ -211,14 +211,14 @@ func TestObserverEndsTheTap(t *testing.T) {
 	require.NoError(t, c.Close())
 }
 
-// TestATapThatIsStoppedDoesNotBlameTheBroker: a replay would wait in vain for a broker that hangs up first.
-func TestATapThatIsStoppedDoesNotBlameTheBroker(t *testing.T) {
+// A replay would wait forever for a close by the broker.
+func TestStoppedTapRecordsNoBrokerCloseFirst(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	to, done := echo(t), make(chan error, 1)
-	first := map[uint32]session.Kind{} // the tap's until it is done
+	first := map[uint32]session.Kind{} // owned by the tap until it stops
 	go func() {
 		done <- Serve(ctx, l, Options{To: to, Observe: func(e Event) error {
 			if _, seen := first[e.Connection]; !seen && (e.Kind == session.ClientClosed || e.Kind == session.BrokerClosed) {
@@ -245,10 +245,10 @@ func TestATapThatIsStoppedDoesNotBlameTheBroker(t *testing.T) {
 	}
 }
 
-// TestAClientThatLeavesAmidADeliveryIsTheOneThatClosed, though the tap learns it by a write that fails.
-func TestAClientThatLeavesAmidADeliveryIsTheOneThatClosed(t *testing.T) {
+// The tap learns of the close from a failed write.
+func TestClientCloseDuringDeliveryIsAttributedToClient(t *testing.T) {
 	client, far := net.Pipe()
-	var order []session.Kind // the tap's until it is done
+	var order []session.Kind // owned by the tap until it stops
 	p := &proxy{o: Options{To: echo(t), Observe: func(e Event) error {
 		order = append(order, e.Kind)
 		return nil
