@@ -44,6 +44,9 @@ func Purge(ctx context.Context, p *Partition, name string, delayed bool) (done P
 			more, err = p.purgeOnce(log, name, end, &done)
 		}
 	}
+	if done.Index != 0 { // the caller waits for the commit, whatever the topic's durability
+		log.RequestSync()
+	}
 	return done, err
 }
 
