@@ -1,0 +1,60 @@
+package replica
+
+import (
+	"errors"
+	"path"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/testenv/disktest"
+	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/sealed"
+	"github.com/millrace-mq/millrace/storage/vfs"
+)
+
+func openStoreOn(t *testing.T, disk vfs.FS) *storage.Store {
+	store, err := storage.OpenStore(disk, storage.StoreOptions{Now: func() int64 { return 1 }, WriteBehindInterval: time.Hour})
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, store.Close()) })
+	return store
+}
+
+func TestSettingACopyAsideAndRemovingItAreDurable(t *testing.T) {
+	disk, id := vfs.NewMem(), meta.PartitionID{Topic: 1}
+	store := openStoreOn(t, disk)
+	require.NoError(t, errors.Join(vfs.MakeDir(disk, "t/0"), sealed.WriteFile(disk, "t/0/segment"), disk.SyncDir("t/0")))
+	var flushed []string
+	disk.OnSync(func(_, name string) { flushed = append(flushed, name) })
+	require.NoError(t, setAside(store, "t/0", path.Join(AsideDir(id), "1")))
+	disk.OnSync(nil)
+	require.Contains(t, flushed, AsideDir(id))
+	require.NoError(t, removeAside(disk, id))
+	disktest.RequireDurable(t, disk, asideRoot)
+}
+
+func TestRaftStateIsDurableWhenTheseReturn(t *testing.T) {
+	id, state := meta.PartitionID{Topic: 1}, savedState{Topic: 1, Self: 1, Term: 5, Vote: 2}
+	for name, call := range map[string]func(*testing.T, *Node){
+		"Flush": func(t *testing.T, n *Node) { require.NoError(t, n.Flush()) },
+		"open": func(t *testing.T, n *Node) {
+			g := &Group{n: n}
+			g.cfg.ID = id
+			require.ErrorContains(t, g.open(), "the replica id is 0") // it has loaded the state by then
+		},
+		"rewrite": func(t *testing.T, n *Node) { require.NoError(t, n.state.rewrite()) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			s, err := openStateLog(openStoreOn(t, vfs.NewMem()))
+			require.NoError(t, err)
+			defer func() { require.NoError(t, s.close()) }()
+			index, err := s.append(state) // unlike save, it starts no flush
+			require.NoError(t, err)
+			s.remember(state, index)
+			call(t, &Node{state: s})
+			require.Equal(t, s.log.Written().Index, s.log.Durable().Index)
+		})
+	}
+}
