@@ -123,7 +123,8 @@ func CodeOf(err error) *protocol.Error {
 		}
 		return e
 	}
-	if errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE) { // a file that cannot be opened now
+	noDescriptor := errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE)
+	if noDescriptor && !errors.Is(err, storage.ErrFailed) { // a log that has stopped may hold the messages, and no retry helps
 		return &protocol.Error{Code: protocol.Throttled, Detail: withoutPackages.Replace(err.Error()), Setting: "limits.connections",
 			Hint: "raise the limit of open files (ulimit -n) or lower limits.connections"}
 	}

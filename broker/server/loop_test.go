@@ -223,7 +223,7 @@ func TestLoopRefusesTheRunsOfAFailedFlush(t *testing.T) {
 			var failing atomic.Bool
 			b := withLoops(t, 1, func(op vfs.Op) error {
 				if flushesMessages(op) && failing.Load() {
-					return syscall.EIO
+					return syscall.EMFILE // means THROTTLED, but only if nothing was stored
 				}
 				return nil
 			})
