@@ -29,8 +29,10 @@ func (c *conn) reviewQuiet(now int64) {
 
 // hasDeadline reports whether a timeout runs that should not be noticed late.
 func (c *conn) hasDeadline(now int64) bool {
-	switch {
-	case !c.established.Load(), c.lingerSince.Load() != 0, c.sock.Stalled() != 0:
+	switch stalled := c.sock.Stalled(); {
+	case !c.established.Load(), c.lingerSince.Load() != 0:
+		return true
+	case stalled != 0 && stalled < now: // a newer write may be the ping of this check
 		return true
 	case c.pinged && now-c.lastReadAt.Load() > c.pingInterval()*3/2:
 		return true
