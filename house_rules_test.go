@@ -127,7 +127,7 @@ func checkModules(tree []*source) []string {
 			continue
 		}
 		allowed := allowedModules
-		if s.test || s.dir == "internal/testenv/behavior" {
+		if s.test || s.dir == "internal/testenv/behavior" || s.dir == "internal/testenv/disktest" {
 			allowed = slices.Concat(allowedModules, testModules)
 		}
 		if s.dir == "internal/cluster/replica" {
