@@ -46,7 +46,7 @@ func (s *Groups) Counts() group.Counts {
 func (s *Groups) EachGroup(f func(name string, members int)) {
 	for _, g := range s.list() {
 		g.mu.Lock()
-		n := g.machine.Members() // none when it is gone
+		n := g.machine.Members() + g.classic.status.Members // none when it is gone
 		g.mu.Unlock()
 		if n > 0 {
 			f(g.name, n)

@@ -1,10 +1,12 @@
 package coordinator
 
 import (
+	"context"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -30,4 +32,15 @@ func TestCountsOutliveTheirGroups(t *testing.T) {
 		require.Equal(t, now.Granted, last.Granted)
 		b.EachGroup(func(string, int) { t.Error("nobody is a member") })
 	}
+}
+
+func TestClassicMembersAreCounted(t *testing.T) {
+	b := groupBroker(t, vfs.NewMem(), new(clock), 1)
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel() // the join does not wait for its generation
+	_, err := b.Groups.Call(ctx, protocol.OpGroupCall, "g", []byte(`{"verb":"join","member":1,"joining":{"protocols":[{"name":"own"}],"session":60000000000}}`), nil)
+	require.NoError(t, err)
+	members := map[string]int{}
+	b.EachGroup(func(name string, n int) { members[name] = n })
+	require.Equal(t, map[string]int{"g": 1}, members)
 }
