@@ -129,15 +129,15 @@ func (p *pass) store(batches []*runBatch) {
 	}
 }
 
-// appendNext appends the batch's remaining entries up to the next delayed one. If the first is delayed, it schedules
-// only that entry.
+// appendNext appends as many of the batch's remaining entries as can share one call. If the first is delayed, it
+// schedules only that entry.
 func (p *pass) appendNext(b *runBatch) {
 	rest := b.entries[len(b.outcomes):]
 	merged := len(p.conns) > 1 && len(p.batches) > 1
 	n, size := 0, 0
 	for ; n < len(rest) && !delayed(&rest[n].Run); n++ {
 		size += len(rest[n].Run.Bytes)
-		if merged && n > 0 && size > maxMerged {
+		if n > 0 && (merged && size > maxMerged || redriven(&rest[0].Run) || redriven(&rest[n].Run)) {
 			break
 		}
 	}
@@ -155,6 +155,10 @@ func (p *pass) appendNext(b *runBatch) {
 // delayed reports whether a run is scheduled instead of appended. Schedule refuses a run in which only some frames have
 // a delivery time.
 func delayed(r *protocol.Run) bool { return r.Flags&protocol.FlagDeliverAt != 0 }
+
+// redriven reports whether a run is addressed to one subscription. It is appended alone, because an unknown
+// subscription fails the whole append.
+func redriven(r *protocol.Run) bool { return r.Flags&protocol.FlagTicket != 0 }
 
 // write hands the staged runs to the kernel, and wakes the partition's consumers. Runs that wait for a flush need the
 // write too: a later SETTLE must not survive a process crash without them.
