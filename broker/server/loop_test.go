@@ -56,8 +56,14 @@ func (u *publisher) requireAcks(want protocol.Code) {
 	}
 }
 
+// hasLoops reports whether loops can poll the test's network.
+func hasLoops() bool { return runtime.GOOS == "linux" || inVirtualTime() }
+
 // inLoop publishes until a loop has served the connection several times, which is enough for the journal to be used.
 func (u *publisher) inLoop(b *brokertest.Broker) *publisher {
+	if !hasLoops() {
+		u.t.Skip("loops serve TCP connections only on Linux")
+	}
 	want := stat(b, "loop_passes") + 20
 	for i := 0; stat(b, "loop_passes") < want; i++ {
 		require.Less(u.t, i, 5000, "no loop takes the connection")
@@ -318,7 +324,7 @@ func TestLoopsKeepOrderWhileConnectionsChangePaths(t *testing.T) {
 			producers.Go(func() { u.changePaths(id + 1) })
 		}
 		producers.Wait()
-		require.NotZero(t, stat(b, "loop_runs"))
+		require.Equal(t, hasLoops(), stat(b, "loop_runs") > 0)
 		require.Less(t, stat(b, "loop_runs"), stat(b, "runs"))
 		end := uint64(0)
 		for n := range uint32(3) {
