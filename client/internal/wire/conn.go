@@ -327,7 +327,7 @@ func (c *Conn) keepAlive() {
 func (c *Conn) rests() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.Hello.Features&protocol.FeatureRest != 0 && c.largest == 0 && len(c.calls) == 0
+	return c.Hello.Features&protocol.FeatureRest != 0 && c.largest == 0 && !c.unconfirmed && len(c.calls) == 0
 }
 
 // uploadTime is how long the largest unanswered run may delay a ping on a slow link, at most 2.5 intervals.

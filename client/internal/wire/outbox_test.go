@@ -43,3 +43,13 @@ func TestCallerWritesOnlyIntoAnEmptySocketBuffer(t *testing.T) {
 	c.sent = inFlightRuns{}
 	require.True(t, inline(protocol.LevelWritten))
 }
+
+// At level none, only the pings show that messages go to a dead broker.
+func TestConnectionThatHasPublishedDoesNotRest(t *testing.T) {
+	for _, level := range []protocol.Level{protocol.LevelNone, protocol.LevelWritten} {
+		c := &Conn{Hello: protocol.HelloReply{Features: protocol.FeatureRest}}
+		require.True(t, c.rests())
+		c.addRequest(new(oneRun), []*Run{{Level: level, Size: 1}})
+		require.False(t, c.rests(), level)
+	}
+}
