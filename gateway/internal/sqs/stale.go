@@ -2,7 +2,6 @@ package sqs
 
 import (
 	"errors"
-	"slices"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/api/deadletter"
@@ -13,6 +12,8 @@ import (
 
 // A delete waits this long for the dead letter that is being written for its message.
 const letterPolls, letterPollInterval = 40, 50 * time.Millisecond
+
+const maxTracedBacklog = 1000 // messages
 
 // answerStale answers for a receipt with which the broker could change nothing. As in SQS, only two cases are errors:
 // changing a message that was deleted with the same receipt, and deleting a FIFO message that has been received again.
@@ -35,27 +36,39 @@ func (x *exchange) answerStale(q lease.Queue, r lease.Receipt, how settlement, r
 		return invalidParameter.errorf("Value for parameter ReceiptHandle is invalid. Reason: The receipt handle has expired.")
 	case state != protocol.StateSettled:
 		return nil
+	case how.delete:
+		return x.withdrawLetter(q.Topic, r)
+	}
+	return x.checkUnspent(q, r)
+}
+
+// checkUnspent refuses the receipt that has deleted its message. Only a trace can tell, which reads all of the log after
+// the message, so it accepts a receipt that maxTracedBacklog messages follow.
+func (x *exchange) checkUnspent(q lease.Queue, r lease.Receipt) error {
+	later, err := x.stateOf(q, lease.Receipt{Partition: r.Partition, Offset: r.Offset + maxTracedBacklog})
+	if err != nil || later != protocol.StateAny {
+		return err
 	}
 	var life protocol.TraceReply
 	err = x.ask(protocol.OpTrace, 0, q.Topic, &protocol.Trace{Partition: r.Partition, Offset: r.Offset, To: protocol.End}, &life)
-	if err != nil && !errors.Is(err, protocol.OffsetOutOfRange) {
-		return err
+	for _, e := range life.Events {
+		if e.Subscription == subscription && e.Kind == protocol.TraceAcked && e.Lease == r.Lease && e.Reason == "" { // the ack of another receipt has a reason
+			return invalidParameter.errorf("Value for parameter ReceiptHandle is invalid. Reason: Message does not exist or is not available for visibility timeout change.")
+		}
 	}
-	events := slices.DeleteFunc(life.Events, func(e protocol.TraceEvent) bool { return e.Subscription != subscription })
-	died := slices.ContainsFunc(events, func(e protocol.TraceEvent) bool { return e.Kind == protocol.TraceDead })
-	spent := slices.ContainsFunc(events, func(e protocol.TraceEvent) bool {
-		return e.Kind == protocol.TraceAcked && e.Lease == r.Lease && e.Reason == "" // the ack of another receipt has a reason
-	})
-	switch {
-	case died && how.delete:
-		return x.withdrawLetter(q.Topic, r.Partition, events)
-	case spent && !how.delete:
-		return invalidParameter.errorf("Value for parameter ReceiptHandle is invalid. Reason: Message does not exist or is not available for visibility timeout change.")
+	return ifTemporary(err)
+}
+
+// ifTemporary keeps only an error that the client's retry may get past. A missing right or a damaged log must not stop a
+// worker whose message has left the queue.
+func ifTemporary(err error) error {
+	if err != nil && errorOf(err).errorKind == serviceUnavailable && !errors.Is(err, protocol.OffsetOutOfRange) {
+		return err
 	}
 	return nil
 }
 
-// stateOf returns the state of a message, or StateAny if a node of 0.2.0 keeps the cluster from telling.
+// stateOf returns the state of a message, or StateAny if there is none or a node of 0.2.0 keeps the cluster from telling.
 func (x *exchange) stateOf(q lease.Queue, r lease.Receipt) (protocol.MessageState, error) {
 	var report jobwire.Report
 	err := x.ask(protocol.OpMessageInspect, 0, q.Topic, &jobwire.Selection{Partition: r.Partition, Name: q.Name, Offsets: []uint64{r.Offset}}, &report)
@@ -69,15 +82,20 @@ func (x *exchange) stateOf(q lease.Queue, r lease.Receipt) (protocol.MessageStat
 }
 
 // withdrawLetter removes the dead letter of a job that has finished after all, if the user may receive that letter.
-func (x *exchange) withdrawLetter(topic string, partition uint32, life []protocol.TraceEvent) error {
+func (x *exchange) withdrawLetter(topic string, r lease.Receipt) error {
+	source, err := x.showSubscription(topic, subscription)
+	target, _ := deadLetterTarget(topic, &source.Spec)
+	if err != nil || source.Counts.Dead == 0 || target == protocol.NoDeadLetter {
+		return ifTemporary(err)
+	}
 	cl, err := x.dialClient()
 	if err != nil {
-		return err
+		return ifTemporary(err)
 	}
 	defer x.closeClient(cl)
-	fate, found := deadletter.Fates(x.context(), cl, topic, partition, life, func(string) bool { return true })[subscription]
-	if !found {
-		return nil
+	fate, err := deadletter.Find(x.context(), cl, target, protocol.Address{Topic: topic, Partition: r.Partition, Offset: r.Offset}, subscription)
+	if err != nil || fate.State == "" {
+		return ifTemporary(err)
 	}
 	for _, name := range []string{subscription, deadLetterSubscription} { // the topic need not be an SQS queue
 		err := lease.AckAt(x.context(), x.session, lease.Queue{Topic: fate.Letter.Topic, Name: name}, fate.Letter.Partition, fate.Letter.Offset)

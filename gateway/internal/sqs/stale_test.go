@@ -1,15 +1,20 @@
 package sqs_test
 
 import (
+	"sync/atomic"
 	"testing"
 	"time"
 
 	sdk "github.com/aws/aws-sdk-go-v2/service/sqs"
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker/brokertest"
+	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/gateway/internal/upstream"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 func TestLateAndOldReceiptsHideAndDelete(t *testing.T) {
@@ -82,6 +87,63 @@ func TestJobThatFinishesAfterItsLastTimeoutLeavesNoDeadLetter(t *testing.T) {
 		owner.fail(q, "a", "b")
 		require.Empty(t, worker.delete(q, m))
 		require.Equal(t, 3, letters(t, s.admin, "dead"), "the receipt is of the earlier queue")
+	})
+}
+
+func TestRepeatedDeleteSparesTheLetterOfAnEarlierQueue(t *testing.T) {
+	standalone(t, func(t *testing.T, e endpoint, _ *client.Client) {
+		dead, q := e.withDeadLetters()
+		e.fail(q, "a")
+		must(e.DeleteQueue(t.Context(), &sdk.DeleteQueueInput{QueueUrl: q}))
+		e.withDeadLetters()
+		e.send(q, "a")
+		m := e.one(q)
+		e.fail(q, "b")
+		require.Empty(t, e.delete(q, m)+e.delete(q, m))
+		require.Equal(t, "2 0 0", e.counts(dead))
+	})
+}
+
+// failingRequests runs a test whose broker cannot serve the opcode that was last passed to fail.
+func failingRequests(t *testing.T, test func(e endpoint, c *client.Client, fail func(op string))) {
+	testenv.Run(t, func(t *testing.T) {
+		var failing atomic.Value
+		b := testenv.Start(t, brokertest.Options{Server: func(o *server.Options) {
+			o.Refuse = func(op string) error {
+				if op == failing.Load() {
+					return &protocol.Error{Code: protocol.NoQuorum}
+				}
+				return nil
+			}
+		}})
+		test(serve(t, upstream.Config{Addr: b.Addr(), Dial: b.Dial}, nil), b.Client(), func(op string) { failing.Store(op) })
+	})
+}
+
+func TestLateDeleteIsRetriedIfItsLetterCannotBeLookedUp(t *testing.T) {
+	failingRequests(t, func(e endpoint, _ *client.Client, fail func(string)) {
+		dead, q := e.withDeadLetters()
+		e.send(q, "slow")
+		m := e.one(q)
+		testenv.Sleep(time.Minute)
+		fail(protocol.OpTopicDescribe.String())
+		require.Equal(e.t, "ServiceUnavailable", e.delete(q, m))
+		fail("")
+		require.Empty(e.t, e.delete(q, m))
+		require.Equal(e.t, "0 0 0", e.counts(dead))
+	})
+}
+
+func TestSpentReceiptDoesNotReadTheBacklog(t *testing.T) {
+	failingRequests(t, func(e endpoint, c *client.Client, fail func(string)) {
+		_, q := e.withDeadLetters()
+		e.send(q, "a")
+		m, p := e.one(q), must(c.NewProducer())
+		for range 1000 {
+			must(p.Send(e.t.Context(), client.Message{Topic: "jobs"}))
+		}
+		fail(protocol.OpTrace.String())
+		require.Empty(e.t, e.delete(q, m)+e.delete(q, m)+e.hide(q, m, 5))
 	})
 }
 

@@ -1,6 +1,7 @@
 package deadletter
 
 import (
+	"bytes"
 	"context"
 	"strconv"
 	"strings"
@@ -44,15 +45,38 @@ func Fates(ctx context.Context, cl *client.Client, topic string, partition uint3
 		ask := protocol.Trace{Kind: protocol.TraceHeader, Name: deadheader.OriginOffset, Value: strconv.FormatUint(e.Offset, 10),
 			From: protocol.Since(time.Unix(0, int64(since)).Add(-clockSkew)), To: protocol.Since(time.Unix(0, int64(e.At)).Add(clockSkew))}
 		origin := protocol.Address{Topic: topic, Partition: partition, Offset: e.Offset}
-		if fate, err := findFate(ctx, cl, holder, ask, origin, e.Subscription); err == nil && fate.State != "" {
+		matches := func(d Letter) bool { return d.Origin == origin && d.Subscription == e.Subscription }
+		if fate, err := findFate(ctx, cl, holder, ask, matches); err == nil && fate.State != "" {
 			fates[e.Subscription] = fate
 		}
 	}
 	return fates
 }
 
-// findFate traces the candidates that ask selects, and returns the newest one that is the letter of origin.
-func findFate(ctx context.Context, cl *client.Client, holder string, ask protocol.Trace, origin protocol.Address, subscription string) (fate Fate, err error) {
+// Find looks in the topic holder for the letter of a message, and returns the zero Fate if there is none. Unlike Fates it
+// needs no trace of the message, which reads the whole backlog.
+func Find(ctx context.Context, cl *client.Client, holder string, origin protocol.Address, subscription string) (Fate, error) {
+	var published time.Time
+	var value []byte
+	err := ReadAt(ctx, cl, origin.Topic, origin.Partition, []uint64{origin.Offset}, func(_ int, r *client.Record) error {
+		if r != nil {
+			published, value = time.Unix(0, int64(r.Timestamp)), bytes.Clone(r.Value)
+		}
+		return nil
+	})
+	if err != nil || published.IsZero() {
+		return Fate{}, err
+	}
+	ask := protocol.Trace{Kind: protocol.TraceHeader, Name: deadheader.OriginOffset, Value: strconv.FormatUint(origin.Offset, 10),
+		From: protocol.Since(published.Add(-clockSkew)), To: protocol.End}
+	return findFate(ctx, cl, holder, ask, func(d Letter) bool {
+		sameMessage := !d.DiedAt().Before(published) && bytes.Equal(d.Record.Value, value) // a deleted topic may have had this address
+		return d.Origin == origin && d.Subscription == subscription && sameMessage
+	})
+}
+
+// findFate traces the candidates that ask selects, and returns the newest one that matches.
+func findFate(ctx context.Context, cl *client.Client, holder string, ask protocol.Trace, matches func(Letter) bool) (fate Fate, err error) {
 	info, err := cl.DescribeTopic(ctx, holder)
 	for ask.Partition = 0; err == nil && fate.State == "" && int(ask.Partition) < len(info.Partitions); ask.Partition++ {
 		var offsets []uint64
@@ -71,7 +95,7 @@ func findFate(ctx context.Context, cl *client.Client, holder string, ask protoco
 			if r == nil {
 				return nil
 			}
-			if d := Of(r); d.Origin == origin && d.Subscription == subscription {
+			if d := Of(r); matches(d) {
 				fate = fateOf(d.Address, ends[offsets[i]])
 			}
 			return nil
