@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/millrace-mq/millrace/internal/api/lease"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -126,9 +127,23 @@ func (x *exchange) checkDeletion(name string) error {
 		other, name, subscription)
 }
 
+// maxTracedBytes is how much of a topic hadQueue examines. A trace reads all of the log after its message.
+const maxTracedBytes = 256 << 20
+
+// startOfLast estimates the offset at which the last bytes of a partition with messages begin.
+func startOfLast(p protocol.PartitionInfo, bytes uint64) uint64 {
+	if p.Bytes <= bytes {
+		return p.Start
+	}
+	return p.End - max(1, uint64(float64(p.End-p.Start)*float64(bytes)/float64(p.Bytes)))
+}
+
 // hadQueue reports whether an existing topic has had a queue that was removed: it was made for one, or an SQS worker
-// has received the oldest message of a partition. The next queue must not deliver the finished jobs again.
+// has received the oldest examined message of a partition. The next queue must not deliver finished jobs again.
 func (x *exchange) hadQueue(name string) (bool, error) {
+	if _, err := lease.Labels(x.context(), x.session, lease.Queue{Topic: name, Name: deadLetterSubscription}); !isMissing(err) {
+		return false, err // the broker knows which dead letters remain
+	}
 	var topic protocol.TopicInfo
 	if err := x.ask(protocol.OpTopicDescribe, 0, name, nil, &topic); err != nil {
 		return false, err
@@ -141,7 +156,7 @@ func (x *exchange) hadQueue(name string) (bool, error) {
 			return true, nil
 		}
 		var life protocol.TraceReply
-		err := x.ask(protocol.OpTrace, 0, name, &protocol.Trace{Partition: uint32(n), Offset: p.Start, To: protocol.End}, &life)
+		err := x.ask(protocol.OpTrace, 0, name, &protocol.Trace{Partition: uint32(n), Offset: startOfLast(p, maxTracedBytes/uint64(len(topic.Partitions))), To: protocol.End}, &life)
 		if err != nil && !errors.Is(err, protocol.OffsetOutOfRange) && !errors.Is(err, protocol.Corrupt) {
 			return false, err
 		}
