@@ -10,6 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/internal/api/httpapi"
+	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 )
 
@@ -79,6 +80,28 @@ func TestASlowValueDelaysNoOtherTopic(t *testing.T) {
 		o.Refuse = func(request string) error { // stops a connection's reader, as a slow validation does
 			if request == "PRODUCE" && stall.Load() != nil {
 				<-*stall.Swap(nil)
+			}
+			return nil
+		}
+	})
+}
+
+func TestALargeValueIsPublishedIfAnotherConnectionIsRefused(t *testing.T) {
+	var full atomic.Bool
+	var refused atomic.Int32
+	runSecured(t, func(t *testing.T, s secured) {
+		a := s.as("root", password)
+		a.topic("t", 1)
+		a.ok("PUT /v1/topics/t/schema", `{"schema":true}`)
+		a.ok("POST /v1/topics/t/messages", "1")
+		full.Store(true)
+		a.ok("POST /v1/topics/t/messages", largeValue).has("offset", "1")
+		require.NotZero(t, refused.Load())
+	}, func(o *server.Options) {
+		o.Refuse = func(request string) error {
+			if request == "HELLO" && full.Load() {
+				refused.Add(1)
+				return protocol.Quota
 			}
 			return nil
 		}
