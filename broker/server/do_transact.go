@@ -109,6 +109,7 @@ func doTransact(c *conn, r *request) (message, error) {
 		err := seam.Of(c.server.broker).Transact(ctx, topic, m, whole)
 		c.refundTransaction(len(whole))
 		if err == nil {
+			c.session().AuditTransaction(topic, m, c.peer)
 			err = c.respond(&answer, nil)
 		}
 		o.mu.Lock()

@@ -154,7 +154,7 @@ func (s *subscription) applySettles() {
 	if failed == nil {
 		s.conn.server.options.Meters.Answered(protocol.OpSettle, len(b.requests))
 		if partition.HoldsLetters(s.queue.consumer) {
-			s.conn.session().AuditLetters(s.part, b.items, b.reply.Refused, s.conn.peer())
+			s.conn.session().AuditLetters(s.part.Topic().Name(), s.part.Number(), b.items, b.reply.Refused, s.conn.peer())
 		}
 	}
 	wait := d.queueSettleReplies(b, target, failed)

@@ -66,6 +66,46 @@ func TestRemovedDeadLetterIsGoneEverywhereAndAudited(t *testing.T) {
 	})
 }
 
+func TestLetterThatATransactionAcksIsAudited(t *testing.T) {
+	withAuthentication(t, func(t *testing.T, s authFixture) {
+		e := s.as("owner", secret)
+		_, q := e.withDeadLetters()
+		e.fail(q, "a", "b")
+		for _, from := range [][2]string{{"dead", client.DeadLetterSubscription}, {"dead", "sqs"}, {"jobs", "sqs"}} {
+			for d, err := range must(s.admin.Queue(from[0], from[1])).Deliveries(t.Context()) {
+				require.NoError(t, err)
+				require.NoError(t, d.AckAndSendAtomic(t.Context(), must(s.admin.NewProducer()), client.Message{Topic: "jobs"}))
+				break
+			}
+		}
+		require.Len(t, regexp.MustCompile(`user=root \S+ what=DEAD_LETTER_`).FindAllString(s.audit.String(), -1), 2)
+	})
+}
+
+func TestLetterThatRunsOutOfAttemptsWithoutANextQueueStays(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		e, c := serve(t, upstream.Config{Addr: b.Addr(), Dial: b.Dial}, nil), b.Client()
+		must(c.CreateSubscription(t.Context(), "dead", protocol.SubscriptionSpec{Name: "sqs", DeadLetter: protocol.NoDeadLetter,
+			Settings: protocol.SubscriptionSettings{{ID: protocol.SettingMaxAttempts, Value: 1}}}, false))
+		dead, q := e.withDeadLetters()
+		e.fail(q, "a")
+		require.Empty(t, e.hide(dead, e.one(dead), 0))
+		b.Restart(false)
+		require.Equal(t, 1, letters(t, b.Client(), "dead"))
+	})
+}
+
+func TestDeadLetterQueueThatIsCreatedAgainShowsTheRemainingLetters(t *testing.T) {
+	standalone(t, func(t *testing.T, e endpoint, c *client.Client) {
+		dead, q := e.withDeadLetters()
+		e.fail(q, "deleted", "kept")
+		require.Empty(t, e.delete(dead, e.receive(dead, 0)[0]))
+		require.NoError(t, c.DeleteSubscription(t.Context(), "dead", "sqs"))
+		require.Equal(t, []string{"kept"}, e.drain(e.create("dead", nil)))
+	})
+}
+
 func TestDropFreesTheGroupOfAFIFODeadLetter(t *testing.T) {
 	standalone(t, func(t *testing.T, e endpoint, c *client.Client) {
 		dead := e.create("dead.fifo", map[string]string{"FifoQueue": "true"})

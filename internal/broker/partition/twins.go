@@ -50,6 +50,11 @@ func (t *twins) other(q *queueState) *queueState {
 	return nil
 }
 
+// passesOn reports whether a letter that runs out of attempts in q moves to the next dead-letter queue.
+func (t *twins) passesOn(q *queueState) bool {
+	return q == t.sqs && q.spec.DeadLetter != protocol.NoDeadLetter
+}
+
 func (t *twins) stale() bool { return t.staleFrom < t.staleTo }
 
 // postpone leaves it to reconcile to follow decisions of q.
@@ -79,7 +84,7 @@ func (t *twins) follow(q *queueState, items []protocol.Settled) {
 		reason := it.Reason
 		switch {
 		case it.Verb == protocol.SettledAcked && q == t.letters:
-		case it.Verb == protocol.SettledDead && q == t.sqs: // it has moved on to the next dead-letter queue
+		case it.Verb == protocol.SettledDead && t.passesOn(q):
 		case it.Verb == protocol.SettledAcked, it.Verb == protocol.SettledExpired && strings.HasPrefix(reason, queue.ReasonPurged):
 			reason = deadheader.AckDropped
 		default:
@@ -99,8 +104,8 @@ func (t *twins) reconcile(q *queueState, log *storage.Log) {
 	st.collect()
 	defer st.closeReader()
 	for _, from := range []*queueState{t.sqs, t.letters} {
-		if from == t.letters && from.machine.Counts().Dead > 0 {
-			continue // letters whose redrives kept crashing are settled too, but nobody has removed them
+		if !t.passesOn(from) && from.machine.Counts().Dead > 0 {
+			continue // letters that ran out of attempts are settled too, but nobody has removed them
 		}
 		t.ackInTwin(from, max(t.staleFrom, q.below), t.staleTo, "", func(offset uint64) bool {
 			if from.machine.State(offset) != protocol.StateSettled {

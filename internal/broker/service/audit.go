@@ -5,13 +5,14 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/guard"
 	"github.com/millrace-mq/millrace/broker/server/gate"
 	"github.com/millrace-mq/millrace/broker/server/operator"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/message/cronwire"
 	"github.com/millrace-mq/millrace/internal/message/deadheader"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/internal/protocol/operation"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -30,7 +31,7 @@ func (s Session) Audit(r Request, reply Reply, peer func() string) {
 
 // AuditLetters records the dead letters that a batch of settlements has removed. Redrives and drops have no request of
 // their own: both ack the letter, and a redrive says so in its reason. refused is in the order of the items.
-func (s Session) AuditLetters(p *broker.Partition, items []protocol.SettleItem, refused []protocol.SettleRefusal, peer string) {
+func (s Session) AuditLetters(topic string, number uint32, items []protocol.SettleItem, refused []protocol.SettleRefusal, peer string) {
 	type tally struct {
 		what           string
 		n, first, last uint64
@@ -56,9 +57,23 @@ func (s Session) AuditLetters(p *broker.Partition, items []protocol.SettleItem, 
 	}
 	for _, t := range []*tally{dropped, redriven} {
 		if t.n > 0 && s.Guard != nil {
-			on := fmt.Sprintf("%s %d of partition %d within %d..%d", p.Topic().Name(), t.n, p.Number(), t.first, t.last)
+			on := fmt.Sprintf("%s %d of partition %d within %d..%d", topic, t.n, number, t.first, t.last)
 			s.Guard.Audit(guard.Event{Kind: guard.AuditDestroyed, User: s.user(), Peer: peer, What: t.what, On: Printable(on)})
 		}
+	}
+}
+
+// AuditTransaction records the dead letters that a committed transaction has acked. Any goroutine may call it.
+func (s Session) AuditTransaction(topic string, m *txn.Request, peer func() string) {
+	if m.Input.Name != partition.DeadLetterSubscription && m.Input.Name != jobwire.SQSSubscription {
+		return
+	}
+	t, err := s.Broker.Topic(topic)
+	if err != nil {
+		return
+	}
+	if _, _, err := t.SubscriptionLabels(partition.DeadLetterSubscription); err == nil { // it is a dead-letter topic
+		s.AuditLetters(topic, m.Partition, m.Input.Acks, nil, peer())
 	}
 }
 
