@@ -73,6 +73,9 @@ func (g *Guard) WrongPassword(from netip.Addr, user string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	p.accounts.Failed(account, now)
+	if p.names.Wait(from, now) > 0 { // proven accounts still fail, and would raise the address's wait without limit
+		return
+	}
 	if last, counted := p.counted[account]; !counted || time.Duration(now-last).Abs() >= nameInterval {
 		remember(&p.counted, account, now)
 		p.names.Failed(from, now)
