@@ -92,3 +92,26 @@ func TestGroupJoinInPartsNeedsItsRightsUntilTheLastPart(t *testing.T) {
 		require.Equal(t, protocol.Denied, h.Status())
 	})
 }
+
+// Reading a topic needs no right on the groups that commit in it.
+func TestReadersDoNotGetCommitMetadata(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		p := startSecured(t).as("root")
+		p.create("t")
+		handle := p.open("t", 0).Handle
+		p.publish(handle, protocol.LevelDurable, "before")
+		commit, err := json.Marshal(groupcall.Request{Verb: groupcall.Commit, Offsets: []groupcall.Offset{{Topic: "t", Offset: 1, Metadata: []byte("private")}}})
+		require.NoError(t, err)
+		reply := p.must(p.call(protocol.OpGroupCall, 0, 0, "g", &txn.Part{Total: uint32(len(commit)), Data: commit}))
+		require.Contains(t, string(reply), `{"offsets":[{}]}`)
+		p.publish(handle, protocol.LevelDurable, "after")
+
+		p.subscribe(handle, 1, protocol.Subscribe{From: protocol.Start, Credit: 1 << 20})
+		_, runs := p.collect(0, 2)
+		for _, run := range runs {
+			for _, f := range run.frames {
+				require.NotContains(t, string(f), "private")
+			}
+		}
+	})
+}

@@ -60,8 +60,8 @@ func Flags(h *protocol.Header, prelude []byte) uint32 {
 	if h.RecordCount() > 0 {
 		return messageFlags[prelude[1]]
 	}
-	switch {
-	case opcodeOf(prelude) == protocol.ControlSchedule || opcodeOf(prelude) == protocol.ControlTxn || h.FrameSize() >= HiddenBytes:
+	switch op := opcodeOf(prelude); {
+	case op == protocol.ControlSchedule, op == protocol.ControlTxn, op == protocol.ControlOffsetMetadata, h.FrameSize() >= HiddenBytes:
 		return Marked | Hidden
 	}
 	return Marked
