@@ -14,12 +14,6 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-const (
-	rostersFile    = "ROSTERS"
-	rostersKind    = "rosters"
-	rostersVersion = 1
-)
-
 // rosterFile is the seam.RosterStore of a standalone broker.
 type rosterFile struct {
 	disk    vfs.FS
@@ -34,7 +28,7 @@ func (b internals) OpenRosters() seam.RosterStore { return openRosters(b.store.F
 func openRosters(disk vfs.FS, log *slog.Logger) *rosterFile {
 	f := &rosterFile{disk: disk, writing: make(chan struct{}, 1)}
 	var rosters meta.Rosters
-	body, _, err := storage.ReadSealed(f.disk, rostersFile, rostersKind, rostersVersion)
+	body, _, err := storage.ReadSealed(f.disk, meta.RostersFile, meta.RostersKind, meta.RostersVersion)
 	if err == nil {
 		err = json.Unmarshal(body, &rosters)
 	}
@@ -65,7 +59,7 @@ func (f *rosterFile) SetRoster(ctx context.Context, c *meta.SetRoster) error {
 	if err != nil {
 		return err
 	}
-	if err := storage.WriteSealed(f.disk, rostersFile, rostersKind, rostersVersion, body); err != nil {
+	if err := storage.WriteSealed(f.disk, meta.RostersFile, meta.RostersKind, meta.RostersVersion, body); err != nil {
 		return err
 	}
 	f.current.Store(&next)

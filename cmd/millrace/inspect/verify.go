@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/broker/health"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/format/ends"
 	"github.com/millrace-mq/millrace/internal/format/nodefile"
@@ -170,7 +171,7 @@ type checklist struct {
 	topics     []topicEntry
 	leftovers  []string // of interrupted creations and deletions of topics
 	partitions []string
-	sealed     []string // NODE, TOPIC, ACCESS and EPOCHS files
+	sealed     []string // the files of sealedKinds
 	bytes      int64    // of logs
 }
 
@@ -248,7 +249,7 @@ func (l *checklist) walk(ctx context.Context, tree vfs.FS, dir string) error {
 			if err := l.walk(ctx, tree, name); err != nil {
 				return err
 			}
-		case e.Name == "NODE", e.Name == "TOPIC", e.Name == "ACCESS", e.Name == "EPOCHS":
+		case sealedKinds[e.Name] != "":
 			l.sealed = append(l.sealed, name)
 		case isLogFile(e):
 			partition = true
@@ -274,9 +275,12 @@ func (l *checklist) archived(tree vfs.FS, dir string) error {
 	return err
 }
 
+// sealedKinds has the kinds of the sealed files outside partitions, by name.
+var sealedKinds = map[string]string{"NODE": "node", "TOPIC": "topic", "ACCESS": "access", "EPOCHS": "epochs", meta.RostersFile: meta.RostersKind}
+
 // checkSealed reads a sealed file as a broker does.
 func (f *Report) checkSealed(tree vfs.FS, name string) error {
-	kind := map[string]string{"NODE": "node", "TOPIC": "topic", "ACCESS": "access", "EPOCHS": "epochs"}[path.Base(name)]
+	kind := sealedKinds[path.Base(name)]
 	version := storage.Version
 	if kind == nodefile.Kind {
 		version = nodefile.Version

@@ -46,3 +46,15 @@ func TestVerifyOfAPartOfADataDirectoryFindsAnEmptiedSegment(t *testing.T) {
 		}
 	}
 }
+
+func TestVerifyFindsDamagedRosters(t *testing.T) {
+	stored, err := os.ReadFile("../../../broker/testdata/ROSTERS.v1")
+	require.NoError(t, err)
+	dir, c := t.TempDir(), &cli.Call{World: cli.World{Stdout: io.Discard, Stderr: io.Discard, Now: time.Now}}
+	for _, size := range []int{len(stored), len(stored) / 2} {
+		require.NoError(t, os.WriteFile(filepath.Join(dir, "ROSTERS"), stored[:size], 0o600))
+		report, err := Verify(t.Context(), c, dir)
+		require.NoError(t, err)
+		require.Equal(t, size == len(stored), report.OK)
+	}
+}

@@ -8,6 +8,13 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
+// The sealed file in which a standalone broker keeps its Rosters, as JSON.
+const (
+	RostersFile    = "ROSTERS"
+	RostersKind    = "rosters"
+	RostersVersion = 1
+)
+
 // MaxRosterMembers bounds the members of all rosters together.
 const MaxRosterMembers = 10_000
 

@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/auth"
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/guard"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/format/ends"
 	"github.com/millrace-mq/millrace/internal/format/nodefile"
 	"github.com/millrace-mq/millrace/storage"
@@ -67,7 +68,7 @@ func (p *plan) examine(ctx context.Context, only []string) error {
 		return err
 	}
 	if len(only) == 0 {
-		if err := errors.Join(p.node(), p.access()); err != nil {
+		if err := errors.Join(p.node(), p.access(), p.rosters()); err != nil {
 			return err
 		}
 	}
@@ -133,6 +134,17 @@ func (p *plan) access() error {
 	p.add(finding{Path: guard.File, Problem: reason(err),
 		Action: "all users, tokens and rules are lost; with auth = on the broker starts again after: millrace user add NAME --role admin --new-password FILE --data-dir DIR"},
 		func() error { return setAside(p.disk, guard.File+prevSuffix, guard.File) })
+	return nil
+}
+
+// rosters sets a damaged ROSTERS file aside. The previous copy goes too: it may name a member that was removed.
+func (p *plan) rosters() error {
+	_, _, err := sealed.ReadEither(p.disk, meta.RostersFile, meta.RostersKind, meta.RostersVersion)
+	if !damaged(err) {
+		return ignoreMissing(err)
+	}
+	p.add(finding{Path: meta.RostersFile, Problem: reason(err), Action: "move it to quarantine; the members of Kafka groups with their own assignor join as new ones"},
+		func() error { return setAside(p.disk, meta.RostersFile+prevSuffix, meta.RostersFile) })
 	return nil
 }
 

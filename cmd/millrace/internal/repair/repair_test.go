@@ -58,6 +58,7 @@ func TestRepairGivesUpExactlyWhatIsLost(t *testing.T) {
 		{"both copies of TOPIC removed", func(f files) { f.remove("TOPIC*") }, 0, 0},
 		{"both copies of NODE damaged", func(f files) { f["NODE"], f["NODE.prev"] = []byte("x"), []byte("y") }, 0, 0},
 		{"EPOCHS and ACCESS damaged", func(f files) { f["EPOCHS"], f["ACCESS"] = []byte("x"), []byte("y") }, 0, 0},
+		{"ROSTERS damaged", func(f files) { f["ROSTERS"] = []byte("x") }, 0, 0},
 		{"second directory of the topic", func(f files) { f["topics/t.ffffffffffffffff/"] = nil }, 0, 0},
 	} {
 		for how, start := range map[string]files{"stopped": stopped, "killed": killed} {
