@@ -43,6 +43,16 @@ func TestASnapshotHoldsTheWholeState(t *testing.T) {
 	require.Equal(t, s, restored)
 }
 
+func TestAStoredSnapshotOfLevel3StaysReadable(t *testing.T) {
+	stored, err := os.ReadFile("testdata/snapshot-3.json")
+	require.NoError(t, err)
+	s, err := FromSnapshot(stored)
+	require.NoError(t, err)
+	require.JSONEq(t, string(stored), string(s.Snapshot()))
+	require.EqualValues(t, 1, s.Rosters()["g"].Members[0].ID)
+	require.Equal(t, "5", s.Topic("orders").Labels["topic"]["kafka.flush.ms"])
+}
+
 func TestAStoredSnapshotStaysReadable(t *testing.T) {
 	stored, err := os.ReadFile("testdata/snapshot-1.json")
 	require.NoError(t, err)

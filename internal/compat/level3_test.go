@@ -1,0 +1,77 @@
+package compat
+
+import (
+	"encoding/json"
+	"fmt"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/broker/brokertest"
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/cmd/millrace/backup"
+	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/message/groupcall"
+	"github.com/millrace-mq/millrace/internal/message/labels"
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// requireLevel3 checks what make-level3.sh stored. Each group is to have that number of members.
+func requireLevel3(t *testing.T, c *client.Client, members int) {
+	info, err := c.DescribeTopic(t.Context(), "prices")
+	require.NoError(t, err)
+	require.Subset(t, info.Settings, protocol.TopicSettings{{ID: protocol.SettingMinCompactionLag, Value: 60_000}, {ID: protocol.SettingMaxCompactionLag, Value: 120_000}})
+	var topic labels.TopicReply
+	require.NoError(t, c.Ask(t.Context(), protocol.OpTopicLabels, "prices", nil, &topic))
+	require.Equal(t, labels.Set{"kafka.max.compaction.lag.ms": "120000"}, topic.Labels)
+
+	for n := range uint32(2) {
+		name := fmt.Sprint("g", n)
+		group, err := c.DescribeGroup(t.Context(), name)
+		require.NoError(t, err)
+		require.Len(t, group.Members, members)
+
+		request := fmt.Appendf(nil, `{"verb":"offsets","offsets":[{"topic":"prices","partition":%d}]}`, n)
+		var part txn.Part
+		require.NoError(t, c.Ask(t.Context(), protocol.OpGroupCall, name, &txn.Part{Total: uint32(len(request)), Data: request}, &part))
+		var reply groupcall.Reply
+		require.NoError(t, json.Unmarshal(part.Data, &reply))
+		require.Equal(t, []groupcall.Offset{{Offset: 1, Metadata: fmt.Append(nil, "round ", n)}}, reply.Offsets)
+	}
+}
+
+func TestDataOfLevel3OpensWhole(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		dir := unpack(t, "level3")
+		afterStop(t, dir)
+		data, member := filepath.Join(dir, "data"), filepath.Join(dir, "member")
+		requireSound(t, data, 1)
+		requireLevel3(t, testenv.Start(t, brokertest.Options{Dir: data}).Client(), 1)
+
+		requireSound(t, member, 2)
+		c := clustertest.New(t, clustertest.Options{})
+		nodeWith(t, c, member).Start()
+		c.Settle()
+		requireLevel3(t, c.Client(), 1)
+	})
+}
+
+func TestBackupsOfLevel3RestoreAllButTheMembers(t *testing.T) {
+	for _, archive := range []string{"data.tar", "member.tar"} {
+		testenv.Run(t, func(t *testing.T) {
+			dir := unpack(t, "level3")
+			afterStop(t, dir)
+			data := filepath.Join(dir, "restored")
+			var out strings.Builder
+			exit := cli.Run(t.Context(), []cli.Command{backup.Restore}, []string{"restore", filepath.Join(dir, archive), data}, cli.World{Stdout: &out, Stderr: &out, Now: time.Now})
+			require.Zero(t, exit, out.String())
+			requireLevel3(t, testenv.Start(t, brokertest.Options{Dir: data}).Client(), 0)
+		})
+	}
+}
