@@ -197,6 +197,7 @@ type producerConfig struct {
 	shareTickets  bool
 	failOnBacklog bool
 	waitOnBacklog bool
+	openFlags     uint8  // of protocol.Open
 	redriveTo     uint32 // the generation of the only subscription that gets the messages; 0 = all
 	unnumbered    bool
 	numbered      bool   // neither unnumbered nor noRetry

@@ -59,7 +59,7 @@ func (l *pipeline) requeue() {
 
 // sendOpen sends OPEN.
 func (l *pipeline) sendOpen(c *wire.Conn) {
-	m := protocol.Open{Partition: l.partition}
+	m := protocol.Open{Partition: l.partition, Flags: l.p.cfg.openFlags}
 	c.Open(&wire.Call{Then: func(k *wire.Call) { l.onOpen(c, k) }}, l.topic.name, m)
 	if l.partition == 0 {
 		l.topic.probeElsewhere(c)

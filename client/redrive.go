@@ -57,6 +57,10 @@ type RedriveOptions struct {
 	// the copy as acked; stream readers and groups still see it. It needs the right to alter the topic, and cannot be
 	// combined with Into. A letter whose subscription no longer exists is an error and stays.
 	OnlyFailed bool
+
+	// Confirm, if it is not nil, is called just before a selected letter is republished, which may be long after
+	// Filter saw it. A letter that it declines stays, and counts as Left. Its error ends the redrive.
+	Confirm func(*Record) (bool, error)
 }
 
 // RedriveStats counts the results of a Redrive.
@@ -239,9 +243,7 @@ func (r *redrive) choose(ctx context.Context, partition uint32, ready []uint64) 
 		switch {
 		case !isReady:
 		case r.o.Filter != nil && !r.o.Filter(rec):
-			r.mu.Lock()
-			r.stats.Left++
-			r.mu.Unlock()
+			r.leave()
 		case r.drop:
 			chosen = append(chosen, i)
 		default:
@@ -342,6 +344,9 @@ func (r *redrive) lookUp(ctx context.Context, partition uint32, ready []uint64, 
 // lease consumes and moves the letters at the offsets ready[i], for the first i in chosen. It returns those of them that
 // were not delivered, and the rest of chosen.
 func (r *redrive) lease(ctx context.Context, partition uint32, ready []uint64, chosen []int) (missed, rest []int, err error) {
+	if err := r.throttle(ctx); err != nil {
+		return nil, nil, err
+	}
 	q, err := r.c.Queue(r.topic, DeadLetterSubscription, NoCreate(), QueuePartition(partition), Prefetch(r.window),
 		AutoExtend(24*time.Hour), DrainTimeout(r.c.peer.RequestTimeout))
 	if err != nil {
@@ -353,7 +358,7 @@ func (r *redrive) lease(ctx context.Context, partition uint32, ready []uint64, c
 		// Skipped and failed letters stay leased until consume returns, so all must fit in the window. The skipped
 		// ones fill at most half of it.
 		for ; n < len(chosen) && chosen[n]-chosen[0] < r.window && chosen[n]-chosen[0]-n <= r.window/2; n++ {
-			if r.o.Rate > 0 && float64(n) >= r.o.Rate { // a letter that is leased ahead is sent even if SQS deletes it meanwhile
+			if n > 0 && r.untilDue(n) > 0 { // a letter that is leased ahead is sent even if SQS deletes it meanwhile
 				break
 			}
 			left[ready[chosen[n]]] = true
@@ -429,7 +434,14 @@ func (r *redrive) move(ctx context.Context, d *Delivery) error {
 	for err == nil && r.inFlight == r.window {
 		err = r.awaitMove(ctx)
 	}
-	if err != nil {
+	confirmed := true
+	if err == nil && r.o.Confirm != nil {
+		confirmed, err = r.o.Confirm(&d.Record)
+	}
+	if err == nil && !confirmed {
+		r.leave()
+	}
+	if err != nil || !confirmed {
 		r.held = append(r.held, d)
 		return err
 	}
@@ -468,6 +480,38 @@ func (r *redrive) move(ctx context.Context, d *Delivery) error {
 
 // moved records the result of one move.
 func (r *redrive) moved(topic string, d *Delivery, err error) {
+	if !errors.Is(err, protocol.LeaseLost) {
+		r.count(topic, d, err)
+		r.finished <- struct{}{}
+		return
+	}
+	go func() { // a callback must not wait for the broker
+		if r.isRemoved(d) { // by an SQS client, between the copy and the ack
+			err = nil
+		}
+		r.count(topic, d, err)
+		r.finished <- struct{}{}
+	}()
+}
+
+// isRemoved reports whether a letter is known to be settled.
+func (r *redrive) isRemoved(d *Delivery) bool {
+	ctx, cancel := context.WithTimeout(context.Background(), redriveGrace)
+	defer cancel()
+	var page protocol.PeekReply
+	err := r.c.askTopic(ctx, protocol.OpPeek, r.topic, &protocol.Peek{Partition: d.Partition, Name: DeadLetterSubscription, State: protocol.StateAny, From: d.Offset, Limit: 1}, &page)
+	return err == nil && (len(page.Items) == 0 || page.Items[0].Offset != d.Offset)
+}
+
+// leave counts a letter that the caller left out.
+func (r *redrive) leave() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.stats.Left++
+}
+
+// count adds a finished move to the statistics.
+func (r *redrive) count(topic string, d *Delivery, err error) {
 	switch {
 	case err != nil && r.drop:
 		r.fail(d, fmt.Errorf("drop %v: %w", d, err))
@@ -479,7 +523,6 @@ func (r *redrive) moved(topic string, d *Delivery, err error) {
 		r.stats.Topics[topic]++
 		r.mu.Unlock()
 	}
-	r.finished <- struct{}{}
 }
 
 // letterError adds a letter's address to an error that lacks it.
@@ -515,13 +558,18 @@ func (r *redrive) fail(d *Delivery, err error) {
 	}
 }
 
+// untilDue returns how long RedriveOptions.Rate delays the letter that follows the next n.
+func (r *redrive) untilDue(n int) time.Duration {
+	if r.o.Rate == 0 {
+		return 0
+	}
+	due := r.begun + int64(float64(r.sent+uint64(n))/r.o.Rate*float64(time.Second))
+	return time.Duration(due - r.c.peer.Now())
+}
+
 // throttle waits as long as RedriveOptions.Rate requires.
 func (r *redrive) throttle(ctx context.Context) error {
-	if r.o.Rate == 0 {
-		return ctx.Err()
-	}
-	due := r.begun + int64(float64(r.sent)/r.o.Rate*float64(time.Second))
-	if wait := time.Duration(due - r.c.peer.Now()); wait > 0 && !r.c.peer.Pause(ctx, wait) && ctx.Err() == nil {
+	if wait := r.untilDue(0); wait > 0 && !r.c.peer.Pause(ctx, wait) && ctx.Err() == nil {
 		return ErrClosed
 	}
 	return ctx.Err()

@@ -46,6 +46,7 @@ func (r *redrive) producer(ctx context.Context, topic string, letter *Record) (*
 	}
 	p, err := r.c.NewProducer(Durable(protocol.LevelDurable), WaitOnBacklog(), func(c *producerConfig) error {
 		c.redriveTo = generation
+		c.openFlags = protocol.OpenNoCreate // the topic may be deleted during the redrive
 		return nil
 	})
 	if err != nil {

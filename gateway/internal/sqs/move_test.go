@@ -92,16 +92,44 @@ func TestMoveTaskIsListedAndCancelledThroughAnotherGateway(t *testing.T) {
 	})
 }
 
-func TestSlowMoveTaskSkipsALetterThatWasDeletedMeanwhile(t *testing.T) {
+func TestMoveTaskLeavesLettersThatAreReceivedMeanwhile(t *testing.T) {
 	standalone(t, func(t *testing.T, e endpoint, _ *client.Client) {
 		dead, q := e.withDeadLetters()
-		e.fail(q, "a", "b", "c", "d", "e")
+		e.fail(q, "a", "deleted", "in flight")
+		must(e.startMove("", 2))
+		testenv.Sleep(time.Second / 4)
+		require.Empty(t, e.delete(dead, e.receive(dead, 0)[0]))
+		require.Equal(t, "COMPLETED", *e.taskAfter(10 * time.Second).Status)
+		require.Equal(t, []string{"1 0 0", "0 1 0"}, []string{e.counts(q), e.counts(dead)})
+	})
+}
+
+func TestRedriveLeasesNoLetterAheadAndCountsEveryCopy(t *testing.T) {
+	standalone(t, func(t *testing.T, e endpoint, c *client.Client) {
+		dead, q := e.withDeadLetters()
+		e.fail(q, "being moved", "next")
+		stats, err := c.Redrive(t.Context(), "dead", client.RedriveOptions{Rate: 2, Confirm: func(*client.Record) (bool, error) {
+			for _, m := range e.receive(dead, 0) {
+				require.Empty(t, e.delete(dead, m))
+			}
+			return true, nil
+		}})
+		require.NoError(t, err)
+		require.EqualValues(t, 1, stats.Redriven)
+		require.Equal(t, []string{"being moved"}, e.drain(q))
+	})
+}
+
+func TestMoveTaskDoesNotCreateADeletedTopicAgain(t *testing.T) {
+	standalone(t, func(t *testing.T, e endpoint, c *client.Client) {
+		dead, q := e.withDeadLetters()
+		e.fail(q, "a", "b", "c", "d")
 		must(e.startMove("", 1))
 		testenv.Sleep(time.Second / 2)
-		list := e.receive(dead, 0)
-		require.Empty(t, e.delete(dead, list[len(list)-1]))
-		require.Equal(t, []string{"a", "b", "c", "d"}, e.drain(q))
-		require.Equal(t, "COMPLETED", *e.taskAfter(0).Status)
+		must(e.DeleteQueue(t.Context(), &sdk.DeleteQueueInput{QueueUrl: q}))
+		require.Equal(t, []string{"FAILED", "3 0 0"}, []string{*e.taskAfter(10 * time.Second).Status, e.counts(dead)})
+		_, err := c.DescribeTopic(t.Context(), "jobs")
+		require.ErrorIs(t, err, protocol.UnknownTopic)
 	})
 }
 

@@ -141,17 +141,14 @@ func (m *mover) report(x *exchange) error {
 // move redrives the letters that no SQS worker holds. One that returns to its own topic goes only to the queue that
 // failed it, because the topic's other queues have had it. In any other topic it is a new message.
 func (m *mover) move(ctx context.Context) (moved uint64, err error) {
-	held, err := m.heldLetters(ctx)
-	if err != nil {
-		return 0, err
-	}
+	visible := func(r *client.Record) (bool, error) { return m.isVisible(ctx, r) }
 	destination := queueOfARN(m.task.DestinationArn)
 	returns := func(d deadletter.Letter) bool { return destination == "" || destination == d.Origin.Topic }
 	var refused error
 	verdicts := map[string]error{"": nil} // by topic; Redrive reports the messages without an origin
-	stats, err := m.client.Redrive(ctx, m.task.source, client.RedriveOptions{Rate: float64(m.task.Rate), OnlyFailed: true, Filter: func(r *client.Record) bool {
+	stats, err := m.client.Redrive(ctx, m.task.source, client.RedriveOptions{Rate: float64(m.task.Rate), OnlyFailed: true, Confirm: visible, Filter: func(r *client.Record) bool {
 		d := deadletter.Of(r)
-		if held[d.Address] || !returns(d) {
+		if !returns(d) {
 			return false
 		}
 		verdict, known := verdicts[d.Origin.Topic]
@@ -164,9 +161,8 @@ func (m *mover) move(ctx context.Context) (moved uint64, err error) {
 	if destination == "" || stats.Left == 0 {
 		return stats.Redriven, errors.Join(refused, err)
 	}
-	others, othersErr := m.client.Redrive(ctx, m.task.source, client.RedriveOptions{Rate: float64(m.task.Rate), Into: destination, Filter: func(r *client.Record) bool {
-		d := deadletter.Of(r)
-		return !held[d.Address] && !returns(d)
+	others, othersErr := m.client.Redrive(ctx, m.task.source, client.RedriveOptions{Rate: float64(m.task.Rate), Into: destination, Confirm: visible, Filter: func(r *client.Record) bool {
+		return !returns(deadletter.Of(r))
 	}})
 	return stats.Redriven + others.Redriven, errors.Join(refused, err, othersErr)
 }
@@ -190,19 +186,13 @@ func (m *mover) checkNoneHidden(x *exchange) error {
 	return nil
 }
 
-// heldLetters returns the messages that are in flight in the dead-letter queue, at most maxInFlight of a partition.
-func (m *mover) heldLetters(ctx context.Context) (map[protocol.Address]bool, error) {
-	info, err := m.client.DescribeSubscription(ctx, m.task.source, subscription)
-	held := map[protocol.Address]bool{}
-	for _, p := range info.Partitions {
-		for it, err := range m.client.Peek(ctx, m.task.source, p.Partition, subscription, protocol.StateLeased, 0) {
-			if err != nil {
-				return nil, err
-			}
-			held[protocol.Address{Topic: m.task.source, Partition: p.Partition, Offset: it.Offset}] = true
-		}
-	}
-	return held, err
+// isVisible reports whether a letter is neither in flight nor deleted in the dead-letter queue.
+func (m *mover) isVisible(ctx context.Context, r *client.Record) (bool, error) {
+	var page protocol.PeekReply
+	err := m.step(ctx, func(x *exchange) error {
+		return x.ask(protocol.OpPeek, 0, r.Topic, &protocol.Peek{Partition: r.Partition, Name: subscription, State: protocol.StateAny, From: r.Offset, Limit: 1}, &page)
+	})
+	return len(page.Items) == 1 && page.Items[0].Offset == r.Offset && page.Items[0].State != protocol.StateLeased, err
 }
 
 // checkReturn refuses to return letters to a topic with a consumer group, because groups read every copy in the log.
