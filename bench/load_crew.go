@@ -12,6 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/bench/gauge"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/base/plural"
+	"github.com/millrace-mq/millrace/internal/base/wakeup"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -130,10 +131,7 @@ func (c *crew) settle(n uint64) (last bool) {
 	if c.settled.Add(n) < c.want.Load() {
 		return false
 	}
-	select {
-	case c.full <- struct{}{}:
-	default:
-	}
+	wakeup.Send(c.full)
 	return true
 }
 

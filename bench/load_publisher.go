@@ -12,6 +12,7 @@ import (
 
 	"github.com/millrace-mq/millrace/bench/gauge"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/base/wakeup"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -226,10 +227,7 @@ func (p *publisher) answered(k uint32, err error) {
 	p.free[tail%uint64(len(p.free))] = k
 	p.tail.Store(tail + 1)
 	if want := p.want.Load(); want != 0 && tail+1 >= want {
-		select {
-		case p.moved <- struct{}{}:
-		default:
-		}
+		wakeup.Send(p.moved)
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"github.com/millrace-mq/millrace/bench/gauge"
 	"github.com/millrace-mq/millrace/internal/base/addrlist"
+	"github.com/millrace-mq/millrace/internal/base/wakeup"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -203,10 +204,7 @@ func (p *rawPublisher) readAcks() error {
 			return fmt.Errorf("%w: %d records acknowledged of a run of %d", ErrBadFrame, h.RecordCount(), p.n)
 		}
 		p.acked.Add(1)
-		select {
-		case p.moved <- struct{}{}:
-		default:
-		}
+		wakeup.Send(p.moved)
 	}
 	return nil
 }

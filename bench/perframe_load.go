@@ -13,6 +13,7 @@ import (
 
 	"github.com/millrace-mq/millrace/bench/gauge"
 	"github.com/millrace-mq/millrace/internal/base/addrlist"
+	"github.com/millrace-mq/millrace/internal/base/wakeup"
 )
 
 // PerFrameShape describes a load for the per-frame broker.
@@ -236,10 +237,7 @@ func (p *perFrameProducer) readAcks() error {
 		}
 		held = copy(buf, buf[at:held])
 		p.acked.Store(got)
-		select {
-		case p.moved <- struct{}{}:
-		default:
-		}
+		wakeup.Send(p.moved)
 	}
 	return nil
 }

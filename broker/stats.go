@@ -3,6 +3,7 @@ package broker
 import (
 	"sync/atomic"
 
+	"github.com/millrace-mq/millrace/internal/base/bit"
 	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -135,8 +136,8 @@ func (b *Broker) storageStats() []protocol.Stat {
 		{Name: "zeroed_bytes", Value: s.ZeroedBytes},
 		{Name: "storage_errors", Value: s.Errors},
 		{Name: "disk_free_bytes", Value: s.FreeBytes},
-		{Name: "disk_full", Value: flag(h.DiskFull)},
-		{Name: "clock_ahead", Value: flag(s.ClockAhead)},
+		{Name: "disk_full", Value: bit.Of[uint64](h.DiskFull)},
+		{Name: "clock_ahead", Value: bit.Of[uint64](s.ClockAhead)},
 	}
 }
 
@@ -161,11 +162,4 @@ func (b *Broker) held() (partitions, bytes uint64) {
 		}
 	}
 	return partitions, bytes
-}
-
-func flag(on bool) uint64 {
-	if on {
-		return 1
-	}
-	return 0
 }

@@ -17,15 +17,7 @@ const (
 
 // String returns the policies, separated by commas.
 func (c Cleanup) String() string {
-	switch c {
-	case CleanupDelete:
-		return "delete"
-	case CleanupCompact:
-		return "compact"
-	case CleanupDelete | CleanupCompact:
-		return "compact,delete"
-	}
-	return "cleanup(" + itoa(uint64(c)) + ")"
+	return enumName(c, "cleanup", []string{CleanupDelete: "delete", CleanupCompact: "compact", CleanupDelete | CleanupCompact: "compact,delete"})
 }
 
 // ParseCleanup parses the output of String, in any order. It also accepts + as the separator.
@@ -101,15 +93,7 @@ const (
 
 // String names the state.
 func (s CleanupState) String() string {
-	switch s {
-	case CleanupIdle:
-		return "idle"
-	case CleanupQueued:
-		return "queued"
-	case CleanupRunning:
-		return "running"
-	}
-	return "state(" + itoa(uint64(s)) + ")"
+	return enumName(s, "state", []string{CleanupIdle: "idle", CleanupQueued: "queued", CleanupRunning: "running"})
 }
 
 // CleanupReply gives, for each partition, the result of a trim or of the last finished compaction.

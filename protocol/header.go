@@ -257,19 +257,10 @@ const (
 
 // String returns the level's name in the configuration and on the command line.
 func (l Level) String() string {
-	switch l {
-	case LevelNone:
-		return "none"
-	case LevelWritten:
-		return "written"
-	case LevelDurable:
-		return "durable"
-	case LevelQuorum:
-		return "quorum"
-	case LevelTopic:
+	if l == LevelTopic {
 		return "topic"
 	}
-	return "level(" + itoa(uint64(l)) + ")"
+	return enumName(l, "level", []string{LevelNone: "none", LevelWritten: "written", LevelDurable: "durable", LevelQuorum: "quorum"})
 }
 
 // ParseLevel reads none, written, durable, quorum or topic.

@@ -152,3 +152,11 @@ func ValidGroup(name string) error {
 }
 
 func itoa(v uint64) string { return strconv.FormatUint(v, 10) }
+
+// enumName returns names[v], or "kind(v)" for a value without a name.
+func enumName[T ~uint8](v T, kind string, names []string) string {
+	if int(v) < len(names) && names[v] != "" {
+		return names[v]
+	}
+	return kind + "(" + itoa(uint64(v)) + ")"
+}

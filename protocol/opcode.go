@@ -142,11 +142,7 @@ const (
 
 // String names the right.
 func (r Right) String() string {
-	names := [...]string{"none", "session", "read", "write", "create", "alter", "delete", "describe", "admin"}
-	if int(r) < len(names) {
-		return names[r]
-	}
-	return "right(" + itoa(uint64(r)) + ")"
+	return enumName(r, "right", []string{"none", "session", "read", "write", "create", "alter", "delete", "describe", "admin"})
 }
 
 // OpcodeSpec is one row of the opcode table.

@@ -183,19 +183,7 @@ const (
 
 // String names the verb.
 func (v SettleVerb) String() string {
-	switch v {
-	case SettleAck:
-		return "ack"
-	case SettleNack:
-		return "nack"
-	case SettleRelease:
-		return "release"
-	case SettleExtend:
-		return "extend"
-	case SettleDead:
-		return "dead"
-	}
-	return "verb(" + itoa(uint64(v)) + ")"
+	return enumName(v, "verb", []string{SettleAck: "ack", SettleNack: "nack", SettleRelease: "release", SettleExtend: "extend", SettleDead: "dead"})
 }
 
 // BackoffMillis as a nack's delay selects the subscription's backoff for the number of attempts.
@@ -333,11 +321,7 @@ const (
 
 // String names the state.
 func (s MessageState) String() string {
-	names := [...]string{"any", "ready", "leased", "retrying", "acked", "dead", "expired", "settled"}
-	if int(s) < len(names) {
-		return names[s]
-	}
-	return "state(" + itoa(uint64(s)) + ")"
+	return enumName(s, "state", []string{"any", "ready", "leased", "retrying", "acked", "dead", "expired", "settled"})
 }
 
 // Peek lists a subscription's unsettled messages in a partition without changing them.

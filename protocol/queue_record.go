@@ -55,11 +55,7 @@ const (
 
 // String names the verb.
 func (v SettledVerb) String() string {
-	names := [...]string{"", "acked", "retry", "released", "extended", "dying", "dead", "expired", "lost"}
-	if v > 0 && int(v) < len(names) {
-		return names[v]
-	}
-	return "settled(" + itoa(uint64(v)) + ")"
+	return enumName(v, "settled", []string{"", "acked", "retry", "released", "extended", "dying", "dead", "expired", "lost"})
 }
 
 // SettleRecord is the body of a SETTLE record. AddIfFits fills it up to the maximum record size; further items need
@@ -159,15 +155,7 @@ const (
 
 // String names the action.
 func (a SubscriptionAction) String() string {
-	switch a {
-	case SubscriptionCreated:
-		return "created"
-	case SubscriptionRemoved:
-		return "removed"
-	case SubscriptionAltered:
-		return "altered"
-	}
-	return "action(" + itoa(uint64(a)) + ")"
+	return enumName(a, "action", []string{SubscriptionCreated: "created", SubscriptionRemoved: "removed", SubscriptionAltered: "altered"})
 }
 
 // SubscriptionRecord is the body of a SUBSCRIPTION record, which is written to each partition of the topic.

@@ -21,11 +21,5 @@ const (
 
 // String returns the name that the setting takes.
 func (a ReplicaAck) String() string {
-	switch a {
-	case ReplicaAckQuorum:
-		return "quorum"
-	case ReplicaAckLeader:
-		return "leader"
-	}
-	return "replica_ack(" + itoa(uint64(a)) + ")"
+	return enumName(a, "replica_ack", []string{ReplicaAckQuorum: "quorum", ReplicaAckLeader: "leader"})
 }

@@ -14,10 +14,7 @@ var PolicyNames = []string{"limits", "interest"}
 
 // String names the policy.
 func (p RetentionPolicy) String() string {
-	if int(p) < len(PolicyNames) {
-		return PolicyNames[p]
-	}
-	return "policy(" + itoa(uint64(p)) + ")"
+	return enumName(p, "policy", PolicyNames)
 }
 
 // HeldBy is what keeps retention from removing segments.

@@ -13,13 +13,7 @@ const (
 
 // String names the kind.
 func (k SubscriptionKind) String() string {
-	switch k {
-	case KindGroup:
-		return "group"
-	case KindSubscriber:
-		return "subscriber"
-	}
-	return "kind(" + itoa(uint64(k)) + ")"
+	return enumName(k, "kind", []string{KindGroup: "group", KindSubscriber: "subscriber"})
 }
 
 // NoDeadLetter as a subscription's dead-letter topic means that dead messages are counted but not copied.

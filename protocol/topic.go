@@ -207,15 +207,7 @@ const (
 
 // String names the state.
 func (s PartitionState) String() string {
-	switch s {
-	case PartitionOK:
-		return "ok"
-	case PartitionReadOnly:
-		return "read-only"
-	case PartitionFailed:
-		return "failed"
-	}
-	return "state(" + itoa(uint64(s)) + ")"
+	return enumName(s, "state", []string{PartitionOK: "ok", PartitionReadOnly: "read-only", PartitionFailed: "failed"})
 }
 
 // TopicInfo describes a topic and its partitions.

@@ -13,11 +13,7 @@ const (
 
 // String names the kind.
 func (k TraceKind) String() string {
-	names := [...]string{"offset", "ticket", "key", "header"}
-	if int(k) < len(names) {
-		return names[k]
-	}
-	return "kind(" + itoa(uint64(k)) + ")"
+	return enumName(k, "kind", []string{"offset", "ticket", "key", "header"})
 }
 
 // Trace requests the history of messages in a partition of the topic in the key.

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/base/parallel"
+	"github.com/millrace-mq/millrace/internal/base/wakeup"
 	"github.com/millrace-mq/millrace/internal/format/redo"
 )
 
@@ -140,10 +141,7 @@ func (j *sharedJournal) add(s *redo.Segment, pos int64, bufs [][]byte, size int)
 func (j *sharedJournal) write(seq redo.Seq) error { return j.open.Load().Write(seq) }
 
 func (j *sharedJournal) wantCheckpoint() {
-	select {
-	case j.due <- struct{}{}:
-	default:
-	}
+	wakeup.Send(j.due)
 }
 
 // failIfFatal handles the result of a journal flush that l waited for. Any error but redo.ErrStalled fails the log.

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/base/bit"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -133,12 +134,12 @@ func (s *Settings) List() protocol.TopicSettings {
 		{ID: protocol.SettingDurability, Value: uint64(s.Floor)},
 		{ID: protocol.SettingMaxMessageBytes, Value: uint64(s.MaxMessageBytes)},
 		{ID: protocol.SettingTTL, Value: uint64(s.TTL / time.Millisecond)},
-		{ID: protocol.SettingDestination, Value: bit(s.Destination)},
+		{ID: protocol.SettingDestination, Value: bit.Of[uint64](s.Destination)},
 		{ID: protocol.SettingCleanup, Value: uint64(s.Cleanup)},
 		{ID: protocol.SettingDeleteRetention, Value: uint64(s.DeleteRetention / time.Millisecond)},
 		{ID: protocol.SettingMinDirty, Value: uint64(s.MinDirty)},
 		{ID: protocol.SettingRetentionPolicy, Value: uint64(s.Policy)},
-		{ID: protocol.SettingArchive, Value: bit(s.Archive)},
+		{ID: protocol.SettingArchive, Value: bit.Of[uint64](s.Archive)},
 		{ID: protocol.SettingArchiveRetention, Value: uint64(s.ArchiveRetention / time.Millisecond)},
 		{ID: protocol.SettingArchiveBytes, Value: uint64(s.ArchiveBytes)},
 	}
@@ -151,7 +152,7 @@ func (s *Settings) List() protocol.TopicSettings {
 		list = append(list, protocol.Setting{ID: protocol.SettingMaxBacklog, Value: s.MaxBacklog})
 	}
 	if s.Compress || s.EverCompressed {
-		list = append(list, protocol.Setting{ID: protocol.SettingCompress, Value: bit(s.Compress)})
+		list = append(list, protocol.Setting{ID: protocol.SettingCompress, Value: bit.Of[uint64](s.Compress)})
 	}
 	if s.ReplicaAck != protocol.ReplicaAckQuorum {
 		list = append(list, protocol.Setting{ID: protocol.SettingReplicaAck, Value: uint64(s.ReplicaAck)})
@@ -184,11 +185,4 @@ func (s *Settings) Effective(asked protocol.Level) protocol.Level {
 		return s.Floor
 	}
 	return max(asked, s.Floor)
-}
-
-func bit(on bool) uint64 {
-	if on {
-		return 1
-	}
-	return 0
 }

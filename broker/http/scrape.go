@@ -163,13 +163,6 @@ func observed(write func(*scrape, *metrics.Meters)) source {
 	}}
 }
 
-func flag(on bool) uint64 {
-	if on {
-		return 1
-	}
-	return 0
-}
-
 func seconds(t time.Time) float64 { return float64(t.UnixNano()) / 1e9 }
 
 // nanos is a time in ns since 1970 as Unix time; 0 stays 0.

@@ -5,6 +5,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/metrics"
 	"github.com/millrace-mq/millrace/broker/process"
+	"github.com/millrace-mq/millrace/internal/base/bit"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -17,10 +18,10 @@ var sources = map[*metrics.Family]source{
 		sc.w.Uint(1, o.Version, o.Revision, o.GoVersion)
 	}},
 	metrics.StartTime: {true, func(sc *scrape) { sc.w.Float(seconds(sc.server.began)) }},
-	metrics.Ready:     {true, func(sc *scrape) { sc.w.Uint(flag(sc.server.now() == serving)) }},
-	metrics.Draining:  {true, func(sc *scrape) { sc.w.Uint(flag(sc.server.now() == draining)) }},
+	metrics.Ready:     {true, func(sc *scrape) { sc.w.Uint(bit.Of[uint64](sc.server.now() == serving)) }},
+	metrics.Draining:  {true, func(sc *scrape) { sc.w.Uint(bit.Of[uint64](sc.server.now() == draining)) }},
 
-	metrics.ReloadOK:   {true, func(sc *scrape) { sc.w.Uint(flag(!sc.server.misread.Load())) }},
+	metrics.ReloadOK:   {true, func(sc *scrape) { sc.w.Uint(bit.Of[uint64](!sc.server.misread.Load())) }},
 	metrics.ReloadTime: {true, func(sc *scrape) { sc.w.Float(nanos(sc.server.read.Load())) }},
 
 	metrics.ConnectionsClosed: observed(func(sc *scrape, m *metrics.Meters) {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/base/plural"
+	"github.com/millrace-mq/millrace/internal/base/wakeup"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -45,10 +46,7 @@ func (s *Server) Shutdown(ctx context.Context) error {
 		c.out.stopDeliveries()
 		c.out.mu.Unlock()
 	}
-	select {
-	case s.drainStarted <- struct{}{}:
-	default:
-	}
+	wakeup.Send(s.drainStarted)
 	var err error
 	select {
 	case <-s.empty:

@@ -1,6 +1,10 @@
 package wait
 
-import "sync"
+import (
+	"sync"
+
+	"github.com/millrace-mq/millrace/internal/base/wakeup"
+)
 
 // Pool is a set of items with pending work. Filled is signalled when an item is added.
 //
@@ -22,10 +26,7 @@ func (l *Pool[P]) Put(p P) {
 	l.mu.Lock()
 	l.here[p] = struct{}{}
 	l.mu.Unlock()
-	select {
-	case l.Filled <- struct{}{}:
-	default:
-	}
+	wakeup.Send(l.Filled)
 }
 
 // PutBack adds list to the pool without signalling.

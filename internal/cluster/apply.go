@@ -14,6 +14,7 @@ import (
 
 	topicdir "github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/internal/base/parallel"
+	"github.com/millrace-mq/millrace/internal/base/wakeup"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/cluster/replica"
@@ -57,10 +58,7 @@ func (a *applier) init(s *meta.State) {
 }
 
 func (a *applier) wake() {
-	select {
-	case a.commits <- struct{}{}:
-	default:
-	}
+	wakeup.Send(a.commits)
 }
 
 // follow applies commands as they are committed.

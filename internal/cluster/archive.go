@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/base/bit"
 	"github.com/millrace-mq/millrace/internal/base/plural"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/cluster/replica"
@@ -200,7 +201,7 @@ func (n *Node) archivesComplete() error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for _, t := range a.tasks {
-		count += int(bit(t.lacks))
+		count += int(bit.Of[uint64](t.lacks))
 	}
 	if count == 0 {
 		return nil
@@ -229,10 +230,10 @@ func (n *Node) archiveProblems() []string {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for _, t := range a.tasks {
-		count += int(bit(t.failure != nil && !errors.Is(t.failure, errOldSource)))
+		count += int(bit.Of[uint64](t.failure != nil && !errors.Is(t.failure, errOldSource)))
 	}
 	for _, w := range a.waits {
-		count += int(bit(w.blocked))
+		count += int(bit.Of[uint64](w.blocked))
 	}
 	if count == 0 {
 		return nil

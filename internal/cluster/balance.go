@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/base/bit"
 	"github.com/millrace-mq/millrace/internal/base/parallel"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/protocol"
@@ -343,8 +344,8 @@ func (n *Node) balanceStats() []protocol.Stat {
 	defer n.balancing.mu.Unlock()
 	p := n.balancing.progress
 	return []protocol.Stat{
-		{Name: "cluster_leaders_uneven", Value: bit(p.leadersUneven)},
-		{Name: "cluster_replicas_uneven", Value: bit(p.replicasUneven)},
+		{Name: "cluster_leaders_uneven", Value: bit.Of[uint64](p.leadersUneven)},
+		{Name: "cluster_replicas_uneven", Value: bit.Of[uint64](p.replicasUneven)},
 		{Name: "cluster_balance_transfers", Value: p.transfers},
 		{Name: "cluster_balance_moves", Value: p.moves},
 	}

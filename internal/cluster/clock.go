@@ -9,7 +9,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/base/bit"
 	"github.com/millrace-mq/millrace/internal/base/parallel"
+	"github.com/millrace-mq/millrace/internal/base/wakeup"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/cluster/replica"
@@ -142,10 +144,7 @@ func (n *Node) prepareClock() {
 		return json.Marshal(clockReport{Wall: c.wall(), Kept: c.elapsed() + int64(v.earliest), Anchored: v.anchored, Verdict: v.info()})
 	})
 	n.net.Watch(func(meta.NodeID, bool) {
-		select {
-		case c.due <- struct{}{}:
-		default:
-		}
+		wakeup.Send(c.due)
 	})
 }
 
@@ -169,7 +168,7 @@ func (n *Node) compareClocks() {
 		}
 		size := 1
 		for _, m := range members {
-			size += int(bit(m.ID != n.self))
+			size += int(bit.Of[uint64](m.ID != n.self))
 		}
 		own, elapsed := c.read()
 		v.clockVerdict = before.next(own, samples, size)
@@ -302,8 +301,8 @@ func (n *Node) clockProblems() []string {
 func (n *Node) clockStats() []protocol.Stat {
 	c := n.clock.last.Load().info()
 	return []protocol.Stat{
-		{Name: "cluster_clock_wrong", Value: bit(c.Suspect())},
-		{Name: "cluster_clock_unconfirmed", Value: bit(c.State != clusterinfo.ClockAgreed)},
+		{Name: "cluster_clock_wrong", Value: bit.Of[uint64](c.Suspect())},
+		{Name: "cluster_clock_unconfirmed", Value: bit.Of[uint64](c.State != clusterinfo.ClockAgreed)},
 	}
 }
 

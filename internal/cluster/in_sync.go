@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/base/bit"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 )
@@ -57,7 +58,7 @@ func (n *Node) findLagging() map[replicaOn]bool {
 		placement := n.placementOf(id)
 		spare := 0 // during a move, a replica that is leaving stands in for the one that replaces it
 		for _, r := range s.replicas(id, placement.Leaving, 0) {
-			spare += int(bit(r.State.Current()))
+			spare += int(bit.Of[uint64](r.State.Current()))
 		}
 		for _, r := range s.replicas(id, placement.Replicas, len(placement.Replicas)) {
 			switch {

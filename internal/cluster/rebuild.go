@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/base/bit"
 	"github.com/millrace-mq/millrace/internal/base/plural"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
@@ -252,7 +253,7 @@ func (n *Node) rebuilding() (count uint64) {
 		return 0
 	}
 	for _, g := range n.raft.Troubled() {
-		count += bit(g.Status().Rebuilding)
+		count += bit.Of[uint64](g.Status().Rebuilding)
 	}
 	return count
 }

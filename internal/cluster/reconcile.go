@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/base/bit"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/cluster/replica"
@@ -229,7 +230,7 @@ func (r *reconciler) scan() (moving bool) {
 		j.stalled = now.Sub(j.progressAt) > stallTimeouts*r.options.ElectionTimeout
 	}
 	slices.SortFunc(r.waiting, func(a, b *job) int {
-		return cmp.Or(cmp.Compare(bit(a.id != meta.Group), bit(b.id != meta.Group)), cmp.Compare(bit(!a.started), bit(!b.started)), a.safety-b.safety,
+		return cmp.Or(cmp.Compare(bit.Of[uint64](a.id != meta.Group), bit.Of[uint64](b.id != meta.Group)), cmp.Compare(bit.Of[uint64](!a.started), bit.Of[uint64](!b.started)), a.safety-b.safety,
 			cmp.Compare(a.id.Topic, b.id.Topic), cmp.Compare(a.id.Partition, b.id.Partition))
 	})
 	return moving

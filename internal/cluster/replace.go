@@ -7,6 +7,7 @@ import (
 	"net"
 	"slices"
 
+	"github.com/millrace-mq/millrace/internal/base/bit"
 	"github.com/millrace-mq/millrace/internal/base/plural"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/cluster/peer"
@@ -95,7 +96,7 @@ func (s *survey) hasQuorum(id meta.PartitionID) bool {
 	for _, r := range s.views[id].Replicas {
 		if r.Voter {
 			voters++
-			up += int(bit(r.State != clusterinfo.Down))
+			up += int(bit.Of[uint64](r.State != clusterinfo.Down))
 		}
 	}
 	return up > voters/2

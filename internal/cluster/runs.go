@@ -11,6 +11,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/base/bit"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/cluster/peer"
@@ -240,7 +241,7 @@ func (r *runs) Presented(from meta.NodeID, addr string, seen json.RawMessage) {
 func (r *runs) suspend(why string, presented stamp) {
 	r.n.raft.Suspend(why)
 	r.history.restart(presented, time.Now())
-	r.history.Distrust, r.dirty = &distrust{Why: why, Replica: r.replica - bit(r.fresh)}, true
+	r.history.Distrust, r.dirty = &distrust{Why: why, Replica: r.replica - bit.Of[uint64](r.fresh)}, true
 	r.n.applier.wake() // it continues at once if the metadata is not covered
 	r.n.log.Error("all replicas on this node stop voting until they are rebuilt", "reason", why)
 }

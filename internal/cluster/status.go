@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/millrace-mq/millrace/internal/base/bit"
 	"github.com/millrace-mq/millrace/internal/base/plural"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/cluster/replica"
@@ -163,7 +164,7 @@ func (n *Node) local() (l local) {
 	s := newSurvey()
 	for _, m := range n.peers() {
 		l.nodes++
-		l.removing += bit(m.Removing)
+		l.removing += bit.Of[uint64](m.Removing)
 		if !n.net.Up(m.ID) {
 			l.down = append(l.down, m)
 		} else {
@@ -183,8 +184,8 @@ func (n *Node) local() (l local) {
 		placement := n.placementOf(v.ID)
 		row := s.describe(v.ID, &placement, len(placement.Replicas), nodes)
 		l.leaders++
-		l.underReplicated += bit(s.underReplicated(v.ID, &row))
-		l.moving += bit(row.Moving)
+		l.underReplicated += bit.Of[uint64](s.underReplicated(v.ID, &row))
+		l.moving += bit.Of[uint64](row.Moving)
 		for _, r := range v.Replicas {
 			if r.Voter {
 				l.lag = max(l.lag, r.Lag)
@@ -192,13 +193,6 @@ func (n *Node) local() (l local) {
 		}
 	}
 	return l
-}
-
-func bit(on bool) uint64 {
-	if on {
-		return 1
-	}
-	return 0
 }
 
 // Stats implements clusterinfo.Admin.
@@ -212,10 +206,10 @@ func (n *Node) Stats() []protocol.Stat {
 	return append(append(n.balanceStats(), n.clockStats()...), []protocol.Stat{
 		{Name: "cluster_nodes", Value: l.nodes},
 		{Name: "cluster_nodes_down", Value: uint64(len(l.down))},
-		{Name: "cluster_metadata_has_leader", Value: bit(leader != 0)},
-		{Name: "cluster_metadata_is_leader", Value: bit(leader == n.self)},
+		{Name: "cluster_metadata_has_leader", Value: bit.Of[uint64](leader != 0)},
+		{Name: "cluster_metadata_is_leader", Value: bit.Of[uint64](leader == n.self)},
 		{Name: "cluster_metadata_applied", Value: n.catalog.applied.Load()},
-		{Name: "cluster_unfit_to_lead", Value: bit(n.started.Load() && !n.fit(n.self))},
+		{Name: "cluster_unfit_to_lead", Value: bit.Of[uint64](n.started.Load() && !n.fit(n.self))},
 		{Name: "cluster_replicas", Value: l.replicas},
 		{Name: "cluster_replicas_damaged", Value: l.damaged},
 		{Name: "cluster_replicas_rebuilding", Value: n.rebuilding()},

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/millrace-mq/millrace/internal/base/bit"
 	"github.com/millrace-mq/millrace/internal/base/parallel"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
@@ -58,9 +59,9 @@ func (n *Node) report(topic uint64) (r report) {
 		}
 		if s.ID != meta.Group {
 			r.replicas++
-			r.noSpace += bit(s.NoSpace)
-			r.damaged += bit(s.Err != nil)
-			r.noQuorum += bit(s.Err == nil && !s.Quorum)
+			r.noSpace += bit.Of[uint64](s.NoSpace)
+			r.damaged += bit.Of[uint64](s.Err != nil)
+			r.noQuorum += bit.Of[uint64](s.Err == nil && !s.Quorum)
 		}
 	}
 	return r

@@ -1,7 +1,10 @@
 // Package access defines the messages for authentication, users, tokens and access rules.
 package access
 
-import "github.com/millrace-mq/millrace/protocol"
+import (
+	"github.com/millrace-mq/millrace/internal/base/bit"
+	"github.com/millrace-mq/millrace/protocol"
+)
 
 // AUTH mechanisms other than that of package scram.
 const MechanismToken = "TOKEN" // one message, the token; use it only on a connection that cannot be intercepted
@@ -38,7 +41,7 @@ type AuthReply struct {
 
 // AppendTo appends the message to dst.
 func (m *AuthReply) AppendTo(dst []byte) []byte {
-	dst = protocol.AppendStr(protocol.AppendStr(append(dst, b2u(m.Done)), m.Data), m.User)
+	dst = protocol.AppendStr(protocol.AppendStr(append(dst, bit.Of[uint8](m.Done)), m.Data), m.User)
 	return append(dst, uint8(m.Roles))
 }
 

@@ -6,6 +6,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/millrace-mq/millrace/internal/base/bit"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -167,13 +168,6 @@ var subjectNames = [...]string{"user", "role", "everyone"}
 // String names the kind.
 func (s Subject) String() string { return nameOf(uint8(s), subjectNames[:], "subject") }
 
-func b2u(on bool) uint8 {
-	if on {
-		return 1
-	}
-	return 0
-}
-
 func nameOf(n uint8, names []string, what string) string {
 	if int(n) < len(names) {
 		return names[n]
@@ -271,7 +265,7 @@ func (m *Rule) String() string {
 
 // AppendTo appends the message to dst.
 func (m *Rule) AppendTo(dst []byte) []byte {
-	dst = protocol.AppendStr(append(dst, b2u(m.Deny), uint8(m.Subject)), m.Name)
+	dst = protocol.AppendStr(append(dst, bit.Of[uint8](m.Deny), uint8(m.Subject)), m.Name)
 	dst = protocol.AppendStr(append(dst, uint8(m.Resource), uint8(m.Match)), m.Pattern)
 	return binary.BigEndian.AppendUint16(dst, uint16(m.Rights))
 }
@@ -319,7 +313,7 @@ func (m *RuleListReply) Page(all []Rule, skip uint32) {
 
 // AppendTo appends the message to dst.
 func (m *RuleListReply) AppendTo(dst []byte) []byte {
-	dst = binary.BigEndian.AppendUint32(append(dst, b2u(m.More)), uint32(len(m.Items)))
+	dst = binary.BigEndian.AppendUint32(append(dst, bit.Of[uint8](m.More)), uint32(len(m.Items)))
 	for i := range m.Items {
 		dst = m.Items[i].AppendTo(dst)
 	}
@@ -367,7 +361,7 @@ type RuleCheckReply struct {
 
 // AppendTo appends the message to dst.
 func (m *RuleCheckReply) AppendTo(dst []byte) []byte {
-	return protocol.AppendStr(append(dst, b2u(m.Allowed)), m.Reason)
+	return protocol.AppendStr(append(dst, bit.Of[uint8](m.Allowed)), m.Reason)
 }
 
 // Decode reads the message from src.

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"fmt"
 
+	"github.com/millrace-mq/millrace/internal/base/bit"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -92,7 +93,7 @@ type UserInfo struct {
 
 // AppendTo appends the message to dst.
 func (m *UserInfo) AppendTo(dst []byte) []byte {
-	dst = m.Quotas.appendTo(append(protocol.AppendStr(dst, m.Name), uint8(m.Roles), b2u(m.Password)))
+	dst = m.Quotas.appendTo(append(protocol.AppendStr(dst, m.Name), uint8(m.Roles), bit.Of[uint8](m.Password)))
 	dst = binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint64(dst, m.Changed), uint32(len(m.Tokens)))
 	for i := range m.Tokens {
 		t := &m.Tokens[i]
@@ -143,7 +144,7 @@ func (m *UserListReply) Page(all []UserInfo, ask *protocol.TopicList) {
 
 // AppendTo appends the message to dst.
 func (m *UserListReply) AppendTo(dst []byte) []byte {
-	dst = binary.BigEndian.AppendUint32(append(dst, b2u(m.More)), uint32(len(m.Items)))
+	dst = binary.BigEndian.AppendUint32(append(dst, bit.Of[uint8](m.More)), uint32(len(m.Items)))
 	for i := range m.Items {
 		dst = m.Items[i].AppendTo(dst)
 	}

@@ -3,6 +3,7 @@ package operate
 import (
 	"encoding/binary"
 
+	"github.com/millrace-mq/millrace/internal/base/bit"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -19,7 +20,7 @@ const (
 type Config struct{ Reload bool }
 
 // AppendTo appends the message to dst.
-func (m *Config) AppendTo(dst []byte) []byte { return append(dst, b2u(m.Reload)) }
+func (m *Config) AppendTo(dst []byte) []byte { return append(dst, bit.Of[uint8](m.Reload)) }
 
 // Decode reads the message from src.
 func (m *Config) Decode(src []byte) error {
@@ -44,7 +45,7 @@ func (m *Key) AppendTo(dst []byte) []byte {
 	for _, text := range []string{m.Name, m.Value, m.Before, m.Origin} {
 		dst = protocol.AppendStr(dst, text)
 	}
-	return append(dst, b2u(m.Restart))
+	return append(dst, bit.Of[uint8](m.Restart))
 }
 
 // Decode reads the message from src.

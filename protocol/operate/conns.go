@@ -7,6 +7,7 @@ import (
 	"encoding/binary"
 	"fmt"
 
+	"github.com/millrace-mq/millrace/internal/base/bit"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -78,7 +79,7 @@ type Conn struct {
 func (m *Conn) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.ID)
 	dst = protocol.AppendStr(protocol.AppendStr(protocol.AppendStr(dst, m.Peer), m.Client), m.User)
-	dst = append(dst, uint8(m.State), b2u(m.Legacy))
+	dst = append(dst, uint8(m.State), bit.Of[uint8](m.Legacy))
 	dst = binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(dst, m.AgeMillis), m.IdleMillis)
 	dst = binary.BigEndian.AppendUint16(dst, uint16(m.Opcode))
 	dst = binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(dst, m.BytesIn), m.BytesOut)
@@ -114,7 +115,7 @@ type ConnsReply struct {
 
 // AppendTo appends the message to dst.
 func (m *ConnsReply) AppendTo(dst []byte) []byte {
-	dst = binary.BigEndian.AppendUint32(append(dst, b2u(m.More)), uint32(len(m.Items)))
+	dst = binary.BigEndian.AppendUint32(append(dst, bit.Of[uint8](m.More)), uint32(len(m.Items)))
 	for i := range m.Items {
 		dst = m.Items[i].AppendTo(dst)
 	}
@@ -144,11 +145,4 @@ func (m *Kill) Decode(src []byte) error {
 	c := protocol.FieldsOf(src)
 	m.ID = c.U64()
 	return c.Done("KILL")
-}
-
-func b2u(on bool) uint8 {
-	if on {
-		return 1
-	}
-	return 0
 }

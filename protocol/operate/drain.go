@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"fmt"
 
+	"github.com/millrace-mq/millrace/internal/base/bit"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -34,7 +35,7 @@ func (s DrainState) String() string {
 type Drain struct{ Begin bool }
 
 // AppendTo appends the message to dst.
-func (m *Drain) AppendTo(dst []byte) []byte { return append(dst, b2u(m.Begin)) }
+func (m *Drain) AppendTo(dst []byte) []byte { return append(dst, bit.Of[uint8](m.Begin)) }
 
 // Decode reads the message from src.
 func (m *Drain) Decode(src []byte) error {

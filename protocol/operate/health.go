@@ -3,6 +3,7 @@ package operate
 import (
 	"encoding/binary"
 
+	"github.com/millrace-mq/millrace/internal/base/bit"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -50,7 +51,7 @@ type TopicHealth struct {
 
 // AppendTo appends the message to dst.
 func (m *HealthReply) AppendTo(dst []byte) []byte {
-	dst = binary.BigEndian.AppendUint32(append(dst, b2u(m.More)), uint32(len(m.Problems)))
+	dst = binary.BigEndian.AppendUint32(append(dst, bit.Of[uint8](m.More)), uint32(len(m.Problems)))
 	for _, p := range m.Problems {
 		dst = protocol.AppendStr(protocol.AppendStr(protocol.AppendStr(dst, p.Check), p.Topic), p.Text)
 	}

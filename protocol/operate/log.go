@@ -3,6 +3,7 @@ package operate
 import (
 	"encoding/binary"
 
+	"github.com/millrace-mq/millrace/internal/base/bit"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -82,7 +83,7 @@ type LogLinesReply struct {
 
 // AppendTo appends the message to dst.
 func (m *LogLinesReply) AppendTo(dst []byte) []byte {
-	dst = binary.BigEndian.AppendUint64(append(dst, b2u(m.More)), m.Last)
+	dst = binary.BigEndian.AppendUint64(append(dst, bit.Of[uint8](m.More)), m.Last)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Lines)))
 	for _, line := range m.Lines {
 		dst = protocol.AppendStr(dst, line)

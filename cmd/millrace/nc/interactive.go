@@ -16,6 +16,7 @@ import (
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/nc/stream"
+	"github.com/millrace-mq/millrace/internal/base/wakeup"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/annotate"
 )
@@ -361,10 +362,7 @@ func (d *dialogue) take(p stream.Piece) {
 }
 
 func (d *dialogue) wake() {
-	select {
-	case d.changed <- struct{}{}:
-	default:
-	}
+	wakeup.Send(d.changed)
 }
 
 func (d *dialogue) over() error {

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/base/wakeup"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -79,10 +80,7 @@ func (in *Inbox) put(d Delivery) {
 	}
 	in.queue = append(in.queue, d)
 	in.mu.Unlock()
-	select {
-	case in.ready <- struct{}{}:
-	default:
-	}
+	wakeup.Send(in.ready)
 }
 
 // Take returns what has arrived.

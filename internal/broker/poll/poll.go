@@ -6,6 +6,8 @@ import (
 	"errors"
 	"net"
 	"sync"
+
+	"github.com/millrace-mq/millrace/internal/base/wakeup"
 )
 
 // Source is a connection that a Set can watch.
@@ -120,10 +122,7 @@ func (w memoryWaiter) wait(ids []uint64) ([]uint64, error) {
 }
 
 func (w memoryWaiter) interrupt() {
-	select {
-	case w <- struct{}{}:
-	default:
-	}
+	wakeup.Send(w)
 }
 
 func (w memoryWaiter) close() error {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/base/addrlist"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/base/wakeup"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -62,7 +63,7 @@ func (k *nodeLink) setAddr(field *string, addr string) {
 }
 
 func (k *nodeLink) dialNow() {
-	wake(k.retry)
+	wakeup.Send(k.retry)
 }
 
 func (k *nodeLink) addrs() []string {

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/broker/server/socket"
+	"github.com/millrace-mq/millrace/internal/base/wakeup"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -109,14 +110,14 @@ func (s *sender) put(h protocol.Header, m Message) bool {
 	if m.Corked {
 		s.corked.Store(true)
 	} else {
-		wake(s.wake)
+		wakeup.Send(s.wake)
 	}
 	return true
 }
 
 func (s *sender) uncork() {
 	if s.corked.Swap(false) {
-		wake(s.wake)
+		wakeup.Send(s.wake)
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/base/wakeup"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -177,20 +178,12 @@ func (s *session) read(connection int, pings *patience) error {
 				changed = s.mutual.Swap(mutual) != mutual || changed
 			}
 			if changed {
-				wake(s.changed)
+				wakeup.Send(s.changed)
 			}
 		case f.Magic() == protocol.MagicResponse:
 			s.calls.complete(f)
 		default:
 			return fmt.Errorf("unexpected frame of class 0x%02x", uint8(f.Magic()))
 		}
-	}
-}
-
-// wake signals a channel of capacity 1.
-func wake(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
 	}
 }

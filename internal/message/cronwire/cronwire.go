@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 
+	"github.com/millrace-mq/millrace/internal/base/bit"
 	"github.com/millrace-mq/millrace/internal/base/parse"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -80,8 +81,8 @@ type Spec struct {
 // AppendTo appends the message to dst. The spec must have passed Check.
 func (m *Spec) AppendTo(dst []byte) []byte {
 	dst = protocol.AppendStr(protocol.AppendStr(protocol.AppendStr(dst, m.Name), m.Expression), m.Zone)
-	dst = protocol.AppendStr(append(dst, uint8(m.Missed), uint8(m.Lane), flag(m.HasKey)), m.Key)
-	return protocol.AppendStr(append(protocol.AppendStr(dst, m.Headers), flag(m.HasValue)), m.Value)
+	dst = protocol.AppendStr(append(dst, uint8(m.Missed), uint8(m.Lane), bit.Of[uint8](m.HasKey)), m.Key)
+	return protocol.AppendStr(append(protocol.AppendStr(dst, m.Headers), bit.Of[uint8](m.HasValue)), m.Value)
 }
 
 // ReadSpec reads a Spec that is part of another message.
@@ -164,7 +165,7 @@ func (m *Info) Hide() {
 
 // AppendTo appends the message to dst.
 func (m *Info) AppendTo(dst []byte) []byte {
-	dst = binary.BigEndian.AppendUint32(append(m.Spec.AppendTo(dst), flag(m.Hidden), flag(m.Paused)), m.Partition)
+	dst = binary.BigEndian.AppendUint32(append(m.Spec.AppendTo(dst), bit.Of[uint8](m.Hidden), bit.Of[uint8](m.Paused)), m.Partition)
 	dst = protocol.AppendStr(AppendU64s(dst, m.Last, m.Fired, m.Skipped, m.Pending), m.Problem)
 	return AppendU64s(binary.BigEndian.AppendUint32(dst, uint32(len(m.Next))), m.Next...)
 }
@@ -196,7 +197,7 @@ type PutReply struct {
 
 // AppendTo appends the message to dst.
 func (m *PutReply) AppendTo(dst []byte) []byte {
-	return m.Info.AppendTo(append(dst, flag(m.Created), flag(m.Changed)))
+	return m.Info.AppendTo(append(dst, bit.Of[uint8](m.Created), bit.Of[uint8](m.Changed)))
 }
 
 // Decode reads the message from src.
@@ -237,7 +238,7 @@ type ListReply struct {
 
 // AppendTo appends the message to dst.
 func (m *ListReply) AppendTo(dst []byte) []byte {
-	dst = binary.BigEndian.AppendUint32(append(dst, flag(m.More)), uint32(len(m.Items)))
+	dst = binary.BigEndian.AppendUint32(append(dst, bit.Of[uint8](m.More)), uint32(len(m.Items)))
 	for i := range m.Items {
 		dst = m.Items[i].AppendTo(dst)
 	}
@@ -265,7 +266,7 @@ type Pause struct {
 
 // AppendTo appends the message to dst.
 func (m *Pause) AppendTo(dst []byte) []byte {
-	return append(protocol.AppendStr(dst, m.Name), flag(m.Paused))
+	return append(protocol.AppendStr(dst, m.Name), bit.Of[uint8](m.Paused))
 }
 
 // Decode reads the message from src.
@@ -302,7 +303,7 @@ type Record struct {
 
 // AppendTo appends the message to dst.
 func (m *Record) AppendTo(dst []byte) []byte {
-	return m.Spec.AppendTo(AppendU64s(append(dst, flag(m.Removed), flag(m.Paused)), m.After))
+	return m.Spec.AppendTo(AppendU64s(append(dst, bit.Of[uint8](m.Removed), bit.Of[uint8](m.Paused)), m.After))
 }
 
 // ReadRecord reads a Record that is part of another message.
@@ -351,11 +352,4 @@ func AppendU64s(dst []byte, list ...uint64) []byte {
 		dst = binary.BigEndian.AppendUint64(dst, n)
 	}
 	return dst
-}
-
-func flag(b bool) byte {
-	if b {
-		return 1
-	}
-	return 0
 }

@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"unicode/utf8"
 
+	"github.com/millrace-mq/millrace/internal/base/bit"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -65,7 +66,7 @@ type Item struct {
 func (m *Report) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for _, it := range m.Items {
-		dst = protocol.AppendStr(append(dst, uint8(it.State), flag(it.Done)), it.Error)
+		dst = protocol.AppendStr(append(dst, uint8(it.State), bit.Of[uint8](it.Done)), it.Error)
 	}
 	return dst
 }
@@ -134,13 +135,13 @@ func (d *Delayed) WireSize() int { return delayedMin + len(d.Key) + len(d.Header
 
 // AppendTo appends the message to dst.
 func (m *DelayedPage) AppendTo(dst []byte) []byte {
-	dst = binary.BigEndian.AppendUint32(append(dst, flag(m.More)), uint32(len(m.Items)))
+	dst = binary.BigEndian.AppendUint32(append(dst, bit.Of[uint8](m.More)), uint32(len(m.Items)))
 	for i := range m.Items {
 		d := &m.Items[i]
 		dst = binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(dst, d.Index), d.Due)
 		dst = binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint32(dst, d.Records), d.Size)
-		dst = protocol.AppendStr(append(dst, uint8(d.Lane), flag(d.HasKey)), d.Key)
-		dst = protocol.AppendStr(protocol.AppendStr(append(dst, flag(d.HasValue), flag(d.Truncated)), d.Headers), d.Value)
+		dst = protocol.AppendStr(append(dst, uint8(d.Lane), bit.Of[uint8](d.HasKey)), d.Key)
+		dst = protocol.AppendStr(protocol.AppendStr(append(dst, bit.Of[uint8](d.HasValue), bit.Of[uint8](d.Truncated)), d.Headers), d.Value)
 	}
 	return dst
 }
@@ -165,11 +166,4 @@ func Prefix(b []byte, n int) []byte {
 		n--
 	}
 	return b[:n]
-}
-
-func flag(b bool) byte {
-	if b {
-		return 1
-	}
-	return 0
 }

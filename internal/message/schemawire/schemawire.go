@@ -4,6 +4,7 @@ package schemawire
 import (
 	"encoding/binary"
 
+	"github.com/millrace-mq/millrace/internal/base/bit"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -17,7 +18,7 @@ type Put struct {
 
 // AppendTo appends the message to dst. The document must have passed Compile.
 func (m *Put) AppendTo(dst []byte) []byte {
-	return protocol.AppendStr(append(dst, flag(m.Warn)), m.Document)
+	return protocol.AppendStr(append(dst, bit.Of[uint8](m.Warn)), m.Document)
 }
 
 // Decode reads the message from src.
@@ -67,7 +68,7 @@ func (m *Info) Size() int { return minInfo + len(m.Topic) + len(m.Document) }
 func (m *Info) AppendTo(dst []byte) []byte {
 	be := binary.BigEndian
 	dst = be.AppendUint32(be.AppendUint32(be.AppendUint32(protocol.AppendStr(dst, m.Topic), m.Version), m.Oldest), m.Latest)
-	return protocol.AppendStr(be.AppendUint64(be.AppendUint64(append(dst, flag(m.Warn)), m.Created), m.Violations), m.Document)
+	return protocol.AppendStr(be.AppendUint64(be.AppendUint64(append(dst, bit.Of[uint8](m.Warn)), m.Created), m.Violations), m.Document)
 }
 
 func readInfo(f *protocol.Fields) Info {
@@ -90,7 +91,9 @@ type PutReply struct {
 }
 
 // AppendTo appends the message to dst.
-func (m *PutReply) AppendTo(dst []byte) []byte { return m.Info.AppendTo(append(dst, flag(m.Changed))) }
+func (m *PutReply) AppendTo(dst []byte) []byte {
+	return m.Info.AppendTo(append(dst, bit.Of[uint8](m.Changed)))
+}
 
 // Decode reads the message from src.
 func (m *PutReply) Decode(src []byte) error {
@@ -109,7 +112,7 @@ type ListReply struct {
 
 // AppendTo appends the message to dst.
 func (m *ListReply) AppendTo(dst []byte) []byte {
-	dst = binary.BigEndian.AppendUint32(append(dst, flag(m.More)), uint32(len(m.Items)))
+	dst = binary.BigEndian.AppendUint32(append(dst, bit.Of[uint8](m.More)), uint32(len(m.Items)))
 	for i := range m.Items {
 		dst = m.Items[i].AppendTo(dst)
 	}
@@ -124,11 +127,4 @@ func (m *ListReply) Decode(src []byte) error {
 		m.Items = append(m.Items, readInfo(&f))
 	}
 	return f.Done("SCHEMA_LIST reply")
-}
-
-func flag(on bool) uint8 {
-	if on {
-		return 1
-	}
-	return 0
 }

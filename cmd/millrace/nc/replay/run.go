@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/cmd/millrace/nc/session"
+	"github.com/millrace-mq/millrace/internal/base/wakeup"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/annotate"
 )
@@ -229,10 +230,7 @@ func (p *player) read(w *wire) {
 }
 
 func (p *player) wake() {
-	select {
-	case p.changed <- struct{}{}:
-	default:
-	}
+	wakeup.Send(p.changed)
 }
 
 // expect adds a recorded frame of the broker.
