@@ -414,16 +414,23 @@ func (m *groupConsumer) reached(ctx context.Context) bool {
 			return false
 		}
 		for _, s := range at {
-			if int(s.Partition) >= len(stops) || s.Committed != protocol.NoStop && s.Committed >= stops[s.Partition] {
-				continue
-			}
-			quiet := m.c.Now().UnixNano()-m.heard.Load() > int64(lookBehind)
-			if !quiet || m.left(ctx, topic, s, stops[s.Partition]) {
+			if int(s.Partition) < len(stops) && !m.partitionReached(ctx, topic, s, stops[s.Partition]) {
 				return false
 			}
 		}
 	}
 	return true
+}
+
+// partitionReached reports whether the group has nothing more to read before stop in one partition.
+func (m *groupConsumer) partitionReached(ctx context.Context, topic string, s protocol.GroupStart, stop uint64) bool {
+	if s.Committed != protocol.NoStop && s.Committed >= stop {
+		return true
+	}
+	// The commit never reaches stop if compaction removed the last messages before it. Finding that out costs a read,
+	// so it waits until the member is idle.
+	idle := m.c.Now().UnixNano()-m.heard.Load() > int64(lookBehind)
+	return idle && !m.left(ctx, topic, s, stop)
 }
 
 // left reports whether a message remains between the group's position and stop.
