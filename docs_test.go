@@ -126,18 +126,12 @@ func build(t *testing.T, to string) {
 // startBroker runs the built broker in dir until the test ends.
 func startBroker(t *testing.T, dir string, flags ...string) (addr, http string) {
 	t.Helper()
-	ports := filepath.Join(dir, "ports")
 	cmd := exec.Command(filepath.Join(dir, "bin", "millrace"),
-		append([]string{"server", "--data-dir", "data", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--port-file", ports}, flags...)...)
+		append([]string{"server", "--data-dir", "data", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"}, flags...)...)
 	cmd.Dir = dir
-	p := system.Start(t, cmd)
-	t.Cleanup(func() {
-		_ = cmd.Process.Signal(syscall.SIGTERM) // an example may have stopped the broker
-		require.Zero(t, p.Wait(t), "%s", &p.Stderr)
-	})
-	var at struct{ Client, HTTP string }
-	require.True(t, p.ReadPorts(t, ports, &at), "%s", &p.Stderr)
-	return at.Client, at.HTTP
+	s := system.StartServer(t, cmd).Ready(t)
+	t.Cleanup(func() { s.Stop(t) })
+	return s.Client, s.HTTP
 }
 
 // TestEveryTestThatTheDocumentsNameExists keeps the guarantees honest.

@@ -1,12 +1,10 @@
 package client_test
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -16,26 +14,9 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/client/clienttest"
 	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/internal/testenv/system"
 	"github.com/millrace-mq/millrace/protocol"
 )
-
-// journal is a log that may be read while it is written.
-type journal struct {
-	mu  sync.Mutex
-	buf bytes.Buffer
-}
-
-func (j *journal) Write(b []byte) (int, error) {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	return j.buf.Write(b)
-}
-
-func (j *journal) String() string {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	return j.buf.String()
-}
 
 func TestWorkReportsFailedHandlersWithTheirVerdict(t *testing.T) {
 	boom := errors.New("boom")
@@ -59,7 +40,7 @@ func TestWorkReportsFailedHandlersWithTheirVerdict(t *testing.T) {
 	} {
 		runSubtest(t, name, func(t *testing.T) {
 			s := listenScript(t)
-			var log journal
+			var log system.Output
 			_, cl := dial(t, s, client.Logger(slog.New(slog.NewTextHandler(&log, nil))))
 			var told []string
 			q := queue(t, cl, client.QueuePartition(0), client.WithQueueHooks(client.QueueHooks{Failed: func(d *client.Delivery, err error, verdict protocol.SettleVerb) {

@@ -9,12 +9,13 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/internal/testenv/system"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
 func TestTopicOptionsHaveUnitsAndEnsureTopicCreatesOrUpdates(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
-		var log journal
+		var log system.Output
 		c := testenv.Start(t).Client(client.Logger(slog.New(slog.NewTextHandler(&log, nil))))
 		_, err := c.EnsureTopic(t.Context(), "t", client.TopicRetention(86400), client.TopicPartitions(-1))
 		require.ErrorContains(t, err, "retention = 86.4µs must be 0 or at least 100ms")

@@ -31,9 +31,7 @@ var (
 const mib = 1 << 20
 
 type node struct {
-	*system.Process
-	Client, Peer, HTTP string // from the port file
-
+	*system.Server
 	dir string
 }
 
@@ -72,10 +70,7 @@ func startCluster(b *testing.B, nodes int, flags ...string) *cluster {
 
 // start returns when the node serves clients.
 func (c *cluster) start(n *node) {
-	ports := filepath.Join(n.dir, "ports.json")
-	require.NoError(c.b, os.RemoveAll(ports))
-	args := []string{"server", "--data-dir", filepath.Join(n.dir, "data"), "--port-file", ports,
-		"--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"}
+	args := []string{"server", "--data-dir", filepath.Join(n.dir, "data"), "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"}
 	if n != c.nodes[0] {
 		args = append(args, "--join", c.nodes[0].Peer)
 	}
@@ -86,8 +81,7 @@ func (c *cluster) start(n *node) {
 		defer log.Close()
 		cmd.Stderr = log
 	}
-	n.Process = system.Start(c.b, cmd)
-	require.True(c.b, n.ReadPorts(c.b, ports, n), "%s", &n.Stderr)
+	n.Server = system.StartServer(c.b, cmd).Ready(c.b)
 }
 
 func (c *cluster) open(nodes ...*node) *client.Client {

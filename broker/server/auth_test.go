@@ -74,7 +74,7 @@ func TestAuthAcceptsPasswords(t *testing.T) {
 		p.must(p.call(protocol.OpStats, 0, 0, "", nil))
 		require.Len(t, s.log.about("auth"), 1)
 		require.Contains(t, s.log.about("auth")[0], "user=root peer=127.0.0.1:")
-		require.NotContains(t, s.log.b.String(), "root's")
+		require.NotContains(t, s.log.String(), "root's")
 	})
 }
 
@@ -202,7 +202,7 @@ func TestAuthAcceptsTokensUntilExpiredOrRevoked(t *testing.T) {
 		p.eof()
 		p = s.hello()
 		require.Equal(t, protocol.Unauthenticated, p.refused(p.auth(access.MechanismToken, good)).Code)
-		require.NotContains(t, s.log.b.String(), good[len("mr_good_"):])
+		require.NotContains(t, s.log.String(), good[len("mr_good_"):])
 	})
 }
 

@@ -6,7 +6,6 @@ import (
 	"net"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -15,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
+	"github.com/millrace-mq/millrace/internal/testenv/system"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -146,28 +146,9 @@ func TestCompressionRefusesOlderClients(t *testing.T) {
 	})
 }
 
-// compressLog is a log that the test may read while the broker writes.
-type compressLog struct {
-	mu   sync.Mutex
-	text []byte
-}
-
-func (l *compressLog) Write(b []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.text = append(l.text, b...)
-	return len(b), nil
-}
-
-func (l *compressLog) String() string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return string(l.text)
-}
-
 func TestCompressionClosesAHermitConsumer(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
-		var log compressLog
+		var log system.Output
 		b := testenv.Start(t, brokertest.Options{Log: &log})
 		p := connectDecompressing(t, b)
 		p.create("t", compressOn)
@@ -220,7 +201,7 @@ func TestCompressionIsRemovedFromACompactedFrameForAnOlderWorker(t *testing.T) {
 
 func TestCompressionWithOlderClientsInACluster(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
-		var log compressLog
+		var log system.Output
 		c := clustertest.Start(t, clustertest.Options{Log: &log})
 		dialFirst := func(first []byte) net.Conn {
 			nc, err := c.Dial(t.Context(), "tcp", c.Nodes[0].Addr)

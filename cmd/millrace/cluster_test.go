@@ -49,22 +49,8 @@ func fetchPage(addr, path string) (int, string) {
 
 func TestBenchSurvivesAKillOfTheLeader(t *testing.T) {
 	t.Parallel()
-	program, dir := system.Binary(t), t.TempDir()
-	portFile := filepath.Join(dir, "ports.json")
-	dev := system.Launch(t, exec.Command(program, "dev", "--nodes", "3", "--listen", "127.0.0.1:0", "--data", dir, "--port-file", portFile))
-	t.Cleanup(func() {
-		if !dev.Exited() {
-			dev.Signal(t, syscall.SIGTERM)
-			dev.Wait(t)
-		}
-	})
-	var ports nodePorts
-	require.True(t, dev.ReadPorts(t, portFile, &ports), &dev.Stderr)
-	var addrs []string
-	for _, n := range ports.Nodes {
-		addrs = append(addrs, n.Client)
-	}
-	all := strings.Join(addrs, ",")
+	program, dev := system.Binary(t), system.Dev(t, "--nodes", "3", "--data", t.TempDir())
+	all := dev.Clients()
 	awaitStatus(t, all, "", inSync)
 
 	// The rate makes the run last two seconds, so that the kill falls into it.
@@ -74,13 +60,13 @@ func TestBenchSurvivesAKillOfTheLeader(t *testing.T) {
 	}
 	bench := system.Start(t, exec.Command(program, "bench", "e2e", "-n", messages, "--rate", rate, "--verify", "--topic", "e2e", "--addr", all))
 	before := awaitStatus(t, all, "e2e", func(s *clusterinfo.Status) bool { return s.Partitions[0].Commit > 200 && inSync(s) }).Partitions[0]
-	leader := slices.Index(addrs, before.Leader)
-	require.NoError(t, syscall.Kill(ports.Nodes[leader].PID, syscall.SIGKILL))
+	leader := slices.Index(strings.Split(all, ","), before.Leader)
+	require.NoError(t, syscall.Kill(dev.Nodes[leader].PID, syscall.SIGKILL))
 	require.Zero(t, bench.Wait(t), "%s\n%s\n%s", &bench.Stdout, &bench.Stderr, &dev.Stderr)
 	require.Contains(t, bench.Stdout.String(), "0 lost, 0 duplicated, 0 reordered, 0 altered")
 	awaitStatus(t, all, "e2e", func(s *clusterinfo.Status) bool { return s.Partitions[0].Term > before.Term && s.UnderReplicated == 1 })
 
-	survivor := ports.Nodes[(leader+1)%3].HTTP
+	survivor := dev.Nodes[(leader+1)%3].HTTP
 	code, text := fetchPage(survivor, "/restartz")
 	require.Equal(t, http.StatusServiceUnavailable, code, text)
 	code, text = fetchPage(survivor, "/readyz")
@@ -90,10 +76,9 @@ func TestBenchSurvivesAKillOfTheLeader(t *testing.T) {
 	_, text = fetchPage(survivor, "/healthz")
 	require.Contains(t, text, "of the other nodes")
 
-	dev.Signal(t, syscall.SIGTERM)
-	require.Zero(t, dev.Wait(t), &dev.Stderr)
+	dev.Stop(t)
 	require.Contains(t, dev.Stderr.String(), "To start it again")
-	require.NoFileExists(t, portFile)
+	require.NoFileExists(t, dev.PortFile)
 }
 
 func TestStandaloneBrokerGrowsToThreeNodes(t *testing.T) {

@@ -72,7 +72,7 @@ func (c *cluster) stop(nodes ...*container) {
 func (c *cluster) awaitReady(nodes ...*container) {
 	c.t.Helper()
 	for _, n := range nodes {
-		await(c.t, n.name+" to be ready", func() bool {
+		system.Await(c.t, n.name+" to be ready", func() bool {
 			require.False(c.t, n.Exited(), &n.Stderr)
 			return c.ready(n)
 		})
@@ -81,7 +81,7 @@ func (c *cluster) awaitReady(nodes ...*container) {
 
 func (c *cluster) awaitLog(n *container, text string) {
 	c.t.Helper()
-	await(c.t, n.name+" to log "+text, func() bool {
+	system.Await(c.t, n.name+" to log "+text, func() bool {
 		exited, found := n.Exited(), strings.Contains(n.Stderr.String(), text)
 		require.True(c.t, found || !exited, &n.Stderr)
 		return found
@@ -95,7 +95,7 @@ func (c *cluster) answers(from *container, url string) bool {
 
 func (c *cluster) awaitGateways(gateways ...*container) {
 	for _, g := range gateways {
-		await(c.t, g.name+" to be ready", func() bool {
+		system.Await(c.t, g.name+" to be ready", func() bool {
 			require.False(c.t, g.Exited(), &g.Stderr)
 			return c.answers(c.client, "http://"+g.addr+":7657/readyz")
 		})
@@ -195,7 +195,7 @@ func (c *cluster) exercise() {
 	first, rest := c.nodes[0], c.nodes[1:]
 	c.stop(c.nodes...)
 	c.start(first)
-	await(t, "the only running node to serve", func() bool { return c.answers(first, "http://127.0.0.1:7655/readyz") })
+	system.Await(t, "the only running node to serve", func() bool { return c.answers(first, "http://127.0.0.1:7655/readyz") })
 	require.False(t, c.ready(first), "a node that serves but cannot have caught up")
 	c.start(rest...)
 	c.awaitReady(c.nodes...)
@@ -211,7 +211,7 @@ func (c *cluster) exercise() {
 	c.awaitLog(first, "waiting_for")
 	c.start(rest...)
 	c.awaitReady(c.nodes...)
-	await(t, "the former member to be gone", func() bool { return len(c.status(first).Nodes) == len(c.nodes) })
+	system.Await(t, "the former member to be gone", func() bool { return len(c.status(first).Nodes) == len(c.nodes) })
 	c.publishAndRead(c.nodes...)
 	require.Equal(t, id, c.status(first).Cluster)
 }

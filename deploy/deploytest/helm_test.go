@@ -194,7 +194,7 @@ func TestChartRunsGateways(t *testing.T) {
 	c := r.cluster(t, map[string]map[string]string{"millrace": secrets})
 	c.found()
 	gateways := r.startGateways(c, map[string]map[string]string{"keys": sqsKeys})
-	await(t, "one gateway to list both", func() bool {
+	system.Await(t, "one gateway to list both", func() bool {
 		listed := c.kafkaMetadata(c.client, gateways[0].addr+":9092")
 		return strings.Contains(listed, gateways[0].name+":9092") && strings.Contains(listed, gateways[1].name+":9092")
 	})

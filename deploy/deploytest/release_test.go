@@ -55,10 +55,7 @@ func serve(t *testing.T, cmd *exec.Cmd, addrs ...string) {
 	}
 	p := system.Start(t, cmd)
 	require.True(t, p.ReadPorts(t, filepath.Join(cmd.SysProcAttr.Chroot, cmd.Dir, portFile), &struct{}{}), "%s", &p.Stderr)
-	t.Cleanup(func() {
-		p.Signal(t, syscall.SIGTERM)
-		require.Zero(t, p.Wait(t), "%s", &p.Stderr)
-	})
+	t.Cleanup(func() { p.Stop(t) })
 	var open []string
 	for line := range strings.Lines(run(t, "ss", "-Hltn")) {
 		open = append(open, strings.Replace(strings.Fields(line)[3], "0.0.0.0", "*", 1))

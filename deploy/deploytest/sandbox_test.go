@@ -12,7 +12,6 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -45,13 +44,6 @@ func run(t *testing.T, program string, args ...string) string {
 	p := system.Start(t, exec.Command(system.Tool(t, program), args...))
 	require.Zero(t, p.Wait(t), "%s %s\n%s%s", program, args, &p.Stdout, &p.Stderr)
 	return p.Stdout.String()
-}
-
-func await(t *testing.T, what string, done func() bool) {
-	t.Helper()
-	for deadline := time.Now().Add(system.Patience); !done(); time.Sleep(200 * time.Millisecond) {
-		require.True(t, time.Now().Before(deadline), "still waiting for %s", what)
-	}
 }
 
 // network is a bridge, and the /etc/hosts of its containers.

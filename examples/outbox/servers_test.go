@@ -102,14 +102,7 @@ func await(t *testing.T, p *system.Process, done func() bool) {
 }
 
 func startBroker(t *testing.T) (addr string) {
-	dir := t.TempDir()
-	cmd := exec.Command(system.Binary(t), "server", "--data-dir", "data",
-		"--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--port-file", "ports")
-	cmd.Dir = dir
-	p := system.Start(t, cmd)
-	var ports struct{ Client string }
-	require.True(t, p.ReadPorts(t, filepath.Join(dir, "ports"), &ports), "%s", &p.Stderr)
-	return ports.Client
+	return system.Serve(t, system.Binary(t), "server", "--data-dir", t.TempDir(), "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0").Client
 }
 
 // startPostgres starts a server that listens only on a Unix socket in its own temporary directory.

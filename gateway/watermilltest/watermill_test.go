@@ -3,8 +3,6 @@
 package watermilltest
 
 import (
-	"os/exec"
-	"path/filepath"
 	"testing"
 	"time"
 
@@ -55,14 +53,5 @@ func TestWatermill(t *testing.T) {
 }
 
 func startGateway(t *testing.T) (addr string) {
-	portFile := filepath.Join(t.TempDir(), "ports")
-	p := system.Start(t, exec.Command(system.Gateway(t), "dev", "--kafka", "127.0.0.1:0", "--port-file", portFile))
-	t.Cleanup(func() {
-		if t.Failed() {
-			t.Log(&p.Stderr)
-		}
-	})
-	var ports struct{ Kafka string }
-	require.True(t, p.ReadPorts(t, portFile, &ports), "%s", &p.Stderr)
-	return ports.Kafka
+	return system.Serve(t, system.Gateway(t), "dev", "--kafka", "127.0.0.1:0").Kafka
 }

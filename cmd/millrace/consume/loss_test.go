@@ -1,13 +1,11 @@
 package consume
 
 import (
-	"bytes"
 	"context"
 	"fmt"
 	"io"
 	"slices"
 	"strings"
-	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -19,6 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/internal/testenv/system"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -75,7 +74,7 @@ func (f *fixture) removeSegment(number int) {
 func (f *fixture) consume(ctx context.Context, stdout io.Writer, args string) (cli.ExitCode, string) {
 	ctx, stop := context.WithTimeout(ctx, time.Minute)
 	defer stop()
-	var stderr lockedBuffer
+	var stderr system.Output
 	code := cli.Run(ctx, []cli.Command{Command}, strings.Fields("consume t "+args), cli.World{Env: []string{"MILLRACE_ADDR=" + f.Addr()},
 		Stdin: strings.NewReader(""), Stdout: stdout, Stderr: &stderr, Now: time.Now, Dialer: f.Dial})
 	require.NotErrorIs(f.t, ctx.Err(), context.DeadlineExceeded, stderr.String())
@@ -92,24 +91,6 @@ func (f *fixture) committed() (sum uint64) {
 		}
 	}
 	return sum
-}
-
-// lockedBuffer is a buffer that several goroutines write to.
-type lockedBuffer struct {
-	mu  sync.Mutex
-	buf bytes.Buffer
-}
-
-func (b *lockedBuffer) Write(p []byte) (int, error) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.buf.Write(p)
-}
-
-func (b *lockedBuffer) String() string {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.buf.String()
 }
 
 type writerFunc func([]byte) (int, error)
@@ -149,7 +130,7 @@ func TestUnservedPartitionFailsAMember(t *testing.T) {
 					require.NoError(t, disk.Rename(fmt.Sprintf("topics/t.%016x/1", f.id), "moved"))
 				}
 				f.Restart(true)
-				var stdout lockedBuffer
+				var stdout system.Output
 				code, stderr := f.consume(t.Context(), &stdout, "-g g -f %o\\n "+args)
 				require.Equal(t, want, code, stderr)
 				require.Contains(t, stderr, "group g cannot consume t/1")

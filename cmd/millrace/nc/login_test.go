@@ -6,8 +6,6 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
-	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -97,7 +95,7 @@ func TestRecordedSessionContainsNoCredentials(t *testing.T) {
 	root := []string{"--user", "root", "--password-file", file}
 	recorded := filepath.Join(t.TempDir(), "login.mrs")
 	ctx, stop := context.WithCancel(t.Context())
-	var shown, said lines
+	var shown, said system.Output
 	done := make(chan cli.ExitCode, 1)
 	go func() {
 		done <- cli.Run(ctx, commands, []string{"nc", "tap", "--listen", "127.0.0.1:0", "--to", b.Addr(), "--record", recorded, "--full"}, cli.World{Stdout: &shown, Stderr: &said, Now: time.Now})
@@ -140,22 +138,4 @@ func TestRecordedSessionContainsNoCredentials(t *testing.T) {
 	got = run(t, again.Addr(), "", "nc", "replay", recorded)
 	require.Equal(t, cli.ExitRuntime, got.code)
 	require.Contains(t, got.stderr, "UNAUTHENTICATED")
-}
-
-// lines is a buffer that is safe for concurrent use.
-type lines struct {
-	mu sync.Mutex
-	b  strings.Builder
-}
-
-func (l *lines) Write(b []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.b.Write(b)
-}
-
-func (l *lines) String() string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.b.String()
 }

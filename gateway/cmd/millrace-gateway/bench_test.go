@@ -40,7 +40,7 @@ func payload(i int) []byte { return payloads[i*messageSize%(len(payloads)-messag
 // testbed is a broker and a gateway.
 type testbed struct {
 	*testing.B
-	broker, gateway *process
+	broker, gateway *system.Server
 	partitions      int
 	topics          int
 }
@@ -48,7 +48,7 @@ type testbed struct {
 func onTestbeds(b *testing.B, run func(*testbed)) {
 	for _, partitions := range []int{1, 12} {
 		b.Run(fmt.Sprint("partitions=", partitions), func(b *testing.B) {
-			broker := launch(b, system.Binary(b), "server", "--data-dir", b.TempDir(), "--listen", anyPort, "--http", "off").awaitReady(b)
+			broker := system.Serve(b, system.Binary(b), "server", "--data-dir", b.TempDir(), "--listen", anyPort, "--http", "off")
 			run(&testbed{B: b, broker: broker, gateway: startGateway(b, "--addr", broker.Client), partitions: partitions})
 			b.ReportMetric(0, "ns/op")
 		})

@@ -11,7 +11,7 @@ func TestDevServesTheHealthOfItsBroker(t *testing.T) {
 	t.Parallel()
 	g := startGateway(t, "dev")
 	var ports map[string]string
-	require.True(t, g.ReadPorts(t, g.portFile, &ports))
+	require.True(t, g.ReadPorts(t, g.PortFile, &ports))
 	for path, want := range map[string]string{"/healthz": `"ok"`, "/metrics": "millrace_problems"} {
 		status, body := get(t, ports["broker-http"], path)
 		require.Equal(t, http.StatusOK, status, body)

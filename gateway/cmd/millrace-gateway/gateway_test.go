@@ -43,7 +43,7 @@ func TestGatewayExplainsWhyItCannotStart(t *testing.T) {
 		p := launch(t, system.Gateway(t), append([]string{"--addr", open.Client, "--kafka", anyPort}, c.args...)...)
 		require.EqualValues(t, c.code, p.Wait(t), "%s: %s", c.args, &p.Stderr)
 		require.Contains(t, p.Stderr.String(), want)
-		require.NoFileExists(t, p.portFile)
+		require.NoFileExists(t, p.PortFile)
 	}
 }
 
@@ -57,25 +57,25 @@ func TestGatewayReportsItsStateAndDrains(t *testing.T) {
 			return got == status && strings.Contains(body, text)
 		}
 	}
-	await(t, "readiness", answers("/readyz", http.StatusOK, "ok"))
+	system.Await(t, "readiness", answers("/readyz", http.StatusOK, "ok"))
 	conn, err := net.Dial("tcp", g.Kafka)
 	require.NoError(t, err)
-	await(t, "a connection", answers("/metrics", http.StatusOK, `millrace_gateway_connections{protocol="kafka"} 1`))
+	system.Await(t, "a connection", answers("/metrics", http.StatusOK, `millrace_gateway_connections{protocol="kafka"} 1`))
 	require.NoError(t, conn.Close())
-	await(t, "its end", answers("/metrics", http.StatusOK, `millrace_gateway_connections{protocol="kafka"} 0`))
+	system.Await(t, "its end", answers("/metrics", http.StatusOK, `millrace_gateway_connections{protocol="kafka"} 0`))
 
 	other := startGateway(t, "--addr", broker.Client)
 	other.Signal(t, syscall.SIGTERM)
 	require.Zero(t, other.Wait(t))
-	require.NoFileExists(t, other.portFile)
+	require.NoFileExists(t, other.PortFile)
 	for line := range strings.Lines(other.Stderr.String()) {
 		require.True(t, json.Valid([]byte(line)), line)
 	}
 
 	broker.Kill()
-	await(t, "the loss of the broker", answers("/readyz", http.StatusServiceUnavailable, "unreachable"))
+	system.Await(t, "the loss of the broker", answers("/readyz", http.StatusServiceUnavailable, "unreachable"))
 	g.Signal(t, syscall.SIGTERM)
-	await(t, "the drain", answers("/readyz", http.StatusServiceUnavailable, "stopping"))
+	system.Await(t, "the drain", answers("/readyz", http.StatusServiceUnavailable, "stopping"))
 	require.True(t, answers("/livez", http.StatusOK, "ok")())
 }
 
@@ -88,10 +88,10 @@ func TestGatewayReadsChangedCertificates(t *testing.T) {
 	authority, _ := certificate(t, "a wrong authority")
 	g := launch(t, system.Gateway(t), "--addr", broker.Client, "--kafka", anyPort, "--wait", "0", "--listen-cert", cert, "--listen-key", key,
 		"--tls-ca", authority, "--tls-cert", ownCert, "--tls-key", ownKey)
-	await(t, "a refusal", func() bool { return strings.Contains(g.Stderr.String(), "unknown authority") })
+	system.Await(t, "a refusal", func() bool { return strings.Contains(g.Stderr.String(), "unknown authority") })
 	require.NoError(t, os.Link(brokerCert, authority+".new"))
 	require.NoError(t, os.Rename(authority+".new", authority))
-	g.awaitReady(t)
+	g.Ready(t)
 
 	newCert, newKey := certificate(t, "new")
 	trust, err := pemfile.Client(newCert, "", "")
@@ -103,7 +103,7 @@ func TestGatewayReadsChangedCertificates(t *testing.T) {
 	require.False(t, trusted())
 	require.NoError(t, os.Rename(newCert, cert))
 	require.NoError(t, os.Rename(newKey, key))
-	await(t, "the new certificate", trusted)
+	system.Await(t, "the new certificate", trusted)
 }
 
 func TestGatewayDevKeepsItsData(t *testing.T) {

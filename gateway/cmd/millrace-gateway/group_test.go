@@ -4,13 +4,9 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"net"
-	"os/exec"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
-	"syscall"
 	"testing"
 
 	"github.com/IBM/sarama"
@@ -24,25 +20,9 @@ import (
 
 // threeNodes runs a cluster with two gateways, and returns the addresses of the nodes and of the gateways.
 func threeNodes(t *testing.T) (nodes string, gateways []string) {
-	dir := t.TempDir()
-	portFile := filepath.Join(dir, "ports")
-	dev := system.Launch(t, exec.Command(system.Binary(t), "dev", "--nodes", "3", "--listen", anyPort, "--data", dir, "--port-file", portFile))
-	t.Cleanup(func() {
-		dev.Signal(t, syscall.SIGTERM)
-		dev.Wait(t)
-	})
-	var ports struct{ Nodes []struct{ Client string } }
-	require.True(t, dev.ReadPorts(t, portFile, &ports), &dev.Stderr)
-	nodes = ports.Nodes[0].Client + "," + ports.Nodes[1].Client + "," + ports.Nodes[2].Client
-	var reserved []net.Listener
-	for range 2 {
-		l, err := net.Listen("tcp", anyPort)
-		require.NoError(t, err)
-		reserved, gateways = append(reserved, l), append(gateways, l.Addr().String())
-	}
-	for i, addr := range gateways {
-		require.NoError(t, reserved[i].Close())
-		launch(t, system.Gateway(t), "--addr", nodes, "--kafka", addr, "--kafka-advertise", addr, "--kafka-gateways", strings.Join(gateways, ",")).awaitReady(t)
+	nodes, gateways = system.Dev(t, "--nodes", "3", "--data", t.TempDir()).Clients(), system.FreeAddrs(t, "127.0.0.1", 2)
+	for _, addr := range gateways {
+		system.Serve(t, system.Gateway(t), "--addr", nodes, "--kafka", addr, "--kafka-advertise", addr, "--kafka-gateways", strings.Join(gateways, ","))
 	}
 	return nodes, gateways
 }
@@ -149,7 +129,7 @@ func mixedGroup(t *testing.T, nodes string, gateways []string) {
 	for _, partitions := range []int{3, 6} {
 		_, err = native.AlterTopic(t.Context(), "orders", wire.TopicSettings{{ID: wire.SettingPartitions, Value: uint64(partitions)}})
 		require.NoError(t, err)
-		await(t, "three members with their shares", func() bool {
+		system.Await(t, "three members with their shares", func() bool {
 			describe()
 			return len(info.Members) == 3 && info.Summary.Phase == wire.GroupStable && int(info.Summary.Partitions) == partitions
 		})
@@ -164,7 +144,7 @@ func mixedGroup(t *testing.T, nodes string, gateways []string) {
 		}
 		require.NoError(t, producer.Close())
 		var members []string
-		await(t, "the messages", func() bool {
+		system.Await(t, "the messages", func() bool {
 			read.mu.Lock()
 			defer read.mu.Unlock()
 			maps.DeleteFunc(read.by, func(value, _ string) bool { return !strings.HasPrefix(value, fmt.Sprint(partitions)) })
@@ -173,7 +153,7 @@ func mixedGroup(t *testing.T, nodes string, gateways []string) {
 		})
 		require.ElementsMatch(t, slices.Repeat([]string{"sarama", "franz-go", "go"}, partitions/3), members)
 	}
-	await(t, "the commits", func() bool {
+	system.Await(t, "the commits", func() bool {
 		describe()
 		return !slices.ContainsFunc(info.Partitions, func(p wire.GroupOwnership) bool { return p.Lag > 0 })
 	})

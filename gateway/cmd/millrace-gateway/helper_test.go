@@ -27,38 +27,19 @@ const (
 	password = "the password of admin"
 )
 
-// process is a running broker or gateway, with the addresses of its port file.
-type process struct {
-	*system.Process
-	portFile                 string
-	Client, HTTP, API, Kafka string
+func launch(t testing.TB, binary string, args ...string) *system.Server {
+	return system.StartServer(t, exec.Command(binary, args...))
 }
 
-func launch(t testing.TB, binary string, args ...string) *process {
-	p := &process{portFile: filepath.Join(t.TempDir(), "ports")}
-	p.Process = system.Start(t, exec.Command(binary, append(args, "--port-file", p.portFile)...))
-	t.Cleanup(func() {
-		if t.Failed() {
-			t.Logf("%s:\n%s", filepath.Base(binary), &p.Stderr)
-		}
-	})
-	return p
-}
-
-func (p *process) awaitReady(t testing.TB) *process {
-	require.True(t, p.ReadPorts(t, p.portFile, p), "%s", &p.Stderr)
-	return p
-}
-
-func startGateway(t testing.TB, args ...string) *process {
-	return launch(t, system.Gateway(t), append(args, "--kafka", anyPort)...).awaitReady(t)
+func startGateway(t testing.TB, args ...string) *system.Server {
+	return system.Serve(t, system.Gateway(t), append(args, "--kafka", anyPort)...)
 }
 
 // startBroker runs a broker that has the user admin, who counts only with --auth on.
-func startBroker(t *testing.T, flags ...string) *process {
+func startBroker(t *testing.T, flags ...string) *system.Server {
 	dir := t.TempDir()
 	millrace(t, "user", "add", "admin", "--role", "admin", "--new-password", writeFile(t, password), "--data-dir", dir)
-	return launch(t, system.Binary(t), append([]string{"server", "--data-dir", dir, "--listen", anyPort, "--http", "off"}, flags...)...).awaitReady(t)
+	return system.Serve(t, system.Binary(t), append([]string{"server", "--data-dir", dir, "--listen", anyPort, "--http", "off"}, flags...)...)
 }
 
 // millrace returns the output of a command that must succeed.
@@ -98,11 +79,4 @@ func get(t *testing.T, addr, path string) (status int, body string) {
 	text, err := io.ReadAll(response.Body)
 	require.NoError(t, err)
 	return response.StatusCode, string(text)
-}
-
-func await(t *testing.T, what string, done func() bool) {
-	t.Helper()
-	for deadline := time.Now().Add(system.Patience); !done(); time.Sleep(20 * time.Millisecond) {
-		require.True(t, time.Now().Before(deadline), "still waiting for %s", what)
-	}
 }

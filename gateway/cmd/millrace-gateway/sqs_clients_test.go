@@ -31,10 +31,8 @@ const accessKey, accessSecret = "DUMMY", "a-dummy-secret-for-tests"
 // sqsGateway is the address of an SQS listener.
 type sqsGateway struct{ SQS string }
 
-func startSQS(t *testing.T, args ...string) (g sqsGateway) {
-	p := launch(t, system.Gateway(t), append(args, "--sqs", anyPort)...)
-	require.True(t, p.ReadPorts(t, p.portFile, &g), "%s", &p.Stderr)
-	return g
+func startSQS(t *testing.T, args ...string) sqsGateway {
+	return sqsGateway{system.Serve(t, system.Gateway(t), append(args, "--sqs", anyPort)...).SQS}
 }
 
 // startSignedSQS runs a broker with authentication, and a gateway that verifies signatures.
@@ -128,7 +126,7 @@ func (c celery) finished() (tasks, runs int) {
 func (c celery) await(n int) {
 	for tasks := 0; tasks < n; time.Sleep(200 * time.Millisecond) {
 		before := tasks
-		await(c.t, fmt.Sprintf("more than %d of %d tasks", before, n), func() bool { tasks, _ = c.finished(); return tasks > before })
+		system.Await(c.t, fmt.Sprintf("more than %d of %d tasks", before, n), func() bool { tasks, _ = c.finished(); return tasks > before })
 	}
 }
 
@@ -168,7 +166,7 @@ func TestClientsOfSQSCeleryFailedTaskIsFoundByIDAndName(t *testing.T) {
 		callAPI(t, broker.API, "/v1/topics/celery/dead-letters"+query, "", &dead)
 		return len(dead.Letters)
 	}
-	await(t, "the dead letter", func() bool { time.Sleep(200 * time.Millisecond); return found("") > 0 })
+	system.Await(t, "the dead letter", func() bool { time.Sleep(200 * time.Millisecond); return found("") > 0 })
 	require.Equal(t, []int{1, 1, 0}, []int{found("?contains=task-0"), found("?contains=%22job%22"), found("?contains=task-1")})
 }
 
@@ -191,20 +189,18 @@ func callAPI(t *testing.T, addr, path, body string, answer any) {
 }
 
 // startThreeNodes returns the nodes of a new cluster by their client addresses.
-func startThreeNodes(t *testing.T) map[string]*process {
-	nodes, join := map[string]*process{}, []string{}
+func startThreeNodes(t *testing.T) map[string]*system.Server {
+	nodes, join := map[string]*system.Server{}, []string{}
 	for i := range 3 {
 		dir := filepath.Join(t.TempDir(), "data")
 		if i == 0 {
 			require.NoError(t, os.Mkdir(dir, 0o700))
 			millrace(t, "cluster", "init", "--data-dir", dir)
 		}
-		n := launch(t, system.Binary(t), append([]string{"server", "--data-dir", dir, "--listen", anyPort, "--peer", anyPort, "--listen.api", anyPort, "--http", "off"}, join...)...).awaitReady(t)
-		var ports struct{ Peer string }
-		require.True(t, n.ReadPorts(t, n.portFile, &ports))
+		n := system.Serve(t, system.Binary(t), append([]string{"server", "--data-dir", dir, "--listen", anyPort, "--peer", anyPort, "--listen.api", anyPort, "--http", "off"}, join...)...)
 		nodes[n.Client] = n
 		if i == 0 {
-			join = []string{"--join", ports.Peer}
+			join = []string{"--join", n.Peer}
 		}
 	}
 	return nodes
@@ -246,7 +242,7 @@ func TestCeleryLosesNoTaskWhenALeaderAndAWorkerAreKilled(t *testing.T) {
 	var dead struct {
 		Letters []struct{ Origin string } `json:"dead_letters"`
 	}
-	await(t, "the dead letter", func() bool {
+	system.Await(t, "the dead letter", func() bool {
 		time.Sleep(200 * time.Millisecond)
 		callAPI(t, api, "/v1/topics/celery/dead-letters", "", &dead)
 		return len(dead.Letters) > 0

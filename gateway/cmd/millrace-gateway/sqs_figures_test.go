@@ -85,10 +85,8 @@ func TestFiguresOfSQS(t *testing.T) {
 		t.Skip("runs in make sqs-figures")
 	}
 	broker := startBroker(t, "--api", anyPort)
-	gateway := launch(t, system.Gateway(t), "--addr", broker.Client, "--sqs", anyPort)
-	var g sqsGateway
-	require.True(t, gateway.ReadPorts(t, gateway.portFile, &g))
-	endpoint, topic, value := "http://"+g.SQS+"/", "http://"+broker.API+"/v1/topics/web", strings.Repeat("x", 256)
+	gateway := system.Serve(t, system.Gateway(t), "--addr", broker.Client, "--sqs", anyPort)
+	endpoint, topic, value := "http://"+gateway.SQS+"/", "http://"+broker.API+"/v1/topics/web", strings.Repeat("x", 256)
 	for _, name := range []string{"web", "jobs", "idle"} {
 		require.NoError(t, barePost(endpoint, "CreateQueue", `{"QueueName":"`+name+`"}`, nil))
 	}
@@ -97,7 +95,7 @@ func TestFiguresOfSQS(t *testing.T) {
 	for range figureWaiters {
 		go func() { answers <- barePost(endpoint+"idle", "ReceiveMessage", `{"WaitTimeSeconds":20}`, nil) }()
 	}
-	await(t, "the waiting receives", func() bool {
+	system.Await(t, "the waiting receives", func() bool {
 		var queue struct{ Consumers int }
 		callAPI(t, broker.API, "/v1/topics/idle/queues/sqs", "", &queue)
 		return queue.Consumers == figureWaiters

@@ -21,10 +21,7 @@ import (
 const anyPort = "127.0.0.1:0"
 
 // process is a running broker or gateway, with the addresses of its port file.
-type process struct {
-	*system.Process
-	Client, Peer, HTTP, Kafka, SQS string
-}
+type process struct{ *system.Server }
 
 // command has no environment, which would change the defaults of flags.
 func command(binary string, args ...string) *exec.Cmd {
@@ -34,15 +31,7 @@ func command(binary string, args ...string) *exec.Cmd {
 }
 
 func start(t *testing.T, binary string, args ...string) *process {
-	ports := filepath.Join(t.TempDir(), "ports")
-	p := &process{Process: system.Start(t, command(binary, slices.Concat(args, []string{"--http", anyPort, "--port-file", ports})...))}
-	t.Cleanup(func() {
-		if t.Failed() {
-			t.Logf("%s:\n%s", binary, &p.Stderr)
-		}
-	})
-	require.True(t, p.ReadPorts(t, ports, p))
-	return p
+	return &process{system.Serve(t, binary, slices.Concat(args, []string{"--http", anyPort})...)}
 }
 
 // output runs a command that must succeed.

@@ -9,7 +9,6 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -24,15 +23,7 @@ const patience = 2 * time.Minute
 
 // startDev runs `millrace dev` and returns the URL of its API. The broker must stop cleanly.
 func startDev(t *testing.T) string {
-	file := filepath.Join(t.TempDir(), "ports.json")
-	p := system.Start(t, exec.Command(system.Binary(t), "dev", "--data", t.TempDir(), "--listen", "127.0.0.1:0", "--http", "off", "--port-file", file))
-	var ports struct{ API string }
-	require.True(t, p.ReadPorts(t, file, &ports), p.Stderr.String())
-	t.Cleanup(func() {
-		p.Signal(t, syscall.SIGTERM)
-		require.Zero(t, p.Wait(t), p.Stderr.String())
-	})
-	return "http://" + ports.API
+	return "http://" + system.Dev(t, "--data", t.TempDir(), "--http", "off").API
 }
 
 // fetch returns the body of a response, or the error as text.

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"os/exec"
-	"path/filepath"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -24,19 +23,10 @@ import (
 // launch runs the binary on a data directory, and returns the client addresses.
 func launch(t testing.TB, binary, dir string, env []string, args ...string) (*system.Process, string) {
 	t.Helper()
-	file := filepath.Join(t.TempDir(), "ports")
-	cmd := exec.Command(binary, append(args, "--data-dir", dir, "--listen", "127.0.0.1:0", "--http", "off", "--api", "off", "--port-file", file)...)
+	cmd := exec.Command(binary, append(args, "--data-dir", dir, "--listen", "127.0.0.1:0", "--http", "off", "--api", "off")...)
 	cmd.Env = env
-	p := system.Start(t, cmd)
-	var ports struct {
-		Client string
-		Nodes  []struct{ Client string }
-	}
-	require.True(t, p.ReadPorts(t, file, &ports), "%s", &p.Stderr)
-	for _, n := range ports.Nodes {
-		ports.Client += "," + n.Client
-	}
-	return p, strings.TrimPrefix(ports.Client, ",")
+	s := system.StartServer(t, cmd).Ready(t)
+	return s.Process, s.Clients()
 }
 
 func connect(t testing.TB, addr string) *client.Client {

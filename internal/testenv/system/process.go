@@ -18,7 +18,19 @@ const (
 	Poll     = 2 * time.Millisecond
 )
 
-// Output collects what a process writes. It may be read while the process runs.
+// Await polls until done returns true, and fails the test after Patience. It backs off, because done may be costly.
+func Await(t testing.TB, what string, done func() bool) {
+	t.Helper()
+	deadline := time.Now().Add(Patience)
+	for pause := Poll; !done(); pause = min(2*pause, 100*time.Millisecond) {
+		if time.Now().After(deadline) {
+			t.Fatalf("still waiting for %s", what)
+		}
+		time.Sleep(pause)
+	}
+}
+
+// Output collects what a process or goroutine writes. It is safe for concurrent use.
 type Output struct {
 	mu  sync.Mutex
 	buf bytes.Buffer // guarded by mu

@@ -22,12 +22,7 @@ import (
 )
 
 // freeAddr returns a loopback address for a program that cannot report a port of its own choice.
-func freeAddr(t testing.TB) string {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	defer l.Close()
-	return l.Addr().String()
-}
+func freeAddr(t testing.TB) string { return system.FreeAddrs(t, "127.0.0.1", 1)[0] }
 
 // startNginx runs the configuration of the manual in front of an API, with more locations, and returns its address.
 func startNginx(t *testing.T, api, locations string) string {

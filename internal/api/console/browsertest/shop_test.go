@@ -4,9 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os/exec"
-	"path/filepath"
-	"syscall"
 	"testing"
 	"time"
 
@@ -47,10 +44,9 @@ func connect(t testing.TB, addr string, opts ...client.Option) *client.Client {
 
 // start starts the broker, on the same ports if it has run before.
 func (b *broker) start() {
-	file := filepath.Join(b.t.TempDir(), "ports")
-	b.process = system.Start(b.t, exec.Command(system.Binary(b.t), append([]string{"server", "--data-dir", b.dir, "--listen", b.ports.Client,
-		"--api", b.ports.API, "--http", "off", "--port-file", file}, b.args...)...))
-	require.True(b.t, b.process.ReadPorts(b.t, file, &b.ports), "%s", &b.process.Stderr)
+	s := system.Serve(b.t, system.Binary(b.t), append([]string{"server", "--data-dir", b.dir, "--listen", b.ports.Client,
+		"--api", b.ports.API, "--http", "off"}, b.args...)...)
+	b.process, b.ports = s.Process, addresses{s.Client, s.API}
 }
 
 func (b *broker) url() string { return b.ports.url() }
@@ -61,16 +57,11 @@ func startCluster(t testing.TB) (*client.Client, string) {
 	return connect(t, nodes[0].Client), nodes[1].url()
 }
 
-func startDev(t testing.TB, args ...string) []addresses {
-	file := filepath.Join(t.TempDir(), "ports")
-	p := system.Start(t, exec.Command(system.Binary(t), append([]string{"dev", "--nodes", "3", "--listen", "127.0.0.1:0", "--port-file", file}, args...)...))
-	t.Cleanup(func() {
-		p.Signal(t, syscall.SIGTERM)
-		p.Wait(t)
-	})
-	var ports struct{ Nodes []addresses }
-	require.True(t, p.ReadPorts(t, file, &ports), "%s", &p.Stderr)
-	return ports.Nodes
+func startDev(t testing.TB, args ...string) (nodes []addresses) {
+	for _, n := range system.Dev(t, append(args, "--nodes", "3")...).Nodes {
+		nodes = append(nodes, addresses{n.Client, n.API})
+	}
+	return nodes
 }
 
 func publish(t testing.TB, c *client.Client, messages ...client.Message) {

@@ -29,14 +29,12 @@ func TestAGeneratedClientCompilesAndWorksAQueue(t *testing.T) {
 
 	millrace, data, dir := system.Binary(t), t.TempDir(), t.TempDir()
 	run(millrace, "user", "add", "root", "--role", "admin", "--data-dir", data)
-	token, file := run(millrace, "user", "token", "root", "--data-dir", data), filepath.Join(dir, "ports.json")
-	p := system.Start(t, exec.Command(millrace, "server", "--data-dir", data, "--auth", "on", "--listen", "127.0.0.1:0", "--http", "off", "--api", "127.0.0.1:0", "--port-file", file))
-	var ports struct{ API string }
-	require.True(t, p.ReadPorts(t, file, &ports), p.Stderr.String())
+	token := run(millrace, "user", "token", "root", "--data-dir", data)
+	server := system.Serve(t, millrace, "server", "--data-dir", data, "--auth", "on", "--listen", "127.0.0.1:0", "--http", "off", "--api", "127.0.0.1:0")
 
 	source, err := os.ReadFile("testdata/program.ts")
 	require.NoError(t, err)
-	url, program := "http://"+ports.API, filepath.Join(dir, "program")
+	url, program := "http://"+server.API, filepath.Join(dir, "program")
 	require.NoError(t, os.WriteFile(program+".ts", source, 0o600))
 	run(node, tools+"openapi-ts", "--no-log-file", "-i", url+"/v1/openapi.json", "-o", filepath.Join(dir, "api"))
 	run(node, tools+"tsc", "--strict", "--skipLibCheck", "--target", "es2022", "--module", "commonjs", program+".ts")

@@ -9,10 +9,7 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
-	"os/exec"
-	"path/filepath"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -166,17 +163,7 @@ func (c *checker) refused(line, body string) {
 }
 
 func TestEveryOperationMatchesTheDocument(t *testing.T) {
-	file := filepath.Join(t.TempDir(), "ports.json")
-	p := system.Start(t, exec.Command(system.Binary(t), "dev", "--data", t.TempDir(), "--listen", "127.0.0.1:0", "--http", "off", "--port-file", file, "--nodes", "3"))
-	defer func() { // only an orderly stop ends the nodes too
-		p.Signal(t, syscall.SIGTERM)
-		require.Zero(t, p.Wait(t))
-	}()
-	var ports struct {
-		Nodes []struct{ API, Client string }
-	}
-	require.True(t, p.ReadPorts(t, file, &ports), p.Stderr.String())
-	node := ports.Nodes[1]
+	node := system.Dev(t, "--data", t.TempDir(), "--http", "off", "--nodes", "3").Nodes[1]
 	c := newChecker(t, "http://"+node.API)
 	const topic, queue = " /v1/topics/t", " /v1/topics/t/queues/q"
 

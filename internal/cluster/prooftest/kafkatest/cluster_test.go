@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -29,16 +28,7 @@ type program struct {
 }
 
 func (p *program) start() {
-	portFile := filepath.Join(p.t.TempDir(), "ports")
-	p.process = system.Start(p.t, exec.Command(p.command[0], slices.Concat(p.command[1:], []string{"--port-file", portFile})...))
-	process := p.process
-	p.t.Cleanup(func() {
-		log := process.Stderr.String()
-		if p.t.Failed() {
-			p.t.Logf("%s:\n%s", p.name, log[max(0, len(log)-4000):])
-		}
-	})
-	require.True(p.t, process.ReadPorts(p.t, portFile, new(struct{})), "%s has exited", p.name)
+	p.process = system.Serve(p.t, p.command[0], p.command[1:]...).Process
 }
 
 // cluster is three nodes and two gateways with the default configuration.
@@ -51,7 +41,7 @@ type cluster struct {
 func startCluster(t *testing.T) *cluster {
 	// The processes have a loopback address of their own, so that no other program takes a port while its owner is down.
 	host := fmt.Sprintf("127.%d.%d.%d", 1+rand.IntN(254), rand.IntN(256), 1+rand.IntN(254))
-	addrs := freeAddrs(t, host, 8)
+	addrs := system.FreeAddrs(t, host, 8)
 	clients, peers, kafka := addrs[:3], addrs[3:6], addrs[6:]
 	c, dir, binary := &cluster{t: t}, t.TempDir(), system.Binary(t)
 	secret := filepath.Join(dir, "secret")
@@ -74,16 +64,6 @@ func startCluster(t *testing.T) *cluster {
 		c.gateways[i].start()
 	}
 	return c
-}
-
-func freeAddrs(t *testing.T, host string, n int) (addrs []string) {
-	for range n {
-		l, err := net.Listen("tcp", host+":0")
-		require.NoError(t, err)
-		defer l.Close()
-		addrs = append(addrs, l.Addr().String())
-	}
-	return addrs
 }
 
 // await calls try until it succeeds.
