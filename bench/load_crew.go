@@ -51,7 +51,7 @@ type worker struct {
 	handed uint64
 	first  time.Time // of its first message
 
-	// guarded by mu: answers come from the goroutine that read them
+	// guarded by mu: callbacks run on the goroutine that reads responses
 	mu      sync.Mutex
 	latency gauge.Histogram // from the call that acks to its response
 	last    time.Time       // of the latest timed ack, or of the final ack

@@ -105,7 +105,7 @@ func TestWindowKeepsBytesInFlightBounded(t *testing.T) {
 	require.Equal(t, 9, (&Shape{Batch: 1, Size: 100, Window: 9}).window())
 }
 
-// Answers may come in another order than batches were sent: each slot keeps its own messages, and a slot is not used
+// Responses may arrive out of order: each slot keeps its own messages, and a slot is not used
 // again before its response.
 func TestSlotsSurviveOutOfOrderResponses(t *testing.T) {
 	const window, batches = 4, 100

@@ -70,7 +70,7 @@ var configExplainCommand = cli.Command{
 	},
 }
 
-// keyFacts is what "config explain" says about a key.
+// keyFacts is the output of config explain.
 type keyFacts struct {
 	Key         string `json:"key"`
 	Kind        string `json:"kind"`

@@ -40,7 +40,7 @@ const minSecret = 16
 // rereadEvery bounds how often handshakes read the files of peerCredentials.
 const rereadEvery = time.Second
 
-// peerCredentials are what a node checks other nodes with.
+// peerCredentials authenticate other nodes.
 type peerCredentials struct {
 	secrets     peer.Secrets
 	authorities *x509.CertPool

@@ -89,7 +89,7 @@ func subscribeFrame() []byte {
 type peers struct {
 	addr        string
 	first, drip []byte
-	flood       bool // nobody stays
+	flood       bool // each client reconnects continuously
 	window      int  // bytes of the receive buffer; 0 = the system's
 
 	rest  time.Duration // between two bytes of a peer
@@ -133,7 +133,7 @@ func (c *peers) start(t *testing.T, n int) {
 					}
 					_, err := mine[i].Write(c.drip[:min(len(c.drip), 1)])
 					if c.flood {
-						<-time.After(5 * time.Millisecond) // each hand
+						<-time.After(5 * time.Millisecond) // per goroutine
 					}
 					if c.flood || err != nil {
 						mine[i].Close()

@@ -110,7 +110,7 @@ func TestProducerReportsAFullDiskImmediately(t *testing.T) {
 		conn.RefuseRun(conn.Run(), full)
 		synctest.Wait()
 		require.Contains(t, r.Stderr.String(), "NO_SPACE: the disk is full; trying again")
-		conn.Run() // again, which nobody answers
+		conn.Run() // the retry, which gets no response
 		require.Equal(t, cli.ExitTimeout, <-r.code)
 		require.Equal(t, 1, strings.Count(r.Stderr.String(), "trying again"))
 		require.Regexp(t, `first failure at line 1 of standard input: 0 messages acknowledged, 1 failed: .*\(NO_SPACE since \d\d:\d\d:\d\d\)`, r.Stderr.String())

@@ -49,7 +49,7 @@ func (f lineFailures) add(line, copies int64, err error) {
 	f[line] = lineFailure{f[line].copies + copies, f[line].unknown || errors.Is(err, protocol.UnknownOutcome)}
 }
 
-// lineOutcomes says what became of each line of a stream that stopped.
+// lineOutcomes has the outcome of each line of a stream that stopped.
 type lineOutcomes struct {
 	Stored     lineRanges `json:"stored,omitempty"`
 	Partly     lineRanges `json:"partly_stored,omitempty"` // some of the --count copies

@@ -29,7 +29,7 @@ type copier struct {
 	report *Report
 }
 
-// Report is what a backup or a restore did.
+// Report is the result of a backup or restore.
 type Report struct {
 	File       string          `json:"file"`
 	Cut        time.Time       `json:"cut"` // it contains everything appended until then

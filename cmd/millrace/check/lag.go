@@ -152,7 +152,7 @@ func (l *limits) check() error {
 	return nil
 }
 
-// verdict is what a check found. The names are stable.
+// verdict is the result of a check. The names are stable.
 type verdict struct {
 	State      string   `json:"state"`
 	Group      string   `json:"group"`

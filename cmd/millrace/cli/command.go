@@ -86,7 +86,7 @@ func atLeast(cmd Command) string {
 }
 
 // find returns the command that args name and args without its name. Flags
-// may stand before the name.
+// may precede the name.
 func (c *Call) find(args []string) (Command, []string, error) {
 	first := c.nextWord(args, 0)
 	if first < 0 {

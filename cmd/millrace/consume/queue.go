@@ -201,7 +201,7 @@ type worker struct {
 	kept    []*client.Delivery // of --no-ack
 	damages int
 
-	// guarded by mu: answers come on a goroutine of the consumer
+	// guarded by mu: callbacks run on a goroutine of the consumer
 	mu     sync.Mutex
 	acked  int64
 	failed error // of the first settle that failed

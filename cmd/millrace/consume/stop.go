@@ -8,7 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/job"
 )
 
-// stopHelp is what help says about stopping a worker.
+// stopHelp is the help text on stopping a worker.
 const stopHelp = "On SIGTERM or Ctrl-C, --exec starts no more commands and gives the running ones --drain-timeout to finish. After that, " +
 	"they and their children get SIGTERM, and SIGKILL 5 s later. A second signal does so at once, with 0.5 s between the " +
 	"two. Exit codes 0 and 65 keep their meaning. After any other the job was cut short: it is delivered again without " +

@@ -164,7 +164,7 @@ var Rm = cli.Command{
 	},
 }
 
-// removal is what groups rm did or would do.
+// removal is the result or preview of groups rm.
 type removal struct {
 	Group      string `json:"group"`
 	Partitions int    `json:"partitions"`

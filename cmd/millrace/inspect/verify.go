@@ -165,7 +165,7 @@ func holdDataDir(c *cli.Call, tree vfs.FS) (io.Closer, error) {
 	return lock, nil
 }
 
-// checklist is what there is to check in a tree.
+// checklist lists the files to check in a tree.
 type checklist struct {
 	root       string // name of the tree's own directory
 	topics     []topicEntry

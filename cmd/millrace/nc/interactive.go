@@ -78,7 +78,7 @@ type dialogue struct {
 	sent    int64  // bytes
 	handles map[string]uint32
 
-	changed chan struct{} // something came
+	changed chan struct{} // a frame arrived
 
 	// mu guards what the receiving side changes.
 	mu    sync.Mutex

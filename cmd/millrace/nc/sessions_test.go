@@ -164,7 +164,7 @@ func sceneDelay(t *testing.T, addr string) {
 		if string(r.Value) == "now" {
 			break
 		}
-		done, err = c.FireScheduled(ctx, "later", 0, tickets[1]) // while somebody reads
+		done, err = c.FireScheduled(ctx, "later", 0, tickets[1]) // during a read
 		require.NoError(t, err)
 		require.True(t, done)
 	}

@@ -35,7 +35,7 @@ var Reload = cli.Command{
 	},
 }
 
-// reloadFacts is what a reload did, as JSON shows it. The names are stable.
+// reloadFacts is the JSON result of a reload. The names are stable.
 type reloadFacts struct {
 	Now      []changeFacts `json:"now"`        // in effect
 	Later    []changeFacts `json:"next_start"` // in effect at the next start

@@ -102,7 +102,7 @@ type replay struct {
 	headers  []client.Header
 	address  []byte
 
-	// guarded by mu: answers come on a goroutine of the producer
+	// guarded by mu: callbacks run on a goroutine of the producer
 	mu     sync.Mutex
 	failed error // the first
 }

@@ -30,7 +30,7 @@ var Purge = cli.Command{
 	},
 }
 
-// purgeFacts is what "subs purge" did or would do.
+// purgeFacts is the result or preview of subs purge.
 type purgeFacts struct {
 	Topic        string `json:"topic"`
 	Subscription string `json:"subscription"`

@@ -202,7 +202,7 @@ var Rm = cli.Command{
 	},
 }
 
-// unsubscription is what "subs rm" did or would do.
+// unsubscription is the result or preview of subs rm.
 type unsubscription struct {
 	Topic        string `json:"topic"`
 	Subscription string `json:"subscription"`

@@ -329,7 +329,7 @@ func removeTopic(ctx context.Context, c *cli.Call, cl *client.Client, yes, dry, 
 	})
 }
 
-// removal is what "topics rm" did or would do.
+// removal is the result or preview of topics rm.
 type removal struct {
 	Topic      string `json:"topic"`
 	Partitions int    `json:"partitions"`

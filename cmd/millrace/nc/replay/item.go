@@ -21,7 +21,7 @@ type field struct {
 // item is a response or a delivered message. Items with the same key have a fixed order, and are compared pairwise.
 type item struct {
 	key    string
-	what   string // for people
+	what   string // for display
 	fields []field
 }
 

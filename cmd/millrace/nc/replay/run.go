@@ -196,7 +196,7 @@ func (p *player) read(w *wire) {
 		if err == nil && authenticates(frame, protocol.MagicResponse) {
 			select {
 			case w.auth <- slices.Clone(frame):
-			default: // nobody asked
+			default: // an unsolicited response
 			}
 			continue
 		}

@@ -34,7 +34,7 @@ type step struct {
 	frame      bool // bytes are a whole frame
 }
 
-// recording is a session as it is played.
+// recording is a session prepared for replay.
 type recording struct {
 	head  session.Head
 	steps []step
