@@ -40,6 +40,10 @@ const redriveIdle = 3 * time.Second
 // redrivePoll is how often it looks for such a letter.
 const redrivePoll = 100 * time.Millisecond
 
+// redriveAhead is how far a Redrive with a rate leases ahead. Each round costs a connection, and keeps its letters from
+// other redrives.
+const redriveAhead = 10 * time.Second
+
 // redriveGrace is how long Redrive goes on, after its context has ended, to ack the letters whose copies were sent.
 const redriveGrace = 3 * time.Second
 
@@ -344,9 +348,6 @@ func (r *redrive) lookUp(ctx context.Context, partition uint32, ready []uint64, 
 // lease consumes and moves the letters at the offsets ready[i], for the first i in chosen. It returns those of them that
 // were not delivered, and the rest of chosen.
 func (r *redrive) lease(ctx context.Context, partition uint32, ready []uint64, chosen []int) (missed, rest []int, err error) {
-	if err := r.throttle(ctx); err != nil {
-		return nil, nil, err
-	}
 	q, err := r.c.Queue(r.topic, DeadLetterSubscription, NoCreate(), QueuePartition(partition), Prefetch(r.window),
 		AutoExtend(24*time.Hour), DrainTimeout(r.c.peer.RequestTimeout))
 	if err != nil {
@@ -358,7 +359,7 @@ func (r *redrive) lease(ctx context.Context, partition uint32, ready []uint64, c
 		// Skipped and failed letters stay leased until consume returns, so all must fit in the window. The skipped
 		// ones fill at most half of it.
 		for ; n < len(chosen) && chosen[n]-chosen[0] < r.window && chosen[n]-chosen[0]-n <= r.window/2; n++ {
-			if n > 0 && r.untilDue(n) > 0 { // a letter that is leased ahead is sent even if SQS deletes it meanwhile
+			if n > 0 && r.untilDue(n) > redriveAhead {
 				break
 			}
 			left[ready[chosen[n]]] = true
@@ -430,9 +431,14 @@ func (r *redrive) consume(ctx context.Context, q *Queue, left map[uint64]bool) (
 //
 // Errors: the context's.
 func (r *redrive) move(ctx context.Context, d *Delivery) error {
+	waits := r.untilDue(0) > 0
 	err := r.throttle(ctx)
 	for err == nil && r.inFlight == r.window {
 		err = r.awaitMove(ctx)
+	}
+	if err == nil && waits && r.isRemoved(d) { // an SQS client can delete a leased letter
+		r.held = append(r.held, d)
+		return nil
 	}
 	confirmed := true
 	if err == nil && r.o.Confirm != nil {

@@ -104,7 +104,7 @@ func TestMoveTaskLeavesLettersThatAreReceivedMeanwhile(t *testing.T) {
 	})
 }
 
-func TestRedriveLeasesNoLetterAheadAndCountsEveryCopy(t *testing.T) {
+func TestRedriveSkipsADeletedLetterAndCountsEveryCopy(t *testing.T) {
 	standalone(t, func(t *testing.T, e endpoint, c *client.Client) {
 		dead, q := e.withDeadLetters()
 		e.fail(q, "being moved", "next")
