@@ -13,7 +13,7 @@ import (
 // Call executes the whole request of a GROUP_CALL or GROUP_INSPECT and returns the whole reply. The caller has checked
 // the right on the group. allow returns an error for a topic that the user may not read or, for GROUP_INSPECT, describe;
 // it is called on the caller's goroutine.
-func (s *Groups) Call(ctx context.Context, op protocol.Opcode, name string, request []byte, allow func(topic string) error) ([]byte, error) {
+func (s *Groups) Call(ctx context.Context, op protocol.Opcode, user, name string, request []byte, allow func(topic string) error) ([]byte, error) {
 	if err := protocol.ValidGroup(name); err != nil {
 		return nil, err
 	}
@@ -27,6 +27,7 @@ func (s *Groups) Call(ctx context.Context, op protocol.Opcode, name string, requ
 	if n := len(q.Offsets); n > groupcall.MaxOffsets {
 		return nil, &protocol.Error{Code: protocol.TooLarge, Detail: "offsets of GROUP_CALL", Actual: uint64(n), Limit: groupcall.MaxOffsets, Setting: "group_call_offsets"}
 	}
+	q.SetUser(user)
 	r, err := s.execute(ctx, name, &q, allow)
 	if err != nil {
 		return nil, err
@@ -58,7 +59,7 @@ func (s *Groups) execute(ctx context.Context, name string, q *groupcall.Request,
 	case groupcall.MayJoin:
 		return decide(func(g *coordinator, _ int64) groupcall.Outcome { return g.nativesYield(q.Caller) })
 	case groupcall.Sync:
-		if len(q.Shares) > 0 && s.classicBytes.Load() > maxClassicBytes {
+		if len(q.Shares) > 0 && s.classicBytes.Room(q.User, maxClassicBytes) < 0 {
 			return groupcall.Reply{Outcome: groupcall.Full}, nil
 		}
 		return s.poll(ctx, name, func(g *coordinator, now int64) groupcall.Reply { return g.classic.Sync(now, q.Caller, q.Shares) })

@@ -35,8 +35,9 @@ type classicGroup struct {
 	saving  bool   // save is running
 	failure error  // of its last attempt
 
-	status  classic.Status // as of the last unlock
-	changed chan struct{}  // closed when that changes; nil = nobody waits
+	status  classic.Status           // as of the last unlock
+	usage   map[string]classic.Usage // by user, as of that status
+	changed chan struct{}            // closed when that changes; nil = nobody waits
 }
 
 func (s *Groups) storedRosters() meta.Rosters {
@@ -85,8 +86,20 @@ func (g *coordinator) publishClassic(status classic.Status) {
 	if status == c.status {
 		return
 	}
-	g.groups.classicBytes.Add(int64(status.Bytes - c.status.Bytes))
-	c.status = status
+	var usage map[string]classic.Usage
+	if status.Members > 0 {
+		usage = c.Usage()
+	}
+	for user, u := range usage {
+		g.groups.classicMembers.Add(user, u.Members-c.usage[user].Members)
+		g.groups.classicBytes.Add(user, u.Bytes-c.usage[user].Bytes)
+		delete(c.usage, user)
+	}
+	for user, gone := range c.usage {
+		g.groups.classicMembers.Add(user, -gone.Members)
+		g.groups.classicBytes.Add(user, -gone.Bytes)
+	}
+	c.status, c.usage = status, usage
 	if c.changed != nil {
 		close(c.changed)
 		c.changed = nil
@@ -198,7 +211,7 @@ func (g *coordinator) joinClassic(now int64, q *groupcall.Request) groupcall.Out
 		return outcome
 	}
 	s := g.groups
-	if s.classicBytes.Load() > maxClassicBytes || !q.Joining.Known && s.storedRosters().Members() >= meta.MaxRosterMembers {
+	if s.classicBytes.Room(q.User, maxClassicBytes) < 0 || !q.Joining.Known && s.classicMembers.Room(q.User, meta.MaxRosterMembers) <= 0 {
 		return groupcall.Full
 	}
 	former, outcome := g.findNative(q.Caller)

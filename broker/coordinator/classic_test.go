@@ -8,7 +8,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/message/groupcall"
+	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -24,11 +26,43 @@ func TestMemoryOfAllClassicGroupsIsBounded(t *testing.T) {
 			require.NoError(t, err)
 			return r.Outcome
 		}
-		w.classicBytes.Store(maxClassicBytes)
+		w.classicBytes.Add("", maxClassicBytes)
 		require.NotEqual(t, groupcall.Full, ask(groupcall.Join, "last"))
 		require.Equal(t, groupcall.Full, ask(groupcall.Join, "next"))
 		require.Equal(t, groupcall.Full, ask(groupcall.Sync, "last"))
 		require.Equal(t, groupcall.OK, ask(groupcall.Remove, "last"))
-		require.EqualValues(t, maxClassicBytes, w.classicBytes.Load())
+		require.Zero(t, w.classicBytes.Room("", maxClassicBytes))
+	})
+}
+
+func TestOneUserCannotFillTheBoundsOfClassicGroups(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b, err := broker.Open(broker.Options{FS: vfs.NewMem(), Now: func() int64 { return time.Now().UnixNano() }})
+		require.NoError(t, err)
+		w := &world{b, New(b, nil)}
+		defer func() { require.NoError(t, w.close()) }()
+		const join = `{"verb":"join","member":1,"joining":{"protocols":[{"name":"own"}],"session":60000000000}}`
+		const assign = `{"verb":"sync","member":1,"generation":1,"shares":{"1":{"assignment":"AAAA"}}}`
+		full := func(user, group, request string) bool {
+			reply, err := w.Call(t.Context(), protocol.OpGroupCall, user, group, []byte(request), nil)
+			require.NoError(t, err)
+			return string(reply) == `{"outcome":"full"}`
+		}
+		w.classicMembers.Add("many", meta.MaxRosterMembers/2-1)
+		require.False(t, full("many", "a", join))
+		require.True(t, full("many", "b", join))
+		require.False(t, full("many", "a", `{"verb":"remove","member":1}`))
+		require.False(t, full("many", "b", join))
+
+		require.False(t, full("large", "c", join))
+		require.False(t, full("large", "c", `{"verb":"await_join","member":1}`))
+		w.classicBytes.Add("large", w.classicBytes.Room("large", maxClassicBytes))
+		require.False(t, full("large", "c", assign))
+		require.Equal(t, -3, w.classicBytes.Room("large", maxClassicBytes))
+		require.True(t, full("large", "c", assign))
+		require.True(t, full("large", "d", join))
+
+		require.False(t, full("other", "e", join))
+		require.False(t, full("other", "e", assign))
 	})
 }

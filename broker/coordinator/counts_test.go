@@ -38,7 +38,7 @@ func TestClassicMembersAreCounted(t *testing.T) {
 	b := groupBroker(t, vfs.NewMem(), new(clock), 1)
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel() // the join does not wait for its generation
-	_, err := b.Groups.Call(ctx, protocol.OpGroupCall, "g", []byte(`{"verb":"join","member":1,"joining":{"protocols":[{"name":"own"}],"session":60000000000}}`), nil)
+	_, err := b.Groups.Call(ctx, protocol.OpGroupCall, "", "g", []byte(`{"verb":"join","member":1,"joining":{"protocols":[{"name":"own"}],"session":60000000000}}`), nil)
 	require.NoError(t, err)
 	members := map[string]int{}
 	b.EachGroup(func(name string, n int) { members[name] = n })

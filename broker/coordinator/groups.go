@@ -13,6 +13,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/group"
+	"github.com/millrace-mq/millrace/internal/base/fairshare"
 	"github.com/millrace-mq/millrace/internal/base/wakeup"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/groupcall"
@@ -46,7 +47,7 @@ type Groups struct {
 	leaders *leaders // nil = standalone: every partition is here
 	rosters seam.RosterStore
 
-	classicBytes atomic.Int64 // the sum of classic.Status.Bytes
+	classicMembers, classicBytes fairshare.Usage // the sums of classic.Usage
 
 	life   context.Context
 	stop   context.CancelFunc // ends life

@@ -25,18 +25,23 @@ type groupParts struct {
 	join      protocol.GroupJoin // its topics and held partitions so far
 	joinBytes int
 
-	charged int // to Server.groupPartsBytes
+	charged int    // to Server.groupPartsBytes
+	user    string // for whom
 }
 
 // errPartMissing is retriable, because the earlier parts may have gone to the previous coordinator.
 var errPartMissing = &protocol.Error{Code: protocol.NotLeader, Detail: "this node lacks the earlier parts of the request", Hint: "send all parts again"}
 
-// chargeGroupParts accounts for the parts that the connection holds, and drops them if the server has no room.
+// chargeGroupParts accounts for the parts that the connection holds, and drops them if its user has no room.
 func (c *conn) chargeGroupParts() error {
 	p := &c.groupParts
 	growth := len(p.request) + len(p.reply) + p.joinBytes - p.charged
+	if p.user == "" && p.charged == 0 {
+		p.user = c.user()
+	}
 	p.charged += growth
-	if c.server.groupPartsBytes.Add(int64(growth)) > maxGroupPartsBytes && growth > 0 {
+	c.server.groupPartsBytes.Add(p.user, growth)
+	if growth > 0 && c.server.groupPartsBytes.Room(p.user, maxGroupPartsBytes) < 0 {
 		c.dropGroupParts()
 		return &protocol.Error{Code: protocol.Throttled, Detail: "too many large group requests are in progress"}
 	}
@@ -44,7 +49,7 @@ func (c *conn) chargeGroupParts() error {
 }
 
 func (c *conn) dropGroupParts() {
-	c.server.groupPartsBytes.Add(-int64(c.groupParts.charged))
+	c.server.groupPartsBytes.Add(c.groupParts.user, -c.groupParts.charged)
 	c.groupParts = groupParts{}
 }
 
@@ -112,7 +117,7 @@ func (c *conn) continueCall(r *request, part *txn.Part) (*txn.Part, error) {
 	ctx, done := c.waitContext(r)
 	defer done()
 	op := r.opcode
-	reply, err := c.server.groups.Call(ctx, op, p.group, p.request, func(topic string) error { return c.allowTopic(op, topic) })
+	reply, err := c.server.groups.Call(ctx, op, c.user(), p.group, p.request, func(topic string) error { return c.allowTopic(op, topic) })
 	if err != nil {
 		return nil, service.Interrupted(ctx, err)
 	}

@@ -17,5 +17,15 @@ func TestGroupPartsOfAllConnectionsAreBounded(t *testing.T) {
 	second.groupParts.request = []byte("{")
 	require.ErrorIs(t, second.chargeGroupParts(), protocol.Throttled)
 	first.leaveGroups()
-	require.Zero(t, s.groupPartsBytes.Load())
+	require.Equal(t, maxGroupPartsBytes, s.groupPartsBytes.Room("", maxGroupPartsBytes))
+}
+
+func TestGroupPartsOfOneUserLeaveRoomForOthers(t *testing.T) {
+	s := new(Server)
+	hold := func(user string, bytes int) error {
+		return (&conn{server: s, groupParts: groupParts{user: user, joinBytes: bytes}}).chargeGroupParts()
+	}
+	require.NoError(t, hold("large", maxGroupPartsBytes/2))
+	require.ErrorIs(t, hold("large", 1), protocol.Throttled)
+	require.NoError(t, hold("other", maxGroupPartsBytes/4))
 }

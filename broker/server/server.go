@@ -19,6 +19,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/server/buffer"
 	"github.com/millrace-mq/millrace/broker/server/operator"
 	"github.com/millrace-mq/millrace/broker/server/quota"
+	"github.com/millrace-mq/millrace/internal/base/fairshare"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/broker/forward"
 	"github.com/millrace-mq/millrace/internal/broker/inproc"
@@ -151,7 +152,7 @@ type Server struct {
 	background sync.WaitGroup // accept loops, publish loops, the watchdog and the monitor
 	readers    sync.WaitGroup // one per connection
 
-	groupPartsBytes atomic.Int64 // held by the groupParts of all connections
+	groupPartsBytes fairshare.Usage // held by the groupParts of all connections
 }
 
 // New returns a server for b. The caller must close it, even if Serve is never called.

@@ -27,6 +27,23 @@ func (g *Group) Status() Status {
 	return s
 }
 
+// Usage is what a user has brought into a group.
+type Usage struct{ Members, Bytes int }
+
+// Usage divides the members and bytes of Status by user. A restored member has no user until it rejoins.
+func (g *Group) Usage() map[string]Usage {
+	byUser := map[string]Usage{}
+	add := func(user string, members, bytes int) {
+		u := byUser[user]
+		byUser[user] = Usage{u.Members + members, u.Bytes + bytes}
+	}
+	for _, m := range g.members {
+		add(m.User, 1, m.joiningBytes)
+		add(m.share.User, 0, m.shareBytes)
+	}
+	return byUser
+}
+
 // Readers counts the members that subscribe to a topic or, because they were restored, may do so.
 func (g *Group) Readers(topic string) (n int) {
 	for _, m := range g.members {

@@ -39,11 +39,24 @@ const (
 
 // Request is a request about the group in the key.
 type Request struct {
-	Verb Verb `json:"verb"`
+	User string `json:"-"` // who sent it; set by the broker
+	Verb Verb   `json:"verb"`
 	Caller
 	Joining *Joining         `json:"joining,omitempty"`
 	Shares  map[uint64]Share `json:"shares,omitempty"` // of the leader's Sync, by member
 	Offsets []Offset         `json:"offsets,omitempty"`
+}
+
+// SetUser notes who sent the request, also in the parts that a group keeps.
+func (q *Request) SetUser(user string) {
+	q.User = user
+	if q.Joining != nil {
+		q.Joining.User = user
+	}
+	for id, share := range q.Shares {
+		share.User = user
+		q.Shares[id] = share
+	}
 }
 
 // Caller names a member and the generation that it knows.
@@ -55,6 +68,7 @@ type Caller struct {
 
 // Joining is what a member brings to a Join.
 type Joining struct {
+	User      string        `json:"-"` // for whom the member counts; set by the broker
 	Type      string        `json:"type"`
 	Protocols []Protocol    `json:"protocols"` // the preferred one first
 	Topics    []string      `json:"topics,omitempty"`
@@ -73,6 +87,7 @@ type Protocol struct {
 
 // Share is what the leader assigned to a member.
 type Share struct {
+	User       string             `json:"-"` // for whom its memory counts; set by the broker
 	Assignment []byte             `json:"assignment,omitempty"`
 	Partitions map[string][]int32 `json:"partitions,omitempty"` // as far as the gateway can read Assignment; only displayed
 }
