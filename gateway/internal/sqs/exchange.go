@@ -162,7 +162,7 @@ func (x *exchange) read() (err error) {
 	}
 	body, err := x.share.ReadBody(maxRequestBytes, "")
 	if err == nil && x.key != nil {
-		err = x.signature.verify(r, body, x.key)
+		err = x.authenticate(body)
 	}
 	if err == nil {
 		err = x.welcome()

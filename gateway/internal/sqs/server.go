@@ -63,6 +63,7 @@ type Server struct {
 	changes     atomic.Uint64 // of queues, through this gateway
 	moves       atomic.Int32  // move tasks that this gateway runs
 	refusals    refusals
+	checks      lines // of signatures
 }
 
 // sessionKey gives administration links of its own, because the broker answers a link's requests one at a time.
@@ -78,6 +79,7 @@ func New(c Config) *Server {
 	c.MaxConnections = cmp.Or(c.MaxConnections, DefaultMaxConnections)
 	s := &Server{options: c, sessions: native.NewSessions[sessionKey](c.Broker.SessionOptions())}
 	s.stopping, s.stop = context.WithCancel(context.Background())
+	s.checks.byName = map[lineName]*line{}
 	s.receiver.Log = c.Log
 	s.connections = httplimit.Connections{Limit: c.MaxConnections, Strangers: c.MaxConnections, Setting: "--sqs-connections"}
 	s.budget = httplimit.Budget{Limit: cmp.Or(c.Memory, DefaultMemory), Setting: "--sqs-memory", Stop: s.stopping.Done()}
@@ -134,6 +136,7 @@ func (s *Server) maintain() {
 type peer struct {
 	conn    net.Conn
 	addr    netip.AddrPort
+	proven  *accessKey       // of its last signature, if that was right
 	welcome bool             // it has sent an authenticated request
 	client  httplimit.Client // for whom it then counts
 }
