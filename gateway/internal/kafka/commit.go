@@ -117,8 +117,7 @@ func (c *conn) commitAsMember(ctx context.Context, q *kmsg.OffsetCommitRequest, 
 				p.Epoch = epoch
 			case subscribed:
 				p.Epoch, foreign = impossibleEpoch, append(foreign, p)
-			default: // without an epoch, it is stored if no member has ever owned the partition
-				foreign = append(foreign, p)
+			default: // without an epoch, it is stored if no member has ever owned the partition, and otherwise refused
 			}
 		}
 	})

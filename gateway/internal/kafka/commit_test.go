@@ -44,6 +44,20 @@ func TestCommitOfAnotherMembersPartitionIsAcknowledgedAndDropped(t *testing.T) {
 	})
 }
 
+// No owner would make up for this commit if it were dropped.
+func TestCommitInATopicThatTheMemberHasLeftIsRefused(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		g := start(t).team("billing", 1)
+		g.createTopic("payments", 1)
+		g.publish()
+		again := joinRequest(g.name, nil, "payments")
+		again.MemberID = g.socket().ask(joinRequest(g.name, nil, "orders")).(*kmsg.JoinGroupResponse).MemberID
+		next := g.socket().ask(again).(*kmsg.JoinGroupResponse)
+		require.Zero(t, next.ErrorCode)
+		require.Equal(t, kerr.RebalanceInProgress, g.commitAs(next, nil))
+	})
+}
+
 // The loop of kafka-go's README, with a rebalance between FetchMessage and CommitMessages.
 func TestKafkaGoCommitsWhatItFetchedBeforeARebalance(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
