@@ -22,7 +22,8 @@ import (
 )
 
 // The CLUSTER file is a sealed file whose body is a founding as JSON. It is written before NODE names the
-// cluster, and again when the node's metadata is rebuilt, or by a recovery, which gives it version 2.
+// cluster, and again when the node's metadata is rebuilt, when the cluster's level changes, or by a recovery, which
+// gives it version 2.
 const (
 	foundingFile    = "CLUSTER"
 	foundingKind    = "cluster"
@@ -36,6 +37,7 @@ type founding struct {
 	Replica uint64       `json:"replica"`           // this node's id in the metadata group
 	Members []meta.Node  `json:"members,omitempty"` // when this node joined; empty on a founder
 	Access  meta.Access  `json:"access,omitzero"`   // likewise; older tables are not installed during the replay
+	Level   meta.Level   `json:"level,omitempty"`   // that all members were last known to have; release 0.3.0 ignores it
 	Renewed bool         `json:"renewed,omitempty"` // only in the reply to joinRequest.Rebuild
 
 	Unfinished *unfinished `json:"unfinished,omitempty"` // nil unless a recovery is under way
@@ -161,7 +163,7 @@ func readAccess(disk vfs.FS) ([]byte, error) {
 // Found makes directories without topics the members of a new cluster, with the users of the first one. The nodes
 // find each other through Options.Seeds.
 func Found(disks ...vfs.FS) (err error) {
-	var f founding
+	f := founding{Level: meta.CurrentLevel}
 	for _, disk := range disks {
 		self, unlock, failed := claimEmpty(disk, "millrace cluster init")
 		if failed != nil {
@@ -196,7 +198,7 @@ func Init(disk vfs.FS, now func() int64, replicas int) (cluster uint64, topics i
 		return 0, 0, err
 	}
 	self := meta.NodeID(b.NodeID())
-	f := founding{Cluster: uint64(self), Replica: 1, Genesis: meta.Genesis{Nodes: []meta.Node{{ID: self}}}}
+	f := founding{Cluster: uint64(self), Replica: 1, Level: meta.CurrentLevel, Genesis: meta.Genesis{Nodes: []meta.Node{{ID: self}}}}
 	f.Genesis.Topics, f.Genesis.Spent, err = seam.Of(b).Describe()
 	if err = errors.Join(err, b.Close()); err != nil {
 		return 0, 0, err

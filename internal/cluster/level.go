@@ -3,6 +3,7 @@ package cluster
 import (
 	"fmt"
 
+	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/internal/protocol/operation"
@@ -61,15 +62,52 @@ func (n *Node) AcceptsEventIDs() bool { return n.allAtLevel(meta.LevelEventIDs) 
 // CanFreeIDs implements seam.IDFreer.
 func (f forwarding) CanFreeIDs() error { return f.n.requireLevel(meta.LevelFreeIDs) }
 
+// assumedLevel is the least that a member counts with until it is seen. Release 0.3.0 does not wait for such a member
+// before it uses this level, and what it accepted must still work.
+const assumedLevel = meta.Level3 - 1
+
 // Level implements seam.Leveler.
 func (n *Node) Level() meta.Level {
-	lowest := meta.CurrentLevel
+	lowest, unseen := meta.CurrentLevel, meta.Level(n.storedLevel.Load())
+	if !n.CaughtUp() { // there may be members that this node does not know yet
+		lowest = min(lowest, unseen)
+	}
 	for _, m := range n.Nodes() {
-		if b, seen := n.net.Build(m.ID); seen {
-			lowest = min(lowest, b.Level)
+		b, seen := n.net.Build(m.ID)
+		if !seen {
+			b.Level = unseen
 		}
+		lowest = min(lowest, b.Level)
 	}
 	return lowest
+}
+
+// keepLevel stores the cluster's level when it changes, so that a restart does not forget it.
+func (n *Node) keepLevel() {
+	warned := false
+	for stopping := false; !stopping; {
+		stopping = sleep.For(n.life, n.options.ElectionTimeout) != nil
+		err := n.storeLevel()
+		if err != nil && !warned {
+			n.log.Warn("cannot store the metadata level of the cluster", "error", err)
+		}
+		warned = err != nil
+	}
+}
+
+func (n *Node) storeLevel() error {
+	level := max(n.Level(), assumedLevel)
+	if level == meta.Level(n.storedLevel.Load()) {
+		return nil
+	}
+	n.applier.mu.Lock()
+	defer n.applier.mu.Unlock()
+	n.founding.Level = level
+	if err := writeFounding(n.options.Disk, n.founding); err != nil {
+		return err
+	}
+	n.storedLevel.Store(uint32(level))
+	return nil
 }
 
 // Level implements seam.Leveler.

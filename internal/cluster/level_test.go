@@ -2,6 +2,7 @@ package cluster_test
 
 import (
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -50,6 +51,70 @@ func TestNewCommandsWaitUntilEveryNodeIsUpgraded(t *testing.T) {
 		reassign(t, first, "orders", meta.Move{Nodes: idsOf(first)})
 		awaitMoved(c, "orders")
 	})
+}
+
+func TestLevelWaitsForEveryMemberAndSurvivesRestarts(t *testing.T) {
+	const old = meta.Level3 - 1
+	levels := map[int]meta.Level{}
+	run(t, func(t *testing.T, c *clustertest.Cluster) {
+		first, second, last := c.Nodes[0], c.Nodes[1], c.Nodes[2]
+		startAt := func(n *clustertest.Node, level meta.Level) {
+			levels[n.Index] = level
+			n.Start()
+			time.Sleep(10 * time.Second)
+		}
+		last.Stop()
+		for _, n := range c.Nodes[:2] {
+			n.Stop()
+			startAt(n, meta.Level3)
+			require.True(t, n.Member.CaughtUp())
+			require.Equal(t, old, n.Member.Level(), "a member has not been seen")
+		}
+		startAt(last, meta.Level3)
+		for _, n := range c.Nodes {
+			require.Equal(t, meta.Level3, n.Member.Level())
+		}
+
+		last.Kill()
+		first.Kill()
+		first.Start()
+		require.Equal(t, meta.Level3, first.Member.Level(), "the upgrade is remembered")
+		joined := c.NewNode()
+		startAt(joined, meta.Level3)
+		require.Equal(t, meta.Level3, joined.Member.Level(), "a new member is told")
+
+		startAt(last, old)
+		last.Stop()
+		second.Kill()
+		startAt(second, meta.Level3)
+		require.Equal(t, old, second.Member.Level(), "a member that went back is remembered")
+	}, clustertest.Options{Cluster: func(n *clustertest.Node, o *cluster.Options) {
+		o.Build = peer.Build{Level: max(old, levels[n.Index])}
+	}})
+}
+
+func TestLevelWaitsForTheCurrentListOfMembers(t *testing.T) {
+	level := meta.Level3 - 1
+	run(t, func(t *testing.T, c *clustertest.Cluster) {
+		c.Nodes[0].Stop()
+		c.Settle()
+		founders := c.Nodes[:3]
+		for range 2 {
+			c.NewNode().Start()
+			time.Sleep(10 * time.Second)
+		}
+		for _, n := range c.Nodes[1:] {
+			n.Stop()
+		}
+		level = meta.Level3
+		for _, n := range founders {
+			n.Start()
+		}
+		for range 1000 {
+			require.Less(t, founders[0].Member.Level(), meta.Level3, "old members joined while it was down")
+			time.Sleep(10 * time.Millisecond)
+		}
+	}, clustertest.Options{Cluster: func(_ *clustertest.Node, o *cluster.Options) { o.Build = peer.Build{Level: level} }})
 }
 
 func TestOnlyAnOldCoordinatorCannotTellWhetherGroupsAreComplete(t *testing.T) {

@@ -92,7 +92,7 @@ type Node struct {
 	options  Options
 	log      *slog.Logger
 	self     meta.NodeID
-	founding *founding // Replica, Members and Access are guarded by applier.mu
+	founding *founding // Replica, Members, Access and Level are guarded by applier.mu
 	net      *peer.Net
 	leaders  *leaders
 	host     seam.Host     // set by Attach
@@ -108,6 +108,8 @@ type Node struct {
 	clock    clock
 	edited   atomic.Bool // the guard has a table that was edited offline, and is left alone until that is proposed
 	started  atomic.Bool // raft is set and its replicas are open
+
+	storedLevel atomic.Uint32 // founding.Level as it is on disk, but at least assumedLevel
 
 	lockedOut sync.Once
 	takeovers takeovers
@@ -137,6 +139,7 @@ func New(o Options) (*Node, error) {
 		return nil, err
 	}
 	n := &Node{options: o, log: o.Log, self: self, founding: f}
+	n.storedLevel.Store(uint32(max(f.Level, assumedLevel)))
 	network := o.peer(f.peerID(), self)
 	network.Supersedes, network.OnSuperseded, network.OnCopy = f.superseded(), n.lockOut, n.yield
 	n.runs.n, network.Witness = n, &n.runs
@@ -217,6 +220,7 @@ func (n *Node) Start(l net.Listener, client string, serve func(net.Conn)) {
 	n.joined.Go(n.follow)
 	n.joined.Go(n.compareClocks)
 	n.joined.Go(n.runs.keep)
+	n.joined.Go(n.keepLevel)
 	n.joined.Go(n.rebuild)
 	n.joined.Go(n.checkFiles)
 	n.joined.Go(n.copyArchives)

@@ -107,7 +107,7 @@ type RelayMarker interface {
 // Leveler is a cluster that knows how far a rolling upgrade has come.
 type Leveler interface {
 	// Level returns the lowest level among the members. A member that is down counts with the level at which it was
-	// last seen, and not at all if this process has never seen it.
+	// last seen. One that this process has not seen counts with the level that all were last known to have, at least 2.
 	Level() meta.Level
 }
 
