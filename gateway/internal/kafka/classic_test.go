@@ -54,6 +54,12 @@ func (wishes) Balance(b *kgo.ConsumerBalancer, _ map[string]int32) kgo.IntoSyncA
 	return plan
 }
 
+// joinWithoutAutoCommit starts a member that commits only when it rebalances. franz-go's periodic commit waits for a
+// mutex during a join, which would stop the virtual time for which a classic join waits.
+func (g *team) joinWithoutAutoCommit(name string, balancers kgo.Opt) *kgo.Client {
+	return g.join(name, balancers, kgo.DisableAutoCommit())
+}
+
 // failOver crashes the groups' coordinator, and returns when another one runs.
 func (e *env) failOver() {
 	if e.cluster == nil {
@@ -78,8 +84,8 @@ func TestOwnAssignorRunsInAMemberAndSurvivesFailures(t *testing.T) {
 	for _, begin := range setups {
 		testenv.Run(t, func(t *testing.T) {
 			g := begin(t).team("billing", 6)
-			a := g.join("a", kgo.Balancers(wishes{3}), kgo.DisableAutoCommit())
-			b := g.join("b", kgo.Balancers(wishes{0, 1, 2, 4, 5}), kgo.DisableAutoCommit())
+			a := g.joinWithoutAutoCommit("a", kgo.Balancers(wishes{3}))
+			b := g.joinWithoutAutoCommit("b", kgo.Balancers(wishes{0, 1, 2, 4, 5}))
 			g.flow()
 			for _, fail := range []func(){g.failOver, g.gateways[0].restart, g.gateways[len(g.gateways)-1].restart} {
 				fail()
@@ -108,9 +114,9 @@ func TestOwnAssignorRunsInAMemberAndSurvivesFailures(t *testing.T) {
 func TestOwnCooperativeAssignorReadsEachMessageOnce(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		g, own := start(t).team("billing", 6), kgo.Balancers(renamed{kgo.CooperativeStickyBalancer()})
-		a := g.join("a", own)
+		a := g.joinWithoutAutoCommit("a", own)
 		g.flow()
-		g.join("b", own)
+		g.joinWithoutAutoCommit("b", own)
 		g.awaitShares(map[string]int{"a": 3, "b": 3})
 		g.flow()
 		a.Close()
@@ -121,17 +127,17 @@ func TestOwnCooperativeAssignorReadsEachMessageOnce(t *testing.T) {
 func TestAssignorChangesOneProcessAtATime(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		g, ranges := start(t).team("billing", 6), kgo.RangeBalancer()
-		old := g.join("old", kgo.Balancers(ranges))
+		old := g.joinWithoutAutoCommit("old", kgo.Balancers(ranges))
 		g.flow()
 		require.Equal(t, kerr.InconsistentGroupProtocol.Code, g.socket().ask(workerJoin(g.name, nil)).(*kmsg.JoinGroupResponse).ErrorCode)
-		g.join("a", kgo.Balancers(wishes{0}, ranges))
-		g.join("b", kgo.Balancers(wishes{1, 2, 3, 4, 5}, ranges))
+		g.joinWithoutAutoCommit("a", kgo.Balancers(wishes{0}, ranges))
+		g.joinWithoutAutoCommit("b", kgo.Balancers(wishes{1, 2, 3, 4, 5}, ranges))
 		g.awaitShares(map[string]int{"old": 2, "a": 2, "b": 2})
 		g.flow()
 		old.Close()
 		g.awaitShares(map[string]int{"a": 1, "b": 5})
 		g.flow()
-		g.join("old", kgo.Balancers(ranges))
+		g.joinWithoutAutoCommit("old", kgo.Balancers(ranges))
 		g.awaitShares(map[string]int{"old": 2, "a": 2, "b": 2})
 		g.flow()
 	})
@@ -141,8 +147,8 @@ func TestOwnAssignorTakesEffectAfterAnUpgrade(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		g := start(t).team("billing", 6)
 		upgrade := g.asRelease030()
-		g.join("a", kgo.Balancers(wishes{0}))
-		g.join("b", kgo.Balancers(wishes{1, 2, 3, 4, 5}))
+		g.joinWithoutAutoCommit("a", kgo.Balancers(wishes{0}))
+		g.joinWithoutAutoCommit("b", kgo.Balancers(wishes{1, 2, 3, 4, 5}))
 		g.awaitShares(map[string]int{"a": 3, "b": 3})
 		g.flow()
 		upgrade()
@@ -202,7 +208,7 @@ func TestGroupsWorkAsBeforeWhileOneNodeIsOld(t *testing.T) {
 				o.Build = peer.Build{Release: "0.3.0", Level: meta.Level3 - 1}
 			}
 		}}).team("billing", 2)
-		g.join("a", kgo.Balancers(wishes{0}))
+		g.joinWithoutAutoCommit("a", kgo.Balancers(wishes{0}))
 		g.flow()
 		require.ErrorIs(t, g.native.Ask(t.Context(), protocol.OpGroupCall, g.name, &txn.Part{Total: 1}, &txn.Part{}), protocol.Unsupported)
 		join := &protocol.GroupJoin{Flags: protocol.GroupRange, Member: 1, Topics: []string{"orders"}}
