@@ -2,7 +2,6 @@ package millrace_test
 
 import (
 	"context"
-	"encoding/json"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -21,20 +20,20 @@ import (
 func TestCatchUpIsServedBySendfile(t *testing.T) {
 	dir := t.TempDir()
 	build(t, filepath.Join(dir, "bin", "millrace"))
-	addr, _ := startBroker(t, dir)
+	at := startBroker(t, dir)
 	const n = 150_000
 	cmd := exec.Command(filepath.Join(dir, "bin", "millrace"), "bench", "produce", "-n", "150000", "--keep", "--topic", "claims", "-q")
-	cmd.Env = append(os.Environ(), "MILLRACE_ADDR="+addr)
+	cmd.Env = append(os.Environ(), "MILLRACE_ADDR="+at.Client)
 	out, err := cmd.CombinedOutput()
 	require.NoError(t, err, string(out))
 
 	ctx := context.Background()
-	c, err := client.Open(ctx, addr)
+	c, err := client.Open(ctx, at.Client)
 	require.NoError(t, err)
 	defer func() { require.NoError(t, c.Close()) }()
 	before, err := c.Stats(ctx)
 	require.NoError(t, err)
-	calls, err := gauge.ReadCalls(pidOf(t, dir))
+	calls, err := gauge.ReadCalls(at.PID)
 	require.NoError(t, err)
 	records := 0
 	// The kernel counts each sendfile as a read, too, and a socket that is full takes many of them. With credit for
@@ -47,7 +46,7 @@ func TestCatchUpIsServedBySendfile(t *testing.T) {
 	require.Equal(t, n, records)
 	after, err := c.Stats(ctx)
 	require.NoError(t, err)
-	callsAfter, err := gauge.ReadCalls(pidOf(t, dir))
+	callsAfter, err := gauge.ReadCalls(at.PID)
 	require.NoError(t, err)
 
 	sent := after.Get("bytes_sendfile") - before.Get("bytes_sendfile")
@@ -55,14 +54,4 @@ func TestCatchUpIsServedBySendfile(t *testing.T) {
 	require.Greater(t, sent, uint64(n*100))
 	require.Less(t, copied, sent/100)
 	require.Less(t, uint64(callsAfter.Reads-calls.Reads), sent/(128<<10), "read calls of the broker for %d bytes", sent)
-}
-
-// pidOf reads the broker's process from its port file.
-func pidOf(t *testing.T, dir string) int {
-	t.Helper()
-	b, err := os.ReadFile(filepath.Join(dir, "ports"))
-	require.NoError(t, err)
-	var at struct{ PID int }
-	require.NoError(t, json.Unmarshal(b, &at))
-	return at.PID
 }

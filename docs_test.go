@@ -2,7 +2,6 @@ package millrace_test
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"maps"
 	"os"
@@ -70,11 +69,7 @@ func TestEveryCommandOfTheDocumentsWorks(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	build(t, filepath.Join(dir, "bin", "millrace"))
-	addr, http := startBroker(t, dir, "--api", "127.0.0.1:0")
-	ports, err := os.ReadFile(filepath.Join(dir, "ports"))
-	require.NoError(t, err)
-	var at struct{ API string }
-	require.NoError(t, json.Unmarshal(ports, &at))
+	at := startBroker(t, dir, "--api", "127.0.0.1:0")
 	root, err := os.Getwd()
 	require.NoError(t, err)
 	ran := 0
@@ -88,7 +83,7 @@ func TestEveryCommandOfTheDocumentsWorks(t *testing.T) {
 			out, err := bounded(t, func(ctx context.Context) *exec.Cmd {
 				cmd := exec.CommandContext(ctx, "bash", "-euo", "pipefail", "-c", script)
 				cmd.Dir = dir
-				cmd.Env = append(os.Environ(), "MILLRACE_ADDR="+addr, "HTTP="+http)
+				cmd.Env = append(os.Environ(), "MILLRACE_ADDR="+at.Client, "HTTP="+at.HTTP)
 				return cmd
 			})
 			require.NoError(t, err, "%s:\n%s\nprinted:\n%s", name, script, out)
@@ -102,7 +97,7 @@ func TestEveryCommandOfTheDocumentsWorks(t *testing.T) {
 			require.NoError(t, os.WriteFile(file, []byte(program), 0o600))
 			out, err := bounded(t, func(ctx context.Context) *exec.Cmd {
 				cmd := exec.CommandContext(ctx, "go", append(verb, file)...)
-				cmd.Env = append(os.Environ(), "MILLRACE_ADDR="+addr)
+				cmd.Env = append(os.Environ(), "MILLRACE_ADDR="+at.Client)
 				return cmd
 			})
 			require.NoError(t, err, "%s: %s", name, out)
@@ -124,14 +119,14 @@ func build(t *testing.T, to string) {
 }
 
 // startBroker runs the built broker in dir until the test ends.
-func startBroker(t *testing.T, dir string, flags ...string) (addr, http string) {
+func startBroker(t *testing.T, dir string, flags ...string) system.Ports {
 	t.Helper()
 	cmd := exec.Command(filepath.Join(dir, "bin", "millrace"),
 		append([]string{"server", "--data-dir", "data", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"}, flags...)...)
 	cmd.Dir = dir
 	s := system.StartServer(t, cmd).Ready(t)
 	t.Cleanup(func() { s.Stop(t) })
-	return s.Client, s.HTTP
+	return s.Ports
 }
 
 // TestEveryTestThatTheDocumentsNameExists keeps the guarantees honest.

@@ -73,7 +73,7 @@ func runExampleShard(t *testing.T, form string, shard int) {
 	require.NoError(t, os.WriteFile(secret, []byte("s3cret\n"), 0o600))
 	out, err := exec.Command(program, "user", "add", "root", "--role", "admin", "--new-password", secret, "--data-dir", filepath.Join(dir, "data")).CombinedOutput()
 	require.NoError(t, err, string(out))
-	addr, _ := startBroker(t, dir, "--auth", "on")
+	addr := startBroker(t, dir, "--auth", "on").Client
 	c, err := client.Open(t.Context(), addr, client.UserFile("root", secret))
 	require.NoError(t, err)
 	defer func() { require.NoError(t, c.Close()) }()
