@@ -5,6 +5,7 @@ import (
 	"maps"
 	"math/rand/v2"
 	"path"
+	"runtime/debug"
 	"slices"
 	"strings"
 	"sync"
@@ -136,7 +137,7 @@ func (f *failure) try(t *testing.T, seed uint64) {
 		defer w.close()
 		seen := 0
 		var mu sync.Mutex
-		hit := false
+		hit, staged := false, false
 		w.fail = func(op vfs.Op) error {
 			mu.Lock()
 			defer mu.Unlock()
@@ -146,7 +147,7 @@ func (f *failure) try(t *testing.T, seed uint64) {
 			if seen++; seen < f.n {
 				return nil
 			}
-			hit = true
+			hit, staged = true, writesStaged()
 			c.snap(w.disk, "at the failure")
 			return f.err
 		}
@@ -165,7 +166,7 @@ func (f *failure) try(t *testing.T, seed uint64) {
 		if w.b == nil {
 			require.True(t, w.open(), "%s: the failure is over", note)
 		}
-		if hit && (f.err != syscall.EIO) && !isSync(f.kind) {
+		if hit && (f.err != syscall.EIO) && !isSync(f.kind) && !staged {
 			w.recovers(note)
 		}
 		c.snap(w.disk, "at the end")
@@ -173,6 +174,13 @@ func (f *failure) try(t *testing.T, seed uint64) {
 		r.Images, r.Facts = c.develop(note, 0), len(w.j.facts)
 	})
 	r.Violations = 0
+}
+
+// writesStaged reports whether the caller is inside storage.Log.WriteStaged, and writes to the segment. A failure there
+// stops the log, because the appends cannot be taken back. Their space is preallocated, so a full disk does not cause it.
+func writesStaged() bool {
+	stack := string(debug.Stack())
+	return strings.Contains(stack, "(*Log).WriteStaged") && strings.Contains(stack, "(*bufferedFile).drain")
 }
 
 func isSync(kind string) bool {
