@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/brokertest"
+	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/internal/testenv/system"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -24,6 +25,15 @@ func allocations(t *testing.T, f func()) float64 {
 	return testing.AllocsPerRun(measured, f)
 }
 
+// withoutStalls runs a test in its own process, in which no pass is dissolved. Dissolving one allocates, so the count
+// would otherwise depend on the speed of the disk.
+func withoutStalls(t *testing.T, test func(t *testing.T)) {
+	system.Isolated(t, func(t *testing.T) {
+		server.NeverDissolvePasses()
+		test(t)
+	})
+}
+
 // skipRaced leaves out what takes from several pools: the race detector has them forget.
 func skipRaced(t *testing.T) {
 	t.Helper()
@@ -39,7 +49,7 @@ func readExactly(t *testing.T, r io.Reader, b []byte) {
 }
 
 func TestIngestAllocatesNothingPerFrame(t *testing.T) {
-	system.Isolated(t, func(t *testing.T) {
+	withoutStalls(t, func(t *testing.T) {
 		for _, level := range []protocol.Level{protocol.LevelWritten, protocol.LevelDurable} {
 			t.Run(level.String(), func(t *testing.T) {
 				b := brokertest.Start(t)
@@ -64,7 +74,7 @@ func TestIngestAllocatesNothingPerFrame(t *testing.T) {
 }
 
 func TestHermitIngestAllocatesNothingPerFrame(t *testing.T) {
-	system.Isolated(t, func(t *testing.T) {
+	withoutStalls(t, func(t *testing.T) {
 		b := brokertest.Start(t)
 		p := dialHermit(t, b.Addr(), produceHello("t", 0))
 		var all []byte
@@ -82,7 +92,7 @@ func TestHermitIngestAllocatesNothingPerFrame(t *testing.T) {
 }
 
 func TestDeliveryAllocatesNothingPerRun(t *testing.T) {
-	system.Isolated(t, func(t *testing.T) {
+	withoutStalls(t, func(t *testing.T) {
 		b := brokertest.Start(t)
 		p := connect(t, b)
 		p.create("t", floor(protocol.LevelWritten))
@@ -104,7 +114,7 @@ func TestDeliveryAllocatesNothingPerRun(t *testing.T) {
 }
 
 func TestSendfileAllocatesNothingPerRun(t *testing.T) {
-	system.Isolated(t, func(t *testing.T) {
+	withoutStalls(t, func(t *testing.T) {
 		b := brokertest.Start(t)
 		p := connect(t, b)
 		p.create("t", floor(protocol.LevelWritten))
@@ -132,7 +142,7 @@ func TestSendfileAllocatesNothingPerRun(t *testing.T) {
 
 // TestQueueAllocatesNothingPerMessage: published, handed out, acked.
 func TestQueueAllocatesNothingPerMessage(t *testing.T) {
-	system.Isolated(t, func(t *testing.T) {
+	withoutStalls(t, func(t *testing.T) {
 		skipRaced(t)
 		for _, level := range []protocol.Level{protocol.LevelWritten, protocol.LevelDurable} {
 			t.Run(level.String(), func(t *testing.T) {
@@ -176,7 +186,7 @@ func TestQueueAllocatesNothingPerMessage(t *testing.T) {
 // TestSettlesAllocateNothing: a hundred SETTLEs of one message each, of a batch that is handed out
 // anew every time.
 func TestSettlesAllocateNothing(t *testing.T) {
-	system.Isolated(t, func(t *testing.T) {
+	withoutStalls(t, func(t *testing.T) {
 		_, p, h := queueOn(t)
 		p.publishTexts(h, 100, 100, 10)
 		p.queueSubscribe(h, 1, "q", 100, protocol.Setting{ID: protocol.SettingMaxAttempts, Value: 0})
@@ -200,7 +210,7 @@ func TestSettlesAllocateNothing(t *testing.T) {
 }
 
 func TestSlicesAllocateNothing(t *testing.T) {
-	system.Isolated(t, func(t *testing.T) {
+	withoutStalls(t, func(t *testing.T) {
 		skipRaced(t)
 		b, p, h := queueOn(t)
 		p.publishTexts(h, 6000, 1000, 50)

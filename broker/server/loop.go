@@ -11,9 +11,10 @@ import (
 	"github.com/millrace-mq/millrace/storage"
 )
 
+// stallTime is how long a pass may keep its loop from polling. Only tests change it.
+var stallTime = 5 * time.Millisecond
+
 const (
-	// stallTime is how long a pass may keep its loop from polling.
-	stallTime = 5 * time.Millisecond
 	// A pass takes no further connection once it has this many bytes of runs, or this many runs.
 	maxPassBytes = 1 << 20
 	maxPassRuns  = 2048

@@ -1,0 +1,6 @@
+package server
+
+import "time"
+
+// NeverDissolvePasses must be called before the process starts its first server.
+func NeverDissolvePasses() { stallTime = time.Hour }
