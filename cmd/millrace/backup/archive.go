@@ -13,6 +13,7 @@ import (
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/pace"
+	"github.com/millrace-mq/millrace/internal/broker/backupfile"
 )
 
 // writer writes an archive: head, files, contents.
@@ -32,8 +33,8 @@ type writer struct {
 	sum  hash.Hash
 	out  *bufio.Writer // writes to sum and tar
 
-	contents []line
-	total    totalLine
+	contents []backupfile.Line
+	total    backupfile.TotalLine
 }
 
 // copyBytes is how much of a file is handled at a time.
@@ -70,7 +71,7 @@ func (w *writer) end(ctx context.Context) error {
 	if w.left != 0 {
 		return fmt.Errorf("%s: %d of %d bytes are missing", w.name, w.left, w.size)
 	}
-	w.contents = append(w.contents, line{File: &fileLine{w.name, w.size, hex.EncodeToString(w.sum.Sum(nil))}})
+	w.contents = append(w.contents, backupfile.Line{File: &backupfile.FileLine{Name: w.name, Size: w.size, SHA256: hex.EncodeToString(w.sum.Sum(nil))}})
 	w.total.Files++
 	w.total.Bytes += w.size
 	return w.pace.Wait(ctx, 0)
@@ -109,7 +110,7 @@ func (w *writer) stretch(ctx context.Context, r io.ReaderAt, pos, n int64) error
 
 // finish writes the contents and ends the archive.
 func (w *writer) finish() error {
-	w.contents = append(w.contents, line{Total: &w.total})
+	w.contents = append(w.contents, backupfile.Line{Total: &w.total})
 	size := int64(0)
 	lines := make([][]byte, len(w.contents))
 	for i := range w.contents {
@@ -120,7 +121,7 @@ func (w *writer) finish() error {
 		lines[i] = text
 		size += int64(len(text))
 	}
-	err := w.tar.WriteHeader(&tar.Header{Typeflag: tar.TypeReg, Name: contentsName, Size: size, Mode: 0o600, ModTime: w.when, Format: tar.FormatPAX})
+	err := w.tar.WriteHeader(&tar.Header{Typeflag: tar.TypeReg, Name: backupfile.ContentsName, Size: size, Mode: 0o600, ModTime: w.when, Format: tar.FormatPAX})
 	for _, text := range lines {
 		if err == nil {
 			_, err = w.tar.Write(text)

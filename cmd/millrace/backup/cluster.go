@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/pace"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/broker/backupfile"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/sealed"
@@ -73,7 +74,7 @@ func backupCluster(ctx context.Context, c *cli.Call, cl clusterinfo.Asker, o *ba
 	if err := s.take(ctx); err != nil {
 		return nil, err
 	}
-	if exists(tree, guard.File) {
+	if backupfile.Exists(tree, guard.File) {
 		if s.access, err = sealed.ReadFile(tree, guard.File); err != nil {
 			return nil, err
 		}
@@ -87,7 +88,7 @@ func backupCluster(ctx context.Context, c *cli.Call, cl clusterinfo.Asker, o *ba
 	defer p.Finish()
 	err = write(c, report.File, func(w io.Writer) error {
 		cp := copier{snapshot: s, allow: o.allow, report: report, w: newWriter(w, began, pace.New(float64(o.rate), c.Now), p.Add)}
-		return cp.copy(ctx, head{Format: clusterFormat, Created: began.UTC(), Cut: cut, Node: fmt.Sprintf("%016x", held.Cluster)})
+		return cp.copy(ctx, backupfile.Head{Format: backupfile.ClusterFormat, Created: began.UTC(), Cut: cut, Node: fmt.Sprintf("%016x", held.Cluster)})
 	})
 	report.Seconds = c.Now().Sub(began).Seconds()
 	return report, err

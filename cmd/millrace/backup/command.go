@@ -2,6 +2,7 @@ package backup
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"flag"
 	"fmt"
@@ -18,6 +19,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/pace"
 	"github.com/millrace-mq/millrace/internal/base/dirsync"
 	"github.com/millrace-mq/millrace/internal/base/safetext"
+	"github.com/millrace-mq/millrace/internal/broker/backupfile"
 	"github.com/millrace-mq/millrace/internal/format/nodefile"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/sealed"
@@ -80,8 +82,8 @@ var Restore = cli.Command{
 		"every log and every frame is checked. One rename then completes the restore. An archive that is damaged, truncated, " +
 		"of a newer format or holds foreign files is refused, and nothing is left. A killed restore leaves only " +
 		"DATA_DIR/restore-*.unfinished.\n" +
-		"With --topic, only those topics are restored, and DATA_DIR may also be the data directory of a stopped broker that " +
-		"has no topic of that name. --as renames the topic. An archive of cluster backup gives a standalone broker's directory, with the users if that is new.\n" +
+		"With --topic, only those topics are restored, and DATA_DIR may also be the data directory of a stopped standalone broker that " +
+		"has no topic of that name. For a cluster or a running broker, use topics restore. --as renames the topic. An archive of cluster backup gives a standalone broker's directory, with the users if that is new.\n" +
 		"The data directory gets a new identity. Its logs continue from the end of the backup under the next epoch, so " +
 		"readers and groups past that end get LOST_SUFFIX instead of different messages at offsets they have read.\n" +
 		"With -o json it prints the same fields as backup. The exit code is 6 if the archive is refused.",
@@ -212,10 +214,10 @@ func backup(ctx context.Context, c *cli.Call, o *backupOptions) (report *Report,
 	defer p.Finish()
 	work := func(w io.Writer) error {
 		cp := copier{snapshot: s, allow: o.allow, report: report, w: newWriter(w, began, pace.New(float64(o.rate), c.Now), p.Add)}
-		if exists(tree, guard.File) {
+		if backupfile.Exists(tree, guard.File) {
 			report.note("users, tokens and rules (%s) are not in the archive: store a copy of that file securely, or create them again", guard.File)
 		}
-		return cp.copy(ctx, head{Format: formatOf(tree), Created: began.UTC(), Cut: cut, Node: nodeID(tree), Access: exists(tree, guard.File)})
+		return cp.copy(ctx, backupfile.Head{Format: formatOf(tree), Created: began.UTC(), Cut: cut, Node: nodeID(tree), Access: backupfile.Exists(tree, guard.File)})
 	}
 	err = write(c, file, work)
 	report.Seconds = c.Now().Sub(began).Seconds()
@@ -227,18 +229,29 @@ func backup(ctx context.Context, c *cli.Call, o *backupOptions) (report *Report,
 func formatOf(tree vfs.FS) int {
 	n, err := nodefile.Read(tree)
 	if n.Raised || err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return raisedFormat
+		return backupfile.RaisedFormat
 	}
-	return format
+	return backupfile.Format
 }
 
 // nodeID returns the id of a data directory, which records an archive's origin. It is empty if it cannot be read.
 func nodeID(tree vfs.FS) string {
 	body, _, err := sealed.ReadEither(tree, "NODE", "node", nodefile.Version)
-	if err != nil || len(body) > maxHead {
+	if err != nil || len(body) > backupfile.MaxHead {
 		return ""
 	}
 	return nodeOf(body)
+}
+
+// nodeOf is the id in the body of a NODE file, as 16 hex digits; empty when there is none.
+func nodeOf(body []byte) string {
+	var node struct {
+		ID uint64 `json:"id"`
+	}
+	if err := json.Unmarshal(body, &node); err != nil || node.ID == 0 {
+		return ""
+	}
+	return fmt.Sprintf("%016x", node.ID)
 }
 
 // write calls work to write an archive to a file, or to standard output for -.

@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/guard"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/broker/backupfile"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/state"
 )
@@ -42,6 +43,12 @@ type Report struct {
 	Seconds    float64         `json:"seconds"`
 }
 
+// PartitionCopy is what was copied of a partition.
+type PartitionCopy = backupfile.PartitionCopy
+
+// Damage is an unreadable file or range of a log.
+type Damage = backupfile.Damage
+
 // add adds a partition to the totals.
 func (r *Report) add(p *PartitionCopy) { r.Partitions = append(r.Partitions, *p) }
 
@@ -58,19 +65,19 @@ func (c *copier) damaged(d Damage) error {
 		return cli.WithCode(cli.ExitDamage, &d)
 	}
 	c.report.Damage = append(c.report.Damage, d)
-	c.w.contents = append(c.w.contents, line{Damage: &d})
+	c.w.contents = append(c.w.contents, backupfile.Line{Damage: &d})
 	return nil
 }
 
 // copy writes everything.
 //
 // Errors: *Damage with exit code 6, unless it is allowed; those of disk and writer; the context's.
-func (c *copier) copy(ctx context.Context, h head) error {
+func (c *copier) copy(ctx context.Context, h backupfile.Head) error {
 	text, err := cli.MarshalLine(h)
 	if err != nil {
 		return err
 	}
-	if err := c.w.file(ctx, headName, text); err != nil {
+	if err := c.w.file(ctx, backupfile.HeadName, text); err != nil {
 		return err
 	}
 	if c.access != nil {
@@ -85,7 +92,7 @@ func (c *copier) copy(ctx context.Context, h head) error {
 	}
 	for _, t := range c.sorted() {
 		if t.err != nil {
-			if err := c.damaged(Damage{path.Join(t.dir, catalog.File), 0, t.err.Error()}); err != nil {
+			if err := c.damaged(Damage{File: path.Join(t.dir, catalog.File), Why: t.err.Error()}); err != nil {
 				return err
 			}
 			continue
@@ -108,7 +115,7 @@ func (c *copier) copy(ctx context.Context, h head) error {
 func (c *copier) partition(ctx context.Context, t *topic, p *partition) (err error) {
 	defer func() { err = errors.Join(err, p.release()) }()
 	if p.gone != nil {
-		if p.number >= t.Made && !exists(c.tree, p.dir) {
+		if p.number >= t.Made && !backupfile.Exists(c.tree, p.dir) {
 			c.report.note("%s: not created yet", p.dir)
 			return nil
 		}
@@ -117,9 +124,9 @@ func (c *copier) partition(ctx context.Context, t *topic, p *partition) (err err
 	if err := c.states(ctx, p); err != nil {
 		return err
 	}
-	facts := PartitionCopy{Topic: t.Name, ID: catalog.FormatID(t.ID), Partition: p.number, Epoch: p.manifest.epoch}
+	facts := PartitionCopy{Topic: t.Name, ID: catalog.FormatID(t.ID), Partition: p.number, Epoch: p.manifest.Epoch}
 	for i := range p.logs {
-		s := &p.manifest.segments[i]
+		s := &p.manifest.Segments[i]
 		if i == 0 {
 			facts.Start, facts.End, facts.Index = s.Base, s.Base, s.FirstIndex-1
 		}
@@ -136,16 +143,16 @@ func (c *copier) partition(ctx context.Context, t *topic, p *partition) (err err
 	if err := c.archived(ctx, p, &facts); err != nil {
 		return err
 	}
-	body, err := p.manifest.file(p.manifest.epoch)
+	body, err := p.manifest.File(p.manifest.Epoch)
 	if err != nil {
 		return err
 	}
-	if err := c.w.file(ctx, path.Join(p.dir, manifestName), body); err != nil {
+	if err := c.w.file(ctx, path.Join(p.dir, backupfile.ManifestName), body); err != nil {
 		return err
 	}
-	c.w.contents = append(c.w.contents, line{Partition: &facts})
+	c.w.contents = append(c.w.contents, backupfile.Line{Partition: &facts})
 	c.report.add(&facts)
-	return c.aside(ctx, path.Join(p.dir, quarantineDir))
+	return c.aside(ctx, path.Join(p.dir, backupfile.QuarantineDir))
 }
 
 // archived copies a log's archive: the segments that retention and compaction removed.
@@ -154,24 +161,24 @@ func (c *copier) archived(ctx context.Context, p *partition, facts *PartitionCop
 		return nil
 	}
 	for i := range p.archived {
-		if _, err := c.segment(ctx, p, &p.archived[i], &p.archive.segments[i]); err != nil {
+		if _, err := c.segment(ctx, p, &p.archived[i], &p.archive.Segments[i]); err != nil {
 			return err
 		}
 		facts.Archived++
 	}
-	body, err := p.archive.file(0)
+	body, err := p.archive.File(0)
 	if err != nil {
 		return err
 	}
-	return c.w.file(ctx, path.Join(p.dir, archiveName), body)
+	return c.w.file(ctx, path.Join(p.dir, backupfile.ArchiveName), body)
 }
 
 // states copies the checkpoints. It skips unreadable ones, as a broker does.
 func (c *copier) states(ctx context.Context, p *partition) error {
 	for _, h := range p.states {
 		name := path.Join(p.dir, h.name)
-		if h.size > maxSmall {
-			return c.damaged(Damage{name, 0, fmt.Sprintf("%d bytes, at most %d", h.size, maxSmall)})
+		if h.size > backupfile.MaxSmall {
+			return c.damaged(Damage{File: name, Why: fmt.Sprintf("%d bytes, at most %d", h.size, backupfile.MaxSmall)})
 		}
 		body := make([]byte, h.size)
 		if _, err := h.file.ReadAt(body, 0); err != nil {
@@ -185,7 +192,7 @@ func (c *copier) states(ctx context.Context, p *partition) error {
 			continue
 		}
 		if index, ok := state.Index(h.name); ok {
-			p.manifest.settled = max(p.manifest.settled, index)
+			p.manifest.Settled = max(p.manifest.Settled, index)
 		}
 		if err := c.w.file(ctx, name, body); err != nil {
 			return err
@@ -196,10 +203,10 @@ func (c *copier) states(ctx context.Context, p *partition) error {
 
 // segment copies a sealed segment and its index, or the active segment up to the cut. It returns the final state of the
 // walk, or nil if the file is missing.
-func (c *copier) segment(ctx context.Context, p *partition, h *held, s *segment) (*walk, error) {
+func (c *copier) segment(ctx context.Context, p *partition, h *held, s *backupfile.Segment) (*walk, error) {
 	name := path.Join(p.dir, h.name)
 	if h.file == nil {
-		return nil, c.damaged(Damage{name, 0, "the file is missing"})
+		return nil, c.damaged(Damage{File: name, Why: "the file is missing"})
 	}
 	if !s.Sealed {
 		size, why, err := c.measure(ctx, p, h, s)
@@ -217,18 +224,18 @@ func (c *copier) segment(ctx context.Context, p *partition, h *held, s *segment)
 		return k, err
 	}
 	if k.Pos == size && (size < s.Size || k.Index != s.EndIndex || k.Offset != s.EndOffset) {
-		err = c.damaged(Damage{name, k.Pos, fmt.Sprintf("it ends at index %d, offset %d, after %d bytes; the manifest says %d, %d, %d",
+		err = c.damaged(Damage{File: name, Pos: k.Pos, Why: fmt.Sprintf("it ends at index %d, offset %d, after %d bytes; the manifest says %d, %d, %d",
 			k.Index, k.Offset, size, s.EndIndex, s.EndOffset, s.Size)})
 	}
 	if err == nil {
-		err = c.index(ctx, path.Join(p.dir, strings.TrimSuffix(h.name, walSuffix)+idxSuffix))
+		err = c.index(ctx, path.Join(p.dir, strings.TrimSuffix(h.name, backupfile.LogSuffix)+backupfile.IndexSuffix))
 	}
 	return k, err
 }
 
 // frames copies the first size bytes of a segment and verifies each frame. raw means that the segment is known to be
 // damaged, and is copied unchanged.
-func (c *copier) frames(ctx context.Context, name string, h *held, s *segment, size int64, raw bool) (*walk, error) {
+func (c *copier) frames(ctx context.Context, name string, h *held, s *backupfile.Segment, size int64, raw bool) (*walk, error) {
 	if err := c.w.begin(name, size); err != nil {
 		return nil, err
 	}
@@ -241,7 +248,7 @@ func (c *copier) frames(ctx context.Context, name string, h *held, s *segment, s
 		}
 		if why != nil {
 			if !raw {
-				if err := c.damaged(Damage{name, k.Pos, why.Error()}); err != nil {
+				if err := c.damaged(Damage{File: name, Pos: k.Pos, Why: why.Error()}); err != nil {
 					return k, err
 				}
 			}
@@ -274,7 +281,7 @@ func (c *copier) index(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	if h.size > maxIndex {
+	if h.size > backupfile.MaxIndex {
 		c.report.note("skipping %s: %d bytes", name, h.size)
 		return h.file.Close()
 	}
@@ -311,7 +318,7 @@ func (c *copier) aside(ctx context.Context, dir string) error {
 		return err
 	}
 	for _, e := range list {
-		if _, err := placeOf(path.Join(dir, e.Name)); err != nil || e.Dir {
+		if _, err := backupfile.PlaceOf(path.Join(dir, e.Name)); err != nil || e.Dir {
 			c.report.note("skipping %s", path.Join(dir, cli.Printable(e.Name)))
 			continue
 		}
@@ -340,7 +347,7 @@ const (
 //
 // An invalid frame is a torn tail, and ends the log, unless there is evidence that it was durable. In that case it is
 // damage, and size covers all data.
-func (c *copier) measure(ctx context.Context, p *partition, h *held, s *segment) (size int64, why *Damage, err error) {
+func (c *copier) measure(ctx context.Context, p *partition, h *held, s *backupfile.Segment) (size int64, why *Damage, err error) {
 	if h.size, err = h.file.Size(); err != nil {
 		return 0, nil, err
 	}
@@ -378,7 +385,7 @@ func (c *copier) upToCut(k *walk, p *partition) (bad error, last bool, err error
 		switch {
 		case err != nil:
 			return nil, false, err
-		case k.Pos >= k.w.Size && max(p.manifest.settled, k.settled) <= k.Index:
+		case k.Pos >= k.w.Size && max(p.manifest.Settled, k.settled) <= k.Index:
 			return nil, false, nil
 		case bad == nil && f.Header().Timestamp() > c.cut:
 			return nil, false, nil
@@ -390,7 +397,7 @@ func (c *copier) upToCut(k *walk, p *partition) (bad error, last bool, err error
 		if err != nil {
 			return nil, false, err
 		}
-		if empty && max(p.manifest.settled, k.settled) <= k.Index {
+		if empty && max(p.manifest.Settled, k.settled) <= k.Index {
 			return nil, false, nil
 		}
 		return bad, empty, nil
@@ -404,7 +411,7 @@ func (c *copier) judge(p *partition, h *held, k *walk, bad error) (int64, *Damag
 	if err != nil {
 		return 0, nil, fmt.Errorf("%s: %w", name, err)
 	}
-	if max(settled, k.settled, p.manifest.settled) <= k.Index {
+	if max(settled, k.settled, p.manifest.Settled) <= k.Index {
 		c.report.note("%s: skipping the bytes after %d, which are not a complete frame and were never known to be durable", name, k.Pos)
 		return k.Pos, nil, h.file.Sync()
 	}
@@ -425,7 +432,7 @@ func (c *copier) judge(p *partition, h *held, k *walk, bad error) (int64, *Damag
 		}
 		at += int64(len(b))
 	}
-	return size, &Damage{name, k.Pos, bad.Error()}, h.file.Sync()
+	return size, &Damage{File: name, Pos: k.Pos, Why: bad.Error()}, h.file.Sync()
 }
 
 // total returns the bytes of logs and checkpoints to copy, for progress reports.
@@ -433,7 +440,7 @@ func (s *snapshot) total() (n int64) {
 	for _, t := range s.topics {
 		for _, p := range t.parts {
 			for i, h := range p.logs {
-				if e := p.manifest.segments[i]; e.Sealed {
+				if e := p.manifest.Segments[i]; e.Sealed {
 					n += min(h.size, e.Size)
 				} else {
 					n += p.reach

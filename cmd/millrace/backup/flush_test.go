@@ -3,15 +3,19 @@ package backup
 import (
 	"bytes"
 	"errors"
+	"io"
+	"io/fs"
 	"math"
 	"os"
 	"path"
+	"runtime"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
+	"github.com/millrace-mq/millrace/internal/broker/backupfile"
 	"github.com/millrace-mq/millrace/internal/format/redo"
 	"github.com/millrace-mq/millrace/internal/testenv/disktest"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -30,10 +34,8 @@ func TestRestoreFlushesWhatItWrites(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			disk := vfs.NewMem()
-			r := &restorer{tree: disk, stage: "stage", now: time.Now, dirs: map[string]bool{}, topics: map[string]*restored{},
-				facts: map[string]*PartitionCopy{}, report: &Report{}}
-			require.NoError(t, r.mkdir(path.Join(r.stage, catalog.Root)))
-			require.NoError(t, r.unpack(t.Context(), bytes.NewReader(archive)))
+			r := &restorer{tree: disk, stage: "stage"}
+			require.NoError(t, r.unpack(t.Context(), bytes.NewReader(archive), backupfile.Options{Now: time.Now}))
 			require.NoError(t, finish(r))
 			disktest.RequireDurable(t, disk, catalog.Root)
 		})
@@ -76,4 +78,17 @@ func flushedByBackup(t *testing.T, source vfs.FS) (names []string) {
 	}), time.Now, true)
 	require.NoError(t, err)
 	return names
+}
+
+// The kernel refuses to flush the null device, so the error shows whether a flush was attempted.
+func TestBackupFlushesABlockDevice(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("other systems may flush the null device")
+	}
+	work := func(io.Writer) error { return nil }
+	var flush *fs.PathError
+	require.ErrorAs(t, into(os.DevNull, fs.ModeDevice, work), &flush)
+	require.Equal(t, "sync", flush.Op)
+	require.NoError(t, into(os.DevNull, fs.ModeDevice|fs.ModeCharDevice, work))
+	require.NoError(t, into(os.DevNull, fs.ModeNamedPipe, work))
 }

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"io"
 
+	"github.com/millrace-mq/millrace/internal/broker/backupfile"
 	"github.com/millrace-mq/millrace/internal/format/framescan"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/window"
@@ -19,7 +20,7 @@ type walk struct {
 	frames, records int64
 }
 
-func newWalk(file io.ReaderAt, size int64, s *segment) *walk {
+func newWalk(file io.ReaderAt, size int64, s *backupfile.Segment) *walk {
 	return &walk{Cursor: framescan.Cursor{Index: s.FirstIndex - 1, Offset: s.Base, Compacted: s.Gaps}, file: file, w: window.New(file, size)}
 }
 

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"syscall"
 
+	"github.com/millrace-mq/millrace/internal/broker/backupfile"
 	"github.com/millrace-mq/millrace/storage/state"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -16,14 +17,14 @@ import (
 type partition struct {
 	number   int
 	dir      string // below the data directory
-	manifest manifest
-	logs     []held   // the segments of the manifest; without a file where that is missing
-	states   []held   // checkpoints
-	archive  manifest // ARCHIVE; without segments where there is none
-	archived []held   // the segments that it names, in archive/
-	newest   uint64   // time of the last frame, unverified
-	reach    int64    // how far the frames of the last segment reached, unverified
-	gone     *Damage  // the partition cannot be copied
+	manifest backupfile.Manifest
+	logs     []held              // the segments of the manifest; without a file where that is missing
+	states   []held              // checkpoints
+	archive  backupfile.Manifest // ARCHIVE; without segments where there is none
+	archived []held              // the segments that it names, in archive/
+	newest   uint64              // time of the last frame, unverified
+	reach    int64               // how far the frames of the last segment reached, unverified
+	gone     *Damage             // the partition cannot be copied
 }
 
 // held is an open file.
@@ -63,11 +64,11 @@ func hold(tree vfs.FS, dir string, number int, old *partition) (_ *partition, er
 	last := ""
 	for try := 0; ; try++ {
 		p := &partition{number: number, dir: dir}
-		if p.manifest, err = readManifest(tree, dir); err != nil {
+		if p.manifest, err = backupfile.ReadManifest(tree, dir); err != nil {
 			return nil, err
 		}
 		err = p.open(tree, old)
-		text := fmt.Sprint(p.manifest.segments, p.archive.segments)
+		text := fmt.Sprint(p.manifest.Segments, p.archive.Segments)
 		switch {
 		case err == nil:
 			return p, nil
@@ -109,9 +110,9 @@ func take(list []held, name string) (h held, ok bool) {
 //
 // Errors: fs.ErrNotExist when a segment is missing; all others are open then.
 func (p *partition) open(tree vfs.FS, old *partition) (err error) {
-	p.archive, err = readNaming(tree, path.Join(p.dir, archiveName), kindOfArchive)
+	p.archive, err = backupfile.ReadNaming(tree, path.Join(p.dir, backupfile.ArchiveName), backupfile.KindOfArchive)
 	if err == nil {
-		err = p.archive.without(&p.manifest)
+		err = p.archive.Without(&p.manifest)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
@@ -125,23 +126,23 @@ func (p *partition) open(tree vfs.FS, old *partition) (err error) {
 		}
 		return err
 	}
-	for i := range p.manifest.segments {
-		if err := keep(&p.logs, old.logs, p.manifest.segments[i].stem()+walSuffix); err != nil {
+	for i := range p.manifest.Segments {
+		if err := keep(&p.logs, old.logs, p.manifest.Segments[i].Stem()+backupfile.LogSuffix); err != nil {
 			return err
 		}
 	}
-	for i := range p.archive.segments {
-		name := p.archive.segments[i].stem() + walSuffix
-		if err := keep(&p.archived, old.archived, path.Join(archiveDir, name), name, path.Join(archiveDir, name)); err != nil {
+	for i := range p.archive.Segments {
+		name := p.archive.Segments[i].Stem() + backupfile.LogSuffix
+		if err := keep(&p.archived, old.archived, path.Join(backupfile.ArchiveDir, name), name, path.Join(backupfile.ArchiveDir, name)); err != nil {
 			return err
 		}
-		p.archived[i].name = path.Join(archiveDir, name) // even if it has not been moved yet
+		p.archived[i].name = path.Join(backupfile.ArchiveDir, name) // even if it has not been moved yet
 	}
 	if err := p.openStates(tree); err != nil {
 		return err
 	}
 	if n := len(p.logs); n > 0 && p.logs[n-1].file != nil {
-		end := p.manifest.end()
+		end := p.manifest.End()
 		p.newest = end.LastTS
 		if !end.Sealed {
 			p.reach, p.newest, err = newest(p.logs[n-1].file, p.logs[n-1].size)
@@ -204,10 +205,10 @@ func openHeld(tree vfs.FS, dir, name string) (held, error) {
 
 // moved reports whether the log was created, or rolled to a new segment, after its files were opened.
 func (p *partition) moved(tree vfs.FS) (bool, error) {
-	m, err := readManifest(tree, p.dir)
+	m, err := backupfile.ReadManifest(tree, p.dir)
 	if err != nil {
 		return false, err
 	}
-	a, b := p.manifest.end(), m.end()
+	a, b := p.manifest.End(), m.End()
 	return (a == nil) != (b == nil) || a != nil && (a.ID != b.ID || a.Sealed != b.Sealed), nil
 }

@@ -20,6 +20,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/broker/backupfile"
 )
 
 // piece is an entry of a test archive.
@@ -50,26 +51,26 @@ func packed(t testing.TB, list []piece, told bool) []byte {
 	t.Helper()
 	var out, contents bytes.Buffer
 	w := tar.NewWriter(&out)
-	var total totalLine
-	add := func(l line) {
+	var total backupfile.TotalLine
+	add := func(l backupfile.Line) {
 		text, err := cli.MarshalLine(l)
 		require.NoError(t, err)
 		contents.Write(text)
 	}
 	for _, p := range list {
-		if p.Name == contentsName && told {
+		if p.Name == backupfile.ContentsName && told {
 			for text := range bytes.Lines(p.body) {
-				var l line
+				var l backupfile.Line
 				require.NoError(t, json.Unmarshal(text, &l))
 				if l.File == nil && l.Total == nil {
 					add(l)
 				}
 			}
-			add(line{Total: &total})
+			add(backupfile.Line{Total: &total})
 			p.body = contents.Bytes()
 		} else {
 			sum := sha256.Sum256(p.body)
-			add(line{File: &fileLine{p.Name, int64(len(p.body)), hex.EncodeToString(sum[:])}})
+			add(backupfile.Line{File: &backupfile.FileLine{Name: p.Name, Size: int64(len(p.body)), SHA256: hex.EncodeToString(sum[:])}})
 			total.Files++
 			total.Bytes += int64(len(p.body))
 		}
@@ -144,16 +145,16 @@ var hostile = map[string]struct {
 	"no settings":                   {"t: ", without("/TOPIC")},
 	"no manifest":                   {"has no MANIFEST", without("/MANIFEST")},
 	"no log":                        {"would be read-only", without("-0.wal")},
-	"a newer format":                {"from a newer millrace", edited(headName, `"format":1`, `"format":4`)},
-	"no format":                     {"format 0", edited(headName, `"format":1`, `"formal":1`)},
-	"no JSON":                       {"invalid character", edited(headName, `{`, `[`)},
+	"a newer format":                {"from a newer millrace", edited(backupfile.HeadName, `"format":1`, `"format":4`)},
+	"no format":                     {"format 0", edited(backupfile.HeadName, `"format":1`, `"formal":1`)},
+	"no JSON":                       {"invalid character", edited(backupfile.HeadName, `{`, `[`)},
 	"a newer manifest":              {"written by a newer version", edited("/MANIFEST", "millrace manifest 1", "millrace manifest 9")},
 	"other settings":                {"t: ", edited("/TOPIC", `"partitions"`, `"partitionz"`)},
 	"a damaged manifest":            {"checksum", edited("/MANIFEST", `"next_segment": 3`, `"next_segment": 4`)},
 	"a damaged log":                 {"BAD_CHECKSUM", func(t *testing.T, l []piece) []piece { l[at(t, l, "-0.wal")].body[40] ^= 1; return l }},
 	"a log cut short":               {"would be read-only", func(t *testing.T, l []piece) []piece { p := &l[at(t, l, "-2.wal")]; p.body = p.body[:100]; return l }},
 	"a huge checkpoint": {"bytes, at most", func(_ *testing.T, l []piece) []piece {
-		return append(l[:1:1], append([]piece{{tar.Header{Typeflag: tar.TypeReg, Name: someTopic + "0/00000000000000000001-9.idx", Mode: 0o600}, make([]byte, maxIndex+1)}}, l[1:]...)...)
+		return append(l[:1:1], append([]piece{{tar.Header{Typeflag: tar.TypeReg, Name: someTopic + "0/00000000000000000001-9.idx", Mode: 0o600}, make([]byte, backupfile.MaxIndex+1)}}, l[1:]...)...)
 	}},
 }
 
@@ -236,14 +237,14 @@ func TestArchiveWithWrongContentsListIsRefused(t *testing.T) {
 		"a missing file":  {", expected \"", without("-0.idx")},
 		"a file too many": {"it has 10 files", named(someTopic + "0/quarantine/x")},
 		"another order":   {", expected \"", func(_ *testing.T, l []piece) []piece { l[1], l[2] = l[2], l[1]; return l }},
-		"other totals":    {"but lists", edited(contentsName, `"total":{"files":`, `"total":{"files":1`)},
-		"no totals":       {"is truncated", edited(contentsName, `"total"`, `"partition"`)},
-		"no such line":    {"invalid line", edited(contentsName, `"file"`, `"fire"`)},
+		"other totals":    {"but lists", edited(backupfile.ContentsName, `"total":{"files":`, `"total":{"files":1`)},
+		"no totals":       {"is truncated", edited(backupfile.ContentsName, `"total"`, `"partition"`)},
+		"no such line":    {"invalid line", edited(backupfile.ContentsName, `"file"`, `"fire"`)},
 		"a long line": {"token too long", func(t *testing.T, l []piece) []piece {
-			l[len(l)-1].body = append([]byte(`{"file":{"name":"`+strings.Repeat("x", maxLine)+`"}}`+"\n"), l[len(l)-1].body...)
+			l[len(l)-1].body = append([]byte(`{"file":{"name":"`+strings.Repeat("x", backupfile.MaxLine)+`"}}`+"\n"), l[len(l)-1].body...)
 			return l
 		}},
-		"another end": {"the archive says", edited(contentsName, `"end":20`, `"end":21`)},
+		"another end": {"the archive says", edited(backupfile.ContentsName, `"end":20`, `"end":21`)},
 	} {
 		t.Run(name, func(t *testing.T) { refusedWith(t, c.say, packed(t, c.change(t, pieces(t, whole)), false)) })
 	}
@@ -273,20 +274,20 @@ func TestASparseFileIsRefused(t *testing.T) {
 }
 
 func TestLayoutAcceptsEveryDataDirectoryFile(t *testing.T) {
-	for name, k := range map[string]kind{
-		someTopic + "TOPIC":                                          kindTopic,
-		someTopic + "0/MANIFEST":                                     kindManifest,
-		someTopic + "0/ARCHIVE":                                      kindArchive,
-		someTopic + "12/00000000000000000000-3.wal":                  kindLog,
-		someTopic + "12/00000000000000000000-3.idx":                  kindIndex,
-		someTopic + "0/00000000000000000009.state":                   kindState,
-		someTopic + "0/quarantine/00000000000000000000-3.wal.9.torn": kindAside,
-		someTopic + "0/archive/00000000000000000000-3.wal":           kindLog,
+	for name, k := range map[string]backupfile.Kind{
+		someTopic + "TOPIC":                                          backupfile.KindTopic,
+		someTopic + "0/MANIFEST":                                     backupfile.KindManifest,
+		someTopic + "0/ARCHIVE":                                      backupfile.KindArchive,
+		someTopic + "12/00000000000000000000-3.wal":                  backupfile.KindLog,
+		someTopic + "12/00000000000000000000-3.idx":                  backupfile.KindIndex,
+		someTopic + "0/00000000000000000009.state":                   backupfile.KindState,
+		someTopic + "0/quarantine/00000000000000000000-3.wal.9.torn": backupfile.KindAside,
+		someTopic + "0/archive/00000000000000000000-3.wal":           backupfile.KindLog,
 	} {
-		p, err := placeOf(name)
+		p, err := backupfile.PlaceOf(name)
 		require.NoError(t, err)
-		require.Equal(t, k, p.kind, name)
-		require.Equal(t, "t", p.topic)
+		require.Equal(t, k, p.Kind, name)
+		require.Equal(t, "t", p.Topic)
 	}
 }
 
@@ -294,15 +295,15 @@ func TestLayoutAcceptsEveryDataDirectoryFile(t *testing.T) {
 func FuzzReadArchive(f *testing.F) {
 	f.Add([]byte{})
 	f.Add(packed(f, []piece{
-		{tar.Header{Typeflag: tar.TypeReg, Name: headName, Mode: 0o600}, []byte(`{"format":1}`)},
+		{tar.Header{Typeflag: tar.TypeReg, Name: backupfile.HeadName, Mode: 0o600}, []byte(`{"format":1}`)},
 		{tar.Header{Typeflag: tar.TypeReg, Name: someTopic + "TOPIC", Mode: 0o600}, []byte("x")},
 		{tar.Header{Typeflag: tar.TypeReg, Name: someTopic + "0/00000000000000000000-0.wal", Mode: 0o600}, []byte("y")},
-		{tar.Header{Typeflag: tar.TypeReg, Name: contentsName, Mode: 0o600}, nil},
+		{tar.Header{Typeflag: tar.TypeReg, Name: backupfile.ContentsName, Mode: 0o600}, nil},
 	}, true))
 	f.Fuzz(func(t *testing.T, archive []byte) {
 		seen := map[string]bool{}
-		got, err := readArchive(context.Background(), bytes.NewReader(archive), func(p place, name string, size int64, body io.Reader) error {
-			if seen[name] || path.Clean(name) != name || !filepath.IsLocal(name) || !strings.HasPrefix(name, "topics/") || p.kind == 0 {
+		got, err := backupfile.Read(context.Background(), bytes.NewReader(archive), func(p backupfile.Place, name string, size int64, body io.Reader) error {
+			if seen[name] || path.Clean(name) != name || !filepath.IsLocal(name) || !strings.HasPrefix(name, "topics/") || p.Kind == 0 {
 				return fmt.Errorf("handed over: %q", name)
 			}
 			seen[name] = true
@@ -315,8 +316,8 @@ func FuzzReadArchive(f *testing.F) {
 		if err != nil && strings.Contains(err.Error(), "handed over") {
 			t.Fatal(err)
 		}
-		if err == nil && got.total.Files != len(seen)+1 {
-			t.Fatalf("%d files of %d", len(seen), got.total.Files)
+		if err == nil && got.Total.Files != len(seen)+1 {
+			t.Fatalf("%d files of %d", len(seen), got.Total.Files)
 		}
 	})
 }

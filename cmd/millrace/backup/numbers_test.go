@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/brokertest"
+	"github.com/millrace-mq/millrace/internal/broker/backupfile"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/sealed"
 )
@@ -21,11 +22,11 @@ func TestArchiveWhoseLogWouldRunOutOfSegmentsIsRefused(t *testing.T) {
 	for _, next := range []string{"4611686018427387905", "18446744073709551614", "18446744073709551615"} {
 		list := pieces(t, whole)
 		p := &list[at(t, list, "/MANIFEST")]
-		body, version, err := sealed.Decode("MANIFEST", p.body, kindOfManifest, maxManifest)
+		body, version, err := sealed.Decode("MANIFEST", p.body, backupfile.KindOfManifest, backupfile.MaxManifest)
 		require.NoError(t, err)
 		changed := regexp.MustCompile(`"next_segment": ?[0-9]+`).ReplaceAll(body, []byte(`"next_segment": `+next))
 		require.NotEqual(t, body, changed)
-		p.body = sealed.Encode(kindOfManifest, version, changed)
+		p.body = sealed.Encode(backupfile.KindOfManifest, version, changed)
 		refusedWith(t, "next_segment is "+next, packed(t, list, true))
 	}
 	require.Less(t, uint64(1)<<40, uint64(storage.MaxSegmentID))

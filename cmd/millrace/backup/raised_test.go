@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/brokertest"
+	"github.com/millrace-mq/millrace/internal/broker/backupfile"
 	"github.com/millrace-mq/millrace/internal/format/nodefile"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -24,14 +25,14 @@ func TestRestorePassesOnARaisedFormat(t *testing.T) {
 	file, existing, empty := filepath.Join(t.TempDir(), "b.tar"), t.TempDir(), t.TempDir()
 	must(t, "backup", b.Dir(), file)
 	must(t, "restore", file, existing)
-	require.Equal(t, format, formatOf(tree(existing)))
+	require.Equal(t, backupfile.Format, formatOf(tree(existing)))
 
 	require.NoError(t, nodefile.Raise(tree(b.Dir())))
 	must(t, "backup", b.Dir(), file)
 	must(t, "restore", file, empty)
 	must(t, "restore", "--topic", "a", "--as", "b", file, existing)
 	for _, dir := range []string{empty, existing} {
-		require.Equal(t, raisedFormat, formatOf(tree(dir)))
+		require.Equal(t, backupfile.RaisedFormat, formatOf(tree(dir)))
 		verified(t, dir)
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"sync"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
+	"github.com/millrace-mq/millrace/internal/broker/backupfile"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/sealed"
@@ -60,7 +61,7 @@ func openRemote(ctx context.Context, cl clusterinfo.Asker, held *clusterinfo.Bac
 	}
 	topics, err := tree.ReadDir(catalog.Root)
 	for _, e := range topics {
-		if dir := path.Join(catalog.Root, e.Name); err == nil && !exists(tree, path.Join(dir, catalog.File)) { // deleted during the cut
+		if dir := path.Join(catalog.Root, e.Name); err == nil && !backupfile.Exists(tree, path.Join(dir, catalog.File)) { // deleted during the cut
 			err = tree.RemoveAll(dir)
 		}
 	}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/broker/backupfile"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -151,7 +152,7 @@ func (s *snapshot) pass(ctx context.Context) (changed bool, err error) {
 			changed = true
 		}
 		more, err := t.look(s.tree)
-		if errors.Is(err, fs.ErrNotExist) && !exists(s.tree, dir) { // it was deleted meanwhile
+		if errors.Is(err, fs.ErrNotExist) && !backupfile.Exists(s.tree, dir) { // it was deleted meanwhile
 			continue
 		}
 		if err != nil {
@@ -172,11 +173,6 @@ func (s *snapshot) pass(ctx context.Context) (changed bool, err error) {
 	return changed, nil
 }
 
-func exists(tree vfs.FS, name string) bool {
-	_, err := tree.Stat(name)
-	return !errors.Is(err, fs.ErrNotExist)
-}
-
 // look reads a topic's settings and opens its new or changed partitions.
 //
 // Errors: fs.ErrNotExist when it is gone; storage.ErrNewer; those of the disk.
@@ -194,7 +190,7 @@ func (t *topic) look(tree vfs.FS) (changed bool, err error) {
 	for n := range t.Settings.Partitions {
 		dir := path.Join(t.dir, strconv.Itoa(n))
 		if n == len(t.parts) {
-			t.parts = append(t.parts, &partition{number: n, dir: dir, gone: &Damage{dir, 0, "the directory is missing"}})
+			t.parts = append(t.parts, &partition{number: n, dir: dir, gone: &Damage{File: dir, Why: "the directory is missing"}})
 		}
 		more, err := t.lookAt(tree, n, dir)
 		if err != nil {
@@ -207,7 +203,7 @@ func (t *topic) look(tree vfs.FS) (changed bool, err error) {
 
 // settings reads TOPIC, both raw and decoded.
 func (t *topic) settings(tree vfs.FS) ([]byte, error) {
-	if _, _, err := readReplaced(tree, path.Join(t.dir, catalog.File), catalog.Kind, catalog.NewestVersion); err != nil {
+	if _, _, err := backupfile.ReadReplaced(tree, path.Join(t.dir, catalog.File), catalog.Kind, catalog.NewestVersion); err != nil {
 		return nil, err
 	}
 	saved, err := catalog.Read(tree, t.dir, t.Name, t.ID)
@@ -235,10 +231,10 @@ func (t *topic) lookAt(tree vfs.FS, n int, dir string) (changed bool, err error)
 	p, err := hold(tree, dir, n, old)
 	var damaged *storage.SealedError
 	switch {
-	case errors.Is(err, fs.ErrNotExist) && exists(tree, t.dir), errors.As(err, &damaged) && !errors.Is(err, storage.ErrNewer):
-		why := &Damage{dir, 0, "the directory is missing"}
+	case errors.Is(err, fs.ErrNotExist) && backupfile.Exists(tree, t.dir), errors.As(err, &damaged) && !errors.Is(err, storage.ErrNewer):
+		why := &Damage{File: dir, Why: "the directory is missing"}
 		if damaged != nil {
-			why = &Damage{damaged.Path, 0, damaged.Err.Error()}
+			why = &Damage{File: damaged.Path, Why: damaged.Err.Error()}
 		}
 		p = &partition{number: n, dir: dir, gone: why}
 		changed = old.gone == nil

@@ -16,6 +16,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/cmd/millrace/pace"
+	"github.com/millrace-mq/millrace/internal/broker/backupfile"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -121,16 +122,15 @@ func backUp(t *testing.T, tree vfs.FS, now func() time.Time, allow bool) ([]byte
 	}
 	var out bytes.Buffer
 	c := copier{snapshot: s, allow: allow, report: report, w: newWriter(&out, time.Unix(0, 0), pace.New(0, now), func(int64) {})}
-	err := c.copy(t.Context(), head{Format: format})
+	err := c.copy(t.Context(), backupfile.Head{Format: backupfile.Format})
 	return out.Bytes(), report, err
 }
 
 // unpack restores an archive into a tree in memory.
 func unpack(t *testing.T, archive []byte, allow bool) (*vfs.Mem, *Report, error) {
 	disk := vfs.NewMem()
-	r := restorer{tree: disk, stage: "stage", allow: allow, now: time.Now, dirs: map[string]bool{}, topics: map[string]*restored{}, facts: map[string]*PartitionCopy{}, report: &Report{}}
-	require.NoError(t, r.mkdir(path.Join(r.stage, catalog.Root)))
-	err := r.unpack(t.Context(), bytes.NewReader(archive))
+	r := restorer{tree: disk, stage: "stage"}
+	err := r.unpack(t.Context(), bytes.NewReader(archive), backupfile.Options{AllowDamage: allow, Now: time.Now})
 	return disk, r.report, err
 }
 
@@ -244,7 +244,7 @@ func TestBackupEndsAtTheCut(t *testing.T) {
 	l.append(2) // into the segment that the backup has open
 	var out bytes.Buffer
 	c := copier{snapshot: s, report: &Report{}, w: newWriter(&out, time.Unix(0, 0), pace.New(0, time.Now), func(int64) {})}
-	require.NoError(t, c.copy(t.Context(), head{Format: format}))
+	require.NoError(t, c.copy(t.Context(), backupfile.Head{Format: backupfile.Format}))
 	require.EqualValues(t, 5, c.report.Partitions[0].End)
 	require.NoError(t, s.release())
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/guard"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/broker/backupfile"
 	"github.com/millrace-mq/millrace/internal/format/nodefile"
 	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -71,14 +72,9 @@ func restore(ctx context.Context, from io.Reader, dir string, o restoreOptions) 
 	if lock != nil {
 		defer func() { err = errors.Join(err, lock.Close()) }()
 	}
-	r := restorer{tree: tree, only: o.topics, as: o.as, fresh: existing || o.as != "", allow: o.allow, now: o.now, dirs: map[string]bool{},
-		topics: map[string]*restored{}, facts: map[string]*PartitionCopy{}, report: &Report{Partitions: []PartitionCopy{}, Damage: []Damage{}, Notes: []string{}},
-		stage: fmt.Sprintf("%s%08x%s", stagePrefix, rand.Uint32(), stageSuffix)}
+	r := restorer{tree: tree, stage: fmt.Sprintf("%s%08x%s", stagePrefix, rand.Uint32(), stageSuffix)}
 	defer func() { err = errors.Join(err, tree.RemoveAll(r.stage)) }()
-	if err := r.mkdir(path.Join(r.stage, catalog.Root)); err != nil {
-		return nil, err
-	}
-	if err := r.unpack(ctx, from); err != nil {
+	if err := r.unpack(ctx, from, backupfile.Options{Only: o.topics, As: o.as, NewIDs: existing || o.as != "", AllowDamage: o.allow, Now: o.now}); err != nil {
 		return nil, err
 	}
 	if existing {
@@ -88,6 +84,45 @@ func restore(ctx context.Context, from io.Reader, dir string, o restoreOptions) 
 		return r.report, r.join()
 	}
 	return r.report, r.place(dir)
+}
+
+// restorer unpacks an archive into a staging directory, validates it there, and moves it into place with one rename.
+//
+//	DATA_DIR/restore-<8 hex digits>.unfinished/topics/…      until everything is checked and durable
+//	DATA_DIR/topics/…                                        then
+type restorer struct {
+	tree  vfs.FS // of the data directory
+	stage string // below it
+
+	// set by unpack
+	raised bool   // the archive has at least backupfile.RaisedFormat
+	access []byte // the body of its ACCESS file; nil = it has none
+	topics []catalog.Topic
+	report *Report
+}
+
+// unpack extracts the selected topics into stage.
+func (r *restorer) unpack(ctx context.Context, from io.Reader, o backupfile.Options) error {
+	got, err := backupfile.Unpack(ctx, from, r.tree, r.stage, o)
+	var damage backupfile.DeclaredDamage
+	switch {
+	case errors.As(err, &damage):
+		return cli.WithCode(cli.ExitDamage, fmt.Errorf("%w; --allow-damage restores it anyway: %w", err, &damage[0]))
+	case errors.Is(err, backupfile.ErrRefused):
+		return cli.WithCode(cli.ExitDamage, err)
+	case errors.As(err, new(backupfile.MissingTopic)):
+		return cli.WithCode(cli.ExitNotFound, err)
+	case err != nil:
+		return err
+	}
+	r.raised, r.access, r.topics = got.Head.Format >= backupfile.RaisedFormat, got.Access, got.Topics
+	r.report = &Report{Cut: got.Head.Cut, Topics: len(got.Topics), Files: got.Files, Bytes: got.Bytes,
+		Partitions: append([]PartitionCopy{}, got.Partitions...), Damage: append([]Damage{}, got.Damage...), Notes: []string{}}
+	if got.Head.Access && !backupfile.Exists(r.tree, guard.File) {
+		r.report.note("users, tokens and rules are not restored: with auth = on the broker needs an admin to start: run millrace user add NAME "+
+			"--role admin --new-password FILE --data-dir DIR, or put a copy of %s there", guard.File)
+	}
+	return nil
 }
 
 // missing lists the directories that have to be made for dir, the innermost first.
@@ -113,8 +148,11 @@ func missing(dir string) (list []string, err error) {
 // prepare checks the target. An empty directory accepts everything. A data directory accepts topics that it does not
 // have, and is locked to keep brokers out.
 func prepare(tree vfs.FS, dir string, o *restoreOptions) (lock io.Closer, existing bool, err error) {
+	if err := nodefile.RefuseMember(tree, "restore the topic into the running cluster with millrace topics restore TOPIC FILE"); err != nil {
+		return nil, false, fmt.Errorf("%s: %w", dir, err)
+	}
 	err = vacant(tree, dir, "")
-	if err == nil || len(o.topics) == 0 || !exists(tree, catalog.Root) {
+	if err == nil || len(o.topics) == 0 || !backupfile.Exists(tree, catalog.Root) {
 		return nil, false, err
 	}
 	if lock, err = takeLock(tree, dir); err != nil {
@@ -168,7 +206,7 @@ func unused(tree vfs.FS, name string) error {
 func takeLock(tree vfs.FS, dir string) (io.Closer, error) {
 	lock, err := tree.Lock(lockName, fmt.Sprintf("millrace restore, pid %d", os.Getpid()))
 	if errors.Is(err, vfs.ErrLocked) {
-		err = fmt.Errorf("%s: a broker is using it, stop it first: %w", dir, err)
+		err = fmt.Errorf("%s: a broker is using it, stop it first, or use millrace topics restore: %w", dir, err)
 	}
 	return lock, err
 }
@@ -209,10 +247,11 @@ func (r *restorer) join() error {
 		}
 	}
 	for _, t := range r.topics {
-		if err := unused(r.tree, t.name); err != nil {
+		if err := unused(r.tree, t.Name); err != nil {
 			return err
 		}
-		if err := r.tree.Rename(path.Join(r.stage, t.dir), t.dir); err != nil {
+		dir := catalog.Dir(t.Name, t.ID)
+		if err := r.tree.Rename(path.Join(r.stage, dir), dir); err != nil {
 			return err
 		}
 	}

@@ -1,4 +1,6 @@
-package backup
+// Package backupfile reads, checks and unpacks the archives that cmd/millrace/backup writes and describes. The offline
+// restore and a running broker both use it.
+package backupfile
 
 import (
 	"fmt"
@@ -16,31 +18,31 @@ import (
 
 // Archive format versions.
 const (
-	format       = 1
-	raisedFormat = 2 // the same layout, of a directory that version 0.1.0 must not open
+	Format       = 1
+	RaisedFormat = 2 // the same layout, of a directory that version 0.1.0 must not open
 
-	clusterFormat = 3 // raisedFormat with logs that were replicated, and possibly with ACCESS
+	ClusterFormat = 3 // RaisedFormat with logs that were replicated, and possibly with ACCESS
 )
 
 // The archive's metadata entries.
 const (
-	headName     = "millrace-backup"
-	contentsName = "millrace-contents"
+	HeadName     = "millrace-backup"
+	ContentsName = "millrace-contents"
 )
 
 // Limits of an archive. One that exceeds them is refused.
 const (
 	maxFiles    = 1 << 20
 	maxName     = 512       // bytes
-	maxHead     = 64 << 10  // bytes
-	maxLine     = 64 << 10  // bytes, of the contents
+	MaxHead     = 64 << 10  // bytes
+	MaxLine     = 64 << 10  // bytes, of the contents
 	maxContents = 1 << 30   // bytes; a line for each file, read one by one
-	maxSmall    = 256 << 20 // bytes of a sealed file; the same limit as in storage
-	maxIndex    = 16 << 20  // bytes; the largest segment needs 6 MiB
+	MaxSmall    = 256 << 20 // bytes of a sealed file; the same limit as in storage
+	MaxIndex    = 16 << 20  // bytes; the largest segment needs 6 MiB
 )
 
-// head is the first entry.
-type head struct {
+// Head is the first entry.
+type Head struct {
 	Format  int       `json:"format"`
 	Created time.Time `json:"created"`
 	Cut     time.Time `json:"cut"`              // everything appended by then is included
@@ -48,23 +50,23 @@ type head struct {
 	Access  bool      `json:"access,omitempty"` // the source had users and rules, which are omitted
 }
 
-// line is a line of the contents list. Exactly one field is set.
-type line struct {
-	File      *fileLine      `json:"file,omitempty"`
+// Line is a line of the contents list. Exactly one field is set.
+type Line struct {
+	File      *FileLine      `json:"file,omitempty"`
 	Partition *PartitionCopy `json:"partition,omitempty"`
 	Damage    *Damage        `json:"damage,omitempty"`
-	Total     *totalLine     `json:"total,omitempty"`
+	Total     *TotalLine     `json:"total,omitempty"`
 }
 
-// fileLine is a file of the archive.
-type fileLine struct {
+// FileLine is a file of the archive.
+type FileLine struct {
 	Name   string `json:"name"`
 	Size   int64  `json:"size"`
 	SHA256 string `json:"sha256"`
 }
 
-// totalLine ends the contents.
-type totalLine struct {
+// TotalLine ends the contents.
+type TotalLine struct {
 	Files int   `json:"files"`
 	Bytes int64 `json:"bytes"`
 }
@@ -95,25 +97,26 @@ type Damage struct {
 // Error describes the damage and its location.
 func (d *Damage) Error() string { return fmt.Sprintf("%s at %d: %s", d.File, d.Pos, d.Why) }
 
-// kind is the type of a file in a data directory.
-type kind int
+// Kind is the type of a file in a data directory.
+type Kind int
 
+// The kinds.
 const (
-	kindTopic kind = iota + 1
-	kindManifest
-	kindArchive
-	kindLog
-	kindIndex
-	kindState
-	kindAside // in quarantine/
-	kindAccess
+	KindTopic Kind = iota + 1
+	KindManifest
+	KindArchive
+	KindLog
+	KindIndex
+	KindState
+	KindAside // in quarantine/
+	KindAccess
 )
 
-// place is where a file of an archive belongs.
-type place struct {
-	kind      kind
+// Place is where a file of an archive belongs.
+type Place struct {
+	Kind      Kind
 	dir       string // of the topic, as in the data directory
-	topic     string
+	Topic     string
 	id        uint64
 	partition int    // -1 = a file of the topic
 	rest      string // name below the directory of topic or partition
@@ -124,29 +127,29 @@ var (
 	plainName   = regexp.MustCompile(`^[A-Za-z0-9_-][A-Za-z0-9._-]{0,199}$`) // never hidden, never . or ..
 )
 
-// placeOf parses the name of an archive entry.
+// PlaceOf parses the name of an archive entry.
 //
 // Errors: any name that is not valid in a data directory, including absolute paths, ".." and unknown directories.
-func placeOf(name string) (p place, err error) {
-	bad := func(why string) (place, error) { return place{}, fmt.Errorf("%.100q: %s", name, why) }
+func PlaceOf(name string) (p Place, err error) {
+	bad := func(why string) (Place, error) { return Place{}, fmt.Errorf("%.100q: %s", name, why) }
 	if len(name) > maxName {
 		return bad(fmt.Sprintf("a name of %d bytes, at most %d", len(name), maxName))
 	}
 	if name == guard.File {
-		return place{kind: kindAccess, partition: -1, rest: name}, nil
+		return Place{Kind: KindAccess, partition: -1, rest: name}, nil
 	}
 	parts := strings.Split(name, "/")
 	if len(parts) < 3 || parts[0] != catalog.Root {
 		return bad("not a data directory file")
 	}
 	ok := false
-	p.topic, p.id, ok = catalog.Split(parts[1])
+	p.Topic, p.id, ok = catalog.Split(parts[1])
 	p.dir, p.partition = path.Join(parts[:2]...), -1
 	if !ok {
 		return bad("not a topic directory")
 	}
 	if len(parts) == 3 {
-		if p.kind, p.rest = kindTopic, parts[2]; p.rest != catalog.File {
+		if p.Kind, p.rest = KindTopic, parts[2]; p.rest != catalog.File {
 			return bad("not a topic file")
 		}
 		return p, nil
@@ -157,25 +160,25 @@ func placeOf(name string) (p place, err error) {
 	}
 	p.partition, p.rest = int(n), strings.Join(parts[3:], "/")
 	last := parts[len(parts)-1]
-	inArchive := len(parts) == 5 && parts[3] == archiveDir
+	inArchive := len(parts) == 5 && parts[3] == ArchiveDir
 	_, isState := state.Index(last)
 	switch {
-	case len(parts) == 5 && parts[3] == quarantineDir && plainName.MatchString(last):
-		p.kind = kindAside
+	case len(parts) == 5 && parts[3] == QuarantineDir && plainName.MatchString(last):
+		p.Kind = KindAside
 	case len(parts) != 4 && !inArchive:
 		return bad("not a partition file")
-	case segmentFile.MatchString(last) && strings.HasSuffix(last, walSuffix):
-		p.kind = kindLog
+	case segmentFile.MatchString(last) && strings.HasSuffix(last, LogSuffix):
+		p.Kind = KindLog
 	case segmentFile.MatchString(last):
-		p.kind = kindIndex
+		p.Kind = KindIndex
 	case inArchive:
 		return bad("not an archive file")
-	case last == manifestName:
-		p.kind = kindManifest
-	case last == archiveName:
-		p.kind = kindArchive
+	case last == ManifestName:
+		p.Kind = KindManifest
+	case last == ArchiveName:
+		p.Kind = KindArchive
 	case isState:
-		p.kind = kindState
+		p.Kind = KindState
 	default:
 		return bad("not a partition file")
 	}
@@ -183,12 +186,12 @@ func placeOf(name string) (p place, err error) {
 }
 
 // most returns the maximum size of a file of this kind, in bytes.
-func (k kind) most() int64 {
+func (k Kind) most() int64 {
 	switch k {
-	case kindLog, kindAside:
+	case KindLog, KindAside:
 		return protocol.MaxSegmentBytes
-	case kindIndex:
-		return maxIndex
+	case KindIndex:
+		return MaxIndex
 	}
-	return maxSmall
+	return MaxSmall
 }

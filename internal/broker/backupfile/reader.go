@@ -1,4 +1,4 @@
-package backup
+package backupfile
 
 import (
 	"archive/tar"
@@ -12,25 +12,23 @@ import (
 	"fmt"
 	"io"
 	"strings"
-
-	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 )
 
-// contents describes an archive that has been read.
-type contents struct {
-	head       head
-	files      []fileLine
+// Contents describes an archive that has been read.
+type Contents struct {
+	Head       Head
+	files      []FileLine
 	partitions []PartitionCopy
 	damage     []Damage
-	total      totalLine
+	Total      TotalLine
 }
 
-// readArchive reads a whole archive and calls take for each file of the data directory. take need not read all of body.
-// The files must not be used until readArchive returns nil, because corruption may be detected only at the end.
+// Read reads a whole archive and calls take for each file of the data directory. take need not read all of body.
+// The files must not be used until Read returns nil, because corruption may be detected only at the end.
 //
-// Bounds: maxFiles files, whose names are kept in memory; each kind of file has a size limit. Errors: exit code 6 for a
+// Bounds: maxFiles files, whose names are kept in memory; each kind of file has a size limit. Errors: ErrRefused for a
 // truncated, damaged or malicious archive; a newer format; those of take and of the context.
-func readArchive(ctx context.Context, r io.Reader, take func(p place, name string, size int64, body io.Reader) error) (contents, error) {
+func Read(ctx context.Context, r io.Reader, take func(p Place, name string, size int64, body io.Reader) error) (Contents, error) {
 	a := reader{tar: tar.NewReader(r), take: take, names: map[string]bool{}, topics: map[string]string{}}
 	if err := a.begin(); err != nil {
 		return a.got, err
@@ -43,7 +41,7 @@ func readArchive(ctx context.Context, r io.Reader, take func(p place, name strin
 		if err != nil {
 			return a.got, err
 		}
-		if h.Name == contentsName {
+		if h.Name == ContentsName {
 			break
 		}
 		if err := a.file(h); err != nil {
@@ -59,18 +57,21 @@ func readArchive(ctx context.Context, r io.Reader, take func(p place, name strin
 	return a.got, nil
 }
 
+// ErrRefused marks the error of an invalid archive.
+var ErrRefused = errors.New("archive refused")
+
 // refuse returns the error for an invalid archive.
 func refuse(form string, args ...any) error {
-	return cli.WithCode(cli.ExitDamage, fmt.Errorf("archive refused: "+form, args...))
+	return fmt.Errorf("%w: %w", ErrRefused, fmt.Errorf(form, args...))
 }
 
 // reader reads one archive.
 type reader struct {
 	// immutable
 	tar  *tar.Reader
-	take func(p place, name string, size int64, body io.Reader) error
+	take func(p Place, name string, size int64, body io.Reader) error
 
-	got    contents
+	got    Contents
 	names  map[string]bool
 	topics map[string]string // directory by name
 }
@@ -117,18 +118,18 @@ func (a *reader) begin() error {
 	if err != nil {
 		return err
 	}
-	if h.Name != headName || h.Size > maxHead {
+	if h.Name != HeadName || h.Size > MaxHead {
 		return refuse("it was not created by millrace backup: it begins with %.100q, %d bytes", h.Name, h.Size)
 	}
-	text, err := io.ReadAll(io.LimitReader(a.tar, maxHead))
+	text, err := io.ReadAll(io.LimitReader(a.tar, MaxHead))
 	if err != nil {
 		return broken(err)
 	}
-	if err := json.Unmarshal(text, &a.got.head); err != nil {
-		return refuse("%s: %w", headName, err)
+	if err := json.Unmarshal(text, &a.got.Head); err != nil {
+		return refuse("%s: %w", HeadName, err)
 	}
-	if v := a.got.head.Format; v > clusterFormat {
-		return fmt.Errorf("archive refused: it has format %d from a newer millrace; this version supports %d", v, clusterFormat)
+	if v := a.got.Head.Format; v > ClusterFormat {
+		return fmt.Errorf("archive refused: it has format %d from a newer millrace; this version supports %d", v, ClusterFormat)
 	} else if v < 1 {
 		return refuse("format %d", v)
 	}
@@ -139,30 +140,30 @@ func (a *reader) begin() error {
 // note remembers a file that was read.
 func (a *reader) note(h *tar.Header, sum [sha256.Size]byte) {
 	a.names[h.Name] = true
-	a.got.files = append(a.got.files, fileLine{h.Name, h.Size, hex.EncodeToString(sum[:])})
-	a.got.total.Files++
-	a.got.total.Bytes += h.Size
+	a.got.files = append(a.got.files, FileLine{h.Name, h.Size, hex.EncodeToString(sum[:])})
+	a.got.Total.Files++
+	a.got.Total.Bytes += h.Size
 }
 
 // file passes one file to take.
 func (a *reader) file(h *tar.Header) error {
-	p, err := placeOf(h.Name)
+	p, err := PlaceOf(h.Name)
 	switch {
 	case err != nil:
 		return refuse("%w", err)
-	case p.kind == kindAccess && a.got.head.Format < clusterFormat:
+	case p.Kind == KindAccess && a.got.Head.Format < ClusterFormat:
 		return refuse("%q: not a data directory file", h.Name)
 	case a.names[h.Name]:
 		return refuse("%q appears twice", h.Name)
 	case len(a.names) == maxFiles:
 		return refuse("more than %d files", maxFiles)
-	case h.Size > p.kind.most():
-		return refuse("%q has %d bytes, at most %d", h.Name, h.Size, p.kind.most())
+	case h.Size > p.Kind.most():
+		return refuse("%q has %d bytes, at most %d", h.Name, h.Size, p.Kind.most())
 	}
-	if dir, ok := a.topics[p.topic]; ok && dir != p.dir {
-		return refuse("topic %q appears twice, as %q and as %q", p.topic, dir, p.dir)
+	if dir, ok := a.topics[p.Topic]; ok && dir != p.dir {
+		return refuse("topic %q appears twice, as %q and as %q", p.Topic, dir, p.dir)
 	}
-	a.topics[p.topic] = p.dir
+	a.topics[p.Topic] = p.dir
 	sum := sha256.New()
 	body := io.TeeReader(a.tar, sum)
 	if err := a.take(p, h.Name, h.Size, &source{r: body}); err != nil {
@@ -190,16 +191,16 @@ func (s *source) Read(p []byte) (int, error) {
 // contents checks the files that were read against the contents list.
 func (a *reader) contents() error {
 	lines := bufio.NewScanner(io.LimitReader(a.tar, maxContents))
-	lines.Buffer(make([]byte, 0, 4<<10), maxLine)
+	lines.Buffer(make([]byte, 0, 4<<10), MaxLine)
 	next, ended := 0, false
 	for lines.Scan() {
-		var l line
+		var l Line
 		if err := json.Unmarshal(bytes.TrimSpace(lines.Bytes()), &l); err != nil {
-			return refuse("%s: %w", contentsName, err)
+			return refuse("%s: %w", ContentsName, err)
 		}
 		switch {
 		case ended:
-			return refuse("%s: unexpected data after the totals", contentsName)
+			return refuse("%s: unexpected data after the totals", ContentsName)
 		case l.File != nil && next == len(a.got.files):
 			return refuse("%.100q is missing", l.File.Name)
 		case l.File != nil:
@@ -213,11 +214,11 @@ func (a *reader) contents() error {
 			a.got.damage = append(a.got.damage, *l.Damage)
 		case l.Total != nil:
 			ended = true
-			if *l.Total != a.got.total {
-				return refuse("it has %d files with %d bytes, but lists %d with %d", a.got.total.Files, a.got.total.Bytes, l.Total.Files, l.Total.Bytes)
+			if *l.Total != a.got.Total {
+				return refuse("it has %d files with %d bytes, but lists %d with %d", a.got.Total.Files, a.got.Total.Bytes, l.Total.Files, l.Total.Bytes)
 			}
 		default:
-			return refuse("%s: invalid line", contentsName)
+			return refuse("%s: invalid line", ContentsName)
 		}
 	}
 	if err := lines.Err(); err != nil {
@@ -227,13 +228,13 @@ func (a *reader) contents() error {
 	case next < len(a.got.files):
 		return refuse("%q is not listed in its contents", a.got.files[next].Name)
 	case !ended:
-		return refuse("%s is truncated", contentsName)
+		return refuse("%s is truncated", ContentsName)
 	}
 	return nil
 }
 
 // same compares a file with its line.
-func same(got, want *fileLine) error {
+func same(got, want *FileLine) error {
 	switch {
 	case got.Name != want.Name:
 		return refuse("found %q, expected %.100q", got.Name, want.Name)

@@ -1,4 +1,4 @@
-package backup
+package backupfile
 
 import (
 	"cmp"
@@ -18,7 +18,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/auth"
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/guard"
-	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/base/plural"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/sealed"
@@ -26,25 +25,66 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-// restorer unpacks an archive into a staging directory, validates it there, and moves it into place with one rename.
+// Options select what Unpack extracts.
+type Options struct {
+	Only        []string // topics; empty = all
+	As          string   // new name of the only topic; empty = unchanged
+	NewIDs      bool
+	AllowDamage bool // that the archive declares
+	Now         func() time.Time
+
+	// Room, if not nil, can refuse the bytes of a file that are still to be written.
+	Room func(bytes int64) error
+}
+
+// Unpacked describes what Unpack has extracted.
+type Unpacked struct {
+	Head       Head
+	Access     []byte // the body of the ACCESS file; nil = there is none
+	Topics     []catalog.Topic
+	Skipped    []string // the archive's other topics
+	Partitions []PartitionCopy
+	Damage     []Damage
+	Files      int
+	Bytes      int64
+}
+
+// MissingTopic is the error of selecting a topic that the archive lacks.
+type MissingTopic string
+
+// Error names the topic.
+func (name MissingTopic) Error() string {
+	return fmt.Sprintf("there is no topic %q in the archive", string(name))
+}
+
+// DeclaredDamage is the error of an archive that was made of damaged data. It is never empty.
+type DeclaredDamage []Damage
+
+// Error counts the damage.
+func (d DeclaredDamage) Error() string {
+	return "the archive contains damaged data, in " + plural.Count(len(d), "place")
+}
+
+// Unpack makes the new directory stage a data directory with the selected topics, checked and durable. The caller
+// removes it after an error.
 //
-//	DATA_DIR/restore-<8 hex digits>.unfinished/topics/…      until everything is checked and durable
-//	DATA_DIR/topics/…                                        then
-//
-// Ownership: one goroutine.
+// Errors: those of Read and of the disk; MissingTopic; DeclaredDamage.
+func Unpack(ctx context.Context, from io.Reader, tree vfs.FS, stage string, o Options) (*Unpacked, error) {
+	r := restorer{Options: o, tree: tree, stage: stage, topics: map[string]*restored{}, facts: map[string]*PartitionCopy{}, dirs: map[string]bool{}}
+	if err := r.mkdir(path.Join(stage, catalog.Root)); err != nil {
+		return nil, err
+	}
+	return &r.report, r.unpack(ctx, from)
+}
+
+// restorer is the state of Unpack.
 type restorer struct {
 	// immutable
-	tree  vfs.FS // of the data directory
-	stage string // below it
-	only  []string
-	as    string // new name of the only topic; empty = unchanged
-	fresh bool   // topics get new ids
-	allow bool   // accept damage that the archive declares
-	now   func() time.Time
+	Options
+	tree  vfs.FS
+	stage string // below tree
 
-	raised bool   // the archive has at least raisedFormat
-	access []byte // the body of its ACCESS file; nil = it has none
-	report *Report
+	report Unpacked
 	topics map[string]*restored      // by directory in the archive
 	facts  map[string]*PartitionCopy // what the archive says, by directory below stage
 	dirs   map[string]bool           // that were made, below stage
@@ -52,7 +92,7 @@ type restorer struct {
 
 // restored is a topic being restored.
 type restored struct {
-	was   place  // a file of it in the archive
+	was   Place  // a file of it in the archive
 	name  string // after the restore
 	id    uint64 // after the restore
 	dir   string // below stage
@@ -61,34 +101,33 @@ type restored struct {
 }
 
 // wanted reports whether a topic is restored.
-func (r *restorer) wanted(name string) bool { return len(r.only) == 0 || slices.Contains(r.only, name) }
+func (r *restorer) wanted(name string) bool { return len(r.Only) == 0 || slices.Contains(r.Only, name) }
 
 // unpack extracts the selected topics into stage.
 //
-// Errors: those of readArchive and of the disk.
+// Errors: those of Read and of the disk.
 func (r *restorer) unpack(ctx context.Context, from io.Reader) error {
-	got, err := readArchive(ctx, from, func(p place, _ string, size int64, body io.Reader) error {
-		if p.kind == kindAccess {
+	got, err := Read(ctx, from, func(p Place, _ string, size int64, body io.Reader) error {
+		if p.Kind == KindAccess {
 			return r.readAccess(body)
 		}
-		if !r.wanted(p.topic) {
-			return nil
+		if r.wanted(p.Topic) {
+			return r.write(ctx, &p, size, body)
 		}
-		return r.write(ctx, &p, size, body)
+		if p.Kind == KindTopic {
+			r.report.Skipped = append(r.report.Skipped, p.Topic)
+		}
+		return nil
 	})
 	if err != nil {
 		return err
 	}
-	for _, name := range r.only {
-		if !slices.ContainsFunc(slices.Collect(maps.Values(r.topics)), func(t *restored) bool { return t.was.topic == name }) {
-			return cli.WithCode(cli.ExitNotFound, fmt.Errorf("there is no topic %q in the archive", name))
+	for _, name := range r.Only {
+		if !slices.ContainsFunc(slices.Collect(maps.Values(r.topics)), func(t *restored) bool { return t.was.Topic == name }) {
+			return MissingTopic(name)
 		}
 	}
-	r.report.Cut, r.raised = got.head.Cut, got.head.Format >= raisedFormat
-	if got.head.Access && !exists(r.tree, guard.File) {
-		r.report.note("users, tokens and rules are not restored: with auth = on the broker needs an admin to start: run millrace user add NAME "+
-			"--role admin --new-password FILE --data-dir DIR, or put a copy of %s there", guard.File)
-	}
+	r.report.Head = got.Head
 	for i := range got.partitions {
 		p := &got.partitions[i]
 		if t := r.topics[path.Join(catalog.Root, p.Topic+"."+p.ID)]; t != nil {
@@ -97,13 +136,12 @@ func (r *restorer) unpack(ctx context.Context, from io.Reader) error {
 		}
 	}
 	for _, d := range got.damage {
-		if p, err := placeOf(d.File); err != nil || r.wanted(p.topic) {
+		if p, err := PlaceOf(d.File); err != nil || r.wanted(p.Topic) {
 			r.report.Damage = append(r.report.Damage, d)
 		}
 	}
-	if len(r.report.Damage) > 0 && !r.allow {
-		d := r.report.Damage[0]
-		return cli.WithCode(cli.ExitDamage, fmt.Errorf("the archive contains damaged data, in %s; --allow-damage restores it anyway: %w", cli.Plural(len(r.report.Damage), "place"), &d))
+	if len(r.report.Damage) > 0 && !r.AllowDamage {
+		return DeclaredDamage(r.report.Damage)
 	}
 	return r.settle(ctx)
 }
@@ -114,8 +152,8 @@ func (r *restorer) readAccess(body io.Reader) error {
 	if err != nil {
 		return err
 	}
-	if r.access, _, err = sealed.Decode(guard.File, file, guard.Kind, auth.Version); err == nil {
-		_, err = auth.Decode(r.access)
+	if r.report.Access, _, err = sealed.Decode(guard.File, file, guard.Kind, auth.Version); err == nil {
+		_, err = auth.Decode(r.report.Access)
 	}
 	if err != nil {
 		return refuse("%s: %w", guard.File, err)
@@ -124,11 +162,11 @@ func (r *restorer) readAccess(body io.Reader) error {
 }
 
 // write writes one file, durably.
-func (r *restorer) write(ctx context.Context, p *place, size int64, body io.Reader) (err error) {
+func (r *restorer) write(ctx context.Context, p *Place, size int64, body io.Reader) error {
 	t := r.topics[p.dir]
 	if t == nil {
-		t = &restored{was: *p, name: cmp.Or(r.as, p.topic), id: p.id, parts: map[int]bool{}}
-		if r.fresh {
+		t = &restored{was: *p, name: cmp.Or(r.As, p.Topic), id: p.id, parts: map[int]bool{}}
+		if r.NewIDs {
 			t.id = rand.Uint64()>>1 + 1
 		}
 		t.dir = catalog.Dir(t.name, t.id)
@@ -136,31 +174,41 @@ func (r *restorer) write(ctx context.Context, p *place, size int64, body io.Read
 	}
 	name := path.Join(r.stage, t.dir, p.rest)
 	if p.partition >= 0 {
-		t.parts[p.partition] = t.parts[p.partition] || p.kind == kindManifest
+		t.parts[p.partition] = t.parts[p.partition] || p.Kind == KindManifest
 		name = path.Join(r.stage, t.dir, strconv.Itoa(p.partition), p.rest)
 	}
 	if err := r.mkdir(path.Dir(name)); err != nil {
 		return err
 	}
-	f, err := r.tree.Create(name)
+	r.report.Files++
+	r.report.Bytes += size
+	return broken(WriteFile(ctx, r.tree, name, size, body, r.Room))
+}
+
+// flushBytes bounds what WriteFile leaves unflushed, because a long flush would delay those of a running broker.
+const flushBytes = 8 << 20
+
+// WriteFile creates a file with size bytes of body, and flushes its content. room is as in Options.
+func WriteFile(ctx context.Context, tree vfs.FS, name string, size int64, body io.Reader, room func(bytes int64) error) (err error) {
+	f, err := tree.Create(name)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, f.Close()) }()
-	buf := make([]byte, min(size, copyBytes))
-	for pos := int64(0); pos < size; {
-		n, rerr := io.ReadFull(body, buf[:min(int64(len(buf)), size-pos)])
-		if _, err := f.WriteAt(buf[:n], pos); err != nil {
+	w := io.NewOffsetWriter(f, 0)
+	for left := size; ; left -= flushBytes {
+		if room != nil {
+			if err := room(left); err != nil {
+				return err
+			}
+		}
+		if _, err := io.CopyN(w, body, min(left, flushBytes)); err != nil {
 			return err
 		}
-		pos += int64(n)
-		if err := errors.Join(rerr, ctx.Err()); err != nil {
-			return broken(err)
+		if err := cmp.Or(f.Sync(), ctx.Err()); err != nil || left <= flushBytes {
+			return err
 		}
 	}
-	r.report.Files++
-	r.report.Bytes += size
-	return f.Sync()
 }
 
 // mkdir creates a directory in stage, and records the directories that must be synced.
@@ -177,7 +225,7 @@ func (r *restorer) mkdir(dir string) error {
 // settle turns the unpacked files into a data directory. It checks that each topic is complete, opens and cleanly
 // closes each log, verifies all data and syncs it.
 //
-// Errors: exit code 6 for missing or damaged data, unless the archive declares the damage and it is allowed.
+// Errors: ErrRefused for missing or damaged data, unless the archive declares the damage and it is allowed.
 func (r *restorer) settle(ctx context.Context) error {
 	var logs []string
 	for _, dir := range slices.Sorted(maps.Keys(r.topics)) {
@@ -185,6 +233,7 @@ func (r *restorer) settle(ctx context.Context) error {
 		if err := r.topic(t); err != nil {
 			return err
 		}
+		r.report.Topics = append(r.report.Topics, t.known)
 		for n := range t.known.Settings.Partitions {
 			log := path.Join(t.dir, strconv.Itoa(n))
 			whole, there := t.parts[n]
@@ -196,17 +245,16 @@ func (r *restorer) settle(ctx context.Context) error {
 						return err
 					}
 				}
-			case there, n < t.known.Made && !r.allow:
-				return refuse("%s has no %s", log, manifestName)
+			case there, n < t.known.Made && !r.AllowDamage:
+				return refuse("%s has no %s", log, ManifestName)
 			}
 		}
 		for n := range t.parts {
 			if n >= t.known.Settings.Partitions {
-				return refuse("%s has %s, but files of partition %d", t.was.topic, plural.Count(t.known.Settings.Partitions, "partition"), n)
+				return refuse("%s has %s, but files of partition %d", t.was.Topic, plural.Count(t.known.Settings.Partitions, "partition"), n)
 			}
 		}
 	}
-	r.report.Topics = len(r.topics)
 	if err := r.open(ctx, logs); err != nil {
 		return err
 	}
@@ -216,13 +264,13 @@ func (r *restorer) settle(ctx context.Context) error {
 // topic reads the settings of a topic, and saves them under its new name.
 func (r *restorer) topic(t *restored) (err error) {
 	stage := vfs.Folder(r.tree, r.stage)
-	if t.known, err = catalog.Read(stage, t.dir, t.was.topic, t.was.id); err != nil {
+	if t.known, err = catalog.Read(stage, t.dir, t.was.Topic, t.was.id); err != nil {
 		if errors.Is(err, storage.ErrNewer) {
 			return err
 		}
-		return refuse("%s: %w", t.was.topic, err)
+		return refuse("%s: %w", t.was.Topic, err)
 	}
-	if t.name == t.was.topic && t.id == t.was.id {
+	if t.name == t.was.Topic && t.id == t.was.id {
 		return nil
 	}
 	t.known.Name, t.known.ID = t.name, t.id
@@ -234,22 +282,22 @@ func (r *restorer) topic(t *restored) (err error) {
 
 // raise increments a log's epoch, because readers and producers may have seen frames after the cut.
 func (r *restorer) raise(dir string) error {
-	name := path.Join(dir, manifestName)
-	body, version, err := sealed.Read(r.tree, name, "manifest", maxManifest)
+	name := path.Join(dir, ManifestName)
+	body, version, err := sealed.Read(r.tree, name, "manifest", MaxManifest)
 	if errors.Is(err, storage.ErrNewer) {
 		return err
 	}
-	var m manifest
+	var m Manifest
 	if err == nil {
-		m, err = decodeManifest(kindOfManifest, body, version)
+		m, err = decodeManifest(KindOfManifest, body, version)
 	}
-	if err == nil && m.epoch == math.MaxUint32 {
+	if err == nil && m.Epoch == math.MaxUint32 {
 		err = errors.New("its epoch cannot be raised further")
 	}
 	if err != nil {
 		return refuse("%s: %w", dir, err)
 	}
-	file, err := m.file(m.epoch + 1)
+	file, err := m.File(m.Epoch + 1)
 	if err != nil {
 		return err
 	}
@@ -262,7 +310,7 @@ func (r *restorer) raise(dir string) error {
 // open recovers, verifies and closes every log, so that the broker finds a clean shutdown.
 func (r *restorer) open(ctx context.Context, logs []string) (err error) {
 	stage := vfs.Folder(r.tree, r.stage)
-	store, err := storage.OpenStore(stage, storage.StoreOptions{Now: func() int64 { return r.now().UnixNano() }, Holder: "millrace restore"})
+	store, err := storage.OpenStore(stage, storage.StoreOptions{Now: func() int64 { return r.Now().UnixNano() }, Holder: "millrace restore"})
 	if err != nil {
 		return err
 	}
@@ -307,20 +355,20 @@ func (r *restorer) open(ctx context.Context, logs []string) (err error) {
 
 // indexes rebuilds missing indexes. A segment has none if retention or compaction removed it during the backup.
 func (r *restorer) indexes(log *storage.Log, stage vfs.FS, dir string) error {
-	m, err := readManifest(stage, dir)
+	m, err := ReadManifest(stage, dir)
 	if err != nil {
 		return err
 	}
-	a, err := readNaming(stage, path.Join(dir, archiveName), kindOfArchive)
+	a, err := ReadNaming(stage, path.Join(dir, ArchiveName), KindOfArchive)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	for _, s := range slices.Concat(m.segments, a.segments) {
-		at := path.Join(dir, s.stem())
-		if exists(stage, path.Join(dir, archiveDir, s.stem()+walSuffix)) {
-			at = path.Join(dir, archiveDir, s.stem())
+	for _, s := range slices.Concat(m.Segments, a.Segments) {
+		at := path.Join(dir, s.Stem())
+		if Exists(stage, path.Join(dir, ArchiveDir, s.Stem()+LogSuffix)) {
+			at = path.Join(dir, ArchiveDir, s.Stem())
 		}
-		if !s.Sealed || exists(stage, at+idxSuffix) || !exists(stage, at+walSuffix) {
+		if !s.Sealed || Exists(stage, at+IndexSuffix) || !Exists(stage, at+LogSuffix) {
 			continue
 		}
 		if err := readOnce(log, &s); err != nil {
@@ -331,7 +379,7 @@ func (r *restorer) indexes(log *storage.Log, stage vfs.FS, dir string) error {
 }
 
 // readOnce reads from a segment to make the log open it. It ignores damaged or missing data, which Check reports.
-func readOnce(log *storage.Log, s *segment) error {
+func readOnce(log *storage.Log, s *Segment) error {
 	h := log.History()
 	c, err := h.Seek(s.Base)
 	var section storage.Section
@@ -353,7 +401,7 @@ func readOnce(log *storage.Log, s *segment) error {
 
 // damaged rejects damage that the archive does not declare.
 func (r *restorer) damaged(d Damage) error {
-	if r.allow && len(r.report.Damage) > 0 {
+	if r.AllowDamage && len(r.report.Damage) > 0 {
 		return nil
 	}
 	return refuse("%w", &d)
@@ -366,7 +414,7 @@ func (r *restorer) compare(dir string, end storage.End) error {
 		return refuse("%s is not listed in its contents", dir)
 	}
 	p.Epoch++
-	r.report.add(p)
+	r.report.Partitions = append(r.report.Partitions, *p)
 	if p.End != end.Offset || p.Index != end.Index {
 		return r.damaged(Damage{dir, 0, fmt.Sprintf("it ends at index %d, offset %d; the archive says %d, %d", end.Index, end.Offset, p.Index, p.End)})
 	}
