@@ -30,6 +30,10 @@ type Options struct {
 
 	// Log receives the log of the broker and its client. The default discards it.
 	Log *slog.Logger
+
+	// UpgradeHold, if it is "0.3.0", keeps DataDir readable by that release and refuses newer features.
+	// It has no effect once this release has opened the directory without it.
+	UpgradeHold string
 }
 
 // Broker is a standalone broker that runs in this process. It is safe for concurrent use.
@@ -57,7 +61,7 @@ func Start(ctx context.Context, o Options) (*Broker, error) {
 		return nil, fmt.Errorf("millrace: Options.Listen is %q, but must be a loopback address with a port: an embedded broker does not authenticate clients", listen)
 	}
 
-	n, stop, err := node.EmbedOn(o.DataDir, o.InMemory, listen, server.Options{Log: log})
+	n, stop, err := node.EmbedOn(o.DataDir, o.InMemory, listen, o.UpgradeHold, server.Options{Log: log})
 	if err != nil {
 		return nil, fmt.Errorf("millrace: %w", err)
 	}

@@ -56,6 +56,10 @@ type Options struct {
 
 	Upkeep time.Duration // interval of maintenance (retention, checkpoints), which first runs at start; 0 = 10 s, negative = only Tend runs it
 
+	// UpgradeHold, if it is "0.3.0", makes a standalone broker refuse what that release could not read. It has no effect
+	// on a directory that this release has opened without it.
+	UpgradeHold string
+
 	// Cluster makes the broker a member of a cluster. millrace's own commands set it; applications leave it nil.
 	Cluster seam.Cluster
 }
@@ -86,6 +90,7 @@ type Broker struct {
 	store   *storage.Store
 	rt      *partition.Runtime
 	catalog topicCatalog
+	upgrade seam.Upgrader
 
 	live atomic.Pointer[Live] // options that Reconfigure replaces
 
@@ -131,8 +136,12 @@ func Open(o Options) (*Broker, error) {
 			return nil, err
 		}
 	}
+	level, err := levelToRecord(&o)
+	if err != nil {
+		return nil, err
+	}
 	store, err := storage.OpenStore(o.FS, storage.StoreOptions{
-		Now: clock.Latest, Elapsed: reference, Unconfirmed: clock.Unconfirmed,
+		Now: clock.Latest, Elapsed: reference, Unconfirmed: clock.Unconfirmed, Level: uint32(level),
 		Holder: o.Holder, WriteBehind: o.WriteBehind, WriteBehindInterval: o.WriteBehindInterval,
 		ParallelSyncs: o.ParallelSyncs, JournalBytes: o.JournalBytes, OpenFiles: o.OpenFiles, HoldReserve: o.HoldReserve,
 		OnError: func(err error) { o.Log.Error("storage", "error", err) },
@@ -150,7 +159,11 @@ func Open(o Options) (*Broker, error) {
 	if err != nil {
 		return nil, err
 	}
-	b := &Broker{options: o, log: o.Log, store: store, ids: make(map[uint64]bool)}
+	upgrade, err := openUpgrader(&o)
+	if err != nil {
+		return nil, errors.Join(err, store.Close())
+	}
+	b := &Broker{options: o, upgrade: upgrade, log: o.Log, store: store, ids: make(map[uint64]bool)}
 	b.brokerHandle = seam.NewHandle(internals{b})
 	b.rt = partition.NewRuntime(partition.Config{Now: o.Now, Clock: wall.New(o.Now, o.Elapsed), Time: clock, Log: o.Log, Meters: o.Meters,
 		CompactRate: func() int64 { return b.live.Load().CompactRate }, OnFail: b.storageFailed, Held: b.held, DiskFull: store.Full, RaiseFormat: store.RaiseFormat})

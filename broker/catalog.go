@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
@@ -258,6 +259,9 @@ func (b *Broker) create(name string, settings protocol.TopicSettings, set labels
 }
 
 func (b standalone) createTopic(name string, s *Settings, set labels.Set) (*Topic, error) {
+	if err := b.requireLevel(meta.TopicLevel(s.List(), len(set))); err != nil {
+		return nil, err
+	}
 	b.admin.Lock()
 	defer b.admin.Unlock()
 	if _, err := b.find(name); err == nil {
@@ -391,6 +395,9 @@ func (b standalone) alterTopic(name string, changes *labels.Definition) (*Topic,
 	old := t.Settings()
 	s, err := t.altered(changes.Settings)
 	if err != nil {
+		return nil, err
+	}
+	if err := b.requireLevel(meta.TopicLevel(changes.Settings, len(changes.Set)+len(changes.Remove))); err != nil {
 		return nil, err
 	}
 	table, err := t.labelTable().With(labels.TopicKey, changes.Remove, changes.Set)

@@ -13,13 +13,8 @@ import (
 
 var _ seam.Leveler = topicHooks{}
 
-// Level returns the lowest metadata level among the nodes.
-func (t topicHooks) Level() meta.Level {
-	if cluster, ok := t.broker.options.Cluster.(seam.Leveler); ok {
-		return cluster.Level()
-	}
-	return meta.CurrentLevel
-}
+// Level implements seam.Leveler.
+func (t topicHooks) Level() meta.Level { return t.broker.upgrade.Level() }
 
 // DeadLetterMark returns where the dead letters of partition from end in target; 0 if that topic does not exist.
 func (t topicHooks) DeadLetterMark(target string, from uint32) uint64 {

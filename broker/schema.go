@@ -70,6 +70,9 @@ func (b *Broker) currentTopic(ctx context.Context, name string) (*Topic, error) 
 }
 
 func (b standalone) setSchema(_ context.Context, t *Topic, v *schemawire.Version) error {
+	if err := b.requireLevel(meta.SchemaLevel(v)); err != nil {
+		return err
+	}
 	b.admin.Lock()
 	defer b.admin.Unlock()
 	if now, err := b.find(t.name); err != nil {

@@ -87,6 +87,7 @@ func (b *Broker) Stats() []protocol.Stat {
 		{Name: "recovery_nanos", Value: uint64(max(0, b.counts.recovery.Load()))},
 		{Name: "recovery_truncated_bytes", Value: b.counts.truncated.Load()},
 		{Name: "recovery_set_aside", Value: b.counts.setAside.Load()},
+		health.UpgradeStat(b.upgrade.UpgradeState()),
 	}
 	if b.catalog.replicated() {
 		list = append(list, protocol.Stat{Name: "cluster_lossy_failovers", Value: c.LossyFailovers.Load()})

@@ -34,6 +34,9 @@ type StoreOptions struct {
 	JournalBytes        int64         // size of the shared journal, 64 KiB to 1 GiB; default 64 MiB; negative = no journal, no write buffers
 	OnError             func(error)   // called for failures that no caller waits for, possibly under a log's lock; must not block; default none
 
+	// Level is recorded in NODE, unless that has a higher one. The store gives it no meaning.
+	Level uint32
+
 	// Unconfirmed reports that Now may be wrong, such as when other nodes disagree. Nothing is removed by age while it
 	// returns true. It may be called under a log's lock, and may be nil.
 	Unconfirmed func() bool
@@ -242,6 +245,7 @@ func (s *Store) readNode() error {
 		return err
 	}
 	journaled := s.node.Journal
+	s.node.Level = max(s.node.Level, s.opts.Level)
 	err = s.writeNode(false, false)
 	if vfs.NoSpace(err) && found { // each log's manifest records whether it was closed cleanly
 		s.journal.onDisk = journaled

@@ -34,6 +34,7 @@ type Config struct {
 	Log            Log
 	DrainGrace     time.Duration
 	DrainTimeout   time.Duration
+	UpgradeHold    string // a release, or "off"
 
 	origins  map[string]Origin // by key; every key has one
 	warnings []string

@@ -9,6 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	status "github.com/millrace-mq/millrace/internal/broker/health"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 )
 
@@ -25,6 +26,7 @@ type health struct {
 	Status   string    `json:"status"` // ok, unwell, starting, draining or stopped
 	Problems []Problem `json:"problems"`
 	Notice   string    `json:"notice,omitempty"`
+	Notices  []string  `json:"notices,omitempty"`
 }
 
 // livez: the process is neither stuck nor exiting. The state of the disk and of partitions never fails it: a restart would
@@ -113,6 +115,7 @@ func (s *Server) health() health {
 	h := health{Status: s.now().String(), Problems: []Problem{}}
 	s.look(func(b *broker.Broker, c Clients) {
 		h.Problems = append(h.Problems, problems(b, c)...)
+		h.Notices = status.LocalNotices(seam.Of(b).UpgradeState(), clusterOf(c))
 		if b.InMemory() > 0 {
 			h.Notice = status.InMemoryNotice
 		}

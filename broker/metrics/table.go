@@ -40,6 +40,7 @@ var (
 	_ = gauge("millrace_partitions_unavailable", "Partitions that serve neither reads nor writes: the directory is missing or the log cannot be opened. Lag and queue depth leave them out.").of("partitions_unavailable")
 	_ = gauge("millrace_topics_unserved", "Topics with a directory that is not served, for example because its TOPIC file cannot be read.").of("topics_unserved")
 	_ = gauge("millrace_problems", "Problems of all kinds; 0 exactly when /healthz lists none.").of("problems")
+	_ = gauge("millrace_upgrade_held", "1 while upgrade.hold, on any node, keeps the data readable by the previous release.").of("upgrade_held")
 
 	_ = gauge("millrace_cluster_nodes", "Members of the cluster. Only members export millrace_cluster_ metrics.").of("cluster_nodes")
 	_ = gauge("millrace_cluster_nodes_down", "Members that this node cannot reach.").of("cluster_nodes_down")
@@ -58,6 +59,8 @@ var (
 	_ = gauge("millrace_cluster_partitions_without_quorum", "Partitions with a replica on this node of whose voters it cannot reach a majority.").of("cluster_partitions_without_quorum")
 	_ = gauge("millrace_cluster_partitions_under_replicated", "Partitions that this node leads with too few replicas that answer, vote and need no snapshot.").of("cluster_partitions_under_replicated")
 	_ = gauge("millrace_cluster_partitions_moving", "Partitions that this node leads whose replicas are being moved, added or dropped.").of("cluster_partitions_moving")
+	_ = gauge("millrace_cluster_partitions_zone_dependent", "Partitions of the whole cluster that would lose their majority with one zone, although a safer placement exists.").of("cluster_partitions_zone_dependent")
+	_ = gauge("millrace_cluster_metadata_zone_dependent", "1 if the metadata group would lose its majority with one zone, although a safer placement exists.").of("cluster_metadata_zone_dependent")
 	_ = gauge("millrace_cluster_nodes_removing", "Members whose removal is in progress.").of("cluster_nodes_removing")
 	_ = gauge("millrace_cluster_replica_lag_frames", "The most committed frames that a voting follower lacks, over the partitions that this node leads.").of("cluster_replica_lag")
 	_ = gauge("millrace_cluster_leaders_uneven", "1 on the metadata leader while balancing has leaders left to transfer.").of("cluster_leaders_uneven")

@@ -10,6 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/coordinator"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/service"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -51,7 +52,7 @@ func doGroupJoin(c *conn, r *request) (message, error) {
 		return nil, service.UnknownFlags(unknown, "GROUP_JOIN's arguments")
 	}
 	if m.Flags&level3 != 0 {
-		if err := c.requireLevel3(r); err != nil {
+		if err := c.server.service.RequireLevel(meta.Level3); err != nil {
 			return nil, err
 		}
 	}

@@ -53,15 +53,6 @@ func (c *conn) dropGroupParts() {
 	c.groupParts = groupParts{}
 }
 
-// requireLevel3 refuses what a node of release 0.3.0 could not continue as the next coordinator or leader.
-func (c *conn) requireLevel3(r *request) error {
-	if c.server.service.Level() < meta.Level3 {
-		return &protocol.Error{Code: protocol.Unsupported, Detail: "a node runs a version that does not support this " + r.opcode.String(),
-			Hint: "upgrade all nodes first; millrace cluster status shows their versions"}
-	}
-	return nil
-}
-
 // allowTopic checks the right that a group request needs on a topic which it names or shows.
 func (c *conn) allowTopic(op protocol.Opcode, topic string) error {
 	switch {
@@ -82,7 +73,7 @@ func doGroupCall(c *conn, r *request) (message, error) {
 	if err := part.Decode(r.args); err != nil {
 		return nil, err
 	}
-	if err := c.requireLevel3(r); err != nil {
+	if err := c.server.service.RequireLevel(meta.Level3); err != nil {
 		return nil, err
 	}
 	reply, err := c.continueCall(r, &part)

@@ -6,6 +6,7 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -71,8 +72,9 @@ var clusterStatusCommand = cli.Command{
 	MaxArgs: 1,
 	Summary: "Show the nodes of a cluster, and the leaders and replicas of partitions",
 	Help: "Any node answers, also without a quorum, with what it can learn from the nodes that it reaches. " +
-		"With a topic it lists all partitions of the topic, without one the partitions that are moving, have no leader, or have a replica that is not in sync.\n" +
-		"A replica is the leader, in-sync, behind (catching up), copying (receiving a snapshot), joining (not yet a voter), damaged, rebuilding, down, or no-leader; one that is moving away is also leaving. Its lag counts frames.",
+		"With a topic it lists all partitions of the topic, without one the partitions that are moving, have no leader, or have a replica that is not in sync. " +
+		"It also says whether the data can return to the previous release, and which partitions depend on one zone.\n" +
+		"A replica is the leader, in-sync, behind (catching up), copying (receiving a snapshot), joining (not yet a voter), disk-full, damaged, rebuilding, down, or no-leader; one that is moving away is also leaving. Its lag counts frames.",
 	Prepare: prepareCluster,
 	Examples: `millrace cluster status # nodes, and partitions that need attention
 millrace cluster status orders -o json # leader, term and replicas of each partition`,
@@ -104,6 +106,13 @@ func printClusterStatus(w io.Writer, s *clusterinfo.Status) {
 	if s.Balancing != "" {
 		fmt.Fprintf(w, "\nbalancing: %s", cli.Printable(s.Balancing))
 	}
+	if s.Upgrade != "" {
+		fmt.Fprintf(w, "\nupgrade: %s", cli.Printable(clusterinfo.UpgradeState(s.Upgrade).Describe(s.PreviousRelease)))
+	}
+	if s.Stale {
+		fmt.Fprint(w, "\nthis node cannot reach a majority: its members and placements may be out of date")
+	}
+	printCriticalZones(w, s)
 	fmt.Fprint(w, "\n\n")
 	add := func(table *cli.TextTable, cells ...string) {
 		for i, cell := range cells {
@@ -130,6 +139,9 @@ func printClusterStatus(w io.Writer, s *clusterinfo.Status) {
 		} else if clock.State == clusterinfo.ClockUnconfirmed {
 			state += ", clock unconfirmed"
 		}
+		if n.Holds {
+			state += ", upgrade.hold set"
+		}
 		if n.Removing {
 			state = fmt.Sprintf("removing (%s left), %s", cli.Plural(n.Leaving, "replica"), state)
 		}
@@ -147,6 +159,8 @@ func printClusterStatus(w io.Writer, s *clusterinfo.Status) {
 		for _, r := range p.Replicas {
 			switch {
 			case r.State == clusterinfo.Leader:
+			case r.DiskFull && (r.State == clusterinfo.InSync || r.State == clusterinfo.Behind):
+				followers = append(followers, fmt.Sprintf("%s disk-full (lag %d)", r.Client, r.Lag))
 			case r.Lag > 0:
 				followers = append(followers, fmt.Sprintf("%s %s (lag %d)", r.Client, r.State, r.Lag))
 			default:
@@ -161,6 +175,30 @@ func printClusterStatus(w io.Writer, s *clusterinfo.Status) {
 	fmt.Fprint(w, "\n", partitions)
 	if s.More {
 		fmt.Fprintln(w, "more partitions need attention; name a topic to see all of its partitions")
+	}
+}
+
+// printCriticalZones continues the summary with the groups that depend on one zone.
+func printCriticalZones(w io.Writer, s *clusterinfo.Status) {
+	if zone := s.Metadata.CriticalZone; zone != "" {
+		fmt.Fprintf(w, "\nnotice: the metadata group would lose its majority with zone %s; cluster.balance = on corrects that", cli.Printable(zone))
+	}
+	if s.ZoneDependent == 0 {
+		return
+	}
+	fmt.Fprintf(w, "\nnotice: the loss of one zone can stop %s; cluster.balance = on or cluster move corrects that", cli.Plural(s.ZoneDependent, "partition"))
+	named := map[string]string{}
+	maps.Copy(named, s.ZoneExamples)
+	for _, p := range s.Partitions {
+		if p.CriticalZone != "" {
+			named[fmt.Sprintf("%s/%d", p.Topic, p.Partition)] = p.CriticalZone
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(named)) {
+		fmt.Fprintf(w, "\n  %s needs zone %s for its majority", cli.Printable(name), cli.Printable(named[name]))
+	}
+	if more := s.ZoneDependent - len(named); more > 0 {
+		fmt.Fprintf(w, "\n  and %d more; name a topic to see all of its partitions", more)
 	}
 }
 

@@ -82,20 +82,25 @@ func moveReplica(ctx context.Context, c *cli.Call, cl *client.Client, topic stri
 		return err
 	}
 	var p clusterinfo.Partition
+	current, o := false, observer{call: c, client: cl}
 	w := changeWatch{call: c, label: "moving " + c.Args[0], unit: "frames"}
 	err = w.run(ctx, func(ctx context.Context) (changeState, error) {
-		var page clusterinfo.Status
-		if err := cl.Ask(ctx, protocol.OpClusterStatus, topic, &clusterinfo.StatusRequest{From: m.Partition}, &page); err != nil {
+		page, err := o.status(ctx, topic, m.Partition)
+		if err != nil {
 			if errors.Is(err, protocol.UnknownTopic) {
 				err = verb.Advised("UNKNOWN_TOPIC: topic "+topic+" was deleted during the move", err)
 			}
 			return changeState{}, err
 		}
+		current = isCurrent(page)
+		if !current {
+			return changeState{done: !wait, unknown: true, obstacle: noMajority}, nil
+		}
 		if len(page.Partitions) == 0 {
 			return changeState{}, &protocol.Error{Code: protocol.UnknownPartition, Detail: "topic " + topic + " was deleted and created again"}
 		}
 		p = page.Partitions[0]
-		state := changeState{done: !wait || !p.Moving && isCurrent(&page), obstacle: obstacleOf(&p)}
+		state := changeState{done: !wait || !p.Moving, obstacle: obstacleOf(&p)}
 		for _, r := range p.Replicas {
 			if r.Node == reply.Node {
 				state.left = int64(r.Lag)
@@ -105,6 +110,12 @@ func moveReplica(ctx context.Context, c *cli.Call, cl *client.Client, topic stri
 	})
 	if err != nil {
 		return err
+	}
+	if !current {
+		p = clusterinfo.Partition{Topic: topic, Partition: m.Partition, Moving: reply.Changed, Replicas: []clusterinfo.Replica{}}
+		return c.Object(p, func(w io.Writer) {
+			fmt.Fprintf(w, "the change of %s is recorded; its progress is unknown\n", cli.Printable(c.Args[0]))
+		})
 	}
 	if reply.Node != "" && !slices.ContainsFunc(p.Replicas, func(r clusterinfo.Replica) bool { return r.Node == reply.Node }) {
 		return fmt.Errorf("the move of %s was cancelled or changed meanwhile; see millrace cluster status %s", c.Args[0], topic)
@@ -123,9 +134,6 @@ func moveReplica(ctx context.Context, c *cli.Call, cl *client.Client, topic stri
 		fmt.Fprintln(w, cli.Printable(c.Args[0]), state, cli.Printable(strings.Join(nodes, ", ")))
 	})
 }
-
-// isCurrent reports whether the node that gave a status could bring its metadata up to date.
-func isCurrent(s *clusterinfo.Status) bool { return s.Metadata.Leader != "" }
 
 // obstacleOf returns what blocks a partition's move, if anything.
 func obstacleOf(p *clusterinfo.Partition) string {
@@ -153,6 +161,7 @@ func obstacleOf(p *clusterinfo.Partition) string {
 type changeState struct {
 	done     bool
 	left     int64  // units of work
+	unknown  bool   // left is not known
 	obstacle string // what it waits for; empty = nothing
 }
 
@@ -176,7 +185,7 @@ func (w changeWatch) run(ctx context.Context, look func(context.Context) (change
 		} else if err != nil {
 			return err
 		}
-		if progress != nil && state.left < last.left {
+		if progress != nil && !state.unknown && state.left < last.left {
 			progress.Add(last.left - state.left)
 		} else if progress != nil {
 			state.left = last.left

@@ -55,6 +55,8 @@ type removal struct {
 	Node  string `json:"node"`
 	State string `json:"state"` // member, removing or removed
 	Left  int    `json:"replicas_left"`
+
+	Unknown bool `json:"progress_unknown,omitempty"` // State is what was recorded, and Left is not known
 }
 
 func removeNode(ctx context.Context, c *cli.Call, m *clusterinfo.Change, wait bool) error {
@@ -67,25 +69,30 @@ func removeNode(ctx context.Context, c *cli.Call, m *clusterinfo.Change, wait bo
 			return err
 		}
 		reply, err := askChange(ctx, c, cl, "", m)
-		r.Node = reply.Node
+		r.expect(m.Action, reply)
 		return err
 	})
 	if err != nil {
 		return err
 	}
 	for _, n := range before.Nodes { // the node that was asked is going to stop
-		if before.Node == r.Node && n.ID != r.Node && n.Up && n.Client != "" {
+		if before.Node == r.Node && n.ID != r.Node && (n.Up || !isCurrent(before)) && n.Client != "" {
 			c.Addr += "," + n.Client
 		}
 	}
 	err = verb.WithClient(ctx, c, func(cl *client.Client) error {
+		o := observer{call: c, client: cl}
 		return changeWatch{call: c, label: "removing " + m.Node, unit: "replicas"}.run(ctx, func(ctx context.Context) (changeState, error) {
-			s, err := clusterinfo.AskStatus(ctx, cl, "")
+			s, err := o.status(ctx, "", 0)
 			if err != nil {
 				return changeState{}, err
 			}
+			r.Unknown = !isCurrent(s)
+			if r.Unknown {
+				return changeState{done: !wait || r.State == "removed", unknown: true, obstacle: noMajority}, nil
+			}
 			r.observe(s)
-			state := changeState{done: !wait || r.State == "removed" || r.State == "member" && isCurrent(s), left: int64(r.Left)}
+			state := changeState{done: !wait || r.State != "removing", left: int64(r.Left)}
 			for _, p := range append(s.Partitions, s.Metadata) {
 				state.obstacle = cmp.Or(state.obstacle, obstacleOf(&p))
 			}
@@ -100,8 +107,21 @@ func removeNode(ctx context.Context, c *cli.Call, m *clusterinfo.Change, wait bo
 	}
 	return c.Object(r, func(w io.Writer) {
 		text := map[string]string{"member": "stays in the cluster", "removed": "was removed from the cluster", "removing": "is being removed, with " + cli.Plural(r.Left, "replica") + " left"}
+		if r.Unknown {
+			text["removing"] = "is being removed; its progress is unknown"
+		}
 		fmt.Fprintln(w, "node", cli.Printable(m.Node), text[r.State])
 	})
+}
+
+// expect sets the state that the cluster's reply implies.
+func (r *removal) expect(action clusterinfo.Action, reply clusterinfo.ChangeReply) {
+	r.Node, r.State = reply.Node, "removing"
+	if action == clusterinfo.CancelRemove {
+		r.State = "member"
+	} else if !reply.Changed { // repeating a removal in progress is a change
+		r.State = "removed"
+	}
 }
 
 func (r *removal) observe(s *clusterinfo.Status) {

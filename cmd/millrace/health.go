@@ -21,7 +21,7 @@ var healthCommand = cli.Command{
 	Help: "Connects, measures a round trip and lists the same problems as /healthz. The exit code is 0 if the broker is healthy, 5 if " +
 		"it is unreachable, and 1 if it is draining or has a problem: a read-only, failed, missing or damaged partition, an " +
 		`unserved topic, a full disk, a hanging flush or a clock jump. With -o json, "status" is ok, unwell or draining, ` +
-		`"problems" lists the problems, and "stats" has all counters.`,
+		`"problems" lists the problems, "notices" what does not affect the status, and "stats" has all counters.`,
 	Examples: "millrace health # a status line and any problems\n" +
 		"millrace health -o json # with all counters",
 	Setup: func(*flag.FlagSet) cli.RunFunc {
@@ -41,6 +41,7 @@ type healthFacts struct {
 	Failed  uint64  `json:"failed_partitions"`
 
 	Problems []string `json:"problems"`
+	Notices  []string `json:"notices,omitempty"`
 
 	Stats map[string]uint64 `json:"stats"`
 }
@@ -81,6 +82,7 @@ func askHealth(ctx context.Context, cl *client.Client, facts *healthFacts) error
 	for _, s := range stats.Items {
 		facts.Stats[s.Name] = s.Value
 	}
+	facts.Notices = report.Notices(stats.Items)
 	if facts.Problems, err = status.Problems(ctx, cl, facts.Stats); err != nil {
 		return err
 	}
@@ -112,6 +114,9 @@ func (f healthFacts) print(w io.Writer) {
 	line("state", state)
 	for _, p := range f.Problems {
 		line("problem", p)
+	}
+	for _, text := range f.Notices {
+		line("notice", text)
 	}
 	line("address", f.Addr)
 	line("broker", f.Server+" "+f.Version)

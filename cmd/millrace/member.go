@@ -48,6 +48,9 @@ func (r *running) join(ctx context.Context, cfg *config.Config, to *node.Options
 	o := &m.Options
 	build := readBuild()
 	o.Build = peer.Build{Release: strings.TrimSuffix(build.Version+"+"+build.Revision, "+"), Level: meta.CurrentLevel}
+	if o.Build.Hold, err = meta.HoldLevel(to.Broker.UpgradeHold); err != nil {
+		return err
+	}
 	o.Duplicate = func(cause error) { r.removed <- cause }
 	o.Removed = func(expected bool) {
 		if expected {

@@ -226,6 +226,9 @@ func brokerOptions(c *cli.Call, cfg *config.Config, log *slog.Logger, r *running
 		JournalBytes: cmp.Or(cfg.Storage.JournalBytes, -1), HoldReserve: true,
 		Meters: r.meters, Progress: svc.progress,
 	}
+	if cfg.UpgradeHold != "off" {
+		o.UpgradeHold = cfg.UpgradeHold
+	}
 	live := liveOptions(cfg)
 	o.Topic, o.AutoCreate, o.Topics, o.Partitions, o.CompactRate = live.Topic, live.AutoCreate, live.Topics, live.Partitions, live.CompactRate
 	if cfg.OnStorageError == "exit" {

@@ -103,8 +103,10 @@ func (h metaHost) Resign(p meta.PartitionID) {
 //
 // Errors: the command's refusal; protocol.NoQuorum if it had no effect; protocol.UnknownOutcome if it may have.
 func (n *Node) Propose(ctx context.Context, c meta.Command) error {
-	if c.SetSchema != nil { // the metadata leader may be too old to say why it refuses
-		if err := n.requireSchemas(c.SetSchema.Version); err != nil {
+	// The metadata leader may be too old to say why it refuses. For a schema, an old member that is down counts too:
+	// when it returns, it could accept invalid values before it stops.
+	if level := c.Level(); c.SetSchema != nil || level > meta.PreviousLevel {
+		if err := n.checkLevel(level, asLastSeen); err != nil {
 			return err
 		}
 	}
@@ -141,7 +143,9 @@ func (n *Node) Sync(ctx context.Context) error {
 		err = n.awaitApplied(ctx, index, nil)
 	}
 	if err == nil {
-		n.catalog.caughtUp.Store(true)
+		if !n.catalog.caughtUp.Swap(true) {
+			n.upgrade.changed.notify()
+		}
 	} else if !errors.Is(err, protocol.NoQuorum) {
 		err = &protocol.Error{Code: protocol.NoQuorum, Detail: "this node cannot bring its metadata up to date: " + protocol.AsError(err).Detail}
 	}
@@ -276,7 +280,7 @@ func (n *Node) servePropose(ctx context.Context, _ meta.NodeID, request []byte) 
 		}
 	})
 	if err == nil && !repeated {
-		err = n.requireLevel(c.Level())
+		err = n.RequireLevel(c.Level())
 	}
 	if err == nil && !repeated {
 		err = n.keepsArchives(ctx, &c)

@@ -38,6 +38,7 @@ type founding struct {
 	Members []meta.Node  `json:"members,omitempty"` // when this node joined; empty on a founder
 	Access  meta.Access  `json:"access,omitzero"`   // likewise; older tables are not installed during the replay
 	Level   meta.Level   `json:"level,omitempty"`   // that all members were last known to have; release 0.3.0 ignores it
+	Reached meta.Level   `json:"reached,omitempty"` // the highest level that the data may depend on; likewise
 	Renewed bool         `json:"renewed,omitempty"` // only in the reply to joinRequest.Rebuild
 
 	Unfinished *unfinished `json:"unfinished,omitempty"` // nil unless a recovery is under way
@@ -193,12 +194,13 @@ func Init(disk vfs.FS, now func() int64, replicas int) (cluster uint64, topics i
 	if err := nodefile.RefuseMember(disk, "other nodes join it with --join"); err != nil {
 		return 0, 0, err
 	}
-	b, err := broker.Open(broker.Options{FS: disk, Now: now, Holder: holder, Upkeep: -1})
+	// Whether the upgrade is held is decided when the member starts.
+	b, err := broker.Open(broker.Options{FS: disk, Now: now, Holder: holder, Upkeep: -1, UpgradeHold: meta.PreviousRelease})
 	if err != nil {
 		return 0, 0, err
 	}
 	self := meta.NodeID(b.NodeID())
-	f := founding{Cluster: uint64(self), Replica: 1, Level: meta.CurrentLevel, Genesis: meta.Genesis{Nodes: []meta.Node{{ID: self}}}}
+	f := founding{Cluster: uint64(self), Replica: 1, Level: meta.CurrentLevel, Reached: seam.Of(b).Level(), Genesis: meta.Genesis{Nodes: []meta.Node{{ID: self}}}}
 	f.Genesis.Topics, f.Genesis.Spent, err = seam.Of(b).Describe()
 	if err = errors.Join(err, b.Close()); err != nil {
 		return 0, 0, err

@@ -102,7 +102,8 @@ func (n *Node) serveJoin(ctx context.Context, from meta.NodeID, body []byte) ([]
 	if replaces != 0 {
 		n.log.Warn("a node with an empty data directory takes over the replicas of the member that had its address", "node", node.ID.String(), "replaces", replaces.String(), "addr", node.Peer)
 	}
-	f := founding{Cluster: n.ID(), Genesis: n.founding.Genesis, Level: n.Level()}
+	_, reached := n.upgrade.levels()
+	f := founding{Cluster: n.ID(), Genesis: n.founding.Genesis, Level: n.Level(), Reached: reached}
 	n.read(func(s *meta.State) {
 		group := s.Group()
 		r, _ := group.On(node.ID)

@@ -3,54 +3,97 @@ package cluster
 import (
 	"fmt"
 
-	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/message/schemawire"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/cluster/peer"
 	"github.com/millrace-mq/millrace/internal/protocol/operation"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// requireLevel refuses a change that a reachable member is too old to apply. A member that is down does not count,
-// so that a dead node can be removed; if it returns with its old version, it stops and asks to be upgraded.
-func (n *Node) requireLevel(level meta.Level) error {
-	for _, m := range n.Nodes() {
-		if b, _ := n.net.Build(m.ID); b.Level < level && n.net.Up(m.ID) {
-			return tooOld(m)
-		}
-	}
-	return nil
-}
+// absence is how a member that is down counts for the features of earlier releases, which keep the rules that they were
+// released with. This release's features always wait for every member.
+type absence uint8
 
-// requireSchemas also counts a member that is down and was last seen with an older version: when it returns, it could
-// accept invalid values before it stops.
-func (n *Node) requireSchemas(v *schemawire.Version) error {
-	level := meta.LevelSchemas
-	if v != nil {
-		if _, s, err := schemawire.Compile([]byte(v.Document)); err == nil && s.Extended() {
-			level = meta.Level3 // an older leader would refuse every value
-		}
+const (
+	asLastSeen absence = iota // or, if this process has not seen it, with the level that all were last known to have
+	excused                   // so that a dead node can be removed; if it returns too old, it stops and asks to be upgraded
+	mustBeSeen                // for what starts without an operator's request, and so must not stop an old node
+)
+
+// lowestLevel returns the level that the members and their holds allow, and the member that limits it, if any.
+func (n *Node) lowestLevel(absent absence) (lowest meta.Level, limit meta.Node) {
+	stored, _ := n.upgrade.levels()
+	// Until it has caught up, this node may not know every member, or even be in its own list.
+	lowest = min(meta.CurrentLevel, n.allowedBy(n.options.Build))
+	if !n.CaughtUp() {
+		lowest = min(lowest, stored)
 	}
 	for _, m := range n.Nodes() {
-		if b, seen := n.net.Build(m.ID); seen && b.Level < level {
-			return tooOld(m)
+		b, seen := n.net.Build(m.ID)
+		level := n.allowedBy(b)
+		if !seen && (absent != mustBeSeen || stored > meta.PreviousLevel) {
+			level = stored
+		}
+		if absent == excused && !n.net.Up(m.ID) {
+			level = max(level, meta.PreviousLevel)
+		}
+		if level <= lowest && level < meta.CurrentLevel {
+			lowest, limit = level, m
 		}
 	}
-	return nil
+	return lowest, limit
 }
 
-func tooOld(m meta.Node) error {
-	return &protocol.Error{Code: protocol.Unsupported, Detail: fmt.Sprintf("node %s runs a version that does not support this change", m.Name()),
+// allowedBy returns the level that a node allows. A hold that comes after the end of the upgrade protects nothing, and
+// must not turn off features that are in use.
+func (n *Node) allowedBy(b peer.Build) meta.Level {
+	if b.Hold == 0 || n.upgrade.complete() {
+		return b.Level
+	}
+	return min(b.Level, b.Hold)
+}
+
+// usableLevel is the rule behind every check of a level. A level is used only once it is on disk, so that the node
+// cannot forget that the data may depend on it.
+func (n *Node) usableLevel(absent absence) (meta.Level, meta.Node) {
+	level, limit := n.lowestLevel(absent)
+	_, reached := n.upgrade.levels()
+	return min(level, reached), limit
+}
+
+// checkLevel returns the reason why a level cannot be used, or nil.
+func (n *Node) checkLevel(level meta.Level, absent absence) error {
+	usable, limit := n.usableLevel(absent)
+	if level <= usable {
+		return nil
+	}
+	if m, held := n.holder(); held && level > meta.PreviousLevel {
+		return seam.HeldBy("node " + m.Name())
+	}
+	if limit.ID == 0 {
+		return &protocol.Error{Code: protocol.Unsupported, Detail: "this node has not yet recorded that every node is upgraded", Hint: "try again; if it persists, see the node's log"}
+	}
+	detail := "node %s runs a version that does not support this change"
+	if _, seen := n.net.Build(limit.ID); !seen {
+		detail = "node %s is down, and may run a version that does not support this change"
+	}
+	return &protocol.Error{Code: protocol.Unsupported, Detail: fmt.Sprintf(detail, limit.Name()),
 		Hint: "upgrade all nodes first; millrace cluster status shows their versions"}
 }
 
+// RequireLevel implements seam.Upgrader.
+func (n *Node) RequireLevel(level meta.Level) error { return n.checkLevel(level, excused) }
+
 // allAtLevel reports whether every member, reachable or not, is known to have a level.
 func (n *Node) allAtLevel(level meta.Level) bool {
-	for _, m := range n.Nodes() {
-		if b, _ := n.net.Build(m.ID); b.Level < level {
-			return false
-		}
-	}
-	return true
+	usable, _ := n.usableLevel(mustBeSeen)
+	return level <= usable
+}
+
+// Level implements seam.Leveler.
+func (n *Node) Level() meta.Level {
+	level, _ := n.usableLevel(asLastSeen)
+	return level
 }
 
 // MarksRelays implements seam.RelayMarker.
@@ -60,55 +103,7 @@ func (n *Node) MarksRelays() bool { return n.allAtLevel(meta.LevelRelayMark) }
 func (n *Node) AcceptsEventIDs() bool { return n.allAtLevel(meta.LevelEventIDs) }
 
 // CanFreeIDs implements seam.IDFreer.
-func (f forwarding) CanFreeIDs() error { return f.n.requireLevel(meta.LevelFreeIDs) }
-
-// assumedLevel is the least that a member counts with until it is seen. Release 0.3.0 does not wait for such a member
-// before it uses this level, and what it accepted must still work.
-const assumedLevel = meta.Level3 - 1
-
-// Level implements seam.Leveler.
-func (n *Node) Level() meta.Level {
-	lowest, unseen := meta.CurrentLevel, meta.Level(n.storedLevel.Load())
-	if !n.CaughtUp() { // there may be members that this node does not know yet
-		lowest = min(lowest, unseen)
-	}
-	for _, m := range n.Nodes() {
-		b, seen := n.net.Build(m.ID)
-		if !seen {
-			b.Level = unseen
-		}
-		lowest = min(lowest, b.Level)
-	}
-	return lowest
-}
-
-// keepLevel stores the cluster's level when it changes, so that a restart does not forget it.
-func (n *Node) keepLevel() {
-	warned := false
-	for stopping := false; !stopping; {
-		stopping = sleep.For(n.life, n.options.ElectionTimeout) != nil
-		err := n.storeLevel()
-		if err != nil && !warned {
-			n.log.Warn("cannot store the metadata level of the cluster", "error", err)
-		}
-		warned = err != nil
-	}
-}
-
-func (n *Node) storeLevel() error {
-	level := max(n.Level(), assumedLevel)
-	if level == meta.Level(n.storedLevel.Load()) {
-		return nil
-	}
-	n.applier.mu.Lock()
-	defer n.applier.mu.Unlock()
-	n.founding.Level = level
-	if err := writeFounding(n.options.Disk, n.founding); err != nil {
-		return err
-	}
-	n.storedLevel.Store(uint32(level))
-	return nil
-}
+func (f forwarding) CanFreeIDs() error { return f.n.RequireLevel(meta.LevelFreeIDs) }
 
 // Level implements seam.Leveler.
 func (f forwarding) Level() meta.Level { return f.n.Level() }
@@ -116,7 +111,7 @@ func (f forwarding) Level() meta.Level { return f.n.Level() }
 // CheckRequest implements forward.Versioned.
 func (f forwarding) CheckRequest(op protocol.Opcode) error {
 	if level := meta.Level(operation.Of(op).Level); level > 0 {
-		return f.n.requireLevel(level)
+		return f.n.RequireLevel(level)
 	}
 	return nil
 }

@@ -92,7 +92,7 @@ type Node struct {
 	options  Options
 	log      *slog.Logger
 	self     meta.NodeID
-	founding *founding // Replica, Members, Access and Level are guarded by applier.mu
+	founding *founding // Replica, Members, Access, Level and Reached are guarded by applier.mu
 	net      *peer.Net
 	leaders  *leaders
 	host     seam.Host     // set by Attach
@@ -109,7 +109,7 @@ type Node struct {
 	edited   atomic.Bool // the guard has a table that was edited offline, and is left alone until that is proposed
 	started  atomic.Bool // raft is set and its replicas are open
 
-	storedLevel atomic.Uint32 // founding.Level as it is on disk, but at least assumedLevel
+	upgrade upgrade
 
 	lockedOut sync.Once
 	takeovers takeovers
@@ -139,7 +139,7 @@ func New(o Options) (*Node, error) {
 		return nil, err
 	}
 	n := &Node{options: o, log: o.Log, self: self, founding: f}
-	n.storedLevel.Store(uint32(max(f.Level, assumedLevel)))
+	n.upgrade.load(f)
 	network := o.peer(f.peerID(), self)
 	network.Supersedes, network.OnSuperseded, network.OnCopy = f.superseded(), n.lockOut, n.yield
 	n.runs.n, network.Witness = n, &n.runs
@@ -162,6 +162,7 @@ func (n *Node) Attach(h seam.Host) { n.host = h }
 
 // Open recovers the metadata and this node's replicas. Close is needed also after an error.
 func (n *Node) Open() (err error) {
+	_ = n.storeLevel() // gives a new cluster its features from the start; keepLevel repeats it and reports a failure
 	n.raft, err = replica.Open(replica.Config{Store: n.host.Store(), Self: n.self, Transport: n.net,
 		ElectionTimeout: n.options.ElectionTimeout, CopyRate: n.options.CopyRate,
 		OnRebuilt: n.rebuilt, OnUnfit: n.announceFitness,
@@ -196,6 +197,8 @@ func (n *Node) Start(l net.Listener, client string, serve func(net.Conn)) {
 	n.net.Handle(nodeop.Await, n.serveAwait)
 	n.net.Handle(nodeop.Report, n.serveReport)
 	n.net.Handle(nodeop.Transfer, n.serveTransfer)
+	n.net.Handle(nodeop.Level, n.serveLevel)
+	n.net.Watch(func(meta.NodeID, bool) { n.upgrade.changed.notify() })
 	n.net.Handle(nodeop.Digest, n.serveDigest)
 	n.net.Handle(nodeop.Archive, n.serveArchive)
 	n.net.Watch(n.archives.noticePeer)

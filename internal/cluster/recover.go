@@ -278,6 +278,9 @@ func planRecovery(survivors []*survivor) (*recoveryPlan, error) {
 	}
 	p.next = &founding{Cluster: self.founding.Cluster, Replica: 1,
 		Genesis: state.Recover(self.founding.Genesis, rand.Uint64()|1, self.node, access.Table, func(id meta.PartitionID) meta.LogEnd { return ends[id] })}
+	for _, s := range survivors {
+		p.next.Reached = max(p.next.Reached, s.founding.Reached)
+	}
 	return p, nil
 }
 

@@ -8,6 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/base/bit"
 	"github.com/millrace-mq/millrace/internal/base/plural"
+	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/cluster/replica"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
@@ -17,11 +18,15 @@ import (
 // statusBytes bounds an encoded Status, which has to fit a control frame.
 const statusBytes = protocol.MaxControlFrame - 4<<10
 
+// maxZoneExamples is small enough for the examples to fit beside statusBytes.
+const maxZoneExamples = 5
+
 // Status implements clusterinfo.Admin.
 func (n *Node) Status(ctx context.Context, topic string, from uint32, visible func(string) bool) (*clusterinfo.Status, error) {
+	stale := true
 	if leader, _ := n.Leader(meta.Group); leader != 0 {
 		brief, cancel := context.WithTimeout(ctx, n.options.ElectionTimeout)
-		_ = n.Sync(brief) // the status is most needed when this fails
+		stale = n.Sync(brief) != nil // the status is most needed when this fails
 		cancel()
 	}
 	var topics []*meta.Topic
@@ -34,6 +39,9 @@ func (n *Node) Status(ctx context.Context, topic string, from uint32, visible fu
 	var only uint64
 	if topic != "" {
 		t := n.Topic(topic)
+		if t == nil && stale {
+			return nil, &protocol.Error{Code: protocol.NoQuorum, Detail: "this node does not know topic " + topic + ", but cannot bring its metadata up to date"}
+		}
 		if t == nil {
 			return nil, unknownTopic(topic)
 		}
@@ -42,6 +50,9 @@ func (n *Node) Status(ctx context.Context, topic string, from uint32, visible fu
 	s := n.survey(ctx, only)
 
 	status := &clusterinfo.Status{Cluster: fmt.Sprintf("%016x", n.ID()), Node: n.self.String(), Partitions: []clusterinfo.Partition{}}
+	upgrade := n.surveyUpgrade(ctx, stale)
+	status.Upgrade, status.PreviousRelease, status.CanReturn = string(upgrade), meta.PreviousRelease, new(upgrade.CanReturn())
+	status.Stale, status.ZoneExamples = stale, map[string]string{}
 	status.Balancing = n.balanceActivity(ctx)
 	nodes := map[meta.NodeID]*clusterinfo.Node{}
 	members := n.peers()
@@ -50,7 +61,7 @@ func (n *Node) Status(ctx context.Context, topic string, from uint32, visible fu
 		status.Nodes[i] = clusterinfo.Node{ID: m.ID.String(), Client: m.Client, Peer: m.Peer, Zone: m.Zone, Removing: m.Removing, Up: s.silent[m.ID] == nil}
 		n.describeClock(m.ID, &status.Nodes[i])
 		if b, ok := n.net.Build(m.ID); ok {
-			status.Nodes[i].Version = b.Release
+			status.Nodes[i].Version, status.Nodes[i].Holds = b.Release, b.Hold != 0
 		}
 		if err := s.silent[m.ID]; err != nil {
 			status.Nodes[i].Error = fmt.Sprintf("%.300s", err)
@@ -60,6 +71,8 @@ func (n *Node) Status(ctx context.Context, topic string, from uint32, visible fu
 		nodes[m.ID] = &status.Nodes[i]
 	}
 	status.Metadata = s.describe(meta.Group, &group, voters, nodes)
+	zones := meta.ZonesOf(n.Nodes())
+	status.Metadata.CriticalZone = zones.Critical(group.Replicas[:voters])
 
 	size := len(status.AppendTo(nil))
 	for _, p := range partitionsOf(topics...) {
@@ -68,6 +81,7 @@ func (n *Node) Status(ctx context.Context, topic string, from uint32, visible fu
 			node := nodes[running(p.placement())[i].Node]
 			if i < len(row.Replicas) {
 				node.Replicas++
+				row.Replicas[i].DiskFull = node.Up && !n.hasSpace(p.placement().Replicas[i].Node)
 			} else {
 				node.Leaving++
 			}
@@ -79,6 +93,10 @@ func (n *Node) Status(ctx context.Context, topic string, from uint32, visible fu
 		if row.Moving {
 			status.Moving++
 		}
+		row.CriticalZone = zones.CriticalFor(p.placement())
+		if row.CriticalZone != "" {
+			status.ZoneDependent++
+		}
 		status.Total++
 		if _, led := s.views[p.id()]; !led {
 			status.WithoutLeader++
@@ -86,6 +104,9 @@ func (n *Node) Status(ctx context.Context, topic string, from uint32, visible fu
 			status.UnderReplicated++
 		}
 		plain := healthy && !row.Moving && !slices.ContainsFunc(row.Replicas, func(r clusterinfo.Replica) bool { return r.Problem != "" })
+		if topic == "" && row.CriticalZone != "" && len(status.ZoneExamples) < maxZoneExamples && visible(p.topic.Name) {
+			status.ZoneExamples[p.String()] = row.CriticalZone
+		}
 		if status.More || topic != "" && p.number < from || topic == "" && (plain || !visible(p.topic.Name)) {
 			continue
 		}
@@ -203,7 +224,7 @@ func (n *Node) Stats() []protocol.Stat {
 		raft = n.raft.Stats()
 	}
 	leader, _ := n.Leader(meta.Group)
-	return append(append(n.balanceStats(), n.clockStats()...), []protocol.Stat{
+	return append(slices.Concat(n.balanceStats(), n.clockStats(), n.zoneStats()), []protocol.Stat{
 		{Name: "cluster_nodes", Value: l.nodes},
 		{Name: "cluster_nodes_down", Value: uint64(len(l.down))},
 		{Name: "cluster_metadata_has_leader", Value: bit.Of[uint64](leader != 0)},
@@ -230,6 +251,24 @@ func (n *Node) Stats() []protocol.Stat {
 		{Name: "cluster_peer_disconnects", Value: net.Downs},
 		{Name: "cluster_peer_refusals", Value: net.Refused},
 	}...)
+}
+
+// zoneStats counts the groups of the whole cluster that have a critical zone.
+func (n *Node) zoneStats() []protocol.Stat {
+	var topics []*meta.Topic
+	var voters []meta.Replica
+	n.read(func(s *meta.State) {
+		topics = s.Topics()
+		voters, _ = s.Voters()
+	})
+	zones, partitions := meta.ZonesOf(n.Nodes()), uint64(0)
+	for _, p := range partitionsOf(topics...) {
+		partitions += bit.Of[uint64](zones.CriticalFor(p.placement()) != "")
+	}
+	return []protocol.Stat{
+		{Name: health.StatZonePartitions, Value: partitions},
+		{Name: health.StatZoneMetadata, Value: bit.Of[uint64](zones.Critical(voters) != "")},
+	}
 }
 
 // Problems implements clusterinfo.Admin.

@@ -18,11 +18,11 @@ const embeddedDrain = 10 * time.Second
 
 // Embed starts a standalone broker with default settings inside another program. stop drains and closes it.
 func Embed(dir, listen string, o server.Options) (n *Node, stop func() error, err error) {
-	return EmbedOn(dir, 0, listen, o)
+	return EmbedOn(dir, 0, listen, "", o)
 }
 
-// EmbedOn is Embed on the disk that OpenDisk opens.
-func EmbedOn(dir string, inMemory int64, listen string, o server.Options) (n *Node, stop func() error, err error) {
+// EmbedOn is Embed on the disk that OpenDisk opens, with broker.Options.UpgradeHold.
+func EmbedOn(dir string, inMemory int64, listen, upgradeHold string, o server.Options) (n *Node, stop func() error, err error) {
 	disk, err := OpenDisk(dir, inMemory)
 	if err != nil {
 		return nil, nil, err
@@ -35,7 +35,7 @@ func EmbedOn(dir string, inMemory int64, listen string, o server.Options) (n *No
 	n, err = Start(Options{
 		Dir: dir,
 		Broker: broker.Options{
-			FS: disk, Log: o.Log, Meters: o.Meters, Holder: fmt.Sprintf("pid %d (embedded)", os.Getpid()), HoldReserve: true, Topic: defaults,
+			FS: disk, Log: o.Log, Meters: o.Meters, Holder: fmt.Sprintf("pid %d (embedded)", os.Getpid()), HoldReserve: true, Topic: defaults, UpgradeHold: upgradeHold,
 			Now:     func() int64 { return time.Now().UnixNano() },
 			Elapsed: func() int64 { return int64(time.Since(started)) },
 		},

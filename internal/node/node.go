@@ -20,6 +20,7 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -90,6 +91,7 @@ func Start(o Options) (*Node, error) {
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("data directory %s: %w", o.Dir, err), n.closeStorage())
 	}
+	n.logHold()
 	listener, err := o.Listen(&n.Options.Server)
 	if err != nil {
 		return nil, errors.Join(err, n.closeStorage())
@@ -102,6 +104,17 @@ func Start(o Options) (*Node, error) {
 	n.Serving = serving
 	go func() { end(n.Server.Serve(listener)) }()
 	return n, nil
+}
+
+func (n *Node) logHold() {
+	o := &n.Options.Broker
+	switch {
+	case o.UpgradeHold == "" || o.Log == nil:
+	case seam.Of(n.Broker).UpgradeState() == clusterinfo.UpgradeComplete:
+		o.Log.Warn("upgrade.hold has no effect: the upgrade was already complete, and the data cannot return", "release", o.UpgradeHold)
+	default:
+		o.Log.Info("the upgrade is held: newer features are refused", "release", o.UpgradeHold)
+	}
 }
 
 func noAPI(context.Context) error { return nil }

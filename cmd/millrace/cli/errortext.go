@@ -184,6 +184,10 @@ func unreachableText(err error, text string) string {
 	case dial.Timeout():
 		reason = "no answer in time"
 	}
+	// With several nodes, one may run without a majority, and an empty broker would be no remedy.
+	if errors.Is(err, protocol.NoQuorum) || connectingTo.MatchString(text[at[1]:]) {
+		return fmt.Sprintf("%sno broker at %s could serve the request (a node failed with: %s); millrace cluster status on any running node shows which are down", text[:at[0]], text[at[2]:at[3]], reason)
+	}
 	return fmt.Sprintf("%sno broker at %s (%s); start one with millrace dev, or name another with --addr or MILLRACE_ADDR", text[:at[0]], text[at[2]:at[3]], reason)
 }
 

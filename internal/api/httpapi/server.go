@@ -57,7 +57,9 @@ type Options struct {
 
 	Upgraded func() bool // whether no node of the cluster runs 0.2.0; nil = standalone
 	InMemory bool        // the broker keeps its data in memory
-	Logins   seam.Logins // nil = standalone
+
+	Notices func() []string // those of /healthz; may be nil
+	Logins  seam.Logins     // nil = standalone
 
 	Connections   int   // HTTP connections at a time; default 10,000
 	Strangers     int   // of those, without an authenticated request; default Connections

@@ -14,6 +14,7 @@ type health struct {
 	Problems []healthProblem `json:"problems" doc:"Those of /healthz that the user may see."`
 	Topics   []topicHealth   `json:"topics" doc:"Topics that are not ok; at most 1,000."`
 	Notice   string          `json:"notice,omitzero" doc:"Something to know that is not a problem: that the data is in memory."`
+	Notices  []string        `json:"notices,omitzero" doc:"Other things that are not problems: a held upgrade, and partitions that depend on one zone."`
 }
 
 type healthProblem struct {
@@ -31,6 +32,9 @@ func getHealth(a admin, _ *struct{}) (health, error) {
 	var reply operate.HealthReply
 	err := a.Ask(a.ctx, protocol.OpHealth, "", &operate.Health{}, &reply)
 	out := health{OK: len(reply.Problems)+len(reply.Topics) == 0, Problems: []healthProblem{}, Topics: []topicHealth{}}
+	if a.options.Notices != nil {
+		out.Notices = a.options.Notices()
+	}
 	if a.options.InMemory {
 		out.Notice = report.InMemoryNotice
 	}

@@ -1,6 +1,11 @@
 package meta
 
-import "github.com/millrace-mq/millrace/protocol"
+import (
+	"fmt"
+
+	"github.com/millrace-mq/millrace/internal/message/schemawire"
+	"github.com/millrace-mq/millrace/protocol"
+)
 
 // Level numbers the sets of commands that successive versions can apply. A node stops at a command that it cannot
 // read, so during a rolling upgrade the metadata leader refuses commands above the level of another member.
@@ -23,29 +28,61 @@ const (
 	CurrentLevel       = Level3
 )
 
+// The release to which the data can return until an upgrade is complete, and its level.
+const (
+	PreviousRelease       = "0.3.0"
+	PreviousLevel   Level = 2
+)
+
+// HoldLevel returns the level at which an upgrade from a release is held, or 0 for the empty string.
+func HoldLevel(release string) (Level, error) {
+	switch release {
+	case "":
+		return 0, nil
+	case PreviousRelease:
+		return PreviousLevel, nil
+	}
+	return 0, fmt.Errorf("an upgrade can be held only at release %s, not at %q", PreviousRelease, release)
+}
+
+// SchemaLevel returns the lowest level that can apply a version of a schema, or its removal if v is nil.
+func SchemaLevel(v *schemawire.Version) Level {
+	if v != nil {
+		if _, s, err := schemawire.Compile([]byte(v.Document)); err == nil && s.Extended() {
+			return Level3 // an older leader would refuse every value
+		}
+	}
+	return LevelSchemas
+}
+
+// TopicLevel returns the lowest level that can store a topic's settings, and that many changes of its labels.
+func TopicLevel(settings protocol.TopicSettings, labels int) Level {
+	if labels > 0 {
+		return Level3
+	}
+	return levelOf(settings)
+}
+
 // Level returns the lowest level that can apply a placed command.
 func (c *Command) Level() Level {
 	switch {
 	case c.SetRoster != nil:
 		return Level3
 	case c.SetSchema != nil:
-		return LevelSchemas
+		return SchemaLevel(c.SetSchema.Version)
 	case c.AddLogin != nil, c.RemoveLogin != "":
 		return LevelLogins
 	case c.LabelSubscription != nil:
 		return LevelLabels
-	case c.CreateTopic != nil && len(c.CreateTopic.Labels) > 0,
-		c.AlterTopic != nil && len(c.AlterTopic.Labels)+len(c.AlterTopic.RemoveLabels) > 0:
-		return Level3
 	case c.AlterTopic != nil && c.AlterTopic.Moves != nil:
-		return max(LevelMoves, levelOf(c.AlterTopic.Settings))
+		return max(LevelMoves, TopicLevel(c.AlterTopic.Settings, len(c.AlterTopic.Labels)+len(c.AlterTopic.RemoveLabels)))
 	case c.Reassign != nil, c.FinishMoves != nil, c.RemoveNode != nil, c.ForgetNode != nil,
 		c.AddNode != nil && c.AddNode.Replaces != 0:
 		return LevelMoves
 	case c.AlterTopic != nil:
-		return levelOf(c.AlterTopic.Settings)
+		return TopicLevel(c.AlterTopic.Settings, len(c.AlterTopic.Labels)+len(c.AlterTopic.RemoveLabels))
 	case c.CreateTopic != nil:
-		return levelOf(c.CreateTopic.Settings)
+		return TopicLevel(c.CreateTopic.Settings, len(c.CreateTopic.Labels))
 	}
 	return 0
 }

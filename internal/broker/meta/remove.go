@@ -138,7 +138,7 @@ func (s *State) PlanRemoval(node NodeID, shrink bool, up, hasSpace func(NodeID) 
 			if want > len(loads) {
 				want = odd(len(loads))
 				if !shrink {
-					return nil, &protocol.Error{Code: protocol.BadRequest, Hint: shrinkHint,
+					return nil, &protocol.Error{Code: protocol.BadRequest, Hint: shrinkHint + lowerHint(t, want),
 						Detail: fmt.Sprintf("%s has %s, and without node %s the cluster could hold only %d", what, plural.Count(len(p.Replicas), "replica"), name, want)}
 				}
 			}
@@ -149,7 +149,7 @@ func (s *State) PlanRemoval(node NodeID, shrink bool, up, hasSpace func(NodeID) 
 				if up(nodes[at]) {
 					state, remedy = "has a full disk", "free space on that node"
 				}
-				return nil, &protocol.Error{Code: protocol.BadRequest, Hint: remedy + ", or let another node join first",
+				return nil, &protocol.Error{Code: protocol.BadRequest, Hint: remedy + ", or let another node join first" + lowerHint(t, odd(loads.usable())),
 					Detail: fmt.Sprintf("the only place for the replica of %s is node %s, which %s", what, members[s.nodeIndex(nodes[at])].Name(), state)}
 			}
 			if !slices.Equal(nodes, p.Nodes()) {
@@ -163,6 +163,19 @@ func (s *State) PlanRemoval(node NodeID, shrink bool, up, hasSpace func(NodeID) 
 	}
 	c.Moves = append(c.Moves, s.chooseVoters(members, up))
 	return c, nil
+}
+
+// lowerHint continues a hint with the command that makes a topic fit the remaining nodes.
+func lowerHint(t *Topic, replicas int) string {
+	return fmt.Sprintf(", or lower the topic's replicas: millrace topics set %s replicas=%d", t.Name, max(replicas, 1))
+}
+
+// usable counts the nodes that can take a replica.
+func (loads placer) usable() (n int) {
+	for _, l := range loads {
+		n += 1 - l.down
+	}
+	return n
 }
 
 // PlanStay returns the command that cancels a node's removal. The node keeps the replicas that it still has.

@@ -12,6 +12,8 @@ import (
 
 // Internals are the operations of a *broker.Broker that are not part of its public API.
 type Internals interface {
+	Upgrader
+
 	// Describe returns the metadata of a standalone broker, without replicas, and the highest owner epoch of its
 	// deleted topics. It fails if a topic or partition is damaged or not served.
 	Describe() (topics []*meta.Topic, spent uint32, err error)

@@ -104,10 +104,10 @@ type RelayMarker interface {
 	MarksRelays() bool
 }
 
-// Leveler is a cluster that knows how far a rolling upgrade has come.
+// Leveler knows how far an upgrade has come.
 type Leveler interface {
-	// Level returns the lowest level among the members. A member that is down counts with the level at which it was
-	// last seen. One that this process has not seen counts with the level that all were last known to have, at least 2.
+	// Level returns the level whose features may be used: the lowest among the members, and at most that of a hold. A
+	// member that is down counts as it was last seen.
 	Level() meta.Level
 }
 

@@ -1,6 +1,8 @@
 package service
 
 import (
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -8,7 +10,9 @@ import (
 
 var _ = serve(protocol.OpClusterStatus, func(c *call, m *clusterinfo.StatusRequest) (Reply, error) {
 	if c.Cluster == nil {
-		return nil, clusterinfo.ErrStandalone
+		refusal := *clusterinfo.ErrStandalone
+		refusal.Detail += " (upgrade: " + seam.Of(c.Broker).UpgradeState().Describe(meta.PreviousRelease) + ")"
+		return nil, &refusal
 	}
 	return c.Cluster.Status(c.ctx, c.key, m.From, func(topic string) bool { return c.may(protocol.RightDescribe, access.ResourceTopic, topic) })
 })

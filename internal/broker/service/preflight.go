@@ -23,10 +23,16 @@ var _ = serve(protocol.OpPreflight, func(c *call, m *preflight.Request) (Reply, 
 	return reply, nil
 })
 
-// Level returns the lowest metadata level among the nodes, or this version's on a standalone broker.
-func (s *Service) Level() meta.Level {
-	if cluster, ok := s.Cluster.(seam.Leveler); ok {
-		return cluster.Level()
+// Level returns the metadata level whose features may be used.
+func (s *Service) Level() meta.Level { return seam.Of(s.Broker).Level() }
+
+// RequireLevel returns UNSUPPORTED, with the reason, unless the features of a level may be used.
+func (s *Service) RequireLevel(level meta.Level) error { return seam.Of(s.Broker).RequireLevel(level) }
+
+// checkLevel refuses a request that is new in this release until the upgrade is complete, whatever its route.
+func (s *Service) checkLevel(op protocol.Opcode) error {
+	if level := meta.Level(operation.Of(op).Level); level > meta.PreviousLevel {
+		return s.RequireLevel(level)
 	}
-	return meta.CurrentLevel
+	return nil
 }

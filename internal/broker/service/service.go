@@ -92,6 +92,9 @@ func (s Session) Execute(ctx context.Context, r Request) (Reply, error) {
 	if err != nil {
 		return nil, err
 	}
+	if err := s.checkLevel(r.Opcode); err != nil {
+		return nil, err
+	}
 	return execute(&call{Session: s, ctx: ctx, opcode: r.Opcode, flags: r.Flags, key: string(r.Key)})
 }
 

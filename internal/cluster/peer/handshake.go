@@ -66,6 +66,7 @@ type hello struct {
 type Build struct {
 	Release string     `json:"release,omitempty"` // as millrace version prints it
 	Level   meta.Level `json:"level,omitempty"`
+	Hold    meta.Level `json:"hold,omitempty"` // the level at which the node holds the upgrade, or 0
 }
 
 func (o *Options) hello(p purpose, to meta.NodeID) []byte {

@@ -32,6 +32,9 @@ type Node struct {
 	Journal bool   `json:"journal,omitempty"` // the journal must be replayed
 
 	Raised bool `json:"raised,omitempty"` // version 0.1.0 must not open the directory
+
+	// Level is the highest metadata level that a standalone broker may have used. Releases up to 0.3.0 ignore it.
+	Level uint32 `json:"level,omitempty"`
 }
 
 // Read reads NODE, or its previous copy if NODE is damaged.

@@ -85,14 +85,25 @@ type Status struct {
 
 	Balancing string `json:"balancing,omitempty"` // what the balancer does or waits for, for people
 
+	// Releases up to 0.3.0 leave these out.
+	Upgrade         string `json:"upgrade,omitempty"` // an UpgradeState
+	PreviousRelease string `json:"previous_release,omitempty"`
+	CanReturn       *bool  `json:"can_return,omitempty"` // to PreviousRelease
+	Stale           bool   `json:"stale,omitempty"`      // the node could not bring its metadata up to date
+
 	// Counts of the topic's partitions, or of all partitions.
 	Total           int `json:"partitions_total"`
 	WithoutLeader   int `json:"partitions_without_leader"`
-	UnderReplicated int `json:"partitions_under_replicated"` // have a leader, and too few replicas in sync
-	Moving          int `json:"partitions_moving"`           // are changing their replicas
+	UnderReplicated int `json:"partitions_under_replicated"`         // have a leader, and too few replicas in sync
+	Moving          int `json:"partitions_moving"`                   // are changing their replicas
+	ZoneDependent   int `json:"partitions_zone_dependent,omitempty"` // have a CriticalZone
 
 	Partitions []Partition `json:"partitions"`
 	More       bool        `json:"more,omitempty"` // Partitions is cut short
+
+	// Without a topic, the critical zones of the first few partitions, by TOPIC/PARTITION. That alone does not put them
+	// into Partitions, which stays empty in a healthy cluster.
+	ZoneExamples map[string]string `json:"critical_zones,omitempty"`
 }
 
 // Node is one member.
@@ -101,7 +112,8 @@ type Node struct {
 	Client   string `json:"client"`
 	Peer     string `json:"peer"`
 	Zone     string `json:"zone,omitempty"`
-	Version  string `json:"version,omitempty"` // of its program, when it was last reachable
+	Version  string `json:"version,omitempty"`       // of its program, when it was last reachable
+	Holds    bool   `json:"holds_upgrade,omitempty"` // it had upgrade.hold then
 	Up       bool   `json:"up"`
 	Error    string `json:"error,omitempty"` // why it is not up
 	Unfit    string `json:"unfit,omitempty"` // why it leads only what no other node can, such as "disk full"
@@ -126,6 +138,8 @@ type Partition struct {
 
 	Moving  bool      `json:"moving,omitempty"`
 	Leaving []Replica `json:"leaving,omitempty"` // serve until Replicas have caught up, and may include the leader
+
+	CriticalZone string `json:"critical_zone,omitempty"` // without it there is no majority, although a safer placement exists
 }
 
 // Replica is one copy of a partition, as the leader sees it.
@@ -135,7 +149,8 @@ type Replica struct {
 	State  State  `json:"state"`
 	Lag    uint64 `json:"lag"` // committed frames that it lacks
 
-	Problem string `json:"problem,omitempty"` // its damage, and why it is not being rebuilt
+	Problem  string `json:"problem,omitempty"`   // its damage, and why it is not being rebuilt
+	DiskFull bool   `json:"disk_full,omitempty"` // it takes no messages, even if it has all that are committed
 
 	Voter   bool `json:"voter,omitempty"`
 	Joining bool `json:"joining,omitempty"` // a move waits for it to become a voter

@@ -46,4 +46,5 @@ const (
 	Clock      protocol.Opcode = 0xDD // the reply is a clockReport. Release 0.2.0 answers UNSUPPORTED
 	Activity   protocol.Opcode = 0xDE // a query of package monitor. Release 0.2.0 answers UNSUPPORTED
 	Archive    protocol.Opcode = 0xDF // an archiveRequest: the node copies what its replica lacks of another node's archive
+	Level      protocol.Opcode = 0xE6 // the reply is the highest level that the node has reached, u32. Release 0.3.0 answers UNSUPPORTED
 )

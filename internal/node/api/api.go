@@ -6,6 +6,8 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/api/console"
 	"github.com/millrace-mq/millrace/internal/api/httpapi"
+	"github.com/millrace-mq/millrace/internal/broker/health"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/node"
 )
 
@@ -15,6 +17,9 @@ func Serve(n *node.Node, l net.Listener, hosts ...string) {
 	from := &n.Options.Server
 	o := httpapi.Options{Serve: n.Server.Serve, Now: n.Broker.Now, Space: n.Options.Broker.FS.Space, Console: console.Handler(), Hosts: hosts,
 		TLS: from.TLS, Version: from.Version, Log: from.Log, Meters: from.Meters, InMemory: n.Broker.InMemory() > 0,
+		Notices: func() []string {
+			return health.LocalNotices(seam.Of(n.Broker).UpgradeState(), n.Server.ClusterAdmin())
+		},
 		Connections: from.Connections, Strangers: from.Strangers, InflightBytes: from.InflightBytes, Handles: from.Handles, Subscriptions: from.Subscriptions}
 	if from.Auth {
 		o.Guard = from.Guard

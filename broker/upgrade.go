@@ -1,0 +1,64 @@
+package broker
+
+import (
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/format/nodefile"
+	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// localUpgrade is the seam.Upgrader of a standalone broker. It uses only the level that NODE records, so a directory
+// without that record holds nothing that the previous release cannot read.
+type localUpgrade struct {
+	level meta.Level
+	held  bool
+}
+
+// levelToRecord returns the level that opening the store writes into NODE, or 0. A member's level is in CLUSTER.
+func levelToRecord(o *Options) (meta.Level, error) {
+	hold, err := meta.HoldLevel(o.UpgradeHold)
+	if _, member := o.Cluster.(seam.Upgrader); member || hold != 0 {
+		return 0, err
+	}
+	return meta.CurrentLevel, err
+}
+
+// openUpgrader is called when the store is open.
+func openUpgrader(o *Options) (seam.Upgrader, error) {
+	if cluster, ok := o.Cluster.(seam.Upgrader); ok {
+		return cluster, nil
+	}
+	node, err := nodefile.Read(o.FS)
+	return localUpgrade{level: min(max(meta.Level(node.Level), meta.PreviousLevel), meta.CurrentLevel), held: o.UpgradeHold != ""}, err
+}
+
+func (u localUpgrade) Level() meta.Level { return u.level }
+
+func (u localUpgrade) RequireLevel(level meta.Level) error {
+	switch {
+	case level <= u.level:
+		return nil
+	case u.held:
+		return seam.HeldBy("this broker")
+	}
+	return &protocol.Error{Code: protocol.Unsupported, Detail: "the upgrade is not complete, because the disk was full when the broker started",
+		Hint: "free space, and restart the broker"}
+}
+
+func (u localUpgrade) UpgradeState() clusterinfo.UpgradeState {
+	switch {
+	case u.level == meta.CurrentLevel:
+		return clusterinfo.UpgradeComplete
+	case u.held:
+		return clusterinfo.UpgradeHeld
+	}
+	return clusterinfo.UpgradeRolling
+}
+
+// requireLevel returns UNSUPPORTED, with the reason, unless the features of a level may be used.
+func (b *Broker) requireLevel(level meta.Level) error { return b.upgrade.RequireLevel(level) }
+
+func (b internals) Level() meta.Level                      { return b.upgrade.Level() }
+func (b internals) RequireLevel(level meta.Level) error    { return b.requireLevel(level) }
+func (b internals) UpgradeState() clusterinfo.UpgradeState { return b.upgrade.UpgradeState() }

@@ -1,0 +1,57 @@
+package broker_test
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/internal/message/labels"
+	"github.com/millrace-mq/millrace/internal/message/schemawire"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage/vfs"
+)
+
+func TestAStandaloneBrokerHoldsAnUpgradeUntilItStartsWithoutTheHold(t *testing.T) {
+	o := broker.Options{FS: vfs.NewMem(), Now: func() int64 { return 1 }, Upkeep: -1, UpgradeHold: "0.2.0"}
+	_, err := broker.Open(o)
+	require.ErrorContains(t, err, "only at release 0.3.0")
+	for _, run := range []struct {
+		topic, hold string
+		want        clusterinfo.UpgradeState
+	}{
+		{"first", meta.PreviousRelease, clusterinfo.UpgradeHeld},
+		{"again", meta.PreviousRelease, clusterinfo.UpgradeHeld},
+		{"released", "", clusterinfo.UpgradeComplete},
+		{"too-late", meta.PreviousRelease, clusterinfo.UpgradeComplete},
+	} {
+		o.UpgradeHold = run.hold
+		b, err := broker.Open(o)
+		require.NoError(t, err)
+		in := seam.Of(b)
+		require.Equal(t, run.want, in.UpgradeState(), run.topic)
+		schema := func(document string) error {
+			_, err := in.PutSchema(t.Context(), run.topic, &schemawire.Put{Document: document})
+			return err
+		}
+		_, err = b.Create(run.topic, protocol.TopicSettings{{ID: protocol.SettingLogAppendTime, Value: 1}})
+		require.NoError(t, err)
+		require.NoError(t, schema(`{"type":"object"}`))
+		lag := &labels.Definition{Settings: protocol.TopicSettings{{ID: protocol.SettingMinCompactionLag, Value: 1000}}}
+		label := &labels.Definition{Set: labels.Set{"a": "b"}}
+		for i, err := range []error{
+			in.Define(run.topic+"-lag", lag), in.Define(run.topic+"-label", label),
+			in.Redefine(run.topic, lag), in.Redefine(run.topic, label), schema(`{"dependencies":{"a":["b"]}}`),
+		} {
+			if run.want == clusterinfo.UpgradeHeld {
+				require.ErrorContains(t, err, "the upgrade is held", i)
+			} else {
+				require.NoError(t, err, i)
+			}
+		}
+		require.NoError(t, b.Close())
+	}
+}

@@ -1,0 +1,56 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// noMajority is the obstacle of a change whose progress no node can tell.
+const noMajority = "the change is recorded, but no node that answers reaches a majority"
+
+// isCurrent reports whether the node that gave a status could bring its metadata up to date. Releases up to 0.3.0 do
+// not set Stale.
+func isCurrent(s *clusterinfo.Status) bool { return !s.Stale && s.Metadata.Leader != "" }
+
+// observer reads the status of a recorded change. A node that is cut off still answers, with what it knew before the
+// change, so the observer then asks one of the others, in turn.
+type observer struct {
+	call   *cli.Call
+	client *client.Client
+	turn   int
+}
+
+// status returns a page of the status, which may still not be current.
+func (o *observer) status(ctx context.Context, topic string, from uint32) (*clusterinfo.Status, error) {
+	ask := func(cl *client.Client) (*clusterinfo.Status, error) {
+		s := new(clusterinfo.Status)
+		return s, cl.Ask(ctx, protocol.OpClusterStatus, topic, &clusterinfo.StatusRequest{From: from}, s)
+	}
+	s, err := ask(o.client)
+	if err != nil || isCurrent(s) {
+		return s, err
+	}
+	others := slices.DeleteFunc(slices.Clone(s.Nodes), func(n clusterinfo.Node) bool { return n.ID == s.Node || n.Client == "" })
+	if len(others) == 0 {
+		return s, nil
+	}
+	given := o.call.Addr
+	o.call.Addr = others[o.turn%len(others)].Client
+	cl, err := verb.Open(ctx, o.call)
+	o.call.Addr = given
+	if err == nil {
+		theirs, err := ask(cl)
+		if errors.Join(err, cl.Close()) == nil && theirs.Cluster == s.Cluster && isCurrent(theirs) {
+			return theirs, nil
+		}
+	}
+	o.turn++
+	return s, nil
+}

@@ -1,0 +1,52 @@
+package meta
+
+// Zones are the zones of a cluster's members. As in placement, the nodes without a zone count as one.
+type Zones struct {
+	of    map[NodeID]string
+	sizes map[string]int // members that are not being removed
+}
+
+// ZonesOf returns the zones of a list of members.
+func ZonesOf(nodes []Node) Zones {
+	z := Zones{of: map[NodeID]string{}, sizes: map[string]int{}}
+	for _, n := range nodes {
+		z.of[n.ID] = n.Zone
+		if !n.Removing {
+			z.sizes[n.Zone]++
+		}
+	}
+	return z
+}
+
+// Critical returns a zone without which the voters have no majority. It is empty if there is none, or if no placement
+// of as many voters would survive the loss of each zone.
+func (z Zones) Critical(voters []Replica) string {
+	spare, room := (len(voters)-1)/2, 0
+	for _, size := range z.sizes {
+		room += min(size, spare)
+	}
+	if room < len(voters) {
+		return ""
+	}
+	for _, r := range voters {
+		zone, together := z.of[r.Node], 0
+		for _, other := range voters {
+			if z.of[other.Node] == zone {
+				together++
+			}
+		}
+		if together > spare && zone != "" {
+			return zone
+		}
+	}
+	return ""
+}
+
+// CriticalFor is Critical for a partition, which depends on its former replicas until its move has finished.
+func (z Zones) CriticalFor(p *Partition) string {
+	zone := z.Critical(p.Replicas)
+	if zone == "" && p.Moving() {
+		return z.Critical(p.Before)
+	}
+	return zone
+}

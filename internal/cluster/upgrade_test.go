@@ -1,0 +1,101 @@
+package cluster_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/cluster"
+	"github.com/millrace-mq/millrace/internal/cluster/peer"
+	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+var (
+	oldBuild  = peer.Build{Level: meta.PreviousLevel}
+	heldBuild = peer.Build{Level: meta.CurrentLevel, Hold: meta.PreviousLevel}
+	newBuild  = peer.Build{Level: meta.CurrentLevel}
+)
+
+// upgrading runs a test on a cluster of the previous release with the topic orders.
+func upgrading(t *testing.T, test func(t *testing.T, c *clustertest.Cluster, restart func(peer.Build, ...*clustertest.Node))) {
+	next := oldBuild
+	run(t, func(t *testing.T, c *clustertest.Cluster) {
+		create(t, c.Client(), "orders", 1)
+		test(t, c, func(b peer.Build, nodes ...*clustertest.Node) {
+			next = b
+			for _, n := range nodes {
+				if n.Running() {
+					n.Kill()
+				}
+				n.Start()
+				time.Sleep(10 * time.Second)
+			}
+		})
+	}, clustertest.Options{Cluster: func(_ *clustertest.Node, o *cluster.Options) { o.Build = next }})
+}
+
+func useNewFeature(n *clustertest.Node) error {
+	_, err := n.Broker.Alter("orders", protocol.TopicSettings{{ID: protocol.SettingMinCompactionLag, Value: 1000}})
+	return err
+}
+
+func requireUpgrade(t *testing.T, state clusterinfo.UpgradeState, canReturn bool, nodes ...*clustertest.Node) {
+	t.Helper()
+	for _, n := range nodes {
+		s := n.Status("")
+		require.Equal(t, string(state), s.Upgrade, "node %d", n.Index)
+		require.Equal(t, &canReturn, s.CanReturn)
+	}
+}
+
+func TestAnUpgradeIsHeldUntilTheLastNodeLetsGo(t *testing.T) {
+	upgrading(t, func(t *testing.T, c *clustertest.Cluster, restart func(peer.Build, ...*clustertest.Node)) {
+		first, last := c.Nodes[0], c.Nodes[2]
+		restart(newBuild, c.Nodes[:2]...)
+		last.Stop()
+		c.Settle()
+		requireUpgrade(t, clusterinfo.UpgradeRolling, true, first)
+		require.ErrorContains(t, useNewFeature(first), last.Addr+" runs a version", "an old node counts while it is down")
+
+		restart(heldBuild, last)
+		requireUpgrade(t, clusterinfo.UpgradeHeld, true, c.Nodes...)
+		for _, n := range c.Nodes {
+			require.Equal(t, meta.PreviousLevel, n.Member.Level())
+			require.ErrorContains(t, useNewFeature(n), "the upgrade is held on node "+last.Addr)
+		}
+		last.Kill()
+		restart(newBuild, c.Nodes[:2]...)
+		require.ErrorContains(t, useNewFeature(first), last.Addr+" is down")
+		require.NoError(t, first.Member.RequireLevel(meta.PreviousLevel))
+
+		restart(newBuild, last)
+		requireUpgrade(t, clusterinfo.UpgradeComplete, false, c.Nodes...)
+		require.NoError(t, useNewFeature(first))
+
+		restart(heldBuild, c.Nodes...)
+		restart(heldBuild, c.NewNode())
+		requireUpgrade(t, clusterinfo.UpgradeComplete, false, c.Nodes...)
+		require.NoError(t, useNewFeature(first), "a late hold turns nothing off")
+	})
+}
+
+func TestANodeThatMissedTheEndOfAnUpgradePromisesNoWayBack(t *testing.T) {
+	upgrading(t, func(t *testing.T, c *clustertest.Cluster, restart func(peer.Build, ...*clustertest.Node)) {
+		away := c.Nodes[0]
+		restart(newBuild, c.Nodes[:2]...)
+		away.Isolate()
+		restart(newBuild, c.Nodes[2])
+		requireUpgrade(t, clusterinfo.UpgradeComplete, false, c.Nodes[1:]...)
+		requireUpgrade(t, clusterinfo.UpgradeUnknown, false, away)
+
+		away.Kill()
+		c.Heal()
+		restart(heldBuild, away)
+		requireUpgrade(t, clusterinfo.UpgradeComplete, false, away)
+		require.NoError(t, useNewFeature(away))
+	})
+}
