@@ -15,6 +15,7 @@ type Client struct {
 	bare     string // of the first message
 	expect   [KeySize]byte
 	proved   bool
+	cache    *Cache
 }
 
 // gs2Header says that no channel is bound; it comes back as c=biws.
@@ -24,13 +25,18 @@ const gs2Header = "n,,"
 //
 // Errors: those of CheckPassword.
 func NewClient(user, password, nonce string) (*Client, error) {
+	return new(Cache).NewClient(user, password, nonce)
+}
+
+// NewClient is the package's NewClient for an exchange that uses the cache.
+func (c *Cache) NewClient(user, password, nonce string) (*Client, error) {
 	if err := CheckPassword(password); err != nil {
 		return nil, err
 	}
 	if err := checkNonce(nonce); err != nil {
 		return nil, err
 	}
-	return &Client{password: password, nonce: nonce, bare: "n=" + escape.Replace(user) + ",r=" + nonce}, nil
+	return &Client{cache: c, password: password, nonce: nonce, bare: "n=" + escape.Replace(user) + ",r=" + nonce}, nil
 }
 
 // First is the first message.
@@ -64,7 +70,7 @@ func (c *Client) Final(serverFirst string) (string, error) {
 	if err := v.Check(); err != nil {
 		return "", &protocol.Error{Code: protocol.Denied, Detail: "the broker asks for " + err.(*protocol.Error).Detail}
 	}
-	secret, err := salted(c.password, salt, iterations)
+	secret, err := c.cache.salted(c.password, salt, iterations)
 	if err != nil {
 		return "", err
 	}

@@ -64,7 +64,7 @@ func (c *Conn) authenticate() error {
 		if err != nil {
 			return err
 		}
-		return authn.Exchange(c.ask).Password(cr.User, password, &c.peer.withoutBOM)
+		return authn.Exchange(c.ask).Password(cr.User, password, &c.peer.logins)
 	}
 	return &protocol.Error{Code: protocol.Unauthenticated, Detail: "the broker requires authentication, and the client has no password or token"}
 }

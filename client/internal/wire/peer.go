@@ -16,6 +16,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/millrace-mq/millrace/internal/protocol/authn"
 )
 
 // Config configures the connections of a Peer.
@@ -52,7 +54,7 @@ type Peer struct {
 	took    atomic.Int64   // ns that the last handshake of Connect with a cluster took
 	dialing sync.WaitGroup // the goroutines of dialNodeAsync
 
-	withoutBOM atomic.Bool // the broker last accepted the password without a byte order mark
+	logins authn.Memory
 
 	// guarded by mu
 	mu      sync.Mutex

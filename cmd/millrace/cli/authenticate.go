@@ -3,7 +3,6 @@ package cli
 import (
 	"fmt"
 	"net"
-	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/internal/base/textfile"
 	"github.com/millrace-mq/millrace/internal/protocol/authn"
@@ -27,7 +26,7 @@ func (c *Call) Authenticate(conn net.Conn, answers *protocol.Reader) error {
 	case secret == "":
 		return &protocol.Error{Code: protocol.Unauthenticated, Detail: "the broker requires authentication; give --user NAME and --password-file FILE, or --token-file FILE"}
 	}
-	return x.Password(c.login.user, textfile.Passwords(contents)[0], new(atomic.Bool))
+	return x.Password(c.login.user, textfile.Passwords(contents)[0], new(authn.Memory))
 }
 
 // roundTrip sends a request and returns the body of its response.

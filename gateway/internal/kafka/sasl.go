@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/millrace-mq/millrace/gateway/internal/upstream"
+	"github.com/millrace-mq/millrace/internal/protocol/authn"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/scram"
@@ -149,7 +150,7 @@ func (c *conn) checkPlain(ctx context.Context, message string) (reply access.Aut
 	if len(parts) != 3 || parts[1] == "" || parts[2] == "" || parts[0] != "" && parts[0] != parts[1] {
 		return reply, refuse(kerr.SaslAuthenticationFailed, "PLAIN needs a user name and a password, and no other user to act as")
 	}
-	as := upstream.Credentials{User: parts[1], Password: parts[2]}
+	as := upstream.Credentials{User: parts[1], Password: parts[2], Memory: new(authn.Memory)}
 	c.apply(as.User)
 	if access.CheckToken(as.Password) == nil {
 		as = upstream.Credentials{Token: as.Password}

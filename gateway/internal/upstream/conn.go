@@ -1,6 +1,7 @@
 package upstream
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -39,6 +40,7 @@ type Credentials struct {
 	Token    string // or USER:PASSWORD, which unlike a token may be used without TLS
 	User     string
 	Password string
+	Memory   *authn.Memory // shared by the connections of one client; nil = each derives the key from the password
 }
 
 // Conn is a connection that has exchanged HELLO, with the features of a native.Session. It has read nothing ahead.
@@ -67,7 +69,7 @@ func (c *Conn) Login(ctx context.Context, as Credentials) error {
 // LoginThrough is Login for a connection that something else reads, and through which x sends its requests.
 func (c *Conn) LoginThrough(x authn.Exchange, as Credentials) error {
 	if user, password, ok := strings.Cut(as.Token, ":"); ok { // neither a token nor a user's name has a colon
-		as = Credentials{User: user, Password: password}
+		as = Credentials{User: user, Password: password, Memory: as.Memory}
 	}
 	switch {
 	case !c.NeedsAuth():
@@ -80,7 +82,7 @@ func (c *Conn) LoginThrough(x authn.Exchange, as Credentials) error {
 		}
 		return err
 	case as.User != "" && as.Password != "":
-		return x.Password(as.User, as.Password, new(atomic.Bool))
+		return x.Password(as.User, as.Password, cmp.Or(as.Memory, new(authn.Memory)))
 	}
 	return &protocol.Error{Code: protocol.Unauthenticated, Detail: "the broker requires authentication"}
 }

@@ -18,6 +18,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/internal/base/addrlist"
+	"github.com/millrace-mq/millrace/internal/protocol/authn"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -84,6 +85,7 @@ func (b *Broker) SessionOptions() native.Options {
 
 // Dial returns the function with which a native.Session opens its connections to a node.
 func (b *Broker) Dial(node string, as Credentials) native.Dial {
+	as.Memory = new(authn.Memory)
 	return func(ctx context.Context) (net.Conn, error) {
 		c, err := b.Open(ctx, node, as)
 		if err != nil {
@@ -102,7 +104,9 @@ type refusedLogin struct {
 // Open is Connect followed by Conn.Login. For loginPause after a refusal, the same credentials get that refusal without
 // a new attempt, so that a stale password does not use up the attempts that the broker allows its user.
 func (b *Broker) Open(ctx context.Context, node string, as Credentials) (*Conn, error) {
-	last := b.refusals.Get(as, func(*atomic.Pointer[refusedLogin], uint32) {})
+	key := as
+	key.Memory = nil
+	last := b.refusals.Get(key, func(*atomic.Pointer[refusedLogin], uint32) {})
 	if r := last.Load(); r != nil {
 		// After the pause, one caller tries again and the others still get the refusal.
 		trying := &refusedLogin{r.err, time.Now().Add(loginPause)}

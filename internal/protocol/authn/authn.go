@@ -39,22 +39,28 @@ func (x Exchange) Token(nc net.Conn, read func() (string, error)) error {
 	return err
 }
 
+// Memory is what the logins of one client share. It is safe for concurrent use, and the zero value is ready.
+type Memory struct {
+	withoutBOM atomic.Bool // the broker last accepted the password without a byte order mark
+	keys       scram.Cache
+}
+
 // Password authenticates with SCRAM. A password that starts with a byte order mark is tried with and without it,
-// starting with the form that the broker last accepted, which withoutBOM records.
+// starting with the form that the broker last accepted.
 //
 // Errors: Denied if the broker cannot prove that it knows the password.
-func (x Exchange) Password(user, password string, withoutBOM *atomic.Bool) (err error) {
+func (x Exchange) Password(user, password string, m *Memory) (err error) {
 	plain, marked := strings.CutPrefix(password, "\ufeff")
 	forms := []string{password, plain}
 	switch {
 	case !marked || len(password) > scram.MaxPassword:
 		forms = forms[1:]
-	case withoutBOM.Load():
+	case m.withoutBOM.Load():
 		slices.Reverse(forms)
 	}
 	for _, form := range forms {
-		if err = x.prove(user, form); err == nil {
-			withoutBOM.Store(form == plain)
+		if err = x.prove(user, form, &m.keys); err == nil {
+			m.withoutBOM.Store(form == plain)
 		}
 		if !errors.Is(err, protocol.Unauthenticated) {
 			break
@@ -63,12 +69,12 @@ func (x Exchange) Password(user, password string, withoutBOM *atomic.Bool) (err 
 	return err
 }
 
-func (x Exchange) prove(user, password string) error {
+func (x Exchange) prove(user, password string, keys *scram.Cache) error {
 	var nonce [scram.NonceSize]byte
 	if _, err := rand.Read(nonce[:]); err != nil {
 		return err
 	}
-	proof, err := scram.NewClient(user, password, base64.StdEncoding.EncodeToString(nonce[:]))
+	proof, err := keys.NewClient(user, password, base64.StdEncoding.EncodeToString(nonce[:]))
 	if err != nil {
 		return err
 	}
