@@ -22,7 +22,6 @@ type trait uint8
 
 const (
 	masked     trait = iota // on its own, it must not stop any activity
-	partial                 // it must not stop producers, but work between the two nodes that it separates may wait
 	disruptive              // clients may have to wait until it is healed
 	membership              // it starts and ends with all replicas in sync, and leaves a healthy majority
 )
@@ -64,10 +63,7 @@ var faults = []fault{
 		}
 		return r.reconnect
 	}},
-	{"one link cut", 2, partial, either, func(r *round, n *node) func() {
-		r.cut(n, pick(r.rng, r.others(n)))
-		return r.reconnect
-	}},
+	{"one link cut", 4, masked, either, (*round).cutLink},
 	{"packet loss", 1, disruptive, either, func(r *round, n *node) func() {
 		n.filter(fmt.Sprintf("numgen random mod 100 < %d drop", 5+r.rng.IntN(30)))
 		return r.reconnect

@@ -228,10 +228,10 @@ func TestPlantedViolationsAreFound(t *testing.T) {
 		}
 	}
 	p, flush := l.producer()
-	for _, name := range []string{events.name, later.name, "default-letters"} {
+	for _, name := range []string{events.name, later.name, results.name, "default-letters"} {
 		for r, err := range l.admin.Read(t.Context(), name, client.OfPartition(0), client.From(protocol.Start), client.MaxRecords(1)) {
 			require.NoError(t, err)
-			_, err = p.Send(t.Context(), client.Message{Topic: name, Partition: client.Partition(0), Value: r.Value})
+			_, err = p.Send(t.Context(), client.Message{Topic: name, Partition: client.Partition(0), Key: r.Key, Value: r.Value})
 			require.NoError(t, err)
 		}
 	}
@@ -245,5 +245,6 @@ func TestPlantedViolationsAreFound(t *testing.T) {
 	require.Contains(t, rules[later.name], "a delayed message fires once")
 	require.Contains(t, rules["queue-default"], "a dead message has one letter")
 	require.Contains(t, rules["register-0"], "committed offsets are linearizable")
-	require.Len(t, rules, 4)
+	require.Contains(t, rules[results.name], "a transaction stores its messages once")
+	require.Len(t, rules, 5)
 }

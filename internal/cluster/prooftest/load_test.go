@@ -27,11 +27,12 @@ type topic struct {
 }
 
 var (
-	events = topic{"events", 4, 1 << 20}   // two producers, a reader and a group of three
-	jobs   = topic{"jobs", 2, 128 << 10}   // a producer and two queues with two consumers each
-	later  = topic{"later", 2, 64 << 10}   // delayed messages, some of them cancelled
-	marks  = topic{"marks", 2, 1024 << 20} // its committed offsets are the registers
-	topics = []topic{events, jobs, later, marks}
+	events  = topic{"events", 4, 1 << 20}    // two producers, a reader and a group of three
+	jobs    = topic{"jobs", 2, 128 << 10}    // a producer and three queues with two consumers each
+	later   = topic{"later", 2, 64 << 10}    // delayed messages, some of them cancelled
+	marks   = topic{"marks", 2, 1024 << 20}  // its committed offsets are the registers
+	results = topic{"results", 2, 128 << 10} // transactions copy each job to every partition
+	topics  = []topic{events, jobs, later, marks, results}
 )
 
 const (
@@ -40,6 +41,9 @@ const (
 	lifetime    = 24 * time.Hour // the retention, the TTL and the longest delay; only a wrong clock reaches it
 	markCount   = 100_000        // limits the writes to a register, because an offset past the end is refused
 )
+
+// transacting is the queue whose workers ack in transactions.
+const transacting = "transacting"
 
 // A message's value is a letter for its sender and the time of sending. Its payload repeats the value.
 func valueOf(sender byte, sent int64) string { return string(sender) + strconv.FormatInt(sent, 36) }
@@ -62,14 +66,15 @@ func valueIn(r *client.Record) string {
 	return payload
 }
 
-// load runs streams, a group, queues, delays and registers against a cluster, and records their histories.
+// load runs streams, a group, queues, transactions, delays and registers against a cluster, and records their histories.
 type load struct {
 	*cluster
 	progress progress
 	clients  int
 	acked    atomic.Int64
-	budget   atomic.Int64 // if not 0, the producers slow down to a tenth beyond this many messages
-	failed   atomic.Int64 // publishes that ended in an error
+	budget   atomic.Int64  // if not 0, the producers slow down to a tenth beyond this many messages
+	failed   atomic.Int64  // publishes that ended in an error
+	copies   atomic.Uint64 // messages read from results
 
 	sending, receiving         context.Context
 	stopSending, stopReceiving context.CancelFunc
@@ -81,7 +86,7 @@ type load struct {
 	queues    map[string]*check.Queue
 	delays    check.Delays
 	registers [][]check.Access
-	windows   []check.Window // in which the producers must be served
+	windows   []check.Window // in which all work must go on
 }
 
 // startLoad publishes about rate messages per second.
@@ -98,6 +103,8 @@ func startLoad(c *cluster, rate int) *load {
 	l.commitOffsets()
 	l.work("default", false)
 	l.work("committed", true)
+	l.work(transacting, false)
+	l.followResults()
 	l.produce(events, 'a', perTick*48/100)
 	l.produce(events, 'b', perTick*48/100)
 	l.produce(jobs, 'j', perTick*4/100)
@@ -108,7 +115,7 @@ func startLoad(c *cluster, rate int) *load {
 	l.follow(later, &l.delays.Reads)
 	l.awaitProgress()
 	c.settle()
-	l.progress.takeGap()
+	l.progress.takeGaps()
 	return l
 }
 
@@ -274,7 +281,10 @@ func (l *load) work(name string, leaseCommitted bool) {
 		opts = append(opts, client.LeaseCommitted())
 	}
 	for range 2 {
-		q, err := l.nextClient().Queue(jobs.name, name, opts...)
+		cl := l.nextClient()
+		p, err := cl.NewProducer()
+		require.NoError(l.t, err)
+		q, err := cl.Queue(jobs.name, name, opts...)
 		require.NoError(l.t, err)
 		l.receivers.Go(func() {
 			l.ended("a worker", q.Work(l.receiving, 8, func(_ context.Context, d *client.Delivery) error {
@@ -292,6 +302,8 @@ func (l *load) work(name string, leaseCommitted bool) {
 					got.Verb, err = protocol.SettleDead, d.Dead(l.receiving, "poison")
 				case d.Offset%37 == 0 && d.Attempt == 1:
 					got.Verb, err = protocol.SettleNack, d.NackIn(l.receiving, tick, "once")
+				case name == transacting:
+					got.Verb, err = protocol.SettleAck, d.AckAndSendAtomic(l.receiving, p, resultsOf(d)...)
 				default:
 					got.Verb = protocol.SettleAck
 					if err = d.AckAsync(answer); err == nil {
@@ -303,6 +315,33 @@ func (l *load) work(name string, leaseCommitted bool) {
 			}))
 		})
 	}
+}
+
+// resultsOf returns a copy of a job for each partition of results. Its key is the job's partition.
+func resultsOf(d *client.Delivery) (list []client.Message) {
+	for partition := range uint32(results.partitions) {
+		list = append(list, client.Message{Topic: results.name, Partition: client.Partition(partition), Key: []byte{byte(d.Partition)}, Value: d.Value})
+	}
+	return list
+}
+
+// followResults watches every pair of source and target, because a transaction succeeds once it is decided, even if
+// its messages do not arrive.
+func (l *load) followResults() {
+	var done []func(uint32, int64)
+	for source := range jobs.partitions {
+		done = append(done, l.progress.expect(fmt.Sprintf("transactions from %s/%d to %s", jobs.name, source, results.name), results.partitions))
+	}
+	cl := l.nextClient()
+	l.receivers.Go(func() {
+		for r, err := range cl.Read(l.receiving, results.name, client.From(protocol.Start)) {
+			if l.ended("the reader of "+results.name, err) {
+				return
+			}
+			l.copies.Add(1)
+			done[r.Key[0]](r.Partition, sentAt(valueIn(r)))
+		}
+	})
 }
 
 // delay sends one message to each partition per tick, due in 50 ms to 3 s, and cancels every fifth.
@@ -411,6 +450,9 @@ func (l *load) drained() error {
 		if q.Counts = info.Counts; err != nil || q.Counts.Ready+q.Counts.Leased+q.Counts.Retrying > 0 {
 			return fmt.Errorf("queue %s: %+v: %v", name, q.Counts, err)
 		}
+	}
+	if got, want := l.copies.Load(), l.queues[transacting].Counts.Acked*uint64(results.partitions); got < want {
+		return fmt.Errorf("%d of the %d messages of transactions have arrived", got, want)
 	}
 	committed, err := l.admin.Committed(ctx, "audit", events.name)
 	if err != nil {

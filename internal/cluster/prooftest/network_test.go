@@ -23,6 +23,18 @@ import (
 
 const peerPort = 7656
 
+// cutLink breaks the link between a node and one other, in one direction or both.
+func (r *round) cutLink(n *node) func() {
+	other, both := pick(r.rng, r.others(n)), r.rng.IntN(2) == 0
+	rule := pick(r.rng, []string{"drop", "drop", "reject", "ip protocol tcp reject with tcp reset", fmt.Sprintf("tcp dport %d drop", peerPort), "meta length > 1400 drop"})
+	r.note("to %s: %s; in both directions: %t", other, rule, both)
+	other.filter("ip saddr " + n.ip + " " + rule)
+	if both {
+		n.filter("ip saddr " + other.ip + " " + rule)
+	}
+	return r.reconnect
+}
+
 // blockPeerPort drops all packets to a node's peer port. The connections that it dials keep working.
 func (r *round) blockPeerPort(n *node) func() {
 	n.filter(fmt.Sprintf("tcp dport %d drop", peerPort))

@@ -15,8 +15,8 @@ type activity struct {
 }
 
 type pulse struct {
-	began int64 // of the newest operation that has completed
-	ended int64 // when an operation last completed
+	began int64   // of the newest operation that has completed
+	ended []int64 // when each operation completed
 }
 
 // progress tracks when each activity last got something done.
@@ -25,16 +25,26 @@ type progress struct {
 
 	mu     sync.Mutex
 	pulses map[activity]*pulse
-	gap    int64 // the longest time between two acknowledgements to a producer, in one partition
+	gaps   gaps
 }
 
+// gaps are the longest times between two operations of an activity.
+type gaps struct{ producers, others time.Duration }
+
 const publishing = "producer "
+
+// bounded reports whether an activity is subject to check.MaxPause. Delays are not, since a clock that is behind
+// postpones them.
+func bounded(name string) bool { return name != "reader of "+later.name }
 
 // expect registers an activity, and returns the function that reports an operation of it as complete.
 func (p *progress) expect(name string, partitions int) (done func(partition uint32, began int64)) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	pulses, producer := make([]pulse, partitions), strings.HasPrefix(name, publishing)
+	pulses, gap := make([]pulse, partitions), &p.gaps.others
+	if strings.HasPrefix(name, publishing) {
+		gap = &p.gaps.producers
+	}
 	for i := range pulses {
 		p.pulses[activity{name, uint32(i)}] = &pulses[i]
 	}
@@ -42,10 +52,10 @@ func (p *progress) expect(name string, partitions int) (done func(partition uint
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		last, now := &pulses[partition], p.now()
-		if producer && last.ended != 0 {
-			p.gap = max(p.gap, now-last.ended)
+		if n := len(last.ended); n > 0 && bounded(name) {
+			*gap = max(*gap, time.Duration(now-last.ended[n-1]))
 		}
-		*last = pulse{max(last.began, began), now}
+		*last = pulse{max(last.began, began), append(last.ended, now)}
 	}
 }
 
@@ -66,11 +76,11 @@ func (p *progress) since(t int64) error {
 	return fmt.Errorf("no progress: %s", strings.Join(stuck, ", "))
 }
 
-// takeGap returns the longest gap between acknowledgements since the previous call.
-func (p *progress) takeGap() time.Duration {
+// takeGaps returns the longest gaps since the previous call.
+func (p *progress) takeGaps() gaps {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	gap := p.gap
-	p.gap = 0
-	return time.Duration(gap)
+	taken := p.gaps
+	p.gaps = gaps{}
+	return taken
 }

@@ -91,7 +91,7 @@ func (r *round) step() {
 	kinds := slices.DeleteFunc(slices.Clone(r.kinds), func(f fault) bool { return !r.possible(f) })
 	require.NotEmpty(r.t, kinds, "none of the faults is possible")
 	first, second := pick(r.rng, kinds), pick(r.rng, kinds)
-	outlast := r.rng.IntN(100) < *longShare && first.trait <= partial
+	outlast := r.rng.IntN(100) < *longShare && first.trait == masked
 	overlap := r.rng.IntN(2) == 0 && !outlast && first.overlaps != never && second.overlaps == either
 	hold := time.Duration(100+r.rng.IntN(2400)) * time.Millisecond
 	if first.trait == membership || outlast {
@@ -108,7 +108,7 @@ func (r *round) step() {
 		hold = longHold
 	}
 	time.Sleep(hold)
-	if outlast && first.trait == masked {
+	if outlast {
 		r.awaitProgress()
 	}
 	r.note("healing")
@@ -126,8 +126,8 @@ func (r *round) step() {
 	if !overlap && first.trait != disruptive {
 		r.windows = append(r.windows, window)
 	}
-	gap := r.progress.takeGap()
-	r.note("longest gap between acknowledgements: %v", gap.Round(time.Millisecond))
+	gap := r.progress.takeGaps()
+	r.note("longest gap of producers: %v, of other work: %v", gap.producers.Round(time.Millisecond), gap.others.Round(time.Millisecond))
 	if !overlap {
 		result.gap = gap
 	}
@@ -149,12 +149,12 @@ func (r *round) inject(f fault, n *node) (heal func()) {
 type tally struct {
 	count     int
 	outlasted int           // lasted for at least longHold
-	gap       time.Duration // the longest between acknowledgements, of faults that no other overlapped
+	gap       gaps          // of faults that no other overlapped
 	recovery  time.Duration // the longest from healing to progress of all activities
 }
 
 func (a tally) plus(b tally) tally {
-	return tally{a.count + b.count, a.outlasted + b.outlasted, max(a.gap, b.gap), max(a.recovery, b.recovery)}
+	return tally{a.count + b.count, a.outlasted + b.outlasted, gaps{max(a.gap.producers, b.gap.producers), max(a.gap.others, b.gap.others)}, max(a.recovery, b.recovery)}
 }
 
 // summary adds up the rounds that passed.
@@ -190,9 +190,9 @@ func (s *summary) add(r *round) {
 func (s *summary) print() {
 	w := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
 	row := func(name string, t tally) {
-		fmt.Fprintf(w, "%s\t%d\t%d\t%.1f s\t%.1f s\n", name, t.count, t.outlasted, t.gap.Seconds(), t.recovery.Seconds())
+		fmt.Fprintf(w, "%s\t%d\t%d\t%.1f s\t%.1f s\t%.1f s\n", name, t.count, t.outlasted, t.gap.producers.Seconds(), t.gap.others.Seconds(), t.recovery.Seconds())
 	}
-	fmt.Fprintln(w, "\nfault\tcount\tlong\tlongest gap\tlongest recovery")
+	fmt.Fprintln(w, "\nfault\tcount\tlong\tgap of producers\tgap of other work\tlongest recovery")
 	var all tally
 	for _, f := range faults {
 		row(f.name, s.kinds[f.name])

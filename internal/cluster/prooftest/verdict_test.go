@@ -29,8 +29,10 @@ func (l *load) finish() {
 	l.stopReceiving()
 	l.receivers.Wait()
 	l.note("checking")
-	for _, t := range []topic{events, jobs} {
-		l.report("availability of "+t.name, l.streams[t].Availability(l.windows), nil)
+	for a, pulse := range l.progress.pulses {
+		if bounded(a.name) {
+			l.report("availability of "+a.name, check.Progress(a.partition, pulse.ended, l.windows), nil)
+		}
 	}
 	final := l.contents(events.name)
 	l.report(events.name, l.streams[events].Check(final), nil)
@@ -42,6 +44,7 @@ func (l *load) finish() {
 		q.Letters = l.contents(name + "-letters")
 		l.report("queue-"+name, q.Check(final), q)
 	}
+	l.report(results.name, l.queues[transacting].Transactions(final, l.contents(results.name)), nil)
 	l.report(later.name, l.delays.Check(l.contents(later.name)), l.delays)
 	for partition, accesses := range l.registers {
 		l.report(fmt.Sprint("register-", partition), check.Register(uint32(partition), accesses), accesses)

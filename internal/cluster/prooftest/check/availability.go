@@ -7,7 +7,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/history"
 )
 
-// MaxPause is how long a busy partition may go without an acknowledgement while a healthy majority exists.
+// MaxPause is how long a busy partition may go without an acknowledgement, a delivery or a transaction while a healthy majority exists.
 const MaxPause = 8 * time.Second
 
 // Window is a period with one fault that leaves a healthy majority. It begins with the fault, and includes the recovery.
@@ -16,27 +16,12 @@ type Window struct {
 	From, To int64
 }
 
-// Availability finds the windows in which a producer got no acknowledgement from a partition for longer than MaxPause.
-// Every producer must have kept publishing to all of its partitions.
-func (s *Stream) Availability(windows []Window) (found Violations) {
-	for producer, sent := range s.Sent {
-		var acks [][]int64 // by partition
-		for _, p := range sent {
-			for len(acks) <= int(p.Partition) {
-				acks = append(acks, nil)
-			}
-			if p.Outcome == history.Acked {
-				acks[p.Partition] = append(acks[p.Partition], p.Returned)
-			}
-		}
-		for partition, times := range acks {
-			slices.Sort(times)
-			for _, w := range windows {
-				if from, pause := longestPause(times, w); pause > MaxPause {
-					found.add("a busy partition acknowledges again in time", uint32(partition), 0, "producer %d got nothing for %v from %v on, after %s at %v",
-						producer, pause, time.Duration(from), w.Fault, time.Duration(w.From))
-				}
-			}
+// Progress finds the windows in which an activity completed nothing in a partition for longer than MaxPause. times
+// are those of its completed operations, sorted.
+func Progress(partition uint32, times []int64, windows []Window) (found Violations) {
+	for _, w := range windows {
+		if from, pause := longestPause(times, w); pause > MaxPause {
+			found.add("work continues in time", partition, 0, "nothing for %v from %v on, after %s at %v", pause, time.Duration(from), w.Fault, time.Duration(w.From))
 		}
 	}
 	return found

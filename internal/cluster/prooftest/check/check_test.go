@@ -160,31 +160,28 @@ func TestRegister(t *testing.T) {
 	})
 }
 
-func TestAvailability(t *testing.T) {
-	const s, rule = int64(time.Second), "a busy partition acknowledges again in time"
-	type run struct {
-		Stream
-		windows []Window
+func TestProgress(t *testing.T) {
+	const s, rule = int64(time.Second), "work continues in time"
+	check := func(times *[]int64, _ Contents) Violations {
+		return Progress(0, *times, []Window{{"a fault", 10 * s, 30 * s}})
 	}
-	acks := func(partition uint32, seconds ...int64) (sent []history.Publish) {
-		for _, at := range seconds {
-			sent = append(sent, history.Publish{Partition: partition, Returned: at * s, Outcome: history.Acked})
-		}
-		return sent
+	try(t, func() []int64 { return []int64{s, 18 * s, 25 * s, 50 * s} }, check, []planted[[]int64]{
+		{"late after the fault", rule, func(times *[]int64, _ Contents) { (*times)[1]++ }},
+		{"the fault takes effect later", rule, func(times *[]int64, _ Contents) { (*times)[2] = 27 * s }},
+		{"never again", rule, func(times *[]int64, _ Contents) { *times = (*times)[:2] }},
+	})
+}
+
+func TestTransactions(t *testing.T) {
+	const rule = "a transaction stores its messages once"
+	q := Queue{Letters: Contents{{"dead"}}}
+	check := func(results *Contents, _ Contents) Violations {
+		return q.Transactions(Contents{{"a", "dead"}, {"b"}}, *results)
 	}
-	correct := func() run {
-		return run{Stream{Sent: [][]history.Publish{
-			append(acks(0, 9, 18, 25, 50), acks(1, 1, 17, 24)...), acks(0, 11, 15, 23),
-		}}, []Window{{"a fault", 10 * s, 30 * s}}}
-	}
-	try(t, correct, func(r *run, _ Contents) Violations { return r.Availability(r.windows) }, []planted[run]{
-		{"late after the fault", rule, func(r *run, _ Contents) { r.Sent[0][1].Returned++ }},
-		{"late in another partition", rule, func(r *run, _ Contents) { r.Sent[0][5].Returned = 19 * s }},
-		{"the fault takes effect later", rule, func(r *run, _ Contents) { r.Sent[1][2].Returned = 24 * s }},
-		{"never again", rule, func(r *run, _ Contents) { r.Sent[1] = r.Sent[1][:2] }},
-		{"only refusals", rule, func(r *run, _ Contents) { r.Sent[1][1].Outcome = history.Refused }},
-		{"a pause in a second window", rule, func(r *run, _ Contents) { r.windows = append(r.windows, Window{"another", 35 * s, 44 * s}) }},
-		{"no healthy majority", "", func(r *run, _ Contents) { r.Sent[1], r.windows = r.Sent[1][:1], nil }},
+	try(t, func() Contents { return Contents{{"a", "b"}, {"b", "a"}} }, check, []planted[Contents]{
+		{"missing in one target", rule, func(r *Contents, _ Contents) { (*r)[1] = []string{"b"} }},
+		{"twice", rule, func(r *Contents, _ Contents) { (*r)[0] = []string{"a", "b", "a"} }},
+		{"without an ack", rule, func(r *Contents, _ Contents) { (*r)[0] = []string{"a", "b", "dead"} }},
 	})
 }
 

@@ -54,6 +54,26 @@ func (q *Queue) Check(final Contents) (found Violations) {
 	return found
 }
 
+// Transactions checks a queue whose workers ack each message in a transaction that copies it to every partition of
+// results.
+func (q *Queue) Transactions(final, results Contents) (found Violations) {
+	letters := q.Letters.counts()
+	for partition := range results {
+		surplus := results[partition : partition+1].counts()
+		for value := range final.counts() {
+			if letters[value] == 0 {
+				surplus[value]--
+			}
+		}
+		for value, n := range surplus {
+			if n != 0 {
+				found.add("a transaction stores its messages once", uint32(partition), 0, "%+d of %q", n, value)
+			}
+		}
+	}
+	return found
+}
+
 func (q *Queue) checkMessage(found *Violations, partition uint32, offset uint64, deliveries []Delivery, letters int) {
 	var settled *Delivery
 	tried := map[protocol.SettleVerb]bool{}
