@@ -280,6 +280,14 @@ groups:
           summary: "{{ $labels.instance }} cannot reach {{ $value }} of the other nodes"
           action: "Run millrace cluster status for the reason. Do not restart another node until all are back."
 
+      - alert: MillraceClusterLinkCut
+        expr: millrace_cluster_nodes_relayed > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} reaches {{ $value }} of the other nodes only through a third"
+          action: "Run millrace cluster status for the link, and repair the network. Do not restart the node that relays."
+
       - alert: MillraceClusterNodeUnfit
         expr: millrace_cluster_unfit_to_lead == 1
         for: 5m

@@ -6,6 +6,8 @@ tests:
     input_series:
       - {series: 'millrace_cluster_nodes_down{instance="a"}', values: 1x60}
       - {series: 'millrace_cluster_nodes_down{instance="b"}', values: 0x42 1x2 0x15}
+      - {series: 'millrace_cluster_nodes_relayed{instance="a"}', values: 1x60}
+      - {series: 'millrace_cluster_nodes_relayed{instance="b"}', values: 0x42 1x2 0x15}
       - {series: 'millrace_cluster_unfit_to_lead{instance="a"}', values: 1x60}
       - {series: 'millrace_cluster_unfit_to_lead{instance="b"}', values: 0x42 1x2 0x15}
       - {series: 'millrace_cluster_metadata_has_leader{instance="a"}', values: 0x60}
@@ -58,6 +60,13 @@ tests:
             exp_annotations:
               summary: "a cannot reach 1 of the other nodes"
               action: "Run millrace cluster status for the reason. Do not restart another node until all are back."
+      - alertname: MillraceClusterLinkCut
+        eval_time: 45m
+        exp_alerts:
+          - exp_labels: {instance: a, severity: warning}
+            exp_annotations:
+              summary: "a reaches 1 of the other nodes only through a third"
+              action: "Run millrace cluster status for the link, and repair the network. Do not restart the node that relays."
       - alertname: MillraceClusterNodeUnfit
         eval_time: 45m
         exp_alerts:

@@ -44,6 +44,7 @@ var (
 
 	_ = gauge("millrace_cluster_nodes", "Members of the cluster. Only members export millrace_cluster_ metrics.").of("cluster_nodes")
 	_ = gauge("millrace_cluster_nodes_down", "Members that this node cannot reach.").of("cluster_nodes_down")
+	_ = gauge("millrace_cluster_nodes_relayed", "Members that this node reaches only through a third node.").of("cluster_nodes_relayed")
 	_ = gauge("millrace_cluster_unfit_to_lead", "1 while this node leads only what no other node can, because its disk is full, stalled or failing, or its clock is wrong.").of("cluster_unfit_to_lead")
 	_ = gauge("millrace_cluster_clock_wrong", "1 while this node's clock differs by more than 5 s from the majority's or, without a majority, from another clock.").of("cluster_clock_wrong")
 	_ = gauge("millrace_cluster_clock_unconfirmed", "1 while no majority of the nodes agrees with this node's clock, which suspends removal by age.").of("cluster_clock_unconfirmed")

@@ -148,6 +148,9 @@ func printClusterStatus(w io.Writer, s *clusterinfo.Status) {
 		add(nodes, n.ID, n.Client, n.Peer, n.Zone, n.Version, strconv.Itoa(n.Leaders), strconv.Itoa(n.Replicas), state)
 	}
 	fmt.Fprint(w, nodes)
+	for _, link := range s.CutLinks {
+		fmt.Fprintln(w, "cut link:", cli.Printable(link))
+	}
 	defer printReplicaProblems(w, s)
 	if len(s.Partitions) == 0 {
 		return

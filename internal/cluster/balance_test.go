@@ -114,6 +114,8 @@ func TestBalancingWorksAroundAnOperatorsTransfers(t *testing.T) {
 }
 
 func TestABadLinkPausesBalancing(t *testing.T) {
+	options := balancing(cluster.BalanceLeaders)
+	options.NoRelay = true
 	run(t, func(t *testing.T, c *clustertest.Cluster) {
 		a, b, bad := c.Nodes[0], c.Nodes[1], c.Nodes[2]
 		create(t, a.Client(), "orders", 3)
@@ -137,7 +139,7 @@ func TestABadLinkPausesBalancing(t *testing.T) {
 		c.Heal()
 		awaitBalancer(t, a, "leaders are even")
 		require.Equal(t, 1, a.Status("").Nodes[2].Leaders)
-	}, balancing(cluster.BalanceLeaders))
+	}, options)
 }
 
 func TestReplicasSpreadToANewNodeExceptAnOperatorsChoice(t *testing.T) {

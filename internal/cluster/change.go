@@ -47,6 +47,10 @@ func (n *Node) Change(ctx context.Context, topic string, m *clusterinfo.Change) 
 				_, err = badChange("see millrace cluster status "+topic, "discarding this replica of %s needs a majority of the others in sync, and one of those undamaged", n.nameOf(id))
 			}
 		}
+		removes := m.Action == clusterinfo.Remove || m.Action == clusterinfo.Shrink
+		if err == nil && removes && p.what != "" && len(n.Nodes()) == 3 { // no other node could take over as the relay
+			err = n.refuseRelay(n.survey(ctx, 0), p.node)
+		}
 		if err == nil {
 			err = n.keepsArchives(ctx, &p.command) // the metadata leader may be too old to check that
 		}

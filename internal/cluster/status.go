@@ -70,6 +70,7 @@ func (n *Node) Status(ctx context.Context, topic string, from uint32, visible fu
 		}
 		nodes[m.ID] = &status.Nodes[i]
 	}
+	status.CutLinks = n.describeLinks(s)
 	status.Metadata = s.describe(meta.Group, &group, voters, nodes)
 	zones := meta.ZonesOf(n.Nodes())
 	status.Metadata.CriticalZone = zones.Critical(group.Replicas[:voters])
@@ -170,7 +171,7 @@ func (n *Node) Restartable(ctx context.Context) error {
 	case blocked > 0:
 		return fmt.Errorf("%s %s quorum", plural.Count(blocked, "partition"), plural.Choose(blocked, "needs this node for its", "need this node for their"))
 	}
-	return nil
+	return n.refuseRelay(s, n.self)
 }
 
 // local is the part of the status that this node knows without asking: its own replicas, and the partitions that it leads.
@@ -227,6 +228,7 @@ func (n *Node) Stats() []protocol.Stat {
 	return append(slices.Concat(n.balanceStats(), n.clockStats(), n.zoneStats()), []protocol.Stat{
 		{Name: "cluster_nodes", Value: l.nodes},
 		{Name: "cluster_nodes_down", Value: uint64(len(l.down))},
+		{Name: "cluster_nodes_relayed", Value: uint64(len(l.CutLinks))},
 		{Name: "cluster_metadata_has_leader", Value: bit.Of[uint64](leader != 0)},
 		{Name: "cluster_metadata_is_leader", Value: bit.Of[uint64](leader == n.self)},
 		{Name: "cluster_metadata_applied", Value: n.catalog.applied.Load()},
@@ -281,6 +283,9 @@ func (n *Node) Problems() (list []string) {
 	l := n.local()
 	if len(l.down) > 0 {
 		list = append(list, fmt.Sprintf("this node cannot reach %d of the other nodes (%s: %.300v); see millrace cluster status", len(l.down), l.down[0].Name(), n.net.Why(l.down[0].ID)))
+	}
+	if len(l.CutLinks) > 0 {
+		list = append(list, "a link is cut: "+n.describeLink(l.CutLinks[0])+"; see millrace cluster status")
 	}
 	list = append(list, n.fitnessProblems()...)
 	if leader, _ := n.Leader(meta.Group); leader == 0 {

@@ -24,6 +24,8 @@ type report struct {
 	Rebuilding []meta.PartitionID `json:"rebuilding,omitempty"`
 	Problems   []problem          `json:"problems,omitempty"`
 
+	CutLinks []cutLink `json:"cut_links,omitempty"`
+
 	replicas, damaged, noQuorum, noSpace uint64 // of partitions; for the node's own metrics and health
 }
 
@@ -45,6 +47,7 @@ type replicaView struct {
 
 // report describes this node's replicas of a topic, or of all topics if it is 0, and of the metadata.
 func (n *Node) report(topic uint64) (r report) {
+	r.CutLinks = n.cutLinks()
 	for _, g := range n.raft.Groups() {
 		s := g.Status()
 		if topic != 0 && s.ID.Topic != topic && s.ID != meta.Group {
@@ -128,6 +131,8 @@ type survey struct {
 	damaged map[meta.PartitionID][]meta.NodeID
 	silent  map[meta.NodeID]error
 	rebuildSurvey
+
+	cutLinks []cutLink
 }
 
 func newSurvey() *survey {
@@ -140,6 +145,7 @@ func (s *survey) add(node meta.NodeID, r *report) {
 			s.views[v.ID] = v
 		}
 	}
+	s.cutLinks = append(s.cutLinks, r.CutLinks...)
 	s.addRebuilds(node, r)
 	for _, id := range r.Damaged {
 		s.damaged[id] = append(s.damaged[id], node)

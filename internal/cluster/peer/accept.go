@@ -77,6 +77,12 @@ func (n *Net) serve(nc net.Conn) {
 		fallthrough
 	case forData, forCalls:
 		k.receive(nc, remote.Purpose)
+	case forRelay:
+		n.relay(remote.Node, nc)
+	case forEcho:
+		if !n.options.NoRelay {
+			k.echo(nc)
+		}
 	case forStream:
 		if n.onStream != nil {
 			n.onStream(remote.Node, nc)

@@ -16,6 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/base/addrlist"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -41,6 +42,8 @@ type Options struct {
 	Timeout time.Duration                                            // silence after which a node is down; 0 = 400 ms
 	Dial    func(ctx context.Context, addr string) (net.Conn, error) // nil = TCP
 	Log     *slog.Logger                                             // nil = discard
+
+	NoRelay bool // for tests: the node takes no part in relaying, like release 0.3.0
 
 	tenure func() time.Duration
 }
@@ -119,6 +122,7 @@ type Net struct {
 
 	links       atomic.Pointer[map[meta.NodeID]*nodeLink] // replaced under mu
 	handshaking atomic.Int32
+	relaying    atomic.Int32 // connections of other nodes
 	refusalLog  atomic.Int64 // Unix time of the last logged refusal
 
 	admitted atomic.Pointer[time.Time] // when a member first admitted this process
@@ -149,6 +153,9 @@ func New(o Options) *Net {
 	n.life, n.stop = context.WithCancel(context.Background())
 	n.links.Store(&map[meta.NodeID]*nodeLink{})
 	n.cleared, n.options.tenure = make(chan struct{}), n.tenure
+	if !o.NoRelay {
+		n.Handle(nodeop.Relay, n.offerRelay)
+	}
 	return n
 }
 
@@ -296,7 +303,7 @@ func (n *Net) Broadcast(op Op, body []byte) {
 }
 
 // Stream opens an authenticated connection that the other node passes to its OnStream function. The caller owns it;
-// it is not closed when the node goes down.
+// it is not closed when the node goes down, unless it passes through a relay.
 //
 // Errors: ErrUnreachable.
 func (n *Net) Stream(ctx context.Context, to meta.NodeID) (net.Conn, error) {
@@ -307,7 +314,7 @@ func (n *Net) Stream(ctx context.Context, to meta.NodeID) (net.Conn, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(s.life, cancel)()
-	nc, _, err := k.connect(ctx, *k.resolved.Load(), forStream)
+	nc, _, err := k.connect(ctx, s.route, forStream)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %v", unreachable(to), err)
 	}

@@ -28,8 +28,6 @@ type nodeLink struct {
 	session atomic.Pointer[session] // nil while the node is down
 	build   atomic.Pointer[Build]   // nil until the first handshake
 
-	resolved atomic.Pointer[string] // the IP address and port of the last session
-
 	patience patience
 	answers  answers
 
@@ -78,24 +76,23 @@ func (k *nodeLink) addrs() []string {
 	return list
 }
 
-// keep dials the node, and dials it again whenever it goes down.
-func (k *nodeLink) keep() {
-	<-k.net.cleared
-	for k.life.Err() == nil {
-		if s := k.attempt(); s != nil {
-			k.serve(s)
+// keepDirect dials the node, and dials it again whenever it goes down.
+func (k *nodeLink) keepDirect(ctx context.Context) {
+	for ctx.Err() == nil {
+		if s := k.attempt(ctx); s != nil {
+			k.serve(ctx, s)
 		}
 		select {
 		case <-k.retry:
 		case <-time.After(k.net.options.Timeout / pingsPerTimeout):
-		case <-k.life.Done():
+		case <-ctx.Done():
 		}
 	}
 }
 
 // attempt opens a session, or records why it cannot.
-func (k *nodeLink) attempt() *session {
-	ctx, cancel := context.WithCancel(k.life)
+func (k *nodeLink) attempt(ctx context.Context) *session {
+	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	k.mu.Lock()
 	k.abort = cancel
@@ -104,7 +101,7 @@ func (k *nodeLink) attempt() *session {
 	if addr == "" {
 		return nil
 	}
-	s, err := k.open(ctx, addr)
+	s, err := k.open(ctx, route{addr: addr})
 	if err != nil && ctx.Err() == nil {
 		k.fail(addr, err)
 	}
@@ -124,7 +121,7 @@ func (k *nodeLink) locate(ctx context.Context, addrs []string) string {
 	var reported string // the address whose failure is shown: a refusal says more than a failure to connect
 	found, _, _ := addrlist.Race[string]{Addrs: addrs, Discard: func(string) {}, Connect: func(ctx context.Context, addr string) (string, error) {
 		for {
-			nc, _, err := k.connect(ctx, addr, forProbe)
+			nc, _, err := k.connect(ctx, route{addr: addr}, forProbe)
 			if err == nil {
 				hangUp(nc)
 				return addr, nil
@@ -145,8 +142,12 @@ func (k *nodeLink) locate(ctx context.Context, addrs []string) string {
 }
 
 // connect opens one connection to the process that acts as the node.
-func (k *nodeLink) connect(ctx context.Context, addr string, p purpose) (net.Conn, hello, error) {
-	nc, remote, err := k.net.options.connect(ctx, addr, p, k.node)
+func (k *nodeLink) connect(ctx context.Context, r route, p purpose) (net.Conn, hello, error) {
+	o := k.net.options
+	if r.relay != 0 {
+		o.Dial = func(ctx context.Context, _ string) (net.Conn, error) { return k.net.dialThrough(ctx, r, k.node) }
+	}
+	nc, remote, err := o.connect(ctx, r.addr, p, k.node)
 	if err != nil {
 		return nil, hello{}, err
 	}
@@ -168,27 +169,25 @@ func (k *nodeLink) fail(addr string, err error) {
 	}
 }
 
-func (k *nodeLink) open(ctx context.Context, addr string) (*session, error) {
-	n, resolved := k.net, addr
+func (k *nodeLink) open(ctx context.Context, r route) (*session, error) {
+	n, addr := k.net, r.addr
 	var senders []*sender
 	for _, p := range []purpose{forControl, forData, forCalls} {
-		nc, remote, err := k.connect(ctx, resolved, p)
+		nc, remote, err := k.connect(ctx, r, p)
 		if err != nil {
 			for _, s := range senders {
 				hangUp(s.nc)
 			}
 			return nil, err
 		}
-		if _, name := netip.ParseAddrPort(resolved); name != nil { // the session and its streams need no further lookup
-			resolved = nc.RemoteAddr().String()
+		if _, name := netip.ParseAddrPort(r.addr); name != nil && r.relay == 0 { // the session and its streams need no further lookup
+			r.addr = nc.RemoteAddr().String()
 		}
 		k.build.Store(&remote.Build)
 		senders = append(senders, newSender(nc, &n.counts, n.options.Log))
 	}
-	k.resolved.Store(&resolved)
 	n.admitted.CompareAndSwap(nil, new(time.Now()))
-	s := &session{addr: addr, lanes: [2]*sender{senders[Control], senders[Data]}}
+	s := &session{addr: addr, route: r, lanes: [2]*sender{senders[Control], senders[Data]}}
 	s.calls.out = senders[2]
-	s.life, s.end = context.WithCancelCause(k.life)
 	return s, nil
 }

@@ -32,6 +32,12 @@ func (a *answers) setConnected(connected bool) {
 	}
 }
 
+func (a *answers) isConnected() bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.connected
+}
+
 func (a *answers) pong(out *sender, p purpose) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

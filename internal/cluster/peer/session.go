@@ -27,7 +27,8 @@ var errOneWay = errors.New("it answers, but has no working connection to this no
 
 // session is the three connections that this node dialed to another.
 type session struct {
-	addr  string
+	addr  string // as it was dialed
+	route route  // with the IP address
 	life  context.Context
 	end   context.CancelCauseFunc
 	lanes [2]*sender
@@ -60,9 +61,11 @@ func (s *session) works() bool {
 	return s.silence[0].answered.Load() && s.silence[1].answered.Load() && s.silence[2].answered.Load()
 }
 
-// serve runs a session until a connection fails or stalls. The node is up while its own session to this node works too.
-func (k *nodeLink) serve(s *session) {
+// serve runs a session until ctx ends, or a connection fails or stalls. The node is up while its own session to this
+// node works too.
+func (k *nodeLink) serve(ctx context.Context, s *session) {
 	n := k.net
+	s.life, s.end = context.WithCancelCause(ctx)
 	var running sync.WaitGroup
 	k.patience.connected()
 	s.changed = make(chan struct{}, 1)
@@ -138,6 +141,9 @@ func (k *nodeLink) review(s *session) {
 	case k.session.Load() == nil:
 		k.publish(s)
 		k.net.options.Log.Info("node is up", "node", k.node.String(), "addr", s.addr)
+		if s.route.relay != 0 {
+			k.net.options.Log.Warn("the direct link to a node is cut, and another node relays", "node", k.node.String(), "relay", s.route.relay.String(), "error", s.route.cause)
+		}
 	}
 }
 
@@ -148,7 +154,7 @@ func (k *nodeLink) down(s *session, why error) {
 		return
 	}
 	k.publish(nil)
-	if k.life.Err() == nil {
+	if k.life.Err() == nil && why != errDirectAgain {
 		k.net.counts.downs.Add(1)
 		k.net.options.Log.Warn("node is down", "node", k.node.String(), "addr", s.addr, "error", why)
 	}

@@ -104,6 +104,8 @@ type Status struct {
 	// Without a topic, the critical zones of the first few partitions, by TOPIC/PARTITION. That alone does not put them
 	// into Partitions, which stays empty in a healthy cluster.
 	ZoneExamples map[string]string `json:"critical_zones,omitempty"`
+
+	CutLinks []string `json:"cut_links,omitempty"` // each says which node reaches which only through a third, and why
 }
 
 // Node is one member.

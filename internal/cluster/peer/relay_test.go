@@ -1,0 +1,247 @@
+package peer
+
+import (
+	"bytes"
+	"context"
+	"io"
+	"net"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/message/nodeop"
+	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/internal/testenv/memnet"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// rerouted is the virtual time after which every node has chosen its route.
+const rerouted = 6 * time.Second
+
+// mesh is nodes 1 and up, on the hosts with those numbers. They echo calls and streams.
+type mesh struct {
+	memnet.Fabric
+	nodes map[meta.NodeID]*Net
+
+	rejects, smallMTU atomic.Bool // faults of what node 1 dials to node 2
+	leaked            atomic.Bool // node 3 has written the word "private" to a connection that it dialed
+}
+
+// watchedConn loses the writes that pass refuses.
+type watchedConn struct {
+	*memnet.Conn
+	pass func([]byte) bool
+}
+
+func (c watchedConn) Write(b []byte) (int, error) {
+	if !c.pass(b) {
+		return len(b), nil
+	}
+	return c.Conn.Write(b)
+}
+
+func startMesh(t *testing.T, count int, edit func(*Options)) *mesh {
+	m := &mesh{nodes: map[meta.NodeID]*Net{}}
+	var members []meta.Node
+	var listeners []net.Listener
+	for host := 1; host <= count; host++ {
+		l, err := m.Listen(host, "127.0.0.1:0")
+		require.NoError(t, err)
+		listeners, members = append(listeners, l), append(members, meta.Node{ID: meta.NodeID(host), Peer: l.Addr().String()})
+	}
+	for i, self := range members {
+		o := Options{Cluster: 7, Self: self.ID, Addr: self.Peer, Secrets: secrets("secret", "")}
+		o.Dial = func(ctx context.Context, addr string) (net.Conn, error) {
+			faulty := self.ID == 1 && addr == members[1].Peer
+			if faulty && m.rejects.Load() {
+				return nil, syscall.ECONNREFUSED
+			}
+			nc, err := m.Dial(ctx, i+1, addr)
+			if err != nil {
+				return nil, err
+			}
+			return watchedConn{nc.(*memnet.Conn), func(b []byte) bool {
+				if self.ID == 3 && bytes.Contains(b, []byte("private")) {
+					m.leaked.Store(true)
+				}
+				return !faulty || !m.smallMTU.Load() || len(b) < 1500
+			}}, nil
+		}
+		if edit != nil {
+			edit(&o)
+		}
+		n := New(o)
+		n.Handle(opEcho, func(_ context.Context, from meta.NodeID, request []byte) ([]byte, error) {
+			return append(request, byte(from)), nil
+		})
+		n.OnStream(func(_ meta.NodeID, nc net.Conn) {
+			io.Copy(nc, nc)
+			nc.Close()
+		})
+		n.SetMembers(members)
+		n.Start(listeners[i])
+		t.Cleanup(n.Close)
+		m.nodes[self.ID] = n
+	}
+	testenv.Sleep(time.Second)
+	return m
+}
+
+// relayOf returns the relay from node 1 to node 2, after a call that node 2 has attributed to node 1.
+func (m *mesh) relayOf(t *testing.T) meta.NodeID {
+	t.Helper()
+	reply, err := m.nodes[1].Call(t.Context(), 2, opEcho, []byte("private"))
+	require.NoError(t, err)
+	require.Equal(t, "private\x01", string(reply))
+	relay, _ := m.nodes[1].Relay(2)
+	return relay
+}
+
+func TestThirdNodeRelaysUntilTheLinkIsBack(t *testing.T) {
+	for name, fault := range map[string]struct {
+		inject func(*mesh)
+		cause  string
+	}{
+		"dropped requests": {func(m *mesh) { m.Cut(1, 2) }, "no answer from"},
+		"dropped replies":  {func(m *mesh) { m.Cut(2, 1) }, "no answer from"},
+		"rejected": {func(m *mesh) {
+			m.rejects.Store(true)
+			m.Drop(1)
+		}, "refused"},
+		"small MTU": {func(m *mesh) {
+			m.smallMTU.Store(true)
+			m.Drop(1)
+		}, "check the MTU"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testenv.Run(t, func(t *testing.T) {
+				m := startMesh(t, 3, nil)
+				a := m.nodes[1]
+				fault.inject(m)
+				testenv.Sleep(2 * time.Second)
+				require.EqualValues(t, 3, m.relayOf(t))
+				_, cause := a.Relay(2)
+				require.ErrorContains(t, cause, fault.cause)
+				stream, err := a.Stream(t.Context(), 2)
+				require.NoError(t, err)
+				defer stream.Close()
+				testenv.Sleep(3 * rerouted)
+				_, err = stream.Write([]byte("x"))
+				require.NoError(t, err)
+				_, err = stream.Read(make([]byte, 1))
+				require.NoError(t, err, "the route stays while the fault does")
+
+				m.Heal()
+				m.rejects.Store(false)
+				m.smallMTU.Store(false)
+				testenv.Sleep(rerouted)
+				require.Zero(t, m.relayOf(t))
+				require.Zero(t, m.nodes[3].relaying.Load(), "the stream has ended too")
+			})
+		})
+	}
+}
+
+func TestRelayCannotReadTLS(t *testing.T) {
+	for _, encrypted := range []bool{false, true} {
+		testenv.Run(t, func(t *testing.T) {
+			config := MutualTLS(newTLS(t))
+			m := startMesh(t, 3, func(o *Options) {
+				if encrypted {
+					o.TLS = config
+				}
+			})
+			m.Cut(1, 2)
+			testenv.Sleep(rerouted)
+			require.EqualValues(t, 3, m.relayOf(t))
+			require.Equal(t, !encrypted, m.leaked.Load())
+		})
+	}
+}
+
+func TestRelayDoesNotVouchForANode(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		m := startMesh(t, 3, func(o *Options) {
+			o.Secrets = map[meta.NodeID]func() Secrets{1: secrets("old", ""), 2: secrets("new", ""), 3: secrets("old", "new")}[o.Self]
+		})
+		testenv.Sleep(rerouted)
+		require.True(t, m.nodes[3].Up(1) && m.nodes[3].Up(2))
+		require.ErrorIs(t, m.nodes[1].Why(2), protocol.Unauthenticated)
+	})
+}
+
+func TestRelayRefusals(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		m := startMesh(t, 3, nil)
+		ask := func(o Options, request []byte) error {
+			nc, _, err := o.connect(t.Context(), m.nodes[3].options.Addr, forRelay, 3)
+			if err != nil {
+				return err
+			}
+			defer nc.Close()
+			_, err = exchange(nc, nodeop.Relay, request, maxHandshake)
+			return err
+		}
+		member, stranger := m.nodes[1].options, m.nodes[1].options
+		stranger.Self = 9
+		require.NoError(t, ask(member, relayRequest(2)))
+		require.ErrorContains(t, ask(stranger, relayRequest(2)), "not another member")
+		require.ErrorIs(t, ask(member, relayRequest(9)), protocol.NoQuorum)
+		require.ErrorIs(t, ask(member, relayRequest(3)), protocol.NoQuorum)
+		require.ErrorIs(t, ask(member, []byte(m.nodes[2].options.Addr)), protocol.Denied)
+		m.nodes[3].relaying.Add(maxRelayed)
+		require.ErrorIs(t, ask(member, relayRequest(2)), protocol.Throttled)
+		m.nodes[3].relaying.Add(-maxRelayed)
+		m.Cut(3, 2)
+		testenv.Sleep(rerouted)
+		require.True(t, m.nodes[3].Up(2))
+		require.ErrorIs(t, ask(member, relayRequest(2)), protocol.NoQuorum, "relays form no chain")
+	})
+}
+
+func TestFailedRelayIsReplaced(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		m := startMesh(t, 4, nil)
+		m.Cut(1, 2)
+		testenv.Sleep(rerouted)
+		first := m.relayOf(t)
+		m.Cut(int(first), 2)
+		testenv.Sleep(rerouted)
+		require.ElementsMatch(t, []meta.NodeID{3, 4}, []meta.NodeID{first, m.relayOf(t)})
+	})
+}
+
+func TestLinkThatComesAndGoesKeepsItsRelay(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		m := startMesh(t, 3, nil)
+		m.Cut(1, 2)
+		testenv.Sleep(rerouted)
+		relayed := m.nodes[1].session(2)
+		for range 5 {
+			m.Heal()
+			testenv.Sleep(2 * time.Second)
+			m.Cut(1, 2)
+			testenv.Sleep(time.Second)
+		}
+		require.NoError(t, relayed.life.Err())
+	})
+}
+
+func TestLinkStaysDownIfANodeCannotRelay(t *testing.T) {
+	for _, old := range []meta.NodeID{2, 3} {
+		testenv.Run(t, func(t *testing.T) {
+			m := startMesh(t, 3, func(o *Options) { o.NoRelay = o.Self == old })
+			m.Cut(1, 2)
+			testenv.Sleep(rerouted)
+			require.False(t, m.nodes[1].Up(2) || m.nodes[2].Up(1))
+			require.Zero(t, m.nodes[3].Stats().Downs)
+			m.Heal()
+			testenv.Sleep(time.Second)
+			require.Zero(t, m.relayOf(t))
+		})
+	}
+}

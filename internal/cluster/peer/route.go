@@ -1,0 +1,186 @@
+package peer
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"sync"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/base/addrlist"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/message/nodeop"
+)
+
+// steadyEchoes is how many echoes in a row, one per Options.Timeout, the direct path must return before it replaces a
+// relay. Each change of route interrupts calls and streams, so a path that comes and goes is not used.
+const steadyEchoes = 10
+
+var errDirectAgain = errors.New("changing from a relay to the direct connection")
+
+// route is the way to a node: an address, or a relay. Each node chooses it for the connections that it dials.
+type route struct {
+	addr string // with a relay, only a name for messages
+
+	relay   meta.NodeID
+	life    context.Context // of the relayed connections
+	cause   error           // why the direct path is not used
+	timeout time.Duration   // in which the direct path has to answer
+}
+
+// Relay returns the node through which this one reaches another, and what is wrong with the direct path. It returns 0
+// if the node is down or reached directly.
+func (n *Net) Relay(node meta.NodeID) (through meta.NodeID, cause error) {
+	if s := n.session(node); s != nil {
+		return s.route.relay, s.route.cause
+	}
+	return 0, nil
+}
+
+// keep connects to the node until it is removed: directly, and through a relay while only that works.
+func (k *nodeLink) keep() {
+	<-k.net.cleared
+	if k.net.options.NoRelay {
+		k.keepDirect(k.life)
+		return
+	}
+	for k.life.Err() == nil {
+		ctx, cancel := context.WithCancel(k.life)
+		var direct sync.WaitGroup
+		direct.Go(func() { k.keepDirect(ctx) })
+		r, found := k.awaitRelay()
+		cancel()
+		direct.Wait()
+		if found {
+			k.useRelay(r)
+		}
+	}
+}
+
+// awaitRelay returns once a relay works and the direct path does not, or false when the link has ended. The node has
+// been down for a whole Options.Timeout by then, in which the owners of its streams close them.
+func (k *nodeLink) awaitRelay() (route, bool) {
+	wasDown := false
+	for sleep.For(k.life, k.net.options.Timeout) == nil {
+		down := !k.answers.isConnected()
+		if down && wasDown {
+			if r, found := k.findRelay(); found {
+				// The direct path is tested last, because the node may only just have started.
+				r.cause = k.testDirect(k.life, r.timeout, 1)
+				if r.cause != nil && !k.answers.isConnected() {
+					return r, true
+				}
+			}
+		}
+		wasDown = down
+	}
+	return route{}, false
+}
+
+// findRelay returns a route through another member that has carried an echo. The members are tried in no fixed order.
+func (k *nodeLink) findRelay() (route, bool) {
+	n := k.net
+	for relay := range *n.links.Load() {
+		ctx, cancel := context.WithTimeout(k.life, handshakeTimeout)
+		r := route{addr: "through node " + relay.String(), relay: relay, life: ctx}
+		var took time.Duration
+		_, err := n.Call(ctx, relay, nodeop.Relay, relayRequest(k.node))
+		if err == nil {
+			took, err = k.test(ctx, r, handshakeTimeout, 1)
+		}
+		cancel()
+		if err == nil {
+			r.timeout = n.options.Timeout + 4*took // a handshake takes several round trips
+			return r, true
+		}
+	}
+	return route{}, false
+}
+
+// useRelay runs one session through a relay, until it fails or the direct path is steady.
+func (k *nodeLink) useRelay(r route) {
+	var watching sync.WaitGroup
+	defer watching.Wait()
+	life, end := context.WithCancelCause(k.life)
+	defer end(nil)
+	r.life = life
+	watching.Go(func() {
+		for sleep.For(life, k.net.options.Timeout) == nil {
+			if k.testDirect(life, r.timeout, steadyEchoes) == nil {
+				end(errDirectAgain)
+			}
+		}
+	})
+	s, err := k.open(life, r)
+	if err != nil {
+		k.fail(r.addr, err)
+		return
+	}
+	k.serve(life, s)
+}
+
+// testDirect is test for all of the node's addresses. One that passes is enough.
+func (k *nodeLink) testDirect(ctx context.Context, timeout time.Duration, echoes int) error {
+	addrs := k.addrs()
+	if len(addrs) == 0 {
+		return errors.New("its address is unknown")
+	}
+	_, _, err := addrlist.Race[time.Duration]{Addrs: addrs, Discard: func(time.Duration) {}, Connect: func(ctx context.Context, addr string) (time.Duration, error) {
+		return k.test(ctx, route{addr: addr}, timeout, echoes)
+	}}.Run(ctx)
+	return err
+}
+
+// test has the node echo probeSize bytes some times, on a connection that does not disturb the session. It returns
+// the time of the last echo.
+func (k *nodeLink) test(ctx context.Context, r route, timeout time.Duration, echoes int) (took time.Duration, err error) {
+	dialing := ctx
+	if echoes == 1 { // otherwise there is no hurry, and a slow name server must not keep a relay in use
+		var cancel context.CancelFunc
+		dialing, cancel = context.WithTimeout(ctx, timeout)
+		defer cancel()
+	}
+	nc, _, err := k.connect(dialing, r, forEcho)
+	if err != nil {
+		if dialing.Err() != nil {
+			err = fmt.Errorf("no answer from %s", r.addr)
+		}
+		return 0, err
+	}
+	defer hangUp(nc)
+	defer context.AfterFunc(ctx, func() { hangUp(nc) })()
+	payload := make([]byte, probeSize)
+	for i := range echoes {
+		if i > 0 && sleep.For(ctx, k.net.options.Timeout) != nil {
+			return 0, ctx.Err()
+		}
+		began := time.Now()
+		late := time.AfterFunc(timeout, func() { hangUp(nc) })
+		if _, err = nc.Write(payload); err == nil {
+			_, err = io.ReadFull(nc, payload)
+		}
+		late.Stop()
+		if err != nil {
+			return 0, fmt.Errorf("a connection to %s opens, but does not carry %d bytes; check the MTU of the path, and its packet loss", r.addr, probeSize)
+		}
+		took = time.Since(began)
+	}
+	return took, nil
+}
+
+// echo serves a forEcho connection. The dialer's pace depends on its own timeout, so TCP keep-alives end an abandoned one.
+func (k *nodeLink) echo(nc net.Conn) {
+	defer context.AfterFunc(k.life, func() { hangUp(nc) })()
+	payload := make([]byte, probeSize)
+	for range steadyEchoes {
+		if _, err := io.ReadFull(nc, payload); err != nil {
+			return
+		}
+		if _, err := nc.Write(payload); err != nil {
+			return
+		}
+	}
+}
