@@ -160,10 +160,7 @@ func (x *exchange) read() (err error) {
 		}
 		x.share.Allowance = &x.key.inflight
 	}
-	body, err := x.share.ReadBody(maxRequestBytes, "")
-	if err == nil && x.key != nil {
-		err = x.authenticate(body)
-	}
+	body, err := x.readVerified()
 	if err == nil {
 		err = x.welcome()
 	}

@@ -11,6 +11,32 @@ import (
 // guessPause is how long a wrong signature holds up the next check of its access key.
 const guessPause = 20 * time.Millisecond
 
+// smallBody is the memory that any request may take before it is verified. The limit on connections bounds the sum.
+const smallBody = 4 << 10
+
+// readVerified returns the body if its signature is right. That is known only at its end, and a key's ID is no secret.
+// So connections without a right signature so far share half of the budget, and no host gets all of that.
+func (x *exchange) readVerified() ([]byte, error) {
+	if x.key != nil && x.peer.proven != x.key {
+		host, held, limit := hostaddr.Of(x.peer.addr.Addr()).String(), 0, int(x.budget.Limit/2)
+		defer func() { x.unverified.Add(host, -held) }()
+		x.share.AdmitBody = func(n int) error {
+			held += n
+			x.unverified.Add(host, n)
+			alone := x.unverified.Room("", held) >= 0 // as in the budget, a single request may exceed the limit
+			if held > smallBody && !alone && x.unverified.Room(host, limit) < 0 {
+				return requestThrottled.errorf("Requests whose signatures are not checked yet take too much of --sqs-memory.")
+			}
+			return nil
+		}
+	}
+	body, err := x.share.ReadBody(maxRequestBytes, "")
+	if err == nil && x.key != nil {
+		err = x.authenticate(body)
+	}
+	return body, err
+}
+
 // authenticate verifies the signature, and bounds the rate of wrong ones without refusing a right one (decision 169).
 func (x *exchange) authenticate(body []byte) error {
 	if x.peer.proven != x.key {

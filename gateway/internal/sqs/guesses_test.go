@@ -1,8 +1,11 @@
 package sqs
 
 import (
+	"bytes"
 	"crypto/sha256"
 	"fmt"
+	"io"
+	"net/http"
 	"net/http/httptest"
 	"net/netip"
 	"sync"
@@ -14,6 +17,8 @@ import (
 	"github.com/aws/aws-sdk-go-v2/aws"
 	v4 "github.com/aws/aws-sdk-go-v2/aws/signer/v4"
 	"github.com/stretchr/testify/assert"
+
+	"github.com/millrace-mq/millrace/internal/api/httplimit"
 )
 
 func TestGuessesAreBoundedAndValidClientsPass(t *testing.T) {
@@ -49,5 +54,35 @@ func TestGuessesAreBoundedAndValidClientsPass(t *testing.T) {
 		assert.Error(t, try(working, "wrong"))
 		assert.Nil(t, working.proven)
 		assert.Empty(t, s.checks.byName)
+	})
+}
+
+func TestUnverifiedBodiesLeaveMemoryForOthers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &Server{checks: lines{byName: map[lineName]*line{}}, budget: httplimit.Budget{Limit: 1 << 20}}
+		key := &accessKey{keyLine: keyLine{id: "app", secret: "right"}}
+		send := func(host byte, proven *accessKey, size int, body io.Reader) error {
+			r := httptest.NewRequest("POST", "http://localhost/", io.MultiReader(body, bytes.NewReader(make([]byte, size))))
+			r.ContentLength = int64(size)
+			assert.NoError(t, v4.NewSigner().SignHTTP(t.Context(), aws.Credentials{AccessKeyID: key.id, SecretAccessKey: key.secret}, r,
+				fmt.Sprintf("%x", sha256.Sum256(make([]byte, size))), "sqs", "us-east-1", time.Now()))
+			x := &exchange{Server: s, r: r, key: key, signature: parseSignature(r.Header.Get("Authorization")), share: httplimit.Share{Budget: &s.budget, R: r},
+				peer: &peer{addr: netip.AddrPortFrom(netip.AddrFrom4([4]byte{192, 0, 2, host}), 1), proven: proven}}
+			defer x.share.End()
+			_, err := x.readVerified()
+			return err
+		}
+		stalled, end := io.Pipe()
+		for range 100 {
+			go func() { assert.Error(t, send(1, nil, 30_000, stalled)) }()
+			synctest.Wait()
+		}
+		assert.NoError(t, send(2, nil, 30_000, http.NoBody), "another host")
+		assert.NoError(t, send(1, key, 30_000, http.NoBody), "a working connection")
+		assert.NoError(t, send(1, nil, 1000, http.NoBody), "a small request")
+		assert.NoError(t, end.CloseWithError(io.ErrUnexpectedEOF))
+		synctest.Wait()
+		s.budget.Limit = 1000
+		assert.NoError(t, send(1, nil, 30_000, http.NoBody), "a request that is alone")
 	})
 }

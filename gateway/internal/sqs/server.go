@@ -20,6 +20,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/api/httplimit"
 	"github.com/millrace-mq/millrace/internal/api/lease"
 	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/internal/base/fairshare"
 )
 
 // The defaults of Config.
@@ -63,7 +64,8 @@ type Server struct {
 	changes     atomic.Uint64 // of queues, through this gateway
 	moves       atomic.Int32  // move tasks that this gateway runs
 	refusals    refusals
-	checks      lines // of signatures
+	checks      lines           // of signatures
+	unverified  fairshare.Usage // bytes of bodies from connections without a right signature so far, by host
 }
 
 // sessionKey gives administration links of its own, because the broker answers a link's requests one at a time.

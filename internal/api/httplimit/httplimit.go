@@ -82,6 +82,8 @@ type Share struct {
 	Client    Client        // does not change once the response holds memory
 	Allowance *atomic.Int64 // the bytes that the request's credential has reserved; nil = it has no allowance
 
+	AdmitBody func(n int) error // may refuse n more bytes of memory for ReadBody; nil = only the budget does
+
 	reserved int64 // of inflight
 	allowed  int64 // of Allowance
 	holding  holding
@@ -159,6 +161,11 @@ func (x *Share) ReadBody(limit int64, setting string) ([]byte, error) {
 	for {
 		if len(body) == cap(body) {
 			grown := int(min(size+1, max(32<<10, 4*int64(len(body)))))
+			if x.AdmitBody != nil {
+				if err := x.AdmitBody(grown); err != nil {
+					return nil, err
+				}
+			}
 			if err := x.Reserve(grown); err != nil { // the smaller buffer stays charged: it is in memory until it is collected
 				return nil, err
 			}
