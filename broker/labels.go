@@ -105,10 +105,13 @@ func (b internals) Redefine(topic string, m *labels.Definition) error {
 }
 
 func (b internals) TopicLabels(topic string) (*labels.TopicReply, error) {
+	defaults, err := catalog.SettingsOf(nil, b.live.Load().Topic)
+	if err != nil || topic == "" {
+		return &labels.TopicReply{Defaults: defaults.List()}, err
+	}
 	t, err := b.Topic(topic)
 	if err != nil {
 		return nil, err
 	}
-	defaults, err := catalog.SettingsOf(nil, b.live.Load().Topic)
-	return &labels.TopicReply{Defaults: defaults.List(), Labels: t.labelTable()[labels.TopicKey]}, err
+	return &labels.TopicReply{Defaults: defaults.List(), Labels: t.labelTable()[labels.TopicKey]}, nil
 }

@@ -41,6 +41,7 @@ const AllPartitions uint32 = 1<<32 - 1
 // Flags of the header of TOPIC_COMPACT and TOPIC_TRIM.
 const (
 	CleanupPreview uint16 = 1 << iota // report the current state or the result without changing anything
+	CleanupExact                      // TOPIC_TRIM to an offset also hides the earlier messages of its segment; needs metadata level 3
 )
 
 // TopicCompact starts key compaction of partitions of the topic in the key, however little of them is dirty. The

@@ -53,7 +53,7 @@ var Controls = []ControlSpec{
 	{ControlCancel, "CANCEL", 1, "a scheduled batch was cancelled or rescheduled", "CancelRecord"},
 	{ControlProducer, "PRODUCER", 1, "a producer id and its epoch", "ProducerRecord"},
 	{ControlConf, "CONF", 1, "the voters and learners of a replicated partition, as JSON", ""},
-	{ControlTrim, "TRIM", 1, "the leader of a replicated partition is about to remove messages", "TrimRecord"},
+	{ControlTrim, "TRIM", 1, "the leader of a replicated partition is about to remove messages, or an exact trim hides them", "TrimRecord"},
 	{ControlTxn, "TXN", 1, "a transaction is decided: its acks or group offset, and its frames for each target partition", ""},
 	{ControlTxnDone, "TXN_DONE", 1, "targets have committed their frames of transactions", ""},
 	{ControlTxnRelay, "TXN_RELAY", 1, "the frames that follow belong to a transaction of the partition that it names", ""},

@@ -27,6 +27,7 @@ const (
 	GroupYields                        // the member will leave when the group can use its own assignor
 	GroupMore                          // a further GROUP_JOIN has more topics and held partitions; the one response is an empty push
 	GroupContinues                     // it continues the connection's last GROUP_JOIN with GroupMore
+	GroupDetails                       // Client is a JSON object: the name as "client", the member's "host", and its "handoff" time in ns
 )
 
 // MaxGroupTopicsInParts bounds the topics of a member that joins with GroupMore, and the topics of a group.

@@ -202,7 +202,8 @@ func (m *CancelRecord) Decode(src []byte) error {
 }
 
 // TrimRecord is the body of a TRIM record. The leader of a replicated partition commits one before it removes
-// messages, so that they do not return after a failover. Each record includes the earlier ones.
+// messages, so that they do not return after a failover. A trim with CleanupExact writes one on any broker.
+// Each record includes the earlier ones.
 //
 //	start u64 | keep u64 | explicit u64
 type TrimRecord struct {

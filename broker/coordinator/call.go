@@ -55,9 +55,9 @@ func (s *Groups) execute(ctx context.Context, name string, q *groupcall.Request,
 		}
 		fallthrough
 	case groupcall.AwaitJoin:
-		return s.poll(ctx, name, func(g *coordinator, now int64) groupcall.Reply { return g.classic.AwaitJoin(now, q.Caller) })
+		return s.poll(ctx, name, func(g *coordinator, now int64) groupcall.Reply { return g.awaitJoin(now, q.Caller) })
 	case groupcall.MayJoin:
-		return decide(func(g *coordinator, _ int64) groupcall.Outcome { return g.nativesYield(q.Caller) })
+		return decide(func(g *coordinator, now int64) groupcall.Outcome { return g.nativesYield(now, q.Caller) })
 	case groupcall.Sync:
 		if len(q.Shares) > 0 && s.classicBytes.Room(q.User, maxClassicBytes) < 0 {
 			return groupcall.Reply{Outcome: groupcall.Full}, nil
@@ -122,15 +122,19 @@ func (g *coordinator) inspect(hidden func(topic string) bool) groupcall.Reply {
 	}
 	r.Protocol = g.machine.Assignor()
 	members, _ := g.machine.View()
+	hosts := map[uint64]string{}
+	for _, k := range g.members {
+		hosts[k.member] = k.options.Host
+	}
 	room := groupcall.MaxRequest
 	for _, m := range members {
 		for _, topic := range m.Topics {
 			room -= len(topic) + len(`"",`)
 		}
 		if room < 0 { // the gateway then shows the topics in which the member owns partitions
-			break
+			m.Topics = nil
 		}
-		r.Members = append(r.Members, groupcall.Member{ID: m.ID, Topics: slices.DeleteFunc(m.Topics, hidden)})
+		r.Members = append(r.Members, groupcall.Member{ID: m.ID, Host: hosts[m.ID], Topics: slices.DeleteFunc(m.Topics, hidden)})
 	}
 	return r
 }

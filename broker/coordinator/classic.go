@@ -25,6 +25,9 @@ const (
 
 	maxClassicBytes = 256 << 20 // of the protocols and assignments of all groups
 	maxProtocols    = 32        // of a member
+
+	// oldGatewayWait is how long a group makes way after a gateway of release 0.3.0 last tried to join it.
+	oldGatewayWait = int64(10 * time.Second)
 )
 
 // classicGroup is the classic side of a coordinator. It shares the lock of the native side, which is what keeps the two
@@ -34,6 +37,8 @@ type classicGroup struct {
 	version uint64 // of the stored roster that the machine continues
 	saving  bool   // save is running
 	failure error  // of its last attempt
+
+	yieldsUntil int64 // it takes no member before this time, because one of an old gateway is waiting
 
 	status  classic.Status           // as of the last unlock
 	usage   map[string]classic.Usage // by user, as of that status
@@ -193,6 +198,8 @@ func checkJoining(name string, q *groupcall.Request) error {
 		why = "it has no id or no protocols"
 	case !utf8.ValidString(name):
 		why = "the name of the group is not UTF-8"
+	case len(j.Host) > groupcall.MaxHost:
+		why = "its host is too long"
 	case len(j.Protocols) > maxProtocols:
 		why = fmt.Sprintf("it has more than %d protocols", maxProtocols)
 	case j.Session < protocol.MinSession*time.Millisecond || j.Session > protocol.MaxSession*time.Millisecond || j.Rebalance > 1<<31*time.Millisecond:
@@ -207,11 +214,15 @@ func checkJoining(name string, q *groupcall.Request) error {
 
 // joinClassic adds a classic member, in the place of the native member that it was before; mu is held.
 func (g *coordinator) joinClassic(now int64, q *groupcall.Request) groupcall.Outcome {
-	if outcome := g.nativesYield(q.Caller); outcome != groupcall.OK {
+	if outcome := g.nativesYield(now, q.Caller); outcome != groupcall.OK {
+		g.classic.Remove(now, q.Caller) // it has committed, and comes back as a native member
 		return outcome
 	}
 	s := g.groups
 	if s.classicBytes.Room(q.User, maxClassicBytes) < 0 || !q.Joining.Known && s.classicMembers.Room(q.User, meta.MaxRosterMembers) <= 0 {
+		return groupcall.Full
+	}
+	if g.charge(q.User) != nil {
 		return groupcall.Full
 	}
 	former, outcome := g.findNative(q.Caller)
@@ -225,13 +236,51 @@ func (g *coordinator) joinClassic(now int64, q *groupcall.Request) groupcall.Out
 	return outcome
 }
 
+// admitNative refuses a native member while the group is a classic one. A gateway of release 0.3.0 has no other kind of
+// member, so the classic ones make way while it repeats its join (decision 197); mu is held.
+func (g *coordinator) admitNative(now int64, oldGateway bool) error {
+	c := &g.classic
+	status := c.Status()
+	if oldGateway && status.Type == "consumer" && status.Members > 0 {
+		if now >= c.yieldsUntil {
+			g.groups.log.Warn("a group's own assignor is suspended while a member uses a gateway of release 0.3.0", "group", g.name)
+		}
+		c.yieldsUntil = now + oldGatewayWait
+		c.Rebalance(now)
+	}
+	switch {
+	case now < c.yieldsUntil && !c.Idle():
+		return &protocol.Error{Code: protocol.Timeout, Detail: fmt.Sprintf("the members of group %q are still giving up their partitions", g.name)}
+	case status.Members > 0:
+		return &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("group %q has Kafka members that use their own assignor", g.name),
+			Setting: groupcall.SettingClassic, Hint: "use another group, or stop those members"}
+	}
+	return nil
+}
+
+// awaitJoin is classic.Group.AwaitJoin, unless the member must join again to learn of an old gateway; mu is held.
+func (g *coordinator) awaitJoin(now int64, c groupcall.Caller) groupcall.Reply {
+	if now < g.classic.yieldsUntil {
+		return groupcall.Reply{Outcome: groupcall.Rebalancing}
+	}
+	return g.classic.AwaitJoin(now, c)
+}
+
 // nativesYield says whether the group may become a classic one. As in Kafka's change of assignor, that is when the last
 // member which needs the old one has gone; mu is held.
-func (g *coordinator) nativesYield(c groupcall.Caller) groupcall.Outcome {
+func (g *coordinator) nativesYield(now int64, c groupcall.Caller) groupcall.Outcome {
+	if now < g.classic.yieldsUntil {
+		return groupcall.OldGateway
+	}
 	if g.classic.Status().Members > 0 {
 		return groupcall.OK
 	}
 	self, _ := g.findNative(c)
+	for _, k := range g.members {
+		if k.options.OldGateway && k.member != self {
+			return groupcall.OldGateway
+		}
+	}
 	absent := g.machine.Members()
 	if self != 0 {
 		absent--

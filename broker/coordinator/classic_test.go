@@ -62,6 +62,16 @@ func TestOneUserCannotFillTheBoundsOfClassicGroups(t *testing.T) {
 		require.True(t, full("large", "c", assign))
 		require.True(t, full("large", "d", join))
 
+		w.founded.Add("founder", w.founded.Room("founder", maxCoordinators)-1)
+		require.False(t, full("founder", "f", join))
+		require.True(t, full("founder", "g", join))
+		native := &protocol.GroupJoin{Flags: protocol.GroupReturns, Member: 1, Topics: []string{"t"}}
+		_, _, err = w.Join("g", native, MemberOptions{User: "founder"})
+		require.ErrorIs(t, err, protocol.Quota)
+		require.False(t, full("founder", "f", `{"verb":"remove","member":1}`))
+		synctest.Wait()
+		require.False(t, full("founder", "g", join))
+
 		require.False(t, full("other", "e", join))
 		require.False(t, full("other", "e", assign))
 	})

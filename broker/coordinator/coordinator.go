@@ -42,7 +42,8 @@ type coordinator struct {
 	late    map[group.Partition]bool // came to be after the group began in their topics, and were not owned yet
 	awaited map[string]bool          // topics of members that were deleted
 	queue   []groupEvent
-	busy    bool // somebody carries events out
+	busy    bool   // somebody carries events out
+	founder string // the user for whose share of maxCoordinators it counts
 
 	counted bool // guarded by the groups' mu: its counts are in retired
 }
@@ -84,7 +85,7 @@ func (g *coordinator) unlock() {
 	}
 	idle := !g.busy && len(g.members) == 0 && g.machine.Idle() && g.classic.Idle()
 	if idle {
-		g.gone.Store(true)
+		g.discard()
 	}
 	g.mu.Unlock()
 	switch {
@@ -92,6 +93,29 @@ func (g *coordinator) unlock() {
 		g.groups.forget(g)
 	case earlier:
 		g.groups.ring()
+	}
+}
+
+// charge counts the group for the user of its first member; mu is held.
+func (g *coordinator) charge(user string) error {
+	s := g.groups
+	if g.founder != "" || user == "" {
+		return nil
+	}
+	if s.founded.Room(user, maxCoordinators) <= 0 {
+		return &protocol.Error{Code: protocol.Quota, Detail: "groups with members: a user may have half of what the others leave", Limit: maxCoordinators, Setting: "groups"}
+	}
+	g.founder = user
+	s.founded.Add(user, 1)
+	return nil
+}
+
+// discard ends the coordinator; mu is held.
+func (g *coordinator) discard() {
+	g.gone.Store(true)
+	if g.founder != "" {
+		g.groups.founded.Add(g.founder, -1)
+		g.founder = ""
 	}
 }
 

@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -48,6 +49,7 @@ type Groups struct {
 	rosters seam.RosterStore
 
 	classicMembers, classicBytes fairshare.Usage // the sums of classic.Usage
+	founded                      fairshare.Usage // coordinators, by their founder
 
 	life   context.Context
 	stop   context.CancelFunc // ends life
@@ -76,6 +78,7 @@ type Groups struct {
 func New(b *broker.Broker, log *slog.Logger) *Groups {
 	s := newGroups(b, log)
 	s.rosters = seam.Of(b).OpenRosters()
+	seam.Of(b).FenceByRosters(s.rosters)
 	s.restore()
 	s.restoreRosters()
 	s.spawn(s.run)
@@ -390,6 +393,10 @@ type MemberOptions struct {
 	// ignored.
 	Push func(*protocol.GroupPush)
 	End  func(*protocol.Error)
+
+	User       string // empty without authentication
+	Host       string // of its connection
+	OldGateway bool   // it joins as the gateway of release 0.3.0 does, which cannot serve a classic group
 }
 
 // Membership is a member of a group on its connection.
@@ -460,6 +467,11 @@ func (s *Groups) Join(name string, m *protocol.GroupJoin, o MemberOptions) (*Mem
 		return nil, none, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("session timeout in ms for group %q: must be %d to %d", name, protocol.MinSession, protocol.MaxSession),
 			Actual: ms, Limit: protocol.MaxSession, Setting: "session_max"}
 	}
+	details, err := groupcall.DetailsOf(m)
+	if err != nil {
+		return nil, none, err
+	}
+	o.Host = cmp.Or(details.Host, o.Host)
 	returns := m.Flags&protocol.GroupReturns != 0
 	topics, missing, err := s.topicsOf(m.Topics, returns)
 	if err == nil && len(missing) == 0 && s.leaders == nil {
@@ -477,11 +489,13 @@ func (s *Groups) Join(name string, m *protocol.GroupJoin, o MemberOptions) (*Mem
 	if !s.coordinates() { // checked under the lock, so that followLeadership cannot miss this member
 		return nil, none, errNotCoordinator
 	}
-	if g.classic.Status().Members > 0 {
-		return nil, none, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("group %q has Kafka members that use their own assignor", name),
-			Setting: groupcall.SettingClassic, Hint: "use another group, or stop those members"}
-	}
 	now := s.broker.Steady()
+	if err := g.admitNative(now, o.OldGateway); err != nil {
+		return nil, none, err
+	}
+	if err := g.charge(o.User); err != nil {
+		return nil, none, err
+	}
 	for _, t := range topics {
 		if err := g.tell(now, t, read, s.leaders != nil); err != nil {
 			return nil, none, err
@@ -491,8 +505,9 @@ func (s *Groups) Join(name string, m *protocol.GroupJoin, o MemberOptions) (*Mem
 		g.await(topic)
 	}
 	k := &Membership{group: g, member: m.Member, number: s.joins.Add(1), flags: m.Flags, options: o, times: s.timesOf(m)}
+	k.times.HandoffMillis = cmp.Or(millis(int64(details.Handoff)), k.times.HandoffMillis)
 	g.members[k.number] = k
-	events, err := g.machine.Join(now, group.Join{Member: m.Member, Connection: k.number, Instance: m.Instance, Client: m.Client,
+	events, err := g.machine.Join(now, group.Join{Member: m.Member, Connection: k.number, Instance: m.Instance, Client: details.Client, Handoff: int64(details.Handoff),
 		Topics: m.Topics, Returns: returns, Session: int64(m.SessionMillis) * int64(time.Millisecond), Patient: m.Flags&protocol.GroupPatient != 0, Held: grantsOf(m.Held), Flags: m.Flags})
 	if err != nil {
 		delete(g.members, k.number)

@@ -25,7 +25,10 @@ import (
 func NewMember(b *broker.Broker, log *slog.Logger, c forward.Cluster) *Groups {
 	s := newGroups(b, log)
 	s.leaders = &leaders{broker: b, cluster: c, life: s.life, spawn: s.spawn, local: make(chan struct{}, maxLocalCalls)}
-	s.rosters, _ = c.(seam.RosterStore)
+	if store, ok := c.(seam.RosterStore); ok {
+		s.rosters = store
+		seam.Of(b).FenceByRosters(store)
+	}
 	c.Handle(nodeop.Groups, leadercall.Handler(s.leaders.serve))
 	s.spawn(s.run)
 	s.spawn(s.followLeadership)
@@ -63,7 +66,7 @@ func (g *coordinator) resign() {
 	if !g.lock() {
 		return
 	}
-	g.gone.Store(true)
+	g.discard()
 	g.publishClassic(classic.Status{})
 	g.queue = nil
 	for _, k := range g.members {

@@ -22,6 +22,7 @@ type memberState struct {
 	session    int64    // that it asked for; 0 = the group's
 	sequence   uint64   // of the last Push since its JOIN
 	pending    Push     // of the call at hand
+	handoff    int64    // as in Join
 	holds      int      // partitions that are owned or revoking
 	flags      uint16   // those of assignorFlags
 	connected  bool
@@ -48,6 +49,7 @@ type Join struct {
 	Patient    bool     // its partitions are not taken before Config.Patient
 	Held       []Grant  // the partitions that it believes it owns
 	Flags      uint16   // of GROUP_JOIN, for the assignor, protocol.GroupPartial and protocol.GroupContinues
+	Handoff    int64    // ns that replace Config.Patient; 0 = none
 }
 
 // Join adds a member, or lets one rejoin on another connection or with other topics. Its assignment is compared with
@@ -84,7 +86,7 @@ func (g *Group) Join(now int64, j Join) ([]Event, error) {
 		g.change(now)
 	}
 	m.connected, m.restored, m.flags = false, false, flags
-	m.client, m.patient, m.session = j.Client, j.Patient, j.Session
+	m.client, m.patient, m.session, m.handoff = j.Client, j.Patient, j.Session, j.Handoff
 	g.subscribe(m, topics, now)
 	g.hear(m, now)
 	g.catchUp(now)

@@ -99,7 +99,7 @@ func (g *Group) settle(p *partition, now int64) {
 		}
 		wait := g.c.Handoff
 		if p.owner.patient || p.owner.restored && p.owner.instance != "" { // its record does not say whether it is patient
-			wait = g.c.Patient
+			wait = cmp.Or(p.owner.handoff, g.c.Patient)
 		}
 		g.become(p, revoking)
 		p.paused = now

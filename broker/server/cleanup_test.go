@@ -39,7 +39,9 @@ func TestCleanupTargetsOnePartitionOrAll(t *testing.T) {
 		require.Equal(t, protocol.BadRequest, p.refused(p.call(protocol.OpTopicCompact, 0, 0, "plain", all)).Code)
 		require.Equal(t, protocol.UnknownPartition, p.refused(p.call(protocol.OpTopicCompact, 0, 0, "t", &protocol.TopicCompact{Partition: 3})).Code)
 		require.Equal(t, protocol.UnknownTopic, p.refused(p.call(protocol.OpTopicTrim, 0, 0, "none", &protocol.TopicTrim{})).Code)
-		require.Equal(t, protocol.Unsupported, p.refused(p.call(protocol.OpTopicTrim, 2, 0, "t", &protocol.TopicTrim{})).Code)
+		require.Equal(t, protocol.Unsupported, p.refused(p.call(protocol.OpTopicTrim, 4, 0, "t", &protocol.TopicTrim{})).Code)
+		require.Equal(t, protocol.BadRequest, p.refused(p.call(protocol.OpTopicTrim, protocol.CleanupExact, 0, "t", &protocol.TopicTrim{To: protocol.End})).Code)
+		require.Equal(t, protocol.BadRequest, p.refused(p.call(protocol.OpTopicTrim, protocol.CleanupExact|protocol.CleanupPreview, 0, "t", &protocol.TopicTrim{To: protocol.At(0)})).Code)
 
 		o := p.open("plain", 0)
 		p.publish(o.Handle, protocol.LevelTopic, "a", "b", "c")

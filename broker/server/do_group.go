@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 
@@ -17,6 +18,9 @@ import (
 
 // maxMemberships bounds the groups of which one connection is a member.
 const maxMemberships = 100
+
+// gatewayClient begins the name that the gateway of release 0.3.0 gives in HELLO.
+const gatewayClient = "millrace-gateway"
 
 // memberKey names a membership of a connection.
 type memberKey struct {
@@ -47,7 +51,7 @@ func doGroupJoin(c *conn, r *request) (message, error) {
 		return nil, err
 	}
 	const inParts = protocol.GroupMore | protocol.GroupContinues
-	const level3 = inParts | protocol.GroupRange | protocol.GroupRoundRobin | protocol.GroupSticky | protocol.GroupPartial | protocol.GroupYields
+	const level3 = inParts | protocol.GroupRange | protocol.GroupRoundRobin | protocol.GroupSticky | protocol.GroupPartial | protocol.GroupYields | protocol.GroupDetails
 	if unknown := m.Flags &^ (protocol.GroupPatient | protocol.GroupReturns | level3); unknown != 0 {
 		return nil, service.UnknownFlags(unknown, "GROUP_JOIN's arguments")
 	}
@@ -67,7 +71,12 @@ func doGroupJoin(c *conn, r *request) (message, error) {
 		return nil, &protocol.Error{Code: protocol.Quota, Detail: "memberships of the connection", Actual: maxMemberships + 1, Limit: maxMemberships, Setting: "memberships"}
 	}
 	k := &membership{conn: c, correlation: r.correlation, topics: m.Topics}
-	member, reply, err := c.server.groups.Join(key.group, &m, coordinator.MemberOptions{Push: k.push, End: k.end})
+	var host string
+	if addr := c.remoteAddr.Load().Addr(); addr.IsValid() {
+		host = addr.Unmap().String()
+	}
+	member, reply, err := c.server.groups.Join(key.group, &m, coordinator.MemberOptions{Push: k.push, End: k.end, User: c.user(), Host: host,
+		OldGateway: m.Flags&level3 == 0 && strings.HasPrefix(*c.clientName.Load(), gatewayClient)})
 	if err != nil {
 		return nil, err
 	}

@@ -22,6 +22,8 @@ import (
 const (
 	MaxMembers = 1_000
 	MaxBytes   = 16 << 20 // of the members' protocols and topics
+
+	maxRosterTopics = 256
 )
 
 // gather is how long the first round waits for further members, which usually start together.
@@ -38,7 +40,8 @@ type Group struct {
 	protocol   string
 	generation int32
 	leader     uint64
-	members    []*member // oldest first
+	members    []*member        // oldest first
+	topics     []meta.TopicHash // of the generation, for its roster
 
 	earliest int64 // Preparing: the round does not end before; 0 = that has passed
 	deadline int64 // Preparing and Completing: when those that the group waits for are removed
@@ -63,12 +66,12 @@ type member struct {
 // New returns a group with the members of a roster, which may be empty. They can commit under its generation, and the
 // next one waits for them, so that no partition is given away while its reader is unaware of the failover.
 func New(now int64, r meta.Roster) *Group {
-	g := &Group{state: groupcall.Empty, kind: r.Type, generation: r.Generation}
+	g := &Group{state: groupcall.Empty, kind: r.Type, generation: r.Generation, topics: r.Topics}
 	for _, m := range r.Members {
 		g.members = append(g.members, &member{id: m.ID, instance: m.Instance, since: now, heard: now + reconnect,
 			Joining: groupcall.Joining{Session: m.Session, Rebalance: m.Rebalance}})
 	}
-	g.rebalance(now)
+	g.Rebalance(now)
 	return g
 }
 
@@ -77,7 +80,7 @@ func (g *Group) Unsaved() bool { return g.saved != g.edits }
 
 // Roster returns the roster without a version, and the argument for Saved.
 func (g *Group) Roster() (r meta.Roster, edits uint64) {
-	r = meta.Roster{Type: g.kind, Generation: g.generation}
+	r = meta.Roster{Type: g.kind, Generation: g.generation, Topics: g.topics}
 	for _, m := range g.members {
 		r.Members = append(r.Members, meta.RosterMember{ID: m.id, Instance: m.instance, Session: m.Session, Rebalance: m.Rebalance})
 	}
@@ -148,12 +151,12 @@ func (g *Group) remove(now int64, gone func(*member) bool) {
 	g.members = slices.DeleteFunc(g.members, gone)
 	if len(g.members) < before {
 		g.edits++
-		g.rebalance(now)
+		g.Rebalance(now)
 	}
 }
 
-// rebalance begins a round unless one is under way.
-func (g *Group) rebalance(now int64) {
+// Rebalance begins a round unless one is under way.
+func (g *Group) Rebalance(now int64) {
 	switch {
 	case len(g.members) == 0:
 		g.state = groupcall.Empty
@@ -184,11 +187,26 @@ func (g *Group) nextGeneration(now int64) {
 	g.state, g.deadline = groupcall.Completing, now+g.patience()
 	g.generation = g.generation%math.MaxInt32 + 1
 	g.leader = g.members[slices.IndexFunc(g.members, hasJoined)].id
-	g.protocol = g.vote()
+	g.protocol, g.topics = g.vote(), g.subscribed()
 	g.edits++
 	for _, m := range g.members {
 		m.joined, m.share, m.shareBytes = false, groupcall.Share{}, 0
 	}
+}
+
+// subscribed returns the members' topics, or nil if a roster has no room for them.
+func (g *Group) subscribed() (topics []meta.TopicHash) {
+	for _, m := range g.members {
+		for _, name := range m.Topics {
+			if hash := meta.HashTopic(name); !slices.Contains(topics, hash) {
+				topics = append(topics, hash)
+			}
+			if len(topics) > maxRosterTopics {
+				return nil
+			}
+		}
+	}
+	return topics
 }
 
 // vote returns the protocol that most members prefer among those that all support.

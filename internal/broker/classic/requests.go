@@ -67,7 +67,7 @@ func (g *Group) Join(now int64, c groupcall.Caller, j groupcall.Joining) groupca
 	}
 	m.id, m.Joining, m.joiningBytes, m.heard = c.Member, j, size, now
 	if !keeps {
-		g.rebalance(now)
+		g.Rebalance(now)
 		m.joined = true
 		g.complete(now)
 	}

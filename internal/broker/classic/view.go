@@ -68,7 +68,7 @@ func (g *Group) View() (list []MemberView) {
 	for _, m := range g.members {
 		metadata, _ := m.metadata(g.protocol)
 		list = append(list, MemberView{
-			Member:     groupcall.Member{ID: m.id, Instance: m.instance, Client: m.Client, Topics: m.Topics, Metadata: metadata, Assignment: m.share.Assignment},
+			Member:     groupcall.Member{ID: m.id, Instance: m.instance, Client: m.Client, Host: m.Host, Topics: m.Topics, Metadata: metadata, Assignment: m.share.Assignment},
 			Partitions: m.share.Partitions, Since: m.since, Heard: m.heard, Session: m.Session, Awaited: g.state == groupcall.Preparing && !m.joined})
 	}
 	return list

@@ -3,7 +3,10 @@ package meta
 import (
 	"encoding/json"
 	"maps"
+	"slices"
 	"time"
+
+	"github.com/cespare/xxhash/v2"
 
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -25,6 +28,18 @@ type Roster struct {
 	Type       string         `json:"type"`
 	Generation int32          `json:"generation"`
 	Members    []RosterMember `json:"members"`
+	Topics     []TopicHash    `json:"topics,omitempty"` // that the generation reads; none = any
+}
+
+// TopicHash stands for a topic's name, so that a roster stays small.
+type TopicHash uint32
+
+// HashTopic returns the hash of a name.
+func HashTopic(name string) TopicHash { return TopicHash(xxhash.Sum64String(name)) }
+
+// Reads reports whether a member may be reading a topic.
+func (r Roster) Reads(topic string) bool {
+	return r.Generation != 0 && (len(r.Topics) == 0 || slices.Contains(r.Topics, HashTopic(topic)))
 }
 
 // RosterMember is a member of a Roster.

@@ -28,13 +28,13 @@ func (s Stretch) span() (*storage.Log, span, error) {
 		return nil, nil, err
 	case s.history:
 		return log, log.History(), nil
-	case s.p.term != nil && s.p.term.start.Load() > log.Start():
-		return log, trimmedLog{log, s.p.term.start.Load()}, nil
+	case s.p.hidden.Load() > log.Start():
+		return log, trimmedLog{log, s.p.hidden.Load()}, nil
 	}
 	return log, log, nil
 }
 
-// trimmedLog hides the messages that an earlier leader removed, until this one has removed them too.
+// trimmedLog hides the messages before the start of the last TRIM record, until their segments are removed.
 type trimmedLog struct {
 	log   *storage.Log
 	start uint64

@@ -63,6 +63,10 @@ func (w waitingCommit) Committed(_ int, err error) { w <- err }
 
 // StartCommit validates g and starts its commit; see Commits.Start.
 func (p *Partition) StartCommit(g protocol.GroupOffset, mode CommitMode, to Committer, item int) {
+	if err := p.checkNotClassic(g.Group); err != nil {
+		to.Committed(item, err)
+		return
+	}
 	p.startCommit(g, "", mode, to, item)
 }
 

@@ -68,7 +68,15 @@ func (p *Partition) GroupLag(committed uint64) (l Lag, err error) {
 	if err != nil {
 		return l, err
 	}
-	return LagOf(log, committed, p.rt.Now()), nil
+	return p.lagOf(log, committed, p.rt.Now()), nil
+}
+
+// lagOf is LagOf without the hidden messages.
+func (p *Partition) lagOf(log *storage.Log, committed uint64, now int64) Lag {
+	start := p.Start()
+	l := LagOf(log, max(committed, start), now) // offset.None is the highest value
+	l.Records = min(l.Records, l.End-min(start, l.End))
+	return l
 }
 
 // EachGroup calls f with the lag of each group that committed in the partition.
@@ -80,7 +88,7 @@ func (p *Partition) EachGroup(f func(group string, lag uint64, since int64)) {
 	now := p.rt.Now()
 	for _, e := range p.commits.Entries() {
 		if committed := e.State().Committed; committed != offset.None {
-			l := LagOf(log, committed, now)
+			l := p.lagOf(log, committed, now)
 			f(e.Group(), l.Records, LagSince(l, now))
 		}
 	}

@@ -35,6 +35,8 @@ type Partition struct {
 	failed             atomic.Pointer[error] // set by the log's failure callback
 	stateBroken        atomic.Pointer[error] // a copy of state.broken, so that health checks take no lock
 
+	hidden atomic.Uint64 // a TRIM record hides the offsets before this one; written under state.mu
+
 	tail    wait.List // waiters for the visible end
 	durable wait.List // waiters for the commit index
 
@@ -202,10 +204,7 @@ func (p *Partition) Start() uint64 {
 	if p.log == nil {
 		return 0
 	}
-	if p.term != nil {
-		return max(p.log.Start(), p.term.start.Load())
-	}
-	return p.log.Start()
+	return max(p.log.Start(), p.hidden.Load())
 }
 
 // Visible is the end that consumers see.

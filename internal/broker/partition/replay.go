@@ -64,8 +64,8 @@ func (p *Partition) restore(log *storage.Log) error {
 // finishReplay aligns the rebuilt queues with both ends of the log and resumes dead-lettering. state.mu is held.
 func (p *Partition) finishReplay(log *storage.Log) {
 	st := &p.state
+	p.hidden.Store(min(st.trim.Start, log.Visible().Offset))
 	if p.term != nil && st.trim != (protocol.TrimRecord{}) {
-		p.term.start.Store(min(st.trim.Start, log.Visible().Offset))
 		p.term.trimPending.Store(true)
 	}
 	for _, q := range st.queues {

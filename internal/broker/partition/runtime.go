@@ -45,6 +45,7 @@ type Runtime struct {
 	relays      relays
 	expired     expiredWork
 	validation  atomic.Pointer[validationMemory] // nil = not counted
+	rosters     atomic.Pointer[seam.RosterStore] // nil = there are no classic groups
 
 	noSpace        atomic.Bool  // an append was refused for lack of space, and none has succeeded since
 	refusedAt      atomic.Int64 // steady time at which the file system last reported a lack of space

@@ -46,7 +46,7 @@ type state struct {
 	out     []byte // control records for the next append
 	runs    []storage.Entry
 	saved   savedState
-	trim    protocol.TrimRecord // the last one; replicated partitions only
+	trim    protocol.TrimRecord // the last one
 
 	built   int      // number of rebuilds
 	broken  error    // why the last rebuild failed

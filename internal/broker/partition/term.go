@@ -26,8 +26,7 @@ type term struct {
 	files sync.Mutex // held while the log's files are changed, so that Resign can wait for that
 
 	checkpointAt atomic.Uint64 // appendedBytes at which the next checkpoint is due
-	start        atomic.Uint64 // start offset of the last committed TRIM record
-	trimPending  atomic.Bool   // the segments before it may still exist
+	trimPending  atomic.Bool   // the segments of the last TRIM record may still exist
 }
 
 // Lead serves a replicated partition for the term of w. The log stays the caller's. epoch is the log epoch from the

@@ -40,6 +40,9 @@ func (p *Partition) resumeTransactions(log *storage.Log) {
 //
 // Errors: protocol.UnknownOutcome. After any other, this request had no effect.
 func (p *Partition) Transact(ctx context.Context, m *txn.Request, refusal error) error {
+	if refusal == nil && len(m.Input.Acks) == 0 {
+		refusal = p.checkNotClassic(m.Input.Name)
+	}
 	index, arrived, err := p.decide(m, refusal)
 	if err != nil {
 		if p.term != nil && !errors.Is(err, protocol.UnknownOutcome) && p.Barrier(ctx) != nil { // a former leader cannot judge leases, owners or sessions

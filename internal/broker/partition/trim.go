@@ -79,6 +79,9 @@ func (p *Partition) Trim(to protocol.Position, look bool) (it protocol.CleanupIt
 	it = p.Cleanup()
 	it.Status, it.Runs = protocol.OK, 0
 	it.Start, it.Records, it.Freed = done.Start-done.ArchiveReach, done.Start-min(before, done.Start)+done.ArchivedOffsets, uint64(done.Bytes)
+	if done.ArchiveReach == 0 {
+		it.Start = max(it.Start, p.Start())
+	}
 	if look {
 		it.Bytes -= min(it.Bytes, uint64(done.Bytes-done.ArchivedBytes))
 	}

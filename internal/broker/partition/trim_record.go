@@ -79,3 +79,34 @@ func (p *Partition) completeTrim(ctx context.Context) (err error) {
 	p.trimmed(p.log, byRetention)
 	return err
 }
+
+// HideBefore makes the partition start at an offset inside a segment, durably. Every node must have meta.Level3.
+func HideBefore(ctx context.Context, p *Partition, offset uint64) error {
+	log, err := p.ready()
+	if err != nil || offset <= p.Start() {
+		return err
+	}
+	st, err := p.openStateForChange(log)
+	if err != nil {
+		return err
+	}
+	r := st.trim
+	r.Start = max(r.Start, min(offset, log.Visible().Offset))
+	index, err := p.appendControl(protocol.ControlTrim, r.AppendTo(nil))
+	if err == nil {
+		st.trim = r
+	}
+	p.unlockStateAll()
+	if err != nil {
+		return err
+	}
+	// The record takes effect at the next replay, so it must do so now even if the client has gone.
+	if err := p.WaitDurable(context.WithoutCancel(ctx), index); err != nil {
+		return err
+	}
+	p.lockState()
+	p.hidden.Store(max(p.hidden.Load(), r.Start))
+	p.unlockState()
+	p.trimmed(log, byTrim)
+	return nil
+}

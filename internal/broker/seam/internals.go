@@ -24,7 +24,8 @@ type Internals interface {
 	Define(topic string, m *labels.Definition) error
 	// Redefine is Alter that changes the topic's labels in the same step.
 	Redefine(topic string, m *labels.Definition) error
-	// TopicLabels returns a topic's labels, which must not be modified, and this node's default settings.
+	// TopicLabels returns a topic's labels, which must not be modified, and this node's default settings. The
+	// empty name returns only those.
 	TopicLabels(topic string) (*labels.TopicReply, error)
 	// ForceDelete is Delete that also discards the messages of transactions that have not reached other topics.
 	ForceDelete(topic string) error
@@ -44,6 +45,8 @@ type Internals interface {
 	TopicsOfGroup(group string) []string
 	// OpenRosters reads the rosters of a standalone broker. Only one result may be in use.
 	OpenRosters() RosterStore
+	// FenceByRosters makes partitions refuse commits that bypass the coordinator of a running classic group.
+	FenceByRosters(store RosterStore)
 	// SetCronOwners sets who applies rights and quotas to recurring schedules. Those with an owner wait for it.
 	SetCronOwners(o cron.Owners)
 	// LocalTopic returns what this node has applied of a topic, without waiting. It is zero for an unknown topic.

@@ -2,6 +2,8 @@ package service
 
 import (
 	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -47,13 +49,24 @@ var _ = serve(protocol.OpTopicCompact, func(c *call, m *protocol.TopicCompact) (
 
 // TOPIC_TRIM removes the segments before a position. With several partitions, a failure is reported in its item.
 var _ = serve(protocol.OpTopicTrim, func(c *call, m *protocol.TopicTrim) (Reply, error) {
+	preview, exact := c.flags&protocol.CleanupPreview != 0, c.flags&protocol.CleanupExact != 0
+	switch {
+	case exact && (preview || m.To.Kind != protocol.PositionOffset): // only an offset is safe to repeat
+		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "an exact trim needs an offset, and has no preview"}
+	case exact && c.Level() < meta.Level3:
+		return nil, &protocol.Error{Code: protocol.Unsupported, Detail: "an exact trim needs a release after 0.3.0 on every node"}
+	}
 	parts, err := c.partitions(m.Partition)
 	if err != nil {
 		return nil, err
 	}
 	reply := &protocol.CleanupReply{}
 	for _, p := range parts {
-		it, err := p.Trim(m.To, c.flags&protocol.CleanupPreview != 0)
+		it, err := p.Trim(m.To, preview)
+		if err == nil && exact {
+			err = partition.HideBefore(c.ctx, partition.Core(p), m.To.Value)
+			it.Start = p.Start()
+		}
 		if err != nil && len(parts) == 1 {
 			return nil, err
 		}

@@ -6,10 +6,12 @@ import (
 	"github.com/millrace-mq/millrace/internal/message/preflight"
 	"github.com/millrace-mq/millrace/internal/protocol/operation"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/access"
 )
 
 var _ = serve(protocol.OpPreflight, func(c *call, m *preflight.Request) (Reply, error) {
-	reply := &preflight.Reply{Level: preflight.Level(c.Level())}
+	reply := &preflight.Reply{Level: preflight.Level(c.Level()), TopicRights: c.rights(access.ResourceTopic, c.key),
+		GroupRights: c.rights(access.ResourceGroup, c.key), ClusterRights: c.rights(access.ResourceCluster, "")}
 	if m.Opcode == 0 {
 		return reply, nil
 	}

@@ -44,3 +44,11 @@ func (s Session) Obtain(name string) (*broker.Topic, error) {
 	}
 	return s.obtainWithinQuota(name)
 }
+
+// rights returns all that the user may do with a resource.
+func (s Session) rights(on access.Resource, name string) access.Rights {
+	if s.gate == nil {
+		return access.AllRights
+	}
+	return s.gate.View().Rights(on, name)
+}

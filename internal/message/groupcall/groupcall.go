@@ -73,6 +73,7 @@ type Joining struct {
 	Protocols []Protocol    `json:"protocols"` // the preferred one first
 	Topics    []string      `json:"topics,omitempty"`
 	Client    string        `json:"client,omitempty"`
+	Host      string        `json:"host,omitempty"`
 	Session   time.Duration `json:"session"`
 	Rebalance time.Duration `json:"rebalance"`
 	Known     bool          `json:"known,omitempty"`    // it takes itself for a member, and is refused if it is none
@@ -117,6 +118,7 @@ const (
 	Full           Outcome = "full"
 	Native         Outcome = "native"        // the broker assigns this group's partitions
 	NativeAbsent   Outcome = "native_absent" // the same, but only for members that are disconnected
+	OldGateway     Outcome = "old_gateway"   // a member uses a gateway of release 0.3.0, so all must join as native members
 )
 
 // State is the state of a classic group, under Kafka's name.
@@ -143,11 +145,12 @@ type Reply struct {
 	Offsets    []Offset `json:"offsets,omitempty"`    // in the order of the request
 }
 
-// Member describes a member. A native one has only ID and Topics.
+// Member describes a member. A native one has only ID, Host and Topics.
 type Member struct {
 	ID         uint64   `json:"id"`
 	Instance   string   `json:"instance,omitempty"`
 	Client     string   `json:"client,omitempty"`
+	Host       string   `json:"host,omitempty"`
 	Topics     []string `json:"topics,omitempty"`
 	Metadata   []byte   `json:"metadata,omitempty"`
 	Assignment []byte   `json:"assignment,omitempty"`

@@ -7,6 +7,7 @@ import (
 	"encoding/binary"
 
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/access"
 )
 
 // Request describes the request to check, whose key is the key of PREFLIGHT. The zero value checks nothing.
@@ -46,19 +47,25 @@ type Level uint32
 
 // Reply is the response to a PREFLIGHT that the user's rights allow.
 //
-//	level u32
+//	level u32 | topicRights u16 | groupRights u16 | clusterRights u16
 type Reply struct {
 	Level Level // the lowest among the nodes
+
+	// The user's rights on the topic and the group that the key names, and on the cluster.
+	TopicRights, GroupRights, ClusterRights access.Rights
 }
 
 // AppendTo appends the message to dst.
 func (m *Reply) AppendTo(dst []byte) []byte {
-	return binary.BigEndian.AppendUint32(dst, uint32(m.Level))
+	dst = binary.BigEndian.AppendUint32(dst, uint32(m.Level))
+	dst = binary.BigEndian.AppendUint16(dst, uint16(m.TopicRights))
+	dst = binary.BigEndian.AppendUint16(dst, uint16(m.GroupRights))
+	return binary.BigEndian.AppendUint16(dst, uint16(m.ClusterRights))
 }
 
 // Decode reads the message from src.
 func (m *Reply) Decode(src []byte) error {
 	f := protocol.FieldsOf(src)
-	m.Level = Level(f.U32())
+	*m = Reply{Level(f.U32()), access.Rights(f.U16()), access.Rights(f.U16()), access.Rights(f.U16())}
 	return f.Done("PREFLIGHT reply")
 }

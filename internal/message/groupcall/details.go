@@ -1,0 +1,39 @@
+package groupcall
+
+import (
+	"encoding/json"
+	"time"
+
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// MaxHost bounds the bytes of a member's host.
+const MaxHost = 100
+
+// maxHandoff has room for the longest rebalance timeout of Kafka's protocol, and a session.
+const maxHandoff = 1 << 32 * time.Millisecond
+
+// Details is the Client of a GROUP_JOIN with protocol.GroupDetails. That message is released, and cannot gain fields.
+type Details struct {
+	Client  string        `json:"client,omitempty"`
+	Host    string        `json:"host,omitempty"`    // as the gateway reports it; only displayed
+	Handoff time.Duration `json:"handoff,omitempty"` // how long a patient member may keep a revoked partition; 0 = 5 min
+}
+
+// AddTo puts the details into a join.
+func (d Details) AddTo(m *protocol.GroupJoin) error {
+	encoded, err := json.Marshal(d)
+	m.Flags, m.Client = m.Flags|protocol.GroupDetails, string(encoded)
+	return err
+}
+
+// DetailsOf returns the details of a join, or only the client's name if it has none.
+func DetailsOf(m *protocol.GroupJoin) (d Details, err error) {
+	if m.Flags&protocol.GroupDetails == 0 {
+		return Details{Client: m.Client}, nil
+	}
+	if json.Unmarshal([]byte(m.Client), &d) != nil || len(d.Host) > MaxHost || d.Handoff < 0 || d.Handoff > maxHandoff {
+		return d, &protocol.Error{Code: protocol.BadRequest, Detail: "the details of GROUP_JOIN are malformed or out of range"}
+	}
+	return d, nil
+}

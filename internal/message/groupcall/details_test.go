@@ -1,0 +1,17 @@
+package groupcall
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+func TestDetailsOutOfRangeAreRefused(t *testing.T) {
+	for _, text := range []string{"name", `{"handoff":-1}`, `{"handoff":9000000000000000000}`, `{"host":"` + strings.Repeat("a", MaxHost+1) + `"}`} {
+		_, err := DetailsOf(&protocol.GroupJoin{Flags: protocol.GroupDetails, Client: text})
+		require.ErrorIs(t, err, protocol.BadRequest, text)
+	}
+}
