@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -65,12 +66,33 @@ func upgrade(t *testing.T, old, current programs, size int) {
 		takeTurns(i + 1)
 	}
 
+	shareOwnAssignor(t, released, todays)
 	todays.consume("dormant", unread)
 	todays.settle(queue, first)
 	todays.settle(queue, receipt)
 	left, err := todays.sqs.GetQueueAttributes(t.Context(), &sqs.GetQueueAttributesInput{QueueUrl: queue, AttributeNames: []types.QueueAttributeName{"All"}})
 	require.NoError(t, err)
 	require.Subset(t, left.Attributes, map[string]string{"ApproximateNumberOfMessages": "0", "ApproximateNumberOfMessagesNotVisible": "0"})
+}
+
+// own is a standard balancer that the gateway takes for an application's own.
+type own struct{ kgo.GroupBalancer }
+
+func (own) ProtocolName() string { return "own" }
+
+// shareOwnAssignor starts a group through today's gateway, and adds a member through each gateway.
+func shareOwnAssignor(t *testing.T, released, todays clients) {
+	var shares [partitions]atomic.Int32
+	for i, g := range [partitions]clients{todays, released, todays} {
+		member := g.kafka(kgo.ConsumerGroup("own"), kgo.ConsumeTopics(topic), kgo.Balancers(own{kgo.RangeBalancer()}), kgo.HeartbeatInterval(100*time.Millisecond),
+			kgo.OnPartitionsAssigned(func(_ context.Context, _ *kgo.Client, got map[string][]int32) {
+				shares[i].Store(int32(len(got[topic])))
+			}))
+		defer member.Close()
+		require.Eventually(t, func() bool {
+			return shares[i].Load() > 0 && shares[0].Load()+shares[1].Load()+shares[2].Load() == partitions
+		}, system.Patience, 20*time.Millisecond, "member %d", i)
+	}
 }
 
 // node is a broker that can be restarted.

@@ -18,7 +18,7 @@ func apis() []api {
 		serve(0, 4, (*conn).initProducerID),
 		pipeline(0, 9, (*conn).produce), // librdkafka compresses only if version 0 is listed
 		serve(4, 12, (*conn).fetch),
-		serve(1, 6, (*conn).listOffsets),
+		serve(1, 7, (*conn).listOffsets),
 		serve(0, 1, (*conn).describeCluster),
 
 		serve(0, 4, (*conn).findCoordinator),
@@ -56,7 +56,7 @@ type api struct {
 // serve makes a row whose handler runs once all earlier requests of the connection are answered. The handler fills in
 // the response, which has its version and defaults. It returns an error only to close the connection: at once, or with
 // errLast after the response. The request's byte slices, and the memory that the handler reserves from conn.request, are
-// valid until the response is encoded. ctx ends when the connection does, or after requestTimeout; a handler that waits
+// valid until the response is encoded. ctx ends when the connection does, or after timeoutOf; a handler that waits
 // for longer uses conn.ctx, and stops waiting when conn.closing ends.
 func serve[Q kmsg.Request, R kmsg.Response](min, max int16, handle func(*conn, context.Context, Q, R) error) api {
 	var request Q

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -43,11 +42,8 @@ func (c *conn) tellGroup(ctx context.Context, verb groupcall.Verb, group, name s
 
 // joinClassic waits for as long as the rebalance takes, which the members' rebalance timeouts bound.
 func (c *conn) joinClassic(ctx context.Context, q *kmsg.JoinGroupRequest, r *kmsg.JoinGroupResponse, id memberID, sub subscription) error {
-	j := &groupcall.Joining{Type: q.ProtocolType, Topics: sub.topics, Client: sub.client, Session: sub.session, Rebalance: sub.session,
+	j := &groupcall.Joining{Type: q.ProtocolType, Topics: sub.topics, Client: sub.client, Host: sub.host, Session: sub.session, Rebalance: sub.rebalance,
 		Restarts: q.MemberID == "", Known: isClassicID(q.MemberID) && !id.issuedWithin(sub.session)}
-	if q.Version > 0 {
-		j.Rebalance = time.Duration(q.RebalanceTimeoutMillis) * time.Millisecond
-	}
 	for _, p := range q.Protocols {
 		j.Protocols = append(j.Protocols, groupcall.Protocol{Name: p.Name, Metadata: p.Metadata})
 	}

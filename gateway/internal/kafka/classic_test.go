@@ -101,6 +101,15 @@ func TestOwnAssignorRunsInAMemberAndSurvivesFailures(t *testing.T) {
 				return err
 			}
 			require.ErrorIs(t, seek(), protocol.Exists)
+			require.ErrorIs(t, g.native.CommitGroup(t.Context(), g.name, "orders", map[uint32]uint64{0: 0}), protocol.Fenced)
+			transaction, err := (&txn.Request{Input: txn.Input{Name: g.name, Epoch: 1, From: 3, To: 4}}).Encode()
+			require.NoError(t, err)
+			for part := range txn.Parts(transaction) {
+				require.ErrorContains(t, g.native.Ask(t.Context(), protocol.OpTransact, "orders", part, nil), "own assignor")
+			}
+			g.createTopic("unread", 1)
+			require.NoError(t, g.native.CommitGroup(t.Context(), g.name, "unread", map[uint32]uint64{0: 0}))
+			require.Equal(t, []string{"/127.0.0.1", "/127.0.0.1"}, g.hosts())
 			require.Equal(t, kerr.UnknownMemberID, g.commitAs(&kmsg.JoinGroupResponse{Generation: -1}, nil))
 			require.ErrorContains(t, g.native.Ask(t.Context(), protocol.OpGroupJoin, g.name, &protocol.GroupJoin{Member: 1, Topics: []string{"orders"}}, &protocol.GroupPush{}), "own assignor")
 			a.Close()
@@ -211,6 +220,12 @@ func TestGroupsWorkAsBeforeWhileOneNodeIsOld(t *testing.T) {
 		g.joinWithoutAutoCommit("a", kgo.Balancers(wishes{0}))
 		g.flow()
 		require.ErrorIs(t, g.native.Ask(t.Context(), protocol.OpGroupCall, g.name, &txn.Part{Total: 1}, &txn.Part{}), protocol.Unsupported)
+		g.flow()
+		require.Zero(t, g.deleteBefore(1), "the old node would not hide a part of a segment")
+		b, err := g.gateways[0].connect(t.Context())
+		require.NoError(t, err)
+		defer b.release()
+		require.ErrorIs(t, b.ask(t.Context(), protocol.OpTopicTrim, protocol.CleanupExact, "orders", &protocol.TopicTrim{To: protocol.At(1)}, nil), protocol.Unsupported)
 		join := &protocol.GroupJoin{Flags: protocol.GroupRange, Member: 1, Topics: []string{"orders"}}
 		require.ErrorIs(t, g.native.Ask(t.Context(), protocol.OpGroupJoin, g.name, join, &protocol.GroupPush{}), protocol.Unsupported)
 	})
@@ -228,4 +243,31 @@ func TestIsolatedCoordinatorConfirmsNoGeneration(t *testing.T) {
 		coordinator.Isolate()
 		require.Equal(t, kerr.NotCoordinator.Code, s.ask(beat).(*kmsg.HeartbeatResponse).ErrorCode)
 	})
+}
+
+func TestOwnAssignorIsSuspendedForAMemberOfAnOldGateway(t *testing.T) {
+	for _, begin := range setups {
+		testenv.Run(t, func(t *testing.T) {
+			g := begin(t).team("billing", 6)
+			g.joinWithoutAutoCommit("a", kgo.Balancers(wishes{0, 1, 2, 3, 4, 5}))
+			g.flow()
+
+			// A member without flags joins as it does through release 0.3.0.
+			gateway := g.gateways[0]
+			b, err := gateway.connect(t.Context())
+			require.NoError(t, err)
+			defer b.release()
+			old, err := gateway.addMember(gateway.newMember(memberKey{group: g.name, id: 1}, "old", subscription{topics: []string{"orders"}, session: time.Minute}))
+			require.NoError(t, err)
+			require.NoError(t, old.do(t.Context(), b, old.beat))
+			g.awaitShares(map[string]int{"a": 3})
+			testenv.Sleep(15 * time.Second)
+			g.joinWithoutAutoCommit("b", kgo.Balancers(wishes{}))
+			g.awaitShares(map[string]int{"a": 2, "b": 2})
+
+			require.NoError(t, old.do(t.Context(), b, old.leave))
+			g.awaitShares(map[string]int{"a": 6})
+			g.flow()
+		})
+	}
 }

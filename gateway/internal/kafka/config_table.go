@@ -20,6 +20,7 @@ type topicConfig struct {
 	name    string
 	form    configForm
 	setting protocol.SettingID // 0 = only its label is stored
+	synonym string             // the config of a broker that has the default of the setting
 
 	// implied are values that say what millrace does without the config. They are accepted even if the broker can store
 	// neither its label nor its setting. An unset config without a setting is shown with the first, or not at all.
@@ -36,17 +37,17 @@ const minInSync = "min.insync.replicas"
 var unlimited = []string{strconv.FormatInt(math.MaxInt64, 10)}
 
 var topicConfigs = []topicConfig{
-	{name: "cleanup.policy", form: policyForm, setting: protocol.SettingCleanup},
-	{name: "delete.retention.ms", form: numberForm, setting: protocol.SettingDeleteRetention},
-	{name: "max.compaction.lag.ms", form: limitForm(math.MaxInt64), setting: protocol.SettingMaxCompactionLag, implied: unlimited},
-	{name: "max.message.bytes", form: numberForm, setting: protocol.SettingMaxMessageBytes, brokerDefault: true},
-	{name: "message.timestamp.type", form: wordForm("CreateTime", "LogAppendTime"), setting: protocol.SettingLogAppendTime},
-	{name: "min.cleanable.dirty.ratio", form: ratioForm, setting: protocol.SettingMinDirty},
-	{name: "min.compaction.lag.ms", form: numberForm, setting: protocol.SettingMinCompactionLag, implied: []string{"0"}},
-	{name: "retention.bytes", form: limitForm(-1), setting: protocol.SettingRetentionBytes, brokerDefault: true},
-	{name: "retention.ms", form: limitForm(-1), setting: protocol.SettingRetention, brokerDefault: true},
-	{name: "segment.bytes", form: numberForm, setting: protocol.SettingSegmentBytes, brokerDefault: true},
-	{name: "segment.ms", form: limitForm(math.MaxInt64), setting: protocol.SettingSegmentAge, brokerDefault: true},
+	{name: "cleanup.policy", synonym: "log.cleanup.policy", form: policyForm, setting: protocol.SettingCleanup},
+	{name: "delete.retention.ms", synonym: "log.cleaner.delete.retention.ms", form: numberForm, setting: protocol.SettingDeleteRetention},
+	{name: "max.compaction.lag.ms", synonym: "log.cleaner.max.compaction.lag.ms", form: limitForm(math.MaxInt64), setting: protocol.SettingMaxCompactionLag, implied: unlimited},
+	{name: "max.message.bytes", synonym: "message.max.bytes", form: numberForm, setting: protocol.SettingMaxMessageBytes, brokerDefault: true},
+	{name: "message.timestamp.type", synonym: "log.message.timestamp.type", form: wordForm("CreateTime", "LogAppendTime"), setting: protocol.SettingLogAppendTime},
+	{name: "min.cleanable.dirty.ratio", synonym: "log.cleaner.min.cleanable.ratio", form: ratioForm, setting: protocol.SettingMinDirty},
+	{name: "min.compaction.lag.ms", synonym: "log.cleaner.min.compaction.lag.ms", form: numberForm, setting: protocol.SettingMinCompactionLag, implied: []string{"0"}},
+	{name: "retention.bytes", synonym: "log.retention.bytes", form: limitForm(-1), setting: protocol.SettingRetentionBytes, brokerDefault: true},
+	{name: "retention.ms", synonym: "log.retention.ms", form: limitForm(-1), setting: protocol.SettingRetention, brokerDefault: true},
+	{name: "segment.bytes", synonym: "log.segment.bytes", form: numberForm, setting: protocol.SettingSegmentBytes, brokerDefault: true},
+	{name: "segment.ms", synonym: "log.roll.ms", form: limitForm(math.MaxInt64), setting: protocol.SettingSegmentAge, brokerDefault: true},
 
 	// The gateway checks these.
 	{name: minInSync, form: rangeForm(1, math.MaxInt32)},
@@ -76,6 +77,14 @@ var topicConfigs = []topicConfig{
 	{name: "segment.index.bytes", form: rangeForm(4, math.MaxInt32)},
 	{name: "segment.jitter.ms", form: numberForm},
 	{name: "unclean.leader.election.enable", form: switchForm, implied: []string{"false"}},
+}
+
+// findConfig returns nil for an unknown name.
+func findConfig(name string) *topicConfig {
+	if i := slices.IndexFunc(topicConfigs, func(t topicConfig) bool { return t.name == name }); i >= 0 {
+		return &topicConfigs[i]
+	}
+	return nil
 }
 
 // parse returns the value of the config's setting. Kafka allows larger limits and smaller segments, which get our nearest.

@@ -80,7 +80,7 @@ func (c *conn) replicas(settings protocol.TopicSettings) uint64 {
 }
 
 // configsOf returns the configs of a topic.
-func (c *conn) configsOf(d definition) (configs []kmsg.DescribeConfigsResponseResourceConfig) {
+func (c *conn) configsOf(d definition) (configs []describedConfig) {
 	for _, t := range topicConfigs {
 		text, labeled := d.Labels[labelPrefix+t.name]
 		source := kmsg.ConfigSourceDefaultConfig
@@ -98,7 +98,7 @@ func (c *conn) configsOf(d definition) (configs []kmsg.DescribeConfigsResponseRe
 		default:
 			continue
 		}
-		configs = append(configs, kmsg.DescribeConfigsResponseResourceConfig{Name: t.name, Value: &text, ConfigType: t.form.kind,
+		configs = append(configs, describedConfig{Name: t.name, Value: &text, ConfigType: t.form.kind,
 			IsDefault: source != kmsg.ConfigSourceDynamicTopicConfig, Source: source})
 	}
 	return configs
@@ -146,19 +146,19 @@ func revise(now definition, changes []configChange, upgraded bool) (labels.Defin
 }
 
 func (r *revision) add(change configChange) error {
-	i := slices.IndexFunc(topicConfigs, func(t topicConfig) bool { return t.name == change.name })
+	t := findConfig(change.name)
 	switch {
-	case i < 0:
+	case t == nil:
 		return errors.New("millrace does not support this topic config")
 	case change.op == kmsg.IncrementalAlterConfigOpDelete:
-		return r.reset(&topicConfigs[i])
+		return r.reset(t)
 	case change.value == nil:
 		return errors.New("the value is null")
 	case change.op == kmsg.IncrementalAlterConfigOpSet:
-		return r.set(&topicConfigs[i], strings.TrimSpace(*change.value))
+		return r.set(t, strings.TrimSpace(*change.value))
 	case change.op != kmsg.IncrementalAlterConfigOpAppend && change.op != kmsg.IncrementalAlterConfigOpSubtract:
 		return fmt.Errorf("unknown operation %d", change.op)
-	case topicConfigs[i].setting != protocol.SettingCleanup:
+	case t.setting != protocol.SettingCleanup:
 		return errors.New("values can be appended to and subtracted from cleanup.policy only")
 	}
 	named, err := policyForm.parse(*change.value)
@@ -169,7 +169,7 @@ func (r *revision) add(change configChange) error {
 	if change.op == kmsg.IncrementalAlterConfigOpSubtract {
 		policy &^= named
 	}
-	return r.set(&topicConfigs[i], policyForm.format(policy))
+	return r.set(t, policyForm.format(policy))
 }
 
 func (r *revision) set(t *topicConfig, text string) error {
@@ -210,32 +210,48 @@ func (r *revision) setSetting(t *topicConfig, value uint64) error {
 	return r.Settings.Check()
 }
 
-var errOnlyTopics = refuse(kerr.InvalidRequest, "millrace has Kafka configs only for topics")
+var errOnlyTopics = refuse(kerr.InvalidRequest, "only the configs of topics can be changed, and only those of topics and brokers read")
 
 func (c *conn) describeConfigs(ctx context.Context, q *kmsg.DescribeConfigsRequest, r *kmsg.DescribeConfigsResponse) error {
 	for _, in := range q.Resources {
 		out := kmsg.DescribeConfigsResponseResource{ResourceType: in.ResourceType, ResourceName: in.ResourceName}
+		var now definition
 		var err error
 		switch in.ResourceType {
-		case kmsg.ConfigResourceTypeBroker: // it has none, and tools that show a cluster ask first
+		case kmsg.ConfigResourceTypeBroker:
+			if in.ResourceName != "" { // the empty name asks for the dynamic defaults of all brokers, of which there are none
+				out.Configs, err = c.brokerConfigs(ctx)
+			}
 		case kmsg.ConfigResourceTypeTopic:
-			var now definition
 			if now, err = c.definitionOf(ctx, in.ResourceName); err == nil {
-				out.Configs = slices.Clone(slices.DeleteFunc(c.configsOf(now), func(d kmsg.DescribeConfigsResponseResourceConfig) bool {
-					return len(in.ConfigNames) > 0 && !slices.Contains(in.ConfigNames, d.Name)
-				}))
+				out.Configs = c.configsOf(now)
 			}
 		default:
 			err = errOnlyTopics
 		}
 		out.ErrorCode, out.ErrorMessage = errorCode(err), errorMessage(err)
-		text := 0
-		for _, config := range out.Configs {
+		out.Configs = slices.Clone(slices.DeleteFunc(out.Configs, func(d describedConfig) bool {
+			return len(in.ConfigNames) > 0 && !slices.Contains(in.ConfigNames, d.Name)
+		}))
+		items, text := 0, 0
+		for i := range out.Configs {
+			config := &out.Configs[i]
+			if q.IncludeSynonyms {
+				config.ConfigSynonyms = now.synonyms(config)
+			}
+			if q.IncludeDocumentation {
+				config.Documentation = new(documentation(config.Name))
+				text += len(*config.Documentation)
+			}
+			items += 1 + len(config.ConfigSynonyms)
 			text += len(config.Name) + len(*config.Value)
+			for _, synonym := range config.ConfigSynonyms {
+				text += len(synonym.Name) + len(*synonym.Value)
+			}
 		}
 		if c.request.responseSize+text > maxDescribed {
 			out.Configs, out.ErrorCode, out.ErrorMessage = nil, kerr.InvalidRequest.Code, new("the response is too large: describe fewer topics at once")
-		} else if err := c.request.reserveItems(ctx, len(out.Configs), text); err != nil {
+		} else if err := c.request.reserveItems(ctx, items, text); err != nil {
 			return err
 		}
 		r.Resources = append(r.Resources, out)
@@ -243,7 +259,6 @@ func (c *conn) describeConfigs(ctx context.Context, q *kmsg.DescribeConfigsReque
 	return nil
 }
 
-// alterConfigs leaves the settings that the request omits as they are. Kafka resets them, which can remove messages.
 func (c *conn) alterConfigs(ctx context.Context, q *kmsg.AlterConfigsRequest, r *kmsg.AlterConfigsResponse) error {
 	for _, in := range q.Resources {
 		var changes []configChange
@@ -270,7 +285,7 @@ func (c *conn) incrementalAlterConfigs(ctx context.Context, q *kmsg.IncrementalA
 	return nil
 }
 
-// alter makes all changes to a topic, or none. With replace, it also removes the labels of the other configs.
+// alter makes all changes to a topic, or none. With replace, it also resets the other configs.
 func (c *conn) alter(ctx context.Context, kind kmsg.ConfigResourceType, topic string, changes []configChange, replace, validateOnly bool) error {
 	if kind != kmsg.ConfigResourceTypeTopic {
 		return errOnlyTopics
@@ -283,16 +298,45 @@ func (c *conn) alter(ctx context.Context, kind kmsg.ConfigResourceType, topic st
 	if err != nil {
 		return err
 	}
+	var kept []string
+	if replace && upgraded {
+		changes, kept = now.withResets(changes)
+	}
 	next, err := revise(now, changes, upgraded)
 	switch {
 	case err != nil || validateOnly:
 		return err
 	case !upgraded:
 		return c.broker.ask(ctx, protocol.OpTopicAlter, 0, topic, &next.Settings, nil)
-	case replace:
-		for _, t := range topicConfigs {
-			next.Remove = append(next.Remove, labelPrefix+t.name)
-		}
+	case len(kept) > 0:
+		c.server.log.Warn("AlterConfigs keeps omitted configs whose defaults would remove messages", "topic", topic, "configs", kept, "client_id", c.clientID)
 	}
 	return c.broker.ask(ctx, protocol.OpTopicRedefine, 0, topic, &next, nil)
+}
+
+// withResets adds a reset for each config that the changes omit. It returns as kept those whose reset could remove messages.
+func (d *definition) withResets(changes []configChange) (_ []configChange, kept []string) {
+	for _, t := range topicConfigs {
+		switch {
+		case slices.ContainsFunc(changes, func(c configChange) bool { return c.name == t.name }):
+		case t.setting != 0 && removesMore(t.setting, settingOf(d.settings, t.setting), settingOf(d.Defaults, t.setting)):
+			kept = append(kept, t.name)
+		default:
+			changes = append(changes, configChange{name: t.name, op: kmsg.IncrementalAlterConfigOpDelete})
+		}
+	}
+	return changes, kept
+}
+
+// removesMore reports whether a change of a setting lets the broker remove messages that it had to keep.
+func removesMore(id protocol.SettingID, from, to uint64) bool {
+	switch id {
+	case protocol.SettingCleanup:
+		return to&^from != 0
+	case protocol.SettingRetention, protocol.SettingRetentionBytes: // 0 = no limit
+		return to != 0 && (from == 0 || to < from)
+	case protocol.SettingDeleteRetention, protocol.SettingMinCompactionLag:
+		return to < from
+	}
+	return false
 }

@@ -95,10 +95,14 @@ func TestConfigsAreReadBackAsTheyWereSet(t *testing.T) {
 func TestConfigsReturnToTheBrokersDefault(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		e := start(t, brokertest.Options{Broker: func(o *core.Options) { o.Topic = protocol.TopicSettings{{ID: protocol.SettingRetention, Value: 0}} }})
-		require.NoError(t, e.define("orders", map[string]string{"retention.ms": "1000", "flush.ms": "1"}))
-		_, err := kadm.NewClient(e.franz()).AlterTopicConfigsState(t.Context(), nil, "orders")
-		require.NoError(t, err)
-		require.Equal(t, map[string]string{"retention.ms": "1000"}, e.overrides())
+		require.NoError(t, e.define("orders", map[string]string{"retention.ms": "1000"}))
+		described := e.socket().ask(&kmsg.DescribeConfigsRequest{Version: 3, IncludeSynonyms: true, IncludeDocumentation: true, Resources: []kmsg.DescribeConfigsRequestResource{
+			{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: "orders", ConfigNames: []string{"retention.ms"}},
+			{ResourceType: kmsg.ConfigResourceTypeBroker, ResourceName: "1", ConfigNames: []string{"log.retention.ms"}},
+		}}).(*kmsg.DescribeConfigsResponse).Resources
+		ofTopic, ofBroker := described[0].Configs[0], described[1].Configs[0]
+		require.Equal(t, []string{"1000", "-1", "-1"}, []string{*ofTopic.ConfigSynonyms[0].Value, *ofTopic.ConfigSynonyms[1].Value, *ofBroker.Value})
+		require.Contains(t, *ofTopic.Documentation, "retention")
 		require.NoError(t, e.alterOrders(kadm.AlterConfig{Op: kadm.DeleteConfig, Name: "retention.ms"}))
 		require.Empty(t, e.overrides())
 		require.Zero(t, e.setting("orders", protocol.SettingRetention))
@@ -164,5 +168,22 @@ func TestDescribeConfigsBoundsItsResponse(t *testing.T) {
 		r := e.socket().ask(&kmsg.DescribeConfigsRequest{Resources: slices.Repeat(orders, maxDescribed/len(long))}).(*kmsg.DescribeConfigsResponse)
 		require.Zero(t, r.Resources[0].ErrorCode)
 		require.Equal(t, kerr.InvalidRequest.Code, r.Resources[len(r.Resources)-1].ErrorCode)
+	})
+}
+
+func TestAlterConfigsResetsOmittedConfigsUnlessThatRemovesMessages(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		afterReset := func(configs map[string]string) map[string]string {
+			require.NoError(t, e.define("orders", configs))
+			defer func() { require.NoError(t, e.native.DeleteTopic(t.Context(), "orders")) }()
+			r, err := kadm.NewClient(e.franz()).AlterTopicConfigsState(t.Context(), nil, "orders")
+			require.NoError(t, err)
+			require.NoError(t, r[0].Err)
+			return e.overrides()
+		}
+		require.Empty(t, afterReset(map[string]string{"retention.ms": "1000", "cleanup.policy": "compact,delete", "max.message.bytes": "2000", "flush.ms": "1"}))
+		kept := map[string]string{"retention.ms": "-1", "cleanup.policy": "compact", "min.compaction.lag.ms": "1000"}
+		require.Equal(t, kept, afterReset(kept))
 	})
 }

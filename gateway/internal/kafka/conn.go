@@ -128,6 +128,12 @@ func (c *conn) run() (err error) {
 	return err
 }
 
+// host returns the client's IP address.
+func (c *conn) host() string {
+	host, _, _ := net.SplitHostPort(c.nc.RemoteAddr().String()) // a TCP address always splits
+	return host
+}
+
 // halfCloser is a connection that can stop sending and go on receiving.
 type halfCloser interface{ CloseWrite() error }
 
@@ -181,7 +187,7 @@ func (c *conn) next() error {
 		return err
 	}
 	c.request = x
-	x.ctx, x.cancel = context.WithTimeout(c.ctx, requestTimeout)
+	x.ctx, x.cancel = context.WithTimeout(c.ctx, timeoutOf(x.q))
 	x.finish, err = a.handle(c, x.ctx, x.q, x.r)
 	c.request = nil
 	if !a.pipelined {

@@ -24,6 +24,7 @@ type cursor struct {
 	used      time.Time
 	request   uint64 // the number of the last Fetch that named it
 	limit     int    // the bytes that this Fetch allowed it
+	trims     uint64 // of Server.trims, when it was last checked
 
 	next     uint64 // the offset after the last response
 	received uint64 // the offset after the queue
@@ -64,7 +65,7 @@ func (cur *cursor) stop() {
 	native.UnsubscribeAll([]*native.Subscription{cur.sub})
 	cur.partition.Close()
 	cur.discard()
-	*cur = cursor{name: cur.name, used: cur.used, request: cur.request, next: cur.next, end: cur.end}
+	*cur = cursor{name: cur.name, used: cur.used, request: cur.request, trims: cur.trims, next: cur.next, end: cur.end}
 }
 
 func (cur *cursor) discard() {

@@ -212,9 +212,16 @@ func (c *conn) subscribe(ctx context.Context, cursors []*cursor) error {
 		empty = empty && cur.queued == 0
 	}
 	for _, cur := range cursors {
+		if n := c.server.trims.Find(cur.name); n != nil && n.Load() != cur.trims { // it may have read deleted records ahead
+			cur.trims = n.Load()
+			k.stop(cur)
+		}
 		// After a change of leader the queue is read again, because no subscription would report a revoked right.
 		if cur.interrupted() && (empty || cur.err != errNoMemory) {
 			starved = starved || cur.err == errNoMemory
+			k.stop(cur)
+		}
+		if cur.partition != nil && cur.next < cur.partition.Start { // they were deleted in another way
 			k.stop(cur)
 		}
 		if cur.err == nil && (cur.sub == nil || cur.partition.Older(startAge)) {

@@ -316,7 +316,7 @@ func TestFetchCrossesTheGapsOfACompactedTopic(t *testing.T) {
 }
 
 func (s *socket) offsetAt(millis int64) kmsg.ListOffsetsResponseTopicPartition {
-	q := &kmsg.ListOffsetsRequest{Version: 6, Topics: []kmsg.ListOffsetsRequestTopic{{Topic: "orders", Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Timestamp: millis}}}}}
+	q := &kmsg.ListOffsetsRequest{Version: 7, Topics: []kmsg.ListOffsetsRequestTopic{{Topic: "orders", Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Timestamp: millis}}}}}
 	r := s.ask(q).(*kmsg.ListOffsetsResponse).Topics[0].Partitions[0]
 	return r
 }
@@ -338,7 +338,7 @@ func TestListOffsetsFindsTheFirstRecordAppendedSinceATime(t *testing.T) {
 				require.NoError(t, kerr.ErrorForCode(got.ErrorCode))
 				require.Equal(t, want, [2]int64{got.Offset, got.Timestamp}, "at %d", millis)
 			}
-			require.Equal(t, kerr.UnsupportedVersion.Code, s.offsetAt(-3).ErrorCode, "the record with the highest timestamp")
+			require.Equal(t, kerr.UnsupportedVersion.Code, s.offsetAt(highest-1).ErrorCode)
 		})
 	}
 }

@@ -1,6 +1,7 @@
 package kafka
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -168,6 +169,8 @@ func (c *conn) heartbeatNative(ctx context.Context, q *kmsg.HeartbeatRequest) er
 	m.locked(func() { rejoin, flags = !m.settled() || m.generation != q.Generation, m.flags })
 	// A member whose assignor is not in effect rejoins as soon as it can be. After an error, the next heartbeat asks again.
 	switch {
+	case rejoin && m.overdue():
+		return cmp.Or(m.do(ctx, c.broker, m.leave), error(kerr.UnknownMemberID))
 	case rejoin:
 	case flags == 0:
 		upgraded, err := c.broker.servesGroupCalls(ctx)

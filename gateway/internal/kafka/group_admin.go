@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/message/groupcall"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/access"
 )
 
 // askGroups sends GROUP_LIST or GROUP_DESCRIBE. A node of release 0.2.0 knows no flags for them, and is asked without.
@@ -116,7 +117,11 @@ func (c *conn) describeGroups(ctx context.Context, q *kmsg.DescribeGroupsRequest
 	for _, name := range slices.Compact(slices.Sorted(slices.Values(q.Groups))) { // repeating a name must not multiply the response
 		out := kmsg.NewDescribeGroupsResponseGroup()
 		out.Group = name
-		out.ErrorCode = groupCode(c.describe(ctx, &out))
+		err := c.describe(ctx, &out)
+		if err == nil && q.IncludeAuthorizedOperations {
+			out.AuthorizedOperations, err = c.broker.operations(ctx, access.ResourceGroup, name)
+		}
+		out.ErrorCode = groupCode(err)
 		r.Groups = append(r.Groups, out)
 	}
 	return nil
@@ -164,13 +169,13 @@ func (c *conn) describe(ctx context.Context, out *kmsg.DescribeGroupsResponseGro
 		return err
 	}
 	out.State, out.ProtocolType = groupState(info.Summary), consumerProtocol
-	topics := map[uint64][]string{}
+	byID := map[uint64]groupcall.Member{}
 	for _, m := range details.Members {
-		topics[m.ID] = m.Topics
+		byID[m.ID] = m
 	}
 	for _, k := range info.Members {
 		out.Protocol = cmp.Or(details.Protocol, assignor)
-		out.Members = append(out.Members, describeMember(k, topics[k.Member], ownedBy(info, k.Member)))
+		out.Members = append(out.Members, describeMember(k, byID[k.Member], ownedBy(info, k.Member)))
 	}
 	return nil
 }
@@ -178,7 +183,7 @@ func (c *conn) describe(ctx context.Context, out *kmsg.DescribeGroupsResponseGro
 func describeClassic(details groupcall.Reply, out *kmsg.DescribeGroupsResponseGroup) {
 	out.State, out.ProtocolType = string(details.State), details.Type
 	for _, m := range details.Members {
-		member := kmsg.DescribeGroupsResponseGroupMember{MemberID: memberID(m.ID).classic(), InstanceID: nullIfEmpty(m.Instance), ClientID: m.Client}
+		member := kmsg.DescribeGroupsResponseGroupMember{MemberID: memberID(m.ID).classic(), InstanceID: nullIfEmpty(m.Instance), ClientID: m.Client, ClientHost: clientHost(m)}
 		if details.State == groupcall.Stable {
 			out.Protocol, member.ProtocolMetadata, member.MemberAssignment = details.Protocol, m.Metadata, m.Assignment
 		}
@@ -186,12 +191,21 @@ func describeClassic(details groupcall.Reply, out *kmsg.DescribeGroupsResponseGr
 	}
 }
 
-func describeMember(k protocol.GroupMember, topics []string, owned grants) kmsg.DescribeGroupsResponseGroupMember {
+// clientHost returns a member's host as Kafka writes it.
+func clientHost(m groupcall.Member) string {
+	if m.Host == "" {
+		return ""
+	}
+	return "/" + m.Host
+}
+
+func describeMember(k protocol.GroupMember, details groupcall.Member, owned grants) kmsg.DescribeGroupsResponseGroupMember {
+	topics := details.Topics
 	if topics == nil {
 		topics = owned.topics()
 	}
 	meta := kmsg.ConsumerMemberMetadata{Topics: topics, UserData: []byte{}}
-	out := kmsg.DescribeGroupsResponseGroupMember{MemberID: memberID(k.Member).String(), ClientID: k.Client,
+	out := kmsg.DescribeGroupsResponseGroupMember{MemberID: memberID(k.Member).String(), ClientID: k.Client, ClientHost: clientHost(details),
 		ProtocolMetadata: meta.AppendTo(nil), MemberAssignment: owned.encode()}
 	if k.Instance != "" && k.Instance != out.MemberID {
 		out.InstanceID = &k.Instance

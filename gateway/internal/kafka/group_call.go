@@ -111,6 +111,7 @@ func (c *conn) callGroup(ctx context.Context, group string, q groupcall.Request)
 var (
 	errNativeGroup  = refuse(kerr.InconsistentGroupProtocol, "the group has Go members, or members with a standard assignor")
 	errNativeAbsent = refuse(kerr.CoordinatorLoadInProgress, "the sessions of members with a standard assignor have not ended")
+	errOldGateway   = refuse(kerr.InconsistentGroupProtocol, "the group has members that use a gateway of release 0.3.0")
 )
 
 func outcomeError(o groupcall.Outcome) error {
@@ -131,6 +132,8 @@ func outcomeError(o groupcall.Outcome) error {
 		return kerr.GroupMaxSizeReached
 	case groupcall.Native:
 		return errNativeGroup
+	case groupcall.OldGateway:
+		return errOldGateway
 	case groupcall.NativeAbsent:
 		return errNativeAbsent
 	}

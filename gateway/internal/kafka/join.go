@@ -94,12 +94,13 @@ func (c *conn) join(ctx context.Context, q *kmsg.JoinGroupRequest, r *kmsg.JoinG
 		}
 	}
 	err = c.joinClassic(ctx, q, r, id, sub)
-	if !consumer || err != errNativeGroup && err != errNativeAbsent {
+	if !consumer || err != errNativeGroup && err != errNativeAbsent && err != errOldGateway {
 		return err
 	}
-	// A member that joined before the upgrade may have only its own assignor. It stays until the others are ready too.
+	// A member that joined before the upgrade, or beside an old gateway, may have only its own assignor. It is a native
+	// member until the others are ready too.
 	standard := slices.IndexFunc(q.Protocols, func(p kmsg.JoinGroupRequestProtocol) bool { return assignorFlag(p) != 0 })
-	if standard < 0 && !strings.HasPrefix(q.MemberID, nativePrefix) {
+	if standard < 0 && err != errOldGateway && !strings.HasPrefix(q.MemberID, nativePrefix) {
 		return err
 	}
 	if sub, kept, err = c.subscriptionOf(ctx, q, q.Protocols[max(standard, 0)], upgraded); err != nil {
@@ -137,6 +138,10 @@ func (c *conn) subscriptionOf(ctx context.Context, q *kmsg.JoinGroupRequest, p k
 	client := strings.ToValidUTF8(c.clientID[:min(len(c.clientID), maxMemberName)], "")
 	client = strings.Join(strings.FieldsFunc(client, unicode.IsControl), " ")
 	sub = subscription{client: strings.Clone(client), session: time.Duration(q.SessionTimeoutMillis) * time.Millisecond, protocol: p.Name}
+	sub.host, sub.rebalance = c.host(), sub.session
+	if q.Version > 0 {
+		sub.rebalance = time.Duration(max(q.RebalanceTimeoutMillis, 0)) * time.Millisecond
+	}
 	limit := protocol.MaxGroupTopics
 	if upgraded {
 		sub.flags, limit = assignorFlag(p), protocol.MaxGroupTopicsInParts
@@ -198,7 +203,7 @@ func (c *conn) joinNative(ctx context.Context, q *kmsg.JoinGroupRequest, r *kmsg
 	m.locked(func() {
 		m.report(kept) // again, for the partitions that were granted meanwhile
 		m.offer(sub.topics)
-		r.Generation = m.generation
+		r.Generation, m.warned = m.generation, time.Time{}
 	})
 	r.ProtocolType, r.Protocol, r.LeaderID, r.MemberID = new(consumerProtocol), &sub.protocol, assignor, id.String()
 	return nil

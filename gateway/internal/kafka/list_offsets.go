@@ -1,6 +1,7 @@
 package kafka
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"math"
@@ -12,13 +13,16 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// The timestamps with which ListOffsets asks for the end and the start. Lower ones belong to later versions.
+// The timestamps with which ListOffsets asks for the end, the start and the highest timestamp.
+// Lower ones belong to later versions.
 const (
 	latest   = -1
 	earliest = -2
+	highest  = -3
 )
 
 func (c *conn) listOffsets(ctx context.Context, q *kmsg.ListOffsetsRequest, r *kmsg.ListOffsetsResponse) error {
+	budget := cmp.Or(c.server.config.indexBudget, indexBudget)
 	for _, t := range q.Topics {
 		found, err := c.resolve(ctx, t)
 		out := make([]kmsg.ListOffsetsResponseTopicPartition, len(t.Partitions))
@@ -28,15 +32,15 @@ func (c *conn) listOffsets(ctx context.Context, q *kmsg.ListOffsetsRequest, r *k
 			*res = kmsg.ListOffsetsResponseTopicPartition{Partition: p.Partition, Timestamp: -1, Offset: -1, LeaderEpoch: -1}
 			switch {
 			case err != nil:
-			case p.Timestamp < earliest:
+			case p.Timestamp < highest, p.Timestamp == highest && q.Version < 7:
 				err = kerr.UnsupportedVersion
 			case found[i].Status != protocol.OK:
 				err = found[i].Status
-			case p.Timestamp < 0:
+			case p.Timestamp == latest, p.Timestamp == earliest:
 				res.Offset = int64(found[i].Offset)
 			default:
 				var at timedOffset
-				at, err = c.offsetForTime(ctx, t.Topic, found[i], p.Timestamp)
+				at, err = c.offsetForTime(ctx, t.Topic, found[i], p.Timestamp, &budget)
 				res.Offset, res.Timestamp = at.offset, at.millis
 			}
 			res.ErrorCode = readErrorCode(err)
@@ -72,9 +76,11 @@ func (c *conn) resolve(ctx context.Context, t kmsg.ListOffsetsRequestTopic) ([]p
 }
 
 // offsetForTime is searchTime, except that a user who may not read records gets the offset by the time of the append.
-func (c *conn) offsetForTime(ctx context.Context, topic string, at protocol.PartitionOffsets, millis int64) (timedOffset, error) {
-	found, err := c.searchTime(ctx, topic, at, millis)
+func (c *conn) offsetForTime(ctx context.Context, topic string, at protocol.PartitionOffsets, millis int64, budget *int) (timedOffset, error) {
+	found, err := c.searchTime(ctx, topic, at, millis, budget)
 	switch {
+	case errors.Is(err, protocol.Denied) && millis == highest:
+		return noOffset, err
 	case errors.Is(err, protocol.Denied) && at.Offset < at.End:
 		return timedOffset{int64(at.Offset), millis}, nil
 	case errors.Is(err, protocol.Denied):

@@ -12,6 +12,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/message/groupcall"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -58,11 +59,13 @@ func (s *Server) addMember(m *kafkaMember) (*kafkaMember, error) {
 
 // subscription is what a client asks for when it joins.
 type subscription struct {
-	client   string
-	topics   []string // sorted
-	session  time.Duration
-	protocol string // the name of its assignor
-	flags    uint16 // of GROUP_JOIN; 0 = the cluster was not upgraded when it joined
+	client    string
+	host      string
+	topics    []string      // sorted
+	rebalance time.Duration // how long it may take to rejoin; 0 = unknown
+	session   time.Duration
+	protocol  string // the name of its assignor
+	flags     uint16 // of GROUP_JOIN; 0 = the cluster was not upgraded when it joined
 }
 
 // kafkaMember is a Kafka consumer as a member of a native group (decision 125).
@@ -87,6 +90,7 @@ type kafkaMember struct {
 	joined   bool      // the coordinator has the member with this subscription, on this broker connection
 	sequence uint64    // of the last push
 	heard    time.Time // from the client
+	warned   time.Time // when a heartbeat first told it to rejoin; zero = none has since it joined
 	gone     error     // why it has ended
 }
 
@@ -305,6 +309,15 @@ func (m *kafkaMember) follow(ctx context.Context, sub subscription, flags uint16
 	m.stopPushes()
 	request := protocol.GroupJoin{Flags: flags | sub.flags | protocol.GroupPatient, Member: uint64(m.key.id), Instance: m.instance,
 		SessionMillis: uint32(sub.session.Milliseconds()), Client: sub.client}
+	if sub.flags != 0 {
+		details := groupcall.Details{Client: sub.client, Host: sub.host}
+		if sub.rebalance > 0 { // the client may need a session to learn of a rebalance
+			details.Handoff = sub.rebalance + sub.session
+		}
+		if err := details.AddTo(&request); err != nil {
+			return err
+		}
+	}
 	var held grants
 	m.locked(func() { held = m.claim(sub.flags != 0) })
 	for topics := sub.topics; ; request.Flags |= protocol.GroupContinues {
@@ -357,7 +370,7 @@ func (m *kafkaMember) follow(ctx context.Context, sub subscription, flags uint16
 }
 
 func (s subscription) equal(o subscription) bool {
-	return s.session == o.session && s.flags == o.flags && slices.Equal(s.topics, o.topics)
+	return s.session == o.session && s.rebalance == o.rebalance && s.flags == o.flags && slices.Equal(s.topics, o.topics)
 }
 
 // beat renews the member's session; the turn is held. The coordinator thus hears exactly what the gateway hears.
@@ -368,6 +381,17 @@ func (m *kafkaMember) beat(ctx context.Context) error {
 	request := protocol.GroupHeartbeat{Member: uint64(m.key.id)}
 	m.locked(func() { request.Sequence, m.heard = m.sequence, time.Now() })
 	return m.tell(ctx, protocol.OpGroupHeartbeat, &request)
+}
+
+// overdue notes that the client is told to rejoin, and reports whether its rebalance timeout has passed since the first
+// time. As in Kafka, that does not end a static member.
+func (m *kafkaMember) overdue() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.warned.IsZero() {
+		m.warned = time.Now()
+	}
+	return m.flags != 0 && m.rebalance > 0 && time.Since(m.warned) > m.rebalance && m.instance == m.key.id.String()
 }
 
 // depart gives up the native membership, if there is one; the turn is held.
@@ -394,7 +418,7 @@ func (c *conn) resume(ctx context.Context, info *protocol.GroupInfo, known *prot
 		return nil, err
 	}
 	m := c.server.newMember(memberKey{c.user, info.Summary.Name, memberID(known.Member)}, known.Instance,
-		subscription{client: known.Client, session: time.Duration(known.SessionMillis) * time.Millisecond})
+		subscription{client: known.Client, host: c.host(), session: time.Duration(known.SessionMillis) * time.Millisecond})
 	m.owned = ownedBy(info, known.Member)
 	if m.topics = m.owned.topics(); len(m.topics) == 0 && len(info.Partitions) > 0 {
 		m.topics = []string{info.Partitions[0].Topic} // any topic serves until the client joins or leaves

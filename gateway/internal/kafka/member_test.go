@@ -2,6 +2,7 @@ package kafka
 
 import (
 	"fmt"
+	"net/netip"
 	"strings"
 	"testing"
 	"time"
@@ -244,5 +245,31 @@ func TestGroupListsAskAnOlderBrokerWithoutTheFlag(t *testing.T) {
 		require.NoError(t, e.native.CommitGroup(t.Context(), "billing", "orders", map[uint32]uint64{0: 0}))
 		e.broker.Fail("GROUP_LIST", 1, protocol.Unsupported)
 		require.Len(t, e.socket().ask(&kmsg.ListGroupsRequest{}).(*kmsg.ListGroupsResponse).Groups, 1)
+	})
+}
+
+func (g *team) hosts() (hosts []string) {
+	for _, m := range direct[*kmsg.DescribeGroupsResponse](g, &kmsg.DescribeGroupsRequest{Groups: []string{g.name}}).Groups[0].Members {
+		hosts = append(hosts, m.ClientHost)
+	}
+	return hosts
+}
+
+func TestMemberHasItsRebalanceTimeoutToRejoin(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		g := start(t).team("billing", 2)
+		q := joinRequest(g.name, nil, "orders")
+		q.Version, q.SessionTimeoutMillis, q.RebalanceTimeoutMillis = 3, 90_000, 390_000
+		slow := g.socket().ask(q).(*kmsg.JoinGroupResponse)
+		g.join("b", kgo.Dialer(dialFrom(netip.MustParseAddr("127.0.0.9"))))
+		for range 7 { // longer than the broker's own 5 minutes
+			testenv.Sleep(time.Minute)
+			require.Equal(t, kerr.RebalanceInProgress, g.beatAs(slow, nil))
+		}
+		g.awaitShares(map[string]int{})
+		require.ElementsMatch(t, []string{"/127.0.0.1", "/127.0.0.9"}, g.hosts())
+		testenv.Sleep(time.Minute)
+		require.Equal(t, kerr.UnknownMemberID, g.beatAs(slow, nil))
+		g.awaitShares(map[string]int{"b": 2})
 	})
 }

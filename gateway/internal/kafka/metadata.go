@@ -13,6 +13,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/access"
 )
 
 // checkTopic refuses the names that Kafka clients cannot use.
@@ -31,16 +32,24 @@ func topicUUID(id uint64) (uuid [16]byte) {
 
 func (c *conn) clusterID() string { return cmp.Or(c.broker.Hello().Cluster, "millrace") }
 
-func (c *conn) describeCluster(_ context.Context, _ *kmsg.DescribeClusterRequest, r *kmsg.DescribeClusterResponse) error {
+func (c *conn) describeCluster(ctx context.Context, q *kmsg.DescribeClusterRequest, r *kmsg.DescribeClusterResponse) (err error) {
 	up, self := c.nodes()
 	r.ClusterID, r.ControllerID = c.clusterID(), self.id
 	for _, n := range up {
 		r.Brokers = append(r.Brokers, kmsg.DescribeClusterResponseBroker{NodeID: n.id, Host: n.host, Port: n.port})
 	}
-	return nil
+	if q.IncludeClusterAuthorizedOperations {
+		r.ClusterAuthorizedOperations, err = c.broker.operations(ctx, access.ResourceCluster, "")
+	}
+	return err
 }
 
-func (c *conn) metadata(ctx context.Context, q *kmsg.MetadataRequest, r *kmsg.MetadataResponse) error {
+func (c *conn) metadata(ctx context.Context, q *kmsg.MetadataRequest, r *kmsg.MetadataResponse) (err error) {
+	if q.IncludeClusterAuthorizedOperations {
+		if r.AuthorizedOperations, err = c.broker.operations(ctx, access.ResourceCluster, ""); err != nil {
+			return err
+		}
+	}
 	up, self := c.nodes()
 	r.ClusterID, r.ControllerID = new(c.clusterID()), self.id
 	for _, n := range up {
@@ -51,6 +60,9 @@ func (c *conn) metadata(ctx context.Context, q *kmsg.MetadataRequest, r *kmsg.Me
 			return err
 		}
 		out := kmsg.NewMetadataResponseTopic()
+		if refusal == nil && q.IncludeTopicAuthorizedOperations {
+			out.AuthorizedOperations, refusal = c.broker.operations(ctx, access.ResourceTopic, t.Name)
+		}
 		out.Topic, out.ErrorCode = new(t.Name), metadataErrorCode(refusal)
 		if refusal == nil {
 			out.TopicID = topicUUID(t.ID)
@@ -80,7 +92,7 @@ func (c *conn) metadata(ctx context.Context, q *kmsg.MetadataRequest, r *kmsg.Me
 	if len(ids) == 0 {
 		return nil
 	}
-	err := c.describeAll(ctx, func(t clusterinfo.TopicReplicas) error {
+	err = c.describeAll(ctx, func(t clusterinfo.TopicReplicas) error {
 		wanted := ids[topicUUID(t.ID)] && !names[t.Name]
 		delete(ids, topicUUID(t.ID))
 		if !wanted {

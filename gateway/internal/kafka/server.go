@@ -44,6 +44,8 @@ type Config struct {
 	MaxConnections int          // 0 = DefaultMaxConnections
 	Memory         int64        // bytes of all requests and responses; 0 = DefaultMemory
 	Log            *slog.Logger // nil = no log
+
+	indexBudget int // for tests; 0 = the constant
 }
 
 // Server is a Kafka listener.
@@ -60,6 +62,8 @@ type Server struct {
 
 	unreachable native.Table[string, atomic.Int64]      // by a node's address: when to try it again, in Unix ns
 	searched    native.Table[timeSearch, atomic.Uint64] // the offset up to which a search has found nothing
+	timeIndexes native.Table[logName, atomic.Pointer[timeIndex]]
+	trims       native.Table[partitionName, atomic.Uint64] // counts DeleteRecords, which clients send where they fetch
 	closedLines closedLines
 
 	converting chan struct{} // one element for each batch that is being decompressed

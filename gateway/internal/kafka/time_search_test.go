@@ -26,9 +26,11 @@ func (e *env) produceTimes(n int, from time.Duration) (sent []*kgo.Record) {
 }
 
 func TestListOffsetsFindsRecordsByTheirOwnTimestamps(t *testing.T) {
-	search := func(from time.Duration) func(*testing.T) {
+	search := func(from time.Duration, budget int) func(*testing.T) {
 		return func(t *testing.T) {
 			e := start(t)
+			e.gateways[0].config.indexBudget = budget
+			e.gateways[0].restart()
 			for _, compress := range []bool{false, true} { // the second topic must not inherit the searches of the first
 				e.createTopic("orders", 1, client.TopicCompress(compress))
 				sent, s := e.produceTimes(4*lookBack, from), e.socket()
@@ -47,8 +49,10 @@ func TestListOffsetsFindsRecordsByTheirOwnTimestamps(t *testing.T) {
 			e.requireNoMemoryInUse()
 		}
 	}
-	t.Run("copied history", func(t *testing.T) { testenv.Run(t, search(-630*time.Minute)) })
-	t.Run("a clock that is ahead", func(t *testing.T) { testenv.Run(t, search(time.Hour)) })
+	for name, budget := range map[string]int{"indexed": indexBudget, "too long to index": 1} {
+		t.Run(name+", copied history", func(t *testing.T) { testenv.Run(t, search(-630*time.Minute, budget)) })
+		t.Run(name+", a clock that is ahead", func(t *testing.T) { testenv.Run(t, search(time.Hour, budget)) })
+	}
 }
 
 func TestListOffsetsContinuesASearchInsteadOfReadingAgain(t *testing.T) {
@@ -63,4 +67,37 @@ func TestListOffsetsContinuesASearchInsteadOfReadingAgain(t *testing.T) {
 		require.EqualValues(t, 2000, s.offsetAt(at).Offset)
 		require.Less(t, statOf(t, e.native, "bytes_out")-first, first/10)
 	})
+}
+
+func TestListOffsetsFindsSingleRecordsFromTheFuture(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		e.createTopic("orders", 1)
+		s := e.socket()
+		require.EqualValues(t, -1, s.offsetAt(highest).Offset)
+		const apart = maxBlocks * minBlock / 2 // so that blocks are merged
+		for _, ahead := range []time.Duration{2 * time.Hour, 4 * time.Hour, 3 * time.Hour} {
+			e.produceTimes(1, ahead)
+			e.produceTimes(apart-1, -10*time.Hour)
+		}
+		in := func(d time.Duration) int64 { return s.offsetAt(time.Now().Add(d).UnixMilli()).Offset }
+		for range 2 { // the second time from the index
+			require.Equal(t, []int64{0, apart, -1, apart}, []int64{in(time.Hour), in(150 * time.Minute), in(5 * time.Hour), s.offsetAt(highest).Offset})
+		}
+		e.deleteBefore(apart + 1)
+		require.Equal(t, []int64{2 * apart, 2 * apart}, []int64{in(time.Hour), s.offsetAt(highest).Offset})
+	})
+}
+
+func TestTimeIndexStaysSmallAndEven(t *testing.T) {
+	const records = 1 << 20
+	var x timeIndex
+	for i := range int64(records) {
+		x.add(timedOffset{i, i})
+	}
+	require.Len(t, x.blocks, maxBlocks)
+	for _, b := range x.blocks {
+		require.EqualValues(t, b.to-1, b.highest)
+		require.Less(t, int(b.to-b.from), 3*records/maxBlocks)
+	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -12,6 +13,17 @@ import (
 )
 
 var errAssignment = refuse(kerr.InvalidReplicaAssignment, "millrace places replicas itself")
+
+// timeoutOf returns how long a request may wait for the broker. A change to topics has the client's own timeout.
+func timeoutOf(q kmsg.Request) time.Duration {
+	switch kmsg.Key(q.Key()) {
+	case kmsg.CreateTopics, kmsg.DeleteTopics, kmsg.CreatePartitions, kmsg.DeleteRecords:
+		if millis := q.(kmsg.TimeoutRequest).Timeout(); millis > 0 {
+			return min(time.Duration(millis)*time.Millisecond, idleTimeout)
+		}
+	}
+	return requestTimeout
+}
 
 // adminError returns the code and the message of an error of a change to a topic.
 func adminError(err error) (int16, *string) {
@@ -179,15 +191,23 @@ func (c *conn) deleteRecords(ctx context.Context, q *kmsg.DeleteRecordsRequest, 
 	return nil
 }
 
-// trim removes the whole segments before an offset, and returns the offset at which the partition then starts.
+// trim removes the records before an offset, and returns the offset at which the partition then starts. While a node
+// runs release 0.3.0, it removes only whole segments.
 func (c *conn) trim(ctx context.Context, topic *protocol.TopicInfo, p kmsg.DeleteRecordsRequestTopicPartition) (int64, error) {
 	if p.Partition < 0 || int(p.Partition) >= len(topic.Partitions) {
 		return -1, kerr.UnknownTopicOrPartition
 	}
-	now, to := topic.Partitions[p.Partition], protocol.At(uint64(p.Offset))
+	found, err := c.resolve(ctx, kmsg.ListOffsetsRequestTopic{Topic: topic.Name,
+		Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Partition: p.Partition, Timestamp: latest}}})
+	if err != nil {
+		return -1, err
+	}
+	now, to := found[0], protocol.At(uint64(p.Offset))
 	switch {
 	case protocol.Cleanup(settingOf(topic.Settings, protocol.SettingCleanup))&protocol.CleanupDelete == 0:
 		return -1, kerr.PolicyViolation // as in Kafka, which keeps the last value of each key
+	case now.Status != protocol.OK:
+		return -1, now.Status
 	case p.Offset == -1:
 		to = protocol.End
 	case p.Offset < 0 || uint64(p.Offset) > now.End:
@@ -195,8 +215,17 @@ func (c *conn) trim(ctx context.Context, topic *protocol.TopicInfo, p kmsg.Delet
 	case uint64(p.Offset) <= now.Start:
 		return int64(now.Start), nil
 	}
+	upgraded, err := c.broker.mayChange(ctx, protocol.OpTopicTrim, topic.Name)
+	if err != nil {
+		return -1, err
+	}
+	var flags uint16
+	if upgraded {
+		flags, to = protocol.CleanupExact, protocol.At(min(uint64(p.Offset), now.End)) // -1 becomes the end
+	}
+	defer entry(&c.server.trims, partitionName{topic.Name, p.Partition}).Add(1)
 	var reply protocol.CleanupReply
-	if err := c.broker.ask(ctx, protocol.OpTopicTrim, 0, topic.Name, &protocol.TopicTrim{Partition: uint32(p.Partition), To: to}, &reply); err != nil {
+	if err := c.broker.ask(ctx, protocol.OpTopicTrim, flags, topic.Name, &protocol.TopicTrim{Partition: uint32(p.Partition), To: to}, &reply); err != nil {
 		return -1, err
 	}
 	if len(reply.Items) != 1 {

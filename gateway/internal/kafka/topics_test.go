@@ -4,6 +4,7 @@ import (
 	"context"
 	"net"
 	"testing"
+	"time"
 
 	"github.com/IBM/sarama"
 	"github.com/rcrowley/go-metrics"
@@ -165,7 +166,7 @@ func TestAdminDeletesRecordsAndReportsTheNewStart(t *testing.T) {
 		require.ErrorIs(t, err, kerr.OffsetOutOfRange)
 		first, err := deleteBefore(10)
 		require.NoError(t, err)
-		require.True(t, first > 5 && first <= 10, first)
+		require.EqualValues(t, 10, first)
 		again, err := deleteBefore(1)
 		require.NoError(t, err)
 		require.Equal(t, first, again)
@@ -232,12 +233,90 @@ func TestAdminWorksWithSarama(t *testing.T) {
 		topics, err := admin.ListTopics()
 		require.NoError(t, err)
 		require.EqualValues(t, 3, topics["orders"].NumPartitions)
-		require.Equal(t, map[string]*string{"retention.ms": new("1000"), "cleanup.policy": new("compact, delete")}, topics["orders"].ConfigEntries)
+		require.Equal(t, map[string]*string{"cleanup.policy": new("compact, delete")}, topics["orders"].ConfigEntries)
 		require.NoError(t, admin.DeleteRecords("orders", map[int32]int64{0: -1}))
 		require.NoError(t, admin.DeleteTopic("orders"))
 		require.ErrorIs(t, admin.DeleteTopic("orders"), sarama.ErrUnknownTopicOrPartition)
 
 		// sarama discards the errors in a response to CreateAcls, so only the absence of the API reaches its caller.
 		require.ErrorIs(t, admin.CreateACLs([]*sarama.ResourceAcls{{Acls: []*sarama.Acl{{}}}}), sarama.ErrUnsupportedVersion)
+	})
+}
+
+func TestDeletedRecordsStayUnreadable(t *testing.T) {
+	for _, begin := range setups {
+		testenv.Run(t, func(t *testing.T) {
+			e := begin(t)
+			e.createTopic("orders", 1)
+			e.publish(client.Message{})
+			require.NoError(t, e.native.CommitGroup(t.Context(), "billing", "orders", map[uint32]uint64{0: 1}))
+			s := e.socket()
+			require.Len(t, s.fetch(fetchFrom(0)).Records, 1)
+			e.produceTimes(9, 0) // one batch, which the gateway reads ahead
+			require.EqualValues(t, 6, e.deleteBefore(6))
+			check := func(s *socket) {
+				require.ErrorIs(t, s.fetch(fetchFrom(1)).Err, kerr.OffsetOutOfRange)
+				require.Len(t, s.fetch(fetchFrom(6)).Records, 4)
+				require.EqualValues(t, 6, s.offsetAt(earliest).Offset)
+				require.EqualValues(t, 6, s.offsetAt(0).Offset)
+				require.EqualValues(t, 4, (&team{env: e, name: "billing"}).describe().Partitions[0].Lag)
+			}
+			check(s)
+			for _, clean := range []bool{false, true} { // from the record, and from a checkpoint
+				if e.cluster == nil {
+					e.broker.Restart(clean)
+				} else {
+					leader := e.cluster.Leader("orders", 0)
+					leader.Kill()
+					e.cluster.Leader("orders", 0)
+					leader.Start()
+					e.cluster.Settle()
+				}
+				check(e.socket())
+			}
+		})
+	}
+}
+
+// deleteBefore returns the new start of orders/0.
+func (e *env) deleteBefore(offset int64) int64 {
+	r := e.socket().ask(&kmsg.DeleteRecordsRequest{Topics: []kmsg.DeleteRecordsRequestTopic{{Topic: "orders",
+		Partitions: []kmsg.DeleteRecordsRequestTopicPartition{{Offset: offset}}}}}).(*kmsg.DeleteRecordsResponse).Topics[0].Partitions[0]
+	require.NoError(e.t, kerr.ErrorForCode(r.ErrorCode))
+	return r.LowWatermark
+}
+
+func TestAdminRequestHasTheClientsTimeout(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := startCluster(t, 1)
+		s := e.socket()
+		s.ask(&kmsg.ApiVersionsRequest{})
+		e.cluster.Nodes[1].Kill()
+		e.cluster.Nodes[2].Kill()
+		q := &kmsg.CreateTopicsRequest{TimeoutMillis: 50, Topics: []kmsg.CreateTopicsRequestTopic{{Topic: "orders", NumPartitions: 1, ReplicationFactor: 1}}}
+		s.send(q)
+		testenv.Sleep(100 * time.Millisecond)
+		e.cluster.Nodes[1].Start()
+		e.cluster.Nodes[2].Start()
+		require.Equal(t, kerr.RequestTimedOut.Code, s.receive(q).(*kmsg.CreateTopicsResponse).Topics[0].ErrorCode)
+		require.Equal(t, time.Minute, timeoutOf(&kmsg.DeleteRecordsRequest{TimeoutMillis: 60_000}))
+	})
+}
+
+func TestAuthorizedOperationsAreTheUsersRights(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := startGuarded(t, false)
+		g := e.teamOfAnn(withSCRAM("ann", annsPassword))
+		const read, describe = 1 << kmsg.ACLOperationRead, 1 << kmsg.ACLOperationDescribe
+		topics := direct[*kmsg.MetadataResponse](g, &kmsg.MetadataRequest{IncludeTopicAuthorizedOperations: true}).Topics
+		require.EqualValues(t, read|describe|1<<kmsg.ACLOperationWrite|1<<kmsg.ACLOperationDescribeConfigs, topics[0].AuthorizedOperations)
+		e.allowGroup("audit")
+		groups := direct[*kmsg.DescribeGroupsResponse](g, &kmsg.DescribeGroupsRequest{Groups: []string{"audit"}, IncludeAuthorizedOperations: true}).Groups
+		require.EqualValues(t, read|describe, groups[0].AuthorizedOperations)
+		cluster := direct[*kmsg.DescribeClusterResponse](g, &kmsg.DescribeClusterRequest{IncludeClusterAuthorizedOperations: true})
+		require.EqualValues(t, 1<<kmsg.ACLOperationDescribeConfigs|1<<kmsg.ACLOperationIdempotentWrite, cluster.ClusterAuthorizedOperations)
+		configs, err := kadm.NewClient(g.writer).DescribeBrokerConfigs(t.Context(), 1)
+		require.NoError(t, err)
+		require.NoError(t, configs[0].Err, "the defaults of topics are left out")
 	})
 }

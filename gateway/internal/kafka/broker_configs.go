@@ -1,0 +1,84 @@
+package kafka
+
+import (
+	"context"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/millrace-mq/millrace/internal/message/groupcall"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/access"
+)
+
+type describedConfig = kmsg.DescribeConfigsResponseResourceConfig
+
+// brokerConfigs returns the gateway's limits and, to a user who may describe all topics, the defaults of topics.
+func (c *conn) brokerConfigs(ctx context.Context) (configs []describedConfig, err error) {
+	add := func(name string, form configForm, value uint64) {
+		configs = append(configs, describedConfig{Name: name, Value: new(form.format(value)), ConfigType: form.kind, ReadOnly: true,
+			Source: kmsg.ConfigSourceStaticBrokerConfig})
+	}
+	_, self := c.nodes()
+	add("broker.id", numberForm, uint64(self.id))
+	add("connections.max.idle.ms", numberForm, uint64(idleTimeout.Milliseconds()))
+	add("fetch.max.bytes", numberForm, window)
+	add("group.max.session.timeout.ms", numberForm, protocol.MaxSession)
+	add("group.min.session.timeout.ms", numberForm, protocol.MinSession)
+	add("max.connections", numberForm, uint64(c.server.config.MaxConnections))
+	add("offset.metadata.max.bytes", numberForm, groupcall.MaxMetadata)
+	add("socket.request.max.bytes", numberForm, maxProduce)
+	if !c.broker.hasTopicLabels() {
+		return configs, nil
+	}
+	rights, err := c.broker.rights(ctx, access.ResourceTopic, "")
+	if err != nil || !rights.Has(protocol.RightDescribe) {
+		return configs, err
+	}
+	reply, err := c.broker.topicLabels(ctx, "")
+	if err != nil {
+		return nil, err
+	}
+	add("default.replication.factor", numberForm, c.replicas(reply.Defaults))
+	add("num.partitions", numberForm, settingOf(reply.Defaults, protocol.SettingPartitions))
+	for _, t := range topicConfigs {
+		if t.synonym != "" {
+			add(t.synonym, t.form, settingOf(reply.Defaults, t.setting))
+		}
+	}
+	return configs, nil
+}
+
+// synonyms returns the sources of a config's value, the effective one first.
+func (d *definition) synonyms(config *describedConfig) (list []kmsg.DescribeConfigsResponseResourceConfigConfigSynonym) {
+	add := func(name, value string, source kmsg.ConfigSource) {
+		list = append(list, kmsg.DescribeConfigsResponseResourceConfigConfigSynonym{Name: name, Value: &value, Source: source})
+	}
+	t := findConfig(config.Name)
+	inherits := t != nil && t.synonym != "" && d.Defaults != nil
+	if !inherits || config.Source == kmsg.ConfigSourceDynamicTopicConfig {
+		add(config.Name, *config.Value, config.Source)
+	}
+	if inherits {
+		builtIn := t.setting.Spec().Default
+		if value := settingOf(d.Defaults, t.setting); value != builtIn {
+			add(t.synonym, t.form.format(value), kmsg.ConfigSourceStaticBrokerConfig)
+		}
+		add(t.synonym, t.form.format(builtIn), kmsg.ConfigSourceDefaultConfig)
+	}
+	return list
+}
+
+// documentation says what a config of a topic or a broker does in millrace.
+func documentation(name string) string {
+	switch t := findConfig(name); {
+	case t == nil:
+		return "A value of the millrace gateway, or a default of the broker. Kafka clients cannot change it."
+	case t.setting != 0:
+		return "The millrace topic setting " + t.setting.Spec().Name + "."
+	case name == minInSync:
+		return "Accepted up to a majority of the replicas. The topic's own acknowledgement rule applies."
+	case name == timeBefore, name == timeAfter, name == timeDifference:
+		return "Limits the distance between a record's timestamp and the gateway's clock."
+	}
+	return "Stored without effect in millrace."
+}

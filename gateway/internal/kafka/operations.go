@@ -1,0 +1,80 @@
+package kafka
+
+import (
+	"context"
+	"errors"
+	"math"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/millrace-mq/millrace/internal/message/preflight"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/access"
+)
+
+// operationsOmitted is Kafka's value for authorized operations that are not reported.
+const operationsOmitted = math.MinInt32
+
+// operationRights has Kafka's operations on each kind of resource, and the right that each needs.
+var operationRights = map[access.Resource]map[kmsg.ACLOperation]protocol.Right{
+	access.ResourceTopic: {
+		kmsg.ACLOperationRead:            protocol.RightRead,
+		kmsg.ACLOperationWrite:           protocol.RightWrite,
+		kmsg.ACLOperationCreate:          protocol.RightCreate,
+		kmsg.ACLOperationDelete:          protocol.RightDelete,
+		kmsg.ACLOperationAlter:           protocol.RightAlter,
+		kmsg.ACLOperationDescribe:        protocol.RightDescribe,
+		kmsg.ACLOperationDescribeConfigs: protocol.RightDescribe,
+		kmsg.ACLOperationAlterConfigs:    protocol.RightAlter,
+	},
+	access.ResourceGroup: {
+		kmsg.ACLOperationRead:     protocol.RightRead,
+		kmsg.ACLOperationDelete:   protocol.RightDelete,
+		kmsg.ACLOperationDescribe: protocol.RightDescribe,
+	},
+	access.ResourceCluster: {
+		kmsg.ACLOperationCreate:          protocol.RightAdmin,
+		kmsg.ACLOperationAlter:           protocol.RightAdmin,
+		kmsg.ACLOperationDescribe:        protocol.RightDescribe,
+		kmsg.ACLOperationClusterAction:   protocol.RightAdmin,
+		kmsg.ACLOperationDescribeConfigs: protocol.RightSession,
+		kmsg.ACLOperationAlterConfigs:    protocol.RightAdmin,
+		kmsg.ACLOperationIdempotentWrite: protocol.RightSession,
+	},
+}
+
+// rights returns the user's rights on a resource. A broker of release 0.3.0 with authentication answers
+// protocol.Unsupported.
+func (b *broker) rights(ctx context.Context, on access.Resource, name string) (access.Rights, error) {
+	if !b.transport.NeedsAuth() {
+		return access.AllRights, nil
+	}
+	if !b.hasTopicLabels() {
+		return 0, protocol.Unsupported
+	}
+	var r preflight.Reply
+	err := b.ask(ctx, protocol.OpPreflight, 0, name, &preflight.Request{}, &r)
+	switch on {
+	case access.ResourceTopic:
+		return r.TopicRights, err
+	case access.ResourceGroup:
+		return r.GroupRights, err
+	}
+	return r.ClusterRights, err
+}
+
+// operations returns the user's authorized operations on a resource, with one bit for each.
+func (b *broker) operations(ctx context.Context, on access.Resource, name string) (bits int32, err error) {
+	rights, err := b.rights(ctx, on, name)
+	if errors.Is(err, protocol.Unsupported) {
+		return operationsOmitted, nil
+	} else if err != nil {
+		return operationsOmitted, err
+	}
+	for operation, right := range operationRights[on] {
+		if right == protocol.RightSession || rights.Has(right) {
+			bits |= 1 << operation
+		}
+	}
+	return bits, nil
+}

@@ -1,0 +1,136 @@
+package kafka
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+const (
+	indexBudget = 256 << 20 // bytes that the searches of one request may add to indexes
+	maxBlocks   = 128       // of a timeIndex
+	minBlock    = 64        // offsets
+)
+
+var errNotIndexed = errors.New("the search needs more of the log than one request may index")
+
+// timeIndex summarizes the timestamps of a log from its start. One that is in Server.timeIndexes is immutable.
+type timeIndex struct {
+	blocks []timeBlock
+	end    uint64 // the offset up to which the log was read
+}
+
+// timeBlock is a range of offsets. Its record with the highest timestamp may have been removed since it was read.
+type timeBlock struct {
+	from, to uint64
+	highest  int64
+}
+
+// add appends a record. Blocks grow with the log, so that there are at most maxBlocks.
+func (x *timeIndex) add(r timedOffset) {
+	x.end = uint64(r.offset) + 1
+	if n := len(x.blocks); n > 0 {
+		if last := &x.blocks[n-1]; x.end-last.from <= max(minBlock, (x.end-x.blocks[0].from)/maxBlocks) {
+			last.to, last.highest = x.end, max(last.highest, r.millis)
+			return
+		}
+	}
+	if len(x.blocks) == maxBlocks {
+		x.mergeSmallest()
+	}
+	x.blocks = append(x.blocks, timeBlock{uint64(r.offset), x.end, r.millis})
+}
+
+// mergeSmallest merges the two adjacent blocks that span the fewest offsets.
+func (x *timeIndex) mergeSmallest() {
+	b, at := x.blocks, 0
+	for i := range len(b) - 1 {
+		if b[i+1].to-b[i].from < b[at+1].to-b[at].from {
+			at = i
+		}
+	}
+	x.blocks = slices.Replace(b, at, at+2, timeBlock{b[at].from, b[at+1].to, max(b[at].highest, b[at+1].highest)})
+}
+
+// timeIndexOf returns a copy of a log's index, without the offsets before start.
+func (s *Server) timeIndexOf(log logName, start uint64) timeIndex {
+	known := cmp.Or(entry(&s.timeIndexes, log).Load(), &timeIndex{})
+	x := timeIndex{end: max(known.end, start)}
+	for _, b := range known.blocks {
+		if b.to > start {
+			x.blocks = append(x.blocks, timeBlock{max(b.from, start), b.to, b.highest})
+		}
+	}
+	return x
+}
+
+// extendIndex adds the records before end while visit returns true. It keeps the progress also after an error, so that
+// the client's next attempt continues.
+func (c *conn) extendIndex(ctx context.Context, log logName, x *timeIndex, end uint64, visit timeVisitor) error {
+	next, err := c.broker.readTimes(ctx, log.partitionName, x.end, end, func(r timedOffset, size int) bool {
+		x.add(r)
+		return visit(r, size)
+	})
+	x.end = max(x.end, next)
+	shared := entry(&c.server.timeIndexes, log)
+	if known := shared.Load(); known == nil || known.end < x.end {
+		shared.CompareAndSwap(known, &timeIndex{slices.Clone(x.blocks), x.end})
+	}
+	return err
+}
+
+// searchIndexed returns the first match of the whole log, or errNotIndexed if the budget ends before that is known.
+func (c *conn) searchIndexed(ctx context.Context, s timeSearch, at protocol.PartitionOffsets, budget *int) (timedOffset, error) {
+	x := c.server.timeIndexOf(s.logName, at.Start)
+	for _, b := range x.blocks {
+		if b.highest < s.millis {
+			continue
+		}
+		if found, _, err := s.scan(ctx, c.broker, b.from, b.to); err != nil || found != noOffset {
+			return found, err
+		}
+	}
+	found := noOffset
+	err := c.extendIndex(ctx, s.logName, &x, at.End, func(r timedOffset, size int) bool {
+		if r.millis >= s.millis {
+			found = r
+		}
+		*budget -= size
+		return found == noOffset && *budget > 0
+	})
+	if err == nil && found == noOffset && x.end < at.End {
+		err = errNotIndexed
+	}
+	return found, err
+}
+
+// highestTime returns the first record with the highest timestamp.
+func (c *conn) highestTime(ctx context.Context, log logName, at protocol.PartitionOffsets) (timedOffset, error) {
+	x := c.server.timeIndexOf(log, at.Start)
+	if err := c.extendIndex(ctx, log, &x, at.End, func(timedOffset, int) bool { return true }); err != nil {
+		return noOffset, err
+	}
+	best := noOffset
+	better := func(r timedOffset) bool {
+		return r.millis > best.millis || r.millis == best.millis && r.offset < best.offset
+	}
+	slices.SortStableFunc(x.blocks, func(a, b timeBlock) int { return cmp.Compare(b.highest, a.highest) })
+	for _, b := range x.blocks {
+		if !better(timedOffset{int64(b.from), b.highest}) {
+			break
+		}
+		_, err := c.broker.readTimes(ctx, log.partitionName, b.from, b.to, func(r timedOffset, _ int) bool {
+			if better(r) {
+				best = r
+			}
+			return r.millis < b.highest
+		})
+		if err != nil {
+			return noOffset, err
+		}
+	}
+	return best, nil
+}
