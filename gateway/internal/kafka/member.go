@@ -384,7 +384,7 @@ func (m *kafkaMember) beat(ctx context.Context) error {
 }
 
 // overdue notes that the client is told to rejoin, and reports whether its rebalance timeout has passed since the first
-// time. As in Kafka, that does not end a static member.
+// time. As in Kafka, that does not end a static member, which only loses the revoked partitions.
 func (m *kafkaMember) overdue() bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -53,8 +53,10 @@ var _ = serve(protocol.OpTopicTrim, func(c *call, m *protocol.TopicTrim) (Reply,
 	switch {
 	case exact && (preview || m.To.Kind != protocol.PositionOffset): // only an offset is safe to repeat
 		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "an exact trim needs an offset, and has no preview"}
-	case exact && c.Level() < meta.Level3:
-		return nil, &protocol.Error{Code: protocol.Unsupported, Detail: "an exact trim needs a release after 0.3.0 on every node"}
+	case exact:
+		if err := c.RequireLevel(meta.Level3); err != nil {
+			return nil, err
+		}
 	}
 	parts, err := c.partitions(m.Partition)
 	if err != nil {
