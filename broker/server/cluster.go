@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -132,13 +133,10 @@ func needsBarrier(err error) bool {
 	return false
 }
 
-// confirmRuns checks the outcomes of a batch before they are acknowledged. It closes the connection if an
-// ack could be wrong because of a leader change.
-func (c *conn) confirmRuns(b *runBatch) {
-	doubtful := false
-	c.cluster.appended = true
+// reviewOutcomes finds the outcomes of a written batch that a leader change may have made wrong.
+func (b *runBatch) reviewOutcomes() {
 	if lostLeadership(b.writeErr) { // the runs are in the log and may commit, so they cannot be refused
-		c.abort(b.writeErr)
+		b.unknown = b.writeErr
 	}
 	for i := range b.outcomes {
 		switch done := &b.outcomes[i]; {
@@ -146,17 +144,37 @@ func (c *conn) confirmRuns(b *runBatch) {
 		case notLeader(done.Err):
 			done.Err = errStaleHandle
 		case lostLeadership(done.Err):
-			c.abort(done.Err)
+			b.unknown = done.Err
 		default:
-			doubtful = doubtful || needsBarrier(done.Err)
-		}
-	}
-	if doubtful {
-		if err := c.barrier(b.part); err != nil {
-			c.abort(err)
+			b.doubtful = b.doubtful || needsBarrier(done.Err)
 		}
 	}
 	b.ahead = partition.Core(b.part).AcksAhead()
+}
+
+// confirmRuns precedes the acks of the current read. It closes the connection if one could be wrong because of a leader
+// change. It waits for other nodes only if a batch is doubtful.
+func (c *conn) confirmRuns() {
+	var confirmed []*runBatch
+	for i := range c.runs {
+		r := &c.runs[i]
+		b := r.batch
+		if b == nil {
+			continue
+		}
+		c.cluster.appended = true
+		if b.outcomes[r.entry].Err == nil {
+			continue
+		}
+		err := b.unknown
+		if err == nil && b.doubtful && !slices.Contains(confirmed, b) {
+			confirmed = append(confirmed, b)
+			err = c.barrier(b.part)
+		}
+		if err != nil {
+			c.abort(err)
+		}
+	}
 }
 
 // confirmRefusal returns the error to send after a request on a local handle failed with err.
@@ -301,7 +319,7 @@ func (c *conn) checkInCluster(now int64, leadersChanged bool) {
 		c.cluster.reviewSoon = c.cluster.Review(c.server.start.Add(time.Duration(now)), leadersChanged)
 	}
 	busy := time.Duration(now - c.lastReadAt.Load())
-	if c.native.Load() && c.sock.Busy() && c.sock.Stalled() == 0 && busy > busyPing && busy < maxWait+forward.Patience {
+	if c.native.Load() && c.busy() && c.sock.Stalled() == 0 && busy > busyPing && busy < maxWait+forward.Patience {
 		c.ping(now, 0)
 	}
 }

@@ -118,9 +118,8 @@ func newConn(s *Server, nc net.Conn, id uint64) *conn {
 	c.pumpFunc = c.pump
 	if s.router != nil {
 		c.cluster = &clusterConn{Session: s.router.NewSession(downstream{c}), writeTurn: make(chan struct{}, 1)}
-	} else {
-		c.loop.source, _ = nc.(poll.Source)
 	}
+	c.loop.source, _ = nc.(poll.Source)
 	return c
 }
 
@@ -414,7 +413,7 @@ func (c *conn) process(allowed traffic) error {
 		}
 		h := protocol.HeaderOf(b)
 		if h.Magic() == protocol.MagicProduce {
-			used, err := c.produce(h, b)
+			used, err := c.produce(h, b, allowed)
 			if err != nil || used == 0 {
 				return err
 			}

@@ -53,11 +53,11 @@ type producedRun struct {
 }
 
 // produce verifies the PRODUCE run at the start of b in place, and adds it to conn.runs for the next pass. used
-// is the number of bytes of b consumed; 0 means that the run is incomplete.
+// is the number of bytes of b consumed; 0 means that the run is incomplete, or is not allowed traffic.
 //
 // A run that is refused because of its header is not buffered. Its bytes are discarded as they arrive, so a refusal
 // costs no memory.
-func (c *conn) produce(h *protocol.Header, b []byte) (used int, err error) {
+func (c *conn) produce(h *protocol.Header, b []byte, allowed traffic) (used int, err error) {
 	if !c.established.Load() {
 		return 0, c.handshakeRequired("PRODUCE")
 	}
@@ -69,6 +69,12 @@ func (c *conn) produce(h *protocol.Header, b []byte) (used int, err error) {
 		c.lastHandle = c.handles[h.Handle()]
 	}
 	d := c.lastHandle
+	if d != nil && d.route != nil { // forwarding can wait for another node
+		c.loop.seen |= otherTraffic
+		if allowed&otherTraffic == 0 {
+			return 0, nil
+		}
+	}
 	r := producedRun{sequence: h.Offset(), level: h.Level(), handle: d}
 	if d == nil || d.route != nil && !c.awaitRoute(d) {
 		r.refused = &protocol.Error{Code: protocol.UnknownHandle, Detail: fmt.Sprintf("handle %d", h.Handle())}
@@ -139,7 +145,9 @@ func (c *conn) addRun(r *producedRun) {
 	case c.appendDue, c.runBytes > maxLoopRead, partition.HasSchema(partition.Core(r.handle.part)):
 		c.loop.seen |= otherTraffic
 	case r.refused != nil:
-	case r.level >= protocol.LevelDurable:
+	case c.cluster != nil && r.handle.part.Topic().Settings().ReplicaAck == protocol.ReplicaAckLeader:
+		c.loop.seen |= otherTraffic // its acks must not wait for a round
+	case c.cluster != nil, r.level >= protocol.LevelDurable:
 		c.loop.seen |= durableRuns
 	default:
 		c.loop.seen |= writtenRuns
@@ -226,6 +234,9 @@ func (c *conn) applyBatches() {
 func (c *conn) queueAcks() {
 	if len(c.runs) == 0 {
 		return
+	}
+	if c.cluster != nil {
+		c.confirmRuns()
 	}
 	o, taken := &c.out, 0
 	o.mu.Lock()

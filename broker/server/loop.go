@@ -24,7 +24,7 @@ const (
 
 // publishLoop serves connections that only publish, in place of their readers. Each pass reads the ready connections
 // once, appends, flushes and writes the acks, all on one goroutine. Input collects in the sockets meanwhile and wakes
-// nobody, which makes a group commit without a timer.
+// nobody, which makes a group commit without a timer. On a cluster node, a round takes the place of the flush.
 //
 // Any step before the acks may block on the disk. After stallTime the pass is dissolved: its connections return to
 // their readers, which complete their own parts of it, and a new goroutine continues the loop.
@@ -40,7 +40,7 @@ type publishLoop struct {
 	ready   []uint64 // members that the last poll reported and no pass has read
 
 	// guarded by mu: what the timer needs to dissolve a pass
-	running  *pass // nil while the loop polls or writes acks
+	running  *pass // nil while the loop polls, waits for a round or writes acks
 	since    time.Time
 	reading  *conn // the member that running is reading; may be nil
 	flushing bool  // running has been written
@@ -103,6 +103,7 @@ func (l *publishLoop) release(c *conn, how handBack) {
 func (l *publishLoop) run() {
 	var polled []uint64
 	var logs []*storage.Log
+	var r round
 	p := l.server.spares.pass()
 	for {
 		if len(l.ready) == 0 { // only this goroutine changes it between passes
@@ -116,6 +117,7 @@ func (l *publishLoop) run() {
 		if !l.gather(p) {
 			return
 		}
+		isRound := p.replicated && r.begin(p)
 		p.store(p.batches)
 		if p.flushes && l.startFlush(p) {
 			logs = appendLogs(logs[:0], p.batches)
@@ -125,8 +127,17 @@ func (l *publishLoop) run() {
 		if !l.endPass(p) {
 			return
 		}
+		if p.doubtful() {
+			l.leaveToReaders(p)
+			p = new(pass)
+			continue
+		}
+		committed := isRound && r.await()
 		l.answer(p)
 		p.reset()
+		if committed && len(l.ready) == 0 {
+			r.pause()
+		}
 		if p.room > maxKeptRuns {
 			p = new(pass)
 		}
@@ -137,7 +148,8 @@ func (l *publishLoop) run() {
 func (l *publishLoop) gather(p *pass) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	p.flushes = l.kind == durableRuns && l.stalled == 0 // otherwise this pass would wait for the same disk
+	// After a stall this pass would wait for the same disk. Replicas request their own flushes.
+	p.flushes = l.kind == durableRuns && l.stalled == 0 && l.server.router == nil
 	l.running, l.since, l.flushing = p, time.Now(), false
 	if !l.timing {
 		l.timing = true
@@ -190,6 +202,15 @@ func (l *publishLoop) endPass(p *pass) bool {
 	}
 	l.running = nil
 	return true
+}
+
+// leaveToReaders has the readers acknowledge a stored pass, which then belongs to them.
+func (l *publishLoop) leaveToReaders(p *pass) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, c := range p.conns {
+		l.release(c, handBack{pass: p})
+	}
 }
 
 // answer writes the acks that are due. The others wait in their handles' queues, as a reader's do.

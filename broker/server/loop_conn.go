@@ -46,7 +46,7 @@ type loopState struct {
 // handBack is a loop's message to a reader that gets its connection back.
 type handBack struct {
 	err       error // ends the connection, after the runs before it are appended
-	pass      *pass // a dissolved pass that holds the connection's runs; may be nil
+	pass      *pass // an unfinished pass that holds the connection's runs; may be nil
 	unflushed bool  // no flush was requested for that pass
 }
 
@@ -71,6 +71,9 @@ func (c *conn) chooseLoop() *publishLoop {
 
 // consumes reports whether the connection has a subscription, a lease or a group membership.
 func (c *conn) consumes() bool {
+	if c.relaying() && c.cluster.Consuming() {
+		return true
+	}
 	c.out.mu.Lock()
 	defer c.out.mu.Unlock()
 	return len(c.out.subs) > 0 || c.numConsumers.Load()+c.numMemberships.Load() > 0

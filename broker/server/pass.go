@@ -29,8 +29,9 @@ type pass struct {
 	bytes   int
 	room    int // entries that all batches have capacity for
 
-	shared  bool // other passes may join the write
-	flushes bool // the pass's owner flushes, so the appends request no flush
+	replicated bool // the server is a cluster node
+	shared     bool // other passes may join the write
+	flushes    bool // the pass's owner flushes, so the appends request no flush
 }
 
 // runBatch is the runs of a pass for one partition.
@@ -46,15 +47,18 @@ type runBatch struct {
 	moved    bool             // the partition's end may have moved
 	written  bool
 	writeErr error
+	ahead    bool  // in a cluster: runs may be acknowledged ahead of their commit
+	doubtful bool  // in a cluster: a refusal holds only if this node still leads
+	unknown  error // in a cluster: why runs that failed may still be committed
 
 	// set before the acks are queued, by a goroutine that has the pass to itself
 	durable uint64 // an index that is known to be durable
-	ahead   bool   // in a cluster: runs may be acknowledged ahead of their commit
 }
 
 // add adds the connection's verified runs.
 func (p *pass) add(c *conn) {
 	p.conns = append(p.conns, c)
+	p.replicated = c.cluster != nil
 	p.bytes += c.runBytes
 	for i := range c.runs {
 		r := &c.runs[i]
@@ -172,9 +176,17 @@ func (p *pass) write(b *runBatch) {
 			b.outcomes[i] = broker.Receipt{Err: b.writeErr}
 		}
 	}
+	if p.replicated {
+		b.reviewOutcomes()
+	}
 	if b.moved {
 		b.part.WakeTail(len(p.batches) == 1) // deliver on this goroutine only if that delays no other partition's acks
 	}
+}
+
+// doubtful reports whether the acks of a stored pass must wait for a barrier.
+func (p *pass) doubtful() bool {
+	return slices.ContainsFunc(p.batches, func(b *runBatch) bool { return b.doubtful })
 }
 
 // appendLogs appends the logs of the batches that need a flush.
@@ -196,11 +208,6 @@ func (c *conn) appendRuns() {
 	p.shared = c.server.numConns.Load() >= manyConnections
 	p.add(c)
 	p.store(p.batches)
-	if c.cluster != nil {
-		for _, b := range p.batches {
-			c.confirmRuns(b)
-		}
-	}
 	c.queueAcks()
 	c.server.spares.keepPass(p)
 }

@@ -52,7 +52,7 @@ func (d *clientShedder) check(s *Server, list []*conn, now int64) {
 
 // shed closes a connection that was opened before the node became unfit, or whose reader is stuck on the disk.
 func (d *clientShedder) shed(c *conn, now int64) {
-	earlier, busy := c.createdAt < d.since, c.sock.Busy()
+	earlier, busy := c.createdAt < d.since, c.busy()
 	switch {
 	case d.state == forward.Stalled:
 		if earlier || busy && c.sock.Stalled() == 0 && time.Duration(now-c.lastReadAt.Load()) > stuckTime {

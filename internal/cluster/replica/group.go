@@ -40,6 +40,7 @@ type Group struct {
 	mail      mail
 	scheduled bool // queued or running
 	finished  bool
+	redundant position // see redundantAcks
 	status    Status
 	published *writer // of the leadership in status, if another voter could take it over
 
@@ -103,7 +104,8 @@ func (g *Group) run() {
 	for _, f := range in.calls {
 		g.guard(f)
 	}
-	g.guard(func() { g.handle(&in) })
+	light := false
+	g.guard(func() { light = g.handle(&in) })
 	for i := range in.messages {
 		g.n.discard(&in.messages[i])
 	}
@@ -111,12 +113,17 @@ func (g *Group) run() {
 	if g.timing.quiet {
 		g.spare = nil
 	}
-	g.publish()
+	light = light && g.steady()
+	if light {
+		g.publishIndexes(&in)
+	} else {
+		g.publish()
+	}
 	g.updateView()
 
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.scheduled = false
+	g.scheduled, g.redundant = false, g.redundantAcks()
 	switch {
 	case g.stopping && g.raft == nil && g.retiring == nil && g.job == nil && len(g.mail.calls) == 0:
 		g.finished = true
@@ -144,7 +151,10 @@ func (g *Group) guard(f func()) {
 	f()
 }
 
-func (g *Group) handle(in *mail) {
+// handle reports whether the run was light.
+func (g *Group) handle(in *mail) (light bool) {
+	light = g.steady() && g.routine(in)
+	members := g.state.Members.Index
 	g.checkSuspended()
 	if g.raft != nil {
 		if _, err := g.log.State(); errors.Is(err, fs.ErrNotExist) {
@@ -175,8 +185,11 @@ func (g *Group) handle(in *mail) {
 	if in.events&eventTick != 0 {
 		g.tick()
 	}
-	g.advanceLeadership()
-	g.advanceTransfer()
+	light = light && g.steady() && g.state.Members.Index == members
+	if !light {
+		g.advanceLeadership()
+		g.advanceTransfer()
+	}
 	if g.openGates() { // what was gated since may not need a flush
 		g.finishAcks()
 		g.poll()
@@ -193,6 +206,7 @@ func (g *Group) handle(in *mail) {
 	case was && !asleep:
 		g.n.asleep.Add(-1)
 	}
+	return light
 }
 
 // active reports whether Raft can be stepped.

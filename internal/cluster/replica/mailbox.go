@@ -71,6 +71,10 @@ func (g *Group) deliver(m message) {
 	if n := len(g.mail.messages); n == 0 || !g.mail.messages[n-1].join(&m) {
 		g.mail.messages = append(g.mail.messages, m)
 	}
+	if !g.scheduled && m.acknowledges(g.redundant.term) && m.index <= g.redundant.index {
+		g.publishMatch(m.from, m.index) // Raft gets it with the next proposal or tick
+		return
+	}
 	g.signalLocked(eventPoll)
 }
 

@@ -56,7 +56,7 @@ type Member struct {
 	Behind    bool   // it has lacked committed frames for longer than syncTicks
 }
 
-// Status returns the replica's state after its last run.
+// Status returns the replica's state after its last run. Under load, Behind and Reachable of its members can be a tick old.
 func (g *Group) Status() Status {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -1,0 +1,86 @@
+package replica
+
+import "slices"
+
+// Under load nearly every run has only appends, acknowledgements and flushes to handle. Such a light run steps Raft like
+// any other, but leaves the leader's other duties and most of the status to the next tick.
+
+// steady reports whether a partition's group does nothing but replicate under a known leader. It then gets every tick.
+func (g *Group) steady() bool {
+	if !g.active() || g.leader == 0 || g.timing.quiet || g.cfg.OnCommit != nil || g.job != nil || len(g.changes) > 0 {
+		return false
+	}
+	l := g.lead
+	if l == nil {
+		return true
+	}
+	if !l.serving || l.barrier != nil || l.goal != nil || g.transfer != nil || len(g.read) > 0 || l.writer.refusing.Load() {
+		return false
+	}
+	return !slices.ContainsFunc(l.followers, func(f follower) bool { return f.catchUp.on || !f.pace.inSync })
+}
+
+// routine reports whether a steady group can handle in with a light run.
+func (g *Group) routine(in *mail) bool {
+	if in.events != eventPoll || len(in.calls)+len(in.peers) > 0 {
+		return false
+	}
+	for i := range in.messages {
+		m := &in.messages[i]
+		if m.term != g.state.Term || m.flags != 0 || m.kind != kindAppend && m.kind != kindAppendReply {
+			return false
+		}
+	}
+	return g.lead == nil || !g.lead.writer.hasRequests() && !g.replica.AtBoundary()
+}
+
+// hasRequests reports whether the host has asked for a barrier or announced new files.
+func (w *writer) hasRequests() bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.barrier != nil || w.filesChanged
+}
+
+// position is an index of a term.
+type position struct {
+	term  uint32
+	index uint64
+}
+
+// redundantAcks returns the position up to which acknowledgements need no run: a majority has answered already.
+func (g *Group) redundantAcks() position {
+	if g.lead == nil || !g.steady() {
+		return position{}
+	}
+	return position{g.lead.term, g.applied}
+}
+
+// acknowledges reports whether m is a plain acknowledgement in that term.
+func (m *message) acknowledges(term uint32) bool {
+	return m.kind == kindAppendReply && m.flags == 0 && m.term == term
+}
+
+// publishMatch shows in a leader's status that a member holds the frames up to index; mu is held.
+func (g *Group) publishMatch(id, index uint64) {
+	for i := range g.status.Members {
+		if m := &g.status.Members[i]; m.ID == id {
+			m.Match = max(m.Match, index)
+		}
+	}
+}
+
+// publishIndexes is publish for a light run.
+func (g *Group) publishIndexes(in *mail) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.status.Commit, g.status.Last = g.applied, g.last
+	if g.lead == nil {
+		return
+	}
+	g.publishMatch(g.self, min(g.durable, g.last))
+	for i := range in.messages {
+		if m := &in.messages[i]; m.acknowledges(g.lead.term) {
+			g.publishMatch(m.from, m.index)
+		}
+	}
+}
