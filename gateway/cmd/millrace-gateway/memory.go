@@ -13,7 +13,7 @@ import (
 const (
 	memoryInterval  = time.Second
 	idleAllocation  = 16 << 20         // bytes in one memoryInterval below which the gateway is idle
-	minGarbage      = 8 << 20          // bytes of growth for which an idle gateway collects
+	minGarbage      = 4 << 20          // bytes of growth for which an idle gateway collects
 	releaseInterval = 30 * time.Second // it also collects this often, because pooled buffers survive one collection
 	runtimeOverhead = 32 << 20         // bytes that count against Go's limit besides the heap and the stacks
 )
@@ -42,7 +42,7 @@ func (m memoryUse) limit(budget int64) int64 {
 // releaseDue reports whether the gateway is idle and has memory to return. released was sampled age ago, after it last did.
 func (m memoryUse) releaseDue(previous, released memoryUse, age time.Duration) bool {
 	idle := m.allocated-previous.allocated < idleAllocation
-	return idle && (m.resident-released.resident > max(minGarbage, m.needed/10) || age >= releaseInterval)
+	return idle && (m.resident-released.resident > max(minGarbage, m.needed/25) || age >= releaseInterval)
 }
 
 // manageMemory bounds the garbage of the process until ctx ends. budget is the largest of the listeners'.
