@@ -9,20 +9,11 @@ import (
 	"runtime"
 	"slices"
 	"strings"
-	"sync"
-	"sync/atomic"
 	"syscall"
 	"time"
 
 	"github.com/millrace-mq/millrace/bench/gauge"
 	"github.com/millrace-mq/millrace/bench/peers/peer"
-)
-
-// The load of the rows with three nodes.
-const (
-	clusterProducers = 10
-	clusterBatch     = 100
-	clusterSize      = 100 // bytes of a message
 )
 
 // clusterRun is the settings of `peers cluster`.
@@ -31,6 +22,7 @@ type clusterRun struct {
 	duration   time.Duration
 	rest       time.Duration
 	trials     int
+	limit      time.Duration
 	partitions int
 	roundTrip  time.Duration
 }
@@ -38,19 +30,15 @@ type clusterRun struct {
 // clusterRow is one measurement on a fresh cluster.
 type clusterRow struct {
 	name, what string
-	level      peer.Level
 	only       string // the one broker that it applies to; empty = all
 	measure    func(*clusterRun, peer.Cluster) (string, error)
 }
 
 var clusterRows = []clusterRow{
-	{"flush", "10 producers, 100 messages and a flush, synced on a majority", peer.Strongest, "", (*clusterRun).flush},
-	{"flush", "the same, not synced", peer.Default, "nats", (*clusterRun).flush},
-	{"pipelined", "10 producers that do not wait, synced on a majority", peer.Strongest, "millrace", (*clusterRun).pipelined},
-	{"kill", "publish gap after kill -9 of the leader", peer.Strongest, "", (*clusterRun).kill},
-	{"freeze", "publish gap after SIGSTOP of the leader", peer.Strongest, "", (*clusterRun).freeze},
-	{"transfer", "publish gap of a planned transfer", peer.Strongest, "", (*clusterRun).transfer},
-	{"idle", "idle partitions, the busiest node", peer.Strongest, "millrace", (*clusterRun).idle},
+	{"kill", "publish gap after kill -9 of the leader", "", (*clusterRun).kill},
+	{"freeze", "publish gap after SIGSTOP of the leader", "", (*clusterRun).freeze},
+	{"transfer", "publish gap of a planned transfer", "", (*clusterRun).transfer},
+	{"idle", "idle partitions, the busiest node", "millrace", (*clusterRun).idle},
 }
 
 // runCluster measures three nodes of each broker on this machine, and prints a Markdown table.
@@ -59,12 +47,13 @@ func runCluster(args []string, out io.Writer) error {
 	defer runtime.UnlockOSThread()
 	var r clusterRun
 	fs := flags("cluster")
-	rows := fs.String("rows", "flush,pipelined,kill,freeze,transfer,idle", "`LIST` of rows")
+	rows := fs.String("rows", "kill,freeze,transfer,idle", "`LIST` of rows")
 	peers := fs.String("peers", "millrace,nats", "`LIST` of brokers")
 	fs.StringVar(&r.dir, "dir", os.TempDir(), "`DIR` for the brokers' data; the disk matters")
-	fs.DurationVar(&r.duration, "duration", 3*time.Second, "length of a measurement of throughput or idle cost")
+	fs.DurationVar(&r.duration, "duration", 3*time.Second, "length of a measurement of idle cost")
 	fs.DurationVar(&r.rest, "rest", 25*time.Second, "wait before idle cost is measured, until idle logs are closed")
 	fs.IntVar(&r.trials, "trials", 50, "faults of each kind")
+	fs.DurationVar(&r.limit, "limit", time.Hour, "begin no further fault of a kind after this time, if there were three")
 	fs.IntVar(&r.partitions, "partitions", 3000, "idle partitions")
 	fs.DurationVar(&r.roundTrip, "link", 0, linkUsage)
 	if err := fs.Parse(args); err != nil {
@@ -81,14 +70,14 @@ func runCluster(args []string, out io.Writer) error {
 	fmt.Fprint(out, "| three nodes | broker | result |\n|---|---|---|\n")
 	var failed error
 	for _, row := range clusterRows {
-		for _, m := range peer.Clusters {
-			if !slices.Contains(strings.Split(*rows, ","), row.name) || !slices.Contains(strings.Split(*peers, ","), m.Name) || row.only != "" && row.only != m.Name {
+		for _, m := range peer.All {
+			if m.NewCluster == nil || !slices.Contains(strings.Split(*rows, ","), row.name) || !slices.Contains(strings.Split(*peers, ","), m.Name) || row.only != "" && row.only != m.Name {
 				continue
 			}
 			result := m.Binary + " is not installed"
 			if !m.Missing() {
 				var err error
-				if result, err = r.run(row, m.New()); err != nil {
+				if result, err = r.run(row, m.NewCluster()); err != nil {
 					result, failed = "failed", errors.Join(failed, fmt.Errorf("%s, %s: %w", row.name, m.Name, err))
 				}
 			}
@@ -106,7 +95,7 @@ func (r *clusterRun) run(row clusterRow, c peer.Cluster) (string, error) {
 	defer os.RemoveAll(dir)
 	defer c.Stop()
 	c.SetRoundTrip(r.roundTrip)
-	if err := startCluster(c, row.level, dir); err != nil {
+	if err := startCluster(c, peer.Strongest, dir); err != nil {
 		return "", err
 	}
 	return row.measure(r, c)
@@ -119,69 +108,6 @@ func startCluster(c peer.Cluster, level peer.Level, dir string) error {
 	}
 	_, err := peer.AwaitLeader(c)
 	return err
-}
-
-// throughput runs the producers for the duration, and returns acknowledged messages per second.
-func (r *clusterRun) throughput(connect func(id int) (send func([][]byte) error, flush func() error, err error)) (float64, error) {
-	batch := slices.Repeat([][]byte{make([]byte, clusterSize)}, clusterBatch)
-	var sent atomic.Int64
-	var began time.Time
-	errs, producers := make([]error, clusterProducers), make([]func(), clusterProducers)
-	for id := range producers {
-		send, flush, err := connect(id)
-		if err != nil {
-			return 0, err
-		}
-		producers[id] = func() {
-			for errs[id] == nil && time.Since(began) < r.duration {
-				errs[id] = send(batch)
-				sent.Add(clusterBatch)
-			}
-			errs[id] = errors.Join(errs[id], flush())
-		}
-	}
-	var running sync.WaitGroup
-	began = time.Now()
-	for _, produce := range producers {
-		running.Go(produce)
-	}
-	running.Wait()
-	return float64(sent.Load()) / time.Since(began).Seconds(), errors.Join(errs...)
-}
-
-func (r *clusterRun) flush(c peer.Cluster) (string, error) {
-	rate, err := r.throughput(func(id int) (func([][]byte) error, func() error, error) {
-		publish, err := c.Flusher(id)
-		return publish, func() error { return nil }, err
-	})
-	return fmt.Sprintf("%.0f k messages/s", rate/1000), err
-}
-
-func (r *clusterRun) pipelined(c peer.Cluster) (string, error) {
-	rate, err := r.throughput(c.Stream)
-	if err != nil {
-		return "", err
-	}
-	dir, err := os.MkdirTemp(r.dir, "peers-standalone-")
-	if err != nil {
-		return "", err
-	}
-	defer os.RemoveAll(dir)
-	single := peer.Clusters[0].Maker.New()
-	single.(peer.Linked).SetRoundTrip(r.roundTrip)
-	process, err := single.Start(peer.Strongest, dir)
-	if process != nil {
-		defer process.Stop()
-	}
-	defer single.Close()
-	if err == nil {
-		err = single.Prepare(peer.ForLog)
-	}
-	if err != nil {
-		return "", err
-	}
-	alone, err := r.throughput(single.(peer.Streamer).Stream)
-	return fmt.Sprintf("%.0f k messages/s, %.2f× a standalone durable broker (%.0f k)", rate/1000, rate/alone, alone/1000), err
 }
 
 func (r *clusterRun) kill(c peer.Cluster) (string, error) {
@@ -201,12 +127,13 @@ func (r *clusterRun) transfer(c peer.Cluster) (string, error) {
 // message waited for its acknowledgement, up to the 20th that was sent after the fault.
 func (r *clusterRun) gaps(c peer.Cluster, fault, repair func(leader int) error) (string, error) {
 	send, err := c.Sender()
-	message := make([]byte, clusterSize)
+	message := make([]byte, messageSize)
 	if err == nil {
 		err = send(message)
 	}
 	var gaps []time.Duration
-	for err == nil && len(gaps) < r.trials {
+	end := time.Now().Add(r.limit)
+	for err == nil && len(gaps) < r.trials && (len(gaps) < 3 || time.Now().Before(end)) {
 		var leader int
 		if leader, err = peer.AwaitLeader(c); err != nil {
 			break
@@ -226,7 +153,7 @@ func (r *clusterRun) gaps(c peer.Cluster, fault, repair func(leader int) error) 
 	}
 	slices.Sort(gaps)
 	at := func(share float64) int64 { return gaps[int(math.Ceil(share*float64(len(gaps))))-1].Milliseconds() }
-	return fmt.Sprintf("median %d ms, p99 %d ms of %d", at(0.5), at(0.99), len(gaps)), nil
+	return fmt.Sprintf("median %d ms, longest %d ms of %d", at(0.5), at(1), len(gaps)), nil
 }
 
 func (r *clusterRun) idle(c peer.Cluster) (string, error) {

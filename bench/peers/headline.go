@@ -1,15 +1,13 @@
 package main
 
 import (
-	"fmt"
-	"io"
 	"slices"
 	"time"
 
 	"github.com/millrace-mq/millrace/bench/peers/peer"
 )
 
-// side is one of the two measurements that a row of the headline compares.
+// side is one of the two measurements that a row compares.
 type side struct {
 	item       Item
 	level      peer.Level
@@ -36,16 +34,16 @@ func (t *task) side(name string) side {
 	return side{t.item, t.level, t.partitions, name, t.cluster, t.roundTrip}
 }
 
-// row is a line of the headline: millrace with default options against a baseline, in the same turn.
+// row is a line of a table: millrace with default options against a baseline, in the same turn.
 type row struct {
 	name         string // for -rows
 	text         string
 	ours, theirs side
 	baseline     string
-	target       float64 // least ratio of rates; of latencies, the largest ratio of the p99
+	target       float64 // least ratio of rates; of latencies, the largest; 0 = none
 }
 
-// peakLimit is the target for the broker's resident memory in every row, in MiB.
+// peakLimit is the target for the broker's resident memory in the rows of one node, in MiB.
 const peakLimit = 64
 
 func async(level peer.Level, partitions int, name string) side {
@@ -65,8 +63,11 @@ func authRow(name, text string, off side) row {
 
 // measure returns the metric that the row compares.
 func (r row) measure() measure {
-	if r.ours.item == Latency {
+	switch r.ours.item {
+	case Latency:
 		return p99
+	case Steady, Light:
+		return p50
 	}
 	return rate
 }
@@ -92,84 +93,48 @@ var headline = []row{
 	{"work-durable", "four clients, each `Work(ctx, 1, …)`, durable", plain(Handle, peer.Strongest, "millrace"), plain(Handle, peer.Strongest, "redis"), "Redis `always`, 100 per read", 2},
 	{"connections", "1,000 connections publishing singly, `written`", plain(Crowd, peer.Default, "millrace"), plain(Crowd, peer.Default, "hermitmq"), "HermitMQ", 1},
 	{"latency", "durable latency at 5,000 msg/s", plain(Latency, peer.Strongest, "millrace"), plain(Latency, peer.Strongest, peer.FlushLoop), "a bare write-and-flush loop", 2},
+}
+
+var idleRows = []row{
 	{name: "idle", text: "5,000 idle workers", ours: plain(Idle, peer.Strongest, "millrace"), target: 3},
 	{name: "idle-forwarded", text: "the same, forwarded: the sum of three nodes", ours: plain(Idle, peer.Strongest, "millrace").replicated(), target: 11},
 }
 
-// The values of -rows that select both tables, and the headline.
-const (
-	allRows     = "all"
-	allHeadline = "headline"
-)
+// table is rows that are printed together. Its name selects them in -rows, and marks their place in a document.
+type table struct {
+	name string
+	rows []row
+}
+
+var tables = []table{{"headline", headline}, {"cluster", replication}, {"scenarios", scenarios}, {"idle-workers", idleRows}}
+
+// allRows is the value of -rows that selects all tables.
+const allRows = "all"
 
 func rowNames() []string {
-	names := []string{allRows, allHeadline, allScenarios}
-	for _, r := range slices.Concat(headline, scenarios) {
+	names := []string{allRows}
+	for _, t := range tables {
+		names = append(names, t.name)
+	}
+	for _, r := range selected(allRows) {
 		names = append(names, r.name)
 	}
 	return names
 }
 
 // selected returns the rows in a list, separated by commas. An empty list has all.
-func selected(list string) []row {
-	from := func(table []row, name string) []row {
-		return slices.DeleteFunc(slices.Clone(table), func(r row) bool {
-			return !chosen(list, allRows) && !chosen(list, name) && !chosen(list, r.name)
-		})
+func selected(list string) (rows []row) {
+	for _, t := range tables {
+		for _, r := range t.rows {
+			if chosen(list, allRows) || chosen(list, t.name) || chosen(list, r.name) {
+				rows = append(rows, r)
+			}
+		}
 	}
-	return append(from(headline, allHeadline), from(scenarios, allScenarios)...)
+	return rows
 }
 
 // needed reports whether a list of rows needs a task of the plan on a peer. An empty list needs all.
 func needed(rows string, t *task, name string) bool {
 	return rows == "" || slices.ContainsFunc(selected(rows), func(r row) bool { return r.baseline == "" && r.ours == t.side(name) })
-}
-
-// sides returns the results of a row, nil where none succeeded. Results that were not measured in turns count only if
-// the row has no others.
-func (r *report) sides(of row) (ours, theirs group) {
-	find := func(row string, s side) group {
-		if i := slices.IndexFunc(r.groups, func(g group) bool { return g[0].Row == row && g[0].side() == s }); i >= 0 {
-			return r.groups[i]
-		}
-		return nil
-	}
-	if ours := find(of.name, of.ours); ours != nil {
-		return ours, find(of.name, of.theirs)
-	}
-	return find("", of.ours), find("", of.theirs)
-}
-
-// headline prints the rows of which both sides were measured.
-func (r *report) headline(w io.Writer) {
-	said := false
-	for _, row := range headline {
-		ours, theirs := r.sides(row)
-		if ours == nil || theirs == nil && row.baseline != "" {
-			continue
-		}
-		if !said {
-			said = true
-			fmt.Fprintf(w, "### Default options\n\nTen producers each call `Async` 100 times with 100 bytes and then `Flush`; the other brokers get a batch or pipeline of 100. Handlers are empty. An idle worker is a client that waits in `Work`. The target for the broker's peak memory under load is %d MiB.\n\n", peakLimit)
-			fmt.Fprint(w, "| work | millrace | baseline | its figure | ratio | target | peak MiB | |\n|---|---|---|---|---|---|---|---|\n")
-		}
-		if theirs == nil {
-			text, bound, reached := row.judgeFigure(ours)
-			fmt.Fprintf(w, "| %s | %s | | | | %s %g | | %s |\n", row.text, text, bound, row.target, r.verdict(reached, false))
-			continue
-		}
-		ratio := ours.against(theirs, row.measure())
-		reached := ratio >= row.target
-		text, bound := func(g group) string { return g.text(rate, figure) + " msg/s" }, "≥"
-		if row.ours.item == Latency {
-			text, bound = func(g group) string { return "p50 " + micros(g.middle(p50)) + ", p99 " + g.text(p99, micros) }, "≤"
-			reached = ratio > 0 && ratio <= row.target
-		}
-		_, _, memory := ours.spread(peak)
-		reached = reached && memory < peakLimit && !slices.ContainsFunc(ours, func(one Result) bool { return one.Lost > 0 })
-		fmt.Fprintf(w, "| %s | %s | %s | %s | **%s** | %s %g | %.0f | %s |\n", row.text, text(ours), row.baseline, text(theirs), figure(ratio), bound, row.target, memory, r.verdict(reached, false))
-	}
-	if said {
-		fmt.Fprintln(w)
-	}
 }

@@ -1,17 +1,17 @@
 // Command peers runs the same workloads on millrace and on comparable brokers, in one session, and reports their
 // results and costs.
 //
-//	peers run -out FILE [-rows LIST] [-items LIST] [-peers LIST] [-growths LIST] [-turns N] [-against PATH] [-repeat N] [-scale F] [-link D] [-beside COMMAND]
+//	peers run -out FILE [-rows LIST] [-items LIST] [-peers LIST] [-growths LIST] [-turns N] [-against PATH] [-repeat N] [-scale F] [-link D] [-node-link D] [-beside COMMAND]
 //	peers cluster [-rows LIST] [-peers LIST] [-trials N] [-duration D] [-link D] [-dir DIR]
 //	peers report [-docs FILE] [-html FILE] FILE...
+//	peers insert FILE BLOCK COMMAND...
 //
-// The headline of the report is millrace with default options. The scenarios add real jobs, delayed links, waiting
-// clients and three nodes. `peers run -rows all` measures and prints both tables, `-rows headline` the first and
-// `-rows scenarios` the second; runs of single rows add up in one receipt. Both sides of a row keep running and are
-// loaded in turn for half a second. Its ratio is the median of the ratios within a turn.
+// The rows measure millrace with default options. `peers run -rows` takes the names of rows or of tables: headline (one
+// node), cluster, scenarios and idle-workers. Runs of single rows add up in one receipt. Both sides of a row keep running
+// and are loaded in turn for half a second. Its ratio is the median of the ratios within a turn.
 //
-// `peers cluster` measures three nodes of millrace and of NATS JetStream: throughput, the publish gap of a failover,
-// and the cost of idle partitions.
+// `peers cluster` measures the publish gap of a failover on three nodes of millrace and of NATS JetStream, and the cost
+// of idle partitions. `peers insert` copies the table that a command prints into a document.
 //
 // Each broker is a separate process on loopback, with fresh data for each run. This program is the client, on the
 // same CPUs, and uses each broker's official Go library where there is one. Outside the rows, repeats are the
@@ -38,7 +38,7 @@ func main() {
 	}
 }
 
-var errUsage = errors.New("usage: peers run [flags] | peers cluster [flags] | peers report [flags] RECEIPT...; see peers run -h and peers report -h")
+var errUsage = errors.New("usage: peers run [flags] | peers cluster [flags] | peers report [flags] RECEIPT... | peers insert FILE BLOCK COMMAND...; see peers run -h and peers report -h")
 
 func command(args []string, out io.Writer) error {
 	if len(args) == 0 {
@@ -54,6 +54,8 @@ func command(args []string, out io.Writer) error {
 		return err
 	case verb == "report":
 		return reportAll(args, out)
+	case verb == "insert" && len(args) >= 3:
+		return insert(args[0], args[1], args[2:], out)
 	case verb == peer.NullArg && len(args) == 3:
 		return null.Serve(args[0], args[1], null.Mode(args[2]))
 	}

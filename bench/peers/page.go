@@ -66,19 +66,20 @@ func (r *report) chart(s *section) chart {
 	return c
 }
 
-// headlineCharts has a chart for each row of the headline.
+// headlineCharts has a chart for each row with a baseline.
 func (r *report) headlineCharts() (charts []chart) {
-	for _, row := range slices.Concat(headline, scenarios) {
-		ours, theirs := r.sides(row)
-		if ours == nil || theirs == nil {
+	for _, row := range r.measured(selected(allRows)) {
+		if row.other == nil {
 			continue
 		}
 		c := chart{Title: strings.ReplaceAll("Default options: "+row.text+", against "+row.baseline, "`", ""), Unit: "messages per second"}
-		m, form := measure(rate), figure
+		form := figure
 		if row.ours.item == Latency {
-			c.Unit, m, form = "p99 (shorter is better)", p99, micros
+			c.Unit, form = "p99 (shorter is better)", micros
+		} else if row.timed() {
+			c.Unit, form = "p50 (shorter is better)", micros
 		}
-		c.Bars = bars([]group{ours, theirs}, m, form)
+		c.Bars = bars([]group{row.own, row.other}, row.measure(), form)
 		charts = append(charts, c)
 	}
 	return charts
@@ -137,11 +138,11 @@ table{border-collapse:collapse}td,th{padding:.2rem .8rem .2rem 0;text-align:left
 text{font:13px system-ui,sans-serif;fill:currentColor}rect{fill:#a9b8c6}rect.ours{fill:#1f7a8c}line{stroke:#1d2733;stroke-opacity:.45}
 @media(prefers-color-scheme:dark){body{background:#12181f;color:#dbe4ec}td,th{border-color:#2c3843}rect{fill:#4d5f70}rect.ours{fill:#35a7bf}line{stroke:#dbe4ec}small{color:#93a4b4}}
 </style>
-<h1>millrace beside other brokers</h1>{{if .Small}}<p><b>Scaled down to {{.Sitting.Scale}} of the messages: not comparable with the targets.</b></p>{{end}}
+<h1>millrace beside other brokers</h1>{{if .Small}}<p><b>Scaled down to {{.Sitting.Scale}} of the messages: not comparable with a full run.</b></p>{{end}}
 <p>Each broker is a process of its own on loopback. The load generator uses each broker's official client and runs on the same {{.Sitting.Machine.Cores}} processors ({{.Sitting.Machine.CPUModel}}), so both ends limit the rates.
 Logs are in the page cache when they are read. Bars show the median of the turns or repeats, and thin lines their range. Levels are those of the table unless a title says otherwise: the default of each peer, and <code>written</code> for millrace, whose topics are durable by default.</p>
 <p><i>null</i> is a minimal broker, not a product: it writes a frame, acknowledges it, and serves it with <code>sendfile</code>, without topics, indexes or checksums. HermitMQ has no checksum and does not parse individual messages. Both are driven through raw sockets, and RabbitMQ's streams over AMQP 0-9-1, not over their own, faster protocol.{{with .Versions}} Versions: {{.}}.{{end}}</p>
-<p>Wide ranges, and the p99 on a busy host, reflect the machine more than the broker. docs/operations/benchmarks.md lists the targets that millrace misses and the limits of these figures.</p>
+<p>Wide ranges, and the p99 on a busy host, reflect the machine more than the broker. docs/operations/benchmarks.md has the method and the limits of these figures.</p>
 {{range .Doubts}}<p><b>{{.}}</b></p>{{end}}
 <table><tr><th><th>an acknowledgement means, at the usual level<th>at the strongest level</tr>
 {{range .Peers}}<tr><td>{{.Name}}<td>{{level . "default"}}<td>{{level . "strongest"}}</tr>

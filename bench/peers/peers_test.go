@@ -13,6 +13,7 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/millrace-mq/millrace/bench/gauge"
 	"github.com/millrace-mq/millrace/bench/peers/peer"
@@ -26,6 +27,23 @@ func TestMain(m *testing.M) {
 		return
 	}
 	os.Exit(m.Run())
+}
+
+func requireAll(t *testing.T, text string, parts ...string) {
+	t.Helper()
+	for _, want := range parts {
+		if !strings.Contains(text, want) {
+			t.Errorf("%q is missing in\n%s", want, text)
+		}
+	}
+}
+
+func oldBlocks(names ...string) (text string) {
+	for _, name := range names {
+		begin, end := block{name: name}.markers()
+		text += begin + "old\n" + end
+	}
+	return text
 }
 
 // Every item runs at a small scale on millrace and the null broker. The test needs bin/millrace, which make peers-test
@@ -58,7 +76,7 @@ func TestEveryItemRuns(t *testing.T) {
 			t.Errorf("%s did not run:\n%s", item, &out)
 		}
 	}
-	if err := os.WriteFile(docs, []byte("before\n"+tablesBegin+"old\n"+tablesEnd+"after\n"+scenariosBegin+"old\n"+scenariosEnd), 0o600); err != nil {
+	if err := os.WriteFile(docs, []byte("before\n"+oldBlocks("headline", "scenarios", "idle-workers", "tuned")+"after\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if err := command([]string{"report", "-docs", docs, "-html", page, receipt}, &out); err != nil {
@@ -68,10 +86,11 @@ func TestEveryItemRuns(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, want := range []string{"before\n", "| handlers busy, round trip of 30 ms |", "| the same, forwarded: the sum of three nodes |", "| 120 partitions, durable, authentication on |", "| reading those 120 partitions |", "| durable latency at 5,000 msg/s |", "| null | A lockstep", "rate, both unflushed |", "D p99, both flushed |", "| H 16 consumers, broker CPU s / GB |", "### J. ", "not judged", "Versions: millrace 0.", "| F lateness, p50, ms |", "1000 partitions", "| J read, 100 GiB |", tablesEnd + "after\n"} {
-		if !strings.Contains(string(text), want) {
-			t.Errorf("%q is missing in\n%s", want, text)
-		}
+	requireAll(t, string(text), "before\n", "| handlers busy, round trip of 30 ms |", "| the same, forwarded: the sum of three nodes |", "| 120 partitions, durable, authentication on |",
+		"| reading those 120 partitions |", "| durable latency at 5,000 msg/s |", "### J. ", "Versions: millrace 0.", "1000 partitions", "-->\nafter\n")
+	requireAll(t, out.String(), "| null | A lockstep", "rate, both unflushed |", "D p99, both flushed |", "| H 16 consumers, broker CPU s / GB |", "not judged", "| F lateness, p50, ms |", "| J read, 100 GiB |")
+	if strings.Contains(string(text), "target") {
+		t.Error("the document for users has targets")
 	}
 	if strings.Contains(string(text), "old\n") {
 		t.Error("the tables before are still there")
@@ -113,7 +132,7 @@ func TestFailedRepeatIsReportedAndExcluded(t *testing.T) {
 	one.Repeat, one.Rate, one.Error = 2, 500, ""
 	r.add(one)
 	var out bytes.Buffer
-	r.markdown(&out)
+	r.print(&out)
 	if text := out.String(); !strings.Contains(text, "not done") || !strings.Contains(text, "| millrace | **500** |") {
 		t.Fatal(text)
 	}
@@ -228,7 +247,7 @@ func TestProfilesNameHotFunctions(t *testing.T) {
 }
 
 func TestOnlyRowsWithoutABaselineAreInThePlan(t *testing.T) {
-	for _, row := range slices.Concat(headline, scenarios) {
+	for _, row := range selected(allRows) {
 		runs, want := 0, 0
 		if row.baseline == "" {
 			want = 1
@@ -246,46 +265,72 @@ func TestOnlyRowsWithoutABaselineAreInThePlan(t *testing.T) {
 	}
 }
 
-func TestTheHeadlineJudgesRatioAndMemory(t *testing.T) {
-	var r report
-	add := func(s side, rate, p99 float64, mib int64) {
-		r.add(Result{Item: s.item, Level: s.level, Partitions: s.partitions, Peer: s.peer, Rate: rate, Peak: mib << 20, LatencyUS: &gauge.Latency{P99: p99}})
-	}
-	add(redisAlways, 100, 0, 500)
-	add(async(peer.Strongest, 1, "millrace"), 300, 0, 20)
-	add(async(peer.Strongest, 12, "millrace"), 310, 0, 21)
-	add(async(peer.Strongest, 120, "millrace"), 200, 0, 70)
-	add(plain(Latency, peer.Strongest, "millrace"), 0, 900, 22)
-	add(plain(Latency, peer.Strongest, peer.FlushLoop), 0, 300, 0)
-	r.add(Result{Item: Idle, Level: peer.Strongest, Peer: "millrace", Figure: 4})
-	var out bytes.Buffer
-	r.headline(&out)
-	for _, want := range []string{"**4** % of a core | | | | ≤ 3 | | **missed**", "**3.00** | ≥ 3.5 | 20 | **missed**", "**3.10** | ≥ 3 | 21 | reached", "**2.00** | ≥ 1.6 | 70 | **missed**", "**3.00** | ≤ 2 | 22 | **missed**"} {
-		if !strings.Contains(out.String(), want) {
-			t.Errorf("%q is missing in\n%s", want, &out)
+// addRow adds one turn of a row. The values are rates, or latencies in µs.
+func (r *report) addRow(name string, ours, theirs float64, mib int64) {
+	row := selected(name)[0]
+	for s, v := range map[side]float64{row.ours: ours, row.theirs: theirs} {
+		one := Result{Row: name, Item: s.item, Level: s.level, Partitions: s.partitions, Peer: s.peer, Cluster: s.cluster, Rate: v, Peak: mib << 20}
+		if s.item == Latency || s.item == Steady {
+			one.LatencyUS = &gauge.Latency{P50: v, P99: v}
 		}
+		r.add(one)
 	}
 }
 
-func TestScenariosAreJudgedAndReplaceOnlyTheirOwnTable(t *testing.T) {
-	dir := t.TempDir()
-	receipt, docs := filepath.Join(dir, "r.jsonl"), filepath.Join(dir, "d.md")
-	lines := `{"item":"async","peer":"nats","level":"strongest","partitions":1,"cluster":true,"rate":100}
-{"item":"async","peer":"millrace","level":"strongest","partitions":12,"cluster":true,"rate":390}
-{"item":"async","peer":"millrace","level":"strongest","partitions":120,"cluster":true,"rate":170}
-{"item":"busy","peer":"millrace","level":"strongest","figure":95}
-{"item":"busy","peer":"millrace","level":"strongest","round_trip_ns":2000000,"figure":62}`
-	kept := tablesBegin + "kept\n" + tablesEnd
-	if err := errors.Join(os.WriteFile(receipt, []byte(lines), 0o600), os.WriteFile(docs, []byte(kept+scenariosBegin+scenariosEnd), 0o600),
-		command([]string{"report", "-docs", docs, receipt}, io.Discard)); err != nil {
+func TestTargetsJudgeRatioAndMemory(t *testing.T) {
+	var r report
+	r.addRow("durable-1", 300, 100, 20)
+	r.addRow("durable-12", 310, 100, 20)
+	r.addRow("durable-120", 200, 100, 70)
+	r.addRow("cluster-120", 170, 100, 200)
+	r.addRow("latency", 900, 300, 20)
+	r.add(Result{Item: Idle, Level: peer.Strongest, Peer: "millrace", Figure: 4})
+	r.add(Result{Item: Busy, Level: peer.Strongest, Peer: "millrace", Figure: 95})
+	var out bytes.Buffer
+	r.targets(&out)
+	requireAll(t, out.String(), "**4.00** | ≤ 3 | **missed**", "**3.00** | ≥ 3.5 | **missed**", "**3.10** | ≥ 3 | reached", "**2.00** | ≥ 1.6 | **missed**",
+		"**1.70** | ≥ 1.6 | reached", "**3.00** | ≤ 2 | **missed**", "**95.0** | ≥ 90 | reached")
+}
+
+func TestATableSaysWhereThePeerIsFaster(t *testing.T) {
+	var r report
+	r.addRow("cluster-1", 200, 100, 1)
+	r.addRow("cluster-120", 90, 100, 1)
+	r.addRow("cluster-steady", 300, 100, 1)
+	blocks := r.blocks()
+	if len(blocks) != 1 || blocks[0].name != "cluster" {
+		t.Fatal(blocks)
+	}
+	requireAll(t, blocks[0].text, "| **2.00** |", "| **0.90**, slower |", "| **3.00**, slower |")
+}
+
+func TestInsertReplacesOneBlockIfTheCommandSucceeds(t *testing.T) {
+	docs := filepath.Join(t.TempDir(), "d.md")
+	if err := os.WriteFile(docs, []byte(oldBlocks("a", "b")), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	run := func(name, script string) error {
+		return command([]string{"insert", docs, name, "sh", "-c", script}, io.Discard)
+	}
+	if run("a", "echo '| half |'; exit 1") == nil || run("a", "echo skipped") == nil || run("c", "echo '| new |'") == nil {
+		t.Error("no error")
+	}
+	if err := run("b", "echo log; echo '| new |'"); err != nil {
 		t.Fatal(err)
 	}
 	text, _ := os.ReadFile(docs)
-	for _, want := range []string{kept, "**3.90** | ≥ 4 | **missed**", "**1.70** | ≥ 1.6 | reached", "of 0 ms | **95** % | | | ≥ 90 | reached",
-		"of 2 ms | **62** % | | | ≥ 90 | **missed**"} {
-		if !bytes.Contains(text, []byte(want)) {
-			t.Errorf("%q is missing in\n%s", want, text)
-		}
+	requireAll(t, string(text), oldBlocks("a"), ".\n\n| new |\n\n<!-- b: end")
+}
+
+// A commit cannot take less than a round trip between nodes, however fast the machine is.
+func TestANodeLinkDelaysEveryCommit(t *testing.T) {
+	t.Setenv("PEERS_BIN", "../../bin")
+	s := &session{dir: t.TempDir(), scale: 0.1, nodeLink: 20 * time.Millisecond, ctx: t.Context()}
+	of := side{item: Light, level: peer.Strongest, partitions: 3, cluster: true}
+	r := Result{Size: messageSize}
+	err := s.withContender("", of, new(peer.OtherBuild("millrace")), func(c *contender) error { return c.turn(&r) })
+	if err != nil || r.Messages != 25 || r.LatencyUS.P50 < 19_000 {
+		t.Fatal(err, r.line())
 	}
 }
 
@@ -310,7 +355,7 @@ func TestEveryClusterRowRuns(t *testing.T) {
 	if err := command([]string{"cluster", "-peers", "millrace", "-trials", "1", "-duration", "100ms", "-rest", "0", "-partitions", "10", "-dir", t.TempDir()}, &out); err != nil {
 		t.Fatal(err, out.String())
 	}
-	if text := out.String(); strings.Count(text, "| millrace |") != 6 || strings.Contains(text, "not installed") {
+	if text := out.String(); strings.Count(text, "| millrace |") != 4 || strings.Contains(text, "not installed") {
 		t.Error(text)
 	}
 }

@@ -18,6 +18,9 @@ const (
 	AsyncRead Item = "async-read" // one consumer reads that
 	Handle    Item = "handle"     // four clients run an empty handler, with default options
 	Waiting   Item = "waiting"    // 64 clients each send one message and wait
+	Pipelined Item = "pipelined"  // one producer that does not wait, with default options
+	Steady    Item = "steady"     // 10 producers that together send 10,000 messages a second: CPU, and the time until each ack
+	Light     Item = "light"      // the same with 500 messages a second
 	Busy      Item = "busy"       // the share of their time that handlers spend in jobs of 5 ms
 	Connect   Item = "connect"    // round trips to connect, publish one message and close
 	Idle      Item = "idle"       // the broker's CPU time while 5,000 workers wait
@@ -35,6 +38,9 @@ const (
 	GrowthRead Item = "growth-read" // and read it
 )
 
+// steadyRates are the messages per second of the items that time acknowledgements.
+var steadyRates = map[Item]int{Steady: 10_000, Light: 500}
+
 // task is one row of the plan: an item under one condition.
 type task struct {
 	item  Item
@@ -43,7 +49,7 @@ type task struct {
 	n     int // messages; slow brokers are stopped earlier
 	only  []string
 
-	partitions int           // of Async; with more than one, messages have distinct keys
+	partitions int           // with more than one, messages have distinct keys
 	cluster    bool          // three nodes instead of one
 	roundTrip  time.Duration // of the clients' link; -link is added to it
 	once       bool          // it takes long and varies little, so it is not repeated
@@ -81,7 +87,7 @@ var plan = []task{
 }
 
 func itemNames() []string {
-	names := []string{string(Async), string(AsyncRead), string(Waiting), string(Handle)}
+	names := []string{string(Async), string(AsyncRead), string(Waiting), string(Pipelined), string(Steady), string(Light), string(Handle)}
 	for _, t := range plan {
 		names = append(names, string(t.item))
 	}

@@ -2,25 +2,14 @@ package main
 
 import (
 	"bufio"
-	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"os"
 	"slices"
-	"strings"
 
 	"github.com/millrace-mq/millrace/bench/peers/peer"
-)
-
-// Where the tables go in a document.
-const (
-	tablesBegin = "<!-- peers: made by make peers -->\n"
-	tablesEnd   = "<!-- peers: end -->\n"
-
-	scenariosBegin = "<!-- scenarios: made by make peers-scenarios -->\n"
-	scenariosEnd   = "<!-- scenarios: end -->\n"
 )
 
 // group is the repeats of one measurement, in the order of the receipt.
@@ -37,7 +26,7 @@ type report struct {
 
 func reportAll(args []string, out io.Writer) error {
 	fs := flags("report")
-	docs := fs.String("docs", "", "write the tables into `FILE`, between its markers, instead of printing them")
+	docs := fs.String("docs", "", "write the tables into `FILE`, between its markers; the targets are only printed")
 	page := fs.String("html", "", "write a page with charts to `FILE`")
 	if err := fs.Parse(args); err != nil {
 		return err
@@ -51,38 +40,42 @@ func reportAll(args []string, out io.Writer) error {
 	if len(r.groups)+len(r.failed) == 0 {
 		return errors.New("no results: specify the files that peers run wrote")
 	}
-	var text, rows bytes.Buffer
-	if slices.ContainsFunc(r.groups, func(g group) bool { return !g.scenario() }) || len(r.groups) == 0 {
-		r.markdown(&text)
-	}
-	r.scenarioSection(&rows)
 	if *page != "" {
 		if err := r.page(*page); err != nil {
 			return err
 		}
 	}
+	r.print(out)
 	if *docs == "" {
-		_, err := fmt.Fprint(out, &text, &rows)
-		return err
-	}
-	return errors.Join(replaceTables(*docs, tablesBegin, tablesEnd, text.String()), replaceTables(*docs, scenariosBegin, scenariosEnd, rows.String()))
-}
-
-// replaceTables replaces the text between two markers of a file, unless there are no tables.
-func replaceTables(name, begin, end, tables string) error {
-	if tables == "" {
 		return nil
 	}
-	text, err := os.ReadFile(name)
-	if err != nil {
-		return err
+	for _, b := range r.blocks() {
+		if err := b.writeTo(*docs); err != nil {
+			return err
+		}
 	}
-	before, rest, ok := strings.Cut(string(text), begin)
-	_, after, closed := strings.Cut(rest, end)
-	if !ok || !closed {
-		return fmt.Errorf("%s has no markers for the tables: %s … %s", name, strings.TrimSpace(begin), strings.TrimSpace(end))
+	return nil
+}
+
+// blocks returns the tables that have results.
+func (r *report) blocks() (list []block) {
+	for _, t := range tables {
+		list = append(list, block{t.name, r.table(t)})
 	}
-	return os.WriteFile(name, []byte(before+begin+tables+end+after), 0o644)
+	list = append(list, block{"tuned", r.tuned()})
+	return slices.DeleteFunc(list, func(b block) bool { return b.text == "" })
+}
+
+// print prints the tables and the targets.
+func (r *report) print(w io.Writer) {
+	blocks := r.blocks()
+	if len(blocks) == 0 {
+		r.warnings(w)
+	}
+	for _, b := range blocks {
+		fmt.Fprintln(w, b.text)
+	}
+	r.targets(w)
 }
 
 func (r *report) read(name string) error {

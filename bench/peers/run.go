@@ -84,16 +84,17 @@ func (s *Sitting) admits(o *Sitting) error {
 
 // session is one call of run.
 type session struct {
-	dir     string
-	scale   float64
-	turns   int
-	against string          // the program that replaces the baselines; empty = none
-	link    time.Duration   // as the flag says
-	beside  string          // a command of the shell; empty = none
-	growths string          // as the flag says
-	out     io.Writer       // people
-	lines   *json.Encoder   // receipt
-	ctx     context.Context // ends with a signal
+	dir      string
+	scale    float64
+	turns    int
+	against  string          // the program that replaces the baselines; empty = none
+	link     time.Duration   // as the flag says
+	nodeLink time.Duration   // as the flag says
+	beside   string          // a command of the shell; empty = none
+	growths  string          // as the flag says
+	out      io.Writer       // people
+	lines    *json.Encoder   // receipt
+	ctx      context.Context // ends with a signal
 }
 
 const linkUsage = "delay the connections of all clients by a round trip of `DURATION`, with a proxy in this program"
@@ -111,16 +112,20 @@ func runAll(args []string, out io.Writer) (err error) {
 	fs.StringVar(&s.growths, "growths", "", "`LIST` of what the growth item increases, separated by commas: "+strings.Join(growthNames(), ",")+"; default all; GiB writes 100 GiB")
 	fs.StringVar(&s.beside, "beside", "", "run the shell `COMMAND`, such as a profiler, during each measurement and interrupt it afterwards; it gets PID (the broker), HTTP (host:port of millrace's profiles) and NAME (the measurement, with spaces). Example: 'exec bench/peers/profile.sh pprof profiles.txt'")
 	fs.IntVar(&s.turns, "turns", 9, "load each side of a row `N` times for half a second, in alternation")
-	fs.StringVar(&s.against, "against", "", "compare the rows of one node with the millrace broker at the absolute `PATH`, instead of their baselines")
+	fs.StringVar(&s.against, "against", "", "compare the rows with the millrace broker at the absolute `PATH`, instead of their baselines")
 	fs.DurationVar(&s.link, "link", 0, linkUsage)
+	fs.DurationVar(&s.nodeLink, "node-link", 0, "with -against, delay the connections between nodes by a round trip of `DURATION`")
 	if err := fs.Parse(args); err != nil {
 		return err
 	}
 	if s.turns < 1 {
 		return errors.New("-turns must be at least 1")
 	}
-	if s.link < 0 {
-		return errors.New("-link must not be negative")
+	if s.link < 0 || s.nodeLink < 0 {
+		return errors.New("-link and -node-link must not be negative")
+	}
+	if s.nodeLink > 0 && s.against == "" {
+		return errors.New("-node-link needs -against, because only the nodes of millrace can be delayed")
 	}
 	if err := errors.Join(among(*rows, rowNames()), among(*items, itemNames()), among(*names, peerNames()), among(s.growths, growthNames())); err != nil {
 		return err
@@ -176,9 +181,7 @@ func runAll(args []string, out io.Writer) (err error) {
 		return fmt.Errorf("%s: %w", *file, err)
 	}
 	fmt.Fprintln(out)
-	all.warnings(out)
-	all.headline(out)
-	all.scenarios(out)
+	all.print(out)
 	return nil
 }
 
@@ -242,7 +245,7 @@ func (s *session) run(t *task, m *peer.Maker, repeat int) (err error) {
 // withBroker runs f while the one or three nodes of a task run.
 func (s *session) withBroker(t *task, m *peer.Maker, f func(*broker, driver) error) error {
 	if t.cluster {
-		c := peer.NewCluster(m.Name)
+		c := m.NewCluster()
 		return s.withCluster(c, t, func(b *broker) error { return f(b, c) })
 	}
 	p := m.New()
@@ -254,11 +257,14 @@ type driver any
 
 // configure applies the settings that precede a broker's start.
 func (s *session) configure(p driver, t *task) {
-	if f, ok := p.(peer.Flusher); ok && t.partitions > 0 {
+	if f, ok := p.(peer.Partitioned); ok && t.partitions > 0 {
 		f.SetPartitions(t.partitions)
 	}
 	if l, ok := p.(peer.Linked); ok {
 		l.SetRoundTrip(t.roundTrip + s.link)
+	}
+	if l, ok := p.(peer.NodeLinked); ok {
+		l.SetNodeRoundTrip(s.nodeLink)
 	}
 }
 
@@ -455,7 +461,10 @@ func (b *broker) measure(base Result, f func(*Result) error) (_ Result, err erro
 		err := f(&r)
 		ended <- outcome{r, err}
 	}()
-	r := base
+	r, limit := base, patience
+	if r.Item == Idle {
+		limit += idleWindow
+	}
 	select {
 	case o := <-ended:
 		r = o.result
@@ -464,8 +473,8 @@ func (b *broker) measure(base Result, f func(*Result) error) (_ Result, err erro
 		}
 	case <-b.ctx.Done():
 		return r, context.Cause(b.ctx)
-	case <-time.After(patience):
-		r.Error = fmt.Sprintf("not done after %v", patience)
+	case <-time.After(limit):
+		r.Error = fmt.Sprintf("not done after %v", limit)
 	}
 	after, err := b.usage()
 	if err != nil {

@@ -1,38 +1,53 @@
 package main
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"slices"
-	"strings"
 	"sync/atomic"
 	"time"
 
 	"github.com/millrace-mq/millrace/bench/peers/peer"
 )
 
-// allScenarios is the value of -rows that selects the table of scenarios.
-const allScenarios = "scenarios"
+// replicatedRow compares three nodes of millrace with three of NATS.
+func replicatedRow(name, text string, item Item, partitions, streams int, target float64) row {
+	ours := side{item: item, level: peer.Strongest, partitions: partitions, peer: "millrace", cluster: true}
+	theirs := ours
+	theirs.peer, theirs.partitions = "nats", streams
+	return row{name, text + ", " + count(partitions, "partition"), ours, theirs, "NATS, " + count(streams, "stream"), target}
+}
 
-var natsReplicated = async(peer.Strongest, 1, "nats").replicated()
+func count(n int, noun string) string {
+	if n == 1 {
+		return "1 " + noun
+	}
+	return fmt.Sprintf("%d %ss", n, noun)
+}
+
+// replication are the rows with three nodes.
+var replication = []row{
+	replicatedRow("cluster-1", "flushes of 100", Async, 1, 1, 7.6),
+	replicatedRow("cluster-12", "flushes of 100", Async, 12, 1, 3.6),
+	replicatedRow("streams-12", "flushes of 100", Async, 12, 12, 0),
+	replicatedRow("cluster-120", "flushes of 100", Async, 120, 1, 1.6),
+	replicatedRow("streams-120", "flushes of 100", Async, 120, 120, 0),
+	replicatedRow("cluster-waiting", "64 clients that each send one message and wait", Waiting, 1, 1, 2.5),
+	replicatedRow("cluster-pipelined", "one pipelined producer", Pipelined, 120, 1, 9),
+	replicatedRow("cluster-steady", "a steady 10,000 msg/s", Steady, 120, 1, 0),
+	replicatedRow("cluster-light", "a steady 500 msg/s", Light, 120, 1, 0),
+}
 
 func busyRow(name string, roundTrip time.Duration) row {
 	return row{name: name, text: fmt.Sprintf("handlers busy, round trip of %d ms", roundTrip.Milliseconds()),
 		ours: side{item: Busy, level: peer.Strongest, peer: "millrace", roundTrip: roundTrip}, target: 90}
 }
 
-// scenarios are the rows with real jobs, delayed links, waiting clients and three nodes. A row without a baseline
-// judges Result.Figure.
+// scenarios are the rows with real jobs and delayed links. A row without a baseline reports Result.Figure.
 var scenarios = []row{
 	busyRow("busy-0", 0),
 	busyRow("busy-2", 2*time.Millisecond),
 	busyRow("busy-30", 30*time.Millisecond),
-	{"cluster-12", "three nodes, distinct keys over 12 partitions", async(peer.Strongest, 12, "millrace").replicated(), natsReplicated, "NATS", 4},
-	{"cluster-120", "three nodes, distinct keys over 120 partitions", async(peer.Strongest, 120, "millrace").replicated(), natsReplicated, "NATS", 1.6},
-	{"cluster-waiting", "three nodes, 64 clients that each send one message and wait", plain(Waiting, peer.Strongest, "millrace").replicated(), plain(Waiting, peer.Strongest, "nats").replicated(), "NATS", 2.5},
 	{name: "connect", text: "connect, publish one message and close", ours: side{item: Connect, level: peer.Strongest, peer: "millrace", roundTrip: connectRoundTrip}, target: 4},
 }
 
@@ -44,67 +59,6 @@ var figures = map[Item]struct {
 	Busy:    {"%", true},
 	Connect: {"round trips", false},
 	Idle:    {"% of a core", false},
-}
-
-const scenarioMethod = "All clients use default options. " +
-	"Producers are ten that each call `Async` 100 times with 100 bytes and then `Flush`, unless the row says otherwise; the other brokers get a batch or pipeline of 100. " +
-	"NATS has one stream with three replicas and `sync_interval: always`. " +
-	"Handlers take 5 ms and have a backlog; the figure is the lower one of one and eight handlers. " +
-	"A proxy delays the link. Round trips include one for each TCP handshake, and are the elapsed time over a link of 100 ms, rounded."
-
-// scenarios prints the rows of which everything was measured.
-func (r *report) scenarios(w io.Writer) {
-	said := false
-	for _, row := range scenarios {
-		ours, theirs := r.sides(row)
-		if ours == nil || theirs == nil && row.baseline != "" {
-			continue
-		}
-		if !said {
-			said = true
-			fmt.Fprintf(w, "%s\n\n| work | millrace | baseline | ratio | target | |\n|---|---|---|---|---|---|\n", scenarioMethod)
-		}
-		if theirs != nil {
-			ratio := ours.against(theirs, rate)
-			fmt.Fprintf(w, "| %s | %s msg/s | %s, %s msg/s | **%s** | ≥ %g | %s |\n", row.text, ours.text(rate, figure), row.baseline, theirs.text(rate, figure),
-				figure(ratio), row.target, r.verdict(ratio >= row.target, false))
-			continue
-		}
-		text, bound, reached := row.judgeFigure(ours)
-		fmt.Fprintf(w, "| %s | %s | | | %s %g | %s |\n", row.text, text, bound, row.target, r.verdict(reached, false))
-	}
-	if said {
-		fmt.Fprintln(w)
-	}
-}
-
-// judgeFigure formats the result of a row without a baseline, and compares it with the target.
-func (r row) judgeFigure(g group) (text, bound string, reached bool) {
-	kind, of := figures[r.ours.item], func(r *Result) float64 { return r.Figure }
-	text = g.text(of, func(v float64) string { return fmt.Sprintf("%.3g", v) }) + " " + kind.unit
-	if kind.atLeast {
-		return text, "≥", g.middle(of) >= r.target
-	}
-	return text, "≤", g.middle(of) <= r.target
-}
-
-// scenarioSection prints the table of scenarios with its date and versions, or nothing if it has no rows.
-func (r *report) scenarioSection(w io.Writer) {
-	var table bytes.Buffer
-	r.scenarios(&table)
-	if table.Len() == 0 {
-		return
-	}
-	fmt.Fprintf(w, "Measured on %s with %s. Each figure is the median of the turns or repeats, with their range and number.\n\n",
-		r.sitting.Began.Format(time.DateOnly), strings.Join(r.versions, ", "))
-	r.warnings(w)
-	fmt.Fprint(w, &table)
-}
-
-// scenario reports whether a row of the scenarios needs the measurement.
-func (g group) scenario() bool {
-	s := g[0].side()
-	return slices.ContainsFunc(scenarios, func(r row) bool { return r.ours == s || r.theirs == s })
 }
 
 // busyWindow is how long the item Busy is measured.
@@ -153,8 +107,10 @@ func connect(p peer.Pool, r *Result, roundTrip time.Duration) error {
 	return err
 }
 
-// idleWindow is the default interval of pings, so that it holds one of each client.
-const idleWindow = 10 * time.Second
+const (
+	idleWarmUp = 30 * time.Second // the workers subscribe, and a new one polls its topic three times
+	idleWindow = 2 * time.Minute  // holds the pings of each client, and one of its rare polls
+)
 
 // idle sets the broker's CPU time during a window in which n workers wait, in percent of a core.
 func (b *broker) idle(p peer.Pool, base Result, n int) error {
@@ -165,7 +121,7 @@ func (b *broker) idle(p peer.Pool, base Result, n int) error {
 		return err
 	}
 	window := b.scaled(idleWindow)
-	time.Sleep(2 * window) // the workers subscribe, and a new client polls more often for its first 15 s
+	time.Sleep(b.scaled(idleWarmUp))
 	_, err = b.measure(base, func(r *Result) error {
 		before, err := b.process.Usage()
 		began := time.Now()

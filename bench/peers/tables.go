@@ -85,26 +85,38 @@ func (r *report) of(s *section, name string) group {
 	return r.find(s.item, s.level, s.size, s.consumers, name)
 }
 
-func (r *report) markdown(w io.Writer) {
+// origin prints when and on what the figures were measured.
+func (r *report) origin(w io.Writer) {
 	m := r.sitting.Machine
-	fmt.Fprintf(w, "Measured on %s: %s, %d CPUs, %s. Figures are medians, with the range and the number of turns or repeats in parentheses.\n\n", r.sitting.Began.Format("2006-01-02"), m.CPUModel, m.Cores, m.Kernel)
-	if len(r.versions) > 0 {
-		fmt.Fprintf(w, "Versions: %s.\n\n", strings.Join(r.versions, ", "))
+	fmt.Fprintf(w, "Measured on %s: %s, %d CPUs. Versions: %s.\n\n", r.sitting.Began.Format("2006-01-02"), m.CPUModel, m.Cores, strings.Join(r.versions, ", "))
+	if r.small {
+		fmt.Fprint(w, "**The loads were scaled down.**\n\n")
 	}
 	r.warnings(w)
-	r.headline(w)
-	if !slices.ContainsFunc(r.groups, func(g group) bool { return g[0].Row == "" && g[0].Item != Idle && !g.scenario() }) {
-		r.levels(w)
-		return
+}
+
+// hasTuned reports whether there are results that belong to no row.
+func (r *report) hasTuned() bool {
+	return slices.ContainsFunc(r.groups, func(g group) bool {
+		_, inRow := figures[g[0].Item]
+		return g[0].Row == "" && !inRow
+	})
+}
+
+// tuned returns the tables of those results, or nothing.
+func (r *report) tuned() string {
+	if !r.hasTuned() {
+		return ""
 	}
-	fmt.Fprint(w, "### Hand-built batches and tuned options\n\nEach repeat has a fresh broker, and a ratio is the median of the ratios within a repeat. \"Target\" and \"minimum\" are millrace's own goals; null is a minimal broker in Go. RabbitMQ's streams are driven over AMQP 0-9-1, not their own, faster protocol.\n\n")
-	r.claims(w)
-	r.bounds(w)
-	r.levels(w)
+	var w strings.Builder
+	w.WriteString("## Hand-built batches and tuned options\n\nEach repeat has a fresh broker, and a ratio is the median of the ratios within a repeat. null is a minimal broker in Go. RabbitMQ's streams are driven over AMQP 0-9-1, not their own, faster protocol.\n\n")
+	r.origin(&w)
+	r.levels(&w)
 	for i := range sections {
-		r.section(w, &sections[i])
+		r.section(&w, &sections[i])
 	}
-	r.growth(w)
+	r.growth(&w)
+	return w.String()
 }
 
 // warnings prints what limits the meaning of the figures.

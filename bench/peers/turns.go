@@ -43,7 +43,8 @@ func (s *session) compare(r row, ours, theirs *peer.Maker) error {
 				}
 				slices.Reverse(order)
 			}
-			_, err := fmt.Fprintf(s.out, "%s: ratio %s; %s; %s\n", r.name, figure(a.results.against(b.results, r.measure())), a.summary(), b.summary())
+			_, err := fmt.Fprintf(s.out, "%s: ratio %s, of broker CPU %s; %s; %s\n", r.name, figure(a.results.against(b.results, r.measure())),
+				figure(a.results.against(b.results, cpu)), a.summary(), b.summary())
 			return err
 		})
 	})
@@ -71,6 +72,10 @@ func (c *contender) connect(p driver) (err error) {
 		c.turn, err = load{producers: 10, batch: 100, n: math.MaxInt, warm: 10, limit: window}.connect(messageSize, lockstep(flushing(p)))
 	case Waiting:
 		c.turn, err = load{producers: 64, batch: 1, n: math.MaxInt, warm: 2, limit: window}.connect(messageSize, lockstep(sending(p)))
+	case Pipelined:
+		c.turn, err = load{producers: 1, batch: 100, n: math.MaxInt, warm: 10, limit: window}.connect(messageSize, pipelining(p.(peer.Cluster), nil))
+	case Steady, Light:
+		c.turn, err = steady(p.(peer.Cluster), steadyRates[c.item], window)
 	case Crowd:
 		c.turn, err = load{producers: 1000, batch: 1, n: math.MaxInt, warm: 1, limit: window}.connect(messageSize, lockstep(p.(peer.Batcher)))
 	case Latency:
@@ -110,7 +115,7 @@ func (c *contender) takeTurn(turn int) (bool, error) {
 func (c *contender) summary() string {
 	g := c.results
 	text := figure(g.middle(rate)) + " msg/s"
-	if c.item == Latency {
+	if g[0].LatencyUS != nil {
 		text = "p50 " + micros(g.middle(p50)) + ", p99 " + micros(g.middle(p99))
 	}
 	return fmt.Sprintf("%s %s, CPU per message %s µs in the broker and %s µs in the client", c.base.Peer, text, figure(g.middle(cpu)), figure(g.middle(clientCPU)))
@@ -129,7 +134,7 @@ func (s *session) compareRows(rows, items string, makers []peer.Maker) error {
 	}
 	for _, r := range selected(rows) {
 		ours, theirs := find(r.ours.peer), find(r.theirs.peer)
-		if s.against != "" && r.ours.peer == "millrace" && !r.ours.cluster {
+		if s.against != "" && r.ours.peer == "millrace" {
 			r.name += " against " + s.against // which keeps it out of the tables
 			r.theirs, theirs = r.ours, new(peer.OtherBuild(s.against))
 		}

@@ -85,8 +85,14 @@ type producer struct {
 	messages [][]byte
 }
 
-// connect connects and warms up the producers. Each call of the result runs the load once.
+// connect opens the producers. Each call of the result runs the load once.
 func (l load) connect(size int, connect connector) (func(*Result) error, error) {
+	list, err := l.open(size, connect)
+	return func(r *Result) error { return l.send(r, list) }, err
+}
+
+// open connects and warms up the producers.
+func (l load) open(size int, connect connector) ([]producer, error) {
 	list := make([]producer, l.producers)
 	for i := range list {
 		send, flush, err := connect(i)
@@ -102,9 +108,12 @@ func (l load) connect(size int, connect connector) (func(*Result) error, error) 
 				return nil, err
 			}
 		}
+		if err := flush(); err != nil {
+			return nil, err
+		}
 		list[i] = producer{send, flush, messages}
 	}
-	return func(r *Result) error { return l.send(r, list) }, nil
+	return list, nil
 }
 
 func (l load) send(r *Result, list []producer) error {
@@ -249,13 +258,41 @@ func follow(p peer.Follower, n, warm int) (func(*Result) error, error) {
 	time.Sleep(200 * time.Millisecond) // the consumer subscribes
 	return func(r *Result) error {
 		current.Store(expect(n, warm))
-		return latency(send, current.Load(), r)
+		return latency(send, latencyRate, current.Load(), r)
 	}, err
+}
+
+// pipelining connects producers that wait for responses only at the end of a load.
+func pipelining(c peer.Cluster, acked func([]byte)) connector {
+	return func(id int) (func([][]byte) error, func() error, error) { return c.Pipeline(id, acked) }
+}
+
+// steady connects ten producers. Each call of the result has them send in turn at a fixed rate, and measures the time
+// until each message is acknowledged.
+func steady(c peer.Cluster, perSecond int, window time.Duration) (func(*Result) error, error) {
+	var current atomic.Pointer[arrivals]
+	l := load{producers: 10, batch: 100, warm: 10}
+	warmUp := l.producers * l.batch * l.warm
+	current.Store(expect(warmUp, warmUp))
+	list, err := l.open(messageSize, pipelining(c, func(b []byte) { current.Load().see(b) }))
+	if err != nil {
+		return nil, err
+	}
+	current.Load().await(new(Result), patience)
+	sent := 0
+	send := func(b []byte) error {
+		sent++
+		return list[sent%len(list)].send([][]byte{b})
+	}
+	return func(r *Result) error {
+		current.Store(expect(int(window.Seconds()*float64(perSecond)), 0))
+		return latency(send, perSecond, current.Load(), r)
+	}, nil
 }
 
 // latency sends single messages at a fixed rate. Latency counts from the scheduled send time, so a stall also delays
 // the following messages.
-func latency(send func([]byte) error, a *arrivals, r *Result) error {
+func latency(send func([]byte) error, perSecond int, a *arrivals, r *Result) error {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	due := time.Now()
@@ -266,7 +303,7 @@ func latency(send func([]byte) error, a *arrivals, r *Result) error {
 		if err := send(b); err != nil {
 			return err
 		}
-		due = due.Add(time.Second / latencyRate)
+		due = due.Add(time.Second / time.Duration(perSecond))
 	}
 	a.await(r, 10*time.Second)
 	return nil

@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// Cluster is three nodes of a broker with one log of three replicas. It publishes as the single broker does, through
+// Cluster is three nodes of a broker with a log of three replicas. It publishes as the single broker does, through
 // clients that know all three addresses.
 type Cluster interface {
 	// Start starts the nodes and creates the log. Stop is needed also after an error.
@@ -22,30 +22,20 @@ type Cluster interface {
 	Leader() (int, error)
 	// Transfer moves the leadership to another node.
 	Transfer() error
-	// Flusher connects a producer. publish gives it the messages one by one and waits for all responses.
-	Flusher(id int) (publish func([][]byte) error, err error)
+	// Pipeline connects a producer with default options. send gives it the messages one by one, and flush waits for all
+	// responses. acked, unless it is nil, is called with each message that is acknowledged.
+	Pipeline(id int, acked func([]byte)) (send func([][]byte) error, flush func() error, err error)
 	// Sender connects a producer. send returns when one message is stored once, and retries over a failover.
 	Sender() (send func([]byte) error, err error)
 	Batcher
-	Streamer
+	Partitioned
 	Linked
 }
 
-// ClusterMaker says how a cluster is made.
-type ClusterMaker struct {
-	Maker
-	New func() Cluster
-}
-
-// Clusters are the brokers that are measured with three nodes.
-var Clusters = []ClusterMaker{
-	{millrace, func() Cluster { return &millraceCluster{millracePeer: newMillrace()} }},
-	{natsServer, func() Cluster { return &natsCluster{} }},
-}
-
-// NewCluster returns three nodes of the broker with this name, which must be in Clusters.
-func NewCluster(name string) Cluster {
-	return Clusters[slices.IndexFunc(Clusters, func(m ClusterMaker) bool { return m.Name == name })].New()
+// NodeLinked is a cluster whose nodes can be connected over a delayed link.
+type NodeLinked interface {
+	// SetNodeRoundTrip is called before Start.
+	SetNodeRoundTrip(d time.Duration)
 }
 
 // Nodes is the processes of a cluster.

@@ -14,9 +14,8 @@ type Linked interface {
 	SetRoundTrip(d time.Duration)
 }
 
-// delayLink is a proxy that delays the bytes between the clients and a broker. A new connection costs one round
-// trip, as the TCP handshake would. Traffic between the nodes of a cluster is not delayed. The zero value connects
-// directly.
+// delayLink is a proxy that delays the bytes to and from a broker. A new connection costs one round trip, as the TCP
+// handshake would. The zero value connects directly.
 type delayLink struct {
 	roundTrip time.Duration
 

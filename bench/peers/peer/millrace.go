@@ -19,8 +19,9 @@ import (
 )
 
 var millrace = Maker{Name: "millrace", Binary: "millrace", Ask: []string{"millrace", "version"}, New: func() Peer { return newMillrace() },
-	Levels: map[Level]string{Default: "written to the page cache, fsync every 25 ms or 8 MiB", Strongest: "on disk (one fdatasync shared by all waiting producers)"},
-	Notes:  map[string]string{"E": "each message is acked individually; the client batches the acks that accumulate during a request"},
+	NewCluster: func() Cluster { return &millraceCluster{millracePeer: newMillrace()} },
+	Levels:     map[Level]string{Default: "written to the page cache, fsync every 25 ms or 8 MiB", Strongest: "on disk (one fdatasync shared by all waiting producers)"},
+	Notes:      map[string]string{"E": "each message is acked individually; the client batches the acks that accumulate during a request"},
 }
 
 // Unflushed is the name of millrace with null's durability: no run is long or large enough to cause a flush.
@@ -39,11 +40,12 @@ var unflushed = Maker{Name: Unflushed, Binary: "millrace",
 
 // OtherBuild is the millrace broker at path, driven by this build's client.
 func OtherBuild(path string) Maker {
-	return Maker{Name: "other build", New: func() Peer {
+	other := func() *millracePeer {
 		p := newMillrace()
 		p.binary = path
 		return p
-	}}
+	}
+	return Maker{Name: "other build", New: func() Peer { return other() }, NewCluster: func() Cluster { return &millraceCluster{millracePeer: other()} }}
 }
 
 const millraceTopic = "bench"
@@ -159,21 +161,35 @@ func (p *millracePeer) Batch(id int) (func([][]byte) error, error) {
 func (p *millracePeer) SetPartitions(n int) { p.partitions = n }
 
 func (p *millracePeer) Async(id int) (func([][]byte) error, error) {
+	send, flush, err := p.Pipeline(id, nil)
+	return func(messages [][]byte) error { return errors.Join(send(messages), flush()) }, err
+}
+
+func (p *millracePeer) Pipeline(id int, acked func([]byte)) (func([][]byte) error, func() error, error) {
 	producer, err := p.producer()
 	var key []byte
 	serial := int64(id+1) * 1e9
-	return func(messages [][]byte) error {
+	send := func(messages [][]byte) error {
 		for _, m := range messages {
 			if p.partitions > 1 {
 				serial++
 				key = strconv.AppendInt(key[:0], serial, 10)
 			}
-			if err := producer.Async(client.Message{Topic: millraceTopic, Key: key, Value: m}, nil); err != nil {
+			var done func(client.Ack, error)
+			if acked != nil {
+				done = func(_ client.Ack, err error) {
+					if err == nil { // otherwise the message counts as lost
+						acked(m)
+					}
+				}
+			}
+			if err := producer.Async(client.Message{Topic: millraceTopic, Key: key, Value: m}, done); err != nil {
 				return err
 			}
 		}
-		return producer.Flush(context.Background())
-	}, err
+		return nil
+	}
+	return send, func() error { return producer.Flush(context.Background()) }, err
 }
 
 func (p *millracePeer) Send(int) (func([][]byte) error, error) {

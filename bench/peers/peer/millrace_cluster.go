@@ -20,7 +20,10 @@ type millraceCluster struct {
 	nodes   Nodes
 	clients [3]string
 	admin   *client.Client
+	between delayLink // the nodes
 }
+
+func (c *millraceCluster) SetNodeRoundTrip(d time.Duration) { c.between.SetRoundTrip(d) }
 
 func (c *millraceCluster) Nodes() *Nodes { return &c.nodes }
 
@@ -31,11 +34,16 @@ func (c *millraceCluster) Start(_ Level, dir string) error {
 		return err
 	}
 	c.clients, c.addr, c.level = clients, strings.Join(clients[:], ","), protocol.LevelQuorum
-	if out, err := exec.Command(program("millrace"), "cluster", "init", "--data-dir", filepath.Join(c.nodes.dirs[0], "data")).CombinedOutput(); err != nil {
+	if out, err := exec.Command(program(c.binary), "cluster", "init", "--data-dir", filepath.Join(c.nodes.dirs[0], "data")).CombinedOutput(); err != nil {
 		return fmt.Errorf("cluster init: %w: %s", err, out)
 	}
+	var advertised [3]string
 	for i := range clients {
-		c.nodes.commands[i] = []string{"millrace", "server", "--data-dir", "data", "--listen", clients[i], "--http", "off", "--peer", peers[i], "--join", peers[0]}
+		if advertised[i], err = c.between.via(peers[i]); err != nil {
+			return err
+		}
+		c.nodes.commands[i] = []string{c.binary, "server", "--data-dir", "data", "--listen", clients[i], "--http", "off",
+			"--peer", peers[i], "--cluster.advertise_peer", advertised[i], "--join", advertised[0]}
 		if err := errors.Join(c.nodes.Start(i), listening(clients[i], time.Minute)); err != nil {
 			return err
 		}
@@ -49,6 +57,7 @@ func (c *millraceCluster) Start(_ Level, dir string) error {
 func (c *millraceCluster) Stop() {
 	c.Close()
 	c.nodes.stop()
+	c.between.close()
 }
 
 func (c *millraceCluster) Leader() (int, error) {
@@ -79,8 +88,6 @@ func (c *millraceCluster) Transfer() error {
 	}
 	return c.admin.Ask(context.Background(), protocol.OpClusterTransfer, millraceTopic, &clusterinfo.Transfer{To: c.clients[(leader+1)%3]}, nil)
 }
-
-func (c *millraceCluster) Flusher(id int) (func([][]byte) error, error) { return c.Async(id) }
 
 func (c *millraceCluster) Idle(ctx context.Context, n int) (func() error, error) {
 	leader, err := AwaitLeader(c)

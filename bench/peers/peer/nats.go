@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"sync"
@@ -16,15 +17,25 @@ import (
 )
 
 var natsServer = Maker{Name: "nats", Binary: "nats-server", Ask: []string{"nats-server", "--version"}, New: func() Peer { return &natsPeer{} },
-	Levels: map[Level]string{Default: "written to the page cache, fsync every 2 min", Strongest: "on disk, one fsync per write (sync_interval always)"},
-	Notes:  map[string]string{"F": "one schedule per subject, as the server requires"},
+	NewCluster: func() Cluster { return &natsCluster{} },
+	Levels:     map[Level]string{Default: "written to the page cache, fsync every 2 min", Strongest: "on disk, one fsync per write (sync_interval always)"},
+	Notes:      map[string]string{"F": "one schedule per subject, as the server requires"},
 }
 
 const natsAddr = "127.0.0.1:14222"
 
 type natsPeer struct {
 	connections
-	servers string // addresses of a cluster, separated by commas; empty = natsAddr
+	servers  string   // addresses of a cluster, separated by commas; empty = natsAddr
+	subjects []string // one for each stream; nil = only t
+}
+
+// subject returns the subject of a message, chosen as the hash of a distinct key would.
+func (p *natsPeer) subject() string {
+	if p.subjects == nil {
+		return "t"
+	}
+	return p.subjects[rand.IntN(len(p.subjects))]
 }
 
 func natsSyncInterval(level Level) string {
@@ -89,7 +100,7 @@ func (p *natsPeer) Batch(int) (func([][]byte) error, error) {
 		answers := make([]jetstream.PubAckFuture, len(messages))
 		for i, m := range messages {
 			var err error
-			if answers[i], err = js.PublishAsync("t", m); err != nil {
+			if answers[i], err = js.PublishAsync(p.subject(), m); err != nil {
 				return err
 			}
 		}

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -44,12 +45,34 @@ func (c *natsCluster) Start(level Level, dir string) error {
 	if c.js, c.conn, err = c.open(1, natsQuickFailover...); err != nil {
 		return err
 	}
-	return retry(func() error {
-		ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
-		defer cancel()
-		_, err := c.js.CreateStream(ctx, jetstream.StreamConfig{Name: "T", Subjects: []string{"t"}, Storage: jetstream.FileStorage, Replicas: 3})
-		return err
-	})
+	for i := range max(len(c.subjects), 1) {
+		if err := retry(func() error { return c.createStream(natsSubject(i)) }); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (c *natsCluster) createStream(subject string) error {
+	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
+	defer cancel()
+	_, err := c.js.CreateStream(ctx, jetstream.StreamConfig{Name: strings.ToUpper(subject), Subjects: []string{subject}, Storage: jetstream.FileStorage, Replicas: 3})
+	return err
+}
+
+// natsSubject returns the subject of a stream. The first is that of the single server.
+func natsSubject(stream int) string {
+	if stream == 0 {
+		return "t"
+	}
+	return fmt.Sprint("t", stream)
+}
+
+// SetPartitions sets the number of streams. Like a partition, each is a Raft group.
+func (c *natsCluster) SetPartitions(n int) {
+	for i := range n {
+		c.subjects = append(c.subjects, natsSubject(i))
+	}
 }
 
 // natsQuickFailover keeps the client's own timers out of the publish gap. By default it takes minutes to notice a
@@ -83,7 +106,31 @@ func (c *natsCluster) Transfer() error {
 	return err
 }
 
-func (c *natsCluster) Flusher(id int) (func([][]byte) error, error) { return c.Batch(id) }
+func (c *natsCluster) Pipeline(_ int, acked func([]byte)) (func([][]byte) error, func() error, error) {
+	_, conn, err := c.open(1)
+	if err != nil {
+		return nil, nil, err
+	}
+	var failed atomic.Pointer[error]
+	failed.Store(new(error))
+	options := []jetstream.JetStreamOpt{jetstream.WithPublishAsyncErrHandler(func(_ jetstream.JetStream, _ *nats.Msg, err error) { failed.Store(&err) })}
+	if acked != nil {
+		options = append(options, jetstream.WithPublishAsyncAckHandler(func(_ jetstream.JetStream, m *nats.Msg, _ *jetstream.PubAck) { acked(m.Data) }))
+	}
+	js, err := jetstream.New(conn, options...)
+	send := func(messages [][]byte) error {
+		for _, m := range messages {
+			if _, err := js.PublishAsync(c.subject(), m, jetstream.WithStallWait(time.Minute)); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	return send, func() error {
+		<-js.PublishAsyncComplete()
+		return *failed.Load()
+	}, err
+}
 
 // Sender repeats a message every 100 ms under one id, which the stream stores once.
 func (c *natsCluster) Sender() (func([]byte) error, error) {

@@ -49,10 +49,14 @@ type Batcher interface {
 	Batch(id int) (publish func([][]byte) error, err error)
 }
 
-// Flusher has partitions, and a client that takes single messages and batches them itself.
-type Flusher interface {
-	// SetPartitions is called before Prepare. With more than one, Async gives every message its own key.
+// Partitioned can spread a log over partitions.
+type Partitioned interface {
+	// SetPartitions is called before Start. With more than one, every single message gets its own key.
 	SetPartitions(n int)
+}
+
+// Flusher has a client that takes single messages and batches them itself.
+type Flusher interface {
 	// Async connects a producer with default options. publish gives it the messages one by one and flushes.
 	Async(id int) (publish func([][]byte) error, err error)
 	// Send connects a producer with default options. publish waits for the response to each message.
@@ -122,12 +126,13 @@ func onlyPublishing(p publishing) Peer { return struct{ publishing }{p} }
 
 // Maker describes and constructs a peer.
 type Maker struct {
-	Name   string
-	New    func() Peer
-	Binary string            // the peer is skipped if this program is missing
-	Ask    []string          // command that prints the version; nil = none
-	Levels map[Level]string  // what a response means
-	Notes  map[string]string // by item: how this broker is driven differently
+	Name       string
+	New        func() Peer
+	NewCluster func() Cluster    // nil if it is not measured with three nodes
+	Binary     string            // the peer is skipped if this program is missing
+	Ask        []string          // command that prints the version; nil = none
+	Levels     map[Level]string  // what a response means
+	Notes      map[string]string // by item: how this broker is driven differently
 }
 
 // All are the peers, in the order of reports.

@@ -1,10 +1,11 @@
+//go:build linux
+
 package main
 
 import (
 	"encoding/binary"
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"slices"
 	"sync"
 	"testing"
@@ -18,12 +19,13 @@ import (
 	"github.com/millrace-mq/millrace/internal/testenv/system"
 )
 
-// These benchmarks compare franz-go through the gateway with the Go client, both with default options. Each does a fixed
-// amount of work, so run them with -benchtime 1x, as `make kafka-bench` does.
+// These benchmarks compare franz-go through the gateway with franz-go on the null server, and with the Go client. All
+// have default options. Each does a fixed amount of work, so run them with -benchtime 1x. They print the tables of
+// docs/operations/benchmarks.md.
 
 const (
 	messageSize = 100
-	turns       = 3 // the two clients alternate, and each figure is the median of its turns
+	turns       = 5
 )
 
 // payloads is text that snappy, the default of franz-go, cannot shrink much.
@@ -39,20 +41,15 @@ func payload(i int) []byte { return payloads[i*messageSize%(len(payloads)-messag
 
 // testbed is a broker and a gateway.
 type testbed struct {
-	*testing.B
+	testing.TB
 	broker, gateway *system.Server
 	partitions      int
 	topics          int
 }
 
-func onTestbeds(b *testing.B, run func(*testbed)) {
-	for _, partitions := range []int{1, 12} {
-		b.Run(fmt.Sprint("partitions=", partitions), func(b *testing.B) {
-			broker := system.Serve(b, system.Binary(b), "server", "--data-dir", b.TempDir(), "--listen", anyPort, "--http", "off")
-			run(&testbed{B: b, broker: broker, gateway: startGateway(b, "--addr", broker.Client), partitions: partitions})
-			b.ReportMetric(0, "ns/op")
-		})
-	}
+func newTestbed(t testing.TB, partitions int) *testbed {
+	broker := system.Serve(t, system.Binary(t), "server", "--data-dir", t.TempDir(), "--listen", anyPort, "--http", "off")
+	return &testbed{TB: t, broker: broker, gateway: startGateway(t, "--addr", broker.Client), partitions: partitions}
 }
 
 func (b *testbed) native() *client.Client {
@@ -62,16 +59,16 @@ func (b *testbed) native() *client.Client {
 	return c
 }
 
-func (b *testbed) franz(options ...kgo.Opt) *kgo.Client {
-	c, err := kgo.NewClient(append(options, kgo.SeedBrokers(b.gateway.Kafka))...)
+func (b *testbed) franz(addr string, options ...kgo.Opt) *kgo.Client {
+	c, err := kgo.NewClient(append(options, kgo.SeedBrokers(addr))...)
 	require.NoError(b, err)
 	b.Cleanup(c.Close)
 	return c
 }
 
-func (b *testbed) newTopic() string {
+func (b *testbed) newTopic(prefix string) string {
 	b.topics++
-	name := fmt.Sprint("topic", b.topics)
+	name := fmt.Sprint(prefix, b.topics)
 	_, err := b.native().EnsureTopic(b.Context(), name, client.TopicPartitions(b.partitions))
 	require.NoError(b, err)
 	return name
@@ -91,13 +88,7 @@ func (b *testbed) key(i int) []byte {
 	return binary.BigEndian.AppendUint64(nil, uint64(i))
 }
 
-func (b *testbed) cpu(pid int) time.Duration {
-	usage, err := gauge.ReadUsage(pid)
-	require.NoError(b, err)
-	return usage.CPU
-}
-
-// driver is one of the two clients.
+// driver is a client with its server.
 type driver struct {
 	// producer returns a function that publishes the messages from one number to another, and flushes.
 	producer func(b *testbed, topic string) func(from, to int)
@@ -143,173 +134,181 @@ var goClient = driver{
 	},
 }
 
-var franzClient = driver{
-	func(b *testbed, topic string) func(from, to int) {
-		c, promise := b.franz(), func(_ *kgo.Record, err error) { b.check(err) }
-		return func(from, to int) {
-			for i := from; i < to; i++ {
-				c.Produce(b.Context(), &kgo.Record{Topic: topic, Key: b.key(i), Value: payload(i)}, promise)
+func franzClient(addr string) driver {
+	return driver{
+		func(b *testbed, topic string) func(from, to int) {
+			c, promise := b.franz(addr), func(_ *kgo.Record, err error) { b.check(err) }
+			return func(from, to int) {
+				for i := from; i < to; i++ {
+					c.Produce(b.Context(), &kgo.Record{Topic: topic, Key: b.key(i), Value: payload(i)}, promise)
+				}
+				b.check(c.Flush(b.Context()))
 			}
-			b.check(c.Flush(b.Context()))
-		}
-	},
-	func(b *testbed, topic string) func(int) {
-		c := b.franz(kgo.ConsumeTopics(topic))
-		return func(n int) {
-			for n > 0 {
-				fetches := c.PollFetches(b.Context())
-				require.NoError(b, fetches.Err())
-				n -= fetches.NumRecords()
+		},
+		func(b *testbed, topic string) func(int) {
+			c := b.franz(addr, kgo.ConsumeTopics(topic))
+			return func(n int) {
+				for n > 0 {
+					fetches := c.PollFetches(b.Context())
+					require.NoError(b, fetches.Err())
+					n -= fetches.NumRecords()
+				}
 			}
-		}
-	},
-}
-
-func median[T float64 | time.Duration](values []T) T {
-	slices.Sort(values)
-	return values[len(values)/2]
-}
-
-// compare reports the rates at which the clients handle a number of messages, their ratio, and the CPU time of the
-// three processes during the turns of franz-go. prepare returns the work that is measured.
-func (b *testbed) compare(messages int, prepare func(driver) func()) {
-	var rates [2][]float64
-	pids := map[string]int{"client": os.Getpid(), "gateway": b.gateway.Cmd.Process.Pid, "broker": b.broker.Cmd.Process.Pid}
-	cpu := map[string]time.Duration{}
-	addCPU := func(sign time.Duration) {
-		for name, pid := range pids {
-			cpu[name] += sign * b.cpu(pid)
-		}
+		},
 	}
-	for range turns {
-		for i, d := range []driver{goClient, franzClient} {
-			work := prepare(d)
-			if i == 1 {
-				addCPU(-1)
+}
+
+func median(values []float64) float64 { return slices.Sorted(slices.Values(values))[len(values)/2] }
+
+// thousandsPerSecond times work on n messages.
+func thousandsPerSecond(n int, work func()) float64 {
+	began := time.Now()
+	work()
+	return float64(n) / 1000 / time.Since(began).Seconds()
+}
+
+// kafkaLoad is a row of the table.
+type kafkaLoad struct {
+	text, unit string
+	messages   int // in a turn
+	// prepare returns a function that measures one turn of n messages.
+	prepare func(b *testbed, d driver, n int) func() float64
+}
+
+var kafkaLoads = []kafkaLoad{
+	{"ten producers, flushes of 100", "k msg/s", 100_000, withFlushes},
+	{"one pipelined producer", "k msg/s", 300_000, pipelined},
+	{"one consumer reads a backlog", "k msg/s", 1_000_000, catchUp},
+	{"median time from a publish to a waiting consumer", "µs", 200, latency},
+}
+
+func withFlushes(b *testbed, d driver, n int) func() float64 {
+	const producers, burst = 10, 100
+	topic, all := b.newTopic(unreadPrefix), make([]func(from, to int), producers)
+	for i := range all {
+		all[i] = d.producer(b, topic)
+		all[i](0, burst)
+	}
+	return func() float64 {
+		return thousandsPerSecond(n, func() {
+			var running sync.WaitGroup
+			for _, publish := range all {
+				running.Go(func() {
+					for i := 0; i < n/producers; i += burst {
+						publish(i, i+burst)
+					}
+				})
 			}
+			running.Wait()
+		})
+	}
+}
+
+func pipelined(b *testbed, d driver, n int) func() float64 {
+	publish := d.producer(b, b.newTopic(unreadPrefix))
+	publish(0, 100)
+	return func() float64 { return thousandsPerSecond(n, func() { publish(0, n) }) }
+}
+
+func catchUp(b *testbed, d driver, n int) func() float64 {
+	topic := b.newTopic("backlog")
+	d.producer(b, topic)(0, n)
+	return func() float64 { return thousandsPerSecond(n, func() { d.consumer(b, topic)(n) }) }
+}
+
+func latency(b *testbed, d driver, n int) func() float64 {
+	topic := b.newTopic("live")
+	publish, consume := d.producer(b, topic), d.consumer(b, topic)
+	publish(0, 100)
+	consume(100)
+	return func() float64 {
+		micros := make([]float64, n)
+		for i := range micros {
+			var publishing sync.WaitGroup
 			began := time.Now()
-			work()
-			rates[i] = append(rates[i], float64(messages)/time.Since(began).Seconds())
-			if i == 1 {
-				addCPU(1)
-			}
+			publishing.Go(func() { publish(i, i+1) })
+			consume(1)
+			micros[i] = float64(time.Since(began).Microseconds())
+			publishing.Wait()
 		}
-	}
-	b.ReportMetric(median(rates[0]), "go-msg/s")
-	b.ReportMetric(median(rates[1]), "kafka-msg/s")
-	b.ReportMetric(median(rates[1])/median(rates[0]), "ratio")
-	for name, spent := range cpu {
-		b.ReportMetric(float64(spent)/float64(turns*messages), name+"-cpu-ns/msg")
+		return median(micros)
 	}
 }
 
-// Ten producers each publish 100 messages and flush, again and again.
-func BenchmarkKafkaPublishWithFlushes(b *testing.B) {
-	const producers, each, burst = 10, 30_000, 100
-	onTestbeds(b, func(b *testbed) {
-		b.compare(producers*each, func(d driver) func() {
-			topic, all := b.newTopic(), make([]func(from, to int), producers)
-			for i := range all {
-				all[i] = d.producer(b, topic)
-				all[i](0, burst)
-			}
-			return func() {
-				var running sync.WaitGroup
-				for _, publish := range all {
-					running.Go(func() {
-						for i := 0; i < each; i += burst {
-							publish(i, i+burst)
-						}
-					})
-				}
-				running.Wait()
-			}
-		})
-	})
+// drivers returns the columns of the table.
+func (b *testbed) drivers() []driver {
+	return []driver{franzClient(b.gateway.Kafka), franzClient(startNull(b, b.partitions)), goClient}
 }
 
-// One producer publishes without waiting.
-func BenchmarkKafkaPublishPipelined(b *testing.B) {
-	const messages = 1_000_000
-	onTestbeds(b, func(b *testbed) {
-		b.compare(messages, func(d driver) func() {
-			publish := d.producer(b, b.newTopic())
-			publish(0, 100)
-			return func() { publish(0, messages) }
-		})
-	})
-}
-
-// One consumer reads a backlog that the same kind of client has published.
-func BenchmarkKafkaCatchUp(b *testing.B) {
-	const messages = 3_000_000
-	onTestbeds(b, func(b *testbed) {
-		var topics [2]string
-		for i, d := range []driver{goClient, franzClient} {
-			topics[i] = b.newTopic()
-			d.producer(b, topics[i])(0, messages)
+// compare loads the drivers in turn, and returns a row of the table. A ratio is the median of those within a turn.
+func (b *testbed) compare(load kafkaLoad) string {
+	var sides []func() float64
+	for _, d := range b.drivers() {
+		sides = append(sides, load.prepare(b, d, load.messages))
+	}
+	results, ratios := make([][]float64, len(sides)), make([][]float64, len(sides))
+	for turn := range turns {
+		for i := range sides {
+			i = (i + turn) % len(sides)
+			results[i] = append(results[i], sides[i]())
 		}
-		turn := -1
-		b.compare(messages, func(d driver) func() {
-			turn++
-			return func() { d.consumer(b, topics[turn%2])(messages) }
-		})
-	})
+		for i := range sides {
+			ratios[i] = append(ratios[i], results[0][turn]/results[i][turn])
+		}
+	}
+	row := fmt.Sprintf("| %s | %d | %.0f %s |", load.text, b.partitions, median(results[0]), load.unit)
+	for i := 1; i < len(sides); i++ {
+		row += fmt.Sprintf(" %.0f %s | **%.2f** |", median(results[i]), load.unit, median(ratios[i]))
+	}
+	return row
 }
 
-// The time from publishing one message until a waiting consumer has it.
-func BenchmarkKafkaLatency(b *testing.B) {
-	const messages = 500
-	onTestbeds(b, func(b *testbed) {
-		var times [2][]time.Duration
-		for range turns {
-			for i, d := range []driver{goClient, franzClient} {
-				topic := b.newTopic()
-				publish, consume := d.producer(b, topic), d.consumer(b, topic)
-				publish(0, 100)
-				consume(100)
-				for n := range messages {
-					var publishing sync.WaitGroup
-					began := time.Now()
-					publishing.Go(func() { publish(n, n+1) })
-					consume(1)
-					times[i] = append(times[i], time.Since(began))
-					publishing.Wait()
-				}
-			}
+func BenchmarkKafkaLoads(b *testing.B) {
+	table := "| work | partitions | gateway | null server | ratio | Go client | ratio |\n|---|---|---|---|---|---|---|\n"
+	for _, load := range kafkaLoads {
+		for _, partitions := range []int{1, 12} {
+			b.Run(fmt.Sprint(load.text, "/", partitions), func(b *testing.B) { table += newTestbed(b, partitions).compare(load) + "\n" })
 		}
-		b.ReportMetric(float64(median(times[0]).Microseconds()), "go-µs")
-		b.ReportMetric(float64(median(times[1]).Microseconds()), "kafka-µs")
-		b.ReportMetric(float64(median(times[1]))/float64(median(times[0])), "ratio")
-	})
+	}
+	fmt.Print("\n", table)
+}
+
+func TestEveryKafkaLoadRunsWithEveryDriver(t *testing.T) {
+	b := newTestbed(t, 2)
+	for _, d := range b.drivers() {
+		for _, load := range kafkaLoads {
+			require.Positive(t, load.prepare(b, d, 10)(), load.text)
+		}
+	}
 }
 
 // The gateway's memory while 1,000 consumers wait. Each is the only member of its group, so it reads every partition.
 func BenchmarkKafkaIdleConsumers(b *testing.B) {
-	const consumers, together = 1000, 50
-	onTestbeds(b, func(b *testbed) {
-		topic := b.newTopic()
-		franzClient.producer(b, topic)(0, 100)
-		for i := 0; i < consumers; i += together {
-			var starting []*kgo.Client
-			for j := range together {
-				starting = append(starting, b.franz(kgo.ConsumeTopics(topic), kgo.ConsumerGroup(fmt.Sprint("group", i+j))))
-			}
-			for _, c := range starting {
-				for n := 0; n < 100; {
-					fetches := c.PollFetches(b.Context())
-					require.NoError(b, fetches.Err())
-					n += fetches.NumRecords()
-				}
+	const consumers, together, partitions = 1000, 50, 12
+	bed := newTestbed(b, partitions)
+	topic, addr := bed.newTopic("idle"), bed.gateway.Kafka
+	franzClient(addr).producer(bed, topic)(0, 100)
+	for i := 0; i < consumers; i += together {
+		var starting []*kgo.Client
+		for j := range together {
+			starting = append(starting, bed.franz(addr, kgo.ConsumeTopics(topic), kgo.ConsumerGroup(fmt.Sprint("group", i+j))))
+		}
+		for _, c := range starting {
+			for n := 0; n < 100; {
+				fetches := c.PollFetches(b.Context())
+				require.NoError(b, fetches.Err())
+				n += fetches.NumRecords()
 			}
 		}
-		var highest int64
-		for range 120 { // Go collects an idle heap only every two minutes
-			time.Sleep(time.Second)
-			resident, err := gauge.ReadResident(b.gateway.Cmd.Process.Pid)
-			require.NoError(b, err)
-			highest = max(highest, resident)
-		}
-		b.ReportMetric(float64(highest)/(1<<20), "gateway-MiB")
-	})
+	}
+	mib := make([]float64, 120) // Go collects an idle heap only every two minutes
+	for i := range mib {
+		time.Sleep(time.Second)
+		resident, err := gauge.ReadResident(bed.gateway.Cmd.Process.Pid)
+		require.NoError(b, err)
+		mib[i] = float64(resident) / (1 << 20)
+	}
+	b.Logf("MiB in each second: %.0f", mib)
+	fmt.Printf("\n| idle Kafka consumers | the gateway's peak memory | its median |\n|---|---|---|\n| %d, each with %d partitions | %.0f MiB | %.0f MiB |\n",
+		consumers, partitions, slices.Max(mib), median(mib))
 }

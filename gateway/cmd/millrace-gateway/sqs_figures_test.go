@@ -10,8 +10,6 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"os"
-	"regexp"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -20,6 +18,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/bench/gauge"
 	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/internal/testenv/system"
 )
@@ -100,18 +99,17 @@ func TestFiguresOfSQS(t *testing.T) {
 		callAPI(t, broker.API, "/v1/topics/idle/queues/sqs", "", &queue)
 		return queue.Consumers == figureWaiters
 	})
-	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", gateway.Cmd.Process.Pid))
+	waiting, err := gauge.ReadUsage(gateway.Cmd.Process.Pid)
 	require.NoError(t, err)
-	t.Logf("gateway with %d waiting receives: %s", figureWaiters, regexp.MustCompile(`VmHWM:.*`).Find(status))
 	for range figureWaiters {
 		require.NoError(t, barePost(endpoint+"idle", "SendMessage", `{"MessageBody":"x"}`, nil))
 		require.NoError(t, <-answers)
 	}
 
 	workloads := []struct {
-		name      string
-		http, sqs func() (int, error)
-		ratios    []float64
+		name          string
+		http, sqs     func() (int, error)
+		rates, ratios []float64
 	}{{
 		name: "single sends",
 		http: func() (int, error) { return 1, barePost(topic+"/messages", "", value, nil) },
@@ -148,11 +146,14 @@ func TestFiguresOfSQS(t *testing.T) {
 			w := &workloads[i]
 			ofHTTP, ofSQS := rate(t, *sqsMessages, w.http), rate(t, *sqsMessages, w.sqs)
 			w.ratios = append(w.ratios, ofSQS/ofHTTP)
-			t.Logf("%s: HTTP API %.0f/s, SQS %.0f/s", w.name, ofHTTP, ofSQS)
+			w.rates = append(w.rates, ofSQS)
 		}
 	}
+	fmt.Print("| work | gateway | ratio to the HTTP API |\n|---|---|---|\n")
 	for _, w := range workloads {
+		slices.Sort(w.rates)
 		slices.Sort(w.ratios)
-		t.Logf("%s: median ratio %.2f", w.name, w.ratios[figureRounds/2])
+		fmt.Printf("| %s | %.1f k msg/s | **%.2f** |\n", w.name, w.rates[figureRounds/2]/1000, w.ratios[figureRounds/2])
 	}
+	fmt.Printf("| %d waiting receives | a peak of %d MiB | |\n", figureWaiters, waiting.RSSPeak>>20)
 }
