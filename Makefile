@@ -13,6 +13,7 @@ TIMES       ?= 15
 SEED        ?= 1
 BENCHTIME   ?= 1s
 REPEAT      ?= 3
+SCALE       ?= 1
 TOOLS       ?= pprof perf strace
 FAULTS      ?= 1000
 CLUSTERS    ?= 5
@@ -25,6 +26,7 @@ TIMEOUT     ?= 10m
 CPU         ?= 1
 VERSION     ?= 0.4.0-dev
 REVISION    ?= $(shell git rev-parse --short=12 HEAD 2>/dev/null)
+BENCHMARKS  ?= docs/operations/benchmarks.md
 LDFLAGS     := -X main.version=$(VERSION) -X main.revision=$(REVISION)
 
 # One set of build settings, so that the binary, the tests and the linters share the build cache.
@@ -103,8 +105,8 @@ watermill-test: ## Run Watermill's Kafka test suite against the gateway
 celery-proof: ## Run TASKS Celery tasks through SQS on three nodes while a leader and a worker are killed (default 10000; needs .ci/tools)
 	cd gateway && TEST_REQUIRE_TOOLS=1 $(GO) test -count=1 -vet=off -timeout 30m -v -tags clients -run '^TestCeleryLoses' ./cmd/millrace-gateway -celery-tasks $(or $(TASKS),10000)
 
-sqs-figures: ## Measure SQS beside the HTTP API (a minute, a quiet machine)
-	cd gateway && $(GO) test -count=1 -vet=off -v -tags clients -run '^TestFiguresOfSQS$$' ./cmd/millrace-gateway -sqs-messages 20000
+sqs-figures: peers-build ## Measure SQS beside the HTTP API, and update the benchmarks page (half a minute, a quiet machine)
+	bin/peers insert $(BENCHMARKS) sqs $(GO) -C gateway test -count=1 -vet=off -v -tags clients -run '^TestFiguresOfSQS$$' ./cmd/millrace-gateway -sqs-messages 20000
 
 examples-test: ## Test the example modules (the outbox needs PostgreSQL)
 	for module in $(EXAMPLES); do (cd $$module && $(GOTEST) ./...); done
@@ -122,8 +124,10 @@ cluster-proof: ## Inject FAULTS faults into CLUSTERS real clusters at a time und
 kafka-proof: ## Kill nodes and gateways KILLS times under Kafka producers and a group, and check what they saw (default 40; SEED=N)
 	cd internal/cluster/prooftest && $(GO) test -count=1 -vet=off -timeout 2h -v ./kafkatest -kills $(KILLS) -seed $(SEED)
 
-kafka-bench: ## Compare franz-go through the gateway with the Go client (about seven minutes, a quiet machine, ulimit -n 20000)
-	cd gateway && $(GO) test -vet=off -run '^$$' -bench '^BenchmarkKafka' -benchtime 1x ./cmd/millrace-gateway
+KAFKA_BENCH = $(GO) -C gateway test ./cmd/millrace-gateway -vet=off -run '^$$' -benchtime 1x -bench
+
+kafka-bench: peers-build ## Compare the gateway with a null Kafka server and the Go client, and update the benchmarks page (a minute, a quiet machine)
+	bin/peers insert $(BENCHMARKS) kafka $(KAFKA_BENCH) KafkaLoads
 
 cluster-trials: ## Run the directed fault tests on real clusters (needs root and .ci/tools soak)
 	cd internal/cluster/prooftest && $(GO) test -vet=off -timeout 30m -v -skip '^TestProof$$' -parallel $(CLUSTERS)
@@ -230,17 +234,37 @@ peers: peers-build ## Run the same workloads on millrace and the installed broke
 	rm -f bench/receipts/peers.jsonl
 	bin/peers run -repeat $(REPEAT) -out bench/receipts/peers.jsonl
 	bin/peers run -repeat $$((2 * $(REPEAT))) -out bench/receipts/peers.jsonl -items publish,stream,latency,crowd -peers 'millrace,millrace unflushed,null,null flushed,hermitmq'
-	bin/peers report -docs docs/operations/benchmarks.md -html docs/operations/peers.html bench/receipts/peers.jsonl
+	bin/peers report -docs $(BENCHMARKS) -html docs/operations/peers.html bench/receipts/peers.jsonl
 
 peers-headline: peers-build ## Compare one node with Redis and HermitMQ, and update docs/operations/benchmarks.md (five minutes, a quiet machine)
 	rm -f bench/receipts/peers.jsonl
 	bin/peers run -rows headline -turns 7 -out bench/receipts/peers.jsonl
-	bin/peers report -docs docs/operations/benchmarks.md -html docs/operations/peers.html bench/receipts/peers.jsonl
+	bin/peers report -docs $(BENCHMARKS) -html docs/operations/peers.html bench/receipts/peers.jsonl
+	bin/peers insert $(BENCHMARKS) bulk bench/tables.sh bulk
 
-peers-scenarios: peers-build ## Measure slow handlers, delayed links and three nodes, and update docs/operations/benchmarks.md (a quiet machine)
+peers-scenarios: peers-build ## Measure slow handlers and delayed links, and update docs/operations/benchmarks.md (a quiet machine)
 	rm -f bench/receipts/scenarios.jsonl
 	bin/peers run -rows scenarios -repeat $(REPEAT) -out bench/receipts/scenarios.jsonl
-	bin/peers report -docs docs/operations/benchmarks.md bench/receipts/scenarios.jsonl
+	bin/peers report -docs $(BENCHMARKS) bench/receipts/scenarios.jsonl
+
+.PHONY: cluster-figures idle-figures
+cluster-figures: peers-build ## Compare three nodes with NATS, and update the benchmarks page (five minutes, a quiet machine)
+	rm -f bench/receipts/cluster.jsonl
+	bin/peers run -rows cluster -peers millrace,nats -turns 5 -scale $(SCALE) -out bench/receipts/cluster.jsonl
+	bin/peers report -docs $(BENCHMARKS) bench/receipts/cluster.jsonl
+	bin/peers insert $(BENCHMARKS) failover bin/peers cluster -rows kill,freeze,transfer -trials 20 -limit 10s
+	bin/peers insert $(BENCHMARKS) acks bench/tables.sh acks
+	bin/peers insert $(BENCHMARKS) routing bench/tables.sh routing
+
+# The three measurements mostly wait, so they run at the same time.
+idle-figures: build peers-build ## Measure idle workers and Kafka consumers, and update the benchmarks page (three minutes, ulimit -n 20000)
+	rm -f bench/receipts/idle*.jsonl
+	bin/peers insert $(BENCHMARKS) kafka-idle $(KAFKA_BENCH) KafkaIdle & pids=$$!; \
+	for row in idle idle-forwarded; do \
+	  bin/peers run -rows $$row -peers millrace -scale $(SCALE) -out bench/receipts/$$row.jsonl & pids+=" $$!"; \
+	done; \
+	status=0; for pid in $$pids; do wait $$pid || status=1; done; exit $$status
+	bin/peers report -docs $(BENCHMARKS) bench/receipts/idle*.jsonl
 
 profiles: peers-build ## Profile millrace under each of those workloads into bench/receipts (8 minutes; needs curl, perf and strace)
 	for tool in $(TOOLS); do \
