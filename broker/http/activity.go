@@ -10,7 +10,7 @@ import (
 )
 
 // seriesOfActivity is the most series that the figures of one queue have.
-const seriesOfActivity = 7
+const seriesOfActivity = 8
 
 // activity adds the figures of whole queues. They get only the room that all other series leave.
 func (d *detail) activity(b *broker.Broker, m *monitor.Monitor) {

@@ -153,6 +153,7 @@ var sources = map[*metrics.Family]source{
 		sc.w.Float(f.Published, topic, queue, "published")
 		sc.w.Float(f.Acked, topic, queue, "acked")
 		sc.w.Float(f.Failed, topic, queue, "failed")
+		sc.w.Float(f.Expired, topic, queue, "expired")
 	}),
 	metrics.QueueWorkers: perFigures(func(sc *scrape, f *activity.Figures, topic, queue string) {
 		sc.w.Uint(uint64(f.WorkerCount), topic, queue)

@@ -42,7 +42,7 @@ type clusterConn struct {
 
 // joinCluster creates the router and registers the handlers for calls from other nodes.
 func (s *Server) joinCluster(c forward.Cluster) {
-	s.router = forward.New(forward.Options{Cluster: c, Serve: s.ServeForwarded, Buffers: s.buffers, Log: s.log,
+	s.router = forward.New(forward.Options{Cluster: c, Serve: s.ServeForwarded, Buffers: s.buffers, Log: s.log, Topics: s.topicRefs,
 		Topic: func(name string) (forward.Topic, error) {
 			t, err := s.broker.Topic(name)
 			if err != nil {

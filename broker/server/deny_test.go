@@ -174,7 +174,8 @@ func TestDenyAppliesToEveryOpcode(t *testing.T) {
 		classify(forAdmins, protocol.OpClusterVerify, protocol.OpClusterBackup, protocol.OpBackupRead, protocol.OpClusterChange, protocol.OpClusterTransfer)
 		classify(filtersFaults, protocol.OpHealth)
 		classify(byKey, protocol.OpSubscriptionActivity, protocol.OpSubscriptionHistory)
-		classify(filtersFaults, protocol.OpOverview) // TestOverviewShowsOnlyWhatTheUserMayDescribe
+		classify(byKey, protocol.OpSubscriptionListPartial, protocol.OpSubscriptionShowPartial)
+		classify(filtersFaults, protocol.OpOverview, protocol.OpGroupActivity, protocol.OpUnavailable) // TestOverviewShowsOnlyWhatTheUserMayDescribe
 		classify(reachesNoTopic, protocol.OpOverviewHistory, protocol.OpPreflight)
 		classify(forAdmins, protocol.OpConns, protocol.OpKill, protocol.OpDrain, protocol.OpConfig, protocol.OpLogLevel, protocol.OpLogLines, protocol.OpUserPut,
 			protocol.OpUserList, protocol.OpUserDelete, protocol.OpTokenPut, protocol.OpACLPut, protocol.OpACLList, protocol.OpACLDelete, protocol.OpACLCheck)

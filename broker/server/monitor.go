@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/millrace-mq/millrace/broker/server/gate"
+	"github.com/millrace-mq/millrace/internal/broker/forward"
 	"github.com/millrace-mq/millrace/internal/broker/monitor"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
@@ -16,9 +17,20 @@ type monitorHandle = monitor.Handle // an alias, so that the embedded field is n
 func (s *Server) startMonitor() {
 	cluster, _ := s.options.Cluster.(monitor.Cluster)
 	m := monitor.New(monitor.Options{Broker: s.broker, Cluster: cluster, Stats: s.Stats, ConsoleRecords: s.counts.consoleRecords.Load,
-		Health: s.health, Visible: s.visibleTo})
+		Health: s.health, Visible: s.visibleTo, Membership: s.service.Groups.Membership})
 	s.service.Monitor, s.monitorHandle = m, monitor.HandleOf(m)
 	s.background.Go(func() { m.Run(s.lifetime) })
+	s.background.Go(func() { m.RunExpiry(s.lifetime) })
+	if s.router != nil {
+		s.background.Go(func() { s.router.WatchLeaders(s.lifetime) })
+	}
+}
+
+func (s *Server) topicRefs() (list []forward.Topic) {
+	for _, t := range s.broker.Topics() {
+		list = append(list, topicRef(t))
+	}
+	return list
 }
 
 // servesConsole also holds for a connection that another node forwards.

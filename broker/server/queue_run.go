@@ -137,11 +137,11 @@ func (c *conn) sendGrants(s *subscription) error {
 		return nil
 	}
 	sliced := false
-	s.part.Sending(r.base, r.end, r.messages, r.section.Size)
 	if r.slice {
 		sliced, err = q.slicer.send()
 	}
 	if err == nil && !sliced {
+		s.part.Sending(r.base, r.end, r.messages, r.section.Size)
 		err = c.sendWhole(s, r)
 	}
 	r.section.Release()

@@ -34,6 +34,7 @@ type sliceWriter struct {
 	epoch     uint16
 	sent      int // bytes of the run that are already written
 	slices    int
+	counted   bool       // the run is in the metrics
 	state     sliceState // result of the last try
 	err       error      // set in state sliceFailed
 }
@@ -57,6 +58,7 @@ func (w *sliceWriter) init(s *subscription) { w.sub, w.tryFunc = s, w.try }
 func (w *sliceWriter) send() (bool, error) {
 	c, part := w.sub.conn, w.sub.part
 	w.sent, w.watermark, w.epoch = 0, part.Visible().Offset, uint16(part.Epoch())
+	w.counted = false
 	for {
 		if err := c.sock.WhenWritable(w.tryFunc); err != nil {
 			return false, err
@@ -162,6 +164,10 @@ func (w *sliceWriter) build(buf []byte) ([]byte, error) {
 		if out, err = slicer.AppendTo(out, uint32(from-base), uint32(to-from)); err != nil {
 			return nil, w.damaged(err)
 		}
+	}
+	if !w.counted {
+		w.counted = true
+		w.sub.part.Sending(r.base, r.end, r.messages, int64(len(out)))
 	}
 	head := buf[size:first]
 	h := protocol.HeaderOf(head)

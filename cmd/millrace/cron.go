@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -12,8 +13,10 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/cmd/millrace/internal/status"
 	"github.com/millrace-mq/millrace/cmd/millrace/queues"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/internal/api/partial"
 	"github.com/millrace-mq/millrace/internal/api/recordjson"
 	"github.com/millrace-mq/millrace/internal/base/parse"
 	"github.com/millrace-mq/millrace/internal/broker/cron"
@@ -111,8 +114,15 @@ func listCrons(ctx context.Context, c *cli.Call, cl *client.Client) error {
 		}
 	}
 	out := c.Rows("topic", "name", "cron", "zone", "state", "next", "last", "fired", "skipped", "owner")
+	view, err := partial.Look(ctx, cl, cmp.Or(c.Args...))
+	if err != nil {
+		return err
+	}
 	var failed []error
 	for _, topic := range topics {
+		if view.Skip(topic, 0) {
+			continue
+		}
 		for info, err := range cl.Crons(ctx, topic) {
 			if len(c.Args) == 0 && errors.Is(err, protocol.UnknownTopic) { // deleted meanwhile
 				break
@@ -124,6 +134,9 @@ func listCrons(ctx context.Context, c *cli.Call, cl *client.Client) error {
 			f := cronFactsOf(&info)
 			out.Add(f.Topic, f.Name, f.Cron, f.Zone, f.State, strings.Join(f.Next, ""), f.Last, f.Fired, f.Skipped, f.Owner)
 		}
+	}
+	if err := status.Omitted(view); err != nil {
+		failed = append(failed, err)
 	}
 	if len(failed) > 0 && len(c.Args) > 0 {
 		return failed[0]
@@ -144,6 +157,13 @@ var cronShowCommand = cli.Command{
 		times := timesFlag(fs)
 		return func(ctx context.Context, c *cli.Call) error {
 			return verb.WithClient(ctx, c, func(cl *client.Client) error {
+				view, err := partial.Look(ctx, cl, c.Args[0])
+				if err != nil {
+					return err
+				}
+				if view.Skip(c.Args[0], 0) {
+					return status.Omitted(view)
+				}
 				info, err := cl.DescribeCron(ctx, c.Args[0], c.Args[1], int(*times))
 				if err != nil {
 					return err

@@ -8,10 +8,12 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/cmd/millrace/internal/status"
 	"github.com/millrace-mq/millrace/cmd/millrace/queues"
 	"github.com/millrace-mq/millrace/cmd/millrace/record"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/api/jobs"
+	"github.com/millrace-mq/millrace/internal/api/partial"
 	"github.com/millrace-mq/millrace/internal/api/recordjson"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
@@ -49,6 +51,10 @@ func peekDelayed(ctx context.Context, c *cli.Call, cl *client.Client, most int64
 	for n := range partitions {
 		partitions[n] = uint32(n)
 	}
+	view, err := partial.Look(ctx, cl, topic)
+	if err != nil {
+		return err
+	}
 	cell := func(b []byte) string {
 		cut := ""
 		if short := jobwire.Prefix(b, 60); c.Output != cli.OutputCSV && len(short) < len(b) {
@@ -58,7 +64,7 @@ func peekDelayed(ctx context.Context, c *cli.Call, cl *client.Client, most int64
 		return text + base + cut
 	}
 	out := c.Rows("ticket", "due", "key", "value")
-	for d, err := range jobs.ByDue(ctx, cl, topic, partitions, jobs.DuePosition{}) {
+	for d, err := range jobs.ByDue(ctx, cl, topic, view.Available(topic, partitions), jobs.DuePosition{}) {
 		ticket, r := protocol.Ticket{Topic: topic, Partition: d.Partition, Index: d.Index}.String(), d.Record()
 		if err == nil && c.Output == cli.OutputJSON {
 			_, err = fmt.Fprintf(c.Stdout, `{"ticket":%q,"due":%q,"truncated":%t,%s}`+"\n", ticket, queues.TimeText(d.Due), d.Truncated, recordjson.AppendContent(nil, &r))
@@ -66,8 +72,8 @@ func peekDelayed(ctx context.Context, c *cli.Call, cl *client.Client, most int64
 			out.Add(ticket, queues.TimeText(d.Due), cell(r.Key), cell(r.Value))
 		}
 		if most--; err != nil || most == 0 {
-			return errors.Join(err, out.Flush())
+			return errors.Join(err, status.Omitted(view), out.Flush())
 		}
 	}
-	return out.Flush()
+	return errors.Join(status.Omitted(view), out.Flush())
 }

@@ -131,7 +131,7 @@ func TestGroupsAreShownListedAndRemoved(t *testing.T) {
 		p := facts["partitions"].([]any)[1].(map[string]any)
 		require.Equal(t, []any{"t", 1.0, 5.0, 5.0, 0.0, 0.0, m["member"], false}, []any{p["topic"], p["partition"], p["committed"], p["end"], p["lag"], p["lag_seconds"], p["owner"], p["moving"]})
 		text := must(t, b, "", "groups", "show", "g")
-		require.Regexp(t, `^g   stable   generation 1   1 member   lag 0 records, 0s behind\n\nMEMBER +CLIENT +INSTANCE +PHASE +SINCE +HEARD +PARTITIONS +LAG +BEHIND +MARK\n`, text)
+		require.Regexp(t, `^g   stable   generation 1   1 member   lag 0 records, 0s behind\nNo message waits for the group.\n\nMEMBER +CLIENT +INSTANCE +PHASE +SINCE +HEARD +PARTITIONS +LAG +BEHIND +MARK\n`, text)
 		require.Regexp(t, `\nTOPIC +PARTITION +COMMITTED +END +LAG +BEHIND +OWNER +CLIENT +EPOCH +MOVING\n`, text)
 		require.Regexp(t, `\nt +1 +5 +5 +0 +0s +[0-9a-f]{16} +\S+ pid \d+ +1 +false\n$`, text)
 		require.Regexp(t, `(?s)RATE`, must(t, b, "", "groups", "show", "g", "--over", "10ms"))

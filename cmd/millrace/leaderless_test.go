@@ -1,11 +1,16 @@
 package main
 
 import (
+	"context"
+	"strings"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/api/jobs"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
@@ -33,8 +38,74 @@ func TestTopicsLsMarksTopicsWithPartitionsWithoutALeader(t *testing.T) {
 		require.Contains(t, got.stderr, "groups may be missing")
 		got = startOnMemnet(t.Context(), c.Others(dead)[0].Addr, nil, "top", "-b", "-n", "1", "--no-routing").wait()
 		require.Contains(t, got.stdout, "groups may be missing", got.stderr)
-		require.Contains(t, got.stdout, "the queues of 1 topic are missing")
+		require.Contains(t, got.stdout, "the queues of 1 topic are incomplete")
 		got = startOnMemnet(t.Context(), c.Others(dead)[0].Addr, nil, "groups", "show", "billing", "--no-routing").wait()
 		require.Contains(t, got.stderr, "was not found, but a partition's leader does not answer")
+	})
+}
+
+func TestCommandsShowWhatIsAvailable(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c := clustertest.Start(t)
+		node := c.Nodes[0]
+		run := func(limit time.Duration, line string) outcome {
+			ctx, cancel := context.WithTimeout(t.Context(), limit)
+			defer cancel()
+			return startOnMemnet(ctx, node.Addr, nil, strings.Fields(line+" --no-routing")...).wait()
+		}
+		prepare := func(lines ...string) {
+			for _, line := range lines {
+				got := run(time.Minute, line)
+				require.Equal(t, cli.ExitOK, got.code, "%s: %s", line, got.stderr)
+			}
+		}
+		prepare("topics create s -p 3 replicas=1 max_backlog=1000", "topics create t", "cron set t nightly @daily", "subs create s q")
+		for _, n := range []string{"0", "1", "2"} {
+			prepare("produce s a b -k k --partition "+n, "produce s c --delay 1h --partition "+n)
+		}
+		for n := range uint32(3) {
+			_, err := jobs.Act(t.Context(), c.Client(), protocol.OpMessageDead, "s", "q", []protocol.Address{{Topic: "s", Partition: n}})
+			require.NoError(t, err)
+		}
+		prepare("consume s -g g -n 3")
+		c.Settle()
+		dead := c.Leader("s", 0)
+		node = c.Others(dead)[0]
+		dead.Kill()
+		testenv.Sleep(10 * time.Second)
+
+		for _, want := range []struct {
+			line, stdout string
+			code         cli.ExitCode
+		}{
+			{"topics ls", `t .* ok`, cli.ExitOK},
+			{"topics show s", `2 +ok`, cli.ExitOK},
+			{"groups ls", `g +empty`, cli.ExitOK},
+			{"groups show g", `lag at least .*\n1 of 3 partitions is unavailable`, cli.ExitOK},
+			{"subs ls s", `q .* unavailable`, cli.ExitTimeout},
+			{"subs show s q", `without partition 0: 4 accepted = 2 ready`, cli.ExitTimeout},
+			{"subs show s q -o json", `"unavailable_partitions":\[0\]`, cli.ExitTimeout},
+			{"peek s --queue q", `s/2@1`, cli.ExitTimeout},
+			{"search k", `s/2@1`, cli.ExitTimeout},
+			{"search none", ``, cli.ExitTimeout},
+			{"trace s --key k", `s/2@1`, cli.ExitTimeout},
+			{"trace s/0@1", `^$`, cli.ExitTimeout},
+			{"delay ls s", `s/2#`, cli.ExitTimeout},
+			{"delay peek s", `s/2#`, cli.ExitTimeout},
+			{"delay stats s", `2 messages waiting.*without partition 0`, cli.ExitTimeout},
+			{"dlq ls s", `s/\d@0`, cli.ExitTimeout},
+			{"cron ls", `nightly`, cli.ExitTimeout},
+			{"top -b -n 1 -i 100ms", `s +q +0 +2\+\?`, cli.ExitTimeout},
+		} {
+			got := run(time.Second, want.line)
+			assert.Regexp(t, want.stdout, got.stdout, want.line)
+			assert.Regexp(t, "leader", got.stderr, want.line)
+			assert.NotContains(t, got.stderr, "deadline", want.line)
+			assert.Equal(t, want.code, got.code, "%s: %s", want.line, got.stderr)
+		}
+		for _, line := range []string{"subs rm s q --yes", "dlq drop s --yes"} {
+			got := run(5*time.Minute, line)
+			assert.Equal(t, cli.ExitTimeout, got.code, "%s: %s", line, got.stderr)
+		}
 	})
 }

@@ -9,9 +9,11 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/cmd/millrace/internal/status"
 	"github.com/millrace-mq/millrace/cmd/millrace/queues"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/api/jobs"
+	"github.com/millrace-mq/millrace/internal/api/partial"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -41,11 +43,18 @@ var searchCommand = cli.Command{
 func searchKey(ctx context.Context, c *cli.Call, cl *client.Client, depth uint64) error {
 	out, found := c.Rows("message", "at", "state"), false
 	var failed []error
+	view, err := partial.Look(ctx, cl, "")
+	if err != nil {
+		return err
+	}
 	for t, err := range cl.Topics(ctx) {
 		if err != nil {
 			return errors.Join(err, out.Flush())
 		}
 		for n := range t.Partitions {
+			if view.Skip(t.Name, n) {
+				continue
+			}
 			matches, more, err := jobs.Search(ctx, cl, t.Name, n, c.Args[0], depth)
 			if errors.Is(err, protocol.Denied) || errors.Is(err, protocol.UnknownTopic) {
 				break
@@ -71,6 +80,9 @@ func searchKey(ctx context.Context, c *cli.Call, cl *client.Client, depth uint64
 				c.Notice("%s/%d has more matches; trace --key lists all", t.Name, n)
 			}
 		}
+	}
+	if err := status.Omitted(view); err != nil {
+		failed = append(failed, err)
 	}
 	if !found && len(failed) == 0 {
 		return cli.WithCode(cli.ExitNotFound, fmt.Errorf("no message with the key %q among the newest %d of each partition", c.Args[0], depth))

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"path"
+	"slices"
 	"strings"
 	"time"
 
@@ -13,7 +14,9 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/status"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/internal/api/partial"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -64,7 +67,7 @@ var Show = cli.Command{
 	Name:    "groups show",
 	Args:    "GROUP",
 	MinArgs: 1, MaxArgs: 1,
-	Summary: "Show a group's members, committed offsets and lag",
+	Summary: "Show a group's diagnosis, members, committed offsets and lag",
 	Help: "COMMITTED is the next offset to read, LAG the number of records from there to END, and BEHIND the age of the record at " +
 		"COMMITTED. Every partition of the group's topics is listed; without a commit, lag counts from the first retained " +
 		"record. BEHIND is - until the group has committed somewhere in the topic. With --over, RATE is the records " +
@@ -72,7 +75,7 @@ var Show = cli.Command{
 		`With -o json: {"group","state","generation","lag","lag_seconds","members":[{"member","client","instance","phase","since","session_seconds","quiet_seconds","partitions","lag","lag_seconds","rate","mark"}],"partitions":[{"topic","partition","committed","end","lag","lag_seconds","owner","client","epoch","moving","rate","problem"}]}; ` +
 		"committed, lag_seconds, owner and rate are null if there is no value. An unreadable partition has a problem, null " +
 		"for end and lag, and is not counted in the group's lag. generation counts the assignments since the group had its " +
-		"first member. CSV has a row for each partition.",
+		"first member. activity is what GET /v1/groups/GROUP/activity returns. CSV has a row for each partition.",
 	Prepare:  `seq 1 9 | millrace produce orders -q; millrace consume orders -g billing -n 3 > seen`,
 	Examples: "millrace groups show billing # members, and each partition's offset and lag",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
@@ -120,9 +123,20 @@ func show(ctx context.Context, c *cli.Call, cl *client.Client, over time.Duratio
 	if c.Output == cli.OutputCSV {
 		return partitionRows(c, facts.Partitions, over > 0)
 	}
-	return c.Object(facts, func(w io.Writer) {
+	explained, err := askActivity(ctx, cl, c.Args[0])
+	if err != nil {
+		return err
+	}
+	lag := cli.Plural(int(facts.Lag), "record")
+	if slices.ContainsFunc(facts.Partitions, func(p PartitionFacts) bool { return p.Lag == nil }) {
+		lag = "at least " + lag
+	}
+	return c.Object(explainedFacts{facts, explained}, func(w io.Writer) {
 		fmt.Fprintf(w, "%s   %s   generation %d   %s   lag %s%s\n", cli.Printable(facts.Group), facts.State, facts.Generation, cli.Plural(len(facts.Members), "member"),
-			cli.Plural(int(facts.Lag), "record"), behindText(facts.LagSeconds))
+			lag, behindText(facts.LagSeconds))
+		if explained != nil {
+			fmt.Fprintln(w, explained.Diagnosis)
+		}
 		inner := &cli.Call{World: cli.World{Stdout: w}}
 		if len(facts.Members) > 0 {
 			fmt.Fprintln(w)
@@ -133,6 +147,20 @@ func show(ctx context.Context, c *cli.Call, cl *client.Client, over time.Duratio
 			_ = partitionRows(inner, facts.Partitions, over > 0) // w keeps its error
 		}
 	})
+}
+
+type explainedFacts struct {
+	Facts
+	Activity *activity.GroupActivity `json:"activity,omitempty"`
+}
+
+// askActivity returns nil if the broker is of a release without GROUP_ACTIVITY.
+func askActivity(ctx context.Context, cl *client.Client, group string) (*activity.GroupActivity, error) {
+	if ok, err := partial.Supported(ctx, cl); !ok {
+		return nil, err
+	}
+	g := new(activity.GroupActivity)
+	return g, cl.Ask(ctx, protocol.OpGroupActivity, group, nil, g)
 }
 
 func behindText(s *float64) string {

@@ -13,8 +13,10 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/cmd/millrace/internal/status"
 	"github.com/millrace-mq/millrace/cmd/millrace/record"
 	"github.com/millrace-mq/millrace/internal/api/deadletter"
+	"github.com/millrace-mq/millrace/internal/api/partial"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -22,7 +24,7 @@ import (
 //
 // Errors: those of the client.
 func ListDead(ctx context.Context, c *cli.Call, cl *client.Client, f *DeadFilter, most int64) error {
-	topics, err := deadTopics(ctx, cl, c.Args[0], f)
+	topics, view, err := lookAtDead(ctx, cl, c.Args[0], f)
 	if err != nil {
 		return err
 	}
@@ -32,7 +34,7 @@ func ListDead(ctx context.Context, c *cli.Call, cl *client.Client, f *DeadFilter
 		out = c.Rows("dead_letter", "origin", "subscription", "attempts", "died", "reason")
 	}
 	now, left := c.Now(), most
-	err = deadletter.Each(ctx, cl, topics, f.chooses(), func(d *deadletter.Letter) error {
+	err = deadletter.EachIn(ctx, cl, view, topics, f.chooses(), func(d *deadletter.Letter) error {
 		if left == 0 && most > 0 {
 			c.Notice("there are more; -n 0 lists all")
 			return errEnough
@@ -49,7 +51,16 @@ func ListDead(ctx context.Context, c *cli.Call, cl *client.Client, f *DeadFilter
 	if errors.Is(err, errEnough) {
 		err = nil
 	}
-	return errors.Join(err, out.Flush())
+	return errors.Join(err, status.Omitted(view), out.Flush())
+}
+
+// lookAtDead is deadTopics for a command that changes nothing, and so may leave out partitions.
+func lookAtDead(ctx context.Context, cl *client.Client, topic string, f *DeadFilter) (topics []string, view *partial.View, err error) {
+	topics, err = deadTopics(ctx, cl, topic, f)
+	if err == nil {
+		view, err = partial.Look(ctx, cl, "")
+	}
+	return topics, view, err
 }
 
 var errEnough = errors.New("enough")
@@ -78,12 +89,12 @@ type deadGroup struct {
 //
 // Errors: those of the client.
 func GroupDead(ctx context.Context, c *cli.Call, cl *client.Client, f *DeadFilter, by string) error {
-	topics, err := deadTopics(ctx, cl, c.Args[0], f)
+	topics, view, err := lookAtDead(ctx, cl, c.Args[0], f)
 	if err != nil {
 		return err
 	}
 	groups := map[string]*deadGroup{}
-	err = deadletter.Each(ctx, cl, topics, f.chooses(), func(d *deadletter.Letter) error {
+	err = deadletter.EachIn(ctx, cl, view, topics, f.chooses(), func(d *deadletter.Letter) error {
 		name := map[string]string{"reason": d.Why(), "subscription": d.Subscription, "holder": d.Holder}[by]
 		if by == "pattern" {
 			name = d.Pattern()
@@ -125,7 +136,7 @@ func GroupDead(ctx context.Context, c *cli.Call, cl *client.Client, f *DeadFilte
 			out.Add(g.count, g.name, rfc3339(g.first), rfc3339(g.last), g.example)
 		}
 	}
-	return out.Flush()
+	return errors.Join(status.Omitted(view), out.Flush())
 }
 
 func rfc3339(t time.Time) string {
@@ -139,13 +150,13 @@ func rfc3339(t time.Time) string {
 //
 // Errors: those of the client and of writing.
 func ExportDead(ctx context.Context, c *cli.Call, cl *client.Client, f *DeadFilter) error {
-	topics, err := deadTopics(ctx, cl, c.Args[0], f)
+	topics, view, err := lookAtDead(ctx, cl, c.Args[0], f)
 	if err != nil {
 		return err
 	}
 	out := cli.NewLazyWriter(c.Stdout)
 	n := 0
-	err = deadletter.Each(ctx, cl, topics, f.chooses(), func(d *deadletter.Letter) error {
+	err = deadletter.EachIn(ctx, cl, view, topics, f.chooses(), func(d *deadletter.Letter) error {
 		line, err := deadJSON(d)
 		if err != nil {
 			return err
@@ -154,7 +165,7 @@ func ExportDead(ctx context.Context, c *cli.Call, cl *client.Client, f *DeadFilt
 		_, err = out.Write(line)
 		return err
 	})
-	err = errors.Join(err, out.Flush())
+	err = errors.Join(err, status.Omitted(view), out.Flush())
 	if err == nil {
 		c.Notice("%s", cli.Plural(n, "dead letter"))
 	}
@@ -185,9 +196,10 @@ func ShowDead(ctx context.Context, c *cli.Call, cl *client.Client, a protocol.Ad
 		return printDead(ctx, c, cl, d)
 	}
 	f := &DeadFilter{}
-	topics, err := deadTopics(ctx, cl, a.Topic, f)
+	topics, view, err := lookAtDead(ctx, cl, a.Topic, f)
 	switch {
 	case err != nil:
+	case slices.Contains(topics, a.Topic) && view.Skip(a.Topic, a.Partition):
 	case slices.Contains(topics, a.Topic):
 		var info protocol.TopicInfo
 		info, err = cl.DescribeTopic(ctx, a.Topic)
@@ -202,12 +214,15 @@ func ShowDead(ctx context.Context, c *cli.Call, cl *client.Client, a protocol.Ad
 			return show(&d)
 		})
 	default:
-		err = deadletter.Each(ctx, cl, topics, f.chooses(), func(d *deadletter.Letter) error {
+		err = deadletter.EachIn(ctx, cl, view, topics, f.chooses(), func(d *deadletter.Letter) error {
 			if d.Origin == a {
 				return show(d)
 			}
 			return nil
 		})
+	}
+	if err == nil {
+		err = status.Omitted(view)
 	}
 	if err == nil && !shown {
 		err = cli.WithCode(cli.ExitNotFound, fmt.Errorf("%s is not among the dead letters", a))
@@ -252,6 +267,9 @@ func printDead(ctx context.Context, c *cli.Call, cl *client.Client, d *deadlette
 
 // history is the timeline of a message, or why there is none.
 func history(ctx context.Context, cl *client.Client, a protocol.Address) string {
+	if view, err := partial.Look(ctx, cl, a.Topic); err == nil && view.Skip(a.Topic, a.Partition) {
+		return fmt.Sprintf("the history of %s is unavailable: %v\n", a, view.Reason(a.Topic))
+	}
 	var life []protocol.TraceEvent
 	for e, err := range cl.Trace(ctx, a.Topic, protocol.Trace{Partition: a.Partition, Offset: a.Offset}) {
 		if err != nil {

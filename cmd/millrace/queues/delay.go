@@ -10,6 +10,8 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/cmd/millrace/internal/status"
+	"github.com/millrace-mq/millrace/internal/api/partial"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -29,14 +31,21 @@ func ListDelayed(ctx context.Context, c *cli.Call, cl *client.Client, chosen *ui
 	}
 	out := c.Rows(columns...)
 	left := most
+	view, err := partial.Look(ctx, cl, c.Args[0])
+	if err != nil {
+		return err
+	}
 	for _, n := range partitions {
+		if view.Skip(c.Args[0], n) {
+			continue
+		}
 		for it, err := range cl.Scheduled(ctx, c.Args[0], n, client.ScheduleFilter{Before: before}) {
 			if err != nil {
 				return err
 			}
 			if left == 0 && most > 0 {
 				c.Notice("there are more; -n 0 lists all")
-				return out.Flush()
+				return errors.Join(status.Omitted(view), out.Flush())
 			}
 			left--
 			key := any(nil)
@@ -46,7 +55,7 @@ func ListDelayed(ctx context.Context, c *cli.Call, cl *client.Client, chosen *ui
 			out.Add(protocol.Ticket{Topic: c.Args[0], Partition: n, Index: it.Index}.String(), Until{it.Due, now}, it.Records, cli.ByteSize(it.Size), it.Lane.String(), key)
 		}
 	}
-	return out.Flush()
+	return errors.Join(status.Omitted(view), out.Flush())
 }
 
 // delayFacts summarizes the delayed messages of a topic.
@@ -56,6 +65,8 @@ type delayFacts struct {
 	Bytes   uint64     `json:"bytes"`
 	Next    string     `json:"next"` // RFC 3339; empty = nothing waits
 	Due     []delayBar `json:"due"`
+
+	Unavailable []uint32 `json:"unavailable_partitions,omitempty"`
 }
 
 // delayBar is one bar of the histogram of due times.
@@ -68,7 +79,11 @@ type delayBar struct {
 //
 // Errors: those of the client.
 func CountDelayed(ctx context.Context, c *cli.Call, cl *client.Client) error {
-	stats, err := cl.ScheduleStats(ctx, c.Args[0])
+	view, err := partial.Look(ctx, cl, c.Args[0])
+	if err != nil {
+		return err
+	}
+	stats, err := view.ScheduleStats(ctx, cl, c.Args[0])
 	if err != nil {
 		return err
 	}
@@ -85,10 +100,14 @@ func CountDelayed(ctx context.Context, c *cli.Call, cl *client.Client) error {
 		}
 		facts.Due, most = append(facts.Due, bar), max(most, n)
 	}
-	return c.Object(facts, func(w io.Writer) {
+	facts.Unavailable = view.Unavailable(facts.Topic)
+	err = c.Object(facts, func(w io.Writer) {
 		fmt.Fprintf(w, "%s: %s waiting, %s", facts.Topic, cli.Plural(int(facts.Waiting), "message"), cli.HumanSize(int64(facts.Bytes)))
 		if next != 0 {
 			fmt.Fprintf(w, ", the next one due in %s", Until{next, c.Now()}.Text())
+		}
+		if len(facts.Unavailable) > 0 {
+			fmt.Fprintf(w, ", without %s", partial.Name(facts.Unavailable))
 		}
 		fmt.Fprintln(w)
 		table := cli.NewTextTable()
@@ -106,6 +125,7 @@ func CountDelayed(ctx context.Context, c *cli.Call, cl *client.Client) error {
 			fmt.Fprint(w, table)
 		}
 	})
+	return errors.Join(status.Omitted(view), err)
 }
 
 // TicketAct acts on a scheduled message, and reports whether it was still pending.

@@ -3,14 +3,17 @@ package queues
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/cmd/millrace/internal/status"
 	"github.com/millrace-mq/millrace/cmd/millrace/record"
 	"github.com/millrace-mq/millrace/internal/api/deadletter"
 	"github.com/millrace-mq/millrace/internal/api/jobs"
+	"github.com/millrace-mq/millrace/internal/api/partial"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -49,8 +52,15 @@ func Peek(ctx context.Context, c *cli.Call, cl *client.Client, o *PeekOptions) e
 	if c.Output != cli.OutputJSON {
 		p.out = c.Rows("message", "state", "attempts", "until", "holder", "key", "value", "error")
 	}
+	view, err := partial.Look(ctx, cl, c.Args[0])
+	if err != nil {
+		return err
+	}
 	left := o.Most
 	for _, n := range partitions {
+		if view.Skip(c.Args[0], n) {
+			continue
+		}
 		for item, err := range cl.Peek(ctx, c.Args[0], n, o.Group, peekStates[o.State], 0) {
 			if err != nil {
 				return err
@@ -72,9 +82,9 @@ func Peek(ctx context.Context, c *cli.Call, cl *client.Client, o *PeekOptions) e
 		}
 	}
 	if p.out != nil {
-		return p.out.Flush()
+		err = p.out.Flush()
 	}
-	return nil
+	return errors.Join(status.Omitted(view), err)
 }
 
 // partitionsOf lists the partitions of a topic, or the one that was chosen.

@@ -12,8 +12,10 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/cmd/millrace/internal/status"
 	"github.com/millrace-mq/millrace/cmd/millrace/record"
 	"github.com/millrace-mq/millrace/internal/api/deadletter"
+	"github.com/millrace-mq/millrace/internal/api/partial"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -31,7 +33,11 @@ func Trace(ctx context.Context, c *cli.Call, cl *client.Client, chosen *uint32, 
 		rows = c.Rows("message", "kind", "at", "index", "attempt", "lease", "until", "subscription", "actor", "reason", "dead_letter", "copy")
 	}
 	messages := 0
-	for _, n := range partitions {
+	view, err := partial.Look(ctx, cl, topic)
+	if err != nil {
+		return err
+	}
+	for _, n := range view.Available(topic, partitions) {
 		ask.Partition = n
 		var life []protocol.TraceEvent
 		tell := func() error {
@@ -68,10 +74,10 @@ func Trace(ctx context.Context, c *cli.Call, cl *client.Client, chosen *uint32, 
 			return err
 		}
 	}
-	if messages == 0 {
+	if messages == 0 && len(view.Skipped) == 0 {
 		return cli.WithCode(cli.ExitNotFound, fmt.Errorf("no such message in %s", topic))
 	}
-	return nil
+	return status.Omitted(view)
 }
 
 // absent rewords a trace error that means that the message or ticket does not exist.

@@ -35,6 +35,9 @@ func printActivity(w io.Writer, q *activity.Queue) {
 	}
 	figures := cli.NewTextTable()
 	figures.Add([]string{"  per second", fmt.Sprintf("%s published, %s acked, %s failed", plain(q.Published), plain(q.Acked), plain(q.Failed))})
+	if q.Expired > 0 {
+		figures.Add([]string{"  expired per second", plain(q.Expired)})
+	}
 	figures.Add([]string{"  oldest ready job", span(q.OldestReady)})
 	figures.Add([]string{"  time in handler", span(q.Handler)})
 	figures.Add([]string{"  time to drain", span(q.Drain)})

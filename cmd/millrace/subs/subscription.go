@@ -12,6 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/status"
 	"github.com/millrace-mq/millrace/cmd/millrace/queues"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/internal/api/partial"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -23,7 +24,7 @@ var Ls = cli.Command{
 	MinArgs: 1, MaxArgs: 1,
 	Summary: "List the subscriptions of a topic",
 	Help: "A subscription is a queue on a topic, whose consumers share one backlog. Each message that it accepted is ready, leased, " +
-		"retrying, acked, dead or expired.",
+		"retrying, acked, dead or expired. state is the kind of the diagnosis that subs show prints; CSV has neither it nor workers.",
 	Prepare:  `millrace topics create emails; millrace subs create emails mailer`,
 	Examples: "millrace subs ls emails # with each one's backlog",
 	Setup: func(*flag.FlagSet) cli.RunFunc {
@@ -34,18 +35,46 @@ var Ls = cli.Command{
 }
 
 func listSubscriptions(ctx context.Context, c *cli.Call, cl *client.Client) error {
-	out := c.Rows("subscription", "kind", "consumers", "accepted", "ready", "leased", "retrying", "acked", "dead", "expired", "paused")
-	for s, err := range cl.Subscriptions(ctx, c.Args[0]) {
+	view, err := partial.Look(ctx, cl, c.Args[0])
+	if err != nil {
+		return err
+	}
+	columns := []string{"subscription", "kind", "consumers", "accepted", "ready", "leased", "retrying", "acked", "dead", "expired", "paused"}
+	if c.Output != cli.OutputCSV {
+		columns = append(columns, "workers", "state")
+	}
+	out := c.Rows(columns...)
+	for s, err := range view.Subscriptions(ctx, cl, c.Args[0]) {
 		if err != nil {
 			return err
 		}
-		n := s.Counts
-		out.Add(s.Spec.Name, s.Spec.Kind.String(), s.Consumers, n.Accepted, n.Ready, n.Leased, n.Retrying, n.Acked, n.Dead, n.Expired, s.Spec.Settings.Paused())
+		explained, err := askActivity(ctx, cl, c.Args[0], s.Spec.Name)
+		if errors.Is(err, protocol.UnknownSubscription) { // deleted meanwhile
+			continue
+		}
+		if err != nil {
+			return err
+		}
+		n, workers, state := s.Counts, int(s.Consumers), activity.Unknown
+		if explained != nil {
+			workers, state = explained.WorkerCount, explained.State
+		}
+		out.Add([]any{s.Spec.Name, s.Spec.Kind.String(), s.Consumers, n.Accepted, n.Ready, n.Leased, n.Retrying, n.Acked, n.Dead, n.Expired, s.Spec.Settings.Paused(),
+			workers, string(state)}[:len(columns)]...)
 	}
 	if err := out.Flush(); err != nil {
 		return err
 	}
-	return status.Warn(ctx, c, cl, c.Args[0])
+	return warn(ctx, c, cl, view)
+}
+
+// warn says what the counts of a topic's subscriptions leave out. Only a missing leader is an error.
+func warn(ctx context.Context, c *cli.Call, cl *client.Client, view *partial.View) error {
+	err := status.Warn(ctx, c, cl, c.Args[0])
+	if omitted := status.Omitted(view); errors.Is(omitted, protocol.NoQuorum) {
+		return errors.Join(omitted, err)
+	}
+	return err
 }
 
 // Show is the command subs show.
@@ -63,7 +92,11 @@ var Show = cli.Command{
 	Setup: func(*flag.FlagSet) cli.RunFunc {
 		return func(ctx context.Context, c *cli.Call) error {
 			return verb.WithClient(ctx, c, func(cl *client.Client) error {
-				info, err := cl.DescribeSubscription(ctx, c.Args[0], c.Args[1])
+				view, err := partial.Look(ctx, cl, c.Args[0])
+				if err != nil {
+					return err
+				}
+				info, err := view.DescribeSubscription(ctx, cl, c.Args[0], c.Args[1])
 				if err != nil {
 					return verb.AdviseSubscription(c.Args[0], c.Args[1], err)
 				}
@@ -71,10 +104,10 @@ var Show = cli.Command{
 				if err != nil {
 					return verb.AdviseSubscription(c.Args[0], c.Args[1], err)
 				}
-				if err := printSubscription(c, c.Args[0], info, explained); err != nil {
+				if err := printSubscription(c, c.Args[0], info, explained, view.Unavailable(c.Args[0])...); err != nil {
 					return err
 				}
-				return status.Warn(ctx, c, cl, c.Args[0])
+				return warn(ctx, c, cl, view)
 			})
 		}
 	},
@@ -105,6 +138,7 @@ type subscriptionFacts struct {
 	Settings     map[string]uint64   `json:"settings"`     // times in milliseconds
 	Partitions   []subscriptionPlace `json:"partitions"`
 	Activity     *activity.Queue     `json:"activity,omitempty"`
+	Unavailable  []uint32            `json:"unavailable_partitions,omitempty"` // which the counts leave out
 }
 
 // subscriptionPlace is a subscription in one partition.
@@ -143,9 +177,9 @@ func subscriptionFactsOf(topic string, info protocol.SubscriptionInfo) subscript
 }
 
 // printSubscription shows a subscription in every form; CSV has a row for each partition. explained may be nil.
-func printSubscription(c *cli.Call, topic string, info protocol.SubscriptionInfo, explained *activity.Queue) error {
+func printSubscription(c *cli.Call, topic string, info protocol.SubscriptionInfo, explained *activity.Queue, unavailable ...uint32) error {
 	facts := subscriptionFactsOf(topic, info)
-	facts.Activity = explained
+	facts.Activity, facts.Unavailable = explained, unavailable
 	if c.Output == cli.OutputCSV {
 		return placeRows(c, facts.Partitions)
 	}
@@ -154,6 +188,9 @@ func printSubscription(c *cli.Call, topic string, info protocol.SubscriptionInfo
 		fmt.Fprintf(w, "%s of %s   %s, %s   created %s\n\n", facts.Subscription, topic, facts.Kind, cli.Plural(int(facts.Consumers), "consumer"), facts.Created)
 		if facts.Paused {
 			fmt.Fprintf(w, "paused: no message is delivered until millrace subs resume %s %s\n\n", topic, facts.Subscription)
+		}
+		if len(unavailable) > 0 {
+			fmt.Fprintf(w, "without %s: ", partial.Name(unavailable))
 		}
 		fmt.Fprintf(w, "%d accepted = %d ready + %d leased + %d retrying + %d acked + %d dead + %d expired\n\n",
 			n.Accepted, n.Ready, n.Leased, n.Retrying, n.Acked, n.Dead, n.Expired)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/status"
+	"github.com/millrace-mq/millrace/internal/api/partial"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -32,6 +33,8 @@ type Queue struct {
 	Leased    uint64 `json:"leased"`
 	Retrying  uint64 `json:"retrying"`
 	Dead      uint64 `json:"dead"`
+
+	Unreadable int `json:"unreadable,omitempty"` // partitions that the counts leave out
 }
 
 // groups returns the groups by descending lag. cut reports that not all were queried.
@@ -69,8 +72,8 @@ func groups(ctx context.Context, cl *client.Client) (list []Group, cut bool, err
 	return list, cut, nil
 }
 
-// queues are the subscriptions by descending backlog. skipped names the topics that cannot be asked, because one of
-// their partitions has no leader.
+// queues are the subscriptions by descending backlog. skipped names the topics with a partition that has no leader.
+// Their queues are incomplete or, on release 0.3.0, missing.
 func queues(ctx context.Context, cl *client.Client) (list []Queue, cut bool, skipped []string, err error) {
 	var topics []string
 	for t, err := range cl.Topics(ctx) {
@@ -86,13 +89,20 @@ func queues(ctx context.Context, cl *client.Client) (list []Queue, cut bool, ski
 	if err != nil {
 		return nil, false, nil, err
 	}
+	view, err := partial.Look(ctx, cl, "")
+	if err != nil {
+		return nil, false, nil, err
+	}
 	list, skipped = []Queue{}, []string{}
 	for _, topic := range topics {
+		unreadable := len(view.Unavailable(topic))
 		if leaderless[topic] > 0 {
 			skipped = append(skipped, topic)
+		}
+		if leaderless[topic] > 0 && unreadable == 0 {
 			continue
 		}
-		for s, err := range cl.Subscriptions(ctx, topic) {
+		for s, err := range view.Subscriptions(ctx, cl, topic) {
 			if errors.Is(err, protocol.UnknownTopic) {
 				break // it was removed since it was listed
 			}
@@ -100,7 +110,7 @@ func queues(ctx context.Context, cl *client.Client) (list []Queue, cut bool, ski
 				return nil, false, nil, err
 			}
 			n := s.Counts
-			list = append(list, Queue{topic, s.Spec.Name, uint32(s.Consumers), n.Ready, n.Leased, n.Retrying, n.Dead})
+			list = append(list, Queue{topic, s.Spec.Name, uint32(s.Consumers), n.Ready, n.Leased, n.Retrying, n.Dead, unreadable})
 		}
 	}
 	slices.SortStableFunc(list, func(a, b Queue) int { return cmp.Compare(b.Ready+b.Leased+b.Retrying, a.Ready+a.Leased+a.Retrying) })

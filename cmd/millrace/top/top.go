@@ -24,7 +24,7 @@ var Top = cli.Command{
 	Help: "On a terminal it uses the full screen until q or Ctrl-C. With -b, or if standard output is not a terminal, it prints one " +
 		"sample after another, up to -n.\n" +
 		"Groups are sorted by lag and queues by backlog. At most 200 groups, and the subscriptions of 200 topics, are " +
-		"queried; a line says when there are more, or when a missing leader hides groups or queues. With -n, it exits 4 if the last sample lacks queues for that reason. The first problems that health lists are shown at the top; +? marks a lag " +
+		"queried; a line says when there are more, or when a missing leader hides groups or queues. With -n, it exits 4 if the last sample lacks queues for that reason. The first problems that health lists are shown at the top; +? marks a lag or count " +
 		"that leaves out partitions which cannot be read.\n" +
 		"With -o json, one line per sample: " +
 		`{"rates":{…},"groups":[{"group","members","lag","lag_seconds","unreadable"}],"queues":[{"topic","subscription","consumers","ready","leased","retrying","dead"}],"cut","groups_incomplete","topics_skipped","no_quorum","problems"}; ` +
@@ -63,7 +63,7 @@ type Frame struct {
 	Cut    bool    `json:"cut"` // there are more groups or topics than were asked for
 
 	GroupsIncomplete bool     `json:"groups_incomplete"` // a partition's leader does not answer
-	TopicsSkipped    []string `json:"topics_skipped"`    // their queues are missing, because a partition has no leader
+	TopicsSkipped    []string `json:"topics_skipped"`    // their queues are incomplete or missing, because a partition has no leader
 	NoQuorum         bool     `json:"no_quorum"`         // groups and queues are empty, because the node reaches no metadata leader
 	Problems         []string `json:"problems"`          // as in health
 }
@@ -178,7 +178,7 @@ func (f *Frame) lines(addr string, most int) []string {
 		list = append(list, status.GroupsMissing)
 	}
 	if n := len(f.TopicsSkipped); n > 0 {
-		list = append(list, fmt.Sprintf("the queues of %s are missing, because a partition has no leader: %s", cli.Plural(n, "topic"), strings.Join(f.TopicsSkipped, ", ")))
+		list = append(list, fmt.Sprintf("the queues of %s are incomplete, because a partition has no leader: %s", cli.Plural(n, "topic"), strings.Join(f.TopicsSkipped, ", ")))
 	}
 	room := max(0, most-len(list)-4) // a blank line and a header for each table
 	forGroups := min(len(f.Groups), max(room/2, room-len(f.Queues)))
@@ -190,11 +190,7 @@ func (f *Frame) lines(addr string, most int) []string {
 			if g.LagSeconds != nil {
 				behind = cli.HumanSeconds(*g.LagSeconds)
 			}
-			lag := fmt.Sprint(g.Lag)
-			if g.Unreadable > 0 {
-				lag += "+?"
-			}
-			table.Add([]string{g.Name, fmt.Sprint(g.Members), lag, behind})
+			table.Add([]string{g.Name, fmt.Sprint(g.Members), countText(g.Lag, g.Unreadable), behind})
 		}
 		list = append(append(list, ""), tableLines(table)...)
 	}
@@ -202,11 +198,20 @@ func (f *Frame) lines(addr string, most int) []string {
 		table := cli.NewTextTable()
 		table.Add([]string{"TOPIC", "QUEUE", "CONSUMERS", "READY", "LEASED", "RETRYING", "DEAD"})
 		for _, q := range f.Queues[:forQueues] {
-			table.Add([]string{q.Topic, q.Name, fmt.Sprint(q.Consumers), fmt.Sprint(q.Ready), fmt.Sprint(q.Leased), fmt.Sprint(q.Retrying), fmt.Sprint(q.Dead)})
+			n := func(count uint64) string { return countText(count, q.Unreadable) }
+			table.Add([]string{q.Topic, q.Name, fmt.Sprint(q.Consumers), n(q.Ready), n(q.Leased), n(q.Retrying), n(q.Dead)})
 		}
 		list = append(append(list, ""), tableLines(table)...)
 	}
 	return list
+}
+
+// countText marks a count that leaves out partitions.
+func countText(n uint64, unreadable int) string {
+	if unreadable > 0 {
+		return fmt.Sprint(n, "+?")
+	}
+	return fmt.Sprint(n)
 }
 
 func tableLines(t *cli.TextTable) []string {

@@ -2,9 +2,11 @@ package topics
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/api/partial"
 	"github.com/millrace-mq/millrace/internal/base/plural"
 	"github.com/millrace-mq/millrace/internal/base/safetext"
 	"github.com/millrace-mq/millrace/protocol"
@@ -22,9 +24,12 @@ type BacklogFacts struct {
 }
 
 // backlogOf returns nil for a topic without max_backlog.
-func backlogOf(ctx context.Context, cl *client.Client, info *protocol.TopicInfo) (*BacklogFacts, error) {
+func backlogOf(ctx context.Context, cl *client.Client, view *partial.View, info *protocol.TopicInfo) (*BacklogFacts, error) {
 	if limit, _ := info.Settings.Get(protocol.SettingMaxBacklog); limit == 0 {
 		return nil, nil
+	}
+	if errors.Is(view.Err(), protocol.NoQuorum) {
+		return nil, view.Reason(info.Name)
 	}
 	b, err := cl.Backlog(ctx, info.Name)
 	if err != nil {

@@ -17,6 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/status"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/internal/api/partial"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/operate"
 )
@@ -128,7 +129,14 @@ var Show = cli.Command{
 				if err != nil {
 					return err
 				}
-				backlog, err := backlogOf(ctx, cl, &info)
+				view, err := partial.Look(ctx, cl, info.Name)
+				if err != nil {
+					return err
+				}
+				if view.SkipAll(info.Name) && errors.Is(view.Err(), protocol.NoQuorum) { // status.Warn has the other reasons
+					c.Notice("problem: %v", view.Err())
+				}
+				backlog, err := backlogOf(ctx, cl, view, &info)
 				if err != nil {
 					c.Notice("the backlog is not known: %v", err)
 				}
@@ -296,7 +304,10 @@ func removeTopic(ctx context.Context, c *cli.Call, cl *client.Client, yes, dry, 
 		return err
 	}
 	removed := removal{Topic: name, Partitions: len(info.Partitions), DryRun: dry}
-	for _, p := range info.Partitions {
+	for n, p := range info.Partitions {
+		if p.State == protocol.PartitionFailed && p.End == 0 {
+			c.Notice("the records and bytes of %s/%d are not counted, because it cannot be read", name, n)
+		}
 		removed.Records += p.End - min(p.Start, p.End)
 		removed.Bytes += p.Bytes
 	}

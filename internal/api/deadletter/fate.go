@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/api/partial"
 	"github.com/millrace-mq/millrace/internal/message/deadheader"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -35,8 +36,9 @@ func Fates(ctx context.Context, cl *client.Client, topic string, partition uint3
 		if e.Kind != protocol.TraceDead || !died {
 			continue
 		}
+		view, _ := partial.Look(ctx, cl, "") // after an error, it skips nothing
 		holder := topic + protocol.DeadLetterSuffix
-		if info, err := cl.DescribeSubscription(ctx, topic, e.Subscription); err == nil && info.Spec.DeadLetter != "" && info.Spec.DeadLetter != protocol.NoDeadLetter {
+		if info, err := view.DescribeSubscription(ctx, cl, topic, e.Subscription); err == nil && info.Spec.DeadLetter != "" && info.Spec.DeadLetter != protocol.NoDeadLetter {
 			holder = info.Spec.DeadLetter
 		}
 		if !mayRead(holder) {
@@ -46,7 +48,7 @@ func Fates(ctx context.Context, cl *client.Client, topic string, partition uint3
 			From: protocol.Since(time.Unix(0, int64(since)).Add(-clockSkew)), To: protocol.Since(time.Unix(0, int64(e.At)).Add(clockSkew))}
 		origin := protocol.Address{Topic: topic, Partition: partition, Offset: e.Offset}
 		matches := func(d Letter) bool { return d.Origin == origin && d.Subscription == e.Subscription }
-		if fate, err := findFate(ctx, cl, holder, ask, matches); err == nil && fate.State != "" {
+		if fate, err := findFate(ctx, cl, view, holder, ask, matches); err == nil && fate.State != "" {
 			fates[e.Subscription] = fate
 		}
 	}
@@ -69,16 +71,19 @@ func Find(ctx context.Context, cl *client.Client, holder string, origin protocol
 	}
 	ask := protocol.Trace{Kind: protocol.TraceHeader, Name: deadheader.OriginOffset, Value: strconv.FormatUint(origin.Offset, 10),
 		From: protocol.Since(published.Add(-clockSkew)), To: protocol.End}
-	return findFate(ctx, cl, holder, ask, func(d Letter) bool {
+	return findFate(ctx, cl, new(partial.View), holder, ask, func(d Letter) bool {
 		sameMessage := !d.DiedAt().Before(published) && bytes.Equal(d.Record.Value, value) // a deleted topic may have had this address
 		return d.Origin == origin && d.Subscription == subscription && sameMessage
 	})
 }
 
 // findFate traces the candidates that ask selects, and returns the newest one that matches.
-func findFate(ctx context.Context, cl *client.Client, holder string, ask protocol.Trace, matches func(Letter) bool) (fate Fate, err error) {
+func findFate(ctx context.Context, cl *client.Client, view *partial.View, holder string, ask protocol.Trace, matches func(Letter) bool) (fate Fate, err error) {
 	info, err := cl.DescribeTopic(ctx, holder)
 	for ask.Partition = 0; err == nil && fate.State == "" && int(ask.Partition) < len(info.Partitions); ask.Partition++ {
+		if view.Skip(holder, ask.Partition) {
+			continue
+		}
 		var offsets []uint64
 		ends := map[uint64]protocol.TraceEvent{}
 		for e, err := range cl.Trace(ctx, holder, ask) {

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/api/partial"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -22,7 +23,11 @@ func Topics(ctx context.Context, cl *client.Client, topic string) (topics []stri
 	list := []string{topic + protocol.DeadLetterSuffix}
 	var failed error
 	holdsLetters := false
-	for s, err := range cl.Subscriptions(ctx, topic) {
+	view, err := partial.Look(ctx, cl, topic)
+	if err != nil {
+		return nil, "", err
+	}
+	for s, err := range view.Subscriptions(ctx, cl, topic) { // every partition has all the settings
 		if err != nil {
 			failed = err // the topic may be gone, and its dead letters still be there
 			break
@@ -53,12 +58,20 @@ func Topics(ctx context.Context, cl *client.Client, topic string) (topics []stri
 // Each calls take for every selected letter of the topics that is neither redriven nor dropped. The letter is valid
 // during the call.
 func Each(ctx context.Context, cl *client.Client, topics []string, f *Filter, take func(*Letter) error) error {
+	return EachIn(ctx, cl, new(partial.View), topics, f, take)
+}
+
+// EachIn is Each for the partitions that a view does not skip.
+func EachIn(ctx context.Context, cl *client.Client, view *partial.View, topics []string, f *Filter, take func(*Letter) error) error {
 	for _, topic := range topics {
 		info, err := cl.DescribeTopic(ctx, topic)
 		if err != nil {
 			return err
 		}
 		for n := range uint32(len(info.Partitions)) {
+			if view.Skip(topic, n) {
+				continue
+			}
 			err := EachFrom(ctx, cl, topic, n, 0, f, take)
 			if err != nil && !errors.Is(err, protocol.UnknownSubscription) { // without it nothing is waiting there
 				return err

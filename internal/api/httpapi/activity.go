@@ -12,6 +12,8 @@ func activityRoutes() []*route {
 			"Explain a queue's backlog\nThe diagnosis, rates, waiting times and workers of all partitions.", withClient(getQueueActivity)),
 		newRoute("GET "+queue+"/history", "getQueueHistory", onQueue(protocol.OpSubscriptionHistory, protocol.RightDescribe),
 			"Show a queue's last hour\nThe nodes keep it in memory.", withClient(getQueueHistory)),
+		newRoute("GET /v1/groups/{group}/activity", "getGroupActivity", onGroup(protocol.OpGroupActivity),
+			"Explain a consumer group's lag\nIt covers the topics that the caller may describe.", withClient(getGroupActivity)),
 		newRoute("GET /v1/overview", "getOverview", anyUser,
 			"List what needs attention on all nodes\nIts cost does not depend on the number of topics. A new backlog or problem appears within 10 s.", withClient(getOverview)),
 		newRoute("GET /v1/overview/history", "getOverviewHistory", onCluster(protocol.OpOverviewHistory),
@@ -21,6 +23,24 @@ func activityRoutes() []*route {
 func getQueueActivity(a admin, in *queuePath) (out activity.Queue, err error) {
 	err = a.Ask(a.ctx, protocol.OpSubscriptionActivity, in.Topic, &protocol.SubscriptionName{Name: in.Queue}, &out)
 	return out, err
+}
+
+// activityChoice is part of the input of a list of queues or groups.
+type activityChoice struct {
+	Activity bool `query:"activity" doc:"Add the diagnosis of each item."`
+}
+
+func (a admin) explainGroup(name string) (*activity.GroupActivity, error) {
+	out := new(activity.GroupActivity)
+	return out, a.Ask(a.ctx, protocol.OpGroupActivity, name, nil, out)
+}
+
+func getGroupActivity(a admin, in *groupPath) (activity.GroupActivity, error) {
+	out, err := a.explainGroup(in.Group)
+	if err == nil && out.Partitions == 0 { // it may not exist
+		_, err = getGroup(a, in)
+	}
+	return *out, err
 }
 
 func getQueueHistory(a admin, in *queuePath) (out activity.QueueHistory, err error) {

@@ -369,7 +369,7 @@ func TestActivityIsTheSameOnEveryNodeAndAfterAFailover(t *testing.T) {
 			require.Equal(t, "curl silent 1", fmt.Sprintf("%s %s %d", want.Workers[0].Name, want.Workers[0].State, want.Workers[0].Held))
 			for _, i := range nodes {
 				require.Equal(t, want, on[i].activity())
-				require.Equal(t, []activity.NamedQueue{{Topic: "t", Name: "q", Figures: want.Figures}}, decoded[activity.Overview](on[i], "GET /v1/overview").Queues)
+				require.Equal(t, []activity.NamedQueue{{Topic: "t", Name: "q", Urgency: want.Urgency(), Figures: want.Figures}}, decoded[activity.Overview](on[i], "GET /v1/overview").Queues)
 				text := scrape(t, on[i], c.Nodes[i])
 				if len(text["millrace_queue_state"].Samples) == 0 {
 					continue
@@ -472,9 +472,23 @@ func TestOverviewShowsOnlyWhatTheUserMayDescribe(t *testing.T) {
 		root.ok("GET /v1/overview").has("groups.*.lag", "27").has("cluster.topics", "2")
 		seen := app.ok("GET /v1/overview").has("queues.*.topic", "t").has("queues.*.name", "q0").has("groups.*.lag", "2").has("cluster", "")
 		require.NotContains(t, seen.body, "secret")
+		seen.has("more.queues", "0")
+		root.ok("GET /v1/overview").has("more.queues", "17")
+		app.ok("GET /v1/groups/q0/activity").has("lag", "2").has("partitions", "1")
 		app.ok("GET /v1/topics/t/queues/q0/activity")
 		for _, path := range []string{"topics/t/queues/q1/activity", "topics/t/queues/q1/history", "topics/secret/queues/q0/activity", "overview/history"} {
 			app.do("GET /v1/"+path).problem(403, "DENIED", "describe")
+		}
+
+		root.ok("POST /v1/topics", `{"name":"secret.single","settings":{"partitions":3,"replicas":1}}`)
+		require.NoError(t, admin.PutRule(t.Context(), access.Rule{Name: "app", Resource: access.ResourceTopic, Pattern: "secret.single", Rights: access.AllRights, Deny: true}))
+		c.Settle()
+		c.Nodes[2].Kill()
+		testenv.Sleep(15 * time.Second)
+		for key, want := range map[string]activity.Outages{"": {Hidden: true}, "secret.single": {}} {
+			var got activity.Outages
+			require.NoError(t, c.Nodes[0].Client(client.User("app", password)).Ask(t.Context(), protocol.OpUnavailable, key, &protocol.TopicList{}, &got))
+			require.Equal(t, want, got)
 		}
 	})
 }

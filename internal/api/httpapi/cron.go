@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/api/partial"
 	"github.com/millrace-mq/millrace/internal/api/recordjson"
 	"github.com/millrace-mq/millrace/internal/message/cronwire"
 	"github.com/millrace-mq/millrace/protocol"
@@ -136,7 +137,15 @@ func (l allCronList) encode() (messageLines, error) { return encodeList(&l, &l.S
 
 func listAllCron(a admin, in *page) (out allCronList, err error) {
 	out = allCronList{cronList{Schedules: []withContent[cronSchedule]{}}, []string{}}
+	view, err := partial.Look(a.ctx, a.Client, "")
+	if err != nil {
+		return out, err
+	}
 	out.Next, err = a.pageOfTopics(in, everyTopic, func(topic, after string) (string, error) {
+		if view.Skip(topic, 0) {
+			out.Unavailable = append(out.Unavailable, topic)
+			return "", nil
+		}
 		full, err := a.addCron(&out.cronList, topic, after, in.Limit)
 		if full {
 			last := &out.Schedules[len(out.Schedules)-1].fields

@@ -85,7 +85,7 @@ func (a admin) examineLetters(s *letterSelection, from protocol.Address, take fu
 		if err != nil {
 			return err
 		}
-		for _, n := range partitions {
+		for _, n := range a.available.Available(topic, partitions) {
 			var offset uint64
 			if topic == from.Topic && n < from.Partition {
 				continue
@@ -104,6 +104,7 @@ func (a admin) examineLetters(s *letterSelection, from protocol.Address, take fu
 type listLettersInput struct {
 	letterFilter
 	page
+	partialChoice
 }
 
 // deadLetter has the fields of `millrace dlq export`.
@@ -115,6 +116,7 @@ type deadLetter struct {
 type deadLetterList struct {
 	Letters []withContent[deadLetter] `json:"dead_letters" doc:"dead_letter and origin are addresses: topic/partition@offset."`
 	paged
+	omissions
 }
 
 func listDeadLetters(a admin, in *listLettersInput) (deadLetterList, error) {
@@ -155,6 +157,7 @@ type reasonList struct {
 	Total     uint64   `json:"total" doc:"Letters counted."`
 	Truncated bool     `json:"truncated" doc:"Counting stopped at 100,000 letters or 1,000 reasons."`
 	Reasons   []reason `json:"reasons" doc:"The most frequent first."`
+	omissions
 }
 
 type reason struct {
@@ -172,6 +175,7 @@ func diedAt(d *deadletter.Letter) instant { return instant(max(0, d.DiedAt().Sub
 type reasonsInput struct {
 	letterFilter
 	By string `query:"by" default:"error" enum:"error,pattern" doc:"pattern joins errors that differ only in IDs: words with a digit, other than status codes, and email addresses."`
+	partialChoice
 }
 
 func listReasons(a admin, in *reasonsInput) (reasonList, error) {

@@ -14,6 +14,7 @@ type listDelayedInput struct {
 	partitionChoice
 	page
 	Before *moment `query:"before" doc:"Only messages that are due before this time."`
+	partialChoice
 }
 
 type delayedList struct {
@@ -23,6 +24,7 @@ type delayedList struct {
 	Histogram []dueBucket      `json:"histogram"`
 	Delayed   []delayedMessage `json:"delayed"`
 	paged
+	omissions
 }
 
 type dueBucket struct {
@@ -48,7 +50,7 @@ func listDelayed(a admin, in *listDelayedInput) (out delayedList, err error) {
 			return out, err
 		}
 	}
-	stats, err := a.ScheduleStats(a.ctx, in.Topic)
+	stats, err := a.available.ScheduleStats(a.ctx, a.Client, in.Topic)
 	if err != nil {
 		return out, err
 	}
@@ -63,7 +65,7 @@ func listDelayed(a admin, in *listDelayedInput) (out delayedList, err error) {
 		}
 	}
 	partitions, err := a.partitions(in.Topic, in.partitionChoice)
-	for _, n := range partitions {
+	for _, n := range a.available.Available(in.Topic, partitions) {
 		var filter client.ScheduleFilter
 		if n < after.Partition {
 			continue
@@ -98,11 +100,13 @@ type peekDelayedInput struct {
 	topicPath
 	partitionChoice
 	page
+	partialChoice
 }
 
 type dueMessageList struct {
 	Messages []withContent[dueMessage] `json:"messages" doc:"The first message of each ticket. Without key, value and headers if the caller may not read the topic."`
 	paged
+	omissions
 }
 
 func (l dueMessageList) encode() (messageLines, error) { return encodeList(&l, &l.Messages) }
@@ -129,7 +133,7 @@ func peekDelayed(a admin, in *peekDelayedInput) (dueMessageList, error) {
 	if err != nil {
 		return out, err
 	}
-	for d, err := range jobs.ByDue(a.ctx, a.Client, in.Topic, partitions, last) {
+	for d, err := range jobs.ByDue(a.ctx, a.Client, in.Topic, a.available.Available(in.Topic, partitions), last) {
 		if err != nil {
 			return out, err
 		}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/api/httplimit"
+	"github.com/millrace-mq/millrace/internal/api/partial"
 	"github.com/millrace-mq/millrace/internal/broker/inproc"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
@@ -133,7 +134,8 @@ func (x *exchange) clientName() string {
 type admin struct {
 	*exchange
 	*client.Client
-	ctx context.Context
+	ctx       context.Context
+	available *partial.View // skips nothing, except under withPartial
 }
 
 // withClient adapts an administrative handler to the route table.
@@ -147,7 +149,7 @@ func withClient[In, Out any](serve func(admin, *In) (Out, error)) func(*exchange
 		if err != nil {
 			return out, err
 		}
-		out, err = serve(admin{x, c, ctx}, in)
+		out, err = serve(admin{x, c, ctx, new(partial.View)}, in)
 		if errors.Is(err, context.Canceled) && !errors.Is(err, protocol.UnknownOutcome) {
 			err = cmp.Or(context.Cause(ctx), err)
 		}

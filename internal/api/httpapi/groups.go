@@ -4,17 +4,21 @@ import (
 	"net/http"
 	"slices"
 
+	"github.com/millrace-mq/millrace/internal/api/partial"
 	"github.com/millrace-mq/millrace/internal/base/plural"
+	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
 type groupSummary struct {
-	Name        string   `json:"name"`
-	State       string   `json:"state" enum:"empty,gathering,reconciling,stable"`
-	MemberCount uint32   `json:"member_count"`
-	Topics      []string `json:"topics"`
-	Lag         uint64   `json:"lag" doc:"Messages, in all partitions."`
-	LagSeconds  float64  `json:"lag_seconds" doc:"Of the partition that is furthest behind."`
+	Name        string                  `json:"name"`
+	State       string                  `json:"state" enum:"empty,gathering,reconciling,stable"`
+	MemberCount uint32                  `json:"member_count"`
+	Topics      []string                `json:"topics"`
+	Lag         uint64                  `json:"lag" doc:"Messages, in all partitions."`
+	LagSeconds  float64                 `json:"lag_seconds" doc:"Of the partition that is furthest behind."`
+	Unreadable  int                     `json:"partitions_unreadable,omitzero" doc:"Partitions that the lag leaves out."`
+	Activity    *activity.GroupActivity `json:"activity,omitzero" doc:"In a list with activity=true."`
 	binaryName
 }
 
@@ -59,6 +63,8 @@ func (a admin) describeGroup(name string) (group, error) {
 		one := groupPartition{Topic: p.Topic, Partition: p.Partition, Owner: id(p.Owner), Moving: p.Moving, End: p.End, Lag: known(p.Lag)}
 		if one.Lag != nil {
 			one.Committed, g.Lag = known(p.Committed), g.Lag+p.Lag
+		} else {
+			g.Unreadable++
 		}
 		if one.Lag != nil && p.LagMillis != protocol.LagUnknownMillis {
 			one.LagSeconds = new(float64(p.LagMillis) / 1000)
@@ -88,15 +94,13 @@ func getGroup(a admin, in *groupPath) (group, error) {
 	return g, noGroup(in.Group)
 }
 
-func (a admin) groupsIncomplete() bool {
-	yes, _ := a.GroupsIncomplete(a.ctx) // an older coordinator cannot tell
-	return yes
-}
+func (a admin) groupsIncomplete() bool { return partial.GroupsIncomplete(a.ctx, a.Client) }
 
 type listGroupsInput struct {
 	page
 	nameFilter
 	Topic string `query:"topic" doc:"Only groups that read this topic."`
+	activityChoice
 }
 
 type groupList struct {
@@ -137,6 +141,11 @@ func listGroups(a admin, in *listGroupsInput) (groupList, error) {
 			}
 			if len(out.Groups) == int(in.Limit) {
 				return out, nil
+			}
+			if in.Activity {
+				if g.Activity, err = a.explainGroup(line.Name); err != nil {
+					return out, err
+				}
 			}
 			out.Groups = append(out.Groups, g.groupSummary)
 		}

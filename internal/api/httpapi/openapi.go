@@ -211,7 +211,7 @@ func (g *generator) operation(rt *route) *operation {
 	default:
 		content := map[string]media{typeJSON[0]: {Schema: g.schemaOf(rt.output)}}
 		op.Responses[strconv.Itoa(rt.status)] = &response{Description: http.StatusText(rt.status) + ".", Content: content}
-		if rt.output.Implements(reflect.TypeFor[partial]()) {
+		if rt.output.Implements(reflect.TypeFor[fallible]()) {
 			op.Responses["207"] = &response{Description: "Some items failed: see results.", Content: content}
 		}
 	}

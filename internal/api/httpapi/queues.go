@@ -8,6 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/api/deadletter"
 	"github.com/millrace-mq/millrace/internal/api/jobs"
 	"github.com/millrace-mq/millrace/internal/broker/inproc"
+	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -36,7 +37,9 @@ type queue struct {
 	Counts     queueCounts       `json:"counts"`
 	Settings   map[string]string `json:"settings"`
 	Partitions []queuePartition  `json:"partitions,omitzero" doc:"Absent in lists."`
+	Activity   *activity.Figures `json:"activity,omitzero" doc:"In a list with activity=true."`
 	binaryName
+	omissions
 }
 
 type queuePartition struct {
@@ -59,21 +62,35 @@ func queueOf(topic string, info *protocol.SubscriptionInfo) queue {
 type queueList struct {
 	Queues []queue `json:"queues"`
 	paged
+	omissions
 }
 
 // addQueues appends a topic's queues whose names follow after. It returns false if the page was full before the last.
-func (a admin) addQueues(out *queueList, topic, after string, limit uint32) (complete bool, err error) {
+func (a admin) addQueues(out *queueList, topic, after string, limit uint32, with activityChoice) (complete bool, err error) {
+	op := a.available.ListOpcode(topic)
 	for m := (protocol.SubscriptionList{After: after}); ; {
 		var reply protocol.SubscriptionListReply
 		m.Limit = limit - uint32(len(out.Queues)) + 1 // one more tells whether the page is the last
-		if err := a.Ask(a.ctx, protocol.OpSubscriptionList, topic, &m, &reply); err != nil {
+		if err := a.Ask(a.ctx, op, topic, &m, &reply); err != nil {
 			return true, err
 		}
 		for i := range reply.Items {
 			if len(out.Queues) == int(limit) {
 				return false, nil
 			}
-			out.Queues, m.After = append(out.Queues, queueOf(topic, &reply.Items[i])), reply.Items[i].Spec.Name
+			q := queueOf(topic, &reply.Items[i])
+			if op == protocol.OpSubscriptionListPartial {
+				q.omit(a.available.Skipped[len(a.available.Skipped)-1:])
+			}
+			if with.Activity {
+				explained, err := getQueueActivity(a, &queuePath{topicPath{topic}, q.Name})
+				if err == nil {
+					q.Activity = &explained.Figures
+				} else if !errors.Is(err, protocol.UnknownSubscription) { // deleted meanwhile
+					return true, err
+				}
+			}
+			out.Queues, m.After = append(out.Queues, q), q.Name
 		}
 		if !reply.More || len(reply.Items) == 0 {
 			return true, nil
@@ -84,6 +101,8 @@ func (a admin) addQueues(out *queueList, topic, after string, limit uint32) (com
 type listQueuesInput struct {
 	topicPath
 	page
+	partialChoice
+	activityChoice
 }
 
 func listQueues(a admin, in *listQueuesInput) (queueList, error) {
@@ -92,17 +111,25 @@ func listQueues(a admin, in *listQueuesInput) (queueList, error) {
 	if err != nil {
 		return out, err
 	}
-	complete, err := a.addQueues(&out, in.Topic, after, in.Limit)
+	complete, err := a.addQueues(&out, in.Topic, after, in.Limit, in.activityChoice)
 	if !complete {
 		out.Next = nameCursor(out.Queues[len(out.Queues)-1].Name)
 	}
 	return out, err
 }
 
-func listAllQueues(a admin, in *page) (out queueList, err error) {
+type listAllQueuesInput struct {
+	page
+	activityChoice
+}
+
+// allowsPartial is always true, because one topic must not hide the others.
+func (*listAllQueuesInput) allowsPartial() bool { return true }
+
+func listAllQueues(a admin, in *listAllQueuesInput) (out queueList, err error) {
 	out.Queues = []queue{}
-	out.Next, err = a.pageOfTopics(in, inproc.Host.HasSubscriptions, func(topic, after string) (string, error) {
-		if complete, err := a.addQueues(&out, topic, after, in.Limit); complete {
+	out.Next, err = a.pageOfTopics(&in.page, inproc.Host.HasSubscriptions, func(topic, after string) (string, error) {
+		if complete, err := a.addQueues(&out, topic, after, in.Limit, in.activityChoice); complete {
 			return "", err
 		}
 		last := &out.Queues[len(out.Queues)-1]
@@ -139,8 +166,13 @@ func createQueue(a admin, in *createQueueInput) (queue, error) {
 	return queueOf(in.Topic, &info), err
 }
 
-func getQueue(a admin, in *queuePath) (queue, error) {
-	info, err := a.DescribeSubscription(a.ctx, in.Topic, in.Queue)
+type getQueueInput struct {
+	queuePath
+	partialChoice
+}
+
+func getQueue(a admin, in *getQueueInput) (queue, error) {
+	info, err := a.available.DescribeSubscription(a.ctx, a.Client, in.Topic, in.Queue)
 	return queueOf(in.Topic, &info), err
 }
 
@@ -171,6 +203,7 @@ type peekInput struct {
 	partitionChoice
 	page
 	State string `query:"state" default:"any" enum:"any,ready,leased,retrying"`
+	partialChoice
 }
 
 type queuedMessage struct {
@@ -189,6 +222,7 @@ type queuedMessage struct {
 type queuedMessageList struct {
 	Messages []withContent[queuedMessage] `json:"messages"`
 	paged
+	omissions
 }
 
 // errPageFull ends an iteration.
@@ -217,9 +251,12 @@ func peek(a admin, in *peekInput) (queuedMessageList, error) {
 	for state.String() != in.State {
 		state++
 	}
-	for _, n := range partitions {
+	for _, n := range a.available.Available(in.Topic, partitions) {
 		if n < from.Partition {
 			continue
+		}
+		if n > from.Partition {
+			from.Offset = 0
 		}
 		var items []protocol.PeekItem
 		var offsets []uint64
@@ -231,7 +268,6 @@ func peek(a admin, in *peekInput) (queuedMessageList, error) {
 				break
 			}
 		}
-		from.Offset = 0
 		lastErrors, err := jobs.LastErrors(a.ctx, a.Client, in.Topic, n, in.Queue, items)
 		if err != nil {
 			return out, err

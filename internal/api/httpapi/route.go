@@ -57,8 +57,8 @@ type (
 	sent      struct{} // the handler wrote the response
 )
 
-// partial is an output that reports failures of some of its items, with status 207.
-type partial interface{ failures() int }
+// fallible is an output that reports failures of some of its items, with status 207.
+type fallible interface{ failures() int }
 
 func newRoute[In, Out any](pattern, id string, need need, summary string, serve func(*exchange, *In) (Out, error), options ...func(*route)) *route {
 	rt := &route{id: id, need: need, summary: summary, output: reflect.TypeFor[Out](), status: http.StatusOK, bodyLimit: maxRequestBytes}
@@ -112,7 +112,7 @@ func (rt *route) respond(x *exchange, out any) {
 		x.share.AllowWrite(0)
 		x.w.WriteHeader(http.StatusNoContent)
 		return
-	case partial:
+	case fallible:
 		if out.failures() > 0 {
 			status = http.StatusMultiStatus
 		}

@@ -11,6 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/api/deadletter"
 	"github.com/millrace-mq/millrace/internal/api/jobs"
+	"github.com/millrace-mq/millrace/internal/api/partial"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -69,6 +70,10 @@ func search(a admin, in *searchInput) (keyMatches, error) {
 	if err != nil {
 		return out, err
 	}
+	a.available, err = partial.Look(a.ctx, a.Client, "")
+	if err != nil {
+		return out, err
+	}
 	topics, began, done := host.TopicNames(), time.Now(), ""
 	for _, topic := range topics[sort.SearchStrings(topics, lastTopic):] {
 		if !a.mayRead(topic) {
@@ -98,6 +103,9 @@ func search(a admin, in *searchInput) (keyMatches, error) {
 }
 
 func (a admin) searchPartition(out *keyMatches, topic string, partition uint32, in *searchInput) (more bool, err error) {
+	if a.available.Skip(topic, partition) {
+		return false, a.available.Reason(topic)
+	}
 	matches, more, err := jobs.Search(a.ctx, a.Client, topic, partition, in.Key, in.Depth)
 	if err != nil {
 		return false, err

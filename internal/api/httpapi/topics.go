@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/api/partial"
 	"github.com/millrace-mq/millrace/internal/api/setting"
 	"github.com/millrace-mq/millrace/internal/api/trimreason"
 	"github.com/millrace-mq/millrace/internal/broker/inproc"
@@ -42,6 +43,7 @@ type topicList struct {
 	Topics []topicSummary `json:"topics"`
 	Total  int            `json:"total" doc:"Topics that match, on all pages."`
 	paged
+	omissions
 }
 
 func summaryOf(t protocol.TopicSummary) topicSummary {
@@ -64,12 +66,26 @@ func following(sorted []string, after string) []string {
 	return sorted[sort.Search(len(sorted), func(i int) bool { return sorted[i] > after }):]
 }
 
-// listTopics chooses and counts by name, and asks for the sizes of the page's topics only.
 func listTopics(a admin, in *listTopicsInput) (topicList, error) {
-	out := topicList{Topics: []topicSummary{}}
+	list := listTopicsByName
 	if in.Sort != "name" {
-		return listLargestTopics(a, in)
+		list = listLargestTopics
 	}
+	out, err := list(a, in)
+	if err != nil {
+		return out, err
+	}
+	view, err := partial.Look(a.ctx, a.Client, "")
+	for _, t := range out.Topics {
+		view.SkipAll(t.Name)
+	}
+	out.omit(view.Skipped)
+	return out, err
+}
+
+// listTopicsByName chooses and counts by name, and asks for the sizes of the page's topics only.
+func listTopicsByName(a admin, in *listTopicsInput) (topicList, error) {
+	out := topicList{Topics: []topicSummary{}}
 	host, err := a.currentHost()
 	if err != nil {
 		return out, err

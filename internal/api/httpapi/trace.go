@@ -18,11 +18,13 @@ type traceInput struct {
 	From      *position `query:"from" implied:"start" doc:"Where the search by key or header starts."`
 	To        *position `query:"to" implied:"end" doc:"Where it ends."`
 	Limit     uint32    `query:"limit" default:"1000" range:"1-10000" doc:"Events."`
+	partialChoice
 }
 
 type traceEvents struct {
 	Events    []traceEvent `json:"events" doc:"By message, then by time."`
 	Truncated bool         `json:"truncated" doc:"There are more events than limit."`
+	omissions
 }
 
 type traceEvent struct {
@@ -92,7 +94,7 @@ func trace(a admin, in *traceInput) (traceEvents, error) {
 		return out, badRequest(`"partition": required, because topic %s has %d`, in.Topic, len(partitions))
 	}
 	var life []protocol.TraceEvent // of the one message that an offset or a ticket names
-	for _, m.Partition = range partitions {
+	for _, m.Partition = range a.available.Available(in.Topic, partitions) {
 		for e, err := range a.Trace(a.ctx, in.Topic, m) {
 			if out.Truncated = len(out.Events) == int(in.Limit); err != nil || out.Truncated {
 				return out, err

@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"net"
 	"sync/atomic"
+	"time"
 
 	"github.com/millrace-mq/millrace/broker/server/buffer"
 	"github.com/millrace-mq/millrace/broker/server/socket"
@@ -18,6 +19,8 @@ type Options struct {
 	Cluster Cluster
 	// Topic looks up a topic. Its error is passed to the client.
 	Topic func(name string) (Topic, error)
+	// Topics lists all topics.
+	Topics func() []Topic
 	// Serve takes a link from this node to itself.
 	Serve func(nc net.Conn)
 	// Buffers is the budget that relayed bytes count against.
@@ -30,6 +33,7 @@ type Router struct {
 	cluster Cluster
 	options Options
 	fitness fitness
+	outages outages
 
 	links    atomic.Int64
 	relayed  atomic.Uint64
@@ -39,6 +43,7 @@ type Router struct {
 // New returns a router.
 func New(o Options) *Router {
 	r := &Router{cluster: o.Cluster, options: o}
+	r.outages.since = map[partitionID]time.Time{}
 	r.fitness.init(o.Cluster)
 	return r
 }

@@ -22,6 +22,7 @@ type request struct {
 	session *Session
 	ctx     context.Context
 	local   Local
+	partial bool // gather leaves out the partitions that are given up
 }
 
 // merges implements the operations whose row says operation.Merged.
@@ -37,6 +38,10 @@ var merges = map[protocol.Opcode]func(*request) (Result, error){
 	protocol.OpSubscriptionCreate: (*request).subscriptionCreate,
 	protocol.OpSubscriptionShow:   (*request).subscriptionShow,
 	protocol.OpSubscriptionList:   (*request).subscriptionList,
+
+	protocol.OpUnavailable:             (*request).unavailable,
+	protocol.OpSubscriptionShowPartial: partially(protocol.OpSubscriptionShow, (*request).subscriptionShow),
+	protocol.OpSubscriptionListPartial: partially(protocol.OpSubscriptionList, (*request).subscriptionList),
 }
 
 // Versioned is a Cluster whose members may run different versions.
@@ -162,6 +167,9 @@ func gather[T any, P decoder[T]](q *request, partitions []uint32, args func(part
 			return err
 		}
 		existing := slices.DeleteFunc(t.All(), func(n uint32) bool { return len(partitions) > 0 && !slices.Contains(partitions, n) })
+		if q.partial {
+			existing = slices.DeleteFunc(existing, func(n uint32) bool { return q.givenUp(t.ID, n) })
+		}
 		var mu sync.Mutex
 		return EachLeader(q.cluster, t, existing, func(node uint64, led []uint32) error {
 			s := share[T]{partitions: led}
@@ -295,6 +303,7 @@ func (q *request) topicDescribe() (Result, error) {
 	if q.Flags&protocol.DescribeIdentity != 0 {
 		return q.local()
 	}
+	q.partial = true
 	return q.topicChange()
 }
 
@@ -360,6 +369,9 @@ func (q *request) addSizes(page *protocol.TopicListReply) (missing error) {
 		t := &page.Items[i]
 		byID[t.ID] = t
 		for n := range t.Partitions {
+			if q.givenUp(t.ID, n) {
+				continue
+			}
 			if node := q.cluster.Leader(t.ID, n); node == 0 {
 				missing = Leaderless(Topic{Name: t.Name}, n)
 			} else if node != q.cluster.Self() && !slices.Contains(nodes, node) {
@@ -403,6 +415,9 @@ func (q *request) subscriptionShow() (Result, error) {
 	if err != nil {
 		return Result{}, err
 	}
+	if len(shares) == 0 {
+		return q.local()
+	}
 	info := shares[0].reply
 	for _, s := range shares[1:] {
 		addShare(&info, &s.reply)
@@ -431,6 +446,9 @@ func (q *request) subscriptionList() (Result, error) {
 	shares, err := gather[protocol.SubscriptionListReply](q, nil, q.sameArgs)
 	if err != nil {
 		return Result{}, err
+	}
+	if len(shares) == 0 {
+		return q.local()
 	}
 	page := shares[0].reply
 	for _, s := range shares[1:] {

@@ -46,7 +46,8 @@ type Options struct {
 	Health  func() health.Report
 	Visible func(ctx context.Context, user string) (Visible, error)
 
-	ConsoleRecords func() uint64 // the part of the stat records_sent that the console has read
+	Membership     func(group string) (members int, topics []string) // as this node's coordinator knows it
+	ConsoleRecords func() uint64                                     // the part of the stat records_sent that the console has read
 }
 
 // Monitor is safe for concurrent use.
@@ -56,15 +57,18 @@ type Monitor struct {
 	sampling               chan struct{} // held during a sample, which may sleep
 	counters, stepCounters counters      // at the last sample and the last point; guarded by sampling
 
-	mu     sync.Mutex
-	latest *sample
-	loads  []activity.Load // of the last hour, the oldest first
-	queues histories
+	expiring chan []partitionQueue // capacity 1; from a sample to RunExpiry
+
+	mu       sync.Mutex
+	latest   *sample
+	loads    []activity.Load // of the last hour, the oldest first
+	queues   histories
+	progress map[groupPartition]progress // as of the last sample; replaced, never changed
 }
 
 // New returns a monitor that answers the other nodes. The caller runs Run.
 func New(o Options) *Monitor {
-	m := &Monitor{options: o, sampling: make(chan struct{}, 1), counters: counters{at: o.Broker.Steady()}}
+	m := &Monitor{options: o, expiring: make(chan []partitionQueue, 1), sampling: make(chan struct{}, 1), counters: counters{at: o.Broker.Steady()}}
 	m.stepCounters = m.counters
 	if o.Cluster != nil {
 		o.Cluster.Handle(nodeop.Activity, leadercall.Handler(func(ctx context.Context, q *query, _ []byte) (answer, error) { return m.answer(ctx, q) }))

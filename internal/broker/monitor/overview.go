@@ -14,8 +14,8 @@ import (
 )
 
 // Overview returns what needs attention on all nodes, as far as a user may describe it. The nodes' last samples choose
-// the queues, whose figures are then read afresh.
-func (m *Monitor) Overview(ctx context.Context, user string) (activity.Overview, error) {
+// the queues and groups, whose figures are then read afresh.
+func (m *Monitor) Overview(ctx context.Context, user string, readable Readable) (activity.Overview, error) {
 	o := activity.Overview{Problems: []activity.Problem{}, Queues: []activity.NamedQueue{}, DeadLetters: []activity.NamedQueue{}, Groups: []activity.LaggedGroup{}}
 	visible, err := m.options.Visible(ctx, user)
 	if err != nil {
@@ -23,6 +23,7 @@ func (m *Monitor) Overview(ctx context.Context, user string) (activity.Overview,
 	}
 	members, replies := m.askAll(ctx, &query{Summary: &user})
 	var backlogs, deadLetters, lags []ranked
+	var allQueues, allDeadLetters, allGroups census
 	for i, r := range replies {
 		if r.Summary == nil {
 			o.Unmeasured++
@@ -32,41 +33,66 @@ func (m *Monitor) Overview(ctx context.Context, user string) (activity.Overview,
 			o.Problems = append(o.Problems, activity.Problem{Node: members[i].Node.Client, Check: p.Check, Topic: p.Topic, Text: p.Text})
 		}
 		backlogs, deadLetters = append(backlogs, r.Summary.Backlogs...), append(deadLetters, r.Summary.DeadLetters...)
-		for _, lag := range r.Summary.Lags {
-			lags = append(lags, ranked{ref{Name: lag.Name}, lag.Size})
-		}
+		lags = append(lags, r.Summary.Lags...)
+		allQueues.add(r.Summary.AllQueues)
+		allDeadLetters.add(r.Summary.AllDeadLetters)
+		allGroups.add(r.Summary.AllGroups)
 	}
-	for _, g := range largest(lags, listed) {
-		o.Groups = append(o.Groups, activity.LaggedGroup{Name: g.Name, Lag: g.Size})
-	}
-	var refs []ref
-	for _, q := range slices.Concat(largest(backlogs, offered), largest(deadLetters, listed)) {
-		if seam.Of(m.options.Broker).HasSubscription(q.ID.Topic, q.ID.Generation) {
-			refs = append(refs, q.ref)
-		}
-	}
-	queues := m.explainNamed(ctx, refs)
-	slices.SortStableFunc(queues, func(a, b activity.NamedQueue) int { return cmp.Compare(b.Ready+b.Retrying, a.Ready+a.Retrying) })
-	for _, q := range queues {
-		if q.State == activity.DeadLetters {
-			o.DeadLetters = append(o.DeadLetters, q)
-		} else if q.State.NeedsAttention() && len(o.Queues) < listed {
-			o.Queues = append(o.Queues, q)
-		}
-	}
+	backlogs, deadLetters, lags = mostUrgent(backlogs, offered), mostUrgent(deadLetters, listed), mostUrgent(lags, offered)
+	o.More = activity.Unlisted{Queues: allQueues.beyond(backlogs), DeadLetters: allDeadLetters.beyond(deadLetters), Groups: allGroups.beyond(lags)}
+	m.listQueues(ctx, &o, slices.Concat(backlogs, deadLetters), readable)
+	m.listGroups(ctx, &o, lags, visible)
 	if visible(access.ResourceCluster, "") {
 		o.Cluster = m.describe(members, replies)
 	}
 	return o, nil
 }
 
-// largest adds up the entries of the same queue or group, and returns the first n.
-func largest(list []ranked, n int) []ranked {
-	sums := map[ref]ranked{}
-	for _, r := range list {
-		sums[r.ref] = ranked{r.ref, sums[r.ref].Size + r.Size}
+func (m *Monitor) listQueues(ctx context.Context, o *activity.Overview, candidates []ranked, readable Readable) {
+	var refs []ref
+	for _, q := range candidates {
+		if seam.Of(m.options.Broker).HasSubscription(q.ID.Topic, q.ID.Generation) {
+			refs = append(refs, q.ref)
+		}
 	}
-	return slices.SortedFunc(maps.Values(sums), bySize)[:min(len(sums), n)]
+	queues := m.explainNamed(ctx, refs, readable)
+	slices.SortStableFunc(queues, func(a, b activity.NamedQueue) int {
+		return cmp.Or(cmp.Compare(b.Urgency, a.Urgency), cmp.Compare(b.Ready+b.Retrying, a.Ready+a.Retrying))
+	})
+	for _, q := range queues {
+		switch {
+		case !q.State.NeedsAttention():
+		case q.State == activity.DeadLetters:
+			o.DeadLetters = append(o.DeadLetters, q)
+		case len(o.Queues) < listed:
+			o.Queues = append(o.Queues, q)
+		default:
+			o.More.Queues++
+		}
+	}
+}
+
+func (m *Monitor) listGroups(ctx context.Context, o *activity.Overview, candidates []ranked, visible Visible) {
+	if len(candidates) == 0 {
+		return
+	}
+	var names []string
+	for i := range candidates {
+		names = append(names, candidates[i].groupName())
+	}
+	for i, g := range m.Groups(ctx, names, func(topic string) bool { return visible(access.ResourceTopic, topic) }) {
+		if g.Measured < g.Partitions || g.State == activity.Unknown { // the samples include nodes of release 0.3.0
+			g.Lag = max(g.Lag, candidates[i].Size)
+		}
+		if g.State.NeedsAttention() {
+			o.Groups = append(o.Groups, activity.LaggedGroup{Name: candidates[i].Name, Urgency: g.State.Urgency(), Lag: g.Lag, State: g.State, Diagnosis: g.Diagnosis})
+		}
+	}
+	slices.SortStableFunc(o.Groups, func(a, b activity.LaggedGroup) int {
+		return cmp.Or(cmp.Compare(b.Urgency, a.Urgency), cmp.Compare(b.Lag, a.Lag))
+	})
+	o.More.Groups += max(0, len(o.Groups)-listed)
+	o.Groups = o.Groups[:min(len(o.Groups), listed)]
 }
 
 func (m *Monitor) describe(members []Member, replies []reply) *activity.Cluster {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"slices"
-	"strings"
 
 	"github.com/millrace-mq/millrace/internal/base/parallel"
 	"github.com/millrace-mq/millrace/internal/broker/forward"
@@ -27,6 +26,8 @@ type query struct {
 	History  *queueID    `json:",omitempty"`
 	Loads    bool        `json:",omitempty"`
 	Summary  *string     `json:",omitempty"` // the user whose rights filter it
+	Groups   [][]byte    `json:",omitempty"` // names, which need not be UTF-8
+	Lags     []groupPart `json:",omitempty"`
 }
 
 // queuePart is a queue in the partitions that the asking node believes the other to lead. Because one node decides
@@ -37,27 +38,36 @@ type queuePart struct {
 }
 
 type answer struct {
-	Readings []activity.Reading `json:",omitempty"`
-	History  history            `json:",omitzero"`
-	Loads    []activity.Load    `json:",omitempty"`
-	Summary  *summary           `json:",omitempty"`
+	Readings []activity.Reading      `json:",omitempty"`
+	History  history                 `json:",omitzero"`
+	Loads    []activity.Load         `json:",omitempty"`
+	Groups   []groupFacts            `json:",omitempty"`
+	Lags     []activity.GroupReading `json:",omitempty"`
+	Summary  *summary                `json:",omitempty"`
 }
 
 // summary is what one user may see of a sample.
 type summary struct {
-	Node                        nodeFacts
-	Problems                    []health.Problem
-	Backlogs, DeadLetters, Lags []ranked
+	Node                                 nodeFacts
+	Problems                             []health.Problem
+	Backlogs, DeadLetters, Lags          []ranked
+	AllQueues, AllDeadLetters, AllGroups census
 }
 
-// listed is the length of the lists of an overview. A node offers more, because the largest in one node need not be the
-// largest in the cluster, and a large backlog may be healthy.
+// listed is the length of the lists of an overview. A node offers more, because the most urgent in one node need not be
+// the most urgent in the cluster.
 const listed, offered = 10, 20
 
 func (m *Monitor) answer(ctx context.Context, q *query) (a answer, err error) {
 	var p patience
 	for i := range q.Readings {
 		a.Readings = append(a.Readings, m.read(&q.Readings[i], &p))
+	}
+	for _, name := range q.Groups {
+		a.Groups = append(a.Groups, m.groupFacts(string(name)))
+	}
+	for i := range q.Lags {
+		a.Lags = append(a.Lags, m.readGroup(&q.Lags[i]))
 	}
 	if q.Summary != nil {
 		visible, err := m.options.Visible(ctx, *q.Summary)
@@ -88,7 +98,7 @@ func (m *Monitor) read(q *queuePart, p *patience) (sum activity.Reading) {
 	parts := t.Partitions()
 	for _, n := range q.Partitions {
 		if int(n) < len(parts) {
-			sum.Add(new(partition.ReadQueue(partition.Core(parts[n]), q.ID.Generation, p.next())))
+			sum.Add(new(partition.ReadQueue(partition.Core(parts[n]), q.ID.Generation, partition.InFull, p.next())))
 		}
 	}
 	return sum
@@ -96,20 +106,15 @@ func (m *Monitor) read(q *queuePart, p *patience) (sum activity.Reading) {
 
 func (s *sample) summary(visible Visible) *summary {
 	named := func(topic string) bool { return visible(access.ResourceTopic, topic) }
-	first := func(list []ranked) (shown []ranked) {
-		for i := 0; i < len(list) && len(shown) < offered; i++ {
-			if named(list[i].Topic) && visible(access.ResourceGroup, list[i].Name) {
-				shown = append(shown, list[i])
-				shown[len(shown)-1].Name = strings.ToValidUTF8(list[i].Name, "\uFFFD") // the same from every node
-			}
-		}
-		return shown
-	}
 	report := s.health
 	if !visible(access.ResourceCluster, "") {
 		report = health.Only(&report, named)
 	}
-	return &summary{s.node, report.Problems(named), first(s.backlogs), first(s.deadLetters), first(s.lags)}
+	sum := &summary{Node: s.node, Problems: report.Problems(named)}
+	sum.Backlogs, sum.AllQueues = offer(s.backlogs, visible)
+	sum.DeadLetters, sum.AllDeadLetters = offer(s.deadLetters, visible)
+	sum.Lags, sum.AllGroups = offer(s.lags, visible)
+	return sum
 }
 
 // reply is a node's answer, or why there is none.

@@ -13,9 +13,12 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
+// Readable reports whether a user may read a topic, and so see its keys and errors.
+type Readable func(topic string) bool
+
 // Queue explains the backlog of one queue.
-func (m *Monitor) Queue(ctx context.Context, t *broker.Topic, generation uint32) activity.Queue {
-	q := m.explain(ctx, []ref{{ID: queueID{t.ID(), generation}, Topic: t.Name()}})[0]
+func (m *Monitor) Queue(ctx context.Context, t *broker.Topic, generation uint32, readable Readable) activity.Queue {
+	q := m.explain(ctx, []ref{{ID: queueID{t.ID(), generation}, Topic: t.Name()}}, readable)[0]
 	q.Time = time.Unix(0, m.options.Broker.Now()).UTC()
 	return q
 }
@@ -55,13 +58,13 @@ func (m *Monitor) Exported(ctx context.Context, topics []*broker.Topic) []activi
 			}
 		}
 	}
-	return m.explainNamed(ctx, refs)
+	return m.explainNamed(ctx, refs, func(string) bool { return false })
 }
 
-func (m *Monitor) explainNamed(ctx context.Context, refs []ref) []activity.NamedQueue {
+func (m *Monitor) explainNamed(ctx context.Context, refs []ref, readable Readable) []activity.NamedQueue {
 	list := make([]activity.NamedQueue, len(refs))
-	for i, q := range m.explain(ctx, refs) {
-		list[i] = activity.NamedQueue{Topic: refs[i].Topic, Name: refs[i].Name, Figures: q.Figures}
+	for i, q := range m.explain(ctx, refs, readable) {
+		list[i] = activity.NamedQueue{Topic: refs[i].Topic, Name: refs[i].Name, Urgency: q.Urgency(), Figures: q.Figures}
 	}
 	return list
 }
@@ -77,8 +80,27 @@ func (m *Monitor) leaderOf(t *broker.Topic, p *broker.Partition) uint64 {
 	return standalone
 }
 
+// Outage returns the unavailable partitions of a topic. A node without a metadata leader reports none: it may be the one
+// that is cut off, and its clients should fail over instead of settling for a part.
+func (m *Monitor) Outage(t *broker.Topic) activity.Outage {
+	outage, cluster := activity.Outage{Topic: t.Name(), Code: protocol.NoQuorum.Name(), Detail: "no leader; see millrace cluster status"}, m.options.Cluster
+	if cluster != nil && cluster.MetaLeader() == 0 {
+		return outage
+	}
+	for _, p := range t.Partitions() {
+		if m.leaderOf(t, p) != 0 {
+			continue
+		}
+		if err := p.Unavailable(); err != nil && cluster == nil && outage.Partitions == nil {
+			outage.Code, outage.Detail = broker.CodeOf(err).Code.Name(), broker.CodeOf(err).Detail
+		}
+		outage.Partitions = append(outage.Partitions, p.Number())
+	}
+	return outage
+}
+
 // explain reads any number of queues with one query to each of their leaders.
-func (m *Monitor) explain(ctx context.Context, refs []ref) []activity.Queue {
+func (m *Monitor) explain(ctx context.Context, refs []ref, readable Readable) []activity.Queue {
 	type share struct {
 		query
 		refs []int // for each of its readings
@@ -90,22 +112,12 @@ func (m *Monitor) explain(ctx context.Context, refs []ref) []activity.Queue {
 		if err != nil { // deleted meanwhile
 			continue
 		}
-		for _, p := range t.Partitions() {
-			coverage[i].Partitions++
-			node := m.leaderOf(t, p)
-			if node == 0 {
-				coverage[i].Unavailable++
-				continue
-			}
+		for node, led := range m.byLeader(t, &coverage[i]) {
 			if shares[node] == nil {
 				shares[node] = new(share)
 			}
 			s := shares[node]
-			if n := len(s.refs); n == 0 || s.refs[n-1] != i {
-				s.refs, s.Readings = append(s.refs, i), append(s.Readings, queuePart{ref: r})
-			}
-			last := &s.Readings[len(s.Readings)-1]
-			last.Partitions = append(last.Partitions, p.Number())
+			s.refs, s.Readings = append(s.refs, i), append(s.Readings, queuePart{r, led})
 		}
 	}
 	nodes := slices.Sorted(maps.Keys(shares))
@@ -121,7 +133,7 @@ func (m *Monitor) explain(ctx context.Context, refs []ref) []activity.Queue {
 	}
 	list := make([]activity.Queue, len(refs))
 	for i := range list {
-		list[i] = activity.Explain(&sums[i], coverage[i])
+		list[i] = activity.Explain(&sums[i], coverage[i], activity.Subject{Topic: refs[i].Topic, Readable: readable(refs[i].Topic)})
 	}
 	return list
 }

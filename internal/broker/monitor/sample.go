@@ -1,7 +1,6 @@
 package monitor
 
 import (
-	"cmp"
 	"slices"
 	"time"
 
@@ -19,23 +18,13 @@ type sample struct {
 	node   nodeFacts
 	health health.Report
 
-	// of the partitions that this node leads, the largest first
+	// of the partitions that this node leads, the most urgent first
 	backlogs, deadLetters, lags []ranked
 }
 
 type nodeFacts struct {
 	Usage                             activity.Usage
 	Topics, Partitions, WithoutLeader uint64
-}
-
-// ranked is a queue with its backlog, or a group with its lag in a topic.
-type ranked struct {
-	ref
-	Size uint64
-}
-
-func bySize(a, b ranked) int {
-	return cmp.Or(cmp.Compare(b.Size, a.Size), cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Name, b.Name))
 }
 
 // current returns the latest sample. If Run has taken none yet, it takes the first.
@@ -64,13 +53,24 @@ func (m *Monitor) sample(scheduled bool) {
 	s, counters := &sample{health: m.options.Health()}, m.readNode()
 	s.node = counters.facts(&m.counters, now)
 
-	t := topicSampler{sample: s, queues: map[uint32]queueSum{}, groups: map[string]bool{}}
+	t := topicSampler{sample: s, queues: map[uint32]queueSum{}, groups: map[string]bool{}, now: counters.at,
+		before: m.lastProgress(), progress: map[groupPartition]progress{}}
 	for _, topic := range m.options.Broker.Topics() {
-		t.read(topic)
+		unavailable := 0
 		for _, p := range topic.Partitions() {
-			if c := m.options.Cluster; c != nil && leader(c, topic.ID(), p.Number()) == 0 {
-				s.node.WithoutLeader++
+			if m.leaderOf(topic, p) == 0 {
+				unavailable++
 			}
+		}
+		if m.options.Cluster != nil {
+			s.node.WithoutLeader += uint64(unavailable)
+		}
+		t.read(topic)
+		t.rankGroups(topic, unavailable)
+		if unavailable > 0 {
+			t.rankUnavailable(topic, seam.Of(m.options.Broker).Generations(topic.ID()))
+		} else {
+			t.rankQueues(topic)
 		}
 		if recorded && len(t.queues) > 0 {
 			m.mu.Lock()
@@ -81,7 +81,11 @@ func (m *Monitor) sample(scheduled bool) {
 		}
 	}
 	for _, list := range [][]ranked{s.backlogs, s.deadLetters, s.lags} {
-		slices.SortFunc(list, bySize)
+		slices.SortFunc(list, byUrgency)
+	}
+	select {
+	case m.expiring <- t.expiring:
+	default: // the next sample finds them again
 	}
 
 	m.mu.Lock()
@@ -92,7 +96,7 @@ func (m *Monitor) sample(scheduled bool) {
 		m.loads = append(m.loads, counters.facts(&m.stepCounters, at).Usage.Load)
 		m.stepCounters = counters
 	}
-	m.latest, m.counters = s, counters
+	m.latest, m.counters, m.progress = s, counters, t.progress
 }
 
 // exists returns a test for queues that have not been deleted.
@@ -108,6 +112,10 @@ type topicSampler struct {
 	scratch  []partition.QueueSample
 	queues   map[uint32]queueSum // by generation
 	groups   map[string]bool
+	expiring []partitionQueue
+
+	now              int64 // by Broker.Steady
+	before, progress map[groupPartition]progress
 }
 
 type queueSum struct {
@@ -123,6 +131,10 @@ func (t *topicSampler) read(topic *broker.Topic) {
 		t.scratch = partition.SampleQueues(core, t.scratch[:0], t.patience.next())
 		for _, q := range t.scratch {
 			sum := t.queues[q.Generation]
+			if q.MayExpire {
+				t.expiring = append(t.expiring, partitionQueue{core, q.Generation})
+			}
+			q.Eventful = q.Eventful || sum.Eventful
 			q.Counts.Add(sum.Counts)
 			q.Rates.Add(sum.Rates)
 			t.queues[q.Generation] = queueSum{q, sum.partitions + 1}
@@ -135,32 +147,56 @@ func (t *topicSampler) read(topic *broker.Topic) {
 			}
 		}
 	}
+}
+
+// rankQueues diagnoses the queues of a topic from the partitions that this node leads.
+func (t *topicSampler) rankQueues(topic *broker.Topic) {
 	for generation, q := range t.queues {
-		list, size := &t.backlogs, q.Counts.Ready+q.Counts.Retrying
-		if q.Name == partition.DeadLetterSubscription {
-			list, size = &t.deadLetters, size+q.Counts.Leased
-		}
-		if !q.Twin && (size > 0 || q.Rates.Failed > 0) {
-			*list = append(*list, ranked{ref{queueID{topic.ID(), generation}, topic.Name(), q.Name}, size})
-		}
-	}
-	for group := range t.groups {
-		if lag := lagOf(topic, group); lag > 0 {
-			t.lags = append(t.lags, ranked{ref{Topic: topic.Name(), Name: group}, lag})
+		r := ranked{ref: ref{queueID{topic.ID(), generation}, topic.Name(), q.Name}, Size: q.Counts.Ready + q.Counts.Retrying}
+		switch {
+		case q.Twin || !q.Eventful:
+		case q.Name != partition.DeadLetterSubscription:
+			var sum activity.Reading
+			for _, p := range topic.Partitions() {
+				sum.Add(new(partition.ReadQueue(partition.Core(p), generation, partition.ForState, t.patience.next())))
+			}
+			own := activity.Explain(&sum, activity.Coverage{Partitions: q.partitions}, activity.Subject{})
+			r.Urgency = own.Urgency()
+			t.backlogs = append(t.backlogs, r)
+		case r.Size+q.Counts.Leased > 0:
+			r.Size, r.Urgency = r.Size+q.Counts.Leased, activity.DeadLetters.Urgency()
+			t.deadLetters = append(t.deadLetters, r)
 		}
 	}
 }
 
-// lagOf counts offsets, so that it reads nothing from the disk.
-func lagOf(topic *broker.Topic, group string) (lag uint64) {
-	for _, p := range topic.Partitions() {
-		if p.Unavailable() == nil {
-			committed, _ := p.Committed(group)
-			end := p.Visible().Offset
-			lag += end - min(end, max(committed, p.Start()))
+// rankUnavailable takes the queues from the metadata, because no node may have a sample of them.
+func (t *topicSampler) rankUnavailable(topic *broker.Topic, generations map[string]uint32) {
+	for name, generation := range generations {
+		if q := t.queues[generation]; !q.Twin {
+			t.backlogs = append(t.backlogs, ranked{ref: ref{queueID{topic.ID(), generation}, topic.Name(), name},
+				Size: q.Counts.Ready + q.Counts.Retrying, Urgency: activity.Unavailable.Urgency()})
 		}
 	}
-	return lag
+}
+
+// rankGroups records the progress of a topic's groups, and diagnoses them from the partitions that this node leads.
+func (t *topicSampler) rankGroups(topic *broker.Topic, unavailable int) {
+	for group := range t.groups {
+		var sum activity.GroupReading
+		for _, p := range topic.Partitions() {
+			if p.Unavailable() == nil {
+				id := groupPartition{group, topic.ID(), p.Number()}
+				now := t.before[id].advanced(p, group, t.now)
+				sum.Add(now.reading(p))
+				t.progress[id] = now.rotated()
+			}
+		}
+		if sum.Lag > 0 || unavailable > 0 {
+			own := activity.ExplainGroup(&sum, activity.Coverage{Partitions: sum.Partitions, Unavailable: unavailable})
+			t.lags = append(t.lags, ranked{ref{Topic: topic.Name(), Name: group}, sum.Lag, own.State.Urgency(), []byte(group)})
+		}
+	}
 }
 
 // counters are a node's numbers at one time.

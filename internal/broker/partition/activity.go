@@ -24,6 +24,8 @@ type QueueSample struct {
 	Counts     protocol.QueueCounts
 	Rates      activity.Rates // of the last activity.Step
 	Twin       bool           // its messages are also counted as dead letters
+	Eventful   bool           // it has a backlog, or jobs failed or expired within activity.Window
+	MayExpire  bool           // it has waiting messages that may have a time to live
 }
 
 // SampleQueues ends the current interval of each queue's meter, and appends the queues to dst. It reads nothing from the
@@ -45,16 +47,28 @@ func SampleQueues(p *Partition, dst []QueueSample, wait func() bool) []QueueSamp
 	for _, q := range st.queues {
 		q.machine.Extend(end)
 		step := q.meter.last(int(activity.Step/activity.Interval)-1, end, st.now)
-		dst = append(dst, QueueSample{q.generation, q.spec.Name, q.machine.Counts(), step.rates(), q == st.twins.sqs})
+		counts, window := q.machine.Counts(), q.meter.last(pastIntervals, end, st.now)
+		waiting := counts.Ready + counts.Retrying
+		dst = append(dst, QueueSample{Generation: q.generation, Name: q.spec.Name, Counts: counts, Rates: step.rates(), Twin: q == st.twins.sqs,
+			Eventful: waiting+counts.Leased+window.failed+window.expired > 0, MayExpire: waiting > 0 && (st.expires || p.topic.Settings().TTL > 0)})
 		q.meter.rotate(end, st.now)
 		q.workers.forget(st.now - int64(workerMemory))
 	}
 	return dst
 }
 
+// Detail says how much of the disk ReadQueue reads.
+type Detail bool
+
+// The values of Detail.
+const (
+	ForState Detail = false // only what the state of the diagnosis depends on
+	InFull   Detail = true
+)
+
 // ReadQueue returns the activity of a queue, with no partitions if it cannot be read. It calls wait instead of blocking
 // on state.mu.
-func ReadQueue(p *Partition, generation uint32, wait func() bool) (r activity.Reading) {
+func ReadQueue(p *Partition, generation uint32, detail Detail, wait func() bool) (r activity.Reading) {
 	log, err := p.ready()
 	if err != nil || !p.tryLockState(wait) {
 		return r
@@ -74,9 +88,16 @@ func ReadQueue(p *Partition, generation uint32, wait func() bool) (r activity.Re
 	if window.length < activity.Interval {
 		r.Unmeasured = r.Ready
 	}
+	q.readWorkers(&r, now)
+	if detail == ForState && (len(r.Workers) == 0 || r.Paused) {
+		return r
+	}
 	if at := q.oldestReady(log); at != 0 {
 		r.Oldest = age(at, now)
 	}
-	q.readWorkers(&r, now)
+	if ttl := p.topic.Settings().TTL; ttl > 0 { // older messages have expired, even if that is not recorded yet
+		r.Oldest = min(r.Oldest, ttl)
+	}
+	q.readObstacles(&r, log, now)
 	return r
 }

@@ -351,7 +351,7 @@ func (q *queueState) refresh(ready bool) {
 // forget removes c and reports whether another connection has the same consumer number. state.mu is held.
 func (q *queueState) forget(c *Consumer) (more bool) {
 	delete(q.consumers, c)
-	q.workers.leave(c.worker, c.options.Detached, q.part.state.now)
+	q.workers.leave(c.worker, &c.options, q.part.state.now)
 	number := c.options.Consumer
 	if q.numbers[number]--; q.numbers[number] == 0 {
 		delete(q.numbers, number)

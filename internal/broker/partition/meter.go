@@ -16,6 +16,7 @@ type meter struct {
 	rotated  int64  // when current began
 	end      uint64 // the visible offset at that time, plus the messages skipped since
 	finished int64  // when a message was last acked or rejected; 0 = never
+	returned int64  // since when the queue has had returned messages without a break; 0 = it has none, 1 = before began
 	current  tally
 	past     *[pastIntervals]interval // the newest first; nil = nothing happened in them
 }
@@ -24,8 +25,8 @@ const pastIntervals = int(activity.Window/activity.Interval) - 1
 
 // tally counts messages.
 type tally struct {
-	published, acked, dead, failed, lost, handled uint64
-	handlerNanos                                  float64
+	published, acked, dead, failed, lost, expired, handled uint64
+	handlerNanos                                           float64
 }
 
 type interval struct {
@@ -36,7 +37,7 @@ type interval struct {
 // begin starts the meter unless it runs already. Messages before end do not count as published.
 func (m *meter) begin(end uint64, now int64) {
 	if m.began == 0 {
-		*m = meter{began: now, rotated: now, end: end}
+		*m = meter{began: now, rotated: now, end: end, returned: 1}
 	}
 }
 
@@ -62,6 +63,34 @@ func (m *meter) count(items []protocol.Settled, now int64) {
 				t.lost += n
 			}
 		}
+	}
+}
+
+// countExpired adds the messages of a SETTLE record that outlived their time to live or the retention.
+func (q *queueState) countExpired(items []protocol.Settled) {
+	for i := range items {
+		it, expired := &items[i], false
+		switch it.Verb {
+		case protocol.SettledExpired:
+			compacted := it.Base >= q.below && it.Base < q.part.log.Gaps()
+			expired = !compacted && !strings.HasPrefix(it.Reason, queue.ReasonPurged)
+		case protocol.SettledDying:
+			expired = strings.HasPrefix(it.Reason, queue.ReasonExpired)
+		case protocol.SettledDead: // with a dead letter, it was counted when it was dying
+			expired = strings.HasPrefix(it.Reason, queue.ReasonExpired) && q.spec.DeadLetter == protocol.NoDeadLetter
+		}
+		if expired {
+			q.meter.current.expired += uint64(it.Records)
+		}
+	}
+}
+
+// noteReturned keeps meter.returned current after a change of the queue.
+func (q *queueState) noteReturned(now int64) {
+	if q.machine.Returned() == 0 {
+		q.meter.returned = 0
+	} else if q.meter.returned == 0 {
+		q.meter.returned = now
 	}
 }
 
@@ -112,7 +141,7 @@ func (m *meter) last(n int, end uint64, now int64) interval {
 		}
 		p := &m.past[i]
 		sum = interval{tally{sum.published + p.published, sum.acked + p.acked, sum.dead + p.dead, sum.failed + p.failed, sum.lost + p.lost,
-			sum.handled + p.handled, sum.handlerNanos + p.handlerNanos}, sum.length + p.length}
+			sum.expired + p.expired, sum.handled + p.handled, sum.handlerNanos + p.handlerNanos}, sum.length + p.length}
 	}
 	sum.length = min(sum.length, age(m.began, now))
 	return sum
@@ -121,7 +150,7 @@ func (m *meter) last(n int, end uint64, now int64) interval {
 func (i interval) rates() activity.Rates {
 	seconds := max(i.length, time.Second).Seconds()
 	return activity.Rates{Published: float64(i.published) / seconds, Acked: float64(i.acked) / seconds, Dead: float64(i.dead) / seconds,
-		Failed: float64(i.failed) / seconds, Lost: float64(i.lost) / seconds}
+		Failed: float64(i.failed) / seconds, Lost: float64(i.lost) / seconds, Expired: float64(i.expired) / seconds}
 }
 
 // ago returns the time since an event, which is 0 if the meter has not seen it.
@@ -135,6 +164,9 @@ func (m *meter) ago(event, now int64) activity.Ago {
 // shift follows a clock step.
 func (m *meter) shift(by int64) {
 	m.began, m.rotated = m.began+by, m.rotated+by
+	if m.returned > 1 {
+		m.returned += by
+	}
 	if m.finished != 0 {
 		m.finished += by
 	}

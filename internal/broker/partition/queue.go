@@ -125,17 +125,23 @@ func (q *queueState) keys(log *storage.Log) func(uint64) (uint64, bool) {
 	}
 	r := q.part.state.reader(log)
 	return func(offset uint64) (uint64, bool) {
-		f, err := r.Excerpt(offset)
-		if err != nil { // delivery reports the error
-			return 0, false
-		}
-		for it := protocol.Records(f); it.Next(); {
-			if rec := &it.Record; offset >= rec.Offset && offset < rec.Offset+uint64(rec.Span) {
-				return xxhash.Sum64(rec.Key), rec.Key != nil
-			}
-		}
-		return 0, false
+		key := keyAt(r, offset)
+		return xxhash.Sum64(key), key != nil
 	}
+}
+
+// keyAt returns the key of a message, which is valid until the next read; nil if it has none or cannot be read.
+func keyAt(r *storage.FrameReader, offset uint64) []byte {
+	f, err := r.Excerpt(offset)
+	if err != nil { // delivery reports the error
+		return nil
+	}
+	for it := protocol.Records(f); it.Next(); {
+		if rec := &it.Record; offset >= rec.Offset && offset < rec.Offset+uint64(rec.Span) {
+			return rec.Key
+		}
+	}
+	return nil
 }
 
 // lockKeys tells a restored ordered queue which keys its unsettled messages hold. state.mu is held.

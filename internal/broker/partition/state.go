@@ -103,6 +103,7 @@ func (p *Partition) unlockState(touched ...*queueState) {
 	old := st.due.Load()
 	due := min(old, st.delays.Next(), st.cron.table.Next())
 	for _, q := range touched {
+		q.noteReturned(st.now)
 		due = min(due, q.machine.Next())
 	}
 	st.due.Store(due)
@@ -117,6 +118,7 @@ func (p *Partition) unlockStateAll() {
 	st := &p.state
 	due := min(st.delays.Next(), st.cron.table.Next())
 	for _, q := range st.queues {
+		q.noteReturned(st.now)
 		due = min(due, q.machine.Next())
 	}
 	st.due.Store(due)
@@ -212,6 +214,7 @@ func (st *state) encode(record *protocol.SettleRecord) {
 	st.outcomes.add(record.Items)
 	if q := st.queues[record.Generation]; q != nil {
 		q.meter.count(record.Items, st.now)
+		q.countExpired(record.Items)
 	}
 	for i := range record.Items {
 		st.dying = st.dying || record.Items[i].Verb == protocol.SettledDying

@@ -29,6 +29,10 @@ type worker struct {
 	polls             bool // its last connection was detached
 	left              int64
 	acked, failed     uint64
+
+	receives int // open receives of SQS clients
+	peak     int // the most of them at one time, as of peaked
+	peaked   int64
 }
 
 func (w *worker) connected() bool { return w.attached+w.polling > 0 }
@@ -62,6 +66,12 @@ func (q *queueState) joinWorker(o *ConsumerOptions) *worker {
 	}
 	*w.connections(o.Detached)++
 	w.polls = o.Detached
+	if activity.IsSQS(o.Holder) {
+		w.receives++
+		if now := q.part.state.now; w.receives >= w.peak || age(w.peaked, now) > activity.Window {
+			w.peak, w.peaked = w.receives, now
+		}
+	}
 	return w
 }
 
@@ -93,11 +103,14 @@ func (q *queueState) measureTransaction(in *txn.Input, acks []protocol.Settled, 
 }
 
 // leave ends a connection of w, which may be nil.
-func (all *workers) leave(w *worker, detached bool, now int64) {
+func (all *workers) leave(w *worker, o *ConsumerOptions, now int64) {
 	if w == nil {
 		return
 	}
-	*w.connections(detached)--
+	*w.connections(o.Detached)--
+	if activity.IsSQS(o.Holder) {
+		w.receives--
+	}
 	w.left, all.left = now, now
 	if w.connected() {
 		return
@@ -134,7 +147,7 @@ func (all *workers) shift(by int64) {
 		all.left += by
 	}
 	for _, w := range all.byName {
-		w.left += by
+		w.left, w.peaked = w.left+by, w.peaked+by
 	}
 }
 
@@ -142,7 +155,7 @@ func (all *workers) shift(by int64) {
 func (q *queueState) readWorkers(r *activity.Reading, now int64) {
 	text := func(name string) string { return strings.ToValidUTF8(name, "\uFFFD") } // as it would arrive from another node
 	for name, w := range q.workers.byName {
-		reading := activity.WorkerReading{Connected: w.attached > 0, Polls: w.polls, Acked: w.acked, Failed: w.failed}
+		reading := activity.WorkerReading{Connected: w.attached > 0, Polls: w.polls, Receives: w.peak, Acked: w.acked, Failed: w.failed}
 		if !w.connected() {
 			reading.Seen = age(w.left, now)
 		}

@@ -49,22 +49,30 @@ var _ = serve(protocol.OpSubscriptionDelete, func(c *call, m *protocol.Subscript
 	return nil, Interrupted(c.ctx, c.Broker.DeleteSubscription(c.ctx, c.key, m.Name))
 })
 
-var _ = serve(protocol.OpSubscriptionList, func(c *call, m *protocol.SubscriptionList) (Reply, error) {
+// On one node, the partial requests are the ordinary ones.
+var (
+	_ = serve(protocol.OpSubscriptionList, listSubscriptions)
+	_ = serve(protocol.OpSubscriptionListPartial, listSubscriptions)
+	_ = serve(protocol.OpSubscriptionShow, showSubscription)
+	_ = serve(protocol.OpSubscriptionShowPartial, showSubscription)
+)
+
+func listSubscriptions(c *call, m *protocol.SubscriptionList) (Reply, error) {
 	t, err := c.topic()
 	if err != nil {
 		return nil, err
 	}
 	page := t.Subscriptions(m, c.visible(access.ResourceGroup))
 	return Counted{&page, len(page.Items)}, nil
-})
+}
 
-var _ = serve(protocol.OpSubscriptionShow, func(c *call, m *protocol.SubscriptionName) (Reply, error) {
+func showSubscription(c *call, m *protocol.SubscriptionName) (Reply, error) {
 	_, info, err := c.subscription(m)
 	if err != nil {
 		return nil, err
 	}
 	return &info, nil
-})
+}
 
 // subscription describes a subscription of the request's topic, in the partitions that this node leads.
 func (c *call) subscription(m *protocol.SubscriptionName) (t *broker.Topic, info protocol.SubscriptionInfo, err error) {

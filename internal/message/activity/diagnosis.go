@@ -3,6 +3,7 @@ package activity
 import (
 	"fmt"
 	"math"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -13,10 +14,13 @@ import (
 // State is the kind of a diagnosis.
 type State string
 
-// The states of a queue.
+// The states of a queue or a consumer group.
 const (
 	Idle          State = "idle"
 	Healthy       State = "healthy"
+	Expiring      State = "expiring"
+	JobFailing    State = "job_failing"
+	NoMember      State = "no_member"
 	Measuring     State = "measuring"
 	Draining      State = "draining"
 	Behind        State = "behind"
@@ -33,6 +37,20 @@ const (
 // NeedsAttention reports whether the overview lists a queue in this state.
 func (s State) NeedsAttention() bool { return s != Idle && s != Healthy }
 
+// byUrgency has the states that need attention, the least urgent first.
+var byUrgency = []State{Measuring, Draining, Paused, Unknown, Behind, DeadLetters, JobFailing, FallingBehind, NoMember, Failing, Stalled, NoWorker, Expiring, Unavailable}
+
+// Urgency orders the overview. It is 0 for a state that needs no attention.
+func (s State) Urgency() int { return slices.Index(byUrgency, s) + 1 }
+
+// Urgency is that of the state, but a queue that loses jobs is urgent in any state.
+func (f *Figures) Urgency() int {
+	if f.Expired > 0 && f.State.NeedsAttention() && f.State != DeadLetters {
+		return max(f.State.Urgency(), Expiring.Urgency())
+	}
+	return f.State.Urgency()
+}
+
 const (
 	promptWait   = 5 * time.Second // a queue is healthy while no ready job is older
 	failingShare = 0.25            // of attempts
@@ -43,6 +61,9 @@ const (
 // evidence is a Reading with what Explain has counted of its workers.
 type evidence struct {
 	*Reading
+	Subject
+	named            string // the address of the first job in the sentence
+	sqs              bool   // an SQS worker polls
 	workers, holders int
 	longestLease     time.Duration
 	unseen, silent   absence // for an Interval, and for pollGap
@@ -76,17 +97,22 @@ func (e *evidence) diagnose(c Coverage) (State, string) {
 		return Unavailable, fmt.Sprintf("%d of %s %s unavailable, so %s jobs are not delivered.",
 			n, plural.Count(c.Partitions, "partition"), plural.Choose(n, "is", "are"), plural.Choose(n, "its", "their"))
 	}
-	state, sentence := e.cause()
+	state, sentence := e.refine(e.cause())
 	absent := e.silent
 	if state == Stalled { // a lease often expires before its holder counts as silent
 		absent = e.unseen
 	}
-	if state == Stalled && absent.workers > 0 && absent.workers == e.holders {
+	if state == Stalled && absent.workers > 0 && absent.workers == e.holders && e.named == "" && e.Rates.Expired == 0 {
 		sentence = absent.String()
 	} else if absent.workers > 0 {
 		sentence += "; " + absent.String()
 	}
-	missing := c.Partitions - e.Partitions
+	return c.qualify(e.Partitions, state, sentence)
+}
+
+// qualify ends a sentence that rests on the measured partitions, and says if those are not all.
+func (c Coverage) qualify(measured int, state State, sentence string) (State, string) {
+	missing := c.Partitions - measured
 	if missing <= 0 {
 		return state, sentence + "."
 	}
@@ -114,7 +140,9 @@ func (e *evidence) cause() (State, string) {
 		return NoWorker, fmt.Sprintf("No worker for %s, and %s", e.LastWorker, waiting(e.backlog(), "job"))
 	case rates.Failed > 0 && rates.Failed >= failingShare*attempts:
 		sentence := fmt.Sprintf("%.0f%% of attempts fail", 100*rates.Failed/attempts)
-		if rates.Lost > rates.Failed/2 {
+		if rates.Lost > rates.Failed/2 && e.sqs { // SQS has no nack
+			sentence += ", mostly because SQS workers do not delete them in time: the handler fails, or takes longer than the visibility timeout"
+		} else if rates.Lost > rates.Failed/2 {
 			sentence += ", mostly because their leases expire: workers crash, or take longer than the visibility"
 		}
 		return Failing, sentence
@@ -124,7 +152,7 @@ func (e *evidence) cause() (State, string) {
 		return Idle, "The queue is empty"
 	case e.Ready == 0:
 		return Healthy, "Workers keep up: no job waits for one"
-	case e.Oldest < promptWait:
+	case e.waited() < promptWait:
 		return Healthy, "Workers keep up: no job has waited for more than " + span(promptWait.Seconds())
 	case e.Unmeasured > e.Ready/2 || rates.finished() == 0 && e.Leased > 0 && e.longestLease < Interval:
 		return Measuring, waiting(e.Ready, "job") + ", and it is too early to tell how fast workers finish them"
@@ -142,7 +170,7 @@ func (e *evidence) cause() (State, string) {
 	case rates.Published > margin*rates.finished():
 		return FallingBehind, fmt.Sprintf("Jobs arrive %s times as fast as they finish%s", factor(rates.Published/rates.finished()), e.limit())
 	}
-	return Behind, fmt.Sprintf("Jobs finish only as fast as they arrive, so they wait for %s%s", span(e.Oldest.Seconds()), e.limit())
+	return Behind, fmt.Sprintf("Jobs finish only as fast as they arrive, so they wait for %s%s", span(e.waited().Seconds()), e.limit())
 }
 
 // trend returns the rates at which jobs arrive and finish. It uses a recent rate only after a marked change for the
@@ -164,13 +192,13 @@ func (e *evidence) drainSeconds() float64 {
 	return float64(e.backlog()) / (out - in)
 }
 
-// limit names a setting that may keep workers from taking more jobs.
+// limit names what may keep workers from taking more jobs.
 func (e *evidence) limit() string {
 	switch {
 	case e.Limited:
 		return "; max_in_flight is reached"
-	case e.Ordered:
-		return "; the jobs of one key run one at a time"
+	case e.Ordered && !e.keyBound() && e.Leased > 0:
+		return "; all workers are busy"
 	}
 	return ""
 }

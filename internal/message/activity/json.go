@@ -10,7 +10,7 @@ import (
 const maxReply = protocol.MaxControlFrame - 1<<10
 
 type reply interface {
-	Queue | QueueHistory | Overview | History
+	Queue | QueueHistory | Overview | History | GroupActivity | Outages
 }
 
 func encode[T reply](m *T) string {

@@ -9,11 +9,19 @@ import (
 // Overview is the reply to OVERVIEW. It has only what the user may describe.
 type Overview struct {
 	Problems    []Problem     `json:"problems" doc:"Those of /v1/health on each node, up to 10 s old."`
-	Queues      []NamedQueue  `json:"queues" doc:"Up to 10 queues that are neither idle nor healthy, the largest backlog first."`
+	Queues      []NamedQueue  `json:"queues" doc:"Up to 10 queues that are neither idle nor healthy, the most urgent first."`
 	DeadLetters []NamedQueue  `json:"dead_letters" doc:"Up to 10 dead-letter topics, the fullest first."`
-	Groups      []LaggedGroup `json:"groups" doc:"Up to 10 consumer groups, the largest lag first."`
+	Groups      []LaggedGroup `json:"groups" doc:"Up to 10 consumer groups that do not keep up, the most urgent first."`
+	More        Unlisted      `json:"more" doc:"How many more need attention, as of the nodes' last samples."`
 	Unmeasured  int           `json:"nodes_unmeasured" doc:"Nodes that are down or run an older release. What only they lead is missing."`
 	Cluster     *Cluster      `json:"cluster,omitzero" doc:"Absent without the right to describe the cluster."`
+}
+
+// Unlisted counts what the lists of an overview have no room for.
+type Unlisted struct {
+	Queues      int `json:"queues"`
+	DeadLetters int `json:"dead_letters"`
+	Groups      int `json:"groups"`
 }
 
 // Problem is one thing that is wrong on a node.
@@ -26,15 +34,19 @@ type Problem struct {
 
 // NamedQueue is a queue in a list.
 type NamedQueue struct {
-	Topic string `json:"topic"`
-	Name  string `json:"name"`
+	Topic   string `json:"topic"`
+	Name    string `json:"name"`
+	Urgency int    `json:"urgency" doc:"Higher is more urgent. Compare it only within one response."`
 	Figures
 }
 
 // LaggedGroup is a consumer group in a list.
 type LaggedGroup struct {
-	Name string `json:"name"`
-	Lag  uint64 `json:"lag" doc:"Messages, up to 10 s old."`
+	Name      string `json:"name"`
+	Urgency   int    `json:"urgency" doc:"As for queues."`
+	Lag       uint64 `json:"lag" doc:"Messages. The diagnosis says if it leaves out partitions."`
+	State     State  `json:"state"`
+	Diagnosis string `json:"diagnosis"`
 }
 
 // Cluster is the nodes of a cluster, or a standalone broker, as of their last samples.
@@ -118,6 +130,7 @@ func (m *Overview) AppendTo(dst []byte) []byte {
 			fit.Cluster.Nodes = fit.Cluster.Nodes[:len(fit.Cluster.Nodes)-1]
 		default: // names that consist of escapes
 			fit.Queues, fit.Groups = fit.Queues[:len(fit.Queues)/2], fit.Groups[:len(fit.Groups)/2]
+			fit.More.Queues, fit.More.Groups = m.More.Queues+len(m.Queues)-len(fit.Queues), m.More.Groups+len(m.Groups)-len(fit.Groups)
 		}
 	}
 }

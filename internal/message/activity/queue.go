@@ -18,8 +18,9 @@ type Queue struct {
 
 // Figures explain the backlog of a queue.
 type Figures struct {
-	State     State  `json:"state" doc:"The kind of diagnosis: idle, healthy, measuring, draining, behind, falling_behind, stalled, failing, no_worker, paused, dead_letters, unavailable or unknown."`
+	State     State  `json:"state" doc:"The kind of diagnosis: idle, healthy, expiring, job_failing, measuring, draining, behind, falling_behind, stalled, failing, no_worker, paused, dead_letters, unavailable or unknown."`
 	Diagnosis string `json:"diagnosis" doc:"One sentence for people."`
+	Job       string `json:"job,omitzero" doc:"The address of the job that the diagnosis names."`
 
 	Ready    uint64 `json:"ready"`
 	Leased   uint64 `json:"leased"`
@@ -28,6 +29,7 @@ type Figures struct {
 	Published float64 `json:"published_per_second" doc:"Like the other rates, the mean of the last minute."`
 	Acked     float64 `json:"acked_per_second"`
 	Failed    float64 `json:"failed_per_second" doc:"Attempts that were nacked or rejected, or whose lease expired."`
+	Expired   float64 `json:"expired_per_second" doc:"Jobs that outlived their time to live or the retention."`
 
 	OldestReady *float64 `json:"oldest_ready_seconds,omitzero" doc:"Since the oldest ready message was appended. Absent if none is ready."`
 	Handler     *float64 `json:"handler_seconds,omitzero" doc:"The mean time from lease to ack or failure, including the wait in a worker's prefetch buffer. Absent if workers settled nothing in the last minute."`
@@ -43,6 +45,7 @@ type Figures struct {
 type Worker struct {
 	Name     string      `json:"name"`
 	State    WorkerState `json:"state" enum:"connected,polling,silent,gone" doc:"polling: an HTTP or gateway worker that made a request within 30 s. silent: it holds jobs, but is neither connected nor polling."`
+	Clients  int         `json:"clients,omitzero" doc:"Of an SQS worker: the most receives that its address had open at one time in the last minute. Each counts in worker_count."`
 	LastSeen float64     `json:"last_seen_seconds" doc:"0 while it is connected or waits in a receive."`
 	Acked    uint64      `json:"acked" doc:"Since the partitions' current leaders first saw it."`
 	Failed   uint64      `json:"failed" doc:"Nacked or rejected, in the same time."`
@@ -86,18 +89,18 @@ func (w *WorkerReading) state() WorkerState {
 }
 
 // Explain computes the figures and the diagnosis of a queue.
-func Explain(r *Reading, c Coverage) Queue {
+func Explain(r *Reading, c Coverage, of Subject) Queue {
 	q := Queue{Workers: []Worker{}, Figures: Figures{Ready: r.Ready, Leased: r.Leased, Retrying: r.Retrying, Partitions: c.Partitions, Measured: r.Partitions,
-		Published: Round(r.Rates.Published), Acked: Round(r.Rates.Acked), Failed: Round(r.Rates.Failed)}}
+		Published: Round(r.Rates.Published), Acked: Round(r.Rates.Acked), Failed: Round(r.Rates.Failed), Expired: Round(r.Rates.Expired)}}
 	if r.Ready > 0 && !r.DeadLetters {
 		q.OldestReady = new(Round(r.Oldest.Seconds()))
 	}
 	if r.Handled > 0 {
 		q.Handler = new(Round(r.HandlerSeconds / float64(r.Handled)))
 	}
-	e := evidence{Reading: r}
+	e := evidence{Reading: r, Subject: of}
 	for name, w := range r.Workers {
-		worker := Worker{Name: name, State: w.state(), LastSeen: Round(w.Seen.Seconds()), Acked: w.Acked, Failed: w.Failed, Held: w.Held}
+		worker := Worker{Name: name, State: w.state(), Clients: w.Receives, LastSeen: Round(w.Seen.Seconds()), Acked: w.Acked, Failed: w.Failed, Held: w.Held}
 		if w.Held > 0 {
 			worker.Oldest, e.longestLease = &Lease{w.Partition, w.Offset, Round(w.HeldFor.Seconds())}, max(e.longestLease, w.HeldFor)
 			e.holders++
@@ -105,7 +108,8 @@ func Explain(r *Reading, c Coverage) Queue {
 			e.silent.add(&w, pollGap)
 		}
 		if worker.State != Gone {
-			e.workers++
+			e.workers += max(1, w.Receives)
+			e.sqs = e.sqs || IsSQS(name) && worker.State == Polling
 		}
 		q.Workers = append(q.Workers, worker)
 	}
@@ -113,6 +117,7 @@ func Explain(r *Reading, c Coverage) Queue {
 	q.Workers, q.WorkerCount = q.Workers[:min(len(q.Workers), maxWorkers)], e.workers
 
 	q.State, q.Diagnosis = e.diagnose(c)
+	q.Job = e.named
 	switch {
 	case r.Partitions < c.Partitions:
 	case q.State == Draining:

@@ -1,9 +1,12 @@
 // Package activity explains a queue's backlog. Leaders take a Reading of their partitions, and Explain turns the sum
 // into the figures and the diagnosis that every interface shows. The package also has the replies of
-// SUBSCRIPTION_ACTIVITY, SUBSCRIPTION_HISTORY, OVERVIEW and OVERVIEW_HISTORY.
+// SUBSCRIPTION_ACTIVITY, SUBSCRIPTION_HISTORY, GROUP_ACTIVITY, UNAVAILABLE, OVERVIEW and OVERVIEW_HISTORY.
 package activity
 
-import "time"
+import (
+	"strings"
+	"time"
+)
 
 const (
 	// Interval is the time between two samples of a node.
@@ -21,11 +24,12 @@ type Rates struct {
 	Published, Acked, Dead float64
 	Failed                 float64 // attempts that were nacked or rejected, or whose lease expired
 	Lost                   float64 // of Failed, those whose lease expired
+	Expired                float64 // by their time to live or by retention
 }
 
 // Add adds the rates of another partition.
 func (r *Rates) Add(o Rates) {
-	*r = Rates{r.Published + o.Published, r.Acked + o.Acked, r.Dead + o.Dead, r.Failed + o.Failed, r.Lost + o.Lost}
+	*r = Rates{r.Published + o.Published, r.Acked + o.Acked, r.Dead + o.Dead, r.Failed + o.Failed, r.Lost + o.Lost, r.Expired + o.Expired}
 }
 
 func (r Rates) finished() float64 { return r.Acked + r.Dead }
@@ -54,6 +58,13 @@ type Reading struct {
 	Partitions              int
 	Ready, Leased, Retrying uint64
 	Oldest                  time.Duration // since the oldest ready message was appended
+	NotReady                time.Duration // by how much Oldest exceeds the longest wait, because of earlier attempts and their delays
+
+	BehindKeys uint64 // of Ready, those that a worker passed over because their key was in use
+	Returned   uint64 // of Ready, those that can be leased after an earlier attempt or a wait for their key
+	Failing    *Job   `json:",omitempty"` // the job that has failed most often, if it keeps failing
+	Busiest    *Job   `json:",omitempty"` // the first job of the key for which most jobs wait
+	Blocking   *Job   `json:",omitempty"` // the same among the jobs that have failed
 
 	Unmeasured     uint64  // of Ready, those in partitions that have been measured for less than an Interval
 	Rates          Rates   // within Window
@@ -72,6 +83,7 @@ type Reading struct {
 type WorkerReading struct {
 	Connected     bool // a consumer that keeps its connection
 	Polls         bool // a consumer that connects for each request
+	Receives      int  // of SQS clients: the most that were open at one time
 	Seen          time.Duration
 	Acked, Failed uint64
 
@@ -88,6 +100,9 @@ func (r *Reading) Add(o *Reading) {
 	}
 	r.Partitions += o.Partitions
 	r.Ready, r.Leased, r.Retrying = r.Ready+o.Ready, r.Leased+o.Leased, r.Retrying+o.Retrying
+	r.NotReady = max(r.Oldest, o.Oldest) - max(r.waited(), o.waited())
+	r.BehindKeys, r.Returned = r.BehindKeys+o.BehindKeys, r.Returned+o.Returned
+	r.Failing, r.Busiest, r.Blocking = worse(r.Failing, o.Failing), worse(r.Busiest, o.Busiest), worse(r.Blocking, o.Blocking)
 	r.Oldest, r.Unmeasured = max(r.Oldest, o.Oldest), r.Unmeasured+o.Unmeasured
 	r.Rates.Add(o.Rates)
 	r.Recent.Add(o.Recent)
@@ -106,6 +121,7 @@ func (r *Reading) AddWorker(name string, w WorkerReading) {
 			w.HeldFor, w.Partition, w.Offset = old.HeldFor, old.Partition, old.Offset
 		}
 		w.Connected, w.Polls, w.Seen = w.Connected || old.Connected, w.Polls || old.Polls, min(w.Seen, old.Seen)
+		w.Receives = max(w.Receives, old.Receives)
 		w.Acked, w.Failed, w.Held = w.Acked+old.Acked, w.Failed+old.Failed, w.Held+old.Held
 	}
 	if r.Workers == nil {
@@ -122,6 +138,18 @@ func (w *WorkerReading) holdsLonger(o *WorkerReading) bool {
 }
 
 func (r *Reading) backlog() uint64 { return r.Ready + r.Leased + r.Retrying }
+
+// waited is the longest time for which a job has been ready.
+func (r *Reading) waited() time.Duration { return r.Oldest - r.NotReady }
+
+// IsSQS reports whether the gateway gave a worker its name, which all SQS clients at one address share.
+func IsSQS(worker string) bool { return strings.HasPrefix(worker, "sqs ") }
+
+// Subject is the topic of a queue that is explained.
+type Subject struct {
+	Topic    string
+	Readable bool // the user may see its keys and errors
+}
 
 // Coverage says why a Reading lacks some partitions of its queue.
 type Coverage struct {

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/api/partial"
 )
 
 // GroupsMissing is the notice for a list of groups while GroupsIncomplete is true.
@@ -14,6 +15,5 @@ const GroupsMissing = "groups may be missing, because a partition's leader does 
 func GroupsIncomplete(ctx context.Context, cl *client.Client) bool {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
-	yes, _ := cl.GroupsIncomplete(ctx) // an older broker cannot tell
-	return yes
+	return partial.GroupsIncomplete(ctx, cl)
 }

@@ -58,13 +58,14 @@ export async function readMessages(topic, query, signal) {
 const maxPages = 20;
 
 // getAll joins the pages of a list. complete is false if it stopped at maxPages.
-export async function getAll(target, field, signal) {
-  const items = [];
+export async function getAll(target, field, signal, query) {
+  const items = [], unavailable = [];
   let after;
   for (let n = 0; n < maxPages; n++) {
-    const page = await get(target, { limit: 1000, after }, signal);
+    const page = await get(target, { ...query, limit: 1000, after }, signal);
     items.push(...page[field]);
+    unavailable.push(...page.unavailable ?? []);
     if (!(after = page.next)) break;
   }
-  return { items, complete: !after };
+  return { items, unavailable, complete: !after };
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -13,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 // wholePage checks that the page fits a phone, and saves all of it at both widths.
@@ -105,6 +107,13 @@ func TestPagesShowThatANodeFailed(t *testing.T) {
 	b.open("/cluster")
 	b.see(".tiles", "Nodes up3 of 3")
 	ensureTopic(t, c, "orders", client.TopicPartitions(3), client.TopicReplicas(1))
+	_, err := c.CreateSubscription(t.Context(), "orders", protocol.SubscriptionSpec{Name: "shipping"}, false)
+	require.NoError(t, err)
+	for n := range 3 {
+		response, err := http.Post(fmt.Sprint(nodes[0].url(), "v1/topics/orders/messages?key=k&partition=", n), "text/plain", strings.NewReader("paid"))
+		require.NoError(t, err)
+		require.NoError(t, response.Body.Close())
+	}
 	for i := range 100 {
 		ensureTopic(t, c, fmt.Sprint("topic-", i), client.TopicReplicas(1))
 	}
@@ -120,6 +129,22 @@ func TestPagesShowThatANodeFailed(t *testing.T) {
 	b.open("/groups")
 	b.see(".note", "Groups or their topics may be missing")
 	b.screenshot("groups-incomplete")
+	for i, page := range [][2]string{
+		{"/queues", "shippingordersUnavailable"},
+		{"/topics", "orders3≥"},
+		{"/topics/orders", "Newest 2 messages"},
+		{"/topics/orders/delayed", "The available partitions have none."},
+		{"/topics/orders/queues/shipping", "Ready≥"},
+		{"/trace?topic=orders&key=k", "Published"},
+	} {
+		b.open(page[0])
+		b.see("main", page[1])
+		b.see(".note", "Unavailable, and left out below: partition")
+		b.screenshot(fmt.Sprint("partial-", i))
+	}
+	b.open("/search?text=k")
+	b.see("h2", "2 messages with this key")
+	b.see(".note", "was not searched")
 }
 
 func TestNodeThatCannotCheckALoginOffersItsOwn(t *testing.T) {

@@ -62,11 +62,12 @@ func trickle(t *testing.T, c *client.Client) (stop func()) {
 func overview(t *testing.T, b *browser, server *broker) {
 	defer trickle(t, server.Client)()
 	b.open("/")
-	b.see(".tiles", "Healthy")
 	b.see("li", "Dead lettersemails.dlq5 messages failed")
 	b.see("li", "No workeremails / mailerNo worker for")
 	b.see("li", "40 jobs wait")
-	b.see("li", "Group lagbilling")
+	b.see("li", "No memberbillingThe group has no member")
+	b.see(".tiles .bad", "Need attention")
+	b.seeNo(".tiles", "Healthy")
 	b.until(`/Published [1-9]/.test(find('.legend', 'Published').textContent) && /p99 \d/.test(find('.legend', 'p99').textContent)`)
 	if os.Getenv("TEST_SCREENSHOTS") != "" {
 		b.until(`document.querySelector('.plot polyline').points.length > 5`)
@@ -210,6 +211,7 @@ func topicAdministration(t *testing.T, b *browser, server *broker) {
 
 func queue(t *testing.T, b *browser, server *broker) {
 	b.open("/queues")
+	b.see("tr", "maileremailsNo worker")
 	b.see("tr", "maileremailsnone43")
 	b.screenshot("queues")
 	b.click("main a", "mailer")

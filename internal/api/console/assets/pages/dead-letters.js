@@ -3,6 +3,7 @@ import { getAll, path, send } from '../api.js';
 import { actions, ask, badge, button, card, field, fill, h, heading, link, mono, note, notify, stack, table } from '../dom.js';
 import { count, plural, relative, time } from '../format.js';
 import { content, preview, traceLink } from '../message.js';
+import { atLeast, omitted, orUnknown } from '../partial.js';
 import { Selection } from '../selection.js';
 import { holdsDeadLetters, unsettled } from './queues.js';
 
@@ -59,10 +60,10 @@ export function deadLetterList(view, topic, lacks, queue) {
     ['Key', d => preview(d, 'key', 40)], ['Error', d => mono(d.error || d.reason), 'wide']];
   return [
     view.filters('Search', field('Error, key or value contains', 'contains', { value: contains })),
-    view.live(30, () => view.get(`${target}/reasons`, { queue, contains, by: 'pattern' }), list =>
-      card(`${plural(list.total, contains ? 'matching dead letter' : 'dead letter')}${list.truncated ? ' or more' : ''}`,
-        table(reasons, list.reasons, contains ? 'No dead letter matches.' : 'There are no dead letters.'), list.total > 0 && buttons(() => ({}), contains ? ' all matches' : ' all'))),
-    view.live(30, () => view.get(target, { queue, pattern, contains, after, limit: 50 }), ({ dead_letters: list, next }) => {
+    view.live(30, () => view.get(`${target}/reasons`, { queue, contains, by: 'pattern', partial: true }), list => [omitted(list),
+      card(`${plural(list.total, contains ? 'matching dead letter' : 'dead letter')}${list.truncated || list.unavailable ? ' or more' : ''}`,
+        table(reasons, list.reasons, orUnknown(list, contains ? 'No dead letter matches.' : 'There are no dead letters.')), list.total > 0 && buttons(() => ({}), contains ? ' all matches' : ' all'))]),
+    view.live(30, () => view.get(target, { queue, pattern, contains, after, limit: 50, partial: true }), ({ dead_letters: list, next }) => {
       const shown = table([selection.column(list), ...letters], list, next ? 'No match among these letters. The next page continues the search.' : 'No dead letter matches.', letterDetail);
       return Boolean(list.length > 0 || pattern || after || next) &&
         card(pattern ? 'Messages with the selected error' : 'Messages', [list.length > 0 && selection.bar(buttons(() => ({ letters: selection.ids }), ' selected')), shown],
@@ -74,8 +75,9 @@ export function deadLetterList(view, topic, lacks, queue) {
 export async function deadLettersPage(view, topic) {
   if (topic) return [heading(topic, [link('/dead-letters', 'Dead letters')]), deadLetterList(view, topic, await view.rights({ topic }))];
   const load = async () => (await getAll('/queues', 'queues', view.signal)).items
-    .filter(q => holdsDeadLetters(q) && unsettled(q) > 0).sort((a, b) => unsettled(b) - unsettled(a));
-  const columns = [['Dead-letter topic', q => link(path`/dead-letters/${q.topic}`, q.topic), 'wide'], ['Waiting', q => count(unsettled(q)), 'number'],
-    ['Redriven or dropped', q => count(q.counts.acked), 'number']];
-  return [heading('Dead letters'), view.live(10, load, queues => card('', table(columns, queues, 'There are no dead letters.')), { scans: true })];
+    .filter(q => holdsDeadLetters(q) && (unsettled(q) > 0 || q.unavailable)).sort((a, b) => unsettled(b) - unsettled(a));
+  const columns = [['Dead-letter topic', q => link(path`/dead-letters/${q.topic}`, q.topic), 'wide'], ['Waiting', q => atLeast(q.unavailable, count(unsettled(q))), 'number'],
+    ['Redriven or dropped', q => atLeast(q.unavailable, count(q.counts.acked)), 'number']];
+  return [heading('Dead letters'), view.live(10, load, queues =>
+    [omitted({ unavailable: queues.flatMap(q => q.unavailable ?? []) }), card('', table(columns, queues, 'There are no dead letters.'))], { scans: true })];
 }

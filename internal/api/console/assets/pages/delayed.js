@@ -3,6 +3,7 @@ import { path, send, withQuery } from '../api.js';
 import { actions, ask, button, card, h, link, note, notify, table } from '../dom.js';
 import { bytes, count, duration, plural, relative, time } from '../format.js';
 import { content, laneBadge, preview } from '../message.js';
+import { atLeast, omitted, orUnknown } from '../partial.js';
 
 const spanName = seconds => (seconds === undefined ? 'later' : seconds === 0 ? 'due now' : `within ${duration(seconds)}`);
 
@@ -37,17 +38,18 @@ export function delayedList(view, topic, lacks) {
   const { after } = view.query;
   // A cluster with a node of version 0.2.0 can only list tickets, in their own order.
   const tickets = async () => {
-    const { delayed, next } = await view.get(target, { after, limit: 50 });
+    const { delayed, next } = await view.get(target, { after, limit: 50, partial: true });
     return { messages: delayed, next, unsorted: true };
   };
   const load = async () => ({
-    totals: await view.get(target, { limit: 1 }),
-    ...(await view.get(`${target}/messages`, { after, limit: 50 }).catch(error => (error.code === 'UNSUPPORTED' ? tickets() : Promise.reject(error)))),
+    totals: await view.get(target, { limit: 1, partial: true }),
+    ...(await view.get(`${target}/messages`, { after, limit: 50, partial: true }).catch(error => (error.code === 'UNSUPPORTED' ? tickets() : Promise.reject(error)))),
   });
   const detail = m => content(m, [['Size', bytes(m.bytes)], ['Incomplete', m.truncated && 'Only the start of the message is shown.']]);
   return view.live(10, load, ({ totals, messages, next, unsorted }) => [
-    totals.waiting > 0 && card(`${count(totals.waiting)} waiting, ${bytes(totals.bytes)}`, dueAxis(totals.histogram), `Next due ${relative(totals.next_due)}`),
+    omitted(totals),
+    totals.waiting > 0 && card(`${atLeast(totals.unavailable, count(totals.waiting))} waiting, ${bytes(totals.bytes)}`, dueAxis(totals.histogram), `Next due ${relative(totals.next_due)}`),
     unsorted && note('Values and the order by due time are available once all nodes are upgraded.'),
-    card('Delayed messages', table(columns, messages, 'No message is waiting.', detail), view.pager(next)),
+    card('Delayed messages', table(columns, messages, orUnknown(totals, 'No message is waiting.'), detail), view.pager(next)),
   ]);
 }

@@ -3,16 +3,21 @@ import { path, send } from '../api.js';
 import { Chart } from '../chart.js';
 import { ask, badge, button, card, field, h, heading, link, muted, note, notify, table, tiles } from '../dom.js';
 import { compact, count, duration, plural, relative, sum } from '../format.js';
+import { atLeast } from '../partial.js';
+import { diagnosisBadge, diagnosisNote } from './queue-activity.js';
 
 const stateBadge = state => badge(state, { stable: 'good', empty: '' }[state] ?? 'warn');
 
 const missing = ({ incomplete }, what) => incomplete && note(`${what} may be missing, because a partition's leader does not answer.`, 'warn');
 
+const lag = g => atLeast(g.partitions_unreadable, count(g.lag));
+const lagTime = g => atLeast(g.partitions_unreadable, duration(g.lag_seconds));
+
 export function groupList(view, filter) {
   const columns = [['Group', g => link(path`/groups/${g.name}`, g.name)], ['State', g => stateBadge(g.state)],
     ['Topics', g => g.topics.map((t, i) => [i > 0 && ', ', link(path`/topics/${t}`, t)]), 'wide'], ['Members', g => count(g.member_count), 'number'],
-    ['Lag', g => count(g.lag), 'number'], ['Lag in time', g => duration(g.lag_seconds), 'number']];
-  return view.live(5, () => view.get('/groups', { ...filter, after: view.query.after, limit: 50 }), list => [
+    ['Lag', lag, 'number'], ['Lag in time', lagTime, 'number'], ['Diagnosis', g => diagnosisBadge(g.activity)]];
+  return view.live(5, () => view.get('/groups', { ...filter, activity: true, after: view.query.after, limit: 50 }), list => [
     missing(list, 'Groups or their topics'),
     card(plural(list.groups.length, 'group'), table(columns, list.groups, list.incomplete ? 'No group was found.' : 'There are no consumer groups.'), view.pager(list.next))], { scans: true });
 }
@@ -56,7 +61,7 @@ function groupDetails(g) {
   const partitions = [['Topic', p => link(path`/topics/${p.topic}`, p.topic)], ['Partition', p => p.partition, 'number'],
     ['Owner', p => [owners.get(p.owner) ?? muted('none'), ' ', p.moving && badge('moving', 'warn')], 'wide'],
     ['Committed', p => (p.committed === undefined ? '–' : link(path`/topics/${p.topic}?partition=${p.partition}&from=${p.committed}`, count(p.committed))), 'number'],
-    ['End', p => count(p.end), 'number'], ['Lag', p => count(p.lag), 'number'], ['Lag in time', p => duration(p.lag_seconds), 'number']];
+    ['End', p => (p.lag === undefined ? badge('unavailable', 'bad') : count(p.end)), 'number'], ['Lag', p => count(p.lag), 'number'], ['Lag in time', p => duration(p.lag_seconds), 'number']];
   const members = [['Member', memberName, 'wide'], ['State', m => stateBadge(m.state)], ['Partitions', m => count(m.partitions), 'number'], ['Since', m => relative(m.since), 'number']];
   return [card('Members', table(members, g.members, 'The group has no members.')), card('Partitions', table(partitions, g.partitions))];
 }
@@ -67,16 +72,15 @@ export async function groupPage(view, name) {
   const seconds = new Chart('Lag in time', [['Lag', 'warn', g => g.lag_seconds]], duration);
   const charts = h('div.columns', {}, messages.element, seconds.element);
   const sample = async () => {
-    const group = await view.get(path`/groups/${name}`);
-    messages.add(group);
-    seconds.add(group);
-    return group;
+    const [group, activity] = await Promise.all([view.get(path`/groups/${name}`), view.get(path`/groups/${name}/activity`)]);
+    [messages, seconds].forEach(chart => chart.add({ ...group, partial: group.partitions_unreadable > 0 }));
+    return { ...group, activity };
   };
   return [
     heading(name, [link('/groups', 'Consumer groups')], button('Seek', () => seek(view, name), { denied: lacks('group', 'read') })),
     view.live(2, sample, g => [
-      missing(g, 'Topics'),
-      tiles(['State', g.state], ['Members', count(g.member_count)], ['Lag', count(g.lag), g.lag && 'warn'], ['Lag in time', duration(g.lag_seconds)]),
+      diagnosisNote(g.activity), missing(g, 'Topics'),
+      tiles(['State', g.state], ['Members', count(g.member_count)], ['Lag', lag(g)], ['Lag in time', lagTime(g)]),
       charts, groupDetails(g)]),
   ];
 }

@@ -3,6 +3,7 @@ import { send } from '../api.js';
 import { ask, badge, button, card, field, h, mono, note, notify, table } from '../dom.js';
 import { address, count, plural, relative, time } from '../format.js';
 import { content, laneBadge, preview, traceLink } from '../message.js';
+import { omitted, orUnknown } from '../partial.js';
 import { Selection } from '../selection.js';
 
 export const stateTones = { ready: 'accent', leased: 'violet', retrying: 'warn', acked: 'good', dead: 'bad' };
@@ -64,13 +65,13 @@ export function jobList(view, target, lacks) {
     button(label, () => act(view, target, selection, verb), { kind: effect && 'danger', denied: lacks('group', right) }));
   return [
     view.filters('Show', field('State', 'state', { value: state, choices: ['any', 'ready', 'leased', 'retrying'] })),
-    view.live(5, () => view.get(`${target}/messages`, { state, after, limit: 50 }), ({ messages, next }) => {
+    view.live(5, () => view.get(`${target}/messages`, { state, after, limit: 50, partial: true }), ({ messages, next, unavailable }) => {
       const optional = Object.keys(optionalColumns).filter(name => messages.some(m => m[name])).map(name => optionalColumns[name]);
       const shown = [selection.column(messages), ...columns.toSpliced(4, 0, ...optional)];
       const bar = selection.bar(buttons());
       bar.hidden = messages.length === 0;
-      return card('Unsettled messages', [bar, table(shown, messages, 'No message is in this state.', detail)], view.pager(next),
-        button('Purge all', () => purgeAll(view, target), { kind: 'danger', denied: lacks('group', 'delete') }));
+      return [omitted({ unavailable }), card('Unsettled messages', [bar, table(shown, messages, orUnknown({ unavailable }, 'No message is in this state.'), detail)], view.pager(next),
+        button('Purge all', () => purgeAll(view, target), { kind: 'danger', denied: lacks('group', 'delete') }))];
     }),
   ];
 }

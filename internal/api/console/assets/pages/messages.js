@@ -3,6 +3,7 @@ import { apiURL, path, publish, readMessages } from '../api.js';
 import { actions, ask, badge, button, card, field, fill, link, muted, note, notify, stack, table, tableRow } from '../dom.js';
 import { address, plural, time } from '../format.js';
 import { content, laneBadge, preview, traceLink } from '../message.js';
+import { omitted, orUnknown, outageOf, unreadable } from '../partial.js';
 
 const pageSize = 100;
 const tailSize = 200;
@@ -12,20 +13,33 @@ const columns = [['Time', m => time(m.timestamp)], ['Partition', m => m.partitio
 
 const byTime = (a, b) => new Date(a.timestamp) - new Date(b.timestamp) || a.partition - b.partition || a.offset - b.offset;
 
+// readEach reads the available partitions separately. Its cursor has one entry for each, separated by commas.
+async function readEach(view, topic, { cursor, limit, ...query }) {
+  const cursors = cursor?.includes(',') ? cursor.split(',') : [];
+  const each = Math.ceil(limit / topic.partitions.length);
+  const pages = await Promise.all(topic.partitions.map((p, partition) => (unreadable(p) ? { messages: [], cursor: cursors[partition] }
+    : readMessages(topic.name, { ...query, partition, cursor: cursors[partition], limit: each }, view.signal))));
+  return { messages: pages.flatMap(p => p.messages), cursor: pages.map(p => p.cursor).join(), more: pages.some(p => p.more), ...outageOf(topic) };
+}
+
 function storedMessages(view, topic) {
   const { from, partition, key, contains, after } = view.query;
   const newest = !from && !key && !contains;
   const load = async () => {
-    if (!newest) return readMessages(topic, { from, partition, key, contains, cursor: after, limit: pageSize }, view.signal);
-    const partitions = partition ? 1 : (await view.get(path`/topics/${topic}`)).partitions.length;
+    // A search needs no right to describe the topic.
+    const facts = await view.get(path`/topics/${topic}`).catch(error => (error.status === 403 ? { partitions: [] } : Promise.reject(error)));
+    const outage = outageOf(facts);
+    if (partition && outage.unavailable?.[0].partitions.includes(Number(partition))) return { messages: [], ...outage };
+    const partitions = partition ? 1 : Math.max(1, facts.partitions.length);
     const each = Math.ceil(pageSize / partitions);
-    return readMessages(topic, { from: -each, partition, limit: each * partitions }, view.signal);
+    const query = newest ? { from: -each, limit: each * partitions } : { from, key, contains, cursor: after, limit: pageSize };
+    return !partition && (outage.unavailable || after?.includes(',')) ? readEach(view, facts, query) : readMessages(topic, { ...query, partition }, view.signal);
   };
-  return view.live(0, load, ({ messages, cursor, more }) => {
+  return view.live(0, load, ({ messages, cursor, more, ...outage }) => {
     const sorted = messages.toSorted(byTime);
-    const none = more ? 'No match in this part of the topic. The next page continues the search.' : newest ? 'There are no messages.' : 'No message matches.';
-    return card(newest ? `Newest ${plural(messages.length, 'message')}` : plural(messages.length, 'message'),
-      table(columns, newest ? sorted.reverse() : sorted, none, content), !newest && view.pager(more && cursor), link(view.href({ live: 1, after: undefined }), 'Live tail'));
+    const none = more ? 'No match in this part of the topic. The next page continues the search.' : orUnknown(outage, newest ? 'There are no messages.' : 'No message matches.');
+    return [omitted(outage), card(newest ? `Newest ${plural(messages.length, 'message')}` : plural(messages.length, 'message'),
+      table(columns, newest ? sorted.reverse() : sorted, none, content), !newest && view.pager(more && cursor), link(view.href({ live: 1, after: undefined }), 'Live tail'))];
   });
 }
 
@@ -80,6 +94,10 @@ function liveTail(view, topic) {
   }, 250);
   view.signal.addEventListener('abort', () => { source.close(); clearInterval(timer); });
   connect();
+  if (!partition) {
+    view.get(path`/topics/${topic}`).then(outageOf, () => ({})).then(({ unavailable }) =>
+      unavailable && fill(failure, note(`The live tail waits for partition ${unavailable[0].partitions.join(', ')}. Choose another partition to follow it now.`, 'warn')));
+  }
 
   const pause = button('Pause', () => { pause.textContent = (paused = !paused) ? 'Resume' : 'Pause'; }, { kind: 'small' });
   return [failure, card('Live tail', list, muted(`The last ${tailSize} new messages`), state, pause, link(view.href({ live: undefined }), 'Stop'))];

@@ -3,6 +3,7 @@ import { path } from '../api.js';
 import { Chart, followHistory } from '../chart.js';
 import { badge, card, h, heading, link, note, tiles } from '../dom.js';
 import { bytes, compact, count, duration, plural } from '../format.js';
+import { atLeast } from '../partial.js';
 import { stateOf } from './queue-activity.js';
 import { queueLink, unsettled } from './queues.js';
 
@@ -22,27 +23,41 @@ export const findingList = rows =>
 // findings returns the rows of an overview, the most urgent first.
 function findings({ cluster, problems, queues, dead_letters: deadLetters, groups, nodes_unmeasured: unmeasured }) {
   const subject = p => (p.topic ? link(path`/topics/${p.topic}/partitions`, p.topic) : p.node ? link('/cluster', p.node) : 'Broker');
+  const diagnoses = [
+    ...queues.map(q => ({ ...q, subject: queueLink(q, `${q.topic} / ${q.name}`) })),
+    ...deadLetters.map(q => ({ ...q, subject: link(path`/dead-letters/${q.topic}`, q.topic),
+      diagnosis: atLeast(q.partitions_measured < q.partitions, `${plural(unsettled({ counts: q }), 'message')} failed`) })),
+    ...groups.map(g => ({ ...g, subject: link(path`/groups/${g.name}`, g.name) })),
+  ];
   return [
     ...(cluster?.nodes ?? []).filter(n => !n.usage).map(n => [n.up ? 'warn' : 'bad', n.up ? 'Not measured' : 'Node down', link('/cluster', n.client), n.error]),
     !cluster && unmeasured > 0 && ['warn', 'Not measured', 'Cluster', `${plural(unmeasured, 'node')} did not report.`],
     cluster?.partitions_without_leader && ['bad', 'No leader', link('/cluster', 'Cluster'), plural(cluster.partitions_without_leader, 'partition')],
     cluster?.partitions_under_replicated && ['warn', 'Under-replicated', link('/cluster', 'Cluster'), plural(cluster.partitions_under_replicated, 'partition')],
     ...problems.map(p => ['bad', p.check, subject(p), p.text]),
-    ...queues.map(q => [...stateOf(q).toReversed(), queueLink(q, `${q.topic} / ${q.name}`), q.diagnosis]),
-    ...deadLetters.map(q => ['bad', 'Dead letters', link(path`/dead-letters/${q.topic}`, q.topic), `${plural(unsettled({ counts: q }), 'message')} failed`]),
-    ...groups.map(g => ['warn', 'Group lag', link(path`/groups/${g.name}`, g.name), `${plural(g.lag, 'message')} behind`]),
+    ...diagnoses.sort((a, b) => b.urgency - a.urgency).map(d => [...stateOf(d).toReversed(), d.subject, d.diagnosis]),
   ].filter(Boolean);
 }
 
-function summary({ cluster, problems }) {
+// unlisted links to the pages that have what the overview has no room for.
+const unlisted = more => [['/queues', more.queues, 'more queue'], ['/dead-letters', more.dead_letters, 'more dead-letter topic'], ['/groups', more.groups, 'more group']]
+  .filter(([, n]) => n > 0).map(([href, n, noun]) => link(href, plural(n, noun)));
+
+// The tile is green only if nothing is listed below it.
+function healthTile(rows, more) {
+  const total = rows.length + more.queues + more.dead_letters + more.groups;
+  return total === 0 ? ['Health', 'Healthy', 'good'] : ['Need attention', count(total), rows.some(([tone]) => tone === 'bad') ? 'bad' : 'warn'];
+}
+
+function summary({ cluster, more }, rows) {
   const measured = cluster.nodes.filter(n => n.usage).map(n => n.usage);
   const memory = measured[0]?.in_memory_bytes;
   const up = cluster.nodes.filter(n => n.up).length;
   return [
     memory && note(`This broker keeps its data in ${bytes(memory)} of memory: nothing survives a restart.`, 'warn'),
-    tiles(['Health', problems.length ? plural(problems.length, 'problem') : 'Healthy', problems.length ? 'bad' : 'good'],
+    tiles(healthTile(rows, more),
       ...(cluster.clustered ? [['Nodes up', `${up} of ${cluster.nodes.length}`, up < cluster.nodes.length && 'bad']] : []),
-      ['Topics', count(cluster.topics)], ['Partitions', count(cluster.partitions)], ['Connections', count(cluster.now.connections)],
+      ['Topics', count(cluster.topics)], ['Partitions', count(cluster.partitions)], ['Connections', atLeast(cluster.now.partial, count(cluster.now.connections))],
       [memory ? 'Memory free' : cluster.clustered ? 'Least disk free' : 'Disk free', bytes(Math.min(...measured.map(u => u.disk_free_bytes)))]),
   ];
 }
@@ -55,10 +70,14 @@ export async function overviewPage(view) {
     if (overview.cluster) charts.forEach(chart => chart.add(overview.cluster.now));
     return overview;
   };
-  const attention = rows => (rows.length === 0 ? note('Nothing needs attention: no problems, backlog, lag or dead letters.', 'good') : card('Needs attention', findingList(rows)));
+  const render = overview => {
+    const rows = findings(overview), more = unlisted(overview.more);
+    return [overview.cluster && summary(overview, rows),
+      rows.length + more.length === 0 ? note('Nothing needs attention: no problems or dead letters, and all queues and groups keep up.', 'good') : card('Needs attention', findingList(rows), more)];
+  };
   return [
     heading('Overview'),
-    view.live(3, load, overview => [overview.cluster && summary(overview), attention(findings(overview))]),
+    view.live(3, load, render),
     charts.length > 0 && [h('div.columns', {}, charts.map(chart => chart.element)), followHistory(view, '/overview/history', charts)],
   ];
 }

@@ -1,36 +1,48 @@
 // What explains a queue's backlog: the broker's diagnosis, its figures, the last hour and the workers.
 import { Chart, followHistory } from '../chart.js';
 import { badge, card, h, link, muted, table, tiles } from '../dom.js';
-import { address, compact, count, duration, plural } from '../format.js';
+import { address, compact, count, duration, plural, sum } from '../format.js';
 import { traceLink } from '../message.js';
+import { atLeast } from '../partial.js';
 
 // states has the label and the tone of each kind of diagnosis.
 const states = {
   idle: ['Idle', 'good'], healthy: ['Healthy', 'good'], measuring: ['Measuring', 'accent'], draining: ['Draining', 'accent'],
   behind: ['Behind', 'warn'], falling_behind: ['Falling behind', 'bad'], stalled: ['Stalled', 'bad'], failing: ['Failing', 'bad'],
   no_worker: ['No worker', 'bad'], paused: ['Paused', 'warn'], dead_letters: ['Dead letters', 'bad'], unavailable: ['Unavailable', 'bad'],
+  expiring: ['Expiring', 'bad'], job_failing: ['Job failing', 'warn'], no_member: ['No member', 'bad'],
 };
 
 export const stateOf = ({ state }) => states[state] ?? ['Unknown', 'warn'];
 
+// diagnosisBadge is the diagnosis of a queue or group in a list.
+export const diagnosisBadge = activity => activity && h('span', { title: activity.diagnosis }, badge(...stateOf(activity)));
+
+// diagnosisNote is the diagnosis at the top of a page.
+export function diagnosisNote(activity) {
+  const [label, tone] = stateOf(activity);
+  return h(`p.note.diagnosis.${tone}`, {}, badge(label, tone), h('span', {}, activity.diagnosis, activity.job && [' ', traceLink(activity.job, 'Trace the job')]));
+}
+
 function figures(q) {
-  const [label, tone] = stateOf(q);
+  const incomplete = q.partitions_measured < q.partitions;
+  const rate = n => atLeast(incomplete, compact(n));
   const drain = q.drain_seconds === 0 ? 'no backlog' : duration(q.drain_seconds);
   return [
-    h(`p.note.diagnosis.${tone}`, {}, badge(label, tone), h('span', {}, q.diagnosis)),
-    tiles(['Published/s', compact(q.published_per_second)], ['Acked/s', compact(q.acked_per_second)], ['Failed/s', compact(q.failed_per_second), q.failed_per_second && 'warn'],
-      ['Oldest ready job', duration(q.oldest_ready_seconds)], ['Time in handler', duration(q.handler_seconds)], ['Time to drain', drain]),
+    diagnosisNote(q),
+    tiles(['Published/s', rate(q.published_per_second)], ['Acked/s', rate(q.acked_per_second)], ['Failed/s', rate(q.failed_per_second), q.failed_per_second && 'warn'],
+      ['Oldest ready job', atLeast(incomplete && q.ready, duration(q.oldest_ready_seconds))], ['Time in handler', duration(q.handler_seconds)], ['Time to drain', drain]),
   ];
 }
 
 function workerTable(topic, { workers, worker_count: present }) {
   const tones = { connected: 'good', polling: 'good', silent: 'warn' };
   const oldest = ({ oldest_lease: lease }) => lease && [traceLink(address({ topic, ...lease })), muted(` for ${duration(lease.age_seconds)}`)];
-  const columns = [['Worker', w => w.name || muted('unnamed')], ['State', w => badge(w.state, tones[w.state])],
+  const columns = [['Worker', w => [w.name || muted('unnamed'), w.clients > 1 && muted(` (${w.clients} clients)`)]], ['State', w => badge(w.state, tones[w.state])],
     ['Last seen', w => (w.last_seen_seconds < 1 ? 'now' : `${duration(w.last_seen_seconds)} ago`)], ['Holds', w => count(w.held), 'number'], ['Oldest lease', oldest],
     ['Acked', w => count(w.acked), 'number'], ['Failed', w => count(w.failed), 'number']];
   return h('div.workers', {}, card(plural(present, 'worker'), table(columns, workers, 'No worker was seen in the last 15 minutes.'),
-    present > workers.length && muted(`The first ${workers.length}`)));
+    present > sum(workers, w => w.clients ?? 1) && muted(`The first ${workers.length}`)));
 }
 
 export function queueActivity(view, topic, target) {
@@ -40,15 +52,17 @@ export function queueActivity(view, topic, target) {
   ];
   const columns = h('div.columns', {}, charts.map(chart => chart.element));
   const load = async () => {
-    // The counts include partitions that an older release leads, but cannot be read while one has no leader.
-    const [q, { counts }] = await Promise.all([view.get(`${target}/activity`), view.get(target).catch(() => ({}))]);
+    // The counts include partitions that an older release leads, but cannot be read without a quorum.
+    const [q, { counts, unavailable }] = await Promise.all([view.get(`${target}/activity`), view.get(target, { partial: true }).catch(() => ({}))]);
     charts.forEach(chart => chart.add({ ...q, partial: q.partitions_measured < q.partitions }));
-    return { q, counts: counts ?? { ready: q.ready, leased: q.leased, retrying: q.retrying } };
+    const incomplete = counts ? unavailable : q.partitions_measured < q.partitions;
+    const known = Object.entries(counts ?? { ready: q.ready, leased: q.leased, retrying: q.retrying });
+    return { q, counts: Object.fromEntries(known.map(([name, n]) => [name, atLeast(incomplete, count(n))])) };
   };
   return [
     view.live(2, load, ({ q, counts: c }) => [figures(q),
-      tiles(['Ready', count(c.ready)], ['Leased', count(c.leased)], ['Retrying', count(c.retrying), c.retrying && 'warn'],
-        ['Acked', count(c.acked)], ['Dead', link(`${target}/dead-letters`, count(c.dead))], ['Expired', count(c.expired)]),
+      tiles(['Ready', c.ready], ['Leased', c.leased], ['Retrying', c.retrying, q.retrying && 'warn'],
+        ['Acked', c.acked ?? '–'], ['Dead', link(`${target}/dead-letters`, c.dead ?? '–')], ['Expired', c.expired ?? '–', q.expired_per_second && 'bad']),
       columns, workerTable(topic, q)]),
     followHistory(view, `${target}/history`, charts),
   ];

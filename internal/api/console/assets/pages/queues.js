@@ -2,10 +2,11 @@
 import { getAll, path, send } from '../api.js';
 import { actions, ask, badge, button, card, field, heading, link, muted, note, stack, table, tabs } from '../dom.js';
 import { count, plural } from '../format.js';
+import { atLeast, omitted } from '../partial.js';
 import { deadLetterList } from './dead-letters.js';
 import { delayedList } from './delayed.js';
 import { jobList } from './jobs.js';
-import { queueActivity } from './queue-activity.js';
+import { diagnosisBadge, queueActivity } from './queue-activity.js';
 import { settingsTable } from './settings.js';
 
 const shownQueues = 200;
@@ -18,20 +19,20 @@ export const holdsDeadLetters = queue => queue.name === 'dead-letters';
 export const queueLink = (q, text = q.name) => link(path`/topics/${q.topic}/queues/${q.name}`, text);
 
 const countColumns = ['ready', 'leased', 'retrying', 'acked', 'dead', 'expired']
-  .map(name => [name[0].toUpperCase() + name.slice(1), q => (q.counts[name] ? count(q.counts[name]) : muted('0')), 'number']);
+  .map(name => [name[0].toUpperCase() + name.slice(1), q => (q.counts[name] || q.unavailable ? atLeast(q.unavailable, count(q.counts[name])) : muted('0')), 'number']);
 
 // queueList shows the queues of the list at target, the largest backlog first.
-export function queueList(view, target) {
+export function queueList(view, target, query) {
   const text = (view.query.contains ?? '').toLowerCase();
   const load = async () => {
-    const { items, complete } = await getAll(target, 'queues', view.signal);
+    const { items, complete, unavailable } = await getAll(target, 'queues', view.signal, { ...query, activity: true });
     const queues = items.filter(q => !holdsDeadLetters(q) && `${q.topic}/${q.name}`.toLowerCase().includes(text));
-    return { complete, total: queues.length, queues: queues.sort((a, b) => unsettled(b) - unsettled(a)).slice(0, shownQueues) };
+    return { complete, unavailable, total: queues.length, queues: queues.sort((a, b) => unsettled(b) - unsettled(a)).slice(0, shownQueues) };
   };
-  const columns = [['Queue', q => (q.paused ? [queueLink(q), ' ', badge('paused', 'warn')] : queueLink(q))], ['Topic', q => link(path`/topics/${q.topic}`, q.topic), 'wide'],
-    ['Consumers', q => (q.consumers === 0 && unsettled(q) > 0 ? badge('none', 'warn') : count(q.consumers)), 'number'], ...countColumns];
-  return view.live(5, load, ({ queues, total, complete }) => card(plural(total, 'queue'), table(columns, queues, 'There are no queues.'),
-    (total > queues.length || !complete) && muted(`The ${queues.length} largest backlogs${complete ? '' : ' among the first queues'}`)), { scans: true });
+  const columns = [['Queue', q => queueLink(q)], ['Topic', q => link(path`/topics/${q.topic}`, q.topic), 'wide'],
+    ['State', q => diagnosisBadge(q.activity)], ['Workers', q => atLeast(q.unavailable, count(q.activity?.worker_count)), 'number'], ...countColumns];
+  return view.live(5, load, ({ queues, total, complete, unavailable }) => [omitted({ unavailable }), card(plural(total, 'queue'), table(columns, queues, 'There are no queues.'),
+    (total > queues.length || !complete) && muted(`The ${queues.length} largest backlogs${complete ? '' : ' among the first queues'}`))], { scans: true });
 }
 
 export const queuesPage = view =>
@@ -53,7 +54,7 @@ function pauseSwitch(view, target, denied) {
     await send('POST', `${target}/${verb}`, {});
     view.refresh();
   };
-  return view.live(5, async () => ({ paused: (await view.get(target)).paused }), ({ paused }) =>
+  return view.live(5, async () => ({ paused: (await view.get(target, { partial: true })).paused }), ({ paused }) =>
     (paused ? actions(badge('paused', 'warn'), button('Resume', change('resume'), { denied })) : button('Pause', change('pause'), { denied })));
 }
 
@@ -63,7 +64,7 @@ export async function queuePage(view, topic, name, tab = '') {
   const partitions = [['Partition', p => p.partition], ['Consumers', p => count(p.consumers), 'number'], ['Oldest unsettled', p => count(p.floor), 'number'], ...countColumns];
   const views = [
     ['', 'Messages', () => jobList(view, target, lacks)],
-    ['partitions', 'Partitions', () => view.live(3, () => view.get(target), q => card('', table(partitions, q.partitions)))],
+    ['partitions', 'Partitions', () => view.live(3, () => view.get(target, { partial: true }), q => [omitted(q), card('', table(partitions, q.partitions ?? []))])],
     ['delayed', 'Delayed', () => delayedList(view, topic, lacks)],
     ['dead-letters', 'Dead letters', () => deadLetterList(view, topic, lacks, name)],
     ['settings', 'Settings', () => settingsTable(view, 'queue', target, lacks('group', 'create'))],

@@ -3,6 +3,7 @@ import { getAll, path, send } from '../api.js';
 import { actions, ask, badge, button, card, empty, field, h, heading, link, mono, muted, note, notify, table } from '../dom.js';
 import { count, plural, relative, time } from '../format.js';
 import { content } from '../message.js';
+import { unreadable } from '../partial.js';
 
 // Only so many topics with schedules are read again while the page is open.
 const refreshedTopics = 20;
@@ -59,10 +60,15 @@ export async function schedulesPage(view) {
       found.next = page.next;
     }
     for (const [topic, list] of Map.groupBy(found.schedules, s => s.topic)) byTopic.set(topic, list);
+    for (const topic of found.unavailable) byTopic.set(topic, []);
     return found;
   };
-  const readTopic = topic => getAll(path`/topics/${topic}/cron`, 'schedules', view.signal).then(({ items }) => byTopic.set(topic, items.filter(matches)),
-    error => (error.status === 404 || error.status === 403 ? byTopic.delete(topic) : Promise.reject(error)));
+  const readAgain = async topic => {
+    const down = unreadable((await view.get(path`/topics/${topic}`)).partitions[0]);
+    scan.unavailable = [...scan.unavailable.filter(name => name !== topic), ...(down ? [topic] : [])];
+    byTopic.set(topic, down ? [] : (await getAll(path`/topics/${topic}/cron`, 'schedules', view.signal)).items.filter(matches));
+  };
+  const readTopic = topic => readAgain(topic).catch(error => (error.status === 404 || error.status === 403 ? byTopic.delete(topic) : Promise.reject(error)));
   // All topics are read once. After that the cost does not depend on their number.
   const load = async () => {
     const topics = [...byTopic.keys()];

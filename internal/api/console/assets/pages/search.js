@@ -3,6 +3,7 @@ import { path, withQuery } from '../api.js';
 import { badge, button, card, field, heading, link, muted, note, table } from '../dom.js';
 import { address, count, plural, relative, time } from '../format.js';
 import { preview, traceLink } from '../message.js';
+import { atLeast, orUnknown } from '../partial.js';
 import { stateTones } from './jobs.js';
 import { holdsDeadLetters } from './queues.js';
 
@@ -34,7 +35,7 @@ function keyMatches(view, key, depth) {
   const gap = ({ topic, partition, error }) => note(error ? `${topic}/${partition} was not searched: ${error}`
     : [`${topic}/${partition} has more than 20 matches. `, link(withQuery('/trace', { topic, partition, key }), 'Trace all of them')], 'warn');
   return view.live(0, load, ({ matches, incomplete, partitions, next }) => [
-    card(`${plural(matches.length, 'message')} with this key`, table(columns, matches.toSorted((a, b) => new Date(b.at) - new Date(a.at)), 'No message has exactly this key.'),
+    card(`${plural(matches.length, 'message')} with this key`, table(columns, matches.toSorted((a, b) => new Date(b.at) - new Date(a.at)), orUnknown({ unavailable: incomplete }, 'No message has exactly this key.')),
       next && button('Search further topics', () => view.refresh(), { kind: 'primary' })),
     incomplete.slice(0, 10).map(gap),
     muted(`Searched the newest ${count(depth)} messages and the newest 100,000 or 64 MiB of delayed batches in each of ${plural(partitions, 'partition')}${next ? ', which are not all' : ''} that you may read.`),
@@ -50,7 +51,7 @@ export async function searchPage(view) {
     view.filters('Search', field('Key, or part of a topic name', 'text', { value: text, required: true }),
       field('Messages per partition', 'depth', { value: depth, choices: depths.map(n => [n, `Newest ${count(n)}`]) })),
     topics?.total > 0 && card(plural(topics.total, 'topic'),
-      table([['Topic', t => link(path`/topics/${t.name}`, t.name), 'wide'], ['Messages', t => count(t.messages), 'number']], topics.topics),
+      table([['Topic', t => link(path`/topics/${t.name}`, t.name), 'wide'], ['Messages', t => atLeast(topics.unavailable?.some(u => u.topic === t.name), count(t.messages)), 'number']], topics.topics),
       topics.next && link(withQuery('/topics', { contains: text }), 'Show all')),
     text && keyMatches(view, text, depth),
   ];

@@ -24,7 +24,7 @@ export async function settingsTable(view, kind, target, denied) {
     notify(`${spec.name} is now ${done.settings[spec.name]}.`);
     view.refresh();
   };
-  return view.live(10, async () => (await view.get(target)).settings, settings => {
+  return view.live(10, async () => (await view.get(target, { partial: kind === 'queue' || undefined })).settings, settings => {
     const valueOf = spec => settings[spec.name] ?? spec.default;
     return card('', table([['Setting', s => mono(s.name)], ['Value', valueOf], ['Meaning', s => muted(s.description), 'wide.wrap'],
       ['', s => actions(button('Change', () => edit(s, valueOf(s)), { denied }))]], specs));

@@ -2,6 +2,7 @@
 import { path, send } from '../api.js';
 import { ask, badge, button, card, field, h, heading, link, note, notify, table, tabs, tiles } from '../dom.js';
 import { bytes, count, plural, relative, sum } from '../format.js';
+import { atLeast, omitted, outageOf, unreadable } from '../partial.js';
 import { deadLetterList } from './dead-letters.js';
 import { delayedList } from './delayed.js';
 import { groupList } from './groups.js';
@@ -23,14 +24,15 @@ async function createTopic(view) {
 export async function topicsPage(view) {
   const lacks = await view.rights();
   const { contains, sort, after } = view.query;
-  const columns = [['Topic', t => link(path`/topics/${t.name}`, t.name), 'wide'], ['Partitions', t => count(t.partitions), 'number'],
-    ['Messages', t => count(t.messages), 'number'], ['Size', t => bytes(t.bytes), 'number']];
+  const figure = (list, t, text) => atLeast(list.unavailable?.some(u => u.topic === t.name), text);
+  const columns = list => [['Topic', t => link(path`/topics/${t.name}`, t.name), 'wide'], ['Partitions', t => count(t.partitions), 'number'],
+    ['Messages', t => figure(list, t, count(t.messages)), 'number'], ['Size', t => figure(list, t, bytes(t.bytes)), 'number']];
   return [
     heading('Topics', [], button('Create topic', () => createTopic(view), { kind: 'primary', denied: lacks('topic', 'create') })),
     view.filters('Search', field('Name contains', 'contains', { value: contains }),
       field('Sort by', 'sort', { value: sort, choices: [['name', 'Name'], ['messages', 'Messages'], ['bytes', 'Size']] })),
-    view.live(10, () => view.get('/topics', { contains, sort, after, limit: 50 }), list =>
-      card(plural(list.total, 'topic'), table(columns, list.topics, contains ? 'No topic matches.' : 'There are no topics yet.'), view.pager(list.next)), { scans: true }),
+    view.live(10, () => view.get('/topics', { contains, sort, after, limit: 50 }), list => [omitted(list),
+      card(plural(list.total, 'topic'), table(columns(list), list.topics, contains ? 'No topic matches.' : 'There are no topics yet.'), view.pager(list.next))], { scans: true }),
   ];
 }
 
@@ -67,7 +69,7 @@ async function deleteTopic(view, name) {
   const topic = await view.get(target);
   const done = await ask({
     title: `Delete ${name}`, confirm: 'Delete', danger: true,
-    body: [note(`This deletes ${plural(topic.messages, 'message')} in ${plural(topic.partitions.length, 'partition')}, with the topic's queues and group offsets.`, 'warn'),
+    body: [note(`This deletes ${atLeast(outageOf(topic).unavailable, plural(topic.messages, 'message'))} in ${plural(topic.partitions.length, 'partition')}, with the topic's queues and group offsets.`, 'warn'),
       field("Type the topic's name to confirm", 'name', { required: true })],
     submit: typed => (typed.name === name ? send('DELETE', target) : Promise.reject(new Error('The name does not match.'))),
   });
@@ -79,10 +81,11 @@ function partitionList(view, name) {
     ['State', p => badge(p.state, p.state === 'ok' ? 'good' : 'bad')], ['Start', p => count(p.start), 'number'], ['End', p => count(p.end), 'number'],
     ['Messages', p => count(p.end - p.start), 'number'], ['Size', p => bytes(p.bytes), 'number'], ['Segments', p => count(p.segments), 'number'],
     ['Last append', p => relative(p.newest), 'number']];
+  const known = columns.map(([title, cell, kind]) => [title, p => (kind === 'number' && unreadable(p) ? '–' : cell(p)), kind]);
   const holds = [['Partition', x => x.partition], ['Held by', x => [x.by, ' ', x.queue]], ['Offset', x => count(x.offset), 'number'],
     ['Since', x => relative(x.since), 'number'], ['Size', x => bytes(x.bytes), 'number']];
   return view.live(3, () => view.get(path`/topics/${name}`), topic =>
-    [card('', table(columns, topic.partitions)), topic.holds.length > 0 && card('Retention is held back', table(holds, topic.holds))]);
+    [card('', table(known, topic.partitions)), topic.holds.length > 0 && card('Retention is held back', table(holds, topic.holds))]);
 }
 
 export async function topicPage(view, name, tab = '') {
@@ -91,7 +94,7 @@ export async function topicPage(view, name, tab = '') {
   const views = [
     ['', 'Messages', () => messageList(view, name)],
     ['partitions', 'Partitions', () => partitionList(view, name)],
-    ['queues', 'Queues', () => queueList(view, `${target}/queues`)],
+    ['queues', 'Queues', () => queueList(view, `${target}/queues`, { partial: true })],
     ['groups', 'Consumer groups', () => groupList(view, { topic: name })],
     ['delayed', 'Delayed', () => delayedList(view, name, lacks)],
     ['dead-letters', 'Dead letters', () => deadLetterList(view, name, lacks)],
@@ -101,7 +104,8 @@ export async function topicPage(view, name, tab = '') {
   const body = await (views.find(([id]) => id === tab) ?? views[0])[2]();
   const summary = async () => {
     const t = await view.get(target);
-    return [['Messages', count(t.messages)], ['Size', bytes(t.bytes)], ['Partitions', count(t.partitions.length)],
+    const { unavailable } = outageOf(t);
+    return [['Messages', atLeast(unavailable, count(t.messages))], ['Size', atLeast(unavailable, bytes(t.bytes))], ['Partitions', count(t.partitions.length)],
       ['Retention', t.settings.retention], ['Durability', t.settings.durability]];
   };
   return [

@@ -3,6 +3,7 @@ import { path, readMessages, withQuery } from '../api.js';
 import { button, card, empty, field, h, heading, link, mono, muted, note } from '../dom.js';
 import { address, duration, time } from '../format.js';
 import { content, traceLink } from '../message.js';
+import { omitted, orUnknown } from '../partial.js';
 import { moveLetters } from './dead-letters.js';
 
 // Each event has a label, a tone, and the meaning of its field until.
@@ -38,7 +39,7 @@ async function result(view) {
   const partition = view.query.partition ?? (offset || ticket ? 0 : undefined);
   const lacks = await view.rights({ topic });
   const messageAt = async () => (await readMessages(topic, { partition, from: offset, to: Number(offset) + 1, limit: 1 }, view.signal)).messages[0];
-  const trace = view.live(offset || ticket ? 5 : 0, () => view.get(path`/topics/${topic}/trace`, { partition, offset, ticket, key, header }), ({ events, truncated }) => {
+  const trace = view.live(offset || ticket ? 5 : 0, () => view.get(path`/topics/${topic}/trace`, { partition, offset, ticket, key, header, partial: true }), ({ events, truncated, unavailable }) => {
     const byMessage = Map.groupBy(events, e => (ticket || offset ? 0 : `${e.partition}@${e.offset}#${e.ticket}`));
     const cards = [...byMessage.values()].map(list => {
       const placed = list.findLast(e => e.offset !== undefined);
@@ -48,7 +49,7 @@ async function result(view) {
       return card(placed ? traceLink(name) : link(withQuery('/trace', { topic, partition: first.partition, ticket: first.ticket }), `Delayed message ${topic}/${first.partition}#${first.ticket}`), timeline(topic, list),
         dead && button('Redrive', () => moveLetters(view, topic, 'redrive', { letters: [name] }), { kind: 'primary', denied: lacks('topic', 'write') }));
     });
-    return [truncated && note('There are more events than are shown. Narrow the search.', 'warn'), cards.length > 0 ? cards : card('', empty('No such message was found.'))];
+    return [omitted({ unavailable }), truncated && note('There are more events than are shown. Narrow the search.', 'warn'), cards.length > 0 ? cards : card('', empty(orUnknown({ unavailable }, 'No such message was found.')))];
   });
   if (!offset) return trace;
   return h('div.columns', {}, trace,

@@ -1,0 +1,85 @@
+package queue
+
+import "github.com/millrace-mq/millrace/protocol"
+
+// maxExamined bounds the leases, retry timers or keys that one call in this file looks at.
+const maxExamined = 50_000
+
+// Returned returns the number of messages that can be leased again after a delivery, or after waiting for their keys.
+func (q *Queue) Returned() (n uint64) {
+	for l := range q.lanes {
+		n += q.lanes[l].returned
+	}
+	return n
+}
+
+// OldestFresh returns the lowest offset that no consumer has reached, or End.
+func (q *Queue) OldestFresh() uint64 {
+	oldest := q.end
+	for l := range protocol.Lanes {
+		if q.lanes[l].fresh > 0 {
+			oldest, _ = q.nextFresh(l, 0, oldest)
+		}
+	}
+	return oldest
+}
+
+// MostFailed returns the unsettled message with the most failed attempts, among those that were first delivered before
+// a time in ns since 1970. failures is 0 if there is none. Of the ready messages it considers only the oldest.
+func (q *Queue) MostFailed(before int64) (offset uint64, failures uint16) {
+	consider := func(at uint64, n uint16) {
+		if (n > failures || n == failures && at < offset) && q.history[at].first < before {
+			offset, failures = at, n
+		}
+	}
+	left := maxExamined
+	for _, h := range q.leases {
+		consider(h.base, max(h.attempts, 1)-1)
+		left--
+		if left == 0 {
+			break
+		}
+	}
+	if q.delays != nil {
+		for _, h := range (*q.delays)[:min(len(*q.delays), maxExamined)] {
+			consider(h.base, h.attempts)
+		}
+	}
+	if at, ok := q.OldestReady(); ok {
+		last, _ := q.LastFailure(at)
+		consider(at, last.Attempt)
+	}
+	return offset, failures
+}
+
+// EachBusyKey calls f, in no order, for the keys for which messages wait. head holds the key or is next in line, and
+// first is the oldest of those that wait for it. It returns the number of messages that wait for any key.
+func (q *Queue) EachBusyKey(f func(head, first, waiting uint64, failed bool)) (total uint64) {
+	o := q.ordered
+	if o == nil || len(o.aside) == 0 {
+		return 0
+	}
+	left := maxExamined
+	for _, heads := range []map[uint64]uint64{o.locks, o.offered} {
+		for head, hash := range heads {
+			left--
+			if left < 0 {
+				break
+			}
+			k := o.keys[hash]
+			if k == nil || len(k.waitLists) == 0 {
+				continue
+			}
+			if _, holds := o.locks[head]; !holds && k.locks > 0 { // a retry has taken the key again
+				continue
+			}
+			first, waiting := q.end, 0
+			for _, l := range k.waitLists {
+				first, waiting = min(first, l.waiting()[0]), waiting+len(l.waiting())
+			}
+			_, failed := q.history[head]
+			f(head, first, uint64(waiting), failed)
+		}
+	}
+	return uint64(len(o.aside))
+}

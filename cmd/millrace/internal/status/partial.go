@@ -1,0 +1,19 @@
+package status
+
+import (
+	"errors"
+
+	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/api/partial"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Omitted returns the error with which a listing ends if it left out partitions. For a missing leader, its exit code is
+// that of having waited in vain.
+func Omitted(view *partial.View) error {
+	err := view.Err()
+	if errors.Is(err, protocol.NoQuorum) {
+		return cli.WithCode(cli.ExitTimeout, err)
+	}
+	return err
+}

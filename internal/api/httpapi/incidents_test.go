@@ -1,0 +1,293 @@
+package httpapi_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/broker/guard"
+	"github.com/millrace-mq/millrace/broker/server"
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/api/httpapi"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/message/activity"
+	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/access"
+	"github.com/millrace-mq/millrace/storage/vfs"
+)
+
+// scene stages an incident in the topic t, with the queue q or the group g.
+type scene struct {
+	*api
+	client *client.Client
+}
+
+// every runs step at intervals until the test ends.
+func (s scene) every(interval time.Duration, step func(i int)) {
+	background(s.t, func(ctx context.Context) {
+		for i := 0; ctx.Err() == nil; i++ {
+			step(i)
+			_ = sleep.For(ctx, interval) // the loop checks the context
+		}
+	})
+}
+
+func (s scene) publish(key, value string) { s.ok("POST /v1/topics/t/messages?key="+key, value) }
+
+// traffic publishes two jobs a second, with so many different keys.
+func (s scene) traffic(keys int) {
+	s.every(500*time.Millisecond, func(i int) { s.publish(fmt.Sprint("k", i%keys), "job") })
+}
+
+// workers run jobs for some time, and treat them as their values say.
+func (s scene) workers(n int, takes time.Duration) {
+	queue, err := s.client.Queue("t", "q")
+	require.NoError(s.t, err)
+	background(s.t, func(running context.Context) {
+		assert.NoError(s.t, queue.Work(running, n, func(_ context.Context, d *client.Delivery) error {
+			switch string(d.Value) {
+			case "fails":
+				return errors.New("no such\naccount")
+			case "hangs":
+				<-running.Done()
+			}
+			_ = sleep.For(running, takes) // the test has ended
+			return nil
+		}))
+	})
+}
+
+// member reads the topic in the group g.
+func (s scene) member(takes time.Duration) (stop func()) {
+	g, err := s.client.JoinGroup("g", []string{"t"})
+	require.NoError(s.t, err)
+	return background(s.t, func(running context.Context) {
+		for batch, err := range g.Batches(running) {
+			if err != nil {
+				return
+			}
+			for r := range batch.Records() {
+				if sleep.For(running, takes) != nil || g.Commit(running, "t", batch.Partition(), r.Offset+1) != nil {
+					return
+				}
+			}
+		}
+	})
+}
+
+func TestIncidentsAreDiagnosed(t *testing.T) {
+	const (
+		patient = `"max_attempts":0,"backoff_min":"10s","backoff_max":"10s"`
+		ordered = `"ordered":"yes"`
+		ofGroup = "group"
+	)
+	ttl := func(s scene) { s.ok("PATCH /v1/topics/t", `{"settings":{"ttl":"3s"}}`) }
+	for _, incident := range []struct {
+		name, settings string
+		stage          func(scene)
+		seconds        int
+		state          activity.State
+		sentence       string
+	}{
+		{"jobs expire", "", func(s scene) {
+			ttl(s)
+			s.traffic(1000)
+			s.workers(1, 2*time.Second)
+		}, 45, activity.Expiring, `^[67]\d% of the jobs expire before a worker finishes them\.$`},
+		{"jobs expire into the dead letters", `"dead_expired":"yes"`, func(s scene) {
+			ttl(s)
+			s.traffic(1000)
+			s.workers(1, 2*time.Second)
+		}, 45, activity.Expiring, `^[67]\d% of the jobs expire`},
+		{"jobs expire while nobody looks", "", func(s scene) {
+			s.ok("POST /v1/topics/t/messages?ttl=3s", "job")
+		}, 25, activity.Expiring, `^100% of the jobs expire`},
+		{"jobs expire without a worker", "", func(s scene) {
+			ttl(s)
+			s.traffic(1000)
+		}, 25, activity.NoWorker, `^No worker .*; 100% of the jobs expire`},
+		{"a purge is no expiry", "", func(s scene) {
+			s.fill("t", 5)
+			s.ok("POST" + q + "/purge")
+		}, 15, activity.Healthy, `^Workers keep up`},
+		{"one job keeps failing", patient, func(s scene) {
+			s.publish("k0", "fails")
+			s.traffic(1000)
+			s.workers(2, 0)
+		}, 55, activity.JobFailing, `^Job t/\d@0 has failed \d+ times, last with "no such\\naccount"\.$`},
+		{"one job fails briefly", "", func(s scene) {
+			s.publish("k0", "fails")
+			s.traffic(1000)
+			s.workers(2, 0)
+		}, 11, activity.Healthy, `^Workers keep up`},
+		{"a retry has just become ready", "", retryIn(80 * time.Second), 82, activity.Healthy, `^Workers keep up`},
+		{"a retry is not taken", "", retryIn(80 * time.Second), 100, activity.Stalled, `^1 job waits, but 1 worker takes none\.$`},
+		{"a hot key", ordered, func(s scene) {
+			s.traffic(1)
+			s.workers(6, time.Second)
+		}, 35, activity.FallingBehind, `; one key is hot: \d+ jobs wait behind job t/\d@\d+ for the key "k0", .* more workers do not help\.$`},
+		{"too few keys", ordered, func(s scene) {
+			s.traffic(4)
+			s.workers(20, 5*time.Second)
+		}, 38, activity.FallingBehind, `jobs wait for busy keys, .* more workers do not help\.$`},
+		{"too few workers", ordered, func(s scene) {
+			s.traffic(1000)
+			s.workers(1, time.Second)
+		}, 35, activity.FallingBehind, `as they finish; all workers are busy\.$`},
+		{"a failing job blocks its key", ordered + "," + patient, func(s scene) {
+			s.publish("k0", "fails")
+			s.traffic(30)
+			s.workers(6, 0)
+		}, 55, activity.Behind, `^Job t/\d@0 blocks 4 later jobs of the key "k0": it has failed \d+ times, last with "no such\\naccount"\.$`},
+		{"a hanging job blocks its key", ordered, func(s scene) {
+			s.publish("k0", "hangs")
+			s.traffic(30)
+			s.workers(6, 0)
+		}, 55, activity.Behind, `^Job t/\d@0 blocks 4 later jobs of the key "k0": it has been leased for 55 seconds\.$`},
+		{"an SQS handler throws", `"visibility":"5s"`, func(s scene) {
+			s.fill("t", 20)
+			s.every(time.Second, func(int) { s.ok("POST" + q + "/receive?consumer=sqs+10.0.0.7") })
+		}, 25, activity.Failing, `SQS workers do not delete them in time: the handler fails`},
+
+		{"a group keeps up", ofGroup, func(s scene) {
+			s.traffic(1000)
+			s.member(400 * time.Millisecond)
+		}, 45, activity.Healthy, `^The group keeps up\.$`},
+		{"a group commits rarely and without members", ofGroup, func(s scene) {
+			s.traffic(1000)
+			s.every(30*time.Second, func(int) { s.ok("POST /v1/groups/g/seek", `{"topic":"t","to":"end"}`) })
+		}, 58, activity.Healthy, `^The group keeps up\.$`},
+		{"a group's member has left", ofGroup, func(s scene) {
+			s.traffic(1000)
+			defer s.member(0)()
+			testenv.Sleep(15 * time.Second)
+		}, 12, activity.NoMember, `^The group has no member, and \d+ messages wait\.$`},
+		{"a group is too slow", ofGroup, func(s scene) {
+			s.traffic(1)
+			s.member(time.Second)
+		}, 65, activity.FallingBehind, `^Messages arrive [\d.]+ times as fast as they are committed`},
+		{"a group catches up", ofGroup, func(s scene) {
+			s.fill("t", 200)
+			s.member(time.Second)
+		}, 35, activity.Draining, `^The group is catching up`},
+		{"a group hangs", ofGroup, func(s scene) {
+			s.traffic(1)
+			s.member(time.Hour)
+		}, 65, activity.Stalled, `^Nothing was committed( in t/\d)? for at least \d+ seconds`},
+	} {
+		check := func(t *testing.T, s scene) {
+			path, list := "/v1/groups/g", "groups"
+			if incident.settings != ofGroup {
+				path, list = "/v1/topics/t/queues/q", "queues"
+				s.createQueue("t", "q", incident.settings)
+			}
+			incident.stage(s)
+			testenv.Sleep(time.Duration(incident.seconds)*time.Second + 250*time.Millisecond)
+			overview := s.ok("GET /v1/overview") // first, because other requests apply expiry
+			got := s.ok("GET " + path + "/activity")
+			require.Regexp(t, incident.sentence, got.get("diagnosis"))
+			got.has("state", string(incident.state))
+			if incident.state.NeedsAttention() {
+				overview.has(list+".*.state", string(incident.state))
+			} else {
+				overview.has(list+".*.state", "")
+			}
+			require.Contains(t, s.fields("GET /v1/"+list+"?activity=true", list+".*.activity.state"), string(incident.state))
+		}
+		for _, partitions := range []int{1, 3} {
+			t.Run(fmt.Sprint(incident.name, "/", partitions), func(t *testing.T) {
+				run(t, func(t *testing.T, a *api) {
+					a.topic("t", partitions)
+					check(t, scene{a, a.broker.Client()})
+				})
+			})
+		}
+		t.Run(incident.name+"/cluster", func(t *testing.T) {
+			runCluster(t, func(t *testing.T, c *clustertest.Cluster, on []*api) { check(t, scene{on[1], c.Client()}) })
+		})
+	}
+}
+
+// retryIn fails a job, and polls for the last time just before its next attempt.
+func retryIn(delay time.Duration) func(scene) {
+	return func(s scene) {
+		s.publish("k0", "job")
+		s.ok("POST"+q+"/nack", s.ok("POST"+q+"/receive?wait=5s").receipts(fmt.Sprintf(`"delay":%q`, delay)))
+		time.AfterFunc(delay-time.Second, func() { s.ok("POST" + q + "/receive") })
+	}
+}
+
+func TestDiagnosisShowsKeysAndErrorsOnlyToReaders(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		var users *guard.Guard
+		c := clustertest.Start(t, clustertest.Options{Nodes: 1, Prepare: func(disk vfs.FS) { openUsers(t, disk, nil) },
+			Server: func(o *server.Options) { o.Auth, users = true, o.Guard }})
+		a := serveWith(t, httpapi.Options{Serve: c.Nodes[0].Server.Serve, Guard: users})
+		s := scene{a.as("root", password), c.Client(client.User("root", password))}
+		for _, rule := range []access.Rule{{Name: "app", Resource: access.ResourceGroup, Pattern: "q", Rights: 1 << protocol.RightDescribe},
+			{Name: "app", Resource: access.ResourceTopic, Pattern: "t", Rights: 1 << protocol.RightRead, Deny: true}} {
+			require.NoError(t, s.client.PutRule(t.Context(), rule))
+		}
+		s.createQueue("t", "q", `"ordered":"yes","max_attempts":0`)
+		s.publish("private", "fails")
+		s.publish("private", "job")
+		s.workers(2, 0)
+		testenv.Sleep(15 * time.Second)
+		for _, line := range []string{"GET" + q + "/activity", "GET /v1/overview"} {
+			require.Regexp(t, "private.*account", s.ok(line).body)
+			seen := a.as("app", password).ok(line).body
+			require.Contains(t, seen, "blocks 1 later job of its key")
+			require.NotRegexp(t, "private|account", seen)
+		}
+	})
+}
+
+func TestOverviewPutsTheMostUrgentFirstAndCountsTheRest(t *testing.T) {
+	runCluster(t, func(t *testing.T, _ *clustertest.Cluster, on []*api) {
+		a := on[0]
+		a.fill("t", 60)
+		for i := range 25 { // more than a node offers, each on all nodes
+			a.createQueue("t", fmt.Sprint("q", i), "")
+			a.ok(fmt.Sprintf("POST /v1/topics/t/queues/q%d/pause", i))
+			a.ok(fmt.Sprintf("POST /v1/groups/g%d/seek", i), `{"topic":"t","to":"start"}`)
+		}
+		a.fill("urgent", 1)
+		a.createQueue("urgent", "small", "")
+		testenv.Sleep(11 * time.Second)
+		a.ok("GET /v1/overview").has("queues.*.state", "no_worker"+strings.Repeat(" paused", 9)).has("more.queues", "16").has("more.groups", "15")
+	})
+}
+
+func TestSQSClientsOfOneAddressCountSeparately(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.topic("t", 3)
+		a.createQueue("t", "q", "")
+		s := scene{api: a}
+		for range 3 {
+			s.every(time.Millisecond, func(int) { a.ok("POST" + q + "/receive?wait=5s&consumer=sqs+10.0.0.7") })
+		}
+		s.traffic(1000)
+		testenv.Sleep(9 * time.Second)
+		a.ok("GET"+q+"/activity").has("worker_count", "3")
+		a.ok("GET /v1/queues?activity=true").has("queues.*.activity.worker_count", "3")
+	})
+}
+
+func TestBytesOutAreThoseOfTheDeliveredJobs(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.topic("t", 1)
+		a.fill("t", 2000)
+		a.ok("POST" + q + "/receive")
+		sent := decoded[struct{ Counters map[string]uint64 }](a, "GET /v1/stats").Counters["bytes_sent"]
+		require.Positive(t, sent)
+		require.Less(t, sent, uint64(300))
+	})
+}

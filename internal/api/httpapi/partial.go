@@ -1,0 +1,47 @@
+package httpapi
+
+import (
+	"strings"
+
+	"github.com/millrace-mq/millrace/internal/api/partial"
+	"github.com/millrace-mq/millrace/internal/message/activity"
+)
+
+// partialChoice is part of the input of a read that fails by default while one of its partitions is unavailable.
+type partialChoice struct {
+	Partial bool `query:"partial" doc:"Leave out unavailable partitions and name them in unavailable, instead of failing."`
+}
+
+func (c *partialChoice) allowsPartial() bool { return c.Partial }
+
+// omissions is part of a response that may leave out partitions.
+type omissions struct {
+	Unavailable []activity.Outage `json:"unavailable,omitzero" doc:"Partitions that the items and counts leave out. Absent if they are complete."`
+}
+
+func (o *omissions) omit(list []activity.Outage) { o.Unavailable = list }
+
+// withPartial is withClient for a handler that skips partitions through admin.available.
+func withPartial[In, Out any, I interface {
+	*In
+	allowsPartial() bool
+}, O interface {
+	*Out
+	omit([]activity.Outage)
+}](serve func(admin, *In) (Out, error)) func(*exchange, *In) (Out, error) {
+	return withClient(func(a admin, in *In) (out Out, err error) {
+		if I(in).allowsPartial() {
+			topic := a.r.PathValue("topic")
+			if strings.Contains(a.r.Pattern, "/dead-letters") { // they are in other topics
+				topic = ""
+			}
+			a.available, err = partial.Look(a.ctx, a.Client, topic)
+		}
+		if err != nil {
+			return out, err
+		}
+		out, err = serve(a, in)
+		O(&out).omit(a.available.Skipped)
+		return out, err
+	})
+}

@@ -1,0 +1,122 @@
+// Package partial lets the command line and the HTTP API list what is available, and say what they left out.
+package partial
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/base/plural"
+	"github.com/millrace-mq/millrace/internal/message/activity"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// View is the partitions that were unavailable when a listing began, and those of them that it has left out. The zero
+// value leaves out nothing, so that requests wait for every partition or fail.
+type View struct {
+	outages map[string]activity.Outage
+	hidden  bool
+
+	Skipped []activity.Outage
+}
+
+// Supported reports whether the broker has protocol.FeaturePartial.
+func Supported(ctx context.Context, cl *client.Client) (bool, error) {
+	hello, err := cl.Broker(ctx)
+	return err == nil && hello.Features&protocol.FeaturePartial != 0, err
+}
+
+// Look asks for the unavailable partitions of a topic, or of all if it is empty. Release 0.3.0 reports none.
+func Look(ctx context.Context, cl *client.Client, topic string) (*View, error) {
+	v := &View{outages: map[string]activity.Outage{}}
+	more, err := Supported(ctx, cl)
+	if topic != "" && protocol.ValidTopic(topic) != nil { // the listing refuses it
+		return v, err
+	}
+	for ask := (protocol.TopicList{}); more; {
+		var page activity.Outages
+		err = cl.Ask(ctx, protocol.OpUnavailable, topic, &ask, &page)
+		previous := ask.After
+		for _, o := range page.Topics {
+			v.outages[o.Topic], ask.After = o, o.Topic
+		}
+		v.hidden, more = v.hidden || page.Hidden, page.More && ask.After > previous
+	}
+	return v, err
+}
+
+// Unavailable returns the unavailable partitions of a topic.
+func (v *View) Unavailable(topic string) []uint32 { return v.outages[topic].Partitions }
+
+// Skip reports whether a partition is unavailable, and then records that the listing lacks it.
+func (v *View) Skip(topic string, partition uint32) bool {
+	o := v.outages[topic]
+	if !slices.Contains(o.Partitions, partition) {
+		return false
+	}
+	if n := len(v.Skipped); n == 0 || v.Skipped[n-1].Topic != topic {
+		o.Partitions = nil
+		v.Skipped = append(v.Skipped, o)
+	}
+	if last := &v.Skipped[len(v.Skipped)-1]; !slices.Contains(last.Partitions, partition) {
+		last.Partitions = append(last.Partitions, partition)
+	}
+	return true
+}
+
+// SkipAll is Skip for every unavailable partition of a topic, and reports whether it has any.
+func (v *View) SkipAll(topic string) bool {
+	for _, n := range v.Unavailable(topic) {
+		v.Skip(topic, n)
+	}
+	return len(v.Unavailable(topic)) > 0
+}
+
+// Available removes from a list the partitions that Skip skips.
+func (v *View) Available(topic string, partitions []uint32) []uint32 {
+	return slices.DeleteFunc(partitions, func(n uint32) bool { return v.Skip(topic, n) })
+}
+
+// Reason returns why the unavailable partitions of a topic cannot be read.
+func (v *View) Reason(topic string) *protocol.Error {
+	o := v.outages[topic]
+	e := &protocol.Error{Code: protocol.Internal, Detail: o.Detail}
+	for _, spec := range protocol.Errors {
+		if spec.Name == o.Code {
+			e.Code = spec.Code
+		}
+	}
+	return e
+}
+
+// Err names what was skipped, and is nil if nothing was.
+func (v *View) Err() error {
+	var list []error
+	for _, o := range v.Skipped {
+		e := v.Reason(o.Topic)
+		e.Detail = fmt.Sprintf("the result leaves out %s of %s: %s", Name(o.Partitions), o.Topic, e.Detail)
+		list = append(list, e)
+	}
+	return errors.Join(list...)
+}
+
+// Name is a list of partitions in words.
+func Name(partitions []uint32) string {
+	numbers := strings.ReplaceAll(strings.Trim(fmt.Sprint(partitions), "[]"), " ", ", ")
+	return plural.Choose(len(partitions), "partition ", "partitions ") + numbers
+}
+
+// GroupsIncomplete reports whether the broker may omit groups or their topics. Unlike the client's method, it does not
+// wait for a partition that stays without a leader.
+func GroupsIncomplete(ctx context.Context, cl *client.Client) bool {
+	if hello, err := cl.Broker(ctx); err == nil && hello.Features&protocol.FeatureRoutes != 0 {
+		if v, err := Look(ctx, cl, ""); err == nil && (v.hidden || len(v.outages) > 0) {
+			return true
+		}
+	}
+	yes, _ := cl.GroupsIncomplete(ctx) // an older coordinator cannot tell
+	return yes
+}

@@ -1,0 +1,106 @@
+package forward
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/broker/leadercall"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// outageScan is the least time between two scans of all partitions.
+const outageScan = 200 * time.Millisecond
+
+type partitionID struct {
+	topic  uint64
+	number uint32
+}
+
+// outages remembers since when partitions have had no leader. A read that can answer without a partition waits for an
+// election, but not again and again for a partition that stays down.
+//
+// Bounds: one entry for each partition.
+type outages struct {
+	mu    sync.Mutex
+	since map[partitionID]time.Time
+}
+
+// WatchLeaders notes the partitions that lose or get a leader, until ctx ends.
+func (r *Router) WatchLeaders(ctx context.Context) {
+	for {
+		changed := r.cluster.Changed()
+		current := r.leaderless(r.options.Topics())
+		r.outages.mu.Lock()
+		r.outages.since = current
+		r.outages.mu.Unlock()
+		if sleep.For(ctx, outageScan) != nil {
+			return
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// leaderless returns the partitions of some topics that have no leader, and since when.
+func (r *Router) leaderless(topics []Topic) map[partitionID]time.Time {
+	found, o := map[partitionID]time.Time{}, &r.outages
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	for _, t := range topics {
+		for n := range t.Partitions {
+			if r.cluster.Leader(t.ID, n) != 0 {
+				continue
+			}
+			id := partitionID{t.ID, n}
+			if o.since[id].IsZero() {
+				o.since[id] = time.Now()
+			}
+			found[id] = o.since[id]
+		}
+	}
+	return found
+}
+
+// givenUp reports whether a partition has had no leader for Patience. A node without a metadata leader gives up none,
+// because it may be the one that is cut off.
+func (r *Router) givenUp(topic uint64, partition uint32) bool {
+	if r.cluster.Leader(topic, partition) != 0 || r.cluster.MetaLeader() == 0 {
+		return false
+	}
+	r.outages.mu.Lock()
+	defer r.outages.mu.Unlock()
+	since, down := r.outages.since[partitionID{topic, partition}]
+	return down && time.Since(since) >= Patience
+}
+
+// unavailable answers once the elections that are under way have had their time.
+func (q *request) unavailable() (Result, error) {
+	var topics []Topic
+	if len(q.Key) == 0 {
+		topics = q.options.Topics()
+	} else if t, err := q.topic(); err == nil {
+		topics = []Topic{t}
+	}
+	for id, since := range q.leaderless(topics) {
+		for q.cluster.Leader(id.topic, id.number) == 0 && time.Since(since) < Patience {
+			if !leadercall.Wait(q.ctx, q.cluster.Changed()) {
+				return Result{}, q.ctx.Err()
+			}
+		}
+	}
+	return q.local()
+}
+
+// partially merges the replies to op without the partitions that are given up. Leaders of every release know op.
+func partially(op protocol.Opcode, merge func(*request) (Result, error)) func(*request) (Result, error) {
+	return func(q *request) (Result, error) {
+		q = q.as(op, q.Args)
+		q.partial = true
+		return merge(q)
+	}
+}

@@ -1,0 +1,34 @@
+package monitor
+
+import (
+	"context"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
+)
+
+// partitionQueue is a queue in one partition.
+type partitionQueue struct {
+	part       *partition.Partition
+	generation uint32
+}
+
+// RunExpiry applies the time to live to the queues that each sample finds, until ctx ends. Otherwise the expired jobs of
+// a queue that nobody reads would count as waiting. It appends, so it is not part of Run, which must outlast a hung disk.
+func (m *Monitor) RunExpiry(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case list := <-m.expiring:
+			for _, q := range list {
+				began := time.Now()
+				q.part.QueueInfo(q.generation, nil)
+				if sleep.For(ctx, min(19*time.Since(began), time.Second)) != nil { // about 5% of a processor
+					return
+				}
+			}
+		}
+	}
+}

@@ -1,0 +1,98 @@
+package monitor
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/message/activity"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage/offset"
+)
+
+type groupPartition struct {
+	group     string
+	topic     uint64
+	partition uint32
+}
+
+// mark is a group in a partition at one time.
+type mark struct {
+	at   int64 // by Broker.Steady, as are the other times
+	end  uint64
+	read uint64 // messages committed since the first sample
+}
+
+// progress is what the samples have seen of a group in a partition that this node leads.
+type progress struct {
+	now, newer, older mark // rates are measured from older
+
+	committed uint64 // or offset.None
+	next      uint64 // the first uncommitted message that the log has
+	moved     int64  // when committed last changed, or the first sample
+
+	seen, owned bool
+	caughtUp    bool // the last commit covered all that the sample before it had seen
+	ownerless   bool // no member owned the partition before or after the last commit
+}
+
+// advanced returns the progress after another look at the partition.
+func (g progress) advanced(p *broker.Partition, group string, at int64) progress {
+	state, old := p.GroupState(group), g
+	g.now.at, g.now.end = at, p.Visible().Offset
+	g.seen, g.owned, g.committed, g.next = true, state.Owner.Member != 0, state.Committed, p.Start()
+	if g.committed != offset.None {
+		g.next = max(g.next, g.committed)
+	}
+	switch {
+	case !old.seen:
+		g.newer, g.older, g.moved = g.now, g.now, at
+	case g.committed != old.committed:
+		g.now.read += g.next - min(g.next, old.next)
+		g.moved, g.caughtUp, g.ownerless = at, g.next >= old.now.end, !g.owned && !old.owned && g.next > old.next
+	case g.owned && !old.owned: // a new member gets time for its first commit
+		g.moved, g.caughtUp = at, false
+	}
+	return g
+}
+
+// rotated keeps the span of the rates within activity.Window.
+func (g progress) rotated() progress {
+	if time.Duration(g.now.at-g.newer.at) > (activity.Window-activity.Interval)/2 {
+		g.older, g.newer = g.newer, g.now
+	}
+	return g
+}
+
+// reading reads the disk only if the group may be late.
+func (g progress) reading(p *broker.Partition) *activity.GroupReading {
+	quiet, seconds := time.Duration(g.now.at-g.moved), max(time.Duration(g.now.at-g.older.at), time.Second).Seconds()
+	r := &activity.GroupReading{Partitions: 1, Lag: g.now.end - min(g.now.end, g.next), Active: g.owned || g.ownerless && quiet < activity.CommitGap,
+		Flow: activity.Flow{Published: float64(g.now.end-min(g.now.end, g.older.end)) / seconds, Committed: float64(g.now.read-g.older.read) / seconds}}
+	if g.committed != offset.None {
+		r.Removed = g.next - g.committed
+	}
+	if r.Lag == 0 || g.caughtUp && quiet < activity.CommitGap {
+		return r
+	}
+	oldest := max(quiet, activity.PromptCommit) // if the message cannot be read
+	if lag, err := partition.Core(p).GroupLag(g.next); err == nil && lag.Millis != protocol.LagUnknownMillis {
+		oldest = time.Duration(lag.Millis) * time.Millisecond
+	}
+	if oldest < activity.PromptCommit {
+		return r
+	}
+	name := fmt.Sprintf("%s/%d", p.Topic().Name(), p.Number())
+	r.Late, r.LateFlow, r.Oldest, r.Slowest = 1, r.Flow, oldest, name
+	if stuck := min(quiet, oldest); stuck >= activity.CommitGap {
+		r.Stuck, r.StuckFor, r.StuckIn = 1, stuck, name
+	}
+	return r
+}
+
+func (m *Monitor) lastProgress() map[groupPartition]progress {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.progress
+}

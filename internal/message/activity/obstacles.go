@@ -1,0 +1,155 @@
+package activity
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+const (
+	// RepeatedFailures is the number of failed attempts from which one job keeps failing, once it is StuckAfter old.
+	RepeatedFailures = 3
+	// StuckAfter is the time after its delivery from which one job is worth naming.
+	StuckAfter = 30 * time.Second
+
+	maxQuoted = 80 // characters of a key or an error
+)
+
+// Job is a job that holds up its queue.
+type Job struct {
+	Partition  uint32
+	Offset     uint64
+	Failures   uint16
+	Waiting    uint64        // later jobs of its key
+	HeldFor    time.Duration // 0 = it is not leased
+	Deferred   bool          // it waits for its next attempt
+	Key, Error string        // as Quote returns them
+}
+
+// Quote makes the start of a user's text safe for a sentence. An empty text stays empty.
+func Quote(text string) string {
+	if text == "" {
+		return ""
+	}
+	quoted := fmt.Sprintf("%.*q", maxQuoted, text)
+	if utf8.RuneCountInString(text) > maxQuoted {
+		quoted += "…"
+	}
+	return quoted
+}
+
+// Outranks reports whether j is the greater obstacle. The order is total, so that every node names the same job.
+func (j *Job) Outranks(o *Job) bool {
+	return cmp.Or(cmp.Compare(j.Waiting, o.Waiting), cmp.Compare(j.Failures, o.Failures), cmp.Compare(o.Partition, j.Partition), cmp.Compare(o.Offset, j.Offset)) > 0
+}
+
+func worse(a, b *Job) *Job {
+	if a == nil || b != nil && b.Outranks(a) {
+		return b
+	}
+	return a
+}
+
+// refine adds the causes that the rates of a whole queue do not show. Alerts match states, so it changes only those
+// that need no attention.
+func (e *evidence) refine(state State, sentence string) (State, string) {
+	if e.DeadLetters {
+		return state, sentence
+	}
+	var clauses []string
+	if state.NeedsAttention() {
+		clauses = append(clauses, sentence)
+	}
+	if state.NeedsAttention() && state != Paused && state != NoWorker {
+		clause, sole := e.keyClause()
+		if sole && state != Failing {
+			clauses = nil
+		}
+		if clause != "" {
+			clauses = append(clauses, clause)
+		}
+	}
+	add := func(s State, clause string) {
+		if !state.NeedsAttention() {
+			state = s
+		}
+		clauses = append(clauses, clause)
+	}
+	if r := e.Rates; r.Expired > 0 {
+		add(Expiring, percent(r.Expired/(r.Expired+r.finished()))+" of the jobs expire before a worker finishes them")
+	}
+	if j := e.Failing; j != nil && e.named != e.address(j) {
+		add(JobFailing, e.name(j)+" "+e.failures(j))
+	}
+	if len(clauses) == 0 {
+		return state, sentence
+	}
+	sentence = strings.Join(clauses, "; ")
+	return state, strings.ToUpper(sentence[:1]) + sentence[1:]
+}
+
+// keyBound reports whether most ready jobs wait for their keys, and few keys wait for a worker.
+func (e *evidence) keyBound() bool {
+	return e.Busiest != nil && 2*e.BehindKeys >= e.Ready && e.Returned <= max(1, e.Leased/2)
+}
+
+// keyClause says how the order of keys holds up the queue. sole means that this explains the whole backlog.
+func (e *evidence) keyClause() (clause string, sole bool) {
+	blocks := func(j *Job, why string) (string, bool) {
+		return fmt.Sprintf("%s blocks %s of %s: it %s", e.name(j), count(j.Waiting, "later job"), e.key(j), why), 2*j.Waiting >= e.Ready
+	}
+	j := e.Busiest
+	switch {
+	case j == nil:
+		return "", false
+	case e.Blocking != nil && (2*e.Blocking.Waiting >= j.Waiting || !e.keyBound()):
+		return blocks(e.Blocking, e.failures(e.Blocking))
+	case j.HeldFor >= StuckAfter:
+		return blocks(j, "has been leased for "+span(j.HeldFor.Seconds()))
+	case j.Deferred:
+		return blocks(j, "waits for its next attempt")
+	case !e.keyBound():
+		return "", false
+	}
+	const futile = "the jobs of one key run one at a time, so more workers do not help"
+	if 2*j.Waiting >= e.Ready {
+		return fmt.Sprintf("one key is hot: %s behind %s for %s, and %s", waiting(j.Waiting, "job"), e.name(j), e.key(j), futile), false
+	}
+	return fmt.Sprintf("%s for busy keys, %d of them behind %s for %s, and %s", waiting(e.BehindKeys, "job"), j.Waiting, e.name(j), e.key(j), futile), false
+}
+
+func (e *evidence) address(j *Job) string {
+	return protocol.Address{Topic: e.Topic, Partition: j.Partition, Offset: j.Offset}.String()
+}
+
+// name also records the first job that the sentence names.
+func (e *evidence) name(j *Job) string {
+	e.named = cmp.Or(e.named, e.address(j))
+	return "job " + e.address(j)
+}
+
+func (e *evidence) key(j *Job) string {
+	if !e.Readable || j.Key == "" {
+		return "its key"
+	}
+	return "the key " + j.Key
+}
+
+func (e *evidence) failures(j *Job) string {
+	text := "has failed " + count(uint64(j.Failures), "time")
+	if e.Readable && j.Error != "" {
+		text += ", last with " + j.Error
+	}
+	return text
+}
+
+func percent(share float64) string {
+	if share < 0.01 {
+		return "less than 1%"
+	}
+	return fmt.Sprintf("%.0f%%", 100*share)
+}
