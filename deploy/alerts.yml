@@ -405,6 +405,14 @@ groups:
           summary: "{{ $labels.instance }} has started no move for 40 minutes, although the replicas are uneven"
           action: "Run millrace cluster status. Its line on balancing says what the balancer waits for. Large replicas can take longer than this to copy."
 
+      - alert: MillraceClusterZoneDependent
+        expr: (millrace_cluster_partitions_zone_dependent + millrace_cluster_metadata_zone_dependent > 0) and millrace_cluster_metadata_is_leader == 1
+        for: 30m
+        labels: {severity: info}
+        annotations:
+          summary: "{{ $value }} partitions, counting the metadata, would lose their majority with one zone"
+          action: "Run millrace cluster status, which names them and the zone. Set cluster.balance to on, or use millrace cluster move."
+
       - alert: MillraceClusterMoveStuck
         expr: millrace_cluster_partitions_moving > 0 and changes(millrace_cluster_partitions_moving[10m]) == 0
         for: 30m

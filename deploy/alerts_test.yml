@@ -294,3 +294,23 @@ tests:
             exp_annotations:
               summary: "a: 2 recurring schedules cannot publish"
               action: "Run millrace cron ls to find them and millrace cron show for the cause, such as a removed owner, a quota or a full topic."
+
+  - interval: 1m
+    input_series:
+      - {series: 'millrace_cluster_partitions_zone_dependent{instance="a"}', values: 2x60}
+      - {series: 'millrace_cluster_partitions_zone_dependent{instance="b"}', values: 2x60}
+      - {series: 'millrace_cluster_partitions_zone_dependent{instance="c"}', values: 0x60}
+      - {series: 'millrace_cluster_metadata_zone_dependent{instance="a"}', values: 1x60}
+      - {series: 'millrace_cluster_metadata_zone_dependent{instance="b"}', values: 1x60}
+      - {series: 'millrace_cluster_metadata_zone_dependent{instance="c"}', values: 0x60}
+      - {series: 'millrace_cluster_metadata_is_leader{instance="a"}', values: 1x60}
+      - {series: 'millrace_cluster_metadata_is_leader{instance="b"}', values: 0x60}
+      - {series: 'millrace_cluster_metadata_is_leader{instance="c"}', values: 1x60}
+    alert_rule_test:
+      - alertname: MillraceClusterZoneDependent
+        eval_time: 45m
+        exp_alerts:
+          - exp_labels: {instance: a, severity: info}
+            exp_annotations:
+              summary: "3 partitions, counting the metadata, would lose their majority with one zone"
+              action: "Run millrace cluster status, which names them and the zone. Set cluster.balance to on, or use millrace cluster move."

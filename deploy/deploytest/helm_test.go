@@ -130,6 +130,9 @@ func (r release) podsOf(t *testing.T, statefulSet string, secrets map[string]map
 			if v.From.Field.Path == "metadata.name" {
 				value = name
 			}
+			if v.From.Field.Path == "metadata.labels['topology.kubernetes.io/zone']" {
+				value = fmt.Sprint("zone-", i)
+			}
 			if from := v.From.Map; from.Name != "" {
 				value = r["ConfigMap/"+from.Name].Data[from.Key]
 			}
@@ -245,6 +248,11 @@ func TestChartScalesUpWithoutAuthentication(t *testing.T) {
 }
 
 // The tests above imitate Kubernetes, and rely on these settings.
+func TestChartGivesPodsTheirZones(t *testing.T) {
+	pods := render(t, "zoneLabel: topology.kubernetes.io/zone").pods(t, map[string]map[string]string{"millrace": {}})
+	require.Contains(t, pods[2].env, "MILLRACE_CLUSTER_ZONE=zone-2")
+}
+
 func TestChartObjectsFitTogether(t *testing.T) {
 	r := render(t, "")
 	require.Len(t, r, 5)
@@ -291,6 +299,8 @@ func TestChartRefusesBadValues(t *testing.T) {
 		"replica=5":              "replica",
 		"tls.peers=true":         "tls.peers needs tls.secretName",
 		`config.cluster\.join=a`: "the chart sets cluster.join",
+
+		`zoneLabel=a,config.cluster\.zone=a`: "the chart sets cluster.zone",
 	} {
 		require.Contains(t, refusal(t, "template", "millrace", chart, "--set", value), want)
 	}

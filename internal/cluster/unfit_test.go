@@ -34,6 +34,9 @@ func TestRestartDoesNotRelyOnAFullNode(t *testing.T) {
 		fillDisk(c.Nodes[2])
 		require.ErrorContains(t, c.Nodes[0].Member.Restartable(t.Context()), "3 partitions need this node")
 		require.NoError(t, c.Nodes[2].Member.Restartable(t.Context()))
+		for _, r := range c.Nodes[0].Status("t").Partitions[0].Replicas {
+			require.Equal(t, r.Client == c.Nodes[2].Addr, r.DiskFull)
+		}
 		fillDisk(c.Nodes...)
 		c.Settle()
 		require.NoError(t, c.Nodes[0].Member.Restartable(t.Context()), "full nodes can be restarted to enlarge their disks")

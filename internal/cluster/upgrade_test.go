@@ -6,10 +6,12 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/cluster"
 	"github.com/millrace-mq/millrace/internal/cluster/peer"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -98,4 +100,21 @@ func TestANodeThatMissedTheEndOfAnUpgradePromisesNoWayBack(t *testing.T) {
 		requireUpgrade(t, clusterinfo.UpgradeComplete, false, away)
 		require.NoError(t, useNewFeature(away))
 	})
+}
+
+func TestInitKeepsTheUpgradeStateOfAStandaloneBroker(t *testing.T) {
+	for hold, want := range map[string]clusterinfo.UpgradeState{meta.PreviousRelease: clusterinfo.UpgradeHeld, "": clusterinfo.UpgradeComplete} {
+		testenv.Run(t, func(t *testing.T) {
+			c := clustertest.New(t, clustertest.Options{Cluster: func(_ *clustertest.Node, o *cluster.Options) { o.Build = heldBuild }})
+			n, now := c.NewNode(), func() int64 { return time.Now().UnixNano() }
+			b, err := broker.Open(broker.Options{FS: n.Disk, Now: now, UpgradeHold: hold})
+			require.NoError(t, err)
+			require.NoError(t, b.Close())
+			_, _, err = cluster.Init(n.Disk, now, 3)
+			require.NoError(t, err)
+			n.Start()
+			c.Settle()
+			requireUpgrade(t, want, hold != "", n)
+		})
+	}
 }

@@ -3,6 +3,7 @@
 package compat
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"os"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/testenv/soak"
 	"github.com/millrace-mq/millrace/internal/testenv/system"
 )
@@ -92,6 +94,10 @@ func testReleasedPrograms(t *testing.T, r Release) {
 	if r.clustered {
 		t.Run("rolling upgrade", func(t *testing.T) { upgradeOneNodeAtATime(t, r, filepath.Join(bin, "millrace")) })
 	}
+	if old := filepath.Join(bin, "millrace"); r.Version == meta.PreviousRelease {
+		t.Run("way back of a broker", func(t *testing.T) { holdAndGoBack(t, old, startStandalone(t, old)) })
+		t.Run("way back of a cluster", func(t *testing.T) { holdAndGoBack(t, old, startCluster(t, old, t.TempDir())) })
+	}
 	t.Run("on a cluster", func(t *testing.T) {
 		if !soak.Enabled() {
 			t.Skip("needs TEST_SOAK: on a busy machine, elections between real processes change the output")
@@ -140,7 +146,7 @@ func startCluster(t *testing.T, binary, dir string) (nodes []*nodeProcess) {
 }
 
 func (n *nodeProcess) start(t *testing.T, binary, clientAddr, peerAddr string) {
-	s, err := launch(binary, n.dir, slices.Concat(n.flags, []string{"--listen", clientAddr, "--peer", peerAddr})...)
+	s, err := launch(binary, n.dir, slices.Concat(n.flags, []string{"--listen", clientAddr, "--peer", cmp.Or(peerAddr, "off")})...)
 	require.NoError(t, err)
 	n.server = s
 	t.Cleanup(func() {

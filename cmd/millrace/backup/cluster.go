@@ -88,7 +88,7 @@ func backupCluster(ctx context.Context, c *cli.Call, cl clusterinfo.Asker, o *ba
 	defer p.Finish()
 	err = write(c, report.File, func(w io.Writer) error {
 		cp := copier{snapshot: s, allow: o.allow, report: report, w: newWriter(w, began, pace.New(float64(o.rate), c.Now), p.Add)}
-		return cp.copy(ctx, backupfile.Head{Format: backupfile.ClusterFormat, Created: began.UTC(), Cut: cut, Node: fmt.Sprintf("%016x", held.Cluster)})
+		return cp.copy(ctx, backupfile.Head{Format: backupfile.ClusterFormat, Level: levelOfCluster(ctx, cl), Created: began.UTC(), Cut: cut, Node: fmt.Sprintf("%016x", held.Cluster)})
 	})
 	report.Seconds = c.Now().Sub(began).Seconds()
 	return report, err

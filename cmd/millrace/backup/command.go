@@ -217,7 +217,7 @@ func backup(ctx context.Context, c *cli.Call, o *backupOptions) (report *Report,
 		if backupfile.Exists(tree, guard.File) {
 			report.note("users, tokens and rules (%s) are not in the archive: store a copy of that file securely, or create them again", guard.File)
 		}
-		return cp.copy(ctx, backupfile.Head{Format: formatOf(tree), Created: began.UTC(), Cut: cut, Node: nodeID(tree), Access: backupfile.Exists(tree, guard.File)})
+		return cp.copy(ctx, backupfile.Head{Format: formatOf(tree), Level: levelOfDirectory(tree), Created: began.UTC(), Cut: cut, Node: nodeID(tree), Access: backupfile.Exists(tree, guard.File)})
 	}
 	err = write(c, file, work)
 	report.Seconds = c.Now().Sub(began).Seconds()

@@ -18,6 +18,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/guard"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/broker/backupfile"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/format/nodefile"
 	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -95,7 +96,8 @@ type restorer struct {
 	stage string // below it
 
 	// set by unpack
-	raised bool   // the archive has at least backupfile.RaisedFormat
+	raised bool // the archive has at least backupfile.RaisedFormat
+	level  meta.Level
 	access []byte // the body of its ACCESS file; nil = it has none
 	topics []catalog.Topic
 	report *Report
@@ -116,6 +118,7 @@ func (r *restorer) unpack(ctx context.Context, from io.Reader, o backupfile.Opti
 		return err
 	}
 	r.raised, r.access, r.topics = got.Head.Format >= backupfile.RaisedFormat, got.Access, got.Topics
+	r.level = got.Head.Level
 	r.report = &Report{Cut: got.Head.Cut, Topics: len(got.Topics), Files: got.Files, Bytes: got.Bytes,
 		Partitions: append([]PartitionCopy{}, got.Partitions...), Damage: append([]Damage{}, got.Damage...), Notes: []string{}}
 	if got.Head.Access && !backupfile.Exists(r.tree, guard.File) {
@@ -221,7 +224,8 @@ func (r *restorer) place(dir string) (err error) {
 	if err := vacant(r.tree, dir, r.stage); err != nil {
 		return err
 	}
-	if r.raised {
+	err = passOnLevel(r.tree, r.level)
+	if err == nil && r.raised {
 		err = nodefile.Raise(r.tree)
 	}
 	if err == nil && r.access != nil {
@@ -241,6 +245,9 @@ func (r *restorer) place(dir string) (err error) {
 
 // join adds the topics to a data directory; its lock is held.
 func (r *restorer) join() error {
+	if err := passOnLevel(r.tree, r.level); err != nil {
+		return err
+	}
 	if r.raised {
 		if err := nodefile.Raise(r.tree); err != nil {
 			return err

@@ -271,6 +271,8 @@ func TestErrorTextOmitsRepetitionAndInternalNames(t *testing.T) {
 		err  error
 		want string
 	}{
+		{fmt.Errorf("client: connect to h:1,h:2: client: connect to h:2: %w", refused),
+			"no broker at h:1,h:2 could serve the request (a node failed with: connection refused); millrace cluster status on any running node shows which are down"},
 		{fmt.Errorf("client: connect to h:1: %w", refused),
 			"no broker at h:1 (connection refused); start one with millrace dev, or name another with --addr or MILLRACE_ADDR"},
 		{fmt.Errorf("client: connect to h:1: %w", &net.OpError{Op: "dial", Err: &net.DNSError{Err: "no such host", Name: "h"}}),

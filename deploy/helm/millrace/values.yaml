@@ -89,6 +89,10 @@ service:
 # required: one pod per machine. preferred: pods may share a machine, and then fail together.
 antiAffinity: required
 
+# The pod label that becomes cluster.zone. Kubernetes 1.35 and later copy topology.kubernetes.io/zone from a pod's
+# machine. Empty means no zones.
+zoneLabel: ""
+
 clusterDomain: cluster.local
 nodeSelector: {}
 tolerations: []

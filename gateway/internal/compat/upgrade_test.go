@@ -20,6 +20,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 
+	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/testenv/system"
 )
 
@@ -30,7 +31,8 @@ const (
 )
 
 // upgrade replaces the brokers of a release one at a time, behind a gateway of each version. Before and after each
-// step, each gateway continues a Kafka group and deletes an SQS message where the other one left off.
+// step, each gateway continues a Kafka group and deletes an SQS message where the other one left off. A held
+// upgrade and the way back come first: franz-go sends commit metadata, which the release could not read.
 func upgrade(t *testing.T, old, current programs, size int) {
 	nodes := startBrokers(t, old.broker, size)
 	released, todays := connect(t, old.gateway, nodes), connect(t, current.gateway, nodes)
@@ -58,12 +60,28 @@ func upgrade(t *testing.T, old, current programs, size int) {
 		}
 	}
 	takeTurns(0)
-	for i, n := range nodes {
+	replace := func(n *node, binary string, flags ...string) {
 		n.Signal(t, syscall.SIGTERM)
 		require.Zero(t, n.Wait(t))
-		n.start(t, current.broker, n.Client, n.Peer)
+		n.start(t, binary, n.Client, n.Peer, flags...)
 		awaitSynced(t, nodes)
-		takeTurns(i + 1)
+	}
+	for _, n := range nodes {
+		replace(n, current.broker, "--upgrade.hold", meta.PreviousRelease)
+	}
+	takeTurns(1)
+	todays.consume("held", slices.Concat(values, unread)) // its last commit is through today's gateway
+	_, err = kadm.NewClient(todays.producer).CreateTopic(t.Context(), 1, -1, map[string]*string{"retention.ms": new("3600000")}, "configured")
+	require.NoError(t, err)
+	for _, n := range nodes {
+		replace(n, old.broker)
+	}
+	read := len(unread)
+	takeTurns(2)
+	released.consume("held", unread[read:])
+	for i, n := range nodes {
+		replace(n, current.broker)
+		takeTurns(i + 3)
 	}
 
 	shareOwnAssignor(t, released, todays)
@@ -102,8 +120,8 @@ type node struct {
 }
 
 // start runs the node, as a standalone broker if peer is empty.
-func (n *node) start(t *testing.T, binary, listen, peer string) {
-	args := slices.Concat([]string{"server", "--auth", "on", "--listen", listen}, n.flags)
+func (n *node) start(t *testing.T, binary, listen, peer string, flags ...string) {
+	args := slices.Concat([]string{"server", "--auth", "on", "--listen", listen}, n.flags, flags)
 	if peer != "" {
 		args = append(args, "--peer", peer)
 	}

@@ -182,7 +182,7 @@ func (r *revision) set(t *topicConfig, text string) error {
 	case r.upgraded:
 		r.Set[labelPrefix+t.name] = text
 	case !r.hasSetting(t) && t.name != minInSync && !slices.Contains(t.implied, text):
-		return errors.New("this value needs a release after 0.3.0 on every node")
+		return errors.New("this value needs a release after 0.3.0 on every node, and an upgrade that is not held")
 	}
 	return r.setSetting(t, value)
 }

@@ -18,7 +18,7 @@ type release struct {
 var withLabels, withMoves = release{"0.3.0", 2}, release{"0.4.0", 3}
 
 func (r release) refusal() error {
-	return &protocol.Error{Code: protocol.Unsupported, Detail: "a node runs a version before " + r.name,
+	return &protocol.Error{Code: protocol.Unsupported, Detail: "a node runs a version before " + r.name + ", or the upgrade is held",
 		Hint: "upgrade all nodes first; millrace cluster status shows their versions"}
 }
 

@@ -127,6 +127,12 @@ func TestInMemoryNoticeIsInTheHealthReport(t *testing.T) {
 	}, func(o *httpapi.Options) { o.InMemory = true })
 }
 
+func TestNoticesLeaveTheHealthReportOK(t *testing.T) {
+	run(t, func(_ *testing.T, a *api) {
+		a.ok("GET /v1/health").has("ok", "true").has("notices.0", "held")
+	}, func(o *httpapi.Options) { o.Notices = func() []string { return []string{"held"} } })
+}
+
 func TestASchemaCheckCountsTowardsTheBudget(t *testing.T) {
 	run(t, func(t *testing.T, a *api) {
 		const check, body = "POST /v1/topics/t/schema/check", `{"schema":true}`

@@ -12,6 +12,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/guard"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/state"
 )
@@ -48,6 +49,8 @@ type Head struct {
 	Cut     time.Time `json:"cut"`              // everything appended by then is included
 	Node    string    `json:"node,omitempty"`   // id of the data directory
 	Access  bool      `json:"access,omitempty"` // the source had users and rules, which are omitted
+
+	Level meta.Level `json:"level,omitempty"` // that the data may depend on; 0 if release 0.3.0, which ignores this, can read it
 }
 
 // Line is a line of the contents list. Exactly one field is set.

@@ -111,7 +111,7 @@ tolerations:
 {{- $_ := set $keys "cluster.tls_ca" "/etc/millrace/tls/ca.crt" -}}
 {{- end -}}
 {{- range $key, $value := .Values.config -}}
-{{- if or (hasKey $keys $key) (eq $key "cluster.join") -}}
+{{- if or (hasKey $keys $key) (eq $key "cluster.join") (and $.Values.zoneLabel (eq $key "cluster.zone")) -}}
 {{- fail (printf "config: the chart sets %s; see values.yaml" $key) -}}
 {{- end -}}
 {{- /* toJson writes a large number without an exponent. */ -}}
@@ -126,6 +126,12 @@ tolerations:
     configMapKeyRef:
       name: {{ $name }}-nodes
       key: join
+{{- with .Values.zoneLabel }}
+- name: MILLRACE_CLUSTER_ZONE
+  valueFrom:
+    fieldRef:
+      fieldPath: metadata.labels['{{ . }}']
+{{- end }}
 {{- range $key, $value := $keys }}
 - name: MILLRACE_{{ $key | replace "." "_" | upper }}
   value: {{ $value | quote }}

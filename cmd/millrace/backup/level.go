@@ -1,0 +1,47 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"math/rand/v2"
+
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/format/nodefile"
+	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/storage/vfs"
+)
+
+// An archive carries the level of its source, so that upgrade.hold cannot promise a way back for restored data that has
+// none. The level is read after the cut, because a broker records it before using it. In doubt it is the current one.
+
+func levelOfDirectory(tree vfs.FS) meta.Level {
+	n, err := nodefile.Read(tree)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return meta.CurrentLevel
+	}
+	return meta.Level(n.Level)
+}
+
+func levelOfCluster(ctx context.Context, cl clusterinfo.Asker) meta.Level {
+	if s, err := clusterinfo.AskStatus(ctx, cl, ""); err != nil || s.CanReturn != nil && !*s.CanReturn {
+		return meta.CurrentLevel
+	}
+	return 0
+}
+
+// passOnLevel gives a new, locked directory the level of an archive. It refuses to end the way back of an existing one.
+func passOnLevel(tree vfs.FS, level meta.Level) error {
+	if level <= meta.PreviousLevel {
+		return nil
+	}
+	n, err := nodefile.Read(tree)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return nodefile.Enroll(tree, nodefile.Node{ID: rand.Uint64() | 1, Clean: true, Level: uint32(level)})
+	case err == nil && meta.Level(n.Level) <= meta.PreviousLevel:
+		return fmt.Errorf("the directory can still return to release %s, but the archive's data cannot: start its broker once without upgrade.hold, or restore into a new directory", meta.PreviousRelease)
+	}
+	return err
+}
