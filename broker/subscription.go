@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
+	"github.com/millrace-mq/millrace/internal/base/parse"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
@@ -138,6 +139,9 @@ func (t *Topic) differs(s *subscription, spec *protocol.SubscriptionSpec) error 
 	for _, set := range spec.Settings.WithPaused(false) {
 		if has := s.spec.Settings.Get(set.ID); has != set.Value {
 			row := set.ID.Spec()
+			if set.ID == protocol.SettingRate {
+				return refuse(row.Name, parse.FormatRate(has), parse.FormatRate(set.Value))
+			}
 			unit := strings.TrimSuffix(" "+row.Unit, " count")
 			return refuse(row.Name, fmt.Sprint(has, unit), fmt.Sprint(set.Value, unit))
 		}
@@ -158,6 +162,13 @@ func (t *Topic) complete(spec *protocol.SubscriptionSpec) (protocol.Subscription
 		id := protocol.QueueSettings[i].ID
 		if _, named := protocol.TopicSettings(spec.Settings).Get(id); !named {
 			full.Settings = append(full.Settings, protocol.Setting{ID: id, Value: spec.Settings.Get(id)})
+		}
+	}
+	// Version 0.3.0 refuses the setting, so it is stored only while it is in use.
+	full.Settings = slices.DeleteFunc(full.Settings, func(s protocol.Setting) bool { return s == protocol.Setting{ID: protocol.SettingRate} })
+	if full.Settings.Get(protocol.SettingRate) != 0 {
+		if err := t.broker.requireLevel(meta.Level3); err != nil {
+			return full, err
 		}
 	}
 	slices.SortFunc(full.Settings, func(a, b protocol.Setting) int { return cmp.Compare(a.ID, b.ID) })
@@ -294,10 +305,10 @@ func (b *Broker) CreateSubscription(ctx context.Context, topic string, spec *pro
 // alterSubscription changes the settings that changes names. It is called within an edit.
 func (t *Topic) alterSubscription(ctx context.Context, s *subscription, changes *protocol.SubscriptionSpec) error {
 	next := s.spec
-	next.Settings = slices.Clone(next.Settings)
-	for i := range next.Settings {
-		if value, named := protocol.TopicSettings(changes.Settings).Get(next.Settings[i].ID); named {
-			next.Settings[i].Value = value
+	next.Settings = slices.Clone(changes.Settings)
+	for _, old := range s.spec.Settings {
+		if _, named := protocol.TopicSettings(changes.Settings).Get(old.ID); !named {
+			next.Settings = append(next.Settings, old)
 		}
 	}
 	next.DeadLetter = cmp.Or(changes.DeadLetter, next.DeadLetter)

@@ -13,7 +13,8 @@ import (
 
 // Delivery is a message that is leased to this consumer until it is settled.
 //
-// Ack, Nack, NackIn, Release and Dead settle it. Each waits until the settlement is as durable as the
+// Ack, AckWithResult, Nack, NackIn, Snooze, Release and Dead settle it.
+// Each waits until the settlement is as durable as the
 // topic, and reports whether it took effect. If the connection ends before the answer, the settlement is
 // sent again under the same lease. The first settlement counts, and a second one returns ErrSettled. A
 // settlement that was refused for a reason other than a lost lease, such as a full disk, can be repeated.
@@ -61,6 +62,17 @@ func (d *Delivery) Ack(ctx context.Context) error {
 	return d.leased.Settle(ctx, protocol.SettleAck, 0, "")
 }
 
+// AckWithResult is Ack with a result, which Queue.Status returns to anyone who may read the topic. The result must be
+// UTF-8 text of at most protocol.MaxResult bytes; otherwise nothing is acked.
+func (d *Delivery) AckWithResult(ctx context.Context, result string) error {
+	reason, err := protocol.ResultReason(result)
+	if err != nil {
+		d.leased.Failed()
+		return err
+	}
+	return d.leased.Settle(ctx, protocol.SettleAck, 0, reason)
+}
+
 // AckAsync acknowledges the message without waiting, for loops that are faster than the disk. If done is
 // not nil, it is called exactly once with the outcome, on the consumer's goroutine; it should return
 // quickly and must not wait for a settlement. Without done, failures go to QueueHooks.LeaseLost. The loop
@@ -94,6 +106,16 @@ func (d *Delivery) NackIn(ctx context.Context, delay time.Duration, reason strin
 		return err
 	}
 	return d.leased.Settle(ctx, protocol.SettleNack, n, reason)
+}
+
+// Snooze returns the message to the queue for a delay, from 0 to 49 days, without using an attempt. In an ordered queue,
+// later messages with its key wait for it. The reason is shown in the trace. Every node must be newer than 0.3.0.
+func (d *Delivery) Snooze(ctx context.Context, delay time.Duration, reason string) error {
+	n, err := leaseMillis("Snooze", delay, 49*24)
+	if err != nil {
+		return err
+	}
+	return d.leased.Settle(ctx, protocol.SettleSnooze, n, reason)
 }
 
 // Release returns the message to the queue for immediate redelivery, without using an attempt.

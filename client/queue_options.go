@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client/internal/queue"
+	"github.com/millrace-mq/millrace/internal/base/parse"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -31,7 +32,7 @@ type QueueHooks struct {
 	// Failed is called on the worker's goroutine when a handler of Work returns an error or panics, before
 	// the message is settled. For a panic, err is a *PanicError. The verdict is protocol.SettleNack (which
 	// dead-letters the message after its last attempt), protocol.SettleDead, or 0 if the handler settled
-	// the message before it panicked. Release is not a failure.
+	// the message before it panicked. Release and Snooze are not failures.
 	Failed func(d *Delivery, err error, verdict protocol.SettleVerb)
 }
 
@@ -139,6 +140,21 @@ func Visibility(d time.Duration) QueueOption { return durationSetting(protocol.S
 // MaxAttempts sets how many times a message is delivered before it is dead-lettered. The default is 5, the
 // maximum is 255, and 0 means no limit.
 func MaxAttempts(n int) QueueOption { return countSetting(protocol.SettingMaxAttempts, n) }
+
+// Rate limits the deliveries to all workers together to n for each period, spread evenly over time and over the
+// partitions. It ranges from one a day to a million a second; n = 0 means no limit. Every node must be newer than 0.3.0.
+func Rate(n int, period time.Duration) QueueOption {
+	if n == 0 {
+		return setting(protocol.SettingRate, 0)
+	}
+	return func(c *queue.Config) error {
+		perDay, err := parse.Rate(fmt.Sprint(n, "/", period))
+		if err != nil {
+			return &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("rate = %d/%v: %v", n, period, err)}
+		}
+		return setting(protocol.SettingRate, perDay)(c)
+	}
+}
 
 // RetryBackoff sets the delay after a nack: low before the second delivery, doubling each time up to high.
 // The default is 1 s to 60 s, and the maximum is 24 h.

@@ -17,9 +17,15 @@ func Dead(err error) error { return queue.Verdict(protocol.SettleDead, 0, err) }
 // RetryIn wraps an error that a handler of Work returns, so that the message is retried after d instead of
 // the subscription's backoff. d is clamped to between 0 and 49 days.
 func RetryIn(d time.Duration, err error) error {
-	n := min(max(0, millis(d)), math.MaxUint32-1)
-	return queue.Verdict(protocol.SettleNack, uint32(n), err)
+	return queue.Verdict(protocol.SettleNack, clampedMillis(d), err)
 }
+
+// Snooze is RetryIn without using an attempt; see Delivery.Snooze. err may be nil.
+func Snooze(d time.Duration, err error) error {
+	return queue.Verdict(protocol.SettleSnooze, clampedMillis(d), err)
+}
+
+func clampedMillis(d time.Duration) uint32 { return uint32(min(max(0, millis(d)), math.MaxUint32-1)) }
 
 // Release wraps an error that a handler of Work returns, so that the message is redelivered immediately
 // without using an attempt. Use it for a message that the handler did not start.
@@ -34,6 +40,7 @@ type Handler func(ctx context.Context, d *Delivery) error
 //	nil              ack
 //	an error         nack: retry after the backoff, with the error's text as the reason
 //	RetryIn(d, err)  nack: retry after d
+//	Snooze(d, err)   redeliver after d without using an attempt
 //	Dead(err)        dead-letter
 //	Release(err)     redeliver without using an attempt
 //	a panic          nack with the panic's value and stack; the worker continues
@@ -41,7 +48,7 @@ type Handler func(ctx context.Context, d *Delivery) error
 // The workers share one pool of credit over all partitions, which is served by lane. By default one
 // message is leased for each worker, and while jobs are short, up to 512 more, so that handlers do not wait
 // for the network. A message that has not started is released after 40 ms, or on a slow link after one and a
-// half round trips. Prefetch sets a fixed number instead.
+// half round trips. Prefetch sets a fixed number instead. A queue with a Rate leases only for idle workers.
 //
 // A message on its last attempt is leased only for an idle worker, and a message that had not started when
 // the connection was cut gets its attempt back. So a job that kills the process does not take others to

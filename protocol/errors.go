@@ -52,6 +52,8 @@ const (
 
 	SchemaViolation Code = 35
 	UnknownSchema   Code = 36
+
+	UnknownJob Code = 37
 )
 
 // ErrorSpec is one row of the error table.
@@ -101,6 +103,7 @@ var Errors = []ErrorSpec{
 	{UnknownCron, "UNKNOWN_CRON", false, "the topic has no such recurring schedule"},
 	{SchemaViolation, "SCHEMA_VIOLATION", false, "a value does not match its topic's schema; nothing was stored. from and to number the first records of the run that have the violation, actual the share of a transaction, epoch the schema's version, and setting the rule, a space and the path"},
 	{UnknownSchema, "UNKNOWN_SCHEMA", false, "the topic has no schema, or does not keep that version"},
+	{UnknownJob, "UNKNOWN_JOB", false, "the queue has no such job, retention has removed it, or its ID is no longer remembered"},
 }
 
 var specs = func() map[Code]*ErrorSpec {

@@ -82,6 +82,7 @@ const (
 	OpSubscriptionHistory  Opcode = 0x72
 	OpOverview             Opcode = 0x73
 	OpOverviewHistory      Opcode = 0x74
+	OpJobStatus            Opcode = 0x75
 
 	OpProducerInit Opcode = 0x78
 	OpTransact     Opcode = 0x7C

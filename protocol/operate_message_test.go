@@ -60,6 +60,8 @@ func operateVectors() []vector {
 		{"message-dead-reply", "the second was leased", response{Opcode: OpMessageDead, Correlation: 7, Items: 2, Message: &jobwire.Report{Items: []jobwire.Item{{State: StateRetrying, Done: true}, {State: StateLeased}}}}},
 		{"other-readers", "besides one subscription", request{Opcode: OpOtherReaders, Correlation: 7, Key: "orders", Message: &jobwire.OtherReaders{Partition: 1, Name: "q"}}},
 		{"other-readers-reply", "the group's name is hidden", answer(OpOtherReaders, 7, &jobwire.Readers{Subscription: "billing", Group: "?"})},
+		{"job-status", "by message ID", request{Opcode: OpJobStatus, Correlation: 7, Key: "orders", Message: &jobwire.Lookup{Partition: 1, Name: "q", Offset: NoStop, ID: "o-1"}}},
+		{"job-status-reply", "acked in its second attempt", answer(OpJobStatus, 7, &jobwire.Status{Offset: 17, State: StateAcked, Attempts: 2, At: 1_700_000_000e9, Error: "timeout", Result: "sent"})},
 		{"message-purge", "two messages", request{Opcode: OpMessagePurge, Correlation: 7, Key: "orders", Message: &jobwire.Selection{Partition: 1, Name: "q", Offsets: []uint64{4, 9}}}},
 		{"message-purge-reply", "the second was leased", response{Opcode: OpMessagePurge, Correlation: 7, Items: 2, Message: &jobwire.Report{Items: []jobwire.Item{{State: StateRetrying, Done: true}, {State: StateLeased}}}}},
 		{"message-inspect", "one message", request{Opcode: OpMessageInspect, Correlation: 7, Key: "orders", Message: &jobwire.Selection{Name: "q", Offsets: []uint64{4}}}},
@@ -133,6 +135,8 @@ func operateSamples() map[string]message {
 
 		"ClusterVerify": &clusterinfo.VerifyRequest{Partition: 1, From: 2, To: 3, Wait: true}, "ClusterVerifyReply": &clusterinfo.StatusReply{JSON: "{}"},
 		"OtherReaders": &jobwire.OtherReaders{Partition: 1, Name: "q"}, "OtherReadersReply": &jobwire.Readers{Subscription: "s", Group: "g"},
+		"JobLookup":        &jobwire.Lookup{Partition: 1, Name: "q", Offset: 2, Ticket: 3, ID: "i"},
+		"JobStatus":        &jobwire.Status{Offset: 1, Ticket: 2, State: StateAcked, Attempts: 3, At: 5, Holder: "h", Error: "e", Result: "r"},
 		"MessageSelection": &jobwire.Selection{Partition: 1, Name: "q", Offsets: []uint64{2}}, "MessageReport": &jobwire.Report{Items: []jobwire.Item{{State: StateReady, Done: true, Error: "e"}}},
 		"DelayedPeek": &jobwire.DelayedPeek{Partition: 1, Due: 2, Index: 3, Limit: 4}, "DelayedPage": &jobwire.DelayedPage{More: true, Items: []jobwire.Delayed{{Index: 1, HasKey: true, Key: "k", HasValue: true, Value: "v"}}},
 		"Preflight": &preflight.Request{Opcode: OpPeek, Flags: 1, Args: "a"}, "PreflightReply": &preflight.Reply{Level: 3, TopicRights: 12, GroupRights: 4, ClusterRights: 128},
@@ -155,6 +159,7 @@ func operateDecoders() map[string]message {
 		"RoutesReply":   new(clusterinfo.Routes),
 		"ClusterChange": new(clusterinfo.Change), "ClusterChangeReply": new(clusterinfo.ChangeReply),
 		"OtherReaders": new(jobwire.OtherReaders), "OtherReadersReply": new(jobwire.Readers),
+		"JobLookup": new(jobwire.Lookup), "JobStatus": new(jobwire.Status),
 		"MessageSelection": new(jobwire.Selection), "MessageReport": new(jobwire.Report), "DelayedPeek": new(jobwire.DelayedPeek), "DelayedPage": new(jobwire.DelayedPage),
 		"Preflight": new(preflight.Request), "PreflightReply": new(preflight.Reply),
 		"TopicDefinition": new(labels.Definition), "TopicLabelsReply": new(labels.TopicReply), "ReplicaPage": new(clusterinfo.ReplicaPage),
@@ -200,6 +205,8 @@ func FuzzMessageSelection(f *testing.F)   { fuzzMessage(f, "MessageSelection") }
 func FuzzMessageReport(f *testing.F)      { fuzzMessage(f, "MessageReport") }
 func FuzzOtherReaders(f *testing.F)       { fuzzMessage(f, "OtherReaders") }
 func FuzzOtherReadersReply(f *testing.F)  { fuzzMessage(f, "OtherReadersReply") }
+func FuzzJobLookup(f *testing.F)          { fuzzMessage(f, "JobLookup") }
+func FuzzJobStatus(f *testing.F)          { fuzzMessage(f, "JobStatus") }
 func FuzzDelayedPeek(f *testing.F)        { fuzzMessage(f, "DelayedPeek") }
 func FuzzDelayedPage(f *testing.F)        { fuzzMessage(f, "DelayedPage") }
 func FuzzLabelChange(f *testing.F)        { fuzzMessage(f, "LabelChange") }

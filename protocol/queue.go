@@ -179,11 +179,12 @@ const (
 	SettleRelease SettleVerb = 3 // returned unprocessed: the attempt does not count
 	SettleExtend  SettleVerb = 4 // extend the whole lease to Millis from now; 0 = the subscription's visibility
 	SettleDead    SettleVerb = 5 // failed permanently: move to the dead-letter topic
+	SettleSnooze  SettleVerb = 6 // ready again after Millis, and the attempt does not count; refused until every node runs 0.4.0
 )
 
 // String names the verb.
 func (v SettleVerb) String() string {
-	return enumName(v, "verb", []string{SettleAck: "ack", SettleNack: "nack", SettleRelease: "release", SettleExtend: "extend", SettleDead: "dead"})
+	return enumName(v, "verb", []string{SettleAck: "ack", SettleNack: "nack", SettleRelease: "release", SettleExtend: "extend", SettleDead: "dead", SettleSnooze: "snooze"})
 }
 
 // BackoffMillis as a nack's delay selects the subscription's backoff for the number of attempts.
@@ -214,7 +215,7 @@ type SettleItem struct {
 	Base    uint64
 	Records uint32 // 0 with SettleExtend means the rest of the lease
 	Millis  uint32
-	Reason  string // for nack and dead: the error; at most MaxReason bytes
+	Reason  string // for nack and dead: the error; for an ack, see ResultReason; at most MaxReason bytes
 }
 
 // Check refuses an invalid item. The broker calls it before it looks up the lease, because an overlong reason would
@@ -223,7 +224,7 @@ type SettleItem struct {
 // Errors: BadRequest, TooLarge.
 func (it *SettleItem) Check() error {
 	switch {
-	case it.Verb < SettleAck || it.Verb > SettleDead:
+	case it.Verb < SettleAck || it.Verb > SettleSnooze:
 		return &Error{Code: BadRequest, Detail: "unknown verb " + itoa(uint64(it.Verb)) + " of SETTLE"}
 	case len(it.Reason) > MaxReason:
 		return &Error{Code: TooLarge, Detail: "reason", Actual: uint64(len(it.Reason)), Limit: MaxReason, Setting: "reason"}
@@ -273,7 +274,12 @@ type SettleRefusal struct {
 }
 
 // Err returns the refusal as an error with its code and text.
-func (r *SettleRefusal) Err() *Error { return &Error{Code: r.Status, Detail: r.Detail, whole: true} }
+func (r *SettleRefusal) Err() *Error {
+	if r.Status == BadRequest && r.Detail == "unknown verb 6 of SETTLE" { // how versions up to 0.3.0 refuse SettleSnooze
+		return &Error{Code: Unsupported, Detail: "snoozing needs a broker newer than version 0.3.0"}
+	}
+	return &Error{Code: r.Status, Detail: r.Detail, whole: true}
+}
 
 // Refuse adds a refusal. The first MaxSettleDetails have the detail, truncated to 1,024 bytes at a character
 // boundary. Later ones have only the status, so that MaxSettleItems refusals fit in a frame.
@@ -317,11 +323,15 @@ const (
 	StateDead     MessageState = 5
 	StateExpired  MessageState = 6
 	StateSettled  MessageState = 7 // acked, dead or expired; the trace says which
+
+	// Only the status of a job has these.
+	StateDelayed   MessageState = 8 // not due yet
+	StateCancelled MessageState = 9 // before it was due
 )
 
 // String names the state.
 func (s MessageState) String() string {
-	return enumName(s, "state", []string{"any", "ready", "leased", "retrying", "acked", "dead", "expired", "settled"})
+	return enumName(s, "state", []string{"any", "ready", "leased", "retrying", "acked", "dead", "expired", "settled", "delayed", "cancelled"})
 }
 
 // Peek lists a subscription's unsettled messages in a partition without changing them.

@@ -1,5 +1,7 @@
 package protocol
 
+import "strings"
+
 // The bodies of the control records of queues. Replaying them over a checkpoint gives the state
 // that the broker had.
 
@@ -51,11 +53,19 @@ const (
 	SettledDead     SettledVerb = 6 // dead-lettered, or counted as dead if there is no dead-letter topic
 	SettledExpired  SettledVerb = 7
 	SettledLost     SettledVerb = 8 // the lease expired: ready again at At
+
+	// SettledSnoozed makes messages ready again at At without counting the attempt. Its reason starts with SnoozePrefix.
+	// A record stores it as SettledLost, so that version 0.3.0 replays it to the same state; that version would take an
+	// unknown verb for the end of the job. No consumer chooses the reason of a lost lease.
+	SettledSnoozed SettledVerb = 9
 )
+
+// SnoozePrefix precedes the consumer's reason in an item with SettledSnoozed.
+const SnoozePrefix = "snoozed: "
 
 // String names the verb.
 func (v SettledVerb) String() string {
-	return enumName(v, "settled", []string{"", "acked", "retry", "released", "extended", "dying", "dead", "expired", "lost"})
+	return enumName(v, "settled", []string{"", "acked", "retry", "released", "extended", "dying", "dead", "expired", "lost", "snoozed"})
 }
 
 // SettleRecord is the body of a SETTLE record. AddIfFits fills it up to the maximum record size; further items need
@@ -93,7 +103,11 @@ func (m *SettleRecord) AppendTo(dst []byte) []byte {
 	dst = appendU32(appendU32(dst, m.Generation), uint32(len(m.Items)))
 	for i := range m.Items {
 		it := &m.Items[i]
-		dst = appendU64(appendU64(append(dst, uint8(it.Verb)), it.Lease), it.Base)
+		verb := it.Verb
+		if verb == SettledSnoozed && strings.HasPrefix(it.Reason, SnoozePrefix) {
+			verb = SettledLost
+		}
+		dst = appendU64(appendU64(append(dst, uint8(verb)), it.Lease), it.Base)
 		dst = appendU64(appendU16(appendU32(dst, it.Records), it.Attempts), it.At)
 		dst = appendString(dst, it.Reason)
 	}
@@ -137,8 +151,12 @@ func (m *SettleRecord) Decode(src []byte) error {
 	c := cursor{b: src}
 	m.Generation, m.Items, m.size = c.u32(), m.Items[:0], 0
 	for range Room(&m.Items, c.count(MaxSettled, settledMin)) {
-		m.Items = append(m.Items, Settled{Verb: SettledVerb(c.u8()), Lease: c.u64(), Base: c.u64(), Records: c.u32(),
-			Attempts: c.u16(), At: c.u64(), Reason: c.str()})
+		it := Settled{Verb: SettledVerb(c.u8()), Lease: c.u64(), Base: c.u64(), Records: c.u32(),
+			Attempts: c.u16(), At: c.u64(), Reason: c.str()}
+		if it.Verb == SettledLost && strings.HasPrefix(it.Reason, SnoozePrefix) {
+			it.Verb = SettledSnoozed
+		}
+		m.Items = append(m.Items, it)
 	}
 	return c.done("SETTLE record")
 }

@@ -71,7 +71,7 @@ func queueRejects() []reject {
 		{"settle-count-over", "1,001 items, all of them there", "Settle", BadRequest, count(4, MaxSettleItems+1, (MaxSettleItems+1)*SettleMin)},
 		{"settle-count-largest", "2^32 − 1 items", "Settle", BadRequest, count(4, math.MaxUint32, 64)},
 		{"settle-verb-0", "no verb", "checkedSettle", BadRequest, settle(SettleItem{Lease: 1, Records: 1})},
-		{"settle-verb-6", "an unknown verb", "checkedSettle", BadRequest, settle(SettleItem{Verb: 6, Lease: 1, Records: 1})},
+		{"settle-verb-7", "an unknown verb", "checkedSettle", BadRequest, settle(SettleItem{Verb: 7, Lease: 1, Records: 1})},
 		{"settle-of-nothing", "0 messages with another verb than extend", "checkedSettle", BadRequest, settle(SettleItem{Verb: SettleAck, Lease: 1, Base: 7})},
 		{"settle-wraps", "2 messages from offset 2^64 − 1", "checkedSettle", BadRequest, settle(SettleItem{Verb: SettleAck, Lease: 1, Base: math.MaxUint64, Records: 2})},
 		{"settle-reason", "a reason of 1,025 bytes", "checkedSettle", TooLarge, settle(SettleItem{Verb: SettleNack, Lease: 1, Records: 1, Reason: strings.Repeat("r", MaxReason+1)})},

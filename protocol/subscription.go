@@ -37,6 +37,9 @@ const (
 	SettingStrictLanes       SettingID = 265
 	SettingLeaseCommitted    SettingID = 266
 	SettingDeadExpired       SettingID = 267
+
+	// SettingRate counts deliveries for each day, so 5/s is 432,000. Brokers list it only while it is not 0.
+	SettingRate SettingID = 268
 )
 
 // QueueSettings defines the subscription settings.
@@ -53,6 +56,7 @@ var QueueSettings = []SettingSpec{
 	{SettingStrictLanes, "strict_lanes", "count", 0, 0, 1, "weighted", "a lower lane waits while a higher one has messages"},
 	{SettingLeaseCommitted, "lease_committed", "count", 0, 0, 1, "no", "a message is delivered only after its lease is as durable as the topic"},
 	{SettingDeadExpired, "dead_expired", "count", 0, 0, 1, "no", "dead-letter messages that expire or that retention removes; retention waits for their letters"},
+	{SettingRate, "rate", "per day", 0, 0, 1_000_000 * 24 * 3600, "no limit", "deliveries to all workers together, such as 5/s or 100/m, divided equally among the partitions"},
 }
 
 // QueueSettingByName returns the row of QueueSettings with that name, nil if there is none.

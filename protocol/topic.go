@@ -43,7 +43,7 @@ const (
 type SettingSpec struct {
 	ID       SettingID
 	Name     string
-	Unit     string // count, ms, bytes, percent, level, cleanup, policy or replicas
+	Unit     string // count, ms, bytes, percent, level, cleanup, policy, replicas or per day
 	Default  uint64
 	Min, Max uint64
 	Zero     string // what 0 means where Min is 0
@@ -111,6 +111,8 @@ func (s *SettingSpec) Check(v uint64) error {
 	unit := ""
 	if s.Unit == "ms" || s.Unit == "bytes" {
 		unit = " (in " + s.Unit + ")"
+	} else if s.ID == SettingRate {
+		unit = " (per day)"
 	}
 	if v < s.Min {
 		return &Error{Code: BadRequest, Detail: fmt.Sprintf("%s is too low%s: %d is less than the minimum of %d", s.Name, unit, v, s.Min), Setting: s.Name}

@@ -69,10 +69,11 @@ const (
 	TraceExpired    TraceEventKind = 15
 	TraceRedriven   TraceEventKind = 16 // redriven from the dead-letter topic
 	TraceRetained   TraceEventKind = 17 // retained at least to Until; 0 = forever
+	TraceSnoozed    TraceEventKind = 18 // ready again at Until
 )
 
 var traceNames = [...]string{"", "PUBLISHED", "REPLICATED", "SCHEDULED", "MOVED", "CANCELLED", "FIRED", "DELIVERED", "EXTENDED", "RELEASED",
-	"NACKED", "LEASE_LOST", "ACKED", "DYING", "DEAD", "EXPIRED", "REDRIVEN", "RETAINED"}
+	"NACKED", "LEASE_LOST", "ACKED", "DYING", "DEAD", "EXPIRED", "REDRIVEN", "RETAINED", "SNOOZED"}
 
 // String names the event.
 func (k TraceEventKind) String() string {

@@ -97,7 +97,7 @@ func (m *model) alive(id uint64) bool {
 func (m *model) expect(consumer uint64, it *protocol.SettleItem) protocol.Code {
 	l, end := m.leases[it.Lease], it.Base+uint64(it.Records)
 	switch {
-	case it.Verb < 1 || it.Verb > 5, len(it.Reason) > protocol.MaxReason, it.Verb == protocol.SettleExtend && it.Millis > 12*3600*1000,
+	case it.Verb < 1 || it.Verb > 6, len(it.Reason) > protocol.MaxReason, it.Verb == protocol.SettleExtend && it.Millis > 12*3600*1000,
 		it.Verb != protocol.SettleExtend && it.Records == 0:
 		return protocol.BadRequest
 	case !m.alive(it.Lease), l.consumer != consumer:
@@ -123,6 +123,9 @@ func (m *model) become(offset uint64, s *protocol.Settled) {
 		m.set(offset, protocol.StateRetrying).dying = true
 	case protocol.SettledReleased:
 		m.set(offset, protocol.StateReady).attempts = s.Attempts
+	case protocol.SettledSnoozed:
+		snoozed := m.set(offset, protocol.StateRetrying)
+		snoozed.due, snoozed.attempts = int64(s.At), s.Attempts
 	case protocol.SettledRetry, protocol.SettledLost:
 		if s.At == 0 {
 			m.set(offset, protocol.StateReady)

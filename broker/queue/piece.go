@@ -187,6 +187,9 @@ func (q *Queue) transition(s *protocol.Settled, p *piece) {
 	case protocol.SettledReleased:
 		q.requeue(p.lane, p.base, p.end, s.Attempts)
 		return
+	case protocol.SettledSnoozed:
+		q.startDelay(s, p)
+		return
 	case protocol.SettledRetry, protocol.SettledLost:
 		q.recordFailure(p, s)
 		if s.At == 0 {

@@ -69,7 +69,7 @@ func (r *modelCheck) apply(rec *protocol.SettleRecord, allowed func(x *modelMess
 			if !allowed(x, s) {
 				r.fatalf("offset %d, %+v, must not become %+v", o, *x, *s)
 			}
-			if attempts, refund := x.attempts, s.Verb == protocol.SettledReleased && s.Reason == ""; refund && s.Attempts != attempts-1 || !refund && s.Attempts != attempts {
+			if attempts, refund := x.attempts, s.Verb == protocol.SettledReleased && s.Reason == "" || s.Verb == protocol.SettledSnoozed; refund && s.Attempts != attempts-1 || !refund && s.Attempts != attempts {
 				r.fatalf("offset %d had %d attempts, record says %+v", o, attempts, *s)
 			}
 			r.m.become(o, s)
@@ -233,7 +233,7 @@ func (r *modelCheck) left(rec *protocol.LeaseRecord, got, room int) {
 
 func (r *modelCheck) settle() {
 	id, l := r.m.oneOf(r.Rand)
-	it := protocol.SettleItem{Verb: protocol.SettleVerb(1 + r.IntN(5)), Lease: id, Base: l.base, Records: uint32(l.size)}
+	it := protocol.SettleItem{Verb: protocol.SettleVerb(1 + r.IntN(6)), Lease: id, Base: l.base, Records: uint32(l.size)}
 	if r.IntN(2) == 0 {
 		it.Verb = protocol.SettleAck
 	}
@@ -259,6 +259,9 @@ func (r *modelCheck) settle() {
 	it.Reason = "why"
 	if it.Verb == protocol.SettleNack {
 		it.Millis = []uint32{0, 1, 50, protocol.BackoffMillis}[r.IntN(4)]
+	}
+	if it.Verb == protocol.SettleSnooze {
+		it.Millis = []uint32{0, 1, 50}[r.IntN(3)]
 	}
 	var rec protocol.SettleRecord
 	want := r.m.expect(consumer, &it)
@@ -295,6 +298,8 @@ func (r *modelCheck) outcome(it *protocol.SettleItem, x *modelMessage, s *protoc
 		return s.Verb == protocol.SettledAcked
 	case protocol.SettleRelease:
 		return s.Verb == protocol.SettledReleased
+	case protocol.SettleSnooze:
+		return s.Verb == protocol.SettledSnoozed && s.Attempts == x.attempts-1 && int64(s.At) == r.now+int64(it.Millis)*1e6
 	case protocol.SettleDead:
 		return s.Verb == death && s.Reason == "rejected: why"
 	case protocol.SettleNack:

@@ -41,6 +41,10 @@ func (q *Queue) Settle(consumer uint64, it *protocol.SettleItem, now int64, rec 
 	case protocol.SettleRelease:
 		s.Verb = protocol.SettledReleased
 		s.Attempts--
+	case protocol.SettleSnooze:
+		s.Verb, s.Reason = protocol.SettledSnoozed, truncateReason(protocol.SnoozePrefix+it.Reason)
+		s.At = uint64(q.delayEnd(now, int64(it.Millis)*1e6))
+		s.Attempts--
 	case protocol.SettleExtend:
 		s.Verb, s.Base, s.Records = protocol.SettledExtended, h.base, uint32(h.records)
 		s.At = uint64(addSaturating(now, q.c.Visibility))

@@ -64,6 +64,7 @@ type conn struct {
 	groupParts    groupParts
 	skipBytes     uint64 // bytes of a refused run that remain to be discarded
 	knowsPauses   bool   // the client sent protocol.FeaturePressure
+	knowsRate     bool   // the client sent protocol.FeatureRate
 	knowsIDs      bool   // the client sent protocol.FeatureIDs
 	maxFrame      uint32 // largest DATA frame that the client accepts, bytes; 0 = no limit
 

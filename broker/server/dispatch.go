@@ -73,8 +73,8 @@ func (c *conn) handleRequest(h *protocol.Header, b []byte) error {
 	c.lastOpcode.Store(uint32(r.opcode))
 	began := time.Now()
 	reply, err := c.dispatch(&r)
-	if err == nil && !r.async && !c.knowsPauses {
-		reply, err = withoutPauses(r.opcode, reply)
+	if err == nil && !r.async && (!c.knowsPauses || !c.knowsRate) {
+		reply, err = c.withKnownSettings(r.opcode, reply)
 	}
 	if err == nil && !r.async && !c.knowsIDs {
 		reply, err = withoutNewDefaults(r.opcode, reply)

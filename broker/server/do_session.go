@@ -27,6 +27,7 @@ func doHello(c *conn, r *request) (message, error) {
 	c.clientName.Store(&name)
 	c.maxFrame = m.MaxFrame
 	c.knowsPauses = m.Features&protocol.FeaturePressure != 0
+	c.knowsRate = m.Features&protocol.FeatureRate != 0
 	c.knowsIDs = m.Features&protocol.FeatureIDs != 0
 	c.closesAfterGoAway.Store(m.Features&protocol.FeatureLeave != 0)
 	c.decompresses.Store(m.Features&protocol.FeatureCompress != 0)

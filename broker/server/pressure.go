@@ -1,25 +1,31 @@
 package server
 
 import (
+	"slices"
+
 	"github.com/millrace-mq/millrace/internal/broker/service"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 )
 
-// withoutPauses removes the paused flag of subscriptions from a reply to a client without protocol.FeaturePressure.
-// Such a client would treat the flag as an unknown setting, and refuse to send the settings back.
-func withoutPauses(op protocol.Opcode, reply message) (message, error) {
+// withKnownSettings removes the rate of subscriptions from a reply to a client without protocol.FeatureRate, and the
+// paused flag without protocol.FeaturePressure. Such a client would refuse to send the settings back.
+func (c *conn) withKnownSettings(op protocol.Opcode, reply message) (message, error) {
+	known := func(list protocol.SubscriptionSettings) protocol.SubscriptionSettings {
+		list = list.WithPaused(c.knowsPauses && list.Paused())
+		return slices.DeleteFunc(list, func(s protocol.Setting) bool { return s.ID == protocol.SettingRate && !c.knowsRate })
+	}
 	switch op {
 	case protocol.OpSubscriptionCreate, protocol.OpSubscriptionShow:
 		var info protocol.SubscriptionInfo
 		err := info.Decode(reply.AppendTo(nil))
-		info.Spec.Settings = info.Spec.Settings.WithPaused(false)
+		info.Spec.Settings = known(info.Spec.Settings)
 		return &info, err
 	case protocol.OpSubscriptionList:
 		var page protocol.SubscriptionListReply
 		err := page.Decode(reply.AppendTo(nil))
 		for i := range page.Items {
-			page.Items[i].Spec.Settings = page.Items[i].Spec.Settings.WithPaused(false)
+			page.Items[i].Spec.Settings = known(page.Items[i].Spec.Settings)
 		}
 		return service.Counted{Reply: &page, Items: len(page.Items)}, err
 	}

@@ -9,21 +9,22 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-func TestPauseIsHiddenFromAndKeptByAnOlderClient(t *testing.T) {
+func TestPauseAndRateAreHiddenFromAndKeptByAnOlderClient(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b, p, _ := queueOn(t)
-		p.must(p.call(protocol.OpSubscriptionCreate, 0, 0, "t", &protocol.SubscriptionSpec{Name: "q"}))
+		p.must(p.call(protocol.OpSubscriptionCreate, 0, 0, "t", &protocol.SubscriptionSpec{Name: "q", Settings: protocol.SubscriptionSettings{{ID: protocol.SettingRate, Value: 7}}}))
 		c := b.Client()
 		require.NoError(t, c.PauseSubscription(t.Context(), "t", "q"))
 		var list protocol.SubscriptionListReply
 		require.NoError(t, list.Decode(p.must(p.call(protocol.OpSubscriptionList, 0, 0, "t", &protocol.SubscriptionList{}))))
-		require.Len(t, list.Items[0].Spec.Settings, len(protocol.QueueSettings))
+		require.Len(t, list.Items[0].Spec.Settings, len(protocol.QueueSettings)-1, "all but the rate")
 		var info protocol.SubscriptionInfo
 		require.NoError(t, info.Decode(p.must(p.call(protocol.OpSubscriptionCreate, protocol.SubscriptionAlter, 0, "t", &list.Items[0].Spec))))
-		require.Len(t, info.Spec.Settings, len(protocol.QueueSettings))
+		require.Len(t, info.Spec.Settings, len(protocol.QueueSettings)-1, "all but the rate")
 		info, err := c.DescribeSubscription(t.Context(), "t", "q")
 		require.NoError(t, err)
 		require.True(t, info.Spec.Settings.Paused())
+		require.EqualValues(t, 7, info.Spec.Settings.Get(protocol.SettingRate))
 	})
 }
 

@@ -79,6 +79,7 @@ func askedOf() map[protocol.Opcode]asked {
 		protocol.OpSchedulePeek:         {key: "t", args: &jobwire.DelayedPeek{}},
 		protocol.OpSubscriptionLabel:    {key: "t", args: &labels.Change{Name: "g"}, also: group(protocol.RightCreate)},
 		protocol.OpOtherReaders:         {key: "t", args: &jobwire.OtherReaders{Name: "g"}},
+		protocol.OpJobStatus:            {key: "t", args: &jobwire.Lookup{Name: "g"}},
 		protocol.OpSubscriptionLabels:   {key: "t", args: &protocol.SubscriptionName{Name: "g"}},
 		protocol.OpSubscriptionActivity: {key: "t", args: &protocol.SubscriptionName{Name: "g"}, also: group(protocol.RightDescribe)},
 		protocol.OpSubscriptionHistory:  {key: "t", args: &protocol.SubscriptionName{Name: "g"}, also: group(protocol.RightDescribe)},

@@ -129,6 +129,7 @@ var settledKinds = [...]protocol.TraceEventKind{
 	protocol.SettledDead:     protocol.TraceDead,
 	protocol.SettledExpired:  protocol.TraceExpired,
 	protocol.SettledLost:     protocol.TraceLeaseLost,
+	protocol.SettledSnoozed:  protocol.TraceSnoozed,
 }
 
 // settled takes ends and extensions of leases from a SETTLE record.
@@ -153,6 +154,8 @@ func (f *Finder) settled(frame protocol.Frame) error {
 		switch it.Verb {
 		case protocol.SettledRetry, protocol.SettledExtended, protocol.SettledLost:
 			e.Until = it.At
+		case protocol.SettledSnoozed:
+			e.Until, e.Reason = it.At, strings.TrimPrefix(it.Reason, protocol.SnoozePrefix)
 		}
 		for _, offset := range append([]uint64(nil), f.within(it.Base, it.Records)...) {
 			e.Offset, e.Actor = offset, ""

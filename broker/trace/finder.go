@@ -28,7 +28,7 @@ const RedrivenHeader = "x-redriven"
 //	SCHEDULED            the ticket's SCHEDULE records         until: it is due; reason: carried
 //	MOVED, CANCELLED     CANCEL records of the ticket          until: it is due
 //	DELIVERED            LEASE records                        actor: the holder; until: the deadline
-//	EXTENDED, RELEASED, NACKED, LEASE_LOST, ACKED, DYING, DEAD, EXPIRED
+//	EXTENDED, RELEASED, SNOOZED, NACKED, LEASE_LOST, ACKED, DYING, DEAD, EXPIRED
 //	                     SETTLE records                       actor: whose lease it was
 //
 // It does not see who published a message, which nodes have it, or how long it is retained; the owner adds those

@@ -14,6 +14,7 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/testenv/behavior"
 	"github.com/millrace-mq/millrace/protocol"
@@ -34,6 +35,7 @@ func TestBehaviorOnTheCommandLine(t *testing.T) {
 	}
 	behavior.Run(t, behavior.Interface{
 		Driver: d,
+		Status: statusOnTheCommandLine,
 		Lacks: map[behavior.Feature]string{
 			behavior.Releasing:  "no exit code releases a job; only a stop does",
 			behavior.RetryDelay: "an exit code carries no delay",
@@ -155,7 +157,7 @@ func (cliDriver) Publish(ctx context.Context, e behavior.Endpoint, m behavior.Me
 
 // jobScript saves its message, announces it on standard output, and exits with the code that it then reads.
 const jobScript = `cd '%s'; cat >$$; mkfifo $$.exit
-echo $$ $MILLRACE_PARTITION $MILLRACE_OFFSET $MILLRACE_ATTEMPT "=$MILLRACE_KEY"
+echo $$ $MILLRACE_PARTITION $MILLRACE_OFFSET $MILLRACE_ATTEMPT "=$MILLRACE_KEY" ` + behavior.ResultText + `
 read code <$$.exit; echo '` + behavior.Reason + `' >&2; exit $code`
 
 // Work runs consume --exec. Virtual time stands still while a process runs, so each command exits at once. The job
@@ -171,6 +173,12 @@ func (d cliDriver) Work(ctx context.Context, e behavior.Endpoint, w behavior.Wor
 	if w.NoExtend {
 		args = append(args, "--exec-limit", "1ms")
 	}
+	if w.Snooze > 0 {
+		args = append(args, "--snooze", w.Snooze.String())
+	}
+	if w.Results {
+		args = append(args, "--result")
+	}
 	terminated := make(chan struct{})
 	defer context.AfterFunc(ctx, func() { time.AfterFunc(w.Drain+time.Millisecond, func() { close(terminated) }) })()
 	err = runCommand(ctx, e, "", concurrentWriter{func(line []byte) error {
@@ -182,7 +190,7 @@ func (d cliDriver) Work(ctx context.Context, e behavior.Endpoint, w behavior.Wor
 		value, err := os.ReadFile(filepath.Join(dir, pid))
 		job.Key, job.Value = job.Key[1:], string(value)
 		step := w.Start(job)
-		code := map[behavior.Result]string{behavior.Ack: "0\n", behavior.Fail: "1\n", behavior.Dead: "65\n"}[step.Result]
+		code := map[behavior.Result]string{behavior.Ack: "0\n", behavior.Fail: "1\n", behavior.Dead: "65\n", behavior.Snooze: "75\n"}[step.Result]
 		err = errors.Join(err, os.WriteFile(filepath.Join(dir, pid+".exit"), []byte(code), 0o600))
 		select {
 		case <-time.After(step.Takes):
@@ -221,4 +229,20 @@ func (cliDriver) Purge(ctx context.Context, e behavior.Endpoint, queue string) (
 
 func (cliDriver) Redrive(ctx context.Context, e behavior.Endpoint, onlyFailed bool) error {
 	return runCommand(ctx, e, "", io.Discard, "dlq", "redrive", behavior.Topic, "--yes", fmt.Sprint("--only-failed=", onlyFailed))
+}
+
+func statusOnTheCommandLine(ctx context.Context, e behavior.Endpoint, l behavior.Lookup) (s behavior.Status, err error) {
+	job := []string{client.Ack{Topic: behavior.Topic, Partition: l.Partition, Offset: l.Offset, Ticket: l.Ticket}.String()}
+	if l.ID != "" {
+		job = []string{behavior.Topic, "--id", l.ID}
+	}
+	var stdout bytes.Buffer
+	err = runCommand(ctx, e, "", &stdout, append([]string{"jobs", "status", "-o", "json", "--wait", l.Wait.String(), l.Queue}, job...)...)
+	if json.Unmarshal(bytes.Replace(stdout.Bytes(), []byte(`"next_attempt":"",`), nil, 1), &s) != nil || l.Wait == 0 || s.State == "acked" {
+		return s, err
+	}
+	if want := map[bool]cli.ExitCode{true: cli.ExitRuntime, false: cli.ExitTimeout}[s.Ended]; !exited(err, want) {
+		return s, errors.Join(fmt.Errorf("the exit code should be %d", want), err)
+	}
+	return s, nil
 }

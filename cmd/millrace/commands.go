@@ -11,6 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/contexts"
 	"github.com/millrace-mq/millrace/cmd/millrace/generate"
 	"github.com/millrace-mq/millrace/cmd/millrace/groups"
+	"github.com/millrace-mq/millrace/cmd/millrace/internal/jobstatus"
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/repair"
 	"github.com/millrace-mq/millrace/cmd/millrace/nc"
 	"github.com/millrace-mq/millrace/cmd/millrace/operate"
@@ -57,6 +58,7 @@ var commands = []cli.Command{
 	topics.Trim,
 	topics.Rm,
 	peekCommand,
+	jobstatus.Command,
 	jobsRetryCommand,
 	jobsDeadLetterCommand,
 	jobsPurgeCommand,

@@ -19,7 +19,7 @@ var traceCommand = cli.Command{
 	Summary: "Show the history of a message",
 	Help: "Selects messages by address (orders/3@45678), by ticket (orders/3#17), or in a TOPIC by --key or --header; --last, --from " +
 		"and --to limit the search. Without --to it includes the first 50 delayed matches of each partition. The trace of an address or ticket names " +
-		"its dead letter and the copy that a redrive made. The history is read from the log, so it ends with retention.\n" +
+		"its dead letter and the copy that a redrive made. The history is read from the log, so it ends with retention. Above it, the first ten messages have their current state in each queue.\n" +
 		"With -o json, one line per event: " +
 		`{"message","kind","at","index","attempt","lease","until","subscription","actor","reason","dead_letter","copy"}. The exit code is 3 if ` +
 		"there is no such message.",

@@ -336,6 +336,21 @@ var Messages = append([]MessageSpec{
 	{"OtherReadersReply", "one reader of each kind; empty = none, ? = the caller may not describe it", []MessageField{
 		{"subscription", "str", "", "", nil},
 		{"group", "str", "", "a consumer group that has owned the partition or has a position in it", nil}}},
+	{"JobLookup", "names a job in a subscription of the topic in the key, by the first of offset, ticket and id that it has", []MessageField{
+		{"partition", "u32", "", "", nil},
+		{"name", "str", "", "of the subscription", nil},
+		{"offset", "u64", "", "2^64 − 1 = none", nil},
+		{"ticket", "u64", "", "0 = none", nil},
+		{"id", "str", "", "a message ID; with a ticket, it chooses among the messages of the batch", nil}}},
+	{"JobStatus", "what has become of a job", []MessageField{
+		{"offset", "u64", "", "2^64 − 1 if it is delayed or cancelled", nil},
+		{"ticket", "u64", "", "0 unless it was found through its ticket", nil},
+		{"state", "u8", "message state", "", nil},
+		{"attempts", "u16", "", "deliveries that counted", nil},
+		{"at", "u64", "time", "the next attempt, the end of the lease, or the end of the job; 0 = none", nil},
+		{"holder", "str", "", "leased: the consumer", nil},
+		{"error", "str", "", "of the last failure, at most 256 bytes", nil},
+		{"result", "str", "", "of its ack", nil}}},
 	{"MessageSelection", "names messages of a subscription of the topic in the key. MESSAGE_RETRY changes retrying ones; MESSAGE_DEAD and MESSAGE_PURGE change ready and retrying ones", []MessageField{
 		{"partition", "u32", "", "", nil},
 		{"name", "str", "", "", nil},

@@ -237,6 +237,9 @@ func (w *workerGroup) report(d *Delivery, verb protocol.SettleVerb, err error) {
 	case verb == protocol.SettleRelease:
 		log.Debug("handler released the message", append(at, "reason", err)...)
 		return
+	case verb == protocol.SettleSnooze:
+		log.Debug("handler snoozed the message", append(at, "reason", err)...)
+		return
 	default:
 		log.Warn("handler failed", append(at, "verdict", verb.String(), "reason", err)...)
 	}

@@ -56,6 +56,8 @@ var Command = cli.Command{
 		"its last attempt. The end of the command's standard error is the reason. The lease is extended while the command " +
 		"runs, for at most --exec-limit; when it then expires, the command gets SIGTERM, then SIGKILL 0.5 s later, and " +
 		"the attempt counts. -n counts acknowledged and dead messages.\n" +
+		"With --snooze, exit code 75 uses no attempt. With --result, output of more than 1,000 bytes or that is not UTF-8 is reported " +
+		"and not kept; the message is still acknowledged.\n" +
 		stopHelp,
 	Prepare: `seq 1 3 | sed s/^/hi/ | millrace produce orders -q`,
 	Examples: "millrace consume orders --from start -n 2 # the first two, waiting for them if needed\n" +
@@ -116,12 +118,12 @@ type consumeOptions struct {
 
 // Flags that require or exclude other flags.
 var (
-	groupFlags    = []string{"instance", "session"}                                                        // need -g
-	queueFlags    = []string{"workers", "exec-limit", "visibility", "max-attempts", "no-ack", "no-create"} // need --queue
-	sharedFlags   = []string{"exec", "idle"}                                                               // need one of the two
-	notGroupFlags = []string{"follow", "partition", "from-follower"}                                       // are incompatible with -g
-	notQueueFlags = []string{"to", "follow", "from-follower"}                                              // are incompatible with --queue
-	notExecFlags  = []string{"format", "f", "count", "no-ack"}                                             // are incompatible with --exec
+	groupFlags    = []string{"instance", "session"}                                                                            // need -g
+	queueFlags    = []string{"workers", "exec-limit", "snooze", "result", "visibility", "max-attempts", "no-ack", "no-create"} // need --queue
+	sharedFlags   = []string{"exec", "idle"}                                                                                   // need one of the two
+	notGroupFlags = []string{"follow", "partition", "from-follower"}                                                           // are incompatible with -g
+	notQueueFlags = []string{"to", "follow", "from-follower"}                                                                  // are incompatible with --queue
+	notExecFlags  = []string{"format", "f", "count", "no-ack"}                                                                 // are incompatible with --exec
 )
 
 // mode determines how the topic is consumed, and rejects incompatible flags.
@@ -169,6 +171,10 @@ func (o *consumeOptions) mode(fs *flag.FlagSet, c *cli.Call) (how func(context.C
 		errs = append(errs, errors.New("--workers requires --exec"))
 	case o.exec == "" && cli.Given(fs, "exec-limit"):
 		errs = append(errs, errors.New("--exec-limit requires --exec"))
+	case o.exec == "" && (cli.Given(fs, "snooze") || cli.Given(fs, "result")):
+		errs = append(errs, errors.New("--snooze and --result require --exec"))
+	case cli.Given(fs, "snooze") && (o.queue.snooze <= 0 || o.queue.snooze > 49*24*time.Hour):
+		errs = append(errs, errors.New("--snooze: out of range: 1ms to 49d"))
 	case o.exec == "" && cli.Given(fs, "drain-timeout"):
 		errs = append(errs, errors.New("--drain-timeout requires --exec"))
 	case o.queue.workers < 1 || o.queue.workers > 1000:

@@ -19,6 +19,9 @@ import (
 // any other code, such as EX_TEMPFAIL, causes a retry.
 const exitData = 65
 
+// exitTempFail is EX_TEMPFAIL, which snoozes a message if --snooze is given.
+const exitTempFail = 75
+
 // executor is one run of consume --exec.
 type executor struct {
 	// immutable
@@ -38,6 +41,7 @@ type executor struct {
 	acked   int64
 	dead    int64
 	retried int64
+	snoozed int64
 	cut     int // jobs that a stop cut short
 }
 
@@ -61,6 +65,7 @@ func (w *worker) execute(parent context.Context, q *client.Queue) error {
 	if x.runner, err = job.NewRunner(w.c, w.o.exec, x.stdout, abort.Done()); err != nil {
 		return fmt.Errorf("%w: %w", errFailed, err)
 	}
+	x.runner.KeepOutput = w.o.queue.result
 	defer context.AfterFunc(parent, x.waits)()
 	err = q.Work(ctx, int(w.o.queue.workers), func(hctx context.Context, d *client.Delivery) error {
 		return x.handle(ctx, hctx, d)
@@ -68,6 +73,9 @@ func (w *worker) execute(parent context.Context, q *client.Queue) error {
 	err = errors.Join(err, x.runner.Close())
 	done := x.acked + x.dead
 	w.c.Notice("%s acked, %d dead, %s", cli.Plural(int(x.acked), "message"), x.dead, cli.Plural(int(x.retried), "failed attempt"))
+	if x.snoozed > 0 {
+		w.c.Notice("snoozed %s", cli.Plural(int(x.snoozed), "time"))
+	}
 	if x.rows != nil {
 		err = errors.Join(err, x.rows.Flush())
 	}
@@ -135,7 +143,11 @@ func (x *executor) handle(run, ctx context.Context, d *client.Delivery) error {
 		ctx, cancel = w.c.Deadline(context.WithoutCancel(ctx))
 		defer cancel()
 	}
-	outcome, serr := x.settle(ctx, d, exit, reason)
+	if _, err := protocol.ResultReason(result.Output); err != nil && exit == 0 { // failing the job would repeat its work
+		result.Output, reason = "", fmt.Sprintf("no result was kept: the output must be at most %d bytes of UTF-8", protocol.MaxResult)
+		fmt.Fprintf(w.c.Stderr, "%s: %s\n", d, reason)
+	}
+	outcome, serr := x.settle(ctx, d, exit, reason, result.Output)
 	if serr != nil {
 		outcome = "unsettled"
 		reason = serr.Error()
@@ -191,12 +203,15 @@ func (x *executor) free() {
 }
 
 // settle settles a message and returns the name of the outcome.
-func (x *executor) settle(ctx context.Context, d *client.Delivery, exit int, reason string) (outcome string, err error) {
+func (x *executor) settle(ctx context.Context, d *client.Delivery, exit int, reason, result string) (outcome string, err error) {
 	count, outcome := &x.retried, "retry"
 	switch {
 	case exit == 0:
 		count, outcome = &x.acked, "acked"
-		err = d.Ack(ctx)
+		err = d.AckWithResult(ctx, result)
+	case exit == exitTempFail && x.w.o.queue.snooze > 0:
+		count, outcome = &x.snoozed, "snoozed"
+		err = d.Snooze(ctx, x.w.o.queue.snooze, reason)
 	case exit == exitData:
 		count, outcome = &x.dead, "dead"
 		err = d.Dead(ctx, reason)
@@ -213,7 +228,7 @@ func (x *executor) settle(ctx context.Context, d *client.Delivery, exit int, rea
 	*count++
 	over := x.slots != nil && x.acked+x.dead >= x.w.most
 	x.mu.Unlock()
-	if outcome == "retry" {
+	if outcome == "retry" || outcome == "snoozed" {
 		x.free()
 	}
 	if over {
@@ -240,6 +255,8 @@ func (x *executor) tell(d *client.Delivery, exit int, outcome, reason string, to
 		outcome += pause(config, d.Attempt)
 	case "dead", "unsettled", "released":
 		outcome += ": " + fmt.Sprintf("%q", reason)
+	case "snoozed":
+		outcome += " for " + cli.HumanSpan(x.w.o.queue.snooze)
 	case "acked":
 		outcome += "  " + cli.HumanSpan(took)
 	}

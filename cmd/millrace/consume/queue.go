@@ -24,6 +24,8 @@ type queueOptions struct {
 	group     string
 	workers   int64
 	execLimit time.Duration
+	snooze    time.Duration // 0 = exitTempFail fails the attempt
+	result    bool
 	settings  *verb.Settings
 	noAck     bool
 	noCreate  bool
@@ -33,6 +35,8 @@ func (q *queueOptions) register(fs *flag.FlagSet) {
 	fs.StringVar(&q.group, "queue", "", "work the topic's queue `QUEUE`")
 	cli.CountVar(fs, &q.workers, "workers", 1, "run `N` commands at a time")
 	cli.DurationVar(fs, &q.execLimit, "exec-limit", 10*time.Minute, "extend the lease of a running command for at most `DURATION`; 0 = no limit")
+	cli.DurationVar(fs, &q.snooze, "snooze", 0, "exit code 75 puts the message back for `DURATION` without using an attempt")
+	fs.BoolVar(&q.result, "result", false, "keep the command's standard output as the job's result (millrace jobs status)")
 	q.settings = verb.NewSettings(protocol.QueueSettings)
 	for _, id := range []protocol.SettingID{protocol.SettingVisibility, protocol.SettingMaxAttempts} {
 		spec := id.Spec()

@@ -12,12 +12,17 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/cmd/millrace/internal/jobstatus"
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/status"
 	"github.com/millrace-mq/millrace/cmd/millrace/record"
 	"github.com/millrace-mq/millrace/internal/api/deadletter"
+	"github.com/millrace-mq/millrace/internal/api/jobs"
 	"github.com/millrace-mq/millrace/internal/api/partial"
 	"github.com/millrace-mq/millrace/protocol"
 )
+
+// maxStatuses is how many messages of a search are shown with their current status, which takes a request for each queue.
+const maxStatuses = 10
 
 // Trace prints the history of the messages of the topic c.Args[0] that match ask, in one partition or all.
 //
@@ -54,7 +59,11 @@ func Trace(ctx context.Context, c *cli.Call, cl *client.Client, chosen *uint32, 
 				addEvents(rows, topic, n, life, fates)
 				return rows.Err()
 			}
-			return printLife(ctx, c, cl, topic, n, life, fates, messages > 1)
+			var statuses []jobs.QueueStatus
+			if messages <= maxStatuses {
+				statuses = jobs.Statuses(ctx, cl, topic, jobs.OfEvent(n, &life[0]))
+			}
+			return printLife(ctx, c, cl, topic, n, life, fates, statuses, messages > 1)
 		}
 		for e, err := range cl.Trace(ctx, topic, ask) {
 			if err == nil && len(life) > 0 && !sameMessage(&life[0], &e) {
@@ -136,7 +145,7 @@ func addEvents(rows *cli.RowPrinter, topic string, partition uint32, life []prot
 }
 
 // printLife prints a heading and the timeline of one message.
-func printLife(ctx context.Context, c *cli.Call, cl *client.Client, topic string, partition uint32, life []protocol.TraceEvent, fates map[string]deadletter.Fate, another bool) error {
+func printLife(ctx context.Context, c *cli.Call, cl *client.Client, topic string, partition uint32, life []protocol.TraceEvent, fates map[string]deadletter.Fate, statuses []jobs.QueueStatus, another bool) error {
 	head := messageName(topic, partition, &life[0])
 	if life[0].Offset != protocol.NoStop {
 		err := deadletter.ReadAt(ctx, cl, topic, partition, []uint64{life[0].Offset}, func(_ int, r *client.Record) error {
@@ -167,7 +176,11 @@ func printLife(ctx context.Context, c *cli.Call, cl *client.Client, topic string
 	if another {
 		b.WriteString("\n")
 	}
-	fmt.Fprintf(&b, "%s\n%s", head, record.Timeline(topic, partition, life))
+	b.WriteString(head + "\n")
+	for _, s := range statuses {
+		b.WriteString("now " + jobstatus.Text(s.Queue, s.JobStatus))
+	}
+	b.WriteString(record.Timeline(topic, partition, life))
 	for _, name := range slices.Sorted(maps.Keys(fates)) {
 		fate := fates[name]
 		fmt.Fprintf(&b, "dead letter %s of %s: %s\n", fate.Letter, cli.Printable(name), strings.TrimSuffix(fate.State+" to "+fate.Copy, " to "))

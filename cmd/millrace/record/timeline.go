@@ -138,6 +138,8 @@ func (t *timeline) note(e *protocol.TraceEvent) string {
 		if e.Reason == "" { // an operator's retry has one, and refunds nothing
 			say("the attempt does not count")
 		}
+	case protocol.TraceSnoozed:
+		say("the attempt does not count")
 	case protocol.TraceRedriven:
 		say("back from the dead letters")
 	case protocol.TraceRetained:
@@ -151,7 +153,7 @@ func (t *timeline) note(e *protocol.TraceEvent) string {
 		if e.Until != 0 {
 			say("expires in %s", cli.HumanSpan(span(e.At, e.Until)))
 		}
-	case protocol.TraceNacked, protocol.TraceLeaseLost:
+	case protocol.TraceNacked, protocol.TraceLeaseLost, protocol.TraceSnoozed:
 		again()
 	case protocol.TraceAcked, protocol.TraceDead, protocol.TraceExpired:
 		if t.published != 0 {

@@ -52,6 +52,8 @@ func TestBehaviorOverSQS(t *testing.T) {
 		},
 		Lacks: map[behavior.Feature]string{
 			behavior.Streams:    "SQS has only queues",
+			behavior.Snoozing:   "every receive counts",
+			behavior.Statuses:   "SQS has no such action",
 			behavior.Priorities: "a send has no such parameter",
 			behavior.TTLs:       "a send has no such parameter",
 			behavior.Positions:  "a send returns only a MessageId",

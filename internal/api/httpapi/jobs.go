@@ -11,6 +11,8 @@ func jobRoutes() []*route {
 		rule     = " Leased and settled messages are left alone, so repeating the request loses and duplicates nothing."
 	)
 	return tagged("queues",
+		newRoute("GET /v1/topics/{topic}/queues/{queue}/job", "getJob", onTopic(protocol.OpJobStatus),
+			"Show the status and result of one job, or wait for its end\nGive one of offset, ticket and id.", withClient(getJob)),
 		newRoute(messages+"retry", "retryMessages", onQueue(protocol.OpMessageRetry, protocol.RightCreate),
 			"End the retry delay of some messages\nThey become ready, and keep their count of attempts."+rule, actOn(protocol.OpMessageRetry)),
 		newRoute(messages+"dead-letter", "deadLetterMessages", onQueue(protocol.OpMessageDead, protocol.RightDelete),

@@ -78,6 +78,7 @@ func routes() []*route {
 			newRoute("POST "+queue+"/nack", "nack", queueReader, "Fail messages\nThey are delivered again after a delay, or dead-lettered after their last attempt.", withSession(nack)),
 			newRoute("POST "+queue+"/extend", "extend", queueReader, "Extend leases\nEach message has its own lease, so no other message is affected.", withSession(extend)),
 			newRoute("POST "+queue+"/release", "release", queueReader, "Give messages back without counting an attempt", withSession(release)),
+			newRoute("POST "+queue+"/snooze", "snooze", queueReader, "Give messages back for a time without counting an attempt\nIn an ordered queue, later messages with their keys wait for them.", withSession(snooze)),
 			newRoute("POST "+queue+"/dead", "dead", queueReader, "Dead-letter messages", withSession(dead)),
 			newRoute("GET "+queue+"/messages", "peek", onQueue(protocol.OpPeek, protocol.RightRead), "List unsettled messages without leasing them", withPartial(peek)),
 			newRoute("GET /v1/queues", "listAllQueues", onSomeTopic(protocol.OpTopicList), "List the queues of all topics\nA page covers at most 1,000 topics with queues, so it can be empty and still have next.", withPartial(listAllQueues)),

@@ -32,6 +32,16 @@ type nackInput struct {
 	Delay *duration `json:"delay" doc:"Until the next delivery. Default: the queue's backoff."`
 }
 
+type ackInput struct {
+	settleInput
+	Result string `json:"result" long:"yes" doc:"Text that the status of each of these jobs returns, at most 1,000 bytes. With a longer one, nothing is acked."`
+}
+
+type snoozeInput struct {
+	reasonInput
+	Delay *duration `json:"delay" required:"yes" doc:"Until the next delivery, at most 49d."`
+}
+
 type extendInput struct {
 	settleInput
 	Visibility duration `json:"visibility" doc:"The new length of the lease from now, at most 12h. Default: the queue's setting."`
@@ -45,8 +55,19 @@ type settled struct {
 
 func (s settled) failures() int { return s.Failed }
 
-func ack(x *exchange, s *session, in *settleInput) (settled, error) {
-	return in.apply(x, s, protocol.SettleItem{Verb: protocol.SettleAck})
+func ack(x *exchange, s *session, in *ackInput) (settled, error) {
+	reason, err := protocol.ResultReason(in.Result)
+	if err != nil {
+		return settled{}, err
+	}
+	return in.apply(x, s, protocol.SettleItem{Verb: protocol.SettleAck, Reason: reason})
+}
+
+func snooze(x *exchange, s *session, in *snoozeInput) (settled, error) {
+	if err := in.Delay.atMost("delay", maxNackDelay); err != nil {
+		return settled{}, err
+	}
+	return in.apply(x, s, protocol.SettleItem{Verb: protocol.SettleSnooze, Millis: in.Delay.millis(), Reason: in.reason()})
 }
 
 func release(x *exchange, s *session, in *settleInput) (settled, error) {

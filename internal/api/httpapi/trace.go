@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/api/deadletter"
+	"github.com/millrace-mq/millrace/internal/api/jobs"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -22,13 +23,14 @@ type traceInput struct {
 }
 
 type traceEvents struct {
+	Jobs      []jobStatus  `json:"jobs,omitzero" doc:"In a trace by offset or ticket: the message's current status in each of the first 64 queues."`
 	Events    []traceEvent `json:"events" doc:"By message, then by time."`
 	Truncated bool         `json:"truncated" doc:"There are more events than limit."`
 	omissions
 }
 
 type traceEvent struct {
-	Event     string  `json:"event" doc:"PUBLISHED, REPLICATED, SCHEDULED, MOVED, CANCELLED, FIRED, DELIVERED, EXTENDED, RELEASED, NACKED, LEASE_LOST, ACKED, DYING, DEAD, EXPIRED, REDRIVEN or RETAINED."`
+	Event     string  `json:"event" doc:"PUBLISHED, REPLICATED, SCHEDULED, MOVED, CANCELLED, FIRED, DELIVERED, EXTENDED, RELEASED, SNOOZED, NACKED, LEASE_LOST, ACKED, DYING, DEAD, EXPIRED, REDRIVEN or RETAINED."`
 	Partition uint32  `json:"partition"`
 	Offset    *uint64 `json:"offset,omitzero" doc:"Absent while a delayed message has none."`
 	At        instant `json:"at,omitzero"`
@@ -108,6 +110,11 @@ func trace(a admin, in *traceInput) (traceEvents, error) {
 			if m.Kind < protocol.TraceKey {
 				life = append(life, e)
 			}
+		}
+	}
+	if len(life) > 0 {
+		for _, s := range jobs.Statuses(a.ctx, a.Client, in.Topic, jobs.OfEvent(m.Partition, &life[0])) {
+			out.Jobs = append(out.Jobs, jobStatusOf(in.Topic, s.Queue, s.JobStatus))
 		}
 	}
 	fates := deadletter.Fates(a.ctx, a.Client, in.Topic, m.Partition, life, a.mayRead)

@@ -33,7 +33,7 @@ type QueueState struct {
 var stateAfter = map[protocol.TraceEventKind]protocol.MessageState{
 	protocol.TraceDelivered: protocol.StateLeased, protocol.TraceReleased: protocol.StateReady, protocol.TraceNacked: protocol.StateRetrying,
 	protocol.TraceLeaseLost: protocol.StateRetrying, protocol.TraceAcked: protocol.StateAcked, protocol.TraceDying: protocol.StateDead,
-	protocol.TraceDead: protocol.StateDead, protocol.TraceExpired: protocol.StateExpired,
+	protocol.TraceDead: protocol.StateDead, protocol.TraceExpired: protocol.StateExpired, protocol.TraceSnoozed: protocol.StateRetrying,
 }
 
 // Search finds a key among the newest depth messages of a partition, oldest first, and then among its delayed ones.

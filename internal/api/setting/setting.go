@@ -42,6 +42,8 @@ func Parse(spec *protocol.SettingSpec, text string) (protocol.Setting, error) {
 			return protocol.Setting{}, fmt.Errorf("%s = %q: not one of %s%s", spec.Name, text, strings.Join(words, ", "), Suggestion(text, words))
 		}
 		value = uint64(i)
+	case spec.Unit == "per day":
+		value, err = parse.Rate(text)
 	case spec.Unit == "percent":
 		var n int64
 		n, err = config.ParseCount(strings.TrimSuffix(text, "%"))
@@ -110,6 +112,8 @@ func Text(spec *protocol.SettingSpec, value uint64) string {
 		return protocol.RetentionPolicy(value).String()
 	case "replicas":
 		return protocol.ReplicaAck(value).String()
+	case "per day":
+		return parse.FormatRate(value)
 	case "percent":
 		return fmt.Sprint(value, "%")
 	case "ms":

@@ -116,6 +116,18 @@ func (t *Table) Offer(f Fingerprint, next Position) (v Verdict, at Position, pen
 	return v, e.position, n-t.head >= t.count-t.pending
 }
 
+// Lookup returns the position of the message with an ID. Nothing is pending.
+func (t *Table) Lookup(id []byte) (at Position, found bool) {
+	if t.count == 0 {
+		return 0, false
+	}
+	slot, _ := t.find(FingerprintOf(id, nil, nil))
+	if t.slots[slot] == 0 {
+		return 0, false
+	}
+	return t.entry(uint32(t.slots[slot])).position, true
+}
+
 // Commit adds base to the positions of the pending entries, which were appended at now.
 func (t *Table) Commit(base Position, now int64) {
 	for end := t.head + t.count; t.pending > 0; t.pending-- {

@@ -68,6 +68,9 @@ func (c *Command) Level() Level {
 	switch {
 	case c.SetRoster != nil:
 		return Level3
+	case c.CreateSubscription != nil && c.CreateSubscription.Spec.Settings.Get(protocol.SettingRate) != 0,
+		c.AlterSubscription != nil && c.AlterSubscription.Spec.Settings.Get(protocol.SettingRate) != 0:
+		return Level3
 	case c.SetSchema != nil:
 		return SchemaLevel(c.SetSchema.Version)
 	case c.AddLogin != nil, c.RemoveLogin != "":

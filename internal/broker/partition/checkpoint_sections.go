@@ -39,6 +39,9 @@ func (p *Partition) sections() []section {
 
 		// 6: metadata of commits
 		{6, p.commits.saveMetadata, p.commits.restoreMetadata},
+
+		// 7: where the records of jobs are
+		{7, p.saveJobIndexes, p.state.restoreJobIndexes},
 	}
 }
 

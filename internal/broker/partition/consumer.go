@@ -145,6 +145,7 @@ func (c *Consumer) lease(log *storage.Log, credit int, filter queue.Filter, dst 
 	q := c.queue
 	p := q.part
 	st := &p.state
+	credit = min(credit, q.allowance())
 	others := uint64(q.waiting.Len() + q.notifier.turns)
 	share := (q.machine.Ready() + others) / (others + 1) // an equal share for each waiting consumer
 	r := queue.LeaseRequest{Consumer: c.options.Consumer, Holder: c.options.Holder, Credit: int(min(uint64(credit), max(share, 1))),
@@ -156,7 +157,9 @@ func (c *Consumer) lease(log *storage.Log, credit int, filter queue.Filter, dst 
 		again = len(st.leases.Grants) == 0 && len(st.record.Items) > 0 // the record filled up with expiries
 		st.collect()
 	}
-	committed := q.spec.Settings.Get(protocol.SettingLeaseCommitted) == 1
+	limited := q.limiter.perDay != 0
+	// With a rate, a leader that is cut off must not keep delivering beside its successor.
+	committed := q.spec.Settings.Get(protocol.SettingLeaseCommitted) == 1 || limited && p.Replicated()
 	if len(st.leases.Grants) > 0 {
 		st.collectLeases()
 		if c.lengthen {
@@ -178,6 +181,9 @@ func (c *Consumer) lease(log *storage.Log, credit int, filter queue.Filter, dst 
 	}
 	if !committed || len(st.leases.Grants) == 0 {
 		index = 0
+	}
+	if limited {
+		q.limiter.spend(st.leases.Grants, index, st.now)
 	}
 	return append(dst, st.leases.Grants...), index, met, nil
 }
@@ -228,6 +234,9 @@ func (c *Consumer) Settle(items []protocol.SettleItem, reply *protocol.SettleRep
 // settle applies one item. state.mu is held.
 func (c *Consumer) settle(it *protocol.SettleItem, now int64) error {
 	machine, record := c.queue.machine, &c.queue.part.state.record
+	if it.Verb == protocol.SettleSnooze && !c.queue.part.atLevel3() {
+		return &protocol.Error{Code: protocol.Unsupported, Detail: "snoozing needs a finished upgrade from version 0.3.0; until then, nack with a delay"}
+	}
 	err := machine.Settle(c.options.Consumer, it, now, record)
 	if !c.options.LateAcks || it.Records != 1 || !errors.Is(err, protocol.LeaseLost) {
 		return err

@@ -117,11 +117,20 @@ func (pc *PoolConsumer) Request(r PoolRequest, dst []protocol.Grant) (result Poo
 	for l := range protocol.Lanes {
 		filter.Skip[l] = r.Flags&(protocol.CreditSkip<<l) != 0
 	}
+	// Prefetched messages could pile up in the client and start in a burst. So with a rate, every message is treated
+	// like a last attempt, which clients request only for an idle worker.
+	idleOnly, credit := q.limiter.perDay != 0 && !c.options.Detached, r.Credit
+	if idleOnly && filter.Prefetch {
+		credit = 0
+	}
 	var met queue.Outcome
-	result.Grants, result.Wait, met, err = c.lease(log, r.Credit, filter, dst)
+	result.Grants, result.Wait, met, err = c.lease(log, credit, filter, dst)
+	if idleOnly {
+		met |= queue.MetLastAttempt
+	}
 	q.notifier.saw(seen.Offset)
 	leased := len(result.Grants) > len(dst)
-	ready, limits := q.machine.Leasable(c.options.Consumer)
+	ready, limits := q.leasable(c.options.Consumer)
 	if !leased {
 		p.rt.Counts.noteLimits(met | limits)
 	}
@@ -218,12 +227,12 @@ func (pc *PoolConsumer) leave() {
 // wakeWatchers wakes the watching list if a lane is ready that is higher than one of them has reported.
 func (q *queueState) wakeWatchers() {
 	q.part.lockState()
-	ready, _ := q.machine.Leasable(0)
+	ready, _ := q.leasable(0)
 	higher := highestLane(&ready) < q.notifier.watchedLane
 	if higher {
 		q.notifier.watchedLane = protocol.LaneCritical
 	}
-	q.part.unlockState()
+	q.part.unlockState(q)
 	if higher {
 		q.notifier.watching.End()
 	}

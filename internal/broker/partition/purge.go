@@ -118,6 +118,7 @@ func (p *Partition) cancelOnce(log *storage.Log, name string, after, last uint64
 	for _, t := range tickets {
 		r := protocol.CancelRecord{Index: t.Index}
 		st.delays.cancel(&r)
+		st.mentionTicket(t.Index)
 		st.body = r.AppendTo(st.body[:0])
 		st.out = protocol.AppendControl(st.out, protocol.ControlCancel, nil, st.body)
 	}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/broker/wait"
+	"github.com/millrace-mq/millrace/internal/broker/logindex"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -32,6 +33,8 @@ type queueState struct {
 	notifier  notifier
 	meter     meter
 	workers   workers
+	limiter   limiter
+	worked    logindex.Index // where the log has the failures and the end of each offset
 
 	holdsLetters    atomic.Bool // it is the subscription dead-letters or its twin
 	lettersMayExist atomic.Bool // an earlier attempt may have written the letters of pending messages

@@ -72,6 +72,7 @@ func (p *Partition) finishReplay(log *storage.Log) {
 		q.machine.Extend(log.Visible().Offset)
 		q.machine.Trim(p.Start())
 		q.meter.begin(log.Visible().Offset, st.now)
+		q.limiter.empty(st.now)
 		p.lockKeys(log, q)
 		if len(q.machine.Dying(1, nil)) > 0 {
 			q.lettersMayExist.Store(true)
@@ -136,6 +137,7 @@ func (p *Partition) restoreCheckpoint(body []byte) (table []byte, err error) {
 		q.machine = machine
 		st.queues[r.Generation] = q
 	}
+	st.assumeNoJobIndexes()
 	if err := restoreSections(c.sections, p.sections()); err != nil {
 		return nil, err
 	}
@@ -183,6 +185,7 @@ func (p *Partition) replay(log *storage.Log, f protocol.Frame) error {
 				it.At = wall.Until(it.At, at, st.now)
 			}
 			q.machine.ApplySettle(&st.record, at)
+			st.mentionOutcomes(q, st.record.Items)
 		}
 		st.record.Items = st.record.Items[:0]
 	case protocol.ControlTxn:
@@ -205,7 +208,9 @@ func (p *Partition) replay(log *storage.Log, f protocol.Frame) error {
 			return err
 		}
 		st.delays.cancel(&r)
+		st.mentionTicket(r.Index)
 	}
+	st.indexMentions(f.Index(), f.Index())
 	return nil
 }
 
@@ -234,7 +239,7 @@ func (p *Partition) rebuildState(log *storage.Log) (err error) {
 	st.built++
 	st.cron.reset()
 	st.queues, st.expires, st.out = make(map[uint32]*queueState), false, st.out[:0]
-	st.record.Items = st.record.Items[:0]
+	st.record.Items, st.mentions = st.record.Items[:0], st.mentions[:0]
 	st.delays.reset(p.rt.Now())
 	index, body, err := log.LoadCheckpoint()
 	if err == nil && index != 0 {
@@ -251,7 +256,8 @@ func (p *Partition) rebuildState(log *storage.Log) (err error) {
 	}
 	for g, q := range old {
 		if fresh := st.queues[g]; fresh != nil {
-			q.machine, q.spec, q.below, q.whole = fresh.machine, fresh.spec, 0, 0
+			q.machine, q.below, q.whole = fresh.machine, 0, 0
+			q.setSpec(fresh.spec)
 			st.queues[g] = q
 		} else {
 			q.removed = true

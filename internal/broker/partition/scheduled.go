@@ -203,6 +203,7 @@ func (p *Partition) loseScheduled(t schedule.Ticket, why error) error {
 	}
 	defer p.unlockState()
 	r := protocol.CancelRecord{Index: t.Index}
+	st.mentionTicket(t.Index)
 	if _, err := p.appendControl(protocol.ControlCancel, r.AppendTo(nil)); err != nil {
 		return err
 	}
@@ -260,6 +261,7 @@ func (p *Partition) reschedule(ctx context.Context, r protocol.CancelRecord, fre
 		key = []byte(freeIDsKey)
 	}
 	st.out = protocol.AppendControl(st.out, protocol.ControlCancel, key, r.AppendTo(nil))
+	st.mentionTicket(r.Index)
 	index, err := p.appendRecords(p.log, true)
 	if err == nil && r.Due == 0 { // not before: a rebuild leaves the IDs alone
 		p.ids.table.Cancel(r.Index, freeIDs)

@@ -165,9 +165,10 @@ func (p *Partition) endLeases(log *storage.Log, now int64) (ready []*queueState,
 	for _, q := range st.queues {
 		if q == st.twins.letters && st.twins.stale() {
 			q.advanceAndExpire(log, now)
-		} else if q.machine.Next() > now {
+		} else if q.next() > now {
 			continue
 		}
+		q.limiter.waiting = q.limiter.waiting && q.limiter.wake > now
 		q.machine.Mark = p.deadLetterMark(q)
 		st.record.Generation = q.generation
 		again := q.machine.Tick(now, tickItems, &st.record)

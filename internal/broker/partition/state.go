@@ -11,6 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/metrics"
 	"github.com/millrace-mq/millrace/broker/wall"
+	"github.com/millrace-mq/millrace/internal/broker/logindex"
 	"github.com/millrace-mq/millrace/internal/message/cronwire"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -47,6 +48,9 @@ type state struct {
 	runs    []storage.Entry
 	saved   savedState
 	trim    protocol.TrimRecord // the last one
+
+	tickets  logindex.Index // where the log has the end of each ticket
+	mentions []mention      // of the records in out
 
 	built   int      // number of rebuilds
 	broken  error    // why the last rebuild failed
@@ -93,6 +97,7 @@ func (st *state) shift(by int64) {
 		q.machine.Shift(by)
 		q.meter.shift(by)
 		q.workers.shift(by)
+		q.limiter.shift(by)
 	}
 }
 
@@ -104,7 +109,7 @@ func (p *Partition) unlockState(touched ...*queueState) {
 	due := min(old, st.delays.Next(), st.cron.table.Next())
 	for _, q := range touched {
 		q.noteReturned(st.now)
-		due = min(due, q.machine.Next())
+		due = min(due, q.next())
 	}
 	st.due.Store(due)
 	st.unlock()
@@ -119,7 +124,7 @@ func (p *Partition) unlockStateAll() {
 	due := min(st.delays.Next(), st.cron.table.Next())
 	for _, q := range st.queues {
 		q.noteReturned(st.now)
-		due = min(due, q.machine.Next())
+		due = min(due, q.next())
 	}
 	st.due.Store(due)
 	st.unlock()
@@ -162,6 +167,7 @@ func (p *Partition) appendControl(op protocol.ControlOpcode, bodies ...[]byte) (
 // putRuns is appendRecords for state.runs.
 func (p *Partition) putRuns(log *storage.Log, sync bool) (index uint64, err error) {
 	st := &p.state
+	before := log.Written().Index
 	end, err := p.write(st.runs, reserveSpace, sync)
 	st.out, st.dying = st.out[:0], false
 	st.saved.dirty = true
@@ -175,6 +181,7 @@ func (p *Partition) putRuns(log *storage.Log, sync bool) (index uint64, err erro
 		}
 		return 0, p.at(errors.Join(err, p.rebuildState(log)))
 	}
+	st.indexMentions(before+1, end.Index)
 	return end.Index, nil
 }
 
@@ -215,6 +222,7 @@ func (st *state) encode(record *protocol.SettleRecord) {
 	if q := st.queues[record.Generation]; q != nil {
 		q.meter.count(record.Items, st.now)
 		q.countExpired(record.Items)
+		st.mentionOutcomes(q, record.Items)
 	}
 	for i := range record.Items {
 		st.dying = st.dying || record.Items[i].Verb == protocol.SettledDying
@@ -272,8 +280,8 @@ func (st *state) frame(f protocol.Frame) {
 	}
 	if cronwire.IsOccurrence(p.Ticket) {
 		st.cron.accepted = max(st.cron.accepted, p.Ticket)
-	} else if p.Flags&protocol.FlagTicket != 0 {
-		st.delays.Fired(p.Ticket)
+	} else if p.Flags&protocol.FlagTicket != 0 && st.delays.Fired(p.Ticket) {
+		st.tickets.Add(p.Ticket, p.Ticket, logindex.Range{First: f.Index(), Last: f.Index()})
 	}
 	if _, redriven := p.RedrivenTo(); redriven {
 		for _, q := range st.queues {

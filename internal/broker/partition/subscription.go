@@ -52,7 +52,7 @@ func (p *Partition) applySubscription(log *storage.Log, r *protocol.Subscription
 		return q, nil
 	case r.Action == protocol.SubscriptionAltered && q != nil:
 		ordered := q.spec.Settings.Get(protocol.SettingOrdered)
-		q.spec = r.Spec
+		q.setSpec(r.Spec)
 		q.machine.SetConfig(config)
 		if ordered != q.spec.Settings.Get(protocol.SettingOrdered) {
 			p.lockKeys(log, q)
@@ -70,7 +70,8 @@ func (p *Partition) applySubscription(log *storage.Log, r *protocol.Subscription
 
 // newQueue returns a queue without its state machine.
 func (p *Partition) newQueue(r *protocol.SubscriptionRecord) *queueState {
-	q := &queueState{part: p, generation: r.Generation, created: r.At, spec: r.Spec, consumers: make(map[*Consumer]struct{}), numbers: make(map[uint64]int)}
+	q := &queueState{part: p, generation: r.Generation, created: r.At, consumers: make(map[*Consumer]struct{}), numbers: make(map[uint64]int)}
+	q.setSpec(r.Spec)
 	q.notifier.queue = q
 	q.notifier.waiter.Wake = q.notifier.wake
 	if p.state.queues == nil {

@@ -149,9 +149,12 @@ func (p *Partition) appendAcking(in *txn.Input, r *txn.Record) (*queueState, err
 			return nil, err
 		}
 		r.Opcode, r.Input = protocol.ControlSettle, acks.AppendTo(nil)
-		if _, err := p.appendDecision(r); err != nil {
+		index, err := p.appendDecision(r)
+		if err != nil {
 			return nil, err
 		}
+		st.mentionOutcomes(q, acks.Items)
+		st.indexMentions(index, index)
 		leased := q.machine.LeasedAt(in.Acks[0].Lease)
 		if st.meters != nil && p.rt.Counts.Settles.Load()%timedOneOf == 0 {
 			st.meters.QueueProcessing.ObserveMany(st.now-leased, uint64(in.Acks[0].Records))

@@ -77,7 +77,7 @@ func (q *queueState) joinWorker(o *ConsumerOptions) *worker {
 
 // measure counts a settlement for its worker, which may be nil. leased is 0 for a late ack. state.mu is held.
 func (q *queueState) measure(w *worker, it *protocol.SettleItem, leased, now int64) {
-	if w == nil || it.Verb == protocol.SettleExtend || it.Verb == protocol.SettleRelease {
+	if w == nil || it.Verb == protocol.SettleExtend || it.Verb == protocol.SettleRelease || it.Verb == protocol.SettleSnooze {
 		return
 	}
 	n := uint64(it.Records)

@@ -31,3 +31,18 @@ var (
 	_, _ = serve(protocol.OpMessageRetry, (*call).selected), serve(protocol.OpMessageDead, (*call).selected)
 	_, _ = serve(protocol.OpMessagePurge, (*call).selected), serve(protocol.OpMessageInspect, (*call).selected)
 )
+
+var _ = serve(protocol.OpJobStatus, func(c *call, m *jobwire.Lookup) (Reply, error) {
+	if err := protocol.ValidGroup(m.Name); err != nil {
+		return nil, err
+	}
+	p, err := c.partition(m.Partition)
+	if err != nil {
+		return nil, err
+	}
+	status, err := partition.JobStatus(c.ctx, partition.Core(p), m)
+	if err != nil {
+		return nil, Interrupted(c.ctx, err)
+	}
+	return &status, nil
+})

@@ -5,7 +5,7 @@
 //		behavior.Run(t, behavior.Interface{Driver: httpDriver{}, Serve: …})
 //	}
 //
-// The cases come from guarantees.md, queues.md and groups.md in docs/applications. They run in virtual time. Topics and queues are created
+// The cases come from guarantees.md, queues.md, jobs.md and groups.md in docs/applications. They run in virtual time. Topics and queues are created
 // and inspected with the Go client; messages go through the driver.
 package behavior
 
@@ -24,6 +24,9 @@ type Interface struct {
 
 	// Serve adds the interface's listener to a node, each time that the node starts. nil = the native protocol.
 	Serve func(*node.Node, net.Listener)
+
+	// Status returns the status of a job. nil = the interface lacks Statuses.
+	Status func(ctx context.Context, e Endpoint, l Lookup) (Status, error)
 
 	// Routes are all the ways in which the interface accepts a value.
 	Routes []Route
@@ -93,6 +96,8 @@ const (
 	Reasons    Feature = "reasons of failures"     // Reason; without it, the cases do not look for it
 	Positions  Feature = "positions of messages"   // Receipt.Partition and Receipt.Offset
 	FreeStop   Feature = "a stop without attempts" // jobs that Worker.Drain cuts short are released
+	Snoozing   Feature = "snoozing"                // Snooze
+	Statuses   Feature = "statuses"                // Interface.Status and Worker.Results
 )
 
 // Message is what a driver publishes.
@@ -136,6 +141,8 @@ type Worker struct {
 	Slots    int           // jobs at a time
 	NoExtend bool          // leases are not extended while their jobs run
 	Drain    time.Duration // how long running jobs may take after a stop; then they are cut short
+	Snooze   time.Duration // how long a job snoozes
+	Results  bool          // acks carry a result that ends with ResultText
 	// Start is called when a job starts, and says what it does.
 	Start func(Job) Step
 }
@@ -163,7 +170,27 @@ const (
 	Fail
 	Dead
 	Release
+	Snooze
 )
 
-// Reason is what a job gives as the reason of Fail and Dead.
+// Reason is what a job gives as the reason of Fail, Dead and Snooze.
 const Reason = "out of paper"
+
+// ResultText is the end of a job's result.
+const ResultText = "sent ✓"
+
+// Lookup names a job by its ID, or else by its receipt.
+type Lookup struct {
+	Receipt
+	Queue, ID string
+	Wait      time.Duration // for the job to end; then the status is returned either way
+}
+
+// Status is what has become of a job.
+type Status struct {
+	State         string
+	Ended         bool
+	Attempts      int
+	Error, Result string
+	NextAttempt   time.Time `json:"next_attempt"`
+}

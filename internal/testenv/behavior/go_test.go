@@ -19,7 +19,7 @@ func TestBehaviorInGo(t *testing.T) {
 			})
 		}}
 	}
-	Run(t, Interface{Driver: goDriver{}, Routes: []Route{
+	Run(t, Interface{Driver: goDriver{}, Status: statusInGo, Routes: []Route{
 		producing("Async", func(_ context.Context, _ *client.Client, p *client.Producer, m client.Message) error {
 			return p.Async(m, nil)
 		}),
@@ -106,11 +106,14 @@ func (goDriver) Work(ctx context.Context, e Endpoint, w Worker) error {
 				case <-ctx.Done():
 				}
 			}
+			if w.Results && step.Result == Ack {
+				return d.AckWithResult(job, ResultText)
+			}
 			failure := errors.New(Reason)
 			if step.RetryIn > 0 {
 				return client.RetryIn(step.RetryIn, failure)
 			}
-			return map[Result]error{Fail: failure, Dead: client.Dead(failure), Release: client.Release(failure)}[step.Result]
+			return map[Result]error{Fail: failure, Dead: client.Dead(failure), Release: client.Release(failure), Snooze: client.Snooze(w.Snooze, failure)}[step.Result]
 		})
 		if _, cutShort := errors.AsType[*client.UnfinishedError](err); cutShort {
 			return nil
@@ -182,4 +185,29 @@ func (goDriver) Redrive(ctx context.Context, e Endpoint, onlyFailed bool) error 
 		_, err := c.Redrive(ctx, Topic+protocol.DeadLetterSuffix, client.RedriveOptions{OnlyFailed: onlyFailed})
 		return err
 	})
+}
+
+func statusInGo(ctx context.Context, e Endpoint, l Lookup) (Status, error) {
+	job := client.Ack{Topic: Topic, Partition: l.Partition, Offset: l.Offset, Ticket: l.Ticket}.Job()
+	if l.ID != "" {
+		job = client.JobWithID(l.ID)
+	}
+	var s client.JobStatus
+	err := withClient(ctx, e, func(c *client.Client) error {
+		q, err := c.Queue(Topic, l.Queue)
+		if err != nil {
+			return err
+		}
+		if l.Wait == 0 {
+			s, err = q.Status(ctx, job)
+			return err
+		}
+		ctx, cancel := context.WithTimeout(ctx, l.Wait)
+		defer cancel()
+		if s, err = q.Wait(ctx, job); errors.Is(err, context.DeadlineExceeded) {
+			return nil
+		}
+		return err
+	})
+	return Status{s.State.String(), s.Ended(), s.Attempts, s.Error, s.Result, s.NextAttempt}, err
 }

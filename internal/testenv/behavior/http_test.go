@@ -47,7 +47,7 @@ func TestBehaviorOverHTTP(t *testing.T) {
 			Route{Name: r.name + "-text", Accepts: utf8.ValidString, Send: send(r.text, func(v string) string { return v })},
 			Route{Name: r.name + "-base64", Send: send(r.base64, func(v string) string { return base64.StdEncoding.EncodeToString([]byte(v)) })})
 	}
-	Run(t, Interface{Driver: httpDriver{}, Routes: routes, Serve: func(n *node.Node, l net.Listener) { api.Serve(n, l) }})
+	Run(t, Interface{Driver: httpDriver{}, Status: statusOverHTTP, Routes: routes, Serve: func(n *node.Node, l net.Listener) { api.Serve(n, l) }})
 }
 
 type httpDriver struct{}
@@ -234,7 +234,13 @@ func runJob(drain context.Context, e Endpoint, w Worker, receipt string, step St
 		case <-drain.Done():
 			return settle("release", fields{})
 		case <-done:
+			if step.Result == Snooze {
+				return settle("snooze", fields{"delay": w.Snooze.String(), "reason": Reason})
+			}
 			body := fields{}
+			if w.Results && step.Result == Ack {
+				body["result"] = ResultText
+			}
 			if step.Result == Fail || step.Result == Dead {
 				body["reason"] = Reason
 			}
@@ -312,4 +318,15 @@ func (httpDriver) Purge(ctx context.Context, e Endpoint, queue string) (uint64, 
 
 func (httpDriver) Redrive(ctx context.Context, e Endpoint, onlyFailed bool) error {
 	return post(topicPath+"/dead-letters/redrive", fields{"all": true, "only_failed": onlyFailed}).call(ctx, e, nil)
+}
+
+func statusOverHTTP(ctx context.Context, e Endpoint, l Lookup) (s Status, err error) {
+	query := fmt.Sprintf("partition=%d&offset=%d", l.Partition, l.Offset)
+	if l.ID != "" {
+		query = "id=" + url.QueryEscape(l.ID)
+	} else if l.Ticket != 0 {
+		query = fmt.Sprintf("partition=%d&ticket=%d", l.Partition, l.Ticket)
+	}
+	err = request{method: "GET", path: fmt.Sprintf("%s/queues/%s/job?%s&wait=%s", topicPath, l.Queue, query, l.Wait)}.call(ctx, e, &s)
+	return s, err
 }

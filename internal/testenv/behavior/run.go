@@ -26,7 +26,7 @@ func Run(t *testing.T, in Interface) {
 		layout
 		step int
 	}{{layout{1, 1}, soak.Step(1)}, {layout{1, 4}, soak.Step(1)}, {layout{3, 4}, soak.Step(1)}, {layout{3, 1}, soak.Step(4)}}
-	for i, c := range slices.Concat(queueCases, priorityCases, publishCases, streamCases) {
+	for i, c := range slices.Concat(queueCases, priorityCases, publishCases, streamCases, jobCases) {
 		t.Run(c.name, func(t *testing.T) {
 			for _, f := range c.needs {
 				if why, lacks := in.Lacks[f]; lacks {

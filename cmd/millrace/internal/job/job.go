@@ -35,6 +35,9 @@ const (
 
 // Runner runs a command line for messages. It is safe for concurrent use.
 type Runner struct {
+	// KeepOutput makes Run set Result.Output. It is set before the first Run.
+	KeepOutput bool
+
 	// immutable
 	c        *cli.Call
 	line     string
@@ -66,6 +69,7 @@ type Result struct {
 	Exit       int    // -1 if a signal ended it
 	Reason     string // of a nonzero Exit: the status and the end of its standard error
 	Terminated bool   // the status is that of SIGTERM, SIGINT or SIGHUP
+	Output     string // its standard output without the final line break; cut if it is too long for a job's result anyway
 
 	session int
 }
@@ -86,6 +90,10 @@ func (r *Runner) Run(ctx context.Context, m *client.Record, env ...string) (Resu
 	}
 	var last tail
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = bytes.NewReader(m.Value), safetext.Raw(r.stdout), io.MultiWriter(safetext.Raw(r.c.Stderr), &last)
+	var output head
+	if r.KeepOutput {
+		cmd.Stdout = io.MultiWriter(&output, cmd.Stdout)
+	}
 	cmd.WaitDelay = time.Second // for children that keep its output open
 	if err := r.start(cmd); err != nil {
 		return Result{}, err
@@ -104,6 +112,7 @@ func (r *Runner) Run(ctx context.Context, m *client.Record, env ...string) (Resu
 	if !keep() {
 		<-ended
 	}
+	result.Output = strings.TrimSuffix(strings.TrimSuffix(string(output.b), "\n"), "\r")
 	failed, ok := errors.AsType[*exec.ExitError](err)
 	switch {
 	case err == nil, errors.Is(err, exec.ErrWaitDelay):
@@ -198,6 +207,16 @@ func signalSessions(sessions []int, signal syscall.Signal) bool {
 		}
 	}
 	return len(live) > 0
+}
+
+// head keeps the start of what is written.
+type head struct{ b []byte }
+
+// Write implements io.Writer.
+func (h *head) Write(p []byte) (int, error) {
+	const kept = protocol.MaxResult + len("\r\n") + 1
+	h.b = append(h.b, p[:min(len(p), kept-len(h.b))]...)
+	return len(p), nil
 }
 
 // tail keeps the end of what is written.

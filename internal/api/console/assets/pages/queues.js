@@ -5,6 +5,7 @@ import { count, plural } from '../format.js';
 import { atLeast, omitted } from '../partial.js';
 import { deadLetterList } from './dead-letters.js';
 import { delayedList } from './delayed.js';
+import { jobLookup } from './job.js';
 import { jobList } from './jobs.js';
 import { diagnosisBadge, queueActivity } from './queue-activity.js';
 import { settingsTable } from './settings.js';
@@ -64,6 +65,7 @@ export async function queuePage(view, topic, name, tab = '') {
   const partitions = [['Partition', p => p.partition], ['Consumers', p => count(p.consumers), 'number'], ['Oldest unsettled', p => count(p.floor), 'number'], ...countColumns];
   const views = [
     ['', 'Messages', () => jobList(view, target, lacks)],
+    ['job', 'Find a job', () => jobLookup(view, topic, target)],
     ['partitions', 'Partitions', () => view.live(3, () => view.get(target, { partial: true }), q => [omitted(q), card('', table(partitions, q.partitions ?? []))])],
     ['delayed', 'Delayed', () => delayedList(view, topic, lacks)],
     ['dead-letters', 'Dead letters', () => deadLetterList(view, topic, lacks, name)],

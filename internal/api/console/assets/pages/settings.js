@@ -21,7 +21,7 @@ export async function settingsTable(view, kind, target, denied) {
       submit: form => send('PATCH', target, { settings: { [spec.name]: form.value } }),
     });
     if (!done) return;
-    notify(`${spec.name} is now ${done.settings[spec.name]}.`);
+    notify(`${spec.name} is now ${done.settings[spec.name] ?? spec.default}.`);
     view.refresh();
   };
   return view.live(10, async () => (await view.get(target, { partial: kind === 'queue' || undefined })).settings, settings => {

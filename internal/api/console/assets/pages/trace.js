@@ -5,6 +5,7 @@ import { address, duration, time } from '../format.js';
 import { content, traceLink } from '../message.js';
 import { omitted, orUnknown } from '../partial.js';
 import { moveLetters } from './dead-letters.js';
+import { statusCard } from './job.js';
 
 // Each event has a label, a tone, and the meaning of its field until.
 const events = {
@@ -12,6 +13,7 @@ const events = {
   CANCELLED: ['Cancelled', 'bad'], FIRED: ['Due', 'accent'], DELIVERED: ['Delivered', 'violet', 'lease until'], EXTENDED: ['Lease extended', '', 'until'],
   RELEASED: ['Released'], NACKED: ['Failed', 'warn', 'next attempt'], LEASE_LOST: ['Lease lost', 'warn', 'next attempt'], ACKED: ['Acked', 'good'],
   DYING: ['Given up', 'bad'], DEAD: ['Dead-lettered', 'bad'], EXPIRED: ['Expired', 'bad'], REDRIVEN: ['Redriven', 'good'], RETAINED: ['Retained', '', 'until'],
+  SNOOZED: ['Snoozed', 'violet', 'until'],
 };
 
 const fates = { redriven: ['Redriven', 'good'], dropped: ['Dead letter dropped', ''], settled: ['Dead letter settled', ''] };
@@ -39,7 +41,7 @@ async function result(view) {
   const partition = view.query.partition ?? (offset || ticket ? 0 : undefined);
   const lacks = await view.rights({ topic });
   const messageAt = async () => (await readMessages(topic, { partition, from: offset, to: Number(offset) + 1, limit: 1 }, view.signal)).messages[0];
-  const trace = view.live(offset || ticket ? 5 : 0, () => view.get(path`/topics/${topic}/trace`, { partition, offset, ticket, key, header, partial: true }), ({ events, truncated, unavailable }) => {
+  const trace = view.live(offset || ticket ? 5 : 0, () => view.get(path`/topics/${topic}/trace`, { partition, offset, ticket, key, header, partial: true }), ({ jobs = [], events, truncated, unavailable }) => {
     const byMessage = Map.groupBy(events, e => (ticket || offset ? 0 : `${e.partition}@${e.offset}#${e.ticket}`));
     const cards = [...byMessage.values()].map(list => {
       const placed = list.findLast(e => e.offset !== undefined);
@@ -49,7 +51,7 @@ async function result(view) {
       return card(placed ? traceLink(name) : link(withQuery('/trace', { topic, partition: first.partition, ticket: first.ticket }), `Delayed message ${topic}/${first.partition}#${first.ticket}`), timeline(topic, list),
         dead && button('Redrive', () => moveLetters(view, topic, 'redrive', { letters: [name] }), { kind: 'primary', denied: lacks('topic', 'write') }));
     });
-    return [omitted({ unavailable }), truncated && note('There are more events than are shown. Narrow the search.', 'warn'), cards.length > 0 ? cards : card('', empty(orUnknown({ unavailable }, 'No such message was found.')))];
+    return [omitted({ unavailable }), jobs.map(job => statusCard(job)), truncated && note('There are more events than are shown. Narrow the search.', 'warn'), cards.length > 0 ? cards : card('', empty(orUnknown({ unavailable }, 'No such message was found.')))];
   });
   if (!offset) return trace;
   return h('div.columns', {}, trace,

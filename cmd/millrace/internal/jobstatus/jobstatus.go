@@ -1,0 +1,121 @@
+// Package jobstatus implements millrace jobs status.
+package jobstatus
+
+import (
+	"context"
+	"flag"
+	"fmt"
+	"io"
+	"strings"
+	"time"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/cmd/millrace/record"
+	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/internal/api/jobs"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Command is millrace jobs status.
+var Command = cli.Command{
+	Name:    "jobs status",
+	Args:    "QUEUE ADDRESS | QUEUE TICKET | QUEUE TOPIC",
+	MinArgs: 2, MaxArgs: 2,
+	Summary: "Show the state and result of a job, or wait for its end",
+	Help: "Name the job by the address (emails/0@17) or ticket (emails/0#4) that produce printed, or by TOPIC and --id within the topic's id_window. " +
+		"Its state is delayed, ready, leased or retrying, and at its end acked, dead, expired or cancelled (settled if compaction has removed the outcome).\n" +
+		`With -o json: {"message","queue","state","ended","attempts","error","next_attempt","holder","lease_until","ended_at","result"}. ` +
+		"The exit code is 3 if there is no such job. With --wait it is 4 if the job has not ended in time, and 1 if its state at the end is not acked.",
+	Prepare: `millrace produce emails hi --id welcome-7 -q; millrace consume emails --queue mailer --exec 'echo sent' --result -n 1 -q > sent 2>&1`,
+	Examples: "millrace jobs status mailer emails/0@0 # its state, attempts and last error\n" +
+		"millrace jobs status mailer emails --id welcome-7 --wait 1m # wait for its result",
+	Setup: func(fs *flag.FlagSet) cli.RunFunc {
+		var o options
+		fs.StringVar(&o.id, "id", "", "the message of TOPIC with this `ID`")
+		verb.PartitionVar(fs, &o.partition, "look for the ID only in partition `N`")
+		cli.DurationVar(fs, &o.wait, "wait", 0, "wait up to `DURATION` for the job to end")
+		return o.run
+	},
+}
+
+type options struct {
+	id        string
+	partition verb.Partition
+	wait      time.Duration
+}
+
+// job reads the command's second argument.
+func (o *options) job(arg string) (topic string, job client.Job, err error) {
+	switch {
+	case o.id != "" && o.partition.Given:
+		return arg, client.JobWithID(o.id).InPartition(o.partition.Number), protocol.ValidTopic(arg)
+	case o.id != "":
+		return arg, client.JobWithID(o.id), protocol.ValidTopic(arg)
+	case strings.Contains(arg, "#"):
+		t, err := protocol.ParseTicket(arg)
+		return t.Topic, client.JobWithTicket(t.Partition, t.Index), err
+	}
+	a, err := protocol.ParseAddress(arg)
+	return a.Topic, client.JobAt(a.Partition, a.Offset), err
+}
+
+func (o *options) run(ctx context.Context, c *cli.Call) error {
+	if o.partition.Given && o.id == "" {
+		return cli.Usagef("jobs status: --partition requires --id")
+	}
+	queue := c.Args[0]
+	topic, job, err := o.job(c.Args[1])
+	if err != nil {
+		return cli.Usagef("jobs status: give an address, a ticket, or a topic and --id: %w", err)
+	}
+	named := *c
+	named.Args = []string{topic, queue}
+	return verb.WithClient(ctx, &named, func(cl *client.Client) error {
+		s, err := jobs.Status(ctx, ctx, cl, topic, queue, job, o.wait)
+		if err == nil {
+			err = show(c, topic, queue, s)
+		}
+		switch {
+		case err != nil || o.wait == 0 || s.State == protocol.StateAcked:
+			return err
+		case s.Ended():
+			return fmt.Errorf("the job is %s", s.State)
+		}
+		return cli.WithCode(cli.ExitTimeout, fmt.Errorf("the job has not ended within %s", o.wait))
+	})
+}
+
+func show(c *cli.Call, topic, queue string, s client.JobStatus) error {
+	name := protocol.Address{Topic: topic, Partition: s.Partition, Offset: s.Offset}.String()
+	if s.Offset == client.NoOffset {
+		name = protocol.Ticket{Topic: topic, Partition: s.Partition, Index: s.Ticket}.String()
+	}
+	if c.Output != cli.OutputJSON && c.Output != cli.OutputCSV {
+		_, err := io.WriteString(c.Stdout, name+" "+Text(queue, s))
+		return err
+	}
+	rows := c.Rows("message", "queue", "state", "ended", "attempts", "error", "next_attempt", "holder", "lease_until", "ended_at", "result")
+	rows.Add(name, queue, s.State.String(), s.Ended(), s.Attempts, s.Error, timeText(s.NextAttempt), s.Holder, timeText(s.LeaseUntil), timeText(s.EndedAt), s.Result)
+	return rows.Flush()
+}
+
+// Text describes a status in lines for people.
+func Text(queue string, s client.JobStatus) string {
+	var b strings.Builder
+	fmt.Fprintf(&b, "in %s: %s, %s\n", cli.Printable(queue), s.State, cli.Plural(s.Attempts, "attempt"))
+	for _, fact := range [][2]string{{"next attempt", timeText(s.NextAttempt)}, {"worker", s.Holder}, {"leased until", timeText(s.LeaseUntil)},
+		{"ended", timeText(s.EndedAt)}, {"last error", s.Error}, {"result", s.Result}} {
+		if fact[1] != "" {
+			fmt.Fprintf(&b, "  %-12s  %s\n", fact[0], cli.Printable(fact[1]))
+		}
+	}
+	return b.String()
+}
+
+func timeText(t time.Time) string {
+	if t.IsZero() {
+		return ""
+	}
+	return record.RFC3339(uint64(t.UnixNano()))
+}

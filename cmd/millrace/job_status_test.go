@@ -1,0 +1,31 @@
+package main
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/testenv"
+)
+
+func TestExecKeepsOnlyAResultThatFits(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		longest := strings.Repeat("x", 1000)
+		must(t, b, "", "produce", "t", longest+"\r\n", longest+"\r\nmore", "\xff", "unasked")
+		worked := talk(b, "", "consume", "t", "--queue", "q", "--exec", "cat", "--result", "-n", "3", "-q")
+		require.Equal(t, 2, strings.Count(worked.stderr, "no result was kept"), worked.stderr)
+		must(t, b, "", "consume", "t", "--queue", "q", "--exec", "cat", "-n", "1")
+		for address, result := range map[string]string{"t/0@0": longest, "t/0@1": "", "t/0@2": "", "t/0@3": ""} {
+			require.Contains(t, must(t, b, "", "jobs", "status", "q", address, "--wait", "1s", "-o", "json"), `"result":"`+result+`"`)
+		}
+		require.Equal(t, "now in q: acked, 1 attempt", strings.Split(must(t, b, "", "trace", "t/0@3"), "\n")[1])
+		require.Equal(t, cli.ExitNotFound, talk(b, "", "jobs", "status", "q", "t/0@4").code)
+		for _, line := range []string{"jobs status q t", "jobs status q t/0@0 --partition 1", "consume t --queue q --result",
+			"consume t -g g --exec cat --snooze 1s", "consume t --queue q --exec cat --snooze 50d"} {
+			require.Equal(t, cli.ExitUsage, talk(b, "", strings.Fields(line)...).code, line)
+		}
+	})
+}

@@ -1,0 +1,73 @@
+package httpapi_test
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/api/httpapi"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/cluster"
+	"github.com/millrace-mq/millrace/internal/cluster/peer"
+	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
+)
+
+func TestJobRequestsRefuseBadInput(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.topic("t", 2)
+		a.with("Idempotency-Key", "twice").ok("POST /v1/topics/t/messages?partition=0", "a")
+		a.do("GET"+q+"/job?id=twice").problem(404, "UNKNOWN_SUBSCRIPTION", "")
+		r := a.ok("POST" + q + "/receive")
+		a.do("POST"+q+"/snooze", r.receipts()).problem(400, "BAD_REQUEST", "required")
+		a.do("POST"+q+"/snooze", r.receipts(`"delay":null`)).problem(400, "BAD_REQUEST", "delay")
+		a.do("POST"+q+"/snooze", r.receipts(`"delay":"50d"`)).problem(400, "BAD_REQUEST", "delay")
+		longest := strings.Repeat("é", 500)
+		a.do("POST"+q+"/ack", r.receipts(`"result":"x`+longest+`"`)).problem(413, "TOO_LARGE", "result")
+		a.ok("GET"+q+"/job?id=twice&wait=1ns").has("state", "leased").has("ended", "false")
+		a.ok("POST"+q+"/ack", r.receipts(`"result":"`+longest+`"`))
+		a.ok("GET /v1/topics/t/trace?partition=0&offset=0").has("jobs.*.state", "acked").has("jobs.0.result", longest)
+
+		a.with("Idempotency-Key", "twice").ok("POST /v1/topics/t/messages?partition=1", "b")
+		a.ok("GET"+q+"/job?id=twice&partition=1").has("state", "ready")
+		for query, detail := range map[string]string{"id=twice": "partitions 0, 1", "": "exactly one", "id=a&offset=0": "exactly one", "offset=0": "partition", "id=a&wait=6m": "wait"} {
+			a.do("GET"+q+"/job?"+query).problem(400, "BAD_REQUEST", detail)
+		}
+		a.do("PATCH"+q, `{"settings":{"rate":5}}`).problem(400, "BAD_REQUEST", "5/s")
+		a.ok("PATCH"+q, `{"settings":{"rate":"100/min"}}`).has("settings.rate", "100/m")
+		a.ok("PATCH"+q, `{"settings":{"max_attempts":2}}`).has("settings.rate", "100/m")
+	})
+}
+
+func TestJobsThatAQueueNeverGotAreUnknown(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.fill("t", 1)
+		a.ok("POST /v1/topics/t/queues", `{"name":"late","from":"end"}`)
+		a.do("GET /v1/topics/t/queues/late/job?offset=0").problem(404, "UNKNOWN_JOB", "starts at 1")
+		a.receiveAll(1, "dead")
+		testenv.Sleep(time.Second)
+		a.ok("POST /v1/topics/t/dead-letters/redrive", `{"all":true,"only_failed":true}`)
+		a.do("GET /v1/topics/t/queues/late/job?offset=1").problem(404, "UNKNOWN_JOB", "another queue")
+		a.ok("POST" + q + "/purge")
+		a.ok("GET"+q+"/job?offset=1").has("state", "expired").has("error", "purged")
+	})
+}
+
+func TestJobFeaturesWaitForTheUpgrade(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c := clustertest.Start(t, clustertest.Options{Cluster: func(n *clustertest.Node, o *cluster.Options) {
+			if n.Index == 2 {
+				o.Build = peer.Build{Release: "0.3.0", Level: meta.Level3 - 1}
+			}
+		}})
+		a := serveWith(t, httpapi.Options{Serve: c.Nodes[0].Server.Serve})
+		a.fill("t", 1)
+		r := a.ok("POST" + q + "/receive?wait=1m")
+		a.do("POST"+q+"/snooze", r.receipts(`"delay":"1s"`)).problem(501, "UNSUPPORTED", "")
+		a.do("PATCH"+q, `{"settings":{"rate":"5/s"}}`).problem(501, "UNSUPPORTED", "")
+		a.ok("PATCH"+q, `{"settings":{"rate":"0"}}`)
+		a.do("GET"+q+"/job?offset=0").problem(501, "UNSUPPORTED", "")
+		a.ok("POST"+q+"/ack", r.receipts(`"result":"sent"`))
+		a.ok("GET /v1/topics/t/trace?offset=0")
+	})
+}

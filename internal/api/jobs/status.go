@@ -1,0 +1,67 @@
+package jobs
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Status returns a job's status when it has ended, after wait, or when stop ends, whichever is first.
+func Status(ctx, stop context.Context, cl *client.Client, topic, queue string, job client.Job, wait time.Duration) (client.JobStatus, error) {
+	q, err := cl.Queue(topic, queue)
+	if err != nil {
+		return client.JobStatus{}, err
+	}
+	if wait == 0 {
+		return q.Status(ctx, job)
+	}
+	waiting, cancel := context.WithTimeout(ctx, wait)
+	defer cancel()
+	defer context.AfterFunc(stop, cancel)()
+	status, err := q.Wait(waiting, job)
+	switch {
+	case err == nil || waiting.Err() == nil || ctx.Err() != nil:
+		return status, err
+	case status.State == protocol.StateAny: // the wait was shorter than one request
+		return q.Status(ctx, job)
+	}
+	return status, nil
+}
+
+// QueueStatus is a job's status in a named queue.
+type QueueStatus struct {
+	Queue string
+	client.JobStatus
+}
+
+// Statuses returns a job's status in the first 64 queues of its topic that the caller may see. It is an addition to
+// a trace, so it leaves out what it cannot get, such as everything with a broker of version 0.3.0.
+func Statuses(ctx context.Context, cl *client.Client, topic string, job client.Job) (list []QueueStatus) {
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Second) // the list of queues waits for every partition
+	defer cancel()
+	var queues protocol.SubscriptionListReply
+	if cl.Ask(ctx, protocol.OpSubscriptionList, topic, &protocol.SubscriptionList{}, &queues) != nil {
+		return nil
+	}
+	for i := range queues.Items {
+		name := queues.Items[i].Spec.Name
+		status, err := Status(ctx, ctx, cl, topic, name, job, 0)
+		if err == nil {
+			list = append(list, QueueStatus{name, status})
+		} else if !errors.Is(err, protocol.UnknownJob) {
+			break
+		}
+	}
+	return list
+}
+
+// OfEvent names the message of a trace event.
+func OfEvent(partition uint32, e *protocol.TraceEvent) client.Job {
+	if e.Offset == protocol.NoStop {
+		return client.JobWithTicket(partition, e.Lease)
+	}
+	return client.JobAt(partition, e.Offset)
+}

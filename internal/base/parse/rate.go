@@ -1,0 +1,66 @@
+package parse
+
+import (
+	"errors"
+	"fmt"
+	"math/big"
+	"strings"
+	"time"
+	"unicode"
+)
+
+// Rate reads 0, or a number for each period: 5/s, 100/min, 0.5/s, 30/10s. It returns the number for each day, rounded
+// down.
+func Rate(text string) (perDay uint64, err error) {
+	text = strings.TrimSpace(text)
+	if text == "0" {
+		return 0, nil
+	}
+	n, _, rest, err := cutNumber(text)
+	if err != nil {
+		return 0, notARate(err)
+	}
+	rest, found := strings.CutPrefix(strings.TrimSpace(rest), "/")
+	rest = strings.TrimSpace(rest)
+	if !found || rest == "" {
+		return 0, notARate(errors.New("it has no period"))
+	}
+	if unicode.IsLetter(rune(rest[0])) {
+		rest = "1" + rest
+	}
+	period, err := sumDuration(rest)
+	if err != nil {
+		return 0, notARate(err)
+	}
+	if period == 0 {
+		return 0, notARate(errors.New("its period is 0"))
+	}
+	daily, _ := scale(n.Quo(n, big.NewRat(int64(period), 1)), int64(24*time.Hour))
+	switch {
+	case daily.Sign() == 0: // 0/s reads like a pause, but would remove the limit
+		return 0, notARate(errors.New("it is less than 1/d"))
+	case !daily.IsUint64():
+		return 0, notARate(errors.New("it is too large"))
+	}
+	return daily.Uint64(), nil
+}
+
+func notARate(why error) error {
+	return fmt.Errorf("not a rate such as 5/s or 100/m, or 0 for no limit (%w)", why)
+}
+
+// FormatRate writes a result of Rate with the shortest period that has a whole number.
+func FormatRate(perDay uint64) string {
+	const hours, minutes, seconds = 24, 24 * 60, 24 * 60 * 60
+	switch {
+	case perDay == 0:
+		return "0"
+	case perDay%seconds == 0:
+		return fmt.Sprint(perDay/seconds, "/s")
+	case perDay%minutes == 0:
+		return fmt.Sprint(perDay/minutes, "/m")
+	case perDay%hours == 0:
+		return fmt.Sprint(perDay/hours, "/h")
+	}
+	return fmt.Sprint(perDay, "/d")
+}

@@ -1,0 +1,190 @@
+// Package logindex remembers roughly which parts of a log have the records about a key, such as an offset or a ticket.
+// It has no clock, lock or I/O.
+package logindex
+
+import (
+	"cmp"
+	"encoding/binary"
+	"errors"
+	"slices"
+)
+
+const (
+	minShift = 10
+	// BlockKeys is how many consecutive keys share their ranges, until maxBlocks forces larger blocks.
+	BlockKeys = 1 << minShift
+
+	maxBlocks = 16384
+	maxRanges = 8  // of a block
+	minGap    = 64 // frames between two ranges; reading fewer costs no more than a seek
+)
+
+// Range is the frames with the indexes First to Last.
+type Range struct{ First, Last uint64 }
+
+type block struct {
+	number uint64  // its first key, shifted
+	ranges []Range // ascending and disjoint
+}
+
+// Index maps keys to ranges that include all of their records. The zero value is empty.
+//
+// Ownership: not safe for concurrent use. Bounds: maxBlocks blocks of 48 to 288 bytes.
+type Index struct {
+	blocks  []block // ascending
+	doubled uint64  // how often the size of the blocks was doubled
+
+	// The keys below unknownKeys may also have records anywhere up to the index unknownLast.
+	unknownKeys, unknownLast uint64
+}
+
+// Unknown returns the index of a log whose frames up to last may be about any key below keys.
+func Unknown(keys, last uint64) Index { return Index{unknownKeys: keys, unknownLast: last} }
+
+// Block returns the number of a key's block.
+func (x *Index) Block(key uint64) uint64 { return key >> (minShift + x.doubled) }
+
+// Len is the number of blocks.
+func (x *Index) Len() int { return len(x.blocks) }
+
+func (x *Index) search(number uint64) (int, bool) {
+	if last := len(x.blocks) - 1; last >= 0 && x.blocks[last].number == number {
+		return last, true
+	}
+	return slices.BinarySearchFunc(x.blocks, number, func(b block, n uint64) int { return cmp.Compare(b.number, n) })
+}
+
+// Add notes that r has records about the keys first to last. Calls follow the order of the log, but may be repeated.
+func (x *Index) Add(first, last uint64, r Range) {
+	for uint64(len(x.blocks))+x.Block(last)-x.Block(first) >= maxBlocks {
+		x.double()
+	}
+	for number := x.Block(first); number <= x.Block(last); number++ {
+		i, found := x.search(number)
+		if !found {
+			x.blocks = slices.Insert(x.blocks, i, block{number: number})
+		}
+		x.blocks[i].ranges = extend(x.blocks[i].ranges, r)
+	}
+}
+
+// extend adds r to the end of a list. If that makes it too long, it closes the smallest gap.
+func extend(list []Range, r Range) []Range {
+	if last := len(list) - 1; last >= 0 && r.First <= list[last].Last+minGap {
+		list[last].Last = max(list[last].Last, r.Last)
+		return list
+	}
+	list = append(list, r)
+	if len(list) <= maxRanges {
+		return list
+	}
+	gapBefore := func(i int) uint64 { return list[i].First - list[i-1].Last }
+	closest := 1
+	for i := 2; i < len(list); i++ {
+		if gapBefore(i) < gapBefore(closest) {
+			closest = i
+		}
+	}
+	list[closest-1].Last = list[closest].Last
+	return slices.Delete(list, closest, closest+1)
+}
+
+// union returns a new list that covers both.
+func union(a, b []Range) (list []Range) {
+	all := slices.Concat(a, b)
+	slices.SortFunc(all, func(a, b Range) int { return cmp.Compare(a.First, b.First) })
+	for _, r := range all {
+		list = extend(list, r)
+	}
+	return list
+}
+
+// double joins the blocks in pairs.
+func (x *Index) double() {
+	var joined []block
+	for _, b := range x.blocks {
+		b.number /= 2
+		if last := len(joined) - 1; last >= 0 && joined[last].number == b.number {
+			joined[last].ranges = union(joined[last].ranges, b.ranges)
+		} else {
+			joined = append(joined, b)
+		}
+	}
+	x.blocks = joined
+	x.doubled++
+}
+
+// Find returns the ranges to read for a key, in ascending order. They are the caller's.
+func (x *Index) Find(key uint64) []Range {
+	var unknown, known []Range
+	if key < x.unknownKeys {
+		unknown = []Range{{1, x.unknownLast}}
+	}
+	if i, found := x.search(x.Block(key)); found {
+		known = x.blocks[i].ranges
+	}
+	return union(unknown, known)
+}
+
+// Trim forgets the blocks whose records all precede an index.
+func (x *Index) Trim(first uint64) {
+	x.blocks = slices.DeleteFunc(x.blocks, func(b block) bool { return b.ranges[len(b.ranges)-1].Last < first })
+	if len(x.blocks) == 0 {
+		x.blocks, x.doubled = nil, 0
+	}
+}
+
+// AppendSnapshot appends the index as uvarints. A gap counts from the previous block, or from the end of the block's
+// previous range.
+//
+//	doubled | unknownKeys | unknownLast | count | count × ( gap | count | count × ( gap | last−first ) )
+func (x *Index) AppendSnapshot(dst []byte) []byte {
+	put := func(a, b uint64) { dst = binary.AppendUvarint(binary.AppendUvarint(dst, a), b) }
+	put(x.doubled, x.unknownKeys)
+	put(x.unknownLast, uint64(len(x.blocks)))
+	number := uint64(0)
+	for _, b := range x.blocks {
+		put(b.number-number, uint64(len(b.ranges)))
+		number = b.number
+		last := uint64(0)
+		for _, r := range b.ranges {
+			put(r.First-last, r.Last-r.First)
+			last = r.Last
+		}
+	}
+	return dst
+}
+
+// ErrSnapshot is the error of Restore.
+var ErrSnapshot = errors.New("logindex: invalid snapshot")
+
+// Restore reads what AppendSnapshot wrote. src is untrusted.
+func Restore(src []byte) (Index, error) {
+	const largest = 1<<63 - 1
+	bad := false
+	next := func(least, most uint64) uint64 {
+		v, n := binary.Uvarint(src)
+		if n <= 0 || v < least || v > most {
+			bad, src = true, nil
+			return 0
+		}
+		src = src[n:]
+		return v
+	}
+	x := Index{doubled: next(0, 63-minShift), unknownKeys: next(0, largest), unknownLast: next(0, largest)}
+	number := uint64(0)
+	for i := range next(0, maxBlocks) {
+		number += next(min(i, 1), largest-number)
+		b, last := block{number: number}, uint64(0)
+		for range next(1, maxRanges) {
+			first := last + next(0, largest-last)
+			last = first + next(0, largest-first)
+			b.ranges = append(b.ranges, Range{first, last})
+		}
+		x.blocks = append(x.blocks, b)
+	}
+	if bad || len(src) > 0 {
+		return Index{}, ErrSnapshot
+	}
+	return x, nil
+}

@@ -1,0 +1,102 @@
+package partition
+
+import (
+	"encoding/binary"
+	"maps"
+	"slices"
+
+	"github.com/millrace-mq/millrace/internal/broker/logindex"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// A job's status finds its records through two kinds of index: queueState.worked has the SETTLE records of each
+// offset, and state.tickets the frame that fired or cancelled each ticket. Both are guarded by state.mu.
+
+// mention says that the records being appended are about some keys of an index.
+type mention struct {
+	index       *logindex.Index
+	first, last uint64
+}
+
+// mention notes keys for the next call of indexMentions.
+func (st *state) mention(x *logindex.Index, first, last uint64) {
+	if n := len(st.mentions); n > 0 {
+		if m := &st.mentions[n-1]; m.index == x && x.Block(m.first) <= x.Block(first) && x.Block(last) <= x.Block(m.last) {
+			return
+		}
+	}
+	st.mentions = append(st.mentions, mention{x, first, last})
+}
+
+// mentionOutcomes mentions the messages that failed or ended.
+func (st *state) mentionOutcomes(q *queueState, items []protocol.Settled) {
+	for i := range items {
+		if it := &items[i]; it.Records > 0 && stateAfter(it.Verb) != protocol.StateAny {
+			st.mention(&q.worked, it.Base, it.End()-1)
+		}
+	}
+}
+
+// mentionTicket mentions a ticket of a CANCEL record.
+func (st *state) mentionTicket(ticket uint64) { st.mention(&st.tickets, ticket, ticket) }
+
+// indexMentions records that the mentions are in the frames first to last.
+func (st *state) indexMentions(first, last uint64) {
+	for _, m := range st.mentions {
+		m.index.Add(m.first, m.last, logindex.Range{First: first, Last: last})
+	}
+	st.mentions = st.mentions[:0]
+}
+
+// saveJobIndexes appends the checkpoint section. A partition with few jobs needs none, since it can read all their
+// records.
+//
+//	tickets part | any number of ( generation u32 | part )
+func (p *Partition) saveJobIndexes(dst []byte) []byte {
+	st, first := &p.state, uint64(0)
+	if start := p.log.Start(); start > 0 {
+		first, _, _ = p.placeOf(p.log, start) // 0 after an error, which forgets nothing
+	}
+	st.tickets.Trim(first)
+	needed := false
+	for _, q := range st.queues {
+		q.worked.Trim(first)
+		needed = needed || q.machine.End()-q.machine.Start() > logindex.BlockKeys || st.tickets.Len() > 1
+	}
+	if !needed || !p.atLevel3() {
+		return dst
+	}
+	dst = AppendCheckpointPart(dst, st.tickets.AppendSnapshot)
+	for _, generation := range slices.Sorted(maps.Keys(st.queues)) {
+		dst = AppendCheckpointPart(binary.BigEndian.AppendUint32(dst, generation), st.queues[generation].worked.AppendSnapshot)
+	}
+	return dst
+}
+
+// assumeNoJobIndexes prepares for a checkpoint without the section. A rebuild keeps the indexes that it has.
+func (st *state) assumeNoJobIndexes() {
+	if st.built > 0 {
+		return
+	}
+	st.tickets = logindex.Unknown(st.saved.index, st.saved.index)
+	for _, q := range st.queues {
+		q.worked = logindex.Unknown(q.machine.End(), st.saved.index)
+	}
+}
+
+// restoreJobIndexes reads the checkpoint section.
+func (st *state) restoreJobIndexes(b []byte) (err error) {
+	if st.built > 0 {
+		return nil
+	}
+	c := checkpointReader{b: b}
+	st.tickets, err = logindex.Restore(c.part())
+	for err == nil && len(c.b) > 0 {
+		q := st.queues[c.u32()]
+		if q == nil {
+			return ErrCheckpointFormat
+		}
+		q.worked, err = logindex.Restore(c.part())
+	}
+	return err
+}

@@ -1,0 +1,299 @@
+package partition
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"strings"
+
+	"github.com/millrace-mq/millrace/internal/broker/idtable"
+	"github.com/millrace-mq/millrace/internal/broker/logindex"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// JobStatus executes JOB_STATUS. A job that has not ended is described from memory. How one ended is read from the
+// parts of the log that the indexes name, and is reported only once it is committed.
+//
+// Errors: protocol.UnknownJob, UnknownSubscription; those of the log and of ctx.
+func JobStatus(ctx context.Context, p *Partition, m *jobwire.Lookup) (jobwire.Status, error) {
+	log, err := p.ready()
+	if err != nil {
+		return jobwire.Status{}, err
+	}
+	if p.Replicated() {
+		if _, err := ReadBarrier(ctx, p); err != nil { // a former leader would report a state that is out of date
+			return jobwire.Status{}, seam.ErrNotLeader
+		}
+	}
+	j := jobSearch{Status: jobwire.Status{Offset: m.Offset, Ticket: m.Ticket}, part: p, log: log, queue: m.Name, id: m.ID}
+	if j.Offset == protocol.NoStop {
+		err = j.findOffset(ctx)
+	}
+	if err == nil && j.Offset != protocol.NoStop {
+		err = j.describe(ctx)
+	}
+	if err == nil && j.decided > 0 && (p.Replicated() || p.visibleWhenDurable.Load()) {
+		err = p.WaitDurable(ctx, j.decided)
+	}
+	return j.Status, err
+}
+
+// jobSearch is one JOB_STATUS request, which fills in its Status step by step.
+type jobSearch struct {
+	jobwire.Status
+	part      *Partition
+	log       *storage.Log
+	queue, id string
+
+	generation uint32
+	decided    uint64 // the index of the record that ended the job; 0 = none was read
+}
+
+func (j *jobSearch) unknown(format string, args ...any) error {
+	return &protocol.Error{Code: protocol.UnknownJob, Detail: fmt.Sprintf("%s/%d ", j.part.topic.Name(), j.part.number) + fmt.Sprintf(format, args...)}
+}
+
+// lockQueue takes state.mu, unless it fails.
+func (j *jobSearch) lockQueue() (*state, *queueState, error) {
+	st, err := j.part.openState(j.log)
+	if err != nil {
+		return nil, nil, err
+	}
+	q := st.queueNamed(j.queue)
+	if q == nil {
+		j.part.unlockState()
+		return nil, nil, NoSubscription(j.part.topic.Name(), j.queue)
+	}
+	return st, q, nil
+}
+
+// findOffset resolves an ID or a ticket. It sets the state of a job that has no offset.
+func (j *jobSearch) findOffset(ctx context.Context) error {
+	st, _, err := j.lockQueue()
+	if err != nil {
+		return err
+	}
+	if j.Ticket == 0 {
+		err = j.resolveID()
+	}
+	ticket, _, waiting := st.delays.Get(j.Ticket)
+	ranges := st.tickets.Find(j.Ticket)
+	j.part.unlockState()
+	switch {
+	case err != nil || j.Ticket == 0:
+		return err
+	case waiting:
+		j.State, j.At = protocol.StateDelayed, uint64(ticket.Due)
+		return nil
+	}
+	return j.followTicket(ctx, ranges)
+}
+
+// resolveID sets the offset or the ticket. state.mu is held.
+func (j *jobSearch) resolveID() error {
+	ids := &j.part.ids
+	ids.expire()
+	at, found := ids.table.Lookup([]byte(j.id))
+	switch {
+	case !found:
+		return j.unknown("remembers no message with the ID %q; the topic's id_window is %v", j.id, ids.topic.Settings().IDWindow)
+	case at&idtable.Ticket != 0:
+		j.Ticket = at.Number()
+	default:
+		j.Offset = at.Number()
+	}
+	return nil
+}
+
+// followTicket finds what became of a ticket that is no longer waiting.
+func (j *jobSearch) followTicket(ctx context.Context, ranges []logindex.Range) error {
+	frames := j.log.FrameReader()
+	defer frames.Close()
+	due := j.Ticket
+	if f, err := frames.Read(j.Ticket); err == nil { // otherwise retention may have removed its first record
+		if f.Opcode() != protocol.ControlSchedule || protocol.TicketOf(f) != j.Ticket {
+			return j.unknown("has no ticket %d", j.Ticket)
+		}
+		due = max(due, indexBefore(j.log, int64(min(f.Prelude().DeliverAt, math.MaxInt64))))
+	}
+	// Neighboring tickets may be due at any time, so the search starts where this one fired unless it was moved.
+	for _, within := range []logindex.Range{{First: due, Last: math.MaxUint64}, {First: j.Ticket, Last: due}} {
+		if found, err := j.scan(ctx, ranges, within, j.endsTicket); found || err != nil {
+			return err
+		}
+	}
+	return j.unknown("has no ticket %d, or no longer has its message", j.Ticket)
+}
+
+// endsTicket reports whether f fires or cancels the job's ticket, and applies that.
+func (j *jobSearch) endsTicket(f protocol.Frame) (bool, error) {
+	if f.Opcode() == protocol.ControlCancel {
+		var r protocol.CancelRecord
+		if err := r.Decode(f.Body()); err != nil || r != (protocol.CancelRecord{Index: j.Ticket}) {
+			return false, err
+		}
+		j.State, j.At, j.decided = protocol.StateCancelled, f.Header().Timestamp(), f.Index()
+		return true, nil
+	}
+	if f.Opcode() != protocol.ControlNone || f.Prelude().Ticket != j.Ticket {
+		return false, nil
+	}
+	if j.id == "" {
+		j.Offset = f.Header().Offset()
+		return true, nil
+	}
+	records := protocol.Records(f)
+	for records.Next() {
+		if id, _ := records.Record.Headers.Get(protocol.IDHeader); string(id) == j.id {
+			j.Offset = records.Record.Offset
+			return true, nil
+		}
+	}
+	return false, records.Err()
+}
+
+// describe fills in the status of the job at j.Offset.
+func (j *jobSearch) describe(ctx context.Context) error {
+	if start, end := j.part.Start(), j.log.Written().Offset; j.Offset < start || j.Offset >= end {
+		return j.unknown("has no offset %d: it has [%d, %d)", j.Offset, start, end)
+	}
+	ranges, complete, err := j.readState()
+	if complete || err != nil {
+		return err
+	}
+	within := logindex.Range{First: 1, Last: math.MaxUint64}
+	frames := j.log.FrameReader()
+	defer frames.Close()
+	if f, err := frames.Offset(j.Offset); err == nil { // its outcome may outlast a compacted or damaged message
+		within.First = f.Index()
+		prelude := f.Prelude()
+		if to, redriven := prelude.RedrivenTo(); redriven && to != j.generation && !j.part.compacts() {
+			return j.unknown("has offset %d only for another queue, to which it was redriven", j.Offset)
+		}
+	}
+	var record protocol.SettleRecord
+	_, err = j.scan(ctx, ranges, within, func(f protocol.Frame) (bool, error) { return j.endsJob(f, &record) })
+	return err
+}
+
+// readState takes what the queue has in memory. Unless that is complete, the ranges have the rest.
+func (j *jobSearch) readState() (ranges []logindex.Range, complete bool, err error) {
+	p := j.part
+	expiry := sweep{from: j.Offset, to: j.Offset + 1, expiries: true}
+	expiry.run(j.log, p.rt.Now())
+	expiry.to = 0 // it says nothing about the offsets before the job
+	st, q, err := j.lockQueue()
+	if err != nil {
+		return nil, false, err
+	}
+	appended, ready := uint64(0), false
+	defer func() {
+		p.unlockState(q)
+		if appended > 0 { // expired messages have freed their keys
+			q.refresh(ready)
+		}
+	}()
+	if j.Offset < q.machine.Start() {
+		return nil, false, j.unknown("has offset %d, but queue %q starts at %d", j.Offset, j.queue, q.machine.Start())
+	}
+	if p.probe() == nil { // without a worker, nothing else would notice that the job has expired
+		q.advanceAndExpire(j.log, st.now)
+		q.applySweep(&expiry, st.now)
+		if appended, ready, err = p.appendSettled(j.log, q); err != nil {
+			return nil, false, err
+		}
+	}
+	j.generation, j.State = q.generation, q.machine.State(j.Offset)
+	switch j.State {
+	case protocol.StateAny: // stored, and about to become visible
+		j.State, complete = protocol.StateReady, true
+	case protocol.StateReady, protocol.StateLeased, protocol.StateRetrying:
+		items, _ := q.machine.Peek(protocol.StateAny, j.Offset, 1, nil)
+		last, _ := q.machine.LastFailure(j.Offset)
+		j.Attempts, j.At, j.Holder, j.Error = items[0].Attempts, items[0].At, items[0].Holder, last.Error
+		neverFailed := j.Attempts == 0 || j.Attempts == 1 && j.State == protocol.StateLeased
+		complete = last.Known || neverFailed
+	}
+	return q.worked.Find(j.Offset), complete, nil
+}
+
+// endsJob applies what f says about the job, and reports whether that is its end. record is scratch space.
+func (j *jobSearch) endsJob(f protocol.Frame, record *protocol.SettleRecord) (ended bool, err error) {
+	if f.Opcode() == protocol.ControlTxn {
+		if f, err = txn.InputOf(f); err != nil {
+			return false, err
+		}
+	}
+	if f.Opcode() != protocol.ControlSettle {
+		return false, nil
+	}
+	if err := record.Decode(f.Body()); err != nil || record.Generation != j.generation {
+		return false, err
+	}
+	for i := range record.Items {
+		it := &record.Items[i]
+		state := stateAfter(it.Verb)
+		if j.Offset < it.Base || j.Offset >= it.End() || state == protocol.StateAny {
+			continue
+		}
+		if state == protocol.StateAcked {
+			if result, has := strings.CutPrefix(it.Reason, protocol.ResultPrefix); has {
+				j.Result = result
+			}
+		} else if state == protocol.StateRetrying || it.Reason != "" {
+			j.Error = string(jobwire.Prefix([]byte(it.Reason), jobwire.MaxError))
+		}
+		if state != protocol.StateRetrying {
+			j.State, j.Attempts, j.At, j.Holder = state, it.Attempts, f.Header().Timestamp(), ""
+			j.decided = f.Index()
+			return true, nil
+		}
+	}
+	return false, nil
+}
+
+// stateAfter returns the state of a job after a failure or its end, and StateAny for other verbs.
+func stateAfter(verb protocol.SettledVerb) protocol.MessageState {
+	switch verb {
+	case protocol.SettledAcked:
+		return protocol.StateAcked
+	case protocol.SettledRetry, protocol.SettledLost:
+		return protocol.StateRetrying
+	case protocol.SettledDying, protocol.SettledDead:
+		return protocol.StateDead
+	case protocol.SettledExpired:
+		return protocol.StateExpired
+	}
+	return protocol.StateAny
+}
+
+// scan passes the control records and marked frames of the ranges, cut to within, to match until it returns true.
+func (j *jobSearch) scan(ctx context.Context, ranges []logindex.Range, within logindex.Range, match func(protocol.Frame) (bool, error)) (found bool, err error) {
+	for _, r := range ranges {
+		first, last := max(r.First, within.First), min(r.Last, within.Last)
+		if first > last {
+			continue
+		}
+		err := j.log.Replay(first-1, func(f protocol.Frame) (err error) {
+			if found, err = match(f); err != nil {
+				return err
+			}
+			if found || f.Index() >= last {
+				return errSearchEnded
+			}
+			return ctx.Err()
+		})
+		if err != nil && !errors.Is(err, errSearchEnded) {
+			return false, j.part.at(err)
+		}
+		if found {
+			break
+		}
+	}
+	return found, nil
+}

@@ -1,0 +1,109 @@
+package partition
+
+import (
+	"math"
+	"time"
+
+	"github.com/millrace-mq/millrace/broker/queue"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+const (
+	// shortestRateWait keeps a high rate from waking the scheduler for every message, ns.
+	shortestRateWait = int64(5 * time.Millisecond)
+	// stalledCommit is how long a lease may wait for its commit before a queue with a rate stops leasing, ns. The
+	// leases would otherwise pile up, and be delivered all at once.
+	stalledCommit = int64(250 * time.Millisecond)
+)
+
+// limiter is the token bucket for one partition's share of a queue's rate. The zero value is full. It is not logged.
+// Times are ns since 1970. It is guarded by state.mu.
+type limiter struct {
+	perDay uint64 // of the whole queue; 0 = no limit
+	tokens float64
+	filled int64 // when tokens was computed
+
+	wake    int64 // when the consumers that it last held back may lease
+	waiting bool  // they have not been woken yet
+
+	uncommitted uint64 // the index of a LEASE record whose commit is being timed; 0 = none
+	leasedAt    int64  // when that was appended
+}
+
+// fill adds the tokens that have accrued. The bucket holds about half a second's worth, which leaves the other half of
+// the promised second to the network.
+func (l *limiter) fill(perSecond float64, now int64) {
+	l.tokens = min(l.tokens+perSecond*age(l.filled, now).Seconds(), max(1, (1+perSecond)/2))
+	l.filled = max(l.filled, now)
+}
+
+// empty is for a partition that has just been opened, since its last leader may have used every token.
+func (l *limiter) empty(now int64) {
+	if l.perDay != 0 {
+		l.tokens, l.filled = 0, now
+	}
+}
+
+// spend charges the grants. index is their record if they wait for its commit, and otherwise 0.
+func (l *limiter) spend(grants []protocol.Grant, index uint64, now int64) {
+	for i := range grants {
+		l.tokens -= float64(grants[i].Records)
+	}
+	if l.uncommitted == 0 {
+		l.uncommitted, l.leasedAt = index, now
+	}
+}
+
+// limiting reports whether the rate holds back ready messages, or did within the last second.
+func (l *limiter) limiting(now int64) bool { return l.perDay != 0 && now < l.wake+int64(time.Second) }
+
+// shift follows a clock step.
+func (l *limiter) shift(by int64) {
+	l.filled, l.wake, l.leasedAt = l.filled+by, l.wake+by, l.leasedAt+by
+}
+
+// allowance returns how many messages the rate lets the queue lease now. If that is none, the scheduler will wake its
+// consumers, provided that q is passed to unlockState. state.mu is held.
+func (q *queueState) allowance() int {
+	l, now := &q.limiter, q.part.state.now
+	if l.perDay == 0 {
+		return math.MaxInt
+	}
+	perSecond := float64(l.perDay) / (24 * time.Hour).Seconds() / float64(q.part.topic.Settings().Partitions)
+	l.fill(perSecond, now)
+	if l.uncommitted != 0 {
+		if committed, _ := q.part.DurableIndex(); committed >= l.uncommitted { // the next append reports an error
+			l.uncommitted = 0
+		} else if now-l.leasedAt > stalledCommit {
+			l.tokens = 0
+		}
+	}
+	if l.tokens < 1 && q.machine.Ready() > 0 {
+		wait := int64(math.Ceil((1 - l.tokens) / perSecond * float64(time.Second)))
+		l.wake, l.waiting = now+max(wait, shortestRateWait), true
+	}
+	return int(l.tokens)
+}
+
+// leasable is queue.Queue.Leasable within the allowance. state.mu is held.
+func (q *queueState) leasable(consumer uint64) (ready [protocol.Lanes]uint64, met queue.Outcome) {
+	ready, met = q.machine.Leasable(consumer)
+	allowed := uint64(q.allowance())
+	for lane := range ready {
+		ready[lane] = min(ready[lane], allowed)
+	}
+	return ready, met
+}
+
+// next is when the scheduler has work for the queue, or math.MaxInt64. state.mu is held.
+func (q *queueState) next() int64 {
+	if q.limiter.waiting {
+		return min(q.machine.Next(), q.limiter.wake)
+	}
+	return q.machine.Next()
+}
+
+// setSpec changes the queue's definition, but not that of its state machine. state.mu is held.
+func (q *queueState) setSpec(spec protocol.SubscriptionSpec) {
+	q.spec, q.limiter.perDay = spec, spec.Settings.Get(protocol.SettingRate)
+}
