@@ -124,6 +124,15 @@ type (
 //
 // Errors: vfs.ErrLocked, *storage.SealedError, those of the disk.
 func Open(o Options) (*Broker, error) {
+	b, err := openIdle(o)
+	if err == nil {
+		b.startWorkers()
+	}
+	return b, err
+}
+
+// openIdle is Open without the background goroutines, so nothing expires, fires or is relayed. closeAll ends it.
+func openIdle(o Options) (*Broker, error) {
 	o.complete()
 	clock := openClock(&o)
 	began := o.Now()
@@ -177,6 +186,10 @@ func Open(o Options) (*Broker, error) {
 	}
 	b.catalog.start()
 	b.counts.recovery.Store(o.Now() - began)
+	return b, nil
+}
+
+func (b *Broker) startWorkers() {
 	ctx, cancel := context.WithCancel(context.Background())
 	b.stop = cancel
 	swept := make(chan struct{})
@@ -188,7 +201,7 @@ func Open(o Options) (*Broker, error) {
 	b.joined.Add(4)
 	go func() {
 		defer b.joined.Done()
-		b.upkeep(ctx, o.Upkeep, swept)
+		b.upkeep(ctx, b.options.Upkeep, swept)
 	}()
 	go func() {
 		defer b.joined.Done()
@@ -207,7 +220,6 @@ func Open(o Options) (*Broker, error) {
 	case <-swept:
 	case <-time.After(firstSweepWait):
 	}
-	return b, nil
 }
 
 // Close makes everything that was appended durable, completes the acknowledgements that wait

@@ -49,6 +49,12 @@ type topicCatalog interface {
 	// deletedTopics reduces ids to those of topics that are certainly deleted.
 	deletedTopics(ctx context.Context, ids map[uint64]bool) map[uint64]bool
 
+	// seedTopic puts a staged topic's logs on the nodes that will serve them, and restoreTopic then creates it.
+	seedTopic(ctx context.Context, s *stagedTopic) error
+	restoreTopic(ctx context.Context, s *stagedTopic) error
+	// abandonRestore keeps another node's restoreTopic from succeeding later.
+	abandonRestore(ctx context.Context, name string, id uint64) error
+
 	// edit calls change and, if that succeeds, read with t.subs.mu held. read may be nil. A member calls change without
 	// the lock, so that a hung disk on this node does not block a change of the metadata.
 	edit(t *Topic, change, read func() error) error
@@ -65,7 +71,7 @@ type topicCatalog interface {
 	// call has the leader of partition n serve r.
 	call(ctx context.Context, t *Topic, n uint32, r *leaderRequest) (leaderReply, error)
 	relay(ctx context.Context, to txn.Target, d *txn.Delivery) error // a partition.Relay
-	letters(t *Topic) partition.DeadLetterTopic
+	letters(t, source *Topic) partition.DeadLetterTopic
 	letterMark(p *Partition) uint64 // where the dead letters in p end
 }
 
@@ -264,19 +270,8 @@ func (b standalone) createTopic(name string, s *Settings, set labels.Set) (*Topi
 	}
 	b.admin.Lock()
 	defer b.admin.Unlock()
-	if _, err := b.find(name); err == nil {
-		return nil, atTopic(name, ErrTopicExists)
-	} else if !errors.Is(err, ErrUnknownTopic) {
+	if err := b.admitTopic(name, s); err != nil {
 		return nil, err
-	}
-	if n, most := int(b.counts.topicCount.Load()), b.live.Load().Topics; n >= most {
-		return nil, &protocol.Error{Code: protocol.Quota, Detail: "topics", Actual: uint64(n) + 1, Limit: uint64(most), Setting: "limits.topics"}
-	}
-	if err := b.room(s.Partitions); err != nil {
-		return nil, err
-	}
-	if err := b.allowNewSettings(s); err != nil {
-		return nil, atTopic(name, err)
 	}
 	t := &Topic{broker: b.Broker, name: name, id: b.newID(), epochs: b.epochs.Spent()}
 	t.dir = catalog.Dir(name, t.id)
@@ -301,6 +296,25 @@ func (b standalone) createTopic(name string, s *Settings, set labels.Set) (*Topi
 	b.topicsChanged()
 	b.log.Info("topic created", "topic", name, "id", catalog.FormatID(t.id), "partitions", s.Partitions, "durability", s.Floor.String())
 	return t, nil
+}
+
+// admitTopic checks that a new topic's name is free and that it fits the limits. admin is held.
+func (b standalone) admitTopic(name string, s *Settings) error {
+	if _, err := b.find(name); err == nil {
+		return atTopic(name, ErrTopicExists)
+	} else if !errors.Is(err, ErrUnknownTopic) {
+		return err
+	}
+	if n, most := int(b.counts.topicCount.Load()), b.live.Load().Topics; n >= most {
+		return &protocol.Error{Code: protocol.Quota, Detail: "topics", Actual: uint64(n) + 1, Limit: uint64(most), Setting: "limits.topics"}
+	}
+	if err := b.room(s.Partitions); err != nil {
+		return err
+	}
+	if err := b.allowNewSettings(s); err != nil {
+		return atTopic(name, err)
+	}
+	return nil
 }
 
 // undo reverts a creation that failed with err. If that fails too, the name is refused, because a second directory

@@ -184,6 +184,7 @@ const (
 type clusterLetters struct {
 	topic *Topic
 	meta  *meta.Topic // fixes the number of partitions for one attempt
+	from  *meta.Topic // the source of the letters
 }
 
 func (l clusterLetters) ID() uint64      { return l.topic.id }
@@ -193,6 +194,8 @@ func (l clusterLetters) call(ctx context.Context, timeout time.Duration, n uint3
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	r.Partitions, r.Origins = len(l.meta.Partitions), len(l.meta.Origins)
+	source := &l.from.Partitions[r.Letters.Source.Partition]
+	r.Letters.Restored, r.Letters.RestoredEnd = source.Restored, source.RestoredEnd
 	return l.topic.broker.catalog.call(ctx, l.topic, n, &r)
 }
 

@@ -68,13 +68,13 @@ func (t topicHooks) DeadLetterTopic(ctx context.Context, name string) (partition
 	if _, _, err := to.subscribe(ctx, &spec, true); err != nil && !errors.Is(err, protocol.Exists) { // Exists: a user gave it other settings
 		return nil, err
 	}
-	return b.catalog.letters(to), nil
+	return b.catalog.letters(to, t.Topic), nil
 }
 
-func (m *clusterNode) letters(t *Topic) partition.DeadLetterTopic {
-	return clusterLetters{t, t.meta.Load()}
+func (m *clusterNode) letters(t, source *Topic) partition.DeadLetterTopic {
+	return clusterLetters{t, t.meta.Load(), source.meta.Load()}
 }
-func (standalone) letters(t *Topic) partition.DeadLetterTopic {
+func (standalone) letters(t, _ *Topic) partition.DeadLetterTopic {
 	return localLetters{t.id, t.Partitions()}
 }
 

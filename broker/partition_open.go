@@ -37,6 +37,9 @@ func (p *Partition) open(store *storage.Store, s *Settings) error {
 		p.newCore()
 		return p.open(store, s)
 	}
+	if err == nil {
+		p.core.FenceOwners(p.topic.epochs)
+	}
 	return err
 }
 

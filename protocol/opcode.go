@@ -109,6 +109,10 @@ const (
 	OpClusterBackup Opcode = 0x8B
 	OpBackupRead    Opcode = 0x8C
 
+	OpRestoreBegin  Opcode = 0x98
+	OpRestoreStep   Opcode = 0x99
+	OpRestoreCommit Opcode = 0x9A
+
 	OpUserPut    Opcode = 0x90
 	OpUserList   Opcode = 0x91
 	OpUserDelete Opcode = 0x92

@@ -7,6 +7,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/internal/message/preflight"
+	"github.com/millrace-mq/millrace/internal/message/restorewire"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	. "github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/operate"
@@ -97,6 +98,12 @@ func operateVectors() []vector {
 		{"cluster-backup-reply", "two nodes hold files", answer(OpClusterBackup, 20, &clusterinfo.Backup{ID: 7, Cluster: 1, Cut: 1_700_000_000_000_000_000, Nodes: []uint64{1, 2}})},
 		{"backup-read", "the list of files of node 2", call(OpBackupRead, 21, &clusterinfo.BackupRead{Backup: 7, Node: 2})},
 		{"backup-read-reply", "it has none", answer(OpBackupRead, 21, &clusterinfo.BackupData{Data: "[]"})},
+		{"restore-begin", "orders as copy", request{Opcode: OpRestoreBegin, Correlation: 22, Key: "copy", Message: &restorewire.Begin{Source: "orders"}}},
+		{"restore-begin-reply", "its id", answer(OpRestoreBegin, 22, &restorewire.ID{Restore: 7})},
+		{"restore-step", "the last chunk", request{Opcode: OpRestoreStep, Correlation: 23, Key: "copy", Message: &restorewire.Step{Restore: 7, Action: restorewire.Write, Chunk: 2, Data: "end"}}},
+		{"restore-step-reply", "two chunks are read", answer(OpRestoreStep, 23, &clusterinfo.StatusReply{JSON: `{"next":2}`})},
+		{"restore-commit", "creates copy", request{Opcode: OpRestoreCommit, Correlation: 24, Key: "copy", Message: &restorewire.ID{Restore: 7}}},
+		{"restore-commit-reply", "the topic exists", answer(OpRestoreCommit, 24, nil)},
 		{"cluster-verify", "the first step for orders/1", request{Opcode: OpClusterVerify, Correlation: 13, Key: "orders", Message: &clusterinfo.VerifyRequest{Partition: 1, Wait: true}}},
 		{"cluster-verify-reply", "shortened", answer(OpClusterVerify, 13, &clusterinfo.StatusReply{JSON: `{"result":"equal","commit":90000,"next":16385}`})},
 		{"cluster-change", "remove a node", call(OpClusterChange, 14, &clusterinfo.Change{Action: clusterinfo.Remove, Node: "10.0.0.2:7654"})},
@@ -128,6 +135,8 @@ func operateSamples() map[string]message {
 		"ClusterStatus": &clusterinfo.StatusRequest{From: 1}, "ClusterStatusReply": &clusterinfo.StatusReply{JSON: "{}"}, "ClusterTransfer": &clusterinfo.Transfer{Partition: 1, To: "n"},
 		"Health":        &operate.Health{Topic: "t", After: "a"},
 		"ClusterBackup": &clusterinfo.BackupRequest{Users: true, Topics: []string{"a"}}, "ClusterBackupReply": &clusterinfo.Backup{ID: 1, Cluster: 2, Cut: 3, Nodes: []uint64{4}},
+		"RestoreBegin": &restorewire.Begin{Source: "a", Settings: TopicSettings{{ID: SettingMinDirty, Value: 1}}}, "RestoreID": &restorewire.ID{Restore: 1},
+		"RestoreStep": &restorewire.Step{Restore: 1, Action: 2, Chunk: 3, Data: "x"}, "RestoreStatus": &clusterinfo.StatusReply{JSON: "{}"},
 		"BackupRead": &clusterinfo.BackupRead{Backup: 1, Action: 2, Node: 3, File: 4, Position: 5}, "BackupReadReply": &clusterinfo.BackupData{Data: "x"},
 		"TopicDefinition":  &labels.Definition{Settings: TopicSettings{{ID: SettingMinDirty, Value: 1}}, Remove: []string{"a"}, Set: labels.Set{"b": "c"}},
 		"TopicLabelsReply": &labels.TopicReply{Defaults: TopicSettings{{ID: SettingMinDirty, Value: 1}}, Labels: labels.Set{"b": "c"}},
@@ -154,6 +163,8 @@ func operateDecoders() map[string]message {
 		"Config": new(operate.Config), "Key": new(operate.Key), "ConfigReply": new(operate.ConfigReply), "LogLevel": new(operate.LogLevel), "LogLevelReply": new(operate.LogLevelReply),
 		"ClusterStatus": new(clusterinfo.StatusRequest), "ClusterStatusReply": new(clusterinfo.StatusReply), "ClusterTransfer": new(clusterinfo.Transfer),
 		"ClusterBackup": new(clusterinfo.BackupRequest), "ClusterBackupReply": new(clusterinfo.Backup),
+		"RestoreBegin": new(restorewire.Begin), "RestoreID": new(restorewire.ID),
+		"RestoreStep": new(restorewire.Step), "RestoreStatus": new(clusterinfo.StatusReply),
 		"BackupRead": new(clusterinfo.BackupRead), "BackupReadReply": new(clusterinfo.BackupData),
 		"ClusterVerify": new(clusterinfo.VerifyRequest), "ClusterVerifyReply": new(clusterinfo.StatusReply),
 		"RoutesReply":   new(clusterinfo.Routes),
@@ -199,6 +210,10 @@ func FuzzClusterBackup(f *testing.F) {
 }
 
 func FuzzClusterBackupReply(f *testing.F) { fuzzMessage(f, "ClusterBackupReply") }
+func FuzzRestoreBegin(f *testing.F)       { fuzzMessage(f, "RestoreBegin") }
+func FuzzRestoreID(f *testing.F)          { fuzzMessage(f, "RestoreID") }
+func FuzzRestoreStep(f *testing.F)        { fuzzMessage(f, "RestoreStep") }
+func FuzzRestoreStatus(f *testing.F)      { fuzzMessage(f, "RestoreStatus") }
 func FuzzBackupRead(f *testing.F)         { fuzzMessage(f, "BackupRead") }
 func FuzzBackupReadReply(f *testing.F)    { fuzzMessage(f, "BackupReadReply") }
 func FuzzMessageSelection(f *testing.F)   { fuzzMessage(f, "MessageSelection") }

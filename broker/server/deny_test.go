@@ -172,6 +172,7 @@ func TestDenyAppliesToEveryOpcode(t *testing.T) {
 			refused(op, 0, "mine", wholeTransaction(t, txn.Input{}, "mine", topic))
 		}, protocol.OpTransact)
 		classify(forAdmins, protocol.OpClusterVerify, protocol.OpClusterBackup, protocol.OpBackupRead, protocol.OpClusterChange, protocol.OpClusterTransfer)
+		classify(forAdmins, protocol.OpRestoreBegin, protocol.OpRestoreStep, protocol.OpRestoreCommit)
 		classify(filtersFaults, protocol.OpHealth)
 		classify(byKey, protocol.OpSubscriptionActivity, protocol.OpSubscriptionHistory)
 		classify(byKey, protocol.OpSubscriptionListPartial, protocol.OpSubscriptionShowPartial)

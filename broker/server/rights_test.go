@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/internal/message/preflight"
+	"github.com/millrace-mq/millrace/internal/message/restorewire"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
@@ -99,6 +100,7 @@ func askedOf() map[protocol.Opcode]asked {
 		protocol.OpACLPut: {resource: cluster, args: &access.Rule{}}, protocol.OpACLList: {resource: cluster, args: &access.RuleList{}},
 		protocol.OpConns: {resource: cluster, args: &operate.ConnsList{}}, protocol.OpKill: {resource: cluster, args: &operate.Kill{ID: 1 << 40}}, protocol.OpDrain: {resource: cluster, args: &operate.Drain{}},
 		protocol.OpConfig: {resource: cluster, args: &operate.Config{}}, protocol.OpLogLevel: {resource: cluster, args: &operate.LogLevel{}}, protocol.OpLogLines: {resource: cluster, args: &operate.LogLines{}},
+		protocol.OpRestoreBegin: {resource: cluster, args: &restorewire.Begin{}}, protocol.OpRestoreStep: {resource: cluster, args: &restorewire.Step{}}, protocol.OpRestoreCommit: {resource: cluster, args: &restorewire.ID{}},
 		protocol.OpClusterBackup: {resource: cluster, args: &clusterinfo.BackupRequest{}}, protocol.OpBackupRead: {resource: cluster, args: &clusterinfo.BackupRead{}},
 		protocol.OpClusterVerify: {resource: cluster, args: &clusterinfo.VerifyRequest{}},
 		protocol.OpClusterChange: {resource: cluster, args: &clusterinfo.Change{}},

@@ -24,6 +24,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/forward"
 	"github.com/millrace-mq/millrace/internal/broker/inproc"
 	"github.com/millrace-mq/millrace/internal/broker/poll"
+	"github.com/millrace-mq/millrace/internal/broker/restore"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/broker/service"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
@@ -174,6 +175,7 @@ func New(b *broker.Broker, o Options) *Server {
 	s.Reconfigure(Limits{Connections: o.Connections, Handles: o.Handles, Subscriptions: o.Subscriptions})
 	s.maxRead = max(buffer.Busy, buffer.LargestWithin(min(maxReadBuffer, o.ConnInflightBytes)))
 	s.lifetime, s.cancel = context.WithCancel(context.Background())
+	s.service.Restores = restore.NewTable(s.lifetime, seam.Of(b), &s.background)
 	s.setTick()
 	s.watchOrigins()
 	s.service.StartCron(o.Auth)

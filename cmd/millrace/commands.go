@@ -57,6 +57,7 @@ var commands = []cli.Command{
 	topics.Compact,
 	topics.Trim,
 	topics.Rm,
+	backup.RestoreTopic,
 	peekCommand,
 	jobstatus.Command,
 	jobsRetryCommand,

@@ -32,6 +32,8 @@ type scenario struct {
 	kept    int   // how many of the first three nodes are still members then
 
 	credentials func(*site) // sets up those that the runbook changes; nil = none
+
+	before, after string // scripts that cause its situation and check its result
 }
 
 var scenarios = map[string]scenario{
@@ -42,6 +44,15 @@ var scenarios = map[string]scenario{
 	"Change the secret":    {members: []int{1, 2, 3}, kept: 3, credentials: withSecret},
 	"Change the authority": {members: []int{1, 2, 3}, kept: 3, credentials: withAuthority},
 	"Lose a majority":      {dead: []int{2, 3}, members: []int{1, 2, 3}, kept: 1},
+
+	"Restore a deleted topic": {members: []int{1, 2, 3}, kept: 3,
+		before: `millrace topics create invoices --partitions 3
+			millrace produce invoices --key k saved
+			millrace subs create invoices billing
+			millrace cluster backup cluster.tar
+			millrace topics rm invoices --yes
+			millrace produce invoices --key k recent`,
+		after: `test "$(millrace consume invoices --queue billing -n 2 --format "%v\n" | xargs)" = "saved recent"`},
 }
 
 // TestRunbooks founds its clusters with the program in TEST_UPGRADE_FROM, if that is set, and then runs only Upgrade.
@@ -90,7 +101,7 @@ func follow(s *site, script string, want scenario) {
 	for _, machine := range want.dead {
 		s.kill(machine)
 	}
-	s.run(script)
+	s.run(want.before + "\n" + script + want.after)
 	if want.credentials != nil { // a node that knows only the new ones must connect to those that reloaded
 		s.run(`until ssh mq3 curl -fsS http://localhost:7655/restartz; do sleep; done
 			ssh mq3 systemctl restart millrace

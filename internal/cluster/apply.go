@@ -314,6 +314,8 @@ func (n *Node) openReplica(p placed, self meta.Replica) error {
 	founders := p.placement().Founders()
 	if !slices.Contains(founders, self) {
 		founders = nil
+	} else if err := n.adoptSeed(p, self); err != nil {
+		return err
 	}
 	g, err := n.raft.Start(replica.GroupConfig{ID: p.id(), Dir: p.dir(), Log: options, Self: self.ID, Members: founders, Host: partitionHost{n},
 		OnSnapshot: n.archives.compare, CheckCheckpoint: acceptCheckpoint})

@@ -63,7 +63,7 @@ func (t *backups) begin(id uint64, log *slog.Logger) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if len(t.held) >= maxBackups || t.held[id] != nil {
-		return &protocol.Error{Code: protocol.Quota, Detail: "backups in progress", Actual: maxBackups + 1, Limit: maxBackups, Setting: "backups",
+		return &protocol.Error{Code: protocol.Quota, Detail: "backups and restores in progress", Actual: maxBackups + 1, Limit: maxBackups, Setting: "backups",
 			Hint: "wait for one to end; one that was killed ends after a minute"}
 	}
 	if t.held == nil {

@@ -115,6 +115,7 @@ type Node struct {
 	lockedOut sync.Once
 	takeovers takeovers
 	backups   backups
+	seeded    signal // backupfile.SeedRoot has a new directory
 	balancing balancing
 	announced announcements
 
@@ -216,6 +217,7 @@ func (n *Node) Start(l net.Listener, client string, serve func(net.Conn)) {
 	n.net.OnJoin(n.serveJoin)
 	n.net.Handle(nodeop.Backup, n.serveBackup)
 	n.net.Handle(nodeop.BackupRead, n.serveBackupRead)
+	n.net.Handle(nodeop.Seed, n.serveSeed)
 	accessVersion := max(n.catalog.state.Access().Version, n.founding.Access.Version)
 	n.started.Store(true)
 	n.net.Start(l)
@@ -228,6 +230,7 @@ func (n *Node) Start(l net.Listener, client string, serve func(net.Conn)) {
 	n.joined.Go(n.rebuild)
 	n.joined.Go(n.checkFiles)
 	n.joined.Go(n.copyArchives)
+	n.joined.Go(n.sweepSeeds)
 	stored := n.raft.Groups()
 	n.joined.Go(func() { n.scrub(stored) })
 	n.joined.Go(n.balance)

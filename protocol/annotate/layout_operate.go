@@ -98,6 +98,18 @@ var operateMessages = []MessageSpec{
 		{"position", "u64", "", "", nil}}},
 	{"BackupReadReply", "a part of the file", []MessageField{
 		{"data", "str", "", "63 KiB, or less at the end of the file", nil}}},
+	{"RestoreBegin", "starts to restore a topic of a backup under the name in the key, on the node that receives it", []MessageField{
+		{"source", "str", "", "the topic in the archive", nil},
+		{"settings", "settings", "", "replace those in the archive; partitions is refused", nil}}},
+	{"RestoreID", "names a restore; RESTORE_COMMIT creates its topic, and any node can answer a repeat", []MessageField{
+		{"restore", "u64", "", "also the id of the topic", nil}}},
+	{"RestoreStep", "continues a restore, which ends after a minute without a request", []MessageField{
+		{"restore", "u64", "", "", nil},
+		{"action", "u8", "", "0 = only report; 1 = write a chunk of the archive; 2 = cancel", nil},
+		{"chunk", "u64", "", "from 0, in any order, below next + 64", nil},
+		{"data", "str", "", "63 KiB; a shorter chunk is the last", nil}}},
+	{"RestoreStatus", "how far a restore has come", []MessageField{
+		{"json", "str", "", "next, the first chunk not read; to_copy and copied, in bytes; then result, which allows RESTORE_COMMIT, or failure", nil}}},
 	{"ClusterVerify", "asks for one step of a comparison of the replicas of a partition of the key's topic or, without a key, of the metadata group", []MessageField{
 		{"partition", "u32", "", "", nil},
 		{"from", "u64", "", "first index of the step; 0 = the start of the log", nil},

@@ -6,6 +6,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/guard"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/internal/message/restorewire"
 	"github.com/millrace-mq/millrace/internal/protocol/operation"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -39,6 +40,11 @@ func Subject(op protocol.Opcode, key, args []byte) string {
 		var m jobwire.Selection
 		if m.Decode(args) == nil {
 			return fmt.Sprintf("%s %s %d of partition %d %d", key, m.Name, len(m.Offsets), m.Partition, m.Offsets)
+		}
+	case protocol.OpRestoreBegin:
+		var m restorewire.Begin
+		if m.Decode(args) == nil {
+			return string(key) + " from " + m.Source
 		}
 	case protocol.OpTokenPut:
 		var m access.TokenPut

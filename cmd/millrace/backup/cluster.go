@@ -30,7 +30,7 @@ var Cluster = cli.Command{
 		"with everything that was acknowledged before it started. Every partition needs a leader at the start, and appends pause for two round trips between the nodes. " +
 		"Later changes of leader do not matter, but it fails if a node stops whose files it has yet to read.\n" +
 		"The archive includes users, tokens and rules with their password keys, unless --no-users is given. " +
-		"restore makes a standalone broker's directory of it, and cluster init makes that the first node of a new cluster.\n" +
+		"restore makes a standalone broker's directory of it, and cluster init makes that the first node of a new cluster. topics restore brings one topic back into a running cluster.\n" +
 		"Its output and exit codes are those of backup.",
 	Prepare: `unset MILLRACE_USER MILLRACE_PASSWORD_FILE; millrace dev --nodes 3 -q --port-file nodes.json & dev=$!; trap 'kill $dev; wait $dev' EXIT
 until [ -e nodes.json ]; do kill -0 $dev; sleep 0.02; done
@@ -96,14 +96,21 @@ func backupCluster(ctx context.Context, c *cli.Call, cl clusterinfo.Asker, o *ba
 
 // keepHeld renews a backup until the returned function is called, which ends it.
 func keepHeld(ctx context.Context, cl clusterinfo.Asker, id uint64) (end func()) {
-	tell := func(ctx context.Context, action clusterinfo.BackupAction) {
-		_ = cl.Ask(ctx, protocol.OpBackupRead, "", &clusterinfo.BackupRead{Backup: id, Action: action}, nil) // the hold expires, which fails any later read
+	tell := func(action clusterinfo.BackupAction) func(context.Context) {
+		return func(ctx context.Context) {
+			_ = cl.Ask(ctx, protocol.OpBackupRead, "", &clusterinfo.BackupRead{Backup: id, Action: action}, nil) // the hold expires, which fails any later read
+		}
 	}
+	return keepAlive(ctx, tell(clusterinfo.BackupRenew), tell(clusterinfo.BackupEnd))
+}
+
+// keepAlive calls renew regularly until the returned function is called, which calls release even if ctx has ended.
+func keepAlive(ctx context.Context, renew, release func(context.Context)) (end func()) {
 	renewing, stop := context.WithCancel(ctx)
 	var running sync.WaitGroup
 	running.Go(func() {
 		for sleep.For(renewing, renewEvery) == nil {
-			tell(renewing, clusterinfo.BackupRenew)
+			renew(renewing)
 		}
 	})
 	return func() {
@@ -111,6 +118,6 @@ func keepHeld(ctx context.Context, cl clusterinfo.Asker, id uint64) (end func())
 		running.Wait()
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*time.Second)
 		defer cancel()
-		tell(ctx, clusterinfo.BackupEnd)
+		release(ctx)
 	}
 }

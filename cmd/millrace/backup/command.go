@@ -326,21 +326,11 @@ func into(name string, mode fs.FileMode, work func(io.Writer) error) error {
 // restoreFile restores c.Args[0] to c.Args[1].
 func restoreFile(ctx context.Context, c *cli.Call, o restoreOptions) (report *Report, err error) {
 	name, dir := c.Args[0], c.Args[1]
-	from, size := c.Stdin, int64(0)
-	if name != "-" {
-		f, err := os.Open(name)
-		if errors.Is(err, fs.ErrNotExist) {
-			return nil, cli.WithCode(cli.ExitNotFound, err)
-		}
-		if err != nil {
-			return nil, err
-		}
-		defer func() { _ = f.Close() }() // opened read-only
-		if info, err := f.Stat(); err == nil && info.Mode().IsRegular() {
-			size = info.Size()
-		}
-		from = f
+	from, size, err := openArchive(c, name)
+	if err != nil {
+		return nil, err
 	}
+	defer func() { _ = from.Close() }() // opened read-only
 	began := c.Now()
 	p := c.StartProgress("restore", "bytes", size)
 	defer p.Finish()
@@ -349,6 +339,24 @@ func restoreFile(ctx context.Context, c *cli.Call, o restoreOptions) (report *Re
 		report.File, report.Seconds = name, c.Now().Sub(began).Seconds()
 	}
 	return report, err
+}
+
+// openArchive opens a file, or standard input for -. The size is 0 if it is unknown.
+func openArchive(c *cli.Call, name string) (from io.ReadCloser, size int64, err error) {
+	if name == "-" {
+		return io.NopCloser(c.Stdin), 0, nil
+	}
+	f, err := os.Open(name)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, 0, cli.WithCode(cli.ExitNotFound, err)
+	}
+	if err != nil {
+		return nil, 0, err
+	}
+	if info, err := f.Stat(); err == nil && info.Mode().IsRegular() {
+		size = info.Size()
+	}
+	return f, size, nil
 }
 
 // counted reports the bytes read as progress.

@@ -14,6 +14,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/broker/backupfile"
 	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
@@ -241,6 +242,7 @@ func (l *checklist) walk(ctx context.Context, tree vfs.FS, dir string) error {
 		switch {
 		case e.Dir && catalogued && catalog.Interrupted(e.Name):
 			l.leftovers = append(l.leftovers, name)
+		case name == backupfile.SeedRoot: // may be incomplete, and is checked when it is copied
 		case e.Dir && e.Name == archiveDir:
 			if err := l.archived(tree, name); err != nil {
 				return err

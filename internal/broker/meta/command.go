@@ -35,6 +35,9 @@ type Command struct {
 	ForgetNode         *ForgetNode         `json:"forget_node,omitempty"`
 	Reassign           []Move              `json:"reassign,omitempty"` // all or none
 	FinishMoves        []FinishMove        `json:"finish_moves,omitempty"`
+
+	// AbandonRestore keeps a topic with this id from being created. It changes nothing if there is one.
+	AbandonRestore uint64 `json:"abandon_restore,omitempty"`
 }
 
 // CreateTopic creates a topic.
@@ -47,6 +50,10 @@ type CreateTopic struct {
 	Placement     []Partition            `json:"placement,omitempty"`      // filled in by the metadata leader
 
 	Labels map[string]string `json:"labels,omitempty"`
+
+	// Restored has the remaining metadata of a topic from a backup. The proposer then sets Placement to the replicas
+	// whose nodes have the logs, and the metadata leader adds those that are lacking.
+	Restored *Topic `json:"restored,omitempty"`
 }
 
 // AlterTopic changes the settings and labels that it names.

@@ -66,6 +66,8 @@ func TopicLevel(settings protocol.TopicSettings, labels int) Level {
 // Level returns the lowest level that can apply a placed command.
 func (c *Command) Level() Level {
 	switch {
+	case c.AbandonRestore != 0, c.CreateTopic != nil && c.CreateTopic.Restored != nil:
+		return Level3
 	case c.SetRoster != nil:
 		return Level3
 	case c.CreateSubscription != nil && c.CreateSubscription.Spec.Settings.Get(protocol.SettingRate) != 0,

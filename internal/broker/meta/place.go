@@ -23,6 +23,8 @@ func Wanted(settings protocol.TopicSettings) int {
 // command and then of the cluster, so that both a topic's and the cluster's leaders are spread evenly.
 func (s *State) Place(c *Command, up func(NodeID) bool) {
 	switch {
+	case c.CreateTopic != nil && c.CreateTopic.Restored != nil:
+		s.placer(s.nodes, up).complete(c.CreateTopic)
 	case c.CreateTopic != nil:
 		create := c.CreateTopic
 		create.Settings = Merge(create.Settings, protocol.TopicSettings{{ID: protocol.SettingReplicas, Value: uint64(Wanted(create.Settings))}})

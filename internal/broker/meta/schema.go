@@ -10,10 +10,14 @@ func (s *State) setSchema(t *Topic, v *schemawire.Version) (err error) {
 	if t.Schemas, err = schemawire.History(t.Schemas).Changed(t.Name, v, t.floor()); err != nil {
 		return err
 	}
-	total := schemawire.History(t.Schemas).Size() - before
-	if total <= 0 {
+	return s.checkSchemaGrowth(schemawire.History(t.Schemas).Size() - before)
+}
+
+func (s *State) checkSchemaGrowth(bytes int) error {
+	if bytes <= 0 {
 		return nil
 	}
+	total := bytes
 	for _, each := range s.byID {
 		total += schemawire.History(each.Schemas).Size()
 	}

@@ -129,6 +129,8 @@ type Change struct {
 	removed NodeID
 	logins  *[]Login
 	rosters Rosters
+
+	abandoned uint64
 }
 
 // Check returns the error that Apply would return, and changes nothing.
@@ -159,6 +161,8 @@ func (s *State) Apply(c *Command) (Change, error) {
 		delete(s.byName, t.Name)
 		delete(s.byID, t.ID)
 		s.tombstones.add(t.ID, Tombstone{Name: t.Name, ID: t.ID})
+	case change.abandoned != 0:
+		s.tombstones.add(change.abandoned, Tombstone{ID: change.abandoned})
 	case change.Access != nil:
 		s.access = *change.Access
 	case change.rosters != nil:
@@ -194,6 +198,8 @@ func (s *State) plan(c *Command) (Change, error) {
 		return s.createTopic(c.CreateTopic)
 	case c.AlterTopic != nil:
 		return s.edit(c.AlterTopic.ID, func(t *Topic) error { return s.alterTopic(t, c.AlterTopic) })
+	case c.AbandonRestore != 0:
+		return s.abandonRestore(c.AbandonRestore), nil
 	case c.MarkTopic != nil:
 		return s.markTopic(c.MarkTopic.ID)
 	case c.DeleteTopic != nil:

@@ -47,6 +47,8 @@ func (s *State) createTopic(c *CreateTopic) (Change, error) {
 	switch n := len(s.byID); {
 	case s.byName[c.Name] != nil:
 		return Change{}, refuse(protocol.Exists, "topic %s exists", c.Name)
+	case deleted && c.Restored != nil:
+		return Change{}, refuse(protocol.BadRequest, "the restore of %s was given up, because a node restarted or was cut off; run it again", c.Name)
 	case c.ID == 0 || deleted || s.byID[c.ID] != nil:
 		return Change{}, refuse(protocol.BadRequest, "topic id %016x is in use", c.ID)
 	case c.MaxTopics > 0 && n >= c.MaxTopics:
@@ -56,6 +58,11 @@ func (s *State) createTopic(c *CreateTopic) (Change, error) {
 	t := &Topic{Name: c.Name, ID: c.ID, Settings: c.Settings, Epochs: s.spent, Generation: s.generation}
 	if len(c.Labels) > 0 {
 		t.Labels = labels.Table{labels.TopicKey: c.Labels}
+	}
+	if c.Restored != nil {
+		if err := s.restoreTopic(t, c); err != nil {
+			return Change{}, err
+		}
 	}
 	if err := s.grow(t, c.Placement, c.MaxPartitions); err != nil {
 		return Change{}, err

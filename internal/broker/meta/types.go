@@ -72,6 +72,10 @@ type Partition struct {
 	Leaving []Replica `json:"leaving,omitempty"`
 	// Manual is the latest Move.Manual. The balancer leaves such a partition alone for a while.
 	Manual int64 `json:"manual,omitempty"`
+
+	// Restored is when the Founders got their log from a backup, in ns since 1970, or 0. It ended at RestoredEnd.
+	Restored    int64  `json:"restored,omitempty"`
+	RestoredEnd uint64 `json:"restored_end,omitempty"`
 }
 
 // Founders returns the Raft group's first configuration. Other replicas have to be added by its leader.

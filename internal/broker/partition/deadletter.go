@@ -9,6 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/boundary"
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/broker/wait"
+	"github.com/millrace-mq/millrace/internal/message/deadheader"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -36,6 +37,21 @@ type LetterQuery struct {
 	Source  LetterSource
 	Offsets []uint64 // of the messages, in the source partition
 	From    uint64   // where the search starts in the dead-letter partition
+
+	// A restored source gives the offsets from RestoredEnd on to new messages. Letters for those offsets from before
+	// Restored, in ns since 1970, belong to the deleted topic. Restored is 0 for any other source.
+	Restored    int64  `json:",omitempty"`
+	RestoredEnd uint64 `json:",omitempty"`
+}
+
+// predates reports whether a letter is that of an earlier message at the offset.
+func (q *LetterQuery) predates(offset uint64, letter protocol.Headers) bool {
+	if q.Restored == 0 || offset < q.RestoredEnd {
+		return false
+	}
+	text, _ := letter.Get(deadheader.DeadAt)
+	died, err := time.Parse(time.RFC3339Nano, string(text))
+	return err == nil && died.UnixNano() < q.Restored
 }
 
 // deadLetters is the work list of dead-lettering. The package comment describes the protocol.
@@ -277,7 +293,7 @@ func (p *Partition) FindLetters(ctx context.Context, q *LetterQuery) (found []ui
 		wanted[offset] = true
 	}
 	err = scanRecords(log, q.From, end, func(r *protocol.Record) {
-		if offset, mine := q.Source.Offset(r.Headers); mine && wanted[offset] {
+		if offset, mine := q.Source.Offset(r.Headers); mine && wanted[offset] && !q.predates(offset, r.Headers) {
 			found, wanted[offset] = append(found, offset), false
 		}
 	})

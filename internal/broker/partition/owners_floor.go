@@ -3,7 +3,7 @@ package partition
 import "github.com/millrace-mq/millrace/storage/offset"
 
 // FenceOwners takes the partition from every owner whose epoch is below floor, the epoch above which the topic's
-// owner epochs start. There are such owners only after a recovery raised the floor: they may have read messages that
+// owner epochs start. There are such owners only after a recovery or restore raised the floor: they may have read messages that
 // were lost, and their successors' epochs may have been lost too.
 func (p *Partition) FenceOwners(floor uint32) {
 	c := &p.commits

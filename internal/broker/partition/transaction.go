@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/boundary"
@@ -287,4 +288,11 @@ func (p *Partition) ReleaseTransactions() {
 	p.lockState()
 	defer p.unlockState()
 	p.transactions.heldUntil = 0
+}
+
+// PendingTargets returns the partitions that may lack messages of decided transactions.
+func PendingTargets(p *Partition) []txn.Target {
+	p.lockState()
+	defer p.unlockState()
+	return slices.Collect(p.transactions.outbox.Targets())
 }

@@ -59,6 +59,8 @@ type Internals interface {
 	Generations(topic uint64) map[string]uint32
 	// Space returns the size of the disk in bytes.
 	Space() (free, total uint64, err error)
+
+	Restorer
 }
 
 // Budget is the server's share of limits.inflight_bytes for reading and appending.

@@ -21,6 +21,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/server/operator"
 	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/broker/monitor"
+	"github.com/millrace-mq/millrace/internal/broker/restore"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -33,6 +34,8 @@ type Service struct {
 	Process operator.Process  // nil when the broker is embedded in another program
 	Cluster clusterinfo.Admin // nil on a standalone broker
 	Monitor *monitor.Monitor
+
+	Restores *restore.Table
 
 	Health        func() health.Report
 	Stats         func() []protocol.Stat

@@ -91,9 +91,14 @@ func (g *Group) copier(ctx context.Context, node meta.NodeID) func([]byte) ([]by
 		if err != nil {
 			return nil, err
 		}
-		g.n.copied.Add(uint64(len(reply)))
-		return reply, g.n.copy.pace(ctx, len(reply), g.n.cfg.CopyRate)
+		return reply, g.n.PaceCopy(ctx, len(reply))
 	}
+}
+
+// PaceCopy counts bytes that were copied from another node, and waits until they are within the CopyRate.
+func (n *Node) PaceCopy(ctx context.Context, size int) error {
+	n.copied.Add(uint64(size))
+	return n.copy.pace(ctx, size, n.cfg.CopyRate)
 }
 
 // copyFrom starts a job that copies files from a node, when one of slots is free. succeeded runs on the group's worker.

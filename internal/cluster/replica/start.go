@@ -35,7 +35,7 @@ type GroupConfig struct {
 
 	// Members are the group's first voters, equal on all of them, and count only when the replica is created. The
 	// first one campaigns at once. A replica that joins an existing group has none, and waits for the leader to add it.
-	// A log that already has frames must start as the only member, with an id from meta.Founder.
+	// A log that already has frames must be equal on all of them, with ids from meta.Founder or meta.Founders.
 	Members []meta.Replica
 
 	Host Host

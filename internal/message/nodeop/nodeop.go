@@ -43,6 +43,7 @@ const (
 	Groups     protocol.Opcode = 0xDA // a group coordinator's access to partitions
 	Follower   protocol.Opcode = 0xDB // to a leader: a forward.LogQuery; the reply is []forward.LogState
 	BackupRead protocol.Opcode = 0xDC // a clusterinfo.BackupRead; the reply is the data
+	Seed       protocol.Opcode = 0xE8 // a seedRequest: the node copies partitions of a restore with BackupRead
 	Clock      protocol.Opcode = 0xDD // the reply is a clockReport. Release 0.2.0 answers UNSUPPORTED
 	Activity   protocol.Opcode = 0xDE // a query of package monitor. Release 0.2.0 answers UNSUPPORTED
 	Archive    protocol.Opcode = 0xDF // an archiveRequest: the node copies what its replica lacks of another node's archive

@@ -1,0 +1,187 @@
+package broker
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"path"
+
+	"github.com/millrace-mq/millrace/broker/catalog"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/message/labels"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// This file makes a staged topic one of the broker's. Decision 193 describes the steps.
+
+func (b internals) CheckRestore(ctx context.Context, r *seam.Restore) error {
+	if err := cmp.Or(protocol.ValidClientTopic(r.Name), protocol.ValidClientTopic(r.Source), r.Settings.Check()); err != nil {
+		return err
+	}
+	if _, set := r.Settings.Get(protocol.SettingPartitions); set {
+		return &protocol.Error{Code: protocol.BadRequest, Detail: "a restore cannot change the number of partitions", Hint: "use millrace topics set afterwards"}
+	}
+	if _, err := b.catalog.current(ctx, r.Name); err == nil {
+		return errNameTaken(r.Name)
+	} else if !errors.Is(err, ErrUnknownTopic) {
+		return err
+	}
+	return b.requireLevel(meta.Level3) // also standalone, because the archive may hold anything that this release stores
+}
+
+func errNameTaken(name string) error {
+	return &protocol.Error{Code: protocol.Exists, Detail: fmt.Sprintf("topic %s exists, and a restore never replaces a topic", name),
+		Hint: "--as NAME restores it under another name"}
+}
+
+func (b internals) PrepareRestore(ctx context.Context, r *seam.Restore) (_ *seam.PreparedRestore, err error) {
+	s := &stagedTopic{Restore: r, broker: b.Broker, root: catalog.Dir(r.Name, r.ID) + stagedSuffix, unseed: func() {}}
+	defer func() {
+		if err != nil {
+			s.release()
+			b.log.Warn("a topic was not restored", "topic", r.Name, "error", err)
+		}
+	}()
+	if err := s.stage(ctx); err != nil {
+		return nil, err
+	}
+	if err := b.catalog.seedTopic(ctx, s); err != nil {
+		return nil, err
+	}
+	return &seam.PreparedRestore{Result: s.result, Commit: s.commit, Release: s.release}, nil
+}
+
+func (s *stagedTopic) commit(ctx context.Context) error {
+	b := s.broker
+	err := b.catalog.restoreTopic(ctx, s)
+	if errors.Is(err, ErrTopicExists) {
+		t, err := b.catalog.current(ctx, s.Name)
+		if err != nil {
+			return err
+		}
+		if t.id != s.ID { // otherwise an earlier attempt has created it
+			return errNameTaken(s.Name)
+		}
+	} else if err != nil {
+		return err
+	}
+	b.counts.created.Add(1)
+	b.log.Info("topic restored", "topic", s.Name, "id", s.result.ID, "from", s.Source, "cut", s.result.Cut, "pending_transactions", s.result.Pending)
+	return nil
+}
+
+func (s *stagedTopic) release() {
+	s.unseed()
+	if err := s.broker.options.FS.RemoveAll(s.root); err != nil {
+		s.broker.log.Warn("the files of a restore remain until the next start", "dir", s.root, "error", err)
+	}
+}
+
+func (b internals) SettleRestore(ctx context.Context, name string, id uint64) (created bool, err error) {
+	if err := cmp.Or(protocol.ValidClientTopic(name), b.requireLevel(meta.Level3)); err != nil || id == 0 {
+		return false, err
+	}
+	if err := b.catalog.abandonRestore(ctx, name, id); err != nil {
+		return false, err
+	}
+	t, err := b.catalog.current(ctx, name)
+	if errors.Is(err, ErrUnknownTopic) {
+		return false, nil
+	}
+	return err == nil && t.id == id, err
+}
+
+func (standalone) seedTopic(context.Context, *stagedTopic) error        { return nil }
+func (standalone) abandonRestore(context.Context, string, uint64) error { return nil }
+
+func (b standalone) restoreTopic(_ context.Context, s *stagedTopic) error {
+	b.origins.mu.Lock()
+	defer b.origins.mu.Unlock()
+	defer b.tellOrigins() // after admin is released
+	b.admin.Lock()
+	defer b.admin.Unlock()
+	mt, disk := s.topic, b.store.FS()
+	settings, err := catalog.SettingsOf(mt.Settings, nil)
+	if err != nil {
+		return err
+	}
+	if err := b.admitTopic(mt.Name, &settings); err != nil {
+		return err
+	}
+	if err := b.store.RaiseFormat(); err != nil {
+		return err
+	}
+	t := &Topic{broker: b.Broker, name: mt.Name, id: mt.ID, dir: catalog.Dir(mt.Name, mt.ID), made: settings.Partitions, epochs: meta.RestoredEpochs(mt.Epochs, b.epochs.Spent())}
+	t.settings.Store(&settings)
+	t.origins.Store(&mt.Origins)
+	t.labels.Store((*labels.Table)(&mt.Labels))
+	t.applySchemas(mt.Schemas)
+	t.applySubscriptions(mt)
+	for range 2 { // the previous copy must not be that of the old topic
+		if err := t.saved(&settings, t.made).Save(disk, s.dir); err != nil {
+			return err
+		}
+	}
+	if err := disk.Rename(s.dir, t.dir); err != nil {
+		return err
+	}
+	b.ids[t.id] = true
+	if err := errors.Join(disk.SyncDir(catalog.Root), disk.SyncDir(path.Dir(s.dir))); err != nil {
+		return b.undo(t, err)
+	}
+	// A recurring schedule can fire as soon as its partition is open, and must not reach one that is still opening.
+	t.parts.Store(new([]*Partition))
+	var opening []*Partition
+	for n := range uint32(settings.Partitions) {
+		opening = append(opening, t.placeholder(n, &protocol.Error{Code: protocol.Throttled, Detail: "the topic is being restored"}))
+	}
+	t.parts.Store(&opening)
+	parts := t.newPartitions(0, settings.Partitions)
+	if err := b.openNew(parts, &settings); err != nil {
+		return b.undo(t, err)
+	}
+	t.parts.Store(&parts)
+	b.topics.put(t)
+	b.counts.topicCount.Add(1)
+	b.topicsChanged()
+	return nil
+}
+
+func (m *clusterNode) seedTopic(ctx context.Context, s *stagedTopic) error {
+	cluster, ok := m.cluster.(seam.Seeder)
+	if !ok {
+		return protocol.Unsupported
+	}
+	t := s.topic
+	if _, set := t.Settings.Get(protocol.SettingReplicas); !set { // a standalone broker's
+		t.Settings = append(t.Settings, protocol.Setting{ID: protocol.SettingReplicas, Value: uint64(meta.Wanted(m.live.Load().Topic))})
+	}
+	release, err := cluster.Seed(ctx, s.Restore, t, s.dir)
+	if err != nil {
+		return err
+	}
+	s.unseed = release
+	if have, want := len(t.Partitions[0].Replicas), meta.Wanted(t.Settings); have < want {
+		s.note("each partition starts with %d of %d replicas; the others are copied when there are nodes for them", have, want)
+	}
+	return nil
+}
+
+func (m *clusterNode) restoreTopic(ctx context.Context, s *stagedTopic) error {
+	live, rest := m.live.Load(), *s.topic
+	c := meta.CreateTopic{Name: s.Name, ID: s.ID, Settings: rest.Settings, Placement: rest.Partitions, Restored: &rest, MaxTopics: live.Topics, MaxPartitions: live.Partitions}
+	rest.Settings, rest.Partitions = nil, nil
+	if err := m.propose(ctx, s.Name, meta.Command{CreateTopic: &c}); err != nil {
+		return err
+	}
+	if t := m.topicByID(s.ID); t != nil {
+		m.awaitLeaders(ctx, t, &leaderRequest{Op: opReconcile})
+	}
+	return nil
+}
+
+func (m *clusterNode) abandonRestore(ctx context.Context, name string, id uint64) error {
+	return m.propose(ctx, name, meta.Command{AbandonRestore: id})
+}

@@ -1,0 +1,199 @@
+package broker
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"path"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/millrace-mq/millrace/broker/catalog"
+	"github.com/millrace-mq/millrace/internal/base/plural"
+	"github.com/millrace-mq/millrace/internal/broker/backupfile"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/message/restorewire"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage/state"
+	"github.com/millrace-mq/millrace/storage/vfs"
+)
+
+const (
+	// stagedSuffix makes a directory one that catalog.Interrupted recognizes, so a start removes it.
+	stagedSuffix = ".new"
+	// maxListed bounds the names in a note.
+	maxListed = 20
+)
+
+// stagedTopic is a topic from a backup, in a data directory of its own.
+type stagedTopic struct {
+	*seam.Restore
+	broker *Broker
+	root   string // that directory, below the broker's
+
+	// set by stage
+	dir    string      // of the topic, below the broker's directory
+	topic  *meta.Topic // under its new name and id
+	result restorewire.Result
+
+	unseed func()
+}
+
+func (s *stagedTopic) note(format string, args ...any) {
+	s.result.Notes = append(s.result.Notes, fmt.Sprintf(format, args...))
+}
+
+// stage unpacks the topic, and prepares its logs for their new name.
+func (s *stagedTopic) stage(ctx context.Context) error {
+	b := s.broker
+	disk := b.options.FS // the store's would spend the reserve
+	got, err := backupfile.Unpack(ctx, s.Archive, disk, s.root, backupfile.Options{Only: []string{s.Source}, Room: backupfile.RoomOn(disk),
+		Now: func() time.Time { return time.Unix(0, b.Now()) }})
+	switch {
+	case errors.As(err, new(backupfile.DeclaredDamage)):
+		return &protocol.Error{Code: protocol.Corrupt, Detail: err.Error(),
+			Hint: "run millrace restore --allow-damage into an empty directory, then repair and backup there, and restore that archive"}
+	case errors.Is(err, backupfile.ErrRefused):
+		return &protocol.Error{Code: protocol.Corrupt, Detail: err.Error()}
+	case errors.As(err, new(backupfile.MissingTopic)):
+		return &protocol.Error{Code: protocol.UnknownTopic, Detail: err.Error(), Hint: "it has: " + cmp.Or(listed(got.Skipped), "no topic")}
+	case err != nil:
+		return err
+	}
+	s.result = restorewire.Result{Topic: s.Name, ID: catalog.FormatID(s.ID), Cut: time.Unix(0, got.Head.Cut.UnixNano()).UTC(), Notes: []string{}}
+	for _, p := range got.Partitions {
+		s.result.Records += p.Records
+		s.result.Bytes += p.Bytes
+	}
+
+	// The logs are opened under their old id, because a topic ignores the transactions that another id decided.
+	staged, err := openIdle(Options{FS: vfs.Folder(disk, s.root), Now: b.Now, Holder: "a restore", JournalBytes: -1})
+	if err != nil {
+		return err
+	}
+	if err := errors.Join(s.read(ctx, staged), staged.closeAll()); err != nil {
+		return err
+	}
+	s.noteDeadLetters(got.Skipped)
+	was := catalog.Dir(s.Source, got.Topics[0].ID)
+	s.dir = path.Join(s.root, was)
+	for n := range s.topic.Partitions {
+		number := strconv.Itoa(n)
+		log := vfs.Folder(disk, path.Join(s.dir, number))
+		if err := errors.Join(state.Move(log, path.Join(was, number), path.Join(catalog.Dir(s.Name, s.ID), number)), log.SyncDir(".")); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// read applies the requested changes to the topic of the staged broker, and describes it.
+func (s *stagedTopic) read(ctx context.Context, staged *Broker) error {
+	t, err := staged.Alter(s.Source, s.Settings)
+	if err != nil {
+		return err
+	}
+	for _, p := range t.Partitions() {
+		if err := p.Unavailable(); err != nil {
+			return &protocol.Error{Code: protocol.StorageFailed, Detail: "in the archive, " + CodeOf(err).Detail}
+		}
+	}
+	if err := s.redirectDeadLetters(ctx, t); err != nil {
+		return err
+	}
+	mt := t.metadata()
+	mt.Name, mt.ID, mt.Epochs = s.Name, s.ID, t.spent()
+	if origin, ok := strings.CutSuffix(s.Source, protocol.DeadLetterSuffix); ok && s.Name != s.Source && !slices.Contains(mt.Origins, anyOrigin) {
+		mt.Origins = slices.Concat(mt.Origins, []string{origin}) // its denies must still apply, and only the old name said so
+		slices.Sort(mt.Origins)
+		s.note("its dead letters still name %s as their origin, so a redrive sends them there", origin)
+	}
+	var targets []string
+	for n, p := range t.Partitions() {
+		mt.Partitions[n].Restored, mt.Partitions[n].RestoredEnd = s.broker.Now(), p.Visible().Offset
+		s.result.Pending += p.core.PendingTransactions()
+		for _, to := range partition.PendingTargets(p.core) {
+			targets = append(targets, fmt.Sprintf("%s/%d", to.Topic, to.Partition))
+		}
+	}
+	if s.result.Pending > 0 {
+		s.note("%s pending at the cut will not be completed: check whether the messages reached %s", plural.Count(s.result.Pending, "transaction"), listed(targets))
+	}
+	s.topic, s.result.Partitions, s.result.Subscriptions = mt, len(mt.Partitions), len(mt.Subscriptions)
+	return s.noteRetention(t)
+}
+
+// redirectDeadLetters keeps a copy under another name from writing to the original's own dead-letter topic.
+func (s *stagedTopic) redirectDeadLetters(ctx context.Context, t *Topic) error {
+	for _, sub := range t.subs.byName {
+		spec := sub.spec
+		switch {
+		case s.Name == s.Source:
+		case spec.DeadLetter == s.Name:
+			return &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("%s is the dead-letter topic of its subscription %s", s.Name, spec.Name), Hint: "choose another name"}
+		case spec.DeadLetter == s.Source+protocol.DeadLetterSuffix:
+			spec.DeadLetter = s.Name + protocol.DeadLetterSuffix
+			if err := protocol.ValidClientTopic(spec.DeadLetter); err != nil {
+				return err
+			}
+			if err := t.broker.catalog.alterSubscription(ctx, t, sub, spec); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// noteDeadLetters names the dead-letter topics that need the operator's attention. others are the archive's other topics.
+func (s *stagedTopic) noteDeadLetters(others []string) {
+	var missing, all []string
+	for _, sub := range s.topic.Subscriptions {
+		name := sub.Spec.DeadLetter
+		if name != protocol.NoDeadLetter {
+			all = append(all, name)
+		}
+		if _, exists := s.broker.topics.get(name); !exists && slices.Contains(others, name) {
+			missing = append(missing, name)
+		}
+	}
+	if len(all) > 0 && s.Name != s.Source {
+		s.note("its dead letters go to %s", listed(all))
+	}
+	if len(missing) > 0 {
+		s.note("its earlier dead letters are only in the archive: restore %s before a new one creates that topic", listed(missing))
+	}
+}
+
+// noteRetention warns of messages that may vanish soon after the restore.
+func (s *stagedTopic) noteRetention(t *Topic) error {
+	settings, now := t.Settings(), s.broker.Now()
+	if settings.Retention == 0 || int64(settings.Retention) > now || settings.Cleanup&protocol.CleanupDelete == 0 {
+		return nil
+	}
+	var old uint64
+	for _, p := range t.Partitions() {
+		kept, err := p.Resolve(protocol.Since(time.Unix(0, now).Add(-settings.Retention)))
+		if err != nil {
+			return err
+		}
+		old += kept - min(kept, p.Start())
+	}
+	if old > 0 {
+		s.note("retention may remove %s at once; to prevent that, restore with --set retention=DURATION", plural.Count(old, "old record"))
+	}
+	return nil
+}
+
+// listed joins the first of the distinct names.
+func listed(names []string) string {
+	names = slices.Compact(slices.Sorted(slices.Values(names)))
+	if more := len(names) - maxListed; more > 0 {
+		names = append(names[:maxListed], fmt.Sprintf("and %d more", more))
+	}
+	return strings.Join(names, ", ")
+}

@@ -1,0 +1,190 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"strings"
+	"time"
+
+	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/cmd/millrace/pace"
+	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/internal/base/parallel"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/internal/message/restorewire"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// RestoreTopic is the command topics restore.
+var RestoreTopic = cli.Command{
+	Name:    "topics restore",
+	Args:    "TOPIC FILE | -",
+	MinArgs: 2, MaxArgs: 2,
+	Summary: "Restore a topic from a backup into a running broker or cluster",
+	Help: "FILE comes from backup or cluster backup. The topic gets its messages, settings, schema, queues, group offsets, delayed messages and " +
+		"recurring schedules as of the backup, and a new ID. It needs the admin right, and never replaces an existing topic.\n" +
+		"The broker checks the archive as restore does, and copies the topic to the nodes of its replicas. Only then is the topic created, in one step, " +
+		"so an interrupted restore can be run again. Transactions that were pending at the cut are reported, not completed. " +
+		"A dead-letter topic is restored separately. With --as, dead letters go to NAME.dlq instead of TOPIC.dlq.\n" +
+		`With -o json: {"topic","id","cut","partitions","records","bytes","subscriptions","pending_transactions","notes":[]}. ` +
+		"The exit code is 6 if the archive is refused, and 3 if it lacks the topic.",
+	Prepare: `millrace produce orders hi -q; millrace backup data orders.tar --topic orders -q; millrace topics rm orders --yes`,
+	Examples: "millrace topics restore orders orders.tar # after it was deleted\n" +
+		"millrace topics restore orders orders.tar --as orders.old --set retention=90d # beside an existing one",
+	Setup: func(fs *flag.FlagSet) cli.RunFunc {
+		as := fs.String("as", "", "restore the topic under `NAME`")
+		var rate int64
+		cli.SizeVar(fs, &rate, "rate", 0, "send at most `SIZE` per second, such as 50MiB; 0 = no limit")
+		settings := verb.NewSettings(protocol.Settings)
+		fs.Var(settings, "set", "change a topic setting, as `NAME=VALUE`; repeatable")
+		return func(ctx context.Context, c *cli.Call) error {
+			name := cmp.Or(*as, c.Args[0])
+			if err := cmp.Or(protocol.ValidClientTopic(c.Args[0]), protocol.ValidClientTopic(name)); err != nil {
+				return err
+			}
+			from, size, err := openArchive(c, c.Args[1])
+			if err != nil {
+				return err
+			}
+			defer func() { _ = from.Close() }() // opened read-only
+			cl, err := verb.Open(ctx, c)
+			if err != nil {
+				return err
+			}
+			r := topicRestore{c: c, cl: cl, name: name, from: from, size: size, pace: pace.New(float64(rate), c.Now)}
+			result, err := r.run(ctx, &restorewire.Begin{Source: c.Args[0], Settings: settings.List})
+			if err = errors.Join(err, cl.Close()); err != nil {
+				return err
+			}
+			return c.Object(result, func(w io.Writer) { printRestored(w, result) })
+		}
+	},
+}
+
+func printRestored(w io.Writer, r *restorewire.Result) {
+	for _, note := range r.Notes {
+		fmt.Fprintf(w, "note    %s\n", cli.Printable(note))
+	}
+	fmt.Fprintf(w, "restored %s: %s, %s, %s, %s of logs, as of %s\n", r.Topic, cli.Plural(r.Partitions, "partition"), cli.Plural(int(r.Records), "record"),
+		cli.Plural(r.Subscriptions, "subscription"), cli.HumanSize(r.Bytes), r.Cut.Format(time.RFC3339Nano))
+}
+
+const (
+	chunksAtOnce = restorewire.Window / 2
+	windowPoll   = 5 * time.Millisecond  // while the node has no room for more chunks
+	statusPoll   = 50 * time.Millisecond // while it checks and copies
+)
+
+// topicRestore is the client's side of one restore.
+type topicRestore struct {
+	c    *cli.Call
+	cl   clusterinfo.Asker
+	name string
+	from io.Reader
+	size int64 // of the archive; 0 = unknown
+	pace *pace.Pace
+
+	id     restorewire.ID
+	status restorewire.Status // of the last poll
+}
+
+func (r *topicRestore) run(ctx context.Context, m *restorewire.Begin) (*restorewire.Result, error) {
+	if err := r.cl.Ask(ctx, protocol.OpRestoreBegin, r.name, m, &r.id); err != nil {
+		if errors.Is(err, protocol.Unsupported) && protocol.AsError(err).Hint == "" {
+			err = verb.Advised("UNSUPPORTED: this broker is too old to restore a topic while it runs; upgrade it first", err)
+		}
+		return nil, err
+	}
+	tell := func(action restorewire.Action) func(context.Context) {
+		return func(ctx context.Context) {
+			_ = r.cl.Ask(ctx, protocol.OpRestoreStep, r.name, &restorewire.Step{Restore: r.id.Restore, Action: action}, nil) // it expires otherwise
+		}
+	}
+	defer keepAlive(ctx, tell(restorewire.Poll), tell(restorewire.Cancel))()
+	err := r.upload(ctx)
+	if err == nil {
+		err = r.await(ctx)
+	}
+	if err != nil {
+		r.c.Notice("%s was not restored", r.name)
+		return nil, err
+	}
+	if err := r.cl.Ask(ctx, protocol.OpRestoreCommit, r.name, &r.id, nil); err != nil {
+		if !errors.Is(err, protocol.Exists) && !errors.Is(err, protocol.BadRequest) && !errors.Is(err, protocol.Quota) {
+			r.c.Notice("the restore is complete if millrace topics show %s gives the ID %s; otherwise run it again", r.name, r.status.Result.ID)
+		}
+		return nil, err
+	}
+	return r.status.Result, nil
+}
+
+// poll updates the status until ready accepts it or it has a result.
+func (r *topicRestore) poll(ctx context.Context, every time.Duration, ready func() bool) error {
+	for {
+		if err := r.cl.Ask(ctx, protocol.OpRestoreStep, r.name, &restorewire.Step{Restore: r.id.Restore}, &r.status); err != nil {
+			return err
+		}
+		if e := r.status.Failure; e != nil && e.Code == protocol.Corrupt { // its own text would add a range of offsets
+			return verb.Advised(strings.TrimSuffix(e.Detail+"; "+e.Hint, "; "), e)
+		} else if e != nil {
+			return e
+		}
+		if ready() || r.status.Result != nil {
+			return nil
+		}
+		if err := sleep.For(ctx, every); err != nil {
+			return err
+		}
+	}
+}
+
+// upload sends the archive. The node stops reading at its end, so whatever follows may remain unsent.
+func (r *topicRestore) upload(ctx context.Context) error {
+	p := r.c.StartProgress("upload", "bytes", r.size)
+	defer p.Finish()
+	buf := make([]byte, restorewire.ChunkBytes)
+	for next, more := uint64(0), true; more && r.status.Result == nil; {
+		var batch []*restorewire.Step
+		for ; more && len(batch) < chunksAtOnce; next++ {
+			n, err := io.ReadFull(r.from, buf)
+			more = err == nil
+			if !more && !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF) {
+				return err
+			}
+			if err := r.pace.Wait(ctx, int64(n)); err != nil {
+				return err
+			}
+			p.Add(int64(n))
+			batch = append(batch, &restorewire.Step{Restore: r.id.Restore, Action: restorewire.Write, Chunk: next, Data: string(buf[:n])})
+		}
+		send := func(m *restorewire.Step) error { return r.cl.Ask(ctx, protocol.OpRestoreStep, r.name, m, nil) }
+		if err := cmp.Or(parallel.Errors(batch, chunksAtOnce, send)...); err != nil {
+			return err
+		}
+		if err := r.poll(ctx, windowPoll, func() bool { return next+chunksAtOnce <= r.status.Next+restorewire.Window }); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// await waits until the topic is checked and on the nodes of its replicas.
+func (r *topicRestore) await(ctx context.Context) error {
+	r.c.Notice("checking the logs")
+	if err := r.poll(ctx, statusPoll, func() bool { return r.status.ToCopy > 0 }); err != nil || r.status.ToCopy == 0 {
+		return err
+	}
+	p := r.c.StartProgress("replicate", "bytes", r.status.ToCopy)
+	defer p.Finish()
+	var shown int64
+	return r.poll(ctx, statusPoll, func() bool {
+		p.Add(r.status.Copied - shown)
+		shown = r.status.Copied
+		return false
+	})
+}

@@ -1,0 +1,253 @@
+package cluster
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"maps"
+	"path"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+
+	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/internal/base/parallel"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/broker/backupfile"
+	"github.com/millrace-mq/millrace/internal/broker/leadercall"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/internal/message/nodeop"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/vfs"
+)
+
+// The node that has unpacked a topic offers its files as it does those of a backup, under the topic's id, and the nodes
+// of the future replicas copy them into backupfile.SeedRoot. Each of them holds that backup for as long as the restore runs.
+
+// seedRequest asks a node to copy partitions from the sender.
+type seedRequest struct {
+	Name       string `json:"name"`
+	ID         uint64 `json:"id"`
+	Partitions []int  `json:"partitions"`
+}
+
+// Seed implements seam.Seeder.
+func (n *Node) Seed(ctx context.Context, r *seam.Restore, t *meta.Topic, dir string) (release func(), err error) {
+	if err := n.backups.begin(t.ID, n.log); err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	var renewing sync.WaitGroup
+	renewing.Go(func() {
+		for sleep.For(ctx, backupLife/6) == nil {
+			n.tellBackup(t.ID, stepRenew)
+		}
+	})
+	release = func() {
+		cancel(nil)
+		renewing.Wait()
+		n.tellBackup(t.ID, stepEnd)
+	}
+	wanted, err := n.offerSeed(ctx, r, t, dir)
+	if err == nil {
+		parallel.Each(slices.Collect(maps.Keys(wanted)), meta.MaxNodes, func(node meta.NodeID) {
+			if _, err := leadercall.Send[struct{}](ctx, n.net.Call, node, nodeop.Seed, seedRequest{t.Name, t.ID, wanted[node]}); err != nil {
+				e := *protocol.AsError(err)
+				if e.Detail == errNoBackup.Detail {
+					e.Detail, e.Hint = "the restore was given up, because a node restarted or was cut off", ""
+				}
+				if e.Code == protocol.UnknownOutcome { // of the copy; that of the restore is known
+					e.Code = protocol.NoQuorum
+				}
+				e.Detail, e.Hint = fmt.Sprintf("copy to node %s: %s", n.member(node).Name(), e.Detail), cmp.Or(e.Hint, "run it again")
+				cancel(&e)
+			}
+		})
+		err = context.Cause(ctx)
+	}
+	if err != nil {
+		release()
+		return nil, err
+	}
+	return release, nil
+}
+
+// offerSeed places the partitions and offers their files. It returns the partitions that each other node has to copy.
+func (n *Node) offerSeed(ctx context.Context, r *seam.Restore, t *meta.Topic, dir string) (map[meta.NodeID][]int, error) {
+	disk, seed := n.options.Disk, seedDir(t.Name, t.ID)
+	defer n.seeded.notify()
+	if err := moveDurably(disk, dir, seed); err != nil {
+		return nil, err
+	}
+	if err := n.Sync(ctx); err != nil {
+		return nil, err
+	}
+	plan := meta.CreateTopic{Settings: t.Settings}
+	n.read(func(s *meta.State) { s.Place(&meta.Command{CreateTopic: &plan}, n.fit) })
+	offer := seedOffer{disk: vfs.Folder(disk, seed), copied: &r.Copied}
+	wanted, total := map[meta.NodeID][]int{}, int64(0)
+	for i, p := range plan.Placement {
+		up := slices.DeleteFunc(p.Nodes(), func(node meta.NodeID) bool { return !n.net.Up(node) })
+		if len(up) <= len(p.Replicas)/2 {
+			return nil, &protocol.Error{Code: protocol.NoQuorum, Detail: fmt.Sprintf("only %d nodes are up for %d replicas", len(up), len(p.Replicas)), Hint: "see millrace cluster status"}
+		}
+		m, err := readManifest(vfs.Folder(offer.disk, strconv.Itoa(i)))
+		if err != nil {
+			return nil, err
+		}
+		t.Partitions[i].Replicas = meta.Founders(up, m.Term)
+		size, err := offer.add(strconv.Itoa(i))
+		if err != nil {
+			return nil, err
+		}
+		for _, node := range up {
+			if node != n.self {
+				wanted[node] = append(wanted[node], i)
+				total += size
+			}
+		}
+	}
+	r.ToCopy.Store(total)
+	return wanted, n.backups.add(t.ID, offer.files)
+}
+
+// seedOffer is the files of a topic.
+type seedOffer struct {
+	disk   vfs.FS
+	copied *atomic.Int64
+	files  []storage.ImageFile
+}
+
+// add adds the files below dir, and returns their size.
+func (o *seedOffer) add(dir string) (size int64, err error) {
+	entries, err := o.disk.ReadDir(dir)
+	if err != nil {
+		return 0, err
+	}
+	for _, e := range entries {
+		name := path.Join(dir, e.Name)
+		if !e.Dir {
+			o.files = append(o.files, storage.ImageFile{Name: name, Size: e.Size, File: offeredFile{offer: o, name: name}})
+		} else if e.Size, err = o.add(name); err != nil {
+			return 0, err
+		}
+		size += e.Size
+	}
+	return size, nil
+}
+
+// offeredFile is open only during a read, so a topic may have any number. A held backup calls no other method.
+type offeredFile struct {
+	vfs.File
+	offer *seedOffer
+	name  string
+}
+
+// ReadAt implements vfs.File.
+func (f offeredFile) ReadAt(p []byte, pos int64) (int, error) {
+	file, err := f.offer.disk.Open(f.name)
+	if err != nil {
+		return 0, err
+	}
+	n, err := file.ReadAt(p, pos)
+	f.offer.copied.Add(int64(n))
+	return n, errors.Join(err, file.Close())
+}
+
+func (n *Node) serveSeed(ctx context.Context, from meta.NodeID, request []byte) ([]byte, error) {
+	var q seedRequest
+	if json.Unmarshal(request, &q) != nil || protocol.ValidTopic(q.Name) != nil {
+		return nil, errMalformed
+	}
+	if err := n.backups.begin(q.ID, n.log); err != nil {
+		return nil, err
+	}
+	defer n.seeded.notify()
+	if err := n.copySeed(ctx, from, &q); err != nil {
+		n.backups.end(q.ID)
+		return nil, broker.CodeOf(err)
+	}
+	return json.Marshal(struct{}{})
+}
+
+// copySeed stores partitions durably, and verifies them.
+func (n *Node) copySeed(ctx context.Context, from meta.NodeID, q *seedRequest) error {
+	open := func(file int) io.Reader {
+		return &heldReader{ctx: ctx, n: n, next: clusterinfo.BackupRead{Backup: q.ID, Node: uint64(from), File: uint32(file)}}
+	}
+	var files []clusterinfo.BackupFile
+	if err := json.NewDecoder(open(0)).Decode(&files); err != nil {
+		return err
+	}
+	disk, seed := n.options.Disk, seedDir(q.Name, q.ID)
+	for _, number := range q.Partitions {
+		log, dirs := strconv.Itoa(number), map[string]bool{}
+		for i, f := range files {
+			if !strings.HasPrefix(f.Name, log+"/") {
+				continue
+			}
+			name := seed + "/" + f.Name
+			if !fs.ValidPath(name) {
+				return errMalformed
+			}
+			dirs[path.Dir(name)] = true
+			if err := vfs.MakeDir(disk, path.Dir(name)); err != nil {
+				return err
+			}
+			if err := backupfile.WriteFile(ctx, disk, name, f.Size, open(i+1), backupfile.RoomOn(disk)); err != nil {
+				return err
+			}
+		}
+		for dir := range dirs {
+			if err := disk.SyncDir(dir); err != nil {
+				return err
+			}
+		}
+		checked, err := storage.Check(vfs.Folder(disk, backupfile.SeedRoot), path.Join(path.Base(seed), log), nil)
+		if err != nil {
+			return err
+		}
+		if len(checked.Damage) > 0 {
+			return &protocol.Error{Code: protocol.StorageFailed, Detail: fmt.Sprintf("its copy of %s is damaged", checked.Damage[0].File)}
+		}
+	}
+	return nil
+}
+
+// heldReader reads a file that another node holds, at this node's CopyRate.
+type heldReader struct {
+	ctx    context.Context
+	n      *Node
+	next   clusterinfo.BackupRead
+	unread []byte
+}
+
+// Read implements io.Reader.
+func (r *heldReader) Read(p []byte) (int, error) {
+	if len(r.unread) == 0 {
+		chunk, err := r.n.net.Call(r.ctx, meta.NodeID(r.next.Node), nodeop.BackupRead, r.next.AppendTo(nil))
+		if err != nil {
+			return 0, err
+		}
+		if len(chunk) == 0 {
+			return 0, io.EOF
+		}
+		if err := r.n.raft.PaceCopy(r.ctx, len(chunk)); err != nil {
+			return 0, err
+		}
+		r.unread = chunk
+		r.next.Position += uint64(len(chunk))
+	}
+	n := copy(p, r.unread)
+	r.unread = r.unread[n:]
+	return n, nil
+}
