@@ -24,6 +24,8 @@ var holdFlags = []string{"--upgrade.hold", meta.PreviousRelease}
 var newFeatures = []string{
 	"topics set " + loadTopic + " min_compaction_lag=1h",
 	"schema set " + copyTopic + " - --yes",
+	"subs set " + loadTopic + " workers rate=5/s",
+	"topics restore held held.tar --as again",
 }
 
 // command runs a line against the node, whose directory has the password.
@@ -86,11 +88,11 @@ func holdAndGoBack(t *testing.T, old string, nodes []*nodeProcess) {
 	_, body, err := fetch(http.MethodGet, first.HTTP, "/healthz", "")
 	require.NoError(t, err)
 	require.Contains(t, string(body), "the upgrade is held")
+	first.command(t, current, "produce held value", true)
+	first.command(t, current, backup+"held.tar", true)
 	for _, line := range newFeatures {
 		require.Contains(t, first.command(t, current, line, false), "the upgrade is held", line)
 	}
-	first.command(t, current, "produce held value", true)
-	first.command(t, current, backup+"held.tar", true)
 
 	// The old release gets a crashed node, and in a cluster also stopped ones.
 	require.NoError(t, first.cmd.Process.Kill())
