@@ -173,7 +173,7 @@ func (n *Node) askLeader(ctx context.Context, p meta.PartitionID, op peer.Op, re
 	err = leadercall.Policy{}.Retry(search, leadercall.Repeatable, func() error {
 		leader, err := n.leaders.await(search, p)
 		if err == nil {
-			reply, err = n.net.Call(ctx, leader, op, request)
+			reply, err = n.callLeader(ctx, p, leader, op, request)
 		}
 		switch {
 		case errors.Is(err, protocol.NotLeader):

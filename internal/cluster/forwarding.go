@@ -73,7 +73,7 @@ func (f forwarding) CaughtUp() bool { return f.n.CaughtUp() }
 
 // Call implements forward.Cluster.
 func (f forwarding) Call(ctx context.Context, node uint64, op protocol.Opcode, request []byte) ([]byte, error) {
-	return f.n.net.Call(ctx, meta.NodeID(node), op, request)
+	return f.n.callNode(ctx, meta.NodeID(node), op, request)
 }
 
 // Handle implements forward.Cluster.

@@ -306,7 +306,7 @@ func (n *Node) Call(ctx context.Context, p meta.PartitionID, request []byte) ([]
 	if err != nil {
 		return nil, err
 	}
-	return n.net.Call(ctx, leader, nodeop.Partition, append(appendPartition(nil, p), request...))
+	return n.callLeader(ctx, p, leader, nodeop.Partition, append(appendPartition(nil, p), request...))
 }
 
 func (n *Node) servePartition(ctx context.Context, _ meta.NodeID, request []byte) ([]byte, error) {

@@ -1,0 +1,56 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/cluster/peer"
+	"github.com/millrace-mq/millrace/internal/cluster/replica"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// A node whose disk hangs stays up and never answers the calls that wait for that disk. Their callers have to give up,
+// or they would wait for their own deadlines long after another node has taken over.
+
+var errAbandoned = &protocol.Error{Code: protocol.UnknownOutcome, Detail: "the leader was replaced, or its disk stalled, before it replied"}
+
+// callLeader calls the leader of a group, and gives up when another node leads it.
+func (n *Node) callLeader(ctx context.Context, p meta.PartitionID, leader meta.NodeID, op peer.Op, request []byte) ([]byte, error) {
+	return n.callUnless(ctx, leader, op, request, func() bool {
+		current, _ := n.Leader(p)
+		return current != 0 && current != leader
+	})
+}
+
+// callNode is for calls that may concern several partitions. It gives up when the node says that its disk is stalled.
+func (n *Node) callNode(ctx context.Context, node meta.NodeID, op peer.Op, request []byte) ([]byte, error) {
+	return n.callUnless(ctx, node, op, request, func() bool { return n.raft.Unfit(node)&replica.StalledDisk != 0 })
+}
+
+// callUnless ends a call with errAbandoned once futile has been true twice in a row. The time between lets a former
+// leader that works give its own answer.
+func (n *Node) callUnless(ctx context.Context, node meta.NodeID, op peer.Op, request []byte, futile func() bool) ([]byte, error) {
+	if node == n.self { // the handler runs on this goroutine
+		return n.net.Call(ctx, node, op, request)
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	interval := n.options.ElectionTimeout / 2
+	watch := time.AfterFunc(interval, func() { // most calls end sooner, and need no goroutine
+		for ctx.Err() == nil {
+			before := futile()
+			if sleep.For(ctx, interval) == nil && before && futile() {
+				cancel(errAbandoned)
+			}
+		}
+	})
+	defer watch.Stop()
+	reply, err := n.net.Call(ctx, node, op, request)
+	if errors.Is(err, context.Canceled) && context.Cause(ctx) == errAbandoned {
+		err = errAbandoned
+	}
+	return reply, err
+}
