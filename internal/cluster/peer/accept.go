@@ -84,6 +84,7 @@ func (n *Net) serve(nc net.Conn) {
 			k.echo(nc)
 		}
 	case forStream:
+		k.probeDue.Store(true)
 		if n.onStream != nil {
 			n.onStream(remote.Node, nc)
 			return
@@ -142,6 +143,9 @@ func (k *nodeLink) receive(nc net.Conn, p purpose) {
 		}
 		switch op := f.Opcode(); f.Magic() {
 		case protocol.MagicPing:
+			if p == forCalls && len(f.payload) > 0 {
+				out.padded(protocol.MagicPong, padding[:])
+			}
 			pings.pong()
 		case protocol.MagicPeer:
 			if receive := n.receivers[op]; receive != nil {

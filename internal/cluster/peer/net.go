@@ -314,6 +314,7 @@ func (n *Net) Stream(ctx context.Context, to meta.NodeID) (net.Conn, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(s.life, cancel)()
+	k.probeDue.Store(true)
 	nc, _, err := k.connect(ctx, s.route, forStream)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %v", unreachable(to), err)

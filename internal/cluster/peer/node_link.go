@@ -28,6 +28,10 @@ type nodeLink struct {
 	session atomic.Pointer[session] // nil while the node is down
 	build   atomic.Pointer[Build]   // nil until the first handshake
 
+	// probeDue asks for a large ping, because the session may carry only small packets while others are lost. It is set
+	// when a stream opens, which may replace a stalled one, and when the node's own session fails.
+	probeDue atomic.Bool
+
 	patience patience
 	answers  answers
 

@@ -55,7 +55,6 @@ func (n *Net) relay(from meta.NodeID, in net.Conn) {
 	if source == nil {
 		return
 	}
-	defer context.AfterFunc(source.life, func() { hangUp(in) })()
 	count := n.relaying.Add(1)
 	defer n.relaying.Add(-1)
 

@@ -146,6 +146,53 @@ func TestThirdNodeRelaysUntilTheLinkIsBack(t *testing.T) {
 	}
 }
 
+// deafConn receives nothing from its first large packet on, while lossy is set.
+type deafConn struct {
+	net.Conn
+	lossy *atomic.Bool
+}
+
+func (c deafConn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	if n > 1500 && c.lossy.Load() {
+		io.Copy(io.Discard, c.Conn)
+		return 0, io.EOF
+	}
+	return n, err
+}
+
+func TestLossOfLargeRepliesIsFoundWhenAStreamOpens(t *testing.T) {
+	for _, from := range []meta.NodeID{1, 2} {
+		testenv.Run(t, func(t *testing.T) {
+			var lossy atomic.Bool
+			var second atomic.Value // the address of node 2
+			m := startMesh(t, 3, func(o *Options) {
+				dial := o.Dial
+				switch o.Self {
+				case 1:
+					o.Dial = func(ctx context.Context, addr string) (net.Conn, error) {
+						nc, err := dial(ctx, addr)
+						if second.Load() == addr {
+							nc = deafConn{nc, &lossy}
+						}
+						return nc, err
+					}
+				case 2:
+					second.Store(o.Addr)
+				}
+			})
+			m.Drop(1) // it may have dialed before the address was stored
+			testenv.Sleep(time.Second)
+			lossy.Store(true)
+			stream, err := m.nodes[from].Stream(t.Context(), 3-from)
+			require.NoError(t, err)
+			defer stream.Close()
+			testenv.Sleep(rerouted)
+			require.EqualValues(t, 3, m.relayOf(t))
+		})
+	}
+}
+
 func TestRelayCannotReadTLS(t *testing.T) {
 	for _, encrypted := range []bool{false, true} {
 		testenv.Run(t, func(t *testing.T) {

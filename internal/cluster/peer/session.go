@@ -23,6 +23,9 @@ const (
 	probeSize = 16 << 10
 )
 
+// padding is the payload of a large ping and of its answer, which tests the way back.
+var padding [probeSize]byte
+
 var errOneWay = errors.New("it answers, but has no working connection to this node; check that it can reach this node's listen.peer")
 
 // session is the three connections that this node dialed to another.
@@ -76,8 +79,8 @@ func (k *nodeLink) serve(ctx context.Context, s *session) {
 	}
 	k.patience.ping()
 	s.lanes[Control].ping(nil)
-	s.lanes[Data].ping(make([]byte, probeSize))
-	s.calls.out.ping(make([]byte, probeSize))
+	s.lanes[Data].ping(padding[:])
+	s.calls.out.ping(padding[:])
 
 	ticker := time.NewTicker(n.options.Timeout / pingsPerTimeout)
 	defer ticker.Stop()
@@ -107,6 +110,9 @@ func (k *nodeLink) ping(s *session) error {
 	if unanswered, down := k.patience.ping(); down {
 		return fmt.Errorf("no answer for %s", interval*time.Duration(unanswered))
 	}
+	if k.probeDue.Swap(false) {
+		s.calls.out.ping(padding[:])
+	}
 	limit := max(stalledTicks, k.patience.limit()+1)
 	for i, out := range s.senders() {
 		watch, name := &s.silence[i], [...]purpose{forControl, forData, forCalls}[i]
@@ -123,8 +129,13 @@ func (k *nodeLink) ping(s *session) error {
 }
 
 func (s *sender) ping(payload []byte) {
+	s.padded(protocol.MagicPing, payload)
+}
+
+// padded queues a PING or PONG with a payload.
+func (s *sender) padded(class protocol.Magic, payload []byte) {
 	var h protocol.Header
-	h.PutPing(protocol.MagicPing, 0, 0)
+	h.PutPing(class, 0, 0)
 	h.SetSizes(0, uint32(len(payload)))
 	s.put(h, Message{Body: payload}) // a full queue has earlier pings
 }
@@ -137,6 +148,7 @@ func (k *nodeLink) review(s *session) {
 	k.answers.setConnected(true)
 	switch {
 	case !s.mutual.Load():
+		k.probeDue.Store(true)
 		k.down(s, errOneWay)
 	case k.session.Load() == nil:
 		k.publish(s)
