@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/api/partial"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -40,10 +41,14 @@ type QueueStatus struct {
 // Statuses returns a job's status in the first 64 queues of its topic that the caller may see. It is an addition to
 // a trace, so it leaves out what it cannot get, such as everything with a broker of version 0.3.0.
 func Statuses(ctx context.Context, cl *client.Client, topic string, job client.Job) (list []QueueStatus) {
-	ctx, cancel := context.WithTimeout(ctx, 2*time.Second) // the list of queues waits for every partition
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
+	available, err := partial.Look(ctx, cl, topic)
+	if err != nil {
+		return nil
+	}
 	var queues protocol.SubscriptionListReply
-	if cl.Ask(ctx, protocol.OpSubscriptionList, topic, &protocol.SubscriptionList{}, &queues) != nil {
+	if cl.Ask(ctx, available.ListOpcode(topic), topic, &protocol.SubscriptionList{}, &queues) != nil {
 		return nil
 	}
 	for i := range queues.Items {
