@@ -2,7 +2,7 @@ package queue
 
 import "github.com/millrace-mq/millrace/protocol"
 
-// maxExamined bounds the leases, retry timers or keys that one call in this file looks at.
+// maxExamined bounds the leases, retry timers or keys that MostFailed and EachBusyKey look at.
 const maxExamined = 50_000
 
 // Returned returns the number of messages that can be leased again after a delivery, or after waiting for their keys.
@@ -82,4 +82,17 @@ func (q *Queue) EachBusyKey(f func(head, first, waiting uint64, failed bool)) (t
 		}
 	}
 	return uint64(len(o.aside))
+}
+
+// Snoozed returns the number of retrying messages that have used no attempt. It looks at every retry timer.
+func (q *Queue) Snoozed() (n uint64) {
+	if q.delays == nil {
+		return 0
+	}
+	for _, h := range *q.delays {
+		if h.attempts == 0 {
+			n += uint64(h.left)
+		}
+	}
+	return n
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/internal/api/partial"
 	"github.com/millrace-mq/millrace/internal/api/setting"
 	"github.com/millrace-mq/millrace/internal/base/plural"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
@@ -225,6 +226,13 @@ var schemaShowCommand = cli.Command{
 				s, err := cl.DescribeSchema(ctx, c.Args[0], uint32(min(version, math.MaxUint32)))
 				if err != nil {
 					return err
+				}
+				view, err := partial.Look(ctx, cl, s.Topic)
+				if err != nil {
+					return err
+				}
+				if missing := view.Unavailable(s.Topic); len(missing) > 0 {
+					c.Notice("the violations leave out %s: %v", partial.Name(missing), view.Reason(s.Topic))
 				}
 				var indented bytes.Buffer
 				if err := json.Indent(&indented, s.Document, "", "  "); err != nil {

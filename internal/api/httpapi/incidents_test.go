@@ -56,6 +56,8 @@ func (s scene) workers(n int, takes time.Duration) {
 			switch string(d.Value) {
 			case "fails":
 				return errors.New("no such\naccount")
+			case "snoozes":
+				return client.Snooze(time.Hour, nil)
 			case "hangs":
 				<-running.Done()
 			}
@@ -152,6 +154,28 @@ func TestIncidentsAreDiagnosed(t *testing.T) {
 			s.traffic(30)
 			s.workers(6, 0)
 		}, 55, activity.Behind, `^Job t/\d@0 blocks 4 later jobs of the key "k0": it has been leased for 55 seconds\.$`},
+		{"the rate is the limit", `"rate":"1/s"`, func(s scene) {
+			s.fill("t", 300)
+			s.workers(6, 0)
+		}, 35, activity.Draining, `; the queue's rate of 1/s is the limit\.$`},
+		{"a low rate is no stall", `"rate":"1/h"`, func(s scene) {
+			s.publish("k0", "job")
+			s.publish("k0", "job")
+			s.workers(1, 0)
+		}, 75, activity.Behind, `; the queue's rate of 1/h is the limit( in 1 of \d partitions, which share it equally)?\.$`},
+		{"workers are slower than the rate", `"rate":"3/s"`, func(s scene) {
+			s.fill("t", 300)
+			s.workers(1, 5*time.Second)
+		}, 35, activity.Draining, `^[^;]*$`},
+		{"a snooze is no failure", "", func(s scene) {
+			s.publish("k0", "snoozes")
+			s.workers(1, 0)
+		}, 15, activity.Snoozed, `^Workers have snoozed 1 job\.$`},
+		{"a snoozed job blocks its key", ordered, func(s scene) {
+			s.publish("k0", "snoozes")
+			s.publish("k0", "job")
+			s.workers(1, 0)
+		}, 15, activity.Stalled, `^Job t/\d@0 blocks 1 later job of the key "k0": it waits for its next attempt; workers have snoozed 1 job\.$`},
 		{"an SQS handler throws", `"visibility":"5s"`, func(s scene) {
 			s.fill("t", 20)
 			s.every(time.Second, func(int) { s.ok("POST" + q + "/receive?consumer=sqs+10.0.0.7") })

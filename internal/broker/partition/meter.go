@@ -25,8 +25,8 @@ const pastIntervals = int(activity.Window/activity.Interval) - 1
 
 // tally counts messages.
 type tally struct {
-	published, acked, dead, failed, lost, expired, handled uint64
-	handlerNanos                                           float64
+	published, acked, dead, failed, lost, expired, snoozed, handled uint64
+	handlerNanos                                                    float64
 }
 
 type interval struct {
@@ -50,6 +50,8 @@ func (m *meter) count(items []protocol.Settled, now int64) {
 		switch it.Verb {
 		case protocol.SettledAcked:
 			t.acked, m.finished = t.acked+n, now
+		case protocol.SettledSnoozed:
+			t.snoozed += n
 		case protocol.SettledRetry:
 			t.failed += n
 		case protocol.SettledLost:
@@ -141,7 +143,7 @@ func (m *meter) last(n int, end uint64, now int64) interval {
 		}
 		p := &m.past[i]
 		sum = interval{tally{sum.published + p.published, sum.acked + p.acked, sum.dead + p.dead, sum.failed + p.failed, sum.lost + p.lost,
-			sum.expired + p.expired, sum.handled + p.handled, sum.handlerNanos + p.handlerNanos}, sum.length + p.length}
+			sum.expired + p.expired, sum.snoozed + p.snoozed, sum.handled + p.handled, sum.handlerNanos + p.handlerNanos}, sum.length + p.length}
 	}
 	sum.length = min(sum.length, age(m.began, now))
 	return sum

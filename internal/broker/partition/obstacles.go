@@ -12,6 +12,10 @@ func (q *queueState) readObstacles(r *activity.Reading, log *storage.Log, now in
 	if offset, failures := q.machine.MostFailed(now - int64(activity.StuckAfter)); failures >= activity.RepeatedFailures {
 		r.Failing = q.describeJob(activity.Job{Offset: offset}, log, now)
 	}
+	r.Snoozed = q.machine.Snoozed()
+	if q.atRate(now) {
+		r.AtRate, r.Rate = 1, q.limiter.perDay
+	}
 	var busiest, blocking activity.Job
 	oldest := q.machine.OldestFresh()
 	r.BehindKeys = q.machine.EachBusyKey(func(head, first, waiting uint64, failed bool) {
@@ -40,6 +44,17 @@ func (q *queueState) readObstacles(r *activity.Reading, log *storage.Log, now in
 		waited = max(waited, age(appendedAt(log, oldest), now))
 	}
 	r.NotReady = max(0, r.Oldest-waited)
+}
+
+// atRate reports whether the rate is what keeps ready jobs from workers. The limiter alone cannot tell: it also holds
+// back a job for a moment after each lease of a slow worker.
+func (q *queueState) atRate(now int64) bool {
+	if !q.limiter.limiting(now) || q.machine.Ready() == 0 {
+		return false
+	}
+	recent := q.meter.last(1, q.machine.End(), now)
+	allowed := float64(q.limiter.perDay) * recent.length.Hours() / 24 / float64(q.part.topic.Settings().Partitions)
+	return float64(recent.acked+recent.failed+recent.snoozed+q.machine.Counts().Leased+1) >= 0.8*allowed
 }
 
 // describeJob completes a job that has its offset.

@@ -20,6 +20,7 @@ const (
 	Healthy       State = "healthy"
 	Expiring      State = "expiring"
 	JobFailing    State = "job_failing"
+	Snoozed       State = "snoozed"
 	NoMember      State = "no_member"
 	Measuring     State = "measuring"
 	Draining      State = "draining"
@@ -38,7 +39,7 @@ const (
 func (s State) NeedsAttention() bool { return s != Idle && s != Healthy }
 
 // byUrgency has the states that need attention, the least urgent first.
-var byUrgency = []State{Measuring, Draining, Paused, Unknown, Behind, DeadLetters, JobFailing, FallingBehind, NoMember, Failing, Stalled, NoWorker, Expiring, Unavailable}
+var byUrgency = []State{Measuring, Draining, Snoozed, Paused, Unknown, Behind, DeadLetters, JobFailing, FallingBehind, NoMember, Failing, Stalled, NoWorker, Expiring, Unavailable}
 
 // Urgency orders the overview. It is 0 for a state that needs no attention.
 func (s State) Urgency() int { return slices.Index(byUrgency, s) + 1 }
@@ -146,8 +147,8 @@ func (e *evidence) cause() (State, string) {
 			sentence += ", mostly because their leases expire: workers crash, or take longer than the visibility"
 		}
 		return Failing, sentence
-	case e.Retrying > e.Ready+e.Leased && rates.Acked == 0:
-		return Failing, waiting(e.Retrying, "failed job") + " for the next attempt"
+	case e.Retrying-e.Snoozed > e.Ready+e.Leased && rates.Acked == 0:
+		return Failing, waiting(e.Retrying-e.Snoozed, "failed job") + " for the next attempt"
 	case e.backlog() == 0 && rates == Rates{}:
 		return Idle, "The queue is empty"
 	case e.Ready == 0:
@@ -156,6 +157,10 @@ func (e *evidence) cause() (State, string) {
 		return Healthy, "Workers keep up: no job has waited for more than " + span(promptWait.Seconds())
 	case e.Unmeasured > e.Ready/2 || rates.finished() == 0 && e.Leased > 0 && e.longestLease < Interval:
 		return Measuring, waiting(e.Ready, "job") + ", and it is too early to tell how fast workers finish them"
+	case rates.finished() == 0 && e.rateBound() && e.Leased == 0: // the rate is below one job per Window
+		return Behind, waiting(e.Ready, "job")
+	case rates.finished() == 0 && e.Snoozed > 0 && e.Leased == 0:
+		return Stalled, waiting(e.Ready, "job") + ", and workers finish none"
 	case rates.finished() == 0 && e.Leased > 0:
 		return Stalled, fmt.Sprintf("%s %s %s, the oldest for %s, and %s finished none for %s", plural.Count(e.holders, "worker"), plural.Choose(e.holders, "holds", "hold"),
 			count(e.Leased, "job"), span(e.longestLease.Seconds()), plural.Choose(e.holders, "has", "have"), e.LastFinish)
@@ -197,7 +202,7 @@ func (e *evidence) limit() string {
 	switch {
 	case e.Limited:
 		return "; max_in_flight is reached"
-	case e.Ordered && !e.keyBound() && e.Leased > 0:
+	case e.Ordered && !e.keyBound() && !e.rateBound() && e.Leased > 0:
 		return "; all workers are busy"
 	}
 	return ""

@@ -7,6 +7,7 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"github.com/millrace-mq/millrace/internal/base/parse"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -85,11 +86,28 @@ func (e *evidence) refine(state State, sentence string) (State, string) {
 	if j := e.Failing; j != nil && e.named != e.address(j) {
 		add(JobFailing, e.name(j)+" "+e.failures(j))
 	}
+	if e.Snoozed > 0 && (state.NeedsAttention() || e.Snoozed > e.Ready+e.Leased && e.Rates.Acked == 0) {
+		add(Snoozed, "workers have snoozed "+count(e.Snoozed, "job"))
+	}
 	if len(clauses) == 0 {
-		return state, sentence
+		clauses = append(clauses, sentence)
+	}
+	if e.rateBound() && state != Paused && state != NoWorker {
+		clauses = append(clauses, e.rateClause())
 	}
 	sentence = strings.Join(clauses, "; ")
 	return state, strings.ToUpper(sentence[:1]) + sentence[1:]
+}
+
+// rateBound reports whether a higher rate would deliver more jobs.
+func (e *evidence) rateBound() bool { return e.AtRate > 0 && e.BehindKeys < e.Ready }
+
+func (e *evidence) rateClause() string {
+	clause := "the queue's rate of " + parse.FormatRate(e.Rate) + " is the limit"
+	if e.AtRate < e.Partitions {
+		clause += fmt.Sprintf(" in %d of %d partitions, which share it equally", e.AtRate, e.Partitions)
+	}
+	return clause
 }
 
 // keyBound reports whether most ready jobs wait for their keys, and few keys wait for a worker.

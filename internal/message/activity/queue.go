@@ -18,7 +18,7 @@ type Queue struct {
 
 // Figures explain the backlog of a queue.
 type Figures struct {
-	State     State  `json:"state" doc:"The kind of diagnosis: idle, healthy, expiring, job_failing, measuring, draining, behind, falling_behind, stalled, failing, no_worker, paused, dead_letters, unavailable or unknown."`
+	State     State  `json:"state" doc:"The kind of diagnosis: idle, healthy, expiring, job_failing, snoozed, measuring, draining, behind, falling_behind, stalled, failing, no_worker, paused, dead_letters, unavailable or unknown."`
 	Diagnosis string `json:"diagnosis" doc:"One sentence for people."`
 	Job       string `json:"job,omitzero" doc:"The address of the job that the diagnosis names."`
 

@@ -60,6 +60,10 @@ type Reading struct {
 	Oldest                  time.Duration // since the oldest ready message was appended
 	NotReady                time.Duration // by how much Oldest exceeds the longest wait, because of earlier attempts and their delays
 
+	Snoozed uint64 // of Retrying, those that have never failed
+	AtRate  int    // partitions in which the queue's rate is the limit
+	Rate    uint64 // that rate, in jobs per day
+
 	BehindKeys uint64 // of Ready, those that a worker passed over because their key was in use
 	Returned   uint64 // of Ready, those that can be leased after an earlier attempt or a wait for their key
 	Failing    *Job   `json:",omitempty"` // the job that has failed most often, if it keeps failing
@@ -101,6 +105,7 @@ func (r *Reading) Add(o *Reading) {
 	r.Partitions += o.Partitions
 	r.Ready, r.Leased, r.Retrying = r.Ready+o.Ready, r.Leased+o.Leased, r.Retrying+o.Retrying
 	r.NotReady = max(r.Oldest, o.Oldest) - max(r.waited(), o.waited())
+	r.Snoozed, r.AtRate, r.Rate = r.Snoozed+o.Snoozed, r.AtRate+o.AtRate, max(r.Rate, o.Rate)
 	r.BehindKeys, r.Returned = r.BehindKeys+o.BehindKeys, r.Returned+o.Returned
 	r.Failing, r.Busiest, r.Blocking = worse(r.Failing, o.Failing), worse(r.Busiest, o.Busiest), worse(r.Blocking, o.Blocking)
 	r.Oldest, r.Unmeasured = max(r.Oldest, o.Oldest), r.Unmeasured+o.Unmeasured

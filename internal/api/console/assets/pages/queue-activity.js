@@ -10,7 +10,7 @@ const states = {
   idle: ['Idle', 'good'], healthy: ['Healthy', 'good'], measuring: ['Measuring', 'accent'], draining: ['Draining', 'accent'],
   behind: ['Behind', 'warn'], falling_behind: ['Falling behind', 'bad'], stalled: ['Stalled', 'bad'], failing: ['Failing', 'bad'],
   no_worker: ['No worker', 'bad'], paused: ['Paused', 'warn'], dead_letters: ['Dead letters', 'bad'], unavailable: ['Unavailable', 'bad'],
-  expiring: ['Expiring', 'bad'], job_failing: ['Job failing', 'warn'], no_member: ['No member', 'bad'],
+  expiring: ['Expiring', 'bad'], job_failing: ['Job failing', 'warn'], snoozed: ['Snoozed', 'accent'], no_member: ['No member', 'bad'],
 };
 
 export const stateOf = ({ state }) => states[state] ?? ['Unknown', 'warn'];

@@ -2,6 +2,7 @@
 import { path, send } from '../api.js';
 import { ask, badge, button, card, empty, facts, field, h, link, mono, note, notify, table } from '../dom.js';
 import { count, plural, relative } from '../format.js';
+import { atLeast, outageOf } from '../partial.js';
 
 // indent formats JSON text without parsing its numbers, which JavaScript would round.
 function indent(text) {
@@ -58,13 +59,13 @@ export function schemaView(view, name, denied) {
     if (error.code !== 'UNKNOWN_SCHEMA' || version) throw error;
     return null;
   });
-  return view.live(10, load, s => {
+  return view.live(10, () => Promise.all([load(), view.get(path`/topics/${name}`).then(outageOf)]), ([s, { unavailable }]) => {
     const set = button('Set schema', () => setSchema(view, name, s), { kind: 'primary', denied });
     if (!s) return card('Schema', empty('The topic has no schema, and accepts any value.'), set);
     const versions = Array.from({ length: s.latest - s.oldest + 1 }, (_, i) => s.latest - i);
     return card(`Version ${s.version}`, [
       facts([['Mode', badge(s.mode, s.mode === 'warn' ? 'warn' : 'good')], ['Set', relative(s.created)],
-        s.version === s.latest ? ['Violations', count(s.violations)] : ['Replaced by', `version ${s.latest}`],
+        s.version === s.latest ? ['Violations', atLeast(unavailable, count(s.violations))] : ['Replaced by', `version ${s.latest}`],
         ['Versions', versions.map(n => [n === s.version ? n : link(view.href({ version: n }), n), ' '])]]),
       h('pre', {}, indent(s.text)),
     ], set, button('Remove schema', () => removeSchema(view, name), { kind: 'danger', denied }));
