@@ -28,6 +28,9 @@ jobs:
           fetch-depth: 0 # the compatibility gates build earlier releases
           persist-credentials: false
       - run: chown -R root:root . # git refuses a checkout of another user
+      - uses: actions/setup-node@v4 # Debian's is too old for the TypeScript client
+        with:
+          node-version: 22
       - uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: /usr/local/bin/micromamba

@@ -59,5 +59,5 @@ jobs:
         env:
           PRERELEASE: ${{ contains(github.ref_name, '-') }}
         run: |
-          gh release create "v$VERSION" SHA256SUMS millrace_* --verify-tag --prerelease="$PRERELEASE" --title "millrace $VERSION" \
+          gh release create "v$VERSION" SHA256SUMS millrace[_-]* --verify-tag --prerelease="$PRERELEASE" --title "millrace $VERSION" \
             --notes "See the [changelog]($GITHUB_SERVER_URL/$GH_REPO/blob/v$VERSION/CHANGELOG.md)."

@@ -100,7 +100,7 @@ func TestReleaseHasEveryPlatform(t *testing.T) {
 		builtFor(filepath.Join(root, "usr/bin"), "linux", arch, both...)
 		require.Equal(t, arch+"\n", run(t, "skopeo", "inspect", "--format", "{{.Architecture}}", "docker-archive:"+artifact(t, "linux_"+arch+".image.tar")))
 	}
-	require.Equal(t, 9, strings.Count(run(t, "env", "-C", dist, "sha256sum", "--check", "SHA256SUMS"), ": OK\n"))
+	require.Equal(t, 11, strings.Count(run(t, "env", "-C", dist, "sha256sum", "--check", "SHA256SUMS"), ": OK\n"))
 }
 
 var brokerPorts = []string{"127.0.0.1:7654", "127.0.0.1:7655", "127.0.0.1:7680"}

@@ -31,5 +31,7 @@ for arch in amd64 arm64; do
   go -C deploy/release run ./image -programs "$programs" -arch $arch -tag "millrace:$VERSION" -created "$SOURCE_DATE" -o "$name.image.tar"
 done
 
+deploy/release/packages.sh dist
+
 cd dist
-sha256sum millrace_* | tee SHA256SUMS
+sha256sum millrace[_-]* | tee SHA256SUMS

@@ -1,7 +1,6 @@
 package httpapi_test
 
 import (
-	"encoding/json"
 	"io"
 	"net/http"
 	"os"
@@ -78,21 +77,6 @@ func TestTheShellExamplesOfTheManualWork(t *testing.T) {
 	shown := regexp.MustCompile("(?s)```json\n(\\{\"messages\".*?)```").FindSubmatch(manual)
 	varying := regexp.MustCompile(`"(receipt|timestamp)": ?"[^"]+"`)
 	require.JSONEq(t, varying.ReplaceAllString(string(shown[1]), `"$1":0`), varying.ReplaceAllString(string(leased), `"$1":0`))
-}
-
-func TestThePythonWorkerAcksAndFailsJobs(t *testing.T) {
-	python := system.Tool(t, "python3")
-	url := startDev(t)
-	jobs := url + "/v1/topics/jobs"
-	fetch("POST", jobs+"/queues", `{"name":"workers","settings":{"max_attempts":2,"backoff_min":"0"}}`)
-	p := system.Start(t, direct(exec.Command(python, "../../../examples/http/worker.py", url)))
-	fetch("POST", jobs+"/messages", `{"to":"ada@example.com"}`)
-	fetch("POST", jobs+"/messages", `{"too":"a typo"}`)
-	eventually(t, `"error":"KeyError('to')"`, func() string { return fetch("GET", jobs+"/dead-letters", "") + p.Stderr.String() })
-	eventually(t, "sending mail to ada@example.com\n", p.Stdout.String)
-	var queue struct{ Counts struct{ Acked int } }
-	require.NoError(t, json.Unmarshal([]byte(fetch("GET", jobs+"/queues/workers", "")), &queue))
-	require.Equal(t, 1, queue.Counts.Acked)
 }
 
 func TestTheJavaScriptExamplePublishesAndFollows(t *testing.T) {

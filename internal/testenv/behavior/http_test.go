@@ -163,7 +163,7 @@ type leased struct {
 	Attempt int
 }
 
-// Work is the loop of examples/http/worker.py. It receives on the first node and settles on the last.
+// Work receives on the first node and settles on the last.
 func (httpDriver) Work(ctx context.Context, e Endpoint, w Worker) (failed error) {
 	drain, cut := context.WithCancel(context.WithoutCancel(ctx))
 	settler := Endpoint{Addrs: slices.Clone(e.Addrs), Dial: e.Dial}

@@ -9,7 +9,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -29,7 +28,7 @@ var jobCases = []testCase{
 			if e.Kind == protocol.TraceSnoozed {
 				snoozes++
 				require.Contains(s, e.Reason, Reason)
-				require.InDelta(s, time.Second, e.Until-e.At, float64(moment))
+				require.InDelta(s, time.Second, e.Until-e.At, float64(s.ample(moment)))
 			}
 		}
 		require.Equal(s, 2, snoozes)
@@ -40,12 +39,12 @@ var jobCases = []testCase{
 		s.put(0, client.Normal, "a")
 		s.work(Worker{Snooze: 30 * time.Second, Start: s.snoozeFirst(1)})
 		s.awaitCounts("q", counts{Retrying: 1})
-		testenv.Sleep(moment)
+		s.sleep(moment)
 		s.kill()
 		s.stop()
 		s.awaitCounts("q", counts{Acked: 1})
 		s.ran("a#1", "a#1")
-		require.WithinDuration(s, s.log()[0].at.Add(30*time.Second), s.log()[1].at, moment)
+		s.onTime(s.log()[0].at.Add(30*time.Second), s.log()[1].at)
 	}},
 
 	{"workers share a queue's rate and reach it", []Feature{Queues}, func(s *scene) {
@@ -55,7 +54,9 @@ var jobCases = []testCase{
 		s.work(Worker{Slots: 8})
 		s.awaitCounts("q", counts{Acked: 24})
 		s.keptRate(5)
-		require.Less(s, s.log()[23].at.Sub(s.log()[0].at), 24*time.Second/5)
+		if !s.realTime {
+			require.Less(s, s.log()[23].at.Sub(s.log()[0].at), 24*time.Second/5)
+		}
 	}},
 
 	{"a new leader does not exceed the rate", []Feature{Queues}, func(s *scene) {
@@ -63,30 +64,32 @@ var jobCases = []testCase{
 		s.fill(0, 2*s.partitions)
 		s.work(Worker{Slots: 4})
 		s.awaitCounts("q", counts{Acked: uint64(s.partitions), Ready: uint64(s.partitions)})
-		testenv.Sleep(moment)
+		s.sleep(moment)
 		s.kill()
 		s.awaitCounts("q", counts{Acked: uint64(2 * s.partitions)})
 		s.keptRate(float64(4*s.partitions) / 60)
 	}},
 
 	{"a status follows a job from its delay to its result", []Feature{Queues, Statuses, Delays, IDs}, func(s *scene) {
-		s.queue("q", "backoff_min=2s")
+		unit := s.ample(time.Second)
+		s.queue("q", fmt.Sprint("backoff_min=", 2*unit))
 		s.queue("other")
-		byTicket := Lookup{Receipt: s.publish(Message{Key: "k", Value: "a", ID: "job-1", Delay: 2 * time.Second})}
+		began := time.Now()
+		byTicket := Lookup{Receipt: s.publish(Message{Key: "k", Value: "a", ID: "job-1", Delay: 2 * unit})}
 		byID, byOffset := Lookup{ID: "job-1"}, Lookup{Receipt: Receipt{Partition: byTicket.Partition}}
-		require.WithinDuration(s, time.Now().Add(2*time.Second), s.status(byID, "delayed", 0).NextAttempt, moment)
-		testenv.Sleep(3 * time.Second)
+		s.onTime(began.Add(2*unit), s.status(byID, "delayed", 0).NextAttempt)
+		s.sleep(3 * unit)
 		s.status(byTicket, "ready", 0)
-		s.work(Worker{Results: true, Start: steps{"a#1": {Takes: time.Second, Result: Fail}}.start})
+		s.work(Worker{Results: true, Start: steps{"a#1": {Takes: unit, Result: Fail}}.start})
 		s.awaitRuns(1)
 		s.status(byOffset, "leased", 1)
-		byID.Wait = 2 * time.Second
+		byID.Wait = 2 * unit
 		failed := s.status(byID, "retrying", 1)
 		require.Contains(s, failed.Error, Reason)
-		require.WithinDuration(s, s.startOf("a#1").Add(3*time.Second), failed.NextAttempt, moment)
+		s.onTime(s.startOf("a#1").Add(3*unit), failed.NextAttempt)
 		byID.Wait = time.Minute
 		done := s.status(byID, "acked", 2)
-		require.WithinDuration(s, s.startOf("a#2"), time.Now(), moment)
+		s.onTime(s.startOf("a#2"), time.Now())
 		require.True(s, strings.HasSuffix(done.Result, ResultText), done.Result)
 		require.Equal(s, failed.Error, done.Error)
 		for _, interrupt := range []func(){s.kill, s.stop} {
@@ -130,7 +133,7 @@ func (s *scene) snoozeFirst(n int) func(Job) Step {
 // keptRate checks that between any two starts, the rate was exceeded by no more than is allowed.
 func (s *scene) keptRate(perSecond float64) {
 	s.Helper()
-	const jitter = 50 * time.Millisecond // of the way from the leader to a worker
+	jitter := s.ample(50 * time.Millisecond) // of the way from the leader to a worker
 	log := s.log()
 	for first := range log {
 		for last := first; last < len(log); last++ {

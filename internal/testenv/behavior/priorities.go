@@ -7,7 +7,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -28,7 +27,7 @@ var priorityCases = []testCase{
 		for p := range 4 {
 			s.put(p, client.Background, "background")
 		}
-		s.work(Worker{Start: always(Step{Takes: moment})})
+		s.work(Worker{Start: steps{"background": {Takes: s.ample(moment)}, "high": {Takes: moment}, "critical": {Takes: moment}}.start})
 		s.awaitRuns(1)
 		s.put(1, client.High, "high")
 		s.put(2, client.Critical, "critical", "critical")
@@ -70,8 +69,8 @@ var priorityCases = []testCase{
 	{"one partition keeps every slot busy, and a busy worker holds no other job", []Feature{Queues}, func(s *scene) {
 		s.queue("q")
 		s.put(1, client.Normal, "a", "b", "c", "d")
-		s.work(Worker{Slots: 3, Start: always(Step{Takes: 2 * time.Second})})
-		testenv.Sleep(moment)
+		s.work(Worker{Slots: 3, Start: always(Step{Takes: s.ample(2 * time.Second)})})
+		s.soon("three jobs", func() bool { return len(s.log()) >= 3 })
 		s.ran("a#1", "b#1", "c#1")
 		began := time.Now()
 		s.work(Worker{})

@@ -7,7 +7,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/testenv"
 )
 
 // awkwardValues are changed by anything that trims, decodes, re-encodes or splits a value.
@@ -45,7 +44,7 @@ var publishCases = []testCase{
 				}
 			}
 		}
-		testenv.Sleep(2 * time.Second)
+		s.sleep(s.ample(2 * time.Second))
 		for _, r := range s.stored(Topic) {
 			require.NotNil(s, r.Value, "%s is a tombstone", r.Key)
 			got[string(r.Key)] = string(r.Value)
@@ -64,13 +63,13 @@ var publishCases = []testCase{
 	}},
 
 	{"an expired message is neither delivered nor retried", []Feature{Queues, TTLs}, func(s *scene) {
-		s.queue("q", "backoff_min=2s")
+		s.queue("q", "backoff_min="+s.ample(2*time.Second).String())
 		s.publish(Message{Value: "expired", TTL: time.Second})
-		testenv.Sleep(time.Second + moment)
+		s.sleep(time.Second + moment)
 		for _, v := range []string{"fails", "outlasts"} {
-			s.publish(Message{Value: v, TTL: time.Second})
+			s.publish(Message{Value: v, TTL: s.ample(time.Second)})
 		}
-		s.work(Worker{Slots: 2, Start: steps{"fails": {Result: Fail}, "outlasts": {Takes: 2 * time.Second}}.start})
+		s.work(Worker{Slots: 2, Start: steps{"fails": {Result: Fail}, "outlasts": {Takes: s.ample(2 * time.Second)}}.start})
 		s.awaitCounts("q", counts{Expired: 2, Acked: 1})
 		s.ran("fails#1", "outlasts#1")
 	}},
@@ -78,8 +77,8 @@ var publishCases = []testCase{
 	{"a time to live counts from the due time", []Feature{Queues, TTLs, Delays}, func(s *scene) {
 		s.queue("q")
 		s.publish(Message{Value: "expired", Delay: moment, TTL: time.Second})
-		s.publish(Message{Value: "alive", Delay: 1500 * time.Millisecond, TTL: time.Second})
-		testenv.Sleep(2 * time.Second)
+		s.publish(Message{Value: "alive", Delay: s.ample(1500 * time.Millisecond), TTL: s.ample(time.Second)})
+		s.sleep(s.ample(2 * time.Second))
 		s.work(Worker{})
 		s.awaitCounts("q", counts{Expired: 1, Acked: 1})
 		s.ran("alive#1")
@@ -88,7 +87,7 @@ var publishCases = []testCase{
 	{"a delayed message comes once and on time, also after a kill", []Feature{Queues, Delays}, func(s *scene) {
 		s.queue("q")
 		began := time.Now()
-		r := s.publish(Message{Value: "soon", Delay: time.Second})
+		r := s.publish(Message{Value: "soon", Delay: s.ample(time.Second)})
 		if s.has(Cancelling) {
 			require.NotZero(s, r.Ticket)
 		}
@@ -104,10 +103,10 @@ var publishCases = []testCase{
 	}},
 
 	{"a cancel succeeds exactly if the message is never delivered", []Feature{Delays, Cancelling}, func(s *scene) {
-		cancelled, delivered := s.publish(Message{Value: "cancelled", Delay: time.Second}), s.publish(Message{Value: "delivered", Delay: time.Second})
+		cancelled, delivered := s.publish(Message{Value: "cancelled", Delay: s.ample(time.Second)}), s.publish(Message{Value: "delivered", Delay: time.Second})
 		require.True(s, s.cancel(cancelled, false))
 		require.False(s, s.cancel(cancelled, false))
-		testenv.Sleep(time.Second + moment)
+		s.sleep(s.ample(time.Second + moment))
 		require.False(s, s.cancel(delivered, false))
 		require.Equal(s, []string{"delivered"}, valuesOf(s.stored(Topic)))
 	}},

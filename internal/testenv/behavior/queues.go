@@ -9,7 +9,6 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/message/deadheader"
-	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -28,9 +27,9 @@ var queueCases = []testCase{
 	}},
 
 	{"a long job keeps its lease while its neighbors fail", []Feature{Queues}, func(s *scene) {
-		s.queue("q", "visibility=1s", "backoff_min=0")
+		s.queue("q", "visibility="+s.ample(time.Second).String(), "backoff_min=0")
 		s.put(0, client.Normal, "short", "long", "fails")
-		s.work(Worker{Slots: 3, Start: steps{"long": {Takes: 3 * time.Second}, "fails#1": {Result: Fail}}.start})
+		s.work(Worker{Slots: 3, Start: steps{"long": {Takes: 3 * s.ample(time.Second)}, "fails#1": {Result: Fail}}.start})
 		s.awaitCounts("q", counts{Acked: 3})
 		s.ran("short#1", "long#1", "fails#1", "fails#2")
 	}},
@@ -56,7 +55,7 @@ var queueCases = []testCase{
 		s.queue("q", "visibility=2s", "backoff_min=0")
 		s.put(0, client.Normal, "plain", "longer")
 		s.work(Worker{Slots: 3, NoExtend: true, Start: steps{"plain#1": endless, "longer": {Lease: time.Minute, Takes: 20 * time.Second}}.start})
-		testenv.Sleep(moment)
+		s.sleep(moment)
 		s.kill()
 		s.awaitCounts("q", counts{Acked: 1, Leased: 1})
 		s.awaitCounts("q", counts{Acked: 2})
@@ -64,16 +63,17 @@ var queueCases = []testCase{
 	}},
 
 	{"an ack after the lease has ended does nothing", []Feature{Queues, Fencing}, func(s *scene) {
-		s.queue("q", "visibility=1s", "backoff_min=0")
+		lease := s.ample(time.Second)
+		s.queue("q", "visibility="+lease.String(), "backoff_min=0")
 		s.put(1, client.Normal, "a")
-		s.work(Worker{NoExtend: true, Start: always(Step{Takes: 2 * time.Second})})
+		s.work(Worker{NoExtend: true, Start: always(Step{Takes: 2 * lease})})
 		s.awaitRuns(1)
-		s.work(Worker{Start: always(Step{Takes: 3 * time.Second})})
-		testenv.Sleep(3 * time.Second)
+		s.work(Worker{Start: always(Step{Takes: 3 * lease})})
+		s.sleep(3 * lease)
 		require.Equal(s, counts{Accepted: 1, Leased: 1}, s.describe("q").Counts)
 		s.awaitCounts("q", counts{Acked: 1})
 		s.ran("a#1", "a#2")
-		s.startedAfter("a#2", s.startOf("a#1"), time.Second)
+		s.startedAfter("a#2", s.startOf("a#1"), lease)
 	}},
 
 	{"retries back off and end in one dead letter", []Feature{Queues}, func(s *scene) {
@@ -137,20 +137,21 @@ var queueCases = []testCase{
 	}},
 
 	{"a job that kills its worker dies alone", []Feature{Queues}, func(s *scene) {
-		s.queue("q", "max_attempts=2", "visibility=1s", "backoff_min=0")
+		s.queue("q", "max_attempts=2", "visibility="+s.ample(time.Second).String(), "backoff_min=0")
 		s.put(0, client.Normal, "before", "poison", "after")
 		s.put(1, client.Normal, "elsewhere")
 		for range 2 {
 			p := &process{}
 			s.workAs(p, Worker{Slots: 4, Drain: time.Millisecond, Start: func(j Job) Step {
 				if j.Value == "poison" {
-					time.AfterFunc(time.Millisecond, p.kill)
+					time.AfterFunc(s.ample(time.Millisecond), p.kill)
+					return Step{Takes: 2 * s.ample(5*time.Millisecond)}
 				}
 				return Step{Takes: 10 * time.Millisecond}
 			}})
-			require.True(s, eventually(p.dead), "%v", s.jobs())
+			require.True(s, s.eventually(p.dead), "%v", s.jobs())
 			s.ok(p.stop())
-			testenv.Sleep(2 * time.Second) // all of its jobs are ready again
+			s.sleep(2 * time.Second) // all of its jobs are ready again
 		}
 		s.work(Worker{Slots: 4})
 		s.awaitCounts("q", counts{Acked: 3, Dead: 1})
@@ -160,7 +161,7 @@ var queueCases = []testCase{
 	{"a stop lets jobs finish and costs no attempt", []Feature{Queues, FreeStop}, func(s *scene) {
 		s.queue("q", "max_attempts=2")
 		s.put(0, client.Normal, "endless", "brief")
-		first := s.work(Worker{Slots: 2, Start: steps{"endless": endless, "brief": {Takes: 500 * time.Millisecond}}.start})
+		first := s.work(Worker{Slots: 2, Start: steps{"endless": endless, "brief": {Takes: s.ample(500 * time.Millisecond)}}.start})
 		s.awaitRuns(2)
 		s.put(1, client.Normal, "waiting")
 		s.ok(first.stop())
@@ -196,14 +197,14 @@ var queueCases = []testCase{
 	}},
 
 	{"a worker that holds a lease is a consumer", []Feature{Queues}, func(s *scene) {
-		s.queue("q", "disconnect_timeout=2s")
+		s.queue("q", "disconnect_timeout="+s.ample(2*time.Second).String())
 		s.put(1, client.Normal, "a")
-		p := s.work(Worker{Start: always(Step{Takes: 22 * time.Second})})
-		testenv.Sleep(21 * time.Second) // the timeout is checked every 10 s
+		p := s.work(Worker{Start: always(Step{Takes: s.ample(22 * time.Second)})})
+		s.sleep(21 * time.Second) // the timeout is checked every 10 s
 		require.EqualValues(s, 1, s.describe("q").Consumers)
 		s.awaitCounts("q", counts{Acked: 1})
 		s.ok(p.stop())
-		require.True(s, eventually(func() bool {
+		require.True(s, s.eventually(func() bool {
 			_, err := s.admin.DescribeSubscription(s.Context(), Topic, s.named("q"))
 			return errors.Is(err, protocol.UnknownSubscription)
 		}), "the queue outlived its disconnect_timeout")
@@ -212,11 +213,9 @@ var queueCases = []testCase{
 	{"a waiting worker is one consumer", []Feature{Queues}, func(s *scene) {
 		s.queue("q")
 		p := s.work(Worker{Slots: 3})
-		testenv.Sleep(moment)
-		require.EqualValues(s, 1, s.describe("q").Consumers)
+		s.soon("one consumer", func() bool { return s.describe("q").Consumers == 1 })
 		s.ok(p.stop())
-		testenv.Sleep(moment)
-		require.Zero(s, s.describe("q").Consumers)
+		s.soon("no consumer", func() bool { return s.describe("q").Consumers == 0 })
 	}},
 
 	{"a paused queue leases nothing, and its jobs finish", []Feature{Queues}, func(s *scene) {
@@ -226,7 +225,7 @@ var queueCases = []testCase{
 		s.awaitRuns(1)
 		s.ok(s.admin.PauseSubscription(s.Context(), Topic, s.named("q")))
 		s.put(1, client.Normal, "waiting")
-		testenv.Sleep(time.Second)
+		s.sleep(time.Second)
 		s.awaitCounts("q", counts{Acked: 1, Ready: 1})
 		s.ok(s.admin.ResumeSubscription(s.Context(), Topic, s.named("q")))
 		resumed := time.Now()
@@ -238,7 +237,7 @@ var queueCases = []testCase{
 		s.queue("q", "backoff_min=1m")
 		s.queue("other")
 		s.put(0, client.Normal, "retrying", "leased")
-		s.work(Worker{Start: steps{"retrying": {Result: Fail}, "leased": {Takes: 2 * time.Second}}.start})
+		s.work(Worker{Start: steps{"retrying": {Result: Fail}, "leased": {Takes: s.ample(2 * time.Second)}}.start})
 		s.awaitRuns(2)
 		s.put(1, client.Normal, "ready")
 		n, err := s.in.Driver.Purge(s.Context(), s.at, s.named("q"))

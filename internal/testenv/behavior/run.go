@@ -16,6 +16,16 @@ type testCase struct {
 	run   func(*scene)
 }
 
+var allCases = slices.Concat(queueCases, priorityCases, publishCases, streamCases, jobCases)
+
+func (c testCase) skipIfLacking(t *testing.T, in Interface) {
+	for _, f := range c.needs {
+		if why, lacks := in.Lacks[f]; lacks {
+			t.Skipf("the interface lacks %s: %s", f, why)
+		}
+	}
+}
+
 // layout is where a case runs.
 type layout struct{ nodes, partitions int }
 
@@ -26,13 +36,9 @@ func Run(t *testing.T, in Interface) {
 		layout
 		step int
 	}{{layout{1, 1}, soak.Step(1)}, {layout{1, 4}, soak.Step(1)}, {layout{3, 4}, soak.Step(1)}, {layout{3, 1}, soak.Step(4)}}
-	for i, c := range slices.Concat(queueCases, priorityCases, publishCases, streamCases, jobCases) {
+	for i, c := range allCases {
 		t.Run(c.name, func(t *testing.T) {
-			for _, f := range c.needs {
-				if why, lacks := in.Lacks[f]; lacks {
-					t.Skipf("the interface lacks %s: %s", f, why)
-				}
-			}
+			c.skipIfLacking(t, in)
 			for j, l := range layouts {
 				t.Run(fmt.Sprintf("nodes=%d,partitions=%d", l.nodes, l.partitions), func(t *testing.T) {
 					if (i+j)%l.step != 0 {

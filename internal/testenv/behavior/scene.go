@@ -37,6 +37,8 @@ type scene struct {
 	brokers brokers
 	at      Endpoint
 	admin   *client.Client
+	// realTime is set if the brokers are processes. Anything may then be late.
+	realTime bool
 
 	mu   sync.Mutex
 	runs []startedJob // guarded by mu
@@ -63,18 +65,39 @@ func newScene(t *testing.T, in Interface, l layout) *scene {
 	} else {
 		s.brokers = startCluster(t, serve)
 	}
-	s.at = s.brokers.endpoint()
-	var err error
-	s.admin, err = client.Open(t.Context(), strings.Join(s.at.Addrs, ","), client.Dialer(s.at.Dial))
-	s.ok(err)
-	t.Cleanup(func() { s.ok(s.admin.Close()) })
+	s.connect()
 	if in.Serve != nil {
 		s.at.Addrs = addrs
 	}
-	_, err = s.admin.EnsureTopic(t.Context(), Topic, client.TopicPartitions(l.partitions))
-	s.ok(err)
-	s.brokers.spread(l.partitions)
 	return s
+}
+
+// connect opens the Go client and creates the topic.
+func (s *scene) connect() {
+	s.at = s.brokers.endpoint()
+	var err error
+	s.admin, err = client.Open(s.Context(), strings.Join(s.at.Addrs, ","), client.Dialer(s.at.Dial))
+	s.ok(err)
+	s.Cleanup(func() { s.ok(s.admin.Close()) })
+	_, err = s.admin.EnsureTopic(s.Context(), Topic, client.TopicPartitions(s.partitions))
+	s.ok(err)
+	s.brokers.spread(s.partitions)
+}
+
+func (s *scene) sleep(d time.Duration) {
+	if s.realTime {
+		time.Sleep(d)
+	} else {
+		testenv.Sleep(d)
+	}
+}
+
+// ample returns a time within which something else must happen: d, or more in real time.
+func (s *scene) ample(d time.Duration) time.Duration {
+	if s.realTime {
+		return d + 2*time.Second
+	}
+	return d
 }
 
 func (s *scene) ok(err error) {
@@ -164,10 +187,10 @@ func valuesOf(records []*client.Record) (values []string) {
 }
 
 // eventually lets time pass until done returns true, and reports whether that happened.
-func eventually(done func() bool) bool {
+func (s *scene) eventually(done func() bool) bool {
 	deadline := time.Now().Add(patience)
 	for pause := time.Millisecond; time.Now().Before(deadline); pause = min(2*pause, moment) {
-		testenv.Sleep(pause)
+		s.sleep(pause)
 		if done() {
 			return true
 		}
@@ -180,14 +203,14 @@ func (s *scene) awaitCounts(queue string, want counts) {
 	s.Helper()
 	want.Accepted = want.Ready + want.Leased + want.Retrying + want.Acked + want.Dead + want.Expired
 	var got counts
-	eventually(func() bool { got = s.describe(queue).Counts; return got == want })
+	s.eventually(func() bool { got = s.describe(queue).Counts; return got == want })
 	require.Equal(s, want, got, "counters of %s after the jobs %v", queue, s.jobs())
 }
 
 // awaitRuns waits until n jobs have started.
 func (s *scene) awaitRuns(n int) {
 	s.Helper()
-	if !eventually(func() bool { return len(s.log()) >= n }) {
+	if !s.eventually(func() bool { return len(s.log()) >= n }) {
 		s.Fatalf("%d jobs should have started, but there were only %v", n, s.jobs())
 	}
 }
@@ -223,10 +246,30 @@ func (s *scene) startOf(job string) time.Time {
 }
 
 // startedAfter checks that a job started d after a time: not earlier, and at most a moment later.
+// In real time it checks only that the job was not early.
 func (s *scene) startedAfter(job string, since time.Time, d time.Duration) {
 	s.Helper()
 	got := s.startOf(job).Sub(since)
+	if s.realTime {
+		require.True(s, d == 0 || got > d*2/3, "%s started after %s instead of %s", job, got, d) // since may have been noted late
+		return
+	}
 	require.True(s, got >= d && got <= d+moment, "%s started after %s instead of %s", job, got, d)
+}
+
+// onTime checks that got is within a moment of want. In real time it may be later.
+func (s *scene) onTime(want, got time.Time) {
+	s.Helper()
+	if !s.realTime || got.Before(want) {
+		require.WithinDuration(s, want, got, moment)
+	}
+}
+
+// soon checks that done returns true after a moment, or in real time, eventually.
+func (s *scene) soon(what string, done func() bool) {
+	s.Helper()
+	s.sleep(moment)
+	require.True(s, done() || s.realTime && s.eventually(done), "expected %s after the jobs %v", what, s.jobs())
 }
 
 // background runs f until the returned function is called or the test ends. That function returns f's error.

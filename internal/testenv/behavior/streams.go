@@ -15,7 +15,7 @@ var streamCases = []testCase{
 		var mu sync.Mutex
 		var got []Record
 		await := func(n int) {
-			eventually(func() bool { mu.Lock(); defer mu.Unlock(); return len(got) >= n })
+			s.eventually(func() bool { mu.Lock(); defer mu.Unlock(); return len(got) >= n })
 		}
 		s.fill(0, 3) // the last of four partitions is still empty at the first outage
 		end := s.background(func(ctx context.Context) error {

@@ -25,7 +25,7 @@ func (s *scene) work(w Worker) *process {
 }
 
 func (s *scene) workAs(p *process, w Worker) {
-	w.Queue, w.Slots, w.Drain = s.named(cmp.Or(w.Queue, "q")), cmp.Or(w.Slots, 1), cmp.Or(w.Drain, time.Second)
+	w.Queue, w.Slots, w.Drain = s.named(cmp.Or(w.Queue, "q")), cmp.Or(w.Slots, 1), cmp.Or(w.Drain, s.ample(time.Second))
 	start := w.Start
 	w.Start = func(j Job) (step Step) {
 		if p.dead() {

@@ -1,16 +1,18 @@
 """A Celery application with the settings of the manual. As a script, it sends the tasks 0 to N-1."""
+
 import os
 import sys
 
-from celery import Celery
+from celery import Celery, Task
 
 app = Celery("celery_app", broker=os.environ["BROKER_URL"])
-app.conf.update(task_acks_late=True, task_acks_on_failure_or_timeout=False,
-                broker_transport_options={"sqs_base64_encoding": False})
+app.conf.update(
+    task_acks_late=True, task_acks_on_failure_or_timeout=False, broker_transport_options={"sqs_base64_encoding": False}
+)
 
 
 @app.task(name="job", bind=True)
-def job(self, n):
+def job(self: Task, n: int) -> None:
     if n == 0 and not os.path.exists(os.environ["DONE"] + ".fixed"):
         raise ValueError("task 0 fails until it is fixed")
     if n % 10 == 1 and self.request.retries == 0:

@@ -1,4 +1,5 @@
 """confluent-kafka for clients_test.go, which describes the arguments and the environment."""
+
 import sys
 from os import environ as env
 
@@ -14,19 +15,19 @@ if env["MECHANISM"]:
 options["security.protocol"] = protocol
 
 
-def check(error, _message=None):
+def check(error: object, _message: object = None) -> None:
     if error:
         raise KafkaException(error)
 
 
-def produce(codec):
+def produce(codec: str) -> None:
     producer = Producer({**options, "compression.type": codec})
     for value in sys.stdin.read().split():
         producer.produce(env["TOPIC"], value, on_delivery=check)
     producer.flush()
 
 
-def consume(count):
+def consume(count: str) -> None:
     consumer = Consumer({**options, "group.id": "readers", "auto.offset.reset": "earliest"})
     consumer.subscribe([env["TOPIC"]])
     for _ in range(int(count)):
@@ -36,7 +37,7 @@ def consume(count):
     consumer.close()
 
 
-def transact():
+def transact() -> None:
     Producer({**options, "transactional.id": "t"}).init_transactions()
 
 

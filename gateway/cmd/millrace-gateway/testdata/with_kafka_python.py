@@ -1,4 +1,5 @@
 """kafka-python for clients_test.go, which describes the arguments and the environment."""
+
 import itertools
 import sys
 from os import environ as env
@@ -13,14 +14,14 @@ if env["MECHANISM"]:
 options["security_protocol"] = protocol
 
 
-def produce(codec):
+def produce(codec: str) -> None:
     producer = KafkaProducer(**options, compression_type=None if codec == "none" else codec)
     for sent in [producer.send(env["TOPIC"], value.encode()) for value in sys.stdin.read().split()]:
         sent.get()
     producer.close()
 
 
-def consume(count):
+def consume(count: str) -> None:
     consumer = KafkaConsumer(env["TOPIC"], **options, group_id="readers", auto_offset_reset="earliest")
     for message in itertools.islice(consumer, int(count)):
         print(message.value.decode())

@@ -1,4 +1,5 @@
 """Prints the schemas of choices-py.json. Needs Pydantic 2."""
+
 import json
 from typing import Annotated, Literal, Union
 
@@ -7,7 +8,7 @@ from pydantic import Field, TypeAdapter, create_model
 codes = [chr(65 + i // 26) + chr(65 + i % 26) for i in range(250)]
 
 
-def nodes(child, tags):
+def nodes(child: str, tags: list[object]) -> object:
     return Union[tuple(create_model(f"{child}{i}", left=child, right=child, op=tag) for i, tag in enumerate(tags))]
 
 
@@ -21,4 +22,6 @@ types = {
     "events": list[Annotated[Event, Field(discriminator="kind")]],
     "tuple": tuple[Tree, Tree, tuple[()]],
 }
-print(json.dumps({"Pydantic 2": {name: TypeAdapter(t).json_schema() for name, t in types.items()}}, separators=(",", ":")))
+print(
+    json.dumps({"Pydantic 2": {name: TypeAdapter(t).json_schema() for name, t in types.items()}}, separators=(",", ":"))
+)

@@ -1,0 +1,123 @@
+"""Calls the client for internal/testenv/behavior/sdk_driver_test.go, which describes the protocol."""
+
+import asyncio
+import itertools
+import json
+import socketserver
+import sys
+import threading
+from base64 import b64decode, b64encode
+from concurrent.futures import Future, wait
+from dataclasses import asdict
+from typing import Any
+
+import millrace
+
+Fields = dict[str, Any]
+
+
+def line(m: millrace.Message) -> Fields:
+    return {"partition": m.partition, "offset": m.offset, "key": m.key, "value_base64": b64encode(m.value).decode()}
+
+
+def finish(end: Fields) -> object:
+    match end["verb"]:
+        case "fail":
+            raise ValueError(end["text"])
+        case "retry":
+            raise millrace.RetryIn(end["seconds"], end["text"])
+        case "snooze":
+            raise millrace.Snooze(end["seconds"], end["text"])
+        case "dead":
+            raise millrace.Dead(end["text"])
+        case "release":
+            raise millrace.Release
+    return end["text"] or None
+
+
+class Call(socketserver.StreamRequestHandler):
+    disable_nagle_algorithm = True
+
+    def send(self, **event: object) -> None:
+        self.wfile.write(json.dumps(event, default=lambda time: time.isoformat()).encode() + b"\n")
+
+    def handle(self) -> None:
+        call = json.loads(self.rfile.readline())
+        try:
+            with millrace.Client(call["urls"], timeout=10) as client:
+                self.send(returned=self.run(client, call["method"], call["args"]))
+        except millrace.MillraceError as error:
+            self.send(error=str(error))
+
+    def run(self, client: millrace.Client, method: str, a: Fields) -> object:
+        value = b64decode(a["bytes"]) if "bytes" in a else a.get("text")
+        match method:
+            case "publish":
+                return asdict(client.publish("t", value, **a["options"]))
+            case "schedule":
+                client.ensure_schedule("t", a["options"]["key"], value, every=1, **a["options"])
+            case "request":
+                return client.request(**a)
+            case "read":
+                page = client.read("t", **a)
+                return {"messages": [line(m) for m in page.messages], "cursor": page.cursor}
+            case "follow":
+                for page in client.follow("t"):
+                    for m in page.messages:
+                        self.send(message=line(m))
+            case "status":
+                job = a["job"] if isinstance(a["job"], str) else millrace.Published(**a["job"])
+                try:
+                    if a["wait"]:
+                        return asdict(client.wait("t", a["queue"], job, timeout=a["wait"]))
+                except TimeoutError:
+                    pass
+                return asdict(client.status("t", a["queue"], job))
+            case "work":
+                self.work(client, a)
+        return None
+
+    def work(self, client: millrace.Client, options: Fields) -> None:
+        numbers = itertools.count(1)
+        ends: dict[int, Future[Fields]] = {}
+        stop = threading.Event()
+
+        def listen() -> None:
+            for end in map(json.loads, self.rfile):
+                if end["verb"] == "stop":
+                    stop.set()
+                else:
+                    ends[end["job"]].set_result(end)
+
+        def start(job: millrace.Job) -> int:
+            n = next(numbers)
+            ends[n] = Future()
+            self.send(job=n, attempt=job.attempt, message=line(job))
+            return n
+
+        def plain(job: millrace.Job) -> object:
+            n = start(job)
+            while not wait([ends[n]], 0.02).done:
+                if job.cancelled.is_set():
+                    self.send(cancelled=n)
+                    break
+            return finish(ends[n].result())
+
+        async def coroutine(job: millrace.Job) -> object:
+            n = start(job)
+            end = asyncio.wrap_future(ends[n])
+            while not end.done():
+                try:
+                    await asyncio.shield(end)
+                except asyncio.CancelledError:
+                    self.send(cancelled=n)
+            return finish(end.result())
+
+        threading.Thread(target=listen, daemon=True).start()
+        client.work("t", handler=coroutine if "async" in sys.argv else plain, create=False, stop=stop, **options)
+
+
+socketserver.ThreadingTCPServer.request_queue_size = 128
+with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Call) as server:
+    print(server.server_address[1], flush=True)
+    server.serve_forever()

@@ -1,0 +1,144 @@
+"""What only the Python client has. make sdk-test runs this against a broker with authentication."""
+
+import asyncio
+import os
+import pickle
+import signal
+import subprocess
+import sys
+import threading
+import unittest
+from datetime import timedelta
+from typing import Any
+
+from millrace import AsyncClient, Client, Job, MillraceError
+
+
+class Blocking(unittest.TestCase):
+    def setUp(self) -> None:
+        self.client = self.enterContext(Client(os.environ["MILLRACE_URL"]))
+        self.topic = self._testMethodName
+
+    def test_values_keys_and_headers(self) -> None:
+        self.client.publish(
+            self.topic, {"é": [1, None]}, key=b"\xff", id='"é"', headers={"a:b": "é", "c": b"\xfe"}, priority="low"
+        )
+        (m,) = self.client.read(self.topic).messages
+        self.assertEqual((m.text(), m.key, m.priority), ('{"é":[1,null]}', b"\xff", "low"))
+        self.assertEqual(m.headers, {"x-message-id": '"é"', "a:b": "é", "c": b"\xfe"})
+
+    def test_ensure_changes_only_the_given_settings(self) -> None:
+        for queue, escaped in ("eu/a b", "eu%2Fa%20b"), ("..", "%2E%2E"):
+            self.client.ensure_queue(self.topic, queue, max_attempts=2, ordered=True)
+            self.client.ensure_queue(self.topic, queue, max_attempts=3)
+            settings = self.client.request("GET", f"/v1/topics/{self.topic}/queues/{escaped}")["settings"]
+            self.assertEqual((settings["max_attempts"], settings["ordered"]), ("3", "yes"))
+
+    def test_cursor_of_a_deleted_topic_is_refused(self) -> None:
+        self.client.publish(self.topic, "old")
+        cursor = self.client.read(self.topic).cursor
+        self.client.request("DELETE", f"/v1/topics/{self.topic}")
+        self.client.publish(self.topic, "new")
+        self.assertRaisesRegex(MillraceError, "OUT_OF_RANGE", self.client.read, self.topic, cursor=cursor)
+
+    def test_bad_arguments(self) -> None:
+        for urls in "", "localhost:7680", "http://a:b@localhost":
+            self.assertRaises(ValueError, Client, urls)
+        self.assertRaises(ValueError, Client, timeout=0)
+        self.assertRaises(ValueError, self.client.request, "GET", "v1/topics")
+        self.assertRaises(ValueError, self.client.publish, self.topic, float("nan"))
+        self.assertRaises(ValueError, self.client.work, self.topic, "q", print, concurrency=0)
+        self.assertRaises(TypeError, self.client.work, self.topic, "q", None)
+        with self.assertRaises(MillraceError) as raised:
+            Client(token="wrong").work(self.topic, "q", print)
+        self.assertEqual(pickle.loads(pickle.dumps(raised.exception)).code, "UNAUTHENTICATED")
+
+    def test_fork(self) -> None:
+        program = f"""
+import millrace, os
+client = millrace.Client()
+client.publish("{self.topic}", "before")
+client.publish("{self.topic}", "parent" if os.fork() and os.wait() else "child")
+"""
+        self.assertEqual(subprocess.check_output([sys.executable, "-c", program], stderr=subprocess.STDOUT), b"")
+        self.assertEqual([m.text() for m in self.client.read(self.topic).messages], ["before", "child", "parent"])
+
+    def test_unusual_ends_of_handlers(self) -> None:
+        ends: list[Any] = [
+            {"a": 1},
+            object(),
+            "x" * 5000,
+            StopIteration(),
+            SystemExit(),
+            ValueError("\udc80" * 2_000_000),
+        ]
+        self.client.ensure_queue(self.topic, "q", max_attempts=1)
+        jobs = [self.client.publish(self.topic, i) for i in range(len(ends))]
+        stop = threading.Event()
+
+        def handler(job: Job) -> object:
+            if job.json() == len(ends) - 1:
+                stop.set()
+            if isinstance(end := ends[job.json()], BaseException):
+                raise end
+            return end
+
+        with self.assertLogs("millrace") as logs:
+            self.client.work(self.topic, "q", handler, stop=stop)
+        self.assertEqual(sum("without its result" in line for line in logs.output), 2)
+        statuses = [self.client.wait(self.topic, "q", job) for job in jobs]
+        self.assertEqual(
+            [(s.state, s.result) for s in statuses[:3]], [("acked", '{"a":1}'), ("acked", None), ("acked", None)]
+        )
+        for status, want in zip(statuses[3:], ["StopIteration", "SystemExit", "ValueError"], strict=True):
+            self.assertIn(want, status.error or "")
+
+    def test_worker_does_not_recreate_a_deleted_queue(self) -> None:
+        self.client.publish(self.topic, "a")
+        with self.assertRaisesRegex(MillraceError, "UNKNOWN_SUBSCRIPTION"):
+            self.client.work(
+                self.topic, "q", lambda _: self.client.request("DELETE", f"/v1/topics/{self.topic}/queues/q")
+            )
+
+
+class Async(unittest.IsolatedAsyncioTestCase):
+    async def asyncSetUp(self) -> None:
+        self.client = await self.enterAsyncContext(AsyncClient(os.environ["MILLRACE_URL"]))
+        self.topic = self._testMethodName
+        self.job = await self.client.publish(self.topic, "a")
+
+    async def test_sigterm_drains_all_workers(self) -> None:
+        started = asyncio.Barrier(2)
+
+        async def handler(seconds: float) -> None:
+            if await started.wait() == 0:
+                signal.raise_signal(signal.SIGTERM)
+            await asyncio.sleep(seconds)
+
+        before = signal.getsignal(signal.SIGINT)
+        await asyncio.gather(
+            self.client.work(self.topic, "brief", lambda _: handler(0.1)),
+            self.client.work(self.topic, "endless", lambda _: handler(3600), drain_timeout=0.1),
+        )
+        self.assertIs(signal.getsignal(signal.SIGINT), before)
+        for queue, want in ("brief", ("acked", 1)), ("endless", ("ready", 0)):
+            status = await self.client.status(self.topic, queue, self.job)
+            self.assertEqual((status.state, status.attempts), want)
+
+    async def test_hung_job_is_cancelled_with_its_lease(self) -> None:
+        async def handler(job: Job) -> None:
+            if job.attempt == 1:
+                await asyncio.Future()
+
+        await self.client.ensure_queue(self.topic, "q", visibility="500ms", backoff_min="0", max_attempts=0)
+        with self.assertRaises(TimeoutError):
+            await self.client.wait(self.topic, "q", self.job, timeout=timedelta(milliseconds=10))
+        worker = asyncio.create_task(self.client.work(self.topic, "q", handler, extend_for=0.5))
+        self.assertEqual((await self.client.wait(self.topic, "q", self.job)).state, "acked")
+        worker.cancel()
+        with self.assertRaises(asyncio.CancelledError):
+            await worker
+
+
+if __name__ == "__main__":
+    unittest.main()

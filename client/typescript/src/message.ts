@@ -1,0 +1,135 @@
+// Messages, and their JSON form in the HTTP API.
+
+export type Priority = 'critical' | 'high' | 'normal' | 'low' | 'background';
+
+/** What a message has besides its value. */
+export interface Content {
+  key?: string | Uint8Array;
+  headers?: Record<string, string | Uint8Array>;
+  priority?: Priority;
+}
+
+/** A stored message. Its key and header values are strings, unless they are not UTF-8. */
+export interface Message {
+  topic: string;
+  partition: number;
+  offset: number;
+  timestamp: Date;
+  priority: Priority;
+  key?: string | Uint8Array;
+  headers: Record<string, string | Uint8Array>;
+  value: Uint8Array;
+  tombstone: boolean;
+  text: () => string;
+  json: () => unknown;
+}
+
+/** One delivery. */
+export interface Job extends Message {
+  attempt: number;
+  /** Aborts when the lease is lost or the drain timeout expires. */
+  signal: AbortSignal;
+}
+
+/** Messages of a stream, and the cursor that continues after them. */
+export interface Page {
+  messages: Message[];
+  cursor: string;
+  more: boolean;
+}
+
+/** Where a message is. A delayed one has a ticket instead of an offset. */
+export interface Position {
+  partition: number;
+  offset?: number;
+  ticket?: number;
+}
+
+export interface Published extends Position {
+  duplicate: boolean;
+  cancelled: boolean;
+}
+
+/** A job's state in one queue. */
+export interface Status extends Position {
+  state: 'delayed' | 'ready' | 'leased' | 'retrying' | 'acked' | 'dead' | 'expired' | 'cancelled' | 'settled';
+  ended: boolean;
+  attempts: number;
+  error?: string;
+  /** The text or JSON of what its handler returned. */
+  result?: string;
+  nextAttempt?: Date;
+  endedAt?: Date;
+}
+
+export interface StatusJSON extends Omit<Status, 'nextAttempt' | 'endedAt'> {
+  next_attempt?: string;
+  ended_at?: string;
+}
+
+type Bytes<Name extends string> = Partial<Record<Name | `${Name}_base64`, string | null>>;
+
+export interface MessageJSON extends Bytes<'key' | 'value'> {
+  topic: string;
+  partition: number;
+  offset: number;
+  timestamp: string;
+  lane?: Priority;
+  headers: Bytes<'name' | 'value'>[];
+}
+
+export function encodeDuration(ms?: number): string | undefined {
+  return ms === undefined ? undefined : `${Math.ceil(ms)}ms`;
+}
+
+/** Returns bytes as they are, a string as UTF-8, and any other value as JSON. */
+export function toBytes(value: unknown): Buffer {
+  if (value instanceof ArrayBuffer) return Buffer.from(value);
+  if (ArrayBuffer.isView(value)) return Buffer.from(value.buffer, value.byteOffset, value.byteLength);
+  const text = typeof value === 'string' ? value : (JSON.stringify(value) as string | undefined);
+  if (text === undefined) throw new TypeError(`a value of type ${typeof value} has no JSON form`);
+  return Buffer.from(text);
+}
+
+function encode(value: unknown): string {
+  return toBytes(value).toString('base64');
+}
+
+export function encodeContent(value: unknown, key: Content['key'], headers: Content['headers']): object {
+  return {
+    value_base64: encode(value),
+    key_base64: key == null ? undefined : encode(key),
+    headers: Object.entries(headers ?? {}).map(([name, v]) => ({ name, value_base64: encode(v) })),
+  };
+}
+
+function decode<Name extends string>(fields: Bytes<Name>, name: Name): string | Buffer | undefined {
+  const base64 = fields[`${name}_base64`];
+  return base64 == null ? (fields[name] ?? undefined) : Buffer.from(base64, 'base64');
+}
+
+export const utf8 = new TextDecoder('utf-8', { fatal: true, ignoreBOM: true });
+
+export function decodeMessage(m: MessageJSON): Message {
+  const stored = decode<'value'>(m, 'value');
+  const value = Buffer.from(stored ?? '');
+  return {
+    topic: m.topic,
+    partition: m.partition,
+    offset: m.offset,
+    timestamp: new Date(m.timestamp),
+    priority: m.lane ?? 'normal',
+    key: decode<'key'>(m, 'key'),
+    headers: Object.fromEntries(m.headers.map(h => [String(decode(h, 'name')), decode(h, 'value') ?? ''])),
+    value,
+    tombstone: stored === undefined,
+    text: () => utf8.decode(value),
+    json: () => JSON.parse(utf8.decode(value)) as unknown,
+  };
+}
+
+export function decodeStatus(s: StatusJSON): Status {
+  const { partition, offset, ticket, state, ended, attempts, error, result } = s;
+  const [nextAttempt, endedAt] = [s.next_attempt, s.ended_at].map(time => (time ? new Date(time) : undefined));
+  return { partition, offset, ticket, state, ended, attempts, error, result, nextAttempt, endedAt };
+}

@@ -1,0 +1,102 @@
+// What only the TypeScript client has. make sdk-test runs this against a broker with authentication.
+import assert from 'node:assert/strict';
+import { once } from 'node:events';
+import { test } from 'node:test';
+import { setTimeout as sleep } from 'node:timers/promises';
+
+import { Client, type Job, Snooze } from 'millrace-client';
+
+const warnings: string[] = [];
+const client = new Client({ urls: process.env.MILLRACE_URL ?? '', logger: { warn: line => warnings.push(line) } });
+
+await test('values, keys and headers', async () => {
+  const key = Buffer.of(0xff);
+  await client.publish('values', { é: [1, null] }, { key, id: '"é"', headers: { 'a:b': 'é', c: key }, priority: 'low' });
+  const [m] = (await client.read('values')).messages;
+  assert.deepEqual([m?.text(), m?.key, m?.priority], ['{"é":[1,null]}', key, 'low']);
+  assert.deepEqual(m?.headers, { 'x-message-id': '"é"', 'a:b': 'é', c: key });
+});
+
+await test('ensureQueue changes only the given settings', async () => {
+  await client.ensureQueue('ensure', 'eu/a b', { max_attempts: 2, ordered: true });
+  await client.ensureQueue('ensure', 'eu/a b', { max_attempts: 3 });
+  const { settings } = (await client.request('GET', '/v1/topics/ensure/queues/eu%2Fa%20b')) as { settings: Record<string, string> };
+  assert.deepEqual([settings.max_attempts, settings.ordered], ['3', 'yes']);
+});
+
+await test('the cursor of a deleted topic is refused', async () => {
+  await client.publish('cursor', 'old');
+  const { cursor } = await client.read('cursor');
+  await client.request('DELETE', '/v1/topics/cursor');
+  await client.publish('cursor', 'new');
+  await assert.rejects(client.read('cursor', { cursor }), { code: 'OFFSET_OUT_OF_RANGE' });
+});
+
+await test('bad arguments', async () => {
+  for (const urls of ['', 'localhost:7680', 'http://a:b@localhost']) assert.throws(() => new Client(urls), TypeError);
+  assert.throws(() => new Client({ timeoutMs: 0 }), RangeError);
+  assert.throws(() => new Client({ token: 'two\nlines' }), TypeError);
+  assert.throws(() => new Snooze(NaN), TypeError);
+  await assert.rejects(client.request('GET', 'v1/topics'), /must start/);
+  await assert.rejects(client.publish('bad', undefined), /no JSON form/);
+  await assert.rejects(client.publish('bad', 'a', { delay: 5 } as object), /unknown option: delay/);
+  await assert.rejects(client.ensureQueue('bad', '..'), TypeError);
+  await assert.rejects(client.work('bad', 'q', String, { concurrency: 0 }), RangeError);
+  await assert.rejects(client.work('bad', 'q', {} as never), TypeError);
+  await assert.rejects(new Client({ token: 'wrong' }).work('bad', 'q', String), { code: 'UNAUTHENTICATED' });
+});
+
+await test('a signal ends a wait', async () => {
+  await client.ensureQueue('signal', 'q');
+  const job = await client.publish('signal', 'a', { delayMs: 3_600_000 });
+  await assert.rejects(client.wait('signal', 'q', job, { signal: AbortSignal.timeout(50) }), { name: 'TimeoutError' });
+  await assert.rejects(client.follow('signal', { signal: AbortSignal.timeout(50) }).next(), { name: 'TimeoutError' });
+  await client.work('signal', 'q', String, { signal: AbortSignal.abort() });
+});
+
+await test('unusual ends of handlers', async () => {
+  const ends = [{ a: 1 }, 1n, 'x'.repeat(5000), new Error('😀'.repeat(1_000_000))];
+  await client.ensureQueue('ends', 'q', { max_attempts: 1 });
+  const jobs = await Promise.all(ends.map((_, i) => client.publish('ends', i)));
+  const stop = new AbortController();
+  const working = client.work('ends', 'q', job => {
+    const end = ends[job.json() as number];
+    if (end instanceof Error) throw end;
+    return end;
+  }, { signal: stop.signal });
+  const statuses = await Promise.all(jobs.map(job => client.wait('ends', 'q', job)));
+  stop.abort();
+  await working;
+  assert.deepEqual(statuses.map(s => s.result ?? s.state), ['{"a":1}', 'acked', 'acked', 'dead']);
+  assert.match(statuses[3]?.error ?? '', /Error: 😀/);
+  assert.equal(warnings.filter(line => line.includes('without its result')).length, 2);
+});
+
+await test('a worker does not recreate a deleted queue', async () => {
+  await client.publish('deleted', 'a');
+  const handler = () => client.request('DELETE', '/v1/topics/deleted/queues/q');
+  await assert.rejects(client.work('deleted', 'q', handler), { code: 'UNKNOWN_SUBSCRIPTION' });
+});
+
+await test('SIGTERM drains all workers', async () => {
+  const job = await client.publish('drain', 'a');
+  const signalled = once(process, 'SIGTERM');
+  let started = 0;
+  const takes = (ms: number) => async ({ signal }: Job) => {
+    if (++started === 2) process.kill(process.pid, 'SIGTERM');
+    await signalled;
+    await sleep(ms, undefined, { signal });
+  };
+  await Promise.all([client.work('drain', 'brief', takes(100)), client.work('drain', 'endless', takes(3_600_000), { drainTimeoutMs: 100 })]);
+  const statuses = await Promise.all(['brief', 'endless'].map(queue => client.status('drain', queue, job)));
+  assert.deepEqual(statuses.map(s => [s.state, s.attempts]), [['acked', 1], ['ready', 0]]);
+  assert.equal(process.listenerCount('SIGTERM'), 0);
+});
+
+await test('a hung job is cancelled with its lease', async () => {
+  await client.ensureQueue('hung', 'q', { visibility: '500ms', backoff_min: '0', max_attempts: 0 });
+  await client.publish('hung', 'a');
+  const stop = new AbortController();
+  const handler = ({ attempt, signal }: Job) => (attempt === 1 ? sleep(3_600_000, undefined, { signal }) : stop.abort());
+  await client.work('hung', 'q', handler, { extendForMs: 500, signal: stop.signal });
+});

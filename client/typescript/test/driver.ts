@@ -1,0 +1,102 @@
+// Calls the client for internal/testenv/behavior/sdk_driver_test.go, which describes the protocol.
+import { once } from 'node:events';
+import { type AddressInfo, createServer, type Socket } from 'node:net';
+import { createInterface, type Interface } from 'node:readline';
+
+import type { Content, Job, Message, Method, Position } from 'millrace-client';
+import { Client, Dead, Release, RetryIn, Snooze } from 'millrace-client';
+
+interface WorkArgs { queue: string; concurrency: number; drain_timeout: number; extend_for: number }
+interface End { job: number; verb: string; text: string; seconds: number }
+type Send = (event: object) => void;
+type Call = { urls: string[] } & (
+  | { method: 'publish' | 'schedule'; args: { bytes?: string; text?: string; options: Content & { delay?: number; ttl?: number } } }
+  | { method: 'request'; args: { method: Method; path: string; body?: object } }
+  | { method: 'read' | 'follow'; args: { cursor?: string; limit?: number } }
+  | { method: 'status'; args: { queue: string; job: Position | string; wait: number } }
+  | { method: 'work'; args: WorkArgs }
+);
+
+function line({ partition, offset, key, value }: Message): object {
+  return { partition, offset, key, value_base64: Buffer.from(value).toString('base64') };
+}
+
+function finish({ verb, text, seconds }: End): unknown {
+  if (verb === 'fail') throw new Error(text);
+  if (verb === 'retry') throw new RetryIn(seconds * 1000, text);
+  if (verb === 'snooze') throw new Snooze(seconds * 1000, text);
+  if (verb === 'dead') throw new Dead(text);
+  if (verb === 'release') throw new Release();
+  return text || undefined;
+}
+
+function work(client: Client, args: WorkArgs, lines: Interface, send: Send): Promise<void> {
+  const stop = new AbortController();
+  const ends: ((end: End) => void)[] = [];
+  lines.on('line', text => {
+    const end = JSON.parse(text) as End;
+    if (end.verb === 'stop') stop.abort();
+    else ends[end.job - 1]?.(end);
+  });
+  const handler = (job: Job) => new Promise<End>(resolve => {
+    const n = ends.push(resolve);
+    job.signal.addEventListener('abort', () => send({ cancelled: n }));
+    send({ job: n, attempt: job.attempt, message: line(job) });
+  }).then(finish);
+  return client.work('t', args.queue, handler, {
+    concurrency: args.concurrency,
+    drainTimeoutMs: args.drain_timeout * 1000,
+    extendForMs: args.extend_for * 1000,
+    create: false,
+    signal: stop.signal,
+  });
+}
+
+async function run({ urls, method, args }: Call, lines: Interface, send: Send): Promise<unknown> {
+  const client = new Client({ urls, timeoutMs: 10_000 });
+  switch (method) {
+    case 'publish':
+    case 'schedule': {
+      const value = args.bytes === undefined ? args.text : Buffer.from(args.bytes, 'base64');
+      const { delay, ttl, ...options } = args.options;
+      if (method === 'schedule') return client.ensureSchedule('t', String(options.key), value, { ...options, everyMs: 1000 });
+      return client.publish('t', value, { ...options, delayMs: delay && delay * 1000, ttlMs: ttl && ttl * 1000 });
+    }
+    case 'request':
+      return client.request(args.method, args.path, args.body);
+    case 'read': {
+      const { messages, cursor } = await client.read('t', args);
+      return { messages: messages.map(line), cursor };
+    }
+    case 'follow':
+      for await (const page of client.follow('t')) page.messages.forEach(m => send({ message: line(m) }));
+      return;
+    case 'status': {
+      const now = () => client.status('t', args.queue, args.job);
+      const signal = AbortSignal.timeout(args.wait * 1000);
+      const status = await (args.wait ? client.wait('t', args.queue, args.job, { signal }) : now()).catch((error: unknown) => {
+        if (error === signal.reason) return now();
+        throw error;
+      });
+      return { ...status, next_attempt: status.nextAttempt, ended_at: status.endedAt };
+    }
+    case 'work':
+      return work(client, args, lines, send);
+  }
+}
+
+function serve(socket: Socket): void {
+  const lines = createInterface(socket).on('error', () => socket.destroy());
+  const send: Send = event => socket.write(JSON.stringify(event) + '\n');
+  socket.on('error', () => socket.destroy());
+  lines.once('line', text => {
+    run(JSON.parse(text) as Call, lines, send).then(
+      returned => send({ returned: returned ?? null }),
+      (error: unknown) => send({ error: String(error) }),
+    );
+  });
+}
+
+const server = createServer({ noDelay: true }, serve).listen(0, '127.0.0.1');
+await once(server, 'listening');
+console.log(String((server.address() as AddressInfo).port));

@@ -1,0 +1,237 @@
+//go:build clients
+
+package behavior
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"slices"
+	"sync"
+	"time"
+	"unicode/utf8"
+)
+
+// sdkDriver is the address of a program that calls the Python or TypeScript client.
+//
+// Each connection is one call, in JSON lines. The first is {urls, method, args}, and the program answers with events.
+// A worker's handler reports its job, and then waits for an ending. One program serves all cases, so that none of them
+// waits for an interpreter to start.
+type sdkDriver string
+
+type sdkEvent struct {
+	Returned     json.RawMessage // ends the call
+	Error        string          // ends the call
+	Message      Line            // of a job or a stream
+	Job, Attempt int             // the job with this number has started
+	Cancelled    int             // the job with this number was cancelled
+}
+
+// ending tells a handler what to return or raise. The verb "stop" stops the worker.
+type ending struct {
+	Job     int     `json:"job"`
+	Verb    string  `json:"verb"`
+	Text    string  `json:"text"`
+	Seconds float64 `json:"seconds"`
+}
+
+func (d sdkDriver) asInterface() Interface {
+	in := Interface{Driver: d, Status: d.status, Lacks: map[Feature]string{SetLease: "the worker extends leases by itself"}}
+	for _, method := range []string{"publish", "schedule"} {
+		in.Routes = append(in.Routes,
+			Route{Name: method + "-bytes", Send: func(ctx context.Context, e Endpoint, key, value string) error {
+				return d.call(ctx, e, method, fields{"bytes": []byte(value), "options": fields{"key": key}}, nil, nil)
+			}},
+			Route{Name: method + "-text", Accepts: utf8.ValidString, Send: func(ctx context.Context, e Endpoint, key, value string) error {
+				return d.call(ctx, e, method, fields{"text": value, "options": fields{"key": key}}, nil, nil)
+			}})
+	}
+	return in
+}
+
+func (e Endpoint) urls() (urls []string) {
+	for _, addr := range e.Addrs {
+		urls = append(urls, "http://"+addr)
+	}
+	return urls
+}
+
+// sdkCall is a call in progress.
+type sdkCall struct{ net.Conn }
+
+func (d sdkDriver) begin(e Endpoint, method string, args fields) (sdkCall, error) {
+	conn, err := net.Dial("tcp", string(d))
+	if err == nil {
+		sdkCall{conn}.send(fields{"urls": e.urls(), "method": method, "args": args})
+	}
+	return sdkCall{conn}, err
+}
+
+func (c sdkCall) send(line any) {
+	_ = json.NewEncoder(c).Encode(line) // await reports a broken connection
+}
+
+func (c sdkCall) await(result any, on func(sdkEvent)) error {
+	defer c.Close()
+	for events := json.NewDecoder(c); ; {
+		var event sdkEvent
+		switch err := events.Decode(&event); {
+		case err != nil:
+			return err
+		case event.Error != "":
+			return errors.New(event.Error)
+		case event.Returned != nil:
+			return json.Unmarshal(event.Returned, &result)
+		}
+		on(event)
+	}
+}
+
+func (d sdkDriver) call(ctx context.Context, e Endpoint, method string, args fields, result any, on func(sdkEvent)) error {
+	c, err := d.begin(e, method, args)
+	if err != nil {
+		return err
+	}
+	defer context.AfterFunc(ctx, func() { c.Close() })()
+	return c.await(result, on)
+}
+
+func (d sdkDriver) Publish(ctx context.Context, e Endpoint, m Message) (r Receipt, err error) {
+	options := fields{"priority": m.Lane.String()}
+	for name, value := range (fields{"key": m.Key, "id": m.ID, "delay": m.Delay.Seconds(), "ttl": m.TTL.Seconds()}) {
+		if value != "" && value != 0.0 {
+			options[name] = value
+		}
+	}
+	if m.Header != "" {
+		options["headers"] = fields{HeaderName: m.Header}
+	}
+	err = d.call(ctx, e, "publish", fields{"bytes": []byte(m.Value), "options": options}, &r, nil)
+	return r, err
+}
+
+// relay passes connections on through e.Dial, which is how a case kills a worker.
+func relay(l net.Listener, e Endpoint, addr string) {
+	pipe := func(to, from net.Conn) {
+		defer to.Close()
+		_, _ = io.Copy(to, from)
+	}
+	for {
+		near, err := l.Accept()
+		if err != nil {
+			return
+		}
+		far, err := e.Dial(context.Background(), "tcp", addr)
+		if err != nil {
+			near.Close()
+			continue
+		}
+		go pipe(near, far)
+		go pipe(far, near)
+	}
+}
+
+func (d sdkDriver) Work(ctx context.Context, e Endpoint, w Worker) error {
+	relays := Endpoint{Addrs: slices.Clone(e.Addrs)}
+	for i, addr := range e.Addrs {
+		l, err := net.Listen("tcp", anyPort)
+		if err != nil {
+			return err
+		}
+		defer l.Close()
+		go relay(l, e, addr)
+		relays.Addrs[i] = l.Addr().String()
+	}
+	args := fields{"queue": w.Queue, "concurrency": w.Slots, "drain_timeout": w.Drain.Seconds(), "extend_for": 600}
+	if w.NoExtend {
+		args["extend_for"] = 0
+	}
+	c, err := d.begin(relays, "work", args)
+	if err != nil {
+		return err
+	}
+	defer context.AfterFunc(ctx, func() { c.send(ending{Verb: "stop"}) })()
+	cutShort := map[int]func(){}
+	return c.await(nil, func(event sdkEvent) {
+		if event.Cancelled != 0 { // a step ignores a lost lease until the worker stops
+			context.AfterFunc(ctx, cutShort[event.Cancelled])
+			return
+		}
+		var once sync.Once
+		end := func(step Step) { once.Do(func() { c.send(endingOf(event.Job, w, step)) }) }
+		step := w.Start(Job{Record: event.Message.Record(), Attempt: event.Attempt})
+		time.AfterFunc(step.Takes, func() { end(step) })
+		cutShort[event.Job] = func() { end(Step{Result: Fail}) }
+	})
+}
+
+func endingOf(job int, w Worker, step Step) ending {
+	switch {
+	case step.Result == Snooze:
+		return ending{job, "snooze", Reason, w.Snooze.Seconds()}
+	case step.Result == Ack && w.Results:
+		return ending{job, "return", ResultText, 0}
+	case step.Result == Ack:
+		return ending{job, "return", "", 0}
+	case step.Result == Fail && step.RetryIn > 0:
+		return ending{job, "retry", Reason, step.RetryIn.Seconds()}
+	}
+	return ending{job, map[Result]string{Fail: "fail", Dead: "dead", Release: "release"}[step.Result], Reason, 0}
+}
+
+func (d sdkDriver) Follow(ctx context.Context, e Endpoint, deliver func(Record)) error {
+	err := d.call(ctx, e, "follow", fields{}, nil, func(event sdkEvent) { deliver(event.Message.Record()) })
+	if ctx.Err() != nil {
+		return nil
+	}
+	return err
+}
+
+func (d sdkDriver) Resume(ctx context.Context, e Endpoint, position string, n int) (records []Record, next string, err error) {
+	var page struct {
+		Messages []Line
+		Cursor   string
+	}
+	err = d.call(ctx, e, "read", fields{"cursor": position, "limit": n}, &page, nil)
+	for _, l := range page.Messages {
+		records = append(records, l.Record())
+	}
+	return records, page.Cursor, err
+}
+
+func (d sdkDriver) status(ctx context.Context, e Endpoint, l Lookup) (status Status, err error) {
+	args := fields{"queue": l.Queue, "wait": l.Wait.Seconds()}
+	switch {
+	case l.ID != "":
+		args["job"] = l.ID
+	case l.Ticket != 0:
+		args["job"] = fields{"partition": l.Partition, "ticket": l.Ticket}
+	default:
+		args["job"] = fields{"partition": l.Partition, "offset": l.Offset}
+	}
+	err = d.call(ctx, e, "status", args, &status, nil)
+	return status, err
+}
+
+func (d sdkDriver) request(ctx context.Context, e Endpoint, method, path string, body fields, result any) error {
+	return d.call(ctx, e, "request", fields{"method": method, "path": topicPath + path, "body": body}, result, nil)
+}
+
+func (d sdkDriver) Cancel(ctx context.Context, e Endpoint, r Receipt, freeID bool) (bool, error) {
+	var result struct{ Done bool }
+	err := d.request(ctx, e, "DELETE", fmt.Sprintf("/delayed/%d/%d?free_id=%t", r.Partition, r.Ticket, freeID), nil, &result)
+	return result.Done, err
+}
+
+func (d sdkDriver) Purge(ctx context.Context, e Endpoint, queue string) (uint64, error) {
+	var result struct{ Purged uint64 }
+	err := d.request(ctx, e, "POST", "/queues/"+queue+"/purge", nil, &result)
+	return result.Purged, err
+}
+
+func (d sdkDriver) Redrive(ctx context.Context, e Endpoint, onlyFailed bool) error {
+	return d.request(ctx, e, "POST", "/dead-letters/redrive", fields{"all": true, "only_failed": onlyFailed}, nil)
+}

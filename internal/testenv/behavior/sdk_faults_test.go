@@ -1,0 +1,143 @@
+//go:build clients
+
+package behavior
+
+import (
+	"context"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
+	"path"
+	"sync"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/client"
+)
+
+// fault answers a request in place of the broker.
+type fault func(w http.ResponseWriter, r *http.Request, broker http.Handler)
+
+func loseRequest(http.ResponseWriter, *http.Request, http.Handler) { panic(http.ErrAbortHandler) }
+
+func loseAnswer(_ http.ResponseWriter, r *http.Request, broker http.Handler) {
+	broker.ServeHTTP(httptest.NewRecorder(), r)
+	panic(http.ErrAbortHandler)
+}
+
+func proxyError(w http.ResponseWriter, r *http.Request, broker http.Handler) {
+	broker.ServeHTTP(httptest.NewRecorder(), r)
+	http.Error(w, "upstream reset", http.StatusServiceUnavailable)
+}
+
+func hang(_ http.ResponseWriter, r *http.Request, _ http.Handler) {
+	_, _ = io.Copy(io.Discard, r.Body) // only then does the server notice a disconnect
+	<-r.Context().Done()
+}
+
+func refuse(status int, code string) fault {
+	return func(w http.ResponseWriter, _ *http.Request, _ http.Handler) {
+		w.Header().Set("Content-Type", "application/problem+json")
+		w.WriteHeader(status)
+		_, _ = io.WriteString(w, marshal(fields{"code": code, "detail": "injected"}))
+	}
+}
+
+// faults are what happens to the first requests, by the last segment of their path.
+type faults map[string][]fault
+
+// inject puts a proxy before the first node, and makes it the driver's only address.
+func (s *scene) inject(f faults) {
+	var mu sync.Mutex
+	broker := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: s.at.Addrs[0]})
+	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		route := path.Base(r.URL.Path)
+		mu.Lock()
+		left := f[route]
+		f[route] = left[min(1, len(left)):]
+		mu.Unlock()
+		if len(left) > 0 {
+			left[0](w, r, broker)
+		} else {
+			broker.ServeHTTP(w, r)
+		}
+	}))
+	s.Cleanup(proxy.Close)
+	s.at.Addrs = []string{proxy.Listener.Addr().String()}
+}
+
+func (s *scene) publishUnknown(m Message) {
+	s.Helper()
+	_, err := s.in.Driver.Publish(s.Context(), s.at, m)
+	require.ErrorContains(s, err, "UNKNOWN_OUTCOME")
+}
+
+// faultCases cover what a client of the HTTP API does about lost and refused requests.
+var faultCases = []testCase{
+	{"a publish without an ID is repeated only if it was not stored", nil, func(s *scene) {
+		s.inject(faults{"messages": {loseAnswer, proxyError, refuse(504, "TIMEOUT"), refuse(503, "NOT_LEADER"), refuse(429, "THROTTLED")}})
+		for _, value := range []string{"a", "b", "c"} {
+			s.publishUnknown(Message{Value: value})
+		}
+		s.publish(Message{Value: "d"})
+		require.ElementsMatch(s, []string{"a", "b", "d"}, valuesOf(s.stored(Topic)))
+	}},
+
+	{"a publish with an ID is stored once or unknown", nil, func(s *scene) {
+		s.inject(faults{"messages": {loseAnswer, refuse(403, "DENIED"), loseAnswer, proxyError}})
+		s.publishUnknown(Message{Value: "a", ID: "a"})
+		require.True(s, s.publish(Message{Value: "b", ID: "b"}).Duplicate)
+		_, err := s.admin.EnsureTopic(s.Context(), Topic, client.TopicIDWindow(0))
+		s.ok(err)
+		s.inject(faults{"messages": {loseAnswer}})
+		s.publishUnknown(Message{Value: "c", ID: "c"})
+		require.ElementsMatch(s, []string{"a", "b", "c"}, valuesOf(s.stored(Topic)))
+	}},
+
+	{"a worker repeats its requests", nil, func(s *scene) {
+		s.queue("q", "visibility=9s")
+		s.put(0, client.Normal, "a")
+		flaky := []fault{loseRequest, refuse(503, "NO_QUORUM")}
+		s.inject(faults{"receive": flaky, "extend": flaky, "ack": flaky})
+		s.work(Worker{Start: always(Step{Takes: 10 * time.Second})})
+		s.awaitCounts("q", counts{Acked: 1})
+		s.ran("a#1")
+	}},
+
+	{"a worker leaves a hung node before its lease ends", nil, func(s *scene) {
+		s.queue("q", "visibility=9s")
+		s.put(0, client.Normal, "a")
+		healthy := s.at.Addrs[0]
+		s.inject(faults{"extend": {hang, hang, hang}})
+		s.at.Addrs = append(s.at.Addrs, healthy)
+		s.work(Worker{Start: always(Step{Takes: 10 * time.Second})})
+		s.awaitCounts("q", counts{Acked: 1})
+		s.ran("a#1")
+	}},
+
+	{"a snooze is a retry during an upgrade", nil, func(s *scene) {
+		s.queue("q", "visibility=1h")
+		s.put(0, client.Normal, "a")
+		s.inject(faults{"snooze": {refuse(501, "UNSUPPORTED")}})
+		s.work(Worker{Snooze: time.Millisecond, Start: s.snoozeFirst(1)})
+		s.awaitCounts("q", counts{Acked: 1})
+		s.ran("a#1", "a#2")
+	}},
+
+	{"a job that is on its way at a stop is released", nil, func(s *scene) {
+		s.queue("q", "max_attempts=1")
+		s.put(0, client.Normal, "a")
+		ctx, stop := context.WithCancel(s.Context())
+		defer stop()
+		s.inject(faults{"receive": {func(w http.ResponseWriter, r *http.Request, broker http.Handler) {
+			broker.ServeHTTP(w, r) // buffered until the handler returns
+			stop()
+			s.sleep(s.ample(0))
+		}}})
+		s.ok(s.in.Driver.Work(ctx, s.at, Worker{Queue: "q", Slots: 1, Start: always(Step{})}))
+		require.Equal(s, counts{Accepted: 1, Ready: 1}, s.describe("q").Counts)
+	}},
+}

@@ -1,0 +1,172 @@
+//go:build clients
+
+package behavior
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/internal/testenv/soak"
+	"github.com/millrace-mq/millrace/internal/testenv/system"
+)
+
+// sdk is a client's package, installed outside the checkout beside copies of the programs that use it.
+type sdk struct {
+	name, dir, interpreter string
+	mailer, driver, tests  string   // programs in dir
+	source                 string   // of the mailer, in the checkout
+	handlers               []string // the kinds that the driver knows
+}
+
+func (k sdk) command(env []string, args ...string) *exec.Cmd {
+	cmd := exec.Command(k.interpreter, args...)
+	cmd.Dir, cmd.Env = k.dir, env
+	return cmd
+}
+
+func output(t *testing.T, cmd *exec.Cmd) string {
+	t.Helper()
+	p := system.Start(t, cmd)
+	require.Zero(t, p.Wait(t), "%s\n%s%s", cmd, &p.Stdout, &p.Stderr)
+	return p.Stdout.String()
+}
+
+// install builds the packages as a release does. aiohttp comes from the environment of .ci/tools.
+const install = `
+VERSION=1.2.3-rc.1 "$ROOT/deploy/release/packages.sh" .
+"$PYTHON" -m venv --without-pip --system-site-packages venv
+venv/bin/python3 -m pip install --no-index --disable-pip-version-check millrace_client-1.2.3rc1-py3-none-any.whl
+cp "$ROOT"/client/python/{examples,tests}/*.py "$ROOT"/client/typescript/{examples,test}/*.ts .
+echo '{"type": "module"}' > package.json
+npm install --offline --no-audit --no-fund ./millrace-client-1.2.3-rc.1.tgz
+tools="$ROOT/client/typescript/node_modules"
+"$tools/.bin/tsc" --strict --skipLibCheck --module nodenext --lib es2023 --typeRoots "$tools/@types" --types node *.ts
+`
+
+func TestSDK(t *testing.T) {
+	root, err := filepath.Abs("../../..")
+	require.NoError(t, err)
+	dir, node := t.TempDir(), system.Tool(t, "node")
+	cmd := exec.Command("bash", "-ec", install)
+	cmd.Dir, cmd.Env = dir, []string{"ROOT=" + root, "PYTHON=" + system.Tool(t, root+"/bin/tools/.python/bin/python3")}
+	output(t, cmd)
+	sdks := []sdk{
+		{"python", dir, dir + "/venv/bin/python3", "mailer.py", "driver.py", "test_client.py", root + "/client/python/examples/mailer.py", []string{"plain", "async"}},
+		{"typescript", dir, node, "mailer.js", "driver.js", "client.test.js", root + "/client/typescript/examples/mailer.ts", []string{"async"}},
+	}
+	// The first group keeps the processors busy, which would delay the jobs of the second.
+	t.Run("programs", func(t *testing.T) {
+		for _, k := range sdks {
+			t.Run(k.name+"/mailer", k.testMailer)
+			t.Run(k.name+"/own", k.testOwn)
+		}
+	})
+	t.Run("behavior", func(t *testing.T) {
+		for i, k := range sdks {
+			k.testBehavior(t, i)
+		}
+	})
+}
+
+// testBehavior runs each case once, taking the layouts and the kinds of handler in turn. TEST_SOAK runs them all.
+func (k sdk) testBehavior(t *testing.T, firstLayout int) {
+	layouts := []layout{{3, 4}, {1, 4}, {1, 1}}
+	for h, handler := range k.handlers {
+		p := system.Start(t, k.command(nil, k.driver, handler))
+		system.Await(t, "the driver's port", func() bool { return p.Exited() || strings.HasSuffix(p.Stdout.String(), "\n") })
+		t.Cleanup(func() {
+			if t.Failed() {
+				t.Logf("%s:\n%s", p.Cmd, &p.Stderr)
+			}
+		})
+		in := sdkDriver("127.0.0.1:" + strings.TrimSpace(p.Stdout.String())).asInterface()
+		for i, c := range slices.Concat(allCases, faultCases) {
+			for j, l := range layouts {
+				if !soak.Enabled() && (i%len(k.handlers) != h || (firstLayout+i)%len(layouts) != j) {
+					continue
+				}
+				t.Run(fmt.Sprintf("%s/%s/%s,nodes=%d,partitions=%d", k.name, c.name, handler, l.nodes, l.partitions), func(t *testing.T) {
+					c.skipIfLacking(t, in)
+					t.Parallel()
+					c.run(newRealScene(t, in, l))
+				})
+			}
+		}
+	}
+}
+
+// testOwn runs the tests that are written in the client's language.
+func (k sdk) testOwn(t *testing.T) {
+	t.Parallel()
+	binary, data := system.Binary(t), t.TempDir()
+	output(t, exec.Command(binary, "user", "add", "root", "--role", "admin", "--data-dir", data))
+	token := output(t, exec.Command(binary, "user", "token", "root", "--data-dir", data))
+	server := system.Serve(t, binary, "server", "--data-dir", data, "--auth", "on", "--listen", anyPort, "--api", anyPort, "--http", "off")
+	output(t, k.command([]string{"MILLRACE_URL=http://" + server.API, "MILLRACE_TOKEN=" + token}, k.tests))
+}
+
+// testMailer kills the leader, which all programs use, and then a worker that holds a job.
+func (k sdk) testMailer(t *testing.T) {
+	t.Parallel()
+	source, err := os.ReadFile(k.source)
+	require.NoError(t, err)
+	require.LessOrEqual(t, strings.Count(string(source), "\n"), 20)
+	readme, err := os.ReadFile(filepath.Join(k.source, "../../README.md"))
+	require.NoError(t, err)
+	require.Contains(t, string(readme), string(source))
+
+	const jobs, topic, queue = 1000, "emails", "mailer"
+	s := newRealScene(t, Interface{}, layout{3, 1})
+	_, err = s.admin.EnsureTopic(t.Context(), topic)
+	s.ok(err)
+	leader := s.brokers.(*processes).leaders(topic)[0]
+	others := slices.DeleteFunc(s.at.Addrs, func(addr string) bool { return addr == leader.API })
+	env := []string{"MILLRACE_URL=" + strings.Join(Endpoint{Addrs: append([]string{leader.API}, others...)}.urls(), ",")}
+	args := []string{k.mailer}
+	for i := range jobs {
+		args = append(args, fmt.Sprintf("user%d@example.com", i))
+	}
+	count := func() counts {
+		info, err := s.admin.DescribeSubscription(t.Context(), topic, queue)
+		s.ok(err)
+		return info.Counts
+	}
+	first := system.Start(t, k.command(env, k.mailer))
+	sender := system.Start(t, k.command(env, args...))
+	awaitMails := func(n int) {
+		system.Await(t, fmt.Sprint(n, " mails"), func() bool {
+			require.False(t, first.Exited() || sender.Exited(), "%s%s", &first.Stderr, &sender.Stderr)
+			return strings.Count(first.Stdout.String(), "\n") >= n
+		})
+	}
+	awaitMails(jobs / 10)
+	leader.Kill()
+	awaitMails(strings.Count(first.Stdout.String(), "\n") + jobs/10)
+	system.Await(t, "the worker to be caught with a job", func() bool {
+		first.Signal(t, syscall.SIGCONT)
+		s.sleep(system.Poll)
+		first.Signal(t, syscall.SIGSTOP)
+		s.sleep(moment) // for acks that are on their way
+		return count().Leased > 0
+	})
+	first.Kill()
+	second := system.Start(t, k.command(env, k.mailer))
+
+	require.Zero(t, sender.Wait(t), "%s", &sender.Stderr)
+	second.Stop(t)
+	require.Equal(t, strings.Repeat("sent\n", jobs), sender.Stdout.String())
+	require.Equal(t, counts{Accepted: jobs, Acked: jobs}, count())
+	mails := first.Stdout.String() + second.Stdout.String()
+	for _, to := range args[1:] {
+		require.Contains(t, mails, "sending mail to "+to)
+	}
+	t.Logf("%d jobs ran %d times", jobs, strings.Count(mails, "sending"))
+}
