@@ -48,7 +48,7 @@ build-broker: ## Build only bin/millrace
 deb: build ## Build the Debian package into bin (needs dpkg-deb)
 	deploy/debian/build.sh bin
 
-release: build-broker ## Build archives, Debian packages and images for every platform into dist (needs GoReleaser and dpkg-deb)
+release: build-broker ## Build archives, Debian packages, images and client packages into dist (needs .ci/tools)
 	PATH="$(CURDIR)/bin/tools:$$PATH" VERSION='$(VERSION)' LDFLAGS='$(LDFLAGS)' deploy/release/build.sh
 
 release-test: release ## Test those files, upgrades of the chart, the workflows and go install (needs .ci/tools, and root or sudo)
@@ -97,6 +97,23 @@ console-test: ## Test the web console and event streams in browsers (needs Chrom
 
 clients-test: ## Test the gateway with kcat, confluent-kafka, kafka-python and KafkaJS (needs .ci/tools)
 	cd gateway && $(GOTEST) -tags clients -parallel 4 -run '^TestClients' ./cmd/millrace-gateway
+
+.PHONY: packages sdk-lint sdk-test
+packages: ## Build the Python wheel and the npm package into dist (needs .ci/tools sdk)
+	VERSION='$(VERSION)' deploy/release/packages.sh dist
+
+PYTHON_TOOLS := bin/tools/.python/bin
+NODE_TOOLS   := client/typescript/node_modules/.bin
+
+sdk-lint: ## Run ruff and mypy on all Python, and tsc and ESLint on all TypeScript (needs .ci/tools sdk)
+	$(PYTHON_TOOLS)/ruff format --check
+	$(PYTHON_TOOLS)/ruff check
+	$(PYTHON_TOOLS)/ruff check --show-files | xargs -d '\n' $(PYTHON_TOOLS)/mypy
+	$(NODE_TOOLS)/tsc -p client/typescript
+	$(NODE_TOOLS)/eslint --max-warnings 0 -c client/typescript/eslint.config.js .
+
+sdk-test: ## Install the Python and TypeScript packages and test them against real brokers (needs .ci/tools sdk)
+	$(GOTEST) -tags clients -parallel 16 -run '^TestSDK$$' ./internal/testenv/behavior
 
 watermill-test: ## Run Watermill's Kafka test suite against the gateway
 	cd gateway/watermilltest && $(GO) test -count=1 -timeout 30m ./...
@@ -148,6 +165,7 @@ soak: ## Run the long tests: whole simulations, real power cuts, models, torture
 	PATH="$(CURDIR)/bin/tools:$$PATH" TEST_SOAK=1 TEST_REQUIRE_TOOLS=1 $(GO) test -count=1 -timeout 1h -tags soak ./...
 	TEST_SOAK=1 $(GO) test -count=1 -timeout 1h -tags compat ./internal/compat
 	MILLRACE_DRAINS=100 $(GO) test -count=1 -timeout 1h ./broker/draintest
+	TEST_SOAK=1 $(MAKE) sdk-test TIMEOUT=1h
 	$(MAKE) watermill-test
 	$(MAKE) deploy-test
 	$(MAKE) celery-proof

@@ -39,7 +39,7 @@ func TestFlagOverridesEnvOverridesFileOverridesDefault(t *testing.T) {
 	step("./data", "default")
 	src.Text = []byte("# here\nstorage.data_dir = /from/file # and why\n")
 	step("/from/file", "m.conf:2")
-	src.Env = []string{"HOME=/root", "MILLRACE_STORAGE_DATA_DIR=/from/env", "MILLRACE_ADDR=x:1", "MILLRACE_CONFIG=m.conf"}
+	src.Env = []string{"HOME=/root", "MILLRACE_STORAGE_DATA_DIR=/from/env", "MILLRACE_ADDR=x:1", "MILLRACE_URL=http://x", "MILLRACE_TOKEN=x", "MILLRACE_CONFIG=m.conf"}
 	step("/from/env", "env MILLRACE_STORAGE_DATA_DIR")
 	src.Flags = map[string]string{"data-dir": "/from/flag"}
 	step("/from/flag", "flag --data-dir")
