@@ -21,6 +21,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/backupfile"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/cluster"
+	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/message/restorewire"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
@@ -104,6 +105,63 @@ func TestRestoreWithADeadNode(t *testing.T) {
 		c.Settle()
 		c.Nodes[0].Kill()
 		require.ElementsMatch(t, []string{"0", "1", "2", "new"}, values(t, s.cl, "orders"))
+	})
+}
+
+func TestRestoreNeedsAMajorityOfTheReplicas(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		s := clusterSite(t, clustertest.Options{})
+		archive, c := s.deleted(1, protocol.Setting{ID: protocol.SettingReplicas, Value: 4}), s.cluster
+		c.NewNode().Start() // it has no vote on the metadata
+		c.Settle()
+		c.Nodes[2].Kill()
+		c.Nodes[3].Kill()
+		testenv.Sleep(3 * time.Second)
+		require.Contains(t, s.restore(archive, "orders").stderr, "only 2 nodes are up for 4 replicas")
+		require.False(t, s.has("orders"))
+		s.requireTidy(3 * time.Second)
+	})
+}
+
+func TestRestorePlacesNothingOnANodeThatLeaves(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		s := clusterSite(t, clustertest.Options{Nodes: 4})
+		archive, first, leaving := s.deleted(4), s.cluster.Nodes[0].Client(), s.cluster.Nodes[3]
+		made(t, s.cl, "other", partitions(4)) // so that the removal takes a while
+		commit := s.prepared(first, archive, "orders")
+		require.NoError(t, first.Ask(t.Context(), protocol.OpClusterChange, "", &clusterinfo.Change{Action: clusterinfo.Remove, Node: leaving.Addr}, nil))
+		require.ErrorContains(t, commit(first), "began during the restore")
+		s.cluster.Await("the removal", leaving.Removed)
+		leaving.Stop()
+		require.ErrorContains(t, commit(first), "was removed during the restore")
+		s.restored(archive, "orders")
+		require.Len(t, values(t, first, "orders"), 4)
+	})
+}
+
+func TestRestoreRefusesACopyThatANodeHasDamaged(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		var damaged atomic.Bool
+		s := clusterSite(t, clustertest.Options{Fault: func(n *clustertest.Node, op vfs.Op) error {
+			if n.Index != 1 || op.Kind != vfs.OpSync || !strings.HasPrefix(op.Name, backupfile.SeedRoot) || !strings.HasSuffix(op.Name, ".wal") || damaged.Swap(true) {
+				return nil
+			}
+			info, err := n.Disk.Stat(op.Name)
+			if err != nil {
+				return err
+			}
+			f, err := n.Disk.OpenWrite(op.Name)
+			if err != nil {
+				return err
+			}
+			_, err = f.WriteAt([]byte("rot"), info.Size-3) // in the last frame, where it looks like an interrupted write
+			return errors.Join(err, f.Close())
+		}})
+		archive := s.deleted(1)
+		require.Regexp(t, "copy to node .* is damaged", s.restore(archive, "orders").stderr)
+		require.False(t, s.has("orders"))
+		s.requireTidy(3 * time.Second)
+		s.restored(archive, "orders")
 	})
 }
 

@@ -1,8 +1,6 @@
 package meta
 
 import (
-	"slices"
-
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -30,9 +28,13 @@ func (loads placer) complete(c *CreateTopic) {
 
 // restoreTopic gives a new topic what c.Restored has.
 func (s *State) restoreTopic(t *Topic, c *CreateTopic) error {
-	for _, node := range s.nodes {
-		if node.Removing && slices.ContainsFunc(c.Placement, func(p Partition) bool { return slices.Contains(p.Nodes(), node.ID) }) {
-			return refuse(protocol.BadRequest, "the removal of node %s began during the restore; run it again", node.Name())
+	for _, p := range c.Placement {
+		for _, node := range p.Nodes() {
+			if i := s.nodeIndex(node); i < 0 {
+				return refuse(protocol.BadRequest, "a node was removed during the restore; run it again")
+			} else if s.nodes[i].Removing {
+				return refuse(protocol.BadRequest, "the removal of node %s began during the restore; run it again", s.nodes[i].Name())
+			}
 		}
 	}
 	from := c.Restored
