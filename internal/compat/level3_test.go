@@ -29,13 +29,23 @@ func requireLevel3(t *testing.T, c *client.Client, members int) {
 	require.Subset(t, info.Settings, protocol.TopicSettings{{ID: protocol.SettingMinCompactionLag, Value: 60_000}, {ID: protocol.SettingMaxCompactionLag, Value: 120_000}})
 	var topic labels.TopicReply
 	require.NoError(t, c.Ask(t.Context(), protocol.OpTopicLabels, "prices", nil, &topic))
-	require.Equal(t, labels.Set{"kafka.max.compaction.lag.ms": "120000"}, topic.Labels)
+	require.Equal(t, labels.Set{"kafka.max.compaction.lag.ms": "120000", "kafka.min.compaction.lag.ms": "60000"}, topic.Labels)
+
+	for _, name := range []string{"events", "copy"} {
+		info, err := c.DescribeTopic(t.Context(), name)
+		require.NoError(t, err)
+		require.Equal(t, []uint64{2, 4}, []uint64{info.Partitions[0].Start, info.Partitions[0].End}, name)
+	}
 
 	for n := range uint32(2) {
 		name := fmt.Sprint("g", n)
 		group, err := c.DescribeGroup(t.Context(), name)
 		require.NoError(t, err)
 		require.Len(t, group.Members, members)
+		if members > 0 { // the roster has the group's topics
+			require.ErrorIs(t, c.CommitGroup(t.Context(), name, "prices", map[uint32]uint64{n: 0}), protocol.Fenced)
+			require.NoError(t, c.CommitGroup(t.Context(), name, "events", map[uint32]uint64{0: 3}))
+		}
 
 		request := fmt.Appendf(nil, `{"verb":"offsets","offsets":[{"topic":"prices","partition":%d}]}`, n)
 		var part txn.Part
@@ -51,7 +61,7 @@ func TestDataOfLevel3OpensWhole(t *testing.T) {
 		dir := unpack(t, "level3")
 		afterStop(t, dir)
 		data, member := filepath.Join(dir, "data"), filepath.Join(dir, "member")
-		requireSound(t, data, 1)
+		requireSound(t, data, 4)
 		requireLevel3(t, testenv.Start(t, brokertest.Options{Dir: data}).Client(), 1)
 
 		requireSound(t, member, 2)
