@@ -305,10 +305,7 @@ func (b standalone) admitTopic(name string, s *Settings) error {
 	} else if !errors.Is(err, ErrUnknownTopic) {
 		return err
 	}
-	if n, most := int(b.counts.topicCount.Load()), b.live.Load().Topics; n >= most {
-		return &protocol.Error{Code: protocol.Quota, Detail: "topics", Actual: uint64(n) + 1, Limit: uint64(most), Setting: "limits.topics"}
-	}
-	if err := b.room(s.Partitions); err != nil {
+	if err := cmp.Or(b.checkTopicLimit(), b.room(s.Partitions)); err != nil {
 		return err
 	}
 	if err := b.allowNewSettings(s); err != nil {
@@ -329,11 +326,42 @@ func (b standalone) undo(t *Topic, err error) error {
 
 // room checks that n more partitions fit in the limit.
 func (b standalone) room(n int) error {
-	if have, most := int(b.counts.partitions.Load()), b.live.Load().Partitions; have+n > most {
-		return &protocol.Error{Code: protocol.Quota, Detail: "partitions of all topics", Actual: uint64(have + n),
-			Limit: uint64(most), Setting: "limits.partitions"}
+	return b.checkPartitionLimit(int(b.counts.partitions.Load()) + n)
+}
+
+func (b *Broker) checkPartitionLimit(total int) error {
+	if most := b.live.Load().Partitions; total > most {
+		return &protocol.Error{Code: protocol.Quota, Detail: "partitions of all topics", Actual: uint64(total), Limit: uint64(most), Setting: "limits.partitions"}
 	}
 	return nil
+}
+
+// checkTopicLimit checks that one more topic fits.
+func (b *Broker) checkTopicLimit() error {
+	if n, most := int(b.counts.topicCount.Load()), b.live.Load().Topics; n >= most {
+		return &protocol.Error{Code: protocol.Quota, Detail: "topics", Actual: uint64(n) + 1, Limit: uint64(most), Setting: "limits.topics"}
+	}
+	return nil
+}
+
+func (b internals) CheckRoom(topic string, settings protocol.TopicSettings) error {
+	s, err := catalog.SettingsOf(settings, b.live.Load().Topic)
+	if err != nil {
+		return err
+	}
+	total := s.Partitions
+	for _, t := range b.topics.inOrder() {
+		if t.name != topic {
+			total += t.Settings().Partitions
+		}
+	}
+	if _, exists := b.topics.get(topic); !exists {
+		return cmp.Or(b.checkTopicLimit(), b.checkPartitionLimit(total))
+	}
+	if _, set := settings.Get(protocol.SettingPartitions); !set {
+		return nil
+	}
+	return b.checkPartitionLimit(total)
 }
 
 // newID draws an id that no directory has.

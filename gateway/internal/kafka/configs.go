@@ -61,6 +61,14 @@ func (b *broker) mayChange(ctx context.Context, op protocol.Opcode, topic string
 	return reply.Level >= preflight.Level(operation.Of(protocol.OpTopicDefine).Level), err
 }
 
+// validate checks the right to a TOPIC_CREATE or TOPIC_ALTER, and the quotas. A broker of release 0.3.0 cannot.
+func (b *broker) validate(ctx context.Context, op protocol.Opcode, topic string, settings protocol.TopicSettings) error {
+	if !b.hasTopicLabels() {
+		return nil
+	}
+	return b.ask(ctx, protocol.OpPreflight, 0, topic, preflight.Of(op, 0, &settings), nil)
+}
+
 func (c *conn) definitionOf(ctx context.Context, topic string) (d definition, err error) {
 	info, err := c.describeTopic(ctx, topic) // first, because it brings the node's metadata up to date
 	if err != nil {
@@ -309,17 +317,18 @@ func (c *conn) alter(ctx context.Context, kind kmsg.ConfigResourceType, topic st
 	case !upgraded:
 		return c.broker.ask(ctx, protocol.OpTopicAlter, 0, topic, &next.Settings, nil)
 	case len(kept) > 0:
-		c.server.log.Warn("AlterConfigs keeps omitted configs whose defaults would remove messages", "topic", topic, "configs", kept, "client_id", c.clientID)
+		c.server.log.Warn("AlterConfigs keeps omitted configs whose defaults would remove or refuse messages", "topic", topic, "configs", kept, "client_id", c.clientID)
 	}
 	return c.broker.ask(ctx, protocol.OpTopicRedefine, 0, topic, &next, nil)
 }
 
-// withResets adds a reset for each config that the changes omit. It returns as kept those whose reset could remove messages.
+// withResets adds a reset for each config that the changes omit. It returns as kept those whose reset could remove or
+// refuse messages.
 func (d *definition) withResets(changes []configChange) (_ []configChange, kept []string) {
 	for _, t := range topicConfigs {
 		switch {
 		case slices.ContainsFunc(changes, func(c configChange) bool { return c.name == t.name }):
-		case t.setting != 0 && removesMore(t.setting, settingOf(d.settings, t.setting), settingOf(d.Defaults, t.setting)):
+		case t.setting != 0 && keepsFewer(t.setting, settingOf(d.settings, t.setting), settingOf(d.Defaults, t.setting)):
 			kept = append(kept, t.name)
 		default:
 			changes = append(changes, configChange{name: t.name, op: kmsg.IncrementalAlterConfigOpDelete})
@@ -328,14 +337,14 @@ func (d *definition) withResets(changes []configChange) (_ []configChange, kept 
 	return changes, kept
 }
 
-// removesMore reports whether a change of a setting lets the broker remove messages that it had to keep.
-func removesMore(id protocol.SettingID, from, to uint64) bool {
+// keepsFewer reports whether a change of a setting lets the broker remove or refuse messages that it had to keep.
+func keepsFewer(id protocol.SettingID, from, to uint64) bool {
 	switch id {
 	case protocol.SettingCleanup:
 		return to&^from != 0
 	case protocol.SettingRetention, protocol.SettingRetentionBytes: // 0 = no limit
 		return to != 0 && (from == 0 || to < from)
-	case protocol.SettingDeleteRetention, protocol.SettingMinCompactionLag:
+	case protocol.SettingDeleteRetention, protocol.SettingMinCompactionLag, protocol.SettingMaxMessageBytes:
 		return to < from
 	}
 	return false

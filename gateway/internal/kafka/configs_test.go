@@ -183,7 +183,7 @@ func TestAlterConfigsResetsOmittedConfigsUnlessThatRemovesMessages(t *testing.T)
 			return e.overrides()
 		}
 		require.Empty(t, afterReset(map[string]string{"retention.ms": "1000", "cleanup.policy": "compact,delete", "max.message.bytes": "2000", "flush.ms": "1"}))
-		kept := map[string]string{"retention.ms": "-1", "cleanup.policy": "compact", "min.compaction.lag.ms": "1000"}
+		kept := map[string]string{"retention.ms": "-1", "cleanup.policy": "compact", "min.compaction.lag.ms": "1000", "max.message.bytes": "40000000"}
 		require.Equal(t, kept, afterReset(kept))
 	})
 }

@@ -14,13 +14,13 @@ import (
 
 var errAssignment = refuse(kerr.InvalidReplicaAssignment, "millrace places replicas itself")
 
-// timeoutOf returns how long a request may wait for the broker. A change to topics has the client's own timeout.
+// timeoutOf returns how long a request may wait for the broker. A client can only prolong that for a change to topics:
+// a timeout here cancels the change, which Kafka would complete.
 func timeoutOf(q kmsg.Request) time.Duration {
 	switch kmsg.Key(q.Key()) {
 	case kmsg.CreateTopics, kmsg.DeleteTopics, kmsg.CreatePartitions, kmsg.DeleteRecords:
-		if millis := q.(kmsg.TimeoutRequest).Timeout(); millis > 0 {
-			return min(time.Duration(millis)*time.Millisecond, idleTimeout)
-		}
+		asked := time.Duration(q.(kmsg.TimeoutRequest).Timeout()) * time.Millisecond
+		return min(max(asked, requestTimeout), idleTimeout)
 	}
 	return requestTimeout
 }
@@ -93,7 +93,7 @@ func (c *conn) createTopic(ctx context.Context, t kmsg.CreateTopicsRequestTopic,
 		if _, err = c.describeTopic(ctx, t.Topic); err == nil {
 			err = refuse(kerr.TopicAlreadyExists, "topic %s exists", t.Topic)
 		} else if errors.Is(err, protocol.UnknownTopic) {
-			err = nil
+			err = c.broker.validate(ctx, protocol.OpTopicCreate, t.Topic, d.settings)
 		}
 	case len(asked.Set) > 0:
 		err = c.broker.ask(ctx, protocol.OpTopicDefine, 0, t.Topic, &asked, &info)
@@ -169,8 +169,7 @@ func (c *conn) addPartitions(ctx context.Context, t kmsg.CreatePartitionsRequest
 		return err
 	}
 	if validateOnly {
-		_, err := c.broker.mayChange(ctx, protocol.OpTopicAlter, t.Topic)
-		return err
+		return c.broker.validate(ctx, protocol.OpTopicAlter, t.Topic, protocol.TopicSettings{s})
 	}
 	return c.broker.ask(ctx, protocol.OpTopicAlter, 0, t.Topic, &protocol.TopicSettings{s}, nil)
 }

@@ -1,6 +1,7 @@
 package kafka
 
 import (
+	"cmp"
 	"context"
 	"net"
 	"testing"
@@ -14,10 +15,13 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	core "github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/memnet"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/access"
 )
 
 func configsOf(t *testing.T, admin *kadm.Client, topic string) map[string]string {
@@ -286,20 +290,38 @@ func (e *env) deleteBefore(offset int64) int64 {
 	return r.LowWatermark
 }
 
-func TestAdminRequestHasTheClientsTimeout(t *testing.T) {
+func TestClientCanOnlyProlongAChangeToTopics(t *testing.T) {
+	require.Equal(t, requestTimeout, timeoutOf(&kmsg.CreateTopicsRequest{TimeoutMillis: 1}))
+	require.Equal(t, time.Minute, timeoutOf(&kmsg.DeleteRecordsRequest{TimeoutMillis: 60_000}))
+}
+
+func TestValidationChecksQuotas(t *testing.T) {
+	validate := func(c *kgo.Client, partitions int32) error {
+		r, err := kadm.NewClient(c).ValidateCreateTopics(c.Context(), partitions, 1, nil, "next")
+		return cmp.Or(err, r.Error())
+	}
 	testenv.Run(t, func(t *testing.T) {
-		e := startCluster(t, 1)
-		s := e.socket()
-		s.ask(&kmsg.ApiVersionsRequest{})
-		e.cluster.Nodes[1].Kill()
-		e.cluster.Nodes[2].Kill()
-		q := &kmsg.CreateTopicsRequest{TimeoutMillis: 50, Topics: []kmsg.CreateTopicsRequestTopic{{Topic: "orders", NumPartitions: 1, ReplicationFactor: 1}}}
-		s.send(q)
-		testenv.Sleep(100 * time.Millisecond)
-		e.cluster.Nodes[1].Start()
-		e.cluster.Nodes[2].Start()
-		require.Equal(t, kerr.RequestTimedOut.Code, s.receive(q).(*kmsg.CreateTopicsResponse).Topics[0].ErrorCode)
-		require.Equal(t, time.Minute, timeoutOf(&kmsg.DeleteRecordsRequest{TimeoutMillis: 60_000}))
+		e := start(t, brokertest.Options{Broker: func(o *core.Options) { o.Topics, o.Partitions = 2, 5 }})
+		e.createTopic("orders", 3)
+		c := e.franz()
+		for more, want := range map[int]error{2: nil, 3: kerr.PolicyViolation} {
+			require.ErrorIs(t, validate(c, int32(more)), want)
+			r, err := kadm.NewClient(c).ValidateUpdatePartitions(t.Context(), 3+more, "orders")
+			require.ErrorIs(t, cmp.Or(err, r.Error()), want)
+		}
+		e.createTopic("second", 1)
+		require.ErrorIs(t, validate(c, 1), kerr.PolicyViolation)
+	})
+	testenv.Run(t, func(t *testing.T) {
+		e, ann := startGuarded(t, false), withPlain("ann", annsPassword)
+		for _, topic := range []string{"first", "next"} {
+			e.allow(topic, protocol.RightCreate, protocol.RightDescribe)
+		}
+		_, err := e.native.PutUser(t.Context(), "ann", access.UserChange{Quotas: &access.Quotas{Topics: 1}})
+		require.NoError(t, err)
+		require.NoError(t, validate(e.franz(ann), 1))
+		require.NoError(t, e.define("first", nil, ann), "the validation has reserved nothing")
+		require.ErrorIs(t, validate(e.franz(ann), 1), kerr.PolicyViolation)
 	})
 }
 

@@ -8,6 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 // Internals are the operations of a *broker.Broker that are not part of its public API.
@@ -27,6 +28,8 @@ type Internals interface {
 	// TopicLabels returns a topic's labels, which must not be modified, and this node's default settings. The
 	// empty name returns only those.
 	TopicLabels(topic string) (*labels.TopicReply, error)
+	// CheckRoom returns QUOTA if creating or altering a topic would now exceed the limit on topics or partitions.
+	CheckRoom(topic string, settings protocol.TopicSettings) error
 	// ForceDelete is Delete that also discards the messages of transactions that have not reached other topics.
 	ForceDelete(topic string) error
 	// PutSchema adds a version to a topic's schema, unless the latest has that document and mode. It is durable on return.

@@ -22,8 +22,27 @@ var _ = serve(protocol.OpPreflight, func(c *call, m *preflight.Request) (Reply, 
 	if _, err := c.Authorize(Request{Opcode: m.Opcode, Flags: m.Flags, Key: []byte(c.key), Args: []byte(m.Args)}); err != nil {
 		return nil, err
 	}
+	if err := c.checkQuotas(m); err != nil {
+		return nil, err
+	}
 	return reply, nil
 })
+
+// checkQuotas checks a TOPIC_CREATE or TOPIC_ALTER that comes with its arguments. It reserves nothing.
+func (c *call) checkQuotas(m *preflight.Request) error {
+	creates := m.Opcode == protocol.OpTopicCreate
+	if m.Args == "" || !creates && m.Opcode != protocol.OpTopicAlter {
+		return nil
+	}
+	var settings protocol.TopicSettings
+	if err := settings.Decode([]byte(m.Args)); err != nil {
+		return err
+	}
+	if err := seam.Of(c.Broker).CheckRoom(c.key, settings); err != nil || !creates || c.gate == nil {
+		return err
+	}
+	return c.checkTopicQuota(c.key, c.Guard.Table())
+}
 
 // Level returns the metadata level whose features may be used.
 func (s *Service) Level() meta.Level { return seam.Of(s.Broker).Level() }

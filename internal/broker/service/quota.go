@@ -42,8 +42,8 @@ func (s Session) createWithinQuota(name string, create func(string) (*broker.Top
 	user := s.gate.View().User
 	reservation := fmt.Sprintf("%s %d %x", name, s.Broker.Now(), rand.Uint64())
 	err := s.Guard.Change(func(table *auth.Table) (*auth.Table, error) {
-		if n, limit := s.topicsWith(name, table, user.Name), int(user.Quotas.Topics); n > limit {
-			return nil, &protocol.Error{Code: protocol.Quota, Detail: "topics of user " + user.Name, Actual: uint64(n), Limit: uint64(limit), Setting: "topics of the user"}
+		if err := s.checkTopicQuota(name, table); err != nil {
+			return nil, err
 		}
 		return table.NoteTopic(reservation, user.Name, s.counts), nil
 	})
@@ -62,6 +62,15 @@ func (s Session) createWithinQuota(name string, create func(string) (*broker.Top
 	}
 	_ = s.Guard.Change(settle) // after a failure the reservation goes on counting for the topic, or lapses
 	return t, err
+}
+
+// checkTopicQuota checks that the user may have one more topic.
+func (s Session) checkTopicQuota(name string, table *auth.Table) error {
+	user := s.gate.View().User
+	if n, limit := s.topicsWith(name, table, user.Name), int(user.Quotas.Topics); limit > 0 && n > limit {
+		return &protocol.Error{Code: protocol.Quota, Detail: "topics of user " + user.Name, Actual: uint64(n), Limit: uint64(limit), Setting: "topics of the user"}
+	}
+	return nil
 }
 
 // topicsWith returns how many topics a user has once the named one is created.
