@@ -507,7 +507,7 @@ func (s *Groups) Join(name string, m *protocol.GroupJoin, o MemberOptions) (*Mem
 	k := &Membership{group: g, member: m.Member, number: s.joins.Add(1), flags: m.Flags, options: o, times: s.timesOf(m)}
 	k.times.HandoffMillis = cmp.Or(millis(int64(details.Handoff)), k.times.HandoffMillis)
 	g.members[k.number] = k
-	events, err := g.machine.Join(now, group.Join{Member: m.Member, Connection: k.number, Instance: m.Instance, Client: details.Client, Handoff: int64(details.Handoff),
+	events, err := g.machine.Join(now, group.Join{Member: m.Member, Connection: k.number, Instance: m.Instance, Client: details.Client, Handoff: int64(details.Handoff), Assignors: details.Assignors,
 		Topics: m.Topics, Returns: returns, Session: int64(m.SessionMillis) * int64(time.Millisecond), Patient: m.Flags&protocol.GroupPatient != 0, Held: grantsOf(m.Held), Flags: m.Flags})
 	if err != nil {
 		delete(g.members, k.number)

@@ -17,19 +17,38 @@ type assignor struct {
 // assignorFlags are the flags of a Join that affect the target.
 const assignorFlags = protocol.GroupRange | protocol.GroupRoundRobin | protocol.GroupSticky | protocol.GroupPartial
 
-// assignor returns the assignor that the members ask for. If they differ, range comes first, because a program can
-// depend on it for correct results, and on the others only for speed.
+// assignor returns the winner of the vote or, without one, an assignor that some member prefers. In a tie range comes
+// first, because a program can depend on it for correct results, and on the others only for speed.
 func (g *Group) assignor() assignor {
+	winner, most, votes := assignor{assign: Assign}, 0, g.vote()
 	for _, a := range []assignor{
 		{protocol.GroupRange, "range", assignRanges},
 		{protocol.GroupRoundRobin, "roundrobin", assignInTurn},
 		{protocol.GroupSticky, "sticky", assignSticky},
 	} {
-		if slices.ContainsFunc(g.members, func(m *memberState) bool { return m.flags&a.flag != 0 }) {
-			return a
+		prefers := func(m *memberState) bool { return m.flags&a.flag != 0 }
+		if votes[a.flag] > most || winner.flag == 0 && slices.ContainsFunc(g.members, prefers) {
+			winner, most = a, votes[a.flag]
 		}
 	}
-	return assignor{assign: Assign}
+	return winner
+}
+
+// vote counts, by flag, each member's first choice among the assignors that all support.
+func (g *Group) vote() map[uint16]int {
+	voters, support, votes := 0, map[uint16]int{}, map[uint16]int{}
+	for _, m := range g.members {
+		voters += min(len(m.assignors), 1)
+		for _, flag := range m.assignors {
+			support[flag]++
+		}
+	}
+	for _, m := range g.members {
+		if i := slices.IndexFunc(m.assignors, func(flag uint16) bool { return support[flag] == voters }); i >= 0 {
+			votes[m.assignors[i]]++
+		}
+	}
+	return votes
 }
 
 // Assignor returns Kafka's name of the assignor in use, or "" if no member asks for one and the group uses Assign.

@@ -23,6 +23,7 @@ type memberState struct {
 	sequence   uint64   // of the last Push since its JOIN
 	pending    Push     // of the call at hand
 	handoff    int64    // as in Join
+	assignors  []uint16 // as in Join
 	holds      int      // partitions that are owned or revoking
 	flags      uint16   // those of assignorFlags
 	connected  bool
@@ -50,6 +51,7 @@ type Join struct {
 	Held       []Grant  // the partitions that it believes it owns
 	Flags      uint16   // of GROUP_JOIN, for the assignor, protocol.GroupPartial and protocol.GroupContinues
 	Handoff    int64    // ns that replace Config.Patient; 0 = none
+	Assignors  []uint16 // the flags of those that it supports, the preferred one first; none = it does not vote
 }
 
 // Join adds a member, or lets one rejoin on another connection or with other topics. Its assignment is compared with
@@ -78,14 +80,14 @@ func (g *Group) Join(now int64, j Join) ([]Event, error) {
 	if m.restored && !j.Patient {
 		g.hurry(m, now)
 	}
-	flags := j.Flags & assignorFlags
+	flags, assignors := j.Flags&assignorFlags, j.Assignors
 	if flags&protocol.GroupPartial != 0 {
-		flags |= m.flags
+		flags, assignors = flags|m.flags, m.assignors
 	}
-	if flags != m.flags || g.postponed {
+	if flags != m.flags || !slices.Equal(assignors, m.assignors) || g.postponed {
 		g.change(now)
 	}
-	m.connected, m.restored, m.flags = false, false, flags
+	m.connected, m.restored, m.flags, m.assignors = false, false, flags, assignors
 	m.client, m.patient, m.session, m.handoff = j.Client, j.Patient, j.Session, j.Handoff
 	g.subscribe(m, topics, now)
 	g.hear(m, now)

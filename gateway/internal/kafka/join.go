@@ -42,6 +42,16 @@ func assignorFlag(p kmsg.JoinGroupRequestProtocol) uint16 {
 	return 0
 }
 
+// standardAssignors returns the distinct flags of a member's assignors, in its order.
+func standardAssignors(q *kmsg.JoinGroupRequest) (flags []uint16) {
+	for _, p := range q.Protocols {
+		if flag := assignorFlag(p); flag != 0 && !slices.Contains(flags, flag) {
+			flags = append(flags, flag)
+		}
+	}
+	return flags
+}
+
 func (c *conn) joinGroup(ctx context.Context, q *kmsg.JoinGroupRequest, r *kmsg.JoinGroupResponse) error {
 	r.Generation, r.Protocol, r.MemberID = -1, new(""), q.MemberID
 	err := c.join(ctx, q, r)
@@ -144,7 +154,7 @@ func (c *conn) subscriptionOf(ctx context.Context, q *kmsg.JoinGroupRequest, p k
 	}
 	limit := protocol.MaxGroupTopics
 	if upgraded {
-		sub.flags, limit = assignorFlag(p), protocol.MaxGroupTopicsInParts
+		sub.flags, sub.assignors, limit = assignorFlag(p), standardAssignors(q), protocol.MaxGroupTopicsInParts
 	}
 	if q.ProtocolType != consumerProtocol {
 		return sub, nil, nil

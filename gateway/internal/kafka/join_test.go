@@ -120,3 +120,20 @@ func TestNewGroupProtocolIsRefusedWithAnError(t *testing.T) {
 		require.Contains(t, *r.ErrorMessage, "group.protocol=classic")
 	})
 }
+
+func TestMembersVoteAmongTheirCommonAssignors(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		g := start(t).team("billing", 4)
+		ranges, turns, sticky := kgo.RangeBalancer(), kgo.RoundRobinBalancer(), kgo.StickyBalancer()
+		with := func(name string, list ...kgo.GroupBalancer) string {
+			g.join(name, kgo.Balancers(list...))
+			testenv.Sleep(10 * time.Second)
+			return direct[*kmsg.DescribeGroupsResponse](g, &kmsg.DescribeGroupsRequest{Groups: []string{g.name}}).Groups[0].Protocol
+		}
+		require.Equal(t, "range", with("a", ranges, turns, sticky))
+		require.Equal(t, "range", with("b", turns, ranges, sticky), "a tie")
+		require.Equal(t, "roundrobin", with("c", turns, sticky, ranges))
+		require.Equal(t, "sticky", with("d", sticky), "the only common one")
+		require.Equal(t, "range", with("e", turns), "none in common")
+	})
+}

@@ -57,6 +57,9 @@ func (s *Server) addMember(m *kafkaMember) (*kafkaMember, error) {
 	return m, nil
 }
 
+// minRebalance is the time to rejoin that release 0.3.0 gave every member. A program may rely on it.
+const minRebalance = 5 * time.Minute
+
 // subscription is what a client asks for when it joins.
 type subscription struct {
 	client    string
@@ -64,8 +67,9 @@ type subscription struct {
 	topics    []string      // sorted
 	rebalance time.Duration // how long it may take to rejoin; 0 = unknown
 	session   time.Duration
-	protocol  string // the name of its assignor
-	flags     uint16 // of GROUP_JOIN; 0 = the cluster was not upgraded when it joined
+	protocol  string   // the name of its assignor
+	assignors []uint16 // the flags of its standard assignors, the preferred one first
+	flags     uint16   // of GROUP_JOIN; 0 = the cluster was not upgraded when it joined
 }
 
 // kafkaMember is a Kafka consumer as a member of a native group (decision 125).
@@ -310,9 +314,9 @@ func (m *kafkaMember) follow(ctx context.Context, sub subscription, flags uint16
 	request := protocol.GroupJoin{Flags: flags | sub.flags | protocol.GroupPatient, Member: uint64(m.key.id), Instance: m.instance,
 		SessionMillis: uint32(sub.session.Milliseconds()), Client: sub.client}
 	if sub.flags != 0 {
-		details := groupcall.Details{Client: sub.client, Host: sub.host}
+		details := groupcall.Details{Client: sub.client, Host: sub.host, Assignors: sub.assignors}
 		if sub.rebalance > 0 { // the client may need a session to learn of a rebalance
-			details.Handoff = sub.rebalance + sub.session
+			details.Handoff = max(sub.rebalance, minRebalance) + sub.session
 		}
 		if err := details.AddTo(&request); err != nil {
 			return err
@@ -370,7 +374,7 @@ func (m *kafkaMember) follow(ctx context.Context, sub subscription, flags uint16
 }
 
 func (s subscription) equal(o subscription) bool {
-	return s.session == o.session && s.rebalance == o.rebalance && s.flags == o.flags && slices.Equal(s.topics, o.topics)
+	return s.session == o.session && s.rebalance == o.rebalance && s.flags == o.flags && slices.Equal(s.assignors, o.assignors) && slices.Equal(s.topics, o.topics)
 }
 
 // beat renews the member's session; the turn is held. The coordinator thus hears exactly what the gateway hears.
@@ -391,7 +395,7 @@ func (m *kafkaMember) overdue() bool {
 	if m.warned.IsZero() {
 		m.warned = time.Now()
 	}
-	return m.flags != 0 && m.rebalance > 0 && time.Since(m.warned) > m.rebalance && m.instance == m.key.id.String()
+	return m.flags != 0 && m.rebalance > 0 && time.Since(m.warned) > max(m.rebalance, minRebalance) && m.instance == m.key.id.String()
 }
 
 // depart gives up the native membership, if there is one; the turn is held.

@@ -273,3 +273,20 @@ func TestMemberHasItsRebalanceTimeoutToRejoin(t *testing.T) {
 		g.awaitShares(map[string]int{"b": 2})
 	})
 }
+
+func TestSlowMemberCanCommitForAsLongAsInRelease030(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		g := start(t).team("billing", 2)
+		g.publish()
+		q := joinRequest(g.name, nil, "orders")
+		q.Version, q.SessionTimeoutMillis, q.RebalanceTimeoutMillis = 3, 90_000, 10_000
+		slow := g.socket().ask(q).(*kmsg.JoinGroupResponse)
+		g.join("b")
+		for range 4 {
+			testenv.Sleep(time.Minute)
+			require.Equal(t, kerr.RebalanceInProgress, g.beatAs(slow, nil))
+		}
+		g.awaitShares(map[string]int{})
+		require.NoError(t, g.commitAs(slow, nil))
+	})
+}

@@ -13,11 +13,17 @@ const MaxHost = 100
 // maxHandoff has room for the longest rebalance timeout of Kafka's protocol, and a session.
 const maxHandoff = 1 << 32 * time.Millisecond
 
+// maxAssignors is the number of bits in the flags of a join.
+const maxAssignors = 16
+
 // Details is the Client of a GROUP_JOIN with protocol.GroupDetails. That message is released, and cannot gain fields.
 type Details struct {
 	Client  string        `json:"client,omitempty"`
 	Host    string        `json:"host,omitempty"`    // as the gateway reports it; only displayed
 	Handoff time.Duration `json:"handoff,omitempty"` // how long a patient member may keep a revoked partition; 0 = 5 min
+
+	// Assignors has the join flag of each standard assignor that the member supports, the preferred one first.
+	Assignors []uint16 `json:"assignors,omitempty"`
 }
 
 // AddTo puts the details into a join.
@@ -32,7 +38,7 @@ func DetailsOf(m *protocol.GroupJoin) (d Details, err error) {
 	if m.Flags&protocol.GroupDetails == 0 {
 		return Details{Client: m.Client}, nil
 	}
-	if json.Unmarshal([]byte(m.Client), &d) != nil || len(d.Host) > MaxHost || d.Handoff < 0 || d.Handoff > maxHandoff {
+	if json.Unmarshal([]byte(m.Client), &d) != nil || len(d.Host) > MaxHost || len(d.Assignors) > maxAssignors || d.Handoff < 0 || d.Handoff > maxHandoff {
 		return d, &protocol.Error{Code: protocol.BadRequest, Detail: "the details of GROUP_JOIN are malformed or out of range"}
 	}
 	return d, nil
