@@ -36,6 +36,8 @@ const (
 	OpCommitted Opcode = 0x22
 	OpSeek      Opcode = 0x23
 
+	OpRecordTimes Opcode = 0x24
+
 	OpSubscribe   Opcode = 0x30
 	OpUnsubscribe Opcode = 0x31
 

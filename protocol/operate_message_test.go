@@ -7,6 +7,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/internal/message/preflight"
+	"github.com/millrace-mq/millrace/internal/message/recordtime"
 	"github.com/millrace-mq/millrace/internal/message/restorewire"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	. "github.com/millrace-mq/millrace/protocol"
@@ -98,6 +99,8 @@ func operateVectors() []vector {
 		{"cluster-backup-reply", "two nodes hold files", answer(OpClusterBackup, 20, &clusterinfo.Backup{ID: 7, Cluster: 1, Cut: 1_700_000_000_000_000_000, Nodes: []uint64{1, 2}})},
 		{"backup-read", "the list of files of node 2", call(OpBackupRead, 21, &clusterinfo.BackupRead{Backup: 7, Node: 2})},
 		{"backup-read-reply", "it has none", answer(OpBackupRead, 21, &clusterinfo.BackupData{Data: "[]"})},
+		{"record-times", "offsets 5 to 8", request{Opcode: OpRecordTimes, Correlation: 7, Key: "orders", Message: &recordtime.Request{Partition: 1, From: 5, To: 9}}},
+		{"record-times-reply", "compaction has left one", answer(OpRecordTimes, 7, &recordtime.Page{Next: 9, Items: []recordtime.Item{{Offset: 6, Millis: 1_700_000_000_000}}})},
 		{"restore-begin", "orders as copy", request{Opcode: OpRestoreBegin, Correlation: 22, Key: "copy", Message: &restorewire.Begin{Source: "orders"}}},
 		{"restore-begin-reply", "its id", answer(OpRestoreBegin, 22, &restorewire.ID{Restore: 7})},
 		{"restore-step", "the last chunk", request{Opcode: OpRestoreStep, Correlation: 23, Key: "copy", Message: &restorewire.Step{Restore: 7, Action: restorewire.Write, Chunk: 2, Data: "end"}}},
@@ -135,6 +138,7 @@ func operateSamples() map[string]message {
 		"ClusterStatus": &clusterinfo.StatusRequest{From: 1}, "ClusterStatusReply": &clusterinfo.StatusReply{JSON: "{}"}, "ClusterTransfer": &clusterinfo.Transfer{Partition: 1, To: "n"},
 		"Health":        &operate.Health{Topic: "t", After: "a"},
 		"ClusterBackup": &clusterinfo.BackupRequest{Users: true, Topics: []string{"a"}}, "ClusterBackupReply": &clusterinfo.Backup{ID: 1, Cluster: 2, Cut: 3, Nodes: []uint64{4}},
+		"RecordTimes": &recordtime.Request{Partition: 1, From: 2, To: 3}, "RecordTimesPage": &recordtime.Page{Next: 3, Items: []recordtime.Item{{Offset: 2, Millis: 1}}},
 		"RestoreBegin": &restorewire.Begin{Source: "a", Settings: TopicSettings{{ID: SettingMinDirty, Value: 1}}}, "RestoreID": &restorewire.ID{Restore: 1},
 		"RestoreStep": &restorewire.Step{Restore: 1, Action: 2, Chunk: 3, Data: "x"}, "RestoreStatus": &clusterinfo.StatusReply{JSON: "{}"},
 		"BackupRead": &clusterinfo.BackupRead{Backup: 1, Action: 2, Node: 3, File: 4, Position: 5}, "BackupReadReply": &clusterinfo.BackupData{Data: "x"},
@@ -163,6 +167,7 @@ func operateDecoders() map[string]message {
 		"Config": new(operate.Config), "Key": new(operate.Key), "ConfigReply": new(operate.ConfigReply), "LogLevel": new(operate.LogLevel), "LogLevelReply": new(operate.LogLevelReply),
 		"ClusterStatus": new(clusterinfo.StatusRequest), "ClusterStatusReply": new(clusterinfo.StatusReply), "ClusterTransfer": new(clusterinfo.Transfer),
 		"ClusterBackup": new(clusterinfo.BackupRequest), "ClusterBackupReply": new(clusterinfo.Backup),
+		"RecordTimes": new(recordtime.Request), "RecordTimesPage": new(recordtime.Page),
 		"RestoreBegin": new(restorewire.Begin), "RestoreID": new(restorewire.ID),
 		"RestoreStep": new(restorewire.Step), "RestoreStatus": new(clusterinfo.StatusReply),
 		"BackupRead": new(clusterinfo.BackupRead), "BackupReadReply": new(clusterinfo.BackupData),
@@ -210,6 +215,8 @@ func FuzzClusterBackup(f *testing.F) {
 }
 
 func FuzzClusterBackupReply(f *testing.F) { fuzzMessage(f, "ClusterBackupReply") }
+func FuzzRecordTimes(f *testing.F)        { fuzzMessage(f, "RecordTimes") }
+func FuzzRecordTimesPage(f *testing.F)    { fuzzMessage(f, "RecordTimesPage") }
 func FuzzRestoreBegin(f *testing.F)       { fuzzMessage(f, "RestoreBegin") }
 func FuzzRestoreID(f *testing.F)          { fuzzMessage(f, "RestoreID") }
 func FuzzRestoreStep(f *testing.F)        { fuzzMessage(f, "RestoreStep") }

@@ -135,6 +135,8 @@ func writeFields(s *strings.Builder, path string, v reflect.Value) {
 		}
 	case reflect.String:
 		fmt.Fprintf(s, "field  %s = %q\n", path, v.String())
+	case reflect.Int64:
+		fmt.Fprintf(s, "field  %s = %d\n", path, v.Int())
 	case reflect.Bool:
 		fmt.Fprintf(s, "field  %s = %d\n", path, B2U(v.Bool()))
 	default:

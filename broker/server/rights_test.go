@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/internal/message/preflight"
+	"github.com/millrace-mq/millrace/internal/message/recordtime"
 	"github.com/millrace-mq/millrace/internal/message/restorewire"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/internal/testenv"
@@ -80,6 +81,7 @@ func askedOf() map[protocol.Opcode]asked {
 		protocol.OpSchedulePeek:         {key: "t", args: &jobwire.DelayedPeek{}},
 		protocol.OpSubscriptionLabel:    {key: "t", args: &labels.Change{Name: "g"}, also: group(protocol.RightCreate)},
 		protocol.OpOtherReaders:         {key: "t", args: &jobwire.OtherReaders{Name: "g"}},
+		protocol.OpRecordTimes:          {key: "t", args: &recordtime.Request{}},
 		protocol.OpJobStatus:            {key: "t", args: &jobwire.Lookup{Name: "g"}},
 		protocol.OpSubscriptionLabels:   {key: "t", args: &protocol.SubscriptionName{Name: "g"}},
 		protocol.OpSubscriptionActivity: {key: "t", args: &protocol.SubscriptionName{Name: "g"}, also: group(protocol.RightDescribe)},

@@ -371,10 +371,19 @@ var Messages = append([]MessageSpec{
 		{"set", "list", "", "sorted by label; a subscription has at most 128, of 32 KiB together, and a topic 256 KiB", []MessageField{
 			{"label", "str", "", "1 to 1,024 bytes of UTF-8", nil},
 			{"value", "str", "", "UTF-8", nil}}}}},
+	{"RecordTimes", "asks for the timestamps that Kafka clients see in a range of offsets", []MessageField{
+		{"partition", "u32", "", "", nil},
+		{"from", "u64", "", "", nil},
+		{"to", "u64", "", "exclusive; at most the visible end", nil}}},
+	{"RecordTimesPage", "the timestamps of up to 4,000 records, or of about 8 MiB of them", []MessageField{
+		{"next", "u64", "", "where the next request continues", nil},
+		{"items", "list", "", "", []MessageField{
+			{"offset", "u64", "", "", nil},
+			{"millis", "u64", "", "signed, since 1970: the last header if that is x-time, and otherwise the time of the append", nil}}}}},
 	{"Preflight", "checks the caller's rights for a request without executing it; a refusal is that request's DENIED", []MessageField{
 		{"requestOpcode", "u16", "", "of a request without a handle; 0 checks nothing", nil},
 		{"requestFlags", "u16", "", "of that request", nil},
-		{"args", "str", "", "its payload", nil}}},
+		{"args", "str", "", "its payload; with that of TOPIC_CREATE or TOPIC_ALTER, the quotas on topics and partitions are checked too", nil}}},
 	{"PreflightReply", "the caller has the rights", []MessageField{
 		{"level", "u32", "", "the lowest metadata level among the nodes: 1 for release 0.2.0, 2 for 0.3.0, 3 for 0.4.0", nil},
 		{"topicRights", "u16", "", "the caller's rights on a topic with the key as its name, as in a Rule", nil},

@@ -92,7 +92,7 @@ var Values = []ValueSpec{
 	{"join flags", true, uint64(protocol.GroupYields), "yields", "the member will leave when the group can use its own assignor"},
 	{"join flags", true, uint64(protocol.GroupMore), "more", "a further GROUP_JOIN has more topics and held partitions; the one response is an empty push"},
 	{"join flags", true, uint64(protocol.GroupContinues), "continues", "continues the connection's last GROUP_JOIN with the flag more"},
-	{"join flags", true, uint64(protocol.GroupDetails), "details", "client is a JSON object with the name (client), the member's address (host), and its time to release a partition in ns (handoff)"},
+	{"join flags", true, uint64(protocol.GroupDetails), "details", "client is a JSON object with the name (client), the member's address (host), the flags of its assignors by preference (assignors), and its time to release a partition in ns (handoff)"},
 	{"seek flags", true, uint64(protocol.SeekPreview), "preview", "report the result without changing anything"},
 	{"group phase", false, uint64(protocol.GroupEmpty), "empty", "no members"},
 	{"group phase", false, uint64(protocol.GroupGathering), "gathering", "a new target assignment is about to be computed"},

@@ -312,6 +312,8 @@ func TestFetchCrossesTheGapsOfACompactedTopic(t *testing.T) {
 			require.Equal(t, kept, got, "from %d", from)
 		}
 		require.Equal(t, int64(14), s.offsetAt(0).Offset)
+		none := s.offsetAt(math.MaxInt64)
+		require.Equal(t, []int64{0, -1}, []int64{int64(none.ErrorCode), none.Offset})
 	})
 }
 

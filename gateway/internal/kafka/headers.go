@@ -5,13 +5,14 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kbin"
 
+	"github.com/millrace-mq/millrace/internal/message/recordtime"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
 // What a native record has no field for is stored in up to two headers after the producer's own, in this order.
 const (
-	nullHeader = "x-kafka-null" // the positions of the headers whose value is null, as ascending u16
-	timeHeader = "x-time"       // the producer's time, in ms
+	nullHeader = "x-kafka-null"    // the positions of the headers whose value is null, as ascending u16
+	timeHeader = recordtime.Header // the producer's time, in ms
 
 	timeHeaderSize = 3 + len(timeHeader) + 8
 )
@@ -40,29 +41,9 @@ func storeHeaders(stored protocol.Headers, r *kbin.Reader, millis int64, keepTim
 	return stored, err
 }
 
-// cutLast removes the last header if it has the given name.
-func cutLast(headers protocol.Headers, name string) (before protocol.Headers, value []byte, found bool) {
-	for from := headers; len(from) > 0; {
-		last, value, rest, _ := from.Next()
-		if len(rest) == 0 && string(last) == name {
-			return headers[:len(headers)-len(from)], value, true
-		}
-		from = rest
-	}
-	return headers, nil, false
-}
-
-// timeOf returns the timestamp that Kafka clients see, whether it is the producer's, and the remaining headers.
-func timeOf(r *protocol.Record) (millis int64, byProducer bool, rest protocol.Headers) {
-	if rest, stamp, _ := cutLast(r.Headers, timeHeader); len(stamp) == 8 {
-		return int64(binary.BigEndian.Uint64(stamp)), true, rest
-	}
-	return int64(r.Timestamp / 1e6), false, r.Headers
-}
-
-// appendHeaders appends the headers that timeOf has left in Kafka's form, and counts them.
+// appendHeaders appends the headers that recordtime.Of has left in Kafka's form, and counts them.
 func appendHeaders(out []byte, stored protocol.Headers) (_ []byte, count int32) {
-	stored, nulls, _ := cutLast(stored, nullHeader)
+	stored, nulls, _ := recordtime.CutLast(stored, nullHeader)
 	for name, value, rest, ok := stored.Next(); ok; name, value, rest, ok = rest.Next() {
 		if len(value) == 0 && len(nulls) >= 2 && int32(binary.BigEndian.Uint16(nulls)) == count {
 			value, nulls = nil, nulls[2:]

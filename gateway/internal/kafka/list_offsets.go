@@ -1,7 +1,6 @@
 package kafka
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"math"
@@ -22,7 +21,6 @@ const (
 )
 
 func (c *conn) listOffsets(ctx context.Context, q *kmsg.ListOffsetsRequest, r *kmsg.ListOffsetsResponse) error {
-	budget := cmp.Or(c.server.config.indexBudget, indexBudget)
 	for _, t := range q.Topics {
 		found, err := c.resolve(ctx, t)
 		out := make([]kmsg.ListOffsetsResponseTopicPartition, len(t.Partitions))
@@ -40,7 +38,7 @@ func (c *conn) listOffsets(ctx context.Context, q *kmsg.ListOffsetsRequest, r *k
 				res.Offset = int64(found[i].Offset)
 			default:
 				var at timedOffset
-				at, err = c.offsetForTime(ctx, t.Topic, found[i], p.Timestamp, &budget)
+				at, err = c.offsetForTime(ctx, t.Topic, found[i], p.Timestamp)
 				res.Offset, res.Timestamp = at.offset, at.millis
 			}
 			res.ErrorCode = readErrorCode(err)
@@ -75,9 +73,10 @@ func (c *conn) resolve(ctx context.Context, t kmsg.ListOffsetsRequestTopic) ([]p
 	return reply.Items, err
 }
 
-// offsetForTime is searchTime, except that a user who may not read records gets the offset by the time of the append.
-func (c *conn) offsetForTime(ctx context.Context, topic string, at protocol.PartitionOffsets, millis int64, budget *int) (timedOffset, error) {
-	found, err := c.searchTime(ctx, topic, at, millis, budget)
+// offsetForTime is searchTime, except that until the upgrade is complete, a user who may not read records gets the offset
+// by the time of the append, as in release 0.3.0.
+func (c *conn) offsetForTime(ctx context.Context, topic string, at protocol.PartitionOffsets, millis int64) (timedOffset, error) {
+	found, err := c.searchTime(ctx, topic, at, millis)
 	switch {
 	case errors.Is(err, protocol.Denied) && millis == highest:
 		return noOffset, err

@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/internal/message/recordtime"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -224,7 +225,7 @@ func appendBatch(out []byte, f protocol.Frame, from uint64) ([]byte, error) {
 		if r.Offset < base {
 			continue
 		}
-		millis, byProducer, stored := timeOf(r)
+		millis, byProducer, stored := recordtime.Of(r)
 		if byProducer {
 			b.Attributes = 0
 		}

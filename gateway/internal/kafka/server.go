@@ -44,8 +44,6 @@ type Config struct {
 	MaxConnections int          // 0 = DefaultMaxConnections
 	Memory         int64        // bytes of all requests and responses; 0 = DefaultMemory
 	Log            *slog.Logger // nil = no log
-
-	indexBudget int // for tests; 0 = the constant
 }
 
 // Server is a Kafka listener.

@@ -3,19 +3,15 @@ package kafka
 import (
 	"cmp"
 	"context"
-	"errors"
 	"slices"
 
 	"github.com/millrace-mq/millrace/protocol"
 )
 
 const (
-	indexBudget = 256 << 20 // bytes that the searches of one request may add to indexes
-	maxBlocks   = 128       // of a timeIndex
-	minBlock    = 64        // offsets
+	maxBlocks = 128 // of a timeIndex
+	minBlock  = 64  // offsets
 )
-
-var errNotIndexed = errors.New("the search needs more of the log than one request may index")
 
 // timeIndex summarizes the timestamps of a log from its start. One that is in Server.timeIndexes is immutable.
 type timeIndex struct {
@@ -26,7 +22,19 @@ type timeIndex struct {
 // timeBlock is a range of offsets. Its record with the highest timestamp may have been removed since it was read.
 type timeBlock struct {
 	from, to uint64
-	highest  int64
+	highest  timedOffset
+}
+
+// byHighest sorts the highest timestamp first, and among equal ones the lowest offset.
+func byHighest(a, b timedOffset) int {
+	return cmp.Or(cmp.Compare(b.millis, a.millis), cmp.Compare(a.offset, b.offset))
+}
+
+func higher(a, b timedOffset) timedOffset {
+	if byHighest(b, a) < 0 {
+		return b
+	}
+	return a
 }
 
 // add appends a record. Blocks grow with the log, so that there are at most maxBlocks.
@@ -34,14 +42,14 @@ func (x *timeIndex) add(r timedOffset) {
 	x.end = uint64(r.offset) + 1
 	if n := len(x.blocks); n > 0 {
 		if last := &x.blocks[n-1]; x.end-last.from <= max(minBlock, (x.end-x.blocks[0].from)/maxBlocks) {
-			last.to, last.highest = x.end, max(last.highest, r.millis)
+			last.to, last.highest = x.end, higher(last.highest, r)
 			return
 		}
 	}
 	if len(x.blocks) == maxBlocks {
 		x.mergeSmallest()
 	}
-	x.blocks = append(x.blocks, timeBlock{uint64(r.offset), x.end, r.millis})
+	x.blocks = append(x.blocks, timeBlock{uint64(r.offset), x.end, r})
 }
 
 // mergeSmallest merges the two adjacent blocks that span the fewest offsets.
@@ -52,7 +60,7 @@ func (x *timeIndex) mergeSmallest() {
 			at = i
 		}
 	}
-	x.blocks = slices.Replace(b, at, at+2, timeBlock{b[at].from, b[at+1].to, max(b[at].highest, b[at+1].highest)})
+	x.blocks = slices.Replace(b, at, at+2, timeBlock{b[at].from, b[at+1].to, higher(b[at].highest, b[at+1].highest)})
 }
 
 // timeIndexOf returns a copy of a log's index, without the offsets before start.
@@ -70,9 +78,9 @@ func (s *Server) timeIndexOf(log logName, start uint64) timeIndex {
 // extendIndex adds the records before end while visit returns true. It keeps the progress also after an error, so that
 // the client's next attempt continues.
 func (c *conn) extendIndex(ctx context.Context, log logName, x *timeIndex, end uint64, visit timeVisitor) error {
-	next, err := c.broker.readTimes(ctx, log.partitionName, x.end, end, func(r timedOffset, size int) bool {
+	next, err := c.broker.readTimes(ctx, log.partitionName, x.end, end, func(r timedOffset) bool {
 		x.add(r)
-		return visit(r, size)
+		return visit(r)
 	})
 	x.end = max(x.end, next)
 	shared := entry(&c.server.timeIndexes, log)
@@ -82,52 +90,52 @@ func (c *conn) extendIndex(ctx context.Context, log logName, x *timeIndex, end u
 	return err
 }
 
-// searchIndexed returns the first match of the whole log, or errNotIndexed if the budget ends before that is known.
-func (c *conn) searchIndexed(ctx context.Context, s timeSearch, at protocol.PartitionOffsets, budget *int) (timedOffset, error) {
+// searchIndexed returns the first match of the whole log.
+func (c *conn) searchIndexed(ctx context.Context, s timeSearch, at protocol.PartitionOffsets) (timedOffset, error) {
 	x := c.server.timeIndexOf(s.logName, at.Start)
+	searched := entry(&c.server.searched, s) // even one block can take longer to read than a request has
 	for _, b := range x.blocks {
-		if b.highest < s.millis {
+		from := max(b.from, searched.Load())
+		if b.highest.millis < s.millis || from >= b.to {
 			continue
 		}
-		if found, _, err := s.scan(ctx, c.broker, b.from, b.to); err != nil || found != noOffset {
+		found, next, err := s.scan(ctx, c.broker, from, b.to)
+		searched.Store(next)
+		if err != nil || found != noOffset {
 			return found, err
 		}
 	}
 	found := noOffset
-	err := c.extendIndex(ctx, s.logName, &x, at.End, func(r timedOffset, size int) bool {
+	err := c.extendIndex(ctx, s.logName, &x, at.End, func(r timedOffset) bool {
 		if r.millis >= s.millis {
 			found = r
 		}
-		*budget -= size
-		return found == noOffset && *budget > 0
+		return found == noOffset
 	})
-	if err == nil && found == noOffset && x.end < at.End {
-		err = errNotIndexed
-	}
 	return found, err
 }
 
 // highestTime returns the first record with the highest timestamp.
 func (c *conn) highestTime(ctx context.Context, log logName, at protocol.PartitionOffsets) (timedOffset, error) {
 	x := c.server.timeIndexOf(log, at.Start)
-	if err := c.extendIndex(ctx, log, &x, at.End, func(timedOffset, int) bool { return true }); err != nil {
+	if err := c.extendIndex(ctx, log, &x, at.End, func(timedOffset) bool { return true }); err != nil {
 		return noOffset, err
 	}
 	best := noOffset
-	better := func(r timedOffset) bool {
-		return r.millis > best.millis || r.millis == best.millis && r.offset < best.offset
+	visit := func(r timedOffset) bool {
+		best = higher(best, r)
+		return true
 	}
-	slices.SortStableFunc(x.blocks, func(a, b timeBlock) int { return cmp.Compare(b.highest, a.highest) })
+	slices.SortFunc(x.blocks, func(a, b timeBlock) int { return byHighest(a.highest, b.highest) })
 	for _, b := range x.blocks {
-		if !better(timedOffset{int64(b.from), b.highest}) {
+		if higher(best, b.highest) == best {
 			break
 		}
-		_, err := c.broker.readTimes(ctx, log.partitionName, b.from, b.to, func(r timedOffset, _ int) bool {
-			if better(r) {
-				best = r
-			}
-			return r.millis < b.highest
-		})
+		from := max(b.from, uint64(b.highest.offset))
+		_, err := c.broker.readTimes(ctx, log.partitionName, from, from+1, visit)
+		if err == nil && best != b.highest { // that record was removed
+			_, err = c.broker.readTimes(ctx, log.partitionName, b.from, b.to, visit)
+		}
 		if err != nil {
 			return noOffset, err
 		}

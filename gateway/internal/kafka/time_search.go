@@ -4,13 +4,12 @@ import (
 	"context"
 
 	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/internal/message/recordtime"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-const (
-	lookBack     = 1000                    // offsets without a match after which a search goes no further back
-	searchMemory = 2 * protocol.MaxDeliver // bytes that a search reserves for its deliveries
-)
+// searchMemory is the bytes that a search reserves for its deliveries.
+const searchMemory = 2 * protocol.MaxDeliver
 
 // logName names a log in which an offset always has the same record.
 type logName struct {
@@ -20,7 +19,7 @@ type logName struct {
 }
 
 // timeSearch is a search for the first record whose timestamp is at least millis. The broker indexes only the time of the
-// append, so the gateway reads records (decision 170).
+// append, so the gateway reads the timestamps (decision 170).
 type timeSearch struct {
 	logName
 	millis int64
@@ -31,9 +30,8 @@ type timedOffset struct{ offset, millis int64 }
 
 var noOffset = timedOffset{-1, -1}
 
-// searchTime runs a search, also for the highest timestamp. at.Offset is the first record that was appended since millis.
-// budget is how many more bytes the request may add to indexes.
-func (c *conn) searchTime(ctx context.Context, topic string, at protocol.PartitionOffsets, millis int64, budget *int) (timedOffset, error) {
+// searchTime runs a search, also for the highest timestamp. If ctx ends first, the client's next attempt continues it.
+func (c *conn) searchTime(ctx context.Context, topic string, at protocol.PartitionOffsets, millis int64) (timedOffset, error) {
 	id, err := c.broker.topicID(ctx, topic)
 	if err != nil {
 		return noOffset, err
@@ -46,40 +44,13 @@ func (c *conn) searchTime(ctx context.Context, topic string, at protocol.Partiti
 	if millis == highest {
 		return c.highestTime(ctx, s.logName, at)
 	}
-	if found, err := c.searchIndexed(ctx, s, at, budget); err != errNotIndexed {
-		return found, err
-	}
-	if found, err := s.before(ctx, c.broker, at); err != nil || found != noOffset {
-		return found, err
-	}
-	// Copied history can take longer to read than one request has. The client's next attempt continues.
-	searched := entry(&c.server.searched, s)
-	found, next, err := s.scan(ctx, c.broker, max(at.Offset, searched.Load()), at.End)
-	searched.Store(next)
-	return found, err
-}
-
-// before finds a record that was appended before the time, by a producer whose clock was ahead.
-func (s timeSearch) before(ctx context.Context, b *broker, at protocol.PartitionOffsets) (timedOffset, error) {
-	first := noOffset
-	for to, step := at.Offset, uint64(lookBack); to > at.Start; step *= 2 {
-		from := to - min(step, to-at.Start)
-		found, _, err := s.scan(ctx, b, from, to)
-		if err != nil || found == noOffset {
-			return first, err
-		}
-		first, to = found, from
-		if uint64(found.offset)-from >= lookBack {
-			break
-		}
-	}
-	return first, nil
+	return c.searchIndexed(ctx, s, at)
 }
 
 // scan returns the first match in a range of offsets. No record of the range before next matches, also after an error.
 func (s timeSearch) scan(ctx context.Context, b *broker, from, to uint64) (found timedOffset, next uint64, err error) {
 	found = noOffset
-	next, err = b.readTimes(ctx, s.partitionName, from, to, func(r timedOffset, _ int) bool {
+	next, err = b.readTimes(ctx, s.partitionName, from, to, func(r timedOffset) bool {
 		if r.millis >= s.millis {
 			found = r
 		}
@@ -88,11 +59,34 @@ func (s timeSearch) scan(ctx context.Context, b *broker, from, to uint64) (found
 	return found, next, err
 }
 
-// timeVisitor is called with a record and its size in bytes, and reports whether to go on.
-type timeVisitor func(r timedOffset, size int) bool
+// timeVisitor is called with a record, and reports whether to go on.
+type timeVisitor func(r timedOffset) bool
 
 // readTimes visits the records in a range of offsets. visit has returned true for all before next, also after an error.
 func (b *broker) readTimes(ctx context.Context, name partitionName, from, to uint64, visit timeVisitor) (next uint64, err error) {
+	upgraded, err := b.servesGroupCalls(ctx) // RECORD_TIMES has the same level
+	if err != nil {
+		return from, err
+	}
+	if !upgraded {
+		return b.streamTimes(ctx, name, from, to, visit)
+	}
+	var page recordtime.Page
+	for next = from; next < to; next = page.Next {
+		if err := b.ask(ctx, protocol.OpRecordTimes, 0, name.topic, &recordtime.Request{Partition: uint32(name.partition), From: next, To: to}, &page); err != nil {
+			return next, err
+		}
+		for _, it := range page.Items {
+			if !visit(timedOffset{int64(it.Offset), it.Millis}) {
+				return it.Offset, nil
+			}
+		}
+	}
+	return next, nil
+}
+
+// streamTimes is readTimes for release 0.3.0. It transfers whole records, and needs the right to read them.
+func (b *broker) streamTimes(ctx context.Context, name partitionName, from, to uint64, visit timeVisitor) (next uint64, err error) {
 	cur, inbox := &cursor{name: name, next: min(from, to)}, native.NewInbox()
 	defer cur.stop()
 	if err := cur.subscribe(ctx, b, inbox); err != nil {
@@ -129,8 +123,8 @@ func visitTimes(f protocol.Frame, from, to uint64, visit timeVisitor) (more bool
 	}
 	it := protocol.Records(f)
 	for r := &it.Record; it.Next() && r.Offset < to; {
-		millis, _, _ := timeOf(r)
-		if r.Offset >= from && !visit(timedOffset{int64(r.Offset), millis}, minRecord+len(r.Key)+len(r.Value)+len(r.Headers)) {
+		millis, _, _ := recordtime.Of(r)
+		if r.Offset >= from && !visit(timedOffset{int64(r.Offset), millis}) {
 			return false, nil
 		}
 	}

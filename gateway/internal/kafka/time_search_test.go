@@ -1,18 +1,29 @@
 package kafka
 
 import (
+	"context"
 	"math/rand/v2"
+	"net"
 	"slices"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	core "github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/gateway/internal/upstream"
+	"github.com/millrace-mq/millrace/internal/message/recordtime"
 	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/protocol"
 )
+
+// heldUpgrade is a broker that refuses RECORD_TIMES.
+var heldUpgrade = brokertest.Options{Broker: func(o *core.Options) { o.UpgradeHold = "0.3.0" }}
 
 // produceTimes publishes records that are about a second apart, not all in order, starting at a distance from now.
 func (e *env) produceTimes(n int, from time.Duration) (sent []*kgo.Record) {
@@ -26,15 +37,13 @@ func (e *env) produceTimes(n int, from time.Duration) (sent []*kgo.Record) {
 }
 
 func TestListOffsetsFindsRecordsByTheirOwnTimestamps(t *testing.T) {
-	search := func(from time.Duration, budget int) func(*testing.T) {
+	search := func(from time.Duration, options ...brokertest.Options) func(*testing.T) {
 		return func(t *testing.T) {
-			e := start(t)
-			e.gateways[0].config.indexBudget = budget
-			e.gateways[0].restart()
+			e := start(t, options...)
 			for _, compress := range []bool{false, true} { // the second topic must not inherit the searches of the first
 				e.createTopic("orders", 1, client.TopicCompress(compress))
-				sent, s := e.produceTimes(4*lookBack, from), e.socket()
-				for seconds := -10; seconds < 5*lookBack; seconds += 499 {
+				sent, s := e.produceTimes(4000, from), e.socket()
+				for seconds := -10; seconds < 5000; seconds += 499 {
 					at, want := time.Now().Truncate(time.Minute).Add(from.Truncate(time.Hour)+time.Duration(seconds)*time.Second), noOffset
 					if i := slices.IndexFunc(sent, func(r *kgo.Record) bool { return !r.Timestamp.Before(at) }); i >= 0 {
 						want = timedOffset{int64(i), sent[i].Timestamp.UnixMilli()}
@@ -49,10 +58,9 @@ func TestListOffsetsFindsRecordsByTheirOwnTimestamps(t *testing.T) {
 			e.requireNoMemoryInUse()
 		}
 	}
-	for name, budget := range map[string]int{"indexed": indexBudget, "too long to index": 1} {
-		t.Run(name+", copied history", func(t *testing.T) { testenv.Run(t, search(-630*time.Minute, budget)) })
-		t.Run(name+", a clock that is ahead", func(t *testing.T) { testenv.Run(t, search(time.Hour, budget)) })
-	}
+	t.Run("copied history", func(t *testing.T) { testenv.Run(t, search(-630*time.Minute)) })
+	t.Run("a clock that is ahead", func(t *testing.T) { testenv.Run(t, search(time.Hour)) })
+	t.Run("before the upgrade", func(t *testing.T) { testenv.Run(t, search(time.Hour, heldUpgrade)) })
 }
 
 func TestListOffsetsContinuesASearchInsteadOfReadingAgain(t *testing.T) {
@@ -65,7 +73,7 @@ func TestListOffsetsContinuesASearchInsteadOfReadingAgain(t *testing.T) {
 		first := statOf(t, e.native, "bytes_out")
 		e.produceTimes(1, 0)
 		require.EqualValues(t, 2000, s.offsetAt(at).Offset)
-		require.Less(t, statOf(t, e.native, "bytes_out")-first, first/10)
+		require.Less(t, statOf(t, e.native, "bytes_out")-first, first/4)
 	})
 }
 
@@ -97,7 +105,83 @@ func TestTimeIndexStaysSmallAndEven(t *testing.T) {
 	}
 	require.Len(t, x.blocks, maxBlocks)
 	for _, b := range x.blocks {
-		require.EqualValues(t, b.to-1, b.highest)
+		require.EqualValues(t, b.to-1, b.highest.millis)
 		require.Less(t, int(b.to-b.from), 3*records/maxBlocks)
 	}
+}
+
+// slowConn receives 100 kB a second.
+type slowConn struct{ net.Conn }
+
+func (c slowConn) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p[:min(len(p), 10_000)])
+	time.Sleep(time.Duration(n) * 10 * time.Microsecond)
+	return n, err
+}
+
+func TestLongSearchFailsRetriablyUntilItIsExact(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t, heldUpgrade)
+		e.createTopic("orders", 1)
+		const large = minBlock - 1 // the search takes several requests, also within one block
+		for range large {
+			e.publish(client.Message{Value: make([]byte, 60_000)})
+		}
+		e.produceTimes(1, 5*time.Hour)
+		e.produceTimes(2000, -10*time.Hour)
+		e.gateways[0].config.Broker = upstream.New(upstream.Config{Addr: e.broker.Addr(), Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
+			nc, err := e.broker.Dial(ctx, network, addr)
+			return slowConn{nc}, err
+		}})
+		e.gateways[0].restart()
+		failures := func(millis int64) int {
+			for failed := 0; ; failed++ {
+				got := e.socket().offsetAt(millis)
+				if got.ErrorCode == 0 {
+					require.EqualValues(t, large, got.Offset)
+					return failed
+				}
+				require.True(t, kerr.IsRetriable(kerr.ErrorForCode(got.ErrorCode)))
+				require.Less(t, failed, 10, "each attempt continues the last")
+			}
+		}
+		require.NotZero(t, failures(time.Now().Add(time.Hour).UnixMilli()))
+		require.NotZero(t, failures(time.Now().Add(2*time.Hour).UnixMilli()), "from the index")
+		require.Zero(t, failures(highest))
+	})
+}
+
+func TestSearchByTimeNeedsNoRightToRead(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := startGuarded(t, false)
+		e.createTopic("history", 1)
+		e.allow("history", protocol.RightWrite, protocol.RightDescribe)
+		c, old := e.franz(withSCRAM("ann", annsPassword)), time.Now().Add(-time.Hour)
+		var records []*kgo.Record
+		for i := range time.Duration(recordtime.MaxItems + 2) {
+			records = append(records, &kgo.Record{Topic: "history", Timestamp: old.Add(i * time.Millisecond)})
+		}
+		require.NoError(t, c.ProduceSync(t.Context(), records...).FirstErr())
+		found, err := kadm.NewClient(c).ListOffsetsAfterMilli(t.Context(), old.UnixMilli()+recordtime.MaxItems, "history")
+		require.NoError(t, err)
+		require.EqualValues(t, recordtime.MaxItems, found["history"][0].Offset, "the first of the second page")
+		found, err = kadm.NewClient(c).ListMaxTimestampOffsets(t.Context(), "history")
+		require.NoError(t, err)
+		require.EqualValues(t, recordtime.MaxItems+1, found["history"][0].Offset)
+	})
+}
+
+func TestPageOfTimesIsBoundedAndOmitsDeletedRecords(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		e.createTopic("orders", 1)
+		for range 12 {
+			e.publish(client.Message{Value: make([]byte, 1_000_000)})
+		}
+		e.deleteBefore(1)
+		var page recordtime.Page
+		require.NoError(t, e.native.Ask(t.Context(), protocol.OpRecordTimes, "orders", &recordtime.Request{To: 12}, &page))
+		require.Equal(t, []uint64{1, 10}, []uint64{page.Items[0].Offset, page.Next})
+		require.ErrorIs(t, e.native.Ask(t.Context(), protocol.OpRecordTimes, "orders", &recordtime.Request{From: 12, To: 13}, &page), protocol.OffsetOutOfRange)
+	})
 }

@@ -6,7 +6,9 @@ import (
 	"sort"
 
 	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/message/recordtime"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 )
@@ -123,4 +125,12 @@ var _ = serve(protocol.OpOffsets, func(c *call, m *protocol.Offsets) (Reply, err
 		reply.Items = append(reply.Items, a)
 	}
 	return Counted{reply, len(reply.Items)}, nil
+})
+
+var _ = serve(protocol.OpRecordTimes, func(c *call, m *recordtime.Request) (Reply, error) {
+	p, err := c.partition(m.Partition)
+	if err != nil {
+		return nil, err
+	}
+	return partition.RecordTimes(partition.Core(p), m)
 })
