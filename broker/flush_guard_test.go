@@ -81,3 +81,21 @@ func TestDurableRepeatFlushesTheFirstCopy(t *testing.T) {
 		})
 	}
 }
+
+// A partition that was read-only lacks the subscriptions that its topic has gained meanwhile.
+func TestMissedSubscriptionIsDurableOnceItIsAdded(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := obtain(t, open(t, options(vfs.Fault(vfs.NewMem(), func(op vfs.Op) error {
+			if op.Kind == vfs.OpSync {
+				time.Sleep(time.Millisecond) // so that a call which does not wait overtakes the flush
+			}
+			return nil
+		}))), "t")
+		defer time.Sleep(time.Second)
+		p.topic.subs.byName = map[string]*subscription{"q": {generation: 1, name: "q", spec: protocol.SubscriptionSpec{Name: "q", From: protocol.Start}}}
+		require.NoError(t, topicHooks{p.topic}.CompleteSubscriptions(p.core))
+		durable, err := p.DurableIndex()
+		require.NoError(t, err)
+		require.EqualValues(t, 1, durable)
+	})
+}

@@ -98,29 +98,28 @@ func TestUsersAndRulesAreReplicated(t *testing.T) {
 	}, withAuth(t))
 }
 
+// addOffline adds a user in the directory of a stopped node.
+func addOffline(t *testing.T, n *clustertest.Node, name string) {
+	g, err := guard.Open(n.Disk, func() int64 { return 1 }, nil)
+	require.NoError(t, err)
+	cluster.EditOffline(n.Disk, g)
+	put, err := new(newUser(0)).Request(nil)
+	require.NoError(t, err)
+	require.NoError(t, g.Change(func(table *auth.Table) (*auth.Table, error) {
+		next, _, err := table.PutUser(name, &put, 1)
+		return next, err
+	}))
+}
+
 func TestOfflineEditIsAdoptedUnlessTheTableChangedMeanwhile(t *testing.T) {
 	run(t, func(t *testing.T, c *clustertest.Cluster) {
-		add := func(g *guard.Guard, name string) {
-			put, err := new(newUser(0)).Request(nil)
-			require.NoError(t, err)
-			require.NoError(t, g.Change(func(table *auth.Table) (*auth.Table, error) {
-				next, _, err := table.PutUser(name, &put, 1)
-				return next, err
-			}))
-		}
-		addOffline := func(n *clustertest.Node, name string) {
-			g, err := guard.Open(n.Disk, func() int64 { return 1 }, nil)
-			require.NoError(t, err)
-			cluster.EditOffline(n.Disk, g)
-			add(g, name)
-		}
 		c.Nodes[0].Stop()
-		addOffline(c.Nodes[0], "first")
+		addOffline(t, c.Nodes[0], "first")
 		c.Nodes[0].Start()
 		c.Settle()
 
 		c.Nodes[1].Stop()
-		addOffline(c.Nodes[1], "stale")
+		addOffline(t, c.Nodes[1], "stale")
 		_, err := c.Nodes[0].Client(asRoot).PutUser(t.Context(), "online", newUser(0))
 		require.NoError(t, err)
 		c.Nodes[1].Start()

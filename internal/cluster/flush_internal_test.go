@@ -28,3 +28,10 @@ func TestMarkOfADuplicateIsDurable(t *testing.T) {
 	require.ErrorIs(t, n.markDuplicate("elsewhere"), ErrDuplicate)
 	disktest.RequireDurable(t, disk, ".")
 }
+
+// AdmitAfterDistrust runs the step that ends a distrust of the partitions' replicas, and reports whether it has ended.
+func (n *Node) AdmitAfterDistrust() (trusted bool, err error) {
+	n.runs.history.Distrust = &distrust{Why: "rolled back"}
+	_, err = n.admitReplicas()
+	return n.runs.history.Distrust == nil, err
+}

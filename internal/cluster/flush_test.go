@@ -3,14 +3,18 @@ package cluster_test
 import (
 	"math/rand/v2"
 	"sync/atomic"
+	"syscall"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/internal/cluster"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/internal/testenv/disktest"
+	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -45,4 +49,43 @@ func TestMarkOfARemovedNodeIsDurable(t *testing.T) {
 	}, clustertest.Options{Nodes: 4, Cluster: func(n *clustertest.Node, o *cluster.Options) {
 		o.Removed = func(bool) { atRemoval.Store(n.Disk.CrashClean()) }
 	}})
+}
+
+// Otherwise a power cut could bring back a rolled-back replica without its mark of damage.
+func TestDistrustLastsUntilTheRaftStateIsFlushed(t *testing.T) {
+	run(t, func(t *testing.T, c *clustertest.Cluster) {
+		member := c.Nodes[0].Member
+		c.Nodes[0].Stop() // which makes the flush fail
+		trusted, err := member.AdmitAfterDistrust()
+		require.ErrorIs(t, err, storage.ErrClosed)
+		require.False(t, trusted)
+	})
+}
+
+// If the mark returned after a power cut, the edit would be proposed again and could undo later changes.
+func TestOfflineEditIsProposedOnlyOnceItsMarkIsDurablyRemoved(t *testing.T) {
+	var failing atomic.Bool
+	options := withAuth(t)
+	options.Fault = func(n *clustertest.Node, op vfs.Op) error {
+		if op.Kind == vfs.OpRemove && op.Name == "ACCESS.edited" {
+			failing.Store(true)
+		}
+		if failing.Load() && n.Index == 0 && op.Kind == vfs.OpSyncDir && op.Name == "." {
+			return syscall.EIO
+		}
+		return nil
+	}
+	run(t, func(t *testing.T, c *clustertest.Cluster) {
+		c.Nodes[0].Stop()
+		addOffline(t, c.Nodes[0], "offline")
+		c.Nodes[0].Start()
+		c.Await("the removal of the mark", failing.Load)
+		testenv.Sleep(time.Second)
+		failing.Store(false)
+		c.Settle()
+		for u, err := range c.Nodes[1].Client(asRoot).Users(t.Context()) {
+			require.NoError(t, err)
+			require.Equal(t, "root", u.Name)
+		}
+	}, options)
 }

@@ -381,7 +381,7 @@ func (p *Partition) markDead(ctx context.Context, q *queueState, dying []queue.D
 	}
 	q.wakeNext(ready) // an ordered key is free
 	p.rt.Counts.Dead.Add(uint64(len(dying)))
-	return p.WaitDurable(ctx, index)
+	return p.awaitCommit(ctx, index)
 }
 
 // source identifies q in its dead letters.

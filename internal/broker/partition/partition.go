@@ -323,8 +323,8 @@ func (p *Partition) Close(why error) error {
 		return nil
 	}
 	p.compaction.End()
-	err := p.log.Sync(context.Background())
-	if err == nil && why != code.ErrDeleted {
+	var err error
+	if why != code.ErrDeleted {
 		err = p.SaveCheckpoint(p.dirty())
 	}
 	err = errors.Join(err, p.log.Close())

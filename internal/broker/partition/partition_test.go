@@ -2,7 +2,6 @@ package partition
 
 import (
 	"encoding/binary"
-	"errors"
 	"log/slog"
 	"slices"
 	"testing"
@@ -34,17 +33,24 @@ func (t *plainTopic) Settings() *catalog.Settings { return &t.settings }
 // openPartition opens a standalone partition in memory. No background loop runs.
 func openPartition(t *testing.T) *Partition { return openPartitionOn(t, vfs.NewMem()) }
 
-func openPartitionOn(t *testing.T, disk vfs.FS) *Partition {
+func openPartitionOn(t *testing.T, disk vfs.FS) *Partition { return openPartitionWith(t, disk, 0, nil) }
+
+func openPartitionWith(t *testing.T, disk vfs.FS, writeBehind time.Duration, settings protocol.TopicSettings) *Partition {
 	now := func() int64 { return 1000 }
-	store, err := storage.OpenStore(disk, storage.StoreOptions{Now: now})
+	store, err := storage.OpenStore(disk, storage.StoreOptions{Now: now, WriteBehindInterval: writeBehind})
 	require.NoError(t, err)
-	s, err := catalog.SettingsOf(nil, nil)
+	s, err := catalog.SettingsOf(settings, nil)
 	require.NoError(t, err)
 	p := New(NewRuntime(Config{Now: now, Clock: wall.New(now, nil), Time: seam.OwnClock(now, now), Log: slog.New(slog.DiscardHandler)}), &plainTopic{settings: s}, 0, 0)
 	log, _, err := store.OpenLog("p", p.LogOptions(&s))
 	require.NoError(t, err)
 	require.NoError(t, p.Open(log, &s))
-	t.Cleanup(func() { require.NoError(t, errors.Join(p.Close(code.ErrDeleted), store.Close())) })
+	t.Cleanup(func() {
+		if p.Gone() == nil {
+			require.NoError(t, p.Close(code.ErrDeleted))
+		}
+		require.NoError(t, store.Close())
+	})
 	return p
 }
 

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/raft/v3/raftpb"
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/testenv/disktest"
@@ -43,6 +44,10 @@ func TestRaftStateIsDurableWhenTheseReturn(t *testing.T) {
 			g := &Group{n: n}
 			g.cfg.ID = id
 			require.ErrorContains(t, g.open(), "the replica id is 0") // it has loaded the state by then
+		},
+		"first entries": func(t *testing.T, n *Node) {
+			g := &Group{n: n, startIndex: n.state.log.Written().Index, lead: &leadership{first: 1}}
+			require.NoError(t, g.store(&pb.Message{Entries: []*pb.Entry{{}}}, nil))
 		},
 		"rewrite": func(t *testing.T, n *Node) { require.NoError(t, n.state.rewrite()) },
 	} {
