@@ -66,12 +66,7 @@ type reader struct {
 	t         *testing.T
 	dir       string
 	terminals map[string]*system.Process // what runs in the other terminals
-	nodes     []tutorialNode
-}
-
-type tutorialNode struct {
-	Client string
-	PID    int
+	nodes     []system.Ports
 }
 
 // shell returns a shell with the directory and the environment that the last script left.
@@ -101,10 +96,7 @@ func (r *reader) start(terminal, command string) {
 	file := filepath.Join(r.dir, "ports")
 	p := system.Start(r.t, r.shell(context.Background(), fmt.Sprintf("TMPDIR='%s' %s --listen 127.0.0.1:0 --http off --port-file '%s'", r.dir, command, file)))
 	r.terminals[terminal] = p
-	var ports struct {
-		Client string
-		Nodes  []tutorialNode
-	}
+	var ports system.Ports
 	require.True(r.t, p.ReadPorts(r.t, file, &ports), "%s", &p.Stderr)
 	if r.nodes = ports.Nodes; r.nodes != nil {
 		ports.Client = r.nodes[0].Client

@@ -26,8 +26,8 @@ import (
 
 // patience is how long what must happen may take, and look how often a test looks.
 const (
-	patience = 2 * time.Minute
-	look     = 5 * time.Millisecond
+	patience = system.Patience
+	look     = system.Poll
 )
 
 // program is a broker that is a process of its own, started by a shell that takes commands: so that it can be
@@ -39,7 +39,6 @@ type program struct {
 	dir   string // of everything; the data is in data
 	name  string // of the executable
 	data  string
-	shell *exec.Cmd
 	stdin io.WriteCloser
 	said  system.Output
 	life  string
@@ -64,21 +63,16 @@ func inShell(t *testing.T, below ...string) *program {
 	p := &program{t: t, dir: t.TempDir(), name: name, sent: map[string]bool{}, acked: map[uint64]string{}, no: map[string]bool{}}
 	p.data = filepath.Join(p.dir, "data")
 	args := append(below, "sh", "-c", `while read -r line; do eval "$line"; done`)
-	p.shell = exec.Command(args[0], args[1:]...)
-	for _, line := range os.Environ() {
-		if !strings.HasPrefix(line, "MILLRACE_") {
-			p.shell.Env = append(p.shell.Env, line)
-		}
-	}
-	p.shell.Stdout, p.shell.Stderr = &p.said, &p.said
+	cmd := exec.Command(args[0], args[1:]...)
+	cmd.Stdout, cmd.Stderr = &p.said, &p.said
 	var err error
-	p.stdin, err = p.shell.StdinPipe()
+	p.stdin, err = cmd.StdinPipe()
 	require.NoError(t, err)
-	require.NoError(t, p.shell.Start())
+	shell := system.Launch(t, cmd)
 	t.Cleanup(func() {
 		p.kill()
 		require.NoError(t, p.stdin.Close())
-		_ = p.shell.Wait() // what it says last is the exit code of a broker that was killed
+		shell.Wait(t) // its exit code is that of a broker that was killed
 	})
 	return p
 }
@@ -99,10 +93,7 @@ func (p *program) starts(through string, args ...string) bool {
 	ports := filepath.Join(p.dir, p.life)
 	p.do(fmt.Sprintf("{ %s %s server --data-dir %s --listen 127.0.0.1:0 --http 127.0.0.1:0 --port-file %s --topic.segment_bytes 1MiB %s; echo over: %s; } &",
 		through, p.name, p.data, ports, strings.Join(args, " "), p.life))
-	var at struct {
-		Client string
-		PID    int
-	}
+	var at system.Ports
 	require.Eventually(p.t, func() bool {
 		text, err := os.ReadFile(ports)
 		return err == nil && json.Unmarshal(text, &at) == nil || p.ended()

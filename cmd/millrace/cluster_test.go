@@ -86,43 +86,37 @@ func TestStandaloneBrokerGrowsToThreeNodes(t *testing.T) {
 	program, dir := system.Binary(t), t.TempDir()
 	secret := filepath.Join(dir, "secret")
 	require.NoError(t, os.WriteFile(secret, []byte("sixteen bytes or more\n"), 0o600))
-	serve := func(name string, more ...string) (*system.Process, ports) {
-		portFile := filepath.Join(dir, name+".json")
-		p := system.Start(t, exec.Command(program, append([]string{"server", "--data-dir", filepath.Join(dir, name), "--port-file", portFile,
+	serve := func(name string, more ...string) *system.Server {
+		return system.StartServer(t, exec.Command(program, append([]string{"server", "--data-dir", filepath.Join(dir, name),
 			"--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--cluster.secret_file", secret}, more...)...))
-		var at ports
-		p.ReadPorts(t, portFile, &at)
-		return p, at
 	}
 	must := func(args ...string) string {
 		r := runLine(commands, nil, args...)
 		require.Zero(t, r.code, r.stderr)
 		return r.stdout
 	}
-	first, a := serve("a")
+	a := serve("a").Ready(t)
 	must("produce", "-a", a.Client, "orders", "before")
-	first.Kill()
-	require.NoError(t, os.Remove(filepath.Join(dir, "a.json")))
+	a.Kill()
 	require.Contains(t, must("cluster", "init", "--data-dir", filepath.Join(dir, "a")), "with 1 topic")
 
-	alone, _ := serve("a")
+	alone := serve("a")
 	require.EqualValues(t, cli.ExitConfig, alone.Wait(t))
 	require.Contains(t, alone.Stderr.String(), "--peer")
 
-	first, a = serve("a", "--peer", "127.0.0.1:0")
-	stranger, _ := serve("other-auth", "--peer", "127.0.0.1:0", "--join", a.Peer, "--auth", "on")
+	a = serve("a", "--peer", "127.0.0.1:0").Ready(t)
+	stranger := serve("other-auth", "--peer", "127.0.0.1:0", "--join", a.Peer, "--auth", "on")
 	require.NotZero(t, stranger.Wait(t))
 	require.Contains(t, stranger.Stderr.String(), "all nodes need the same")
-	_, b := serve("b", "--peer", "127.0.0.1:0", "--join", a.Peer)
-	serve("c", "--peer", "127.0.0.1:0", "--join", b.Peer)
+	b := serve("b", "--peer", "127.0.0.1:0", "--join", a.Peer).Ready(t)
+	serve("c", "--peer", "127.0.0.1:0", "--join", b.Peer).Ready(t)
 	awaitStatus(t, b.Client, "orders", func(s *clusterinfo.Status) bool { return inSync(s) && len(s.Partitions[0].Replicas) == 3 })
 	require.Eventually(t, func() bool {
 		code, _ := fetchPage(a.HTTP, "/restartz")
 		return code == http.StatusOK
 	}, system.Patience, 10*time.Millisecond)
 
-	first.Signal(t, syscall.SIGTERM)
-	require.Zero(t, first.Wait(t), &first.Stderr)
+	a.Stop(t)
 	must("produce", "-a", b.Client, "orders", "after")
 	require.Equal(t, "before\nafter\n", must("consume", "-a", b.Client, "orders", "--from", "start", "-n", "2"))
 	require.Zero(t, runLine(commands, nil, "verify", filepath.Join(dir, "a")).code)

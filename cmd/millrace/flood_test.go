@@ -4,7 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net"
-	"path/filepath"
+	"os/exec"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -18,11 +18,8 @@ import (
 // launchLimited is launchBroker with a limit on open files.
 func launchLimited(t *testing.T, files int, dir string, args ...string) *process {
 	t.Helper()
-	ports := filepath.Join(t.TempDir(), "ports")
-	line := append([]string{"-c", fmt.Sprintf(`ulimit -n %d && exec "$@"`, files), "sh", system.Binary(t), "server", "--data-dir", dir, "--listen", "127.0.0.1:0", "--port-file", ports}, args...)
-	p := launchProgram(t, "sh", nil, line...)
-	p.awaitPorts(t, ports)
-	return p
+	line := append([]string{"-c", fmt.Sprintf(`ulimit -n %d && exec "$@"`, files), "sh", system.Binary(t), "server", "--data-dir", dir, "--listen", "127.0.0.1:0"}, args...)
+	return launchServer(t, exec.Command("sh", line...))
 }
 
 // crowd dials until it has n connections or one fails. They are closed when the test ends.

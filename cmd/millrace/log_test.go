@@ -3,7 +3,6 @@ package main
 import (
 	"bytes"
 	"errors"
-	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
@@ -100,13 +99,12 @@ func TestBrokerWarnsOfUnsafeConditions(t *testing.T) {
 
 func TestBannerReportsRecovery(t *testing.T) {
 	t.Parallel()
-	dir, file := t.TempDir(), filepath.Join(t.TempDir(), "ports")
+	dir := t.TempDir()
 	p := launchBroker(t, dir)
 	require.Equal(t, cli.ExitOK, p.ask("produce", "t", "a").code)
 	p.Signal(t, syscall.SIGKILL)
 	p.wait(t)
-	p = launch(t, nil, "dev", "--data", dir, "--listen", "127.0.0.1:0", "--port-file", file)
-	p.awaitPorts(t, file)
+	p = launchDev(t, "--data", dir)
 	banner := p.Stderr.String()
 	require.Regexp(t, `(?m)^  data +`+dir+`, .*1 topic, 1 partition$`, banner)
 	require.Regexp(t, `(?m)^  recovery +t/0: scanned 1 frame, \d+ bytes`, banner)
@@ -117,7 +115,6 @@ func TestBannerReportsRecovery(t *testing.T) {
 	p.Signal(t, syscall.SIGTERM)
 	require.Equal(t, cli.ExitOK, p.wait(t))
 
-	p = launch(t, nil, "dev", "--data", dir, "--listen", "127.0.0.1:0", "--port-file", file)
-	p.awaitPorts(t, file)
+	p = launchDev(t, "--data", dir)
 	require.Contains(t, p.Stderr.String(), "clean stop")
 }

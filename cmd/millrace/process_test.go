@@ -30,25 +30,22 @@ import (
 const (
 	patience = system.Patience
 	look     = system.Poll
+
+	anyHTTPPort = "MILLRACE_LISTEN_HTTP=127.0.0.1:0" // brokers of tests run side by side
 )
 
 // process is a running millrace program.
 type process struct {
 	*system.Process
-	ports ports // of a broker
+	ports system.Ports // of a broker
 }
 
 // launch starts the program; it is killed at the end of the test.
 func launch(t *testing.T, stdin io.Reader, args ...string) *process {
 	t.Helper()
-	return launchProgram(t, system.Binary(t), stdin, args...)
-}
-
-func launchProgram(t *testing.T, name string, stdin io.Reader, args ...string) *process {
-	t.Helper()
-	cmd := exec.Command(name, args...)
+	cmd := exec.Command(system.Binary(t), args...)
 	cmd.Stdin = stdin
-	cmd.Env = []string{"MILLRACE_LISTEN_HTTP=127.0.0.1:0"} // brokers of tests run side by side
+	cmd.Env = []string{anyHTTPPort}
 	return &process{Process: system.Start(t, cmd)}
 }
 
@@ -60,20 +57,21 @@ func launchBroker(t *testing.T, dir string, args ...string) *process {
 
 func launchBrokerAt(t *testing.T, addr, dir string, args ...string) *process {
 	t.Helper()
-	file := filepath.Join(t.TempDir(), "ports")
-	p := launch(t, nil, append([]string{"server", "--data-dir", dir, "--listen", addr, "--port-file", file}, args...)...)
-	p.awaitPorts(t, file)
-	return p
+	return launchServer(t, exec.Command(system.Binary(t), append([]string{"server", "--data-dir", dir, "--listen", addr}, args...)...))
 }
 
-// awaitPorts waits for the port file and reads it.
-func (p *process) awaitPorts(t *testing.T, file string) {
+func launchDev(t *testing.T, args ...string) *process {
 	t.Helper()
-	p.ReadPorts(t, file, &p.ports)
-	require.False(t, p.Exited(), p.Stderr.String())
-	require.Equal(t, p.Cmd.Process.Pid, p.ports.PID)
-	// Earlier output may still be in the pipe.
-	require.Eventually(t, func() bool { return strings.Contains(p.Stderr.String(), "ready") }, patience, look)
+	return launchServer(t, exec.Command(system.Binary(t), append([]string{"dev", "--listen", "127.0.0.1:0"}, args...)...))
+}
+
+// launchServer returns once the broker listens and its start-up output has arrived.
+func launchServer(t *testing.T, cmd *exec.Cmd) *process {
+	t.Helper()
+	cmd.Env = append(cmd.Env, anyHTTPPort)
+	s := system.StartServer(t, cmd).Ready(t)
+	system.Await(t, "the log", func() bool { return strings.Contains(s.Stderr.String(), "ready") })
+	return &process{s.Process, s.Ports}
 }
 
 // wait returns the exit code.
@@ -111,7 +109,8 @@ func TestPortFileExistsWhileClientsCanConnect(t *testing.T) {
 		text, err := os.ReadFile(file)
 		return err == nil && strings.Contains(string(text), strconv.Itoa(p.Cmd.Process.Pid))
 	}, patience, look)
-	p.awaitPorts(t, file)
+	p.ReadPorts(t, file, &p.ports)
+	require.Equal(t, p.Cmd.Process.Pid, p.ports.PID)
 	require.Equal(t, cli.ExitOK, p.ask("health").code)
 	left, err := filepath.Glob(filepath.Join(filepath.Dir(file), "*"))
 	require.NoError(t, err)
@@ -181,9 +180,7 @@ func TestCheckConfigListsEveryProblemAndOpensNothing(t *testing.T) {
 
 func TestDevRemovesItsDataByDefault(t *testing.T) {
 	t.Parallel()
-	file := filepath.Join(t.TempDir(), "ports")
-	p := launch(t, nil, "dev", "--listen", "127.0.0.1:0", "--port-file", file)
-	p.awaitPorts(t, file)
+	p := launchDev(t)
 	require.Equal(t, cli.ExitOK, p.ask("produce", "hello", "world").code)
 	require.Contains(t, p.Stderr.String(), "millrace consume -a "+p.ports.Client+" hello --from start -n 1")
 	_, rest, ok := strings.Cut(p.Stderr.String(), "data       ")
@@ -196,8 +193,7 @@ func TestDevRemovesItsDataByDefault(t *testing.T) {
 
 	kept := filepath.Join(t.TempDir(), "kept")
 	for _, flags := range [][]string{{"--data", kept}, {"--data-dir", kept}} {
-		p = launch(t, nil, append([]string{"dev", "--listen", "127.0.0.1:0", "--port-file", file}, flags...)...)
-		p.awaitPorts(t, file)
+		p = launchDev(t, flags...)
 		require.Equal(t, cli.ExitOK, p.ask("produce", "t", "a").code)
 		p.Signal(t, syscall.SIGTERM)
 		require.Equal(t, cli.ExitOK, p.wait(t))

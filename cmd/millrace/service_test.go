@@ -67,11 +67,9 @@ func TestSocketsOfTheServiceManagerAreServed(t *testing.T) {
 		files, addrs = append(files, f), append(addrs, l.Addr().String())
 		require.NoError(t, l.Close())
 	}
-	ports := filepath.Join(dir, "ports")
-	cmd := exec.Command("sh", "-c", fmt.Sprintf("LISTEN_PID=$$ exec %s server --data-dir %s --port-file %s", system.Binary(t), filepath.Join(dir, "data"), ports))
+	cmd := exec.Command("sh", "-c", `LISTEN_PID=$$ exec "$@"`, "sh", system.Binary(t), "server", "--data-dir", dir)
 	cmd.Env, cmd.ExtraFiles = []string{"LISTEN_FDS=2", "LISTEN_FDNAMES=http:client"}, files
-	p := &process{Process: system.Start(t, cmd)}
-	p.awaitPorts(t, ports)
+	p := launchServer(t, cmd)
 	require.Equal(t, addrs[0], p.ports.HTTP)
 	require.Equal(t, addrs[1], p.ports.Client)
 	require.Equal(t, cli.ExitOK, p.ask("produce", "t", "a").code)
@@ -137,17 +135,13 @@ func TestJournaldLinesHavePriorities(t *testing.T) {
 	info, err := log.Stat()
 	require.NoError(t, err)
 	stat := info.Sys().(*syscall.Stat_t)
-	ports := filepath.Join(dir, "ports")
 	for stream, priority := range map[string]string{fmt.Sprintf("%d:%d", stat.Dev, stat.Ino): "<6>", "1:2": ""} {
 		require.NoError(t, log.Truncate(0))
 		_, err := log.Seek(0, 0)
 		require.NoError(t, err)
-		cmd := exec.Command(system.Binary(t), "server", "--data-dir", filepath.Join(dir, "data"), "--listen", "127.0.0.1:0", "--http", "off", "--port-file", ports)
-		cmd.Env, cmd.Stderr = append(os.Environ(), "JOURNAL_STREAM="+stream), log
-		require.NoError(t, cmd.Start())
-		require.Eventually(t, func() bool { _, err := os.Stat(ports); return err == nil }, patience, look)
-		require.NoError(t, cmd.Process.Signal(syscall.SIGTERM))
-		require.NoError(t, cmd.Wait())
+		cmd := exec.Command(system.Binary(t), "server", "--data-dir", filepath.Join(dir, "data"), "--listen", "127.0.0.1:0", "--http", "off")
+		cmd.Env, cmd.Stderr = []string{"JOURNAL_STREAM=" + stream}, log
+		system.StartServer(t, cmd).Ready(t).Stop(t)
 		text, err := os.ReadFile(log.Name())
 		require.NoError(t, err)
 		require.Regexp(t, `(?m)^`+priority+`\{"time":"[^"]+","level":"INFO","msg":"ready"`, string(text))
