@@ -12,6 +12,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/base/wakeup"
 	"github.com/millrace-mq/millrace/internal/message/groupcall"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -105,13 +106,6 @@ func (s *Server) newMember(key memberKey, instance string, sub subscription) *ka
 		wake: make(chan struct{}, 1), pushed: make(chan struct{}, 1), turn: make(chan struct{}, 1)}
 }
 
-func notify(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
-}
-
 // locked calls f under mu.
 func (m *kafkaMember) locked(f func()) {
 	m.mu.Lock()
@@ -141,7 +135,7 @@ func (m *kafkaMember) end(why error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	delete(t.byKey, m.key)
-	notify(m.wake)
+	wakeup.Send(m.wake)
 }
 
 // run does what cannot wait for the client's next request, and ends the member after its session.
@@ -247,7 +241,7 @@ func (m *kafkaMember) reconcile(ctx context.Context, spare *broker) (err error) 
 			return errNoBroker
 		}
 		m.broker = spare.hold()
-		notify(m.wake)
+		wakeup.Send(m.wake)
 	}
 	if len(sub.topics) == 0 { // the coordinator takes no such member
 		return m.depart(ctx)
@@ -362,8 +356,8 @@ func (m *kafkaMember) follow(ctx context.Context, sub subscription, flags uint16
 		case err != nil: // it has expired, moved to another gateway, been replaced or lost its rights
 			m.end(refuse(kerr.NotCoordinator, "%v", err))
 		}
-		notify(m.wake)
-		notify(m.pushed)
+		wakeup.Send(m.wake)
+		wakeup.Send(m.pushed)
 	})
 	select {
 	case err = <-first:
